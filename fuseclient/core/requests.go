@@ -21,6 +21,8 @@ type request struct {
 
 	what  any        // the operation as the kernel asked for it
 	locks []meta.Ino // directories whose kernel lock it holds
+
+	replaced meta.Ino // see Answer
 }
 
 // answer completes a request; later ones for the same request are ignored, so
@@ -43,7 +45,7 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, li
 	if err != nil {
 		result = nil
 	}
-	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: lives})
+	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: lives, Replaced: r.replaced})
 	c.unlockDirs(r)
 }
 

@@ -12,23 +12,25 @@ import (
 // the moment the kernel has it. A Backend passes it on and reports to it. A nil
 // Call is no request of the kernel, and is never cancelled.
 type Call struct {
-	cancel <-chan struct{}
-	unique uint64
-	thread uint32  // that asks; 0: not seen from here
-	led    *ledger // nil: nobody writes a reply (see NewCall)
-	op     any     // under way at the Backend
-	counts *opStats
-	after  []func() // see WhenWritten
+	cancel   <-chan struct{}
+	unique   uint64
+	conn     *conn   // that follows what answers do to the kernel's inodes; may be nil
+	led      *ledger // nil: nobody writes a reply (see NewCall)
+	op       any     // under way at the Backend
+	direct   bool    // op is a write past the kernel's pages
+	uncovers bool    // and extends the file into a page that the kernel may have
+	result   any     // of op, once it has succeeded
+	counts   *opStats
+	after    []func() // see WhenWritten
 
 	// Guarded by led.mu.
 	prev, next *Call  // in led's list
 	seq        uint64 // of the answer; 0: none now
 	at         time.Time
-	since      uint64     // of the first answer, if there was more than one
-	listed     bool       // in led's list
-	drop       *drop      // to be made due when the reply is written
-	loose      bool       // not waited for
-	outdated   []meta.Ino // attributes to be withdrawn before the reply is written, see told
+	since      uint64 // of the first answer, if there was more than one
+	listed     bool   // in led's list
+	drop       *drop  // to be made due when the reply is written
+	loose      bool   // not waited for
 }
 
 // NewCall makes a call whose reply nobody writes. unique is 0 if it is no request
@@ -70,8 +72,12 @@ func (c *Call) Waits() {
 // the file's pages; otherwise it forgets what was written (C6). Of a
 // core.ReadFile the plan says it.
 func (c *Call) Answered(a *core.Answer, keep bool) {
-	if c != nil && c.led != nil {
-		c.led.answered(c, a, keep)
+	if c == nil || c.led == nil {
+		return
+	}
+	c.led.answered(c, a, keep)
+	if c.conn != nil {
+		c.conn.observe(c, a)
 	}
 }
 
@@ -95,7 +101,7 @@ func leaves(op any, a *core.Answer) (meta.Ino, span, bool) {
 	}
 	switch op := op.(type) {
 	case core.ReadFile:
-		if plan, ok := a.Result.(*core.FilePlan); ok && !plan.Keep && op.Len > 0 {
+		if plan, ok := a.Result.(*core.FilePlan); ok && !plan.Keep && !op.Direct && op.Len > 0 {
 			return op.Ino, pages(op.Off, uint64(op.Len)), true
 		}
 	case core.WriteFile:

@@ -119,6 +119,17 @@ func (d *device) read(buf []byte) (n, from int, err error) {
 	}
 }
 
+// ended reports whether the kernel has ended the connection, which a reader may not
+// have heard yet.
+func (d *device) ended() bool {
+	for {
+		fds := []unix.PollFd{{Fd: int32(d.fd), Events: unix.POLLOUT}}
+		if _, err := unix.Poll(fds, 0); !errors.Is(err, unix.EINTR) {
+			return fds[0].Revents&unix.POLLERR != 0
+		}
+	}
+}
+
 // again reports whether a read failed for a passing reason: a signal, or a
 // request that was withdrawn while it was being copied.
 func again(err error) bool {

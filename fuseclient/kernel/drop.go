@@ -236,6 +236,17 @@ func (l *ledger) dropped(drops []*drop) {
 	}
 }
 
+// dropping reports whether an inode has drops.
+func (l *ledger) dropping(ino meta.Ino) bool {
+	if l.busy.Load() == 0 {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	f := l.files[ino]
+	return f != nil && len(f.drops) > 0
+}
+
 // pending returns the drops of an inode and makes them urgent.
 func (l *ledger) pending(ino meta.Ino) []*drop {
 	if l.busy.Load() == 0 {
@@ -377,16 +388,11 @@ func (c *conn) dropFree(ino meta.Ino, spans []span) bool {
 
 // awaitDrops waits until the kernel has forgotten the pages of an inode that
 // no lease covers. It reports false when the request was cancelled.
-func (c *conn) awaitDrops(unique uint64, ino meta.Ino) bool {
-	pending := c.led.pending(ino)
-	if len(pending) == 0 {
-		return true
-	}
-	cancel := c.call(unique).cancel
-	for _, d := range pending {
+func (c *conn) awaitDrops(call *Call, ino meta.Ino) bool {
+	for _, d := range c.led.pending(ino) {
 		select {
 		case <-d.done:
-		case <-cancel:
+		case <-call.cancel:
 			return false
 		}
 	}

@@ -51,6 +51,7 @@ func do[R any](f *fileSystem, h *fuse.InHeader, op any) (R, core.Answer, error) 
 	if !ok {
 		return zero, a, errs.E("kernel.do", errs.IO, "backend answered with another type of result", nil)
 	}
+	call.result = a.Result
 	return r, a, nil
 }
 
@@ -190,21 +191,32 @@ func (f *fileSystem) attr(h *fuse.InHeader, op any, kind answerKind, out *fuse.A
 	return fuse.OK
 }
 
-// settlePages waits for what the kernel is about to forget of the inode: a
-// read(2) that asks for attributes now may look at the pages next (C6).
-func (f *fileSystem) settlePages(h *fuse.InHeader) error {
-	if f.conn.awaitDrops(h.Unique, f.ino(h.NodeId)) {
-		return nil
+// getAttr returns the attributes of the request's inode and their lifetime, when
+// the kernel's size and pages agree with them. flags are those of GETATTR.
+func (f *fileSystem) getAttr(h *fuse.InHeader, flags uint32) (*meta.Attr, time.Duration, error) {
+	ino := f.ino(h.NodeId)
+	r, a, err := do[*meta.AttrResult](f, h, &meta.GetAttr{Ino: ino})
+	if err != nil {
+		return nil, 0, err
 	}
-	return errs.E("kernel.getattr", errs.Interrupted, "", nil)
+	switch late, ok := f.conn.catchUp(f.conn.call(h.Unique), ino, flags&fuse.FUSE_GETATTR_FH != 0); {
+	case !ok:
+		return nil, 0, errs.E("kernel.getattr", errs.Interrupted, "", nil)
+	case late:
+		return &r.Attr, 0, nil
+	}
+	return &r.Attr, time.Duration(f.lifetimes(answerAttr, a.Cache).Attr), nil
 }
 
 // GetAttr implements fuse.RawFileSystem.
 func (f *fileSystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
-	if err := f.settlePages(&in.InHeader); err != nil {
+	a, life, err := f.getAttr(&in.InHeader, in.Flags())
+	if err != nil {
 		return status(err)
 	}
-	return f.attr(&in.InHeader, &meta.GetAttr{Ino: f.ino(in.NodeId)}, answerAttr, out)
+	out.SetTimeout(life)
+	f.fillAttr(&out.Attr, a)
+	return fuse.OK
 }
 
 // Bits of statx(2) that an answer can hold.
@@ -212,15 +224,11 @@ const statxMask = 0x7ff | 0x800 // STATX_BASIC_STATS, STATX_BTIME
 
 // Statx implements fuse.RawFileSystem: attributes with the time of birth.
 func (f *fileSystem) Statx(_ <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) fuse.Status {
-	if err := f.settlePages(&in.InHeader); err != nil {
-		return status(err)
-	}
-	r, ans, err := do[*meta.AttrResult](f, &in.InHeader, &meta.GetAttr{Ino: f.ino(in.NodeId)})
+	a, life, err := f.getAttr(&in.InHeader, in.GetattrFlags)
 	if err != nil {
 		return status(err)
 	}
-	a := &r.Attr
-	out.SetTimeout(time.Duration(f.lifetimes(answerAttr, ans.Cache).Attr))
+	out.SetTimeout(life)
 	s := &out.Statx
 	s.Mask, s.Blksize = statxMask, blockSize
 	s.Ino, s.Size, s.Blocks = uint64(a.Ino), a.Size, (a.Bytes+511)/512

@@ -24,14 +24,18 @@ const (
 // drops them, so that a mapping made after it sees what others wrote before
 // it. An O_APPEND handle bypasses the page cache (C8): the kernel would copy
 // appended bytes into pages at the end of file it believes in. So does every
-// handle that can write, unless told otherwise: see Config.CachedWrites.
+// handle that can write, unless told otherwise: see Config.CachedWrites. And
+// so do readers of a file that others have just cut: see fileView.
 func (f *fileSystem) open(ino meta.Ino, flags uint32, out *fuse.OpenOut) {
 	if f.backend.OpenFile(ino) {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}
 	out.Fh = f.conn.handles.Add(handleStep) | uint64(flags&syscall.O_ACCMODE)
-	writes := flags&syscall.O_ACCMODE != syscall.O_RDONLY
-	if flags&(syscall.O_APPEND|syscall.O_DIRECT) != 0 || writes && f.conn.directWrites {
+	bypass := f.conn.directWrites
+	if flags&syscall.O_ACCMODE == syscall.O_RDONLY {
+		bypass = f.conn.directMaps && f.conn.nodes.get(f.conn.node(ino)).file.exceeds()
+	}
+	if flags&(syscall.O_APPEND|syscall.O_DIRECT) != 0 || bypass {
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
 		out.Fh |= handleDirect
 	}
@@ -87,9 +91,6 @@ func direct(in *fuse.ReadIn) bool { return in.ReadFlags&fuse.READ_LOCKOWNER != 0
 func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
 	buf = buf[:min(len(buf), int(in.Size))]
 	op := core.ReadFile{Ino: f.ino(in.NodeId), Off: in.Offset, Len: uint32(len(buf)), Direct: direct(in)}
-	if !op.Direct {
-		f.conn.nodes.page(in.NodeId)
-	}
 	var n int
 	for attempt := 1; ; attempt++ {
 		plan, _, err := do[*core.FilePlan](f, &in.InHeader, op)
@@ -108,6 +109,14 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 	}
 	if n < 0 || n > len(buf) {
 		return nil, status(errs.E("kernel.read", errs.IO, "backend filled more than there is room for", nil))
+	}
+	switch {
+	case op.Direct && !f.conn.awaitDrops(f.conn.call(in.Unique), op.Ino):
+		// Who has these bytes must not find older ones in a mapping.
+		return nil, status(errs.E("kernel.read", errs.Interrupted, "", nil))
+	case !op.Direct && n < len(buf):
+		// The kernel takes the end of a short read for that of the file.
+		f.conn.nodes.update(in.NodeId, func(x *node) { x.file.floor = min(x.file.floor, op.Off+uint64(n)) })
 	}
 	return filled(buf[:n]), fuse.OK
 }
@@ -130,19 +139,13 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 		KillPriv:  in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0,
 		Writeback: writeback,
 	}
-	r, _, err := do[*meta.AttrResult](f, &in.InHeader, op)
-	if err != nil {
+	call := f.conn.call(in.Unique)
+	call.direct = in.Fh&handleDirect != 0
+	if _, _, err := do[*meta.AttrResult](f, &in.InHeader, op); err != nil {
 		return 0, status(err)
 	}
-	if in.Fh&handleDirect != 0 && !writeback && f.conn.nodes.paged(in.NodeId) {
-		// The kernel dropped its pages of the range before it sent the
-		// request; whoever read since has brought them back as they were.
-		// (Linux 6.18 was seen to drop them after the reply as well.)
-		off := op.Off
-		if op.Append {
-			off = r.Off
-		}
-		f.conn.led.refilled(f.conn.call(in.Unique), op.Ino, pages(off, uint64(in.Size)))
+	if call.uncovers {
+		f.conn.dropFirst(call)
 	}
 	return in.Size, fuse.OK
 }

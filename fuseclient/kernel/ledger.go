@@ -21,7 +21,6 @@ type ledger struct {
 	orders      []*order
 	lastOrder   uint64
 	files       map[meta.Ino]*fileState
-	told        told
 
 	// busy counts orders and files with drops: while it is 0 a reply needs no
 	// check. It is read without mu; an order that comes later waits for the
@@ -38,7 +37,8 @@ type order struct {
 
 func newLedger() *ledger { return &ledger{files: map[meta.Ino]*fileState{}} }
 
-// begin takes back the answer of a call that asks once more.
+// begin takes back the answer of a call that asks once more, or has to wait:
+// nothing waits for its reply then.
 func (l *ledger) begin(c *Call) {
 	if c.seq == 0 { // only this goroutine and the Backend's answer write it
 		return
@@ -59,10 +59,6 @@ func (l *ledger) answered(c *Call, a *core.Answer, keep bool) {
 	defer l.mu.Unlock()
 	l.clock++
 	c.seq, c.at = l.clock, now
-	if old := l.told.outdated(c.op, a); old != nil {
-		c.outdated = append(c.outdated, old...)
-	}
-	l.told.note(c.thread, a, now)
 	if ino, s, ok := leaves(c.op, a); ok && !keep && c.drop == nil {
 		c.drop = l.promise(ino, s)
 	}
@@ -79,13 +75,6 @@ func (l *ledger) answered(c *Call, a *core.Answer, keep bool) {
 		l.first = c
 	}
 	l.last = c
-}
-
-// asks says that a thread has sent a request.
-func (l *ledger) asks(thread uint32) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.told.returned(thread)
 }
 
 func (l *ledger) unlist(c *Call) {
@@ -221,8 +210,9 @@ func (l *ledger) refilled(c *Call, ino meta.Ino, s span) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if c.drop == nil {
-		c.drop = l.promise(ino, s)
+		c.drop = l.promise(ino)
 	}
+	c.drop.spans = append(c.drop.spans, s)
 }
 
 // distrust makes sure that the pages of a READ that an invalidation has
@@ -230,7 +220,7 @@ func (l *ledger) refilled(c *Call, ino meta.Ino, s span) {
 func (l *ledger) distrust(c *Call, r core.ReadFile) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if c.drop == nil && c.seq != 0 && l.lastOrder > c.seq && r.Len > 0 {
+	if c.drop == nil && c.seq != 0 && l.lastOrder > c.seq && !r.Direct && r.Len > 0 {
 		c.drop = l.promise(r.Ino, pages(r.Off, uint64(r.Len)))
 	}
 }

@@ -88,7 +88,8 @@ func (m *Mount) serve(b Backend, fd int) error {
 		return errors.Join(err, dev.close())
 	}
 	m.conn.probeEpoch()
-	m.conn.directWrites = m.cfg.Mode == meta.AppendOnly || !m.cfg.CachedWrites && m.proto.Flags&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0
+	m.conn.directMaps = m.proto.Flags&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0
+	m.conn.directWrites = m.cfg.Mode == meta.AppendOnly || !m.cfg.CachedWrites && m.conn.directMaps
 	b.Attach(m.conn)
 	m.conn.start()
 	go func() {

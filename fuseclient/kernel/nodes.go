@@ -10,6 +10,9 @@ type node struct {
 	opens   uint32 // handles not yet released
 	paged   bool   // it may have pages: there was a READ
 	dir     bool
+	// withdrawn: its attributes got no lifetime since an own change outdated them.
+	withdrawn bool
+	file      fileView
 }
 
 // nodes is the table of inodes known to the kernel, by node id.
@@ -17,6 +20,8 @@ type nodes struct {
 	mu   sync.Mutex // guards the fields; a leaf: nothing is called under it
 	m    map[uint64]node
 	dirs map[uint64]uint64 // directories by place
+	// edited is the node that update works on; a local one would be allocated.
+	edited node
 }
 
 func (t *nodes) change(id uint64, f func(*node)) {
@@ -100,28 +105,35 @@ func (t *nodes) elsewhere(id, place uint64) bool {
 	return n.lookups > 0 && n.place != 0 && n.place != place
 }
 
+// get returns what is known of an inode; the zero node if the kernel has none.
+func (t *nodes) get(id uint64) node {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.m[id]
+}
+
 // lookups tells how many references the kernel holds.
-func (t *nodes) lookups(id uint64) uint64 {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.m[id].lookups
-}
+func (t *nodes) lookups(id uint64) uint64 { return t.get(id).lookups }
 
-// page notes that the kernel may have pages of an inode from now on.
-func (t *nodes) page(id uint64) {
+// update is get after f has changed the node, if there is one. f leaves counts and
+// place alone.
+func (t *nodes) update(id uint64, f func(*node)) node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if n, ok := t.m[id]; ok && !n.paged {
-		n.paged = true
-		t.m[id] = n
+	var ok bool
+	if t.edited, ok = t.m[id]; ok {
+		f(&t.edited)
+		t.m[id] = t.edited
 	}
+	return t.edited
 }
 
-// paged reports whether the kernel may have pages of an inode.
-func (t *nodes) paged(id uint64) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.m[id].paged
+// withdraw reports whether the kernel may believe attributes of an inode, and
+// counts on the caller to end that.
+func (t *nodes) withdraw(id uint64) bool {
+	believed := true // of the root, for one, nothing is kept here
+	t.update(id, func(n *node) { believed, n.withdrawn = !n.withdrawn, true })
+	return believed
 }
 
 // drain empties the table and returns what it held.

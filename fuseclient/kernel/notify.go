@@ -314,7 +314,7 @@ func (c *conn) tell(msg []byte, allowed ...syscall.Errno) bool {
 			continue
 		case errors.Is(err, syscall.ENOENT):
 			return false
-		case errors.Is(err, syscall.ENODEV), errors.Is(err, syscall.ENOTCONN), c.isDead():
+		case c.isDead(), c.dev.ended(): // kernels differ in the errno for it
 			return true // the connection is over, and its caches with it
 		}
 		for _, a := range allowed {

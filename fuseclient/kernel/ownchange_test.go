@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"runtime"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -42,32 +41,4 @@ func TestAttributesBesideOwnChange(t *testing.T) {
 	}
 	must(t, unix.Close(dir))
 	s.end()
-}
-
-// TestTold: what a thread was told is outdated by changes of others until it asks
-// again; of threads that ended nothing is kept for long.
-func TestTold(t *testing.T) {
-	var l told
-	now := time.Now()
-	attr := &core.Answer{Result: &meta.AttrResult{Attr: meta.Attr{Ino: 9}}, Cache: core.Cache{Attr: 1}}
-	change := func() int { return len(l.outdated(&meta.Make{Parent: 9}, &core.Answer{})) }
-	l.note(1, attr, now)
-	l.note(2, attr, now)
-	l.returned(1)
-	if first, again := change(), change(); first != 1 || again != 0 {
-		t.Errorf("withdrawn %d and %d times, want once", first, again)
-	}
-	l.note(2, attr, now)
-	l.returned(2)
-	l.note(3, &core.Answer{Result: attr.Result}, now)
-	if n := change(); n != 0 {
-		t.Error("withdrawn though nobody believes it")
-	}
-	for i := range uint32(10 * toldRoom) {
-		l.note(i, attr, now)
-		now = now.Add(toldLife / toldRoom)
-	}
-	if n := len(l.threads); n > 3*toldRoom || n != len(l.inos[9]) {
-		t.Errorf("%d threads are kept, %d of them with the inode", n, len(l.inos[9]))
-	}
 }

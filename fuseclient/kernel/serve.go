@@ -49,6 +49,7 @@ type conn struct {
 	ids       ids
 	noDevices bool // device nodes open nothing
 	nodes     nodes
+	outdated  outdated
 	renames   overtaken
 	led       *ledger
 	locks     owners
@@ -64,6 +65,7 @@ type conn struct {
 	listingWait time.Duration
 	// directWrites: handles that can write bypass the kernel's pages.
 	directWrites bool
+	directMaps   bool // handles that do can be mapped all the same
 	log          *slog.Logger
 	maxRunning   int
 	maxIdle      int
@@ -197,10 +199,7 @@ func (c *conn) takeRequest(h header, fd int, msg []byte) *request {
 	req := &request{header: h, fd: fd, cancel: make(chan struct{}), start: time.Now()}
 	req.call = Call{
 		cancel: req.cancel, unique: h.unique &^ resent, led: c.led, counts: c.stats.op(h.op),
-		loose: h.op == opRead, thread: h.pid,
-	}
-	if h.pid != 0 {
-		c.led.asks(h.pid)
+		loose: h.op == opRead, conn: c,
 	}
 	if (h.op == opRename || h.op == opRename2) && len(msg) >= renameDirAt+8 {
 		req.dir = binary.NativeEndian.Uint64(msg[renameDirAt:])
@@ -325,9 +324,12 @@ func (c *conn) run(req *request) {
 	}
 	g := parseGift(req.header, req.call.op, reply)
 	c.nodes.add(g)
-	for _, ino := range req.call.outdated {
-		c.tell(invalInodeMessage(c.node(ino), nil))
+	if len(g.nodes) > 0 {
+		for a := range shown(req.call.op, &core.Answer{Result: req.call.result}) {
+			c.nodes.update(uint64(a.Ino), func(n *node) { n.file.give(a) })
+		}
 	}
+	c.outdated.flush(c.forgetAttrs)
 	if !c.write(req.fd, reply) {
 		c.takeBack(g)
 	}

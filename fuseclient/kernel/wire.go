@@ -54,6 +54,7 @@ const (
 const (
 	notifyInvalInode = 2
 	notifyInvalEntry = 3
+	notifyStore      = 4
 	notifyIncEpoch   = 8
 )
 
@@ -314,6 +315,19 @@ func invalInodeMessage(node uint64, pages *span) []byte {
 	e.PutUint64(b[8:], off)
 	e.PutUint64(b[16:], n)
 	return notification(notifyInvalInode, b)
+}
+
+// storeMessage begins a message that puts n bytes, which follow it, into a node's
+// pages.
+func storeMessage(node, off uint64, n uint32) []byte {
+	b := make([]byte, 24)
+	e := binary.NativeEndian
+	e.PutUint64(b, node)
+	e.PutUint64(b[8:], off)
+	e.PutUint32(b[16:], n)
+	msg := notification(notifyStore, b)
+	e.PutUint32(msg, uint32(len(msg))+n)
+	return msg
 }
 
 // invalEntryMessage tells to forget a name of a directory.
