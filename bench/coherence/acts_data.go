@@ -52,7 +52,7 @@ func (w *worker) fresh() uint64 {
 
 func (w *worker) regPart(i int) string { return fmt.Sprintf("reg/%d", i) }
 
-// regFile gives a descriptor for one call: the one kept open, or a new one;
+// once gives a descriptor for one call: the one kept open, or a new one;
 // done closes it.
 func (w *worker) once(kept *int, file string, flags int) (fd int, done func()) {
 	if w.chance(70) {
@@ -64,6 +64,19 @@ func (w *worker) once(kept *int, file string, flags int) (fd int, done func()) {
 			w.call("close "+file, func() error { return unix.Close(fd) }, noError)
 		}
 	}
+}
+
+// reader is once for a read. Half of them go through a handle that cannot write,
+// which alone is served from the kernel's pages; how says so, for people.
+func (w *worker) reader(kept *int, file string, flags int) (fd int, how string, done func()) {
+	if w.chance(50) {
+		if w.readers[file] == nil {
+			w.readers[file] = new(-1)
+		}
+		kept, flags, how = w.readers[file], unix.O_RDONLY, " (O_RDONLY)"
+	}
+	fd, done = w.once(kept, file, flags)
+	return fd, how, done
 }
 
 func (w *worker) regWrite() {
@@ -86,11 +99,11 @@ func (w *worker) regWrite() {
 
 func (w *worker) regRead() {
 	i := w.rng.IntN(len(registers))
-	fd, done := w.once(&w.reg, "r", unix.O_RDWR)
+	fd, how, done := w.reader(&w.reg, "r", unix.O_RDWR)
 	defer done()
 	var b [8]byte
 	var n int
-	w.call(fmt.Sprintf("pread r[%d]", i), func() (err error) {
+	w.call(fmt.Sprintf("pread r[%d]%s", i, how), func() (err error) {
 		n, err = unix.Pread(fd, b[:], registers[i])
 		return err
 	}, func(err error) ([]Fact, error) {
@@ -173,18 +186,19 @@ func (w *worker) truncate(text string, size int, do func() error) {
 }
 
 func (w *worker) textRead() {
-	fd, done := w.once(&w.textFile, "s", unix.O_RDWR)
+	fd, how, done := w.reader(&w.textFile, "s", unix.O_RDWR)
 	defer done()
 	buf := make([]byte, 2*textSize)
 	var n int
-	w.call("pread s", func() (err error) {
+	w.call("pread s"+how, func() (err error) {
 		n, err = unix.Pread(fd, buf, 0)
 		return err
 	}, func(err error) ([]Fact, error) {
 		if err != nil {
 			return unexpected(err)
 		}
-		return []Fact{{Part: textPart, Kind: "size", A: n}, {Part: textPart, Kind: "bytes", S: string(buf[:n])}}, nil
+		paged := how != ""
+		return []Fact{{Part: textPart, Kind: "size", A: n, Paged: paged}, {Part: textPart, Kind: "bytes", S: string(buf[:n]), Paged: paged}}, nil
 	})
 	w.note(" = %q", buf[:max(n, 0)])
 }
@@ -210,11 +224,11 @@ func (w *worker) logAppend() {
 }
 
 func (w *worker) logRead() {
-	fd, done := w.once(&w.logFile, "l", appendFlags)
+	fd, how, done := w.reader(&w.logFile, "l", appendFlags)
 	defer done()
 	buf := make([]byte, logBytes)
 	var n int
-	w.call("read log", func() (err error) {
+	w.call("read log"+how, func() (err error) {
 		n, err = unix.Pread(fd, buf, 0)
 		return err
 	}, func(err error) ([]Fact, error) {
@@ -224,6 +238,23 @@ func (w *worker) logRead() {
 		return []Fact{{Part: logPart, Kind: "read", S: string(buf[:n])}}, nil
 	})
 	w.note(" = %d bytes, the last %q", n, buf[max(0, n-8):max(0, n)])
+}
+
+// logEnd asks for the size as who writes at the end without O_APPEND does.
+func (w *worker) logEnd() {
+	fd, how, done := w.reader(&w.logFile, "l", appendFlags)
+	defer done()
+	var end int64
+	w.call("lseek log SEEK_END"+how, func() (err error) {
+		end, err = unix.Seek(fd, 0, unix.SEEK_END)
+		return err
+	}, func(err error) ([]Fact, error) {
+		if err != nil {
+			return unexpected(err)
+		}
+		return []Fact{{Part: logPart, Kind: "size", A: int(end)}}, nil
+	})
+	w.note(" = %d", end)
 }
 
 func (w *worker) logStat() { w.statTime("l") }

@@ -39,7 +39,7 @@ var groups = map[string][]act{
 		(*worker).textWrite, (*worker).textWrite, (*worker).textTruncate, (*worker).textRead, (*worker).textRead, (*worker).textStat,
 	},
 	"log": {
-		(*worker).logAppend, (*worker).logAppend, (*worker).logRead, (*worker).logStat,
+		(*worker).logAppend, (*worker).logAppend, (*worker).logRead, (*worker).logRead, (*worker).logStat, (*worker).logEnd,
 	},
 	"locks": {
 		(*worker).lockFile, (*worker).lockRange, (*worker).askRange, (*worker).release, (*worker).release,

@@ -90,6 +90,7 @@ type worker struct {
 	page     []byte // mapping of the registers
 	logFile  int
 	textFile int
+	readers  map[string]*int // descriptors of the same files that cannot write
 	locks    lockState
 }
 
@@ -113,6 +114,7 @@ func (w *worker) work(a arena) {
 	w.arena, w.calls, w.serial, w.held = a, nil, 0, nil
 	w.rng = rand.New(rand.NewPCG(a.Seed, uint64(a.Worker)))
 	w.reg, w.logFile, w.textFile, w.page = -1, -1, -1, nil
+	w.readers = map[string]*int{}
 	w.locks = lockState{flock: -1, record: -1}
 	var acts []act
 	for _, g := range a.Groups {
@@ -139,7 +141,11 @@ func (w *worker) close() {
 	if w.page != nil {
 		unix.Munmap(w.page)
 	}
-	for _, fd := range []int{w.reg, w.logFile, w.textFile, w.locks.flock, w.locks.record} {
+	fds := []int{w.reg, w.logFile, w.textFile, w.locks.flock, w.locks.record}
+	for _, fd := range w.readers {
+		fds = append(fds, *fd)
+	}
+	for _, fd := range fds {
 		if fd >= 0 {
 			unix.Close(fd)
 		}
