@@ -82,7 +82,7 @@ func Open(cfg Config) (*Network, error) {
 	n := &Network{prefix: fmt.Sprintf("%s%04x", devices, crc32.ChecksumIEEE([]byte(cfg.Owner))&0xffff), resolvers: resolvers}
 	if err := n.install(cfg); err != nil {
 		return nil, errs.E("network.open", errs.Unsupported, "the host takes no nftables rules", err).
-			WithHint("sandboxes need a kernel with nf_tables and the rights of root")
+			WithHint("sandboxes need a kernel with nf_tables, nft_fib_inet and the rights of root")
 	}
 	const forwarding = "/proc/sys/net/ipv4/ip_forward"
 	before, err := os.ReadFile(forwarding)

@@ -1,6 +1,7 @@
 package network
 
 import (
+	"errors"
 	"net"
 	"net/netip"
 	"os"
@@ -200,6 +201,62 @@ func TestWhatASandboxReaches(t *testing.T) {
 		c.Close()
 		if err := connect(a, time.Second); err == nil {
 			t.Errorf("%s is reached", a)
+		}
+	}
+}
+
+func TestNoForgedSender(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	ownHost(t) // rules and links end with it
+	must(os.WriteFile("/proc/sys/net/ipv4/conf/all/rp_filter", []byte("2"), 0))
+	n, err := Open(Config{Owner: t.TempDir()})
+	must(err)
+	attacker := newNamespace(t)
+	must(n.Attach(0, attacker))
+	must(n.Attach(1, newNamespace(t)))
+	_, own := Addresses(0)
+	host, neighbour := Addresses(1)
+	at := func(a netip.Addr) *net.UDPAddr { return net.UDPAddrFromAddrPort(netip.AddrPortFrom(a, 7000)) }
+
+	// The host asks both, so that answers of both pass; the attacker gives both.
+	service, err := net.ListenUDP("udp4", at(host))
+	must(err)
+	defer service.Close()
+	for _, a := range []netip.Addr{neighbour, own} {
+		_, err := service.WriteTo([]byte("?"), at(a))
+		must(err)
+	}
+	must(within(t, netns.NsHandle(attacker.Fd()), func() error {
+		lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}
+		if err := netlink.AddrAdd(lo, &netlink.Addr{IPNet: netlink.NewIPNet(neighbour.AsSlice())}); err != nil {
+			return err
+		}
+		for _, a := range []netip.Addr{own, neighbour, own} {
+			c, err := net.DialUDP("udp4", at(a), at(host))
+			if err != nil {
+				return err
+			}
+			_, err = c.Write([]byte("!"))
+			if err := errors.Join(err, c.Close()); err != nil {
+				return err
+			}
+		}
+		return nil
+	}))
+	must(service.SetDeadline(time.Now().Add(30 * time.Second)))
+	for range 2 {
+		_, from, err := service.ReadFromUDPAddrPort(make([]byte, 1))
+		must(err)
+		if from.Addr() != own {
+			t.Errorf("a packet of %v passed as one of %v", own, from.Addr())
 		}
 	}
 }

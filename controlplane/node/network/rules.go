@@ -41,6 +41,12 @@ func (n *Network) install(cfg Config) error {
 	}
 	from, to := device(expr.MetaKeyIIFNAME, n.prefix, true), device(expr.MetaKeyOIFNAME, n.prefix, true)
 
+	// A sandbox that administers its network can send under any address, and would
+	// pass as part of a neighbour's connection. rp_filter is not enough: a host that
+	// sets it loose for all devices overrides ours.
+	early := chain("prerouting", nftables.ChainHookPrerouting, nftables.ChainTypeFilter, nftables.ChainPriorityRaw)
+	add(early, from, forged(), verdict(expr.VerdictDrop))
+
 	// To the host itself: answers, and what is allowed.
 	input := chain("input", nftables.ChainHookInput, nftables.ChainTypeFilter, nftables.ChainPriorityFilter)
 	// Through the host: see doc.go.
@@ -93,6 +99,14 @@ func device(key expr.MetaKey, prefix string, is bool) []expr.Any {
 		op = expr.CmpOpNeq
 	}
 	return []expr.Any{&expr.Meta{Key: key, Register: 1}, &expr.Cmp{Op: op, Register: 1, Data: []byte(prefix)}}
+}
+
+// forged matches packets whose sender is not behind the device that they came by.
+func forged() []expr.Any {
+	return []expr.Any{
+		&expr.Fib{Register: 1, FlagSADDR: true, FlagIIF: true, ResultOIF: true},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: make([]byte, 4)},
+	}
 }
 
 func established() []expr.Any {
