@@ -108,6 +108,8 @@ func TestDrives(t *testing.T) {
 		{name: "long path", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/` + long + `"}`, code: 400, reply: `{"error":"mountPath is longer`},
 		{name: "up", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x/../y"}`, code: 400, reply: `{"error":"mountPath`},
 		{name: "root", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/."}`, code: 400, reply: `{"error":"mountPath must not`},
+		{name: "in /proc", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/proc/1"}`, code: 400, reply: `{"error":"mountPath \"/proc/1\" would hide`},
+		{name: "over the platform", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/run"}`, code: 400, reply: `{"error":"mountPath \"/run\" would hide`},
 		{name: "relative subtree", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x","drivePath":"p"}`, code: 400, reply: `{"error":"drivePath`},
 		{name: "owner", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x","uidMap":"-1"}`, code: 400, reply: `{"error":"uidMap`},
 		{name: "owner of another sandbox", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x","uidMap":"65536"}`, code: 400, reply: `{"error":"uidMap`},

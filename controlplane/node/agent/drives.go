@@ -95,6 +95,9 @@ func (a *Agent) postMount(id string, w http.ResponseWriter, r *http.Request) {
 	reply(w, http.StatusOK, mountReply{true, "Drive mounted successfully", q})
 }
 
+// reserved are directories of a sandbox in and above which no drive is mounted.
+var reserved = []string{"/proc", path.Dir(node.InsideDir)}
+
 var driveName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_-]*$`)
 
 // mount checks a request and fills in what it leaves out.
@@ -134,6 +137,11 @@ func (q *mountRequest) mount() (m node.DriveMount, err error) {
 	}
 	if m.MountPath == "/" {
 		return m, bad("mountPath must not be the root directory")
+	}
+	for _, own := range reserved {
+		if strings.HasPrefix(m.MountPath+"/", own+"/") || strings.HasPrefix(own, m.MountPath+"/") {
+			return m, bad("mountPath %q would hide what the sandbox needs in %s: choose another, such as /mnt/%s", q.MountPath, own, q.DriveName)
+		}
 	}
 	if m.UID, err = ownerID("uidMap", q.UIDMap); err == nil {
 		m.GID, err = ownerID("gidMap", q.GIDMap)
