@@ -2,6 +2,7 @@ package guest
 
 import (
 	"context"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -29,6 +30,7 @@ type Config struct {
 	Shell    string       // runs commands with -c; "" is $SHELL or, failing that, sh
 	Version  string       // told by /health
 	Work     node.Work    // what Run starts beside the API
+	Refusals io.Writer    // where Run tells the host that it cannot start (node.Refuse); may be nil
 	Log      *slog.Logger // nil discards
 
 	Grace         time.Duration // between SIGTERM and the end, for the processes; default 10 s

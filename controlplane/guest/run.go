@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
 
@@ -26,7 +27,7 @@ func Run(ctx context.Context, cfg Config) error {
 	defer stop()
 	h, err := NewHandler(cfg)
 	if err != nil {
-		return err
+		return cfg.refuse(err)
 	}
 	listeners, err := listen(cfg)
 	if err != nil {
@@ -38,7 +39,7 @@ func Run(ctx context.Context, cfg Config) error {
 		err = errors.Join(err, d.open(background))
 	}
 	if err == nil {
-		err = h.startWork(background)
+		err = cfg.refuse(h.startWork(background))
 	}
 	if err != nil {
 		for _, l := range listeners {
@@ -65,6 +66,15 @@ func Run(ctx context.Context, cfg Config) error {
 	h.Close(context.Background())
 	if closeErr := server.Close(); err == nil && closeErr != nil {
 		err = errs.E("guest.close", errs.IO, "", closeErr)
+	}
+	return err
+}
+
+// refuse returns err, and tells the host of it if image or environment are the
+// cause. That comes before the listener is closed, upon which the host looks.
+func (c Config) refuse(err error) error {
+	if c.Refusals != nil && (errs.Is(err, errs.NotExist) || errs.Is(err, errs.Invalid)) {
+		return errors.Join(err, node.Refuse(c.Refusals, err))
 	}
 	return err
 }

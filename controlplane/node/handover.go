@@ -2,7 +2,11 @@ package node
 
 import (
 	"encoding/json"
+	"fmt"
+	"io"
 	"os"
+	"strconv"
+	"strings"
 
 	"agentdrive/internal/errs"
 )
@@ -44,4 +48,31 @@ func TakeWork() (w Work, err error) {
 		return w, errs.E("sandbox.work", errs.IO, workVariable, err)
 	}
 	return w, nil
+}
+
+// refusalMark begins the line by which the first process of a sandbox refuses.
+const refusalMark = "agentdrive-refusal: "
+
+// Refuse tells the host, through the output of a sandbox's first process, that its
+// image or environment is at fault: starting it again would not help. The host is
+// not its parent, and gets no exit code.
+func Refuse(output io.Writer, why error) error {
+	text := why.Error()
+	if hint := errs.HintOf(why); hint != "" {
+		text += "; " + hint
+	}
+	_, err := fmt.Fprintf(output, "\n%s%.500q\n", refusalMark, text)
+	return err
+}
+
+// Refusal returns what Refuse wrote into output, as errs.Invalid; nil if nothing.
+func Refusal(output string) error {
+	for line := range strings.SplitSeq(output, "\n") {
+		if quoted, ok := strings.CutPrefix(line, refusalMark); ok {
+			if text, err := strconv.Unquote(quoted); err == nil {
+				return errs.E("", errs.Invalid, text, nil)
+			}
+		}
+	}
+	return nil
 }

@@ -33,6 +33,10 @@ type Spec struct {
 	Mounts []string
 	// Isolation asks for at least this; "" takes the strongest the host has.
 	Isolation Isolation
+	// NetAdmin lets the sandbox's root administer its own network: packet filter,
+	// routes, raw sockets. It reaches no more addresses by that.
+	NetAdmin bool
+	Tun      bool // it has /dev/net/tun, which is of use with NetAdmin
 }
 
 // Where programs in a sandbox find the platform. The server in the sandbox listens
@@ -101,6 +105,7 @@ type Runtime interface {
 	// Start makes a sandbox run and returns when its API answers. A second
 	// Start of the same ID returns the state of the first.
 	// errs.NotExist: no such image. errs.Unsupported: isolation not available.
+	// errs.Invalid: image and environment do not work together.
 	Start(ctx context.Context, s Spec) (State, error)
 	// Delete ends a sandbox and erases all its data. An unknown one is no error.
 	Delete(ctx context.Context, id string) error

@@ -234,8 +234,9 @@ func (s *Service) nodeSpec(r *resource, n int) (node.Spec, error) {
 	}
 	spec := node.Spec{
 		ID: instance(r, n), Workspace: r.Workspace, Name: r.Name, Image: r.Spec.Image, MemoryMiB: r.Spec.Memory,
-		Labels: r.Meta.Labels, Env: env,
+		Labels: r.Meta.Labels, Env: env, Tun: r.Spec.Extra.enabled(extraTun),
 	}
+	spec.NetAdmin = spec.Tun || r.Spec.Extra.enabled(extraIptables)
 	if r.Status.Instance > 0 && r.Status.Instance != n {
 		spec.Replaces = instance(r, r.Status.Instance)
 	}

@@ -95,7 +95,8 @@ func TestRefusedCreations(t *testing.T) {
 		"off":             {with("a", Spec{Enabled: &off}), 400, codeInvalid},
 		"volumes":         {with("a", Spec{Volumes: []any{map[string]any{"name": "v"}}}), 400, codeInvalid},
 		"rules of a net":  {with("a", Spec{Network: map[string]any{"proxy": map[string]any{"bypass": "x"}}}), 400, codeInvalid},
-		"extra arguments": {with("a", Spec{Runtime: &Runtime{ExtraArgs: map[string]string{"tun": "enabled"}}}), 400, codeInvalid},
+		"extra arguments": {with("a", Spec{Runtime: &Runtime{ExtraArgs: ExtraArgs{"nfs": "enabled"}}}), 400, codeInvalid},
+		"their values":    {with("a", Spec{Runtime: &Runtime{ExtraArgs: ExtraArgs{"tun": "yes"}}}), 400, codeInvalid},
 	} {
 		_, err := p.call(p.create, "", c.in, "")
 		var problem *api.Problem
@@ -282,6 +283,26 @@ func TestUpdateEnds(t *testing.T) {
 	change.Metadata.Labels = map[string]string{"new": "label"}
 	if out, err := p.call(p.update, "a", change, ""); err != nil || out.Status != Terminated {
 		t.Errorf("%+v, %v", out, err)
+	}
+}
+
+func TestExtraArgsAreFixed(t *testing.T) {
+	h := newHost()
+	p := newPlane(t, h)
+	extra := func(x ExtraArgs) *Sandbox { return with("a", Spec{Runtime: &Runtime{ExtraArgs: x}}) }
+	p.make(extra(ExtraArgs{"iptables": "enabled"}))
+	if s := h.only(t); !s.NetAdmin || s.Tun {
+		t.Errorf("the host was asked for %+v", s)
+	}
+	for _, x := range []ExtraArgs{{"iptables": "disabled"}, {"tun": "enabled"}} {
+		if _, err := p.call(p.update, "a", extra(x), ""); err == nil {
+			t.Errorf("changed to %v", x)
+		}
+	}
+	for _, x := range []ExtraArgs{nil, {"iptables": "enabled", "nfs": "disabled"}} {
+		if out, err := p.call(p.update, "a", extra(x), ""); err != nil || !out.Spec.Runtime.ExtraArgs.enabled("iptables") {
+			t.Errorf("after an update with %v: %+v, %v", x, out, err)
+		}
 	}
 }
 

@@ -44,6 +44,9 @@ func (s *Stored) apply(in *Spec, regions region.Regions) error {
 	}
 	before := *s
 	if r := in.Runtime; r != nil {
+		if err := s.applyExtra(r.ExtraArgs); err != nil {
+			return err
+		}
 		s.Image, s.Memory = cmp.Or(r.Image, s.Image), cmp.Or(r.Memory, s.Memory)
 		s.TTL, s.Expires = r.TTL, r.Expires
 		if r.Envs != nil {
@@ -77,13 +80,6 @@ func (in *Spec) supported() error {
 		return invalid("spec.network: rules for the network are not supported yet")
 	case in.VPC != "":
 		return invalid("spec.vpc: there are no private networks here")
-	}
-	if in.Runtime != nil {
-		for name, want := range in.Runtime.ExtraArgs {
-			if want != "disabled" {
-				return invalid("spec.runtime.extraArgs: %.40s cannot be %.40s here, only disabled", name, want)
-			}
-		}
 	}
 	return nil
 }
@@ -161,7 +157,7 @@ func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta),
 		Spec: Spec{Region: r.Spec.Region, Runtime: &Runtime{
 			Image: r.Spec.Image, Memory: r.Spec.Memory, Envs: slices.Clone(r.Spec.Envs), Ports: r.Spec.Ports,
-			TTL: r.Spec.TTL, Expires: r.Spec.Expires, Generation: generation,
+			TTL: r.Spec.TTL, Expires: r.Spec.Expires, ExtraArgs: r.Spec.Extra, Generation: generation,
 		}},
 		Status: r.Phase, Events: object.Events(r.Events),
 	}

@@ -20,15 +20,16 @@ const (
 
 // Stored is what users want of a sandbox. Everything in it was checked.
 type Stored struct {
-	Region    string   `json:"region"`
-	Image     string   `json:"image"`
-	Memory    int      `json:"memory"` // MiB
-	Envs      []Env    `json:"envs,omitempty"`
-	Ports     []Port   `json:"ports,omitempty"`
-	TTL       string   `json:"ttl,omitempty"`
-	Expires   string   `json:"expires,omitempty"`
-	Policies  []Policy `json:"policies,omitempty"`
-	Retention string   `json:"retention,omitempty"`
+	Region    string    `json:"region"`
+	Image     string    `json:"image"`
+	Memory    int       `json:"memory"` // MiB
+	Envs      []Env     `json:"envs,omitempty"`
+	Ports     []Port    `json:"ports,omitempty"`
+	TTL       string    `json:"ttl,omitempty"`
+	Expires   string    `json:"expires,omitempty"`
+	Policies  []Policy  `json:"policies,omitempty"`
+	Retention string    `json:"retention,omitempty"`
+	Extra     ExtraArgs `json:"extra,omitempty"`
 	// Build counts the changes that need the sandbox to be made anew.
 	Build int `json:"build"`
 }
@@ -77,13 +78,13 @@ type Spec struct {
 
 // Runtime is what runs.
 type Runtime struct {
-	Image     string            `json:"image,omitempty" doc:"The default is blaxel/base-image:latest"`
-	Memory    int               `json:"memory,omitempty" doc:"MiB, the default is 4096; half of it may be files, and processors follow from it"`
-	Envs      []Env             `json:"envs,omitempty" doc:"Environment of every process"`
-	Ports     []Port            `json:"ports,omitempty" doc:"Ports on which something will listen; 80, 443 and 8080 stay the platform's"`
-	TTL       string            `json:"ttl,omitempty" doc:"The sandbox ends so long after its creation, such as 30m, 24h, 2w"`
-	Expires   string            `json:"expires,omitempty" doc:"The sandbox ends then, ISO 8601"`
-	ExtraArgs map[string]string `json:"extraArgs,omitempty"`
+	Image     string    `json:"image,omitempty" doc:"The default is blaxel/base-image:latest"`
+	Memory    int       `json:"memory,omitempty" doc:"MiB, the default is 4096; half of it may be files, and processors follow from it"`
+	Envs      []Env     `json:"envs,omitempty" doc:"Environment of every process"`
+	Ports     []Port    `json:"ports,omitempty" doc:"Ports on which something will listen; 80, 443 and 8080 stay the platform's"`
+	TTL       string    `json:"ttl,omitempty" doc:"The sandbox ends so long after its creation, such as 30m, 24h, 2w"`
+	Expires   string    `json:"expires,omitempty" doc:"The sandbox ends then, ISO 8601"`
+	ExtraArgs ExtraArgs `json:"extraArgs,omitempty" doc:"iptables, tun: enabled lets the sandbox administer its own network; fixed at creation"`
 	// Generation is echoed by clients and means nothing here.
 	Generation string `json:"generation,omitempty"`
 }

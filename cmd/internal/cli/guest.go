@@ -35,7 +35,7 @@ func runGuest(ctx context.Context, a *App, _ *Input) error {
 		return err
 	}
 	return guest.Run(ctx, guest.Config{
-		Listener: l, Listen: guestPort, Version: a.Version, Work: work,
+		Listener: l, Listen: guestPort, Version: a.Version, Work: work, Refusals: a.Stderr,
 		Doors: []guest.Door{
 			{Listen: node.InsideAPI, Socket: path.Join(node.InsideDir, node.APISocket)},
 			{Listen: node.InsideGateway, Socket: path.Join(node.InsideDir, node.GatewaySocket)},

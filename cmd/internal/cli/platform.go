@@ -45,7 +45,7 @@ func platformConfig(in *Input) (c plane.Config, err error) {
 			return c, usage("--gateway-url %s is no URL such as https://run.example.org", c.GatewayURL)
 		}
 	}
-	c.MaxLifetime = in.text("max-lifetime")
+	c.MaxLifetime, c.NoNetAdmin = in.text("max-lifetime"), in.bool("no-net-admin")
 	if _, err := sandboxes.Lifetime(c.MaxLifetime); err != nil {
 		return c, usage("--max-lifetime: %v", err)
 	}
@@ -54,7 +54,10 @@ func platformConfig(in *Input) (c plane.Config, err error) {
 
 // platformArgs hands the same flags on to another process.
 func platformArgs(in *Input) []string {
-	return []string{"--regions", in.text("regions"), "--gateway-url", in.text("gateway-url"), "--max-lifetime", in.text("max-lifetime")}
+	return []string{
+		"--regions", in.text("regions"), "--gateway-url", in.text("gateway-url"), "--max-lifetime", in.text("max-lifetime"),
+		fmt.Sprintf("--no-net-admin=%t", in.bool("no-net-admin")),
+	}
 }
 
 // accompany adds the control plane to a supervisor. Its listeners are the

@@ -11,6 +11,7 @@ var (
 	gatewayFlag = Flag{Name: "gateway", Type: Address, Value: "HOST:PORT", Default: plane.DefaultGateway, Help: "where sandboxes answer"}
 	// gatewayURLFlag is for a proxy that ends TLS.
 	gatewayURLFlag = Flag{Name: "gateway-url", Type: Text, Value: "URL", Help: "where clients reach the gateway, if not at its address: that of a proxy before it, such as https://run.example.org"}
+	netAdminFlag   = Flag{Name: "no-net-admin", Help: "refuse sandboxes that ask for iptables or tun (extraArgs), which bring more of the host's kernel into their reach"}
 	lifetimeFlag   = Flag{Name: "max-lifetime", Type: Text, Value: "TIME", Help: "end sandboxes so long after their creation, like 7d, whatever they ask for; also those that there are (default: never)"}
 	regionsFlag    = Flag{Name: "regions", Type: Text, Value: "NAME[=ALIAS...],...", Default: region.Default, Help: "regions that clients may name, the default one first; programs written for another installation find theirs by an alias, such as local=us-was-1"}
 )
@@ -33,7 +34,7 @@ func controlplaneCommand() *Command {
 
 Only one may run for a cluster.`,
 		Flags: []Flag{
-			dataFlag, serversFlag, keyFlag, apiFlag, gatewayFlag, gatewayURLFlag, lifetimeFlag, regionsFlag, logLevelFlag, parentFlag,
+			dataFlag, serversFlag, keyFlag, apiFlag, gatewayFlag, gatewayURLFlag, lifetimeFlag, netAdminFlag, regionsFlag, logLevelFlag, parentFlag,
 			{Name: "api-fd", Type: Number, Value: "FD", Hidden: true},
 			{Name: "gateway-fd", Type: Number, Value: "FD", Hidden: true},
 		},

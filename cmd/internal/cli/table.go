@@ -86,7 +86,7 @@ The number of nodes is chosen once. The servers end with "up", however it ends; 
 			{Name: "groups", Type: Number, Value: "N", Help: "Raft groups that hold drives, fixed once the cluster is formed; more use more disks and processors (default: as created, or 1)"},
 			{Name: "detach", NoEnv: true, Help: "run in the background, return when ready"},
 			{Name: "no-respawn", Help: "leave servers dead that die"},
-			apiFlag, gatewayFlag, gatewayURLFlag, lifetimeFlag, regionsFlag,
+			apiFlag, gatewayFlag, gatewayURLFlag, lifetimeFlag, netAdminFlag, regionsFlag,
 			{Name: "no-controlplane", Help: "only drives and mounts: no API, no sandboxes"},
 			timeoutFlag("the cluster must serve by then"), logLevelFlag, readyFlag,
 		},

@@ -42,6 +42,8 @@ type Config struct {
 	GatewayURL string `json:"gateway_url,omitempty"`
 	// MaxLifetime of sandboxes: see sandbox.Lifetime.
 	MaxLifetime string `json:"max_lifetime,omitempty"`
+	// NoNetAdmin refuses sandboxes that would administer their network.
+	NoNetAdmin bool `json:"no_net_admin,omitempty"`
 }
 
 // Dir is the control plane's part of a data directory.

@@ -48,7 +48,7 @@ func openHost(ctx context.Context, c cli.ControlPlane, granter node.Granter, eve
 	if err != nil {
 		return nil, err
 	}
-	cfg := oci.Config{Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"}, Inside: inside}
+	cfg := oci.Config{Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"}, Inside: inside, NoNetAdmin: c.Config.NoNetAdmin}
 	if os.Geteuid() == 0 { // otherwise the runtime says what is missing
 		if cfg.Network, err = network.Open(network.Config{Owner: string(c.Data)}); err != nil {
 			cfg.NoNetwork = err.Error()

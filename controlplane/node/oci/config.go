@@ -58,6 +58,7 @@ func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 	if cwd == "" {
 		cwd = "/"
 	}
+	caps := l.capabilities()
 	s := &specs.Spec{
 		Version:  "1.0.2",
 		Root:     &specs.Root{Path: root},
@@ -67,7 +68,7 @@ func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 			Env:  append(l.environment(), work),
 			Cwd:  cwd,
 			Capabilities: &specs.LinuxCapabilities{
-				Bounding: capabilities, Effective: capabilities, Permitted: capabilities,
+				Bounding: caps, Effective: caps, Permitted: caps,
 			},
 			NoNewPrivileges: true,
 		},

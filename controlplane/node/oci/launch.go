@@ -73,6 +73,12 @@ func (l *launch) run(ctx context.Context) error {
 	if err != nil {
 		return errs.E("sandbox.start", errs.Invalid, "", err)
 	}
+	if err := l.addEnvFile(config, filepath.Join(filepath.Dir(root), "env")); err != nil {
+		return errs.E("sandbox.start", errs.IO, "write "+envDir, err)
+	}
+	if err := l.addTun(config, filepath.Join(filepath.Dir(root), "devices")); err != nil {
+		return errs.E("sandbox.start", errs.IO, "make "+tunPath, err)
+	}
 	return l.runc(ctx, config, listener)
 }
 
@@ -102,9 +108,19 @@ func (l *launch) runc(ctx context.Context, config any, listener *os.File) error 
 		return errs.E("sandbox.start", errs.Corrupt, pidFile, err)
 	}
 	if l.born = born(l.pid); l.born == "" {
-		return errs.E("sandbox.start", errs.Unavailable, "its first process ended at once: "+l.output(), nil)
+		return l.failure("its first process ended at once", nil)
 	}
 	return nil
+}
+
+// failure explains a first process that does not serve: by its own reason, if it
+// gave one.
+func (l *launch) failure(what string, err error) error {
+	output := l.output()
+	if refusal := node.Refusal(output); refusal != nil {
+		return refusal
+	}
+	return errs.E("sandbox.start", errs.Unavailable, what+": "+output, err)
 }
 
 // maxOutput is how much of a failed start's output is told.

@@ -45,6 +45,8 @@ type Config struct {
 	// NoNetwork says why.
 	Network   *network.Network
 	NoNetwork string
+	// NoNetAdmin refuses sandboxes with node.Spec.NetAdmin.
+	NoNetAdmin bool
 }
 
 // ListenFD is the descriptor of the API's listening socket in a sandbox.
@@ -175,7 +177,7 @@ var (
 // minMemory is what the server inside needs beside any work, in MiB.
 const minMemory = 64
 
-func check(s node.Spec) error {
+func (r *Runtime) check(s node.Spec) error {
 	switch {
 	case !validID.MatchString(s.ID):
 		return errs.E("sandbox.start", errs.Invalid, "bad id "+s.ID, nil).WithHint("lower-case letters, digits and -, at most 40")
@@ -183,6 +185,8 @@ func check(s node.Spec) error {
 		return errs.E("sandbox.start", errs.Invalid, "bad name "+s.Name, nil).WithHint("letters, digits and -, at most 63")
 	case s.MemoryMiB < minMemory:
 		return errs.E("sandbox.start", errs.Invalid, "too little memory", nil).WithHint("give at least 64 MiB")
+	case s.NetAdmin && r.cfg.NoNetAdmin:
+		return errs.E("sandbox.start", errs.Unsupported, "this host lets no sandbox administer its network (--no-net-admin): leave iptables and tun disabled", nil)
 	case s.Isolation != "" && s.Isolation != node.IsolationContainer:
 		return errs.E("sandbox.start", errs.Unsupported, "this host has no isolation "+string(s.Isolation), nil).
 			WithHint("ask for container, or for none to take the strongest there is")
@@ -192,7 +196,7 @@ func check(s node.Spec) error {
 
 // Start implements node.Runtime. When it fails nothing is left of the sandbox.
 func (r *Runtime) Start(ctx context.Context, s node.Spec) (node.State, error) {
-	if err := check(s); err != nil {
+	if err := r.check(s); err != nil {
 		return node.State{}, err
 	}
 	end, err := r.begin(ctx, s.ID)
@@ -243,9 +247,12 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	}
 	rec.PID, rec.Born, rec.Started = l.pid, l.born, time.Now().UTC()
 	rec.Weaker = append(slices.Clone(r.weaker), weaker...)
+	if s.NetAdmin {
+		rec.Weaker = append(rec.Weaker, netAdminNote)
+	}
 	rec.Phase = node.Running
 	if err := r.healthy(ctx, s.ID, l.pid); err != nil {
-		return errs.E("sandbox.start", errs.Unavailable, "its server does not answer: "+l.output(), err)
+		return l.failure("its server does not answer", err)
 	}
 	return r.write(*rec)
 }

@@ -69,7 +69,7 @@ func TestImageCommand(t *testing.T) {
 	}
 	s = spec("stranger")
 	s.Env = []node.Env{{Name: "BL_SANDBOX_USER", Value: "stranger"}}
-	if _, err := h.Start(testContext(t), s); err == nil || !strings.Contains(err.Error(), "no user 'stranger'") {
+	if _, err := h.Start(testContext(t), s); !errs.Is(err, errs.Invalid) || !strings.Contains(err.Error(), "no user 'stranger'") {
 		t.Errorf("an unknown user: %v", err)
 	}
 }

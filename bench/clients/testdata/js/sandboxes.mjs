@@ -42,6 +42,20 @@ const gone = (name) => until("its end", async () => {
 });
 
 export const sandboxes = (one) => [
+  ["sandbox/extras", async () => {
+    const envs = [{ name: "BIG", value: "x".repeat(4000) }];
+    const sandbox = await SandboxInstance.create({ name: "js-extras", image, memory: 512, region, envs, extraArgs: { tun: "enabled" } });
+    const { logs } = await sandbox.process.exec({ command: "grep -rl $BIG /var/secrets/bl-env; ls /dev/net", waitForCompletion: true });
+    equal(logs, "/var/secrets/bl-env/env\ntun\n", "what it has");
+    const updated = await SandboxInstance.updateMetadata("js-extras", { labels: { a: "b" } });
+    equal(updated.spec.runtime.extraArgs, { tun: "enabled" }, "extraArgs after an update");
+    await sandbox.delete();
+  }],
+  ["sandbox/unknown-user", async () => {
+    const envs = [{ name: "BL_SANDBOX_USER", value: "stranger" }];
+    const refusal = await SandboxInstance.create({ name: "js-stranger", image, memory: 512, region, envs }).catch((e) => e);
+    assert(refusal.status_code === 400 && refusal.message.includes("no user 'stranger'"), JSON.stringify(refusal));
+  }],
   ["ports/expose", async () => {
     const ports = (await SandboxInstance.get("js-red")).spec.runtime.ports;
     equal(ports.map((p) => p.target), [3000], "ports");

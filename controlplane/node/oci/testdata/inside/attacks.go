@@ -8,6 +8,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
 )
 
@@ -46,6 +47,25 @@ var attacks = map[string]func(args []string) error{
 	"rawsocket": func([]string) error {
 		_, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW, unix.IPPROTO_ICMP)
 		return err
+	},
+	// firewall replaces all rules of the packet filter that it can get at.
+	"firewall": func([]string) error {
+		var c nftables.Conn
+		c.FlushRuleset()
+		c.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: "filter"})
+		return c.Flush()
+	},
+	"tunnel": func([]string) error {
+		fd, err := unix.Open("/dev/net/tun", unix.O_RDWR, 0)
+		if err != nil {
+			return err
+		}
+		request, err := unix.NewIfreq("tun0")
+		if err != nil {
+			return err
+		}
+		request.SetUint16(unix.IFF_TUN)
+		return unix.IoctlIfreq(fd, unix.TUNSETIFF, request)
 	},
 	"rlimit": func([]string) error {
 		var now unix.Rlimit

@@ -23,7 +23,7 @@ func main() {
 		work, err = node.TakeWork()
 	}
 	if err == nil {
-		err = guest.Run(context.Background(), guest.Config{Listener: l, Work: work})
+		err = guest.Run(context.Background(), guest.Config{Listener: l, Work: work, Refusals: os.Stderr})
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -1,0 +1,87 @@
+package oci
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+)
+
+// Where the platform's clients expect a large environment once more, as
+// NAME\0VALUE\0 for each variable: programs that clear theirs, as init systems do,
+// load it from there.
+const (
+	envDir      = "/var/secrets/bl-env"
+	envFile     = "env"
+	envVariable = "BL_ENV_VAR_PATH" // names the file
+	largeEnv    = 2 << 10           // bytes; of a smaller one no file shows the secrets
+)
+
+// addEnvFile gives a sandbox with a large environment its file. dir is a place for
+// it in the sandbox's memory, outside its root.
+func (l *launch) addEnvFile(s *specs.Spec, dir string) error {
+	var text []byte
+	for _, e := range l.environment() {
+		text = append(append(text, strings.Replace(e, "=", "\x00", 1)...), 0)
+	}
+	if len(text) < largeEnv {
+		return nil
+	}
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	if err := os.WriteFile(filepath.Join(dir, envFile), text, 0o444); err != nil {
+		return err
+	}
+	s.Mounts = append(s.Mounts, specs.Mount{Destination: envDir, Type: "bind", Source: dir, Options: []string{"bind", "ro", "nosuid", "nodev", "noexec"}})
+	s.Process.Env = append(s.Process.Env, envVariable+"="+envDir+"/"+envFile)
+	return nil
+}
+
+// netAdminNote is what State.Weaker says of a sandbox with Spec.NetAdmin.
+const netAdminNote = "it administers its own network, as it asked (iptables, tun): more of the host's kernel is in its reach"
+
+// capabilities returns those of the sandbox's root. They count in its own
+// namespaces only; what it may reach is decided in the host's.
+func (l *launch) capabilities() []string {
+	if l.spec.NetAdmin {
+		return slices.Concat(capabilities, []string{"CAP_NET_ADMIN", "CAP_NET_RAW"})
+	}
+	return capabilities
+}
+
+// The device of tunnels.
+const (
+	tunPath  = "/dev/net/tun"
+	tunMajor = 10
+	tunMinor = 200
+)
+
+// addTun gives a sandbox that asked for it the device of tunnels: a node of its own
+// in dir, for the host's may be closed to it. It needs the thread of launch.run.
+func (l *launch) addTun(s *specs.Spec, dir string) error {
+	if !l.spec.Tun {
+		return nil
+	}
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return err
+	}
+	if err := unix.Mount("devices", dir, "tmpfs", unix.MS_NOSUID|unix.MS_NOEXEC, "mode=0755,size=4k"); err != nil {
+		return err
+	}
+	device := filepath.Join(dir, "tun")
+	if err := unix.Mknod(device, unix.S_IFCHR, int(unix.Mkdev(tunMajor, tunMinor))); err != nil {
+		return err
+	}
+	if err := os.Chmod(device, 0o666); err != nil {
+		return err
+	}
+	s.Mounts = append(s.Mounts, specs.Mount{Destination: tunPath, Type: "bind", Source: device, Options: []string{"bind", "nosuid", "noexec"}})
+	s.Linux.Resources.Devices = append(s.Linux.Resources.Devices, specs.LinuxDeviceCgroup{
+		Allow: true, Type: "c", Major: pointer[int64](tunMajor), Minor: pointer[int64](tunMinor), Access: "rw",
+	})
+	return nil
+}

@@ -1,0 +1,54 @@
+package sandbox
+
+import (
+	"maps"
+	"slices"
+)
+
+// ExtraArgs switches features of a sandbox's kernel on: each is "enabled" or
+// "disabled". They are fixed when the sandbox is created.
+type ExtraArgs map[string]string
+
+// The features that there are.
+const (
+	extraIptables = "iptables"
+	extraTun      = "tun"
+)
+
+// maxExtraArgs bounds what is stored: clients may disable features unknown here.
+const maxExtraArgs = 16
+
+func (x ExtraArgs) enabled(name string) bool { return x[name] == "enabled" }
+
+func (x ExtraArgs) check() error {
+	if len(x) > maxExtraArgs {
+		return invalid("spec.runtime.extraArgs has %d entries, allowed are %d", len(x), maxExtraArgs)
+	}
+	for _, name := range slices.Sorted(maps.Keys(x)) {
+		switch {
+		case x[name] == "disabled":
+		case !x.enabled(name):
+			return invalid("spec.runtime.extraArgs: %.40s is %.40q, but must be enabled or disabled", name, x[name])
+		case name != extraIptables && name != extraTun:
+			return invalid("spec.runtime.extraArgs: %.40s cannot be enabled here, only %s and %s; for shared files mount a drive", name, extraIptables, extraTun)
+		}
+	}
+	return nil
+}
+
+// applyExtra takes the features of a new sandbox, and refuses to change those of one
+// that exists. What a request leaves out stays.
+func (s *Stored) applyExtra(x ExtraArgs) error {
+	if err := x.check(); err != nil {
+		return err
+	}
+	if s.Build == 0 {
+		s.Extra = x
+	}
+	for name := range x {
+		if x.enabled(name) != s.Extra.enabled(name) {
+			return invalid("spec.runtime.extraArgs: %s cannot be changed; create another sandbox", name)
+		}
+	}
+	return nil
+}
