@@ -29,6 +29,8 @@ type host struct {
 	mad       bool      // what sandboxes say of themselves cannot be read
 	// starting is called, without mu, before a sandbox runs.
 	starting func(ctx context.Context, s node.Spec) error
+	// deleting is called, without mu, before a sandbox is deleted; set before use.
+	deleting func()
 }
 
 func newHost() *host {
@@ -62,6 +64,9 @@ func (h *host) Suspend(_ context.Context, id string) error {
 }
 
 func (h *host) Delete(_ context.Context, id string) error {
+	if h.deleting != nil {
+		h.deleting()
+	}
 	h.end(id, false)
 	return nil
 }

@@ -177,7 +177,7 @@ func (s *Service) checkImage(ctx context.Context, name string) error {
 // name. Neither a sandbox nor an error: what stood in the way has changed, try
 // again.
 func (s *Service) place(ctx context.Context, r *resource, reuse bool) (*resource, error) {
-	old, err := s.Resources.Get(ctx, r.Workspace, r.Name)
+	old, err := s.current(ctx, r.Workspace, r.Name)
 	switch {
 	case errs.Is(err, errs.NotExist):
 		err = s.Resources.Create(ctx, r)
@@ -270,11 +270,35 @@ func (s *Service) gone(ctx context.Context, r *resource) error {
 }
 
 func (s *Service) get(ctx context.Context, workspace, name string) (*resource, error) {
-	r, err := s.Resources.Get(ctx, workspace, name)
+	r, err := s.current(ctx, workspace, name)
 	if errs.Is(err, errs.NotExist) {
 		return nil, missing(name)
 	}
 	return r, err
+}
+
+// overdueLimit is how long a request waits for a sandbox whose time is up to end.
+const overdueLimit = 5 * time.Second
+
+// current reads a sandbox. One whose time is up is being ended, which is waited
+// for: clients count on its status, and on its name being free, from that moment.
+func (s *Service) current(ctx context.Context, workspace, name string) (*resource, error) {
+	settled := func(r *resource) bool {
+		now := time.Now()
+		e, err := s.ending(r, now) // as if in use: whether it is idle only the sandbox knows
+		return r.Phase != Deployed || err != nil || e.at.IsZero() || now.Before(e.at)
+	}
+	r, err := s.Resources.Get(ctx, workspace, name)
+	if err != nil || settled(r) {
+		return r, err
+	}
+	limited, cancel := context.WithTimeout(ctx, overdueLimit)
+	defer cancel()
+	ended, err := s.Resources.Wait(limited, workspace, name, settled)
+	if err != nil && limited.Err() != nil {
+		return r, nil // it does still run: its drives may not be flushed yet
+	}
+	return ended, err
 }
 
 func missing(name string) error {

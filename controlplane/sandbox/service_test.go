@@ -306,6 +306,22 @@ func TestExtraArgsAreFixed(t *testing.T) {
 	}
 }
 
+// Who asks while an expired sandbox is being ended is not told that it runs.
+func TestOverdueIsNotShownRunning(t *testing.T) {
+	h := newHost()
+	begun := make(chan struct{})
+	h.deleting = sync.OnceFunc(func() {
+		close(begun)
+		time.Sleep(200 * time.Millisecond) // the fault: a busy host
+	})
+	p := newPlane(t, h)
+	p.make(with("a", Spec{Runtime: &Runtime{TTL: "1s"}}))
+	<-begun
+	if got := p.see("a").Status; got != Terminated {
+		t.Errorf("status %s", got)
+	}
+}
+
 func TestLongestLife(t *testing.T) {
 	p := newPlane(t, newHost())
 	p.Longest = time.Hour // nothing is there yet
