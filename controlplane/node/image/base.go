@@ -22,15 +22,15 @@ import (
 // recipe is one of the platform's own images. Each holds what those before it
 // hold, so that one installation makes them all.
 type recipe struct {
-	ref      string
+	refs     []string // its names
 	packages []string // of Debian
-	env      []node.Env
 }
 
+// The default image has all: programs written for the platform run node and
+// python3 in it. What a sandbox does not use costs it nothing.
 var recipes = []recipe{
-	{"blaxel/base-image:latest", []string{"ca-certificates", "curl", "git", "procps", "ripgrep"}, nil},
-	{"blaxel/py-app:latest", []string{"python3", "python3-pip", "python3-venv"}, pip},
-	{"blaxel/node:latest", []string{"nodejs", "npm"}, pip},
+	{[]string{"blaxel/py-app:latest"}, []string{"ca-certificates", "curl", "git", "procps", "ripgrep", "python3", "python3-pip", "python3-venv"}},
+	{[]string{"blaxel/base-image:latest", "blaxel/node:latest"}, []string{"nodejs", "npm"}},
 }
 
 // pip lets pip install into the system's own Python: the sandbox is the
@@ -44,16 +44,19 @@ var pip = []node.Env{{Name: "PIP_BREAK_SYSTEM_PACKAGES", Value: "1"}}
 func (s *Store) BuildBase(ctx context.Context, progress Progress) ([]node.Image, error) {
 	var out []node.Image
 	last := -1 // of the recipes that lack
+	lacking := make([][]string, len(recipes))
 	for i, r := range recipes {
-		img, _, err := s.Find(r.ref)
-		switch {
-		case err == nil:
-			out = append(out, img)
-			say(progress, r.ref+" is there already")
-		case errs.Is(err, errs.NotExist):
-			last = i
-		default:
-			return nil, err
+		for _, ref := range r.refs {
+			img, _, err := s.Find(ref)
+			switch {
+			case err == nil:
+				out = append(out, img)
+				say(progress, ref+" is there already")
+			case errs.Is(err, errs.NotExist):
+				last, lacking[i] = i, append(lacking[i], ref)
+			default:
+				return nil, err
+			}
 		}
 	}
 	if last < 0 {
@@ -68,16 +71,15 @@ func (s *Store) BuildBase(ctx context.Context, progress Progress) ([]node.Image,
 	if err := debootstrap(ctx, work, recipes[:last+1], progress); err != nil {
 		return nil, err
 	}
-	for i, r := range recipes[:last+1] {
-		if slices.ContainsFunc(out, func(img node.Image) bool { return img.Reference == r.ref }) {
-			continue
-		}
-		img, err := s.fromTar(ctx, node.Image{Reference: r.ref, Env: r.env}, work, tree(i))
+	for i, refs := range lacking {
+		made, err := s.fromTar(ctx, refs, work, tree(i))
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, img)
-		say(progress, fmt.Sprintf("%s: %d MiB, after %v", r.ref, img.Size>>20, time.Since(begin).Round(time.Second)))
+		for _, img := range made {
+			say(progress, fmt.Sprintf("%s: %d MiB, after %v", img.Reference, img.Size>>20, time.Since(begin).Round(time.Second)))
+		}
+		out = append(out, made...)
 	}
 	return out, nil
 }
@@ -85,17 +87,32 @@ func (s *Store) BuildBase(ctx context.Context, progress Progress) ([]node.Image,
 // tree names the archive of a recipe's root in the work directory.
 func tree(i int) string { return fmt.Sprintf("%d.tar", i) }
 
-func (s *Store) fromTar(ctx context.Context, img node.Image, work, name string) (node.Image, error) {
+// fromTar makes one image of an archive in work, under each of the names refs.
+func (s *Store) fromTar(ctx context.Context, refs []string, work, name string) (made []node.Image, err error) {
+	if len(refs) == 0 {
+		return nil, nil
+	}
 	in, err := os.Open(filepath.Join(work, name))
 	if err != nil {
-		return img, errs.E("image.base", errs.IO, "", err)
+		return nil, errs.E("image.base", errs.IO, "", err)
 	}
 	defer in.Close()
 	file := filepath.Join(work, name+".erofs")
 	if err := writeErofs(ctx, file, work, in); err != nil {
-		return img, err
+		return nil, err
 	}
-	return s.publish(img, file)
+	for i, ref := range refs {
+		link := fmt.Sprint(file, i) // publish takes it away
+		if err := os.Link(file, link); err != nil {
+			return nil, errs.E("image.base", errs.IO, "", err)
+		}
+		img, err := s.publish(node.Image{Reference: ref, Env: pip}, link)
+		if err != nil {
+			return nil, err
+		}
+		made = append(made, img)
+	}
+	return made, nil
 }
 
 // unneeded is left out of what is installed: people read manuals elsewhere.

@@ -63,7 +63,7 @@ func TestBuildBase(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(images) != len(recipes) {
+		if len(images) != 3 {
 			t.Errorf("made %+v", images)
 		}
 	}
