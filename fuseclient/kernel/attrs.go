@@ -67,11 +67,10 @@ func (c *conn) observe(call *Call, a *core.Answer) {
 		}
 	}
 	c.observeData(call, a)
-	_, set := call.op.(*meta.SetAttr)
 	for attr, life := range shown(call.op, a) {
 		n := c.nodes.update(c.node(attr.Ino), func(n *node) {
 			n.withdrawn = n.withdrawn && life <= 0
-			n.file.show(attr, set)
+			n.file.show(attr, call.op)
 		})
 		// A larger size would uncover the zeros behind the end of a page that
 		// is about to be dropped.

@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"context"
 	"runtime"
 	"slices"
 	"sync/atomic"
@@ -397,4 +398,18 @@ func (c *conn) awaitDrops(call *Call, ino meta.Ino) bool {
 		}
 	}
 	return true
+}
+
+// briefWait bounds awaitDropsBriefly.
+const briefWait = time.Second
+
+// awaitDropsBriefly is awaitDrops for direct READs and WRITEs. Asynchronous ones can
+// take all of the kernel's background slots, while a drop waits for a read-ahead or
+// writeback that needs one; so these give up.
+func (c *conn) awaitDropsBriefly(ino meta.Ino) {
+	if c.led.dropping(ino) {
+		ctx, cancel := context.WithTimeout(context.Background(), briefWait)
+		defer cancel()
+		c.awaitDrops(NewCall(ctx.Done(), 0), ino)
+	}
 }

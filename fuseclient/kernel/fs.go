@@ -199,7 +199,7 @@ func (f *fileSystem) getAttr(h *fuse.InHeader, flags uint32) (*meta.Attr, time.D
 	if err != nil {
 		return nil, 0, err
 	}
-	switch late, ok := f.conn.catchUp(f.conn.call(h.Unique), ino, flags&fuse.FUSE_GETATTR_FH != 0); {
+	switch late, ok := f.conn.catchUp(f.conn.call(h.Unique), &r.Attr, flags&fuse.FUSE_GETATTR_FH != 0); {
 	case !ok:
 		return nil, 0, errs.E("kernel.getattr", errs.Interrupted, "", nil)
 	case late:
@@ -300,7 +300,11 @@ func (f *fileSystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 	if op.Set == 0 {
 		return f.attr(&in.InHeader, &meta.GetAttr{Ino: op.Ino}, answerAttr, out)
 	}
-	return f.attr(&in.InHeader, op, answerSet, out)
+	st := f.attr(&in.InHeader, op, answerSet, out)
+	if op.Set&meta.SetSize != 0 && f.conn.afterRaise(f.conn.call(in.Unique), op.Ino) {
+		out.SetTimeout(0)
+	}
+	return st
 }
 
 // StatFs implements fuse.RawFileSystem. What is free is the least that quota

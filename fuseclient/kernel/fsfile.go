@@ -111,10 +111,9 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 		return nil, status(errs.E("kernel.read", errs.IO, "backend filled more than there is room for", nil))
 	}
 	switch {
-	case op.Direct && !f.conn.awaitDrops(f.conn.call(in.Unique), op.Ino):
-		// Who has these bytes must not find older ones in a mapping.
-		return nil, status(errs.E("kernel.read", errs.Interrupted, "", nil))
-	case !op.Direct && n < len(buf):
+	case op.Direct: // who has these bytes must not find older ones in a mapping
+		f.conn.awaitDropsBriefly(op.Ino)
+	case n < len(buf):
 		// The kernel takes the end of a short read for that of the file.
 		f.conn.nodes.update(in.NodeId, func(x *node) { x.file.floor = min(x.file.floor, op.Off+uint64(n)) })
 	}

@@ -50,6 +50,7 @@ type conn struct {
 	noDevices bool // device nodes open nothing
 	nodes     nodes
 	outdated  outdated
+	raises    raises
 	renames   overtaken
 	led       *ledger
 	locks     owners
@@ -91,7 +92,7 @@ func newConn(dev *device, b Backend, cfg Config) *conn {
 		maxRunning: cfg.MaxRunning, maxIdle: cfg.IdleReaders,
 		nodes: nodes{m: map[uint64]node{}, dirs: map[uint64]uint64{}}, led: newLedger(), holds: newHolds(), stats: newConnStats(cfg.Metrics), gone: make(chan struct{}),
 		listingWait: listingWait, buffers: buffersFor(cfg.MaxWrite),
-		calls: make(map[uint64]*request),
+		calls: make(map[uint64]*request), raises: raises{m: map[meta.Ino]chan struct{}{}},
 	}
 	c.handles.Store(uint64(time.Now().UnixNano()) * handleStep) // above those of a process before this one
 	return c

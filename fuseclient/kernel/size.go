@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"sync"
 	"syscall"
 	"time"
 	"unsafe"
@@ -21,6 +22,7 @@ import (
 type fileView struct {
 	size   uint64 // as of the last answer, bytes
 	floor  uint64 // the kernel's size is not below it
+	low    uint64 // to which the reply of lowered sets it
 	access access
 
 	cut     moment // others were seen to have made the file smaller
@@ -67,22 +69,37 @@ func (v *fileView) give(a *meta.Attr) {
 	}
 }
 
-// show enters the attributes of an answer. Those after a SETATTR (set) the kernel
-// never discards.
-func (v *fileView) show(a *meta.Attr, set bool) {
+// show enters the attributes in the answer to op.
+func (v *fileView) show(a *meta.Attr, op any) {
 	if !v.followed {
 		return
 	}
-	if set || a.Size < v.size {
-		v.lowered = thisMoment()
+	_, set := op.(*meta.SetAttr)
+	switch op.(type) { // replies to these the kernel never discards
+	case *meta.SetAttr:
+		v.lowered, v.low = thisMoment(), a.Size // none from before counts after it
+	case *meta.Link, *meta.Make:
+		v.lower(a.Size)
 	}
 	if !set && a.Size < v.size {
+		v.lower(a.Size)
 		v.cut = thisMoment()
 	}
 	if !set && accessOf(a) != v.access {
 		v.reowned = thisMoment()
 	}
 	v.size, v.floor, v.access = a.Size, min(v.floor, a.Size), accessOf(a)
+}
+
+// lower notes a reply that may set the kernel's size at any time from now.
+func (v *fileView) lower(size uint64) { v.low, v.lowered = v.lasting(size), thisMoment() }
+
+// lasting returns how much of a size the replies that are under way leave.
+func (v fileView) lasting(size uint64) uint64 {
+	if v.lowered.within(applyTime) {
+		return min(size, v.low)
+	}
+	return size
 }
 
 // lags reports whether the kernel's size may be too small.
@@ -126,8 +143,8 @@ func (c *conn) observeWrite(call *Call, op core.WriteFile, a *core.Answer) {
 		v := &n.file
 		call.uncovers = call.direct && v.padded && end > v.floor
 		v.padded = v.padded && !call.uncovers
-		v.size = max(v.size, end)
-		if !n.paged { // else a drop makes the kernel discard replies until then
+		v.size, v.lowered = max(v.size, end), 0 // it has the inode's lock: SETATTR and LINK are over
+		if !n.paged {                           // else a drop makes the kernel discard replies until then
 			v.floor = max(v.floor, end)
 		}
 	})
@@ -147,7 +164,7 @@ func (c *conn) dropFirst(call *Call) {
 	c.outdated.flush(c.forgetAttrs)
 	if d := c.led.written(call); d != nil { // nothing waits for the reply now: see catchUp
 		c.release(d.ino, d)
-		c.awaitDrops(call, d.ino) // cancelled or not, the write is done
+		c.awaitDropsBriefly(d.ino)
 	}
 }
 
@@ -158,9 +175,9 @@ func (c *conn) dropFirst(call *Call) {
 // If there was anything to do, the answer has lost its place among the
 // invalidations and must get no lifetime (late). ok is false when the request was
 // cancelled.
-func (c *conn) catchUp(call *Call, ino meta.Ino, reading bool) (late, ok bool) {
-	id := c.node(ino)
-	v := c.nodes.get(id).file
+func (c *conn) catchUp(call *Call, a *meta.Attr, reading bool) (late, ok bool) {
+	ino := a.Ino
+	v := c.nodes.get(c.node(ino)).file
 	switch {
 	case !v.lags() && !c.led.dropping(ino):
 		return false, true
@@ -170,24 +187,96 @@ func (c *conn) catchUp(call *Call, ino meta.Ino, reading bool) (late, ok bool) {
 	// Both steps may wait for a page that a READ keeps locked, and that for the
 	// servers, which may wait for all replies that are answered.
 	c.led.begin(call)
-	if !c.awaitDrops(call, ino) {
-		return true, false
+	// Not beyond the size of this answer: a later one has drops of its own.
+	return true, c.awaitDrops(call, ino) && (a.Size <= v.floor || c.awaitRaise(call, ino, a.Size))
+}
+
+// raises are the inodes whose size is being raised, each with a channel that is
+// closed at the end. There is one at a time, for it may block a thread.
+type raises struct {
+	mu sync.Mutex // guards m; a leaf
+	m  map[meta.Ino]chan struct{}
+}
+
+// begin enters a raise, unless there is one.
+func (r *raises) begin(ino meta.Ino) (done <-chan struct{}, begun bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if begun = r.m[ino] == nil; begun {
+		r.m[ino] = make(chan struct{})
 	}
-	// Not beyond the size from before the wait: a later one has drops of its own.
-	if size := min(v.size, c.nodes.get(id).file.size); v.floor < size {
-		c.raiseSize(id, size)
-		if !v.exceeds() {
-			// Who finds the empty page that this leaves holds on to it while it
-			// is filled, and would read it by the size of a later moment.
-			c.dropPages(ino, []span{pages(size-1, 1)}, nil)
+	return r.m[ino], begun
+}
+
+func (r *raises) end(ino meta.Ino) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	close(r.m[ino])
+	delete(r.m, ino)
+}
+
+// of returns nil if there is none.
+func (r *raises) of(ino meta.Ino) <-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.m[ino]
+}
+
+// awaitRaise has the kernel's size raised. It reports false when the request was
+// cancelled.
+func (c *conn) awaitRaise(call *Call, ino meta.Ino, size uint64) bool {
+	for {
+		done, own := c.raises.begin(ino)
+		if own && !c.note(func() {
+			defer c.raises.end(ino)
+			c.raise(ino, size)
+		}) {
+			c.raises.end(ino) // the connection is over
 		}
-		c.nodes.update(id, func(n *node) {
-			if !n.file.lowered.within(applyTime) {
-				n.file.floor = max(n.file.floor, min(size, n.file.size))
+		select {
+		case <-done:
+			if own {
+				return true
 			}
-		})
+		case <-call.cancel:
+			return false
+		}
 	}
-	return true, true
+}
+
+// raise brings the kernel's size up to size, or to what truncations have left of it.
+// Those that are answered from now on wait for it: see afterRaise.
+func (c *conn) raise(ino meta.Ino, size uint64) {
+	id := c.node(ino)
+	v := c.nodes.get(id).file
+	if size = min(size, v.size); size <= v.floor {
+		return
+	}
+	c.raiseSize(id, size)
+	if !v.exceeds() {
+		// Who finds the empty page that this leaves holds on to it while it
+		// is filled, and would read it by the size of a later moment.
+		c.dropPages(ino, []span{pages(size-1, 1)}, nil)
+	}
+	c.nodes.update(id, func(n *node) {
+		n.file.floor = max(n.file.floor, n.file.lasting(min(size, n.file.size)))
+	})
+}
+
+// afterRaise keeps the reply to a truncation back while a size from before is on its
+// way to the kernel, and would undo it. late is as with catchUp.
+func (c *conn) afterRaise(call *Call, ino meta.Ino) (late bool) {
+	done := c.raises.of(ino)
+	if done == nil {
+		return false
+	}
+	c.outdated.flush(c.forgetAttrs)
+	c.led.begin(call)
+	select {
+	case <-done:
+	case <-time.After(applyTime): // it has set the size, and waits for a page: perhaps for this reply
+	}
+	return true
 }
 
 // raiseSize makes the kernel's size of a file at least size, which is above 0.

@@ -197,3 +197,55 @@ func TestAppendUncoversNoZeros(t *testing.T) {
 	must(t, unix.Close(writer))
 	s.end()
 }
+
+// TestCachedAfterOwnGrowth: databases grow by ftruncate, and look at the size often.
+func TestCachedAfterOwnGrowth(t *testing.T) {
+	s := newScene(t, nil)
+	s.file("f", "")
+	for size := int64(100); size <= 300; size += 100 {
+		must(t, unix.Truncate(s.path("f"), size))
+		asked := s.count("getattr")
+		for range 10 {
+			s.size("f")
+		}
+		if n := s.count("getattr") - asked; n > 2 {
+			t.Errorf("%d requests for ten looks at %d bytes", n, size)
+		}
+	}
+	s.end()
+}
+
+// TestTruncateBehindRaise: a size that was on its way does not undo a truncation.
+func TestTruncateBehindRaise(t *testing.T) {
+	s := newScene(t, nil)
+	ino, c := s.file("f", "0123456789"), s.m.conn
+	fd := s.open("f", unix.O_RDWR)
+	c.raises.begin(ino)
+	s.fs.delay(anyOp[*meta.SetAttr]())
+	done := s.start(func() error { return unix.Ftruncate(fd, 1) })
+	s.fs.letGo()
+	until(t, "the reply waits, or is written", func() bool { return c.led.barrier() == nil })
+	c.raiseSize(c.node(ino), 10)
+	c.raises.end(ino)
+	must(t, <-done)
+	var st unix.Statx_t
+	must(t, unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &st))
+	if st.Size != 1 {
+		t.Errorf("the kernel's size is %d", st.Size)
+	}
+	must(t, unix.Close(fd))
+	s.end()
+}
+
+// TestDirectReadBesideStuckDrop: the drop may wait for the very slot that the READ has.
+func TestDirectReadBesideStuckDrop(t *testing.T) {
+	s := newScene(t, nil)
+	ino := s.file("f", "data")
+	fd := s.open("f", unix.O_RDWR|unix.O_APPEND)
+	var never Call
+	s.m.conn.led.refilled(&never, ino, pages(0, 1))
+	s.wantContent(fd, "data")
+	s.m.conn.led.dropped([]*drop{never.drop})
+	must(t, unix.Close(fd))
+	s.end()
+}
