@@ -205,6 +205,8 @@ type Answer struct {
 	Err    error
 	Cache  Cache   // how long the kernel may believe it; with errs.NotExist of a Lookup, Entry is that of the absence
 	Lives  []Cache // of a *meta.DirResult with Plus: one for each entry; nil = all zero
+	// Local: a change of names that the servers will hear of by the log.
+	Local bool
 	// Replaced is the inode that has lost its name to a local Rename; 0: none.
 	Replaced meta.Ino
 }

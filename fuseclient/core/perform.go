@@ -49,6 +49,7 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 		c.bornLocal(ino, rec.seq)
 	}
 	c.names.set(o.Parent, o.Name, ino)
+	r.local = true
 	cache := Cache{Entry: c.giveEntry(dir, o.Name)}
 	if c.broken("C2-attr-in-create") {
 		cache.Attr = c.giveAttr(n)
@@ -65,6 +66,7 @@ func (c *Client) linkLocal(r *request, o *meta.Link, dir, n *node) {
 	c.delegate(&record{now: now, op: o}, dir, n)
 	c.names.set(o.Parent, o.Name, n.ino)
 	c.pinLocal(n.ino)
+	r.local = true
 	c.answerCached(r, &meta.EntryResult{Attr: c.merged(n.attr)}, nil, Cache{Entry: c.giveEntry(dir, o.Name)}, nil)
 }
 
@@ -78,6 +80,7 @@ func (c *Client) removeLocal(r *request, body meta.Op, dir, n *node, name string
 	c.gone(dir, name)
 	c.delegate(&record{now: now, op: body}, dir, n)
 	c.names.none(dir.ino, name)
+	r.local = true
 	c.answer(r, &meta.AttrResult{Attr: c.merged(n.attr)}, nil)
 	n.gone, n.via = n.attr.Nlink == 0, nameKey{}
 }
@@ -119,6 +122,7 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 	}
 	res := &meta.AttrResult{Attr: c.merged(moved.attr)}
 	c.names.renamed(m.Op, res, nil)
+	r.local = true
 	c.answer(r, res, nil)
 }
 

@@ -22,6 +22,7 @@ type request struct {
 	what  any        // the operation as the kernel asked for it
 	locks []meta.Ino // directories whose kernel lock it holds
 
+	local    bool     // see Answer
 	replaced meta.Ino // see Answer
 }
 
@@ -45,7 +46,7 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, li
 	if err != nil {
 		result = nil
 	}
-	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: lives, Replaced: r.replaced})
+	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: lives, Local: r.local, Replaced: r.replaced})
 	c.unlockDirs(r)
 }
 

@@ -2,6 +2,9 @@ package kernel
 
 import (
 	"iter"
+	"maps"
+	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -17,14 +20,19 @@ import (
 // then stat(2) shows the attributes from before. And a change of names gives those
 // of the directory no new version, so that a reply from before could bring them
 // back. INVAL_INODE ends both, and without a range it waits for no request.
+//
+// It costs a directory one more GETATTR for the next check of permissions, though.
+// So that is put off while one thread works there alone: others cannot see its change
+// of names before they ask for the directory's attributes, or the servers hear of it.
 type outdated struct {
 	// telling is held while the kernel is told, so that no reply passes. It is
 	// taken before mu.
 	telling sync.Mutex
 	open    atomic.Int64 // entered, and not yet told
 
-	mu   sync.Mutex // guards inos; a leaf
-	inos []meta.Ino
+	mu    sync.Mutex // guards the fields below; a leaf
+	inos  []meta.Ino
+	later map[meta.Ino]uint32 // directories that are put off, and the thread that changed each
 }
 
 func (o *outdated) add(ino meta.Ino) {
@@ -32,6 +40,53 @@ func (o *outdated) add(ino meta.Ino) {
 	defer o.mu.Unlock()
 	o.inos = append(o.inos, ino)
 	o.open.Add(1)
+}
+
+// putOff notes a directory whose attributes only the thread that changed it was given.
+func (o *outdated) putOff(dir meta.Ino, thread uint32) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.later == nil {
+		o.later = map[meta.Ino]uint32{}
+	}
+	o.later[dir] = thread
+}
+
+// showing adds a directory that was put off for another thread than this one.
+func (o *outdated) showing(dir meta.Ino, thread uint32) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if changer, ok := o.later[dir]; ok && changer != thread {
+		o.inos = append(o.inos, dir)
+		o.open.Add(1)
+	}
+	delete(o.later, dir) // if the same asks again, it has applied its change
+}
+
+// publishing adds all that was put off, and reports whether there is anything to flush.
+func (o *outdated) publishing() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.inos = slices.AppendSeq(o.inos, maps.Keys(o.later))
+	open := o.open.Add(int64(len(o.later)))
+	clear(o.later)
+	return open > 0
+}
+
+// audience says who was given an inode's attributes with a lifetime, since an own
+// change outdated them: a thread by its id, or one of the constants.
+type audience uint32
+
+const (
+	anybody audience = 0 // several, or not known; also the id of threads not seen from here
+	nobody  audience = math.MaxUint32
+)
+
+func (a audience) and(thread uint32) audience {
+	if a == nobody || a == audience(thread) {
+		return audience(thread)
+	}
+	return anybody
 }
 
 // flush returns when all that was added before is told, by this call or another.
@@ -61,22 +116,50 @@ func (c *conn) observe(call *Call, a *core.Answer) {
 	if a.Err != nil {
 		return
 	}
-	for _, ino := range changed(call.op, a) {
-		if ino != 0 && c.nodes.withdraw(c.node(ino)) {
-			c.outdated.add(ino)
-		}
+	parents, objects := changed(call.op, a)
+	for _, ino := range objects {
+		c.outdate(ino, 0)
+	}
+	var alone uint32
+	if a.Local {
+		alone = call.thread
+	}
+	for _, dir := range parents {
+		c.outdate(dir, alone)
 	}
 	c.observeData(call, a)
 	for attr, life := range shown(call.op, a) {
 		n := c.nodes.update(c.node(attr.Ino), func(n *node) {
-			n.withdrawn = n.withdrawn && life <= 0
+			if life > 0 {
+				n.told = n.told.and(call.thread)
+			}
 			n.file.show(attr, call.op)
 		})
+		if attr.IsDir() {
+			c.outdated.showing(attr.Ino, call.thread)
+		}
 		// A larger size would uncover the zeros behind the end of a page that
 		// is about to be dropped.
 		if n.file.lags() && !n.file.exceeds() && !n.file.misjudges() && c.led.dropping(attr.Ino) {
 			c.outdated.add(attr.Ino)
 		}
+	}
+}
+
+// outdate withdraws the attributes of an inode, if the kernel may believe any; later,
+// if only the thread alone was given them. 0 is no inode, and no thread.
+func (c *conn) outdate(ino meta.Ino, alone uint32) {
+	if ino == 0 {
+		return
+	}
+	told := anybody
+	c.nodes.update(c.node(ino), func(n *node) { told, n.told = n.told, nobody })
+	switch {
+	case told == nobody:
+	case told != anybody && told == audience(alone):
+		c.outdated.putOff(ino, alone)
+	default:
+		c.outdated.add(ino)
 	}
 }
 
@@ -106,31 +189,32 @@ func shown(op any, a *core.Answer) iter.Seq2[*meta.Attr, core.Time] {
 	}
 }
 
-// changed lists the inodes whose attributes an operation has changed; 0 is none.
-func changed(op any, a *core.Answer) [4]meta.Ino {
+// changed lists the inodes whose attributes an operation has changed: directories
+// whose names it changed, and others. 0 is none.
+func changed(op any, a *core.Answer) (parents, objects [2]meta.Ino) {
 	var object meta.Ino
 	if r, ok := a.Result.(*meta.AttrResult); ok {
 		object = r.Attr.Ino
 	}
 	switch op := op.(type) {
 	case core.WriteFile:
-		return [4]meta.Ino{op.Ino}
+		objects[0] = op.Ino
 	case *meta.SetAttr:
-		return [4]meta.Ino{op.Ino}
-	case *meta.Make:
-		return [4]meta.Ino{op.Parent}
-	case *meta.Link:
-		return [4]meta.Ino{op.Parent, op.Ino}
-	case *meta.Unlink:
-		return [4]meta.Ino{op.Parent, object}
-	case *meta.Rmdir:
-		return [4]meta.Ino{op.Parent, object}
-	case *meta.Rename:
-		return [4]meta.Ino{op.OldParent, op.NewParent, object, a.Replaced}
+		objects[0] = op.Ino
 	case *meta.SetXattr:
-		return [4]meta.Ino{op.Ino}
+		objects[0] = op.Ino
 	case *meta.RemoveXattr:
-		return [4]meta.Ino{op.Ino}
+		objects[0] = op.Ino
+	case *meta.Make:
+		parents[0] = op.Parent
+	case *meta.Link:
+		parents[0], objects[0] = op.Parent, op.Ino
+	case *meta.Unlink:
+		parents[0], objects[0] = op.Parent, object
+	case *meta.Rmdir:
+		parents[0], objects[0] = op.Parent, object
+	case *meta.Rename:
+		return [2]meta.Ino{op.OldParent, op.NewParent}, [2]meta.Ino{object, a.Replaced}
 	}
-	return [4]meta.Ino{}
+	return parents, objects
 }

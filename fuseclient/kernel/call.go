@@ -14,6 +14,7 @@ import (
 type Call struct {
 	cancel   <-chan struct{}
 	unique   uint64
+	thread   uint32  // that asks; 0: not seen from here
 	conn     *conn   // that follows what answers do to the kernel's inodes; may be nil
 	led      *ledger // nil: nobody writes a reply (see NewCall)
 	op       any     // under way at the Backend

@@ -115,7 +115,7 @@ func (f *memFS) Do(call *Call, op any) core.Answer {
 	}
 	f.mu.Lock()
 	r, err := f.exec(op)
-	a := core.Answer{Result: r, Err: err}
+	a := core.Answer{Result: r, Err: err, Local: true}
 	if err == nil || errs.Is(err, errs.NotExist) {
 		a.Cache = f.lives
 	}

@@ -10,9 +10,8 @@ type node struct {
 	opens   uint32 // handles not yet released
 	paged   bool   // it may have pages: there was a READ
 	dir     bool
-	// withdrawn: its attributes got no lifetime since an own change outdated them.
-	withdrawn bool
-	file      fileView
+	told    audience
+	file    fileView
 }
 
 // nodes is the table of inodes known to the kernel, by node id.
@@ -20,6 +19,7 @@ type nodes struct {
 	mu   sync.Mutex // guards the fields; a leaf: nothing is called under it
 	m    map[uint64]node
 	dirs map[uint64]uint64 // directories by place
+	root node              // which no reply gives, and nothing counts
 	// edited is the node that update works on; a local one would be allocated.
 	edited node
 }
@@ -120,20 +120,16 @@ func (t *nodes) lookups(id uint64) uint64 { return t.get(id).lookups }
 func (t *nodes) update(id uint64, f func(*node)) node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if id == rootNode {
+		f(&t.root)
+		return t.root
+	}
 	var ok bool
 	if t.edited, ok = t.m[id]; ok {
 		f(&t.edited)
 		t.m[id] = t.edited
 	}
 	return t.edited
-}
-
-// withdraw reports whether the kernel may believe attributes of an inode, and
-// counts on the caller to end that.
-func (t *nodes) withdraw(id uint64) bool {
-	believed := true // of the root, for one, nothing is kept here
-	t.update(id, func(n *node) { believed, n.withdrawn = !n.withdrawn, true })
-	return believed
 }
 
 // drain empties the table and returns what it held.

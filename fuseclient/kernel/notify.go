@@ -24,10 +24,10 @@ type Notifier interface {
 	// it any more; also when the connection ends.
 	// Without items it only waits for the replies answered before.
 	Invalidate(items []core.Inval, done func())
-	// Barrier is closed when every reply answered so far is written; nil
-	// means that there is none. It does not block. What a client tells the
-	// servers of its own operations must not be ahead of what its kernel
-	// tells the processes beside it.
+	// Barrier is closed when every reply answered so far is written, and the
+	// attributes that they outdate are withdrawn; nil means that it is so. It
+	// does not block. What a client tells the servers of its own operations must
+	// not be ahead of what its kernel tells the processes beside it.
 	Barrier() <-chan struct{}
 }
 
@@ -68,7 +68,26 @@ func (c *conn) Invalidate(items []core.Inval, done func()) {
 }
 
 // Barrier implements Notifier.
-func (c *conn) Barrier() <-chan struct{} { return c.led.barrier() }
+func (c *conn) Barrier() <-chan struct{} {
+	written := c.led.barrier()
+	if !c.outdated.publishing() {
+		return written
+	}
+	passed := make(chan struct{})
+	if !c.note(func() {
+		defer close(passed)
+		c.outdated.flush(c.forgetAttrs)
+		if written != nil {
+			select {
+			case <-written:
+			case <-c.gone:
+			}
+		}
+	}) {
+		return written
+	}
+	return passed
+}
 
 // carryOut tells the kernel, once every reply answered before is written.
 //

@@ -42,3 +42,37 @@ func TestAttributesBesideOwnChange(t *testing.T) {
 	must(t, unix.Close(dir))
 	s.end()
 }
+
+// TestAloneInDirectory: a thread that works alone in a directory costs no
+// notification, until others may learn of what it did.
+func TestAloneInDirectory(t *testing.T) {
+	for name, other := range map[string]func(*scene){
+		"the servers": func(s *scene) {
+			if passed := s.m.conn.Barrier(); passed != nil {
+				<-passed
+			}
+		},
+		"another thread": func(s *scene) {
+			done := make(chan error)
+			go func() { done <- s.stat("")() }()
+			must(s.t, <-done)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runtime.LockOSThread()
+			defer runtime.UnlockOSThread()
+			s := newScene(t, nil)
+			must(t, unix.Mkdir(s.path("first"), 0o755))
+			before := s.m.Stats().Notifications
+			for i := range 10 {
+				must(t, unix.Mkdir(s.path(fmt.Sprint(i)), 0o755))
+			}
+			alone := s.m.Stats().Notifications
+			other(s)
+			if after := s.m.Stats().Notifications; alone != before || after != alone+1 {
+				t.Errorf("%d notifications alone, then %d; want 0 and 1", alone-before, after-alone)
+			}
+			s.end()
+		})
+	}
+}

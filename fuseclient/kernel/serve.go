@@ -200,7 +200,7 @@ func (c *conn) takeRequest(h header, fd int, msg []byte) *request {
 	req := &request{header: h, fd: fd, cancel: make(chan struct{}), start: time.Now()}
 	req.call = Call{
 		cancel: req.cancel, unique: h.unique &^ resent, led: c.led, counts: c.stats.op(h.op),
-		loose: h.op == opRead, conn: c,
+		loose: h.op == opRead, thread: h.pid, conn: c,
 	}
 	if (h.op == opRename || h.op == opRename2) && len(msg) >= renameDirAt+8 {
 		req.dir = binary.NativeEndian.Uint64(msg[renameDirAt:])
