@@ -207,8 +207,6 @@ type Answer struct {
 	Lives  []Cache // of a *meta.DirResult with Plus: one for each entry; nil = all zero
 	// Local: a change of names that the servers will hear of by the log.
 	Local bool
-	// Replaced is the inode that has lost its name to a local Rename; 0: none.
-	Replaced meta.Ino
 }
 
 // Cache says how long the kernel may believe an answer without asking again,

@@ -118,7 +118,6 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 	moved.via = nameKey{}
 	if over != nil {
 		over.gone, over.via = over.attr.Nlink == 0, nameKey{}
-		r.replaced = over.ino
 	}
 	res := &meta.AttrResult{Attr: c.merged(moved.attr)}
 	c.names.renamed(m.Op, res, nil)

@@ -22,8 +22,7 @@ type request struct {
 	what  any        // the operation as the kernel asked for it
 	locks []meta.Ino // directories whose kernel lock it holds
 
-	local    bool     // see Answer
-	replaced meta.Ino // see Answer
+	local bool // see Answer
 }
 
 // answer completes a request; later ones for the same request are ignored, so
@@ -46,7 +45,7 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, li
 	if err != nil {
 		result = nil
 	}
-	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: lives, Local: r.local, Replaced: r.replaced})
+	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: lives, Local: r.local})
 	c.unlockDirs(r)
 }
 

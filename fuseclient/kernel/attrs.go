@@ -116,10 +116,8 @@ func (c *conn) observe(call *Call, a *core.Answer) {
 	if a.Err != nil {
 		return
 	}
-	parents, objects := changed(call.op, a)
-	for _, ino := range objects {
-		c.outdate(ino, 0)
-	}
+	parents, object := changed(call.op, a)
+	c.outdate(object, 0)
 	var alone uint32
 	if a.Local {
 		alone = call.thread
@@ -133,6 +131,7 @@ func (c *conn) observe(call *Call, a *core.Answer) {
 			if life > 0 {
 				n.told = n.told.and(call.thread)
 			}
+			n.file.returned(call.thread)
 			n.file.show(attr, call.op)
 		})
 		if attr.IsDir() {
@@ -189,32 +188,34 @@ func shown(op any, a *core.Answer) iter.Seq2[*meta.Attr, core.Time] {
 	}
 }
 
-// changed lists the inodes whose attributes an operation has changed: directories
-// whose names it changed, and others. 0 is none.
-func changed(op any, a *core.Answer) (parents, objects [2]meta.Ino) {
-	var object meta.Ino
-	if r, ok := a.Result.(*meta.AttrResult); ok {
-		object = r.Attr.Ino
-	}
+// changed tells the inodes whose attributes an operation has changed: directories
+// whose names it changed, and another. 0 is none.
+//
+// Those that gain or lose a link are left to the kernel, which changes their count
+// together with the name. Withdrawn, they would show it before.
+func changed(op any, a *core.Answer) (parents [2]meta.Ino, object meta.Ino) {
 	switch op := op.(type) {
 	case core.WriteFile:
-		objects[0] = op.Ino
+		object = op.Ino
 	case *meta.SetAttr:
-		objects[0] = op.Ino
+		object = op.Ino
 	case *meta.SetXattr:
-		objects[0] = op.Ino
+		object = op.Ino
 	case *meta.RemoveXattr:
-		objects[0] = op.Ino
+		object = op.Ino
 	case *meta.Make:
 		parents[0] = op.Parent
 	case *meta.Link:
-		parents[0], objects[0] = op.Parent, op.Ino
+		parents[0] = op.Parent
 	case *meta.Unlink:
-		parents[0], objects[0] = op.Parent, object
+		parents[0] = op.Parent
 	case *meta.Rmdir:
-		parents[0], objects[0] = op.Parent, object
+		parents[0] = op.Parent
 	case *meta.Rename:
-		return [2]meta.Ino{op.OldParent, op.NewParent}, [2]meta.Ino{object, a.Replaced}
+		parents = [2]meta.Ino{op.OldParent, op.NewParent}
+		if r, ok := a.Result.(*meta.AttrResult); ok {
+			object = r.Attr.Ino
+		}
 	}
-	return parents, objects
+	return parents, object
 }

@@ -115,7 +115,7 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 		f.conn.awaitDropsBriefly(op.Ino)
 	case n < len(buf):
 		// The kernel takes the end of a short read for that of the file.
-		f.conn.nodes.update(in.NodeId, func(x *node) { x.file.floor = min(x.file.floor, op.Off+uint64(n)) })
+		f.conn.nodes.update(in.NodeId, func(x *node) { x.file.limit(op.Off + uint64(n)) })
 	}
 	return filled(buf[:n]), fuse.OK
 }

@@ -23,6 +23,8 @@ type fileView struct {
 	size   uint64 // as of the last answer, bytes
 	floor  uint64 // the kernel's size is not below it
 	low    uint64 // to which the reply of lowered sets it
+	wrote  uint64 // to which own writes have raised it, once writer has run again
+	writer uint32 // thread of the last one
 	access access
 
 	cut     moment // others were seen to have made the file smaller
@@ -63,7 +65,7 @@ const (
 func (v *fileView) give(a *meta.Attr) {
 	switch {
 	case v.followed:
-		v.floor = min(v.floor, a.Size)
+		v.limit(a.Size)
 	case a.IsRegular():
 		*v = fileView{size: a.Size, floor: a.Size, access: accessOf(a), followed: true}
 	}
@@ -88,7 +90,18 @@ func (v *fileView) show(a *meta.Attr, op any) {
 	if !set && accessOf(a) != v.access {
 		v.reowned = thisMoment()
 	}
-	v.size, v.floor, v.access = a.Size, min(v.floor, a.Size), accessOf(a)
+	v.limit(a.Size)
+	v.size, v.access = a.Size, accessOf(a)
+}
+
+// limit notes that the kernel is told of a size, and may take it.
+func (v *fileView) limit(size uint64) { v.floor, v.wrote = min(v.floor, size), min(v.wrote, size) }
+
+// returned notes a request of a thread that is no WRITE: its write(2) is over.
+func (v *fileView) returned(thread uint32) {
+	if thread != 0 && thread == v.writer {
+		v.floor = max(v.floor, v.wrote)
+	}
 }
 
 // lower notes a reply that may set the kernel's size at any time from now.
@@ -124,6 +137,8 @@ func (c *conn) observeData(call *Call, a *core.Answer) {
 				n.file.padded = n.file.padded || op.Off+uint64(op.Len) > n.file.floor
 			})
 		}
+	case core.Flush:
+		c.nodes.update(c.node(op.Ino), func(n *node) { n.file.returned(call.thread) })
 	case core.WriteFile:
 		if !op.Writeback {
 			c.observeWrite(call, op, a)
@@ -144,9 +159,7 @@ func (c *conn) observeWrite(call *Call, op core.WriteFile, a *core.Answer) {
 		call.uncovers = call.direct && v.padded && end > v.floor
 		v.padded = v.padded && !call.uncovers
 		v.size, v.lowered = max(v.size, end), 0 // it has the inode's lock: SETATTR and LINK are over
-		if !n.paged {                           // else a drop makes the kernel discard replies until then
-			v.floor = max(v.floor, end)
-		}
+		v.wrote, v.writer = max(v.wrote, end), call.thread
 	})
 	// The kernel dropped its pages before a direct write; whoever read since has
 	// brought them back as they were.

@@ -105,6 +105,35 @@ func TestGrowthBesideOwnTruncate(t *testing.T) {
 	s.end()
 }
 
+// TestGrowthBesideOwnWrite: a write that the kernel has no reply to yet has not raised
+// its size, and does not stand in for what another mount appended before.
+func TestGrowthBesideOwnWrite(t *testing.T) {
+	s := newScene(t, nil)
+	ino, reader := s.reading("f", "")
+	writer := s.open("f", unix.O_WRONLY|unix.O_APPEND)
+	<-s.fs.invalidate(s.change(ino, "far"), core.Inval{Ino: ino})
+	s.fs.delay(func(op any) bool { return anyOp[*meta.GetAttr]()(op) || anyOp[core.WriteFile]()(op) })
+	read := s.start(func() error {
+		if n, err := unix.Pread(reader, make([]byte, 3), 0); n != 3 {
+			t.Errorf("read %d bytes of 3, %v", n, err)
+		}
+		return nil
+	})
+	var answerRead chan struct{}
+	s.set(func(fs *memFS) { answerRead, fs.release = fs.release, make(chan struct{}) })
+	written := s.start(func() error {
+		_, err := unix.Write(writer, []byte("own"))
+		return err
+	})
+	close(answerRead)
+	must(t, <-read)
+	s.fs.letGo()
+	must(t, <-written)
+	must(t, unix.Close(reader))
+	must(t, unix.Close(writer))
+	s.end()
+}
+
 // TestOpenAfterCut: a handle opened after another mount has cut the file does not
 // depend on the kernel's size.
 func TestOpenAfterCut(t *testing.T) {
