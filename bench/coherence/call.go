@@ -49,6 +49,9 @@ func (c Call) String() string {
 	return fmt.Sprintf("mount %d worker %d: %s", c.Mount, c.Worker, c.Text)
 }
 
+// overlaps reports whether o is another call that ran at the same time.
+func (c *Call) overlaps(o *Call) bool { return o != c && o.Start <= c.End && c.Start <= o.End }
+
 // now reads the clock that all processes of a host share.
 func now() int64 {
 	var ts unix.Timespec

@@ -59,9 +59,7 @@ func Check(calls []Call, dir string, local bool) (out []Violation) {
 		if local && strings.HasPrefix(p, "mode/") {
 			continue
 		}
-		if p == textPart {
-			items = excuseEnds(items)
-		}
+		items = excuseCounts(excuseEnds(items))
 		if p == logPart {
 			lost := placeRecords(items)
 			out = append(out, lost...)
@@ -211,7 +209,7 @@ func excuseEnds(items []*item) (out []*item) {
 	for _, it := range items {
 		c := it.call
 		cut := func(o *item) bool { return o.Kind == "trunc" && o.call.Start <= c.End }
-		beside := func(o *item) bool { return o.call != c && o.call.Start <= c.End && c.Start <= o.call.End }
+		beside := func(o *item) bool { return c.overlaps(o.call) }
 		if it.Paged && slices.ContainsFunc(items, cut) && slices.ContainsFunc(items, beside) {
 			if it.Kind == "size" {
 				continue
@@ -221,6 +219,16 @@ func excuseEnds(items []*item) (out []*item) {
 		out = append(out, it)
 	}
 	return out
+}
+
+// excuseCounts leaves out counts of links that were read while the same mount added
+// or removed one. Linux changes count and name at two moments, on any filesystem.
+func excuseCounts(items []*item) []*item {
+	return slices.DeleteFunc(slices.Clone(items), func(it *item) bool {
+		return it.Kind == "count" && slices.ContainsFunc(items, func(o *item) bool {
+			return (o.Kind == "del" || o.Kind == "move" || o.Kind == "link") && o.call.Mount == it.call.Mount && it.call.overlaps(o.call)
+		})
+	})
 }
 
 // placeRecords tells each append of a log where its record stands in the

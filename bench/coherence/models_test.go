@@ -50,6 +50,14 @@ func TestModels(t *testing.T) {
 			at(0, 1, 2, names("make", 0, isFile, 5)), at(0, 3, 4, names("link", 0, 1, 5)), at(1, 5, 6, names("count", 0, 2, 5)),
 			at(1, 7, 8, names("del", 0, isFile, 0)), at(0, 9, 10, names("count", 0, 1, 5)),
 		}, ""},
+		{"no links, then the name, during an own unlink", []Call{
+			at(0, 1, 2, names("make", 0, isFile, 5)), at(0, 3, 9, names("del", 0, isFile, 0)),
+			at(0, 4, 5, names("count", 0, 0, 5)), at(0, 6, 7, names("is", 0, isFile, 5)),
+		}, ""},
+		{"the same during that of another mount", []Call{
+			at(0, 1, 2, names("make", 0, isFile, 5)), at(1, 3, 9, names("del", 0, isFile, 0)),
+			at(0, 4, 5, names("count", 0, 0, 5)), at(0, 6, 7, names("is", 0, isFile, 5)),
+		}, "is(0,1 5)"},
 		{"links not seen", []Call{
 			at(0, 1, 2, names("make", 0, isFile, 5)), at(0, 3, 4, names("link", 0, 1, 5)), at(1, 5, 6, names("count", 0, 1, 5)),
 		}, "count"},
