@@ -17,19 +17,20 @@ type node struct {
 // nodes is the table of inodes known to the kernel, by node id.
 type nodes struct {
 	mu   sync.Mutex // guards the fields; a leaf: nothing is called under it
-	m    map[uint64]node
+	m    map[uint64]*node
 	dirs map[uint64]uint64 // directories by place
 	root node              // which no reply gives, and nothing counts
-	// edited is the node that update works on; a local one would be allocated.
-	edited node
 }
 
 func (t *nodes) change(id uint64, f func(*node)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := t.m[id]
+	if n == nil {
+		n = &node{}
+	}
 	place := n.place
-	f(&n)
+	f(n)
 	gone := n.lookups == 0 && n.opens == 0
 	if n.dir && (gone || n.place != place) && t.dirs[place] == id {
 		delete(t.dirs, place)
@@ -99,9 +100,7 @@ func (t *nodes) moved(id, place uint64) {
 
 // elsewhere reports whether the kernel knows an inode at another place only.
 func (t *nodes) elsewhere(id, place uint64) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	n := t.m[id]
+	n := t.get(id)
 	return n.lookups > 0 && n.place != 0 && n.place != place
 }
 
@@ -109,7 +108,10 @@ func (t *nodes) elsewhere(id, place uint64) bool {
 func (t *nodes) get(id uint64) node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.m[id]
+	if n := t.m[id]; n != nil {
+		return *n
+	}
+	return node{}
 }
 
 // lookups tells how many references the kernel holds.
@@ -120,23 +122,22 @@ func (t *nodes) lookups(id uint64) uint64 { return t.get(id).lookups }
 func (t *nodes) update(id uint64, f func(*node)) node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	n := t.m[id]
 	if id == rootNode {
-		f(&t.root)
-		return t.root
+		n = &t.root
 	}
-	var ok bool
-	if t.edited, ok = t.m[id]; ok {
-		f(&t.edited)
-		t.m[id] = t.edited
+	if n == nil {
+		return node{}
 	}
-	return t.edited
+	f(n)
+	return *n
 }
 
 // drain empties the table and returns what it held.
-func (t *nodes) drain() map[uint64]node {
+func (t *nodes) drain() map[uint64]*node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.m
-	t.m, t.dirs = map[uint64]node{}, map[uint64]uint64{}
+	t.m, t.dirs = map[uint64]*node{}, map[uint64]uint64{}
 	return m
 }

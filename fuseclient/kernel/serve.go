@@ -90,7 +90,7 @@ func newConn(dev *device, b Backend, cfg Config) *conn {
 	c := &conn{
 		dev: dev, backend: b, root: cfg.Root, ids: ids{cfg.RootUID, cfg.RootGID}, log: cfg.Logger,
 		maxRunning: cfg.MaxRunning, maxIdle: cfg.IdleReaders,
-		nodes: nodes{m: map[uint64]node{}, dirs: map[uint64]uint64{}}, led: newLedger(), holds: newHolds(), stats: newConnStats(cfg.Metrics), gone: make(chan struct{}),
+		nodes: nodes{m: map[uint64]*node{}, dirs: map[uint64]uint64{}}, led: newLedger(), holds: newHolds(), stats: newConnStats(cfg.Metrics), gone: make(chan struct{}),
 		listingWait: listingWait, buffers: buffersFor(cfg.MaxWrite),
 		calls: make(map[uint64]*request), raises: raises{m: map[meta.Ino]chan struct{}{}},
 	}

@@ -240,7 +240,7 @@ func TestEqualCookiesStayTogether(t *testing.T) {
 }
 
 func TestNodes(t *testing.T) {
-	n := nodes{m: map[uint64]node{}}
+	n := nodes{m: map[uint64]*node{}}
 	n.add(gift{nodes: []reference{{node: 5}, {node: 5}, {node: 6}}, opened: 5})
 	n.forget(5, 1)
 	n.forget(6, 9) // more than given: a kernel that lies does not underflow
@@ -248,7 +248,7 @@ func TestNodes(t *testing.T) {
 		t.Errorf("%v", n.m)
 	}
 	n.close(5)
-	if got := n.drain(); len(got) != 1 || got[5] != (node{lookups: 1}) || len(n.m) != 0 {
+	if got := n.drain(); len(got) != 1 || *got[5] != (node{lookups: 1}) || len(n.m) != 0 {
 		t.Errorf("drained %v", got)
 	}
 }
