@@ -88,13 +88,11 @@ func TestReaddirPins(t *testing.T) {
 	}
 	// What the adapter counts is what the Backend believes.
 	fs.mu.Lock()
-	m.conn.nodes.mu.Lock()
 	for ino, n := range fs.pins {
-		if c := m.conn.nodes.m[uint64(ino)].lookups; int64(c) != n {
+		if c := m.conn.nodes.lookups(uint64(ino)); int64(c) != n {
 			t.Errorf("inode %d: %d lookups counted, %d pins given", ino, c, n)
 		}
 	}
-	m.conn.nodes.mu.Unlock()
 	fs.mu.Unlock()
 	unmount(t, m, fs)
 }
