@@ -49,7 +49,7 @@ func (c *Client) acquire(r *request, wants []meta.Grant, fn func(err error)) {
 		return
 	}
 	for _, w := range wants {
-		if n := c.nodeOf(w.Ino); n != nil && (n.refused > c.now || n.mutating > 0) && w.Kind == meta.LeaseWrite {
+		if n := c.nodeOf(w.Ino); n != nil && (n.peek().refused > c.now || n.mutating > 0) && w.Kind == meta.LeaseWrite {
 			fn(nil)
 			return
 		}
@@ -129,7 +129,7 @@ func (c *Client) acquired(o *op, res meta.Result, err error) {
 			c.fillAttr(o, n, &r.Attrs[i])
 		}
 		if w.Kind == meta.LeaseWrite && !c.has(w) && err == nil {
-			c.node(w.Ino).refused = c.now + refusalTime
+			c.node(w.Ino).edit().refused = c.now + refusalTime
 		}
 		x, waiting := c.leases.acq.byIno.Get(w.Ino)
 		if !waiting || x.kind > w.Kind {

@@ -171,12 +171,12 @@ func (c *Client) changeDone(o *op, res meta.Result, err error) {
 	for _, k := range o.touched.names {
 		if n := c.nodeOf(k.parent); n != nil {
 			c.touchNode(n)
-			n.renamed = c.ops.last
+			n.edit().renamed = c.ops.last
 		}
 	}
 	for _, ino := range o.touched.inos {
 		if n := c.nodeOf(ino); n != nil {
-			n.changed, n.via = c.ops.last, nameKey{}
+			n.changed, n.via = c.ops.last, nil
 		}
 	}
 	t := o.touched
@@ -301,7 +301,7 @@ func (c *Client) outdated(ino meta.Ino) {
 	if n.lease == meta.LeaseWrite {
 		c.placeData(ino) // what only this client knows is in the log then, and comes back with the answer behind it
 	}
-	n.attrOK, n.via = false, nameKey{}
+	n.attrOK, n.via = false, nil
 	n.changed = c.ops.last
 	if items := c.invalAttr(nil, n); len(items) > 0 {
 		c.invalidate(items, nil)
@@ -376,7 +376,7 @@ func (c *Client) learnRead(o *op, res meta.Result, err error) {
 	switch b := o.body.(type) {
 	case *meta.Lookup:
 		n := c.grantOf(o, b.Parent)
-		if n != nil && o.id <= n.renamed {
+		if n != nil && o.id <= n.peek().renamed {
 			n = nil
 		}
 		if errs.Is(err, errs.NotExist) {
@@ -405,7 +405,7 @@ func (c *Client) learnRead(o *op, res meta.Result, err error) {
 	case *meta.Readlink:
 		if t, ok := res.(*meta.BytesResult); ok {
 			if n := c.grantOf(o, b.Ino); n != nil && n.mutating == 0 {
-				n.target = t.Data
+				n.edit().target = t.Data
 			}
 		}
 	case *meta.ReadMap:
@@ -418,7 +418,7 @@ func (c *Client) learnRead(o *op, res meta.Result, err error) {
 }
 
 func (c *Client) learnPage(o *op, b *meta.ReadDir, d *meta.DirResult) {
-	if n := c.grantOf(o, b.Dir); n != nil && o.id > n.renamed {
+	if n := c.grantOf(o, b.Dir); n != nil && o.id > n.peek().renamed {
 		to := uint64(listedAll)
 		if !d.EOF {
 			to = b.Cookie

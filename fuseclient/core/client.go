@@ -88,7 +88,6 @@ func New(cfg Config) *Client {
 	cfg.Open.Leases = !cfg.NoLeases
 	cfg.Strict = cfg.Strict || cfg.Open.Capability.Mode == meta.AppendOnly // only the servers know what exists
 	c := &Client{cfg: cfg}
-	c.leases.init()
 	c.locks = locks.New()
 	c.ses.nonce = cfg.Open.Nonce
 	if c.ses.nonce == ([16]byte{}) {

@@ -85,7 +85,7 @@ func (c *Client) dropEverything(err error) {
 	})
 	c.ops.flight.Clear()
 	c.ops = ops{last: c.ops.last}
-	c.leases.init()
+	c.leases.reset()
 	c.log = logbook{}
 	c.pins = pins{}
 	c.files.Clear()

@@ -24,7 +24,8 @@ func (c *Client) convertLock(n *node, o *op) (back func()) {
 		return func() {}
 	}
 	v := &conversion{o: o}
-	n.locks.conversions = append(n.locks.conversions, v)
+	nl := &n.edit().locks
+	nl.conversions = append(nl.conversions, v)
 	for _, l := range c.locks.OwnedOn(x.Lock.Ino, 0) {
 		if l.Flock && l.Owner == x.Lock.Owner && l.Kind != x.Lock.Kind {
 			had, gone := l, l
@@ -44,7 +45,8 @@ func (c *Client) convertLock(n *node, o *op) (back func()) {
 // converted ends the conversion that a request was, if it was one.
 func (c *Client) converted(o *op) {
 	if n := c.nodeOf(o.body.(*meta.SetLock).Lock.Ino); n != nil {
-		n.locks.conversions = slices.DeleteFunc(n.locks.conversions, func(v *conversion) bool { return v.o == o })
+		nl := &n.edit().locks
+		nl.conversions = slices.DeleteFunc(nl.conversions, func(v *conversion) bool { return v.o == o })
 	}
 }
 
@@ -56,7 +58,7 @@ func (c *Client) converting(o *op) bool {
 	if n == nil || !l.Flock {
 		return false
 	}
-	for _, v := range n.locks.conversions {
+	for _, v := range n.peek().locks.conversions {
 		x := v.lock()
 		switch {
 		case x.Owner != l.Owner:

@@ -12,15 +12,16 @@ import (
 // listedAll is the listed of a directory whose every name is known.
 const listedAll = ^uint64(0)
 
-// entry is what is known of one name in a directory.
+// entry is what is known of one name in a directory. The fields are laid out to fit
+// 64 bytes.
 type entry struct {
 	cookie   uint64
 	name     string
-	known    bool     // otherwise a hole: the name changed and nothing is known
 	ino      meta.Ino // 0: there is no such name; kept in a hole, for the kernel may reference it
 	typ      uint32   // type bits
-	mutating int      // own synchronous changes of the name without an answer
-	blocked  int      // recalls of the name without an Ack
+	known    bool     // otherwise a hole: the name changed and nothing is known
+	mutating int32    // own synchronous changes of the name without an answer
+	blocked  int32    // recalls of the name without an Ack
 	until    Time     // the kernel believes it until then
 	gen      uint32   // of that lifetime
 }
@@ -273,7 +274,7 @@ func (c *Client) lookupHeld(r *request, o *meta.Lookup) (done bool) {
 	ino := c.names.byName[k]
 	n := c.nodeOf(ino)
 	pn, _ := c.pins.table.Get(ino)
-	if ino == 0 || !c.readable(n) || n.via != k || n.viaUntil <= c.now || n.recalls > 0 || !n.attrOK || pn.replies == 0 {
+	if ino == 0 || !c.readable(n) || !n.via.holds(k, c.now) || n.recalls > 0 || !n.attrOK || pn.replies == 0 {
 		return false
 	}
 	c.touchNode(n)
@@ -289,8 +290,8 @@ func (c *Client) seenBy(o *op, parent meta.Ino, name string, ino meta.Ino) {
 	if n == nil || n.mutating > 0 || n.recalls > 0 || o.body.Kind().IsRead() && o.id <= n.changed {
 		return
 	}
-	if n.via = (nameKey{}); c.grantOf(o, parent) == nil {
-		n.via, n.viaUntil = nameKey{parent, name}, c.now+heldTime
+	if n.via = nil; c.grantOf(o, parent) == nil {
+		n.via = &heldName{nameKey{parent, name}, c.now + heldTime}
 	}
 }
 

@@ -20,7 +20,6 @@ import (
 
 // nodeLocks is what goes on with the locks of one inode.
 type nodeLocks struct {
-	own    bool          // decided here while Write lasts
 	stale  []locks.Owner // whose locks the servers do not know as they are
 	flight int           // SetLocks without an answer
 	waits  []*lockWait   // blocked here
@@ -44,7 +43,7 @@ type lockWaits struct {
 
 // decides reports whether locks of n are decided here now.
 func (c *Client) decides(n *node) bool {
-	return n != nil && n.locks.own && n.locks.flight == 0 && c.leaseNow(n) == meta.LeaseWrite
+	return n != nil && n.ownLocks && n.peek().locks.flight == 0 && c.leaseNow(n) == meta.LeaseWrite
 }
 
 // setLock serves SetLock.
@@ -74,7 +73,8 @@ func (c *Client) setLock(r *request, x *meta.SetLock) {
 	case locks.Queued:
 		w := &lockWait{res.Ticket, r, x}
 		r.lock = w
-		n.locks.waits = append(n.locks.waits, w)
+		nl := &n.edit().locks
+		nl.waits = append(nl.waits, w)
 		c.waitsHere(n)
 	}
 	c.wakeLocks(n, res.Woken)
@@ -83,7 +83,7 @@ func (c *Client) setLock(r *request, x *meta.SetLock) {
 // waitsHere notes that a request is blocked by a lock that is decided here.
 func (c *Client) waitsHere(n *node) {
 	w := &c.lockWaits
-	w.here = slices.DeleteFunc(w.here, func(m *node) bool { return m == n || len(m.locks.waits) == 0 })
+	w.here = slices.DeleteFunc(w.here, func(m *node) bool { return m == n || len(m.peek().locks.waits) == 0 })
 	w.here = append(w.here, n)
 }
 
@@ -92,7 +92,7 @@ func (c *Client) waitsAway() {
 	here := c.lockWaits.here
 	c.lockWaits.here = nil
 	for _, n := range here {
-		if len(n.locks.waits) > 0 {
+		if len(n.peek().locks.waits) > 0 {
 			c.tellLocks(n)
 		}
 	}
@@ -101,20 +101,22 @@ func (c *Client) waitsAway() {
 // staleLocks notes that the servers do not know the locks of an owner any more.
 func (c *Client) staleLocks(n *node, l *meta.FileLock) {
 	o := locks.Owner{Flock: l.Flock, ID: l.Owner}
-	if !slices.Contains(n.locks.stale, o) {
-		n.locks.stale = append(n.locks.stale, o)
+	if !slices.Contains(n.peek().locks.stale, o) {
+		nl := &n.edit().locks
+		nl.stale = append(nl.stale, o)
 	}
 }
 
 // wakeLocks answers requests whose locks came.
 func (c *Client) wakeLocks(n *node, woken []locks.Ticket) {
 	for _, k := range woken {
-		i := slices.IndexFunc(n.locks.waits, func(w *lockWait) bool { return w.ticket == k })
+		i := slices.IndexFunc(n.peek().locks.waits, func(w *lockWait) bool { return w.ticket == k })
 		if i < 0 {
 			continue
 		}
-		w := n.locks.waits[i]
-		n.locks.waits = slices.Delete(n.locks.waits, i, i+1)
+		w := n.peek().locks.waits[i]
+		nl := &n.edit().locks
+		nl.waits = slices.Delete(nl.waits, i, i+1)
 		c.staleLocks(n, &w.op.Lock)
 		w.req.lock = nil
 		c.answer(w.req, &meta.EmptyResult{}, nil)
@@ -156,10 +158,10 @@ func (c *Client) lockAtServer(r *request, x *meta.SetLock) {
 
 // submitLock sends a SetLock and counts it until its answer.
 func (c *Client) submitLock(n *node, o *op) {
-	n.locks.flight++
+	n.edit().locks.flight++
 	x, withdrawn := o.body.(*meta.SetLock), o.withdrawn
 	over := func() {
-		n.locks.flight--
+		n.edit().locks.flight--
 		if x.Wait && !x.Lock.Flock {
 			c.lockWaits.away--
 		}
@@ -192,9 +194,9 @@ func (c *Client) lockDone(o *op, abandoned bool, err error) {
 		c.locks.Set(0, x.Lock, false)
 	}
 	n := c.grantOf(o, x.Lock.Ino)
-	if n != nil && n.locks.flight == 0 && c.leaseNow(n) == meta.LeaseWrite && !c.cfg.NoLeases &&
+	if n != nil && n.peek().locks.flight == 0 && c.leaseNow(n) == meta.LeaseWrite && !c.cfg.NoLeases &&
 		slices.Contains(o.grants, meta.Grant{Ino: n.ino, Kind: meta.LeaseWrite}) {
-		n.locks.own = true
+		n.ownLocks = true
 	}
 	if abandoned && x.Lock.Kind != meta.Unlocked {
 		back := x.Lock
@@ -224,11 +226,10 @@ func (c *Client) tellLocks(n *node) (told int) { return c.tellLocksThen(n, func(
 
 // tellLocksThen is tellLocks; fn is called with each answer.
 func (c *Client) tellLocksThen(n *node, fn func()) (told int) {
-	if n == nil || !n.locks.own {
+	if n == nil || !n.ownLocks {
 		return 0
 	}
-	stale, waits := n.locks.stale, n.locks.waits
-	n.locks.own, n.locks.stale, n.locks.waits = false, nil, nil
+	stale, waits := n.disownLocks()
 	for _, o := range stale { // all of them first: one may hold now what another held
 		c.tellLock(n, meta.FileLock{Ino: n.ino, Flock: o.Flock, Owner: o.ID, End: meta.LockEOF}, fn)
 		told++
@@ -248,6 +249,17 @@ func (c *Client) tellLocksThen(n *node, fn func()) (told int) {
 	return told
 }
 
+// disownLocks ends the deciding of locks here, and returns what that leaves to do.
+func (n *node) disownLocks() (stale []locks.Owner, waits []*lockWait) {
+	n.ownLocks = false
+	if n.rare != nil {
+		l := &n.rare.locks
+		stale, waits = l.stale, l.waits
+		l.stale, l.waits = nil, nil
+	}
+	return stale, waits
+}
+
 // cancelLock takes a request for a lock back, and reports whether its answer
 // will come: blocked at the servers, from there.
 func (c *Client) cancelLock(r *request) bool {
@@ -255,7 +267,8 @@ func (c *Client) cancelLock(r *request) bool {
 		c.locks.Cancel(w.ticket)
 		r.lock = nil
 		if n := c.nodeOf(w.op.Lock.Ino); n != nil {
-			n.locks.waits = slices.DeleteFunc(n.locks.waits, func(x *lockWait) bool { return x == w })
+			nl := &n.edit().locks
+			nl.waits = slices.DeleteFunc(nl.waits, func(x *lockWait) bool { return x == w })
 		}
 		return false
 	}
@@ -297,9 +310,9 @@ func (c *Client) loseLocks(err *errs.Error) {
 	}
 	var waits []*lockWait
 	c.leases.table.Scan(func(_ meta.Ino, n *node) bool {
-		waits = append(waits, n.locks.waits...)
-		n.locks.own, n.locks.stale, n.locks.waits = false, nil, nil
-		for _, v := range n.locks.conversions {
+		_, blocked := n.disownLocks()
+		waits = append(waits, blocked...)
+		for _, v := range n.peek().locks.conversions {
 			v.had = nil
 		}
 		return true

@@ -114,10 +114,10 @@ func (c *Client) checkLeases() (bad string) {
 	})
 	draining := 0
 	l.table.Scan(func(ino meta.Ino, n *node) bool {
-		if m, _ := recalls.Get(ino); m != n.recalls {
+		if m, _ := recalls.Get(ino); m != int(n.recalls) {
 			bad = "recalls of a node are miscounted"
 		}
-		if m, _ := mutating.Get(ino); m > n.mutating {
+		if m, _ := mutating.Get(ino); m > int(n.mutating) {
 			bad = "changes of a node are miscounted"
 		}
 		if n.drain {
@@ -133,7 +133,7 @@ func (c *Client) checkLeases() (bad string) {
 		return bad
 	case draining != len(l.draining):
 		return "draining directories are miscounted"
-	case l.turns.Len() != l.table.Len():
+	case l.turns.len != l.table.Len():
 		return "the order of use and the table disagree"
 	case locked.Len() != l.locked.Len():
 		return "locks of directories are miscounted"
@@ -146,12 +146,12 @@ func (n *node) check() string {
 	switch {
 	case n.recalls == 0 && n.limit != meta.LeaseWrite:
 		return "a node is limited without a recall"
-	case n.locks.flight < 0 || !n.locks.own && len(n.locks.stale)+len(n.locks.waits) > 0:
+	case n.peek().locks.flight < 0 || !n.ownLocks && len(n.peek().locks.stale)+len(n.peek().locks.waits) > 0:
 		return "locks of a node are miscounted"
 	case n.recalls < 0 || n.mutating < 0:
 		return "a node counts below nothing"
 	case n.lease > meta.LeaseNone:
-	case n.attrOK || n.target != nil || n.drain:
+	case n.attrOK || n.peek().target != nil || n.drain:
 		return "something is known of an inode without a lease"
 	case n.dir != nil && n.dir.listed != 0:
 		return "a listing is known without a lease"

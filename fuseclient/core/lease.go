@@ -1,7 +1,6 @@
 package core
 
 import (
-	"container/list"
 	"slices"
 
 	"github.com/tidwall/btree"
@@ -24,51 +23,10 @@ const (
 	crowdedPause = Time(100e6)
 )
 
-// node is what the client knows of one inode: its lease, and what may be
-// believed under it. It lives as long as a lease, a lifetime given to the
-// kernel, a record in the log or an operation under way needs it.
-type node struct {
-	ino      meta.Ino
-	lease    meta.LeaseKind // what the servers may count this session as holding
-	limit    meta.LeaseKind // what is left of it while recalls are being answered
-	attr     meta.Attr      // true while attrOK; under LeaseWrite the only truth
-	attrOK   bool           // needs a lease
-	guess    bool           // attr.Bytes is an estimate
-	target   []byte         // of a symbolic link, if known
-	via      nameKey        // a name that stands for it as long as the lease lasts; see lookupHeld
-	viaUntil Time           // the servers are asked again then
-
-	dir *directory // names, or nil
-
-	locks nodeLocks
-
-	attrUntil Time   // the kernel believes attributes until then
-	attrTok   uint64 // the last order to forget anything that was out when it was told so
-	seq       uint64 // the last record of the log that changes it
-	born      uint64 // the record that makes it; 0: none
-	mutating  int    // own synchronous changes of it without an answer
-	recalls   int    // recalls of it without an Ack
-	drain     bool   // a directory to be given back when its lifetimes are over
-	gone      bool   // its last name is
-	dying     bool   // it is in leases.dead
-	away      bool   // perhaps outside of the mount's subtree, until the lease is given back: see mayLeave
-
-	changed meta.OpID // answers to reads sent up to this one are older than an own change
-	renamed meta.OpID // the same for names, and synchronous changes
-	granted meta.OpID // the last listing that granted it; scratch
-	ignore  meta.OpID // grants in replies to operations up to this one are void: a Release left after them
-	refused Time      // no Write is asked for before
-	lost    error     // operations here were lost; the first one is told
-
-	at   Time          // last use
-	used Time          // the same, or a later moment before which it is not looked at
-	turn *list.Element // in leases.turns, by last use
-}
-
 // leases is the table of nodes and what goes on around them.
 type leases struct {
 	table btree.Map[meta.Ino, *node]
-	turns *list.List // *node, the least recently used first
+	turns turns
 	acq   acquisitions
 	memo  cookies
 
@@ -84,7 +42,13 @@ type leases struct {
 	progress  uint64                   // moves whenever the flush of a recall may have moved
 }
 
-func (l *leases) init() { *l = leases{turns: list.New(), lastTok: l.lastTok} }
+// reset empties the table. Nodes are unlinked one by one: somebody may still hold one.
+func (l *leases) reset() {
+	for l.turns.first != nil {
+		l.turns.remove(l.turns.first)
+	}
+	*l = leases{lastTok: l.lastTok}
+}
 
 // broken reports whether a test wants this rule broken.
 func (c *Client) broken(rule string) bool { return c.cfg.Break != "" && c.cfg.Break == rule }
@@ -160,7 +124,7 @@ func (c *Client) node(ino meta.Ino) *node {
 	n, ok := c.leases.table.Get(ino)
 	if !ok {
 		n = &node{ino: ino, limit: meta.LeaseWrite, at: c.now, used: c.now}
-		n.turn = c.leases.turns.PushBack(n)
+		c.leases.turns.add(n)
 		c.leases.table.Set(ino, n)
 	}
 	return n
@@ -169,19 +133,19 @@ func (c *Client) node(ino meta.Ino) *node {
 // touchNode notes a use.
 func (c *Client) touchNode(n *node) {
 	n.at, n.used = c.now, c.now
-	c.leases.turns.MoveToBack(n.turn)
+	c.leases.turns.moveToBack(n)
 }
 
 // tidy removes a node that nothing needs.
 func (c *Client) tidy(n *node) {
 	if n.lease != meta.LeaseNone || n.mutating > 0 || n.recalls > 0 || n.seq > c.log.acked ||
-		n.attrUntil > c.now || n.refused > c.now || n.lost != nil || n.ignore >= c.ops.oldest() ||
-		n.locks.flight > 0 || n.dir != nil && n.dir.busy(c.now) {
+		n.attrUntil > c.now || n.ignore >= c.ops.oldest() ||
+		n.rare.needed(c.now) || n.dir != nil && n.dir.busy(c.now) {
 		return
 	}
 	if m := c.nodeOf(n.ino); m == n {
 		c.leases.table.Delete(n.ino)
-		c.leases.turns.Remove(n.turn)
+		c.leases.turns.remove(n)
 		c.settlePin(n.ino)
 	}
 }
@@ -192,10 +156,13 @@ func (c *Client) lower(n *node, to meta.LeaseKind) {
 		return
 	}
 	was := n.lease
-	n.lease, n.locks.own = to, false
+	n.lease, n.ownLocks = to, false
 	if to == meta.LeaseNone {
-		n.attrOK, n.target, n.via, n.away = false, nil, nameKey{}, false
+		n.attrOK, n.via, n.away = false, nil, false
 		n.attr = meta.Attr{}
+		if n.rare != nil {
+			n.rare.target = nil
+		}
 		if n.dir != nil {
 			n.dir.forget()
 		}
@@ -240,7 +207,9 @@ func (c *Client) granted(o *op, grants []meta.Grant) {
 		if g.Kind > n.lease {
 			n.lease = g.Kind
 			if g.Kind == meta.LeaseWrite {
-				n.refused = 0
+				if n.rare != nil {
+					n.rare.refused = 0
+				}
 				c.wantCredit()
 			}
 		}
@@ -365,7 +334,7 @@ func (c *Client) lifetimesEnd(n *node) Time {
 // them when the table is full.
 func (c *Client) releaseIdle() {
 	l := &c.leases
-	if c.cfg.NoLeases || c.ses.phase != phaseReady || l.turns.Len() == 0 {
+	if c.cfg.NoLeases || c.ses.phase != phaseReady || l.turns.len == 0 {
 		return
 	}
 	over := 0
@@ -373,11 +342,11 @@ func (c *Client) releaseIdle() {
 		over = l.table.Len() - c.cfg.MaxNodes
 	}
 	var idle []*node
-	e, last := l.turns.Front(), l.turns.Back()
-	for scanned := 0; e != nil && len(idle) < idleBatch && scanned < 2*idleBatch; scanned++ {
-		n := e.Value.(*node)
-		if e = e.Next(); n.turn == last {
-			e = nil // behind it are those that were looked at
+	next, last := l.turns.first, l.turns.last
+	for scanned := 0; next != nil && len(idle) < idleBatch && scanned < 2*idleBatch; scanned++ {
+		n := next
+		if next = n.next; n == last {
+			next = nil // behind it are those that were looked at
 		}
 		crowded := len(idle) < over
 		if !crowded && n.used+idleTime > c.now {
@@ -390,7 +359,7 @@ func (c *Client) releaseIdle() {
 			if crowded {
 				n.used = c.now
 			}
-			l.turns.MoveToBack(n.turn)
+			l.turns.moveToBack(n)
 			continue
 		}
 		idle = append(idle, n)
@@ -418,7 +387,7 @@ func (c *Client) idleFrom(n *node, crowded bool) Time {
 
 // busy reports whether a node must keep its lease.
 func (c *Client) busy(n *node) bool {
-	if n.mutating > 0 || n.recalls > 0 || n.seq > c.log.acked || n.locks.flight > 0 || len(n.locks.waits) > 0 {
+	if n.mutating > 0 || n.recalls > 0 || n.seq > c.log.acked || n.rare.locking() {
 		return true
 	}
 	if f, ok := c.files.Get(n.ino); ok && (f.inUse() || f.reads > 0) {
@@ -481,7 +450,7 @@ func (c *Client) release(nodes []*node) {
 		if m := c.nodeOf(n.ino); m == n {
 			// Not to be met again at the front at once.
 			n.used = c.now
-			c.leases.turns.MoveToBack(n.turn)
+			c.leases.turns.moveToBack(n)
 		}
 	}
 	if len(out) > 0 {
@@ -503,8 +472,8 @@ func (c *Client) leaseTimers(want func(Time)) {
 			want(max(c.lifetimesEnd(n), c.now+1))
 		}
 	}
-	if e := l.turns.Front(); e != nil {
-		want(max(e.Value.(*node).used+idleTime, c.now+1))
+	if n := l.turns.first; n != nil {
+		want(max(n.used+idleTime, c.now+1))
 	}
 }
 
@@ -571,8 +540,10 @@ func (c *Client) forgetLeases() {
 	l.table.Scan(func(_ meta.Ino, n *node) bool { all = append(all, n); return true })
 	l.recalls = nil
 	for _, n := range all {
-		n.seq, n.born, n.recalls, n.limit, n.refused, n.ignore = 0, 0, 0, meta.LeaseWrite, 0, 0
-		n.changed, n.renamed = 0, 0
+		n.seq, n.born, n.recalls, n.limit, n.changed, n.ignore = 0, 0, 0, meta.LeaseWrite, 0, 0
+		if n.rare != nil {
+			n.rare.refused, n.rare.renamed = 0, 0
+		}
 		if n.dir != nil {
 			n.dir.unblock()
 			n.dir.group = 0 // it was the session's

@@ -31,11 +31,11 @@ func (c *Client) readLocal(r *request, body meta.Op) (done bool) {
 		return true
 	case *meta.Readlink:
 		n := c.nodeOf(o.Ino)
-		if !c.readable(n) || n.target == nil {
+		if !c.readable(n) || n.peek().target == nil {
 			return false
 		}
 		c.touchNode(n)
-		c.answer(r, &meta.BytesResult{Data: n.target}, nil)
+		c.answer(r, &meta.BytesResult{Data: n.peek().target}, nil)
 		return true
 	case *meta.GetXattr:
 		if !c.noXattrs(o.Ino) {
@@ -157,11 +157,11 @@ func (c *Client) change(r *request, body meta.Op) {
 // lostHere tells once, in each directory, that operations there were lost.
 func (c *Client) lostHere(body meta.Op) (err error) {
 	for _, dir := range dirsOf(body) {
-		if n := c.nodeOf(dir); n != nil && n.lost != nil {
+		if n := c.nodeOf(dir); n != nil && n.peek().lost != nil {
 			if err == nil {
-				err = n.lost
+				err = n.peek().lost
 			}
-			n.lost = nil
+			n.edit().lost = nil
 			c.tidy(n)
 		}
 	}
@@ -223,7 +223,7 @@ func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 // ago the servers do it all.
 func (c *Client) acquireFor(r *request, p *plan, fn func(error)) {
 	for _, w := range p.wants {
-		if n := c.nodeOf(w.Ino); n != nil && (n.refused > c.now || n.mutating > 0) {
+		if n := c.nodeOf(w.Ino); n != nil && (n.peek().refused > c.now || n.mutating > 0) {
 			c.changeSync(r, p.body)
 			return
 		}

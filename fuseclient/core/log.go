@@ -292,8 +292,8 @@ func (c *Client) logLost(err *errs.Error) (lost lostLog) {
 	lost.records = len(recs)
 	for _, r := range recs {
 		for _, dir := range r.dirs {
-			if n := c.node(dir); n.lost == nil {
-				n.lost = err
+			if n := c.node(dir); n.peek().lost == nil {
+				n.edit().lost = err
 				lost.dirs++
 			}
 		}

@@ -28,13 +28,13 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 	}
 	now := c.stamp(dir)
 	n := c.node(ino)
-	n.lease, n.locks.own = meta.LeaseWrite, true
+	n.lease, n.ownLocks = meta.LeaseWrite, true
 	n.attr, n.attrOK = rules.Born(&dir.attr, o, mode, ino, now), true
 	switch {
 	case n.attr.IsDir():
 		c.dirOf(n).listed = listedAll
 	case n.attr.Mode&meta.ModeType == meta.ModeSymlink:
-		n.target = []byte(o.Target)
+		n.edit().target = []byte(o.Target)
 	}
 	rules.Made(&dir.attr, &n.attr, now)
 	dir.dir.set(o.Name, ino, n.attr.Mode)
@@ -82,7 +82,7 @@ func (c *Client) removeLocal(r *request, body meta.Op, dir, n *node, name string
 	c.names.none(dir.ino, name)
 	r.local = true
 	c.answer(r, &meta.AttrResult{Attr: c.merged(n.attr)}, nil)
-	n.gone, n.via = n.attr.Nlink == 0, nameKey{}
+	n.gone, n.via = n.attr.Nlink == 0, nil
 }
 
 // gone notes that a name does not exist any more; the kernel drops it itself.
@@ -115,9 +115,9 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 		to = nil
 	}
 	c.delegate(&record{now: now, op: m.Op}, from, to, moved, over)
-	moved.via = nameKey{}
+	moved.via = nil
 	if over != nil {
-		over.gone, over.via = over.attr.Nlink == 0, nameKey{}
+		over.gone, over.via = over.attr.Nlink == 0, nil
 	}
 	res := &meta.AttrResult{Attr: c.merged(moved.attr)}
 	c.names.renamed(m.Op, res, nil)

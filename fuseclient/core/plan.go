@@ -174,7 +174,7 @@ func (c *Client) siblings(dir *node, name string) (list []meta.Grant) {
 			return true
 		}
 		n := c.nodeOf(e.ino)
-		if n == nil || !n.attrOK || n.attr.Nlink != 1 || n.lease == meta.LeaseWrite || n.recalls > 0 || n.mutating > 0 || n.refused > c.now {
+		if n == nil || !n.attrOK || n.attr.Nlink != 1 || n.lease == meta.LeaseWrite || n.recalls > 0 || n.mutating > 0 || n.peek().refused > c.now {
 			return true
 		}
 		list = append(list, meta.Grant{Ino: e.ino, Kind: meta.LeaseWrite})

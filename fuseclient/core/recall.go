@@ -42,7 +42,7 @@ func (c *Client) onRecall(f *meta.Recall) {
 		it.to, it.known = leftBy(it.Mode, n.lease), true
 		if it.Mode != meta.RecallQuery && it.Mode != meta.RecallDrain {
 			rc.locks += c.tellLocksThen(n, func() { rc.locks-- })
-			n.via = nameKey{}
+			n.via = nil
 		}
 		n.limit = min(n.limit, it.to)
 		n.recalls++
@@ -89,7 +89,7 @@ func (c *Client) recallInvals(items []Inval, rc *recall, n *node, it *recallItem
 		items = c.invalAttr(c.invalNames(items, n, it.Names), n)
 		for _, name := range it.Names {
 			if m := c.nodeOf(c.names.byName[nameKey{n.ino, name}]); m != nil {
-				m.via = nameKey{}
+				m.via = nil
 			}
 			e := c.dirOf(n).at(name)
 			e.blocked++
