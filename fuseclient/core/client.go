@@ -243,13 +243,14 @@ func (c *Client) say(s State, err *errs.Error, text string) {
 
 // Stats are numbers for status and for tests.
 type Stats struct {
-	State    State
-	Session  meta.SessionID
-	Requests int // without an answer
-	InFlight int // operations sent and unanswered
-	Dirty    int // bytes of memory that buffered data costs
-	Files    int // file records
-	Pins     int // inodes that the kernel references
+	State      State
+	Session    meta.SessionID
+	Requests   int // without an answer
+	InFlight   int // operations sent and unanswered
+	Dirty      int // bytes of memory that buffered data costs
+	Files      int // file records
+	Pins       int // inodes kept at the servers: for the kernel, a lease or unpublished data
+	Referenced int // those of them that the kernel references
 
 	UnpublishedFiles int // files with data that the servers do not have yet
 	UnpublishedBytes int // bytes of it
@@ -272,6 +273,7 @@ func (s *Stats) Add(o Stats) {
 	s.Dirty += o.Dirty
 	s.Files += o.Files
 	s.Pins += o.Pins
+	s.Referenced += o.Referenced
 	s.UnpublishedFiles += o.UnpublishedFiles
 	s.UnpublishedBytes += o.UnpublishedBytes
 	s.Nodes += o.Nodes
@@ -296,6 +298,12 @@ func (c *Client) Stats() Stats {
 	}
 	s.Local, s.Waits, s.Recalls, s.Lost = c.stats.Local, c.stats.Waits, c.stats.Recalls, c.stats.Lost
 	s.LogRecords, s.LogBytes = len(c.log.recs), c.log.bytes
+	c.pins.table.Scan(func(_ meta.Ino, p pin) bool {
+		if p.kernel > 0 {
+			s.Referenced++
+		}
+		return true
+	})
 	s.Nodes = c.leases.table.Len()
 	c.leases.table.Scan(func(_ meta.Ino, n *node) bool {
 		switch n.lease {

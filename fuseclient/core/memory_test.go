@@ -59,9 +59,15 @@ func (h crowd) idle(d Time) {
 	h.out = nil
 }
 
+// forget drops the kernel's references, which counts at once whatever is held.
 func (h crowd) forget() {
+	h.t.Helper()
+	before := h.c.Stats().Referenced
 	for i := range meta.Ino(crowdFiles) {
 		h.c.Step(h.now, Forget{Ino: crowdFirst + i, N: 1})
+	}
+	if after := h.c.Stats().Referenced; before != crowdFiles || after != 0 {
+		h.t.Errorf("%d inodes referenced before, %d after", before, after)
 	}
 }
 
