@@ -3,6 +3,9 @@ package roles
 import (
 	"context"
 	"errors"
+	"os"
+	"runtime"
+	"runtime/debug"
 	"sync"
 
 	"agentdrive/cmd/internal/cli"
@@ -41,7 +44,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 		cancel() // nothing is buffered: do not wait for the servers
 		return nil, errors.Join(err, client.Close(ended))
 	}
-	f := &filesystem{client: client, mount: m, metrics: reg, stopMetrics: func() {}, headroom: make([]byte, headroom)}
+	f := &filesystem{client: client, mount: m, metrics: reg, stopMetrics: func() {}, headroom: paceCollector()}
 	if c.Metrics != "" {
 		ln, err := listenMetrics(c.Metrics)
 		if err != nil {
@@ -58,6 +61,7 @@ func (r Runner) Mounter(ctx context.Context, c cli.MounterConfig, ready func()) 
 	if err != nil {
 		return err
 	}
+	defer runtime.KeepAlive(paceCollector())
 	return mounter.Serve(ctx, mounter.Config{
 		Dir: c.Dir, Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log, Metrics: r.registry("mounter"),
 		Helper: []string{cli.MountHelper},
@@ -75,13 +79,27 @@ type filesystem struct {
 	err         error
 }
 
-// headroom is memory that the collector counts and nobody touches, so that it
-// takes no RAM. A mount lives on little memory, but makes tens of KiB of garbage for
-// each small file: to collect that whenever a few live MiB had doubled took an eighth
-// of its CPU. Now the heap may grow to this and twice of what lives, where a higher
-// GOGC would let a large one grow without measure. agentdrive_process_heap_bytes
-// includes it.
-const headroom = 32 << 20
+// The heap of a process that serves mounts grows by gcPercent of what lives and of
+// headroom before it is collected.
+const (
+	// gcPercent is below Go's 100 because a large heap is all records of inodes, which
+	// would take twice their size.
+	gcPercent = 50
+	// headroom is memory that the collector counts and nobody touches, so that it takes
+	// no RAM. Most mounts live on little memory, but make tens of KiB of garbage for each
+	// small file: to collect that whenever a few live MiB had doubled took an eighth of
+	// their CPU. agentdrive_process_heap_bytes includes it.
+	headroom = 80 << 20
+)
+
+// paceCollector sets the collector up for mounts, and returns the headroom, to be kept.
+// GOGC in the environment goes before gcPercent.
+func paceCollector() []byte {
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(gcPercent)
+	}
+	return make([]byte, headroom)
+}
 
 // Flush implements mountd.Filesystem. A session that the servers have ended for
 // good has nothing to flush: that must not keep the mount.
