@@ -257,7 +257,7 @@ func (c *Client) planMove(p *plan, o *meta.Rename, n [3]*node, taken meta.Ino) {
 		}
 	}
 	if m.Nothing() {
-		p.run = func(r *request) { c.answer(r, &meta.AttrResult{Attr: c.merged(moved.attr)}, nil) }
+		p.sync = true // a kernel that asks for it moves its entry all the same: see carryLives
 		return
 	}
 	p.err = m.Check()
