@@ -118,6 +118,7 @@ func (c *conn) observe(call *Call, a *core.Answer) {
 	}
 	parents, object := changed(call.op, a)
 	c.outdate(object, 0)
+	c.observeNames(call, a)
 	var alone uint32
 	if a.Local {
 		alone = call.thread
@@ -131,17 +132,32 @@ func (c *conn) observe(call *Call, a *core.Answer) {
 			if life > 0 {
 				n.told = n.told.and(call.thread)
 			}
-			n.file.returned(call.thread)
-			n.file.show(attr, call.op)
+			n.view.returned(call.thread)
+			call.behind = n.view.show(attr, call)
 		})
 		if attr.IsDir() {
 			c.outdated.showing(attr.Ino, call.thread)
 		}
-		// A larger size would uncover the zeros behind the end of a page that
-		// is about to be dropped.
-		if n.file.lags() && !n.file.exceeds() && !n.file.misjudges() && c.led.dropping(attr.Ino) {
+		// The kernel shall discard what is behind, what an own change is about to undo,
+		// and a larger size that would uncover the zeros behind the end of an old page.
+		if v := n.view; call.behind || v.waits() || v.lags() && !v.misjudges() && c.led.dropping(attr.Ino) {
 			c.outdated.add(attr.Ino)
 		}
+	}
+}
+
+// observeNames follows own changes whose replies hold no attributes.
+func (c *conn) observeNames(call *Call, a *core.Answer) {
+	switch op := call.op.(type) {
+	case *meta.Rename:
+		// What has a stand-in loses its link unseen by the kernel.
+		c.outdate(c.standIns.inodeAt(placeOf(c.node(op.NewParent), op.NewName)), 0)
+	case *meta.Unlink:
+	default:
+		return
+	}
+	if r, ok := a.Result.(*meta.AttrResult); ok { // the new ctime is not of others
+		c.nodes.update(c.node(r.Attr.Ino), func(n *node) { n.view.ctime = max(n.view.ctime, r.Attr.Ctime) })
 	}
 }
 

@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"sync/atomic"
 	"time"
 
 	"agentdrive/fuseclient/core"
@@ -14,13 +15,18 @@ import (
 type Call struct {
 	cancel   <-chan struct{}
 	unique   uint64
-	thread   uint32  // that asks; 0: not seen from here
-	conn     *conn   // that follows what answers do to the kernel's inodes; may be nil
-	led      *ledger // nil: nobody writes a reply (see NewCall)
-	op       any     // under way at the Backend
-	direct   bool    // op is a write past the kernel's pages
-	uncovers bool    // and extends the file into a page that the kernel may have
-	result   any     // of op, once it has succeeded
+	thread   uint32      // that asks; 0: not seen from here
+	conn     *conn       // that follows what answers do to the kernel's inodes; may be nil
+	led      *ledger     // nil: nobody writes a reply (see NewCall)
+	op       any         // under way at the Backend
+	probe    bool        // the thread is of this process: see probe.go
+	direct   bool        // op is a write past the kernel's pages
+	uncovers bool        // and extends the file into a page that the kernel may have
+	beyond   uint64      // size that the kernel must have before the reply; 0: none
+	behind   bool        // the attributes in its answer are older than those of another
+	again    bool        // and it has asked once more
+	changes  atomic.Bool // it is answered, and the kernel will not discard the reply
+	result   any         // of op, once it has succeeded
 	counts   *opStats
 	after    []func() // see WhenWritten
 
@@ -107,12 +113,16 @@ func leaves(op any, a *core.Answer) (meta.Ino, span, bool) {
 		}
 	case core.WriteFile:
 		if r, ok := a.Result.(*meta.AttrResult); ok && len(op.Data) > 0 {
-			off := op.Off
-			if op.Append {
-				off = r.Off
-			}
-			return op.Ino, pages(off, uint64(len(op.Data))), true
+			return op.Ino, pages(offsetOf(op, r), uint64(len(op.Data))), true
 		}
 	}
 	return 0, span{}, false
+}
+
+// offsetOf tells where a write went.
+func offsetOf(op core.WriteFile, r *meta.AttrResult) uint64 {
+	if op.Append {
+		return r.Off
+	}
+	return op.Off
 }

@@ -41,10 +41,10 @@ func NewDetached(b Backend, cfg Config, u Users) (*Detached, error) {
 		return nil, err
 	}
 	m := &Mount{cfg: cfg, log: cfg.Logger.With("mount", cfg.Dir), loose: true, done: make(chan struct{})}
-	inside := u.Namespace >= 0 && (u.Inside || !MapsIDs())
-	m.idmap = u.Namespace >= 0 && !inside
+	m.inside = u.Namespace >= 0 && (u.Inside || !MapsIDs())
+	m.idmap = u.Namespace >= 0 && !m.inside
 	var dev, tree int
-	if inside {
+	if m.inside {
 		dev, tree, err = makeInside(cfg, u.Namespace)
 	} else {
 		dev, tree, err = makeTree(cfg)
@@ -178,5 +178,5 @@ func deviceOf(tree int) (string, error) {
 	if err := unix.Statx(tree, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &st); err != nil {
 		return "", errs.E("kernel.mount", errs.IO, "device number", os.NewSyscallError("statx", err))
 	}
-	return fmt.Sprintf("%d:%d", st.Dev_major, st.Dev_minor), nil
+	return deviceName(&st), nil
 }

@@ -286,6 +286,12 @@ const (
 	slowLook   = 2 * time.Millisecond
 )
 
+// nap sleeps for less than Go's timers can.
+func nap(d time.Duration) {
+	t := unix.NsecToTimespec(int64(d))
+	_ = unix.Nanosleep(&t, nil) // shorter if a signal comes: no harm
+}
+
 // release makes drops of one inode due.
 func (c *conn) release(ino meta.Ino, drops ...*drop) {
 	if len(drops) > 0 && c.led.makeDue(ino, drops) {
@@ -365,9 +371,7 @@ func (c *conn) dropFree(ino meta.Ino, spans []span) bool {
 	}
 	for try := 0; ; try++ {
 		if c.led.obstructed(ino) && try < quickLooks {
-			// Not a timer: Go's are too coarse.
-			nap := unix.NsecToTimespec(int64(quickLook))
-			_ = unix.Nanosleep(&nap, nil) // shorter if a signal comes: no harm
+			nap(quickLook)
 		} else {
 			t := time.NewTimer(slowLook)
 			select {
@@ -400,16 +404,21 @@ func (c *conn) awaitDrops(call *Call, ino meta.Ino) bool {
 	return true
 }
 
-// briefWait bounds awaitDropsBriefly.
+// briefWait bounds a wait for pages that may themselves wait for the waiter's reply.
 const briefWait = time.Second
+
+// briefly runs f with a call that is cancelled after briefWait.
+func briefly(f func(*Call)) {
+	ctx, cancel := context.WithTimeout(context.Background(), briefWait)
+	defer cancel()
+	f(NewCall(ctx.Done(), 0))
+}
 
 // awaitDropsBriefly is awaitDrops for direct READs and WRITEs. Asynchronous ones can
 // take all of the kernel's background slots, while a drop waits for a read-ahead or
 // writeback that needs one; so these give up.
 func (c *conn) awaitDropsBriefly(ino meta.Ino) {
 	if c.led.dropping(ino) {
-		ctx, cancel := context.WithTimeout(context.Background(), briefWait)
-		defer cancel()
-		c.awaitDrops(NewCall(ctx.Done(), 0), ino)
+		briefly(func(brief *Call) { c.awaitDrops(brief, ino) })
 	}
 }

@@ -2,7 +2,6 @@ package kernel
 
 import (
 	"math"
-	"syscall"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -14,6 +13,9 @@ import (
 
 // rootNode is the node id of the mount's root in the FUSE protocol.
 const rootNode = fuse.FUSE_ROOT_ID
+
+// generation of every node: their ids never come again.
+const generation = 1
 
 // fileSystem translates requests into operations. It is stateless but for the
 // connection's tables. The cancel channels that go-fuse hands out are not
@@ -121,7 +123,7 @@ func (f *fileSystem) fillAttr(out *fuse.Attr, a *meta.Attr) {
 
 // fillEntry writes an entry reply for a.
 func (f *fileSystem) fillEntry(out *fuse.EntryOut, a *meta.Attr, t core.Cache) {
-	out.NodeId, out.Generation = uint64(a.Ino), 1
+	out.NodeId, out.Generation = uint64(a.Ino), generation
 	out.SetEntryTimeout(time.Duration(t.Entry))
 	out.SetAttrTimeout(time.Duration(t.Attr))
 	f.fillAttr(&out.Attr, a)
@@ -158,9 +160,8 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, ou
 		return fuse.OK
 	}
 	r, t, err := f.entry(h, &meta.Lookup{Parent: f.ino(h.NodeId), Name: name}, answerEntry, out)
-	if err == nil && f.conn.sendsBack(h.Pid, placeOf(h.NodeId, name), &r.Attr) {
-		f.backend.Forget(r.Attr.Ino, 1)
-		return fuse.Status(syscall.ESTALE)
+	if err == nil {
+		f.disguise(h, name, &r.Attr, out)
 	}
 	if errs.Is(err, errs.NotExist) {
 		if t = f.lifetimes(answerNegative, t); t.Entry > 0 {
@@ -194,12 +195,15 @@ func (f *fileSystem) attr(h *fuse.InHeader, op any, kind answerKind, out *fuse.A
 // getAttr returns the attributes of the request's inode and their lifetime, when
 // the kernel's size and pages agree with them. flags are those of GETATTR.
 func (f *fileSystem) getAttr(h *fuse.InHeader, flags uint32) (*meta.Attr, time.Duration, error) {
-	ino := f.ino(h.NodeId)
+	ino, call := f.ino(h.NodeId), f.conn.call(h.Unique)
 	r, a, err := do[*meta.AttrResult](f, h, &meta.GetAttr{Ino: ino})
+	if call.again = call.behind; call.again {
+		r, a, err = do[*meta.AttrResult](f, h, &meta.GetAttr{Ino: ino})
+	}
 	if err != nil {
 		return nil, 0, err
 	}
-	switch late, ok := f.conn.catchUp(f.conn.call(h.Unique), &r.Attr, flags&fuse.FUSE_GETATTR_FH != 0); {
+	switch late, ok := f.conn.catchUp(call, &r.Attr, flags&fuse.FUSE_GETATTR_FH != 0); {
 	case !ok:
 		return nil, 0, errs.E("kernel.getattr", errs.Interrupted, "", nil)
 	case late:
@@ -210,6 +214,9 @@ func (f *fileSystem) getAttr(h *fuse.InHeader, flags uint32) (*meta.Attr, time.D
 
 // GetAttr implements fuse.RawFileSystem.
 func (f *fileSystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
+	if f.conn.call(in.Unique).probe {
+		return f.probed(f.ino(in.NodeId), out)
+	}
 	a, life, err := f.getAttr(&in.InHeader, in.Flags())
 	if err != nil {
 		return status(err)
@@ -301,7 +308,11 @@ func (f *fileSystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 		return f.attr(&in.InHeader, &meta.GetAttr{Ino: op.Ino}, answerAttr, out)
 	}
 	st := f.attr(&in.InHeader, op, answerSet, out)
-	if op.Set&meta.SetSize != 0 && f.conn.afterRaise(f.conn.call(in.Unique), op.Ino) {
+	switch call := f.conn.call(in.Unique); {
+	case op.Set&meta.SetSize != 0 && f.conn.beforeTruncation(call, op.Ino):
+		out.SetTimeout(0)
+	case call.beyond > 0:
+		f.conn.raiseFirst(call, op.Ino)
 		out.SetTimeout(0)
 	}
 	return st

@@ -25,7 +25,7 @@ const (
 // it. An O_APPEND handle bypasses the page cache (C8): the kernel would copy
 // appended bytes into pages at the end of file it believes in. So does every
 // handle that can write, unless told otherwise: see Config.CachedWrites. And
-// so do readers of a file that others have just cut: see fileView.
+// so do readers of a file that others have just cut: see view.
 func (f *fileSystem) open(ino meta.Ino, flags uint32, out *fuse.OpenOut) {
 	if f.backend.OpenFile(ino) {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
@@ -33,11 +33,13 @@ func (f *fileSystem) open(ino meta.Ino, flags uint32, out *fuse.OpenOut) {
 	out.Fh = f.conn.handles.Add(handleStep) | uint64(flags&syscall.O_ACCMODE)
 	bypass := f.conn.directWrites
 	if flags&syscall.O_ACCMODE == syscall.O_RDONLY {
-		bypass = f.conn.directMaps && f.conn.nodes.get(f.conn.node(ino)).file.exceeds()
+		bypass = f.conn.directMaps && f.conn.viewOf(ino).cut.within(settleTime)
 	}
 	if flags&(syscall.O_APPEND|syscall.O_DIRECT) != 0 || bypass {
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
 		out.Fh |= handleDirect
+	} else {
+		f.conn.nodes.update(f.conn.node(ino), func(n *node) { n.view.read = true })
 	}
 }
 
@@ -114,8 +116,7 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 	case op.Direct: // who has these bytes must not find older ones in a mapping
 		f.conn.awaitDropsBriefly(op.Ino)
 	case n < len(buf):
-		// The kernel takes the end of a short read for that of the file.
-		f.conn.nodes.update(in.NodeId, func(x *node) { x.file.limit(op.Off + uint64(n)) })
+		f.conn.nodes.update(in.NodeId, func(x *node) { x.view.ended(op.Off + uint64(n)) })
 	}
 	return filled(buf[:n]), fuse.OK
 }
@@ -140,10 +141,16 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 	}
 	call := f.conn.call(in.Unique)
 	call.direct = in.Fh&handleDirect != 0
+	if call.direct && !writeback {
+		f.conn.resizes.await(op.Ino) // a busy writer would have every probe discarded
+	}
 	if _, _, err := do[*meta.AttrResult](f, &in.InHeader, op); err != nil {
 		return 0, status(err)
 	}
-	if call.uncovers {
+	switch {
+	case call.beyond > 0:
+		f.conn.raiseFirst(call, op.Ino)
+	case call.uncovers:
 		f.conn.dropFirst(call)
 	}
 	return in.Size, fuse.OK

@@ -47,6 +47,10 @@ func (f *fileSystem) Readlink(_ <-chan struct{}, h *fuse.InHeader) ([]byte, fuse
 func (f *fileSystem) Link(_ <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
 	op := &meta.Link{Cred: f.cred(&in.InHeader), Ino: f.ino(in.Oldnodeid), Parent: f.ino(in.NodeId), Name: name}
 	_, _, err := f.entry(&in.InHeader, op, answerNew, out)
+	if call := f.conn.call(in.Unique); call.beyond > 0 {
+		f.conn.raiseFirst(call, op.Ino)
+		out.SetEntryTimeout(0)
+	}
 	return status(err)
 }
 
@@ -67,6 +71,8 @@ func (f *fileSystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, oldName, newNa
 	if in.Flags&^(meta.RenameNoReplace|meta.RenameExchange) != 0 {
 		return fuse.EINVAL // RENAME_WHITEOUT
 	}
+	f.conn.standIns.arrived(caller(in.Pid))
+	other := f.displaced(in, newName)
 	r, _, err := do[*meta.AttrResult](f, &in.InHeader, &meta.Rename{
 		Cred:      f.cred(&in.InHeader),
 		OldParent: f.ino(in.NodeId), OldName: oldName,
@@ -75,6 +81,9 @@ func (f *fileSystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, oldName, newNa
 	})
 	if err == nil {
 		f.conn.nodes.moved(uint64(r.Attr.Ino), placeOf(in.Newdir, newName))
+		if other != 0 {
+			f.conn.nodes.moved(uint64(other), placeOf(in.NodeId, oldName))
+		}
 		f.conn.holds.moved(spot{in.NodeId, oldName}, spot{in.Newdir, newName}, in.Flags&meta.RenameExchange != 0)
 	}
 	return status(err)

@@ -27,6 +27,12 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(0)
 	}
+	// Unlike a daemon, tests have files of their mounts open. A thread for probes that
+	// began later would flush them, and might wait for the very call that waits for it.
+	if err := apart(func() error { return nil }); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
 	os.Exit(m.Run())
 }
 

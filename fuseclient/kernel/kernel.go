@@ -32,6 +32,9 @@
 //     after the replies answered before them are written (C4, C5, C7), and
 //     pages that no lease covers are dropped after the reply that brought
 //     them (drop.go, C6).
+//   - What the kernel decides by itself (view.go, probe.go, overtaken.go). It has the
+//     size and mode of an answer before the call goes on, even if it discards the
+//     reply, and it asks before it lets a rename succeed.
 //   - Places (detached.go, userns.go). A Mount stands on a directory; a Detached
 //     one is a tree without a place, made for the users of another user
 //     namespace, that somebody moves into another process's mounts.

@@ -28,6 +28,7 @@ type Mount struct {
 	direct bool   // mounted by mount(2), not by fusermount3
 	loose  bool   // in no tree of this process: whoever placed it takes it away
 	idmap  bool   // asks for FUSE_ALLOW_IDMAP
+	inside bool   // made within another user namespace
 	proto  Protocol
 	done   chan struct{} // closed when all is given back
 }
@@ -54,16 +55,13 @@ func New(b Backend, cfg Config) (*Mount, error) {
 		return nil, err
 	}
 	m := &Mount{cfg: cfg, log: cfg.Logger.With("mount", cfg.Dir), direct: direct, done: make(chan struct{})}
-	err = m.serve(b, fd)
-	if err == nil {
-		m.dev, err = findMount(m.cfg.Dir)
+	if m.dev, err = findMount(m.cfg.Dir); err != nil {
+		return nil, errors.Join(err, unix.Close(fd), m.detach(true))
 	}
-	if err == nil {
-		m.conn.watchInside(m.dev)
-	}
-	if err != nil {
+	if err := m.serve(b, fd); err != nil {
 		return nil, errors.Join(err, m.detach(true)) // ends the workers
 	}
+	m.conn.watchInside(m.dev)
 	m.raiseReadAhead()
 	return m, nil
 }
@@ -82,6 +80,10 @@ func (m *Mount) serve(b Backend, fd int) error {
 	}
 	m.conn = newConn(dev, b, m.cfg)
 	m.conn.noDevices = m.loose
+	m.conn.self = self{dev: m.dev, barred: m.inside}
+	if !m.loose {
+		m.conn.self.dir = m.cfg.Dir
+	}
 	fs := &fileSystem{RawFileSystem: fuse.NewDefaultRawFileSystem(), backend: b, conn: m.conn}
 	m.conn.ps = fuse.NewProtocolServer(fs, m.protocolOptions())
 	if err := m.init(); err != nil {

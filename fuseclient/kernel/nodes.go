@@ -1,17 +1,21 @@
 package kernel
 
-import "sync"
+import (
+	"maps"
+	"sync"
+)
 
 // node counts what the kernel holds of an inode.
 type node struct {
 	lookups uint64 // entry replies not yet forgotten
 	lent    uint64 // those of them that the Backend knows nothing of
 	place   uint64 // where the kernel saw it last (placeOf); 0: not known
+	moved   moment // a reply showed it at another place than that before
 	opens   uint32 // handles not yet released
 	paged   bool   // it may have pages: there was a READ
 	dir     bool
 	told    audience
-	file    fileView
+	view    view
 }
 
 // nodes is the table of inodes known to the kernel, by node id.
@@ -19,6 +23,7 @@ type nodes struct {
 	mu   sync.Mutex // guards the fields; a leaf: nothing is called under it
 	m    map[uint64]*node
 	dirs map[uint64]uint64 // directories by place
+	most int               // of m, since it was made
 	root node              // which no reply gives, and nothing counts
 }
 
@@ -36,13 +41,25 @@ func (t *nodes) change(id uint64, f func(*node)) {
 		delete(t.dirs, place)
 	}
 	if gone {
-		delete(t.m, id)
+		t.remove(id)
 		return
 	}
 	if n.dir && n.place != 0 {
 		t.dirs[n.place] = id
 	}
 	t.m[id] = n
+}
+
+// shrinkFrom is the size from which the table is made anew when three quarters are gone.
+const shrinkFrom = 1 << 14
+
+// remove takes a node out, under mu. A map keeps the memory of its largest size.
+func (t *nodes) remove(id uint64) {
+	t.most = max(t.most, len(t.m))
+	delete(t.m, id)
+	if t.most >= shrinkFrom && len(t.m) < t.most/4 {
+		t.m, t.most = maps.Collect(maps.All(t.m)), 0
+	}
 }
 
 // isDir reports whether the kernel knows a directory at a place.
@@ -60,13 +77,19 @@ func (t *nodes) add(g gift) {
 		t.change(r.node, func(n *node) {
 			n.lookups++
 			n.dir = r.dir
-			if r.place != 0 {
-				n.place = r.place
+			if r.place == 0 || r.place == n.place {
+				return
 			}
+			// If the reply only tells the kernel that another inode is no longer there,
+			// it does not have this one at the new place yet.
+			if n.place != 0 && (!n.dir || t.dirs[r.place] != 0) {
+				n.moved = thisMoment()
+			}
+			n.place = r.place
 		})
 	}
 	if g.opened != 0 {
-		t.change(g.opened, func(n *node) { n.opens++ })
+		t.change(g.opened, func(n *node) { n.opens, n.moved = n.opens+1, 0 })
 	}
 }
 
@@ -98,20 +121,18 @@ func (t *nodes) moved(id, place uint64) {
 	t.change(id, func(n *node) { n.place = place })
 }
 
-// elsewhere reports whether the kernel knows an inode at another place only.
-func (t *nodes) elsewhere(id, place uint64) bool {
-	n := t.get(id)
-	return n.lookups > 0 && n.place != 0 && n.place != place
+// elsewhere reports whether others may have moved the inode to a place, from one at which
+// the kernel still has it. A file of several links is at several places without that.
+func (n node) elsewhere(place uint64) bool {
+	if n.view.linked && !n.view.touched.within(longestLife) {
+		return false
+	}
+	return n.place != 0 && n.place != place || n.moved.within(applyTime)
 }
 
 // get returns what is known of an inode; the zero node if the kernel has none.
 func (t *nodes) get(id uint64) node {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if n := t.m[id]; n != nil {
-		return *n
-	}
-	return node{}
+	return t.update(id, func(*node) {})
 }
 
 // lookups tells how many references the kernel holds.

@@ -1,15 +1,13 @@
 package kernel
 
 import (
-	"os"
-	"strconv"
-	"strings"
+	"maps"
 	"sync"
-	"sync/atomic"
-	"time"
 
+	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"agentdrive/fuseclient/core"
 	"agentdrive/metaserver/meta"
 )
 
@@ -18,94 +16,125 @@ import (
 // two, finds them equal, and reports success without asking: both mounts
 // believe that they have moved the file, which is how programs claim work.
 //
-// So a LOOKUP that comes from rename(2), and finds an inode that the kernel
-// knows at another place, is answered ESTALE: the kernel then begins that
-// system call again, once, and asks for every name that it believed. From then
-// on the call gets plain answers, since another ESTALE reaches the application;
-// unless it is told of one inode under two names again: then success would be a
-// lie.
-//
-// What remains: if b existed and the kernel knows it, the first ESTALE only makes
-// it look for b anew, and the plain answer to that leads to the false success.
-// A rename onto a free name, and one with RENAME_NOREPLACE, is always right.
+// So if rename(2) finds an inode that others have moved, and that the kernel may still
+// have under its old name, it gets a stand-in: the same attributes under a node id of
+// their own. The kernel then sends RENAME, which names no inodes, and the drive
+// decides. The entry has no lifetime, so that nobody else gets at the stand-in.
 
-// overtaken remembers the renames that were sent back to their beginning.
-type overtaken struct {
-	some atomic.Bool          // back is not empty
-	mu   sync.Mutex           // guards back; a leaf
-	back map[uint32]beginning // by thread
+// standInBit marks their node ids. Inode numbers would have it after 2^43 directories.
+const standInBit = 1 << 63
+
+// standIns are those that the kernel has not forgotten.
+type standIns struct {
+	mu     sync.Mutex           // guards the fields below; a leaf
+	last   uint64               // node id
+	places map[uint64]uint64    // by node id
+	at     map[uint64]standIn   // the last one at each place
+	back   map[caller]beginning // renames that have begun again
 }
 
-// beginning is a rename that began again.
+// standIn is a node id, and the inode that it stands for.
+type standIn struct {
+	id  uint64
+	ino meta.Ino
+}
+
+// beginning is a system call that was sent back to its beginning.
 type beginning struct {
-	call  string // as /proc tells it: number, arguments, stack and instruction pointer
-	found uint64 // the inode that it was told of last, since then
-	at    time.Time
+	call systemCall
+	at   moment
 }
 
-// backLife is longer than a system call takes between two of its lookups; later
-// the same arguments are another call.
-const backLife = time.Second
-
-// renameCalls are the numbers of the system calls that rename.
-var renameCalls = map[string]bool{
-	strconv.Itoa(unix.SYS_RENAMEAT): true, strconv.Itoa(unix.SYS_RENAMEAT2): true, oldRename: true,
+func newStandIns() *standIns {
+	return &standIns{last: standInBit, places: map[uint64]uint64{}, at: map[uint64]standIn{}, back: map[caller]beginning{}}
 }
 
-// systemCall tells what a thread asks of the kernel; "" if it cannot be seen.
-func systemCall(tid uint32) string {
-	b, err := os.ReadFile("/proc/" + strconv.FormatUint(uint64(tid), 10) + "/syscall")
-	if err != nil {
-		return ""
-	}
-	return strings.TrimSpace(string(b))
+func (t *standIns) add(ino meta.Ino, place uint64) (id uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.last++
+	t.places[t.last], t.at[place] = place, standIn{t.last, ino}
+	return t.last
 }
 
-// sendsBack decides whether a rename that looked for place and found the inode
-// with these attributes has to begin again.
-func (c *conn) sendsBack(tid uint32, place uint64, a *meta.Attr) bool {
-	elsewhere := (a.IsDir() || a.Nlink == 1) && c.nodes.elsewhere(uint64(a.Ino), place)
-	if !elsewhere && !c.renames.some.Load() {
-		return false
+func (t *standIns) forget(id uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if place := t.places[id]; t.at[place].id == id {
+		delete(t.at, place)
 	}
-	return c.renames.sendsBack(tid, uint64(a.Ino), elsewhere)
+	delete(t.places, id)
 }
 
-func (o *overtaken) sendsBack(tid uint32, found uint64, elsewhere bool) bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	r, known := o.back[tid]
-	if !elsewhere {
-		if known {
-			r.found = found
-			o.back[tid] = r
-		}
-		return false
-	}
-	call := systemCall(tid)
-	if number, _, _ := strings.Cut(call, " "); !renameCalls[number] {
-		return false
-	}
-	now := time.Now()
-	if known && r.call == call && now.Sub(r.at) < backLife && r.found != found {
-		r.found = found
-		o.back[tid] = r
-		return false
-	}
-	o.forget(now)
-	o.back[tid] = beginning{call: call, at: now}
-	o.some.Store(true)
-	return true
+// inodeAt returns the inode that has a stand-in at a place, or 0.
+func (t *standIns) inodeAt(place uint64) meta.Ino {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.at[place].ino
 }
 
-// forget drops what is over.
-func (o *overtaken) forget(now time.Time) {
-	if o.back == nil {
-		o.back = map[uint32]beginning{}
+// sendBack answers any request about a stand-in. It was not one of the two names, then,
+// but on the way to them. ESTALE makes the kernel begin the system call again, once, and
+// this time it gets directories and symbolic links themselves.
+func (t *standIns) sendBack(h header) (reply []byte) {
+	call, _ := caller(h.pid).systemCall() // one that is not seen gets no stand-in
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.back, func(_ caller, b beginning) bool { return !b.at.within(longestLife) })
+	t.back[caller(h.pid)] = beginning{call, thisMoment()}
+	return errorReply(h.unique, unix.ESTALE)
+}
+
+func (t *standIns) sentBack(thread caller, call systemCall) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.back[thread].call == call && t.back[thread].at.within(longestLife)
+}
+
+// arrived notes the RENAME of a thread: the same arguments are another call from now on.
+func (t *standIns) arrived(thread caller) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.back, thread)
+}
+
+// replaces reports whether it is a rename that accepts a target which exists.
+func (s systemCall) replaces() bool {
+	return s.number == oldRename || s.number == unix.SYS_RENAMEAT ||
+		s.number == unix.SYS_RENAMEAT2 && s.args[4]&unix.RENAME_NOREPLACE == 0
+}
+
+// disguise turns the reply to a LOOKUP into a stand-in, if a rename needs one.
+func (f *fileSystem) disguise(h *fuse.InHeader, name string, a *meta.Attr, out *fuse.EntryOut) {
+	c, thread, place := f.conn, caller(h.Pid), placeOf(h.NodeId, name)
+	if !c.nodes.get(uint64(a.Ino)).elsewhere(place) {
+		return
 	}
-	for t, old := range o.back {
-		if now.Sub(old.at) >= backLife {
-			delete(o.back, t)
-		}
+	c.led.begin(c.call(h.Unique)) // no invalidation waits for a look at another process
+	f.fillEntry(out, a, core.Cache{})
+	call, seen := thread.systemCall()
+	if !seen || !call.replaces() || !a.IsRegular() && c.standIns.sentBack(thread, call) {
+		return
 	}
+	if c.lookInside(); c.holds.find(h.NodeId, name) != nil {
+		return // what is mounted there would go with the kernel's entry
+	}
+	f.backend.Forget(a.Ino, 1)
+	out.NodeId = c.standIns.add(a.Ino, place)
+	out.SetAttrTimeout(longestLife) // for the check of permissions
+}
+
+// displaced returns the inode at the target of an exchange, which its result does not
+// name; 0 if there is none, or the lookup fails as the exchange will.
+func (f *fileSystem) displaced(in *fuse.RenameIn, name string) meta.Ino {
+	if in.Flags&meta.RenameExchange == 0 {
+		return 0
+	}
+	a := f.backend.Do(NewCall(f.conn.call(in.Unique).cancel, 0), &meta.Lookup{Parent: f.ino(in.Newdir), Name: name})
+	r, ok := a.Result.(*meta.EntryResult)
+	if a.Err != nil || !ok {
+		return 0
+	}
+	f.backend.Forget(r.Attr.Ino, 1)
+	return r.Attr.Ino
 }

@@ -1,6 +1,8 @@
 package kernel
 
 import (
+	"fmt"
+	"os"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -9,33 +11,116 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
+// move renames in d as another mount does.
+func (s *scene) move(ino meta.Ino, from, to string, replaces bool) (told <-chan struct{}) {
+	return s.fs.invalidate(func() {
+		d := s.fs.inodes[s.dir]
+		s.fs.detach(d, from)
+		if replaces {
+			s.fs.detach(d, to)
+		}
+		s.fs.attach(d, to, s.fs.inodes[ino])
+		s.fs.touch(s.fs.inodes[ino])
+	}, core.Inval{Dir: s.dir, Name: from}, core.Inval{Dir: s.dir, Name: to})
+}
+
 // TestRenameOvertaken: another mount renames a to b while rename(a, b) of this
 // one has found a and looks for b. Linux would find the same inode under both
-// names and report success; it is made to look again (overtaken.go).
+// names and report success (overtaken.go).
 func TestRenameOvertaken(t *testing.T) {
-	for _, kind := range []struct {
-		name string
-		mode uint32
-	}{{"file", meta.ModeRegular | 0o644}, {"directory", meta.ModeDir | 0o755}} {
-		t.Run(kind.name, func(t *testing.T) {
+	const file, dir = meta.ModeRegular | 0o644, meta.ModeDir | 0o755
+	for name, tt := range map[string]struct {
+		mode              uint32
+		replaces, another bool
+		flags             uint
+	}{
+		"file":                       {mode: file},
+		"directory":                  {mode: dir},
+		"file over a file":           {mode: file, replaces: true},
+		"directory over a directory": {mode: dir, replaces: true},
+		"file with another link":     {mode: file, another: true},
+		"exchange":                   {mode: file, replaces: true, flags: unix.RENAME_EXCHANGE},
+	} {
+		t.Run(name, func(t *testing.T) {
 			s := newScene(t, nil)
-			ino := s.foreign(&meta.Make{Parent: s.dir, Name: "a", Mode: kind.mode})
+			ino := s.foreign(&meta.Make{Parent: s.dir, Name: "a", Mode: tt.mode})
 			must(t, s.stat("a")())
+			if tt.another {
+				must(t, unix.Link(s.path("a"), s.path("c")))
+			}
+			if tt.replaces {
+				s.foreign(&meta.Make{Parent: s.dir, Name: "b", Mode: tt.mode})
+				s.set(func(fs *memFS) { fs.lives = core.Cache{} }) // old kernels would not ask for it
+				must(t, s.stat("b")())
+			}
 			s.fs.hang(lookupOf("b"))
-			done := s.start(func() error { return unix.Rename(s.path("a"), s.path("b")) })
-			told := s.fs.invalidate(func() {
-				d := s.fs.inodes[s.dir]
-				s.fs.detach(d, "a")
-				s.fs.attach(d, "b", s.fs.inodes[ino])
-			}, core.Inval{Dir: s.dir, Name: "a"}, core.Inval{Dir: s.dir, Name: "b"})
+			done := s.start(func() error {
+				return unix.Renameat2(unix.AT_FDCWD, s.path("a"), unix.AT_FDCWD, s.path("b"), tt.flags)
+			})
+			told := s.move(ino, "a", "b", tt.replaces)
 			s.fs.letGo()
 			wantErrno(t, "the later rename", <-done, unix.ENOENT)
 			<-told
 			wantErrno(t, "the old name", s.stat("a")(), unix.ENOENT)
-			must(t, s.stat("b")())
+			must(t, unix.Close(s.open("b", unix.O_RDONLY)))
 			s.end()
 		})
 	}
+}
+
+// TestRenameOverMoved: the kernel takes the link from a stand-in, and must learn that
+// the file itself has lost it.
+func TestRenameOverMoved(t *testing.T) {
+	s := newScene(t, nil)
+	ino, fd := s.reading("a", "old")
+	s.file("new", "new")
+	<-s.move(ino, "a", "b", false)
+	var st unix.Stat_t
+	must(t, unix.Fstat(fd, &st))
+	must(t, unix.Rename(s.path("new"), s.path("b")))
+	must(t, unix.Fstat(fd, &st))
+	if st.Nlink != 0 {
+		t.Errorf("%d links", st.Nlink)
+	}
+	must(t, unix.Close(fd))
+	s.end()
+}
+
+// TestNoStandIn: one costs the kernel its entry, and what is open its path. So there is
+// none for hard links of a mount that is alone, nor once the kernel has the new name.
+func TestNoStandIn(t *testing.T) {
+	s := newScene(t, nil)
+	s.set(func(fs *memFS) { fs.lives = core.Cache{} })
+	s.file("linked", "")
+	for name, mode := range map[string]uint32{"file": meta.ModeRegular, "directory": meta.ModeDir} {
+		ino := s.foreign(&meta.Make{Parent: s.dir, Name: "a", Mode: mode | 0o755})
+		defer unix.Close(s.open("a", unix.O_RDONLY))
+		<-s.move(ino, "a", name, false)
+	}
+	for _, name := range []string{"linked", "file", "directory"} {
+		fd := s.open(name, unix.O_RDONLY)
+		if name == "linked" {
+			must(t, unix.Link(s.path(name), s.path("other")))
+		}
+		must(t, unix.Rename(s.path(name), s.path(name+".new")))
+		if got, err := os.Readlink(fmt.Sprint("/proc/self/fd/", fd)); got != s.path(name+".new") {
+			t.Errorf("%s is at %q, %v", name, got, err)
+		}
+		must(t, unix.Close(fd))
+	}
+}
+
+// TestStandInOnTheWay: the directories on the way to both names were moved.
+func TestStandInOnTheWay(t *testing.T) {
+	s := newScene(t, nil)
+	for _, name := range []string{"a", "b"} {
+		dir := s.foreign(&meta.Make{Parent: s.dir, Name: name, Mode: meta.ModeDir | 0o755})
+		s.foreign(&meta.Make{Parent: dir, Name: "f", Mode: meta.ModeRegular | 0o644})
+		defer unix.Close(s.open(name, unix.O_RDONLY))
+		<-s.move(dir, name, name+name, false)
+	}
+	must(t, unix.Rename(s.path("aa/f"), s.path("bb/g")))
+	must(t, s.stat("bb/g")())
 }
 
 // TestRenameOfMoved: what another mount has moved is renamed under its new name

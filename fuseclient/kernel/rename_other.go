@@ -2,4 +2,4 @@
 
 package kernel
 
-const oldRename = ""
+const oldRename = -1

@@ -46,12 +46,15 @@ type conn struct {
 	ps        *fuse.ProtocolServer
 	backend   Backend
 	root      meta.Ino
+	self      self
 	ids       ids
 	noDevices bool // device nodes open nothing
 	nodes     nodes
 	outdated  outdated
-	raises    raises
-	renames   overtaken
+	resizes   resizes
+	standIns  *standIns
+	probing   chan struct{} // holds one for each probe under way
+	unprobed  sync.Once     // warns that a probe failed
 	led       *ledger
 	locks     owners
 	handles   atomic.Uint64 // the last one given
@@ -80,6 +83,7 @@ type conn struct {
 	running int
 	parked  []*request          // read but not started, in order of arrival
 	calls   map[uint64]*request // running and parked, by unique
+	probes  map[uint32]bool     // own threads that ask for attributes
 	dead    bool                // the connection is over, or shall be
 }
 
@@ -92,7 +96,8 @@ func newConn(dev *device, b Backend, cfg Config) *conn {
 		maxRunning: cfg.MaxRunning, maxIdle: cfg.IdleReaders,
 		nodes: nodes{m: map[uint64]*node{}, dirs: map[uint64]uint64{}}, led: newLedger(), holds: newHolds(), stats: newConnStats(cfg.Metrics), gone: make(chan struct{}),
 		listingWait: listingWait, buffers: buffersFor(cfg.MaxWrite),
-		calls: make(map[uint64]*request), raises: raises{m: map[meta.Ino]chan struct{}{}},
+		calls: make(map[uint64]*request), standIns: newStandIns(),
+		probes: map[uint32]bool{}, probing: make(chan struct{}, maxProbes), resizes: resizes{m: map[meta.Ino]chan struct{}{}},
 	}
 	c.handles.Store(uint64(time.Now().UnixNano()) * handleStep) // above those of a process before this one
 	return c
@@ -253,7 +258,8 @@ func (c *conn) admit(req *request) bool {
 		return false // the kernel has answered it
 	}
 	c.calls[req.unique] = req
-	if c.running >= c.maxRunning {
+	req.call.probe = c.probes[req.pid]
+	if c.running >= c.maxRunning && !req.call.probe { // one that runs waits for it
 		req.parked = true
 		c.parked = append(c.parked, req)
 		return false
@@ -279,7 +285,7 @@ func (c *conn) finish(req *request) (next *request, stay bool) {
 	if req.watched != nil {
 		close(req.watched)
 	}
-	if len(c.parked) > 0 {
+	if len(c.parked) > 0 && c.running <= c.maxRunning {
 		next = c.parked[0]
 		next.parked = false
 		c.parked = slices.Delete(c.parked, 0, 1)
@@ -308,6 +314,10 @@ func (c *conn) run(req *request) {
 	out, put := c.replyBuf(replyRoom(req.op, req.in[0]))
 	defer put()
 	defer c.settled(req)
+	if req.node&standInBit != 0 {
+		c.write(req.fd, c.standIns.sendBack(req.header))
+		return
+	}
 	n, st := c.ps.HandleRequest(req.in, [][]byte{out})
 	reply := out[:n]
 	if n == 0 {
@@ -327,7 +337,7 @@ func (c *conn) run(req *request) {
 	c.nodes.add(g)
 	if len(g.nodes) > 0 {
 		for a := range shown(req.call.op, &core.Answer{Result: req.call.result}) {
-			c.nodes.update(uint64(a.Ino), func(n *node) { n.file.give(a) })
+			c.nodes.update(uint64(a.Ino), func(n *node) { n.view.give(a) })
 		}
 	}
 	c.outdated.flush(c.forgetAttrs)
@@ -374,7 +384,9 @@ func (c *conn) takeBack(g gift) {
 
 // forget takes references back that a reply has given.
 func (c *conn) forget(node, n uint64) {
-	if n = c.nodes.forget(node, n); n > 0 {
+	if node&standInBit != 0 {
+		c.standIns.forget(node)
+	} else if n = c.nodes.forget(node, n); n > 0 {
 		c.backend.Forget(c.ino(node), n)
 	}
 }

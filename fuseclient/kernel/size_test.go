@@ -249,13 +249,13 @@ func TestTruncateBehindRaise(t *testing.T) {
 	s := newScene(t, nil)
 	ino, c := s.file("f", "0123456789"), s.m.conn
 	fd := s.open("f", unix.O_RDWR)
-	c.raises.begin(ino)
+	c.resizes.begin(ino)
 	s.fs.delay(anyOp[*meta.SetAttr]())
 	done := s.start(func() error { return unix.Ftruncate(fd, 1) })
 	s.fs.letGo()
 	until(t, "the reply waits, or is written", func() bool { return c.led.barrier() == nil })
 	c.raiseSize(c.node(ino), 10)
-	c.raises.end(ino)
+	c.resizes.end(ino)
 	must(t, <-done)
 	var st unix.Statx_t
 	must(t, unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &st))

@@ -51,6 +51,8 @@ type connStats struct {
 	invalidations *obs.Counter
 	notifications *obs.Counter
 	hung          *obs.Counter
+	unprobed      *obs.Counter
+	probes        *obs.Counter
 }
 
 func newConnStats(reg *obs.Registry) *connStats {
@@ -66,6 +68,8 @@ func newConnStats(reg *obs.Registry) *connStats {
 		other:         make("other"),
 		invalidations: reg.Counter("agentdrive_fuse_invalidations_total", "Times that the kernel was to forget something."),
 		notifications: reg.Counter("agentdrive_fuse_notifications_total", "Messages that told the kernel to forget."),
+		probes:        reg.Counter("agentdrive_fuse_probes_total", "Looks at what the kernel has kept of a truncation, chmod or chown."),
+		unprobed:      reg.Counter("agentdrive_fuse_probes_failed_total", "Times that it could not be made sure that the kernel has a new size, mode or owner."),
 		hung:          reg.Counter("agentdrive_fuse_hung_names_total", "Names that could not be forgotten because of a lock, so that all names were."),
 	}
 	for i, name := range opNames {

@@ -158,6 +158,8 @@ func placeIn(op any, node uint64) uint64 {
 		return placeOf(node, op.Name)
 	case *meta.Make:
 		return placeOf(node, op.Name)
+	case *meta.Link:
+		return placeOf(node, op.Name)
 	}
 	return 0
 }
@@ -178,7 +180,7 @@ func parseGift(h header, op any, reply []byte) gift {
 		if len(body) < entryOutBytes {
 			return g
 		}
-		if node := e.Uint64(body); node != 0 {
+		if node := e.Uint64(body); node != 0 && node&standInBit == 0 {
 			g.nodes = []reference{{node, placeIn(op, h.node), isDirAt(body)}}
 			if h.op == opCreate || h.op == opTmpfile {
 				g.opened = node
