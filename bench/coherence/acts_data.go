@@ -197,8 +197,7 @@ func (w *worker) textRead() {
 		if err != nil {
 			return unexpected(err)
 		}
-		paged := how != ""
-		return []Fact{{Part: textPart, Kind: "size", A: n, Paged: paged}, {Part: textPart, Kind: "bytes", S: string(buf[:n]), Paged: paged}}, nil
+		return []Fact{{Part: textPart, Kind: "size", A: n}, {Part: textPart, Kind: "bytes", S: string(buf[:n])}}, nil
 	})
 	w.note(" = %q", buf[:max(n, 0)])
 }
@@ -240,21 +239,50 @@ func (w *worker) logRead() {
 	w.note(" = %d bytes, the last %q", n, buf[max(0, n-8):max(0, n)])
 }
 
-// logEnd asks for the size as who writes at the end without O_APPEND does.
-func (w *worker) logEnd() {
-	fd, how, done := w.reader(&w.logFile, "l", appendFlags)
+func (w *worker) logEnd()  { w.seekEnd(logPart, &w.logFile, "l", appendFlags) }
+func (w *worker) textEnd() { w.seekEnd(textPart, &w.textFile, "s", unix.O_RDWR) }
+
+// seekEnd asks for the size as who writes at the end without O_APPEND does.
+func (w *worker) seekEnd(part string, kept *int, file string, flags int) {
+	fd, how, done := w.reader(kept, file, flags)
 	defer done()
 	var end int64
-	w.call("lseek log SEEK_END"+how, func() (err error) {
+	w.call("lseek "+file+" SEEK_END"+how, func() (err error) {
 		end, err = unix.Seek(fd, 0, unix.SEEK_END)
 		return err
 	}, func(err error) ([]Fact, error) {
 		if err != nil {
 			return unexpected(err)
 		}
-		return []Fact{{Part: logPart, Kind: "size", A: int(end)}}, nil
+		return []Fact{{Part: part, Kind: "size", A: int(end)}}, nil
 	})
 	w.note(" = %d", end)
 }
 
 func (w *worker) logStat() { w.statTime("l") }
+
+// runPart is 1 while the log may be executed: the one permission that root can lack.
+const runPart = "reg/executable"
+
+func (w *worker) permit() {
+	bit := w.rng.Uint32N(2)
+	mode := firstMode | bit*0o111
+	w.call(fmt.Sprintf("chmod l %o", mode), func() error { return unix.Chmod(w.path("l"), mode) }, func(err error) ([]Fact, error) {
+		if err != nil {
+			return unexpected(err)
+		}
+		return []Fact{{Part: runPart, Kind: "write", N: uint64(bit)}}, nil
+	})
+}
+
+func (w *worker) mayRun() {
+	w.call("access l X_OK", func() error { return unix.Access(w.path("l"), unix.X_OK) }, func(err error) ([]Fact, error) {
+		switch err {
+		case nil:
+			return []Fact{{Part: runPart, Kind: "read", N: 1}}, nil
+		case unix.EACCES:
+			return []Fact{{Part: runPart, Kind: "read"}}, nil
+		}
+		return unexpected(err)
+	})
+}

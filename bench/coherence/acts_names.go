@@ -24,6 +24,10 @@ var groups = map[string][]act{
 		(*worker).mkdir, (*worker).rmdir, (*worker).stat, (*worker).stat, (*worker).stat, (*worker).link,
 		(*worker).rename, (*worker).rename, (*worker).list, (*worker).list, (*worker).fstat, (*worker).fchmod, (*worker).statDir,
 	},
+	// Renames that overtake each other: all on two of the names.
+	"claims": {
+		(*worker).offer, (*worker).claim, (*worker).claim, (*worker).claimed,
+	},
 	"tree": {
 		(*worker).treeMkdir, (*worker).treeRmdir, (*worker).treeCreate, (*worker).treeCreate, (*worker).treeUnlink,
 		(*worker).treeStat, (*worker).treeList, (*worker).treeRename,
@@ -37,9 +41,14 @@ var groups = map[string][]act{
 	},
 	"text": {
 		(*worker).textWrite, (*worker).textWrite, (*worker).textTruncate, (*worker).textRead, (*worker).textRead, (*worker).textStat,
+		(*worker).textEnd,
 	},
 	"log": {
 		(*worker).logAppend, (*worker).logAppend, (*worker).logRead, (*worker).logRead, (*worker).logStat, (*worker).logEnd,
+	},
+	// Permissions of a file that is written meanwhile.
+	"access": {
+		(*worker).permit, (*worker).mayRun, (*worker).mayRun, (*worker).logAppend,
 	},
 	"locks": {
 		(*worker).lockFile, (*worker).lockRange, (*worker).askRange, (*worker).release, (*worker).release,
@@ -285,6 +294,18 @@ func (w *worker) rename() {
 	}
 	w.renameAt(namesPart, a, b, slotName)
 }
+
+// offer makes something to be claimed: files in two arenas of three, else directories.
+func (w *worker) offer() {
+	if w.ID%3 == 0 {
+		w.mkdirAt(namesPart, 0, slotName)
+	} else {
+		w.createAt(namesPart, 0, slotName)
+	}
+}
+
+func (w *worker) claim()   { w.renameAt(namesPart, 0, 1, slotName) }
+func (w *worker) claimed() { w.statAt(namesPart, 1, slotName) }
 
 var renames = []struct {
 	kind, text string

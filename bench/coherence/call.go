@@ -15,8 +15,6 @@ type Fact struct {
 	B    int    `json:"b,omitempty"`
 	N    uint64 `json:"n,omitempty"` // inode, value, time
 	S    string `json:"s,omitempty"` // bytes
-	// Paged: of a read that the kernel may have served from its pages; see excuseEnds.
-	Paged bool `json:"paged,omitempty"`
 }
 
 // String shows a fact in the words of its model.

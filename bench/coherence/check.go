@@ -59,7 +59,7 @@ func Check(calls []Call, dir string, local bool) (out []Violation) {
 		if local && strings.HasPrefix(p, "mode/") {
 			continue
 		}
-		items = excuseCounts(excuseEnds(items))
+		items = excuseCounts(items)
 		if p == logPart {
 			lost := placeRecords(items)
 			out = append(out, lost...)
@@ -200,25 +200,6 @@ func describe(m porcupine.Model, all []*item, cut int, last *item) string {
 		fmt.Fprintf(&b, "%s %9.3f .. %9.3f ms  %v  [%v]\n", mark, float64(it.call.Start-zero)/1e6, float64(it.call.End-zero)/1e6, it.call, it.Fact)
 	}
 	return b.String()
-}
-
-// excuseEnds takes back what is not promised (docs/decisions/0018): where a read
-// through the kernel's pages ends, if the file was truncated and other calls work on
-// it at the same time. Its bytes still count, up to the last one that is not zero.
-func excuseEnds(items []*item) (out []*item) {
-	for _, it := range items {
-		c := it.call
-		cut := func(o *item) bool { return o.Kind == "trunc" && o.call.Start <= c.End }
-		beside := func(o *item) bool { return c.overlaps(o.call) }
-		if it.Paged && slices.ContainsFunc(items, cut) && slices.ContainsFunc(items, beside) {
-			if it.Kind == "size" {
-				continue
-			}
-			it.S = strings.TrimRight(it.S, "\x00")
-		}
-		out = append(out, it)
-	}
-	return out
 }
 
 // excuseCounts leaves out counts of links that were read while the same mount added

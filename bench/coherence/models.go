@@ -97,7 +97,6 @@ const slots = 6
 type entry struct {
 	ino  uint64
 	kind int
-	from uint8 // the slots at which this inode has been since it was made
 }
 
 // names is the state of a few names, of one or two directories, among which
@@ -136,22 +135,16 @@ func (s names) step(f Fact) []names {
 	case "count":
 		return one(s, s.links(f.N) == f.B)
 	case "make":
-		return one(s.with(f.A, entry{f.N, f.B, 1 << f.A}), s.at[f.A].kind == absent)
+		return one(s.with(f.A, entry{f.N, f.B}), s.at[f.A].kind == absent)
 	case "open":
 		if s.at[f.A].kind == absent {
-			return one(s.with(f.A, entry{f.N, isFile, 1 << f.A}), true)
+			return one(s.with(f.A, entry{f.N, isFile}), true)
 		}
 		return one(s, s.is(f.A, isFile, f.N))
 	case "del":
 		return one(s.with(f.A, entry{}), s.is(f.A, f.B, 0))
 	case "link":
-		e := entry{f.N, isFile, 1 << f.B}
-		for _, x := range s.at {
-			if x.kind == isFile && x.ino == f.N {
-				e.from |= x.from
-			}
-		}
-		return one(s.with(f.B, e), s.at[f.B].kind == absent && s.links(f.N) > 0)
+		return one(s.with(f.B, entry{f.N, isFile}), s.at[f.B].kind == absent && s.links(f.N) > 0)
 	case "move", "moveNew", "swap":
 		return s.move(f)
 	}
@@ -172,33 +165,17 @@ func (s names) links(ino uint64) (n int) {
 	return n
 }
 
-// move is a rename that succeeded. The kernel looks both names up before it
-// asks the filesystem, one after the other, and does nothing when they lead to
-// the same inode. A file of several links aside, this happens when another mount
-// has renamed the one over the other in between (fuseclient/kernel/overtaken.go):
-// then nothing changed, and the target is an inode that has been at the source.
-func (s names) move(f Fact) (out []names) {
+// move is a rename that succeeded.
+func (s names) move(f Fact) []names {
 	a, b := s.at[f.A], s.at[f.B]
-	if b.kind != absent && b.from&(1<<f.A) != 0 && f.Kind != "moveNew" {
-		out = append(out, s)
-	}
 	if f.Kind == "swap" {
-		if a.kind != absent && b.kind != absent {
-			a.from |= 1 << f.B
-			b.from |= 1 << f.A
-			out = append(out, s.with(f.A, b).with(f.B, a))
-		}
-		return out
+		return one(s.with(f.A, b).with(f.B, a), a.kind != absent && b.kind != absent)
 	}
 	fits := a.kind != absent && (b.kind == absent || b.kind == a.kind && f.Kind == "move")
-	switch {
-	case fits && a.kind == isFile && b.kind == isFile && a.ino == b.ino:
-		out = append(out, s) // two names of one file: both stay
-	case fits:
-		a.from |= 1 << f.B
-		out = append(out, s.with(f.A, entry{}).with(f.B, a))
+	if a.kind == isFile && a == b {
+		return one(s, fits) // two names of one file: both stay
 	}
-	return out
+	return one(s.with(f.A, entry{}).with(f.B, a), fits)
 }
 
 // treeStep is step for a tree of one directory, slot 0, whose children are the

@@ -18,9 +18,6 @@ func TestModels(t *testing.T) {
 	}
 	reg := func(kind string, v uint64) Fact { return Fact{Part: "reg/0", Kind: kind, N: v} }
 	txt := func(kind string, a int, s string) Fact { return Fact{Part: textPart, Kind: kind, A: a, S: s} }
-	paged := func(kind string, a int, s string) Fact {
-		return Fact{Part: textPart, Kind: kind, A: a, S: s, Paged: true}
-	}
 	write, cut, other := at(0, 1, 2, txt("pwrite", 0, "abcd")), at(0, 3, 4, txt("trunc", 1, "")), at(0, 5, 9, txt("pwrite", 0, "a"))
 	log := func(kind, s string) Fact { return Fact{Part: logPart, Kind: kind, A: 0, S: s} }
 	lock := func(kind string, w, mode int) Fact { return Fact{Part: "lock/flock", Kind: kind, A: w, B: mode} }
@@ -42,7 +39,7 @@ func TestModels(t *testing.T) {
 		{"two renames of one file to the same name", []Call{
 			at(0, 1, 2, names("make", 0, isFile, 5)), at(0, 3, 9, names("move", 0, 1, 0)), at(1, 3, 9, names("move", 0, 1, 0)),
 			at(1, 10, 11, names("is", 0, absent, 0)), at(1, 10, 11, names("is", 1, isFile, 5)),
-		}, ""},
+		}, "move"},
 		{"rename that did nothing", []Call{
 			at(0, 1, 2, names("make", 0, isFile, 5)), at(0, 3, 4, names("move", 0, 1, 0)), at(1, 5, 6, names("is", 0, isFile, 5)),
 		}, "is(0,1 5)"},
@@ -71,10 +68,7 @@ func TestModels(t *testing.T) {
 			at(0, 1, 2, txt("pwrite", 0, "abcd")), at(0, 3, 4, txt("trunc", 1, "")), at(0, 5, 6, txt("trunc", 4, "")),
 			at(1, 7, 8, txt("bytes", 0, "abcd")),
 		}, "bytes"},
-		{"pages: old end after a cut, beside a write", []Call{write, cut, other, at(1, 6, 7, paged("size", 4, ""))}, ""},
-		{"pages: old end after a cut, alone", []Call{write, cut, at(1, 6, 7, paged("size", 4, ""))}, "size"},
-		{"pages: old end without a cut", []Call{write, other, at(1, 6, 7, paged("size", 0, ""))}, "size"},
-		{"pages: old bytes after a cut", []Call{write, cut, other, at(1, 6, 7, paged("bytes", 0, "abcd"))}, "bytes"},
+		{"old end after a cut, beside a write", []Call{write, cut, other, at(1, 6, 7, txt("size", 4, ""))}, "size"},
 		{"appends", []Call{at(0, 1, 9, log("append", "a1")), at(1, 1, 9, log("append", "b1")), at(1, 10, 11, log("read", "b1a1"))}, ""},
 		{"record lost", []Call{at(0, 1, 9, log("append", "a1")), at(1, 1, 9, log("append", "b1")), at(1, 10, 11, log("read", "a1"))}, "lost"},
 		{"records in the wrong order", []Call{at(0, 1, 2, log("append", "a1")), at(1, 3, 4, log("append", "b1")), at(1, 10, 11, log("read", "b1a1"))}, "append"},

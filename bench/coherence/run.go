@@ -58,7 +58,7 @@ func (r Report) String() string {
 }
 
 // allGroups are the default, in a fixed order: a seed means the same plan.
-var allGroups = []string{"names", "tree", "registers", "mapped", "text", "log", "locks"}
+var allGroups = []string{"names", "claims", "tree", "registers", "mapped", "text", "log", "access", "locks"}
 
 // crew is the running workers.
 type crew struct {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -120,6 +121,11 @@ func (w *worker) work(a arena) {
 	for _, g := range a.Groups {
 		acts = append(acts, groups[g]...)
 	}
+	if slices.Contains(a.Groups, "text") {
+		// Before anybody truncates: handles opened after that bypass the kernel's pages.
+		w.readers["s"] = new(-1)
+		w.descriptor(w.readers["s"], "s", unix.O_RDONLY)
+	}
 	for len(w.calls) < a.Calls {
 		if a.Think > 0 && w.rng.IntN(2) == 0 {
 			time.Sleep(time.Duration(w.rng.Int64N(int64(a.Think))))
@@ -191,12 +197,11 @@ func (w *worker) note(format string, args ...any) {
 	w.calls[len(w.calls)-1].Text += fmt.Sprintf(format, args...)
 }
 
-// stale is how two kinds of calls may end, which tells nothing. The kernel gives
-// ESTALE when a lookup on slots finds a directory that it knows in another directory,
-// whose lock is taken at that moment. And a rename that others overtook begins again
-// once (fuseclient/kernel/overtaken.go): the second time it ends.
+// stale is how a call on slots may end, which tells nothing. The kernel gives ESTALE when
+// a lookup finds a directory that it knows in another directory, whose lock is taken at
+// that moment.
 func stale(err error, text string) bool {
-	return err == unix.ESTALE && (strings.Contains(text, "d/n") || strings.Contains(text, "e/n") || strings.HasPrefix(text, "rename "))
+	return err == unix.ESTALE && (strings.Contains(text, "d/n") || strings.Contains(text, "e/n"))
 }
 
 // unexpected is what tells returns for an error that is none of the known.
