@@ -35,10 +35,14 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	if err != nil {
 		return nil, err
 	}
-	m, err := kernel.New(client, kernel.Config{
+	cfg := kernel.Config{
 		Dir: c.Dir, Root: client.Root().Ino, Source: "agentdrive:" + c.Drive,
 		Mode: c.Mode, AllowOther: c.AllowOther, Logger: log, Metrics: reg, Locks: true,
-	})
+	}
+	if uid := os.Geteuid(); uid != 0 { // else a new drive, which is root's, would be closed to him
+		cfg.RootUID, cfg.RootGID = uint32(uid), uint32(os.Getegid())
+	}
+	m, err := kernel.New(client, cfg)
 	if err != nil {
 		ended, cancel := context.WithCancel(ctx)
 		cancel() // nothing is buffered: do not wait for the servers
