@@ -20,7 +20,7 @@ import (
 // answered before may spoil a try, and a recall another.
 const probeTries = 3
 
-// dispel returns when the kernel has the attributes a or later ones, and no older pages.
+// dispel returns when the kernel has the attributes a, or later ones.
 // errs.Interrupted: the request was cancelled. Other errors: the inode is out of reach.
 func (c *conn) dispel(call *Call, a *meta.Attr) error {
 	var kept bool
