@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"math"
-	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -261,18 +260,17 @@ func normalize(f Flag, where, v string) (string, error) {
 		if d, err := time.ParseDuration(v); err != nil || d <= 0 {
 			return "", bad("a duration like 60s or 2m")
 		}
-	case Address, Addrs:
-		parts := strings.Split(v, ",")
-		if f.Type == Address {
-			parts = []string{v}
+	case Address:
+		if v = strings.TrimSpace(v); !validAddress(v) {
+			return "", bad(f.Value)
 		}
-		for i, a := range parts {
-			parts[i] = strings.TrimSpace(a)
-			if _, port, err := net.SplitHostPort(parts[i]); err != nil || port == "" {
-				return "", bad(f.Value)
-			}
+	case Addrs:
+		peers, err := parseServerList(where, v)
+		var addrs []string
+		for _, peer := range peers {
+			addrs = append(addrs, peer.Address)
 		}
-		return strings.Join(parts, ","), nil
+		return strings.Join(addrs, ","), err
 	case Choice:
 		if !slices.Contains(f.Choices, v) {
 			return "", usage("%s is %q, but must be one of: %s", where, v, strings.Join(f.Choices, ", ")).

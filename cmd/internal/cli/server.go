@@ -4,11 +4,8 @@ import (
 	"context"
 	"encoding/hex"
 	"math"
-	"net"
 	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
 
 	"agentdrive/cmd/internal/cluster"
 )
@@ -21,7 +18,7 @@ func runMetaserver(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return err
 	}
-	if c.Peers, err = metaPeers(in.text("peers"), c.ID); err != nil {
+	if c.Peers, err = metaPeers(in.text("peers"), c.ID, c.Listen); err != nil {
 		return err
 	}
 	if c.Copies = in.number("copies"); c.Copies != 1 && c.Copies != 3 {
@@ -80,30 +77,4 @@ func serverConfig(a *App, in *Input, role string) (cluster.ServerConfig, error) 
 		return c, usage("--data: %v", err)
 	}
 	return c, nil
-}
-
-// metaPeers reads ID=HOST:PORT,... ; self must be among them.
-func metaPeers(text string, self uint32) ([]cluster.Peer, error) {
-	const hint = "like --peers 1=ms1:7001,2=ms2:7001,3=ms3:7001, the same on all of them"
-	if text == "" {
-		return nil, usage("a metadata server needs --peers, all metaservers with their ids").WithHint(hint)
-	}
-	var peers []cluster.Peer
-	seen := map[uint32]bool{}
-	for _, part := range strings.Split(text, ",") {
-		num, addr, ok := strings.Cut(strings.TrimSpace(part), "=")
-		id, err := strconv.ParseUint(num, 10, 32)
-		if _, _, aerr := net.SplitHostPort(addr); !ok || err != nil || id == 0 || aerr != nil {
-			return nil, usage("--peers holds %q, but each must be ID=HOST:PORT", part).WithHint(hint)
-		}
-		if seen[uint32(id)] {
-			return nil, usage("--peers names id %d twice", id).WithHint(hint)
-		}
-		seen[uint32(id)] = true
-		peers = append(peers, cluster.Peer{ID: uint32(id), Address: addr})
-	}
-	if !seen[self] {
-		return nil, usage("--peers does not name this server, id %d", self).WithHint(hint)
-	}
-	return peers, nil
 }
