@@ -9,9 +9,15 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testnet"
 )
 
 const casesLimit = 6 * time.Minute // of all cases of a client; bounds a failure
+
+func TestMain(m *testing.M) {
+	testnet.Isolate()
+	m.Run()
+}
 
 func TestClients(t *testing.T) {
 	if why := cluster.Unfit(); why != "" {

@@ -19,9 +19,6 @@ const (
 	reach = `for a; do timeout 5 bash -c '</dev/tcp/$0/$1' $a 2>/dev/null && echo $a & done; wait`
 )
 
-// metadata are the services by which clouds tell hosts their secrets.
-var metadata = []string{"169.254.169.254 80", "169.254.170.2 80", "169.254.170.23 80"}
-
 // escape tries to get from a sandbox at what is not its own: the platform, the
 // servers and other services of the host, other sandboxes. More, without the
 // platform around: controlplane/node/oci (escape_test.go).
@@ -40,7 +37,6 @@ func escape(t *testing.T, c *cluster.Cluster) {
 
 	env := read[map[string]string](t, c, "env")
 	targets := append(onHost(t, c, env), victim)
-	targets = append(targets, metadata...)
 	const own = "127.0.0.1 8080"
 	tried := append([]string{"sandbox", "exec", "attacker", "--", "sh", "-c", reach, "sh", own}, targets...)
 	if got := do(t, c, tried...); got != own+"\n" {
@@ -99,7 +95,7 @@ func escapeDrive(t *testing.T, c *cluster.Cluster) {
 	}
 }
 
-// onHost lists services of this host, each at every address of the host: the
+// onHost lists services at every address of the test's network namespace: the
 // platform, the servers of the cluster, and one that listens on loopback.
 func onHost(t *testing.T, c *cluster.Cluster, env map[string]string) []string {
 	loopback, err := net.Listen("tcp", "127.0.0.1:0")

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testnet"
 )
 
 const installLimit = 8 * time.Minute
@@ -38,8 +39,7 @@ func cache(t *testing.T) string {
 var installing sync.Map
 
 // installed returns a directory of the cache into which make has installed what
-// the file pins. A directory that make did not finish is made anew. Without a
-// registry the test is skipped.
+// the file pins. A directory that make did not finish is made anew.
 func installed(t *testing.T, pins string, steps func(dir string) [][]string) string {
 	t.Helper()
 	text, err := os.ReadFile(pins)
@@ -59,29 +59,14 @@ func installed(t *testing.T, pins string, steps func(dir string) [][]string) str
 	}
 	copyTo(t, dir, filepath.Dir(pins))
 	for _, step := range steps(dir) {
-		if r := cluster.Exec(context.Background(), dir, installLimit, nil, step...); r.Code != 0 {
-			unavailable(t, r)
+		if r := cluster.Exec(context.Background(), dir, installLimit, nil, testnet.Installer(step...)...); r.Code != 0 {
+			t.Fatal(r)
 		}
 	}
 	if err := os.WriteFile(whole, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
 	return dir
-}
-
-// ours are what npm and pip say when the pins are wrong, not the registry.
-var ours = []string{"EINTEGRITY", "EUSAGE", "DO NOT MATCH THE HASHES", "require-hashes mode"}
-
-// unavailable skips the test after an installation that failed, unless that is
-// the fault of the repository.
-func unavailable(t *testing.T, r cluster.Result) {
-	t.Helper()
-	for _, text := range ours {
-		if strings.Contains(r.Stdout+r.Stderr, text) {
-			t.Fatal(r)
-		}
-	}
-	t.Skipf("no registry here: %v", r)
 }
 
 func copyTo(t *testing.T, dir, from string) {
@@ -95,7 +80,7 @@ func need(t *testing.T, programs ...string) {
 	t.Helper()
 	for _, p := range programs {
 		if _, err := exec.LookPath(p); err != nil {
-			t.Skip(err)
+			t.Fatalf("%v; `make test` installs it", err)
 		}
 	}
 }
@@ -140,9 +125,9 @@ func images(t *testing.T, bin, data string) {
 	t.Helper()
 	need(t, "mmdebstrap", "runc")
 	kept := filepath.Join(cache(t), "data")
-	r := cluster.Exec(context.Background(), t.TempDir(), installLimit, nil, bin, "image", "build-base", "--data", kept)
+	r := cluster.Exec(context.Background(), t.TempDir(), installLimit, nil, testnet.Installer(bin, "image", "build-base", "--data", kept)...)
 	if r.Code != 0 {
-		t.Skipf("no images for sandboxes: %v", r)
+		t.Fatalf("no images for sandboxes: %v", r)
 	}
 	if err := os.MkdirAll(data, 0o755); err != nil {
 		t.Fatal(err)

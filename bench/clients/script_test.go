@@ -3,12 +3,14 @@ package clients
 import (
 	"context"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testnet"
 )
 
 // printed returns the script that `make up` prints.
@@ -43,7 +45,6 @@ func TestReadmeShowsTheScript(t *testing.T) {
 // script runs what `make up` prints, as it is, in a directory like that of the
 // project after `make up`.
 func script(t *testing.T, c *cluster.Cluster) {
-	javascript(t) // skips where npm has no registry
 	dir := filepath.Join(c.Root, "clone")
 	if err := os.MkdirAll(filepath.Join(dir, "bin"), 0o755); err != nil {
 		t.Fatal(err)
@@ -63,9 +64,23 @@ func script(t *testing.T, c *cluster.Cluster) {
 		t.Fatal(err)
 	}
 	begin := time.Now()
-	r := cluster.Exec(context.Background(), dir, casesLimit, []string{"TMPDIR=" + t.TempDir()}, "bash", "-ec", printed(t))
+	r := cluster.Exec(context.Background(), dir, casesLimit, []string{"TMPDIR=" + t.TempDir(), "PATH=" + pathWithInstaller(t)}, "bash", "-ec", printed(t))
 	t.Logf("%.1f s", time.Since(begin).Seconds())
 	if r.Code != 0 || !strings.Contains(r.Stdout, "the sandbox reads: from the host\n") || !strings.HasSuffix(r.Stdout, "written in a sandbox\n") {
 		t.Error(r)
 	}
+}
+
+// pathWithInstaller returns a PATH whose npm can download packages.
+func pathWithInstaller(t *testing.T) string {
+	npm, err := exec.LookPath("npm")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	wrapper := "#!/bin/sh\nexec '" + strings.Join(testnet.Installer(npm), "' '") + "' \"$@\"\n"
+	if err := os.WriteFile(filepath.Join(dir, "npm"), []byte(wrapper), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	return dir + ":" + os.Getenv("PATH")
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testnet"
 )
 
 const workLimit = 100 * time.Second // of one program
@@ -21,6 +22,7 @@ var binary string // built once, by TestMain
 var raceBinary = flag.Bool("race-binary", false, "build the binary with the race detector")
 
 func TestMain(m *testing.M) {
+	testnet.Isolate()
 	flag.Parse()
 	os.Exit(run(m))
 }

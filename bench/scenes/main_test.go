@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testnet"
 )
 
 const (
@@ -35,6 +36,7 @@ var (
 )
 
 func TestMain(m *testing.M) {
+	testnet.Isolate()
 	if os.Getenv(roleEnv) != "" {
 		hold()
 		return

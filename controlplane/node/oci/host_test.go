@@ -25,6 +25,7 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/network"
+	"agentdrive/internal/testnet"
 )
 
 // host is a runtime with one small image, for tests.
@@ -105,6 +106,7 @@ func (h *host) open() {
 var sharedDir string
 
 func TestMain(m *testing.M) {
+	testnet.Isolate()
 	code := m.Run()
 	if err := os.RemoveAll(sharedDir); err != nil {
 		fmt.Fprintln(os.Stderr, err)

@@ -22,17 +22,14 @@ func attack(name string, args []string) {
 	fmt.Println("done")
 }
 
+// attacks must be harmless to the host if they succeed.
 var attacks = map[string]func(args []string) error{
-	"mount":  func([]string) error { return unix.Mount("x", "/tmp", "tmpfs", 0, "") },
-	"fsopen": func([]string) error { _, err := unix.Fsopen("tmpfs", 0); return err },
-	"remount": func([]string) error {
-		return unix.Mount("", "/proc/sys", "", unix.MS_REMOUNT|unix.MS_BIND, "")
-	},
-	"umount":  func([]string) error { return unix.Unmount("/sys", unix.MNT_DETACH) },
-	"unshare": func([]string) error { return unix.Unshare(unix.CLONE_NEWUSER) },
-	"module": func([]string) error {
-		return unix.FinitModule(0, "", 0)
-	},
+	"mount":    call(unix.SYS_MOUNT), // no paths: EFAULT if the filter lets it through
+	"fsopen":   func([]string) error { _, err := unix.Fsopen("tmpfs", 0); return err },
+	"remount":  func([]string) error { _, err := unix.Fspick(unix.AT_FDCWD, "/proc/sys", 0); return err },
+	"umount":   call(unix.SYS_UMOUNT2),
+	"unshare":  func([]string) error { return unix.Unshare(unix.CLONE_NEWUSER) },
+	"module":   call(unix.SYS_INIT_MODULE), // an empty image: ENOEXEC if permitted
 	"bpf":      call(unix.SYS_BPF),
 	"io_uring": call(unix.SYS_IO_URING_SETUP),
 	"keyctl":   call(unix.SYS_KEYCTL),
@@ -40,9 +37,13 @@ var attacks = map[string]func(args []string) error{
 		_, _, e := unix.Syscall(unix.SYS_USERFAULTFD, 1, 0, 0) // user mode only: allowed to everybody by the kernel
 		return failed(e)
 	},
-	"kexec":  call(unix.SYS_KEXEC_LOAD),
-	"reboot": func([]string) error { return unix.Reboot(unix.LINUX_REBOOT_CMD_RESTART) },
-	"clock":  func([]string) error { return unix.Settimeofday(&unix.Timeval{Sec: 1}) },
+	"kexec": func([]string) error {
+		const invalidFlags = 0xff00 // EINVAL if permitted
+		_, _, e := unix.Syscall6(unix.SYS_KEXEC_LOAD, 0, 0, 0, invalidFlags, 0, 0)
+		return failed(e)
+	},
+	"reboot": call(unix.SYS_REBOOT),       // no magic numbers: EINVAL if permitted
+	"clock":  call(unix.SYS_SETTIMEOFDAY), // no time and no zone: only the permission check
 	"mknod":  func([]string) error { return unix.Mknod("/tmp/disk", unix.S_IFBLK|0o600, 254<<8) },
 	"rawsocket": func([]string) error {
 		_, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW, unix.IPPROTO_ICMP)
@@ -79,16 +80,15 @@ var attacks = map[string]func(args []string) error{
 		if err != nil {
 			return err
 		}
-		return unix.PtraceAttach(pid)
+		return unix.PtraceSeize(pid) // does not stop the process
 	},
+	// write opens a file for writing and writes nothing.
 	"write": func(args []string) error {
 		f, err := os.OpenFile(args[0], os.O_WRONLY, 0)
 		if err != nil {
 			return err
 		}
-		defer f.Close()
-		_, err = f.WriteString("1")
-		return err
+		return f.Close()
 	},
 	"read": func(args []string) error {
 		text, err := os.ReadFile(args[0])
