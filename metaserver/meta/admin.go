@@ -39,6 +39,8 @@ type HelloReply struct {
 	Server  uint32
 	Version string
 	Groups  []uint32
+	// MaxClusterVersion is the newest that the server supports; 0 means ClusterV1.
+	MaxClusterVersion ClusterVersion `json:",omitempty"`
 }
 
 // LeaderCall asks who leads a group in a later term than After. The answer comes
@@ -79,6 +81,8 @@ type MapReply struct {
 	// Placements are the sets of chunk servers by placement epoch, oldest
 	// first.
 	Placements []PlacementInfo
+	// ClusterVersion is committed in every group; 0 means ClusterV1.
+	ClusterVersion ClusterVersion `json:",omitempty"`
 }
 
 // PlacementInfo is the set of chunk servers of a placement epoch, with the

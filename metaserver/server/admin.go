@@ -38,6 +38,8 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallRevoke:     handle(s.revoke),
 		meta.CallFeed:       handle(s.feed),
 
+		meta.CallPrepareVersion: handle(s.prepareVersion),
+
 		meta.CallRecords:      handle(s.records),
 		meta.CallPutRecord:    handle(s.putRecord),
 		meta.CallDeleteRecord: handle(s.deleteRecord),
@@ -88,7 +90,7 @@ func handle[Q, R any](fn func(context.Context, *Q) (*R, error)) rpc.UnaryHandler
 }
 
 func (s *Server) hello(context.Context, *meta.Empty) (*meta.HelloReply, error) {
-	r := &meta.HelloReply{Cluster: s.clusterHex(), Server: s.cfg.ID, Version: s.cfg.Version}
+	r := &meta.HelloReply{Cluster: s.clusterHex(), Server: s.cfg.ID, Version: s.cfg.Version, MaxClusterVersion: s.cfg.MaxClusterVersion}
 	for _, h := range s.hosts {
 		r.Groups = append(r.Groups, h.id)
 	}
@@ -146,7 +148,7 @@ func (s *Server) mapFrom(v kv.View) (*meta.MapReply, error) {
 	r := &meta.MapReply{
 		Cluster: s.clusterHex(), Version: m.Version,
 		Copies: int(m.Cluster.Copies), Quorum: int(m.Cluster.Quorum), MinCopies: int(m.Cluster.MinCopies),
-		Groups: int(m.Cluster.Groups), PGs: m.Cluster.PGs,
+		Groups: int(m.Cluster.Groups), PGs: m.Cluster.PGs, ClusterVersion: s.clusterVersion(),
 	}
 	for _, p := range s.cfg.Peers {
 		r.MetaServers = append(r.MetaServers, meta.ServerInfo{ID: chunk.ServerID(p.ID), Address: p.Addr})
@@ -312,6 +314,13 @@ func (s *Server) finishDelete(ctx context.Context, d state.Drive, force bool) er
 func (s *Server) initDrive(ctx context.Context, q *meta.GroupDriveCall) (*meta.Empty, error) {
 	if err := state.CheckDriveName(q.Name); err != nil {
 		return nil, err
+	}
+	if h, err := s.host(q.Group); err == nil {
+		// The first drive of a new cluster should not have to wait for the next
+		// maintenance pass to get the newest version.
+		if err := s.raiseVersion(ctx, h); err != nil {
+			s.cfg.Log.Debug("cannot raise the cluster version yet", "group", h.id, "err", err)
+		}
 	}
 	return s.inGroup(ctx, q.Group, &state.InitDrive{Drive: q.Drive, Name: q.Name})
 }

@@ -36,11 +36,15 @@ func (s *Server) startChores() {
 			defer s.chores.Done()
 			m := newMaintainer(s, h)
 			for s.pause(s.ctx, chorePause) == nil {
+				// A replica that was rebuilt learns the version from the log.
+				if err := s.markVersion(h.clusterVersion()); err != nil {
+					s.cfg.Log.Warn("cannot record the cluster version", "err", err)
+				}
 				if _, ok := h.group.IsLeading(); !ok {
 					continue
 				}
-				if err := m.pass(s.ctx); err != nil && s.ctx.Err() == nil {
-					s.cfg.Log.Warn("a chore failed; it is tried again", "group", h.id, "err", err)
+				if err := errors.Join(s.raiseVersion(s.ctx, h), m.pass(s.ctx)); err != nil && s.ctx.Err() == nil {
+					s.cfg.Log.Warn("background maintenance failed; will retry", "group", h.id, "err", err)
 				}
 			}
 		}()

@@ -8,13 +8,31 @@ import (
 	"strings"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
 	"agentdrive/replication/store"
 )
 
-// format is the version of what a metadata server keeps in its directory: the
-// log's entries and the records of packages state and tree. Format 1 had no
-// file that says so; it was never released and is not read.
+// format is the format of a new directory, and the oldest that is read. It rises
+// with the cluster version: see formatOf. Format 1 had no FORMAT file and was
+// never released.
 const format = 2
+
+// formatOf returns the format of a directory that may hold log entries and
+// records of a cluster version.
+func formatOf(version meta.ClusterVersion) uint64 { return format + uint64(version-meta.ClusterV1) }
+
+// raiseFormat raises the format of a directory that checkFormat has accepted.
+func raiseFormat(dir string, to uint64) error {
+	name := filepath.Join(dir, formatFile)
+	b, err := os.ReadFile(name)
+	if err != nil {
+		return errs.E("metaserver.format", errs.IO, name, err)
+	}
+	if n, err := strconv.ParseUint(strings.TrimSpace(string(b)), 10, 32); err == nil && n >= to {
+		return nil
+	}
+	return store.WriteFileAtomic(name, fmt.Appendf(nil, "%d\n", to))
+}
 
 // formatFile names the file with the number of the format.
 const formatFile = "FORMAT"
@@ -35,7 +53,7 @@ func checkFormat(dir string) error {
 	if err != nil {
 		return errs.E("metaserver.open", errs.Corrupt, fmt.Sprintf("%s does not hold a number", name), nil)
 	}
-	if n != format {
+	if n < format || n > formatOf(meta.MaxClusterVersion) {
 		return wrongFormat(dir, n)
 	}
 	return nil
@@ -46,7 +64,7 @@ func wrongFormat(dir string, n uint64) error {
 	if n > format {
 		hint = "upgrade this program to the version that wrote it"
 	}
-	return errs.E("metaserver.open", errs.Version, fmt.Sprintf("%s is of format %d, this program reads format %d", dir, n, format), nil).WithHint(hint)
+	return errs.E("metaserver.open", errs.Version, fmt.Sprintf("%s is of format %d, this program reads formats %d to %d", dir, n, format, formatOf(meta.MaxClusterVersion)), nil).WithHint(hint)
 }
 
 // markFormat writes the file into a directory without groups.

@@ -22,7 +22,7 @@ func TestFormatIsChecked(t *testing.T) {
 		t.Fatalf("its own directory: %v", err)
 	}
 	name := filepath.Join(dir, formatFile)
-	for content, want := range map[string]errs.Kind{"3\n": errs.Version, "1\n": errs.Version, "": errs.Corrupt, "two": errs.Corrupt} {
+	for content, want := range map[string]errs.Kind{"99\n": errs.Version, "1\n": errs.Version, "": errs.Corrupt, "two": errs.Corrupt} {
 		if err := os.WriteFile(name, []byte(content), 0o644); err != nil {
 			t.Fatal(err)
 		}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/internal/clock"
@@ -29,6 +30,8 @@ type host struct {
 	space  space
 	places places // for the feeds of drives
 	guard  guard
+
+	upgraded atomic.Bool // the group is at meta.MaxClusterVersion
 
 	core     *core.Server // owned by run
 	mail     *mailbox[core.Event]

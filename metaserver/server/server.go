@@ -25,6 +25,7 @@ import (
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
+	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
 	"agentdrive/replication/members"
@@ -55,9 +56,16 @@ type Config struct {
 	TTL     time.Duration    // life of a session; default 15 s
 	Tuning  consensus.Tuning // of Raft
 	Metrics *obs.Registry    // nil: nothing is measured
+
+	// MaxClusterVersion keeps the cluster at or below a version; default
+	// meta.MaxClusterVersion.
+	MaxClusterVersion meta.ClusterVersion
 }
 
 func (c *Config) setDefaults() {
+	if c.MaxClusterVersion == 0 {
+		c.MaxClusterVersion = meta.MaxClusterVersion
+	}
 	if c.Groups == 0 {
 		c.Groups = 1
 	}
@@ -84,6 +92,9 @@ type Server struct {
 	ctx    context.Context
 	stop   context.CancelFunc
 	chores sync.WaitGroup
+
+	formatMu      sync.Mutex // guards markedVersion and the FORMAT file; leaf
+	markedVersion meta.ClusterVersion
 
 	closeOnce sync.Once
 	closeErr  error // result of the first Close

@@ -82,8 +82,15 @@ func writeAndApply(t *testing.T) string {
 		groups: map[meta.SessionID]uint64{}, inos: []meta.Ino{meta.RootIno},
 	}
 	w.apply(&InitCluster{Cluster: Cluster{ID: [16]byte{1}, Copies: 3, Quorum: 2, MinCopies: 2, Groups: 2, PGs: 64}})
+	for w.ops < logOps/2 {
+		w.entry()
+	}
+	w.apply(&RaiseVersion{Version: meta.ClusterV2})
 	for w.ops < logOps {
 		w.entry()
+		if w.r.IntN(100) == 0 {
+			w.apply(&CopiesLost{Copies: []meta.BlockCopy{{ID: w.blocks[w.r.IntN(len(w.blocks))], Server: 1}}})
+		}
 	}
 	w.requireAllKinds()
 	if w.done < w.ops/10 {

@@ -164,6 +164,8 @@ const (
 	kindRetoken        uint8 = 142
 	kindFollow         uint8 = 143
 	kindMeasure        uint8 = 144
+	kindRaiseVersion   uint8 = 145
+	kindCopiesLost     uint8 = 146
 	kindInitCluster    uint8 = 160
 	kindPutServer      uint8 = 161
 	kindCreateDrive    uint8 = 162
@@ -209,6 +211,10 @@ func newInternal(k uint8) Internal {
 		return new(Measure)
 	case kindFollow:
 		return new(Follow)
+	case kindRaiseVersion:
+		return new(RaiseVersion)
+	case kindCopiesLost:
+		return new(CopiesLost)
 	case kindInitCluster:
 		return new(InitCluster)
 	case kindPutServer:
@@ -385,6 +391,19 @@ func (*CopiesDone) internalKind() uint8 { return kindCopiesDone }
 
 // Wire codes the fields in order.
 func (x *CopiesDone) Wire(c *wire.Coder) {
+	wire.List(c, &x.Copies, func(c *wire.Coder, b *meta.BlockCopy) { b.Wire(c) })
+}
+
+// CopiesLost puts missing or damaged copies on the repair list. It needs
+// meta.ClusterV2. Result: *meta.EmptyResult.
+type CopiesLost struct {
+	Copies []meta.BlockCopy
+}
+
+func (*CopiesLost) internalKind() uint8 { return kindCopiesLost }
+
+// Wire codes the fields in order.
+func (x *CopiesLost) Wire(c *wire.Coder) {
 	wire.List(c, &x.Copies, func(c *wire.Coder, b *meta.BlockCopy) { b.Wire(c) })
 }
 

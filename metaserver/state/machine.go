@@ -21,6 +21,15 @@ import (
 // Machine applies entries of one group. It is stateless and safe to share.
 type Machine struct {
 	Group uint32
+
+	version meta.ClusterVersion // set in the copy that applies one entry
+}
+
+// space returns a drive's namespace under the rules of the entry being applied.
+func (m *Machine) space(d *DriveState) tree.Space {
+	s := d.Space()
+	s.Version = m.version
+	return s
 }
 
 // Apply executes one command, appended at index in term, and returns the record
@@ -36,6 +45,11 @@ func (m *Machine) Apply(tx kv.Tx, index, term uint64, cmd []byte) []byte {
 	if e.Term != 0 && e.Term != term {
 		return EncodeOutcomes(nil, refused(e, term))
 	}
+	version, err := ClusterVersion(tx)
+	if err != nil {
+		return EncodeOutcomes(nil, &Outcomes{})
+	}
+	m = &Machine{Group: m.Group, version: version}
 	st := tree.Stamp{Index: index, Now: e.Now}
 	out := Outcomes{List: make([]meta.Outcome, len(e.Items))}
 	for i := range e.Items {
@@ -91,6 +105,10 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (
 		return &meta.EmptyResult{}, tree.ForgetFreed(tx, op.Keys)
 	case *CopiesDone:
 		return &meta.EmptyResult{}, tree.LateAck(tx, op.Copies)
+	case *CopiesLost:
+		return &meta.EmptyResult{}, tree.MarkMissing(tx, op.Copies)
+	case *RaiseVersion:
+		return &meta.EmptyResult{}, raiseVersion(tx, op)
 	case *Swept:
 		return &meta.EmptyResult{}, swept(tx, op)
 	case *AckReplies:

@@ -117,7 +117,7 @@ func (m *Machine) openSession(tx kv.Tx, st tree.Stamp, pos int, op *OpenSession)
 	if known {
 		return m.sessionResult(tx, d, meta.SessionID(n.n))
 	}
-	root, err := d.subtree(tx, st, op)
+	root, err := sessionRoot(tx, st, m.space(&d), op)
 	if errs.Is(err, errs.Again) {
 		return nil, err
 	}
@@ -135,14 +135,14 @@ func (m *Machine) openSession(tx kv.Tx, st tree.Stamp, pos int, op *OpenSession)
 	return &meta.SessionResult{Session: s.ID, Epoch: s.Epoch, Root: root}, nil
 }
 
-// subtree finds the root of a new session, or makes it.
-func (x *DriveState) subtree(tx kv.Tx, st tree.Stamp, op *OpenSession) (meta.Attr, error) {
+// sessionRoot finds the root of a new session, or makes it.
+func sessionRoot(tx kv.Tx, st tree.Stamp, in tree.Space, op *OpenSession) (meta.Attr, error) {
 	path := op.Open.Capability.Path
 	if !op.Open.CreatePath || op.Open.Capability.Mode == meta.ReadOnly {
-		return x.Space().ResolvePath(tx, path)
+		return in.ResolvePath(tx, path)
 	}
 	if op.First != (NameKey{}) {
-		dir, name, err := x.Space().Missing(tx, path)
+		dir, name, err := in.Missing(tx, path)
 		if err != nil {
 			return meta.Attr{}, err
 		}
@@ -150,7 +150,7 @@ func (x *DriveState) subtree(tx kv.Tx, st tree.Stamp, op *OpenSession) (meta.Att
 			return meta.Attr{}, errs.E("session.open", errs.Again, fmt.Sprintf("%q in directory %d is missing now", name, dir), nil)
 		}
 	}
-	return x.Space().MakePath(tx, st, path)
+	return in.MakePath(tx, st, path)
 }
 
 func (m *Machine) sessionResult(v kv.View, d DriveState, id meta.SessionID) (meta.Result, error) {
@@ -355,7 +355,7 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 			return nil, err
 		}
 	}
-	in := d.Space()
+	in := m.space(&d)
 	in.AppendOnly = s.Mode == meta.AppendOnly
 	res, err := apply(&d, in)
 	if err == nil && d.Feed {

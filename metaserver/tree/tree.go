@@ -27,6 +27,10 @@ type Space struct {
 	// AppendOnly refuses what would change or remove something that exists: see
 	// onlyAdds.
 	AppendOnly bool
+
+	// Version selects the rules by which operations are applied; 0 means
+	// meta.ClusterV1.
+	Version meta.ClusterVersion
 }
 
 // Stamp is what the leader decided for an entry.

@@ -1,0 +1,25 @@
+package meta
+
+// ClusterVersion says which encodings and apply rules a Raft group may use. Each
+// group commits it in its log once every metadata server supports it, and it
+// never decreases. Anything that an older server would decode or apply
+// differently needs a new version.
+type ClusterVersion uint32
+
+// Cluster versions.
+const (
+	// ClusterV1 is the first release, which did not store a version.
+	ClusterV1 ClusterVersion = 1
+	// ClusterV2 is described in docs/upgrades.md.
+	ClusterV2 ClusterVersion = 2
+
+	// MaxClusterVersion is the newest version that this program supports.
+	MaxClusterVersion = ClusterV2
+)
+
+// CallPrepareVersion (PrepareVersionCall -> Empty; any server) makes a server
+// mark its data directory, so that programs which lack the version refuse it.
+const CallPrepareVersion = "PrepareVersion"
+
+// PrepareVersionCall names the version that a leader is about to commit.
+type PrepareVersionCall struct{ Version ClusterVersion }

@@ -1,0 +1,107 @@
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// clusterVersion returns the version that this replica has applied. If the state
+// cannot be read it returns the oldest, which is always safe to use.
+func (h *host) clusterVersion() meta.ClusterVersion {
+	if h.upgraded.Load() {
+		return meta.MaxClusterVersion
+	}
+	v, err := h.group.View()
+	if err != nil {
+		return meta.ClusterV1
+	}
+	defer v.Release()
+	version, err := state.ClusterVersion(v)
+	if err != nil {
+		return meta.ClusterV1
+	}
+	if version == meta.MaxClusterVersion {
+		h.upgraded.Store(true)
+	}
+	return version
+}
+
+// clusterVersion returns the lowest version among this server's groups.
+func (s *Server) clusterVersion() meta.ClusterVersion {
+	version := meta.MaxClusterVersion
+	for _, h := range s.hosts {
+		version = min(version, h.clusterVersion())
+	}
+	return version
+}
+
+// raiseVersion commits the newest version that all metadata servers support. It
+// does nothing while one of them is unreachable.
+//
+// Every server marks its directory before the entry is proposed: the first
+// release skips entries that it cannot decode, so it must not start on a log that
+// may hold one. No directory is marked until all servers have been upgraded, which
+// leaves a partial upgrade reversible.
+func (s *Server) raiseVersion(ctx context.Context, h *host) error {
+	current, target := h.clusterVersion(), s.cfg.MaxClusterVersion
+	if current >= target {
+		return nil
+	}
+	probe, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	for _, p := range s.cfg.Peers {
+		var hello meta.HelloReply
+		if err := s.callAt(probe, p.Addr, meta.CallHello, []byte("{}"), &hello); away(err) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		if target = min(target, hello.MaxClusterVersion); target <= current {
+			return nil
+		}
+	}
+	ctx, cancel = context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	call, err := json.Marshal(meta.PrepareVersionCall{Version: target})
+	if err != nil {
+		return err
+	}
+	for _, p := range s.cfg.Peers {
+		if err := s.callAt(ctx, p.Addr, meta.CallPrepareVersion, call, &meta.Empty{}); err != nil {
+			return err
+		}
+	}
+	if _, err := h.submit(ctx, &state.RaiseVersion{Version: target}); err != nil {
+		return err
+	}
+	s.cfg.Log.Info("raised the cluster version", "group", h.id, "from", current, "to", target)
+	return nil
+}
+
+func (s *Server) prepareVersion(_ context.Context, q *meta.PrepareVersionCall) (*meta.Empty, error) {
+	if q.Version > s.cfg.MaxClusterVersion {
+		return nil, errs.E("cluster.version", errs.Version, fmt.Sprintf("metadata server %d supports cluster version %d, not %d", s.cfg.ID, s.cfg.MaxClusterVersion, q.Version), nil).
+			WithHint("upgrade this server")
+	}
+	return &meta.Empty{}, s.markVersion(q.Version)
+}
+
+// markVersion records in the directory's FORMAT file that it may hold data of
+// the given cluster version.
+func (s *Server) markVersion(version meta.ClusterVersion) error {
+	s.formatMu.Lock()
+	defer s.formatMu.Unlock()
+	if version <= s.markedVersion {
+		return nil
+	}
+	if err := raiseFormat(s.cfg.Dir, formatOf(version)); err != nil {
+		return err
+	}
+	s.markedVersion = version
+	return nil
+}

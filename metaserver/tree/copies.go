@@ -1,0 +1,49 @@
+package tree
+
+import (
+	"slices"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+)
+
+// MarkMissing puts copies on the repair list. It ignores those that are listed
+// already and those of blocks that are not live.
+func MarkMissing(tx kv.Tx, copies []meta.BlockCopy) error {
+	var added totals
+	for _, x := range copies {
+		rec, ok, err := block(tx, x.ID)
+		if err != nil {
+			return err
+		}
+		i, listed := slices.BinarySearch(rec.Missing, x.Server)
+		if !ok || listed || rec.State != BlockLive {
+			continue
+		}
+		rec.Missing = slices.Insert(rec.Missing, i, x.Server)
+		tx.Set(blockKey(x.ID), encode(&rec))
+		tx.Set(repairKey(x.Server, x.ID), encode(&repair{rec.PG, rec.Epoch, rec.Len}))
+		added.add(1, rec.Len)
+	}
+	k, val, err := changeTotals(tx, added, totals{})
+	if k != nil {
+		tx.Set(k, val)
+	}
+	return err
+}
+
+// ScanBlocks calls fn for the blocks with ids above after, in ascending order,
+// until it returns false.
+func ScanBlocks(v kv.View, after chunk.BlockID, fn func(chunk.BlockID, BlockRec) bool) error {
+	var failed error
+	err := v.Scan(append(blockKey(after), 0), []byte{prefixBlock + 1}, func(k, val []byte) bool {
+		var rec BlockRec
+		failed = decode(k, val, &rec)
+		return failed == nil && fn(blockOf(k), rec)
+	})
+	if err != nil {
+		return err
+	}
+	return failed
+}
