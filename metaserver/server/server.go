@@ -133,6 +133,7 @@ func (s *Server) openGroup(id uint32) (*host, error) {
 		Group: id, ID: s.cfg.ID, Addr: s.cfg.Addr,
 		Dir:       filepath.Join(s.cfg.Dir, groupDir(id)),
 		Bootstrap: s.cfg.Peers,
+		Addresses: s.cfg.Peers,
 		Stream:    stream,
 		Terms:     s.peers.forGroup(id),
 		Applier:   &state.Machine{Group: id},

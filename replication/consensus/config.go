@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/obs"
@@ -92,7 +93,13 @@ type Config struct {
 	// Bootstrap is the first membership, the same on all its members. It is
 	// used only when the directory holds no state; a server with an empty
 	// directory and no Bootstrap waits to be added.
+	//
+	// A new group elects its first leader once all these members have started.
 	Bootstrap []Peer
+	// Addresses overrides the addresses in the stored membership.
+	Addresses []Peer
+	// Reserve guards the free space of Dir's filesystem; nil: nothing does.
+	Reserve *disk.Reserve
 
 	// One of the two; Shutdown closes it.
 	Transport raft.Transport
@@ -178,6 +185,16 @@ func (c *Config) raftConfig(notify chan<- bool) *raft.Config {
 	rc.NotifyCh = notify
 	rc.Logger = newHclog(c.Log)
 	return rc
+}
+
+// resolve returns the address at which a member is reached.
+func (c *Config) resolve(id raft.ServerID, stored raft.ServerAddress) raft.ServerAddress {
+	for _, p := range c.Addresses {
+		if p.ID == parseID(id) {
+			return raft.ServerAddress(p.Addr)
+		}
+	}
+	return stored
 }
 
 func serverID(id uint32) raft.ServerID { return raft.ServerID(strconv.FormatUint(uint64(id), 10)) }

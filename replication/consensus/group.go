@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -22,7 +23,7 @@ type Group struct {
 	fsm     *fsm
 	applied *appliedWait
 
-	trans    raft.Transport
+	trans    *transport
 	ownTrans *raft.NetworkTransport // nil when Config gave the transport
 	raft     *raft.Raft
 	notify   chan bool // from Raft: leadership gained or lost
@@ -30,6 +31,14 @@ type Group struct {
 	lead    leadership
 	confirm confirmer
 	pending pending
+
+	followers followers
+	catchUp   catchUp
+	transfers atomic.Int32 // leadership transfers in flight
+
+	started chan struct{}   // closed once raft is set
+	ctx     context.Context // ends when the group begins to stop
+	cancel  context.CancelFunc
 
 	stop     chan struct{} // closed by Shutdown
 	stopOnce sync.Once
@@ -50,6 +59,9 @@ func newGroup(cfg Config, st *store.Store) *Group {
 		notify: make(chan bool, 16), // Raft waits when it is full
 		stop:   make(chan struct{}), failCh: make(chan struct{}),
 	}
+	g.started = make(chan struct{})
+	g.ctx, g.cancel = context.WithCancel(context.Background())
+	g.followers.byID = map[uint32]progress{}
 	g.lead.init()
 	g.confirm.g = g
 	g.pending.futures = map[*Future]struct{}{}
@@ -58,6 +70,9 @@ func newGroup(cfg Config, st *store.Store) *Group {
 
 // run starts the group's own goroutines.
 func (g *Group) run() {
+	close(g.started)
+	g.bg.Go(g.trans.receive)
+	g.bg.Go(g.runCatchUp)
 	g.bg.Add(4)
 	go g.watchLeadership()
 	go g.watchLeader()
@@ -70,6 +85,16 @@ func (g *Group) run() {
 		case <-g.stop:
 		}
 	}()
+}
+
+// sleep waits for d and reports whether the group still runs.
+func (g *Group) sleep(d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-g.ctx.Done():
+		return false
+	}
 }
 
 // verify reads the whole state once, beside the work: see store.Verify.
@@ -96,6 +121,7 @@ func (g *Group) failed(err error) {
 // goroutines. The library gives that result to the first caller only.
 func (g *Group) stopRaft() raft.Future {
 	g.raftStop.Do(func() { g.raftStopped = g.raft.Shutdown() })
+	g.cancel()
 	return g.raftStopped
 }
 
@@ -159,6 +185,8 @@ func (g *Group) Leader() (id uint32, addr string) {
 
 // TransferLeadership hands over to the most up-to-date voter.
 func (g *Group) TransferLeadership(ctx context.Context) error {
+	g.transfers.Add(1)
+	defer g.transfers.Add(-1)
 	return g.await(ctx, "consensus.transfer", g.raft.LeadershipTransfer())
 }
 
@@ -198,7 +226,7 @@ func (g *Group) voters() []Peer {
 	var out []Peer
 	for _, s := range f.Configuration().Servers {
 		if s.Suffrage == raft.Voter {
-			out = append(out, Peer{ID: parseID(s.ID), Addr: string(s.Address)})
+			out = append(out, Peer{ID: parseID(s.ID), Addr: string(g.cfg.resolve(s.ID, s.Address))})
 		}
 	}
 	return out

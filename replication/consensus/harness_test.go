@@ -175,6 +175,9 @@ func newCluster(t *testing.T) *cluster {
 	for id := uint32(1); id <= 3; id++ {
 		c.start(id)
 	}
+	for _, g := range c.groups {
+		eventually(t, "every member votes", func() bool { return !g.Health().CatchingUp })
+	}
 	return c
 }
 

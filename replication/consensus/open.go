@@ -197,17 +197,20 @@ func (g *Group) refuse(format string, args ...any) error {
 // startRaft bootstraps a new group if asked to, and starts the library.
 func (g *Group) startRaft() error {
 	rc := g.cfg.raftConfig(g.notify)
-	g.trans = g.cfg.Transport
-	if g.trans == nil {
+	g.trans = &transport{Transport: g.cfg.Transport, g: g, incoming: make(chan raft.RPC)}
+	if g.cfg.Transport == nil {
 		nt := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Stream: g.cfg.Stream, MaxPool: transportPool, Timeout: transportTimeout,
 			Logger: rc.Logger, MsgpackUseNewTimeFormat: true,
 		})
-		g.trans, g.ownTrans = nt, nt
+		g.trans.Transport, g.ownTrans = nt, nt
 	}
 	exists, err := raft.HasExistingState(g.log, g.log, g.snaps)
 	if err != nil {
 		return errs.E("consensus.open", errs.IO, "", err)
+	}
+	if err := g.loadCatchUp(!exists); err != nil {
+		return err
 	}
 	if !exists && len(g.cfg.Bootstrap) > 0 {
 		var config raft.Configuration

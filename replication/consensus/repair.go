@@ -97,7 +97,8 @@ func (m *tailRepair) rotate(state *types.PersistentState, t segTail) {
 	state.NextSegmentID++
 }
 
-// repair looks through the tail segment and zeroes what a torn append left.
+// repair looks through the tail segment, zeroes what a torn append left, and
+// makes the last whole append durable.
 func (m *tailRepair) repair(dir string, seg *types.SegmentInfo) (t segTail, err error) {
 	f, data, err := m.read(dir, seg)
 	if errors.Is(err, os.ErrNotExist) {
@@ -114,11 +115,13 @@ func (m *tailRepair) repair(dir string, seg *types.SegmentInfo) (t segTail, err 
 	for end > t.end && data[end-1] == 0 {
 		end--
 	}
-	if end == t.end {
-		return t, nil
+	if end > t.end {
+		m.log.Info("clearing an append that a crash tore", "file", segment.FileName(*seg), "from", t.end, "to", end)
+		clear(data[t.end:end])
 	}
-	m.log.Info("clearing an append that a crash tore", "file", segment.FileName(*seg), "from", t.end, "to", end)
-	return t, writeSynced(f, make([]byte, end-t.end), int64(t.end))
+	// The last append may be in the page cache only, and Raft acknowledges what
+	// it finds. A sync alone is not enough: a failed one marks the pages clean.
+	return t, writeSynced(f, data[t.lastAppend:end], int64(t.lastAppend))
 }
 
 // index gives a segment that was sealed by a cut of its tail the index that
@@ -197,6 +200,7 @@ func entryOffsets(data []byte) []byte {
 
 // segTail is what a segment holds.
 type segTail struct {
+	lastAppend int    // start of the last whole append
 	end        int    // behind the last whole append
 	entries    uint64 // up to end
 	indexStart int    // payload of the index frame, 0: not sealed
@@ -214,6 +218,7 @@ func scanTail(data []byte) (t segTail, bad int) {
 				return t, wholeAppendBehind(data, t.end)
 			}
 			off += segFrameHeader
+			cur.lastAppend = sumFrom
 			sumFrom, cur.end = off, off
 			t = cur
 			continue

@@ -1,0 +1,204 @@
+package consensus
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/hashicorp/raft"
+)
+
+var (
+	errNoVote   = errors.New("this server started empty and does not vote until it has caught up")
+	errNoTerm   = errors.New("this server started empty and has not confirmed the leader's term with the other servers")
+	errDiskFull = errors.New("this server's disk is full")
+)
+
+// transport sits between the Raft library and the network. It resolves
+// addresses, records the progress of followers, and holds back the messages
+// that this replica must not send or act on.
+type transport struct {
+	raft.Transport
+	g        *Group
+	incoming chan raft.RPC
+}
+
+var (
+	_ raft.WithPreVote = (*transport)(nil)
+	_ raft.WithClose   = (*transport)(nil)
+)
+
+// Consumer implements raft.Transport.
+func (t *transport) Consumer() <-chan raft.RPC { return t.incoming }
+
+// receive passes admitted requests to the library.
+func (t *transport) receive() {
+	for {
+		select {
+		case rpc := <-t.Transport.Consumer():
+			if !t.admit(rpc) {
+				continue
+			}
+			select {
+			case t.incoming <- rpc:
+			case <-t.g.stop:
+				return
+			}
+		case <-t.g.stop:
+			return
+		}
+	}
+}
+
+// SetHeartbeatHandler implements raft.Transport.
+func (t *transport) SetHeartbeatHandler(handle func(raft.RPC)) {
+	t.Transport.SetHeartbeatHandler(func(rpc raft.RPC) {
+		if t.admit(rpc) {
+			handle(rpc)
+		}
+	})
+}
+
+// admit reports whether the library may see a request, and answers it if not.
+func (t *transport) admit(rpc raft.RPC) bool {
+	var err error
+	switch req := rpc.Command.(type) {
+	case *raft.AppendEntriesRequest:
+		err = t.mayFollow(req.Term, req.PrevLogEntry, req.PrevLogTerm)
+		for i := 0; err == nil && i < len(req.Entries); i++ {
+			err = t.g.checkHistory(req.Term, req.Entries[i].Index, req.Entries[i].Term)
+		}
+	case *raft.InstallSnapshotRequest:
+		if err = t.mayFollow(req.Term, req.LastLogIndex, req.LastLogTerm); err != nil {
+			// Unread bytes would be parsed as the next request.
+			go func() {
+				_, rerr := io.Copy(io.Discard, rpc.Reader)
+				rpc.Respond(nil, errors.Join(err, rerr))
+			}()
+			return false
+		}
+	default:
+		err = t.mayVote()
+	}
+	if err != nil {
+		rpc.Respond(nil, err)
+	}
+	return err == nil
+}
+
+func (t *transport) mayFollow(leaderTerm, index, term uint64) error {
+	switch {
+	case t.g.cfg.Reserve.Full():
+		return errDiskFull
+	case leaderTerm < t.g.catchUp.minTerm.Load():
+		return errNoTerm
+	}
+	return t.g.checkHistory(leaderTerm, index, term)
+}
+
+func (t *transport) mayVote() error {
+	switch {
+	case t.g.cfg.Reserve.Full():
+		return errDiskFull
+	case t.g.catchUp.active.Load():
+		return errNoVote
+	}
+	return nil
+}
+
+// AppendEntries implements raft.Transport.
+func (t *transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	<-t.g.started
+	err := errDiskFull // without heartbeats the others elect a leader that can write
+	if !t.g.cfg.Reserve.Full() {
+		err = t.Transport.AppendEntries(id, t.g.cfg.resolve(id, addr), req, resp)
+	}
+	if err == nil && len(resp.ID) > 0 && raft.ServerID(resp.ID) != id {
+		err = fmt.Errorf("server %s answers at the address of server %s", resp.ID, id)
+	}
+	t.g.followers.observe(parseID(id), req, resp, err, t.g.raft.CommitIndex())
+	if err != nil && !isHeartbeat(req) {
+		t.awaitFollower(parseID(id), req.Term)
+	}
+	return err
+}
+
+// InstallSnapshot implements raft.Transport.
+func (t *transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	<-t.g.started
+	err := t.Transport.InstallSnapshot(id, t.g.cfg.resolve(id, addr), req, resp, data)
+	if err != nil {
+		t.awaitFollower(parseID(id), req.Term)
+	}
+	return err
+}
+
+// awaitFollower delays the report of a failure until the follower answers a
+// heartbeat. The library doubles its backoff with each failure, up to 10 s, and
+// nothing interrupts it; this way an outage counts as one failure. A leadership
+// transfer may be waiting for the calling goroutine, so it ends the delay.
+func (t *transport) awaitFollower(id uint32, term uint64) {
+	g := t.g
+	for g.leads(term) && g.transfers.Load() == 0 && g.followers.get(id, term).answered.IsZero() {
+		member := slices.ContainsFunc(g.voters(), func(p Peer) bool { return p.ID == id })
+		if !member || !g.sleep(g.cfg.Tuning.Heartbeat/10) {
+			return
+		}
+	}
+}
+
+// AppendEntriesPipeline implements raft.Transport.
+func (t *transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddress) (raft.AppendPipeline, error) {
+	p, err := t.Transport.AppendEntriesPipeline(id, t.g.cfg.resolve(id, addr))
+	if err != nil {
+		return nil, err
+	}
+	return pipeline{p, t.g}, nil
+}
+
+// pipeline falls silent on a full disk, as transport.AppendEntries does.
+type pipeline struct {
+	raft.AppendPipeline
+	g *Group
+}
+
+// AppendEntries implements raft.AppendPipeline.
+func (p pipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+	if p.g.cfg.Reserve.Full() {
+		return nil, errDiskFull
+	}
+	return p.AppendPipeline.AppendEntries(req, resp)
+}
+
+// RequestVote implements raft.Transport.
+func (t *transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if t.mayVote() != nil {
+		*resp = raft.RequestVoteResponse{Term: req.Term}
+		return nil
+	}
+	return t.Transport.RequestVote(id, t.g.cfg.resolve(id, addr), req, resp)
+}
+
+// RequestPreVote implements raft.WithPreVote.
+func (t *transport) RequestPreVote(id raft.ServerID, addr raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	inner, supported := t.Transport.(raft.WithPreVote)
+	if allowed := t.mayVote() == nil; !allowed || !supported {
+		*resp = raft.RequestPreVoteResponse{Term: req.Term, Granted: allowed}
+		return nil
+	}
+	return inner.RequestPreVote(id, t.g.cfg.resolve(id, addr), req, resp)
+}
+
+// TimeoutNow implements raft.Transport.
+func (t *transport) TimeoutNow(id raft.ServerID, addr raft.ServerAddress, req *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
+	return t.Transport.TimeoutNow(id, t.g.cfg.resolve(id, addr), req, resp)
+}
+
+// Close implements raft.WithClose.
+func (t *transport) Close() error {
+	if c, ok := t.Transport.(raft.WithClose); ok {
+		return c.Close()
+	}
+	return nil
+}
