@@ -188,6 +188,14 @@ func (c *Client) Unpublished() (files, bytes int) {
 	return s.UnpublishedFiles, s.UnpublishedBytes
 }
 
+// Lost returns an errs.IO error if acknowledged changes were lost at any time
+// since Open: with an expired session, or because a block could not be stored.
+func (c *Client) Lost() error {
+	c.run.mu.Lock()
+	defer c.run.mu.Unlock()
+	return c.run.core.Lost()
+}
+
 // Attach implements kernel.Backend.
 func (c *Client) Attach(n kernel.Notifier) { c.run.attach(n) }
 

@@ -33,6 +33,7 @@ type testCluster struct {
 	peers  []consensus.Peer
 	nodes  []*node
 	log    *slog.Logger
+	clock  jumpClock
 }
 
 type node struct {
@@ -86,7 +87,7 @@ func (c *testCluster) start(i int) {
 	nd.srv, err = server.Open(server.Config{
 		ID: uint32(i + 1), Cluster: clusterID, Key: testKey, Dir: c.dir + "/" + name, Addr: c.peers[i].Addr, Peers: c.peers,
 		Groups: c.groups, Policy: server.Policy{Copies: c.copies, Quorum: 1, MinCopies: 1},
-		Network: host, Mux: nd.mux, Version: "test", Log: log,
+		Network: host, Mux: nd.mux, Version: "test", Clock: &c.clock, Log: log,
 	}, nd.gs)
 	if err != nil {
 		c.t.Fatal(err)
@@ -157,7 +158,7 @@ func (c *testCluster) open(host, drive, path string) *fuseclient.Client {
 func (c *testCluster) openWith(host, drive string, change func(*fuseclient.Config)) *fuseclient.Client {
 	c.t.Helper()
 	cfg := fuseclient.Config{
-		Servers: c.servers(), Network: c.net.Host(host), Key: testKey, Drive: drive, CreatePath: true,
+		Servers: c.servers(), Network: c.net.Host(host), Key: testKey, Drive: drive, CreatePath: true, Clock: &c.clock,
 		Log: slog.New(slog.NewTextHandler(testWriter{c.t}, nil)).With("client", host),
 	}
 	change(&cfg)

@@ -79,11 +79,12 @@ func (d *dataPath) put(ctx context.Context, grants *grants, ef core.PutBlock) (b
 	d.late[ef.ID] = &lateAcks{}
 	d.mu.Unlock()
 	b := chunk.Block{ID: ef.ID, Owner: ef.Owner, Sums: chunk.Sums(ef.Data), Data: ef.Data}
-	g, err := grants.current(ctx)
-	if err != nil {
-		return blockio.Ack{}, err
+	ack, err := d.writer.PutRenewing(ctx, grants.current, p, b)
+	if err != nil && !errs.Is(err, errs.NoSpace) {
+		// EACCES or EEXIST from a chunk server would mislead the application.
+		err = errs.E("mount.write", errs.IO, "", err)
 	}
-	return d.writer.Put(ctx, g, p, b)
+	return ack, err
 }
 
 // stored says that late copies of a block may be reported now, and how many

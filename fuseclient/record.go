@@ -97,6 +97,7 @@ func (k *recorder) local(ef core.Logged, unique uint64, a *core.Answer) {
 	if a != nil {
 		k.res = appendOutcome(k.res, a)
 	}
+	k.ring.Done(ring.Local, ef.Seq) // a rollback replaces records
 	k.append(ring.Record{Kind: ring.Local, Unique: unique, Seq: ef.Seq, Op: k.op, Result: k.res})
 }
 

@@ -216,7 +216,9 @@ func (r *runner) answerLocked(a core.Answer) {
 }
 
 func (r *runner) noticeLocked(n core.Notice) {
-	if n.Err != nil { // operations wait, or something is lost
+	if n.Err != nil && n.Err.Kind == errs.NotLeader && errs.HintOf(n.Err) != "" {
+		r.log.Debug("redirected to the leader", "leader", errs.HintOf(n.Err))
+	} else if n.Err != nil { // operations wait, or something is lost
 		r.log.Warn(n.Text, "state", string(n.State), "err", n.Err)
 	} else {
 		r.log.Info(n.Text, "state", string(n.State))

@@ -56,6 +56,7 @@ type Client struct {
 	lockWaits lockWaits
 	stats     leaseStats
 	maps      maps
+	losses    losses
 
 	shutdown *request // the Shutdown under way
 	stopErr  error    // first data error during it

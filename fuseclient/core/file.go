@@ -30,6 +30,7 @@ type file struct {
 	pending  int     // writes in parts, for mtime
 	taken    uint64  // number of the last part taken
 	placed   int     // parts that have their place in the log, from the first
+	logSize  uint64  // size of the file without the data that has no place in the log
 	recorded int64   // time of the newest Write in the log
 	write    *op     // the Write under way, nil if none; without leases only
 	writing  int     // parts that it publishes, from the first

@@ -7,28 +7,56 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// TestLostBlockUnderLease: the log keeps its order and the size its truth when
-// a block cannot be stored.
+// No later write or truncation makes the size cover a block that was not stored.
 func TestLostBlockUnderLease(t *testing.T) {
 	h := leasedData(t)
 	h.step(OpenFile{Ino: 10})
-	h.hold(meta.LeaseWrite, regular(10, 0, 1))
-	h.write(10, 0, 5000)
+	h.hold(meta.LeaseWrite, regular(10, 100, 1))
+	h.write(10, 100, 5000)
 	id := h.request(Fsync{Ino: 10})
 	h.write(10, 6000, 10)
+	h.answered(h.request(&meta.SetAttr{Ino: 10, Set: meta.SetSize, Size: 7000}))
+	h.write(10, 7000, 10)
 	h.step(BlockFailed{Token: h.put().Token, Err: errs.E("put", errs.NoSpace, "", nil)})
 	h.after(logDelay)
 	recs := h.records()
-	if len(recs) != 3 {
-		t.Fatalf("records %+v", recs)
+	for _, r := range recs {
+		if x, ok := r.Op.(*meta.SetAttr); !ok || x.Size != 100 {
+			t.Fatalf("record %T %+v", r.Op, r.Op)
+		}
 	}
-	first, last := recs[0].Op.(*meta.SetAttr), recs[2].Op.(*meta.SetAttr)
-	if first.Size != 5000 || last.Size != 6010 || len(recs[1].Op.(*meta.Write).Extents) != 1 || recs[2].Now != h.attr(10).Mtime {
-		t.Fatalf("records %+v", recs)
+	if a := h.attr(10); a.Size != 100 || a.DataVersion != 1+uint64(len(recs)) || a.Mtime != recs[len(recs)-1].Now {
+		t.Fatalf("attributes %+v after %d records", a, len(recs))
 	}
 	h.ackLog()
 	h.refused(id, errs.NoSpace)
-	h.wants(h.readVia(10, &meta.MapResult{Attr: regular(10, 6010, 4), Covered: meta.MaxSize}), make([]byte, 6010), nil)
+	h.refused(h.request(WriteFile{Ino: 10, Off: 7010, Data: []byte("x")}), errs.NoSpace)
+}
+
+// A file that is rolled back does not take a block that it shares from the other file.
+func TestRollbackKeepsSharedBlock(t *testing.T) {
+	h := leasedData(t, func(c *Config) { c.BlockSize = 1 << 20 })
+	h.hold(meta.LeaseWrite, regular(10, 0, 1))
+	h.hold(meta.LeaseWrite, regular(11, 0, 1))
+	h.write(10, 0, 5000)
+	h.request(Fsync{Ino: 10})
+	doomed := h.put()
+	h.write(10, 5000, 5000)
+	h.write(11, 0, 5000)
+	h.after(h.c.cfg.DirtyAge)
+	shared := h.put()
+	h.stored(shared)
+	h.step(BlockFailed{Token: doomed.Token, Err: errs.E("put", errs.IO, "", nil)})
+	h.after(logDelay)
+	var writes []*meta.Write
+	for _, r := range h.records() {
+		if w, ok := r.Op.(*meta.Write); ok {
+			writes = append(writes, w)
+		}
+	}
+	if w := one(h, writes, "writes"); w.Ino != 11 || len(w.Blocks) != 1 || w.Blocks[0].ID != shared.ID {
+		t.Fatalf("write %+v", w)
+	}
 }
 
 // TestLostBlockOfUnknownSize: a page driven out of a file whose size is not

@@ -71,7 +71,8 @@ func (c *Client) place(f *file, n int) {
 		f.newest = version
 	}
 	for _, p := range parts {
-		p.rec, p.version, p.size, p.sized = r, version, at.attr.Size, at.attrOK
+		p.rec, p.version, p.size, p.sized = r, version, f.logSize, at.attrOK
+		f.logSize = max(f.logSize, p.end())
 		if p.put == nil {
 			continue
 		}
@@ -167,42 +168,6 @@ func (c *Client) placedDone(f *file, r *record, err error) {
 	c.leave(f, n)
 	c.fire(f)
 	c.reap(f)
-}
-
-// patch mends the log and the attributes after the loss of parts whose blocks
-// could not be stored. Records keep their places; one that has nothing to
-// bring any more leaves the size as it was; where that is not known it says
-// nothing of it. A last record makes the size here true: what is lost reads as
-// it did before, or as zeros.
-func (c *Client) patch(f *file, lost []*part) {
-	for _, p := range lost {
-		r := p.rec
-		if r == nil || slices.ContainsFunc(f.parts, func(q *part) bool { return q.rec == r }) {
-			continue
-		}
-		o := &meta.SetAttr{Ino: f.ino}
-		if p.sized {
-			o.Set, o.Size = meta.SetSize, p.size
-		}
-		if p.kill {
-			o.Set |= meta.KillPriv
-			o.Cred = p.cred
-		}
-		r.op = o
-		c.logReady(r)
-	}
-	at := c.nodeOf(f.ino)
-	if at == nil || at.lease != meta.LeaseWrite || !at.attrOK {
-		return
-	}
-	c.placeData(f.ino)
-	at.attr.DataVersion++
-	now := c.stamp(at)
-	at.attr.Mtime, at.attr.Ctime, at.guess = now, now, true
-	c.logAppend(&record{
-		now: now, ready: true, inos: []meta.Ino{f.ino},
-		op: &meta.SetAttr{Ino: f.ino, Set: meta.SetSize, Size: at.attr.Size},
-	})
 }
 
 // bornLocal notes that a regular file was made in the log at seq: what the

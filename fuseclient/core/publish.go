@@ -2,6 +2,7 @@ package core
 
 import (
 	"container/list"
+	"fmt"
 	"slices"
 
 	"agentdrive/internal/errs"
@@ -51,7 +52,7 @@ type part struct {
 
 	newest uint64  // number of the newest write taken with it: under a lease its stamp
 	rec    *record // its place in the log, once it has one
-	size   uint64  // of the file, when it got that
+	size   uint64  // of the file, by the log before this part
 	sized  bool    // size was known then
 	taken  Time
 	elem   *list.Element // in buffers.queue
@@ -213,8 +214,13 @@ func (c *Client) putParts(b *put) {
 	b.done = func(err error) {
 		parts := slices.Clone(b.parts)
 		for _, p := range parts {
-			if p.ready = err == nil; !p.ready {
-				c.lose(p.f, slices.Index(p.f.parts, p), 1, err)
+			p.ready = err == nil
+			switch i := slices.Index(p.f.parts, p); {
+			case p.ready || i < 0: // stored, or rolled back with an earlier part
+			case c.cfg.NoLeases:
+				c.lose(p.f, i, 1, err)
+			default:
+				c.rollBack(p.f, i, err)
 			}
 		}
 		for _, p := range parts {
@@ -355,9 +361,6 @@ func (c *Client) lose(f *file, from, n int, err error) {
 	for _, p := range lost {
 		c.leavePut(p)
 	}
-	if !c.cfg.NoLeases {
-		c.patch(f, lost)
-	}
 }
 
 // blame remembers why data of a file was lost. Without handles, data of a file
@@ -369,13 +372,16 @@ func (c *Client) blame(f *file, err error) *errs.Error {
 	}
 	e := errs.E("publish", k, "buffered data could not be written", err)
 	f.failed = e
+	if !f.nobodys() {
+		c.losses.add(1, e)
+	}
 	if f.handles == 0 {
 		c.closedLoss(f, e)
 	}
 	if c.shutdown != nil && c.stopErr == nil {
 		c.stopErr = e
 	}
-	c.say(c.ses.state(), e, "buffered data could not be written")
+	c.say(c.ses.state(), e, fmt.Sprintf("buffered data could not be written (inode %d)", f.ino))
 	return e
 }
 

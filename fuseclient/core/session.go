@@ -364,6 +364,7 @@ func (c *Client) loseSession(cause *errs.Error) {
 		c.nextAppend(f)
 		c.reap(f)
 	}
+	c.losses.add(lostOps.records+lostFiles, err)
 	c.stats.Lost += uint64(lostOps.records + lostFiles)
 	if lostOps.records > 0 {
 		c.say(StateConnecting, err, fmt.Sprintf("%d operations in %d directories are lost", lostOps.records, lostOps.dirs))

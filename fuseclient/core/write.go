@@ -201,6 +201,9 @@ func (c *Client) writeLocal(f *file, r *request) (first uint64, ok bool) {
 		c.spend(uint64(len(w.Data)))
 		return uint64(now), true
 	}
+	if f.dirty.bytes == 0 && f.placed == len(f.parts) {
+		f.logSize = at.attr.Size
+	}
 	if w.Append {
 		w.Off = at.attr.Size
 		if w.Off > meta.MaxSize-uint64(len(w.Data)) {

@@ -102,10 +102,15 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 		if n, err = f.backend.ReadData(f.conn.call(in.Unique), plan, buf); err == nil {
 			break
 		}
+		if status(err) == fuse.EINTR {
+			return nil, fuse.EINTR
+		}
 		// A plan that slept (a stopped process, a long wait for servers) may
-		// name blocks that were overwritten and deleted since: ask again.
-		if attempt == planAttempts || !errs.Is(err, errs.NotExist) {
-			return nil, status(err)
+		// name blocks that were overwritten and deleted since: ask again. A
+		// subtree mount is refused such a block instead of told that it is gone.
+		if attempt == planAttempts || !errs.Is(err, errs.NotExist) && !errs.Is(err, errs.Refused) {
+			f.conn.log.Error("file data is unreadable; see `agentdrive status`", "inode", uint64(op.Ino), "offset", op.Off, "err", err)
+			return nil, fuse.EIO
 		}
 		op.Fresh = true
 	}

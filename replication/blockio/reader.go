@@ -199,7 +199,7 @@ func (u *get) call(id chunk.ServerID, dst []byte) answer {
 	a := answer{member: id, data: dst}
 	s, err := u.r.cfg.Stores.Store(id)
 	if err == nil {
-		err = s.Read(u.ctx, u.g, u.id, u.off, dst)
+		err = retryIfExpired("block.get", s.Read(u.ctx, u.g, u.id, u.off, dst))
 	}
 	a.err, a.took = err, time.Since(began)
 	switch {

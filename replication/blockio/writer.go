@@ -123,6 +123,7 @@ func (w *Writer) Close() error {
 type put struct {
 	w       *Writer
 	g       chunk.Grant
+	renew   GrantSource // nil: g is never replaced
 	p       Placement
 	b       chunk.Block
 	results chan result // as many as members can be under way
@@ -152,6 +153,16 @@ type result struct {
 // b.Data and b.Sums must not be modified after the call, whatever its outcome:
 // a late member may still be read from them.
 func (w *Writer) Put(ctx context.Context, g chunk.Grant, p Placement, b chunk.Block) (Ack, error) {
+	return w.put(ctx, g, nil, p, b)
+}
+
+// PutRenewing is Put for writes that must outlast a grant: it takes a grant from
+// the source before each attempt, and retries a member that finds it expired.
+func (w *Writer) PutRenewing(ctx context.Context, grants GrantSource, p Placement, b chunk.Block) (Ack, error) {
+	return w.put(ctx, chunk.Grant{}, grants, p, b)
+}
+
+func (w *Writer) put(ctx context.Context, g chunk.Grant, renew GrantSource, p Placement, b chunk.Block) (Ack, error) {
 	const op = "block.put"
 	if err := errors.Join(p.check(), chunk.Ended(op, ctx)); err != nil {
 		return Ack{}, err
@@ -166,7 +177,7 @@ func (w *Writer) Put(ctx context.Context, g chunk.Grant, p Placement, b chunk.Bl
 	}
 	w.wg.Add(1) // until nothing of this block is under way
 	w.mu.Unlock()
-	u := &put{w: w, g: g, p: p, b: b, results: make(chan result, len(p.Members)), refused: map[chunk.ServerID]error{}}
+	u := &put{w: w, g: g, renew: renew, p: p, b: b, results: make(chan result, len(p.Members)), refused: map[chunk.ServerID]error{}}
 	u.ctx, u.cancel = context.WithCancel(w.ctx)
 	err := u.run(ctx)
 	if err != nil {
@@ -182,6 +193,12 @@ func (u *put) run(ctx context.Context) error {
 	const op = "block.put"
 	attempt, tell := 0, false
 	for {
+		if u.renew != nil && len(u.acked) < u.p.need() {
+			var err error
+			if u.g, err = u.renew(ctx); err != nil {
+				return u.endedErr(err)
+			}
+		}
 		changed := u.w.members.watch() // before send, so that no change is missed
 		again := u.send()
 		if len(u.acked) >= u.p.need() {
@@ -260,7 +277,7 @@ func (u *put) pause(again time.Time) time.Duration {
 // send starts sending to every member that may take the block and has not got
 // it, and returns when the next of the others may be tried.
 func (u *put) send() (again time.Time) {
-	size := int64(len(u.b.Data))
+	size, g := int64(len(u.b.Data)), u.g
 	for _, id := range u.p.Members {
 		if slices.Contains(u.acked, id) || slices.Contains(u.pending, id) || u.refused[id] != nil {
 			continue
@@ -274,7 +291,7 @@ func (u *put) send() (again time.Time) {
 		}
 		u.pending = append(u.pending, id)
 		go func() {
-			err := u.sendTo(id)
+			err := u.sendTo(id, g)
 			u.w.members.end(id, size, sendOutcome(err))
 			u.results <- result{id, err}
 		}()
@@ -282,14 +299,17 @@ func (u *put) send() (again time.Time) {
 	return again
 }
 
-func (u *put) sendTo(id chunk.ServerID) error {
+func (u *put) sendTo(id chunk.ServerID, g chunk.Grant) error {
 	s, err := u.w.cfg.Stores.Store(id)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(u.ctx, u.w.cfg.SendLimit)
 	defer cancel()
-	return s.Put(ctx, u.g, u.b)
+	if err = s.Put(ctx, g, u.b); u.renew != nil {
+		return retryIfExpired("block.put", err)
+	}
+	return err
 }
 
 // isRefusal tells that a member is well but will not take this block.

@@ -198,6 +198,9 @@ func runUmount(ctx context.Context, a *App, in *Input) error {
 
 // tellOutcome says what happened to a mount, beyond the expected.
 func (a *App) tellOutcome(dir string, out mountd.Outcome) {
+	if out.Lost != "" {
+		a.note("%s: data was lost while it was mounted: %s", dir, out.Lost)
+	}
 	switch {
 	case out.Dead:
 		a.note("%s: its daemon had died; what it had not brought to the servers is lost, the mount is gone", dir)

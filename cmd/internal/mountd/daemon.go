@@ -18,8 +18,8 @@ import (
 
 // Limits of the daemon.
 const (
-	lockWait   = 5 * time.Second  // for the previous daemon of the directory to let go
-	finalFlush = 30 * time.Second // for what was written between flush and unmount
+	lockWait  = 5 * time.Second  // for the previous daemon of the directory to let go
+	stopFlush = 30 * time.Second // for the flush after a signal; the mount stays if it fails
 )
 
 type umountArgs struct {
@@ -41,11 +41,12 @@ type daemon struct {
 
 	turn sync.Mutex // one unmount at a time; held while it flushes
 
-	mu      sync.Mutex // guards the fields below; leaf
-	rec     Record
-	discard bool // do not flush at the end
-	cut     bool // end the connection although files are open
-	gone    bool // unmounted on purpose
+	mu       sync.Mutex // guards the fields below; leaf
+	rec      Record
+	reported string // the Health.Lost that sync reported last
+	discard  bool   // do not flush at the end
+	cut      bool   // end the connection although files are open
+	gone     bool   // unmounted on purpose
 }
 
 // Serve mounts c with serve and answers the control socket until it is
@@ -144,16 +145,17 @@ func (d *daemon) finish() {
 	d.mu.Lock()
 	gone, discard, cut := d.gone, d.discard, d.cut
 	d.mu.Unlock()
+	if !gone {
+		d.takeAway()
+	}
 	if !discard && !cut { // those have flushed, or shall not
-		ctx, cancel := context.WithTimeout(context.Background(), finalFlush)
-		if ferr := d.fs.Flush(ctx); ferr != nil {
+		// No deadline: this process has the only copy. Mode Force ends the wait.
+		ferr := d.fs.Flush(context.Background())
+		d.set(func() { discard = d.discard })
+		if ferr != nil && !discard {
 			h := d.fs.Health()
 			d.stopped = errs.E("mount", errs.Other, fmt.Sprintf("%d bytes of %d files are lost", h.DirtyBytes, h.DirtyFiles), ferr)
 		}
-		cancel()
-	}
-	if !gone {
-		d.takeAway()
 	}
 	if cerr := d.fs.Close(); cerr != nil && !cut && !discard && d.stopped == nil {
 		d.stopped = cerr
@@ -179,7 +181,7 @@ func (d *daemon) takeAway() {
 
 // stop is mode Stop on behalf of a signal.
 func (d *daemon) stop() {
-	ctx, cancel := context.WithTimeout(context.Background(), finalFlush)
+	ctx, cancel := context.WithTimeout(context.Background(), stopFlush)
 	defer cancel()
 	if _, err := d.umount(ctx, Stop); err != nil {
 		d.log.Printf("cannot stop: %v", err)
@@ -193,7 +195,7 @@ func (d *daemon) handle(ctx context.Context, op string, args json.RawMessage) (a
 	case "flush":
 		return nil, d.fs.Flush(ctx)
 	case "sync":
-		return nil, d.fs.Sync(ctx)
+		return nil, d.sync(ctx)
 	case "stats":
 		return Metrics(d.fs.Stats()), nil
 	case "umount":
@@ -201,9 +203,29 @@ func (d *daemon) handle(ctx context.Context, op string, args json.RawMessage) (a
 		if err := json.Unmarshal(args, &a); err != nil {
 			return nil, errs.E("mount", errs.Invalid, "umount", err)
 		}
-		return d.umount(ctx, a.Mode)
+		out, err := d.umount(ctx, a.Mode)
+		out.Lost = d.fs.Health().Lost
+		return out, err
 	}
 	return nil, errs.E("mount", errs.Unsupported, "control operation "+op, nil)
+}
+
+// sync makes everything durable. Like syncfs(2), it also fails once for changes
+// that were lost since the previous call.
+func (d *daemon) sync(ctx context.Context) error {
+	err := d.fs.Sync(ctx)
+	lost := d.fs.Health().Lost
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if err == nil && lost != d.reported {
+		d.reported = lost
+		return lostError("sync", lost)
+	}
+	return err
+}
+
+func lostError(op, text string) error {
+	return errs.E(op, errs.IO, text, nil).WithHint("files written at that time may be short or missing; see the mount's log and write them again")
 }
 
 func (d *daemon) status() Status {

@@ -105,6 +105,7 @@ type Health struct {
 	Why        string `json:"why,omitempty"` // reason for StateWaiting
 	DirtyBytes int64  `json:"dirty_bytes"`   // written, not yet published
 	DirtyFiles int64  `json:"dirty_files"`
+	Lost       string `json:"lost,omitempty"` // describes acknowledged changes that were never stored
 }
 
 // Record is the registry's entry of a mount.
@@ -145,4 +146,5 @@ type Outcome struct {
 	Users          []string `json:"users,omitempty"`    // who had files open, "name (pid)"
 	DiscardedBytes int64    `json:"discarded_bytes"`    // buffered data thrown away
 	DiscardedFiles int64    `json:"discarded_files"`
+	Lost           string   `json:"lost,omitempty"` // see Health
 }

@@ -64,6 +64,7 @@ type fakeFS struct {
 	backing string
 	conn    string // number of the connection
 	once    sync.Once
+	closed  chan struct{}
 }
 
 func serveFake(backing string) mountd.ServeFunc {
@@ -80,7 +81,7 @@ func serveFake(backing string) mountd.ServeFunc {
 		if err := syscall.Stat(c.Dir, &st); err != nil {
 			return nil, err
 		}
-		return &fakeFS{Server: server, backing: backing, conn: fmt.Sprint(unix.Minor(st.Dev))}, nil
+		return &fakeFS{Server: server, closed: make(chan struct{}), backing: backing, conn: fmt.Sprint(unix.Minor(st.Dev))}, nil
 	}
 }
 
@@ -100,9 +101,14 @@ func (m *fakeFS) note(what string) error {
 }
 
 func (m *fakeFS) Flush(ctx context.Context) error {
-	if m.away() {
-		<-ctx.Done()
-		return errs.E("flush", errs.Timeout, "servers are away", ctx.Err())
+	for m.away() {
+		select {
+		case <-ctx.Done():
+			return errs.E("flush", errs.Timeout, "servers are away", ctx.Err())
+		case <-m.closed:
+			return errs.E("flush", errs.Expired, "closed", nil)
+		case <-time.After(10 * time.Millisecond):
+		}
 	}
 	return m.note("flush")
 }
@@ -116,6 +122,9 @@ func (m *fakeFS) Health() mountd.Health {
 	if m.away() {
 		h.State, h.DirtyBytes, h.DirtyFiles = mountd.StateWaiting, 123, 2
 	}
+	if exists(m.backing + ".lost") {
+		h.Lost = "3 buffered changes could not be stored"
+	}
 	return h
 }
 
@@ -128,6 +137,7 @@ func (m *fakeFS) Wait() error {
 // /dev/fuse descriptor.
 func (m *fakeFS) Close() error {
 	m.once.Do(func() {
+		close(m.closed)
 		if err := m.note("close"); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 		}

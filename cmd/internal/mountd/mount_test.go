@@ -341,3 +341,51 @@ func TestCanonical(t *testing.T) {
 		t.Errorf("loop: %s", got)
 	}
 }
+
+func TestSyncAndUmountReportEarlierLoss(t *testing.T) {
+	f := setup(t)
+	f.mustStart(t)
+	if err := os.WriteFile(f.backing+".lost", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	wantKind(t, f.reg.Sync(context.Background(), f.dir), errs.IO)
+	if err := f.reg.Sync(context.Background(), f.dir); err != nil {
+		t.Error("second sync:", err)
+	}
+	_, err := f.umount(mountd.Plain)
+	wantKind(t, err, errs.IO)
+	if f.mounted(t) {
+		t.Error("still mounted")
+	}
+}
+
+// After umount(8) during an outage the daemon keeps its buffered writes until the
+// servers return or the operator discards them.
+func TestFinalFlushWaitsForTheServers(t *testing.T) {
+	for _, force := range []bool{false, true} {
+		f := setup(t)
+		f.mustStart(t)
+		if err := os.WriteFile(f.backing+".away", nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := syscall.Unmount(f.dir, syscall.MNT_DETACH); err != nil {
+			t.Fatal(err)
+		}
+		if all := f.list(t); len(all) != 1 || all[0].DirtyBytes == 0 {
+			t.Fatalf("%+v", all)
+		}
+		var err error
+		if force {
+			_, err = f.umount(mountd.Force)
+		} else {
+			err = os.Remove(f.backing + ".away")
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		eventually(t, "the daemon ends", func() bool { return len(f.list(t)) == 0 })
+		if log, _ := os.ReadFile(f.backing + ".log"); strings.Contains(string(log), "flush") == force {
+			t.Errorf("force %v: calls %q", force, log)
+		}
+	}
+}

@@ -18,7 +18,8 @@ import (
 )
 
 // Umount ends the mount on dir (see Canonical) in the given mode. errs.Busy:
-// files are open; errs.NotExist: nothing of ours is mounted there.
+// files are open; errs.NotExist: nothing of ours is mounted there; errs.IO: it is
+// unmounted, but changes were lost while it was mounted.
 func (r Registry) Umount(ctx context.Context, dir string, mode Mode) (Outcome, error) {
 	key := Key(dir)
 	live, err := r.alive(key)
@@ -26,7 +27,11 @@ func (r Registry) Umount(ctx context.Context, dir string, mode Mode) (Outcome, e
 		return Outcome{}, err
 	}
 	if live {
-		return r.tell(ctx, key, mode)
+		out, err := r.tell(ctx, key, mode)
+		if err == nil && out.Lost != "" && mode != Force {
+			err = lostError("umount", dir+" is unmounted, but data was lost: "+out.Lost)
+		}
+		return out, err
 	}
 	start, err := lockfile.Wait(ctx, r.file(key, ".start"))
 	if err != nil {

@@ -1,0 +1,126 @@
+package core
+
+import (
+	"fmt"
+	"slices"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// losses records acknowledged changes that never reached the servers.
+type losses struct {
+	count int // files with lost data, and lost log records
+	first error
+}
+
+func (l *losses) add(n int, err error) {
+	if l.count == 0 {
+		l.first = err
+	}
+	l.count += n
+}
+
+// Lost returns an errs.IO error if any acknowledged change was lost since the
+// client started, whether or not an application has been told.
+func (c *Client) Lost() error {
+	if c.losses.count == 0 {
+		return nil
+	}
+	return errs.E("mount", errs.IO, fmt.Sprintf("%d buffered changes could not be stored", c.losses.count), c.losses.first)
+}
+
+// rollBack handles a part whose block can never be stored, under a write lease.
+// It drops that part and all later writes to the file, so that the file keeps a
+// prefix of its writes and its size does not cover the lost data. Open handles
+// fail from now on: their next write would leave a hole.
+func (c *Client) rollBack(f *file, failed int, cause error) {
+	from := f.rollbackPoint(failed)
+	lost := slices.Clone(f.parts[from:])
+	c.lose(f, from, len(lost), cause)
+	if f.dirty.bytes > 0 {
+		c.emptied(f, f.dirty.cost(), func() { f.dirty.takeAll() })
+		f.writes, f.kill = 0, false
+	}
+	if f.handles > 0 {
+		f.lost = errs.E("write", errs.KindOf(cause), "earlier writes were lost; close the file and open it again", cause)
+	}
+	if lost[0].rec != nil {
+		c.voidRecords(f, lost)
+	}
+	if c.own(f.ino) {
+		c.placeData(f.ino)
+		n := c.nodeOf(f.ino)
+		now := c.stamp(n)
+		n.attr.DataVersion++
+		n.attr.Size, n.attr.Bytes = f.logSize, min(n.attr.Bytes, f.logSize)
+		n.attr.Mtime, n.attr.Ctime, n.guess = now, now, true
+		c.logAppend(&record{
+			now: now, ready: true, inos: []meta.Ino{f.ino},
+			op: &meta.SetAttr{Ino: f.ino, Set: meta.SetSize, Size: f.logSize},
+		})
+	}
+	c.invalidate([]Inval{{Ino: f.ino}}, nil)
+}
+
+// rollbackPoint returns the first part that is dropped with part i: the first of
+// its log record or, if it has none, of the parts taken together with it.
+func (f *file) rollbackPoint(i int) int {
+	rec := f.parts[i].rec
+	for i > 0 && f.parts[i-1].rec == rec && (rec != nil || !f.parts[i-1].last) {
+		i--
+	}
+	return i
+}
+
+// voidRecords rewrites the log from the first lost part on, so that no record
+// extends the file. None of these records has been sent: the first was waiting
+// for its block. A Write becomes a SetAttr of the size, which advances the data
+// version and the times exactly as the Write would have.
+func (c *Client) voidRecords(f *file, lost []*part) {
+	f.logSize = lost[0].size
+	for _, r := range c.log.recs[lost[0].rec.seq-c.log.acked-1:] {
+		switch op := r.op.(type) {
+		case *meta.Write:
+			if op.Ino != f.ino {
+				continue
+			}
+			void := &meta.SetAttr{Ino: f.ino}
+			if lost[0].sized {
+				void.Set, void.Size = meta.SetSize, f.logSize
+			}
+			if op.KillPriv {
+				void.Set, void.Cred = void.Set|meta.KillPriv, op.Cred
+			}
+			r.op = void
+			c.logReady(r)
+		case *meta.SetAttr:
+			if op.Ino == f.ino && op.Set&meta.SetSize != 0 && lost[0].sized {
+				clamped := *op
+				clamped.Size = min(op.Size, f.logSize)
+				f.logSize, r.op = clamped.Size, &clamped
+				c.logReady(r)
+			}
+		}
+	}
+	for _, p := range lost {
+		if p.put != nil && p.rec != nil && p.put.rec == p.rec {
+			c.reassignBlock(p.put)
+		}
+	}
+}
+
+// reassignBlock makes the earliest remaining record that uses a shared block
+// publish it, after the record that was to do so has been voided.
+func (c *Client) reassignBlock(b *put) {
+	var owner *file
+	b.rec = nil
+	for _, p := range b.parts {
+		if p.rec != nil && (b.rec == nil || p.rec.seq < b.rec.seq) {
+			b.rec, owner = p.rec, p.f
+		}
+	}
+	if owner != nil && owner.fill(b.rec) {
+		c.logReady(b.rec)
+	}
+}
