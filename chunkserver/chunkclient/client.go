@@ -203,3 +203,11 @@ func (c *Client) Pull(ctx context.Context, g chunk.Grant, from string, ids []chu
 	}
 	return results, nil
 }
+
+// Health implements chunk.HealthReporter. A server of the first release answers
+// errs.Unsupported.
+func (c *Client) Health(ctx context.Context, g chunk.Grant) (chunk.Health, error) {
+	var reply chunkrpc.HealthReply
+	err := c.call(ctx, chunkrpc.Health, &chunkrpc.HealthRequest{Grant: g}, &reply)
+	return reply.Health, err
+}

@@ -11,6 +11,7 @@
 //	Delete  DeleteRequest              Empty                        gRPC
 //	List    ListRequest                ListReply                    gRPC
 //	Status  Empty                      StatusReply                  gRPC
+//	Health  HealthRequest              HealthReply                  gRPC
 //	Pull    PullRequest                PullReply                    gRPC
 //
 // A data connection begins with rpc.DataStart. Then requests and replies take
@@ -40,6 +41,7 @@ const (
 	Delete = "Delete"
 	List   = "List"
 	Status = "Status"
+	Health = "Health"
 	Pull   = "Pull"
 )
 
@@ -211,4 +213,20 @@ type PullReply struct{ Results []rpcerr.Record }
 // Wire codes the field.
 func (r *PullReply) Wire(c *wire.Coder) {
 	wire.List(c, &r.Results, func(c *wire.Coder, e *rpcerr.Record) { e.Wire(c) })
+}
+
+// HealthRequest asks for the health of the store.
+type HealthRequest struct{ Grant chunk.Grant }
+
+// Wire codes the field.
+func (r *HealthRequest) Wire(c *wire.Coder) { r.Grant.Wire(c) }
+
+// HealthReply answers HealthRequest.
+type HealthReply struct{ chunk.Health }
+
+// Wire codes the fields in order.
+func (r *HealthReply) Wire(c *wire.Coder) {
+	c.U64(&r.Incarnation)
+	codeIDs(c, &r.Damaged)
+	c.String(&r.Failure)
 }

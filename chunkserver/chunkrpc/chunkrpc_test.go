@@ -31,6 +31,8 @@ func samples() []wire.Message {
 		&ListRequest{Grant: g, Owned: true, Owner: g.Owner, Limit: 10},
 		&ListReply{Infos: []chunk.Info{{ID: ids[0], Owner: g.Owner, Len: 3}}},
 		&StatusReply{chunk.Status{Blocks: 1, Live: 2, Used: 3, Free: 4, ReadOnly: true}},
+		&HealthRequest{Grant: g},
+		&HealthReply{chunk.Health{Incarnation: 7, Damaged: ids, Failure: "EIO"}},
 		&PullRequest{Grant: g, From: "host:1", IDs: ids},
 		&PullReply{Results: []rpcerr.Record{{}, rpcerr.NewRecord(errs.E("op", errs.IO, "m", nil))}},
 	}

@@ -55,7 +55,7 @@ func checkIdentity(fs disk.FS, dir string, want identity, segments int) error {
 	if errs.Is(err, errs.NotExist) {
 		if segments > 0 {
 			return errs.E("store.identity", errs.Corrupt, fmt.Sprintf("%s is missing beside %d segments", name, segments), nil).
-				WithHint("restore the file from a backup, or move the directory away and let the server be repaired from the others")
+				WithHint("restore the file from a backup, or, if the cluster keeps more than one copy, move the directory aside: an empty server is refilled from the others")
 		}
 		return writeIdentity(fs, dir, want)
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"path"
 	"slices"
@@ -38,9 +39,16 @@ func Open(cfg Config) (*Store, error) {
 		owners: owners{byValue: map[chunk.Owner]uint32{}},
 		segs:   map[uint32]*segment{}, stale: map[chunk.BlockID]uint32{},
 		poke: make(chan struct{}, 1),
+
+		incarnation: rand.Uint64() | 1, unreadable: map[chunk.BlockID]bool{},
 	}
 	if err := s.recover(); err != nil {
 		return nil, errs.E(op, errs.Other, "", errors.Join(err, s.closeFiles()))
+	}
+	for _, d := range s.Damage() {
+		if it, ok := s.find(d.ID); ok {
+			s.markUnreadable(it)
+		}
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	s.stop = stop

@@ -75,6 +75,7 @@ func (s *Store) readRecord(g *segment, it item, lo uint32, data []byte) (record,
 	}
 	if err != nil {
 		err = errs.E("segment.read", errs.IO, fmt.Sprintf("%s: offset %d: block %s", g.name, at, it.id), err)
+		s.markUnreadable(it)
 		return record{}, err
 	}
 	rec, err := decodeRecord(head)
@@ -92,7 +93,11 @@ func (s *Store) readRecord(g *segment, it item, lo uint32, data []byte) (record,
 	if err != nil {
 		err = errs.E("segment.read", errs.Corrupt, fmt.Sprintf("%s: offset %d: block %s", g.name, at, it.id), err)
 		s.report(Damage{File: g.name, Offset: at, ID: it.id, Err: err})
+		s.markUnreadable(it)
 		return record{}, err
+	}
+	if len(data) == int(it.length) {
+		s.markReadable(it.id)
 	}
 	return rec, nil
 }

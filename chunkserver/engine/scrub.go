@@ -23,8 +23,8 @@ type scrubCursor struct {
 
 // Scrub verifies about n bytes of stored blocks, going on where the last call
 // ended, in log order. Damage is reported in the answer and by Damage; an
-// error is only the end of ctx. The active segment is left to the call after
-// it is sealed. One call at a time works, others wait.
+// error is only the end of ctx. The active segment is left to
+// ScrubActive. One call at a time works, others wait.
 func (s *Store) Scrub(ctx context.Context, n int64) (ScrubReport, error) {
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
@@ -54,6 +54,30 @@ func (s *Store) Scrub(ctx context.Context, n int64) (ScrubReport, error) {
 		}
 		s.cursor = scrubCursor{seq: seq + 1}
 	}
+}
+
+// ScrubActive verifies the blocks of the active segment, which a store with few
+// writes may keep open for months.
+func (s *Store) ScrubActive(ctx context.Context) (ScrubReport, error) {
+	var active *segment
+	s.mu.Lock() // Copy changes the tree's copy-on-write state
+	index := s.index.Copy()
+	for _, g := range s.segs {
+		if !g.sealed {
+			active = g
+		}
+	}
+	s.mu.Unlock()
+	var r ScrubReport
+	if active != nil {
+		index.Scan(func(it item) bool {
+			if it.at.seg == active.num {
+				s.scrubOne(active, entry{kind: kindBlock, id: it.id, off: it.at.off, length: it.length}, &r)
+			}
+			return ctx.Err() == nil
+		})
+	}
+	return r, chunk.Ended("chunk.scrub", ctx)
 }
 
 func (s *Store) scrubOne(g *segment, e entry, r *ScrubReport) {

@@ -19,6 +19,8 @@ type Store struct {
 	cfg  Config
 	lock disk.File
 
+	incarnation uint64 // see chunk.Health
+
 	fillMu  sync.Mutex // rank 1: creation and removal of segment files
 	nextNum uint32     // guarded by fillMu
 
@@ -44,6 +46,8 @@ type Store struct {
 	failed  error // set once the active segment cannot be trusted
 	low     bool  // puts were refused for want of space; asked again each time
 	freeGen uint64
+
+	unreadable map[chunk.BlockID]bool // indexed blocks that failed to read
 
 	poke chan struct{} // wakes maintenance
 	stop context.CancelFunc
@@ -137,6 +141,7 @@ func (s *Store) remove(id chunk.BlockID) {
 // discard accounts for a record that is no longer valid. Caller holds mu.
 func (s *Store) discard(old item) {
 	s.stale[old.id]++
+	delete(s.unreadable, old.id)
 	s.segs[old.at.seg].live -= recordSize(old.length)
 	s.live -= uint64(old.length)
 	s.owners.drop(old.owner)
@@ -173,7 +178,7 @@ func (s *Store) Put(ctx context.Context, g chunk.Grant, b chunk.Block) error {
 		if err == nil {
 			return errExist(b.ID)
 		}
-		if !errs.Is(err, errs.Corrupt) {
+		if !errs.Is(err, errs.Corrupt) && !errs.Is(err, errs.IO) {
 			return err
 		}
 		if s.ofAnother(b.ID, b.Owner) {

@@ -90,7 +90,7 @@ func (s *Server) present(ctx context.Context, g *chunk.Grant, peer chunk.Store, 
 		return false, s.store.Delete(ctx, *g, []chunk.BlockID{id})
 	}
 	_, err = chunk.Get(ctx, s.store, *g, id, 0, here.Len)
-	if errs.Is(err, errs.Corrupt) || errs.Is(err, errs.NotExist) {
+	if errs.Is(err, errs.Corrupt) || errs.Is(err, errs.IO) || errs.Is(err, errs.NotExist) {
 		return false, nil
 	}
 	return err == nil, err

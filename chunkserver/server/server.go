@@ -73,7 +73,7 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 func (s *Server) Register(r grpc.ServiceRegistrar) {
 	rpc.RegisterUnary(r, rpc.ErrorCodec{ToWire: rpcerr.ToStatus}, chunkrpc.Service, map[string]rpc.UnaryHandler{
 		chunkrpc.Has: method(s.has), chunkrpc.Delete: method(s.delete), chunkrpc.List: method(s.list),
-		chunkrpc.Status: method(s.status), chunkrpc.Pull: method(s.pull),
+		chunkrpc.Status: method(s.status), chunkrpc.Pull: method(s.pull), chunkrpc.Health: method(s.health),
 	})
 }
 
@@ -186,4 +186,17 @@ func (s *Server) status(ctx context.Context, _ *chunkrpc.Empty) (wire.Message, e
 		return nil, err
 	}
 	return &chunkrpc.StatusReply{Status: st}, nil
+}
+
+func (s *Server) health(ctx context.Context, req *chunkrpc.HealthRequest) (wire.Message, error) {
+	const op = "chunk.health"
+	if err := s.allowServer(op, &req.Grant, chunk.RightRead); err != nil {
+		return nil, err
+	}
+	store, ok := s.store.(chunk.HealthReporter)
+	if !ok {
+		return nil, errs.E(op, errs.Unsupported, "this store does not report its health", nil)
+	}
+	h, err := store.Health(ctx, req.Grant)
+	return &chunkrpc.HealthReply{Health: h}, err
 }

@@ -40,9 +40,7 @@ func (s Servers) Ensure(ctx context.Context, name string) (d meta.DriveInfo, err
 
 // List implements Cluster.
 func (s Servers) List(ctx context.Context) ([]meta.DriveInfo, error) {
-	var r meta.DrivesReply
-	err := s.Client.Leader(ctx, 0, meta.CallDrives, &meta.Empty{}, &r)
-	return r.Drives, err
+	return s.Client.Drives(ctx)
 }
 
 // Delete implements Cluster.

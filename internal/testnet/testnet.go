@@ -14,7 +14,7 @@ import (
 
 // hostVariable holds the path of the namespace in which the test was started.
 // It is set only inside the private namespace.
-const hostVariable = "AGENTDRIVE_TEST_HOST_NETNS"
+const hostVariable = "TESTNET_HOST_NETNS"
 
 // Isolate executes the test binary again in a new network namespace that has
 // only a loopback device, and returns there. Call it first in TestMain. It exits

@@ -12,7 +12,7 @@ const (
 	CallMap          = "Map"          // MapCall -> MapReply; any server, from its own copy
 	CallLeader       = "Leader"       // LeaderCall -> LeaderReply; any server, as far as it knows
 	CallRegister     = "Register"     // RegisterCall -> MapReply; leader of group 0
-	CallDrives       = "Drives"       // Empty -> DrivesReply; leader of group 0
+	CallDrives       = "Drives"       // DrivesCall -> DrivesReply; leader of group 0
 	CallFindDrive    = "FindDrive"    // DriveCall -> DriveInfo; leader of group 0
 	CallCreate       = "Create"       // DriveCall -> DriveInfo; leader of group 0
 	CallDelete       = "Delete"       // DriveCall -> Empty; leader of group 0
@@ -122,7 +122,15 @@ type GroupDriveCall struct {
 }
 
 // GroupCall names a group.
-type GroupCall struct{ Group uint32 }
+type GroupCall struct {
+	Group uint32
+	// Audit asks for GroupReply.Audit, and starts a pending audit at once.
+	Audit bool `json:",omitempty"`
+	// Paged lets the server shorten the lists, which begin after the given ids.
+	Paged        bool      `json:",omitempty"`
+	AfterDrive   DriveID   `json:",omitempty"`
+	AfterSession SessionID `json:",omitempty"`
+}
 
 // EndSessionCall names a session.
 type EndSessionCall struct {
@@ -146,8 +154,17 @@ type DriveInfo struct {
 	Created int64 // Unix nanoseconds
 }
 
+// DrivesCall asks for the drives whose names sort after After.
+type DrivesCall struct {
+	Paged bool   `json:",omitempty"` // the server may shorten the list
+	After string `json:",omitempty"`
+}
+
 // DrivesReply lists drives by name.
-type DrivesReply struct{ Drives []DriveInfo }
+type DrivesReply struct {
+	Drives []DriveInfo
+	More   bool `json:",omitempty"` // the list was shortened
+}
 
 // ServerReply is a metadata server's view of itself.
 type ServerReply struct {
@@ -174,6 +191,20 @@ type GroupReply struct {
 	Drives   []DriveUse
 	Sessions []SessionInfo
 	Repair   RepairUse
+
+	RepairTargets []chunk.ServerID `json:",omitempty"` // servers that lack copies
+	Audit         *AuditReport     `json:",omitempty"` // nil for group 0
+	More          bool             `json:",omitempty"` // a list was shortened
+}
+
+// AuditReport is what a leader knows from comparing its group's block table with
+// the chunk servers.
+type AuditReport struct {
+	// Incarnations has the chunk.Health.Incarnation at which each server was
+	// audited. A server at another one may lack blocks that the repair list omits.
+	Incarnations map[chunk.ServerID]uint64
+	Damaged      map[chunk.ServerID]int // copies that failed to read
+	Lost         uint64                 // blocks without an intact copy
 }
 
 // DriveUse is what a drive takes.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os"
 	"time"
 
 	"google.golang.org/grpc"
@@ -15,7 +14,6 @@ import (
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
-	"agentdrive/metaserver/tree"
 )
 
 // register puts the services on a gRPC server.
@@ -213,20 +211,6 @@ func driveInfo(d state.Drive) meta.DriveInfo {
 	return meta.DriveInfo{ID: d.ID, Name: d.Name, Group: d.Group, Created: d.Created}
 }
 
-func (s *Server) drives(ctx context.Context, _ *meta.Empty) (*meta.DrivesReply, error) {
-	r := &meta.DrivesReply{Drives: []meta.DriveInfo{}}
-	err := s.leading(ctx, 0, func(_ *host, v kv.View) error {
-		list, err := state.Drives(v)
-		for _, d := range list {
-			if !d.Deleting {
-				r.Drives = append(r.Drives, driveInfo(d))
-			}
-		}
-		return err
-	})
-	return r, err
-}
-
 func (s *Server) findDrive(ctx context.Context, q *meta.DriveCall) (*meta.DriveInfo, error) {
 	var info meta.DriveInfo
 	err := s.leading(ctx, 0, func(_ *host, v kv.View) error {
@@ -397,52 +381,4 @@ func (s *Server) callAt(ctx context.Context, addr, method string, req []byte, re
 		return errs.E("group.call", errs.Corrupt, fmt.Sprintf("reply of %s from %s", method, addr), err)
 	}
 	return nil
-}
-
-func (s *Server) serverState(context.Context, *meta.Empty) (*meta.ServerReply, error) {
-	r := &meta.ServerReply{Server: s.cfg.ID, PID: os.Getpid(), Version: s.cfg.Version}
-	for _, h := range s.hosts {
-		st, err := h.group.Stats()
-		if err != nil {
-			return nil, err
-		}
-		leader, _ := h.group.Leader()
-		r.Groups = append(r.Groups, meta.GroupState{
-			Group: h.id, State: st.State, Term: st.Term, Leader: leader,
-			Applied: st.Applied, Last: st.LastIndex, Durable: st.Durable,
-		})
-	}
-	return r, nil
-}
-
-func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.GroupReply, error) {
-	r := &meta.GroupReply{Group: q.Group, Drives: []meta.DriveUse{}, Sessions: []meta.SessionInfo{}}
-	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) error { return fillGroup(r, v) })
-	return r, err
-}
-
-func fillGroup(r *meta.GroupReply, v kv.View) error {
-	drives, err := state.GroupDrives(v)
-	if err != nil {
-		return err
-	}
-	for _, d := range drives {
-		bytes, files, err := d.Space().Stats(v)
-		if err != nil {
-			return err
-		}
-		r.Drives = append(r.Drives, meta.DriveUse{
-			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files,
-			MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped,
-		})
-	}
-	sessions, err := state.Sessions(v)
-	if err != nil {
-		return err
-	}
-	for _, se := range sessions {
-		r.Sessions = append(r.Sessions, meta.SessionInfo{ID: se.ID, Drive: se.Drive, Path: se.Path, Mode: se.Mode, Client: se.Client, Opened: se.Opened})
-	}
-	r.Repair.Blocks, r.Repair.Bytes, err = tree.RepairTotals(v)
-	return err
 }

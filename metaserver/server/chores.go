@@ -30,12 +30,18 @@ const (
 // while this server leads the group.
 func (s *Server) startChores() {
 	s.chunks = members.New(rpc.Secured{Network: s.cfg.Network, Server: s.cfg.Key.Public()}.Dial)
+	s.auditors = map[uint32]*auditor{}
+	for _, h := range s.hosts[1:] {
+		a := newAuditor(s, h)
+		s.auditors[h.id] = a
+		s.chores.Go(func() { a.run(s.ctx) })
+	}
 	for _, h := range s.hosts {
 		s.chores.Add(1)
 		go func() {
 			defer s.chores.Done()
 			m := newMaintainer(s, h)
-			for s.pause(s.ctx, chorePause) == nil {
+			for s.pause(s.ctx, m.nextPause()) == nil {
 				// A replica that was rebuilt learns the version from the log.
 				if err := s.markVersion(h.clusterVersion()); err != nil {
 					s.cfg.Log.Warn("cannot record the cluster version", "err", err)
@@ -81,6 +87,18 @@ type maintainer struct {
 	freed  tree.FreedKey                    // where the deletion of freed blocks goes on
 	closed meta.SessionID                   // where the sweep goes on
 	passes uint64
+
+	repaired bool // the last pass restored copies
+}
+
+// nextPause is short while repair makes progress, so that refilling a disk is
+// not limited to one batch a second.
+func (m *maintainer) nextPause() time.Duration {
+	if m.repaired {
+		m.repaired = false
+		return retryPause
+	}
+	return chorePause
 }
 
 func newMaintainer(s *Server, h *host) *maintainer {

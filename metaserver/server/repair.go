@@ -140,6 +140,7 @@ func (m *maintainer) pull(ctx context.Context, target chunk.ServerID, src meta.S
 		if _, err := m.h.submit(ctx, done); err != nil {
 			return nil, err
 		}
+		m.repaired = true
 	}
 	return done.Copies, err
 }
@@ -160,6 +161,11 @@ func (m *maintainer) sources(target chunk.ServerID, due []tree.RepairItem) (map[
 				if id != target && !slices.Contains(rec.Missing, id) {
 					from[it.Block] = append(from[it.Block], id)
 				}
+			}
+			if len(from[it.Block]) == 0 {
+				// No copy is known. If the target's old disk has been put back,
+				// pulling from itself verifies the block.
+				from[it.Block] = []chunk.ServerID{target}
 			}
 		}
 		return nil

@@ -93,6 +93,8 @@ type Server struct {
 	stop   context.CancelFunc
 	chores sync.WaitGroup
 
+	auditors map[uint32]*auditor // by drive group
+
 	formatMu      sync.Mutex // guards markedVersion and the FORMAT file; leaf
 	markedVersion meta.ClusterVersion
 

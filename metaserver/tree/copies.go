@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"encoding/binary"
 	"slices"
 
 	"agentdrive/chunkserver/chunk"
@@ -46,4 +47,19 @@ func ScanBlocks(v kv.View, after chunk.BlockID, fn func(chunk.BlockID, BlockRec)
 		return err
 	}
 	return failed
+}
+
+// RepairTargets lists the servers that have copies on the repair list.
+func RepairTargets(v kv.View) (servers []chunk.ServerID, err error) {
+	const serverEnd = 1 + 4 // of the server id in a key
+	for from := []byte{prefixRepair}; from != nil && from[0] == prefixRepair && err == nil; {
+		var next []byte
+		err = v.Scan(from, []byte{prefixRepair + 1}, func(k, _ []byte) bool {
+			servers = append(servers, chunk.ServerID(binary.BigEndian.Uint32(k[1:serverEnd])))
+			next = keysEnd(k[:serverEnd])
+			return false
+		})
+		from = next
+	}
+	return servers, err
 }

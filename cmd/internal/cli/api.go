@@ -82,7 +82,7 @@ const (
 type Status struct {
 	Version  string   `json:"version"`
 	Cluster  string   `json:"cluster"`  // id in hex
-	Healthy  bool     `json:"healthy"`  // all servers up, every group led, repair list empty
+	Healthy  bool     `json:"healthy"`  // Problems is empty
 	Serving  bool     `json:"serving"`  // majorities live
 	Degraded []string `json:"degraded"` // reasons for not being healthy
 	Servers  []Server `json:"servers"`
@@ -90,7 +90,23 @@ type Status struct {
 	Mounts   []Mount  `json:"mounts"`
 	Repair   Repair   `json:"repair"`
 
+	Problems       []Problem `json:"problems"` // Degraded, with remedies
+	ClusterVersion uint32    `json:"cluster_version"`
+
 	plane.State
+}
+
+// Problem is one reason why a cluster is not healthy.
+type Problem struct {
+	Cause  string `json:"cause"`
+	Remedy string `json:"remedy"`
+}
+
+// Space is the disk usage of a server, in bytes.
+type Space struct {
+	Used uint64 `json:"used"` // allocated on disk
+	Live uint64 `json:"live"` // the part of Used that holds current data
+	Free uint64 `json:"free"` // available for new data, without the reserve
 }
 
 // Server is one server of a Status.
@@ -102,6 +118,9 @@ type Server struct {
 	State   string  `json:"state"`  // StateUp, StateDown, or a phase between
 	Leader  bool    `json:"leader"` // leads the drives' group
 	Groups  []Group `json:"groups"` // Raft groups that it serves
+
+	Version string `json:"version,omitempty"` // of the program
+	Space   *Space `json:"space,omitempty"`
 }
 
 // Group is a server's part in one Raft group.

@@ -74,7 +74,7 @@ func (a *App) waitStatus(ctx context.Context, in *Input) error {
 		if st != nil && len(st.Degraded) > 0 {
 			msg += ": " + strings.Join(st.Degraded, "; ")
 		}
-		return errs.E("status", errs.Timeout, msg, err).WithHint("`agentdrive status` shows the servers, `agentdrive logs` what they say")
+		return errs.E("status", errs.Timeout, msg, err).WithHint("`agentdrive status` shows the servers, `agentdrive logs` their logs")
 	}
 }
 
@@ -116,12 +116,14 @@ func (a *App) look(ctx context.Context, in *Input) (*Status, error) {
 	}
 	if err != nil {
 		st.Version, st.Healthy, st.Serving = a.Version, false, false
-		st.Degraded = append(st.Degraded, "no metaserver answers")
+		p := Problem{"no metaserver answers", "run `agentdrive logs` to see why, and `agentdrive up` to start the cluster"}
+		st.Degraded, st.Problems = append(st.Degraded, p.Cause), append(st.Problems, p)
 	}
 	if merr := addMounts(ctx, &st, d); merr != nil {
 		return nil, merr
 	}
 	st.Degraded, st.Servers, st.Drives, st.Mounts = list(st.Degraded), list(st.Servers), list(st.Drives), list(st.Mounts)
+	st.Problems = list(st.Problems)
 	return &st, err
 }
 
@@ -193,6 +195,9 @@ func (a *App) printStatus(st *Status) error {
 	}
 	for _, why := range st.Degraded {
 		fmt.Fprintf(&b, "  - %s\n", why)
+		if i := slices.IndexFunc(st.Problems, func(p Problem) bool { return p.Cause == why }); i >= 0 {
+			fmt.Fprintf(&b, "    remedy: %s\n", st.Problems[i].Remedy)
+		}
 	}
 	if st.Repair.Blocks > 0 {
 		fmt.Fprintf(&b, "  repair list: %d blocks, %s\n", st.Repair.Blocks, size(st.Repair.Bytes))
@@ -203,6 +208,7 @@ func (a *App) printStatus(st *Status) error {
 		fmt.Fprintf(w, "%s-%d\t%s\t%s\t%s\t%s\n", s.Role, s.ID, s.State, dash(s.Pid), s.Address, leads(s.Groups))
 	}
 	w.Flush()
+	printSpace(w, st.Servers)
 	if len(st.Drives) > 0 {
 		fmt.Fprint(w, "\nDRIVE\tFILES\tSIZE\tGROUP\n")
 		for _, d := range st.Drives {
@@ -223,6 +229,17 @@ func (a *App) printStatus(st *Status) error {
 	}
 	printPlane(&b, st.State)
 	return a.print(b.String())
+}
+
+func printSpace(w *tabwriter.Writer, servers []Server) {
+	header := "\nDISK\tUSED\tLIVE\tFREE\n"
+	for _, s := range servers {
+		if s.Space != nil {
+			fmt.Fprintf(w, "%s%s-%d\t%s\t%s\t%s\n", header, s.Role, s.ID, size(s.Space.Used), size(s.Space.Live), size(s.Space.Free))
+			header = ""
+		}
+	}
+	w.Flush()
 }
 
 // printPlane writes what runs beside the servers.

@@ -39,18 +39,14 @@ func (c *connection) Status(ctx context.Context) (cli.Status, error) {
 		return cli.Status{}, err
 	}
 	st := cli.Status{
-		Version: c.version, Cluster: v.Map.Cluster, Degraded: v.Degraded(),
+		Version: c.version, Cluster: v.Map.Cluster, ClusterVersion: uint32(max(v.Map.ClusterVersion, meta.ClusterV1)),
+		Problems: v.Problems(), Serving: v.Serving(),
 		Servers: servers(v), Drives: drives(v), Mounts: mounts(v),
 	}
-	if st.Degraded == nil {
-		st.Degraded = []string{}
+	for _, p := range st.Problems {
+		st.Degraded = append(st.Degraded, p.Cause)
 	}
-	st.Healthy = len(st.Degraded) == 0
-	if why := v.Serving(); why == nil {
-		st.Serving = true
-	} else {
-		st.Degraded = append(st.Degraded, why.Error())
-	}
+	st.Healthy = len(st.Problems) == 0
 	for _, g := range v.Groups {
 		if g.Reply != nil {
 			st.Repair.Blocks += g.Reply.Repair.Blocks
@@ -65,7 +61,7 @@ func servers(v *View) []cli.Server {
 	for _, s := range v.Meta {
 		srv := cli.Server{Role: cluster.Metaserver, ID: s.ID, Address: s.Address, State: cli.StateDown, Groups: []cli.Group{}}
 		if s.Reply != nil {
-			srv.State, srv.Pid = cli.StateUp, s.Reply.PID
+			srv.State, srv.Pid, srv.Version = cli.StateUp, s.Reply.PID, s.Reply.Version
 			for _, g := range s.Reply.Groups {
 				leads := g.State == "leader"
 				srv.Groups = append(srv.Groups, cli.Group{ID: g.Group, Leader: leads})
@@ -78,6 +74,7 @@ func servers(v *View) []cli.Server {
 		srv := cli.Server{Role: cluster.Chunkserver, ID: s.ID, Address: s.Address, State: cli.StateDown, Groups: []cli.Group{}}
 		if s.Status != nil {
 			srv.State = cli.StateUp
+			srv.Space = &cli.Space{Used: s.Status.Used, Live: s.Status.Live, Free: s.Status.Free}
 		}
 		list = append(list, srv)
 	}
@@ -136,13 +133,13 @@ func (c *connection) CreateDrive(ctx context.Context, name string) (cli.Drive, e
 
 // Drives implements cli.Cluster.
 func (c *connection) Drives(ctx context.Context) ([]cli.Drive, error) {
-	var r meta.DrivesReply
-	if err := c.mc.Leader(ctx, 0, meta.CallDrives, &meta.Empty{}, &r); err != nil {
+	all, err := c.mc.Drives(ctx)
+	if err != nil {
 		return nil, err
 	}
 	groups := map[uint32]*meta.GroupReply{}
 	list := []cli.Drive{}
-	for _, d := range r.Drives {
+	for _, d := range all {
 		g := groups[d.Group]
 		if g == nil {
 			var err error
@@ -157,8 +154,7 @@ func (c *connection) Drives(ctx context.Context) ([]cli.Drive, error) {
 }
 
 func (c *connection) group(ctx context.Context, id uint32) (*meta.GroupReply, error) {
-	g := new(meta.GroupReply)
-	return g, c.mc.Leader(ctx, id, meta.CallGroup, &meta.GroupCall{Group: id}, g)
+	return c.mc.Group(ctx, meta.GroupCall{Group: id})
 }
 
 func withUse(d meta.DriveInfo, g *meta.GroupReply) cli.Drive {

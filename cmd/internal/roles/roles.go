@@ -194,7 +194,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	scrubbed := make(chan struct{})
 	go func() {
 		defer close(scrubbed)
-		scrub(jctx, store, log)
+		scrub(jctx, store, reg, log)
 	}()
 	select {
 	case <-ctx.Done():
@@ -213,26 +213,6 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	err = errors.Join(err, srv.Close(), mux.Close())
 	log.Info("chunk server stopped", "err", err)
 	return err
-}
-
-// Pace of the scrub: at most 2 MiB a second, so that a terabyte is read once
-// in six days and no reader notices.
-const (
-	scrubPause = 4 * time.Second
-	scrubBytes = 8 << 20
-)
-
-// scrub reads what is stored, bit by bit, and reports what has rotted.
-func scrub(ctx context.Context, store *engine.Store, log *slog.Logger) {
-	for pause(ctx, scrubPause) == nil {
-		r, err := store.Scrub(ctx, scrubBytes)
-		if err != nil && ctx.Err() == nil {
-			log.Error("scrub failed", "err", err)
-		}
-		for _, d := range r.Bad {
-			log.Error("a stored block is damaged", "file", d.File, "offset", d.Offset, "block", d.ID.String(), "err", d.Err)
-		}
-	}
 }
 
 // join registers a chunk server with the cluster, as long as it takes.

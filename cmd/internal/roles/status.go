@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -44,6 +43,7 @@ type ChunkState struct {
 	ID      uint32
 	Address string
 	Status  *chunk.Status // nil: no answer
+	Health  chunk.Health
 	Err     error
 }
 
@@ -57,6 +57,10 @@ type GroupView struct {
 // Look asks every server of the cluster at once.
 func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, error) {
 	m, err := mc.Map(ctx)
+	if err != nil {
+		return nil, err
+	}
+	cluster, err := metaclient.Cluster(m.Cluster)
 	if err != nil {
 		return nil, err
 	}
@@ -86,96 +90,45 @@ func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, er
 	}
 	for i, s := range m.ChunkServers {
 		ask(func(ctx context.Context) {
-			st, err := chunkStatus(ctx, s.Address, key)
-			v.Chunks[i] = ChunkState{ID: uint32(s.ID), Address: s.Address, Err: err}
-			if err == nil {
-				v.Chunks[i].Status = &st
-			}
+			v.Chunks[i] = ChunkState{ID: uint32(s.ID), Address: s.Address}
+			v.Chunks[i].Err = v.Chunks[i].load(ctx, cluster, key)
 		})
 	}
 	for g := range v.Groups {
 		ask(func(ctx context.Context) {
-			r := new(meta.GroupReply)
-			err := mc.Leader(ctx, uint32(g), meta.CallGroup, &meta.GroupCall{Group: uint32(g)}, r)
-			v.Groups[g] = GroupView{Group: uint32(g), Err: err}
-			if err == nil {
-				v.Groups[g].Reply = r
-			}
+			r, err := mc.Group(ctx, meta.GroupCall{Group: uint32(g), Audit: true})
+			v.Groups[g] = GroupView{Group: uint32(g), Reply: r, Err: err}
 		})
 	}
-	ask(func(ctx context.Context) {
-		var r meta.DrivesReply
-		v.DrivesErr = mc.Leader(ctx, 0, meta.CallDrives, &meta.Empty{}, &r)
-		v.Drives = r.Drives
-	})
+	ask(func(ctx context.Context) { v.Drives, v.DrivesErr = mc.Drives(ctx) })
 	wg.Wait()
 	return v, nil
 }
 
-func chunkStatus(ctx context.Context, addr string, key *trust.Key) (st chunk.Status, err error) {
+// load asks the chunk server for its status and health.
+func (s *ChunkState) load(ctx context.Context, cluster [16]byte, key *trust.Key) (err error) {
 	network := rpc.Secured{Network: rpc.TCP{}}
 	if key != nil {
 		network.Server = key.Public()
 	}
-	c, err := chunkclient.Dial(chunkclient.Config{Addr: addr, Dial: network.Dial})
+	c, err := chunkclient.Dial(chunkclient.Config{Addr: s.Address, Dial: network.Dial})
 	if err != nil {
-		return st, err
+		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
-	return c.Status(ctx)
-}
-
-// Degraded lists what is wrong; nothing means healthy.
-func (v *View) Degraded() []string {
-	var list []string
-	for _, s := range v.Meta {
-		if s.Reply == nil {
-			list = append(list, fmt.Sprintf("metaserver %d does not answer", s.ID))
+	if key != nil {
+		// The expiry allows for a wrong clock on the operator's machine.
+		grant := chunk.Grant{Cluster: cluster, Rights: chunk.RightRead, Expires: time.Now().Add(time.Hour).Unix()}
+		grant.Sign(key)
+		if s.Health, err = c.Health(ctx, grant); err != nil && !errs.Is(err, errs.Unsupported) {
+			return err
 		}
 	}
-	if n := len(v.Chunks); n < v.Map.Copies {
-		list = append(list, fmt.Sprintf("%d of %d chunkservers have joined", n, v.Map.Copies))
+	status, err := c.Status(ctx)
+	if err == nil {
+		s.Status = &status
 	}
-	for _, s := range v.Chunks {
-		switch {
-		case s.Status == nil:
-			list = append(list, fmt.Sprintf("chunkserver %d does not answer", s.ID))
-		case s.Status.ReadOnly:
-			list = append(list, fmt.Sprintf("chunkserver %d is out of space", s.ID))
-		}
-	}
-	for _, g := range v.Groups {
-		switch {
-		case g.Reply == nil:
-			list = append(list, fmt.Sprintf("group %d has no leader", g.Group))
-		case g.Reply.Repair.Blocks > 0:
-			list = append(list, fmt.Sprintf("group %d lacks %d copies of blocks", g.Group, g.Reply.Repair.Blocks))
-		}
-	}
-	return list
-}
-
-// Serving reports whether majorities live: every group is led, and enough
-// chunk servers answer for writes to go on.
-func (v *View) Serving() error {
-	for _, g := range v.Groups {
-		if g.Reply == nil {
-			return errs.E("status", errs.Unavailable, fmt.Sprintf("group %d has no leader", g.Group), g.Err)
-		}
-	}
-	if len(v.Chunks) < v.Map.Copies {
-		return errs.E("status", errs.Unavailable, fmt.Sprintf("%d of %d chunkservers have joined", len(v.Chunks), v.Map.Copies), nil)
-	}
-	live := 0
-	for _, s := range v.Chunks {
-		if s.Status != nil && !s.Status.ReadOnly {
-			live++
-		}
-	}
-	if need := max(v.Map.Quorum, v.Map.MinCopies); live < need {
-		return errs.E("status", errs.Unavailable, fmt.Sprintf("%d chunkservers take blocks, %d are needed", live, need), nil)
-	}
-	return nil
+	return err
 }
 
 // pollPause is the pause between looks at a cluster that is not there yet.

@@ -1,0 +1,58 @@
+package engine
+
+import (
+	"context"
+
+	"agentdrive/chunkserver/chunk"
+)
+
+var _ chunk.HealthReporter = (*Store)(nil)
+
+// Health implements chunk.HealthReporter. If more blocks are damaged than fit in
+// a reply, each call returns an arbitrary subset.
+func (s *Store) Health(ctx context.Context, g chunk.Grant) (chunk.Health, error) {
+	if err := s.admit(ctx, "chunk.health", g, chunk.RightRead); err != nil {
+		return chunk.Health{}, err
+	}
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	h := chunk.Health{Incarnation: s.incarnation}
+	if s.failed != nil {
+		h.Failure = s.failed.Error()
+	}
+	for id := range s.unreadable {
+		if h.Damaged = append(h.Damaged, id); len(h.Damaged) == chunk.MaxPerCall {
+			break
+		}
+	}
+	return h, nil
+}
+
+// DamagedBlocks counts the stored blocks that failed to read and have not been
+// replaced.
+func (s *Store) DamagedBlocks() int {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return len(s.unreadable)
+}
+
+// markUnreadable records a failed read, unless the record has been replaced since.
+func (s *Store) markUnreadable(it item) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if current, ok := s.index.Get(it); ok && current.at == it.at {
+		s.unreadable[it.id] = true
+	}
+}
+
+// markReadable clears a transient read error after the whole block was verified.
+func (s *Store) markReadable(id chunk.BlockID) {
+	s.mu.RLock()
+	marked := s.unreadable[id]
+	s.mu.RUnlock()
+	if marked {
+		s.mu.Lock()
+		delete(s.unreadable, id)
+		s.mu.Unlock()
+	}
+}

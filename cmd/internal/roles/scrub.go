@@ -1,0 +1,42 @@
+package roles
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"agentdrive/chunkserver/engine"
+	"agentdrive/internal/obs"
+)
+
+// The scrub reads about 2 MiB a second: a terabyte in six days.
+const (
+	scrubPause = 4 * time.Second
+	scrubBytes = 8 << 20
+)
+
+// scrub verifies stored blocks until ctx ends. The store reports the damaged ones
+// to the metadata servers, which have them replaced.
+func scrub(ctx context.Context, store *engine.Store, reg *obs.Registry, log *slog.Logger) {
+	checked := reg.Counter("agentdrive_scrub_bytes_total", "Bytes of stored blocks verified by the scrub")
+	failures := reg.Counter("agentdrive_scrub_errors_total", "Records that failed verification during a scrub")
+	reg.GaugeFunc("agentdrive_store_damaged_blocks", "Stored blocks that failed to read and have not been replaced",
+		func() float64 { return float64(store.DamagedBlocks()) })
+	for wait := scrubPause; pause(ctx, wait) == nil; {
+		r, err := store.Scrub(ctx, scrubBytes)
+		if err == nil && r.Wrapped {
+			var active engine.ScrubReport
+			active, err = store.ScrubActive(ctx)
+			r.Checked, r.Bad = r.Checked+active.Checked, append(r.Bad, active.Bad...)
+		}
+		if err != nil && ctx.Err() == nil {
+			log.Error("scrub failed", "err", err)
+		}
+		for _, d := range r.Bad {
+			log.Error("a stored block is damaged", "file", d.File, "offset", d.Offset, "block", d.ID.String(), "err", d.Err)
+		}
+		checked.Add(uint64(r.Checked))
+		failures.Add(uint64(len(r.Bad)))
+		wait = scrubPause * time.Duration(max(1, r.Checked/scrubBytes))
+	}
+}

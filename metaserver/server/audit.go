@@ -1,0 +1,244 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
+)
+
+const (
+	// auditFollowUp is the delay of a second audit after a chunk server restarted.
+	// It finds blocks that the old disk acknowledged, and that a mount published
+	// only after the first audit.
+	auditFollowUp = time.Minute
+	auditInterval = time.Hour
+)
+
+// auditor compares the block table of one group with the chunk servers, and puts
+// missing and damaged copies on the repair list. It keeps nothing on disk: a new
+// leader audits again.
+type auditor struct {
+	m      *maintainer // its own, so that a long repair does not delay an audit
+	wake   chan struct{}
+	report atomic.Pointer[meta.AuditReport]
+	due    int64 // monotonic time of the next audit
+}
+
+func newAuditor(s *Server, h *host) *auditor {
+	a := &auditor{m: newMaintainer(s, h), wake: make(chan struct{}, 1)}
+	a.report.Store(&meta.AuditReport{})
+	return a
+}
+
+// trigger starts the next pass without waiting for the timer.
+func (a *auditor) trigger() {
+	select {
+	case a.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (a *auditor) run(ctx context.Context) {
+	cfg := &a.m.s.cfg
+	for ctx.Err() == nil {
+		timer := cfg.Clock.NewTimer(chorePause)
+		select {
+		case <-timer.C():
+		case <-a.wake:
+		case <-ctx.Done():
+		}
+		timer.Stop()
+		if _, ok := a.m.h.group.IsLeading(); !ok {
+			continue
+		}
+		if err := a.pass(ctx); err != nil && !away(err) && ctx.Err() == nil {
+			cfg.Log.Warn("block audit failed; will retry", "group", a.m.h.id, "err", err)
+		}
+	}
+}
+
+// pass lists the damage that chunk servers report, and audits all blocks if a
+// server has restarted or an audit is due.
+func (a *auditor) pass(ctx context.Context) error {
+	a.m.up = map[chunk.ServerID]error{}
+	if err := a.m.refreshMap(ctx, false); err != nil {
+		return err
+	}
+	report := *a.report.Load()
+	defer a.report.Store(&report)
+	report.Damaged = map[chunk.ServerID]int{}
+	reachable := map[chunk.ServerID]uint64{}
+	now, changed := a.m.s.cfg.Clock.Mono(), false
+	var failed []error
+	for _, server := range a.m.view.ChunkServers {
+		health, err := a.health(ctx, server.ID)
+		if err != nil {
+			if !away(err) {
+				failed = append(failed, err)
+			}
+			continue
+		}
+		reachable[server.ID] = health.Incarnation
+		if audited, ok := report.Incarnations[server.ID]; !ok || audited != health.Incarnation {
+			changed = true
+		}
+		live, lastCopy, err := a.listDamaged(ctx, server.ID, health.Damaged)
+		report.Damaged[server.ID] = live
+		changed = changed || lastCopy
+		failed = append(failed, err)
+	}
+	if !changed && now < a.due {
+		return errors.Join(failed...)
+	}
+	a.due = now // until it succeeds
+	lost, err := a.auditBlocks(ctx, slices.Sorted(maps.Keys(reachable)))
+	if err != nil {
+		return errors.Join(append(failed, err)...)
+	}
+	report.Incarnations, report.Lost = reachable, lost
+	if a.due = now + int64(auditInterval); changed || lost > 0 {
+		a.due = now + int64(auditFollowUp)
+	}
+	return errors.Join(failed...)
+}
+
+// health is empty for a server of the first release, which lacks the call.
+func (a *auditor) health(ctx context.Context, id chunk.ServerID) (h chunk.Health, err error) {
+	err = a.m.ask(ctx, id, func(ctx context.Context, c *chunkclient.Client) (err error) {
+		h, err = c.Health(ctx, a.m.grant(chunk.RightRead))
+		return err
+	})
+	if errs.Is(err, errs.Unsupported) {
+		err = nil
+	}
+	return h, err
+}
+
+// listDamaged puts a server's damaged copies on the repair list. It returns how
+// many of them belong to this group, and whether a block lost its last copy.
+func (a *auditor) listDamaged(ctx context.Context, server chunk.ServerID, ids []chunk.BlockID) (live int, lastCopy bool, err error) {
+	var unlisted []meta.BlockCopy
+	err = a.m.withView(func(v kv.View) error {
+		for _, id := range ids {
+			rec, ok, err := tree.Block(v, id)
+			if err != nil {
+				return err
+			}
+			members := a.m.view.Members(rec.PG, rec.Epoch)
+			if !ok || rec.State != tree.BlockLive || !slices.Contains(members, server) {
+				continue
+			}
+			live++
+			if !slices.Contains(rec.Missing, server) {
+				unlisted = append(unlisted, meta.BlockCopy{ID: id, Server: server})
+				lastCopy = lastCopy || len(rec.Missing)+1 >= len(members)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return live, false, err
+	}
+	return live, lastCopy, a.listForRepair(ctx, unlisted, "damaged")
+}
+
+// auditPage is a range of the block table.
+type auditPage struct {
+	expected map[chunk.ServerID][]chunk.BlockID // copies that are not on the repair list
+	copies   map[chunk.BlockID]int              // their number for each live block
+	last     chunk.BlockID
+	more     bool
+}
+
+func (a *auditor) readPage(after chunk.BlockID) (auditPage, error) {
+	p := auditPage{expected: map[chunk.ServerID][]chunk.BlockID{}, copies: map[chunk.BlockID]int{}}
+	err := a.m.withView(func(v kv.View) error {
+		return tree.ScanBlocks(v, after, func(id chunk.BlockID, rec tree.BlockRec) bool {
+			// No members: the block is newer than our copy of the cluster map.
+			members := a.m.view.Members(rec.PG, rec.Epoch)
+			if rec.State != tree.BlockLive || len(members) == 0 {
+				return true
+			}
+			p.copies[id] = 0
+			for _, server := range members {
+				if !slices.Contains(rec.Missing, server) {
+					p.expected[server] = append(p.expected[server], id)
+					p.copies[id]++
+				}
+			}
+			p.last, p.more = id, len(p.copies) == chunk.MaxPerCall
+			return !p.more
+		})
+	})
+	return p, err
+}
+
+// auditBlocks checks that the servers have every copy that they should. It
+// returns the number of blocks without any copy.
+func (a *auditor) auditBlocks(ctx context.Context, servers []chunk.ServerID) (lost uint64, err error) {
+	for page := (auditPage{more: true}); page.more; {
+		if page, err = a.readPage(page.last); err != nil {
+			return 0, err
+		}
+		for _, server := range servers {
+			missing, err := a.findMissing(ctx, server, page.expected[server])
+			if err != nil {
+				return 0, err
+			}
+			if err := a.listForRepair(ctx, missing, "missing"); err != nil {
+				return 0, err
+			}
+			for _, c := range missing {
+				page.copies[c.ID]--
+			}
+		}
+		for _, n := range page.copies {
+			if n == 0 {
+				lost++
+			}
+		}
+	}
+	return lost, nil
+}
+
+func (a *auditor) findMissing(ctx context.Context, server chunk.ServerID, ids []chunk.BlockID) (missing []meta.BlockCopy, err error) {
+	if len(ids) == 0 {
+		return nil, nil
+	}
+	err = a.m.ask(ctx, server, func(ctx context.Context, c *chunkclient.Client) error {
+		has, err := c.Has(ctx, a.m.grant(chunk.RightRead|chunk.RightWrite), ids)
+		for i, stored := range has {
+			if !stored {
+				missing = append(missing, meta.BlockCopy{ID: ids[i], Server: server})
+			}
+		}
+		return err
+	})
+	return missing, err
+}
+
+// listForRepair commits copies of one server to the repair list.
+func (a *auditor) listForRepair(ctx context.Context, copies []meta.BlockCopy, cause string) error {
+	if len(copies) == 0 {
+		return nil
+	}
+	h, server := a.m.h, copies[0].Server
+	if h.clusterVersion() < meta.ClusterV2 {
+		return errs.E("block.audit", errs.Version, fmt.Sprintf("%d %s blocks on chunk server %d cannot be repaired until all metadata servers are upgraded", len(copies), cause, server), nil)
+	}
+	h.log.Warn("scheduling repair of block copies", "group", h.id, "chunkserver", server, "cause", cause, "copies", len(copies))
+	_, err := h.submit(ctx, &state.CopiesLost{Copies: copies})
+	return err
+}

@@ -1,0 +1,117 @@
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"os"
+	"slices"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
+)
+
+// pageBytes bounds the encoded size of one list in a paged reply.
+const pageBytes = 1 << 20
+
+// firstPage returns the items that fit in pageBytes, at least one, and whether
+// others follow.
+func firstPage[T meta.DriveInfo | meta.DriveUse | meta.SessionInfo](items []T) (page []T, more bool, err error) {
+	size := 0
+	for i := range items {
+		b, err := json.Marshal(items[i])
+		if err != nil {
+			return nil, false, err
+		}
+		if size += len(b); size > pageBytes && i > 0 {
+			return items[:i], true, nil
+		}
+	}
+	return items, false, nil
+}
+
+func (s *Server) drives(ctx context.Context, q *meta.DrivesCall) (*meta.DrivesReply, error) {
+	r := &meta.DrivesReply{Drives: []meta.DriveInfo{}}
+	err := s.leading(ctx, 0, func(_ *host, v kv.View) error {
+		list, err := state.Drives(v)
+		for _, d := range list {
+			if !d.Deleting && d.Name > q.After {
+				r.Drives = append(r.Drives, driveInfo(d))
+			}
+		}
+		return err
+	})
+	if err == nil && q.Paged {
+		r.Drives, r.More, err = firstPage(r.Drives)
+	}
+	return r, err
+}
+
+func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.GroupReply, error) {
+	r := &meta.GroupReply{Group: q.Group, Drives: []meta.DriveUse{}, Sessions: []meta.SessionInfo{}}
+	// The audit report is read before the state, so that the repair list has
+	// everything that the audit found.
+	if a := s.auditors[q.Group]; a != nil && q.Audit {
+		r.Audit = a.report.Load()
+		a.trigger()
+	}
+	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) error { return fillGroup(r, v, q) })
+	if err != nil || !q.Paged {
+		return r, err
+	}
+	var moreDrives, moreSessions bool
+	if r.Drives, moreDrives, err = firstPage(r.Drives); err != nil {
+		return nil, err
+	}
+	r.Sessions, moreSessions, err = firstPage(r.Sessions)
+	r.More = moreDrives || moreSessions
+	return r, err
+}
+
+func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
+	drives, err := state.GroupDrives(v)
+	if err != nil {
+		return err
+	}
+	drives = slices.DeleteFunc(drives, func(d state.DriveState) bool { return d.ID <= q.AfterDrive })
+	for _, d := range drives {
+		bytes, files, err := d.Space().Stats(v)
+		if err != nil {
+			return err
+		}
+		r.Drives = append(r.Drives, meta.DriveUse{
+			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files,
+			MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped,
+		})
+	}
+	sessions, err := state.Sessions(v)
+	if err != nil {
+		return err
+	}
+	sessions = slices.DeleteFunc(sessions, func(s state.Session) bool { return s.ID <= q.AfterSession })
+	for _, se := range sessions {
+		r.Sessions = append(r.Sessions, meta.SessionInfo{ID: se.ID, Drive: se.Drive, Path: se.Path, Mode: se.Mode, Client: se.Client, Opened: se.Opened})
+	}
+	if r.RepairTargets, err = tree.RepairTargets(v); err != nil {
+		return err
+	}
+	r.Repair.Blocks, r.Repair.Bytes, err = tree.RepairTotals(v)
+	return err
+}
+
+func (s *Server) serverState(context.Context, *meta.Empty) (*meta.ServerReply, error) {
+	r := &meta.ServerReply{Server: s.cfg.ID, PID: os.Getpid(), Version: s.cfg.Version}
+	for _, h := range s.hosts {
+		st, err := h.group.Stats()
+		if err != nil {
+			return nil, err
+		}
+		leader, _ := h.group.Leader()
+		r.Groups = append(r.Groups, meta.GroupState{
+			Group: h.id, State: st.State, Term: st.Term, Leader: leader,
+			Applied: st.Applied, Last: st.LastIndex, Durable: st.Durable,
+		})
+	}
+	return r, nil
+}
