@@ -31,6 +31,8 @@ type host struct {
 	runtime *oci.Runtime
 	drives  *nodedrives.Drives
 	work    sync.WaitGroup
+
+	stopWatch func() // stops watching the firewall
 }
 
 // openHost makes the agent of this host. Where the host cannot run sandboxes it
@@ -56,7 +58,7 @@ func openHost(ctx context.Context, c cli.ControlPlane, granter node.Granter, eve
 			log.Info("turned on IPv4 forwarding of this host for its sandboxes; it stays on")
 		}
 	}
-	h := &host{network: cfg.Network}
+	h := &host{network: cfg.Network, stopWatch: func() {}}
 	h.runtime, err = oci.New(ctx, cfg)
 	if errs.Is(err, errs.Unsupported) {
 		log.Warn("no sandboxes on this host", "why", err)
@@ -72,6 +74,12 @@ func openHost(ctx context.Context, c cli.ControlPlane, granter node.Granter, eve
 	})
 	if err != nil {
 		return nil, errors.Join(err, h.runtime.Close())
+	}
+	if h.network != nil {
+		// Sandboxes outlive this process, so their firewall cannot wait for the cluster.
+		watching, stop := context.WithCancel(ctx)
+		h.stopWatch = stop
+		h.work.Go(func() { h.network.Watch(watching, log) })
 	}
 	h.Agent = agent.New(h.runtime, h.drives, images)
 	return h, nil
@@ -98,6 +106,7 @@ func (h *host) close() error {
 	if h.runtime == nil {
 		return nil
 	}
+	h.stopWatch()
 	h.work.Wait()
 	running, err := h.runtime.List(context.Background())
 	if err == nil && len(running) == 0 && h.network != nil {

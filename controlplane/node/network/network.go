@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
@@ -61,6 +62,10 @@ type Network struct {
 	prefix    string // of the names of our devices in the host
 	resolvers []netip.Addr
 	forwards  bool // see Forwards
+	cfg       Config
+
+	mu         sync.Mutex     // guards ruleCounts and serializes changes to the table
+	ruleCounts map[string]int // installed rules by chain; nil after Close
 }
 
 // Open installs the rules of cfg, in place of those that an earlier process of
@@ -79,7 +84,7 @@ func Open(cfg Config) (*Network, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &Network{prefix: fmt.Sprintf("%s%04x", devices, crc32.ChecksumIEEE([]byte(cfg.Owner))&0xffff), resolvers: resolvers}
+	n := &Network{prefix: fmt.Sprintf("%s%04x", devices, crc32.ChecksumIEEE([]byte(cfg.Owner))&0xffff), resolvers: resolvers, cfg: cfg}
 	if err := n.install(cfg); err != nil {
 		return nil, errs.E("network.open", errs.Unsupported, "the host takes no nftables rules", err).
 			WithHint("sandboxes need a kernel with nf_tables, nft_fib_inet and the rights of root")
@@ -159,6 +164,9 @@ func (n *Network) Attach(slot int, ns *os.File) error {
 }
 
 func (n *Network) attach(slot int, ns *os.File) error {
+	if _, err := n.ensureRules(); err != nil {
+		return fmt.Errorf("reinstall firewall: %w", err)
+	}
 	name := n.device(slot)
 	host, sandbox := Addresses(slot)
 	if err := n.Detach(slot); err != nil { // of a sandbox that has just ended

@@ -32,12 +32,14 @@ func (n *Network) install(cfg Config) error {
 	chain := func(name string, hook *nftables.ChainHook, kind nftables.ChainType, prio *nftables.ChainPriority) *nftables.Chain {
 		return c.AddChain(&nftables.Chain{Table: t, Name: name, Type: kind, Hooknum: hook, Priority: prio, Policy: &accept})
 	}
+	counts := map[string]int{}
 	add := func(ch *nftables.Chain, parts ...[]expr.Any) {
 		r := &nftables.Rule{Table: t, Chain: ch}
 		for _, p := range parts {
 			r.Exprs = append(r.Exprs, p...)
 		}
 		c.AddRule(r)
+		counts[ch.Name]++
 	}
 	from, to := device(expr.MetaKeyIIFNAME, n.prefix, true), device(expr.MetaKeyOIFNAME, n.prefix, true)
 
@@ -52,7 +54,7 @@ func (n *Network) install(cfg Config) error {
 	// Through the host: see doc.go.
 	forward := chain("forward", nftables.ChainHookForward, nftables.ChainTypeFilter, nftables.ChainPriorityFilter)
 	for _, ch := range []*nftables.Chain{input, forward} {
-		add(ch, from, established(), verdict(expr.VerdictAccept))
+		add(ch, from, replies(), verdict(expr.VerdictAccept))
 		add(ch, from, protocol(unix.NFPROTO_IPV6), verdict(expr.VerdictDrop))
 		for _, a := range cfg.Allow {
 			add(ch, from, destination(netip.PrefixFrom(a.Addr(), 32)), port(unix.IPPROTO_TCP, a.Port()), verdict(expr.VerdictAccept))
@@ -69,11 +71,12 @@ func (n *Network) install(cfg Config) error {
 		add(forward, from, destination(p), verdict(expr.VerdictDrop))
 	}
 	// Into sandboxes comes nothing but answers; the host itself does not pass here.
-	add(forward, to, established(), verdict(expr.VerdictAccept))
+	add(forward, to, replies(), verdict(expr.VerdictAccept))
 	add(forward, to, verdict(expr.VerdictDrop))
 
 	nat := chain("nat", nftables.ChainHookPostrouting, nftables.ChainTypeNAT, nftables.ChainPriorityNATSource)
 	add(nat, source(netip.MustParsePrefix(pool)), device(expr.MetaKeyOIFNAME, devices, false), []expr.Any{&expr.Masq{}})
+	n.ruleCounts = counts
 	return c.Flush()
 }
 
@@ -81,6 +84,9 @@ func (n *Network) install(cfg Config) error {
 // out of the host, but are not held off from the host itself: close when the
 // last one is gone.
 func (n *Network) Close() error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.ruleCounts = nil
 	c, err := nftables.New()
 	if err != nil {
 		return err
@@ -109,8 +115,13 @@ func forged() []expr.Any {
 	}
 }
 
-func established() []expr.Any {
+// replies matches the reply direction of tracked connections. The other direction
+// is always filtered, which cuts connections opened while the rules were missing.
+func replies() []expr.Any {
+	const replyDirection = 1 // IP_CT_DIR_REPLY
 	return []expr.Any{
+		&expr.Ct{Register: 1, Key: expr.CtKeyDIRECTION},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{replyDirection}},
 		&expr.Ct{Register: 1, Key: expr.CtKeySTATE},
 		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Xor: make([]byte, 4),
 			Mask: binaryutil.NativeEndian.PutUint32(expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED)},
