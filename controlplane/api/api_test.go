@@ -122,8 +122,13 @@ func TestRequests(t *testing.T) {
 		{"wrong type", "POST", "/v0/toys", `{"name":7}`, nil, 400, `name: expected string`},
 		{"an array", "POST", "/v0/toys", `[]`, nil, 400, `body: expected object`},
 		{"no JSON", "POST", "/v0/toys", `{`, nil, 400, `this is no JSON`},
-		{"tolerated", "POST", "/v0/play", `{"name":"x","made":{"not":"ours"},"color":null,"unknown":[null],"labels":{"a":"b","c":null},"extra":{"any":null}}`, nil, 200,
+		{"tolerated", "POST", "/v0/play", `{"name":"x","made":{"not":"ours"},"color":null,"unknown":[],"kind":"Toy","labels":{"a":"b","c":null},"extra":{"any":null}}`, nil, 200,
 			`{"name":"x","labels":{"a":"b"},"extra":{"any":null}}`},
+		{"unknown field", "POST", "/v0/play", `{"name":"x","co_lor":"red"}`, nil, 400, `did you mean \"color\"`},
+		{"unknown nested field", "POST", "/v0/play", `{"name":"x","parts":[{"bogus":false}]}`, nil, 400, `unknown field \"parts.bogus\"`},
+		{"unknown parameter", "POST", "/v0/toys?dryRun=true", `{"name":"x"}`, nil, 400, `unknown query parameter`},
+		{"upload", "POST", "/v0/toys?upload=true", `{"name":"x"}`, nil, 501, `not implemented: image builds`},
+		{"missing feature", "GET", "/v0/sandboxes/s/previews/p", ``, nil, 501, `not implemented: previews`},
 		{"a form", "POST", "/v0/play", `name=x&color=red`, []string{"Content-Type", "application/x-www-form-urlencoded"}, 200, `{"name":"x","color":"red"}`},
 		{"too large", "POST", "/v0/play", `"` + strings.Repeat("x", 4<<20) + `"`, nil, 413, `4 MiB`},
 		{"limit", "GET", "/v0/toys?limit=x", "", nil, 400, `query parameter limit`},
@@ -136,7 +141,7 @@ func TestRequests(t *testing.T) {
 			if got.Status != test.status || !strings.Contains(string(got.Body), test.want) {
 				t.Errorf("got %d %s, want %d with %s", got.Status, got.Body, test.status, test.want)
 			}
-			if again := got.Header.Get("X-Should-Retry"); (again == "false") != (got.Status == 409) {
+			if again := got.Header.Get("X-Should-Retry"); (again == "false") != (got.Status == 409 || got.Status == 501) {
 				t.Errorf("X-Should-Retry of %d is %q", got.Status, again)
 			}
 			if got.Header.Get("X-Request-Id") == "" {

@@ -23,6 +23,7 @@ type bodyChecks struct {
 	registry huma.Registry
 	schema   *huma.Schema
 	typ      reflect.Type
+	strict   bool // reject unknown fields
 }
 
 // read returns a pointer to the type of the body.
@@ -40,6 +41,11 @@ func (c bodyChecks) read(r *http.Request) (any, error) {
 		return nil, err
 	}
 	value = c.clean(c.schema, value)
+	if c.strict {
+		if err := c.rejectUnknownFields(c.schema, "", value); err != nil {
+			return nil, err
+		}
+	}
 	if err := c.check(value); err != nil {
 		return nil, err
 	}

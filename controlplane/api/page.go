@@ -88,7 +88,7 @@ func readQuery(workspace string, query url.Values, params []Param) (kernel.Query
 		switch value := query.Get(p.Name); {
 		case value == "":
 		case p.Name == "status":
-			q.Phases = strings.Split(value, ",")
+			q.Phases = strings.Split(strings.ToUpper(value), ",")
 		case p.Name == "externalId":
 			q.ExternalID = value
 		}

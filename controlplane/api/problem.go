@@ -86,7 +86,7 @@ func (p *Problem) write(w http.ResponseWriter) {
 		text = []byte(`{"error":"internal error","message":"internal error","code":500}`)
 	}
 	switch p.Status {
-	case http.StatusConflict: // clients would repeat it otherwise
+	case http.StatusConflict, http.StatusNotImplemented: // clients would repeat it otherwise
 		w.Header().Set("X-Should-Retry", "false")
 	case http.StatusServiceUnavailable:
 		w.Header().Set("Retry-After", "1")

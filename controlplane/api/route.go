@@ -27,7 +27,8 @@ type Route struct {
 	Root  bool
 	Query []Param
 	// Body is a zero value of the type that the request carries; nil: none.
-	// Fields that are unknown, read-only or null are dropped before Do sees it.
+	// Read-only and null fields are dropped before Do sees it. Unknown fields
+	// and query parameters are errors, except on Public routes.
 	Body any
 	// Reply is a zero value of what Do returns. For a route with Paged it is
 	// one element.

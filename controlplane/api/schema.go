@@ -53,7 +53,7 @@ func (s *schemas) describe(e *endpoint) (err error) {
 	}
 	s.of(e.Reply)
 	if e.Body != nil {
-		e.checks = bodyChecks{registry: s.registry, schema: s.of(e.Body), typ: reflect.TypeOf(e.Body)}
+		e.checks = bodyChecks{registry: s.registry, schema: s.of(e.Body), typ: reflect.TypeOf(e.Body), strict: e.Access != Public}
 	}
 	return nil
 }
@@ -72,7 +72,7 @@ func (s *schemas) of(v any) *huma.Schema {
 }
 
 // relax makes the schema of a struct what the protocol is: fields are optional
-// unless their tag says required, and unknown ones do no harm.
+// unless their tag says required, and unknown ones are left to rejectUnknownFields.
 func relax(t reflect.Type, schema *huma.Schema) {
 	if t == nil || t.Kind() != reflect.Struct || schema.Type != huma.TypeObject {
 		return

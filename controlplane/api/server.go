@@ -102,6 +102,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	e, params, methods := s.routes.find(method, r.URL.EscapedPath())
 	switch {
+	case e == nil && method != http.MethodOptions && missingFeature(r.URL.Path) != "":
+		s.rejected.Inc()
+		NotImplemented(missingFeature(r.URL.Path), "").write(w)
 	case len(methods) == 0:
 		s.rejected.Inc()
 		(&Problem{Status: http.StatusNotFound, Message: "there is nothing at " + r.URL.Path}).write(w)
@@ -133,7 +136,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *endpoint, para
 	took := time.Since(start)
 	e.metrics.done(status, took)
 	level := slog.LevelDebug
-	if status >= 500 {
+	if status >= 500 && status != http.StatusNotImplemented {
 		level = slog.LevelError
 	}
 	log.Log(r.Context(), level, "request", "operation", e.ID, "status", status, "took", took, "error", err)
@@ -241,6 +244,11 @@ func base(r *http.Request) string {
 
 // read checks the parameters and the body of a request.
 func (e *endpoint) read(req *Request) error {
+	if e.Access != Public { // OAuth requires that unknown parameters be ignored
+		if err := e.rejectUnknownParams(req.Query); err != nil {
+			return err
+		}
+	}
 	if err := checkParams(e.Query, req.Query); err != nil {
 		return err
 	}

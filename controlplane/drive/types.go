@@ -55,7 +55,7 @@ func render(r *resource) Drive {
 func (s *Service) Routes() []api.Route {
 	return []api.Route{
 		{Method: http.MethodGet, Path: "/drives", ID: "ListDrives", Access: api.Workload, Doc: "List the drives of the workspace.", Reply: Drive{}, Paged: api.Pages, Do: s.list,
-			Query: []api.Param{{Name: "externalId", Doc: "Only drives with this external id"}}},
+			Query: []api.Param{{Name: "externalId", Doc: "Only drives with this external id"}, {Name: "status", Doc: "Only drives with one of these statuses"}}},
 		{Method: http.MethodPost, Path: "/drives", ID: "CreateDrive", Access: api.Workload, Doc: "Create a drive.", Body: Drive{}, Reply: Drive{}, Do: s.create},
 		{Method: http.MethodGet, Path: "/drives/{driveName}", ID: "GetDrive", Access: api.Workload, Doc: "Get a drive.", Reply: Drive{}, Do: s.read},
 		{Method: http.MethodGet, Path: "/drives/by-external-id/{externalId}", ID: "GetDriveByExternalId", Access: api.Workload, Doc: "Get the newest drive with an external id.", Reply: Drive{}, Do: s.external},

@@ -49,6 +49,10 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	backend := g.Backends[parts[1]]
+	if backend == nil && slices.Contains([]string{"agents", "applications", "functions", "jobs", "models"}, parts[1]) {
+		refuse(w, notImplemented, api.NotImplemented(parts[1], "").Message)
+		return
+	}
 	if backend == nil {
 		refuse(w, routeNotFound, "there is nothing at /"+parts[1])
 		return
@@ -147,6 +151,7 @@ var (
 	notKnown         = problem{http.StatusUnauthorized, "AUTHENTICATION_FAILED", false, "send another API key, or a new token"}
 	forbidden        = problem{http.StatusForbidden, "FORBIDDEN", false, "use a credential of this workspace"}
 	badRequest       = problem{http.StatusBadRequest, "BAD_REQUEST", false, "correct the request"}
+	notImplemented   = problem{http.StatusNotImplemented, "NOT_IMPLEMENTED", false, "run the workload in a sandbox"}
 	broken           = problem{http.StatusBadGateway, "INTERNAL_ERROR", true, "try again"}
 )
 

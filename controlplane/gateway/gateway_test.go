@@ -139,7 +139,8 @@ func TestRefusals(t *testing.T) {
 	}{
 		{"/", good, 404, "ROUTE_NOT_FOUND"},
 		{"/ws/sandboxes", good, 404, "ROUTE_NOT_FOUND"},
-		{"/ws/agents/a1/x", good, 404, "ROUTE_NOT_FOUND"},
+		{"/ws/agents/a1/x", good, 501, "NOT_IMPLEMENTED"},
+		{"/ws/toys/a1/x", good, 404, "ROUTE_NOT_FOUND"},
 		{"/ws/sandboxes/none/x", good, 404, "WORKLOAD_NOT_FOUND"},
 		{"/ws/sandboxes/slow/x", good, 404, "WORKLOAD_UNAVAILABLE"},
 		{"/ws/sandboxes/s1/x", nil, 401, "AUTHENTICATION_REQUIRED"},

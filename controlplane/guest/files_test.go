@@ -325,3 +325,17 @@ func TestOwner(t *testing.T) {
 		}
 	}
 }
+
+func TestUnknownOptionsAreRejected(t *testing.T) {
+	s := newSandbox(t)
+	s.file("f", "kept")
+	for _, r := range [][3]string{
+		{"PUT", "/filesystem/f", `{"contents":"x"}`},
+		{"PUT", "/filesystem/f?append=true", `{"content":"x"}`},
+		{"POST", "/process", `{"command":"rm f","working_dir":"/tmp"}`},
+	} {
+		if status, text := s.do(r[0], r[1], r[2]); status != 400 || !strings.Contains(text, "unknown") || s.content("f") != "kept" {
+			t.Errorf("%v: %d %s", r, status, text)
+		}
+	}
+}

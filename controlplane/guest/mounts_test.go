@@ -22,8 +22,10 @@ func TestWorkWaitsForMounts(t *testing.T) {
 	}
 	there := make(chan error, 1)
 	go func() { there <- awaitMounts(t.Context(), []string{"/proc", dir}) }()
-	if err := unix.Mount("test", dir, "tmpfs", 0, ""); err != nil {
-		t.Skipf("no mounts here: %v", err)
+	if err := unix.Mount("test", dir, "tmpfs", 0, ""); errors.Is(err, os.ErrPermission) {
+		t.Skipf("not permitted to mount: %v", err)
+	} else if err != nil {
+		t.Fatal(err)
 	}
 	defer func() {
 		if err := unix.Unmount(dir, unix.MNT_DETACH); err != nil {

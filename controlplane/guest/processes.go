@@ -2,7 +2,6 @@ package guest
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -114,6 +113,10 @@ func (h *Handler) execute(c *call) error {
 	if err != nil {
 		return err
 	}
+	var attached <-chan attachedOutput
+	if c.r.Header.Get("Accept") == AttachedStream {
+		attached = attach(c.r.Context(), &spec)
+	}
 	p, err := h.processes.Start(spec)
 	if errs.Is(err, errs.Exist) {
 		return &failure{status: http.StatusBadRequest, err: err}
@@ -124,6 +127,10 @@ func (h *Handler) execute(c *call) error {
 	}
 	if err != nil {
 		return err
+	}
+	if attached != nil {
+		h.streamAttached(c, p, attached)
+		return nil
 	}
 	if accept := c.r.Header.Get("Accept"); strings.Contains(accept, "event-stream") || strings.Contains(accept, "ndjson") {
 		return h.streamExecution(c, p)
@@ -187,12 +194,7 @@ func (h *Handler) streamExecution(c *call, p *process.Process) error {
 	if out.flush() != nil || follow(c.r.Context(), p, &events{stream: out}, h.cfg.ExecKeepalive) != nil {
 		return nil // the client is gone; the process goes on
 	}
-	result, err := json.Marshal(present(p, fullLogs))
-	last := event{"result", string(result)}
-	if err != nil {
-		last = event{"error", err.Error()}
-	}
-	_ = out.json(last) // an error is the client's connection
+	sendResult(out, present(p, fullLogs))
 	return nil
 }
 

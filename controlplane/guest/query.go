@@ -3,10 +3,13 @@ package guest
 import (
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
+	"strings"
 
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/strictjson"
 )
 
 // query reads the parameters of a call.
@@ -43,6 +46,31 @@ func (q query) number(name string, missing int, to *int) error {
 			return errs.E("guest", errs.Invalid, fmt.Sprintf("invalid %s: '%s' is not a count", name, text), nil)
 		}
 		*to = v
+	}
+	return nil
+}
+
+// routeParams lists the query parameters of the routes that have any.
+var routeParams = map[string]string{
+	"PUT /filesystem-multipart/{}/part": "partNumber",
+	"GET /filesystem-find/*":            "patterns excludeDirs excludeHidden maxResults type",
+	"GET /filesystem-search/*":          "patterns excludeDirs excludeHidden maxResults query",
+	"GET /filesystem-content-search/*":  "patterns excludeDirs excludeHidden maxResults query filePattern caseSensitive contextLines",
+	"GET /watch/filesystem/*":           "ignore " + node.ElsewhereParam,
+	"GET /filesystem/tree/*":            "patterns excludeDirs excludeHidden recursive content maxFiles maxBytes download",
+	"DELETE /filesystem/tree/*":         "recursive",
+	"GET /filesystem/*":                 "download",
+	"DELETE /filesystem/*":              "recursive",
+	"GET /process/{}/wait":              "timeout",
+}
+
+// rejectUnknownParams fails for a query parameter that the route would ignore.
+func rejectUnknownParams(r route, params url.Values) error {
+	known := strings.Fields(routeParams[r.method+" "+r.pattern])
+	for name := range params {
+		if params.Get(name) != "" && name != "token" && !slices.Contains(known, name) { // token is the gateway's
+			return errs.E("guest", errs.Invalid, fmt.Sprintf("unknown query parameter %.80q; %s", name, strictjson.Suggest(name, known)), nil)
+		}
 	}
 	return nil
 }

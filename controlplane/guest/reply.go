@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/strictjson"
 )
 
 // maxBody bounds a JSON body, in bytes: it is held in memory.
@@ -30,10 +32,13 @@ func (c *call) reply(v any) error {
 
 // body reads the JSON body into v. An empty one leaves v as it is.
 func (c *call) body(v any) error {
-	err := json.NewDecoder(http.MaxBytesReader(c.w, c.r.Body, maxBody)).Decode(v)
+	data, err := io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, maxBody))
+	if err == nil && len(bytes.TrimSpace(data)) > 0 {
+		err = strictjson.Unmarshal(data, v)
+	}
 	var tooBig *http.MaxBytesError
 	switch {
-	case err == nil, errors.Is(err, io.EOF):
+	case err == nil:
 		return nil
 	case errors.As(err, &tooBig):
 		return errs.E("guest", errs.TooBig, fmt.Sprintf("the body is over %d MiB", maxBody>>20), nil).

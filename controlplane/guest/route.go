@@ -162,6 +162,11 @@ func (h *Handler) dispatch(c *call, path string) error {
 		if err != nil {
 			return errs.E("guest", errs.Invalid, "the path is not escaped rightly", err)
 		}
+		if r.method != "" {
+			if err := rejectUnknownParams(r, c.r.URL.Query()); err != nil {
+				return err
+			}
+		}
 		c.id, c.rest = id, rest
 		return r.serve(c)
 	}

@@ -53,6 +53,9 @@ func sandboxError(r *resource, err error) error {
 		}
 	}
 	out := *p
+	if p.Status == http.StatusNotImplemented {
+		out.Code = "NOT_IMPLEMENTED"
+	}
 	out.Fields = map[string]any{"status_code": p.Status, "sandbox_name": r.Name, "workspace": r.Workspace}
 	for k, v := range p.Fields {
 		out.Fields[k] = v

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/object"
 	"agentdrive/controlplane/region"
 )
@@ -73,13 +74,13 @@ func sameEnvs(a, b []Env) bool { return len(a) == 0 && len(b) == 0 || reflect.De
 func (in *Spec) supported() error {
 	switch {
 	case in.Enabled != nil && !*in.Enabled:
-		return invalid("spec.enabled cannot be false: delete the sandbox instead")
+		return api.NotImplemented("disabled sandboxes", "remove spec.enabled, or delete the sandbox")
 	case len(in.Volumes) > 0:
-		return invalid("spec.volumes: there are no volumes here yet; mount a drive into the running sandbox instead")
+		return api.NotImplemented("volumes", "remove spec.volumes and mount a drive in the running sandbox")
 	case !empty(in.Network):
-		return invalid("spec.network: rules for the network are not supported yet")
+		return api.NotImplemented("network rules", "remove spec.network")
 	case in.VPC != "":
-		return invalid("spec.vpc: there are no private networks here")
+		return api.NotImplemented("private networks", "remove spec.vpc")
 	}
 	return nil
 }

@@ -36,6 +36,9 @@ type Spec struct {
 	Restart     bool              // start again when it fails
 	MaxRestarts int               // negative: without limit
 	Stdin       bool              // keep a pipe for WriteStdin; otherwise the input is empty
+	// OnOutput, if set, receives all output, from one goroutine per stream. The
+	// process blocks while it does. It must not keep data.
+	OnOutput func(s Stream, data []byte)
 }
 
 // Info is the state of a process at one moment.

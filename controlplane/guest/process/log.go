@@ -1,6 +1,7 @@
 package process
 
 import (
+	"fmt"
 	"sort"
 	"sync"
 )
@@ -29,7 +30,8 @@ const (
 
 // Log keeps the newest output of a process, each stream up to a limit, in the
 // order of arrival. Safe for concurrent use by one writer for each stream and
-// any number of readers.
+// any number of readers. Wherever a reader misses output, it gets a line that
+// says how much; that line does not count toward any limit.
 type Log struct {
 	limit int // bytes for each stream
 
@@ -42,15 +44,17 @@ type Log struct {
 
 // lane is what is kept of one stream.
 type lane struct {
-	chunks []chunk // ascending seq
-	bytes  int
+	chunks  []chunk // ascending seq
+	bytes   int
+	written int64 // bytes ever written, including discarded ones
 }
 
 // chunk is a piece of output. Bytes once written never change, so readers may
 // keep slices of data while more is appended.
 type chunk struct {
-	seq  uint64
-	data []byte
+	seq   uint64
+	data  []byte
+	start int64 // offset of data in its stream
 }
 
 // Piece is output of one stream. Data must not be modified.
@@ -61,8 +65,9 @@ type Piece struct {
 
 // Cursor is a position in a Log; the zero value is its beginning.
 type Cursor struct {
-	seq uint64
-	off int
+	seq  uint64
+	off  int
+	read [2]int64 // offset reached in each stream
 }
 
 // newLog returns a log that keeps limit bytes of each stream.
@@ -82,10 +87,11 @@ func (l *Log) write(s Stream, data []byte) {
 	} else {
 		l.seq++
 		l.newest = s
-		lane.chunks = append(lane.chunks, chunk{l.seq, append([]byte(nil), data...)})
+		lane.chunks = append(lane.chunks, chunk{l.seq, append([]byte(nil), data...), lane.written})
 		lane.bytes += chunkOverhead
 	}
 	lane.bytes += len(data)
+	lane.written += int64(len(data))
 	for lane.bytes > l.limit && len(lane.chunks) > 1 {
 		lane.bytes -= len(lane.chunks[0].data) + chunkOverhead
 		lane.chunks[0].data = nil
@@ -111,10 +117,17 @@ func (l *Log) Since(c Cursor) ([]Piece, Cursor, <-chan struct{}) {
 		if k.seq == c.seq {
 			data = data[c.off:]
 		}
+		if missed := k.start - c.read[s]; missed > 0 {
+			notice := truncationNotice(missed)
+			if c.read[s] > 0 {
+				notice = "\n" + notice // the reader may be in the middle of a line
+			}
+			out = append(out, Piece{s, []byte(notice)})
+		}
 		if len(data) > 0 {
 			out = append(out, Piece{s, data})
 		}
-		c = Cursor{k.seq, len(k.data)}
+		c.seq, c.off, c.read[s] = k.seq, len(k.data), k.start+int64(len(k.data))
 	})
 	return out, c, l.changed
 }
@@ -145,7 +158,7 @@ func (l *Log) eachLocked(from uint64, visit func(Stream, chunk)) {
 func (l *Log) Tail(s Stream, limit int) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return tail(l.streams[s].chunks, limit)
+	return tail(l.streams[s].chunks, limit, l.streams[s].written)
 }
 
 // Merged returns the newest output of both streams in the order of arrival, at
@@ -155,10 +168,14 @@ func (l *Log) Merged(limit int) string {
 	defer l.mu.Unlock()
 	var all []chunk
 	l.eachLocked(0, func(_ Stream, c chunk) { all = append(all, c) })
-	return tail(all, limit)
+	return tail(all, limit, l.streams[Stdout].written+l.streams[Stderr].written)
 }
 
-func tail(chunks []chunk, limit int) string {
+func truncationNotice(omitted int64) string {
+	return fmt.Sprintf("[output truncated: %d bytes omitted]\n", omitted)
+}
+
+func tail(chunks []chunk, limit int, written int64) string {
 	size := 0
 	for _, c := range chunks {
 		size += len(c.data)
@@ -169,6 +186,9 @@ func tail(chunks []chunk, limit int) string {
 		n := min(skip, len(c.data))
 		skip -= n
 		out = append(out, c.data[n:]...)
+	}
+	if omitted := written - int64(len(out)); omitted > 0 {
+		return truncationNotice(omitted) + string(out)
 	}
 	return string(out)
 }

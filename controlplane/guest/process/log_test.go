@@ -39,6 +39,11 @@ func TestLogAgainstModel(t *testing.T) {
 		}
 		for s := range model {
 			got, want := log.Tail(Stream(s), limit), model[s].String()
+			if notice, rest, truncated := strings.Cut(got, "\n"); truncated || got != want {
+				if got = rest; notice+"\n" != truncationNotice(int64(len(want)-len(got))) {
+					t.Fatalf("seed %d: %d of %d bytes follow %.60q", seed, len(got), len(want), notice)
+				}
+			}
 			if !strings.HasSuffix(want, got) || len(want) > limit && len(got) < limit-2*chunkBytes || len(want) < limit/2 && got != want {
 				t.Fatalf("seed %d: kept %d of %d bytes of %v", seed, len(got), len(want), Stream(s))
 			}
@@ -46,7 +51,7 @@ func TestLogAgainstModel(t *testing.T) {
 		if n := log.size(); n > 2*limit {
 			t.Fatalf("seed %d: holds %d bytes", seed, n)
 		}
-		if got := log.Merged(100); got != merged.String()[merged.Len()-100:] {
+		if got := log.Merged(100); got != truncationNotice(int64(merged.Len()-100))+merged.String()[merged.Len()-100:] {
 			t.Fatalf("seed %d: the newest 100 bytes are wrong", seed)
 		}
 		select {
@@ -56,5 +61,17 @@ func TestLogAgainstModel(t *testing.T) {
 		}
 		log.write(Stdout, []byte("x"))
 		<-more
+	}
+}
+
+func TestSlowReaderSeesTruncation(t *testing.T) {
+	log := newLog(chunkBytes)
+	log.write(Stdout, []byte("read"))
+	_, at, _ := log.Since(Cursor{})
+	log.write(Stdout, []byte("lost"))
+	log.write(Stdout, make([]byte, chunkBytes))
+	pieces, _, _ := log.Since(at)
+	if len(pieces) != 2 || string(pieces[0].Data) != "\n[output truncated: 4 bytes omitted]\n" {
+		t.Fatalf("%d pieces, the first is %.60q", len(pieces), pieces[0].Data)
 	}
 }

@@ -13,9 +13,10 @@ const readBytes = 8 << 10 // buffer of each output of each running process
 
 // output reads one stream of a started command.
 type output struct {
-	file    *os.File
-	once    sync.Once
-	drained chan struct{} // closed when what was written before drain is in the log
+	file     *os.File
+	onOutput func(Stream, []byte) // may be nil
+	once     sync.Once
+	drained  chan struct{} // closed when what was written before drain is in the log
 }
 
 // copyTo fills log until the last writer has closed the stream.
@@ -25,7 +26,7 @@ func (o *output) copyTo(log *Log, s Stream) {
 	buf := make([]byte, readBytes)
 	for {
 		n, err := o.file.Read(buf)
-		log.write(s, buf[:n])
+		o.deliver(log, s, buf[:n])
 		if errors.Is(err, os.ErrDeadlineExceeded) { // drain called
 			if err = o.takeReady(log, s, buf); err == nil {
 				o.reached()
@@ -35,6 +36,13 @@ func (o *output) copyTo(log *Log, s Stream) {
 		if err != nil {
 			return
 		}
+	}
+}
+
+func (o *output) deliver(log *Log, s Stream, data []byte) {
+	log.write(s, data)
+	if o.onOutput != nil && len(data) > 0 {
+		o.onOutput(s, data)
 	}
 }
 
@@ -49,7 +57,7 @@ func (o *output) drain() {
 	// An error means that the reader has closed it: nothing is left.
 }
 
-// takeReady reads without waiting until the pipe is empty. Any error is its end.
+// takeReady reads what is in the pipe, without waiting. Any error is its end.
 func (o *output) takeReady(log *Log, s Stream, buf []byte) error {
 	if err := o.file.SetReadDeadline(time.Time{}); err != nil {
 		return err
@@ -58,7 +66,14 @@ func (o *output) takeReady(log *Log, s Stream, buf []byte) error {
 	if err != nil {
 		return err
 	}
-	for {
+	// A background process can keep the pipe full, so stop after what is there now.
+	var pending int
+	var ioctlErr error
+	err = conn.Control(func(fd uintptr) { pending, ioctlErr = unix.IoctlGetInt(int(fd), unix.TIOCINQ) })
+	if err := errors.Join(err, ioctlErr); err != nil {
+		return err
+	}
+	for pending >= 0 {
 		var n int
 		var readErr error
 		err := conn.Read(func(fd uintptr) bool {
@@ -76,7 +91,9 @@ func (o *output) takeReady(log *Log, s Stream, buf []byte) error {
 		case n == 0:
 			return os.ErrClosed
 		default:
-			log.write(s, buf[:n])
+			o.deliver(log, s, buf[:n])
+			pending -= n
 		}
 	}
+	return nil
 }

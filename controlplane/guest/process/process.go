@@ -120,7 +120,7 @@ func (p *Process) launch() (*run, error) {
 			r.discard()
 			return nil, errs.E("process.start", errs.IO, "", err)
 		}
-		r.outputs[s] = &output{file: read, drained: make(chan struct{})}
+		r.outputs[s] = &output{file: read, onOutput: spec.OnOutput, drained: make(chan struct{})}
 		theirs = append(theirs, write)
 		if err := spec.User.own(write); err != nil {
 			r.discard()

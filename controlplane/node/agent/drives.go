@@ -2,8 +2,8 @@ package agent
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"path"
@@ -15,6 +15,7 @@ import (
 
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/strictjson"
 	"agentdrive/metaserver/meta"
 )
 
@@ -59,6 +60,8 @@ type listReply struct {
 // serveDrives answers /drives/mount and, with a rest of the path, what is below.
 func (a *Agent) serveDrives(id, rest string, w http.ResponseWriter, r *http.Request) {
 	switch {
+	case r.Method != http.MethodGet && r.URL.RawQuery != "":
+		fail(w, http.StatusBadRequest, "this route takes no query parameters; mount options belong in the JSON body")
 	case r.Method == http.MethodPost && rest == "":
 		a.postMount(id, w, r)
 	case r.Method == http.MethodGet && rest == "":
@@ -72,7 +75,11 @@ func (a *Agent) serveDrives(id, rest string, w http.ResponseWriter, r *http.Requ
 
 func (a *Agent) postMount(id string, w http.ResponseWriter, r *http.Request) {
 	var q mountRequest
-	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxBody)).Decode(&q); err != nil {
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBody))
+	if err == nil {
+		err = strictjson.Unmarshal(body, &q)
+	}
+	if err != nil {
 		fail(w, http.StatusBadRequest, "Invalid request: "+err.Error())
 		return
 	}
@@ -112,6 +119,8 @@ func (q *mountRequest) mount() (m node.DriveMount, err error) {
 		return m, bad("driveName %q: at most %d letters, digits, - and _, the first a letter or digit", q.DriveName, maxName)
 	case q.MountPath == "":
 		return m, bad("mountPath is required")
+	case q.MountPath == "~" || strings.HasPrefix(q.MountPath, "~/"):
+		return m, bad("mountPath %q: ~ is not expanded; use an absolute path such as /mnt/%s", q.MountPath, q.DriveName)
 	}
 	if !strings.HasPrefix(q.MountPath, "/") {
 		q.MountPath = "/" + q.MountPath
@@ -165,6 +174,13 @@ func (a *Agent) fillOwner(ctx context.Context, id string, m *node.DriveMount) er
 		m.GID = h.DriveGID
 	}
 	return nil
+}
+
+func formatOwnerID(id *uint32) string {
+	if id == nil {
+		return ""
+	}
+	return strconv.FormatUint(uint64(*id), 10)
 }
 
 func ownerID(name, text string) (*uint32, error) {
@@ -223,7 +239,10 @@ func (a *Agent) getMounts(id string, w http.ResponseWriter, r *http.Request) {
 	}
 	out := listReply{Mounts: []mountRequest{}}
 	for _, m := range all {
-		out.Mounts = append(out.Mounts, mountRequest{DriveName: m.Drive, MountPath: m.MountPath, DrivePath: m.DrivePath, ReadOnly: m.Mode == meta.ReadOnly})
+		out.Mounts = append(out.Mounts, mountRequest{
+			DriveName: m.Drive, MountPath: m.MountPath, DrivePath: m.DrivePath, ReadOnly: m.Mode == meta.ReadOnly,
+			UIDMap: formatOwnerID(m.UID), GIDMap: formatOwnerID(m.GID),
+		})
 	}
 	reply(w, http.StatusOK, out)
 }

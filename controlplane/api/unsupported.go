@@ -1,0 +1,154 @@
+package api
+
+import (
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"agentdrive/internal/strictjson"
+)
+
+// NotImplemented is the 501 response for a feature of the public protocol that
+// this server lacks. advice may be empty.
+func NotImplemented(feature, advice string) *Problem {
+	message := "not implemented: " + feature
+	if advice != "" {
+		message += "; " + advice
+	}
+	return &Problem{Status: http.StatusNotImplemented, Message: message, Fields: map[string]any{"feature": feature}}
+}
+
+// missingRoutes names the feature at and below each path. It is consulted only
+// for requests that match no route.
+var missingRoutes = map[string]string{
+	"agents": "agents", "applications": "applications", "functions": "functions", "jobs": "jobs",
+	"models": "models", "integrations": "integrations", "policies": "policies", "templates": "templates",
+	"customdomains": "custom domains", "vpcs": "private networks", "publicIps": "public IP addresses",
+	"egressgateways": "egress gateways", "egressips": "egress gateways",
+	"mcp": "MCP hub", "sandbox/hub": "sandbox hub", "observability": "observability",
+	"volumes": "volumes", "volume_templates": "volume templates",
+	"images": "image management", "pending-image-shares": "image sharing",
+	"schedules": "schedules", "schedule-executions": "schedules", "snapshots": "snapshots",
+	"sandboxes/*/schedules": "schedules", "sandboxes/*/schedule-executions": "schedules",
+	"sandboxes/*/snapshots": "snapshots", "sandboxes/*/fork": "sandbox forks", "sandboxes/*/previews": "previews",
+	"sandboxes/*/archive": "sandbox archives", "sandboxes/*/unarchive": "sandbox archives",
+}
+
+// missingFeature returns the unimplemented feature that a URL path belongs to, or "".
+func missingFeature(urlPath string) string {
+	segments := strings.SplitN(strings.TrimPrefix(urlPath, prefix+"/"), "/", 4)
+	for n := range segments {
+		for pattern, feature := range missingRoutes {
+			if ok, _ := path.Match(pattern, strings.Join(segments[:n+1], "/")); ok { // the patterns are valid
+				return feature
+			}
+		}
+	}
+	return ""
+}
+
+// rejectUnknownParams fails for a query parameter that the endpoint would ignore.
+func (e *endpoint) rejectUnknownParams(query url.Values) error {
+	var known []string
+	for _, p := range e.Query {
+		known = append(known, p.Name)
+	}
+	switch e.Paged {
+	case Pages:
+		for _, p := range pageParams {
+			known = append(known, p.Name)
+		}
+	case BareArray: // clients page through every list; this one is a single page
+		known = append(known, "limit")
+	}
+	for _, name := range slices.Sorted(maps.Keys(query)) {
+		if query.Get(name) == "" || slices.Contains(known, name) {
+			continue
+		}
+		enabled := !strings.EqualFold(query.Get(name), "false")
+		switch name {
+		case "workspace", "token": // read by authentication
+		case "skip-build": // nothing is ever built
+		case "upload":
+			if enabled {
+				return NotImplemented("image builds", "build the image yourself and add it with `agentdrive image import`")
+			}
+		case "countResources", "withReason":
+			if enabled {
+				return NotImplemented(name, "remove this query parameter")
+			}
+		default:
+			return invalid(fmt.Sprintf("unknown query parameter %.80q; %s", name, strictjson.Suggest(name, known)))
+		}
+	}
+	return nil
+}
+
+// informationalFields ask for nothing: they are set by a server or head a
+// manifest, and clients send them back.
+var informationalFields = []string{
+	"apiVersion", "kind", "metadata.plan", "state", "errors", "archive", "nodeGeneration",
+	"createdAt", "updatedAt", "createdBy", "updatedBy", "resourceCounts", "statusReason",
+}
+
+// missingFields are fields of the public protocol that are not implemented.
+var missingFields = []string{
+	"spec.runtime.terminationGracePeriodSeconds", "spec.policies", "spec.triggers", "spec.public", "spec.size",
+	"groupMappings", "hipaaInfo",
+}
+
+// rejectUnknownFields fails for a field of a decoded JSON value that the
+// endpoint would ignore. parent is the path of value, with a trailing dot.
+func (c bodyChecks) rejectUnknownFields(s *huma.Schema, parent string, value any) error {
+	for s != nil && s.Ref != "" {
+		s = c.registry.SchemaFromRef(s.Ref)
+	}
+	if s == nil {
+		return nil
+	}
+	switch value := value.(type) {
+	case []any:
+		for _, item := range value {
+			if err := c.rejectUnknownFields(s.Items, parent, item); err != nil {
+				return err
+			}
+		}
+	case map[string]any:
+		if len(s.Properties) == 0 { // a map, or free-form JSON
+			return nil
+		}
+		known := slices.Sorted(maps.Keys(s.Properties))
+		for _, name := range slices.Sorted(maps.Keys(value)) {
+			// encoding/json matches names in any letter case.
+			i := slices.IndexFunc(known, func(k string) bool { return strings.EqualFold(k, name) })
+			switch field := parent + name; {
+			case i >= 0:
+				if err := c.rejectUnknownFields(s.Properties[known[i]], field+".", value[name]); err != nil {
+					return err
+				}
+			case isEmpty(value[name]), slices.Contains(informationalFields, field):
+			case !slices.Contains(missingFields, field):
+				return invalid(fmt.Sprintf("unknown field %.120q; %s", field, strictjson.Suggest(name, known)))
+			case value[name] != false && value[name] != 0.0:
+				return NotImplemented(field, "remove this field")
+			}
+		}
+	}
+	return nil
+}
+
+func isEmpty(value any) bool {
+	switch value := value.(type) {
+	case []any:
+		return len(value) == 0
+	case map[string]any:
+		return len(value) == 0
+	}
+	return value == nil || value == ""
+}
