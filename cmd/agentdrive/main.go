@@ -30,5 +30,9 @@ func run() int {
 		Deps: deps(version), Stdout: os.Stdout, Stderr: os.Stderr,
 		Env: os.Environ(), Terminal: err == nil,
 	}
+	// Reading a terminal would stop a background job, and nohup leaves an unreadable /dev/null.
+	if info, err := os.Stdin.Stat(); err == nil && info.Mode()&os.ModeCharDevice == 0 {
+		app.Stdin = os.Stdin
+	}
 	return app.Run(ctx, os.Args[1:])
 }

@@ -19,6 +19,7 @@ import (
 // App is one run of the program.
 type App struct {
 	Deps
+	Stdin          io.Reader // nil unless input is redirected from a pipe or file
 	Stdout, Stderr io.Writer
 	Env            []string // "K=V"
 	Terminal       bool     // Stderr is a terminal: show progress there
@@ -46,43 +47,12 @@ func (a *App) Run(ctx context.Context, args []string) int {
 }
 
 func (a *App) run(ctx context.Context, args []string) error {
-	c, rest, err := lookup(args)
-	if err != nil {
-		return err
-	}
+	c, in, err := a.parse(args)
 	if c == nil {
-		return a.noVerb(args)
-	}
-	env := a.Env
-	if c.Hidden { // started by us, perhaps where users set what they like
-		env = nil
-	}
-	in, err := parse(c, rest, env)
-	if err != nil {
-		return err
-	}
-	if in.bool("help") {
-		return a.print(c.help())
-	}
-	if err := checkEnv(env); err != nil {
 		return err
 	}
 	a.json = in.bool("json")
 	return c.Run(ctx, a, in)
-}
-
-// noVerb answers a command line of flags only.
-func (a *App) noVerb(args []string) error {
-	switch {
-	case slices.Contains(args, "--help") || slices.Contains(args, "-h"):
-		return a.print(overview())
-	case slices.Contains(args, "--version"):
-		return a.print(a.Version + "\n")
-	case len(args) > 0:
-		return usage("%s needs a verb", args[0]).WithHint("see `agentdrive help`")
-	}
-	fmt.Fprint(a.Stderr, overview())
-	return usage("no verb given").WithHint("a good start is `agentdrive up`")
 }
 
 // wantsJSON finds out how to report errors before the command line is parsed.

@@ -22,7 +22,7 @@ const (
 
 // exitMeanings is the table of the documentation.
 var exitMeanings = []string{
-	"done", "failed", "wrong usage", "not found", "exists already, or is in use",
+	"success", "failure", "usage error", "not found", "already exists, or in use",
 	"unavailable, or timed out", "refused", "degraded (`status` only)",
 }
 

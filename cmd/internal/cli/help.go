@@ -1,8 +1,8 @@
 package cli
 
 import (
-	"context"
 	"fmt"
+	"slices"
 	"sort"
 	"strings"
 	"text/tabwriter"
@@ -10,54 +10,40 @@ import (
 
 const helpWidth = 88 // columns of wrapped help
 
-// overview is the help without a verb.
-func overview() string {
-	var b strings.Builder
-	b.WriteString("agentdrive: a filesystem shared by many machines.\n\nVerbs:\n")
-	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
-	for _, c := range Commands() {
-		if !c.Hidden {
-			fmt.Fprintf(w, "  %s\t%s\n", c.Name, c.Summary)
-		}
-	}
-	w.Flush()
-	b.WriteString("\nTry:\n  agentdrive up --detach\n  agentdrive drive create demo\n  agentdrive mount demo ./mnt\n\n")
-	b.WriteString("`agentdrive VERB --help` explains a verb; `agentdrive help environment` lists variables.\nThe local cluster is in --data DIR (AGENTDRIVE_DATA, default ./data); a remote one is\nnamed by --servers HOST:PORT,... (AGENTDRIVE_SERVERS).\n")
-	return b.String()
-}
+const overview = `Agent Drive is a distributed POSIX filesystem for AI-agent sandboxes.
 
-// help is the text of `VERB --help`.
-func (c *Command) help() string {
+Commands use the local cluster in --data DIR (AGENTDRIVE_DATA, default ./data), or the remote cluster at --servers HOST:PORT,... (AGENTDRIVE_SERVERS).`
+
+const overviewExample = `  agentdrive up --detach
+  agentdrive drive create demo
+  agentdrive mount demo ./mnt`
+
+func (c *Command) title() string { return strings.ToUpper(c.Summary[:1]) + c.Summary[1:] }
+
+// description is the text that help prints above the usage line.
+func (c *Command) description() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s: %s.\n\nUsage: %s\n", c.Name, c.Summary, c.usageLine())
-	if c.Help != "" {
-		b.WriteString("\n" + wrap(c.Help) + "\n")
-	}
-	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
+	b.WriteString(wrap(strings.TrimSpace(c.title() + ".\n\n" + c.Help)))
 	if len(c.Args) > 0 {
-		fmt.Fprint(w, "\nArguments:\n")
+		b.WriteString("\n\nArguments:\n\n")
+		w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
 		for _, a := range c.Args {
-			fmt.Fprintf(w, "  %s\t%s\n", a.Name, a.Help)
+			fmt.Fprintf(w, "    %s\t%s\n", a.Name, a.Help)
 		}
 		w.Flush()
 	}
-	fmt.Fprint(w, "\nFlags:\n")
-	for _, f := range c.allFlags() {
-		if !f.Hidden {
-			fmt.Fprintf(w, "  %s\t%s\n", f.spell(), f.explain())
-		}
-	}
-	w.Flush()
-	if len(c.Examples) > 0 {
-		b.WriteString("\nExamples:\n")
-		for _, e := range c.Examples {
-			fmt.Fprintf(&b, "  %s\n", e.Line)
-			if e.Does != "" {
-				fmt.Fprintf(&b, "      %s\n", e.Does)
-			}
-		}
-	}
 	return b.String()
+}
+
+func (c *Command) examples(indent string) string {
+	var lines []string
+	for _, e := range c.Examples {
+		if e.Does != "" {
+			e.Line += "  # " + e.Does
+		}
+		lines = append(lines, indent+e.Line)
+	}
+	return strings.Join(lines, "\n")
 }
 
 func (f Flag) spell() string {
@@ -108,40 +94,17 @@ func environment() string {
 	}
 	sort.Strings(names)
 	var b strings.Builder
-	b.WriteString("A variable says the same as its flag; the flag wins.\n\n")
+	b.WriteString("Each variable sets a flag. The command line takes precedence.\n\n")
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
 	for _, name := range names {
 		who := strings.Join(verbs[name], ", ")
 		if len(verbs[name]) == len(Commands()) {
-			who = "all verbs"
+			who = "all commands"
 		}
 		fmt.Fprintf(w, "  %s\t%s\t%s\n", name, flags[name].spell(), who)
 	}
 	w.Flush()
 	return b.String()
-}
-
-func runHelp(_ context.Context, a *App, in *Input) error {
-	name := strings.Join(in.Args, " ")
-	if name == "" {
-		return a.print(overview())
-	}
-	if name == "environment" {
-		return a.print(environment())
-	}
-	if c := find(name); c != nil {
-		return a.print(c.help())
-	}
-	var text []string
-	for _, c := range Commands() {
-		if strings.HasPrefix(c.Name, name+" ") {
-			text = append(text, c.help())
-		}
-	}
-	if text == nil {
-		return unknownVerb(in.Args, []int{0})
-	}
-	return a.print(strings.Join(text, "\n"))
 }
 
 // wrap breaks paragraphs at helpWidth.
@@ -169,21 +132,33 @@ func wrap(text string) string {
 	return b.String()
 }
 
+const valueFormats = `## Values
+
+| Kind | Examples | Notes |
+|---|---|---|
+| size | 10g, 1.5G, 10Gi, "10 GiB", 2TB | any letter case; K, Ki and KiB are 1024, KB is 1000 |
+| duration | 90s, 1h30m, 7d, "2 weeks" | a unit is required |
+| server list | ms1:7001,ms2:7001 or 1=ms1:7001,2=ms2:7001 | |
+
+`
+
 // Markdown is the reference docs/CLI.md.
 func Markdown() string {
 	var b strings.Builder
-	b.WriteString("# Command line\n\nGenerated from the table of verbs by `make generate`; do not edit.\n\n")
-	b.WriteString("Flags may stand before or after arguments, as `--name value` or `--name=value`. Every verb takes `--json`. With it, errors are `{\"error\", \"kind\", \"hint\"}` on standard error. Unknown verbs, flags and `AGENTDRIVE_` variables are errors.\n\n")
+	b.WriteString("# Command line\n\nGenerated from the command table by `make generate`; do not edit.\n\n")
+	b.WriteString("Flags may come before or after arguments, as `--name value` or `--name=value`. Every command takes `--json`. With it, errors are `{\"error\", \"kind\", \"hint\"}` on standard error. Unknown commands, flags and `AGENTDRIVE_` variables are errors.\n\n")
+	b.WriteString("`agentdrive help COMMAND` shows help, and `agentdrive completion SHELL` prints a completion script for bash, zsh, fish or powershell.\n\n" + valueFormats)
+	visible := slices.DeleteFunc(Commands(), func(c *Command) bool { return c.Hidden })
 	b.WriteString("## Exit codes\n\n| Code | Meaning |\n|---|---|\n")
 	for code, meaning := range exitMeanings {
 		fmt.Fprintf(&b, "| %d | %s |\n", code, meaning)
 	}
-	b.WriteString("\n## Verbs\n\n| Verb | |\n|---|---|\n")
-	for _, c := range Commands() {
+	b.WriteString("\n## Commands\n\n| Command | |\n|---|---|\n")
+	for _, c := range visible {
 		fmt.Fprintf(&b, "| [`%s`](#%s) | %s |\n", c.Name, strings.ReplaceAll(c.Name, " ", "-"), c.Summary)
 	}
-	for _, c := range Commands() {
-		fmt.Fprintf(&b, "\n### %s\n\n`%s`\n\n%s.\n", c.Name, c.usageLine(), strings.ToUpper(c.Summary[:1])+c.Summary[1:])
+	for _, c := range visible {
+		fmt.Fprintf(&b, "\n### %s\n\n`%s`\n\n%s.\n", c.Name, c.usageLine(), c.title())
 		if c.Help != "" {
 			fmt.Fprintf(&b, "\n%s\n", c.Help)
 		}
@@ -196,18 +171,8 @@ func Markdown() string {
 				fmt.Fprintf(&b, "| `%s` | %s |\n", f.spell(), f.explain())
 			}
 		}
-		for i, e := range c.Examples {
-			if i == 0 {
-				b.WriteString("\n```sh\n")
-			}
-			b.WriteString(e.Line)
-			if e.Does != "" {
-				b.WriteString("  # " + e.Does)
-			}
-			b.WriteString("\n")
-			if i == len(c.Examples)-1 {
-				b.WriteString("```\n")
-			}
+		if len(c.Examples) > 0 {
+			fmt.Fprintf(&b, "\n```sh\n%s\n```\n", c.examples(""))
 		}
 	}
 	b.WriteString("\n## Environment\n\n```\n" + environment() + "```\n")

@@ -16,20 +16,20 @@ import (
 func imageCommands() []*Command {
 	return []*Command{
 		{
-			Name: "image build-base", Run: runImageBuildBase, Summary: "make the platform's own images",
-			Help:  `Makes blaxel/base-image, blaxel/py-app and blaxel/node of Debian packages, so that sandboxes need no registry. It needs root and mmdebstrap. What is there already stays as it is; "image rm" first makes it anew.`,
+			Name: "image build-base", Run: runImageBuildBase, Summary: "build the base images",
+			Help:  `Builds blaxel/base-image, blaxel/py-app and blaxel/node from Debian packages, so no container registry is needed. Requires root and mmdebstrap. Existing images are kept; to rebuild one, remove it first with "image rm".`,
 			Flags: []Flag{dataFlag},
 		},
 		{
-			Name: "image import", Run: runImageImport, Summary: "make an image for sandboxes of an OCI image",
-			Help: `Reads the directory of an OCI layout, a tar of one, or what "docker save" writes. A name that exists gets the new content; sandboxes that run keep the old.`,
-			Args: []Arg{{Name: "NAME", Help: "name it gets, such as my-app or my-app:v2"}, {Name: "SOURCE", Help: "directory or tar"}}, Flags: []Flag{dataFlag},
+			Name: "image import", Run: runImageImport, Summary: "import an OCI image",
+			Help: `Accepts an OCI layout, as a directory or tar archive, or the output of "docker save". Replaces an image of the same name; running sandboxes keep the old one.`,
+			Args: []Arg{{Name: "NAME", Help: "image name, such as my-app or my-app:v2"}, {Name: "SOURCE", Help: "directory or tar"}}, Flags: []Flag{dataFlag},
 			Examples: []Example{{"docker save my-app | gzip >my-app.tar.gz && agentdrive image import my-app my-app.tar.gz", ""}},
 		},
-		{Name: "image list", Run: runImageList, Summary: "list the images of which sandboxes can be made", Flags: []Flag{dataFlag}},
+		{Name: "image list", Run: runImageList, Summary: "list images", Flags: []Flag{dataFlag}},
 		{
 			Name: "image rm", Run: runImageRemove, Summary: "remove an image",
-			Help: `Its content goes when no sandbox runs on it any more.`,
+			Help: "Its disk space is freed once no sandbox uses it.",
 			Args: []Arg{{Name: "NAME", Help: "name of the image"}}, Flags: []Flag{dataFlag},
 		},
 	}

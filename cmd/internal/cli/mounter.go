@@ -39,7 +39,7 @@ func Mounter(d cluster.Dir, servers []string) *mounter.Client {
 func mounterCommand() *Command {
 	return &Command{
 		Name: "mounter", Run: runMounter, Summary: "serve the drives that are mounted in this host's sandboxes",
-		Help:  `Started by the agent of the host when a sandbox needs a drive; "down" stops it.`,
+		Help:  `Started automatically when a sandbox mounts a drive, and stopped by "agentdrive down".`,
 		Flags: []Flag{dataFlag, serversFlag, keyFlag, logLevelFlag, readyFlag},
 	}
 }

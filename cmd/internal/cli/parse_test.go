@@ -5,12 +5,12 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"agentdrive/internal/errs"
 )
 
 func TestParse(t *testing.T) {
-	c := find("mount")
 	for _, tc := range []struct {
 		args, env string
 		want      string // selected values and arguments
@@ -22,7 +22,7 @@ func TestParse(t *testing.T) {
 		{"--timeout 2m -- demo --path", "", "[demo --path] path=/ ro=false timeout=2m0s"},
 		{"demo -", "", "[demo -] path=/ ro=false timeout=1m0s"},
 	} {
-		in, err := parse(c, strings.Fields(tc.args), strings.Fields(tc.env))
+		_, in, err := parseOnly(strings.Fields("mount "+tc.args), strings.Fields(tc.env))
 		if err != nil {
 			t.Errorf("%s: %v", tc.args, err)
 			continue
@@ -39,20 +39,23 @@ func TestUsageErrors(t *testing.T) {
 		args, env string
 		wants     []string // in error or hint
 	}{
-		{"", "", []string{"no verb", "agentdrive up"}},
-		{"--jsn", "", []string{"needs a verb"}},
+		{"", "", []string{"no command", "agentdrive up"}},
+		{"--jsn", "", []string{"no command"}},
 		{"stauts", "", []string{`"stauts"`, "did you mean `agentdrive status`"}},
+		{"stauts --help", "", []string{"agentdrive status"}},
+		{"completion csh", "", []string{"zsh"}},
+		{"sandbox create --drive u:/x", "", []string{"DRIVE[/PATH]=DIR"}},
 		{"frobnicate", "", []string{"agentdrive help"}},
 		{"drive", "", []string{"create, list, get, set, delete"}},
 		{"drive crate x", "", []string{"did you mean `agentdrive drive create`"}},
 		{"drive zzz", "", []string{"create, list, get, set, delete"}},
 		{"drive set demo", "", []string{"--max-bytes or --max-files", "drive set --help"}},
-		{"drive set demo --max-bytes 10X", "", []string{`"10X"`, "a size like"}},
+		{"drive set demo --max-bytes 10X", "", []string{`"10X"`, "not a size"}},
 		{"drive set demo --max-files 1K", "", []string{`"1K"`, "a number"}},
 		{"drive create", "", []string{"needs NAME", "agentdrive drive create NAME"}},
 		{"drive create a b", "", []string{`no argument "b"`}},
 		{"up --detch", "", []string{"--detch", "did you mean `--detach`"}},
-		{"up --nodes", "", []string{"needs a value"}},
+		{"up --nodes", "", []string{"needs an argument"}},
 		{"up --nodes x", "", []string{`"x"`, "a number"}},
 		{"up --nodes -1", "", []string{"a number"}},
 		{"up --nodes 2", "", []string{"--nodes 3"}},
@@ -117,7 +120,8 @@ func TestHelp(t *testing.T) {
 		}
 	}
 	for args, want := range map[string]string{
-		"--help": "Verbs:", "help": "Verbs:", "help drive": "drive delete NAME", "help mount": "--read-only",
+		"--help": "Storage:", "help": "Storage:", "help drive": "delete", "help mount": "--read-only",
+		"completion bash": "__start_agentdrive", "__complete drive cr": "create", "__complete status --for s": "serving", "drives list -h": "drive list",
 		"help environment": "AGENTDRIVE_DATA", "help drive create": "--if-not-exists",
 	} {
 		if r := runApp(fakeDeps(), nil, strings.Fields(args)...); r.code != ExitDone || !strings.Contains(r.out, want) {
@@ -144,7 +148,7 @@ func TestTable(t *testing.T) {
 			if (f.Type != Bool) != (f.Value != "") || (f.Type == Choice) != (len(f.Choices) > 0) || f.Help == "" != f.Hidden {
 				t.Errorf("%s: --%s: placeholder, choices or help do not fit its type", c.Name, f.Name)
 			}
-			// Flags before the verb are skipped by name, see lookup.
+			// Flags before the verb are skipped by name, see requireSubcommand.
 			valued, before := types[f.Name]
 			if before && (valued == Bool) != (f.Type == Bool) {
 				t.Errorf("%s: --%s takes a value here but not elsewhere", c.Name, f.Name)
@@ -156,13 +160,9 @@ func TestTable(t *testing.T) {
 				}
 			}
 		}
-		if seen["force"] {
-			if _, err := parse(c, []string{"x"}, []string{"AGENTDRIVE_FORCE=1"}); err == nil && c.Name == "umount" {
-				if in, _ := parse(c, []string{"x"}, []string{"AGENTDRIVE_FORCE=1"}); in.bool("force") {
-					t.Errorf("%s: the environment can force it", c.Name)
-				}
-			}
-		}
+	}
+	if _, _, err := parseOnly([]string{"umount", "x"}, []string{"AGENTDRIVE_FORCE=1"}); err == nil {
+		t.Error("the environment can force an unmount")
 	}
 }
 
@@ -213,12 +213,8 @@ func FuzzParse(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, line string) {
-		c, rest, err := lookup(strings.Fields(line))
-		if err != nil || c == nil {
-			return
-		}
-		in, err := parse(c, rest, nil)
-		if err == nil && len(in.Args) > len(c.Args) && !in.bool("help") {
+		c, in, err := parseOnly(strings.Fields(line), nil)
+		if c != nil && len(in.Args) > len(c.Args) && !c.Args[len(c.Args)-1].Many {
 			t.Fatalf("%q: %d arguments", line, len(in.Args))
 		}
 		if err != nil && !errs.Is(err, errs.Usage) {
@@ -227,20 +223,13 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-func TestParseSize(t *testing.T) {
-	for _, tc := range []struct {
-		v    string
-		want uint64
-		ok   bool
-	}{
-		{"0", 0, true}, {"none", 0, true}, {"123", 123, true}, {"5B", 5, true},
-		{"1K", 1024, true}, {"1k", 1024, true}, {"2KiB", 2048, true}, {"2kB", 2000, true}, {"3MB", 3e6, true}, {"3M", 3 << 20, true},
-		{"10GiB", 10 << 30, true}, {"2TB", 2e12, true}, {"15E", 15 << 60, true}, {"16E", 0, false}, {"18446744073709551615", 1<<64 - 1, true},
-		{"", 0, false}, {"K", 0, false}, {"-1", 0, false}, {"1.5G", 0, false}, {"1KK", 0, false}, {"1iB", 0, false}, {"1Ki", 0, false}, {"1BB", 0, false}, {"1 K", 0, false},
-	} {
-		n, ok := parseSize(tc.v, true)
-		if ok != tc.ok || ok && n != tc.want {
-			t.Errorf("%q: %d, %v; want %d, %v", tc.v, n, ok, tc.want, tc.ok)
+func TestUnitsInFlags(t *testing.T) {
+	for text, want := range map[string]int{"512": 512, "2G": 2048, "1.5gi": 1536, "1GB": 954} {
+		if _, in, err := parseOnly([]string{"sandbox", "create", "--memory", text}, nil); err != nil || in.number("memory") != want {
+			t.Errorf("--memory %s: %v, %v", text, in, err)
 		}
+	}
+	if _, in, err := parseOnly(strings.Fields("token create d --expires 7d"), nil); err != nil || in.duration("expires") != 168*time.Hour {
+		t.Errorf("--expires 7d: %v, %v", in, err)
 	}
 }

@@ -7,32 +7,32 @@ import (
 
 // Flags of the control plane.
 var (
-	apiFlag     = Flag{Name: "api", Type: Address, Value: "HOST:PORT", Default: plane.DefaultAPI, Help: "where the REST API answers"}
-	gatewayFlag = Flag{Name: "gateway", Type: Address, Value: "HOST:PORT", Default: plane.DefaultGateway, Help: "where sandboxes answer"}
+	apiFlag     = Flag{Name: "api", Type: Address, Value: "HOST:PORT", Default: plane.DefaultAPI, Help: "listen address of the REST API"}
+	gatewayFlag = Flag{Name: "gateway", Type: Address, Value: "HOST:PORT", Default: plane.DefaultGateway, Help: "listen address of the sandbox gateway"}
 	// gatewayURLFlag is for a proxy that ends TLS.
-	gatewayURLFlag = Flag{Name: "gateway-url", Type: Text, Value: "URL", Help: "where clients reach the gateway, if not at its address: that of a proxy before it, such as https://run.example.org"}
-	netAdminFlag   = Flag{Name: "no-net-admin", Help: "refuse sandboxes that ask for iptables or tun (extraArgs), which bring more of the host's kernel into their reach"}
-	lifetimeFlag   = Flag{Name: "max-lifetime", Type: Text, Value: "TIME", Help: "end sandboxes so long after their creation, like 7d, whatever they ask for; also those that there are (default: never)"}
-	regionsFlag    = Flag{Name: "regions", Type: Text, Value: "NAME[=ALIAS...],...", Default: region.Default, Help: "regions that clients may name, the default one first; programs written for another installation find theirs by an alias, such as local=us-was-1"}
+	gatewayURLFlag = Flag{Name: "gateway-url", Type: Text, Value: "URL", Help: "public URL of the gateway if it is behind a proxy, such as https://run.example.org"}
+	netAdminFlag   = Flag{Name: "no-net-admin", Help: "reject sandboxes that request iptables or tun (extraArgs), which expose more of the host kernel"}
+	lifetimeFlag   = Flag{Name: "max-lifetime", Type: Text, Value: "TIME", Help: "maximum sandbox lifetime, such as 7d; also applies to existing sandboxes (default: unlimited)"}
+	regionsFlag    = Flag{Name: "regions", Type: Text, Value: "NAME[=ALIAS...],...", Default: region.Default, Help: "region names and their aliases; the first is the default region"}
 )
 
 func envCommand() *Command {
 	return &Command{
-		Name: "env", Run: runEnv, Summary: "print what clients of the platform need to know",
-		Help: `Prints shell exports for the control plane of the data directory: URLs, workspace, development key, region. The public clients @blaxel/core (npm), blaxel (PyPI) and the tool bl work with them as they are; bl wants "bl login default" before it mounts drives. Run it again as often as you like.
+		Name: "env", Run: runEnv, Summary: "print environment variables for the SDKs",
+		Help: `Prints shell exports with the local control plane's URLs, workspace, development API key and region. The @blaxel/core (npm) and blaxel (PyPI) SDKs and the bl tool then work unmodified. Run "bl login default" before mounting drives with bl.
 
-The Python client has no setting for its URLs. PYTHONPATH gets a directory with a file that Python runs at its start; it sets the client's URLs from the same variables and changes nothing else.`,
+The Python SDK has no URL setting, so a directory is added to PYTHONPATH with a startup hook that sets the SDK's URLs from these variables.`,
 		Flags:    []Flag{dataFlag},
-		Examples: []Example{{`eval "$(agentdrive env)"`, "in a shell, before programs that use the clients"}},
+		Examples: []Example{{`eval "$(agentdrive env)"`, "configure the current shell"}},
 	}
 }
 
 func controlplaneCommand() *Command {
 	return &Command{
-		Name: "controlplane", Run: runControlplane, Summary: "run the control plane and the agent of this host",
-		Help: `"up" does this by itself. For a cluster formed by hand, run it on the host that shall run sandboxes, with the metaservers as --servers. It keeps its state in the cluster; running sandboxes and mounts survive its end, and it finds them again.
+		Name: "controlplane", Run: runControlplane, Summary: "run the control plane and this host's sandbox agent",
+		Help: `"agentdrive up" starts this automatically. In a multi-host cluster, run it on the sandbox host and pass the metadata servers as --servers. Its state is stored in the cluster, and sandboxes and mounts keep running while it restarts.
 
-Only one may run for a cluster.`,
+Run only one control plane per cluster.`,
 		Flags: []Flag{
 			dataFlag, serversFlag, keyFlag, apiFlag, gatewayFlag, gatewayURLFlag, lifetimeFlag, netAdminFlag, regionsFlag, logLevelFlag, parentFlag,
 			{Name: "api-fd", Type: Number, Value: "FD", Hidden: true},
@@ -44,20 +44,20 @@ Only one may run for a cluster.`,
 
 func sandboxCommands() []*Command {
 	name := []Arg{{Name: "NAME", Help: "name of the sandbox"}}
-	timeout := timeoutFlag("the control plane must answer by then")
+	timeout := timeoutFlag("the control plane")
 	return []*Command{
 		{
-			Name: "sandbox create", Run: runSandboxCreate, Summary: "create a sandbox and wait until it can be used",
-			Args: []Arg{{Name: "NAME", Optional: true, Help: "its name; without one it gets one"}},
+			Name: "sandbox create", Run: runSandboxCreate, Summary: "create a sandbox and wait until it is ready",
+			Args: []Arg{{Name: "NAME", Optional: true, Help: "name of the sandbox (default: generated)"}},
 			Flags: []Flag{
 				dataFlag,
-				{Name: "image", Type: Text, Value: "NAME", NoEnv: true, Help: "what it is made of (default: blaxel/base-image:latest)"},
-				{Name: "memory", Type: Number, Value: "MIB", NoEnv: true, Help: "memory in MiB; half of it may be files (default: 4096)"},
-				{Name: "env", Short: "e", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "environment of its processes; again for more"},
-				{Name: "label", Short: "l", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "label, for permissions of drives; again for more"},
-				{Name: "drive", Short: "d", Type: Pairs, Value: "DRIVE[/PATH]=DIR", NoEnv: true, Help: "mount a drive, or a subtree of it, on this directory of the sandbox; again for more"},
-				{Name: "ttl", Type: Text, Value: "TIME", NoEnv: true, Help: "end it after this time, like 30m, 24h, 2w"},
-				{Name: "if-not-exists", NoEnv: true, Help: "succeed when there is one of that name already"},
+				{Name: "image", Type: Text, Value: "NAME", NoEnv: true, Help: "image to run (default: blaxel/base-image:latest)"},
+				{Name: "memory", Type: Mebibytes, Value: "SIZE", NoEnv: true, Help: "memory limit, such as 2G, or a number of MiB; files outside drives can use half of it (default: 4G)"},
+				{Name: "env", Short: "e", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "set an environment variable (repeatable)"},
+				{Name: "label", Short: "l", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "set a label for drive permissions to match (repeatable)"},
+				{Name: "drive", Short: "d", Type: Pairs, Value: "DRIVE[/PATH]=DIR", NoEnv: true, Help: "mount a drive or subtree at DIR in the sandbox (repeatable)"},
+				{Name: "ttl", Type: Text, Value: "TIME", NoEnv: true, Help: "terminate the sandbox after this time, such as 30m, 24h or 2w"},
+				{Name: "if-not-exists", NoEnv: true, Help: "succeed if the sandbox already exists"},
 				timeout,
 			},
 			Examples: []Example{
@@ -68,9 +68,13 @@ func sandboxCommands() []*Command {
 		{Name: "sandbox list", Run: runSandboxList, Summary: "list sandboxes", Flags: []Flag{dataFlag, timeout}},
 		{
 			Name: "sandbox exec", Run: runSandboxExec, Summary: "run a command in a sandbox",
-			Help:     `Prints what the command prints, as it comes, and exits with its exit code. One argument is a line for the shell; several are a command and its arguments.`,
+			Help: `Streams the command's output byte for byte and exits with its exit code. A single argument is run by the shell; several are a program and its arguments. If the connection is lost, the command keeps running.
+
+Standard input is forwarded if it is a pipe or a file. Use --no-stdin inside a loop that reads standard input itself.
+
+With --json, up to 128 MiB of each stream is returned in the result. Output that is not UTF-8 is also returned as stdoutBase64 or stderrBase64.`,
 			Args:     append(name[:1:1], Arg{Name: "COMMAND", Many: true, Help: "the command; put -- before it if it has flags"}),
-			Flags:    []Flag{dataFlag, {Name: "dir", Type: Text, Value: "DIR", NoEnv: true, Help: "working directory"}},
+			Flags:    []Flag{dataFlag, {Name: "dir", Type: Text, Value: "DIR", NoEnv: true, Help: "working directory"}, {Name: "no-stdin", NoEnv: true, Help: "do not read standard input, as with ssh -n"}},
 			Examples: []Example{{"agentdrive sandbox exec s1 -- ls -l /", ""}, {"agentdrive sandbox exec s1 'echo $HOME | wc -c'", ""}},
 		},
 		{

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"path"
@@ -159,49 +158,4 @@ func runSandboxDelete(ctx context.Context, a *App, in *Input) error {
 		}
 		return a.result(map[string]string{"deleted": in.Args[0]}, "sandbox %s deleted", in.Args[0])
 	})
-}
-
-// exited ends the program with the exit code of a command in a sandbox, whose
-// output says the rest.
-type exited int
-
-func (e exited) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
-
-func runSandboxExec(ctx context.Context, a *App, in *Input) error {
-	d, err := dataDir(in)
-	if err != nil {
-		return err
-	}
-	c, err := plane.In(d).Client()
-	if err != nil {
-		return err
-	}
-	out, complain := a.Stdout, a.Stderr
-	if a.json { // the result holds it
-		out, complain = io.Discard, io.Discard
-	}
-	p, err := c.Exec(ctx, in.Args[0], plane.Command{Line: shellLine(in.Args[1:]), Dir: in.text("dir"), Stdout: out, Stderr: complain})
-	if err != nil {
-		return err
-	}
-	if err := a.result(p, ""); err != nil {
-		return err
-	}
-	if p.ExitCode != 0 {
-		return exited(p.ExitCode)
-	}
-	return nil
-}
-
-// shellLine makes one line for the shell: a single argument is one, several are
-// quoted.
-func shellLine(args []string) string {
-	if len(args) == 1 {
-		return args[0]
-	}
-	var quoted []string
-	for _, arg := range args {
-		quoted = append(quoted, "'"+strings.ReplaceAll(arg, "'", `'\''`)+"'")
-	}
-	return strings.Join(quoted, " ")
 }

@@ -77,7 +77,8 @@ func TestSandboxVerbs(t *testing.T) {
 	}
 }
 
-func TestSandboxExec(t *testing.T) {
+// Sandboxes outlive an upgrade, and the released guest streams text only.
+func TestExecWithReleasedGuest(t *testing.T) {
 	result, err := json.Marshal(`{"name":"p","status":"failed","exitCode":3,"stdout":"out\n","stderr":"bad\n"}`)
 	if err != nil {
 		t.Fatal(err)
@@ -92,7 +93,7 @@ func TestSandboxExec(t *testing.T) {
 		fmt.Fprintf(w, `{"type":"stdout","data":"out\n"}`+"\n"+`{"type":"keepalive"}`+"\n"+`{"type":"stderr","data":"bad\n"}`+"\n"+`{"type":"result","data":%s}`+"\n", result)
 	})
 	r := runApp(fakeDeps(), nil, "sandbox", "exec", "s1", "--data", data, "--", "ls", "-l", "it's")
-	if r.code != 3 || r.out != "out\n" || r.err != "bad\n" || line != `'ls' '-l' 'it'\''s'` {
+	if r.code != 3 || r.out != "out\n" || !strings.HasSuffix(r.err, "recreate the sandbox to fix this\nbad\n") || line != `'ls' '-l' 'it'\''s'` {
 		t.Errorf("%v\n%s", r, line)
 	}
 	var p plane.Process

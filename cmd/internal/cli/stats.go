@@ -15,19 +15,19 @@ import (
 
 func statsCommand() *Command {
 	return &Command{
-		Name: "stats", Run: runStats, Summary: "show what a mount has done: requests, leases, recalls, times",
-		Help: `Asks the mount's daemon. Counters count since it was mounted; what is zero is left out unless --all. Histograms show how many, and the median and the 99th percentile.
+		Name: "stats", Run: runStats, Summary: "show a mount's request, lease and latency metrics",
+		Help: `Counters start at mount time. Zero values are hidden unless --all is given. Histograms show the count, median and 99th percentile.
 
-Prometheus reads the same numbers from a mount started with --metrics; every server answers GET /metrics on its own port. On the port of the API it needs the key of an administrator (Authorization: Bearer KEY): /metrics is the control plane, /metrics/mounts the drives in sandboxes. docs/METRICS.md lists all metrics.`,
-		Args: []Arg{{Name: "DIR", Optional: true, Help: "the mount point; without it, the drives in this host's sandboxes together"}},
+Prometheus can scrape the same metrics from a mount started with --metrics. Every server serves GET /metrics on its own port. The API port serves /metrics (control plane) and /metrics/mounts (sandbox mounts) and requires an administrator's key (Authorization: Bearer KEY). See docs/METRICS.md.`,
+		Args: []Arg{{Name: "DIR", Optional: true, Help: "the mount point (default: totals for all sandbox mounts on this host)"}},
 		Flags: []Flag{
 			dataFlag,
-			{Name: "all", NoEnv: true, Help: "show zeros, too"},
-			timeoutFlag("the daemon must answer by then"),
+			{Name: "all", NoEnv: true, Help: "include zero values"},
+			timeoutFlag("the mount daemon"),
 		},
 		Examples: []Example{
 			{"agentdrive stats /mnt/demo", ""},
-			{"agentdrive stats /mnt/demo --json", "for machines"},
+			{"agentdrive stats /mnt/demo --json", ""},
 			{"agentdrive stats", "the drives in sandboxes"},
 		},
 	}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"slices"
 	"strings"
 )
 
@@ -34,18 +35,18 @@ func (c *Command) allFlags() []Flag {
 
 // Flags that several verbs share.
 var (
-	jsonFlag     = Flag{Name: "json", Help: "print JSON; errors as {error, kind, hint} on standard error"}
-	helpFlag     = Flag{Name: "help", Short: "h", NoEnv: true, Help: "explain this verb"}
-	dataFlag     = Flag{Name: "data", Type: Text, Value: "DIR", Default: "./data", Help: "data directory of the local cluster and of this host's mounts"}
-	serversFlag  = Flag{Name: "servers", Type: Addrs, Value: "HOST:PORT,...", Help: "metaservers of a remote cluster, instead of the local one"}
-	keyFlag      = Flag{Name: "key", Type: Text, Value: "FILE", Help: "key file of the cluster that --servers names (default: that of the local cluster)"}
-	logLevelFlag = Flag{Name: "log-level", Type: Choice, Value: "LEVEL", Default: "info", Choices: []string{"debug", "info", "warn", "error"}, Help: "least important log messages to write"}
+	jsonFlag     = Flag{Name: "json", Help: "print the result as JSON, and errors as JSON on standard error"}
+	helpFlag     = Flag{Name: "help", Short: "h", NoEnv: true, Help: "show help"}
+	dataFlag     = Flag{Name: "data", Type: Text, Value: "DIR", Default: "./data", Help: "data directory of the local cluster and mounts"}
+	serversFlag  = Flag{Name: "servers", Type: Addrs, Value: "HOST:PORT,...", Help: "metadata servers of a remote cluster"}
+	keyFlag      = Flag{Name: "key", Type: Text, Value: "FILE", Help: "cluster key file (default: the local cluster's key)"}
+	logLevelFlag = Flag{Name: "log-level", Type: Choice, Value: "LEVEL", Default: "info", Choices: []string{"debug", "info", "warn", "error"}, Help: "minimum log level"}
 	readyFlag    = Flag{Name: "ready-fd", Type: Number, Value: "FD", Hidden: true}
 	parentFlag   = Flag{Name: "parent-fd", Type: Number, Value: "FD", Hidden: true}
 )
 
 func timeoutFlag(what string) Flag {
-	return Flag{Name: "timeout", Type: Duration, Value: "TIME", Default: "60s", Help: "give up after this time; " + what}
+	return Flag{Name: "timeout", Type: Duration, Value: "TIME", Default: "60s", Help: "how long to wait for " + what}
 }
 
 func find(name string) *Command {
@@ -57,42 +58,58 @@ func find(name string) *Command {
 	return nil
 }
 
-// Commands is the table of verbs, in the order of the documentation.
+// section is a group of commands in the help.
+type section struct {
+	title    string
+	commands []*Command
+}
+
+// sections is the command table. A name of two words, such as "drive create",
+// makes a subcommand.
+func sections() []section {
+	return []section{
+		{"Cluster", []*Command{upCommand(), downCommand(), statusCommand(), logsCommand(), doctorCommand(), versionCommand()}},
+		{"Storage", slices.Concat(driveCommands(), tokenCommands())},
+		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), statsCommand()}},
+		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{envCommand()})},
+		{"Servers", []*Command{
+			keyCommand(), metaserverCommand(), chunkserverCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(),
+		}},
+	}
+}
+
+// Commands lists all commands, in the order of the documentation.
 func Commands() []*Command {
-	table := []*Command{upCommand(), downCommand(), statusCommand(), logsCommand()}
-	table = append(table, driveCommands()...)
-	table = append(table, tokenCommands()...)
-	table = append(table, envCommand())
-	table = append(table, sandboxCommands()...)
-	table = append(table, imageCommands()...)
-	table = append(table, mountCommand(), umountCommand(), syncCommand(), statsCommand())
-	table = append(table, keyCommand(), metaserverCommand(), chunkserverCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand())
-	return append(table, doctorCommand(), versionCommand(), helpCommand())
+	var all []*Command
+	for _, s := range sections() {
+		all = append(all, s.commands...)
+	}
+	return all
 }
 
 func upCommand() *Command {
 	return &Command{
 		Name: "up", Run: runUp, Summary: "start a cluster on this machine",
-		Help: `Starts the servers of the data directory, creating them the first time, and prints one line, "ready", when they serve. It runs until SIGTERM or Ctrl-C, or in the background with --detach.
+		Help: `Starts the cluster in the data directory, creating it on first use, and prints "ready" once it is serving. Runs until SIGTERM or Ctrl-C, or in the background with --detach.
 
-With one node, the default, all servers run inside this one process and keep ONE copy of everything: a lost disk is lost data. With --nodes 3 there are three metaservers and three chunkservers, each a process of its own that is started again 10 s after it dies. Any one of each may fail while work goes on. All are on this machine, so this protects against a failing process, not a failing disk; for that see "Three hosts" in the README.
+By default there is one node and ONE copy of all data, so losing the disk loses the data. With --nodes 3, three metadata servers and three chunk servers run as separate processes, and the cluster tolerates the loss of one of each. A server that exits is restarted after 10 s. This protects against process failures only; to survive a disk or host failure, run "agentdrive metaserver" and "agentdrive chunkserver" on three hosts.
 
-Beside the servers it runs the control plane with the agent of this host, for clients of the platform's API (see "env"). Without root there are drives, but no sandboxes.
+The control plane also starts and serves the REST API (see "agentdrive env"). Sandboxes require root; drives do not.
 
-The number of nodes is chosen once. The servers end with "up", however it ends; it starts again on the same data, after kill -9 too.`,
+The number of nodes is fixed at creation. The servers exit when "up" does, even on kill -9, and the next "up" resumes from the same data.`,
 		Flags: []Flag{
 			dataFlag,
-			{Name: "nodes", Type: Number, Value: "N", Help: "metaservers and chunkservers to run: 1, or 3 to 9 (default: as created, or 1)"},
-			{Name: "groups", Type: Number, Value: "N", Help: "Raft groups that hold drives, fixed once the cluster is formed; more use more disks and processors (default: as created, or 1)"},
+			{Name: "nodes", Type: Number, Value: "N", Help: "number of nodes: 1, or 3 to 9 (default: 1 for a new cluster)"},
+			{Name: "groups", Type: Number, Value: "N", Help: "number of Raft groups to spread drives over; fixed at creation (default: 1 for a new cluster)"},
 			{Name: "detach", NoEnv: true, Help: "run in the background, return when ready"},
-			{Name: "no-respawn", Help: "leave servers dead that die"},
+			{Name: "no-respawn", Help: "do not restart servers that exit"},
 			apiFlag, gatewayFlag, gatewayURLFlag, lifetimeFlag, netAdminFlag, regionsFlag,
-			{Name: "no-controlplane", Help: "only drives and mounts: no API, no sandboxes"},
-			timeoutFlag("the cluster must serve by then"), logLevelFlag, readyFlag,
+			{Name: "no-controlplane", Help: "run storage only, without the API or sandboxes"},
+			timeoutFlag("the cluster to start"), logLevelFlag, readyFlag,
 		},
 		Examples: []Example{
 			{"agentdrive up", "one process, one copy, in ./data"},
-			{"agentdrive up --nodes 3 --detach", "three of each, in the background"},
+			{"agentdrive up --nodes 3 --detach", "three nodes, in the background"},
 		},
 	}
 }
@@ -100,30 +117,32 @@ The number of nodes is chosen once. The servers end with "up", however it ends; 
 func downCommand() *Command {
 	return &Command{
 		Name: "down", Run: runDown, Summary: "stop the cluster on this machine and its mounts",
-		Help:  `Unmounts the mounts of the data directory, flushing them first, then stops all servers and waits until they are gone. Programs that still have files open in a mount are cut off after the flush; they are named. Data stays; "up" starts it again. When nothing runs, there is nothing to do, and that is a success.`,
-		Flags: []Flag{dataFlag, timeoutFlag("servers that did not stop by then are killed"), {Name: "force", NoEnv: true, Help: "discard buffered writes that cannot be flushed, saying how much"}},
+		Help: `Stops all sandboxes, flushes and unmounts the data directory's mounts, then stops the servers. Processes that still have files open on a mount are listed and disconnected after the flush. Succeeds if nothing is running.
+
+Drive data is kept. Sandboxes lose their processes and all files outside drives: the next "up" recreates them from their images and remounts their drives. Host mounts must be mounted again.`,
+		Flags: []Flag{dataFlag, timeoutFlag("servers to stop before killing them"), {Name: "force", NoEnv: true, Help: "discard buffered writes that cannot be flushed, and report the amount"}},
 		Examples: []Example{
-			{"agentdrive down", "stop what runs in ./data"},
+			{"agentdrive down", "stop the cluster in ./data"},
 		},
 	}
 }
 
 func statusCommand() *Command {
 	return &Command{
-		Name: "status", Run: runStatus, Summary: "show servers, drives, mounts and what is degraded",
-		Help: `Healthy means: all servers are up, every Raft group has a leader, and the repair list is empty. Serving means: majorities live, so that work goes on.
+		Name: "status", Run: runStatus, Summary: "show cluster health, servers, drives and mounts",
+		Help: `A cluster is healthy when all servers are up, every Raft group has a leader and no repairs are pending. It is serving when enough servers are up to accept reads and writes.
 
-Without --wait it exits with 0 when healthy, 7 when degraded, 5 when no server answers. With --wait it returns 0 as soon as the state is reached, and 5 when it is not in time.`,
+Exits with 0 if healthy, 7 if degraded and 5 if no server responds. With --wait, exits with 0 once the state is reached and 5 on timeout.`,
 		Flags: []Flag{
 			dataFlag, serversFlag, keyFlag,
-			{Name: "wait", NoEnv: true, Help: "wait until the cluster is healthy, or what --for says"},
+			{Name: "wait", NoEnv: true, Help: "wait until the cluster reaches the state given by --for"},
 			{Name: "for", Type: Choice, Value: "STATE", Default: "healthy", Choices: []string{"healthy", "serving"}, NoEnv: true, Help: "state to wait for"},
-			timeoutFlag("only with --wait"),
+			timeoutFlag("the state requested with --wait"),
 		},
 		Examples: []Example{
-			{"agentdrive status", "a report to read"},
-			{"agentdrive status --wait --for serving --timeout 30s", "continue when work can go on"},
-			{"agentdrive status --json | jq .degraded", "what is wrong"},
+			{"agentdrive status", ""},
+			{"agentdrive status --wait --for serving --timeout 30s", "wait until requests are accepted"},
+			{"agentdrive status --json | jq .degraded", "list the problems"},
 		},
 	}
 }
@@ -131,11 +150,11 @@ Without --wait it exits with 0 when healthy, 7 when degraded, 5 when no server a
 func logsCommand() *Command {
 	return &Command{
 		Name: "logs", Run: runLogs, Summary: "show the logs of local servers and mounts",
-		Args: []Arg{{Name: "ROLE", Optional: true, Help: "metaserver, chunkserver, up or mount, or one of them: metaserver-2"}},
+		Args: []Arg{{Name: "ROLE", Optional: true, Help: "a role (metaserver, chunkserver, controlplane, up, mount) or one server, such as metaserver-2"}},
 		Flags: []Flag{
 			dataFlag,
-			{Name: "follow", Short: "f", NoEnv: true, Help: "go on with what is written"},
-			{Name: "lines", Short: "n", Type: Number, Value: "N", Default: "20", NoEnv: true, Help: "lines of each log to begin with"},
+			{Name: "follow", Short: "f", NoEnv: true, Help: "keep printing new lines"},
+			{Name: "lines", Short: "n", Type: Number, Value: "N", Default: "20", NoEnv: true, Help: "number of recent lines to show from each log"},
 		},
 		Examples: []Example{
 			{"agentdrive logs chunkserver -f", "watch all chunkservers"},
@@ -146,64 +165,64 @@ func logsCommand() *Command {
 
 func driveCommands() []*Command {
 	name := []Arg{{Name: "NAME", Help: "name of the drive"}}
-	timeout := timeoutFlag("the servers must answer by then")
+	timeout := timeoutFlag("the servers")
 	return []*Command{
 		{
 			Name: "drive create", Run: runDriveCreate, Summary: "create a drive", Args: name,
-			Help:     `A drive is a filesystem of its own: it can be mounted in many places at once, whole or in parts.`,
-			Flags:    []Flag{dataFlag, serversFlag, keyFlag, {Name: "if-not-exists", NoEnv: true, Help: "succeed when the drive is there already"}, timeout},
+			Help:     "A drive is an independent filesystem. Many clients can mount it, or a subtree of it, at the same time.",
+			Flags:    []Flag{dataFlag, serversFlag, keyFlag, {Name: "if-not-exists", NoEnv: true, Help: "succeed if the drive already exists"}, timeout},
 			Examples: []Example{{"agentdrive drive create demo", ""}},
 		},
 		{Name: "drive list", Run: runDriveList, Summary: "list all drives", Flags: []Flag{dataFlag, serversFlag, keyFlag, timeout}},
 		{Name: "drive get", Run: runDriveGet, Summary: "show one drive", Args: name, Flags: []Flag{dataFlag, serversFlag, keyFlag, timeout}},
 		{
-			Name: "drive set", Run: runDriveSet, Summary: "limit what a drive may take", Args: name,
-			Help: `Work that would make the drive grow beyond a limit fails with EDQUOT ("disk quota exceeded"); df shows the limit as the size of the filesystem. Files are inodes of every type, those included that are deleted but still open somewhere. Bytes are those written: a hole takes none.
+			Name: "drive set", Run: runDriveSet, Summary: "set a drive's quotas", Args: name,
+			Help: `Operations that would exceed a quota fail with EDQUOT ("disk quota exceeded"), and df reports the quota as the filesystem size. The file quota counts inodes of all types, including deleted files that are still open. Holes in sparse files do not count toward the byte quota.
 
-A limit below what is there already deletes nothing; it stops growth. A limit that is not named stays as it is.`,
+A quota below current usage stops growth but deletes nothing. Quotas that you omit are unchanged.`,
 			Flags: []Flag{
 				dataFlag, serversFlag, keyFlag,
-				{Name: "max-bytes", Type: Size, Value: "SIZE", NoEnv: true, Help: "bytes like 500M, 10GiB, 2TB (K = KiB = 1024, KB = 1000); 0 or none: no limit"},
-				{Name: "max-files", Type: Count, Value: "N", NoEnv: true, Help: "files; 0 or none: no limit"},
+				{Name: "max-bytes", Type: Size, Value: "SIZE", NoEnv: true, Help: "byte quota, such as 500M, 1.5G or 2TB (K = KiB = 1024, KB = 1000); 0 or none for no limit"},
+				{Name: "max-files", Type: Count, Value: "N", NoEnv: true, Help: "file quota; 0 or none for no limit"},
 				timeout,
 			},
 			Examples: []Example{
 				{"agentdrive drive set demo --max-bytes 10GiB --max-files 1000000", ""},
-				{"agentdrive drive set demo --max-bytes none", "take the limit of bytes away"},
+				{"agentdrive drive set demo --max-bytes none", "remove the byte quota"},
 			},
 		},
 		{
 			Name: "drive delete", Run: runDriveDelete, Summary: "delete a drive and everything in it", Args: name,
-			Help:  `Refuses while the drive is mounted somewhere, unless --force: those mounts then answer with errors.`,
-			Flags: []Flag{dataFlag, serversFlag, keyFlag, {Name: "force", NoEnv: true, Help: "even while it is mounted"}, timeout},
+			Help:  "Fails if the drive is mounted anywhere. With --force it is deleted anyway, and its mounts return errors.",
+			Flags: []Flag{dataFlag, serversFlag, keyFlag, {Name: "force", NoEnv: true, Help: "delete the drive even if it is mounted"}, timeout},
 		},
 	}
 }
 
-const appendOnlyHelp = "allow new files and directories, and data at the end of files; refuse to change or remove what exists"
+const appendOnlyHelp = "allow only creating files and directories and appending to files"
 
 func mountCommand() *Command {
 	return &Command{
 		Name: "mount", Run: runMount, Summary: "mount a drive, or a subtree of it",
-		Help: `Returns once the drive is mounted; a daemon in the background serves it. DIR is created if it is missing, and must be empty. Mounting the same drive, path and mode there again is a success that changes nothing.
+		Help: `Starts a background daemon and returns once the drive is mounted. DIR must be empty and is created if missing. Repeating an identical mount succeeds and changes nothing.
 
-With --path only that subtree is visible, and nothing in it leads out. It is created when missing, unless --read-only.`,
+With --path, only that subtree is accessible. It is created if missing, unless the mount is read-only.`,
 		Args: []Arg{{Name: "DRIVE", Help: "name of the drive"}, {Name: "DIR", Help: "empty or new directory"}},
 		Flags: []Flag{
 			dataFlag, serversFlag, keyFlag,
 			{Name: "path", Type: Text, Value: "/SUB", Default: "/", NoEnv: true, Help: "subtree to mount"},
-			{Name: "token-file", Type: Text, Value: "FILE", Help: "a token that allows the mount, in place of the cluster's key; see \"token create\""},
-			{Name: "read-only", Help: "refuse all changes"},
+			{Name: "token-file", Type: Text, Value: "FILE", Help: `authenticate with a token from "token create" instead of the cluster key`},
+			{Name: "read-only", Help: "allow reading only"},
 			{Name: "append-only", Help: appendOnlyHelp},
-			{Name: "strict", Help: "answer every change only when it is durable on a majority; without it a crash of this host may lose the last moment of what was not fsynced"},
-			{Name: "allow-other", Help: "let other users in, by the permissions of the files"},
+			{Name: "strict", Help: "make every change durable before acknowledging it; otherwise a crash of this host can lose recent writes that were not fsynced"},
+			{Name: "allow-other", Help: "allow access by other users, subject to file permissions"},
 			{Name: "foreground", NoEnv: true, Help: "serve in this process until unmounted or SIGTERM"},
-			{Name: "metrics", Type: Address, Value: "HOST:PORT", NoEnv: true, Help: "answer GET /metrics there, for Prometheus"},
-			timeoutFlag("the mount must stand by then"), logLevelFlag, readyFlag,
+			{Name: "metrics", Type: Address, Value: "HOST:PORT", NoEnv: true, Help: "serve Prometheus metrics at this address"},
+			timeoutFlag("the mount"), logLevelFlag, readyFlag,
 		},
 		Examples: []Example{
 			{"agentdrive mount demo /mnt/demo", "the whole drive"},
-			{"agentdrive mount demo /mnt/alpha --path /projects/alpha --read-only", "a part of it, to look at"},
+			{"agentdrive mount demo /mnt/alpha --path /projects/alpha --read-only", "one subtree, read-only"},
 			{"agentdrive mount demo /mnt/demo --servers ms1:7001,ms2:7001,ms3:7001 --key agentdrive.key", "from a remote cluster"},
 		},
 	}
@@ -212,15 +231,15 @@ With --path only that subtree is visible, and nothing in it leads out. It is cre
 func umountCommand() *Command {
 	return &Command{
 		Name: "umount", Run: runUmount, Summary: "flush and unmount",
-		Help: `Brings all buffered writes to the servers, then unmounts. A mount with open files is busy: the error names the programs. --lazy detaches it at once and serves those programs until they close their files. --force does not flush and cuts them off, and says what it discards.
+		Help: `Flushes buffered writes to the servers, then unmounts. If files are open, it fails and lists the processes that use them. --lazy detaches the mount now and keeps serving open files until they are closed. --force disconnects them without flushing and reports how much was discarded.
 
-A mount whose daemon has died is cleaned up too, and it says so.`,
+Also cleans up a mount whose daemon has died.`,
 		Args: []Arg{{Name: "DIR", Help: "the mount point"}},
 		Flags: []Flag{
 			dataFlag,
 			{Name: "lazy", NoEnv: true, Help: "detach a busy mount"},
-			{Name: "force", NoEnv: true, Help: "discard buffered writes, cut off open files"},
-			timeoutFlag("the flush must be done by then"),
+			{Name: "force", NoEnv: true, Help: "discard buffered writes and disconnect open files"},
+			timeoutFlag("the flush"),
 		},
 		Examples: []Example{{"agentdrive umount /mnt/demo", ""}},
 	}
@@ -229,9 +248,9 @@ A mount whose daemon has died is cleaned up too, and it says so.`,
 func syncCommand() *Command {
 	return &Command{
 		Name: "sync", Run: runSync, Summary: "make everything written on a mount durable",
-		Help:     `The kernel does not pass sync(2) and syncfs(2) to filesystems like this one; this verb does their work. When it returns, everything that was written on that mount before is on stable storage of a majority.`,
+		Help:     "The kernel does not forward sync(2) or syncfs(2) to this filesystem, so use this command instead. When it returns, all earlier writes on the mount are on stable storage on a majority of servers.",
 		Args:     []Arg{{Name: "DIR", Help: "a mount point, or a directory in it"}},
-		Flags:    []Flag{dataFlag, timeoutFlag("")},
+		Flags:    []Flag{dataFlag, timeoutFlag("the flush")},
 		Examples: []Example{{"agentdrive sync /mnt/demo", ""}},
 	}
 }
@@ -239,24 +258,24 @@ func syncCommand() *Command {
 func serverFlags() []Flag {
 	return []Flag{
 		dataFlag,
-		{Name: "listen", Type: Address, Value: "HOST:PORT", Help: "address to serve on, as the others reach it"},
-		{Name: "id", Type: Number, Value: "N", Help: "number of this server in its role, from 1, for ever"},
-		{Name: "key", Type: Text, Value: "FILE", Help: "key file of the cluster, the same on all servers; the directory keeps a copy (default: the copy)"},
-		{Name: "cluster", Type: Text, Value: "ID", Help: "id of the cluster in hex; refuse any other (default: the directory's, or the peers')"},
+		{Name: "listen", Type: Address, Value: "HOST:PORT", Help: "address to listen on; other hosts must be able to reach it"},
+		{Name: "id", Type: Number, Value: "N", Help: "permanent server ID, from 1, unique within the role"},
+		{Name: "key", Type: Text, Value: "FILE", Help: "cluster key file, the same on all servers (default: the copy saved in the data directory)"},
+		{Name: "cluster", Type: Text, Value: "ID", Help: "expected cluster ID, in hex (default: from the data directory or the peers)"},
 		logLevelFlag, parentFlag,
 	}
 }
 
 func metaserverCommand() *Command {
 	return &Command{
-		Name: "metaserver", Run: runMetaserver, Summary: "run one metadata server of a cluster formed by hand",
-		Help: `Runs until SIGTERM. All metaservers are given the same --peers, themselves included; the first time, that list forms the cluster. Three survive the loss of any one, five of any two.
+		Name: "metaserver", Run: runMetaserver, Summary: "run a metadata server",
+		Help: `Runs until SIGTERM. Give every metadata server the same --peers list, including itself; the list forms the cluster on first start. Three servers tolerate one failure, and five tolerate two.
 
-All servers of a cluster have one key file, made by "agentdrive key". It proves to the others that they belong together, and protects what goes between hosts (TLS).`,
+All servers share a key file, created by "agentdrive key", which authenticates them and encrypts traffic between hosts (TLS).`,
 		Flags: append([]Flag{
-			{Name: "peers", Type: Text, Value: "ID=HOST:PORT,...", Help: "all metaservers of the cluster"},
-			{Name: "copies", Type: Number, Value: "N", Default: "3", Help: "copies that new drives keep of each block: 3, or 1"},
-			{Name: "groups", Type: Number, Value: "N", Default: "1", Help: "Raft groups that hold drives, the same on all metaservers and fixed once the cluster is formed"},
+			{Name: "peers", Type: Text, Value: "ID=HOST:PORT,...", Help: "all metadata servers; a list without IDs is numbered from 1 in order"},
+			{Name: "copies", Type: Number, Value: "N", Default: "3", Help: "replicas of each block in new drives: 3 or 1"},
+			{Name: "groups", Type: Number, Value: "N", Default: "1", Help: "number of Raft groups to spread drives over; the same on all servers and fixed at creation"},
 		}, serverFlags()...),
 		Examples: []Example{{"agentdrive metaserver --data /srv/ad/meta --listen ms1:7001 --id 1 --peers 1=ms1:7001,2=ms2:7001,3=ms3:7001 --key /etc/agentdrive.key", ""}},
 	}
@@ -264,30 +283,23 @@ All servers of a cluster have one key file, made by "agentdrive key". It proves 
 
 func chunkserverCommand() *Command {
 	return &Command{
-		Name: "chunkserver", Run: runChunkserver, Summary: "run one chunk server of a cluster formed by hand",
-		Help:     `Runs until SIGTERM. It joins the cluster of the metaservers given as --peers.`,
-		Flags:    append([]Flag{{Name: "peers", Type: Addrs, Value: "HOST:PORT,...", Help: "the metaservers of the cluster"}}, serverFlags()...),
+		Name: "chunkserver", Run: runChunkserver, Summary: "run a chunk server",
+		Help:     "Joins the cluster of the metadata servers in --peers and runs until SIGTERM.",
+		Flags:    append([]Flag{{Name: "peers", Type: Addrs, Value: "HOST:PORT,...", Help: "metadata servers, as HOST:PORT or ID=HOST:PORT"}}, serverFlags()...),
 		Examples: []Example{{"agentdrive chunkserver --data /srv/ad/chunk --listen cs1:7002 --id 1 --peers ms1:7001,ms2:7001,ms3:7001 --key /etc/agentdrive.key", ""}},
 	}
 }
 
 func doctorCommand() *Command {
 	return &Command{
-		Name: "doctor", Run: runDoctor, Summary: "check what this host has and lacks",
-		Help:  `Looks at the kernel, FUSE, disk space and the data directory, and says what to do about each finding. Exits with 0 unless something required is missing.`,
+		Name: "doctor", Run: runDoctor, Summary: "check that this host meets the requirements",
+		Help:  "Checks the kernel, FUSE, disk space and the data directory, and suggests a fix for each problem. Exits with 0 unless a requirement is not met.",
 		Flags: []Flag{dataFlag},
 	}
 }
 
 func versionCommand() *Command {
 	return &Command{Name: "version", Run: runVersion, Summary: "print the version of this program"}
-}
-
-func helpCommand() *Command {
-	return &Command{
-		Name: "help", Run: runHelp, Summary: "explain a verb, or list them all",
-		Args: []Arg{{Name: "VERB", Optional: true, Help: `like "mount", "drive", or "environment"`}, {Name: "VERB2", Optional: true, Help: `second word, as in "drive create"`}},
-	}
 }
 
 // words of the usage line.

@@ -17,9 +17,9 @@ import (
 
 func keyCommand() *Command {
 	return &Command{
-		Name: "key", Run: runKey, Summary: "make the key file of a new cluster formed by hand",
-		Help: `Copy the file to every host that runs a server of the cluster, and to those from which you administer it; nobody else should have it: whoever holds the key owns the data. "agentdrive up" makes the key of a local cluster by itself.`,
-		Args: []Arg{{Name: "FILE", Help: "file to make; it must not exist"}},
+		Name: "key", Run: runKey, Summary: "generate the key file for a new multi-host cluster",
+		Help: `Copy the file to every server and to the hosts from which you administer the cluster. Keep it secret: it grants full access to all data. "agentdrive up" generates its own key.`,
+		Args: []Arg{{Name: "FILE", Help: "file to create; it must not exist"}},
 		Examples: []Example{
 			{"agentdrive key /etc/agentdrive.key", "then start the servers with --key /etc/agentdrive.key"},
 		},
@@ -39,18 +39,18 @@ func runKey(_ context.Context, a *App, in *Input) error {
 
 func tokenCommands() []*Command {
 	drive := []Arg{{Name: "DRIVE", Help: "name of the drive"}}
-	timeout := timeoutFlag("the servers must answer by then")
+	timeout := timeoutFlag("the servers")
 	return []*Command{
 		{
-			Name: "token create", Run: runTokenCreate, Summary: "make a token for mounting a drive, or a part of it", Args: drive,
-			Help: `Prints the token. Whoever has it can mount that subtree, until it expires or is revoked, and nothing else: it opens neither the rest of the drive nor other drives, and administers nothing. A mount whose token expires ends.`,
+			Name: "token create", Run: runTokenCreate, Summary: "create a token for mounting a drive or subtree", Args: drive,
+			Help: "Prints a token that allows mounting one subtree of one drive until it expires or is revoked. It grants no other access. A mount stops working when its token expires.",
 			Flags: []Flag{
 				dataFlag, serversFlag, keyFlag,
-				{Name: "path", Type: Text, Value: "/SUB", Default: "/", NoEnv: true, Help: "subtree that it opens"},
-				{Name: "read-only", NoEnv: true, Help: "refuse all changes"},
+				{Name: "path", Type: Text, Value: "/SUB", Default: "/", NoEnv: true, Help: "subtree that the token grants access to"},
+				{Name: "read-only", NoEnv: true, Help: "allow reading only"},
 				{Name: "append-only", NoEnv: true, Help: appendOnlyHelp},
-				{Name: "expires", Type: Duration, Value: "TIME", NoEnv: true, Help: "life of the token, like 24h (default: for ever)"},
-				{Name: "labels", Type: Text, Value: "NAME=VALUE,...", NoEnv: true, Help: "by which it can be revoked"},
+				{Name: "expires", Type: Duration, Value: "TIME", NoEnv: true, Help: "token lifetime, such as 24h or 7d (default: unlimited)"},
+				{Name: "labels", Type: Text, Value: "NAME=VALUE,...", NoEnv: true, Help: "labels for revoking the token later"},
 				timeout,
 			},
 			Examples: []Example{
@@ -59,12 +59,12 @@ func tokenCommands() []*Command {
 			},
 		},
 		{
-			Name: "token revoke", Run: runTokenRevoke, Summary: "end the mounts made with some tokens, and refuse those tokens", Args: drive,
-			Help: `Programs that have files open in such a mount get errors at once. Tokens made later are not meant, even with the same labels.`,
+			Name: "token revoke", Run: runTokenRevoke, Summary: "revoke tokens and disconnect their mounts", Args: drive,
+			Help: "Processes with files open on those mounts get errors immediately. Tokens created later are not affected, even if they have the same labels.",
 			Flags: []Flag{
 				dataFlag, serversFlag, keyFlag,
-				{Name: "id", Type: Text, Value: "ID", NoEnv: true, Help: "the token with this id, which \"token create --json\" tells"},
-				{Name: "labels", Type: Text, Value: "NAME=VALUE,...", NoEnv: true, Help: "the tokens that carry all of these"},
+				{Name: "id", Type: Text, Value: "ID", NoEnv: true, Help: `revoke the token with this ID, as shown by "token create --json"`},
+				{Name: "labels", Type: Text, Value: "NAME=VALUE,...", NoEnv: true, Help: "revoke tokens that have all of these labels"},
 				timeout,
 			},
 			Examples: []Example{{"agentdrive token revoke demo --labels agent=7", ""}},

@@ -85,12 +85,17 @@ func (c *Client) open(ctx context.Context, method, url string, in any, accept st
 		}
 		body = bytes.NewReader(b)
 	}
+	return c.send(ctx, method, url, body, "application/json", accept)
+}
+
+// send is open for a body that is already encoded.
+func (c *Client) send(ctx context.Context, method, url string, body io.Reader, contentType, accept string) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, url, body)
 	if err != nil {
 		return nil, errs.E("controlplane", errs.Usage, "", err)
 	}
 	for name, value := range map[string]string{
-		"Accept": accept, "Content-Type": "application/json", "Blaxel-Version": version,
+		"Accept": accept, "Content-Type": contentType, "Blaxel-Version": version,
 		"X-Blaxel-Authorization": "Bearer " + c.Key, "X-Blaxel-Workspace": c.Workspace,
 	} {
 		req.Header.Set(name, value)
@@ -119,7 +124,7 @@ func (c *Client) open(ctx context.Context, method, url string, in any, accept st
 var kinds = map[int]errs.Kind{
 	http.StatusBadRequest: errs.Invalid, http.StatusUnauthorized: errs.Refused, http.StatusForbidden: errs.Access,
 	http.StatusNotFound: errs.NotExist, http.StatusConflict: errs.Exist, http.StatusServiceUnavailable: errs.Unavailable,
-	http.StatusGatewayTimeout: errs.Timeout,
+	http.StatusGatewayTimeout: errs.Timeout, http.StatusNotImplemented: errs.Unsupported,
 }
 
 // failure reads an error in any of its forms: a text in error or message, or

@@ -1,0 +1,246 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"agentdrive/internal/errs"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+func init() { cobra.EnableCommandSorting = false } // help follows the order of the table
+
+// invocation is the outcome of parsing a command line.
+type invocation struct {
+	env     []string
+	command *Command // nil if cobra answered by itself, with help or completions
+	input   *Input
+	helpErr error // cobra's help hook cannot return an error
+}
+
+// parse finds the command that args name and its input. The command is nil if
+// the request was for help or completion and has been answered.
+func (a *App) parse(args []string) (*Command, *Input, error) {
+	inv := invocation{env: a.Env}
+	root := inv.root()
+	root.Version = a.Version
+	root.SetOut(a.Stdout)
+	root.SetErr(a.Stderr)
+	root.InitDefaultCompletionCmd() // after SetOut: it keeps the writer
+	for _, cmd := range root.Commands() {
+		if cmd.HasSubCommands() {
+			requireSubcommand(cmd)
+		}
+	}
+	if len(args) == 0 && !a.json {
+		fmt.Fprint(a.Stderr, root.UsageString())
+	}
+	root.SetArgs(append([]string{}, args...)) // nil would mean os.Args
+	if err := root.Execute(); err != nil {
+		if !errs.Is(err, errs.Usage) { // from one of cobra's own commands
+			err = usage("%v", err)
+		}
+		return nil, nil, err
+	}
+	return inv.command, inv.input, inv.helpErr
+}
+
+// Tree returns the command tree, for generating man pages and completions.
+func Tree() *cobra.Command { return new(invocation).root() }
+
+// root builds the cobra tree from the command table.
+func (inv *invocation) root() *cobra.Command {
+	root := &cobra.Command{
+		Use: "agentdrive", Short: "A distributed POSIX filesystem for AI-agent sandboxes",
+		Long: wrap(overview), Example: overviewExample,
+		SilenceErrors: true, SilenceUsage: true, DisableAutoGenTag: true,
+	}
+	root.SetVersionTemplate("{{.Version}}\n")
+	root.SetFlagErrorFunc(flagError)
+	requireSubcommand(root)
+	parents := map[string]*cobra.Command{}
+	for _, section := range sections() {
+		root.AddGroup(&cobra.Group{ID: section.title, Title: section.title + ":"})
+		for _, c := range section.commands {
+			cmd := inv.leaf(c)
+			first, _, nested := strings.Cut(c.Name, " ")
+			if !nested {
+				cmd.GroupID = section.title
+				root.AddCommand(cmd)
+				continue
+			}
+			if parents[first] == nil {
+				plural := first + "s"
+				if strings.HasSuffix(first, "x") {
+					plural = first + "es"
+				}
+				parents[first] = &cobra.Command{Use: first, Aliases: []string{plural}, Short: "Manage " + plural, GroupID: section.title}
+				root.AddCommand(parents[first])
+			}
+			parents[first].AddCommand(cmd)
+		}
+	}
+	root.AddCommand(&cobra.Command{Use: "environment", Short: "Environment variables", Long: environment()})
+	inv.addHelp(root)
+	return root
+}
+
+// addHelp makes a request for help on an unknown command a usage error.
+func (inv *invocation) addHelp(root *cobra.Command) {
+	show := root.HelpFunc()
+	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
+		if cmd.HasSubCommands() && cmd.Flags().NArg() > 0 {
+			inv.helpErr = unknownCommand(cmd, cmd.Flags().Arg(0))
+			return
+		}
+		show(cmd, args)
+	})
+	root.InitDefaultHelpCmd()
+	help, _, _ := root.Find([]string{"help"}) // just added
+	addFlag(help, jsonFlag)
+	help.RunE = func(_ *cobra.Command, args []string) error {
+		cmd, rest, err := root.Find(strings.Fields(strings.Join(args, " ")))
+		if err != nil || len(rest) > 0 {
+			return unknownCommand(cmd, strings.Join(rest, " "))
+		}
+		return cmd.Help()
+	}
+}
+
+// requireSubcommand sets up a command that only groups others.
+func requireSubcommand(cmd *cobra.Command) {
+	cmd.Args = cobra.ArbitraryArgs
+	cmd.FParseErrWhitelist.UnknownFlags = true // report the command instead
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		switch {
+		case len(args) > 0:
+			return unknownCommand(cmd, args[0])
+		case cmd.HasParent():
+			return usage("`%s` needs one of: %s", cmd.CommandPath(), strings.Join(subcommands(cmd), ", ")).WithHint("see `agentdrive help`")
+		}
+		return usage("no command given").WithHint("start with `agentdrive up`, or see `agentdrive help`")
+	}
+	// Flags may precede the subcommand, so cobra must know which take no value.
+	addFlag(cmd, helpFlag)
+	for _, c := range Commands() {
+		for _, f := range c.allFlags() {
+			if f.Type == Bool && cmd.Flags().Lookup(f.Name) == nil {
+				if f.Hidden = true; cmd.Flags().ShorthandLookup(f.Short) != nil {
+					f.Short = ""
+				}
+				addFlag(cmd, f)
+			}
+		}
+	}
+}
+
+// leaf builds the cobra command for one entry of the table.
+func (inv *invocation) leaf(c *Command) *cobra.Command {
+	parent := "agentdrive " + c.Name[:strings.LastIndex(c.Name, " ")+1]
+	cmd := &cobra.Command{
+		Use: strings.TrimPrefix(c.usageLine(), parent), Short: c.title(), Long: c.description(),
+		Example: c.examples("  "), Hidden: c.Hidden, DisableFlagsInUseLine: true,
+		ValidArgsFunction: c.completeArg,
+	}
+	cmd.Flags().SortFlags = false
+	given := map[string]*flagValue{}
+	for _, f := range c.allFlags() {
+		given[f.Name] = addFlag(cmd, f)
+	}
+	cmd.RunE = func(_ *cobra.Command, args []string) (err error) {
+		env := inv.env
+		if c.Hidden { // runs inside sandboxes, whose environment belongs to the user
+			env = nil
+		}
+		inv.command = c
+		inv.input, err = c.input(args, given, env)
+		return err
+	}
+	return cmd
+}
+
+// completeArg offers file names only for arguments that are paths.
+func (c *Command) completeArg(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+	if len(args) < len(c.Args) && slices.Contains([]string{"DIR", "FILE", "SOURCE"}, c.Args[len(args)].Name) {
+		return nil, cobra.ShellCompDirectiveDefault
+	}
+	return nil, cobra.ShellCompDirectiveNoFileComp
+}
+
+// flagValue collects every occurrence of a flag; Command.input validates them.
+type flagValue struct {
+	flag   Flag
+	values []string
+}
+
+// Set implements pflag.Value.
+func (v *flagValue) Set(text string) error {
+	v.values = append(v.values, text)
+	return nil
+}
+
+// String implements pflag.Value.
+func (v *flagValue) String() string { return strings.Join(v.values, ",") }
+
+// Type implements pflag.Value. Help shows it as the placeholder.
+func (v *flagValue) Type() string {
+	if v.flag.Type == Bool {
+		return "bool"
+	}
+	return v.flag.Value
+}
+
+func addFlag(cmd *cobra.Command, f Flag) *flagValue {
+	value := &flagValue{flag: f}
+	if f.Name == helpFlag.Name { // read by cobra
+		cmd.Flags().BoolP(f.Name, f.Short, false, f.Help)
+		return value
+	}
+	added := cmd.Flags().VarPF(value, f.Name, f.Short, f.explain())
+	added.Hidden = f.Hidden
+	switch f.Type {
+	case Bool:
+		added.NoOptDefVal = "true"
+	case Choice:
+		// Fails only for an unknown or repeated flag.
+		_ = cmd.RegisterFlagCompletionFunc(f.Name, cobra.FixedCompletions(f.Choices, cobra.ShellCompDirectiveNoFileComp))
+	}
+	return value
+}
+
+func flagError(cmd *cobra.Command, err error) error {
+	hint := "see `" + cmd.CommandPath() + " --help`"
+	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
+		var names []string
+		cmd.Flags().VisitAll(func(f *pflag.Flag) {
+			if !f.Hidden {
+				names = append(names, "--"+f.Name)
+			}
+		})
+		hint = suggest("--"+unknown.GetSpecifiedName(), names, "", hint)
+	}
+	return usage("%v", err).WithHint(hint)
+}
+
+func subcommands(cmd *cobra.Command) []string {
+	var names []string
+	for _, sub := range cmd.Commands() {
+		if sub.IsAvailableCommand() {
+			names = append(names, sub.Name())
+		}
+	}
+	return names
+}
+
+func unknownCommand(parent *cobra.Command, name string) error {
+	hint := "see `agentdrive help`"
+	if parent.HasParent() && parent.HasSubCommands() {
+		hint = "available commands: " + strings.Join(subcommands(parent), ", ")
+	}
+	return usage("unknown command %q for `%s`", name, parent.CommandPath()).
+		WithHint(suggest(name, subcommands(parent), parent.CommandPath()+" ", hint))
+}

@@ -1,0 +1,84 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"unicode/utf8"
+
+	"agentdrive/cmd/internal/plane"
+)
+
+// exited ends the program with the exit code of a command in a sandbox, whose
+// output says the rest.
+type exited int
+
+func (e exited) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
+
+func runSandboxExec(ctx context.Context, a *App, in *Input) error {
+	d, err := dataDir(in)
+	if err != nil {
+		return err
+	}
+	c, err := plane.In(d).Client()
+	if err != nil {
+		return err
+	}
+	cmd := plane.Command{
+		Line: shellLine(in.Args[1:]), Dir: in.text("dir"), Stdout: a.Stdout, Stderr: a.Stderr,
+		Warn: func(message string) { fmt.Fprintln(a.Stderr, "agentdrive: warning:", message) },
+	}
+	if !in.bool("no-stdin") {
+		cmd.Stdin = a.Stdin
+	}
+	var stdout, stderr capture
+	if a.json {
+		cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	}
+	p, err := c.Exec(ctx, in.Args[0], cmd)
+	if err != nil {
+		return err
+	}
+	p.Stdout, p.Stderr = string(stdout), string(stderr)
+	if !utf8.Valid(stdout) {
+		p.StdoutBase64 = stdout
+	}
+	if !utf8.Valid(stderr) {
+		p.StderrBase64 = stderr
+	}
+	if err := a.result(p, ""); err != nil {
+		return err
+	}
+	if p.ExitCode != 0 {
+		return exited(p.ExitCode)
+	}
+	return nil
+}
+
+// shellLine makes one line for the shell: a single argument is one, several are
+// quoted.
+func shellLine(args []string) string {
+	if len(args) == 1 {
+		return args[0]
+	}
+	var quoted []string
+	for _, arg := range args {
+		quoted = append(quoted, "'"+strings.ReplaceAll(arg, "'", `'\''`)+"'")
+	}
+	return strings.Join(quoted, " ")
+}
+
+// maxCapture limits each output stream under --json, which holds it in memory.
+const maxCapture = 128 << 20
+
+// capture collects an output stream for the JSON result.
+type capture []byte
+
+// Write implements io.Writer.
+func (c *capture) Write(p []byte) (int, error) {
+	if len(*c)+len(p) > maxCapture {
+		return 0, fmt.Errorf("--json holds at most %d MiB per stream; omit it to stream the output", maxCapture>>20)
+	}
+	*c = append(*c, p...)
+	return len(p), nil
+}
