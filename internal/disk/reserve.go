@@ -73,7 +73,8 @@ func (r *Reserve) Refresh() error {
 	target := floor + reserveMargin
 	available := u.Free + held
 	r.full.Store(available < floor)
-	r.low.Store(available < 2*target)
+	// The margin keeps Low from flapping with temporary files.
+	r.low.Store(available < 2*target || r.low.Load() && available < 2*target+reserveMargin)
 	if size := min(target, available-target); size >= held+1<<20 || held >= target+1<<20 {
 		return r.resize(max(size, min(held, target)))
 	}

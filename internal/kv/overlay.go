@@ -66,6 +66,11 @@ func (o *Overlay) Get(key []byte) ([]byte, bool, error) {
 	if e, ok := o.tree.Get(entry{key: key}); ok {
 		return e.val, !e.deleted, nil
 	}
+	return o.GetBase(key)
+}
+
+// GetBase is Get without the buffered writes.
+func (o *Overlay) GetBase(key []byte) ([]byte, bool, error) {
 	if o.err != nil {
 		return nil, false, o.err
 	}

@@ -20,7 +20,7 @@ import (
 func (s *Server) register(gs grpc.ServiceRegistrar) {
 	ec := errorCodec("client")
 	rpc.RegisterFrames(gs, ec, s.serveStream)
-	rpc.RegisterUnary(gs, ec, peerService, forHolders(map[string]rpc.UnaryHandler{callTerm: s.answerTerm}))
+	rpc.RegisterUnary(gs, ec, peerService, forHolders(map[string]rpc.UnaryHandler{callTerm: s.answerTerm, callReport: s.answerReport}))
 	admin := forHolders(map[string]rpc.UnaryHandler{
 		meta.CallRegister:   handle(s.registerChunk),
 		meta.CallDrives:     handle(s.drives),

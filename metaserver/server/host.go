@@ -46,6 +46,8 @@ type host struct {
 	term     uint64       // of the core's newest reign; owned by run
 	now      []core.Event // what the core is to hear next; owned by run
 
+	credited map[core.StreamID]bool // streams that may hold credit; owned by run
+
 	mu      sync.Mutex // guards the fields below; leaf
 	streams map[core.StreamID]*clientStream
 	calls   map[core.Token]chan meta.Outcome
@@ -56,8 +58,9 @@ type host struct {
 
 // proposal is an entry on its way through Raft.
 type proposal struct {
-	token  core.Token
-	future *consensus.Future
+	token   core.Token
+	future  *consensus.Future
+	refused map[int]error // items left out of the entry, by position
 }
 
 func newHost(id uint32, g *consensus.Group, cfg *Config) *host {
@@ -68,6 +71,7 @@ func newHost(id uint32, g *consensus.Group, cfg *Config) *host {
 		readGate: make(chan struct{}, readers),
 		streams:  map[core.StreamID]*clientStream{},
 		calls:    map[core.Token]chan meta.Outcome{},
+		credited: map[core.StreamID]bool{},
 		orphaned: map[meta.DriveID]uint64{},
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
@@ -118,12 +122,15 @@ func (h *host) run() {
 			switch e := ev.(type) {
 			case core.BecameLeader:
 				h.term = e.Term
+			case core.StreamClosed:
+				delete(h.credited, e.Stream)
 			case batchEnd:
 				ev = e.StreamFrame
 				<-e.room
 			}
 			h.step(ev)
 		}
+		h.recallCredit()
 		h.metrics.publish(h.core, h.clock.Mono())
 	}
 }
@@ -149,6 +156,8 @@ func (h *host) do(ef core.Effect) {
 		case *meta.Welcome:
 			f.Now = h.wall()
 			h.sign(&f.Grant, f.Now)
+		case *meta.Credited:
+			h.limitCredit(ef.Stream, f)
 		case *meta.Renewed:
 			f.Now = h.wall()
 			h.sign(&f.Grant, f.Now)
@@ -220,7 +229,8 @@ func (h *host) wall() int64 {
 func (h *host) propose(ef core.Propose) {
 	h.lastNow = max(h.lastNow+1, h.clock.Now().UnixNano())
 	ef.Entry.Now = h.lastNow
-	h.proposed.put(proposal{ef.Token, h.group.Propose(state.EncodeEntry(nil, ef.Entry))})
+	cmd, refused := h.encodeAdmitted(*ef.Entry)
+	h.proposed.put(proposal{ef.Token, h.group.Propose(cmd), refused})
 }
 
 // collect reports applied entries in log order.
@@ -237,6 +247,11 @@ func (h *host) collect() {
 				var out *state.Outcomes
 				if out, ev.Err = state.DecodeOutcomes(value); ev.Err == nil {
 					ev.Outcomes = out.List
+					for i, err := range p.refused {
+						if ev.Outcomes[i].Err == nil { // else the term was over, and another leader decides
+							ev.Outcomes[i] = meta.Failed(err)
+						}
+					}
 				}
 			}
 			h.mail.put(ev)
@@ -311,11 +326,22 @@ func (h *host) read(ef core.Read) meta.Outcome {
 	defer v.Release()
 	res, err := state.ReadIn(v, ef.Drive, ef.Subtree, ef.Op)
 	if err != nil {
+		h.stopIfUnreadable(err)
 		return meta.Failed(err)
 	}
 	h.space.fill(res)
+	if st, ok := res.(*meta.StatFSResult); ok && h.group.OutOfSpace() {
+		st.FreeBytes = 1 // 0 means unknown
+	}
 	h.proveBlocks(ef, res)
 	return meta.Outcome{Result: res}
+}
+
+// stopIfUnreadable stops the replica if a read met a record that does not decode.
+func (h *host) stopIfUnreadable(err error) {
+	if err := state.Unreadable(err); err != nil {
+		h.group.Fail(err)
+	}
 }
 
 func (h *host) readTouched(ef core.ReadTouched) core.Event {
@@ -326,6 +352,7 @@ func (h *host) readTouched(ef core.ReadTouched) core.Event {
 	defer v.Release()
 	ev := core.Touched{Token: ef.Token}
 	ev.Set, ev.Err = ef.Touches(v)
+	h.stopIfUnreadable(ev.Err)
 	return ev
 }
 
@@ -342,6 +369,7 @@ func (h *host) readSession(ef core.ReadSession) core.Event {
 	if ev.Err == nil {
 		ev.Groups, ev.Err = state.Groups(v, ef.Session)
 	}
+	h.stopIfUnreadable(ev.Err)
 	return ev
 }
 
@@ -353,6 +381,7 @@ func (h *host) prove(ef core.Prove) core.Event {
 	defer v.Release()
 	ev := core.Proven{Token: ef.Token}
 	ev.Places, ev.Err = state.Locate(v, ef.Drive, ef.Subtree, ef.Inos)
+	h.stopIfUnreadable(ev.Err)
 	return ev
 }
 
@@ -371,6 +400,7 @@ func (h *host) watchLeadership() {
 			ev.Orphans, err = h.knownOrphans()
 		}
 		if err != nil {
+			h.stopIfUnreadable(err)
 			h.log.Error("cannot read the state as a new leader; stepping down", "group", h.id, "err", err)
 			if err := h.group.TransferLeadership(h.ctx); err != nil {
 				h.log.Error("cannot step down", "group", h.id, "err", err)

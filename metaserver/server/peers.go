@@ -13,12 +13,14 @@ import (
 	"agentdrive/internal/rpc/rpcerr"
 	"agentdrive/internal/wire"
 	"agentdrive/replication/consensus"
+	"agentdrive/replication/store"
 )
 
 // The service Peer: what metadata servers ask each other besides Raft.
 const (
 	peerService = "agentdrive.meta.v1.Peer"
-	callTerm    = "Term" // termCall -> termReply
+	callTerm    = "Term"   // termCall -> termReply
+	callReport  = "Report" // TermCall -> reportReply
 )
 
 // Version 2 tells the end of the log.
@@ -114,19 +116,24 @@ func (p groupPeers) AskLast(ctx context.Context, peer consensus.Peer) (uint64, e
 }
 
 func (p groupPeers) ask(ctx context.Context, peer consensus.Peer) (reply TermReply, err error) {
+	err = p.call(ctx, peer, callTerm, peerVersion, &reply)
+	return reply, err
+}
+
+func (p groupPeers) call(ctx context.Context, peer consensus.Peer, method string, version uint8, reply wire.Message) error {
 	cc, err := p.conn(peer.Addr)
 	if err != nil {
-		return reply, err
+		return err
 	}
-	b, err := rpc.CallUnary(ctx, cc, errorCodec(peer.Addr), rpc.Method{Service: peerService, Name: callTerm},
-		wire.Marshal(nil, peerVersion, &TermCall{p.group}))
+	b, err := rpc.CallUnary(ctx, cc, errorCodec(peer.Addr), rpc.Method{Service: peerService, Name: method},
+		wire.Marshal(nil, version, &TermCall{p.group}))
 	if err != nil {
-		return reply, err
+		return err
 	}
-	if err := wire.Unmarshal(b, peerVersion, &reply); err != nil {
-		return reply, errs.E("peer.term", errs.Other, "from "+peer.Addr, err)
+	if err := wire.Unmarshal(b, version, reply); err != nil {
+		return errs.E("peer.call", errs.Other, "from "+peer.Addr, err)
 	}
-	return reply, nil
+	return nil
 }
 
 // answerTerm serves callTerm.
@@ -140,4 +147,37 @@ func (s *Server) answerTerm(_ context.Context, req []byte) ([]byte, error) {
 		return nil, errs.E("peer.term", errs.Other, fmt.Sprintf("group %d", call.Group), err)
 	}
 	return wire.Marshal(nil, peerVersion, &TermReply{h.group.CurrentTerm(), h.group.LastIndex()}), nil
+}
+
+const reportVersion = 1
+
+// reportReply answers callReport.
+type reportReply consensus.Report
+
+// Wire codes the fields in order.
+func (x *reportReply) Wire(c *wire.Coder) {
+	c.Bool(&x.LowSpace)
+	c.Bool(&x.CatchingUp)
+	wire.List(c, &x.Digests, func(c *wire.Coder, d *store.Digest) { d.Wire(c) })
+}
+
+// AskReport implements consensus.ReportPeers. Older servers lack the call.
+func (p groupPeers) AskReport(ctx context.Context, peer consensus.Peer) (consensus.Report, error) {
+	var reply reportReply
+	err := p.call(ctx, peer, callReport, reportVersion, &reply)
+	return consensus.Report(reply), err
+}
+
+// answerReport serves callReport.
+func (s *Server) answerReport(_ context.Context, req []byte) ([]byte, error) {
+	var call TermCall
+	if err := wire.Unmarshal(req, reportVersion, &call); err != nil {
+		return nil, err
+	}
+	h, err := s.host(call.Group)
+	if err != nil {
+		return nil, err
+	}
+	reply := reportReply(h.group.Report())
+	return wire.Marshal(nil, reportVersion, &reply), nil
 }

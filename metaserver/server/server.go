@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc"
 
 	"agentdrive/internal/clock"
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
@@ -29,6 +30,7 @@ import (
 	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
 	"agentdrive/replication/members"
+	"agentdrive/replication/store"
 )
 
 // Policy is how many copies of a block there are.
@@ -85,13 +87,14 @@ func (c *Config) setDefaults() {
 
 // Server is one process's metadata service.
 type Server struct {
-	cfg    Config
-	hosts  []*host // by group id: 0 is the cluster group
-	peers  *peers
-	chunks *members.Registry
-	ctx    context.Context
-	stop   context.CancelFunc
-	chores sync.WaitGroup
+	cfg     Config
+	hosts   []*host // by group id: 0 is the cluster group
+	peers   *peers
+	reserve *disk.Reserve
+	chunks  *members.Registry
+	ctx     context.Context
+	stop    context.CancelFunc
+	chores  sync.WaitGroup
 
 	auditors map[uint32]*auditor // by drive group
 
@@ -116,6 +119,10 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 		return nil, err
 	}
 	s := &Server{cfg: cfg, peers: newPeers(rpc.Secured{Network: cfg.Network, Key: cfg.Key})}
+	s.reserve = disk.NewReserve(cfg.Dir, store.WorkingSpace)
+	if err := s.reserve.Ensure(); err != nil {
+		return nil, err
+	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	for g := uint32(0); g <= cfg.Groups; g++ {
 		h, err := s.openGroup(g)
@@ -125,6 +132,7 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 		s.hosts = append(s.hosts, h)
 	}
 	s.register(gs)
+	s.chores.Go(s.watchSpace)
 	s.startChores()
 	return s, nil
 }
@@ -136,6 +144,7 @@ func (s *Server) openGroup(id uint32) (*host, error) {
 		Dir:       filepath.Join(s.cfg.Dir, groupDir(id)),
 		Bootstrap: s.cfg.Peers,
 		Addresses: s.cfg.Peers,
+		Reserve:   s.reserve,
 		Stream:    stream,
 		Terms:     s.peers.forGroup(id),
 		Applier:   &state.Machine{Group: id},

@@ -9,6 +9,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 
 	"agentdrive/internal/errs"
@@ -32,41 +33,51 @@ func (m *Machine) space(d *DriveState) tree.Space {
 	return s
 }
 
-// Apply executes one command, appended at index in term, and returns the record
-// of its Outcomes. An unreadable command changes nothing and yields no
-// outcomes: every replica sees the same bytes and does the same. One that was
-// meant for another term changes nothing either; its outcomes are
-// errs.NotLeader.
+// Apply is ApplyChecked for callers without durable state: a failure yields no
+// outcomes. Package consensus calls ApplyChecked.
 func (m *Machine) Apply(tx kv.Tx, index, term uint64, cmd []byte) []byte {
-	e, err := DecodeEntry(cmd)
+	out, err := m.ApplyChecked(tx, index, term, cmd)
 	if err != nil {
 		return EncodeOutcomes(nil, &Outcomes{})
 	}
+	return out
+}
+
+// ApplyChecked executes one command, appended at index in term, and returns the
+// record of its Outcomes. One that was meant for another term changes nothing;
+// its outcomes are errs.NotLeader. It fails if the command or a record that it
+// needs does not decode; tx must then be discarded.
+func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte, error) {
+	e, err := DecodeEntry(cmd)
+	if err != nil {
+		return nil, cmp.Or(Unreadable(err), err)
+	}
 	if e.Term != 0 && e.Term != term {
-		return EncodeOutcomes(nil, refused(e, term))
+		return EncodeOutcomes(nil, refused(e, term)), nil
 	}
 	version, err := ClusterVersion(tx)
 	if err != nil {
-		return EncodeOutcomes(nil, &Outcomes{})
+		return nil, cmp.Or(Unreadable(err), err)
 	}
 	m = &Machine{Group: m.Group, version: version}
 	st := tree.Stamp{Index: index, Now: e.Now}
 	out := Outcomes{List: make([]meta.Outcome, len(e.Items))}
 	for i := range e.Items {
 		it := &e.Items[i]
-		var res meta.Result
 		switch it.kind() {
 		case itemInternal:
-			res, err = m.applyInternal(tx, st, i, it.Internal)
+			out.List[i] = outcome(m.applyInternal(tx, st, i, it.Internal))
 		case itemLog:
-			res, err = m.applyLog(tx, st, it)
+			out.List[i] = outcome(m.applyLog(tx, st, it))
 		default:
 			out.List[i] = m.applyOp(tx, st, it)
-			continue
 		}
-		out.List[i] = outcome(res, err)
+		_, err := out.List[i].Unpack()
+		if err := Unreadable(err); err != nil {
+			return nil, err
+		}
 	}
-	return EncodeOutcomes(nil, &out)
+	return EncodeOutcomes(nil, &out), nil
 }
 
 // refused answers an entry that came into the log of another term.

@@ -26,7 +26,10 @@ func (w *world) apply(items ...Item) []meta.Outcome {
 	w.index++
 	cmd := EncodeEntry(nil, &Entry{Now: int64(w.index) * 1e9, Items: items})
 	tx := w.db.Begin()
-	res := w.m.Apply(tx, w.index, 1, cmd)
+	res, err := w.m.ApplyChecked(tx, w.index, 1, cmd)
+	if err != nil {
+		w.t.Fatal(err)
+	}
 	tx.Commit()
 	out, err := DecodeOutcomes(res)
 	if err != nil {

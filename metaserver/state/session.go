@@ -222,6 +222,12 @@ func Replies(v kv.View, id meta.SessionID) ([]Recorded, error) {
 	return list, err
 }
 
+// HasReply reports whether the reply to an operation is recorded.
+func HasReply(v kv.View, id meta.SessionID, op meta.OpID) (bool, error) {
+	_, ok, err := v.Get(keyReply(id, op))
+	return ok, err
+}
+
 func expired(id meta.SessionID) error {
 	return errs.E("session", errs.Expired, fmt.Sprintf("session %d has ended", id), nil)
 }

@@ -30,6 +30,13 @@ type Applier interface {
 	Apply(tx kv.Tx, index, term uint64, cmd []byte) []byte
 }
 
+// CheckedApplier is implemented by Appliers that can fail.
+type CheckedApplier interface {
+	// ApplyChecked is called in place of Apply. An error stops the group: tx is
+	// discarded and the entry does not count as applied.
+	ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte, error)
+}
+
 // RestoreObserver is implemented by Appliers that keep something derived from
 // the state in memory.
 type RestoreObserver interface {
@@ -81,6 +88,8 @@ type Tuning struct {
 	SegmentSize int
 	// MemTable is that of store.Options. Default there.
 	MemTable int64
+	// ScrubInterval is the pause between two scrubs of the state. Default 5 s.
+	ScrubInterval time.Duration
 }
 
 // Config describes one member of one group.
@@ -155,6 +164,7 @@ func (c Config) withDefaults() Config {
 	setDefault(&t.TrailingLogs, 4096)
 	setDefault(&t.SnapshotEvery, 2048)
 	setDefault(&t.SnapshotInterval, 5*time.Second)
+	setDefault(&t.ScrubInterval, 5*time.Second)
 	setDefault(&t.SegmentSize, 16<<20)
 	return c
 }

@@ -19,6 +19,7 @@
 // # Files of a group
 //
 //	IDENTITY  group and server, wire record version 1 and CRC32C
+//	CATCHING_UP  exists while a member that started empty must not vote
 //	state/    package store
 //	log/      raft-wal: segments, wal-meta.db (term, vote, list of segments)
 //	snap/     META: the latest snapshot as a marker; install-N.snap: one that

@@ -71,7 +71,10 @@ func (f *fsm) apply(logs []*raft.Log, out []any) error {
 		}
 		n := 0
 		for i+n < len(logs) && (n == 0 || tx.Bytes() < commitBytes) {
-			out[i+n] = f.one(tx, logs[i+n])
+			if out[i+n], err = f.one(tx, logs[i+n]); err != nil {
+				tx.Discard()
+				return errs.E("consensus.apply", errs.Other, fmt.Sprintf("cannot apply committed entry %d", logs[i+n].Index), err)
+			}
 			n++
 		}
 		last := logs[i+n-1]
@@ -85,14 +88,17 @@ func (f *fsm) apply(logs []*raft.Log, out []any) error {
 }
 
 // one carries out one entry.
-func (f *fsm) one(tx *store.Tx, l *raft.Log) any {
+func (f *fsm) one(tx *store.Tx, l *raft.Log) ([]byte, error) {
 	switch l.Type {
 	case raft.LogCommand:
-		return f.applier.Apply(tx, l.Index, l.Term, l.Data)
+		if a, ok := f.applier.(CheckedApplier); ok {
+			return a.ApplyChecked(tx, l.Index, l.Term, l.Data)
+		}
+		return f.applier.Apply(tx, l.Index, l.Term, l.Data), nil
 	case raft.LogConfiguration:
 		tx.SetMeta(metaConfig, wire.Marshal(nil, metaVersion, &committedConfig{Index: l.Index, Config: l.Data}))
 	}
-	return nil
+	return nil, nil
 }
 
 // Apply implements raft.FSM; Raft uses ApplyBatch.

@@ -34,6 +34,8 @@ type Group struct {
 
 	followers followers
 	catchUp   catchUp
+	peers     atomic.Pointer[peerFindings]
+	reloadMu  sync.Mutex
 	transfers atomic.Int32 // leadership transfers in flight
 
 	started chan struct{}   // closed once raft is set
@@ -53,15 +55,16 @@ type Group struct {
 	failErr  error // written before failCh closes
 }
 
-func newGroup(cfg Config, st *store.Store) *Group {
+func newGroup(cfg Config) *Group {
 	g := &Group{
-		cfg: cfg, state: st, applied: newAppliedWait(0),
+		cfg: cfg, applied: newAppliedWait(0),
 		notify: make(chan bool, 16), // Raft waits when it is full
 		stop:   make(chan struct{}), failCh: make(chan struct{}),
 	}
 	g.started = make(chan struct{})
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.followers.byID = map[uint32]progress{}
+	g.peers.Store(&peerFindings{})
 	g.lead.init()
 	g.confirm.g = g
 	g.pending.futures = map[*Future]struct{}{}
@@ -73,10 +76,12 @@ func (g *Group) run() {
 	close(g.started)
 	g.bg.Go(g.trans.receive)
 	g.bg.Go(g.runCatchUp)
-	g.bg.Add(4)
+	g.bg.Go(g.scrub)
+	g.bg.Go(g.watchPeers)
+	g.bg.Go(g.reclaimSpace)
+	g.bg.Add(3)
 	go g.watchLeadership()
 	go g.watchLeader()
-	go g.verify()
 	go func() {
 		defer g.bg.Done()
 		select {
@@ -97,18 +102,25 @@ func (g *Group) sleep(d time.Duration) bool {
 	}
 }
 
-// verify reads the whole state once, beside the work: see store.Verify.
-func (g *Group) verify() {
-	defer g.bg.Done()
-	if err := g.state.Verify(); err != nil && !errs.Is(err, errs.Unavailable) {
-		g.failed(err)
+// reload changes the library's configuration.
+func (g *Group) reload(change func(*raft.ReloadableConfig)) {
+	g.reloadMu.Lock()
+	defer g.reloadMu.Unlock()
+	c := g.raft.ReloadableConfig()
+	change(&c)
+	if err := g.raft.ReloadConfig(c); err != nil {
+		g.cfg.Log.Error("cannot reconfigure Raft", "err", err)
 	}
 }
+
+// Fail stops the group because its owner found the state unusable.
+func (g *Group) Fail(err error) { g.failed(err) }
 
 // failed stops the group because of err: a server that cannot apply must not
 // vote for entries it forgets or answer from a state that stands still.
 func (g *Group) failed(err error) {
 	g.failOnce.Do(func() {
+		err = g.cfg.withRemedy(err)
 		g.failErr = err
 		g.cfg.Log.Error("group stops", "err", err, "hint", errs.HintOf(err))
 		close(g.failCh) // run sees it and stops Raft

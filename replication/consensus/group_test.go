@@ -140,20 +140,35 @@ func TestFailover(t *testing.T) {
 	for i := range 19 {
 		l, index = c.propose("add k %d", i)
 	}
+	// The verdict counts only for a round in which leadership provably did not move.
+	eventually(t, "a round under one leader", func() bool {
+		l, index = c.propose("add k")
+		term, _ := l.IsLeading()
+		var wrong []string
+		for _, g := range c.groups {
+			if err := g.WaitApplied(deadline(t), index); err != nil {
+				t.Fatal(err)
+			}
+			if g == l {
+				continue
+			}
+			_, _, err := g.Propose([]byte("add other")).Result()
+			if hint := errs.HintOf(err); !errs.Is(err, errs.NotLeader) || hint != l.cfg.Addr && hint != "" {
+				wrong = append(wrong, fmt.Sprintf("follower proposes: %v, hint %q", err, hint))
+			}
+			if _, _, err := g.Confirm(deadline(t)); !errs.Is(err, errs.NotLeader) {
+				wrong = append(wrong, fmt.Sprintf("follower confirms: %v", err))
+			}
+		}
+		if _, now, err := l.Confirm(deadline(t)); err != nil || now != term {
+			return false
+		}
+		if len(wrong) > 0 {
+			t.Fatal(wrong)
+		}
+		return true
+	})
 	dead := l.cfg.ID
-	for _, g := range c.groups {
-		if g == l || g.WaitApplied(deadline(t), index) != nil {
-			continue
-		}
-		if _, _, err := g.Propose([]byte("add other")).Result(); err == nil {
-			t.Skip("leadership moved in the middle of the test")
-		} else if hint := errs.HintOf(err); !errs.Is(err, errs.NotLeader) || hint != string(addr(dead)) && hint != "" {
-			t.Fatalf("follower: %v, hint %q", err, hint)
-		}
-		if _, _, err := g.Confirm(deadline(t)); !errs.Is(err, errs.NotLeader) {
-			t.Fatalf("follower confirms: %v", err)
-		}
-	}
 	c.stop(dead)
 	l2 := c.leader(1, 2, 3)
 	ri, _, err := l2.Confirm(deadline(t))

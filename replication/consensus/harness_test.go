@@ -18,6 +18,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/kv"
 	"agentdrive/replication/store"
 )
@@ -29,7 +30,24 @@ const patience = 20 * time.Second
 // counters is the state machine of the tests: "add KEY PADDING" increments a
 // counter and returns its value, so that an entry applied twice or lost is
 // seen. "huge KEY" writes more than the store takes.
-type counters struct{ restores atomic.Int64 }
+type counters struct {
+	restores atomic.Int64
+	skips    atomic.Bool // it ignores entries, and so diverges
+	fails    atomic.Bool // it fails after writing
+}
+
+func (c *counters) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte, error) {
+	if c.skips.Load() {
+		return nil, nil
+	}
+	out := c.Apply(tx, index, term, cmd)
+	if c.fails.Load() {
+		return nil, errUnreadable
+	}
+	return out, nil
+}
+
+var errUnreadable = errors.New("unreadable entry")
 
 func (c *counters) Apply(tx kv.Tx, _, _ uint64, cmd []byte) []byte {
 	verb, rest, _ := strings.Cut(string(cmd), " ")
@@ -199,7 +217,7 @@ func (c *cluster) start(id uint32) *Group {
 	g, err := Open(Config{
 		Group: 7, ID: id, Addr: string(addr(id)), Dir: c.dirs[id],
 		Bootstrap: []Peer{{1, "s1"}, {2, "s2"}, {3, "s3"}},
-		Transport: trans, Terms: terms{c, id}, Applier: app, Tuning: tuning, Log: quiet(),
+		Transport: trans, Terms: terms{c, id}, Applier: app, Tuning: tuning, Reserve: disk.NewReserve(c.dirs[id], 0), Log: quiet(),
 	})
 	if err != nil {
 		c.t.Fatal(err)
@@ -335,6 +353,14 @@ func (t terms) AskLast(_ context.Context, p Peer) (uint64, error) {
 		return 0, err
 	}
 	return g.LastIndex(), nil
+}
+
+func (t terms) AskReport(_ context.Context, p Peer) (Report, error) {
+	g, err := t.group(p)
+	if err != nil {
+		return Report{}, err
+	}
+	return g.Report(), nil
 }
 
 func (t terms) group(p Peer) (*Group, error) {

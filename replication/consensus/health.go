@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -34,7 +35,7 @@ const staleHeartbeats = 4
 // Health answers from memory, also after the group has stopped.
 func (g *Group) Health() Health {
 	h := Health{
-		CatchingUp: g.catchUp.active.Load(), Stopped: g.Err(),
+		CatchingUp: g.catchUp.active.Load(), Stopped: g.Err(), Differs: slices.Clone(g.peers.Load().differs),
 		LowSpace: g.cfg.Reserve.Low(), DiskFull: g.cfg.Reserve.Full(),
 	}
 	term, leading := g.IsLeading()

@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
+	"syscall"
 
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
@@ -42,6 +42,8 @@ type logStore struct {
 	state   durableStore
 	fail    func(error) // stops the group
 	metrics *metrics
+	reserve *disk.Reserve   // appends wait until it has space
+	stop    <-chan struct{} // ends that wait
 }
 
 var (
@@ -99,11 +101,11 @@ func logError(what, dir string, vfs *tracingVFS, err error) error {
 	if errs.KindOf(err) != errs.Other {
 		return err // it names its place itself
 	}
-	var pathErr *os.PathError
-	if errors.As(err, &pathErr) && !errors.Is(err, types.ErrCorrupt) {
+	var errno syscall.Errno
+	if errors.As(err, &errno) && !errors.Is(err, types.ErrCorrupt) {
 		return errs.E("consensus.log", errs.IO, msg, err)
 	}
-	return errs.E("consensus.log", errs.Corrupt, msg, err).WithHint(store.HintRebuild)
+	return errs.E("consensus.log", errs.Corrupt, msg, err).WithHint(store.HintDamaged)
 }
 
 // DeleteRange implements raft.LogStore. Raft cuts the head behind snapshots,
@@ -148,6 +150,9 @@ func (l *logStore) StoreLog(e *raft.Log) error { return l.StoreLogs([]*raft.Log{
 // what a second one would mean, and Raft would try again. The checksum travels behind Extensions, not in a codec: raft-wal
 // 0.4.0 takes other codecs but does not reopen what they wrote.
 func (l *logStore) StoreLogs(logs []*raft.Log) error {
+	if err := l.reserve.Wait(l.stop); err != nil {
+		return err
+	}
 	copies := make([]raft.Log, len(logs))
 	out := make([]*raft.Log, len(logs))
 	for i, e := range logs {

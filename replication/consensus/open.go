@@ -41,13 +41,17 @@ func openWith(cfg Config, seams logSeams) (*Group, error) {
 		return nil, err
 	}
 	cfg = cfg.withDefaults()
-	st, err := store.Open(store.Options{Dir: filepath.Join(cfg.Dir, "state"), Log: cfg.Log, MemTable: cfg.Tuning.MemTable})
+	g := newGroup(cfg)
+	var err error
+	g.state, err = store.Open(store.Options{ // its lock guards the whole directory
+		Dir: filepath.Join(cfg.Dir, "state"), Log: cfg.Log, MemTable: cfg.Tuning.MemTable,
+		Reserve: cfg.Reserve, Stop: g.ctx.Done(),
+	})
 	if err != nil {
-		return nil, err
+		return nil, cfg.withRemedy(err)
 	}
-	g := newGroup(cfg, st) // the store's lock guards the whole directory
 	if err := g.open(seams); err != nil {
-		return nil, errors.Join(err, g.closeFiles())
+		return nil, errors.Join(cfg.withRemedy(err), g.closeFiles())
 	}
 	g.run()
 	return g, nil
@@ -64,6 +68,8 @@ func (g *Group) open(seams logSeams) error {
 	if g.snaps, err = openSnaps(filepath.Join(g.cfg.Dir, "snap"), g.state, g.cfg.Log); err != nil {
 		return err
 	}
+	g.log.reserve, g.log.stop = g.cfg.Reserve, g.ctx.Done()
+	g.snaps.reserve, g.snaps.fail = g.cfg.Reserve, g.failed
 	g.fsm = &fsm{
 		state: g.state, applier: g.cfg.Applier, snaps: g.snaps, applied: g.applied,
 		log: g.cfg.Log, fail: g.failed,
@@ -145,7 +151,11 @@ func (g *Group) restoreReceived() error {
 		return err
 	}
 	if err := g.fsm.restore(f); err != nil {
-		return errors.Join(errs.E("consensus.open", errs.Other, f.Name(), err).WithHint(store.HintRebuild), f.Close())
+		failure := errs.E("consensus.open", errs.Other, f.Name(), err)
+		if failure.Kind == errs.Corrupt {
+			failure.Hint = store.HintDamaged
+		}
+		return errors.Join(failure, f.Close())
 	}
 	return f.Close()
 }
@@ -191,7 +201,7 @@ func (g *Group) replay(from, to, first, last uint64) error {
 // refuse is the error for a directory that has lost something: to start would
 // mean to forget what was acknowledged.
 func (g *Group) refuse(format string, args ...any) error {
-	return errs.E("consensus.open", errs.Corrupt, g.cfg.Dir+": "+fmt.Sprintf(format, args...), nil).WithHint(store.HintRebuild)
+	return errs.E("consensus.open", errs.Corrupt, g.cfg.Dir+": "+fmt.Sprintf(format, args...), nil).WithHint(store.HintDamaged)
 }
 
 // startRaft bootstraps a new group if asked to, and starts the library.

@@ -2,8 +2,14 @@ package consensus
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
+
+	"github.com/hashicorp/raft"
+
+	"agentdrive/internal/errs"
+	"agentdrive/replication/store"
 )
 
 // others returns members without this server.
@@ -29,4 +35,70 @@ func askAll[T any](g *Group, peers []Peer, ask func(context.Context, Peer) (T, e
 	}
 	wg.Wait()
 	return answers
+}
+
+// Report is what the members of a group tell each other apart from Raft.
+type Report struct {
+	LowSpace   bool
+	CatchingUp bool
+	Digests    []store.Digest // of the latest commits, oldest first
+}
+
+// ReportPeers is implemented by TermPeers that can fetch a member's Group.Report.
+// Without it, replicas are not compared and a leader knows only its own disk.
+type ReportPeers interface {
+	AskReport(ctx context.Context, peer Peer) (Report, error)
+}
+
+// Report describes this member to the others.
+func (g *Group) Report() Report {
+	return Report{LowSpace: g.cfg.Reserve.Low(), CatchingUp: g.catchUp.active.Load(), Digests: g.state.Digests()}
+}
+
+// peerFindings is the conclusion from the latest reports.
+type peerFindings struct {
+	differs  []uint32
+	lowSpace bool // no majority is left without the members that are low on space
+}
+
+// watchPeers fetches the other members' reports and acts on them.
+func (g *Group) watchPeers() {
+	source, ok := g.cfg.Terms.(ReportPeers)
+	for ok && g.sleep(2*g.cfg.Tuning.Heartbeat) {
+		voters := g.voters()
+		reports := askAll(g, g.others(voters), source.AskReport)
+		equal, err := compareDigests(g.state.Digests(), reports, len(voters))
+		if err != nil {
+			g.failed(g.state.MarkDamaged(errs.E("consensus.compare", errs.Corrupt, g.cfg.Dir, err).WithHint(store.HintDamaged)))
+			return
+		}
+		var found peerFindings
+		for _, id := range slices.Sorted(maps.Keys(reports)) {
+			if same, compared := equal[id]; !same && (compared || slices.Contains(g.peers.Load().differs, id)) {
+				found.differs = append(found.differs, id)
+			}
+		}
+		var withSpace []Peer
+		anyLow := false
+		for _, f := range g.Health().Followers {
+			r := reports[f.ID]
+			anyLow = anyLow || r.LowSpace
+			if f.Reachable && !f.Lagging && !r.LowSpace && !r.CatchingUp {
+				withSpace = append(withSpace, f.Peer)
+			}
+		}
+		found.lowSpace = anyLow && len(withSpace) < len(voters)/2
+		g.peers.Store(&found)
+		if g.cfg.Reserve.Low() && len(withSpace) > len(voters)/2 && len(reports) >= len(withSpace) {
+			g.handOver(withSpace[0])
+		}
+	}
+}
+
+// handOver lets a majority that has space go on accepting writes.
+func (g *Group) handOver(to Peer) {
+	g.transfers.Add(1)
+	defer g.transfers.Add(-1)
+	err := g.await(g.ctx, "consensus.transfer", g.raft.LeadershipTransferToServer(serverID(to.ID), raft.ServerAddress(to.Addr)))
+	g.cfg.Log.Warn("the disk is nearly full; transferring leadership", "to", to.ID, "err", err)
 }

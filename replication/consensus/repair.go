@@ -139,7 +139,7 @@ func (m *tailRepair) index(dir string, seg *types.SegmentInfo) (err error) {
 	}
 	if t.entries < seg.MaxIndex-seg.BaseIndex+1 {
 		return errs.E("consensus.log", errs.Corrupt, fmt.Sprintf("file %s ends at byte %d with %d entries, it must have those from %d to %d",
-			name, t.end, t.entries, seg.BaseIndex, seg.MaxIndex), nil).WithHint(store.HintRebuild)
+			name, t.end, t.entries, seg.BaseIndex, seg.MaxIndex), nil).WithHint(store.HintDamaged)
 	}
 	if t.indexStart != 0 {
 		seg.IndexStart = uint64(t.indexStart)
@@ -177,7 +177,7 @@ func scanChecked(name string, data []byte) (segTail, error) {
 	t, bad := scanTail(data)
 	if bad >= 0 {
 		return t, errs.E("consensus.log", errs.Corrupt,
-			fmt.Sprintf("file %s is damaged at byte %d: whole entries follow", name, bad), nil).WithHint(store.HintRebuild)
+			fmt.Sprintf("file %s is damaged at byte %d: whole entries follow", name, bad), nil).WithHint(store.HintDamaged)
 	}
 	return t, nil
 }

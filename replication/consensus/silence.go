@@ -3,6 +3,8 @@ package consensus
 import (
 	"context"
 	"time"
+
+	"github.com/hashicorp/raft"
 )
 
 // The library looks at the silence of its leader at random moments: between one and
@@ -97,11 +99,7 @@ func (g *Group) turn() (turn time.Duration) {
 // look has Raft compare the time of the last word with the heartbeat timeout: it
 // does when that becomes shorter.
 func (g *Group) look() {
-	c := g.raft.ReloadableConfig()
 	for _, hb := range []time.Duration{g.cfg.Tuning.Heartbeat, g.cfg.Tuning.Heartbeat - 1} {
-		c.HeartbeatTimeout = hb
-		if err := g.raft.ReloadConfig(c); err != nil {
-			g.cfg.Log.Error("cannot make Raft look for its leader", "err", err)
-		}
+		g.reload(func(c *raft.ReloadableConfig) { c.HeartbeatTimeout = hb })
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/wire"
 	"agentdrive/replication/store"
@@ -86,6 +87,9 @@ type snapStore struct {
 	dir   string
 	state viewer
 	log   *slog.Logger
+
+	reserve *disk.Reserve
+	fail    func(error) // stops the group
 
 	mu   sync.Mutex // guards meta and the files of dir
 	meta *snapMeta  // nil: none yet
@@ -195,7 +199,10 @@ func (s *snapStore) spool() (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if err := os.Remove(f.Name()); err != nil {
 		return fail(err)
 	}
-	if err := v.Export(f); err != nil {
+	if err := v.Export(reserveWriter{f, s.reserve}); err != nil {
+		if errs.Is(err, errs.Corrupt) {
+			s.fail(err)
+		}
 		return fail(err)
 	}
 	size, err := f.Seek(0, io.SeekCurrent)
@@ -295,7 +302,7 @@ func (k *snapSink) Write(p []byte) (int, error) {
 		}
 		k.f = f
 	}
-	n, err := k.f.Write(p)
+	n, err := reserveWriter{k.f, k.s.reserve}.Write(p)
 	k.meta.Size += uint64(n)
 	return n, err
 }
@@ -339,7 +346,7 @@ func readChecked(name string, version uint8, m wire.Message) (bool, error) {
 	}
 	n := len(b) - 4
 	if n < 0 || crc32.Checksum(b[:n], castagnoli) != binary.BigEndian.Uint32(b[n:]) {
-		return false, errs.E("consensus.open", errs.Corrupt, name+": checksum differs at byte 0", nil).WithHint(store.HintRebuild)
+		return false, errs.E("consensus.open", errs.Corrupt, name+": checksum differs at byte 0", nil).WithHint(store.HintDamaged)
 	}
 	if err := wire.Unmarshal(b[:n], version, m); err != nil {
 		return false, errs.E("consensus.open", errs.Other, name, err)

@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"context"
+	"encoding/binary"
 	"net"
 	"testing"
 	"time"
@@ -46,25 +47,27 @@ func TestStreamLayer(t *testing.T) {
 		groups[p.ID] = g
 	}
 	close(ready)
-	var l *Group
-	eventually(t, "a leader", func() bool {
+	var value []byte
+	var index uint64
+	eventually(t, "an acknowledgement", func() bool {
 		for _, g := range groups {
-			if _, _, err := g.Confirm(deadline(t)); err == nil {
-				l = g
-				return true
+			_, term, err := g.Confirm(deadline(t))
+			if err != nil {
+				continue
 			}
+			value, index, err = g.Propose([]byte("add k")).Result()
+			if err != nil && g.leads(term) {
+				t.Fatalf("the leader refuses: %v", err)
+			}
+			return err == nil
 		}
 		return false
 	})
-	_, index, err := l.Propose([]byte("add k")).Result()
-	if err != nil {
-		t.Skipf("leadership moved in the middle of the test: %v", err)
-	}
 	for _, g := range groups {
 		if err := g.WaitApplied(deadline(t), index); err != nil {
 			t.Fatal(err)
 		}
-		if n := counter(t, g, "k"); n != 1 {
+		if n := counter(t, g, "k"); n == 0 || n != binary.BigEndian.Uint64(value) {
 			t.Fatalf("counter %d on server %d", n, g.cfg.ID)
 		}
 	}

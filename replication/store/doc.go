@@ -15,12 +15,13 @@
 //
 //	LOCK     flock of the process, contains its pid
 //	CURRENT  wire record version 1: number of the live generation, CRC32C
+//	DAMAGED  text: the damage that was found; Open refuses while it exists
 //	db-N/    Badger's directory of generation N; others are left-overs of a
 //	         crash during Restore and are removed by Open
 //
 // Keys of users carry the prefix 'u' inside, records of this package and of
 // its owner (see Tx.SetMeta) the prefix 'r'. "r" + "applied" is the index and
-// term of the last commit and is written with every commit.
+// term of the last commit and is written with every commit, as is its Digest.
 //
 // # Locks, in order
 //

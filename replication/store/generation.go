@@ -8,12 +8,14 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 
 	badger "github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/options"
 	"github.com/dgraph-io/badger/v4/y"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/wire"
 )
@@ -25,6 +27,8 @@ const (
 )
 
 const appliedVersion = 1 // version of the applied record
+
+const compression = options.Snappy
 
 var appliedKey = reservedKey("applied")
 
@@ -43,6 +47,11 @@ type generation struct {
 	dir string
 	db  *badger.DB
 
+	reserve  *disk.Reserve
+	memLogs  int                      // logs of memory tables allocated so far; owned by the writer
+	openSum  uint64                   // digest of the last commit when it was opened
+	scrubbed atomic.Pointer[[]uint64] // the tables at the last check of the digest
+
 	// Guarded by Store.mu.
 	refs    int
 	retired bool
@@ -55,19 +64,31 @@ func generationDir(dir string, num uint64) string {
 
 // openGeneration opens or creates generation num and reads its last commit.
 func openGeneration(o Options, num uint64) (*generation, Applied, error) {
-	g := &generation{num: num, dir: generationDir(o.Dir, num), idle: make(chan struct{})}
+	g := &generation{num: num, dir: generationDir(o.Dir, num), reserve: o.Reserve, idle: make(chan struct{})}
 	if err := os.MkdirAll(g.dir, 0o755); err != nil {
 		return nil, Applied{}, errs.E(opOpen, errs.IO, g.dir, err)
 	}
 	if err := removeMemtables(g.dir, o.Log); err != nil {
 		return nil, Applied{}, err
 	}
-	db, err := badger.OpenManaged(badgerOptions(o, g.dir))
+	opts := badgerOptions(o, g.dir)
+	size, err := verifyClosed(opts)
+	if err != nil {
+		return nil, Applied{}, err
+	}
+	o.reserveFor(size)
+	if err := o.Reserve.Ensure(); err != nil {
+		return nil, Applied{}, err
+	}
+	db, err := badger.OpenManaged(opts)
 	if err != nil {
 		return nil, Applied{}, badgerError(opOpen, g.dir, err)
 	}
 	g.db = db
 	at, err := g.readApplied()
+	if err == nil {
+		g.openSum, err = g.loadSum(at)
+	}
 	if err != nil {
 		return nil, Applied{}, errors.Join(err, g.close())
 	}
@@ -79,6 +100,7 @@ func badgerOptions(o Options, dir string) badger.Options {
 		WithLogger(badgerLog{o.Log.With("dir", dir)}).
 		WithMetricsEnabled(false).
 		WithBypassLockGuard(true). // LOCK guards all generations
+		WithCompression(compression).
 		WithSyncWrites(false).
 		WithDetectConflicts(false).
 		WithNumVersionsToKeep(1).
@@ -97,9 +119,17 @@ func badgerOptions(o Options, dir string) badger.Options {
 // torn, and replaying them would show a hole. The tables alone are an exact
 // prefix, and the Raft log has the rest.
 func removeMemtables(dir string, log *slog.Logger) error {
-	names, err := filepath.Glob(filepath.Join(dir, "*.mem"))
+	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return errs.E(opOpen, errs.IO, dir, err)
+	}
+	var names []string
+	for _, e := range entries {
+		// A kill can leave a value log of length 0, which Badger refuses.
+		info, err := e.Info()
+		if ext := filepath.Ext(e.Name()); ext == ".mem" || ext == ".vlog" && err == nil && info.Size() == 0 {
+			names = append(names, filepath.Join(dir, e.Name()))
+		}
 	}
 	for _, name := range names {
 		if err := os.Remove(name); err != nil {
@@ -148,6 +178,10 @@ func (g *generation) maxVersion() uint64 {
 }
 
 func (g *generation) close() error {
+	// Closing writes a table. Without it the next start replays the Raft log.
+	if err := g.reserve.Ensure(); errs.Is(err, errs.NoSpace) {
+		return err
+	}
 	if err := g.db.Close(); err != nil {
 		return badgerError("store.close", g.dir, err)
 	}
@@ -189,7 +223,10 @@ func (c *commit) flush() error { return c.txn.CommitAt(c.index, nil) }
 
 // end writes the applied record as the last write of the last part: while it
 // is missing, no part is visible.
-func (c *commit) end(at Applied) error {
+func (c *commit) end(at Applied, sum uint64) error {
+	if err := c.put(digestKey, wire.Marshal(nil, digestVersion, &Digest{at.Index, sum}), false); err != nil {
+		return err
+	}
 	if err := c.put(appliedKey, wire.Marshal(nil, appliedVersion, &at), false); err != nil {
 		return err
 	}
@@ -205,21 +242,16 @@ func (g *generation) fits(n, size int) bool {
 	return int64(n)+8 < g.db.MaxBatchCount() && int64(size)+int64(n)*perEntry+1024 < g.db.MaxBatchSize()
 }
 
-// badgerError gives err its kind. Badger has no kinds of its own: what comes
-// from the operating system carries an errno; a checksum mismatch has a
-// sentinel.
+// badgerError gives err its kind. Badger flattens most causes into text, so an
+// error without an errno proves no damage; verifyClosed and Scrub find that.
 func badgerError(op, where string, err error) error {
-	var errno syscall.Errno
 	switch {
 	case errors.Is(err, y.ErrChecksumMismatch):
-		return errs.E(op, errs.Corrupt, where, err).WithHint(HintRebuild)
+		return errs.E(op, errs.Corrupt, where, err).WithHint(HintDamaged)
 	case errors.Is(err, badger.ErrDBClosed):
 		return errs.E(op, errs.Unavailable, where, err)
-	case errors.As(err, &errno) && errno == syscall.ENOSPC:
+	case strings.Contains(err.Error(), syscall.ENOSPC.Error()):
 		return errs.E(op, errs.NoSpace, where, err)
-	case !errors.As(err, &errno) && op == opOpen:
-		// Not the disk's refusal but what Badger found in its files.
-		return errs.E(op, errs.Corrupt, where, err).WithHint(HintRebuild)
 	}
 	return errs.E(op, errs.IO, where, err)
 }
@@ -227,6 +259,8 @@ func badgerError(op, where string, err error) error {
 const opOpen = "store.open"
 
 // HintRebuild is the way out when one server's copy of a group is damaged.
+//
+// Deprecated: use HintDamaged, which does not put the only copy at risk.
 const HintRebuild = "this server's copy is damaged: with a healthy majority, remove its group directory and let it join again; it fetches a snapshot from its peers"
 
 // badgerLog carries Badger's messages to slog, one level lower: what is news

@@ -11,8 +11,15 @@ import (
 
 // Export writes the whole state of the view as a snapshot stream (stream.go
 // has the format), in memory bounded by one chunk. Errors of w are returned
-// as they are.
+// as they are. A state that does not match its digest is errs.Corrupt, and its
+// stream lacks the end frame, so that nobody can restore it.
 func (v *View) Export(w io.Writer) error {
+	v.s.mu.Lock()
+	failed := v.s.failed
+	v.s.mu.Unlock()
+	if failed != nil {
+		return failed
+	}
 	s, err := newStreamWriter(w)
 	if err != nil {
 		return err
@@ -24,6 +31,9 @@ func (v *View) Export(w io.Writer) error {
 	err = v.scan([]byte{prefixReserved}, []byte{prefixUser + 1}, x.pair)
 	if err == nil {
 		err = x.err
+	}
+	if err == nil {
+		err = v.noteDamage(v.checkSum(x.sum))
 	}
 	if err == nil {
 		err = x.flush()
@@ -44,12 +54,16 @@ type exporter struct {
 	size  int
 	seq   uint64
 	count uint64
+	sum   uint64
 	err   error
 }
 
 func (x *exporter) pair(key, val []byte) bool {
-	if string(key) == string(appliedKey) {
-		return true // in the header
+	if string(key) == string(appliedKey) || string(key) == string(digestKey) {
+		return true // Restore writes its own
+	}
+	if key[0] == prefixUser {
+		x.sum += pairHash(key[1:], val)
 	}
 	buf := append(append(make([]byte, 0, len(key)+len(val)), key...), val...)
 	x.pairs = append(x.pairs, pair{Key: buf[:len(key):len(key)], Val: buf[len(key):]})
@@ -139,19 +153,24 @@ func (s *Store) fill(num uint64, r io.Reader) (Applied, error) {
 	if err != nil {
 		return Applied{}, err
 	}
-	if err := g.fill(stream, at); err != nil {
+	if err := g.fill(s.opts, stream, at); err != nil {
 		return Applied{}, errors.Join(err, g.close())
 	}
-	if err := g.close(); err != nil {
+	if err := errors.Join(s.opts.awaitSpace(), g.close()); err != nil {
 		return Applied{}, err
 	}
 	return at, syncDir(g.dir)
 }
 
-func (g *generation) fill(stream *streamReader, at Applied) error {
+func (g *generation) fill(o Options, stream *streamReader, at Applied) error {
 	c := newCommit(g, at.Index)
 	defer func() { c.discard() }()
+	var sum uint64
 	for {
+		o.reserveFor(g.tableBytes())
+		if err := o.awaitSpace(); err != nil {
+			return err
+		}
 		pairs, err := stream.chunk()
 		if err != nil {
 			return err
@@ -163,12 +182,17 @@ func (g *generation) fill(stream *streamReader, at Applied) error {
 			if p.Key[0] != prefixUser && p.Key[0] != prefixReserved || string(p.Key) == string(appliedKey) {
 				return stream.corrupt(fmt.Sprintf("key with prefix %q", p.Key[0]), nil)
 			}
+			if p.Key[0] == prefixUser {
+				sum += pairHash(p.Key[1:], p.Val)
+			} else if string(p.Key) == string(digestKey) {
+				continue // passed on by a version without digests
+			}
 			if err := c.put(p.Key, p.Val, false); err != nil {
 				return badgerError("store.restore", g.dir, err)
 			}
 		}
 	}
-	if err := c.end(at); err != nil {
+	if err := c.end(at, sum); err != nil {
 		return badgerError("store.restore", g.dir, err)
 	}
 	return nil
@@ -184,36 +208,4 @@ func (s *Store) dispose(g *generation) {
 	if err := os.RemoveAll(g.dir); err != nil {
 		s.opts.Log.Warn("left-over generation of the store stays until the next start", "err", err)
 	}
-}
-
-// Verify reads every table and checks its checksums. A scan that meets a
-// damaged block ends early inside Badger without an error, so owners run this
-// beside their work after Open. Kind errs.Corrupt.
-func (s *Store) Verify() error {
-	s.mu.Lock()
-	if s.closed {
-		s.mu.Unlock()
-		return errClosed("store.verify")
-	}
-	g := s.gen
-	g.refs++
-	s.mu.Unlock()
-	defer s.unref(g)
-	return g.verify()
-}
-
-// verify turns the crash of Badger's check into an error: on a damaged block
-// Badger 4.9.6 formats its message from the block that it could not read
-// (table.VerifyChecksum), a nil dereference.
-func (g *generation) verify() (err error) {
-	defer func() {
-		if r := recover(); r != nil {
-			err = errs.E("store.verify", errs.Corrupt, fmt.Sprintf("%s: a table has a damaged block (%v)", g.dir, r), nil).
-				WithHint(HintRebuild)
-		}
-	}()
-	if err := g.db.VerifyChecksum(); err != nil {
-		return badgerError("store.verify", g.dir, err)
-	}
-	return nil
 }

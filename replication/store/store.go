@@ -6,7 +6,9 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"sync/atomic"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/wire"
 )
@@ -36,6 +38,9 @@ type Options struct {
 	MemTable   int64        // bytes of one of three memory tables; default DefaultMemTable
 	BlockCache int64        // bytes; default DefaultBlockCache
 	IndexCache int64        // bytes; default DefaultIndexCache
+
+	Reserve *disk.Reserve   // writes wait until it has space; may be nil
+	Stop    <-chan struct{} // ends that wait with errs.NoSpace
 }
 
 func (o Options) withDefaults() Options {
@@ -76,6 +81,8 @@ type Store struct {
 	writer sync.Mutex     // rank 1: held by the open Tx or by Restore
 	bg     sync.WaitGroup // removals of replaced generations; Add under writer
 
+	garbage atomic.Int64 // bytes that Compact may free, estimated
+
 	durableMu sync.Mutex // rank 2: guards synced
 	synced    uint64     // highest version known to be in synced tables
 	since     int64      // bytes committed since the last refresh; owned by the writer
@@ -83,6 +90,7 @@ type Store struct {
 	mu      sync.Mutex // rank 3: guards everything below
 	gen     *generation
 	applied Applied
+	digests []Digest       // of the latest commits; the last one is of applied
 	floor   uint64         // durable index when gen was opened
 	durable uint64         // last answer of Durable; discarding stops here
 	splits  []split        // ascending; those whose end may be missing on disk
@@ -114,6 +122,9 @@ func Open(o Options) (*Store, error) {
 
 // openCurrent opens the generation named by CURRENT, or the first one.
 func (s *Store) openCurrent() error {
+	if err := checkNotDamaged(s.opts.Dir); err != nil {
+		return err
+	}
 	num, err := readCurrent(s.opts.Dir)
 	if err != nil {
 		return err
@@ -144,6 +155,8 @@ func (s *Store) adopt(g *generation, at Applied) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.gen, s.applied = g, at
+	s.digests = []Digest{{at.Index, g.openSum}}
+	s.garbage.Store(g.tableBytes())
 	s.floor, s.durable = at.Index, at.Index
 	s.views = map[uint64]int{}
 	s.splits = nil
@@ -176,6 +189,8 @@ func (s *Store) Durable() (uint64, error) {
 	}
 	defer s.unref(g)
 
+	s.opts.reserveFor(g.tableBytes())
+
 	// The tables and the MANIFEST are synced by Badger before a table is
 	// listed; the names of new tables are in the directory.
 	version := g.maxVersion()
@@ -191,7 +206,7 @@ func (s *Store) Durable() (uint64, error) {
 		return s.durable, nil
 	}
 	s.durable = max(s.durable, s.floor, s.complete(version))
-	s.discardLocked()
+	s.discardLocked(s.durable)
 	return s.durable, nil
 }
 
@@ -214,10 +229,9 @@ func (s *Store) complete(version uint64) uint64 {
 }
 
 // discardLocked lets Badger drop versions that no view and no recovery will
-// read: recovery reads at the durable index, views at theirs.
+// read: recovery reads at limit or later, views at theirs.
 // Precondition: s.mu held.
-func (s *Store) discardLocked() {
-	limit := s.durable
+func (s *Store) discardLocked(limit uint64) {
 	for index := range s.views {
 		limit = min(limit, index)
 	}
@@ -287,6 +301,9 @@ func (s *Store) Close() error {
 	<-g.idle
 	s.bg.Wait()
 	err := g.close()
+	if errs.Is(err, errs.NoSpace) {
+		return err // Badger is still open, so the lock stays until the process ends
+	}
 	if cerr := unlockDir(s.lock); err == nil && cerr != nil {
 		err = errs.E("store.close", errs.IO, "LOCK", cerr)
 	}

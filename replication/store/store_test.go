@@ -327,8 +327,7 @@ func TestDamagedFilesAreRefused(t *testing.T) {
 		dir := setup(t)
 		tables, _ := filepath.Glob(filepath.Join(dir, "db-1", "*.sst"))
 		flip(t, tables[0], 1000)
-		s := open(t, dir)
-		if err := s.Verify(); !errs.Is(err, errs.Corrupt) {
+		if _, err := Open(testOptions(dir)); !errs.Is(err, errs.Corrupt) {
 			t.Fatal(err)
 		}
 	})

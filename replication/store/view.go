@@ -19,6 +19,7 @@ type View struct {
 	g   *generation
 	txn *badger.Txn
 	at  Applied
+	sum uint64 // the digest at that commit
 }
 
 var _ kv.Snapshot = (*View)(nil)
@@ -37,7 +38,7 @@ func (s *Store) View() (*View, error) {
 func (s *Store) viewLocked() *View {
 	s.gen.refs++
 	s.views[s.applied.Index]++
-	return &View{s: s, g: s.gen, at: s.applied, txn: s.gen.db.NewTransactionAt(s.applied.Index, false)}
+	return &View{s: s, g: s.gen, at: s.applied, sum: s.digests[len(s.digests)-1].Sum, txn: s.gen.db.NewTransactionAt(s.applied.Index, false)}
 }
 
 // Applied is the last commit the view contains.
@@ -167,7 +168,7 @@ func (s *Store) Begin() (*Tx, error) {
 		if s.closed {
 			return nil, errClosed("store.begin")
 		}
-		return nil, errs.E("store.begin", errs.Other, "an earlier commit failed", s.failed)
+		return nil, errs.E("store.begin", errs.Other, "the store has failed", s.failed)
 	}
 	v := s.viewLocked()
 	return &Tx{Overlay: kv.NewOverlay(v), view: v}, nil
@@ -205,6 +206,14 @@ func (t *Tx) Commit(index, term uint64) error {
 	if err := t.check(index); err != nil {
 		return err
 	}
+	sum, replaced, err := t.nextSum()
+	if err != nil {
+		return err
+	}
+	if err := s.opts.awaitSpace(); err != nil {
+		return err
+	}
+	t.view.g.allocateMemLogs(s.opts.MemTable)
 	size := t.Bytes()
 	for name, val := range t.meta {
 		size += len(name) + len(val) + 2
@@ -217,7 +226,7 @@ func (t *Tx) Commit(index, term uint64) error {
 		s.mu.Unlock()
 	}
 	at := Applied{Index: index, Term: term}
-	if err := t.write(at); err != nil {
+	if err := t.write(at, sum); err != nil {
 		err = badgerError("store.commit", t.view.g.dir, err)
 		s.mu.Lock()
 		s.failed = err
@@ -226,7 +235,9 @@ func (t *Tx) Commit(index, term uint64) error {
 	}
 	s.mu.Lock()
 	s.applied = at
+	s.digests = append(s.digests[max(0, len(s.digests)+1-keptDigests):], Digest{index, sum})
 	s.mu.Unlock()
+	s.garbage.Add(replaced)
 	if s.since += int64(size); s.since >= refreshEvery {
 		s.since = 0
 		if _, err := s.Durable(); err != nil {
@@ -259,7 +270,7 @@ func (t *Tx) check(index uint64) error {
 	return bad
 }
 
-func (t *Tx) write(at Applied) error {
+func (t *Tx) write(at Applied, sum uint64) error {
 	c := newCommit(t.view.g, at.Index)
 	defer func() { c.discard() }()
 	var err error
@@ -275,5 +286,5 @@ func (t *Tx) write(at Applied) error {
 			return err
 		}
 	}
-	return c.end(at)
+	return c.end(at, sum)
 }

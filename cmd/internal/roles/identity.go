@@ -103,7 +103,7 @@ func samePeers(c cluster.ServerConfig) error {
 		return nil
 	}
 	return errs.E("server.claim", errs.Mismatch, fmt.Sprintf("%s belongs to cluster %x, and --peers are not those it was formed with", c.Data, c.Cluster), nil).
-		WithHint(fmt.Sprintf("give it the --peers of its own cluster, or an empty --data directory; if the peers are right, say so with --cluster %x", c.Cluster))
+		WithHint(fmt.Sprintf("give it the --peers of its own cluster, or an empty --data directory; if only addresses have changed, start every metadata server with the new --peers and --cluster %x", c.Cluster))
 }
 
 // askCluster learns the cluster's id from its metadata servers.

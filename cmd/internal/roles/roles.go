@@ -131,6 +131,16 @@ func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slo
 	return err
 }
 
+// chunkReserve is the space that a chunk server leaves free: 5 % up to 1 GiB, and
+// more on a small disk, where it would take what a metadata server beside it needs.
+func chunkReserve(dir string) int64 {
+	u, err := disk.OS{}.Usage(dir)
+	if err != nil {
+		return 0 // the engine's default; it reports the error
+	}
+	return max(min(1<<30, u.Total/20), min(192<<20, u.Total/6))
+}
+
 func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *slog.Logger) (err error) {
 	key, err := cluster.ServerKey(c)
 	if err != nil {
@@ -155,7 +165,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	}
 	reg := r.registry(c.Role)
 	fs := disk.Observed(disk.OS{}, diskObserver(reg))
-	store, err := engine.Open(engine.Config{FS: fs, Dir: c.Data, Cluster: c.Cluster, Server: chunk.ServerID(c.ID), Log: log})
+	store, err := engine.Open(engine.Config{FS: fs, Reserve: chunkReserve(c.Data), Dir: c.Data, Cluster: c.Cluster, Server: chunk.ServerID(c.ID), Log: log})
 	if err != nil {
 		return errors.Join(err, ln.Close())
 	}

@@ -1,0 +1,121 @@
+package server
+
+import (
+	"slices"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// spaceInterval is the time between two measurements of the metadata disk.
+const spaceInterval = 250 * time.Millisecond
+
+var errNoSpace = errs.E("group.propose", errs.NoSpace, "the metadata servers' disk is nearly full", nil).
+	WithHint("delete files, or free space on the metadata servers")
+
+// encodeAdmitted encodes an entry without the items that must not be committed,
+// and returns why those were refused, by position. Each leaves a placeholder that
+// carries its acknowledgements, so outcomes keep their positions and their order.
+func (h *host) encodeAdmitted(e state.Entry) (cmd []byte, refused map[int]error) {
+	refuse := func(i int, err error) {
+		if refused == nil {
+			refused, e.Items = map[int]error{}, slices.Clone(e.Items)
+		}
+		refused[i] = err
+		e.Items[i] = state.Item{Internal: &state.AckReplies{Session: e.Items[i].Session, Ops: e.Items[i].Acked}}
+	}
+	if h.group.OutOfSpace() {
+		for i := range e.Items {
+			if it := &e.Items[i]; addsData(it) && !h.executed(it) {
+				refuse(i, errNoSpace)
+			}
+		}
+	}
+	// Once committed, an entry that does not decode would stop every replica.
+	cmd = state.EncodeEntry(nil, &e)
+	if _, err := state.DecodeEntry(cmd); err == nil {
+		return cmd, refused
+	}
+	for i := range e.Items {
+		single := e
+		single.Items = e.Items[i : i+1]
+		if _, err := state.DecodeEntry(state.EncodeEntry(nil, &single)); err != nil {
+			refuse(i, errs.E("group.propose", errs.Refused, "malformed operation: "+err.Error(), nil))
+		}
+	}
+	return state.EncodeEntry(nil, &e), refused
+}
+
+// addsData reports whether an item is refused when space is low. Log records never
+// are: the mount has reported success for them. Withholding credit ends them.
+func addsData(it *state.Item) bool {
+	switch it.Op.(type) {
+	case *meta.Write, *meta.Make, *meta.Link, *meta.SetXattr:
+		return true
+	}
+	_, create := it.Internal.(*state.CreateDrive)
+	return create
+}
+
+// executed reports whether an item may be a retry, which must get its recorded reply.
+func (h *host) executed(it *state.Item) bool {
+	v, err := h.group.View()
+	if err != nil {
+		return true
+	}
+	defer v.Release()
+	recorded, err := state.HasReply(v, it.Session, it.ID)
+	return recorded || err != nil
+}
+
+// limitCredit withholds the right to write locally while space is low, so that
+// the mount sends each write and the application sees ENOSPC.
+func (h *host) limitCredit(stream core.StreamID, f *meta.Credited) {
+	if h.group.OutOfSpace() {
+		f.Unlimited, f.Bytes, f.Files = false, 0, 0
+	} else if !f.Return {
+		h.credited[stream] = true
+	}
+}
+
+// recallCredit takes back the mounts' credit while space is low.
+func (h *host) recallCredit() {
+	if h.group.OutOfSpace() {
+		for stream := range h.credited {
+			h.do(core.Send{Stream: stream, Frame: &meta.Credited{Return: true}})
+		}
+		clear(h.credited)
+	}
+}
+
+// watchSpace keeps the reserve up to date and logs its changes.
+func (s *Server) watchSpace() {
+	t := time.NewTicker(spaceInterval)
+	defer t.Stop()
+	var wasLow, wasFull, failing bool
+	for {
+		err := s.reserve.Refresh()
+		if err != nil && !failing {
+			s.cfg.Log.Warn("cannot maintain the disk reserve", "err", err)
+		}
+		low, full := s.reserve.Low(), s.reserve.Full()
+		switch {
+		case low == wasLow && full == wasFull:
+		case full:
+			s.cfg.Log.Error("disk full: this server waits until space is freed", "dir", s.cfg.Dir)
+		case low:
+			s.cfg.Log.Warn("disk nearly full: this server refuses new data and still deletes", "dir", s.cfg.Dir)
+		default:
+			s.cfg.Log.Info("the disk has space again", "dir", s.cfg.Dir)
+		}
+		wasLow, wasFull, failing = low, full, err != nil
+		select {
+		case <-t.C:
+		case <-s.ctx.Done():
+			return
+		}
+	}
+}

@@ -1,0 +1,64 @@
+package consensus
+
+import (
+	"errors"
+	"io"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"agentdrive/internal/disk"
+	"agentdrive/internal/errs"
+)
+
+// lowSpaceTrailingLogs replaces Tuning.TrailingLogs while space is low.
+const lowSpaceTrailingLogs = 64
+
+// OutOfSpace reports whether a leader should refuse entries that add data: its
+// own disk is below the reserve, or those of the followers that it depends on.
+func (g *Group) OutOfSpace() bool { return g.cfg.Reserve.Low() || g.peers.Load().lowSpace }
+
+// reclaimSpace compacts the state and cuts the log while space is low.
+func (g *Group) reclaimSpace() {
+	for rest := time.Duration(0); g.sleep(time.Second + rest); {
+		// The extra second lets a program that is filling the disk fast finish first.
+		low := g.cfg.Reserve.Low() && g.sleep(time.Second)
+		begun := time.Now()
+		if low && !g.cfg.Reserve.Full() {
+			if err := g.state.Compact(); err == nil {
+				g.cutLog()
+			} else if !errs.Is(err, errs.NoSpace) && !errs.Is(err, errs.Unavailable) {
+				g.failed(err)
+			}
+		}
+		rest = 4 * time.Since(begun)
+	}
+}
+
+// cutLog drops the entries that are kept for lagging followers only.
+func (g *Group) cutLog() {
+	first, err := g.log.FirstIndex()
+	durable, derr := g.state.Durable()
+	if err != nil || derr != nil || durable < first+2*lowSpaceTrailingLogs || g.cfg.Reserve.Check() != nil {
+		return
+	}
+	g.reload(func(c *raft.ReloadableConfig) { c.TrailingLogs = lowSpaceTrailingLogs })
+	defer g.reload(func(c *raft.ReloadableConfig) { c.TrailingLogs = g.cfg.Tuning.TrailingLogs })
+	err = g.await(g.ctx, "consensus.snapshot", g.raft.Snapshot())
+	if err != nil && g.ctx.Err() == nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
+		g.cfg.Log.Warn("cannot cut the log to free space", "err", err)
+	}
+}
+
+// reserveWriter fails before a snapshot file takes the space that Badger needs.
+type reserveWriter struct {
+	w       io.Writer
+	reserve *disk.Reserve
+}
+
+func (w reserveWriter) Write(p []byte) (int, error) {
+	if err := w.reserve.Check(); err != nil {
+		return 0, err
+	}
+	return w.w.Write(p)
+}

@@ -1,0 +1,179 @@
+package store
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	badger "github.com/dgraph-io/badger/v4"
+	"github.com/dgraph-io/badger/v4/options"
+	"github.com/dgraph-io/badger/v4/table"
+
+	"agentdrive/internal/errs"
+)
+
+// damagedName is the file that records damage. A compaction can erase the evidence.
+const damagedName = "DAMAGED"
+
+// HintDamaged is the remedy for proven damage to one server's copy of a group.
+const HintDamaged = "this server's copy is damaged: if all other metadata servers run and the group has a leader, move this group's directory aside and start the server again to fetch a new copy; otherwise keep it, it may be the only copy"
+
+func damaged(msg string, cause error) error {
+	return errs.E("store.verify", errs.Corrupt, msg, cause).WithHint(HintDamaged)
+}
+
+func unthrottled() error { return nil }
+
+// MarkDamaged makes further commits, exports and every later Open fail with
+// cause, which it returns.
+func (s *Store) MarkDamaged(cause error) error {
+	s.mu.Lock()
+	s.failed = cause
+	s.mu.Unlock()
+	return errors.Join(cause, WriteFileAtomic(filepath.Join(s.opts.Dir, damagedName), []byte(cause.Error()+"\n")))
+}
+
+// noteDamage marks the store if err is proven damage of the generation in use.
+func (v *View) noteDamage(err error) error {
+	if !errs.Is(err, errs.Corrupt) {
+		return err
+	}
+	v.s.mu.Lock()
+	replaced := v.s.gen != v.g
+	v.s.mu.Unlock()
+	if replaced {
+		return errs.E("store.verify", errs.Unavailable, "a snapshot has replaced the state", err)
+	}
+	return v.s.MarkDamaged(err)
+}
+
+func checkNotDamaged(dir string) error {
+	name := filepath.Join(dir, damagedName)
+	why, err := os.ReadFile(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return errs.E(opOpen, errs.IO, "", err)
+	}
+	return damaged(name+" records earlier damage: "+strings.TrimSpace(string(why)), nil)
+}
+
+// Verify is Scrub at full speed.
+func (s *Store) Verify() error { return s.Scrub(unthrottled) }
+
+// Scrub checks the checksums of every table and, if tables were written since
+// the last call, the digest. Badger itself treats a damaged block as absent, in
+// reads and in compactions. Damage is errs.Corrupt and marks the store. throttle
+// is called between pieces of work; its error ends the scrub.
+func (s *Store) Scrub(throttle func() error) error {
+	v, err := s.View()
+	if err != nil {
+		return err
+	}
+	defer v.Release()
+	return v.noteDamage(v.scrub(throttle))
+}
+
+func (v *View) scrub(throttle func() error) error {
+	ids := v.g.tableIDs()
+	for _, id := range ids {
+		// A compaction may truncate and remove the file meanwhile.
+		if err := verifyTable(v.g.dir, id); err != nil && slices.Contains(v.g.tableIDs(), id) {
+			return err
+		}
+		if err := throttle(); err != nil {
+			return err
+		}
+	}
+	if last := v.g.scrubbed.Load(); last != nil && slices.Equal(*last, ids) {
+		return nil
+	}
+	sum, err := v.computeSum(throttle)
+	if err == nil {
+		err = v.checkSum(sum)
+	}
+	if err == nil {
+		v.g.scrubbed.Store(&ids)
+	}
+	return err
+}
+
+func (g *generation) tableIDs() []uint64 {
+	var ids []uint64
+	for _, t := range g.db.Tables() {
+		ids = append(ids, t.ID)
+	}
+	return ids
+}
+
+// verifyClosed checks a database before Badger opens it, panics on a damaged
+// index or compacts a damaged block away. It returns the bytes of the tables.
+func verifyClosed(o badger.Options) (size int64, err error) {
+	name := filepath.Join(o.Dir, badger.ManifestFilename)
+	f, err := os.Open(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		// Badger would start empty and delete the tables.
+		if tables, _ := fs.Glob(os.DirFS(o.Dir), "*.sst"); len(tables) > 0 {
+			return 0, damaged(name+" is missing", nil)
+		}
+		return 0, nil
+	}
+	if err != nil {
+		return 0, errs.E(opOpen, errs.IO, "", err)
+	}
+	defer f.Close()
+	manifest, _, err := badger.ReplayManifestFile(f, o.ExternalMagicVersion, o)
+	if _, ok := errors.AsType[*fs.PathError](err); ok {
+		return 0, errs.E(opOpen, errs.IO, "", err)
+	}
+	if err != nil {
+		return 0, damaged(name, err)
+	}
+	for id := range manifest.Tables {
+		if err := verifyTable(o.Dir, id); err != nil {
+			return 0, err
+		}
+		if st, err := os.Stat(table.NewFilename(id, o.Dir)); err == nil {
+			size += st.Size()
+		}
+	}
+	return size, nil
+}
+
+// verifyTable checks a table's file. DB.VerifyChecksum would trust the block cache.
+func verifyTable(dir string, id uint64) (err error) {
+	name := table.NewFilename(id, dir)
+	data, err := os.ReadFile(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return damaged("table "+name+" is missing", nil)
+	}
+	if err != nil {
+		return errs.E("store.verify", errs.IO, "", err)
+	}
+	defer func() {
+		// Badger panics on a bad index, and while describing a bad block.
+		if recover() != nil || err != nil {
+			err = damaged(fmt.Sprintf("table %s is damaged: a checksum differs", name), nil)
+		}
+	}()
+	t, err := table.OpenInMemoryTable(data, id, &table.Options{Compression: compression, BlockSize: 4 << 10, ChkMode: options.OnBlockRead})
+	if err != nil {
+		return err
+	}
+	// Unlike Table.VerifyChecksum, an iterator holds one block at a time.
+	it := t.NewIterator(table.NOCACHE)
+	defer it.Close()
+	var keys uint32
+	for it.Rewind(); it.Valid(); it.Next() {
+		keys++
+	}
+	if keys != t.KeyCount() {
+		return errors.New("the table ends early")
+	}
+	return nil
+}
