@@ -172,6 +172,7 @@ type ServerReply struct {
 	PID     int
 	Version string
 	Groups  []GroupState
+	Disk    *DiskUse `json:",omitempty"`
 }
 
 // GroupState is a replica of a group as its server sees it.
@@ -183,6 +184,8 @@ type GroupState struct {
 	Applied uint64 // index
 	Last    uint64 // index
 	Durable uint64 // index up to which the store is durable without the log
+
+	Health *ReplicaHealth `json:",omitempty"`
 }
 
 // GroupReply is a group as its leader sees it.

@@ -36,6 +36,7 @@ func (s *Server) startChores() {
 		s.auditors[h.id] = a
 		s.chores.Go(func() { a.run(s.ctx) })
 	}
+	s.registerHealthMetrics(s.cfg.Metrics)
 	for _, h := range s.hosts {
 		s.chores.Add(1)
 		go func() {

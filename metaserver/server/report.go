@@ -101,16 +101,21 @@ func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
 }
 
 func (s *Server) serverState(context.Context, *meta.Empty) (*meta.ServerReply, error) {
-	r := &meta.ServerReply{Server: s.cfg.ID, PID: os.Getpid(), Version: s.cfg.Version}
+	use, err := diskUse(s.cfg.Dir)
+	if err != nil {
+		return nil, err
+	}
+	r := &meta.ServerReply{Server: s.cfg.ID, PID: os.Getpid(), Version: s.cfg.Version, Disk: use}
 	for _, h := range s.hosts {
 		st, err := h.group.Stats()
 		if err != nil {
 			return nil, err
 		}
+		use.Live += uint64(st.StoreBytes)
 		leader, _ := h.group.Leader()
 		r.Groups = append(r.Groups, meta.GroupState{
 			Group: h.id, State: st.State, Term: st.Term, Leader: leader,
-			Applied: st.Applied, Last: st.LastIndex, Durable: st.Durable,
+			Applied: st.Applied, Last: st.LastIndex, Durable: st.Durable, Health: replicaHealth(h.group.Health()),
 		})
 	}
 	return r, nil

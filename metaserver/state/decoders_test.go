@@ -15,6 +15,8 @@ func FuzzDecoders(f *testing.F) {
 		new(Cluster),
 		new(ClusterMap),
 		new(CopiesDone),
+		new(CopiesLost),
+		new(RaiseVersion),
 		new(counter),
 		new(CreateDrive),
 		new(Drive),

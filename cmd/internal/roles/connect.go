@@ -62,6 +62,7 @@ func servers(v *View) []cli.Server {
 		srv := cli.Server{Role: cluster.Metaserver, ID: s.ID, Address: s.Address, State: cli.StateDown, Groups: []cli.Group{}}
 		if s.Reply != nil {
 			srv.State, srv.Pid, srv.Version = cli.StateUp, s.Reply.PID, s.Reply.Version
+			srv.Space = (*cli.Space)(s.Reply.Disk)
 			for _, g := range s.Reply.Groups {
 				leads := g.State == "leader"
 				srv.Groups = append(srv.Groups, cli.Group{ID: g.Group, Leader: leads})

@@ -13,6 +13,7 @@ import (
 const (
 	startServer   = "start it, or check its log and the network"
 	waitForRepair = "repair runs by itself; run `agentdrive status --wait` before you stop another server"
+	waitForRaft   = "run `agentdrive status --wait` before you stop another server"
 	freeSpace     = "delete data or enlarge the disk"
 )
 
@@ -31,6 +32,13 @@ func (v *View) Problems() []cli.Problem {
 	for _, s := range v.Meta {
 		if s.Reply == nil {
 			p.add(fmt.Sprintf("metaserver %d does not answer", s.ID), startServer)
+			continue
+		}
+		for _, g := range s.Reply.Groups {
+			if g.Health != nil { // the first release reports none
+				p.addReplica(s.ID, g)
+				p.addFollowers(v, g)
+			}
 		}
 	}
 	if n := len(v.Chunks); n < v.Map.Copies {
@@ -44,12 +52,56 @@ func (v *View) Problems() []cli.Problem {
 			p.add(fmt.Sprintf("group %d has no leader", g.Group), "start a majority of the metaservers on their data directories")
 			continue
 		}
+		if !v.followersKnown(g.Group) {
+			p.add(fmt.Sprintf("group %d is changing its leader", g.Group), waitForRaft)
+		}
 		p.addCopies(v, g.Reply)
 	}
 	if live, need := v.writable(); live < need && len(v.Chunks) >= v.Map.Copies {
 		p.add(fmt.Sprintf("%d chunkservers accept writes, %d are needed", live, need), "fix the chunkservers listed above")
 	}
 	return p
+}
+
+func (p *problems) addReplica(server uint32, g meta.GroupState) {
+	switch h := g.Health; {
+	case h.Stopped != "":
+		p.add(fmt.Sprintf("metaserver %d has stopped group %d: %s", server, g.Group, h.Stopped), "follow the hint in its log")
+	case h.DiskFull:
+		p.add(fmt.Sprintf("metaserver %d is paused: its disk is full", server), "free space on that disk; the server then resumes")
+	case h.LowSpace:
+		p.add(fmt.Sprintf("metaserver %d is nearly out of disk space", server), freeSpace)
+	case h.CatchingUp:
+		p.add(fmt.Sprintf("metaserver %d started empty and does not vote until it has caught up", server), "start all other metaservers, then wait")
+	}
+	for _, other := range g.Health.Differs {
+		p.add(fmt.Sprintf("metaservers %d and %d hold different state for group %d", min(server, other), max(server, other), g.Group),
+			"start all metaservers: the replica that disagrees with the majority stops and logs how to rebuild it")
+	}
+}
+
+// addFollowers reports servers that answer us but do not follow their leader.
+func (p *problems) addFollowers(v *View, g meta.GroupState) {
+	for _, f := range g.Health.Followers {
+		switch {
+		case slices.ContainsFunc(v.Meta, func(s MetaState) bool { return s.ID == f.Server && s.Reply == nil }):
+		case !f.Reachable:
+			p.add(fmt.Sprintf("the leader of group %d cannot reach metaserver %d at %s", g.Group, f.Server, f.Address),
+				"check the network, and that all servers have the same --peers")
+		case f.Lagging:
+			p.add(fmt.Sprintf("metaserver %d is behind the leader of group %d", f.Server, g.Group), waitForRaft)
+		}
+	}
+}
+
+// followersKnown reports whether a leader of the group described its followers.
+// The servers may have answered just before an election ended.
+func (v *View) followersKnown(group uint32) bool {
+	return slices.ContainsFunc(v.Meta, func(s MetaState) bool {
+		return s.Reply != nil && slices.ContainsFunc(s.Reply.Groups, func(g meta.GroupState) bool {
+			return g.Group == group && g.State == "leader" && (g.Health == nil || len(g.Health.Followers) > 0 || len(v.Meta) == 1)
+		})
+	})
 }
 
 func (p *problems) addChunkServer(s ChunkState) {

@@ -1,0 +1,49 @@
+package roles
+
+import (
+	"strings"
+	"testing"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/metaserver/meta"
+)
+
+func healthyView() *View {
+	replica := func(id uint32, state string, followers ...meta.FollowerHealth) MetaState {
+		group := meta.GroupState{Group: 1, State: state, Health: &meta.ReplicaHealth{Followers: followers}}
+		return MetaState{ID: id, Reply: &meta.ServerReply{Groups: []meta.GroupState{group}}}
+	}
+	audit := &meta.AuditReport{Incarnations: map[chunk.ServerID]uint64{1: 7}}
+	return &View{
+		Map:    &meta.MapReply{Copies: 1, Quorum: 1, ClusterVersion: meta.ClusterV2},
+		Meta:   []MetaState{replica(1, "leader", meta.FollowerHealth{Server: 2, Reachable: true}), replica(2, "follower")},
+		Chunks: []ChunkState{{ID: 1, Status: &chunk.Status{Used: 100, Free: 100}, Health: chunk.Health{Incarnation: 7}}},
+		Groups: []GroupView{{Group: 1, Reply: &meta.GroupReply{Group: 1, Audit: audit}}},
+	}
+}
+
+func TestEachFaultHasOneCauseAndARemedy(t *testing.T) {
+	if p := healthyView().Problems(); len(p) != 0 {
+		t.Fatalf("a healthy cluster has problems: %v", p)
+	}
+	replica := func(v *View, id int) *meta.ReplicaHealth { return v.Meta[id-1].Reply.Groups[0].Health }
+	for cause, inject := range map[string]func(*View){
+		"chunkserver 1 is being checked": func(v *View) { v.Chunks[0].Health.Incarnation++ },
+		"chunkserver 1 is nearly full":   func(v *View) { v.Chunks[0].Status.Free = 5 },
+		"chunkserver 1 has a disk error": func(v *View) { v.Chunks[0].Health.Failure = "EIO" },
+		"0 of 1 chunkservers":            func(v *View) { v.Chunks = nil },
+		"cannot reach metaserver 2":      func(v *View) { replica(v, 1).Followers[0].Reachable = false },
+		"metaserver 2 is behind":         func(v *View) { replica(v, 1).Followers[0].Lagging = true },
+		"metaserver 2 does not answer":   func(v *View) { v.Meta[1].Reply, replica(v, 1).Followers[0].Reachable = nil, false },
+		"metaserver 2 started empty":     func(v *View) { replica(v, 2).CatchingUp = true },
+		"metaserver 2 is nearly out":     func(v *View) { replica(v, 2).LowSpace = true },
+		"1 and 2 hold different state":   func(v *View) { replica(v, 1).Differs, replica(v, 2).Differs = []uint32{2}, []uint32{1} },
+		"changing its leader":            func(v *View) { replica(v, 1).Followers = nil },
+	} {
+		v := healthyView()
+		inject(v)
+		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0].Cause, cause) || p[0].Remedy == "" {
+			t.Errorf("want one problem %q, got %v", cause, p)
+		}
+	}
+}

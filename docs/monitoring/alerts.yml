@@ -1,0 +1,66 @@
+# Prometheus alert rules. Scrape all servers of a cluster as the job "agentdrive".
+groups:
+  - name: agentdrive
+    rules:
+      - alert: AgentDriveServerDown
+        expr: up{job="agentdrive"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer. Start it before another server fails."
+      - alert: AgentDriveNoLeader
+        expr: max by (job, group) (agentdrive_raft_leader) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Raft group {{ $labels.group }} has no leader. Start a majority of the metadata servers."
+      - alert: AgentDriveFollowerUnreachable
+        expr: agentdrive_raft_follower_unreachable == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The leader cannot reach metadata server {{ $labels.follower }}. Check the network and --peers."
+      - alert: AgentDriveFollowerLagging
+        expr: agentdrive_raft_follower_lag_entries > 1000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Metadata server {{ $labels.follower }} is behind its leader. Check its disk and network."
+      - alert: AgentDriveReplicasDiffer
+        expr: agentdrive_raft_digest_mismatches > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Replicas of group {{ $labels.group }} hold different state. Run agentdrive status."
+      - alert: AgentDriveRepairBacklog
+        expr: max by (job, group) (min_over_time(agentdrive_repair_backlog_copies[15m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Blocks of group {{ $labels.group }} lack copies. Do not stop another chunk server."
+      - alert: AgentDriveBlocksLost
+        expr: agentdrive_repair_lost_blocks > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Blocks of group {{ $labels.group }} have no intact copy. Run agentdrive status."
+      - alert: AgentDriveScrubErrors
+        expr: increase(agentdrive_scrub_errors_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} found damaged blocks. Check its disk."
+      - alert: AgentDriveChunkDiskNearlyFull
+        expr: agentdrive_store_free_bytes / (agentdrive_store_free_bytes + agentdrive_store_used_bytes) < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has less than 10% free space. Delete data or enlarge the disk."
+      - alert: AgentDriveMetadataDiskNearlyFull
+        expr: agentdrive_meta_disk_free_bytes < 2 * 1024^3
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has less than 2 GiB of free space. Delete data or enlarge the disk."
+      - alert: AgentDriveDiskFull
+        expr: agentdrive_store_full == 1 or agentdrive_meta_disk_low == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses new data. Delete data or enlarge the disk."

@@ -1,0 +1,121 @@
+package server
+
+import (
+	"io/fs"
+	"math"
+	"path/filepath"
+	"strconv"
+	"syscall"
+
+	"agentdrive/internal/disk"
+	"agentdrive/internal/obs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+	"agentdrive/replication/consensus"
+)
+
+func replicaHealth(h consensus.Health) *meta.ReplicaHealth {
+	r := &meta.ReplicaHealth{CatchingUp: h.CatchingUp, LowSpace: h.LowSpace, DiskFull: h.DiskFull, Differs: h.Differs}
+	if h.Stopped != nil {
+		r.Stopped = h.Stopped.Error()
+	}
+	for _, f := range h.Followers {
+		r.Followers = append(r.Followers, meta.FollowerHealth{Server: f.ID, Address: f.Addr, Reachable: f.Reachable, Lagging: f.Lagging, Behind: f.Behind})
+	}
+	return r
+}
+
+// diskUse measures Used and Free. It skips files that vanish meanwhile.
+func diskUse(dir string) (*meta.DiskUse, error) {
+	usage, err := disk.OS{}.Usage(dir)
+	if err != nil {
+		return nil, err
+	}
+	use := &meta.DiskUse{Free: uint64(usage.Free)}
+	return use, filepath.WalkDir(dir+"/", func(path string, _ fs.DirEntry, _ error) error {
+		var st syscall.Stat_t
+		if syscall.Lstat(path, &st) == nil {
+			use.Used += uint64(st.Blocks) * 512
+		}
+		return nil
+	})
+}
+
+func oneIf(condition bool) float64 {
+	if condition {
+		return 1
+	}
+	return 0
+}
+
+// registerHealthMetrics exports what `status` reports about this server.
+func (s *Server) registerHealthMetrics(reg *obs.Registry) {
+	if reg == nil {
+		return
+	}
+	reg.GaugeFunc("agentdrive_meta_disk_free_bytes", "Free space on the filesystem of the data directory", func() float64 {
+		usage, err := disk.OS{}.Usage(s.cfg.Dir)
+		if err != nil {
+			return math.NaN()
+		}
+		return float64(usage.Free)
+	})
+	reg.GaugeFunc("agentdrive_meta_disk_low", "1 if free space is below the reserve and new data is refused",
+		func() float64 { return oneIf(s.hosts[0].group.Health().LowSpace) })
+	reg.GaugeFunc("agentdrive_cluster_version", "Lowest cluster version committed in this server's Raft groups",
+		func() float64 { return float64(s.clusterVersion()) })
+	for _, h := range s.hosts {
+		group := obs.Label{Key: "group", Value: strconv.Itoa(int(h.id))}
+		registerRaftMetrics(reg, h.group, group)
+		for _, p := range s.cfg.Peers {
+			if p.ID != s.cfg.ID {
+				registerFollowerMetrics(reg, h.group, p.ID, group)
+			}
+		}
+		if a := s.auditors[h.id]; a != nil {
+			registerRepairMetrics(reg, h.group, a, group)
+		}
+	}
+}
+
+func registerRaftMetrics(reg *obs.Registry, g *consensus.Group, group obs.Label) {
+	reg.GaugeFunc("agentdrive_raft_leader", "1 if this server leads the group", func() float64 { return oneIf(g.Health().Leading) }, group)
+	reg.GaugeFunc("agentdrive_raft_term", "Current Raft term", func() float64 { return float64(g.CurrentTerm()) }, group)
+	reg.GaugeFunc("agentdrive_raft_digest_mismatches", "Replicas whose state digest differs from this one's",
+		func() float64 { return float64(len(g.Health().Differs)) }, group)
+}
+
+func registerFollowerMetrics(reg *obs.Registry, g *consensus.Group, id uint32, group obs.Label) {
+	health := func() consensus.FollowerHealth {
+		for _, f := range g.Health().Followers {
+			if f.ID == id {
+				return f
+			}
+		}
+		return consensus.FollowerHealth{Reachable: true}
+	}
+	follower := obs.Label{Key: "follower", Value: strconv.Itoa(int(id))}
+	reg.GaugeFunc("agentdrive_raft_follower_lag_entries", "Committed log entries that a follower lacks; 0 except on the leader",
+		func() float64 { return float64(health().Behind) }, group, follower)
+	reg.GaugeFunc("agentdrive_raft_follower_unreachable", "1 if the leader cannot reach a follower; 0 except on the leader",
+		func() float64 { return oneIf(!health().Reachable) }, group, follower)
+}
+
+func registerRepairMetrics(reg *obs.Registry, g *consensus.Group, a *auditor, group obs.Label) {
+	backlog := func() (copies, bytes float64) {
+		v, err := g.View()
+		if err != nil {
+			return math.NaN(), math.NaN()
+		}
+		defer v.Release()
+		n, size, err := tree.RepairTotals(v)
+		if err != nil {
+			return math.NaN(), math.NaN()
+		}
+		return float64(n), float64(size)
+	}
+	reg.GaugeFunc("agentdrive_repair_backlog_copies", "Block copies waiting for repair", func() float64 { n, _ := backlog(); return n }, group)
+	reg.GaugeFunc("agentdrive_repair_backlog_bytes", "Size of the block copies waiting for repair", func() float64 { _, size := backlog(); return size }, group)
+	reg.GaugeFunc("agentdrive_repair_lost_blocks", "Blocks without an intact copy at the last audit; 0 except on the leader",
+		func() float64 { return oneIf(g.Health().Leading) * float64(a.report.Load().Lost) }, group)
+}
