@@ -55,7 +55,7 @@ func fit(t *testing.T, programs ...string) {
 	}
 	for _, p := range programs {
 		if _, err := exec.LookPath(p); err != nil {
-			t.Skip(err)
+			t.Fatalf("%v; `make test` installs it", err)
 		}
 	}
 }
