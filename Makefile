@@ -8,12 +8,15 @@ FUZZTIME ?= 60s
 DATA     ?= ./data
 MNT      ?= ./mnt
 
-.PHONY: all build up down check test fuzz generate clean help
+TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr mkfs.ext4 make gcc rg runc busybox mmdebstrap \
+	node npm python3-venv ip curl xz nbdcopy qemu-io
+
+.PHONY: all build up down check test test-quick test-long fuzz generate clean help
 
 all: build
 
 help: ## list the targets
-	@awk -F':.*## ' '/^[a-z]+:.*## /{printf "  make %-9s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## one static binary, bin/agentdrive
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(VERSION)" -o bin/agentdrive ./cmd/agentdrive
@@ -26,11 +29,21 @@ up: ## start the demo cluster in $(DATA), mount it below $(MNT)
 down: ## stop the demo cluster and remove it (KEEP=1 keeps $(DATA))
 	@DATA="$(DATA)" MNT="$(MNT)" scripts/down
 
-check: ## formatting, vet, staticcheck, modules, generated files, architecture
+check: ## formatting, vet, staticcheck, modules, generated files, alert rules, compatibility
+	@scripts/install promtool
 	@scripts/check
 
-test: build ## all tests, and a summary
+test: build ## install what the tests need and run them
+	@scripts/install $(TEST_PROGRAMS)
 	@scripts/test
+
+test-quick: ## unit tests in short mode, without the race detector or whole clusters
+	@scripts/install fusermount3 runc busybox rg mkfs.ext4
+	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
+
+test-long: ## the tests that are too slow for `make test`
+	@scripts/install $(TEST_PROGRAMS) pgbench
+	@scripts/test-long
 
 fuzz: ## every fuzz function for FUZZTIME each
 	@FUZZTIME="$(FUZZTIME)" scripts/fuzz
