@@ -30,7 +30,7 @@ const statsAge = 5 * time.Millisecond
 func NewMeter(reg *obs.Registry) *Meter {
 	m := &Meter{
 		sessions: map[*runner]bool{},
-		handOver: reg.Histogram("agentdrive_client_hand_over_seconds", "Time from a recall to its answer", obs.LatencyBounds()),
+		handOver: reg.Histogram("agentdrive_client_hand_over_seconds", "Time from receiving a lease recall to acknowledging it", obs.LatencyBounds()),
 		batch:    reg.Histogram("agentdrive_client_log_batch_records", "Delegated operations sent to the servers in one frame", []float64{1, 2, 4, 8, 16, 32, 64, 128, 256, 512}),
 	}
 	counter := func(name, help string, read func(*core.Stats) uint64) {
@@ -39,20 +39,20 @@ func NewMeter(reg *obs.Registry) *Meter {
 	gauge := func(name, help string, read func(*core.Stats) int, labels ...obs.Label) {
 		reg.GaugeFunc(name, help, func() float64 { return float64(read(m.look())) }, labels...)
 	}
-	counter("agentdrive_client_local_total", "Requests answered at once, without the servers", func(s *core.Stats) uint64 { return s.Local })
-	counter("agentdrive_client_waits_total", "Round trips: replies of servers that requests waited for", func(s *core.Stats) uint64 { return s.Waits })
+	counter("agentdrive_client_local_total", "Requests served without contacting a server", func(s *core.Stats) uint64 { return s.Local })
+	counter("agentdrive_client_waits_total", "Server round trips that requests waited for", func(s *core.Stats) uint64 { return s.Waits })
 	counter("agentdrive_client_recalls_total", "Recalls received", func(s *core.Stats) uint64 { return s.Recalls })
 	counter("agentdrive_client_lost_total", "Delegated operations, and files with unpublished data, that were lost with their session", func(s *core.Stats) uint64 { return s.Lost })
 	gauge("agentdrive_client_leases", "Leases held", func(s *core.Stats) int { return s.ReadLeases }, obs.Label{Key: "kind", Value: "read"})
 	gauge("agentdrive_client_leases", "Leases held", func(s *core.Stats) int { return s.WriteLeases }, obs.Label{Key: "kind", Value: "write"})
-	gauge("agentdrive_client_nodes", "Inodes that something is known of", func(s *core.Stats) int { return s.Nodes })
-	gauge("agentdrive_client_pins", "Inodes kept at the servers: for the kernel, a lease or unpublished data", func(s *core.Stats) int { return s.Pins })
+	gauge("agentdrive_client_nodes", "Inodes in the client cache", func(s *core.Stats) int { return s.Nodes })
+	gauge("agentdrive_client_pins", "Inodes pinned on the servers by a kernel reference, a lease or buffered writes", func(s *core.Stats) int { return s.Pins })
 	gauge("agentdrive_client_referenced", "Inodes that the kernel references", func(s *core.Stats) int { return s.Referenced })
 	gauge("agentdrive_client_log_records", "Delegated operations that are not durable yet", func(s *core.Stats) int { return s.LogRecords })
-	gauge("agentdrive_client_log_bytes", "Their bytes", func(s *core.Stats) int { return s.LogBytes })
-	gauge("agentdrive_client_dirty_bytes", "Memory that buffered data costs", func(s *core.Stats) int { return s.Dirty })
-	gauge("agentdrive_client_unpublished_bytes", "Bytes that the servers do not have yet", func(s *core.Stats) int { return s.UnpublishedBytes })
-	gauge("agentdrive_client_in_flight", "Operations sent and unanswered", func(s *core.Stats) int { return s.InFlight })
+	gauge("agentdrive_client_log_bytes", "Size of delegated operations that are not durable yet", func(s *core.Stats) int { return s.LogBytes })
+	gauge("agentdrive_client_dirty_bytes", "Memory used by buffered writes", func(s *core.Stats) int { return s.Dirty })
+	gauge("agentdrive_client_unpublished_bytes", "Bytes written but not yet committed on the servers", func(s *core.Stats) int { return s.UnpublishedBytes })
+	gauge("agentdrive_client_in_flight", "Operations waiting for a server reply", func(s *core.Stats) int { return s.InFlight })
 	return m
 }
 

@@ -1,41 +1,29 @@
 package api
 
 import (
-	"context"
 	"net/http"
 	"time"
 
 	"agentdrive/internal/obs"
 )
 
-// metricsAt returns what reads the metrics that a path stands for, in Prometheus'
-// text format: those of this process, or those of the drives in its sandboxes.
-// nil: it stands for none.
-func (s *Server) metricsAt(path string) func(context.Context) ([]obs.Sample, error) {
-	switch path {
-	case "/metrics":
-		return func(context.Context) ([]obs.Sample, error) { return s.Metrics.Snapshot(), nil }
-	case "/metrics/mounts":
-		return s.Mounts
-	}
-	return nil
-}
-
 // serveMetrics answers administrators only: everybody who has a sandbox reaches
 // this address, and the numbers are of all workspaces.
-func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request, read func(context.Context) ([]obs.Sample, error)) {
-	err := s.identify(&Request{HTTP: r}, Admin)
-	var samples []obs.Sample
-	if err == nil {
-		samples, err = read(r.Context())
+func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
+	if err := s.identify(&Request{HTTP: r}, Admin); err != nil {
+		problemOf(err).write(w)
+		return
 	}
+	if r.URL.Path == "/metrics" {
+		s.Metrics.Handler().ServeHTTP(w, r)
+		return
+	}
+	samples, err := s.Mounts(r.Context())
 	if err != nil {
 		problemOf(err).write(w)
 		return
 	}
-	w.Header().Set("Content-Type", obs.ContentType)
-	// An error is the client's connection: there is nobody to tell.
-	_ = obs.WritePrometheus(w, samples)
+	obs.SnapshotHandler(samples).ServeHTTP(w, r)
 }
 
 // endpointMetrics count the requests of one endpoint.
@@ -51,7 +39,7 @@ func newEndpointMetrics(r *obs.Registry, id string) endpointMetrics {
 	}
 	return endpointMetrics{
 		ok: count("ok"), refused: count("refused"), failed: count("failed"),
-		took: r.Histogram("agentdrive_api_request_seconds", "Time to answer a request", obs.LatencyBounds(),
+		took: r.Histogram("agentdrive_api_request_seconds", "API request latency", obs.LatencyBounds(),
 			obs.Label{Key: "operation", Value: id}),
 	}
 }

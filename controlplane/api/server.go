@@ -96,8 +96,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		writeJSON(w, http.StatusOK, s.document)
 		return
 	}
-	if read := s.metricsAt(r.URL.Path); read != nil && method == http.MethodGet {
-		s.serveMetrics(w, r, read)
+	if (r.URL.Path == "/metrics" || r.URL.Path == "/metrics/mounts" && s.Mounts != nil) && method == http.MethodGet {
+		s.serveMetrics(w, r)
 		return
 	}
 	e, params, methods := s.routes.find(method, r.URL.EscapedPath())

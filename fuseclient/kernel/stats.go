@@ -59,18 +59,18 @@ func newConnStats(reg *obs.Registry) *connStats {
 	make := func(name string) *opStats {
 		l := obs.Label{Key: "op", Value: name}
 		return &opStats{
-			calls:   reg.Counter("agentdrive_fuse_requests_total", "Requests of the kernel that were answered.", l),
-			waited:  reg.Counter("agentdrive_fuse_requests_waited_total", "Answers that did not come at once, but from the servers or behind other requests.", l),
+			calls:   reg.Counter("agentdrive_fuse_requests_total", "FUSE requests completed", l),
+			waited:  reg.Counter("agentdrive_fuse_requests_waited_total", "FUSE requests that waited for a server or for another request", l),
 			seconds: reg.Histogram("agentdrive_fuse_request_seconds", "Time from reading a request to writing its reply.", obs.LatencyBounds(), l),
 		}
 	}
 	s := &connStats{
 		other:         make("other"),
-		invalidations: reg.Counter("agentdrive_fuse_invalidations_total", "Times that the kernel was to forget something."),
-		notifications: reg.Counter("agentdrive_fuse_notifications_total", "Messages that told the kernel to forget."),
-		probes:        reg.Counter("agentdrive_fuse_probes_total", "Looks at what the kernel has kept of a truncation, chmod or chown."),
-		unprobed:      reg.Counter("agentdrive_fuse_probes_failed_total", "Times that it could not be made sure that the kernel has a new size, mode or owner."),
-		hung:          reg.Counter("agentdrive_fuse_hung_names_total", "Names that could not be forgotten because of a lock, so that all names were."),
+		invalidations: reg.Counter("agentdrive_fuse_invalidations_total", "Kernel cache invalidations requested"),
+		notifications: reg.Counter("agentdrive_fuse_notifications_total", "Invalidation messages sent to the kernel"),
+		probes:        reg.Counter("agentdrive_fuse_probes_total", "Checks of the kernel's cached attributes after a truncate, chmod or chown"),
+		unprobed:      reg.Counter("agentdrive_fuse_probes_failed_total", "Checks that could not confirm that the kernel has the new size, mode or owner"),
+		hung:          reg.Counter("agentdrive_fuse_hung_names_total", "Directory entry invalidations that blocked on a kernel lock and fell back to invalidating all entries"),
 	}
 	for i, name := range opNames {
 		if s.ops[i] = s.other; name != "" {

@@ -4,7 +4,13 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"io"
 	"math"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -50,10 +56,10 @@ func TestNewLogger(t *testing.T) {
 	}
 }
 
-func TestWritePrometheus(t *testing.T) {
+func TestScrape(t *testing.T) {
 	r := NewRegistry()
 	ops := r.Counter("ad_ops_total", "operations", Label{"op", "mk\"dir\n"}, Label{"a", `\`})
-	r.Counter("ad_ops_total", "operations", Label{"op", "link"}) // zero from the start
+	r.Counter("ad_ops_total", "operations", Label{"op", "link"}, Label{"a", "b"}) // zero from the start
 	g := r.Gauge("ad_sessions", `back\slash`)
 	r.GaugeFunc("ad_load", "load", func() float64 { return 0.5 })
 	h := r.Histogram("ad_seconds", "time", []float64{0.1, 1}, Label{"op", "x"})
@@ -65,17 +71,13 @@ func TestWritePrometheus(t *testing.T) {
 	h.Observe(0.5)
 	h.Observe(2)
 	h.Observe(math.NaN())
-	var buf bytes.Buffer
-	if err := WritePrometheus(&buf, r.Snapshot()); err != nil {
-		t.Fatal(err)
-	}
 	want := `# HELP ad_load load
 # TYPE ad_load gauge
 ad_load 0.5
 # HELP ad_ops_total operations
 # TYPE ad_ops_total counter
 ad_ops_total{a="\\",op="mk\"dir\n"} 3
-ad_ops_total{op="link"} 0
+ad_ops_total{a="b",op="link"} 0
 # HELP ad_seconds time
 # TYPE ad_seconds histogram
 ad_seconds_bucket{op="x",le="0.1"} 1
@@ -87,17 +89,48 @@ ad_seconds_count{op="x"} 3
 # TYPE ad_sessions gauge
 ad_sessions -2
 `
-	if buf.String() != want {
-		t.Errorf("got\n%s\nwant\n%s", buf.String(), want)
-	}
-	if err := WritePrometheus(failingWriter{}, r.Snapshot()); err == nil {
-		t.Error("a failed write was not reported")
+	for _, h := range []http.Handler{r.Handler(), SnapshotHandler(r.Snapshot())} {
+		if got := scrape(h); got != want {
+			t.Errorf("got\n%s\nwant\n%s", got, want)
+		}
 	}
 }
 
-type failingWriter struct{}
+func scrape(h http.Handler) string {
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, httptest.NewRequest("GET", "/metrics", nil))
+	return w.Body.String()
+}
 
-func (failingWriter) Write([]byte) (int, error) { return 0, errors.New("gone") }
+func TestProcessMetrics(t *testing.T) {
+	r := NewRegistry()
+	r.RegisterProcess("mount", "1")
+	for _, name := range []string{"go_gc_duration_seconds", "process_cpu_seconds_total", "agentdrive_process_resident_bytes"} {
+		if !strings.Contains(scrape(r.Handler()), "\n"+name) {
+			t.Errorf("%s is missing", name)
+		}
+	}
+	if _, err := json.Marshal(r.Snapshot()); err != nil {
+		t.Errorf("a snapshot cannot be sent over a control socket: %v", err)
+	}
+}
+
+func TestServeProfiles(t *testing.T) {
+	stop, err := ServeProfiles()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stop()
+	conn, err := net.Dial("unix", ProfileSocket(os.Getpid()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	fmt.Fprint(conn, "GET /debug/pprof/goroutine?debug=1 HTTP/1.0\r\n\r\n")
+	if profile, err := io.ReadAll(conn); !bytes.Contains(profile, []byte(t.Name())) {
+		t.Errorf("%v\n%s", err, profile)
+	}
+}
 
 func TestRegisterAgain(t *testing.T) {
 	r := NewRegistry()
@@ -105,19 +138,16 @@ func TestRegisterAgain(t *testing.T) {
 	if b := r.Counter("c_total", "h", Label{"y", "2"}, Label{"x", "1"}); a != b {
 		t.Error("the same labels in another order made another counter")
 	}
-	if b := r.Counter("c_total", "h", Label{"x", "2"}); a == b {
+	if b := r.Counter("c_total", "h", Label{"x", "2"}, Label{"y", "2"}); a == b {
 		t.Error("other labels gave the same counter")
 	}
 	r.GaugeFunc("f", "h", func() float64 { return 1 })
-	r.Histogram("h", "h", []float64{1})
 	for name, f := range map[string]func(){
 		"other kind":      func() { r.Gauge("c_total", "h") },
 		"other help":      func() { r.Counter("c_total", "other") },
-		"other bounds":    func() { r.Histogram("h", "h", []float64{2}) },
-		"no bounds":       func() { r.Histogram("h2", "h", nil) },
 		"unsorted bounds": func() { r.Histogram("h3", "h", []float64{2, 1}) },
-		"bad name":        func() { r.Counter("a b", "h") },
-		"bad label":       func() { r.Counter("d_total", "h", Label{"1", ""}) },
+		"bad name":        func() { r.Counter("", "h") },
+		"bad label":       func() { r.Counter("d_total", "h", Label{"", ""}) },
 		"reserved label":  func() { r.Histogram("h4", "h", []float64{1}, Label{"le", "1"}) },
 		"function":        func() { r.Gauge("f", "h") },
 	} {

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -109,10 +110,9 @@ func TestMetricsOfLeases(t *testing.T) {
 	reg := obs.NewRegistry()
 	m := newMetrics(reg, 1)
 	m.handedOver(3e6)
-	var out strings.Builder
-	if err := obs.WritePrometheus(&out, reg.Snapshot()); err != nil {
-		t.Fatal(err)
-	}
+	scrape := httptest.NewRecorder()
+	reg.Handler().ServeHTTP(scrape, httptest.NewRequest("GET", "/metrics", nil))
+	out := scrape.Body
 	for _, want := range []string{
 		`agentdrive_meta_grants_total{group="1",kind="write"} 0`, `agentdrive_meta_recalls_total{group="1",mode="query"} 0`,
 		`agentdrive_meta_handover_seconds_count{group="1"} 1`,

@@ -37,16 +37,16 @@ func newMetrics(r *obs.Registry, group uint32) *metrics {
 	}
 	g := obs.Label{Key: "group", Value: strconv.FormatUint(uint64(group), 10)}
 	m := &metrics{
-		handOver: r.Histogram("agentdrive_meta_handover_seconds", "Time from a recall until its answer counts", obs.LatencyBounds(), g),
+		handOver: r.Histogram("agentdrive_meta_handover_seconds", "Time from sending a lease recall until it completes", obs.LatencyBounds(), g),
 		holders:  r.Gauge("agentdrive_meta_leases", "Leases held by sessions", g),
-		pending:  r.Gauge("agentdrive_meta_recalls_pending", "Recalls without an answer that counts", g),
+		pending:  r.Gauge("agentdrive_meta_recalls_pending", "Lease recalls that have not completed", g),
 		sessions: r.Gauge("agentdrive_meta_sessions", "Open sessions", g),
 	}
 	add := func(name, help string, read func(*core.Stats) uint64, labels ...obs.Label) {
 		m.counters = append(m.counters, counted{r.Counter(name, help, append(labels, g)...), read})
 	}
 	for kind, word := range []string{"none", "read", "write"} {
-		add("agentdrive_meta_grants_total", "Inodes of answers by what was granted on them", func(s *core.Stats) uint64 { return s.Grants[kind] }, obs.Label{Key: "kind", Value: word})
+		add("agentdrive_meta_grants_total", "Inodes returned in replies, by the lease granted", func(s *core.Stats) uint64 { return s.Grants[kind] }, obs.Label{Key: "kind", Value: word})
 	}
 	for mode, word := range map[meta.RecallMode]string{
 		meta.RecallQuery: "query", meta.RecallDowngrade: "downgrade", meta.RecallRelease: "release",
@@ -54,13 +54,13 @@ func newMetrics(r *obs.Registry, group uint32) *metrics {
 	} {
 		add("agentdrive_meta_recalls_total", "Recalled leases by mode", func(s *core.Stats) uint64 { return s.Recalls[mode] }, obs.Label{Key: "mode", Value: word})
 	}
-	add("agentdrive_meta_evictions_total", "Sessions ended for recalls without an answer, or for claiming or logging what they do not hold", func(s *core.Stats) uint64 { return s.Evictions })
-	add("agentdrive_meta_leases_crowded_total", "Read leases asked back from sessions that had too many", func(s *core.Stats) uint64 { return s.Crowded })
-	add("agentdrive_meta_standstills_total", "Times that the leader was stopped for more than a fifteenth of a session's life; that time does not count against sessions", func(s *core.Stats) uint64 { return s.Standstills })
+	add("agentdrive_meta_evictions_total", "Sessions evicted for ignoring a recall or using a lease that they do not hold", func(s *core.Stats) uint64 { return s.Evictions })
+	add("agentdrive_meta_leases_crowded_total", "Read leases recalled from sessions over the lease limit", func(s *core.Stats) uint64 { return s.Crowded })
+	add("agentdrive_meta_standstills_total", "Leader process pauses longer than 1/15 of the session TTL; paused time does not count toward session expiry", func(s *core.Stats) uint64 { return s.Standstills })
 	add("agentdrive_meta_contended_total", "Inodes that became contended", func(s *core.Stats) uint64 { return s.Contended })
 	add("agentdrive_meta_gate_waits_total", "Operations that waited for another one on the same inode or name", func(s *core.Stats) uint64 { return s.GateWaits })
-	add("agentdrive_meta_acquires_total", "Acquires received", func(s *core.Stats) uint64 { return s.Acquires })
-	add("agentdrive_meta_acquires_refused_total", "Leases wanted by Acquires and not granted", func(s *core.Stats) uint64 { return s.Refused })
+	add("agentdrive_meta_acquires_total", "Lease acquisition requests received", func(s *core.Stats) uint64 { return s.Acquires })
+	add("agentdrive_meta_acquires_refused_total", "Requested leases that were not granted", func(s *core.Stats) uint64 { return s.Refused })
 	add("agentdrive_meta_lock_waits_total", "Lock requests that had to wait", func(s *core.Stats) uint64 { return s.LockWaits })
 	return m
 }

@@ -14,7 +14,7 @@ import (
 // allowed are the imports of the package. None knows a clock, a disk or
 // chance.
 var allowed = []string{
-	"agentdrive/chunkserver/chunk", "agentdrive/internal/errs", "agentdrive/internal/invariant",
+	"agentdrive/chunkserver/chunk", "agentdrive/internal/errs",
 	"agentdrive/internal/kv", "agentdrive/internal/wire", "agentdrive/metaserver/meta", "agentdrive/metaserver/rules",
 	"bytes", "cmp", "crypto/sha256", "encoding/binary", "fmt", "math", "slices", "strings",
 }

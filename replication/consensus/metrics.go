@@ -21,10 +21,10 @@ func newMetrics(r *obs.Registry, group uint32) *metrics {
 	}
 	g := obs.Label{Key: "group", Value: strconv.FormatUint(uint64(group), 10)}
 	return &metrics{
-		storeSeconds: r.Histogram("agentdrive_raft_log_store_seconds", "Time to bring a batch of entries of the Raft log to stable storage", obs.LatencyBounds(), g),
-		storeEntries: r.Histogram("agentdrive_raft_log_store_entries", "Entries in a batch of the Raft log", countBounds(), g),
-		commit:       r.Histogram("agentdrive_raft_commit_seconds", "Time from proposing an entry to its result here, on the leader", obs.LatencyBounds(), g),
-		commitBytes:  r.Histogram("agentdrive_raft_entry_bytes", "Bytes of an entry proposed here", obs.SizeBounds(), g),
+		storeSeconds: r.Histogram("agentdrive_raft_log_store_seconds", "Time to write and sync a batch of Raft log entries", obs.LatencyBounds(), g),
+		storeEntries: r.Histogram("agentdrive_raft_log_store_entries", "Entries per Raft log write", countBounds(), g),
+		commit:       r.Histogram("agentdrive_raft_commit_seconds", "Time from proposing a Raft entry until the leader has applied it", obs.LatencyBounds(), g),
+		commitBytes:  r.Histogram("agentdrive_raft_entry_bytes", "Size of Raft entries proposed by this server", obs.SizeBounds(), g),
 	}
 }
 

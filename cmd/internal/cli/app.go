@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
 	"agentdrive/internal/trust"
 )
 
@@ -52,6 +53,13 @@ func (a *App) run(ctx context.Context, args []string) error {
 		return err
 	}
 	a.json = in.bool("json")
+	if c.Daemon {
+		if stop, err := obs.ServeProfiles(); err != nil {
+			a.note("agentdrive: warning: profiling is unavailable: %v", err)
+		} else {
+			defer stop()
+		}
+	}
 	return c.Run(ctx, a, in)
 }
 

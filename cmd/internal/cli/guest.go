@@ -5,6 +5,7 @@ import (
 	"net"
 	"os"
 	"path"
+	"runtime"
 
 	"agentdrive/controlplane/guest"
 	"agentdrive/controlplane/node"
@@ -21,6 +22,7 @@ func guestCommand() *Command {
 }
 
 func runGuest(ctx context.Context, a *App, _ *Input) error {
+	runtime.MemProfileRate = 0 // guests are not profiled, and sampling costs memory in every sandbox
 	file := os.NewFile(oci.ListenFD, "api")
 	l, err := net.FileListener(file) // a copy
 	if err != nil {

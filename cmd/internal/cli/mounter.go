@@ -38,7 +38,7 @@ func Mounter(d cluster.Dir, servers []string) *mounter.Client {
 
 func mounterCommand() *Command {
 	return &Command{
-		Name: "mounter", Run: runMounter, Summary: "serve the drives that are mounted in this host's sandboxes",
+		Name: "mounter", Run: runMounter, Daemon: true, Summary: "serve the drives that are mounted in this host's sandboxes",
 		Help:  `Started automatically when a sandbox mounts a drive, and stopped by "agentdrive down".`,
 		Flags: []Flag{dataFlag, serversFlag, keyFlag, logLevelFlag, readyFlag},
 	}

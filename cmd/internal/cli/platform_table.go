@@ -29,7 +29,7 @@ The Python SDK has no URL setting, so a directory is added to PYTHONPATH with a 
 
 func controlplaneCommand() *Command {
 	return &Command{
-		Name: "controlplane", Run: runControlplane, Summary: "run the control plane and this host's sandbox agent",
+		Name: "controlplane", Run: runControlplane, Daemon: true, Summary: "run the control plane and this host's sandbox agent",
 		Help: `"agentdrive up" starts this automatically. In a multi-host cluster, run it on the sandbox host and pass the metadata servers as --servers. Its state is stored in the cluster, and sandboxes and mounts keep running while it restarts.
 
 Run only one control plane per cluster.`,

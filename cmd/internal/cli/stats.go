@@ -22,7 +22,7 @@ Prometheus can scrape the same metrics from a mount started with --metrics. Ever
 		Args: []Arg{{Name: "DIR", Optional: true, Help: "the mount point (default: totals for all sandbox mounts on this host)"}},
 		Flags: []Flag{
 			dataFlag,
-			{Name: "all", NoEnv: true, Help: "include zero values"},
+			{Name: "all", NoEnv: true, Help: "include zero values and Go runtime metrics"},
 			timeoutFlag("the mount daemon"),
 		},
 		Examples: []Example{
@@ -60,7 +60,7 @@ func runStats(ctx context.Context, a *App, in *Input) error {
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "METRIC\tVALUE\t")
 	for _, m := range list {
-		if m.Value == 0 && m.Count == 0 && !in.bool("all") {
+		if (m.Value == 0 && m.Count == 0 || !strings.HasPrefix(m.Name, "agentdrive_")) && !in.bool("all") {
 			continue
 		}
 		fmt.Fprintf(w, "%s\t%s\t\n", metricName(&m), metricValue(&m))

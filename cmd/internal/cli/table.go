@@ -26,6 +26,7 @@ type Command struct {
 	Flags    []Flag
 	Examples []Example
 	Hidden   bool
+	Daemon   bool // long-running: serves pprof
 	Run      func(ctx context.Context, a *App, in *Input) error
 }
 
@@ -89,7 +90,7 @@ func Commands() []*Command {
 
 func upCommand() *Command {
 	return &Command{
-		Name: "up", Run: runUp, Summary: "start a cluster on this machine",
+		Name: "up", Run: runUp, Daemon: true, Summary: "start a cluster on this machine",
 		Help: `Starts the cluster in the data directory, creating it on first use, and prints "ready" once it is serving. Runs until SIGTERM or Ctrl-C, or in the background with --detach.
 
 By default there is one node and ONE copy of all data, so losing the disk loses the data. With --nodes 3, three metadata servers and three chunk servers run as separate processes, and the cluster tolerates the loss of one of each. A server that exits is restarted after 10 s. This protects against process failures only; to survive a disk or host failure, run "agentdrive metaserver" and "agentdrive chunkserver" on three hosts.
@@ -203,7 +204,7 @@ const appendOnlyHelp = "allow only creating files and directories and appending 
 
 func mountCommand() *Command {
 	return &Command{
-		Name: "mount", Run: runMount, Summary: "mount a drive, or a subtree of it",
+		Name: "mount", Run: runMount, Daemon: true, Summary: "mount a drive, or a subtree of it",
 		Help: `Starts a background daemon and returns once the drive is mounted. DIR must be empty and is created if missing. Repeating an identical mount succeeds and changes nothing.
 
 With --path, only that subtree is accessible. It is created if missing, unless the mount is read-only.`,
@@ -268,7 +269,7 @@ func serverFlags() []Flag {
 
 func metaserverCommand() *Command {
 	return &Command{
-		Name: "metaserver", Run: runMetaserver, Summary: "run a metadata server",
+		Name: "metaserver", Run: runMetaserver, Daemon: true, Summary: "run a metadata server",
 		Help: `Runs until SIGTERM. Give every metadata server the same --peers list, including itself; the list forms the cluster on first start. Three servers tolerate one failure, and five tolerate two.
 
 All servers share a key file, created by "agentdrive key", which authenticates them and encrypts traffic between hosts (TLS).`,
@@ -283,7 +284,7 @@ All servers share a key file, created by "agentdrive key", which authenticates t
 
 func chunkserverCommand() *Command {
 	return &Command{
-		Name: "chunkserver", Run: runChunkserver, Summary: "run a chunk server",
+		Name: "chunkserver", Run: runChunkserver, Daemon: true, Summary: "run a chunk server",
 		Help:     "Joins the cluster of the metadata servers in --peers and runs until SIGTERM.",
 		Flags:    append([]Flag{{Name: "peers", Type: Addrs, Value: "HOST:PORT,...", Help: "metadata servers, as HOST:PORT or ID=HOST:PORT"}}, serverFlags()...),
 		Examples: []Example{{"agentdrive chunkserver --data /srv/ad/chunk --listen cs1:7002 --id 1 --peers ms1:7001,ms2:7001,ms3:7001 --key /etc/agentdrive.key", ""}},

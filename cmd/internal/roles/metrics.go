@@ -54,7 +54,7 @@ func diskObserver(reg *obs.Registry) func(disk.Call, int, time.Duration) {
 	for _, c := range []disk.Call{disk.CallRead, disk.CallWrite, disk.CallSync, disk.CallSyncDir} {
 		l := obs.Label{Key: "call", Value: string(c)}
 		calls[c] = pair{
-			reg.Histogram("agentdrive_disk_seconds", "Time of a call to the disk", obs.LatencyBounds(), l),
+			reg.Histogram("agentdrive_disk_seconds", "Latency of disk operations", obs.LatencyBounds(), l),
 			reg.Counter("agentdrive_disk_bytes_total", "Bytes read from and written to the disk", l),
 		}
 	}
@@ -78,10 +78,10 @@ func registerStore(reg *obs.Registry, store *engine.Store) {
 		})
 	}
 	gauge("agentdrive_store_blocks", "Blocks stored", func(s chunk.Status) float64 { return float64(s.Blocks) })
-	gauge("agentdrive_store_live_bytes", "Bytes of the blocks stored", func(s chunk.Status) float64 { return float64(s.Live) })
+	gauge("agentdrive_store_live_bytes", "Total size of stored blocks", func(s chunk.Status) float64 { return float64(s.Live) })
 	gauge("agentdrive_store_used_bytes", "Bytes of segments on disk", func(s chunk.Status) float64 { return float64(s.Used) })
-	gauge("agentdrive_store_free_bytes", "Bytes that new blocks may take", func(s chunk.Status) float64 { return float64(s.Free) })
-	gauge("agentdrive_store_full", "1 when no more blocks are taken", func(s chunk.Status) float64 {
+	gauge("agentdrive_store_free_bytes", "Space available for new blocks", func(s chunk.Status) float64 { return float64(s.Free) })
+	gauge("agentdrive_store_full", "1 if the store is full and rejects new blocks", func(s chunk.Status) float64 {
 		if s.ReadOnly {
 			return 1
 		}
