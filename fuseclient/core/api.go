@@ -331,8 +331,7 @@ type Config struct {
 	// Break names one rule to break, for tests that prove that they would see
 	// it: C2-attr-in-create, C3-long, C4-no-inval, C5-no-entry,
 	// C7-flush-first, C8-append-offset, C9-wait-for-log, D4-no-self-recall,
-	// ack-before-flush, log-reorder, read-without-after, stale-grant,
-	// trust-forever, keep-after-recall.
+	// ack-before-flush, log-reorder, keep-after-recall.
 	Break string
 	// NewBlockID makes random block ids; injected because a core has no
 	// randomness of its own. Required.

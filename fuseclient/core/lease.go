@@ -57,7 +57,7 @@ func (c *Client) broken(rule string) bool { return c.cfg.Break != "" && c.cfg.Br
 // its leases.
 func (c *Client) valid() bool {
 	s := &c.ses
-	return s.id != 0 && s.phase != phaseEnded && !c.log.poisoned && (c.now < s.trustUntil || c.broken("trust-forever"))
+	return s.id != 0 && s.phase != phaseEnded && !c.log.poisoned && c.now < s.trustUntil
 }
 
 // life is how long the kernel may believe an answer given now (C3).
@@ -199,7 +199,7 @@ func (c *Client) granted(o *op, grants []meta.Grant) {
 			g.Kind = meta.LeaseRead // the servers may believe that more is held
 		}
 		n := c.node(g.Ino)
-		if o.id <= n.ignore && !c.broken("stale-grant") {
+		if o.id <= n.ignore {
 			c.tidy(n)
 			continue
 		}
@@ -223,7 +223,7 @@ func (c *Client) grantOf(o *op, ino meta.Ino) *node {
 	}
 	for _, g := range o.grants {
 		if g.Ino == ino && g.Kind > meta.LeaseNone {
-			if n := c.nodeOf(ino); n != nil && (o.id > n.ignore || c.broken("stale-grant")) && n.lease > meta.LeaseNone {
+			if n := c.nodeOf(ino); n != nil && o.id > n.ignore && n.lease > meta.LeaseNone {
 				return n
 			}
 			return nil
@@ -242,13 +242,17 @@ func (c *Client) tellWall(now int64) {
 	}
 }
 
+// stampAt returns the rules for a local operation. Servers at ClusterV1 compute the
+// same times, except that they keep one that lies in the future.
+func stampAt(now int64) rules.Stamp { return rules.Stamp{Now: now, Version: meta.ClusterV2} }
+
 // stamp is the time of a local operation that changes these nodes: later than
-// everything they have seen.
+// their last change.
 func (c *Client) stamp(nodes ...*node) int64 {
 	now := c.wallNow()
 	for _, n := range nodes {
 		if n != nil && n.attrOK {
-			now = max(now, rules.Later(n.attr.Ctime, now), rules.Later(n.attr.Mtime, now))
+			now = max(now, stampAt(c.wallNow()).NextCtime(n.attr.Ctime))
 		}
 	}
 	return now

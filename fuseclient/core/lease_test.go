@@ -260,14 +260,15 @@ func TestRecallRelease(t *testing.T) {
 	if s := h.c.Stats(); s.ReadLeases != 0 {
 		t.Fatalf("%+v", s)
 	}
-	// A grant that crossed the ack counts for nothing.
+	// The recall of a lease that is not held voids no later grant: the servers grant
+	// nothing while a recall is outstanding, so this one was made after the ack.
 	id := h.request(&meta.GetAttr{Ino: 10})
 	early := h.op()
 	h.frame(&meta.Recall{ID: 2, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
 	h.told()
 	h.granted(early.ID, attrOf(10, 5, 1), read(10))
-	if a := h.answer(id); a.Cache.Attr != 0 {
-		t.Log("a recall of what is not held bars nothing", a)
+	if a := h.answer(id); a.Cache.Attr == 0 || h.c.Stats().ReadLeases != 1 {
+		t.Fatalf("the grant was ignored: %+v", a)
 	}
 }
 

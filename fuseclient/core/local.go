@@ -112,9 +112,6 @@ func (c *Client) noXattrs(ino meta.Ino) bool {
 // readAfter is how far the log must be executed before a read: what it looks at
 // must contain what was done locally.
 func (c *Client) readAfter(body meta.Op) uint64 {
-	if c.broken("read-without-after") {
-		return 0
-	}
 	switch o := body.(type) {
 	case *meta.Lookup:
 		after := c.lastSeq(o.Parent)

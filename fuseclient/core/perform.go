@@ -36,7 +36,7 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 	case n.attr.Mode&meta.ModeType == meta.ModeSymlink:
 		n.edit().target = []byte(o.Target)
 	}
-	rules.Made(&dir.attr, &n.attr, now)
+	stampAt(now).Made(&dir.attr, &n.attr)
 	dir.dir.set(o.Name, ino, n.attr.Mode)
 
 	op := *o
@@ -61,7 +61,7 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 func (c *Client) linkLocal(r *request, o *meta.Link, dir, n *node) {
 	c.placeData(o.Ino) // who finds the new name finds the content
 	now := c.stamp(dir, n)
-	rules.Linked(&dir.attr, &n.attr, now)
+	stampAt(now).Linked(&dir.attr, &n.attr)
 	dir.dir.set(o.Name, n.ino, n.attr.Mode)
 	c.delegate(&record{now: now, op: o}, dir, n)
 	c.names.set(o.Parent, o.Name, n.ino)
@@ -76,7 +76,7 @@ func (c *Client) removeLocal(r *request, body meta.Op, dir, n *node, name string
 		c.unlinkLocal(n.ino, n.attr.Nlink <= 1)
 	}
 	now := c.stamp(dir, n)
-	rules.Unlinked(&dir.attr, &n.attr, now)
+	stampAt(now).Unlinked(&dir.attr, &n.attr)
 	c.gone(dir, name)
 	c.delegate(&record{now: now, op: body}, dir, n)
 	c.names.none(dir.ino, name)
@@ -101,7 +101,7 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 		c.unlinkLocal(over.ino, over.attr.Nlink <= 1)
 	}
 	now := c.stamp(from, to, moved, over)
-	m.Apply(now)
+	stampAt(now).Renamed(m)
 	// The kernel's entry moves with its lifetime.
 	old := from.dir.at(m.Op.OldName)
 	until, gen := old.until, old.gen
@@ -134,7 +134,7 @@ func (c *Client) setAttrLocal(r *request, o *meta.SetAttr, n *node) {
 		c.placeData(o.Ino)
 	}
 	now := c.stamp(n)
-	if err := rules.SetAttr(&n.attr, o, now); err != nil {
+	if err := stampAt(now).SetAttr(&n.attr, o); err != nil {
 		c.answer(r, nil, err)
 		return
 	}

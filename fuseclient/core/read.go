@@ -233,7 +233,7 @@ const leaseTries = 16
 // changes elsewhere before our Ack, which waits for the pages to go.
 func (c *Client) readAgain(rd *reading) bool {
 	r := rd.req
-	if c.cfg.NoLeases || rd.ask.Direct || r.leaseTries >= leaseTries || c.recalled(rd.file.ino) || c.broken("no-lease-for-pages") {
+	if c.cfg.NoLeases || rd.ask.Direct || r.leaseTries >= leaseTries || c.recalled(rd.file.ino) {
 		return false
 	}
 	r.leaseTries++

@@ -42,7 +42,7 @@ func CheckSetAttr(a *meta.Attr, x *meta.SetAttr) error {
 // SetAttr executes x on a: CheckSetAttr, and if it passes all effects on the
 // attributes but Bytes. A new size counts as a change of content even when it
 // is the old one.
-func SetAttr(a *meta.Attr, x *meta.SetAttr, now int64) error {
+func (s Stamp) SetAttr(a *meta.Attr, x *meta.SetAttr) error {
 	if err := CheckSetAttr(a, x); err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func SetAttr(a *meta.Attr, x *meta.SetAttr, now int64) error {
 	if x.Set&meta.SetSize != 0 {
 		a.Size = x.Size
 		a.DataVersion++
-		mtime = Later(mtime, now)
+		mtime = s.nextMtime(a)
 		if x.Cred.UID != 0 {
 			dropPrivileges(x.Cred, a)
 		}
@@ -64,18 +64,18 @@ func SetAttr(a *meta.Attr, x *meta.SetAttr, now int64) error {
 	}
 	switch {
 	case x.Set&meta.SetAtimeNow != 0:
-		a.Atime = now
+		a.Atime = s.Now
 	case x.Set&meta.SetAtime != 0:
 		a.Atime = x.Atime
 	}
 	switch {
 	case x.Set&meta.SetMtimeNow != 0:
-		mtime = now
+		mtime = s.Now
 	case x.Set&meta.SetMtime != 0:
 		mtime = x.Mtime
 	}
 	a.Mtime = mtime
-	Touch(a, now)
+	s.Touch(a)
 	return nil
 }
 
@@ -121,12 +121,12 @@ func CheckWrite(a *meta.Attr) error {
 // Wrote is what a write by cred that ends at byte end changes, but for Bytes.
 // killPriv: clear setuid and setgid, as every write by another user than root
 // does anyway.
-func Wrote(a *meta.Attr, cred meta.Cred, end uint64, killPriv bool, now int64) {
+func (s Stamp) Wrote(a *meta.Attr, cred meta.Cred, end uint64, killPriv bool) {
 	a.Size = max(a.Size, end)
 	if killPriv || cred.UID != 0 {
 		dropPrivileges(cred, a)
 	}
-	Modify(a, now)
+	s.Modify(a)
 }
 
 // CheckXattrName refuses names and namespaces that an inode cannot have:
@@ -173,7 +173,7 @@ func CheckXattrWrite(cred meta.Cred, a *meta.Attr, name string) error {
 
 // Xattred is what a change of extended attributes changes; left: there are
 // some now.
-func Xattred(a *meta.Attr, left bool, now int64) {
+func (s Stamp) Xattred(a *meta.Attr, left bool) {
 	a.Xattrs = left
-	Touch(a, now)
+	s.Touch(a)
 }

@@ -18,17 +18,17 @@
 //	Unlink  CheckName, parent, CheckDir, name, CheckUnlink; Unlinked
 //	Rmdir   CheckName, parent, CheckDir, name, CheckRmdir; Unlinked
 //	Rename  CheckRename, CheckName(old), parents, CheckDir, old name, new name, CheckNew,
-//	        loops (caller), Move.Nothing, Move.Check; Move.Apply
+//	        loops (caller), Move.Nothing, Move.Check; Renamed
 //	SetAttr inode, SetAttr
 //	Write   inode, CheckWrite; Wrote
 //	Xattr   inode, CheckXattrWrite; Xattred
 //
 // # Times
 //
-// now is the time of the operation in Unix nanoseconds. ctime grows with each
-// change of an inode and mtime with each change of content or entries, strictly
-// and whatever the clock says (Later). A client puts the same now into its log
-// record; the servers then execute the record with it.
+// Changes are methods of Stamp. ctime grows strictly with each change of an inode
+// unless it was far in the future; a change of content or entries sets mtime to it.
+// A client puts the same time into its log record; the servers then execute the
+// record with it.
 //
 // # What rules do not know
 //

@@ -21,16 +21,6 @@ func Later(old, now int64) int64 {
 	return old + 1
 }
 
-// Touch marks a change of attributes.
-func Touch(a *meta.Attr, now int64) { a.Ctime = Later(a.Ctime, now) }
-
-// Modify marks a change of content, or of a directory's entries.
-func Modify(a *meta.Attr, now int64) {
-	a.Mtime = Later(a.Mtime, now)
-	a.DataVersion++
-	Touch(a, now)
-}
-
 // CheckName refuses what cannot be a name: errs.Invalid, errs.NameTooLong.
 func CheckName(name string) error {
 	if len(name) > meta.MaxName {
@@ -144,12 +134,12 @@ func Born(dir *meta.Attr, x *meta.Make, mode uint32, ino meta.Ino, now int64) me
 }
 
 // Made is what the birth of child changes in its directory.
-func Made(dir, child *meta.Attr, now int64) {
+func (s Stamp) Made(dir, child *meta.Attr) {
 	if child.IsDir() {
 		dir.Nlink++
 	}
 	dir.Size++
-	Modify(dir, now)
+	s.Modify(dir)
 }
 
 // CheckLink decides on a Link of n in dir; taken: the name exists.
@@ -168,11 +158,11 @@ func CheckLink(x *meta.Link, dir, n *meta.Attr, taken bool) error {
 }
 
 // Linked is what a further name of n in dir changes.
-func Linked(dir, n *meta.Attr, now int64) {
+func (s Stamp) Linked(dir, n *meta.Attr) {
 	n.Nlink++
-	Touch(n, now)
+	s.Touch(n)
 	dir.Size++
-	Modify(dir, now)
+	s.Modify(dir)
 }
 
 // checkSticky is the rule of directories with the sticky bit: only the owner
@@ -211,14 +201,14 @@ func CheckRmdir(x *meta.Rmdir, dir, n *meta.Attr) error {
 
 // Unlinked is what the removal of a name of n from dir changes, by Unlink or
 // Rmdir. Nlink 0: it was the last name.
-func Unlinked(dir, n *meta.Attr, now int64) {
-	dropped(dir, n, now)
-	Modify(dir, now)
+func (s Stamp) Unlinked(dir, n *meta.Attr) {
+	s.dropped(dir, n)
+	s.Modify(dir)
 }
 
 // dropped is Unlinked without the times of dir.
-func dropped(dir, n *meta.Attr, now int64) {
-	Touch(n, now)
+func (s Stamp) dropped(dir, n *meta.Attr) {
+	s.Touch(n)
 	if n.IsDir() {
 		dir.Nlink--
 		n.Nlink = 0

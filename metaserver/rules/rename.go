@@ -71,28 +71,28 @@ func (m *Move) Check() error {
 
 func (m *Move) exchange() bool { return m.Op.Flags&meta.RenameExchange != 0 }
 
-// Apply changes the attributes. What is replaced loses a name: Nlink 0, the
+// Renamed changes the attributes. What is replaced loses a name: Nlink 0, the
 // last one.
-func (m *Move) Apply(now int64) {
+func (s Stamp) Renamed(m *Move) {
 	if m.exchange() {
-		went(m.Over, m.To, m.From, now)
+		s.went(m.Over, m.To, m.From)
 	} else {
 		if m.Over != nil {
-			dropped(m.To, m.Over, now)
+			s.dropped(m.To, m.Over)
 		}
 		m.From.Size--
 		m.To.Size++
 	}
-	went(m.Moved, m.From, m.To, now)
-	Modify(m.From, now)
+	s.went(m.Moved, m.From, m.To)
+	s.Modify(m.From)
 	if m.To != m.From {
-		Modify(m.To, now)
+		s.Modify(m.To)
 	}
 }
 
 // went books that a name of n went from one directory to another.
-func went(n, from, to *meta.Attr, now int64) {
-	Touch(n, now)
+func (s Stamp) went(n, from, to *meta.Attr) {
+	s.Touch(n)
 	if n.IsDir() {
 		from.Nlink--
 		to.Nlink++

@@ -41,7 +41,7 @@ func (u *unit) create(x *meta.Make) (meta.Result, error) {
 	u.count.Files++
 	u.dirty = true
 	u.addEntry(dir, x.Name, n)
-	rules.Made(&dir.Attr, &n.Attr, u.st.Now)
+	u.stamp().Made(&dir.Attr, &n.Attr)
 	changed(dir, n)
 	return &meta.EntryResult{Attr: n.Attr, Created: true}, nil
 }
@@ -131,7 +131,7 @@ func (u *unit) link(x *meta.Link) (meta.Result, error) {
 	if err := rules.CheckLink(x, &dir.Attr, &n.Attr, taken); err != nil {
 		return nil, err
 	}
-	rules.Linked(&dir.Attr, &n.Attr, u.st.Now)
+	u.stamp().Linked(&dir.Attr, &n.Attr)
 	changed(dir, n)
 	if err := u.linked(n, dir.Ino); err != nil {
 		return nil, err

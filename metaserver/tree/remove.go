@@ -52,7 +52,7 @@ func (u *unit) rmdir(x *meta.Rmdir) (meta.Result, error) {
 
 // remove takes a name of n out of dir.
 func (u *unit) remove(dir, n *node, name string) (meta.Result, error) {
-	rules.Unlinked(&dir.Attr, &n.Attr, u.st.Now)
+	u.stamp().Unlinked(&dir.Attr, &n.Attr)
 	changed(dir, n)
 	if err := u.unlinked(n, dir, name); err != nil {
 		return nil, err

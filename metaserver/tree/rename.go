@@ -30,7 +30,7 @@ func (u *unit) rename(x *meta.Rename) (meta.Result, error) {
 	if err := r.Check(); err != nil {
 		return nil, err
 	}
-	r.Apply(u.st.Now)
+	u.stamp().Renamed(r)
 	changed(m.from, m.to, m.n)
 	if m.over != nil {
 		changed(m.over)

@@ -19,7 +19,7 @@ func (u *unit) setAttr(x *meta.SetAttr) (meta.Result, error) {
 			return nil, err
 		}
 	}
-	if err := rules.SetAttr(&n.Attr, x, u.st.Now); err != nil {
+	if err := u.stamp().SetAttr(&n.Attr, x); err != nil {
 		return nil, err
 	}
 	changed(n)

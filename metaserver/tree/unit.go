@@ -36,6 +36,8 @@ type node struct {
 // edit is a write that waits for commit; val nil deletes.
 type edit struct{ key, val []byte }
 
+func (u *unit) stamp() rules.Stamp { return rules.Stamp{Now: u.st.Now, Version: u.Version} }
+
 func (u *unit) loadCounters() error {
 	ok, err := get(u.tx, u.counterKey(), &u.count)
 	if err != nil {

@@ -43,7 +43,7 @@ func (u *unit) write(x *meta.Write) (meta.Result, error) {
 	if err := u.execute(n, ch, fresh); err != nil {
 		return nil, err
 	}
-	rules.Wrote(&n.Attr, x.Cred, exts[len(exts)-1].end(), x.KillPriv, u.st.Now)
+	u.stamp().Wrote(&n.Attr, x.Cred, exts[len(exts)-1].end(), x.KillPriv)
 	changed(n)
 	return &meta.AttrResult{Attr: n.Attr, Off: exts[0].Off}, nil
 }

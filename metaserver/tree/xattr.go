@@ -72,7 +72,7 @@ func (u *unit) setXattr(x *meta.SetXattr) (meta.Result, error) {
 	}
 	u.putXattr(n, fresh)
 	n.XattrSize = total
-	rules.Xattred(&n.Attr, true, u.st.Now)
+	u.stamp().Xattred(&n.Attr, true)
 	changed(n)
 	return &meta.EmptyResult{}, nil
 }
@@ -122,7 +122,7 @@ func (u *unit) removeXattr(x *meta.RemoveXattr) (meta.Result, error) {
 	u.takeXattr(n, x.Name)
 	was := xattr{x.Name, old}
 	n.XattrSize -= was.size()
-	rules.Xattred(&n.Attr, n.XattrSize > 0, u.st.Now)
+	u.stamp().Xattred(&n.Attr, n.XattrSize > 0)
 	changed(n)
 	return &meta.EmptyResult{}, nil
 }
