@@ -75,6 +75,9 @@ type stream struct {
 // what a client has: each costs memory until a confirmation comes.
 const maxAsked = 16 * meta.OpWindow
 
+// maxLockWaits is how many lock requests of a stream do not count against maxAsked.
+const maxLockWaits = 1 << 17
+
 // maxEarlyPins bounds early; a client that has more waits for Welcome.
 const maxEarlyPins = 1 << 24
 

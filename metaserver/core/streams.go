@@ -189,7 +189,7 @@ func (se *session) holds(ino meta.Ino) bool { return se.pins[ino] > 0 || se.owed
 
 // ask confirms for a client, unless too much of its waits.
 func (s *Server) ask(w confirmable) {
-	if w.stream.asked >= maxAsked {
+	if w.stream.asked-min(len(w.stream.lockOps), maxLockWaits) >= maxAsked {
 		s.evict(w.stream, protocolError("too many reads without an answer"))
 		return
 	}

@@ -99,8 +99,9 @@ func (*StatFS) Kind() OpKind { return KindStatFS }
 func (*StatFS) Wire(*wire.Coder) {}
 
 // ReadMap reads attributes and the extents that overlap a range, ascending,
-// clipped to nothing (whole extents). If more than Limit overlap, the map ends
-// early: Covered tells how far it speaks. Result: *MapResult.
+// clipped to nothing (whole extents). If more than Limit overlap, or they hold
+// much inline data, the map ends early: Covered tells how far it speaks.
+// Result: *MapResult.
 type ReadMap struct {
 	Ino   Ino
 	Off   uint64 // bytes

@@ -2,6 +2,7 @@ package server
 
 import (
 	"encoding/binary"
+	"fmt"
 	"io"
 	"sync/atomic"
 	"time"
@@ -42,13 +43,29 @@ type batchEnd struct {
 // send queues a frame. It reports false when the client is too far behind; the
 // queue is then closed.
 func (s *clientStream) send(f meta.Frame) bool {
-	b := meta.EncodeFrame(nil, f)
+	b := encodeBounded(f)
 	if s.queued.Add(int64(len(b))) > maxQueued {
 		s.out.close()
 		return false
 	}
 	s.out.put(b)
 	return true
+}
+
+// maxFrame is the largest frame that fits a message together with its header.
+const maxFrame = rpc.MaxMessage - 1024
+
+// encodeBounded encodes a frame, replacing the outcome of an oversized reply with an
+// error. Sending it would end the stream, and the client would ask again forever.
+func encodeBounded(f meta.Frame) []byte {
+	b := meta.EncodeFrame(nil, f)
+	reply, ok := f.(*meta.Reply)
+	if !ok || len(b) <= maxFrame {
+		return b
+	}
+	failed := *reply
+	failed.Outcome = meta.Failed(errs.E("session.reply", errs.IO, fmt.Sprintf("reply of %d bytes, the limit is %d", len(b), maxFrame), nil))
+	return meta.EncodeFrame(nil, &failed)
 }
 
 func (h *host) stream(id core.StreamID) *clientStream {

@@ -79,10 +79,11 @@ func (s Space) readlink(v kv.View, x *meta.Readlink) (meta.Result, error) {
 }
 
 // maxMap bounds the extents of one ReadMap, maxDead the dead ones it passes
-// over.
+// over, maxMapInline the bytes of data in them.
 const (
-	maxMap  = 4096
-	maxDead = 4096
+	maxMap       = 4096
+	maxDead      = 4096
+	maxMapInline = 256 << 10
 )
 
 // readMap executes ReadMap.
@@ -106,7 +107,7 @@ func (s Space) readMap(v kv.View, x *meta.ReadMap) (meta.Result, error) {
 	if x.Off >= meta.MaxSize || x.Len == 0 {
 		return res, nil
 	}
-	living, dead, full := 0, 0, false
+	living, dead, inline, full := 0, 0, 0, false
 	found, _, err := s.collect(v, n, x.Off, math.MaxInt, func(e *extent) bool {
 		if n.Trim.covers(e) {
 			dead++
@@ -115,7 +116,8 @@ func (s Space) readMap(v kv.View, x *meta.ReadMap) (meta.Result, error) {
 			if e.Off >= hi {
 				return false
 			}
-			full = living == limit
+			inline += len(e.Inline)
+			full = living == limit || inline > maxMapInline
 			living++
 		}
 		return !full
