@@ -15,13 +15,9 @@ type counters struct {
 	Waits uint64 `json:"waits"` // replies of servers that a call of an application waited for
 }
 
-// mountStats asks a mount for its counters. It skips the test while the verb
-// does not exist.
+// mountStats asks a mount for its counters.
 func mountStats(s *scene, dir string) (c counters) {
 	s.Helper()
-	if r := s.Cluster.Run("help", "stats"); r.Code != 0 {
-		s.Skip("there is no `agentdrive stats` yet")
-	}
 	out := s.Do("stats", dir, "--json")
 	var keys map[string]json.RawMessage
 	if err := json.Unmarshal([]byte(out), &keys); err != nil {

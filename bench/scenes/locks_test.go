@@ -86,7 +86,7 @@ func TestLockedFileClosed(t *testing.T) {
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // flock and what it runs
 	if err := cmd.Start(); err != nil {
-		t.Skip(err)
+		t.Fatal(err)
 	}
 	if _, err := out.Read(make([]byte, 7)); err != nil {
 		t.Fatal(err)

@@ -49,11 +49,12 @@ type file struct {
 	mapped  bool    // has had dirty pages of a mapping
 	dead    bool    // its last name went: data nobody asks for is not published
 
-	lost     *errs.Error // session loss: reported until all handles are closed
-	failed   error       // publication failed: reported once
-	untold   *errs.Error // data was lost while nobody had the file open: the next fsync says so
-	keep     meta.OpID   // stay until operations up to this one have ended
-	lingered bool
+	lost      *errs.Error // session loss: reported until all handles are closed
+	failed    error       // publication failed: reported once
+	untold    *errs.Error // data was lost while nobody had the file open: the next fsync says so
+	keep      meta.OpID   // stay until operations up to this one have ended
+	lingered  bool
+	guardLost bool // lost includes a lock of MountLockOwner
 }
 
 // waiter waits until part no and all before it are published or lost.
@@ -92,7 +93,7 @@ func (c *Client) reap(f *file) {
 		c.settlePin(f.ino)
 	}
 	if f.handles == 0 {
-		f.lost, f.failed = nil, nil
+		f.lost, f.failed, f.guardLost = nil, nil, false
 	}
 	if f.inUse() || f.reads > 0 || len(f.shadows)+len(f.waiters)+len(f.cuts) > 0 || f.untold != nil {
 		return

@@ -18,6 +18,10 @@ import (
 // A circle of waiting processes is found by whoever sees all of it: so processes
 // of this mount wait either here or at the servers, never at both.
 
+// MountLockOwner owns locks that reserve a file for the whole mount. If such a lock
+// is lost with its session, the file takes no other lock until all handles are closed.
+const MountLockOwner = ^uint64(0)
+
 // nodeLocks is what goes on with the locks of one inode.
 type nodeLocks struct {
 	stale  []locks.Owner // whose locks the servers do not know as they are
@@ -48,6 +52,10 @@ func (c *Client) decides(n *node) bool {
 
 // setLock serves SetLock.
 func (c *Client) setLock(r *request, x *meta.SetLock) {
+	if f, ok := c.files.Get(x.Lock.Ino); ok && f.guardLost && x.Lock.Kind != meta.Unlocked {
+		c.answer(r, nil, f.lost)
+		return
+	}
 	n := c.nodeOf(x.Lock.Ino)
 	if !c.decides(n) {
 		c.lockAtServer(r, x)
@@ -306,6 +314,7 @@ func (c *Client) loseLocks(err *errs.Error) {
 	for _, l := range c.locks.Owned(0) {
 		if f, ok := c.files.Get(l.Ino); ok && f.handles > 0 {
 			f.lost = err
+			f.guardLost = f.guardLost || l.Owner == MountLockOwner
 		}
 	}
 	var waits []*lockWait

@@ -142,3 +142,20 @@ func TestGrantOfAFlockThatIsConverted(t *testing.T) {
 		}
 	})
 }
+
+// A database must not go on after another mount may have taken it over.
+func TestLostMountLockRefusesLocks(t *testing.T) {
+	h := leasedData(t)
+	h.step(OpenFile{Ino: 10})
+	guard := &meta.SetLock{Lock: meta.FileLock{Ino: 10, Flock: true, Owner: MountLockOwner, Kind: meta.LockExcl, End: meta.LockEOF}}
+	id := h.request(guard)
+	h.ok(h.op().ID, &meta.EmptyResult{})
+	h.answered(id)
+	h.evict()
+	h.refused(h.request(&meta.SetLock{Lock: meta.FileLock{Ino: 10, Owner: 1, Kind: meta.LockExcl, Start: 120, End: 120}}), errs.IO)
+	h.step(CloseFile{Ino: 10})
+	h.request(guard)
+	if a := take[Answer](h); len(a) != 0 {
+		t.Fatalf("refused after close: %+v", a)
+	}
+}

@@ -117,6 +117,9 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 	if n < 0 || n > len(buf) {
 		return nil, status(errs.E("kernel.read", errs.IO, "backend filled more than there is room for", nil))
 	}
+	if size := f.conn.call(in.Unique).beyond; size > 0 {
+		f.conn.raiseDuringRead(op.Ino, size)
+	}
 	switch {
 	case op.Direct: // who has these bytes must not find older ones in a mapping
 		f.conn.awaitDropsBriefly(op.Ino)

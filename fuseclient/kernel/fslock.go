@@ -113,6 +113,13 @@ func (f *fileSystem) GetLk(_ <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fu
 	if err != nil {
 		return status(err)
 	}
+	switch err := f.guardDatabase(in, l, false); {
+	case errs.Is(err, errs.WouldBlock):
+		out.Lk = fuse.FileLock{Start: l.Start, End: l.End, Typ: syscall.F_WRLCK}
+		return fuse.OK
+	case err != nil:
+		return status(err)
+	}
 	r, _, err := do[*meta.LockResult](f, &in.InHeader, &meta.GetLock{Lock: l})
 	if err != nil {
 		return status(err)
@@ -139,12 +146,18 @@ func (f *fileSystem) setLock(in *fuse.LkIn, wait bool) fuse.Status {
 	if err != nil {
 		return status(err)
 	}
+	if err := f.guardDatabase(in, l, wait); err != nil {
+		return status(err)
+	}
 	if l.Kind != meta.Unlocked {
 		// Before it is asked for: a grant whose reply nobody waits for any
 		// longer is released with the file all the same.
 		f.conn.locks.add(lockOwner{l.Ino, l.Flock, l.Owner}, in.Fh)
 	}
 	_, _, err = do[*meta.EmptyResult](f, &in.InHeader, &meta.SetLock{Lock: l, Wait: wait})
+	if err == nil && f.unlocksDatabase(in.NodeId, l) {
+		err = f.releaseGuard(&in.InHeader, in.Fh)
+	}
 	return status(err)
 }
 
@@ -171,5 +184,8 @@ func (f *fileSystem) unlockFile(h *fuse.InHeader, fh uint64) {
 		if err := f.unlockAll(h, fh, k); err != nil {
 			f.conn.log.Warn("fuse: a lock of a closed file was not released", "inode", uint64(k.ino), "err", err)
 		}
+	}
+	if err := f.releaseGuard(h, fh); err != nil {
+		f.conn.log.Warn("fuse: a closed database was not released for other mounts", "inode", h.NodeId, "err", err)
 	}
 }

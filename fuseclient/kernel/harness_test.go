@@ -67,7 +67,7 @@ func mount(t *testing.T, fs Backend, change func(*Config)) *Mount {
 		change(&cfg)
 	}
 	m, err := New(fs, cfg)
-	if errors.Is(err, unix.EPERM) || errs.Is(err, errs.Permission) || errs.Is(err, errs.Unavailable) {
+	if os.Geteuid() != 0 && (errors.Is(err, unix.EPERM) || errs.Is(err, errs.Permission) || errs.Is(err, errs.Unavailable)) {
 		t.Skipf("FUSE mounts are not permitted here: %v", err)
 	}
 	if err != nil {

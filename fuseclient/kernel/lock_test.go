@@ -201,3 +201,34 @@ func TestStats(t *testing.T) {
 	}
 	s.end()
 }
+
+// More lock waiters than request slots block neither other requests nor the unlock.
+func TestLockWaitersTakeNoSlots(t *testing.T) {
+	const waiters = 8
+	s := newScene(t, func(c *Config) { c.Locks, c.MaxRunning = true, 2 })
+	s.file("f", "data")
+	holder := s.open("f", unix.O_RDWR)
+	must(t, unix.Flock(holder, unix.LOCK_EX))
+	done := make(chan error)
+	for range waiters {
+		fd := s.open("f", unix.O_RDWR)
+		go func() {
+			err := unix.Flock(fd, unix.LOCK_SH)
+			for err == unix.EINTR {
+				err = unix.Flock(fd, unix.LOCK_SH)
+			}
+			done <- errors.Join(err, unix.Close(fd))
+		}()
+	}
+	until(t, "all wait without a slot", func() bool {
+		c := s.m.conn
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		return len(c.calls) == waiters && c.running == 0
+	})
+	must(t, unix.Close(holder))
+	for range waiters {
+		must(t, <-done)
+	}
+	s.end()
+}

@@ -7,15 +7,17 @@ import (
 
 // node counts what the kernel holds of an inode.
 type node struct {
-	lookups uint64 // entry replies not yet forgotten
-	lent    uint64 // those of them that the Backend knows nothing of
-	place   uint64 // where the kernel saw it last (placeOf); 0: not known
-	moved   moment // a reply showed it at another place than that before
-	opens   uint32 // handles not yet released
-	paged   bool   // it may have pages: there was a READ
-	dir     bool
-	told    audience
-	view    view
+	lookups  uint64 // entry replies not yet forgotten
+	lent     uint64 // those of them that the Backend knows nothing of
+	place    uint64 // where the kernel saw it last (placeOf); 0: not known
+	moved    moment // a reply showed it at another place than that before
+	opens    uint32 // handles not yet released
+	paged    bool   // it may have pages: there was a READ
+	dir      bool
+	mappable bool // it was opened with O_RDWR, which a writable mapping needs
+	db       dbKind
+	told     audience
+	view     view
 }
 
 // nodes is the table of inodes known to the kernel, by node id.

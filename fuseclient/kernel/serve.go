@@ -35,6 +35,10 @@ type request struct {
 	watched  chan struct{} // made by watch, closed when the request is over
 }
 
+// takesSlot reports whether the request counts against MaxRunning. A wait for a lock
+// does not: enough of them would keep out the unlock that they wait for.
+func (r *request) takesSlot() bool { return r.op != opSetLockWait }
+
 // conn runs the requests of one FUSE connection.
 //
 // A worker goroutine either stands in device.read (idle) or runs a request.
@@ -57,6 +61,7 @@ type conn struct {
 	unprobed  sync.Once     // warns that a probe failed
 	led       *ledger
 	locks     owners
+	guards    dbGuards
 	handles   atomic.Uint64 // the last one given
 	stats     *connStats
 	epochs    epochs
@@ -96,7 +101,7 @@ func newConn(dev *device, b Backend, cfg Config) *conn {
 		maxRunning: cfg.MaxRunning, maxIdle: cfg.IdleReaders,
 		nodes: nodes{m: map[uint64]*node{}, dirs: map[uint64]uint64{}}, led: newLedger(), holds: newHolds(), stats: newConnStats(cfg.Metrics), gone: make(chan struct{}),
 		listingWait: listingWait, buffers: buffersFor(cfg.MaxWrite),
-		calls: make(map[uint64]*request), standIns: newStandIns(),
+		calls: make(map[uint64]*request), standIns: newStandIns(), guards: dbGuards{files: map[meta.Ino]*dbGuard{}},
 		probes: map[uint32]bool{}, probing: make(chan struct{}, maxProbes), resizes: resizes{m: map[meta.Ino]chan struct{}{}},
 	}
 	c.handles.Store(uint64(time.Now().UnixNano()) * handleStep) // above those of a process before this one
@@ -259,12 +264,14 @@ func (c *conn) admit(req *request) bool {
 	}
 	c.calls[req.unique] = req
 	req.call.probe = c.probes[req.pid]
-	if c.running >= c.maxRunning && !req.call.probe { // one that runs waits for it
+	if req.takesSlot() && c.running >= c.maxRunning && !req.call.probe { // one that runs waits for it
 		req.parked = true
 		c.parked = append(c.parked, req)
 		return false
 	}
-	c.running++
+	if req.takesSlot() {
+		c.running++
+	}
 	c.idle--
 	if c.idle == 0 {
 		c.idle++
@@ -285,13 +292,15 @@ func (c *conn) finish(req *request) (next *request, stay bool) {
 	if req.watched != nil {
 		close(req.watched)
 	}
-	if len(c.parked) > 0 && c.running <= c.maxRunning {
+	if req.takesSlot() && len(c.parked) > 0 && c.running <= c.maxRunning {
 		next = c.parked[0]
 		next.parked = false
 		c.parked = slices.Delete(c.parked, 0, 1)
 		return next, true
 	}
-	c.running--
+	if req.takesSlot() {
+		c.running--
+	}
 	if c.idle >= c.maxIdle {
 		return nil, false
 	}
@@ -335,6 +344,10 @@ func (c *conn) run(req *request) {
 	}
 	g := parseGift(req.header, req.call.op, reply)
 	c.nodes.add(g)
+	c.markDatabases(&req.call)
+	if g.opened != 0 && uint32At(req.in[0], inHeaderBytes)&syscall.O_ACCMODE == syscall.O_RDWR { // the flags of OPEN and CREATE
+		c.nodes.update(g.opened, func(n *node) { n.mappable = true })
+	}
 	if len(g.nodes) > 0 {
 		for a := range shown(req.call.op, &core.Answer{Result: req.call.result}) {
 			c.nodes.update(uint64(a.Ino), func(n *node) { n.view.give(a) })

@@ -340,3 +340,13 @@ func TestHelperMount(t *testing.T) {
 	must(t, f.Close())
 	unmount(t, m, fs)
 }
+
+// Other tests skip when a feature was not negotiated. Only an old kernel may cause that.
+func TestFeaturesMatchTheKernel(t *testing.T) {
+	fs := newMemFS()
+	m := mount(t, fs, nil)
+	if c := m.conn; kernelFrom(6, 7) && !(c.directMaps && c.directWrites) || HasIncEpoch() && !c.hasEpoch {
+		t.Errorf("directMaps %v, directWrites %v, hasEpoch %v", c.directMaps, c.directWrites, c.hasEpoch)
+	}
+	unmount(t, m, fs)
+}

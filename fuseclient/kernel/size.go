@@ -19,6 +19,7 @@ func (c *conn) observeData(call *Call, a *core.Answer) {
 	switch op := call.op.(type) {
 	case core.ReadFile:
 		if !op.Direct {
+			c.observeGrowth(call, op, a)
 			c.nodes.update(c.node(op.Ino), func(n *node) {
 				n.paged = true
 				n.view.padded = n.view.padded || op.Off+uint64(op.Len) > n.view.floor
@@ -224,13 +225,17 @@ func (c *conn) resize(call *Call, ino meta.Ino, f func()) bool {
 
 // raise brings the kernel's size up to size, or to what truncations have left of it.
 // Those that are answered from now on wait for it: see beforeTruncation.
-func (c *conn) raise(ino meta.Ino, size uint64) {
+func (c *conn) raise(ino meta.Ino, size uint64) { c.raiseThen(ino, size, func() {}) }
+
+// raiseThen is raise; if it sets the size, it calls set before it waits for pages.
+func (c *conn) raiseThen(ino meta.Ino, size uint64, set func()) {
 	id := c.node(ino)
 	v := c.nodes.get(id).view
 	if size = min(size, v.size); size <= v.floor {
 		return
 	}
 	c.raiseSize(id, size)
+	set()
 	// Who finds the empty page that this leaves holds on to it while it
 	// is filled, and would read it by the size of a later moment.
 	c.dropPages(ino, []span{pages(size-1, 1)}, nil)

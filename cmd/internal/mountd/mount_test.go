@@ -268,8 +268,10 @@ func TestSignalStopsInOrder(t *testing.T) {
 func TestUnmountedByHand(t *testing.T) {
 	f := setup(t)
 	f.mustStart(t)
-	if err := syscall.Unmount(f.dir, 0); err != nil {
-		t.Skip("may not unmount: ", err)
+	if err := syscall.Unmount(f.dir, 0); err == syscall.EPERM && os.Geteuid() != 0 {
+		t.Skip("umount(2) needs root")
+	} else if err != nil {
+		t.Fatal(err)
 	}
 	eventually(t, "daemon has ended", func() bool { return len(f.list(t)) == 0 })
 	if log, _ := os.ReadFile(f.backing + ".log"); string(log) != "flush\nclose\n" {

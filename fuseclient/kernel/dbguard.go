@@ -1,0 +1,218 @@
+package kernel
+
+import (
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"agentdrive/fuseclient/core"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// SQLite in WAL mode and LMDB coordinate their processes through a shared mapping,
+// which is coherent only within one mount. Every user of such a file first locks
+// one well-known byte. The mount grants that lock only while it holds a guard: an
+// exclusive flock on the file, in the name of the whole mount.
+
+// dbKind is the database whose coordination file an inode is named like.
+type dbKind uint8
+
+const (
+	dbNone dbKind = iota
+	dbSQLite
+	dbLMDB
+)
+
+const (
+	// lmdbWait covers the delay between close(2) on another mount and its RELEASE.
+	// SQLite needs none: it retries for about 10 s.
+	lmdbWait      = time.Second
+	guardPoll     = 20 * time.Millisecond
+	guardLogEvery = 10 * time.Second
+)
+
+func dbKindOf(name string) dbKind {
+	switch {
+	case strings.HasSuffix(name, "-shm"):
+		return dbSQLite
+	case name == "lock.mdb", strings.HasSuffix(name, "-lock"):
+		return dbLMDB
+	}
+	return dbNone
+}
+
+// usageByte is the offset that the database keeps locked while it is open.
+func (k dbKind) usageByte() uint64 {
+	if k == dbSQLite {
+		return 128
+	}
+	return 0
+}
+
+// markDatabases notes the inodes that a reply shows under such names.
+func (c *conn) markDatabases(call *Call) {
+	mark := func(name string, ino meta.Ino) {
+		if kind := dbKindOf(name); kind != dbNone {
+			c.nodes.update(uint64(ino), func(n *node) { n.db = kind })
+		}
+	}
+	var name string
+	switch op := call.op.(type) {
+	case *meta.Lookup:
+		name = op.Name
+	case *meta.Make:
+		name = op.Name
+	case *meta.Link:
+		name = op.Name
+	case *meta.Rename:
+		name = op.NewName
+	}
+	switch r := call.result.(type) {
+	case *meta.EntryResult:
+		mark(name, r.Attr.Ino)
+	case *meta.AttrResult:
+		mark(name, r.Attr.Ino)
+	case *meta.DirResult:
+		for i := range r.Entries {
+			mark(r.Entries[i].Name, r.Entries[i].Attr.Ino)
+		}
+	}
+}
+
+// dbGuard is the state of one file's guard.
+type dbGuard struct {
+	callers int             // guarded by dbGuards.mu
+	turn    chan struct{}   // a cancelable mutex for the rest, held across Backend calls
+	users   map[uint64]bool // handles that the guard is held for
+	refused map[uint64]bool // handles whose last attempt failed
+}
+
+// dbGuards are the guards in use.
+type dbGuards struct {
+	mu     sync.Mutex // a leaf
+	files  map[meta.Ino]*dbGuard
+	warned time.Time
+}
+
+// with runs fn with exclusive access to a file's guard.
+func (t *dbGuards) with(ino meta.Ino, cancel <-chan struct{}, fn func(*dbGuard) error) error {
+	t.mu.Lock()
+	g := t.files[ino]
+	if g == nil {
+		g = &dbGuard{turn: make(chan struct{}, 1), users: map[uint64]bool{}, refused: map[uint64]bool{}}
+		t.files[ino] = g
+	}
+	g.callers++
+	t.mu.Unlock()
+	defer func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if g.callers--; g.callers == 0 && len(g.users)+len(g.refused) == 0 {
+			delete(t.files, ino)
+		}
+	}()
+	select {
+	case g.turn <- struct{}{}:
+		defer func() { <-g.turn }()
+		return fn(g)
+	case <-cancel:
+		return errs.E("kernel.lock", errs.Interrupted, "", nil)
+	}
+}
+
+func (t *dbGuards) shouldWarn() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if time.Since(t.warned) < guardLogEvery {
+		return false
+	}
+	t.warned = time.Now()
+	return true
+}
+
+// guardDatabase precedes a request to test or set lock l. It fails with
+// errs.WouldBlock if the request opens a database that another mount uses.
+func (f *fileSystem) guardDatabase(in *fuse.LkIn, l meta.FileLock, wait bool) error {
+	kind := f.conn.nodes.get(in.NodeId).db
+	if kind == dbNone || l.Flock || l.Kind == meta.Unlocked || l.Start != kind.usageByte() || l.End != l.Start {
+		return nil
+	}
+	// Both databases first try for the exclusive lock, to learn whether they must
+	// initialize the file, and then settle for the shared one.
+	opening := l.Kind == meta.LockExcl && !wait
+	try := func(g *dbGuard) error {
+		switch {
+		case g.users[in.Fh]:
+			return nil
+		case opening:
+			return f.takeGuard(in, g)
+		case g.refused[in.Fh] && l.Kind == meta.LockShared:
+			// Even if the other mount has left by now: nobody initialized the file.
+			return errs.E("kernel.lock", errs.WouldBlock, "", nil)
+		}
+		return nil
+	}
+	for start := time.Now(); ; time.Sleep(guardPoll) {
+		err := f.conn.guards.with(l.Ino, f.conn.call(in.Unique).Cancel(), try)
+		if !opening || !errs.Is(err, errs.WouldBlock) {
+			return err
+		}
+		if kind == dbLMDB && time.Since(start) < lmdbWait {
+			f.conn.led.begin(f.conn.call(in.Unique)) // invalidations must not wait for this reply
+			continue
+		}
+		if f.conn.guards.shouldWarn() {
+			f.conn.log.Warn("lock refused: another mount has this database open. SQLite in WAL mode and LMDB use shared memory, "+
+				"so only one mount can use them at a time; to share SQLite, set journal_mode=DELETE", "inode", uint64(l.Ino), "pid", in.Pid)
+		}
+		return err
+	}
+}
+
+// takeGuard adds a handle to the users. If their guard was lost with its session,
+// the Backend refuses all locks on the file until they have closed it.
+func (f *fileSystem) takeGuard(in *fuse.LkIn, g *dbGuard) error {
+	if len(g.users) == 0 {
+		if err := f.setGuard(&in.InHeader, meta.LockExcl); err != nil {
+			g.refused[in.Fh] = true
+			return err
+		}
+	}
+	delete(g.refused, in.Fh)
+	g.users[in.Fh] = true
+	return nil
+}
+
+// releaseGuard ends a handle's use of the file. The last one releases the guard.
+func (f *fileSystem) releaseGuard(h *fuse.InHeader, fh uint64) error {
+	if f.conn.nodes.get(h.NodeId).db == dbNone {
+		return nil
+	}
+	f.conn.led.begin(f.conn.call(h.Unique)) // invalidations must not wait for this reply
+	return f.conn.guards.with(f.ino(h.NodeId), nil, func(g *dbGuard) error {
+		last := g.users[fh] && len(g.users) == 1
+		delete(g.users, fh)
+		delete(g.refused, fh)
+		if !last {
+			return nil
+		}
+		return f.setGuard(h, meta.Unlocked)
+	})
+}
+
+// unlocksDatabase reports whether l gives up the usage byte, as programs do that
+// merely have a lock file of a similar name.
+func (f *fileSystem) unlocksDatabase(node uint64, l meta.FileLock) bool {
+	at := f.conn.nodes.get(node).db.usageByte()
+	return l.Kind == meta.Unlocked && !l.Flock && l.Start <= at && at <= l.End
+}
+
+func (f *fileSystem) setGuard(h *fuse.InHeader, kind meta.LockKind) error {
+	_, _, err := do[*meta.EmptyResult](f, h, &meta.SetLock{Lock: meta.FileLock{
+		Ino: f.ino(h.NodeId), Flock: true, Owner: core.MountLockOwner, Kind: kind, End: meta.LockEOF,
+	}})
+	return err
+}
