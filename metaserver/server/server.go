@@ -149,7 +149,7 @@ func (s *Server) openGroup(id uint32) (*host, error) {
 		Terms:     s.peers.forGroup(id),
 		Applier:   &state.Machine{Group: id},
 		Tuning:    s.cfg.Tuning,
-		Log:       s.cfg.Log.With("group", id),
+		Log:       s.cfg.Log,
 		Metrics:   s.cfg.Metrics,
 	})
 	if err != nil {
