@@ -29,7 +29,6 @@ func TestClients(t *testing.T) {
 	}
 	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{
 		"--api", "0.0.0.0:0", "--gateway", "0.0.0.0:0", // so that only the rules keep sandboxes off
-		"--regions", "local=us-was-1=us-pdx-1", // what the documentation names
 	}})
 	images(t, bin, c.Data)
 	c.Up()

@@ -369,3 +369,22 @@ func TestClusterNames(t *testing.T) {
 		t.Error("names are not what people expect")
 	}
 }
+
+func TestDrivesCreatedInTheClusterAreListed(t *testing.T) {
+	f := setup(t)
+	want := map[string]string{"default": strings.Repeat("a", longest), "team": "x"}
+	for workspace, name := range want {
+		if _, err := f.cluster.Ensure(t.Context(), f.ClusterName(workspace, name)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for workspace, name := range want {
+		if err := f.sync(t.Context(), workspace); err != nil {
+			t.Fatal(err)
+		}
+		page, err := f.Drives.List(t.Context(), workspace, kernel.Query{Limit: 10}, nil)
+		if err != nil || len(page.Items) != 1 || page.Items[0].Name != name {
+			t.Errorf("workspace %s: %+v, %v", workspace, page.Items, err)
+		}
+	}
+}

@@ -142,11 +142,10 @@ func (s *Service) sync(ctx context.Context, workspace string) error {
 	if err != nil {
 		return err
 	}
-	if workspace == s.Workspace {
-		for _, d := range drives {
-			if !known[d.Name] && !strings.Contains(d.Name, between) {
-				odd = append(odd, d.Name)
-			}
+	for _, d := range drives {
+		name := strings.TrimPrefix(d.Name, workspace+between)
+		if !known[d.Name] && s.ClusterName(workspace, name) == d.Name && !strings.Contains(name, between) {
+			odd = append(odd, name)
 		}
 	}
 	for _, name := range odd {

@@ -19,7 +19,7 @@ import (
 // Metadata is who and what an object is. Read-only fields are dropped from
 // requests: clients send back what they got.
 type Metadata struct {
-	Name        string            `json:"name,omitempty" doc:"Unique in its workspace and for good: lower-case letters, digits and single hyphens between them, at most 49"`
+	Name        string            `json:"name,omitempty" doc:"Unique in its workspace and for good: lower-case letters, digits and single hyphens between them, at most 49 (63 for a drive)"`
 	DisplayName string            `json:"displayName,omitempty" doc:"Name for people; the default is the name"`
 	ExternalID  string            `json:"externalId,omitempty" doc:"Id of yours, by which it can be found"`
 	Labels      map[string]string `json:"labels,omitempty" doc:"Words of yours, for filters and permissions"`
@@ -42,6 +42,7 @@ type Event struct {
 // Limits of what users attach.
 const (
 	maxName       = 49
+	maxDriveName  = 63 // as in the cluster
 	maxDisplay    = 63
 	maxExternalID = 64
 	maxLabels     = 64
@@ -55,10 +56,14 @@ var (
 
 // CheckName tells whether an object of a kind can have this name.
 func CheckName(kind, name string) error {
-	if len(name) <= maxName && nameForm.MatchString(name) {
+	limit := maxName
+	if kind == "drive" {
+		limit = maxDriveName
+	}
+	if len(name) <= limit && nameForm.MatchString(name) {
 		return nil
 	}
-	return invalid("%.60q cannot name a %s: use lower-case letters, digits and single hyphens between them, at most %d characters", name, kind, maxName)
+	return invalid("%.60q cannot name a %s: use lower-case letters, digits and single hyphens between them, at most %d characters", name, kind, limit)
 }
 
 func invalid(format string, args ...any) error {

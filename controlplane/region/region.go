@@ -12,8 +12,12 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// Default is the configuration that is used when none is given.
+// Default is the name of the region of an installation that configures none.
 const Default = "local"
+
+// DefaultWithAliases is the default configuration. The region names in the public
+// SDKs and their documentation are aliases, so their examples run unchanged.
+const DefaultWithAliases = Default + "=us-was-1=us-pdx-1=eu-lon-1=eu-fra-1=eu-dub-1"
 
 // Regions are the regions of an installation, the default one first. Immutable.
 type Regions struct{ places [][]string }
@@ -55,7 +59,8 @@ func (r Regions) Choose(name string) (string, error) {
 		return r.Default(), nil
 	}
 	if r.place(name) < 0 {
-		return "", errs.E("region", errs.Invalid, fmt.Sprintf("there is no region %q here, only %s", name, strings.Join(r.Names(), ", ")), nil)
+		return "", errs.E("region", errs.Invalid, fmt.Sprintf("there is no region %q here, only %s", name, strings.Join(r.Names(), ", ")), nil).
+			WithHint("an administrator can add regions and aliases with --regions")
 	}
 	return name, nil
 }

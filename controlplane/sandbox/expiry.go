@@ -2,11 +2,10 @@ package sandbox
 
 import (
 	"fmt"
-	"regexp"
-	"strconv"
 	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/units"
 )
 
 // Types of an expiration policy.
@@ -19,26 +18,19 @@ const (
 // defaultRetention is how long a sandbox that ended can be seen.
 const defaultRetention = 5 * time.Minute
 
-var spanForm = regexp.MustCompile(`^([1-9][0-9]{0,8})([smhdw])$`)
-
-var units = map[string]time.Duration{
-	"s": time.Second, "m": time.Minute, "h": time.Hour, "d": 24 * time.Hour, "w": 7 * 24 * time.Hour,
-}
-
 // longestSpan keeps sums of times within what a time can hold.
 const longestSpan = 100 * 365 * 24 * time.Hour
 
 // span reads a duration such as 30m or 2w.
 func span(field, text string) (time.Duration, error) {
-	m := spanForm.FindStringSubmatch(text)
-	if m == nil {
-		return 0, invalid("%s is %.40q, but must be a number with s, m, h, d or w, such as 30m", field, text)
+	d, err := units.ParseDuration(text)
+	if err != nil {
+		return 0, invalid("%s: %v", field, err)
 	}
-	n, err := strconv.Atoi(m[1])
-	if err != nil || time.Duration(n) > longestSpan/units[m[2]] {
-		return 0, invalid("%s is %s, more than a hundred years", field, text)
+	if d > longestSpan {
+		return 0, invalid("%s is %s, but the limit is 100 years", field, text)
 	}
-	return time.Duration(n) * units[m[2]], nil
+	return d, nil
 }
 
 // instant reads a time in ISO 8601.

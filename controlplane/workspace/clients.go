@@ -2,15 +2,13 @@ package workspace
 
 import (
 	"context"
-	"fmt"
 	"net/http"
-	"strconv"
-	"strings"
 	"time"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/units"
 )
 
 // Client is a service account: a name for programs.
@@ -202,11 +200,9 @@ func readLife(text string) (time.Duration, error) {
 	if text == "" {
 		return 0, nil
 	}
-	units := map[string]time.Duration{"s": time.Second, "m": time.Minute, "h": time.Hour, "d": 24 * time.Hour, "w": 7 * 24 * time.Hour}
-	unit := units[text[len(text)-1:]]
-	n, err := strconv.ParseUint(strings.TrimSuffix(text, text[len(text)-1:]), 10, 16)
-	if err != nil || unit == 0 || n == 0 {
-		return 0, errs.E("key", errs.Invalid, fmt.Sprintf("expires_in: %.20q is no duration such as 12h, 30d or 4w", text), nil)
+	life, err := units.ParseDuration(text)
+	if err != nil {
+		return 0, errs.E("key", errs.Invalid, "expires_in: "+err.Error(), nil)
 	}
-	return time.Duration(n) * unit, nil
+	return life, nil
 }

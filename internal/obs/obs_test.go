@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"math"
 	"net"
 	"net/http"
@@ -14,6 +15,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"agentdrive/internal/errs"
@@ -214,4 +216,16 @@ func TestBounds(t *testing.T) {
 	if size[0] != 512 || size[len(size)-1] != 8<<20 {
 		t.Errorf("size bounds run from %v to %v", size[0], size[len(size)-1])
 	}
+}
+
+func TestWaiting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		done := Waiting(slog.New(slog.NewTextHandler(&out, nil)), "a leader")
+		time.Sleep(time.Minute)
+		done()
+		if strings.Count(out.String(), "waiting for a leader") != 2 {
+			t.Error(out.String())
+		}
+	})
 }

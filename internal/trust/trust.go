@@ -136,7 +136,7 @@ func Load(path string) (*Key, error) {
 	if err != nil {
 		return nil, errs.E("cluster.key", errs.IO, "", err)
 	}
-	secret, err := hex.DecodeString(strings.TrimSpace(string(b)))
+	secret, err := hex.DecodeString(strings.TrimSpace(strings.TrimPrefix(string(b), "\ufeff")))
 	if err != nil || len(secret) != SecretSize {
 		return nil, errs.E("cluster.key", errs.Corrupt, path+" does not hold a cluster key (64 hex digits)", err).
 			WithHint("copy it again from another server of the cluster")

@@ -3,12 +3,20 @@ package cli
 import (
 	"context"
 	"fmt"
+	"strings"
 	"text/tabwriter"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/state"
 )
 
 func runDriveCreate(ctx context.Context, a *App, in *Input) error {
+	if err := state.CheckDriveName(in.Args[0]); err != nil {
+		return errs.E("", errs.KindOf(err), fmt.Sprintf("invalid drive name %.70q", in.Args[0]), nil).WithHint(errs.HintOf(err))
+	}
+	if strings.Contains(in.Args[0], "--") {
+		a.note("warning: the API reads a name with two hyphens as WORKSPACE--NAME, so it will not list this drive in the default workspace")
+	}
 	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
 	defer cancel()
 	return a.withCluster(in, func(c Cluster) error {

@@ -234,5 +234,8 @@ func mountPoint(in *Input) (mountd.Registry, string, error) {
 		return "", "", err
 	}
 	dir, err := mountd.Canonical(in.Args[0])
-	return mountd.Registry(d.Mounts()), dir, err
+	if err != nil {
+		return "", "", err
+	}
+	return mountd.Registry(d.Mounts()).Locate(dir), dir, nil
 }

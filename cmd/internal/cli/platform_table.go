@@ -13,7 +13,7 @@ var (
 	gatewayURLFlag = Flag{Name: "gateway-url", Type: Text, Value: "URL", Help: "public URL of the gateway if it is behind a proxy, such as https://run.example.org"}
 	netAdminFlag   = Flag{Name: "no-net-admin", Help: "reject sandboxes that request iptables or tun (extraArgs), which expose more of the host kernel"}
 	lifetimeFlag   = Flag{Name: "max-lifetime", Type: Text, Value: "TIME", Help: "maximum sandbox lifetime, such as 7d; also applies to existing sandboxes (default: unlimited)"}
-	regionsFlag    = Flag{Name: "regions", Type: Text, Value: "NAME[=ALIAS...],...", Default: region.Default, Help: "region names and their aliases; the first is the default region"}
+	regionsFlag    = Flag{Name: "regions", Type: Text, Value: "NAME[=ALIAS...],...", Default: region.DefaultWithAliases, Help: "region names and their aliases; the first is the default region"}
 )
 
 func envCommand() *Command {

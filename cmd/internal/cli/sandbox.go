@@ -104,7 +104,11 @@ func runSandboxCreate(ctx context.Context, a *App, in *Input) error {
 // that no mount hides another.
 func driveMounts(in *Input) []plane.DriveMount {
 	var out []plane.DriveMount
-	for source, dir := range in.pairs("drive") {
+	for pair := range strings.SplitSeq(in.text("drive"), pairEnd) { // one drive may be mounted twice
+		source, dir, ok := strings.Cut(pair, "=")
+		if !ok {
+			continue
+		}
 		drive, subtree, _ := strings.Cut(source, "/")
 		out = append(out, plane.DriveMount{Drive: drive, Path: "/" + subtree, Dir: dir})
 	}

@@ -97,7 +97,7 @@ By default there is one node and ONE copy of all data, so losing the disk loses 
 
 The control plane also starts and serves the REST API (see "agentdrive env"). Sandboxes require root; drives do not.
 
-The number of nodes is fixed at creation. The servers exit when "up" does, even on kill -9, and the next "up" resumes from the same data.`,
+Settings are saved in the data directory and reused until you pass another value, such as --no-controlplane=false. They cannot change while the cluster is running. The number of nodes is fixed at creation. The servers exit when "up" does, even on kill -9, and the next "up" resumes from the same data.`,
 		Flags: []Flag{
 			dataFlag,
 			{Name: "nodes", Type: Number, Value: "N", Help: "number of nodes: 1, or 3 to 9 (default: 1 for a new cluster)"},

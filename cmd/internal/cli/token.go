@@ -161,5 +161,9 @@ func readToken(in *Input) (string, error) {
 	if err != nil {
 		return "", errs.E("mount.token", errs.NotExist, "", err).WithHint("make one with `agentdrive token create`")
 	}
-	return strings.TrimSpace(string(b)), nil
+	token := strings.TrimSpace(strings.TrimPrefix(string(b), "\ufeff"))
+	if token == "" { // the mount would fall back to the cluster key, with full access
+		return "", usage("token file %s is empty", file).WithHint("create a token with `agentdrive token create`")
+	}
+	return token, nil
 }

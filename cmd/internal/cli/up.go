@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -45,6 +47,9 @@ func runUp(ctx context.Context, a *App, in *Input) error {
 	}
 	d, err := dataDir(in)
 	if err != nil {
+		return err
+	}
+	if err := a.restoreSettings(in, d); err != nil {
 		return err
 	}
 	if _, err := platformConfig(in); err != nil {
@@ -86,6 +91,9 @@ func (a *App) supervise(ctx context.Context, in *Input, d cluster.Dir, notify *b
 			defer done()
 		}
 	}
+	if err == nil {
+		err = settingsOf(in).save(d)
+	}
 	if err != nil {
 		return errors.Join(err, s.Close())
 	}
@@ -122,7 +130,7 @@ func (a *App) detach(ctx context.Context, in *Input, d cluster.Dir, nodes int) e
 		return err
 	} else if held {
 		if st, err := cluster.Ask(ctx, d); err == nil {
-			return a.runningAlready(ctx, d, nodes, st)
+			return a.runningAlready(ctx, in, d, nodes, st)
 		}
 	}
 	args := []string{
@@ -154,13 +162,16 @@ func (a *App) detach(ctx context.Context, in *Input, d cluster.Dir, nodes int) e
 	return a.sayReady(d, c.Nodes, pid)
 }
 
-func (a *App) runningAlready(ctx context.Context, d cluster.Dir, nodes int, st cluster.State) error {
+func (a *App) runningAlready(ctx context.Context, in *Input, d cluster.Dir, nodes int, st cluster.State) error {
 	if nodes != 0 && nodes != st.Nodes {
 		return errs.E("up", errs.Refused, fmt.Sprintf("it runs already, with --nodes %d", st.Nodes), nil).
 			WithHint("the number of nodes is chosen once; use another --data directory for a new cluster")
 	}
 	a.note("it runs already, as process %d", st.Pid)
 	if err := cluster.WaitReady(ctx, d); err != nil {
+		return err
+	}
+	if err := a.checkRunningSettings(in, d); err != nil {
 		return err
 	}
 	return a.sayReady(d, st.Nodes, st.Pid)
@@ -206,6 +217,7 @@ func (a *App) awaitServing(ctx context.Context, d cluster.Dir, c cluster.Config)
 	defer tick.Stop()
 	var serving time.Time
 	var last error
+	reported := time.Now()
 	for {
 		lctx, cancel := context.WithTimeout(ctx, statusLimit)
 		st, err := client.Status(lctx)
@@ -221,6 +233,10 @@ func (a *App) awaitServing(ctx context.Context, d cluster.Dir, c cluster.Config)
 			last = errs.E("", errs.Timeout, strings.Join(st.Degraded, "; "), nil)
 		default:
 			last = err
+		}
+		if last != nil && time.Since(reported) > settle {
+			a.note("waiting for the cluster to start: %v", last)
+			reported = time.Now()
 		}
 		select {
 		case <-ctx.Done():
@@ -255,6 +271,7 @@ func serverArgs(c cluster.ServerConfig) []string {
 type stopped struct {
 	Stopped bool                      `json:"stopped"` // something ran
 	Mounts  map[string]mountd.Outcome `json:"mounts"`  // by directory
+	Data    cluster.Dir               `json:"data"`
 }
 
 func runDown(ctx context.Context, a *App, in *Input) error {
@@ -274,6 +291,7 @@ func runDown(ctx context.Context, a *App, in *Input) error {
 	}
 	gentle, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
+	sandboxes, _ := os.ReadDir(filepath.Join(d.Sandboxes(), "sandboxes")) // only for the note below
 	left := a.endSandboxes(gentle, d)
 	if left != nil && mode != mountd.Force {
 		return errors.Join(errs.E("down", errs.Other, "the sandboxes do not end; nothing was stopped", left).
@@ -302,11 +320,18 @@ func runDown(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return err
 	}
+	a.note("data directory: %s (choose another with --data)", d)
+	if len(sandboxes) > 0 {
+		a.note("sandboxes stopped: %d; their processes and files outside drives are gone, and `agentdrive up` recreates them from their images", len(sandboxes))
+	}
+	for _, dir := range slices.Sorted(maps.Keys(mounts)) {
+		a.note("unmounted %s; mount it again after `agentdrive up`", dir)
+	}
 	text := "stopped"
 	if !ran {
 		text = "nothing was running"
 	}
-	return a.result(stopped{ran, mounts}, "%s", text)
+	return a.result(stopped{ran, mounts, d}, "%s", text)
 }
 
 // endSandboxes ends the sandboxes of the data directory, also those that a

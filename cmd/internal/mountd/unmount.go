@@ -33,6 +33,9 @@ func (r Registry) Umount(ctx context.Context, dir string, mode Mode) (Outcome, e
 		}
 		return out, err
 	}
+	if _, err := r.load(key); errs.Is(err, errs.NotExist) {
+		return r.umountUnregistered(ctx, dir, mode)
+	}
 	start, err := lockfile.Wait(ctx, r.file(key, ".start"))
 	if err != nil {
 		return Outcome{}, err
@@ -47,10 +50,6 @@ func (r Registry) Umount(ctx context.Context, dir string, mode Mode) (Outcome, e
 			return Outcome{}, err
 		}
 		return Outcome{}, notMounted("umount", dir)
-	}
-	if _, err := r.load(key); errs.Is(err, errs.NotExist) && mode != Force {
-		return Outcome{}, errs.E("umount", errs.NotExist, dir+" is not a mount of this data directory", nil).
-			WithHint("name the data directory it was mounted with: --data; or --force to take the mount away")
 	}
 	return r.bury(dir, mode)
 }

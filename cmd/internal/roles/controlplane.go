@@ -21,6 +21,7 @@ import (
 	"agentdrive/controlplane/sandbox"
 	"agentdrive/internal/ctl"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/metaclient"
 )
@@ -52,7 +53,10 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 		return err
 	}
 	defer func() { err = errors.Join(err, mc.Close()) }()
-	if _, err := awaitMap(ctx, mc); err != nil {
+	done := obs.Waiting(log.With("servers", c.Servers), "the metadata servers")
+	_, err = awaitMap(ctx, mc)
+	done()
+	if err != nil {
 		return err
 	}
 	records := kernel.NewCluster(mc)

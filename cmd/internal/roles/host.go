@@ -76,7 +76,6 @@ func openHost(ctx context.Context, c cli.ControlPlane, granter node.Granter, eve
 		return nil, errors.Join(err, h.runtime.Close())
 	}
 	if h.network != nil {
-		// Sandboxes outlive this process, so their firewall cannot wait for the cluster.
 		watching, stop := context.WithCancel(ctx)
 		h.stopWatch = stop
 		h.work.Go(func() { h.network.Watch(watching, log) })

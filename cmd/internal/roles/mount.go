@@ -27,11 +27,13 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 		return nil, err
 	}
 	reg := r.registry("mount")
+	done := obs.Waiting(log.With("servers", c.Servers), "the metadata servers")
 	client, err := fuseclient.Open(ctx, fuseclient.Config{
 		Meter:   fuseclient.NewMeter(reg),
 		Servers: c.Servers, Network: rpc.TCP{}, Token: c.Token, Key: c.Key, Drive: c.Drive, Path: c.Path,
 		CreatePath: c.Mode != meta.ReadOnly, Mode: c.Mode, Strict: c.Strict, Dir: c.Dir, AllowOther: c.AllowOther, Log: log,
 	})
+	done()
 	if err != nil {
 		return nil, err
 	}

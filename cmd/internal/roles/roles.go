@@ -156,7 +156,10 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 		return err
 	}
 	defer func() { err = errors.Join(err, mc.Close()) }()
-	if err := claim(&c, func() ([16]byte, error) { return askCluster(ctx, mc) }); err != nil {
+	if err := claim(&c, func() ([16]byte, error) {
+		defer obs.Waiting(log.With("servers", servers), "the metadata servers")()
+		return askCluster(ctx, mc)
+	}); err != nil {
 		return err
 	}
 	ln, err := network.Listen(c.Listen)

@@ -1,0 +1,111 @@
+package cli
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/internal/atomicfile"
+	"agentdrive/internal/errs"
+)
+
+// settings are the flags of `up` that a data directory remembers, by name.
+// Defaults are omitted, so that a later version can change them.
+type settings map[string]string
+
+func rememberedFlags() []Flag {
+	names := []string{"api", "gateway", "gateway-url", "max-lifetime", "no-net-admin", "regions", "no-controlplane", "no-respawn", "log-level"}
+	return slices.DeleteFunc(upCommand().Flags, func(f Flag) bool { return !slices.Contains(names, f.Name) })
+}
+
+func settingsFile(d cluster.Dir) string { return filepath.Join(string(d), "settings.json") }
+
+func settingsOf(in *Input) settings {
+	s := settings{}
+	for _, f := range rememberedFlags() {
+		if v := in.text(f.Name); v != f.Default && (f.Type != Bool || in.bool(f.Name)) {
+			s[f.Name] = v
+		}
+	}
+	return s
+}
+
+func (s settings) save(d cluster.Dir) error {
+	data, err := json.MarshalIndent(s, "", "  ")
+	if err != nil {
+		return err
+	}
+	return atomicfile.Write(settingsFile(d), append(data, '\n'))
+}
+
+// loadSettings returns nil for a new directory, or one last used by a version
+// that saved no settings.
+func loadSettings(d cluster.Dir) (s settings, err error) {
+	data, err := os.ReadFile(settingsFile(d))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, errs.E("up", errs.IO, "", err)
+	}
+	if err := json.Unmarshal(data, &s); err != nil {
+		return nil, errs.E("up", errs.Corrupt, "cannot parse "+settingsFile(d), err).WithHint("delete the file to return to the default settings")
+	}
+	return s, nil
+}
+
+// restoreSettings fills in saved values for the flags that the user did not set.
+func (a *App) restoreSettings(in *Input, d cluster.Dir) error {
+	saved, err := loadSettings(d)
+	if err != nil {
+		return err
+	}
+	var restored []string
+	for _, f := range rememberedFlags() {
+		if v, ok := saved[f.Name]; ok && !in.given[f.Name] && !in.fromEnv[f.Name] {
+			if in.values[f.Name], err = normalize(f, f.Name+" in "+settingsFile(d), v); err != nil {
+				return err
+			}
+			restored = append(restored, "--"+f.Name+"="+v)
+		}
+	}
+	if len(restored) > 0 {
+		a.note("using saved settings: %s", strings.Join(restored, " "))
+	}
+	return nil
+}
+
+// checkRunningSettings fails if a flag differs from what the running cluster uses.
+// A differing environment variable is only a warning: it may be meant for other commands.
+func (a *App) checkRunningSettings(in *Input, d cluster.Dir) error {
+	config, err := cluster.Load(d)
+	if err != nil {
+		return err
+	}
+	if want, have := in.number("groups"), max(config.Groups, 1); want != 0 && want != have {
+		return errs.E("up", errs.Refused, "the cluster is already running with --groups "+strconv.Itoa(have), nil).
+			WithHint("the number of groups is fixed at creation; use another --data directory for a new cluster")
+	}
+	running, err := loadSettings(d)
+	if err != nil {
+		return err
+	}
+	wanted := settingsOf(in)
+	for _, f := range rememberedFlags() {
+		switch {
+		case wanted[f.Name] == running[f.Name]:
+		case running != nil && in.given[f.Name]:
+			return errs.E("up", errs.Refused, fmt.Sprintf("cannot change --%s while the cluster is running", f.Name), nil).
+				WithHint("run `agentdrive down`, then repeat this command; sandboxes lose their files outside drives")
+		default:
+			a.note("warning: --%s was not applied because the cluster is already running", f.Name)
+		}
+	}
+	return nil
+}

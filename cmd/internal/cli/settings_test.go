@@ -1,0 +1,56 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"agentdrive/internal/trust"
+)
+
+func TestUpRemembersSettings(t *testing.T) {
+	data := t.TempDir()
+	t.Cleanup(func() { program(t, "down", "--data", data) })
+	restart := func(wantRegion string, flags ...string) {
+		t.Helper()
+		if r := mustRun(t, "down", "--data", data); !strings.Contains(r.err, data) {
+			t.Errorf("down does not name the directory: %v", r)
+		}
+		mustRun(t, append([]string{"up", "--detach", "--data", data}, flags...)...)
+		var env map[string]string
+		if mustRun(t, "env", "--data", data, "--json").decode(t, &env); env["BL_REGION"] != wantRegion {
+			t.Fatalf("up %v: the region is %q, want %q", flags, env["BL_REGION"], wantRegion)
+		}
+	}
+	restart("lab", "--regions", "lab")
+	mustRun(t, "up", "--detach", "--data", data, "--regions", "lab", "--no-respawn=false")
+	for _, flag := range []string{"--regions=other", "--groups=2", "--no-net-admin"} {
+		name, _, _ := strings.Cut(flag, "=")
+		if r := program(t, "up", "--detach", "--data", data, flag); r.code != ExitRefused || !strings.Contains(r.err, name) {
+			t.Errorf("%s on a running cluster: %v", flag, r)
+		}
+	}
+	restart("lab")
+	restart("other", "--regions", "other")
+}
+
+func TestCredentialFilesWithBOM(t *testing.T) {
+	file, secret := filepath.Join(t.TempDir(), "secret"), strings.Repeat("ab", trust.SecretSize)
+	if err := os.WriteFile(file, []byte("\ufeff"+secret+"\r\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := trust.Load(file); err != nil {
+		t.Error(err)
+	}
+	in := &Input{values: map[string]string{"token-file": file}}
+	if token, err := readToken(in); token != secret || err != nil {
+		t.Errorf("%q, %v", token, err)
+	}
+	if err := os.Truncate(file, 0); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := readToken(in); err == nil {
+		t.Error("an empty token file was accepted")
+	}
+}
