@@ -11,7 +11,7 @@ MNT      ?= ./mnt
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr mkfs.ext4 make gcc rg runc busybox mmdebstrap \
 	node npm python3-venv ip curl xz nbdcopy qemu-io
 
-.PHONY: all build up down check test test-quick test-long fuzz generate clean help
+.PHONY: all build package up down check test test-quick test-long fuzz generate clean help
 
 all: build
 
@@ -20,6 +20,9 @@ help: ## list the targets
 
 build: ## one static binary, bin/agentdrive
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(VERSION)" -o bin/agentdrive ./cmd/agentdrive
+
+package: ## a tarball and a .deb for amd64 and arm64, in dist/
+	@VERSION="$(VERSION)" scripts/package
 
 up: ## start the demo cluster in $(DATA), mount it below $(MNT)
 	@scripts/install fusermount3 $$([ $$(id -u) != 0 ] || echo runc mmdebstrap)
@@ -52,4 +55,4 @@ generate: ## docs/CLI.md from the table of verbs, docs/METRICS.md from the sourc
 	$(GO) generate ./...
 
 clean: ## remove what was built
-	rm -rf bin
+	rm -rf bin dist

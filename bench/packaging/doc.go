@@ -1,0 +1,2 @@
+// Package packaging tests the release packages. Its tests need the build tag "long".
+package packaging

@@ -1,0 +1,72 @@
+//go:build long
+
+package packaging
+
+import (
+	"debug/elf"
+	"os"
+	"path/filepath"
+	"runtime"
+	"testing"
+	"time"
+
+	"agentdrive/bench/cluster"
+	"agentdrive/internal/testnet"
+)
+
+func TestMain(m *testing.M) {
+	testnet.Isolate()
+	m.Run()
+}
+
+const firstUse = `
+trap 'agentdrive down' EXIT
+agentdrive up --detach --api 127.0.0.1:0 --gateway 127.0.0.1:0
+agentdrive drive create demo
+agentdrive mount demo a
+echo hello >a/file
+(mkdir elsewhere && cd elsewhere && agentdrive umount ../a)
+agentdrive mount demo b
+test ! -e a/file
+test "$(cat b/file)" = hello
+`
+
+func TestInstall(t *testing.T) {
+	if why := cluster.Unfit(); why != "" {
+		t.Skip(why)
+	}
+	run := func(dir string, env []string, args ...string) {
+		t.Helper()
+		if r := cluster.Exec(t.Context(), dir, 20*time.Minute, env, args...); r.Code != 0 {
+			t.Fatal(r)
+		}
+	}
+	dist := t.TempDir()
+	run("../..", nil, testnet.Installer("make", "package", "VERSION=v1.2.3", "DIST="+dist)...)
+	run("../..", []string{"GOBIN=" + dist + "/go/bin"}, "go", "install", "./cmd/agentdrive")
+	run(dist, nil, "sha256sum", "--check", "SHA256SUMS")
+
+	prefixes := []string{"go"}
+	for arch, machine := range map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64} {
+		run(dist, nil, "dpkg-deb", "--extract", "agentdrive_1.2.3_"+arch+".deb", arch)
+		run(dist, nil, "tar", "-C", arch, "-xf", "agentdrive_1.2.3_"+arch+".tar.gz")
+		for _, prefix := range []string{arch + "/usr", arch + "/agentdrive"} {
+			run(filepath.Join(dist, prefix), nil, "ls", "lib/systemd/system/agentdrive-metaserver.service",
+				"share/man/man1/agentdrive-drive-create.1.gz", "share/bash-completion/completions/agentdrive")
+			binary, err := elf.Open(filepath.Join(dist, prefix, "bin/agentdrive"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			binary.Close()
+			if binary.Machine != machine {
+				t.Errorf("%s: built for %v", prefix, binary.Machine)
+			}
+			if arch == runtime.GOARCH {
+				prefixes = append(prefixes, prefix)
+			}
+		}
+	}
+	for _, prefix := range prefixes {
+		run(t.TempDir(), []string{"PATH=" + filepath.Join(dist, prefix, "bin") + ":" + os.Getenv("PATH")}, "sh", "-exc", firstUse)
+	}
+}
