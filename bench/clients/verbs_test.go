@@ -41,6 +41,11 @@ func verbs(t *testing.T, c *cluster.Cluster) {
 		t.Error(r)
 	}
 
+	const roundTrip = `head -c 12M /dev/urandom >in && "$0" sandbox exec verbs --data "$1" cat <in | cmp - in`
+	if r := cluster.Exec(t.Context(), t.TempDir(), casesLimit, nil, "sh", "-c", roundTrip, c.Bin(), c.Data); r.Code != 0 {
+		t.Error(r)
+	}
+
 	st := read[cluster.Status](t, c, "status")
 	if st.ControlPlane.State != "up" || st.ControlPlane.Pid == 0 || st.Node.State != "up" {
 		t.Errorf("control plane %+v, node %+v", st.ControlPlane, st.Node)

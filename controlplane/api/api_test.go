@@ -100,7 +100,7 @@ func TestRequests(t *testing.T) {
 		want                     string // part of the answer
 	}{
 		{"create", "POST", "/v0/toys", `{"name":"car"}`, nil, 200, `{"name":"car"}`},
-		{"again", "POST", "/v0/toys", `{"name":"car"}`, nil, 409, `{"code":409,"error":"there is a toy car already","message":"there is a toy car already"}`},
+		{"again", "POST", "/v0/toys", `{"name":"car"}`, nil, 409, `{"code":409,"error":"toy car already exists","message":"toy car already exists"}`},
 		{"get", "GET", "/v0/toys/car", "", nil, 200, `{"name":"car"}`},
 		{"trailing slash", "GET", "/v0/toys/car/", "", nil, 200, `{"name":"car"}`},
 		{"escaped slash", "GET", "/v0/toys/a%2Fb", "", nil, 200, `{"name":"a/b"}`},
@@ -108,12 +108,12 @@ func TestRequests(t *testing.T) {
 		{"other workspace", "GET", "/v0/toys/car", "", []string{"X-Blaxel-Workspace", "w2"}, 404, `"code":404`},
 		{"workspace in the query", "GET", "/v0/toys/car?workspace=w2", "", nil, 404, `"code":404`},
 		{"code in words", "GET", "/v0/toys/taken", "", nil, 409, `{"code":"TOY_TAKEN","error":"somebody has it","message":"somebody has it","reason":"PLAYING","status_code":409}`},
-		{"no such path", "GET", "/v0/nothing", "", nil, 404, `there is nothing at /v0/nothing`},
+		{"no such path", "GET", "/v0/nothing", "", nil, 404, `no such route: /v0/nothing`},
 		{"without /v0", "GET", "/toys/car", "", nil, 404, ``},
 		{"glued", "GET", "/v0toys", "", nil, 404, ``},
 		{"doubled slash", "GET", "/v0//toys", "", nil, 404, ``},
 		{"at the root, too", "POST", "/play", `{"name":"x"}`, nil, 200, `{"name":"x"}`},
-		{"no such method", "PUT", "/v0/toys/car", "{}", nil, 405, `has only DELETE, GET, HEAD, OPTIONS`},
+		{"no such method", "PUT", "/v0/toys/car", "{}", nil, 405, `supports only DELETE, GET, HEAD, OPTIONS`},
 		{"panic", "GET", "/v0/toys/panic", "", nil, 500, `internal error`},
 		{"not what was declared", "GET", "/v0/wrong", "", nil, 500, `internal error`},
 		{"unknown version", "GET", "/v0/toys", "", []string{"Blaxel-Version", "2020-01-01"}, 400, `"error":"invalid_api_version"`},
@@ -121,7 +121,7 @@ func TestRequests(t *testing.T) {
 		{"rules", "POST", "/v0/toys", `{"name":"BIGCAR","color":"green","parts":[{"size":0}]}`, nil, 400, `color: expected value to be one of \"red, blue\"; name: expected length <= 5; name: expected string to be lower-case letters; parts[0].size: expected number >= 1`},
 		{"wrong type", "POST", "/v0/toys", `{"name":7}`, nil, 400, `name: expected string`},
 		{"an array", "POST", "/v0/toys", `[]`, nil, 400, `body: expected object`},
-		{"no JSON", "POST", "/v0/toys", `{`, nil, 400, `this is no JSON`},
+		{"no JSON", "POST", "/v0/toys", `{`, nil, 400, `invalid JSON`},
 		{"tolerated", "POST", "/v0/play", `{"name":"x","made":{"not":"ours"},"color":null,"unknown":[],"kind":"Toy","labels":{"a":"b","c":null},"extra":{"any":null}}`, nil, 200,
 			`{"name":"x","labels":{"a":"b"},"extra":{"any":null}}`},
 		{"unknown field", "POST", "/v0/play", `{"name":"x","co_lor":"red"}`, nil, 400, `did you mean \"color\"`},
@@ -133,8 +133,8 @@ func TestRequests(t *testing.T) {
 		{"too large", "POST", "/v0/play", `"` + strings.Repeat("x", 4<<20) + `"`, nil, 413, `4 MiB`},
 		{"limit", "GET", "/v0/toys?limit=x", "", nil, 400, `query parameter limit`},
 		{"sort", "GET", "/v0/toys?sort=color", "", nil, 400, `createdAt:desc`},
-		{"status", "GET", "/v0/toys?status=new,broken", "", nil, 400, `query parameter status: \"broken\" is none of NEW, OLD`},
-		{"cursor", "GET", "/v0/toys?cursor=abc", "", nil, 400, `no cursor of ours`},
+		{"status", "GET", "/v0/toys?status=new,broken", "", nil, 400, `query parameter status: \"broken\" is not one of NEW, OLD`},
+		{"cursor", "GET", "/v0/toys?cursor=abc", "", nil, 400, `invalid cursor`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			got := c.Do(test.method, test.path, test.body, test.headers...)

@@ -32,9 +32,9 @@ func (c bodyChecks) read(r *http.Request) (any, error) {
 	var large *http.MaxBytesError
 	switch {
 	case errors.As(err, &large):
-		return nil, &Problem{Status: http.StatusRequestEntityTooLarge, Message: "the body has more than 4 MiB"}
+		return nil, &Problem{Status: http.StatusRequestEntityTooLarge, Message: "the request body exceeds 4 MiB"}
 	case err != nil:
-		return nil, errs.E("api.body", errs.Canceled, "the body ended early", err)
+		return nil, errs.E("api.body", errs.Canceled, "the request body is incomplete", err)
 	}
 	value, err := parse(r.Header.Get("Content-Type"), text)
 	if err != nil {
@@ -64,7 +64,7 @@ func parse(contentType string, text []byte) (any, error) {
 	if kind, _, err := mime.ParseMediaType(contentType); err == nil && kind == "application/x-www-form-urlencoded" {
 		form, err := url.ParseQuery(string(text))
 		if err != nil {
-			return nil, invalid("body: this is no form: " + err.Error())
+			return nil, invalid("body: invalid form data: " + err.Error())
 		}
 		fields := map[string]any{}
 		for k := range form {
@@ -77,7 +77,7 @@ func parse(contentType string, text []byte) (any, error) {
 	}
 	var value any
 	if err := json.Unmarshal(text, &value); err != nil {
-		return nil, invalid("body: this is no JSON: " + err.Error())
+		return nil, invalid("body: invalid JSON: " + err.Error())
 	}
 	return value, nil
 }

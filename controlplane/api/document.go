@@ -30,7 +30,7 @@ func document(version string, s *schemas, endpoints []*endpoint) ([]byte, error)
 		Servers: []*huma.Server{{URL: prefix}},
 		Components: &huma.Components{Schemas: s.registry, SecuritySchemes: map[string]*huma.SecurityScheme{
 			"bearer": {Type: "http", Scheme: "bearer", Description: "An API key or an access token"},
-			"header": {Type: "apiKey", In: "header", Name: "X-Blaxel-Authorization", Description: "The same, as Bearer TOKEN, where Authorization belongs to somebody else"},
+			"header": {Type: "apiKey", In: "header", Name: "X-Blaxel-Authorization", Description: "Bearer TOKEN, for requests whose Authorization header is meant for the workload"},
 		}},
 	}
 	failed := s.of(failure{})
@@ -41,7 +41,7 @@ func document(version string, s *schemas, endpoints []*endpoint) ([]byte, error)
 			Tags: []string{strings.Trim(e.segments[0], "{}")},
 			Responses: map[string]*huma.Response{
 				strconv.Itoa(http.StatusOK): {Description: "Done", Content: s.content(e)},
-				"default":                   {Description: "Refused or failed", Content: jsonOf(failed)},
+				"default":                   {Description: "Error", Content: jsonOf(failed)},
 			},
 		}
 		if e.Access != Public {

@@ -28,7 +28,7 @@ func TestMetrics(t *testing.T) {
 		{who{}, "member", "/metrics/mounts", 403, "administrators"},
 		{apitest.Admin, "", "/metrics", 200, `agentdrive_api_requests_total{operation="ListToys",outcome="ok"} 0`},
 		{apitest.Admin, "", "/metrics/mounts", 200, "\nof_a_mount 7\n"},
-		{apitest.Admin, "", "/metrics/other", 404, "nothing"},
+		{apitest.Admin, "", "/metrics/other", 404, "no such route"},
 	} {
 		s, err := api.New(api.Options{Who: test.who, Mounts: mounts}, newToys())
 		if err != nil {

@@ -56,7 +56,7 @@ func checkParams(params []Param, query url.Values) error {
 		for i, v := range values {
 			at := slices.IndexFunc(p.Enum, func(known string) bool { return strings.EqualFold(known, strings.TrimSpace(v)) })
 			if at < 0 {
-				return invalid("query parameter " + p.Name + ": " + strconv.Quote(v) + " is none of " + strings.Join(p.Enum, ", "))
+				return invalid("query parameter " + p.Name + ": " + strconv.Quote(v) + " is not one of " + strings.Join(p.Enum, ", "))
 			}
 			values[i] = p.Enum[at]
 		}
@@ -82,7 +82,7 @@ func readQuery(workspace string, query url.Values, params []Param) (kernel.Query
 		q.Text = ""
 	}
 	if q.FromEnd && (q.Order == kernel.NameUp || q.Order == kernel.NameDown) {
-		return q, invalid("query parameter anchor: the last page is there only in the order of createdAt")
+		return q, invalid("query parameter anchor: requires sorting by createdAt")
 	}
 	for _, p := range params {
 		switch value := query.Get(p.Name); {
@@ -95,7 +95,7 @@ func readQuery(workspace string, query url.Values, params []Param) (kernel.Query
 	}
 	if text := query.Get("cursor"); text != "" {
 		if q.FromEnd {
-			return q, invalid("query parameter anchor: the last page needs no cursor")
+			return q, invalid("query parameter anchor: cannot be combined with cursor")
 		}
 		behind, err := readCursor(text, listOf(workspace, query), time.Now())
 		if err != nil {
@@ -139,11 +139,11 @@ func readCursor(text, list string, now time.Time) (kernel.Position, error) {
 	}
 	switch {
 	case err != nil || c.At.Name == "":
-		return kernel.Position{}, invalid("query parameter cursor: this is no cursor of ours")
+		return kernel.Position{}, invalid("query parameter cursor: invalid cursor")
 	case c.List != list:
-		return kernel.Position{}, invalid("query parameter cursor: it belongs to a list with other parameters")
+		return kernel.Position{}, invalid("query parameter cursor: issued for a request with other parameters")
 	case now.Unix() > c.Until:
-		return kernel.Position{}, invalid("query parameter cursor: it is older than a day, begin again")
+		return kernel.Position{}, invalid("query parameter cursor: expired after 24 hours; restart from the first page")
 	}
 	return c.At, nil
 }

@@ -46,7 +46,7 @@ func problemOf(err error) *Problem {
 	}
 	status, ok := statuses[errs.KindOf(err)]
 	if !ok {
-		return &Problem{Status: http.StatusInternalServerError, Message: "internal error, the server's log has it under the id of this request"}
+		return &Problem{Status: http.StatusInternalServerError, Message: "internal error; search the server log for this request's X-Request-Id"}
 	}
 	return &Problem{Status: status, Message: PublicText(err)}
 }

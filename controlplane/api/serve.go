@@ -32,7 +32,7 @@ func Serve(ctx context.Context, l net.Listener, h http.Handler, log *slog.Logger
 	end, cancel := context.WithTimeout(context.WithoutCancel(ctx), grace)
 	defer cancel()
 	if err := server.Shutdown(end); errors.Is(err, context.DeadlineExceeded) {
-		log.Warn("requests were cut off", "address", l.Addr().String())
+		log.Warn("shutdown interrupted requests in flight", "address", l.Addr().String())
 		return server.Close()
 	} else if err != nil {
 		return errs.E("http.serve", errs.IO, "end", err)

@@ -107,7 +107,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		NotImplemented(missingFeature(r.URL.Path), "").write(w)
 	case len(methods) == 0:
 		s.rejected.Inc()
-		(&Problem{Status: http.StatusNotFound, Message: "there is nothing at " + r.URL.Path}).write(w)
+		(&Problem{Status: http.StatusNotFound, Message: "no such route: " + r.URL.Path}).write(w)
 	case method == http.MethodOptions:
 		h.Set("Allow", allowed(methods))
 		h.Set("Access-Control-Allow-Methods", allowed(methods))
@@ -116,7 +116,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusNoContent)
 	case e == nil:
 		h.Set("Allow", allowed(methods))
-		(&Problem{Status: http.StatusMethodNotAllowed, Message: r.URL.Path + " has only " + allowed(methods)}).write(w)
+		(&Problem{Status: http.StatusMethodNotAllowed, Message: r.URL.Path + " supports only " + allowed(methods)}).write(w)
 	default:
 		s.serve(w, r, e, params, log)
 	}
@@ -209,7 +209,7 @@ func version(v string) (old bool, err error) {
 	if _, err := time.Parse(time.DateOnly, v); err == nil && v >= versionPages {
 		return false, nil
 	}
-	message := fmt.Sprintf("%s %.40q is not known, only %s and those from %s on", versionHeader, v, versionArrays, versionPages)
+	message := fmt.Sprintf("unsupported %s %.40q; use %s, or %s or later", versionHeader, v, versionArrays, versionPages)
 	return false, &Problem{Status: http.StatusBadRequest, Message: message, Fields: map[string]any{"error": "invalid_api_version"}}
 }
 
@@ -224,7 +224,7 @@ func (s *Server) identify(req *Request, access Access) error {
 		return err
 	}
 	if access != Workload && who.Role == identity.RoleWorkload {
-		return errs.E("", errs.Access, "a program in "+who.Place+" may not do this by itself: give it an API key, as BL_API_KEY in its environment", nil)
+		return errs.E("", errs.Access, "a program in "+who.Place+" needs an API key for this operation: set BL_API_KEY in its environment", nil)
 	}
 	if access == Admin && who.Role != identity.RoleAdmin {
 		return errs.E("", errs.Access, "only administrators of workspace "+who.Workspace+" may do this", nil)

@@ -84,7 +84,7 @@ func (s *Service) grant(w Workload, r *resource, m node.DriveMount) (node.Grant,
 		return node.Grant{}, errs.E("drive.grant", errs.Access, "permission denied: "+fmt.Sprintf(format, args...), nil)
 	}
 	if !s.Regions.Same(r.Spec.Region, w.Region) {
-		return denied("drive %s is in region %s, %s %s in %s", r.Name, r.Spec.Region, w.Type, w.Name, w.Region)
+		return denied("drive %s is in region %s, but %s %s is in %s", r.Name, r.Spec.Region, w.Type, w.Name, w.Region)
 	}
 	a := decide(r.Spec.Permissions, w.labels())
 	if !a.covers(m.DrivePath) {

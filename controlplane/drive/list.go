@@ -27,7 +27,7 @@ func (s *Service) external(ctx context.Context, req *api.Request) (any, error) {
 		return nil, err
 	}
 	if len(page.Items) == 0 {
-		return nil, errs.E("", errs.NotExist, "there is no drive with the external id "+id, nil)
+		return nil, errs.E("", errs.NotExist, "no drive has the external ID "+id, nil)
 	}
 	r, err := s.get(ctx, req.Workspace, page.Items[0].Name)
 	if err != nil {

@@ -44,7 +44,7 @@ func (p Permission) mount() meta.MountMode {
 // normalize checks permissions and spells out their defaults.
 func normalize(list []Permission) ([]Permission, error) {
 	if len(list) > maxPermissions {
-		return nil, errs.E("", errs.Invalid, fmt.Sprintf("spec.permissions has %d rules, allowed are %d", len(list), maxPermissions), nil)
+		return nil, errs.E("", errs.Invalid, fmt.Sprintf("spec.permissions has %d rules; the limit is %d", len(list), maxPermissions), nil)
 	}
 	out := make([]Permission, 0, len(list))
 	for i, p := range list {
@@ -57,13 +57,13 @@ func normalize(list []Permission) ([]Permission, error) {
 		case p.Mode != modeRead && p.Mode != modeReadWrite:
 			return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s.mode is %.40q, but must be %s or %s", field, p.Mode, modeRead, modeReadWrite), nil)
 		case p.Mode == modeReadWrite && p.Append:
-			return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s.append is for the mode %s: who may write may append", field, modeRead), nil)
+			return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s.append applies only to mode %s; write access already includes appending", field, modeRead), nil)
 		}
 		if p.Path == "" {
 			p.Path = "/"
 		}
 		if !path.IsAbs(p.Path) || slices.Contains(strings.Split(p.Path, "/"), "..") {
-			return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s.path is %.80q, but must begin with / and go nowhere up", field, p.Path), nil)
+			return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s.path is %.80q, but must begin with / and must not contain ..", field, p.Path), nil)
 		}
 		p.Path = path.Clean(p.Path)
 		if err := object.CheckLabels(field+".labels", p.Labels); err != nil {

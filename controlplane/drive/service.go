@@ -94,7 +94,7 @@ func (s *Service) get(ctx context.Context, workspace, name string) (*resource, e
 }
 
 func missing(name string) error {
-	return errs.E("", errs.NotExist, "there is no drive "+name, nil)
+	return errs.E("", errs.NotExist, "drive "+name+" not found", nil)
 }
 
 // adopt makes the resource of a drive that the cluster has.
@@ -190,7 +190,7 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 }
 
 func exists(name string) error {
-	return &api.Problem{Status: http.StatusConflict, Message: "there is a drive " + name + " already"}
+	return &api.Problem{Status: http.StatusConflict, Message: "drive " + name + " already exists"}
 }
 
 // apply writes a request into a resource.
@@ -209,7 +209,7 @@ func (s *Service) apply(in *Drive, r *resource, req *api.Request) (err error) {
 			return err
 		}
 		if r.Spec.Region != "" && !s.Regions.Same(r.Spec.Region, chosen) {
-			return errs.E("", errs.Invalid, "a drive stays in its region, which is "+r.Spec.Region, nil)
+			return errs.E("", errs.Invalid, "cannot change the drive's region from "+r.Spec.Region, nil)
 		}
 		if r.Spec.Region == "" {
 			r.Spec.Region = chosen
@@ -236,7 +236,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 		return r.UID != changed.UID || r.Observed >= changed.Generation
 	})
 	if err != nil {
-		return nil, errs.E("", errs.Other, "the change is stored, but not everybody who had the drive by the old permissions has lost it yet", err)
+		return nil, errs.E("", errs.Other, "the new permissions are saved, but some mounts that they forbid have not been revoked yet", err)
 	}
 	return render(r), nil
 }

@@ -54,7 +54,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if backend == nil {
-		refuse(w, routeNotFound, "there is nothing at /"+parts[1])
+		refuse(w, routeNotFound, "no such route: /"+parts[1])
 		return
 	}
 	if preflight(r) {
@@ -75,7 +75,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if who.Role == identity.RoleWorkload && who.Place != parts[1]+"/"+parts[2] {
-		refuse(w, forbidden, who.Place+" reaches itself alone: give it an API key, as BL_API_KEY in its environment")
+		refuse(w, forbidden, who.Place+" needs an API key to reach other workloads: set BL_API_KEY in its environment")
 		return
 	}
 	rest := "/"
@@ -84,7 +84,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	inner, err := forward(r, rest)
 	if err != nil {
-		refuse(w, badRequest, "the path cannot be read: "+err.Error())
+		refuse(w, badRequest, "invalid path: "+err.Error())
 		return
 	}
 	inner.Header.Set("X-Blaxel-Subject-Id", who.ID)

@@ -236,7 +236,7 @@ func (h *Handler) write(c *call) error {
 func (h *Handler) writeForm(c *call, path string) error {
 	form, err := c.r.MultipartReader()
 	if err != nil {
-		return errs.E("write", errs.Invalid, "the form cannot be read", err)
+		return errs.E("write", errs.Invalid, "invalid multipart form", err)
 	}
 	var mode fs.FileMode
 	written := false
@@ -246,7 +246,7 @@ func (h *Handler) writeForm(c *call, path string) error {
 			break
 		}
 		if err != nil {
-			return errs.E("write", errs.Invalid, "the form cannot be read", err)
+			return errs.E("write", errs.Invalid, "invalid multipart form", err)
 		}
 		switch part.FormName() {
 		case "file":
@@ -272,7 +272,7 @@ func (h *Handler) writeForm(c *call, path string) error {
 func formMode(part *multipart.Part) (fs.FileMode, error) {
 	text, err := io.ReadAll(io.LimitReader(part, 16))
 	if err != nil {
-		return 0, errs.E("write", errs.Invalid, "the form cannot be read", err)
+		return 0, errs.E("write", errs.Invalid, "invalid multipart form", err)
 	}
 	return parseMode(strings.TrimSpace(string(text)))
 }
@@ -303,7 +303,7 @@ func (h *Handler) remove(c *call) error {
 		return err
 	}
 	if path == "/" {
-		return errs.E("remove", errs.Invalid, "the root directory is not removed", nil)
+		return errs.E("remove", errs.Invalid, "cannot remove the root directory", nil)
 	}
 	st, err := os.Lstat(path)
 	if err != nil {

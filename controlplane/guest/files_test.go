@@ -33,7 +33,7 @@ func TestFiles(t *testing.T) {
 		{"HEAD", "/filesystem/none", "", 404, ""},
 		{"GET", "/filesystem/none", "", 404, "none"},
 		{"GET", "/filesystem/fifo", "", 422, "not a regular file"},
-		{"GET", "/filesystem/x%00y", "", 400, "escaped"},
+		{"GET", "/filesystem/x%00y", "", 400, "encoding"},
 		{"PUT", "/filesystem/script", `{"content":"x","permissions":"0755"}`, 200, ""},
 		{"GET", "/filesystem/script", "", 200, `"permissions":"755"`},
 		{"PUT", "/filesystem/script", `{"content":"x","permissions":"rwx"}`, 400, "octal"},
@@ -65,7 +65,7 @@ func TestTree(t *testing.T) {
 		{"GET", "/filesystem/tree/app?recursive=true&maxFiles=many", "", 400, "maxFiles"},
 		{"GET", "/filesystem/tree/app/b.md", "", 400, "not a directory"},
 		{"GET", "/filesystem/tree/none", "", 404, "none"},
-		{"PUT", "/filesystem/tree/app", `{"files":{"../../out":"x"}}`, 400, "below"},
+		{"PUT", "/filesystem/tree/app", `{"files":{"../../out":"x"}}`, 400, "outside"},
 		{"POST", "/filesystem-copy", `{"source":"app","destination":"{D}/copy","noOverwrite":true}`, 200, `"path":"{D}/copy"`},
 		{"GET", "/filesystem/copy/src/a.js", "", 200, `"content":"A"`},
 		{"POST", "/filesystem-copy", `{"source":"app/b.md","destination":"copy/b.md","noOverwrite":true}`, 409, `"code":"FILE_ALREADY_EXISTS"`},
@@ -172,7 +172,7 @@ func TestMultipartUpload(t *testing.T) {
 		{"POST", id + "/complete", `{"parts":[]}`, 400, "at least one"},
 		{"POST", id + "/complete", `{"parts":[{"partNumber":9}]}`, 400, "part 9"},
 		{"POST", id + "/complete", `{"parts":[{"partNumber":1,"etag":"wrong"}]}`, 400, "part 1"},
-		{"POST", id + "/complete", `{"parts":[{"partNumber":1},{"partNumber":1}]}`, 400, "twice"},
+		{"POST", id + "/complete", `{"parts":[{"partNumber":1},{"partNumber":1}]}`, 400, "duplicate"},
 		{"POST", id + "/complete", `{"parts":[` + all + `]}`, 200, `"path":"{D}/real/target"`},
 		{"POST", id + "/complete", `{"parts":[` + all + `]}`, 404, "upload"},
 		{"GET", "/filesystem-multipart", "", 200, `{"uploads":[]}`},
@@ -254,9 +254,9 @@ func TestAbsentRoutesSaySo(t *testing.T) {
 	s := newSandbox(t)
 	var steps []step
 	for _, p := range []string{"/drives/mount", "/terminal", "/terminal/ws", "/codegen/reranking/x", "/upgrade", "/archive/status"} {
-		steps = append(steps, step{http.MethodGet, p, "", 501, "sandbox"})
+		steps = append(steps, step{http.MethodGet, p, "", 501, "not implemented: "})
 	}
-	steps[0].want, steps[4].want = "host", "upgraded"
+	steps[0].want, steps[4].want = "not implemented: ", "not implemented: "
 	s.run(append(steps, step{"POST", "/mcp", "{}", 501, "MCP"}, step{"PUT", "/network/tunnel/config", "{}", 501, "tunnels"}))
 }
 

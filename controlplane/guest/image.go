@@ -80,7 +80,7 @@ func (h *Handler) startWork(ctx context.Context) error {
 			err = h.startCommand()
 		}
 		if err != nil && ctx.Err() == nil {
-			h.cfg.Log.Error("the image's command does not start", "err", err)
+			h.cfg.Log.Error("failed to start the image's command", "err", err)
 		}
 	}()
 	return nil

@@ -111,7 +111,7 @@ func (s *uploads) get(id string, take bool) (*upload, error) {
 	defer s.mu.Unlock()
 	u, ok := s.all[id]
 	if !ok {
-		return nil, errs.E("upload", errs.NotExist, fmt.Sprintf("upload '%s' does not exist, or has ended", id), nil)
+		return nil, errs.E("upload", errs.NotExist, fmt.Sprintf("upload '%s' does not exist, or was completed or aborted", id), nil)
 	}
 	u.touched = time.Now()
 	if take {
@@ -132,7 +132,7 @@ func (h *Handler) uploadPart(c *call) error {
 	}
 	form, err := c.r.MultipartReader()
 	if err != nil {
-		return errs.E("upload", errs.Invalid, "the part must come as multipart/form-data", err)
+		return errs.E("upload", errs.Invalid, "the part must be sent as multipart/form-data", err)
 	}
 	for {
 		field, err := form.NextPart()
@@ -140,7 +140,7 @@ func (h *Handler) uploadPart(c *call) error {
 			return errs.E("upload", errs.Invalid, "the form has no field 'file'", nil)
 		}
 		if err != nil {
-			return errs.E("upload", errs.Invalid, "the form cannot be read", err)
+			return errs.E("upload", errs.Invalid, "invalid multipart form", err)
 		}
 		if field.FormName() != "file" {
 			continue
@@ -203,7 +203,7 @@ func (h *Handler) completeUpload(c *call) error {
 	for _, p := range req.Parts {
 		have := u.Parts[p.PartNumber]
 		if have == nil || p.ETag != "" && strings.Trim(p.ETag, `"`) != have.ETag {
-			err = errs.E("upload", errs.Invalid, fmt.Sprintf("part %d was not uploaded, or with another content", p.PartNumber), nil)
+			err = errs.E("upload", errs.Invalid, fmt.Sprintf("part %d was not uploaded, or its ETag does not match", p.PartNumber), nil)
 		}
 		numbers = append(numbers, p.PartNumber)
 	}
@@ -213,7 +213,7 @@ func (h *Handler) completeUpload(c *call) error {
 	}
 	slices.Sort(numbers)
 	if numbers = slices.Compact(numbers); len(numbers) != len(req.Parts) {
-		return errs.E("upload", errs.Invalid, "a part is named twice", nil)
+		return errs.E("upload", errs.Invalid, "duplicate part number", nil)
 	}
 	if u, err = h.uploads.get(c.id, true); err != nil {
 		return err

@@ -29,7 +29,7 @@ type monitors struct {
 func (c *call) pid() (int, error) {
 	pid, err := strconv.Atoi(c.id)
 	if err != nil || pid < 1 {
-		return 0, errs.E("network", errs.Invalid, "'"+c.id+"' is not a process number", nil)
+		return 0, errs.E("network", errs.Invalid, "'"+c.id+"' is not a process ID", nil)
 	}
 	return pid, nil
 }
@@ -83,7 +83,7 @@ func (h *Handler) monitorPorts(c *call) error {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	if !h.monitors.set(pid, cancel) {
-		return errs.E("network", errs.Unavailable, "the sandbox is ending", nil)
+		return errs.E("network", errs.Unavailable, "the sandbox is shutting down", nil)
 	}
 	go h.monitor(ctx, pid, known, req.Callback)
 	return c.reply(done{Message: "Port monitoring started"})

@@ -57,7 +57,7 @@ func TestPortProxy(t *testing.T) {
 		{"GET", "/port/80/", "", 400, "reserved"},
 		{"GET", "/port/x/", "", 400, "not a port"},
 		{"GET", "/port/70000/", "", 400, "not a port"},
-		{"GET", "/port/" + free + "/", "", 502, "no server answers on port " + free},
+		{"GET", "/port/" + free + "/", "", 502, "no server is listening on port " + free},
 	})
 
 	conn, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
@@ -101,7 +101,7 @@ func TestOpenPorts(t *testing.T) {
 	pid := fmt.Sprint(os.Getpid())
 	s.run([]step{
 		{"GET", "/network/process/" + pid + "/ports", "", 200, `"localPort":` + port},
-		{"GET", "/network/process/x/ports", "", 400, "process number"},
+		{"GET", "/network/process/x/ports", "", 400, "process ID"},
 		{"GET", "/network/process/1073741824/ports", "", 422, "1073741824"},
 		{"POST", "/network/process/" + pid + "/monitor", `{"callback":"file:///x"}`, 400, "callback"},
 		{"DELETE", "/network/process/" + pid + "/monitor", "", 200, "stopped"},

@@ -29,7 +29,7 @@ func home() string {
 func resolve(escaped, dir, home string) (string, error) {
 	p, err := url.PathUnescape(escaped)
 	if err != nil || strings.Contains(p, "\x00") {
-		return "", errs.E("guest", errs.Invalid, "the path is not escaped rightly", err)
+		return "", errs.E("guest", errs.Invalid, "invalid percent-encoding in the path", err)
 	}
 	whole := strings.Contains(escaped, "%2F") || strings.Contains(escaped, "%2f")
 	return absolute(p, whole, dir, home), nil

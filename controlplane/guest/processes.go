@@ -58,7 +58,7 @@ func (h *Handler) spec(r processRequest) (process.Spec, error) {
 	s.Timeout = time.Duration(seconds) * time.Second
 	for name, value := range r.Env {
 		if name == "" || strings.ContainsAny(name, "=\x00") || strings.Contains(value, "\x00") {
-			return s, errs.E("process.start", errs.Invalid, fmt.Sprintf("'%s' cannot be an environment variable", name), nil)
+			return s, errs.E("process.start", errs.Invalid, fmt.Sprintf("invalid environment variable '%s'", name), nil)
 		}
 	}
 	if i := slices.IndexFunc(r.WaitForPorts, func(p int) bool { return p < 1 || p > 65535 }); i >= 0 {
@@ -150,8 +150,8 @@ func (h *Handler) execute(c *call) error {
 		}
 		return c.reply(present(p, fullLogs))
 	case <-ctx.Done():
-		return errs.E("process.wait", errs.Timeout, fmt.Sprintf("process '%s' (pid %d) still runs after %v", p.Info().Name, p.Info().Pid, h.cfg.MaxWait), nil).
-			WithHint("it goes on: ask for it by its name, or stream its output")
+		return errs.E("process.wait", errs.Timeout, fmt.Sprintf("process '%s' (pid %d) is still running after %v", p.Info().Name, p.Info().Pid, h.cfg.MaxWait), nil).
+			WithHint("poll it by name, or stream its output")
 	}
 }
 
@@ -175,14 +175,14 @@ func waitForPorts(ctx context.Context, p *process.Process, ports []int) error {
 		case missing < 0:
 			return nil
 		case abandoned:
-			return errs.E("process.ports", errs.Timeout, fmt.Sprintf("process '%s' ended (exit code %d) and nothing listens on port %d: %s",
+			return errs.E("process.ports", errs.Timeout, fmt.Sprintf("process '%s' exited with code %d and nothing listens on port %d: %s",
 				p.Info().Name, p.Info().ExitCode, ports[missing], p.Log().Merged(2000)), nil)
 		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 			return errs.E("process.ports", errs.Timeout, fmt.Sprintf("nothing listens on port %d yet", ports[missing]), nil).
-				WithHint(fmt.Sprintf("the process goes on: ask for it as '%s'", p.Info().Name))
+				WithHint(fmt.Sprintf("the process is still running as '%s'", p.Info().Name))
 		}
 	}
 }
@@ -275,7 +275,7 @@ func (h *Handler) endProcess(c *call, end func(*process.Process) error, message 
 	select {
 	case <-p.Ended():
 	case <-ctx.Done():
-		message = "Process was asked to end and still runs"
+		message = "Process was signaled but is still running"
 	}
 	return c.reply(done{Message: message})
 }
@@ -322,7 +322,7 @@ func (h *Handler) writeStdin(c *call) error {
 	}
 	data, err := io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, maxStdin))
 	if err != nil {
-		return errs.E("process.stdin", errs.TooBig, fmt.Sprintf("one write takes at most %d MiB", maxStdin>>20), err)
+		return errs.E("process.stdin", errs.TooBig, fmt.Sprintf("each write is limited to %d MiB", maxStdin>>20), err)
 	}
 	if err := p.WriteStdin(data); err != nil {
 		return err

@@ -88,7 +88,7 @@ func TestExecuteRefuses(t *testing.T) {
 		{"POST", "/process", `{"command":"true","timeout":-1}`, 400, "timeout"},
 		{"POST", "/process", `{"command":"true","env":{"A=B":"x"}}`, 400, "A=B"},
 		{"POST", "/process", `{"command":"true","waitForPorts":[0]}`, 400, "port"},
-		{"POST", "/process", `{"command":"sleep 100","name":"slow","waitForCompletion":true}`, 422, "still runs"},
+		{"POST", "/process", `{"command":"sleep 100","name":"slow","waitForCompletion":true}`, 422, "still running"},
 		{"GET", "/process/slow", "", 200, `"completedAt":""`},
 		{"GET", "/process", "", 200, `"completedAt":null`},
 		{"GET", "/process/nobody", "", 404, "nobody"},

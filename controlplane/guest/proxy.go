@@ -33,7 +33,7 @@ func splitPort(path string) (port, rest string, err error) {
 	}
 	if port == systemPort {
 		return "", "", errs.E("port", errs.Invalid, "port 80 is reserved for the system", nil).
-			WithHint("let your server listen on another port, like 3000")
+			WithHint("use another port, such as 3000")
 	}
 	return port, "/" + rest, nil
 }
@@ -73,7 +73,7 @@ func newPortProxy() http.Handler {
 			if r.Context().Err() != nil {
 				abortOn(err) // the client is gone
 			}
-			fail(w, errs.E("port", errs.Unavailable, "no server answers on port "+r.URL.Port(), err).
+			fail(w, errs.E("port", errs.Unavailable, "no server is listening on port "+r.URL.Port(), err).
 				WithHint("start one in the sandbox, and wait for it with waitForPorts"))
 		},
 	}

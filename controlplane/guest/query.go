@@ -43,7 +43,7 @@ func (q query) number(name string, missing int, to *int) error {
 	if text := q.Get(name); text != "" {
 		v, err := strconv.Atoi(text)
 		if err != nil || v < 0 {
-			return errs.E("guest", errs.Invalid, fmt.Sprintf("invalid %s: '%s' is not a count", name, text), nil)
+			return errs.E("guest", errs.Invalid, fmt.Sprintf("invalid %s: '%s' is not a non-negative integer", name, text), nil)
 		}
 		*to = v
 	}

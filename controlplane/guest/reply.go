@@ -44,7 +44,7 @@ func (c *call) body(v any) error {
 		return errs.E("guest", errs.TooBig, fmt.Sprintf("the body is over %d MiB", maxBody>>20), nil).
 			WithHint("send large files in parts, or as multipart/form-data")
 	}
-	return errs.E("guest", errs.Invalid, "the body is not the JSON that this call takes", err)
+	return errs.E("guest", errs.Invalid, "invalid JSON body", err)
 }
 
 // failure is an error with the status or code that the protocol wants.

@@ -74,14 +74,14 @@ func (h *Handler) table() []route {
 // absent are the routes of the protocol that this server does not have, and
 // why.
 var absent = map[string]string{
-	"/drives/*":           "drives are mounted by the host, which answers this before it gets here: ask at the sandbox's own address",
-	"/terminal/*":         "this sandbox server has no terminal yet: run commands through /process",
-	"/mcp/*":              "this sandbox server does not speak MCP yet: use the REST routes",
-	"/codegen/*":          "this sandbox server has no code generation: it needs a model provider",
-	"/network/tunnel/*":   "this sandbox server has no tunnels: the host sets the sandbox's network",
-	"/archive/*":          "this sandbox server does not export archives: keep files on a drive",
-	"/environment/reload": "the environment is fixed when a sandbox is created",
-	"/upgrade":            "this server is part of the host's program and is upgraded with it",
+	"/drives/*":           "not implemented: drive mounts on this port; send the request to the sandbox's URL",
+	"/terminal/*":         "not implemented: terminal; run commands through /process",
+	"/mcp/*":              "not implemented: MCP; use the REST routes",
+	"/codegen/*":          "not implemented: code generation",
+	"/network/tunnel/*":   "not implemented: network tunnels",
+	"/archive/*":          "not implemented: archives; keep files on a drive",
+	"/environment/reload": "not implemented: environment reload; the environment is fixed at creation",
+	"/upgrade":            "not implemented: in-place upgrade; upgrade the host and recreate the sandbox",
 }
 
 // match reports whether the escaped path p fits the pattern.
@@ -160,7 +160,7 @@ func (h *Handler) dispatch(c *call, path string) error {
 		}
 		id, err := url.PathUnescape(id)
 		if err != nil {
-			return errs.E("guest", errs.Invalid, "the path is not escaped rightly", err)
+			return errs.E("guest", errs.Invalid, "invalid percent-encoding in the path", err)
 		}
 		if r.method != "" {
 			if err := rejectUnknownParams(r, c.r.URL.Query()); err != nil {
@@ -171,7 +171,7 @@ func (h *Handler) dispatch(c *call, path string) error {
 		return r.serve(c)
 	}
 	if known {
-		return &failure{status: http.StatusMethodNotAllowed, err: errs.E("guest", errs.Invalid, fmt.Sprintf("%s does not take %s", path, c.r.Method), nil)}
+		return &failure{status: http.StatusMethodNotAllowed, err: errs.E("guest", errs.Invalid, fmt.Sprintf("%s does not support %s", path, c.r.Method), nil)}
 	}
 	return errs.E("guest", errs.NotExist, fmt.Sprintf("the sandbox API has no route %s", path), nil)
 }

@@ -128,7 +128,7 @@ func listen(cfg Config) (listeners []net.Listener, err error) {
 		l, err := net.Listen("tcp", cfg.Listen)
 		if err != nil {
 			return listeners, errs.E("guest.listen", errs.Unavailable, "", err).
-				WithHint("another server of the image may have this port")
+				WithHint("another server in the image may be using this port")
 		}
 		listeners = append(listeners, l)
 	}

@@ -51,7 +51,7 @@ func (h *Handler) find(c *call) error {
 	}
 	kind := cmp.Or(q.Get("type"), search.File)
 	if kind != search.File && kind != search.Directory {
-		return errs.E("search", errs.Invalid, "invalid search type: it is file or directory", nil)
+		return errs.E("search", errs.Invalid, "invalid search type: must be file or directory", nil)
 	}
 	matches, err := search.Find(c.r.Context(), s, kind, limit)
 	if err != nil {

@@ -141,7 +141,7 @@ func (h *Handler) writeTree(c *call) error {
 	}
 	for name := range req.Files {
 		if !filepath.IsLocal(strings.TrimLeft(name, "/")) {
-			return errs.E("tree", errs.Invalid, fmt.Sprintf("'%s' is not below the tree", name), nil)
+			return errs.E("tree", errs.Invalid, fmt.Sprintf("'%s' is outside the tree", name), nil)
 		}
 	}
 	if err := h.makeDirs(path); err != nil {
@@ -171,7 +171,7 @@ func (h *Handler) copyFiles(c *call) error {
 		return err
 	}
 	if !req.NoOverwrite || req.Source == "" || req.Destination == "" {
-		return errs.E("copy", errs.Invalid, "copy takes source, destination and noOverwrite: true", nil).
+		return errs.E("copy", errs.Invalid, "copy requires source, destination and noOverwrite: true", nil).
 			WithHint("to overwrite, run cp -r through /process")
 	}
 	from, to := h.local(req.Source), h.local(req.Destination)

@@ -158,7 +158,7 @@ func watchError(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, unix.ENOSPC), errors.Is(err, unix.EMFILE):
-		return errs.E("watch", errs.NoSpace, "the kernel takes no more watches", err).
+		return errs.E("watch", errs.NoSpace, "inotify watch limit reached", err).
 			WithHint("watch fewer directories, ignore some, or raise fs.inotify.max_user_watches on the host")
 	case errors.Is(err, os.ErrPermission):
 		return errs.E("watch", errs.Access, "", err)

@@ -66,7 +66,7 @@ func (r *recent) forget() {
 func (d *Directory) Authenticate(r *http.Request, workspace string) (Principal, error) {
 	credential := Credential(r)
 	if credential == "" {
-		return Principal{}, errs.E("identity", errs.Refused, "a credential is missing", nil).
+		return Principal{}, errs.E("identity", errs.Refused, "missing credentials", nil).
 			WithHint("send an API key or a token as Authorization: Bearer KEY")
 	}
 	key := [2]string{fingerprint(credential), workspace}
@@ -163,5 +163,5 @@ func (d *Directory) identify(ctx context.Context, credential, workspace string) 
 }
 
 func stranger(name, workspace string) error {
-	return errs.E("identity", errs.Access, name+" has nothing to say in workspace "+workspace, nil)
+	return errs.E("identity", errs.Access, name+" has no access to workspace "+workspace, nil)
 }

@@ -46,7 +46,7 @@ func (d *Directory) StartDevice(ctx context.Context) (code, secret string, err e
 		return "", "", err
 	}
 	if waiting >= maxDevices {
-		return "", "", errs.E("identity.device", errs.Busy, "too many devices wait to be let in, try again later", nil)
+		return "", "", errs.E("identity.device", errs.Busy, "too many pending device logins; try again later", nil)
 	}
 	name := rand.Text()[:8]
 	secret = name + "." + newSecret("")
@@ -64,7 +64,7 @@ func (d *Directory) LetIn(ctx context.Context, code, credential string) (string,
 		return "", err
 	}
 	if b.account == nil {
-		return "", errs.E("identity.device", errs.Access, "workloads let nobody in", nil)
+		return "", errs.E("identity.device", errs.Access, "workloads cannot approve device logins", nil)
 	}
 	name := strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(code), "-", ""))
 	_, err = d.devices.Update(ctx, everywhere, name, func(r *deviceRecord) error {
@@ -76,13 +76,13 @@ func (d *Directory) LetIn(ctx context.Context, code, credential string) (string,
 		return nil
 	})
 	if errs.Is(err, errs.NotExist) {
-		return "", errs.E("identity.device", errs.NotExist, "no device waits with this code; begin the login again", nil)
+		return "", errs.E("identity.device", errs.NotExist, "no pending login has this code; start the login again", nil)
 	}
 	return b.account.Spec.Name, err
 }
 
 // ErrWaiting says that nobody has let the device in yet.
-var ErrWaiting = errors.New("nobody has let the device in yet")
+var ErrWaiting = errors.New("the login has not been approved yet")
 
 // LoginDevice gives tokens to a device that was let in, once. ErrWaiting;
 // errs.Refused.

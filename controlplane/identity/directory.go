@@ -95,7 +95,7 @@ func Open(ctx context.Context, records kernel.Records) (*Directory, error) {
 		return nil, errs.E("identity.open", errs.Other, "", err)
 	}
 	if err := json.Unmarshal(stored.Value, &seed); err != nil || len(seed) != ed25519.SeedSize {
-		return nil, errs.E("identity.open", errs.Corrupt, "the record "+signingKey+" is no key", err)
+		return nil, errs.E("identity.open", errs.Corrupt, "the record "+signingKey+" is not a valid key", err)
 	}
 	d.signer = ed25519.NewKeyFromSeed(seed)
 	d.keyID = fingerprint(string(d.signer.Public().(ed25519.PublicKey)))[:16]
@@ -121,7 +121,7 @@ func UserID(email string) string { return "usr-" + fingerprint(strings.ToLower(e
 // they do not exist. A program calls it at each start with a key that it keeps.
 func (d *Directory) Grant(ctx context.Context, workspace, email, key string) error {
 	if len(key) < 20 {
-		return errs.E("identity.grant", errs.Invalid, "an API key has at least 20 random characters", nil)
+		return errs.E("identity.grant", errs.Invalid, "an API key must have at least 20 random characters", nil)
 	}
 	if _, err := d.CreateWorkspace(ctx, workspace, kernel.Meta{CreatedBy: email}); err != nil && !errs.Is(err, errs.Exist) {
 		return err
@@ -218,7 +218,7 @@ func (d *Directory) SetRole(ctx context.Context, id, workspace string, role Role
 func (d *Directory) Member(ctx context.Context, id, workspace string) (*AccountRecord, error) {
 	a, err := d.accounts.Get(ctx, everywhere, id)
 	if errs.Is(err, errs.NotExist) || err == nil && a.Spec.Roles[workspace] == "" {
-		return nil, errs.E("identity.member", errs.NotExist, "there is no "+id+" in workspace "+workspace, nil)
+		return nil, errs.E("identity.member", errs.NotExist, "no member "+id+" in workspace "+workspace, nil)
 	}
 	return a, err
 }
@@ -323,7 +323,7 @@ func (d *Directory) DeleteKey(ctx context.Context, a *AccountRecord, workspace, 
 		return err
 	}
 	if err != nil || k.Spec.Holder != a.UID || k.Spec.Workspace != workspace {
-		return errs.E("identity.key", errs.NotExist, "there is no such key", err)
+		return errs.E("identity.key", errs.NotExist, "API key not found", err)
 	}
 	defer d.known.forget()
 	return d.keys.Remove(ctx, k)

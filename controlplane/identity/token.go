@@ -47,7 +47,7 @@ type Tokens struct{ Access, Refresh string }
 // refused says that a credential is not good, never why: whoever guesses must
 // not learn.
 func refused(err error) error {
-	return errs.E("identity.token", errs.Refused, "this credential is not known, or has expired", err)
+	return errs.E("identity.token", errs.Refused, "invalid or expired credentials", err)
 }
 
 func (d *Directory) sign(c claims, issuer string, life time.Duration) (string, error) {

@@ -42,7 +42,7 @@ func (c *Collection[S, T]) Replace(ctx context.Context, old, r *Resource[S, T]) 
 
 func (c *Collection[S, T]) create(ctx context.Context, r *Resource[S, T]) error {
 	if !segment(r.Workspace) || !segment(r.Name) {
-		return errs.E(c.kind+".create", errs.Invalid, "a name has 1 to 128 characters, none of them a slash", nil)
+		return errs.E(c.kind+".create", errs.Invalid, "a name must have 1 to 128 characters and no slash", nil)
 	}
 	now := time.Now().UTC()
 	r.UID = NewUID()
@@ -50,7 +50,7 @@ func (c *Collection[S, T]) create(ctx context.Context, r *Resource[S, T]) error 
 	r.Generation, r.Observed, r.Deleted = 1, 0, nil
 	err := c.put(ctx, r)
 	if errs.Is(err, errs.Exist) {
-		return errs.E(c.kind+".create", errs.Exist, "there is a "+c.kind+" "+r.Name+" already", nil)
+		return errs.E(c.kind+".create", errs.Exist, c.kind+" "+r.Name+" already exists", nil)
 	}
 	return err
 }
@@ -91,7 +91,7 @@ func (c *Collection[S, T]) decode(rec Record) (*Resource[S, T], error) {
 // Get returns errs.NotExist for an unknown name. A resource that is being
 // deleted is returned, with Deleted set.
 func (c *Collection[S, T]) Get(ctx context.Context, workspace, name string) (*Resource[S, T], error) {
-	missing := errs.E(c.kind+".get", errs.NotExist, "there is no "+c.kind+" "+name, nil)
+	missing := errs.E(c.kind+".get", errs.NotExist, c.kind+" "+name+" not found", nil)
 	if !segment(workspace) || !segment(name) {
 		return nil, missing
 	}

@@ -120,7 +120,7 @@ func (l *Loop[S, T]) watch(ctx context.Context) {
 		case errs.Is(err, errs.Range):
 			listed = false
 		case ctx.Err() == nil:
-			l.Log.Warn("changes of resources cannot be read, trying again", "kind", l.Resources.kind, "pause", pause, "error", err)
+			l.Log.Warn("cannot watch resources; will retry", "kind", l.Resources.kind, "pause", pause, "error", err)
 			l.sleep(ctx, pause)
 			pause = min(2*pause, lastPause/12)
 		}
@@ -288,7 +288,7 @@ func (l *Loop[S, T]) reconcile(ctx context.Context, key string) outcome {
 		return end
 	}
 	if end.err != nil && ctx.Err() == nil {
-		log.Warn("not as it shall be yet", "error", end.err)
+		log.Warn("reconcile failed; will retry", "error", end.err)
 		r.Note(Event{Type: "error", Status: r.Phase, Message: end.err.Error()})
 	}
 	err = l.Resources.Save(ctx, r)

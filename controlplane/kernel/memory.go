@@ -153,7 +153,7 @@ func (m *Memory) changes(prefix string, since uint64) ([]Record, uint64, chan st
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if since < m.forgot {
-		return nil, 0, nil, errs.E("records.watch", errs.Range, "changes that old are forgotten", nil)
+		return nil, 0, nil, errs.E("records.watch", errs.Range, "the requested revision has been compacted", nil)
 	}
 	var out []Record
 	m.last.Ascend(since+1, func(revision uint64, key string) bool {

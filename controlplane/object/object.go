@@ -63,7 +63,7 @@ func CheckName(kind, name string) error {
 	if len(name) <= limit && nameForm.MatchString(name) {
 		return nil
 	}
-	return invalid("%.60q cannot name a %s: use lower-case letters, digits and single hyphens between them, at most %d characters", name, kind, limit)
+	return invalid("%.70q is not a valid %s name: use lower-case letters, digits and single hyphens between them, at most %d characters", name, kind, limit)
 }
 
 func invalid(format string, args ...any) error {
@@ -78,11 +78,11 @@ func NewName(kind string) string { return kind + "-" + strings.ToLower(rand.Text
 func (m *Metadata) Check() error {
 	switch {
 	case len(m.DisplayName) > maxDisplay:
-		return invalid("metadata.displayName has %d characters, allowed are %d", len(m.DisplayName), maxDisplay)
+		return invalid("metadata.displayName has %d characters; the limit is %d", len(m.DisplayName), maxDisplay)
 	case len(m.ExternalID) > maxExternalID || !externalForm.MatchString(m.ExternalID):
-		return invalid("metadata.externalId can have letters, digits and hyphens, at most %d", maxExternalID)
+		return invalid("metadata.externalId must be at most %d letters, digits and hyphens", maxExternalID)
 	case len(m.Labels) > maxLabels:
-		return invalid("metadata.labels has %d labels, allowed are %d", len(m.Labels), maxLabels)
+		return invalid("metadata.labels has %d labels; the limit is %d", len(m.Labels), maxLabels)
 	}
 	return CheckLabels("metadata.labels", m.Labels)
 }
@@ -91,7 +91,7 @@ func (m *Metadata) Check() error {
 func CheckLabels(field string, labels map[string]string) error {
 	for k, v := range labels {
 		if k == "" || len(k) > maxLabel || len(v) > maxLabel {
-			return invalid("%s: the label %.40q has no name, or more than %d bytes", field, k, maxLabel)
+			return invalid("%s: label %.40q has an empty name or exceeds %d bytes", field, k, maxLabel)
 		}
 	}
 	return nil

@@ -15,7 +15,7 @@ type Off struct {
 }
 
 func (o Off) err() error {
-	return errs.E("", errs.Unsupported, "this host runs no sandboxes: "+o.Why, nil).WithHint(o.Hint)
+	return errs.E("", errs.Unsupported, "sandboxes are unavailable on this host: "+o.Why, nil).WithHint(o.Hint)
 }
 
 // Start implements node.Agent.

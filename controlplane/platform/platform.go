@@ -177,7 +177,7 @@ func (h forHost) Tell(s node.Spec, text string) {
 	ctx, cancel := context.WithTimeout(context.Background(), tellLimit)
 	defer cancel()
 	if err := h.p.sandboxes.Tell(ctx, s, text); err != nil {
-		h.p.Log.Warn("event of a sandbox was not kept", "sandbox", s.ID, "event", text, "err", err)
+		h.p.Log.Warn("failed to record a sandbox event", "sandbox", s.ID, "event", text, "err", err)
 	}
 }
 

@@ -33,11 +33,11 @@ func Parse(text string) (Regions, error) {
 		names := strings.Split(strings.TrimSpace(place), "=")
 		for _, n := range names {
 			if !word.MatchString(n) {
-				return Regions{}, errs.E("regions", errs.Usage, fmt.Sprintf("%q is not the name of a region", n), nil).
-					WithHint("regions are lower-case words, separated by commas, with their other names after =, such as local=us-was-1")
+				return Regions{}, errs.E("regions", errs.Usage, fmt.Sprintf("invalid region name %q", n), nil).
+					WithHint("use comma-separated lower-case names, with aliases after =, such as local=us-was-1")
 			}
 			if seen[n] {
-				return Regions{}, errs.E("regions", errs.Usage, fmt.Sprintf("region %s is named twice", n), nil)
+				return Regions{}, errs.E("regions", errs.Usage, fmt.Sprintf("region %s is listed twice", n), nil)
 			}
 			seen[n] = true
 		}
@@ -59,7 +59,7 @@ func (r Regions) Choose(name string) (string, error) {
 		return r.Default(), nil
 	}
 	if r.place(name) < 0 {
-		return "", errs.E("region", errs.Invalid, fmt.Sprintf("there is no region %q here, only %s", name, strings.Join(r.Names(), ", ")), nil).
+		return "", errs.E("region", errs.Invalid, fmt.Sprintf("unknown region %q; available: %s", name, strings.Join(r.Names(), ", ")), nil).
 			WithHint("an administrator can add regions and aliases with --regions")
 	}
 	return name, nil

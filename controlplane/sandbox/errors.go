@@ -24,7 +24,7 @@ func exists(r *resource) error {
 	if r.Phase == Deploying {
 		fields["reason"] = "CREATION_IN_PROGRESS"
 	}
-	return &api.Problem{Status: http.StatusConflict, Code: codeExists, Message: "there is a sandbox " + r.Name + " already", Fields: fields}
+	return &api.Problem{Status: http.StatusConflict, Code: codeExists, Message: "sandbox " + r.Name + " already exists", Fields: fields}
 }
 
 func noImage(name string, known []string) error {
@@ -32,7 +32,7 @@ func noImage(name string, known []string) error {
 	if len(known) > 0 {
 		have = strings.Join(known, ", ")
 	}
-	return &api.Problem{Status: http.StatusBadRequest, Code: codeImage, Message: fmt.Sprintf("there is no image %.200q here, only %s; `agentdrive image` makes and imports them", name, have)}
+	return &api.Problem{Status: http.StatusBadRequest, Code: codeImage, Message: fmt.Sprintf("image %.200q not found; available: %s; build or import one with `agentdrive image`", name, have)}
 }
 
 // sandboxError puts an error of a creation into the form that clients expect

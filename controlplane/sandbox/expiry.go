@@ -48,7 +48,7 @@ func Lifetime(text string) (time.Duration, error) {
 	if text == "" {
 		return 0, nil
 	}
-	return span("the longest life of sandboxes", text)
+	return span("maximum sandbox lifetime", text)
 }
 
 func invalid(format string, args ...any) error {
@@ -81,11 +81,11 @@ func (s *Stored) ending(created, lastUsed time.Time) (end, error) {
 	on := func(field, value string) error {
 		t, err := instant(field, value)
 		if err == nil {
-			add(end{at: t, why: "its date has come: " + value})
+			add(end{at: t, why: "reached its expiry time " + value})
 		}
 		return err
 	}
-	old := end{why: "it has lived for"}
+	old := end{why: "reached its maximum age of"}
 	if s.TTL != "" {
 		if err := after("spec.runtime.ttl", s.TTL, created, old); err != nil {
 			return end{}, err
@@ -100,7 +100,7 @@ func (s *Stored) ending(created, lastUsed time.Time) (end, error) {
 		field, err := fmt.Sprintf("spec.lifecycle.expirationPolicies[%d]", i), error(nil)
 		switch p.Type {
 		case idle:
-			err = after(field+".value", p.Value, lastUsed, end{why: "nobody has used it for", idle: true})
+			err = after(field+".value", p.Value, lastUsed, end{why: "idle for", idle: true})
 		case maxAge:
 			err = after(field+".value", p.Value, created, old)
 		case date:
@@ -122,7 +122,7 @@ func (s *Stored) ending(created, lastUsed time.Time) (end, error) {
 func (s *Service) ending(r *resource, used time.Time) (end, error) {
 	e, err := r.Spec.ending(r.Meta.CreatedAt, used)
 	if last := r.Meta.CreatedAt.Add(s.Longest); err == nil && s.Longest > 0 && (e.at.IsZero() || last.Before(e.at)) {
-		e = end{at: last, why: fmt.Sprintf("no sandbox lives longer than %v here", s.Longest)}
+		e = end{at: last, why: fmt.Sprintf("reached this host's maximum lifetime of %v", s.Longest)}
 	}
 	return e, err
 }

@@ -22,7 +22,7 @@ func (x ExtraArgs) enabled(name string) bool { return x[name] == "enabled" }
 
 func (x ExtraArgs) check() error {
 	if len(x) > maxExtraArgs {
-		return invalid("spec.runtime.extraArgs has %d entries, allowed are %d", len(x), maxExtraArgs)
+		return invalid("spec.runtime.extraArgs has %d entries; the limit is %d", len(x), maxExtraArgs)
 	}
 	for _, name := range slices.Sorted(maps.Keys(x)) {
 		switch {

@@ -30,7 +30,7 @@ func (s *Service) external(ctx context.Context, req *api.Request) (any, error) {
 		return nil, err
 	}
 	if len(page.Items) == 0 {
-		return nil, errs.E("", errs.NotExist, "there is no sandbox with the external id "+id, nil)
+		return nil, errs.E("", errs.NotExist, "no sandbox has the external ID "+id, nil)
 	}
 	return s.render(page.Items[0], s.Gateway(req.Base), false), nil
 }

@@ -94,7 +94,7 @@ func (s *Service) terminate(ctx context.Context, r *resource, e end) (time.Time,
 		return time.Time{}, err
 	}
 	r.Phase, r.Status.Ended = Terminated, time.Now().UTC()
-	r.Note(kernel.Event{Type: "expiration", Status: Terminated, Message: "ended by itself: " + e.why})
+	r.Note(kernel.Event{Type: "expiration", Status: Terminated, Message: "expired: " + e.why})
 	keep, err := r.Spec.retention()
 	return r.Status.Ended.Add(keep), err
 }
@@ -131,7 +131,7 @@ func (s *Service) run(ctx context.Context, r *resource) error {
 	}
 	if r.Status.Instance > 0 {
 		r.Phase = Deploying
-		r.Note(kernel.Event{Type: "recreation", Status: Deploying, Message: "made anew, without its files: " + why})
+		r.Note(kernel.Event{Type: "recreation", Status: Deploying, Message: "recreated without its files: " + why})
 		if err := s.Resources.Save(ctx, r); err != nil {
 			return err
 		}
@@ -150,7 +150,7 @@ func (s *Service) run(ctx context.Context, r *resource) error {
 // is the right one and has ended.
 func (s *Service) lacks(ctx context.Context, r *resource) (why string, again bool, err error) {
 	if r.Status.Instance == 0 {
-		return "it is new", false, nil
+		return "newly created", false, nil
 	}
 	if r.Status.Build != r.Spec.Build {
 		return "its image, memory or environment was changed", false, nil
@@ -162,7 +162,7 @@ func (s *Service) lacks(ctx context.Context, r *resource) (why string, again boo
 	st, ok := there[instance(r, r.Status.Instance)]
 	switch {
 	case !ok:
-		return "its host has lost it, as in a restart of the host", true, nil
+		return "it was no longer running, for example after a host restart", true, nil
 	case st.Phase == node.Failed:
 		return "it had stopped: " + st.Reason, true, nil
 	}

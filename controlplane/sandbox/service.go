@@ -132,7 +132,7 @@ func (s *Service) giveUp(r *resource, limit time.Duration) error {
 	if err := s.end(ctx, r); err != nil {
 		return err
 	}
-	return &api.Problem{Status: http.StatusRequestTimeout, Code: codeTimeout, Message: fmt.Sprintf("the sandbox was not ready within %v, and is deleted", limit)}
+	return &api.Problem{Status: http.StatusRequestTimeout, Code: codeTimeout, Message: fmt.Sprintf("the sandbox was not ready within %v and was deleted", limit)}
 }
 
 // fill makes a resource of a request to create one.
@@ -150,7 +150,7 @@ func (s *Service) fill(ctx context.Context, in *Sandbox, r *resource, req *api.R
 	if e, err := r.Spec.ending(now, now); err != nil {
 		return err
 	} else if !e.at.IsZero() && !now.Before(e.at) {
-		return invalid("the sandbox would end at once: %s", e.why)
+		return invalid("the sandbox would expire immediately: %s", e.why)
 	}
 	in.Metadata.Apply(&r.Meta, req.Principal)
 	return s.checkImage(ctx, r.Spec.Image)
@@ -219,7 +219,7 @@ func (s *Service) ready(ctx context.Context, r *resource, reuse bool) (*resource
 		if reuse {
 			return nil, nil
 		}
-		return nil, &api.Problem{Status: http.StatusConflict, Code: "SANDBOX_DELETED", Message: "sandbox " + r.Name + " was deleted meanwhile"}
+		return nil, &api.Problem{Status: http.StatusConflict, Code: "SANDBOX_DELETED", Message: "sandbox " + r.Name + " was deleted during the request"}
 	case err == nil && reuse && now.Phase != Deployed:
 		return nil, nil
 	}
@@ -236,7 +236,7 @@ func (s *Service) discard(r *resource) error {
 	if r.Status.Cause == errs.NotExist {
 		return noImage(r.Spec.Image, nil)
 	}
-	return errs.E("", r.Status.Cause, "the sandbox does not start: "+r.Status.Reason, nil)
+	return errs.E("", r.Status.Cause, "the sandbox failed to start: "+r.Status.Reason, nil)
 }
 
 // end deletes r and waits until it is gone.
@@ -302,7 +302,7 @@ func (s *Service) current(ctx context.Context, workspace, name string) (*resourc
 }
 
 func missing(name string) error {
-	return errs.E("", errs.NotExist, "there is no sandbox "+name, nil)
+	return errs.E("", errs.NotExist, "sandbox "+name+" not found", nil)
 }
 
 // Place is where the run plane has a sandbox below its workspace.
@@ -310,7 +310,7 @@ func Place(name string) string { return "sandboxes/" + name }
 
 func (s *Service) read(ctx context.Context, req *api.Request) (any, error) {
 	if who := req.Principal; who.Kind == identity.Workload && who.Place != Place(req.Path["sandboxName"]) {
-		return nil, errs.E("", errs.Access, who.Place+" may see itself alone", nil)
+		return nil, errs.E("", errs.Access, who.Place+" cannot access other sandboxes", nil)
 	}
 	r, err := s.get(ctx, req.Workspace, req.Path["sandboxName"])
 	if err != nil {

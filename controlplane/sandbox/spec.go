@@ -39,7 +39,7 @@ func (s *Stored) apply(in *Spec, regions region.Regions) error {
 			return err
 		}
 		if s.Region != "" && !regions.Same(s.Region, chosen) {
-			return invalid("a sandbox stays in its region, which is %s", s.Region)
+			return invalid("cannot change the sandbox's region from %s", s.Region)
 		}
 		s.Region = cmp.Or(s.Region, chosen)
 	}
@@ -123,7 +123,7 @@ func (s *Stored) check() error {
 		return invalid("spec.runtime.memory is %d MiB, but must be from %d to %d", s.Memory, minMemory, maxMemory)
 	}
 	if len(s.Ports) > maxPorts {
-		return invalid("spec.runtime.ports names %d ports, allowed are %d", len(s.Ports), maxPorts)
+		return invalid("spec.runtime.ports has %d ports; the limit is %d", len(s.Ports), maxPorts)
 	}
 	// Clients also name ports that the platform uses in every sandbox. They stay the
 	// platform's: what is listed here is said of a sandbox, and opens nothing.
@@ -135,7 +135,7 @@ func (s *Stored) check() error {
 	size := 0
 	for i, e := range s.Envs {
 		if !envForm.MatchString(e.Name) {
-			return invalid("spec.runtime.envs[%d]: %.40q cannot name a variable", i, e.Name)
+			return invalid("spec.runtime.envs[%d]: invalid variable name %.40q", i, e.Name)
 		}
 		if slices.Contains([]byte(e.Value), 0) {
 			return invalid("spec.runtime.envs[%d]: the value of %s has a zero byte", i, e.Name)
@@ -143,7 +143,7 @@ func (s *Stored) check() error {
 		size += len(e.Name) + len(e.Value)
 	}
 	if size > maxEnvBytes {
-		return invalid("spec.runtime.envs has %d bytes, allowed are %d", size, maxEnvBytes)
+		return invalid("spec.runtime.envs has %d bytes; the limit is %d", size, maxEnvBytes)
 	}
 	if _, err := s.retention(); err != nil {
 		return err

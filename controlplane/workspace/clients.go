@@ -68,7 +68,7 @@ func renderClient(a *identity.AccountRecord, workspace string) Client {
 func (s *Service) client(ctx context.Context, r *api.Request) (*identity.AccountRecord, error) {
 	a, err := s.Directory.Member(ctx, r.Path["clientId"], r.Workspace)
 	if err == nil && a.Spec.Kind != identity.ServiceAccount {
-		return nil, errs.E("client", errs.NotExist, "there is no service account "+a.Name, nil)
+		return nil, errs.E("client", errs.NotExist, "service account "+a.Name+" not found", nil)
 	}
 	return a, err
 }
@@ -129,7 +129,7 @@ func ownOrAdmin(r *api.Request, a *identity.AccountRecord) error {
 	if r.Principal.Role == identity.RoleAdmin || r.Principal.ID == a.Name {
 		return nil
 	}
-	return errs.E("key", errs.Access, "only administrators of the workspace manage the keys of others", nil)
+	return errs.E("key", errs.Access, "only workspace administrators can manage other accounts' keys", nil)
 }
 
 func (s *Service) keys(of owner) func(context.Context, *api.Request) (any, error) {
@@ -191,7 +191,7 @@ func (s *Service) deleteKey(of owner) func(context.Context, *api.Request) (any, 
 		if err != nil {
 			return nil, err
 		}
-		return Deleted{Message: "the key has ended"}, s.Directory.DeleteKey(ctx, a, r.Workspace, r.Path["apiKeyId"])
+		return Deleted{Message: "API key deleted"}, s.Directory.DeleteKey(ctx, a, r.Workspace, r.Path["apiKeyId"])
 	}
 }
 

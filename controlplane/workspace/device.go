@@ -94,13 +94,13 @@ func (s *Service) letIn(ctx context.Context, r *api.Request) (any, error) {
 	view := deviceView{Code: in.UserCode, Action: issuer(r) + letInPath}
 	switch {
 	case errs.Is(err, errs.Refused):
-		view.Fault = "This API key is not good."
+		view.Fault = "Invalid API key."
 	case errs.Is(err, errs.NotExist):
-		view.Fault = "No program waits with this code. Begin its login again."
+		view.Fault = "No pending login has this code. Start the login again."
 	case err != nil:
 		return nil, err
 	default:
-		view.Done = "The program works as " + name + " now. You can close this page."
+		view.Done = "The program is logged in as " + name + " now. You can close this page."
 	}
 	return view.page()
 }

@@ -85,22 +85,22 @@ func (s *Service) token(ctx context.Context, r *api.Request) (any, error) {
 		}
 		got, err = s.Directory.Login(ctx, issuer(r), id, secret)
 		if errs.Is(err, errs.Refused) {
-			err = oauthProblem("invalid_client", "the client is not known, or its secret is another")
+			err = oauthProblem("invalid_client", "unknown client or wrong secret")
 		}
 	case grantRefresh:
 		got, err = s.Directory.Refresh(ctx, issuer(r), in.RefreshToken)
 		if errs.Is(err, errs.Refused) {
-			err = oauthProblem("invalid_grant", "this refresh token is not good, or has expired")
+			err = oauthProblem("invalid_grant", "invalid or expired refresh token")
 		}
 	case grantDevice:
 		got, err = s.Directory.LoginDevice(ctx, issuer(r), in.DeviceCode)
 		if errors.Is(err, identity.ErrWaiting) {
 			err = oauthProblem("authorization_pending", err.Error())
 		} else if errs.Is(err, errs.Refused) {
-			err = oauthProblem("expired_token", "this login is over, begin it again")
+			err = oauthProblem("expired_token", "this login has expired; start it again")
 		}
 	default:
-		err = oauthProblem("unsupported_grant_type", "grant_type is none of "+strings.Join(grants, ", "))
+		err = oauthProblem("unsupported_grant_type", "grant_type must be one of "+strings.Join(grants, ", "))
 	}
 	if err != nil {
 		return nil, err

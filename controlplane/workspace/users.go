@@ -53,7 +53,7 @@ func (s *Service) user(ctx context.Context, r *api.Request) (*identity.AccountRe
 	}
 	a, err := s.Directory.Member(ctx, id, r.Workspace)
 	if err == nil && a.Spec.Kind != identity.User {
-		return nil, errs.E("user", errs.NotExist, "there is no person "+id+" in the workspace", nil)
+		return nil, errs.E("user", errs.NotExist, "no user "+id+" in the workspace", nil)
 	}
 	return a, err
 }
@@ -70,7 +70,7 @@ func (s *Service) users(ctx context.Context, r *api.Request) (any, error) {
 func (s *Service) invite(ctx context.Context, r *api.Request) (any, error) {
 	in := r.Body.(*Invitation)
 	if _, err := s.Directory.Member(ctx, identity.UserID(in.Email), r.Workspace); err == nil {
-		return nil, errs.E("user", errs.Exist, in.Email+" is in the workspace already", nil)
+		return nil, errs.E("user", errs.Exist, in.Email+" is already a member of the workspace", nil)
 	}
 	role := identity.RoleMember
 	if in.Role != "" {
@@ -132,7 +132,7 @@ func (s *Service) keepAdmin(ctx context.Context, id, workspace string) error {
 		}
 	}
 	if is && others == 1 {
-		return errs.E("user", errs.Busy, "this is the only administrator of the workspace, name another one first", nil)
+		return errs.E("user", errs.Busy, "this is the only administrator of the workspace; appoint another first", nil)
 	}
 	return nil
 }

@@ -195,7 +195,7 @@ func TestDeviceLogin(t *testing.T) {
 		t.Error("the page runs what is in its address")
 	}
 	code := "user_code=" + started["user_code"].(string)
-	if got := page("POST", "/v0/login/device/let-in", code+"&key=wrong"); !strings.Contains(got, "not good") {
+	if got := page("POST", "/v0/login/device/let-in", code+"&key=wrong"); !strings.Contains(got, "Invalid API key") {
 		t.Errorf("with a wrong key: %s", got)
 	}
 	if got := page("POST", "/v0/login/device/let-in", code+"&key="+devKey); !strings.Contains(got, "dev@localhost") {

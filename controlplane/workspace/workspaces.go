@@ -53,7 +53,7 @@ func (s *Service) mine(ctx context.Context, r *api.Request) (*identity.Workspace
 	if name != r.Workspace {
 		a, err := s.Directory.Member(ctx, r.Principal.ID, name)
 		if errs.Is(err, errs.NotExist) || r.Principal.Bound {
-			return nil, "", errs.E("workspace", errs.NotExist, "you have no workspace "+name, nil)
+			return nil, "", errs.E("workspace", errs.NotExist, "you are not a member of workspace "+name, nil)
 		}
 		if err != nil {
 			return nil, "", err
@@ -87,12 +87,12 @@ func (s *Service) create(ctx context.Context, r *api.Request) (any, error) {
 		return nil, errs.E("workspace", errs.Invalid, "name is missing", nil)
 	}
 	if r.Principal.Kind == identity.Workload {
-		return nil, errs.E("workspace", errs.Access, "workloads make no workspaces", nil)
+		return nil, errs.E("workspace", errs.Access, "workloads cannot create workspaces", nil)
 	}
 	meta := kernel.Meta{DisplayName: in.DisplayName, Labels: in.Labels, CreatedBy: r.Principal.Name, UpdatedBy: r.Principal.Name}
 	w, err := s.Directory.CreateWorkspace(ctx, in.Name, meta)
 	if errs.Is(err, errs.Exist) {
-		return nil, errs.E("workspace", errs.Exist, "there is a workspace "+in.Name+" already", nil)
+		return nil, errs.E("workspace", errs.Exist, "workspace "+in.Name+" already exists", nil)
 	}
 	if err != nil {
 		return nil, err
@@ -117,7 +117,7 @@ func (s *Service) update(ctx context.Context, r *api.Request) (any, error) {
 		return nil, err
 	}
 	if role != identity.RoleAdmin {
-		return nil, errs.E("workspace", errs.Access, "only administrators of a workspace change it", nil)
+		return nil, errs.E("workspace", errs.Access, "only workspace administrators can change it", nil)
 	}
 	in := r.Body.(*Workspace)
 	w, err := s.Directory.UpdateWorkspace(ctx, r.Path["workspaceName"], func(m *kernel.Meta) {

@@ -177,8 +177,8 @@ func (a *App) withCluster(in *Input, f func(Cluster) error) (err error) {
 		return err
 	}
 	if key == nil && !slices.ContainsFunc(list, onThisHost) {
-		return errs.E("", errs.Refused, "a cluster on other hosts is administered with its key only", nil).
-			WithHint("name the key file with --key")
+		return errs.E("", errs.Refused, "administering a remote cluster requires its key", nil).
+			WithHint("pass the key file with --key")
 	}
 	c, err := a.Connect(list, key)
 	if err != nil {
@@ -199,7 +199,7 @@ func (a *App) explain(in *Input, err error) error {
 	}
 	hint := "see `agentdrive status`"
 	if in.addrs("servers") == nil {
-		hint = "is it running? `agentdrive up` starts it, `agentdrive logs` tells more"
+		hint = "start the cluster with `agentdrive up`, or check `agentdrive logs`"
 	}
 	return errs.E("", errs.Other, "", err).WithHint(hint)
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"agentdrive/internal/errs"
 
@@ -12,7 +13,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-func init() { cobra.EnableCommandSorting = false } // help follows the order of the table
+// keepTableOrder stops cobra from sorting the commands in help. The setting is global.
+var keepTableOrder = sync.OnceFunc(func() { cobra.EnableCommandSorting = false })
 
 // invocation is the outcome of parsing a command line.
 type invocation struct {
@@ -54,6 +56,7 @@ func Tree() *cobra.Command { return new(invocation).root() }
 
 // root builds the cobra tree from the command table.
 func (inv *invocation) root() *cobra.Command {
+	keepTableOrder()
 	root := &cobra.Command{
 		Use: "agentdrive", Short: "A distributed POSIX filesystem for AI-agent sandboxes",
 		Long: wrap(overview), Example: overviewExample,

@@ -30,8 +30,8 @@ func runDoctor(ctx context.Context, a *App, in *Input) error {
 		err = a.print(reportText(report))
 	}
 	if err == nil && report.Missing() > 0 {
-		err = errs.E("doctor", errs.Other, fmt.Sprintf("%d required things are missing", report.Missing()), nil).
-			WithHint("the report says what to do about each")
+		err = errs.E("doctor", errs.Other, fmt.Sprintf("%d requirements are not met", report.Missing()), nil).
+			WithHint("see the report for fixes")
 	}
 	return err
 }
@@ -42,7 +42,7 @@ func examineData(ctx context.Context, d cluster.Dir) doctor.Finding {
 	c, err := cluster.Load(d)
 	switch {
 	case errs.Is(err, errs.NotExist):
-		f.Detail, f.Todo = fmt.Sprintf("%s holds no cluster", d), "`agentdrive up` makes one"
+		f.Detail, f.Todo = fmt.Sprintf("no cluster in %s", d), "create one with `agentdrive up`"
 		f.State = doctor.Note
 	case err != nil:
 		f.State, f.Detail, f.Todo = doctor.Warn, err.Error(), errs.HintOf(err)

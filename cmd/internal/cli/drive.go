@@ -30,7 +30,7 @@ func runDriveCreate(ctx context.Context, a *App, in *Input) error {
 		}
 		text := "drive %s created"
 		if !created {
-			text = "drive %s exists already"
+			text = "drive %s already exists"
 		}
 		return a.result(struct {
 			Drive

@@ -26,8 +26,8 @@ func runGuest(ctx context.Context, a *App, _ *Input) error {
 	file := os.NewFile(oci.ListenFD, "api")
 	l, err := net.FileListener(file) // a copy
 	if err != nil {
-		return errs.E("guest", errs.Usage, "no socket was handed over", err).
-			WithHint("this is started by the agent of a host, inside a sandbox")
+		return errs.E("guest", errs.Usage, "no listening socket was inherited", err).
+			WithHint("this internal command runs only inside a sandbox")
 	}
 	if err := file.Close(); err != nil {
 		return errs.E("guest", errs.IO, "", err)

@@ -23,7 +23,7 @@ func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 		Log: a.Stderr, LogLevel: in.text("log-level"), LogFormat: logFormat(a), Metrics: in.text("metrics"),
 	}
 	if !strings.HasPrefix(c.Path, "/") || slices.Contains(strings.Split(c.Path, "/"), "..") {
-		return "", c, usage("--path is %q, but must begin with / and hold no ..", c.Path)
+		return "", c, usage("--path is %q, but must begin with / and must not contain ..", c.Path)
 	}
 	c.Path = path.Clean(c.Path)
 	d, err := dataDir(in)
@@ -35,7 +35,7 @@ func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 	}
 	if rel, err := filepath.Rel(c.Dir, string(d)); err == nil && filepath.IsLocal(rel) {
 		return d, c, errs.E("mount", errs.Refused, "a mount on "+c.Dir+" would hide the data directory "+string(d), nil).
-			WithHint("choose a directory beside it")
+			WithHint("choose a different mount point")
 	}
 	if c.Servers, err = servers(in); err != nil {
 		return d, c, err
@@ -118,7 +118,7 @@ func (a *App) mountHere(ctx context.Context, r mountd.Registry, c mountd.Config)
 		return err
 	}
 	if already {
-		return a.result(map[string]any{"already": true, "dir": c.Dir}, "%s shows drive %s already", c.Dir, c.Drive)
+		return a.result(map[string]any{"already": true, "dir": c.Dir}, "drive %[2]s is already mounted on %[1]s", c.Dir, c.Drive)
 	}
 	return mountd.Serve(ctx, r, c, a.Serve, func() { a.note("drive %s is mounted on %s", c.Drive, c.Dir) })
 }
@@ -157,20 +157,20 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 		return a.explain(in, err)
 	}
 	if st.Buried {
-		a.note("the daemon of an earlier mount on %s had died; that mount was taken away", c.Dir)
+		a.note("removed a stale mount on %s whose daemon had died", c.Dir)
 	}
 	out := mounted{Already: st.Already, Mount: Mount{
 		Drive: st.Drive, Path: st.Path, Dir: st.Dir, Pid: st.Pid, Session: st.Session, Mode: st.Mode.String(), State: st.State, Why: st.Why,
 	}}
 	if st.Already {
-		return a.result(out, "drive %s is mounted on %s already", c.Drive, c.Dir)
+		return a.result(out, "drive %s is already mounted on %s", c.Drive, c.Dir)
 	}
 	return a.result(out, "drive %s is mounted on %s", c.Drive, c.Dir)
 }
 
 func runUmount(ctx context.Context, a *App, in *Input) error {
 	if in.bool("lazy") && in.bool("force") {
-		return usage("--lazy and --force exclude each other")
+		return usage("--lazy and --force are mutually exclusive")
 	}
 	mode := mountd.Plain
 	switch {
@@ -203,7 +203,7 @@ func (a *App) tellOutcome(dir string, out mountd.Outcome) {
 	}
 	switch {
 	case out.Dead:
-		a.note("%s: its daemon had died; what it had not brought to the servers is lost, the mount is gone", dir)
+		a.note("%s: unmounted; its daemon had died, so any unflushed writes are lost", dir)
 	case out.DiscardedBytes > 0:
 		a.note("%s: discarded %d bytes of %d files that had not reached the servers", dir, out.DiscardedBytes, out.DiscardedFiles)
 	}
@@ -211,7 +211,7 @@ func (a *App) tellOutcome(dir string, out mountd.Outcome) {
 	case out.Detached:
 		a.note("%s: detached; still served for %s", dir, strings.Join(out.Users, ", "))
 	case len(out.Users) > 0:
-		a.note("%s: cut off %s", dir, strings.Join(out.Users, ", "))
+		a.note("%s: disconnected %s", dir, strings.Join(out.Users, ", "))
 	}
 }
 

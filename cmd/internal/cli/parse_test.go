@@ -69,7 +69,7 @@ func TestUsageErrors(t *testing.T) {
 		{"up", "AGENTDRIVE_NODES=many", []string{"AGENTDRIVE_NODES", "a number"}},
 		{"mount demo /m --path sub", "", []string{"must begin with /"}},
 		{"mount demo /m --path /a/../b", "", []string{".."}},
-		{"umount /m --lazy --force", "", []string{"exclude"}},
+		{"umount /m --lazy --force", "", []string{"mutually exclusive"}},
 		{"metaserver", "", []string{"--listen"}},
 		{"metaserver --listen a:1", "", []string{"--id"}},
 		{"metaserver --listen a:1 --id 1", "", []string{"--peers"}},

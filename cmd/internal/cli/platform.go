@@ -27,7 +27,7 @@ func listenOn(in *Input, flag string) (*net.TCPListener, error) {
 	}
 	kind, hint := errs.Usage, ""
 	if strings.Contains(err.Error(), syscall.EADDRINUSE.Error()) {
-		kind, hint = errs.Locked, fmt.Sprintf("choose another with --%s HOST:PORT (port 0: any free one), or leave the platform out with --no-controlplane", flag)
+		kind, hint = errs.Locked, fmt.Sprintf("choose another address with --%s HOST:PORT (port 0 picks a free one), or pass --no-controlplane", flag)
 	}
 	return nil, errs.E("", kind, fmt.Sprintf("--%s %s cannot be used", flag, addr), err).WithHint(hint)
 }
@@ -42,7 +42,7 @@ func platformConfig(in *Input) (c plane.Config, err error) {
 	if c.GatewayURL != "" {
 		u, err := url.Parse(c.GatewayURL)
 		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.RawQuery != "" || u.Fragment != "" {
-			return c, usage("--gateway-url %s is no URL such as https://run.example.org", c.GatewayURL)
+			return c, usage("--gateway-url %s is not a valid URL; use a form like https://run.example.org", c.GatewayURL)
 		}
 	}
 	c.MaxLifetime, c.NoNetAdmin = in.text("max-lifetime"), in.bool("no-net-admin")

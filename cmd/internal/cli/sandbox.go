@@ -93,7 +93,7 @@ func runSandboxCreate(ctx context.Context, a *App, in *Input) error {
 		}
 		for _, m := range mounts {
 			if err := c.Mount(ctx, got.Metadata.Name, m); err != nil {
-				return errs.E("sandbox.create", errs.Other, fmt.Sprintf("sandbox %s is there, without drive %s", got.Metadata.Name, m.Drive), err)
+				return errs.E("sandbox.create", errs.Other, fmt.Sprintf("sandbox %s exists, but mounting drive %s failed", got.Metadata.Name, m.Drive), err)
 			}
 		}
 		return a.result(got.info(), "%s", got.Metadata.Name)

@@ -39,7 +39,7 @@ func runChunkserver(ctx context.Context, a *App, in *Input) error {
 		c.Peers = append(c.Peers, cluster.Peer{Address: addr})
 	}
 	if len(c.Peers) == 0 {
-		return usage("a chunk server needs --peers, the addresses of the metaservers").WithHint("like --peers ms1:7001,ms2:7001,ms3:7001")
+		return usage("a chunk server needs --peers, the addresses of the metaservers").WithHint("for example --peers ms1:7001,ms2:7001,ms3:7001")
 	}
 	return a.serve(ctx, in, c)
 }
@@ -58,9 +58,9 @@ func serverConfig(a *App, in *Input, role string) (cluster.ServerConfig, error) 
 	id := in.number("id")
 	switch {
 	case c.Listen == "":
-		return c, usage("a server needs --listen, the address at which the others reach it").WithHint("like --listen " + role[:4] + "1:7001")
+		return c, usage("a server needs --listen, an address that the other servers can reach").WithHint("for example --listen " + role[:4] + "1:7001")
 	case id == 0:
-		return c, usage("a server needs --id, its number in its role").WithHint("like --id 1; it stays the same for ever")
+		return c, usage("a server needs --id, a number that is unique within its role").WithHint("for example --id 1; the ID is permanent")
 	case id > math.MaxUint32:
 		return c, usage("--id is %d, but must be at most %d", id, uint32(math.MaxUint32))
 	}

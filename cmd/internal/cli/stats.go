@@ -81,7 +81,7 @@ func statsOf(ctx context.Context, in *Input) (dir string, list []mountd.Metric, 
 		samples, err := Mounter(d, nil).Metrics(ctx)
 		if err == nil && samples == nil {
 			err = errs.E("stats", errs.NotExist, "no drive is mounted in a sandbox of this host", nil).
-				WithHint("name the mount point of another mount: agentdrive stats DIR")
+				WithHint("for a host mount, run: agentdrive stats DIR")
 		}
 		return "", mountd.Metrics(samples), err
 	}

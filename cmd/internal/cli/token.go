@@ -34,7 +34,7 @@ func runKey(_ context.Context, a *App, in *Input) error {
 	if err := cluster.MakeKey(file); err != nil {
 		return err
 	}
-	return a.result(map[string]string{"key": file}, "%s holds the key of a new cluster; copy it to its hosts, and to nobody else", file)
+	return a.result(map[string]string{"key": file}, "wrote a new cluster key to %s; copy it to the cluster's hosts and keep it secret", file)
 }
 
 func tokenCommands() []*Command {
@@ -82,7 +82,7 @@ func labels(in *Input) (map[string]string, error) {
 	for _, part := range strings.Split(text, ",") {
 		name, value, ok := strings.Cut(strings.TrimSpace(part), "=")
 		if !ok || name == "" {
-			return nil, usage("--labels holds %q, but each must be NAME=VALUE", part)
+			return nil, usage("--labels contains %q, but each entry must be NAME=VALUE", part)
 		}
 		out[name] = value
 	}
@@ -103,7 +103,7 @@ func runTokenCreate(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	if key == nil {
-		return usage("a token is signed with the cluster's key").WithHint("name its file with --key")
+		return usage("creating a token requires the cluster key").WithHint("pass the key file with --key")
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
 	defer cancel()
@@ -147,7 +147,7 @@ func runTokenRevoke(ctx context.Context, a *App, in *Input) error {
 		if err != nil {
 			return err
 		}
-		return a.result(map[string]int{"ended": n}, "%d mounts ended", n)
+		return a.result(map[string]int{"ended": n}, "%d mounts disconnected", n)
 	})
 }
 
@@ -159,7 +159,7 @@ func readToken(in *Input) (string, error) {
 	}
 	b, err := os.ReadFile(file)
 	if err != nil {
-		return "", errs.E("mount.token", errs.NotExist, "", err).WithHint("make one with `agentdrive token create`")
+		return "", errs.E("mount.token", errs.NotExist, "", err).WithHint("create one with `agentdrive token create`")
 	}
 	token := strings.TrimSpace(strings.TrimPrefix(string(b), "\ufeff"))
 	if token == "" { // the mount would fall back to the cluster key, with full access

@@ -30,7 +30,7 @@ const settle = 10 * time.Second
 func checkNodes(n int) error {
 	switch {
 	case n == 2:
-		return usage("--nodes 2 survives no loss that --nodes 1 does not: a majority of two is two").WithHint("use --nodes 3")
+		return usage("--nodes 2 cannot tolerate a failure, because a majority needs both nodes").WithHint("use --nodes 3")
 	case n > cluster.MaxNodes:
 		return usage("--nodes %d is too many for one machine, the limit is %d", n, cluster.MaxNodes)
 	}
@@ -164,10 +164,10 @@ func (a *App) detach(ctx context.Context, in *Input, d cluster.Dir, nodes int) e
 
 func (a *App) runningAlready(ctx context.Context, in *Input, d cluster.Dir, nodes int, st cluster.State) error {
 	if nodes != 0 && nodes != st.Nodes {
-		return errs.E("up", errs.Refused, fmt.Sprintf("it runs already, with --nodes %d", st.Nodes), nil).
-			WithHint("the number of nodes is chosen once; use another --data directory for a new cluster")
+		return errs.E("up", errs.Refused, fmt.Sprintf("the cluster is already running with --nodes %d", st.Nodes), nil).
+			WithHint("the number of nodes is fixed at creation; use another --data directory for a new cluster")
 	}
-	a.note("it runs already, as process %d", st.Pid)
+	a.note("the cluster is already running as process %d", st.Pid)
 	if err := cluster.WaitReady(ctx, d); err != nil {
 		return err
 	}
@@ -240,7 +240,7 @@ func (a *App) awaitServing(ctx context.Context, d cluster.Dir, c cluster.Config)
 		}
 		select {
 		case <-ctx.Done():
-			return errs.E("up", errs.Timeout, "it does not serve in time", last).WithHint("`agentdrive logs` tells more; --timeout gives it longer")
+			return errs.E("up", errs.Timeout, "timed out waiting for the cluster to start", last).WithHint("check `agentdrive logs`, or raise --timeout")
 		case <-tick.C:
 		}
 	}
@@ -294,8 +294,8 @@ func runDown(ctx context.Context, a *App, in *Input) error {
 	sandboxes, _ := os.ReadDir(filepath.Join(d.Sandboxes(), "sandboxes")) // only for the note below
 	left := a.endSandboxes(gentle, d)
 	if left != nil && mode != mountd.Force {
-		return errors.Join(errs.E("down", errs.Other, "the sandboxes do not end; nothing was stopped", left).
-			WithHint("if servers are away, start them with `agentdrive up`, or discard what sandboxes wrote last with `agentdrive down --force`"), a.resume(d))
+		return errors.Join(errs.E("down", errs.Other, "cannot stop the sandboxes; the cluster was left running", left).
+			WithHint("if servers are down, start them with `agentdrive up`, or discard unflushed writes with `agentdrive down --force`"), a.resume(d))
 	}
 	mounts, err := mountd.Registry(d.Mounts()).StopAll(ctx, mode)
 	for dir, out := range mounts {

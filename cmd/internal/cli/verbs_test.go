@@ -164,7 +164,7 @@ func TestUpDetachedThenDown(t *testing.T) {
 		t.Fatal(r)
 	}
 	r := mustRun(t, "up", "--detach", "--data", data)
-	if r.out != "ready\n" || !strings.Contains(r.err, "runs already") {
+	if r.out != "ready\n" || !strings.Contains(r.err, "already running") {
 		t.Fatal("second up:", r)
 	}
 	if r := program(t, "up", "--detach", "--nodes", "5", "--data", data, "--json"); r.code != ExitRefused || !strings.Contains(r.err, "refused") {
@@ -318,7 +318,7 @@ func TestVersionAndDoctor(t *testing.T) {
 	if (report.Missing() > 0) != (r.code != ExitDone) || len(report.Features) != 5 {
 		t.Error(r)
 	}
-	if r := runApp(fakeDeps(), nil, "doctor", "--data", t.TempDir()); !strings.Contains(r.out, "INC_EPOCH") || !strings.Contains(r.out, "holds no cluster") {
+	if r := runApp(fakeDeps(), nil, "doctor", "--data", t.TempDir()); !strings.Contains(r.out, "INC_EPOCH") || !strings.Contains(r.out, "no cluster in") {
 		t.Error(r)
 	}
 }
@@ -349,7 +349,7 @@ func TestGuestTakesAnyEnvironment(t *testing.T) {
 	cmd := exec.Command(os.Args[0], "guest")
 	cmd.Env = []string{"AGENTDRIVE_IMAGE=x", "AGENTDRIVE_JSON=maybe"}
 	out, err := cmd.CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "no socket was handed over") {
+	if err == nil || !strings.Contains(string(out), "no listening socket") {
 		t.Errorf("%v: %s", err, out)
 	}
 }

@@ -164,7 +164,7 @@ func Load(d Dir) (Config, error) {
 	b, err := os.ReadFile(d.ConfigFile())
 	if errors.Is(err, os.ErrNotExist) {
 		return c, errs.E("cluster", errs.NotExist, "no cluster in "+string(d), nil).
-			WithHint("start one with `agentdrive up`, or name the right directory with --data, or a remote cluster with --servers")
+			WithHint("start one with `agentdrive up`, or select a directory with --data or a remote cluster with --servers")
 	}
 	if err != nil {
 		return c, errs.E("cluster", errs.IO, "", err)
@@ -173,12 +173,12 @@ func Load(d Dir) (Config, error) {
 		return c, errs.E("cluster", errs.Corrupt, d.ConfigFile(), err)
 	}
 	if c.Version > configVersion {
-		return c, errs.E("cluster", errs.Version, fmt.Sprintf("%s has version %d, this program knows up to %d", d.ConfigFile(), c.Version, configVersion), nil).
+		return c, errs.E("cluster", errs.Version, fmt.Sprintf("%s has format version %d, but this binary supports up to %d", d.ConfigFile(), c.Version, configVersion), nil).
 			WithHint("use the newer agentdrive that wrote it")
 	}
 	if why := c.flaw(); why != "" {
 		return c, errs.E("cluster", errs.Corrupt, d.ConfigFile()+": "+why, nil).
-			WithHint("restore the file from a backup; the servers' directories hold the data, this file only says where they are")
+			WithHint("restore the file from a backup; it lists the servers and contains no drive data")
 	}
 	return c, nil
 }
@@ -200,9 +200,9 @@ func (c Config) flaw() string {
 		case e.Role != Metaserver && e.Role != Chunkserver:
 			return "unknown role " + strconv.Quote(e.Role)
 		case e.ID == 0 || seen[e.Name()]:
-			return "server id missing or twice: " + e.Name()
+			return "missing or duplicate server ID: " + e.Name()
 		case !filepath.IsLocal(e.Dir):
-			return "directory of " + e.Name() + " leaves the data directory"
+			return "directory of " + e.Name() + " is outside the data directory"
 		case err != nil:
 			return "address of " + e.Name() + " is not host:port"
 		}

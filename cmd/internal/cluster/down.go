@@ -59,7 +59,7 @@ func kill(d Dir) (*lockfile.Lock, error) {
 	defer cancel()
 	lock, err := lockfile.Wait(ctx, d.Lock())
 	if err != nil {
-		return nil, errs.E("cluster.down", errs.Timeout, fmt.Sprintf("processes %v do not end", users), err)
+		return nil, errs.E("cluster.down", errs.Timeout, fmt.Sprintf("processes %v did not exit", users), err)
 	}
 	return lock, nil
 }

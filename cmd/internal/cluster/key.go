@@ -30,8 +30,8 @@ func ServerKey(c ServerConfig) (*trust.Key, error) {
 	}
 	if c.KeyFile == "" {
 		if kept == nil {
-			return nil, errs.E("server.key", errs.Refused, "a server does not start without the cluster's key: whoever reached its port would own the data", nil).
-				WithHint("make one with `agentdrive key FILE`, copy it to every host, and name it with --key FILE")
+			return nil, errs.E("server.key", errs.Refused, "a server requires the cluster key to authenticate clients and peers", nil).
+				WithHint("create one with `agentdrive key FILE`, copy it to every host, and pass it with --key FILE")
 		}
 		return kept, nil
 	}
@@ -45,7 +45,7 @@ func ServerKey(c ServerConfig) (*trust.Key, error) {
 		}
 		return key, atomicfile.Write(own, key.Text())
 	case !kept.Public().Equal(key.Public()):
-		return nil, errs.E("server.key", errs.Mismatch, c.Data+" belongs to a cluster with another key than "+c.KeyFile, nil).
+		return nil, errs.E("server.key", errs.Mismatch, c.Data+" belongs to a cluster whose key differs from "+c.KeyFile, nil).
 			WithHint("start it with the key of its own cluster, or on an empty --data directory")
 	}
 	return key, nil

@@ -33,7 +33,7 @@ func (s *Supervisor) runInside(ctx context.Context, fail func(error)) {
 			err := s.opt.Run(ctx, c)
 			s.setPid(v, 0, "stopped")
 			if err == nil && ctx.Err() == nil {
-				err = errs.E("cluster.run", errs.Other, "ended by itself", nil)
+				err = errs.E("cluster.run", errs.Other, "exited unexpectedly", nil)
 			}
 			if err != nil {
 				fail(errs.E("cluster.run", errs.Other, v.Name(), err))
@@ -155,7 +155,7 @@ func (s *Supervisor) await(ctx context.Context, cmd *exec.Cmd, name string) {
 	select {
 	case <-ended:
 	case <-grace.C:
-		s.log.Printf("%s (process %d) does not stop, killing it", name, cmd.Process.Pid)
+		s.log.Printf("%s (process %d) did not stop; killing it", name, cmd.Process.Pid)
 		_ = cmd.Process.Kill()
 		<-ended
 	}

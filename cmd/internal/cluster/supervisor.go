@@ -180,7 +180,7 @@ func lockDir(ctx context.Context, d Dir) (*lockfile.Lock, error) {
 	l, err = lockfile.Wait(ctx, d.Lock())
 	if err != nil {
 		return nil, errs.E("cluster.open", errs.Locked, "another process holds the data directory", err).
-			WithHint("`agentdrive down` ends what is left of it")
+			WithHint("run `agentdrive down` to stop leftover processes")
 	}
 	return l, nil
 }
@@ -259,7 +259,7 @@ func (s *Supervisor) awaitReady(ctx context.Context, fail func(error), ready fun
 	switch {
 	case ctx.Err() != nil:
 	case err != nil:
-		fail(errs.E("cluster.run", errs.Other, "the cluster does not come to serve", err))
+		fail(errs.E("cluster.run", errs.Other, "the cluster failed to start", err))
 	default:
 		close(s.ready)
 		ready()
@@ -290,7 +290,7 @@ func (s *Supervisor) handler(run context.Context, stop context.CancelCauseFunc) 
 				return nil, errs.E("cluster", errs.Timeout, "", ctx.Err())
 			}
 		case "stop":
-			s.log.Print("asked to stop")
+			s.log.Print("shutdown requested")
 			stop(nil)
 			return nil, nil
 		}

@@ -154,18 +154,18 @@ func (h Host) fusermount(add adder) {
 	case h.Root:
 		add("user", OK, "root: mounts directly", "")
 	case found:
-		add("user", OK, "not root: mounts by fusermount3", "")
+		add("user", OK, "not root: mounts use fusermount3", "")
 		if !regexp.MustCompile(`(?m)^\s*user_allow_other`).MatchString(h.UserConf) {
-			add("allow-other", Note, "/etc/fuse.conf does not allow --allow-other to users", "add the line user_allow_other to /etc/fuse.conf")
+			add("allow-other", Note, "/etc/fuse.conf does not permit --allow-other for non-root users", "add the line user_allow_other to /etc/fuse.conf")
 		}
 	}
 	switch {
 	case found:
 		add("fusermount3", OK, path, "")
 	case h.Root:
-		add("fusermount3", Note, "not found; root can do without", "apt-get install fuse3")
+		add("fusermount3", Note, "not found; not needed as root", "apt-get install fuse3")
 	default:
-		add("fusermount3", Missing, "not found, and this is not root", "apt-get install fuse3")
+		add("fusermount3", Missing, "not found; required for non-root users", "apt-get install fuse3")
 	}
 }
 
@@ -173,7 +173,7 @@ func (h Host) pages(add adder) {
 	const name = "proc/sys/fs/fuse/max_pages_limit"
 	b, err := fs.ReadFile(h.Sys, name)
 	if err != nil {
-		add("request size", Note, "/"+name+" is not there (kernel before 6.12): requests of 1 MiB", "")
+		add("request size", Note, "/"+name+" is missing (kernel before 6.12): requests are limited to 1 MiB", "")
 		return
 	}
 	n, err := strconv.Atoi(strings.TrimSpace(string(b)))
@@ -212,7 +212,7 @@ func (h Host) features(major, minor int) []Feature {
 		{Name: "EROFS from files", Since: "6.12", For: "images as read-only layers"},
 		{Name: "FUSE idmapping", Since: "6.12", For: "mounts in user namespaces"},
 		{Name: "FUSE over io_uring", Since: "6.14", For: "faster metadata; needs enable_uring"},
-		{Name: "INC_EPOCH", Since: "6.16", For: "cached names dropped at once"},
+		{Name: "INC_EPOCH", Since: "6.16", For: "bulk invalidation of cached names"},
 	}
 	for i := range table {
 		a, b := version(table[i].Since)

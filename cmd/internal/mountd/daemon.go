@@ -161,7 +161,7 @@ func (d *daemon) finish() {
 		d.stopped = cerr
 	}
 	if err != nil && !gone && d.stopped == nil {
-		d.stopped = errs.E("mount", errs.Other, "the connection to the kernel broke", err)
+		d.stopped = errs.E("mount", errs.Other, "lost the FUSE connection to the kernel", err)
 	}
 	close(d.ended)
 }

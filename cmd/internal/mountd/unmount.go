@@ -63,7 +63,7 @@ func notMounted(op, dir string) error {
 		return errs.E(op, errs.NotExist, "nothing is mounted on "+dir, nil).WithHint("`agentdrive status` lists the mounts")
 	case m.Type == FSType:
 		return errs.E(op, errs.NotExist, dir+" is not a mount of this data directory", nil).
-			WithHint("name the data directory it was mounted with: --data")
+			WithHint("pass the --data it was mounted with")
 	}
 	return errs.E(op, errs.NotExist, fmt.Sprintf("%s is a mount of type %s, not of Agent Drive", dir, m.Type), nil)
 }
@@ -74,8 +74,8 @@ func (r Registry) tell(ctx context.Context, key string, mode Mode) (Outcome, err
 	err := ctl.Call(ctx, r.file(key, ".sock"), "umount", umountArgs{Mode: mode}, &out)
 	switch {
 	case errs.Is(err, errs.Timeout):
-		err = errs.E("umount", errs.Timeout, "buffered writes could not be brought to the servers in time", err).
-			WithHint("see `agentdrive status`; when the servers are back try again, or give up those writes with --force")
+		err = errs.E("umount", errs.Timeout, "timed out flushing buffered writes", err).
+			WithHint("check `agentdrive status` and retry when the servers are back, or discard the writes with --force")
 	case errs.Is(err, errs.Unavailable):
 		// It went away while we asked. An orderly end took its record along.
 		l, lerr := lockfile.Wait(ctx, r.file(key, ".lock"))

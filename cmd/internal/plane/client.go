@@ -47,7 +47,7 @@ func (c *Client) Call(ctx context.Context, method, path string, in, out any) err
 		return nil
 	}
 	if err := json.NewDecoder(res.Body).Decode(out); err != nil {
-		return errs.E("controlplane", errs.Corrupt, "the answer to "+path+" is not what it should be", err)
+		return errs.E("controlplane", errs.Corrupt, "the response to "+path+" is malformed", err)
 	}
 	return nil
 }
@@ -106,8 +106,8 @@ func (c *Client) send(ctx context.Context, method, url string, body io.Reader, c
 		if ctx.Err() != nil {
 			kind = errs.Timeout
 		}
-		return nil, errs.E("controlplane", kind, "it does not answer", err).
-			WithHint("is it running? `agentdrive up` starts it, `agentdrive logs controlplane` tells more")
+		return nil, errs.E("controlplane", kind, "no response", err).
+			WithHint("start it with `agentdrive up`, or check `agentdrive logs controlplane`")
 	}
 	if res.StatusCode == http.StatusOK {
 		return res, nil
@@ -115,7 +115,7 @@ func (c *Client) send(ctx context.Context, method, url string, body io.Reader, c
 	defer res.Body.Close()
 	b, err := io.ReadAll(res.Body)
 	if err != nil {
-		return nil, errs.E("controlplane", errs.Unavailable, "the answer broke off", err)
+		return nil, errs.E("controlplane", errs.Unavailable, "the response was interrupted", err)
 	}
 	return nil, failure(res.StatusCode, b)
 }

@@ -115,7 +115,7 @@ func (cmd Command) take(line []byte) (p Process, end bool, err error) {
 		Bytes      []byte // replaces Data in the output events of an attached stream
 	}
 	if err := json.Unmarshal(line, &e); err != nil {
-		return p, false, errs.E("sandbox.exec", errs.Corrupt, fmt.Sprintf("the sandbox says %.100q", line), err)
+		return p, false, errs.E("sandbox.exec", errs.Corrupt, fmt.Sprintf("unexpected response from the sandbox: %.100q", line), err)
 	}
 	switch e.Type {
 	case "stdout":
@@ -124,7 +124,7 @@ func (cmd Command) take(line []byte) (p Process, end bool, err error) {
 		_, err = cmd.Stderr.Write(append(e.Bytes, e.Data...))
 	case "result":
 		if err := json.Unmarshal([]byte(e.Data), &p); err != nil {
-			return p, false, errs.E("sandbox.exec", errs.Corrupt, "the result is not what it should be", err)
+			return p, false, errs.E("sandbox.exec", errs.Corrupt, "malformed result", err)
 		}
 		return p, true, nil
 	case "error":

@@ -83,13 +83,13 @@ func (d Dir) Load() (Config, error) {
 	b, err := os.ReadFile(d.join("plane.json"))
 	if errors.Is(err, os.ErrNotExist) {
 		return c, errs.E("controlplane", errs.NotExist, "no control plane was started in "+filepath.Dir(string(d)), nil).
-			WithHint("start one with `agentdrive up`, or name the right directory with --data")
+			WithHint("start one with `agentdrive up`, or select another directory with --data")
 	}
 	if err != nil {
 		return c, errs.E("controlplane", errs.IO, "", err)
 	}
 	if err := json.Unmarshal(b, &c); err != nil {
-		return c, errs.E("controlplane", errs.Corrupt, d.join("plane.json"), err).WithHint("`agentdrive up` writes it anew")
+		return c, errs.E("controlplane", errs.Corrupt, d.join("plane.json"), err).WithHint("`agentdrive up` recreates it")
 	}
 	return c, nil
 }

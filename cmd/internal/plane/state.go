@@ -83,7 +83,7 @@ func (d Dir) Await(ctx context.Context) error {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return errs.E("up", errs.Timeout, "the control plane does not answer in time", err).WithHint("`agentdrive logs controlplane` tells more")
+			return errs.E("up", errs.Timeout, "timed out waiting for the control plane", err).WithHint("check `agentdrive logs controlplane`")
 		}
 	}
 }
@@ -92,7 +92,7 @@ func (d Dir) Await(ctx context.Context) error {
 func (d Dir) Look(ctx context.Context) State {
 	c, err := d.Load()
 	if errs.Is(err, errs.NotExist) {
-		off := Part{State: Off, Why: "left out: --no-controlplane"}
+		off := Part{State: Off, Why: "disabled by --no-controlplane"}
 		return State{ControlPlane: off, Node: off, Sandboxes: []Sandbox{}}
 	}
 	if err == nil {

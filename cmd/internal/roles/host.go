@@ -55,13 +55,13 @@ func openHost(ctx context.Context, c cli.ControlPlane, granter node.Granter, eve
 		if cfg.Network, err = network.Open(network.Config{Owner: string(c.Data)}); err != nil {
 			cfg.NoNetwork = err.Error()
 		} else if cfg.Network.Forwards() {
-			log.Info("turned on IPv4 forwarding of this host for its sandboxes; it stays on")
+			log.Info("enabled IPv4 forwarding on this host for sandboxes; it will stay enabled")
 		}
 	}
 	h := &host{network: cfg.Network, stopWatch: func() {}}
 	h.runtime, err = oci.New(ctx, cfg)
 	if errs.Is(err, errs.Unsupported) {
-		log.Warn("no sandboxes on this host", "why", err)
+		log.Warn("sandboxes are unavailable on this host", "why", err)
 		h.Agent, h.off = platform.Off{Why: err.Error(), Hint: errs.HintOf(err)}, err.Error()
 		return h, nil
 	}
@@ -183,5 +183,5 @@ func (r Runner) EndSandboxes(ctx context.Context, d cluster.Dir) (err error) {
 type nobody struct{}
 
 func (nobody) Grant(context.Context, node.Spec, node.DriveMount) (node.Grant, error) {
-	return node.Grant{}, errs.E("drive.grant", errs.Unavailable, "the control plane does not run", nil)
+	return node.Grant{}, errs.E("drive.grant", errs.Unavailable, "the control plane is not running", nil)
 }

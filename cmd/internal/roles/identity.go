@@ -57,7 +57,7 @@ func checkIdentity(c *cluster.ServerConfig, name string, b []byte) error {
 	var id identity
 	if err := json.Unmarshal(b, &id); err != nil {
 		return errs.E("server.claim", errs.Corrupt, name, err).
-			WithHint("restore the file from a backup; the data beside it is whole")
+			WithHint("restore the file from a backup; the other files in the directory are not affected")
 	}
 	if id.Version > identityVersion {
 		return errs.E("server.claim", errs.Version, fmt.Sprintf("%s has version %d", name, id.Version), nil).
@@ -102,7 +102,7 @@ func samePeers(c cluster.ServerConfig) error {
 	if derivedCluster(c.Peers) == c.Cluster {
 		return nil
 	}
-	return errs.E("server.claim", errs.Mismatch, fmt.Sprintf("%s belongs to cluster %x, and --peers are not those it was formed with", c.Data, c.Cluster), nil).
+	return errs.E("server.claim", errs.Mismatch, fmt.Sprintf("%s belongs to cluster %x, which was created with different --peers", c.Data, c.Cluster), nil).
 		WithHint(fmt.Sprintf("give it the --peers of its own cluster, or an empty --data directory; if only addresses have changed, start every metadata server with the new --peers and --cluster %x", c.Cluster))
 }
 

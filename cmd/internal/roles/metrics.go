@@ -23,7 +23,7 @@ func serveMetrics(reg *obs.Registry, ln net.Listener, log *slog.Logger) (stop fu
 	go func() {
 		defer close(done)
 		if err := srv.Serve(ln); !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
-			log.Error("metrics are not served any more", "err", err)
+			log.Error("metrics server failed", "err", err)
 		}
 	}()
 	return func() {
@@ -39,7 +39,7 @@ func listenMetrics(addr string) (net.Listener, error) {
 	ln, err := net.Listen("tcp", addr)
 	if err != nil {
 		return nil, errs.E("metrics.listen", errs.Unavailable, addr, err).
-			WithHint("name a free address with --metrics HOST:PORT")
+			WithHint("choose a free address with --metrics HOST:PORT")
 	}
 	return ln, nil
 }

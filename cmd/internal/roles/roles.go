@@ -47,7 +47,7 @@ func (r Runner) Run(ctx context.Context, c cluster.ServerConfig) error {
 	case cluster.Chunkserver:
 		return r.chunkserver(ctx, c, log)
 	}
-	return errs.E("server.run", errs.Usage, "no role "+c.Role, nil)
+	return errs.E("server.run", errs.Usage, "unknown role "+c.Role, nil)
 }
 
 // registry makes the metrics of a server.
@@ -176,7 +176,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	registerStore(reg, store)
 	listeners := []net.Listener{ln}
 	if near, err := network.ListenNear(ln.Addr().String()); err != nil {
-		log.Warn("no unix socket for the mounts of this host; they use TCP", "err", err)
+		log.Warn("cannot listen on a Unix socket; local mounts will use TCP", "err", err)
 	} else if near != nil {
 		listeners = append(listeners, near)
 	}

@@ -217,7 +217,7 @@ func (p *Process) supervise(r *run) {
 			return
 		}
 		if r, err = p.launch(); err != nil {
-			p.note("cannot be started again: " + err.Error())
+			p.note("restart failed: " + err.Error())
 			p.finish(code)
 			return
 		}

@@ -64,7 +64,7 @@ func FindUser(text string) (*User, error) {
 
 func unknown(text string, err error) error {
 	return errs.E("process.user", errs.NotExist, fmt.Sprintf("the image has no user '%s'", text), err).
-		WithHint("add it to the image's /etc/passwd, or name a number")
+		WithHint("add it to the image's /etc/passwd, or use a numeric UID")
 }
 
 // fill takes over what the system knows of a user.

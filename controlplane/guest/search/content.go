@@ -46,7 +46,7 @@ const (
 
 func (q Query) check() error {
 	if q.Text == "" || strings.ContainsAny(q.Text, "\n\x00") {
-		return errs.E("search", errs.Invalid, "the query must be text of one line", nil)
+		return errs.E("search", errs.Invalid, "the query must be a single line of text", nil)
 	}
 	return q.Check()
 }

@@ -128,7 +128,7 @@ func collect(q Query, r *bufio.Reader) ([]Hit, error) {
 	for {
 		raw, err := readLine(r, maxMessage)
 		if errors.Is(err, io.EOF) && !whole {
-			return nil, errs.E("search", errs.IO, "ripgrep ended before its search did", nil).
+			return nil, errs.E("search", errs.IO, "ripgrep exited before finishing the search", nil).
 				WithHint("does rg work in this image?")
 		}
 		if errors.Is(err, io.EOF) {
@@ -142,7 +142,7 @@ func collect(q Query, r *bufio.Reader) ([]Hit, error) {
 		}
 		var m message
 		if err := json.Unmarshal(raw, &m); err != nil {
-			return nil, errs.E("search", errs.Corrupt, "ripgrep said something unexpected", err)
+			return nil, errs.E("search", errs.Corrupt, "unexpected output from ripgrep", err)
 		}
 		whole = whole || m.Type == "summary"
 		if m.Type != "match" && m.Type != "context" {

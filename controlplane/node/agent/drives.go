@@ -192,7 +192,7 @@ func ownerID(name, text string) (*uint32, error) {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s %q is not a non-negative integer", name, text), nil)
 	}
 	if n >= node.SandboxIDs {
-		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s %s: sandboxes have the ids below %d", name, text, node.SandboxIDs), nil)
+		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s %s: IDs in a sandbox must be below %d", name, text, node.SandboxIDs), nil)
 	}
 	id := uint32(n)
 	return &id, nil

@@ -64,7 +64,7 @@ func newProxy(runtime node.Runtime) *proxy {
 			if errs.Is(err, errs.NotExist) {
 				code = http.StatusNotFound
 			}
-			fail(w, code, "the sandbox does not answer: "+err.Error())
+			fail(w, code, "the sandbox is not responding: "+err.Error())
 		},
 	}
 	return p

@@ -119,7 +119,7 @@ func (d *Drives) take(ctx context.Context, sandbox string) (b *box, done func(),
 	select {
 	case <-b.turn:
 	case <-ctx.Done():
-		return nil, nil, errs.E("drives", errs.Timeout, "another change of the drives of sandbox "+sandbox, ctx.Err())
+		return nil, nil, errs.E("drives", errs.Timeout, "waiting for another mount operation in sandbox "+sandbox, ctx.Err())
 	}
 	done = func() { b.turn <- struct{}{} }
 	if b.gone {
@@ -178,7 +178,7 @@ func (d *Drives) Mount(ctx context.Context, sandbox string, m node.DriveMount) e
 		old = nil
 	}
 	if old != nil && !same(old.DriveMount, m) {
-		return errs.E("drive.mount", errs.Exist, fmt.Sprintf("%s shows drive %s, path %s", m.MountPath, old.Drive, old.DrivePath), nil)
+		return errs.E("drive.mount", errs.Exist, fmt.Sprintf("%s is already a mount of drive %s, path %s", m.MountPath, old.Drive, old.DrivePath), nil)
 	}
 	inside := b.rec.inside(m.MountPath)
 	if b.rec.at(m.MountPath) == nil && len(inside) > 0 {

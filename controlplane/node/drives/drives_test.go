@@ -411,7 +411,7 @@ func TestRestoreDenied(t *testing.T) {
 		if err := d.Restore(ctx, "a"); err != nil {
 			t.Fatal(err)
 		}
-		if text := <-h.events; !strings.Contains(text, "/mnt/x cannot be mounted again") || !strings.Contains(text, "revoked") {
+		if text := <-h.events; !strings.Contains(text, "/mnt/x cannot be remounted") || !strings.Contains(text, "revoked") {
 			t.Errorf("event %q", text)
 		}
 		if all, err := d.Mounts(ctx, "a"); len(all) != 0 || err != nil || !blocked() {

@@ -29,7 +29,7 @@ func (d *Drives) Run(ctx context.Context) {
 			err = d.restore(ctx, lost)
 		}
 		if err != nil {
-			d.cfg.Log.Warn("drives are not all mounted; it is tried again", "err", err)
+			d.cfg.Log.Warn("failed to mount some drives; will retry", "err", err)
 			wait(ctx, pause)
 			pause = min(2*pause, lastPause)
 			continue
@@ -39,7 +39,7 @@ func (d *Drives) Run(ctx context.Context) {
 		switch {
 		case ctx.Err() != nil:
 		case err != nil:
-			d.cfg.Log.Warn("the mount daemon cannot be watched", "err", err)
+			d.cfg.Log.Warn("cannot monitor the mount daemon", "err", err)
 			wait(ctx, pause)
 		case stopped:
 			d.awaitUse(ctx)
@@ -134,7 +134,7 @@ func (d *Drives) restoreBox(ctx context.Context, id string, lost bool) error {
 	}
 	again, err := d.remake(ctx, b, pid, b.rec.Mounts)
 	if lost && err == nil && len(again) > 0 {
-		d.tell(b, "the mount daemon had died; mounted again: "+strings.Join(again, ", ")+". What was not flushed is lost")
+		d.tell(b, "the mount daemon had died; mounted again: "+strings.Join(again, ", ")+". Unflushed writes are lost")
 	}
 	return err
 }
@@ -160,7 +160,7 @@ func (d *Drives) remake(ctx context.Context, b *box, pid int, mounts []wanted) (
 		case why == "":
 			again = append(again, m.MountPath)
 		default:
-			d.tell(b, m.MountPath+" cannot be mounted again and answers with errors: "+why)
+			d.tell(b, m.MountPath+" cannot be remounted and returns errors: "+why)
 		}
 		if blocked := why != ""; blocked != m.Blocked {
 			m.Blocked = blocked

@@ -51,7 +51,7 @@ func (s *Store) BuildBase(ctx context.Context, progress Progress) ([]node.Image,
 			switch {
 			case err == nil:
 				out = append(out, img)
-				say(progress, ref+" is there already")
+				say(progress, ref+" already exists")
 			case errs.Is(err, errs.NotExist):
 				last, lacking[i] = i, append(lacking[i], ref)
 			default:
@@ -125,7 +125,7 @@ var unneeded = []string{
 // and archives the root after each.
 func debootstrap(ctx context.Context, work string, all []recipe, progress Progress) error {
 	if os.Geteuid() != 0 {
-		return errs.E("image.base", errs.Permission, "images are made by root alone", nil)
+		return errs.E("image.base", errs.Permission, "building images requires root", nil)
 	}
 	program, err := exec.LookPath("mmdebstrap")
 	if err != nil {
@@ -230,7 +230,7 @@ func hostSources(etc string) (suite string, files []string, err error) {
 		}
 	}
 	if suite == "" || len(files) == 0 {
-		return "", nil, errs.E("image.base", errs.Unsupported, "this host's apt has no sources of its own release", nil).
+		return "", nil, errs.E("image.base", errs.Unsupported, "apt has no sources for this host's release", nil).
 			WithHint("build on Debian, or import an image")
 	}
 	return suite, files, nil

@@ -89,7 +89,7 @@ func load(source, work string) (v1.Image, error) {
 	docker, err := unpackLayout(source, filepath.Join(work, "layout"))
 	if err != nil {
 		return nil, errs.E("image.import", errs.Invalid, source, err).
-			WithHint("give an OCI layout, a tar of one, or the output of docker save")
+			WithHint("use an OCI layout (directory or tar), or the output of docker save")
 	}
 	if !docker {
 		return fromLayout(filepath.Join(work, "layout"))

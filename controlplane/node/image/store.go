@@ -48,7 +48,7 @@ var reference = regexp.MustCompile(`^[a-z0-9]+([._/-][a-z0-9]+)*(:[A-Za-z0-9_][A
 func Canonical(ref string) (string, error) {
 	if len(ref) > 200 || !reference.MatchString(ref) {
 		return "", errs.E("image", errs.Invalid, "not a reference: "+ref, nil).
-			WithHint("write NAME or NAME:TAG, such as blaxel/base-image:latest")
+			WithHint("use NAME or NAME:TAG, such as blaxel/base-image:latest")
 	}
 	if !strings.Contains(ref, ":") {
 		ref += ":latest"
@@ -187,7 +187,7 @@ func (s *Store) Remove(ref string) error {
 		}
 		if user != "" {
 			return errs.E("image.remove", errs.Busy, img.Reference+" is used by sandbox "+user, nil).
-				WithHint("delete the sandboxes that run from it first")
+				WithHint("delete the sandboxes that use it first")
 		}
 	}
 	if err := os.Remove(s.refPath(img.Reference)); err != nil {

@@ -86,8 +86,8 @@ func Open(cfg Config) (*Network, error) {
 	}
 	n := &Network{prefix: fmt.Sprintf("%s%04x", devices, crc32.ChecksumIEEE([]byte(cfg.Owner))&0xffff), resolvers: resolvers, cfg: cfg}
 	if err := n.install(cfg); err != nil {
-		return nil, errs.E("network.open", errs.Unsupported, "the host takes no nftables rules", err).
-			WithHint("sandboxes need a kernel with nf_tables, nft_fib_inet and the rights of root")
+		return nil, errs.E("network.open", errs.Unsupported, "cannot install nftables rules", err).
+			WithHint("sandboxes need root and a kernel with nf_tables and nft_fib_inet")
 	}
 	const forwarding = "/proc/sys/net/ipv4/ip_forward"
 	before, err := os.ReadFile(forwarding)
@@ -95,7 +95,7 @@ func Open(cfg Config) (*Network, error) {
 		err = os.WriteFile(forwarding, []byte("1"), 0)
 	}
 	if err != nil {
-		return nil, errs.E("network.open", errs.Unsupported, "the host does not forward packets", errors.Join(err, n.Close()))
+		return nil, errs.E("network.open", errs.Unsupported, "cannot enable IP forwarding", errors.Join(err, n.Close()))
 	}
 	return n, nil
 }

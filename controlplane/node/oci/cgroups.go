@@ -25,7 +25,7 @@ const (
 var limits = []struct{ controller, without string }{
 	{"memory", "memory limit not enforced"},
 	{"pids", "number of processes not limited"},
-	{"cpu", "CPU not shared by size"},
+	{"cpu", "CPU shares not enforced"},
 }
 
 // hostCgroups tells which of the limits this host can set: version 2 lists its

@@ -42,7 +42,7 @@ func (l *launch) addEnvFile(s *specs.Spec, dir string) error {
 }
 
 // netAdminNote is what State.Weaker says of a sandbox with Spec.NetAdmin.
-const netAdminNote = "it administers its own network, as it asked (iptables, tun): more of the host's kernel is in its reach"
+const netAdminNote = "has network administration rights (iptables, tun), which expose more of the host kernel"
 
 // capabilities returns those of the sandbox's root. They count in its own
 // namespaces only; what it may reach is decided in the host's.

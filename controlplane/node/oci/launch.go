@@ -108,7 +108,7 @@ func (l *launch) runc(ctx context.Context, config any, listener *os.File) error 
 		return errs.E("sandbox.start", errs.Corrupt, pidFile, err)
 	}
 	if l.born = born(l.pid); l.born == "" {
-		return l.failure("its first process ended at once", nil)
+		return l.failure("its init process exited immediately", nil)
 	}
 	return nil
 }

@@ -73,7 +73,7 @@ func (r *Runtime) write(rec record) error {
 func (r *Runtime) state(rec record) node.State {
 	s := node.State{ID: rec.ID, Phase: rec.Phase, PID: rec.PID, Isolation: node.IsolationContainer, Weaker: rec.Weaker, Started: rec.Started}
 	if s.Phase == node.Running && born(rec.PID) != rec.Born {
-		s.Phase, s.PID, s.Reason = node.Failed, 0, "its first process ended"
+		s.Phase, s.PID, s.Reason = node.Failed, 0, "its init process exited"
 		if killed := oomKills(rec.ID); killed > 0 {
 			s.Reason += "; processes were killed for lack of memory: " + strconv.Itoa(killed)
 		}

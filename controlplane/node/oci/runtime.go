@@ -73,7 +73,7 @@ var _ node.Runtime = (*Runtime)(nil)
 func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	if os.Geteuid() != 0 {
 		return nil, errs.E("sandbox.open", errs.Unsupported, "sandboxes need root", nil).
-			WithHint("run as root; drives work without")
+			WithHint("run as root; drives work without root")
 	}
 	runc, err := exec.LookPath("runc")
 	if err != nil {
@@ -87,7 +87,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	if cfg.Network == nil {
 		weaker = append(weaker, "no network: "+cfg.NoNetwork)
 	} else if len(cfg.Network.Resolvers()) == 0 {
-		weaker = append(weaker, "no name server: the host's listens on its loopback only")
+		weaker = append(weaker, "no DNS: the host's resolver listens only on loopback")
 	}
 	if cfg.Dir, err = filepath.Abs(cfg.Dir); err != nil {
 		return nil, errs.E("sandbox.open", errs.IO, "", err)
@@ -100,7 +100,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 		return nil, errs.E("sandbox.open", errs.IO, "", err)
 	}
 	if err := unix.Flock(int(r.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return nil, errs.E("sandbox.open", errs.Locked, cfg.Dir+" has another agent", errors.Join(err, r.lock.Close()))
+		return nil, errs.E("sandbox.open", errs.Locked, cfg.Dir+" is in use by another agent", errors.Join(err, r.lock.Close()))
 	}
 	r.lowers, err = newLowers([]string{cfg.Dir, cfg.Program, runc, cfg.Inside})
 	if err == nil {
@@ -184,12 +184,12 @@ func (r *Runtime) check(s node.Spec) error {
 	case !validName.MatchString(s.Name):
 		return errs.E("sandbox.start", errs.Invalid, "bad name "+s.Name, nil).WithHint("letters, digits and -, at most 63")
 	case s.MemoryMiB < minMemory:
-		return errs.E("sandbox.start", errs.Invalid, "too little memory", nil).WithHint("give at least 64 MiB")
+		return errs.E("sandbox.start", errs.Invalid, "too little memory", nil).WithHint("request at least 64 MiB")
 	case s.NetAdmin && r.cfg.NoNetAdmin:
-		return errs.E("sandbox.start", errs.Unsupported, "this host lets no sandbox administer its network (--no-net-admin): leave iptables and tun disabled", nil)
+		return errs.E("sandbox.start", errs.Unsupported, "network administration is disabled on this host (--no-net-admin); do not enable iptables or tun", nil)
 	case s.Isolation != "" && s.Isolation != node.IsolationContainer:
-		return errs.E("sandbox.start", errs.Unsupported, "this host has no isolation "+string(s.Isolation), nil).
-			WithHint("ask for container, or for none to take the strongest there is")
+		return errs.E("sandbox.start", errs.Unsupported, "unsupported isolation level "+string(s.Isolation), nil).
+			WithHint("request container, or omit it for the strongest available")
 	}
 	return nil
 }
@@ -252,7 +252,7 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	}
 	rec.Phase = node.Running
 	if err := r.healthy(ctx, s.ID, l.pid); err != nil {
-		return l.failure("its server does not answer", err)
+		return l.failure("its API server is not responding", err)
 	}
 	return r.write(*rec)
 }

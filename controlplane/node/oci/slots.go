@@ -59,7 +59,7 @@ func claimSlot(dir string) (int, error) {
 		}
 		return n, nil
 	}
-	return -1, errs.E("sandbox.slot", errs.NoSpace, "this host runs as many sandboxes as it can", nil)
+	return -1, errs.E("sandbox.slot", errs.NoSpace, "this host has reached its sandbox limit", nil)
 }
 
 // slotOf finds the slot of the sandbox in dir when there is no record, or -1.
