@@ -133,9 +133,11 @@ func (w testLog) Write(b []byte) (int, error) {
 // unmount unmounts and checks that everything came back.
 func unmount(t *testing.T, m *Mount, fs *memFS) {
 	t.Helper()
-	if err := m.Unmount(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, m.detach(false))
+	// A mount namespace that another test created meanwhile has a copy of the mount,
+	// which keeps the connection alive. Removing the mount point removes the copies.
+	must(t, errors.Join(os.Remove(m.Dir()), os.Mkdir(m.Dir(), 0o755)))
+	m.Wait()
 	checkBalance(t, fs)
 }
 
