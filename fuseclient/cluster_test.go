@@ -25,15 +25,16 @@ var clusterID = [16]byte{1, 2, 3}
 
 // testCluster is metadata servers in this process, on a network in memory.
 type testCluster struct {
-	t      testing.TB
-	net    *memnet.Net
-	dir    string
-	groups uint32
-	copies int
-	peers  []consensus.Peer
-	nodes  []*node
-	log    *slog.Logger
-	clock  jumpClock
+	t          testing.TB
+	net        *memnet.Net
+	dir        string
+	groups     uint32
+	copies     int
+	peers      []consensus.Peer
+	nodes      []*node
+	log        *slog.Logger
+	clock      jumpClock
+	maxVersion meta.ClusterVersion
 }
 
 type node struct {
@@ -45,7 +46,11 @@ type node struct {
 var testKey = trust.New()
 
 func newCluster(t testing.TB, n int, groups uint32) *testCluster {
-	c := &testCluster{t: t, net: memnet.New(), dir: t.TempDir(), groups: groups, copies: 1}
+	return newClusterAt(t, n, groups, meta.MaxClusterVersion)
+}
+
+func newClusterAt(t testing.TB, n int, groups uint32, version meta.ClusterVersion) *testCluster {
+	c := &testCluster{t: t, net: memnet.New(), dir: t.TempDir(), groups: groups, copies: 1, maxVersion: version}
 	c.log = slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	for i := 1; i <= n; i++ {
 		c.peers = append(c.peers, consensus.Peer{ID: uint32(i), Addr: fmt.Sprintf("m%d:1", i)})
@@ -87,7 +92,7 @@ func (c *testCluster) start(i int) {
 	nd.srv, err = server.Open(server.Config{
 		ID: uint32(i + 1), Cluster: clusterID, Key: testKey, Dir: c.dir + "/" + name, Addr: c.peers[i].Addr, Peers: c.peers,
 		Groups: c.groups, Policy: server.Policy{Copies: c.copies, Quorum: 1, MinCopies: 1},
-		Network: host, Mux: nd.mux, Version: "test", Clock: &c.clock, Log: log,
+		Network: host, Mux: nd.mux, Version: "test", MaxClusterVersion: c.maxVersion, Clock: &c.clock, Log: log,
 	}, nd.gs)
 	if err != nil {
 		c.t.Fatal(err)

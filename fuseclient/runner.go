@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
@@ -30,6 +31,8 @@ type runner struct {
 	ctx    context.Context
 	stop   context.CancelFunc
 	wg     sync.WaitGroup
+
+	version atomic.Uint32 // a cluster version known to be committed; a later map may lag
 
 	mu      sync.Mutex // guards the fields below and every Step; above the locks of stream queues
 	core    *core.Client
@@ -65,6 +68,11 @@ type waiter struct {
 
 // do executes a request of the kernel and waits for its answer.
 func (r *runner) do(call *kernel.Call, op any) core.Answer {
+	if _, ok := op.(*meta.Fallocate); ok {
+		if err := r.requireVersion(call.Cancel(), meta.ClusterV2); err != nil {
+			return core.Answer{Err: err}
+		}
+	}
 	ch := make(chan core.Answer, 1)
 	r.mu.Lock()
 	if r.ended {

@@ -19,23 +19,10 @@ var lacking = map[string]struct {
 	try    func(dir string) error
 	errno  syscall.Errno
 }{
-	"Fallocate":         {"fallocate is not served yet", fallocate(0), unix.EOPNOTSUPP},
-	"FallocateKeepSize": {"fallocate is not served yet", fallocate(unix.FALLOC_FL_KEEP_SIZE), unix.EOPNOTSUPP},
-	"Tmpfile":           {"O_TMPFILE is not served yet", tmpfile, unix.EOPNOTSUPP},
+	"Tmpfile": {"O_TMPFILE is not served yet", tmpfile, unix.EOPNOTSUPP},
 	// POSIX locks of one process do not exclude each other, and a local
 	// disk fails the test in the same way.
 	"FcntlFlockLocksFile": {"the test contradicts POSIX", lockTwice, 0},
-}
-
-func fallocate(mode uint32) func(string) error {
-	return func(dir string) error {
-		f, err := os.Create(filepath.Join(dir, "f"))
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		return unix.Fallocate(int(f.Fd()), mode, 0, 4096)
-	}
 }
 
 func tmpfile(dir string) error {

@@ -29,7 +29,7 @@ type Event interface{ event() }
 // Request is a call that wants an answer: exactly one Answer effect follows
 // for each, whatever happens. Op is one of the meta operations (Lookup,
 // GetAttr, SetAttr, Make, ...; not Write and ReadMap) or one of the client's
-// own (ReadFile, WriteFile, Flush, Fsync, SyncAll, LoneNames, Shutdown). Operations of
+// own (ReadFile, WriteFile, SeekFile, Flush, Fsync, SyncAll, LoneNames, Shutdown). Operations of
 // meta are given as pointers, the client's own as values.
 type Request struct {
 	ID ReqID

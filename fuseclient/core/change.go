@@ -53,6 +53,8 @@ func (c *Client) touchedBy(body meta.Op, inos []meta.Ino) (t touched) {
 		t.inos = append(t.inos, o.Ino)
 	case *meta.Write:
 		t.inos = append(t.inos, o.Ino)
+	case *meta.Fallocate:
+		t.inos = append(t.inos, o.Ino)
 	}
 	return t
 }
@@ -131,7 +133,7 @@ func (c *Client) selfRecall(o *op, t *touched) (items []Inval) {
 
 func changesContent(body meta.Op) bool {
 	switch o := body.(type) {
-	case *meta.Write:
+	case *meta.Write, *meta.Fallocate:
 		return true
 	case *meta.SetAttr:
 		return o.Set&meta.SetSize != 0

@@ -30,6 +30,7 @@ func TestLostBlockUnderLease(t *testing.T) {
 	}
 	h.ackLog()
 	h.refused(id, errs.NoSpace)
+	h.refused(h.request(&meta.SetAttr{Ino: 10, Set: meta.SetSize, Size: 7000}), errs.NoSpace)
 	h.refused(h.request(WriteFile{Ino: 10, Off: 7010, Data: []byte("x")}), errs.NoSpace)
 }
 

@@ -128,6 +128,10 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 // setAttrLocal changes attributes. Data written before comes before it in the
 // log: published later it would undo times and sizes.
 func (c *Client) setAttrLocal(r *request, o *meta.SetAttr, n *node) {
+	if f, ok := c.files.Get(o.Ino); ok && f.lost != nil && o.Set&meta.SetSize != 0 && o.Size > n.attr.Size {
+		c.answer(r, nil, f.lost) // the size would cover the lost data
+		return
+	}
 	if o.Set&meta.SetSize != 0 {
 		c.beforeTruncate(o.Ino, o.Size)
 	} else {

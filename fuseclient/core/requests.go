@@ -141,6 +141,11 @@ func (c *Client) request(ev Request) {
 	case *meta.Make, *meta.Unlink, *meta.Rmdir, *meta.SetAttr, *meta.Link, *meta.Rename, *meta.SetXattr, *meta.RemoveXattr:
 		c.writes++
 		c.change(r, o.(meta.Op))
+	case *meta.Fallocate:
+		c.writes++
+		c.afterWrites(o.Ino, r, func() { c.fallocate(r, o) })
+	case SeekFile:
+		c.seekFile(r, o)
 	case ReadFile:
 		c.readFile(r, o)
 	case WriteFile:

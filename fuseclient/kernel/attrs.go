@@ -213,6 +213,8 @@ func changed(op any, a *core.Answer) (parents [2]meta.Ino, object meta.Ino) {
 	switch op := op.(type) {
 	case core.WriteFile:
 		object = op.Ino
+	case *meta.Fallocate:
+		object = op.Ino
 	case *meta.SetAttr:
 		object = op.Ino
 	case *meta.SetXattr:

@@ -232,6 +232,25 @@ func (f *memFS) execFile(op any) (any, error) {
 			return nil, err
 		}
 		return &meta.BytesResult{Data: []byte(n.target)}, nil
+	case *meta.Fallocate:
+		n, err := f.get(x.Ino)
+		if err != nil || x.Punch {
+			return nil, memErr(errs.Unsupported)
+		}
+		if end := x.Off + x.Len; !x.KeepSize && end > n.attr.Size {
+			return f.write(core.WriteFile{Ino: x.Ino, Off: end - 1, Data: []byte{0}})
+		}
+		return &meta.AttrResult{Attr: n.attr}, nil
+	case core.SeekFile: // no file has holes
+		n, err := f.get(x.Ino)
+		if err != nil {
+			return nil, err
+		}
+		r := &core.SeekResult{Off: x.Off, Found: x.Off < n.attr.Size}
+		if x.Hole {
+			r.Off = n.attr.Size
+		}
+		return r, nil
 	case core.ReadFile:
 		return f.read(x)
 	case core.WriteFile:

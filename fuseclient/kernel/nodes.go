@@ -115,7 +115,10 @@ func (t *nodes) forget(id, n uint64) (pins uint64) {
 
 // close uncounts a handle.
 func (t *nodes) close(id uint64) {
-	t.change(id, func(x *node) { x.opens -= min(1, x.opens) })
+	t.change(id, func(x *node) {
+		x.opens -= min(1, x.opens)
+		x.mappable = x.mappable && x.opens > 0
+	})
 }
 
 // moved notes the place to which the kernel moves an inode by itself.

@@ -10,8 +10,6 @@ import (
 
 func TestPosix(t *testing.T) {
 	unserved := map[string]string{
-		"Fallocate":         "fallocate is not served yet",
-		"FallocateKeepSize": "fallocate is not served yet",
 		"FcntlFlockLocksFile": "wants two descriptors of one process to conflict, " +
 			"which fcntl locks do not",
 	}

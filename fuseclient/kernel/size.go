@@ -36,6 +36,8 @@ func (c *conn) observeData(call *Call, a *core.Answer) {
 			c.led.refilled(call, op.Ino, pages(op.Size, endless))
 		}
 		c.observeForced(call, a)
+	case *meta.Fallocate:
+		c.observeFallocate(call, op, a)
 	case *meta.Link:
 		c.observeForced(call, a)
 	}
@@ -66,13 +68,8 @@ func (c *conn) observeWrite(call *Call, op core.WriteFile, a *core.Answer) {
 		if call.direct && v.read && max(v.floor, v.wrote) < end && end < size {
 			call.beyond, v.size = size, max(v.size, size)
 		}
-		v.size, v.lowered = max(v.size, end), 0 // it has the inode's lock: SETATTR and LINK are over
-		v.wrote, v.ctime = max(v.wrote, end), max(v.ctime, r.Attr.Ctime)
-		v.change(call)
-		if v.doubt != nil {
-			v.doubt = new(*v.doubt)
-			v.doubt.attr.Size = max(v.doubt.attr.Size, size)
-		}
+		v.ctime = max(v.ctime, r.Attr.Ctime)
+		v.extend(call, end, size)
 	})
 	// The kernel dropped its pages before a direct write; whoever read since has
 	// brought them back as they were.

@@ -178,6 +178,18 @@ func (v *view) change(call *Call) {
 	v.changer, v.changed = call.thread, thisMoment()
 }
 
+// extend notes an own change upon which the kernel raises its size to end. size is
+// the true one.
+func (v *view) extend(call *Call, end, size uint64) {
+	v.size, v.lowered = max(v.size, end), 0 // it has the inode's lock: SETATTR and LINK are over
+	v.wrote = max(v.wrote, end)
+	v.change(call)
+	if v.doubt != nil {
+		v.doubt = new(*v.doubt)
+		v.doubt.attr.Size = max(v.doubt.attr.Size, size)
+	}
+}
+
 // returned notes a request of a thread that is no WRITE: its last change is over.
 func (v *view) returned(thread uint32) {
 	if thread != 0 && thread == v.changer {

@@ -113,6 +113,8 @@ func (s *Server) grantsOfMutation(se *session, op meta.Op, o *meta.Outcome) []me
 		inode(op.Ino)
 	case *meta.Write:
 		inode(op.Ino)
+	case *meta.Fallocate:
+		inode(op.Ino)
 	}
 	return g.list
 }

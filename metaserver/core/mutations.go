@@ -307,6 +307,8 @@ func namedIn(op meta.Op) TouchSet {
 		return TouchSet{Inos: []meta.Ino{op.Ino}}
 	case *meta.Write:
 		return TouchSet{Inos: []meta.Ino{op.Ino}}
+	case *meta.Fallocate:
+		return TouchSet{Inos: []meta.Ino{op.Ino}}
 	}
 	return TouchSet{}
 }

@@ -36,6 +36,7 @@ func FuzzDecoders(f *testing.F) {
 		new(GetXattr),
 		new(Grant),
 		new(Greeting),
+		new(Fallocate),
 		new(LateAck),
 		new(Link),
 		new(LastName),

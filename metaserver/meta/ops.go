@@ -21,6 +21,7 @@ const (
 	KindRemoveXattr OpKind = 8
 	KindWrite       OpKind = 9
 	KindLateAck     OpKind = 10
+	KindFallocate   OpKind = 11 // ClusterV2
 
 	KindLookup    OpKind = 64
 	KindGetAttr   OpKind = 65
@@ -69,6 +70,8 @@ func NewOp(k OpKind) Op {
 		return new(Write)
 	case KindLateAck:
 		return new(LateAck)
+	case KindFallocate:
+		return new(Fallocate)
 	case KindLookup:
 		return new(Lookup)
 	case KindGetAttr:

@@ -116,6 +116,9 @@ func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
 			return err
 		}
 		frames, err := meta.DecodeBatch(b)
+		if err == nil {
+			err = h.checkOpVersions(frames)
+		}
 		if err != nil {
 			err = errs.E("session.stream", errs.Other, "from "+st.peer, err)
 			h.log.Warn("closing a client's stream", "group", h.id, "err", err)
@@ -141,6 +144,26 @@ func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
 		}
 		h.mail.put(batchEnd{core.StreamFrame{Stream: st.id, Frame: frames[last]}, st.room})
 	}
+}
+
+// checkOpVersions keeps operations out of the Raft log that another replica might not
+// decode. Clients check the cluster version first, so only a faulty one fails here.
+func (h *host) checkOpVersions(frames []meta.Frame) error {
+	for _, f := range frames {
+		switch f := f.(type) {
+		case *meta.OpFrame:
+			if f.Op.Kind() == meta.KindFallocate && h.clusterVersion() < meta.ClusterV2 {
+				return errs.E("session.op", errs.Unsupported, "fallocate needs cluster version 2", nil)
+			}
+		case *meta.Log:
+			for i := range f.Records {
+				if f.Records[i].Op.Kind() == meta.KindFallocate {
+					return errs.E("session.log", errs.Invalid, "fallocate cannot be delegated", nil)
+				}
+			}
+		}
+	}
+	return nil
 }
 
 // sendAll writes queued frames, many to a message, until the queue is closed.

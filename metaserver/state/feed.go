@@ -172,6 +172,8 @@ func eventOf(op meta.Op, res meta.Result) (e feedEvent, ok bool) {
 		return e, e.At != e.To
 	case *meta.Write:
 		return feedEvent{Kind: feedWritten, Ino: op.Ino}, true
+	case *meta.Fallocate:
+		return feedEvent{Kind: feedWritten, Ino: op.Ino}, true
 	case *meta.SetAttr:
 		if op.Set&meta.SetSize != 0 {
 			return feedEvent{Kind: feedWritten, Ino: op.Ino}, true

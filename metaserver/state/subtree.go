@@ -147,6 +147,8 @@ func namedBy(op meta.Op) []meta.Ino {
 		return []meta.Ino{op.Ino}
 	case *meta.Write:
 		return []meta.Ino{op.Ino}
+	case *meta.Fallocate:
+		return []meta.Ino{op.Ino}
 	}
 	return nil
 }

@@ -104,6 +104,8 @@ func Touches(v kv.View, drive meta.DriveID, op meta.Op) (Touched, error) {
 		t.Inos = append(t.Inos, x.Ino)
 	case *meta.Write:
 		t.Inos = append(t.Inos, x.Ino)
+	case *meta.Fallocate:
+		t.Inos = append(t.Inos, x.Ino)
 	case *meta.SetXattr:
 		t.Inos = append(t.Inos, x.Ino)
 	case *meta.RemoveXattr:

@@ -26,6 +26,11 @@ func (u *unit) onlyAdds(op meta.Op) error {
 			from = min(from, x.Extents[i].Off)
 		}
 		return u.behind(x.Ino, from)
+	case *meta.Fallocate:
+		if !x.Punch {
+			return nil
+		}
+		return u.behind(x.Ino, x.Off)
 	case *meta.SetAttr:
 		switch x.Set &^ (meta.SetAtimeNow | meta.SetMtimeNow) {
 		case 0:

@@ -17,6 +17,7 @@ var Unlimited = Room{math.MaxUint64, math.MaxUint64}
 func (u *unit) checkRoom(before counters, room Room) error {
 	files := u.count.Files > before.Files && u.count.Files > room.Files
 	bytes := u.count.Bytes > before.Bytes+u.replaced && u.count.Bytes > room.Bytes
+	bytes = bytes || u.needed > room.Bytes-min(room.Bytes, u.count.Bytes)
 	if !files && !bytes {
 		return nil
 	}

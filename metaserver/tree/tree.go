@@ -133,6 +133,8 @@ func (u *unit) run(op meta.Op) (meta.Result, error) {
 		return u.removeXattr(x)
 	case *meta.Write:
 		return u.write(x)
+	case *meta.Fallocate:
+		return u.fallocate(x)
 	}
 	return nil, fail("tree.apply", errs.Invalid, "operation %d does not change a namespace", op.Kind())
 }

@@ -24,6 +24,8 @@ type unit struct {
 	// replaced are bytes that a Write put over others that wait for the queue:
 	// they count twice until then, but do not grow the drive.
 	replaced uint64
+	// needed are bytes that a Fallocate wants to be free under the quota.
+	needed uint64
 }
 
 // node is an inode in use by a unit.

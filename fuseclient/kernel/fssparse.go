@@ -1,0 +1,90 @@
+package kernel
+
+import (
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sys/unix"
+
+	"agentdrive/fuseclient/core"
+	"agentdrive/metaserver/meta"
+)
+
+// Fallocate implements fuse.RawFileSystem. The kernel writes back the dirty pages of
+// a range before it has the range zeroed, and drops its pages afterwards.
+func (f *fileSystem) Fallocate(_ <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
+	op := &meta.Fallocate{
+		Cred: f.cred(&in.InHeader), Ino: f.ino(in.NodeId), Off: in.Offset, Len: in.Length,
+		KeepSize: in.Mode&unix.FALLOC_FL_KEEP_SIZE != 0,
+	}
+	switch in.Mode &^ unix.FALLOC_FL_KEEP_SIZE {
+	case 0:
+	case unix.FALLOC_FL_PUNCH_HOLE, unix.FALLOC_FL_ZERO_RANGE:
+		op.Punch = true
+	default:
+		return fuse.Status(unix.EOPNOTSUPP)
+	}
+	_, _, err := do[*meta.AttrResult](f, &in.InHeader, op)
+	if call := f.conn.call(in.Unique); call.beyond > 0 {
+		f.conn.raiseFirst(call, op.Ino)
+	}
+	return status(err)
+}
+
+// observeFallocate follows a Fallocate, after which the kernel raises its size to the
+// end of the range as it does after a write.
+func (c *conn) observeFallocate(call *Call, op *meta.Fallocate, a *core.Answer) {
+	r, ok := a.Result.(*meta.AttrResult)
+	if !ok {
+		return
+	}
+	c.nodes.update(c.node(op.Ino), func(n *node) {
+		v := &n.view
+		if v.ctime = max(v.ctime, r.Attr.Ctime); op.KeepSize {
+			return
+		}
+		end, size := op.Off+op.Len, r.Attr.Size
+		if v.read && max(v.floor, v.wrote) < end {
+			call.beyond, v.size = size, max(v.size, size)
+		}
+		v.extend(call, end, size)
+	})
+}
+
+// Lseek implements fuse.RawFileSystem: SEEK_DATA and SEEK_HOLE.
+func (f *fileSystem) Lseek(_ <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekOut) fuse.Status {
+	if in.Whence != unix.SEEK_DATA && in.Whence != unix.SEEK_HOLE {
+		return fuse.EINVAL
+	}
+	op := core.SeekFile{Ino: f.ino(in.NodeId), Off: in.Offset, Hole: in.Whence == unix.SEEK_HOLE}
+	// The kernel does not write back dirty pages first, and a copy would skip what a
+	// mapping has stored in a hole.
+	if n := f.conn.nodes.get(in.NodeId); n.mappable && n.paged && !f.conn.writeBack(f.conn.call(in.Unique), op.Ino) {
+		return fuse.EINTR
+	}
+	r, _, err := do[*core.SeekResult](f, &in.InHeader, op)
+	if err != nil {
+		return status(err)
+	}
+	if !r.Found {
+		return fuse.Status(unix.ENXIO)
+	}
+	out.Offset = r.Off
+	return fuse.OK
+}
+
+// writeBack has the kernel write a file's dirty pages, by invalidating all of them.
+// It reports false if the request was canceled first.
+func (c *conn) writeBack(call *Call, ino meta.Ino) bool {
+	done := make(chan struct{})
+	if !c.note(func() {
+		defer close(done)
+		c.invalInode(ino, &span{0, endless})
+	}) {
+		return false
+	}
+	select {
+	case <-done:
+		return true
+	case <-call.cancel:
+		return false
+	}
+}
