@@ -95,12 +95,13 @@ func (e *endpoint) rejectUnknownParams(query url.Values) error {
 var informationalFields = []string{
 	"apiVersion", "kind", "metadata.plan", "state", "errors", "archive", "nodeGeneration",
 	"createdAt", "updatedAt", "createdBy", "updatedBy", "resourceCounts", "statusReason",
+	"spec.runtime.skipBuild", // sent by `bl deploy` with an existing image; nothing is ever built
 }
 
 // missingFields are fields of the public protocol that are not implemented.
 var missingFields = []string{
 	"spec.runtime.terminationGracePeriodSeconds", "spec.policies", "spec.triggers", "spec.public", "spec.size",
-	"groupMappings", "hipaaInfo",
+	"spec.runtime.standbyGracePeriodSeconds", "spec.runtime.dockerConfig", "groupMappings", "hipaaInfo",
 }
 
 // rejectUnknownFields fails for a field of a decoded JSON value that the

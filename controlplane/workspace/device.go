@@ -66,11 +66,11 @@ var devicePage = template.Must(template.New("device").Parse(`<!doctype html>
 <h1>Agent Drive</h1>
 {{if .Done}}<p>{{.Done}}{{else}}
 {{with .Fault}}<p role="alert"><b>{{.}}</b>{{end}}
-<p>A program asks to work in your name. Go on only if you have just started it, and it shows this code.
+<p>A program is requesting access to your account. Continue only if you just started it and it shows this code.
 <form method="post" action="{{.Action}}">
 <label>Code <input name="user_code" value="{{.Code}}" required autocomplete="off"></label>
 <label>Your API key <input name="key" type="password" required autocomplete="current-password"></label>
-<button>Let it in</button>
+<button>Approve</button>
 </form>{{end}}
 </html>
 `))
