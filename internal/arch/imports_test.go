@@ -13,7 +13,8 @@ import (
 var layers = [][]string{
 	{"cmd", "bench", "e2e"},
 	{"controlplane"},
-	{"volumes", "fuseclient"},
+	{"volumes"},
+	{"fuseclient"},
 	{"metaserver"},
 	{"replication"},
 	{"chunkserver"},

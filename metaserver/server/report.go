@@ -36,7 +36,7 @@ func (s *Server) drives(ctx context.Context, q *meta.DrivesCall) (*meta.DrivesRe
 	err := s.leading(ctx, 0, func(_ *host, v kv.View) error {
 		list, err := state.Drives(v)
 		for _, d := range list {
-			if !d.Deleting && d.Name > q.After {
+			if !d.Deleting && d.Name > q.After && !meta.IsHiddenDrive(d.Name) {
 				r.Drives = append(r.Drives, driveInfo(d))
 			}
 		}

@@ -70,7 +70,7 @@ type section struct {
 func sections() []section {
 	return []section{
 		{"Cluster", []*Command{upCommand(), downCommand(), statusCommand(), logsCommand(), doctorCommand(), versionCommand()}},
-		{"Storage", slices.Concat(driveCommands(), tokenCommands())},
+		{"Storage", slices.Concat(driveCommands(), tokenCommands(), volumeCommands())},
 		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), statsCommand()}},
 		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{envCommand()})},
 		{"Servers", []*Command{
@@ -120,7 +120,7 @@ func downCommand() *Command {
 		Name: "down", Run: runDown, Summary: "stop the cluster on this machine and its mounts",
 		Help: `Stops all sandboxes, flushes and unmounts the data directory's mounts, then stops the servers. Processes that still have files open on a mount are listed and disconnected after the flush. Succeeds if nothing is running.
 
-Drive data is kept. Sandboxes lose their processes and all files outside drives: the next "up" recreates them from their images and remounts their drives. Host mounts must be mounted again.`,
+Volumes are detached. Data on drives and volumes is kept. Sandboxes lose their processes and all files outside drives: the next "up" recreates them from their images and remounts their drives. Host mounts must be mounted again.`,
 		Flags: []Flag{dataFlag, timeoutFlag("servers to stop before killing them"), {Name: "force", NoEnv: true, Help: "discard buffered writes that cannot be flushed, and report the amount"}},
 		Examples: []Example{
 			{"agentdrive down", "stop the cluster in ./data"},

@@ -297,6 +297,9 @@ func runDown(ctx context.Context, a *App, in *Input) error {
 		return errors.Join(errs.E("down", errs.Other, "cannot stop the sandboxes; the cluster was left running", left).
 			WithHint("if servers are down, start them with `agentdrive up`, or discard unflushed writes with `agentdrive down --force`"), a.resume(d))
 	}
+	if err := a.detachVolumes(ctx, d, in.bool("force")); err != nil {
+		return errors.Join(err, a.resume(d))
+	}
 	mounts, err := mountd.Registry(d.Mounts()).StopAll(ctx, mode)
 	for dir, out := range mounts {
 		a.tellOutcome(dir, out)

@@ -1,0 +1,228 @@
+package e2e
+
+import (
+	"bytes"
+	"context"
+	"flag"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"agentdrive/bench/cluster"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/trust"
+	"agentdrive/volumes"
+)
+
+var volumeSeeds = flag.Uint64("volume.seeds", 3, "sequences that TestVolumeMatchesReference runs")
+
+const sectorSize = 512
+
+// referenceDevice knows what each sector may hold after a crash: its content at the
+// last flush, or any later one. A sector is filled with one byte value.
+type referenceDevice [][]byte
+
+func (r referenceDevice) write(first, count int, value byte) {
+	for i := first; i < first+count; i++ {
+		r[i] = append(r[i], value)
+	}
+}
+
+func (r referenceDevice) flush() {
+	for i, values := range r {
+		r[i] = values[len(values)-1:]
+	}
+}
+
+// check compares sectors. After a crash it adopts what has survived.
+func (r referenceDevice) check(first int, data []byte, crashed bool) error {
+	for i := first; len(data) > 0; i, data = i+1, data[sectorSize:] {
+		allowed := r[i]
+		if !crashed {
+			allowed = allowed[len(allowed)-1:]
+		}
+		if !slices.Contains(allowed, data[0]) || bytes.Count(data[:sectorSize], data[:1]) != sectorSize {
+			return fmt.Errorf("sector %d begins with %v, want one of %v", i, data[:4], allowed)
+		}
+		if crashed {
+			r[i] = []byte{data[0]}
+		}
+	}
+	return nil
+}
+
+// pausableNetwork holds back everything that a client sends while it is locked.
+type pausableNetwork struct {
+	rpc.TCP
+	pause sync.RWMutex
+}
+
+type pausableConn struct {
+	net.Conn
+	pause *sync.RWMutex
+}
+
+func (n *pausableNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	conn, err := n.TCP.Dial(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	return pausableConn{conn, &n.pause}, nil
+}
+
+func (c pausableConn) Write(p []byte) (int, error) {
+	c.pause.RLock()
+	defer c.pause.RUnlock()
+	return c.Conn.Write(p)
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func catalogConfig(t *testing.T, c *cluster.Cluster) volumes.Config {
+	key, err := trust.Load(c.Data + "/cluster.key")
+	check(t, err)
+	return volumes.Config{Servers: []string{c.Server(cluster.Meta, 1).Address}, Network: rpc.TCP{}, Key: key, Log: slog.New(slog.DiscardHandler)}
+}
+
+// volumeModel drives one volume and its reference.
+type volumeModel struct {
+	t         *testing.T
+	cfg       volumes.Config
+	ref       volumes.Ref
+	reference referenceDevice
+	disk      *volumes.Disk
+	network   *pausableNetwork
+}
+
+// open makes a new holder, with connections of its own.
+func (m *volumeModel) open(steal bool) {
+	m.network = new(pausableNetwork)
+	m.cfg.Network = m.network
+	catalog, err := volumes.NewCatalog(m.cfg)
+	check(m.t, err)
+	m.t.Cleanup(func() { catalog.Close() })
+	m.disk, err = catalog.Open(m.t.Context(), m.ref, volumes.OpenOptions{Holder: "model", Steal: steal})
+	check(m.t, err)
+	m.compare(0, len(m.reference), steal)
+}
+
+func (m *volumeModel) compare(first, count int, crashed bool) {
+	data := bytes.Repeat([]byte{0xee}, count*sectorSize)
+	check(m.t, m.disk.Read(m.t.Context(), data, uint64(first*sectorSize)))
+	check(m.t, m.reference.check(first, data, crashed))
+}
+
+// steal cuts the holder off, which is all that the servers see of a crash. It comes
+// back after the takeover, with its cached writes and a new one.
+func (m *volumeModel) steal() {
+	ctx, old, network := m.t.Context(), m.disk, m.network
+	func() {
+		network.pause.Lock()
+		defer network.pause.Unlock()
+		m.open(true)
+	}()
+	if old.Write(ctx, bytes.Repeat([]byte{0xff}, 64<<10), 0) == nil && old.Flush(ctx) == nil {
+		m.t.Fatal("a fenced holder flushed a write")
+	}
+	if old.Close(ctx) == nil {
+		m.t.Fatal("a fenced holder closed without an error")
+	}
+}
+
+func (m *volumeModel) step(random *rand.Rand) {
+	ctx := m.t.Context()
+	first := random.IntN(len(m.reference))
+	count := min(1+random.IntN(1<<random.IntN(14)), len(m.reference)-first)
+	switch n := random.IntN(100); {
+	case n < 50:
+		value := byte(1 + random.IntN(200))
+		check(m.t, m.disk.Write(ctx, bytes.Repeat([]byte{value}, count*sectorSize), uint64(first*sectorSize)))
+		m.reference.write(first, count, value)
+	case n < 62:
+		check(m.t, m.disk.Discard(ctx, uint64(first*sectorSize), uint64(count*sectorSize)))
+		m.reference.write(first, count, 0)
+	case n < 74:
+		check(m.t, m.disk.Flush(ctx))
+		m.reference.flush()
+	case n < 96:
+		m.compare(first, count, false)
+	case n < 99:
+		m.steal()
+	default:
+		m.reopen()
+	}
+}
+
+func (m *volumeModel) reopen() {
+	check(m.t, m.disk.Close(m.t.Context()))
+	m.reference.flush()
+	m.open(false)
+}
+
+func TestVolumeMatchesReference(t *testing.T) {
+	fit(t)
+	c := cluster.Start(t, cluster.Options{Bin: binary})
+	for seed := range *volumeSeeds {
+		name := fmt.Sprint("seed-", seed)
+		c.Do("volume", "create", name, "--size", "8MiB")
+		t.Run(name, func(t *testing.T) {
+			m := &volumeModel{t: t, cfg: catalogConfig(t, c), ref: volumes.Ref{Workspace: "default", Name: name}}
+			m.reference = make(referenceDevice, volumes.MinSize/sectorSize)
+			m.reference.write(0, len(m.reference), 0)
+			m.open(false)
+			random := rand.New(rand.NewPCG(seed, 0))
+			for range 300 {
+				m.step(random)
+			}
+			m.reopen()
+			check(t, m.disk.Close(t.Context()))
+		})
+	}
+}
+
+// Of several hosts that attach at once, with or without stealing, one can write.
+func TestVolumeHasOneHolder(t *testing.T) {
+	fit(t)
+	c := cluster.Start(t, cluster.Options{Bin: binary})
+	c.Do("volume", "create", "v", "--size", "8MiB")
+	catalog, err := volumes.NewCatalog(catalogConfig(t, c))
+	check(t, err)
+	defer catalog.Close()
+	ctx := t.Context()
+	for _, steal := range []bool{false, true} {
+		const hosts = 6
+		var opened, done sync.WaitGroup
+		var writers atomic.Int32
+		opened.Add(hosts)
+		for range hosts {
+			done.Go(func() {
+				disk, err := catalog.Open(ctx, volumes.Ref{Workspace: "default", Name: "v"}, volumes.OpenOptions{Steal: steal})
+				opened.Done()
+				opened.Wait()
+				if err != nil {
+					if !steal && !errs.Is(err, errs.Busy) {
+						t.Errorf("a second holder gets %v, want busy", err)
+					}
+					return
+				}
+				if written := disk.Write(ctx, []byte("x"), 0); disk.Close(ctx) == nil && written == nil {
+					writers.Add(1)
+				}
+			})
+		}
+		if done.Wait(); writers.Load() != 1 {
+			t.Errorf("steal=%v: %d holders could write", steal, writers.Load())
+		}
+	}
+}

@@ -1,0 +1,178 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"text/tabwriter"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
+	"agentdrive/volumes"
+)
+
+// Volume is a volume in the output of --json.
+type Volume struct {
+	volumes.Ref
+	Size       uint64            `json:"size"`
+	Used       uint64            `json:"used"` // bytes stored, per copy
+	Status     string            `json:"status"`
+	Region     string            `json:"region,omitempty"`
+	Template   string            `json:"template,omitempty"`
+	Labels     map[string]string `json:"labels,omitempty"`
+	AttachedTo string            `json:"attached_to,omitempty"`
+	Host       string            `json:"host,omitempty"`
+	RawWritten bool              `json:"raw_written"`
+	Created    time.Time         `json:"created"`
+}
+
+func describeVolumes(ctx context.Context, c *volumes.Catalog, all ...*volumes.Volume) ([]Volume, error) {
+	used, err := c.Usage(ctx)
+	out := make([]Volume, len(all))
+	for i, v := range all {
+		out[i] = Volume{
+			Ref: v.Ref, Size: v.Spec.Size, Used: used[v.UID], Status: v.Phase, Region: v.Spec.Region, Template: v.Spec.Template,
+			Labels: v.Meta.Labels, RawWritten: v.Status.RawWritten, Created: v.Meta.CreatedAt,
+		}
+		if h := v.Status.Holder; h != nil {
+			out[i].AttachedTo, out[i].Host = h.Name, h.Host
+		}
+	}
+	return out, err
+}
+
+func volumeRef(in *Input) volumes.Ref {
+	return volumes.Ref{Workspace: in.text("workspace"), Name: in.Args[0]}
+}
+
+func volumeSize(in *Input) (uint64, error) {
+	if n := in.limit("size"); n != nil && *n != 0 {
+		return *n, nil
+	}
+	return 0, usage("--size is required").WithHint("for example: --size 10GiB")
+}
+
+func catalogConfig(in *Input) (cfg volumes.Config, err error) {
+	cfg.Network, cfg.Log = rpc.TCP{}, slog.New(slog.DiscardHandler)
+	if cfg.Servers, err = servers(in); err == nil {
+		cfg.Key, err = clusterKey(in)
+	}
+	return cfg, err
+}
+
+// withCatalog runs f within --timeout.
+func (a *App) withCatalog(ctx context.Context, in *Input, f func(context.Context, *volumes.Catalog) error) error {
+	cfg, err := catalogConfig(in)
+	if err != nil {
+		return err
+	}
+	c, err := volumes.NewCatalog(cfg)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	defer cancel()
+	return a.explain(in, f(ctx, c))
+}
+
+func runVolumeCreate(ctx context.Context, a *App, in *Input) error {
+	bytes, err := volumeSize(in)
+	if err != nil {
+		return err
+	}
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		v, err := c.Create(ctx, volumeRef(in), volumes.Meta{Labels: in.pairs("label")}, volumes.Spec{Size: bytes}, nil)
+		if err != nil {
+			return err
+		}
+		return a.printVolume(ctx, c, v)
+	})
+}
+
+func runVolumeList(ctx context.Context, a *App, in *Input) error {
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		all, err := c.List(ctx, in.text("workspace"))
+		if err != nil {
+			return err
+		}
+		shown, err := describeVolumes(ctx, c, all...)
+		if err != nil {
+			return err
+		}
+		if a.json {
+			return a.result(map[string][]Volume{"volumes": shown}, "")
+		}
+		return a.printVolumeTable(shown)
+	})
+}
+
+func runVolumeGet(ctx context.Context, a *App, in *Input) error {
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		v, err := c.Get(ctx, volumeRef(in))
+		if err != nil {
+			return err
+		}
+		return a.printVolume(ctx, c, v)
+	})
+}
+
+func runVolumeResize(ctx context.Context, a *App, in *Input) error {
+	bytes, err := volumeSize(in)
+	if err != nil {
+		return err
+	}
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		resized, err := c.Update(ctx, volumeRef(in), bytes, nil)
+		if err != nil {
+			return err
+		}
+		v, err := c.Await(ctx, resized.Ref, func(v *volumes.Volume) bool {
+			return v.Status.Holder == nil || v.Status.Holder.Size >= resized.Spec.Size
+		})
+		if err == nil && v.Status.Holder != nil && v.Status.Holder.ResizeError != "" {
+			err = errors.New(v.Status.Holder.ResizeError)
+		}
+		if err != nil {
+			return errs.E("", errs.IO, fmt.Sprintf("volume %s is now %s, but its holder cannot use the new space yet", resized.Name, size(resized.Spec.Size)), err).
+				WithHint("detach the volume and attach it again")
+		}
+		return a.printVolume(ctx, c, v)
+	})
+}
+
+func runVolumeDelete(ctx context.Context, a *App, in *Input) error {
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		v, err := c.Delete(ctx, volumeRef(in), in.bool("force"))
+		if err != nil {
+			return err
+		}
+		return a.result(map[string]string{"deleted": v.Name}, "volume %s deleted", v.Name)
+	})
+}
+
+func (a *App) printVolume(ctx context.Context, c *volumes.Catalog, v *volumes.Volume) error {
+	shown, err := describeVolumes(ctx, c, v)
+	if err != nil {
+		return err
+	}
+	if a.json {
+		return a.result(shown[0], "")
+	}
+	return a.printVolumeTable(shown)
+}
+
+func (a *App) printVolumeTable(all []Volume) error {
+	w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "VOLUME\tSIZE\tUSED\tSTATUS\tATTACHED TO")
+	for _, v := range all {
+		holder := "-"
+		if v.AttachedTo != "" {
+			holder = v.AttachedTo + " on " + v.Host
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", v.Name, size(v.Size), size(v.Used), v.Status, holder)
+	}
+	return w.Flush()
+}

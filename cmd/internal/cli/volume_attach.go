@@ -1,0 +1,201 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"net/url"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/cmd/internal/mountd"
+	"agentdrive/internal/background"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
+	"agentdrive/volumes"
+	"agentdrive/volumes/attach"
+)
+
+// VolumeHost returns the volumes that are attached through the data directory d.
+// Its daemons reach the cluster with servers and keyFile.
+func VolumeHost(d cluster.Dir, c *volumes.Catalog, servers []string, keyFile string) (*attach.Host, error) {
+	dir, err := mountd.Canonical(filepath.Join(string(d), "volumes"))
+	if err != nil {
+		return nil, err
+	}
+	keyFile, err = filepath.Abs(keyFile)
+	return &attach.Host{Dir: dir, Catalog: c, Daemon: background.Spec{
+		Args: []string{
+			volumeDaemon, "--data", string(d), "--servers", strings.Join(servers, ","), "--key", keyFile, "--json=false",
+			"--ready-fd", strconv.Itoa(background.ReadyFD),
+		},
+		Log: d.LogOf("volumes"),
+	}}, err
+}
+
+func volumeHost(in *Input, c *volumes.Catalog) (*attach.Host, error) {
+	d, err := dataDir(in)
+	if err != nil {
+		return nil, err
+	}
+	list, err := servers(in)
+	if err != nil {
+		return nil, err
+	}
+	if err := d.Make(); err != nil {
+		return nil, err
+	}
+	return VolumeHost(d, c, list, cmp.Or(in.text("key"), d.KeyFile()))
+}
+
+func attachRequest(in *Input) attach.Request {
+	return attach.Request{Ref: volumeRef(in), ReadOnly: in.bool("read-only"), Steal: in.bool("steal")}
+}
+
+func runVolumeAttach(ctx context.Context, a *App, in *Input) (err error) {
+	if in.bool("raw") == (len(in.Args) == 2) {
+		return usage("give either a directory or --raw").WithHint(seeHelp(find("volume attach")))
+	}
+	r := attachRequest(in)
+	if !in.bool("raw") {
+		if r.Dir, err = mountd.Canonical(in.Args[1]); err != nil {
+			return err
+		}
+	}
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		if _, err := c.Get(ctx, r.Ref); err != nil {
+			return err
+		}
+		h, err := volumeHost(in, c)
+		if err != nil {
+			return err
+		}
+		attached, err := h.Attach(ctx, r)
+		if err != nil {
+			return err
+		}
+		if r.Dir == "" {
+			return a.result(attached, "%s", attached.Device)
+		}
+		return a.result(attached, "volume %s is mounted on %s", r.Name, r.Dir)
+	})
+}
+
+func runVolumeDetach(ctx context.Context, a *App, in *Input) error {
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		h, err := volumeHost(in, c)
+		if err != nil {
+			return err
+		}
+		ref, mode := volumeRef(in), attach.Clean
+		if in.bool("force") {
+			mode = attach.Force
+		} else if held, err := h.Get(ref); err == nil && held.Tenant != "" {
+			return errs.E("", errs.Busy, "volume "+ref.Name+" is in use by "+held.Tenant, nil).WithHint("delete that workload, or use --force")
+		}
+		unclean, err := h.Detach(ctx, ref, mode)
+		switch {
+		case err != nil:
+			return err
+		case unclean != "" && mode == attach.Clean:
+			return errs.E("", errs.IO, uncleanDetach(ref, unclean), nil).WithHint("flushed data is intact; ext4 recovers at the next attach")
+		case unclean != "":
+			a.note("%s", uncleanDetach(ref, unclean))
+		}
+		return a.result(map[string]string{"detached": ref.Name, "unclean": unclean}, "volume %s detached", ref.Name)
+	})
+}
+
+func uncleanDetach(ref volumes.Ref, why string) string {
+	return "volume " + ref.Name + " is detached, but writes since its last flush may be lost: " + why
+}
+
+// detachVolumes detaches all volumes of d, before its servers are stopped.
+func (a *App) detachVolumes(ctx context.Context, d cluster.Dir, force bool) error {
+	// Without a catalog, the volume of a dead daemon is released by the next
+	// attach or detach. It may belong to a remote cluster.
+	h, err := VolumeHost(d, nil, nil, d.KeyFile())
+	if err != nil {
+		return err
+	}
+	all, err := h.List()
+	if err != nil {
+		return err
+	}
+	mode := attach.EvenIfBusy
+	if force {
+		mode, ctx = attach.Force, context.WithoutCancel(ctx) // each has its own timeout
+	}
+	for _, attached := range all {
+		unclean, err := h.Detach(ctx, attached.Ref, mode)
+		if err != nil && !errs.Is(err, errs.NotExist) {
+			return errs.E("down", errs.Other, "cannot detach volume "+attached.Name+"; the servers were not stopped", err).
+				WithHint("start any missing servers with `agentdrive up`, or discard unflushed writes with `agentdrive down --force`")
+		} else if unclean != "" {
+			a.note("%s", uncleanDetach(attached.Ref, unclean))
+		}
+	}
+	return nil
+}
+
+func runVolumeServe(ctx context.Context, a *App, in *Input) (err error) {
+	const maxSocketPath = 107
+	path, ok := strings.CutPrefix(in.text("nbd"), "unix:")
+	if !ok || path == "" {
+		return usage("--nbd must name a Unix socket").WithHint("for example: --nbd unix:/run/disk.sock")
+	}
+	r := attachRequest(in)
+	if r.Socket, err = filepath.Abs(path); err != nil {
+		return err
+	} else if len(r.Socket) > maxSocketPath {
+		return usage("the socket path %s is longer than %d bytes", r.Socket, maxSocketPath).WithHint("choose a shorter path")
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	startup := time.AfterFunc(in.duration("timeout"), cancel)
+	return a.serveVolume(ctx, in, r, func(attach.Attachment) {
+		startup.Stop()
+		uri := "nbd+unix:///?socket=" + strings.NewReplacer("%2F", "/", "+", "%20").Replace(url.QueryEscape(r.Socket))
+		if err := a.result(map[string]string{"uri": uri}, "%s", uri); err != nil {
+			a.note("%v", err)
+		}
+	})
+}
+
+func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
+	notify := background.NewNotifier(in.number("ready-fd"))
+	var r attach.Request
+	err := json.Unmarshal([]byte(in.Args[0]), &r)
+	if err == nil {
+		err = a.serveVolume(ctx, in, r, func(attach.Attachment) { notify.Ready() })
+	}
+	if err != nil {
+		notify.Fail(err)
+	}
+	return err
+}
+
+func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, ready func(attach.Attachment)) error {
+	cfg, err := catalogConfig(in)
+	if err != nil {
+		return err
+	}
+	log, err := obs.NewLogger(a.Stderr, logFormat(a), in.text("log-level"))
+	if err != nil {
+		return err
+	}
+	cfg.Log = log.With("workspace", r.Workspace, "volume", r.Name)
+	c, err := volumes.NewCatalog(cfg)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	h, err := volumeHost(in, c)
+	if err != nil {
+		return err
+	}
+	return h.Serve(ctx, r, cfg.Log, ready)
+}

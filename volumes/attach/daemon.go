@@ -1,0 +1,219 @@
+package attach
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"os"
+	"sync"
+	"time"
+
+	"agentdrive/internal/ctl"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/lockfile"
+	"agentdrive/volumes"
+)
+
+// Operations of the control socket.
+const (
+	opCheck  = "check"
+	opDetach = "detach" // result: the "unclean" of Host.Detach
+)
+
+const (
+	lockWait   = time.Second // for a daemon that is exiting
+	retryPause = time.Second
+)
+
+// frontend presents a disk to its user.
+type frontend interface {
+	// grow applies the disk's new size.
+	grow(ctx context.Context) error
+	// stop writes the user's cached data to the disk and disconnects the user.
+	// After errs.Busy it continues to work.
+	stop() error
+}
+
+// daemon serves one attachment.
+type daemon struct {
+	disk *volumes.Disk
+	log  *slog.Logger
+
+	mu       sync.Mutex // serializes growing and detaching; held across I/O
+	frontend frontend   // nil once detached
+	closeErr error
+	detached chan struct{}
+}
+
+// Serve attaches a volume in this process, calls ready, and returns when the volume
+// has been detached. When ctx ends it detaches as soon as the volume is not busy.
+func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready func(Attachment)) (err error) {
+	if err := r.Check(); err != nil {
+		return err
+	}
+	if r.Socket == "" && os.Geteuid() != 0 {
+		return errs.E("", errs.Permission, "attaching a volume needs root", nil).WithHint("run as root, or use `agentdrive volume serve`")
+	}
+	lock, err := h.lock(ctx, r)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	if err := h.cleanUp(ctx, r.Ref); err != nil {
+		return err
+	}
+	if err := r.checkTarget(); err != nil {
+		return err
+	}
+	a := Attachment{Request: r, Pid: os.Getpid(), Token: volumes.NewToken()}
+	if err := h.save(a); err != nil {
+		return err
+	}
+	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	defer func() {
+		ctx, cancel := context.WithTimeout(serving, forceTimeout)
+		defer cancel()
+		if cleanErr := h.cleanUp(ctx, r.Ref); err == nil {
+			err = cleanErr
+		}
+	}()
+	d := &daemon{log: log, detached: make(chan struct{})}
+	if d.disk, err = h.Catalog.Open(ctx, r.Ref, a.openOptions()); err != nil {
+		return err
+	}
+	if r.Socket != "" {
+		d.frontend, err = startExport(serving, d.disk, r, log)
+	} else {
+		d.frontend, a.Device, err = startLoop(serving, d.disk, r, h.file(r.Ref, ".img"), log)
+	}
+	if err == nil {
+		err = h.save(a)
+	}
+	if err != nil {
+		return err
+	}
+	control, err := ctl.Listen(h.file(r.Ref, ".sock"), d.handle)
+	if err != nil {
+		return err
+	}
+	defer control.Close()
+	go d.followSize(serving)
+	ready(a)
+	return d.wait(ctx)
+}
+
+// lock takes the volume's lock on this host.
+func (h *Host) lock(ctx context.Context, r Request) (*lockfile.Lock, error) {
+	if err := os.MkdirAll(h.Dir, 0o700); err != nil {
+		return nil, err
+	}
+	if r.Steal {
+		if _, err := h.Detach(ctx, r.Ref, Force); err != nil && !errs.Is(err, errs.NotExist) {
+			return nil, err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, lockWait)
+	defer cancel()
+	lock, err := lockfile.Wait(ctx, h.file(r.Ref, ".lock"))
+	if a, getErr := h.Get(r.Ref); err != nil && getErr == nil {
+		return nil, errs.E("", errs.Busy, "volume "+r.Name+" is already attached to "+a.openOptions().Holder+" on this host", nil).
+			WithHint("detach it first, or take it over with --steal")
+	}
+	return lock, err
+}
+
+// checkTarget finds mistakes in the request before another holder is fenced.
+func (r Request) checkTarget() error {
+	switch {
+	case r.Dir != "":
+		return prepareMountPoint(r.Dir)
+	case r.Socket != "":
+		return checkSocket(r.Socket)
+	}
+	return nil
+}
+
+func (a Attachment) openOptions() volumes.OpenOptions {
+	o := volumes.OpenOptions{Holder: cmp.Or(a.Tenant, a.Dir, a.Socket, "a loop device"), Steal: a.Steal, Token: a.Token}
+	switch {
+	case a.Dir == "" && !a.ReadOnly:
+		o.Access = volumes.RawWrite
+	case a.Tenant != "":
+		o.Access = volumes.TenantMount
+	}
+	return o
+}
+
+func (d *daemon) wait(ctx context.Context) error {
+	select {
+	case <-d.detached:
+	case <-ctx.Done():
+		for err := d.detach(); err != nil; err = d.detach() {
+			d.log.Warn("cannot detach yet; will retry", "err", err)
+			time.Sleep(retryPause)
+		}
+	}
+	return d.closeErr
+}
+
+func (d *daemon) handle(_ context.Context, op string, _ json.RawMessage) (any, error) {
+	switch op {
+	case opCheck:
+		if err := d.disk.Err(); err != nil {
+			return nil, errs.E("", errs.IO, "", err).WithHint("detach the volume and attach it again")
+		}
+		return nil, nil
+	case opDetach:
+		if err := d.detach(); err != nil || d.closeErr == nil {
+			return "", err
+		}
+		return d.closeErr.Error(), nil
+	}
+	return nil, errs.E("volume", errs.Unsupported, "control operation "+op, nil)
+}
+
+// detach has no deadline: this process has the only copy of unflushed writes.
+func (d *daemon) detach() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.frontend == nil {
+		return nil
+	}
+	if err := d.frontend.stop(); err != nil && d.disk.Err() == nil {
+		// The caller may kill us next.
+		return errors.Join(err, d.disk.Flush(context.Background()))
+	}
+	d.frontend, d.closeErr = nil, d.disk.Close(context.Background())
+	close(d.detached)
+	return nil
+}
+
+// followSize applies each resize until ctx ends or the volume is no longer ours.
+func (d *daemon) followSize(ctx context.Context) {
+	for {
+		err := d.disk.AwaitGrowth(ctx)
+		if err == nil {
+			err = d.grow(ctx)
+		}
+		if ctx.Err() != nil || errs.Is(err, errs.Stale) || errs.Is(err, errs.NotExist) {
+			return
+		} else if err != nil {
+			d.log.Warn("cannot follow the volume's size; will retry", "err", err)
+			time.Sleep(retryPause)
+		}
+	}
+}
+
+func (d *daemon) grow(ctx context.Context) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.frontend == nil {
+		return nil
+	}
+	err := d.frontend.grow(ctx)
+	d.log.Info("volume resized", "bytes", d.disk.Size(), "err", err)
+	return d.disk.ReportResize(ctx, err)
+}

@@ -1,0 +1,148 @@
+package volumes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"agentdrive/fuseclient"
+	"agentdrive/internal/errs"
+)
+
+// Device is a block device with a volatile write cache. Safe for concurrent use.
+type Device interface {
+	Size() uint64
+	Read(ctx context.Context, p []byte, off uint64) error
+	// Write does not retain p.
+	Write(ctx context.Context, p []byte, off uint64) error
+	// Discard frees a range, which then reads as zeros.
+	Discard(ctx context.Context, off, length uint64) error
+	// Flush makes all completed writes and discards durable.
+	Flush(ctx context.Context) error
+}
+
+// Disk is an open volume. Its I/O waits while the servers are unreachable. Once it
+// has been fenced, or has lost a cached write, all I/O fails: a filesystem must not
+// continue on a device that has silently gone back in time.
+type Disk struct {
+	catalog *Catalog
+	opened  *Volume
+	client  *fuseclient.Client
+	file    *fuseclient.File
+	size    atomic.Uint64
+}
+
+var _ Device = (*Disk)(nil)
+
+// Volume returns the record as it was when the disk was opened.
+func (d *Disk) Volume() Volume { return *d.opened }
+
+// Size implements Device.
+func (d *Disk) Size() uint64 { return d.size.Load() }
+
+// Err returns why the disk has failed for good, or nil.
+func (d *Disk) Err() error {
+	if d.client.Over() {
+		return errs.E("volume", errs.IO, "", errFenced(d.opened.Ref))
+	}
+	return d.client.Lost()
+}
+
+// checked runs I/O on a range. A failure that occurs meanwhile fails the I/O too.
+func (d *Disk) checked(off, length uint64, io func() error) error {
+	if size := d.Size(); off > size || length > size-off {
+		return errs.E("volume", errs.Invalid, fmt.Sprintf("%d bytes at offset %d exceed the size of %d", length, off, size), nil)
+	}
+	if err := d.Err(); err != nil {
+		return err
+	}
+	if err := io(); err != nil {
+		return err
+	}
+	return d.Err()
+}
+
+// Read implements Device.
+func (d *Disk) Read(ctx context.Context, p []byte, off uint64) error {
+	return d.checked(off, uint64(len(p)), func() error {
+		n, err := d.file.Read(ctx, p, off)
+		clear(p[n:]) // the file ends at the last byte written
+		return err
+	})
+}
+
+// Write implements Device.
+func (d *Disk) Write(ctx context.Context, p []byte, off uint64) error {
+	return d.checked(off, uint64(len(p)), func() error { return d.file.Write(ctx, p, off) })
+}
+
+// Discard implements Device.
+func (d *Disk) Discard(ctx context.Context, off, length uint64) error {
+	return d.checked(off, length, func() error { return d.file.PunchHole(ctx, off, length) })
+}
+
+// Flush implements Device.
+func (d *Disk) Flush(ctx context.Context) error {
+	return d.checked(0, 0, func() error { return d.file.Sync(ctx) })
+}
+
+// Blank reports whether nothing was ever written to the volume.
+func (d *Disk) Blank(ctx context.Context) (bool, error) {
+	size, err := d.file.Size(ctx)
+	return err == nil && size == 0, err
+}
+
+// AwaitGrowth waits until the volume is resized, and enlarges the disk. It returns
+// errs.Stale if the disk is fenced, and errs.NotExist if the volume is deleted.
+func (d *Disk) AwaitGrowth(ctx context.Context) error {
+	token := d.opened.Status.Holder.Token
+	v, err := d.catalog.Await(ctx, d.opened.Ref, func(v *Volume) bool { return v.Spec.Size > d.Size() || !v.heldBy(token) })
+	if err != nil {
+		return err
+	}
+	if !v.heldBy(token) {
+		return errFenced(v.Ref)
+	}
+	d.size.Store(v.Spec.Size)
+	return nil
+}
+
+// ReportResize records that the holder has acted on the disk's size, and how that
+// failed if it did.
+func (d *Disk) ReportResize(ctx context.Context, failure error) error {
+	return d.updateStatus(ctx, func(s *Status) {
+		if s.Holder.Size, s.Holder.ResizeError = d.Size(), ""; failure != nil {
+			s.Holder.ResizeError = failure.Error()
+		}
+	})
+}
+
+// CommitFilesystem flushes the disk, then records that an ext4 filesystem fills it.
+func (d *Disk) CommitFilesystem(ctx context.Context) error {
+	if err := d.Flush(ctx); err != nil {
+		return err
+	}
+	return d.updateStatus(ctx, func(s *Status) { s.FilesystemSize = d.Size() })
+}
+
+func (d *Disk) updateStatus(ctx context.Context, change func(*Status)) error {
+	_, err := d.catalog.modify(ctx, d.opened.Ref, func(v *Volume) error {
+		if !v.heldBy(d.opened.Status.Holder.Token) {
+			return errFenced(v.Ref)
+		}
+		change(&v.Status)
+		return nil
+	})
+	return err
+}
+
+// Close flushes the disk and releases the volume. After an error, writes since the
+// last Flush may be lost. If ctx ends first, the volume keeps its holder.
+func (d *Disk) Close(ctx context.Context) error {
+	err := d.Flush(ctx)
+	if closeErr := d.client.Close(ctx); err == nil {
+		err = closeErr
+	}
+	return errors.Join(err, d.catalog.Release(ctx, d.opened.Ref, d.opened.Status.Holder.Token))
+}

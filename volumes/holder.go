@@ -1,0 +1,171 @@
+package volumes
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"os"
+	"time"
+
+	"agentdrive/fuseclient"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/capability"
+	"agentdrive/metaserver/meta"
+)
+
+// Memory of one open disk. The filesystem on it has a page cache of its own.
+const (
+	dirtyBytes = 64 << 20
+	cacheBytes = 16 << 20
+)
+
+const dataFile = "data"
+
+// Access says what a holder will do with a volume.
+type Access uint8
+
+// Kinds of access.
+const (
+	// Trusted access is by this program, or by an operator who writes no raw blocks.
+	Trusted Access = iota
+	// RawWrite access lets others write raw blocks: see Status.RawWritten.
+	RawWrite
+	// TenantMount access mounts the filesystem for a sandbox.
+	TenantMount
+)
+
+// OpenOptions describe a new holder.
+type OpenOptions struct {
+	Holder string // see Holder.Name
+	Access Access
+	Steal  bool // fence the current holder instead of failing
+	// Token is random by default. A caller that saves it first can Release the
+	// volume after a crash.
+	Token meta.TokenID
+
+	creating string // the UID of the unfinished volume that Create fills
+}
+
+// NewToken returns a random OpenOptions.Token.
+func NewToken() (id meta.TokenID) {
+	rand.Read(id[:])
+	return id
+}
+
+// Open makes the caller the volume's holder. It returns errs.Busy, naming the
+// holder, if there is one already.
+func (c *Catalog) Open(ctx context.Context, ref Ref, o OpenOptions) (*Disk, error) {
+	host, err := os.Hostname()
+	if err != nil {
+		return nil, err
+	}
+	if o.Token == (meta.TokenID{}) {
+		o.Token = NewToken()
+	}
+	v, err := c.modify(ctx, ref, func(v *Volume) error {
+		if v.heldBy(o.Token) {
+			return nil // stored by an attempt whose reply was lost
+		}
+		if err := o.admit(v); err != nil {
+			return err
+		}
+		if err := c.fence(ctx, v); err != nil {
+			return err
+		}
+		v.Status.Holder = &Holder{Name: o.Holder, Host: host, Since: time.Now().UTC(), Token: o.Token, Size: v.Spec.Size}
+		v.Status.RawWritten = v.Status.RawWritten || o.Access == RawWrite
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	d, err := c.openDisk(ctx, v)
+	if err != nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+		defer cancel()
+		return nil, errors.Join(err, c.Release(ctx, ref, o.Token))
+	}
+	return d, nil
+}
+
+func (o *OpenOptions) admit(v *Volume) error {
+	switch {
+	case v.Phase == PhaseDeleting || o.creating != "" && o.creating != v.UID:
+		return errs.E("", errs.NotExist, "volume "+v.Name+" is being deleted", nil)
+	case v.Phase == PhaseCreating && o.creating == "":
+		return errs.E("", errs.Busy, "volume "+v.Name+" is still being created", nil).
+			WithHint("wait; if its creation was interrupted, delete it and create it again")
+	case o.Access == TenantMount && v.Status.RawWritten:
+		return errs.E("", errs.Refused, "volume "+v.Name+" was used as a raw block device and cannot be mounted for a sandbox", nil).
+			WithHint("copy its files to a new volume")
+	case v.Status.Holder != nil && !o.Steal:
+		return v.errAttached().WithHint("detach it there, or take it over with --steal")
+	}
+	return nil
+}
+
+// fence revokes the token of v's holder and ends its sessions. A record loses its
+// holder only after this has succeeded, so at most one token is valid at a time.
+func (c *Catalog) fence(ctx context.Context, v *Volume) error {
+	if v.Status.Holder == nil {
+		return nil
+	}
+	drive, err := c.drive(ctx, v)
+	if err == nil {
+		_, err = c.meta.Revoke(ctx, drive, meta.Tokens{ID: v.Status.Holder.Token}, 0)
+	}
+	return err
+}
+
+func (c *Catalog) drive(ctx context.Context, v *Volume) (d meta.DriveInfo, err error) {
+	err = c.meta.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: v.driveName()}, &d)
+	return d, err
+}
+
+func (c *Catalog) openDisk(ctx context.Context, v *Volume) (*Disk, error) {
+	drive, err := c.drive(ctx, v)
+	if err != nil {
+		return nil, err
+	}
+	// A revocation applies to tokens issued before it. The earliest issue time
+	// makes fencing independent of clocks.
+	token, err := capability.Sign(c.cfg.Key, capability.Claims{ID: v.Status.Holder.Token, Drive: drive.ID, Group: drive.Group, Issued: 1})
+	if err != nil {
+		return nil, err
+	}
+	client, err := fuseclient.Open(ctx, fuseclient.Config{
+		Servers: c.cfg.Servers, Network: c.cfg.Network, Token: token, Drive: drive.Name, Dir: "volume:" + v.Name,
+		MaxDirty: dirtyBytes, Cache: cacheBytes, Log: c.cfg.Log,
+	})
+	if err != nil {
+		return nil, err
+	}
+	file, err := client.RootFile(ctx, dataFile)
+	if err != nil {
+		return nil, errors.Join(err, client.Close(ctx))
+	}
+	d := &Disk{catalog: c, opened: v, client: client, file: file}
+	d.size.Store(v.Spec.Size)
+	return d, nil
+}
+
+// Release fences the holder that has the token and frees the volume. It does
+// nothing if the volume is gone or has another holder.
+func (c *Catalog) Release(ctx context.Context, ref Ref, token meta.TokenID) error {
+	_, err := c.modify(ctx, ref, func(v *Volume) error {
+		if !v.heldBy(token) {
+			return errFenced(ref)
+		}
+		err := c.fence(ctx, v)
+		v.Status.Holder = nil
+		return err
+	})
+	if errs.Is(err, errs.NotExist) || errs.Is(err, errs.Stale) {
+		return nil
+	}
+	return err
+}
+
+func errFenced(ref Ref) error {
+	return errs.E("", errs.Stale, "volume "+ref.Name+" was taken over by another holder or deleted", nil)
+}
