@@ -138,11 +138,11 @@ func (r *Reserve) Wait(stop <-chan struct{}) error {
 	}
 }
 
-// settledFree returns the free space once it has stopped falling fast. A program
-// that is filling the disk should fail before the ballast is released to it.
+// settledFree returns the free space once it has stopped falling fast, or after
+// 2 s. A program that is filling the disk should fail before it gets the ballast.
 func (r *Reserve) settledFree() (int64, error) {
 	u, err := OS{}.Usage(r.dir)
-	for err == nil {
+	for i := 0; err == nil && i < 10; i++ {
 		before := u.Free
 		time.Sleep(settleTime)
 		if u, err = (OS{}).Usage(r.dir); before-u.Free < 1<<20 {

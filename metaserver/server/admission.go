@@ -52,7 +52,9 @@ func (h *host) encodeAdmitted(e state.Entry) (cmd []byte, refused map[int]error)
 // addsData reports whether an item is refused when space is low. Log records never
 // are: the mount has reported success for them. Withholding credit ends them.
 func addsData(it *state.Item) bool {
-	switch it.Op.(type) {
+	switch op := it.Op.(type) {
+	case *meta.Fallocate:
+		return !op.Punch
 	case *meta.Write, *meta.Make, *meta.Link, *meta.SetXattr:
 		return true
 	}

@@ -11,5 +11,6 @@ func FuzzDecoders(f *testing.F) {
 	wiretest.Fuzz(f, 1,
 		new(TermCall),
 		new(TermReply),
+		new(reportReply),
 	)
 }

@@ -79,6 +79,7 @@ func (g *Group) run() {
 	g.bg.Go(g.scrub)
 	g.bg.Go(g.watchPeers)
 	g.bg.Go(g.reclaimSpace)
+	g.bg.Go(g.resignWhileFull)
 	g.bg.Add(3)
 	go g.watchLeadership()
 	go g.watchLeader()

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
 
@@ -156,6 +157,27 @@ func TestUnreadableEntryIsNotSkipped(t *testing.T) {
 	shutdown(t, g)
 	if n := counter(t, openSingle(t, dir), "k"); n != 2 {
 		t.Fatalf("counter %d under a program that reads the entry", n)
+	}
+}
+
+func TestOnlyServerResignsWhileFull(t *testing.T) {
+	cfg, _ := singleConfig(t.TempDir())
+	cfg.Reserve = disk.NewReserve(cfg.Dir, 0)
+	g, err := Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer shutdown(t, g)
+	term := waitLeading(t, g)
+	cfg.Reserve.SetNeed("test", 1<<60)
+	g.Propose([]byte("add k"))
+	eventually(t, "it resigns", func() bool { return !g.Health().Leading })
+	cfg.Reserve.SetNeed("test", 0)
+	if err := cfg.Reserve.Refresh(); err != nil {
+		t.Fatal(err)
+	}
+	if next := waitLeading(t, g); next <= term || counter(t, g, "k") != 1 {
+		t.Fatalf("term %d after %d, counter %d", next, term, counter(t, g, "k"))
 	}
 }
 

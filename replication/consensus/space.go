@@ -18,6 +18,25 @@ const lowSpaceTrailingLogs = 64
 // own disk is below the reserve, or those of the followers that it depends on.
 func (g *Group) OutOfSpace() bool { return g.cfg.Reserve.Low() || g.peers.Load().lowSpace }
 
+// resignWhileFull reports leadership as lost while the disk is full. The library
+// cannot: its main loop may be waiting for space. To the owner the pause is then
+// an outage, in which no session expires. Leadership resumes in a new term.
+func (g *Group) resignWhileFull() {
+	for resigned := false; g.sleep(100 * time.Millisecond); {
+		full := g.cfg.Reserve.Full()
+		if full {
+			g.lead.lost()
+		} else if resigned && g.raft.State() == raft.Leader {
+			campaign := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
+			select {
+			case g.trans.incoming <- raft.RPC{Command: campaign, RespChan: make(chan raft.RPCResponse, 1)}:
+			case <-g.ctx.Done():
+			}
+		}
+		resigned = full
+	}
+}
+
 // reclaimSpace compacts the state and cuts the log while space is low.
 func (g *Group) reclaimSpace() {
 	for rest := time.Duration(0); g.sleep(time.Second + rest); {

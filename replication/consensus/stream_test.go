@@ -17,7 +17,8 @@ func (tcpLayer) Dial(a raft.ServerAddress, timeout time.Duration) (net.Conn, err
 	return net.DialTimeout("tcp", string(a), timeout)
 }
 
-// TestStreamLayer runs three members over the library's network transport.
+// TestStreamLayer runs three members over the library's network transport,
+// at other addresses than the stored membership has.
 func TestStreamLayer(t *testing.T) {
 	var layers []tcpLayer
 	var peers []Peer
@@ -37,7 +38,8 @@ func TestStreamLayer(t *testing.T) {
 	})
 	for i, p := range peers {
 		g, err := Open(Config{
-			Group: 1, ID: p.ID, Addr: p.Addr, Dir: t.TempDir(), Bootstrap: peers,
+			Group: 1, ID: p.ID, Addr: p.Addr, Dir: t.TempDir(),
+			Bootstrap: []Peer{{1, "former-1"}, {2, "former-2"}, {3, "former-3"}}, Addresses: peers,
 			Stream: layers[i], Terms: ask, Applier: &counters{}, Tuning: fastTuning(), Log: quiet(),
 		})
 		if err != nil {

@@ -100,6 +100,7 @@ func TestKillKeepsExactPrefix(t *testing.T) {
 			t.Fatalf("round %d: applied %d, was durable to %d, last commit %d", round, at.Index, durable, last)
 		}
 		model.check(t, s)
+		check(t, s.Verify())
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
 		}

@@ -10,6 +10,7 @@ import (
 func FuzzDecoders(f *testing.F) {
 	wiretest.Fuzz(f, 1,
 		new(Applied),
+		new(Digest),
 		new(frame),
 	)
 }

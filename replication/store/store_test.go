@@ -123,6 +123,7 @@ func TestAgainstModel(t *testing.T) {
 			if s, err = Open(testOptions(dir)); err != nil {
 				t.Fatal(err)
 			}
+			check(t, s.Verify())
 			if d, err := s.Durable(); err != nil || d != index {
 				t.Fatalf("durable %d after a clean stop at %d: %v", d, index, err)
 			}

@@ -1,0 +1,152 @@
+package e2e
+
+import (
+	"bytes"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
+
+// appendSynced appends random pieces, each synced, until one fails or n are
+// written. It returns what was acknowledged.
+func appendSynced(name string, piece, n int) (stored []byte, err error) {
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	buf := make([]byte, piece)
+	for range n {
+		rand.Read(buf)
+		if _, err := f.Write(buf); err != nil {
+			return stored, err
+		}
+		if err := f.Sync(); err != nil {
+			return stored, err
+		}
+		stored = append(stored, buf...)
+	}
+	return stored, nil
+}
+
+// fillDisk takes all but leave bytes of a filesystem, as another program would.
+func fillDisk(t *testing.T, dir string, leave int64) (undo func()) {
+	t.Helper()
+	f, err := os.CreateTemp(dir, "filler")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	var st syscall.Statfs_t
+	if err := syscall.Statfs(dir, &st); err != nil {
+		t.Fatal(err)
+	}
+	size := int64(st.Bavail)*st.Bsize - leave
+	if leave == 0 {
+		size += 1 << 30 // ext4 keeps what it could allocate
+	}
+	if err := syscall.Fallocate(int(f.Fd()), 0, 0, size); err != nil && err != syscall.ENOSPC {
+		t.Fatal(err)
+	}
+	return func() { must(t, "/", "rm", f.Name()) }
+}
+
+func TestFullDisk(t *testing.T) {
+	fit(t, "mkfs.ext4")
+	if os.Geteuid() != 0 {
+		t.Skip("mounting an image needs root")
+	}
+	small, image := t.TempDir(), filepath.Join(t.TempDir(), "image")
+	must(t, "/", "mkfs.ext4", "-q", "-m", "0", image, "1G")
+	must(t, "/", "mount", "-o", "loop", image, small)
+	t.Cleanup(func() { must(t, "/", "umount", "-l", small) })
+	c := cluster.New(t, cluster.Options{Bin: binary})
+	if err := os.Symlink(small, c.Data); err != nil {
+		t.Fatal(err)
+	}
+	c.Up()
+	c.WaitFor("healthy")
+	c.Do("drive", "create", "demo")
+	m := c.Mount("demo", "a")
+	kept, err := appendSynced(m+"/kept", 100_000, 3)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range 3 {
+		write(t, fmt.Sprint(m, "/victim", i), "x")
+	}
+	untilFull := func(name string, piece int) []byte {
+		t.Helper()
+		stored, err := appendSynced(m+name, piece, 1<<30/piece)
+		if !errors.Is(err, syscall.ENOSPC) {
+			t.Fatalf("%s after %d bytes: %v", name, len(stored), err)
+		}
+		t.Logf("%s: ENOSPC after %d bytes", name, len(stored))
+		return stored
+	}
+	remove := func(name string) {
+		t.Helper()
+		must(t, "/", "rm", m+name)
+		must(t, "/", "sync", m)
+	}
+	statusSays := func(text string) {
+		t.Helper()
+		c.Eventually("status says: "+text, func() bool { return strings.Contains(c.Run("status").Stdout, text) })
+	}
+	writable := func() {
+		t.Helper()
+		c.Eventually("writes work again", func() bool {
+			_, err := appendSynced(m+"/again", 16_000, 10)
+			return err == nil
+		})
+	}
+
+	// The mount fills the disk with appends that are stored in the metadata.
+	// The chunk server may still take 64 MiB for the segment that it is preparing.
+	undo := fillDisk(t, small, 220<<20)
+	stored := untilFull("/appends", 16_000)
+	if got := read(t, c.Mount("demo", "b")+"/appends"); len(stored) == 0 || got != string(stored) {
+		t.Fatalf("%d bytes were acknowledged, %d are there", len(stored), len(got))
+	}
+	remove("/appends")
+	writable()
+	undo()
+	c.WaitFor("healthy")
+
+	// Another program fills it, also across a crash.
+	undo = fillDisk(t, small, 0)
+	untilFull("/more", 16_000)
+	remove("/victim0")
+	statusSays("metaserver 1 is nearly out of disk space")
+	undo()
+	writable()
+	c.WaitFor("healthy")
+	c.KillAll()
+	undo = fillDisk(t, small, 0)
+	c.Up()
+	remove("/victim1")
+
+	// It takes the released reserve too: operations wait until space returns.
+	undoRest := fillDisk(t, small, 0)
+	done := make(chan error, 1)
+	go func() { done <- errors.Join(try("/", "rm", m+"/victim2"), try("/", "sync", m)) }()
+	statusSays("its disk is full")
+	undoRest()
+	undo()
+	if err := <-done; err != nil {
+		t.Fatal(err)
+	}
+	writable()
+	c.WaitFor("healthy")
+	fresh := c.Mount("demo", "c")
+	if left, _ := filepath.Glob(fresh + "/victim*"); len(left) > 0 || !bytes.Equal([]byte(read(t, fresh+"/kept")), kept) {
+		t.Errorf("the first file has changed, or removed files are back: %v", left)
+	}
+}
