@@ -3,15 +3,31 @@
 package atomicfile
 
 import (
+	"bytes"
+	"errors"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"agentdrive/internal/errs"
 )
 
 // Write replaces path by data, durably, with mode 0600: by a temporary file
 // beside it, fsync, rename, and fsync of the directory.
+//
+// A full disk is no error if the file has that content already, so that a program
+// which saves its settings at every start can still start.
 func Write(path string, data []byte) error {
+	err := replace(path, data)
+	if errors.Is(err, syscall.ENOSPC) {
+		if old, rerr := os.ReadFile(path); rerr == nil && bytes.Equal(old, data) {
+			return nil
+		}
+	}
+	return err
+}
+
+func replace(path string, data []byte) error {
 	dir := filepath.Dir(path)
 	f, err := os.CreateTemp(dir, "."+filepath.Base(path)+".*")
 	if err != nil {

@@ -25,6 +25,7 @@
 //
 // # Locks, in order
 //
+//	Store.scrubMu one Scrub or Compact
 //	Store.writer  one transaction or Restore; held across I/O
 //	Store.durableMu computing the durable index; held across an fsync
 //	Store.mu      fields of Store and the count of open views; never across I/O

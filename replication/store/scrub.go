@@ -71,6 +71,17 @@ func (s *Store) Verify() error { return s.Scrub(unthrottled) }
 // reads and in compactions. Damage is errs.Corrupt and marks the store. throttle
 // is called between pieces of work; its error ends the scrub.
 func (s *Store) Scrub(throttle func() error) error {
+	s.scrubMu.Lock()
+	defer s.scrubMu.Unlock()
+	return s.scrubLocked(func() error {
+		if s.compacting.Load() {
+			return nil
+		}
+		return throttle()
+	})
+}
+
+func (s *Store) scrubLocked(throttle func() error) error {
 	v, err := s.View()
 	if err != nil {
 		return err

@@ -57,7 +57,12 @@ func (s *Store) Compact() error {
 	if s.garbage.Load() < minGarbage {
 		return nil
 	}
-	if err := s.Verify(); err != nil { // compacting a damaged table loses more of it
+	// The view of a running scrub would keep the deleted pairs alive.
+	s.compacting.Store(true)
+	defer s.compacting.Store(false)
+	s.scrubMu.Lock()
+	defer s.scrubMu.Unlock()
+	if err := s.scrubLocked(unthrottled); err != nil { // compacting a damaged table loses more of it
 		return err
 	}
 	tx, err := s.Begin()

@@ -81,7 +81,9 @@ type Store struct {
 	writer sync.Mutex     // rank 1: held by the open Tx or by Restore
 	bg     sync.WaitGroup // removals of replaced generations; Add under writer
 
-	garbage atomic.Int64 // bytes that Compact may free, estimated
+	scrubMu    sync.Mutex   // rank 0: held by Scrub and Compact
+	compacting atomic.Bool  // Compact waits for scrubMu or holds it
+	garbage    atomic.Int64 // bytes that Compact may free, estimated
 
 	durableMu sync.Mutex // rank 2: guards synced
 	synced    uint64     // highest version known to be in synced tables
