@@ -46,8 +46,8 @@
 // Node ids are inode numbers, except that node 1 is the session's root.
 // Handles carry no state besides their access mode.
 //
-// Not promised: NFS export ("." and ".." lookups), fallocate, SEEK_HOLE and
-// copy_file_range as server operations (the kernel emulates or refuses them).
+// Not promised: NFS export ("." and ".." lookups), and copy_file_range as a
+// server operation (the kernel emulates it).
 package kernel
 
 import (
