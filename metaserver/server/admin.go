@@ -246,6 +246,10 @@ func (s *Server) createDrive(ctx context.Context, q *meta.DriveCall) (*meta.Driv
 	if err != nil {
 		return nil, err
 	}
+	// As in initDrive: mounts go by the lowest version of all groups.
+	if err := s.raiseVersion(ctx, s.hosts[0]); err != nil {
+		s.cfg.Log.Debug("cannot raise the cluster version yet", "group", 0, "err", err)
+	}
 	info := driveInfo(d)
 	return &info, s.initDriveIn(ctx, info)
 }
