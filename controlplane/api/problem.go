@@ -104,3 +104,6 @@ func write(w http.ResponseWriter, status int, text []byte) {
 	// Whoever does not read the answer has gone.
 	_, _ = w.Write(text)
 }
+
+// WriteError sends the public form of err, for handlers that are not a Route.
+func WriteError(w http.ResponseWriter, err error) { problemOf(err).write(w) }

@@ -18,6 +18,7 @@ import (
 	"agentdrive/controlplane/gateway"
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/image"
+	"agentdrive/controlplane/internal/upload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/region"
@@ -53,6 +54,7 @@ type Platform struct {
 	drives    *drive.Service
 	sandboxes *sandbox.Service
 	api       *api.Server
+	uploads   upload.Server
 	run       *gateway.Gateway
 	agent     node.Agent
 	loops     []func(context.Context)
@@ -133,7 +135,7 @@ func (p *Platform) Run(ctx context.Context, on Listeners) error {
 			go func() { failed <- api.Serve(ctx, l, h, p.Log) }()
 		}
 	}
-	serve(on.API, p.api)
+	serve(on.API, p.uploads.Wrap(p.api))
 	serve(on.Gateway, p.run)
 	var err error
 	for range len(on.API) + len(on.Gateway) {
