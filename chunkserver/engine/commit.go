@@ -268,6 +268,7 @@ func (s *Store) sealActive() error {
 		return s.fail(err)
 	}
 	s.active = nil
+	s.streaming.Store(g.end >= int64(len(g.entries))*streamingRecord)
 	g.entries = nil // the footer has them
 	s.mu.Lock()
 	g.sealed = true

@@ -6,6 +6,7 @@ import (
 	"path"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/tidwall/btree"
 
@@ -23,6 +24,8 @@ type Store struct {
 
 	fillMu  sync.Mutex // rank 1: creation and removal of segment files
 	nextNum uint32     // guarded by fillMu
+
+	streaming atomic.Bool // the last sealed segment held large records
 
 	scrubMu sync.Mutex // rank 2
 	cursor  scrubCursor
