@@ -25,6 +25,7 @@ import (
 	"agentdrive/controlplane/sandbox"
 	"agentdrive/controlplane/workspace"
 	"agentdrive/internal/obs"
+	"agentdrive/volumes"
 )
 
 // Config is what a control plane stands on.
@@ -33,7 +34,8 @@ type Config struct {
 	Directory *identity.Directory
 	Drives    drive.Cluster
 	Tokens    drive.Tokens
-	Workspace string // whose drives have the cluster's names
+	Volumes   *volumes.Catalog // nil disables volumes
+	Workspace string           // whose drives have the cluster's names
 	Regions   region.Regions
 	// Gateway is the address of the run plane as clients reach it.
 	Gateway string
@@ -100,10 +102,12 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	}
 	services := []api.Service{
 		&workspace.Service{Directory: c.Directory, Regions: c.Regions.Names()},
+		workspace.Features{Flags: map[string]bool{"generation_mk31": c.Volumes != nil}}, // means ephemeral volumes
 		p.drives,
 		p.sandboxes,
 		&image.Service{Source: host},
 	}
+	services = append(services, p.volumeServices()...)
 	reachable := map[string]gateway.Backend{"sandboxes": p.sandboxes}
 
 	p.run = &gateway.Gateway{Who: c.Directory, Backends: reachable, Log: c.Log}

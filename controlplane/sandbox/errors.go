@@ -17,6 +17,8 @@ const (
 	codeInvalid = "INVALID_REQUEST"
 	codeFailed  = "SANDBOX_CREATION_FAILED"
 	codeTimeout = "CREATION_TIMEOUT"
+
+	codeVolumeBusy = "VOLUME_ALREADY_ATTACHED"
 )
 
 func exists(r *resource) error {
@@ -44,6 +46,8 @@ func sandboxError(r *resource, err error) error {
 		switch errs.KindOf(err) {
 		case errs.Invalid:
 			p.Status, p.Code = http.StatusBadRequest, codeInvalid
+		case errs.Busy:
+			p.Status, p.Code = http.StatusConflict, codeVolumeBusy
 		case errs.Unsupported:
 			p.Status = http.StatusBadRequest
 		case errs.Unavailable:

@@ -153,7 +153,7 @@ func (s *Service) lacks(ctx context.Context, r *resource) (why string, again boo
 		return "newly created", false, nil
 	}
 	if r.Status.Build != r.Spec.Build {
-		return "its image, memory or environment was changed", false, nil
+		return "its image, memory, environment or volumes changed", false, nil
 	}
 	there, err := s.look.at(ctx, s.Agent, r.Status.Started)
 	if err != nil {
@@ -235,6 +235,7 @@ func (s *Service) nodeSpec(r *resource, n int) (node.Spec, error) {
 	spec := node.Spec{
 		ID: instance(r, n), Workspace: r.Workspace, Name: r.Name, Image: r.Spec.Image, MemoryMiB: r.Spec.Memory,
 		Labels: r.Meta.Labels, Env: env, Tun: r.Spec.Extra.enabled(extraTun),
+		Volumes: r.Spec.Volumes, Holder: holderName(r),
 	}
 	spec.NetAdmin = spec.Tun || r.Spec.Extra.enabled(extraIptables)
 	if r.Status.Instance > 0 && r.Status.Instance != n {

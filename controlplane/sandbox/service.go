@@ -32,6 +32,9 @@ type Config struct {
 	Environment func(r Running) ([]node.Env, error)
 	// Relabeled takes back what a sandbox has by labels that it had before.
 	Relabeled func(ctx context.Context, r Running, before map[string]string) error
+	// CheckVolume says why a holder in a region cannot attach a volume; nil
+	// disables volumes.
+	CheckVolume func(ctx context.Context, workspace, volume, region, holder string) error
 }
 
 // Service is the service of sandboxes. Safe for concurrent use. It is the
@@ -153,6 +156,9 @@ func (s *Service) fill(ctx context.Context, in *Sandbox, r *resource, req *api.R
 		return invalid("the sandbox would expire immediately: %s", e.why)
 	}
 	in.Metadata.Apply(&r.Meta, req.Principal)
+	if err := s.checkVolumes(ctx, r); err != nil {
+		return err
+	}
 	return s.checkImage(ctx, r.Spec.Image)
 }
 
@@ -329,7 +335,11 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 			return missing(name)
 		}
 		in.Metadata.Apply(&r.Meta, req.Principal)
-		return r.Spec.apply(&in.Spec, s.Regions)
+		before := r.Spec
+		if err := r.Spec.apply(&in.Spec, s.Regions); err != nil || r.Spec.Build == before.Build {
+			return err
+		}
+		return s.checkVolumes(ctx, r)
 	})
 	if errs.Is(err, errs.NotExist) {
 		return nil, missing(name)

@@ -93,7 +93,7 @@ func TestRefusedCreations(t *testing.T) {
 		"past":            {with("a", Spec{Runtime: &Runtime{Expires: "2020-01-01"}}), 400, codeInvalid},
 		"policy":          {with("a", Spec{Lifecycle: &Lifecycle{ExpirationPolicies: []Policy{{Type: "x", Value: "1h"}}}}), 400, codeInvalid},
 		"off":             {with("a", Spec{Enabled: &off}), 501, "NOT_IMPLEMENTED"},
-		"volumes":         {with("a", Spec{Volumes: []any{map[string]any{"name": "v"}}}), 501, "NOT_IMPLEMENTED"},
+		"volumes":         {with("a", Spec{Volumes: []any{map[string]any{"name": "v", "mountPath": "/data"}}}), 501, "NOT_IMPLEMENTED"},
 		"rules of a net":  {with("a", Spec{Network: map[string]any{"proxy": map[string]any{"bypass": "x"}}}), 501, "NOT_IMPLEMENTED"},
 		"extra arguments": {with("a", Spec{Runtime: &Runtime{ExtraArgs: ExtraArgs{"nfs": "enabled"}}}), 400, codeInvalid},
 		"their values":    {with("a", Spec{Runtime: &Runtime{ExtraArgs: ExtraArgs{"tun": "yes"}}}), 400, codeInvalid},

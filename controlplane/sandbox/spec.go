@@ -44,6 +44,12 @@ func (s *Stored) apply(in *Spec, regions region.Regions) error {
 		s.Region = cmp.Or(s.Region, chosen)
 	}
 	before := *s
+	if in.Volumes != nil {
+		var err error
+		if s.Volumes, err = parseVolumes(in.Volumes); err != nil {
+			return err
+		}
+	}
 	if r := in.Runtime; r != nil {
 		if err := s.applyExtra(r.ExtraArgs); err != nil {
 			return err
@@ -62,7 +68,7 @@ func (s *Stored) apply(in *Spec, regions region.Regions) error {
 	if in.Lifecycle != nil {
 		s.Policies, s.Retention = in.Lifecycle.ExpirationPolicies, in.Lifecycle.TerminatedRetention
 	}
-	if s.Image != before.Image || s.Memory != before.Memory || !sameEnvs(s.Envs, before.Envs) {
+	if s.Image != before.Image || s.Memory != before.Memory || !sameEnvs(s.Envs, before.Envs) || !slices.Equal(s.Volumes, before.Volumes) {
 		s.Build++
 	}
 	return s.check()
@@ -75,8 +81,6 @@ func (in *Spec) supported() error {
 	switch {
 	case in.Enabled != nil && !*in.Enabled:
 		return api.NotImplemented("disabled sandboxes", "remove spec.enabled, or delete the sandbox")
-	case len(in.Volumes) > 0:
-		return api.NotImplemented("volumes", "remove spec.volumes and mount a drive in the running sandbox")
 	case !empty(in.Network):
 		return api.NotImplemented("network rules", "remove spec.network")
 	case in.VPC != "":
@@ -156,7 +160,7 @@ func (s *Stored) check() error {
 func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 	out := Sandbox{
 		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta),
-		Spec: Spec{Region: r.Spec.Region, Runtime: &Runtime{
+		Spec: Spec{Region: r.Spec.Region, Volumes: renderVolumes(r.Spec.Volumes), Runtime: &Runtime{
 			Image: r.Spec.Image, Memory: r.Spec.Memory, Envs: slices.Clone(r.Spec.Envs), Ports: r.Spec.Ports,
 			TTL: r.Spec.TTL, Expires: r.Spec.Expires, ExtraArgs: r.Spec.Extra, Generation: generation,
 		}},

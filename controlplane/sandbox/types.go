@@ -20,16 +20,17 @@ const (
 
 // Stored is what users want of a sandbox. Everything in it was checked.
 type Stored struct {
-	Region    string    `json:"region"`
-	Image     string    `json:"image"`
-	Memory    int       `json:"memory"` // MiB
-	Envs      []Env     `json:"envs,omitempty"`
-	Ports     []Port    `json:"ports,omitempty"`
-	TTL       string    `json:"ttl,omitempty"`
-	Expires   string    `json:"expires,omitempty"`
-	Policies  []Policy  `json:"policies,omitempty"`
-	Retention string    `json:"retention,omitempty"`
-	Extra     ExtraArgs `json:"extra,omitempty"`
+	Region    string             `json:"region"`
+	Image     string             `json:"image"`
+	Memory    int                `json:"memory"` // MiB
+	Envs      []Env              `json:"envs,omitempty"`
+	Ports     []Port             `json:"ports,omitempty"`
+	TTL       string             `json:"ttl,omitempty"`
+	Expires   string             `json:"expires,omitempty"`
+	Policies  []Policy           `json:"policies,omitempty"`
+	Retention string             `json:"retention,omitempty"`
+	Extra     ExtraArgs          `json:"extra,omitempty"`
+	Volumes   []node.VolumeMount `json:"volumes,omitempty"`
 	// Build counts the changes that need the sandbox to be made anew.
 	Build int `json:"build"`
 }
@@ -71,7 +72,7 @@ type Spec struct {
 	Region    string     `json:"region,omitempty" doc:"Where it runs"`
 	Runtime   *Runtime   `json:"runtime,omitempty"`
 	Lifecycle *Lifecycle `json:"lifecycle,omitempty"`
-	Volumes   []any      `json:"volumes,omitempty"`
+	Volumes   []any      `json:"volumes,omitempty" doc:"Up to 16 of {name, mountPath, readOnly}; add type: ephemeral and sizeMb for a scratch volume"`
 	Network   any        `json:"network,omitempty"`
 	VPC       string     `json:"vpc,omitempty"`
 }

@@ -39,6 +39,7 @@ type ControlPlane struct {
 	Config  plane.Config
 	Servers []string // metaservers of the cluster
 	Key     *trust.Key
+	KeyFile string // of Key, for volume daemons
 	// API and Gateway are where it answers; they are closed at its end.
 	API, Gateway net.Listener
 	LogLevel     string

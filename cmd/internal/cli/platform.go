@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -135,6 +136,7 @@ func runControlplane(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	c := ControlPlane{Data: d, Dir: plane.In(d), Servers: list, LogLevel: in.text("log-level"), LogFormat: logFormat(a), Log: a.Stderr}
+	c.KeyFile = cmp.Or(in.text("key"), d.KeyFile())
 	if c.Key, err = clusterKey(in); err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ var (
 	gatewayURLFlag = Flag{Name: "gateway-url", Type: Text, Value: "URL", Help: "public URL of the gateway if it is behind a proxy, such as https://run.example.org"}
 	netAdminFlag   = Flag{Name: "no-net-admin", Help: "reject sandboxes that request iptables or tun (extraArgs), which expose more of the host kernel"}
 	lifetimeFlag   = Flag{Name: "max-lifetime", Type: Text, Value: "TIME", Help: "maximum sandbox lifetime, such as 7d; also applies to existing sandboxes (default: unlimited)"}
+	regionFlag     = Flag{Name: "region", Type: Text, Value: "NAME", NoEnv: true, Help: "region (default: the first configured region)"}
 	regionsFlag    = Flag{Name: "regions", Type: Text, Value: "NAME[=ALIAS...],...", Default: region.DefaultWithAliases, Help: "region names and their aliases; the first is the default region"}
 )
 
@@ -56,6 +57,8 @@ func sandboxCommands() []*Command {
 				{Name: "env", Short: "e", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "set an environment variable (repeatable)"},
 				{Name: "label", Short: "l", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "set a label for drive permissions to match (repeatable)"},
 				{Name: "drive", Short: "d", Type: Pairs, Value: "DRIVE[/PATH]=DIR", NoEnv: true, Help: "mount a drive or subtree at DIR in the sandbox (repeatable)"},
+				{Name: "volume", Type: Pairs, Value: "NAME=DIR[:ro]", NoEnv: true, Help: "attach a volume at DIR in the sandbox (repeatable)"},
+				regionFlag,
 				{Name: "ttl", Type: Text, Value: "TIME", NoEnv: true, Help: "terminate the sandbox after this time, such as 30m, 24h or 2w"},
 				{Name: "if-not-exists", NoEnv: true, Help: "succeed if the sandbox already exists"},
 				timeout,
@@ -79,7 +82,7 @@ With --json, up to 128 MiB of each stream is returned in the result. Output that
 		},
 		{
 			Name: "sandbox delete", Run: runSandboxDelete, Summary: "delete a sandbox and all its data", Args: name,
-			Help: `Drives that are mounted in it are flushed first and keep their data.`, Flags: []Flag{dataFlag, timeout},
+			Help: `Its drives and persistent volumes are flushed first and keep their data.`, Flags: []Flag{dataFlag, timeout},
 		},
 	}
 }

@@ -29,6 +29,8 @@ type sandbox struct {
 			TTL    string     `json:"ttl,omitempty"`
 			Envs   []variable `json:"envs,omitempty"`
 		} `json:"runtime"`
+		Region  string        `json:"region,omitempty"`
+		Volumes []volumeMount `json:"volumes,omitempty"`
 	} `json:"spec"`
 	Status string `json:"status,omitempty"`
 }
@@ -82,6 +84,7 @@ func runSandboxCreate(ctx context.Context, a *App, in *Input) error {
 	for name, value := range in.pairs("env") {
 		r.Envs = append(r.Envs, variable{name, value})
 	}
+	want.Spec.Region, want.Spec.Volumes = in.text("region"), volumeMounts(in)
 	mounts := driveMounts(in)
 	path := "/sandboxes"
 	if in.bool("if-not-exists") {
@@ -91,6 +94,12 @@ func runSandboxCreate(ctx context.Context, a *App, in *Input) error {
 		if err := c.Call(ctx, http.MethodPost, path, &want, &got); err != nil {
 			return err
 		}
+		for _, v := range want.Spec.Volumes {
+			if !slices.Contains(got.Spec.Volumes, v) {
+				return errs.E("", errs.Exist, fmt.Sprintf("sandbox %s already exists without this mount of volume %s", got.Metadata.Name, v.Name), nil).
+					WithHint("volumes are attached at creation; delete the sandbox first")
+			}
+		}
 		for _, m := range mounts {
 			if err := c.Mount(ctx, got.Metadata.Name, m); err != nil {
 				return errs.E("sandbox.create", errs.Other, fmt.Sprintf("sandbox %s exists, but mounting drive %s failed", got.Metadata.Name, m.Drive), err)
@@ -98,6 +107,23 @@ func runSandboxCreate(ctx context.Context, a *App, in *Input) error {
 		}
 		return a.result(got.info(), "%s", got.Metadata.Name)
 	})
+}
+
+type volumeMount struct {
+	Name      string `json:"name"`
+	MountPath string `json:"mountPath"`
+	ReadOnly  bool   `json:"readOnly"`
+}
+
+// volumeMounts reads --volume.
+func volumeMounts(in *Input) (out []volumeMount) {
+	for pair := range strings.SplitSeq(in.text("volume"), pairEnd) {
+		if name, dir, ok := strings.Cut(pair, "="); ok {
+			dir, readOnly := strings.CutSuffix(strings.TrimSuffix(dir, ":rw"), ":ro")
+			out = append(out, volumeMount{name, path.Clean(dir), readOnly})
+		}
+	}
+	return out
 }
 
 // driveMounts reads --drive. Directories come before what is below them, so

@@ -24,6 +24,7 @@ import (
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/metaclient"
+	"agentdrive/volumes"
 )
 
 // developer is who has the development key of a data directory.
@@ -67,15 +68,20 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 	if err := directory.Grant(ctx, plane.Workspace, developer, key); err != nil {
 		return err
 	}
+	catalog, err := volumes.NewCatalog(volumes.Config{Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, catalog.Close()) }()
 	hctx, stop := context.WithCancel(ctx)
 	var h *host
 	p, err := platform.New(platform.Config{
-		Records: records, Directory: directory,
+		Records: records, Directory: directory, Volumes: catalog,
 		Drives: drive.Servers{Client: mc}, Tokens: signer{c.Key, mc}, Workspace: plane.Workspace, Regions: regions,
 		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL, MaxLifetime: longest, Version: r.Version, Log: log, Metrics: r.registry("controlplane"),
 		Mounts: cli.Mounter(c.Data, c.Servers).Metrics,
 	}, func(to platform.Host) (node.Agent, error) {
-		if h, err = openHost(ctx, c, to, to.Tell, log); err == nil {
+		if h, err = openHost(ctx, c, catalog, to, to.Tell, log); err == nil {
 			h.follow(mc)
 		}
 		return h, err

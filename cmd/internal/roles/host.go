@@ -14,12 +14,14 @@ import (
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/agent"
+	"agentdrive/controlplane/node/disks"
 	nodedrives "agentdrive/controlplane/node/drives"
 	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/network"
 	"agentdrive/controlplane/node/oci"
 	"agentdrive/controlplane/platform"
 	"agentdrive/internal/errs"
+	"agentdrive/volumes"
 )
 
 // host is the agent of this host with its parts; without sandboxes only the
@@ -37,7 +39,7 @@ type host struct {
 
 // openHost makes the agent of this host. Where the host cannot run sandboxes it
 // says so, and drives work all the same.
-func openHost(ctx context.Context, c cli.ControlPlane, granter node.Granter, event func(s node.Spec, text string), log *slog.Logger) (*host, error) {
+func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog, granter node.Granter, event func(s node.Spec, text string), log *slog.Logger) (*host, error) {
 	images, err := image.Open(c.Data.Images())
 	if err != nil {
 		return nil, err
@@ -48,6 +50,13 @@ func openHost(ctx context.Context, c cli.ControlPlane, granter node.Granter, eve
 	}
 	inside, err := c.Dir.Inside()
 	if err != nil {
+		return nil, err
+	}
+	attached, err := cli.VolumeHost(c.Data, catalog, c.Servers, c.KeyFile)
+	if err != nil {
+		return nil, err
+	}
+	if err := c.Data.Make(); err != nil { // volume daemons need the log directory
 		return nil, err
 	}
 	cfg := oci.Config{Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"}, Inside: inside, NoNetAdmin: c.Config.NoNetAdmin}
@@ -80,7 +89,9 @@ func openHost(ctx context.Context, c cli.ControlPlane, granter node.Granter, eve
 		h.stopWatch = stop
 		h.work.Go(func() { h.network.Watch(watching, log) })
 	}
-	h.Agent = agent.New(h.runtime, h.drives, images)
+	a := agent.New(h.runtime, h.drives, images)
+	a.UseVolumes(&disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: log})
+	h.Agent = a
 	return h, nil
 }
 
@@ -167,7 +178,7 @@ func (r Runner) EndSandboxes(ctx context.Context, d cluster.Dir) (err error) {
 		return err
 	}
 	c := cli.ControlPlane{Data: d, Dir: plane.In(d), Servers: config.Metaservers()}
-	h, err := openHost(ctx, c, nobody{}, func(node.Spec, string) {}, slog.New(slog.DiscardHandler))
+	h, err := openHost(ctx, c, nil, nobody{}, func(node.Spec, string) {}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return err
 	}

@@ -32,6 +32,7 @@ type Images interface {
 type Agent struct {
 	runtime node.Runtime
 	drives  Drives
+	volumes Volumes
 	images  Images
 	proxy   *proxy
 	feeds   Feeds  // nil: watches hear of this sandbox's own writes only
@@ -42,7 +43,7 @@ var _ node.Agent = (*Agent)(nil)
 
 // New joins the parts.
 func New(r node.Runtime, d Drives, i Images) *Agent {
-	return &Agent{runtime: r, drives: d, images: i, proxy: newProxy(r)}
+	return &Agent{runtime: r, drives: d, volumes: noVolumes{}, images: i, proxy: newProxy(r)}
 }
 
 // Follow has watches of mounted drives tell what anybody does there. It must be
@@ -54,6 +55,9 @@ func (a *Agent) Follow(f Feeds) { a.feeds = f }
 // there has not started: it would write to the folder beneath.
 func (a *Agent) Start(ctx context.Context, s node.Spec) (node.State, error) {
 	var err error
+	if s.Volumes, err = a.attachVolumes(ctx, s); err != nil {
+		return node.State{}, err
+	}
 	if s.Mounts, err = a.drives.Expected(ctx, s); err != nil {
 		return node.State{}, err
 	}
@@ -78,25 +82,39 @@ func (a *Agent) Start(ctx context.Context, s node.Spec) (node.State, error) {
 
 // Delete implements node.Agent. It fails and deletes nothing while what the
 // sandbox has written cannot be brought to its drives.
-func (a *Agent) Delete(ctx context.Context, id string) error { return a.end(ctx, id, a.drives.Release) }
+func (a *Agent) Delete(ctx context.Context, id string) error {
+	return a.end(ctx, id, a.drives.Release, a.volumes.Release)
+}
 
 // Suspend implements node.Agent; it fails as Delete does.
 func (a *Agent) Suspend(ctx context.Context, id string) error {
-	return a.end(ctx, id, a.drives.Suspend)
+	return a.end(ctx, id, a.drives.Suspend, a.volumes.Suspend)
 }
 
-func (a *Agent) end(ctx context.Context, id string, unmount func(context.Context, string) error) error {
+func (a *Agent) end(ctx context.Context, id string, unmount, detach func(context.Context, string) error) error {
 	if err := unmount(ctx, id); err != nil {
 		return err
 	}
 	if err := a.runtime.Delete(ctx, id); err != nil {
 		return err
 	}
-	return unmount(ctx, id) // what files that were still open had
+	err := unmount(ctx, id) // what files that were still open had
+	return errors.Join(err, detach(ctx, id))
 }
 
 // List implements node.Agent.
-func (a *Agent) List(ctx context.Context) ([]node.State, error) { return a.runtime.List(ctx) }
+func (a *Agent) List(ctx context.Context) ([]node.State, error) {
+	states, err := a.runtime.List(ctx)
+	for i, st := range states {
+		if st.Phase != node.Running {
+			continue
+		}
+		if failure := a.volumes.Check(ctx, st.ID); failure != "" {
+			states[i].Phase, states[i].Reason = node.Failed, failure
+		}
+	}
+	return states, err
+}
 
 // Images implements node.Agent.
 func (a *Agent) Images(ctx context.Context) ([]node.Image, error) { return a.images.Images(ctx) }

@@ -37,6 +37,11 @@ func (l *launch) firstID() int { return firstID + l.slot*idsEach }
 
 // run needs a thread of onThread.
 func (l *launch) run(ctx context.Context) error {
+	volumes, err := cloneVolumes(l.spec.Volumes)
+	if err != nil {
+		return errs.E("sandbox.start", errs.IO, "", err)
+	}
+	defer volumes.close()
 	if err := l.r.lowers.enter(); err != nil {
 		return errs.E("sandbox.start", errs.IO, "enter the images' namespace", err)
 	}
@@ -78,6 +83,9 @@ func (l *launch) run(ctx context.Context) error {
 	}
 	if err := l.addTun(config, filepath.Join(filepath.Dir(root), "devices")); err != nil {
 		return errs.E("sandbox.start", errs.IO, "make "+tunPath, err)
+	}
+	if err := volumes.addTo(config, filepath.Join(filepath.Dir(root), "volumes"), spaces.user); err != nil {
+		return errs.E("sandbox.start", errs.IO, "", err)
 	}
 	return l.runc(ctx, config, listener)
 }

@@ -82,8 +82,8 @@ func newLowers(needs []string) (*lowers, error) {
 // system are the places that the OCI runtime needs.
 var system = []string{"/proc", "/sys", "/dev", "/usr", "/lib", "/lib64", "/bin", "/sbin", "/etc", "/run"}
 
-// forget detaches copies of the host's mounts that nobody here needs. Drives
-// above all: a copy would keep a drive alive that the host has unmounted.
+// forget detaches copies of the host's mounts that nobody here needs. Drives and
+// volumes above all: a copy would keep one alive that the host has unmounted.
 func forget(needs []string) error {
 	table, err := os.ReadFile("/proc/thread-self/mountinfo")
 	if err != nil {
@@ -101,8 +101,9 @@ func forget(needs []string) error {
 			return fmt.Errorf("mount point %s: %w", fields[4], err)
 		}
 		_, after, _ := strings.Cut(line, " - ")
+		storage := strings.HasPrefix(after, "fuse") || strings.HasPrefix(after, "ext4 /dev/loop") && !slices.Contains(system, point)
 		needed := point == "/" ||
-			slices.ContainsFunc(system, func(dir string) bool { return under(point, dir) }) && !strings.HasPrefix(after, "fuse") ||
+			slices.ContainsFunc(system, func(dir string) bool { return under(point, dir) }) && !storage ||
 			slices.ContainsFunc(needs, func(path string) bool { return under(path, point) })
 		if needed {
 			continue

@@ -1,0 +1,66 @@
+package node
+
+import (
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"agentdrive/internal/errs"
+	"agentdrive/volumes"
+)
+
+// VolumeMount is a block volume in a workload.
+type VolumeMount struct {
+	Name      string `json:"name"`
+	MountPath string `json:"mountPath"` // absolute and clean
+	ReadOnly  bool   `json:"readOnly,omitempty"`
+	// EphemeralMiB, unless 0, asks for a new volume of that size that is deleted
+	// with the workload.
+	EphemeralMiB int `json:"ephemeralMiB,omitempty"`
+	// Source is the volume's mount point on the host. The agent fills it in.
+	Source string `json:"-"`
+}
+
+const (
+	maxVolumes   = 16 // each has a daemon and a loop device
+	maxMountPath = 255
+)
+
+// CheckVolumes returns errs.Invalid unless one workload can have these mounts.
+func CheckVolumes(workspace string, mounts []VolumeMount) error {
+	if len(mounts) > maxVolumes {
+		return errs.E("", errs.Invalid, fmt.Sprintf("%d volumes exceed the limit of %d", len(mounts), maxVolumes), nil)
+	}
+	for i, m := range mounts {
+		if err := (volumes.Ref{Workspace: workspace, Name: m.Name}).Check(); err != nil {
+			return err
+		}
+		if problem := m.problem(mounts[:i]); problem != "" {
+			return errs.E("", errs.Invalid, "volume "+m.Name+": "+problem, nil)
+		}
+	}
+	return nil
+}
+
+func (m VolumeMount) problem(others []VolumeMount) string {
+	overlaps := func(dir string) bool {
+		return strings.HasPrefix(m.MountPath+"/", dir+"/") || strings.HasPrefix(dir, m.MountPath+"/")
+	}
+	switch {
+	case !path.IsAbs(m.MountPath) || len(m.MountPath) > maxMountPath || strings.ContainsRune(m.MountPath, 0):
+		return fmt.Sprintf("mountPath %.60q must be an absolute path of at most %d bytes, such as /data", m.MountPath, maxMountPath)
+	case m.MountPath == "/" || m.MountPath == "/etc" || slices.ContainsFunc([]string{"/proc", "/sys", "/dev", path.Dir(InsideDir)}, overlaps):
+		return fmt.Sprintf("mountPath %q would hide system files; choose another, such as /data", m.MountPath)
+	case m.EphemeralMiB != 0 && (m.EphemeralMiB < volumes.MinSize>>20 || m.EphemeralMiB > volumes.MaxSize>>20):
+		return fmt.Sprintf("sizeMb must be from %d to %d", volumes.MinSize>>20, volumes.MaxSize>>20)
+	}
+	for _, other := range others {
+		if other.Name == m.Name {
+			return "it is listed twice"
+		} else if other.MountPath == m.MountPath {
+			return fmt.Sprintf("mountPath %q is also used by volume %s", m.MountPath, other.Name)
+		}
+	}
+	return ""
+}
