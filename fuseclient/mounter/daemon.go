@@ -37,9 +37,8 @@ type Config struct {
 	Inside bool
 }
 
-// finalFlush bounds the flush at a signal: servers that are away may never
-// return.
-const finalFlush = 30 * time.Second
+// abortWait bounds the wait for mounts to end once their data is given up.
+const abortWait = 30 * time.Second
 
 // daemon holds the mounts of a host.
 //
@@ -103,15 +102,17 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	select {
 	case <-d.ended:
 	case <-ctx.Done():
-		fctx, cancel := context.WithTimeout(context.Background(), finalFlush)
-		if err := d.stop(fctx, false); err != nil {
-			cfg.Log.Error("what was not flushed is lost", "err", err)
-			err = d.stop(fctx, true)
-			if err != nil {
+		// No deadline: this process has the only copy of buffered writes. A stop
+		// request that discards them ends the wait.
+		cfg.Log.Info("flushing all mounts before exiting")
+		if err := d.stop(d.life, false); err != nil {
+			cfg.Log.Error("buffered writes were lost", "err", err)
+			abort, cancel := context.WithTimeout(context.Background(), abortWait)
+			defer cancel()
+			if err := d.stop(abort, true); err != nil {
 				cfg.Log.Error("mounts did not end", "err", err)
 			}
 		}
-		cancel()
 	}
 	d.giveUp()
 	<-warm

@@ -25,6 +25,8 @@ type mount struct {
 	client *fuseclient.Client
 	tree   *kernel.Detached
 	over   chan struct{} // closed when the session has ended
+
+	lossReported bool // guarded by the sandbox's turn
 }
 
 func (m *Mount) label() string { return m.Sandbox + ":" + m.At }
@@ -265,6 +267,10 @@ func (d *daemon) takeAway(ctx context.Context, b *box, p place) error {
 	}
 	if err := m.flush(ctx); err != nil {
 		return err
+	}
+	if lost := m.client.Lost(); lost != nil && !m.client.Over() && !m.lossReported {
+		m.lossReported = true
+		return errs.E("drive.unmount", errs.IO, "", lost).WithHint("check the files that were being written, then unmount again")
 	}
 	if err := d.detach(ctx, b, m, p); err != nil {
 		return err
