@@ -45,9 +45,10 @@ type Config struct {
 	Strict     bool   // changes are durable before they are answered
 	Dir        string // mount point, shown by status; used by Mount
 	AllowOther bool
-	Cache      int64  // bytes of block data in memory; default 256 MiB
+	Cache      int64  // bytes of block data in memory; default 256 MiB, negative for none
 	MaxDirty   int    // bytes buffered before writes wait; default 256 MiB
 	Meter      *Meter // counts what the session does; nil: nobody does
+	NoRing     bool   // keep no copy of the log for LogFD
 	Log        *slog.Logger
 	Clock      clock.Clock
 }
@@ -117,7 +118,9 @@ func open(ctx context.Context, cfg Config, link *Link, a *admit) (*Client, error
 	if err != nil {
 		host = "unknown"
 	}
-	r.keeps = newRecorder(r.log)
+	if !cfg.NoRing {
+		r.keeps = newRecorder(r.log)
+	}
 	r.core = core.New(core.Config{
 		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),
 		Open: meta.Open{

@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 
+	"golang.org/x/sync/semaphore"
+
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/errs"
@@ -25,6 +27,10 @@ const (
 type File struct {
 	client *Client
 	ino    meta.Ino
+	// changing admits one change at a time, like the kernel's inode lock. While a
+	// change is in flight to the servers the core sends later ones there too, so
+	// overlapping writers would never get back to the buffer.
+	changing *semaphore.Weighted
 }
 
 // RootFile opens a file in the session's root directory, creating it if needed.
@@ -38,7 +44,7 @@ func (c *Client) RootFile(ctx context.Context, name string) (*File, error) {
 		return nil, err
 	}
 	c.OpenFile(entry.Attr.Ino)
-	return &File{client: c, ino: entry.Attr.Ino}, nil
+	return &File{client: c, ino: entry.Attr.Ino, changing: semaphore.NewWeighted(1)}, nil
 }
 
 func callOf(ctx context.Context) *kernel.Call { return kernel.NewCall(ctx.Done(), 0) }
@@ -93,6 +99,10 @@ func (f *File) readPiece(ctx context.Context, p []byte, off uint64) (int, error)
 
 // Write buffers a copy of p at offset off.
 func (f *File) Write(ctx context.Context, p []byte, off uint64) error {
+	if err := f.changing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer f.changing.Release(1)
 	for len(p) > 0 {
 		n := min(len(p), filePiece)
 		if err := f.client.run.do(callOf(ctx), core.WriteFile{Ino: f.ino, Off: off, Data: bytes.Clone(p[:n])}).Err; err != nil {
@@ -108,6 +118,10 @@ func (f *File) PunchHole(ctx context.Context, off, length uint64) error {
 	if length == 0 {
 		return nil
 	}
+	if err := f.changing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer f.changing.Release(1)
 	return f.client.run.do(callOf(ctx), &meta.Fallocate{Ino: f.ino, Off: off, Len: length, Punch: true, KeepSize: true}).Err
 }
 

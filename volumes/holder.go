@@ -13,11 +13,9 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Memory of one open disk. The filesystem on it has a page cache of its own.
-const (
-	dirtyBytes = 64 << 20
-	cacheBytes = 16 << 20
-)
+// dirtyBytes bounds the write cache of a disk. There is no read cache: the
+// filesystem or virtual machine on the disk has its own.
+const dirtyBytes = 64 << 20
 
 const dataFile = "data"
 
@@ -135,7 +133,7 @@ func (c *Catalog) openDisk(ctx context.Context, v *Volume) (*Disk, error) {
 	}
 	client, err := fuseclient.Open(ctx, fuseclient.Config{
 		Servers: c.cfg.Servers, Network: c.cfg.Network, Token: token, Drive: drive.Name, Dir: "volume:" + v.Name,
-		MaxDirty: dirtyBytes, Cache: cacheBytes, Log: c.cfg.Log,
+		MaxDirty: dirtyBytes, Cache: -1, NoRing: true, Log: c.cfg.Log,
 	})
 	if err != nil {
 		return nil, err

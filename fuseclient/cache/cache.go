@@ -61,7 +61,8 @@ type Cache struct {
 	flights map[pageKey]*flight
 }
 
-// New makes a cache of at most max bytes.
+// New makes a cache of at most max bytes. With a negative max, reads fetch exactly
+// their range and nothing is kept.
 func New(max int64) *Cache {
 	return &Cache{max: max, pages: map[pageKey]*list.Element{}, flights: map[pageKey]*flight{}, passed: map[pageKey]int64{}}
 }
@@ -76,6 +77,9 @@ func (c *Cache) Read(ctx context.Context, id chunk.BlockID, blockLen, off uint32
 	}
 	if uint64(off)+uint64(len(dst)) > uint64(blockLen) {
 		return errs.E("cache.read", errs.Corrupt, fmt.Sprintf("block %s has %d bytes, asked were %d from %d on", id, blockLen, len(dst), off), nil)
+	}
+	if c.max < 0 {
+		return fetch(ctx, id, off, dst)
 	}
 	var wg sync.WaitGroup
 	var once sync.Once

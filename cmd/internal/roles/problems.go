@@ -49,7 +49,7 @@ func (v *View) Problems() []cli.Problem {
 	}
 	for _, g := range v.Groups {
 		if g.Reply == nil {
-			p.add(fmt.Sprintf("group %d has no leader", g.Group), "start a majority of the metaservers on their data directories")
+			p.add(fmt.Sprintf("group %d has no leader", g.Group), "a majority of the metaservers must be running, with their data and free disk space")
 			continue
 		}
 		if !v.followersKnown(g.Group) {
