@@ -51,7 +51,7 @@ test-long: ## the tests that are too slow for `make test`
 fuzz: ## every fuzz function for FUZZTIME each
 	@FUZZTIME="$(FUZZTIME)" scripts/fuzz
 
-generate: ## docs/CLI.md from the table of verbs, docs/METRICS.md from the source
+generate: ## docs/CLI.md from the command table, docs/METRICS.md from the source
 	$(GO) generate ./...
 
 clean: ## remove what was built

@@ -38,7 +38,6 @@ func TestClients(t *testing.T) {
 		"python":     func(t *testing.T, c *cluster.Cluster) { cases(t, c, python(t)) },
 		"bl":         commandLine,
 		"verbs":      verbs,
-		"script":     script,
 		"escape":     escape,
 		"drive":      escapeDrive,
 		"inside":     fromInside,

@@ -1,0 +1,78 @@
+package clients
+
+import (
+	"regexp"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"agentdrive/bench/cluster"
+	"agentdrive/internal/testnet"
+)
+
+// examples returns the sh blocks of a page as one script, up to the text end.
+func examples(t *testing.T, page, end string) string {
+	text, err := os.ReadFile("../../" + page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	before, _, _ := strings.Cut(string(text), end)
+	var script strings.Builder
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(before, -1) {
+		script.WriteString(block[1])
+	}
+	return script.String()
+}
+
+// The manual's examples run as written in a copy of the project. Those for three
+// hosts run in bench/e2e.
+func TestManual(t *testing.T) {
+	if why := cluster.Unfit(); why != "" {
+		t.Skip(why)
+	}
+	bin, err := cluster.Build(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{}})
+	const copyProject = `git ls-files -coz --exclude-standard | tar --null --ignore-failed-read -cT - | tar -xC "$0"`
+	if r := cluster.Exec(t.Context(), "../..", installLimit, nil, "sh", "-c", copyProject, c.Root); r.Code != 0 {
+		t.Fatal(r)
+	}
+	images(t, bin, c.Data)
+	env := []string{"TMPDIR=" + t.TempDir(), "PATH=" + c.Root + "/bin:" + pathWithInstaller(t), "MAKEFLAGS="}
+	for _, page := range []struct {
+		name string
+		want []string
+	}{
+		{"README.md", []string{"\nhello\nhello\n"}},
+		{"docs/volumes.md", []string{"2.0 GiB"}},
+		{"docs/getting-started.md", []string{"\nshared\n", "the sandbox reads: written on", "written in a sandbox\n", "still writable\n"}},
+	} {
+		r := cluster.Exec(t.Context(), c.Root, casesLimit, env, "bash", "-exc", examples(t, page.name, "## Three hosts"))
+		for _, want := range page.want {
+			if r.Code != 0 || !strings.Contains(r.Stdout, want) {
+				t.Fatalf("%s: want %q: %v", page.name, want, r)
+			}
+		}
+	}
+	if _, err := os.Stat(c.Data); !os.IsNotExist(err) {
+		t.Errorf("`make down` left the data directory: %v", err)
+	}
+}
+
+// pathWithInstaller returns a PATH whose npm can download packages.
+func pathWithInstaller(t *testing.T) string {
+	npm, err := exec.LookPath("npm")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	wrapper := "#!/bin/sh\nexec '" + strings.Join(testnet.Installer(npm), "' '") + "' \"$@\"\n"
+	if err := os.WriteFile(filepath.Join(dir, "npm"), []byte(wrapper), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	return dir + ":" + os.Getenv("PATH")
+}
