@@ -76,7 +76,7 @@ func (c *Client) SetToken(token string) error {
 	defer c.run.mu.Unlock()
 	old := c.admit
 	if !server.Equal(old.server) || k.Drive != old.claims.Drive || !k.Covers(c.path) || c.mode < k.Mode {
-		return errs.E("mount.token", errs.Refused, fmt.Sprintf("the token does not allow what is mounted, %s", c.path), nil).
+		return errs.E("mount.token", errs.Refused, fmt.Sprintf("the token does not cover the mounted path %s", c.path), nil).
 			WithHint("ask for one with the drive, path and mode of the mount")
 	}
 	c.admit = &admit{token, k, server}

@@ -28,7 +28,7 @@ func (b *Block) CheckForm(op string) error {
 		return errs.E(op, errs.Invalid, "block id zero", nil)
 	}
 	if n := len(b.Data); n == 0 || n > MaxBlock {
-		return errs.E(op, errs.Invalid, fmt.Sprintf("block %s has %d bytes, allowed are 1 to %d", b.ID, n, MaxBlock), nil)
+		return errs.E(op, errs.Invalid, fmt.Sprintf("block %s has %d bytes, must be 1 to %d", b.ID, n, MaxBlock), nil)
 	}
 	if want := Strides(uint32(len(b.Data))); len(b.Sums) != want {
 		return errs.E(op, errs.Invalid, fmt.Sprintf("block %s of %d bytes comes with %d checksums, needed are %d", b.ID, len(b.Data), len(b.Sums), want), nil)
@@ -56,7 +56,7 @@ func BadStride(data []byte, sums []uint32) int {
 // bytes; kind errs.Invalid. An empty range is none.
 func CheckRange(op string, id BlockID, off, length, size uint32) error {
 	if length == 0 || uint64(off)+uint64(length) > uint64(size) {
-		return errs.E(op, errs.Invalid, fmt.Sprintf("block %s has %d bytes, asked were %d from %d on", id, size, length, off), nil)
+		return errs.E(op, errs.Invalid, fmt.Sprintf("block %s has %d bytes; requested %d at offset %d", id, size, length, off), nil)
 	}
 	return nil
 }
@@ -65,7 +65,7 @@ func CheckRange(op string, id BlockID, off, length, size uint32) error {
 // errs.Invalid.
 func CheckCount(op string, n int) error {
 	if n > MaxPerCall {
-		return errs.E(op, errs.Invalid, fmt.Sprintf("%d ids in one call, allowed are %d", n, MaxPerCall), nil)
+		return errs.E(op, errs.Invalid, fmt.Sprintf("%d ids in one call, the limit is %d", n, MaxPerCall), nil)
 	}
 	return nil
 }
@@ -80,7 +80,7 @@ type PullResult struct {
 // CheckLimit tells whether limit is from 1 to MaxPerCall; kind errs.Invalid.
 func CheckLimit(op string, limit int) error {
 	if limit < 1 || limit > MaxPerCall {
-		return errs.E(op, errs.Invalid, fmt.Sprintf("limit %d, allowed are 1 to %d", limit, MaxPerCall), nil)
+		return errs.E(op, errs.Invalid, fmt.Sprintf("limit %d, must be 1 to %d", limit, MaxPerCall), nil)
 	}
 	return nil
 }

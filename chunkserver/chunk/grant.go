@@ -67,7 +67,7 @@ func (g *Grant) CheckSigned(op string, key *trust.Key) error {
 	if key.Checks(purposeGrant, g.signed(), g.Signature) {
 		return nil
 	}
-	return errs.E(op, errs.Refused, "the grant was not made by a server of this cluster", nil).
+	return errs.E(op, errs.Refused, "the grant was not issued by a server of this cluster", nil).
 		WithHint("grants come from the metadata servers, with the session")
 }
 

@@ -160,7 +160,7 @@ func (c *Client) Has(ctx context.Context, g chunk.Grant, ids []chunk.BlockID) ([
 }
 
 func (c *Client) malformed(op string, got, want int) error {
-	return errs.E(op, errs.Corrupt, fmt.Sprintf("%s answered %d ids, asked were %d", c.addr, got, want), nil)
+	return errs.E(op, errs.Corrupt, fmt.Sprintf("%s answered %d ids, expected %d", c.addr, got, want), nil)
 }
 
 // Delete implements chunk.Store.

@@ -198,7 +198,7 @@ func (l *lanes) refusal(op string, header []byte) error {
 	}
 	remote := r.Err()
 	if remote == nil {
-		return errs.E(op, errs.Corrupt, l.addr+": an error that is none", nil)
+		return errs.E(op, errs.Corrupt, l.addr+": invalid error record", nil)
 	}
 	return errs.E(op, errs.KindOf(remote), l.addr, remote)
 }

@@ -54,7 +54,7 @@ func checkIdentity(fs disk.FS, dir string, want identity, segments int) error {
 	b, err := readFile(fs, name)
 	if errs.Is(err, errs.NotExist) {
 		if segments > 0 {
-			return errs.E("store.identity", errs.Corrupt, fmt.Sprintf("%s is missing beside %d segments", name, segments), nil).
+			return errs.E("store.identity", errs.Corrupt, fmt.Sprintf("%s is missing, but %d segments exist", name, segments), nil).
 				WithHint("restore the file from a backup, or, if the cluster keeps more than one copy, move the directory aside: an empty server is refilled from the others")
 		}
 		return writeIdentity(fs, dir, want)

@@ -82,7 +82,7 @@ func (s *Store) readRecord(g *segment, it item, lo uint32, data []byte) (record,
 	switch {
 	case err != nil:
 	case rec.kind != kindBlock || rec.id != it.id || rec.length != it.length || rec.nonce != g.nonce || rec.offset != at:
-		err = errs.E("segment.read", errs.Corrupt, "another record stands here", nil)
+		err = errs.E("segment.read", errs.Corrupt, "unexpected record at this offset", nil)
 	default:
 		first := int(lo / chunk.SumStride)
 		sums := rec.sums[first:][:chunk.Strides(uint32(len(data)))]
@@ -133,7 +133,7 @@ func (s *Store) compare(it item, b *chunk.Block) (bool, error) {
 		return false, err
 	}
 	if !ok {
-		return false, errs.E("chunk.put", errs.Corrupt, fmt.Sprintf("block %s went away", it.id), nil)
+		return false, errs.E("chunk.put", errs.Corrupt, fmt.Sprintf("block %s was removed", it.id), nil)
 	}
 	return slices.Equal(stored.Data, b.Data), nil
 }

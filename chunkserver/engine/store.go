@@ -353,9 +353,9 @@ func (s *Store) fail(err error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.failed == nil {
-		s.failed = errs.E("store.write", errs.IO, "the store takes no changes since a write failed", err).
+		s.failed = errs.E("store.write", errs.IO, "the store is read-only after a failed write", err).
 			WithHint("check the disk, then restart the chunk server")
-		s.cfg.Log.Error("store stopped taking changes", "dir", s.cfg.Dir, "error", err)
+		s.cfg.Log.Error("store is read-only after a failed write", "dir", s.cfg.Dir, "error", err)
 	}
 	return s.failed
 }

@@ -112,7 +112,7 @@ const maxPeers = 64
 // another one goes; pulls under way from it fail and are asked for again.
 func (s *Server) peer(op, addr string) (*chunkclient.Client, error) {
 	if s.cfg.Dial == nil {
-		return nil, errs.E(op, errs.Unsupported, "this server has no way to other servers", nil)
+		return nil, errs.E(op, errs.Unsupported, "this server cannot connect to other servers", nil)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -76,7 +76,7 @@ func (c *Cache) Read(ctx context.Context, id chunk.BlockID, blockLen, off uint32
 		return nil
 	}
 	if uint64(off)+uint64(len(dst)) > uint64(blockLen) {
-		return errs.E("cache.read", errs.Corrupt, fmt.Sprintf("block %s has %d bytes, asked were %d from %d on", id, blockLen, len(dst), off), nil)
+		return errs.E("cache.read", errs.Corrupt, fmt.Sprintf("block %s has %d bytes; requested %d at offset %d", id, blockLen, len(dst), off), nil)
 	}
 	if c.max < 0 {
 		return fetch(ctx, id, off, dst)

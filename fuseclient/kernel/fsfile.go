@@ -115,7 +115,7 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 		op.Fresh = true
 	}
 	if n < 0 || n > len(buf) {
-		return nil, status(errs.E("kernel.read", errs.IO, "backend filled more than there is room for", nil))
+		return nil, status(errs.E("kernel.read", errs.IO, "backend returned more data than requested", nil))
 	}
 	if size := f.conn.call(in.Unique).beyond; size > 0 {
 		f.conn.raiseDuringRead(op.Ino, size)

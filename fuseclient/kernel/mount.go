@@ -178,7 +178,7 @@ func mountPoint(dir string) (string, error) {
 	real, err := filepath.EvalSymlinks(dir)
 	switch {
 	case errors.Is(err, unix.ENOTCONN):
-		return "", errs.E(op, errs.Busy, dir+" is a mount whose server is gone", err).
+		return "", errs.E(op, errs.Busy, dir+" is a mount whose daemon has exited", err).
 			WithHint("umount -l " + dir)
 	case errors.Is(err, os.ErrNotExist):
 		return "", errs.E(op, errs.NotExist, dir, err)

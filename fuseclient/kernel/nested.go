@@ -78,7 +78,7 @@ func (c *conn) lookInside() {
 	})
 	if err != nil {
 		if n.blind = errs.Is(err, errs.Unsupported); !n.blind {
-			c.log.Warn("fuse: what is mounted inside is not seen, and may vanish", "err", err)
+			c.log.Warn("fuse: cannot detect nested mounts; they may be detached", "err", err)
 		}
 		return
 	}
@@ -109,7 +109,7 @@ func (c *conn) holdFound(k mountKey, names []string) {
 		delete(c.nested.known, k) // the next look tries again
 	}
 	if err != nil {
-		c.log.Warn("fuse: what is mounted inside may vanish", "at", "/"+strings.Join(names, "/"), "err", err)
+		c.log.Warn("fuse: nested mounts may be detached", "at", "/"+strings.Join(names, "/"), "err", err)
 		return
 	}
 	c.nested.holds[k] = h

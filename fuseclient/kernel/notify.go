@@ -243,7 +243,7 @@ const (
 // lately a second epoch follows when they are applied.
 func (c *conn) newEpoch() {
 	if !c.hasEpoch {
-		c.log.Warn("fuse: names cannot be dropped at once on this kernel; they end with their lifetimes")
+		c.log.Warn("fuse: this kernel cannot invalidate all names at once; they expire by timeout")
 		return
 	}
 	c.lookInside()
@@ -419,7 +419,7 @@ func (c *conn) probeEpoch() {
 	_, err := unix.Write(c.dev.fd, notification(notifyIncEpoch))
 	c.hasEpoch = err == nil
 	if c.noEntries = HasIncEpoch() && !c.hasEpoch; c.noEntries {
-		c.log.Warn("fuse: the kernel lacks what its release promises; names are not cached", "err", err)
+		c.log.Warn("fuse: the kernel lacks a feature expected for its version; names are not cached", "err", err)
 	}
 }
 

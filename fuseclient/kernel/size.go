@@ -268,6 +268,6 @@ func (c *conn) raiseSize(node, size uint64) {
 	parts[1].SetLen(1)
 	_, _, errno := unix.Syscall(unix.SYS_WRITEV, uintptr(c.dev.fd), uintptr(unsafe.Pointer(&parts)), uintptr(len(parts)))
 	if errno != syscall.EFAULT && errno != syscall.ENOENT && !c.isDead() && !c.dev.ended() {
-		c.log.Error("fuse: the kernel did not take the size of a file; reads may end early", "node", node, "err", errno)
+		c.log.Error("fuse: the kernel did not accept a file size update; reads may end early", "node", node, "err", errno)
 	}
 }

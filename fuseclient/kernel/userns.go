@@ -88,7 +88,7 @@ func makeInside(cfg Config, users int) (dev, tree int, err error) {
 	var out [16]byte
 	n, rerr := unix.Read(pipe[0], out[:])
 	if rerr != nil || n != len(out) {
-		return -1, -1, errors.Join(errs.E(op, errs.IO, "the child that makes the mount ended early", rerr), err)
+		return -1, -1, errors.Join(errs.E(op, errs.IO, "the mount helper exited early", rerr), err)
 	}
 	e := binary.NativeEndian
 	dev, tree = int(int32(e.Uint32(out[8:]))), int(int32(e.Uint32(out[12:])))

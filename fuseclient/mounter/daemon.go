@@ -91,7 +91,7 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	go func() {
 		defer close(warm)
 		if err := link.Warm(d.life); err != nil && d.life.Err() == nil {
-			cfg.Log.Warn("servers are not reached ahead of the first mount", "err", err)
+			cfg.Log.Warn("cannot connect to the servers before the first mount", "err", err)
 		}
 	}()
 	control, err := ctl.Listen(file(cfg.Dir, "sock"), d.handle)

@@ -101,7 +101,7 @@ func (d *daemon) hold(ctx context.Context, b *box, m *mount, p nsmount.Spot) (*s
 	}
 	d.mu.Unlock()
 	if outer == nil {
-		return nil, errs.E("drive.mount", errs.Invalid, "the drive in which it should be mounted is being taken away", nil)
+		return nil, errs.E("drive.mount", errs.Invalid, "the enclosing drive is being unmounted", nil)
 	}
 	h, err := outer.tree.Hold(ctx, p.Names, meta.Ino(p.Ino))
 	if err != nil {

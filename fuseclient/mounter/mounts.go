@@ -240,7 +240,7 @@ func (d *daemon) finish(b *box, m *mount) {
 	d.mu.Unlock()
 	if err := m.client.Close(d.life); err != nil {
 		files, bytes := m.client.Unpublished()
-		d.cfg.Log.Error("a session did not end in order", "mount", m.label(), "lost_files", files, "lost_bytes", bytes, "err", err)
+		d.cfg.Log.Error("session did not close cleanly", "mount", m.label(), "lost_files", files, "lost_bytes", bytes, "err", err)
 	} else if err := m.client.Lost(); err != nil {
 		d.cfg.Log.Error("data was lost while the drive was mounted", "mount", m.label(), "err", err)
 	}

@@ -143,12 +143,12 @@ func ignore(err error) error {
 func (s *Space) talk(ctx context.Context, o order, p Place, in io.Writer, out io.Reader) (*Found, error) {
 	const op = "nsmount.inside"
 	if err := json.NewEncoder(in).Encode(o); err != nil {
-		return nil, errs.E(op, errs.IO, "the helper takes no order", err)
+		return nil, errs.E(op, errs.IO, "cannot send a request to the mount helper", err)
 	}
 	for dec := json.NewDecoder(out); ; {
 		var r report
 		if err := dec.Decode(&r); err != nil {
-			return nil, errs.E(op, errs.IO, "the helper ended without a word", err)
+			return nil, errs.E(op, errs.IO, "the mount helper exited without a reply", err)
 		}
 		switch {
 		case r.Failure != nil:
@@ -162,7 +162,7 @@ func (s *Space) talk(ctx context.Context, o order, p Place, in io.Writer, out io
 			}
 		}
 		if _, err := in.Write([]byte{'\n'}); err != nil {
-			return nil, errs.E(op, errs.IO, "the helper has gone", err)
+			return nil, errs.E(op, errs.IO, "the mount helper has exited", err)
 		}
 	}
 }
@@ -206,7 +206,7 @@ func obey(in io.Reader, out *json.Encoder) (found *Found, err error) {
 		}
 		// The end of the order's line, then the word to go on.
 		if _, err := io.ReadFull(rest, make([]byte, 2)); err != nil {
-			return errs.E(op, errs.Canceled, "the mount was given up", err)
+			return errs.E(op, errs.Canceled, "the mount was aborted", err)
 		}
 		return nil
 	}

@@ -75,7 +75,7 @@ func (s *Space) open() error {
 		return err
 	}
 	if theirs, err := another("mnt", s.mounts); err != nil || !theirs {
-		return errors.Join(err, errs.E("nsmount.open", errs.Invalid, fmt.Sprintf("process %d is in no mount namespace of its own", s.pid), nil))
+		return errors.Join(err, errs.E("nsmount.open", errs.Invalid, fmt.Sprintf("process %d has no separate mount namespace", s.pid), nil))
 	}
 	if s.own, err = another("user", s.users); err != nil {
 		return err

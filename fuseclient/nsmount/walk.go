@@ -190,12 +190,12 @@ func (s *Space) mkdir(w *walk, name string) error {
 	case errors.Is(err, unix.EEXIST):
 		return nil
 	case errors.Is(err, unix.EROFS):
-		return errs.E("nsmount.mkdir", errs.ReadOnly, "the mount point "+name+" is missing, and cannot be made", err).
-			WithHint("make that directory from where it is writable, then mount again")
+		return errs.E("nsmount.mkdir", errs.ReadOnly, "the mount point "+name+" is missing and cannot be created", err).
+			WithHint("create that directory through a writable mount, then mount again")
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
-		return errs.E("nsmount.mkdir", errs.Access, "cannot make the mount point "+name, err)
+		return errs.E("nsmount.mkdir", errs.Access, "cannot create the mount point "+name, err)
 	case err != nil:
-		return errs.E("nsmount.mkdir", errs.IO, "cannot make the mount point "+name, err)
+		return errs.E("nsmount.mkdir", errs.IO, "cannot create the mount point "+name, err)
 	}
 	w.made = append(w.made, made{above.fd, name})
 	return nil

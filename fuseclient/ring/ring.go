@@ -77,7 +77,7 @@ type Ring struct {
 // Create makes an empty ring of at least size bytes in a new memfd.
 func Create(size int) (*Ring, error) {
 	if size < MinSize || size > MaxSize {
-		return nil, errs.E("ring.create", errs.Invalid, fmt.Sprintf("%d bytes, allowed are %d to %d", size, MinSize, MaxSize), nil)
+		return nil, errs.E("ring.create", errs.Invalid, fmt.Sprintf("%d bytes, must be %d to %d", size, MinSize, MaxSize), nil)
 	}
 	size = (size + headerSize - 1) &^ (headerSize - 1)
 	fd, err := unix.MemfdCreate("agentdrive-log", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
@@ -129,7 +129,7 @@ func Open(fd int) (*Ring, error) {
 		return nil, err
 	}
 	if binary.LittleEndian.Uint64(r.mem[0:]) != magic || binary.LittleEndian.Uint64(r.mem[8:]) != r.size {
-		return nil, r.refuse("its header is none of a ring")
+		return nil, r.refuse("invalid ring header")
 	}
 	bad := r.each(func(at uint64, rec Record, state uint32) bool {
 		if state == stateLive {
@@ -388,7 +388,7 @@ func decode(b []byte) (rec Record, n uint64, state uint32, err error) {
 		return Record{}, 0, 0, errs.E("ring.decode", errs.Corrupt, msg, nil)
 	}
 	if len(b) < align {
-		return bad("no room for a record")
+		return bad("no space for a record")
 	}
 	n = uint64(binary.LittleEndian.Uint32(b))
 	if n < align || n%align != 0 || n > uint64(len(b)) {
@@ -408,7 +408,7 @@ func decode(b []byte) (rec Record, n uint64, state uint32, err error) {
 		return Record{}, n, statePad, nil
 	case stateLive, stateDone:
 	default:
-		return bad("a state that is none")
+		return bad("unknown record state")
 	}
 	op, res := uint64(binary.LittleEndian.Uint32(b[32:])), uint64(binary.LittleEndian.Uint32(b[36:]))
 	if recordHead+op+res > n || checksum(b) != binary.LittleEndian.Uint32(b[4:]) {
@@ -419,7 +419,7 @@ func decode(b []byte) (rec Record, n uint64, state uint32, err error) {
 		Op: b[recordHead : recordHead+op : recordHead+op], Result: b[recordHead+op : recordHead+op+res : recordHead+op+res],
 	}
 	if rec.Kind < Local || rec.Kind > Answer {
-		return bad("a kind that is none")
+		return bad("unknown record kind")
 	}
 	return rec, n, state, nil
 }

@@ -92,7 +92,7 @@ func Start(ctx context.Context, s Spec) (pid int, err error) {
 	if !stopped && ctx.Err() != nil {
 		return 0, errs.E("background.start", errs.Timeout, "not ready in time; its log ends:\n"+tail(s.Log, from), ctx.Err())
 	}
-	return 0, errs.E("background.start", errs.Other, "ended during its start ("+cmd.ProcessState.String()+"); its log ends:\n"+tail(s.Log, from), nil)
+	return 0, errs.E("background.start", errs.Other, "exited during startup ("+cmd.ProcessState.String()+"); its log ends:\n"+tail(s.Log, from), nil)
 }
 
 // SealDescriptors marks every open descriptor above standard error close on

@@ -201,7 +201,7 @@ func Call(ctx context.Context, path, op string, args, result any) error {
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "unix", short)
 	if err != nil {
-		return errs.E("ctl.call", errs.Unavailable, "nobody listens on "+path, err)
+		return errs.E("ctl.call", errs.Unavailable, "nothing is listening on "+path, err)
 	}
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
@@ -224,7 +224,7 @@ func Call(ctx context.Context, path, op string, args, result any) error {
 		if ctx.Err() != nil {
 			return errs.E("ctl.call", errs.Timeout, fmt.Sprintf("no reply to %q from %s", op, path), ctx.Err())
 		}
-		return errs.E("ctl.call", errs.Unavailable, fmt.Sprintf("%s went away during %q", path, op), err)
+		return errs.E("ctl.call", errs.Unavailable, fmt.Sprintf("%s disconnected during %q", path, op), err)
 	}
 	var rep reply
 	if err := json.Unmarshal(b, &rep); err != nil {

@@ -333,7 +333,7 @@ func (m *Mux) meet(conn net.Conn) (*prefixConn, error) {
 		case open || string(start) == httpGet:
 			return c, nil
 		default:
-			return nil, errs.E("rpc.mux", errs.Refused, "another host speaks without TLS", nil).
+			return nil, errs.E("rpc.mux", errs.Refused, "remote peer connected without TLS", nil).
 				WithHint("use the same version of agentdrive, and the cluster's key, on all hosts")
 		}
 	}

@@ -59,7 +59,7 @@ func (l *subListener) offer(conn net.Conn, limit time.Duration) error {
 	case <-l.done:
 		return net.ErrClosed
 	case <-timer.C:
-		return errs.E("rpc.mux", errs.Timeout, "nobody accepted the connection", nil)
+		return errs.E("rpc.mux", errs.Timeout, "the connection was not accepted", nil)
 	}
 }
 

@@ -71,7 +71,7 @@ func (s Secured) encrypt(ctx context.Context, conn net.Conn) (net.Conn, error) {
 		server = s.Key.Public()
 	}
 	if server == nil {
-		return nil, errs.E("rpc.tls", errs.Refused, "another host is asked without a cluster key or a token", nil).
+		return nil, errs.E("rpc.tls", errs.Refused, "connecting to another host requires a cluster key or a token", nil).
 			WithHint("name the cluster's key file with --key, or a token with --token-file")
 	}
 	cfg := &tls.Config{

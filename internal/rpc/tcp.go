@@ -209,7 +209,7 @@ func dialError(ctx context.Context, addr string, err error) error {
 	var ne net.Error
 	switch {
 	case errors.Is(err, unix.ECONNREFUSED), errors.Is(err, fs.ErrNotExist):
-		return errs.E("rpc.dial", errs.Unavailable, fmt.Sprintf("nobody listens on %s", addr), err)
+		return errs.E("rpc.dial", errs.Unavailable, fmt.Sprintf("nothing is listening on %s", addr), err)
 	case errors.As(err, &ne) && ne.Timeout():
 		return errs.E("rpc.dial", errs.Timeout, fmt.Sprintf("no answer from %s in time", addr), err)
 	case errors.Is(err, fs.ErrPermission):

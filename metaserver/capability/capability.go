@@ -89,7 +89,7 @@ func (k *Claims) check() error {
 	case len(k.Path) > meta.MaxPath || !path.IsAbs(k.Path) || path.Clean(k.Path) != k.Path:
 		return errs.E("capability", errs.Invalid, fmt.Sprintf("path %.80q is not an absolute, clean path", k.Path), nil)
 	case len(k.Labels) > MaxLabels:
-		return errs.E("capability", errs.Invalid, fmt.Sprintf("%d labels, allowed are %d", len(k.Labels), MaxLabels), nil)
+		return errs.E("capability", errs.Invalid, fmt.Sprintf("%d labels, the limit is %d", len(k.Labels), MaxLabels), nil)
 	}
 	for name, value := range k.Labels {
 		if name == "" || len(name) > MaxLabel || len(value) > MaxLabel {
@@ -123,7 +123,7 @@ func Sign(key *trust.Key, k Claims) (string, error) {
 func Parse(token string) (Claims, ed25519.PublicKey, error) {
 	bad := func(why string, err error) (Claims, ed25519.PublicKey, error) {
 		return Claims{}, nil, errs.E("capability", errs.Refused, "not a token of Agent Drive: "+why, err).
-			WithHint("use the token exactly as it was given out")
+			WithHint("use the token exactly as it was issued")
 	}
 	text, ok := strings.CutPrefix(strings.TrimSpace(token), prefix)
 	if !ok {
@@ -157,7 +157,7 @@ func Verify(issuer ed25519.PublicKey, token string, now time.Time) (Claims, erro
 	}
 	if k.Expired(now) {
 		return Claims{}, errs.E("capability", errs.Refused, "the token expired at "+time.Unix(k.Expires, 0).UTC().Format(time.RFC3339), nil).
-			WithHint("get a fresh token from whoever gave you this one")
+			WithHint("ask the token's issuer for a new one")
 	}
 	return k, nil
 }

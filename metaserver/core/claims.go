@@ -70,7 +70,7 @@ func (s *Server) onProven(ev Proven) {
 	}
 	st.proof = nil
 	if ev.Err != nil || len(ev.Places) != len(p.inos) {
-		s.emit(Notice{Text: fmt.Sprintf("the claims of a session cannot be proven, it must come again: %v", ev.Err), Session: st.session.ID})
+		s.emit(Notice{Text: fmt.Sprintf("cannot verify a session's reclaimed leases; it must reconnect: %v", ev.Err), Session: st.session.ID})
 		s.drop(st)
 		return
 	}

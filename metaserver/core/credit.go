@@ -45,7 +45,7 @@ type credit struct {
 // onCredit gives a session means to work locally.
 func (s *Server) onCredit(st *stream, se *session, f *meta.Credit) {
 	if !se.Leases {
-		s.evict(st, protocolError("credit was asked for by a session that takes no leases"))
+		s.evict(st, protocolError("credit requested by a session without leases"))
 		return
 	}
 	se.promise(f.Held)

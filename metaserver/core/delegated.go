@@ -18,7 +18,7 @@ func (s *Server) onLog(st *stream, se *session, f *meta.Log) {
 		return
 	}
 	if !se.Leases || !se.reclaimed {
-		s.evict(st, protocolError("a log came from a session that holds no leases"))
+		s.evict(st, protocolError("received a log from a session that holds no leases"))
 		return
 	}
 	if se.closing {

@@ -293,7 +293,7 @@ func (s *Server) onRelease(st *stream, se *session, f *meta.Release) {
 		return
 	}
 	if f.LogSeq > se.received {
-		s.evict(st, protocolError("a lease is given back behind log records that did not come"))
+		s.evict(st, protocolError("lease released after log records that were never received"))
 		return
 	}
 	for _, g := range f.Leases {

@@ -40,7 +40,7 @@ func (s *Server) onFrame(st *stream, f meta.Frame) {
 			st.earlyPins += len(f.Pins) + len(f.Leases)
 			return
 		}
-		s.evict(st, protocolError("a frame came before the session was open"))
+		s.evict(st, protocolError("received a frame before the session was open"))
 		return
 	}
 	if st.proof != nil {

@@ -193,7 +193,7 @@ func (s *Server) registerChunk(ctx context.Context, q *meta.RegisterCall) (*meta
 	in := q.Server
 	for _, text := range []string{in.Address, in.Host, in.Rack, in.Zone} {
 		if len(text) > maxText {
-			return nil, errs.E("server.register", errs.NameTooLong, fmt.Sprintf("an address or failure domain of %d bytes, allowed are %d", len(text), maxText), nil)
+			return nil, errs.E("server.register", errs.NameTooLong, fmt.Sprintf("an address or failure domain of %d bytes, the limit is %d", len(text), maxText), nil)
 		}
 	}
 	_, err := s.hosts[0].submit(ctx, &state.PutServer{Server: state.Server{ID: in.ID, Address: in.Address, Host: in.Host, Rack: in.Rack, Zone: in.Zone}})

@@ -36,7 +36,7 @@ func checkGroups(dir string, want uint32) error {
 		}
 	}
 	if highest > uint64(want) {
-		return errs.E("metaserver.open", errs.Refused, fmt.Sprintf("%s was formed with %d drive groups, %d are asked for", dir, highest, want), nil).
+		return errs.E("metaserver.open", errs.Refused, fmt.Sprintf("%s was formed with %d drive groups, not %d", dir, highest, want), nil).
 			WithHint(fmt.Sprintf("start it with --groups %d", highest))
 	}
 	return nil

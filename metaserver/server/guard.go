@@ -69,7 +69,7 @@ func (h *host) admit(st *clientStream, frames []meta.Frame) error {
 			f.Token = nil
 			h.spawn(func() {
 				if err := h.retoken(session, token); err != nil {
-					h.log.Warn("a session goes on with its old token", "group", h.id, "session", uint64(session), "err", err)
+					h.log.Warn("session keeps its old token", "group", h.id, "session", uint64(session), "err", err)
 				}
 			})
 		}
@@ -160,7 +160,7 @@ func (s *Server) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.RevokeRe
 		size += len(name) + len(value)
 	}
 	if size > maxLabels {
-		return nil, errs.E("token.revoke", errs.TooBig, fmt.Sprintf("%d bytes of labels, allowed are %d", size, maxLabels), nil)
+		return nil, errs.E("token.revoke", errs.TooBig, fmt.Sprintf("%d bytes of labels, the limit is %d", size, maxLabels), nil)
 	}
 	if _, err := s.inGroup(ctx, q.Group, &state.Revoke{Drive: q.Drive, Tokens: q.Tokens, Until: q.Until}); err != nil {
 		return nil, err

@@ -166,9 +166,9 @@ func (g *Group) raftError(op string, err error) error {
 func (g *Group) notLeader(op string) error {
 	id, addr := g.Leader()
 	if id == 0 || id == g.cfg.ID {
-		return errs.E(op, errs.NotLeader, fmt.Sprintf("group %d: server %d does not lead, nobody is known to", g.cfg.Group, g.cfg.ID), nil)
+		return errs.E(op, errs.NotLeader, fmt.Sprintf("group %d: server %d is not the leader (leader unknown)", g.cfg.Group, g.cfg.ID), nil)
 	}
-	return errs.E(op, errs.NotLeader, fmt.Sprintf("group %d: server %d does not lead, %d does", g.cfg.Group, g.cfg.ID, id), nil).WithHint(addr)
+	return errs.E(op, errs.NotLeader, fmt.Sprintf("group %d: server %d is not the leader (server %d is)", g.cfg.Group, g.cfg.ID, id), nil).WithHint(addr)
 }
 
 // View opens the state as of the last applied entry of this server. For a

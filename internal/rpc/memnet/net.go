@@ -293,7 +293,7 @@ func dialEnded(ctx context.Context, addr string) error {
 func (n *Net) connectLocked(from, to, key, addr string) (*conn, error) {
 	l := n.listeners[key]
 	if l == nil || n.refusing[to] || len(l.backlog) >= maxBacklog {
-		return nil, errs.E("memnet.dial", errs.Unavailable, fmt.Sprintf("nobody listens on %s", addr), syscall.ECONNREFUSED)
+		return nil, errs.E("memnet.dial", errs.Unavailable, fmt.Sprintf("nothing is listening on %s", addr), syscall.ECONNREFUSED)
 	}
 	there, here := newPipe(n, from, to), newPipe(n, to, from)
 	port := rpc.Addr(net.JoinHostPort(from, strconv.Itoa(n.nextPort)))
