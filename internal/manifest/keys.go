@@ -1,0 +1,189 @@
+package manifest
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/pelletier/go-toml/v2/unstable"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/strictjson"
+)
+
+const (
+	everyType = "*"
+	noType    = "-"
+)
+
+// appliesTo lists the keys of the format, each with the type that implements it.
+// An entry also covers the keys below it.
+var appliesTo = map[string]string{
+	"type": everyType, "name": everyType, "workspace": everyType,
+	"entrypoint.dev": everyType, // only for local development
+
+	"region": Sandbox, "image": Sandbox, "env": Sandbox, "entrypoint.prod": Sandbox, "build.args": Sandbox,
+	"runtime.image": Sandbox, "runtime.memory": Sandbox, "runtime.ttl": Sandbox, "runtime.expires": Sandbox,
+	"runtime.generation": Sandbox, "runtime.terminationGracePeriodSeconds": Sandbox,
+	"runtime.ports.name": Sandbox, "runtime.ports.target": Sandbox, "runtime.ports.protocol": Sandbox,
+	"volumes.name": Sandbox, "volumes.mountPath": Sandbox, "volumes.readOnly": Sandbox, "volumes.type": Sandbox, "volumes.sizeMb": Sandbox,
+
+	"directory": VolumeTemplate, "defaultSize": VolumeTemplate, "description": VolumeTemplate,
+
+	"public": noType, "policies": noType, "functions": noType, "models": noType, "agents": noType, "protocol": noType,
+	"memory": noType, "port": noType, "build.slim": noType, "triggers": noType, "drives": noType,
+	"function": noType, "agent": noType, "job": noType, "skipRoot": noType, "githubRunner": noType,
+	"runtime.timeout": noType, "runtime.maxRetries": noType, "runtime.minScale": noType, "runtime.maxScale": noType,
+	"runtime.transport": noType, "runtime.diskPercent": noType, "runtime.maxConcurrentTasks": noType,
+	"runtime.storageMb": noType, "runtime.type": noType, "runtime.extraArgs": noType,
+}
+
+// key is one occurrence of a dotted key.
+type key struct {
+	name  string
+	line  int  // 0 if the key is absent
+	table bool // it starts a table and has no value itself
+	unset bool // its value is false, "" or []
+}
+
+func (k key) String() string {
+	if k.line == 0 {
+		return FileName + ": " + k.name
+	}
+	return fmt.Sprintf("%s:%d: %.80s", FileName, k.line, k.name)
+}
+
+func (k key) invalid(problem string) error {
+	return errs.E("", errs.Invalid, k.String()+": "+problem, nil)
+}
+
+func (k key) within(name string) bool {
+	return strings.HasPrefix(strings.ToLower(k.name)+".", strings.ToLower(name)+".")
+}
+
+// entry returns the key's entry in appliesTo, or "".
+func (k key) entry() string {
+	for name := range appliesTo {
+		if k.within(name) {
+			return name
+		}
+	}
+	return ""
+}
+
+// scanKeys lists the keys up to the first syntax error.
+func scanKeys(data []byte) (keys []key) {
+	const maxName = 256
+	keyOf := func(parent string, n *unstable.Node) key {
+		k := key{name: parent}
+		for parts := n.Key(); parts.Next() && len(k.name) < maxName; {
+			k.name = strings.TrimPrefix(k.name+"."+string(parts.Node().Data), ".")
+			k.line = 1 + bytes.Count(data[:parts.Node().Raw.Offset], []byte("\n"))
+		}
+		k.name = k.name[:min(len(k.name), maxName)]
+		return k
+	}
+	var visit func(k key, n *unstable.Node)
+	visit = func(k key, n *unstable.Node) {
+		if n.Kind == unstable.KeyValue {
+			k, n = keyOf(k.name, n), n.Value()
+		}
+		children := n.Children()
+		nested := children.Next()
+		k.table, k.unset = n.Kind == unstable.InlineTable, len(n.Data) == 0 || string(n.Data) == "false"
+		if k.table || !nested {
+			keys = append(keys, k)
+		}
+		for ; nested; nested = children.Next() {
+			visit(k, children.Node())
+		}
+	}
+	var p unstable.Parser
+	var table key
+	for p.Reset(data); p.NextExpression(); {
+		if n := p.Expression(); n.Kind == unstable.KeyValue {
+			visit(table, n)
+		} else {
+			table = keyOf("", n)
+			table.table = true
+			keys = append(keys, table)
+		}
+	}
+	return keys
+}
+
+func (m *Manifest) warnUnknownKeys() {
+	const maxWarnings = 100
+	known := slices.Sorted(maps.Keys(appliesTo))
+	for _, k := range slices.Compact(slices.Clone(m.keys)) {
+		isParent := func(name string) bool { return key{name: name}.within(k.name) }
+		if len(m.Warnings) == maxWarnings || k.table || k.entry() != "" || slices.ContainsFunc(known, isParent) {
+			continue
+		}
+		warning := k.String() + ": unknown key, ignored"
+		if advice := strictjson.Suggest(k.name, known); strings.HasSuffix(advice, "?") {
+			warning += "; " + advice
+		}
+		m.Warnings = append(m.Warnings, warning)
+	}
+}
+
+// find returns the nth occurrence of a key.
+func (m *Manifest) find(name string, nth int) key {
+	for _, k := range m.keys {
+		if strings.EqualFold(k.name, name) {
+			if nth--; nth < 0 {
+				return k
+			}
+		}
+	}
+	return key{name: name}
+}
+
+// Errorf returns an errs.Invalid that names a key and its line.
+func (m *Manifest) Errorf(key, format string, args ...any) error {
+	return m.find(key, 0).invalid(fmt.Sprintf(format, args...))
+}
+
+// Check refuses a manifest that asks for something a deployment would not do.
+func (m *Manifest) Check() error {
+	if m.Type != Sandbox && m.Type != VolumeTemplate {
+		return m.Errorf("type", "must be %q or %q; other types are not implemented", Sandbox, VolumeTemplate)
+	}
+	for _, k := range m.keys {
+		switch t := appliesTo[k.entry()]; {
+		case k.entry() == "env" && k.table && !strings.EqualFold(k.name, "env"), k.entry() == "env" && m.isNestedVariable(k):
+			return k.invalid("a variable cannot be a table; quote a name that contains dots")
+		case t == "" || t == everyType || t == m.Type || k.table || k.unset:
+		case k.within("memory") && m.Type == Sandbox:
+			return k.invalid("move it to the [runtime] table")
+		default:
+			return k.invalid(fmt.Sprintf("not supported for type %q; remove it", m.Type))
+		}
+	}
+	if m.Image != "" && m.Runtime.Image != "" && m.Image != m.Runtime.Image {
+		return m.Errorf("runtime.image", "differs from image; remove one of them")
+	}
+	for i, v := range m.Volumes {
+		switch kind, at := strings.ToLower(v.Type), m.find("volumes", i); {
+		case v.Name == "" || v.MountPath == "":
+			return at.invalid("a volume needs a name and a mountPath")
+		case !path.IsAbs(v.MountPath):
+			return m.find("volumes.mountPath", i).invalid("must be an absolute path, such as /data")
+		case kind != "" && kind != "persistent" && kind != "ephemeral":
+			return at.invalid(`type must be "persistent" or "ephemeral"`)
+		case (kind == "ephemeral") != (v.SizeMB != 0):
+			return at.invalid(`set both type = "ephemeral" and sizeMb, or neither`)
+		}
+	}
+	return nil
+}
+
+func (m *Manifest) isNestedVariable(k key) bool {
+	_, name, below := strings.Cut(k.name, ".")
+	_, defined := m.Env[name]
+	return below && !defined
+}

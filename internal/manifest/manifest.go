@@ -1,0 +1,153 @@
+// Package manifest reads blaxel.toml and .env files.
+package manifest
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/pelletier/go-toml/v2"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/units"
+)
+
+const (
+	// FileName is the name of a manifest in its project directory.
+	FileName = "blaxel.toml"
+	// MaxBytes limits the size of a manifest or .env file.
+	MaxBytes = 256 << 10
+)
+
+// Values of Manifest.Type that can be deployed.
+const (
+	Sandbox        = "sandbox"
+	VolumeTemplate = "volume-template"
+)
+
+// Manifest is the content of a blaxel.toml. Keys match in any letter case.
+type Manifest struct {
+	Type, Name, Workspace, Region, Image string
+
+	Env     map[string]Scalar
+	Runtime struct {
+		Image, Generation             string
+		Memory, TTL, Expires          Scalar
+		Ports                         []Port
+		TerminationGracePeriodSeconds int
+	}
+	Volumes    []Volume
+	Entrypoint struct{ Prod string }
+	Build      struct{ Args map[string]string }
+
+	Directory, Description string
+	DefaultSize            Scalar
+
+	// Warnings name the unknown keys.
+	Warnings []string `toml:"-"`
+	keys     []key
+}
+
+// Port is an element of [[runtime.ports]].
+type Port struct {
+	Name     string `json:"name,omitempty"`
+	Target   int    `json:"target"`
+	Protocol string `json:"protocol,omitempty"`
+}
+
+// Volume is an element of [[volumes]].
+type Volume struct {
+	Name      string `json:"name"`
+	MountPath string `json:"mountPath"`
+	ReadOnly  bool   `json:"readOnly"`
+	Type      string `json:"type,omitempty"`
+	SizeMB    int    `json:"sizeMb,omitempty"`
+}
+
+// Scalar is a string, number or boolean as it was written, so that 3.10
+// does not become 3.1.
+type Scalar struct{ text string }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (s *Scalar) UnmarshalText(text []byte) error {
+	s.text = string(text)
+	return nil
+}
+
+// String returns "" for a key that is not set.
+func (s Scalar) String() string { return s.text }
+
+// Parse checks only syntax and value types; see Manifest.Check.
+func Parse(data []byte) (*Manifest, error) {
+	data, err := decodeText(FileName, data)
+	if err != nil {
+		return nil, err
+	}
+	m := &Manifest{keys: scanKeys(data)}
+	if err := toml.Unmarshal(data, m); err != nil {
+		return nil, m.decodeError(err, data)
+	}
+	if m.Type = strings.ToLower(m.Type); m.Type == "volumetemplate" || m.Type == "vt" {
+		m.Type = VolumeTemplate
+	}
+	m.warnUnknownKeys()
+	return m, nil
+}
+
+// decodeText returns UTF-8 with LF line ends and without a byte order mark.
+func decodeText(file string, data []byte) ([]byte, error) {
+	if len(data) > MaxBytes {
+		return nil, errs.E("", errs.TooBig, fmt.Sprintf("%s is larger than %d KiB", file, MaxBytes>>10), nil)
+	}
+	data, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), data)
+	if err != nil || !utf8.Valid(data) || bytes.ContainsRune(data, 0) {
+		return nil, errs.E("", errs.Invalid, file+" is not UTF-8 text", err).WithHint("save it as UTF-8")
+	}
+	return []byte(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(data))), nil
+}
+
+var (
+	typeMismatch = regexp.MustCompile(`^cannot decode TOML (.+?) into .*?(string|Scalar|int|bool)?$`)
+	typeAdvice   = map[string]string{
+		"string": "; use a quoted string", "Scalar": "; use a quoted string",
+		"int": "; use a whole number without quotes", "bool": "; use true or false without quotes",
+	}
+)
+
+func (m *Manifest) decodeError(err error, data []byte) error {
+	e, ok := errors.AsType[*toml.DecodeError](err)
+	if !ok {
+		return errs.E("", errs.Invalid, FileName+": "+err.Error(), nil)
+	}
+	k := key{name: strings.Join(e.Key(), ".")}
+	k.line, _ = e.Position()
+	if lines := strings.Split(string(data), "\n"); k.name == "" && k.line <= len(lines) {
+		name, _, _ := strings.Cut(lines[k.line-1], "=")
+		k.name = strings.TrimSpace(name)
+	}
+	problem := strings.TrimPrefix(e.Error(), "toml: ")
+	if match := typeMismatch.FindStringSubmatch(problem); match != nil {
+		problem = "unexpected " + match[1] + typeAdvice[match[2]]
+	}
+	return k.invalid(problem)
+}
+
+// MiB reads the value of a key as a number of MiB or a size such as "2GiB". It
+// returns 0 if the key is not set.
+func (m *Manifest) MiB(key string, value Scalar) (uint64, error) {
+	text := strings.ReplaceAll(value.text, "_", "")
+	if n, err := strconv.ParseUint(text, 10, 64); err == nil || text == "" {
+		return n, nil
+	}
+	size, err := units.ParseSize(text)
+	if err != nil || size < 1<<20 {
+		return 0, m.Errorf(key, "%.40q is neither a number of MiB nor a size such as \"2GiB\"", value.text)
+	}
+	return (size-1)>>20 + 1, nil
+}

@@ -1,0 +1,115 @@
+package manifest
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/text/encoding/unicode"
+)
+
+const sample = `type = "Sandbox"
+image = "${IMAGE:blaxel/node:latest}"
+public = false
+policies = []
+work_space = "x"
+
+[runtime]
+memory = "2 GiB"
+expires = "2030-01-01T00:00:00Z"
+ports = [{ target = 3000 }]
+
+[env]
+PYTHON = 3.10
+DEBUG = true
+PRICE = "$5 für $USER"
+KEY = "$secrets.TOKEN"
+TOKEN = "overridden"
+
+[[volumes]]
+name = "db"
+mountPath = "/data"
+`
+
+func encodings(text string) map[string]string {
+	utf16, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(text)
+	return map[string]string{"plain": text, "windows": "\ufeff" + strings.ReplaceAll(text, "\n", "\r\n"), "utf16": utf16}
+}
+
+func load(text string) (*Manifest, []Variable, error) {
+	m, err := Parse([]byte(text))
+	if err != nil {
+		return nil, nil, err
+	}
+	vars, err := m.Resolve(map[string]string{"TOKEN": "t"}, nil)
+	if err != nil {
+		return nil, nil, err
+	}
+	return m, vars, m.Check()
+}
+
+func TestParse(t *testing.T) {
+	want := []Variable{{"DEBUG", "true", false}, {"KEY", "t", true}, {"PRICE", "$5 für $USER", false}, {"PYTHON", "3.10", false}, {"TOKEN", "t", true}}
+	for name, text := range encodings(sample) {
+		m, vars, err := load(text)
+		if err != nil {
+			t.Fatal(name, err)
+		}
+		memory, err := m.MiB("runtime.memory", m.Runtime.Memory)
+		if err != nil || memory != 2048 || m.Image != "blaxel/node:latest" || m.Runtime.Expires.String() != "2030-01-01T00:00:00Z" ||
+			!slices.Equal(vars, want) || !slices.Equal(m.Volumes, []Volume{{Name: "db", MountPath: "/data"}}) {
+			t.Errorf("%s: %+v, %v, %v", name, m, vars, err)
+		}
+		if len(m.Warnings) != 1 || !strings.HasPrefix(m.Warnings[0], "blaxel.toml:5: work_space") || !strings.Contains(m.Warnings[0], "workspace") {
+			t.Errorf("%s: warnings %q", name, m.Warnings)
+		}
+	}
+}
+
+func TestErrorsNameLineAndKey(t *testing.T) {
+	for text, want := range map[string]string{
+		"name = web":                    ":2: name: ",
+		"name = 1":                      ":2: name: unexpected integer; use a quoted string",
+		"type = 'job'":                  ":2: type: ",
+		"policies = ['eu']":             ":2: policies: not supported",
+		"defaultSize = 5":               ":2: defaultSize: not supported",
+		"runtime = { maxScale = 2 }":    ":2: runtime.maxScale: not supported",
+		"[[triggers]]\nid = 'a'":        ":3: triggers.id: not supported",
+		"[env]\nA = '$NOPE'":            ":3: env.A: NOPE is not set",
+		"[env]\na.b = 'c'":              ":3: env.a.b: ",
+		"[env]\nA = [1]":                ":3: env.A: ",
+		"[[volumes]]\nreadOnly = 'yes'": ":3: volumes.readOnly: unexpected string; use true or false",
+		"[[volumes]]\nname = 'a'\nmountPath = '/a'\n[[volumes]]\nname = 'b'": ":5: volumes: a volume needs",
+	} {
+		if _, _, err := load("type = 'sandbox'\n" + text); err == nil || !strings.Contains(err.Error(), FileName+want) {
+			t.Errorf("%q: got %v, want %s", text, err, want)
+		}
+	}
+}
+
+func TestParseEnv(t *testing.T) {
+	const good = "export A=1 # one\nB=\"two\nlines\"\nC='$D'\n"
+	for name, text := range encodings(good) {
+		if got, err := ParseEnv(".env", []byte(text)); err != nil || !maps.Equal(got, map[string]string{"A": "1", "B": "two\nlines", "C": "$D"}) {
+			t.Errorf("%s: %q, %v", name, got, err)
+		}
+	}
+	for _, bad := range []string{"hunter2", "X='hunter2\nY=1"} {
+		if _, err := ParseEnv(".env", []byte(good+bad)); err == nil || !strings.Contains(err.Error(), ".env:5:") || strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%q: %v", bad, err)
+		}
+	}
+}
+
+func FuzzParse(f *testing.F) {
+	f.Add(sample)
+	f.Fuzz(func(t *testing.T, text string) {
+		if _, _, err := load(text); err != nil && !strings.Contains(err.Error(), FileName) {
+			t.Errorf("the error does not name the file: %v", err)
+		}
+		if _, err := ParseEnv(".env", []byte(text)); err != nil && !strings.Contains(err.Error(), ".env") {
+			t.Errorf("the error does not name the file: %v", err)
+		}
+	})
+}
