@@ -94,14 +94,16 @@ func (e *endpoint) rejectUnknownParams(query url.Values) error {
 // manifest, and clients send them back.
 var informationalFields = []string{
 	"apiVersion", "kind", "metadata.plan", "state", "errors", "archive", "nodeGeneration",
-	"createdAt", "updatedAt", "createdBy", "updatedBy", "resourceCounts", "statusReason",
+	"createdAt", "updatedAt", "createdBy", "updatedBy", "resourceCounts", "statusReason", "spec.infrastructureId", "terminatedAt",
+	// These describe standby, which a sandbox never enters: it keeps running.
+	"spec.runtime.standbyGracePeriodSeconds", "spec.runtime.snapshotEnabled",
 	"spec.runtime.skipBuild", // sent by `bl deploy` with an existing image; nothing is ever built
 }
 
 // missingFields are fields of the public protocol that are not implemented.
 var missingFields = []string{
-	"spec.runtime.terminationGracePeriodSeconds", "spec.policies", "spec.triggers", "spec.public", "spec.size",
-	"spec.runtime.standbyGracePeriodSeconds", "spec.runtime.dockerConfig", "groupMappings", "hipaaInfo",
+	"spec.policies", "spec.triggers", "spec.public",
+	"spec.runtime.dockerConfig", "groupMappings", "hipaaInfo",
 }
 
 // rejectUnknownFields fails for a field of a decoded JSON value that the

@@ -49,8 +49,8 @@ func (s Servers) Delete(ctx context.Context, name string) error {
 }
 
 const (
-	// between stands in cluster names between workspace and drive. Names in the
-	// API have no two hyphens in a row, so nothing clashes.
+	// between stands in cluster names between workspace and drive. The API
+	// creates no name that contains it; for those of the command line, see owns.
 	between = "--"
 	longest = 63 // bytes of a cluster name
 )

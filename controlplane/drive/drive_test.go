@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -386,5 +387,38 @@ func TestDrivesCreatedInTheClusterAreListed(t *testing.T) {
 		if err != nil || len(page.Items) != 1 || page.Items[0].Name != name {
 			t.Errorf("workspace %s: %+v, %v", workspace, page.Items, err)
 		}
+	}
+}
+
+func TestDoubleHyphenNamesBelongToOneWorkspace(t *testing.T) {
+	f, ctx := setup(t), t.Context()
+	workspaces := []string{"default", "team"}
+	f.FindWorkspace = func(_ context.Context, name string) error {
+		if slices.Contains(workspaces, name) {
+			return nil
+		}
+		return missing(name)
+	}
+	long := strings.Repeat("a", longest)
+	for _, c := range []struct {
+		workspace, name string
+		visible         bool
+	}{
+		{"default", "my--data", true}, {"default", "default--x", true}, {"default", "team--a--b", true},
+		{"default", "team--x", false}, {"team", "x", true}, {"team", "a--b", false},
+		{"team", long, true}, {"default", f.ClusterName("team", long), false},
+		{"default", meta.HiddenDrive(kernel.NewUID()), false},
+		{"my", "data", false}, {"default", "my--data", true}, // a later workspace does not get it
+	} {
+		workspaces = append(workspaces, c.workspace)
+		if _, err := f.cluster.Ensure(ctx, f.ClusterName(c.workspace, c.name)); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := f.get(ctx, c.workspace, c.name); (err == nil) != c.visible {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
+	if err := f.checkNewName(ctx, "my", "data"); !errs.Is(err, errs.Invalid) {
+		t.Errorf("creating another workspace's drive: %v", err)
 	}
 }

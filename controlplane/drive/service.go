@@ -3,6 +3,7 @@
 package drive
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"strings"
@@ -11,7 +12,6 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/kernel"
-	"agentdrive/controlplane/object"
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -30,6 +30,9 @@ type Service struct {
 	Tokens    Tokens // capabilities for the servers of drives
 	Issuer    Issuer // tokens for users
 	Workloads Workloads
+	// FindWorkspace returns errs.NotExist for an unknown workspace. Without it, the
+	// default workspace does not show drives with "--" in their name.
+	FindWorkspace func(ctx context.Context, name string) error
 }
 
 // Issuer signs tokens that name a drive; identity.Directory does.
@@ -41,6 +44,7 @@ type Issuer interface {
 // Stored is what users want of a drive.
 type Stored struct {
 	Region      string       `json:"region"`
+	Size        uint64       `json:"size,omitempty"` // GiB
 	Permissions []Permission `json:"permissions,omitempty"`
 }
 
@@ -49,6 +53,7 @@ type State struct {
 	// Drive is its id in the cluster; 0 until it has been made there.
 	Drive meta.DriveID `json:"drive"`
 	Group uint32       `json:"group"`
+	Size  uint64       `json:"size,omitempty"` // the last Stored.Size that became the quota
 	// Permissions are those by which everybody who has the drive may have it:
 	// tokens that the present ones do not allow are revoked when they get here.
 	Permissions []Permission `json:"permissions,omitempty"`
@@ -62,12 +67,17 @@ const deployed = "DEPLOYED"
 // get returns a drive as the cluster has it: one that was made there gets a
 // resource, one that was deleted there loses it. errs.NotExist.
 func (s *Service) get(ctx context.Context, workspace, name string) (*resource, error) {
-	if object.CheckName("drive", name) != nil {
+	if !clusterNameForm.MatchString(name) {
 		return nil, missing(name)
 	}
 	r, err := s.Drives.Get(ctx, workspace, name)
 	if err != nil && !errs.Is(err, errs.NotExist) {
 		return nil, err
+	}
+	if err != nil {
+		if ours, err := s.owns(ctx, workspace, name); !ours {
+			return nil, cmp.Or(err, missing(name))
+		}
 	}
 	if err == nil && r.Status.Drive == 0 { // its creation was interrupted
 		return s.build(ctx, r)
@@ -116,6 +126,9 @@ func (s *Service) build(ctx context.Context, r *resource) (*resource, error) {
 		return nil, err
 	}
 	r.Status, r.Phase = State{Drive: d.ID, Group: d.Group, Permissions: r.Spec.Permissions}, deployed
+	if err := s.applySize(ctx, r); err != nil {
+		return nil, err
+	}
 	return r, s.Drives.Save(ctx, r)
 }
 
@@ -143,8 +156,11 @@ func (s *Service) sync(ctx context.Context, workspace string) error {
 		return err
 	}
 	for _, d := range drives {
-		name := strings.TrimPrefix(d.Name, workspace+between)
-		if !known[d.Name] && s.ClusterName(workspace, name) == d.Name && !strings.Contains(name, between) {
+		name := d.Name
+		if workspace != s.Workspace {
+			name = strings.TrimPrefix(name, workspace+between)
+		}
+		if !known[d.Name] && s.ClusterName(workspace, name) == d.Name {
 			odd = append(odd, name)
 		}
 	}
@@ -162,9 +178,6 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	if name == "" {
 		return nil, errs.E("", errs.Invalid, "metadata.name is missing", nil)
 	}
-	if err := object.CheckName("drive", name); err != nil {
-		return nil, err
-	}
 	r := &resource{Workspace: req.Workspace, Name: name}
 	if err := s.apply(in, r, req); err != nil {
 		return nil, err
@@ -174,6 +187,9 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 		return nil, exists(name)
 	}
 	if !errs.Is(err, errs.NotExist) {
+		return nil, err
+	}
+	if err := s.checkNewName(ctx, req.Workspace, name); err != nil {
 		return nil, err
 	}
 	err = s.Drives.Create(ctx, r)
@@ -198,6 +214,7 @@ func (s *Service) apply(in *Drive, r *resource, req *api.Request) (err error) {
 	if err := in.Metadata.Check(); err != nil {
 		return err
 	}
+	r.Spec.Size = cmp.Or(in.Spec.Size, r.Spec.Size)
 	if in.Spec.Permissions != nil {
 		if r.Spec.Permissions, err = normalize(in.Spec.Permissions); err != nil {
 			return err
@@ -255,7 +272,7 @@ func (s *Service) Reconcile(ctx context.Context, r *resource) (time.Time, error)
 		return time.Time{}, err
 	}
 	r.Status.Permissions = r.Spec.Permissions
-	return time.Time{}, nil
+	return time.Time{}, s.applySize(ctx, r)
 }
 
 func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {

@@ -20,6 +20,7 @@ type Drive struct {
 // Spec is what a user wants of a drive.
 type Spec struct {
 	Region string `json:"region,omitempty" doc:"Where it is; workloads that mount it must be there too"`
+	Size   uint64 `json:"size,omitempty" maximum:"1073741824" doc:"Quota in GiB; unlimited by default"`
 	// Permissions are told apart as absent (keep them) and empty (none).
 	Permissions []Permission `json:"permissions,omitempty" doc:"Who may use it, at most 3 rules, the first that fits decides; none: every workload of the workspace"`
 }
@@ -45,7 +46,7 @@ type Keys struct {
 func render(r *resource) Drive {
 	return Drive{
 		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta),
-		Spec:     Spec{Region: r.Spec.Region, Permissions: r.Spec.Permissions},
+		Spec:     Spec{Region: r.Spec.Region, Size: r.Spec.Size, Permissions: r.Spec.Permissions},
 		Status:   deployed,
 		Events:   object.Events(r.Events),
 	}

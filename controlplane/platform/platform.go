@@ -79,6 +79,10 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	p.drives = &drive.Service{
 		Drives:  kernel.NewCollection[drive.Stored, drive.State](c.Records, "drive"),
 		Cluster: c.Drives, Tokens: c.Tokens, Issuer: c.Directory, Regions: c.Regions, Workspace: c.Workspace, Workloads: workloads{p},
+		FindWorkspace: func(ctx context.Context, name string) error {
+			_, err := c.Directory.GetWorkspace(ctx, name)
+			return err
+		},
 	}
 	host, err := agent(forHost{p.drives, p})
 	if err != nil {

@@ -23,6 +23,9 @@ const (
 // Reconcile implements kernel.Reconciler.
 func (s *Service) Reconcile(ctx context.Context, r *resource) (next time.Time, err error) {
 	if r.Deleted != nil {
+		if s.draining(r) {
+			return time.Now().Add(drainPoll), nil
+		}
 		return time.Time{}, s.stop(ctx, r, s.Agent.Delete)
 	}
 	now := time.Now()
@@ -52,6 +55,10 @@ func (s *Service) Reconcile(ctx context.Context, r *resource) (next time.Time, e
 		}
 	}
 	r.Status.Labels = r.Meta.Labels
+	if r.Status.Build != r.Spec.Build && s.draining(r) {
+		return now.Add(drainPoll), nil
+	}
+	r.Status.Signaled = time.Time{}
 	if err := s.run(ctx, r); err != nil {
 		return time.Time{}, err
 	}
@@ -90,6 +97,9 @@ func (s *Service) endingNow(ctx context.Context, r *resource, now time.Time) (en
 
 // terminate ends a sandbox as a policy says.
 func (s *Service) terminate(ctx context.Context, r *resource, e end) (time.Time, error) {
+	if s.draining(r) {
+		return time.Now().Add(drainPoll), nil
+	}
 	if err := s.stop(ctx, r, s.Agent.Delete); err != nil {
 		return time.Time{}, err
 	}

@@ -56,6 +56,9 @@ func (s *Stored) apply(in *Spec, regions region.Regions) error {
 		}
 		s.Image, s.Memory = cmp.Or(r.Image, s.Image), cmp.Or(r.Memory, s.Memory)
 		s.TTL, s.Expires = r.TTL, r.Expires
+		if r.GraceSeconds != nil {
+			s.GraceSeconds = min(*r.GraceSeconds, maxGraceSeconds)
+		}
 		if r.Envs != nil {
 			s.Envs = unmask(r.Envs, s.Envs)
 		}
@@ -168,6 +171,9 @@ func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 	}
 	if len(r.Spec.Policies) > 0 || r.Spec.Retention != "" {
 		out.Spec.Lifecycle = &Lifecycle{ExpirationPolicies: r.Spec.Policies, TerminatedRetention: r.Spec.Retention}
+	}
+	if r.Spec.GraceSeconds != 0 {
+		out.Spec.Runtime.GraceSeconds = &r.Spec.GraceSeconds
 	}
 	if !secrets {
 		for i, e := range out.Spec.Runtime.Envs {

@@ -31,6 +31,8 @@ type Stored struct {
 	Retention string             `json:"retention,omitempty"`
 	Extra     ExtraArgs          `json:"extra,omitempty"`
 	Volumes   []node.VolumeMount `json:"volumes,omitempty"`
+	// GraceSeconds is the time between SIGTERM and SIGKILL.
+	GraceSeconds int `json:"graceSeconds,omitempty"`
 	// Build counts the changes that need the sandbox to be made anew.
 	Build int `json:"build"`
 }
@@ -45,6 +47,7 @@ type State struct {
 	Started   time.Time      `json:"started,omitzero"`
 	Isolation node.Isolation `json:"isolation,omitempty"`
 	LastUsed  time.Time      `json:"lastUsed,omitzero"` // some seconds old
+	Signaled  time.Time      `json:"signaled,omitzero"` // when its grace period began
 	// Labels are those in force: what the sandbox had by others is taken back
 	// before they get here.
 	Labels map[string]string `json:"labels,omitempty"`
@@ -86,6 +89,8 @@ type Runtime struct {
 	TTL       string    `json:"ttl,omitempty" doc:"The sandbox ends so long after its creation, such as 30m, 24h, 2w"`
 	Expires   string    `json:"expires,omitempty" doc:"The sandbox ends then, ISO 8601"`
 	ExtraArgs ExtraArgs `json:"extraArgs,omitempty" doc:"iptables, tun: enabled lets the sandbox administer its own network; fixed at creation"`
+
+	GraceSeconds *int `json:"terminationGracePeriodSeconds,omitempty" minimum:"0" doc:"Time between SIGTERM and SIGKILL at deletion, expiry and recreation; capped at 3600"`
 	// Generation is echoed by clients and means nothing here.
 	Generation string `json:"generation,omitempty"`
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"syscall"
 
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/cluster"
@@ -93,6 +94,14 @@ func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog,
 	a.UseVolumes(&disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: log})
 	h.Agent = a
 	return h, nil
+}
+
+// Signal implements node.Signaler.
+func (h *host) Signal(id string, sig syscall.Signal) (int, error) {
+	if h.runtime == nil {
+		return 0, nil
+	}
+	return h.runtime.Signal(id, sig)
 }
 
 // follow has watches in sandboxes tell what others do on mounted drives.

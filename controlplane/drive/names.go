@@ -1,0 +1,67 @@
+package drive
+
+import (
+	"context"
+	"regexp"
+	"strings"
+
+	"agentdrive/controlplane/object"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+var clusterNameForm = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
+
+// owns reports whether a workspace may use the cluster's drive for a name of which
+// it has no record. The cluster name "a--b" can mean drive b of workspace a, or a
+// drive of the default workspace that was created on the command line. It belongs to
+// the workspace that has a record of it, and otherwise to a if that exists.
+func (s *Service) owns(ctx context.Context, workspace, name string) (bool, error) {
+	if workspace != s.Workspace {
+		if object.CheckName("drive", name) != nil {
+			return false, nil
+		}
+		full := s.ClusterName(workspace, name)
+		_, err := s.Drives.Get(ctx, s.Workspace, full)
+		if err == nil {
+			_, err = s.get(ctx, s.Workspace, full) // removes the record of a deleted drive
+		}
+		return absent(err)
+	}
+	prefix, rest, ambiguous := strings.Cut(name, between)
+	switch {
+	case meta.IsHiddenDrive(name):
+		return false, nil
+	case !ambiguous:
+		return true, nil
+	case s.FindWorkspace == nil:
+		return false, nil
+	case prefix != s.Workspace && object.CheckName("drive", rest) == nil:
+		return absent(s.FindWorkspace(ctx, prefix))
+	}
+	free := true // unless it is a shortened name, which only its record identifies
+	err := s.Drives.Each(ctx, "", func(r *resource) error {
+		free = free && (r.Workspace == s.Workspace || s.ClusterName(r.Workspace, r.Name) != name)
+		return nil
+	})
+	return free && err == nil, err
+}
+
+func absent(err error) (bool, error) {
+	if errs.Is(err, errs.NotExist) {
+		return true, nil
+	}
+	return false, err
+}
+
+// checkNewName says why the API cannot create a drive that does not exist.
+func (s *Service) checkNewName(ctx context.Context, workspace, name string) error {
+	if err := object.CheckName("drive", name); err != nil {
+		return err
+	}
+	ours, err := s.owns(ctx, workspace, name)
+	if err == nil && !ours {
+		return errs.E("", errs.Invalid, "the drive name "+name+" is reserved; choose another", nil)
+	}
+	return err
+}
