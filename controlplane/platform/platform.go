@@ -37,6 +37,8 @@ type Config struct {
 	Volumes   *volumes.Catalog // nil disables volumes
 	Workspace string           // whose drives have the cluster's names
 	Regions   region.Regions
+	// TemplateScratch is the directory in which volume templates are unpacked.
+	TemplateScratch string
 	// Gateway is the address of the run plane as clients reach it.
 	Gateway string
 	// GatewayURL is what clients are told instead, without a slash at its end, when a

@@ -5,6 +5,7 @@ import (
 	"agentdrive/controlplane/internal/volume"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/volumes"
+	"agentdrive/volumes/template"
 )
 
 // volumeServices connects volumes to sandboxes and returns their API.
@@ -12,10 +13,11 @@ func (p *Platform) volumeServices() []api.Service {
 	if p.Volumes == nil {
 		return nil
 	}
+	builder := template.Builder{Catalog: p.Volumes, Dir: p.TemplateScratch}
 	s := &volume.Service{
-		Catalog: p.Volumes, Regions: p.Regions, User: p.sandboxes.VolumeUser,
+		Catalog: p.Volumes, Builder: builder, Regions: p.Regions, User: p.sandboxes.VolumeUser,
 		Records: kernel.NewCollection[volumes.Spec, volumes.Status](p.Records, volumes.Kind),
 	}
 	p.sandboxes.CheckVolume = s.CheckAttach
-	return []api.Service{s}
+	return []api.Service{s, &volume.TemplateService{Templates: p.Volumes.Templates(), Builder: builder, Uploads: &p.uploads}}
 }

@@ -33,11 +33,7 @@ func (a *App) parse(args []string) (*Command, *Input, error) {
 	root.SetOut(a.Stdout)
 	root.SetErr(a.Stderr)
 	root.InitDefaultCompletionCmd() // after SetOut: it keeps the writer
-	for _, cmd := range root.Commands() {
-		if cmd.HasSubCommands() {
-			requireSubcommand(cmd)
-		}
-	}
+	setUpGroups(root)
 	if len(args) == 0 && !a.json {
 		fmt.Fprint(a.Stderr, root.UsageString())
 	}
@@ -65,31 +61,34 @@ func (inv *invocation) root() *cobra.Command {
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.SetFlagErrorFunc(flagError)
 	requireSubcommand(root)
-	parents := map[string]*cobra.Command{}
 	for _, section := range sections() {
 		root.AddGroup(&cobra.Group{ID: section.title, Title: section.title + ":"})
 		for _, c := range section.commands {
-			cmd := inv.leaf(c)
-			first, _, nested := strings.Cut(c.Name, " ")
-			if !nested {
-				cmd.GroupID = section.title
-				root.AddCommand(cmd)
-				continue
-			}
-			if parents[first] == nil {
-				plural := first + "s"
-				if strings.HasSuffix(first, "x") {
-					plural = first + "es"
-				}
-				parents[first] = &cobra.Command{Use: first, Aliases: []string{plural}, Short: "Manage " + plural, GroupID: section.title}
-				root.AddCommand(parents[first])
-			}
-			parents[first].AddCommand(cmd)
+			addCommand(root, strings.Fields(c.Name), inv.leaf(c)).GroupID = section.title
 		}
 	}
 	root.AddCommand(&cobra.Command{Use: "environment", Short: "Environment variables", Long: environment()})
 	inv.addHelp(root)
 	return root
+}
+
+// addCommand adds leaf at a path of names, and returns the child of parent on it.
+func addCommand(parent *cobra.Command, path []string, leaf *cobra.Command) *cobra.Command {
+	if len(path) == 1 {
+		parent.AddCommand(leaf)
+		return leaf
+	}
+	named := func(c *cobra.Command) bool { return c.Name() == path[0] }
+	if !slices.ContainsFunc(parent.Commands(), named) {
+		plural := path[0] + "s"
+		if strings.HasSuffix(path[0], "x") {
+			plural = path[0] + "es"
+		}
+		parent.AddCommand(&cobra.Command{Use: path[0], Aliases: []string{plural}, Short: "Manage " + plural})
+	}
+	group := parent.Commands()[slices.IndexFunc(parent.Commands(), named)]
+	addCommand(group, path[1:], leaf)
+	return group
 }
 
 // addHelp makes a request for help on an unknown command a usage error.
@@ -111,6 +110,15 @@ func (inv *invocation) addHelp(root *cobra.Command) {
 			return unknownCommand(cmd, strings.Join(rest, " "))
 		}
 		return cmd.Help()
+	}
+}
+
+func setUpGroups(parent *cobra.Command) {
+	for _, cmd := range parent.Commands() {
+		if cmd.HasSubCommands() {
+			requireSubcommand(cmd)
+			setUpGroups(cmd)
+		}
 	}
 }
 

@@ -3,10 +3,10 @@ package cli
 import (
 	"context"
 	"fmt"
-	"strings"
 	"text/tabwriter"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
 
@@ -14,8 +14,8 @@ func runDriveCreate(ctx context.Context, a *App, in *Input) error {
 	if err := state.CheckDriveName(in.Args[0]); err != nil {
 		return errs.E("", errs.KindOf(err), fmt.Sprintf("invalid drive name %.70q", in.Args[0]), nil).WithHint(errs.HintOf(err))
 	}
-	if strings.Contains(in.Args[0], "--") {
-		a.note("warning: the API reads a name with two hyphens as WORKSPACE--NAME, so it will not list this drive in the default workspace")
+	if meta.IsHiddenDrive(in.Args[0]) {
+		return errs.E("", errs.Invalid, "drive names of this form are reserved for volumes", nil).WithHint("choose another name")
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
 	defer cancel()

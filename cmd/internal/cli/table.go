@@ -70,9 +70,9 @@ type section struct {
 func sections() []section {
 	return []section{
 		{"Cluster", []*Command{upCommand(), downCommand(), statusCommand(), logsCommand(), doctorCommand(), versionCommand()}},
-		{"Storage", slices.Concat(driveCommands(), tokenCommands(), volumeCommands())},
+		{"Storage", slices.Concat(driveCommands(), tokenCommands(), volumeCommands(), volumeTemplateCommands())},
 		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), statsCommand()}},
-		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{envCommand()})},
+		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{deployCommand(), envCommand()})},
 		{"Servers", []*Command{
 			keyCommand(), metaserverCommand(), chunkserverCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(),
 		}},

@@ -11,6 +11,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/volumes"
+	"agentdrive/volumes/template"
 )
 
 // Volume is a volume in the output of --json.
@@ -79,12 +80,20 @@ func (a *App) withCatalog(ctx context.Context, in *Input, f func(context.Context
 }
 
 func runVolumeCreate(ctx context.Context, a *App, in *Input) error {
-	bytes, err := volumeSize(in)
+	d, err := dataDir(in)
 	if err != nil {
 		return err
 	}
+	spec := volumes.Spec{Template: in.text("template")}
+	if spec.Size, err = volumeSize(in); err != nil && spec.Template == "" {
+		return err
+	}
+	if spec.Region, err = volumeRegion(in, d); err != nil {
+		return err
+	}
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
-		v, err := c.Create(ctx, volumeRef(in), volumes.Meta{Labels: in.pairs("label")}, volumes.Spec{Size: bytes}, nil)
+		builder := template.Builder{Catalog: c, Dir: TemplateScratch(d)}
+		v, err := builder.CreateVolume(ctx, volumeRef(in), volumes.Meta{Labels: in.pairs("label")}, spec)
 		if err != nil {
 			return err
 		}

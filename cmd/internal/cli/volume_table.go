@@ -19,7 +19,8 @@ func volumeCommands() []*Command {
 		{
 			Name: "volume create", Run: runVolumeCreate, Args: name, Summary: "create a block volume",
 			Help: "A volume is a replicated block device with one holder at a time. It takes space only for the blocks that are written.",
-			Flags: volumeFlags(sizeFlag,
+			Flags: volumeFlags(sizeFlag, regionFlag,
+				Flag{Name: "template", Type: Text, Value: "NAME[:VERSION]", NoEnv: true, Help: "start with the files of a volume template, and by default with its size"},
 				Flag{Name: "label", Short: "l", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "set a label (repeatable)"}),
 			Examples: []Example{{Line: "agentdrive volume create db --size 10GiB"}},
 		},

@@ -76,7 +76,7 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 	hctx, stop := context.WithCancel(ctx)
 	var h *host
 	p, err := platform.New(platform.Config{
-		Records: records, Directory: directory, Volumes: catalog,
+		Records: records, Directory: directory, Volumes: catalog, TemplateScratch: cli.TemplateScratch(c.Data),
 		Drives: drive.Servers{Client: mc}, Tokens: signer{c.Key, mc}, Workspace: plane.Workspace, Regions: regions,
 		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL, MaxLifetime: longest, Version: r.Version, Log: log, Metrics: r.registry("controlplane"),
 		Mounts: cli.Mounter(c.Data, c.Servers).Metrics,

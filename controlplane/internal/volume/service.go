@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"strings"
 	"time"
 
 	"agentdrive/controlplane/api"
@@ -15,6 +16,7 @@ import (
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
 	"agentdrive/volumes"
+	"agentdrive/volumes/template"
 )
 
 // resizeWait bounds how long an update waits for the holder to grow its filesystem.
@@ -23,6 +25,7 @@ const resizeWait = 20 * time.Second
 // Service serves /volumes. Safe for concurrent use.
 type Service struct {
 	Catalog *volumes.Catalog
+	Builder template.Builder
 	Records *kernel.Collection[volumes.Spec, volumes.Status] // for lists only
 	Regions region.Regions
 	// User returns the holder name of the workload that uses a volume, or "", also
@@ -50,14 +53,13 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	if in.Spec.Size < volumes.MinSize>>20 && in.Spec.Template == "" {
 		return nil, invalid("spec.size is in MiB and must be at least %d", volumes.MinSize>>20)
 	}
-	if in.Spec.Template != "" {
-		return nil, api.NotImplemented("volume templates", "")
-	}
 	var m kernel.Meta
 	in.Metadata.Apply(&m, req.Principal)
 	ref := volumes.Ref{Workspace: req.Workspace, Name: in.Metadata.Name}
-	v, err := s.Catalog.Create(ctx, ref, volumes.Meta(m), volumes.Spec{Size: in.Spec.Size << 20, Region: chosen, Template: in.Spec.Template}, nil)
-	if err != nil {
+	v, err := s.Builder.CreateVolume(ctx, ref, volumes.Meta(m), volumes.Spec{Size: in.Spec.Size << 20, Region: chosen, Template: in.Spec.Template})
+	if errs.Is(err, errs.NotExist) { // the template
+		return nil, errs.E("", errs.Invalid, "", err)
+	} else if err != nil {
 		return nil, err
 	}
 	return s.render(v), nil
@@ -99,7 +101,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 		return nil, err
 	case in.Spec.Region != "" && !s.Regions.Same(in.Spec.Region, s.regionOf(v)):
 		return nil, invalid("cannot change the volume's region from %s", s.regionOf(v))
-	case in.Spec.Template != "" && in.Spec.Template != v.Spec.Template:
+	case in.Spec.Template != "" && !strings.HasPrefix(v.Spec.Template+":", strings.TrimSuffix(in.Spec.Template, ":"+volumes.LatestVersion)+":"):
 		return nil, invalid("a template applies only at creation; create another volume")
 	}
 	v, err = s.Catalog.Update(ctx, v.Ref, in.Spec.Size<<20, func(m *volumes.Meta) { in.Metadata.Apply((*kernel.Meta)(m), req.Principal) })

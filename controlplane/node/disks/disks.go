@@ -182,6 +182,9 @@ func (m *Manager) Release(ctx context.Context, id string) error {
 			if _, err := m.Host.Catalog.Delete(ctx, ref, true); err != nil && !errs.Is(err, errs.NotExist) {
 				return err
 			}
+			if err := m.Host.Forget(ref); err != nil {
+				return err
+			}
 		}
 		return os.Remove(m.mountPoint(id, ref))
 	})

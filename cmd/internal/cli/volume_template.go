@@ -1,0 +1,176 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/cmd/internal/deploy"
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/region"
+	"agentdrive/internal/errs"
+	"agentdrive/volumes"
+	"agentdrive/volumes/template"
+)
+
+func volumeTemplateCommands() []*Command {
+	versioned := Arg{Name: "NAME", Help: "template name, or NAME:VERSION"}
+	return []*Command{
+		{
+			Name: "volume template push", Run: runTemplatePush, Summary: "upload a version of a volume template",
+			Help:     "Creates the template if needed. Versions are numbered unless you name them. From a directory, blaxel.toml, .env files and whatever .blaxelignore lists are left out. Raise --timeout for a large template.",
+			Args:     []Arg{versioned, {Name: "SOURCE", Help: "directory, or tar archive (plain or gzipped)"}},
+			Flags:    volumeFlags(Flag{Name: "default-size", Type: Size, Value: "SIZE", NoEnv: true, Help: "size of volumes that are created without --size"}),
+			Examples: []Example{{Line: "agentdrive volume template push seed ./files --default-size 1GiB"}},
+		},
+		{Name: "volume template list", Run: runTemplateList, Summary: "list volume templates and their versions", Flags: volumeFlags()},
+		{Name: "volume template get", Run: runTemplateGet, Args: []Arg{{Name: "NAME", Help: "template name"}}, Summary: "show a template's versions", Flags: volumeFlags()},
+		{
+			Name: "volume template delete", Run: runTemplateDelete, Args: []Arg{versioned}, Summary: "delete a template or one version",
+			Help: "Volumes that were created from it keep their files.", Flags: volumeFlags(),
+		},
+	}
+}
+
+// TemplateScratch is where volume templates are unpacked.
+func TemplateScratch(d cluster.Dir) string { return filepath.Join(string(d), "volumes", "scratch") }
+
+// volumeRegion validates --region against the control plane's configuration.
+func volumeRegion(in *Input, d cluster.Dir) (string, error) {
+	if in.text("region") == "" {
+		return "", nil
+	}
+	config, err := plane.In(d).Load()
+	if err != nil {
+		return "", errs.E("", errs.Usage, "--region needs the control plane's configuration", err).WithHint("run this with its --data, or omit --region")
+	}
+	regions, err := region.Parse(config.Regions)
+	if err != nil {
+		return "", err
+	}
+	return regions.Choose(in.text("region"))
+}
+
+func runTemplatePush(ctx context.Context, a *App, in *Input) error {
+	d, err := dataDir(in)
+	if err != nil {
+		return err
+	}
+	source, err := openTemplateSource(in.Args[1])
+	if err != nil {
+		return usage("%v", err).WithHint("name a directory or a tar archive")
+	}
+	defer source.Close()
+	ref, version := volumeRef(in), ""
+	ref.Name, version, _ = strings.Cut(ref.Name, ":")
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		t, err := template.Builder{Catalog: c, Dir: TemplateScratch(d)}.Upload(ctx, ref, version, source, func(t *volumes.Template) {
+			t.DefaultSize = *cmp.Or(in.limit("default-size"), &t.DefaultSize)
+		})
+		if err != nil {
+			return err
+		}
+		return a.printTemplate(t)
+	})
+}
+
+func openTemplateSource(path string) (io.ReadCloser, error) {
+	if info, err := os.Stat(path); err == nil && info.IsDir() {
+		return deploy.Tar(path, ""), nil
+	}
+	return os.Open(path)
+}
+
+func runTemplateList(ctx context.Context, a *App, in *Input) error {
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		all, err := c.Templates().List(ctx, in.text("workspace"))
+		if err != nil {
+			return err
+		}
+		shown := make([]templateInfo, len(all))
+		for i, t := range all {
+			shown[i] = describeTemplate(t)
+		}
+		return a.result(map[string][]templateInfo{"templates": shown}, "%s", templateTable(shown...))
+	})
+}
+
+func runTemplateGet(ctx context.Context, a *App, in *Input) error {
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		t, err := c.Templates().Get(ctx, volumeRef(in))
+		if err != nil {
+			return err
+		}
+		return a.printTemplate(t)
+	})
+}
+
+func runTemplateDelete(ctx context.Context, a *App, in *Input) error {
+	name, version, oneVersion := strings.Cut(in.Args[0], ":")
+	ref := volumes.Ref{Workspace: in.text("workspace"), Name: name}
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) (err error) {
+		if oneVersion {
+			err = c.Templates().DeleteVersion(ctx, ref, version)
+		} else {
+			err = c.Templates().Delete(ctx, ref)
+		}
+		if err != nil {
+			return err
+		}
+		return a.result(map[string]string{"deleted": in.Args[0]}, "volume template %s deleted", in.Args[0])
+	})
+}
+
+// templateInfo is a template in the output of --json.
+type templateInfo struct {
+	volumes.Ref
+	DefaultSize uint64            `json:"default_size"`
+	Versions    []templateVersion `json:"versions"`
+}
+
+type templateVersion struct {
+	Name    string    `json:"name"`
+	Ready   bool      `json:"ready"`
+	Size    uint64    `json:"size"`
+	Created time.Time `json:"created"`
+}
+
+func describeTemplate(t *volumes.Template) templateInfo {
+	info := templateInfo{t.Ref, t.DefaultSize, []templateVersion{}}
+	for _, v := range t.Versions {
+		info.Versions = append(info.Versions, templateVersion{v.Name, v.Ready, v.ContentSize, v.Created})
+	}
+	return info
+}
+
+func (a *App) printTemplate(t *volumes.Template) error {
+	info := describeTemplate(t)
+	return a.result(info, "%s", templateTable(info))
+}
+
+func templateTable(all ...templateInfo) string {
+	var text strings.Builder
+	w := tabwriter.NewWriter(&text, 0, 8, 2, ' ', 0)
+	fmt.Fprint(w, "TEMPLATE\tVERSION\tCONTENT\tUPLOADED")
+	for _, t := range all {
+		if len(t.Versions) == 0 {
+			fmt.Fprintf(w, "\n%s\t-\t-\t-", t.Name)
+		}
+		for _, v := range t.Versions {
+			uploaded := "incomplete"
+			if v.Ready {
+				uploaded = v.Created.Format(time.RFC3339)
+			}
+			fmt.Fprintf(w, "\n%s\t%s\t%s\t%s", t.Name, v.Name, size(v.Size), uploaded)
+		}
+	}
+	w.Flush()
+	return text.String()
+}

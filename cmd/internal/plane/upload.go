@@ -1,0 +1,32 @@
+package plane
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"net/url"
+
+	"agentdrive/internal/errs"
+)
+
+// UploadURL sends in to a path of the REST API and asks for an upload URL.
+func (c *Client) UploadURL(ctx context.Context, method, path string, in any) (string, error) {
+	res, err := c.open(ctx, method, c.API+path+"?upload=true", in, "application/json")
+	if err != nil {
+		return "", err
+	}
+	return res.Header.Get("X-Blaxel-Upload-Url"), res.Body.Close()
+}
+
+// Upload sends an archive to an upload URL. An errs.Invalid from reading it is
+// returned as it is.
+func (c *Client) Upload(ctx context.Context, to, contentType string, archive io.Reader) error {
+	res, err := c.send(ctx, http.MethodPut, to, archive, contentType, "application/json")
+	if failed, ok := errors.AsType[*url.Error](err); ok && errs.Is(failed.Err, errs.Invalid) {
+		return failed.Err
+	} else if err != nil {
+		return err
+	}
+	return res.Body.Close()
+}

@@ -1,0 +1,116 @@
+// Package template validates template archives and creates volumes from them.
+//
+// Users supply files, never a filesystem: an archive is extracted to a scratch
+// directory, mkfs.ext4 builds a sparse image of it, and the image's data is copied
+// to the new volume. Nothing is mounted.
+package template
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"agentdrive/internal/archive"
+	"agentdrive/internal/errs"
+	"agentdrive/volumes"
+)
+
+// Limits of one version. MaxBytes applies to the archive and to its files.
+const (
+	MaxBytes   = 8 << 30
+	MaxEntries = 1_000_000
+)
+
+// Builder uploads and instantiates templates. Safe for concurrent use.
+type Builder struct {
+	Catalog *volumes.Catalog
+	Dir     string // for scratch files; may be shared between processes
+}
+
+// Upload adds a tar archive, plain or gzipped, as a version of a template, which it
+// creates if needed. The version "" is the next number. describe is as for
+// volumes.Templates.Apply; if it is nil, the template must exist.
+func (b Builder) Upload(ctx context.Context, ref volumes.Ref, version string, in io.Reader, describe func(*volumes.Template)) (*volumes.Template, error) {
+	if err := cmp.Or(ref.Check(), new(volumes.Template).CheckNewVersion(version)); err != nil {
+		return nil, err
+	}
+	s, err := b.newScratch(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer s.close()
+	if n, err := io.Copy(s.file, io.LimitReader(in, MaxBytes+1)); err != nil {
+		return nil, err
+	} else if n > MaxBytes {
+		return nil, errs.E("", errs.TooBig, fmt.Sprintf("the archive exceeds %d GiB", MaxBytes>>30), nil)
+	}
+	if err := s.extract(ctx, io.NewSectionReader(s.file, 0, MaxBytes)); err != nil {
+		return nil, err
+	}
+	v := volumes.TemplateVersion{Name: version}
+	err = filepath.Walk(s.tree, func(_ string, info fs.FileInfo, err error) error {
+		if v.Entries++; err == nil && info.Mode().IsRegular() {
+			v.ContentSize += uint64(info.Size())
+		}
+		return err
+	})
+	if err == nil && describe != nil {
+		_, err = b.Catalog.Templates().Apply(ctx, ref, describe)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return b.Catalog.Templates().AddVersion(ctx, ref, v, io.NewSectionReader(s.file, 0, MaxBytes))
+}
+
+// CreateVolume creates a volume with the files of spec.Template, which is NAME,
+// NAME:VERSION or "" for none. A Size of 0 is the template's default.
+func (b Builder) CreateVolume(ctx context.Context, ref volumes.Ref, m volumes.Meta, spec volumes.Spec) (*volumes.Volume, error) {
+	if spec.Template == "" {
+		return b.Catalog.Create(ctx, ref, m, spec, nil)
+	}
+	name, version, _ := strings.Cut(spec.Template, ":")
+	t, err := b.Catalog.Templates().Get(ctx, volumes.Ref{Workspace: ref.Workspace, Name: name})
+	if err != nil {
+		return nil, err
+	}
+	v, err := t.Version(cmp.Or(version, volumes.LatestVersion))
+	if err != nil {
+		return nil, err
+	}
+	spec.Template, spec.Size = name+":"+v.Name, cmp.Or(spec.Size, t.DefaultSize)
+	if spec.Size == 0 {
+		return nil, errs.E("", errs.Invalid, "volume template "+name+" has no default size", nil).WithHint("give the volume a size")
+	}
+	return b.Catalog.Create(ctx, ref, m, spec, func(d *volumes.Disk) error { return b.fill(ctx, d, v) })
+}
+
+func (b Builder) fill(ctx context.Context, d *volumes.Disk, v volumes.TemplateVersion) error {
+	s, err := b.newScratch(ctx)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	if err := b.Catalog.Templates().ReadArchive(ctx, v, func(in io.Reader) error { return s.extract(ctx, in) }); err != nil {
+		return err
+	}
+	if err := makeImage(ctx, s.file, s.tree, d.Size(), v); err != nil {
+		return err
+	}
+	if err := copyImage(ctx, d, s.file); err != nil {
+		return err
+	}
+	return d.CommitFilesystem(ctx)
+}
+
+func (s *scratch) extract(ctx context.Context, in io.Reader) error {
+	if err := os.Mkdir(s.tree, 0o755); err != nil {
+		return err
+	}
+	return archive.ExtractTar(ctx, s.tree, in, archive.Limits{Bytes: MaxBytes, Entries: MaxEntries})
+}
