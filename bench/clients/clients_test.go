@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/controlplane/region"
 	"agentdrive/internal/testnet"
 )
 
@@ -29,6 +30,7 @@ func TestClients(t *testing.T) {
 	}
 	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{
 		"--api", "0.0.0.0:0", "--gateway", "0.0.0.0:0", // so that only the rules keep sandboxes off
+		"--regions", region.DefaultWithAliases + ",lab",
 	}})
 	images(t, bin, c.Data)
 	c.Up()
@@ -41,6 +43,12 @@ func TestClients(t *testing.T) {
 		"escape":     escape,
 		"drive":      escapeDrive,
 		"inside":     fromInside,
+
+		"drive-fields":     driveFields,
+		"volume-refusals":  volumeRefusals,
+		"volume-race":      volumeRace,
+		"volume-templates": volumeTemplates,
+		"volume-redeploy":  redeploy,
 	}
 	t.Run("clients", func(t *testing.T) { // ends when all have ended
 		for name, test := range together {
@@ -52,6 +60,7 @@ func TestClients(t *testing.T) {
 	})
 	t.Run("nested", func(t *testing.T) { nested(t, c) })
 	t.Run("kill", func(t *testing.T) { kill(t, c) }) // alone: requests of others would fail
+	t.Run("volume-recovery", func(t *testing.T) { volumeRecovery(t, c) })
 }
 
 // do runs a verb that must succeed, and returns what it printed.

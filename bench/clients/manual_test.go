@@ -1,10 +1,10 @@
 package clients
 
 import (
-	"regexp"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 

@@ -5,7 +5,7 @@ const region = "us-was-1"; // as the documentation has it; here it is an alias
 
 const mount = (sandbox, driveName, mountPath, more = {}) => sandbox.drives.mount({ driveName, mountPath, ...more });
 
-async function shell(sandbox, command) {
+export async function shell(sandbox, command) {
   const p = await sandbox.process.exec({ command, waitForCompletion: true });
   return `${p.exitCode} ${p.logs ?? ""}`.trim();
 }
