@@ -127,13 +127,17 @@ func (m *Manifest) decodeError(err error, data []byte) error {
 	}
 	k := key{name: strings.Join(e.Key(), ".")}
 	k.line, _ = e.Position()
-	if lines := strings.Split(string(data), "\n"); k.name == "" && k.line <= len(lines) {
-		name, _, _ := strings.Cut(lines[k.line-1], "=")
+	lines := strings.Split(string(data), "\n")
+	line := lines[min(k.line, len(lines))-1]
+	if k.name == "" {
+		name, _, _ := strings.Cut(line, "=")
 		k.name = strings.TrimSpace(name)
 	}
 	problem := strings.TrimPrefix(e.Error(), "toml: ")
 	if match := typeMismatch.FindStringSubmatch(problem); match != nil {
 		problem = "unexpected " + match[1] + typeAdvice[match[2]]
+	} else if strings.ContainsAny(line, "\u00a0“”‘’") {
+		problem += "; replace no-break spaces and typographic quotes with plain ones"
 	}
 	return k.invalid(problem)
 }
