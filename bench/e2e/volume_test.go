@@ -99,6 +99,7 @@ func TestVolumes(t *testing.T) {
 		run  func(*testing.T, *testVolume)
 	}{
 		{"lifecycle", volumeLifecycle}, {"space", volumeSpace}, {"crash", volumeCrash}, {"steal", volumeSteal},
+		{"crash-in-mkfs", volumeCrashInMkfs},
 		{"raw", volumeRaw}, {"nbd", volumeNBD}, {"down", volumeDown},
 	} {
 		t.Run(tt.name, func(t *testing.T) { tt.run(t, newVolume(t, c, tt.name, "64MiB")) })
@@ -181,6 +182,27 @@ func volumeCrash(t *testing.T, v *testVolume) {
 	other.expect("first", "first")
 	other.expect("second", "second")
 	other.do("detach")
+	v.fsck()
+}
+
+// The daemon dies while its child is using the device. The child must get errors
+// rather than wait, and the next attach must start over.
+func volumeCrashInMkfs(t *testing.T, v *testVolume) {
+	bin := t.TempDir()
+	const mkfs = `#!/bin/bash
+exec >/dev/null 2>&1
+dd if=/dev/urandom of="${@: -1}" bs=1M count=2 conv=fsync
+kill -9 $PPID
+while dd if="${@: -1}" iflag=direct count=1; do :; done
+touch "$0.done"`
+	check(t, os.WriteFile(bin+"/mkfs.ext4", []byte(mkfs), 0o755))
+	if try("/", "env", "PATH="+bin+":"+os.Getenv("PATH"), binary, "volume", "attach", v.name, v.dir, "--data", v.c.Data) == nil {
+		t.Fatal("attach succeeded although its daemon was killed")
+	}
+	v.c.Eventually("end of mkfs", func() bool { _, err := os.Stat(bin + "/mkfs.ext4.done"); return err == nil })
+	v.attach(v.dir)
+	v.store("file", "text")
+	v.do("detach")
 	v.fsck()
 }
 

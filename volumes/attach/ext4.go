@@ -87,7 +87,7 @@ func (e *ext4) format(ctx context.Context, rawWritten bool) error {
 }
 
 func (e *ext4) mount() error {
-	options := "nosuid,nodev,discard,noinit_itable,errors=remount-ro"
+	options := "nosuid,nodev,discard,errors=remount-ro"
 	if e.readOnly {
 		options += ",ro"
 	}

@@ -54,6 +54,9 @@ func startLoop(ctx context.Context, disk *volumes.Disk, r Request, image string,
 	if l.file, err = diskfile.Mount(ctx, image, disk, log); err != nil {
 		return nil, "", err
 	}
+	if err := l.loadSize(); err != nil {
+		return nil, "", err
+	}
 	args := []string{"--find", "--show", "--direct-io=on", image}
 	if r.ReadOnly && r.Dir == "" { // a read-only mount still has to replay the journal
 		args = append(args, "--read-only")
@@ -73,10 +76,17 @@ func backingFile(device string) string {
 	return strings.TrimSuffix(string(b), "\n")
 }
 
+// loadSize makes the kernel ask for the size of the file. Older loop drivers, such
+// as that of Linux 6.1, use the cached size, which is 0 at first.
+func (l *loop) loadSize() error {
+	_, err := run("stat", "--format=%s", l.image)
+	return err
+}
+
 func (l *loop) grow(context.Context) error {
 	err := l.file.Resized()
 	if err == nil && l.attached() {
-		if _, err = run("stat", l.image); err == nil { // older loop drivers use the cached size
+		if err = l.loadSize(); err == nil {
 			_, err = run("losetup", "--set-capacity", l.device)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/background"
 	"agentdrive/internal/errs"
 	"agentdrive/volumes"
 )
@@ -39,7 +40,9 @@ func Mount(ctx context.Context, path string, device volumes.Device, log *slog.Lo
 		return nil, errs.E("volume.attach", errs.IO, "cannot mount "+path, err)
 	}
 	go server.Serve()
-	return &File{server: server, path: path}, nil
+	// go-fuse leaves /dev/fuse inheritable. A child that waits for the device would
+	// keep the connection open after our death, and wait for ever.
+	return &File{server: server, path: path}, background.SealDescriptors()
 }
 
 // Resized makes the kernel read the device's size again.
