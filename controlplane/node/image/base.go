@@ -52,7 +52,7 @@ func (s *Store) BuildBase(ctx context.Context, progress Progress) ([]node.Image,
 			case err == nil:
 				out = append(out, img)
 				say(progress, ref+" already exists")
-			case errs.Is(err, errs.NotExist):
+			case errs.Is(err, errs.NotExist), errs.Is(err, errs.Corrupt):
 				last, lacking[i] = i, append(lacking[i], ref)
 			default:
 				return nil, err

@@ -16,9 +16,11 @@ import (
 	"strings"
 	"time"
 
+	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sys/unix"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
 )
 
@@ -41,8 +43,8 @@ func Open(dir string) (*Store, error) {
 	return &Store{dir: dir}, nil
 }
 
-// reference is NAME or NAME:TAG as the platform writes them.
-var reference = regexp.MustCompile(`^[a-z0-9]+([._/-][a-z0-9]+)*(:[A-Za-z0-9_][A-Za-z0-9._-]{0,127})?$`)
+// reference is [WORKSPACE@][HOST:PORT/]NAME[:TAG]; see node.PrivateImage.
+var reference = regexp.MustCompile(`^([a-z0-9-]+@)?([a-z0-9][a-z0-9.-]*:[0-9]+/)?[a-z0-9]+(([._/]|__|-+)[a-z0-9]+)*(:[A-Za-z0-9_][A-Za-z0-9._-]{0,127})?$`)
 
 // Canonical gives a reference its tag: latest, where none is written.
 func Canonical(ref string) (string, error) {
@@ -50,7 +52,7 @@ func Canonical(ref string) (string, error) {
 		return "", errs.E("image", errs.Invalid, "not a reference: "+ref, nil).
 			WithHint("use NAME or NAME:TAG, such as blaxel/base-image:latest")
 	}
-	if !strings.Contains(ref, ":") {
+	if !strings.Contains(filepath.Base(ref), ":") {
 		ref += ":latest"
 	}
 	return ref, nil
@@ -98,8 +100,8 @@ func (s *Store) Images(ctx context.Context) ([]node.Image, error) {
 			continue
 		}
 		img, err := readImage(filepath.Join(s.dir, "refs", e.Name()))
-		if errors.Is(err, fs.ErrNotExist) {
-			continue // removed meanwhile
+		if errors.Is(err, fs.ErrNotExist) || errs.Is(err, errs.Corrupt) {
+			continue // removed meanwhile, or damaged, which Find reports
 		}
 		if err != nil {
 			return nil, err
@@ -169,7 +171,13 @@ func (s *Store) Remove(ref string) error {
 		return err
 	}
 	defer unlock()
+	if ref, err = Canonical(ref); err != nil {
+		return err
+	}
 	img, path, err := s.Find(ref)
+	if errs.Is(err, errs.Corrupt) {
+		return os.Remove(s.refPath(ref))
+	}
 	if err != nil {
 		return err
 	}
@@ -238,25 +246,63 @@ func (s *Store) publish(img node.Image, tmp string) (node.Image, error) {
 		return img, err
 	}
 	defer unlock()
-	before, _, err := s.Find(img.Reference)
-	if err != nil && !errs.Is(err, errs.NotExist) {
-		return img, err
-	}
-	text, err := json.MarshalIndent(img, "", "  ")
-	if err != nil {
-		return img, errs.E("image.publish", errs.Invalid, "", err)
-	}
 	if err := os.Rename(tmp, s.blobPath(digest)); err != nil {
 		return img, errs.E("image.publish", errs.IO, "", err)
 	}
-	next := s.refPath(img.Reference) + ".next"
-	if err := os.WriteFile(next, text, 0o600); err != nil {
+	if err := syncDir(filepath.Dir(s.blobPath(digest))); err != nil {
 		return img, errs.E("image.publish", errs.IO, "", err)
 	}
-	if err := os.Rename(next, s.refPath(img.Reference)); err != nil {
-		return img, errs.E("image.publish", errs.IO, "", err)
+	return img, s.setReference(img)
+}
+
+// setReference durably points img.Reference at img. The caller holds the lock.
+func (s *Store) setReference(img node.Image) error {
+	before, _, err := s.Find(img.Reference)
+	if err != nil && !errs.Is(err, errs.NotExist) && !errs.Is(err, errs.Corrupt) {
+		return err
 	}
-	return img, s.drop(before.Digest)
+	text, err := json.MarshalIndent(img, "", "  ")
+	if err != nil {
+		return errs.E("image.publish", errs.Invalid, "", err)
+	}
+	if err := atomicfile.Write(s.refPath(img.Reference), text); err != nil {
+		return err
+	}
+	return s.drop(before.Digest)
+}
+
+// Tag gives the image ref the additional name alias.
+func (s *Store) Tag(ref, alias string) error {
+	unlock, err := s.lock()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	img, _, err := s.Find(ref)
+	if err != nil {
+		return err
+	}
+	if img.Reference, err = Canonical(alias); err != nil {
+		return err
+	}
+	return s.setReference(img)
+}
+
+// Add moves a trusted EROFS file from the store's filesystem into the store.
+func (s *Store) Add(ref string, config *v1.ConfigFile, file string) (node.Image, error) {
+	ref, err := Canonical(ref)
+	if err != nil {
+		return node.Image{}, err
+	}
+	return s.publish(describe(ref, config), file)
+}
+
+func syncDir(dir string) error {
+	f, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
 }
 
 // drop removes the file of an image without references. Sandboxes that run from

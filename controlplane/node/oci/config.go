@@ -114,7 +114,7 @@ func (l *launch) environment() []string {
 	if l.r.cfg.Inside != "" {
 		all = append(all, node.Env{Name: "PYTHONPATH", Value: path.Join(node.InsideDir, node.PythonDir)})
 	}
-	all = append(append(all, l.image.Env...), l.spec.Env...)
+	all = slices.Concat(all, l.r.cfg.Env, l.image.Env, l.spec.Env)
 	var out []string
 	for i, e := range all {
 		later := slices.ContainsFunc(all[i+1:], func(o node.Env) bool { return o.Name == e.Name })

@@ -213,37 +213,45 @@ func mountErofs(file, point string) (loop bool, err error) {
 const loopTries = 64
 
 func mountLoop(file, point string) error {
-	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	defer control.Close()
 	image, err := os.Open(file)
 	if err != nil {
 		return err
 	}
 	defer image.Close()
+	device, err := attachLoop(image, unix.LO_FLAGS_READ_ONLY)
+	if err != nil {
+		return err
+	}
+	defer device.Close()
+	return unix.Mount(device.Name(), point, "erofs", unix.MS_RDONLY, "")
+}
+
+// attachLoop returns a loop device that detaches once it is closed and unmounted.
+func attachLoop(image *os.File, flags uint32) (*os.File, error) {
+	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer control.Close()
 	for range loopTries {
 		n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		name := "/dev/loop" + strconv.Itoa(n)
-		device, err := os.OpenFile(name, os.O_RDWR, 0)
+		device, err := os.OpenFile("/dev/loop"+strconv.Itoa(n), os.O_RDWR, 0)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		config := unix.LoopConfig{Fd: uint32(image.Fd())}
-		config.Info.Flags = unix.LO_FLAGS_READ_ONLY | unix.LO_FLAGS_AUTOCLEAR
-		err = unix.IoctlLoopConfigure(int(device.Fd()), &config)
-		if err == nil {
-			err = unix.Mount(name, point, "erofs", unix.MS_RDONLY, "")
+		config.Info.Flags = flags | unix.LO_FLAGS_AUTOCLEAR
+		if err = unix.IoctlLoopConfigure(int(device.Fd()), &config); err == nil {
+			return device, nil
 		}
 		if err := errors.Join(err, device.Close()); !errors.Is(err, unix.EBUSY) {
-			return err
+			return nil, err
 		}
 	}
-	return errors.New("no free loop device")
+	return nil, errors.New("no free loop device")
 }
 
 // mountRoot puts a sandbox's root together below stage, in the thread's own

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -45,6 +46,8 @@ type Config struct {
 	// NoNetwork says why.
 	Network   *network.Network
 	NoNetwork string
+	// Env is the default environment of every sandbox; its image and Spec override it.
+	Env []node.Env
 	// NoNetAdmin refuses sandboxes with node.Spec.NetAdmin.
 	NoNetAdmin bool
 }
@@ -228,7 +231,7 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	if err := r.write(*rec); err != nil { // tells the next agent what to erase
 		return err
 	}
-	img, file, err := r.cfg.Images.Use(s.Image, s.ID)
+	img, file, err := r.useImage(s)
 	if err != nil {
 		return err
 	}
@@ -255,6 +258,17 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 		return l.failure("its API server is not responding", err)
 	}
 	return r.write(*rec)
+}
+
+// useImage resolves the image of s among those that its workspace may use.
+func (r *Runtime) useImage(s node.Spec) (node.Image, string, error) {
+	for _, ref := range node.ImageCandidates(s.Workspace, s.Image) {
+		if img, file, err := r.cfg.Images.Use(ref, s.ID); !errs.Is(err, errs.NotExist) {
+			return img, file, err
+		}
+	}
+	return node.Image{}, "", errs.E("sandbox.start", errs.NotExist, "no image "+s.Image+" on this host", nil).
+		WithHint("add it with `agentdrive image build-base`, `image pull` or `image import`")
 }
 
 // Delete implements node.Runtime.
@@ -316,8 +330,8 @@ func (r *Runtime) List(ctx context.Context) ([]node.State, error) {
 			return nil, errs.E("sandbox.list", errs.Canceled, "", ctx.Err())
 		}
 		rec, err := r.read(id)
-		if errors.Is(err, fs.ErrNotExist) {
-			continue // being made or deleted
+		if errors.Is(err, fs.ErrNotExist) || strings.HasPrefix(id, toolboxPrefix) {
+			continue // being made or deleted, or not a sandbox
 		}
 		if err != nil {
 			return nil, err
