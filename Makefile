@@ -9,7 +9,7 @@ DATA     ?= ./data
 MNT      ?= ./mnt
 
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr mkfs.ext4 make gcc rg runc busybox mmdebstrap \
-	node npm python3-venv ip curl xz nbdcopy qemu-io
+	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs
 
 .PHONY: all build package up down check test test-quick test-long fuzz generate clean help
 
@@ -25,7 +25,7 @@ package: ## a tarball and a .deb for amd64 and arm64, in dist/
 	@VERSION="$(VERSION)" scripts/package
 
 up: ## start the demo cluster in $(DATA), mount it below $(MNT)
-	@scripts/install fusermount3 $$([ $$(id -u) != 0 ] || echo runc mmdebstrap)
+	@scripts/install fusermount3 $$([ $$(id -u) != 0 ] || echo runc mmdebstrap buildah mkfs.erofs mkfs.ext4)
 	@$(MAKE) --no-print-directory build
 	@DATA="$(DATA)" MNT="$(MNT)" scripts/up
 
@@ -41,7 +41,7 @@ test: build ## install what the tests need and run them
 	@scripts/test
 
 test-quick: ## unit tests in short mode, without the race detector or whole clusters
-	@scripts/install fusermount3 runc busybox rg mkfs.ext4
+	@scripts/install fusermount3 runc busybox rg mkfs.ext4 mkfs.erofs
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: ## the tests that are too slow for `make test`

@@ -127,7 +127,7 @@ func TestRequests(t *testing.T) {
 		{"unknown field", "POST", "/v0/play", `{"name":"x","co_lor":"red"}`, nil, 400, `did you mean \"color\"`},
 		{"unknown nested field", "POST", "/v0/play", `{"name":"x","parts":[{"bogus":false}]}`, nil, 400, `unknown field \"parts.bogus\"`},
 		{"unknown parameter", "POST", "/v0/toys?dryRun=true", `{"name":"x"}`, nil, 400, `unknown query parameter`},
-		{"upload", "POST", "/v0/toys?upload=true", `{"name":"x"}`, nil, 501, `not implemented: image builds`},
+		{"upload", "POST", "/v0/toys?upload=true", `{"name":"x"}`, nil, 501, `not implemented: upload`},
 		{"missing feature", "GET", "/v0/sandboxes/s/previews/p", ``, nil, 501, `not implemented: previews`},
 		{"a form", "POST", "/v0/play", `name=x&color=red`, []string{"Content-Type", "application/x-www-form-urlencoded"}, 200, `{"name":"x","color":"red"}`},
 		{"too large", "POST", "/v0/play", `"` + strings.Repeat("x", 4<<20) + `"`, nil, 413, `4 MiB`},

@@ -73,12 +73,8 @@ func (e *endpoint) rejectUnknownParams(query url.Values) error {
 		enabled := !strings.EqualFold(query.Get(name), "false")
 		switch name {
 		case "workspace", "token": // read by authentication
-		case "skip-build": // nothing is ever built
-		case "upload":
-			if enabled {
-				return NotImplemented("image builds", "build the image yourself and add it with `agentdrive image import`")
-			}
-		case "countResources", "withReason":
+		case "skip-build": // only uploads are built
+		case "upload", "countResources", "withReason":
 			if enabled {
 				return NotImplemented(name, "remove this query parameter")
 			}
@@ -96,7 +92,7 @@ var informationalFields = []string{
 	"createdAt", "updatedAt", "createdBy", "updatedBy", "resourceCounts", "statusReason", "spec.infrastructureId", "terminatedAt",
 	// These describe standby, which a sandbox never enters: it keeps running.
 	"spec.runtime.standbyGracePeriodSeconds", "spec.runtime.snapshotEnabled",
-	"spec.runtime.skipBuild", // sent by `bl deploy` with an existing image; nothing is ever built
+	"spec.runtime.skipBuild", // sent by `bl deploy` with an existing image; only uploads are built
 }
 
 // missingFields are fields of the public protocol that are not implemented.

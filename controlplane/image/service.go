@@ -1,5 +1,5 @@
-// Package image shows over the API what sandboxes can be made of. Images are made
-// and removed on the host, by `agentdrive image`.
+// Package image serves the images that a workspace can use: those that it built,
+// and the shared ones that the operator manages with `agentdrive image`.
 package image
 
 import (
@@ -11,9 +11,10 @@ import (
 	"time"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/internal/deploy"
+	"agentdrive/controlplane/internal/upload"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/object"
-	"agentdrive/internal/errs"
 )
 
 // Source is who has the images.
@@ -21,10 +22,14 @@ type Source interface {
 	Images(ctx context.Context) ([]node.Image, error)
 }
 
-// Service answers for the images of this host. They belong to all workspaces.
-type Service struct{ Source Source }
+// Service answers for the images of this host.
+type Service struct {
+	Source  Source
+	Builds  deploy.Builds // nil: there are only shared images
+	Builder node.Builder
+}
 
-// kind is what all images are for: of nothing else are there any yet.
+// kind is the resource type of shared images.
 const kind = "sandbox"
 
 // Image is a repository with its tags.
@@ -36,8 +41,8 @@ type Image struct {
 // Metadata is who and what an image is.
 type Metadata struct {
 	object.Metadata
-	ResourceType   string `json:"resourceType" enum:"sandbox" doc:"What can be made of it"`
-	Status         string `json:"status" enum:"BUILT"`
+	ResourceType   string `json:"resourceType" enum:"sandbox,agent,function,job" doc:"What can be made of it"`
+	Status         string `json:"status" enum:"UPLOADING,BUILDING,BUILT,FAILED"`
 	LastDeployedAt string `json:"lastDeployedAt,omitempty" readOnly:"true"`
 }
 
@@ -60,6 +65,9 @@ func (s *Service) Routes() []api.Route {
 	return []api.Route{
 		{Method: http.MethodGet, Path: "/images", ID: "ListImages", Doc: "List what sandboxes can be made of.", Reply: Image{}, Paged: api.BareArray, Do: s.list},
 		{Method: http.MethodGet, Path: "/images/{resourceType}/{imageName}", ID: "GetImage", Doc: "Get an image. A slash in its name is written %2F.", Reply: Image{}, Do: s.get},
+		{Method: http.MethodPost, Path: "/images", ID: "CreateImage", Doc: "Build an image from uploaded source code.", Query: []api.Param{upload.Param}, Body: Push{}, Reply: Push{}, Do: s.push},
+		{Method: http.MethodDelete, Path: "/images/{resourceType}/{imageName}", ID: "DeleteImage", Doc: "Delete an image that the workspace built.", Reply: Image{}, Do: s.delete},
+		{Method: http.MethodDelete, Path: "/images/{resourceType}/{imageName}/tags/{tagName}", ID: "DeleteImageTag", Doc: "Delete one tag of an image.", Reply: Image{}, Do: s.delete},
 	}
 }
 
@@ -68,16 +76,7 @@ func (s *Service) list(ctx context.Context, req *api.Request) (any, error) {
 }
 
 func (s *Service) get(ctx context.Context, req *api.Request) (any, error) {
-	all, err := s.images(ctx, req.Workspace)
-	if err != nil {
-		return nil, err
-	}
-	name := req.Path["imageName"]
-	i := slices.IndexFunc(all, func(i Image) bool { return i.Metadata.Name == name })
-	if i < 0 || req.Path["resourceType"] != kind {
-		return nil, errs.E("", errs.NotExist, "there is no image "+name+" for "+req.Path["resourceType"], nil)
-	}
-	return all[i], nil
+	return s.find(ctx, targetOf(req))
 }
 
 // images groups what the host has by name, in order.
@@ -91,11 +90,20 @@ func (s *Service) images(ctx context.Context, workspace string) ([]Image, error)
 	counted := map[string]bool{}
 	for _, h := range have {
 		name, tag := split(h.Reference)
+		resourceType := kind
+		if own, ok := strings.CutPrefix(name, node.PrivateImage(workspace, "")); ok {
+			if prefix, rest, _ := strings.Cut(own, "/"); slices.Contains(builtKinds, prefix) {
+				resourceType, own = prefix, rest
+			}
+			name = own
+		} else if strings.Contains(name, "@") {
+			continue // another workspace's
+		}
 		made := h.Created.UTC().Format(time.RFC3339)
-		if n := len(all); n == 0 || all[n-1].Metadata.Name != name {
+		if n := len(all); n == 0 || all[n-1].Metadata.Name != name || all[n-1].Metadata.ResourceType != resourceType {
 			all = append(all, Image{Metadata: Metadata{
 				Metadata:     object.Metadata{Name: name, DisplayName: name, Workspace: workspace, CreatedAt: made, UpdatedAt: made},
-				ResourceType: kind, Status: "BUILT",
+				ResourceType: resourceType, Status: "BUILT",
 			}})
 			clear(counted)
 		}

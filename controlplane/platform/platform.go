@@ -17,7 +17,6 @@ import (
 	"agentdrive/controlplane/drive"
 	"agentdrive/controlplane/gateway"
 	"agentdrive/controlplane/identity"
-	"agentdrive/controlplane/image"
 	"agentdrive/controlplane/internal/upload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
@@ -111,8 +110,8 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 		workspace.Features{Flags: map[string]bool{"generation_mk31": c.Volumes != nil}}, // means ephemeral volumes
 		p.drives,
 		p.sandboxes,
-		&image.Service{Source: host},
 	}
+	services = append(services, p.imageServices()...)
 	services = append(services, p.volumeServices()...)
 	reachable := map[string]gateway.Backend{"sandboxes": p.sandboxes}
 

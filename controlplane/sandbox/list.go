@@ -2,6 +2,8 @@ package sandbox
 
 import (
 	"context"
+	"slices"
+	"strings"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/kernel"
@@ -10,8 +12,14 @@ import (
 
 func (s *Service) list(ctx context.Context, req *api.Request) (any, error) {
 	keep := func(r *resource) bool { return r.Phase != Terminated }
-	if req.Query.Get("showTerminated") == "true" || req.List.Phases != nil {
+	if req.Query.Get("showTerminated") == "true" {
 		keep = nil
+	}
+	if statuses := req.List.Phases; statuses != nil {
+		req.List.Phases = nil
+		keep = func(r *resource) bool {
+			return slices.ContainsFunc(statuses, func(status string) bool { return strings.EqualFold(status, publicStatus(r)) })
+		}
 	}
 	page, err := s.Resources.List(ctx, req.Workspace, req.List, keep)
 	if err != nil {

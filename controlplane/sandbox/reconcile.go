@@ -26,7 +26,7 @@ func (s *Service) Reconcile(ctx context.Context, r *resource) (next time.Time, e
 		if s.draining(r) {
 			return time.Now().Add(drainPoll), nil
 		}
-		return time.Time{}, s.stop(ctx, r, s.Agent.Delete)
+		return time.Time{}, errors.Join(s.stop(ctx, r, s.Agent.Delete), s.forgetBuild(ctx, r))
 	}
 	now := time.Now()
 	if r.Phase == Terminated {
@@ -55,6 +55,9 @@ func (s *Service) Reconcile(ctx context.Context, r *resource) (next time.Time, e
 		}
 	}
 	r.Status.Labels = r.Meta.Labels
+	if changed, err := s.followBuild(ctx, r); changed || err != nil {
+		return now, err
+	}
 	if r.Status.Build != r.Spec.Build && s.draining(r) {
 		return now.Add(drainPoll), nil
 	}
@@ -66,6 +69,9 @@ func (s *Service) Reconcile(ctx context.Context, r *resource) (next time.Time, e
 		r.Status.LastUsed = used.UTC()
 	}
 	next = now.Add(lookEvery)
+	if r.Spec.Deployment.Next != nil {
+		next = now.Add(buildPoll)
+	}
 	if !e.at.IsZero() && e.at.Before(next) {
 		next = e.at
 	}
@@ -100,7 +106,7 @@ func (s *Service) terminate(ctx context.Context, r *resource, e end) (time.Time,
 	if s.draining(r) {
 		return time.Now().Add(drainPoll), nil
 	}
-	if err := s.stop(ctx, r, s.Agent.Delete); err != nil {
+	if err := errors.Join(s.stop(ctx, r, s.Agent.Delete), s.forgetBuild(ctx, r)); err != nil {
 		return time.Time{}, err
 	}
 	r.Phase, r.Status.Ended = Terminated, time.Now().UTC()
@@ -127,6 +133,9 @@ func (s *Service) stop(ctx context.Context, r *resource, end func(context.Contex
 
 // run brings r to run as it shall.
 func (s *Service) run(ctx context.Context, r *resource) error {
+	if awaitsFirstImage(r) {
+		return nil
+	}
 	why, again, err := s.lacks(ctx, r)
 	if err != nil {
 		return err

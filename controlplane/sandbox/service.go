@@ -6,11 +6,14 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/deploy"
+	"agentdrive/controlplane/internal/upload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/object"
@@ -35,6 +38,8 @@ type Config struct {
 	// CheckVolume says why a holder in a region cannot attach a volume; nil
 	// disables volumes.
 	CheckVolume func(ctx context.Context, workspace, volume, region, holder string) error
+	// Builds makes images from source code; nil disables that.
+	Builds deploy.Builds
 }
 
 // Service is the service of sandboxes. Safe for concurrent use. It is the
@@ -92,6 +97,12 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	}
 	if err := s.fill(ctx, in, r, req); err != nil {
 		return nil, sandboxError(r, err)
+	}
+	if upload.Requested(req) {
+		if err := s.createFromSource(ctx, req, r); err != nil {
+			return nil, sandboxError(r, err)
+		}
+		return s.render(r, s.Gateway(req.Base), false), nil
 	}
 	limit, err := creationLimit(req)
 	if err != nil {
@@ -156,24 +167,26 @@ func (s *Service) fill(ctx context.Context, in *Sandbox, r *resource, req *api.R
 		return invalid("the sandbox would expire immediately: %s", e.why)
 	}
 	in.Metadata.Apply(&r.Meta, req.Principal)
-	if err := s.checkVolumes(ctx, r); err != nil {
+	if err := s.checkVolumes(ctx, r); err != nil || upload.Requested(req) {
 		return err
 	}
-	return s.checkImage(ctx, r.Spec.Image)
+	return s.checkImage(ctx, r.Workspace, r.Spec.Image)
 }
 
 // checkImage refuses an image that the node does not have, before anything is
 // made.
-func (s *Service) checkImage(ctx context.Context, name string) error {
+func (s *Service) checkImage(ctx context.Context, workspace, name string) error {
 	images, err := s.Agent.Images(ctx)
 	if err != nil {
 		return err
 	}
-	var known []string
-	for _, i := range images {
-		if i.Reference == name || i.Reference == name+":latest" {
+	for _, ref := range node.ImageCandidates(workspace, name) {
+		if slices.ContainsFunc(images, func(i node.Image) bool { return i.Reference == ref || i.Reference == ref+":latest" }) {
 			return nil
 		}
+	}
+	var known []string
+	for _, i := range node.VisibleImages(images, workspace) {
 		known = append(known, i.Reference)
 	}
 	return noImage(name, known)
@@ -330,11 +343,17 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 	if err := in.Metadata.Check(); err != nil {
 		return nil, err
 	}
+	if upload.Requested(req) {
+		return s.updateFromSource(ctx, req, in, name)
+	}
 	r, err := s.Resources.Update(ctx, req.Workspace, name, func(r *resource) error {
 		if r.Deleted != nil || r.Phase == Terminated {
 			return missing(name)
 		}
 		in.Metadata.Apply(&r.Meta, req.Principal)
+		if err := supersedeDeployment(r); err != nil {
+			return err
+		}
 		before := r.Spec
 		if err := r.Spec.apply(&in.Spec, s.Regions); err != nil || r.Spec.Build == before.Build {
 			return err

@@ -167,7 +167,7 @@ func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 			Image: r.Spec.Image, Memory: r.Spec.Memory, Envs: slices.Clone(r.Spec.Envs), Ports: r.Spec.Ports,
 			TTL: r.Spec.TTL, Expires: r.Spec.Expires, ExtraArgs: r.Spec.Extra, Generation: generation,
 		}},
-		Status: r.Phase, Events: object.Events(r.Events),
+		Status: publicStatus(r), Events: object.Events(r.Events),
 	}
 	if len(r.Spec.Policies) > 0 || r.Spec.Retention != "" {
 		out.Spec.Lifecycle = &Lifecycle{ExpirationPolicies: r.Spec.Policies, TerminatedRetention: r.Spec.Retention}
@@ -185,7 +185,7 @@ func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 	out.Metadata.URL = gateway + "/" + r.Workspace + "/" + Place(r.Name)
 	used := s.lastUsed(r)
 	out.LastUsedAt = object.Time(used)
-	if out.Status == Deployed {
+	if r.Phase == Deployed {
 		out.State = "RUNNING"
 	}
 	if e, err := s.ending(r, used); err == nil && !e.at.IsZero() && r.Phase != Terminated {

@@ -33,6 +33,8 @@ type Stored struct {
 	Volumes   []node.VolumeMount `json:"volumes,omitempty"`
 	// GraceSeconds is the time between SIGTERM and SIGKILL.
 	GraceSeconds int `json:"graceSeconds,omitempty"`
+	// Deployment is zero unless the sandbox was deployed from source code.
+	Deployment deployment `json:"deployment,omitzero"`
 	// Build counts the changes that need the sandbox to be made anew.
 	Build int `json:"build"`
 }

@@ -8,7 +8,7 @@ maintainer: Agent Drive maintainers
 description: Distributed POSIX filesystem for AI-agent sandboxes
 license: Apache-2.0
 depends: [fuse3]
-recommends: [runc, mmdebstrap]
+recommends: [runc, mmdebstrap, buildah, erofs-utils]
 contents:
   - {src: bin/agentdrive, dst: /usr/bin/agentdrive}
   - {src: lib, dst: /usr/lib, type: tree}

@@ -1,14 +1,19 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"path/filepath"
 	"strings"
 	"text/tabwriter"
 	"time"
 
+	"github.com/google/go-containerregistry/pkg/authn"
+
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/node/image"
 	"agentdrive/internal/errs"
 )
@@ -25,6 +30,17 @@ func imageCommands() []*Command {
 			Help: `Accepts an OCI layout, as a directory or tar archive, or the output of "docker save". Replaces an image of the same name; running sandboxes keep the old one.`,
 			Args: []Arg{{Name: "NAME", Help: "image name, such as my-app or my-app:v2"}, {Name: "SOURCE", Help: "directory or tar"}}, Flags: []Flag{dataFlag},
 			Examples: []Example{{"docker save my-app | gzip >my-app.tar.gz && agentdrive image import my-app my-app.tar.gz", ""}},
+		},
+		{
+			Name: "image pull", Run: runImagePull, Summary: "pull an image from a registry",
+			Help: `Makes the image available to all workspaces. Without --username, uses the credentials saved by "docker login" or "buildah login".`,
+			Args: []Arg{{Name: "IMAGE", Help: "[REGISTRY/]NAME[:TAG][@DIGEST]"}},
+			Flags: []Flag{
+				dataFlag,
+				{Name: "as", Type: Text, Value: "NAME", NoEnv: true, Help: "local name (default: IMAGE without its digest)"},
+				{Name: "username", Type: Text, Value: "USER", NoEnv: true, Help: "log in as this user, with the password from standard input"},
+			},
+			Examples: []Example{{"agentdrive image pull registry.example.org/team/app:v2 --as app --username ci <password.txt", ""}},
 		},
 		{Name: "image list", Run: runImageList, Summary: "list images", Flags: []Flag{dataFlag}},
 		{
@@ -89,6 +105,41 @@ func runImageImport(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	return a.result(infoOf(i), "image %s imported, %s", i.Reference, size(uint64(i.Size)))
+}
+
+// login is a keychain with one set of credentials.
+type login struct{ authn.Basic }
+
+func (l *login) Resolve(authn.Resource) (authn.Authenticator, error) { return &l.Basic, nil }
+
+func runImagePull(ctx context.Context, a *App, in *Input) error {
+	d, err := dataDir(in)
+	if err != nil {
+		return err
+	}
+	s, err := image.Open(d.Images())
+	if err != nil {
+		return err
+	}
+	settings, err := builder.LoadSettings(string(d))
+	if err != nil {
+		return err
+	}
+	from := image.Registries{Transport: settings.Transport(), Keychain: authn.DefaultKeychain}
+	if user := in.text("username"); user != "" {
+		a.note("reading the password from standard input")
+		password, err := io.ReadAll(io.LimitReader(a.Stdin, 64<<10))
+		if err != nil {
+			return errs.E("", errs.IO, "standard input", err)
+		}
+		from.Keychain = &login{authn.Basic{Username: user, Password: strings.TrimRight(string(password), "\r\n")}}
+	}
+	name, _, _ := strings.Cut(in.Args[0], "@")
+	i, err := s.Pull(ctx, cmp.Or(in.text("as"), name), in.Args[0], from, func(line string) { a.note("%s", line) })
+	if err != nil {
+		return err
+	}
+	return a.result(infoOf(i), "image %s pulled, %s", i.Reference, size(uint64(i.Size)))
 }
 
 func runImageList(ctx context.Context, a *App, in *Input) error {

@@ -13,8 +13,10 @@ import (
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/build"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/agent"
+	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/node/disks"
 	nodedrives "agentdrive/controlplane/node/drives"
 	"agentdrive/controlplane/node/image"
@@ -33,6 +35,7 @@ type host struct {
 	network *network.Network // nil: there is none
 	runtime *oci.Runtime
 	drives  *nodedrives.Drives
+	builds  build.Config
 	work    sync.WaitGroup
 
 	stopWatch func() // stops watching the firewall
@@ -60,15 +63,23 @@ func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog,
 	if err := c.Data.Make(); err != nil { // volume daemons need the log directory
 		return nil, err
 	}
-	cfg := oci.Config{Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"}, Inside: inside, NoNetAdmin: c.Config.NoNetAdmin}
+	settings, err := builder.LoadSettings(string(c.Data))
+	if err != nil {
+		return nil, err
+	}
+	if err := settings.WriteFiles(inside); err != nil {
+		return nil, err
+	}
+	cfg := oci.Config{Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"}, Inside: inside, Env: settings.Env, NoNetAdmin: c.Config.NoNetAdmin}
 	if os.Geteuid() == 0 { // otherwise the runtime says what is missing
-		if cfg.Network, err = network.Open(network.Config{Owner: string(c.Data)}); err != nil {
+		if cfg.Network, err = network.Open(network.Config{Owner: string(c.Data), Allow: settings.FirewallExceptions()}); err != nil {
 			cfg.NoNetwork = err.Error()
 		} else if cfg.Network.Forwards() {
 			log.Info("enabled IPv4 forwarding on this host for sandboxes; it will stay enabled")
 		}
 	}
 	h := &host{network: cfg.Network, stopWatch: func() {}}
+	h.builds = build.Config{Dir: filepath.Join(string(c.Dir), "builds"), Concurrency: settings.Concurrency, Timeout: settings.Timeout}
 	h.runtime, err = oci.New(ctx, cfg)
 	if errs.Is(err, errs.Unsupported) {
 		log.Warn("sandboxes are unavailable on this host", "why", err)
@@ -93,8 +104,12 @@ func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog,
 	a := agent.New(h.runtime, h.drives, images)
 	a.UseVolumes(&disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: log})
 	h.Agent = a
+	h.builds.Builder = &builder.Builder{Dir: filepath.Join(c.Data.Images(), "cache"), Images: images, Runtime: h.runtime, Settings: settings}
 	return h, nil
 }
+
+// BuildConfig implements platform.BuildHost.
+func (h *host) BuildConfig() build.Config { return h.builds }
 
 // Signal implements node.Signaler.
 func (h *host) Signal(id string, sig syscall.Signal) (int, error) {

@@ -19,8 +19,9 @@ import (
 // writer turns the stream of a tar archive into an EROFS file. Entries may come
 // in any order; a hard link may come before what it names.
 type writer struct {
-	fs    *erofs.Writer
-	links []*tar.Header
+	fs       *erofs.Writer
+	links    []*tar.Header
+	symlinks map[string]tar.Header // by name
 }
 
 // writeErofs writes the tree of a flattened tar stream to a new file at name.
@@ -30,7 +31,7 @@ func writeErofs(ctx context.Context, name, tmpDir string, in io.Reader) error {
 		return errs.E("image.write", errs.IO, "", err)
 	}
 	defer out.Close()
-	w := writer{fs: erofs.Create(out, erofs.WithTempDir(tmpDir))}
+	w := writer{fs: erofs.Create(out, erofs.WithTempDir(tmpDir)), symlinks: map[string]tar.Header{}}
 	stream := tar.NewReader(in)
 	for {
 		h, err := stream.Next()
@@ -79,6 +80,7 @@ func (w *writer) add(h *tar.Header, content io.Reader) error {
 			err = w.fs.Mkdir(name, fs.FileMode(h.Mode).Perm())
 		}
 	case tar.TypeSymlink:
+		w.symlinks[name] = *h
 		err = w.fs.Symlink(h.Linkname, name)
 	case tar.TypeFifo:
 		err = w.fs.Mknod(name, unix.S_IFIFO|uint16(h.Mode&0o7777), 0)
@@ -108,6 +110,10 @@ func (w *writer) file(name string, h *tar.Header, content io.Reader) error {
 // link writes a hard link as a copy: the library has no links, and files of a
 // sandbox get an inode of their own anyway once they change.
 func (w *writer) link(h *tar.Header) error {
+	if symlink, ok := w.symlinks[inside(h.Linkname)]; ok {
+		symlink.Name = h.Name
+		return w.add(&symlink, nil)
+	}
 	target, err := w.fs.Open(inside(h.Linkname))
 	if err != nil {
 		return err

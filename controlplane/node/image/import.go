@@ -15,7 +15,6 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/layout"
-	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 
 	"agentdrive/controlplane/node"
@@ -40,15 +39,18 @@ func (s *Store) Import(ctx context.Context, ref, source string, progress Progres
 	if err != nil {
 		return node.Image{}, err
 	}
-	config, err := img.ConfigFile()
+	return s.convert(ctx, ref, img, work, progress)
+}
+
+// convert stores img as ref, using the directory work for temporary files.
+func (s *Store) convert(ctx context.Context, ref string, img v1.Image, work string, progress Progress) (node.Image, error) {
+	config, err := runnableConfig(img)
 	if err != nil {
-		return node.Image{}, errs.E("image.import", errs.Invalid, "the image's configuration", err)
+		return node.Image{}, errs.E("image.import", errs.Invalid, "", err)
 	}
 	say(progress, "writing "+ref)
-	tree := mutate.Extract(img)
-	defer tree.Close()
 	file := filepath.Join(work, "image.erofs")
-	if err := writeErofs(ctx, file, work, tree); err != nil {
+	if err := flatten(ctx, img, work, file, progress); err != nil {
 		return node.Image{}, err
 	}
 	out, err := s.publish(describe(ref, config), file)
@@ -107,11 +109,18 @@ func fromLayout(dir string) (v1.Image, error) {
 	if err != nil {
 		return nil, errs.E("image.import", errs.Invalid, "not an OCI layout", err)
 	}
-	img, err := pick(index, 0)
-	if err != nil {
+	found := candidates{images: map[v1.Hash]v1.Image{}}
+	if err := found.collect(index, 0); err != nil {
 		return nil, errs.E("image.import", errs.Invalid, "", err)
 	}
-	return img, nil
+	if len(found.images) > 1 {
+		return nil, errs.E("image.import", errs.Invalid, fmt.Sprintf("the layout has %d images for linux/%s", len(found.images), architecture), nil).
+			WithHint("save one image at a time")
+	}
+	for _, img := range found.images {
+		return img, nil
+	}
+	return nil, errs.E("image.import", errs.Invalid, fmt.Sprintf("no image for linux/%s, only %v", architecture, found.others), nil)
 }
 
 // architecture is what images must be made for.
@@ -119,40 +128,74 @@ const architecture = runtime.GOARCH
 
 const maxNesting = 4 // of indexes in indexes
 
-func pick(index v1.ImageIndex, depth int) (v1.Image, error) {
+func runsHere(system, arch string) bool {
+	return system == "linux" && arch == architecture || arch == ""
+}
+
+// runnableConfig returns the configuration of an image that this host can run.
+func runnableConfig(img v1.Image) (*v1.ConfigFile, error) {
+	c, err := img.ConfigFile()
+	if err == nil && !runsHere(c.OS, c.Architecture) {
+		err = fmt.Errorf("the image is for %s/%s, but this host needs linux/%s", c.OS, c.Architecture, architecture)
+	}
+	return c, err
+}
+
+// candidates are the images of a layout.
+type candidates struct {
+	images map[v1.Hash]v1.Image // for this host, by the digest of their configuration
+	others []string             // the platforms of the rest
+}
+
+func (c *candidates) collect(index v1.ImageIndex, depth int) error {
 	manifest, err := index.IndexManifest()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	var found []string
 	for _, d := range manifest.Manifests {
-		if d.MediaType.IsIndex() && depth < maxNesting {
-			inner, err := index.ImageIndex(d.Digest)
-			if err != nil {
-				return nil, err
+		var err error
+		switch {
+		case d.Platform != nil && !runsHere(d.Platform.OS, d.Platform.Architecture):
+			c.others = append(c.others, d.Platform.String())
+		case d.MediaType.IsImage():
+			err = c.add(index, d.Digest)
+		case d.MediaType.IsIndex() && depth < maxNesting:
+			var inner v1.ImageIndex
+			if inner, err = index.ImageIndex(d.Digest); err == nil {
+				err = c.collect(inner, depth+1)
 			}
-			if img, err := pick(inner, depth+1); err == nil {
-				return img, nil
-			}
-			continue
 		}
-		if !d.MediaType.IsImage() {
-			continue
+		if err != nil && !errors.Is(err, os.ErrNotExist) { // a layout may omit blobs
+			return err
 		}
-		img, err := index.Image(d.Digest)
-		if err != nil {
-			return nil, err
-		}
-		config, err := img.ConfigFile()
-		if err != nil {
-			return nil, err
-		}
-		if config.OS == "linux" && config.Architecture == architecture || config.Architecture == "" {
-			return img, nil
-		}
-		found = append(found, config.OS+"/"+config.Architecture)
 	}
-	return nil, fmt.Errorf("no image for linux/%s, only %v", architecture, found)
+	return nil
+}
+
+func (c *candidates) add(index v1.ImageIndex, digest v1.Hash) error {
+	img, err := index.Image(digest)
+	if err != nil {
+		return err
+	}
+	manifest, err := img.Manifest()
+	if err != nil {
+		return err
+	}
+	for want, compute := range map[v1.Hash]func() (v1.Hash, error){digest: img.Digest, manifest.Config.Digest: img.ConfigName} {
+		if got, err := compute(); err != nil || got != want {
+			return errors.Join(fmt.Errorf("blob %s is damaged", want), err)
+		}
+	}
+	config, err := img.ConfigFile()
+	if err != nil {
+		return err
+	}
+	if runsHere(config.OS, config.Architecture) {
+		c.images[manifest.Config.Digest] = img
+	} else {
+		c.others = append(c.others, config.OS+"/"+config.Architecture)
+	}
+	return nil
 }
 
 // openTar opens an archive, decompressed.

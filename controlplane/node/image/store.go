@@ -165,7 +165,13 @@ func (s *Store) Release(user string) error {
 
 // Remove takes a reference away, and the image when it was the last one.
 // errs.NotExist; errs.Busy while a sandbox runs from the image.
-func (s *Store) Remove(ref string) error {
+func (s *Store) Remove(ref string) error { return s.remove(ref, false) }
+
+// RemoveUnused is like Remove, but keeps every name of an image in use, because
+// a sandbox needs the name to restart.
+func (s *Store) RemoveUnused(ref string) error { return s.remove(ref, true) }
+
+func (s *Store) remove(ref string, keepAliases bool) error {
 	unlock, err := s.lock()
 	if err != nil {
 		return err
@@ -188,7 +194,7 @@ func (s *Store) Remove(ref string) error {
 	last := !slices.ContainsFunc(others, func(o node.Image) bool {
 		return o.Digest == img.Digest && o.Reference != img.Reference
 	})
-	if last {
+	if last || keepAliases {
 		user, err := s.user(img.Digest)
 		if err != nil {
 			return err

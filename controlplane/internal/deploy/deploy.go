@@ -1,0 +1,43 @@
+// Package deploy is the interface between the build service and the services
+// whose resources are deployed from source code.
+package deploy
+
+import (
+	"context"
+
+	"agentdrive/controlplane/api"
+)
+
+// Phases of a build. A resource shows all but Built as its own status.
+const (
+	Uploading = "UPLOADING"
+	Building  = "BUILDING" // includes waiting for a free slot
+	Built     = "BUILT"
+	Failed    = "FAILED"
+)
+
+// Target identifies what is built. Its image is named KIND/NAME.
+type Target struct {
+	Workspace string
+	Kind      string // sandbox, agent, function or job
+	Name      string
+}
+
+// Status is the state of a target's latest build.
+type Status struct {
+	ID     string
+	Phase  string
+	Image  string // for node.Spec, once Built
+	Reason string // why it Failed
+}
+
+// Builds is the build service. A target has one build at a time.
+type Builds interface {
+	// Begin replaces the target's build by a new one and adds its upload URL to
+	// the response to req.
+	Begin(ctx context.Context, req *api.Request, t Target) (id string, err error)
+	// Status returns errs.NotExist if the target has no build.
+	Status(ctx context.Context, t Target) (Status, error)
+	// Forget cancels the target's build and removes its log. Images stay.
+	Forget(ctx context.Context, t Target) error
+}

@@ -1,0 +1,219 @@
+// Package builder builds images with buildah inside an oci.Toolbox. See
+// controlplane/build/DESIGN.md.
+package builder
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/image"
+	"agentdrive/controlplane/node/oci"
+	"agentdrive/internal/errs"
+)
+
+// Builder implements node.Builder.
+type Builder struct {
+	Dir      string // for layer caches, on the same filesystem as Images
+	Images   *image.Store
+	Runtime  *oci.Runtime
+	Settings *Settings
+}
+
+const (
+	resultName = "localhost/result"
+	keptTags   = 5 // of each image, besides latest and those in use
+	maxOutput  = 4 << 20
+)
+
+// Build implements node.Builder.
+func (b *Builder) Build(ctx context.Context, in node.Build) error {
+	for _, program := range []string{"buildah", "mkfs.erofs", "mkfs.ext4"} {
+		if _, err := exec.LookPath(program); err != nil {
+			return fmt.Errorf("%s is not installed on the server; run apt-get install buildah erofs-utils e2fsprogs there", program)
+		}
+	}
+	dir := filepath.Join(b.Dir, in.Workspace)
+	disk, err := prepareCache(ctx, dir, b.Settings.disk)
+	if err != nil {
+		return fmt.Errorf("prepare the layer cache: %w", err)
+	}
+	defer evictCache(disk)
+	output := filepath.Join(dir, "image.erofs")
+	defer os.Remove(output)
+	var config *v1.ConfigFile
+	err = b.Runtime.WithToolbox(ctx, b.toolbox(disk), func(box *oci.Toolbox) (err error) {
+		j := &job{Build: in, box: box, images: b.Images, settings: b.Settings}
+		if err = j.build(ctx); err == nil {
+			config, err = j.export(ctx, output)
+		}
+		return err
+	})
+	if _, userError := errors.AsType[projectError](err); err != nil && !userError && ctx.Err() == nil {
+		os.Remove(disk) // a damaged cache must not fail the next build too
+	}
+	if err := errors.Join(err, ctx.Err()); err != nil {
+		return err
+	}
+	return b.publish(ctx, node.PrivateImage(in.Workspace, in.Image), config, output)
+}
+
+// projectError is a failure caused by the project rather than the builder.
+type projectError struct{ error }
+
+// RemoveImage implements node.Builder.
+func (b *Builder) RemoveImage(workspace, ref string) error {
+	return b.Images.RemoveUnused(node.PrivateImage(workspace, ref))
+}
+
+func (b *Builder) toolbox(disk string) oci.ToolboxConfig {
+	files := map[string]string{
+		"/etc/passwd": "root:x:0:0::/run:/bin/sh\n", "/etc/group": "root:x:0:\n",
+		systemBundle: b.Settings.files[bundleName],
+		// buildah may load only the layouts that we prepare, and pulls nothing itself.
+		"/etc/containers/policy.json": `{"default": [{"type": "reject"}], "transports": {
+			"oci": {"/input/base": [{"type": "insecureAcceptAnything"}]},
+			"containers-storage": {"": [{"type": "insecureAcceptAnything"}]}}}`,
+		"/etc/containers/registries.conf": "",
+		"/etc/containers/storage.conf":    "[storage]\ndriver = 'overlay'\ngraphroot = '/var/storage'\nrunroot = '/run/storage'\n",
+		"/etc/containers/containers.conf": "[containers]\ndefault_ulimits = []\ndefault_capabilities = ['" + strings.Join(oci.StepCapabilities(), "', '") + "']\n",
+	}
+	for name, text := range b.Settings.files {
+		files[path.Join("/etc/platform", name)] = text
+	}
+	return oci.ToolboxConfig{Programs: []string{"buildah", "mkfs.erofs", "sh"}, Files: files, Disk: disk, MemoryMiB: int(b.Settings.memory >> 20)}
+}
+
+// publish stores the image, moves the tag latest to it and removes old tags.
+func (b *Builder) publish(ctx context.Context, ref string, config *v1.ConfigFile, file string) error {
+	if _, err := b.Images.Add(ref, config, file); err != nil {
+		return err
+	}
+	name, _, _ := strings.Cut(ref, ":")
+	if err := b.Images.Tag(ref, name); err != nil {
+		return err
+	}
+	tags, err := b.Images.Images(ctx)
+	if err != nil {
+		return err
+	}
+	tags = slices.DeleteFunc(tags, func(i node.Image) bool {
+		return !strings.HasPrefix(i.Reference, name+":") || i.Reference == name+":latest"
+	})
+	slices.SortFunc(tags, func(a, b node.Image) int { return b.Created.Compare(a.Created) })
+	for _, old := range tags[min(keptTags, len(tags)):] {
+		if err := b.Images.RemoveUnused(old.Reference); err != nil && !errs.Is(err, errs.Busy) && !errs.Is(err, errs.NotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+// job is one build in its toolbox.
+type job struct {
+	node.Build
+	box      *oci.Toolbox
+	images   *image.Store
+	settings *Settings
+	project  *project
+	cached   []string // names of the images in the layer cache
+}
+
+// buildahEnv tells buildah that it already is root of a user namespace.
+var buildahEnv = []string{"_CONTAINERS_USERNS_CONFIGURED=done", "BUILDAH_ISOLATION=chroot", "CONTAINERS_STORAGE_CONF=/etc/containers/storage.conf"}
+
+// script runs a constant shell script with arguments and returns its output.
+func (j *job) script(ctx context.Context, files []*os.File, text string, args ...string) ([]byte, error) {
+	var out boundedBuffer
+	err := j.box.Run(ctx, oci.Command{
+		Args: append([]string{"sh", "-ec", text, "sh"}, args...), Env: buildahEnv, Stdout: &out, Stderr: j.Log, Files: files,
+	})
+	return out.buffer.Bytes(), err
+}
+
+type boundedBuffer struct{ buffer bytes.Buffer }
+
+func (b *boundedBuffer) Write(p []byte) (int, error) {
+	b.buffer.Write(p[:min(len(p), maxOutput-b.buffer.Len())])
+	return len(p), nil
+}
+
+func (j *job) build(ctx context.Context) (err error) {
+	if j.project, err = unpackProject(ctx, j.Source, filepath.Join(j.box.Input, "context")); err != nil {
+		return projectError{err}
+	}
+	names, err := j.script(ctx, nil, `buildah rm --all >/dev/null; buildah images --format '{{.Name}}:{{.Tag}}'`)
+	if err != nil {
+		return fmt.Errorf("open the layer cache: %w", err)
+	}
+	j.cached = strings.Fields(string(names))
+	dockerfile, err := rewriteDockerfile(j.project.dockerfile, j.project.args, j.settings.Env, func(ref string) (string, error) {
+		return j.loadBase(ctx, ref)
+	})
+	if err != nil {
+		return projectError{err}
+	}
+	if err := os.WriteFile(filepath.Join(j.box.Input, "Dockerfile"), []byte(dockerfile), 0o644); err != nil {
+		return err
+	}
+	args := []string{
+		"buildah", "build", "--layers", "--force-rm", "--pull=never", "--format=docker", "--tag=" + resultName,
+		"--security-opt=seccomp=" + oci.ToolboxSeccomp, "--cap-drop=CAP_SYS_CHROOT",
+		"--volume=/etc/platform:" + node.InsideDir + ":ro", "--file=/input/Dockerfile",
+	}
+	for name, value := range j.project.args {
+		args = append(args, "--build-arg="+name+"="+value)
+	}
+	if err := j.box.Run(ctx, oci.Command{Args: append(args, "/input/context"), Env: buildahEnv, Stdout: j.Log, Stderr: j.Log}); err != nil {
+		return projectError{fmt.Errorf("a build step failed: %w; see the build log", err)}
+	}
+	return nil
+}
+
+// export writes the result to file as EROFS. The kernel will mount that file, so
+// it is written in a new container, in which no build step has run.
+func (j *job) export(ctx context.Context, file string) (*v1.ConfigFile, error) {
+	fmt.Fprintln(j.Log, "Writing image", j.Image)
+	out, err := os.Create(file)
+	if err != nil {
+		return nil, err
+	}
+	defer out.Close()
+	if err := out.Chmod(0o666); err != nil { // mkfs.erofs reopens it; its directory is private
+		return nil, err
+	}
+	text, err := j.script(ctx, []*os.File{out}, `
+		container=$(buildah from --pull=never "$1" 3>&-)
+		root=$(buildah mount "$container" 3>&-)
+		ulimit -f "$2"
+		mkfs.erofs --quiet /proc/self/fd/3 "$root" >&2
+		buildah inspect --type=image --format='{{.Config}}' "$1" 3>&-`, resultName, fmt.Sprint(j.settings.disk/512))
+	var config v1.ConfigFile
+	if err == nil {
+		err = json.Unmarshal(text, &config)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("write the image (limit %d MiB): %w; see the build log", j.settings.disk>>20, err)
+	}
+	config.Created.Time = time.Now().UTC()
+	config.Config.Env = slices.DeleteFunc(config.Config.Env, func(e string) bool {
+		name, value, _ := strings.Cut(e, "=")
+		return slices.Contains(j.settings.Env, node.Env{Name: name, Value: value}) // sandboxes get the current settings
+	})
+	if j.project.command != "" {
+		config.Config.Entrypoint, config.Config.Cmd = nil, []string{"/bin/sh", "-c", j.project.command}
+	}
+	return &config, out.Chmod(0o600)
+}
