@@ -35,6 +35,8 @@ type testCluster struct {
 	log        *slog.Logger
 	clock      jumpClock
 	maxVersion meta.ClusterVersion
+
+	compactEvery time.Duration // also shortens the life of freed blocks
 }
 
 type node struct {
@@ -93,6 +95,7 @@ func (c *testCluster) start(i int) {
 		ID: uint32(i + 1), Cluster: clusterID, Key: testKey, Dir: c.dir + "/" + name, Addr: c.peers[i].Addr, Peers: c.peers,
 		Groups: c.groups, Policy: server.Policy{Copies: c.copies, Quorum: 1, MinCopies: 1},
 		Network: host, Mux: nd.mux, Version: "test", MaxClusterVersion: c.maxVersion, Clock: &c.clock, Log: log,
+		CompactionInterval: c.compactEvery, FreeGrace: 3 * c.compactEvery,
 	}, nd.gs)
 	if err != nil {
 		c.t.Fatal(err)

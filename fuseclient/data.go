@@ -2,6 +2,7 @@ package fuseclient
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
@@ -179,7 +180,7 @@ func (d *dataPath) fill(ctx context.Context, grants *grants, plan *core.FilePlan
 			wg.Add(1)
 			go func() {
 				defer wg.Done()
-				if err := d.readBlock(ctx, grants, p, part); err != nil {
+				if err := d.readBlock(ctx, grants, p, plan.Cached, part); err != nil {
 					once.Do(func() { failed = err })
 				}
 			}()
@@ -197,8 +198,9 @@ func (d *dataPath) fill(ctx context.Context, grants *grants, plan *core.FilePlan
 }
 
 // readBlock reads a range of a block, and waits while no server that has it
-// answers: a read is late rather than wrong.
-func (d *dataPath) readBlock(ctx context.Context, grants *grants, p *core.Piece, dst []byte) error {
+// answers: a read is late rather than wrong. A block from a cached map is not
+// waited for if the servers that do answer have deleted it.
+func (d *dataPath) readBlock(ctx context.Context, grants *grants, p *core.Piece, cached bool, dst []byte) error {
 	fetch := func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
 		from := d.holders(p.Block)
 		if len(from) == 0 {
@@ -210,10 +212,16 @@ func (d *dataPath) readBlock(ctx context.Context, grants *grants, p *core.Piece,
 			return err
 		}
 		g.Proof = p.Block.Proof
+		if cached {
+			return d.reader.ReadUnlessDeleted(ctx, g, from, id, off, dst)
+		}
 		return d.reader.Read(ctx, g, from, id, off, dst)
 	}
 	for first := true; ; first = false {
 		err := d.cache.Read(ctx, p.Block.ID, p.Block.Len, p.BlockOff, dst, fetch)
+		if !cached && errors.Is(err, blockio.ErrLikelyDeleted) {
+			continue // shared the fetch of a read with a cached map
+		}
 		if err == nil || !errs.Is(err, errs.Unavailable) && !errs.Is(err, errs.Timeout) {
 			return err
 		}

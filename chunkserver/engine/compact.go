@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -64,13 +65,32 @@ func (s *Store) maintain(ctx context.Context) (again bool, err error) {
 	return freed, errors.Join(refillErr, err)
 }
 
-// candidate picks the sealed segment with the fewest needed bytes, if that is
-// less than half of it.
+// wasteful reports whether the sealed segments take more than 1.2 times their live
+// bytes plus one segment. Caller holds mu.
+func (s *Store) wasteful() bool {
+	var size, live int64
+	for _, g := range s.segs {
+		if g.sealed && !g.keep && !g.damaged {
+			size, live = size+g.size, live+g.live
+		}
+	}
+	return size > live+live/5+s.cfg.SegmentBytes
+}
+
+// worthCompacting reports whether to copy cost bytes to free g: if that is less
+// than half of it or, in a wasteful store, if an eighth of it was deleted. Padding
+// does not count, since the copy would have it again. Caller holds Store.mu.
+func (g *segment) worthCompacting(cost int64, wasteful bool) bool {
+	return cost < g.size/2 || wasteful && cmp.Or(g.written, g.size)-cost >= g.size/8
+}
+
+// candidate picks the sealed segment with the fewest needed bytes among those
+// worth compacting.
 func (s *Store) candidate() *segment {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	var best *segment
-	least := int64(0)
+	least, wasteful := int64(0), s.wasteful()
 	for _, g := range s.segs {
 		if !g.sealed || g.keep || g.damaged && g.live > 0 {
 			continue
@@ -79,7 +99,7 @@ func (s *Store) candidate() *segment {
 		if g.counted == s.freeGen+1 { // else count them: perhaps none is needed
 			cost += 16 * int64(g.needed)
 		}
-		if cost >= g.size/2 {
+		if !g.worthCompacting(cost, wasteful) {
 			continue
 		}
 		if best == nil || cost < least || cost == least && g.seq < best.seq {
@@ -97,9 +117,16 @@ func (s *Store) compact(ctx context.Context, g *segment) (freed bool, err error)
 		return false, err
 	}
 	needed := s.neededTombstones(g, entries)
+	written := int64(1) // 0 means not counted
+	for _, e := range entries {
+		if e.kind == kindBlock {
+			written += recordSize(e.length)
+		}
+	}
 	s.mu.Lock()
+	g.written = written
 	g.needed, g.counted = len(needed), s.freeGen+1
-	worth := g.live+16*int64(len(needed)) < g.size/2
+	worth := g.worthCompacting(g.live+16*int64(len(needed)), s.wasteful())
 	s.mu.Unlock()
 	if !worth {
 		return true, nil // counted now, so the next round picks another
@@ -260,6 +287,7 @@ func (s *Store) free(g *segment, entries []entry) (bool, error) {
 		}
 	}
 	s.freeGen++
+	g.written = 0
 	s.forgetDamage(g.name)
 	if g.size == s.cfg.SegmentBytes {
 		s.pool = append(s.pool, g)

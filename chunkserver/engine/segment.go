@@ -30,6 +30,7 @@ type segment struct {
 	damaged bool   // a record fails its checks: not compacted while blocks live here
 	keep    bool   // never recycled: records or footer cannot be read, which is evidence
 	live    int64  // bytes of the records that the index points at
+	written int64  // bytes of all block records; 0 until compaction counts them
 	needed  int    // tombstones still needed when last counted
 	counted uint64 // Store.freeGen+1 of that time; 0 never
 

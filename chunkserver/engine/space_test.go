@@ -186,3 +186,25 @@ func TestFailStop(t *testing.T) {
 		t.Fatal(err)
 	}
 }
+
+// Segments that are two thirds live are compacted. Those that are two thirds full
+// because no further block fits are not.
+func TestCompactsMostlyLiveSegments(t *testing.T) {
+	for size, shrinks := range map[int]bool{10_000: true, minSegment * 2 / 3: false} {
+		s := mustOpen(t, smallConfig(disk.NewMem()))
+		var dead []chunk.BlockID
+		for i := range 30 * minSegment / size {
+			b := chunktest.Block(uint64(i), size)
+			if chunktest.MustPut(t, s, b); i%3 == 0 {
+				dead = append(dead, b.ID)
+			}
+		}
+		if err := s.Delete(t.Context(), chunktest.Grant(), dead); err != nil {
+			t.Fatal(err)
+		}
+		maintainAll(t, s)
+		if s.wasteful() == shrinks {
+			t.Errorf("blocks of %d bytes: %d segments, wasteful %v", size, len(s.segs), s.wasteful())
+		}
+	}
+}

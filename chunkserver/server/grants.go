@@ -37,9 +37,8 @@ func owns(op string, g *chunk.Grant, owner *chunk.Owner) error {
 	return nil
 }
 
-// reaches checks that a grant reaches a block. What it may not read it is not
-// told of either: errs.Refused whether the block is here or not, except for the
-// blocks of its own drive.
+// reaches checks that a grant reaches a block. One that is not here is
+// errs.NotExist for every session, which makes a mount fetch its extent map again.
 func (s *Server) reaches(ctx context.Context, op string, g *chunk.Grant, id chunk.BlockID) error {
 	if g.Owner.Drive == 0 || g.Root != 0 && g.Proves(s.cfg.Key, id) {
 		return nil
@@ -55,6 +54,8 @@ func (s *Server) reaches(ctx context.Context, op string, g *chunk.Grant, id chun
 		}
 	} else if g.Root == 0 {
 		return nil // the store knows why it is not here
+	} else {
+		return errs.E(op, errs.NotExist, fmt.Sprintf("block %s", id), nil)
 	}
 	return errs.E(op, errs.Refused, fmt.Sprintf("the grant does not reach block %s", id), nil).
 		WithHint("a session reads the blocks of the files in its subtree")

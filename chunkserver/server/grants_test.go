@@ -60,7 +60,7 @@ func TestGrants(t *testing.T) {
 		{"changed after signing", raised, foreign.ID, errs.Refused},
 		{"subtree, own", chunktest.Signed(subtree), own.ID, ok},
 		{"subtree, without proof", chunktest.Signed(subtree), neighbor.ID, errs.Refused},
-		{"subtree, unknown", chunktest.Signed(subtree), chunk.BlockID{1}, errs.Refused},
+		{"subtree, unknown", chunktest.Signed(subtree), chunk.BlockID{1}, errs.NotExist},
 		{"subtree, proven", prove(chunktest.Signed(subtree), chunktest.Key, neighbor.ID), neighbor.ID, ok},
 		{"subtree, proof of another block", prove(chunktest.Signed(subtree), chunktest.Key, own.ID), neighbor.ID, errs.Refused},
 		{"subtree, forged proof", prove(chunktest.Signed(subtree), trust.New(), neighbor.ID), neighbor.ID, errs.Refused},

@@ -300,6 +300,9 @@ type FilePlan struct {
 	// forget their range once the reply is written, and lets no other read of
 	// the inode begin before (rule C6).
 	Keep bool
+	// Cached: the plan comes from a kept map, whose blocks compaction may have
+	// replaced. If one is gone, plan again with ReadFile.Fresh.
+	Cached bool
 }
 
 // Piece is one part of a read: own or inline Data, a range of a block, or

@@ -105,7 +105,7 @@ func (c *Client) readKept(r *request, o ReadFile) bool {
 			pieces = c.overlay(f, e.m.Attr.DataVersion, pieces, pos, end)
 		}
 	}
-	c.answer(r, &FilePlan{Attr: n.attr, Pieces: join(pieces), Keep: c.keeps(n)}, err)
+	c.answer(r, &FilePlan{Attr: n.attr, Pieces: join(pieces), Keep: c.keeps(n), Cached: !o.Fresh}, err)
 	return true
 }
 

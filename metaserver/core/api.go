@@ -32,6 +32,8 @@ type Event interface{ event() }
 type StreamOpened struct {
 	Stream StreamID
 	Peer   string // address, for messages
+
+	RefreshesMaps bool // see meta.HeaderRefreshesMaps
 }
 
 // StreamFrame is a frame received.

@@ -59,6 +59,12 @@ func itemSize(it *state.Item) int {
 		for _, o := range ro.Orphans {
 			n += 16 + 10*len(o.Pins)
 		}
+	} else if r, ok := it.Internal.(*state.Relocate); ok {
+		for i := range r.Blocks {
+			n += 80 + 40*len(r.Blocks[i].Moves)
+		}
+	} else if r, ok := it.Internal.(*state.ReserveBlocks); ok {
+		n += 40 * len(r.Reservation.Blocks)
 	} else if it.Internal != nil {
 		n += 1 << 10
 	}

@@ -12,6 +12,8 @@ type ask struct {
 	ino   meta.Ino
 	mode  meta.RecallMode
 	names []string
+
+	background bool // no other session wants the inode, so this is not contention
 }
 
 // recall is one Recall frame and what waits for its answer.
@@ -94,7 +96,7 @@ func (s *Server) recallOf(w *wait, se *session, asks []ask) {
 		}
 		w.left++
 		s.stats.Recalls[a.mode]++
-		if lowers(a.mode) && se.drive.kindOf(a.ino, se) == meta.LeaseWrite {
+		if lowers(a.mode) && !a.background && se.drive.kindOf(a.ino, se) == meta.LeaseWrite {
 			s.noteWriteRecalled(se.drive, a.ino)
 		}
 	}

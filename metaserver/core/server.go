@@ -69,6 +69,8 @@ type stream struct {
 	proof *proof // of what the session claims; frames wait for it
 
 	asked int // reads and renewals without an answer
+
+	refreshesMaps bool // see meta.HeaderRefreshesMaps
 }
 
 // maxAsked bounds the unanswered reads and renewals of a stream, far above
@@ -175,7 +177,7 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 	s.effects = s.effects[:0]
 	switch ev := ev.(type) {
 	case StreamOpened:
-		s.streams[ev.Stream] = &stream{id: ev.Stream, peer: ev.Peer, answered: map[meta.OpID]bool{}}
+		s.streams[ev.Stream] = &stream{id: ev.Stream, peer: ev.Peer, refreshesMaps: ev.RefreshesMaps, answered: map[meta.OpID]bool{}}
 	case StreamClosed:
 		s.streamClosed(ev.Stream)
 	case StreamFrame:
@@ -202,6 +204,8 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 		s.orphansFound(ev.Orphans)
 	case Submit:
 		s.onSubmit(ev)
+	case Relocated:
+		s.onRelocated(ev)
 	case Tick:
 		s.timerSet = 0
 	}
@@ -401,6 +405,10 @@ func (s *Server) reap() {
 func (s *Server) onSubmit(ev Submit) {
 	if !s.leading {
 		s.emit(Submitted{ev.Token, meta.Failed(s.notLeader())})
+		return
+	}
+	if op, ok := ev.Op.(*state.Relocate); ok {
+		s.submitRelocate(ev.Token, op)
 		return
 	}
 	s.enqueue(queued{item: state.Item{Internal: ev.Op}, submit: ev.Token})

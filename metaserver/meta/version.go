@@ -17,6 +17,11 @@ const (
 	MaxClusterVersion = ClusterV2
 )
 
+// HeaderRefreshesMaps is a gRPC header of a client's stream. It says that the client
+// fetches an extent map again when a block in it was deleted, even while one of the
+// block's servers is down. Other clients lose their leases on compacted files.
+const HeaderRefreshesMaps = "agentdrive-refreshes-maps"
+
 // CallPrepareVersion (PrepareVersionCall -> Empty; any server) makes a server
 // mark its data directory, so that programs which lack the version refuse it.
 const CallPrepareVersion = "PrepareVersion"

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"google.golang.org/grpc/metadata"
+
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/meta"
@@ -43,7 +45,7 @@ func (c *Client) OpenStream(ctx context.Context, cluster [16]byte, group uint32,
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	fs, err := rpc.OpenFrames(ctx, cc, codecFor(addr))
+	fs, err := rpc.OpenFrames(metadata.AppendToOutgoingContext(ctx, meta.HeaderRefreshesMaps, "1"), cc, codecFor(addr))
 	if err == nil {
 		err = fs.Send(meta.EncodeGreeting(meta.Greeting{Cluster: cluster, Group: group}))
 	}

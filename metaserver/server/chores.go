@@ -89,14 +89,14 @@ type maintainer struct {
 	closed meta.SessionID                   // where the sweep goes on
 	passes uint64
 
-	repaired bool // the last pass restored copies
+	progressed bool // the last pass restored copies or deleted a full batch
 }
 
-// nextPause is short while repair makes progress, so that refilling a disk is
-// not limited to one batch a second.
+// nextPause is short while repair or deletion makes progress, so that neither is
+// limited to one batch a second.
 func (m *maintainer) nextPause() time.Duration {
-	if m.repaired {
-		m.repaired = false
+	if m.progressed {
+		m.progressed = false
 		return retryPause
 	}
 	return chorePause
@@ -134,7 +134,7 @@ func (m *maintainer) pass(ctx context.Context) error {
 // no entry makes a freed block live or opens a closed session, so a leader
 // that was deposed and does not know it yet deletes nothing that is needed.
 func (m *maintainer) deletable() (freed []tree.FreedBlock, closed []state.Session, err error) {
-	before := m.s.cfg.Clock.Now().Add(-freeGrace).UnixNano()
+	before := m.s.cfg.Clock.Now().Add(-m.s.cfg.FreeGrace).UnixNano()
 	err = m.withView(func(v kv.View) (err error) {
 		if freed, err = tree.FreedBlocks(v, m.freed, before, freeBatch); err != nil {
 			return err

@@ -11,6 +11,7 @@ import (
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/internal/compactor"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
@@ -30,6 +31,7 @@ type host struct {
 	space  space
 	places places // for the feeds of drives
 	guard  guard
+	writes compactor.Tracker
 
 	upgraded atomic.Bool // the group is at meta.MaxClusterVersion
 
@@ -231,6 +233,7 @@ func (h *host) propose(ef core.Propose) {
 	ef.Entry.Now = h.lastNow
 	cmd, refused := h.encodeAdmitted(*ef.Entry)
 	h.proposed.put(proposal{ef.Token, h.group.Propose(cmd), refused})
+	h.trackWrites(ef.Entry)
 }
 
 // collect reports applied entries in log order.

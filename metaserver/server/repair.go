@@ -140,7 +140,7 @@ func (m *maintainer) pull(ctx context.Context, target chunk.ServerID, src meta.S
 		if _, err := m.h.submit(ctx, done); err != nil {
 			return nil, err
 		}
-		m.repaired = true
+		m.progressed = true
 	}
 	return done.Copies, err
 }
@@ -216,6 +216,7 @@ func (m *maintainer) deleteFreed(ctx context.Context, list []tree.FreedBlock) er
 	}
 	if len(done.Keys) > 0 {
 		_, err := m.h.submit(ctx, done)
+		m.progressed = m.progressed || err == nil && len(list) == freeBatch
 		all = append(all, err)
 	}
 	return errors.Join(all...)

@@ -62,11 +62,20 @@ type Config struct {
 	// MaxClusterVersion keeps the cluster at or below a version; default
 	// meta.MaxClusterVersion.
 	MaxClusterVersion meta.ClusterVersion
+
+	CompactionInterval time.Duration // between rounds of compaction; default 10 s
+	FreeGrace          time.Duration // from freeing a block to deleting it; default 30 s
 }
 
 func (c *Config) setDefaults() {
 	if c.MaxClusterVersion == 0 {
 		c.MaxClusterVersion = meta.MaxClusterVersion
+	}
+	if c.CompactionInterval <= 0 {
+		c.CompactionInterval = compactionInterval
+	}
+	if c.FreeGrace <= 0 {
+		c.FreeGrace = freeGrace
 	}
 	if c.Groups == 0 {
 		c.Groups = 1
@@ -134,6 +143,9 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 	s.register(gs)
 	s.chores.Go(s.watchSpace)
 	s.startChores()
+	if err := s.startCompactors(); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
 	return s, nil
 }
 

@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/metadata"
+
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/core"
@@ -81,7 +83,8 @@ func (h *host) serve(fs rpc.FrameStream) error {
 	st := &clientStream{id: core.StreamID(h.last), peer: fs.Peer(), out: newMailbox[[]byte](), room: make(chan struct{}, maxUnstepped)}
 	h.streams[st.id] = st
 	h.mu.Unlock()
-	h.mail.put(core.StreamOpened{Stream: st.id, Peer: st.peer})
+	refreshes := len(metadata.ValueFromIncomingContext(fs.Context(), meta.HeaderRefreshesMaps)) > 0
+	h.mail.put(core.StreamOpened{Stream: st.id, Peer: st.peer, RefreshesMaps: refreshes})
 	defer func() {
 		st.out.close()
 		h.mu.Lock()

@@ -39,6 +39,8 @@ func FuzzDecoders(f *testing.F) {
 		new(PutServer),
 		new(Reclaim),
 		new(record),
+		new(Relocate),
+		new(ReserveBlocks),
 		new(RemoveRecord),
 		new(RemoveDrive),
 		new(AckReplies),

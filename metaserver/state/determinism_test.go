@@ -90,6 +90,7 @@ func writeAndApply(t *testing.T) string {
 		w.entry()
 		if w.r.IntN(100) == 0 {
 			w.apply(&CopiesLost{Copies: []meta.BlockCopy{{ID: w.blocks[w.r.IntN(len(w.blocks))], Server: 1}}})
+			w.relocate()
 		}
 	}
 	w.requireAllKinds()
@@ -105,6 +106,17 @@ func writeAndApply(t *testing.T) string {
 		t.Fatal(err)
 	}
 	return fmt.Sprintf("%s of %d operations, %d done", hex.EncodeToString(w.sum.Sum(nil)), w.ops, w.done)
+}
+
+// relocate moves the beginnings of some files into a new block.
+func (w *writer) relocate() {
+	id := chunk.BlockID{0xff, byte(w.ops), byte(w.ops >> 8), byte(w.ops >> 16)}
+	r := tree.Relocation{Block: meta.NewBlock{ID: id, Len: chunk.MaxBlock, Acked: []chunk.ServerID{1}}}
+	for i := range uint32(16) {
+		r.Moves = append(r.Moves, tree.Move{Ino: w.ino(), Version: w.r.Uint64N(9), Len: 1 << 18, BlockOff: i << 18})
+	}
+	w.apply(&ReserveBlocks{tree.Reservation{Blocks: []tree.ReservedBlock{{ID: id, Len: chunk.MaxBlock}}}})
+	w.apply(&Relocate{Drive: meta.DriveID(1 + w.r.IntN(3)), Blocks: []tree.Relocation{r}})
 }
 
 // entry applies one entry of a few items.

@@ -166,6 +166,8 @@ const (
 	kindMeasure        uint8 = 144
 	kindRaiseVersion   uint8 = 145
 	kindCopiesLost     uint8 = 146
+	kindReserveBlocks  uint8 = 147
+	kindRelocate       uint8 = 148
 	kindInitCluster    uint8 = 160
 	kindPutServer      uint8 = 161
 	kindCreateDrive    uint8 = 162
@@ -215,6 +217,10 @@ func newInternal(k uint8) Internal {
 		return new(RaiseVersion)
 	case kindCopiesLost:
 		return new(CopiesLost)
+	case kindReserveBlocks:
+		return new(ReserveBlocks)
+	case kindRelocate:
+		return new(Relocate)
 	case kindInitCluster:
 		return new(InitCluster)
 	case kindPutServer:

@@ -118,6 +118,10 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (
 		return &meta.EmptyResult{}, tree.LateAck(tx, op.Copies)
 	case *CopiesLost:
 		return &meta.EmptyResult{}, tree.MarkMissing(tx, op.Copies)
+	case *ReserveBlocks:
+		return &meta.EmptyResult{}, tree.Reserve(tx, st, op.Reservation)
+	case *Relocate:
+		return &meta.EmptyResult{}, m.relocate(tx, st, op)
 	case *RaiseVersion:
 		return &meta.EmptyResult{}, raiseVersion(tx, op)
 	case *Swept:

@@ -18,7 +18,9 @@ func FuzzDecoders(f *testing.F) {
 		new(freed),
 		new(inode),
 		new(orphan),
+		new(Relocation),
 		new(repair),
+		new(Reservation),
 		new(totals),
 		new(xattrRec),
 	)

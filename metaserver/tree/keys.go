@@ -25,6 +25,7 @@ const (
 	prefixRepair     = 'X' // server, block -> repair
 	prefixFreed      = 'F' // Raft index, block -> freed
 	prefixTotals     = 'T' // -> totals of the repair list
+	prefixReserved   = 'G' // -> Reservation
 
 	// PrefixFeed is reserved for the change feed.
 	PrefixFeed = 'J'

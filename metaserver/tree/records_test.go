@@ -44,6 +44,9 @@ var records = []struct {
 		&BlockRec{1, 2, 3, 4, 5, BlockLive, []chunk.ServerID{1, 2}}, &BlockRec{Len: 1, State: BlockFreed}}},
 	{"repair", func() wire.Message { return &repair{} }, []wire.Message{&repair{1, 2, 3}}},
 	{"freed", func() wire.Message { return &freed{} }, []wire.Message{&freed{-1, 2, 3, 4}}},
+	{"Reservation", func() wire.Message { return &Reservation{} }, []wire.Message{&Reservation{[]ReservedBlock{{chunk.BlockID{1}, 2, 3, 4}}}}},
+	{"Relocation", func() wire.Message { return &Relocation{} }, []wire.Message{
+		&Relocation{meta.NewBlock{Len: 9, Acked: []chunk.ServerID{1}}, []Move{{1, 2, 3, 4, 5}}}}},
 	{"totals", func() wire.Message { return &totals{} }, []wire.Message{&totals{1, 1 << 50}}},
 }
 

@@ -71,6 +71,8 @@ type get struct {
 	asked   []chunk.ServerID // asked in this order, no answer yet
 	answers chan answer
 	failed  []answer
+
+	maybeDeleted bool // see ReadUnlessDeleted
 }
 
 // Read fills dst with the bytes at off of a block, from whichever of the members
@@ -83,13 +85,39 @@ type get struct {
 // answered and that is the reason. errs.Canceled or errs.Timeout when ctx ends.
 // After an error dst may hold anything.
 func (r *Reader) Read(ctx context.Context, g chunk.Grant, members []chunk.ServerID, id chunk.BlockID, off uint32, dst []byte) error {
+	return r.read(ctx, members, &get{g: g, id: id, off: off, dst: dst})
+}
+
+// ErrLikelyDeleted, of kind errs.NotExist, is the result of ReadUnlessDeleted when
+// some members lack a block and the others have not delivered it.
+var ErrLikelyDeleted error = errs.E("block.get", errs.NotExist, "the block is missing on the servers that answer", nil)
+
+// ReadUnlessDeleted is Read for a block that may have been deleted since the caller
+// learned of it. It does not wait for members that are down when others lack the
+// block. The caller then checks that it still needs the block, and calls Read.
+func (r *Reader) ReadUnlessDeleted(ctx context.Context, g chunk.Grant, members []chunk.ServerID, id chunk.BlockID, off uint32, dst []byte) error {
+	return r.read(ctx, members, &get{g: g, id: id, off: off, dst: dst, maybeDeleted: true})
+}
+
+// likelyDeleted reports whether half of the members lack the block, or any does
+// and no other is left to answer.
+func (u *get) likelyDeleted() bool {
+	absent, left := 0, len(u.asked)+len(u.waiting)
+	for _, a := range u.failed {
+		if errs.Is(a.err, errs.NotExist) || errs.Is(a.err, errs.Refused) {
+			absent++
+		}
+	}
+	return absent > 0 && (left == 0 || 2*absent >= len(u.failed)+left)
+}
+
+func (r *Reader) read(ctx context.Context, members []chunk.ServerID, u *get) error {
 	const op = "block.get"
 	if len(members) == 0 {
-		return errs.E(op, errs.Invalid, fmt.Sprintf("block %s has no members", id), nil)
+		return errs.E(op, errs.Invalid, fmt.Sprintf("block %s has no members", u.id), nil)
 	}
 	inner, cancel := context.WithCancel(ctx)
-	u := &get{r: r, ctx: inner, g: g, id: id, off: off, dst: dst,
-		waiting: r.order(members), answers: make(chan answer, len(members))}
+	u.r, u.ctx, u.waiting, u.answers = r, inner, r.order(members), make(chan answer, len(members))
 	defer func() {
 		cancel() // those still asked stop
 		u.settle()
@@ -108,9 +136,12 @@ func (r *Reader) Read(ctx context.Context, g chunk.Grant, members []chunk.Server
 				if err == nil && !inPlace {
 					cancel()
 					u.settle()
-					copy(dst, a.data)
+					copy(u.dst, a.data)
 				}
 				return err
+			}
+			if u.maybeDeleted && u.likelyDeleted() {
+				return ErrLikelyDeleted
 			}
 			if len(u.asked) == 0 && len(u.waiting) == 0 {
 				return u.verdict()

@@ -209,3 +209,16 @@ func TestLeastLoaded(t *testing.T) {
 		time.Sleep(time.Second)
 	})
 }
+
+func TestDeletedBlockDoesNotWaitForAHungMember(t *testing.T) {
+	for hung := range 3 {
+		reading(t, func(t *testing.T, r *Reader, c cluster, b chunk.Block, _ *record) {
+			c[hung].set(func(n *node) { n.hung = true })
+			for id, want := range map[chunk.BlockID]error{b.ID: nil, {9}: ErrLikelyDeleted} {
+				if err := r.ReadUnlessDeleted(t.Context(), chunktest.Grant(), all(), id, 0, make([]byte, 1)); err != want {
+					t.Errorf("member %d hangs: %v, want %v", hung+1, err, want)
+				}
+			}
+		})
+	}
+}

@@ -9,6 +9,7 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/replication/store"
 )
 
 // lowSpaceTrailingLogs replaces Tuning.TrailingLogs while space is low.
@@ -37,13 +38,39 @@ func (g *Group) resignWhileFull() {
 	}
 }
 
-// reclaimSpace compacts the state and cuts the log while space is low.
+// Badger and the log give space back only as new entries arrive. So the state is
+// also compacted when much of it was replaced and the group has become quiet.
+const (
+	minReplaced  = 16 << 20
+	quietChecks  = 10        // in a row, a second apart
+	quietEntries = 32        // between two checks
+	quietBytes   = 256 << 10 // replaced between two checks
+)
+
+// garbageWatch decides when a quiet group's state is worth compacting.
+type garbageWatch struct {
+	last  store.Stats
+	quiet int
+}
+
+func (w *garbageWatch) due(now store.Stats) bool {
+	if w.quiet++; now.Applied.Index-w.last.Applied.Index > quietEntries || now.Replaced-w.last.Replaced > quietBytes {
+		w.quiet = 0
+	}
+	w.last = now
+	return w.quiet >= quietChecks && now.Replaced >= max(minReplaced, now.Bytes/4)
+}
+
+// reclaimSpace compacts the state and cuts the log while space is low, and after
+// large deletions.
 func (g *Group) reclaimSpace() {
+	var garbage garbageWatch
 	for rest := time.Duration(0); g.sleep(time.Second + rest); {
 		// The extra second lets a program that is filling the disk fast finish first.
 		low := g.cfg.Reserve.Low() && g.sleep(time.Second)
 		begun := time.Now()
-		if low && !g.cfg.Reserve.Full() {
+		stats, err := g.state.Stats()
+		if (low || err == nil && garbage.due(stats)) && !g.cfg.Reserve.Full() {
 			if err := g.state.Compact(); err == nil {
 				g.cutLog()
 			} else if !errs.Is(err, errs.NoSpace) && !errs.Is(err, errs.Unavailable) {

@@ -84,6 +84,7 @@ type Store struct {
 	scrubMu    sync.Mutex   // rank 0: held by Scrub and Compact
 	compacting atomic.Bool  // Compact waits for scrubMu or holds it
 	garbage    atomic.Int64 // bytes that Compact may free, estimated
+	replaced   atomic.Int64 // bytes deleted or overwritten since Open or Compact
 
 	durableMu sync.Mutex // rank 2: guards synced
 	synced    uint64     // highest version known to be in synced tables
@@ -247,6 +248,9 @@ type Stats struct {
 	Views   int    // open read views
 	Tables  int
 	Bytes   int64 // of tables on disk
+
+	// Replaced is the bytes deleted or overwritten since Open or the last Compact.
+	Replaced int64
 }
 
 // Stats takes a look; cost grows with the number of tables.
@@ -258,7 +262,7 @@ func (s *Store) Stats() (Stats, error) {
 	}
 	g := s.gen
 	g.refs++
-	st := Stats{Applied: s.applied, Durable: s.durable}
+	st := Stats{Applied: s.applied, Durable: s.durable, Replaced: s.replaced.Load()}
 	for _, n := range s.views {
 		st.Views += n
 	}

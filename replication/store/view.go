@@ -238,6 +238,7 @@ func (t *Tx) Commit(index, term uint64) error {
 	s.digests = append(s.digests[max(0, len(s.digests)+1-keptDigests):], Digest{index, sum})
 	s.mu.Unlock()
 	s.garbage.Add(replaced)
+	s.replaced.Add(replaced)
 	if s.since += int64(size); s.since >= refreshEvery {
 		s.since = 0
 		if _, err := s.Durable(); err != nil {

@@ -1,0 +1,73 @@
+package fuseclient_test
+
+import (
+	"bytes"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/fuseclient/core"
+	"agentdrive/metaserver/meta"
+)
+
+// Data written at cluster version 1 is compacted after the upgrade, under a subtree
+// mount that keeps its write lease and its extent maps.
+func TestCompactionUnderAWriter(t *testing.T) {
+	const size, page = 1 << 20, 4096
+	check := func(err error) {
+		if t.Helper(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := newClusterAt(t, 1, 1, meta.ClusterV1)
+	c.createDrive("demo", 0)
+	store := c.addChunkServer(time.Now)
+	a, ctx := c.open("a", "demo", "/sub"), c.ctx()
+	source, want := rand.NewChaCha8([32]byte{}), make([]byte, size)
+	source.Read(want)
+	kept := bytes.Clone(want[:size/8])
+	cold, hot := writeNew(t, a, "cold", string(want)), writeNew(t, a, "hot", string(want))
+	do[*meta.EmptyResult](t, a, core.Fsync{Ino: cold})
+	do[*meta.AttrResult](t, a, &meta.SetAttr{Ino: cold, Set: meta.SetSize, Size: uint64(len(kept))})
+	do[*meta.EmptyResult](t, a, core.Fsync{Ino: cold})
+	do[*meta.EmptyResult](t, a, core.Fsync{Ino: hot})
+	planOf := func(ino meta.Ino) *core.FilePlan { return do[*core.FilePlan](t, a, core.ReadFile{Ino: ino, Len: size}) }
+	before := planOf(cold)
+	originals := []chunk.BlockID{before.Pieces[0].Block.ID, planOf(hot).Pieces[0].Block.ID}
+
+	c.stop(0)
+	c.maxVersion, c.compactEvery = meta.ClusterV2, 20*time.Millisecond
+	c.start(0)
+	waitFor(t, "the deletion of the original blocks", func() bool {
+		for range 8 { // the first page is never overwritten
+			off := (1 + source.Uint64()%(size/page-1)) * page
+			source.Read(want[off : off+page])
+			do[*meta.AttrResult](t, a, core.WriteFile{Ino: hot, Off: off, Data: bytes.Clone(want[off : off+page])})
+		}
+		do[*meta.EmptyResult](t, a, core.Fsync{Ino: hot})
+		has, err := store.Has(ctx, chunk.Grant{Cluster: clusterID, Rights: chunk.RightRead}, originals)
+		check(err)
+		return !has[0] && !has[1]
+	})
+	if !planOf(cold).Cached {
+		t.Error("compaction took the lease")
+	}
+	verify := func(name string, want []byte) {
+		f, err := a.RootFile(ctx, name)
+		check(err)
+		got := make([]byte, size)
+		n, err := f.Read(ctx, got, 0)
+		if check(err); !bytes.Equal(got[:n], want) {
+			t.Errorf("%s has wrong content", name)
+		}
+	}
+	verify("cold", kept)
+	verify("hot", want)
+	a = c.open("b", "demo", "/sub")
+	verify("cold", kept)
+	verify("hot", want)
+	if got := planOf(cold).Attr; got != before.Attr {
+		t.Errorf("attributes %+v, were %+v", got, before.Attr)
+	}
+}

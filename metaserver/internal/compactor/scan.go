@@ -1,0 +1,150 @@
+package compactor
+
+import (
+	"context"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+const (
+	scanPage = 1024 // records read from one view
+	// minDead is the dead space that a drive may have beyond its allowed share.
+	minDead = 1 << 20
+	// surveyRest is how many times its duration passes between two surveys.
+	surveyRest = 10
+
+	// Longest pauses, in intervals.
+	maxFailurePause    = 12
+	maxUnreadablePause = 360
+)
+
+// drive is the compaction state of one drive.
+type drive struct {
+	space  tree.Space
+	failed backoff
+
+	scanWanted bool
+	ino        meta.Ino // cursor of the running scan; 0: none is running
+	off        uint64
+	deadAtScan uint64 // dead bytes for which the last scan was started
+
+	unreadable map[chunk.BlockID]bool // left alone until retry ends
+	retry      backoff
+}
+
+func (d *drive) skip(blocks []chunk.BlockID, now int64, interval time.Duration) {
+	if len(blocks) > 0 && len(d.unreadable) == 0 {
+		d.retry.extend(now, interval, maxUnreadablePause)
+	}
+	for _, id := range blocks {
+		d.unreadable[id] = true
+	}
+}
+
+// scanDue starts a scan if one is needed, and reports whether one is running.
+func (d *drive) scanDue(now int64) bool {
+	if now < d.failed.until {
+		return false
+	}
+	if d.ino != 0 {
+		return true
+	}
+	if len(d.unreadable) == 0 {
+		d.retry = backoff{}
+	} else if now >= d.retry.until {
+		clear(d.unreadable)
+		d.scanWanted = true
+	}
+	if d.scanWanted {
+		d.scanWanted, d.ino, d.off = false, meta.RootIno, 0
+	}
+	return d.ino != 0
+}
+
+// scan continues to judge all files of a drive, for about budget nanoseconds.
+func (c *Compactor) scan(ctx context.Context, d *drive, b *batch, budget int64) error {
+	deadline := c.cfg.Clock.Mono() + budget
+	for d.ino != 0 {
+		var files []meta.Ino
+		var next meta.Ino
+		err := c.cfg.Group.View(func(v kv.View, _ uint64) (err error) {
+			files, next, err = d.space.FilesWithData(v, d.ino, scanPage)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		for _, ino := range files {
+			if ino != d.ino {
+				d.ino, d.off = ino, 0
+			}
+			for d.off < meta.MaxSize {
+				if d.off, err = c.judge(ctx, d, b, ino, d.off, meta.MaxSize); err != nil || c.cfg.Clock.Mono() > deadline {
+					return err
+				}
+			}
+		}
+		d.ino, d.off = next, 0
+		if err := c.yield(ctx); err != nil {
+			return err
+		}
+	}
+	c.metrics.scans.Inc()
+	return nil
+}
+
+// survey sums the block table if the state has changed, and asks for a scan of the
+// drives with too much dead space. Only a scan finds the files that still use a
+// block, since blocks do not refer back to them.
+func (c *Compactor) survey(ctx context.Context) error {
+	began := c.cfg.Clock.Mono()
+	if began < c.nextSurvey {
+		return nil
+	}
+	last := c.surveyed
+	err := c.cfg.Group.View(func(_ kv.View, index uint64) error {
+		c.surveyed = index
+		return nil
+	})
+	if err != nil || c.surveyed == last {
+		return err
+	}
+	live, dead := map[meta.LayerID]uint64{}, map[meta.LayerID]uint64{}
+	var after chunk.BlockID
+	for n := scanPage; n == scanPage; {
+		n = 0
+		err := c.cfg.Group.View(func(v kv.View, _ uint64) error {
+			return tree.ScanBlocks(v, after, func(id chunk.BlockID, rec tree.BlockRec) bool {
+				if rec.State == tree.BlockLive {
+					used := min(rec.Live, uint64(rec.Len))
+					live[rec.Layer] += used
+					dead[rec.Layer] += uint64(rec.Len) - used
+				}
+				after, n = id, n+1
+				return n < scanPage
+			})
+		})
+		if err == nil {
+			err = c.yield(ctx)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	var total uint64
+	for _, d := range c.drives {
+		live, dead := live[d.space.Layer], dead[d.space.Layer]
+		total += dead
+		if live*100/coldPolicy.LivePercent+minDead < live+dead && dead != d.deadAtScan {
+			d.scanWanted, d.deadAtScan = true, dead
+		}
+	}
+	c.metrics.dead.Set(int64(total))
+	now := c.cfg.Clock.Mono()
+	c.nextSurvey = now + surveyRest*(now-began)
+	return nil
+}

@@ -1,0 +1,125 @@
+package tree
+
+import (
+	"math"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+)
+
+const (
+	// Window is the aligned range of a file that compaction judges at a time. An
+	// extent belongs to the window of its last byte.
+	Window = chunk.MaxBlock
+	// MaxPlanExtents bounds the extents of one Plan.
+	MaxPlanExtents = 1024
+	// TinyFile is the size up to which a file stays inline: reading it then takes
+	// one round trip less.
+	TinyFile = 4 << 10
+	// minFragments is the least number of extents that merging must remove.
+	minFragments = 4
+)
+
+// Policy says when data is worth rewriting.
+type Policy struct {
+	// LivePercent: extents leave a block of which less than this is live.
+	LivePercent uint64
+	// MergeBytes: a whole window is rewritten if that costs at most this many
+	// bytes for each extent that it removes.
+	MergeBytes uint64
+	// InlineBytes: a window's inline data moves once there is this much.
+	InlineBytes uint64
+}
+
+// Plan lists the extents of one window that are worth rewriting.
+type Plan struct {
+	Ino     meta.Ino
+	Parent  meta.Ino // 0 if the file has several names or none
+	Version uint64   // DataVersion
+	Extents []meta.Extent
+	Blocks  map[chunk.BlockID]BlockRec // includes those that Extents name
+	Next    uint64                     // where to continue; meta.MaxSize at the end
+}
+
+// PlanCompaction judges the first window that has data in [from, to), by the
+// policy for its number. errs.Again: the file has a trim pending.
+func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf func(window uint64) Policy) (Plan, error) {
+	p := Plan{Ino: ino, Next: meta.MaxSize, Blocks: map[chunk.BlockID]BlockRec{}}
+	n, err := s.inode(v, ino)
+	switch {
+	case errs.Is(err, errs.Stale):
+		return p, nil
+	case err != nil:
+		return p, err
+	case n.Trim.To != 0:
+		return p, fail("tree.compact", errs.Again, "inode %d has a trim pending", ino)
+	}
+	p.Parent, p.Version = n.Parent, n.DataVersion
+	window := uint64(math.MaxUint64)
+	found, _, err := s.collect(v, n, from, MaxPlanExtents, func(e *extent) bool {
+		window = min(window, (e.end()-1)/Window)
+		return e.end() <= min(to, (window+1)*Window)
+	})
+	if err != nil || len(found) == 0 {
+		return p, err
+	}
+	if end := found[len(found)-1].end(); end < n.Size {
+		p.Next = end
+	}
+	var own []extent
+	var total, inline, mergeable uint64
+	for _, e := range found {
+		if e.Kind == meta.ExtentBlock {
+			rec, ok := p.Blocks[e.Block]
+			if !ok {
+				if rec, _, err = block(v, e.Block); err != nil {
+					return p, err
+				}
+				p.Blocks[e.Block] = rec
+			}
+			if rec.Layer != s.Layer {
+				continue // another layer keeps the block, so a copy would only add bytes
+			}
+		}
+		if len(own) > 0 && own[len(own)-1].end() == e.Off {
+			mergeable++
+		}
+		own = append(own, e)
+		total += uint64(e.Len)
+		inline += uint64(len(e.Inline))
+	}
+	policy := policyOf(window)
+	merge := mergeable >= minFragments && total <= mergeable*policy.MergeBytes
+	moveInline := n.Bytes > TinyFile && inline >= policy.InlineBytes
+	for _, e := range own {
+		worthwhile := moveInline
+		if rec := p.Blocks[e.Block]; e.Kind == meta.ExtentBlock {
+			worthwhile = rec.Live*100 < uint64(rec.Len)*policy.LivePercent
+		}
+		if merge || worthwhile {
+			p.Extents = append(p.Extents, e.Extent)
+		}
+	}
+	return p, nil
+}
+
+// FilesWithData looks at up to limit inodes, beginning with from, and lists those
+// that have extents. next is where to continue, or 0 at the end.
+func (s Space) FilesWithData(v kv.View, from meta.Ino, limit int) (files []meta.Ino, next meta.Ino, err error) {
+	var failed error
+	err = v.Scan(s.inodeKey(from), keysEnd(key(prefixInode, uint64(s.Layer))), func(k, val []byte) bool {
+		ino := meta.Ino(keyInt(k, 1))
+		if limit--; limit < 0 {
+			next = ino
+			return false
+		}
+		var n inode
+		if failed = decode(k, val, &n); n.Extents > 0 {
+			files = append(files, ino)
+		}
+		return failed == nil
+	})
+	return files, next, firstError(err, failed)
+}

@@ -1,0 +1,168 @@
+package tree
+
+import (
+	"slices"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/meta"
+)
+
+// Move says that a new block holds a copy of a range of a file.
+type Move struct {
+	Ino      meta.Ino
+	Version  uint64 // DataVersion of the file when the range was read
+	Off      uint64
+	Len      uint32
+	BlockOff uint32
+}
+
+// Relocation is a block written by compaction, and the ranges copied into it.
+type Relocation struct {
+	Block meta.NewBlock
+	Moves []Move
+}
+
+// Wire codes the fields in order.
+func (x *Relocation) Wire(c *wire.Coder) {
+	x.Block.Wire(c)
+	wire.List(c, &x.Moves, func(c *wire.Coder, m *Move) {
+		wire.Uint(c, &m.Ino)
+		c.U64(&m.Version)
+		c.U64(&m.Off)
+		c.U32(&m.Len)
+		c.U32(&m.BlockOff)
+		if c.Decoding() && c.Err() == nil && (m.Len == 0 || m.Off > meta.MaxSize-uint64(m.Len) || uint64(m.BlockOff)+uint64(m.Len) > uint64(x.Block.Len)) {
+			c.Fail("move of %d+%d to offset %d of a block of %d bytes", m.Off, m.Len, m.BlockOff, x.Block.Len)
+		}
+	})
+}
+
+// ReservedBlock is a block that compaction is about to write.
+type ReservedBlock struct {
+	ID    chunk.BlockID
+	PG    uint32
+	Epoch uint64
+	Len   uint32
+}
+
+// Reservation lists the blocks that compaction may have written and has not
+// published. A group has at most one.
+type Reservation struct{ Blocks []ReservedBlock }
+
+// Wire codes the list.
+func (x *Reservation) Wire(c *wire.Coder) {
+	wire.List(c, &x.Blocks, func(c *wire.Coder, b *ReservedBlock) {
+		b.ID.Wire(c)
+		c.U32(&b.PG)
+		c.U64(&b.Epoch)
+		c.U32(&b.Len)
+		if c.Decoding() && c.Err() == nil && (b.Len == 0 || b.Len > chunk.MaxBlock) {
+			c.Fail("reserved block of %d bytes", b.Len)
+		}
+	})
+}
+
+// Reserved reads the group's reservation.
+func Reserved(v kv.View) (r Reservation, err error) {
+	_, err = get(v, key(prefixReserved), &r)
+	return r, err
+}
+
+// Reserve replaces the reservation, and frees the unpublished blocks of the old one.
+func Reserve(tx kv.Tx, st Stamp, next Reservation) error {
+	old, err := Reserved(tx)
+	if err != nil {
+		return err
+	}
+	for _, b := range old.Blocks {
+		published, err := BlockExists(tx, b.ID)
+		if err != nil {
+			return err
+		}
+		if !published {
+			tx.Set(blockKey(b.ID), encode(&BlockRec{PG: b.PG, Epoch: b.Epoch, Len: b.Len, State: BlockFreed}))
+			tx.Set(freedKey(st.Index, b.ID), encode(&freed{st.Now, b.PG, b.Epoch, b.Len}))
+		}
+	}
+	if len(next.Blocks) == 0 {
+		tx.Delete(key(prefixReserved))
+	} else {
+		tx.Set(key(prefixReserved), encode(&next))
+	}
+	return nil
+}
+
+// Relocate points files at the copies of their data and ends the reservation.
+// Bytes that were written, truncated or punched since they were read stay as they
+// are. No attribute changes. errs.Stale: a block is no longer reserved.
+func (s Space) Relocate(tx kv.Tx, st Stamp, list []Relocation) error {
+	reserved, err := Reserved(tx)
+	if err != nil {
+		return err
+	}
+	for i := range list {
+		if b := &list[i].Block; !slices.Contains(reserved.Blocks, ReservedBlock{b.ID, b.PG, b.Epoch, b.Len}) {
+			return fail("tree.relocate", errs.Stale, "block %v is not reserved", b.ID)
+		}
+	}
+	u, live, err := s.begin(tx, st)
+	if err != nil {
+		return err
+	}
+	for i := 0; live && i < len(list); i++ {
+		for _, m := range list[i].Moves {
+			if err := u.move(list[i].Block, m); err != nil {
+				return err
+			}
+			u.commit()
+		}
+	}
+	return Reserve(tx, st, Reservation{})
+}
+
+func (u *unit) move(to meta.NewBlock, m Move) error {
+	n, err := u.load(m.Ino)
+	if errs.Is(err, errs.Stale) {
+		return nil
+	}
+	end := m.Off + uint64(m.Len)
+	// Inside a trim, dead extents overlap living ones and may hold their keys.
+	if err != nil || m.Off < n.Trim.To && end > n.Trim.From {
+		return err
+	}
+	found, err := u.counterparts(n, []extent{{Extent: meta.Extent{Off: m.Off, Len: m.Len}}})
+	if err == nil && found == nil {
+		found, _, err = u.collect(u.tx, &n.inode, m.Off, 2*MaxPlanExtents, func(e *extent) bool { return e.end() <= end })
+	}
+	if err != nil {
+		return err
+	}
+	var ch change
+	for _, e := range found {
+		// A write gives its extents a newer version, and cutting one keeps the
+		// version: so an old extent still has the bytes that were read.
+		if e.Version > m.Version || e.Off < m.Off {
+			continue
+		}
+		ch.drop = append(ch.drop, e)
+		if last := len(ch.put) - 1; last >= 0 && ch.put[last].end() == e.Off {
+			ch.put[last].Len += e.Len
+			ch.put[last].Version = max(ch.put[last].Version, e.Version)
+			continue
+		}
+		e.Kind, e.Inline, e.Block, e.BlockOff = meta.ExtentBlock, nil, to.ID, m.BlockOff+uint32(e.Off-m.Off)
+		ch.put = append(ch.put, e)
+	}
+	if len(ch.put) == 0 {
+		return nil
+	}
+	fresh, err := u.publish([]meta.NewBlock{to})
+	if err != nil {
+		return err
+	}
+	changed(n)
+	return u.execute(n, ch, fresh)
+}
