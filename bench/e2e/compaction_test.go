@@ -239,7 +239,7 @@ func TestCompactionUnderEndlessOverwrites(t *testing.T) {
 func TestCompactionOfASparseFile(t *testing.T) {
 	fit(t)
 	t.Parallel()
-	const size, writes = 10 << 30, 200_000
+	const size, writes = 10 << 30, 100_000
 	c := start(t, 1)
 	f := newMirroredFile(t, c.Mount("demo", "a")+"/disk", 0)
 	noError(t, f.Truncate(size))

@@ -29,6 +29,9 @@ type Policy struct {
 	// MergeBytes: a whole window is rewritten if that costs at most this many
 	// bytes for each extent that it removes.
 	MergeBytes uint64
+	// MergeBudget: so is a window of up to this many bytes, if that removes half
+	// of its extents.
+	MergeBudget uint64
 	// InlineBytes: a window's inline data moves once there is this much.
 	InlineBytes uint64
 }
@@ -91,7 +94,8 @@ func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf
 		inline += uint64(len(e.Inline))
 	}
 	policy := policyOf(window)
-	merge := mergeable >= minFragments && total <= mergeable*policy.MergeBytes
+	merge := mergeable >= minFragments &&
+		(total <= mergeable*policy.MergeBytes || total <= policy.MergeBudget && 2*mergeable >= uint64(len(own)))
 	moveInline := n.Bytes > TinyFile && inline >= policy.InlineBytes
 	for _, e := range own {
 		worthwhile := moveInline

@@ -28,6 +28,10 @@ var (
 	coldPolicy = tree.Policy{LivePercent: 80, MergeBytes: 32 << 10}
 )
 
+// mergeFactor is how many bytes may be rewritten, once a window has cooled down, for
+// each byte that was written to it. Even a few fragments slow sequential reads.
+const mergeFactor = 16
+
 // Group is the Raft group that a Compactor works for.
 type Group interface {
 	// Leading returns the leader term, if this server leads and may compact.
@@ -183,7 +187,7 @@ func (c *Compactor) visit(ctx context.Context, d *drive, b *batch, due []visit) 
 	for _, w := range due {
 		from, to, err := c.rangeOf(d, w)
 		for err == nil && from < to {
-			from, err = c.judge(ctx, d, b, w.ino, from, to)
+			from, err = c.judge(ctx, d, b, w, from, to)
 		}
 		if err != nil {
 			return err
@@ -212,24 +216,27 @@ func (c *Compactor) rangeOf(d *drive, w visit) (from, to uint64, err error) {
 
 // judge adds to the batch what is worth rewriting in the first window of a range,
 // and returns where to continue.
-func (c *Compactor) judge(ctx context.Context, d *drive, b *batch, ino meta.Ino, from, to uint64) (uint64, error) {
+func (c *Compactor) judge(ctx context.Context, d *drive, b *batch, w visit, from, to uint64) (uint64, error) {
 	if err := c.yield(ctx); err != nil {
 		return from, err
 	}
-	id := fileID{d.space.Drive, ino}
 	var plan tree.Plan
 	err := c.cfg.Group.View(func(v kv.View, _ uint64) (err error) {
-		plan, err = d.space.PlanCompaction(v, ino, from, to, func(window uint64) tree.Policy {
+		plan, err = d.space.PlanCompaction(v, w.ino, from, to, func(window uint64) tree.Policy {
 			c.metrics.windows.Inc()
-			if c.cfg.Writes.hot(id, window) {
+			if c.cfg.Writes.hot(w.fileID, window) {
 				return hotPolicy
 			}
-			return coldPolicy
+			policy := coldPolicy
+			if window == w.window {
+				policy.MergeBudget = mergeFactor * w.written
+			}
+			return policy
 		})
 		return err
 	})
 	if errs.Is(err, errs.Again) {
-		c.cfg.Writes.revisit(id)
+		c.cfg.Writes.revisit(w.fileID)
 		return meta.MaxSize, nil
 	}
 	rest := slices.DeleteFunc(plan.Extents, func(e meta.Extent) bool { return d.unreadable[e.Block] })

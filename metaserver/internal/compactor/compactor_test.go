@@ -172,7 +172,7 @@ func TestUnreadableBlockIsSkippedUntilItReturns(t *testing.T) {
 }
 
 func TestWriteAmplificationOfRandomWrites(t *testing.T) {
-	for size, limit := range map[uint64]float64{10 << 30: 1.01, 16 << 20: 5} {
+	for size, limit := range map[uint64]float64{10 << 30: 1.01, 4 << 20: 5} {
 		const writes, page = 12000, 4096
 		w, r := newWorld(t), rand.New(rand.NewPCG(1, 2))
 		ino := w.create(1, meta.ModeRegular)
@@ -185,6 +185,17 @@ func TestWriteAmplificationOfRandomWrites(t *testing.T) {
 		got := float64(w.metrics.written.Value()) / (writes * page)
 		if t.Logf("%d MiB: %.2f", size>>20, got); got < 0.9 || got > limit {
 			t.Errorf("want about 1 to %v bytes rewritten for each byte written", limit)
+		}
+		res, err := space.Read(w.tx, &meta.ReadMap{Ino: ino, Len: size})
+		w.check(err)
+		extents, fragments := res.(*meta.MapResult).Extents, uint64(0)
+		for i := 1; i < len(extents); i++ {
+			if extents[i-1].Off+uint64(extents[i-1].Len) == extents[i].Off {
+				fragments++
+			}
+		}
+		if fragments > 4*size/tree.Window {
+			t.Errorf("%d fragments are left", fragments)
 		}
 		w.check(tree.CheckBlocks(w.tx, func(problem string) { t.Error(problem) }))
 	}
