@@ -71,6 +71,23 @@ func stream(write func(io.Writer) error) io.ReadCloser {
 	return r
 }
 
+// spool copies and closes an archive. The temporary file has no name.
+func spool(archive io.ReadCloser) (*os.File, error) {
+	defer archive.Close()
+	f, err := os.CreateTemp("", "agentdrive-deploy-")
+	if err != nil {
+		return nil, err
+	}
+	if err = os.Remove(f.Name()); err == nil {
+		_, err = io.Copy(f, archive)
+	}
+	if err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
+}
+
 // addFunc starts an archive entry. target is that of a symbolic link.
 type addFunc func(name, target string, info fs.FileInfo) (content io.Writer, err error)
 

@@ -3,8 +3,11 @@ package deploy
 import (
 	"cmp"
 	"context"
+	"io"
+	"math"
 	"net/http"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -61,9 +64,17 @@ func (p *Project) loadSandbox(m *manifest.Manifest, vars []manifest.Variable) er
 }
 
 func (p *Project) deploySandbox(ctx context.Context, c *plane.Client) (address string, err error) {
-	err = p.submitSandbox(ctx, c, http.MethodPut, "/sandboxes/"+p.Name)
+	var source *os.File
+	if p.Sandbox.Runtime.Image == "" {
+		// An unreadable file must not leave the sandbox waiting for its upload.
+		if source, err = spool(zipSource(p.source, p.envFile)); err != nil {
+			return "", err
+		}
+		defer source.Close()
+	}
+	err = p.submitSandbox(ctx, c, source, http.MethodPut, "/sandboxes/"+p.Name)
 	if errs.Is(err, errs.NotExist) {
-		err = p.submitSandbox(ctx, c, http.MethodPost, "/sandboxes")
+		err = p.submitSandbox(ctx, c, source, http.MethodPost, "/sandboxes")
 	}
 	if err != nil {
 		return "", err
@@ -87,9 +98,9 @@ func (p *Project) deploySandbox(ctx context.Context, c *plane.Client) (address s
 	}
 }
 
-func (p *Project) submitSandbox(ctx context.Context, c *plane.Client, method, path string) error {
+func (p *Project) submitSandbox(ctx context.Context, c *plane.Client, source *os.File, method, path string) error {
 	body := request[SandboxSpec]{object.Metadata{Name: p.Name}, p.Sandbox}
-	if p.Sandbox.Runtime.Image != "" {
+	if source == nil {
 		return c.Call(ctx, method, path, body, nil)
 	}
 	to, err := c.UploadURL(ctx, method, path, body)
@@ -97,9 +108,7 @@ func (p *Project) submitSandbox(ctx context.Context, c *plane.Client, method, pa
 		return err
 	}
 	p.note("uploading " + p.source)
-	archive := zipSource(p.source, p.envFile)
-	defer archive.Close()
-	return c.Upload(ctx, to, "application/zip", archive)
+	return c.Upload(ctx, to, "application/zip", io.NewSectionReader(source, 0, math.MaxInt64))
 }
 
 // printBuildLog prints the lines after a time, and returns that of the last one.
