@@ -94,6 +94,9 @@ func (r *rootFS) apply(ctx context.Context, layer string) error {
 		_, err := archive.UnpackLayer(r.dir, in, nil)
 		in.Close()
 		<-done
+		if e, ok := errors.AsType[*os.PathError](err); ok && whiteouts && e.Op == "chtimesat" {
+			continue // the last step dates directories, which a whiteout may have removed
+		}
 		if err != nil {
 			return err
 		}

@@ -1,0 +1,79 @@
+package builder
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"testing/fstest"
+)
+
+func bracket(ref string) (string, error) { return "<" + ref + ">", nil }
+
+var rewrites = map[string]string{
+	"from a as B\nFROM b\nFROM scratch":                           "FROM <a> as B\nFROM b\nFROM scratch",
+	"# FROM x \\\nFROM --platform=$P \\\n# why\n  a":              "# FROM x \\\nFROM <a>",
+	"ARG V=1 N=\"py\"\nFROM $N:${V}${S:--slim}":                   "ARG V=1 N=\"py\"\nFROM <py:2-slim>",
+	"FROM a\nCOPY --from=0 x y\nCOPY --chown=1 --from=c from=d y": "FROM <a>\nCOPY --from=0 x y\nCOPY --chown=1 --from=<c> from=d y",
+	"FROM a\nRUN --mount=from=c,target=/c ls":                     "FROM <a>\nRUN --mount=from=<c>,target=/c ls",
+	"FROM a\nRUN echo select \\\nfrom table":                      "FROM <a>\nRUN echo select \\\nfrom table",
+}
+
+func TestRewriteDockerfile(t *testing.T) {
+	for text, want := range rewrites {
+		if got, err := rewriteDockerfile(text, map[string]string{"V": "2"}, nil, bracket); err != nil || got != want+"\n" {
+			t.Errorf("%q: got %q, %v", text, got, err)
+		}
+	}
+}
+
+func FuzzRewriteDockerfile(f *testing.F) {
+	for text := range rewrites {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		got, err := rewriteDockerfile("FROM a\n"+text, nil, nil, bracket)
+		plain := !strings.Contains(strings.ToLower(text), "from") && !strings.ContainsAny(text, `\-`)
+		if err != nil || plain && got != "FROM <a>\n"+text+"\n" {
+			t.Errorf("got %q, %v", got, err)
+		}
+	})
+}
+
+func TestDetect(t *testing.T) {
+	for _, c := range []struct{ file, text, want string }{
+		{"Dockerfile", "\ufeffFROM a\r\n", "^FROM a\n"},
+		{"requirements.txt", "flask==3", `py-app.*pip.*COPY \. \.`},
+		{"requirements.txt", "-r base.txt", `COPY \. \..*pip`},
+		{"pyproject.toml", "[project]\ndependencies = ['a']\n[build-system]\nrequires = []", `"a"].*COPY \. \..*"\."]`},
+		{"package.json", `{"scripts": {"build": "x", "start": "y"}}`, `npm install.*COPY \. \..*build.*"start"`},
+		{"package.json", `{"scripts": {"postinstall": "x"}}`, `COPY \. \..*npm install`},
+		{"package.json", `{`, "package.json: unexpected end"},
+		{"blaxel.toml", "[entrypoint]\nprod = './run'", "base-image"},
+		{"Dockerfile", strings.Repeat("#", maxConfigFile+1), "larger than 1 MiB"},
+	} {
+		p, err := readProject(fstest.MapFS{c.file: {Data: []byte(c.text)}})
+		got := fmt.Sprint(err)
+		if err == nil {
+			got = p.dockerfile
+		}
+		if !regexp.MustCompile("(?s)" + c.want).MatchString(got) {
+			t.Errorf("%s: got %q, want %s", c.file, got, c.want)
+		}
+	}
+}
+
+func TestInvalidSettings(t *testing.T) {
+	for text, want := range map[string]string{
+		`{"pip_indx": "x"}`: "pip_index", `{"go_proxy": "mirror"}`: "URL", `{"allow": ["mirror"]}`: "IP:PORT",
+		`{"memory": "4"}`: "at least", `{"ca_file": "builds.json"}`: "no PEM", `{"concurrency": 0}`: "from 1",
+	} {
+		dir := t.TempDir()
+		os.WriteFile(filepath.Join(dir, "builds.json"), []byte(text), 0o600)
+		if _, err := LoadSettings(dir); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+}
