@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/region"
 	sandboxes "agentdrive/controlplane/sandbox"
 	"agentdrive/internal/background"
@@ -50,7 +51,8 @@ func platformConfig(in *Input) (c plane.Config, err error) {
 	if _, err := sandboxes.Lifetime(c.MaxLifetime); err != nil {
 		return c, usage("--max-lifetime: %v", err)
 	}
-	return c, nil
+	_, err = builder.LoadSettings(in.text("data"))
+	return c, err
 }
 
 // platformArgs hands the same flags on to another process.

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"agentdrive/controlplane/node"
@@ -67,7 +68,7 @@ func LoadSettings(dataDir string) (*Settings, error) {
 		f.CAFile = filepath.Join(dataDir, f.CAFile)
 	}
 	s := &Settings{files: map[string]string{}}
-	if err == nil || errors.Is(err, os.ErrNotExist) {
+	if err == nil || errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		err = errors.Join(s.setLimits(f), s.setCA(f.CAFile), s.setMirrors(f))
 	}
 	if err != nil {

@@ -99,12 +99,16 @@ func (r *Runtime) WithToolbox(ctx context.Context, cfg ToolboxConfig, use func(*
 			return fmt.Errorf("mount the build disk: %w", err)
 		}
 		defer input.Close()
-		defer os.RemoveAll(input.Name())
 		t.Input = fmt.Sprintf("/proc/self/fd/%d", input.Fd()) // valid on every thread
 		if err := t.configure(ctx, cfg, spaces); err != nil {
 			return err
 		}
-		return use(t)
+		err = use(t)
+		// A sparse disk on a full host loses writes, which only a sync reveals.
+		if lost := errors.Join(os.RemoveAll(input.Name()), unix.Syncfs(int(input.Fd()))); lost != nil {
+			return fmt.Errorf("write the build disk: %w; check the server's free disk space", lost)
+		}
+		return err
 	})
 }
 
