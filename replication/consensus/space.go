@@ -45,6 +45,10 @@ const (
 	quietChecks  = 10        // in a row, a second apart
 	quietEntries = 32        // between two checks
 	quietBytes   = 256 << 10 // replaced between two checks
+
+	// tombstoneCost is the bytes that a deleted key counts for: scans pass over it
+	// until it is compacted, which slows reading the map of a defragmented file.
+	tombstoneCost = 1 << 10
 )
 
 // garbageWatch decides when a quiet group's state is worth compacting.
@@ -58,7 +62,7 @@ func (w *garbageWatch) due(now store.Stats) bool {
 		w.quiet = 0
 	}
 	w.last = now
-	return w.quiet >= quietChecks && now.Replaced >= max(minReplaced, now.Bytes/4)
+	return w.quiet >= quietChecks && now.Replaced+now.Deleted*tombstoneCost >= max(minReplaced, now.Bytes/4)
 }
 
 // reclaimSpace compacts the state and cuts the log while space is low, and after

@@ -93,6 +93,7 @@ func (s *Store) flush(v *View) error {
 	}
 	s.garbage.Store(0)
 	s.replaced.Store(0)
+	s.deleted.Store(0)
 	s.durableMu.Lock()
 	defer s.durableMu.Unlock()
 	// A compaction drops only versions that are shadowed inside tables, which

@@ -85,6 +85,7 @@ type Store struct {
 	compacting atomic.Bool  // Compact waits for scrubMu or holds it
 	garbage    atomic.Int64 // bytes that Compact may free, estimated
 	replaced   atomic.Int64 // bytes deleted or overwritten since Open or Compact
+	deleted    atomic.Int64 // keys, likewise
 
 	durableMu sync.Mutex // rank 2: guards synced
 	synced    uint64     // highest version known to be in synced tables
@@ -251,6 +252,7 @@ type Stats struct {
 
 	// Replaced is the bytes deleted or overwritten since Open or the last Compact.
 	Replaced int64
+	Deleted  int64 // keys, likewise
 }
 
 // Stats takes a look; cost grows with the number of tables.
@@ -262,7 +264,7 @@ func (s *Store) Stats() (Stats, error) {
 	}
 	g := s.gen
 	g.refs++
-	st := Stats{Applied: s.applied, Durable: s.durable, Replaced: s.replaced.Load()}
+	st := Stats{Applied: s.applied, Durable: s.durable, Replaced: s.replaced.Load(), Deleted: s.deleted.Load()}
 	for _, n := range s.views {
 		st.Views += n
 	}

@@ -276,6 +276,9 @@ func (t *Tx) write(at Applied, sum uint64) error {
 	defer func() { c.discard() }()
 	var err error
 	t.Each(func(key, val []byte, deleted bool) bool {
+		if deleted {
+			t.view.s.deleted.Add(1)
+		}
 		err = c.put(userKey(key), val, deleted)
 		return err == nil
 	})
