@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 )
@@ -20,7 +21,11 @@ const commandLimit = 90 * time.Second
 // returns its path.
 func Build(dir string, flags ...string) (string, error) {
 	bin := filepath.Join(dir, "agentdrive")
-	out, err := exec.Command("go", append(append([]string{"build", "-o", bin}, flags...), "agentdrive/cmd/agentdrive")...).CombinedOutput()
+	build := exec.Command("go", append(append([]string{"build", "-o", bin}, flags...), "agentdrive/cmd/agentdrive")...)
+	if !slices.Contains(flags, "-race") { // as it ships, and as `make build` has cached it
+		build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	}
+	out, err := build.CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("go build: %w\n%s", err, out)
 	}

@@ -155,7 +155,7 @@ func (s *Server) onAck(st *stream, se *session, f *meta.Ack) {
 		return // of an old stream; or its end answers for all, and its log is taken no more
 	}
 	if f.LogSeq > se.received {
-		s.evict(st, protocolError("an ack names log records that did not come"))
+		s.evict(st, protocolError("acknowledgement refers to log records that were never received"))
 		return
 	}
 	r.acked, r.seq, r.less = true, f.LogSeq, f.Less

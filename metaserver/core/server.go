@@ -363,12 +363,12 @@ func (s *Server) endOverdue() {
 			continue
 		}
 		if s.now >= se.deadline {
-			s.endSoon(se, "session expired: no renewal within its life")
+			s.endSoon(se, "session expired: not renewed within its TTL")
 			continue
 		}
 		if at := se.recallsDue(); at != 0 && s.now >= at {
 			s.stats.Evictions++
-			s.endSoon(se, "session evicted: a recall was not answered within the life of a session")
+			s.endSoon(se, "session evicted: a recall was not answered within the session TTL")
 			continue
 		} else if at != 0 {
 			s.dueBy(at)
@@ -376,7 +376,7 @@ func (s *Server) endOverdue() {
 		if !se.declared {
 			if s.now >= s.declareBy {
 				s.stats.Evictions++
-				s.endSoon(se, "session evicted: it does not tell the new leader what it holds")
+				s.endSoon(se, "session evicted: it did not reclaim its leases from the new leader")
 				continue
 			}
 			s.dueBy(s.declareBy)
