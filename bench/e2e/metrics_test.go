@@ -69,7 +69,7 @@ func TestMetrics(t *testing.T) {
 			return !slices.ContainsFunc(role.busy, func(name string) bool { return !counted(values, name) })
 		})
 		for line := range strings.Lines(text) {
-			if f := strings.Fields(line); f[0] == "#" && f[1] == "TYPE" && !strings.Contains(string(page), "`"+f[2]+"`") {
+			if f := strings.Fields(line); f[0] == "#" && f[1] == "TYPE" && !documents(string(page), f[2]) {
 				t.Errorf("%s: docs/METRICS.md lacks %s", role.name, f[2])
 			}
 		}
@@ -77,6 +77,14 @@ func TestMetrics(t *testing.T) {
 	if status, text := scrape(t, api+"/metrics", ""); status != http.StatusUnauthorized {
 		t.Errorf("the control plane tells everybody: %d %s", status, text)
 	}
+}
+
+// documents reports whether the page lists a metric, or its standard collector.
+func documents(page, name string) bool {
+	if collector, _, _ := strings.Cut(name, "_"); collector == "go" || collector == "process" {
+		name = collector + "_*"
+	}
+	return strings.Contains(page, "`"+name+"`")
 }
 
 // valuesOf reads a page of metrics: values by name with labels.
