@@ -83,6 +83,7 @@ type Handler struct {
 	engine    search.Engine
 	uploads   uploads
 	monitors  monitors
+	entry     entrypointState
 	ports     http.Handler // the proxy to servers in the sandbox
 }
 

@@ -29,6 +29,8 @@ func (h *Handler) table() []route {
 	routes := []route{
 		{"GET", "/", h.welcome},
 		{"GET", "/health", h.health},
+		{"GET", "/entrypoint", h.entrypointStatus},
+		{"GET", "/entrypoint/output", h.entrypointOutput},
 
 		{"GET", "/filesystem-multipart", h.listUploads},
 		{"POST", "/filesystem-multipart/initiate/*", h.initiateUpload},

@@ -40,14 +40,18 @@ type follower interface {
 // follow gives to f what p has written and writes, until p has ended, ctx ends
 // or f fails.
 func follow(ctx context.Context, p *process.Process, f follower, every time.Duration) error {
+	return followFrom(ctx, p, new(process.Cursor), f, every)
+}
+
+// followFrom is follow from a position, which it advances.
+func followFrom(ctx context.Context, p *process.Process, at *process.Cursor, f follower, every time.Duration) error {
 	tick := time.NewTicker(every)
 	defer tick.Stop()
-	var at process.Cursor
 	for {
 		// Asked first: what p wrote itself is in the log when it has ended.
 		ended := !isOpen(p.Ended())
-		pieces, next, more := p.Log().Since(at)
-		at = next
+		pieces, next, more := p.Log().Since(*at)
+		*at = next
 		for _, piece := range pieces {
 			if err := f.output(piece.Stream, piece.Data); err != nil {
 				return err

@@ -29,7 +29,7 @@ type Spec struct {
 	// gets its drives. "": none.
 	Replaces string
 	// Mounts are paths at which drives will be mounted once it runs: see Work. The
-	// agent fills them in.
+	// agent adds those that it will restore.
 	Mounts []string
 	// Volumes are mounted before the image's command starts. If one fails, the
 	// agent lists the sandbox as Failed, and Start restarts it.

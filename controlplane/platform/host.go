@@ -79,6 +79,13 @@ func (p *Platform) Running(ctx context.Context) ([]Running, error) {
 	for _, r := range known {
 		byID[r.ID] = r
 	}
+	instances, err := p.runner.List(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	for _, i := range instances {
+		byID[i.ID] = sandbox.Running{ID: i.ID, Workspace: i.Workspace, Name: i.Place(), Region: i.Region, Labels: i.Labels}
+	}
 	var out []Running
 	for _, st := range states {
 		out = append(out, Running{byID[st.ID], st})

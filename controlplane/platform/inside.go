@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/node"
-	"agentdrive/controlplane/sandbox"
 )
 
 // forever is the life of a sandbox's credential, which ends with the sandbox.
@@ -15,16 +15,16 @@ const forever = 100 * 365 * 24 * time.Hour
 
 // environment tells programs in a sandbox who they are and where the platform is,
 // by the variables that the public clients read.
-func (p *Platform) environment(r sandbox.Running) ([]node.Env, error) {
+func (p *Platform) environment(r workload.Identity) ([]node.Env, error) {
 	token, err := p.Directory.WorkloadToken(identity.WorkloadIdentity{
-		ID: r.ID, Workspace: r.Workspace, Place: sandbox.Place(r.Name), Name: r.Name, Labels: r.Labels,
+		ID: r.ID, Workspace: r.Workspace, Place: r.Place(), Name: r.Name, Labels: r.Labels,
 	}, "http://"+node.InsideAPI+"/v0", forever)
 	if err != nil {
 		return nil, err
 	}
 	return []node.Env{
 		{Name: "BL_WORKSPACE", Value: r.Workspace}, {Name: "BL_WORKSPACE_ID", Value: r.Workspace},
-		{Name: "BL_TYPE", Value: "sandbox"}, {Name: "BL_NAME", Value: r.Name},
+		{Name: "BL_TYPE", Value: r.Kind}, {Name: "BL_NAME", Value: r.Name},
 		{Name: "BL_REGION", Value: r.Region}, {Name: "BL_DRIVE_REGION", Value: r.Region},
 		{Name: "BL_API_URL", Value: "http://" + node.InsideAPI + "/v0"},
 		{Name: "BL_RUN_URL", Value: "http://" + node.InsideGateway},
@@ -35,10 +35,10 @@ func (p *Platform) environment(r sandbox.Running) ([]node.Env, error) {
 }
 
 // identities tells the directory which workloads there are.
-type identities struct{ sandboxes *sandbox.Service }
+type identities struct{ running workloads }
 
 func (i identities) Find(ctx context.Context, w identity.WorkloadIdentity) (identity.WorkloadIdentity, error) {
-	r, err := i.sandboxes.Find(ctx, node.Spec{ID: w.ID, Workspace: w.Workspace, Name: w.Name})
+	r, err := i.running.Find(ctx, node.Spec{ID: w.ID, Workspace: w.Workspace, Name: w.Name})
 	w.Labels = r.Labels
 	return w, err
 }

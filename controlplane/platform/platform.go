@@ -18,6 +18,7 @@ import (
 	"agentdrive/controlplane/gateway"
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/upload"
+	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/region"
@@ -60,6 +61,7 @@ type Platform struct {
 	uploads   upload.Server
 	run       *gateway.Gateway
 	agent     node.Agent
+	runner    *workload.Runner
 	loops     []func(context.Context)
 
 	mu   sync.Mutex // guards what follows; held while loops end
@@ -90,15 +92,20 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 		return nil, err
 	}
 	p.agent = host
+	p.runner = &workload.Runner{
+		Backend: &workload.Host{Agent: host}, Environment: p.environment,
+		Records: kernel.NewCollection[workload.Spec, struct{}](c.Records, "instance"),
+	}
 	p.sandboxes = sandbox.New(sandbox.Config{
 		Resources: kernel.NewCollection[sandbox.Stored, sandbox.State](c.Records, "sandbox"),
-		Agent:     host, Regions: c.Regions, Gateway: p.gatewayURL, Environment: p.environment, Longest: c.MaxLifetime,
+		Agent:     host, Regions: c.Regions, Gateway: p.gatewayURL, Longest: c.MaxLifetime,
+		Environment: func(r sandbox.Running) ([]node.Env, error) { return p.environment(sandboxIdentity(r)) },
 		Relabeled: func(ctx context.Context, r sandbox.Running, before map[string]string) error {
-			return p.drives.Relabeled(ctx, workload(r), before)
+			return p.drives.Relabeled(ctx, driveUser(sandboxIdentity(r)), before)
 		},
 	})
 
-	c.Directory.Workloads = identities{p.sandboxes}
+	c.Directory.Workloads = identities{workloads{p}}
 
 	// One line for each kind of resource, and one for what can be reached in it.
 	p.loops = []func(context.Context){
@@ -190,25 +197,4 @@ func (h forHost) Tell(s node.Spec, text string) {
 	if err := h.p.sandboxes.Tell(ctx, s, text); err != nil {
 		h.p.Log.Warn("failed to record a sandbox event", "sandbox", s.ID, "event", text, "err", err)
 	}
-}
-
-// workloads tells the service of drives what runs.
-type workloads struct{ p *Platform }
-
-func workload(r sandbox.Running) drive.Workload {
-	return drive.Workload{ID: r.ID, Workspace: r.Workspace, Type: "sandbox", Name: r.Name, Region: r.Region, Labels: r.Labels}
-}
-
-func (w workloads) Find(ctx context.Context, s node.Spec) (drive.Workload, error) {
-	r, err := w.p.sandboxes.Find(ctx, s)
-	return workload(r), err
-}
-
-func (w workloads) Running(ctx context.Context, workspace string) ([]drive.Workload, error) {
-	list, err := w.p.sandboxes.Running(ctx, workspace)
-	var out []drive.Workload
-	for _, r := range list {
-		out = append(out, workload(r))
-	}
-	return out, err
 }

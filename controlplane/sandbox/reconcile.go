@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"sync"
 	"time"
 
+	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
@@ -15,7 +15,6 @@ import (
 
 const (
 	lookEvery   = 10 * time.Second // how often each sandbox is looked at
-	lookLasts   = time.Second      // how long a look at the node is good for
 	startLimit  = time.Minute      // for a sandbox to answer
 	rememberUse = 30 * time.Second // how old the stored time of the last use may be
 )
@@ -174,7 +173,7 @@ func (s *Service) lacks(ctx context.Context, r *resource) (why string, again boo
 	if r.Status.Build != r.Spec.Build {
 		return "its image, memory, environment or volumes changed", false, nil
 	}
-	there, err := s.look.at(ctx, s.Agent, r.Status.Started)
+	there, err := s.look.Since(ctx, s.Agent, r.Status.Started)
 	if err != nil {
 		return "", false, err
 	}
@@ -251,11 +250,11 @@ func (s *Service) nodeSpec(r *resource, n int) (node.Spec, error) {
 	if err != nil {
 		return node.Spec{}, err
 	}
-	spec := node.Spec{
-		ID: instance(r, n), Workspace: r.Workspace, Name: r.Name, Image: r.Spec.Image, MemoryMiB: r.Spec.Memory,
-		Labels: r.Meta.Labels, Env: env, Tun: r.Spec.Extra.enabled(extraTun),
-		Volumes: r.Spec.Volumes, Holder: holderName(r),
-	}
+	spec := workload.Spec{
+		Identity: workload.Identity{ID: instance(r, n), Workspace: r.Workspace, Kind: "sandbox", Name: r.Name, Labels: r.Meta.Labels},
+		Image:    r.Spec.Image, MemoryMiB: r.Spec.Memory, Env: env, Volumes: r.Spec.Volumes,
+	}.NodeSpec()
+	spec.Tun = r.Spec.Extra.enabled(extraTun)
 	spec.NetAdmin = spec.Tun || r.Spec.Extra.enabled(extraIptables)
 	if r.Status.Instance > 0 && r.Status.Instance != n {
 		spec.Replaces = instance(r, r.Status.Instance)
@@ -264,30 +263,4 @@ func (s *Service) nodeSpec(r *resource, n int) (node.Spec, error) {
 		spec.Env = append(spec.Env, node.Env{Name: e.Name, Value: e.Value})
 	}
 	return spec, nil
-}
-
-// look is the last look at what runs on the node, shared by all who ask.
-type look struct {
-	mu    sync.Mutex // held while looking, so that one look serves all; guards all
-	begun time.Time
-	there map[string]node.State
-}
-
-// at returns what ran on the node at some time after since.
-func (l *look) at(ctx context.Context, agent node.Agent, since time.Time) (map[string]node.State, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.there != nil && l.begun.After(since) && time.Since(l.begun) < lookLasts {
-		return l.there, nil
-	}
-	begun := time.Now()
-	list, err := agent.List(ctx)
-	if err != nil {
-		return nil, err
-	}
-	l.begun, l.there = begun, make(map[string]node.State, len(list))
-	for _, st := range list {
-		l.there[st.ID] = st
-	}
-	return l.there, nil
 }

@@ -14,6 +14,7 @@ import (
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/deploy"
 	"agentdrive/controlplane/internal/upload"
+	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/object"
@@ -50,7 +51,7 @@ type Service struct {
 	// earliest, since what was used before it may have been forgotten.
 	began time.Time
 	uses  uses
-	look  look
+	look  workload.StateCache
 	live  *live
 }
 

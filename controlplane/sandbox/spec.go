@@ -3,11 +3,11 @@ package sandbox
 import (
 	"cmp"
 	"reflect"
-	"regexp"
 	"slices"
 	"time"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/object"
 	"agentdrive/controlplane/region"
 )
@@ -21,8 +21,6 @@ const (
 	maxPorts      = 100
 	maxEnvBytes   = 128 << 10 // of all together
 )
-
-var envForm = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]*$`)
 
 // mask stands in answers for the value of a secret.
 const mask = "********"
@@ -46,7 +44,7 @@ func (s *Stored) apply(in *Spec, regions region.Regions) error {
 	before := *s
 	if in.Volumes != nil {
 		var err error
-		if s.Volumes, err = parseVolumes(in.Volumes); err != nil {
+		if s.Volumes, err = workload.ParseVolumes(in.Volumes); err != nil {
 			return err
 		}
 	}
@@ -141,11 +139,8 @@ func (s *Stored) check() error {
 	}
 	size := 0
 	for i, e := range s.Envs {
-		if !envForm.MatchString(e.Name) {
-			return invalid("spec.runtime.envs[%d]: invalid variable name %.40q", i, e.Name)
-		}
-		if slices.Contains([]byte(e.Value), 0) {
-			return invalid("spec.runtime.envs[%d]: the value of %s has a zero byte", i, e.Name)
+		if err := workload.CheckEnv(i, e.Name, e.Value); err != nil {
+			return err
 		}
 		size += len(e.Name) + len(e.Value)
 	}
@@ -163,7 +158,7 @@ func (s *Stored) check() error {
 func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 	out := Sandbox{
 		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta),
-		Spec: Spec{Region: r.Spec.Region, Volumes: renderVolumes(r.Spec.Volumes), Runtime: &Runtime{
+		Spec: Spec{Region: r.Spec.Region, Volumes: workload.RenderVolumes(r.Spec.Volumes), Runtime: &Runtime{
 			Image: r.Spec.Image, Memory: r.Spec.Memory, Envs: slices.Clone(r.Spec.Envs), Ports: r.Spec.Ports,
 			TTL: r.Spec.TTL, Expires: r.Spec.Expires, ExtraArgs: r.Spec.Extra, Generation: generation,
 		}},

@@ -1,63 +1,12 @@
 package sandbox
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
-	"path"
 	"slices"
-	"strings"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/node"
 )
-
-// attachment is an element of Spec.Volumes.
-type attachment struct {
-	Name      string `json:"name"`
-	MountPath string `json:"mountPath"`
-	ReadOnly  bool   `json:"readOnly"`
-	Type      string `json:"type,omitempty"`
-	SizeMB    int    `json:"sizeMb,omitempty"`
-}
-
-const ephemeral = "ephemeral"
-
-func parseVolumes(list []any) (mounts []node.VolumeMount, err error) {
-	for i, item := range list {
-		text, err := json.Marshal(item)
-		if err != nil {
-			return nil, err
-		}
-		var a attachment
-		decoder := json.NewDecoder(bytes.NewReader(text))
-		decoder.DisallowUnknownFields()
-		if err := decoder.Decode(&a); err != nil {
-			return nil, invalid("spec.volumes[%d]: %.200v; expected {name, mountPath, readOnly, type, sizeMb}", i, err)
-		}
-		switch kind := strings.ToLower(a.Type); {
-		case a.Name == "" || a.MountPath == "":
-			return nil, invalid("spec.volumes[%d] needs a name and a mountPath", i)
-		case kind != "" && kind != "persistent" && kind != ephemeral:
-			return nil, invalid("spec.volumes[%d].type is %.40q, but must be persistent or ephemeral", i, a.Type)
-		case (kind == ephemeral) != (a.SizeMB != 0):
-			return nil, invalid("spec.volumes[%d]: set both type \"ephemeral\" and sizeMb, or neither", i)
-		}
-		mounts = append(mounts, node.VolumeMount{Name: a.Name, MountPath: path.Clean(a.MountPath), ReadOnly: a.ReadOnly, EphemeralMiB: a.SizeMB})
-	}
-	return mounts, nil
-}
-
-func renderVolumes(mounts []node.VolumeMount) (list []any) {
-	for _, m := range mounts {
-		a := attachment{Name: m.Name, MountPath: m.MountPath, ReadOnly: m.ReadOnly, SizeMB: m.EphemeralMiB}
-		if m.EphemeralMiB != 0 {
-			a.Type = ephemeral
-		}
-		list = append(list, a)
-	}
-	return list
-}
 
 func holderName(r *resource) string { return "sandbox:" + r.Name }
 

@@ -70,6 +70,14 @@ type Volume struct {
 	SizeMB    int    `json:"sizeMb,omitempty"`
 }
 
+// Drive is an element of [[drives]].
+type Drive struct {
+	Name      string `json:"name"`
+	MountPath string `json:"mountPath"`
+	DrivePath string `json:"drivePath,omitempty"`
+	ReadOnly  bool   `json:"readOnly,omitempty"`
+}
+
 // Scalar is a string, number or boolean as it was written, so that 3.10
 // does not become 3.1.
 type Scalar struct{ text string }

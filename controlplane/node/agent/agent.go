@@ -58,9 +58,11 @@ func (a *Agent) Start(ctx context.Context, s node.Spec) (node.State, error) {
 	if s.Volumes, err = a.attachVolumes(ctx, s); err != nil {
 		return node.State{}, err
 	}
-	if s.Mounts, err = a.drives.Expected(ctx, s); err != nil {
+	remembered, err := a.drives.Expected(ctx, s)
+	if err != nil {
 		return node.State{}, err
 	}
+	s.Mounts = append(remembered, s.Mounts...)
 	admitted := make(chan error, 1)
 	go func() { admitted <- a.drives.Admit(s) }()
 	st, err := a.runtime.Start(ctx, s)

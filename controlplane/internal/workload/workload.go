@@ -1,0 +1,70 @@
+// Package workload runs instances of images for the services of the control
+// plane. A Runner records instances and gives them an identity; a Backend runs them.
+package workload
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"agentdrive/controlplane/node"
+	"agentdrive/internal/manifest"
+)
+
+// Identity is how the API, drives and volumes know an instance.
+type Identity struct {
+	ID        string            `json:"id"` // as node.Spec.ID; never reused
+	Workspace string            `json:"workspace"`
+	Kind      string            `json:"kind"` // sandbox, agent or function
+	Name      string            `json:"name"`
+	Region    string            `json:"region"`
+	Labels    map[string]string `json:"labels,omitempty"`
+}
+
+// Place is the workload's gateway path below its workspace.
+func (i Identity) Place() string {
+	if i.Kind == "sandbox" {
+		return "sandboxes/" + i.Name
+	}
+	return i.Kind + "s/" + i.Name
+}
+
+// Holder names the workload to its volumes.
+func (i Identity) Holder() string { return i.Kind + ":" + i.Name }
+
+// Spec describes an instance, which runs the command of its image once.
+type Spec struct {
+	Identity
+	Image     string             `json:"image"`
+	MemoryMiB int                `json:"memoryMiB"`
+	Env       []node.Env         `json:"-"` // has secrets; later entries win
+	Volumes   []node.VolumeMount `json:"volumes,omitempty"`
+	Drives    []manifest.Drive   `json:"drives,omitempty"`
+}
+
+// NodeSpec translates s for the agent of a host.
+func (s Spec) NodeSpec() node.Spec {
+	spec := node.Spec{
+		ID: s.ID, Workspace: s.Workspace, Name: s.Name, Labels: s.Labels, Holder: s.Holder(),
+		Image: s.Image, MemoryMiB: s.MemoryMiB, Env: s.Env, Volumes: s.Volumes,
+	}
+	for _, d := range s.Drives {
+		spec.Mounts = append(spec.Mounts, d.MountPath)
+	}
+	return spec
+}
+
+// Backend runs instances. They outlive the control plane's process.
+type Backend interface {
+	// Start mounts the storage and starts the command. Call Stop even if it fails.
+	Start(ctx context.Context, s Spec) error
+	// Status returns errs.NotExist if the instance is lost. Other errors may pass.
+	Status(ctx context.Context, id string) (node.CommandStatus, error)
+	// Logs delivers lines of output that no earlier call has, until the command exits.
+	Logs(ctx context.Context, id string, line func(text string)) error
+	// Proxy passes a request to a port of the instance.
+	Proxy(id string, port int, w http.ResponseWriter, r *http.Request)
+	// Stop sends SIGTERM, waits at most for grace, flushes the storage and removes
+	// the instance. An unknown instance is no error.
+	Stop(ctx context.Context, id string, grace time.Duration) error
+}

@@ -1,0 +1,47 @@
+package platform
+
+import (
+	"context"
+
+	"agentdrive/controlplane/drive"
+	"agentdrive/controlplane/internal/workload"
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/sandbox"
+	"agentdrive/internal/errs"
+)
+
+// workloads finds running instances of every kind.
+type workloads struct{ p *Platform }
+
+func sandboxIdentity(r sandbox.Running) workload.Identity {
+	return workload.Identity{ID: r.ID, Workspace: r.Workspace, Kind: "sandbox", Name: r.Name, Region: r.Region, Labels: r.Labels}
+}
+
+func driveUser(i workload.Identity) drive.Workload {
+	return drive.Workload{ID: i.ID, Workspace: i.Workspace, Type: i.Kind, Name: i.Name, Region: i.Region, Labels: i.Labels}
+}
+
+func (w workloads) Find(ctx context.Context, s node.Spec) (drive.Workload, error) {
+	r, err := w.p.sandboxes.Find(ctx, s)
+	if errs.Is(err, errs.NotExist) {
+		if i, err := w.p.runner.Find(ctx, s.ID); !errs.Is(err, errs.NotExist) {
+			return driveUser(i), err
+		}
+	}
+	return driveUser(sandboxIdentity(r)), err
+}
+
+func (w workloads) Running(ctx context.Context, workspace string) (all []drive.Workload, err error) {
+	sandboxes, err := w.p.sandboxes.Running(ctx, workspace)
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range sandboxes {
+		all = append(all, driveUser(sandboxIdentity(r)))
+	}
+	instances, err := w.p.runner.List(ctx, workspace)
+	for _, i := range instances {
+		all = append(all, driveUser(i.Identity))
+	}
+	return all, err
+}
