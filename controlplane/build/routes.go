@@ -29,7 +29,7 @@ const maxLogNames = 20
 // Routes implements api.Service.
 func (s *Service) Routes() []api.Route {
 	return []api.Route{{
-		Method: http.MethodGet, Path: "/observability/logs", ID: "GetLogs", Doc: "Get the log of the latest build of each named resource.",
+		Method: http.MethodGet, Path: "/observability/logs", ID: "GetLogs", Doc: "Get the output and the latest build log of each named resource.",
 		Reply: map[string]LogPage{}, Do: s.logs,
 		Query: []api.Param{
 			{Name: "resourceType", Doc: "sandboxes, agents, functions or jobs"},
@@ -60,20 +60,38 @@ func (s *Service) logs(ctx context.Context, req *api.Request) (any, error) {
 		if err := object.CheckName(kind, name); err != nil {
 			return nil, err
 		}
-		r, err := s.builds.Get(ctx, req.Workspace, recordName(deploy.Target{Kind: kind, Name: name}))
-		if errs.Is(err, errs.NotExist) {
-			return nil, errs.E("", errs.NotExist, kind+" "+name+" has no build log", nil)
-		}
-		if err != nil {
-			return nil, err
-		}
-		lines, err := readLog(s.logPath(r))
+		lines, err := s.linesOf(ctx, deploy.Target{Workspace: req.Workspace, Kind: kind, Name: name}, strings.EqualFold(req.Query.Get("type"), "build"))
 		if err != nil {
 			return nil, err
 		}
 		pages[name] = filter.page(lines)
 	}
 	return pages, nil
+}
+
+func (s *Service) linesOf(ctx context.Context, t deploy.Target, buildOnly bool) (lines []LogLine, err error) {
+	runtime := s.RuntimeLogs[t.Kind]
+	buildOnly = buildOnly || runtime == nil
+	r, err := s.builds.Get(ctx, t.Workspace, recordName(t))
+	switch {
+	case err == nil:
+		if lines, err = readLog(s.logPath(r)); err != nil || buildOnly {
+			return lines, err
+		}
+	case !errs.Is(err, errs.NotExist):
+		return nil, err
+	case buildOnly:
+		return nil, errs.E("", errs.NotExist, t.Kind+" "+t.Name+" has no build log", nil)
+	}
+	output, err := runtime(ctx, t.Workspace, t.Name)
+	if errs.Is(err, errs.NotExist) && r != nil { // an image was pushed but not deployed
+		return lines, nil
+	}
+	for _, line := range output {
+		lines = append(lines, LogLine(line))
+	}
+	slices.SortStableFunc(lines, func(a, b LogLine) int { return a.Timestamp.Compare(b.Timestamp) })
+	return lines, err
 }
 
 type logFilter struct {

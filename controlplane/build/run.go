@@ -80,6 +80,14 @@ func (s runner) Reconcile(ctx context.Context, r *resource) (next time.Time, err
 }
 
 func (s runner) build(ctx context.Context, r *resource) error {
+	var keep []string
+	for _, user := range s.ImageUsers {
+		images, err := user(ctx, r.Workspace)
+		if err != nil {
+			return err
+		}
+		keep = append(keep, images...)
+	}
 	log, err := createLog(s.logPath(r))
 	if err != nil {
 		return err
@@ -98,7 +106,10 @@ func (s runner) build(ctx context.Context, r *resource) error {
 		}
 	})
 	start := time.Now()
-	err = s.cfg.Builder.Build(ctx, node.Build{Workspace: r.Workspace, Image: imageName(r), Source: s.sourcePath(r), Log: log})
+	err = s.cfg.Builder.Build(ctx, node.Build{Workspace: r.Workspace, Image: imageName(r), Source: s.sourcePath(r), Log: log, Keep: keep})
+	if err == nil {
+		r.Status.Drives, err = declaredDrives(s.sourcePath(r))
+	}
 	if err == nil {
 		log.finish(severityInfo, fmt.Sprintf("Built %s in %.1f s", imageName(r), time.Since(start).Seconds()))
 		return nil

@@ -16,9 +16,11 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/deploy"
 	"agentdrive/controlplane/internal/upload"
+	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/manifest"
 )
 
 const maxUpload = 1 << 30
@@ -33,6 +35,11 @@ type Config struct {
 
 // Service implements deploy.Builds and api.Service.
 type Service struct {
+	// RuntimeLogs, by kind, are served together with build logs.
+	RuntimeLogs map[string]workload.LogSource
+	// ImageUsers list the images that a workspace needs even if nothing runs them now.
+	ImageUsers []func(ctx context.Context, workspace string) ([]string, error)
+
 	cfg     Config
 	builds  *kernel.Collection[request, result] // one per target, named KIND.NAME
 	uploads *upload.Server
@@ -50,10 +57,11 @@ type request struct {
 }
 
 type result struct {
-	ID       string `json:"id"` // of the request that it belongs to
-	Attempts int    `json:"attempts,omitempty"`
-	Done     bool   `json:"done,omitempty"`
-	Failure  string `json:"failure,omitempty"`
+	ID       string           `json:"id"` // of the request that it belongs to
+	Attempts int              `json:"attempts,omitempty"`
+	Done     bool             `json:"done,omitempty"`
+	Failure  string           `json:"failure,omitempty"`
+	Drives   []manifest.Drive `json:"drives,omitempty"`
 }
 
 type resource = kernel.Resource[request, result]
@@ -64,7 +72,7 @@ const minBuilding = 4 * time.Second
 
 // New returns the service. Builds run while Run does.
 func New(cfg Config, records kernel.Records, uploads *upload.Server) *Service {
-	return &Service{cfg: cfg, builds: kernel.NewCollection[request, result](records, "build"), uploads: uploads, process: rand.Text()}
+	return &Service{RuntimeLogs: map[string]workload.LogSource{}, cfg: cfg, builds: kernel.NewCollection[request, result](records, "build"), uploads: uploads, process: rand.Text()}
 }
 
 func recordName(t deploy.Target) string { return t.Kind + "." + t.Name }
@@ -169,7 +177,7 @@ func statusOf(r *resource) deploy.Status {
 	case done && r.Status.Failure != "":
 		status.Phase, status.Reason = deploy.Failed, r.Status.Failure
 	case done && time.Now().After(r.Spec.Visible):
-		status.Phase, status.Image = deploy.Built, imageName(r)
+		status.Phase, status.Image, status.Drives = deploy.Built, imageName(r), r.Status.Drives
 	case r.Spec.Uploaded:
 		status.Phase = deploy.Building
 	}

@@ -3,6 +3,7 @@
 package gateway
 
 import (
+	"context"
 	"crypto/rand"
 	"encoding/json"
 	"log/slog"
@@ -22,6 +23,12 @@ type Backend interface {
 	// Serve answers a request to a workload; the path of r is what follows the
 	// workload's own URL. An error means that nothing was answered.
 	Serve(workspace, name string, w http.ResponseWriter, r *http.Request) error
+}
+
+// PublicBackend is a Backend whose workloads may accept anonymous requests. Those
+// reach Serve without the header X-Blaxel-Subject-Id.
+type PublicBackend interface {
+	Public(ctx context.Context, workspace, name string) bool
 }
 
 // Authenticator finds out who sends a request.
@@ -45,7 +52,7 @@ type Gateway struct {
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	parts := strings.SplitN(strings.TrimPrefix(r.URL.EscapedPath(), "/"), "/", 4)
 	if len(parts) < 3 || parts[0] == "" || parts[2] == "" {
-		refuse(w, routeNotFound, "paths are /WORKSPACE/sandboxes/NAME/...")
+		refuse(w, routeNotFound, "paths are /WORKSPACE/KIND/NAME/...")
 		return
 	}
 	backend := g.Backends[parts[1]]
@@ -66,29 +73,34 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	who, err := g.Who.Authenticate(r, parts[0])
-	if errs.Is(err, errs.Refused) && identity.Credential(r) != "" {
+	if err == nil && who.Role == identity.RoleWorkload && who.Place != parts[1]+"/"+parts[2] {
+		err = errs.E("", errs.Access, who.Place+" needs an API key to reach other workloads: set BL_API_KEY in its environment", nil)
+	}
+	anonymous, foreign := err != nil, errs.Is(err, errs.Refused)
+	switch public, ok := backend.(PublicBackend); {
+	case !anonymous, ok && public.Public(r.Context(), parts[0], parts[2]):
+	case foreign && identity.Credential(r) != "":
 		refuse(w, notKnown, api.PublicText(err))
 		return
-	}
-	if err != nil {
+	default:
 		g.fail(w, err)
-		return
-	}
-	if who.Role == identity.RoleWorkload && who.Place != parts[1]+"/"+parts[2] {
-		refuse(w, forbidden, who.Place+" needs an API key to reach other workloads: set BL_API_KEY in its environment")
 		return
 	}
 	rest := "/"
 	if len(parts) == 4 {
 		rest += parts[3]
 	}
-	inner, err := forward(r, rest)
+	inner, err := forward(r, rest, foreign)
 	if err != nil {
 		refuse(w, badRequest, "invalid path: "+err.Error())
 		return
 	}
 	inner.Header.Set("X-Blaxel-Subject-Id", who.ID)
 	inner.Header.Set("X-Blaxel-Subject-Type", string(who.Kind))
+	if anonymous {
+		inner.Header.Del("X-Blaxel-Subject-Id")
+		inner.Header.Del("X-Blaxel-Subject-Type")
+	}
 	if inner.Header.Get("X-Request-Id") == "" {
 		inner.Header.Set("X-Request-Id", rand.Text())
 	}
@@ -106,8 +118,9 @@ func preflight(r *http.Request) bool {
 
 // forward is r with another path, escaped as given, and without the credential
 // that the gateway has used: what runs behind it need not see that. Others stay,
-// they are meant for a program in the workload.
-func forward(r *http.Request, path string) (*http.Request, error) {
+// they are meant for a program in the workload, as is a foreign one that the
+// gateway did not recognize.
+func forward(r *http.Request, path string, foreign bool) (*http.Request, error) {
 	plain, err := url.PathUnescape(path)
 	if err != nil {
 		return nil, err
@@ -117,6 +130,7 @@ func forward(r *http.Request, path string) (*http.Request, error) {
 	switch h := out.Header; {
 	case h.Get("X-Blaxel-Authorization") != "":
 		h.Del("X-Blaxel-Authorization")
+	case foreign:
 	case h.Get("Authorization") != "":
 		h.Del("Authorization")
 	default:
@@ -151,7 +165,7 @@ var (
 	notKnown         = problem{http.StatusUnauthorized, "AUTHENTICATION_FAILED", false, "send another API key, or a new token"}
 	forbidden        = problem{http.StatusForbidden, "FORBIDDEN", false, "use a credential of this workspace"}
 	badRequest       = problem{http.StatusBadRequest, "BAD_REQUEST", false, "correct the request"}
-	notImplemented   = problem{http.StatusNotImplemented, "NOT_IMPLEMENTED", false, "run the workload in a sandbox"}
+	notImplemented   = problem{http.StatusNotImplemented, "NOT_IMPLEMENTED", false, "do without this feature"}
 	broken           = problem{http.StatusBadGateway, "INTERNAL_ERROR", true, "try again"}
 )
 
@@ -162,6 +176,8 @@ func (g *Gateway) fail(w http.ResponseWriter, err error) {
 		p = workloadNotFound
 	case errs.Unavailable, errs.Timeout, errs.Canceled:
 		p = unavailable
+	case errs.Unsupported:
+		p = notImplemented
 	case errs.Refused:
 		p = unauthenticated
 	case errs.Access, errs.Permission:

@@ -21,6 +21,7 @@ type Build struct {
 	Image     string    // KIND/NAME:TAG
 	Source    string    // path of a zip archive of the project
 	Log       io.Writer // receives the output as it is produced
+	Keep      []string  // older images that must not be pruned
 }
 
 // PrivateImage is the name under which a host stores a workspace's own image.

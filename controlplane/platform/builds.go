@@ -20,7 +20,7 @@ func (p *Platform) imageServices() []api.Service {
 		cfg = host.BuildConfig()
 	}
 	builds := build.New(cfg, p.Records, &p.uploads)
-	p.sandboxes.Builds = builds
+	p.builds, p.sandboxes.Builds = builds, builds
 	p.loops = append(p.loops, func(ctx context.Context) { builds.Run(ctx, p.Log) })
 	return []api.Service{builds, &image.Service{Source: p.agent, Builds: builds, Builder: cfg.Builder}}
 }

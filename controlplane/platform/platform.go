@@ -14,9 +14,11 @@ import (
 	"time"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/build"
 	"agentdrive/controlplane/drive"
 	"agentdrive/controlplane/gateway"
 	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/serving"
 	"agentdrive/controlplane/internal/upload"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
@@ -39,6 +41,9 @@ type Config struct {
 	Regions   region.Regions
 	// TemplateScratch is the directory in which volume templates are unpacked.
 	TemplateScratch string
+	// SecretKey encrypts the variables of agents and functions, and WorkloadLogs is
+	// the directory for their output. They are disabled unless both are set.
+	SecretKey, WorkloadLogs string
 	// Gateway is the address of the run plane as clients reach it.
 	Gateway string
 	// GatewayURL is what clients are told instead, without a slash at its end, when a
@@ -62,6 +67,8 @@ type Platform struct {
 	run       *gateway.Gateway
 	agent     node.Agent
 	runner    *workload.Runner
+	builds    *build.Service
+	served    []*serving.Service
 	loops     []func(context.Context)
 
 	mu   sync.Mutex // guards what follows; held while loops end
@@ -121,6 +128,11 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	services = append(services, p.imageServices()...)
 	services = append(services, p.volumeServices()...)
 	reachable := map[string]gateway.Backend{"sandboxes": p.sandboxes}
+	served, err := p.servingServices(reachable)
+	if err != nil {
+		return nil, err
+	}
+	services = append(services, served...)
 
 	p.run = &gateway.Gateway{Who: c.Directory, Backends: reachable, Log: c.Log}
 	p.api, err = api.New(api.Options{Who: c.Directory, Log: c.Log, Metrics: c.Metrics, Mounts: c.Mounts, Version: c.Version}, services...)

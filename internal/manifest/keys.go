@@ -17,27 +17,32 @@ import (
 const (
 	everyType = "*"
 	noType    = "-"
+	servers   = Agent + " " + Function
+	workloads = Sandbox + " " + servers
 )
 
-// appliesTo lists the keys of the format, each with the type that implements it.
+// appliesTo lists the keys of the format, each with the types that implement it.
 // An entry also covers the keys below it.
 var appliesTo = map[string]string{
 	"type": everyType, "name": everyType, "workspace": everyType,
 	"entrypoint.dev": everyType, // only for local development
 
-	"region": Sandbox, "image": Sandbox, "env": Sandbox, "entrypoint.prod": Sandbox, "build.args": Sandbox,
-	"runtime.image": Sandbox, "runtime.memory": Sandbox, "runtime.ttl": Sandbox, "runtime.expires": Sandbox,
-	"runtime.generation": Sandbox, "runtime.terminationGracePeriodSeconds": Sandbox,
+	"region": workloads, "image": workloads, "env": workloads, "entrypoint.prod": workloads, "build.args": workloads,
+	"runtime.image": workloads, "runtime.memory": workloads, "runtime.ttl": Sandbox, "runtime.expires": Sandbox,
+	"runtime.generation": workloads, "runtime.terminationGracePeriodSeconds": Sandbox,
 	"runtime.ports.name": Sandbox, "runtime.ports.target": Sandbox, "runtime.ports.protocol": Sandbox,
-	"volumes.name": Sandbox, "volumes.mountPath": Sandbox, "volumes.readOnly": Sandbox, "volumes.type": Sandbox, "volumes.sizeMb": Sandbox,
+	"volumes.name": workloads, "volumes.mountPath": workloads, "volumes.readOnly": workloads, "volumes.type": workloads, "volumes.sizeMb": workloads,
+
+	"public": servers, "runtime.minScale": servers, "runtime.maxScale": servers, "runtime.transport": Function,
+	"drives.name": servers, "drives.mountPath": servers, "drives.drivePath": servers, "drives.readOnly": servers,
 
 	"directory": VolumeTemplate, "defaultSize": VolumeTemplate, "description": VolumeTemplate,
 
-	"public": noType, "policies": noType, "functions": noType, "models": noType, "agents": noType, "protocol": noType,
-	"memory": noType, "port": noType, "build.slim": noType, "triggers": noType, "drives": noType,
+	"policies": noType, "functions": noType, "models": noType, "agents": noType, "protocol": noType,
+	"memory": noType, "port": noType, "build.slim": noType, "triggers": noType,
 	"function": noType, "agent": noType, "job": noType, "skipRoot": noType, "githubRunner": noType,
-	"runtime.timeout": noType, "runtime.maxRetries": noType, "runtime.minScale": noType, "runtime.maxScale": noType,
-	"runtime.transport": noType, "runtime.diskPercent": noType, "runtime.maxConcurrentTasks": noType,
+	"runtime.timeout": noType, "runtime.maxRetries": noType,
+	"runtime.diskPercent": noType, "runtime.maxConcurrentTasks": noType,
 	"runtime.storageMb": noType, "runtime.type": noType, "runtime.extraArgs": noType,
 }
 
@@ -150,15 +155,15 @@ func (m *Manifest) Errorf(key, format string, args ...any) error {
 
 // Check refuses a manifest that asks for something a deployment would not do.
 func (m *Manifest) Check() error {
-	if m.Type != Sandbox && m.Type != VolumeTemplate {
-		return m.Errorf("type", "must be %q or %q; other types are not implemented", Sandbox, VolumeTemplate)
+	if !slices.Contains([]string{Agent, Function, Sandbox, VolumeTemplate}, m.Type) {
+		return m.Errorf("type", "must be %q, %q, %q or %q; other types are not implemented", Sandbox, VolumeTemplate, Agent, Function)
 	}
 	for _, k := range m.keys {
 		switch t := appliesTo[k.entry()]; {
 		case k.entry() == "env" && k.table && !strings.EqualFold(k.name, "env"), k.entry() == "env" && m.isNestedVariable(k):
 			return k.invalid("a variable cannot be a table; quote a name that contains dots")
-		case t == "" || t == everyType || t == m.Type || k.table || k.unset:
-		case k.within("memory") && m.Type == Sandbox:
+		case t == "" || t == everyType || slices.Contains(strings.Fields(t), m.Type) || k.table || k.unset:
+		case k.within("memory") && m.Type != VolumeTemplate:
 			return k.invalid("move it to the [runtime] table")
 		default:
 			return k.invalid(fmt.Sprintf("not supported for type %q; remove it", m.Type))
@@ -166,6 +171,11 @@ func (m *Manifest) Check() error {
 	}
 	if m.Image != "" && m.Runtime.Image != "" && m.Image != m.Runtime.Image {
 		return m.Errorf("runtime.image", "differs from image; remove one of them")
+	}
+	for i, d := range m.Drives {
+		if !d.Valid() {
+			return m.find("drives", i).invalid("a drive needs a name and an absolute mountPath")
+		}
 	}
 	for i, v := range m.Volumes {
 		switch kind, at := strings.ToLower(v.Type), m.find("volumes", i); {

@@ -27,6 +27,8 @@ const (
 
 // Values of Manifest.Type that can be deployed.
 const (
+	Agent          = "agent"
+	Function       = "function"
 	Sandbox        = "sandbox"
 	VolumeTemplate = "volume-template"
 )
@@ -37,11 +39,14 @@ type Manifest struct {
 
 	Env     map[string]Scalar
 	Runtime struct {
-		Image, Generation             string
+		MinScale, MaxScale            int
+		Image, Generation, Transport  string
 		Memory, TTL, Expires          Scalar
 		Ports                         []Port
 		TerminationGracePeriodSeconds int
 	}
+	Public     bool
+	Drives     []Drive
 	Volumes    []Volume
 	Entrypoint struct{ Prod string }
 	Build      struct{ Args map[string]string }
@@ -77,6 +82,9 @@ type Drive struct {
 	DrivePath string `json:"drivePath,omitempty"`
 	ReadOnly  bool   `json:"readOnly,omitempty"`
 }
+
+// Valid reports whether d has a name and an absolute mount path.
+func (d Drive) Valid() bool { return d.Name != "" && strings.HasPrefix(d.MountPath, "/") }
 
 // Scalar is a string, number or boolean as it was written, so that 3.10
 // does not become 3.1.

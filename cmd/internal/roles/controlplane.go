@@ -79,6 +79,7 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 		Records: records, Directory: directory, Volumes: catalog, TemplateScratch: cli.TemplateScratch(c.Data),
 		Drives: drive.Servers{Client: mc}, Tokens: signer{c.Key, mc}, Workspace: plane.Workspace, Regions: regions,
 		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL, MaxLifetime: longest, Version: r.Version, Log: log, Metrics: r.registry("controlplane"),
+		SecretKey: string(c.Key.Code("workload variables", nil)), WorkloadLogs: filepath.Join(string(c.Dir), "workload-logs"),
 		Mounts: cli.Mounter(c.Data, c.Servers).Metrics,
 	}, func(to platform.Host) (node.Agent, error) {
 		if h, err = openHost(ctx, c, catalog, to, to.Tell, log); err == nil {

@@ -6,6 +6,7 @@ import (
 	"context"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/internal/manifest"
 )
 
 // Phases of a build. A resource shows all but Built as its own status.
@@ -27,8 +28,9 @@ type Target struct {
 type Status struct {
 	ID     string
 	Phase  string
-	Image  string // for node.Spec, once Built
-	Reason string // why it Failed
+	Image  string           // for node.Spec, once Built
+	Reason string           // why it Failed
+	Drives []manifest.Drive // from the source's blaxel.toml, once Built
 }
 
 // Builds is the build service. A target has one build at a time.

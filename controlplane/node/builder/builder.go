@@ -67,7 +67,7 @@ func (b *Builder) Build(ctx context.Context, in node.Build) error {
 	if err := errors.Join(err, ctx.Err()); err != nil {
 		return err
 	}
-	return b.publish(ctx, node.PrivateImage(in.Workspace, in.Image), config, output)
+	return b.publish(ctx, in, config, output)
 }
 
 // projectError is a failure caused by the project rather than the builder.
@@ -97,7 +97,8 @@ func (b *Builder) toolbox(disk string) oci.ToolboxConfig {
 }
 
 // publish stores the image, moves the tag latest to it and removes old tags.
-func (b *Builder) publish(ctx context.Context, ref string, config *v1.ConfigFile, file string) error {
+func (b *Builder) publish(ctx context.Context, in node.Build, config *v1.ConfigFile, file string) error {
+	ref := node.PrivateImage(in.Workspace, in.Image)
 	if _, err := b.Images.Add(ref, config, file); err != nil {
 		return err
 	}
@@ -114,6 +115,9 @@ func (b *Builder) publish(ctx context.Context, ref string, config *v1.ConfigFile
 	})
 	slices.SortFunc(tags, func(a, b node.Image) int { return b.Created.Compare(a.Created) })
 	for _, old := range tags[min(keptTags, len(tags)):] {
+		if slices.Contains(in.Keep, strings.TrimPrefix(old.Reference, node.PrivateImage(in.Workspace, ""))) {
+			continue
+		}
 		if err := b.Images.RemoveUnused(old.Reference); err != nil && !errs.Is(err, errs.Busy) && !errs.Is(err, errs.NotExist) {
 			return err
 		}

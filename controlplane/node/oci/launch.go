@@ -87,6 +87,8 @@ func (l *launch) run(ctx context.Context) error {
 	if err := volumes.addTo(config, filepath.Join(filepath.Dir(root), "volumes"), spaces.user); err != nil {
 		return errs.E("sandbox.start", errs.IO, "", err)
 	}
+	// The configuration contains secrets, and runc needs it only to start.
+	defer os.Remove(filepath.Join(l.r.path(l.spec.ID), "config.json"))
 	return l.runc(ctx, config, listener)
 }
 

@@ -1,0 +1,83 @@
+package serving
+
+import (
+	"context"
+	"net/http"
+	"strings"
+	"time"
+
+	"agentdrive/controlplane/api"
+	"agentdrive/internal/errs"
+)
+
+const (
+	queueTimeout  = 2 * time.Minute // covers a volume handover and a start
+	sessionHeader = "Mcp-Session-Id"
+)
+
+// awaitPool waits for the first reconciliation after a creation or a restart.
+func (s *Service) awaitPool(ctx context.Context, workspace, name string) (*pool, error) {
+	for {
+		if p := s.pool(workspace, name); p != nil {
+			return p, nil
+		}
+		if _, err := s.resources.Get(ctx, workspace, name); err != nil {
+			return nil, err
+		}
+		if !sleep(ctx, rolloutPoll) {
+			return nil, errs.E("", errs.Unavailable, s.Kind+" "+name+" is not ready", ctx.Err())
+		}
+	}
+}
+
+// Public implements gateway.PublicBackend.
+func (s *Service) Public(ctx context.Context, workspace, name string) bool {
+	p, err := s.awaitPool(ctx, workspace, name)
+	if err != nil {
+		return false
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return isPublic(&p.r)
+}
+
+// Serve implements gateway.Backend.
+func (s *Service) Serve(workspace, name string, w http.ResponseWriter, r *http.Request) error {
+	if strings.EqualFold(r.URL.Query().Get("async"), "true") {
+		return errs.E("", errs.Unsupported, api.NotImplemented("asynchronous requests", "remove async=true").Message, nil)
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), queueTimeout)
+	defer cancel()
+	p, err := s.awaitPool(ctx, workspace, name)
+	if err != nil {
+		return err
+	}
+	t := ticket{anonymous: r.Header.Get("X-Blaxel-Subject-Id") == ""}
+	if id, session, ok := strings.Cut(r.Header.Get(sessionHeader), "."); ok {
+		t.pinned = id
+		r.Header.Set(sessionHeader, session)
+	}
+	in, err := p.acquire(ctx, t)
+	if err != nil {
+		return err
+	}
+	defer p.release(in)
+	s.Runner.Proxy(in.ID, in.rev.Port, sessionWriter{w, in.ID}, r)
+	return nil
+}
+
+// sessionWriter prefixes an MCP session ID with its instance, so that routing a
+// session needs no table.
+type sessionWriter struct {
+	http.ResponseWriter
+	instance string
+}
+
+func (w sessionWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+func (w sessionWriter) WriteHeader(status int) {
+	if session := w.Header().Get(sessionHeader); session != "" {
+		w.Header().Set(sessionHeader, w.instance+"."+session)
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
