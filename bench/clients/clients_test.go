@@ -43,6 +43,7 @@ func TestClients(t *testing.T) {
 		"escape":     escape,
 		"drive":      escapeDrive,
 		"inside":     fromInside,
+		"agents":     agentsAndFunctions,
 
 		"drive-fields":     driveFields,
 		"volume-refusals":  volumeRefusals,
@@ -58,6 +59,7 @@ func TestClients(t *testing.T) {
 			})
 		}
 	})
+	t.Run("agent-recovery", func(t *testing.T) { agentRecovery(t, c) })
 	t.Run("nested", func(t *testing.T) { nested(t, c) })
 	t.Run("kill", func(t *testing.T) { kill(t, c) }) // alone: requests of others would fail
 	t.Run("volume-recovery", func(t *testing.T) { volumeRecovery(t, c) })

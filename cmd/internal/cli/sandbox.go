@@ -144,6 +144,10 @@ func driveMounts(in *Input) []plane.DriveMount {
 }
 
 func runSandboxList(ctx context.Context, a *App, in *Input) error {
+	return a.listWorkloads(ctx, in, "sandbox", "sandboxes")
+}
+
+func (a *App) listWorkloads(ctx context.Context, in *Input, kind, plural string) error {
 	all := []sandboxInfo{}
 	err := a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
 		for cursor := ""; ; {
@@ -153,7 +157,7 @@ func runSandboxList(ctx context.Context, a *App, in *Input) error {
 					NextCursor string `json:"nextCursor"`
 				} `json:"meta"`
 			}
-			if err := c.Call(ctx, http.MethodGet, "/sandboxes?limit=200&sort=name:asc&cursor="+url.QueryEscape(cursor), nil, &page); err != nil {
+			if err := c.Call(ctx, http.MethodGet, "/"+plural+"?limit=200&sort=name:asc&cursor="+url.QueryEscape(cursor), nil, &page); err != nil {
 				return err
 			}
 			for _, s := range page.Data {
@@ -168,10 +172,10 @@ func runSandboxList(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	if a.json {
-		return a.result(map[string][]sandboxInfo{"sandboxes": all}, "")
+		return a.result(map[string][]sandboxInfo{plural: all}, "")
 	}
 	w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(w, "SANDBOX\tSTATUS\tIMAGE\tMEMORY")
+	fmt.Fprintln(w, strings.ToUpper(kind)+"\tSTATUS\tIMAGE\tMEMORY")
 	for _, s := range all {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%d MiB\n", s.Name, s.Status, s.Image, s.Memory)
 	}

@@ -73,6 +73,7 @@ func sections() []section {
 		{"Storage", slices.Concat(driveCommands(), tokenCommands(), volumeCommands(), volumeTemplateCommands())},
 		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), statsCommand()}},
 		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{deployCommand(), envCommand()})},
+		{"Agents and functions", slices.Concat(servedKind("agent").commands(), servedKind("function").commands())},
 		{"Servers", []*Command{
 			keyCommand(), metaserverCommand(), chunkserverCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(),
 		}},

@@ -32,9 +32,12 @@ type Project struct {
 	Name      string        `json:"name"`
 	Workspace string        `json:"workspace,omitempty"`
 	Sandbox   *SandboxSpec  `json:"sandbox,omitempty"`
+	Server    *ServerSpec   `json:"server,omitempty"`
 	Template  *TemplateSpec `json:"template,omitempty"`
 
-	source  string // the directory to upload
+	source  string              // the directory to upload
+	image   string              // "" builds source
+	vars    []manifest.Variable // shared with the spec
 	envFile string
 	note    func(string)
 }
@@ -81,7 +84,7 @@ func Load(o Options) (*Project, error) {
 	if m.Type == manifest.VolumeTemplate {
 		return p, p.loadTemplate(m)
 	}
-	return p, p.loadSandbox(m, vars)
+	return p, p.loadWorkload(m, vars)
 }
 
 // readConfig reads enough of a file to tell that it is too large.
@@ -96,12 +99,9 @@ func readConfig(path string) ([]byte, error) {
 
 // MaskSecrets makes p fit for printing, and unfit for deploying.
 func (p *Project) MaskSecrets() {
-	if p.Sandbox == nil {
-		return
-	}
-	for i, v := range p.Sandbox.Runtime.Envs {
+	for i, v := range p.vars {
 		if v.Secret {
-			p.Sandbox.Runtime.Envs[i].Value = "********"
+			p.vars[i].Value = "********"
 		}
 	}
 }
@@ -110,7 +110,7 @@ func (p *Project) MaskSecrets() {
 type Result struct {
 	Type    string `json:"type"`
 	Name    string `json:"name"`
-	URL     string `json:"url,omitempty"`     // of a sandbox
+	URL     string `json:"url,omitempty"`     // of a workload
 	Version string `json:"version,omitempty"` // of a template
 }
 
@@ -121,13 +121,13 @@ func (p *Project) Deploy(ctx context.Context, c plane.Client) (r Result, err err
 	if p.Template != nil {
 		r.Version, err = p.deployTemplate(ctx, &c)
 	} else {
-		r.URL, err = p.deploySandbox(ctx, &c)
+		r.URL, err = p.deployWorkload(ctx, &c)
 	}
 	return r, err
 }
 
 // request is the body that creates or updates a resource.
-type request[S SandboxSpec | TemplateSpec] struct {
+type request[S SandboxSpec | ServerSpec | TemplateSpec] struct {
 	Metadata object.Metadata `json:"metadata"`
 	Spec     *S              `json:"spec"`
 }

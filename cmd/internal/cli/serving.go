@@ -1,0 +1,117 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"agentdrive/cmd/internal/plane"
+)
+
+// servedKind is "agent" or "function"; both have the same commands.
+type servedKind string
+
+func (k servedKind) commands() []*Command {
+	kind := string(k)
+	name := []Arg{{Name: "NAME", Help: kind + " name"}}
+	flags := []Flag{dataFlag, timeoutFlag("the control plane")}
+	timeout := timeoutFlag("the response")
+	timeout.Default = "15m"
+	return []*Command{
+		{Name: kind + " list", Run: k.list, Flags: flags, Summary: "list " + kind + "s"},
+		{Name: kind + " get", Run: k.get, Args: name, Flags: flags, Summary: "show the " + kind + "'s status, settings and events"},
+		{
+			Name: kind + " logs", Run: k.logs, Args: name, Summary: "print the " + kind + "'s output and latest build log",
+			Flags: append([]Flag{{Name: "lines", Short: "n", Type: Number, Value: "N", Default: "1000", NoEnv: true, Help: "number of lines"}}, flags...),
+		},
+		{Name: kind + " delete", Run: k.delete, Args: name, Flags: flags, Summary: "delete the " + kind + " and its logs"},
+		{
+			Name: "run " + kind, Run: k.run, Args: name, Summary: "send a request to a deployed " + kind,
+			Help: "Prints the response body as it arrives, and fails unless the status is 2xx. Unlike in other commands, --data is the request body.",
+			Flags: []Flag{
+				{Name: "data", Short: "d", Type: Text, Value: "JSON", NoEnv: true, Help: "request body"},
+				{Name: "path", Type: Text, Value: "PATH", Default: map[servedKind]string{"agent": "/", "function": "/mcp"}[k], NoEnv: true, Help: "request path"},
+				{Name: "method", Type: Text, Value: "METHOD", Default: http.MethodPost, NoEnv: true, Help: "HTTP method"},
+				{Name: "data-dir", Type: Text, Value: "DIR", NoEnv: true, Help: "data directory (default: $AGENTDRIVE_DATA, or ./data)"},
+				timeout,
+			},
+		},
+	}
+}
+
+func (k servedKind) plural() string { return string(k) + "s" }
+
+func (k servedKind) path(in *Input) string {
+	return "/" + k.plural() + "/" + url.PathEscape(in.Args[0])
+}
+
+func (k servedKind) list(ctx context.Context, a *App, in *Input) error {
+	return a.listWorkloads(ctx, in, string(k), k.plural())
+}
+
+func (k servedKind) get(ctx context.Context, a *App, in *Input) error {
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+		var resource json.RawMessage
+		if err := c.Call(ctx, http.MethodGet, k.path(in), nil, &resource); err != nil {
+			return err
+		}
+		text, err := json.MarshalIndent(resource, "", "  ")
+		if err != nil {
+			return err
+		}
+		return a.result(resource, "%s", text)
+	})
+}
+
+func (k servedKind) delete(ctx context.Context, a *App, in *Input) error {
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+		if err := c.Call(ctx, http.MethodDelete, k.path(in), nil, nil); err != nil {
+			return err
+		}
+		return a.result(map[string]string{"deleted": in.Args[0]}, "%s %s deleted", k, in.Args[0])
+	})
+}
+
+func (k servedKind) logs(ctx context.Context, a *App, in *Input) error {
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+		var pages map[string]struct {
+			Logs []struct {
+				Timestamp string `json:"timestamp"`
+				Message   string `json:"message"`
+			} `json:"logs"`
+		}
+		query := url.Values{"resourceType": {k.plural()}, "workloadIds": in.Args, "limit": {strconv.Itoa(in.number("lines"))}}
+		if err := c.Call(ctx, http.MethodGet, "/observability/logs?"+query.Encode(), nil, &pages); err != nil {
+			return err
+		}
+		page := pages[in.Args[0]]
+		slices.Reverse(page.Logs)
+		var lines []string
+		for _, line := range page.Logs {
+			lines = append(lines, fmt.Sprintf("%.19sZ %s", line.Timestamp, line.Message))
+		}
+		return a.result(page, "%s", strings.Join(lines, "\n"))
+	})
+}
+
+func (k servedKind) run(ctx context.Context, a *App, in *Input) error {
+	body, dir := in.text("data"), dataFlag.Default
+	if body != "" && !json.Valid([]byte(body)) {
+		return usage("--data is not valid JSON").WithHint("name the data directory with --data-dir")
+	}
+	for _, pair := range a.Env {
+		if value, ok := strings.CutPrefix(pair, dataFlag.Env()+"="); ok {
+			dir = cmp.Or(value, dir)
+		}
+	}
+	in.values[dataFlag.Name] = cmp.Or(in.text("data-dir"), dir)
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+		return c.Invoke(ctx, strings.ToUpper(in.text("method")), k.path(in)+"/"+strings.TrimPrefix(in.text("path"), "/"), body, a.Stdout)
+	})
+}
