@@ -2,10 +2,14 @@ package platform
 
 import (
 	"context"
+	"slices"
+	"time"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/build"
 	"agentdrive/controlplane/image"
+	"agentdrive/controlplane/node"
+	"agentdrive/internal/errs"
 )
 
 // BuildHost is implemented by a node.Agent that can build images.
@@ -22,5 +26,27 @@ func (p *Platform) imageServices() []api.Service {
 	builds := build.New(cfg, p.Records, &p.uploads)
 	p.builds, p.sandboxes.Builds = builds, builds
 	p.loops = append(p.loops, func(ctx context.Context) { builds.Run(ctx, p.Log) })
+	if cfg.Builder != nil {
+		cfg.Builder = imageGuard{cfg.Builder, p}
+	}
 	return []api.Service{builds, &image.Service{Source: p.agent, Builds: builds, Builder: cfg.Builder}}
+}
+
+// imageGuard refuses to remove the image of a revision, which may be at scale zero.
+type imageGuard struct {
+	node.Builder
+	p *Platform
+}
+
+func (g imageGuard) RemoveImage(workspace, ref string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+	for _, s := range g.p.served {
+		if images, err := s.Images(ctx, workspace); err != nil {
+			return err
+		} else if slices.Contains(images, ref) {
+			return errs.E("", errs.Busy, "image "+ref+" belongs to a revision; delete its "+s.Kind+" first", nil)
+		}
+	}
+	return g.Builder.RemoveImage(workspace, ref)
 }
