@@ -163,10 +163,7 @@ func (s *Service) render(req *api.Request, r *resource) Deployment {
 		out.Spec.Runtime.Transport = "http-stream"
 	}
 	for _, e := range rev.Envs {
-		var err error
-		if e.Value, err = s.vault.open(r.Workspace, e); e.Secret || err != nil {
-			e.Value, e.Secret = mask, true
-		}
+		e.Value, e.Secret = mask, true
 		out.Spec.Runtime.Envs = append(out.Spec.Runtime.Envs, e)
 	}
 	return out

@@ -13,7 +13,7 @@ import (
 
 const mask = "********"
 
-// vault encrypts all variables, because some clients do not mark their secrets.
+// vault treats every variable as a secret, because bl does not mark those from .env.
 type vault struct{ aead cipher.AEAD }
 
 func newVault(secret []byte) (vault, error) {
@@ -41,11 +41,11 @@ func (v vault) open(workspace string, e manifest.Variable) (string, error) {
 func (v vault) seal(workspace string, e manifest.Variable, stored []manifest.Variable) (manifest.Variable, error) {
 	if i := slices.IndexFunc(stored, func(s manifest.Variable) bool { return s.Name == e.Name }); i >= 0 {
 		old, err := v.open(workspace, stored[i])
-		if stored[i].Secret && e.Value == mask || err == nil && old == e.Value && stored[i].Secret == e.Secret {
+		if e.Value == mask || err == nil && old == e.Value {
 			return stored[i], nil
 		}
 	}
-	if e.Secret && e.Value == mask {
+	if e.Value == mask {
 		return e, invalid("secret %s is masked and has no stored value; send its value", e.Name)
 	}
 	e.Value = base64.StdEncoding.EncodeToString(v.aead.Seal(nil, nil, []byte(e.Value), []byte(workspace+"/"+e.Name)))

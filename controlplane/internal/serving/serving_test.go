@@ -257,7 +257,7 @@ func TestCanaryAndSessions(t *testing.T) {
 
 func TestSecretsAndRefusals(t *testing.T) {
 	scenario(t, withVolume, func(f *fixture) {
-		f.put(`{"runtime":{"envs":[{"name":"KEY","value":"top-secret","secret":true}]}}`)
+		f.put(`{"runtime":{"envs":[{"name":"KEY","value":"top-secret"}]}}`)
 		before := f.after(10*time.Second, deployed, 1)
 		shown, err := json.Marshal(f.render(f.request("{}"), before).Spec)
 		f.must(err)
