@@ -100,7 +100,12 @@ func agentsAndFunctions(t *testing.T, c *cluster.Cluster) {
 		*script = filepath.Join(filepath.Dir(*script), "deployed.py")
 		cases(t, c, program)
 	})
-	do(t, c, "run", "function", "notes", "--data", `{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"add_note","arguments":{"text":"last"}}}`)
+	do(t, c, "run", "function", "notes", "--path", "/mcp?async=true", "--data", `{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"add_note","arguments":{"text":"last"}}}`)
+	for start := time.Now(); !strings.Contains(do(t, c, "function", "logs", "notes"), "attempt 1: status 200"); time.Sleep(100 * time.Millisecond) {
+		if time.Since(start) > time.Minute {
+			t.Fatal("the asynchronous request did not finish")
+		}
+	}
 	if list := do(t, c, "function", "list"); !strings.Contains(list, "DEPLOYED") {
 		t.Errorf("functions: %s", list)
 	}

@@ -98,6 +98,7 @@ var informationalFields = []string{
 // missingFields are fields of the public protocol that are not implemented.
 var missingFields = []string{
 	"spec.policies", "spec.triggers", "spec.public",
+	"spec.triggers.configuration.path", "spec.triggers.configuration.authenticationType", "spec.triggers.configuration.schedule", "spec.triggers.configuration.tasks",
 	"spec.repository", "spec.integrationConnections", "spec.revision.stickySessionTtl", "spec.runtime.ports", "spec.runtime.timeout",
 	"spec.runtime.dockerConfig", "groupMappings", "hipaaInfo",
 }

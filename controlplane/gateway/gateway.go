@@ -165,7 +165,8 @@ var (
 	notKnown         = problem{http.StatusUnauthorized, "AUTHENTICATION_FAILED", false, "send another API key, or a new token"}
 	forbidden        = problem{http.StatusForbidden, "FORBIDDEN", false, "use a credential of this workspace"}
 	badRequest       = problem{http.StatusBadRequest, "BAD_REQUEST", false, "correct the request"}
-	notImplemented   = problem{http.StatusNotImplemented, "NOT_IMPLEMENTED", false, "do without this feature"}
+	notImplemented   = problem{http.StatusNotImplemented, "NOT_IMPLEMENTED", false, "run the workload in a sandbox"}
+	overloaded       = problem{http.StatusTooManyRequests, "TOO_MANY_REQUESTS", true, "try again later"}
 	broken           = problem{http.StatusBadGateway, "INTERNAL_ERROR", true, "try again"}
 )
 
@@ -176,8 +177,10 @@ func (g *Gateway) fail(w http.ResponseWriter, err error) {
 		p = workloadNotFound
 	case errs.Unavailable, errs.Timeout, errs.Canceled:
 		p = unavailable
-	case errs.Unsupported:
-		p = notImplemented
+	case errs.Invalid:
+		p = badRequest
+	case errs.Busy:
+		p = overloaded
 	case errs.Refused:
 		p = unauthenticated
 	case errs.Access, errs.Permission:

@@ -74,6 +74,9 @@ func (m *Manifest) Resolve(secrets, environ map[string]string) (vars []Variable,
 	for i := range m.Volumes {
 		resolve(m.find("volumes.name", i), &m.Volumes[i].Name)
 	}
+	for i := range m.Triggers {
+		resolve(m.find("triggers.configuration.callbackUrl", i), &m.Triggers[i].Configuration.CallbackURL)
+	}
 	for i := range m.Drives {
 		resolve(m.find("drives.name", i), &m.Drives[i].Name)
 	}

@@ -34,12 +34,16 @@ var appliesTo = map[string]string{
 	"volumes.name": workloads, "volumes.mountPath": workloads, "volumes.readOnly": workloads, "volumes.type": workloads, "volumes.sizeMb": workloads,
 
 	"public": servers, "runtime.minScale": servers, "runtime.maxScale": servers, "runtime.transport": Function,
+	"triggers.id": servers, "triggers.type": servers, "triggers.enabled": servers,
+	"triggers.configuration.callbackUrl": servers, "triggers.configuration.retry": servers, "triggers.configuration.timeout": servers,
 	"drives.name": servers, "drives.mountPath": servers, "drives.drivePath": servers, "drives.readOnly": servers,
 
 	"directory": VolumeTemplate, "defaultSize": VolumeTemplate, "description": VolumeTemplate,
 
 	"policies": noType, "functions": noType, "models": noType, "agents": noType, "protocol": noType,
-	"memory": noType, "port": noType, "build.slim": noType, "triggers": noType,
+	"memory": noType, "port": noType, "build.slim": noType,
+	"triggers.timeout": noType, "triggers.configuration.path": noType, "triggers.configuration.authenticationType": noType,
+	"triggers.configuration.schedule": noType, "triggers.configuration.tasks": noType,
 	"function": noType, "agent": noType, "job": noType, "skipRoot": noType, "githubRunner": noType,
 	"runtime.timeout": noType, "runtime.maxRetries": noType,
 	"runtime.diskPercent": noType, "runtime.maxConcurrentTasks": noType,

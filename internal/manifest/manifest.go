@@ -47,6 +47,7 @@ type Manifest struct {
 	}
 	Public     bool
 	Drives     []Drive
+	Triggers   []Trigger
 	Volumes    []Volume
 	Entrypoint struct{ Prod string }
 	Build      struct{ Args map[string]string }
@@ -73,6 +74,17 @@ type Volume struct {
 	ReadOnly  bool   `json:"readOnly"`
 	Type      string `json:"type,omitempty"`
 	SizeMB    int    `json:"sizeMb,omitempty"`
+}
+
+// Trigger is an element of [[triggers]].
+type Trigger struct {
+	ID, Type      string
+	Enabled       *bool
+	Configuration struct {
+		CallbackURL string
+		Retry       int
+		Timeout     Scalar
+	}
 }
 
 // Drive is an element of [[drives]].

@@ -2,9 +2,12 @@ package deploy
 
 import (
 	"cmp"
+	"math"
+	"strconv"
 	"strings"
 
 	"agentdrive/internal/manifest"
+	"agentdrive/internal/units"
 )
 
 const defaultServerMemoryMiB = 2048
@@ -22,18 +25,44 @@ type ServerSpec struct {
 		Transport string              `json:"transport,omitempty"`
 		Envs      []manifest.Variable `json:"envs"`
 	} `json:"runtime"`
-	Volumes []manifest.Volume `json:"volumes"`
-	Drives  []manifest.Drive  `json:"drives"`
+	Volumes  []manifest.Volume `json:"volumes"`
+	Drives   []manifest.Drive  `json:"drives"`
+	Triggers []trigger         `json:"triggers"`
+}
+
+type trigger struct {
+	ID            string `json:"id,omitempty"`
+	Type          string `json:"type"`
+	Enabled       *bool  `json:"enabled,omitempty"`
+	Configuration struct {
+		Retry          int    `json:"retry"`
+		Timeout        int    `json:"timeout"` // seconds
+		CallbackURL    string `json:"callbackUrl,omitempty"`
+		CallbackSecret string `json:"callbackSecret,omitempty"`
+	} `json:"configuration"`
 }
 
 func (p *Project) loadServer(m *manifest.Manifest) error {
 	memory, err := m.MiB("runtime.memory", m.Runtime.Memory)
 	p.Server = &ServerSpec{
-		Region: m.Region, Public: m.Public,
+		Region: m.Region, Public: m.Public, Triggers: []trigger{},
 		Volumes: append([]manifest.Volume{}, m.Volumes...), Drives: append([]manifest.Drive{}, m.Drives...),
 	}
 	r := &p.Server.Runtime
 	r.Image, r.Memory, r.Envs = p.image, cmp.Or(memory, defaultServerMemoryMiB), p.vars
 	r.MinScale, r.MaxScale, r.Transport = m.Runtime.MinScale, m.Runtime.MaxScale, strings.ToLower(m.Runtime.Transport)
+	for _, in := range m.Triggers {
+		t, timeout := trigger{ID: in.ID, Type: in.Type, Enabled: in.Enabled}, cmp.Or(in.Configuration.Timeout.String(), "0")
+		if _, err := strconv.Atoi(timeout); err == nil {
+			timeout += "s"
+		}
+		d, err := units.ParseDuration(timeout)
+		if err != nil && timeout != "0s" {
+			return m.Errorf("triggers.configuration.timeout", "%v", err)
+		}
+		c := &t.Configuration
+		c.Retry, c.Timeout, c.CallbackURL = in.Configuration.Retry, int(math.Ceil(d.Seconds())), in.Configuration.CallbackURL
+		p.Server.Triggers = append(p.Server.Triggers, t)
+	}
 	return err
 }

@@ -32,7 +32,7 @@ func (p *Project) loadTemplate(m *manifest.Manifest) (err error) {
 
 func (p *Project) deployTemplate(ctx context.Context, c *plane.Client) (version string, err error) {
 	path := "/volume_templates/" + p.Name
-	to, err := c.UploadURL(ctx, http.MethodPut, path, request[TemplateSpec]{object.Metadata{Name: p.Name}, p.Template})
+	to, err := c.UploadURL(ctx, http.MethodPut, path, request[TemplateSpec]{object.Metadata{Name: p.Name}, p.Template}, nil)
 	if err != nil {
 		return "", err
 	}

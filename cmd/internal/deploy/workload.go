@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"agentdrive/cmd/internal/plane"
@@ -88,10 +89,18 @@ func (p *Project) submit(ctx context.Context, c *plane.Client, source *os.File, 
 	if p.Server != nil {
 		body = request[ServerSpec]{object.Metadata{Name: p.Name}, p.Server}
 	}
+	var reply struct{ Spec struct{ Triggers []trigger } }
+	defer func() {
+		for _, t := range reply.Spec.Triggers {
+			if secret := strings.Trim(t.Configuration.CallbackSecret, "*"); secret != "" {
+				p.note("callback secret (shown only once): " + secret)
+			}
+		}
+	}()
 	if source == nil {
-		return c.Call(ctx, method, path, body, nil)
+		return c.Call(ctx, method, path, body, &reply)
 	}
-	to, err := c.UploadURL(ctx, method, path, body)
+	to, err := c.UploadURL(ctx, method, path, body, &reply)
 	if err != nil {
 		return err
 	}

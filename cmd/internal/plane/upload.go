@@ -2,6 +2,7 @@ package plane
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
@@ -10,13 +11,17 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// UploadURL sends in to a path of the REST API and asks for an upload URL.
-func (c *Client) UploadURL(ctx context.Context, method, path string, in any) (string, error) {
+// UploadURL is Call that also asks for an upload URL.
+func (c *Client) UploadURL(ctx context.Context, method, path string, in, out any) (string, error) {
 	res, err := c.open(ctx, method, c.API+path+"?upload=true", in, "application/json")
 	if err != nil {
 		return "", err
 	}
-	return res.Header.Get("X-Blaxel-Upload-Url"), res.Body.Close()
+	defer res.Body.Close()
+	if out != nil {
+		err = json.NewDecoder(res.Body).Decode(out)
+	}
+	return res.Header.Get("X-Blaxel-Upload-Url"), err
 }
 
 // Upload sends an archive to an upload URL. An errs.Invalid from reading it is

@@ -24,6 +24,7 @@ const (
 // pool decides which instances of one resource run and which gets a request.
 type pool struct {
 	svc *Service
+	uid string
 	ctx context.Context // of Service.Run
 	log *workload.Log
 
@@ -46,7 +47,7 @@ func newPool(ctx context.Context, s *Service, r *resource) (*pool, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &pool{svc: s, ctx: ctx, log: s.logOf(r), r: *r, failures: map[string]startFailure{}, changed: make(chan struct{})}
+	p := &pool{svc: s, uid: r.UID, ctx: ctx, log: s.logOf(r), r: *r, failures: map[string]startFailure{}, changed: make(chan struct{})}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, spec := range recorded {

@@ -48,6 +48,10 @@ func (v vault) seal(workspace string, e manifest.Variable, stored []manifest.Var
 	if e.Value == mask {
 		return e, invalid("secret %s is masked and has no stored value; send its value", e.Name)
 	}
-	e.Value = base64.StdEncoding.EncodeToString(v.aead.Seal(nil, nil, []byte(e.Value), []byte(workspace+"/"+e.Name)))
+	e.Value = v.encrypt(workspace, e.Name, e.Value)
 	return e, nil
+}
+
+func (v vault) encrypt(workspace, name, value string) string {
+	return base64.StdEncoding.EncodeToString(v.aead.Seal(nil, nil, []byte(value), []byte(workspace+"/"+name)))
 }

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"agentdrive/controlplane/api"
 	"agentdrive/internal/errs"
 )
 
@@ -44,8 +43,12 @@ func (s *Service) Public(ctx context.Context, workspace, name string) bool {
 // Serve implements gateway.Backend.
 func (s *Service) Serve(workspace, name string, w http.ResponseWriter, r *http.Request) error {
 	if strings.EqualFold(r.URL.Query().Get("async"), "true") {
-		return errs.E("", errs.Unsupported, api.NotImplemented("asynchronous requests", "remove async=true").Message, nil)
+		return s.queue.accept(workspace, name, w, r)
 	}
+	return s.proxy(workspace, name, w, r)
+}
+
+func (s *Service) proxy(workspace, name string, w http.ResponseWriter, r *http.Request) error {
 	ctx, cancel := context.WithTimeout(r.Context(), queueTimeout)
 	defer cancel()
 	p, err := s.awaitPool(ctx, workspace, name)

@@ -37,6 +37,7 @@ type Service struct {
 	Config
 	resources   *kernel.Collection[desired, observed]
 	vault       vault
+	queue       *queue
 	supervisors sync.WaitGroup
 
 	mu    sync.RWMutex
@@ -48,12 +49,16 @@ type poolKey struct{ workspace, name string }
 // New returns the service. It serves requests while Run does.
 func New(c Config) (*Service, error) {
 	v, err := newVault(c.SecretKey)
-	return &Service{Config: c, vault: v, resources: kernel.NewCollection[desired, observed](c.Records, c.Kind), pools: map[poolKey]*pool{}}, err
+	s := &Service{Config: c, vault: v, resources: kernel.NewCollection[desired, observed](c.Records, c.Kind), pools: map[poolKey]*pool{}}
+	s.queue = &queue{Service: s, requests: kernel.NewCollection[asyncRequest, asyncProgress](c.Records, c.Kind+"-request"), callbacks: newCallbackTransport()}
+	return s, err
 }
 
 // Run supervises instances until ctx ends. They keep running for the next Run.
 func (s *Service) Run(ctx context.Context) {
 	loop := kernel.Loop[desired, observed]{Resources: s.resources, Reconciler: reconciler{s}, Log: s.Log}
+	async := kernel.Loop[asyncRequest, asyncProgress]{Resources: s.queue.requests, Reconciler: s.queue, Workers: queueWorkers, Log: s.Log}
+	s.supervisors.Go(func() { async.Run(ctx) })
 	loop.Run(ctx)
 	s.mu.Lock()
 	for _, p := range s.pools {

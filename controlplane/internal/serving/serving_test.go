@@ -57,6 +57,9 @@ func (b *fakeBackend) Logs(context.Context, string, func(string)) error { return
 
 func (b *fakeBackend) Proxy(id string, _ int, w http.ResponseWriter, r *http.Request) {
 	time.Sleep(time.Second)
+	if r.URL.Path == "/abort" {
+		panic(http.ErrAbortHandler)
+	}
 	s, _ := b.find(id)
 	w.Header().Set(sessionHeader, "s.1")
 	w.WriteHeader(http.StatusOK)

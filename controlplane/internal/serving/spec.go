@@ -53,6 +53,11 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 			return err
 		}
 	}
+	if in.Spec.Triggers != nil || fromSource {
+		if err := s.applyTriggers(r, in.Spec.Triggers); err != nil {
+			return err
+		}
+	}
 	route := current(r)
 	r.Meta.Labels = r.Spec.revision(route.Active).Labels
 	in.Metadata.Apply(&r.Meta, req.Principal)

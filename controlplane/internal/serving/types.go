@@ -34,6 +34,7 @@ type DeploymentSpec struct {
 	Region   string            `json:"region,omitempty"`
 	Runtime  DeploymentRuntime `json:"runtime,omitempty"`
 	Revision RevisionConfig    `json:"revision,omitempty"`
+	Triggers []Trigger         `json:"triggers,omitempty"`
 	Volumes  []any             `json:"volumes,omitempty" doc:"As for sandboxes"`
 	Drives   []manifest.Drive  `json:"drives,omitempty"`
 }
@@ -115,6 +116,7 @@ func (r routing) has(id string) bool { return id != "" && (id == r.Active || id 
 type desired struct {
 	Region    string     `json:"region"`
 	Disabled  bool       `json:"disabled,omitempty"`
+	Trigger   Trigger    `json:"trigger,omitzero"`
 	Revisions []revision `json:"revisions"` // oldest first
 	Routing   routing    `json:"routing"`
 	Rollout   int        `json:"rollout"`           // counts updates
