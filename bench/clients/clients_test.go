@@ -44,6 +44,7 @@ func TestClients(t *testing.T) {
 		"drive":      escapeDrive,
 		"inside":     fromInside,
 		"agents":     agentsAndFunctions,
+		"jobs":       jobCommands,
 
 		"drive-fields":     driveFields,
 		"volume-refusals":  volumeRefusals,
@@ -60,6 +61,7 @@ func TestClients(t *testing.T) {
 		}
 	})
 	t.Run("agent-recovery", func(t *testing.T) { agentRecovery(t, c) })
+	t.Run("job-recovery", func(t *testing.T) { jobRecovery(t, c) })
 	t.Run("nested", func(t *testing.T) { nested(t, c) })
 	t.Run("kill", func(t *testing.T) { kill(t, c) }) // alone: requests of others would fail
 	t.Run("volume-recovery", func(t *testing.T) { volumeRecovery(t, c) })

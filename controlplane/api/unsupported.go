@@ -27,7 +27,8 @@ func NotImplemented(feature, advice string) *Problem {
 // missingRoutes names the feature at and below each path. It is consulted only
 // for requests that match no route.
 var missingRoutes = map[string]string{
-	"agents": "agents", "applications": "applications", "functions": "functions", "jobs": "jobs",
+	"agents": "agents", "applications": "applications", "functions": "functions",
+	"jobs/*/revisions": "job revisions", "jobs/*/executions/*/tasks": "pages of tasks",
 	"models": "models", "integrations": "integrations", "policies": "policies", "templates": "templates",
 	"customdomains": "custom domains", "vpcs": "private networks", "publicIps": "public IP addresses",
 	"egressgateways": "egress gateways", "egressips": "egress gateways",
@@ -41,7 +42,7 @@ var missingRoutes = map[string]string{
 
 // missingFeature returns the unimplemented feature that a URL path belongs to, or "".
 func missingFeature(urlPath string) string {
-	segments := strings.SplitN(strings.TrimPrefix(urlPath, prefix+"/"), "/", 4)
+	segments := strings.SplitN(strings.TrimPrefix(urlPath, prefix+"/"), "/", 6)
 	for n := range segments {
 		for pattern, feature := range missingRoutes {
 			if ok, _ := path.Match(pattern, strings.Join(segments[:n+1], "/")); ok { // the patterns are valid
@@ -100,6 +101,7 @@ var missingFields = []string{
 	"spec.policies", "spec.triggers", "spec.public",
 	"spec.triggers.configuration.path", "spec.triggers.configuration.authenticationType", "spec.triggers.configuration.schedule", "spec.triggers.configuration.tasks",
 	"spec.repository", "spec.integrationConnections", "spec.revision.stickySessionTtl", "spec.runtime.ports", "spec.runtime.timeout",
+	"spec.githubRunner", "spec.revision", "spec.runtime.diskPercent",
 	"spec.runtime.dockerConfig", "groupMappings", "hipaaInfo",
 }
 

@@ -108,7 +108,7 @@ func (s runner) build(ctx context.Context, r *resource) error {
 	start := time.Now()
 	err = s.cfg.Builder.Build(ctx, node.Build{Workspace: r.Workspace, Image: imageName(r), Source: s.sourcePath(r), Log: log, Keep: keep})
 	if err == nil {
-		r.Status.Drives, err = declaredDrives(s.sourcePath(r))
+		err = r.Status.readManifest(s.sourcePath(r))
 	}
 	if err == nil {
 		log.finish(severityInfo, fmt.Sprintf("Built %s in %.1f s", imageName(r), time.Since(start).Seconds()))

@@ -62,6 +62,8 @@ type result struct {
 	Done     bool             `json:"done,omitempty"`
 	Failure  string           `json:"failure,omitempty"`
 	Drives   []manifest.Drive `json:"drives,omitempty"`
+
+	MaxConcurrentTasks int `json:"maxConcurrentTasks,omitempty"`
 }
 
 type resource = kernel.Resource[request, result]
@@ -178,6 +180,7 @@ func statusOf(r *resource) deploy.Status {
 		status.Phase, status.Reason = deploy.Failed, r.Status.Failure
 	case done && time.Now().After(r.Spec.Visible):
 		status.Phase, status.Image, status.Drives = deploy.Built, imageName(r), r.Status.Drives
+		status.MaxConcurrentTasks = r.Status.MaxConcurrentTasks
 	case r.Spec.Uploaded:
 		status.Phase = deploy.Building
 	}

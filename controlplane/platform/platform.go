@@ -133,6 +133,7 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 		return nil, err
 	}
 	services = append(services, served...)
+	services = append(services, p.jobServices()...)
 
 	p.run = &gateway.Gateway{Who: c.Directory, Backends: reachable, Log: c.Log}
 	p.api, err = api.New(api.Options{Who: c.Directory, Log: c.Log, Metrics: c.Metrics, Mounts: c.Mounts, Version: c.Version}, services...)
@@ -163,8 +164,8 @@ func (p *Platform) Run(ctx context.Context, on Listeners) error {
 			go func() { failed <- api.Serve(ctx, l, h, p.Log) }()
 		}
 	}
-	serve(on.API, p.uploads.Wrap(p.api))
-	serve(on.Gateway, p.run)
+	serve(on.API, p.uploads.Wrap(p.withJobURLs(p.api)))
+	serve(on.Gateway, p.withJobURLs(p.run))
 	var err error
 	for range len(on.API) + len(on.Gateway) {
 		err = errors.Join(err, <-failed)

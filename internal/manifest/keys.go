@@ -18,7 +18,8 @@ const (
 	everyType = "*"
 	noType    = "-"
 	servers   = Agent + " " + Function
-	workloads = Sandbox + " " + servers
+	programs  = servers + " " + Job
+	workloads = Sandbox + " " + programs
 )
 
 // appliesTo lists the keys of the format, each with the types that implement it.
@@ -34,20 +35,20 @@ var appliesTo = map[string]string{
 	"volumes.name": workloads, "volumes.mountPath": workloads, "volumes.readOnly": workloads, "volumes.type": workloads, "volumes.sizeMb": workloads,
 
 	"public": servers, "runtime.minScale": servers, "runtime.maxScale": servers, "runtime.transport": Function,
-	"triggers.id": servers, "triggers.type": servers, "triggers.enabled": servers,
+	"triggers.id": programs, "triggers.type": programs, "triggers.enabled": programs,
 	"triggers.configuration.callbackUrl": servers, "triggers.configuration.retry": servers, "triggers.configuration.timeout": servers,
-	"drives.name": servers, "drives.mountPath": servers, "drives.drivePath": servers, "drives.readOnly": servers,
+	"drives.name": programs, "drives.mountPath": programs, "drives.drivePath": programs, "drives.readOnly": programs,
+
+	"runtime.timeout": Job, "runtime.maxRetries": Job, "runtime.maxConcurrentTasks": Job,
+	"triggers.configuration.schedule": Job, "triggers.configuration.tasks": Job,
 
 	"directory": VolumeTemplate, "defaultSize": VolumeTemplate, "description": VolumeTemplate,
 
 	"policies": noType, "functions": noType, "models": noType, "agents": noType, "protocol": noType,
 	"memory": noType, "port": noType, "build.slim": noType,
 	"triggers.timeout": noType, "triggers.configuration.path": noType, "triggers.configuration.authenticationType": noType,
-	"triggers.configuration.schedule": noType, "triggers.configuration.tasks": noType,
 	"function": noType, "agent": noType, "job": noType, "skipRoot": noType, "githubRunner": noType,
-	"runtime.timeout": noType, "runtime.maxRetries": noType,
-	"runtime.diskPercent": noType, "runtime.maxConcurrentTasks": noType,
-	"runtime.storageMb": noType, "runtime.type": noType, "runtime.extraArgs": noType,
+	"runtime.diskPercent": noType, "runtime.storageMb": noType, "runtime.type": noType, "runtime.extraArgs": noType,
 }
 
 // key is one occurrence of a dotted key.
@@ -159,8 +160,8 @@ func (m *Manifest) Errorf(key, format string, args ...any) error {
 
 // Check refuses a manifest that asks for something a deployment would not do.
 func (m *Manifest) Check() error {
-	if !slices.Contains([]string{Agent, Function, Sandbox, VolumeTemplate}, m.Type) {
-		return m.Errorf("type", "must be %q, %q, %q or %q; other types are not implemented", Sandbox, VolumeTemplate, Agent, Function)
+	if !slices.Contains([]string{Agent, Function, Job, Sandbox, VolumeTemplate}, m.Type) {
+		return m.Errorf("type", "must be %q, %q, %q, %q or %q; other types are not implemented", Sandbox, VolumeTemplate, Agent, Function, Job)
 	}
 	for _, k := range m.keys {
 		switch t := appliesTo[k.entry()]; {

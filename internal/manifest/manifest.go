@@ -29,6 +29,7 @@ const (
 const (
 	Agent          = "agent"
 	Function       = "function"
+	Job            = "job"
 	Sandbox        = "sandbox"
 	VolumeTemplate = "volume-template"
 )
@@ -39,11 +40,13 @@ type Manifest struct {
 
 	Env     map[string]Scalar
 	Runtime struct {
-		MinScale, MaxScale            int
-		Image, Generation, Transport  string
-		Memory, TTL, Expires          Scalar
-		Ports                         []Port
-		TerminationGracePeriodSeconds int
+		MinScale, MaxScale             int
+		Image, Generation, Transport   string
+		Memory, TTL, Expires           Scalar
+		MaxRetries, MaxConcurrentTasks int
+		Timeout                        Scalar
+		Ports                          []Port
+		TerminationGracePeriodSeconds  int
 	}
 	Public     bool
 	Drives     []Drive
@@ -81,6 +84,8 @@ type Trigger struct {
 	ID, Type      string
 	Enabled       *bool
 	Configuration struct {
+		Schedule    string
+		Tasks       []map[string]any
 		CallbackURL string
 		Retry       int
 		Timeout     Scalar

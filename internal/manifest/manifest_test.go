@@ -69,9 +69,9 @@ func TestParse(t *testing.T) {
 
 func TestErrorsNameLineAndKey(t *testing.T) {
 	for text, want := range map[string]string{
-		"name = web":   ":2: name: ",
-		"name = 1":     ":2: name: unexpected integer; use a quoted string",
-		"type = 'job'": ":2: type: ",
+		"name = web":           ":2: name: ",
+		"name = 1":             ":2: name: unexpected integer; use a quoted string",
+		"type = 'application'": ":2: type: ",
 		"[[triggers]]\n[[triggers.configuration]]\nretry = 1": ":3: ",
 		"policies = ['eu']":             ":2: policies: not supported",
 		"defaultSize = 5":               ":2: defaultSize: not supported",

@@ -13,7 +13,7 @@ func deployCommand() *Command {
 	timeout := timeoutFlag("the deployment")
 	timeout.Default = "30m"
 	return &Command{
-		Name: "deploy", Run: runDeploy, Summary: "deploy an agent, function, sandbox or volume template",
+		Name: "deploy", Run: runDeploy, Summary: "deploy an agent, function, job, sandbox or volume template",
 		Help: `Creates or updates what DIR/blaxel.toml describes and waits until it is ready. Unless it names an image, one is built from the directory.
 
 Changing a sandbox's image, memory, environment or volumes recreates it. Only its drives and persistent volumes keep their files.`,

@@ -100,10 +100,11 @@ func (k servedKind) logs(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
-func (k servedKind) run(ctx context.Context, a *App, in *Input) error {
+// requestBody returns --data, and puts the data directory in its place.
+func (a *App) requestBody(in *Input) (string, error) {
 	body, dir := in.text("data"), dataFlag.Default
 	if body != "" && !json.Valid([]byte(body)) {
-		return usage("--data is not valid JSON").WithHint("name the data directory with --data-dir")
+		return "", usage("--data is not valid JSON").WithHint("name the data directory with --data-dir")
 	}
 	for _, pair := range a.Env {
 		if value, ok := strings.CutPrefix(pair, dataFlag.Env()+"="); ok {
@@ -111,6 +112,14 @@ func (k servedKind) run(ctx context.Context, a *App, in *Input) error {
 		}
 	}
 	in.values[dataFlag.Name] = cmp.Or(in.text("data-dir"), dir)
+	return body, nil
+}
+
+func (k servedKind) run(ctx context.Context, a *App, in *Input) error {
+	body, err := a.requestBody(in)
+	if err != nil {
+		return err
+	}
 	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
 		return c.Invoke(ctx, strings.ToUpper(in.text("method")), k.path(in)+"/"+strings.TrimPrefix(in.text("path"), "/"), body, a.Stdout)
 	})

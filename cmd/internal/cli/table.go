@@ -74,6 +74,7 @@ func sections() []section {
 		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), statsCommand()}},
 		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{deployCommand(), envCommand()})},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(), servedKind("function").commands())},
+		{"Jobs", jobCommands()},
 		{"Servers", []*Command{
 			keyCommand(), metaserverCommand(), chunkserverCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(),
 		}},

@@ -33,6 +33,7 @@ type Project struct {
 	Workspace string        `json:"workspace,omitempty"`
 	Sandbox   *SandboxSpec  `json:"sandbox,omitempty"`
 	Server    *ServerSpec   `json:"server,omitempty"`
+	Job       *JobSpec      `json:"job,omitempty"`
 	Template  *TemplateSpec `json:"template,omitempty"`
 
 	source  string              // the directory to upload
@@ -127,7 +128,7 @@ func (p *Project) Deploy(ctx context.Context, c plane.Client) (r Result, err err
 }
 
 // request is the body that creates or updates a resource.
-type request[S SandboxSpec | ServerSpec | TemplateSpec] struct {
+type request[S SandboxSpec | ServerSpec | JobSpec | TemplateSpec] struct {
 	Metadata object.Metadata `json:"metadata"`
 	Spec     *S              `json:"spec"`
 }

@@ -45,6 +45,8 @@ func (p *Project) loadWorkload(m *manifest.Manifest, vars []manifest.Variable) e
 		return m.Errorf("build.args", needsBuild)
 	case m.Type == manifest.Sandbox:
 		return p.loadSandbox(m)
+	case m.Type == manifest.Job:
+		return p.loadJob(m)
 	}
 	return p.loadServer(m)
 }
@@ -88,6 +90,8 @@ func (p *Project) submit(ctx context.Context, c *plane.Client, source *os.File, 
 	var body any = request[SandboxSpec]{object.Metadata{Name: p.Name}, p.Sandbox}
 	if p.Server != nil {
 		body = request[ServerSpec]{object.Metadata{Name: p.Name}, p.Server}
+	} else if p.Job != nil {
+		body = request[JobSpec]{object.Metadata{Name: p.Name}, p.Job}
 	}
 	var reply struct{ Spec struct{ Triggers []trigger } }
 	defer func() {

@@ -31,6 +31,8 @@ type Status struct {
 	Image  string           // for node.Spec, once Built
 	Reason string           // why it Failed
 	Drives []manifest.Drive // from the source's blaxel.toml, once Built
+
+	MaxConcurrentTasks int // likewise
 }
 
 // Builds is the build service. A target has one build at a time.

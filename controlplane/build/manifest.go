@@ -9,29 +9,30 @@ import (
 	"agentdrive/internal/manifest"
 )
 
-// declaredDrives reads [[drives]] from a source archive, because bl does not send
-// them to the API. The builder has already validated the archive.
-func declaredDrives(source string) ([]manifest.Drive, error) {
+// readManifest takes from a source archive the settings that bl does not send
+// to the API. The builder has already validated the archive.
+func (r *result) readManifest(source string) error {
 	archive, err := zip.OpenReader(source)
 	if err != nil {
-		return nil, nil
+		return nil
 	}
 	defer archive.Close()
 	f, err := archive.Open(manifest.FileName)
 	if err != nil {
-		return nil, nil // it is optional
+		return nil // it is optional
 	}
 	defer f.Close()
 	text, err := io.ReadAll(io.LimitReader(f, manifest.MaxBytes+1))
 	if err != nil {
-		return nil, err
+		return err
 	}
 	m, err := manifest.Parse(text)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if stored, err := json.Marshal(m.Drives); err != nil || len(stored) > 8<<10 {
-		return nil, errors.New("[[drives]] exceeds 8 KiB")
+		return errors.New("[[drives]] exceeds 8 KiB")
 	}
-	return m.Drives, nil
+	r.Drives, r.MaxConcurrentTasks = m.Drives, m.Runtime.MaxConcurrentTasks
+	return nil
 }

@@ -1,0 +1,22 @@
+"""Runs the job of docs/examples. The test kills the control plane between the steps."""
+
+import asyncio
+import sys
+
+from blaxel.core.jobs import bl_job
+from cases import equal, run
+
+job = bl_job("squares")
+
+
+async def start():
+    equal(job.run([{"n": n} for n in range(100)], execution_id="hundred"), "hundred", "ID")
+
+
+async def finish():
+    done = job.wait_for_execution("hundred", max_wait=300, interval=1)
+    equal((done.status, done.stats.success, len(done.tasks)), ("succeeded", 100, 100), "result")
+    equal([e.metadata.id for e in job.list_executions()], ["hundred"], "executions")
+
+
+asyncio.run(run([(sys.argv[1], globals()[sys.argv[1]])]))

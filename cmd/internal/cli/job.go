@@ -1,0 +1,111 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/internal/errs"
+)
+
+// jobKind shares list, get, logs and delete with agents.
+const jobKind = servedKind("job")
+
+func jobCommands() []*Command {
+	name, flags := Arg{Name: "NAME", Help: "job name"}, []Flag{dataFlag, timeoutFlag("the control plane")}
+	timeout := timeoutFlag("the execution")
+	timeout.Default = "1h"
+	shared := slices.DeleteFunc(jobKind.commands(), func(c *Command) bool {
+		return !slices.Contains([]string{"job list", "job get", "job logs", "job delete"}, c.Name)
+	})
+	return append(shared, []*Command{
+		{Name: "job executions", Run: listExecutions, Args: []Arg{name}, Flags: flags, Summary: "list the job's executions, newest first"},
+		{Name: "job cancel", Run: cancelExecution, Args: []Arg{name, {Name: "EXECUTION", Help: "execution ID"}}, Flags: flags, Summary: "cancel an execution"},
+		{
+			Name: "run job", Run: runJob, Args: []Arg{name}, Summary: "start an execution of a deployed job",
+			Help: "Waits for the execution, and fails unless every task succeeds. Unlike in other commands, --data is the request body.",
+			Flags: []Flag{
+				{Name: "data", Short: "d", Type: Text, Value: "JSON", NoEnv: true, Help: `request body, such as {"tasks": [{"n": 1}]}`},
+				{Name: "detach", NoEnv: true, Help: "print the execution's ID without waiting"},
+				{Name: "data-dir", Type: Text, Value: "DIR", NoEnv: true, Help: "data directory (default: $AGENTDRIVE_DATA, or ./data)"},
+				timeout,
+			},
+		},
+	}...)
+}
+
+type executionInfo struct {
+	Metadata struct {
+		ID        string    `json:"id"`
+		CreatedAt time.Time `json:"createdAt"`
+	} `json:"metadata"`
+	Status string         `json:"status"`
+	Stats  map[string]int `json:"stats"`
+}
+
+func (e executionInfo) String() string {
+	return fmt.Sprintf("execution %s %s: %d of %d tasks succeeded, %d failed", e.Metadata.ID, e.Status, e.Stats["success"], e.Stats["total"], e.Stats["failure"])
+}
+
+func listExecutions(ctx context.Context, a *App, in *Input) error {
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+		var page struct{ Data []executionInfo } // one page holds all that are retained
+		if err := c.Call(ctx, http.MethodGet, jobKind.path(in)+"/executions?limit=200", nil, &page); err != nil {
+			return err
+		}
+		var lines []string
+		for _, e := range page.Data {
+			lines = append(lines, e.Metadata.CreatedAt.Format(time.RFC3339)+" "+e.String())
+		}
+		return a.result(map[string][]executionInfo{"executions": page.Data}, "%s", strings.Join(lines, "\n"))
+	})
+}
+
+func cancelExecution(ctx context.Context, a *App, in *Input) error {
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+		var e executionInfo
+		if err := c.Call(ctx, http.MethodDelete, jobKind.path(in)+"/executions/"+url.PathEscape(in.Args[1]), nil, &e); err != nil {
+			return err
+		}
+		return a.result(e, "%s", e)
+	})
+}
+
+func runJob(ctx context.Context, a *App, in *Input) error {
+	body, err := a.requestBody(in)
+	if err != nil {
+		return err
+	}
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+		var created struct {
+			ID string `json:"executionId"`
+		}
+		if err := c.Call(ctx, http.MethodPost, jobKind.path(in)+"/executions", json.RawMessage(cmp.Or(body, "{}")), &created); err != nil {
+			return err
+		}
+		if in.bool("detach") {
+			return a.result(created, "%s", created.ID)
+		}
+		a.note("started execution %s", created.ID)
+		for ; ; time.Sleep(500 * time.Millisecond) {
+			var e executionInfo
+			switch err := c.Call(ctx, http.MethodGet, jobKind.path(in)+"/executions/"+created.ID, nil, &e); {
+			case e.Status == "succeeded":
+				return a.result(e, "%s", e)
+			case e.Status == "failed" || e.Status == "cancelled":
+				return fmt.Errorf("%s; see `agentdrive job logs %s`", e, in.Args[0])
+			case ctx.Err() != nil:
+				return errs.E("", errs.Timeout, "stopped waiting; execution "+created.ID+" continues", nil).WithHint("check `agentdrive job executions " + in.Args[0] + "`")
+			case err != nil && !errs.Is(err, errs.Unavailable):
+				return err
+			}
+		}
+	})
+}

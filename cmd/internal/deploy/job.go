@@ -1,0 +1,55 @@
+package deploy
+
+import (
+	"math"
+	"strconv"
+
+	"agentdrive/internal/manifest"
+	"agentdrive/internal/units"
+)
+
+// JobSpec is the API's spec of a job. Omitted fields get the server's defaults.
+type JobSpec struct {
+	Region  string `json:"region,omitempty"`
+	Runtime struct {
+		Image              string              `json:"image,omitempty"`
+		Memory             uint64              `json:"memory,omitempty"`
+		Timeout            int                 `json:"timeout,omitempty"` // seconds
+		MaxRetries         int                 `json:"maxRetries,omitempty"`
+		MaxConcurrentTasks int                 `json:"maxConcurrentTasks,omitempty"`
+		Envs               []manifest.Variable `json:"envs,omitempty"`
+	} `json:"runtime"`
+	Volumes  []manifest.Volume `json:"volumes,omitempty"`
+	Drives   []manifest.Drive  `json:"drives,omitempty"`
+	Triggers []cronTrigger     `json:"triggers,omitempty"`
+}
+
+type cronTrigger struct {
+	ID            string `json:"id,omitempty"`
+	Type          string `json:"type"`
+	Enabled       *bool  `json:"enabled,omitempty"`
+	Configuration struct {
+		Schedule string           `json:"schedule"`
+		Tasks    []map[string]any `json:"tasks,omitempty"`
+	} `json:"configuration"`
+}
+
+func (p *Project) loadJob(m *manifest.Manifest) (err error) {
+	p.Job = &JobSpec{Region: m.Region, Volumes: m.Volumes, Drives: m.Drives}
+	for _, in := range m.Triggers {
+		t := cronTrigger{ID: in.ID, Type: in.Type, Enabled: in.Enabled}
+		t.Configuration.Schedule, t.Configuration.Tasks = in.Configuration.Schedule, in.Configuration.Tasks
+		p.Job.Triggers = append(p.Job.Triggers, t)
+	}
+	r, timeout := &p.Job.Runtime, m.Runtime.Timeout.String()
+	r.Image, r.Envs, r.MaxRetries, r.MaxConcurrentTasks = p.image, p.vars, m.Runtime.MaxRetries, m.Runtime.MaxConcurrentTasks
+	if r.Timeout, err = strconv.Atoi(timeout); err != nil && timeout != "" {
+		d, err := units.ParseDuration(timeout)
+		if err != nil {
+			return m.Errorf("runtime.timeout", "%v", err)
+		}
+		r.Timeout = int(math.Ceil(d.Seconds()))
+	}
+	r.Memory, err = m.MiB("runtime.memory", m.Runtime.Memory)
+	return err
+}

@@ -1,0 +1,212 @@
+package job
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"agentdrive/controlplane/internal/workload"
+	"agentdrive/controlplane/kernel"
+	"agentdrive/controlplane/node"
+	"agentdrive/internal/errs"
+)
+
+const (
+	startTimeout = 2 * time.Minute
+	adoptTimeout = 5 * time.Second // for the command of an instance whose start was interrupted
+	stopGrace    = 10 * time.Second
+	logTimeout   = 5 * time.Second
+	shortPoll    = 20 * time.Millisecond
+)
+
+// supervisor takes one task through its attempts.
+type supervisor struct {
+	run   *run
+	index int
+	taskState
+}
+
+// sleep reports whether ctx is still live after d.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}
+
+func (t *supervisor) log(line string) {
+	e := &t.run.execution
+	t.run.svc.logOf(e.Workspace).Add(fmt.Sprintf("[%s/%d] %s", e.Name, t.index, line))
+}
+
+// retry repeats a step until it succeeds. It returns false on shutdown.
+func (t *supervisor) retry(ctx context.Context, what string, step func() error) bool {
+	for pause := time.Second; ctx.Err() == nil; pause = min(2*pause, 30*time.Second) {
+		err := step()
+		if err == nil {
+			return true
+		}
+		t.log(fmt.Sprintf("agentdrive: cannot %s; will retry: %v", what, err))
+		sleep(ctx, pause)
+	}
+	return false
+}
+
+func (t *supervisor) save(ctx context.Context) bool {
+	return t.retry(ctx, "store the task's state", func() error {
+		tasks, scope, name := t.run.svc.tasks, t.run.execution.UID, strconv.Itoa(t.index)
+		_, err := tasks.Update(ctx, scope, name, func(stored *task) error {
+			stored.Status = t.taskState
+			return nil
+		})
+		if errs.Is(err, errs.NotExist) {
+			err = tasks.Create(ctx, &task{Workspace: scope, Name: name, Status: t.taskState})
+		}
+		if err == nil {
+			t.run.mu.Lock()
+			defer t.run.mu.Unlock()
+			t.run.states[t.index] = t.taskState
+		}
+		return err
+	})
+}
+
+func (t *supervisor) supervise(ctx context.Context) {
+	slots := t.run.svc.slots
+	if t.Instance != "" {
+		select {
+		case slots <- struct{}{}:
+			t.attempt(ctx)
+			<-slots
+		default: // it is already running
+			t.attempt(ctx)
+		}
+	}
+	for !finished(t.Phase) && sleep(t.run.wanted, time.Duration(t.Retries)*time.Second) {
+		select {
+		case slots <- struct{}{}:
+			t.attempt(ctx)
+			<-slots
+		case <-t.run.wanted.Done():
+		}
+	}
+}
+
+// attempt starts or adopts an instance, and returns when it is removed or on shutdown.
+func (t *supervisor) attempt(ctx context.Context) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	adopted := t.Instance != ""
+	if !adopted {
+		t.taskState = taskState{Phase: running, Retries: t.Retries, Instance: "task-" + kernel.NewUID(), Started: time.Now().UTC()}
+		if t.run.fetched[t.index].Store(false); !t.save(ctx) {
+			return
+		}
+		if err := t.start(ctx); err != nil {
+			t.Outcome, t.Message = failed, fmt.Sprintf("cannot start: %.600v", err)
+		}
+	}
+	if t.Outcome == "" {
+		t.Outcome, t.Message = t.watch(ctx, adopted)
+	}
+	if !t.save(ctx) || !t.retry(ctx, "flush and remove the instance", func() error { return t.run.svc.Runner.Stop(ctx, t.Instance, stopGrace) }) {
+		return
+	}
+	if t.Message != "" {
+		t.log("agentdrive: " + t.Message)
+	}
+	switch t.Instance = ""; {
+	case t.Outcome == interrupted:
+		t.Phase = pending
+	case t.Outcome == failed && t.Retries < t.run.execution.Spec.Template.MaxRetries:
+		t.Phase, t.Retries = pending, t.Retries+1
+	default:
+		t.Phase, t.Completed = t.Outcome, time.Now().UTC()
+	}
+	t.save(ctx)
+}
+
+func (t *supervisor) start(ctx context.Context) error {
+	e, b := &t.run.execution, &t.run.execution.Spec
+	spec := workload.Spec{Identity: b.Job, Image: b.Template.Image, MemoryMiB: cmp.Or(b.Memory, b.Template.Memory), Volumes: b.Template.Volumes, Drives: b.Template.Drives}
+	spec.ID = t.Instance
+	for _, v := range slices.Concat(b.Template.Envs, b.Envs) {
+		value, err := t.run.svc.Secrets.Open(b.Job.Workspace, v)
+		if err != nil {
+			return err
+		}
+		spec.Env = append(spec.Env, node.Env{Name: v.Name, Value: value})
+	}
+	spec.Env = append(spec.Env, []node.Env{
+		{Name: "BL_EXECUTION_ID", Value: e.Name}, {Name: "BL_TASK_KEY", Value: "TASK_INDEX"}, {Name: "TASK_INDEX", Value: strconv.Itoa(t.index)},
+		{Name: "BL_EXECUTION_DATA_URL", Value: fmt.Sprintf("http://%s/v0/job-inputs/%s/%s?key=%s&task=%d", node.InsideAPI, e.Workspace, e.Name, b.InputKey, t.index)},
+	}...)
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	return t.run.svc.Runner.Start(ctx, spec)
+}
+
+// watch waits for the outcome of an attempt. On shutdown it has no meaning, and save drops it.
+func (t *supervisor) watch(ctx context.Context, adopted bool) (outcome, message string) {
+	timeout := time.Duration(t.run.execution.Spec.Template.Timeout) * time.Second
+	var output context.Context
+	var exited <-chan struct{}
+	for begun := time.Now(); ; {
+		before := t.taskState
+		t.Fetched = t.Fetched || t.run.fetched[t.index].Load()
+		status, err := t.run.svc.Runner.Status(ctx, t.Instance)
+		if status.Started && output == nil {
+			t.Launched, output = cmp.Or(t.Launched, time.Now().UTC()), t.collectLogs(ctx)
+			exited = output.Done()
+		}
+		if status.Exited && output != nil {
+			sleep(output, logTimeout)
+		}
+		switch lost, starting := errs.Is(err, errs.NotExist), t.Launched.IsZero(); {
+		case status.Exited && status.ExitCode == 0:
+			return succeeded, ""
+		case adopted && (lost && output == nil || status.Exited && !t.Fetched || starting && time.Since(begun) > adoptTimeout):
+			return interrupted, "interrupted by a restart of the control plane or host"
+		case status.Exited:
+			return failed, fmt.Sprintf("the command exited with code %d", status.ExitCode)
+		case lost:
+			return failed, fmt.Sprintf("%.600v", err)
+		case status.Absent:
+			return failed, "the image has no command to run; set prod under [entrypoint], or CMD in the Dockerfile"
+		case t.run.wanted.Err() != nil:
+			return cancelled, ""
+		case starting && time.Since(begun) > startTimeout:
+			return failed, fmt.Sprintf("the command did not start within %v", startTimeout)
+		case !starting && time.Since(t.Launched) > timeout:
+			return failed, fmt.Sprintf("timed out after %v", timeout)
+		case t.taskState != before:
+			t.save(ctx)
+		}
+		pause := time.Second
+		if exited == nil {
+			pause = min(pause, shortPoll+time.Since(begun)/10)
+		}
+		select {
+		case <-t.run.wanted.Done():
+		case <-exited:
+			exited = nil
+		case <-time.After(pause):
+		}
+	}
+}
+
+// collectLogs returns a context that ends with the command's output.
+func (t *supervisor) collectLogs(ctx context.Context) context.Context {
+	ctx, done := context.WithCancel(ctx)
+	id := t.Instance
+	t.run.svc.workers.Go(func() {
+		defer done()
+		for t.run.svc.Runner.Logs(ctx, id, t.log) != nil && sleep(ctx, time.Second) {
+		}
+	})
+	return ctx
+}

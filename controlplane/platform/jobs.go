@@ -1,0 +1,38 @@
+package platform
+
+import (
+	"net/http"
+	"strings"
+
+	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/internal/job"
+)
+
+// jobServices adds jobs. They share the encryption of agents, which must be set up first.
+func (p *Platform) jobServices() []api.Service {
+	if len(p.served) == 0 {
+		return nil
+	}
+	s := job.New(job.Config{
+		Records: p.Records, Runner: p.runner, Builds: p.builds, Regions: p.Regions, Secrets: p.served[0],
+		LogDir: p.WorkloadLogs, Log: p.Log, Gateway: p.gatewayURL, PinImage: p.pinImage,
+	})
+	p.builds.RuntimeLogs["job"], p.builds.ImageUsers = s.Logs, append(p.builds.ImageUsers, s.Images)
+	p.loops = append(p.loops, s.Run)
+	return []api.Service{s}
+}
+
+// withJobURLs passes /WORKSPACE/jobs/NAME/executions to the API, which authenticates it.
+func (p *Platform) withJobURLs(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		parts := strings.SplitN(r.URL.Path, "/", 6)
+		if len(parts) < 5 || parts[1] == "v0" || parts[2] != "jobs" || parts[4] != "executions" {
+			next.ServeHTTP(w, r)
+			return
+		}
+		r = r.Clone(r.Context())
+		r.Header.Set("X-Blaxel-Workspace", parts[1])
+		r.URL.Path, r.URL.RawPath = "/v0/"+strings.Join(parts[2:], "/"), ""
+		p.api.ServeHTTP(w, r)
+	})
+}
