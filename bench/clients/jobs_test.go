@@ -69,6 +69,11 @@ triggers = [{type = "cron", enabled = false, configuration = {schedule = "0 0 * 
 	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	b.ask("POST", read[resource](t, c, "job", "get", "script").Metadata.URL+"/executions", `{"id": "slow", "env": {"SCRIPT": "echo asleep; sleep 600"}}`, nil)
 	awaitJobLog(t, c, "script", "[slow/0] asleep", 1)
+	var logs map[string]struct{ TotalCount int }
+	b.ask("GET", b.env["BL_API_URL"]+"/observability/logs?resourceType=jobs&workloadIds=script&executionId=slow&taskId=task0", "", &logs)
+	if logs["script"].TotalCount != 1 {
+		t.Errorf("lines of one task: %+v", logs)
+	}
 	if got := do(t, c, "job", "cancel", "script", "slow") + do(t, c, "job", "list"); !strings.Contains(got, "cancelling") || !strings.Contains(got, "DEPLOYED") {
 		t.Error(got)
 	}

@@ -39,6 +39,8 @@ func (s *Service) Routes() []api.Route {
 			{Name: "end", Doc: "Latest time"},
 			{Name: "severity", Many: true, Enum: []string{"all", "UNKNOWN", "TRACE", "DEBUG", "INFO", "WARNING", "ERROR", "FATAL"}, Doc: "Only these severities"},
 			{Name: "search", Doc: "Only lines that contain this text"},
+			{Name: "executionId", Doc: "Only output of job executions whose ID starts with this"},
+			{Name: "taskId", Doc: "Only output of this task, such as task0"},
 			{Name: "limit", Doc: "Maximum number of lines; the default is 1000"},
 			{Name: "offset", Doc: "Number of newest lines to skip"},
 			{Name: "interval", Doc: "Histogram interval, sent by clients; no histogram is returned"},
@@ -98,10 +100,12 @@ type logFilter struct {
 	start, end         time.Time
 	limit, offset      int
 	severities, search string // in lower case
+	execution, task    string
 }
 
 func parseLogFilter(q url.Values) (f logFilter, err error) {
 	f = logFilter{limit: 1000, severities: strings.ToLower(cmp.Or(q.Get("severity"), "all")), search: strings.ToLower(q.Get("search"))}
+	f.execution, f.task = q.Get("executionId"), strings.TrimPrefix(q.Get("taskId"), "task")
 	for name, to := range map[string]*int{"limit": &f.limit, "offset": &f.offset} {
 		if *to, err = strconv.Atoi(cmp.Or(q.Get(name), strconv.Itoa(*to))); err != nil || *to < 0 {
 			return f, errs.E("", errs.Invalid, name+" must be a non-negative integer", nil)
@@ -118,6 +122,12 @@ func parseLogFilter(q url.Values) (f logFilter, err error) {
 	return f, nil
 }
 
+// matchesTask checks the "[EXECUTION/INDEX] " that starts a job's lines. bl abbreviates IDs.
+func (f logFilter) matchesTask(message string) bool {
+	origin, _, found := strings.Cut(message, "] ")
+	return found && strings.HasPrefix(origin, "["+f.execution) && (f.task == "" || strings.HasSuffix(origin, "/"+f.task))
+}
+
 func (f logFilter) page(lines []LogLine) LogPage {
 	page := LogPage{Logs: []LogLine{}}
 	for _, line := range slices.Backward(lines) {
@@ -128,6 +138,7 @@ func (f logFilter) page(lines []LogLine) LogPage {
 		switch {
 		case line.Timestamp.Before(f.start), !f.end.IsZero() && line.Timestamp.Truncate(time.Second).After(f.end):
 		case !strings.Contains(f.severities, "all") && !strings.Contains(f.severities, severity):
+		case f.execution+f.task != "" && !f.matchesTask(line.Message):
 		case strings.Contains(strings.ToLower(line.Message), f.search):
 			if page.TotalCount++; page.TotalCount > f.offset && len(page.Logs) < f.limit {
 				page.Logs = append(page.Logs, line)

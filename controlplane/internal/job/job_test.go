@@ -1,6 +1,7 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -23,6 +24,7 @@ type host struct {
 	mu           sync.Mutex
 	live         map[string]time.Time
 	starts, peak int
+	flushErr     error // returned once
 }
 
 func (h *host) Start(_ context.Context, s workload.Spec) error {
@@ -47,9 +49,11 @@ func (h *host) Logs(context.Context, string, func(string)) error { return nil }
 func (h *host) Stop(ctx context.Context, id string, _ time.Duration) error {
 	h.mu.Lock()
 	delete(h.live, id)
+	err := h.flushErr
+	h.flushErr = nil
 	h.mu.Unlock()
 	sleep(ctx, time.Second)
-	return ctx.Err()
+	return cmp.Or(err, ctx.Err())
 }
 
 type noBuilds struct{ deploy.Builds }
@@ -127,6 +131,15 @@ func TestTimeoutIsRetried(t *testing.T) {
 		f.start(1)
 		f.runFor(time.Minute)
 		f.want(failed, ExecutionStats{Failure: 1, Retried: 2}, 3)
+	})
+}
+
+func TestRefusedWritesFailTheTask(t *testing.T) {
+	withJob(t, template{Timeout: 60}, func(f *fixture) {
+		f.host.flushErr = errs.E("", errs.NoSpace, "full", nil)
+		f.start(1)
+		f.runFor(time.Minute)
+		f.want(failed, ExecutionStats{Failure: 1}, 1)
 	})
 }
 

@@ -31,6 +31,14 @@ type ExecutionSpec struct {
 	Timeout        int               `json:"timeout"`
 	MemoryOverride int               `json:"memoryOverride,omitempty"`
 	EnvOverride    map[string]string `json:"envOverride,omitempty" doc:"Values are masked"`
+	Tasks          []TaskName        `json:"tasks"`
+}
+
+// TaskName identifies a task. Clients count these in lists of executions.
+type TaskName struct {
+	Metadata struct {
+		Name string `json:"name"`
+	} `json:"metadata"`
 }
 
 // ExecutionStats counts tasks, and in Retried their retries.
@@ -63,7 +71,10 @@ func renderExecution(e *execution, tasks []taskState) JobExecution {
 		Spec:     ExecutionSpec{Parallelism: b.Template.Concurrency, Timeout: b.Template.Timeout, MemoryOverride: b.Memory, EnvOverride: map[string]string{}},
 		Status:   e.Phase, Stats: e.Status.Stats,
 	}
-	out.Stats.Total = len(b.Inputs)
+	out.Stats.Total, out.Spec.Tasks = len(b.Inputs), make([]TaskName, len(b.Inputs))
+	for i := range out.Spec.Tasks {
+		out.Spec.Tasks[i].Metadata.Name = "task" + strconv.Itoa(i)
+	}
 	if b.Cancelled && !finished(e.Phase) {
 		out.Status = cancelling
 	}
@@ -71,7 +82,7 @@ func renderExecution(e *execution, tasks []taskState) JobExecution {
 		out.Spec.EnvOverride[v.Name] = "***"
 	}
 	for i, t := range tasks {
-		shown := JobTask{Status: t.Phase, Metadata: ExecutionMetadata{Name: "task" + strconv.Itoa(i), CreatedAt: e.Meta.CreatedAt, StartedAt: t.Started, CompletedAt: t.Completed}}
+		shown := JobTask{Status: t.Phase, Metadata: ExecutionMetadata{Name: out.Spec.Tasks[i].Metadata.Name, CreatedAt: e.Meta.CreatedAt, StartedAt: t.Started, CompletedAt: t.Completed}}
 		if e.Phase == cancelled && t.Phase == pending {
 			shown.Status = cancelled
 		}

@@ -113,7 +113,7 @@ func (t *supervisor) attempt(ctx context.Context) {
 	if t.Outcome == "" {
 		t.Outcome, t.Message = t.watch(ctx, adopted)
 	}
-	if !t.save(ctx) || !t.retry(ctx, "flush and remove the instance", func() error { return t.run.svc.Runner.Stop(ctx, t.Instance, stopGrace) }) {
+	if !t.save(ctx) || !t.retry(ctx, "flush and remove the instance", func() error { return t.stop(ctx) }) {
 		return
 	}
 	if t.Message != "" {
@@ -150,6 +150,16 @@ func (t *supervisor) start(ctx context.Context) error {
 	return t.run.svc.Runner.Start(ctx, spec)
 }
 
+// stop fails a successful attempt if the storage refuses its buffered writes.
+func (t *supervisor) stop(ctx context.Context) error {
+	err := t.run.svc.Runner.Stop(ctx, t.Instance, stopGrace)
+	if t.Outcome == succeeded && (errs.Is(err, errs.NoSpace) || errs.Is(err, errs.Quota)) {
+		t.Outcome, t.Message = failed, fmt.Sprintf("cannot store the task's files: %.600v", err)
+		t.save(ctx)
+	}
+	return err
+}
+
 // watch waits for the outcome of an attempt. On shutdown it has no meaning, and save drops it.
 func (t *supervisor) watch(ctx context.Context, adopted bool) (outcome, message string) {
 	timeout := time.Duration(t.run.execution.Spec.Template.Timeout) * time.Second
@@ -166,10 +176,12 @@ func (t *supervisor) watch(ctx context.Context, adopted bool) (outcome, message 
 		if status.Exited && output != nil {
 			sleep(output, logTimeout)
 		}
+		// An instance that does not answer may be running its command, so it gets longer.
+		abandoned := err == nil && time.Since(begun) > adoptTimeout || time.Since(begun) > 4*adoptTimeout
 		switch lost, starting := errs.Is(err, errs.NotExist), t.Launched.IsZero(); {
 		case status.Exited && status.ExitCode == 0:
 			return succeeded, ""
-		case adopted && (lost && output == nil || status.Exited && !t.Fetched || starting && time.Since(begun) > adoptTimeout):
+		case adopted && (lost && output == nil || status.Exited && !t.Fetched || starting && abandoned):
 			return interrupted, "interrupted by a restart of the control plane or host"
 		case status.Exited:
 			return failed, fmt.Sprintf("the command exited with code %d", status.ExitCode)
