@@ -307,7 +307,7 @@ func TestMuxNotAccepted(t *testing.T) {
 	if _, err := conn.Read(make([]byte, 1)); err == nil {
 		t.Error("it stays open")
 	}
-	m.log.await(t, "peer=x:", "nobody accepted")
+	m.log.await(t, "peer=x:", "was not accepted")
 }
 
 // TestMuxDialSlow: the answer is awaited no longer than the timeout.

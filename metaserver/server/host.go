@@ -474,5 +474,8 @@ func contextError(op string, ctx context.Context) error {
 
 func (h *host) leadingError() error {
 	id, addr := h.group.Leader()
+	if id == 0 {
+		return errs.E("group", errs.NotLeader, fmt.Sprintf("group %d has no leader", h.id), nil)
+	}
 	return errs.E("group", errs.NotLeader, fmt.Sprintf("group %d is led by server %d", h.id, id), nil).WithHint(addr)
 }
