@@ -3,7 +3,7 @@ package cluster
 import (
 	"bytes"
 	"errors"
-	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"agentdrive/internal/procfs"
 )
 
 // sweep detaches the mounts below $1 and kills the processes that name it on
@@ -129,7 +131,8 @@ func (c *Cluster) checkLogs() {
 	if !c.t.Failed() {
 		return
 	}
-	for f, text := range texts {
+	for _, f := range slices.Sorted(maps.Keys(texts)) {
+		text := texts[f]
 		c.t.Logf("--- %s\n%s", f, text[max(0, len(text)-tail):])
 	}
 }
@@ -157,19 +160,9 @@ func Processes(root string) []int {
 		if filepath.Base(string(args[0])) != "agentdrive" || !bytes.Contains(b, []byte(root)) {
 			continue
 		}
-		if pid, err := strconv.Atoi(filepath.Base(dir)); err == nil && alive(pid) {
+		if pid, err := strconv.Atoi(filepath.Base(dir)); err == nil && procfs.Runs(pid) {
 			out = append(out, pid)
 		}
 	}
 	return out
-}
-
-// alive tells whether a process runs; one that nobody has waited for does not.
-func alive(pid int) bool {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return false
-	}
-	_, rest, _ := strings.Cut(string(b), ") ")
-	return rest != "" && rest[0] != 'Z' && rest[0] != 'X'
 }

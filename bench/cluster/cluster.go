@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"agentdrive/internal/procfs"
 )
 
 // Limits of waiting. They bound a failure; nothing is decided by them.
@@ -214,7 +216,7 @@ func (c *Cluster) Signal(s Server, sig syscall.Signal) {
 // Gone waits until no process has this pid; a zombie is none.
 func (c *Cluster) Gone(pid int) {
 	c.t.Helper()
-	c.Eventually(fmt.Sprintf("end of process %d", pid), func() bool { return !alive(pid) })
+	c.Eventually(fmt.Sprintf("end of process %d", pid), func() bool { return !procfs.Runs(pid) })
 }
 
 // WaitFor waits until the cluster is "healthy" or "serving".

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 
+	"agentdrive/internal/procfs"
+
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 )
@@ -131,7 +133,7 @@ func sweepTables(conn *nftables.Conn) error {
 	}
 	for _, t := range tables {
 		var gid int
-		if n, _ := fmt.Sscanf(t.Name, tablePrefix+"%d", &gid); n == 1 && !alive(gid>>8) {
+		if n, _ := fmt.Sscanf(t.Name, tablePrefix+"%d", &gid); n == 1 && !procfs.Runs(gid>>8) {
 			conn.DelTable(t)
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+
+	"agentdrive/internal/procfs"
 )
 
 // Status is what `status --json` prints.
@@ -104,7 +106,7 @@ func (c *Cluster) Status() Status {
 		c.t.Fatalf("status --json: %v\n%v", err, r)
 	}
 	for i, s := range st.Servers { // of these the supervisor knows nothing
-		if pid := c.byHand[s.name()]; pid != 0 && alive(pid) {
+		if pid := c.byHand[s.name()]; pid != 0 && procfs.Runs(pid) {
 			st.Servers[i].Pid = pid
 		}
 	}

@@ -45,7 +45,7 @@ func getdents(t *testing.T, fd, size int) (list []dirent) {
 
 func openDir(t *testing.T, path string) int {
 	t.Helper()
-	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_DIRECTORY, 0)
+	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -211,7 +211,7 @@ func TestManyMakers(t *testing.T) {
 		wg.Go(func() {
 			for i := range names {
 				name := fmt.Sprintf("f%d", (i+m*7)%names)
-				fd, err := unix.Open(filepath.Join(mounts[m%2], name), unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY, 0o644)
+				fd, err := unix.Open(filepath.Join(mounts[m%2], name), unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY|unix.O_CLOEXEC, 0o644)
 				switch err {
 				case nil:
 					won[m] = append(won[m], name)

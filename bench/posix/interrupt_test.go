@@ -325,7 +325,7 @@ func TestSignalsDoNotInterrupt(t *testing.T) {
 func busy(dir string, rounds int) error {
 	for i := range rounds {
 		path := fmt.Sprintf("%s/f%d", dir, i)
-		fd, err := unix.Open(path, unix.O_CREAT|unix.O_EXCL|unix.O_RDWR, 0o644)
+		fd, err := unix.Open(path, unix.O_CREAT|unix.O_EXCL|unix.O_RDWR|unix.O_CLOEXEC, 0o644)
 		if err != nil {
 			return fmt.Errorf("open: %w", err)
 		}

@@ -87,16 +87,19 @@ func MountAt(dir string) (Mount, bool, error) {
 	return Mount{}, false, nil
 }
 
-// Runs tells whether the process pid exists and has not ended: one that waits
-// for its parent to notice (a zombie) does not run.
+// Runs reports whether any thread of a process is running. The main thread of a
+// killed process can be a zombie while another, blocked in I/O, still holds the
+// process's sockets and locks.
 func Runs(pid int) bool {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return false
+	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
+	for _, stat := range threads {
+		b, _ := os.ReadFile(stat)
+		// The state follows the name, which stands in parentheses and may hold any.
+		if i := strings.LastIndex(string(b), ") "); i >= 0 && i+2 < len(b) && b[i+2] != 'Z' && b[i+2] != 'X' {
+			return true
+		}
 	}
-	// The state follows the name, which stands in parentheses and may hold any.
-	i := strings.LastIndex(string(b), ") ")
-	return i >= 0 && i+2 < len(b) && b[i+2] != 'Z' && b[i+2] != 'X'
+	return false
 }
 
 // User is a process that uses a file or directory.
