@@ -11,7 +11,7 @@ MNT      ?= ./mnt
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr mkfs.ext4 make gcc rg runc busybox mmdebstrap \
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs
 
-.PHONY: all build package up down check test test-quick test-long fuzz generate clean help
+.PHONY: all build package up down check test test-quick test-long fuzz bench generate clean help
 
 all: build
 
@@ -45,11 +45,15 @@ test-quick: ## unit tests in short mode, without the race detector or whole clus
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: ## the tests that are too slow for `make test`
-	@scripts/install $(TEST_PROGRAMS) pgbench
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3
 	@scripts/test-long
 
 fuzz: ## every fuzz function for FUZZTIME each
 	@FUZZTIME="$(FUZZTIME)" scripts/fuzz
+
+bench: build ## compare a drive, a volume, the FUSE limit and ext4 (flags in BENCH)
+	@scripts/install fusermount3 mkfs.ext4 fio git sqlite3 npm pip3
+	bin/agentdrive bench --html bin/bench.html $(BENCH)
 
 generate: ## docs/CLI.md from the command table, docs/METRICS.md from the source
 	$(GO) generate ./...

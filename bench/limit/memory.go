@@ -5,6 +5,8 @@
 //
 // It keeps the kernel's caches for an hour and knows one mount only. It is no
 // example of how to do anything else.
+//
+// Deprecated: it hides the cost of our FUSE adapter. The benchmarks use package memfs.
 package limit
 
 import (

@@ -11,7 +11,8 @@ import (
 // component and components of lower layers, so that each can be understood,
 // tested and replaced without what stands on it.
 var layers = [][]string{
-	{"cmd", "bench", "e2e"},
+	{"cmd"},
+	{"bench", "e2e"},
 	{"controlplane"},
 	{"volumes"},
 	{"fuseclient"},
@@ -56,7 +57,7 @@ func TestImportDirection(t *testing.T) {
 				t.Errorf("%s imports %s, which is not below it", s.path, dir)
 			}
 			allowed, closed := faces[to]
-			if closed && !s.test && fromLayer > 0 && !slices.Contains(allowed, dir) {
+			if closed && !s.test && fromLayer > 1 && !slices.Contains(allowed, dir) {
 				t.Errorf("%s imports %s: a service is reached through %v", s.path, dir, allowed)
 			}
 		}

@@ -1,0 +1,26 @@
+//go:build long
+
+package e2e
+
+import "testing"
+
+func TestBenchAllWorkloads(t *testing.T) {
+	fit(t, "mkfs.ext4", "fio", "git", "sqlite3", "npm", "pip3")
+	rows := runBench(t, "--files", "50", "--size", "4MiB")
+	for _, name := range []string{"fresh mount: sequential read", "fresh mount: git status", "npm install", "pip install"} {
+		checkMeasured(t, rows, name, "drive", "volume", "limit", "ext4")
+	}
+	checkMeasured(t, rows, "SQLite commits", "drive", "volume", "ext4")
+	checkMeasured(t, rows, "16-byte O_APPEND writes", "drive")
+}
+
+func TestBenchGrowth(t *testing.T) {
+	fit(t, "mkfs.ext4")
+	rows := runBench(t, "--growth-mounts", "3,1", "--growth-files", "500,2k")
+	for _, name := range []string{"create + write 4 KiB, all mounts together", "memory of mounts", "memory of servers"} {
+		checkMeasured(t, rows, name, "1", "3")
+	}
+	for _, name := range []string{"fresh mount: stat of random files", "memory of servers after creating"} {
+		checkMeasured(t, rows, name, "500", "2000")
+	}
+}

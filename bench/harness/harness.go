@@ -1,0 +1,168 @@
+// Package harness implements "agentdrive bench". It runs the same workloads on
+// several filesystems in turn and reports the results side by side.
+// docs/benchmarks.md describes the method.
+package harness
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"agentdrive/internal/errs"
+)
+
+// Dir is an existing directory to measure.
+type Dir struct {
+	Name, Path string
+	Peer       string // the same directory through a second mount; optional
+	Remount    string // shell command that unmounts and mounts it; optional
+}
+
+// Config describes a benchmark run.
+type Config struct {
+	Program string // the agentdrive binary
+	Version string
+	Scratch string // parent of the temporary directory; "" for the system's
+
+	Dirs      []Dir
+	Targets   []string // built-in targets; see TargetNames
+	Workloads []string // see WorkloadNames; empty for all
+	Runs      int
+
+	Files    int           // size of the metadata workloads and of the generated tree
+	FileSize uint64        // size of fio's file
+	Duration time.Duration // length of each time-based measurement
+	Tree     string        // source tree to use instead of the generated one
+
+	// If either list is set, the run measures growth instead of the workloads.
+	GrowthMounts, GrowthFiles []int
+
+	Progress func(message string)
+}
+
+func (c *Config) growth() bool { return len(c.GrowthMounts)+len(c.GrowthFiles) > 0 }
+
+func usage(hint, format string, args ...any) error {
+	return errs.E("", errs.Usage, fmt.Sprintf(format, args...), nil).WithHint(hint)
+}
+
+func (c *Config) validate() error {
+	if c.Runs < 1 || c.Files < 10 || c.FileSize < 1<<20 || c.Duration < 10*time.Millisecond {
+		return usage("use at least --runs 1, --files 10, --size 1MiB and --duration 10ms", "the benchmark is too small")
+	}
+	for _, name := range c.Workloads {
+		if !slices.Contains(WorkloadNames(), name) {
+			return usage("choose from "+strings.Join(WorkloadNames(), ", "), "unknown workload %q", name)
+		}
+	}
+	for _, name := range c.Targets {
+		if !slices.Contains(TargetNames(), name) {
+			return usage("choose from "+strings.Join(TargetNames(), ", "), "unknown target %q", name)
+		}
+	}
+	names := slices.Clone(c.Targets)
+	for _, d := range c.Dirs {
+		names = append(names, d.Name)
+	}
+	for i, name := range names {
+		if slices.Index(names, name) < i {
+			return usage("give each target its own name", "target %q is given twice", name)
+		}
+	}
+	if c.growth() && (len(names) != 1 || len(c.Dirs) > 0 || !strings.HasPrefix(names[0], "drive")) {
+		return usage("use --targets drive or --targets drive3", "growth is measured on one built-in drive")
+	}
+	if len(c.Targets) > 0 && os.Geteuid() != 0 {
+		return errs.E("", errs.Permission, "the built-in targets require root", nil).
+			WithHint("run as root, or measure existing directories with --dir NAME=PATH")
+	}
+	return nil
+}
+
+// Run sets up the targets, measures them and removes everything that it
+// created. If a workload fails or ctx ends, it returns the results so far
+// together with the error. The report is nil if the set-up failed.
+func Run(ctx context.Context, cfg Config) (report *Report, err error) {
+	if err := cfg.validate(); err != nil {
+		return nil, err
+	}
+	selected, err := selectWorkloads(&cfg)
+	if err != nil {
+		return nil, err
+	}
+	env, err := newEnvironment(&cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if ctx.Err() != nil {
+			err = errs.E("", errs.Canceled, "interrupted", nil)
+		}
+		if err != nil && report != nil {
+			report.note("This run is incomplete: " + err.Error())
+		}
+		cfg.Progress("cleaning up")
+		err = errors.Join(err, env.close())
+	}()
+	targets, err := env.setUp(ctx)
+	if err != nil {
+		return nil, err
+	}
+	r := &runner{cfg: &cfg, report: newReport(&cfg)}
+	if cfg.growth() {
+		return r.report, r.measureGrowth(ctx, targets[0])
+	}
+	r.sources = &sources{dir: filepath.Join(env.dir, "sources"), cfg: &cfg}
+	return r.report, r.compare(ctx, selected, targets)
+}
+
+// runner collects the measurements of one run into a report.
+type runner struct {
+	cfg     *Config
+	sources *sources
+	report  *Report
+}
+
+// compare runs each workload on each target. A workload that fails on one
+// target does not stop the others.
+func (r *runner) compare(ctx context.Context, selected []workload, targets []*target) error {
+	var names []string
+	for _, t := range targets {
+		names = append(names, t.name)
+	}
+	table := r.report.addTable("Workloads", names)
+	table.chooseReferences()
+	var failures []error
+	for i, w := range selected {
+		if w.prepare != nil {
+			r.cfg.Progress("preparing " + w.name)
+			if err := w.prepare(r.sources, ctx); err != nil {
+				return fmt.Errorf("prepare %s: %w", w.name, err)
+			}
+		}
+		failed := map[*target]bool{}
+		for run := range r.cfg.Runs {
+			for j := range targets {
+				target := targets[(j+run)%len(targets)] // no target always goes first
+				if ctx.Err() != nil {
+					return ctx.Err()
+				}
+				if w.twoMounts && target.peer == "" || w.durable && target.volatile || failed[target] {
+					continue
+				}
+				r.cfg.Progress(fmt.Sprintf("[%d/%d] %s, run %d of %d, on %s", i+1, len(selected), w.name, run+1, r.cfg.Runs, target.name))
+				t := &trial{runner: r, ctx: ctx, target: target, table: table, column: target.name}
+				if err := t.run(w); err != nil {
+					failed[target] = true
+					failures = append(failures, fmt.Errorf("%s on %s: %w", w.name, target.name, err))
+				}
+			}
+		}
+	}
+	return errors.Join(failures...)
+}

@@ -1,0 +1,85 @@
+package harness
+
+import (
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"agentdrive/internal/errs"
+)
+
+func TestReport(t *testing.T) {
+	const name = "<b>a|b"
+	report := &Report{}
+	table := report.addTable("Workloads", []string{name, "limit", "ext4"})
+	table.chooseReferences()
+	seconds := Metric{Name: "untar", Unit: "s", LowerIsBetter: true}
+	for _, v := range []float64{5, 3, 4} {
+		table.add(seconds, name, Sample{Value: v})
+		table.add(ops("stat"), name, Sample{Value: 1000 * v})
+	}
+	table.add(seconds, "ext4", Sample{Value: 1})
+	table.add(ops("stat"), "limit", Sample{Value: 1000})
+	table.add(ops("stat"), "limit", Sample{Value: 3000})
+
+	text := strings.Join(strings.Fields(report.Markdown()), " ")
+	for _, want := range []string{
+		`| Measurement | Unit | \<b>a\|b | limit | ext4 | \<b>a\|b / limit | \<b>a\|b / ext4 |`,
+		"| untar | s | 4.00 ±25% | - | 1.00 | - | 0.25 |",
+		"| stat | ops/s | 4,000 ±25% | 2,000 ±50% | - | 2.00 | - |",
+	} {
+		if !strings.Contains(text, want) {
+			t.Errorf("no %q in:\n%s", want, report.Markdown())
+		}
+	}
+	var html strings.Builder
+	if err := report.WriteHTML(&html); err != nil {
+		t.Fatal(err)
+	}
+	if page := html.String(); strings.Contains(page, "<b>") || !strings.Contains(page, `width="80.0%"/><line y1="8" y2="8" x1="60.0%" x2="100.0%"`) {
+		t.Errorf("unescaped name or wrong bar in:\n%s", page)
+	}
+}
+
+func smallConfig(t *testing.T, dirs ...Dir) Config {
+	return Config{Scratch: t.TempDir(), Dirs: dirs, Runs: 2, Files: 10, FileSize: 1 << 20, Duration: 10 * time.Millisecond, Progress: func(string) {}}
+}
+
+func TestFailingTargetDoesNotStopTheOthers(t *testing.T) {
+	good, bad := t.TempDir(), t.TempDir()
+	cfg := smallConfig(t, Dir{Name: "bad", Path: bad, Peer: t.TempDir()}, Dir{Name: "good", Path: good, Peer: good})
+	cfg.Workloads = []string{"handover"}
+	report, err := Run(t.Context(), cfg)
+	if err == nil || !strings.Contains(err.Error(), "handover on bad") {
+		t.Fatalf("a peer that shows another directory: %v", err)
+	}
+	results := report.Tables[0].Rows[0].Results
+	if results["bad"] != nil || len(results["good"].Samples) != 2 || !strings.Contains(report.Markdown(), "incomplete") {
+		t.Errorf("wrong report:\n%s", report.Markdown())
+	}
+	for _, dir := range []string{good, bad, cfg.Scratch} {
+		if left, _ := os.ReadDir(dir); len(left) > 0 {
+			t.Errorf("%s still has %v", dir, left)
+		}
+	}
+}
+
+func TestBadSettings(t *testing.T) {
+	for want, change := range map[string]func(*Config){
+		"unknown workload": func(c *Config) { c.Workloads = []string{"gti"} },
+		"unknown target":   func(c *Config) { c.Targets = []string{"xfs"} },
+		"given twice":      func(c *Config) { c.Dirs = append(c.Dirs, c.Dirs[0]) },
+		"too small":        func(c *Config) { c.Runs = 0 },
+		"two mounts":       func(c *Config) { c.Workloads = []string{"handover"} },
+		"not a directory":  func(c *Config) { c.Dirs[0].Path += "/missing" },
+		"built-in drive":   func(c *Config) { c.GrowthMounts = []int{2} },
+	} {
+		cfg := smallConfig(t, Dir{Name: "a", Path: t.TempDir()})
+		cfg.Workloads = []string{"metadata"}
+		change(&cfg)
+		if _, err := Run(t.Context(), cfg); !errs.Is(err, errs.Usage) || !strings.Contains(err.Error(), want) || errs.HintOf(err) == "" {
+			t.Errorf("got %v, want a usage error with %q and a hint", err, want)
+		}
+	}
+}

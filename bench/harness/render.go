@@ -1,0 +1,161 @@
+package harness
+
+import (
+	_ "embed" // for the HTML template
+	"fmt"
+	"html/template"
+	"io"
+	"math"
+	"strconv"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+)
+
+const legend = "Values are medians, and ± is half the range of the runs. Ratios compare speed: above 1 is faster than the reference."
+
+const resourceLegend = "CPU seconds of the whole machine during each measurement, and MiB of memory of the serving processes after it."
+
+// number formats v with three significant digits, or as a whole number.
+func number(v float64) string {
+	if v >= 100 || v <= 0 {
+		return humanize.Comma(int64(math.Round(v)))
+	}
+	return strconv.FormatFloat(v, 'f', 2-int(math.Floor(math.Log10(v))), 64)
+}
+
+func (r *Result) text() string {
+	switch {
+	case r == nil:
+		return "-"
+	case len(r.Samples) == 1 || r.Median.Value == 0:
+		return number(r.Median.Value)
+	}
+	return fmt.Sprintf("%s ±%.0f%%", number(r.Median.Value), 50*(r.Max-r.Min)/r.Median.Value)
+}
+
+// grid is a table as text. Its first row is the header.
+type grid [][]string
+
+func (t *Table) values() grid {
+	header := append([]string{"Measurement", "Unit"}, t.Columns...)
+	for _, ratio := range t.Ratios {
+		header = append(header, ratio.Subject+" / "+ratio.Reference)
+	}
+	g := grid{header}
+	for _, row := range t.Rows {
+		cells := []string{row.Name, row.Unit}
+		for _, column := range t.Columns {
+			cells = append(cells, row.Results[column].text())
+		}
+		for _, ratio := range t.Ratios {
+			cell := "-"
+			if speed, ok := row.speed(ratio); ok {
+				cell = fmt.Sprintf("%.2f", speed)
+			}
+			cells = append(cells, cell)
+		}
+		g = append(g, cells)
+	}
+	return g
+}
+
+func (t *Table) resources() grid {
+	g := grid{append([]string{"Measurement"}, t.Columns...)}
+	for _, row := range t.Rows {
+		if row.Unit == "MiB" {
+			continue
+		}
+		cells := []string{row.Name}
+		for _, column := range t.Columns {
+			cell := "-"
+			if r := row.Results[column]; r != nil {
+				if cell = fmt.Sprintf("%.2f s", r.Median.CPU); r.Median.Memory > 0 {
+					cell += fmt.Sprintf(", %.0f MiB", r.Median.Memory)
+				}
+			}
+			cells = append(cells, cell)
+		}
+		g = append(g, cells)
+	}
+	return g
+}
+
+var markdownEscaper = strings.NewReplacer(`\`, `\\`, "|", `\|`, "<", `\<`, "[", `\[`, "*", `\*`, "`", "\\`", "\n", " ")
+
+// markdown pads the cells, so that the table is also readable in a terminal.
+func (g grid) markdown() string {
+	widths := make([]int, len(g[0]))
+	for _, row := range g {
+		for i, cell := range row {
+			widths[i] = max(widths[i], len([]rune(markdownEscaper.Replace(cell))))
+		}
+	}
+	var b strings.Builder
+	for n, row := range g {
+		for i, cell := range row {
+			fmt.Fprintf(&b, "| %-*s ", widths[i], markdownEscaper.Replace(cell))
+		}
+		b.WriteString("|\n")
+		if n == 0 {
+			for _, width := range widths {
+				b.WriteString("|" + strings.Repeat("-", width+2))
+			}
+			b.WriteString("|\n")
+		}
+	}
+	return b.String()
+}
+
+func (r *Report) summary() string {
+	return fmt.Sprintf("agentdrive %s on %s; %s.", r.Version, r.Machine, r.Settings)
+}
+
+// Markdown returns the report as Markdown tables.
+func (r *Report) Markdown() string {
+	text := markdownEscaper.Replace(r.summary()) + "\n" + legend + "\n"
+	for _, t := range r.Tables {
+		text += fmt.Sprintf("\n### %s\n\n%s\n%s\n\n%s", t.Title, t.values().markdown(), resourceLegend, t.resources().markdown())
+	}
+	for _, note := range r.Notes {
+		text += "\n" + markdownEscaper.Replace(note) + "\n"
+	}
+	return text
+}
+
+// bar is one bar of a chart. Lengths are percentages of the chart's largest sample.
+type bar struct {
+	Label, Text      string
+	Color            int
+	Median, Min, Max float64
+}
+
+func (t *Table) bars(row *Row) (bars []bar) {
+	largest := math.SmallestNonzeroFloat64
+	for _, r := range row.Results {
+		largest = max(largest, r.Max)
+	}
+	for i, column := range t.Columns {
+		if r := row.Results[column]; r != nil {
+			bars = append(bars, bar{column, number(r.Median.Value), i % 6, 100 * r.Median.Value / largest, 100 * r.Min / largest, 100 * r.Max / largest})
+		}
+	}
+	return bars
+}
+
+//go:embed report.html
+var pageTemplate string
+
+// WriteHTML writes the report as one page that needs no other files.
+func (r *Report) WriteHTML(w io.Writer) error {
+	page, err := template.New("report").Funcs(template.FuncMap{
+		"values": (*Table).values, "resources": (*Table).resources, "bars": (*Table).bars,
+	}).Parse(pageTemplate)
+	if err != nil {
+		return err
+	}
+	return page.Execute(w, struct {
+		*Report
+		Summary, Legend, ResourceLegend string
+	}{r, r.summary(), legend, resourceLegend})
+}

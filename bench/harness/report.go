@@ -1,0 +1,133 @@
+package harness
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Report is the result of a run. It is also the output of --json.
+type Report struct {
+	Version  string    `json:"version"`
+	Started  time.Time `json:"started"`
+	Machine  string    `json:"machine"`
+	Settings string    `json:"settings"`
+	Tables   []*Table  `json:"tables"`
+	Notes    []string  `json:"notes,omitempty"`
+}
+
+// Table has a row for each metric and a column for each target or size.
+type Table struct {
+	Title   string   `json:"title"`
+	Columns []string `json:"columns"`
+	Ratios  []Ratio  `json:"-"`
+	Rows    []*Row   `json:"rows"`
+}
+
+// Ratio names two columns whose speed is compared.
+type Ratio struct{ Subject, Reference string }
+
+// Metric describes what a row measures.
+type Metric struct {
+	Name          string `json:"name"`
+	Unit          string `json:"unit"`
+	LowerIsBetter bool   `json:"lower_is_better"`
+	durable       bool   // meaningless without a working fsync
+}
+
+// Row holds the results of one metric by column. Columns that were not measured are absent.
+type Row struct {
+	Metric
+	Results map[string]*Result `json:"results"`
+}
+
+// Result summarizes the runs of one metric on one target.
+type Result struct {
+	Median  Sample   `json:"median"` // of each field separately
+	Min     float64  `json:"min"`
+	Max     float64  `json:"max"`
+	Samples []Sample `json:"samples"`
+}
+
+// Sample is one measurement.
+type Sample struct {
+	Value  float64 `json:"value"`
+	CPU    float64 `json:"cpu_seconds"` // of the whole machine
+	Memory float64 `json:"memory_mib"`  // of the serving processes afterwards; 0 if none were found
+}
+
+func newReport(cfg *Config) *Report {
+	settings := fmt.Sprintf("runs: %d, duration: %v", cfg.Runs, cfg.Duration)
+	if !cfg.growth() {
+		settings += fmt.Sprintf(", files: %d, fio size: %d MiB, tree: %s", cfg.Files, cfg.FileSize>>20, cmp.Or(cfg.Tree, "generated"))
+	}
+	return &Report{Version: cfg.Version, Started: time.Now().UTC().Truncate(time.Second), Machine: describeMachine(), Settings: settings}
+}
+
+func (r *Report) note(text string) {
+	if !slices.Contains(r.Notes, text) {
+		r.Notes = append(r.Notes, text)
+	}
+}
+
+func (r *Report) addTable(title string, columns []string) *Table {
+	t := &Table{Title: title, Columns: columns}
+	r.Tables = append(r.Tables, t)
+	return t
+}
+
+// chooseReferences compares every column with ext4, or else with the last
+// column, and all but volumes with the limit.
+func (t *Table) chooseReferences() {
+	reference := t.Columns[len(t.Columns)-1]
+	if slices.Contains(t.Columns, "ext4") {
+		reference = "ext4"
+	}
+	for _, column := range t.Columns {
+		if column == reference || column == "limit" {
+			continue
+		}
+		if reference != "limit" && slices.Contains(t.Columns, "limit") && !strings.HasPrefix(column, "volume") {
+			t.Ratios = append(t.Ratios, Ratio{column, "limit"})
+		}
+		t.Ratios = append(t.Ratios, Ratio{column, reference})
+	}
+}
+
+func (t *Table) add(m Metric, column string, s Sample) {
+	i := slices.IndexFunc(t.Rows, func(r *Row) bool { return r.Metric == m })
+	if i < 0 {
+		i, t.Rows = len(t.Rows), append(t.Rows, &Row{Metric: m, Results: map[string]*Result{}})
+	}
+	samples := []Sample{s}
+	if old := t.Rows[i].Results[column]; old != nil {
+		samples = append(old.Samples, s)
+	}
+	var values, cpu, memory []float64
+	for _, s := range samples {
+		values, cpu, memory = append(values, s.Value), append(cpu, s.CPU), append(memory, s.Memory)
+	}
+	t.Rows[i].Results[column] = &Result{
+		Median: Sample{median(values), median(cpu), median(memory)},
+		Min:    slices.Min(values), Max: slices.Max(values), Samples: samples,
+	}
+}
+
+func median(values []float64) float64 {
+	slices.Sort(values)
+	return (values[len(values)/2] + values[(len(values)-1)/2]) / 2
+}
+
+// speed returns how many times faster the subject is than the reference.
+func (r *Row) speed(ratio Ratio) (float64, bool) {
+	a, b := r.Results[ratio.Subject], r.Results[ratio.Reference]
+	if r.LowerIsBetter {
+		a, b = b, a
+	}
+	if a == nil || b == nil || b.Median.Value == 0 {
+		return 0, false
+	}
+	return a.Median.Value / b.Median.Value, true
+}

@@ -1,0 +1,265 @@
+package harness
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// LimitCommand is the subcommand of Config.Program that serves the FUSE limit
+// on the directory in its argument. It prints one line once it has mounted.
+const LimitCommand = "bench-limit"
+
+// TargetNames lists the targets that the harness can set up by itself.
+func TargetNames() []string {
+	return []string{"drive", "drive3", "volume", "volume3", "limit", "ext4"}
+}
+
+// target is a filesystem under measurement.
+type target struct {
+	name, dir   string
+	peer        string       // second mount, if there is one
+	cluster     *cluster     // of a built-in drive
+	remount     func() error // nil if the caches cannot be emptied
+	caveat      string       // how remount falls short of a fresh mount
+	processMark string       // path that identifies the serving processes
+	volatile    bool         // fsync does nothing
+	temporary   bool         // removed as a whole at the end
+}
+
+func (t *target) flush() error {
+	if t.cluster != nil {
+		return t.cluster.run("sync", t.dir)
+	}
+	return syncFilesystem(t.dir)
+}
+
+// environment owns the temporary directory and everything mounted or started in it.
+type environment struct {
+	cfg     *Config
+	dir     string
+	dataDir string // journaled ext4 for the clusters' data
+	undo    []func() error
+}
+
+func newEnvironment(cfg *Config) (*environment, error) {
+	parent, err := existingDir(cmp.Or(cfg.Scratch, os.TempDir()))
+	if err != nil {
+		return nil, err
+	}
+	dir, err := os.MkdirTemp(parent, "agentdrive-bench-")
+	return &environment{cfg: cfg, dir: dir}, err
+}
+
+func existingDir(path string) (string, error) {
+	if info, err := os.Stat(path); err != nil || !info.IsDir() {
+		return "", usage("create or mount it first", "%q is not a directory", path)
+	}
+	abs, err := filepath.Abs(path)
+	if err != nil {
+		return "", err
+	}
+	return filepath.EvalSymlinks(abs)
+}
+
+func (e *environment) close() error {
+	var err error
+	for _, undo := range slices.Backward(e.undo) {
+		err = errors.Join(err, undo())
+	}
+	if err != nil {
+		return fmt.Errorf("could not clean up %s: %w", e.dir, err)
+	}
+	return os.RemoveAll(e.dir)
+}
+
+func (e *environment) setUp(ctx context.Context) (targets []*target, err error) {
+	for _, d := range e.cfg.Dirs {
+		t, err := dirTarget(d)
+		if err != nil {
+			return nil, err
+		}
+		targets = append(targets, t)
+	}
+	for _, name := range e.cfg.Targets {
+		e.cfg.Progress("setting up " + name)
+		t := &target{name: name, dir: filepath.Join(e.dir, name), temporary: true}
+		switch name {
+		case "drive", "drive3":
+			err = e.setUpDrive(t)
+		case "volume", "volume3":
+			err = e.setUpVolume(t)
+		case "limit":
+			err = e.setUpLimit(t)
+		case "ext4":
+			t.remount, err = e.mountExt4(t.dir)
+		}
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return nil, fmt.Errorf("set up %s: %w", name, err)
+		}
+		targets = append(targets, t)
+	}
+	return targets, nil
+}
+
+func dirTarget(d Dir) (t *target, err error) {
+	t = &target{name: d.Name}
+	if t.dir, err = existingDir(d.Path); err != nil {
+		return nil, err
+	}
+	t.processMark = t.dir
+	if d.Peer != "" {
+		if t.peer, err = existingDir(d.Peer); err != nil {
+			return nil, err
+		}
+	}
+	const dropCaches = "/proc/sys/vm/drop_caches"
+	canDrop := unix.Access(dropCaches, unix.W_OK) == nil
+	if d.Remount == "" && !canDrop {
+		t.caveat = d.Name + " has no fresh-mount results: they require --remount or root."
+		return t, nil
+	}
+	if d.Remount == "" {
+		t.caveat = d.Name + " was not remounted (see --remount): its fresh-mount results only drop the kernel's caches."
+	}
+	t.remount = func() error {
+		err := t.flush()
+		if err == nil && d.Remount != "" {
+			err = run("sh", "-c", d.Remount)
+		}
+		if err == nil && canDrop {
+			err = os.WriteFile(dropCaches, []byte("3"), 0)
+		}
+		return err
+	}
+	return t, nil
+}
+
+// mountExt4 mounts a new journaled ext4 on a loop device with direct I/O, so
+// that the host does not cache the image.
+func (e *environment) mountExt4(dir string) (remount func() error, err error) {
+	image := dir + ".img"
+	if err := run("mkfs.ext4", "-q", "-J", "size=128", "-E", "lazy_itable_init=0,lazy_journal_init=0", image, "64G"); err != nil {
+		return nil, err
+	}
+	mount := func() error {
+		out, err := output(context.Background(), "", nil, "losetup", "--find", "--show", "--direct-io=on", image)
+		if err != nil {
+			return err
+		}
+		device := string(bytes.TrimSpace(out))
+		// Detaching a mounted device takes effect at the unmount.
+		return errors.Join(run("mount", "-o", "X-mount.mkdir", device, dir), run("losetup", "--detach", device))
+	}
+	if err := mount(); err != nil {
+		return nil, err
+	}
+	e.undo = append(e.undo, func() error { return run("umount", "--lazy", dir) })
+	return func() error {
+		if err := run("umount", dir); err != nil {
+			return err
+		}
+		return mount()
+	}, nil
+}
+
+// setUpLimit serves the limit from another process, as a drive is served.
+func (e *environment) setUpLimit(t *target) error {
+	if err := os.Mkdir(t.dir, 0o755); err != nil {
+		return err
+	}
+	var stderr bytes.Buffer
+	cmd := command(context.Background(), e.cfg.Program, LimitCommand, t.dir)
+	cmd.Stderr, cmd.SysProcAttr.Pdeathsig = &stderr, syscall.SIGTERM
+	stdout, err := cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	if _, err := bufio.NewReader(stdout).ReadString('\n'); err != nil {
+		return fmt.Errorf("%w: %s", cmp.Or(cmd.Wait(), err), &stderr)
+	}
+	e.undo = append(e.undo, func() error { return errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()) })
+	t.volatile, t.processMark = true, t.dir
+	// Remounting makes the kernel drop this filesystem's dentries, inodes and pages.
+	t.remount = func() error {
+		return os.NewSyscallError("remount", unix.Mount("", t.dir, "", unix.MS_REMOUNT|unix.MS_NOSUID|unix.MS_NODEV, ""))
+	}
+	return nil
+}
+
+// cluster is a local cluster with one drive or volume, named "bench".
+type cluster struct{ program, data string }
+
+func (c *cluster) run(args ...string) error {
+	return run(slices.Concat([]string{c.program}, args, []string{"--data", c.data})...)
+}
+
+func (c *cluster) mount(dir string) error   { return c.run("mount", "bench", dir) }
+func (c *cluster) unmount(dir string) error { return c.run("umount", dir) }
+
+// startCluster starts a cluster for t alone: three nodes if its name ends in 3.
+func (e *environment) startCluster(t *target) (*cluster, error) {
+	if e.dataDir == "" {
+		e.dataDir = filepath.Join(e.dir, "data")
+		if _, err := e.mountExt4(e.dataDir); err != nil {
+			return nil, err
+		}
+	}
+	c, nodes := &cluster{e.cfg.Program, filepath.Join(e.dataDir, t.name)}, "1"
+	if strings.HasSuffix(t.name, "3") {
+		nodes = "3"
+	}
+	t.processMark = c.data
+	e.undo = append(e.undo, func() error { return c.run("down", "--force") })
+	return c, c.run("up", "--detach", "--no-controlplane", "--nodes", nodes)
+}
+
+// reattach returns a function that detaches, evicts the servers' files from the
+// page cache and attaches again.
+func (c *cluster) reattach(detach, attach []string) func() error {
+	return func() error {
+		if err := c.run(detach...); err != nil {
+			return err
+		}
+		return errors.Join(evictFiles(c.data), c.run(attach...))
+	}
+}
+
+func (e *environment) setUpDrive(t *target) error {
+	c, err := e.startCluster(t)
+	if err != nil {
+		return err
+	}
+	if err := c.run("drive", "create", "bench"); err != nil {
+		return err
+	}
+	t.cluster, t.peer = c, t.dir+"-peer"
+	t.remount = c.reattach([]string{"umount", t.dir}, []string{"mount", "bench", t.dir})
+	return c.mount(t.dir)
+}
+
+func (e *environment) setUpVolume(t *target) error {
+	c, err := e.startCluster(t)
+	if err != nil {
+		return err
+	}
+	if err := c.run("volume", "create", "bench", "--size", "32GiB"); err != nil {
+		return err
+	}
+	attach := []string{"volume", "attach", "bench", t.dir}
+	t.remount = c.reattach([]string{"volume", "detach", "bench"}, attach)
+	return c.run(attach...)
+}

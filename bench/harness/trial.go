@@ -1,0 +1,129 @@
+package harness
+
+import (
+	"cmp"
+	"context"
+	"os"
+	"path/filepath"
+	"time"
+)
+
+// trial is one run of one workload on one target. After the first error its
+// methods do nothing, so a workload reads as a list of steps.
+type trial struct {
+	*runner
+	ctx    context.Context
+	target *target
+	table  *Table
+	column string
+	dir    string // empty at the start
+	peer   string // dir through the second mount
+	err    error
+}
+
+// run runs w in a new directory and removes the directory afterwards.
+func (t *trial) run(w workload) (err error) {
+	if t.dir, err = os.MkdirTemp(t.target.dir, "agentdrive-bench-"); err != nil {
+		return err
+	}
+	defer func() {
+		if t.ctx.Err() == nil || !t.target.temporary {
+			err = cmp.Or(err, os.RemoveAll(t.dir), t.target.flush())
+		}
+	}()
+	if w.twoMounts {
+		t.peer = filepath.Join(t.target.peer, filepath.Base(t.dir))
+		if c := t.target.cluster; c != nil {
+			if err := c.mount(t.target.peer); err != nil {
+				return err
+			}
+			defer func() { err = cmp.Or(err, c.unmount(t.target.peer)) }()
+		}
+	}
+	w.run(t)
+	return t.err
+}
+
+func (t *trial) path(name string) string { return filepath.Join(t.dir, name) }
+
+// do runs a step that is not measured.
+func (t *trial) do(step func() error) {
+	if t.err = cmp.Or(t.err, t.ctx.Err()); t.err == nil {
+		t.err = step()
+	}
+}
+
+// command returns a step that runs a program in the trial's directory.
+func (t *trial) command(args ...string) func() error {
+	return func() error {
+		_, err := output(t.ctx, t.dir, nil, args...)
+		return err
+	}
+}
+
+// repeat returns a step that calls op with 0 to n-1.
+func (t *trial) repeat(n int, op func(i int) error) func() error {
+	return func() error {
+		for i := range n {
+			if err := cmp.Or(t.ctx.Err(), op(i)); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+// remount empties the target's caches, and reports whether the target allows that.
+func (t *trial) remount() bool {
+	if t.target.caveat != "" {
+		t.report.note(t.target.caveat)
+	}
+	if t.target.remount == nil {
+		return false
+	}
+	t.do(t.target.remount)
+	return true
+}
+
+// record adds a sample to the report.
+func (t *trial) record(m Metric, s Sample) {
+	if t.err == nil && !(m.durable && t.target.volatile) {
+		t.table.add(m, t.column, s)
+	}
+}
+
+// observe runs step and returns its duration in seconds, with its use of CPU
+// and memory. It flushes first, so that step does not pay for earlier writes.
+func (t *trial) observe(step func() error) (s Sample) {
+	t.do(t.target.flush)
+	t.do(func() error {
+		before, err := cpuSeconds()
+		if err != nil {
+			return err
+		}
+		start := time.Now()
+		if err := step(); err != nil {
+			return err
+		}
+		s.Value = time.Since(start).Seconds()
+		after, err := cpuSeconds()
+		s.CPU, s.Memory = after-before, residentMiB(t.target.processMark)
+		return err
+	})
+	return s
+}
+
+// elapsed records how long step takes.
+func (t *trial) elapsed(name string, step func() error) {
+	t.record(Metric{Name: name, Unit: "s", LowerIsBetter: true}, t.observe(step))
+}
+
+// rate records the rate of a step that performs n operations.
+func (t *trial) rate(m Metric, n int, step func() error) {
+	s := t.observe(step)
+	s.Value = float64(n) / s.Value
+	t.record(m, s)
+}
+
+func ops(name string) Metric        { return Metric{Name: name, Unit: "ops/s"} }
+func durableOps(name string) Metric { return Metric{Name: name, Unit: "ops/s", durable: true} }

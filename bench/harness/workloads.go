@@ -1,0 +1,195 @@
+package harness
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"agentdrive/internal/errs"
+)
+
+// workload is a sequence of measurements that share their files.
+type workload struct {
+	name      string
+	run       func(*trial)
+	programs  []string
+	prepare   func(*sources, context.Context) error
+	twoMounts bool
+	durable   bool // meaningless without a working fsync
+}
+
+var workloads = []workload{
+	{name: "fio", run: fioJobs, programs: []string{"fio"}},
+	{name: "metadata", run: metadata},
+	{name: "tree", run: sourceTree, programs: []string{"tar", "grep", "find"}, prepare: (*sources).makeArchive},
+	{name: "git", run: git, programs: []string{"tar", "git"}, prepare: (*sources).makeRepository},
+	{name: "sqlite", run: sqlite, programs: []string{"sqlite3"}, durable: true},
+	{name: "npm", run: npm, programs: []string{"tar", "npm"}, prepare: (*sources).makeNPMPackage},
+	{name: "pip", run: pip, programs: []string{"tar", "pip3"}, prepare: (*sources).makeWheel},
+	{name: "handover", run: handOver, twoMounts: true},
+	{name: "contention", run: contention, twoMounts: true},
+}
+
+// WorkloadNames lists the workloads in the order in which they run.
+func WorkloadNames() (names []string) {
+	for _, w := range workloads {
+		names = append(names, w.name)
+	}
+	return names
+}
+
+// selectWorkloads returns the chosen workloads, after checking that they can run.
+func selectWorkloads(cfg *Config) (selected []workload, err error) {
+	hasPeer := slices.ContainsFunc(cfg.Dirs, func(d Dir) bool { return d.Peer != "" }) ||
+		slices.Contains(cfg.Targets, "drive") || slices.Contains(cfg.Targets, "drive3")
+	for _, w := range workloads {
+		named := slices.Contains(cfg.Workloads, w.name)
+		if cfg.growth() || len(cfg.Workloads) > 0 && !named {
+			continue
+		}
+		if named && w.twoMounts && !hasPeer {
+			return nil, usage("add --peer NAME=PATH or --targets drive", "workload %s needs two mounts of one filesystem", w.name)
+		}
+		for _, program := range w.programs {
+			if _, err := exec.LookPath(program); err != nil {
+				return nil, errs.E("", errs.NotExist, fmt.Sprintf("workload %s needs %s", w.name, program), nil).
+					WithHint("install it, or choose other workloads with --workloads")
+			}
+		}
+		selected = append(selected, w)
+	}
+	if cfg.Tree != "" {
+		cfg.Tree, err = existingDir(cfg.Tree)
+	}
+	return selected, err
+}
+
+var page = []byte(strings.Repeat("0123456789abcdef", 256))
+
+func writeSynced(path string) error {
+	f, err := os.Create(path)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(page)
+	return errors.Join(err, f.Sync(), f.Close())
+}
+
+func stat(path string) error {
+	_, err := os.Lstat(path)
+	return err
+}
+
+func metadata(t *trial) {
+	n, synced := t.cfg.Files, t.cfg.Files/10
+	file := func(dir string, i int) string { return fmt.Sprintf("%s/%s/f%06d", t.dir, dir, i) }
+	create := func(dir string, count int) func() error {
+		return t.repeat(count, func(i int) error { return os.WriteFile(file(dir, i), page, 0o644) })
+	}
+	statAll := t.repeat(n, func(i int) error { return stat(file("flat", i)) })
+	t.do(t.command("mkdir", "flat", "synced", "0", "1", "2", "3"))
+
+	t.rate(ops("create + write 4 KiB"), n, create("flat", n))
+	t.rate(ops("first read of own 4 KiB files"), n, t.repeat(n, func(i int) error {
+		data, err := os.ReadFile(file("flat", i))
+		if err == nil && !slices.Equal(data, page) {
+			err = fmt.Errorf("%s has the wrong content", file("flat", i))
+		}
+		return err
+	}))
+	t.rate(ops("stat, warm"), n, statAll)
+	t.rate(ops("stat of a missing name"), n, t.repeat(n, func(int) error {
+		if err := stat(t.path("missing")); !errors.Is(err, fs.ErrNotExist) {
+			return cmp.Or(err, fs.ErrExist)
+		}
+		return nil
+	}))
+	t.rate(ops("create + write 4 KiB, 4 threads"), n/4*4, func() error {
+		var g errgroup.Group
+		for thread := range 4 {
+			g.Go(create(fmt.Sprint(thread), n/4))
+		}
+		return g.Wait()
+	})
+	t.rate(ops("rename"), n/4, t.repeat(n/4, func(i int) error { return os.Rename(file("0", i), file("0", i)+".new") }))
+	t.rate(durableOps("create + write 4 KiB + fsync"), synced, t.repeat(synced, func(i int) error { return writeSynced(file("synced", i)) }))
+	t.rate(durableOps("write + fsync + rename"), synced, t.repeat(synced, func(i int) error {
+		return cmp.Or(writeSynced(t.path("synced/tmp")), os.Rename(t.path("synced/tmp"), file("synced", i)))
+	}))
+	t.do(t.command("rm", "-r", "synced", "0", "1", "2", "3"))
+	if t.remount() {
+		t.rate(ops("fresh mount: stat by name"), n, statAll)
+		t.remount()
+		order := rand.New(rand.NewPCG(1, 1)).Perm(n)
+		t.rate(ops("fresh mount: unlink by name"), n, t.repeat(n, func(i int) error { return os.Remove(file("flat", order[i])) }))
+	}
+}
+
+func sourceTree(t *trial) {
+	grep := func() error {
+		var exit *exec.ExitError
+		err := t.command("grep", "-r", "text that is in no file 5f1d", "tree")()
+		if errors.As(err, &exit) && exit.ExitCode() == 1 { // no match
+			return nil
+		}
+		return err
+	}
+	t.do(t.command("mkdir", "tree"))
+	t.elapsed("untar", t.command("tar", "-xf", t.sources.path(archiveName), "-C", "tree"))
+	t.do(grep)
+	t.elapsed("grep -r, warm", grep)
+	t.elapsed("find, warm", t.command("find", "tree", "-newermt", "2100-01-01"))
+	t.elapsed("cp -r", t.command("cp", "-r", "tree", "copy"))
+	t.elapsed("rm -rf of own files", t.command("rm", "-rf", "copy"))
+	if t.remount() {
+		t.elapsed("fresh mount: grep -r", grep)
+		t.remount()
+		t.elapsed("fresh mount: rm -rf", t.command("rm", "-rf", "tree"))
+	}
+}
+
+func git(t *trial) {
+	status := func() error {
+		out, err := output(t.ctx, t.path("clone"), nil, "git", "status", "--porcelain")
+		if err == nil && len(out) > 0 {
+			err = fmt.Errorf("git status reports changes in a new clone: %.200s", out)
+		}
+		return err
+	}
+	t.elapsed("git clone", t.command("git", "clone", "-q", "--no-local", t.sources.path(repositoryName), "clone"))
+	// git rereads every file that is not older than the index, by whole seconds.
+	t.do(t.command("sleep", "1"))
+	t.do(status)
+	t.elapsed("git status, warm", status)
+	if t.remount() {
+		t.elapsed("fresh mount: git status", status)
+	}
+}
+
+func sqlite(t *trial) {
+	n := t.cfg.Files / 5
+	script := "PRAGMA journal_mode=DELETE; PRAGMA synchronous=FULL; CREATE TABLE t(a TEXT);\n" +
+		strings.Repeat("INSERT INTO t VALUES('a short row');\n", n)
+	t.do(func() error { return os.WriteFile(t.path("script.sql"), []byte(script), 0o644) })
+	t.rate(durableOps("SQLite commits"), n, t.command("sqlite3", "-bail", "db", ".read script.sql"))
+}
+
+func npm(t *trial) {
+	t.elapsed("npm install", t.command("npm", "install", "--offline", "--no-audit", "--no-fund", "--no-update-notifier",
+		"--ignore-scripts", "--prefix", ".", "--cache", t.sources.path("npm-cache"), t.sources.path(npmPackageName)))
+}
+
+// pip installs with --prefix, because with --target it unpacks in TMPDIR first.
+func pip(t *trial) {
+	t.elapsed("pip install", t.command("pip3", "install", "--isolated", "--quiet", "--no-index", "--no-compile", "--no-cache-dir",
+		"--disable-pip-version-check", "--ignore-installed", "--prefix", "site", t.sources.path(wheelName)))
+}
