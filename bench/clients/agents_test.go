@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -95,10 +97,7 @@ func agentsAndFunctions(t *testing.T, c *cluster.Cluster) {
 		t.Errorf("the secret is not masked: %s", got)
 	}
 	t.Run("python", func(t *testing.T) {
-		program := python(t)
-		script := &program[len(program)-1]
-		*script = filepath.Join(filepath.Dir(*script), "deployed.py")
-		cases(t, c, program)
+		cases(t, c, withScript(python(t), "deployed.py"))
 	})
 	do(t, c, "run", "function", "notes", "--path", "/mcp?async=true", "--data", `{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"add_note","arguments":{"text":"last"}}}`)
 	for start := time.Now(); !strings.Contains(do(t, c, "function", "logs", "notes"), "attempt 1: status 200"); time.Sleep(100 * time.Millisecond) {
@@ -115,6 +114,8 @@ func agentsAndFunctions(t *testing.T, c *cluster.Cluster) {
 	do(t, c, "sandbox", "delete", "notes")
 }
 
+var asyncSuccess = regexp.MustCompile(`asynchronous request \w+, attempt 1: status 200`)
+
 // agentRecovery continues with the agent that agentsAndFunctions has deployed.
 func agentRecovery(t *testing.T, c *cluster.Cluster) {
 	starts := func() int {
@@ -122,10 +123,21 @@ func agentRecovery(t *testing.T, c *cluster.Cluster) {
 	}
 	instances := func() int { return strings.Count(do(t, c, "status", "--json"), `"agents/counter"`) }
 	before, started := count(t, c), starts()
-	if err := syscall.Kill(read[cluster.Status](t, c, "status").ControlPlane.Pid, syscall.SIGKILL); err != nil {
+	pid, b := read[cluster.Status](t, c, "status").ControlPlane.Pid, bl{t: t, env: read[map[string]string](t, c, "env")}
+	const accepted = 20
+	for range accepted {
+		b.ask("POST", b.env["BL_RUN_URL"]+"/default/agents/counter?async=true", "{}", nil)
+	}
+	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	if after := count(t, c); after.Count != before.Count+1 || starts() != started || instances() != 1 {
+	http.DefaultClient.CloseIdleConnections()
+	c.Eventually("every accepted request to succeed", func() bool {
+		finished := asyncSuccess.FindAllString(do(t, c, "agent", "logs", "counter", "-n", "100000"), -1)
+		slices.Sort(finished)
+		return len(slices.Compact(finished)) == accepted
+	})
+	if after := count(t, c); after.Count <= before.Count+accepted || starts() != started || instances() != 1 {
 		t.Errorf("%+v after %+v; %d new starts, %d instances", after, before, starts()-started, instances())
 	}
 	do(t, c, "agent", "delete", "counter")

@@ -16,7 +16,7 @@ import (
 // bl sends requests as the command line `bl` and the Go client do: the key as
 // Authorization, and nothing but that to a sandbox.
 type bl struct {
-	t   *testing.T
+	t   testing.TB
 	env map[string]string // what `agentdrive env` says
 }
 

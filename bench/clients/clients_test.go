@@ -68,7 +68,7 @@ func TestClients(t *testing.T) {
 }
 
 // do runs a verb that must succeed, and returns what it printed.
-func do(t *testing.T, c *cluster.Cluster, args ...string) string {
+func do(t testing.TB, c *cluster.Cluster, args ...string) string {
 	t.Helper()
 	r := c.Run(args...)
 	if r.Code != 0 {
@@ -78,7 +78,7 @@ func do(t *testing.T, c *cluster.Cluster, args ...string) string {
 }
 
 // read runs a verb with --json and reads what it printed.
-func read[T any](t *testing.T, c *cluster.Cluster, args ...string) T {
+func read[T any](t testing.TB, c *cluster.Cluster, args ...string) T {
 	t.Helper()
 	var out T
 	if text := do(t, c, append(args, "--json")...); json.Unmarshal([]byte(text), &out) != nil {

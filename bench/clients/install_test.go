@@ -21,7 +21,7 @@ const installLimit = 8 * time.Minute
 
 // cache is where what was downloaded stays between runs, outside the
 // repository.
-func cache(t *testing.T) string {
+func cache(t testing.TB) string {
 	t.Helper()
 	dir, err := os.UserCacheDir()
 	if err != nil { // no home
@@ -76,7 +76,7 @@ func copyTo(t *testing.T, dir, from string) {
 	}
 }
 
-func need(t *testing.T, programs ...string) {
+func need(t testing.TB, programs ...string) {
 	t.Helper()
 	for _, p := range programs {
 		if _, err := exec.LookPath(p); err != nil {
@@ -121,7 +121,7 @@ func python(t *testing.T) []string {
 
 // images puts the platform's own images into the data directory of a cluster.
 // They are built once and kept in the cache.
-func images(t *testing.T, bin, data string) {
+func images(t testing.TB, bin, data string) {
 	t.Helper()
 	need(t, "mmdebstrap", "runc")
 	kept := filepath.Join(cache(t), "data")

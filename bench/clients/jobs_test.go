@@ -1,7 +1,6 @@
 package clients
 
 import (
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -22,9 +21,7 @@ func awaitJobLog(t *testing.T, c *cluster.Cluster, job, text string, times int) 
 }
 
 func jobRecovery(t *testing.T, c *cluster.Cluster) {
-	program := python(t)
-	script := &program[len(program)-1]
-	*script = filepath.Join(filepath.Dir(*script), "job.py")
+	program := withScript(python(t), "job.py")
 	do(t, c, "drive", "create", "squares")
 	do(t, c, "deploy", example(t, "../../docs/examples/squares-job", nil))
 	cases(t, c, append(program, "start"))
@@ -77,5 +74,8 @@ triggers = [{type = "cron", enabled = false, configuration = {schedule = "0 0 * 
 	if got := do(t, c, "job", "cancel", "script", "slow") + do(t, c, "job", "list"); !strings.Contains(got, "cancelling") || !strings.Contains(got, "DEPLOYED") {
 		t.Error(got)
 	}
+	t.Run("drive-trigger", func(t *testing.T) { driveTrigger(t, c) })
+	t.Run("stdio-function", func(t *testing.T) { stdioFunction(t, c) })
+	t.Run("streaming-agent", func(t *testing.T) { streamingAgent(t, c) })
 	do(t, c, "job", "delete", "script")
 }

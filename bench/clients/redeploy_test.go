@@ -9,7 +9,7 @@ import (
 	"agentdrive/bench/cluster"
 )
 
-func projectDir(t *testing.T, files map[string]string) string {
+func projectDir(t testing.TB, files map[string]string) string {
 	t.Helper()
 	dir := t.TempDir()
 	for name, text := range files {

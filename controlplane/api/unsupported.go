@@ -34,8 +34,7 @@ var missingRoutes = map[string]string{
 	"egressgateways": "egress gateways", "egressips": "egress gateways",
 	"mcp": "MCP hub", "sandbox/hub": "sandbox hub", "observability": "observability",
 	"images": "image management", "pending-image-shares": "image sharing",
-	"schedules": "schedules", "schedule-executions": "schedules", "snapshots": "snapshots",
-	"sandboxes/*/schedules": "schedules", "sandboxes/*/schedule-executions": "schedules",
+	"schedules": "workspace-wide lists of schedules", "schedule-executions": "workspace-wide lists of schedules", "snapshots": "snapshots",
 	"sandboxes/*/snapshots": "snapshots", "sandboxes/*/fork": "sandbox forks", "sandboxes/*/previews": "previews",
 	"sandboxes/*/archive": "sandbox archives", "sandboxes/*/unarchive": "sandbox archives",
 }

@@ -33,6 +33,10 @@ func (r *result) readManifest(source string) error {
 	if stored, err := json.Marshal(m.Drives); err != nil || len(stored) > 8<<10 {
 		return errors.New("[[drives]] exceeds 8 KiB")
 	}
+	if stored, err := json.Marshal(m.WatchedPaths()); err != nil || len(stored) > 2<<10 {
+		return errors.New("the drive triggers exceed 2 KiB")
+	}
+	r.WatchedPaths = m.WatchedPaths()
 	r.Drives, r.MaxConcurrentTasks = m.Drives, m.Runtime.MaxConcurrentTasks
 	return nil
 }

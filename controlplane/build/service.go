@@ -63,7 +63,8 @@ type result struct {
 	Failure  string           `json:"failure,omitempty"`
 	Drives   []manifest.Drive `json:"drives,omitempty"`
 
-	MaxConcurrentTasks int `json:"maxConcurrentTasks,omitempty"`
+	MaxConcurrentTasks int                    `json:"maxConcurrentTasks,omitempty"`
+	WatchedPaths       []manifest.WatchedPath `json:"watchedPaths,omitempty"`
 }
 
 type resource = kernel.Resource[request, result]
@@ -180,7 +181,7 @@ func statusOf(r *resource) deploy.Status {
 		status.Phase, status.Reason = deploy.Failed, r.Status.Failure
 	case done && time.Now().After(r.Spec.Visible):
 		status.Phase, status.Image, status.Drives = deploy.Built, imageName(r), r.Status.Drives
-		status.MaxConcurrentTasks = r.Status.MaxConcurrentTasks
+		status.MaxConcurrentTasks, status.WatchedPaths = r.Status.MaxConcurrentTasks, r.Status.WatchedPaths
 	case r.Spec.Uploaded:
 		status.Phase = deploy.Building
 	}

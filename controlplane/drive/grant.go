@@ -135,3 +135,12 @@ func (s *Service) Relabeled(ctx context.Context, w Workload, before map[string]s
 func (s *Service) info(r *resource) meta.DriveInfo {
 	return meta.DriveInfo{ID: r.Status.Drive, Group: r.Status.Group, Name: s.ClusterName(r.Workspace, r.Name)}
 }
+
+// Find returns the cluster's drive behind a name in a workspace, or errs.NotExist.
+func (s *Service) Find(ctx context.Context, workspace, name string) (meta.DriveInfo, error) {
+	r, err := s.get(ctx, workspace, name)
+	if err != nil {
+		return meta.DriveInfo{}, err
+	}
+	return s.info(r), nil
+}

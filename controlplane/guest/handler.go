@@ -32,6 +32,8 @@ type Config struct {
 	Work     node.Work    // what Run starts beside the API
 	Refusals io.Writer    // where Run tells the host that it cannot start (node.Refuse); may be nil
 	Log      *slog.Logger // nil discards
+	// MCPBridge is the command that serves the stdio MCP server in its further arguments.
+	MCPBridge []string
 
 	Grace         time.Duration // between SIGTERM and the end, for the processes; default 10 s
 	MaxWait       time.Duration // longest silent wait of a request; default 60 s

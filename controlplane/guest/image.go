@@ -99,6 +99,9 @@ func (h *Handler) startCommand() error {
 	if err != nil {
 		return err
 	}
+	if h.cfg.Work.StdioMCP {
+		c = slices.Concat(h.cfg.MCPBridge, c)
+	}
 	words := make([]string, len(c))
 	for i, word := range c {
 		words[i] = quote(word)

@@ -23,6 +23,8 @@ type Work struct {
 	// Mounts are paths at which drives will be mounted. Command starts after that, so
 	// that it does not write to the folders beneath.
 	Mounts []string
+	// StdioMCP is as in Spec.
+	StdioMCP bool `json:",omitempty"`
 }
 
 // Variable returns w as an environment variable, NAME=VALUE, for TakeWork.

@@ -41,6 +41,9 @@ type Spec struct {
 	// routes, raw sockets. It reaches no more addresses by that.
 	NetAdmin bool
 	Tun      bool // it has /dev/net/tun, which is of use with NetAdmin
+	// StdioMCP means that the image's command is an MCP server that speaks stdio. It
+	// is served over HTTP on $PORT.
+	StdioMCP bool
 }
 
 // Where programs in a sandbox find the platform. The server in the sandbox listens

@@ -1,11 +1,13 @@
 package platform
 
 import (
+	"context"
 	"net/http"
 	"strings"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/job"
+	"agentdrive/metaserver/meta"
 )
 
 // jobServices adds jobs. They share the encryption of agents, which must be set up first.
@@ -15,11 +17,25 @@ func (p *Platform) jobServices() []api.Service {
 	}
 	s := job.New(job.Config{
 		Records: p.Records, Runner: p.runner, Builds: p.builds, Regions: p.Regions, Secrets: p.served[0],
-		LogDir: p.WorkloadLogs, Log: p.Log, Gateway: p.gatewayURL, PinImage: p.pinImage,
+		LogDir: p.WorkloadLogs, Log: p.Log, Gateway: p.gatewayURL, PinImage: p.pinImage, Drives: driveFeeds{p},
 	})
 	p.builds.RuntimeLogs["job"], p.builds.ImageUsers = s.Logs, append(p.builds.ImageUsers, s.Images)
 	p.loops = append(p.loops, s.Run)
 	return []api.Service{s}
+}
+
+// driveFeeds implements job.Drives.
+type driveFeeds struct{ p *Platform }
+
+func (d driveFeeds) Find(ctx context.Context, workspace, name string) (meta.DriveInfo, error) {
+	if d.p.Feed == nil {
+		return meta.DriveInfo{}, api.NotImplemented("drive triggers", "")
+	}
+	return d.p.drives.Find(ctx, workspace, name)
+}
+
+func (d driveFeeds) Feed(ctx context.Context, call meta.FeedCall) (meta.FeedReply, error) {
+	return d.p.Feed(ctx, call)
 }
 
 // withJobURLs passes /WORKSPACE/jobs/NAME/executions to the API, which authenticates it.

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"sync"
 	"time"
@@ -27,6 +28,7 @@ import (
 	"agentdrive/controlplane/sandbox"
 	"agentdrive/controlplane/workspace"
 	"agentdrive/internal/obs"
+	"agentdrive/metaserver/meta"
 	"agentdrive/volumes"
 )
 
@@ -37,13 +39,18 @@ type Config struct {
 	Drives    drive.Cluster
 	Tokens    drive.Tokens
 	Volumes   *volumes.Catalog // nil disables volumes
-	Workspace string           // whose drives have the cluster's names
+	// Feed reads the change feed of a drive, for the triggers of jobs.
+	Feed      func(context.Context, meta.FeedCall) (meta.FeedReply, error)
+	Workspace string // whose drives have the cluster's names
 	Regions   region.Regions
 	// TemplateScratch is the directory in which volume templates are unpacked.
 	TemplateScratch string
 	// SecretKey encrypts the variables of agents and functions, and WorkloadLogs is
 	// the directory for their output. They are disabled unless both are set.
 	SecretKey, WorkloadLogs string
+	// AllowCallbacks lists local and private addresses that the callbacks of
+	// asynchronous requests may reach.
+	AllowCallbacks []netip.AddrPort
 	// Gateway is the address of the run plane as clients reach it.
 	Gateway string
 	// GatewayURL is what clients are told instead, without a slash at its end, when a
@@ -134,6 +141,7 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	}
 	services = append(services, served...)
 	services = append(services, p.jobServices()...)
+	services = append(services, p.scheduleServices()...)
 
 	p.run = &gateway.Gateway{Who: c.Directory, Backends: reachable, Log: c.Log}
 	p.api, err = api.New(api.Options{Who: c.Directory, Log: c.Log, Metrics: c.Metrics, Mounts: c.Mounts, Version: c.Version}, services...)

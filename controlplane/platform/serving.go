@@ -22,6 +22,7 @@ func (p *Platform) servingServices(reachable map[string]gateway.Backend) (servic
 		s, err := serving.New(serving.Config{
 			Kind: kind, Records: p.Records, Runner: p.runner, Builds: p.builds, Regions: p.Regions, SecretKey: []byte(p.SecretKey),
 			LogDir: p.WorkloadLogs, Log: p.Log, Gateway: p.gatewayURL, CheckVolume: p.sandboxes.CheckVolume, PinImage: p.pinImage,
+			AllowCallbacks: p.AllowCallbacks,
 		})
 		if err != nil {
 			return nil, err

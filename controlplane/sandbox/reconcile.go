@@ -25,7 +25,7 @@ func (s *Service) Reconcile(ctx context.Context, r *resource) (next time.Time, e
 		if s.draining(r) {
 			return time.Now().Add(drainPoll), nil
 		}
-		return time.Time{}, errors.Join(s.stop(ctx, r, s.Agent.Delete), s.forgetBuild(ctx, r))
+		return time.Time{}, errors.Join(s.stop(ctx, r, s.Agent.Delete), s.forgetBuild(ctx, r), s.removeDependents(ctx, r))
 	}
 	now := time.Now()
 	if r.Phase == Terminated {
@@ -35,6 +35,9 @@ func (s *Service) Reconcile(ctx context.Context, r *resource) (next time.Time, e
 		}
 		if last := r.Status.Ended.Add(keep); now.Before(last) {
 			return last, nil
+		}
+		if err := s.removeDependents(ctx, r); err != nil {
+			return time.Time{}, err
 		}
 		r.Deleted = &now // ends the record
 		return time.Time{}, nil
@@ -105,7 +108,7 @@ func (s *Service) terminate(ctx context.Context, r *resource, e end) (time.Time,
 	if s.draining(r) {
 		return time.Now().Add(drainPoll), nil
 	}
-	if err := errors.Join(s.stop(ctx, r, s.Agent.Delete), s.forgetBuild(ctx, r)); err != nil {
+	if err := errors.Join(s.stop(ctx, r, s.Agent.Delete), s.forgetBuild(ctx, r), s.removeDependents(ctx, r)); err != nil {
 		return time.Time{}, err
 	}
 	r.Phase, r.Status.Ended = Terminated, time.Now().UTC()

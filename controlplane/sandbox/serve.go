@@ -73,15 +73,28 @@ func (s *Service) Tell(ctx context.Context, spec node.Spec, text string) error {
 // the sandbox's URL. Before anything is answered: errs.NotExist, and
 // errs.Unavailable for a sandbox that does not run.
 func (s *Service) Serve(workspace, name string, w http.ResponseWriter, r *http.Request) error {
+	a, err := s.reach(r.Context(), workspace, name)
+	if err != nil {
+		return err
+	}
+	return s.serve(a, w, r)
+}
+
+// reach finds the running instance of a sandbox, and waits for one that is starting.
+func (s *Service) reach(ctx context.Context, workspace, name string) (answering, error) {
 	a, ok := s.live.find(workspace, name)
 	if !ok {
-		if err := s.await(r.Context(), workspace, name); err != nil {
-			return err
+		if err := s.await(ctx, workspace, name); err != nil {
+			return a, err
 		}
 		if a, ok = s.live.find(workspace, name); !ok {
-			return errs.E("", errs.Unavailable, "sandbox "+name+" is not ready", nil)
+			return a, errs.E("", errs.Unavailable, "sandbox "+name+" is not ready", nil)
 		}
 	}
+	return a, nil
+}
+
+func (s *Service) serve(a answering, w http.ResponseWriter, r *http.Request) error {
 	defer s.uses.begin(a.uid)()
 	s.Agent.ServeSandbox(a.id, w, r)
 	return nil

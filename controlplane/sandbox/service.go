@@ -41,6 +41,9 @@ type Config struct {
 	CheckVolume func(ctx context.Context, workspace, volume, region, holder string) error
 	// Builds makes images from source code; nil disables that.
 	Builds deploy.Builds
+	// Ended are called, perhaps repeatedly, with the UID of a sandbox that was deleted
+	// or has expired. They remove what belongs to it.
+	Ended []func(ctx context.Context, uid string) error
 }
 
 // Service is the service of sandboxes. Safe for concurrent use. It is the

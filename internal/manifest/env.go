@@ -76,6 +76,7 @@ func (m *Manifest) Resolve(secrets, environ map[string]string) (vars []Variable,
 	}
 	for i := range m.Triggers {
 		resolve(m.find("triggers.configuration.callbackUrl", i), &m.Triggers[i].Configuration.CallbackURL)
+		resolve(m.find("triggers.configuration.drive", i), &m.Triggers[i].Configuration.Drive)
 	}
 	for i := range m.Drives {
 		resolve(m.find("drives.name", i), &m.Drives[i].Name)

@@ -41,6 +41,7 @@ var appliesTo = map[string]string{
 
 	"runtime.timeout": Job, "runtime.maxRetries": Job, "runtime.maxConcurrentTasks": Job,
 	"triggers.configuration.schedule": Job, "triggers.configuration.tasks": Job,
+	"triggers.configuration.drive": Job, "triggers.configuration.drivePath": Job,
 
 	"directory": VolumeTemplate, "defaultSize": VolumeTemplate, "description": VolumeTemplate,
 

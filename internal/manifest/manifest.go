@@ -89,7 +89,30 @@ type Trigger struct {
 		CallbackURL string
 		Retry       int
 		Timeout     Scalar
+
+		Drive, DrivePath string
 	}
+}
+
+// DriveTrigger is the type of a trigger that starts a job when a drive changes.
+const DriveTrigger = "drive"
+
+// WatchedPath is a trigger of type DriveTrigger.
+type WatchedPath struct {
+	ID        string `json:"id,omitempty"`
+	Enabled   *bool  `json:"enabled,omitempty"`
+	Drive     string `json:"drive"`
+	DrivePath string `json:"drivePath,omitempty"`
+}
+
+// WatchedPaths lists the drive triggers.
+func (m *Manifest) WatchedPaths() (list []WatchedPath) {
+	for _, t := range m.Triggers {
+		if strings.EqualFold(t.Type, DriveTrigger) {
+			list = append(list, WatchedPath{t.ID, t.Enabled, t.Configuration.Drive, t.Configuration.DrivePath})
+		}
+	}
+	return list
 }
 
 // Drive is an element of [[drives]].

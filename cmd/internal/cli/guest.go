@@ -4,9 +4,11 @@ import (
 	"context"
 	"net"
 	"os"
+	"os/exec"
 	"path"
 	"runtime"
 
+	"agentdrive/cmd/internal/mcpbridge"
 	"agentdrive/controlplane/guest"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/oci"
@@ -36,11 +38,29 @@ func runGuest(ctx context.Context, a *App, _ *Input) error {
 	if err != nil {
 		return err
 	}
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
 	return guest.Run(ctx, guest.Config{
-		Listener: l, Listen: guestPort, Version: a.Version, Work: work, Refusals: a.Stderr,
+		MCPBridge: []string{self, mcpBridgeCommand().Name, "--"},
+		Listener:  l, Listen: guestPort, Version: a.Version, Work: work, Refusals: a.Stderr,
 		Doors: []guest.Door{
 			{Listen: node.InsideAPI, Socket: path.Join(node.InsideDir, node.APISocket)},
 			{Listen: node.InsideGateway, Socket: path.Join(node.InsideDir, node.GatewaySocket)},
 		},
 	})
+}
+
+// mcpBridgeCommand runs in the instances of functions with the stdio transport.
+func mcpBridgeCommand() *Command {
+	return &Command{
+		Name: "mcp-bridge", Hidden: true, Summary: "serve a stdio MCP server on $PORT",
+		Args: []Arg{{Name: "COMMAND", Many: true, Help: "the server and its arguments"}},
+		Run: func(ctx context.Context, a *App, in *Input) error {
+			server := exec.Command(in.Args[0], in.Args[1:]...)
+			server.Stderr = a.Stderr
+			return mcpbridge.Run(ctx, server, func() (net.Listener, error) { return net.Listen("tcp", "127.0.0.1:"+os.Getenv("PORT")) })
+		},
+	}
 }

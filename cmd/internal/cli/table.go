@@ -77,7 +77,7 @@ func sections() []section {
 		{"Jobs", jobCommands()},
 		{"Benchmarks", benchCommands()},
 		{"Servers", []*Command{
-			keyCommand(), metaserverCommand(), chunkserverCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(),
+			keyCommand(), metaserverCommand(), chunkserverCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(), mcpBridgeCommand(),
 		}},
 	}
 }

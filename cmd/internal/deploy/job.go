@@ -21,24 +21,27 @@ type JobSpec struct {
 	} `json:"runtime"`
 	Volumes  []manifest.Volume `json:"volumes,omitempty"`
 	Drives   []manifest.Drive  `json:"drives,omitempty"`
-	Triggers []cronTrigger     `json:"triggers,omitempty"`
+	Triggers []jobTrigger      `json:"triggers,omitempty"`
 }
 
-type cronTrigger struct {
+type jobTrigger struct {
 	ID            string `json:"id,omitempty"`
 	Type          string `json:"type"`
 	Enabled       *bool  `json:"enabled,omitempty"`
 	Configuration struct {
-		Schedule string           `json:"schedule"`
-		Tasks    []map[string]any `json:"tasks,omitempty"`
+		Schedule  string           `json:"schedule,omitempty"`
+		Tasks     []map[string]any `json:"tasks,omitempty"`
+		Drive     string           `json:"drive,omitempty"`
+		DrivePath string           `json:"drivePath,omitempty"`
 	} `json:"configuration"`
 }
 
 func (p *Project) loadJob(m *manifest.Manifest) (err error) {
 	p.Job = &JobSpec{Region: m.Region, Volumes: m.Volumes, Drives: m.Drives}
 	for _, in := range m.Triggers {
-		t := cronTrigger{ID: in.ID, Type: in.Type, Enabled: in.Enabled}
+		t := jobTrigger{ID: in.ID, Type: in.Type, Enabled: in.Enabled}
 		t.Configuration.Schedule, t.Configuration.Tasks = in.Configuration.Schedule, in.Configuration.Tasks
+		t.Configuration.Drive, t.Configuration.DrivePath = in.Configuration.Drive, in.Configuration.DrivePath
 		p.Job.Triggers = append(p.Job.Triggers, t)
 	}
 	r, timeout := &p.Job.Runtime, m.Runtime.Timeout.String()

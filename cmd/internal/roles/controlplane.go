@@ -16,6 +16,7 @@ import (
 	who "agentdrive/controlplane/identity"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/platform"
 	"agentdrive/controlplane/region"
 	"agentdrive/controlplane/sandbox"
@@ -23,6 +24,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	"agentdrive/volumes"
 )
@@ -73,6 +75,10 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 		return err
 	}
 	defer func() { err = errors.Join(err, catalog.Close()) }()
+	settings, err := builder.LoadSettings(string(c.Data))
+	if err != nil {
+		return err
+	}
 	hctx, stop := context.WithCancel(ctx)
 	var h *host
 	p, err := platform.New(platform.Config{
@@ -80,7 +86,11 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 		Drives: drive.Servers{Client: mc}, Tokens: signer{c.Key, mc}, Workspace: plane.Workspace, Regions: regions,
 		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL, MaxLifetime: longest, Version: r.Version, Log: log, Metrics: r.registry("controlplane"),
 		SecretKey: string(c.Key.Code("workload variables", nil)), WorkloadLogs: filepath.Join(string(c.Dir), "workload-logs"),
-		Mounts: cli.Mounter(c.Data, c.Servers).Metrics,
+		Mounts: cli.Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),
+		Feed: func(ctx context.Context, call meta.FeedCall) (reply meta.FeedReply, err error) {
+			err = mc.Leader(ctx, call.Group, meta.CallFeed, &call, &reply)
+			return reply, err
+		},
 	}, func(to platform.Host) (node.Agent, error) {
 		if h, err = openHost(ctx, c, catalog, to, to.Tell, log); err == nil {
 			h.follow(mc)

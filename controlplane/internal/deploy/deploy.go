@@ -32,7 +32,8 @@ type Status struct {
 	Reason string           // why it Failed
 	Drives []manifest.Drive // from the source's blaxel.toml, once Built
 
-	MaxConcurrentTasks int // likewise
+	MaxConcurrentTasks int                    // likewise
+	WatchedPaths       []manifest.WatchedPath // likewise
 }
 
 // Builds is the build service. A target has one build at a time.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/internal/crontab"
 	"agentdrive/controlplane/internal/deploy"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
@@ -155,7 +156,7 @@ func TestCancel(t *testing.T) {
 }
 
 func TestCronRetentionAndDeletion(t *testing.T) {
-	withJob(t, template{Timeout: 60, Triggers: []JobTrigger{{Type: "cron", Configuration: CronConfig{Schedule: "* * * * *"}}}}, func(f *fixture) {
+	withJob(t, template{Timeout: 60, Triggers: []JobTrigger{{Type: "cron", Configuration: JobTriggerConfig{Schedule: "* * * * *"}}}}, func(f *fixture) {
 		f.runFor(110*time.Minute + 30*time.Second)
 		time.Sleep(time.Hour) // made up for by one execution
 		f.runFor(time.Second)
@@ -173,7 +174,7 @@ func TestCronRetentionAndDeletion(t *testing.T) {
 
 func TestRefusals(t *testing.T) {
 	for _, text := range []string{"", "TZ=UTC", "@every 1s", "* * * *", "0 0 30 2 *"} {
-		if _, err := parseSchedule(text); !errs.Is(err, errs.Invalid) {
+		if _, err := crontab.Parse(text); !errs.Is(err, errs.Invalid) {
 			t.Errorf("schedule %q: %v", text, err)
 		}
 	}

@@ -77,7 +77,12 @@ func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (d
 	if err := cmp.Or(err, in.Metadata.Check()); err != nil {
 		return d, err
 	}
-	d.Template, err = s.parseTemplate(r, in.Spec)
+	if upload.Requested(req) { // see withSourceTriggers
+		in.Spec.Triggers = slices.DeleteFunc(in.Spec.Triggers, func(t JobTrigger) bool { return t.is(driveTrigger) && t.Configuration.Drive == "" })
+	}
+	if d.Template, err = s.parseTemplate(r, in.Spec); err == nil {
+		err = s.checkWatchedDrives(ctx, r.Workspace, d.Template.Triggers)
+	}
 	switch image := cmp.Or(in.Spec.Runtime.Image, active(r).Image); {
 	case err != nil:
 	case r.Deleted != nil:

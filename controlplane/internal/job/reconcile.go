@@ -23,13 +23,16 @@ type jobReconciler struct{ *Service }
 
 func (s jobReconciler) Reconcile(ctx context.Context, r *resource) (next time.Time, err error) {
 	if r.Deleted != nil {
+		if err := s.syncWatches(ctx, r); err != nil {
+			return next, err
+		}
 		return s.remove(ctx, r)
 	}
 	next, err = s.fireTriggers(ctx, r)
 	if r.Status.Applied != r.Generation {
-		return time.Now().Add(reconcilePoll), errors.Join(err, s.rollOut(ctx, r))
+		next, err = time.Now().Add(reconcilePoll), errors.Join(err, s.rollOut(ctx, r))
 	}
-	return next, err
+	return next, errors.Join(err, s.syncWatches(ctx, r))
 }
 
 func (s jobReconciler) rollOut(ctx context.Context, r *resource) error {
@@ -51,7 +54,12 @@ func (s jobReconciler) rollOut(ctx context.Context, r *resource) error {
 			if len(t.Drives) == 0 {
 				t.Drives = build.Drives
 			}
-			failure = t.check()
+			t.Triggers = withSourceTriggers(t.Triggers, build.WatchedPaths)
+			missing := s.checkWatchedDrives(ctx, r.Workspace, t.Triggers)
+			if missing != nil && !errs.Is(missing, errs.Invalid) {
+				return missing
+			}
+			failure = cmp.Or(t.check(), missing)
 		}
 	}
 	if r.Status.Applied = r.Generation; failure != nil {

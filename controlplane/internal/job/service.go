@@ -16,6 +16,7 @@ import (
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/manifest"
+	"agentdrive/metaserver/meta"
 )
 
 const (
@@ -37,6 +38,7 @@ type Config struct {
 	Builds  deploy.Builds
 	Regions region.Regions
 	Secrets Secrets
+	Drives  Drives
 	LogDir  string
 	Log     *slog.Logger
 	// Gateway returns the gateway's URL for a client that reached the API at base.
@@ -49,8 +51,9 @@ type Config struct {
 type Service struct {
 	Config
 	jobs       *kernel.Collection[desired, observed]
-	executions *kernel.Collection[batch, progress]     // keyed by job UID, not workspace
-	tasks      *kernel.Collection[struct{}, taskState] // keyed by execution UID; absent until started
+	executions *kernel.Collection[batch, progress]         // keyed by job UID, not workspace
+	tasks      *kernel.Collection[struct{}, taskState]     // keyed by execution UID; absent until started
+	positions  *kernel.Collection[meta.FeedCall, struct{}] // keyed by job UID
 	slots      chan struct{}
 	workers    sync.WaitGroup
 	admission  sync.Mutex // orders new executions and the deletion of their job
@@ -58,6 +61,8 @@ type Service struct {
 	mu   sync.Mutex
 	runs map[string]*run          // by execution UID
 	logs map[string]*workload.Log // by job UID
+	// watches stop the drive triggers, by job UID and driveWatch.key.
+	watches map[string]map[string]func()
 }
 
 // New returns the service. Tasks start while Run runs.
@@ -67,6 +72,8 @@ func New(c Config) *Service {
 		jobs:       kernel.NewCollection[desired, observed](c.Records, kind),
 		executions: kernel.NewCollection[batch, progress](c.Records, "execution"),
 		tasks:      kernel.NewCollection[struct{}, taskState](c.Records, "task"),
+		positions:  kernel.NewCollection[meta.FeedCall, struct{}](c.Records, "job-feed"),
+		watches:    map[string]map[string]func(){},
 		slots:      make(chan struct{}, maxRunningTasks), runs: map[string]*run{}, logs: map[string]*workload.Log{},
 	}
 }
@@ -81,6 +88,7 @@ func (s *Service) Run(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	clear(s.runs)
+	clear(s.watches)
 }
 
 func (s *Service) runOf(e *execution) *run {

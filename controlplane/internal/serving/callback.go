@@ -2,6 +2,7 @@ package serving
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/hmac"
 	"crypto/sha256"
@@ -11,6 +12,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -21,8 +23,14 @@ const callbackTimeout = 30 * time.Second
 // specialRanges are not public, or embed an IPv4 address that may not be.
 var specialRanges = []string{"0.0.0.0/8", "100.64.0.0/10", "192.0.0.0/24", "198.18.0.0/15", "240.0.0.0/4", "2001::/32", "2002::/16"}
 
-func checkPublic(ip netip.Addr) error {
-	ip = ip.Unmap().WithZone("")
+// callbackPolicy lists the local and private addresses that the operator allows.
+type callbackPolicy []netip.AddrPort
+
+func (allowed callbackPolicy) check(to netip.AddrPort) error {
+	ip := to.Addr().Unmap().WithZone("")
+	if slices.Contains(allowed, netip.AddrPortFrom(ip, to.Port())) {
+		return nil
+	}
 	own, err := net.InterfaceAddrs()
 	if err != nil {
 		return err
@@ -37,31 +45,35 @@ func checkPublic(ip netip.Addr) error {
 		}
 	}
 	if !public {
-		return invalid("callbackUrl leads to %s, a local or private address; use a public one", ip)
+		return invalid("callbackUrl leads to %s, a local or private address; use a public one, or ask the operator to allow it", to)
 	}
 	return nil
 }
 
-func checkCallbackURL(text string) error {
+func (allowed callbackPolicy) checkURL(text string) error {
 	u, err := url.Parse(text)
 	if err != nil || u.Hostname() == "" || u.User != nil || u.Scheme != "http" && u.Scheme != "https" {
 		return invalid("callbackUrl must be an http or https URL without a user name")
 	}
 	if ip, err := netip.ParseAddr(u.Hostname()); err == nil {
-		return checkPublic(ip)
+		port, err := net.LookupPort("tcp", cmp.Or(u.Port(), u.Scheme))
+		if err != nil {
+			return invalid("callbackUrl has an invalid port")
+		}
+		return allowed.check(netip.AddrPortFrom(ip, uint16(port)))
 	}
 	return nil
 }
 
-// newCallbackTransport checks each address after name resolution. It uses no
+// transport checks each address after name resolution. It uses no
 // proxy and follows no redirect.
-func newCallbackTransport() http.RoundTripper {
+func (allowed callbackPolicy) transport() http.RoundTripper {
 	dialer := net.Dialer{Control: func(_, address string, _ syscall.RawConn) error {
 		to, err := netip.ParseAddrPort(address)
 		if err != nil {
 			return err
 		}
-		return checkPublic(to.Addr())
+		return allowed.check(to)
 	}}
 	return &http.Transport{DialContext: dialer.DialContext, DisableKeepAlives: true}
 }

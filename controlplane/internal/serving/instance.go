@@ -109,6 +109,7 @@ func (p *pool) start(in *instance) error {
 		{Name: "HOST", Value: "0.0.0.0"}, {Name: "PORT", Value: port},
 		{Name: "BL_SERVER_HOST", Value: "0.0.0.0"}, {Name: "BL_SERVER_PORT", Value: port},
 	}}
+	spec.StdioMCP = rev.Stdio
 	for _, e := range rev.Envs {
 		value, err := p.svc.vault.open(in.Workspace, e)
 		if err != nil {
@@ -139,7 +140,7 @@ func (p *pool) watch(in *instance, exited <-chan struct{}) error {
 		case in.adopted && !in.ready && err == nil:
 			return errors.New("the control plane restarted while an instance was starting or stopping")
 		case time.Since(listened) > startTimeout:
-			return errors.Join(fmt.Errorf("nothing has listened on port %d for %v; listen on $HOST:$PORT", in.rev.Port, startTimeout), err)
+			return errors.Join(fmt.Errorf("nothing has listened on port %d for %v; listen on $HOST:$PORT, or for a stdio MCP server set transport = \"stdio\" under [runtime]", in.rev.Port, startTimeout), err)
 		}
 		select {
 		case <-in.retired.Done():

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -92,10 +93,26 @@ func TestAsyncLimits(t *testing.T) {
 func TestCallbacksStayOffTheHost(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("reached the host") }))
 	defer server.Close()
-	_, dialErr := newCallbackTransport().RoundTrip(httptest.NewRequest(http.MethodPost, server.URL, nil))
-	for _, err := range []error{dialErr, checkCallbackURL(server.URL)} {
+	_, dialErr := callbackPolicy{}.transport().RoundTrip(httptest.NewRequest(http.MethodPost, server.URL, nil))
+	for _, err := range []error{dialErr, callbackPolicy{}.checkURL(server.URL)} {
 		if !strings.Contains(fmt.Sprint(err), "local or private") {
 			t.Errorf("got %v", err)
 		}
+	}
+}
+
+func TestOperatorAllowsOneCallbackAddress(t *testing.T) {
+	server := httptest.NewServer(http.NotFoundHandler())
+	defer server.Close()
+	other := httptest.NewServer(http.NotFoundHandler())
+	defer other.Close()
+	policy := callbackPolicy{netip.MustParseAddrPort(server.Listener.Addr().String())}
+	res, err := policy.transport().RoundTrip(httptest.NewRequest(http.MethodPost, server.URL, nil))
+	if err != nil {
+		t.Fatal(err)
+	}
+	res.Body.Close()
+	if allowed, refused := policy.checkURL(server.URL), policy.checkURL(other.URL); allowed != nil || refused == nil {
+		t.Errorf("the allowed port: %v; another port: %v", allowed, refused)
 	}
 }

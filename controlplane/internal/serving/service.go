@@ -5,6 +5,7 @@ package serving
 import (
 	"context"
 	"log/slog"
+	"net/netip"
 	"path/filepath"
 	"sync"
 
@@ -24,6 +25,8 @@ type Config struct {
 	SecretKey []byte // encrypts variables
 	LogDir    string
 	Log       *slog.Logger
+	// AllowCallbacks lists local and private addresses that callbacks may reach.
+	AllowCallbacks []netip.AddrPort
 	// Gateway returns the gateway's URL for a client that reached the API at base.
 	Gateway func(base string) string
 	// PinImage checks that an image exists, and returns a stable reference to it.
@@ -50,7 +53,7 @@ type poolKey struct{ workspace, name string }
 func New(c Config) (*Service, error) {
 	v, err := newVault(c.SecretKey)
 	s := &Service{Config: c, vault: v, resources: kernel.NewCollection[desired, observed](c.Records, c.Kind), pools: map[poolKey]*pool{}}
-	s.queue = &queue{Service: s, requests: kernel.NewCollection[asyncRequest, asyncProgress](c.Records, c.Kind+"-request"), callbacks: newCallbackTransport()}
+	s.queue = &queue{Service: s, requests: kernel.NewCollection[asyncRequest, asyncProgress](c.Records, c.Kind+"-request"), callbacks: callbackPolicy(c.AllowCallbacks).transport()}
 	return s, err
 }
 

@@ -26,6 +26,7 @@ const (
 	maxRevisions     = 5
 	maxRevisionBytes = 32 << 10 // all revisions share one record
 	maxDrives        = 16
+	stdio            = "stdio"
 )
 
 func invalid(format string, args ...any) error {
@@ -47,6 +48,8 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 		return invalid("cannot change the region from %s", r.Spec.Region)
 	case in.Spec.Runtime.Transport == "websocket":
 		return api.NotImplemented("the websocket transport", "use http-stream")
+	case in.Spec.Runtime.Transport == stdio && s.Kind != "function":
+		return invalid("only functions have the stdio transport")
 	}
 	if image := &in.Spec.Runtime.Image; *image != "" && !fromSource {
 		if *image, err = s.PinImage(ctx, r.Workspace, *image); err != nil {
@@ -68,6 +71,7 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 	if fromSource {
 		// bl sends neither public = false nor drives, so these are not inherited.
 		rev.Image, rev.Drives, route.Public = "", in.Spec.Drives, false
+		rev.Stdio = in.Spec.Runtime.Transport == stdio
 	} else if rev.Image == "" {
 		return invalid("set spec.runtime.image, or upload source code with ?upload=true")
 	}
@@ -107,6 +111,8 @@ func (s *Service) nextRevision(r *resource, base revision, in *DeploymentSpec) (
 	rt := in.Runtime
 	rev.Image, rev.Memory, rev.Labels = cmp.Or(rt.Image, base.Image), cmp.Or(rt.Memory, base.Memory, defaultMemory), r.Meta.Labels
 	rev.MinScale, rev.MaxScale = *cmp.Or(rt.MinScale, &base.MinScale), *cmp.Or(rt.MaxScale, &base.MaxScale)
+	// Clients send back the transport that they were shown, so it stays with the image.
+	rev.Stdio = rt.Transport == stdio || base.Stdio && rev.Image == base.Image
 	if in.Drives != nil {
 		rev.Drives = in.Drives
 	}

@@ -43,7 +43,7 @@ func (s *Service) applyTriggers(r *resource, in []Trigger) error {
 	t := in[0]
 	t.ID, t.Type = cmp.Or(t.ID, "async"), asyncTrigger
 	if c := &t.Configuration; c.CallbackURL != "" {
-		if err := checkCallbackURL(c.CallbackURL); err != nil {
+		if err := callbackPolicy(s.AllowCallbacks).checkURL(c.CallbackURL); err != nil {
 			return err
 		}
 		in[0].Configuration.CallbackSecret = ""

@@ -46,7 +46,7 @@ type DeploymentRuntime struct {
 	Envs       []manifest.Variable `json:"envs,omitempty"`
 	MinScale   *int                `json:"minScale,omitempty" minimum:"0" maximum:"100"`
 	MaxScale   *int                `json:"maxScale,omitempty" minimum:"0" maximum:"100" doc:"0 means 10, or 1 with a persistent volume"`
-	Transport  string              `json:"transport,omitempty" enum:"http-stream,websocket"`
+	Transport  string              `json:"transport,omitempty" enum:"http-stream,websocket,stdio" doc:"A function with stdio is served as http-stream, and reported so"`
 	Generation string              `json:"generation,omitempty" doc:"Sent by clients; there is only one"`
 }
 
@@ -83,6 +83,7 @@ type revision struct {
 	Labels    map[string]string   `json:"labels,omitempty"`
 	Volumes   []node.VolumeMount  `json:"volumes,omitempty"`
 	Drives    []manifest.Drive    `json:"drives,omitempty"`
+	Stdio     bool                `json:"stdio,omitempty"`
 }
 
 func (r revision) usesVolume(name string) bool {

@@ -40,13 +40,14 @@ type Spec struct {
 	Env       []node.Env         `json:"-"` // has secrets; later entries win
 	Volumes   []node.VolumeMount `json:"volumes,omitempty"`
 	Drives    []manifest.Drive   `json:"drives,omitempty"`
+	StdioMCP  bool               `json:"stdioMcp,omitempty"` // as in node.Spec
 }
 
 // NodeSpec translates s for the agent of a host.
 func (s Spec) NodeSpec() node.Spec {
 	spec := node.Spec{
 		ID: s.ID, Workspace: s.Workspace, Name: s.Name, Labels: s.Labels, Holder: s.Holder(),
-		Image: s.Image, MemoryMiB: s.MemoryMiB, Env: s.Env, Volumes: s.Volumes,
+		Image: s.Image, MemoryMiB: s.MemoryMiB, Env: s.Env, Volumes: s.Volumes, StdioMCP: s.StdioMCP,
 	}
 	for _, d := range s.Drives {
 		spec.Mounts = append(spec.Mounts, d.MountPath)

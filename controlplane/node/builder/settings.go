@@ -188,3 +188,6 @@ func (s *Settings) Transport() *http.Transport {
 	t.TLSClientConfig, t.ResponseHeaderTimeout = &tls.Config{RootCAs: roots}, time.Minute
 	return t
 }
+
+// Allowed returns all local and private addresses that the operator has opened.
+func (s *Settings) Allowed() []netip.AddrPort { return slices.Clone(s.allow) }

@@ -51,7 +51,7 @@ func pointer[T any](v T) *T { return &v }
 func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 	first := uint32(l.firstID())
 	ids := []specs.LinuxIDMapping{{ContainerID: 0, HostID: first, Size: idsEach}}
-	work, err := node.Work{Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts}.Variable()
+	work, err := node.Work{Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, StdioMCP: l.spec.StdioMCP}.Variable()
 	if err != nil {
 		return nil, err
 	}

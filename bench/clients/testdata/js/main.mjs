@@ -6,6 +6,7 @@ import { drives } from "./drives.mjs";
 import { files } from "./files.mjs";
 import { processes } from "./processes.mjs";
 import { dated, remove, sandboxes, start } from "./sandboxes.mjs";
+import { schedules } from "./schedules.mjs";
 import { volumes } from "./volumes.mjs";
 
 const one = {}; // the sandboxes that all cases use, by what they are for
@@ -16,6 +17,7 @@ const done = await run([
   ...drives(one),
   ...files(one),
   ...processes(one),
+  ...schedules(one),
   ...sandboxes(one),
   ...volumes,
   ["end", remove],

@@ -10,13 +10,14 @@ from drives import drives
 from files import files
 from processes import processes
 from sandboxes import dated, remove, sandboxes, start
+from schedules import schedules
 from volumes import volumes
 
 
 async def main():
     one = {}  # the sandboxes that all cases use, by what they are for
     first, last = [("start", lambda: start(one)), ("expiration/date", dated)], ("end", remove)
-    await run([*first, *drives(one), *files(one), *processes(one), *sandboxes(one), *volumes, last])
+    await run([*first, *drives(one), *files(one), *processes(one), *schedules(one), *sandboxes(one), *volumes, last])
 
 
 asyncio.run(main())

@@ -1,0 +1,93 @@
+package mcpbridge
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/modelcontextprotocol/go-sdk/mcp"
+)
+
+const serverVariable = "MCPBRIDGE_TEST_SERVER"
+
+type word struct {
+	Text string `json:"text"`
+}
+
+func TestMain(m *testing.M) {
+	if os.Getenv(serverVariable) == "" {
+		m.Run()
+		return
+	}
+	s := mcp.NewServer(&mcp.Implementation{Name: "upper", Version: "1"}, nil)
+	mcp.AddTool(s, &mcp.Tool{Name: "upper"}, func(_ context.Context, _ *mcp.CallToolRequest, in word) (*mcp.CallToolResult, word, error) {
+		if in.Text == "exit" {
+			os.Exit(3)
+		}
+		return nil, word{strings.ToUpper(in.Text)}, nil
+	})
+	s.AddResource(&mcp.Resource{Name: "note", URI: "note:1"}, func(context.Context, *mcp.ReadResourceRequest) (*mcp.ReadResourceResult, error) {
+		return &mcp.ReadResourceResult{Contents: []*mcp.ResourceContents{{Text: "hello"}}}, nil
+	})
+	_ = s.Run(context.Background(), &mcp.StdioTransport{})
+}
+
+func TestClientsShareOneServer(t *testing.T) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := exec.Command(os.Args[0])
+	server.Env = append(os.Environ(), serverVariable+"=1")
+	ended := make(chan error, 1)
+	go func() { ended <- Run(t.Context(), server, func() (net.Listener, error) { return l, nil }) }()
+
+	var sessions []*mcp.ClientSession
+	for _, version := range []string{"", "2025-03-26"} {
+		s, err := mcp.NewClient(&mcp.Implementation{Name: "test"}, nil).Connect(t.Context(),
+			&mcp.StreamableClientTransport{Endpoint: "http://" + l.Addr().String() + "/mcp"}, &mcp.ClientSessionOptions{ProtocolVersion: version})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		sessions = append(sessions, s)
+		if tools, err := s.ListTools(t.Context(), nil); err != nil || len(tools.Tools) != 1 {
+			t.Errorf("version %q: tools %+v, %v", version, tools, err)
+		}
+		if note, err := s.ReadResource(t.Context(), &mcp.ReadResourceParams{URI: "note:1"}); err != nil || note.Contents[0].Text != "hello" {
+			t.Errorf("version %q: resource %+v, %v", version, note, err)
+		}
+		if _, err := s.CallTool(t.Context(), &mcp.CallToolParams{Name: "typo"}); !strings.Contains(fmt.Sprint(err), "unknown tool") {
+			t.Errorf("version %q: unknown tool: %v", version, err)
+		}
+	}
+	var calls sync.WaitGroup
+	for i := range 20 {
+		calls.Go(func() {
+			res, err := sessions[i%2].CallTool(t.Context(), &mcp.CallToolParams{Name: "upper", Arguments: word{fmt.Sprint("a", i)}})
+			if err != nil || fmt.Sprint(res.StructuredContent) != fmt.Sprintf("map[text:A%d]", i) {
+				t.Errorf("call %d: %+v, %v", i, res, err)
+			}
+		})
+	}
+	calls.Wait()
+	if _, err := sessions[0].CallTool(t.Context(), &mcp.CallToolParams{Name: "upper", Arguments: word{"exit"}}); err == nil {
+		t.Error("a call succeeded although the server exited")
+	}
+	if err := <-ended; !strings.Contains(fmt.Sprint(err), "has exited") {
+		t.Errorf("Run returned %v", err)
+	}
+}
+
+func TestBrokenServerNeverListens(t *testing.T) {
+	err := Run(t.Context(), exec.Command("echo", "Starting up"), func() (net.Listener, error) { return nil, errors.New("listened") })
+	if !strings.Contains(fmt.Sprint(err), "only MCP messages to stdout") {
+		t.Errorf("got %v", err)
+	}
+}
