@@ -98,7 +98,9 @@ func (t *supervisor) supervise(ctx context.Context) {
 
 // attempt starts or adopts an instance, and returns when it is removed or on shutdown.
 func (t *supervisor) attempt(ctx context.Context) {
-	ctx, cancel := context.WithCancel(ctx)
+	// Outcomes are saved under ctx itself. On shutdown a child of it may end after
+	// run.wanted does, and the task would be stored as cancelled.
+	watching, cancel := context.WithCancel(ctx)
 	defer cancel()
 	adopted := t.Instance != ""
 	if !adopted {
@@ -111,7 +113,7 @@ func (t *supervisor) attempt(ctx context.Context) {
 		}
 	}
 	if t.Outcome == "" {
-		t.Outcome, t.Message = t.watch(ctx, adopted)
+		t.Outcome, t.Message = t.watch(watching, adopted)
 	}
 	if !t.save(ctx) || !t.retry(ctx, "flush and remove the instance", func() error { return t.stop(ctx) }) {
 		return
