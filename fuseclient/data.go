@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
@@ -30,9 +31,9 @@ type dataPath struct {
 	reader  *blockio.Reader
 	writer  *blockio.Writer
 	cache   *cache.Cache
+	maps    clusterMap
 
 	mu   sync.Mutex // guards the fields below; leaf
-	view *meta.MapReply
 	late map[chunk.BlockID]*lateAcks
 }
 
@@ -45,9 +46,8 @@ type lateAcks struct {
 }
 
 func (d *dataPath) currentMap() *meta.MapReply {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.view
+	m, _ := d.maps.current()
+	return m
 }
 
 // refresh fetches the cluster map.
@@ -56,36 +56,35 @@ func (d *dataPath) refresh(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	addrs := map[chunk.ServerID]string{}
-	for _, s := range m.ChunkServers {
-		addrs[s.ID] = s.Address
-	}
-	d.mu.Lock()
-	changed := d.view == nil || d.view.Version != m.Version
-	d.view = m
-	d.mu.Unlock()
-	if changed {
-		return d.servers.Set(addrs)
-	}
-	return nil
+	return d.maps.update(m, d.servers)
 }
 
-// put stores a block on a write quorum. The caller then calls stored.
+// put stores a block on a write quorum. The caller then calls stored. A write
+// that is stuck starts over when the cluster's chunk servers change.
 func (d *dataPath) put(ctx context.Context, grants *grants, ef core.PutBlock) (blockio.Ack, error) {
-	p, err := d.place(ctx, ef.ID)
-	if err != nil {
-		return blockio.Ack{}, err
-	}
-	d.mu.Lock()
-	d.late[ef.ID] = &lateAcks{}
-	d.mu.Unlock()
 	b := chunk.Block{ID: ef.ID, Owner: ef.Owner, Sums: chunk.Sums(ef.Data), Data: ef.Data}
-	ack, err := d.writer.PutRenewing(ctx, grants.current, p, b)
-	if err != nil && !errs.Is(err, errs.NoSpace) {
-		// EACCES or EEXIST from a chunk server would mislead the application.
-		err = errs.E("mount.write", errs.IO, "", err)
+	for {
+		p, epoch, err := d.place(ctx, ef.ID)
+		if err != nil {
+			return blockio.Ack{}, err
+		}
+		d.mu.Lock()
+		d.late[ef.ID] = &lateAcks{}
+		d.mu.Unlock()
+		attempt, cancel := context.WithCancel(ctx)
+		stop := context.AfterFunc(epoch, cancel)
+		ack, err := d.writer.PutRenewing(attempt, grants.current, p, b)
+		stop()
+		cancel()
+		if err != nil && ctx.Err() == nil && d.currentMap().Epoch() != p.Epoch {
+			continue
+		}
+		if err != nil && !errs.Is(err, errs.NoSpace) {
+			// EACCES or EEXIST from a chunk server would mislead the application.
+			err = errs.E("mount.write", errs.IO, "", err)
+		}
+		return ack, err
 	}
-	return ack, err
 }
 
 // stored says that late copies of a block may be reported now, and how many
@@ -111,13 +110,13 @@ func (d *dataPath) stored(id chunk.BlockID, pending int, deliver func(chunk.Serv
 }
 
 // place finds the members for a block, and waits while too few servers have
-// joined.
-func (d *dataPath) place(ctx context.Context, id chunk.BlockID) (blockio.Placement, error) {
+// joined. The context is that of clusterMap.current.
+func (d *dataPath) place(ctx context.Context, id chunk.BlockID) (blockio.Placement, context.Context, error) {
 	for first := true; ; first = false {
-		m := d.currentMap()
+		m, lasts := d.maps.current()
 		pg, epoch, to, err := m.Place(id)
 		if err == nil {
-			return blockio.Placement{PG: pg, Epoch: epoch, Members: to, Quorum: m.Quorum, MinCopies: m.MinCopies}, nil
+			return blockio.Placement{PG: pg, Epoch: epoch, Members: to, Quorum: m.Quorum, MinCopies: m.MinCopies}, lasts, nil
 		}
 		if first {
 			d.log.Warn("writes wait for chunk servers", "err", err)
@@ -127,7 +126,7 @@ func (d *dataPath) place(ctx context.Context, id chunk.BlockID) (blockio.Placeme
 		case <-t.C:
 		case <-ctx.Done():
 			t.Stop()
-			return blockio.Placement{}, err
+			return blockio.Placement{}, nil, err
 		}
 		if err := d.refresh(ctx); err != nil && ctx.Err() == nil {
 			d.log.Warn("cannot fetch the cluster map", "err", err)
@@ -201,8 +200,9 @@ func (d *dataPath) fill(ctx context.Context, grants *grants, plan *core.FilePlan
 // answers: a read is late rather than wrong. A block from a cached map is not
 // waited for if the servers that do answer have deleted it.
 func (d *dataPath) readBlock(ctx context.Context, grants *grants, p *core.Piece, cached bool, dst []byte) error {
+	var retried atomic.Bool
 	fetch := func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
-		from := d.holders(p.Block)
+		from := holders(d.currentMap(), p.Block, retried.Load())
 		if len(from) == 0 {
 			// Written under an epoch newer than our map, which is fetched again.
 			return errs.E("mount.read", errs.Unavailable, fmt.Sprintf("the cluster map does not know placement epoch %d of block %s", p.Block.Epoch, id), nil)
@@ -226,6 +226,7 @@ func (d *dataPath) readBlock(ctx context.Context, grants *grants, p *core.Piece,
 			return err
 		}
 		if first {
+			retried.Store(true)
 			d.log.Warn("a read waits for chunk servers", "block", p.Block.ID.String(), "err", err)
 		}
 		t := time.NewTimer(mapRetry)
@@ -239,26 +240,6 @@ func (d *dataPath) readBlock(ctx context.Context, grants *grants, p *core.Piece,
 			d.log.Debug("cannot fetch the cluster map", "err", err)
 		}
 	}
-}
-
-// holders lists the members that have a block; those that lack it come last,
-// because they may have been repaired meanwhile.
-func (d *dataPath) holders(b *meta.BlockRef) []chunk.ServerID {
-	m := d.currentMap()
-	all := m.Members(b.PG, b.Epoch)
-	var have, lack []chunk.ServerID
-	for _, id := range all {
-		missing := false
-		for _, x := range b.Missing {
-			missing = missing || x == id
-		}
-		if missing {
-			lack = append(lack, id)
-		} else {
-			have = append(have, id)
-		}
-	}
-	return append(have, lack...)
 }
 
 func (d *dataPath) close() error {

@@ -144,7 +144,7 @@ func newDataPath(ctx context.Context, cfg LinkConfig, mc *metaclient.Client) (*d
 		}
 	}
 	var err error
-	if d.cluster, err = metaclient.Cluster(d.view.Cluster); err != nil {
+	if d.cluster, err = metaclient.Cluster(d.currentMap().Cluster); err != nil {
 		return nil, err
 	}
 	if d.writer, err = blockio.NewWriter(blockio.WriterConfig{
@@ -161,5 +161,13 @@ func newDataPath(ctx context.Context, cfg LinkConfig, mc *metaclient.Client) (*d
 			d.log.Error("a copy of a block is corrupt; another is read", "block", c.Block.String(), "server", c.Member, "err", c.Err)
 		},
 	})
-	return d, err
+	if err != nil {
+		return nil, err
+	}
+	mc.WatchMap(func(_ context.Context, m *meta.MapReply) {
+		if err := d.maps.update(m, d.servers); err != nil {
+			d.log.Warn("cannot apply the cluster map", "err", err)
+		}
+	})
+	return d, nil
 }

@@ -45,6 +45,7 @@ func NewCatalog(cfg Config) (*Catalog, error) {
 	if err != nil {
 		return nil, err
 	}
+	mc.WatchMap(nil)
 	return &Catalog{cfg: cfg, meta: mc}, nil
 }
 

@@ -91,6 +91,9 @@ type Status struct {
 	ReadOnly bool   // out of space or of working disks: puts are refused
 }
 
+// NearlyFull reports whether less than a tenth of the store's space is free.
+func (s Status) NearlyFull() bool { return s.Free < (s.Used+s.Free)/10 }
+
 // Store keeps blocks. The disk engine, the remote client and an in-memory
 // store implement it and pass one conformance suite. Safe for concurrent use.
 //

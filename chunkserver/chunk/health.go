@@ -11,6 +11,8 @@ type Health struct {
 	Damaged []BlockID
 	// Failure is the disk error that stopped the store from accepting writes.
 	Failure string
+	// Server is the ID that the store was created for.
+	Server ServerID
 }
 
 // HealthReporter is a Store that reports its health. The grant needs RightRead.

@@ -229,4 +229,5 @@ func (r *HealthReply) Wire(c *wire.Coder) {
 	c.U64(&r.Incarnation)
 	codeIDs(c, &r.Damaged)
 	c.String(&r.Failure)
+	wire.Uint(c, &r.Server)
 }

@@ -16,7 +16,7 @@ func (s *Store) Health(ctx context.Context, g chunk.Grant) (chunk.Health, error)
 	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	h := chunk.Health{Incarnation: s.incarnation}
+	h := chunk.Health{Incarnation: s.incarnation, Server: s.cfg.Server}
 	if s.failed != nil {
 		h.Failure = s.failed.Error()
 	}
@@ -27,6 +27,9 @@ func (s *Store) Health(ctx context.Context, g chunk.Grant) (chunk.Health, error)
 	}
 	return h, nil
 }
+
+// Incarnation returns chunk.Health.Incarnation.
+func (s *Store) Incarnation() uint64 { return s.incarnation }
 
 // DamagedBlocks counts the stored blocks that failed to read and have not been
 // replaced.

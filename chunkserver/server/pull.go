@@ -28,6 +28,9 @@ func (s *Server) pull(ctx context.Context, req *chunkrpc.PullRequest) (wire.Mess
 	if err := chunk.CheckCount(op, len(req.IDs)); err != nil {
 		return nil, err
 	}
+	if err := s.fences.run(op, &req.Grant, func() error { return nil }); err != nil {
+		return nil, err
+	}
 	peer, err := s.peer(op, req.From)
 	if err != nil {
 		return nil, err

@@ -37,9 +37,10 @@ type Config struct {
 
 // Server serves one store.
 type Server struct {
-	store chunk.Store
-	cfg   Config
-	pulls chan struct{} // one token for each block in memory
+	store  chunk.Store
+	cfg    Config
+	pulls  chan struct{} // one token for each block in memory
+	fences fences
 
 	ctx   context.Context // of calls on data connections; ends with the server
 	stop  context.CancelFunc
@@ -64,6 +65,7 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 	}
 	s := &Server{store: store, cfg: cfg, pulls: make(chan struct{}, cfg.PullBytes/chunk.MaxBlock),
 		peers: map[string]*chunkclient.Client{}, conns: map[net.Conn]bool{}}
+	s.fences.latest = map[uint32]chunk.FencingToken{}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	return s, nil
 }
@@ -154,7 +156,7 @@ func (s *Server) delete(ctx context.Context, req *chunkrpc.DeleteRequest) (wire.
 	if err := chunk.CheckCount(op, len(req.IDs)); err != nil {
 		return nil, err
 	}
-	if err := s.store.Delete(ctx, req.Grant, req.IDs); err != nil {
+	if err := s.fences.run(op, &req.Grant, func() error { return s.store.Delete(ctx, req.Grant, req.IDs) }); err != nil {
 		return nil, err
 	}
 	return &chunkrpc.Empty{}, nil

@@ -1,6 +1,10 @@
 package meta
 
-import "agentdrive/chunkserver/chunk"
+import (
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+)
 
 // The calls of the service Admin, as JSON: they are few, seldom, and read by
 // people too. Unknown fields are ignored, so that either side may be newer.
@@ -83,6 +87,10 @@ type MapReply struct {
 	Placements []PlacementInfo
 	// ClusterVersion is committed in every group; 0 means ClusterV1.
 	ClusterVersion ClusterVersion `json:",omitempty"`
+	// Inactive lists the servers of either role that are not active.
+	Inactive []InactiveServer `json:",omitempty"`
+	// DownAfter is how long a chunk server may be down before it is out.
+	DownAfter time.Duration `json:",omitempty"`
 }
 
 // PlacementInfo is the set of chunk servers of a placement epoch, with the
@@ -90,6 +98,7 @@ type MapReply struct {
 type PlacementInfo struct {
 	Epoch   uint64
 	Servers []ServerInfo
+	Copies  int `json:",omitempty"` // if not MapReply.Copies
 }
 
 // MapCall asks for the cluster map.
@@ -103,6 +112,8 @@ type MapCall struct {
 type RegisterCall struct {
 	Cluster string
 	Server  ServerInfo
+	// Incarnation tells the caller from another server with its ID; see chunk.Health.
+	Incarnation uint64 `json:",omitempty"`
 }
 
 // DriveCall names a drive.
@@ -198,6 +209,10 @@ type GroupReply struct {
 	RepairTargets []chunk.ServerID `json:",omitempty"` // servers that lack copies
 	Audit         *AuditReport     `json:",omitempty"` // nil for group 0
 	More          bool             `json:",omitempty"` // a list was shortened
+
+	Rebalance *RebalanceReport `json:",omitempty"` // with Audit
+	Voters    []uint32         `json:",omitempty"`
+	Learners  []uint32         `json:",omitempty"`
 }
 
 // AuditReport is what a leader knows from comparing its group's block table with

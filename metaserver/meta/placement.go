@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"fmt"
 
 	"agentdrive/chunkserver/chunk"
@@ -18,7 +19,7 @@ func (m *MapReply) Members(pg uint32, epoch uint64) []chunk.ServerID {
 	for _, s := range m.Placements[epoch-1].Servers {
 		servers = append(servers, placement.Server{ID: s.ID, Host: s.Host, Rack: s.Rack, Zone: s.Zone})
 	}
-	return placement.Members(pg, servers, m.Copies)
+	return placement.Members(pg, servers, cmp.Or(m.Placements[epoch-1].Copies, m.Copies))
 }
 
 // Place says where a new block goes: its placement group, the newest epoch and

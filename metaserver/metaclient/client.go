@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -38,6 +39,10 @@ type Config struct {
 type Client struct {
 	network rpc.Network
 
+	ctx      context.Context // ends at Close
+	stop     context.CancelFunc
+	watchers sync.WaitGroup
+
 	mu      sync.Mutex // guards the fields below; leaf
 	servers []string
 	conns   map[string]*grpc.ClientConn
@@ -48,6 +53,7 @@ type Client struct {
 
 	answered map[string]time.Time // when an address last said hello
 	last     *meta.MapReply
+	fastest  string // answered the last call of Any
 	closed   bool
 }
 
@@ -57,7 +63,9 @@ func New(cfg Config) (*Client, error) {
 		return nil, errs.E("metaclient", errs.Usage, "no metadata servers are known", nil).
 			WithHint("name them with --servers HOST:PORT,... or point --data at a local cluster")
 	}
+	ctx, stop := context.WithCancel(context.Background())
 	return &Client{
+		ctx: ctx, stop: stop,
 		network: rpc.Secured{Network: cfg.Network, Key: cfg.Key, Server: cfg.Server}, servers: append([]string(nil), cfg.Servers...),
 		conns: map[string]*grpc.ClientConn{}, leaders: map[uint32]string{}, terms: map[uint32]reign{}, failed: map[string]time.Time{}, answered: map[string]time.Time{},
 	}, nil
@@ -65,6 +73,8 @@ func New(cfg Config) (*Client, error) {
 
 // Close closes all connections; streams on them break.
 func (c *Client) Close() error {
+	c.stop()
+	c.watchers.Wait()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.closed = true
@@ -270,18 +280,22 @@ const patience = 250 * time.Millisecond
 // next is asked when one failed or is slow.
 func (c *Client) Any(ctx context.Context, method string, call, reply any) error {
 	type answer struct {
+		addr string
 		body json.RawMessage
 		err  error
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // those still asked stop
-	servers := c.Servers()
+	c.mu.Lock()
+	first := max(slices.Index(c.servers, c.fastest), 0) // those before it may have been retired
+	servers := slices.Concat(c.servers[first:], c.servers[:first])
+	c.mu.Unlock()
 	answers := make(chan answer, len(servers))
 	ask := func() {
 		addr := servers[0]
 		servers = servers[1:]
 		go func() {
-			var a answer
+			a := answer{addr: addr}
 			a.err = c.At(ctx, addr, method, call, &a.body)
 			answers <- a
 		}()
@@ -295,6 +309,9 @@ func (c *Client) Any(ctx context.Context, method string, call, reply any) error 
 		case a := <-answers:
 			asked--
 			if a.err == nil {
+				c.mu.Lock()
+				c.fastest = a.addr
+				c.mu.Unlock()
 				if err := json.Unmarshal(a.body, reply); err != nil {
 					return errs.E("metaclient.call", errs.Corrupt, "reply of "+method, err)
 				}

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -8,7 +9,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/rpc"
@@ -35,6 +35,12 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallSetQuota:   handle(s.setQuota),
 		meta.CallRevoke:     handle(s.revoke),
 		meta.CallFeed:       handle(s.feed),
+
+		meta.CallDrain:     handle(s.drain),
+		meta.CallRemove:    handle(s.remove),
+		meta.CallSetPolicy: handle(s.setPolicy),
+		meta.CallJoin:      handle(s.join),
+		meta.CallTransfer:  handle(s.transfer),
 
 		meta.CallPrepareVersion: handle(s.prepareVersion),
 
@@ -148,14 +154,20 @@ func (s *Server) mapFrom(v kv.View) (*meta.MapReply, error) {
 		Copies: int(m.Cluster.Copies), Quorum: int(m.Cluster.Quorum), MinCopies: int(m.Cluster.MinCopies),
 		Groups: int(m.Cluster.Groups), PGs: m.Cluster.PGs, ClusterVersion: s.clusterVersion(),
 	}
-	for _, p := range s.cfg.Peers {
-		r.MetaServers = append(r.MetaServers, meta.ServerInfo{ID: chunk.ServerID(p.ID), Address: p.Addr})
+	membership, err := state.ReadMembership(v)
+	if err != nil {
+		return nil, err
 	}
+	r.MetaServers, r.Inactive = s.metaServers(), membership.Inactive
+	r.DownAfter = cmp.Or(time.Duration(membership.DownAfter), meta.DefaultDownAfter)
 	for _, c := range m.Servers {
 		r.ChunkServers = append(r.ChunkServers, meta.ServerInfo{ID: c.ID, Address: c.Address, Host: c.Host, Rack: c.Rack, Zone: c.Zone})
 	}
 	for _, p := range m.Placements {
 		info := meta.PlacementInfo{Epoch: p.Epoch}
+		if p.Epoch <= membership.SingleCopyEpochs {
+			info.Copies = 1
+		}
 		for _, c := range p.Servers {
 			info.Servers = append(info.Servers, meta.ServerInfo{ID: c.ID, Host: c.Host, Rack: c.Rack, Zone: c.Zone})
 		}
@@ -195,6 +207,9 @@ func (s *Server) registerChunk(ctx context.Context, q *meta.RegisterCall) (*meta
 		if len(text) > maxText {
 			return nil, errs.E("server.register", errs.NameTooLong, fmt.Sprintf("an address or failure domain of %d bytes, the limit is %d", len(text), maxText), nil)
 		}
+	}
+	if err := s.checkUnique(ctx, q); err != nil {
+		return nil, err
 	}
 	_, err := s.hosts[0].submit(ctx, &state.PutServer{Server: state.Server{ID: in.ID, Address: in.Address, Host: in.Host, Rack: in.Rack, Zone: in.Zone}})
 	if err != nil {

@@ -30,43 +30,17 @@ const (
 // missing and damaged copies on the repair list. It keeps nothing on disk: a new
 // leader audits again.
 type auditor struct {
-	m      *maintainer // its own, so that a long repair does not delay an audit
-	wake   chan struct{}
-	report atomic.Pointer[meta.AuditReport]
-	due    int64 // monotonic time of the next audit
+	m          *maintainer // its own, so that a long repair does not delay an audit
+	wake       trigger
+	report     atomic.Pointer[meta.AuditReport]
+	due        int64  // monotonic time of the next audit
+	mapVersion uint64 // at the last audit
 }
 
 func newAuditor(s *Server, h *host) *auditor {
-	a := &auditor{m: newMaintainer(s, h), wake: make(chan struct{}, 1)}
+	a := &auditor{m: newMaintainer(s, h), wake: newTrigger()}
 	a.report.Store(&meta.AuditReport{})
 	return a
-}
-
-// trigger starts the next pass without waiting for the timer.
-func (a *auditor) trigger() {
-	select {
-	case a.wake <- struct{}{}:
-	default:
-	}
-}
-
-func (a *auditor) run(ctx context.Context) {
-	cfg := &a.m.s.cfg
-	for ctx.Err() == nil {
-		timer := cfg.Clock.NewTimer(chorePause)
-		select {
-		case <-timer.C():
-		case <-a.wake:
-		case <-ctx.Done():
-		}
-		timer.Stop()
-		if _, ok := a.m.h.group.IsLeading(); !ok {
-			continue
-		}
-		if err := a.pass(ctx); err != nil && !away(err) && ctx.Err() == nil {
-			cfg.Log.Warn("block audit failed; will retry", "group", a.m.h.id, "err", err)
-		}
-	}
 }
 
 // pass lists the damage that chunk servers report, and audits all blocks if a
@@ -80,7 +54,8 @@ func (a *auditor) pass(ctx context.Context) error {
 	defer a.report.Store(&report)
 	report.Damaged = map[chunk.ServerID]int{}
 	reachable := map[chunk.ServerID]uint64{}
-	now, changed := a.m.s.cfg.Clock.Mono(), false
+	now := a.m.s.cfg.Clock.Mono()
+	changed := a.m.view.Version != a.mapVersion // a server may have been removed
 	var failed []error
 	for _, server := range a.m.view.ChunkServers {
 		health, err := a.health(ctx, server.ID)
@@ -107,7 +82,7 @@ func (a *auditor) pass(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(append(failed, err)...)
 	}
-	report.Incarnations, report.Lost = reachable, lost
+	report.Incarnations, report.Lost, a.mapVersion = reachable, lost, a.m.view.Version
 	if a.due = now + int64(auditInterval); changed || lost > 0 {
 		a.due = now + int64(auditFollowUp)
 	}
@@ -136,7 +111,7 @@ func (a *auditor) listDamaged(ctx context.Context, server chunk.ServerID, ids []
 			if err != nil {
 				return err
 			}
-			members := a.m.view.Members(rec.PG, rec.Epoch)
+			members := a.m.view.Holders(rec.PG, rec.Epoch)
 			if !ok || rec.State != tree.BlockLive || !slices.Contains(members, server) {
 				continue
 			}
@@ -166,13 +141,12 @@ func (a *auditor) readPage(after chunk.BlockID) (auditPage, error) {
 	p := auditPage{expected: map[chunk.ServerID][]chunk.BlockID{}, copies: map[chunk.BlockID]int{}}
 	err := a.m.withView(func(v kv.View) error {
 		return tree.ScanBlocks(v, after, func(id chunk.BlockID, rec tree.BlockRec) bool {
-			// No members: the block is newer than our copy of the cluster map.
-			members := a.m.view.Members(rec.PG, rec.Epoch)
-			if rec.State != tree.BlockLive || len(members) == 0 {
+			// The block may be newer than our copy of the cluster map.
+			if rec.State != tree.BlockLive || rec.Epoch == 0 || rec.Epoch > a.m.view.Epoch() {
 				return true
 			}
 			p.copies[id] = 0
-			for _, server := range members {
+			for _, server := range a.m.view.Holders(rec.PG, rec.Epoch) {
 				if !slices.Contains(rec.Missing, server) {
 					p.expected[server] = append(p.expected[server], id)
 					p.copies[id]++
@@ -193,7 +167,7 @@ func (a *auditor) auditBlocks(ctx context.Context, servers []chunk.ServerID) (lo
 			return 0, err
 		}
 		for _, server := range servers {
-			missing, err := a.findMissing(ctx, server, page.expected[server])
+			missing, err := a.m.findMissing(ctx, server, page.expected[server])
 			if err != nil {
 				return 0, err
 			}
@@ -213,12 +187,12 @@ func (a *auditor) auditBlocks(ctx context.Context, servers []chunk.ServerID) (lo
 	return lost, nil
 }
 
-func (a *auditor) findMissing(ctx context.Context, server chunk.ServerID, ids []chunk.BlockID) (missing []meta.BlockCopy, err error) {
+func (m *maintainer) findMissing(ctx context.Context, server chunk.ServerID, ids []chunk.BlockID) (missing []meta.BlockCopy, err error) {
 	if len(ids) == 0 {
 		return nil, nil
 	}
-	err = a.m.ask(ctx, server, func(ctx context.Context, c *chunkclient.Client) error {
-		has, err := c.Has(ctx, a.m.grant(chunk.RightRead|chunk.RightWrite), ids)
+	err = m.ask(ctx, server, func(ctx context.Context, c *chunkclient.Client) error {
+		has, err := c.Has(ctx, m.grant(chunk.RightRead|chunk.RightWrite), ids)
 		for i, stored := range has {
 			if !stored {
 				missing = append(missing, meta.BlockCopy{ID: ids[i], Server: server})

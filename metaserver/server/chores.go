@@ -30,14 +30,20 @@ const (
 // while this server leads the group.
 func (s *Server) startChores() {
 	s.chunks = members.New(rpc.Secured{Network: s.cfg.Network, Server: s.cfg.Key.Public()}.Dial)
-	s.auditors = map[uint32]*auditor{}
+	s.auditors, s.rebalancers = map[uint32]*auditor{}, map[uint32]*rebalancer{}
 	for _, h := range s.hosts[1:] {
-		a := newAuditor(s, h)
-		s.auditors[h.id] = a
-		s.chores.Go(func() { a.run(s.ctx) })
+		a, r := newAuditor(s, h), newRebalancer(s, h)
+		s.auditors[h.id], s.rebalancers[h.id] = a, r
+		s.chores.Go(func() { a.m.runWhileLeading(s.ctx, "block audit", a.wake, a.pass) })
+		s.chores.Go(func() { r.m.runWhileLeading(s.ctx, "rebalancing", r.wake, r.pass) })
 	}
+	l := &liveness{m: newMaintainer(s, s.hosts[0])}
+	s.chores.Go(func() { l.m.runWhileLeading(s.ctx, "checking chunk servers", nil, l.pass) })
+	s.chores.Go(s.watchRemoval)
 	s.registerHealthMetrics(s.cfg.Metrics)
 	for _, h := range s.hosts {
+		followers := followerMetrics{}
+		followers.register(s.cfg.Metrics, h, s.cfg.ID)
 		s.chores.Add(1)
 		go func() {
 			defer s.chores.Done()
@@ -47,10 +53,11 @@ func (s *Server) startChores() {
 				if err := s.markVersion(h.clusterVersion()); err != nil {
 					s.cfg.Log.Warn("cannot record the cluster version", "err", err)
 				}
+				followers.register(s.cfg.Metrics, h, s.cfg.ID)
 				if _, ok := h.group.IsLeading(); !ok {
 					continue
 				}
-				if err := errors.Join(s.raiseVersion(s.ctx, h), m.pass(s.ctx)); err != nil && s.ctx.Err() == nil {
+				if err := errors.Join(s.raiseVersion(s.ctx, h), m.dropRemoved(s.ctx), m.pass(s.ctx)); err != nil && s.ctx.Err() == nil {
 					s.cfg.Log.Warn("background maintenance failed; will retry", "group", h.id, "err", err)
 				}
 			}

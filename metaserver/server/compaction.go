@@ -29,13 +29,14 @@ func (s *Server) startCompactors() error {
 	return nil
 }
 
-// trackWrites tells the compactor of the writes in an entry.
+// trackWrites tells the compactor and the rebalancer of the writes in an entry.
 func (h *host) trackWrites(e *state.Entry) {
 	for i := range e.Items {
 		it := &e.Items[i]
 		note := func(op meta.Op) {
 			if w, ok := op.(*meta.Write); ok {
 				h.writes.Note(h.core.DriveOf(it.Session), w)
+				h.noteEpochs(w.Blocks)
 			}
 		}
 		note(it.Op)

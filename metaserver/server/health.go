@@ -67,13 +67,9 @@ func (s *Server) registerHealthMetrics(reg *obs.Registry) {
 	for _, h := range s.hosts {
 		group := obs.Label{Key: "group", Value: strconv.Itoa(int(h.id))}
 		registerRaftMetrics(reg, h.group, group)
-		for _, p := range s.cfg.Peers {
-			if p.ID != s.cfg.ID {
-				registerFollowerMetrics(reg, h.group, p.ID, group)
-			}
-		}
 		if a := s.auditors[h.id]; a != nil {
 			registerRepairMetrics(reg, h.group, a, group)
+			registerRebalanceMetrics(reg, s.rebalancers[h.id], group)
 		}
 	}
 }
@@ -83,6 +79,24 @@ func registerRaftMetrics(reg *obs.Registry, g *consensus.Group, group obs.Label)
 	reg.GaugeFunc("agentdrive_raft_term", "Current Raft term", func() float64 { return float64(g.CurrentTerm()) }, group)
 	reg.GaugeFunc("agentdrive_raft_digest_mismatches", "Replicas whose state digest differs from this one's",
 		func() float64 { return float64(len(g.Health().Differs)) }, group)
+}
+
+// followerMetrics is the set of a group's members whose metrics are registered.
+type followerMetrics map[uint32]bool
+
+// register adds the metrics of members that have joined since the last call.
+func (known followerMetrics) register(reg *obs.Registry, h *host, self uint32) {
+	for _, m := range h.group.Members() {
+		if reg != nil && m.ID != self && !known[m.ID] {
+			known[m.ID] = true
+			registerFollowerMetrics(reg, h.group, m.ID, obs.Label{Key: "group", Value: strconv.Itoa(int(h.id))})
+		}
+	}
+}
+
+func registerRebalanceMetrics(reg *obs.Registry, r *rebalancer, group obs.Label) {
+	reg.GaugeFunc("agentdrive_rebalance_backlog_bytes", "Size of the blocks waiting to be moved to other chunk servers; 0 except on the leader",
+		func() float64 { return float64(r.progress().Bytes) }, group)
 }
 
 func registerFollowerMetrics(reg *obs.Registry, g *consensus.Group, id uint32, group obs.Label) {

@@ -34,6 +34,8 @@ type host struct {
 	writes compactor.Tracker
 
 	upgraded atomic.Bool // the group is at meta.MaxClusterVersion
+	// oldestEpochWritten is set by noteEpochs, and reset by the rebalancer.
+	oldestEpochWritten atomic.Uint64
 
 	core     *core.Server // owned by run
 	mail     *mailbox[core.Event]

@@ -157,9 +157,16 @@ func (m *maintainer) sources(target chunk.ServerID, due []tree.RepairItem) (map[
 			if !ok {
 				continue // freed meanwhile
 			}
-			for _, id := range m.view.Members(it.PG, it.Epoch) {
+			for _, id := range m.view.Holders(it.PG, it.Epoch) {
 				if id != target && !slices.Contains(rec.Missing, id) {
 					from[it.Block] = append(from[it.Block], id)
+				}
+			}
+			for _, s := range m.view.ChunkServers {
+				if surplus, err := tree.IsSurplus(v, s.ID, it.Block); err != nil {
+					return err
+				} else if surplus {
+					from[it.Block] = append(from[it.Block], s.ID)
 				}
 			}
 			if len(from[it.Block]) == 0 {
@@ -177,7 +184,7 @@ func (m *maintainer) sources(target chunk.ServerID, due []tree.RepairItem) (map[
 // members, or everyone if its epoch is none that ever was, as a faulty client
 // may have claimed.
 func (m *maintainer) holders(f *tree.FreedBlock) []chunk.ServerID {
-	ids := m.view.Members(f.PG, f.Epoch)
+	ids := m.view.Holders(f.PG, f.Epoch)
 	if len(ids) == 0 {
 		for _, s := range m.view.ChunkServers {
 			ids = append(ids, s.ID)

@@ -54,9 +54,20 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 	// everything that the audit found.
 	if a := s.auditors[q.Group]; a != nil && q.Audit {
 		r.Audit = a.report.Load()
-		a.trigger()
+		a.wake.fire()
+		r.Rebalance = s.rebalancers[q.Group].progress()
+		s.rebalancers[q.Group].wake.fire()
 	}
-	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) error { return fillGroup(r, v, q) })
+	err := s.leading(ctx, q.Group, func(h *host, v kv.View) error {
+		for _, m := range h.group.Members() {
+			if m.Voter {
+				r.Voters = append(r.Voters, m.ID)
+			} else {
+				r.Learners = append(r.Learners, m.ID)
+			}
+		}
+		return fillGroup(r, v, q)
+	})
 	if err != nil || !q.Paged {
 		return r, err
 	}

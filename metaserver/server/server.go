@@ -40,14 +40,25 @@ type Policy struct {
 	MinCopies int // fewer live members than this: writes wait
 }
 
+// JoinState says how a server came to be a member of its cluster.
+type JoinState uint8
+
+// Join states.
+const (
+	Founder JoinState = iota // it forms the cluster with Config.Peers
+	Joining                  // it waits to be added by meta.CallJoin
+	Joined                   // it is a voter of every group
+)
+
 // Config of a Server.
 type Config struct {
 	ID      uint32
 	Cluster [16]byte
-	Key     *trust.Key // the cluster's; required
-	Dir     string     // data directory, locked by the caller
-	Addr    string     // by which others reach this server
-	Peers   []consensus.Peer
+	Key     *trust.Key       // the cluster's; required
+	Dir     string           // data directory, locked by the caller
+	Addr    string           // by which others reach this server
+	Peers   []consensus.Peer // the founders; for a server that joins, addresses that override stored ones
+	Join    JoinState
 	Groups  uint32      // drive groups; default 1
 	Policy  Policy      // default 3, 2, 2
 	Network rpc.Network // without protection: the Key adds it
@@ -105,7 +116,8 @@ type Server struct {
 	stop    context.CancelFunc
 	chores  sync.WaitGroup
 
-	auditors map[uint32]*auditor // by drive group
+	auditors    map[uint32]*auditor // by drive group
+	rebalancers map[uint32]*rebalancer
 
 	formatMu      sync.Mutex // guards markedVersion and the FORMAT file; leaf
 	markedVersion meta.ClusterVersion
@@ -125,6 +137,9 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 		return nil, err
 	}
 	if err := checkGroups(cfg.Dir, cfg.Groups); err != nil {
+		return nil, err
+	}
+	if err := checkJoined(&cfg); err != nil {
 		return nil, err
 	}
 	s := &Server{cfg: cfg, peers: newPeers(rpc.Secured{Network: cfg.Network, Key: cfg.Key})}
@@ -151,10 +166,14 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 
 func (s *Server) openGroup(id uint32) (*host, error) {
 	stream := s.cfg.Mux.Raft(id)
+	var founders []consensus.Peer
+	if s.cfg.Join == Founder {
+		founders = s.cfg.Peers
+	}
 	g, err := consensus.Open(consensus.Config{
 		Group: id, ID: s.cfg.ID, Addr: s.cfg.Addr,
 		Dir:       filepath.Join(s.cfg.Dir, groupDir(id)),
-		Bootstrap: s.cfg.Peers,
+		Bootstrap: founders,
 		Addresses: s.cfg.Peers,
 		Reserve:   s.reserve,
 		Stream:    stream,

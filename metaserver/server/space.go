@@ -35,6 +35,9 @@ func (m *maintainer) measure(ctx context.Context) error {
 	}
 	var sum uint64
 	for _, c := range m.view.ChunkServers {
+		if m.view.StateOf(meta.ChunkRef(c.ID)) != meta.ServerActive {
+			continue
+		}
 		err := m.ask(ctx, c.ID, func(ctx context.Context, cc *chunkclient.Client) error {
 			st, err := cc.Status(ctx)
 			if err == nil && !st.ReadOnly {

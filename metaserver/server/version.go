@@ -54,9 +54,13 @@ func (s *Server) raiseVersion(ctx context.Context, h *host) error {
 	}
 	probe, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	for _, p := range s.cfg.Peers {
+	peers := s.metaServers()
+	if len(peers) == 0 {
+		return nil
+	}
+	for _, p := range peers {
 		var hello meta.HelloReply
-		if err := s.callAt(probe, p.Addr, meta.CallHello, []byte("{}"), &hello); away(err) {
+		if err := s.callAt(probe, p.Address, meta.CallHello, []byte("{}"), &hello); away(err) {
 			return nil
 		} else if err != nil {
 			return err
@@ -71,8 +75,8 @@ func (s *Server) raiseVersion(ctx context.Context, h *host) error {
 	if err != nil {
 		return err
 	}
-	for _, p := range s.cfg.Peers {
-		if err := s.callAt(ctx, p.Addr, meta.CallPrepareVersion, call, &meta.Empty{}); err != nil {
+	for _, p := range peers {
+		if err := s.callAt(ctx, p.Address, meta.CallPrepareVersion, call, &meta.Empty{}); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -266,6 +267,10 @@ func (m *Machine) applyCluster(tx kv.Tx, now int64, op Internal) (meta.Result, e
 		return &meta.EmptyResult{}, nil
 	case *PutServer:
 		return m.putServer(tx, op)
+	case *SetServerState:
+		return &meta.EmptyResult{}, setServerState(tx, op)
+	case *SetPolicy:
+		return &meta.EmptyResult{}, setPolicy(tx, op)
 	case *CreateDrive:
 		return m.createDrive(tx, now, op)
 	case *MarkDrive:
@@ -309,25 +314,26 @@ func (m *Machine) putServer(tx kv.Tx, op *PutServer) (meta.Result, error) {
 	if ok && old == op.Server {
 		return &meta.EmptyResult{}, nil
 	}
-	version, err := loadCounter(tx, keyMapVersion())
-	if err != nil {
+	if state, err := StateOf(tx, meta.ChunkRef(op.Server.ID)); err != nil || state == meta.ServerRemoved {
+		return nil, cmp.Or(err, RemovedError(meta.ChunkRef(op.Server.ID)))
+	}
+	if err := bumpMapVersion(tx); err != nil {
 		return nil, err
 	}
 	store(tx, keyServer(op.Server.ID), &op.Server)
-	storeCounter(tx, keyMapVersion(), version+1)
 	if old.Address = op.Server.Address; ok && old == op.Server {
 		return &meta.EmptyResult{}, nil // same servers in the same domains: same placement
 	}
 	return &meta.EmptyResult{}, newPlacement(tx)
 }
 
-// newPlacement begins a placement epoch with the servers there are.
+// newPlacement begins a placement epoch with the active servers.
 func newPlacement(tx kv.Tx) error {
 	epoch, err := loadCounter(tx, keyPlacementEpoch())
 	if err != nil {
 		return err
 	}
-	all, err := servers(tx)
+	all, err := activeServers(tx)
 	if err != nil {
 		return err
 	}

@@ -52,6 +52,10 @@ func FuzzDecoders(f *testing.F) {
 		new(Server),
 		new(Session),
 		new(SetQuota),
+		new(SetServerState),
+		new(SetPolicy),
+		new(MoveBlocks),
+		new(ForgetSurplus),
 		new(Swept),
 		new(UnpinOrphans),
 	)

@@ -91,6 +91,7 @@ func writeAndApply(t *testing.T) string {
 		if w.r.IntN(100) == 0 {
 			w.apply(&CopiesLost{Copies: []meta.BlockCopy{{ID: w.blocks[w.r.IntN(len(w.blocks))], Server: 1}}})
 			w.relocate()
+			w.changeServers()
 		}
 	}
 	w.requireAllKinds()
@@ -117,6 +118,16 @@ func (w *writer) relocate() {
 	}
 	w.apply(&ReserveBlocks{tree.Reservation{Blocks: []tree.ReservedBlock{{ID: id, Len: chunk.MaxBlock}}}})
 	w.apply(&Relocate{Drive: meta.DriveID(1 + w.r.IntN(3)), Blocks: []tree.Relocation{r}})
+}
+
+// changeServers changes the state of a chunk server, and moves a block.
+func (w *writer) changeServers() {
+	states := []meta.ServerState{meta.ServerActive, meta.ServerOut, meta.ServerDraining}
+	server, block := chunk.ServerID(1+w.r.IntN(4)), w.blocks[w.r.IntN(len(w.blocks))]
+	w.apply(&SetServerState{Server: meta.ChunkRef(server), From: states[w.r.IntN(3)], To: states[w.r.IntN(3)]})
+	w.apply(&SetPolicy{Copies: uint32(w.r.IntN(4)), DownAfter: w.r.Uint64N(9)})
+	w.apply(&MoveBlocks{Epoch: 9, Moves: []tree.BlockMove{{ID: block, From: w.r.Uint64N(2), Added: []chunk.ServerID{5}, Dropped: []chunk.ServerID{1}}}})
+	w.apply(&ForgetSurplus{Copies: []meta.BlockCopy{{ID: block, Server: server}}})
 }
 
 // entry applies one entry of a few items.

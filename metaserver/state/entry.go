@@ -168,6 +168,8 @@ const (
 	kindCopiesLost     uint8 = 146
 	kindReserveBlocks  uint8 = 147
 	kindRelocate       uint8 = 148
+	kindMoveBlocks     uint8 = 149
+	kindForgetSurplus  uint8 = 150
 	kindInitCluster    uint8 = 160
 	kindPutServer      uint8 = 161
 	kindCreateDrive    uint8 = 162
@@ -175,6 +177,8 @@ const (
 	kindRemoveDrive    uint8 = 164
 	kindPutRecord      uint8 = 165
 	kindRemoveRecord   uint8 = 166
+	kindSetServerState uint8 = 167
+	kindSetPolicy      uint8 = 168
 )
 
 func newInternal(k uint8) Internal {
@@ -221,6 +225,14 @@ func newInternal(k uint8) Internal {
 		return new(ReserveBlocks)
 	case kindRelocate:
 		return new(Relocate)
+	case kindMoveBlocks:
+		return new(MoveBlocks)
+	case kindForgetSurplus:
+		return new(ForgetSurplus)
+	case kindSetServerState:
+		return new(SetServerState)
+	case kindSetPolicy:
+		return new(SetPolicy)
 	case kindInitCluster:
 		return new(InitCluster)
 	case kindPutServer:

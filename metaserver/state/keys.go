@@ -27,6 +27,7 @@ const (
 	spaceDrive        = 'V'             // V drive              -> DriveState
 	spaceCounter      = 'k'             // k name               -> number
 	spaceServer       = 'M'             // M server             -> Server (group 0)
+	spaceServerState  = 'x'             // x role server        -> SetServerState (group 0)
 	spaceDriveName    = 'W'             // W name               -> Drive (group 0)
 	spaceCluster      = 'C'             // C                    -> Cluster (group 0)
 	spacePlacement    = 't'             // t epoch              -> Placement (group 0)

@@ -122,6 +122,16 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (
 		return &meta.EmptyResult{}, tree.Reserve(tx, st, op.Reservation)
 	case *Relocate:
 		return &meta.EmptyResult{}, m.relocate(tx, st, op)
+	case *MoveBlocks:
+		for _, move := range op.Moves {
+			if err := tree.MoveBlock(tx, st, op.Epoch, move); err != nil {
+				return nil, err
+			}
+		}
+		return &meta.EmptyResult{}, nil
+	case *ForgetSurplus:
+		tree.ForgetSurplus(tx, op.Copies)
+		return &meta.EmptyResult{}, nil
 	case *RaiseVersion:
 		return &meta.EmptyResult{}, raiseVersion(tx, op)
 	case *Swept:

@@ -23,7 +23,7 @@ const (
 // BlockRec is the record of a published block.
 type BlockRec struct {
 	PG      uint32
-	Epoch   uint64 // of the placement group when written
+	Epoch   uint64 // of the placement group when written or last moved
 	Len     uint32 // bytes
 	Live    uint64 // bytes that extents refer to
 	Layer   meta.LayerID
@@ -118,7 +118,9 @@ func (u *unit) publish(list []meta.NewBlock) ([]newBlock, error) {
 			return nil, err
 		}
 		if ok {
-			if rec.State != BlockLive || rec.PG != b.PG || rec.Epoch != b.Epoch || rec.Len != b.Len || rec.Layer != u.Layer {
+			// A writer may name a shared block again after it has been moved.
+			moved := u.Version >= meta.ClusterV2 && rec.Epoch > b.Epoch
+			if rec.State != BlockLive || rec.PG != b.PG || rec.Epoch != b.Epoch && !moved || rec.Len != b.Len || rec.Layer != u.Layer {
 				return nil, fail("tree.publish", errs.Exist, "block %v was published with other facts", b.ID)
 			}
 			continue

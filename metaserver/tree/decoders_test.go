@@ -21,6 +21,8 @@ func FuzzDecoders(f *testing.F) {
 		new(Relocation),
 		new(repair),
 		new(Reservation),
+		new(BlockMove),
+		new(surplus),
 		new(totals),
 		new(xattrRec),
 	)

@@ -23,6 +23,7 @@ const (
 	prefixCounter    = 'N' // layer -> counters
 	prefixBlock      = 'B' // block -> BlockRec
 	prefixRepair     = 'X' // server, block -> repair
+	prefixSurplus    = 'Y' // server, block -> surplus
 	prefixFreed      = 'F' // Raft index, block -> freed
 	prefixTotals     = 'T' // -> totals of the repair list
 	prefixReserved   = 'G' // -> Reservation

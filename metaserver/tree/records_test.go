@@ -47,6 +47,8 @@ var records = []struct {
 	{"Reservation", func() wire.Message { return &Reservation{} }, []wire.Message{&Reservation{[]ReservedBlock{{chunk.BlockID{1}, 2, 3, 4}}}}},
 	{"Relocation", func() wire.Message { return &Relocation{} }, []wire.Message{
 		&Relocation{meta.NewBlock{Len: 9, Acked: []chunk.ServerID{1}}, []Move{{1, 2, 3, 4, 5}}}}},
+	{"BlockMove", func() wire.Message { return &BlockMove{} }, []wire.Message{&BlockMove{chunk.BlockID{1}, 2, []chunk.ServerID{4}, []chunk.ServerID{1, 2}}}},
+	{"surplus", func() wire.Message { return &surplus{} }, []wire.Message{&surplus{birth}}},
 	{"totals", func() wire.Message { return &totals{} }, []wire.Message{&totals{1, 1 << 50}}},
 }
 

@@ -65,7 +65,7 @@ const MaxEntry = 512 << 10
 type Tuning struct {
 	// Heartbeat is the time without a word from the leader after which a
 	// follower asks for votes, one with a longer log a quarter later (silence.go). Default
-	// 500 ms, 50 ms when Bootstrap names one server alone.
+	// 500 ms.
 	Heartbeat time.Duration
 	// Election is how long a candidate waits for votes before it tries again.
 	// Default: Heartbeat.
@@ -154,9 +154,6 @@ func (c Config) withDefaults() Config {
 	}
 	c.Log = c.Log.With("group", c.Group, "server", c.ID)
 	t := &c.Tuning
-	if len(c.Bootstrap) == 1 {
-		setDefault(&t.Heartbeat, 50*time.Millisecond) // nobody else can lead: do not wait for them
-	}
 	setDefault(&t.Heartbeat, 500*time.Millisecond) // a busy machine pauses for 400
 	setDefault(&t.Election, t.Heartbeat)
 	setDefault(&t.ConfirmTimeout, time.Second)

@@ -50,7 +50,7 @@ func (g *Group) ConfirmAlone(term uint64) bool {
 	if leading, ok := g.IsLeading(); !ok || leading != term {
 		return false
 	}
-	if v := g.voters(); len(v) != 1 || v[0].ID != g.cfg.ID {
+	if !g.soleVoter() {
 		return false
 	}
 	return g.applied.has(g.raft.CommitIndex()) && g.leads(term)

@@ -80,6 +80,9 @@ func (g *Group) run() {
 	g.bg.Go(g.watchPeers)
 	g.bg.Go(g.reclaimSpace)
 	g.bg.Go(g.resignWhileFull)
+	if g.soleVoter() {
+		g.bg.Go(g.campaign) // nobody else can lead
+	}
 	g.bg.Add(3)
 	go g.watchLeadership()
 	go g.watchLeader()
@@ -228,21 +231,6 @@ func (g *Group) await(ctx context.Context, op string, f raft.Future) error {
 	case <-g.stop: // the library answers what it has queued only while it runs
 		return g.raftError(op, raft.ErrRaftShutdown)
 	}
-}
-
-// voters lists the voting members of the latest membership.
-func (g *Group) voters() []Peer {
-	f := g.raft.GetConfiguration()
-	if f.Error() != nil { // never: the library answers from memory
-		return nil
-	}
-	var out []Peer
-	for _, s := range f.Configuration().Servers {
-		if s.Suffrage == raft.Voter {
-			out = append(out, Peer{ID: parseID(s.ID), Addr: string(g.cfg.resolve(s.ID, s.Address))})
-		}
-	}
-	return out
 }
 
 // Stats describes the member for status pages.

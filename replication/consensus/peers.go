@@ -6,8 +6,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/hashicorp/raft"
-
 	"agentdrive/internal/errs"
 	"agentdrive/replication/store"
 )
@@ -57,8 +55,9 @@ func (g *Group) Report() Report {
 
 // peerFindings is the conclusion from the latest reports.
 type peerFindings struct {
-	differs  []uint32
-	lowSpace bool // no majority is left without the members that are low on space
+	differs    []uint32
+	catchingUp []uint32
+	lowSpace   bool // no majority is left without the members that are low on space
 }
 
 // watchPeers fetches the other members' reports and acts on them.
@@ -74,6 +73,9 @@ func (g *Group) watchPeers() {
 		}
 		var found peerFindings
 		for _, id := range slices.Sorted(maps.Keys(reports)) {
+			if reports[id].CatchingUp {
+				found.catchingUp = append(found.catchingUp, id)
+			}
 			if same, compared := equal[id]; !same && (compared || slices.Contains(g.peers.Load().differs, id)) {
 				found.differs = append(found.differs, id)
 			}
@@ -97,8 +99,6 @@ func (g *Group) watchPeers() {
 
 // handOver lets a majority that has space go on accepting writes.
 func (g *Group) handOver(to Peer) {
-	g.transfers.Add(1)
-	defer g.transfers.Add(-1)
-	err := g.await(g.ctx, "consensus.transfer", g.raft.LeadershipTransferToServer(serverID(to.ID), raft.ServerAddress(to.Addr)))
+	err := g.TransferTo(g.ctx, to.ID)
 	g.cfg.Log.Warn("the disk is nearly full; transferring leadership", "to", to.ID, "err", err)
 }

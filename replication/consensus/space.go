@@ -28,11 +28,7 @@ func (g *Group) resignWhileFull() {
 		if full {
 			g.lead.lost()
 		} else if resigned && g.raft.State() == raft.Leader {
-			campaign := &raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}}
-			select {
-			case g.trans.incoming <- raft.RPC{Command: campaign, RespChan: make(chan raft.RPCResponse, 1)}:
-			case <-g.ctx.Done():
-			}
+			g.campaign()
 		}
 		resigned = full
 	}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 
 	"github.com/hashicorp/raft"
 )
@@ -65,7 +64,9 @@ func (t *transport) admit(rpc raft.RPC) bool {
 	var err error
 	switch req := rpc.Command.(type) {
 	case *raft.AppendEntriesRequest:
-		err = t.mayFollow(req.Term, req.PrevLogEntry, req.PrevLogTerm)
+		if err = t.g.checkLeader(req.RPCHeader, req.Term); err == nil {
+			err = t.mayFollow(req.Term, req.PrevLogEntry, req.PrevLogTerm)
+		}
 		for i := 0; err == nil && i < len(req.Entries); i++ {
 			err = t.g.checkHistory(req.Term, req.Entries[i].Index, req.Entries[i].Term)
 		}
@@ -141,8 +142,7 @@ func (t *transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, r
 func (t *transport) awaitFollower(id uint32, term uint64) {
 	g := t.g
 	for g.leads(term) && g.transfers.Load() == 0 && g.followers.get(id, term).answered.IsZero() {
-		member := slices.ContainsFunc(g.voters(), func(p Peer) bool { return p.ID == id })
-		if !member || !g.sleep(g.cfg.Tuning.Heartbeat/10) {
+		if _, member := g.member(id); !member || !g.sleep(g.cfg.Tuning.Heartbeat/10) {
 			return
 		}
 	}

@@ -50,6 +50,7 @@ type ControlPlane struct {
 // Cluster is a client of a cluster. Calls wait for servers until ctx ends:
 // errs.Unavailable or errs.Timeout. Safe for concurrent use.
 type Cluster interface {
+	Membership
 	// Status describes the cluster as far as it answers; servers that do not
 	// are listed as StateDown. errs.Unavailable: none answers. Pids and mounts
 	// of this host may be left out.
@@ -94,6 +95,10 @@ type Status struct {
 	Problems       []Problem `json:"problems"` // Degraded, with remedies
 	ClusterVersion uint32    `json:"cluster_version"`
 
+	Copies           int       `json:"copies"`
+	DownAfterSeconds uint64    `json:"down_after_seconds"`
+	Rebalance        Rebalance `json:"rebalance"`
+
 	plane.State
 }
 
@@ -122,6 +127,9 @@ type Server struct {
 
 	Version string `json:"version,omitempty"` // of the program
 	Space   *Space `json:"space,omitempty"`
+
+	Membership string `json:"membership,omitempty"` // see `server list`
+	Domain     string `json:"domain,omitempty"`     // ZONE/RACK/HOST of a chunk server
 }
 
 // Group is a server's part in one Raft group.

@@ -16,6 +16,8 @@ import (
 // keepTableOrder stops cobra from sorting the commands in help. The setting is global.
 var keepTableOrder = sync.OnceFunc(func() { cobra.EnableCommandSorting = false })
 
+var environmentHelp = sync.OnceValue(environment)
+
 // invocation is the outcome of parsing a command line.
 type invocation struct {
 	env     []string
@@ -67,7 +69,7 @@ func (inv *invocation) root() *cobra.Command {
 			addCommand(root, strings.Fields(c.Name), inv.leaf(c)).GroupID = section.title
 		}
 	}
-	root.AddCommand(&cobra.Command{Use: "environment", Short: "Environment variables", Long: environment()})
+	root.AddCommand(&cobra.Command{Use: "environment", Short: "Environment variables", Long: environmentHelp()})
 	inv.addHelp(root)
 	return root
 }
@@ -138,14 +140,20 @@ func requireSubcommand(cmd *cobra.Command) {
 	// Flags may precede the subcommand, so cobra must know which take no value.
 	addFlag(cmd, helpFlag)
 	for _, c := range Commands() {
-		for _, f := range c.allFlags() {
-			if f.Type == Bool && cmd.Flags().Lookup(f.Name) == nil {
-				if f.Hidden = true; cmd.Flags().ShorthandLookup(f.Short) != nil {
-					f.Short = ""
-				}
-				addFlag(cmd, f)
-			}
+		for _, f := range c.Flags {
+			addSwitch(cmd, f)
 		}
+	}
+	addSwitch(cmd, jsonFlag)
+}
+
+// addSwitch adds f to a group of commands, hidden, if it takes no value.
+func addSwitch(cmd *cobra.Command, f Flag) {
+	if f.Type == Bool && cmd.Flags().Lookup(f.Name) == nil {
+		if f.Hidden = true; cmd.Flags().ShorthandLookup(f.Short) != nil {
+			f.Short = ""
+		}
+		addFlag(cmd, f)
 	}
 }
 

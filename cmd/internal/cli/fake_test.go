@@ -114,6 +114,10 @@ func (l listening) SetQuota(context.Context, string, Quota) (Drive, error) {
 	return Drive{}, nil
 }
 func (l listening) Revoke(context.Context, string, meta.Tokens) (int, error) { return 0, nil }
+func (l listening) Drain(context.Context, meta.DrainCall) error              { return nil }
+func (l listening) Remove(context.Context, meta.RemoveCall) error            { return nil }
+func (l listening) SetPolicy(context.Context, meta.PolicyCall) error         { return nil }
+func (l listening) TransferLeadership(context.Context, uint32) error         { return nil }
 func (l listening) Close() error                                             { return nil }
 
 // memory is a Cluster of drives in memory.

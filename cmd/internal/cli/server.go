@@ -18,7 +18,14 @@ func runMetaserver(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return err
 	}
-	if c.Peers, err = metaPeers(in.text("peers"), c.ID, c.Listen); err != nil {
+	if c.Join = in.bool("join"); !c.Join {
+		c.Peers, err = metaPeers(in.text("peers"), c.ID, c.Listen)
+	} else if in.text("peers") == "" {
+		err = usage("--join needs --peers, the addresses of the cluster's metadata servers").WithHint("for example --peers ms1:7001,ms2:7001")
+	} else {
+		c.Peers, err = parseServerList("--peers", in.text("peers"))
+	}
+	if err != nil {
 		return err
 	}
 	if c.Copies = in.number("copies"); c.Copies != 1 && c.Copies != 3 {
@@ -35,6 +42,7 @@ func runChunkserver(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return err
 	}
+	c.Rack, c.Zone = in.text("rack"), in.text("zone")
 	for _, addr := range in.addrs("peers") {
 		c.Peers = append(c.Peers, cluster.Peer{Address: addr})
 	}

@@ -74,6 +74,9 @@ func (a *App) waitStatus(ctx context.Context, in *Input) error {
 		if st != nil && len(st.Degraded) > 0 {
 			msg += ": " + strings.Join(st.Degraded, "; ")
 		}
+		if st != nil && st.Rebalance.Blocks > 0 {
+			msg += " (" + st.Rebalance.String() + ")"
+		}
 		return errs.E("status", errs.Timeout, msg, err).WithHint("`agentdrive status` shows the servers, `agentdrive logs` their logs")
 	}
 }
@@ -82,7 +85,7 @@ func reached(st *Status, want string) bool {
 	if want == "serving" {
 		return st.Serving
 	}
-	return st.Healthy
+	return st.Healthy && (want != "balanced" || st.Rebalance.Blocks == 0)
 }
 
 // look asks the servers and adds what this host knows. With an error there
@@ -201,6 +204,9 @@ func (a *App) printStatus(st *Status) error {
 	}
 	if st.Repair.Blocks > 0 {
 		fmt.Fprintf(&b, "  repair list: %d blocks, %s\n", st.Repair.Blocks, size(st.Repair.Bytes))
+	}
+	if st.Rebalance.Blocks > 0 {
+		fmt.Fprintf(&b, "  rebalancing: %v\n", st.Rebalance)
 	}
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
 	fmt.Fprint(w, "\nSERVER\tSTATE\tPID\tADDRESS\tLEADS\n")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // Arg is a positional argument.
@@ -65,9 +66,20 @@ type section struct {
 	commands []*Command
 }
 
-// sections is the command table. A name of two words, such as "drive create",
-// makes a subcommand.
+// table caches buildSections, which one command line needs many times.
+var table struct {
+	once     sync.Once
+	sections []section
+}
+
 func sections() []section {
+	table.once.Do(func() { table.sections = buildSections() })
+	return table.sections
+}
+
+// buildSections is the command table. A name of two words, such as "drive create",
+// makes a subcommand.
+func buildSections() []section {
 	return []section{
 		{"Cluster", []*Command{upCommand(), downCommand(), statusCommand(), logsCommand(), doctorCommand(), versionCommand()}},
 		{"Storage", slices.Concat(driveCommands(), tokenCommands(), volumeCommands(), volumeTemplateCommands())},
@@ -76,6 +88,7 @@ func sections() []section {
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(), servedKind("function").commands())},
 		{"Jobs", jobCommands()},
 		{"Benchmarks", benchCommands()},
+		{"Membership", membershipCommands()},
 		{"Servers", []*Command{
 			keyCommand(), metaserverCommand(), chunkserverCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(), mcpBridgeCommand(),
 		}},
@@ -140,7 +153,7 @@ Exits with 0 if healthy, 7 if degraded and 5 if no server responds. With --wait,
 		Flags: []Flag{
 			dataFlag, serversFlag, keyFlag,
 			{Name: "wait", NoEnv: true, Help: "wait until the cluster reaches the state given by --for"},
-			{Name: "for", Type: Choice, Value: "STATE", Default: "healthy", Choices: []string{"healthy", "serving"}, NoEnv: true, Help: "state to wait for"},
+			{Name: "for", Type: Choice, Value: "STATE", Default: "healthy", Choices: []string{"healthy", "serving", "balanced"}, NoEnv: true, Help: "state to wait for; balanced is healthy with no blocks left to move"},
 			timeoutFlag("the state requested with --wait"),
 		},
 		Examples: []Example{
@@ -273,12 +286,13 @@ func serverFlags() []Flag {
 func metaserverCommand() *Command {
 	return &Command{
 		Name: "metaserver", Run: runMetaserver, Daemon: true, Summary: "run a metadata server",
-		Help: `Runs until SIGTERM. Give every metadata server the same --peers list, including itself; the list forms the cluster on first start. Three servers tolerate one failure, and five tolerate two.
+		Help: `Runs until SIGTERM. Give every metadata server the same --peers list, including itself; the list forms the cluster on first start. Three servers tolerate one failure, and five tolerate two. To add a server to a running cluster, start it with --join, a new --id and an empty directory; it votes once it has caught up.
 
 All servers share a key file, created by "agentdrive key", which authenticates them and encrypts traffic between hosts (TLS).`,
 		Flags: append([]Flag{
 			{Name: "peers", Type: Text, Value: "ID=HOST:PORT,...", Help: "all metadata servers; a list without IDs is numbered from 1 in order"},
-			{Name: "copies", Type: Number, Value: "N", Default: "3", Help: "replicas of each block in new drives: 3 or 1"},
+			{Name: "join", Help: "join the running cluster of the servers in --peers instead of forming one"},
+			{Name: "copies", Type: Number, Value: "N", Default: "3", Help: "copies of each block in a new cluster: 3 or 1"},
 			{Name: "groups", Type: Number, Value: "N", Default: "1", Help: "number of Raft groups to spread drives over; the same on all servers and fixed at creation"},
 		}, serverFlags()...),
 		Examples: []Example{{"agentdrive metaserver --data /srv/ad/meta --listen ms1:7001 --id 1 --peers 1=ms1:7001,2=ms2:7001,3=ms3:7001 --key /etc/agentdrive.key", ""}},
@@ -288,8 +302,12 @@ All servers share a key file, created by "agentdrive key", which authenticates t
 func chunkserverCommand() *Command {
 	return &Command{
 		Name: "chunkserver", Run: runChunkserver, Daemon: true, Summary: "run a chunk server",
-		Help:     "Joins the cluster of the metadata servers in --peers and runs until SIGTERM.",
-		Flags:    append([]Flag{{Name: "peers", Type: Addrs, Value: "HOST:PORT,...", Help: "metadata servers, as HOST:PORT or ID=HOST:PORT"}}, serverFlags()...),
+		Help: "Joins the cluster of the metadata servers in --peers and runs until SIGTERM. A new server receives its share of the existing blocks. The copies of a block are spread over zones, then racks, then hosts.",
+		Flags: append([]Flag{
+			{Name: "peers", Type: Addrs, Value: "HOST:PORT,...", Help: "metadata servers, as HOST:PORT or ID=HOST:PORT"},
+			{Name: "zone", Type: Text, Value: "NAME", Help: "the zone that this server is in"},
+			{Name: "rack", Type: Text, Value: "NAME", Help: "the rack that this server is in, unique across zones"},
+		}, serverFlags()...),
 		Examples: []Example{{"agentdrive chunkserver --data /srv/ad/chunk --listen cs1:7002 --id 1 --peers ms1:7001,ms2:7001,ms3:7001 --key /etc/agentdrive.key", ""}},
 	}
 }

@@ -45,6 +45,9 @@ type ServerConfig struct {
 	Groups  int      // Raft groups that hold drives; 0: one
 	Log     io.Writer
 
+	Join       bool   // a metaserver joins the cluster of Peers, which need not name it
+	Rack, Zone string // failure domains of a chunkserver
+
 	LogLevel  string // debug, info, warn or error
 	LogFormat string // text or json
 }

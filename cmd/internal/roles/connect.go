@@ -2,6 +2,7 @@ package roles
 
 import (
 	"context"
+	"path"
 
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/cluster"
@@ -42,6 +43,7 @@ func (c *connection) Status(ctx context.Context) (cli.Status, error) {
 		Version: c.version, Cluster: v.Map.Cluster, ClusterVersion: uint32(max(v.Map.ClusterVersion, meta.ClusterV1)),
 		Problems: v.Problems(), Serving: v.Serving(),
 		Servers: servers(v), Drives: drives(v), Mounts: mounts(v),
+		Copies: v.Map.Copies, DownAfterSeconds: uint64(v.Map.DownAfter.Seconds()), Rebalance: v.rebalance(),
 	}
 	for _, p := range st.Problems {
 		st.Degraded = append(st.Degraded, p.Cause)
@@ -60,6 +62,7 @@ func servers(v *View) []cli.Server {
 	list := []cli.Server{}
 	for _, s := range v.Meta {
 		srv := cli.Server{Role: cluster.Metaserver, ID: s.ID, Address: s.Address, State: cli.StateDown, Groups: []cli.Group{}}
+		srv.Membership = v.metaMembership(s.ID)
 		if s.Reply != nil {
 			srv.State, srv.Pid, srv.Version = cli.StateUp, s.Reply.PID, s.Reply.Version
 			srv.Space = (*cli.Space)(s.Reply.Disk)
@@ -71,8 +74,10 @@ func servers(v *View) []cli.Server {
 		}
 		list = append(list, srv)
 	}
-	for _, s := range v.Chunks {
+	for i, s := range v.Chunks {
 		srv := cli.Server{Role: cluster.Chunkserver, ID: s.ID, Address: s.Address, State: cli.StateDown, Groups: []cli.Group{}}
+		info := v.Map.ChunkServers[i]
+		srv.Membership, srv.Domain = string(v.Map.StateOf(meta.ChunkRef(info.ID))), path.Join(info.Zone, info.Rack, info.Host)
 		if s.Status != nil {
 			srv.State = cli.StateUp
 			srv.Space = &cli.Space{Used: s.Status.Used, Live: s.Status.Live, Free: s.Status.Free}

@@ -62,6 +62,7 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 	if err != nil {
 		return err
 	}
+	mc.WatchMap(nil)
 	records := kernel.NewCluster(mc)
 	directory, err := who.Open(ctx, records)
 	if err != nil {

@@ -41,11 +41,12 @@ func (v *View) Problems() []cli.Problem {
 			}
 		}
 	}
+	p.addMembership(v)
 	if n := len(v.Chunks); n < v.Map.Copies {
 		p.add(fmt.Sprintf("%d of %d chunkservers have joined", n, v.Map.Copies), "start the others with the same --peers and key")
 	}
 	for _, s := range v.Chunks {
-		p.addChunkServer(s)
+		p.addChunkServer(s, v.Map.StateOf(meta.ChunkRef(chunk.ServerID(s.ID))))
 	}
 	for _, g := range v.Groups {
 		if g.Reply == nil {
@@ -56,6 +57,7 @@ func (v *View) Problems() []cli.Problem {
 			p.add(fmt.Sprintf("group %d is changing its leader", g.Group), waitForRaft)
 		}
 		p.addCopies(v, g.Reply)
+		p.addMisplaced(v, g.Reply)
 	}
 	if live, need := v.writable(); live < need && len(v.Chunks) >= v.Map.Copies {
 		p.add(fmt.Sprintf("%d chunkservers accept writes, %d are needed", live, need), "fix the chunkservers listed above")
@@ -104,27 +106,31 @@ func (v *View) followersKnown(group uint32) bool {
 	})
 }
 
-func (p *problems) addChunkServer(s ChunkState) {
+func (p *problems) addChunkServer(s ChunkState, state meta.ServerState) {
 	switch {
+	case s.Status == nil && state != meta.ServerActive:
+		p.add(fmt.Sprintf("chunkserver %d does not answer", s.ID), fmt.Sprintf("start it, or run `agentdrive server remove chunkserver-%d`", s.ID))
 	case s.Status == nil:
 		p.add(fmt.Sprintf("chunkserver %d does not answer", s.ID), startServer)
 	case s.Health.Failure != "":
 		p.add(fmt.Sprintf("chunkserver %d has a disk error: %s", s.ID, s.Health.Failure), "check the disk, then restart the server")
 	case s.Status.ReadOnly:
 		p.add(fmt.Sprintf("chunkserver %d is out of space", s.ID), freeSpace)
-	case s.Status.Free < (s.Status.Used+s.Status.Free)/10:
+	case s.Status.NearlyFull():
 		p.add(fmt.Sprintf("chunkserver %d is nearly full: less than 10%% of its space is free", s.ID), freeSpace)
 	}
 }
 
 // addCopies reports the blocks of a group that lack copies, or may lack some.
 func (p *problems) addCopies(v *View, g *meta.GroupReply) {
-	if g.Repair.Blocks > 0 {
+	if g.Repair.Blocks > 0 || g.Rebalance != nil && g.Rebalance.Underreplicated > 0 {
 		if g.Audit != nil && g.Audit.Lost > 0 {
 			p.add(fmt.Sprintf("group %d has %d blocks without an intact copy; reading them fails with EIO", g.Group, g.Audit.Lost),
 				"start the chunkservers on their original disks, or delete or restore the affected files")
 			return
 		}
+	}
+	if g.Repair.Blocks > 0 {
 		p.add(fmt.Sprintf("group %d lacks %d copies of blocks", g.Group, g.Repair.Blocks), waitForRepair)
 	}
 	if g.Audit == nil {
@@ -151,7 +157,7 @@ func (p *problems) addCopies(v *View, g *meta.GroupReply) {
 // writable returns how many chunk servers accept writes, and how many must.
 func (v *View) writable() (live, need int) {
 	for _, s := range v.Chunks {
-		if s.Status != nil && !s.Status.ReadOnly {
+		if s.Status != nil && !s.Status.ReadOnly && v.Map.StateOf(meta.ChunkRef(chunk.ServerID(s.ID))) == meta.ServerActive {
 			live++
 		}
 	}

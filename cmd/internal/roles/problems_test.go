@@ -28,17 +28,21 @@ func TestEachFaultHasOneCauseAndARemedy(t *testing.T) {
 	}
 	replica := func(v *View, id int) *meta.ReplicaHealth { return v.Meta[id-1].Reply.Groups[0].Health }
 	for cause, inject := range map[string]func(*View){
-		"chunkserver 1 is being checked": func(v *View) { v.Chunks[0].Health.Incarnation++ },
-		"chunkserver 1 is nearly full":   func(v *View) { v.Chunks[0].Status.Free = 5 },
-		"chunkserver 1 has a disk error": func(v *View) { v.Chunks[0].Health.Failure = "EIO" },
-		"0 of 1 chunkservers":            func(v *View) { v.Chunks = nil },
-		"cannot reach metaserver 2":      func(v *View) { replica(v, 1).Followers[0].Reachable = false },
-		"metaserver 2 is behind":         func(v *View) { replica(v, 1).Followers[0].Lagging = true },
-		"metaserver 2 does not answer":   func(v *View) { v.Meta[1].Reply, replica(v, 1).Followers[0].Reachable = nil, false },
-		"metaserver 2 started empty":     func(v *View) { replica(v, 2).CatchingUp = true },
-		"metaserver 2 is nearly out":     func(v *View) { replica(v, 2).LowSpace = true },
-		"1 and 2 hold different state":   func(v *View) { replica(v, 1).Differs, replica(v, 2).Differs = []uint32{2}, []uint32{1} },
-		"changing its leader":            func(v *View) { replica(v, 1).Followers = nil },
+		"chunkserver 1 is being checked":        func(v *View) { v.Chunks[0].Health.Incarnation++ },
+		"chunkserver 1 is nearly full":          func(v *View) { v.Chunks[0].Status.Free = 5 },
+		"chunkserver 1 has a disk error":        func(v *View) { v.Chunks[0].Health.Failure = "EIO" },
+		"0 of 1 chunkservers":                   func(v *View) { v.Chunks = nil },
+		"cannot reach metaserver 2":             func(v *View) { replica(v, 1).Followers[0].Reachable = false },
+		"metaserver 2 is behind":                func(v *View) { replica(v, 1).Followers[0].Lagging = true },
+		"metaserver 2 does not answer":          func(v *View) { v.Meta[1].Reply, replica(v, 1).Followers[0].Reachable = nil, false },
+		"metaserver 2 started empty":            func(v *View) { replica(v, 2).CatchingUp = true },
+		"metaserver 2 is nearly out":            func(v *View) { replica(v, 2).LowSpace = true },
+		"1 and 2 hold different state":          func(v *View) { replica(v, 1).Differs, replica(v, 2).Differs = []uint32{2}, []uint32{1} },
+		"metaserver 2 has not finished joining": func(v *View) { v.Groups[0].Reply.Voters = []uint32{1} },
+		"there are 2 metaservers":               func(v *View) { v.Map.MetaServers = make([]meta.ServerInfo, 2) },
+		"checking where its blocks belong":      func(v *View) { v.Map.Version, v.Groups[0].Reply.Rebalance = 2, &meta.RebalanceReport{MapVersion: 1} },
+		"7 blocks with fewer than":              func(v *View) { v.Groups[0].Reply.Rebalance = &meta.RebalanceReport{Underreplicated: 7} },
+		"changing its leader":                   func(v *View) { replica(v, 1).Followers = nil },
 	} {
 		v := healthyView()
 		inject(v)

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -73,14 +74,9 @@ func policy(copies int) metaserver.Policy {
 }
 
 func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slog.Logger) (err error) {
-	named := c.Cluster != [16]byte{}
-	if err := claim(&c, func() ([16]byte, error) { return derivedCluster(c.Peers), nil }); err != nil {
+	joinState, err := claimMetaDir(ctx, &c, log)
+	if err != nil {
 		return err
-	}
-	if !named {
-		if err := samePeers(c); err != nil {
-			return err
-		}
 	}
 	key, err := cluster.ServerKey(c)
 	if err != nil {
@@ -94,6 +90,9 @@ func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slo
 	addr := c.Listen
 	var peers []consensus.Peer
 	for _, p := range c.Peers {
+		if p.ID == 0 {
+			continue // only an address to join through
+		}
 		peers = append(peers, consensus.Peer{ID: p.ID, Addr: p.Address})
 		if p.ID == c.ID {
 			addr = p.Address
@@ -106,24 +105,35 @@ func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slo
 	}
 	gs := grpc.NewServer(rpc.ServerOptions()...)
 	srv, err := metaserver.Open(metaserver.Config{
-		ID: c.ID, Cluster: c.Cluster, Key: key, Dir: c.Data, Addr: addr, Peers: peers, Groups: uint32(max(c.Groups, 1)),
+		ID: c.ID, Cluster: c.Cluster, Key: key, Dir: c.Data, Addr: addr, Peers: peers, Join: joinState, Groups: uint32(max(c.Groups, 1)),
 		Policy: policy(c.Copies), Network: network, Mux: mux, Version: r.Version, Log: log, Metrics: reg,
 	}, gs)
 	if err != nil {
 		return errors.Join(err, mux.Close())
 	}
-	served := make(chan error, 2)
+	served := make(chan error, 3)
 	go func() { served <- gs.Serve(mux.GRPC()) }()
 	go func() { served <- mux.Serve() }()
 	stopMetrics := serveMetrics(reg, mux.HTTP(), log)
 	defer stopMetrics()
 	log.Info("metadata server started", "address", addr)
+	var joining sync.WaitGroup
+	joinCtx, stopJoining := context.WithCancel(ctx)
+	if joinState == metaserver.Joining {
+		joining.Go(func() {
+			if err := joinGroups(joinCtx, &c, key, log); err != nil && joinCtx.Err() == nil {
+				served <- err
+			}
+		})
+	}
 	select {
 	case <-ctx.Done():
 	case <-srv.Failed():
 		err = srv.Err()
 	case err = <-served:
 	}
+	stopJoining()
+	joining.Wait()
 	err = errors.Join(err, srv.Close())
 	gs.Stop()
 	err = errors.Join(err, mux.Close())
@@ -203,7 +213,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 
 	joined := make(chan error, 1)
 	jctx, cancel := context.WithCancel(ctx)
-	go func() { joined <- join(jctx, mc, c, log) }()
+	go func() { joined <- join(jctx, mc, c, store.Incarnation(), log) }()
 	scrubbed := make(chan struct{})
 	go func() {
 		defer close(scrubbed)
@@ -213,12 +223,6 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	case <-ctx.Done():
 	case err = <-served:
 	case err = <-joined:
-		if err == nil {
-			select {
-			case <-ctx.Done():
-			case err = <-served:
-			}
-		}
 	}
 	cancel()
 	<-scrubbed
@@ -228,24 +232,31 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	return err
 }
 
-// join registers a chunk server with the cluster, as long as it takes.
-func join(ctx context.Context, mc *metaclient.Client, c cluster.ServerConfig, log *slog.Logger) error {
+// join registers a chunk server with the cluster, as long as it takes. It returns
+// when ctx ends or the server is no longer a member.
+func join(ctx context.Context, mc *metaclient.Client, c cluster.ServerConfig, incarnation uint64, log *slog.Logger) error {
 	host, err := os.Hostname()
 	if err != nil {
 		return errs.E("server.join", errs.IO, "host name", err)
 	}
 	call := &meta.RegisterCall{
-		Cluster: hexID(c.Cluster),
-		Server:  meta.ServerInfo{ID: chunk.ServerID(c.ID), Address: c.Listen, Host: host},
+		Cluster:     hexID(c.Cluster),
+		Server:      meta.ServerInfo{ID: chunk.ServerID(c.ID), Address: c.Listen, Host: host, Rack: c.Rack, Zone: c.Zone},
+		Incarnation: incarnation,
 	}
 	for {
 		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
-		err := mc.Leader(attempt, 0, meta.CallRegister, call, new(meta.MapReply))
+		var m meta.MapReply
+		err := mc.Leader(attempt, 0, meta.CallRegister, call, &m)
 		cancel()
 		switch {
 		case err == nil:
 			log.Info("joined the cluster")
-			return nil
+			select {
+			case err = <-watchMembership(mc, call.Server, m.Version):
+			case <-ctx.Done():
+			}
+			return err
 		case ctx.Err() != nil:
 			return nil
 		case errs.Is(err, errs.Unavailable) || errs.Is(err, errs.Timeout):

@@ -28,6 +28,8 @@ type View struct {
 	Drives []meta.DriveInfo
 	// DrivesErr says why Drives is unknown.
 	DrivesErr error
+	// Outdated: the leader has a newer Map.
+	Outdated bool
 }
 
 // MetaState is one metadata server's answer.
@@ -101,7 +103,11 @@ func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, er
 		})
 	}
 	ask(func(ctx context.Context) { v.Drives, v.DrivesErr = mc.Drives(ctx) })
+	// The first map may come from a follower that has not applied the last change.
+	var fresh meta.MapReply
+	ask(func(ctx context.Context) { _ = mc.Leader(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, &fresh) })
 	wg.Wait()
+	v.Outdated = fresh.Version > m.Version || fresh.Version > 0 && len(fresh.MetaServers) != len(m.MetaServers)
 	return v, nil
 }
 

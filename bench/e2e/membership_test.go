@@ -1,0 +1,201 @@
+package e2e
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"agentdrive/bench/cluster"
+)
+
+// growing is a cluster of servers that are started one by one.
+type growing struct {
+	t     *testing.T
+	c     *cluster.Cluster
+	key   string
+	ports []string
+	pids  map[string]int
+	peer  int // a metadata server that is a member
+}
+
+const maxServerID = 6
+
+func (g *growing) address(role string, id int) string {
+	if role == cluster.Chunk {
+		id += maxServerID
+	}
+	return g.ports[id-1]
+}
+
+func (g *growing) serverArgs(role string, id int, more ...string) []string {
+	return append([]string{
+		role, "--data", filepath.Join(g.c.Root, fmt.Sprint(role, id)), "--id", fmt.Sprint(id), "--listen", g.address(role, id),
+		"--peers", g.address(cluster.Meta, g.peer), "--key", g.key,
+	}, more...)
+}
+
+func (g *growing) start(role string, id int, more ...string) {
+	name := fmt.Sprintf("%s-%d", role, id)
+	g.pids[name] = g.c.Spawn(name, g.serverArgs(role, id, more...)...)
+}
+
+func (g *growing) admin(args ...string) []string {
+	return append(args, "--servers", g.address(cluster.Meta, g.peer), "--key", g.key)
+}
+
+func (g *growing) do(args ...string) string {
+	g.t.Helper()
+	return g.c.Do(g.admin(args...)...)
+}
+
+// add starts a metadata server and a chunk server for each ID.
+func (g *growing) add(ids ...int) {
+	g.t.Helper()
+	for _, id := range ids {
+		g.start(cluster.Meta, id, "--join")
+		g.start(cluster.Chunk, id, "--rack", fmt.Sprint("rack", id%3))
+	}
+	g.c.Eventually("new servers", func() bool {
+		list := g.do("server", "list")
+		return !slices.ContainsFunc(ids, func(id int) bool { return strings.Count(list, fmt.Sprintf("server-%d ", id)) != 2 })
+	})
+	g.do("status", "--wait")
+}
+
+func (g *growing) refused(want string, args ...string) {
+	g.t.Helper()
+	if r := g.c.Run(args...); r.Code == 0 || !strings.Contains(r.Stderr, want) {
+		g.t.Errorf("want a refusal with %q: %v", want, r)
+	}
+}
+
+func numberedContent(n int) []byte {
+	data := make([]byte, 100_000+n%7*30_000)
+	rand.NewChaCha8([32]byte{byte(n), byte(n >> 8)}).Read(data)
+	return data
+}
+
+func checkNumbered(dir string, n int) error {
+	got, err := os.ReadFile(filepath.Join(dir, fmt.Sprint(n)))
+	if err == nil && !bytes.Equal(got, numberedContent(n)) {
+		err = fmt.Errorf("file %d has the wrong content", n)
+	}
+	return err
+}
+
+// keepBusy writes and syncs numbered files in one mount, and reads them in another.
+// The function that it returns stops that, and returns their number.
+func keepBusy(t *testing.T, writer, reader string) func() int {
+	var written int
+	var stopped atomic.Bool
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for tick := time.Tick(100 * time.Millisecond); !stopped.Load(); written++ {
+			<-tick
+			f, err := os.Create(filepath.Join(writer, fmt.Sprint(written)))
+			if err == nil {
+				_, err = f.Write(numberedContent(written))
+				err = errors.Join(err, f.Sync(), f.Close(), checkNumbered(reader, written/2))
+			}
+			if err != nil {
+				t.Errorf("application error: %v", err)
+				return
+			}
+		}
+	})
+	stop := func() int { stopped.Store(true); wg.Wait(); return written }
+	t.Cleanup(func() { stopped.Store(true) })
+	return stop
+}
+
+// One node with one copy grows to three nodes and three copies. Then every server
+// is replaced, while two mounts work and a third is idle.
+func TestReplaceEveryServer(t *testing.T) {
+	fit(t)
+	c := cluster.New(t, cluster.Options{Bin: binary})
+	g := &growing{t: t, c: c, key: filepath.Join(c.Root, "key"), ports: freePorts(t, 2*maxServerID+1), pids: map[string]int{}, peer: 1}
+	spare := g.ports[2*maxServerID]
+	c.Do("key", g.key)
+	g.start(cluster.Meta, 1, "--copies", "1")
+	g.start(cluster.Chunk, 1)
+	g.do("status", "--wait")
+	g.do("drive", "create", "demo")
+	idle := c.Mount("demo", "idle", g.admin()...)
+	stopWork := keepBusy(t, c.Mount("demo", "writer", g.admin()...), c.Mount("demo", "reader", g.admin()...))
+
+	g.refused("not a majority", g.admin("server", "remove", "metaserver-1")...)
+	g.refused("0 chunk servers would be left", g.admin("server", "remove", "chunkserver-1")...)
+	g.refused("need 3 active chunk servers", g.admin("cluster", "set", "--copies", "3")...)
+	twin := []string{"--id", "1", "--listen", spare, "--peers", g.address(cluster.Meta, 1), "--key", g.key, "--data"}
+	g.refused("chunkserver-1 is already running", slices.Concat([]string{cluster.Chunk}, twin, []string{t.TempDir()})...)
+	g.refused("already a member", slices.Concat([]string{cluster.Meta, "--join"}, twin, []string{t.TempDir()})...)
+
+	g.add(2, 3)
+	g.do("cluster", "set", "--copies", "3", "--down-after", "1s")
+	g.do("status", "--wait")
+	g.do("server", "lead", "metaserver-2")
+	if list := g.do("server", "list"); !regexp.MustCompile(`metaserver-2 .* group 0, group 1`).MatchString(list) {
+		t.Errorf("metaserver 2 does not lead:\n%s", list)
+	}
+
+	// The first host dies for good. Its blocks are copied as soon as there is a place.
+	for _, name := range []string{"metaserver-1", "chunkserver-1"} {
+		syscall.Kill(g.pids[name], syscall.SIGKILL)
+	}
+	g.peer = 2
+	g.refused("not a majority", g.admin("server", "remove", "metaserver-3")...)
+	g.do("server", "remove", "metaserver-1")
+	g.start(cluster.Chunk, 4)
+	c.Eventually("copies of the dead server's blocks", func() bool {
+		status := c.Run(g.admin("status")...).Stdout
+		return strings.Contains(status, "server remove chunkserver-1") && !strings.Contains(status, "group 1 is") && !strings.Contains(status, "rebalancing")
+	})
+	g.do("server", "remove", "chunkserver-1", "--force")
+	g.start(cluster.Meta, 4, "--join")
+	g.add(5, 6)
+
+	g.peer = 5
+	g.do("server", "drain", "2")
+	g.do("server", "drain", "Chunkserver-3")
+	for _, name := range []string{"metaserver-2", "metaserver-3", "chunkserver-2", "chunkserver-3"} {
+		g.do("server", "remove", name)
+	}
+	for _, name := range []string{"metaserver-2", "metaserver-3", "chunkserver-2", "chunkserver-3"} {
+		c.Gone(g.pids[name])
+	}
+	g.refused("has been removed", g.serverArgs(cluster.Chunk, 2)...)
+	g.refused("has been removed", g.serverArgs(cluster.Meta, 3, "--join")...)
+	g.do("status", "--wait", "--for", "balanced")
+	written := stopWork()
+
+	// The new servers restart, and each chunk server alone has all the data.
+	for id := 4; id <= 6; id++ {
+		for _, role := range []string{cluster.Meta, cluster.Chunk} {
+			pid := g.pids[fmt.Sprintf("%s-%d", role, id)]
+			syscall.Kill(pid, syscall.SIGKILL)
+			c.Gone(pid)
+		}
+	}
+	g.start(cluster.Meta, 4, "--join")
+	g.start(cluster.Meta, 6, "--join")
+	g.start(cluster.Chunk, 6)
+	for n := range written {
+		if err := checkNumbered(idle, n); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, name := range []string{"idle", "writer", "reader"} {
+		c.Do("umount", filepath.Join(c.Root, "m", name))
+	}
+}

@@ -1,0 +1,225 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// Membership changes the servers of a cluster; see the calls in package meta.
+type Membership interface {
+	Drain(ctx context.Context, call meta.DrainCall) error
+	// Remove fails with errs.Again while the removal is in progress.
+	Remove(ctx context.Context, call meta.RemoveCall) error
+	SetPolicy(ctx context.Context, call meta.PolicyCall) error
+	// TransferLeadership makes a metadata server the leader of every group.
+	TransferLeadership(ctx context.Context, to uint32) error
+}
+
+// Rebalance is the progress of moving blocks between chunk servers.
+type Rebalance struct {
+	Blocks      uint64 `json:"blocks"` // left to move
+	Bytes       uint64 `json:"bytes"`
+	SecondsLeft uint64 `json:"seconds_left,omitempty"` // an estimate
+	Blocked     string `json:"blocked,omitempty"`      // why some blocks cannot move
+}
+
+// String describes the progress in one line.
+func (r Rebalance) String() string {
+	text := fmt.Sprintf("%d blocks (%s) left to move", r.Blocks, size(r.Bytes))
+	if r.Blocked != "" {
+		return text + "; " + r.Blocked
+	}
+	if r.SecondsLeft > 0 {
+		text += fmt.Sprintf(", about %v", time.Duration(r.SecondsLeft)*time.Second)
+	}
+	return text
+}
+
+func membershipCommands() []*Command {
+	flags := func(more ...Flag) []Flag { return append([]Flag{dataFlag, serversFlag, keyFlag}, more...) }
+	wait := timeoutFlag("the servers")
+	return []*Command{{
+		Name: "server list", Run: runServerList, Summary: "list the servers of the cluster",
+		Help:  "MEMBERSHIP is active, draining or out (down for too long) for a chunk server, and active, joining or leaving for a metadata server.",
+		Flags: flags(),
+	}, {
+		Name: "server drain", Run: runServerDrain, Summary: "move all blocks off a chunk server",
+		Help:     `Returns at once. The server receives no new blocks and serves reads until its blocks have been moved; "agentdrive status" shows the progress.`,
+		Args:     []Arg{{Name: "SERVER", Help: "a chunk server, such as chunkserver-2"}},
+		Flags:    flags(Flag{Name: "cancel", NoEnv: true, Help: "stop draining, and move the server's share of the blocks back"}, wait),
+		Examples: []Example{{"agentdrive server drain chunkserver-2", ""}},
+	}, {
+		Name: "server remove", Run: runServerRemove, Summary: "remove a server from the cluster for good",
+		Help: `Drains a chunk server and waits until all its blocks are on other servers. Takes a metadata server out of every Raft group. This also works for a server that is down. A running server then exits, and its ID cannot be used again.
+
+A removal that would leave fewer chunk servers than copies, or a Raft group without a working majority, is refused. If the command is interrupted, draining goes on; run it again to finish.`,
+		Args: []Arg{{Name: "SERVER", Help: "a server, such as chunkserver-2 or metaserver-1"}},
+		Flags: flags(
+			Flag{Name: "force", NoEnv: true, Help: "remove a chunk server that is down without waiting; blocks that have no other copy are lost"},
+			Flag{Name: "timeout", Type: Duration, Value: "TIME", Default: "24h", Help: "how long to wait for the removal"}),
+		Examples: []Example{{"agentdrive server remove chunkserver-2", ""}},
+	}, {
+		Name: "server lead", Run: runServerLead, Summary: "make a metadata server the leader of every group",
+		Help:     "Use it before you stop the current leader, to spare mounts an election timeout.",
+		Args:     []Arg{{Name: "SERVER", Help: "a metadata server, such as metaserver-2"}},
+		Flags:    flags(wait),
+		Examples: []Example{{"agentdrive server lead metaserver-2", ""}},
+	}, {
+		Name: "cluster set", Run: runClusterSet, Summary: "change the replication settings of the cluster",
+		Flags: flags(
+			Flag{Name: "copies", Type: Number, Value: "N", NoEnv: true, Help: "copies of each block, existing ones included; can only be raised from 1 to 3"},
+			Flag{Name: "down-after", Type: Duration, Value: "TIME", NoEnv: true, Help: "how long a chunk server may be down before its blocks are copied elsewhere (initially 10m)"}, wait),
+		Examples: []Example{{"agentdrive cluster set --copies 3", "after adding two chunk servers to a single one"}},
+	}}
+}
+
+var serverName = regexp.MustCompile(`^(meta|chunk)(?:server)?[-_ ]?(\d+)$`)
+
+// parseServerRef reads a name such as "chunkserver-2". If only is not empty, the
+// server must have that role, and a bare ID is enough.
+func parseServerRef(name string, only meta.Role) (meta.ServerRef, error) {
+	text := strings.ToLower(strings.TrimSpace(name))
+	if _, err := strconv.Atoi(text); err == nil {
+		text = string(only) + text
+	}
+	if m := serverName.FindStringSubmatch(text); m != nil {
+		id, err := strconv.ParseUint(m[2], 10, 32)
+		ref := meta.ServerRef{Role: meta.Role(m[1] + "server"), ID: uint32(id)}
+		if only != "" && ref.Role != only {
+			return ref, usage("this command needs a %s, not %s", only, ref).WithHint("see `agentdrive server list`")
+		}
+		if err == nil && id > 0 {
+			return ref, nil
+		}
+	}
+	return meta.ServerRef{}, usage("%.70q is not the name of a server", name).WithHint("use a name from `agentdrive server list`, such as chunkserver-2")
+}
+
+func runServerList(ctx context.Context, a *App, in *Input) error {
+	st, err := a.look(ctx, in)
+	if err != nil {
+		return err
+	}
+	if a.json {
+		return a.result(map[string][]Server{"servers": st.Servers}, "")
+	}
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "SERVER\tSTATE\tMEMBERSHIP\tADDRESS\tDOMAIN\tLIVE\tFREE\tLEADS")
+	for _, s := range st.Servers {
+		live, free := "-", "-"
+		if s.Space != nil {
+			live, free = size(s.Space.Live), size(s.Space.Free)
+		}
+		fmt.Fprintf(w, "%s-%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", s.Role, s.ID, s.State, s.Membership, s.Address, s.Domain, live, free, leads(s.Groups))
+	}
+	w.Flush()
+	if st.Rebalance.Blocks > 0 {
+		fmt.Fprintf(&b, "\n%v\n", st.Rebalance)
+	}
+	return a.print(b.String())
+}
+
+// withServer runs a command on the server that its argument names.
+func (a *App) withServer(ctx context.Context, in *Input, only meta.Role, done string, f func(context.Context, Cluster, meta.ServerRef) error) error {
+	ref, err := parseServerRef(in.Args[0], only)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	defer cancel()
+	if err := a.withCluster(in, func(c Cluster) error { return f(ctx, c, ref) }); err != nil {
+		return err
+	}
+	return a.result(map[string]string{"server": ref.String(), "state": done}, "%s is %s", ref, done)
+}
+
+func runServerDrain(ctx context.Context, a *App, in *Input) error {
+	done := meta.ServerDraining
+	if in.bool("cancel") {
+		done = meta.ServerActive
+	}
+	return a.withServer(ctx, in, meta.ChunkServer, string(done), func(ctx context.Context, c Cluster, ref meta.ServerRef) error {
+		return c.Drain(ctx, meta.DrainCall{Server: chunk.ServerID(ref.ID), Cancel: in.bool("cancel")})
+	})
+}
+
+func runServerLead(ctx context.Context, a *App, in *Input) error {
+	return a.withServer(ctx, in, meta.MetaServer, "leader", func(ctx context.Context, c Cluster, ref meta.ServerRef) error {
+		return c.TransferLeadership(ctx, ref.ID)
+	})
+}
+
+func runServerRemove(ctx context.Context, a *App, in *Input) error {
+	return a.withServer(ctx, in, "", string(meta.ServerRemoved), func(ctx context.Context, c Cluster, ref meta.ServerRef) error {
+		if in.bool("force") && ref.Role != meta.ChunkServer {
+			return usage("--force applies to chunk servers only").WithHint("a metadata server that is down is removed without it")
+		}
+		if startedByUp(in, ref) {
+			return errs.E("", errs.Refused, ref.String()+" is run by `agentdrive up`, which would start it again", nil).
+				WithHint("only servers that were started with their own command can be removed; a chunk server can still be drained")
+		}
+		return a.awaitRemoval(ctx, c, meta.RemoveCall{Server: ref, Force: in.bool("force")})
+	})
+}
+
+func startedByUp(in *Input, ref meta.ServerRef) bool {
+	d, err := dataDir(in)
+	if err != nil || in.addrs("servers") != nil {
+		return false
+	}
+	config, err := cluster.Load(d)
+	return err == nil && slices.ContainsFunc(config.Servers, func(e cluster.Entry) bool { return e.Name() == ref.String() })
+}
+
+func (a *App) awaitRemoval(ctx context.Context, c Cluster, call meta.RemoveCall) error {
+	const noteEvery = 5 * time.Second
+	var progress error
+	for noted := time.Now().Add(time.Second - noteEvery); ctx.Err() == nil; {
+		err := c.Remove(ctx, call)
+		if errs.Is(err, errs.Again) {
+			progress = err
+		} else if err == nil || progress == nil || ctx.Err() == nil {
+			return err
+		}
+		if time.Since(noted) >= noteEvery {
+			noted = time.Now()
+			a.note("%s: %v", call.Server, progress)
+		}
+		select {
+		case <-time.After(2 * lookEvery):
+		case <-ctx.Done():
+		}
+	}
+	return errs.E("", errs.Timeout, call.Server.String()+" has not been removed yet", progress).
+		WithHint("the work goes on in the background; run this command again to finish")
+}
+
+func runClusterSet(ctx context.Context, a *App, in *Input) error {
+	call := meta.PolicyCall{Copies: in.number("copies"), DownAfter: in.duration("down-after")}
+	switch {
+	case in.given["copies"] && call.Copies != 1 && call.Copies != 3:
+		return usage("--copies is %d, but must be 3 or 1", call.Copies)
+	case in.given["down-after"] && call.DownAfter < time.Second:
+		return usage("--down-after is %v, but must be at least 1s", call.DownAfter)
+	case call == meta.PolicyCall{}:
+		return usage("`agentdrive cluster set` needs --copies or --down-after").WithHint(seeHelp(find("cluster set")))
+	}
+	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	defer cancel()
+	if err := a.withCluster(in, func(c Cluster) error { return c.SetPolicy(ctx, call) }); err != nil {
+		return err
+	}
+	return a.result(map[string]bool{"changed": true}, "settings changed; `agentdrive status` shows the progress")
+}

@@ -1,0 +1,226 @@
+package roles
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/internal/atomicfile"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/trust"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+	metaserver "agentdrive/metaserver/server"
+	"agentdrive/metaserver/state"
+)
+
+// joinRecord is join.json, in the directory of a metadata server that was started
+// with --join.
+type joinRecord struct {
+	Groups int  `json:"groups"`
+	Done   bool `json:"done"` // it is a voter of every group
+}
+
+func joinFile(c *cluster.ServerConfig) string { return filepath.Join(c.Data, "join.json") }
+
+func (r joinRecord) save(c *cluster.ServerConfig) error {
+	b, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Write(joinFile(c), append(b, '\n'))
+}
+
+func peerClient(c *cluster.ServerConfig, key *trust.Key) (*metaclient.Client, error) {
+	var servers []string
+	for _, p := range c.Peers {
+		if p.Address != c.Listen {
+			servers = append(servers, p.Address)
+		}
+	}
+	return metaclient.New(metaclient.Config{Servers: servers, Network: rpc.TCP{}, Key: key})
+}
+
+// claimMetaDir claims a metadata server's directory, completes c from it or from
+// the cluster, and returns how the server becomes a member.
+func claimMetaDir(ctx context.Context, c *cluster.ServerConfig, log *slog.Logger) (metaserver.JoinState, error) {
+	_, err := os.Stat(filepath.Join(c.Data, "group-0"))
+	empty := errors.Is(err, fs.ErrNotExist)
+	b, err := os.ReadFile(joinFile(c))
+	switch {
+	case err == nil:
+		var rec joinRecord
+		if err := json.Unmarshal(b, &rec); err != nil || rec.Groups < 1 {
+			return 0, errs.E("server.claim", errs.Corrupt, joinFile(c), err).WithHint("remove this server from the cluster, and join again with a new --id")
+		}
+		c.Groups = rec.Groups
+		if rec.Done {
+			return metaserver.Joined, claimFromPeers(ctx, c, log)
+		}
+		return metaserver.Joining, claimFromPeers(ctx, c, log)
+	case !errors.Is(err, fs.ErrNotExist):
+		return 0, errs.E("server.claim", errs.IO, "", err)
+	case c.Join && empty:
+		return metaserver.Joining, beginJoin(ctx, c, log)
+	case c.Join: // a founder whose --peers have changed
+		return metaserver.Joined, claimFromPeers(ctx, c, log)
+	}
+	named := c.Cluster != [16]byte{}
+	if err := claim(c, func() ([16]byte, error) { return derivedCluster(c.Peers), nil }); err != nil {
+		return 0, err
+	}
+	if !named {
+		if err := samePeers(*c); err != nil {
+			return 0, err
+		}
+	}
+	if empty && len(c.Peers) > 1 {
+		return metaserver.Founder, checkFounders(ctx, c)
+	}
+	return metaserver.Founder, nil
+}
+
+// peerMap fetches the cluster map from the other servers. With wait, it keeps trying.
+func peerMap(ctx context.Context, c *cluster.ServerConfig, wait bool) (*meta.MapReply, error) {
+	key, err := cluster.ServerKey(*c)
+	if err != nil {
+		return nil, err
+	}
+	mc, err := peerClient(c, key)
+	if err != nil {
+		return nil, err
+	}
+	defer mc.Close()
+	if wait {
+		return awaitMap(ctx, mc)
+	}
+	return mc.Map(ctx)
+}
+
+func claimFromPeers(ctx context.Context, c *cluster.ServerConfig, log *slog.Logger) error {
+	return claim(c, func() ([16]byte, error) {
+		defer obs.Waiting(log, "the metadata servers in --peers")()
+		m, err := peerMap(ctx, c, true)
+		if err != nil {
+			return [16]byte{}, err
+		}
+		return metaclient.Cluster(m.Cluster)
+	})
+}
+
+// beginJoin prepares an empty directory. The ID must be new: a former voter would
+// come back without its votes.
+func beginJoin(ctx context.Context, c *cluster.ServerConfig, log *slog.Logger) error {
+	done := obs.Waiting(log, "the metadata servers in --peers")
+	m, err := peerMap(ctx, c, true)
+	done()
+	if err != nil {
+		return err
+	}
+	self := meta.ServerRef{Role: meta.MetaServer, ID: c.ID}
+	if m.StateOf(self) == meta.ServerRemoved {
+		return state.RemovedError(self)
+	}
+	if slices.ContainsFunc(m.MetaServers, func(s meta.ServerInfo) bool { return uint32(s.ID) == c.ID }) {
+		return errs.E("server.join", errs.Exist, self.String()+" is already a member, and "+c.Data+" does not have its data", nil).WithHint(rejoinHint(c))
+	}
+	if err := claim(c, func() ([16]byte, error) { return metaclient.Cluster(m.Cluster) }); err != nil {
+		return err
+	}
+	c.Groups = m.Groups
+	return joinRecord{Groups: m.Groups}.save(c)
+}
+
+func rejoinHint(c *cluster.ServerConfig) string {
+	return fmt.Sprintf("to replace it, run `agentdrive server remove metaserver-%d`, and start this server with --join, a new --id and an empty --data directory", c.ID)
+}
+
+// checkFounders refuses to refill a founder whose cluster has changed its members.
+// The server would ask the wrong ones which term it may have voted in.
+func checkFounders(ctx context.Context, c *cluster.ServerConfig) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	m, err := peerMap(ctx, c, false)
+	if err != nil || m.Cluster != hexID(c.Cluster) {
+		return nil // a new cluster
+	}
+	stranger := func(s meta.ServerInfo) bool {
+		return !slices.ContainsFunc(c.Peers, func(p cluster.Peer) bool { return p.ID == uint32(s.ID) })
+	}
+	if len(m.MetaServers) == len(c.Peers) && !slices.ContainsFunc(m.MetaServers, stranger) {
+		return nil
+	}
+	return errs.E("server.claim", errs.Mismatch, c.Data+" is empty, and the cluster's metadata servers are no longer those of --peers", nil).WithHint(rejoinHint(c))
+}
+
+// joinGroups has the leader of each group add this metadata server, group 0 first.
+func joinGroups(ctx context.Context, c *cluster.ServerConfig, key *trust.Key, log *slog.Logger) error {
+	mc, err := peerClient(c, key)
+	if err != nil {
+		return err
+	}
+	defer mc.Close()
+	if _, err := awaitMap(ctx, mc); err != nil { // learns all members
+		return err
+	}
+	for group := range uint32(c.Groups + 1) {
+		call := &meta.JoinCall{Group: group, Server: meta.ServerInfo{ID: chunk.ServerID(c.ID), Address: c.Listen}}
+		warnAt := time.Now().Add(5 * time.Second)
+		for {
+			var reply meta.JoinReply
+			err := mc.Leader(ctx, group, meta.CallJoin, call, &reply)
+			if reply.Voter {
+				break
+			}
+			if err != nil && !retryable(err) {
+				return err
+			}
+			if time.Now().After(warnAt) {
+				warnAt = time.Now().Add(time.Minute)
+				log.Info("waiting to become a voter", "group", group, "err", err)
+			}
+			if err := pause(ctx, pollPause); err != nil {
+				return err
+			}
+		}
+	}
+	log.Info("joined the cluster")
+	return joinRecord{Groups: c.Groups, Done: true}.save(c)
+}
+
+func retryable(err error) bool {
+	return errs.Is(err, errs.Again) || errs.Is(err, errs.Unavailable) || errs.Is(err, errs.Timeout)
+}
+
+// watchMembership reports why a chunk server that registered at a map version must
+// stop: it has been removed, or another server has taken over its ID.
+func watchMembership(mc *metaclient.Client, self meta.ServerInfo, registered uint64) <-chan error {
+	ended, ref := make(chan error, 1), meta.ChunkRef(self.ID)
+	mc.WatchMap(func(_ context.Context, m *meta.MapReply) {
+		var err error
+		if m.StateOf(ref) == meta.ServerRemoved {
+			err = state.RemovedError(ref)
+		}
+		for _, s := range m.ChunkServers {
+			if s.ID == self.ID && s.Address != self.Address && m.Version > registered {
+				err = errs.E("", errs.Exist, fmt.Sprintf("another server at %s has joined as %s", s.Address, ref), nil).
+					WithHint("run only one server for each --id")
+			}
+		}
+		if err != nil && len(ended) == 0 {
+			ended <- err
+		}
+	})
+	return ended
+}

@@ -1,0 +1,82 @@
+package fuseclient
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/metaserver/meta"
+	"agentdrive/replication/members"
+)
+
+// retireDelay lets writes that are in flight finish under their placement epoch.
+const retireDelay = 2 * time.Second
+
+// clusterMap is the newest cluster map that a link knows. Safe for concurrent use.
+type clusterMap struct {
+	mu     sync.Mutex // guards the fields below
+	view   *meta.MapReply
+	epoch  context.Context // ends retireDelay after view's placement epoch does
+	retire context.CancelFunc
+}
+
+// current returns the map, and a context that ends when writes under its
+// placement epoch should start over.
+func (c *clusterMap) current() (*meta.MapReply, context.Context) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.view, c.epoch
+}
+
+// update takes in a map, and gives servers its addresses.
+func (c *clusterMap) update(m *meta.MapReply, servers *members.Registry) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old := c.view
+	if old != nil && m.Version < old.Version {
+		return nil
+	}
+	c.view = m
+	if old != nil && m.Version == old.Version {
+		return nil
+	}
+	if old == nil || old.Epoch() != m.Epoch() {
+		if old != nil {
+			time.AfterFunc(retireDelay, c.retire)
+		}
+		c.epoch, c.retire = context.WithCancel(context.Background())
+	}
+	addrs := map[chunk.ServerID]string{}
+	for _, s := range m.ChunkServers {
+		addrs[s.ID] = s.Address
+	}
+	return servers.Set(addrs)
+}
+
+// holders lists the servers to read a block from. Those known to lack it come
+// last, because they may have been repaired since. With moved, or if all of its
+// servers have been removed, those of later placement epochs follow.
+func holders(m *meta.MapReply, b *meta.BlockRef, moved bool) []chunk.ServerID {
+	var have, lack []chunk.ServerID
+	for _, id := range m.Holders(b.PG, b.Epoch) {
+		if slices.Contains(b.Missing, id) {
+			lack = append(lack, id)
+		} else {
+			have = append(have, id)
+		}
+	}
+	all := append(have, lack...)
+	if !moved && len(all) > 0 {
+		return all
+	}
+	for epoch := m.Epoch(); epoch > b.Epoch; epoch-- {
+		for _, id := range m.Holders(b.PG, epoch) {
+			if !slices.Contains(all, id) {
+				all = append(all, id)
+			}
+		}
+	}
+	return all
+}

@@ -1,0 +1,156 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/replication/consensus"
+)
+
+// A metadata server is added to group 0 first and removed from it last, so the
+// members of group 0 include those of every other group. A removal is first
+// committed in group 0; the leaders then carry it out, also after a crash.
+
+// metaServers returns the members of group 0, as this server knows them.
+func (s *Server) metaServers() (list []meta.ServerInfo) {
+	for _, m := range s.hosts[0].group.Members() {
+		list = append(list, meta.ServerInfo{ID: chunk.ServerID(m.ID), Address: m.Addr})
+	}
+	return list
+}
+
+func (s *Server) isRemoved(id uint32) (removed bool, err error) {
+	err = newMaintainer(s, s.hosts[0]).withView(func(v kv.View) error {
+		current, err := state.StateOf(v, meta.ServerRef{Role: meta.MetaServer, ID: id})
+		removed = current == meta.ServerRemoved
+		return err
+	})
+	return removed, err
+}
+
+func (s *Server) join(ctx context.Context, q *meta.JoinCall) (*meta.JoinReply, error) {
+	peer := consensus.Peer{ID: uint32(q.Server.ID), Addr: q.Server.Address}
+	if peer.ID == 0 || peer.Addr == "" || len(peer.Addr) > maxText {
+		return nil, errs.E("server.join", errs.Invalid, "a server needs an id above 0 and an address", nil)
+	}
+	if err := s.leading(ctx, q.Group, func(*host, kv.View) error { return nil }); err != nil {
+		return nil, err
+	}
+	if s.clusterVersion() < meta.ClusterV2 {
+		return nil, errs.E("server.join", errs.Again, "", errNotUpgraded)
+	}
+	if removed, err := s.isRemoved(peer.ID); err != nil {
+		return nil, err
+	} else if removed {
+		return nil, state.RemovedError(meta.ServerRef{Role: meta.MetaServer, ID: peer.ID})
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	voter, err := s.hosts[q.Group].group.Join(ctx, peer)
+	return &meta.JoinReply{Voter: voter}, err
+}
+
+func (s *Server) transfer(ctx context.Context, q *meta.TransferCall) (*meta.Empty, error) {
+	if err := s.leading(ctx, q.Group, func(*host, kv.View) error { return nil }); err != nil {
+		return nil, err
+	}
+	if err := s.hosts[q.Group].group.TransferTo(ctx, q.To); err != nil || q.To == s.cfg.ID {
+		return &meta.Empty{}, err
+	}
+	// The caller asks again, and gets its answer from the new leader.
+	return nil, errs.E("", errs.Again, "the leadership is being transferred", nil)
+}
+
+func (m *maintainer) removeMetaServer(ctx context.Context, ref meta.ServerRef) error {
+	member := slices.ContainsFunc(m.view.MetaServers, func(s meta.ServerInfo) bool { return uint32(s.ID) == ref.ID })
+	switch removed := m.view.StateOf(ref) == meta.ServerRemoved; {
+	case removed && !member:
+		return nil
+	case !member:
+		return errs.E("", errs.NotExist, "there is no "+ref.String(), nil).WithHint("see `agentdrive server list`")
+	case !removed:
+		for _, s := range m.view.MetaServers {
+			if other := (meta.ServerRef{Role: meta.MetaServer, ID: uint32(s.ID)}); m.view.StateOf(other) == meta.ServerRemoved {
+				return errs.E("", errs.Again, other.String()+" is being removed first", nil)
+			}
+		}
+		if err := m.h.group.CheckRemove(ref.ID); err != nil {
+			return err
+		}
+		if err := m.setState(ctx, ref, meta.ServerRemoved); err != nil {
+			return err
+		}
+	}
+	return errs.E("", errs.Again, "it is leaving the Raft groups", nil)
+}
+
+// dropRemoved takes removed servers out of the group that this server leads.
+func (m *maintainer) dropRemoved(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	for _, member := range m.h.group.Members() {
+		if removed, err := m.s.isRemoved(member.ID); err != nil {
+			return err
+		} else if !removed {
+			continue
+		}
+		if err := m.refreshMap(ctx, false); err != nil {
+			return err
+		}
+		// A leader that is leaving hands over first: it loses sight of the other groups.
+		for id := uint32(1); m.h.id == 0 && member.ID != m.s.cfg.ID && id <= uint32(m.view.Groups); id++ {
+			var g meta.GroupReply
+			err := m.s.callGroup(ctx, id, meta.CallGroup, &meta.GroupCall{Group: id, Paged: true}, &g)
+			if err != nil || slices.Contains(g.Voters, member.ID) || slices.Contains(g.Learners, member.ID) {
+				return err
+			}
+		}
+		m.s.cfg.Log.Info("removing a metadata server from the group", "group", m.h.id, "metaserver", member.ID)
+		return m.h.group.Remove(ctx, member.ID)
+	}
+	return nil
+}
+
+// watchRemoval stops this server once it has been removed from the cluster. It then
+// hears from no leader, and may have missed the entry, so it asks the others.
+func (s *Server) watchRemoval() {
+	self := meta.ServerRef{Role: meta.MetaServer, ID: s.cfg.ID}
+	isSelf := func(info meta.ServerInfo) bool { return uint32(info.ID) == s.cfg.ID }
+	for s.pause(s.ctx, chorePause) == nil {
+		if leader, _ := s.hosts[0].group.Leader(); leader != 0 {
+			continue
+		}
+		for _, peer := range s.metaServers() {
+			var m meta.MapReply
+			ctx, cancel := context.WithTimeout(s.ctx, statusTimeout)
+			err := s.callAt(ctx, peer.Address, meta.CallMap, []byte("{}"), &m)
+			cancel()
+			if err == nil && m.Cluster == s.clusterHex() && m.StateOf(self) == meta.ServerRemoved && !slices.ContainsFunc(m.MetaServers, isSelf) {
+				s.hosts[0].group.Fail(state.RemovedError(self))
+				return
+			}
+		}
+	}
+}
+
+// checkJoined refuses to start a server that has joined and lost a group since. It
+// would vote without remembering its votes.
+func checkJoined(cfg *Config) error {
+	for id := uint32(0); cfg.Join == Joined && id <= cfg.Groups; id++ {
+		if _, err := os.Stat(filepath.Join(cfg.Dir, groupDir(id))); errors.Is(err, fs.ErrNotExist) {
+			return errs.E("metaserver.open", errs.Refused, fmt.Sprintf("%s has lost group %d", cfg.Dir, id), nil).
+				WithHint(fmt.Sprintf("run `agentdrive server remove metaserver-%d`, then start this server with --join, a new --id and an empty --data directory", cfg.ID))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,275 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+	"agentdrive/metaserver/state"
+)
+
+const (
+	// rebalanceSlice is the least time that blocks are moved before they are counted
+	// and ranked again.
+	rebalanceSlice = 30 * time.Second
+	// rebalanceRetry is the least delay before blocks that could not move are tried again.
+	rebalanceRetry = 2 * time.Second
+	// countShare bounds the time spent counting to a tenth, on large block tables.
+	countShare = 10
+)
+
+// rebalancer moves the blocks of one group to their servers in the newest placement
+// epoch: it has the new servers pull a block, commits the move, and later deletes
+// the surplus copies. It keeps nothing on disk: a new leader counts again.
+type rebalancer struct {
+	m         *maintainer
+	wake      trigger
+	published atomic.Pointer[termReport]
+
+	token        chunk.FencingToken
+	report       meta.RebalanceReport
+	epochSince   int64 // monotonic time at which report.Epoch was first seen
+	due          int64 // monotonic time of the next count
+	servers      map[chunk.ServerID]chunk.Status
+	surplusAfter map[chunk.ServerID]chunk.BlockID
+}
+
+type termReport struct {
+	term   uint64
+	report meta.RebalanceReport
+}
+
+func newRebalancer(s *Server, h *host) *rebalancer {
+	r := &rebalancer{m: newMaintainer(s, h), wake: newTrigger(), surplusAfter: map[chunk.ServerID]chunk.BlockID{}}
+	r.publish()
+	return r
+}
+
+func (r *rebalancer) publish() {
+	report := r.report
+	report.Leaving = maps.Clone(report.Leaving)
+	r.published.Store(&termReport{r.token.Term, report})
+}
+
+// progress returns the report of the current leader term, which is empty before
+// its first count.
+func (r *rebalancer) progress() *meta.RebalanceReport {
+	if term, ok := r.m.h.group.IsLeading(); ok {
+		if p := r.published.Load(); p.term == term {
+			return &p.report
+		}
+	}
+	return &meta.RebalanceReport{}
+}
+
+// grant returns a grant that supersedes all earlier ones of this group.
+func (r *rebalancer) grant(rights uint8) chunk.Grant {
+	r.token.Sequence++
+	g := r.m.grant(rights)
+	g.Fence(r.token)
+	g.Sign(r.m.s.cfg.Key)
+	return g
+}
+
+func (r *rebalancer) pass(ctx context.Context) error {
+	if term, _ := r.m.h.group.IsLeading(); term != r.token.Term {
+		r.token.Term, r.report = term, meta.RebalanceReport{}
+	}
+	r.m.up = map[chunk.ServerID]error{}
+	if err := r.m.refreshMap(ctx, false); err != nil {
+		return err
+	}
+	view, cfg := &r.m.view, &r.m.s.cfg
+	now := cfg.Clock.Mono()
+	if view.Epoch() != r.report.Epoch {
+		r.epochSince = now
+	}
+	// By then every mount has fetched the map, and has published or lost what it
+	// wrote under the earlier epoch.
+	settled := now-r.epochSince > int64(cfg.TTL+2*metaclient.MapInterval)
+	if oldest := r.m.h.oldestEpochWritten.Swap(math.MaxUint64); oldest < view.Epoch() {
+		r.due = min(r.due, now+int64(rebalanceRetry)) // once the write has been applied
+	}
+	var err error
+	if view.Version != r.report.MapVersion || settled != r.report.Settled || now >= r.due {
+		err = r.rebalance(ctx, settled)
+	}
+	return errors.Join(err, r.deleteSurplus(ctx))
+}
+
+// rebalance counts the misplaced blocks and moves some, the most endangered first.
+func (r *rebalancer) rebalance(ctx context.Context, settled bool) error {
+	clock, view := r.m.s.cfg.Clock, &r.m.view
+	start := clock.Mono()
+	r.servers = nil
+	report := meta.RebalanceReport{
+		MapVersion: view.Version, Epoch: view.Epoch(), Settled: settled,
+		Leaving: map[chunk.ServerID]uint64{}, BytesPerSecond: r.report.BytesPerSecond,
+	}
+	ranks := map[int]bool{}
+	err := r.m.scanMisplaced(ctx, func(page []misplaced) error {
+		if r.servers == nil {
+			r.servers = r.m.probe(ctx)
+		}
+		for _, b := range page {
+			b.count(&report, view, 1)
+			ranks[len(r.sources(b))] = true
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if report.Blocks > 0 {
+		report.Blocked = r.report.Blocked
+	}
+	r.report, r.due = report, math.MaxInt64
+	defer r.publish()
+	if report.Blocks == 0 {
+		return nil
+	}
+	r.publish()
+	rest := countShare * (clock.Mono() - start)
+	r.due = clock.Mono() + max(rest, int64(rebalanceRetry))
+	if r.m.h.clusterVersion() < meta.ClusterV2 {
+		r.report.Blocked = "not all metaservers have been upgraded"
+		return nil
+	}
+	r.report.Blocked = ""
+	deadline := clock.Mono() + max(rest, int64(rebalanceSlice))
+	for _, copies := range slices.Sorted(maps.Keys(ranks)) {
+		if err := r.moveRank(ctx, copies, deadline); err != nil {
+			if errors.Is(err, errRecount) {
+				r.due, err = 0, nil
+			}
+			return err
+		}
+	}
+	return nil
+}
+
+var errRecount = errors.New("the blocks must be counted again")
+
+// moveRank moves the blocks that have the given number of readable copies.
+func (r *rebalancer) moveRank(ctx context.Context, copies int, deadline int64) error {
+	clock := r.m.s.cfg.Clock
+	return r.m.scanMisplaced(ctx, func(page []misplaced) error {
+		page = slices.DeleteFunc(page, func(b misplaced) bool { return len(r.sources(b)) != copies || !r.targetsReady(b) })
+		for len(page) > 0 {
+			n, size := 0, 0
+			for ; n < len(page) && n < repairBatch && size < repairBytes; n++ {
+				size += int(page[n].length)
+			}
+			start, before := clock.Mono(), r.report.Bytes
+			if err := r.move(ctx, page[:n]); err != nil {
+				return err
+			}
+			page = page[n:]
+			// Blocks that are not in danger leave half of the time to applications.
+			if took := clock.Mono() - start; copies >= r.m.view.Copies && took > 0 {
+				if err := r.m.s.pause(ctx, time.Duration(took)); err != nil {
+					return err
+				}
+			}
+			if moved, took := before-r.report.Bytes, time.Duration(clock.Mono()-start); moved > 0 && took > 0 {
+				r.report.BytesPerSecond = uint64(float64(moved) / took.Seconds())
+			}
+			r.publish()
+			if m, err := r.m.s.clusterMap(ctx, &meta.MapCall{}); err != nil {
+				return err
+			} else if m.Version != r.report.MapVersion || clock.Mono() > deadline {
+				return errRecount
+			}
+		}
+		return nil
+	})
+}
+
+// sources lists the servers that answer and have a copy of a block.
+func (r *rebalancer) sources(b misplaced) []chunk.ServerID {
+	return slices.DeleteFunc(slices.Clone(b.copies), func(id chunk.ServerID) bool { _, up := r.servers[id]; return !up })
+}
+
+// targetsReady reports whether a block's new servers can take it, and records why not.
+func (r *rebalancer) targetsReady(b misplaced) bool {
+	for _, id := range b.Added {
+		if status, up := r.servers[id]; !up {
+			r.report.Blocked = fmt.Sprintf("chunkserver %d does not answer", id)
+			return false
+		} else if status.ReadOnly || status.NearlyFull() {
+			r.report.Blocked = fmt.Sprintf("chunkserver %d is nearly full", id)
+			return false
+		}
+	}
+	return true
+}
+
+// move copies blocks to their new servers, and commits those that reached all.
+func (r *rebalancer) move(ctx context.Context, blocks []misplaced) error {
+	copied := r.copyBlocks(ctx, blocks)
+	blocks = slices.DeleteFunc(slices.Clone(blocks), func(b misplaced) bool {
+		return slices.ContainsFunc(b.Added, func(id chunk.ServerID) bool { return !copied[meta.BlockCopy{ID: b.ID, Server: id}] })
+	})
+	if term, _ := r.m.h.group.IsLeading(); term != r.token.Term {
+		return errRecount // another leader may have deleted the copies
+	}
+	if len(blocks) == 0 {
+		return nil
+	}
+	op := &state.MoveBlocks{Epoch: r.report.Epoch}
+	for _, b := range blocks {
+		op.Moves = append(op.Moves, b.BlockMove)
+	}
+	if _, err := r.m.h.submit(ctx, op); err != nil {
+		return err
+	}
+	for _, b := range blocks {
+		b.count(&r.report, &r.m.view, -1)
+	}
+	return nil
+}
+
+// copyBlocks has the new servers of blocks pull them, from one source after the
+// other. The last source is the new server itself, which may have kept a copy.
+func (r *rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[meta.BlockCopy]bool {
+	type route struct{ from, to chunk.ServerID }
+	copied := map[meta.BlockCopy]bool{}
+	for attempt := 0; attempt <= r.m.view.Copies; attempt++ {
+		pulls := map[route][]chunk.BlockID{}
+		for _, b := range blocks {
+			sources := r.sources(b)
+			for _, to := range b.Added {
+				if from := append(sources, to); attempt < len(from) && !copied[meta.BlockCopy{ID: b.ID, Server: to}] {
+					pulls[route{from[attempt], to}] = append(pulls[route{from[attempt], to}], b.ID)
+				}
+			}
+		}
+		for route, ids := range pulls {
+			err := r.m.ask(ctx, route.to, func(ctx context.Context, c *chunkclient.Client) error {
+				results, err := c.Pull(ctx, r.grant(chunk.RightRead|chunk.RightWrite), r.m.s.chunks.Addr(route.from), ids)
+				for _, result := range results {
+					if copied[meta.BlockCopy{ID: result.ID, Server: route.to}] = result.Err == nil; result.Err != nil {
+						err = result.Err
+					}
+				}
+				return err
+			})
+			if route.from == route.to && errs.Is(err, errs.NotExist) {
+				r.report.Blocked = "some blocks have no readable copy"
+			} else if err != nil {
+				r.report.Blocked = fmt.Sprintf("copying from chunkserver %d to %d failed: %v", route.from, route.to, err)
+			}
+		}
+	}
+	return copied
+}

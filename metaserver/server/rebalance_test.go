@@ -1,0 +1,308 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// moving is a world with blocks on its first three chunk servers. The test does
+// the passes of its rebalancer and of its liveness check.
+type moving struct {
+	*world
+	se       *session
+	r        *rebalancer
+	liveness *liveness
+	files    []meta.Ino
+	blocks   []meta.NewBlock
+}
+
+func newMoving(t *testing.T) *moving {
+	w := &moving{world: newWorld(t)}
+	w.se = w.open(w.drive("demo"))
+	w.r, w.liveness = newRebalancer(w.srv, w.srv.hosts[1]), &liveness{m: newMaintainer(w.srv, w.srv.hosts[0])}
+	for i := range 24 {
+		w.files = append(w.files, w.se.file(fmt.Sprint(i)))
+		w.blocks = append(w.blocks, w.se.publish(w.files[i], chunk.BlockID{7: byte(i + 1)}, 1, 2, 3))
+	}
+	return w
+}
+
+// step makes a pass that counts and moves, whatever its timers say.
+func (w *moving) step() meta.RebalanceReport {
+	w.t.Helper()
+	w.r.due = 0
+	if err := w.r.pass(w.ctx); err != nil {
+		w.t.Fatal(err)
+	}
+	err := w.chores.withView(func(v kv.View) error { return tree.CheckBlocks(v, func(problem string) { w.t.Error(problem) }) })
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	return w.r.report
+}
+
+func (w *moving) balance() {
+	w.t.Helper()
+	for w.step().Blocks > 0 {
+	}
+}
+
+// deleteSurplus deletes surplus copies as if their grace period were over.
+func (w *moving) deleteSurplus() {
+	w.t.Helper()
+	r := *w.r.m
+	r.s = &Server{cfg: w.srv.cfg, chunks: w.srv.chunks}
+	r.s.cfg.FreeGrace = -time.Second
+	r.up = map[chunk.ServerID]error{}
+	late := &rebalancer{m: &r, token: w.r.token, surplusAfter: map[chunk.ServerID]chunk.BlockID{}}
+	if err := late.deleteSurplus(w.ctx); err != nil {
+		w.t.Fatal(err)
+	}
+	w.r.token = late.token
+}
+
+// storedOn lists the servers that have a block.
+func (w *moving) storedOn(id chunk.BlockID) (servers []chunk.ServerID) {
+	for s, store := range w.stores {
+		has, err := store.Has(w.ctx, chunk.Grant{Cluster: testCluster, Rights: chunk.RightRead}, []chunk.BlockID{id})
+		if err != nil {
+			w.t.Fatal(err)
+		}
+		if has[0] {
+			servers = append(servers, s)
+		}
+	}
+	slices.Sort(servers)
+	return servers
+}
+
+// wantPlaced checks that every block is on its servers of the newest epoch only.
+func (w *moving) wantPlaced() {
+	w.t.Helper()
+	view := &w.r.m.view
+	for _, b := range w.blocks {
+		want := slices.Sorted(slices.Values(view.Members(b.PG, view.Epoch())))
+		if got := w.storedOn(b.ID); !slices.Equal(got, want) {
+			w.t.Errorf("block %v is on %v, want %v", b.ID, got, want)
+		}
+	}
+}
+
+// bound returns a block that the newest epoch moves to a server, and its index.
+func (w *moving) bound(to chunk.ServerID) (int, meta.NewBlock) {
+	m, err := w.mc.Map(w.ctx)
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	i := slices.IndexFunc(w.blocks, func(b meta.NewBlock) bool { return slices.Contains(m.Members(b.PG, m.Epoch()), to) })
+	return i, w.blocks[i]
+}
+
+func (w *moving) remove(id chunk.ServerID, force bool) error {
+	return w.mc.Leader(w.ctx, 0, meta.CallRemove, &meta.RemoveCall{Server: meta.ChunkRef(id), Force: force}, &meta.Empty{})
+}
+
+func TestNewServerGetsItsShare(t *testing.T) {
+	w := newMoving(t)
+	w.startChunk(4)
+	w.balance()
+	i, moved := w.bound(4)
+	if got := w.storedOn(moved.ID); len(got) != 4 {
+		t.Errorf("during the grace period the block is on %v", got)
+	}
+	w.deleteSurplus()
+	w.wantPlaced()
+	// A writer may name the block again, with the epoch that it wrote it under.
+	w.se.write(w.files[(i+1)%len(w.files)], moved)
+}
+
+func TestSurplusCopyOutlivesItsReplacements(t *testing.T) {
+	w := newMoving(t)
+	w.startChunk(4)
+	w.balance()
+	_, b := w.bound(4)
+	members := w.r.m.view.Members(b.PG, w.r.m.view.Epoch())
+	for _, s := range members {
+		w.lose(b.ID, s)
+	}
+	w.deleteSurplus()
+	if got := w.storedOn(b.ID); len(got) != 1 {
+		t.Fatalf("the block is on %v, want its surplus copy alone", got)
+	}
+	if err := newAuditor(w.srv, w.srv.hosts[1]).pass(w.ctx); err != nil {
+		t.Fatal(err)
+	}
+	w.passUntil("repair from the surplus copy", func() bool { return w.group().Repair.Blocks == 0 })
+	w.deleteSurplus()
+	w.wantPlaced()
+}
+
+func TestDelayedDeletionIsFenced(t *testing.T) {
+	w := newMoving(t)
+	w.step()
+	delayed := w.r.grant(chunk.RightDelete)
+	w.startChunk(4)
+	w.balance()
+	_, b := w.bound(4)
+	err := w.r.m.ask(w.ctx, 4, func(ctx context.Context, c *chunkclient.Client) error {
+		return c.Delete(ctx, delayed, []chunk.BlockID{b.ID})
+	})
+	if !errs.Is(err, errs.Stale) || !slices.Contains(w.storedOn(b.ID), 4) {
+		t.Errorf("a deletion from before the move: %v; the block is on %v", err, w.storedOn(b.ID))
+	}
+}
+
+func TestBlockFreedWhileMoving(t *testing.T) {
+	w := newMoving(t)
+	w.step()
+	w.startChunk(4)
+	i, b := w.bound(4)
+	var page []misplaced
+	if err := w.r.m.refreshMap(w.ctx, false); err != nil {
+		t.Fatal(err)
+	}
+	if err := w.r.m.scanMisplaced(w.ctx, func(p []misplaced) error { page = p; return nil }); err != nil {
+		t.Fatal(err)
+	}
+	w.se.free(w.files[i], b)
+	w.r.servers, w.r.report.Epoch = w.r.m.probe(w.ctx), w.r.m.view.Epoch()
+	if err := w.r.move(w.ctx, page); err != nil {
+		t.Fatal(err)
+	}
+	w.deleteSurplus()
+	if slices.Contains(w.storedOn(b.ID), 4) {
+		t.Error("the copy of a freed block has leaked")
+	}
+}
+
+func TestServerThatStaysDownIsReplaced(t *testing.T) {
+	w := newMoving(t)
+	check := func(want meta.ServerState) bool {
+		t.Helper()
+		if err := w.liveness.pass(w.ctx); err != nil {
+			t.Fatal(err)
+		}
+		m, err := w.mc.Map(w.ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return m.StateOf(meta.ChunkRef(2)) == want
+	}
+	w.down(2, true)
+	w.startChunk(4)
+	if !check(meta.ServerActive) {
+		t.Fatal("a server is out as soon as it is down")
+	}
+	w.liveness.downSince[2] -= int64(meta.DefaultDownAfter)
+	w.down(3, true)
+	if !check(meta.ServerActive) {
+		t.Fatal("a server is out although the others cannot hold three copies")
+	}
+	w.down(3, false)
+	for !check(meta.ServerOut) {
+	}
+	w.balance()
+	for _, b := range w.blocks {
+		if got := w.storedOn(b.ID); len(got) != 4 {
+			t.Errorf("block %v is on %v", b.ID, got)
+		}
+	}
+	w.down(2, false)
+	for !check(meta.ServerActive) {
+	}
+	w.balance()
+	for w.ctx.Err() == nil && slices.ContainsFunc(w.blocks, func(b meta.NewBlock) bool { return len(w.storedOn(b.ID)) > 3 }) {
+		w.deleteSurplus()
+	}
+	w.wantPlaced()
+}
+
+func TestEndangeredBlocksMoveFirst(t *testing.T) {
+	w := newMoving(t)
+	last := w.se.publish(w.se.file("last"), chunk.BlockID{0xff}, 1)
+	w.startChunk(4)
+	w.call(0, meta.CallDrain, &meta.DrainCall{Server: 2}, &meta.Empty{})
+	w.r.token.Term, _ = w.r.m.h.group.IsLeading()
+	w.r.m.up = map[chunk.ServerID]error{}
+	if err := w.r.m.refreshMap(w.ctx, false); err != nil {
+		t.Fatal(err)
+	}
+	// A change of the map ends the pass after its first batch.
+	w.call(0, meta.CallSetPolicy, &meta.PolicyCall{DownAfter: time.Hour}, &meta.Empty{})
+	if err := w.r.rebalance(w.ctx, false); err != nil {
+		t.Fatal(err)
+	}
+	if got := w.storedOn(last.ID); !slices.Contains(got, 4) || w.r.report.Blocks != uint64(len(w.blocks)) {
+		t.Errorf("the block with one copy is on %v, and %d blocks are left", got, w.r.report.Blocks)
+	}
+}
+
+func TestRemovalKeepsTheLastCopy(t *testing.T) {
+	w := newMoving(t)
+	if err := w.remove(3, false); !errs.Is(err, errs.Refused) {
+		t.Errorf("leaving two servers for three copies: %v", err)
+	}
+	w.se.publish(w.se.file("only"), chunk.BlockID{0xff}, 1, 2, 3)
+	w.startChunk(4)
+	if err := w.remove(9, false); !errs.Is(err, errs.NotExist) {
+		t.Errorf("unknown server: %v", err)
+	}
+	if err := w.remove(3, true); !errs.Is(err, errs.Refused) {
+		t.Errorf("forcing a running server out: %v", err)
+	}
+	w.lose(chunk.BlockID{0xff}, 1)
+	w.lose(chunk.BlockID{0xff}, 2)
+	w.down(3, true)
+	if err := w.remove(3, false); !errs.Is(err, errs.Again) {
+		t.Fatalf("removal before the drain: %v", err)
+	}
+	if r := w.step(); r.Leaving[3] != 1 || !strings.Contains(r.Blocked, "no readable copy") {
+		t.Errorf("report %+v, want one block that cannot move", r)
+	}
+	if err := w.remove(3, false); !errs.Is(err, errs.Again) {
+		t.Errorf("removal of the last copy: %v", err)
+	}
+	if err := w.remove(3, true); err != nil {
+		t.Fatal(err)
+	}
+	a := newAuditor(w.srv, w.srv.hosts[1])
+	if err := a.pass(w.ctx); err != nil || a.report.Load().Lost != 1 {
+		t.Errorf("audit %+v, %v; want one lost block", a.report.Load(), err)
+	}
+	call := &meta.RegisterCall{Cluster: w.srv.clusterHex(), Server: meta.ServerInfo{ID: 3, Address: "c3:1"}}
+	if err := w.mc.Leader(w.ctx, 0, meta.CallRegister, call, new(meta.MapReply)); !errs.Is(err, errs.Refused) {
+		t.Errorf("a removed server came back: %v", err)
+	}
+}
+
+func TestWriteUnderOldEpochIsMoved(t *testing.T) {
+	w := newMoving(t)
+	w.startChunk(4)
+	w.call(0, meta.CallDrain, &meta.DrainCall{Server: 2}, &meta.Empty{})
+	w.balance()
+	w.step()
+	late := w.blocks[0]
+	late.ID[0] = 0xff
+	w.se.put(late.ID, 1, 2, 3)
+	w.se.write(w.se.file("late"), late)
+	if err := w.r.pass(w.ctx); err != nil {
+		t.Fatal(err)
+	}
+	if w.r.due > w.clock.Mono()+int64(rebalanceRetry) {
+		t.Fatal("no count is due")
+	}
+	if w.balance(); !slices.Contains(w.storedOn(late.ID), 4) {
+		t.Errorf("the block is on %v", w.storedOn(late.ID))
+	}
+}
