@@ -13,7 +13,6 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"slices"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/core"
@@ -114,6 +113,8 @@ func open(ctx context.Context, cfg Config, link *Link, a *admit) (*Client, error
 		waiting: map[core.ReqID]waiter{}, changed: make(chan struct{}),
 	}
 	r.ctx, r.stop = context.WithCancel(context.Background())
+	r.ahead.spawn = r.spawn
+	r.ahead.load = func(ctx context.Context, p *core.Piece) error { return data.prefetch(ctx, r.grants, p) }
 	host, err := os.Hostname()
 	if err != nil {
 		host = "unknown"
@@ -213,22 +214,7 @@ func (c *Client) Exec(op any) (any, error) {
 
 // ReadData implements kernel.Backend.
 func (c *Client) ReadData(call *kernel.Call, plan *core.FilePlan, dst []byte) (int, error) {
-	cancel := call.Cancel()
-	ctx := c.run.ctx
-	if cancel != nil && slices.ContainsFunc(plan.Pieces, func(p core.Piece) bool { return p.Block != nil }) {
-		var stop context.CancelFunc
-		ctx, stop = context.WithCancel(ctx)
-		defer stop()
-		done := ctx.Done()
-		go func() { // ends with the call
-			select {
-			case <-cancel:
-				stop()
-			case <-done:
-			}
-		}()
-	}
-	return c.run.data.fill(ctx, c.run.grants, plan, dst)
+	return c.run.data.fill(c.run.ctx, call.Cancel(), c.run.grants, plan, dst)
 }
 
 // Forget implements kernel.Backend.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
@@ -157,8 +156,23 @@ func (d *dataPath) onLate(x blockio.Late) {
 	}
 }
 
-// fill assembles a read.
-func (d *dataPath) fill(ctx context.Context, grants *grants, plan *core.FilePlan, dst []byte) (int, error) {
+// untilClosed returns a context that also ends when cancel, if not nil, is closed.
+func untilClosed(ctx context.Context, cancel <-chan struct{}) (context.Context, context.CancelFunc) {
+	ctx, stop := context.WithCancel(ctx)
+	if cancel != nil {
+		go func() {
+			select {
+			case <-cancel:
+				stop()
+			case <-ctx.Done():
+			}
+		}()
+	}
+	return ctx, stop
+}
+
+// fill assembles a read. It gives up when ctx ends or cancel is closed.
+func (d *dataPath) fill(ctx context.Context, cancel <-chan struct{}, grants *grants, plan *core.FilePlan, dst []byte) (int, error) {
 	total := 0
 	for i := range plan.Pieces {
 		total += int(plan.Pieces[i].Len)
@@ -169,6 +183,7 @@ func (d *dataPath) fill(ctx context.Context, grants *grants, plan *core.FilePlan
 	var wg sync.WaitGroup
 	var once sync.Once
 	var failed error
+	var fetching context.Context // made at the first cache miss
 	n := 0
 	for i := range plan.Pieces {
 		p := &plan.Pieces[i]
@@ -176,13 +191,24 @@ func (d *dataPath) fill(ctx context.Context, grants *grants, plan *core.FilePlan
 		n += int(p.Len)
 		switch {
 		case p.Block != nil:
-			wg.Add(1)
-			go func() {
-				defer wg.Done()
-				if err := d.readBlock(ctx, grants, p, plan.Cached, part); err != nil {
+			if d.cache.Copy(p.Block.ID, p.BlockOff, part) {
+				break
+			}
+			if fetching == nil {
+				var stop context.CancelFunc
+				fetching, stop = untilClosed(ctx, cancel)
+				defer stop()
+			}
+			read := func() {
+				if err := d.readBlock(fetching, grants, p, plan.Cached, part); err != nil {
 					once.Do(func() { failed = err })
 				}
-			}()
+			}
+			if n == total {
+				read() // the last piece needs no goroutine
+			} else {
+				wg.Go(read)
+			}
 		case p.Data != nil:
 			copy(part, p.Data)
 		default:
@@ -200,23 +226,7 @@ func (d *dataPath) fill(ctx context.Context, grants *grants, plan *core.FilePlan
 // answers: a read is late rather than wrong. A block from a cached map is not
 // waited for if the servers that do answer have deleted it.
 func (d *dataPath) readBlock(ctx context.Context, grants *grants, p *core.Piece, cached bool, dst []byte) error {
-	var retried atomic.Bool
-	fetch := func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
-		from := holders(d.currentMap(), p.Block, retried.Load())
-		if len(from) == 0 {
-			// Written under an epoch newer than our map, which is fetched again.
-			return errs.E("mount.read", errs.Unavailable, fmt.Sprintf("the cluster map does not know placement epoch %d of block %s", p.Block.Epoch, id), nil)
-		}
-		g, err := grants.current(ctx)
-		if err != nil {
-			return err
-		}
-		g.Proof = p.Block.Proof
-		if cached {
-			return d.reader.ReadUnlessDeleted(ctx, g, from, id, off, dst)
-		}
-		return d.reader.Read(ctx, g, from, id, off, dst)
-	}
+	fetch := d.fetcher(grants, p.Block, cached, false)
 	for first := true; ; first = false {
 		err := d.cache.Read(ctx, p.Block.ID, p.Block.Len, p.BlockOff, dst, fetch)
 		if !cached && errors.Is(err, blockio.ErrLikelyDeleted) {
@@ -226,7 +236,7 @@ func (d *dataPath) readBlock(ctx context.Context, grants *grants, p *core.Piece,
 			return err
 		}
 		if first {
-			retried.Store(true)
+			fetch = d.fetcher(grants, p.Block, cached, true)
 			d.log.Warn("a read waits for chunk servers", "block", p.Block.ID.String(), "err", err)
 		}
 		t := time.NewTimer(mapRetry)
@@ -239,6 +249,31 @@ func (d *dataPath) readBlock(ctx context.Context, grants *grants, p *core.Piece,
 		if err := d.refresh(ctx); err != nil && ctx.Err() == nil {
 			d.log.Debug("cannot fetch the cluster map", "err", err)
 		}
+	}
+}
+
+// prefetch loads a range of a block into the cache. It makes one attempt.
+func (d *dataPath) prefetch(ctx context.Context, grants *grants, p *core.Piece) error {
+	return d.cache.Load(ctx, p.Block.ID, p.Block.Len, p.BlockOff, p.Len, d.fetcher(grants, p.Block, true, false))
+}
+
+// fetcher returns the function that reads a block from the chunk servers.
+func (d *dataPath) fetcher(grants *grants, b *meta.BlockRef, maybeDeleted, maybeMoved bool) cache.Fetch {
+	return func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
+		from := holders(d.currentMap(), b, maybeMoved)
+		if len(from) == 0 {
+			// Written under an epoch newer than our map, which is fetched again.
+			return errs.E("mount.read", errs.Unavailable, fmt.Sprintf("the cluster map does not know placement epoch %d of block %s", b.Epoch, id), nil)
+		}
+		g, err := grants.current(ctx)
+		if err != nil {
+			return err
+		}
+		g.Proof = b.Proof
+		if maybeDeleted {
+			return d.reader.ReadUnlessDeleted(ctx, g, from, id, off, dst)
+		}
+		return d.reader.Read(ctx, g, from, id, off, dst)
 	}
 }
 

@@ -25,6 +25,7 @@ type runner struct {
 	client *metaclient.Client
 	data   *dataPath
 	grants *grants
+	ahead  blockPrefetcher
 	meter  *Meter
 	group  uint32
 	id     [16]byte // cluster
@@ -46,6 +47,9 @@ type runner struct {
 	welcome *meta.Welcome
 	changed chan struct{} // closed and replaced when state or welcome changes
 	ended   bool
+
+	coreVersion meta.ClusterVersion // as told to the core
+	refreshing  bool                // the cluster map is being fetched for its version
 }
 
 // stream is the newest stream the core asked for.
@@ -133,8 +137,10 @@ func (r *runner) stepLocked(ev core.Event) {
 			r.welcome = f
 			r.changedLocked()
 			r.grants.put(f.Grant, f.Now)
+			r.trackVersionLocked()
 		case *meta.Renewed:
 			r.grants.put(f.Grant, f.Now)
+			r.trackVersionLocked()
 		}
 	}
 	for _, ef := range r.core.Step(core.Time(r.clock.Mono()), ev) {
@@ -172,6 +178,8 @@ func (r *runner) doLocked(ef core.Effect) {
 		}
 	case core.PutBlock:
 		r.spawn(func() { r.putBlock(ef) })
+	case core.Prefetch:
+		r.ahead.add(r.ctx, ef.Pieces)
 	case core.Timer:
 		if r.timer != nil {
 			r.timer.Stop()

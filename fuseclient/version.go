@@ -5,12 +5,40 @@ import (
 	"fmt"
 	"time"
 
+	"agentdrive/fuseclient/core"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
 // versionProbe bounds one attempt to fetch the cluster version.
 const versionProbe = 2 * time.Second
+
+// trackVersionLocked tells the core the cluster version. While that is not the newest,
+// each call also fetches the cluster map in the background.
+func (r *runner) trackVersionLocked() {
+	if r.tellVersionLocked(); r.coreVersion >= meta.MaxClusterVersion || r.refreshing {
+		return
+	}
+	r.refreshing = true
+	r.spawn(func() {
+		ctx, stop := context.WithTimeout(r.ctx, versionProbe)
+		defer stop()
+		if err := r.data.refresh(ctx); err != nil {
+			r.log.Debug("cannot fetch the cluster map", "err", err)
+		}
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.refreshing = false
+		r.tellVersionLocked()
+	})
+}
+
+func (r *runner) tellVersionLocked() {
+	if have := r.data.currentMap().ClusterVersion; have > r.coreVersion {
+		r.coreVersion = have
+		r.stepLocked(core.ClusterVersion{Version: have})
+	}
+}
 
 // requireVersion fails with errs.Unsupported if the cluster has not committed a
 // version. An outage is no answer: it waits for the servers until cancel closes.

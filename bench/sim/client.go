@@ -89,7 +89,11 @@ func (c *client) boot() {
 	c.kernel = newKernel(c)
 	c.inside = false
 	c.mountsInside()
-	c.later(span(c.rng, 0, 50*ms), func() { c.post(client_core.Tick{}) })
+	version := meta.ClusterV2
+	if cfg.MaxPuts == 1 { // one client in four does not prefetch
+		version = meta.ClusterV1
+	}
+	c.later(span(c.rng, 0, 50*ms), func() { c.post(client_core.ClusterVersion{Version: version}) })
 }
 
 // later is after, void when the daemon dies.

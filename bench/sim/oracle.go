@@ -423,6 +423,12 @@ func (o *oracle) replied(c *client, f *meta.Reply) {
 	case meta.KindAcquire, meta.KindSetLock, meta.KindGetLock:
 		return // of the leader's memory
 	}
+	if list, ok := f.Outcome.Result.(*meta.ListResult); ok {
+		o.stats.ListedMaps += len(list.Maps)
+		if x.op.(*meta.ListDir).Speculative {
+			o.stats.Prefetches++
+		}
+	}
 	if x.op.Kind().IsRead() {
 		o.readDone(c, x, f.Outcome)
 		return

@@ -122,6 +122,7 @@ type Stats struct {
 	Records                    int // of delegated logs
 	Recalls                    int // frames
 	Crowded                    int // leases asked back from sessions that had too many
+	Prefetches, ListedMaps     int // speculative listings; extent maps that came with listings
 }
 
 // Run carries out a plan under a rule. out, if not nil, receives the trace.
@@ -274,4 +275,6 @@ func (a *Stats) add(b Stats) {
 	a.Records += b.Records
 	a.Recalls += b.Recalls
 	a.Crowded += b.Crowded
+	a.Prefetches += b.Prefetches
+	a.ListedMaps += b.ListedMaps
 }

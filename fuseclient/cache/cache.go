@@ -9,6 +9,9 @@
 // wanted, and not kept: so a stream costs one copy less, and drives nothing out.
 // What is read so a second time, with less than the size of the cache between, is
 // kept like anything else.
+//
+// A short read of a large page fetches only its own range, until the page has missed
+// several times: random reads do not pay for bytes that nobody uses.
 package cache
 
 import (
@@ -27,6 +30,11 @@ const PageSize = 256 << 10
 
 // longRead is from how many bytes on a read is one of a stream.
 const longRead = 2 * PageSize
+
+const (
+	shortRead   = 16 << 10 // longest read that is fetched without its page
+	shortMisses = 3        // such reads of one page before the next loads it
+)
 
 // Fetch fills dst with the bytes at off of a block from where it is stored.
 type Fetch func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error
@@ -59,12 +67,13 @@ type Cache struct {
 	passed  map[pageKey]int64         // pages of long reads that were not kept, and the value of passes then
 	passes  int64                     // such pages so far
 	flights map[pageKey]*flight
+	missed  map[pageKey]int // short reads of pages that are not loaded
 }
 
 // New makes a cache of at most max bytes. With a negative max, reads fetch exactly
 // their range and nothing is kept.
 func New(max int64) *Cache {
-	return &Cache{max: max, pages: map[pageKey]*list.Element{}, flights: map[pageKey]*flight{}, passed: map[pageKey]int64{}}
+	return &Cache{max: max, pages: map[pageKey]*list.Element{}, flights: map[pageKey]*flight{}, passed: map[pageKey]int64{}, missed: map[pageKey]int{}}
 }
 
 // Read fills dst with the bytes at off of a block of blockLen bytes;
@@ -75,10 +84,10 @@ func (c *Cache) Read(ctx context.Context, id chunk.BlockID, blockLen, off uint32
 	if len(dst) == 0 {
 		return nil
 	}
-	if uint64(off)+uint64(len(dst)) > uint64(blockLen) {
-		return errs.E("cache.read", errs.Corrupt, fmt.Sprintf("block %s has %d bytes; requested %d at offset %d", id, blockLen, len(dst), off), nil)
+	if err := checkRange(id, blockLen, off, len(dst)); err != nil {
+		return err
 	}
-	if c.max < 0 {
+	if c.max < 0 || c.bypass(id, blockLen, off, len(dst)) {
 		return fetch(ctx, id, off, dst)
 	}
 	var wg sync.WaitGroup
@@ -115,6 +124,63 @@ func (c *Cache) Read(ctx context.Context, id chunk.BlockID, blockLen, off uint32
 	}
 	wg.Wait()
 	return failed
+}
+
+func checkRange(id chunk.BlockID, blockLen, off uint32, n int) error {
+	if uint64(off)+uint64(n) > uint64(blockLen) {
+		return errs.E("cache.read", errs.Corrupt, fmt.Sprintf("block %s has %d bytes; requested %d at offset %d", id, blockLen, n, off), nil)
+	}
+	return nil
+}
+
+// Copy fills dst if its range lies within one cached page, and reports whether it did.
+func (c *Cache) Copy(id chunk.BlockID, off uint32, dst []byte) bool {
+	var data []byte
+	c.mu.Lock()
+	if e := c.pages[pageKey{id, off / PageSize}]; e != nil {
+		c.lru.MoveToFront(e)
+		data = e.Value.(*page).data
+	}
+	c.mu.Unlock()
+	if int(off%PageSize)+len(dst) > len(data) {
+		return false
+	}
+	copy(dst, data[off%PageSize:])
+	return true
+}
+
+// Load fetches the missing pages that hold n bytes at off of a block. Its errors are
+// those of Read.
+func (c *Cache) Load(ctx context.Context, id chunk.BlockID, blockLen, off, n uint32, fetch Fetch) error {
+	if err := checkRange(id, blockLen, off, int(n)); err != nil || c.max <= 0 {
+		return err
+	}
+	for index := off / PageSize; index*PageSize < off+n; index++ {
+		if _, err := c.page(ctx, pageKey{id, index}, min(PageSize, blockLen-index*PageSize), fetch); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// bypass reports whether a read is to be fetched without the rest of its page.
+func (c *Cache) bypass(id chunk.BlockID, blockLen, off uint32, n int) bool {
+	k := pageKey{id, off / PageSize}
+	if n > shortRead || blockLen-k.index*PageSize <= 4*shortRead {
+		return false
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.pages[k] != nil || c.flights[k] != nil || c.missed[k] >= shortMisses {
+		delete(c.missed, k)
+		return false
+	}
+	// Pages that do not fit the cache together are not worth loading.
+	if c.missed[k] == 0 && int64(len(c.missed)) >= c.max/PageSize {
+		clear(c.missed)
+	}
+	c.missed[k]++
+	return true
 }
 
 // pass finds out how many of the n bytes at off are to be fetched without keeping

@@ -115,7 +115,7 @@ func TestLongReadsPass(t *testing.T) {
 		t.Errorf("%d bytes are held after the second read; the third fetched %v", c.Bytes(), o.fetches)
 	}
 	c = New(1 << 30)
-	read(3*PageSize+5, 10)
+	read(3*PageSize+5, shortRead+1)
 	clear(o.fetches)
 	read(0, size)
 	if c.Bytes() != PageSize || len(o.fetches) != 2 || o.fetches[pageKey{ids[0], 3}] != 0 {
@@ -191,4 +191,42 @@ func TestWaiterIsInterrupted(t *testing.T) {
 	}
 	close(end)
 	wg.Wait()
+}
+
+func TestShortReadsLoadAPageOnlyWhenRepeated(t *testing.T) {
+	o, ids := newOrigin(rand.New(rand.NewPCG(1, 9)), 2*PageSize)
+	c := New(1 << 30)
+	fetched := 0
+	fetch := func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
+		fetched += len(dst)
+		return o.fetch(ctx, id, off, dst)
+	}
+	dst := make([]byte, 4096)
+	for i := range 10 {
+		off := i * len(dst)
+		if err := c.Read(t.Context(), ids[0], 2*PageSize, uint32(off), dst, fetch); err != nil || !bytes.Equal(dst, o.data[ids[0]][off:][:len(dst)]) {
+			t.Fatalf("read %d: wrong data or %v", i, err)
+		}
+		want := (i + 1) * len(dst)
+		if i >= shortMisses {
+			want = shortMisses*len(dst) + PageSize
+		}
+		if fetched != want {
+			t.Fatalf("%d bytes fetched after read %d, want %d", fetched, i, want)
+		}
+	}
+}
+
+func TestLoadedPagesAreCopied(t *testing.T) {
+	o, ids := newOrigin(rand.New(rand.NewPCG(1, 10)), 2*PageSize+10)
+	c := New(1 << 30)
+	if err := c.Load(t.Context(), ids[0], 2*PageSize+10, 2*PageSize-1, 2, o.fetch); err != nil {
+		t.Fatal(err)
+	}
+	dst := make([]byte, 10)
+	for off, want := range map[uint32]bool{0: false, PageSize: true, 2*PageSize - 1: false, 2 * PageSize: true, 2*PageSize + 1: false} {
+		if got := c.Copy(ids[0], off, dst); got != want || got && !bytes.Equal(dst, o.data[ids[0]][off:][:10]) {
+			t.Errorf("offset %d: copied %v, want %v, or wrong data", off, got, want)
+		}
+	}
 }

@@ -20,6 +20,31 @@ type ahead struct {
 	waiters []func()
 }
 
+const (
+	prefetchFile  = 256 << 10 // bytes prefetched from the start of a file
+	prefetchBytes = 16 << 20  // for one page of a listing
+	bytesPerEntry = 16 << 10  // prefetched bytes that cost a walk as much as one entry
+)
+
+// blockPrefetch collects the ranges of blocks that hold the first bytes of files.
+type blockPrefetch struct {
+	pieces []Piece
+	bytes  int
+}
+
+func (b *blockPrefetch) add(m *meta.MapResult) {
+	if b.bytes >= prefetchBytes {
+		return
+	}
+	pieces, _ := serverPieces(m, 0, min(m.Attr.Size, m.Covered, prefetchFile)) // a read reports a corrupt map
+	for _, p := range pieces {
+		if p.Block != nil {
+			b.pieces = append(b.pieces, p)
+			b.bytes += int(p.Len)
+		}
+	}
+}
+
 // near reports whether two inodes were probably made together.
 func near(a, b meta.Ino) bool { return max(a, b)-min(a, b) <= aheadNear }
 
@@ -45,11 +70,11 @@ func (c *Client) mapsAhead(ino meta.Ino) {
 	c.leases.table.Descend(ino-1, visit)
 }
 
-// worthAhead reports whether n is a file with content, read under a lease, of
+// worthAhead reports whether n is a file with content, held under a lease, of
 // which nothing else is known or going on.
 func (c *Client) worthAhead(n *node) bool {
 	if !n.attrOK || !n.attr.IsRegular() || n.attr.Size == 0 ||
-		n.attr.Size > mapExtents*uint64(c.cfg.BlockSize) || n.recalls > 0 || c.leaseNow(n) != meta.LeaseRead {
+		n.attr.Size > mapExtents*uint64(c.cfg.BlockSize) || n.recalls > 0 || c.leaseNow(n) < meta.LeaseRead {
 		return false
 	}
 	_, kept := c.maps.table.Get(n.ino)
@@ -69,6 +94,10 @@ func (c *Client) askAhead(n *node) {
 		m, ok := res.(*meta.MapResult)
 		if err == nil && ok && m.Attr.DataVersion >= c.fenceOf(f) && rd.log >= f.blind && c.current(rd, o) {
 			c.keepWhole(f, m)
+			var blocks blockPrefetch
+			if blocks.add(m); len(blocks.pieces) > 0 {
+				c.emit(Prefetch{Pieces: blocks.pieces})
+			}
 		}
 		c.aheadEnded(f)
 	}

@@ -147,6 +147,12 @@ type Tick struct{}
 // Invalidated answers Invalidate: the kernel believes nothing of it any more.
 type Invalidated struct{ Token uint64 }
 
+// ClusterVersion reports the version that the cluster has committed. Until then the
+// core uses only the operations of meta.ClusterV1.
+type ClusterVersion struct{ Version meta.ClusterVersion }
+
+func (ClusterVersion) event() {}
+
 func (Request) event()     {}
 func (Invalidated) event() {}
 func (Cancel) event()      {}
@@ -197,6 +203,12 @@ type PutBlock struct {
 	Owner chunk.Owner
 	Data  []byte
 }
+
+// Prefetch names ranges of blocks that are likely to be read soon. The adapter may
+// load them into its cache; there is no answer.
+type Prefetch struct{ Pieces []Piece }
+
+func (Prefetch) effect() {}
 
 // Answer completes a Request. Exactly one of Result and Err is set.
 type Answer struct {

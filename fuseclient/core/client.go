@@ -56,6 +56,7 @@ type Client struct {
 	lockWaits lockWaits
 	stats     leaseStats
 	maps      maps
+	prefetch  prefetcher
 	losses    losses
 
 	shutdown *request // the Shutdown under way
@@ -90,6 +91,7 @@ func New(cfg Config) *Client {
 	cfg.Strict = cfg.Strict || cfg.Open.Capability.Mode == meta.AppendOnly // only the servers know what exists
 	c := &Client{cfg: cfg}
 	c.locks = locks.New()
+	c.prefetch.c = c
 	c.ses.nonce = cfg.Open.Nonce
 	if c.ses.nonce == ([16]byte{}) {
 		c.ses.nonce = [16]byte(cfg.NewBlockID())
@@ -173,6 +175,8 @@ func (c *Client) handle(ev Event) {
 		c.invalidated(ev.Token)
 	case SetToken:
 		c.setToken(ev.Token)
+	case ClusterVersion:
+		c.prefetch.enabled = ev.Version >= meta.ClusterV2
 	case Tick:
 		if now := c.now; now >= c.timerAt {
 			c.timerAt = 0

@@ -94,6 +94,7 @@ func (c *Client) dropEverything(err error) {
 	c.puts.queue, c.puts.running = nil, 0
 	clear(c.puts.byToken)
 	c.late = late{}
+	c.prefetch = prefetcher{c: c}
 	c.names.init()
 	c.names.ring, c.names.next = nil, 0
 }

@@ -144,6 +144,7 @@ func (c *Client) change(r *request, body meta.Op) {
 		c.answer(r, nil, err)
 		return
 	}
+	c.prefetch.changing(body)
 	if o, ok := body.(*meta.SetAttr); ok && changesContent(body) {
 		c.afterAside(o.Ino, r, func() { c.tryLocal(r, body, 0) })
 		return

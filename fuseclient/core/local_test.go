@@ -132,6 +132,10 @@ func TestPrefetch(t *testing.T) {
 	list[3].Attr.Nlink = 2
 	h.granted(h.op().ID, &meta.DirResult{EOF: true, Plus: true, Entries: list}, read(1, 10, 11, 12, 13))
 	h.answered(id)
+	if got := h.c.prefetch.siblings(h.c.nodeOf(1), list[0].Name); got != nil {
+		t.Fatalf("a single unlink acquires %+v", got)
+	}
+	h.c.prefetch.usedAt, h.c.prefetch.access.changes.score = h.now, trendOn // as after several unlinks
 	h.request(&meta.Unlink{Parent: 1, Name: list[0].Name})
 	w := h.op().Op.(*meta.Acquire)
 	want := write(1, list[0].Attr.Ino, list[1].Attr.Ino, list[2].Attr.Ino)

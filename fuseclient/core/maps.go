@@ -73,6 +73,22 @@ func (c *Client) keepMap(ino meta.Ino, m *meta.MapResult, born uint64) {
 	}
 }
 
+// detached returns a map from offset 0 that shares no memory with the reply that
+// brought it, which may be much larger.
+func detached(m meta.MapResult) *meta.MapResult {
+	if m.Covered >= m.Attr.Size {
+		m.Covered = meta.MaxSize
+	}
+	m.Extents, m.Blocks = slices.Clone(m.Extents), slices.Clone(m.Blocks)
+	for i := range m.Extents {
+		m.Extents[i].Inline = bytes.Clone(m.Extents[i].Inline)
+	}
+	for i := range m.Blocks {
+		m.Blocks[i].Proof = bytes.Clone(m.Blocks[i].Proof)
+	}
+	return &m
+}
+
 // beginning gives what of a map is kept, and how many bytes of data are in it.
 func beginning(m *meta.MapResult) (*meta.MapResult, int) {
 	inline := 0

@@ -5,9 +5,6 @@ import (
 	"agentdrive/metaserver/rules"
 )
 
-// maxPrefetch bounds the leases on siblings that are asked for on the way.
-const maxPrefetch = meta.MaxWants - 4
-
 // plan says how a change can be made locally: what is missing, or what to do.
 type plan struct {
 	body   meta.Op
@@ -124,7 +121,7 @@ func (c *Client) planRemove(p *plan, parent meta.Ino, name string) {
 		if ino, _, known := d.dir.find(name); known && ino != 0 {
 			p.need(c, ino)
 			if _, unlink := p.body.(*meta.Unlink); unlink && len(p.wants) > 0 && p.wants[len(p.wants)-1].Ino == ino {
-				p.extra = c.siblings(d, name)
+				p.extra = c.prefetch.siblings(d, name)
 			}
 		}
 	}
@@ -160,27 +157,6 @@ func (c *Client) planRemove(p *plan, parent meta.Ino, name string) {
 // refuse the log of what is written to it afterwards, and end the session.
 func (c *Client) mayLeave(n *node) bool {
 	return c.ses.root != meta.RootIno && !n.attr.IsDir() && n.attr.Nlink > 1
-}
-
-// siblings lists known files beside the one that is being removed, from its
-// place in the listing on: who removes one of a directory removes more.
-func (c *Client) siblings(dir *node, name string) (list []meta.Grant) {
-	from := dir.dir.get(name)
-	if from == nil || dir.dir.listed != listedAll {
-		return nil
-	}
-	dir.dir.names.Ascend(from, func(e *entry) bool {
-		if !e.known || e.ino == 0 || e.typ == meta.ModeDir || e == from {
-			return true
-		}
-		n := c.nodeOf(e.ino)
-		if n == nil || !n.attrOK || n.attr.Nlink != 1 || n.lease == meta.LeaseWrite || n.recalls > 0 || n.mutating > 0 || n.peek().refused > c.now {
-			return true
-		}
-		list = append(list, meta.Grant{Ino: e.ino, Kind: meta.LeaseWrite})
-		return len(list) < maxPrefetch
-	})
-	return list
 }
 
 // planRename plans a Rename: not an exchange, and of a directory only within

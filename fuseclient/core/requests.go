@@ -128,7 +128,8 @@ func (c *Client) request(ev Request) {
 	}
 	switch o := ev.Op.(type) {
 	case *meta.Lookup, *meta.GetAttr, *meta.Readlink, *meta.ReadDir, *meta.GetXattr, *meta.ListXattr, *meta.StatFS:
-		if c.readLocal(r, o.(meta.Op)) {
+		local := c.readLocal(r, o.(meta.Op))
+		if c.prefetch.observe(r, o.(meta.Op)) || local {
 			break
 		}
 		if l, ok := o.(*meta.Lookup); !ok || c.cfg.NoLeases || !c.listFirst(r, l) {
@@ -148,6 +149,9 @@ func (c *Client) request(ev Request) {
 		c.seekFile(r, o)
 	case ReadFile:
 		c.readFile(r, o)
+		if o.Off == 0 {
+			c.prefetch.fileRead(o.Ino)
+		}
 	case WriteFile:
 		c.writes++
 		c.writeFile(r, o)

@@ -37,6 +37,10 @@ func (s *Server) grantsOfRead(r *read, o *meta.Outcome) []meta.Grant {
 			g.refused()
 		}
 		g.children(o, se.drive.kindOf(op.Dir, se), r.token)
+	case *meta.ListDir:
+		if o.Err == nil {
+			g.listing(op, o, r.token)
+		}
 	default:
 		ino, _ := subject(r.op)
 		if ino == 0 || o.Err != nil && !isAbsence(o) {
@@ -217,6 +221,27 @@ func (g *granting) dir(ino meta.Ino, kind meta.LeaseKind) {
 		return
 	}
 	g.inode(ino, kind)
+}
+
+// listing grants a ListDir. Write leases are granted only on request, so that a
+// session that looks ahead does not lock other readers out.
+func (g *granting) listing(op *meta.ListDir, o *meta.Outcome, t Token) {
+	kind := meta.LeaseRead
+	if op.Write {
+		kind = g.s.bestOf(g.se, op.Dir)
+	}
+	if g.s.cleanInode(g.se, op.Dir, t) {
+		g.dir(op.Dir, kind)
+	} else {
+		g.refused()
+	}
+	if op.Speculative && len(g.list) == 0 {
+		return // the entries are of no use without their names
+	}
+	if !op.Speculative {
+		kind = g.se.drive.kindOf(op.Dir, g.se)
+	}
+	g.children(o, kind, t)
 }
 
 // children grants the inodes that an answer gives by name; who holds the

@@ -23,12 +23,21 @@ type read struct {
 	proven bool     // the state has proven what a bound session names: see boundary.go
 }
 
+// speculative reports whether the read must not disturb other sessions. Its client
+// uses only what the reply grants, so nobody is asked to flush (M3 does not apply).
+func (r *read) speculative() bool {
+	list, ok := r.op.(*meta.ListDir)
+	return ok && list.Speculative
+}
+
 // subject gives the inode that an operation asks about first; 0: none.
 func subject(op meta.Op) (ino meta.Ino, dir bool) {
 	switch op := op.(type) {
 	case *meta.Lookup:
 		return op.Parent, true
 	case *meta.ReadDir:
+		return op.Dir, true
+	case *meta.ListDir:
 		return op.Dir, true
 	case *meta.GetAttr:
 		return op.Ino, false
@@ -82,6 +91,9 @@ func (s *Server) startRead(r *read) {
 // askSubject asks who holds the subject of a read for writing, and reports whether
 // somebody does.
 func (s *Server) askSubject(r *read) bool {
+	if r.speculative() {
+		return false
+	}
 	d := r.stream.session.drive
 	ino, dir := subject(r.op)
 	if dir {
@@ -191,6 +203,10 @@ func (s *Server) onReadDone(ev ReadDone) {
 	if s.subjectProven(r, &ev.Outcome) {
 		return
 	}
+	if r.speculative() {
+		s.answer(r, ev.Outcome, s.grantsOfRead(r, &ev.Outcome))
+		return
+	}
 	if asks := s.flushesOf(r, &ev.Outcome); len(asks) > 0 {
 		s.flushFirst(r, asks)
 		return
@@ -253,6 +269,8 @@ func children(o *meta.Outcome, fn func(*meta.Attr)) {
 				fn(&res.Entries[i].Attr)
 			}
 		}
+	case *meta.ListResult:
+		children(&meta.Outcome{Result: &res.Page}, fn)
 	}
 }
 

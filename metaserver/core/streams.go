@@ -280,17 +280,7 @@ func (s *Server) confirmed(w confirmable) {
 
 // reply answers an operation and counts the pins that the answer gives.
 func (s *Server) reply(st *stream, id meta.OpID, o meta.Outcome, grants []meta.Grant) {
-	pins := st.session.pins
-	switch res := o.Result.(type) {
-	case *meta.EntryResult:
-		pins[res.Attr.Ino]++
-	case *meta.DirResult:
-		if res.Plus {
-			for i := range res.Entries {
-				pins[res.Entries[i].Attr.Ino]++
-			}
-		}
-	}
+	children(&o, func(a *meta.Attr) { st.session.pins[a.Ino]++ })
 	s.emit(Send{st.id, &meta.Reply{ID: id, Outcome: o, Grants: grants}})
 }
 

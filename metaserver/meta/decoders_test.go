@@ -57,6 +57,8 @@ func FuzzDecoders(f *testing.F) {
 		new(Outcome),
 		new(Pin),
 		new(ReadDir),
+		new(ListDir),
+		new(ListResult),
 		new(Readlink),
 		new(ReadMap),
 		new(Recall),

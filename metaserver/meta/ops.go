@@ -34,6 +34,7 @@ const (
 	KindAcquire   OpKind = 72
 	KindSetLock   OpKind = 73
 	KindGetLock   OpKind = 74
+	KindListDir   OpKind = 75 // ClusterV2
 )
 
 // Op is one operation. Mutations are executed exactly once per (session, id);
@@ -94,6 +95,8 @@ func NewOp(k OpKind) Op {
 		return new(SetLock)
 	case KindGetLock:
 		return new(GetLock)
+	case KindListDir:
+		return new(ListDir)
 	}
 	return nil
 }

@@ -22,6 +22,7 @@ const (
 	ResultSession ResultKind = 9
 	ResultAcquire ResultKind = 10
 	ResultLock    ResultKind = 11
+	ResultList    ResultKind = 12
 )
 
 // Result answers an operation.
@@ -54,6 +55,8 @@ func newResult(k ResultKind) Result {
 		return new(AcquireResult)
 	case ResultLock:
 		return new(LockResult)
+	case ResultList:
+		return new(ListResult)
 	}
 	return nil
 }

@@ -142,6 +142,9 @@ func normal(f Frame) {
 
 func normalOutcome(o *Outcome) {
 	d, ok := o.Result.(*DirResult)
+	if list, isList := o.Result.(*ListResult); isList {
+		d, ok = &list.Page, true
+	}
 	if !ok || d.Plus {
 		return
 	}

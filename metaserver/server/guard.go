@@ -39,6 +39,11 @@ func (h *host) sign(g *chunk.Grant, now int64) {
 // proveBlocks adds to the map of a file why a session that is bound to a subtree may
 // read its blocks.
 func (h *host) proveBlocks(ef core.Read, res meta.Result) {
+	if list, ok := res.(*meta.ListResult); ok {
+		for i := range list.Maps {
+			h.proveBlocks(ef, &list.Maps[i])
+		}
+	}
 	m, ok := res.(*meta.MapResult)
 	if !ok || ef.Subtree == 0 {
 		return

@@ -113,6 +113,8 @@ func namedBy(op meta.Op) []meta.Ino {
 	switch op := op.(type) {
 	case *meta.Lookup:
 		return []meta.Ino{op.Parent}
+	case *meta.ListDir:
+		return []meta.Ino{op.Dir}
 	case *meta.ReadDir:
 		return []meta.Ino{op.Dir}
 	case *meta.GetAttr:

@@ -1,0 +1,150 @@
+package core
+
+import (
+	"fmt"
+	"testing"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// missing looks up f0, f1, ... in the root, one server reply each.
+func (h *hand) missing(from, to int) {
+	h.t.Helper()
+	for i := from; i < to; i++ {
+		ino := meta.Ino(10 + i)
+		h.lookup(1, fmt.Sprint("f", i), regular(ino, 100, 3), read(1, ino))
+	}
+}
+
+// listingFiles has missed often enough that the root is being listed for a lookup of f2.
+func listingFiles(t *testing.T) (*hand, ReqID, *meta.OpFrame) {
+	h := holding(t)
+	h.step(ClusterVersion{meta.ClusterV2})
+	h.hold(meta.LeaseRead, dirAttr(1))
+	h.missing(0, missesFirst-1)
+	id := h.request(&meta.Lookup{Parent: 1, Name: "f2"})
+	o := h.op()
+	if list, ok := o.Op.(*meta.ListDir); !ok || !list.Speculative || list.Write {
+		t.Fatalf("sent %+v", o.Op)
+	}
+	return h, id, o
+}
+
+// filesPage lists f0 to f<n-1>, with maps.
+func filesPage(n int) *meta.ListResult {
+	res := &meta.ListResult{Page: meta.DirResult{EOF: true, Plus: true}}
+	for i := range n {
+		e := entryOf(fmt.Sprint("f", i), meta.Ino(10+i))
+		e.Attr = regular(e.Attr.Ino, 100, 3)
+		res.Page.Entries = append(res.Page.Entries, e)
+		res.Maps = append(res.Maps, *mapOf(e.Attr, pattern(0, 100)))
+	}
+	return res
+}
+
+func TestMissesListTheDirectory(t *testing.T) {
+	h, id, o := listingFiles(t)
+	h.granted(o.ID, filesPage(5), read(1, 10, 11, 12, 13))
+	h.answered(id)
+	h.answered(h.request(&meta.Lookup{Parent: 1, Name: "f3"}))
+	h.wants(h.read(13, 0, 100), pattern(0, 100), nil)
+	h.refused(h.request(&meta.Lookup{Parent: 1, Name: "none"}), errs.NotExist)
+
+	// f4 was in the reply without a grant, so nothing of it may be used.
+	id = h.request(&meta.Lookup{Parent: 1, Name: "f4"})
+	h.granted(h.op().ID, &meta.EntryResult{Attr: regular(14, 50, 4)}, read(1, 14))
+	h.answered(id)
+	id = h.request(ReadFile{Ino: 14, Len: 100})
+	h.ok(h.op().ID, mapOf(regular(14, 50, 4), pattern(7, 50)))
+	h.wants(h.answered(id).(*FilePlan), pattern(7, 50), nil)
+}
+
+func TestFailedListingFallsBackToLookup(t *testing.T) {
+	h, id, o := listingFiles(t)
+	h.bad(o.ID, errs.IO)
+	h.granted(h.op().ID, &meta.EntryResult{Attr: regular(12, 100, 3)}, read(1, 12))
+	h.answered(id)
+}
+
+func TestListedMapDoesNotOutliveARecall(t *testing.T) {
+	h, id, o := listingFiles(t)
+	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 11, Mode: meta.RecallRelease}}})
+	h.told()
+	h.hold(meta.LeaseRead, regular(11, 50, 4))
+	h.granted(o.ID, filesPage(3), read(1, 10, 11, 12))
+	h.answered(id)
+	id = h.request(ReadFile{Ino: 11, Len: 100})
+	h.ok(h.op().ID, mapOf(regular(11, 50, 4), pattern(7, 50)))
+	h.wants(h.answered(id).(*FilePlan), pattern(7, 50), nil)
+}
+
+func TestListedMapDoesNotHideOwnWrite(t *testing.T) {
+	h, id, o := listingFiles(t)
+	h.frame(&meta.Credited{FirstGroup: 50, Groups: 100, Unlimited: true})
+	h.hold(meta.LeaseWrite, regular(12, 100, 3))
+	write := h.request(WriteFile{Ino: 12, Data: pattern(7, 100), Sync: true})
+	h.ackLog()
+	h.answered(write)
+	h.granted(o.ID, filesPage(3), read(1, 10, 11, 12))
+	h.answered(id)
+	id = h.request(ReadFile{Ino: 12, Len: 100})
+	h.ok(h.op().ID, mapOf(regular(12, 100, 4), pattern(7, 100)))
+	h.wants(h.answered(id).(*FilePlan), pattern(7, 100), nil)
+}
+
+func TestNoListDirBeforeClusterV2(t *testing.T) {
+	h := holding(t)
+	h.step(ClusterVersion{meta.ClusterV1})
+	h.hold(meta.LeaseRead, dirAttr(1))
+	h.missing(0, 4*missesAgain)
+	h.request(&meta.ReadDir{Dir: 1, Limit: 10, Plus: true})
+	if o := h.op(); o.Op.Kind() != meta.KindReadDir {
+		t.Errorf("sent %+v", o.Op)
+	}
+}
+
+// children returns the four subdirectories of a directory in a tree of five levels.
+func children(dir meta.Ino) (list []walkDir) {
+	for i := range meta.Ino(4) {
+		if dir < 1e4 {
+			list = append(list, walkDir{ino: 10*dir + 1 + i, cost: 32})
+		}
+	}
+	return list
+}
+
+func TestWalkStaysAheadWithinItsWindow(t *testing.T) {
+	for _, reverse := range []bool{false, true} {
+		var w walk
+		ahead := map[meta.Ino]bool{}
+		entered, missed := 0, 0
+		var visit func(dir meta.Ino)
+		visit = func(dir meta.Ino) {
+			if entered++; !ahead[dir] {
+				missed++
+			}
+			delete(ahead, dir)
+			w.enter(dir)
+			w.add(dir, children(dir))
+			for ino := w.next(listAttrs); ino != 0; ino = w.next(listAttrs) {
+				ahead[ino] = true
+				w.add(ino, children(ino))
+			}
+			if entered <= 1+walkWarmup && len(ahead) > 0 || !reverse && len(ahead) > walkWindow/32 {
+				t.Fatalf("%d directories prefetched after %d were entered", len(ahead), entered)
+			}
+			subdirs := children(dir)
+			for i := range subdirs {
+				if reverse {
+					i = len(subdirs) - 1 - i
+				}
+				visit(subdirs[i].ino)
+			}
+		}
+		visit(1)
+		if missed > entered/10 || len(w.stack) != 0 {
+			t.Errorf("reverse %v: %d of %d directories were not prefetched, %d are left", reverse, missed, entered, len(w.stack))
+		}
+	}
+}

@@ -1,0 +1,47 @@
+package tree
+
+import (
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+)
+
+// Limits on the extent maps of one ListDir.
+const (
+	listMapFile    = 64 << 20 // size of the largest file that gets a map
+	listMapExtents = 64       // extents per map
+	listMapBytes   = 1 << 20  // encoded size at which a page ends
+	extentBytes    = 128      // estimate for an extent and its block
+)
+
+// listDir executes ListDir.
+func (s Space) listDir(v kv.View, x *meta.ListDir) (meta.Result, error) {
+	page, err := s.readDir(v, x.ReadDir())
+	if err != nil {
+		return nil, err
+	}
+	res := &meta.ListResult{Page: *page.(*meta.DirResult)}
+	if !x.Maps {
+		return res, nil
+	}
+	entries, size := res.Page.Entries, 0
+	for i := range entries {
+		if size >= listMapBytes && entries[i].Cookie != entries[i-1].Cookie {
+			res.Page.Entries, res.Page.EOF = entries[:i], false
+			break
+		}
+		a := &entries[i].Attr
+		if !a.IsRegular() || a.Size == 0 || a.Size > listMapFile {
+			continue
+		}
+		found, err := s.readMap(v, &meta.ReadMap{Ino: a.Ino, Len: meta.MaxSize, Limit: listMapExtents})
+		if err != nil {
+			continue // reported to whoever reads the file, not to whoever lists its directory
+		}
+		m := found.(*meta.MapResult)
+		for j := range m.Extents {
+			size += extentBytes + len(m.Extents[j].Inline)
+		}
+		res.Maps = append(res.Maps, *m)
+	}
+	return res, nil
+}
