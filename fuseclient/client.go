@@ -28,8 +28,8 @@ import (
 type Config struct {
 	Servers []string // metadata servers
 	Network rpc.Network
-	// Link is shared with other sessions of this process; Servers, Network, Key
-	// and Cache are then the link's. nil: the session has its own.
+	// Link is shared with other sessions of this process; Servers, Network, Key,
+	// Cache and Disk are then the link's. nil: the session has its own.
 	Link *Link
 
 	// Token (package capability) says what may be mounted. Instead of it the
@@ -44,7 +44,8 @@ type Config struct {
 	Strict     bool   // changes are durable before they are answered
 	Dir        string // mount point, shown by status; used by Mount
 	AllowOther bool
-	Cache      int64  // bytes of block data in memory; default 256 MiB, negative for none
+	Cache      int64 // bytes of block data in memory; default 256 MiB, negative for none
+	Disk       DiskCache
 	MaxDirty   int    // bytes buffered before writes wait; default 256 MiB
 	Meter      *Meter // counts what the session does; nil: nobody does
 	NoRing     bool   // keep no copy of the log for LogFD
@@ -83,7 +84,7 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 		return nil, err
 	}
 	if link == nil {
-		if link, err = NewLink(LinkConfig{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Server: a.server, Cache: cfg.Cache, Log: cfg.Log}); err != nil {
+		if link, err = NewLink(LinkConfig{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Server: a.server, Cache: cfg.Cache, Disk: cfg.Disk, Log: cfg.Log}); err != nil {
 			return nil, err
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/cache"
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/diskcache"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -30,6 +31,7 @@ type dataPath struct {
 	reader  *blockio.Reader
 	writer  *blockio.Writer
 	cache   *cache.Cache
+	disk    *diskcache.Cache // or nil
 	maps    clusterMap
 
 	mu   sync.Mutex // guards the fields below; leaf
@@ -257,23 +259,30 @@ func (d *dataPath) prefetch(ctx context.Context, grants *grants, p *core.Piece) 
 	return d.cache.Load(ctx, p.Block.ID, p.Block.Len, p.BlockOff, p.Len, d.fetcher(grants, p.Block, true, false))
 }
 
-// fetcher returns the function that reads a block from the chunk servers.
+// fetcher returns the function that reads a block from the disk cache or the chunk
+// servers. Either needs a valid grant, and reaches only blocks of the grant's drive.
 func (d *dataPath) fetcher(grants *grants, b *meta.BlockRef, maybeDeleted, maybeMoved bool) cache.Fetch {
 	return func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
-		from := holders(d.currentMap(), b, maybeMoved)
-		if len(from) == 0 {
-			// Written under an epoch newer than our map, which is fetched again.
-			return errs.E("mount.read", errs.Unavailable, fmt.Sprintf("the cluster map does not know placement epoch %d of block %s", b.Epoch, id), nil)
-		}
 		g, err := grants.current(ctx)
 		if err != nil {
 			return err
 		}
 		g.Proof = b.Proof
-		if maybeDeleted {
-			return d.reader.ReadUnlessDeleted(ctx, g, from, id, off, dst)
+		fetch := func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
+			from := holders(d.currentMap(), b, maybeMoved)
+			if len(from) == 0 {
+				// Written under an epoch newer than our map, which is fetched again.
+				return errs.E("mount.read", errs.Unavailable, fmt.Sprintf("the cluster map does not know placement epoch %d of block %s", b.Epoch, id), nil)
+			}
+			if maybeDeleted {
+				return d.reader.ReadUnlessDeleted(ctx, g, from, id, off, dst)
+			}
+			return d.reader.Read(ctx, g, from, id, off, dst)
 		}
-		return d.reader.Read(ctx, g, from, id, off, dst)
+		if d.disk != nil {
+			fetch = d.disk.Through(diskcache.Key{Cluster: d.cluster, Group: g.Owner.Group, Drive: g.Owner.Drive, Block: id}, b.Len, fetch)
+		}
+		return fetch(ctx, id, off, dst)
 	}
 }
 

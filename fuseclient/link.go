@@ -9,7 +9,9 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/cache"
+	"agentdrive/fuseclient/internal/diskcache"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
@@ -25,7 +27,33 @@ type LinkConfig struct {
 	Key     *trust.Key        // the cluster's; nil: its sessions have tokens
 	Server  ed25519.PublicKey // identity of the cluster; default: the Key's
 	Cache   int64             // bytes of block data in memory; default 256 MiB
+	Disk    DiskCache
 	Log     *slog.Logger
+}
+
+// DiskCache configures the block cache on local disk. Processes that use the same
+// file share its contents, and should agree on its size.
+type DiskCache struct {
+	Path    string
+	Size    int64         // bytes; 0 disables the cache
+	Metrics *obs.Registry // optional
+}
+
+// open returns nil if there is no cache. Reads work without one, so only an invalid
+// size is an error.
+func (c DiskCache) open(log *slog.Logger) (*diskcache.Cache, error) {
+	if c.Size == 0 {
+		return nil, nil
+	}
+	if c.Metrics == nil {
+		c.Metrics = obs.NewRegistry()
+	}
+	disk, err := diskcache.Open(c.Path, c.Size, c.Metrics, log)
+	if errs.Is(err, errs.IO) {
+		log.Warn("cannot open the disk cache; reads use the chunk servers", "err", err)
+		return nil, nil
+	}
+	return disk, err
 }
 
 // Link is what the sessions of a process may share: connections to the servers,
@@ -34,8 +62,9 @@ type LinkConfig struct {
 type Link struct {
 	cfg    LinkConfig
 	client *metaclient.Client
-	turn   chan struct{} // holds one: who takes it may look at and make data
-	data   *dataPath     // nil until the cluster map is known
+	disk   *diskcache.Cache // or nil
+	turn   chan struct{}    // holds one: who takes it may look at and make data
+	data   *dataPath        // nil until the cluster map is known
 }
 
 // NewLink makes a link; nothing is sent before it is used.
@@ -53,7 +82,11 @@ func NewLink(cfg LinkConfig) (*Link, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &Link{cfg: cfg, client: mc, turn: make(chan struct{}, 1)}
+	disk, err := cfg.Disk.open(cfg.Log)
+	if err != nil {
+		return nil, errors.Join(err, mc.Close())
+	}
+	l := &Link{cfg: cfg, client: mc, disk: disk, turn: make(chan struct{}, 1)}
 	l.turn <- struct{}{}
 	return l, nil
 }
@@ -73,6 +106,7 @@ func (l *Link) path(ctx context.Context) (*dataPath, error) {
 	if err != nil {
 		return nil, err
 	}
+	data.disk = l.disk
 	l.data = data
 	return data, nil
 }
@@ -118,6 +152,9 @@ func (l *Link) Close() error {
 	var err error
 	if l.data != nil {
 		err = l.data.close()
+	}
+	if l.disk != nil {
+		err = errors.Join(err, l.disk.Close())
 	}
 	return errors.Join(err, l.client.Close())
 }

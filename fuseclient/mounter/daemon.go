@@ -27,6 +27,7 @@ type Config struct {
 	Servers []string // metadata servers
 	Network rpc.Network
 	Key     *trust.Key // the cluster's: allows mounts without a token
+	Disk    fuseclient.DiskCache
 	Log     *slog.Logger
 	Metrics *obs.Registry // nil: one of its own
 	// Helper is the command line of this program, after its name, that calls
@@ -74,7 +75,7 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 		return err
 	}
 	defer lock.Close()
-	link, err := fuseclient.NewLink(fuseclient.LinkConfig{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Log: cfg.Log})
+	link, err := fuseclient.NewLink(fuseclient.LinkConfig{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Disk: cfg.Disk, Log: cfg.Log})
 	if err != nil {
 		return err
 	}

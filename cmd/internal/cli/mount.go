@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"math"
 	"path"
 	"path/filepath"
 	"slices"
@@ -30,6 +31,7 @@ func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 	if err != nil {
 		return d, c, err
 	}
+	c.CacheFile, c.CacheSize = d.BlockCache(), cacheSize(in)
 	if c.Dir, err = mountd.Canonical(in.Args[1]); err != nil {
 		return d, c, err
 	}
@@ -44,6 +46,18 @@ func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 		return d, c, err
 	}
 	return d, c, d.Make()
+}
+
+var cacheSizeFlag = Flag{
+	Name: "cache-size", Type: Size, Value: "SIZE", Default: "0",
+	Help: "size of the block cache on disk, shared by all mounts with the same data directory; 0 disables it",
+}
+
+func cacheSize(in *Input) int64 {
+	if size := in.limit("cache-size"); size != nil {
+		return int64(min(*size, math.MaxInt64))
+	}
+	return 0
 }
 
 // mayMount finds the token or the key that allows a mount. A token says by itself
@@ -129,7 +143,7 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 	defer cancel()
 	args := []string{
 		"mount", "--foreground", "--ready-fd", strconv.Itoa(background.ReadyFD), "--json=false",
-		"--data", string(d), "--path", c.Path, "--log-level", c.LogLevel,
+		"--data", string(d), "--path", c.Path, "--log-level", c.LogLevel, "--cache-size", strconv.FormatInt(c.CacheSize, 10),
 		"--read-only=" + strconv.FormatBool(c.Mode == meta.ReadOnly), "--append-only=" + strconv.FormatBool(c.Mode == meta.AppendOnly),
 		"--allow-other=" + strconv.FormatBool(c.AllowOther), "--strict=" + strconv.FormatBool(c.Strict),
 	}

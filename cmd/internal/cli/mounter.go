@@ -17,11 +17,13 @@ import (
 
 // MounterConfig says what the mount daemon of this host's sandboxes needs.
 type MounterConfig struct {
-	Dir      string   // its own, in the data directory
-	Servers  []string // metaservers
-	Key      *trust.Key
-	Log      io.Writer
-	LogLevel string
+	Dir       string   // its own, in the data directory
+	Servers   []string // metaservers
+	Key       *trust.Key
+	CacheFile string // of the block cache on disk
+	CacheSize int64  // bytes; 0 disables it
+	Log       io.Writer
+	LogLevel  string
 }
 
 // Mounter is the way to the mount daemon of d, which is started when a sandbox
@@ -40,7 +42,7 @@ func mounterCommand() *Command {
 	return &Command{
 		Name: "mounter", Run: runMounter, Daemon: true, Summary: "serve the drives that are mounted in this host's sandboxes",
 		Help:  `Started automatically when a sandbox mounts a drive, and stopped by "agentdrive down".`,
-		Flags: []Flag{dataFlag, serversFlag, keyFlag, logLevelFlag, readyFlag},
+		Flags: []Flag{dataFlag, serversFlag, keyFlag, cacheSizeFlag, logLevelFlag, readyFlag},
 	}
 }
 
@@ -50,7 +52,7 @@ func runMounter(ctx context.Context, a *App, in *Input) error {
 	if err == nil {
 		err = d.Make()
 	}
-	c := MounterConfig{Dir: d.Mounter(), Log: a.Stderr, LogLevel: in.text("log-level")}
+	c := MounterConfig{Dir: d.Mounter(), CacheFile: d.BlockCache(), CacheSize: cacheSize(in), Log: a.Stderr, LogLevel: in.text("log-level")}
 	if err == nil {
 		c.Servers, err = servers(in)
 	}

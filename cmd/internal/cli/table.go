@@ -235,7 +235,7 @@ With --path, only that subtree is accessible. It is created if missing, unless t
 			{Name: "allow-other", Help: "allow access by other users, subject to file permissions"},
 			{Name: "foreground", NoEnv: true, Help: "serve in this process until unmounted or SIGTERM"},
 			{Name: "metrics", Type: Address, Value: "HOST:PORT", NoEnv: true, Help: "serve Prometheus metrics at this address"},
-			timeoutFlag("the mount"), logLevelFlag, readyFlag,
+			cacheSizeFlag, timeoutFlag("the mount"), logLevelFlag, readyFlag,
 		},
 		Examples: []Example{
 			{"agentdrive mount demo /mnt/demo", "the whole drive"},

@@ -120,6 +120,9 @@ func (d Dir) Mounts() string { return d.join("mounts") }
 // Mounter is the directory of the daemon that serves drives in sandboxes.
 func (d Dir) Mounter() string { return d.join("mounter") }
 
+// BlockCache is the file in which mounts cache blocks.
+func (d Dir) BlockCache() string { return d.join("cache", "blocks") }
+
 // Images is the directory of the images of sandboxes.
 func (d Dir) Images() string { return d.join("images") }
 

@@ -61,6 +61,8 @@ type Config struct {
 	Servers    []string // addresses of the metaservers
 	Token      string   // that allows the mount; else Key
 	Key        *trust.Key
+	CacheFile  string // of the block cache on disk
+	CacheSize  int64  // bytes; 0 disables it
 	Log        io.Writer
 	LogLevel   string // debug, info, warn or error
 	LogFormat  string // text or json

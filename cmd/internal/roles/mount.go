@@ -32,6 +32,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 		Meter:   fuseclient.NewMeter(reg),
 		Servers: c.Servers, Network: rpc.TCP{}, Token: c.Token, Key: c.Key, Drive: c.Drive, Path: c.Path,
 		CreatePath: c.Mode != meta.ReadOnly, Mode: c.Mode, Strict: c.Strict, Dir: c.Dir, AllowOther: c.AllowOther, Log: log,
+		Disk: fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg},
 	})
 	done()
 	if err != nil {
@@ -68,8 +69,10 @@ func (r Runner) Mounter(ctx context.Context, c cli.MounterConfig, ready func()) 
 		return err
 	}
 	defer runtime.KeepAlive(paceCollector())
+	reg := r.registry("mounter")
 	return mounter.Serve(ctx, mounter.Config{
-		Dir: c.Dir, Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log, Metrics: r.registry("mounter"),
+		Dir: c.Dir, Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log, Metrics: reg,
+		Disk:   fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg},
 		Helper: []string{cli.MountHelper},
 	}, ready)
 }

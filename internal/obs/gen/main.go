@@ -24,7 +24,7 @@ var roles = []struct{ title, dirs string }{
 	{"Every process", "internal/obs"},
 	{"Metadata server", "metaserver/server metaserver/internal/compactor replication/consensus"},
 	{"Chunk server", "cmd/internal/roles"},
-	{"Mounts, including those in sandboxes", "fuseclient fuseclient/kernel"},
+	{"Mounts, including those in sandboxes", "fuseclient fuseclient/kernel fuseclient/internal/diskcache"},
 	{"Control plane", "controlplane/api"},
 }
 
