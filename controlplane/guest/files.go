@@ -213,23 +213,25 @@ func (h *Handler) write(c *call) error {
 	if err := c.body(&req); err != nil {
 		return err
 	}
-	mode, err := parseMode(req.Permissions)
+	result, err := h.writeEntry(path, req.Content, req.Permissions, req.IsDirectory)
 	if err != nil {
 		return err
 	}
-	if req.IsDirectory {
-		if err := h.makeDirs(path); err != nil {
-			return refused("mkdir", err)
-		}
-		if err := setMode(path, mode); err != nil {
-			return err
-		}
-		return c.reply(done{"Directory created successfully", path})
+	return c.reply(result)
+}
+
+func (h *Handler) writeEntry(path, content, permissions string, isDirectory bool) (done, error) {
+	mode, err := parseMode(permissions)
+	if err != nil {
+		return done{}, err
 	}
-	if err := h.writeFile(path, strings.NewReader(req.Content), mode); err != nil {
-		return err
+	if !isDirectory {
+		return done{"File written successfully", path}, h.writeFile(path, strings.NewReader(content), mode)
 	}
-	return c.reply(done{"File written successfully", path})
+	if err := h.makeDirs(path); err != nil {
+		return done{}, refused("mkdir", err)
+	}
+	return done{"Directory created successfully", path}, setMode(path, mode)
 }
 
 // writeForm writes the field "file". Other fields may come before or after it.
@@ -302,23 +304,31 @@ func (h *Handler) remove(c *call) error {
 	if err != nil {
 		return err
 	}
+	result, err := removeEntry(path, c.r.URL.Query().Get("recursive") == "true")
+	if err != nil {
+		return err
+	}
+	return c.reply(result)
+}
+
+func removeEntry(path string, recursive bool) (done, error) {
 	if path == "/" {
-		return errs.E("remove", errs.Invalid, "cannot remove the root directory", nil)
+		return done{}, errs.E("remove", errs.Invalid, "cannot remove the root directory", nil)
 	}
 	st, err := os.Lstat(path)
 	if err != nil {
-		return refused("remove", err)
+		return done{}, refused("remove", err)
 	}
-	if c.r.URL.Query().Get("recursive") == "true" {
+	if recursive {
 		err = os.RemoveAll(path)
 	} else {
 		err = os.Remove(path)
 	}
 	if err != nil {
-		return refused("remove", err)
+		return done{}, refused("remove", err)
 	}
 	if st.IsDir() {
-		return c.reply(done{"Directory deleted successfully", path})
+		return done{"Directory deleted successfully", path}, nil
 	}
-	return c.reply(done{"File deleted successfully", path})
+	return done{"File deleted successfully", path}, nil
 }

@@ -253,11 +253,11 @@ func FuzzRoutes(f *testing.F) {
 func TestAbsentRoutesSaySo(t *testing.T) {
 	s := newSandbox(t)
 	var steps []step
-	for _, p := range []string{"/drives/mount", "/terminal", "/terminal/ws", "/codegen/reranking/x", "/upgrade", "/archive/status"} {
+	for _, p := range []string{"/drives/mount", "/terminal", "/upgrade", "/archive/status"} {
 		steps = append(steps, step{http.MethodGet, p, "", 501, "not implemented: "})
 	}
 	steps[0].want, steps[4].want = "not implemented: ", "not implemented: "
-	s.run(append(steps, step{"POST", "/mcp", "{}", 501, "MCP"}, step{"PUT", "/network/tunnel/config", "{}", 501, "tunnels"}))
+	s.run(append(steps, step{"PUT", "/network/tunnel/config", "{}", 501, "tunnels"}))
 }
 
 // The host learns who owns drives where a mount does not say.

@@ -7,10 +7,12 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"sync"
 	"syscall"
 	"time"
 
 	"agentdrive/controlplane/guest/children"
+	"agentdrive/controlplane/guest/internal/terminal"
 	"agentdrive/controlplane/guest/process"
 	"agentdrive/controlplane/guest/search"
 	"agentdrive/controlplane/node"
@@ -86,6 +88,8 @@ type Handler struct {
 	uploads   uploads
 	monitors  monitors
 	entry     entrypointState
+	terminals terminal.Sessions
+	mcp       func() http.Handler
 	ports     http.Handler // the proxy to servers in the sandbox
 }
 
@@ -106,6 +110,7 @@ func NewHandler(cfg Config) (*Handler, error) {
 	}
 	h.processes = process.NewManager(h.children, cfg.Shell, process.DefaultLogLimit)
 	h.engine = search.New(h.children)
+	h.terminals.Children, h.mcp = h.children, sync.OnceValue(h.newMCP)
 	h.routes = h.table()
 	return h, nil
 }
@@ -116,6 +121,7 @@ func (h *Handler) Close(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, h.cfg.Grace)
 	defer cancel()
 	h.monitors.close()
+	h.terminals.Close()
 	h.processes.Signal(syscall.SIGTERM)
 	for _, p := range h.processes.List() {
 		_ = p.Stop() // so that it is not started again; an error: it has ended

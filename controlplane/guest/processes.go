@@ -135,20 +135,28 @@ func (h *Handler) execute(c *call) error {
 	if accept := c.r.Header.Get("Accept"); strings.Contains(accept, "event-stream") || strings.Contains(accept, "ndjson") {
 		return h.streamExecution(c, p)
 	}
-	ctx, cancel := context.WithTimeout(c.r.Context(), h.cfg.MaxWait)
-	defer cancel()
-	if err := waitForPorts(ctx, p, req.WaitForPorts); err != nil {
+	if err := h.await(c.r.Context(), p, req); err != nil {
 		return err
 	}
-	if !req.WaitForCompletion {
-		return c.reply(present(p, briefLogs))
+	if req.WaitForCompletion {
+		return c.reply(present(p, fullLogs))
+	}
+	return c.reply(present(p, briefLogs))
+}
+
+// await waits for the ports and the completion that req asks for.
+func (h *Handler) await(ctx context.Context, p *process.Process, req processRequest) error {
+	ctx, cancel := context.WithTimeout(ctx, h.cfg.MaxWait)
+	defer cancel()
+	if err := waitForPorts(ctx, p, req.WaitForPorts); err != nil || !req.WaitForCompletion {
+		return err
 	}
 	select {
 	case <-p.Ended():
 		if i := p.Info(); i.TimedOut {
 			return errs.E("process.wait", errs.Timeout, fmt.Sprintf("process '%s' was killed after its timeout of %v", i.Name, i.Timeout), nil)
 		}
-		return c.reply(present(p, fullLogs))
+		return nil
 	case <-ctx.Done():
 		return errs.E("process.wait", errs.Timeout, fmt.Sprintf("process '%s' (pid %d) is still running after %v", p.Info().Name, p.Info().Pid, h.cfg.MaxWait), nil).
 			WithHint("poll it by name, or stream its output")
@@ -267,17 +275,28 @@ func (h *Handler) endProcess(c *call, end func(*process.Process) error, message 
 	if err != nil {
 		return err
 	}
-	if err := end(p); err != nil {
+	ended, err := endAndWait(c.r.Context(), p, end)
+	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(c.r.Context(), endingWait)
-	defer cancel()
-	select {
-	case <-p.Ended():
-	case <-ctx.Done():
+	if !ended {
 		message = "Process was signaled but is still running"
 	}
 	return c.reply(done{Message: message})
+}
+
+func endAndWait(ctx context.Context, p *process.Process, end func(*process.Process) error) (ended bool, err error) {
+	if err := end(p); err != nil {
+		return false, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, endingWait)
+	defer cancel()
+	select {
+	case <-p.Ended():
+		return true, nil
+	case <-ctx.Done():
+		return false, nil
+	}
 }
 
 func (h *Handler) processLogs(c *call) error {

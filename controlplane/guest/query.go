@@ -62,6 +62,8 @@ var routeParams = map[string]string{
 	"GET /filesystem/*":                 "download",
 	"DELETE /filesystem/*":              "recursive",
 	"GET /process/{}/wait":              "timeout",
+	"GET /terminal/ws":                  "cols rows shell workingDir sessionId",
+	"GET /codegen/reranking/*":          "query scoreThreshold tokenLimit filePattern",
 }
 
 // rejectUnknownParams fails for a query parameter that the route would ignore.

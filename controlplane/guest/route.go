@@ -64,6 +64,11 @@ func (h *Handler) table() []route {
 		{"GET", "/network/process/{}/ports", h.openPorts},
 		{"POST", "/network/process/{}/monitor", h.monitorPorts},
 		{"DELETE", "/network/process/{}/monitor", h.stopMonitor},
+
+		{"GET", "/terminal/ws", h.serveTerminal},
+		{"", "/mcp", h.serveMCP},
+		{"PUT", "/codegen/fastapply/*", h.fastApply},
+		{"GET", "/codegen/reranking/*", h.rerank},
 	}
 	for pattern, reason := range absent {
 		routes = append(routes, route{"", pattern, func(*call) error {
@@ -77,9 +82,7 @@ func (h *Handler) table() []route {
 // why.
 var absent = map[string]string{
 	"/drives/*":           "not implemented: drive mounts on this port; send the request to the sandbox's URL",
-	"/terminal/*":         "not implemented: terminal; run commands through /process",
-	"/mcp/*":              "not implemented: MCP; use the REST routes",
-	"/codegen/*":          "not implemented: code generation",
+	"/terminal":           "not implemented: terminal page; connect to /terminal/ws, or run `agentdrive sandbox connect`",
 	"/network/tunnel/*":   "not implemented: network tunnels",
 	"/archive/*":          "not implemented: archives; keep files on a drive",
 	"/environment/reload": "not implemented: environment reload; the environment is fixed at creation",

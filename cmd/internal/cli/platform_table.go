@@ -81,6 +81,17 @@ With --json, up to 128 MiB of each stream is returned in the result. Output that
 			Examples: []Example{{"agentdrive sandbox exec s1 -- ls -l /", ""}, {"agentdrive sandbox exec s1 'echo $HOME | wc -c'", ""}},
 		},
 		{
+			Name: "sandbox connect", Run: runSandboxConnect, Summary: "open an interactive shell in a sandbox", Args: name,
+			Help: `Exits with the shell's exit code. If the connection is lost, the shell keeps running for 10 minutes, and --session reconnects to it.`,
+			Flags: []Flag{
+				dataFlag,
+				{Name: "dir", Type: Text, Value: "DIR", NoEnv: true, Help: "working directory"},
+				{Name: "shell", Type: Text, Value: "PROGRAM", NoEnv: true, Help: "shell to run (default: the sandbox's $SHELL, bash or sh)"},
+				{Name: "session", Type: Text, Value: "ID", NoEnv: true, Help: "join this terminal session, or start it (default: a new one)"},
+			},
+			Examples: []Example{{"agentdrive sandbox connect s1", ""}},
+		},
+		{
 			Name: "sandbox delete", Run: runSandboxDelete, Summary: "delete a sandbox and all its data", Args: name,
 			Help: `Its drives and persistent volumes are flushed first and keep their data.`, Flags: []Flag{dataFlag, timeout},
 		},

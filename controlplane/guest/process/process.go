@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"slices"
 	"sync"
 	"syscall"
@@ -99,13 +98,12 @@ func (p *Process) start() error {
 // launch starts the shell once.
 func (p *Process) launch() (*run, error) {
 	spec := p.Info().Spec
-	cmd := exec.Command(p.manager.shell, "-c", spec.Command)
+	cmd := spec.User.Command(p.manager.shell, "-c", spec.Command)
 	cmd.Dir = spec.Dir
-	cmd.Env = append(os.Environ(), spec.User.environment()...)
 	for k, v := range spec.Env {
 		cmd.Env = append(cmd.Env, k+"="+v) // the last one counts
 	}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Credential: spec.User.credential()}
+	cmd.SysProcAttr.Setpgid = true
 
 	r := &run{}
 	var theirs []*os.File // our copies of the child's ends

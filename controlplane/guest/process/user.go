@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"os/user"
 	"strconv"
 	"strings"
@@ -88,6 +89,14 @@ func (u *User) fill(entry *user.User) error {
 		}
 	}
 	return nil
+}
+
+// Command returns a command that runs as u, with the environment of its login.
+func (u *User) Command(program string, args ...string) *exec.Cmd {
+	cmd := exec.Command(program, args...)
+	cmd.Env = append(os.Environ(), u.environment()...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: u.credential()}
+	return cmd
 }
 
 // credential is nil for nil.

@@ -19,6 +19,7 @@ import (
 type Query struct {
 	Scope
 	Text          string // taken literally, within one line
+	Regexp        bool   // Text is a regular expression instead
 	CaseSensitive bool
 	Context       int // lines before and after each hit
 	Limit         int // hits
@@ -48,7 +49,17 @@ func (q Query) check() error {
 	if q.Text == "" || strings.ContainsAny(q.Text, "\n\x00") {
 		return errs.E("search", errs.Invalid, "the query must be a single line of text", nil)
 	}
+	if _, err := regexp.Compile(q.expression()); err != nil {
+		return errs.E("search", errs.Invalid, "the query is not a regular expression", err)
+	}
 	return q.Check()
+}
+
+func (q Query) expression() string {
+	if q.Regexp {
+		return q.Text
+	}
+	return regexp.QuoteMeta(q.Text)
 }
 
 // line is a line of a file. Column is 0 where the text does not occur.
@@ -151,7 +162,7 @@ func (Walker) Content(ctx context.Context, q Query) ([]Hit, error) {
 	if q.CaseSensitive {
 		flags = ""
 	}
-	text, err := regexp.Compile(flags + regexp.QuoteMeta(q.Text))
+	text, err := regexp.Compile(flags + "(?m)" + q.expression())
 	if err != nil {
 		return nil, errs.E("search", errs.Invalid, "", err)
 	}

@@ -37,8 +37,11 @@ func New(set *children.Set) Engine {
 
 func (q Query) arguments() []string {
 	args := []string{
-		"--json", "--no-config", "--no-messages", "--fixed-strings", "--encoding=none",
+		"--json", "--no-config", "--no-messages", "--encoding=none",
 		"--hidden", "--no-ignore", "--sort=path", "--context=" + strconv.Itoa(q.Context),
+	}
+	if !q.Regexp {
+		args = append(args, "--fixed-strings")
 	}
 	if !q.CaseSensitive {
 		args = append(args, "--ignore-case")
@@ -47,6 +50,9 @@ func (q Query) arguments() []string {
 		args = append(args, "--glob="+p)
 	}
 	// Later globs win over earlier ones.
+	for _, p := range q.ExcludeFiles {
+		args = append(args, "--glob=!"+p)
+	}
 	for _, dir := range q.ExcludeDirs {
 		args = append(args, "--glob=!"+quoteGlob.Replace(dir)+"/")
 	}

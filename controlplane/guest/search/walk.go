@@ -27,10 +27,11 @@ var system = []string{"proc", "sys", "dev"}
 
 // Scope says where to look.
 type Scope struct {
-	Dir         string   // absolute
-	Patterns    []string // globs; one without a slash is for names, others for paths below Dir; none is everything
-	ExcludeDirs []string // names of directories that are left out
-	SkipHidden  bool     // leave out names that begin with a dot
+	Dir          string   // absolute
+	Patterns     []string // globs; one without a slash is for names, others for paths below Dir; none is everything
+	ExcludeDirs  []string // names of directories that are left out
+	ExcludeFiles []string // globs, as in Patterns, that are left out
+	SkipHidden   bool     // leave out names that begin with a dot
 }
 
 // Match is a file or a directory.
@@ -47,7 +48,7 @@ const (
 
 // Check returns errs.Invalid for a pattern that cannot be read.
 func (s Scope) Check() error {
-	for _, p := range s.Patterns {
+	for _, p := range slices.Concat(s.Patterns, s.ExcludeFiles) {
 		if !doublestar.ValidatePattern(p) {
 			return errs.E("search", errs.Invalid, fmt.Sprintf("'%s' is not a glob pattern", p), nil).
 				WithHint("patterns look like *.go or src/**/*.ts")
@@ -58,12 +59,13 @@ func (s Scope) Check() error {
 
 // Wants tells whether a path below Dir fits the patterns.
 func (s Scope) Wants(rel string) bool {
-	return len(s.Patterns) == 0 || slices.ContainsFunc(s.Patterns, func(p string) bool {
+	fits := func(p string) bool {
 		if strings.Contains(p, "/") {
 			return doublestar.MatchUnvalidated(strings.TrimPrefix(p, "/"), rel)
 		}
 		return doublestar.MatchUnvalidated(p, path.Base(rel))
-	})
+	}
+	return (len(s.Patterns) == 0 || slices.ContainsFunc(s.Patterns, fits)) && !slices.ContainsFunc(s.ExcludeFiles, fits)
 }
 
 // excluded tells whether the directory rel is left out with all that is in it.

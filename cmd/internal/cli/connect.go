@@ -1,0 +1,65 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"net/url"
+	"os"
+	"os/signal"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"golang.org/x/term"
+
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/internal/errs"
+)
+
+func runSandboxConnect(ctx context.Context, a *App, in *Input) error {
+	fd := int(os.Stdin.Fd())
+	if a.json || !term.IsTerminal(fd) {
+		return usage("sandbox connect needs a terminal and has no JSON output; use `agentdrive sandbox exec` in scripts")
+	}
+	d, err := dataDir(in)
+	if err != nil {
+		return err
+	}
+	c, err := plane.In(d).Client()
+	if err != nil {
+		return err
+	}
+	resized := make(chan os.Signal, 1)
+	signal.Notify(resized, syscall.SIGWINCH)
+	defer signal.Stop(resized)
+	cols, rows, _ := term.GetSize(fd) // 0 if unknown
+	session := cmp.Or(in.text("session"), strings.ToLower(rand.Text()[:8]))
+	t, err := c.OpenTerminal(ctx, in.Args[0], url.Values{
+		"cols": {strconv.Itoa(cmp.Or(cols, 80))}, "rows": {strconv.Itoa(cmp.Or(rows, 24))},
+		"sessionId": {session}, "workingDir": {in.text("dir")}, "shell": {in.text("shell")},
+	})
+	if err != nil {
+		return err
+	}
+	saved, err := term.MakeRaw(fd)
+	if err != nil {
+		return errs.E("terminal", errs.IO, "", err)
+	}
+	defer term.Restore(fd, saved)
+	go func() {
+		for range resized {
+			if cols, rows, err := term.GetSize(fd); err == nil {
+				_ = t.Resize(ctx, cols, rows) // Run reports a lost connection
+			}
+		}
+	}()
+	code, err := t.Run(ctx, os.Stdin, a.Stdout)
+	if err != nil {
+		return errs.E("", errs.Other, "", err).WithHint("reconnect within 10 minutes with --session " + session)
+	}
+	if code != 0 {
+		return exited(code)
+	}
+	return nil
+}
