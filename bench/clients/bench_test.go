@@ -12,10 +12,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/procfs"
+	"golang.org/x/sync/errgroup"
+
 	"agentdrive/bench/cluster"
 )
 
-func benchCluster(b *testing.B) (*cluster.Cluster, bl) {
+func benchCluster(b *testing.B, flags ...string) (*cluster.Cluster, bl) {
 	if why := cluster.Unfit(); why != "" {
 		b.Skip(why)
 	}
@@ -23,7 +26,7 @@ func benchCluster(b *testing.B) (*cluster.Cluster, bl) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	c := cluster.New(b, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
+	c := cluster.New(b, cluster.Options{Bin: bin, Platform: append(flags, "--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0")})
 	images(b, bin, c.Data)
 	c.Up()
 	c.WaitFor("healthy")
@@ -124,4 +127,45 @@ func BenchmarkDeployed(b *testing.B) {
 		}
 		b.ReportMetric(took.Seconds(), "s")
 	})
+}
+
+// BenchmarkStandby measures what 500 frozen sandboxes cost the cluster's processes
+// over a minute, and then the first response of 100 of them. Run it with -benchtime 1x.
+func BenchmarkStandby(b *testing.B) {
+	const sandboxes, period = 500, time.Minute
+	c, api := benchCluster(b, "--standby-after", "2s")
+	var creating errgroup.Group
+	creating.SetLimit(8)
+	for i := range sandboxes {
+		creating.Go(func() error {
+			if r := c.Run("sandbox", "create", fmt.Sprint("s", i), "--memory", "128"); r.Code != 0 {
+				return fmt.Errorf("%v", r)
+			}
+			return nil
+		})
+	}
+	if err := creating.Wait(); err != nil {
+		b.Fatal(err)
+	}
+	for i := range sandboxes {
+		c.Eventually("standby", func() bool { return api.state(fmt.Sprint("s", i)) == "STANDBY" })
+	}
+	pids := cluster.Processes(c.Root)
+	cpu := func() (seconds float64) {
+		for _, pid := range pids {
+			if p, err := procfs.NewProc(pid); err == nil {
+				stat, _ := p.Stat() // zero if it has just exited
+				seconds += stat.CPUTime()
+			}
+		}
+		return seconds
+	}
+	before := cpu()
+	time.Sleep(period)
+	b.ReportMetric(100*(cpu()-before)/period.Seconds(), "%core")
+	var times []time.Duration
+	for i := range 100 {
+		times = append(times, api.timeGet(fmt.Sprintf("%s/default/sandboxes/s%d/health", api.env["BL_RUN_URL"], i)))
+	}
+	b.ReportMetric(medianMillis(times), "resume-ms")
 }

@@ -117,10 +117,10 @@ func newBuildSite(t *testing.T, limits string) *buildSite {
 
 const siteIP = "10.77.0.1"
 
-func (s *buildSite) selfSigned() *tls.Config {
+func (s *buildSite) selfSigned(names ...string) *tls.Config {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	s.must(err)
-	template := &x509.Certificate{IPAddresses: []net.IP{net.ParseIP(siteIP)}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)}
+	template := &x509.Certificate{DNSNames: names, IPAddresses: []net.IP{net.ParseIP(siteIP)}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)}
 	template.Subject.CommonName = "mirror"
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	s.must(err)

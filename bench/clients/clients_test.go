@@ -45,6 +45,7 @@ func TestClients(t *testing.T) {
 		"inside":     fromInside,
 		"agents":     agentsAndFunctions,
 		"jobs":       jobCommands,
+		"connect":    connect,
 
 		"drive-fields":     driveFields,
 		"volume-refusals":  volumeRefusals,
@@ -52,6 +53,7 @@ func TestClients(t *testing.T) {
 		"volume-templates": volumeTemplates,
 		"volume-redeploy":  redeploy,
 	}
+	checkStandby := startIdlers(t, c)
 	t.Run("clients", func(t *testing.T) { // ends when all have ended
 		for name, test := range together {
 			t.Run(name, func(t *testing.T) {
@@ -60,6 +62,8 @@ func TestClients(t *testing.T) {
 			})
 		}
 	})
+	t.Run("standby", checkStandby)
+	t.Run("connection-limit", func(t *testing.T) { connectionLimit(t, c) })
 	t.Run("agent-recovery", func(t *testing.T) { agentRecovery(t, c) })
 	t.Run("job-recovery", func(t *testing.T) { jobRecovery(t, c) })
 	t.Run("nested", func(t *testing.T) { nested(t, c) })

@@ -86,13 +86,16 @@ func need(t testing.TB, programs ...string) {
 }
 
 // javascript returns the command that runs the cases of the client of npm.
-func javascript(t *testing.T) []string {
+func javascript(t *testing.T) []string { return javascriptWith(t, "testdata/js") }
+
+// javascriptWith returns the command that runs main.mjs in source, with its packages.
+func javascriptWith(t *testing.T, source string) []string {
 	need(t, "node", "npm")
-	dir := installed(t, "testdata/js/package-lock.json", func(string) [][]string {
+	dir := installed(t, source+"/package-lock.json", func(string) [][]string {
 		return [][]string{{"npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund"}}
 	})
 	programs := t.TempDir()
-	copyTo(t, programs, "testdata/js")
+	copyTo(t, programs, source)
 	if err := os.Symlink(filepath.Join(dir, "node_modules"), filepath.Join(programs, "node_modules")); err != nil {
 		t.Fatal(err)
 	}
@@ -100,23 +103,26 @@ func javascript(t *testing.T) []string {
 }
 
 // python returns the command that runs the cases of the client of PyPI.
-func python(t *testing.T) []string {
+func python(t *testing.T) []string { return pythonWith(t, "testdata/python") }
+
+// pythonWith returns the command that runs main.py in source, with its packages.
+func pythonWith(t *testing.T, source string) []string {
 	need(t, "python3")
 	const fits = "3.11 amd64" // what the hashes are of
 	r := cluster.Exec(context.Background(), t.TempDir(), installLimit, nil, "python3", "-c", "import sys; print('%d.%d' % sys.version_info[:2])")
 	if is := strings.TrimSpace(r.Stdout) + " " + runtime.GOARCH; is != fits {
 		t.Skipf("the pinned packages are for Python %s, this is %s", fits, is)
 	}
-	dir := installed(t, "testdata/python/requirements.txt", func(dir string) [][]string {
+	dir := installed(t, source+"/requirements.txt", func(dir string) [][]string {
 		env := filepath.Join(dir, "env")
 		return [][]string{
 			{"python3", "-m", "venv", env},
-			{filepath.Join(env, "bin/pip"), "install", "--quiet", "--require-hashes", "--no-deps", "--only-binary=:all:", "-r", "requirements.txt"},
+			{filepath.Join(env, "bin/pip"), "install", "--quiet", "--no-compile", "--require-hashes", "--no-deps", "--only-binary=:all:", "-r", "requirements.txt"},
 		}
 	})
 	programs := t.TempDir()
-	copyTo(t, programs, "testdata/python")
-	return []string{filepath.Join(dir, "env/bin/python"), "-B", filepath.Join(programs, "main.py")}
+	copyTo(t, programs, source)
+	return []string{filepath.Join(dir, "env/bin/python"), filepath.Join(programs, "main.py")}
 }
 
 // images puts the platform's own images into the data directory of a cluster.

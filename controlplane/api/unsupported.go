@@ -30,7 +30,7 @@ var missingRoutes = map[string]string{
 	"agents": "agents", "applications": "applications", "functions": "functions",
 	"jobs/*/revisions": "job revisions", "jobs/*/executions/*/tasks": "pages of tasks",
 	"models": "models", "integrations": "integrations", "policies": "policies", "templates": "templates",
-	"customdomains": "custom domains", "vpcs": "private networks", "publicIps": "public IP addresses",
+	"customdomains": "registration of custom domains", "vpcs": "private networks", "publicIps": "public IP addresses",
 	"egressgateways": "egress gateways", "egressips": "egress gateways",
 	"mcp": "MCP hub", "sandbox/hub": "sandbox hub", "observability": "observability",
 	"images": "image management", "pending-image-shares": "image sharing",
@@ -90,7 +90,7 @@ func (e *endpoint) rejectUnknownParams(query url.Values) error {
 var informationalFields = []string{
 	"apiVersion", "kind", "metadata.plan", "state", "errors", "archive", "nodeGeneration",
 	"createdAt", "updatedAt", "createdBy", "updatedBy", "resourceCounts", "statusReason", "spec.infrastructureId", "terminatedAt",
-	// These describe standby, which a sandbox never enters: it keeps running.
+	// Accepted for compatibility: standby sends no signal and takes no snapshot.
 	"spec.runtime.standbyGracePeriodSeconds", "spec.runtime.snapshotEnabled",
 	"spec.runtime.skipBuild", // sent by `bl deploy` with an existing image; only uploads are built
 }

@@ -83,7 +83,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		refuse(w, notKnown, api.PublicText(err))
 		return
 	default:
-		g.fail(w, err)
+		g.Fail(w, err)
 		return
 	}
 	rest := "/"
@@ -105,7 +105,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		inner.Header.Set("X-Request-Id", rand.Text())
 	}
 	if err := backend.Serve(parts[0], parts[2], w, inner); err != nil {
-		g.fail(w, err)
+		g.Fail(w, err)
 	}
 }
 
@@ -170,7 +170,8 @@ var (
 	broken           = problem{http.StatusBadGateway, "INTERNAL_ERROR", true, "try again"}
 )
 
-func (g *Gateway) fail(w http.ResponseWriter, err error) {
+// Fail responds with err in the form of the gateway's errors.
+func (g *Gateway) Fail(w http.ResponseWriter, err error) {
 	p := broken
 	switch errs.KindOf(err) {
 	case errs.NotExist:

@@ -256,7 +256,6 @@ func TestAbsentRoutesSaySo(t *testing.T) {
 	for _, p := range []string{"/drives/mount", "/terminal", "/upgrade", "/archive/status"} {
 		steps = append(steps, step{http.MethodGet, p, "", 501, "not implemented: "})
 	}
-	steps[0].want, steps[4].want = "not implemented: ", "not implemented: "
 	s.run(append(steps, step{"PUT", "/network/tunnel/config", "{}", 501, "tunnels"}))
 }
 

@@ -66,7 +66,9 @@ func newPortProxy() http.Handler {
 			}
 		},
 		Transport: &http.Transport{
-			DialContext: dialPort, DisableCompression: true, MaxIdleConnsPerHost: 4, IdleConnTimeout: 30 * time.Second,
+			DialContext: dialPort, DisableCompression: true, MaxIdleConnsPerHost: 4,
+			// Shorter than the delay of standby: servers close idle connections as they wake.
+			IdleConnTimeout: 10 * time.Second,
 		},
 		FlushInterval: -1, // streams pass at once
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {

@@ -44,6 +44,8 @@ type Spec struct {
 	// StdioMCP means that the image's command is an MCP server that speaks stdio. It
 	// is served over HTTP on $PORT.
 	StdioMCP bool
+	// Egress is in force before the first process starts; nil: no rules. It has secrets.
+	Egress *Egress `json:"-"`
 }
 
 // Where programs in a sandbox find the platform. The server in the sandbox listens

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"strings"
 	"sync"
 	"time"
 
@@ -55,11 +56,16 @@ type Config struct {
 	Gateway string
 	// GatewayURL is what clients are told instead, without a slash at its end, when a
 	// proxy stands before the run plane; "": nothing else.
-	GatewayURL  string
-	MaxLifetime time.Duration // of sandboxes; 0: none
-	Version     string
-	Log         *slog.Logger
-	Metrics     *obs.Registry
+	GatewayURL string
+	// GatewayTLS is like Gateway, for clients that reach the API over TLS; "": there is none.
+	GatewayTLS string
+	// PreviewDomains are those below which previews get host names; the first is the
+	// default. Previews also need SecretKey.
+	PreviewDomains []string
+	MaxLifetime    time.Duration // of sandboxes; 0: none
+	Version        string
+	Log            *slog.Logger
+	Metrics        *obs.Registry
 	// Mounts tells the metrics of the drives in this host's sandboxes.
 	Mounts func(context.Context) ([]obs.Sample, error)
 }
@@ -72,6 +78,7 @@ type Platform struct {
 	api       *api.Server
 	uploads   upload.Server
 	run       *gateway.Gateway
+	front     http.Handler // of the gateway's listeners
 	agent     node.Agent
 	runner    *workload.Runner
 	builds    *build.Service
@@ -144,6 +151,8 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	services = append(services, p.scheduleServices()...)
 
 	p.run = &gateway.Gateway{Who: c.Directory, Backends: reachable, Log: c.Log}
+	p.front = p.withJobURLs(p.run)
+	services = append(services, p.previewServices()...)
 	p.api, err = api.New(api.Options{Who: c.Directory, Log: c.Log, Metrics: c.Metrics, Mounts: c.Mounts, Version: c.Version}, services...)
 	return p, err
 }
@@ -173,7 +182,7 @@ func (p *Platform) Run(ctx context.Context, on Listeners) error {
 		}
 	}
 	serve(on.API, p.uploads.Wrap(p.withJobURLs(p.api)))
-	serve(on.Gateway, p.withJobURLs(p.run))
+	serve(on.Gateway, p.front)
 	var err error
 	for range len(on.API) + len(on.Gateway) {
 		err = errors.Join(err, <-failed)
@@ -193,14 +202,19 @@ func (p *Platform) gatewayURL(base string) string {
 	if p.GatewayURL != "" {
 		return p.GatewayURL
 	}
-	host, port, err := net.SplitHostPort(p.Gateway)
-	if err != nil || host != "" && !net.ParseIP(host).IsUnspecified() {
-		return "http://" + p.Gateway
+	scheme, address := "http://", p.Gateway
+	secure := p.GatewayTLS != "" && strings.HasPrefix(base, "https:")
+	if secure { // under the client's name for this host, which the certificate has
+		scheme, address = "https://", p.GatewayTLS
+	}
+	host, port, err := net.SplitHostPort(address)
+	if err != nil || !secure && host != "" && !net.ParseIP(host).IsUnspecified() {
+		return scheme + address
 	}
 	if u, err := url.Parse(base); err == nil && u.Hostname() != "" {
 		host = u.Hostname()
 	}
-	return "http://" + net.JoinHostPort(host, port)
+	return scheme + net.JoinHostPort(host, port)
 }
 
 // forHost is a Host.

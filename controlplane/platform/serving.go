@@ -18,11 +18,12 @@ func (p *Platform) servingServices(reachable map[string]gateway.Backend) (servic
 	if len(p.SecretKey) == 0 || p.WorkloadLogs == "" {
 		return nil, nil
 	}
+	standby, _ := p.agent.(node.Standby)
 	for _, kind := range []string{"agent", "function"} {
 		s, err := serving.New(serving.Config{
 			Kind: kind, Records: p.Records, Runner: p.runner, Builds: p.builds, Regions: p.Regions, SecretKey: []byte(p.SecretKey),
 			LogDir: p.WorkloadLogs, Log: p.Log, Gateway: p.gatewayURL, CheckVolume: p.sandboxes.CheckVolume, PinImage: p.pinImage,
-			AllowCallbacks: p.AllowCallbacks,
+			AllowCallbacks: p.AllowCallbacks, Standby: standby,
 		})
 		if err != nil {
 			return nil, err
@@ -31,6 +32,7 @@ func (p *Platform) servingServices(reachable map[string]gateway.Backend) (servic
 		p.builds.ImageUsers = append(p.builds.ImageUsers, s.Images)
 		services, p.loops, p.served = append(services, s), append(p.loops, s.Run), append(p.served, s)
 	}
+	p.sandboxes.Secrets = p.served[0]
 	return services, nil
 }
 

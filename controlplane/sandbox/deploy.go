@@ -90,7 +90,7 @@ func (s *Service) updateFromSource(ctx context.Context, req *api.Request, in *Sa
 	if next.Deleted != nil || next.Phase == Terminated {
 		return nil, missing(name)
 	}
-	if err := cmp.Or(next.Spec.apply(&in.Spec, s.Regions), s.checkVolumes(ctx, next)); err != nil {
+	if err := cmp.Or(next.Spec.apply(&in.Spec, s.Regions), s.applyNetwork(next, in.Spec.Network, false), s.checkVolumes(ctx, next)); err != nil {
 		return nil, err
 	}
 	d, err := s.beginBuild(ctx, req, next)

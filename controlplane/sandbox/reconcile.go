@@ -70,7 +70,7 @@ func (s *Service) Reconcile(ctx context.Context, r *resource) (next time.Time, e
 	if used := s.uses.last(r.UID); used.Sub(r.Status.LastUsed) > rememberUse {
 		r.Status.LastUsed = used.UTC()
 	}
-	next = now.Add(lookEvery)
+	next = s.allowStandby(r, now)
 	if r.Spec.Deployment.Next != nil {
 		next = now.Add(buildPoll)
 	}
@@ -143,9 +143,10 @@ func (s *Service) run(ctx context.Context, r *resource) error {
 		return err
 	}
 	if why == "" {
+		err := s.syncNetwork(r)
 		s.live.add(r)
 		r.Phase = Deployed
-		return nil
+		return err
 	}
 	if r.Phase == Failed && r.Status.Build == r.Spec.Build {
 		return nil // trying the same again changes nothing
@@ -211,7 +212,7 @@ func (s *Service) start(ctx context.Context, r *resource, n int) error {
 	}
 	r.Status = State{
 		Instance: n, Build: r.Spec.Build, Started: time.Now().UTC(), LastUsed: r.Status.LastUsed,
-		Isolation: st.Isolation, Labels: r.Status.Labels,
+		Isolation: st.Isolation, Labels: r.Status.Labels, Network: r.Spec.Network.Version,
 	}
 	r.Phase = Deployed
 	for _, w := range st.Weaker {
@@ -261,6 +262,12 @@ func (s *Service) nodeSpec(r *resource, n int) (node.Spec, error) {
 	spec.NetAdmin = spec.Tun || r.Spec.Extra.enabled(extraIptables)
 	if r.Status.Instance > 0 && r.Status.Instance != n {
 		spec.Replaces = instance(r, r.Status.Instance)
+	}
+	if spec.Egress, err = s.egress(r); err != nil {
+		return spec, err
+	}
+	if r.Spec.Network.TrustsProxy {
+		spec.Env = append(spec.Env, proxyTrust()...)
 	}
 	for _, e := range r.Spec.Envs {
 		spec.Env = append(spec.Env, node.Env{Name: e.Name, Value: e.Value})

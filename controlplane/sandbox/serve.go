@@ -2,6 +2,7 @@ package sandbox
 
 import (
 	"context"
+	"fmt"
 	"net/http"
 	"slices"
 	"sync"
@@ -14,6 +15,9 @@ import (
 
 // wakeLimit bounds how long a request waits for a sandbox that is being made.
 const wakeLimit = 30 * time.Second
+
+// maxOpenRequests keeps one sandbox from using up the gateway's descriptors.
+const maxOpenRequests = 1024
 
 // live knows which sandboxes answer, so that requests to them need no records.
 // The reconciler of this process keeps it: only one process runs it.
@@ -95,7 +99,11 @@ func (s *Service) reach(ctx context.Context, workspace, name string) (answering,
 }
 
 func (s *Service) serve(a answering, w http.ResponseWriter, r *http.Request) error {
-	defer s.uses.begin(a.uid)()
+	done, open := s.uses.begin(a.uid)
+	defer done()
+	if open > maxOpenRequests {
+		return errs.E("", errs.Busy, fmt.Sprintf("the sandbox has %d requests in flight; close some streams or connections", maxOpenRequests), nil)
+	}
 	s.Agent.ServeSandbox(a.id, w, r)
 	return nil
 }

@@ -2,6 +2,7 @@
 package sandbox
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -41,6 +42,8 @@ type Config struct {
 	CheckVolume func(ctx context.Context, workspace, volume, region, holder string) error
 	// Builds makes images from source code; nil disables that.
 	Builds deploy.Builds
+	// Secrets is needed for network rules.
+	Secrets Secrets
 	// Ended are called, perhaps repeatedly, with the UID of a sandbox that was deleted
 	// or has expired. They remove what belongs to it.
 	Ended []func(ctx context.Context, uid string) error
@@ -161,7 +164,7 @@ func (s *Service) fill(ctx context.Context, in *Sandbox, r *resource, req *api.R
 	if err := in.Metadata.Check(); err != nil {
 		return err
 	}
-	if err := r.Spec.apply(&in.Spec, s.Regions); err != nil {
+	if err := cmp.Or(r.Spec.apply(&in.Spec, s.Regions), s.applyNetwork(r, in.Spec.Network, true)); err != nil {
 		return err
 	}
 	now := time.Now()
@@ -234,7 +237,8 @@ func (s *Service) place(ctx context.Context, r *resource, reuse bool) (*resource
 // goes away is nobody's error but a reason to try again.
 func (s *Service) ready(ctx context.Context, r *resource, reuse bool) (*resource, error) {
 	now, err := s.Resources.Wait(ctx, r.Workspace, r.Name, func(now *resource) bool {
-		done := now.Status.Build >= r.Spec.Build && maps.Equal(now.Status.Labels, now.Meta.Labels)
+		done := now.Status.Build >= r.Spec.Build && maps.Equal(now.Status.Labels, now.Meta.Labels) &&
+			(now.Phase != Deployed || now.Status.Network >= r.Spec.Network.Version)
 		return now.UID != r.UID || now.Deleted != nil || now.Phase == Terminated || now.Phase != Deploying && done
 	})
 	switch {
@@ -359,7 +363,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 			return err
 		}
 		before := r.Spec
-		if err := r.Spec.apply(&in.Spec, s.Regions); err != nil || r.Spec.Build == before.Build {
+		if err := cmp.Or(r.Spec.apply(&in.Spec, s.Regions), s.applyNetwork(r, in.Spec.Network, false)); err != nil || r.Spec.Build == before.Build {
 			return err
 		}
 		return s.checkVolumes(ctx, r)
@@ -374,6 +378,9 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 	defer cancel()
 	if r, err = s.ready(ctx, r, false); err != nil {
 		return nil, err
+	}
+	if r.Status.NetworkError != "" {
+		return nil, errs.E("", errs.Busy, r.Status.NetworkError, nil).WithHint("the update is stored and will be retried")
 	}
 	return s.render(r, s.Gateway(req.Base), false), nil
 }

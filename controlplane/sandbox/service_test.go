@@ -94,7 +94,7 @@ func TestRefusedCreations(t *testing.T) {
 		"policy":          {with("a", Spec{Lifecycle: &Lifecycle{ExpirationPolicies: []Policy{{Type: "x", Value: "1h"}}}}), 400, codeInvalid},
 		"off":             {with("a", Spec{Enabled: &off}), 501, "NOT_IMPLEMENTED"},
 		"volumes":         {with("a", Spec{Volumes: []any{map[string]any{"name": "v", "mountPath": "/data"}}}), 501, "NOT_IMPLEMENTED"},
-		"rules of a net":  {with("a", Spec{Network: map[string]any{"proxy": map[string]any{"bypass": "x"}}}), 501, "NOT_IMPLEMENTED"},
+		"rules of a net":  {with("a", Spec{Network: map[string]any{"proxy": map[string]any{"bypass": []any{"x"}}}}), 501, "NOT_IMPLEMENTED"},
 		"extra arguments": {with("a", Spec{Runtime: &Runtime{ExtraArgs: ExtraArgs{"nfs": "enabled"}}}), 400, codeInvalid},
 		"their values":    {with("a", Spec{Runtime: &Runtime{ExtraArgs: ExtraArgs{"tun": "yes"}}}), 400, codeInvalid},
 	} {
@@ -365,7 +365,7 @@ func TestUseKeepsAlive(t *testing.T) {
 	if !u.last("a").IsZero() {
 		t.Fatal("used before it was")
 	}
-	done := u.begin("a")
+	done, _ := u.begin("a")
 	first := u.last("a")
 	if again := u.last("a"); !again.After(first) {
 		t.Error("an open request does not count as use")

@@ -82,8 +82,6 @@ func (in *Spec) supported() error {
 	switch {
 	case in.Enabled != nil && !*in.Enabled:
 		return api.NotImplemented("disabled sandboxes", "remove spec.enabled, or delete the sandbox")
-	case !empty(in.Network):
-		return api.NotImplemented("network rules", "remove spec.network")
 	case in.VPC != "":
 		return api.NotImplemented("private networks", "remove spec.vpc")
 	}
@@ -158,7 +156,7 @@ func (s *Stored) check() error {
 func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 	out := Sandbox{
 		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta),
-		Spec: Spec{Region: r.Spec.Region, Volumes: workload.RenderVolumes(r.Spec.Volumes), Runtime: &Runtime{
+		Spec: Spec{Region: r.Spec.Region, Network: r.Spec.Network.public(), Volumes: workload.RenderVolumes(r.Spec.Volumes), Runtime: &Runtime{
 			Image: r.Spec.Image, Memory: r.Spec.Memory, Envs: slices.Clone(r.Spec.Envs), Ports: r.Spec.Ports,
 			TTL: r.Spec.TTL, Expires: r.Spec.Expires, ExtraArgs: r.Spec.Extra, Generation: generation,
 		}},
@@ -180,7 +178,9 @@ func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 	out.Metadata.URL = gateway + "/" + r.Workspace + "/" + Place(r.Name)
 	used := s.lastUsed(r)
 	out.LastUsedAt = object.Time(used)
-	if r.Phase == Deployed {
+	if s.inStandby(r) {
+		out.State = "STANDBY"
+	} else if r.Phase == Deployed {
 		out.State = "RUNNING"
 	}
 	if e, err := s.ending(r, used); err == nil && !e.at.IsZero() && r.Phase != Terminated {

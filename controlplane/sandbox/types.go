@@ -34,7 +34,8 @@ type Stored struct {
 	// GraceSeconds is the time between SIGTERM and SIGKILL.
 	GraceSeconds int `json:"graceSeconds,omitempty"`
 	// Deployment is zero unless the sandbox was deployed from source code.
-	Deployment deployment `json:"deployment,omitzero"`
+	Deployment deployment   `json:"deployment,omitzero"`
+	Network    networkState `json:"network,omitzero"`
 	// Build counts the changes that need the sandbox to be made anew.
 	Build int `json:"build"`
 }
@@ -50,6 +51,9 @@ type State struct {
 	Isolation node.Isolation `json:"isolation,omitempty"`
 	LastUsed  time.Time      `json:"lastUsed,omitzero"` // some seconds old
 	Signaled  time.Time      `json:"signaled,omitzero"` // when its grace period began
+	// Network is the last version of the rules that was applied, or failed with NetworkError.
+	Network      int    `json:"network,omitempty"`
+	NetworkError string `json:"networkError,omitempty"`
 	// Labels are those in force: what the sandbox had by others is taken back
 	// before they get here.
 	Labels map[string]string `json:"labels,omitempty"`
@@ -65,7 +69,7 @@ type Sandbox struct {
 	Metadata   object.Metadata `json:"metadata"`
 	Spec       Spec            `json:"spec"`
 	Status     string          `json:"status,omitempty" readOnly:"true"`
-	State      string          `json:"state,omitempty" readOnly:"true" doc:"RUNNING while it does"`
+	State      string          `json:"state,omitempty" readOnly:"true" doc:"RUNNING or STANDBY while it is deployed"`
 	LastUsedAt string          `json:"lastUsedAt,omitempty" readOnly:"true"`
 	ExpiresIn  *int            `json:"expiresIn,omitempty" readOnly:"true" doc:"Seconds until a policy ends it"`
 	Events     []object.Event  `json:"events,omitempty" readOnly:"true"`
@@ -78,7 +82,7 @@ type Spec struct {
 	Runtime   *Runtime   `json:"runtime,omitempty"`
 	Lifecycle *Lifecycle `json:"lifecycle,omitempty"`
 	Volumes   []any      `json:"volumes,omitempty" doc:"Up to 16 of {name, mountPath, readOnly}; add type: ephemeral and sizeMb for a scratch volume"`
-	Network   any        `json:"network,omitempty"`
+	Network   any        `json:"network,omitempty" doc:"allowedDomains, forbiddenDomains and proxy {routing, bypass}; an update that omits it keeps the rules"`
 	VPC       string     `json:"vpc,omitempty"`
 }
 

@@ -18,8 +18,8 @@ type use struct {
 	last time.Time
 }
 
-// begin notes a request; the caller must call done at its end.
-func (u *uses) begin(uid string) (done func()) {
+// begin notes a request and counts those in flight; the caller must call done at its end.
+func (u *uses) begin(uid string) (done func(), open int) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	x := u.of(uid)
@@ -30,7 +30,7 @@ func (u *uses) begin(uid string) (done func()) {
 		defer u.mu.Unlock()
 		x.open--
 		x.last = time.Now()
-	}
+	}, x.open
 }
 
 // of returns the entry of a sandbox. u.mu is held.

@@ -42,6 +42,7 @@ type Region struct {
 	Name            string `json:"name"`
 	Location        string `json:"location"`
 	DrivesAvailable bool   `json:"drivesAvailable"`
+	ProxyAvailable  bool   `json:"proxyAvailable"`
 }
 
 func (s *Service) locations(context.Context, *api.Request) (any, error) {
@@ -55,7 +56,7 @@ func (s *Service) locations(context.Context, *api.Request) (any, error) {
 func (s *Service) configuration(context.Context, *api.Request) (any, error) {
 	c := Configuration{Continents: []Named{}, Countries: []Named{}, PrivateLocations: []Named{}, Regions: []Region{}}
 	for _, name := range s.Regions {
-		c.Regions = append(c.Regions, Region{Name: name, Location: name, DrivesAvailable: true})
+		c.Regions = append(c.Regions, Region{Name: name, Location: name, DrivesAvailable: true, ProxyAvailable: true})
 	}
 	if len(s.Regions) > 0 {
 		c.DetectedRegion = s.Regions[0]

@@ -42,9 +42,11 @@ type ControlPlane struct {
 	KeyFile string // of Key, for volume daemons
 	// API and Gateway are where it answers; they are closed at its end.
 	API, Gateway net.Listener
-	LogLevel     string
-	LogFormat    string
-	Log          io.Writer
+	// APITLS and GatewayTLS are optional, and do not speak TLS yet.
+	APITLS, GatewayTLS net.Listener
+	LogLevel           string
+	LogFormat          string
+	Log                io.Writer
 }
 
 // Cluster is a client of a cluster. Calls wait for servers until ctx ends:

@@ -52,15 +52,22 @@ func platformConfig(in *Input) (c plane.Config, err error) {
 		return c, usage("--max-lifetime: %v", err)
 	}
 	_, err = builder.LoadSettings(in.text("data"))
+	err = cmp.Or(err, readTLSFlags(in, &c), readPreviewDomains(in, &c), readStandby(in, &c))
 	return c, err
 }
 
 // platformArgs hands the same flags on to another process.
 func platformArgs(in *Input) []string {
-	return []string{
+	args := []string{
 		"--regions", in.text("regions"), "--gateway-url", in.text("gateway-url"), "--max-lifetime", in.text("max-lifetime"),
 		fmt.Sprintf("--no-net-admin=%t", in.bool("no-net-admin")),
 	}
+	for _, f := range edgeFlags() {
+		if value := in.text(f.Name); value != "" {
+			args = append(args, "--"+f.Name, value)
+		}
+	}
+	return args
 }
 
 // accompany adds the control plane to a supervisor. Its listeners are the
@@ -79,8 +86,11 @@ func (a *App) accompany(in *Input, d cluster.Dir, s *cluster.Supervisor) (done f
 		}
 	}()
 	var files []*os.File
-	var addrs []string
-	for _, flag := range []string{"api", "gateway"} {
+	var addrs, fds []string
+	for _, flag := range []string{"api", "gateway", "api-tls", "gateway-tls"} {
+		if strings.HasSuffix(flag, "-tls") && in.text(flag) == "" {
+			continue
+		}
 		l, err := listenOn(in, flag)
 		if err != nil {
 			return nil, err
@@ -91,6 +101,7 @@ func (a *App) accompany(in *Input, d cluster.Dir, s *cluster.Supervisor) (done f
 			return nil, errs.E("up", errs.IO, "--"+flag, err)
 		}
 		open = append(open, f)
+		fds = append(fds, "--"+flag+"-fd", strconv.Itoa(cluster.BesideFD+len(files)))
 		files, addrs = append(files, f), append(addrs, l.Addr().String())
 	}
 	p := plane.In(d)
@@ -108,9 +119,8 @@ func (a *App) accompany(in *Input, d cluster.Dir, s *cluster.Supervisor) (done f
 	s.Accompany(cluster.Beside{Name: "controlplane", Files: files, Args: append([]string{
 		"controlplane", "--data", string(d), "--servers", strings.Join(s.Config().Metaservers(), ","), "--key", d.KeyFile(),
 		"--api", addrs[0], "--gateway", addrs[1],
-		"--api-fd", strconv.Itoa(cluster.BesideFD), "--gateway-fd", strconv.Itoa(cluster.BesideFD + 1),
 		"--log-level", in.text("log-level"), "--json=false", "--parent-fd", strconv.Itoa(cluster.ParentFD),
-	}, platformArgs(in)...)})
+	}, append(fds, platformArgs(in)...)...)})
 	return closeAll, nil
 }
 
@@ -148,6 +158,13 @@ func runControlplane(ctx context.Context, a *App, in *Input) error {
 	if c.Gateway, err = inherit(in, "gateway"); err != nil {
 		c.API.Close()
 		return err
+	}
+	for flag, l := range map[string]*net.Listener{"api-tls": &c.APITLS, "gateway-tls": &c.GatewayTLS} {
+		if in.text(flag) != "" {
+			if *l, err = inherit(in, flag); err != nil {
+				return err
+			}
+		}
 	}
 	// What it starts must not keep its descriptors: they are locks and ports.
 	if err := background.SealDescriptors(); err != nil {

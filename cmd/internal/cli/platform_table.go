@@ -17,6 +17,18 @@ var (
 	regionsFlag    = Flag{Name: "regions", Type: Text, Value: "NAME[=ALIAS...],...", Default: region.DefaultWithAliases, Help: "region names and their aliases; the first is the default region"}
 )
 
+// edgeFlags are shared by up and controlplane, and saved by up.
+func edgeFlags() []Flag {
+	return []Flag{
+		{Name: "api-tls", Type: Address, Value: "HOST:PORT", Help: "also serve the REST API over TLS at this address"},
+		{Name: "gateway-tls", Type: Address, Value: "HOST:PORT", Help: "also serve the gateway and previews over TLS at this address"},
+		{Name: "tls-cert", Type: Text, Value: "FILE", Help: "PEM certificate chain for --api-tls and --gateway-tls; reloaded when it changes"},
+		{Name: "tls-key", Type: Text, Value: "FILE", Help: "PEM private key of --tls-cert"},
+		{Name: "preview-domains", Type: Text, Value: "DOMAIN,...", Default: "preview.localhost", Help: "domains whose subdomains resolve to the gateway and serve previews; the first is the default"},
+		{Name: "standby-after", Type: Text, Value: "TIME", Help: `freeze sandboxes after this time without requests, or "off" (default: 15s if "up" creates the cluster, otherwise off)`},
+	}
+}
+
 func envCommand() *Command {
 	return &Command{
 		Name: "env", Run: runEnv, Summary: "print environment variables for the SDKs",
@@ -34,11 +46,13 @@ func controlplaneCommand() *Command {
 		Help: `"agentdrive up" starts this automatically. In a multi-host cluster, run it on the sandbox host and pass the metadata servers as --servers. Its state is stored in the cluster, and sandboxes and mounts keep running while it restarts.
 
 Run only one control plane per cluster.`,
-		Flags: []Flag{
+		Flags: append([]Flag{
 			dataFlag, serversFlag, keyFlag, apiFlag, gatewayFlag, gatewayURLFlag, lifetimeFlag, netAdminFlag, regionsFlag, logLevelFlag, parentFlag,
 			{Name: "api-fd", Type: Number, Value: "FD", Hidden: true},
 			{Name: "gateway-fd", Type: Number, Value: "FD", Hidden: true},
-		},
+			{Name: "api-tls-fd", Type: Number, Value: "FD", Hidden: true},
+			{Name: "gateway-tls-fd", Type: Number, Value: "FD", Hidden: true},
+		}, edgeFlags()...),
 		Examples: []Example{{"agentdrive controlplane --servers ms1:7001,ms2:7001,ms3:7001 --data /srv/ad", ""}},
 	}
 }

@@ -21,7 +21,7 @@ type settings map[string]string
 
 func rememberedFlags() []Flag {
 	names := []string{"api", "gateway", "gateway-url", "max-lifetime", "no-net-admin", "regions", "no-controlplane", "no-respawn", "log-level"}
-	return slices.DeleteFunc(upCommand().Flags, func(f Flag) bool { return !slices.Contains(names, f.Name) })
+	return append(slices.DeleteFunc(upCommand().Flags, func(f Flag) bool { return !slices.Contains(names, f.Name) }), edgeFlags()...)
 }
 
 func settingsFile(d cluster.Dir) string { return filepath.Join(string(d), "settings.json") }

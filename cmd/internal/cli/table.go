@@ -114,7 +114,7 @@ By default there is one node and ONE copy of all data, so losing the disk loses 
 The control plane also starts and serves the REST API (see "agentdrive env"). Sandboxes require root; drives do not.
 
 Settings are saved in the data directory and reused until you pass another value, such as --no-controlplane=false. They cannot change while the cluster is running. The number of nodes is fixed at creation. The servers exit when "up" does, even on kill -9, and the next "up" resumes from the same data.`,
-		Flags: []Flag{
+		Flags: append([]Flag{
 			dataFlag,
 			{Name: "nodes", Type: Number, Value: "N", Help: "number of nodes: 1, or 3 to 9 (default: 1 for a new cluster)"},
 			{Name: "groups", Type: Number, Value: "N", Help: "number of Raft groups to spread drives over; fixed at creation (default: 1 for a new cluster)"},
@@ -123,7 +123,7 @@ Settings are saved in the data directory and reused until you pass another value
 			apiFlag, gatewayFlag, gatewayURLFlag, lifetimeFlag, netAdminFlag, regionsFlag,
 			{Name: "no-controlplane", Help: "run storage only, without the API or sandboxes"},
 			timeoutFlag("the cluster to start"), logLevelFlag, readyFlag,
-		},
+		}, edgeFlags()...),
 		Examples: []Example{
 			{"agentdrive up", "one process, one copy, in ./data"},
 			{"agentdrive up --nodes 3 --detach", "three nodes, in the background"},

@@ -52,6 +52,7 @@ func runUp(ctx context.Context, a *App, in *Input) error {
 	if err := a.restoreSettings(in, d); err != nil {
 		return err
 	}
+	defaultStandby(in, d)
 	if _, err := platformConfig(in); err != nil {
 		return err
 	}

@@ -66,6 +66,8 @@ type Host struct {
 	Find     func(name string) (path string, _ bool) // looks for a program
 	Free     func() (free, total uint64, _ error)    // bytes where the data is
 	UserConf string                                  // content of /etc/fuse.conf
+	// DroppingChains names the firewall chains that drop the forwarded packets of sandboxes.
+	DroppingChains func() ([]string, error)
 }
 
 // ThisHost describes the machine we run on; data is the data directory, which
@@ -93,7 +95,8 @@ func ThisHost(data string) Host {
 			p, err := exec.LookPath(name)
 			return p, err == nil
 		},
-		Free: func() (uint64, uint64, error) { return freeAt(data) },
+		Free:           func() (uint64, uint64, error) { return freeAt(data) },
+		DroppingChains: droppingChains,
 	}
 }
 
@@ -142,6 +145,7 @@ func Examine(h Host) Report {
 	h.fusermount(add)
 	h.pages(add)
 	h.disk(add)
+	h.sandboxes(add)
 	r.Features = h.features(major, minor)
 	return r
 }

@@ -14,10 +14,12 @@ func healthy() Host {
 		Sys: fstest.MapFS{
 			"proc/sys/fs/fuse/max_pages_limit":        {Data: []byte("256\n")},
 			"sys/module/fuse/parameters/enable_uring": {Data: []byte("Y\n")},
+			"sys/fs/cgroup/cgroup.controllers":        {Data: []byte("cpu memory pids\n")},
 		},
-		OpenFUSE: func() error { return nil },
-		Find:     func(string) (string, bool) { return "/usr/bin/fusermount3", true },
-		Free:     func() (uint64, uint64, error) { return 100 << 30, 200 << 30, nil },
+		DroppingChains: func() ([]string, error) { return nil, nil },
+		OpenFUSE:       func() error { return nil },
+		Find:           func(string) (string, bool) { return "/usr/bin/fusermount3", true },
+		Free:           func() (uint64, uint64, error) { return 100 << 30, 200 << 30, nil },
 	}
 }
 
@@ -52,6 +54,11 @@ func TestFindings(t *testing.T) {
 			h.Sys = fstest.MapFS{"proc/sys/fs/fuse/max_pages_limit": {Data: []byte("32")}}
 		}, "request size", Warn, 0},
 		{"no limit file", func(h *Host) { h.Sys = fstest.MapFS{} }, "request size", Note, 0},
+		{"no runc", func(h *Host) { h.Find = none }, "runc", Warn, 0},
+		{"no cgroups", func(h *Host) { h.Sys = fstest.MapFS{} }, "cgroups", Warn, 0},
+		{"no memory controller", func(h *Host) {
+			h.Sys = fstest.MapFS{"sys/fs/cgroup/cgroup.controllers": {Data: []byte("cpu pids")}}
+		}, "cgroups", Warn, 0},
 		{"little space", func(h *Host) { h.Free = func() (uint64, uint64, error) { return 2 << 30, 9 << 30, nil } }, "free disk", Warn, 0},
 		{"no space", func(h *Host) { h.Free = func() (uint64, uint64, error) { return 1 << 20, 9 << 30, nil } }, "free disk", Missing, 1},
 	} {

@@ -16,6 +16,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/controlplane/node"
@@ -44,6 +45,13 @@ type Config struct {
 	MaxLifetime string `json:"max_lifetime,omitempty"`
 	// NoNetAdmin refuses sandboxes that would administer their network.
 	NoNetAdmin bool `json:"no_net_admin,omitempty"`
+	// PreviewDomains are those of previews' host names; the first is the default.
+	PreviewDomains []string `json:"preview_domains,omitempty"`
+	// TLSCert and TLSKey are the PEM files of the TLS listeners.
+	TLSCert string `json:"tls_cert,omitempty"`
+	TLSKey  string `json:"tls_key,omitempty"`
+	// StandbyAfter is the idle time before a sandbox is frozen; 0 disables standby.
+	StandbyAfter time.Duration `json:"standby_after,omitempty"`
 }
 
 // Dir is the control plane's part of a data directory.

@@ -4,11 +4,8 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"net"
 	"os"
 	"path/filepath"
-
-	"golang.org/x/net/netutil"
 
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/plane"
@@ -88,6 +85,7 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL, MaxLifetime: longest, Version: r.Version, Log: log, Metrics: r.registry("controlplane"),
 		SecretKey: string(c.Key.Code("workload variables", nil)), WorkloadLogs: filepath.Join(string(c.Dir), "workload-logs"),
 		Mounts: cli.Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),
+		PreviewDomains: c.Config.PreviewDomains, GatewayTLS: addressOf(c.GatewayTLS),
 		Feed: func(ctx context.Context, call meta.FeedCall) (reply meta.FeedReply, err error) {
 			err = mc.Leader(ctx, call.Group, meta.CallFeed, &call, &reply)
 			return reply, err
@@ -113,37 +111,12 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 		return err
 	}
 	defer func() { err = errors.Join(err, control.Close()) }()
-	on, err := listeners(c)
+	on, err := listeners(c, log)
 	if err != nil {
 		return err
 	}
 	log.Info("control plane started", "api", c.API.Addr().String(), "gateway", c.Gateway.Addr().String())
 	return p.Run(ctx, on)
-}
-
-// insideConns bounds the connections that sandboxes have to each socket: what they do
-// must leave room for clients elsewhere.
-const insideConns = 2048
-
-// listeners are those of c, and the sockets that sandboxes see.
-func listeners(c cli.ControlPlane) (on platform.Listeners, err error) {
-	inside, err := c.Dir.Inside()
-	if err != nil {
-		return on, err
-	}
-	const everybody = 0o666 // who asks is checked for each request
-	api, err := ctl.Socket(filepath.Join(inside, node.APISocket), everybody)
-	if err != nil {
-		return on, err
-	}
-	gateway, err := ctl.Socket(filepath.Join(inside, node.GatewaySocket), everybody)
-	if err != nil {
-		return on, errors.Join(err, api.Close())
-	}
-	return platform.Listeners{
-		API:     []net.Listener{c.API, netutil.LimitListener(api, insideConns)},
-		Gateway: []net.Listener{c.Gateway, netutil.LimitListener(gateway, insideConns)},
-	}, nil
 }
 
 // control answers on the control socket.

@@ -19,10 +19,12 @@ import (
 	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/node/disks"
 	nodedrives "agentdrive/controlplane/node/drives"
+	"agentdrive/controlplane/node/egress"
 	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/network"
 	"agentdrive/controlplane/node/oci"
 	"agentdrive/controlplane/platform"
+	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
 	"agentdrive/volumes"
 )
@@ -32,6 +34,7 @@ import (
 type host struct {
 	node.Agent
 	off     string
+	local   *agent.Agent     // Agent, unless sandboxes are off
 	network *network.Network // nil: there is none
 	runtime *oci.Runtime
 	drives  *nodedrives.Drives
@@ -78,6 +81,11 @@ func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog,
 			log.Info("enabled IPv4 forwarding on this host for sandboxes; it will stay enabled")
 		}
 	}
+	if cfg.Network != nil {
+		if cfg.Egress, err = openEgress(c.Dir, inside, settings, cfg.Network); err != nil {
+			return nil, err
+		}
+	}
 	h := &host{network: cfg.Network, stopWatch: func() {}}
 	h.builds = build.Config{Dir: filepath.Join(string(c.Dir), "builds"), Concurrency: settings.Concurrency, Timeout: settings.Timeout}
 	h.runtime, err = oci.New(ctx, cfg)
@@ -103,9 +111,31 @@ func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog,
 	}
 	a := agent.New(h.runtime, h.drives, images)
 	a.UseVolumes(&disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: log})
-	h.Agent = a
+	if a.UseStandby(c.Config.StandbyAfter, log); c.Config.StandbyAfter > 0 && !h.runtime.CanFreeze() {
+		log.Warn("standby is unavailable because this host has no cgroup v2; sandboxes keep running")
+	}
+	h.Agent, h.local = a, a
 	h.builds.Builder = &builder.Builder{Dir: filepath.Join(c.Data.Images(), "cache"), Images: images, Runtime: h.runtime, Settings: settings}
 	return h, nil
+}
+
+// openEgress also publishes the proxy's certificate in the directory that sandboxes see.
+func openEgress(d plane.Dir, inside string, settings *builder.Settings, n *network.Network) (*egress.Proxy, error) {
+	authority, err := egress.OpenAuthority(filepath.Join(string(d), "egress-authority.pem"))
+	if err != nil {
+		return nil, err
+	}
+	bundle := filepath.Join(inside, node.EgressCAFile)
+	err = errors.Join(atomicfile.Write(bundle, append([]byte(settings.CABundle()), authority.PEM()...)), os.Chmod(bundle, 0o644))
+	return &egress.Proxy{Authority: authority, Roots: settings.Transport().TLSClientConfig.RootCAs, Resolvers: n.Resolvers(), Dial: n.Dial}, err
+}
+
+// SetEgress implements node.EgressSetter.
+func (h *host) SetEgress(id string, rules *node.Egress) error {
+	if h.runtime == nil {
+		return nil
+	}
+	return h.runtime.SetEgress(id, rules)
 }
 
 // BuildConfig implements platform.BuildHost.
@@ -113,11 +143,21 @@ func (h *host) BuildConfig() build.Config { return h.builds }
 
 // Signal implements node.Signaler.
 func (h *host) Signal(id string, sig syscall.Signal) (int, error) {
-	if h.runtime == nil {
+	if h.local == nil {
 		return 0, nil
 	}
-	return h.runtime.Signal(id, sig)
+	return h.local.Signal(id, sig)
 }
+
+// AllowStandby implements node.Standby.
+func (h *host) AllowStandby(id string) {
+	if h.local != nil {
+		h.local.AllowStandby(id)
+	}
+}
+
+// InStandby implements node.Standby.
+func (h *host) InStandby(id string) bool { return h.local != nil && h.local.InStandby(id) }
 
 // follow has watches in sandboxes tell what others do on mounted drives.
 func (h *host) follow(f agent.Feeds) {
@@ -189,7 +229,7 @@ func copyProgram(from, to string) error {
 		return err
 	}
 	_, err = io.Copy(out, in)
-	return errors.Join(err, out.Close())
+	return errors.Join(err, out.Chmod(0o755), out.Close()) // whatever the umask is
 }
 
 // EndSandboxes ends the sandboxes that a control plane left behind.

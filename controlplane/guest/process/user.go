@@ -112,7 +112,11 @@ func (u *User) environment() []string {
 	if u == nil || u.Name == "" {
 		return nil
 	}
-	return []string{"HOME=" + u.Home, "USER=" + u.Name, "LOGNAME=" + u.Name}
+	env := []string{"USER=" + u.Name, "LOGNAME=" + u.Name}
+	if home := os.Getenv("HOME"); home == "" || home == "/root" { // the default; otherwise the image or sandbox chose it
+		env = append(env, "HOME="+u.Home)
+	}
+	return env
 }
 
 // own makes a pipe the user's, so that a command can open /dev/stdout.

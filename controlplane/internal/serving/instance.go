@@ -126,6 +126,17 @@ func (p *pool) start(in *instance) error {
 // failed, or nil when it is retired.
 func (p *pool) watch(in *instance, exited <-chan struct{}) error {
 	for listened := time.Now(); ; {
+		// Asking would wake the instance. If it dies in standby, its output ends.
+		for in.ready && exited != nil && p.svc.Standby != nil && p.svc.Standby.InStandby(in.ID) {
+			select {
+			case <-in.retired.Done():
+				return nil
+			case <-exited:
+				exited = nil
+			case <-time.After(healthPoll):
+			}
+			listened = time.Now()
+		}
 		pause := shortPoll + time.Since(listened)/20
 		switch status, err := p.svc.Runner.Status(in.retired, in.ID); {
 		case errs.Is(err, errs.NotExist):
@@ -136,6 +147,9 @@ func (p *pool) watch(in *instance, exited <-chan struct{}) error {
 			return fmt.Errorf("the command exited with code %d", status.ExitCode)
 		case slices.Contains(status.Ports, in.rev.Port):
 			p.markReady(in)
+			if p.svc.Standby != nil && in.rev.MinScale == 0 {
+				p.svc.Standby.AllowStandby(in.ID)
+			}
 			listened, pause = time.Now(), healthPoll
 		case in.adopted && !in.ready && err == nil:
 			return errors.New("the control plane restarted while an instance was starting or stopping")

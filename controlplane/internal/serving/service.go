@@ -12,6 +12,7 @@ import (
 	"agentdrive/controlplane/internal/deploy"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
+	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/region"
 )
 
@@ -25,6 +26,8 @@ type Config struct {
 	SecretKey []byte // encrypts variables
 	LogDir    string
 	Log       *slog.Logger
+	// Standby freezes idle instances; nil disables that.
+	Standby node.Standby
 	// AllowCallbacks lists local and private addresses that callbacks may reach.
 	AllowCallbacks []netip.AddrPort
 	// Gateway returns the gateway's URL for a client that reached the API at base.

@@ -37,13 +37,15 @@ type Agent struct {
 	proxy   *proxy
 	feeds   Feeds  // nil: watches hear of this sandbox's own writes only
 	mounted signal // told when drives were mounted or unmounted
+	standby *standby
 }
 
 var _ node.Agent = (*Agent)(nil)
 
 // New joins the parts.
 func New(r node.Runtime, d Drives, i Images) *Agent {
-	return &Agent{runtime: r, drives: d, volumes: noVolumes{}, images: i, proxy: newProxy(r)}
+	freezer, _ := r.(node.Freezer)
+	return &Agent{runtime: r, drives: d, volumes: noVolumes{}, images: i, proxy: newProxy(r), standby: &standby{freezer: freezer, gates: map[string]*gate{}}}
 }
 
 // Follow has watches of mounted drives tell what anybody does there. It must be
@@ -67,7 +69,7 @@ func (a *Agent) Start(ctx context.Context, s node.Spec) (node.State, error) {
 	go func() { admitted <- a.drives.Admit(s) }()
 	st, err := a.runtime.Start(ctx, s)
 	if err == nil && st.Phase == node.Failed { // it ran before, and has ended
-		if err = a.runtime.Delete(ctx, s.ID); err == nil {
+		if err = a.deleteSandbox(ctx, s.ID); err == nil {
 			st, err = a.runtime.Start(ctx, s)
 		}
 	}
@@ -94,14 +96,25 @@ func (a *Agent) Suspend(ctx context.Context, id string) error {
 }
 
 func (a *Agent) end(ctx context.Context, id string, unmount, detach func(context.Context, string) error) error {
+	if err := a.standby.disallow(id); err != nil {
+		return err
+	}
 	if err := unmount(ctx, id); err != nil {
 		return err
 	}
-	if err := a.runtime.Delete(ctx, id); err != nil {
+	if err := a.deleteSandbox(ctx, id); err != nil {
 		return err
 	}
 	err := unmount(ctx, id) // what files that were still open had
 	return errors.Join(err, detach(ctx, id))
+}
+
+func (a *Agent) deleteSandbox(ctx context.Context, id string) error {
+	if err := a.standby.disallow(id); err != nil {
+		return err
+	}
+	defer a.standby.forget(id)
+	return a.runtime.Delete(ctx, id)
 }
 
 // List implements node.Agent.

@@ -17,6 +17,17 @@ import (
 
 // ServeSandbox implements node.Agent.
 func (a *Agent) ServeSandbox(id string, w http.ResponseWriter, r *http.Request) {
+	supervision := r.URL.Path == "/entrypoint" || r.URL.Path == "/entrypoint/output"
+	leave, err := a.standby.wake(id, !supervision)
+	if err != nil {
+		fail(w, http.StatusBadGateway, "the sandbox cannot leave standby: "+err.Error())
+		return
+	}
+	if r.URL.Path == "/entrypoint/output" { // open for the life of the sandbox
+		leave()
+	} else {
+		defer leave()
+	}
 	// Paths are decided on as they were escaped: %2F is no separator.
 	if rest, ok := strings.CutPrefix(r.URL.EscapedPath(), drivesPath); ok && (rest == "" || rest[0] == '/') {
 		a.serveDrives(id, rest, w, r)
@@ -87,6 +98,11 @@ const healthLimit = 10 * time.Second
 
 // Health implements node.Agent.
 func (a *Agent) Health(ctx context.Context, id string) (h node.Health, err error) {
+	leave, err := a.standby.wake(id, false)
+	if err != nil {
+		return h, err
+	}
+	defer leave()
 	ctx, cancel := context.WithTimeout(ctx, healthLimit)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+id+"/health", nil)

@@ -191,3 +191,6 @@ func (s *Settings) Transport() *http.Transport {
 
 // Allowed returns all local and private addresses that the operator has opened.
 func (s *Settings) Allowed() []netip.AddrPort { return slices.Clone(s.allow) }
+
+// CABundle returns the host's and the operator's root certificates as PEM.
+func (s *Settings) CABundle() string { return s.files[bundleName] }

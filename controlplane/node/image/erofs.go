@@ -31,7 +31,7 @@ func writeErofs(ctx context.Context, name, tmpDir string, in io.Reader) error {
 		return errs.E("image.write", errs.IO, "", err)
 	}
 	defer out.Close()
-	w := writer{fs: erofs.Create(out, erofs.WithTempDir(tmpDir)), symlinks: map[string]tar.Header{}}
+	w := writer{fs: erofs.Create(out, erofs.WithTempDir(tmpDir), erofs.WithBlockSize(os.Getpagesize())), symlinks: map[string]tar.Header{}}
 	stream := tar.NewReader(in)
 	for {
 		h, err := stream.Next()

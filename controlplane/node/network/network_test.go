@@ -2,10 +2,12 @@ package network
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"os"
 	"runtime"
+	"strings"
 	"testing"
 	"time"
 
@@ -202,6 +204,29 @@ func TestWhatASandboxReaches(t *testing.T) {
 		if err := connect(a, time.Second); err == nil {
 			t.Errorf("%s is reached", a)
 		}
+		if _, err := n.Dial(t.Context(), "tcp", a+":80"); !strings.Contains(fmt.Sprint(err), "local or private") {
+			t.Errorf("%s through the egress proxy: %v", a, err)
+		}
+	}
+	for address, reached := range map[string]bool{public: true, allowed: true, "203.0.113.130": false} { // the last is the host
+		c, err := n.Dial(t.Context(), "tcp", address+":80")
+		if err == nil {
+			c.Close()
+		}
+		if reached && err != nil || !reached && !strings.Contains(fmt.Sprint(err), "local or private") {
+			t.Errorf("%s through the egress proxy: %v", address, err)
+		}
+	}
+	if err := errors.Join(n.SetClosed(slot, true), n.install(n.cfg)); err != nil { // as after a restart
+		t.Fatal(err)
+	}
+	for _, a := range []string{public, allowed} {
+		if err := connect(a, 300*time.Millisecond); err == nil {
+			t.Errorf("a closed sandbox reaches %s", a)
+		}
+	}
+	if err := errors.Join(n.SetClosed(slot, false), connect(public, 30*time.Second)); err != nil {
+		t.Errorf("after reopening: %v", err)
 	}
 }
 

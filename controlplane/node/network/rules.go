@@ -48,6 +48,7 @@ func (n *Network) install(cfg Config) error {
 	// sets it loose for all devices overrides ours.
 	early := chain("prerouting", nftables.ChainHookPrerouting, nftables.ChainTypeFilter, nftables.ChainPriorityRaw)
 	add(early, from, forged(), verdict(expr.VerdictDrop))
+	add(early, from, closed(), verdict(expr.VerdictDrop))
 
 	// To the host itself: answers, and what is allowed.
 	input := chain("input", nftables.ChainHookInput, nftables.ChainTypeFilter, nftables.ChainPriorityFilter)

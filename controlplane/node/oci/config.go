@@ -45,6 +45,8 @@ const (
 	processesEachMiB = 2
 )
 
+const maxCPUShares = 1 << 18 // the kernel's limit
+
 func pointer[T any](v T) *T { return &v }
 
 // config describes the sandbox to the OCI runtime.
@@ -78,7 +80,7 @@ func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 			UIDMappings: ids, GIDMappings: ids,
 			Namespaces: []specs.LinuxNamespace{
 				{Type: specs.UserNamespace, Path: spaces.path("user")}, {Type: specs.NetworkNamespace, Path: spaces.path("net")},
-				{Type: specs.MountNamespace}, {Type: specs.PIDNamespace}, {Type: specs.IPCNamespace}, {Type: specs.UTSNamespace},
+				{Type: specs.MountNamespace}, {Type: specs.PIDNamespace}, {Type: specs.IPCNamespace}, {Type: specs.UTSNamespace}, {Type: specs.CgroupNamespace},
 			},
 			CgroupsPath: "/" + cgroupParent + "/" + l.spec.ID,
 			Resources:   l.limits(),
@@ -134,6 +136,8 @@ func (l *launch) mounts() []specs.Mount {
 		{Destination: "/dev/shm", Type: "tmpfs", Source: "shm", Options: []string{"nosuid", "noexec", "nodev", "mode=1777", fmt.Sprintf("size=%dm", l.spec.MemoryMiB/2)}},
 		{Destination: "/dev/mqueue", Type: "mqueue", Source: "mqueue", Options: []string{"nosuid", "noexec", "nodev"}},
 		{Destination: "/sys", Type: "sysfs", Source: "sysfs", Options: []string{"nosuid", "noexec", "nodev", "ro"}},
+		// Java, Node and Go size their heaps by the limits here.
+		{Destination: cgroupRoot, Type: "cgroup", Source: "cgroup", Options: []string{"nosuid", "noexec", "nodev", "ro"}},
 		{Destination: programPath, Type: "bind", Source: l.r.cfg.Program, Options: []string{"bind", "ro", "nosuid", "nodev"}},
 	}
 	if l.r.cfg.Inside != "" {
@@ -148,12 +152,15 @@ func (l *launch) limits() *specs.LinuxResources {
 	out := &specs.LinuxResources{Devices: []specs.LinuxDeviceCgroup{{Allow: false, Access: "rwm"}}}
 	if has("memory") {
 		out.Memory = &specs.LinuxMemory{Limit: pointer(int64(l.spec.MemoryMiB) << 20)}
+		if exists(cgroupRoot+"/cgroup.controllers") || exists(cgroupRoot+"/memory/memory.memsw.limit_in_bytes") {
+			out.Memory.Swap = out.Memory.Limit // of memory and swap together
+		}
 	}
 	if has("pids") {
 		out.Pids = &specs.LinuxPids{Limit: pointer(int64(min(maxProcesses, processesEachMiB*l.spec.MemoryMiB)))}
 	}
 	if has("cpu") { // when the processors are busy, each gets by its size
-		out.CPU = &specs.LinuxCPU{Shares: pointer(uint64(l.spec.MemoryMiB))}
+		out.CPU = &specs.LinuxCPU{Shares: pointer(uint64(min(l.spec.MemoryMiB, maxCPUShares)))}
 	}
 	return out
 }

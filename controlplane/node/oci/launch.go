@@ -48,6 +48,7 @@ func (l *launch) run(ctx context.Context) error {
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		return errs.E("sandbox.start", errs.IO, "new mount namespace", err)
 	}
+	unix.Umask(0o022) // of this thread only, since the unshare
 	spaces, err := newNamespaces(l.firstID())
 	if err != nil {
 		return errs.E("sandbox.start", errs.Unsupported, "new user and network namespaces", err).
@@ -56,6 +57,11 @@ func (l *launch) run(ctx context.Context) error {
 	defer spaces.close()
 	if l.r.cfg.Network != nil {
 		if err := l.r.cfg.Network.Attach(l.slot, spaces.net); err != nil {
+			return err
+		}
+	}
+	if l.spec.Egress != nil {
+		if err := l.r.setEgress(l.spec.ID, l.slot, spaces.net, l.spec.Egress); err != nil {
 			return err
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/egress"
 	"agentdrive/controlplane/node/network"
 	"agentdrive/internal/errs"
 )
@@ -46,6 +47,8 @@ type Config struct {
 	// NoNetwork says why.
 	Network   *network.Network
 	NoNetwork string
+	// Egress applies the network rules of sandboxes; nil refuses them.
+	Egress *egress.Proxy
 	// Env is the default environment of every sandbox; its image and Spec override it.
 	Env []node.Env
 	// NoNetAdmin refuses sandboxes with node.Spec.NetAdmin.
@@ -297,6 +300,9 @@ func (r *Runtime) erase(ctx context.Context, id string, rec record) error {
 	}
 	if err := emptyCgroups(ctx, id); err != nil {
 		return err
+	}
+	if r.cfg.Egress != nil {
+		r.cfg.Egress.Remove(id)
 	}
 	if r.cfg.Network != nil && rec.Slot >= 0 {
 		if err := r.cfg.Network.Detach(rec.Slot); err != nil {

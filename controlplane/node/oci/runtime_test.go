@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -239,4 +240,19 @@ func TestManyAtOnce(t *testing.T) {
 	}
 	all.Wait()
 	t.Logf("%d sandboxes in %v", sandboxes, time.Since(begin))
+}
+
+func TestHostSettingsDoNotLeakIn(t *testing.T) {
+	h := newHost(t)
+	s := spec("one")
+	s.Image, s.MemoryMiB = workImage, 1<<20 // more than the kernel has CPU shares
+	s.Env = []node.Env{{Name: "BL_SANDBOX_USER_ENABLED", Value: "true"}, {Name: "HOME", Value: "/chosen"}}
+	defer syscall.Umask(syscall.Umask(0o077))
+	if _, err := h.Start(testContext(t), s); err != nil {
+		t.Fatal(err)
+	}
+	const command = "cd /sys/fs/cgroup; echo $(id -u) $HOME $(umask) $(cat /etc/hostname) $(cat memory.max memory/memory.limit_in_bytes 2>/dev/null)"
+	if got, want := h.exec("one", command), "1000 /chosen 0022 one 1099511627776"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
 }

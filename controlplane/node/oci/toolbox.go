@@ -133,7 +133,7 @@ func (t *Toolbox) configure(ctx context.Context, cfg ToolboxConfig, spaces *name
 	if err != nil {
 		return err
 	}
-	s.Mounts = slices.Concat(slices.DeleteFunc(s.Mounts, func(m specs.Mount) bool { return m.Type == "bind" }), tools, []specs.Mount{
+	s.Mounts = slices.Concat(slices.DeleteFunc(s.Mounts, func(m specs.Mount) bool { return m.Type == "bind" || m.Type == "cgroup" }), tools, []specs.Mount{
 		{Destination: "/run", Type: "tmpfs", Source: "tmpfs", Options: []string{"nosuid", "nodev", "size=64m"}},
 		{Destination: ToolboxInput, Type: "bind", Source: toolboxMapped + ToolboxInput, Options: []string{"bind", "ro", "nodev"}},
 		{Destination: ToolboxState, Type: "bind", Source: toolboxMapped + ToolboxState, Options: []string{"bind", "nodev"}},

@@ -4,6 +4,7 @@
 import { run } from "./cases.mjs";
 import { drives } from "./drives.mjs";
 import { files } from "./files.mjs";
+import { previews } from "./previews.mjs";
 import { processes } from "./processes.mjs";
 import { dated, remove, sandboxes, start } from "./sandboxes.mjs";
 import { schedules } from "./schedules.mjs";
@@ -17,6 +18,7 @@ const done = await run([
   ...drives(one),
   ...files(one),
   ...processes(one),
+  ...previews(one),
   ...schedules(one),
   ...sandboxes(one),
   ...volumes,

@@ -1,0 +1,213 @@
+//go:build long
+
+package clients
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"golang.org/x/net/dns/dnsmessage"
+
+	"agentdrive/bench/cluster"
+)
+
+// edge is a cluster with TLS and a short standby delay. In its network namespace
+// every domain resolves to an echo server at siteIP.
+type edge struct {
+	*buildSite
+	roots *x509.CertPool
+}
+
+func newEdge(t *testing.T) edge {
+	e := edge{newBuildSite(t, `"disk": "2GiB"`), x509.NewCertPool()}
+	config := e.selfSigned("api.test", "other.test", "*.apps.test")
+	key, err := x509.MarshalPKCS8PrivateKey(config.Certificates[0].PrivateKey)
+	e.must(err)
+	cert, files := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: config.Certificates[0].Certificate[0]}), t.TempDir()
+	e.roots.AppendCertsFromPEM(cert)
+	e.write(files, map[string]string{"cert": string(cert), "key": string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}))})
+	e.Cluster = cluster.New(t, cluster.Options{Bin: e.Bin(), Platform: []string{
+		"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0", "--api-tls", siteIP + ":8400", "--gateway-tls", siteIP + ":8401",
+		"--tls-cert", files + "/cert", "--tls-key", files + "/key", "--preview-domains", "preview.localhost,apps.test", "--standby-after", "2s",
+	}})
+	e.write(e.Data, map[string]string{"builds.json": fmt.Sprintf(`{"ca_file": %q, "allow": ["%s:443", %q]}`, files+"/cert", siteIP, e.registry)})
+	images(t, e.Bin(), e.Data)
+	l, err := tls.Listen("tcp", siteIP+":443", config)
+	e.must(err)
+	t.Cleanup(func() { l.Close() })
+	go http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprintf(w, "echo[%s]", r.Header.Get("Key")) }))
+	e.serveDNS(t)
+	e.start()
+	return e
+}
+
+// serveDNS takes the address of the host's first name server, in the private namespace.
+func (e edge) serveDNS(t *testing.T) {
+	conf, _ := os.ReadFile("/etc/resolv.conf") // without it, resolvers ask 127.0.0.1
+	server := netip.MustParseAddr("127.0.0.1")
+	for line := range strings.Lines(string(conf)) {
+		if fields := strings.Fields(line); len(fields) > 1 && fields[0] == "nameserver" {
+			server = netip.MustParseAddr(fields[1])
+			break
+		}
+	}
+	if !server.IsLoopback() {
+		e.must(exec.Command("ip", "address", "add", server.String(), "dev", "lo").Run())
+		t.Cleanup(func() { e.must(exec.Command("ip", "address", "del", server.String(), "dev", "lo").Run()) })
+	}
+	conn, err := net.ListenPacket("udp", netip.AddrPortFrom(server, 53).String())
+	e.must(err)
+	t.Cleanup(func() { conn.Close() })
+	go func() {
+		for packet := make([]byte, 1500); ; {
+			n, from, err := conn.ReadFrom(packet)
+			var m dnsmessage.Message
+			if err != nil || m.Unpack(packet[:n]) != nil {
+				return
+			}
+			if m.Response, m.RecursionAvailable, m.Additionals = true, true, nil; m.Questions[0].Type == dnsmessage.TypeA {
+				header := dnsmessage.ResourceHeader{Name: m.Questions[0].Name, Class: dnsmessage.ClassINET}
+				m.Answers = []dnsmessage.Resource{{Header: header, Body: &dnsmessage.AResource{A: netip.MustParseAddr(siteIP).As4()}}}
+			}
+			if reply, err := m.Pack(); err == nil {
+				_, _ = conn.WriteTo(reply, from)
+			}
+		}
+	}()
+}
+
+func TestEdge(t *testing.T) {
+	e := newEdge(t)
+	for _, test := range []struct {
+		name string
+		run  func(edge, *testing.T)
+	}{{"egress", edge.egress}, {"tls", edge.tls}, {"standby", edge.standby}, {"openai", edge.openAI}, {"browser", edge.browser}} {
+		t.Run(test.name, func(t *testing.T) {
+			e.api.t = t
+			test.run(e, t)
+		})
+	}
+	e.api.t = t
+}
+
+func (e edge) egress(t *testing.T) {
+	// curl exits with 6 if a name does not resolve, and with 28 on a timeout.
+	reach := func(want string) {
+		t.Helper()
+		wantOutput(t, e.Cluster, "fenced", `for to in api.test other.test "`+siteIP+` -m 3"; do curl -s https://$to || printf $?; echo; done`, want)
+	}
+	cases(t, e.Cluster, withScript(python(t), "network.py"))
+	reach("echo[secret] 6 28")
+	wantOutput(t, e.Cluster, "fenced", `python3 -c 'import urllib.request as u; print(u.urlopen("https://api.test").read().decode())'; env | grep -c =secret`+
+		`; node -e 'require("https").get("https://api.test", (r) => r.pipe(process.stdout))'`, "echo[secret] 0 echo[secret]")
+	pid := e.Status().ControlPlane.Pid
+	e.must(syscall.Kill(pid, syscall.SIGKILL))
+	e.Gone(pid)
+	http.DefaultClient.CloseIdleConnections()
+	reach("echo[secret] 6 28")
+	cases(t, e.Cluster, withScript(javascript(t), "network.mjs"))
+	reach("6 echo[] 28")
+	for _, step := range [][2]string{
+		{`{"proxy": {"routing": [{"destinations": ["other.test"], "headers": {"Key": "plain"}}]}}`, "echo[] echo[plain] echo[]"},
+		{`{}`, "echo[] echo[] echo[]"},
+	} {
+		e.api.ask("PUT", e.api.env["BL_API_URL"]+"/sandboxes/fenced", `{"spec": {"network": `+step[0]+`}}`, nil)
+		reach(step[1])
+	}
+	e.Do("sandbox", "delete", "fenced")
+}
+
+func (e edge) tls(t *testing.T) {
+	client := http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: e.roots}}}
+	expect := func(method, url, body, want string) {
+		t.Helper()
+		req, err := http.NewRequest(method, url, strings.NewReader(body))
+		e.must(err)
+		req.Header.Set("Authorization", "Bearer "+e.api.env["BL_API_KEY"])
+		res, err := client.Do(req)
+		e.must(err)
+		defer res.Body.Close()
+		if text, err := io.ReadAll(res.Body); !strings.Contains(string(text), want) {
+			t.Errorf("%s: %s, %v; want %s", url, text, err, want)
+		}
+	}
+	const api, gateway = "https://api.test:8400/v0/sandboxes", "https://api.test:8401/default/sandboxes/secure"
+	expect("POST", api, `{"metadata": {"name": "secure"}, "spec": {"runtime": {"memory": 256}}}`, gateway)
+	expect("POST", gateway+"/process", `{"command": "python3 -m http.server 3000 -d /etc", "waitForPorts": [3000]}`, "running")
+	expect("POST", api+"/secure/previews", `{"metadata": {"name": "p"}, "spec": {"port": 3000, "public": true, "customDomain": "shop.apps.test"}}`, "https://shop.apps.test:8401")
+	expect("GET", "https://shop.apps.test:8401/hostname", "", "secure")
+	e.Do("sandbox", "delete", "secure")
+	expect("GET", "https://shop.apps.test:8401/hostname", "", "no preview")
+}
+
+// standby covers agents, a restart of the control plane, and graceful deletion.
+func (e edge) standby(t *testing.T) {
+	e.Do("deploy", projectDir(t, map[string]string{
+		"Dockerfile": "FROM tiny\nRUN echo hello >/index.html\nCMD /bin/busybox httpd -f -p $PORT", "blaxel.toml": "type = 'agent'\nname = 'sleepy'\nruntime.memory = 128",
+	}))
+	e.api.ask("POST", e.api.env["BL_API_URL"]+"/sandboxes", `{"metadata": {"name": "graceful"}, "spec": {"runtime": {"memory": 256, "terminationGracePeriodSeconds": 3600}}}`, nil)
+	e.api.ask("POST", e.api.env["BL_RUN_URL"]+"/default/sandboxes/graceful/process", `{"command": "sleep 3600"}`, nil)
+	asleep := func() {
+		e.Eventually("both to be frozen", func() bool {
+			ids, err := os.ReadDir(filepath.Join(e.Data, "sandboxes", "sandboxes"))
+			e.must(err)
+			frozen := 0
+			for _, id := range ids {
+				for _, root := range []string{"/sys/fs/cgroup", "/sys/fs/cgroup/unified"} {
+					events, _ := os.ReadFile(filepath.Join(root, "agentdrive", id.Name(), "cgroup.events"))
+					frozen += strings.Count(string(events), "frozen 1")
+				}
+			}
+			return frozen == 2
+		})
+	}
+	asleep()
+	pid := e.Status().ControlPlane.Pid
+	e.must(syscall.Kill(pid, syscall.SIGKILL))
+	e.Gone(pid)
+	http.DefaultClient.CloseIdleConnections()
+	for range 2 {
+		e.api.timeGet(e.api.env["BL_RUN_URL"] + "/default/agents/sleepy/index.html")
+		asleep()
+	}
+	e.Do("agent", "delete", "sleepy")
+	e.Do("sandbox", "delete", "graceful")
+	e.api.listed("sandboxes", "graceful", false)
+}
+
+func (e edge) openAI(t *testing.T) {
+	program := pythonWith(t, "testdata/openai")
+	for _, name := range []string{"cases.py", "loopback.py"} {
+		e.must(exec.Command("cp", filepath.Join("testdata/python", name), filepath.Dir(program[len(program)-1])).Run())
+	}
+	cases(t, e.Cluster, program)
+}
+
+func (e edge) browser(t *testing.T) {
+	chromium, err := exec.LookPath("chromium")
+	if err != nil {
+		t.Skip("needs chromium: apt-get install chromium")
+	}
+	program := javascriptWith(t, "testdata/browser")
+	dir := filepath.Dir(program[1])
+	e.must(exec.Command("cp", "testdata/js/cases.mjs", dir).Run())
+	e.Do("sandbox", "create", "vite", "--image", "blaxel/node", "--memory", "1024")
+	const install = `tar -chf - node_modules/vite node_modules/*esbuild node_modules/*rollup node_modules/postcss node_modules/nanoid node_modules/picocolors node_modules/source-map-js |
+		"$0" sandbox exec vite --data "$1" 'mkdir /app && tar -xoC /app'`
+	if r := cluster.Exec(t.Context(), dir, casesLimit, nil, "sh", "-c", install, e.Bin(), e.Data); r.Code != 0 {
+		t.Fatal(r)
+	}
+	cases(t, e.Cluster, append(program, chromium))
+}

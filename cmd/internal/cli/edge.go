@@ -1,0 +1,72 @@
+package cli
+
+import (
+	"net/url"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/units"
+)
+
+// readTLSFlags also makes the file names absolute, because they are saved.
+func readTLSFlags(in *Input, c *plane.Config) (err error) {
+	given := 0
+	for _, flag := range []string{"api-tls", "gateway-tls", "tls-cert", "tls-key"} {
+		if in.text(flag) != "" {
+			given++
+		}
+	}
+	if given == 0 {
+		return nil
+	} else if given < 4 {
+		return usage("TLS needs all of --api-tls, --gateway-tls, --tls-cert and --tls-key")
+	}
+	for flag, file := range map[string]*string{"tls-cert": &c.TLSCert, "tls-key": &c.TLSKey} {
+		if *file, err = filepath.Abs(in.text(flag)); err != nil {
+			return err
+		}
+		in.values[flag] = *file
+	}
+	_, err = plane.TLSConfig(c.TLSCert, c.TLSKey, nil)
+	return err
+}
+
+var domainForm = regexp.MustCompile(`^([a-z0-9-]{1,63}\.)*[a-z][a-z0-9-]{0,62}$`)
+
+func readPreviewDomains(in *Input, c *plane.Config) error {
+	for text := range strings.SplitSeq(in.text("preview-domains"), ",") {
+		domain := strings.TrimPrefix(strings.TrimSuffix(strings.ToLower(strings.TrimSpace(text)), "."), "*.")
+		if !domainForm.MatchString(domain) {
+			return usage("--preview-domains: %.80q is not a domain; use a form like preview.example.org", text)
+		}
+		c.PreviewDomains = append(c.PreviewDomains, domain)
+	}
+	if gateway, err := url.Parse(c.GatewayURL); err == nil {
+		if _, parent, _ := strings.Cut(strings.ToLower(gateway.Hostname()), "."); slices.Contains(c.PreviewDomains, parent) {
+			return usage("--gateway-url is directly below the preview domain %s; give previews a domain of their own", parent)
+		}
+	}
+	return nil
+}
+
+func readStandby(in *Input, c *plane.Config) (err error) {
+	if text := in.text("standby-after"); text != "" && !strings.EqualFold(text, "off") {
+		if c.StandbyAfter, err = units.ParseDuration(text); err != nil {
+			return usage(`--standby-after: %v; use a time such as 15s, or "off"`, err)
+		}
+	}
+	return nil
+}
+
+// defaultStandby enables standby for a new cluster only: the users of an existing
+// one may rely on background processes that keep running.
+func defaultStandby(in *Input, d cluster.Dir) {
+	if _, err := cluster.Load(d); errs.Is(err, errs.NotExist) && in.text("standby-after") == "" {
+		in.values["standby-after"] = "15s"
+	}
+}

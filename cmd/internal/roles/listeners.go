@@ -1,0 +1,122 @@
+package roles
+
+import (
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"sync"
+
+	"golang.org/x/net/netutil"
+	"golang.org/x/sys/unix"
+
+	"agentdrive/cmd/internal/cli"
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/platform"
+	"agentdrive/internal/ctl"
+)
+
+// Limits of the connections to each socket that sandboxes see. They leave room for
+// clients elsewhere, and for the other sandboxes.
+const (
+	insideConns  = 2048
+	sandboxConns = 128
+)
+
+// listeners are those of c, and the sockets that sandboxes see.
+func listeners(c cli.ControlPlane, log *slog.Logger) (on platform.Listeners, err error) {
+	on = platform.Listeners{API: []net.Listener{c.API}, Gateway: []net.Listener{c.Gateway}}
+	if c.APITLS != nil {
+		config, err := plane.TLSConfig(c.Config.TLSCert, c.Config.TLSKey, func(err error) {
+			log.Warn("cannot reload the TLS certificate; keeping the previous one", "err", err)
+		})
+		if err != nil {
+			return on, err
+		}
+		on.API, on.Gateway = append(on.API, tls.NewListener(c.APITLS, config)), append(on.Gateway, tls.NewListener(c.GatewayTLS, config))
+	}
+	inside, err := c.Dir.Inside()
+	if err != nil {
+		return on, err
+	}
+	const everybody = 0o666 // who asks is checked for each request
+	api, err := ctl.Socket(filepath.Join(inside, node.APISocket), everybody)
+	if err != nil {
+		return on, err
+	}
+	gateway, err := ctl.Socket(filepath.Join(inside, node.GatewaySocket), everybody)
+	if err != nil {
+		return on, errors.Join(err, api.Close())
+	}
+	on.API = append(on.API, netutil.LimitListener(&fairListener{Listener: api}, insideConns))
+	on.Gateway = append(on.Gateway, netutil.LimitListener(&fairListener{Listener: gateway}, insideConns))
+	return on, nil
+}
+
+func addressOf(l net.Listener) string {
+	if l == nil {
+		return ""
+	}
+	return l.Addr().String()
+}
+
+// fairListener closes the connections of a sandbox that already has sandboxConns.
+// It tells sandboxes apart by their ranges of user IDs.
+type fairListener struct {
+	net.Listener
+	mu   sync.Mutex
+	open map[uint32]int
+}
+
+func (l *fairListener) Accept() (net.Conn, error) {
+	for {
+		conn, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		uid, err := peerUID(conn.(*net.UnixConn))
+		if sandbox := uid / node.SandboxIDs; err == nil && l.add(sandbox, 1) {
+			return &countedConn{conn, sync.OnceFunc(func() { l.add(sandbox, -1) })}, nil
+		}
+		conn.Close()
+	}
+}
+
+func (l *fairListener) add(sandbox uint32, n int) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.open[sandbox]+n > sandboxConns {
+		return false
+	}
+	if l.open == nil {
+		l.open = map[uint32]int{}
+	}
+	l.open[sandbox] += n
+	return true
+}
+
+func peerUID(conn *net.UnixConn) (uid uint32, err error) {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	controlErr := raw.Control(func(fd uintptr) {
+		var peer *unix.Ucred
+		if peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
+			uid = peer.Uid
+		}
+	})
+	return uid, errors.Join(err, controlErr)
+}
+
+type countedConn struct {
+	net.Conn
+	release func()
+}
+
+func (c *countedConn) Close() error {
+	c.release()
+	return c.Conn.Close()
+}

@@ -1,0 +1,32 @@
+package node
+
+// Egress restricts and rewrites the outbound traffic of a sandbox. A pattern is a
+// lower-case domain, "*." and a domain for all names below it, or "*".
+type Egress struct {
+	Allowed   []string // if there are any, no other domain can be reached
+	Forbidden []string // takes precedence over Allowed
+	Bypass    []string // never rewritten
+	Routes    []EgressRoute
+}
+
+// EgressRoute adds to the HTTPS requests for some domains. The first match applies.
+type EgressRoute struct {
+	Destinations []string
+	// Headers and Body, the fields of a JSON object, may contain {{SECRET:name}}.
+	Headers, Body map[string]string
+	Secrets       map[string]string
+}
+
+// Filters reports whether all traffic must pass the rules.
+func (e *Egress) Filters() bool { return e != nil && len(e.Allowed)+len(e.Forbidden) > 0 }
+
+// EgressCAFile, in InsideDir, has the certificates that a sandbox must trust for routes to work.
+const EgressCAFile = "egress-ca.pem"
+
+// EgressSetter is implemented by a Runtime or Agent that enforces Spec.Egress.
+type EgressSetter interface {
+	// SetEgress replaces the rules of a running sandbox; nil removes them. After a
+	// restart of this process, a sandbox with rules reaches nothing through them
+	// until they are set again.
+	SetEgress(id string, rules *Egress) error
+}

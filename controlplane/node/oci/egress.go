@@ -1,0 +1,43 @@
+package oci
+
+import (
+	"fmt"
+	"os"
+
+	"agentdrive/controlplane/node"
+	"agentdrive/internal/errs"
+)
+
+// SetEgress implements node.EgressSetter.
+func (r *Runtime) SetEgress(id string, rules *node.Egress) error {
+	rec, err := r.read(id)
+	if err != nil {
+		return err
+	}
+	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", rec.PID))
+	if err != nil {
+		return errs.E("sandbox.egress", errs.Unavailable, id+" has ended", err)
+	}
+	defer ns.Close()
+	if born(rec.PID) != rec.Born {
+		return errs.E("sandbox.egress", errs.Unavailable, id+" has ended", nil)
+	}
+	return r.setEgress(id, rec.Slot, ns, rules)
+}
+
+func (r *Runtime) setEgress(id string, slot int, ns *os.File, rules *node.Egress) error {
+	if r.cfg.Network == nil || r.cfg.Egress == nil {
+		if rules == nil {
+			return nil
+		}
+		return errs.E("sandbox.egress", errs.Unsupported, "this host has no sandbox network, so it cannot apply network rules; remove spec.network", nil)
+	}
+	// The firewall comes first: a sandbox cannot evade its rules by making the rest fail.
+	if err := r.cfg.Network.SetClosed(slot, rules.Filters()); err != nil {
+		return err
+	}
+	if err := r.cfg.Egress.Set(id, ns, rules); err != nil {
+		return errs.E("sandbox.egress", errs.Busy, "cannot apply the network rules, which need ports 53, 80 and 443 in the sandbox", err)
+	}
+	return nil
+}

@@ -1,0 +1,251 @@
+package sandbox
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"path"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+
+	"golang.org/x/net/http/httpguts"
+	"golang.org/x/net/idna"
+
+	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/node"
+	"agentdrive/internal/manifest"
+)
+
+const maxNetworkBytes = 48 << 10
+
+// Secrets encrypts the secrets of proxy routes.
+type Secrets interface {
+	// Seal keeps the stored form of a masked or unchanged value.
+	Seal(workspace string, v manifest.Variable, stored []manifest.Variable) (manifest.Variable, error)
+	Open(workspace string, v manifest.Variable) (string, error)
+}
+
+// network is spec.network. Clients put the domain lists at either level.
+type network struct {
+	AllowedDomains   []string     `json:"allowedDomains,omitempty"`
+	ForbiddenDomains []string     `json:"forbiddenDomains,omitempty"`
+	Proxy            *proxyConfig `json:"proxy,omitempty"`
+}
+
+type proxyConfig struct {
+	AllowedDomains   []string     `json:"allowedDomains,omitempty"`
+	ForbiddenDomains []string     `json:"forbiddenDomains,omitempty"`
+	Bypass           []string     `json:"bypass,omitempty"`
+	Routing          []proxyRoute `json:"routing,omitempty"`
+}
+
+type proxyRoute struct {
+	Destinations []string          `json:"destinations"`
+	Headers      map[string]string `json:"headers,omitempty"`
+	Body         map[string]string `json:"body,omitempty"`
+	Secrets      map[string]string `json:"secrets,omitempty"` // encrypted when stored
+}
+
+// networkState is the stored form of spec.network.
+type networkState struct {
+	Rules *network `json:"rules,omitempty"`
+	// Version counts the changes of Rules.
+	Version int `json:"version,omitempty"`
+	// TrustsProxy means that the sandbox's environment names the proxy's certificate.
+	TrustsProxy bool `json:"trustsProxy,omitempty"`
+}
+
+func (n *network) proxy() proxyConfig {
+	if n == nil || n.Proxy == nil {
+		return proxyConfig{}
+	}
+	return *n.Proxy
+}
+
+// applyNetwork replaces the rules of r by those of a request, if it has any.
+func (s *Service) applyNetwork(r *resource, in any, creating bool) error {
+	if in == nil {
+		return nil
+	}
+	next, err := parseNetwork(in)
+	if err != nil {
+		return err
+	}
+	state := &r.Spec.Network
+	state.TrustsProxy = state.TrustsProxy || creating && next.Proxy != nil
+	_, enforced := s.Agent.(node.EgressSetter)
+	switch {
+	case empty(in):
+		next = nil
+	case !enforced || s.Secrets == nil:
+		return api.NotImplemented("network rules", "remove spec.network")
+	case len(next.proxy().Routing) > 0 && !state.TrustsProxy:
+		return invalid("routes need the proxy's certificate, which a sandbox gets only at creation; create it with spec.network.proxy, which may be empty")
+	}
+	for i := range next.proxy().Routing {
+		if err := s.sealRoute(r, &next.Proxy.Routing[i]); err != nil {
+			return invalid("spec.network.proxy.routing[%d]: %s", i, api.PublicText(err))
+		}
+	}
+	if !reflect.DeepEqual(state.Rules, next) {
+		state.Rules = next
+		state.Version++
+	}
+	return nil
+}
+
+func parseNetwork(in any) (*network, error) {
+	var parsed struct {
+		AllowedDomains   []string     `json:"allowedDomains"`
+		ForbiddenDomains []string     `json:"forbiddenDomains"`
+		Proxy            *proxyConfig `json:"proxy"`
+		Egress           any          `json:"egress"`
+		Firewall         any          `json:"firewall"`
+		Subnet           string       `json:"subnet"`
+	}
+	text, err := json.Marshal(in)
+	if len(text) > maxNetworkBytes {
+		return nil, invalid("spec.network exceeds %d KiB", maxNetworkBytes>>10)
+	}
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.DisallowUnknownFields() // a misspelled list must not leave the network open
+	if err := cmp.Or(err, decoder.Decode(&parsed)); err != nil {
+		return nil, invalid("spec.network: %.300v; expected allowedDomains, forbiddenDomains and proxy {routing, bypass}", err)
+	}
+	switch {
+	case !empty(parsed.Egress):
+		return nil, api.NotImplemented("egress gateways", "remove spec.network.egress")
+	case !empty(parsed.Firewall):
+		return nil, api.NotImplemented("firewall rulesets", "remove spec.network.firewall; domain lists are always enforced")
+	case parsed.Subnet != "":
+		return nil, api.NotImplemented("private networks", "remove spec.network.subnet")
+	}
+	n := &network{parsed.AllowedDomains, parsed.ForbiddenDomains, parsed.Proxy}
+	p := n.proxy()
+	lists := [][]string{n.AllowedDomains, n.ForbiddenDomains, p.AllowedDomains, p.ForbiddenDomains, p.Bypass}
+	for _, route := range p.Routing {
+		lists = append(lists, route.Destinations)
+	}
+	for _, list := range lists {
+		for i := range list {
+			if list[i], err = domainPattern(list[i]); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return n, nil
+}
+
+var domainForm = regexp.MustCompile(`^([a-z0-9_-]{1,63}\.)*[a-z0-9_-]*[a-z][a-z0-9_-]*$`)
+
+// domainPattern normalizes a pattern of node.Egress.
+func domainPattern(text string) (string, error) {
+	pattern := strings.TrimSuffix(strings.ToLower(strings.TrimSpace(text)), ".")
+	domain := strings.TrimPrefix(pattern, "*.")
+	ascii, err := idna.Punycode.ToASCII(domain)
+	if pattern != "*" && (err != nil || !domainForm.MatchString(ascii)) {
+		return "", invalid("spec.network: %.80q is not a domain; use example.com, *.example.com or *, without a scheme, port or path", text)
+	}
+	return strings.TrimSuffix(pattern, domain) + ascii, nil
+}
+
+var (
+	placeholder = regexp.MustCompile(`\{\{SECRET:([^}]*)\}\}`)
+	secretName  = regexp.MustCompile(`^[A-Za-z0-9_.-]+$`)
+)
+
+// sealRoute validates a route and encrypts its secrets. Clients never get those
+// back, so a route that has none keeps those stored for the same destinations.
+func (s *Service) sealRoute(r *resource, route *proxyRoute) error {
+	if len(route.Destinations) == 0 {
+		return invalid("destinations is empty")
+	}
+	for name, value := range route.Secrets {
+		if !secretName.MatchString(name) || !httpguts.ValidHeaderFieldValue(value) {
+			return invalid("secret %.40q needs a name of letters, digits, dots, hyphens and underscores, and a value without line breaks", name)
+		}
+		sealed, err := s.Secrets.Seal(r.Workspace, manifest.Variable{Name: name, Value: value}, nil)
+		if err != nil {
+			return err
+		}
+		route.Secrets[name] = sealed.Value
+	}
+	for _, old := range r.Spec.Network.Rules.proxy().Routing {
+		if route.Secrets == nil && slices.Equal(old.Destinations, route.Destinations) {
+			route.Secrets = old.Secrets
+		}
+	}
+	for name, value := range route.Headers {
+		if !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) {
+			return invalid("header %.60q or its value has an invalid character", name)
+		}
+	}
+	for _, match := range placeholder.FindAllStringSubmatch(fmt.Sprint(route.Headers, route.Body), -1) {
+		if route.Secrets[match[1]] == "" {
+			return invalid("secret %.40q is not among this route's secrets", match[1])
+		}
+	}
+	return nil
+}
+
+// public returns the rules without their secrets, as Spec.Network.
+func (n networkState) public() any {
+	if n.Rules == nil {
+		return nil
+	}
+	out, p := *n.Rules, n.Rules.proxy()
+	p.Routing = slices.Clone(p.Routing)
+	for i := range p.Routing {
+		p.Routing[i].Secrets = nil
+	}
+	if out.Proxy != nil {
+		out.Proxy = &p
+	}
+	return out
+}
+
+// egress returns nil for a sandbox without rules.
+func (s *Service) egress(r *resource) (_ *node.Egress, err error) {
+	n := r.Spec.Network.Rules
+	if n == nil {
+		return nil, nil
+	}
+	p := n.proxy()
+	rules := &node.Egress{Allowed: slices.Concat(n.AllowedDomains, p.AllowedDomains), Forbidden: slices.Concat(n.ForbiddenDomains, p.ForbiddenDomains), Bypass: p.Bypass}
+	for _, route := range p.Routing {
+		secrets := map[string]string{}
+		for name, sealed := range route.Secrets {
+			if secrets[name], err = s.Secrets.Open(r.Workspace, manifest.Variable{Name: name, Value: sealed}); err != nil {
+				return nil, err
+			}
+		}
+		rules.Routes = append(rules.Routes, node.EgressRoute{Destinations: route.Destinations, Headers: route.Headers, Body: route.Body, Secrets: secrets})
+	}
+	return rules, nil
+}
+
+// syncNetwork applies changed rules, and restores them after a restart.
+func (s *Service) syncNetwork(r *resource) error {
+	agent, ok := s.Agent.(node.EgressSetter)
+	if !ok || r.Spec.Network.Rules == nil && r.Status.Network == r.Spec.Network.Version && r.Status.NetworkError == "" {
+		return nil
+	}
+	rules, err := s.egress(r)
+	if err == nil {
+		err = agent.SetEgress(instance(r, r.Status.Instance), rules)
+	}
+	if r.Status.Network, r.Status.NetworkError = r.Spec.Network.Version, ""; err != nil {
+		r.Status.NetworkError = api.PublicText(err)
+	}
+	return err
+}
+
+func proxyTrust() (env []node.Env) {
+	for _, name := range []string{"SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "PIP_CERT", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO", "NODE_EXTRA_CA_CERTS"} {
+		env = append(env, node.Env{Name: name, Value: path.Join(node.InsideDir, node.EgressCAFile)})
+	}
+	return env
+}
