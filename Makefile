@@ -45,7 +45,7 @@ test-quick: ## unit tests in short mode, without the race detector or whole clus
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: ## the tests that are too slow for `make test`
-	@scripts/install $(TEST_PROGRAMS) pgbench pip3
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3 minio
 	@scripts/test-long
 
 fuzz: ## every fuzz function for FUZZTIME each

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"time"
 
 	"google.golang.org/grpc"
@@ -49,6 +50,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallDeleteRecord: handle(s.deleteRecord),
 		meta.CallWatchRecords: handle(s.watchRecords),
 	})
+	maps.Copy(admin, s.snapshotCalls())
 	// Mounts need these, and have tokens only.
 	admin[meta.CallHello] = handle(s.hello)
 	admin[meta.CallMap] = handle(s.clusterMap)

@@ -141,7 +141,7 @@ func (m *maintainer) pass(ctx context.Context) error {
 // no entry makes a freed block live or opens a closed session, so a leader
 // that was deposed and does not know it yet deletes nothing that is needed.
 func (m *maintainer) deletable() (freed []tree.FreedBlock, closed []state.Session, err error) {
-	before := m.s.cfg.Clock.Now().Add(-m.s.cfg.FreeGrace).UnixNano()
+	before := m.s.holds.horizon(m.s.cfg.Clock.Now()).Add(-m.s.cfg.FreeGrace).UnixNano()
 	err = m.withView(func(v kv.View) (err error) {
 		if freed, err = tree.FreedBlocks(v, m.freed, before, freeBatch); err != nil {
 			return err

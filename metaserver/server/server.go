@@ -111,6 +111,7 @@ type Server struct {
 	hosts   []*host // by group id: 0 is the cluster group
 	peers   *peers
 	reserve *disk.Reserve
+	holds   holds
 	chunks  *members.Registry
 	ctx     context.Context
 	stop    context.CancelFunc

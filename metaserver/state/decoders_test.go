@@ -27,6 +27,8 @@ func FuzzDecoders(f *testing.F) {
 		new(feedState),
 		new(Follow),
 		new(ForgetFreed),
+		new(Import),
+		new(RestoreProgress),
 		new(InitCluster),
 		new(InitDrive),
 		new(Item),

@@ -94,6 +94,7 @@ func writeAndApply(t *testing.T) string {
 			w.changeServers()
 		}
 	}
+	w.apply(&Import{Backup: "b", Pairs: []Pair{{Key: keyLastLayer()}}}) // refused: the group is in use
 	w.requireAllKinds()
 	if w.done < w.ops/10 {
 		t.Errorf("only %d of %d operations did anything", w.done, w.ops)

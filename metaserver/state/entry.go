@@ -170,6 +170,7 @@ const (
 	kindRelocate       uint8 = 148
 	kindMoveBlocks     uint8 = 149
 	kindForgetSurplus  uint8 = 150
+	kindImport         uint8 = 159
 	kindInitCluster    uint8 = 160
 	kindPutServer      uint8 = 161
 	kindCreateDrive    uint8 = 162
@@ -209,6 +210,8 @@ func newInternal(k uint8) Internal {
 		return new(AllocGroups)
 	case kindSetQuota:
 		return new(SetQuota)
+	case kindImport:
+		return new(Import)
 	case kindRevoke:
 		return new(Revoke)
 	case kindRetoken:

@@ -151,6 +151,12 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (
 		return &meta.EmptyResult{}, revoke(tx, st, op)
 	case *Retoken:
 		return &meta.EmptyResult{}, retoken(tx, op)
+	case *Import:
+		return &meta.EmptyResult{}, m.importPairs(tx, op)
+	case *CreateDrive, *PutRecord:
+		if err := CheckNotRestoring(tx); err != nil {
+			return nil, err
+		}
 	case *Follow:
 		return &meta.EmptyResult{}, follow(tx, op)
 	}

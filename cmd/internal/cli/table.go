@@ -87,6 +87,7 @@ func buildSections() []section {
 		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{deployCommand(), envCommand()})},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(), servedKind("function").commands())},
 		{"Jobs", jobCommands()},
+		{"Backups and checks", []*Command{backupCommand(), restoreCommand(), fsckCommand()}},
 		{"Benchmarks", benchCommands()},
 		{"Membership", membershipCommands()},
 		{"Servers", []*Command{

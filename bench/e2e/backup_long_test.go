@@ -1,0 +1,167 @@
+//go:build long
+
+package e2e
+
+import (
+	"bytes"
+	"encoding/json"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"agentdrive/bench/cluster"
+	"agentdrive/metaserver/backup"
+)
+
+func wantFailure(t *testing.T, r cluster.Result, text string) {
+	t.Helper()
+	if r.Code <= 0 || !strings.Contains(r.Stderr, text) {
+		t.Errorf("want a failure with %q: %v", text, r)
+	}
+}
+
+func runBackup(t *testing.T, c *cluster.Cluster, dest string) (result backup.Result) {
+	t.Helper()
+	if err := json.Unmarshal([]byte(c.Do("backup", dest, "--json")), &result); err != nil {
+		t.Fatal(err)
+	}
+	return result
+}
+
+// startMinIO serves the bucket "backups" on loopback, and points the environment at it.
+func startMinIO(t *testing.T, c *cluster.Cluster) (client *minio.Client, stop func()) {
+	const address, user, password = "127.0.0.1:19000", "tester", "not-a-secret"
+	t.Setenv("PATH", os.Getenv("PATH")+":"+strings.TrimSpace(must(t, ".", "realpath", "-m", "../../bin/tools")))
+	dir := t.TempDir()
+	server := exec.Command("minio", "server", "--quiet", "--address", address, "--certs-dir", dir+"/certs", dir+"/data")
+	server.Env = []string{"HOME=" + dir, "MINIO_ROOT_USER=" + user, "MINIO_ROOT_PASSWORD=" + password, "MINIO_BROWSER=off", "MINIO_UPDATE=off"}
+	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := server.Start(); err != nil {
+		t.Fatalf("%v; `make test-long` installs it", err)
+	}
+	stop = func() { _, _ = server.Process.Kill(), server.Wait() }
+	t.Cleanup(stop)
+	c.Eventually("MinIO is ready", func() bool {
+		r, err := http.Get("http://" + address + "/minio/health/cluster")
+		return err == nil && r.Body.Close() == nil && r.StatusCode == http.StatusOK
+	})
+	client, err := minio.New(address, &minio.Options{Creds: credentials.NewStaticV4(user, password, "")})
+	if err == nil {
+		err = client.MakeBucket(t.Context(), "backups", minio.MakeBucketOptions{})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, value := range map[string]string{
+		"AWS_ENDPOINT_URL_S3": "http://" + address, "AWS_ACCESS_KEY_ID": user, "AWS_SECRET_ACCESS_KEY": password,
+		"AWS_SESSION_TOKEN": "", "AWS_SHARED_CREDENTIALS_FILE": dir + "/none", "AWS_CONFIG_FILE": dir + "/none",
+	} {
+		t.Setenv(name, value)
+	}
+	return client, stop
+}
+
+func TestBackupToS3(t *testing.T) {
+	fit(t)
+	c := cluster.Start(t, cluster.Options{Bin: binary, Groups: 2})
+	client, stopS3 := startMinIO(t, c)
+	const dest = "S3://backups/with space/"
+	mounts := map[string]string{}
+	for i, drive := range []string{"one", "two"} {
+		c.Do("drive", "create", drive)
+		mounts[drive] = c.Mount(drive, drive)
+		must(t, mounts[drive], "sh", "-c", "head -c 8M /dev/urandom >file && sync file")
+		if r := runBackup(t, c, dest); r.CopiedBytes != 8<<20 || r.Bytes != uint64(i+1)<<23 {
+			t.Errorf("backup %d: %+v", i+1, r)
+		}
+	}
+	wantFailure(t, start(t, 1).Run("restore", dest), "--groups 2")
+	restored := cluster.Start(t, cluster.Options{Bin: binary, Groups: 2})
+	restored.Do("restore", dest)
+	for drive, dir := range mounts {
+		must(t, dir, "cmp", "file", restored.Mount(drive, drive)+"/file")
+	}
+	restored.Do("fsck")
+
+	var block minio.ObjectInfo
+	for block = range client.ListObjects(t.Context(), "backups", minio.ListObjectsOptions{Prefix: "with space/blocks/", Recursive: true}) {
+	}
+	if _, err := client.PutObject(t.Context(), "backups", block.Key, bytes.NewReader(make([]byte, block.Size)), block.Size, minio.PutObjectOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	wantFailure(t, c.Run("restore", dest, "--verify-only"), "fails its checksum")
+	c.Do("backup", dest, "--verify")
+	c.Do("restore", dest, "--verify-only")
+
+	wantFailure(t, c.Run("backup", "s3://absent"), "create the bucket")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong")
+	wantFailure(t, c.Run("backup", dest), "check the credentials")
+	stopS3()
+	wantFailure(t, c.Run("backup", dest), "connection refused")
+	t.Setenv("AWS_ACCESS_KEY_ID", "")
+	wantFailure(t, c.Run("backup", dest), "no S3 credentials")
+}
+
+// killWhen starts a command on the cluster and kills it once condition holds.
+func killWhen(t *testing.T, c *cluster.Cluster, condition func() bool, args ...string) {
+	t.Helper()
+	cmd := exec.Command(binary, append(args, "--data", c.Data)...)
+	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir())
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
+	c.Eventually("the moment to kill "+args[0], condition)
+}
+
+func TestBackupThroughFailures(t *testing.T) {
+	fit(t)
+	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, NoRespawn: true})
+	c.Do("drive", "create", "demo")
+	a := c.Mount("demo", "a")
+	must(t, a, "sh", "-c", "head -c 64M /dev/urandom >file && seq 5000 | xargs touch")
+	c.Do("sync", a)
+
+	dest := t.TempDir()
+	must(t, "/", "mount", "-t", "tmpfs", "-o", "size=24M", "tmpfs", dest)
+	t.Cleanup(func() { must(t, "/", "umount", dest) })
+	wantFailure(t, c.Run("backup", dest), "no space left")
+	wantFailure(t, c.Run("restore", dest), "no complete backup")
+	must(t, "/", "mount", "-o", "remount,size=200M", dest)
+
+	c.Kill(c.Leader())
+	c.Kill(c.Server(cluster.Chunk, 1))
+	if r := runBackup(t, c, dest); r.CopiedBytes == 0 || r.CopiedBytes >= r.Bytes {
+		t.Errorf("the blocks of the failed backup were not reused: %+v", r)
+	}
+
+	// A FIFO in place of a block stops the restore halfway.
+	blocks, _ := filepath.Glob(dest + "/blocks/*/*")
+	block := blocks[len(blocks)-1]
+	must(t, "/", "sh", "-c", `mv "$0" "$0.saved" && mkfifo "$0"`, block)
+	restored := cluster.Start(t, cluster.Options{Bin: binary})
+	killWhen(t, restored, func() bool {
+		fifo, err := os.OpenFile(block, os.O_WRONLY|syscall.O_NONBLOCK, 0)
+		if err == nil {
+			t.Cleanup(func() { fifo.Close() })
+		}
+		return err == nil
+	}, "restore", dest)
+	must(t, "/", "mv", block+".saved", block)
+	wantFailure(t, restored.Run("fsck"), "incomplete")
+	restored.KillAll()
+	restored.Up()
+	restored.Do("restore", dest)
+	b := restored.Mount("demo", "b")
+	must(t, a, "cmp", "file", b+"/file")
+	if out := restored.Do("fsck"); !strings.Contains(out, "5002 files") {
+		t.Error(out)
+	}
+}

@@ -1,0 +1,87 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
+
+// A one-node cluster is backed up while it is being written, and restored into
+// three nodes that run beside it.
+func TestBackupAndRestore(t *testing.T) {
+	fit(t, "mkfs.ext4", "setfattr")
+	c := start(t, 1)
+	a := c.Mount("demo", "a")
+	must(t, a, "sh", "-ec", `mkdir -p d/e; head -c 9000000 /dev/urandom >d/big; echo small >d/e/small; ln d/big d/link
+		ln -s ../big d/e/symlink; truncate -s 50M d/sparse; setfattr -n user.k -v v d/big; chown 12:34 d/e/small; chmod 640 d/big`)
+	c.Do("sync", a)
+	c.Do("drive", "set", "demo", "--max-files", "1000000")
+	volume := newVolume(t, c, "db", "16MiB")
+	volume.attach(volume.dir)
+	volume.store("table", "rows")
+
+	// Each file is renamed into place before the next is begun, so a consistent
+	// backup has the first n files complete.
+	content := func(i int) string { return strings.Repeat(fmt.Sprintln(i), 20000) }
+	write(t, a+"/busy/0", content(0))
+	c.Do("sync", a)
+	var stop atomic.Bool
+	stopped := make(chan error, 1)
+	go func() {
+		var err error
+		for i := 1; i < 1000 && err == nil && !stop.Load(); i++ {
+			err = try(a, "sh", "-c", fmt.Sprintf("yes %d | head -n 20000 >tmp && sync tmp && mv tmp busy/%[1]d", i))
+		}
+		stopped <- err
+	}()
+	dest := filepath.Join(c.Root, "backup")
+	c.Do("backup", dest)
+	c.Do("fsck")
+	stop.Store(true)
+	if err := <-stopped; err != nil {
+		t.Fatal(err)
+	}
+
+	restored := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, NoRespawn: true})
+	restored.Do("restore", dest)
+	b := restored.Mount("demo", "b")
+	const describe = `find d -printf '%p %i %m %n %U %G %s %T@ %C@ %l\n' | sort; md5sum d/big d/sparse d/e/small; getfattr -d d/big`
+	if got, want := must(t, b, "sh", "-ec", describe), must(t, a, "sh", "-ec", describe); got != want {
+		t.Errorf("restored:\n%s\noriginal:\n%s", got, want)
+	}
+	files, err := os.ReadDir(b + "/busy")
+	if err != nil || len(files) == 0 {
+		t.Fatal(files, err)
+	}
+	for i := range files {
+		if read(t, fmt.Sprint(b, "/busy/", i)) != content(i) {
+			t.Errorf("file %d of %d differs", i, len(files))
+		}
+	}
+	if out := restored.Do("drive", "get", "demo", "--json"); !strings.Contains(out, ":1000000") {
+		t.Errorf("the quota is gone: %s", out)
+	}
+	copied := &testVolume{t: t, c: restored, name: "db", dir: restored.Root + "/m/db"}
+	t.Cleanup(func() { copied.run("detach", "--force") })
+	copied.attach(copied.dir)
+	copied.expect("table", "rows")
+	copied.do("detach")
+	volume.store("table", "the original is still attached")
+	volume.do("detach")
+
+	write(t, b+"/d/e/small", "changed")
+	if got := read(t, a+"/d/e/small"); got != "small\n" {
+		t.Errorf("the original changed to %q", got)
+	}
+	restored.WaitFor("healthy")
+	restored.Do("fsck")
+	restored.Kill(restored.Server(cluster.Chunk, 2))
+	if r := restored.Run("fsck", "--quick"); r.Code != 1 || !strings.Contains(r.Stdout, "unchecked: chunk server 2") {
+		t.Errorf("fsck with a server down: %v", r)
+	}
+}

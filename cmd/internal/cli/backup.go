@@ -1,0 +1,167 @@
+package cli
+
+import (
+	"context"
+	"encoding/hex"
+	"fmt"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/backup"
+	"agentdrive/volumes"
+)
+
+const locationHelp = "a directory, or s3://BUCKET/PREFIX"
+
+// maintenanceFlags returns a command's own flags and those for reaching the cluster.
+func maintenanceFlags(own ...Flag) []Flag {
+	for i := range own {
+		own[i].NoEnv = true
+	}
+	return append(own, dataFlag, serversFlag, keyFlag, timeoutFlag("each request to a server"))
+}
+
+func backupCommand() *Command {
+	return &Command{
+		Name: "backup", Run: runBackup, Summary: "back up a running cluster",
+		Help: `Copies all drives, volumes and API records, each as of one moment, while the cluster stays in use. Blocks that DEST already has are not copied again. The backup is not encrypted, and does not contain the cluster key.
+
+For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL for a service other than Amazon's.`,
+		Args:  []Arg{{Name: "DEST", Help: locationHelp}},
+		Flags: maintenanceFlags(Flag{Name: "verify", Help: "also read the blocks that DEST already has, and replace damaged ones"}),
+		Examples: []Example{
+			{Line: "agentdrive backup /srv/backup"},
+			{Line: "agentdrive backup s3://backups/agentdrive"},
+		},
+	}
+}
+
+func restoreCommand() *Command {
+	return &Command{
+		Name: "restore", Run: runRestore, Summary: "restore a backup into a new cluster",
+		Help: `The new cluster must be running, without a control plane, and must never have been used. It can have a different number of servers. An interrupted restore resumes when you run it again.`,
+		Args: []Arg{{Name: "SRC", Help: locationHelp}},
+		Flags: maintenanceFlags(
+			Flag{Name: "backup", Type: Text, Value: "ID", Help: "backup to use (default: the newest complete one)"},
+			Flag{Name: "list", Help: "list the backups instead of restoring"},
+			Flag{Name: "verify-only", Help: "read the backup and check all checksums instead of restoring"},
+			Flag{Name: "skip-damaged", Help: `go on if blocks in the backup are damaged; "agentdrive fsck" then names the affected files`}),
+		Examples: []Example{
+			{"agentdrive restore /srv/backup --data new", `after "agentdrive up --detach --no-controlplane --data new"`},
+			{Line: "agentdrive restore s3://backups/agentdrive --verify-only"},
+		},
+	}
+}
+
+func maintenanceConfig(in *Input) (cfg backup.Cluster, err error) {
+	cfg.Network, cfg.Timeout = rpc.TCP{}, in.duration("timeout")
+	if cfg.Servers, err = servers(in); err == nil {
+		cfg.Key, err = clusterKey(in)
+	}
+	return cfg, err
+}
+
+// byteProgress returns a function that prints its argument every five seconds.
+func (a *App) byteProgress(verb string) func(bytes uint64) {
+	last := time.Now()
+	return func(bytes uint64) {
+		if time.Since(last) >= 5*time.Second {
+			last = time.Now()
+			a.note("%s %s", verb, humanize.IBytes(bytes))
+		}
+	}
+}
+
+func runBackup(ctx context.Context, a *App, in *Input) error {
+	cfg, err := maintenanceConfig(in)
+	if err != nil {
+		return err
+	}
+	repository, err := backup.Open(ctx, in.Args[0])
+	if err != nil {
+		return err
+	}
+	repository.Progress = a.byteProgress("backed up")
+	r, err := repository.Backup(ctx, cfg, in.bool("verify"))
+	if err != nil {
+		return a.explain(in, err)
+	}
+	return a.result(r, "backup %s is complete: %s in blocks, %s copied", r.ID, humanize.IBytes(r.Bytes), humanize.IBytes(r.CopiedBytes))
+}
+
+func runRestore(ctx context.Context, a *App, in *Input) error {
+	for _, pair := range [][2]string{{"list", "verify-only"}, {"list", "backup"}, {"list", "skip-damaged"}, {"verify-only", "skip-damaged"}} {
+		if in.given[pair[0]] && in.given[pair[1]] {
+			return usage("--%s cannot be combined with --%s", pair[0], pair[1])
+		}
+	}
+	repository, err := backup.Open(ctx, in.Args[0])
+	if err != nil {
+		return err
+	}
+	if in.bool("list") {
+		return a.listBackups(ctx, repository)
+	}
+	m, err := repository.Find(ctx, in.text("backup"))
+	if err != nil {
+		return err
+	}
+	if in.bool("verify-only") {
+		repository.Progress = a.byteProgress("verified")
+		if err := repository.Verify(ctx, m); err != nil {
+			return err
+		}
+		return a.result(m, "backup %s is intact", m.ID)
+	}
+	cfg, err := maintenanceConfig(in)
+	if err != nil {
+		return errs.E("", errs.Other, "", err).WithHint("first start the new cluster with `agentdrive up --detach --no-controlplane --data NEW`, then pass --data NEW")
+	}
+	sameKey := cfg.Key != nil && hex.EncodeToString(cfg.Key.Public()) == m.PublicKey
+	a.note("restoring backup %s", m.ID)
+	repository.Progress = a.byteProgress("restored")
+	skipped, err := repository.Restore(ctx, m, cfg, in.bool("skip-damaged"))
+	if err != nil {
+		return a.explain(in, err)
+	}
+	if err := a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error { return c.ReleaseAll(ctx) }); err != nil {
+		return errs.E("", errs.Other, "the data is restored, but some volumes still name their old holders", err).WithHint("attach them with --steal")
+	}
+	if !sameKey {
+		a.note("the new cluster has a different key: old tokens are invalid, and the variables of agents and functions must be deployed again")
+	}
+	if skipped > 0 {
+		return errs.E("", errs.Corrupt, fmt.Sprintf("backup %s was restored without its damaged blocks (%d)", m.ID, skipped), nil).
+			WithHint("`agentdrive fsck` names the affected files")
+	}
+	return a.result(struct {
+		*backup.Manifest
+		SameKey bool `json:"same_key"`
+	}{m, sameKey}, "restored backup %s: %s in blocks", m.ID, humanize.IBytes(m.Bytes))
+}
+
+func (a *App) listBackups(ctx context.Context, repository *backup.Repository) error {
+	entries, err := repository.List(ctx)
+	if err != nil {
+		return err
+	}
+	var text strings.Builder
+	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	fmt.Fprint(w, "ID\tSTATE\tDRIVES\tSIZE\tCLUSTER")
+	for _, e := range entries {
+		details := "-\t-\t-"
+		if m := e.Manifest; m != nil {
+			details = fmt.Sprintf("%d\t%s\t%s", m.Drives, humanize.IBytes(m.Bytes), m.Cluster)
+		}
+		fmt.Fprintf(w, "\n%s\t%s\t%s", e.ID, e.State, details)
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	return a.result(entries, "%s", text.String())
+}

@@ -1,0 +1,71 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/fsck"
+)
+
+func fsckCommand() *Command {
+	return &Command{
+		Name: "fsck", Run: runFsck, Summary: "check a running cluster for damage",
+		Help: `Checks the metadata of all drives and volumes, reads every copy of every block, and looks for leaked blocks. Prints a line for each finding, with the path of each damaged file, and exits with 1 if a problem remains.
+
+With --json, each finding is a line of JSON, and the last line is the summary.`,
+		Flags: maintenanceFlags(
+			Flag{Name: "quick", Help: "check that copies exist, without reading them"},
+			Flag{Name: "repair", Help: "after printing the plan, replace bad copies and delete leaked blocks"}),
+		Examples: []Example{{"agentdrive fsck", "check, and show what --repair would do"}, {Line: "agentdrive fsck --repair"}},
+	}
+}
+
+func plural(n uint64, noun string) string { return english.Plural(int(n), noun, "") }
+
+func findingText(f fsck.Finding) string {
+	text := string(f.Kind) + ": "
+	if f.Path != "" {
+		text += fmt.Sprintf("%q in ", f.Path)
+	}
+	if f.Drive != "" {
+		text += "drive " + f.Drive + ": "
+	}
+	if text += f.Detail; f.Repair != "" {
+		text += "; repair: " + f.Repair
+	}
+	return text
+}
+
+func runFsck(ctx context.Context, a *App, in *Input) error {
+	cfg, err := maintenanceConfig(in)
+	if err != nil {
+		return err
+	}
+	var printErr error
+	s, err := fsck.Run(ctx, cfg, fsck.Options{
+		Quick: in.bool("quick"), Repair: in.bool("repair"), Progress: a.byteProgress("checked"),
+		Found:     func(f fsck.Finding) { printErr = cmp.Or(printErr, a.result(f, "%s", findingText(f))) },
+		Repairing: func(s fsck.Summary) { a.note("carrying out the %s listed above", plural(s.Repairable, "repair")) },
+	})
+	if err != nil {
+		return a.explain(in, err)
+	}
+	if s.PendingCopies > 0 {
+		a.note("the cluster is already restoring %s", plural(s.PendingCopies, "copy"))
+	}
+	err = cmp.Or(printErr, a.result(s, "checked %s and %s (%s): %s, %d repaired",
+		plural(s.Files, "file"), plural(s.Blocks, "block"), humanize.IBytes(s.Bytes), plural(s.Problems, "problem"), s.Repaired))
+	if err != nil || s.Problems == s.Repaired {
+		return err
+	}
+	hint := "start any servers that are down, and replace damaged files from a backup"
+	if s.Repairable > s.Repaired {
+		hint = fmt.Sprintf("`agentdrive fsck --repair` fixes %d of them", s.Repairable)
+	}
+	return errs.E("", errs.Corrupt, plural(s.Problems-s.Repaired, "unrepaired problem"), nil).WithHint(hint)
+}

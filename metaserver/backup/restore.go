@@ -1,0 +1,216 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/snapshot"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
+	"agentdrive/replication/store"
+)
+
+// Limits of one import. A larger pair goes alone, and still fits a Raft entry.
+const (
+	batchBytes  = 128 << 10
+	batchBlocks = 256
+)
+
+// Restore copies a backup into a running cluster that has never been used, or
+// resumes an interrupted restore. With skipDamaged it leaves out the content of
+// blocks that are damaged in the backup, and returns how many there were.
+func (r *Repository) Restore(ctx context.Context, m *Manifest, cfg Cluster, skipDamaged bool) (skipped uint64, err error) {
+	cluster, err := snapshot.Connect(ctx, cfg)
+	if err != nil {
+		return 0, err
+	}
+	defer cluster.Close()
+	groups := uint32(len(m.Metadata))
+	if have := cluster.Map().Groups; have < int(groups)-1 {
+		return 0, errs.E("", errs.Refused, fmt.Sprintf("the backup has %d drive groups, but the cluster has %d", groups-1, have), nil).
+			WithHint(fmt.Sprintf("create the new cluster with --groups %d", groups-1))
+	}
+	files, err := snapshot.NewFiles()
+	if err != nil {
+		return 0, err
+	}
+	defer files.Close()
+	if err := r.fetchMetadata(ctx, m, files); err != nil {
+		return 0, err
+	}
+	x := &restorer{repository: r, cluster: cluster, id: m.ID, skipDamaged: skipDamaged}
+	// Group 0 begins first, which keeps others from using the cluster, and
+	// finishes last, which makes the drives visible.
+	if progress, err := x.send(ctx, 0, nil, false); err != nil {
+		return 0, err
+	} else if progress.Done {
+		return 0, errs.E("", errs.Exist, "backup "+m.ID+" has already been restored into this cluster", nil).WithHint("to go back to it, restore it into another new cluster")
+	}
+	err = files.View(ctx, 0, func(root kv.View) error {
+		drives, err := state.Drives(root)
+		named := map[meta.DriveID]bool{}
+		for _, d := range drives {
+			named[d.ID] = true
+		}
+		for group := uint32(1); group < groups && err == nil; group++ {
+			err = files.Load(ctx, group, func(s *store.Store) error {
+				v, err := quiesce(ctx, s, m, named)
+				if err != nil {
+					return err
+				}
+				defer v.Release()
+				return x.importGroup(ctx, group, v)
+			})
+		}
+		if err != nil {
+			return err
+		}
+		return x.importGroup(ctx, 0, root)
+	})
+	if err != nil && errs.HintOf(err) == "" {
+		err = errs.E("", errs.Other, "", err).WithHint("run the same command again to resume the restore")
+	}
+	return x.skipped.Load(), err
+}
+
+// quiesce ends the old cluster's sessions and pending work in a local copy of a
+// group. It is deterministic, so a resumed restore sees the same pairs.
+func quiesce(ctx context.Context, s *store.Store, m *Manifest, named map[meta.DriveID]bool) (*store.View, error) {
+	for done := false; !done; {
+		at := s.Applied()
+		tx, err := s.Begin()
+		if err != nil {
+			return nil, err
+		}
+		done, err = state.Quiesce(tx, tree.Stamp{Index: at.Index + 1, Now: m.Time.UnixNano()}, named)
+		if err = cmp.Or(err, ctx.Err()); err == nil {
+			err = tx.Commit(at.Index+1, at.Term)
+		}
+		if tx.Discard(); err != nil {
+			return nil, err
+		}
+	}
+	return s.View()
+}
+
+// restorer copies groups from a repository into a cluster.
+type restorer struct {
+	repository  *Repository
+	cluster     *snapshot.Cluster
+	id          string
+	skipDamaged bool
+	skipped     atomic.Uint64
+	bytes       uint64
+}
+
+func (x *restorer) send(ctx context.Context, group uint32, pairs []state.Pair, done bool) (progress state.RestoreProgress, err error) {
+	call := &snapshot.ImportCall{Group: group, Import: state.Import{Backup: x.id, Pairs: pairs, Done: done}}
+	err = x.cluster.Call(ctx, group, snapshot.CallImport, call, &progress)
+	return progress, err
+}
+
+// importGroup sends a group's pairs in key order, from where the cluster stands.
+func (x *restorer) importGroup(ctx context.Context, group uint32, v kv.View) error {
+	drives, err := state.GroupDrives(v)
+	if err != nil {
+		return err
+	}
+	owners := map[meta.LayerID]chunk.Owner{}
+	for _, d := range drives {
+		owners[d.Layer] = chunk.Owner{Group: group, Drive: uint64(d.ID)}
+	}
+	progress, err := x.send(ctx, group, nil, false)
+	for err == nil && !progress.Done {
+		if err := x.cluster.RefreshMap(ctx); err != nil {
+			return err
+		}
+		var b batch
+		if b, err = x.nextBatch(v, group, progress.LastKey); err != nil {
+			return err
+		}
+		// A block's record is imported only after all its copies are durable.
+		g, running := errgroup.WithContext(ctx)
+		g.SetLimit(transfers)
+		for _, block := range b.blocks {
+			g.Go(func() error { return x.storeBlock(running, block, owners[block.rec.Layer]) })
+			x.bytes += uint64(block.rec.Len)
+			x.repository.Progress(x.bytes)
+		}
+		if err = g.Wait(); err == nil {
+			progress, err = x.send(ctx, group, b.pairs, !b.more)
+		}
+	}
+	return err
+}
+
+type batch struct {
+	pairs  []state.Pair
+	blocks []placedBlock
+	more   bool
+}
+
+type placedBlock struct {
+	id      chunk.BlockID
+	rec     tree.BlockRec
+	servers []chunk.ServerID
+}
+
+// nextBatch reads the pairs after a key, and places their blocks in the new cluster.
+func (x *restorer) nextBatch(v kv.View, group uint32, after []byte) (b batch, err error) {
+	size := 0
+	scanErr := v.Scan(append(bytes.Clone(after), 0), nil, func(key, value []byte) bool {
+		if !state.Restorable(group, key) {
+			return true
+		}
+		if b.more = size > 0 && size+len(key)+len(value) > batchBytes || len(b.blocks) == batchBlocks; b.more {
+			return false
+		}
+		var block placedBlock
+		var isBlock bool
+		if block.id, block.rec, isBlock, err = tree.DecodeBlock(key, value); err != nil || isBlock && block.rec.State != tree.BlockLive {
+			return err == nil
+		}
+		if isBlock {
+			block.rec.Missing = nil
+			block.rec.PG, block.rec.Epoch, block.servers, err = x.cluster.Map().Place(block.id)
+			b.blocks, value = append(b.blocks, block), tree.EncodeBlock(block.rec)
+		}
+		b.pairs = append(b.pairs, state.Pair{Key: bytes.Clone(key), Value: bytes.Clone(value)})
+		size += len(key) + len(value)
+		return err == nil
+	})
+	return b, cmp.Or(err, scanErr)
+}
+
+func (x *restorer) storeBlock(ctx context.Context, b placedBlock, owner chunk.Owner) error {
+	data, err := x.repository.getSealed(ctx, blockName(b.id))
+	if errs.Is(err, errs.Corrupt) {
+		if x.skipDamaged {
+			x.skipped.Add(1)
+			return nil
+		}
+		return errs.E("", errs.Other, "", err).WithHint("replace the object and run the restore again, or add --skip-damaged to restore everything else")
+	} else if err != nil {
+		return err
+	}
+	block := chunk.Block{ID: b.id, Owner: owner, Data: data, Sums: chunk.Sums(data)}
+	var g errgroup.Group
+	for _, server := range b.servers {
+		g.Go(func() error {
+			return x.cluster.AtChunkServer(ctx, server, func(ctx context.Context, c *chunkclient.Client) error {
+				return c.Put(ctx, x.cluster.Grant(chunk.RightWrite), block)
+			})
+		})
+	}
+	return g.Wait()
+}

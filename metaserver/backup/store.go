@@ -1,0 +1,107 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"agentdrive/internal/errs"
+)
+
+// objectStore holds objects under slash-separated names. A missing object is fs.ErrNotExist.
+type objectStore interface {
+	// put stores an object durably, and either whole or not at all.
+	put(ctx context.Context, name string, r io.Reader, size int64) error
+	get(ctx context.Context, name string) (io.ReadCloser, error)
+	size(ctx context.Context, name string) (int64, error)
+	// list returns the sorted names of the directories in dir.
+	list(ctx context.Context, dir string) ([]string, error)
+}
+
+func openStore(ctx context.Context, location string) (objectStore, error) {
+	scheme, rest, isURL := strings.Cut(location, "://")
+	switch {
+	case isURL && strings.EqualFold(scheme, "s3"):
+		return openS3(ctx, rest)
+	case isURL || location == "" || strings.HasPrefix(strings.ToLower(location), "s3:"):
+		return nil, errs.E("", errs.Usage, "unsupported backup location "+strconv.Quote(location), nil).WithHint("use a directory or s3://BUCKET/PREFIX")
+	}
+	return dirStore(location), nil
+}
+
+// dirStore keeps objects as files that only their owner can read.
+type dirStore string
+
+func (d dirStore) path(name string) string { return filepath.Join(string(d), name) }
+
+func syncDir(dir string) error {
+	f, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
+
+// makeDir is a durable os.MkdirAll.
+func makeDir(dir string) error {
+	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := makeDir(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return syncDir(filepath.Dir(dir))
+}
+
+func (d dirStore) put(_ context.Context, name string, r io.Reader, _ int64) error {
+	dir := filepath.Dir(d.path(name))
+	if err := makeDir(dir); err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(dir, ".partial-")
+	if err != nil {
+		return err
+	}
+	defer os.Remove(f.Name())
+	_, err = io.Copy(f, r)
+	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	if err := os.Rename(f.Name(), d.path(name)); err != nil {
+		return err
+	}
+	return syncDir(dir)
+}
+
+func (d dirStore) get(_ context.Context, name string) (io.ReadCloser, error) {
+	return os.Open(d.path(name))
+}
+
+func (d dirStore) size(_ context.Context, name string) (int64, error) {
+	info, err := os.Stat(d.path(name))
+	if err != nil {
+		return 0, err
+	}
+	return info.Size(), nil
+}
+
+func (d dirStore) list(_ context.Context, dir string) (names []string, err error) {
+	entries, err := os.ReadDir(d.path(dir))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	for _, e := range entries {
+		if e.IsDir() {
+			names = append(names, e.Name())
+		}
+	}
+	return names, err
+}

@@ -1,0 +1,235 @@
+// Package fsck checks a running cluster: a snapshot of its metadata for
+// consistency, and the chunk servers against that snapshot.
+package fsck
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/snapshot"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
+)
+
+// defaultBatch bounds memory: it is the number of inodes or blocks held at a time.
+const defaultBatch = 250_000
+
+// Cluster says how to reach a cluster.
+type Cluster = snapshot.Config
+
+// Kind classifies a finding.
+type Kind string
+
+// Kinds of findings. All but OverQuota are problems.
+const (
+	Metadata    Kind = "metadata"     // records contradict each other
+	DamagedFile Kind = "damaged-file" // some of its data has no intact copy
+	BadCopy     Kind = "bad-copy"     // missing or corrupt, while another copy is intact
+	LeakedBlock Kind = "leaked-block" // stored, but nothing refers to it
+	Unchecked   Kind = "unchecked"    // a chunk server did not answer
+	OverQuota   Kind = "over-quota"   // legal after a quota was lowered
+)
+
+// Finding is something that the check found.
+type Finding struct {
+	Kind   Kind   `json:"kind"`
+	Drive  string `json:"drive,omitempty"`
+	Path   string `json:"path,omitempty"`
+	Detail string `json:"detail"`
+	Repair string `json:"repair,omitempty"` // what a repair would do
+}
+
+// Summary counts what was checked and found.
+type Summary struct {
+	Drives        uint64 `json:"drives"`
+	Files         uint64 `json:"files"`
+	Blocks        uint64 `json:"blocks"`
+	Bytes         uint64 `json:"bytes"`
+	PendingCopies uint64 `json:"pending_copies"` // that the cluster is already restoring
+	Problems      uint64 `json:"problems"`
+	Repairable    uint64 `json:"repairable"`
+	Repaired      uint64 `json:"repaired"`
+}
+
+// Options configures a check. The functions are required, and are not called concurrently.
+type Options struct {
+	Quick  bool // check that copies exist, without reading them
+	Repair bool
+	Batch  uint64 // inodes or blocks in memory at a time; 0 for the default
+
+	Found     func(Finding)
+	Progress  func(bytes uint64)
+	Repairing func(planned Summary) // after all findings, before the first change
+}
+
+type checker struct {
+	Options
+	cluster *snapshot.Cluster
+	plan    *plan
+	names   map[meta.DriveID]state.Drive
+
+	mu      sync.Mutex // guards the fields below, plan and calls of Found
+	summary Summary
+	down    map[chunk.ServerID]bool
+}
+
+// Run checks a cluster. An error means that the check or a repair could not be
+// completed; problems in the cluster are findings.
+func Run(ctx context.Context, cfg Cluster, o Options) (_ Summary, err error) {
+	if o.Batch == 0 {
+		o.Batch = defaultBatch
+	}
+	c := &checker{Options: o, names: map[meta.DriveID]state.Drive{}, down: map[chunk.ServerID]bool{}}
+	if c.cluster, err = snapshot.Connect(ctx, cfg); err != nil {
+		return Summary{}, err
+	}
+	defer c.cluster.Close()
+	snap, err := snapshot.Take(ctx, c.cluster)
+	if err != nil {
+		return Summary{}, err
+	}
+	defer func() { err = errors.Join(err, snap.Close()) }()
+	if c.plan, err = newPlan(snap.Dir); err != nil {
+		return Summary{}, err
+	}
+	defer c.plan.close()
+	err = snap.View(ctx, 0, func(v kv.View) error {
+		drives, err := state.Drives(v)
+		for _, d := range drives {
+			c.names[d.ID] = d
+		}
+		return err
+	})
+	for group := uint32(1); group < snap.Groups && err == nil; group++ {
+		err = snap.View(ctx, group, func(v kv.View) error { return (&groupChecker{checker: c, id: group, view: v}).run(ctx) })
+	}
+	if err == nil && o.Repair && c.summary.Repairable > 0 {
+		o.Repairing(c.summary)
+		c.summary.Repaired, err = c.plan.execute(ctx, c.cluster)
+	}
+	return c.summary, err
+}
+
+func (c *checker) report(f Finding) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if f.Kind != OverQuota {
+		c.summary.Problems++
+	}
+	c.Found(f)
+}
+
+func (c *checker) reportRepairable(f Finding, a action) error {
+	f.Repair = a.String()
+	c.report(f)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.summary.Repairable++
+	return c.plan.add(a)
+}
+
+// groupChecker checks one drive group.
+type groupChecker struct {
+	*checker
+	id           uint32
+	view         kv.View
+	drives       []state.DriveState
+	inconsistent bool // the block table cannot be trusted to tell what is unused
+}
+
+func (g *groupChecker) run(ctx context.Context) (err error) {
+	if g.drives, err = state.GroupDrives(g.view); err != nil {
+		return err
+	}
+	g.drives = slices.DeleteFunc(g.drives, func(d state.DriveState) bool { return d.Dropped })
+	for _, d := range g.drives {
+		if err := g.checkDrive(d); err != nil {
+			return fmt.Errorf("drive %s: %w", d.Name, err)
+		}
+	}
+	var blocks uint64
+	if err := tree.ScanBlocks(g.view, chunk.BlockID{}, func(chunk.BlockID, tree.BlockRec) bool { blocks++; return true }); err != nil {
+		return err
+	}
+	err = tree.CheckBlocksInPasses(g.view, blocks/g.Batch+1, func(problem string) {
+		g.inconsistent = true
+		g.report(Finding{Kind: Metadata, Detail: fmt.Sprintf("group %d: %s", g.id, problem)})
+	})
+	if err == nil {
+		err = g.checkCopies(ctx)
+	}
+	if err == nil && !g.inconsistent {
+		err = g.findLeaks(ctx)
+	}
+	return err
+}
+
+func (g *groupChecker) checkDrive(d state.DriveState) error {
+	bytes, files, err := d.Space().Stats(g.view)
+	if err != nil {
+		return err
+	}
+	g.summary.Drives++
+	g.summary.Files += files
+	if g.names[d.ID].Group != g.id {
+		g.report(Finding{Kind: Metadata, Drive: d.Name, Detail: fmt.Sprintf("drive %d is not in the cluster's list of drives", d.ID)})
+	}
+	if d.MaxBytes > 0 && bytes > d.MaxBytes {
+		g.report(Finding{Kind: OverQuota, Drive: d.Name, Detail: fmt.Sprintf("%d bytes, the quota is %d", bytes, d.MaxBytes)})
+	}
+	if d.MaxFiles > 0 && files > d.MaxFiles {
+		g.report(Finding{Kind: OverQuota, Drive: d.Name, Detail: fmt.Sprintf("%d files, the quota is %d", files, d.MaxFiles)})
+	}
+	findings := g.newFileFindings(d, Metadata)
+	var failed error
+	err = d.Space().CheckInPasses(g.view, files/g.Batch+1, func(ino meta.Ino, problem string) {
+		g.inconsistent = true
+		if ino == 0 {
+			g.report(Finding{Kind: Metadata, Drive: d.Name, Detail: problem})
+		} else if failed == nil {
+			failed = findings.add(ino, problem)
+		}
+	})
+	return errors.Join(err, failed, findings.flush())
+}
+
+// fileFindings reports findings about inodes in batches, because finding paths
+// means reading all directories.
+type fileFindings struct {
+	group   *groupChecker
+	drive   state.DriveState
+	kind    Kind
+	details map[meta.Ino][]string
+	count   uint64
+}
+
+func (g *groupChecker) newFileFindings(d state.DriveState, kind Kind) *fileFindings {
+	return &fileFindings{group: g, drive: d, kind: kind, details: map[meta.Ino][]string{}}
+}
+
+func (f *fileFindings) add(ino meta.Ino, detail string) error {
+	f.details[ino] = append(f.details[ino], detail)
+	if f.count++; f.count%f.group.Batch != 0 {
+		return nil
+	}
+	return f.flush()
+}
+
+func (f *fileFindings) flush() error {
+	if len(f.details) == 0 {
+		return nil
+	}
+	defer clear(f.details)
+	return f.drive.Space().Paths(f.group.view, slices.Sorted(maps.Keys(f.details)), func(ino meta.Ino, path string) {
+		for _, detail := range f.details[ino] {
+			f.group.report(Finding{Kind: f.kind, Drive: f.drive.Name, Path: path, Detail: detail})
+		}
+	})
+}

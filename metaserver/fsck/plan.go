@@ -1,0 +1,79 @@
+package fsck
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/metaserver/internal/snapshot"
+)
+
+// action repairs one copy of a block.
+type action struct {
+	Block  chunk.BlockID
+	Server chunk.ServerID
+	Source chunk.ServerID // to copy it from; 0 deletes it
+}
+
+func (a action) String() string {
+	if a.Source == 0 {
+		return "delete it"
+	}
+	return fmt.Sprintf("copy it from chunk server %d", a.Source)
+}
+
+func (a action) apply(ctx context.Context, cluster *snapshot.Cluster) error {
+	grant, ids := cluster.Grant(chunk.RightRead|chunk.RightWrite|chunk.RightDelete), []chunk.BlockID{a.Block}
+	return cluster.AtChunkServer(ctx, a.Server, func(ctx context.Context, c *chunkclient.Client) error {
+		if a.Source == 0 {
+			return c.Delete(ctx, grant, ids)
+		}
+		results, err := c.Pull(ctx, grant, cluster.Chunks.Addr(a.Source), ids)
+		if err != nil {
+			return err
+		}
+		return results[0].Err
+	})
+}
+
+// plan is a list of actions in a temporary file, since it can be long.
+type plan struct{ file *os.File }
+
+func newPlan(dir string) (*plan, error) {
+	file, err := os.CreateTemp(dir, "plan-")
+	return &plan{file}, snapshot.TempError(err)
+}
+
+func (p *plan) close() { p.file.Close() }
+
+func (p *plan) add(a action) error {
+	return snapshot.TempError(binary.Write(p.file, binary.BigEndian, a))
+}
+
+// execute tries every action, and returns how many succeeded and the first failure.
+func (p *plan) execute(ctx context.Context, cluster *snapshot.Cluster) (done uint64, failure error) {
+	if _, err := p.file.Seek(0, io.SeekStart); err != nil {
+		return 0, err
+	}
+	for r := bufio.NewReader(p.file); ctx.Err() == nil; {
+		var a action
+		if err := binary.Read(r, binary.BigEndian, &a); errors.Is(err, io.EOF) {
+			return done, failure
+		} else if err != nil {
+			return done, err
+		}
+		if err := a.apply(ctx, cluster); err != nil {
+			failure = cmp.Or(failure, fmt.Errorf("cannot repair block %v on chunk server %d: %w", a.Block, a.Server, err))
+		} else {
+			done++
+		}
+	}
+	return done, ctx.Err()
+}

@@ -1,0 +1,89 @@
+package snapshot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"agentdrive/internal/disk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/replication/store"
+)
+
+// Files is a temporary directory with a snapshot stream for each group.
+type Files struct{ Dir string }
+
+// NewFiles creates the directory.
+func NewFiles() (Files, error) {
+	dir, err := os.MkdirTemp("", "agentdrive-snapshot-")
+	return Files{dir}, TempError(err)
+}
+
+// TempError explains a failure to write temporary files. It returns nil for nil.
+func TempError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return errs.E("", errs.IO, "cannot write temporary files", err).WithHint("set TMPDIR to a directory with room for three times the metadata")
+}
+
+// Path returns the name of a group's file.
+func (f Files) Path(group uint32) string { return filepath.Join(f.Dir, fmt.Sprint("group-", group)) }
+
+// Close removes the directory.
+func (f Files) Close() error { return os.RemoveAll(f.Dir) }
+
+// Load verifies a group's stream, loads it into a temporary store on disk and
+// passes that to use.
+func (f Files) Load(ctx context.Context, group uint32, use func(*store.Store) error) (err error) {
+	stream, err := os.Open(f.Path(group))
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	defer context.AfterFunc(ctx, func() { stream.Close() })()
+	// With a reserve, a full disk is an error instead of SIGBUS.
+	reserve, noWait := disk.NewReserve(f.Dir, store.WorkingSpace), make(chan struct{})
+	close(noWait)
+	if err := reserve.Ensure(); err != nil {
+		return TempError(err)
+	}
+	dir := f.Path(group) + ".store"
+	s, err := store.Open(store.Options{Dir: dir, Log: slog.New(slog.DiscardHandler), Reserve: reserve, Stop: noWait})
+	if err != nil {
+		return TempError(err)
+	}
+	defer func() { err = errors.Join(err, s.Close(), os.RemoveAll(dir)) }()
+	if err := s.Restore(stream); errs.Is(err, errs.NoSpace) {
+		return TempError(err)
+	} else if err != nil {
+		return fmt.Errorf("metadata of group %d: %w", group, err)
+	}
+	return use(s)
+}
+
+// View is Load for a caller that only reads. Scans fail once ctx has ended.
+func (f Files) View(ctx context.Context, group uint32, use func(kv.View) error) error {
+	return f.Load(ctx, group, func(s *store.Store) error {
+		v, err := s.View()
+		if err != nil {
+			return err
+		}
+		defer v.Release()
+		return use(cancelableView{v, ctx})
+	})
+}
+
+type cancelableView struct {
+	kv.View
+	ctx context.Context
+}
+
+func (v cancelableView) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
+	err := v.View.Scan(lo, hi, func(key, val []byte) bool { return v.ctx.Err() == nil && fn(key, val) })
+	return errors.Join(err, v.ctx.Err())
+}

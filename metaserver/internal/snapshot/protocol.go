@@ -1,0 +1,70 @@
+// Package snapshot takes a consistent copy of a running cluster's metadata and
+// keeps the blocks that it refers to from being deleted. Backup and fsck work on
+// such a copy, so the servers only have to export it.
+package snapshot
+
+import (
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
+)
+
+// Calls of meta.AdminService. Only CallImport changes replicated state.
+const (
+	CallHold   = "HoldBlocks"    // HoldCall -> meta.Empty; any server
+	CallOpen   = "OpenSnapshot"  // Ref -> OpenReply; leader of the group
+	CallRead   = "ReadSnapshot"  // Ref -> ReadReply; the server that opened it
+	CallBlocks = "InspectBlocks" // BlocksCall -> BlocksReply; leader of the group
+	CallImport = "Import"        // ImportCall -> state.RestoreProgress; leader of the group
+)
+
+// HoldTTL is how long a hold and its snapshots outlive their last renewal.
+const HoldTTL = time.Minute
+
+// HoldCall creates, renews or releases a hold. While it lasts, the server does
+// not delete blocks that were freed after the hold began.
+type HoldCall struct {
+	ID      string
+	Age     time.Duration // of the hold, for a server that has restarted
+	Release bool
+}
+
+// Ref names the snapshot of one group under a hold.
+type Ref struct {
+	Hold  string
+	Group uint32
+}
+
+// OpenReply describes a snapshot that is ready to be read.
+type OpenReply struct {
+	Address string // of the server that has it
+	Index   uint64 // of the last Raft entry in it
+	Drives  string // in group 0, a hash of the list of drives
+}
+
+// ReadReply is the next piece of a snapshot stream; it is empty at the end.
+type ReadReply struct{ Data []byte }
+
+// BlocksCall asks for the current state of blocks.
+type BlocksCall struct {
+	Group  uint32
+	Blocks []chunk.Info
+}
+
+// BlocksReply has a status for each block, in order.
+type BlocksReply struct{ Blocks []BlockStatus }
+
+// BlockStatus is what a group knows about a block.
+type BlockStatus struct {
+	Record *tree.BlockRec // nil if there is none
+	// Pending: a block without a record may still be published, or is about to be deleted.
+	Pending bool
+}
+
+// ImportCall adds part of a backup to a group.
+type ImportCall struct {
+	Group uint32
+	state.Import
+}

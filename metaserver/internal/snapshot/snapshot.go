@@ -1,0 +1,140 @@
+package snapshot
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+const (
+	renewInterval = 2 * time.Second
+	// exactAttempts is how often Take tries to catch group 0 without any change.
+	// After that it accepts changed API records, but never a changed list of drives.
+	exactAttempts = 10
+	maxAttempts   = 50
+)
+
+// Snapshot is a copy of every group's state in temporary files.
+type Snapshot struct {
+	Files
+	Groups uint32 // number of groups, including group 0
+
+	cluster *Cluster
+	hold    string
+	started time.Time
+	stop    context.CancelFunc
+	renewal sync.WaitGroup
+}
+
+// Take copies the cluster's metadata. Until Close, its blocks are not deleted.
+func Take(ctx context.Context, c *Cluster) (*Snapshot, error) {
+	files, err := NewFiles()
+	if err != nil {
+		return nil, err
+	}
+	s := &Snapshot{Files: files, Groups: uint32(c.Map().Groups) + 1, cluster: c, hold: rand.Text(), started: time.Now()}
+	ctx, s.stop = context.WithCancel(ctx)
+	s.renew(ctx, false)
+	s.renewal.Go(func() {
+		for Sleep(ctx, renewInterval) == nil {
+			s.renew(ctx, false)
+		}
+	})
+	for attempt := 1; ; attempt++ {
+		err = s.fetch(ctx, attempt <= exactAttempts)
+		if !errs.Is(err, errs.Again) || attempt == maxAttempts || Sleep(ctx, 100*time.Millisecond) != nil {
+			break
+		}
+	}
+	if err == nil {
+		err = c.RefreshMap(ctx) // so that it has every epoch in the snapshot
+	}
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return s, nil
+}
+
+// Sleep waits for d, or until ctx ends.
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}
+
+// renew sends the hold to every metadata server, since any may become a leader.
+// Errors are ignored: a server that is down deletes nothing, and a block that
+// does get deleted makes its reader fail.
+func (s *Snapshot) renew(ctx context.Context, release bool) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	call := &HoldCall{ID: s.hold, Age: time.Since(s.started), Release: release}
+	var wg sync.WaitGroup
+	for _, address := range s.cluster.meta.Servers() {
+		wg.Go(func() { _ = s.cluster.meta.At(ctx, address, CallHold, call, &meta.Empty{}) })
+	}
+	wg.Wait()
+}
+
+// fetch opens the drive groups between two snapshots of group 0, which must
+// agree, and downloads them. errs.Again means that another attempt may succeed.
+func (s *Snapshot) fetch(ctx context.Context, exact bool) error {
+	opened := make([]OpenReply, s.Groups+1)
+	for i := range opened {
+		ref := Ref{s.hold, uint32(i) % s.Groups}
+		if err := s.cluster.Call(ctx, ref.Group, CallOpen, &ref, &opened[i]); err != nil {
+			return err
+		}
+	}
+	before, after := opened[0], opened[s.Groups]
+	if before.Drives != after.Drives || exact && before.Index != after.Index {
+		return errs.E("", errs.Again, "drives are being created or deleted too often to take a snapshot", nil).WithHint("try again later")
+	}
+	opened[0] = after
+	for group := range s.Groups {
+		if err := s.download(ctx, Ref{s.hold, group}, opened[group].Address); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Snapshot) download(ctx context.Context, ref Ref, address string) error {
+	f, err := os.Create(s.Path(ref.Group))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for {
+		var piece ReadReply
+		request, cancel := context.WithTimeout(ctx, s.cluster.Timeout)
+		err := s.cluster.meta.At(request, address, CallRead, &ref, &piece)
+		cancel()
+		if errs.Is(err, errs.Unavailable) || errs.Is(err, errs.Timeout) {
+			return errs.E("", errs.Again, fmt.Sprintf("lost the snapshot of group %d", ref.Group), err)
+		}
+		if err != nil || len(piece.Data) == 0 {
+			return errors.Join(err, f.Close())
+		}
+		if _, err := f.Write(piece.Data); err != nil {
+			return TempError(err)
+		}
+	}
+}
+
+// Close releases the hold and removes the files.
+func (s *Snapshot) Close() error {
+	s.stop()
+	s.renewal.Wait()
+	s.renew(context.Background(), true)
+	return s.Files.Close()
+}

@@ -1,0 +1,102 @@
+package tree
+
+import (
+	"cmp"
+	"fmt"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+)
+
+// scanPrefix calls fn for the pairs under a key prefix until it fails.
+func scanPrefix(v kv.View, prefix []byte, fn func(k, val []byte) error) error {
+	var failed error
+	err := v.Scan(prefix, keysEnd(prefix), func(k, val []byte) bool {
+		failed = fn(k, val)
+		return failed == nil
+	})
+	return cmp.Or(err, failed)
+}
+
+// FilesUsing calls found for each file that has data in one of the blocks, with
+// the number of bytes there.
+func (s Space) FilesUsing(v kv.View, blocks map[chunk.BlockID]bool, found func(ino meta.Ino, bytes uint64) error) error {
+	return scanPrefix(v, key(prefixInode, uint64(s.Layer)), func(k, val []byte) error {
+		var n inode
+		if err := decode(k, val, &n); err != nil || n.Content == 0 {
+			return err
+		}
+		var bytes uint64
+		err := scanPrefix(v, key(prefixExtent, uint64(s.Layer), n.Content), func(k, val []byte) error {
+			e, err := decodeExtent(k, val)
+			if e.Kind == meta.ExtentBlock && blocks[e.Block] && !n.Trim.covers(&e) {
+				bytes += uint64(e.Len)
+			}
+			return err
+		})
+		if err != nil || bytes == 0 {
+			return err
+		}
+		return found(meta.Ino(keyInt(k, 1)), bytes)
+	})
+}
+
+// Paths calls found with every path of the given inodes, reading all directories
+// once. An inode without a name has the path "<inode N>".
+func (s Space) Paths(v kv.View, inos []meta.Ino, found func(ino meta.Ino, path string)) error {
+	named := map[meta.Ino]bool{}
+	for _, ino := range inos {
+		named[ino] = false
+	}
+	var dir meta.Ino
+	var dirPath string
+	err := scanPrefix(v, key(prefixEntry, uint64(s.Layer)), func(k, val []byte) (err error) {
+		var e entry
+		if err := decode(k, val, &e); err != nil {
+			return err
+		}
+		if _, wanted := named[e.Ino]; !wanted {
+			return nil
+		}
+		if parent := meta.Ino(keyInt(k, 1)); parent != dir {
+			dir = parent
+			dirPath, err = s.directoryPath(v, dir)
+		}
+		named[e.Ino] = true
+		found(e.Ino, dirPath+"/"+string(k[25:]))
+		return err
+	})
+	for _, ino := range inos {
+		if ino == meta.RootIno {
+			found(ino, "/")
+		} else if !named[ino] {
+			found(ino, unnamed(ino))
+		}
+	}
+	return err
+}
+
+func unnamed(ino meta.Ino) string { return fmt.Sprintf("<inode %d>", ino) }
+
+// directoryPath is "" for the root. It tolerates missing parents and rings.
+func (s Space) directoryPath(v kv.View, dir meta.Ino) (path string, err error) {
+	for seen := map[meta.Ino]bool{}; dir != meta.RootIno; {
+		parent, err := s.ParentOf(v, dir)
+		name := ""
+		if err == nil && !seen[dir] {
+			err = s.Names(v, parent, func(candidate string, ino meta.Ino) bool {
+				if ino == dir {
+					name = candidate
+				}
+				return name == ""
+			})
+		}
+		if name == "" {
+			return unnamed(dir) + path, err
+		}
+		seen[dir] = true
+		dir, path = parent, "/"+name+path
+	}
+	return path, nil
+}
