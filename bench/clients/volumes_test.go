@@ -148,8 +148,14 @@ func volumeRecovery(t *testing.T, c *cluster.Cluster) {
 	})
 	wantOutput(t, c, "second", "echo 4 >>/data/log; cat /data/log", "1 2 3 4")
 
+	do(t, c, "sandbox", "create", "rooted", "--memory", "128", "--storage", "128M")
+	do(t, c, "sandbox", "exec", "rooted", "head -c 70M /dev/zero >/big && chown 7:8 /big && echo kept >>/etc/passwd && rm /etc/debian_version")
 	do(t, c, "down")
 	c.Up()
+	const ownFiles = "stat -c %s:%u:%g /big; tail -n 1 /etc/passwd; test -e /etc/debian_version || echo gone"
+	wantOutput(t, c, "rooted", ownFiles, "73400320:7:8 kept gone")
+	wantOutput(t, c, "rooted", "head -c 70M /dev/zero 2>&1 >/more | grep -o 'No space'", "No space")
+	do(t, c, "sandbox", "delete", "rooted")
 	wantOutput(t, c, "second", "cat /data/log", "1 2 3 4")
 	sigkill(attached("durable").Pid)
 	do(t, c, "sandbox", "delete", "second")

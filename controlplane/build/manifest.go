@@ -36,7 +36,11 @@ func (r *result) readManifest(source string) error {
 	if stored, err := json.Marshal(m.WatchedPaths()); err != nil || len(stored) > 2<<10 {
 		return errors.New("the drive triggers exceed 2 KiB")
 	}
-	r.WatchedPaths = m.WatchedPaths()
+	storage, err := m.MiB("runtime.storageMb", m.Runtime.StorageMB)
+	if err != nil {
+		return err
+	}
+	r.WatchedPaths, r.StorageMiB = m.WatchedPaths(), int(storage)
 	r.Drives, r.MaxConcurrentTasks = m.Drives, m.Runtime.MaxConcurrentTasks
 	return nil
 }

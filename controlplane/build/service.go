@@ -64,6 +64,7 @@ type result struct {
 	Drives   []manifest.Drive `json:"drives,omitempty"`
 
 	MaxConcurrentTasks int                    `json:"maxConcurrentTasks,omitempty"`
+	StorageMiB         int                    `json:"storageMiB,omitempty"`
 	WatchedPaths       []manifest.WatchedPath `json:"watchedPaths,omitempty"`
 }
 
@@ -181,6 +182,7 @@ func statusOf(r *resource) deploy.Status {
 		status.Phase, status.Reason = deploy.Failed, r.Status.Failure
 	case done && time.Now().After(r.Spec.Visible):
 		status.Phase, status.Image, status.Drives = deploy.Built, imageName(r), r.Status.Drives
+		status.StorageMiB = r.Status.StorageMiB
 		status.MaxConcurrentTasks, status.WatchedPaths = r.Status.MaxConcurrentTasks, r.Status.WatchedPaths
 	case r.Spec.Uploaded:
 		status.Phase = deploy.Building

@@ -22,6 +22,11 @@ type VolumeMount struct {
 	Source string `json:"-"`
 }
 
+// RootVolume is the name of the ephemeral volume, mounted at /, that holds a
+// sandbox's own files. Unlike other ephemeral volumes it survives a restart. CheckVolumes
+// refuses the name for those.
+const RootVolume = "sandbox-root"
+
 const (
 	maxVolumes   = 16 // each has a daemon and a loop device
 	maxMountPath = 255
@@ -52,6 +57,8 @@ func (m VolumeMount) problem(others []VolumeMount) string {
 		return fmt.Sprintf("mountPath %.60q must be an absolute path of at most %d bytes, such as /data", m.MountPath, maxMountPath)
 	case m.MountPath == "/" || m.MountPath == "/etc" || slices.ContainsFunc([]string{"/proc", "/sys", "/dev", path.Dir(InsideDir)}, overlaps):
 		return fmt.Sprintf("mountPath %q would hide system files; choose another, such as /data", m.MountPath)
+	case m.EphemeralMiB != 0 && m.Name == RootVolume:
+		return "this name is reserved; choose another"
 	case m.EphemeralMiB != 0 && (m.EphemeralMiB < volumes.MinSize>>20 || m.EphemeralMiB > volumes.MaxSize>>20):
 		return fmt.Sprintf("sizeMb must be from %d to %d", volumes.MinSize>>20, volumes.MaxSize>>20)
 	}

@@ -137,6 +137,9 @@ func (s *Service) followBuild(ctx context.Context, r *resource) (changed bool, e
 	if build.ID != d.BuildID {
 		build = deploy.Status{Phase: deploy.Failed, Reason: "the build was canceled or replaced by a newer one"}
 	}
+	if err := checkStorage(build.StorageMiB); err != nil {
+		build = deploy.Status{Phase: deploy.Failed, Reason: err.Error()}
+	}
 	if awaitsFirstImage(r) {
 		if r.Phase = Deploying; build.Phase == deploy.Failed {
 			r.Phase, r.Status.Reason = Failed, build.Reason
@@ -153,6 +156,7 @@ func (s *Service) followBuild(ctx context.Context, r *resource) (changed bool, e
 		case deploy.Built:
 			next := *d.Next
 			next.Image, next.Build, next.Deployment = build.Image, now.Spec.Build+1, deployment{BuildID: d.BuildID}
+			next.StorageMiB = cmp.Or(build.StorageMiB, next.StorageMiB) // bl does not send it
 			now.Spec = next
 		case deploy.Failed:
 			now.Spec.Deployment.Next = nil

@@ -153,7 +153,11 @@ func (s *Service) run(ctx context.Context, r *resource) error {
 	}
 	if r.Status.Instance > 0 {
 		r.Phase = Deploying
-		r.Note(kernel.Event{Type: "recreation", Status: Deploying, Message: "recreated without its files: " + why})
+		what := "recreated without its files: "
+		if again && r.Spec.StorageMiB != 0 {
+			what = "restarted with its files: "
+		}
+		r.Note(kernel.Event{Type: "recreation", Status: Deploying, Message: what + why})
 		if err := s.Resources.Save(ctx, r); err != nil {
 			return err
 		}
@@ -256,7 +260,7 @@ func (s *Service) nodeSpec(r *resource, n int) (node.Spec, error) {
 	}
 	spec := workload.Spec{
 		Identity: workload.Identity{ID: instance(r, n), Workspace: r.Workspace, Kind: "sandbox", Name: r.Name, Labels: r.Meta.Labels},
-		Image:    r.Spec.Image, MemoryMiB: r.Spec.Memory, Env: env, Volumes: r.Spec.Volumes,
+		Image:    r.Spec.Image, MemoryMiB: r.Spec.Memory, Env: env, Volumes: r.Spec.mounts(),
 	}.NodeSpec()
 	spec.Tun = r.Spec.Extra.enabled(extraTun)
 	spec.NetAdmin = spec.Tun || r.Spec.Extra.enabled(extraIptables)

@@ -54,6 +54,7 @@ func (s *Stored) apply(in *Spec, regions region.Regions) error {
 		}
 		s.Image, s.Memory = cmp.Or(r.Image, s.Image), cmp.Or(r.Memory, s.Memory)
 		s.TTL, s.Expires = r.TTL, r.Expires
+		s.StorageMiB = *cmp.Or(r.StorageMB, &s.StorageMiB)
 		if r.GraceSeconds != nil {
 			s.GraceSeconds = min(*r.GraceSeconds, maxGraceSeconds)
 		}
@@ -69,7 +70,7 @@ func (s *Stored) apply(in *Spec, regions region.Regions) error {
 	if in.Lifecycle != nil {
 		s.Policies, s.Retention = in.Lifecycle.ExpirationPolicies, in.Lifecycle.TerminatedRetention
 	}
-	if s.Image != before.Image || s.Memory != before.Memory || !sameEnvs(s.Envs, before.Envs) || !slices.Equal(s.Volumes, before.Volumes) {
+	if s.Image != before.Image || s.Memory != before.Memory || s.StorageMiB != before.StorageMiB || !sameEnvs(s.Envs, before.Envs) || !slices.Equal(s.Volumes, before.Volumes) {
 		s.Build++
 	}
 	return s.check()
@@ -125,6 +126,9 @@ func (s *Stored) check() error {
 	if s.Memory < minMemory || s.Memory > maxMemory {
 		return invalid("spec.runtime.memory is %d MiB, but must be from %d to %d", s.Memory, minMemory, maxMemory)
 	}
+	if err := checkStorage(s.StorageMiB); err != nil {
+		return err
+	}
 	if len(s.Ports) > maxPorts {
 		return invalid("spec.runtime.ports has %d ports; the limit is %d", len(s.Ports), maxPorts)
 	}
@@ -164,6 +168,9 @@ func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 	}
 	if len(r.Spec.Policies) > 0 || r.Spec.Retention != "" {
 		out.Spec.Lifecycle = &Lifecycle{ExpirationPolicies: r.Spec.Policies, TerminatedRetention: r.Spec.Retention}
+	}
+	if r.Spec.StorageMiB != 0 {
+		out.Spec.Runtime.StorageMB = &r.Spec.StorageMiB
 	}
 	if r.Spec.GraceSeconds != 0 {
 		out.Spec.Runtime.GraceSeconds = &r.Spec.GraceSeconds

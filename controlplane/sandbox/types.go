@@ -31,6 +31,8 @@ type Stored struct {
 	Retention string             `json:"retention,omitempty"`
 	Extra     ExtraArgs          `json:"extra,omitempty"`
 	Volumes   []node.VolumeMount `json:"volumes,omitempty"`
+	// StorageMiB is the size of the volume for its own files; 0 keeps them in memory.
+	StorageMiB int `json:"storageMiB,omitempty"`
 	// GraceSeconds is the time between SIGTERM and SIGKILL.
 	GraceSeconds int `json:"graceSeconds,omitempty"`
 	// Deployment is zero unless the sandbox was deployed from source code.
@@ -96,6 +98,7 @@ type Runtime struct {
 	Expires   string    `json:"expires,omitempty" doc:"The sandbox ends then, ISO 8601"`
 	ExtraArgs ExtraArgs `json:"extraArgs,omitempty" doc:"iptables, tun: enabled lets the sandbox administer its own network; fixed at creation"`
 
+	StorageMB    *int `json:"storageMb,omitempty" minimum:"0" doc:"Keep the sandbox's own files on a volume of this many MiB, so that they survive a restart of the host; 0 keeps them in memory"`
 	GraceSeconds *int `json:"terminationGracePeriodSeconds,omitempty" minimum:"0" doc:"Time between SIGTERM and SIGKILL at deletion, expiry and recreation; capped at 3600"`
 	// Generation is echoed by clients and means nothing here.
 	Generation string `json:"generation,omitempty"`

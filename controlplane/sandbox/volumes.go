@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/node"
+	"agentdrive/volumes"
 )
 
 func holderName(r *resource) string { return "sandbox:" + r.Name }
@@ -13,7 +14,7 @@ func holderName(r *resource) string { return "sandbox:" + r.Name }
 // checkVolumes finds mistakes before anything is started or stopped. The node
 // decides between concurrent requests.
 func (s *Service) checkVolumes(ctx context.Context, r *resource) error {
-	if len(r.Spec.Volumes) > 0 && s.CheckVolume == nil {
+	if len(r.Spec.Volumes)+r.Spec.StorageMiB > 0 && s.CheckVolume == nil {
 		return api.NotImplemented("volumes", "remove spec.volumes")
 	}
 	if err := node.CheckVolumes(r.Workspace, r.Spec.Volumes); err != nil {
@@ -41,4 +42,19 @@ func (s *Service) VolumeUser(ctx context.Context, workspace, volume string) (hol
 		return nil
 	})
 	return holder, err
+}
+
+func checkStorage(mib int) error {
+	if mib != 0 && (mib < volumes.MinSize>>20 || mib > volumes.MaxSize>>20) {
+		return invalid("spec.runtime.storageMb is %d, but must be 0 or from %d to %d", mib, volumes.MinSize>>20, volumes.MaxSize>>20)
+	}
+	return nil
+}
+
+// mounts are the sandbox's volumes, including that for its own files.
+func (s *Stored) mounts() []node.VolumeMount {
+	if s.StorageMiB == 0 {
+		return s.Volumes
+	}
+	return append(slices.Clip(s.Volumes), node.VolumeMount{Name: node.RootVolume, MountPath: "/", EphemeralMiB: s.StorageMiB})
 }

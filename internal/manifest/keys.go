@@ -30,7 +30,7 @@ var appliesTo = map[string]string{
 
 	"region": workloads, "image": workloads, "env": workloads, "entrypoint.prod": workloads, "build.args": workloads,
 	"runtime.image": workloads, "runtime.memory": workloads, "runtime.ttl": Sandbox, "runtime.expires": Sandbox,
-	"runtime.generation": workloads, "runtime.terminationGracePeriodSeconds": Sandbox,
+	"runtime.generation": workloads, "runtime.terminationGracePeriodSeconds": Sandbox, "runtime.storageMb": Sandbox,
 	"runtime.ports.name": Sandbox, "runtime.ports.target": Sandbox, "runtime.ports.protocol": Sandbox,
 	"volumes.name": workloads, "volumes.mountPath": workloads, "volumes.readOnly": workloads, "volumes.type": workloads, "volumes.sizeMb": workloads,
 
@@ -49,7 +49,7 @@ var appliesTo = map[string]string{
 	"memory": noType, "port": noType, "build.slim": noType,
 	"triggers.timeout": noType, "triggers.configuration.path": noType, "triggers.configuration.authenticationType": noType,
 	"function": noType, "agent": noType, "job": noType, "skipRoot": noType, "githubRunner": noType,
-	"runtime.diskPercent": noType, "runtime.storageMb": noType, "runtime.type": noType, "runtime.extraArgs": noType,
+	"runtime.diskPercent": noType, "runtime.type": noType, "runtime.extraArgs": noType,
 }
 
 // key is one occurrence of a dotted key.

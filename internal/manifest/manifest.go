@@ -40,13 +40,13 @@ type Manifest struct {
 
 	Env     map[string]Scalar
 	Runtime struct {
-		MinScale, MaxScale             int
-		Image, Generation, Transport   string
-		Memory, TTL, Expires           Scalar
-		MaxRetries, MaxConcurrentTasks int
-		Timeout                        Scalar
-		Ports                          []Port
-		TerminationGracePeriodSeconds  int
+		MinScale, MaxScale              int
+		Image, Generation, Transport    string
+		Memory, TTL, Expires, StorageMB Scalar
+		MaxRetries, MaxConcurrentTasks  int
+		Timeout                         Scalar
+		Ports                           []Port
+		TerminationGracePeriodSeconds   int
 	}
 	Public     bool
 	Drives     []Drive

@@ -68,6 +68,7 @@ func sandboxCommands() []*Command {
 				dataFlag,
 				{Name: "image", Type: Text, Value: "NAME", NoEnv: true, Help: "image to run (default: blaxel/base-image:latest)"},
 				{Name: "memory", Type: Mebibytes, Value: "SIZE", NoEnv: true, Help: "memory limit, such as 2G, or a number of MiB; files outside drives can use half of it (default: 4G)"},
+				{Name: "storage", Type: Mebibytes, Value: "SIZE", NoEnv: true, Help: "keep the sandbox's own files on a volume of this size, so that they survive a restart of the host (default: in memory)"},
 				{Name: "env", Short: "e", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "set an environment variable (repeatable)"},
 				{Name: "label", Short: "l", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "set a label for drive permissions to match (repeatable)"},
 				{Name: "drive", Short: "d", Type: Pairs, Value: "DRIVE[/PATH]=DIR", NoEnv: true, Help: "mount a drive or subtree at DIR in the sandbox (repeatable)"},

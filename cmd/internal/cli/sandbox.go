@@ -24,10 +24,11 @@ type sandbox struct {
 	} `json:"metadata"`
 	Spec struct {
 		Runtime struct {
-			Image  string     `json:"image,omitempty"`
-			Memory int        `json:"memory,omitempty"`
-			TTL    string     `json:"ttl,omitempty"`
-			Envs   []variable `json:"envs,omitempty"`
+			Image     string     `json:"image,omitempty"`
+			Memory    int        `json:"memory,omitempty"`
+			StorageMB int        `json:"storageMb,omitempty"`
+			TTL       string     `json:"ttl,omitempty"`
+			Envs      []variable `json:"envs,omitempty"`
 		} `json:"runtime"`
 		Region  string        `json:"region,omitempty"`
 		Volumes []volumeMount `json:"volumes,omitempty"`
@@ -81,6 +82,7 @@ func runSandboxCreate(ctx context.Context, a *App, in *Input) error {
 	want.Metadata.Labels = in.pairs("label")
 	r := &want.Spec.Runtime
 	r.Image, r.Memory, r.TTL = in.text("image"), in.number("memory"), in.text("ttl")
+	r.StorageMB = in.number("storage")
 	for name, value := range in.pairs("env") {
 		r.Envs = append(r.Envs, variable{name, value})
 	}

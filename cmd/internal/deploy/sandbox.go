@@ -16,6 +16,7 @@ type SandboxSpec struct {
 	Runtime struct {
 		Image        string              `json:"image,omitempty"` // "" builds the directory
 		Memory       uint64              `json:"memory"`
+		StorageMB    uint64              `json:"storageMb"`
 		TTL          string              `json:"ttl,omitempty"`
 		Expires      string              `json:"expires,omitempty"`
 		Envs         []manifest.Variable `json:"envs"`
@@ -38,5 +39,6 @@ func (p *Project) loadSandbox(m *manifest.Manifest) error {
 	for i, port := range r.Ports {
 		r.Ports[i].Protocol = strings.ToUpper(port.Protocol)
 	}
-	return nil
+	r.StorageMB, err = m.MiB("runtime.storageMb", m.Runtime.StorageMB)
+	return err
 }

@@ -33,6 +33,7 @@ type Status struct {
 	Drives []manifest.Drive // from the source's blaxel.toml, once Built
 
 	MaxConcurrentTasks int                    // likewise
+	StorageMiB         int                    // likewise
 	WatchedPaths       []manifest.WatchedPath // likewise
 }
 

@@ -20,6 +20,8 @@ type Volumes interface {
 	Suspend(ctx context.Context, id string) error
 	// Release is Suspend that also deletes ephemeral volumes.
 	Release(ctx context.Context, id string) error
+	// Reset is Release that keeps node.RootVolume.
+	Reset(ctx context.Context, id string) error
 }
 
 // UseVolumes enables node.Spec.Volumes. Call it before any other method.
@@ -36,7 +38,7 @@ func (a *Agent) attachVolumes(ctx context.Context, s node.Spec) ([]node.VolumeMo
 		if err := a.Suspend(ctx, s.ID); err != nil {
 			return nil, err
 		}
-		if err := a.volumes.Release(ctx, s.ID); err != nil {
+		if err := a.volumes.Reset(ctx, s.ID); err != nil {
 			return nil, err
 		}
 	}
@@ -56,3 +58,4 @@ func (noVolumes) Attach(_ context.Context, s node.Spec) ([]node.VolumeMount, err
 func (noVolumes) Check(context.Context, string) string  { return "" }
 func (noVolumes) Suspend(context.Context, string) error { return nil }
 func (noVolumes) Release(context.Context, string) error { return nil }
+func (noVolumes) Reset(context.Context, string) error   { return nil }

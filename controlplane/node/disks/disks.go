@@ -174,27 +174,38 @@ func (m *Manager) Suspend(ctx context.Context, id string) error {
 
 // Release implements agent.Volumes.
 func (m *Manager) Release(ctx context.Context, id string) error {
-	err := m.each(id, func(ref volumes.Ref) error {
-		if err := m.detach(ctx, m.Host, id, ref); err != nil {
-			return err
-		}
-		if ref.Workspace == ephemeralWorkspace(id) {
-			if _, err := m.Host.Catalog.Delete(ctx, ref, true); err != nil && !errs.Is(err, errs.NotExist) {
-				return err
-			}
-			if err := m.Host.Forget(ref); err != nil {
-				return err
-			}
-		}
-		return os.Remove(m.mountPoint(id, ref))
-	})
-	if err != nil {
+	if err := m.each(id, func(ref volumes.Ref) error { return m.release(ctx, id, ref) }); err != nil {
 		return err
 	}
 	if err := os.Remove(filepath.Join(m.Dir, id)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil
+}
+
+// Reset implements agent.Volumes.
+func (m *Manager) Reset(ctx context.Context, id string) error {
+	return m.each(id, func(ref volumes.Ref) error {
+		if ref.Workspace == ephemeralWorkspace(id) && ref.Name == node.RootVolume {
+			return m.detach(ctx, m.Host, id, ref)
+		}
+		return m.release(ctx, id, ref)
+	})
+}
+
+func (m *Manager) release(ctx context.Context, id string, ref volumes.Ref) error {
+	if err := m.detach(ctx, m.Host, id, ref); err != nil {
+		return err
+	}
+	if ref.Workspace == ephemeralWorkspace(id) {
+		if _, err := m.Host.Catalog.Delete(ctx, ref, true); err != nil && !errs.Is(err, errs.NotExist) {
+			return err
+		}
+		if err := m.Host.Forget(ref); err != nil {
+			return err
+		}
+	}
+	return os.Remove(m.mountPoint(id, ref))
 }
 
 func (m *Manager) detach(ctx context.Context, host *attach.Host, id string, ref volumes.Ref) error {

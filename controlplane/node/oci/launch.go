@@ -65,7 +65,7 @@ func (l *launch) run(ctx context.Context) error {
 			return err
 		}
 	}
-	root, err := mountRoot(l.lower, spaces.user, l.firstID(), l.spec.MemoryMiB)
+	root, err := mountRoot(l.lower, spaces.user, l.firstID(), l.spec.MemoryMiB, volumes)
 	if err != nil {
 		return errs.E("sandbox.start", errs.IO, "", err)
 	}
@@ -214,8 +214,8 @@ func (n *namespaces) path(kind string) string {
 // newNamespaces needs a thread of onThread: it traces the keeper. The network
 // namespace belongs to the user namespace, so that the sandbox may see its own
 // /sys, and no other.
-func newNamespaces(first int) (*namespaces, error) {
-	ids := []syscall.SysProcIDMap{{ContainerID: 0, HostID: first, Size: idsEach}}
+func newNamespaces(first int, more ...syscall.SysProcIDMap) (*namespaces, error) {
+	ids := append([]syscall.SysProcIDMap{{ContainerID: 0, HostID: first, Size: idsEach}}, more...)
 	n := &namespaces{keeper: exec.Command("/proc/self/exe")}
 	n.keeper.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWUSER | unix.CLONE_NEWNET, Ptrace: true, Pdeathsig: unix.SIGKILL,

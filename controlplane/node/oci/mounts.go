@@ -256,8 +256,9 @@ func attachLoop(image *os.File, flags uint32) (*os.File, error) {
 
 // mountRoot puts a sandbox's root together below stage, in the thread's own
 // mount namespace: memory for what is written, the image under it with its ids
-// moved into the sandbox's range. It returns the root.
-func mountRoot(lower string, userns *os.File, firstID, memoryMiB int) (string, error) {
+// moved into the sandbox's range. A volume at / takes the place of the memory. It
+// returns the root.
+func mountRoot(lower string, userns *os.File, firstID, memoryMiB int, volumes volumeTrees) (string, error) {
 	base := filepath.Join(stage, "sandbox")
 	if err := os.Mkdir(base, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
 		return "", err
@@ -267,12 +268,16 @@ func mountRoot(lower string, userns *os.File, firstID, memoryMiB int) (string, e
 		return "", fmt.Errorf("mount memory: %w", err)
 	}
 	at := func(name string) string { return filepath.Join(base, name) }
-	for _, dir := range []string{"image", "upper", "work", "root"} {
+	for _, dir := range []string{"image", "own", "root"} {
 		if err := os.Mkdir(at(dir), 0o755); err != nil {
 			return "", err
 		}
 	}
-	if err := os.Chown(at("upper"), firstID, firstID); err != nil {
+	if err := volumes.mountRootDisk(at("own"), firstID); err != nil {
+		return "", fmt.Errorf("mount the root volume: %w", err)
+	}
+	upper, work := at("own/upper"), at("own/work")
+	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755), os.Chown(upper, firstID, firstID)); err != nil {
 		return "", err
 	}
 	tree, err := unix.OpenTree(unix.AT_FDCWD, lower, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
@@ -288,7 +293,7 @@ func mountRoot(lower string, userns *os.File, firstID, memoryMiB int) (string, e
 		return "", fmt.Errorf("attach the image: %w", err)
 	}
 	// Directories of the image can be renamed like any others: package managers do.
-	options := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,redirect_dir=on", at("image"), at("upper"), at("work"))
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,redirect_dir=on,index=off", at("image"), upper, work)
 	if err := unix.Mount("sandbox", at("root"), "overlay", unix.MS_NODEV, options); err != nil {
 		return "", fmt.Errorf("mount the overlay: %w", err)
 	}

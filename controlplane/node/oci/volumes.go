@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
@@ -68,6 +69,9 @@ func (trees volumeTrees) close() {
 func (trees volumeTrees) addTo(s *specs.Spec, dir string, userns *os.File) error {
 	var mounts []specs.Mount
 	for i, t := range trees {
+		if t.MountPath == "/" {
+			continue
+		}
 		source := filepath.Join(dir, strconv.Itoa(i))
 		if err := os.MkdirAll(source, 0o755); err != nil {
 			return err
@@ -87,4 +91,22 @@ func (trees volumeTrees) addTo(s *specs.Spec, dir string, userns *os.File) error
 	}
 	s.Mounts = append(mounts, s.Mounts...) // first, so that they cannot cover system mounts
 	return nil
+}
+
+// mountRootDisk mounts the volume for /, if there is one, at dir. Its ids are mapped
+// as for other volumes, and so is the host's root, as whom the overlay writes.
+func (trees volumeTrees) mountRootDisk(dir string, firstID int) error {
+	if len(trees) == 0 || trees[0].MountPath != "/" {
+		return nil
+	}
+	mapping, err := newNamespaces(firstID, syscall.SysProcIDMap{ContainerID: idsEach, HostID: 0, Size: 1})
+	if err != nil {
+		return err
+	}
+	defer mapping.close()
+	attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(mapping.user.Fd()), Propagation: unix.MS_PRIVATE}
+	if err := unix.MountSetattr(trees[0].fd, "", unix.AT_EMPTY_PATH, &attr); err != nil {
+		return err
+	}
+	return unix.MoveMount(trees[0].fd, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH)
 }
