@@ -161,7 +161,7 @@ func TestBackupThroughFailures(t *testing.T) {
 	restored.Do("restore", dest)
 	b := restored.Mount("demo", "b")
 	must(t, a, "cmp", "file", b+"/file")
-	if out := restored.Do("fsck"); !strings.Contains(out, "5002 files") {
+	if out := restored.Do("fsck", "--json"); !strings.Contains(out, `"files":5002,`) {
 		t.Error(out)
 	}
 }
