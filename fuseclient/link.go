@@ -5,6 +5,7 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
@@ -62,6 +63,7 @@ func (c DiskCache) open(log *slog.Logger) (*diskcache.Cache, error) {
 type Link struct {
 	cfg    LinkConfig
 	client *metaclient.Client
+	closed atomic.Bool
 	disk   *diskcache.Cache // or nil
 	turn   chan struct{}    // holds one: who takes it may look at and make data
 	data   *dataPath        // nil until the cluster map is known
@@ -148,6 +150,9 @@ func (l *Link) Warm(ctx context.Context) error {
 
 // Close closes the connections. No session may use them any longer.
 func (l *Link) Close() error {
+	if l.closed.Swap(true) {
+		return nil
+	}
 	<-l.turn // for good
 	var err error
 	if l.data != nil {

@@ -1,0 +1,140 @@
+package fuseclient_test
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/core"
+	"agentdrive/metaserver/meta"
+)
+
+// modelTree is a tree of directories and what its files should hold.
+type modelTree struct {
+	t     *testing.T
+	rng   *rand.Rand
+	dirs  []meta.Ino
+	files map[meta.Ino]map[string]string
+}
+
+const modelDirs, modelFiles = 40, 5
+
+// newModelTree starts a cluster with a tree in /sub that no session holds.
+func newModelTree(t *testing.T, version meta.ClusterVersion) (*testCluster, *modelTree) {
+	c := newClusterAt(t, 1, 1, version)
+	c.createDrive("demo", 0)
+	c.addChunkServer(time.Now)
+	maker := c.open("maker", "demo", "/sub")
+	m := &modelTree{t: t, rng: rand.New(rand.NewPCG(1, 17)), files: map[meta.Ino]map[string]string{}}
+	for i := range modelDirs {
+		dir := maker.Root().Ino
+		if i > 0 {
+			dir = do[*meta.EntryResult](t, maker, &meta.Make{Parent: m.dirs[(i-1)/3], Name: fmt.Sprint("d", i), Mode: meta.ModeDir | 0o755}).Attr.Ino
+		}
+		m.dirs, m.files[dir] = append(m.dirs, dir), map[string]string{}
+		for j := range modelFiles {
+			m.rewrite(maker, dir, fmt.Sprint("f", j))
+		}
+	}
+	if version >= meta.ClusterV2 {
+		awaitFallocate(t, maker, m.lookup(maker, m.dirs[0], "f0").Ino)
+	}
+	if err := maker.Close(c.ctx()); err != nil {
+		t.Fatal(err)
+	}
+	return c, m
+}
+
+func (m *modelTree) lookup(c *fuseclient.Client, dir meta.Ino, name string) meta.Attr {
+	return do[*meta.EntryResult](m.t, c, &meta.Lookup{Parent: dir, Name: name}).Attr
+}
+
+// rewrite gives a file new content, inline or in a block.
+func (m *modelTree) rewrite(c *fuseclient.Client, dir meta.Ino, name string) {
+	var ino meta.Ino
+	if _, exists := m.files[dir][name]; exists {
+		ino = m.lookup(c, dir, name).Ino
+		do[*meta.AttrResult](m.t, c, &meta.SetAttr{Ino: ino, Set: meta.SetSize})
+	} else {
+		ino = create(m.t, c, dir, name).Ino
+	}
+	text := strings.Repeat(fmt.Sprintf("%08x", m.rng.Uint32()), 1+m.rng.IntN(1500))
+	do[*meta.AttrResult](m.t, c, core.WriteFile{Ino: ino, Data: []byte(text)})
+	m.files[dir][name] = text
+}
+
+// change rewrites, creates or removes a random file.
+func (m *modelTree) change(c *fuseclient.Client) {
+	dir, name := m.dirs[m.rng.IntN(len(m.dirs))], fmt.Sprint("f", m.rng.IntN(modelFiles+1))
+	if _, exists := m.files[dir][name]; !exists || m.rng.IntN(4) > 0 {
+		m.rewrite(c, dir, name)
+		return
+	}
+	do[*meta.AttrResult](m.t, c, &meta.Unlink{Parent: dir, Name: name})
+	delete(m.files[dir], name)
+}
+
+// walk checks every directory for which enter returns true, as grep -r would read it.
+func (m *modelTree) walk(c *fuseclient.Client, dir meta.Ino, enter func(meta.Ino) bool) {
+	if !enter(dir) {
+		return
+	}
+	got := map[string]string{}
+	var subdirs []meta.Ino
+	for cookie, end := uint64(0), false; !end; {
+		page := do[*meta.DirResult](m.t, c, &meta.ReadDir{Dir: dir, Cookie: cookie, Limit: 100, Plus: true})
+		for _, e := range page.Entries {
+			if cookie = e.Cookie; e.Attr.IsDir() {
+				subdirs = append(subdirs, e.Attr.Ino)
+			} else if got[e.Name] = read(m.t, c, e.Attr.Ino, 0, 1<<14); uint64(len(got[e.Name])) != e.Attr.Size {
+				m.t.Fatalf("%s in %d is listed with %d bytes and has %d", e.Name, dir, e.Attr.Size, len(got[e.Name]))
+			}
+		}
+		end = page.EOF
+	}
+	if !maps.Equal(got, m.files[dir]) {
+		m.t.Fatalf("directory %d has %v, want %v, or stale content", dir, slices.Sorted(maps.Keys(got)), slices.Sorted(maps.Keys(m.files[dir])))
+	}
+	for _, sub := range subdirs {
+		m.walk(c, sub, enter)
+	}
+}
+
+func TestWalkSeesChangesAheadOfIt(t *testing.T) {
+	for _, version := range []meta.ClusterVersion{meta.ClusterV1, meta.ClusterV2} {
+		t.Run(fmt.Sprint("version ", version), func(t *testing.T) {
+			c, m := newModelTree(t, version)
+			walker, other := c.open("walker", "demo", "/sub"), c.open("other", "demo", "/")
+			m.walk(walker, m.dirs[0], func(meta.Ino) bool {
+				m.change(other)
+				m.change(walker)
+				return true
+			})
+			m.walk(other, m.dirs[0], func(meta.Ino) bool { return true })
+		})
+	}
+}
+
+func TestWalkPrefetchesWithoutRecalling(t *testing.T) {
+	c, m := newModelTree(t, meta.ClusterV2)
+	writer, walker := c.open("writer", "demo", "/sub"), c.open("walker", "demo", "/sub")
+	leaves := m.dirs[(modelDirs-1)/3:]
+	busy := leaves[len(leaves)/2]
+	m.rewrite(writer, busy, "f0")
+	m.walk(walker, m.dirs[0], func(dir meta.Ino) bool { return !slices.Contains(leaves, dir) })
+	// The walker has seen the entries of the inner directories only.
+	seen := modelDirs + (modelDirs-len(leaves))*modelFiles
+	waitFor(t, "the prefetches", func() bool { return walker.Stats().InFlight == 0 })
+	if n := walker.Stats().ReadLeases; n <= seen+modelFiles {
+		t.Errorf("%d leases for %d inodes seen: nothing was prefetched", n, seen)
+	}
+	if n := writer.Stats().Recalls; n != 0 {
+		t.Errorf("the writer got %d recalls", n)
+	}
+	m.walk(walker, busy, func(meta.Ino) bool { return true })
+}
