@@ -215,7 +215,7 @@ func (c *Client) Exec(op any) (any, error) {
 
 // ReadData implements kernel.Backend.
 func (c *Client) ReadData(call *kernel.Call, plan *core.FilePlan, dst []byte) (int, error) {
-	return c.run.data.fill(c.run.ctx, call.Cancel(), c.run.grants, plan, dst)
+	return c.run.data.fill(c.run.ctx, call, c.run.grants, plan, dst)
 }
 
 // Forget implements kernel.Backend.

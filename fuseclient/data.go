@@ -12,6 +12,7 @@ import (
 	"agentdrive/fuseclient/cache"
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/diskcache"
+	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -173,8 +174,8 @@ func untilClosed(ctx context.Context, cancel <-chan struct{}) (context.Context, 
 	return ctx, stop
 }
 
-// fill assembles a read. It gives up when ctx ends or cancel is closed.
-func (d *dataPath) fill(ctx context.Context, cancel <-chan struct{}, grants *grants, plan *core.FilePlan, dst []byte) (int, error) {
+// fill assembles a read. It gives up when ctx ends or the call is cancelled.
+func (d *dataPath) fill(ctx context.Context, call *kernel.Call, grants *grants, plan *core.FilePlan, dst []byte) (int, error) {
 	total := 0
 	for i := range plan.Pieces {
 		total += int(plan.Pieces[i].Len)
@@ -198,7 +199,8 @@ func (d *dataPath) fill(ctx context.Context, cancel <-chan struct{}, grants *gra
 			}
 			if fetching == nil {
 				var stop context.CancelFunc
-				fetching, stop = untilClosed(ctx, cancel)
+				call.Blocks()
+				fetching, stop = untilClosed(ctx, call.Cancel())
 				defer stop()
 			}
 			read := func() {

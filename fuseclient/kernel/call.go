@@ -69,6 +69,15 @@ func (c *Call) Waits() {
 	if c != nil && c.counts != nil {
 		c.counts.waited.Inc()
 	}
+	c.Blocks()
+}
+
+// Blocks says that the calling goroutine is about to wait, so that other requests
+// are not held up behind it.
+func (c *Call) Blocks() {
+	if c != nil && c.conn != nil {
+		c.conn.blocking()
+	}
 }
 
 // Answered says that the answer is decided. The Backend calls it at that

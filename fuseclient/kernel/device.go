@@ -3,7 +3,6 @@ package kernel
 import (
 	"errors"
 	"os"
-	"sync/atomic"
 	"syscall"
 	"time"
 	"unsafe"
@@ -28,22 +27,22 @@ const fuseDevIocClone = 0x8004e500
 // A sparing device has one descriptor, which does not block: readers wait for a
 // request without a thread and without a buffer.
 type device struct {
-	fd       int // blocking
-	poll     int // non-blocking clone, or -1
-	spin     time.Duration
-	spinning atomic.Bool // one reader spins at a time
+	fd   int // blocking
+	poll int // non-blocking clone, or -1
+	spin time.Duration
+	gate spinGate
 
 	file *os.File        // owner of fd, if sparing
 	raw  syscall.RawConn // of file
 }
 
 // newSparing makes a sparing device; it takes fd over, also on error.
-func newSparing(fd int) (*device, error) {
+func newSparing(fd int, spin time.Duration) (*device, error) {
 	const op = "kernel.device"
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return nil, errs.E(op, errs.IO, devicePath, errors.Join(err, unix.Close(fd)))
 	}
-	d := &device{fd: fd, poll: -1, file: os.NewFile(uintptr(fd), devicePath)}
+	d := &device{fd: fd, poll: -1, spin: spin, file: os.NewFile(uintptr(fd), devicePath)}
 	var err error
 	if d.raw, err = d.file.SyscallConn(); err != nil {
 		return nil, errs.E(op, errs.IO, devicePath, errors.Join(err, d.file.Close()))
@@ -97,13 +96,6 @@ func newDevice(fd int, spin time.Duration) (*device, error) {
 // device does not wait, and may give nothing. from is the descriptor to answer
 // on. Any error means that the connection is over.
 func (d *device) read(buf []byte) (n, from int, err error) {
-	if d.spin > 0 && d.spinning.CompareAndSwap(false, true) {
-		n, err := d.pollRead(buf)
-		d.spinning.Store(false)
-		if n > 0 || err != nil {
-			return n, d.poll, err
-		}
-	}
 	for {
 		n, err := unix.Read(d.fd, buf)
 		switch {
@@ -136,19 +128,26 @@ func again(err error) bool {
 	return errors.Is(err, syscall.EINTR) || errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.EAGAIN)
 }
 
-// pollRead tries for d.spin and returns 0 when nothing came.
-func (d *device) pollRead(buf []byte) (int, error) {
+// pollRead is read that tries for at most d.spin, and returns 0 when nothing came.
+func (d *device) pollRead(buf []byte) (n, from int, err error) {
+	if !d.gate.enter() {
+		return 0, 0, nil
+	}
+	defer func() { d.gate.leave(n > 0) }()
+	if from = d.poll; d.raw != nil {
+		from = d.fd
+	}
 	start := time.Now()
 	for i := 1; ; i++ {
-		n, _, e := unix.RawSyscall(unix.SYS_READ, uintptr(d.poll), uintptr(unsafe.Pointer(&buf[0])), uintptr(len(buf)))
+		got, _, e := unix.RawSyscall(unix.SYS_READ, uintptr(from), uintptr(unsafe.Pointer(&buf[0])), uintptr(len(buf)))
 		switch {
 		case e == 0:
-			return int(n), nil
+			return int(got), from, nil
 		case !again(e):
-			return 0, e
+			return 0, from, e
 		}
 		if i%16 == 0 && time.Since(start) > d.spin {
-			return 0, nil
+			return 0, from, nil
 		}
 	}
 }

@@ -62,7 +62,7 @@ func mount(t *testing.T, fs Backend, change func(*Config)) *Mount {
 	if _, err := os.Stat(devicePath); err != nil {
 		t.Skipf("FUSE mounts are not possible here: %v", err)
 	}
-	cfg := Config{Dir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(testLog{t}, nil))}
+	cfg := Config{Dir: t.TempDir(), Spin: DefaultSpin, Logger: slog.New(slog.NewTextHandler(testLog{t}, nil))}
 	if change != nil {
 		change(&cfg)
 	}

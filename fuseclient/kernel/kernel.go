@@ -107,9 +107,8 @@ type Config struct {
 	IdleReaders   int // goroutines that wait in read(2) at most; default GOMAXPROCS, at least 2
 	// Sparing is for processes with hundreds of mounts: an idle one holds
 	// neither a thread nor a buffer. Each request costs a system call more.
-	// Spin is 0 then.
 	Sparing bool
-	Spin    time.Duration // how long a reader polls before it sleeps; default 0: not at all
+	Spin    time.Duration // how long a reader polls for the next request of a lone busy thread; default 0: not at all
 
 	// Locks makes fcntl(2) and flock(2) locks operations of the Backend.
 	// Otherwise they are local to this kernel.
@@ -139,7 +138,6 @@ const (
 func (c Config) complete() (Config, error) {
 	const op = "kernel.config"
 	if c.Sparing {
-		c.Spin = 0
 		c.IdleReaders = cmp.Or(c.IdleReaders, 2) // a request wakes them all
 	}
 	if c.Dir == "" {

@@ -71,7 +71,7 @@ func (m *Mount) serve(b Backend, fd int) error {
 	var dev *device
 	var err error
 	if m.cfg.Sparing {
-		dev, err = newSparing(fd)
+		dev, err = newSparing(fd, m.cfg.Spin)
 	} else {
 		dev, err = newDevice(fd, m.cfg.Spin)
 	}

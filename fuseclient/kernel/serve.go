@@ -39,12 +39,17 @@ type request struct {
 // does not: enough of them would keep out the unlock that they wait for.
 func (r *request) takesSlot() bool { return r.op != opSetLockWait }
 
+// quick reports whether the request moves little data. Large ones run in parallel.
+func (r *request) quick() bool {
+	return r.op != opRead && r.op != opWrite || uint32At(r.in[0], writeSizeAt) <= 128<<10 // READ has its size at the same offset
+}
+
 // conn runs the requests of one FUSE connection.
 //
 // A worker goroutine either stands in device.read (idle) or runs a request.
 // Whoever stops being idle for a request starts another worker if none is idle
 // now; whoever ends a request goes away if enough are idle. So somebody always
-// reads, however many requests wait for the Backend.
+// reads, however many requests wait for the Backend. See solo for the exception.
 type conn struct {
 	dev       *device
 	ps        *fuse.ProtocolServer
@@ -89,7 +94,8 @@ type conn struct {
 	parked  []*request          // read but not started, in order of arrival
 	calls   map[uint64]*request // running and parked, by unique
 	probes  map[uint32]bool     // own threads that ask for attributes
-	dead    bool                // the connection is over, or shall be
+	solo    solo
+	dead    bool // the connection is over, or shall be
 }
 
 // smallBuf holds any request but WRITE and large SETXATTR.
@@ -154,23 +160,36 @@ func (c *conn) work() {
 
 // next reads until there is a request to run.
 func (c *conn) next() (*request, error) {
+	c.mu.Lock()
+	alone := c.solo.active() && c.idle == 1
+	c.mu.Unlock()
+	poll := func(buf []byte) (n, from int, err error) {
+		n, from, err = c.dev.pollRead(buf)
+		alone = n > 0 // after a FORGET, poll again
+		return n, from, err
+	}
+	for alone {
+		if req, err := c.take(poll); req != nil || err != nil {
+			return req, err
+		}
+	}
 	for {
 		c.dev.await()
-		if req, err := c.take(); req != nil || err != nil {
+		if req, err := c.take(c.dev.read); req != nil || err != nil {
 			return req, err
 		}
 	}
 }
 
 // take reads one message. nil, nil: it was none that shall be run now.
-func (c *conn) take() (*request, error) {
+func (c *conn) take(read func([]byte) (n, from int, err error)) (*request, error) {
 	p := c.readBufs.Get().(*[]byte)
 	defer c.readBufs.Put(p)
 	buf := *p
 	if c.isDead() {
 		return nil, unix.ENODEV
 	}
-	n, fd, err := c.dev.read(buf)
+	n, fd, err := read(buf)
 	if err != nil {
 		return nil, err
 	}
@@ -273,10 +292,13 @@ func (c *conn) admit(req *request) bool {
 		c.running++
 	}
 	c.idle--
-	if c.idle == 0 {
-		c.idle++
-		c.workers.Add(1)
-		go c.work()
+	if c.dev.spin > 0 {
+		c.solo.note(req.pid, req.quick())
+	}
+	if c.solo.active() {
+		c.solo.watch(c.checkSolo)
+	} else {
+		c.ensureReaderLocked()
 	}
 	return true
 }
@@ -301,7 +323,7 @@ func (c *conn) finish(req *request) (next *request, stay bool) {
 	if req.takesSlot() {
 		c.running--
 	}
-	if c.idle >= c.maxIdle {
+	if c.idle >= c.maxIdle || c.idle > 0 && c.solo.active() {
 		return nil, false
 	}
 	c.idle++

@@ -128,7 +128,7 @@ func (d *daemon) open(ctx context.Context, r Request, space *nsmount.Space) (*mo
 	m := &mount{Mount: r.Mount, space: space.ID(), client: client, over: make(chan struct{})}
 	m.tree, err = kernel.NewDetached(client, kernel.Config{
 		Dir: r.label(), Root: client.Root().Ino, Source: "agentdrive:" + r.Drive, Mode: r.Mode, AllowOther: true,
-		RootUID: r.UID, RootGID: r.GID, Logger: log, Metrics: d.cfg.Metrics, Locks: true, Sparing: true,
+		RootUID: r.UID, RootGID: r.GID, Logger: log, Metrics: d.cfg.Metrics, Locks: true, Sparing: true, Spin: kernel.DefaultSpin,
 	}, kernel.Users{Namespace: space.Users(), Inside: d.cfg.Inside})
 	if err != nil {
 		return nil, errors.Join(err, closeUnused(client))

@@ -1,0 +1,122 @@
+package kernel
+
+import (
+	"runtime"
+	"sync/atomic"
+	"time"
+)
+
+// DefaultSpin is the value of Config.Spin that mounts are served with.
+const DefaultSpin = maxSpin
+
+const (
+	soloAfter    = 16               // consecutive requests of one thread
+	soloWatchdog = time.Millisecond // a request that runs for two such periods gets a second reader
+	maxSpinSkips = 64
+)
+
+// solo recognises a single thread that sends one quick request after another. One
+// worker then serves it alone and polls between requests, which saves waking a
+// thread each time. Guarded by conn.mu.
+type solo struct {
+	thread   uint32
+	streak   int
+	requests uint64
+	watchdog *time.Timer
+	armed    bool
+	seen     uint64 // requests when the watchdog was armed
+}
+
+func (s *solo) active() bool { return s.streak >= soloAfter }
+
+// note counts a request. Thread 0 is the kernel itself.
+func (s *solo) note(thread uint32, quick bool) {
+	s.requests++
+	switch {
+	case !quick:
+		s.streak = 0
+	case thread != 0 && thread != s.thread:
+		s.thread, s.streak = thread, 0
+	case thread != 0 && !s.active():
+		s.streak++
+	}
+}
+
+// watch makes sure that fire is called within soloWatchdog.
+func (s *solo) watch(fire func()) {
+	if s.armed {
+		return
+	}
+	s.armed, s.seen = true, s.requests
+	if s.watchdog == nil {
+		s.watchdog = time.AfterFunc(soloWatchdog, fire)
+	} else {
+		s.watchdog.Reset(soloWatchdog)
+	}
+}
+
+// checkSolo is the watchdog. It stays armed only while a request runs.
+func (c *conn) checkSolo() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.solo.armed = false
+	if c.idle > 0 || c.dead {
+		return
+	}
+	if c.solo.seen == c.solo.requests {
+		c.solo.streak = 0
+		c.ensureReaderLocked()
+	} else {
+		c.solo.watch(c.checkSolo)
+	}
+}
+
+// blocking makes sure that somebody reads the device while a request waits.
+func (c *conn) blocking() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.solo.streak = 0
+	c.ensureReaderLocked()
+}
+
+func (c *conn) ensureReaderLocked() {
+	if c.idle == 0 && !c.dead {
+		c.idle++
+		c.workers.Add(1)
+		go c.work()
+	}
+}
+
+// spinners counts the readers of this process that are polling.
+var spinners atomic.Int32
+
+// spinGate rations polling: at most half of the processors poll, and a device on
+// which nothing arrived in time skips more and more turns.
+type spinGate struct {
+	skip, backoff atomic.Int32
+}
+
+func (g *spinGate) enter() bool {
+	if g.skip.Load() > 0 {
+		g.skip.Add(-1)
+		return false
+	}
+	if int(spinners.Add(1)) > maxSpinners {
+		spinners.Add(-1)
+		return false
+	}
+	return true
+}
+
+var maxSpinners = runtime.GOMAXPROCS(0) / 2
+
+func (g *spinGate) leave(found bool) {
+	spinners.Add(-1)
+	if found {
+		g.backoff.Store(0)
+		return
+	}
+	n := g.backoff.Load()
+	g.skip.Store(n)
+	g.backoff.Store(min(2*n+1, maxSpinSkips))
+}
