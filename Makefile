@@ -5,13 +5,15 @@ SHELL    := /bin/bash
 GO       ?= go
 VERSION  ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 FUZZTIME ?= 60s
+DURATION ?= 20m
+SEED     ?= 1
 DATA     ?= ./data
 MNT      ?= ./mnt
 
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr mkfs.ext4 make gcc rg runc busybox mmdebstrap \
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs
 
-.PHONY: all build package up down check test test-quick test-long fuzz bench generate clean help
+.PHONY: all build package up down check test test-quick test-long chaos fuzz bench generate clean help
 
 all: build
 
@@ -47,6 +49,11 @@ test-quick: ## unit tests in short mode, without the race detector or whole clus
 test-long: ## the tests that are too slow for `make test`
 	@scripts/install $(TEST_PROGRAMS) pgbench pip3 minio
 	@scripts/test-long
+
+chaos: ## seeded faults under load for DURATION (20m); SEED chooses them
+	@scripts/install fusermount3 git fio sqlite3
+	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -timeout 0 -run '^TestChaos$$' ./bench/e2e \
+		-chaos.duration $(DURATION) -chaos.seed $(SEED)
 
 fuzz: ## every fuzz function for FUZZTIME each
 	@FUZZTIME="$(FUZZTIME)" scripts/fuzz

@@ -26,22 +26,43 @@ type growing struct {
 	key   string
 	ports []string
 	pids  map[string]int
-	peer  int // a metadata server that is a member
+	peers []int // metadata servers to give to commands
 }
 
-const maxServerID = 6
+// maxServers bounds the IDs of each role.
+const maxServers = 100
+
+// newGrowing starts one node with one copy, and creates the drive "demo".
+func newGrowing(t *testing.T) *growing {
+	c := cluster.New(t, cluster.Options{Bin: binary})
+	g := &growing{t: t, c: c, key: filepath.Join(c.Root, "key"), ports: freePorts(t, 2*maxServers), pids: map[string]int{}, peers: []int{1}}
+	c.Do("key", g.key)
+	g.start(cluster.Meta, 1, "--copies", "1")
+	g.start(cluster.Chunk, 1)
+	g.do("status", "--wait")
+	g.do("drive", "create", "demo")
+	return g
+}
 
 func (g *growing) address(role string, id int) string {
 	if role == cluster.Chunk {
-		id += maxServerID
+		id += maxServers
 	}
 	return g.ports[id-1]
+}
+
+func (g *growing) peerList() string {
+	var list []string
+	for _, id := range g.peers {
+		list = append(list, g.address(cluster.Meta, id))
+	}
+	return strings.Join(list, ",")
 }
 
 func (g *growing) serverArgs(role string, id int, more ...string) []string {
 	return append([]string{
 		role, "--data", filepath.Join(g.c.Root, fmt.Sprint(role, id)), "--id", fmt.Sprint(id), "--listen", g.address(role, id),
-		"--peers", g.address(cluster.Meta, g.peer), "--key", g.key,
+		"--peers", g.peerList(), "--key", g.key,
 	}, more...)
 }
 
@@ -51,7 +72,7 @@ func (g *growing) start(role string, id int, more ...string) {
 }
 
 func (g *growing) admin(args ...string) []string {
-	return append(args, "--servers", g.address(cluster.Meta, g.peer), "--key", g.key)
+	return append(args, "--servers", g.peerList(), "--key", g.key)
 }
 
 func (g *growing) do(args ...string) string {
@@ -123,14 +144,8 @@ func keepBusy(t *testing.T, writer, reader string) func() int {
 // is replaced, while two mounts work and a third is idle.
 func TestReplaceEveryServer(t *testing.T) {
 	fit(t)
-	c := cluster.New(t, cluster.Options{Bin: binary})
-	g := &growing{t: t, c: c, key: filepath.Join(c.Root, "key"), ports: freePorts(t, 2*maxServerID+1), pids: map[string]int{}, peer: 1}
-	spare := g.ports[2*maxServerID]
-	c.Do("key", g.key)
-	g.start(cluster.Meta, 1, "--copies", "1")
-	g.start(cluster.Chunk, 1)
-	g.do("status", "--wait")
-	g.do("drive", "create", "demo")
+	g := newGrowing(t)
+	c, spare := g.c, g.address(cluster.Meta, maxServers)
 	idle := c.Mount("demo", "idle", g.admin()...)
 	stopWork := keepBusy(t, c.Mount("demo", "writer", g.admin()...), c.Mount("demo", "reader", g.admin()...))
 
@@ -153,7 +168,7 @@ func TestReplaceEveryServer(t *testing.T) {
 	for _, name := range []string{"metaserver-1", "chunkserver-1"} {
 		syscall.Kill(g.pids[name], syscall.SIGKILL)
 	}
-	g.peer = 2
+	g.peers = []int{2}
 	g.refused("not a majority", g.admin("server", "remove", "metaserver-3")...)
 	g.do("server", "remove", "metaserver-1")
 	g.start(cluster.Chunk, 4)
@@ -165,7 +180,7 @@ func TestReplaceEveryServer(t *testing.T) {
 	g.start(cluster.Meta, 4, "--join")
 	g.add(5, 6)
 
-	g.peer = 5
+	g.peers = []int{5}
 	g.do("server", "drain", "2")
 	g.do("server", "drain", "Chunkserver-3")
 	for _, name := range []string{"metaserver-2", "metaserver-3", "chunkserver-2", "chunkserver-3"} {
