@@ -91,6 +91,9 @@ type MapReply struct {
 	Inactive []InactiveServer `json:",omitempty"`
 	// DownAfter is how long a chunk server may be down before it is out.
 	DownAfter time.Duration `json:",omitempty"`
+	// Unchanged: Version is MapCall.Known, and only MetaServers and ClusterVersion,
+	// which it does not cover, are filled in.
+	Unchanged bool `json:",omitempty"`
 }
 
 // PlacementInfo is the set of chunk servers of a placement epoch, with the
@@ -106,6 +109,8 @@ type MapCall struct {
 	// Fresh: as of now, by the leader of group 0. Otherwise any server answers
 	// from its own copy, which may be behind.
 	Fresh bool `json:",omitempty"`
+	// Known is the Version of the caller's map; see MapReply.Unchanged.
+	Known uint64 `json:",omitempty"`
 }
 
 // RegisterCall announces a chunk server.

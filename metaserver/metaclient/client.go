@@ -335,9 +335,21 @@ func (c *Client) Any(ctx context.Context, method string, call, reply any) error 
 
 // Map fetches the cluster map and learns the metadata servers' addresses.
 func (c *Client) Map(ctx context.Context) (*meta.MapReply, error) {
+	var call meta.MapCall
+	c.mu.Lock()
+	known := c.last
+	c.mu.Unlock()
+	if known != nil {
+		call.Known = known.Version
+	}
 	r := new(meta.MapReply)
-	if err := c.Any(ctx, meta.CallMap, &meta.MapCall{}, r); err != nil {
+	if err := c.Any(ctx, meta.CallMap, &call, r); err != nil {
 		return nil, err
+	}
+	if r.Unchanged && known != nil {
+		full := *known
+		full.MetaServers, full.ClusterVersion = r.MetaServers, r.ClusterVersion
+		r = &full
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

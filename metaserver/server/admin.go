@@ -140,6 +140,9 @@ func (s *Server) clusterMap(ctx context.Context, q *meta.MapCall) (r *meta.MapRe
 		return nil, err
 	}
 	defer v.Release()
+	if version, err := state.MapVersion(v); err == nil && q.Known != 0 && q.Known == version {
+		return &meta.MapReply{Unchanged: true, Version: version, MetaServers: s.metaServers(), ClusterVersion: s.clusterVersion()}, nil
+	}
 	return s.mapFrom(v)
 }
 

@@ -49,7 +49,7 @@ func (l *liveness) pass(ctx context.Context) error {
 	if term, _ := m.h.group.IsLeading(); term != l.term {
 		l.term, l.downSince = term, map[chunk.ServerID]int64{}
 	}
-	if err := m.refreshMap(ctx, false); err != nil || len(view.ChunkServers) <= view.Copies && len(view.Inactive) == 0 || view.ClusterVersion < meta.ClusterV2 {
+	if err := m.refreshMap(ctx, false); err != nil || len(view.ChunkServers) < 2 || view.ClusterVersion < meta.ClusterV2 {
 		clear(l.downSince)
 		return err
 	}

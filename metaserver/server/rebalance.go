@@ -12,7 +12,6 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
-	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	"agentdrive/metaserver/state"
@@ -243,7 +242,7 @@ func (r *rebalancer) move(ctx context.Context, blocks []misplaced) error {
 // other. The last source is the new server itself, which may have kept a copy.
 func (r *rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[meta.BlockCopy]bool {
 	type route struct{ from, to chunk.ServerID }
-	copied := map[meta.BlockCopy]bool{}
+	copied, failures := map[meta.BlockCopy]bool{}, map[meta.BlockCopy]string{}
 	for attempt := 0; attempt <= r.m.view.Copies; attempt++ {
 		pulls := map[route][]chunk.BlockID{}
 		for _, b := range blocks {
@@ -255,21 +254,28 @@ func (r *rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[met
 			}
 		}
 		for route, ids := range pulls {
-			err := r.m.ask(ctx, route.to, func(ctx context.Context, c *chunkclient.Client) error {
-				results, err := c.Pull(ctx, r.grant(chunk.RightRead|chunk.RightWrite), r.m.s.chunks.Addr(route.from), ids)
-				for _, result := range results {
-					if copied[meta.BlockCopy{ID: result.ID, Server: route.to}] = result.Err == nil; result.Err != nil {
-						err = result.Err
-					}
-				}
+			var results []chunk.PullResult
+			err := r.m.ask(ctx, route.to, func(ctx context.Context, c *chunkclient.Client) (err error) {
+				results, err = c.Pull(ctx, r.grant(chunk.RightRead|chunk.RightWrite), r.m.s.chunks.Addr(route.from), ids)
 				return err
 			})
-			if route.from == route.to && errs.Is(err, errs.NotExist) {
-				r.report.Blocked = "some blocks have no readable copy"
-			} else if err != nil {
-				r.report.Blocked = fmt.Sprintf("copying from chunkserver %d to %d failed: %v", route.from, route.to, err)
+			for i, id := range ids {
+				c, err := meta.BlockCopy{ID: id, Server: route.to}, err
+				if err == nil {
+					err = results[i].Err
+				}
+				if copied[c] = err == nil; err == nil {
+					delete(failures, c)
+				} else if route.from != route.to {
+					failures[c] = fmt.Sprintf("copying from chunkserver %d to %d failed: %v", route.from, route.to, err)
+				} else if failures[c] == "" {
+					failures[c] = "some blocks have no readable copy"
+				}
 			}
 		}
+	}
+	for _, why := range failures {
+		r.report.Blocked = why
 	}
 	return copied
 }

@@ -267,7 +267,7 @@ func TestRemovalKeepsTheLastCopy(t *testing.T) {
 	if err := w.remove(3, false); !errs.Is(err, errs.Again) {
 		t.Fatalf("removal before the drain: %v", err)
 	}
-	if r := w.step(); r.Leaving[3] != 1 || !strings.Contains(r.Blocked, "no readable copy") {
+	if r := w.step(); r.Leaving[3] != 1 || !strings.Contains(r.Blocked, "to 4 failed") {
 		t.Errorf("report %+v, want one block that cannot move", r)
 	}
 	if err := w.remove(3, false); !errs.Is(err, errs.Again) {

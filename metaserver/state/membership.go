@@ -131,8 +131,11 @@ func activeServers(v kv.View) ([]Server, error) {
 	return active, nil
 }
 
+// MapVersion reads ClusterMap.Version alone.
+func MapVersion(v kv.View) (uint64, error) { return loadCounter(v, keyMapVersion()) }
+
 func bumpMapVersion(tx kv.Tx) error {
-	version, err := loadCounter(tx, keyMapVersion())
+	version, err := MapVersion(tx)
 	if err == nil {
 		storeCounter(tx, keyMapVersion(), version+1)
 	}

@@ -213,19 +213,16 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 
 	joined := make(chan error, 1)
 	jctx, cancel := context.WithCancel(ctx)
-	go func() { joined <- join(jctx, mc, c, store.Incarnation(), log) }()
-	scrubbed := make(chan struct{})
-	go func() {
-		defer close(scrubbed)
-		scrub(jctx, store, reg, log)
-	}()
+	var background sync.WaitGroup
+	background.Go(func() { joined <- join(jctx, mc, c, store.Incarnation(), log) })
+	background.Go(func() { scrub(jctx, store, reg, log) })
 	select {
 	case <-ctx.Done():
 	case err = <-served:
 	case err = <-joined:
 	}
 	cancel()
-	<-scrubbed
+	background.Wait()
 	gs.Stop()
 	err = errors.Join(err, srv.Close(), mux.Close())
 	log.Info("chunk server stopped", "err", err)
