@@ -437,7 +437,11 @@ func (h *host) submit(ctx context.Context, op state.Internal) (meta.Result, erro
 	h.mail.put(core.Submit{Token: tok, Op: op})
 	select {
 	case o := <-ch:
-		return o.Unpack()
+		res, err := o.Unpack()
+		if errs.Is(err, errs.NotLeader) {
+			err = h.leadingError() // the caller may know no other server
+		}
+		return res, err
 	case <-ctx.Done():
 		h.mu.Lock()
 		delete(h.calls, tok)

@@ -20,6 +20,9 @@ import (
 const (
 	lockWait  = 5 * time.Second  // for the previous daemon of the directory to let go
 	stopFlush = 30 * time.Second // for the flush after a signal; the mount stays if it fails
+	// disconnectWait is how long the kernel may take to end the connection after an
+	// unmount. If it does not, the filesystem is still mounted somewhere else.
+	disconnectWait = 5 * time.Second
 )
 
 type umountArgs struct {
@@ -35,9 +38,10 @@ type daemon struct {
 	fs  Filesystem
 	log *log.Logger
 
-	ended    chan struct{} // closed when the filesystem is closed
-	detached chan struct{} // receives when a lazy unmount was done
-	stopped  error         // result of the end; valid after ended
+	disconnected chan struct{} // closed when the kernel has ended the connection
+	ended        chan struct{} // closed when the filesystem is closed
+	detached     chan struct{} // receives when a lazy unmount was done
+	stopped      error         // result of the end; valid after ended
 
 	turn sync.Mutex // one unmount at a time; held while it flushes
 
@@ -67,7 +71,7 @@ func Serve(ctx context.Context, r Registry, c Config, serve ServeFunc, ready fun
 	}
 	d := &daemon{
 		reg: r, cfg: c, fs: fs, log: log.New(c.Log, "mount: ", log.LstdFlags|log.Lmsgprefix),
-		ended: make(chan struct{}), detached: make(chan struct{}, 1),
+		disconnected: make(chan struct{}), ended: make(chan struct{}), detached: make(chan struct{}, 1),
 		rec: Record{
 			Version: recordVersion, Drive: c.Drive, Path: c.Path, Dir: c.Dir, Mode: c.Mode,
 			AllowOther: c.AllowOther, Strict: c.Strict, Pid: os.Getpid(), Started: time.Now().UTC().Truncate(time.Second),
@@ -142,6 +146,7 @@ func (d *daemon) moveAside(lock *lockfile.Lock, control *ctl.Server, key string)
 // finish waits for the end of the connection and closes the filesystem.
 func (d *daemon) finish() {
 	err := d.fs.Wait()
+	close(d.disconnected)
 	d.mu.Lock()
 	gone, discard, cut := d.gone, d.discard, d.cut
 	d.mu.Unlock()
@@ -283,7 +288,7 @@ func (d *daemon) plain(out *Outcome, mode Mode) error {
 	d.set(func() { d.gone = true })
 	used, err := unmountUnused(d.cfg.Dir)
 	if err == nil || errs.Is(err, errs.NotExist) {
-		return nil // NotExist: somebody was faster, Wait returns
+		return d.awaitDisconnect(out, mode) // NotExist: somebody was faster
 	}
 	d.set(func() { d.gone = false })
 	if !errs.Is(err, errs.Busy) {
@@ -304,6 +309,25 @@ func (d *daemon) plain(out *Outcome, mode Mode) error {
 		return nil
 	}
 	return d.cutOff()
+}
+
+// awaitDisconnect follows an unmount. A bind mount, or a mount namespace that was
+// copied with the mount in it, keeps the connection open. The daemon then goes on
+// as after a lazy unmount, unless it is being stopped.
+func (d *daemon) awaitDisconnect(out *Outcome, mode Mode) error {
+	select {
+	case <-d.disconnected:
+		return nil
+	case <-time.After(disconnectWait):
+	}
+	out.Users = []string{"a bind mount or another mount namespace"}
+	if mode == Stop {
+		return d.cutOff()
+	}
+	d.set(func() { d.rec.Detached = true })
+	out.Detached = true
+	d.detached <- struct{}{}
+	return nil
 }
 
 // force throws buffered data away and unmounts whoever is inside.

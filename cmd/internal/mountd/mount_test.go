@@ -182,6 +182,28 @@ func TestLazy(t *testing.T) {
 	eventually(t, "detached daemon ends", func() bool { return len(f.list(t)) == 1 })
 }
 
+func TestUmountWhileMountedElsewhere(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("a bind mount needs root")
+	}
+	f, elsewhere := setup(t), t.TempDir()
+	f.mustStart(t)
+	if err := unix.Mount(f.dir, elsewhere, "", unix.MS_BIND, ""); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Unmount(elsewhere, unix.MNT_DETACH)
+	if out, err := f.umount(mountd.Plain); err != nil || !out.Detached || f.mounted(t) {
+		t.Fatal(out, err)
+	}
+	if err := os.WriteFile(filepath.Join(elsewhere, "file"), nil, 0o644); err != nil {
+		t.Error(err)
+	}
+	if err := unix.Unmount(elsewhere, 0); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "detached daemon ends", func() bool { return len(f.list(t)) == 0 })
+}
+
 func TestForceSaysWhatItDiscards(t *testing.T) {
 	f := setup(t)
 	f.mustStart(t)
