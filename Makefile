@@ -47,7 +47,7 @@ test-quick: ## unit tests in short mode, without the race detector or whole clus
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: ## the tests that are too slow for `make test`
-	@scripts/install $(TEST_PROGRAMS) pgbench pip3 minio
+	@scripts/install $(TEST_PROGRAMS) pgbench chromium pip3 minio
 	@scripts/test-long
 
 chaos: ## seeded faults under load for DURATION (20m); SEED chooses them

@@ -198,7 +198,7 @@ func (e edge) openAI(t *testing.T) {
 func (e edge) browser(t *testing.T) {
 	chromium, err := exec.LookPath("chromium")
 	if err != nil {
-		t.Skip("needs chromium: apt-get install chromium")
+		t.Fatalf("%v; `make test-long` installs it", err)
 	}
 	program := javascriptWith(t, "testdata/browser")
 	dir := filepath.Dir(program[1])
