@@ -180,6 +180,7 @@ func TestChaos(t *testing.T) {
 	c.add(2, 3)
 	c.peers = c.members[cluster.Meta]
 	c.do("cluster", "set", "--copies", "3")
+	c.do("status", "--wait")
 	c.c.Mount("demo", "idle", c.admin()...)
 	dir := c.c.Mount("demo", "a", c.admin()...)
 	c.other = c.c.Mount("demo", "b", c.admin()...)

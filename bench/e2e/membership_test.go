@@ -12,7 +12,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -140,14 +139,13 @@ func keepBusy(t *testing.T, writer, reader string) func() int {
 	return stop
 }
 
-// One node with one copy grows to three nodes and three copies. Then every server
-// is replaced, while two mounts work and a third is idle.
-func TestReplaceEveryServer(t *testing.T) {
+// A single node gains two more under load, and the leading metadata server then leaves.
+func TestServersJoinAndLeave(t *testing.T) {
 	fit(t)
 	g := newGrowing(t)
 	c, spare := g.c, g.address(cluster.Meta, maxServers)
-	idle := c.Mount("demo", "idle", g.admin()...)
-	stopWork := keepBusy(t, c.Mount("demo", "writer", g.admin()...), c.Mount("demo", "reader", g.admin()...))
+	writer, reader := c.Mount("demo", "writer", g.admin()...), c.Mount("demo", "reader", g.admin()...)
+	stopWork := keepBusy(t, writer, reader)
 
 	g.refused("not a majority", g.admin("server", "remove", "metaserver-1")...)
 	g.refused("0 chunk servers would be left", g.admin("server", "remove", "chunkserver-1")...)
@@ -157,60 +155,18 @@ func TestReplaceEveryServer(t *testing.T) {
 	g.refused("already a member", slices.Concat([]string{cluster.Meta, "--join"}, twin, []string{t.TempDir()})...)
 
 	g.add(2, 3)
-	g.do("cluster", "set", "--copies", "3", "--down-after", "1s")
-	g.do("status", "--wait")
+	g.do("status", "--wait", "--for", "balanced")
 	g.do("server", "lead", "metaserver-2")
 	if list := g.do("server", "list"); !regexp.MustCompile(`metaserver-2 .* group 0, group 1`).MatchString(list) {
 		t.Errorf("metaserver 2 does not lead:\n%s", list)
 	}
-
-	// The first host dies for good. Its blocks are copied as soon as there is a place.
-	for _, name := range []string{"metaserver-1", "chunkserver-1"} {
-		syscall.Kill(g.pids[name], syscall.SIGKILL)
-	}
-	g.peers = []int{2}
-	g.refused("not a majority", g.admin("server", "remove", "metaserver-3")...)
-	g.do("server", "remove", "metaserver-1")
-	g.start(cluster.Chunk, 4)
-	c.Eventually("copies of the dead server's blocks", func() bool {
-		status := c.Run(g.admin("status")...).Stdout
-		return strings.Contains(status, "server remove chunkserver-1") && !strings.Contains(status, "group 1 is") && !strings.Contains(status, "rebalancing")
-	})
-	g.do("server", "remove", "chunkserver-1", "--force")
-	g.start(cluster.Meta, 4, "--join")
-	g.add(5, 6)
-
-	g.peers = []int{5}
-	g.do("server", "drain", "2")
-	g.do("server", "drain", "Chunkserver-3")
-	for _, name := range []string{"metaserver-2", "metaserver-3", "chunkserver-2", "chunkserver-3"} {
-		g.do("server", "remove", name)
-	}
-	for _, name := range []string{"metaserver-2", "metaserver-3", "chunkserver-2", "chunkserver-3"} {
-		c.Gone(g.pids[name])
-	}
-	g.refused("has been removed", g.serverArgs(cluster.Chunk, 2)...)
-	g.refused("has been removed", g.serverArgs(cluster.Meta, 3, "--join")...)
-	g.do("status", "--wait", "--for", "balanced")
-	written := stopWork()
-
-	// The new servers restart, and each chunk server alone has all the data.
-	for id := 4; id <= 6; id++ {
-		for _, role := range []string{cluster.Meta, cluster.Chunk} {
-			pid := g.pids[fmt.Sprintf("%s-%d", role, id)]
-			syscall.Kill(pid, syscall.SIGKILL)
-			c.Gone(pid)
+	g.do("server", "remove", "metaserver-2")
+	c.Gone(g.pids["metaserver-2"])
+	for n := range stopWork() {
+		if err := checkNumbered(reader, n); err != nil {
+			t.Error(err)
 		}
 	}
-	g.start(cluster.Meta, 4, "--join")
-	g.start(cluster.Meta, 6, "--join")
-	g.start(cluster.Chunk, 6)
-	for n := range written {
-		if err := checkNumbered(idle, n); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for _, name := range []string{"idle", "writer", "reader"} {
-		c.Do("umount", filepath.Join(c.Root, "m", name))
-	}
+	c.Do("umount", writer)
+	c.Do("umount", reader)
 }

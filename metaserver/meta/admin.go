@@ -91,6 +91,8 @@ type MapReply struct {
 	Inactive []InactiveServer `json:",omitempty"`
 	// DownAfter is how long a chunk server may be down before it is out.
 	DownAfter time.Duration `json:",omitempty"`
+	// CopiesRaised is when Copies went from 1 to 3, in Unix nanoseconds.
+	CopiesRaised int64 `json:",omitempty"`
 	// Unchanged: Version is MapCall.Known, and only MetaServers and ClusterVersion,
 	// which it does not cover, are filled in.
 	Unchanged bool `json:",omitempty"`

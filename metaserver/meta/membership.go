@@ -121,7 +121,9 @@ type RebalanceReport struct {
 	// Leaving counts the blocks that each inactive server still holds.
 	Leaving map[chunk.ServerID]uint64 `json:",omitempty"`
 	// Settled: no mount can still be writing under an earlier epoch.
-	Settled        bool
+	Settled bool
+	// RaisingCopies: a mount may still be writing single copies.
+	RaisingCopies  bool   `json:",omitempty"`
 	BytesPerSecond uint64 `json:",omitempty"`
 	Blocked        string `json:",omitempty"` // why some blocks cannot move
 }

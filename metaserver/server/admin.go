@@ -164,6 +164,7 @@ func (s *Server) mapFrom(v kv.View) (*meta.MapReply, error) {
 		return nil, err
 	}
 	r.MetaServers, r.Inactive = s.metaServers(), membership.Inactive
+	r.CopiesRaised = int64(membership.CopiesRaised)
 	r.DownAfter = cmp.Or(time.Duration(membership.DownAfter), meta.DefaultDownAfter)
 	for _, c := range m.Servers {
 		r.ChunkServers = append(r.ChunkServers, meta.ServerInfo{ID: c.ID, Address: c.Address, Host: c.Host, Rack: c.Rack, Zone: c.Zone})

@@ -24,7 +24,8 @@ const (
 	// rebalanceRetry is the least delay before blocks that could not move are tried again.
 	rebalanceRetry = 2 * time.Second
 	// countShare bounds the time spent counting to a tenth, on large block tables.
-	countShare = 10
+	countShare   = 10
+	maxClockSkew = time.Minute
 )
 
 // rebalancer moves the blocks of one group to their servers in the newest placement
@@ -80,6 +81,10 @@ func (r *rebalancer) grant(rights uint8) chunk.Grant {
 	return g
 }
 
+// settleTime is how long it takes until every mount has fetched a new map, and has
+// published or lost what it wrote under the old one.
+func (r *rebalancer) settleTime() time.Duration { return r.m.s.cfg.TTL + 2*metaclient.MapInterval }
+
 func (r *rebalancer) pass(ctx context.Context) error {
 	if term, _ := r.m.h.group.IsLeading(); term != r.token.Term {
 		r.token.Term, r.report = term, meta.RebalanceReport{}
@@ -88,14 +93,11 @@ func (r *rebalancer) pass(ctx context.Context) error {
 	if err := r.m.refreshMap(ctx, false); err != nil {
 		return err
 	}
-	view, cfg := &r.m.view, &r.m.s.cfg
-	now := cfg.Clock.Mono()
+	view, now := &r.m.view, r.m.s.cfg.Clock.Mono()
 	if view.Epoch() != r.report.Epoch {
 		r.epochSince = now
 	}
-	// By then every mount has fetched the map, and has published or lost what it
-	// wrote under the earlier epoch.
-	settled := now-r.epochSince > int64(cfg.TTL+2*metaclient.MapInterval)
+	settled := now-r.epochSince > int64(r.settleTime())
 	if oldest := r.m.h.oldestEpochWritten.Swap(math.MaxUint64); oldest < view.Epoch() {
 		r.due = min(r.due, now+int64(rebalanceRetry)) // once the write has been applied
 	}
@@ -115,6 +117,7 @@ func (r *rebalancer) rebalance(ctx context.Context, settled bool) error {
 		MapVersion: view.Version, Epoch: view.Epoch(), Settled: settled,
 		Leaving: map[chunk.ServerID]uint64{}, BytesPerSecond: r.report.BytesPerSecond,
 	}
+	report.RaisingCopies = !settled && clock.Now().Sub(time.Unix(0, view.CopiesRaised)) < r.settleTime()+maxClockSkew
 	ranks := map[int]bool{}
 	err := r.m.scanMisplaced(ctx, func(page []misplaced) error {
 		if r.servers == nil {

@@ -270,7 +270,7 @@ func (m *Machine) applyCluster(tx kv.Tx, now int64, op Internal) (meta.Result, e
 	case *SetServerState:
 		return &meta.EmptyResult{}, setServerState(tx, op)
 	case *SetPolicy:
-		return &meta.EmptyResult{}, setPolicy(tx, op)
+		return &meta.EmptyResult{}, setPolicy(tx, now, op)
 	case *CreateDrive:
 		return m.createDrive(tx, now, op)
 	case *MarkDrive:

@@ -77,6 +77,7 @@ func keyServerState(ref meta.ServerRef) []byte {
 }
 
 func keyDownAfter() []byte        { return append(prefix(spaceCounter), "down-after"...) }
+func keyCopiesRaised() []byte     { return append(prefix(spaceCounter), "copies-raised"...) }
 func keySingleCopyEpochs() []byte { return append(prefix(spaceCounter), "single-copy-epochs"...) }
 
 // Membership is the part of the cluster map that cluster version 2 added.
@@ -85,6 +86,7 @@ type Membership struct {
 	DownAfter uint64 // nanoseconds; 0: the default
 	// SingleCopyEpochs is the last placement epoch before copies went from 1 to 3.
 	SingleCopyEpochs uint64
+	CopiesRaised     uint64 // when that was, in Unix nanoseconds
 }
 
 // ReadMembership reads the states of servers and the cluster settings.
@@ -93,6 +95,9 @@ func ReadMembership(v kv.View) (m Membership, err error) {
 		return m, err
 	}
 	if m.SingleCopyEpochs, err = loadCounter(v, keySingleCopyEpochs()); err != nil {
+		return m, err
+	}
+	if m.CopiesRaised, err = loadCounter(v, keyCopiesRaised()); err != nil {
 		return m, err
 	}
 	err = scanRecords(v, prefix(spaceServerState), func(s *SetServerState) bool {
@@ -193,7 +198,7 @@ func checkCanLeave(v kv.View, id chunk.ServerID) error {
 	return nil
 }
 
-func setPolicy(tx kv.Tx, op *SetPolicy) error {
+func setPolicy(tx kv.Tx, now int64, op *SetPolicy) error {
 	var cluster Cluster
 	if _, err := load(tx, keyCluster(), &cluster); err != nil {
 		return err
@@ -202,6 +207,7 @@ func setPolicy(tx kv.Tx, op *SetPolicy) error {
 		if err := raiseCopies(tx, cluster, op.Copies); err != nil {
 			return err
 		}
+		storeCounter(tx, keyCopiesRaised(), uint64(now))
 	}
 	if op.DownAfter != 0 {
 		storeCounter(tx, keyDownAfter(), op.DownAfter)

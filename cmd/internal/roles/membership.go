@@ -109,6 +109,8 @@ func (p *problems) addMisplaced(v *View, g *meta.GroupReply) {
 	switch {
 	case r.MapVersion < v.Map.Version:
 		p.add(fmt.Sprintf("group %d is checking where its blocks belong", g.Group), waitForRaft)
+	case r.RaisingCopies:
+		p.add("mounts that have not yet learned of the change may still write single copies", waitForRaft)
 	case r.Underreplicated > 0:
 		p.add(fmt.Sprintf("group %d has %d blocks with fewer than %d copies", g.Group, r.Underreplicated, v.Map.Copies), remedy)
 	}

@@ -42,6 +42,7 @@ func TestEachFaultHasOneCauseAndARemedy(t *testing.T) {
 		"there are 2 metaservers":               func(v *View) { v.Map.MetaServers = make([]meta.ServerInfo, 2) },
 		"checking where its blocks belong":      func(v *View) { v.Map.Version, v.Groups[0].Reply.Rebalance = 2, &meta.RebalanceReport{MapVersion: 1} },
 		"7 blocks with fewer than":              func(v *View) { v.Groups[0].Reply.Rebalance = &meta.RebalanceReport{Underreplicated: 7} },
+		"may still write single copies":         func(v *View) { v.Groups[0].Reply.Rebalance = &meta.RebalanceReport{RaisingCopies: true} },
 		"changing its leader":                   func(v *View) { replica(v, 1).Followers = nil },
 	} {
 		v := healthyView()
