@@ -71,6 +71,13 @@ func holders(m *meta.MapReply, b *meta.BlockRef, moved bool) []chunk.ServerID {
 	if !moved && len(all) > 0 {
 		return all
 	}
+	if b.Cold() { // any server can relay it
+		for _, s := range m.ChunkServers {
+			if !slices.Contains(all, s.ID) {
+				all = append(all, s.ID)
+			}
+		}
+	}
 	for epoch := m.Epoch(); epoch > b.Epoch; epoch-- {
 		for _, id := range m.Holders(b.PG, epoch) {
 			if !slices.Contains(all, id) {

@@ -25,15 +25,16 @@ const mapRetry = 200 * time.Millisecond
 
 // dataPath reads and writes blocks on the chunk servers.
 type dataPath struct {
-	log     *slog.Logger
-	client  *metaclient.Client
-	cluster [16]byte
-	servers *members.Registry
-	reader  *blockio.Reader
-	writer  *blockio.Writer
-	cache   *cache.Cache
-	disk    *diskcache.Cache // or nil
-	maps    clusterMap
+	log        *slog.Logger
+	client     *metaclient.Client
+	cluster    [16]byte
+	servers    *members.Registry
+	reader     *blockio.Reader
+	coldReader *blockio.Reader // hedges later
+	writer     *blockio.Writer
+	cache      *cache.Cache
+	disk       *diskcache.Cache // or nil
+	maps       clusterMap
 
 	mu   sync.Mutex // guards the fields below; leaf
 	late map[chunk.BlockID]*lateAcks
@@ -276,10 +277,14 @@ func (d *dataPath) fetcher(grants *grants, b *meta.BlockRef, maybeDeleted, maybe
 				// Written under an epoch newer than our map, which is fetched again.
 				return errs.E("mount.read", errs.Unavailable, fmt.Sprintf("the cluster map does not know placement epoch %d of block %s", b.Epoch, id), nil)
 			}
-			if maybeDeleted {
-				return d.reader.ReadUnlessDeleted(ctx, g, from, id, off, dst)
+			reader := d.reader
+			if b.Cold() {
+				reader = d.coldReader
 			}
-			return d.reader.Read(ctx, g, from, id, off, dst)
+			if maybeDeleted {
+				return reader.ReadUnlessDeleted(ctx, g, from, id, off, dst)
+			}
+			return reader.Read(ctx, g, from, id, off, dst)
 		}
 		if d.disk != nil {
 			fetch = d.disk.Through(diskcache.Key{Cluster: d.cluster, Group: g.Owner.Group, Drive: g.Owner.Drive, Block: id}, b.Len, fetch)

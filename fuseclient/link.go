@@ -206,6 +206,9 @@ func newDataPath(ctx context.Context, cfg LinkConfig, mc *metaclient.Client) (*d
 	if err != nil {
 		return nil, err
 	}
+	if d.coldReader, err = blockio.NewReader(blockio.ReaderConfig{Stores: d.servers, HedgeMin: blockio.ColdHedge, HedgeMax: blockio.ColdHedge}); err != nil {
+		return nil, err
+	}
 	mc.WatchMap(func(_ context.Context, m *meta.MapReply) {
 		if err := d.maps.update(m, d.servers); err != nil {
 			d.log.Warn("cannot apply the cluster map", "err", err)

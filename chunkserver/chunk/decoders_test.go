@@ -10,7 +10,9 @@ import (
 func FuzzDecoders(f *testing.F) {
 	wiretest.Fuzz(f, 2,
 		new(BlockID),
+		new(ColdBlock),
 		new(Grant),
+		new(Layout),
 		new(Owner),
 	)
 }

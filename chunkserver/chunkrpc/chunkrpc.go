@@ -14,6 +14,8 @@
 //	Health  HealthRequest              HealthReply                  gRPC
 //	Pull    PullRequest                PullReply                    gRPC
 //
+// The calls for cold blocks are listed in cold.go.
+//
 // A data connection begins with rpc.DataStart. Then requests and replies take
 // turns, each one frame (see WriteFrame). The payload is written from where it
 // lies and read to where it is wanted; gRPC would copy it three times on its way,

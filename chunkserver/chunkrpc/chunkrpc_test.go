@@ -33,6 +33,8 @@ func samples() []wire.Message {
 		&StatusReply{chunk.Status{Blocks: 1, Live: 2, Used: 3, Free: 4, ReadOnly: true}},
 		&HealthRequest{Grant: g},
 		&HealthReply{chunk.Health{Incarnation: 7, Damaged: ids, Failure: "EIO"}},
+		&ColdRequest{Grant: g, Block: chunk.ColdBlock{ID: ids[0], Len: 9, Layout: chunk.Layout{Tag: 1, Bucket: "s3://cold"}}, Shard: 2},
+		&BucketRequest{Grant: g, Bucket: "s3://cold", IDs: ids, After: ids[0]},
 		&PullRequest{Grant: g, From: "host:1", IDs: ids},
 		&PullReply{Results: []rpcerr.Record{{}, rpcerr.NewRecord(errs.E("op", errs.IO, "m", nil))}},
 	}

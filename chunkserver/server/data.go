@@ -170,12 +170,15 @@ func (s *Server) get(ctx context.Context, head []byte, to *room) (wire.Message, 
 	if err := chunk.CheckRange(op, req.ID, req.Off, req.Length, chunk.MaxBlock); err != nil {
 		return nil, nil, err
 	}
-	if err := s.reaches(ctx, op, &req.Grant, req.ID); err != nil {
-		return nil, nil, err
-	}
 	data := to.take(int(req.Length))
-	if err := s.store.Read(ctx, req.Grant, req.ID, req.Off, data); err != nil {
-		return nil, nil, err
+	err := s.reaches(ctx, op, &req.Grant, req.ID)
+	if err == nil {
+		err = s.store.Read(ctx, req.Grant, req.ID, req.Off, data)
+	}
+	if err != nil {
+		if err := s.getCold(ctx, &req, data, err); err != nil {
+			return nil, nil, err
+		}
 	}
 	return &chunkrpc.GetReply{Sum: crc32.Checksum(data, castagnoli)}, data, nil
 }
@@ -189,16 +192,9 @@ func (s *Server) fetch(ctx context.Context, head []byte, to *room) (wire.Message
 	if err := s.allowServer(op, &req.Grant, chunk.RightRead); err != nil {
 		return nil, nil, err
 	}
-	info, err := find(ctx, s.store, &req.Grant, req.ID)
+	owner, data, err := s.readWhole(ctx, &req.Grant, req.ID, to)
 	if err != nil {
 		return nil, nil, err
 	}
-	if info == nil {
-		return nil, nil, errs.E(op, errs.NotExist, "block "+req.ID.String(), nil)
-	}
-	data := to.take(int(info.Len))
-	if err := s.store.Read(ctx, req.Grant, req.ID, 0, data); err != nil {
-		return nil, nil, err
-	}
-	return &chunkrpc.FetchReply{Owner: info.Owner, Sums: chunk.Sums(data)}, data, nil
+	return &chunkrpc.FetchReply{Owner: owner, Sums: chunk.Sums(data)}, data, nil
 }

@@ -40,22 +40,29 @@ func owns(op string, g *chunk.Grant, owner *chunk.Owner) error {
 // reaches checks that a grant reaches a block. One that is not here is
 // errs.NotExist for every session, which makes a mount fetch its extent map again.
 func (s *Server) reaches(ctx context.Context, op string, g *chunk.Grant, id chunk.BlockID) error {
-	if g.Owner.Drive == 0 || g.Root != 0 && g.Proves(s.cfg.Key, id) {
+	if s.proven(g, id) {
 		return nil
 	}
 	info, err := find(ctx, s.store, g, id)
-	if err != nil {
+	switch {
+	case err != nil:
 		return err
-	}
-	if info != nil {
-		o := &info.Owner
-		if o.Group == g.Owner.Group && o.Drive == g.Owner.Drive && (g.Root == 0 || o.Session == g.Owner.Session) {
-			return nil
-		}
-	} else if g.Root == 0 {
+	case info != nil:
+		return reachesOwner(op, g, id, &info.Owner)
+	case g.Root == 0:
 		return nil // the store knows why it is not here
-	} else {
-		return errs.E(op, errs.NotExist, fmt.Sprintf("block %s", id), nil)
+	}
+	return errs.E(op, errs.NotExist, fmt.Sprintf("block %s", id), nil)
+}
+
+// proven reports whether a grant reaches a block whoever wrote it.
+func (s *Server) proven(g *chunk.Grant, id chunk.BlockID) bool {
+	return g.Owner.Drive == 0 || g.Root != 0 && g.Proves(s.cfg.Key, id)
+}
+
+func reachesOwner(op string, g *chunk.Grant, id chunk.BlockID, o *chunk.Owner) error {
+	if o.Group == g.Owner.Group && o.Drive == g.Owner.Drive && (g.Root == 0 || o.Session == g.Owner.Session) {
+		return nil
 	}
 	return errs.E(op, errs.Refused, fmt.Sprintf("the grant does not reach block %s", id), nil).
 		WithHint("a session reads the blocks of the files in its subtree")

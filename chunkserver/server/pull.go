@@ -109,7 +109,7 @@ func find(ctx context.Context, s chunk.Store, g *chunk.Grant, id chunk.BlockID) 
 }
 
 // maxPeers bounds the clients kept: addresses come from callers.
-const maxPeers = 64
+const maxPeers = 1024
 
 // peer returns the client for an address, made on first use. Beyond maxPeers
 // another one goes; pulls under way from it fail and are asked for again.
@@ -125,7 +125,7 @@ func (s *Server) peer(op, addr string) (*chunkclient.Client, error) {
 	if c := s.peers[addr]; c != nil {
 		return c, nil
 	}
-	c, err := chunkclient.Dial(chunkclient.Config{Addr: addr, Dial: s.cfg.Dial, Conns: pullAtOnce})
+	c, err := chunkclient.Dial(chunkclient.Config{Addr: addr, Dial: s.cfg.Dial})
 	if err != nil {
 		return nil, err
 	}

@@ -22,6 +22,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/rpcerr"
+	"agentdrive/internal/s3"
 	"agentdrive/internal/trust"
 	"agentdrive/internal/wire"
 )
@@ -33,6 +34,10 @@ type Config struct {
 	Dial      chunkclient.Dialer // to other chunk servers; nil refuses Pull
 	PullBytes int64              // memory for blocks being pulled, by all callers; default 64 MiB
 	Now       func() time.Time   // for the expiry of grants; default time.Now
+
+	ID      chunk.ServerID // of this server; 0 reaches its own shards over the network
+	Locate  Locator        // nil: cold blocks are not served
+	Objects ObjectStore    // default: S3, as the environment describes it
 }
 
 // Server serves one store.
@@ -41,6 +46,9 @@ type Server struct {
 	cfg    Config
 	pulls  chan struct{} // one token for each block in memory
 	fences fences
+
+	layouts  layouts
+	suspects suspects
 
 	ctx   context.Context // of calls on data connections; ends with the server
 	stop  context.CancelFunc
@@ -60,6 +68,9 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
+	if cfg.Objects == nil {
+		cfg.Objects = new(s3.Objects)
+	}
 	if store == nil || cfg.Cluster == [16]byte{} || cfg.Key == nil || cfg.PullBytes < chunk.MaxBlock {
 		return nil, errs.E("chunkserver.new", errs.Invalid, "no store, no cluster, no key, or less pull memory than a block", nil)
 	}
@@ -76,6 +87,9 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 	rpc.RegisterUnary(r, rpc.ErrorCodec{ToWire: rpcerr.ToStatus}, chunkrpc.Service, map[string]rpc.UnaryHandler{
 		chunkrpc.Has: method(s.has), chunkrpc.Delete: method(s.delete), chunkrpc.List: method(s.list),
 		chunkrpc.Status: method(s.status), chunkrpc.Pull: method(s.pull), chunkrpc.Health: method(s.health),
+		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard),
+		chunkrpc.CheckBucket: method(s.checkBucket), chunkrpc.PrepareBucket: method(s.prepareBucket),
+		chunkrpc.DeleteObjects: method(s.deleteObjects), chunkrpc.ListObjects: method(s.listObjects),
 	})
 }
 

@@ -40,7 +40,7 @@ func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *R
 		return nil, err
 	}
 	defer cluster.Close()
-	reader, err := blockio.NewReader(blockio.ReaderConfig{Stores: cluster.Chunks})
+	reader, err := blockio.NewReader(blockio.ReaderConfig{Stores: cluster.Chunks, HedgeMin: blockio.ColdHedge, HedgeMax: blockio.ColdHedge})
 	if err != nil {
 		return nil, err
 	}
@@ -66,7 +66,7 @@ func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *R
 			if m.ClusterVersion = max(m.ClusterVersion, version); err != nil {
 				return err
 			}
-			if group > 0 {
+			if b.group = group; group > 0 {
 				return r.eachLiveBlock(ctx, v, &m, b.copy)
 			}
 			drives, err := state.Drives(v)
@@ -128,6 +128,7 @@ type blockCopier struct {
 	cluster       *snapshot.Cluster
 	reader        *blockio.Reader
 	verify        bool
+	group         uint32 // of the blocks being copied
 	blocks, bytes atomic.Uint64
 }
 
@@ -159,7 +160,7 @@ func (b *blockCopier) copy(ctx context.Context, id chunk.BlockID, rec tree.Block
 func (b *blockCopier) read(ctx context.Context, id chunk.BlockID, rec tree.BlockRec, data []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, b.cluster.Timeout)
 	defer cancel()
-	grant := b.cluster.Grant(chunk.RightRead)
+	grant := b.cluster.GroupGrant(b.group, chunk.RightRead)
 	err := b.reader.Read(ctx, grant, b.cluster.Map().Holders(rec.PG, rec.Epoch), id, 0, data)
 	for err != nil && b.cluster.RefreshMap(ctx) == nil {
 		err = b.reader.Read(ctx, grant, b.cluster.ChunkServers(), id, 0, data)

@@ -181,7 +181,7 @@ func (x *restorer) nextBatch(v kv.View, group uint32, after []byte) (b batch, er
 			return err == nil
 		}
 		if isBlock {
-			block.rec.Missing = nil
+			block.rec.Missing, block.rec.Cold = nil, nil
 			block.rec.PG, block.rec.Epoch, block.servers, err = x.cluster.Map().Place(block.id)
 			b.blocks, value = append(b.blocks, block), tree.EncodeBlock(block.rec)
 		}

@@ -1,21 +1,18 @@
 package backup
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"io/fs"
-	"net/url"
-	"os"
 	"path"
 	"slices"
 	"strings"
 
 	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/s3"
 )
 
 // s3Store keeps objects below a prefix in a bucket. The client retries
@@ -26,30 +23,14 @@ type s3Store struct {
 }
 
 func openS3(ctx context.Context, location string) (*s3Store, error) {
-	address := cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")
-	if !strings.Contains(address, "://") {
-		address = "https://" + address
-	}
-	endpoint, err := url.Parse(address)
-	if err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || strings.Trim(endpoint.Path, "/") != "" {
-		return nil, errs.E("", errs.Usage, fmt.Sprintf("invalid S3 endpoint %q", address), nil).WithHint("set AWS_ENDPOINT_URL to https://HOST[:PORT]")
-	}
-	// No instance metadata provider: credentials are never fetched from the network.
-	keys := credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}})
-	if value, err := keys.GetWithContext(nil); err != nil || value.AccessKeyID == "" {
-		return nil, errs.E("", errs.Usage, "no S3 credentials", err).
-			WithHint("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or put them in ~/.aws/credentials")
-	}
-	s := &s3Store{}
-	s.bucket, s.prefix, _ = strings.Cut(location, "/")
-	s.client, err = minio.New(endpoint.Host, &minio.Options{
-		Creds: keys, Secure: endpoint.Scheme == "https", Region: cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
-	})
-	if err == nil {
-		_, err = s.list(ctx, backupsDir)
-	}
+	client, err := s3.NewClient(0)
 	if err != nil {
-		return nil, errs.E("", errs.IO, fmt.Sprintf("cannot use bucket %q at %s", s.bucket, endpoint.Host), err).
+		return nil, err
+	}
+	s := &s3Store{client: client}
+	s.bucket, s.prefix, _ = strings.Cut(location, "/")
+	if _, err = s.list(ctx, backupsDir); err != nil {
+		return nil, errs.E("", errs.IO, fmt.Sprintf("cannot use bucket %q at %s", s.bucket, client.EndpointURL().Host), err).
 			WithHint("create the bucket, and check the credentials, AWS_REGION and AWS_ENDPOINT_URL")
 	}
 	return s, nil

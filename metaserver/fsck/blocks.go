@@ -86,33 +86,45 @@ func (c *checker) readCopies(ctx context.Context, id chunk.BlockID, length uint3
 }
 
 // inspect asks the group's leader for the current state of blocks.
-func (g *groupChecker) inspect(ctx context.Context, blocks ...chunk.Info) ([]snapshot.BlockStatus, error) {
+func (g *groupChecker) inspect(ctx context.Context, server chunk.ServerID, blocks ...chunk.Info) ([]snapshot.BlockStatus, error) {
 	var reply snapshot.BlocksReply
-	err := g.cluster.Call(ctx, g.id, snapshot.CallBlocks, &snapshot.BlocksCall{Group: g.id, Blocks: blocks}, &reply)
+	err := g.cluster.Call(ctx, g.id, snapshot.CallBlocks, &snapshot.BlocksCall{Group: g.id, Blocks: blocks, Server: server}, &reply)
 	return reply.Blocks, err
+}
+
+// current returns the record of a block that may have been moved or converted
+// since the snapshot, or nil if it has been freed.
+func (g *groupChecker) current(ctx context.Context, id chunk.BlockID) (*tree.BlockRec, error) {
+	status, err := g.inspect(ctx, 0, chunk.Info{ID: id})
+	if err != nil || status[0].Record == nil || status[0].Record.State != tree.BlockLive {
+		return nil, err
+	}
+	return status[0].Record, nil
+}
+
+func (g *groupChecker) checkAgain(ctx context.Context, id chunk.BlockID, rec tree.BlockRec) (lost bool, err error) {
+	if err := g.cluster.RefreshMap(ctx); err != nil {
+		return false, err
+	}
+	return g.checkBlock(ctx, id, rec)
 }
 
 // checkBlock reports bad copies of a block, and returns whether its data is lost.
 func (g *groupChecker) checkBlock(ctx context.Context, id chunk.BlockID, rec tree.BlockRec) (lost bool, err error) {
+	if rec.Cold != nil {
+		return g.checkCold(ctx, id, rec)
+	}
 	members := g.cluster.Map().Holders(rec.PG, rec.Epoch)
 	found := g.readCopies(ctx, id, rec.Len, members)
 	if found.conflicting || len(found.bad) == 0 && len(members) > 0 {
 		return found.conflicting, nil
 	}
-	// The block may have been freed or moved since the snapshot.
-	status, err := g.inspect(ctx, chunk.Info{ID: id})
-	if err != nil {
+	now, err := g.current(ctx, id)
+	if now == nil || err != nil {
 		return false, err
 	}
-	now := status[0].Record
-	if now == nil || now.State != tree.BlockLive {
-		return false, nil
-	}
-	if now.Epoch != rec.Epoch {
-		if err := g.cluster.RefreshMap(ctx); err != nil {
-			return false, err
-		}
-		return g.checkBlock(ctx, id, *now)
+	if now.Epoch != rec.Epoch || now.Cold != nil {
+		return g.checkAgain(ctx, id, *now)
 	}
 	if len(found.intact) == 0 {
 		others := slices.DeleteFunc(g.cluster.ChunkServers(), func(s chunk.ServerID) bool { return slices.Contains(members, s) })
@@ -150,6 +162,9 @@ func (g *groupChecker) checkCopies(ctx context.Context) error {
 				defer g.mu.Unlock()
 				if isLost {
 					lost[id] = true
+				}
+				if rec.Cold != nil && rec.Cold.InS3() {
+					g.buckets[rec.Cold.Bucket] = true
 				}
 				g.summary.Blocks++
 				g.summary.Bytes += uint64(rec.Len)
@@ -205,7 +220,7 @@ func (g *groupChecker) findLeaks(ctx context.Context) error {
 				if after = b.ID; b.Owner.Group != g.id {
 					continue
 				}
-				if known, err := tree.BlockExists(g.view, b.ID); err != nil {
+				if known, err := tree.PieceKnown(g.view, server, b.ID); err != nil {
 					return err
 				} else if !known {
 					unknown = append(unknown, b)
@@ -224,7 +239,7 @@ func (g *groupChecker) reportLeaks(ctx context.Context, server chunk.ServerID, u
 	if len(unknown) == 0 {
 		return nil
 	}
-	statuses, err := g.inspect(ctx, unknown...)
+	statuses, err := g.inspect(ctx, server, unknown...)
 	for i, status := range statuses {
 		b := unknown[i]
 		if status.Record != nil || status.Pending {

@@ -3,6 +3,7 @@
 package fsck
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,7 +34,7 @@ const (
 	DamagedFile Kind = "damaged-file" // some of its data has no intact copy
 	BadCopy     Kind = "bad-copy"     // missing or corrupt, while another copy is intact
 	LeakedBlock Kind = "leaked-block" // stored, but nothing refers to it
-	Unchecked   Kind = "unchecked"    // a chunk server did not answer
+	Unchecked   Kind = "unchecked"    // a chunk server or a bucket did not answer
 	OverQuota   Kind = "over-quota"   // legal after a quota was lowered
 )
 
@@ -78,6 +79,8 @@ type checker struct {
 	mu      sync.Mutex // guards the fields below, plan and calls of Found
 	summary Summary
 	down    map[chunk.ServerID]bool
+	// unreachable are the buckets that have been reported as such.
+	unreachable map[string]bool
 }
 
 // Run checks a cluster. An error means that the check or a repair could not be
@@ -86,7 +89,7 @@ func Run(ctx context.Context, cfg Cluster, o Options) (_ Summary, err error) {
 	if o.Batch == 0 {
 		o.Batch = defaultBatch
 	}
-	c := &checker{Options: o, names: map[meta.DriveID]state.Drive{}, down: map[chunk.ServerID]bool{}}
+	c := &checker{Options: o, names: map[meta.DriveID]state.Drive{}, down: map[chunk.ServerID]bool{}, unreachable: map[string]bool{}}
 	if c.cluster, err = snapshot.Connect(ctx, cfg); err != nil {
 		return Summary{}, err
 	}
@@ -108,7 +111,9 @@ func Run(ctx context.Context, cfg Cluster, o Options) (_ Summary, err error) {
 		return err
 	})
 	for group := uint32(1); group < snap.Groups && err == nil; group++ {
-		err = snap.View(ctx, group, func(v kv.View) error { return (&groupChecker{checker: c, id: group, view: v}).run(ctx) })
+		err = snap.View(ctx, group, func(v kv.View) error {
+			return (&groupChecker{checker: c, id: group, view: v, buckets: map[string]bool{}}).run(ctx)
+		})
 	}
 	if err == nil && o.Repair && c.summary.Repairable > 0 {
 		o.Repairing(c.summary)
@@ -141,7 +146,8 @@ type groupChecker struct {
 	id           uint32
 	view         kv.View
 	drives       []state.DriveState
-	inconsistent bool // the block table cannot be trusted to tell what is unused
+	buckets      map[string]bool // in use
+	inconsistent bool            // the block table cannot be trusted to tell what is unused
 }
 
 func (g *groupChecker) run(ctx context.Context) (err error) {
@@ -166,7 +172,7 @@ func (g *groupChecker) run(ctx context.Context) (err error) {
 		err = g.checkCopies(ctx)
 	}
 	if err == nil && !g.inconsistent {
-		err = g.findLeaks(ctx)
+		err = cmp.Or(g.findLeaks(ctx), g.findLeakedObjects(ctx))
 	}
 	return err
 }

@@ -1,10 +1,9 @@
 package fsck
 
 import (
-	"bufio"
 	"cmp"
 	"context"
-	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -20,9 +19,15 @@ type action struct {
 	Block  chunk.BlockID
 	Server chunk.ServerID
 	Source chunk.ServerID // to copy it from; 0 deletes it
+
+	Group  uint32 `json:",omitempty"` // set to rebuild the server's shard, or with Bucket
+	Bucket string `json:",omitempty"` // has the object to delete
 }
 
 func (a action) String() string {
+	if a.Group != 0 && a.Bucket == "" {
+		return "rebuild it from the other shards"
+	}
 	if a.Source == 0 {
 		return "delete it"
 	}
@@ -32,7 +37,12 @@ func (a action) String() string {
 func (a action) apply(ctx context.Context, cluster *snapshot.Cluster) error {
 	grant, ids := cluster.Grant(chunk.RightRead|chunk.RightWrite|chunk.RightDelete), []chunk.BlockID{a.Block}
 	return cluster.AtChunkServer(ctx, a.Server, func(ctx context.Context, c *chunkclient.Client) error {
-		if a.Source == 0 {
+		switch {
+		case a.Bucket != "":
+			return c.DeleteObjects(ctx, cluster.GroupGrant(a.Group, chunk.RightDelete), a.Bucket, ids)
+		case a.Group != 0:
+			return rebuildShard(ctx, cluster, c, a)
+		case a.Source == 0:
 			return c.Delete(ctx, grant, ids)
 		}
 		results, err := c.Pull(ctx, grant, cluster.Chunks.Addr(a.Source), ids)
@@ -54,7 +64,7 @@ func newPlan(dir string) (*plan, error) {
 func (p *plan) close() { p.file.Close() }
 
 func (p *plan) add(a action) error {
-	return snapshot.TempError(binary.Write(p.file, binary.BigEndian, a))
+	return snapshot.TempError(json.NewEncoder(p.file).Encode(a))
 }
 
 // execute tries every action, and returns how many succeeded and the first failure.
@@ -62,9 +72,9 @@ func (p *plan) execute(ctx context.Context, cluster *snapshot.Cluster) (done uin
 	if _, err := p.file.Seek(0, io.SeekStart); err != nil {
 		return 0, err
 	}
-	for r := bufio.NewReader(p.file); ctx.Err() == nil; {
+	for r := json.NewDecoder(p.file); ctx.Err() == nil; {
 		var a action
-		if err := binary.Read(r, binary.BigEndian, &a); errors.Is(err, io.EOF) {
+		if err := r.Decode(&a); errors.Is(err, io.EOF) {
 			return done, failure
 		} else if err != nil {
 			return done, err

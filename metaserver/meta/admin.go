@@ -241,6 +241,7 @@ type DriveUse struct {
 	MaxBytes uint64 `json:",omitempty"` // quota; 0 = no limit
 	MaxFiles uint64 `json:",omitempty"`
 	Dropping bool
+	Tiers    *TierUse `json:",omitempty"` // nil if it never had a policy
 }
 
 // SessionInfo describes a mount.

@@ -34,6 +34,8 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallGroup:      handle(s.groupState),
 		meta.CallEndSession: handle(s.endSession),
 		meta.CallSetQuota:   handle(s.setQuota),
+		meta.CallSetTiers:   handle(s.setTiers),
+		meta.CallLocate:     handle(s.locate),
 		meta.CallRevoke:     handle(s.revoke),
 		meta.CallFeed:       handle(s.feed),
 

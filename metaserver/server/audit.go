@@ -106,19 +106,19 @@ func (a *auditor) health(ctx context.Context, id chunk.ServerID) (h chunk.Health
 func (a *auditor) listDamaged(ctx context.Context, server chunk.ServerID, ids []chunk.BlockID) (live int, lastCopy bool, err error) {
 	var unlisted []meta.BlockCopy
 	err = a.m.withView(func(v kv.View) error {
-		for _, id := range ids {
-			rec, ok, err := tree.Block(v, id)
+		for _, piece := range ids {
+			id, rec, _, err := tree.BlockOfPiece(v, piece)
 			if err != nil {
 				return err
 			}
-			members := a.m.view.Holders(rec.PG, rec.Epoch)
-			if !ok || rec.State != tree.BlockLive || !slices.Contains(members, server) {
+			pieces := rec.Pieces(id, &a.m.view)
+			if rec.State != tree.BlockLive || !slices.Contains(pieces, meta.BlockCopy{ID: piece, Server: server}) {
 				continue
 			}
 			live++
 			if !slices.Contains(rec.Missing, server) {
 				unlisted = append(unlisted, meta.BlockCopy{ID: id, Server: server})
-				lastCopy = lastCopy || len(rec.Missing)+1 >= len(members)
+				lastCopy = lastCopy || len(rec.Missing)+rec.PiecesNeeded() >= len(pieces)
 			}
 		}
 		return nil
@@ -132,27 +132,29 @@ func (a *auditor) listDamaged(ctx context.Context, server chunk.ServerID, ids []
 // auditPage is a range of the block table.
 type auditPage struct {
 	expected map[chunk.ServerID][]chunk.BlockID // copies that are not on the repair list
-	copies   map[chunk.BlockID]int              // their number for each live block
+	spare    map[chunk.BlockID]int              // how many of them each live block can lose
+	blockOf  map[chunk.BlockID]chunk.BlockID    // of a copy or shard
 	last     chunk.BlockID
 	more     bool
 }
 
 func (a *auditor) readPage(after chunk.BlockID) (auditPage, error) {
-	p := auditPage{expected: map[chunk.ServerID][]chunk.BlockID{}, copies: map[chunk.BlockID]int{}}
+	p := auditPage{expected: map[chunk.ServerID][]chunk.BlockID{}, spare: map[chunk.BlockID]int{}, blockOf: map[chunk.BlockID]chunk.BlockID{}}
 	err := a.m.withView(func(v kv.View) error {
 		return tree.ScanBlocks(v, after, func(id chunk.BlockID, rec tree.BlockRec) bool {
 			// The block may be newer than our copy of the cluster map.
 			if rec.State != tree.BlockLive || rec.Epoch == 0 || rec.Epoch > a.m.view.Epoch() {
 				return true
 			}
-			p.copies[id] = 0
-			for _, server := range a.m.view.Holders(rec.PG, rec.Epoch) {
-				if !slices.Contains(rec.Missing, server) {
-					p.expected[server] = append(p.expected[server], id)
-					p.copies[id]++
+			p.spare[id] = -rec.PiecesNeeded()
+			for _, piece := range rec.Pieces(id, &a.m.view) {
+				if !slices.Contains(rec.Missing, piece.Server) {
+					p.expected[piece.Server] = append(p.expected[piece.Server], piece.ID)
+					p.blockOf[piece.ID] = id
+					p.spare[id]++
 				}
 			}
-			p.last, p.more = id, len(p.copies) == chunk.MaxPerCall
+			p.last, p.more = id, len(p.spare) == chunk.MaxPerCall
 			return !p.more
 		})
 	})
@@ -160,7 +162,7 @@ func (a *auditor) readPage(after chunk.BlockID) (auditPage, error) {
 }
 
 // auditBlocks checks that the servers have every copy that they should. It
-// returns the number of blocks without any copy.
+// returns the number of blocks that cannot be read.
 func (a *auditor) auditBlocks(ctx context.Context, servers []chunk.ServerID) (lost uint64, err error) {
 	for page := (auditPage{more: true}); page.more; {
 		if page, err = a.readPage(page.last); err != nil {
@@ -171,15 +173,16 @@ func (a *auditor) auditBlocks(ctx context.Context, servers []chunk.ServerID) (lo
 			if err != nil {
 				return 0, err
 			}
+			for i := range missing {
+				missing[i].ID = page.blockOf[missing[i].ID]
+				page.spare[missing[i].ID]--
+			}
 			if err := a.listForRepair(ctx, missing, "missing"); err != nil {
 				return 0, err
 			}
-			for _, c := range missing {
-				page.copies[c.ID]--
-			}
 		}
-		for _, n := range page.copies {
-			if n == 0 {
+		for _, n := range page.spare {
+			if n < 0 {
 				lost++
 			}
 		}

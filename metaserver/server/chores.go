@@ -31,11 +31,15 @@ const (
 func (s *Server) startChores() {
 	s.chunks = members.New(rpc.Secured{Network: s.cfg.Network, Server: s.cfg.Key.Public()}.Dial)
 	s.auditors, s.rebalancers = map[uint32]*auditor{}, map[uint32]*rebalancer{}
+	s.tierers = map[uint32]*tierer{}
 	for _, h := range s.hosts[1:] {
 		a, r := newAuditor(s, h), newRebalancer(s, h)
 		s.auditors[h.id], s.rebalancers[h.id] = a, r
 		s.chores.Go(func() { a.m.runWhileLeading(s.ctx, "block audit", a.wake, a.pass) })
 		s.chores.Go(func() { r.m.runWhileLeading(s.ctx, "rebalancing", r.wake, r.pass) })
+		t := &tierer{m: newMaintainer(s, h)}
+		s.tierers[h.id] = t
+		s.chores.Go(func() { t.m.runWhileLeading(s.ctx, "tiering", nil, t.pass) })
 	}
 	l := &liveness{m: newMaintainer(s, s.hosts[0])}
 	s.chores.Go(func() { l.m.runWhileLeading(s.ctx, "checking chunk servers", nil, l.pass) })

@@ -31,6 +31,11 @@ var errNotUpgraded = errs.E("", errs.Version, "changing servers needs cluster ve
 
 // setState changes a server's state from the one in the maintainer's map.
 func (m *maintainer) setState(ctx context.Context, ref meta.ServerRef, to meta.ServerState) error {
+	if to == meta.ServerDraining {
+		if err := m.checkSchemesWithout(chunk.ServerID(ref.ID)); err != nil {
+			return err
+		}
+	}
 	_, err := m.h.submit(ctx, &state.SetServerState{Server: ref, From: m.view.StateOf(ref), To: to})
 	return err
 }

@@ -43,6 +43,8 @@ type world struct {
 	stores map[chunk.ServerID]*memstore.Store
 	chores *maintainer // of group 1
 	lastID byte
+
+	objects memObjects
 }
 
 type testLog struct{ t *testing.T }
@@ -113,7 +115,14 @@ func chunkHost(id chunk.ServerID) string { return fmt.Sprintf("c%d", id) }
 func (w *world) startChunk(id chunk.ServerID) {
 	host := w.net.Host(chunkHost(id))
 	w.stores[id] = memstore.New(testCluster)
-	servertest.Serve(w.t, host, chunkHost(id)+":1", w.stores[id], chunkserver.Config{Cluster: testCluster, Key: testKey, Dial: host.Dial})
+	servertest.Serve(w.t, host, chunkHost(id)+":1", w.stores[id], chunkserver.Config{
+		ID: id, Cluster: testCluster, Key: testKey, Dial: host.Dial, Objects: &w.objects,
+		Locate: func(ctx context.Context, group uint32, id chunk.BlockID) (*chunk.ColdBlock, error) {
+			var reply meta.LocateReply
+			err := w.mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id}, &reply)
+			return reply.Cold, err
+		},
+	})
 	w.register(id, chunkHost(id))
 }
 

@@ -70,6 +70,7 @@ func (s *Server) registerHealthMetrics(reg *obs.Registry) {
 		if a := s.auditors[h.id]; a != nil {
 			registerRepairMetrics(reg, h.group, a, group)
 			registerRebalanceMetrics(reg, s.rebalancers[h.id], group)
+			registerTierMetrics(reg, s.tierers[h.id], group)
 		}
 	}
 }
@@ -97,6 +98,23 @@ func (known followerMetrics) register(reg *obs.Registry, h *host, self uint32) {
 func registerRebalanceMetrics(reg *obs.Registry, r *rebalancer, group obs.Label) {
 	reg.GaugeFunc("agentdrive_rebalance_backlog_bytes", "Size of the blocks waiting to be moved to other chunk servers; 0 except on the leader",
 		func() float64 { return float64(r.progress().Bytes) }, group)
+}
+
+func registerTierMetrics(reg *obs.Registry, t *tierer, group obs.Label) {
+	sum := func(field func(meta.TierUse) uint64) func() float64 {
+		return func() (total float64) {
+			for _, use := range t.report() {
+				total += float64(field(use))
+			}
+			return total
+		}
+	}
+	reg.GaugeFunc("agentdrive_tier_erasure_bytes", "Size of the erasure-coded blocks, without parity; 0 except on the leader",
+		sum(func(u meta.TierUse) uint64 { return u.Erasure }), group)
+	reg.GaugeFunc("agentdrive_tier_s3_bytes", "Size of the blocks in S3; 0 except on the leader",
+		sum(func(u meta.TierUse) uint64 { return u.S3 }), group)
+	reg.GaugeFunc("agentdrive_tier_pending_bytes", "Size of the blocks that are not yet stored as their drive's policy asks; 0 except on the leader",
+		sum(func(u meta.TierUse) uint64 { return u.Pending }), group)
 }
 
 func registerFollowerMetrics(reg *obs.Registry, g *consensus.Group, id uint32, group obs.Label) {

@@ -18,14 +18,27 @@ type misplaced struct {
 	tree.BlockMove
 	length  uint32
 	holders int              // its servers, without the removed ones
-	copies  []chunk.ServerID // the holders that have a copy
+	copies  []chunk.ServerID // the holders that have a copy, or their shard
+
+	// Of a cold block.
+	layout *chunk.Layout
+	stuck  string // why a shard has nowhere to go
+	idle   bool   // nothing can be done for it
+}
+
+// wanted is the number of copies or shards that the block should have.
+func (b *misplaced) wanted(view *meta.MapReply) int {
+	if b.Cold {
+		return len(b.layout.Servers)
+	}
+	return view.Copies
 }
 
 // count adds the block to a report (sign 1), or takes it off (sign -1).
 func (b *misplaced) count(report *meta.RebalanceReport, view *meta.MapReply, sign int64) {
 	add := func(total, n uint64) uint64 { return uint64(max(int64(total)+sign*int64(n), 0)) }
 	report.Blocks, report.Bytes = add(report.Blocks, 1), add(report.Bytes, uint64(b.length))
-	if b.holders < view.Copies {
+	if b.holders < b.wanted(view) {
 		report.Underreplicated = add(report.Underreplicated, 1)
 	}
 	for _, id := range b.copies {
@@ -58,6 +71,10 @@ func (m *maintainer) scanMisplaced(ctx context.Context, fn func([]misplaced) err
 		}
 		return c
 	}
+	cold, err := m.newColdPlanner()
+	if err != nil {
+		return err
+	}
 	var after chunk.BlockID
 	for read := scanPage; read == scanPage && ctx.Err() == nil; {
 		var page []misplaced
@@ -65,10 +82,16 @@ func (m *maintainer) scanMisplaced(ctx context.Context, fn func([]misplaced) err
 		err := m.withView(func(v kv.View) error {
 			return tree.ScanBlocks(v, after, func(id chunk.BlockID, rec tree.BlockRec) bool {
 				after = id
-				if rec.State == tree.BlockLive && rec.Epoch > 0 && rec.Epoch < newest {
+				switch {
+				case rec.State != tree.BlockLive || rec.Epoch == 0 || rec.Epoch > newest:
+				case rec.Cold != nil:
+					if b, needed := cold.plan(id, &rec, changeOf(origin{rec.PG, rec.Epoch}).added); needed {
+						page = append(page, b)
+					}
+				case rec.Epoch < newest:
 					if c := changeOf(origin{rec.PG, rec.Epoch}); len(c.added) > 0 {
 						move := tree.BlockMove{ID: id, From: rec.Epoch, Added: c.added, Dropped: c.dropped}
-						page = append(page, misplaced{move, rec.Len, len(c.holders), without(c.holders, rec.Missing)})
+						page = append(page, misplaced{BlockMove: move, length: rec.Len, holders: len(c.holders), copies: without(c.holders, rec.Missing)})
 					}
 				}
 				read++

@@ -12,6 +12,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	"agentdrive/metaserver/state"
@@ -125,7 +126,7 @@ func (r *rebalancer) rebalance(ctx context.Context, settled bool) error {
 		}
 		for _, b := range page {
 			b.count(&report, view, 1)
-			ranks[len(r.sources(b))] = true
+			ranks[r.rank(b)] = true
 		}
 		return nil
 	})
@@ -162,11 +163,24 @@ func (r *rebalancer) rebalance(ctx context.Context, settled bool) error {
 
 var errRecount = errors.New("the blocks must be counted again")
 
-// moveRank moves the blocks that have the given number of readable copies.
+// rank is the number of readable copies of a block. For a cold block that lacks
+// shards, it is the number of copies that would tolerate as many failures.
+func (r *rebalancer) rank(b misplaced) int {
+	readable := len(r.sources(b))
+	switch {
+	case !b.Cold:
+		return readable
+	case readable == len(b.layout.Servers):
+		return r.m.view.Copies
+	}
+	return min(readable-int(b.layout.Scheme.Data)+1, r.m.view.Copies-1)
+}
+
+// moveRank moves the blocks of one rank.
 func (r *rebalancer) moveRank(ctx context.Context, copies int, deadline int64) error {
 	clock := r.m.s.cfg.Clock
 	return r.m.scanMisplaced(ctx, func(page []misplaced) error {
-		page = slices.DeleteFunc(page, func(b misplaced) bool { return len(r.sources(b)) != copies || !r.targetsReady(b) })
+		page = slices.DeleteFunc(page, func(b misplaced) bool { return r.rank(b) != copies || !r.targetsReady(b) })
 		for len(page) > 0 {
 			n, size := 0, 0
 			for ; n < len(page) && n < repairBatch && size < repairBytes; n++ {
@@ -204,6 +218,9 @@ func (r *rebalancer) sources(b misplaced) []chunk.ServerID {
 
 // targetsReady reports whether a block's new servers can take it, and records why not.
 func (r *rebalancer) targetsReady(b misplaced) bool {
+	if b.stuck != "" {
+		r.report.Blocked = b.stuck
+	}
 	for _, id := range b.Added {
 		if status, up := r.servers[id]; !up {
 			r.report.Blocked = fmt.Sprintf("chunkserver %d does not answer", id)
@@ -213,12 +230,13 @@ func (r *rebalancer) targetsReady(b misplaced) bool {
 			return false
 		}
 	}
-	return true
+	return !b.idle
 }
 
 // move copies blocks to their new servers, and commits those that reached all.
 func (r *rebalancer) move(ctx context.Context, blocks []misplaced) error {
 	copied := r.copyBlocks(ctx, blocks)
+	r.moveShards(ctx, blocks, copied)
 	blocks = slices.DeleteFunc(slices.Clone(blocks), func(b misplaced) bool {
 		return slices.ContainsFunc(b.Added, func(id chunk.ServerID) bool { return !copied[meta.BlockCopy{ID: b.ID, Server: id}] })
 	})
@@ -236,7 +254,9 @@ func (r *rebalancer) move(ctx context.Context, blocks []misplaced) error {
 		return err
 	}
 	for _, b := range blocks {
-		b.count(&r.report, &r.m.view, -1)
+		if b.stuck == "" {
+			b.count(&r.report, &r.m.view, -1)
+		}
 	}
 	return nil
 }
@@ -250,6 +270,11 @@ func (r *rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[met
 		pulls := map[route][]chunk.BlockID{}
 		for _, b := range blocks {
 			sources := r.sources(b)
+			if b.Thaw {
+				sources = nil // every server reads cold blocks
+			} else if b.Cold {
+				continue
+			}
 			for _, to := range b.Added {
 				if from := append(sources, to); attempt < len(from) && !copied[meta.BlockCopy{ID: b.ID, Server: to}] {
 					pulls[route{from[attempt], to}] = append(pulls[route{from[attempt], to}], b.ID)
@@ -269,7 +294,7 @@ func (r *rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[met
 				}
 				if copied[c] = err == nil; err == nil {
 					delete(failures, c)
-				} else if route.from != route.to {
+				} else if route.from != route.to || !errs.Is(err, errs.NotExist) && failures[c] == "" {
 					failures[c] = fmt.Sprintf("copying from chunkserver %d to %d failed: %v", route.from, route.to, err)
 				} else if failures[c] == "" {
 					failures[c] = "some blocks have no readable copy"

@@ -40,7 +40,8 @@ func (m *maintainer) repair(ctx context.Context) error {
 			return err
 		}
 		if len(due) > 0 {
-			all = append(all, m.repairServer(ctx, target.ID, due))
+			copies, err := m.repairShards(ctx, target.ID, due)
+			all = append(all, err, m.repairServer(ctx, target.ID, copies))
 		}
 	}
 	m.seen = seen
@@ -154,8 +155,8 @@ func (m *maintainer) sources(target chunk.ServerID, due []tree.RepairItem) (map[
 			if err != nil {
 				return err
 			}
-			if !ok {
-				continue // freed meanwhile
+			if !ok || rec.Cold != nil {
+				continue // freed or converted meanwhile
 			}
 			for _, id := range m.view.Holders(it.PG, it.Epoch) {
 				if id != target && !slices.Contains(rec.Missing, id) {

@@ -66,7 +66,10 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 				r.Learners = append(r.Learners, m.ID)
 			}
 		}
-		return fillGroup(r, v, q)
+		if err := fillGroup(r, v, q); err != nil || q.Group == 0 {
+			return err
+		}
+		return s.tierers[q.Group].describe(v, r.Drives)
 	})
 	if err != nil || !q.Paged {
 		return r, err

@@ -119,6 +119,7 @@ type Server struct {
 
 	auditors    map[uint32]*auditor // by drive group
 	rebalancers map[uint32]*rebalancer
+	tierers     map[uint32]*tierer
 
 	formatMu      sync.Mutex // guards markedVersion and the FORMAT file; leaf
 	markedVersion meta.ClusterVersion

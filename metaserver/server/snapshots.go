@@ -151,10 +151,11 @@ func (s *Server) inspectBlocks(ctx context.Context, q *snapshot.BlocksCall) (*sn
 		for i, b := range q.Blocks {
 			record, exists, err := tree.Block(v, b.ID)
 			pending, pendingErr := state.BlockPending(v, b)
-			if err := errors.Join(err, pendingErr); err != nil {
+			known, knownErr := tree.PieceKnown(v, q.Server, b.ID)
+			if err := errors.Join(err, pendingErr, knownErr); err != nil {
 				return err
 			}
-			if reply.Blocks[i].Pending = pending; exists {
+			if reply.Blocks[i].Pending = pending || known && !exists; exists {
 				reply.Blocks[i].Record = &record
 			}
 		}

@@ -1,8 +1,10 @@
 package server
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 
 	"agentdrive/chunkserver/chunk"
@@ -37,9 +39,10 @@ func (r *rebalancer) deleteSurplusOn(ctx context.Context, server chunk.ServerID,
 	if !removed {
 		// A surplus copy goes only when the block's servers have it right now.
 		for holder, expected := range holders {
-			missing, err := r.m.findMissing(ctx, holder, expected)
+			missing, err := r.m.findMissing(ctx, holder, slices.Compact(slices.SortedFunc(maps.Values(expected), compareIDs)))
 			ids = slices.DeleteFunc(ids, func(id chunk.BlockID) bool {
-				return err != nil && slices.Contains(expected, id) || slices.Contains(missing, meta.BlockCopy{ID: id, Server: holder})
+				piece, ok := expected[id]
+				return ok && (err != nil || slices.Contains(missing, meta.BlockCopy{ID: piece, Server: holder}))
 			})
 		}
 		if len(ids) == 0 {
@@ -61,12 +64,21 @@ func (r *rebalancer) deleteSurplusOn(ctx context.Context, server chunk.ServerID,
 	return err
 }
 
+func compareIDs(a, b chunk.BlockID) int { return bytes.Compare(a[:], b[:]) }
+
+// replacements maps surplus copies to the pieces that take their place on one server.
+type replacements map[chunk.BlockID]chunk.BlockID
+
 // surplusPage returns the next surplus copies on a server that may be deleted, and
-// which of their blocks each other server should have.
-func (r *rebalancer) surplusPage(server chunk.ServerID, removed bool) (ids []chunk.BlockID, holders map[chunk.ServerID][]chunk.BlockID, err error) {
+// for each of them the piece of its block that each other server should have.
+func (r *rebalancer) surplusPage(server chunk.ServerID, removed bool) (ids []chunk.BlockID, holders map[chunk.ServerID]replacements, err error) {
 	view, cfg := &r.m.view, &r.m.s.cfg
 	before := cfg.Clock.Now().Add(-cfg.FreeGrace).UnixNano() // readers may hold the old location
-	holders = map[chunk.ServerID][]chunk.BlockID{}
+	holders = map[chunk.ServerID]replacements{}
+	cold, err := r.m.newColdPlanner()
+	if err != nil {
+		return nil, nil, err
+	}
 	err = r.m.withView(func(v kv.View) error {
 		page, err := tree.SurplusList(v, server, r.surplusAfter[server], chunk.MaxPerCall)
 		if err != nil {
@@ -80,18 +92,30 @@ func (r *rebalancer) surplusPage(server chunk.ServerID, removed bool) (ids []chu
 			if !removed && c.Since >= before {
 				continue
 			}
-			rec, ok, err := tree.Block(v, c.Block)
+			id, rec, current, err := tree.BlockOfPiece(v, c.Block)
 			if err != nil {
 				return err
 			}
-			if !removed && ok && rec.State == tree.BlockLive {
-				members := view.Holders(rec.PG, rec.Epoch)
-				movingBack := slices.Contains(view.Members(rec.PG, view.Epoch()), server)
-				if len(rec.Missing) > 0 || len(members) < view.Copies || movingBack || slices.Contains(members, server) {
+			if !removed && rec.State == tree.BlockLive {
+				pieces, wanted := rec.Pieces(id, view), view.Copies
+				var next []chunk.ServerID // the servers that this piece may be moving to
+				switch {
+				case c.Block == id && (rec.Cold == nil || cold.thaws(&rec)):
+					next = view.Members(rec.PG, view.Epoch())
+				case c.Block != id && current:
+					next = without(cold.shardServers(&rec), rec.Cold.Servers)
+				}
+				if rec.Cold != nil {
+					wanted = len(rec.Cold.Servers)
+				}
+				if len(rec.Missing) > 0 || len(pieces) < wanted || slices.Contains(next, server) || slices.Contains(pieces, meta.BlockCopy{ID: c.Block, Server: server}) {
 					continue
 				}
-				for _, id := range members {
-					holders[id] = append(holders[id], c.Block)
+				for _, p := range pieces {
+					if holders[p.Server] == nil {
+						holders[p.Server] = replacements{}
+					}
+					holders[p.Server][c.Block] = p.ID
 				}
 			}
 			ids = append(ids, c.Block)

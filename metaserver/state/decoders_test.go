@@ -58,6 +58,9 @@ func FuzzDecoders(f *testing.F) {
 		new(SetPolicy),
 		new(MoveBlocks),
 		new(ForgetSurplus),
+		new(SetTiers),
+		new(ConvertBlocks),
+		new(ForgetObjects),
 		new(Swept),
 		new(UnpinOrphans),
 	)

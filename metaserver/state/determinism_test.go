@@ -129,6 +129,13 @@ func (w *writer) changeServers() {
 	w.apply(&SetPolicy{Copies: uint32(w.r.IntN(4)), DownAfter: w.r.Uint64N(9)})
 	w.apply(&MoveBlocks{Epoch: 9, Moves: []tree.BlockMove{{ID: block, From: w.r.Uint64N(2), Added: []chunk.ServerID{5}, Dropped: []chunk.ServerID{1}}}})
 	w.apply(&ForgetSurplus{Copies: []meta.BlockCopy{{ID: block, Server: server}}})
+	w.apply(&SetTiers{Drive: meta.DriveID(1 + w.r.IntN(3)), Policy: meta.TierPolicy{Bucket: "s3://cold"}})
+	conversion := tree.Conversions{List: []tree.Conversion{{
+		ID: w.blocks[w.r.IntN(len(w.blocks))], From: w.r.Uint64N(2), Epoch: 9, Copies: []chunk.ServerID{1}, Layout: chunk.Layout{Tag: w.r.Uint32N(9), Bucket: "s3://cold"},
+	}}}
+	w.apply(&ConvertBlocks{Next: conversion})
+	w.apply(&ConvertBlocks{Done: conversion})
+	w.apply(&ForgetObjects{IDs: []chunk.BlockID{conversion.List[0].Layout.PieceID(block, 0)}})
 }
 
 // entry applies one entry of a few items.

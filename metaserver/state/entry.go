@@ -180,6 +180,9 @@ const (
 	kindRemoveRecord   uint8 = 166
 	kindSetServerState uint8 = 167
 	kindSetPolicy      uint8 = 168
+	kindSetTiers       uint8 = 170
+	kindConvertBlocks  uint8 = 171
+	kindForgetObjects  uint8 = 172
 )
 
 func newInternal(k uint8) Internal {
@@ -236,6 +239,12 @@ func newInternal(k uint8) Internal {
 		return new(SetServerState)
 	case kindSetPolicy:
 		return new(SetPolicy)
+	case kindSetTiers:
+		return new(SetTiers)
+	case kindConvertBlocks:
+		return new(ConvertBlocks)
+	case kindForgetObjects:
+		return new(ForgetObjects)
 	case kindInitCluster:
 		return new(InitCluster)
 	case kindPutServer:

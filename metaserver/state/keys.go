@@ -25,6 +25,7 @@ const (
 	spaceRevoked      = 'v'             // v drive mark said     -> revocation
 	spaceRevokedEnd   = 'u'             // u until key of a revocation -> nothing
 	spaceDrive        = 'V'             // V drive              -> DriveState
+	spaceTiers        = 'y'             // y drive              -> SetTiers
 	spaceCounter      = 'k'             // k name               -> number
 	spaceServer       = 'M'             // M server             -> Server (group 0)
 	spaceServerState  = 'x'             // x role server        -> SetServerState (group 0)

@@ -132,6 +132,13 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (
 	case *ForgetSurplus:
 		tree.ForgetSurplus(tx, op.Copies)
 		return &meta.EmptyResult{}, nil
+	case *SetTiers:
+		return &meta.EmptyResult{}, setTiers(tx, op)
+	case *ConvertBlocks:
+		return &meta.EmptyResult{}, tree.Convert(tx, st, op.Done, op.Next)
+	case *ForgetObjects:
+		tree.ForgetObjects(tx, op.IDs)
+		return &meta.EmptyResult{}, nil
 	case *RaiseVersion:
 		return &meta.EmptyResult{}, raiseVersion(tx, op)
 	case *Swept:
@@ -262,6 +269,9 @@ func (m *Machine) dropDrive(tx kv.Tx, st tree.Stamp, op *DropDrive) error {
 		return err
 	}
 	if err := dropFeed(tx, &d); err != nil {
+		return err
+	}
+	if err := dropTiers(tx, d.ID); err != nil {
 		return err
 	}
 	d.Dropped = true

@@ -28,7 +28,10 @@ type BlockRec struct {
 	Live    uint64 // bytes that extents refer to
 	Layer   meta.LayerID
 	State   BlockState
-	Missing []chunk.ServerID // members without a copy, ascending
+	Missing []chunk.ServerID // members without a copy, or servers without their shard; ascending
+
+	Born int64         // when it was published, in Unix seconds; 0 before meta.ClusterV2
+	Cold *chunk.Layout // nil while it has plain copies
 }
 
 // Wire codes the fields in order.
@@ -40,6 +43,16 @@ func (x *BlockRec) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Layer)
 	wire.Uint(c, &x.State)
 	wire.List(c, &x.Missing, wire.Uint[chunk.ServerID])
+	if c.Version() >= tieredVersion {
+		c.I64(&x.Born)
+		cold := x.Cold != nil
+		if c.Bool(&cold); cold {
+			if c.Decoding() {
+				x.Cold = new(chunk.Layout)
+			}
+			x.Cold.Wire(c)
+		}
+	}
 	if c.Decoding() && c.Err() == nil && (x.State != BlockLive && x.State != BlockFreed || x.Len == 0 || x.Len > chunk.MaxBlock) {
 		c.Fail("block of %d bytes in state %d", x.Len, x.State)
 	}
@@ -126,9 +139,11 @@ func (u *unit) publish(list []meta.NewBlock) ([]newBlock, error) {
 			continue
 		}
 		missing := slices.Compact(slices.Sorted(slices.Values(b.Missing)))
-		fresh = append(fresh, newBlock{b.ID, BlockRec{
-			PG: b.PG, Epoch: b.Epoch, Len: b.Len, Layer: u.Layer, State: BlockLive, Missing: missing,
-		}})
+		rec = BlockRec{PG: b.PG, Epoch: b.Epoch, Len: b.Len, Layer: u.Layer, State: BlockLive, Missing: missing}
+		if u.Version >= meta.ClusterV2 {
+			rec.Born = u.st.Now / 1e9
+		}
+		fresh = append(fresh, newBlock{b.ID, rec})
 	}
 	return fresh, nil
 }
@@ -347,6 +362,11 @@ func ForgetFreed(tx kv.Tx, items []FreedKey) error {
 			}
 			continue
 		}
+		rec, _, err := block(tx, x.Block)
+		if err != nil {
+			return err
+		}
+		discardLayout(tx, 0, x.Block, rec.Cold)
 		tx.Delete(k)
 		tx.Delete(blockKey(x.Block))
 	}

@@ -19,7 +19,7 @@ func MarkMissing(tx kv.Tx, copies []meta.BlockCopy) error {
 			return err
 		}
 		i, listed := slices.BinarySearch(rec.Missing, x.Server)
-		if !ok || listed || rec.State != BlockLive {
+		if !ok || listed || rec.State != BlockLive || rec.Cold != nil && rec.Cold.ShardOn(x.Server) < 0 {
 			continue
 		}
 		rec.Missing = slices.Insert(rec.Missing, i, x.Server)

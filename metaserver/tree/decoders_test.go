@@ -8,8 +8,10 @@ import (
 
 // Every layout of this package; internal/arch checks that none is missing.
 func FuzzDecoders(f *testing.F) {
-	wiretest.Fuzz(f, recordVersion,
+	wiretest.Fuzz(f, tieredVersion,
 		new(BlockRec),
+		new(Conversions),
+		new(DiscardedObject),
 		new(count),
 		new(counters),
 		new(debt),

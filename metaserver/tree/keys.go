@@ -27,6 +27,8 @@ const (
 	prefixFreed      = 'F' // Raft index, block -> freed
 	prefixTotals     = 'T' // -> totals of the repair list
 	prefixReserved   = 'G' // -> Reservation
+	prefixConverting = 'U' // -> Conversions
+	prefixObject     = 'H' // piece -> DiscardedObject
 
 	// PrefixFeed is reserved for the change feed.
 	PrefixFeed = 'J'

@@ -17,6 +17,13 @@ type BlockMove struct {
 	From    uint64           // epoch
 	Added   []chunk.ServerID // have a durable copy now
 	Dropped []chunk.ServerID // no longer need theirs
+
+	// For a cold block, whose layout has this Tag, each added server takes over the
+	// shard of the dropped one at the same index. With Thaw they have plain copies
+	// instead, and the layout is discarded.
+	Cold, Thaw bool
+	Tag        uint32
+	Shards     []uint8 // the index of each added server's shard
 }
 
 // Wire codes the fields in order.
@@ -25,6 +32,21 @@ func (x *BlockMove) Wire(c *wire.Coder) {
 	c.U64(&x.From)
 	wire.List(c, &x.Added, wire.Uint[chunk.ServerID])
 	wire.List(c, &x.Dropped, wire.Uint[chunk.ServerID])
+	c.Bool(&x.Cold)
+	c.Bool(&x.Thaw)
+	c.U32(&x.Tag)
+	wire.List(c, &x.Shards, wire.Uint[uint8])
+	if c.Decoding() && c.Err() == nil && x.Cold && !x.Thaw && (len(x.Shards) != len(x.Added) || len(x.Dropped) != len(x.Added)) {
+		c.Fail("%d shards move from %d servers to %d", len(x.Shards), len(x.Dropped), len(x.Added))
+	}
+}
+
+// piece returns the id under which the i-th added or dropped server stores the block.
+func (x *BlockMove) piece(i int) chunk.BlockID {
+	if !x.Cold || x.Thaw {
+		return x.ID
+	}
+	return (&chunk.Layout{Tag: x.Tag}).PieceID(x.ID, int(x.Shards[i]))
 }
 
 // surplus is the record of a copy that waits for deletion after a move.
@@ -42,22 +64,35 @@ func surplusKey(server chunk.ServerID, id chunk.BlockID) []byte {
 }
 
 // MoveBlock assigns a block to an epoch and puts its dropped copies on the surplus
-// list. If the block has been freed meanwhile, the added copies go there instead.
+// list. If the block has been freed or converted meanwhile,
+// the added copies go there instead.
 func MoveBlock(tx kv.Tx, st Stamp, epoch uint64, m BlockMove) error {
 	listSurplus := func(servers []chunk.ServerID) {
-		for _, server := range servers {
-			tx.Set(surplusKey(server, m.ID), encode(&surplus{st.Now}))
+		for i, server := range servers {
+			tx.Set(surplusKey(server, m.piece(i)), encode(&surplus{st.Now}))
 		}
 	}
 	rec, ok, err := block(tx, m.ID)
 	switch {
 	case err != nil:
 		return err
-	case !ok || rec.State != BlockLive:
+	case !ok || rec.State != BlockLive || m.Cold != (rec.Cold != nil) || m.Cold && m.Tag != rec.Cold.Tag:
 		listSurplus(m.Added)
 		return nil
 	case rec.Epoch != m.From:
 		return nil // moved already
+	}
+	for i, server := range m.Added {
+		tx.Delete(surplusKey(server, m.piece(i)))
+	}
+	if m.Thaw {
+		return replaceLayout(tx, st, m.ID, rec, epoch, nil)
+	}
+	for i, shard := range m.Shards {
+		if rec.Cold == nil || rec.Cold.ShardOn(m.Dropped[i]) != int(shard) || rec.Cold.ShardOn(m.Added[i]) >= 0 {
+			return nil // moved already, within the epoch
+		}
+		rec.Cold.Servers[shard] = m.Added[i]
 	}
 	var resolved totals
 	rec.Epoch = epoch
@@ -72,9 +107,6 @@ func MoveBlock(tx kv.Tx, st Stamp, epoch uint64, m BlockMove) error {
 	})
 	tx.Set(blockKey(m.ID), encode(&rec))
 	listSurplus(m.Dropped)
-	for _, server := range m.Added {
-		tx.Delete(surplusKey(server, m.ID))
-	}
 	k, val, err := changeTotals(tx, totals{}, resolved)
 	if k != nil {
 		tx.Set(k, val)

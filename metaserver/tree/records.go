@@ -15,12 +15,25 @@ import (
 // layout raises it and keeps decoding the older ones.
 const recordVersion = 4
 
+// tieredVersion is the version of a BlockRec with Born or Cold, which only
+// meta.ClusterV2 writes.
+const tieredVersion = 5
+
 // encode makes the value of a record.
-func encode(m wire.Message) []byte { return wire.Marshal(nil, recordVersion, m) }
+func encode(m wire.Message) []byte {
+	if b, ok := m.(*BlockRec); ok && (b.Born != 0 || b.Cold != nil) {
+		return wire.Marshal(nil, tieredVersion, m)
+	}
+	return wire.Marshal(nil, recordVersion, m)
+}
 
 // decode reads the value val of key k into m; byte strings in m alias val.
 func decode(k, val []byte, m wire.Message) error {
-	if err := wire.Unmarshal(val, recordVersion, m); err != nil {
+	newest := uint8(recordVersion)
+	if _, ok := m.(*BlockRec); ok {
+		newest = tieredVersion
+	}
+	if err := wire.Unmarshal(val, newest, m); err != nil {
 		return errs.E("tree.decode", errs.Other, fmt.Sprintf("record %q", k), err)
 	}
 	return nil

@@ -41,13 +41,16 @@ var records = []struct {
 	{"orphan", func() wire.Message { return &orphan{} }, []wire.Message{&orphan{}, &orphan{true, []meta.SessionID{1, 500}, []meta.Ino{3, 1 << 40}, 7, 9, "name"}}},
 	{"debt", func() wire.Message { return &debt{} }, []wire.Message{&debt{77777}}},
 	{"BlockRec", func() wire.Message { return &BlockRec{} }, []wire.Message{
-		&BlockRec{1, 2, 3, 4, 5, BlockLive, []chunk.ServerID{1, 2}}, &BlockRec{Len: 1, State: BlockFreed}}},
+		&BlockRec{1, 2, 3, 4, 5, BlockLive, []chunk.ServerID{1, 2}, 0, nil}, &BlockRec{Len: 1, State: BlockFreed}}},
 	{"repair", func() wire.Message { return &repair{} }, []wire.Message{&repair{1, 2, 3}}},
 	{"freed", func() wire.Message { return &freed{} }, []wire.Message{&freed{-1, 2, 3, 4}}},
 	{"Reservation", func() wire.Message { return &Reservation{} }, []wire.Message{&Reservation{[]ReservedBlock{{chunk.BlockID{1}, 2, 3, 4}}}}},
 	{"Relocation", func() wire.Message { return &Relocation{} }, []wire.Message{
 		&Relocation{meta.NewBlock{Len: 9, Acked: []chunk.ServerID{1}}, []Move{{1, 2, 3, 4, 5}}}}},
-	{"BlockMove", func() wire.Message { return &BlockMove{} }, []wire.Message{&BlockMove{chunk.BlockID{1}, 2, []chunk.ServerID{4}, []chunk.ServerID{1, 2}}}},
+	{"BlockMove", func() wire.Message { return &BlockMove{} }, []wire.Message{&BlockMove{chunk.BlockID{1}, 2, []chunk.ServerID{4}, []chunk.ServerID{1, 2}, false, false, 0, nil}}},
+	{"Conversions", func() wire.Message { return &Conversions{} }, []wire.Message{
+		&Conversions{[]Conversion{{chunk.BlockID{1}, 2, 3, []chunk.ServerID{4}, chunk.Layout{Tag: 5, Bucket: "s3://cold", Sums: []uint32{6}}}}}}},
+	{"DiscardedObject", func() wire.Message { return &DiscardedObject{} }, []wire.Message{&DiscardedObject{Bucket: "s3://cold", Since: birth}}},
 	{"surplus", func() wire.Message { return &surplus{} }, []wire.Message{&surplus{birth}}},
 	{"totals", func() wire.Message { return &totals{} }, []wire.Message{&totals{1, 1 << 50}}},
 }

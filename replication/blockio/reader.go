@@ -30,6 +30,10 @@ type ReaderConfig struct {
 	ProbeMax  time.Duration            // longest such pause; default 10 s
 }
 
+// ColdHedge is the patience for a block that may come from S3, where every hedged
+// read is another paid request.
+const ColdHedge = 2 * time.Second
+
 // Reader reads blocks. Safe for concurrent use.
 type Reader struct {
 	cfg     ReaderConfig

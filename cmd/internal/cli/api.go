@@ -65,6 +65,8 @@ type Cluster interface {
 	Drive(ctx context.Context, name string) (Drive, error)
 	// SetQuota changes the limits of a drive. errs.NotExist.
 	SetQuota(ctx context.Context, name string, q Quota) (Drive, error)
+	// SetTiers changes a drive's policy for cold blocks. It fills in the drive of call.
+	SetTiers(ctx context.Context, name string, call meta.TiersCall) (Drive, error)
 	// DeleteDrive removes a drive. errs.NotExist; errs.Busy while it is
 	// mounted, unless force.
 	DeleteDrive(ctx context.Context, name string, force bool) error
@@ -150,6 +152,8 @@ type Drive struct {
 	// Limits of Bytes and Files; 0: there is none.
 	MaxBytes uint64 `json:"max_bytes"`
 	MaxFiles uint64 `json:"max_files"`
+
+	Tiers *Tiers `json:"tiers,omitempty"`
 }
 
 // Quota is a change of limits: 0 takes one away, nil leaves it.

@@ -71,17 +71,29 @@ func runDriveGet(ctx context.Context, a *App, in *Input) error {
 
 func runDriveSet(ctx context.Context, a *App, in *Input) error {
 	q := Quota{MaxBytes: in.limit("max-bytes"), MaxFiles: in.limit("max-files")}
-	if q == (Quota{}) {
-		return usage("`agentdrive drive set` needs --max-bytes or --max-files").WithHint(seeHelp(find("drive set")))
+	tiers, err := tiersCall(in)
+	if err != nil {
+		return err
+	}
+	if q == (Quota{}) && tiers == (meta.TiersCall{}) {
+		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --erasure or --tier").WithHint(seeHelp(find("drive set")))
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
 	defer cancel()
-	return a.withCluster(in, func(c Cluster) error {
-		d, err := c.SetQuota(ctx, in.Args[0], q)
+	return a.withCluster(in, func(c Cluster) (err error) {
+		var d Drive
+		var policy string
+		if tiers != (meta.TiersCall{}) { // first, since it may be refused
+			d, err = c.SetTiers(ctx, in.Args[0], tiers)
+			policy = "; cold blocks: " + d.Tiers.policy()
+		}
+		if err == nil && q != (Quota{}) {
+			d, err = c.SetQuota(ctx, in.Args[0], q)
+		}
 		if err != nil {
 			return err
 		}
-		return a.result(d, "drive %s: %s in %s files", d.Name, outOf(d.Bytes, d.MaxBytes, size), outOf(d.Files, d.MaxFiles, count))
+		return a.result(d, "drive %s: %s in %s files%s", d.Name, outOf(d.Bytes, d.MaxBytes, size), outOf(d.Files, d.MaxFiles, count), policy)
 	})
 }
 
@@ -102,6 +114,7 @@ func (a *App) printDrives(drives []Drive) error {
 	for _, d := range drives {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%d\n", d.Name, outOf(d.Files, d.MaxFiles, count), outOf(d.Bytes, d.MaxBytes, size), d.Group)
 	}
+	printTiers(w, drives)
 	if err := w.Flush(); err != nil {
 		return errs.E("", errs.IO, "standard output", err)
 	}

@@ -113,6 +113,9 @@ func (l listening) DeleteDrive(context.Context, string, bool) error    { return 
 func (l listening) SetQuota(context.Context, string, Quota) (Drive, error) {
 	return Drive{}, nil
 }
+func (l listening) SetTiers(context.Context, string, meta.TiersCall) (Drive, error) {
+	return Drive{}, nil
+}
 func (l listening) Revoke(context.Context, string, meta.Tokens) (int, error) { return 0, nil }
 func (l listening) Drain(context.Context, meta.DrainCall) error              { return nil }
 func (l listening) Remove(context.Context, meta.RemoveCall) error            { return nil }

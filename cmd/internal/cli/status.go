@@ -85,7 +85,8 @@ func reached(st *Status, want string) bool {
 	if want == "serving" {
 		return st.Serving
 	}
-	return st.Healthy && (want != "balanced" || st.Rebalance.Blocks == 0)
+	converting := slices.ContainsFunc(st.Drives, func(d Drive) bool { return !d.Tiers.settled() })
+	return st.Healthy && (want != "balanced" || st.Rebalance.Blocks == 0 && !converting)
 }
 
 // look asks the servers and adds what this host knows. With an error there
@@ -220,6 +221,7 @@ func (a *App) printStatus(st *Status) error {
 		for _, d := range st.Drives {
 			fmt.Fprintf(w, "%s\t%d\t%s\t%d\n", d.Name, d.Files, size(d.Bytes), d.Group)
 		}
+		printTiers(w, st.Drives)
 		w.Flush()
 	}
 	if len(st.Mounts) > 0 {

@@ -154,7 +154,7 @@ Exits with 0 if healthy, 7 if degraded and 5 if no server responds. With --wait,
 		Flags: []Flag{
 			dataFlag, serversFlag, keyFlag,
 			{Name: "wait", NoEnv: true, Help: "wait until the cluster reaches the state given by --for"},
-			{Name: "for", Type: Choice, Value: "STATE", Default: "healthy", Choices: []string{"healthy", "serving", "balanced"}, NoEnv: true, Help: "state to wait for; balanced is healthy with no blocks left to move"},
+			{Name: "for", Type: Choice, Value: "STATE", Default: "healthy", Choices: []string{"healthy", "serving", "balanced"}, NoEnv: true, Help: "state to wait for; balanced is healthy with no blocks left to move or convert"},
 			timeoutFlag("the state requested with --wait"),
 		},
 		Examples: []Example{
@@ -194,19 +194,23 @@ func driveCommands() []*Command {
 		{Name: "drive list", Run: runDriveList, Summary: "list all drives", Flags: []Flag{dataFlag, serversFlag, keyFlag, timeout}},
 		{Name: "drive get", Run: runDriveGet, Summary: "show one drive", Args: name, Flags: []Flag{dataFlag, serversFlag, keyFlag, timeout}},
 		{
-			Name: "drive set", Run: runDriveSet, Summary: "set a drive's quotas", Args: name,
+			Name: "drive set", Run: runDriveSet, Summary: "set a drive's quotas and its policy for cold blocks", Args: name,
 			Help: `Operations that would exceed a quota fail with EDQUOT ("disk quota exceeded"), and df reports the quota as the filesystem size. The file quota counts inodes of all types, including deleted files that are still open. Holes in sparse files do not count toward the byte quota.
 
-A quota below current usage stops growth but deletes nothing. Quotas that you omit are unchanged.`,
-			Flags: []Flag{
+A quota below current usage stops growth but deletes nothing. Settings that you omit are unchanged.
+
+With --erasure or --tier, blocks are converted in the background once they are old enough. The chunk servers reach S3 with their own AWS environment variables.`,
+			Flags: append([]Flag{
 				dataFlag, serversFlag, keyFlag,
 				{Name: "max-bytes", Type: Size, Value: "SIZE", NoEnv: true, Help: "byte quota, such as 500M, 1.5G or 2TB (K = KiB = 1024, KB = 1000); 0 or none for no limit"},
 				{Name: "max-files", Type: Count, Value: "N", NoEnv: true, Help: "file quota; 0 or none for no limit"},
 				timeout,
-			},
+			}, tierFlags()...),
 			Examples: []Example{
 				{"agentdrive drive set demo --max-bytes 10GiB --max-files 1000000", ""},
 				{"agentdrive drive set demo --max-bytes none", "remove the byte quota"},
+				{"agentdrive drive set demo --erasure 4+2 --cold-after 1h", "store 1.5 bytes per byte instead of 3"},
+				{"agentdrive drive set demo --tier s3://archive/drives --tier-after 30d", ""},
 			},
 		},
 		{

@@ -101,7 +101,7 @@ func drives(v *View) []cli.Drive {
 		u := use[d.ID]
 		list = append(list, cli.Drive{
 			Name: d.Name, ID: uint64(d.ID), Group: d.Group,
-			Bytes: u.Bytes, Files: u.Files, MaxBytes: u.MaxBytes, MaxFiles: u.MaxFiles,
+			Bytes: u.Bytes, Files: u.Files, MaxBytes: u.MaxBytes, MaxFiles: u.MaxFiles, Tiers: cli.NewTiers(u.Tiers),
 		})
 	}
 	return list
@@ -169,6 +169,7 @@ func withUse(d meta.DriveInfo, g *meta.GroupReply) cli.Drive {
 		if u.ID == d.ID {
 			out.Bytes, out.Files = u.Bytes, u.Files
 			out.MaxBytes, out.MaxFiles = u.MaxBytes, u.MaxFiles
+			out.Tiers = cli.NewTiers(u.Tiers)
 		}
 	}
 	return out

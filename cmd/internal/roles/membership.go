@@ -112,7 +112,7 @@ func (p *problems) addMisplaced(v *View, g *meta.GroupReply) {
 	case r.RaisingCopies:
 		p.add("mounts that have not yet learned of the change may still write single copies", waitForRaft)
 	case r.Underreplicated > 0:
-		p.add(fmt.Sprintf("group %d has %d blocks with fewer than %d copies", g.Group, r.Underreplicated, v.Map.Copies), remedy)
+		p.add(fmt.Sprintf("group %d has %d blocks with fewer than %d copies, or without all their shards", g.Group, r.Underreplicated, v.Map.Copies), remedy)
 	}
 	for _, s := range v.Chunks {
 		if n := r.Leaving[chunk.ServerID(s.ID)]; n > 0 && s.Status == nil {

@@ -42,6 +42,7 @@ func (v *View) Problems() []cli.Problem {
 		}
 	}
 	p.addMembership(v)
+	p.addBuckets(v)
 	if n := len(v.Chunks); n < v.Map.Copies {
 		p.add(fmt.Sprintf("%d of %d chunkservers have joined", n, v.Map.Copies), "start the others with the same --peers and key")
 	}

@@ -197,7 +197,9 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 		}
 		return err
 	}
-	srv, err := chunkserver.New(store, chunkserver.Config{Cluster: c.Cluster, Key: key, Dial: rpc.Secured{Network: network, Server: key.Public()}.Dial})
+	srv, err := chunkserver.New(store, chunkserver.Config{
+		ID: chunk.ServerID(c.ID), Cluster: c.Cluster, Key: key, Locate: locator(mc), Dial: rpc.Secured{Network: network, Server: key.Public()}.Dial,
+	})
 	if err != nil {
 		return errors.Join(err, mux.Close())
 	}

@@ -47,6 +47,8 @@ type ChunkState struct {
 	Status  *chunk.Status // nil: no answer
 	Health  chunk.Health
 	Err     error
+	// BucketErrs has the result of reading each bucket in use.
+	BucketErrs []error
 }
 
 // GroupView is a group as its leader tells.
@@ -107,6 +109,7 @@ func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, er
 	var fresh meta.MapReply
 	ask(func(ctx context.Context) { _ = mc.Leader(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, &fresh) })
 	wg.Wait()
+	v.checkBuckets(ctx, cluster, key)
 	v.Outdated = fresh.Version > m.Version || fresh.Version > 0 && len(fresh.MetaServers) != len(m.MetaServers)
 	return v, nil
 }

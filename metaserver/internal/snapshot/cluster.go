@@ -100,8 +100,11 @@ func (c *Cluster) ChunkServers() (ids []chunk.ServerID) {
 }
 
 // Grant returns a short-lived grant for all blocks.
-func (c *Cluster) Grant(rights uint8) chunk.Grant {
-	g := chunk.Grant{Cluster: c.id, Rights: rights, Expires: time.Now().Add(c.Timeout + 10*time.Minute).Unix()}
+func (c *Cluster) Grant(rights uint8) chunk.Grant { return c.GroupGrant(0, rights) }
+
+// GroupGrant is Grant for a caller that also reads the cold blocks of a group.
+func (c *Cluster) GroupGrant(group uint32, rights uint8) chunk.Grant {
+	g := chunk.Grant{Cluster: c.id, Owner: chunk.Owner{Group: group}, Rights: rights, Expires: time.Now().Add(c.Timeout + 10*time.Minute).Unix()}
 	g.Sign(c.Key)
 	return g
 }

@@ -51,6 +51,7 @@ type ReadReply struct{ Data []byte }
 type BlocksCall struct {
 	Group  uint32
 	Blocks []chunk.Info
+	Server chunk.ServerID // that stores them; 0 for S3
 }
 
 // BlocksReply has a status for each block, in order.
@@ -59,7 +60,8 @@ type BlocksReply struct{ Blocks []BlockStatus }
 // BlockStatus is what a group knows about a block.
 type BlockStatus struct {
 	Record *tree.BlockRec // nil if there is none
-	// Pending: a block without a record may still be published, or is about to be deleted.
+	// Pending: a block without a record is a piece of a cold block, may still be
+	// published, or is about to be deleted.
 	Pending bool
 }
 

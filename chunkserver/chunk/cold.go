@@ -1,0 +1,73 @@
+package chunk
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"agentdrive/internal/erasure"
+	"agentdrive/internal/wire"
+)
+
+// PiecePrefix is how many leading bytes the id of a piece shares with its block's.
+const PiecePrefix = 12
+
+// Layout says where a cold block is stored in place of its copies. Its pieces are
+// either shards on chunk servers, or one object in S3.
+type Layout struct {
+	// Tag, of 24 bits, is new for each conversion, so that the ids of discarded
+	// pieces are not used again.
+	Tag     uint32
+	Scheme  erasure.Scheme
+	Servers []ServerID // of each shard
+	Bucket  string     // s3://BUCKET/PREFIX, if there is no Scheme
+
+	Owner Owner    // of the copies
+	Sums  []uint32 // of the block
+}
+
+// Wire codes the fields in order.
+func (l *Layout) Wire(c *wire.Coder) {
+	c.U32(&l.Tag)
+	c.U8(&l.Scheme.Data)
+	c.U8(&l.Scheme.Parity)
+	wire.List(c, &l.Servers, wire.Uint[ServerID])
+	c.String(&l.Bucket)
+	l.Owner.Wire(c)
+	wire.List(c, &l.Sums, wire.Uint[uint32])
+	if c.Decoding() && c.Err() == nil && (len(l.Servers) != l.Scheme.Shards() || l.InS3() && len(l.Servers) > 0 || !l.InS3() && !l.Scheme.Valid()) {
+		c.Fail("layout %v on %d servers", l.Scheme, len(l.Servers))
+	}
+}
+
+// InS3 reports whether the block is an object rather than shards.
+func (l *Layout) InS3() bool { return l.Bucket != "" }
+
+// PieceID returns the id of a block's shard, or with index 0 that of its object.
+func (l *Layout) PieceID(block BlockID, index int) BlockID {
+	binary.BigEndian.PutUint32(block[PiecePrefix:], l.Tag<<8|uint32(index))
+	return block
+}
+
+// ShardOn returns the index of the shard that a server holds, or -1.
+func (l *Layout) ShardOn(server ServerID) int { return slices.Index(l.Servers, server) }
+
+// ColdBlock is what a chunk server needs to read or write the pieces of a block.
+type ColdBlock struct {
+	ID     BlockID
+	Group  uint32
+	Len    uint32
+	Layout Layout
+	Addrs  []string // of Layout.Servers; "" for one that has been removed
+}
+
+// Wire codes the fields in order.
+func (b *ColdBlock) Wire(c *wire.Coder) {
+	b.ID.Wire(c)
+	c.U32(&b.Group)
+	c.U32(&b.Len)
+	b.Layout.Wire(c)
+	wire.List(c, &b.Addrs, (*wire.Coder).String)
+	if c.Decoding() && c.Err() == nil && (len(b.Addrs) != len(b.Layout.Servers) || b.Len == 0 || b.Len > MaxBlock) {
+		c.Fail("cold block of %d bytes with %d addresses", b.Len, len(b.Addrs))
+	}
+}

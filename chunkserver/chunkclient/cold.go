@@ -1,0 +1,47 @@
+package chunkclient
+
+import (
+	"context"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkrpc"
+)
+
+// Convert has the server read a block and store its pieces as b says. It returns
+// the layout with its Owner and Sums.
+func (c *Client) Convert(ctx context.Context, g chunk.Grant, b chunk.ColdBlock) (chunk.Layout, error) {
+	var reply chunkrpc.FetchReply
+	err := c.call(ctx, chunkrpc.Convert, &chunkrpc.ColdRequest{Grant: g, Block: b}, &reply)
+	b.Layout.Owner, b.Layout.Sums = reply.Owner, reply.Sums
+	return b.Layout, err
+}
+
+// RebuildShard has the server store a shard, which it copies or computes from the others.
+func (c *Client) RebuildShard(ctx context.Context, g chunk.Grant, b chunk.ColdBlock, shard int) error {
+	return c.call(ctx, chunkrpc.RebuildShard, &chunkrpc.ColdRequest{Grant: g, Block: b, Shard: uint8(shard)}, &chunkrpc.Empty{})
+}
+
+// PrepareBucket checks that the server can write, list and delete objects, and
+// marks the bucket as used by this cluster.
+func (c *Client) PrepareBucket(ctx context.Context, g chunk.Grant, bucket string) error {
+	return c.call(ctx, chunkrpc.PrepareBucket, &chunkrpc.BucketRequest{Grant: g, Bucket: bucket}, &chunkrpc.Empty{})
+}
+
+// CheckBucket checks that the server can read the mark of PrepareBucket. Without a
+// bucket, it only checks that the server supports cold blocks.
+func (c *Client) CheckBucket(ctx context.Context, g chunk.Grant, bucket string) error {
+	return c.call(ctx, chunkrpc.CheckBucket, &chunkrpc.BucketRequest{Grant: g, Bucket: bucket}, &chunkrpc.Empty{})
+}
+
+// DeleteObjects removes objects of the grant's group.
+func (c *Client) DeleteObjects(ctx context.Context, g chunk.Grant, bucket string, ids []chunk.BlockID) error {
+	return c.call(ctx, chunkrpc.DeleteObjects, &chunkrpc.BucketRequest{Grant: g, Bucket: bucket, IDs: ids}, &chunkrpc.Empty{})
+}
+
+// ListObjects returns the next chunk.MaxPerCall objects of the grant's group, with
+// their ids only. A short answer is the end.
+func (c *Client) ListObjects(ctx context.Context, g chunk.Grant, bucket string, after chunk.BlockID) ([]chunk.Info, error) {
+	var reply chunkrpc.ListReply
+	err := c.call(ctx, chunkrpc.ListObjects, &chunkrpc.BucketRequest{Grant: g, Bucket: bucket, After: after}, &reply)
+	return reply.Infos, err
+}

@@ -1,0 +1,46 @@
+package chunkrpc
+
+import (
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/wire"
+)
+
+// The gRPC methods for cold blocks. Servers of the first release lack them.
+const (
+	Convert       = "Convert"       // ColdRequest -> FetchReply
+	RebuildShard  = "RebuildShard"  // ColdRequest -> Empty
+	CheckBucket   = "CheckBucket"   // BucketRequest -> Empty
+	PrepareBucket = "PrepareBucket" // BucketRequest -> Empty
+	DeleteObjects = "DeleteObjects" // BucketRequest -> Empty
+	ListObjects   = "ListObjects"   // BucketRequest -> ListReply
+)
+
+// ColdRequest names a cold block.
+type ColdRequest struct {
+	Grant chunk.Grant
+	Block chunk.ColdBlock
+	Shard uint8 // for RebuildShard
+}
+
+// Wire codes the fields in order.
+func (r *ColdRequest) Wire(c *wire.Coder) {
+	r.Grant.Wire(c)
+	r.Block.Wire(c)
+	c.U8(&r.Shard)
+}
+
+// BucketRequest names the objects of the grant's group in a bucket.
+type BucketRequest struct {
+	Grant  chunk.Grant
+	Bucket string
+	IDs    []chunk.BlockID // for DeleteObjects
+	After  chunk.BlockID   // for ListObjects
+}
+
+// Wire codes the fields in order.
+func (r *BucketRequest) Wire(c *wire.Coder) {
+	r.Grant.Wire(c)
+	c.String(&r.Bucket)
+	codeIDs(c, &r.IDs)
+	r.After.Wire(c)
+}

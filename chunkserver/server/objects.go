@@ -1,0 +1,138 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"fmt"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkrpc"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/wire"
+)
+
+// ObjectStore holds the S3 tier; see s3.Objects.
+type ObjectStore interface {
+	Put(ctx context.Context, name string, data []byte) error
+	Read(ctx context.Context, name string, off int, dst []byte) error
+	Delete(ctx context.Context, dir string, names []string) error
+	List(ctx context.Context, dir, after string, limit int) ([]string, error)
+}
+
+// The marker tells a lost object from a server that looks at the wrong service.
+const (
+	markerName = "README"
+	markerText = "An Agent Drive cluster keeps the only copy of some of its data here. Do not change or delete anything.\n"
+)
+
+// clusterDir keeps clusters apart, such as an original and its restored copy.
+func (s *Server) clusterDir(bucket string) string {
+	return fmt.Sprintf("%s/%x/", bucket, s.cfg.Cluster)
+}
+
+func (s *Server) groupDir(bucket string, group uint32) string {
+	return fmt.Sprintf("%s%d/", s.clusterDir(bucket), group)
+}
+
+func (s *Server) objectName(b *chunk.ColdBlock) string {
+	return s.groupDir(b.Layout.Bucket, b.Group) + b.Layout.PieceID(b.ID, 0).String()
+}
+
+func (s *Server) readMarker(ctx context.Context, bucket string) error {
+	if err := s.cfg.Objects.Read(ctx, s.clusterDir(bucket)+markerName, 0, make([]byte, 1)); err != nil {
+		return errs.E("", errs.Unavailable, "", err)
+	}
+	return nil
+}
+
+func (s *Server) readObject(ctx context.Context, b *chunk.ColdBlock, off int, dst []byte) error {
+	err := s.cfg.Objects.Read(ctx, s.objectName(b), off, dst)
+	if !errs.Is(err, errs.NotExist) {
+		return err
+	}
+	if err := s.readMarker(ctx, b.Layout.Bucket); err != nil {
+		return err
+	}
+	return errs.E("chunk.get", errs.Corrupt, "the object is missing", err)
+}
+
+// writeObject uploads a block and reads it back.
+func (s *Server) writeObject(ctx context.Context, b *chunk.ColdBlock, data []byte) error {
+	if err := s.cfg.Objects.Put(ctx, s.objectName(b), data); err != nil {
+		return err
+	}
+	var memory room
+	defer memory.free()
+	stored := memory.take(len(data))
+	if err := s.readObject(ctx, b, 0, stored); err != nil {
+		return err
+	}
+	if !bytes.Equal(stored, data) {
+		return errs.E("chunk.convert", errs.Corrupt, s.objectName(b)+" differs from what was uploaded", nil)
+	}
+	return nil
+}
+
+func (s *Server) checkBucket(ctx context.Context, req *chunkrpc.BucketRequest) (wire.Message, error) {
+	if err := s.allowServer("chunk.bucket", &req.Grant, chunk.RightRead); err != nil || req.Bucket == "" {
+		return &chunkrpc.Empty{}, err
+	}
+	return &chunkrpc.Empty{}, s.readMarker(ctx, req.Bucket)
+}
+
+func (s *Server) prepareBucket(ctx context.Context, req *chunkrpc.BucketRequest) (wire.Message, error) {
+	if err := s.allowServer("chunk.bucket", &req.Grant, chunk.RightWrite); err != nil {
+		return nil, err
+	}
+	dir, probe := s.clusterDir(req.Bucket), "probe-"+rand.Text()
+	for _, name := range []string{markerName, probe} {
+		if err := s.cfg.Objects.Put(ctx, dir+name, []byte(markerText)); err != nil {
+			return nil, err
+		}
+	}
+	if err := s.cfg.Objects.Delete(ctx, dir, []string{probe}); err != nil {
+		return nil, err
+	}
+	_, err := s.cfg.Objects.List(ctx, dir, "", 1)
+	return &chunkrpc.Empty{}, err
+}
+
+func (s *Server) deleteObjects(ctx context.Context, req *chunkrpc.BucketRequest) (wire.Message, error) {
+	const op = "chunk.delete"
+	if err := s.allowServer(op, &req.Grant, chunk.RightDelete); err != nil {
+		return nil, err
+	}
+	if err := chunk.CheckCount(op, len(req.IDs)); err != nil {
+		return nil, err
+	}
+	if err := s.readMarker(ctx, req.Bucket); err != nil { // elsewhere, deleting would succeed too
+		return nil, err
+	}
+	var names []string
+	for _, id := range req.IDs {
+		names = append(names, id.String())
+	}
+	return &chunkrpc.Empty{}, s.cfg.Objects.Delete(ctx, s.groupDir(req.Bucket, req.Grant.Owner.Group), names)
+}
+
+// listObjects skips objects whose names are not ids.
+func (s *Server) listObjects(ctx context.Context, req *chunkrpc.BucketRequest) (wire.Message, error) {
+	if err := s.allowServer("chunk.list", &req.Grant, chunk.RightRead); err != nil {
+		return nil, err
+	}
+	reply, owner := &chunkrpc.ListReply{}, chunk.Owner{Group: req.Grant.Owner.Group}
+	for after := req.After.String(); len(reply.Infos) < chunk.MaxPerCall; {
+		names, err := s.cfg.Objects.List(ctx, s.groupDir(req.Bucket, owner.Group), after, chunk.MaxPerCall-len(reply.Infos))
+		if err != nil || len(names) == 0 {
+			return reply, err
+		}
+		for _, after = range names {
+			if id, err := hex.DecodeString(after); err == nil && len(id) == len(chunk.BlockID{}) {
+				reply.Infos = append(reply.Infos, chunk.Info{ID: chunk.BlockID(id), Owner: owner})
+			}
+		}
+	}
+	return reply, nil
+}

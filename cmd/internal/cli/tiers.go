@@ -1,0 +1,130 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"agentdrive/internal/erasure"
+	"agentdrive/internal/s3"
+	"agentdrive/metaserver/meta"
+)
+
+// Tiers is a drive's policy for cold blocks, and where its blocks are.
+type Tiers struct {
+	Erasure          string `json:"erasure,omitempty"`
+	ColdAfterSeconds uint64 `json:"cold_after_seconds,omitempty"`
+	Tier             string `json:"tier,omitempty"`
+	TierAfterSeconds uint64 `json:"tier_after_seconds,omitempty"`
+
+	Counted         bool   `json:"counted"` // the sizes have been counted under this policy
+	ReplicatedBytes uint64 `json:"replicated_bytes"`
+	ErasureBytes    uint64 `json:"erasure_bytes"`
+	S3Bytes         uint64 `json:"s3_bytes"`
+	PendingBytes    uint64 `json:"pending_bytes"` // not yet stored as the policy asks
+	Blocked         string `json:"blocked,omitempty"`
+}
+
+// NewTiers returns nil for a drive with neither a policy nor cold blocks.
+func NewTiers(use *meta.TierUse) *Tiers {
+	if use == nil {
+		return nil
+	}
+	p := use.Policy
+	t := &Tiers{
+		Erasure: p.Erasure.String(), Tier: p.Bucket, Counted: use.Counted, Blocked: use.Blocked,
+		ReplicatedBytes: use.Replicated, ErasureBytes: use.Erasure, S3Bytes: use.S3, PendingBytes: use.Pending,
+	}
+	if t.Erasure != "" {
+		t.ColdAfterSeconds = uint64(p.ErasureAge().Seconds())
+	}
+	if t.Tier != "" {
+		t.TierAfterSeconds = uint64(p.BucketAge().Seconds())
+	}
+	if t.Erasure == "" && t.Tier == "" && t.settled() {
+		return nil
+	}
+	return t
+}
+
+func (t *Tiers) settled() bool { return t == nil || t.Counted && t.PendingBytes == 0 }
+
+func (t *Tiers) policy() string {
+	var parts []string
+	if t != nil && t.Erasure != "" {
+		parts = append(parts, t.Erasure+" after "+age(t.ColdAfterSeconds))
+	}
+	if t != nil && t.Tier != "" {
+		parts = append(parts, t.Tier+" after "+age(t.TierAfterSeconds))
+	}
+	return cmp.Or(strings.Join(parts, ", "), "copies only")
+}
+
+// age prints seconds in the largest unit that divides them.
+func age(seconds uint64) string {
+	for i, unit := range []uint64{86400, 3600, 60} {
+		if seconds%unit == 0 {
+			return fmt.Sprintf("%d%c", seconds/unit, "dhm"[i])
+		}
+	}
+	return fmt.Sprintf("%ds", seconds)
+}
+
+// printTiers writes a table of the drives that have Tiers, if there are any.
+func printTiers(w io.Writer, drives []Drive) {
+	header := "\nDRIVE\tREPLICATED\tERASURE\tS3\tPENDING\tPOLICY\n"
+	for _, d := range drives {
+		if t := d.Tiers; t != nil {
+			sizes := "-\t-\t-\t-"
+			if t.Counted {
+				sizes = strings.Join([]string{size(t.ReplicatedBytes), size(t.ErasureBytes), size(t.S3Bytes), size(t.PendingBytes)}, "\t")
+			}
+			fmt.Fprintf(w, "%s%s\t%s\t%s", header, d.Name, sizes, t.policy())
+			if header = ""; t.Blocked != "" {
+				fmt.Fprintf(w, " (waiting: %s)", strings.Join(strings.Fields(t.Blocked), " "))
+			}
+			fmt.Fprintln(w)
+		}
+	}
+}
+
+func tierFlags() []Flag {
+	return []Flag{
+		{Name: "erasure", Type: Text, Value: "DATA+PARITY", NoEnv: true, Help: "erasure code cold blocks, such as 4+2; none turns them back into copies"},
+		{Name: "cold-after", Type: Duration, Value: "TIME", NoEnv: true, Help: "age at which a block is cold (initially 1h)"},
+		{Name: "tier", Type: Text, Value: "s3://BUCKET/PREFIX", NoEnv: true, Help: "move cold blocks to S3; none brings them back"},
+		{Name: "tier-after", Type: Duration, Value: "TIME", NoEnv: true, Help: "age at which a block moves to S3 (initially 7d with erasure coding, otherwise --cold-after)"},
+	}
+}
+
+// tiersCall reads tierFlags.
+func tiersCall(in *Input) (call meta.TiersCall, err error) {
+	none := func(flag string) bool {
+		text := strings.ToLower(strings.TrimSpace(in.text(flag)))
+		return text == "none" || text == "off"
+	}
+	if in.given["erasure"] {
+		if call.Erasure = new(erasure.Scheme); !none("erasure") {
+			if *call.Erasure, err = erasure.Parse(in.text("erasure")); err != nil {
+				return call, err
+			}
+		}
+	}
+	if in.given["tier"] {
+		if call.Bucket = new(string); !none("tier") {
+			if *call.Bucket, err = s3.CleanLocation(in.text("tier")); err != nil {
+				return call, err
+			}
+		}
+	}
+	// Ages are known to the second, and 0 would stand for the default.
+	if in.given["cold-after"] {
+		call.ColdAfter = new(max(in.duration("cold-after"), time.Second))
+	}
+	if in.given["tier-after"] {
+		call.TierAfter = new(max(in.duration("tier-after"), time.Second))
+	}
+	return call, nil
+}

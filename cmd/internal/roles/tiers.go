@@ -1,0 +1,112 @@
+package roles
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	chunkserver "agentdrive/chunkserver/server"
+	"agentdrive/cmd/internal/cli"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/trust"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+)
+
+// bucketTimeout leaves time for a chunk server's own retries.
+const bucketTimeout = 4 * time.Second
+
+// locator lets a chunk server look up cold blocks.
+func locator(mc *metaclient.Client) chunkserver.Locator {
+	return func(ctx context.Context, group uint32, id chunk.BlockID) (*chunk.ColdBlock, error) {
+		var reply meta.LocateReply
+		err := mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id}, &reply)
+		if errs.Is(err, errs.Unsupported) { // a leader of the first release has no cold blocks
+			return nil, nil
+		}
+		return reply.Cold, err
+	}
+}
+
+// SetTiers implements cli.Cluster.
+func (c *connection) SetTiers(ctx context.Context, name string, call meta.TiersCall) (cli.Drive, error) {
+	var d meta.DriveInfo
+	if err := c.mc.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: name}, &d); err != nil {
+		return cli.Drive{}, err
+	}
+	call.Group, call.Drive = d.Group, d.ID
+	if err := c.mc.Leader(ctx, d.Group, meta.CallSetTiers, &call, &meta.Empty{}); errs.Is(err, errs.Unsupported) {
+		return cli.Drive{}, errs.E("", errs.Version, "the metadata servers are too old for cold blocks", err).WithHint("upgrade them first")
+	} else if err != nil {
+		return cli.Drive{}, err
+	}
+	return c.Drive(ctx, name)
+}
+
+// buckets lists those that hold blocks or are to receive some.
+func (v *View) buckets() (list []string) {
+	for _, g := range v.Groups {
+		for i := 0; g.Reply != nil && i < len(g.Reply.Drives); i++ {
+			if use := g.Reply.Drives[i].Tiers; use != nil {
+				list = append(append(list, use.Buckets...), use.Policy.Bucket)
+			}
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
+}
+
+// checkBuckets asks the chunk servers that answer whether they reach the buckets.
+func (v *View) checkBuckets(ctx context.Context, cluster [16]byte, key *trust.Key) {
+	buckets := v.buckets()
+	if key == nil || len(buckets) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, bucketTimeout)
+	defer cancel()
+	grant := chunk.Grant{Cluster: cluster, Rights: chunk.RightRead, Expires: time.Now().Add(time.Hour).Unix()}
+	grant.Sign(key)
+	var wg sync.WaitGroup
+	for i := range v.Chunks {
+		s := &v.Chunks[i]
+		c, err := chunkclient.Dial(chunkclient.Config{Addr: s.Address, Dial: rpc.Secured{Network: rpc.TCP{}, Server: key.Public()}.Dial})
+		if err != nil {
+			continue // already in s.Err
+		}
+		defer c.Close()
+		s.BucketErrs = make([]error, len(buckets))
+		for j, bucket := range buckets {
+			if s.Status != nil {
+				wg.Go(func() { s.BucketErrs[j] = c.CheckBucket(ctx, grant, bucket) })
+			}
+		}
+	}
+	wg.Wait()
+}
+
+// addBuckets reports each bucket that chunk servers cannot read.
+func (p *problems) addBuckets(v *View) {
+	for j, bucket := range v.buckets() {
+		var servers []uint32
+		var cause error
+		for _, s := range v.Chunks {
+			if j >= len(s.BucketErrs) || s.BucketErrs[j] == nil {
+				continue
+			}
+			if errs.Is(s.BucketErrs[j], errs.Unsupported) {
+				p.add(fmt.Sprintf("chunkserver %d is too old to serve cold blocks", s.ID), "upgrade it")
+			} else if bucket != "" {
+				servers, cause = append(servers, s.ID), s.BucketErrs[j]
+			}
+		}
+		if cause != nil {
+			p.add(fmt.Sprintf("chunkservers %v cannot read %s: %v", servers, bucket, cause),
+				"check the S3 service and these servers' AWS variables; reads of its blocks wait while no server reaches it")
+		}
+	}
+}
