@@ -10,7 +10,7 @@ import (
 // Stored shards must stay readable with any later version of the library.
 func TestLayoutIsFixed(t *testing.T) {
 	shards, err := Scheme{4, 2}.Split([]byte("seven b"))
-	if got := fmt.Sprintf("%x", shards); err != nil || got != "GOLD" {
+	if got := fmt.Sprintf("%x", shards); err != nil || got != "[7365 7665 6e20 6200 a15c 929c]" {
 		t.Errorf("%s, %v", got, err)
 	}
 }

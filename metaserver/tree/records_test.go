@@ -111,7 +111,7 @@ func TestRecordsRoundTrip(t *testing.T) {
 			if err := decode([]byte("k"), append(slices.Clone(b), 0), r.empty()); !errs.Is(err, errs.Corrupt) {
 				t.Errorf("%s %d: trailing byte: %v", r.name, i, err)
 			}
-			if err := decode([]byte("k"), append([]byte{recordVersion + 1}, b[1:]...), r.empty()); !errs.Is(err, errs.Version) {
+			if err := decode([]byte("k"), append([]byte{tieredVersion + 1}, b[1:]...), r.empty()); !errs.Is(err, errs.Version) {
 				t.Errorf("%s %d: future version: %v", r.name, i, err)
 			}
 			for cut := range b {
