@@ -4,10 +4,14 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 )
+
+// strideBuffers hold the whole checksum strides around a read.
+var strideBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
 // Read implements chunk.Store.
 func (s *Store) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off uint32, dst []byte) error {
@@ -28,7 +32,10 @@ func (s *Store) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off u
 	hi := min(uint32(alignUp(int64(off)+int64(length), chunk.SumStride)), it.length)
 	data := dst
 	if hi-lo > length { // checksums cover more than what is asked for
-		data = make([]byte, hi-lo)
+		buf := strideBuffers.Get().(*[]byte)
+		defer strideBuffers.Put(buf)
+		*buf = slices.Grow((*buf)[:0], int(hi-lo))
+		data = (*buf)[:hi-lo]
 	}
 	if _, err := s.readRecord(seg, it, lo, data); err != nil {
 		return errs.E(op, errs.Other, "", err)

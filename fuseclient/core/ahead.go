@@ -50,8 +50,8 @@ func near(a, b meta.Ino) bool { return max(a, b)-min(a, b) <= aheadNear }
 
 // mapsAhead asks for the maps of neighbours of a file whose own was just asked for.
 func (c *Client) mapsAhead(ino meta.Ino) {
-	last := c.maps.missed
-	if c.maps.missed = ino; last == 0 || last == ino || !near(last, ino) {
+	last := c.prefetch.lastMapMiss
+	if c.prefetch.lastMapMiss = ino; last == 0 || last == ino || !near(last, ino) {
 		return
 	}
 	looks, left := aheadLooks, aheadFiles
@@ -77,9 +77,8 @@ func (c *Client) worthAhead(n *node) bool {
 		n.attr.Size > mapExtents*uint64(c.cfg.BlockSize) || n.recalls > 0 || c.leaseNow(n) < meta.LeaseRead {
 		return false
 	}
-	_, kept := c.maps.table.Get(n.ino)
 	_, used := c.files.Get(n.ino)
-	return !kept && !used
+	return !c.maps.Has(n.ino) && !used
 }
 
 func (c *Client) askAhead(n *node) {
@@ -93,7 +92,7 @@ func (c *Client) askAhead(n *node) {
 		c.learnRead(o, res, err)
 		m, ok := res.(*meta.MapResult)
 		if err == nil && ok && m.Attr.DataVersion >= c.fenceOf(f) && rd.log >= f.blind && c.current(rd, o) {
-			c.keepWhole(f, m)
+			c.keepMap(f.ino, m, 0, f.cutAt(m.Attr.DataVersion))
 			var blocks blockPrefetch
 			if blocks.add(m); len(blocks.pieces) > 0 {
 				c.emit(Prefetch{Pieces: blocks.pieces})

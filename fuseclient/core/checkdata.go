@@ -8,23 +8,13 @@ func (c *Client) checkData() (bad string) {
 	if n := c.buf.queue.Len(); n != c.buf.parts {
 		return "parts under way are not in the queue by age"
 	}
-	cost, maps := 0, 0
-	for e := c.maps.lru.Front(); e != nil; e = e.Next() {
-		m := e.Value.(*keptMap)
-		cost += m.cost
-		maps++
-		if x, ok := c.maps.table.Get(m.ino); !ok || x != m {
-			return "a kept map is not in the table"
-		}
-		if tooMany(m.m.Extents) {
-			return "a kept map is too large"
-		}
-		if n := c.nodeOf(m.ino); n == nil || n.lease < meta.LeaseRead {
+	for _, ino := range c.maps.Files() {
+		if n := c.nodeOf(ino); n == nil || n.lease < meta.LeaseRead {
 			return "a map is kept without a lease"
 		}
 	}
-	if cost != c.maps.cost || maps != c.maps.table.Len() {
-		return "accounts of kept maps are wrong"
+	if err := c.maps.Check(); err != nil {
+		return err.Error()
 	}
 	c.files.Scan(func(_ meta.Ino, f *file) bool {
 		bad = c.checkPlaces(f)

@@ -6,6 +6,7 @@ import (
 	"github.com/tidwall/btree"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/fuseclient/internal/extentmap"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/locks"
 	"agentdrive/metaserver/meta"
@@ -55,7 +56,7 @@ type Client struct {
 	locks     *locks.Table // granted to this mount, as session 0
 	lockWaits lockWaits
 	stats     leaseStats
-	maps      maps
+	maps      *extentmap.Cache
 	prefetch  prefetcher
 	losses    losses
 
@@ -98,7 +99,7 @@ func New(cfg Config) *Client {
 	}
 	c.calm()
 	c.buf.aged, c.buf.queue = list.New(), list.New()
-	c.maps.lru = list.New()
+	c.maps = extentmap.New(mapsMax, c.logDone)
 	c.names.init()
 	c.puts.byToken = make(map[uint64]*put)
 	return c

@@ -3,6 +3,7 @@ package core
 import (
 	"container/list"
 
+	"agentdrive/fuseclient/internal/extentmap"
 	"agentdrive/metaserver/meta"
 )
 
@@ -90,7 +91,7 @@ func (c *Client) dropEverything(err error) {
 	c.pins = pins{}
 	c.files.Clear()
 	c.buf = buffers{aged: list.New(), queue: list.New()}
-	c.maps = maps{lru: list.New()}
+	c.maps = extentmap.New(mapsMax, c.logDone)
 	c.puts.queue, c.puts.running = nil, 0
 	clear(c.puts.byToken)
 	c.late = late{}

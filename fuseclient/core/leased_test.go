@@ -449,7 +449,7 @@ func TestSessionLossUnderLease(t *testing.T) {
 	if s := h.c.Stats(); s.Dirty != 0 || s.Files != 0 {
 		t.Fatalf("%+v", s)
 	}
-	if h.c.mapOf(ino) != nil {
+	if h.c.maps.Has(ino) {
 		t.Fatal("the map of a file that never was stays")
 	}
 }
@@ -517,35 +517,50 @@ func TestLateCopyOfARecord(t *testing.T) {
 	}
 }
 
-// Of a file of long extents the whole map is kept, however many these are, up to
-// mapLimit: a stream must not ask the servers at each read.
-func TestMapOfALargeFileIsKept(t *testing.T) {
-	const stride, size = 4 << 20, 300 * 4 << 20
-	for _, tt := range []struct {
-		name  string
-		short uint32 // length of the extents
-		kept  bool
-	}{{"long extents", stride, true}, {"short extents", 4 << 10, false}} {
-		t.Run(tt.name, func(t *testing.T) {
-			h := leasedData(t)
-			m := &meta.MapResult{Attr: regular(10, size, 3), Covered: meta.MaxSize}
-			for i := range uint64(300) {
-				id := chunk.BlockID{byte(i), byte(i >> 8), 1}
-				m.Extents = append(m.Extents, meta.Extent{Off: i * uint64(tt.short), Len: tt.short, Kind: meta.ExtentBlock, Block: id})
-				m.Blocks = append(m.Blocks, meta.BlockRef{ID: id, Len: tt.short})
-			}
-			h.readVia(10, m, meta.Grant{Ino: 10, Kind: meta.LeaseRead})
-			id := h.request(ReadFile{Ino: 10, Off: 200*uint64(tt.short) + 5, Len: 100, Direct: true})
-			if !tt.kept {
-				if k := h.op().Op.Kind(); k != meta.KindReadMap {
-					t.Errorf("sent %v", k)
-				}
-				return
-			}
-			p := h.answered(id).(*FilePlan)
-			if len(p.Pieces) != 1 || p.Pieces[0].Block.ID != (chunk.BlockID{200, 0, 1}) || p.Pieces[0].BlockOff != 5 || p.Pieces[0].Len != 100 {
-				t.Errorf("planned %+v", p.Pieces)
-			}
-		})
+// A read far into a large file caches the extents that follow it, and the holes
+// between them.
+func TestMapOfALargeFileIsCachedInParts(t *testing.T) {
+	const stride, start = 8 << 10, 100 << 30
+	h := leasedData(t)
+	attr := regular(10, 2*start, 3)
+	h.hold(meta.LeaseRead, attr)
+	m := &meta.MapResult{Attr: attr, Covered: start + mapAhead*stride}
+	for i := range uint64(mapAhead) {
+		id := chunk.BlockID{byte(i), 1}
+		m.Extents = append(m.Extents, meta.Extent{Off: start + i*stride, Len: 4096, Kind: meta.ExtentBlock, Block: id})
+		m.Blocks = append(m.Blocks, meta.BlockRef{ID: id, Len: 4096})
 	}
+	id := h.request(ReadFile{Ino: 10, Off: start, Len: 100})
+	o := h.op()
+	if ask := o.Op.(*meta.ReadMap); ask.Off != start || ask.Off+ask.Len != meta.MaxSize || ask.Limit != mapAhead {
+		t.Fatalf("asked for %+v", ask)
+	}
+	h.ok(o.ID, m)
+	h.answered(id)
+	p := h.read(10, start+9*stride+4000, 100)
+	if len(p.Pieces) != 2 || p.Pieces[0].Block.ID != (chunk.BlockID{9, 1}) || p.Pieces[0].BlockOff != 4000 || p.Pieces[1].Block != nil {
+		t.Errorf("planned %+v", p.Pieces)
+	}
+	for _, off := range []uint64{start - 1, m.Covered - 1} {
+		h.request(ReadFile{Ino: 10, Off: off, Len: 2})
+		if ask := h.op().Op.(*meta.ReadMap); ask.Off != off {
+			t.Errorf("a read at %d asked for %+v", off, ask)
+		}
+	}
+}
+
+// A map may arrive with two overwrites in it before either is acknowledged. The
+// first acknowledgement must not bring back the older data.
+func TestMapNewerThanTheAcknowledgedWrite(t *testing.T) {
+	h := leasedData(t)
+	h.hold(meta.LeaseWrite, regular(10, 0, 1))
+	for _, data := range []string{"old", "new"} {
+		h.answered(h.request(WriteFile{Ino: 10, Data: []byte(data)}))
+		h.request(Fsync{Ino: 10})
+	}
+	h.records()
+	h.readVia(10, mapOf(regular(10, 3, 3), []byte("new")))
+	h.frame(&meta.LogAck{Seq: 1})
+	h.out = nil
+	h.wants(h.read(10, 0, 3), []byte("new"), nil)
 }

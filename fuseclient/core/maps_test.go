@@ -54,7 +54,7 @@ func TestMapIsKeptUnderALease(t *testing.T) {
 	if p := h.readVia(10, mapOf(a, data)); p.Keep {
 		t.Fatal("kept after a recall")
 	}
-	// Of a file of too many extents the beginning is kept.
+	// A map that takes two replies.
 	big := &meta.MapResult{Attr: regular(10, 100, 3), Covered: 80}
 	big.Extents = []meta.Extent{{Len: 80, Kind: meta.ExtentInline, Inline: data[:80]}}
 	id = h.request(ReadFile{Ino: 10, Len: 100})
@@ -71,15 +71,12 @@ func TestMapIsKeptUnderALease(t *testing.T) {
 	h.frame(&meta.Reply{ID: o.ID, Outcome: done(rest), Grants: []meta.Grant{read}})
 	h.wants(h.answered(id).(*FilePlan), data, nil)
 	h.wants(h.read(10, 0, 80), data[:80], nil)
-	h.request(ReadFile{Ino: 10, Off: 75, Len: 10})
-	if m := h.op().Op.(*meta.ReadMap); m.Off != 75 || m.Len != 10 {
-		t.Fatalf("%+v", m)
-	}
+	h.wants(h.read(10, 75, 10), data[75:85], nil)
 }
 
-// TestBeginningOfALargeMapIsKept: a database looks at its first page at every
-// transaction, however many pages it has.
-func TestBeginningOfALargeMapIsKept(t *testing.T) {
+// TestSyncedPagesStayInTheMap: a database reads what it has committed without
+// asking the servers.
+func TestSyncedPagesStayInTheMap(t *testing.T) {
 	h := leasedData(t)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.readVia(10, mapOf(regular(10, 0, 1), nil))
@@ -92,16 +89,8 @@ func TestBeginningOfALargeMapIsKept(t *testing.T) {
 		h.answered(id)
 	}
 	h.wants(h.read(10, 0, page), pattern(0, page), nil)
-	id := h.request(ReadFile{Ino: 10, Off: last * page, Len: page})
-	o := h.op()
-	if m := o.Op.(*meta.ReadMap); m.Off != last*page || m.Len != page {
-		t.Fatalf("%+v", m)
-	}
 	end := pattern(last*page, page)
-	h.ok(o.ID, &meta.MapResult{Attr: h.attr(10), Covered: (last + 1) * page, Extents: []meta.Extent{
-		{Off: last * page, Len: page, Kind: meta.ExtentInline, Inline: end}}})
-	h.wants(h.answered(id).(*FilePlan), end, nil)
-	// Cut within what is known, all is known again.
+	h.wants(h.read(10, last*page, page), end, nil)
 	h.answered(h.request(&meta.SetAttr{Ino: 10, Set: meta.SetSize, Size: page + 10}))
 	h.write(10, last*page, 5)
 	want := append(pattern(0, page+10), make([]byte, (last-1)*page-10)...)

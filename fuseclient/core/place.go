@@ -3,6 +3,7 @@ package core
 import (
 	"slices"
 
+	"agentdrive/fuseclient/internal/extentmap"
 	"agentdrive/metaserver/meta"
 )
 
@@ -173,7 +174,7 @@ func (c *Client) placedDone(f *file, r *record, err error) {
 // bornLocal notes that a regular file was made in the log at seq: what the
 // servers have of it is nothing, and need not be asked for.
 func (c *Client) bornLocal(ino meta.Ino, seq uint64) {
-	c.keepMap(ino, &meta.MapResult{Attr: c.nodeOf(ino).attr, Covered: meta.MaxSize}, seq)
+	c.maps.Fill(ino, c.nodeOf(ino).attr.DataVersion, extentmap.Range{End: meta.MaxSize}).Born = seq
 }
 
 // beforeTruncate is placeData for a truncation: what it will cut off anyway

@@ -26,6 +26,8 @@ const (
 // that missed, and ahead of a tree walk. It only adds to the cache, under the
 // leases that replies grant, so requests are answered by the usual rules.
 type prefetcher struct {
+	lastMapMiss meta.Ino // the last file whose map had to be asked for
+
 	c       *Client
 	enabled bool // the servers support ListDir
 
@@ -402,8 +404,7 @@ func (p *prefetcher) received(o *op, dir meta.Ino, list *meta.ListResult) {
 		m := &list.Maps[i]
 		n := c.nodeOf(m.Attr.Ino)
 		if n != nil && n.granted == o.id && n.seq <= o.after && o.id > n.changed && c.worthAhead(n) && n.attr.DataVersion == m.Attr.DataVersion {
-			m = detached(*m)
-			c.keepMap(n.ino, m, 0)
+			c.keepMap(n.ino, m, 0, meta.MaxSize)
 			ahead.add(m)
 		}
 	}

@@ -2,15 +2,13 @@ package core
 
 import (
 	"slices"
-	"sort"
 
-	"agentdrive/chunkserver/chunk"
+	"agentdrive/fuseclient/internal/extentmap"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
-// mapLimit bounds the extents asked for in one ReadMap, and those of a map that is
-// kept; the rest is asked for again.
+// mapLimit bounds the extents asked for in one ReadMap; the rest is asked for again.
 const mapLimit = 1024
 
 // wholeFile bounds the size, in full blocks, of files whose whole map is asked
@@ -27,6 +25,7 @@ type reading struct {
 	ask    ReadFile // as it was asked for
 
 	whole bool   // the map of the whole file was asked for
+	from  uint64 // offset that the map was asked from
 	held  bool   // a lease was held when it was
 	log   uint64 // the last seq of the log then
 	drops uint64 // file.drops then
@@ -70,8 +69,8 @@ func (c *Client) readLeased(r *request, o ReadFile) {
 	if r.done || c.readKept(r, o) {
 		return
 	}
-	if e := c.mapOf(o.Ino); e != nil && e.born > c.logDone() {
-		c.afterLog(e.born, r, func(err error) {
+	if m := c.maps.Get(o.Ino); m != nil && m.Born > c.logDone() {
+		c.afterLog(m.Born, r, func(err error) {
 			if err != nil {
 				c.answer(r, nil, err)
 			} else if !r.done {
@@ -88,24 +87,23 @@ func (c *Client) readLeased(r *request, o ReadFile) {
 
 // readKept answers a read without the servers, if a lease and a map are held.
 func (c *Client) readKept(r *request, o ReadFile) bool {
-	e := c.mapOf(o.Ino)
+	m := c.maps.Get(o.Ino)
 	n := c.nodeOf(o.Ino)
-	if e == nil || !c.readable(n) || !n.attrOK {
+	if m == nil || !c.readable(n) || !n.attrOK {
 		return false
 	}
 	end := min(o.Off+uint64(o.Len), n.attr.Size)
 	pos := min(o.Off, end)
-	if end > e.m.Covered {
+	ranges, ok := m.Lookup(pos, end)
+	if !ok {
 		return false
 	}
 	c.touchNode(n)
-	pieces, err := serverPieces(e.m, pos, end)
-	if err == nil {
-		if f, ok := c.files.Get(o.Ino); ok {
-			pieces = c.overlay(f, e.m.Attr.DataVersion, pieces, pos, end)
-		}
+	pieces := piecesOf(ranges)
+	if f, ok := c.files.Get(o.Ino); ok {
+		pieces = c.overlay(f, m.Version, pieces, pos, end)
 	}
-	c.answer(r, &FilePlan{Attr: n.attr, Pieces: join(pieces), Keep: c.keeps(n), Cached: !o.Fresh}, err)
+	c.answer(r, &FilePlan{Attr: n.attr, Pieces: join(pieces), Keep: c.keeps(n), Cached: !o.Fresh}, nil)
 	return true
 }
 
@@ -125,10 +123,10 @@ func (c *Client) readServer(r *request, o ReadFile) {
 	}
 }
 
-// mayKeep reports whether the file is likely to have a map worth keeping.
+// mayKeep reports whether the map is worth asking for from the start of the file.
 func (c *Client) mayKeep(o ReadFile) bool {
-	if e := c.mapOf(o.Ino); e != nil {
-		return e.m.Covered == meta.MaxSize
+	if c.maps.Has(o.Ino) {
+		return false
 	}
 	if n := c.nodeOf(o.Ino); n != nil && n.attrOK {
 		return n.attr.Size <= wholeFile*uint64(c.cfg.BlockSize)
@@ -143,7 +141,11 @@ func (c *Client) askMap(rd *reading) {
 		if n := c.nodeOf(rd.file.ino); n != nil && n.attrOK {
 			body.Limit = uint32(min(max(n.attr.Size/mapStride, mapExtents), mapLimit))
 		}
+	} else if rd.keep && rd.pos == rd.ask.Off && c.leaseOf(rd.file.ino) >= meta.LeaseRead {
+		// Enough extents for this read if each is a page, and more of the file if not.
+		body.Len, body.Limit = meta.MaxSize-rd.pos, uint32(min(mapAhead+body.Len/4096, mapLimit))
 	}
+	rd.from = body.Off
 	o := &op{body: body, forReq: true}
 	if !c.own(rd.file.ino) {
 		// Under a write lease what the servers lack lies over their map.
@@ -191,8 +193,8 @@ func (c *Client) mapped(rd *reading, o *op, res meta.Result, err error) {
 	}
 	rd.keep = rd.keep && c.current(rd, o)
 	whole := rd.whole
-	if rd.whole = false; whole && rd.keep {
-		c.keepWhole(rd.file, m)
+	if rd.whole = false; rd.keep {
+		c.keepMap(rd.file.ino, m, rd.from, rd.file.cutAt(m.Attr.DataVersion))
 	}
 	end := min(rd.end, max(c.endOver(rd.file, &m.Attr), rd.pos))
 	upTo := min(end, m.Covered)
@@ -267,16 +269,6 @@ func (c *Client) own(ino meta.Ino) bool {
 	return n != nil && n.lease == meta.LeaseWrite && n.attrOK
 }
 
-// keepWhole keeps a map that was asked for from the beginning of a file on.
-func (c *Client) keepWhole(f *file, m *meta.MapResult) {
-	if m.Covered >= m.Attr.Size && m.Covered < meta.MaxSize {
-		x := *m
-		x.Covered = meta.MaxSize
-		m = &x
-	}
-	c.keepMap(f.ino, clipped(m, f.cutAt(m.Attr.DataVersion)), 0)
-}
-
 // cutAt is where content of a map of that version ends because of truncations
 // in the log that it does not know. What came after these lies over it.
 func (f *file) cutAt(version uint64) uint64 {
@@ -339,58 +331,8 @@ func (c *Client) readLeft(f *file) {
 
 // serverPieces turns the map of [lo, hi) into pieces without gaps.
 func serverPieces(m *meta.MapResult, lo, hi uint64) ([]Piece, error) {
-	first := sort.Search(len(m.Extents), func(i int) bool { return m.Extents[i].Off+uint64(m.Extents[i].Len) > lo })
-	last := first + sort.Search(len(m.Extents)-first, func(i int) bool { return m.Extents[first+i].Off >= hi })
-	block := refs(m.Blocks, last-first)
-	var out []Piece
-	pos := lo
-	for i := first; i < last; i++ {
-		e := &m.Extents[i]
-		a, b := max(e.Off, lo), min(e.Off+uint64(e.Len), hi)
-		if a >= b {
-			continue
-		}
-		if a < pos {
-			return nil, errs.E("read", errs.Corrupt, "extents overlap or are out of order", nil)
-		}
-		out = hole(out, a-pos)
-		skip := uint32(a - e.Off)
-		p := Piece{Len: uint32(b - a)}
-		if e.Kind == meta.ExtentInline {
-			if len(e.Inline) != int(e.Len) {
-				return nil, errs.E("read", errs.Corrupt, "inline extent of wrong length", nil)
-			}
-			p.Data = e.Inline[skip : skip+p.Len : skip+p.Len]
-		} else {
-			p.Block, p.BlockOff = block(e.Block), e.BlockOff+skip
-			if p.Block == nil || uint64(p.BlockOff)+uint64(p.Len) > uint64(p.Block.Len) {
-				return nil, errs.E("read", errs.Corrupt, "extent names block "+e.Block.String()+" that the map lacks or that is shorter", nil)
-			}
-		}
-		out = append(out, p)
-		pos = b
-	}
-	return hole(out, hi-pos), nil
-}
-
-// refs makes a look-up of blocks by id, without an index if they are few, or
-// looked for a few times.
-func refs(list []meta.BlockRef, times int) func(chunk.BlockID) *meta.BlockRef {
-	if len(list) <= 16 || times <= 4 {
-		return func(id chunk.BlockID) *meta.BlockRef {
-			for i := range list {
-				if list[i].ID == id {
-					return &list[i]
-				}
-			}
-			return nil
-		}
-	}
-	index := make(map[chunk.BlockID]*meta.BlockRef, len(list))
-	for i := range list {
-		index[list[i].ID] = &list[i]
-	}
-	return func(id chunk.BlockID) *meta.BlockRef { return index[id] }
+	ranges, err := extentmap.FromReply(m, lo, hi)
+	return piecesOf(ranges), err
 }
 
 // hole appends n zero bytes.
