@@ -76,7 +76,7 @@ func (c *Call) Waits() {
 // are not held up behind it.
 func (c *Call) Blocks() {
 	if c != nil && c.conn != nil {
-		c.conn.blocking()
+		c.conn.dev.Blocking()
 	}
 }
 

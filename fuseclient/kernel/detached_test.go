@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/fuseclient/nsmount/nstest"
 	"agentdrive/metaserver/meta"
@@ -14,7 +15,7 @@ import (
 // intoSandbox mounts fs at /mnt/drive of a sandbox.
 func intoSandbox(t *testing.T, box *nstest.Sandbox, fs Backend, inside bool, change func(*Config)) *Detached {
 	t.Helper()
-	if _, err := os.Stat(devicePath); err != nil {
+	if _, err := os.Stat(fusemount.Device); err != nil {
 		t.Skipf("FUSE mounts are not possible here: %v", err)
 	}
 	space, err := nsmount.Open(box.PID(), nsmount.Inside{})

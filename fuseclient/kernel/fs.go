@@ -7,6 +7,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -29,7 +30,7 @@ type fileSystem struct {
 var _ fuse.RawFileSystem = (*fileSystem)(nil)
 
 // String names the file system to go-fuse.
-func (*fileSystem) String() string { return fsType }
+func (*fileSystem) String() string { return fusemount.Subtype }
 
 func (f *fileSystem) ino(node uint64) meta.Ino { return f.conn.ino(node) }
 

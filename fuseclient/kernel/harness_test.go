@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/internal/errs"
 )
 
@@ -59,13 +60,15 @@ func app(t *testing.T, name string, args ...string) *exec.Cmd {
 // however it ends.
 func mount(t *testing.T, fs Backend, change func(*Config)) *Mount {
 	t.Helper()
-	if _, err := os.Stat(devicePath); err != nil {
+	if _, err := os.Stat(fusemount.Device); err != nil {
 		t.Skipf("FUSE mounts are not possible here: %v", err)
 	}
 	cfg := Config{Dir: t.TempDir(), Spin: DefaultSpin, Logger: slog.New(slog.NewTextHandler(testLog{t}, nil))}
 	if change != nil {
 		change(&cfg)
 	}
+	// With FUSE over io_uring enabled on the host, all tests that can use it do.
+	cfg.IOUring = !cfg.Sparing && cfg.MaxRunning == 0
 	m, err := New(fs, cfg)
 	if os.Geteuid() != 0 && (errors.Is(err, unix.EPERM) || errs.Is(err, errs.Permission) || errs.Is(err, errs.Unavailable)) {
 		t.Skipf("FUSE mounts are not permitted here: %v", err)

@@ -58,6 +58,7 @@ import (
 	"time"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 	"agentdrive/metaserver/meta"
@@ -110,6 +111,10 @@ type Config struct {
 	Sparing bool
 	Spin    time.Duration // how long a reader polls for the next request of a lone busy thread; default 0: not at all
 
+	// IOUring uses FUSE over io_uring if the kernel offers it. That takes threads on
+	// every CPU, so it does not go with Sparing. MaxRunning and Spin then do not apply.
+	IOUring bool
+
 	// Locks makes fcntl(2) and flock(2) locks operations of the Backend.
 	// Otherwise they are local to this kernel.
 	Locks bool
@@ -133,6 +138,9 @@ const (
 	maxWrite = 1 << 20
 	maxSpin  = 50 * time.Microsecond
 )
+
+// DefaultSpin is the value of Config.Spin that mounts are served with.
+const DefaultSpin = maxSpin
 
 // complete checks c and returns it with defaults filled in.
 func (c Config) complete() (Config, error) {
@@ -172,6 +180,9 @@ func (c Config) complete() (Config, error) {
 	if c.Spin < 0 || c.Spin > maxSpin {
 		return c, errs.E(op, errs.Usage, "Spin must be at most "+maxSpin.String(), nil)
 	}
+	if c.IOUring && c.Sparing {
+		return c, errs.E(op, errs.Usage, "IOUring and Sparing exclude each other", nil)
+	}
 	if c.Root == 0 {
 		c.Root = meta.RootIno
 	}
@@ -185,4 +196,10 @@ func (c Config) complete() (Config, error) {
 		c.Logger = slog.Default()
 	}
 	return c, nil
+}
+
+func (c Config) mountOptions() fusemount.Options {
+	return fusemount.Options{
+		Dir: c.Dir, Source: c.Source, MaxWrite: c.MaxWrite, ReadOnly: c.Mode == meta.ReadOnly, AllowOther: c.AllowOther, Helper: c.Helper,
+	}
 }

@@ -5,19 +5,16 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"runtime/debug"
-	"strings"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"agentdrive/fuseclient/internal/fusemount"
+	"agentdrive/fuseclient/internal/transport"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
-
-// fsType is the subtype shown by mount(8): "fuse.agentdrive".
-const fsType = "agentdrive"
 
 // Mount is a mounted file system that is being served.
 type Mount struct {
@@ -47,15 +44,15 @@ func New(b Backend, cfg Config) (*Mount, error) {
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Dir, err = mountPoint(cfg.Dir); err != nil {
+	if cfg.Dir, err = fusemount.ResolveDir(cfg.Dir); err != nil {
 		return nil, err
 	}
-	fd, direct, err := attach(cfg)
+	fd, direct, err := fusemount.Mount(cfg.mountOptions())
 	if err != nil {
 		return nil, err
 	}
 	m := &Mount{cfg: cfg, log: cfg.Logger.With("mount", cfg.Dir), direct: direct, done: make(chan struct{})}
-	if m.dev, err = findMount(m.cfg.Dir); err != nil {
+	if m.dev, err = fusemount.Find(m.cfg.Dir); err != nil {
 		return nil, errors.Join(err, unix.Close(fd), m.detach(true))
 	}
 	if err := m.serve(b, fd); err != nil {
@@ -68,13 +65,9 @@ func New(b Backend, cfg Config) (*Mount, error) {
 
 // serve speaks INIT and starts the workers; it takes fd over.
 func (m *Mount) serve(b Backend, fd int) error {
-	var dev *device
-	var err error
-	if m.cfg.Sparing {
-		dev, err = newSparing(fd, m.cfg.Spin)
-	} else {
-		dev, err = newDevice(fd, m.cfg.Spin)
-	}
+	dev, err := transport.New(fd, transport.Config{
+		MaxWrite: m.cfg.MaxWrite, IdleReaders: m.cfg.IdleReaders, Sparing: m.cfg.Sparing, Spin: m.cfg.Spin, Log: m.log,
+	})
 	if err != nil {
 		return err
 	}
@@ -85,15 +78,14 @@ func (m *Mount) serve(b Backend, fd int) error {
 		m.conn.self.dir = m.cfg.Dir
 	}
 	fs := &fileSystem{RawFileSystem: fuse.NewDefaultRawFileSystem(), backend: b, conn: m.conn}
-	m.conn.ps = fuse.NewProtocolServer(fs, m.protocolOptions())
-	if err := m.init(); err != nil {
-		return errors.Join(err, dev.close())
+	if err := m.init(fs); err != nil {
+		return errors.Join(err, dev.Close())
 	}
 	m.conn.probeEpoch()
 	m.conn.directMaps = m.proto.Flags&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0
 	m.conn.directWrites = m.cfg.Mode == meta.AppendOnly || !m.cfg.CachedWrites && m.conn.directMaps
 	b.Attach(m.conn)
-	m.conn.start()
+	dev.Start(m.conn)
 	go func() {
 		if err := m.conn.settle(); err != nil {
 			m.log.Error("fuse: closing the device", "err", err)
@@ -114,7 +106,7 @@ func (m *Mount) protocolOptions() *fuse.MountOptions {
 		MaxWrite:      m.cfg.MaxWrite,
 		MaxReadAhead:  m.cfg.ReadAhead,
 		MaxBackground: m.cfg.MaxBackground,
-		Name:          fsType,
+		Name:          fusemount.Subtype,
 		// READDIRPLUS, ASYNC_READ, PARALLEL_DIROPS, MAX_PAGES and
 		// AUTO_INVAL_DATA are go-fuse's own choice. Not asked for:
 		// WRITEBACK_CACHE (cannot be coherent), ATOMIC_O_TRUNC (truncation
@@ -133,17 +125,13 @@ func (m *Mount) protocolOptions() *fuse.MountOptions {
 
 // init answers the kernel's first request. It runs before any worker, so that
 // what go-fuse learns from it is ordered before all else.
-func (m *Mount) init() error {
+func (m *Mount) init(fs *fileSystem) error {
 	const op = "kernel.init"
-	p := m.conn.readBufs.Get().(*[]byte)
-	defer m.conn.readBufs.Put(p)
-	buf := *p
-	m.conn.dev.await()
-	n, fd, err := m.conn.dev.read(buf)
+	buf, err := m.conn.dev.ReadInit()
 	if err != nil {
 		return errs.E(op, errs.IO, "no first request", err)
 	}
-	if n < inHeaderBytes+16 {
+	if len(buf) < inHeaderBytes+16 {
 		return errs.E(op, errs.IO, "first request too short", nil)
 	}
 	h := parseHeader(buf)
@@ -151,16 +139,26 @@ func (m *Mount) init() error {
 		return errs.E(op, errs.IO, fmt.Sprintf("first request is %d", h.op), nil)
 	}
 	m.proto = Protocol{
-		Major: uint32(uint32At(buf[:n], inHeaderBytes)),
-		Minor: uint32(uint32At(buf[:n], inHeaderBytes+4)),
-		Flags: uint64(uint32At(buf[:n], inHeaderBytes+12)) | uint64(uint32At(buf[:n], inHeaderBytes+16))<<32,
+		Major: uint32(uint32At(buf, inHeaderBytes)),
+		Minor: uint32(uint32At(buf, inHeaderBytes+4)),
+		Flags: uint64(uint32At(buf, inHeaderBytes+12)) | uint64(uint32At(buf, inHeaderBytes+16))<<32,
 	}
-	out := make([]byte, replyRoom(h.op, buf[:n]))
-	w, st := m.conn.ps.HandleRequest([][]byte{buf[:n]}, [][]byte{out})
+	options := m.protocolOptions()
+	if m.cfg.IOUring && m.proto.Flags&fuse.CAP_OVER_IO_URING != 0 {
+		if err := m.conn.dev.PrepareRings(); err != nil {
+			m.log.Warn("fuse: cannot use io_uring; using /dev/fuse", "err", err)
+		} else {
+			m.log.Info("fuse: using io_uring")
+			options.ExtraCapabilities |= fuse.CAP_OVER_IO_URING
+		}
+	}
+	m.conn.ps = fuse.NewProtocolServer(fs, options)
+	out := make([]byte, replyRoom(h.op, buf))
+	w, st := m.conn.ps.HandleRequest([][]byte{buf}, [][]byte{out})
 	if !st.Ok() || w < outHeaderBytes || uint32At(out, 4) != 0 {
 		return errs.E(op, errs.Unsupported, fmt.Sprintf("protocol %d.%d of this kernel", m.proto.Major, m.proto.Minor), nil)
 	}
-	if !m.conn.write(fd, out[:w]) {
+	if !m.conn.dev.WriteInit(out[:w]) {
 		return errs.E(op, errs.IO, "kernel refused the answer", nil)
 	}
 	return nil
@@ -171,68 +169,6 @@ func (m *Mount) Protocol() Protocol { return m.proto }
 
 // Dir is the mount point, absolute and without symbolic links.
 func (m *Mount) Dir() string { return m.cfg.Dir }
-
-// mountPoint resolves dir and checks that it is a directory.
-func mountPoint(dir string) (string, error) {
-	const op = "kernel.mount"
-	real, err := filepath.EvalSymlinks(dir)
-	switch {
-	case errors.Is(err, unix.ENOTCONN):
-		return "", errs.E(op, errs.Busy, dir+" is a mount whose daemon has exited", err).
-			WithHint("umount -l " + dir)
-	case errors.Is(err, os.ErrNotExist):
-		return "", errs.E(op, errs.NotExist, dir, err)
-	case err != nil:
-		return "", errs.E(op, errs.IO, dir, err)
-	}
-	st, err := os.Stat(real)
-	if err != nil {
-		return "", errs.E(op, errs.IO, dir, err)
-	}
-	if !st.IsDir() {
-		return "", errs.E(op, errs.NotDir, dir, nil)
-	}
-	return real, nil
-}
-
-// attach opens the device and mounts it. Without the right to mount it asks
-// fusermount3.
-func attach(cfg Config) (fd int, direct bool, err error) {
-	if !cfg.Helper && os.Geteuid() == 0 {
-		fd, err = mountDirect(cfg)
-		if err == nil || !errors.Is(err, unix.EPERM) {
-			return fd, true, err
-		}
-		// Root of a container without CAP_SYS_ADMIN.
-	}
-	fd, err = mountHelper(cfg)
-	return fd, false, err
-}
-
-// mountDirect uses mount(2).
-func mountDirect(cfg Config) (int, error) {
-	const op = "kernel.mount"
-	fd, err := unix.Open(devicePath, unix.O_RDWR|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return -1, noDevice(err)
-	}
-	opts := []string{
-		fmt.Sprintf("fd=%d", fd), "rootmode=40000",
-		fmt.Sprintf("user_id=%d", os.Geteuid()), fmt.Sprintf("group_id=%d", os.Getegid()),
-		"default_permissions", fmt.Sprintf("max_read=%d", cfg.MaxWrite),
-	}
-	if cfg.AllowOther {
-		opts = append(opts, "allow_other")
-	}
-	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV)
-	if cfg.Mode == meta.ReadOnly {
-		flags |= unix.MS_RDONLY
-	}
-	if err := unix.Mount(cfg.Source, cfg.Dir, "fuse."+fsType, flags, strings.Join(opts, ",")); err != nil {
-		return -1, errors.Join(errs.E(op, errs.IO, cfg.Dir, err), unix.Close(fd))
-	}
-	return fd, nil
-}
 
 // raiseReadAhead lifts the kernel's read-ahead window for this mount above the
 // 128 KiB it offers at INIT. Only root may; others read with the smaller one.

@@ -52,6 +52,20 @@ func (t *nodes) change(id uint64, f func(*node)) {
 	t.m[id] = n
 }
 
+// someFiles returns up to n nodes that are not directories.
+func (t *nodes) someFiles(n int) (ids []uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for id, node := range t.m {
+		if !node.dir {
+			if ids = append(ids, id); len(ids) == n {
+				break
+			}
+		}
+	}
+	return ids
+}
+
 // shrinkFrom is the size from which the table is made anew when three quarters are gone.
 const shrinkFrom = 1 << 14
 

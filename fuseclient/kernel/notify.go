@@ -325,7 +325,7 @@ func (c *conn) ownsLock(dir uint64) bool {
 func (c *conn) tell(msg []byte, allowed ...syscall.Errno) bool {
 	c.stats.notifications.Inc()
 	for {
-		_, err := unix.Write(c.dev.fd, msg)
+		_, err := unix.Write(c.dev.FD(), msg)
 		switch {
 		case err == nil:
 			return true
@@ -333,7 +333,7 @@ func (c *conn) tell(msg []byte, allowed ...syscall.Errno) bool {
 			continue
 		case errors.Is(err, syscall.ENOENT):
 			return false
-		case c.isDead(), c.dev.ended(): // kernels differ in the errno for it
+		case c.isDead(), c.dev.Aborted(): // kernels differ in the errno for it
 			return true // the connection is over, and its caches with it
 		}
 		for _, a := range allowed {
@@ -416,7 +416,7 @@ func (e *epochs) advance() {
 // probeEpoch finds out whether the kernel has FUSE_NOTIFY_INC_EPOCH; it does
 // no harm where nothing is cached.
 func (c *conn) probeEpoch() {
-	_, err := unix.Write(c.dev.fd, notification(notifyIncEpoch))
+	_, err := unix.Write(c.dev.FD(), notification(notifyIncEpoch))
 	c.hasEpoch = err == nil
 	if c.noEntries = HasIncEpoch() && !c.hasEpoch; c.noEntries {
 		c.log.Warn("fuse: the kernel lacks a feature expected for its version; names are not cached", "err", err)

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/fuseclient/nsmount/nstest"
 	"agentdrive/metaserver/meta"
 )
@@ -208,7 +209,7 @@ func TestApart(t *testing.T) {
 	}
 	for range 3 {
 		must(t, apart(func() error {
-			if to, _ := os.Readlink(fmt.Sprint("/proc/thread-self/fd/", s.m.conn.dev.fd)); to == devicePath {
+			if to, _ := os.Readlink(fmt.Sprint("/proc/thread-self/fd/", s.m.conn.dev.FD())); to == fusemount.Device {
 				t.Error("it has the device")
 			}
 			runtime.GC()

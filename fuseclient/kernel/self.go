@@ -3,12 +3,12 @@ package kernel
 import (
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"os"
 	"strconv"
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -48,7 +48,7 @@ func (s self) reopen(t caller, number uint64, ino meta.Ino) (fd int, ok bool) {
 	if err != nil {
 		return -1, false
 	}
-	if st, err := statx(fd, unix.AT_STATX_DONT_SYNC); err == nil && st.Ino == uint64(ino) && deviceName(&st) == s.dev {
+	if st, err := statx(fd, unix.AT_STATX_DONT_SYNC); err == nil && st.Ino == uint64(ino) && fusemount.DeviceName(&st) == s.dev {
 		return fd, true
 	}
 	shut(fd)
@@ -86,11 +86,11 @@ func (s self) anyDir(t caller) (fd int, err error) {
 		}
 	}
 	table, listErr := os.ReadFile(t.path("mountinfo"))
-	for _, m := range parseMountinfo(table) {
-		if m.dev != s.dev {
+	for _, m := range fusemount.ParseMountinfo(table) {
+		if m.Device != s.dev {
 			continue
 		}
-		if fd, err = s.openDir(t.path("root"), m.dir, resolveCached); err == nil {
+		if fd, err = s.openDir(t.path("root"), m.Dir, resolveCached); err == nil {
 			return fd, nil
 		}
 	}
@@ -119,7 +119,7 @@ func (s self) openDir(root, dir string, resolve uint64) (fd int, err error) {
 		return -1, &os.PathError{Op: "openat2", Path: dir, Err: err}
 	}
 	defer shut(found)
-	if dev, err := deviceOf(found); err != nil || dev != s.dev {
+	if dev, err := fusemount.DeviceOf(found); err != nil || dev != s.dev {
 		return -1, errs.E("kernel.self", errs.Stale, "something else is at "+dir, err)
 	}
 	fd, err = unix.Openat(found, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
@@ -134,6 +134,3 @@ func statx(fd, sync int) (st unix.Statx_t, err error) {
 	err = unix.Statx(fd, "", unix.AT_EMPTY_PATH|sync, unix.STATX_BASIC_STATS, &st)
 	return st, os.NewSyscallError("statx", err)
 }
-
-// deviceName is "major:minor", as in mountinfo.
-func deviceName(st *unix.Statx_t) string { return fmt.Sprintf("%d:%d", st.Dev_major, st.Dev_minor) }

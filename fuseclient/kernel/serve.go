@@ -11,47 +11,46 @@ import (
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
-	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/transport"
 	"agentdrive/metaserver/meta"
 )
 
 // request is one request taken off the device.
 type request struct {
 	header
-	fd     int           // descriptor to answer on
-	in     [][]byte      // the message: header and, for WRITE, data
-	pooled *[]byte       // buffer behind in[0] to give back, or nil
-	cancel chan struct{} // closed: nobody waits any longer
+	to     transport.Replier
+	in     [][]byte        // the message: header and, for WRITE, data
+	pooled *[smallBuf]byte // buffer behind in[0] to give back, or nil
+	cancel chan struct{}   // closed: nobody waits any longer
 	call   Call
 	change *change // of a WRITE, or SETATTR of the size
 	dir    uint64  // of a RENAME, the other directory
 	start  time.Time
 
+	writeback bool // a WRITE of dirty pages
+
 	// Guarded by conn.mu.
 	canceled bool
 	parked   bool
+	checked  bool          // for a missed interrupt
 	watched  chan struct{} // made by watch, closed when the request is over
 }
 
 // takesSlot reports whether the request counts against MaxRunning. A wait for a lock
-// does not: enough of them would keep out the unlock that they wait for.
-func (r *request) takesSlot() bool { return r.op != opSetLockWait }
+// does not: enough of them would keep out the unlock that they wait for. Nor does
+// a request that cannot be parked.
+func (r *request) takesSlot() bool { return r.op != opSetLockWait && r.to.Deferrable() }
 
-// quick reports whether the request moves little data. Large ones run in parallel.
-func (r *request) quick() bool {
-	return r.op != opRead && r.op != opWrite || uint32At(r.in[0], writeSizeAt) <= 128<<10 // READ has its size at the same offset
+// Origin implements transport.Job. Large requests run in parallel.
+func (r *request) Origin() (thread uint32, quick bool) {
+	return r.pid, r.op != opRead && r.op != opWrite || uint32At(r.in[0], writeSizeAt) <= 128<<10 // READ has its size at the same offset
 }
 
-// conn runs the requests of one FUSE connection.
-//
-// A worker goroutine either stands in device.read (idle) or runs a request.
-// Whoever stops being idle for a request starts another worker if none is idle
-// now; whoever ends a request goes away if enough are idle. So somebody always
-// reads, however many requests wait for the Backend. See solo for the exception.
+// conn runs the requests of one FUSE connection. It implements transport.Handler.
 type conn struct {
-	dev       *device
+	dev       *transport.Conn
 	ps        *fuse.ProtocolServer
 	backend   Backend
 	root      meta.Ino
@@ -82,32 +81,31 @@ type conn struct {
 	directMaps   bool // handles that do can be mapped all the same
 	log          *slog.Logger
 	maxRunning   int
-	maxIdle      int
-	*buffers
-	workers sync.WaitGroup
-	notes   sync.WaitGroup // goroutines that write notifications
-	gone    chan struct{}  // closed with dead
+	watchers     sync.WaitGroup // of signals
+	notes        sync.WaitGroup // goroutines that write notifications
+	gone         chan struct{}  // closed with dead
 
 	mu      sync.Mutex // guards what follows; taken before no other lock
-	idle    int
 	running int
 	parked  []*request          // read but not started, in order of arrival
 	calls   map[uint64]*request // running and parked, by unique
 	probes  map[uint32]bool     // own threads that ask for attributes
-	solo    solo
+	missed  missedInterrupts
 	dead    bool // the connection is over, or shall be
 }
 
 // smallBuf holds any request but WRITE and large SETXATTR.
 const smallBuf = 4096 + 512
 
-func newConn(dev *device, b Backend, cfg Config) *conn {
+var smallBufs = sync.Pool{New: func() any { return new([smallBuf]byte) }}
+
+func newConn(dev *transport.Conn, b Backend, cfg Config) *conn {
 	c := &conn{
 		dev: dev, backend: b, root: cfg.Root, ids: ids{cfg.RootUID, cfg.RootGID}, log: cfg.Logger,
-		maxRunning: cfg.MaxRunning, maxIdle: cfg.IdleReaders,
-		nodes: nodes{m: map[uint64]*node{}, dirs: map[uint64]uint64{}}, led: newLedger(), holds: newHolds(), stats: newConnStats(cfg.Metrics), gone: make(chan struct{}),
-		listingWait: listingWait, buffers: buffersFor(cfg.MaxWrite),
-		calls: make(map[uint64]*request), standIns: newStandIns(), guards: dbGuards{files: map[meta.Ino]*dbGuard{}},
+		maxRunning: cfg.MaxRunning,
+		nodes:      nodes{m: map[uint64]*node{}, dirs: map[uint64]uint64{}}, led: newLedger(), holds: newHolds(), stats: newConnStats(cfg.Metrics), gone: make(chan struct{}),
+		listingWait: listingWait,
+		calls:       make(map[uint64]*request), standIns: newStandIns(), guards: dbGuards{files: map[meta.Ino]*dbGuard{}},
 		probes: map[uint32]bool{}, probing: make(chan struct{}, maxProbes), resizes: resizes{m: map[meta.Ino]chan struct{}{}},
 	}
 	c.handles.Store(uint64(time.Now().UnixNano()) * handleStep) // above those of a process before this one
@@ -130,103 +128,58 @@ func (c *conn) node(ino meta.Ino) uint64 {
 	return uint64(ino)
 }
 
-// start begins to serve; the INIT exchange is over.
-func (c *conn) start() {
-	c.mu.Lock()
-	c.idle++
-	c.mu.Unlock()
-	c.workers.Add(1)
-	go c.work()
-}
-
-// work is a worker. It begins counted as idle.
-func (c *conn) work() {
-	defer c.workers.Done()
-	for {
-		req, err := c.next()
-		if err != nil {
-			c.end(err)
-			return
-		}
-		for req != nil {
-			c.run(req)
-			var stay bool
-			if req, stay = c.finish(req); req == nil && !stay {
-				return
-			}
-		}
+// Accept implements transport.Handler.
+func (c *conn) Accept(msg []byte, to transport.Replier) transport.Job {
+	if len(msg) < inHeaderBytes {
+		c.log.Error("fuse: short request", "bytes", len(msg))
+		return nil
 	}
-}
-
-// next reads until there is a request to run.
-func (c *conn) next() (*request, error) {
-	c.mu.Lock()
-	alone := c.solo.active() && c.idle == 1
-	c.mu.Unlock()
-	poll := func(buf []byte) (n, from int, err error) {
-		n, from, err = c.dev.pollRead(buf)
-		alone = n > 0 // after a FORGET, poll again
-		return n, from, err
-	}
-	for alone {
-		if req, err := c.take(poll); req != nil || err != nil {
-			return req, err
-		}
-	}
-	for {
-		c.dev.await()
-		if req, err := c.take(c.dev.read); req != nil || err != nil {
-			return req, err
-		}
-	}
-}
-
-// take reads one message. nil, nil: it was none that shall be run now.
-func (c *conn) take(read func([]byte) (n, from int, err error)) (*request, error) {
-	p := c.readBufs.Get().(*[]byte)
-	defer c.readBufs.Put(p)
-	buf := *p
-	if c.isDead() {
-		return nil, unix.ENODEV
-	}
-	n, fd, err := read(buf)
-	if err != nil {
-		return nil, err
-	}
-	if c.isDead() {
-		return nil, unix.ENODEV // abandoned: closing the device answers it
-	}
-	if n == 0 {
-		return nil, nil // another worker was faster
-	}
-	if n < inHeaderBytes {
-		c.log.Error("fuse: short request", "bytes", n)
-		return nil, nil
-	}
-	h := parseHeader(buf)
+	h := parseHeader(msg)
 	switch h.op {
 	case opForget, opBatchForget:
-		c.ps.HandleRequest([][]byte{buf[:n]}, nil)
-		return nil, nil
+		c.ps.HandleRequest([][]byte{msg}, nil)
+		return nil
 	case opInterrupt:
-		if n >= interruptedAt+8 && !c.interrupt(binary.NativeEndian.Uint64(buf[interruptedAt:])) {
+		if len(msg) >= interruptedAt+8 && !c.interrupt(binary.NativeEndian.Uint64(msg[interruptedAt:])) {
 			// Not here yet: another worker is about to take it.
 			// The kernel sends the interrupt again.
-			c.write(fd, errorReply(h.unique, syscall.EAGAIN))
+			to.Send(errorReply(h.unique, syscall.EAGAIN))
 		}
-		return nil, nil
+		return nil
 	}
-	if req := c.takeRequest(h, fd, buf[:n]); c.admit(req) {
-		return req, nil
+	if req := c.takeRequest(h, to, msg); c.admit(req) {
+		return req
 	}
-	return nil, nil
+	return nil
+}
+
+// Run implements transport.Job. It goes on with parked requests while there are any.
+func (r *request) Run() {
+	c := r.call.conn
+	for req := r; req != nil; req = c.finish(req) {
+		c.run(req)
+	}
+}
+
+// Nodes implements transport.Handler.
+func (c *conn) Nodes() []uint64 {
+	const each = 16
+	nodes := []uint64{rootNode}
+	c.mu.Lock()
+	for _, req := range c.calls {
+		if nodes = append(nodes, req.node); len(nodes) > each {
+			break
+		}
+	}
+	c.mu.Unlock()
+	return append(nodes, c.nodes.someFiles(each)...)
 }
 
 // takeRequest copies a message out of the read buffer, so that a waiting
 // request holds no more memory than it needs. The data of a WRITE gets a
 // buffer of its own: it is handed to the Backend for good.
-func (c *conn) takeRequest(h header, fd int, msg []byte) *request {
-	req := &request{header: h, fd: fd, cancel: make(chan struct{}), start: time.Now()}
+func (c *conn) takeRequest(h header, to transport.Replier, msg []byte) *request {
+	req := &request{header: h, to: to, cancel: make(chan struct{}), start: time.Now()}
 	req.call = Call{
 		cancel: req.cancel, unique: h.unique &^ resent, led: c.led, counts: c.stats.op(h.op),
 		loose: h.op == opRead, thread: h.pid, conn: c,
@@ -236,11 +189,12 @@ func (c *conn) takeRequest(h header, fd int, msg []byte) *request {
 	}
 	head, data := msg, []byte(nil)
 	if h.op == opWrite && len(msg) >= writeInBytes {
+		req.writeback = uint32At(msg, writeFlagsAt)&fuse.WRITE_CACHE != 0
 		head, data = msg[:writeInBytes], append([]byte(nil), msg[writeInBytes:]...)
 	}
 	if len(head) <= smallBuf {
-		req.pooled = c.smallBufs.Get().(*[]byte)
-		head = (*req.pooled)[:copy(*req.pooled, head)]
+		req.pooled = smallBufs.Get().(*[smallBuf]byte)
+		head = req.pooled[:copy(req.pooled[:], head)]
 	} else {
 		head = slices.Clone(head)
 	}
@@ -271,7 +225,7 @@ func (c *conn) changeOf(req *request) *change {
 }
 
 // admit registers a request. It reports whether the caller shall run it now;
-// otherwise it is parked and the caller stays idle.
+// otherwise it is parked.
 func (c *conn) admit(req *request) bool {
 	if req.change = c.changeOf(req); req.change != nil {
 		c.led.enter(req.change)
@@ -291,21 +245,14 @@ func (c *conn) admit(req *request) bool {
 	if req.takesSlot() {
 		c.running++
 	}
-	c.idle--
-	if c.dev.spin > 0 {
-		c.solo.note(req.pid, req.quick())
-	}
-	if c.solo.active() {
-		c.solo.watch(c.checkSolo)
-	} else {
-		c.ensureReaderLocked()
+	if !req.to.Deferrable() {
+		c.missed.watch(c.checkMissedInterrupts)
 	}
 	return true
 }
 
-// finish ends a request. The caller runs the request returned; if there is
-// none it goes on as idle (stay) or goes away.
-func (c *conn) finish(req *request) (next *request, stay bool) {
+// finish ends a request. The caller runs the request returned, if any.
+func (c *conn) finish(req *request) (next *request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.calls[req.unique] == req {
@@ -318,16 +265,12 @@ func (c *conn) finish(req *request) (next *request, stay bool) {
 		next = c.parked[0]
 		next.parked = false
 		c.parked = slices.Delete(c.parked, 0, 1)
-		return next, true
+		return next
 	}
 	if req.takesSlot() {
 		c.running--
 	}
-	if c.idle >= c.maxIdle || c.idle > 0 && c.solo.active() {
-		return nil, false
-	}
-	c.idle++
-	return nil, true
+	return nil
 }
 
 // call returns what the Backend is given of a request.
@@ -342,11 +285,11 @@ func (c *conn) call(unique uint64) *Call {
 
 // run executes a request and writes its reply.
 func (c *conn) run(req *request) {
-	out, put := c.replyBuf(replyRoom(req.op, req.in[0]))
+	out, put := req.to.Buffer(replyRoom(req.op, req.in[0]))
 	defer put()
 	defer c.settled(req)
 	if req.node&standInBit != 0 {
-		c.write(req.fd, c.standIns.sendBack(req.header))
+		req.to.Send(c.standIns.sendBack(req.header))
 		return
 	}
 	n, st := c.ps.HandleRequest(req.in, [][]byte{out})
@@ -376,7 +319,7 @@ func (c *conn) run(req *request) {
 		}
 	}
 	c.outdated.flush(c.forgetAttrs)
-	if !c.write(req.fd, reply) {
+	if !req.to.Send(reply) {
 		c.takeBack(g)
 	}
 }
@@ -385,7 +328,7 @@ func (c *conn) run(req *request) {
 // what it left in the kernel without a lease is dropped.
 func (c *conn) settled(req *request) {
 	if req.pooled != nil {
-		c.smallBufs.Put(req.pooled)
+		smallBufs.Put(req.pooled)
 		req.pooled = nil
 	}
 	if d := c.led.written(&req.call); d != nil {
@@ -426,55 +369,22 @@ func (c *conn) forget(node, n uint64) {
 	}
 }
 
-// write sends a message and reports whether the kernel took it. ENOENT means
-// that the request is no more: it was aborted.
-func (c *conn) write(fd int, msg []byte) bool {
-	for {
-		_, err := unix.Write(fd, msg)
-		switch {
-		case err == nil:
-			return true
-		case errors.Is(err, syscall.EINTR):
-		case errors.Is(err, syscall.ENOENT), errors.Is(err, syscall.ENODEV), errors.Is(err, syscall.ENOTCONN):
-			return false
-		default:
-			c.log.Error("fuse: reply refused by the kernel", "bytes", len(msg), "err", err)
-			return false
-		}
-	}
-}
-
 func (c *conn) isDead() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.dead
 }
 
-// end marks the connection as over and lets every request go. All readers come
-// here on their way out: the kernel answers each of their reads with the same
-// error.
-func (c *conn) end(err error) {
+// Ended implements transport.Handler. It lets every request go.
+func (c *conn) Ended(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.idle--
-	c.endLocked(err)
-}
-
-// abandon is end by our own will: workers leave the device as soon as their
-// read returns. It reports how many still stand in one.
-func (c *conn) abandon() int {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.endLocked(unix.ENODEV)
-	return c.idle
-}
-
-func (c *conn) endLocked(err error) {
 	if c.dead {
 		return
 	}
 	c.dead = true
 	close(c.gone)
+	c.dev.Stop()
 	if !errors.Is(err, syscall.ENODEV) && !errors.Is(err, syscall.ECONNABORTED) {
 		c.log.Error("fuse: cannot read requests", "err", err)
 	}
@@ -498,7 +408,8 @@ func (c *conn) cancelLocked(req *request) {
 // settle waits for the workers to go and gives back to the Backend everything
 // that the kernel still held.
 func (c *conn) settle() error {
-	c.workers.Wait()
+	c.dev.Wait()
+	c.watchers.Wait()
 	c.notes.Wait()
 	for id, n := range c.nodes.drain() {
 		for range n.opens {
@@ -508,5 +419,5 @@ func (c *conn) settle() error {
 			c.backend.Forget(c.ino(id), n.lookups-n.lent)
 		}
 	}
-	return c.dev.close()
+	return c.dev.Close()
 }

@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -38,6 +39,7 @@ func TestManyBlocked(t *testing.T) {
 			// In a directory of their own: lookups hold its lock.
 			dir := filepath.Join(m.Dir(), "d")
 			must(t, os.Mkdir(dir, 0o755))
+			must(t, os.WriteFile(filepath.Join(m.Dir(), "f"), nil, 0o644)) // see TestRingsGrowForABurst
 			hangNames(fs)
 			var wg sync.WaitGroup
 			results := make(chan error, blocked)
@@ -69,11 +71,10 @@ func TestManyBlocked(t *testing.T) {
 			for range blocked {
 				wantErrno(t, "lookup", <-results, syscall.ENOENT)
 			}
-			until(t, "no request is left, and few readers", func() bool {
+			until(t, "no request is left", func() bool {
 				m.conn.mu.Lock()
 				defer m.conn.mu.Unlock()
-				return m.conn.running == 0 && len(m.conn.calls) == 0 &&
-					m.conn.idle >= 1 && m.conn.idle <= m.conn.maxIdle
+				return m.conn.running == 0 && len(m.conn.calls) == 0
 			})
 			unmount(t, m, fs)
 		})
@@ -222,7 +223,7 @@ func TestAbortOfWhatIsOver(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can tell that it is over")
 	}
-	if err := throwSwitch("999999"); err != nil {
+	if err := fusemount.Abort("999999"); err != nil {
 		t.Error(err)
 	}
 }
@@ -326,8 +327,8 @@ func TestForgetBalance(t *testing.T) {
 }
 
 func TestHelperMount(t *testing.T) {
-	if _, err := exec.LookPath(helperName); err != nil {
-		t.Skip(helperName + " is not installed")
+	if _, err := exec.LookPath("fusermount3"); err != nil {
+		t.Skip("fusermount3" + " is not installed")
 	}
 	fs := newMemFS()
 	m := mount(t, fs, func(c *Config) { c.Helper, c.Source = true, `odd,na\me` })

@@ -56,7 +56,7 @@ func (c *conn) stop(req *request) {
 	c.cancelLocked(req)
 	c.mu.Unlock()
 	if parked {
-		c.write(req.fd, errorReply(req.unique, syscall.EINTR))
+		req.to.Send(errorReply(req.unique, syscall.EINTR))
 		c.withdraw(req)
 	}
 }
@@ -70,9 +70,9 @@ func (c *conn) watch(req *request) {
 	}
 	over := make(chan struct{})
 	req.watched = over
-	c.workers.Add(1)
+	c.watchers.Add(1)
 	go func() {
-		defer c.workers.Done()
+		defer c.watchers.Done()
 		t := time.NewTicker(signalPoll)
 		defer t.Stop()
 		for {
@@ -185,7 +185,13 @@ func wantsStop(tid uint32) bool {
 
 // stopPending reads /proc/pid/status.
 func stopPending(status []byte) bool {
-	var pending, blocked uint64
+	pending, ok := pendingSignals(status)
+	return !ok || pending&stopSignals != 0
+}
+
+// pendingSignals returns the signals in /proc/pid/status that are pending and not blocked.
+func pendingSignals(status []byte) (pending uint64, ok bool) {
+	var blocked uint64
 	seen := 0
 	s := bufio.NewScanner(bytes.NewReader(status))
 	for s.Scan() {
@@ -197,7 +203,7 @@ func stopPending(status []byte) bool {
 		case "SigPnd", "ShdPnd", "SigBlk":
 			set, err := strconv.ParseUint(string(bytes.TrimSpace(value)), 16, 64)
 			if err != nil {
-				return true
+				return 0, false
 			}
 			seen++
 			if string(name) == "SigBlk" {
@@ -207,5 +213,5 @@ func stopPending(status []byte) bool {
 			}
 		}
 	}
-	return seen != 3 || pending&^blocked&stopSignals != 0
+	return pending &^ blocked, seen == 3
 }

@@ -266,8 +266,8 @@ func (c *conn) raiseSize(node, size uint64) {
 	parts := [2]unix.Iovec{{Base: &head[0]}}
 	parts[0].SetLen(len(head))
 	parts[1].SetLen(1)
-	_, _, errno := unix.Syscall(unix.SYS_WRITEV, uintptr(c.dev.fd), uintptr(unsafe.Pointer(&parts)), uintptr(len(parts)))
-	if errno != syscall.EFAULT && errno != syscall.ENOENT && !c.isDead() && !c.dev.ended() {
+	_, _, errno := unix.Syscall(unix.SYS_WRITEV, uintptr(c.dev.FD()), uintptr(unsafe.Pointer(&parts)), uintptr(len(parts)))
+	if errno != syscall.EFAULT && errno != syscall.ENOENT && !c.isDead() && !c.dev.Aborted() {
 		c.log.Error("fuse: the kernel did not accept a file size update; reads may end early", "node", node, "err", errno)
 	}
 }

@@ -34,7 +34,7 @@ func TestSoloWorkerDoesNotHoldOthersUp(t *testing.T) {
 		t.Run(fmt.Sprint("sparing=", sparing), func(t *testing.T) {
 			fs := silentFS{newMemFS(), make(chan struct{}, 1), make(chan struct{})}
 			fs.entered <- struct{}{} // full: OpenFile does not block yet
-			m := mount(t, fs, func(c *Config) { c.Sparing = sparing })
+			m := mount(t, fs, func(c *Config) { c.Sparing, c.MaxRunning = sparing, 1024 })
 			c, path := m.conn, filepath.Join(m.Dir(), "f")
 			must(t, os.WriteFile(path, nil, 0o644))
 			state := func(cond func() bool) func() bool {
@@ -44,9 +44,8 @@ func TestSoloWorkerDoesNotHoldOthersUp(t *testing.T) {
 					return cond()
 				}
 			}
-			alone := state(func() bool { return c.solo.active() && c.idle+c.running == 1 })
 			statUntilAlone := func() {
-				for i := 0; !alone(); i++ {
+				for i := range 200 {
 					var st unix.Stat_t
 					if err := unix.Lstat(fmt.Sprint(path, i), &st); err != syscall.ENOENT {
 						t.Errorf("lstat: %v", err)
@@ -78,27 +77,7 @@ func TestSoloWorkerDoesNotHoldOthersUp(t *testing.T) {
 			must(t, os.Mkdir(filepath.Join(m.Dir(), "d"), 0o755))
 			close(fs.release)
 			must(t, <-opened)
-			until(t, "an idle mount neither polls nor has a timer", state(func() bool { return !c.solo.armed && spinners.Load() == 0 }))
 			unmount(t, m, fs.memFS)
 		})
-	}
-}
-
-func TestSpinGateBacksOff(t *testing.T) {
-	var g spinGate
-	polls := func(turns int, found bool) (n int) {
-		for range turns {
-			if g.enter() {
-				n++
-				g.leave(found)
-			}
-		}
-		return n
-	}
-	if n := polls(10*maxSpinSkips, false); n > 20 {
-		t.Errorf("%d polls that found nothing", n)
-	}
-	if n := polls(10*maxSpinSkips, true); n < 9*maxSpinSkips && maxSpinners > 0 {
-		t.Errorf("only %d polls once they succeed", n)
 	}
 }

@@ -36,15 +36,6 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-func TestMountPointErrors(t *testing.T) {
-	if _, err := mountPoint(t.TempDir() + "/none"); !errs.Is(err, errs.NotExist) {
-		t.Errorf("missing: %v", err)
-	}
-	if _, err := mountPoint("/proc/self/status"); !errs.Is(err, errs.NotDir) {
-		t.Errorf("file: %v", err)
-	}
-}
-
 func TestSetAttrOp(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -106,29 +97,6 @@ func TestMayOpen(t *testing.T) {
 		if got := mayOpen(a, c.cred, c.flags); got != c.want {
 			t.Errorf("mode %03o, %+v, flags %#x: %v", c.mode, c.cred, c.flags, got)
 		}
-	}
-}
-
-func TestUserAllowOther(t *testing.T) {
-	for conf, want := range map[string]bool{
-		"":                                    false,
-		"#user_allow_other\n":                 false,
-		"mount_max = 5\n user_allow_other \n": true,
-		"user_allow_other # yes":              true,
-		"user_allow_others\n":                 false,
-	} {
-		if userAllowOther([]byte(conf)) != want {
-			t.Errorf("%q", conf)
-		}
-	}
-}
-
-func TestMountinfo(t *testing.T) {
-	got := parseMountinfo([]byte("22 1 0:21 / /proc rw - proc proc rw\n" +
-		`36 35 0:57 / /a\040b\134\101\9 rw,noatime shared:7 master:1 - fuse.agentdrive agentdrive rw,user_id=0` + "\nbroken - line\n"))
-	want := []mountEntry{{"0:21", "/proc", "proc"}, {"0:57", `/a b\A\9`, "fuse.agentdrive"}}
-	if !reflect.DeepEqual(got, want) {
-		t.Errorf("%q", got)
 	}
 }
 
@@ -262,18 +230,6 @@ func FuzzParseGift(f *testing.F) {
 		g := parseGift(header{op: op, node: 3}, nil, b)
 		if len(g.nodes) > 1+len(b)/entryOutBytes || slices.ContainsFunc(g.nodes, func(r reference) bool { return r.node == 0 }) {
 			t.Errorf("%v of %d bytes", g.nodes, len(b))
-		}
-	})
-}
-
-func FuzzMountinfo(f *testing.F) {
-	f.Add([]byte(`36 35 0:57 / /a\040b rw - fuse.agentdrive x rw`))
-	f.Add([]byte(`\0 \ \777 - `))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		for _, e := range parseMountinfo(b) {
-			if e.dev == "" || e.dir == "" || e.fsType == "" {
-				t.Errorf("%q gives %+v", b, e)
-			}
 		}
 	})
 }

@@ -2,11 +2,11 @@ package kernel
 
 import (
 	"errors"
-	"os"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/internal/errs"
 )
 
@@ -55,11 +55,11 @@ func (m *Mount) over() bool {
 
 // mounted reports whether the file system is on top of its directory.
 func (m *Mount) mounted() (bool, error) {
-	e, ok, err := topMount(m.cfg.Dir)
+	e, ok, err := fusemount.Top(m.cfg.Dir)
 	if m.dev == "" { // not looked up yet: mounted a moment ago
-		return ok && strings.HasPrefix(e.fsType, "fuse"), err
+		return ok && strings.HasPrefix(e.Type, "fuse"), err
 	}
-	return ok && e.dev == m.dev, err
+	return ok && e.Device == m.dev, err
 }
 
 // detach unmounts. What is not mounted any more is detached already, but while
@@ -99,7 +99,7 @@ func (m *Mount) detach(lazy bool) error {
 // detachHelper unmounts as an ordinary user. The helper does not say why it
 // failed; what is still mounted afterwards is in use, unless lazy.
 func (m *Mount) detachHelper(lazy bool) error {
-	err := unmountHelper(m.cfg.Dir, lazy)
+	err := fusemount.UnmountWithHelper(m.cfg.Dir, lazy)
 	if err == nil {
 		return nil
 	}
@@ -115,30 +115,6 @@ func (m *Mount) detachHelper(lazy bool) error {
 	return errs.E("kernel.unmount", errs.Busy, m.cfg.Dir+" is in use", err).WithHint("fuser -vm " + m.cfg.Dir)
 }
 
-// fusectl is where Linux keeps its switches for FUSE connections.
-const fusectl = "/sys/fs/fuse/connections"
-
-// throwSwitch aborts a connection through fusectl, which is the only way once
-// the mount is detached. Where nobody has mounted fusectl, root does. A connection
-// without a switch there is over.
-func throwSwitch(minor string) error {
-	name := fusectl + "/" + minor + "/abort"
-	err := os.WriteFile(name, []byte("1"), 0)
-	if !errors.Is(err, unix.ENOENT) || os.Geteuid() != 0 {
-		return err
-	}
-	switch merr := unix.Mount("fusectl", fusectl, "fusectl", 0, ""); {
-	case errors.Is(merr, unix.EBUSY): // it was there
-		return nil
-	case merr != nil:
-		return errors.Join(err, merr)
-	}
-	if err = os.WriteFile(name, []byte("1"), 0); errors.Is(err, unix.ENOENT) {
-		return nil
-	}
-	return err
-}
-
 // abort ends the connection: through fusectl, which the mounting user may
 // write; else by umount2(MNT_FORCE), which root may; else by letting
 // go of the device.
@@ -147,7 +123,7 @@ func (m *Mount) abort() error {
 		return nil
 	}
 	_, minor, _ := strings.Cut(m.dev, ":")
-	err := throwSwitch(minor)
+	err := fusemount.Abort(minor)
 	if err == nil {
 		return nil
 	}
@@ -175,8 +151,9 @@ func (m *Mount) abort() error {
 // in read(2) leaves when a request comes; each of the calls of statfs(2) here
 // is one, and is never answered: it ends with the connection.
 func (m *Mount) sever() error {
-	readers := m.conn.abandon()
-	if err := m.conn.dev.sever(); err != nil {
+	m.conn.Ended(unix.ENODEV)
+	readers := m.conn.dev.Stop()
+	if err := m.conn.dev.Sever(); err != nil {
 		return errs.E("kernel.abort", errs.IO, m.cfg.Dir, err)
 	}
 	for range readers {

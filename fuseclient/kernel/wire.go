@@ -33,9 +33,11 @@ const (
 	opOpen        = 14
 	opRead        = 15
 	opWrite       = 16
+	opRelease     = 18
 	opSetXattr    = 21
 	opGetXattr    = 22
 	opListXattr   = 23
+	opFlush       = 25
 	opInit        = 26
 	opReadDir     = 28
 	opSetLockWait = 33

@@ -40,7 +40,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	}
 	cfg := kernel.Config{
 		Dir: c.Dir, Root: client.Root().Ino, Source: "agentdrive:" + c.Drive,
-		Mode: c.Mode, AllowOther: c.AllowOther, Logger: log, Metrics: reg, Locks: true, Spin: kernel.DefaultSpin,
+		Mode: c.Mode, AllowOther: c.AllowOther, Logger: log, Metrics: reg, Locks: true, Spin: kernel.DefaultSpin, IOUring: true,
 	}
 	if uid := os.Geteuid(); uid != 0 { // else a new drive, which is root's, would be closed to him
 		cfg.RootUID, cfg.RootGID = uint32(uid), uint32(os.Getegid())

@@ -1,4 +1,4 @@
-package kernel
+package fusemount
 
 import (
 	"encoding/binary"
@@ -36,7 +36,7 @@ const (
 
 var stepNames = map[insideStep]string{
 	stepEnter: "entering the user namespace", stepMounts: "a mount namespace of its own",
-	stepDevice: "opening " + devicePath, stepOpen: "fsopen", stepOptions: "options",
+	stepDevice: "opening " + Device, stepOpen: "fsopen", stepOptions: "options",
 	stepCreate: "creating the file system", stepTree: "fsmount",
 }
 
@@ -51,8 +51,8 @@ type inside struct {
 	out           [16]byte // step, errno, device, tree
 }
 
-// makeInside makes a file system that belongs to the user namespace users.
-func makeInside(cfg Config, users int) (dev, tree int, err error) {
+// NewTreeInside makes a file system that belongs to the user namespace users.
+func NewTreeInside(cfg Options, users int) (dev, tree int, err error) {
 	const op = "kernel.mount"
 	var pipe [2]int
 	if err := unix.Pipe2(pipe[:], unix.O_CLOEXEC); err != nil {
@@ -65,7 +65,7 @@ func makeInside(cfg Config, users int) (dev, tree int, err error) {
 		err = errors.Join(err, perr)
 		return p
 	}
-	w.device, w.fuse, w.fdKey = text(devicePath), text("fuse"), text("fd")
+	w.device, w.fuse, w.fdKey = text(Device), text("fuse"), text("fd")
 	for _, o := range cfg.options(0) {
 		switch {
 		case o[0] == "fd":

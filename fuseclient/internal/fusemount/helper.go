@@ -1,4 +1,4 @@
-package kernel
+package fusemount
 
 import (
 	"bytes"
@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/meta"
 )
 
 // The setuid program of libfuse that mounts for ordinary users. It opens the
@@ -31,7 +30,7 @@ func helperPath(op string) (string, error) {
 }
 
 // mountHelper mounts through fusermount3 and returns the device's descriptor.
-func mountHelper(cfg Config) (int, error) {
+func mountHelper(cfg Options) (int, error) {
 	const op = "kernel.mount"
 	bin, err := helperPath(op)
 	if err != nil {
@@ -60,14 +59,14 @@ func mountHelper(cfg Config) (int, error) {
 	return fd, errors.Join(err, unix.Close(pair[0]))
 }
 
-func helperOptions(cfg Config) string {
+func helperOptions(cfg Options) string {
 	// A comma or backslash in the source would end the option.
 	source := strings.NewReplacer(`\`, `\\`, ",", `\,`).Replace(cfg.Source)
 	opts := []string{
-		"fsname=" + source, "subtype=" + fsType, "nosuid", "nodev",
+		"fsname=" + source, "subtype=" + Subtype, "nosuid", "nodev",
 		"default_permissions", fmt.Sprintf("max_read=%d", cfg.MaxWrite),
 	}
-	if cfg.Mode == meta.ReadOnly {
+	if cfg.ReadOnly {
 		opts = append(opts, "ro")
 	}
 	if cfg.AllowOther {
@@ -99,9 +98,9 @@ func receiveFD(sock int) (int, error) {
 	return fds[0], nil
 }
 
-// unmountHelper unmounts through fusermount3, which tells success or failure
+// UnmountWithHelper unmounts through fusermount3, which tells success or failure
 // and nothing more.
-func unmountHelper(dir string, lazy bool) error {
+func UnmountWithHelper(dir string, lazy bool) error {
 	const op = "kernel.unmount"
 	bin, err := helperPath(op)
 	if err != nil {

@@ -1,12 +1,14 @@
-package kernel
+package transport
 
 import "sync"
+
+// maxWrite is the largest READ or WRITE that a connection may ask for.
+const maxWrite = 1 << 20
 
 // buffers are those that requests pass through. Connections share them: an idle
 // one keeps none.
 type buffers struct {
 	readBufs  sync.Pool // *[]byte of a largest request
-	smallBufs sync.Pool // *[]byte of smallBuf bytes
 	replyBufs [len(replyClasses)]sync.Pool
 }
 
@@ -29,7 +31,6 @@ func newBuffers(write int) *buffers {
 	}
 	b := &buffers{}
 	b.readBufs.New = pool(write + 8192)
-	b.smallBufs.New = pool(smallBuf)
 	for i, n := range replyClasses {
 		b.replyBufs[i].New = pool(n)
 	}

@@ -1,4 +1,4 @@
-package kernel
+package fusemount
 
 import (
 	"bufio"
@@ -9,30 +9,30 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// mountEntry is a line of /proc/self/mountinfo.
-type mountEntry struct {
-	dev    string // "major:minor"
-	dir    string
-	fsType string
+// Entry is a line of /proc/self/mountinfo.
+type Entry struct {
+	Device string // "major:minor"
+	Dir    string
+	Type   string
 }
 
 // mountTable reads the mounts of this process's namespace, in order: of
 // several on one directory the last is on top.
-func mountTable() ([]mountEntry, error) {
+func mountTable() ([]Entry, error) {
 	b, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
 		return nil, errs.E("kernel.mountinfo", errs.IO, "", err)
 	}
-	return parseMountinfo(b), nil
+	return ParseMountinfo(b), nil
 }
 
-// parseMountinfo reads lines like
+// ParseMountinfo reads lines like
 //
 //	36 35 98:0 /mnt1 /mnt2 rw,noatime master:1 - ext3 /dev/root rw
 //
 // and skips what does not look so.
-func parseMountinfo(b []byte) []mountEntry {
-	var table []mountEntry
+func ParseMountinfo(b []byte) []Entry {
+	var table []Entry
 	s := bufio.NewScanner(bytes.NewReader(b))
 	s.Buffer(nil, 1<<20)
 	for s.Scan() {
@@ -41,7 +41,7 @@ func parseMountinfo(b []byte) []mountEntry {
 		if !ok || len(f) < 6 || len(r) < 1 {
 			continue
 		}
-		table = append(table, mountEntry{dev: f[2], dir: unescape(f[4]), fsType: r[0]})
+		table = append(table, Entry{Device: f[2], Dir: unescape(f[4]), Type: r[0]})
 	}
 	return table
 }
@@ -72,28 +72,28 @@ func octal(s string) bool {
 	return true
 }
 
-// topMount returns what is mounted on dir, or false.
-func topMount(dir string) (mountEntry, bool, error) {
+// Top returns what is mounted on dir, or false.
+func Top(dir string) (Entry, bool, error) {
 	table, err := mountTable()
 	if err != nil {
-		return mountEntry{}, false, err
+		return Entry{}, false, err
 	}
 	for i := len(table) - 1; i >= 0; i-- {
-		if table[i].dir == dir {
+		if table[i].Dir == dir {
 			return table[i], true, nil
 		}
 	}
-	return mountEntry{}, false, nil
+	return Entry{}, false, nil
 }
 
-// findMount returns the device number of the FUSE mount on dir.
-func findMount(dir string) (string, error) {
-	e, ok, err := topMount(dir)
+// Find returns the device number of the FUSE mount on dir.
+func Find(dir string) (string, error) {
+	e, ok, err := Top(dir)
 	if err != nil {
 		return "", err
 	}
-	if !ok || !strings.HasPrefix(e.fsType, "fuse") {
+	if !ok || !strings.HasPrefix(e.Type, "fuse") {
 		return "", errs.E("kernel.mount", errs.IO, dir+" was unmounted or covered at once", nil)
 	}
-	return e.dev, nil
+	return e.Device, nil
 }

@@ -1,13 +1,10 @@
-package kernel
+package transport
 
 import (
 	"runtime"
 	"sync/atomic"
 	"time"
 )
-
-// DefaultSpin is the value of Config.Spin that mounts are served with.
-const DefaultSpin = maxSpin
 
 const (
 	soloAfter    = 16               // consecutive requests of one thread
@@ -17,7 +14,7 @@ const (
 
 // solo recognises a single thread that sends one quick request after another. One
 // worker then serves it alone and polls between requests, which saves waking a
-// thread each time. Guarded by conn.mu.
+// thread each time. Guarded by readers.mu.
 type solo struct {
 	thread   uint32
 	streak   int
@@ -56,35 +53,27 @@ func (s *solo) watch(fire func()) {
 }
 
 // checkSolo is the watchdog. It stays armed only while a request runs.
-func (c *conn) checkSolo() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.solo.armed = false
-	if c.idle > 0 || c.dead {
+func (p *readers) checkSolo() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.solo.armed = false
+	if p.idle > 0 || p.stopped {
 		return
 	}
-	if c.solo.seen == c.solo.requests {
-		c.solo.streak = 0
-		c.ensureReaderLocked()
+	if p.solo.seen == p.solo.requests {
+		p.solo.streak = 0
+		p.ensureReaderLocked()
 	} else {
-		c.solo.watch(c.checkSolo)
+		p.solo.watch(p.checkSolo)
 	}
 }
 
 // blocking makes sure that somebody reads the device while a request waits.
-func (c *conn) blocking() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.solo.streak = 0
-	c.ensureReaderLocked()
-}
-
-func (c *conn) ensureReaderLocked() {
-	if c.idle == 0 && !c.dead {
-		c.idle++
-		c.workers.Add(1)
-		go c.work()
-	}
+func (p *readers) blocking() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.solo.streak = 0
+	p.ensureReaderLocked()
 }
 
 // spinners counts the readers of this process that are polling.

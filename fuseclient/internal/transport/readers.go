@@ -1,0 +1,166 @@
+package transport
+
+import (
+	"errors"
+	"log/slog"
+	"sync"
+
+	"golang.org/x/sys/unix"
+)
+
+// readers is the pool of goroutines that read /dev/fuse.
+//
+// A worker is either idle, in a read, or runs a job. One that takes a job starts
+// another if none is idle, and one that finishes leaves if enough are. So the device
+// is always read, however many jobs wait. See solo for the exception.
+type readers struct {
+	dev     *device
+	handler Handler
+	log     *slog.Logger
+	maxIdle int
+	workers *sync.WaitGroup
+	*buffers
+
+	mu      sync.Mutex // guards the fields below; leaf
+	idle    int
+	solo    solo
+	stopped bool
+}
+
+func (p *readers) start(h Handler) {
+	p.handler = h
+	p.blocking()
+}
+
+func (p *readers) stop() (idle int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.stopped = true
+	return p.idle
+}
+
+func (p *readers) isStopped() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.stopped
+}
+
+func (p *readers) ensureReaderLocked() {
+	if p.idle == 0 && !p.stopped {
+		p.idle++
+		p.workers.Go(p.work)
+	}
+}
+
+// work is a worker. It begins counted as idle.
+func (p *readers) work() {
+	for {
+		job, err := p.next()
+		if err != nil {
+			p.mu.Lock()
+			p.idle--
+			p.mu.Unlock()
+			p.handler.Ended(err)
+			return
+		}
+		p.leaveIdle(job)
+		job.Run()
+		if !p.becomeIdle() {
+			return
+		}
+	}
+}
+
+func (p *readers) leaveIdle(job Job) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.idle--
+	if p.dev.spin > 0 {
+		p.solo.note(job.Origin())
+	}
+	if p.solo.active() {
+		p.solo.watch(p.checkSolo)
+	} else {
+		p.ensureReaderLocked()
+	}
+}
+
+func (p *readers) becomeIdle() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.idle >= p.maxIdle || p.idle > 0 && p.solo.active() {
+		return false
+	}
+	p.idle++
+	return true
+}
+
+// next reads until there is a job to run.
+func (p *readers) next() (Job, error) {
+	p.mu.Lock()
+	alone := p.solo.active() && p.idle == 1
+	p.mu.Unlock()
+	poll := func(buf []byte) (n, from int, err error) {
+		n, from, err = p.dev.pollRead(buf)
+		alone = n > 0 // after a FORGET, poll again
+		return n, from, err
+	}
+	for alone {
+		if job, err := p.take(poll); job != nil || err != nil {
+			return job, err
+		}
+	}
+	for {
+		p.dev.await()
+		if job, err := p.take(p.dev.read); job != nil || err != nil {
+			return job, err
+		}
+	}
+}
+
+// take reads one message. It returns nil, nil if there is nothing to run.
+func (p *readers) take(read func([]byte) (n, from int, err error)) (Job, error) {
+	buf := p.readBufs.Get().(*[]byte)
+	defer p.readBufs.Put(buf)
+	if p.isStopped() {
+		return nil, unix.ENODEV
+	}
+	n, fd, err := read(*buf)
+	switch {
+	case err != nil:
+		return nil, err
+	case p.isStopped():
+		return nil, unix.ENODEV // closing the device answers the request
+	case n == 0:
+		return nil, nil // another worker was faster
+	}
+	return p.handler.Accept((*buf)[:n], p.replier(fd)), nil
+}
+
+// deviceReplier writes to the descriptor that a request was read from.
+type deviceReplier struct {
+	pool *readers
+	fd   int
+}
+
+func (p *readers) replier(fd int) Replier { return deviceReplier{p, fd} }
+
+// Buffer implements Replier.
+func (r deviceReplier) Buffer(n int) ([]byte, func()) { return r.pool.replyBuf(n) }
+
+// Deferrable implements Replier.
+func (deviceReplier) Deferrable() bool { return true }
+
+// Send implements Replier.
+func (r deviceReplier) Send(reply []byte) bool {
+	for {
+		_, err := unix.Write(r.fd, reply)
+		if errors.Is(err, unix.EINTR) {
+			continue
+		}
+		if err != nil && !isEnd(err) {
+			r.pool.log.Error("fuse: reply refused by the kernel", "bytes", len(reply), "err", err)
+		}
+		return err == nil
+	}
+}

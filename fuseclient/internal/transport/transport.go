@@ -1,0 +1,164 @@
+// Package transport carries the messages of one FUSE connection, over /dev/fuse or
+// over io_uring. It decides which thread runs a request, and knows nothing of what
+// requests mean.
+package transport
+
+import (
+	"errors"
+	"log/slog"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Handler serves the messages of a connection. It is called concurrently.
+type Handler interface {
+	// Accept receives a message, which is valid only during the call. It must not
+	// block. It returns nil if there is nothing to run now, which is allowed only if
+	// to.Deferrable().
+	Accept(msg []byte, to Replier) Job
+	// Ended reports, perhaps more than once, that the connection is over.
+	Ended(err error)
+	// Nodes returns a few node ids that the kernel knows, preferably of regular files.
+	Nodes() []uint64
+}
+
+// Job is an accepted request.
+type Job interface {
+	// Run serves the request, and may block.
+	Run()
+	// Origin returns the requesting thread, and whether the request moves little data.
+	Origin() (thread uint32, quick bool)
+}
+
+// Replier is the way back to the kernel for one request.
+type Replier interface {
+	// Buffer returns n bytes in which to build the reply, and a function that frees them.
+	Buffer(n int) ([]byte, func())
+	// Send reports whether the kernel took the reply.
+	Send(reply []byte) bool
+	// Deferrable reports whether any goroutine may reply, at any time. Otherwise the
+	// job must reply before Run returns, on its own goroutine, and the kernel may omit
+	// FUSE_INTERRUPT for a signal that arrived early.
+	Deferrable() bool
+}
+
+// Config of a connection.
+type Config struct {
+	MaxWrite    int           // bytes of a READ or WRITE
+	IdleReaders int           // goroutines that wait on the device, at most
+	Sparing     bool          // an idle connection holds no thread and no buffer
+	Spin        time.Duration // how long a reader polls for a lone busy thread
+	Log         *slog.Logger
+}
+
+// Conn is a FUSE connection.
+type Conn struct {
+	cfg     Config
+	dev     *device
+	readers readers
+	rings   *rings // nil without io_uring
+	workers sync.WaitGroup
+}
+
+// New takes over fd, a mounted descriptor of /dev/fuse, also on error.
+func New(fd int, cfg Config) (*Conn, error) {
+	open := newDevice
+	if cfg.Sparing {
+		open = newSparing
+	}
+	dev, err := open(fd, cfg.Spin)
+	if err != nil {
+		return nil, err
+	}
+	c := &Conn{cfg: cfg, dev: dev}
+	c.readers = readers{dev: dev, buffers: buffersFor(cfg.MaxWrite), log: cfg.Log, maxIdle: cfg.IdleReaders, workers: &c.workers}
+	return c, nil
+}
+
+// ReadInit returns the kernel's first message. Reply with WriteInit.
+func (c *Conn) ReadInit() ([]byte, error) {
+	p := c.readers.readBufs.Get().(*[]byte)
+	defer c.readers.readBufs.Put(p)
+	c.dev.await()
+	n, _, err := c.dev.read(*p)
+	return append([]byte(nil), (*p)[:n]...), err
+}
+
+// WriteInit reports whether the kernel took the reply to its first message.
+func (c *Conn) WriteInit(reply []byte) bool { return c.readers.replier(c.dev.fd).Send(reply) }
+
+// PrepareRings sets up io_uring. After success the reply to INIT must ask for it;
+// after an error the connection works without.
+func (c *Conn) PrepareRings() error {
+	r, err := newRings(c.dev.fd, c.cfg, &c.workers)
+	if err != nil {
+		return err
+	}
+	if err := c.dev.awaitUntil(r.stopFD); err != nil { // only FORGET and INTERRUPT come this way
+		r.stop()
+		c.workers.Wait()
+		return errors.Join(err, r.close())
+	}
+	c.rings = r
+	return nil
+}
+
+// UsesRings reports whether requests arrive over io_uring.
+func (c *Conn) UsesRings() bool { return c.rings != nil && !c.rings.refused.Load() }
+
+// Start begins to serve, after the INIT exchange.
+func (c *Conn) Start(h Handler) {
+	c.readers.start(h)
+	if c.rings != nil {
+		c.rings.start(h)
+	}
+}
+
+// Blocking says that a job is about to wait, so that other requests must not queue
+// behind it.
+func (c *Conn) Blocking() { c.readers.blocking() }
+
+// FD is the descriptor to which notifications are written.
+func (c *Conn) FD() int { return c.dev.fd }
+
+// Aborted reports whether the kernel has ended the connection, which Handler.Ended
+// may not have reported yet.
+func (c *Conn) Aborted() bool { return c.dev.ended() }
+
+// Stop makes workers leave as soon as they are idle. It returns how many may still
+// be in read(2), which returns only with a request or the end of the connection.
+func (c *Conn) Stop() int {
+	idle := c.readers.stop()
+	if c.rings != nil {
+		c.rings.stop()
+		return 0
+	}
+	return idle
+}
+
+// Sever lets go of the device after Stop. The kernel ends the connection once the
+// last worker has left.
+func (c *Conn) Sever() error { return c.dev.sever() }
+
+// Wait returns when the connection is over and all jobs have returned.
+func (c *Conn) Wait() { c.workers.Wait() }
+
+// Close frees the connection, which aborts it if it is alive. No job may be running.
+func (c *Conn) Close() error {
+	c.Stop()
+	c.Wait()
+	if c.rings != nil {
+		return errors.Join(c.rings.close(), c.dev.close())
+	}
+	return c.dev.close()
+}
+
+// isEnd reports whether an error of the device only says that the request or the
+// connection is gone.
+func isEnd(err error) bool {
+	return errors.Is(err, syscall.ENOENT) || errors.Is(err, unix.ENODEV) || errors.Is(err, syscall.ENOTCONN) ||
+		errors.Is(err, syscall.ECONNABORTED) || errors.Is(err, syscall.ECANCELED)
+}

@@ -1,0 +1,43 @@
+package kernel
+
+import (
+	"os"
+	"strconv"
+	"time"
+)
+
+// missedInterrupts schedules a look at the signals of requests that last. Over
+// io_uring the kernel sends no FUSE_INTERRUPT for a signal that arrives before it has
+// delivered the request, and the caller could not even be killed. Guarded by conn.mu.
+type missedInterrupts struct{ armed bool }
+
+func (m *missedInterrupts) watch(check func()) {
+	if !m.armed {
+		m.armed = true
+		time.AfterFunc(signalPoll, check)
+	}
+}
+
+// checkMissedInterrupts looks once at each request in flight. Later signals are reported.
+func (c *conn) checkMissedInterrupts() {
+	var unchecked []*request
+	c.mu.Lock()
+	c.missed.armed = false
+	for _, req := range c.calls {
+		if !req.checked && req.pid != 0 && req.interruptible() {
+			req.checked = true
+			unchecked = append(unchecked, req)
+		}
+	}
+	c.mu.Unlock()
+	for _, req := range unchecked {
+		status, err := os.ReadFile("/proc/" + strconv.FormatUint(uint64(req.pid), 10) + "/status")
+		if pending, _ := pendingSignals(status); err == nil && pending != 0 {
+			c.interrupt(req.unique)
+		}
+	}
+}
+
+// interruptible reports whether a signal of the request's thread may cancel it.
+// Writeback, FLUSH and RELEASE go on whatever becomes of the thread that started them.
+func (r *request) interruptible() bool { return r.op != opFlush && r.op != opRelease && !r.writeback }

@@ -1,0 +1,78 @@
+package kernel
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"sync"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// mountOverRings enables FUSE over io_uring on the host for as long as mounting takes.
+func mountOverRings(t *testing.T, fs Backend) *Mount {
+	t.Helper()
+	const parameter = "/sys/module/fuse/parameters/enable_uring"
+	before, err := os.ReadFile(parameter)
+	if err == nil {
+		err = os.WriteFile(parameter, []byte("Y"), 0)
+	}
+	if err != nil {
+		t.Skipf("FUSE over io_uring cannot be enabled here: %v", err)
+	}
+	defer func() { must(t, os.WriteFile(parameter, before, 0)) }()
+	m := mount(t, fs, nil)
+	if !m.conn.dev.UsesRings() {
+		t.Fatal("the mount does not use io_uring")
+	}
+	return m
+}
+
+func TestRingsCarryLargeRequests(t *testing.T) {
+	fs := newMemFS()
+	m := mountOverRings(t, fs)
+	path, data := filepath.Join(m.Dir(), "f"), bytes.Repeat([]byte("0123456789abcde"), 300_000)
+	must(t, os.WriteFile(path, data, 0o644))
+	if got, err := os.ReadFile(path); err != nil || !bytes.Equal(got, data) {
+		t.Errorf("read %d of %d bytes, or wrong ones: %v", len(got), len(data), err)
+	}
+	unmount(t, m, fs)
+}
+
+// Requests that find a queue without a free entry wait in the kernel. They must
+// arrive although no earlier request is ever answered. That takes a regular file which
+// the kernel knows.
+func TestRingsGrowForABurst(t *testing.T) {
+	const burst = 50
+	fs := newMemFS()
+	m := mountOverRings(t, fs)
+	dir := filepath.Join(m.Dir(), "d")
+	must(t, os.Mkdir(dir, 0o755))
+	must(t, os.WriteFile(filepath.Join(m.Dir(), "f"), nil, 0o644))
+	hangNames(fs)
+	var wg sync.WaitGroup
+	for i := range burst {
+		wg.Go(func() {
+			runtime.LockOSThread() // the thread ends with its affinity
+			var first unix.CPUSet
+			first.Set(0)
+			if err := unix.SchedSetaffinity(0, &first); err != nil {
+				t.Error(err)
+			}
+			var st unix.Stat_t
+			if err := unix.Lstat(filepath.Join(dir, fmt.Sprint("hang", i)), &st); err != syscall.ENOENT {
+				t.Errorf("lstat: %v", err)
+			}
+		})
+	}
+	for range burst {
+		<-fs.held
+	}
+	fs.letGo()
+	wg.Wait()
+	unmount(t, m, fs)
+}
