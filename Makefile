@@ -13,7 +13,7 @@ MNT      ?= ./mnt
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr mkfs.ext4 make gcc rg runc busybox mmdebstrap \
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs
 
-.PHONY: all build package up down check test test-quick test-long chaos fuzz bench generate clean help
+.PHONY: all build package up down check test test-quick test-long test-vm chaos fuzz bench generate clean help
 
 all: build
 
@@ -47,8 +47,12 @@ test-quick: ## unit tests in short mode, without the race detector or whole clus
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: ## the tests that are too slow for `make test`
-	@scripts/install $(TEST_PROGRAMS) pgbench chromium pip3 minio
+	@scripts/install $(TEST_PROGRAMS) pgbench chromium pip3 minio qemu-system-x86_64 guest-kernel
 	@scripts/test-long
+
+test-vm: ## mounts in a QEMU guest with Debian's kernel: proxy, NBD, pause, snapshots
+	@scripts/install fusermount3 busybox mkfs.ext4 qemu-system-x86_64 guest-kernel
+	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -timeout 30m -run '^TestVirtualMachine$$' ./bench/e2e
 
 chaos: ## seeded faults under load for DURATION (20m); SEED chooses them
 	@scripts/install fusermount3 git fio sqlite3

@@ -8,7 +8,6 @@ package fuseclient
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -21,6 +20,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
+	"agentdrive/internal/unique"
 	"agentdrive/metaserver/meta"
 )
 
@@ -146,11 +146,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *admit) (*Client, error
 	return c, nil
 }
 
-// newBlockID makes a random id. crypto/rand.Read does not fail.
-func newBlockID() (id chunk.BlockID) {
-	rand.Read(id[:])
-	return id
-}
+func newBlockID() chunk.BlockID { return unique.ID() }
 
 // LogFD is the descriptor of the memory that holds what this process has begun
 // and not ended (package ring): the log of local operations, and changes sent to

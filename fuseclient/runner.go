@@ -33,6 +33,8 @@ type runner struct {
 	stop   context.CancelFunc
 	wg     sync.WaitGroup
 
+	history metaclient.History
+
 	version atomic.Uint32 // a cluster version known to be committed; a later map may lag
 
 	mu      sync.Mutex // guards the fields below and every Step; above the locks of stream queues
@@ -295,7 +297,7 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 			return ctx.Err()
 		}
 	}
-	s, err := r.client.OpenStream(ctx, r.id, r.group, ef.Hint)
+	s, err := r.client.OpenStreamOf(ctx, &r.history, r.id, r.group, ef.Hint)
 	if err != nil {
 		return err
 	}

@@ -20,13 +20,6 @@ import (
 	"agentdrive/metaserver/backup"
 )
 
-func wantFailure(t *testing.T, r cluster.Result, text string) {
-	t.Helper()
-	if r.Code <= 0 || !strings.Contains(r.Stderr, text) {
-		t.Errorf("want a failure with %q: %v", text, r)
-	}
-}
-
 func runBackup(t *testing.T, c *cluster.Cluster, dest string) (result backup.Result) {
 	t.Helper()
 	if err := json.Unmarshal([]byte(c.Do("backup", dest, "--json")), &result); err != nil {

@@ -24,12 +24,6 @@ import (
 // The fixed reserves of docs/compaction.md, in MiB.
 const chunkReserve, metaReserve = 448, 80
 
-func noError(t *testing.T, err error) {
-	if t.Helper(); err != nil {
-		t.Fatal(err)
-	}
-}
-
 // mirroredFile is a file on a mount and its expected content.
 type mirroredFile struct {
 	*os.File

@@ -131,3 +131,16 @@ func repository(t *testing.T, n int) string {
 	}
 	return dir
 }
+
+func wantFailure(t *testing.T, r cluster.Result, text string) {
+	t.Helper()
+	if r.Code <= 0 || !strings.Contains(r.Stderr, text) {
+		t.Errorf("want a failure with %q: %v", text, r)
+	}
+}
+
+func noError(t *testing.T, err error) {
+	if t.Helper(); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"context"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"runtime/debug"
 	"strings"
 	"syscall"
@@ -39,5 +40,5 @@ func run() int {
 	if info, err := os.Stdin.Stat(); err == nil && info.Mode()&os.ModeCharDevice == 0 {
 		app.Stdin = os.Stdin
 	}
-	return app.Run(ctx, os.Args[1:])
+	return app.RunAs(ctx, filepath.Base(os.Args[0]), os.Args[1:])
 }

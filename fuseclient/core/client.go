@@ -62,6 +62,8 @@ type Client struct {
 
 	shutdown *request // the Shutdown under way
 	stopErr  error    // first data error during it
+
+	quiescence quiescence
 }
 
 // buffers account for the data held for all files.
@@ -125,6 +127,7 @@ func (c *Client) Step(now Time, ev Event) []Effect {
 	}
 	c.handle(ev)
 	c.due()
+	c.quiesceDue()
 	c.admit()
 	c.startPuts()
 	c.flushUnpins(false)
@@ -174,6 +177,8 @@ func (c *Client) handle(ev Event) {
 		c.blockFailed(ev)
 	case Invalidated:
 		c.invalidated(ev.Token)
+	case Wake:
+		c.quiescence.leaving = c.quiescence.on
 	case SetToken:
 		c.setToken(ev.Token)
 	case ClusterVersion:

@@ -14,16 +14,7 @@ func (c *Client) finishShutdown() {
 	if c.shutdown == nil || s.phase == phaseEnded || s.closeSent {
 		return
 	}
-	for _, ino := range c.dirtyInos() {
-		f, _ := c.files.Get(ino)
-		if c.takeAll(f); !c.cfg.NoLeases {
-			c.placeAll(f)
-		}
-	}
-	c.log.want = c.log.last
-	c.startPuts()
-	c.pumpAll()
-	if c.buf.held > 0 || c.changing() || len(c.log.recs) > 0 {
+	if !c.drain() {
 		return
 	}
 	switch {
@@ -36,6 +27,20 @@ func (c *Client) finishShutdown() {
 		s.closeSent = true
 		c.send(&meta.Close{})
 	}
+}
+
+// drain starts publishing everything, and reports whether nothing is left.
+func (c *Client) drain() bool {
+	for _, ino := range c.dirtyInos() {
+		f, _ := c.files.Get(ino)
+		if c.takeAll(f); !c.cfg.NoLeases {
+			c.placeAll(f)
+		}
+	}
+	c.log.want = c.log.last
+	c.startPuts()
+	c.pumpAll()
+	return c.buf.held == 0 && !c.changing() && len(c.log.recs) == 0
 }
 
 // changing reports whether a mutation is queued, in flight or delayed, or a request
@@ -51,7 +56,7 @@ func (c *Client) changing() bool {
 		return !busy
 	})
 	c.reqs.Scan(func(_ ReqID, r *request) bool {
-		busy = busy || r.write != nil || changes(r.what)
+		busy = busy || r.write != nil || !r.held && changes(r.what)
 		return !busy
 	})
 	return busy

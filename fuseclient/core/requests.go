@@ -23,6 +23,7 @@ type request struct {
 	locks []meta.Ino // directories whose kernel lock it holds
 
 	local bool // see Answer
+	held  bool // by a Quiesce
 }
 
 // answer completes a request; later ones for the same request are ignored, so
@@ -124,6 +125,9 @@ func (c *Client) request(ev Request) {
 	}
 	if c.shutdown != nil {
 		c.answer(r, nil, errs.E("request", errs.Expired, "the mount is shutting down", nil))
+		return
+	}
+	if c.holdBack(r) {
 		return
 	}
 	switch o := ev.Op.(type) {

@@ -317,7 +317,9 @@ func (c *Client) evicted(e *errs.Error) {
 		return
 	}
 	if s.closeSent {
-		c.end(nil)
+		if !c.quiesced(e) {
+			c.end(nil)
+		}
 		return
 	}
 	s.id = 0

@@ -10,6 +10,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/meta"
 )
 
@@ -23,6 +24,9 @@ type Stream struct {
 	addr   string
 	moved  bool // NotLeader came; the receiver's own
 
+	history *History // or nil
+	id      [16]byte // in history
+
 	welcomed func()       // begins to watch for another leader, once
 	next     atomic.Value // string: the leader of a later term, which ended the stream
 }
@@ -33,6 +37,16 @@ type Stream struct {
 // breaks it. Whether the server leads shows in the frames: the first may be
 // NotLeader.
 func (c *Client) OpenStream(ctx context.Context, cluster [16]byte, group uint32, hint string) (*Stream, error) {
+	return c.OpenStreamOf(ctx, nil, cluster, group, hint)
+}
+
+// History records what a client has sent on its streams. With it, the leader refuses
+// a copy of the client that was restored from a snapshot. The zero value is ready.
+type History = history.Sender
+
+// OpenStreamOf is OpenStream for the client with the history h, which may be nil.
+// The client's earlier streams can send no more.
+func (c *Client) OpenStreamOf(ctx context.Context, h *History, cluster [16]byte, group uint32, hint string) (*Stream, error) {
 	addr := c.elected(ctx, group)
 	if addr == "" {
 		addr = c.believed(hint)
@@ -44,6 +58,12 @@ func (c *Client) OpenStream(ctx context.Context, cluster [16]byte, group uint32,
 	if err != nil {
 		return nil, err
 	}
+	var id [16]byte
+	if h != nil && ctx.Err() == nil {
+		var claim []byte
+		id, claim = h.Begin()
+		ctx = metadata.AppendToOutgoingContext(ctx, history.Header, string(claim))
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	fs, err := rpc.OpenFrames(metadata.AppendToOutgoingContext(ctx, meta.HeaderRefreshesMaps, "1"), cc, codecFor(addr))
 	if err == nil {
@@ -54,7 +74,7 @@ func (c *Client) OpenStream(ctx context.Context, cluster [16]byte, group uint32,
 		c.unanswered(group, addr)
 		return nil, err
 	}
-	s := &Stream{fs: fs, cancel: cancel, client: c, group: group, addr: addr}
+	s := &Stream{fs: fs, cancel: cancel, client: c, group: group, addr: addr, history: h, id: id}
 	s.welcomed = sync.OnceFunc(func() { go s.watch(ctx) })
 	return s, nil
 }
@@ -68,7 +88,11 @@ func (s *Stream) Send(frames [][]byte) error {
 	for _, f := range frames {
 		size += len(f) + binary.MaxVarintLen32
 	}
-	return s.fs.Send(meta.EncodeBatch(make([]byte, 0, size), frames))
+	message := meta.EncodeBatch(make([]byte, 0, size), frames)
+	if s.history != nil && !s.history.Sending(s.id, message) {
+		return errs.E("metaclient.send", errs.Canceled, "a newer stream has been opened", nil)
+	}
+	return s.fs.Send(message)
 }
 
 // Recv returns the frames of the next message. When the stream is over, the
@@ -96,6 +120,9 @@ func (s *Stream) Recv() ([]meta.Frame, error) {
 		case *meta.Welcome:
 			s.client.remember(s.group, s.addr)
 			s.welcomed()
+			if s.history != nil {
+				s.history.Welcomed(s.id)
+			}
 		}
 	}
 	return frames, nil

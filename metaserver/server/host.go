@@ -33,6 +33,8 @@ type host struct {
 	guard  guard
 	writes compactor.Tracker
 
+	histories histories
+
 	upgraded atomic.Bool // the group is at meta.MaxClusterVersion
 	// oldestEpochWritten is set by noteEpochs, and reset by the rebalancer.
 	oldestEpochWritten atomic.Uint64

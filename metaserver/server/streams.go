@@ -110,6 +110,8 @@ func (h *host) serve(fs rpc.FrameStream) error {
 
 // receive feeds the core with a client's frames.
 func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
+	history := h.histories.follow(fs.Context())
+	defer func() { history.end(st.session.Load() != 0) }()
 	for {
 		b, err := fs.Recv()
 		if err == io.EOF {
@@ -130,7 +132,10 @@ func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
 		if len(frames) == 0 {
 			continue
 		}
-		if err := h.admit(st, frames); err != nil {
+		if err = h.admit(st, frames); err == nil {
+			err = history.received(b, frames[0], h.group.IsLeading)
+		}
+		if err != nil {
 			st.send(&meta.Evicted{Err: asError(err)})
 			return nil
 		}

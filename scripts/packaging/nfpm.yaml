@@ -11,6 +11,8 @@ depends: [fuse3]
 recommends: [runc, mmdebstrap, buildah, erofs-utils]
 contents:
   - {src: bin/agentdrive, dst: /usr/bin/agentdrive}
+  - {src: /usr/bin/agentdrive, dst: /usr/sbin/mount.agentdrive, type: symlink}
+  - {src: /usr/bin/agentdrive, dst: /usr/sbin/umount.fuse.agentdrive, type: symlink}
   - {src: lib, dst: /usr/lib, type: tree}
   - {src: share, dst: /usr/share, type: tree}
   - {src: share/zsh/site-functions/_agentdrive, dst: /usr/share/zsh/vendor-completions/_agentdrive}

@@ -30,6 +30,8 @@ type Deps struct {
 	// ServeMounter serves the drives in this host's sandboxes until it is told
 	// to stop. ready is called once it answers.
 	ServeMounter func(ctx context.Context, c MounterConfig, ready func()) error
+	// Proxy runs a proxy until ctx ends.
+	Proxy func(ctx context.Context, c ProxyConfig) error
 }
 
 // ControlPlane says how to run one.

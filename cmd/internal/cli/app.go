@@ -198,7 +198,9 @@ func (a *App) explain(in *Input, err error) error {
 		return err
 	}
 	hint := "see `agentdrive status`"
-	if in.addrs("servers") == nil {
+	if in.values["proxy"] != "" {
+		hint = "check the log of `agentdrive proxy` on the host"
+	} else if in.addrs("servers") == nil {
 		hint = "start the cluster with `agentdrive up`, or check `agentdrive logs`"
 	}
 	return errs.E("", errs.Other, "", err).WithHint(hint)

@@ -39,7 +39,7 @@ func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 		return d, c, errs.E("mount", errs.Refused, "a mount on "+c.Dir+" would hide the data directory "+string(d), nil).
 			WithHint("choose a different mount point")
 	}
-	if c.Servers, err = servers(in); err != nil {
+	if c.Servers, c.Proxy, err = route(in); err != nil {
 		return d, c, err
 	}
 	if err := mayMount(in, &c); err != nil {
@@ -65,6 +65,9 @@ func cacheSize(in *Input) int64 {
 func mayMount(in *Input, c *mountd.Config) (err error) {
 	if c.Token, err = readToken(in); err != nil {
 		return err
+	}
+	if c.Token == "" && c.Proxy != "" && in.text("key") == "" {
+		return usage("--proxy needs --token-file").WithHint("create a token on the host with `agentdrive token create`")
 	}
 	if c.Token == "" {
 		c.Key, err = clusterKey(in)
@@ -150,8 +153,10 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 	if c.Metrics != "" {
 		args = append(args, "--metrics", c.Metrics)
 	}
-	if in.addrs("servers") != nil {
-		args = append(args, "--servers", strings.Join(c.Servers, ","))
+	if c.Proxy != "" {
+		args = append(args, "--proxy", c.Proxy)
+	} else if in.addrs("servers") != nil {
+		args = append(args, "--proxy=", "--servers", strings.Join(c.Servers, ","))
 	}
 	for _, name := range []string{"key", "token-file"} {
 		if file := in.text(name); file != "" {

@@ -6,6 +6,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"agentdrive/cmd/internal/cluster"
 )
@@ -19,7 +20,7 @@ func runMetaserver(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	if c.Join = in.bool("join"); !c.Join {
-		c.Peers, err = metaPeers(in.text("peers"), c.ID, c.Listen)
+		c.Peers, err = metaPeers(in.text("peers"), c.ID, c.Address())
 	} else if in.text("peers") == "" {
 		err = usage("--join needs --peers, the addresses of the cluster's metadata servers").WithHint("for example --peers ms1:7001,ms2:7001")
 	} else {
@@ -27,6 +28,11 @@ func runMetaserver(ctx context.Context, a *App, in *Input) error {
 	}
 	if err != nil {
 		return err
+	}
+	for _, p := range c.Peers {
+		if c.Advertise != "" && p.ID == c.ID && p.Address != c.Advertise {
+			return usage("--advertise is %s, but --peers lists this server as %s", c.Advertise, p.Address).WithHint("use the advertised addresses in --peers")
+		}
 	}
 	if c.Copies = in.number("copies"); c.Copies != 1 && c.Copies != 3 {
 		return usage("--copies is %d, but must be 3 or 1", c.Copies)
@@ -60,13 +66,15 @@ func (a *App) serve(ctx context.Context, in *Input, c cluster.ServerConfig) erro
 
 func serverConfig(a *App, in *Input, role string) (cluster.ServerConfig, error) {
 	c := cluster.ServerConfig{
-		Role: role, Listen: in.text("listen"), KeyFile: in.text("key"), Copies: 3, Log: a.Stderr,
+		Role: role, Listen: in.text("listen"), Advertise: in.text("advertise"), KeyFile: in.text("key"), Copies: 3, Log: a.Stderr,
 		LogLevel: in.text("log-level"), LogFormat: logFormat(a),
 	}
 	id := in.number("id")
 	switch {
 	case c.Listen == "":
 		return c, usage("a server needs --listen, an address that the other servers can reach").WithHint("for example --listen " + role[:4] + "1:7001")
+	case cluster.Wildcard(c.Advertise) || strings.HasSuffix(c.Advertise, ":0"):
+		return c, usage("--advertise is %s, but must be a host and port that others can dial", c.Advertise)
 	case id == 0:
 		return c, usage("a server needs --id, a number that is unique within its role").WithHint("for example --id 1; the ID is permanent")
 	case id > math.MaxUint32:

@@ -83,7 +83,7 @@ func buildSections() []section {
 	return []section{
 		{"Cluster", []*Command{upCommand(), downCommand(), statusCommand(), logsCommand(), doctorCommand(), versionCommand()}},
 		{"Storage", slices.Concat(driveCommands(), tokenCommands(), volumeCommands(), volumeTemplateCommands())},
-		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), statsCommand()}},
+		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), quiesceCommand(), resumeCommand(), statsCommand()}},
 		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{deployCommand(), envCommand()})},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(), servedKind("function").commands())},
 		{"Jobs", jobCommands()},
@@ -91,7 +91,7 @@ func buildSections() []section {
 		{"Benchmarks", benchCommands()},
 		{"Membership", membershipCommands()},
 		{"Servers", []*Command{
-			keyCommand(), metaserverCommand(), chunkserverCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(), mcpBridgeCommand(),
+			keyCommand(), metaserverCommand(), chunkserverCommand(), proxyCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(), mcpBridgeCommand(),
 		}},
 	}
 }
@@ -228,12 +228,14 @@ func mountCommand() *Command {
 		Name: "mount", Run: runMount, Daemon: true, Summary: "mount a drive, or a subtree of it",
 		Help: `Starts a background daemon and returns once the drive is mounted. DIR must be empty and is created if missing. Repeating an identical mount succeeds and changes nothing.
 
-With --path, only that subtree is accessible. It is created if missing, unless the mount is read-only.`,
+With --path, only that subtree is accessible. It is created if missing, unless the mount is read-only.
+
+The mount must reach the metadata servers and the chunk servers, directly or through --proxy. It fails if no chunk server answers within 10 s.`,
 		Args: []Arg{{Name: "DRIVE", Help: "name of the drive"}, {Name: "DIR", Help: "empty or new directory"}},
 		Flags: []Flag{
 			dataFlag, serversFlag, keyFlag,
 			{Name: "path", Type: Text, Value: "/SUB", Default: "/", NoEnv: true, Help: "subtree to mount"},
-			{Name: "token-file", Type: Text, Value: "FILE", Help: `authenticate with a token from "token create" instead of the cluster key`},
+			tokenFileFlag, proxyFlag,
 			{Name: "read-only", Help: "allow reading only"},
 			{Name: "append-only", Help: appendOnlyHelp},
 			{Name: "strict", Help: "make every change durable before acknowledging it; otherwise a crash of this host can lose recent writes that were not fsynced"},
@@ -280,7 +282,8 @@ func syncCommand() *Command {
 func serverFlags() []Flag {
 	return []Flag{
 		dataFlag,
-		{Name: "listen", Type: Address, Value: "HOST:PORT", Help: "address to listen on; other hosts must be able to reach it"},
+		{Name: "listen", Type: Address, Value: "HOST:PORT", Help: "address to listen on"},
+		{Name: "advertise", Type: Address, Value: "HOST:PORT", Help: "address at which clients and other servers reach this one, if it is not --listen"},
 		{Name: "id", Type: Number, Value: "N", Help: "permanent server ID, from 1, unique within the role"},
 		{Name: "key", Type: Text, Value: "FILE", Help: "cluster key file, the same on all servers (default: the copy saved in the data directory)"},
 		{Name: "cluster", Type: Text, Value: "ID", Help: "expected cluster ID, in hex (default: from the data directory or the peers)"},

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"strings"
@@ -190,4 +191,10 @@ func (l *lastLines) String() string {
 		return lines[0]
 	}
 	return fmt.Sprintf("\n%s", strings.Join(lines, "\n"))
+}
+
+// Wildcard reports whether addr (HOST:PORT) stands for all addresses of a host.
+func Wildcard(addr string) bool {
+	host, _, err := net.SplitHostPort(addr)
+	return err == nil && (host == "" || net.ParseIP(host).IsUnspecified())
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -47,10 +48,14 @@ type ServerConfig struct {
 
 	Join       bool   // a metaserver joins the cluster of Peers, which need not name it
 	Rack, Zone string // failure domains of a chunkserver
+	Advertise  string // host:port that others dial; "": Listen
 
 	LogLevel  string // debug, info, warn or error
 	LogFormat string // text or json
 }
+
+// Address is where clients and other servers reach the server.
+func (c ServerConfig) Address() string { return cmp.Or(c.Advertise, c.Listen) }
 
 // RunFunc runs one server until ctx ends, then stops it in order and returns
 // nil. An error before that means that the server could not start or go on.

@@ -201,6 +201,10 @@ func (d *daemon) handle(ctx context.Context, op string, args json.RawMessage) (a
 		return nil, d.fs.Flush(ctx)
 	case "sync":
 		return nil, d.sync(ctx)
+	case "quiesce":
+		return nil, d.quiesce(ctx, args)
+	case "resume":
+		return nil, d.fs.Resume(ctx)
 	case "stats":
 		return Metrics(d.fs.Stats()), nil
 	case "umount":

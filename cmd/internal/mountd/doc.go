@@ -20,6 +20,8 @@
 //	status         -> Status
 //	flush          everything buffered is published
 //	sync           everything published is durable
+//	quiesce {force} no session, operations wait
+//	resume         a new session
 //	stats          -> list of Metric
 //	umount {mode}  -> Outcome, sent when it is done
 //
@@ -59,6 +61,7 @@ type Config struct {
 	AllowOther bool     // other users may enter
 	Strict     bool     // changes are durable before they are answered
 	Servers    []string // addresses of the metaservers
+	Proxy      string   // address of a proxy, instead of Servers
 	Token      string   // that allows the mount; else Key
 	Key        *trust.Key
 	CacheFile  string // of the block cache on disk
@@ -75,6 +78,11 @@ type Filesystem interface {
 	Flush(ctx context.Context) error
 	// Sync makes everything durable that was written before the call.
 	Sync(ctx context.Context) error
+	// Quiesce flushes, ends the session and makes operations wait until Resume.
+	// errs.Busy, unless force: locks or deleted open files would be lost.
+	Quiesce(ctx context.Context, force bool) error
+	// Resume ends Quiesce, and waits for a new session.
+	Resume(ctx context.Context) error
 	// Health describes the mount; it never waits for a server.
 	Health() Health
 	// Stats are the mount's metrics; it never waits for a server.

@@ -113,6 +113,10 @@ func (m *fakeFS) Flush(ctx context.Context) error {
 	return m.note("flush")
 }
 
+func (m *fakeFS) Quiesce(context.Context, bool) error { return m.note("quiesce") }
+
+func (m *fakeFS) Resume(context.Context) error { return m.note("resume") }
+
 func (m *fakeFS) Sync(context.Context) error { return m.note("sync") }
 
 func (m *fakeFS) Stats() []obs.Sample { return nil }

@@ -156,24 +156,24 @@ func prepareDir(dir string) (created bool, err error) {
 
 // Sync makes everything written so far on the mount that holds dir durable.
 func (r Registry) Sync(ctx context.Context, dir string) error {
-	return r.call(ctx, dir, "sync", nil)
+	return r.call(ctx, dir, "sync", nil, nil)
 }
 
 // Stats asks the daemon of the mount that holds dir for its numbers.
 func (r Registry) Stats(ctx context.Context, dir string) ([]Metric, error) {
 	var list []Metric
-	err := r.call(ctx, dir, "stats", &list)
+	err := r.call(ctx, dir, "stats", nil, &list)
 	return list, err
 }
 
-func (r Registry) call(ctx context.Context, dir, op string, reply any) error {
+func (r Registry) call(ctx context.Context, dir, op string, args, reply any) error {
 	for at := dir; ; at = filepath.Dir(at) {
 		live, err := r.alive(Key(at))
 		if err != nil {
 			return err
 		}
 		if live {
-			return ctl.Call(ctx, r.file(Key(at), ".sock"), op, nil, reply)
+			return ctl.Call(ctx, r.file(Key(at), ".sock"), op, args, reply)
 		}
 		if at == filepath.Dir(at) {
 			return notMounted(op, dir)

@@ -229,3 +229,15 @@ func busy(dir string, users []string) error {
 	return errs.E("umount", errs.Busy, msg, nil).
 		WithHint("close those files and leave the directory, or detach it with --lazy")
 }
+
+// Unmount is umount2(2) without the daemon's help. errs.Busy names the users of dir.
+func Unmount(dir string, flags int) error {
+	if flags != 0 {
+		return unmount(dir, flags)
+	}
+	used, err := unmountUnused(dir)
+	if errs.Is(err, errs.Busy) {
+		return busy(dir, used)
+	}
+	return err
+}

@@ -226,5 +226,6 @@ func Deps(version string) cli.Deps {
 		ControlPlane: Runner{Version: version}.ControlPlane,
 		EndSandboxes: Runner{Version: version}.EndSandboxes,
 		ServeMounter: Runner{Version: version}.Mounter,
+		Proxy:        Runner{Version: version}.Proxy,
 	}
 }

@@ -45,7 +45,7 @@ func (r joinRecord) save(c *cluster.ServerConfig) error {
 func peerClient(c *cluster.ServerConfig, key *trust.Key) (*metaclient.Client, error) {
 	var servers []string
 	for _, p := range c.Peers {
-		if p.Address != c.Listen {
+		if p.Address != c.Address() {
 			servers = append(servers, p.Address)
 		}
 	}
@@ -175,7 +175,7 @@ func joinGroups(ctx context.Context, c *cluster.ServerConfig, key *trust.Key, lo
 		return err
 	}
 	for group := range uint32(c.Groups + 1) {
-		call := &meta.JoinCall{Group: group, Server: meta.ServerInfo{ID: chunk.ServerID(c.ID), Address: c.Listen}}
+		call := &meta.JoinCall{Group: group, Server: meta.ServerInfo{ID: chunk.ServerID(c.ID), Address: c.Address()}}
 		warnAt := time.Now().Add(5 * time.Second)
 		for {
 			var reply meta.JoinReply

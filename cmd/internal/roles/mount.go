@@ -27,15 +27,25 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 		return nil, err
 	}
 	reg := r.registry("mount")
-	done := obs.Waiting(log.With("servers", c.Servers), "the metadata servers")
+	network, servers, err := connectVia(ctx, c.Servers, c.Proxy)
+	if err != nil {
+		return nil, err
+	}
+	done := obs.Waiting(log.With("servers", servers), "the metadata servers")
 	client, err := fuseclient.Open(ctx, fuseclient.Config{
 		Meter:   fuseclient.NewMeter(reg),
-		Servers: c.Servers, Network: rpc.TCP{}, Token: c.Token, Key: c.Key, Drive: c.Drive, Path: c.Path,
+		Servers: servers, Network: network, Token: c.Token, Key: c.Key, Drive: c.Drive, Path: c.Path,
 		CreatePath: c.Mode != meta.ReadOnly, Mode: c.Mode, Strict: c.Strict, Dir: c.Dir, AllowOther: c.AllowOther, Log: log,
 		Disk: fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg},
 	})
 	done()
 	if err != nil {
+		return nil, err
+	}
+	if err := client.ReachChunkServers(ctx, reachTimeout); err != nil {
+		closing, cancel := context.WithTimeout(ctx, closeWait)
+		defer cancel()
+		_ = client.Close(closing) // unused; the session expires otherwise
 		return nil, err
 	}
 	cfg := kernel.Config{
@@ -122,6 +132,14 @@ func (f *filesystem) Flush(ctx context.Context) error {
 
 // Sync implements mountd.Filesystem.
 func (f *filesystem) Sync(ctx context.Context) error { return f.client.Sync(ctx) }
+
+// Quiesce implements mountd.Filesystem.
+func (f *filesystem) Quiesce(ctx context.Context, force bool) error {
+	return f.client.Quiesce(ctx, force)
+}
+
+// Resume implements mountd.Filesystem.
+func (f *filesystem) Resume(ctx context.Context) error { return f.client.Resume(ctx) }
 
 // Health implements mountd.Filesystem.
 func (f *filesystem) Health() mountd.Health {

@@ -87,7 +87,7 @@ func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slo
 	if err != nil {
 		return err
 	}
-	addr := c.Listen
+	addr := c.Address()
 	var peers []consensus.Peer
 	for _, p := range c.Peers {
 		if p.ID == 0 {
@@ -211,7 +211,10 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	go func() { served <- mux.Serve() }()
 	stopMetrics := serveMetrics(reg, mux.HTTP(), log)
 	defer stopMetrics()
-	log.Info("chunk server started", "address", c.Listen)
+	log.Info("chunk server started", "address", c.Address())
+	if cluster.Wildcard(c.Address()) {
+		log.Warn("other hosts cannot dial a wildcard address; set --advertise", "address", c.Address())
+	}
 
 	joined := make(chan error, 1)
 	jctx, cancel := context.WithCancel(ctx)
@@ -240,7 +243,7 @@ func join(ctx context.Context, mc *metaclient.Client, c cluster.ServerConfig, in
 	}
 	call := &meta.RegisterCall{
 		Cluster:     hexID(c.Cluster),
-		Server:      meta.ServerInfo{ID: chunk.ServerID(c.ID), Address: c.Listen, Host: host, Rack: c.Rack, Zone: c.Zone},
+		Server:      meta.ServerInfo{ID: chunk.ServerID(c.ID), Address: c.Address(), Host: host, Rack: c.Rack, Zone: c.Zone},
 		Incarnation: incarnation,
 	}
 	for {

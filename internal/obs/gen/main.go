@@ -26,6 +26,7 @@ var roles = []struct{ title, dirs string }{
 	{"Chunk server", "cmd/internal/roles"},
 	{"Mounts, including those in sandboxes", "fuseclient fuseclient/kernel fuseclient/internal/diskcache"},
 	{"Control plane", "controlplane/api"},
+	{"Proxy", "cmd/internal/proxy"},
 }
 
 const intro = `# Metrics

@@ -1,0 +1,101 @@
+package cli
+
+import (
+	"context"
+	"crypto/ed25519"
+	"io"
+
+	"agentdrive/cmd/internal/proxy"
+	"agentdrive/metaserver/capability"
+)
+
+var (
+	tokenFileFlag = Flag{Name: "token-file", Type: Text, Value: "FILE", Help: `authenticate with a token from "token create" instead of the cluster key`}
+	proxyFlag     = Flag{Name: "proxy", Type: Text, Value: "ADDRESS", Help: `reach the cluster through "agentdrive proxy" at HOST:PORT, unix:PATH or vsock:CID:PORT`}
+)
+
+// ProxyConfig says how to run a proxy.
+type ProxyConfig struct {
+	Listen         string
+	Servers        []string          // metaservers
+	Cluster        ed25519.PublicKey // identity that they must prove
+	MaxConnections int
+	Metrics        string // address, or ""
+	Log            io.Writer
+	LogLevel       string
+	LogFormat      string
+}
+
+func proxyCommand() *Command {
+	return &Command{
+		Name: "proxy", Run: runProxy, Daemon: true, Summary: "let virtual machines reach the cluster through one address",
+		Help: `Runs until SIGTERM. A guest mounts with --proxy and a token. The proxy connects it to the cluster's current servers and to nothing else. Traffic is encrypted between the guest and each server, which checks the token; the proxy cannot read it and adds no rights.
+
+The proxy needs the cluster key, or any token of the cluster, only to recognize the servers. It keeps no state: mounts reconnect after a restart. Access to a Unix socket is limited to the proxy's user and group.`,
+		Flags: []Flag{
+			{Name: "listen", Type: Text, Value: "ADDRESS", Help: "HOST:PORT, unix:PATH or vsock:PORT"},
+			dataFlag, serversFlag, keyFlag, tokenFileFlag,
+			{Name: "max-connections", Type: Number, Value: "N", Default: "16384", Help: "connections to serve at once; further ones wait"},
+			{Name: "metrics", Type: Address, Value: "HOST:PORT", NoEnv: true, Help: "serve Prometheus metrics at this address"},
+			logLevelFlag,
+		},
+		Examples: []Example{
+			{"agentdrive proxy --listen vsock:7000", "for the guests of this host"},
+			{"agentdrive mount demo /mnt/demo --proxy vsock:2:7000 --token-file demo.token", "in a guest"},
+		},
+	}
+}
+
+func runProxy(ctx context.Context, a *App, in *Input) (err error) {
+	c := ProxyConfig{
+		Listen: in.text("listen"), MaxConnections: in.number("max-connections"), Metrics: in.text("metrics"),
+		Log: a.Stderr, LogLevel: in.text("log-level"), LogFormat: logFormat(a),
+	}
+	if c.Listen == "" {
+		return usage("a proxy needs --listen").WithHint("for example --listen vsock:7000, unix:/run/agentdrive.sock or 10.0.0.1:7000")
+	}
+	if c.MaxConnections == 0 {
+		return usage("--max-connections must be at least 1")
+	}
+	if c.Servers, err = servers(in); err != nil {
+		return err
+	}
+	if c.Cluster, err = clusterIdentity(in); err != nil {
+		return err
+	}
+	return a.Proxy(ctx, c)
+}
+
+func clusterIdentity(in *Input) (ed25519.PublicKey, error) {
+	token, err := readToken(in)
+	if err != nil {
+		return nil, err
+	}
+	if token != "" {
+		_, identity, err := capability.Parse(token)
+		return identity, err
+	}
+	key, err := clusterKey(in)
+	if err != nil {
+		return nil, err
+	}
+	if key == nil {
+		return nil, usage("--servers needs --key or --token-file")
+	}
+	return key.Public(), nil
+}
+
+// route returns the metaservers, or the proxy that takes their place. A flag
+// overrides the other's environment variable.
+func route(in *Input) (list []string, via string, err error) {
+	via = in.text("proxy")
+	switch {
+	case via != "" && in.given["proxy"] && in.given["servers"]:
+		return nil, "", usage("--proxy and --servers are mutually exclusive").WithHint("the proxy knows the servers")
+	case via != "" && !in.given["servers"]:
+		_, err = proxy.NewNetwork(via)
+		return nil, via, err
+	}
+	list, err = servers(in)
+	return list, "", err
+}

@@ -1,0 +1,146 @@
+package core
+
+import (
+	"fmt"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// Quiesce is a request: publish everything, close the session, and hold later
+// requests until Wake. Answer: *meta.EmptyResult. Locks and unlinked open files would
+// end with the session, so they fail it with errs.Busy unless Force is set. A
+// Quiesce that fails or is cancelled leaves the client running.
+type Quiesce struct{ Force bool }
+
+// Wake ends a Quiesce. The client continues in a new session.
+type Wake struct{}
+
+func (Wake) event() {}
+
+// quiescence is the state of a Quiesce.
+type quiescence struct {
+	on      bool
+	force   bool
+	closed  bool       // the session has ended
+	leaving bool       // wake as soon as possible
+	req     *request   // the Quiesce, until it is answered
+	held    []*request // in order of arrival
+}
+
+// holdBack takes a Quiesce, and the requests that must wait for its end.
+func (c *Client) holdBack(r *request) bool {
+	q := &c.quiescence
+	if o, ok := r.what.(Quiesce); ok {
+		if q.req != nil || q.leaving {
+			c.answer(r, nil, errs.E("quiesce", errs.Busy, "another quiesce or resume is in progress", nil))
+		} else {
+			q.on, q.force, q.req = true, o.Force, r
+		}
+		return true
+	}
+	if !q.on {
+		return false
+	}
+	// While data is being published, reads and dirty pages go on: a recall may need them.
+	r.held = q.closed || c.ses.closeSent || changes(r.what)
+	switch o := r.what.(type) {
+	case Shutdown:
+		r.held, q.leaving = false, true
+	case Flush, Fsync, SyncAll:
+		r.held = false // nothing is left to publish
+	case WriteFile:
+		r.held = r.held || !o.Writeback
+	}
+	if r.held {
+		q.held = append(q.held, r)
+	}
+	return r.held
+}
+
+// quiesceDue advances a Quiesce.
+func (c *Client) quiesceDue() {
+	q, s := &c.quiescence, &c.ses
+	if !q.on {
+		return
+	}
+	if q.req != nil && q.req.done { // cancelled
+		q.req, q.leaving = nil, true
+	}
+	switch {
+	case s.phase == phaseEnded:
+		*q = quiescence{}
+	case s.closeSent:
+	case q.leaving:
+		c.wake()
+	case q.closed:
+		// A held request may block an invalidation until Wake.
+		if q.req != nil && (len(c.leases.invals) == 0 || len(q.held) > 0) {
+			c.answer(q.req, &meta.EmptyResult{}, nil)
+			q.req = nil
+		}
+	case c.drain() && s.phase == phaseReady:
+		if err := c.boundToSession(); err != nil && !q.force {
+			c.answer(q.req, nil, err)
+			c.wake()
+			return
+		}
+		s.closeSent = true
+		c.send(&meta.Close{})
+	}
+}
+
+// boundToSession returns an error if applications use something that ends with the session.
+func (c *Client) boundToSession() error {
+	unlinked := 0
+	c.files.Scan(func(ino meta.Ino, f *file) bool {
+		if n := c.nodeOf(ino); f.handles > 0 && n != nil && (n.gone || n.attrOK && n.attr.Nlink == 0) {
+			unlinked++
+		}
+		return true
+	})
+	if locks := len(c.locks.Owned(0)); locks+unlinked > 0 {
+		return errs.E("quiesce", errs.Busy, fmt.Sprintf("file locks (%d) and deleted files that are still open (%d) would be lost", locks, unlinked), nil).
+			WithHint("close those files, or use --force: they then fail with an error until they are reopened")
+	}
+	return nil
+}
+
+// quiesced handles the end of a session that was closed on purpose. It reports
+// whether that was for a Quiesce.
+func (c *Client) quiesced(cause *errs.Error) bool {
+	s := &c.ses
+	if !c.quiescence.on || c.shutdown != nil {
+		return false
+	}
+	c.quiescence.closed = true
+	s.id, s.phase, s.closeSent, s.renewals = 0, phaseDown, false, nil
+	s.stream++ // ignore the end of the old one
+	c.voidRecalls()
+	c.opsStreamDown()
+	c.pinsStreamDown()
+	c.loseSession(cause)
+	c.say(StateConnecting, nil, "quiesced; operations wait for `agentdrive resume`")
+	return true
+}
+
+func (c *Client) wake() {
+	q := c.quiescence
+	c.quiescence = quiescence{}
+	if q.req != nil {
+		c.answer(q.req, nil, errs.E("quiesce", errs.Canceled, "the mount was resumed", nil))
+	}
+	if q.closed {
+		c.renonce() // only now: each copy of a restored machine needs its own
+		c.calm()
+		c.say(StateConnecting, nil, "looking for the leader")
+		c.connect("", 0)
+	}
+	for _, r := range q.held {
+		if !r.done {
+			c.reqs.Delete(r.id)
+			c.unlockDirs(r)
+			c.request(Request{ID: r.id, Op: r.what})
+		}
+	}
+}

@@ -1,0 +1,34 @@
+package server
+
+import (
+	"testing"
+
+	"google.golang.org/grpc/metadata"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/history"
+	"agentdrive/metaserver/meta"
+)
+
+func TestCopyOfAClientCannotResume(t *testing.T) {
+	var all histories
+	resume := func(client *history.Sender, term uint64) error {
+		stream, claim := client.Begin()
+		s := all.follow(metadata.NewIncomingContext(t.Context(), metadata.Pairs(history.Header, string(claim))))
+		client.Sending(stream, []byte("resume"))
+		return s.received([]byte("resume"), &meta.Resume{Nonce: [16]byte{1}}, func() (uint64, bool) { return term, true })
+	}
+	var client, clone history.Sender
+	for range 2 {
+		if err := resume(&client, 1); err != nil {
+			t.Fatalf("the client: %v", err)
+		}
+		if err := resume(&clone, 1); !errs.Is(err, errs.Expired) {
+			t.Fatalf("its copy: %v", err)
+		}
+	}
+	// In term 2 the client used another server, and forgot its earlier streams.
+	if err := resume(new(history.Sender), 3); err != nil {
+		t.Fatalf("in a later term: %v", err)
+	}
+}
