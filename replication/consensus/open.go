@@ -44,7 +44,7 @@ func openWith(cfg Config, seams logSeams) (*Group, error) {
 	g := newGroup(cfg)
 	var err error
 	g.state, err = store.Open(store.Options{ // its lock guards the whole directory
-		Dir: filepath.Join(cfg.Dir, "state"), Log: cfg.Log, MemTable: cfg.Tuning.MemTable,
+		Dir: filepath.Join(cfg.Dir, stateName), Log: cfg.Log, MemTable: cfg.Tuning.MemTable,
 		Reserve: cfg.Reserve, Stop: g.ctx.Done(),
 	})
 	if err != nil {

@@ -79,7 +79,7 @@ func (p *problems) addReplica(server uint32, g meta.GroupState) {
 	}
 	for _, other := range g.Health.Differs {
 		p.add(fmt.Sprintf("metaservers %d and %d hold different state for group %d", min(server, other), max(server, other), g.Group),
-			"start all metaservers: the replica that disagrees with the majority stops and logs how to rebuild it")
+			"start all metaservers: the replica that disagrees with the majority is rebuilt from it")
 	}
 }
 

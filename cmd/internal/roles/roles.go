@@ -44,7 +44,7 @@ func (r Runner) Run(ctx context.Context, c cluster.ServerConfig) error {
 	log = log.With("role", c.Role, "id", c.ID)
 	switch c.Role {
 	case cluster.Metaserver:
-		return r.metaserver(ctx, c, log)
+		return r.selfHealingMetaserver(ctx, c, log)
 	case cluster.Chunkserver:
 		return r.chunkserver(ctx, c, log)
 	}

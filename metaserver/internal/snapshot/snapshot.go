@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"sync"
 	"time"
@@ -39,14 +40,8 @@ func Take(ctx context.Context, c *Cluster) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Snapshot{Files: files, Groups: uint32(c.Map().Groups) + 1, cluster: c, hold: rand.Text(), started: time.Now()}
-	ctx, s.stop = context.WithCancel(ctx)
-	s.renew(ctx, false)
-	s.renewal.Go(func() {
-		for Sleep(ctx, renewInterval) == nil {
-			s.renew(ctx, false)
-		}
-	})
+	s := &Snapshot{Files: files, Groups: uint32(c.Map().Groups) + 1, cluster: c}
+	s.startHold(ctx)
 	for attempt := 1; ; attempt++ {
 		err = s.fetch(ctx, attempt <= exactAttempts)
 		if !errs.Is(err, errs.Again) || attempt == maxAttempts || Sleep(ctx, 100*time.Millisecond) != nil {
@@ -60,6 +55,38 @@ func Take(ctx context.Context, c *Cluster) (*Snapshot, error) {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
+}
+
+// Export writes the current state of one group, as its leader has it.
+func Export(ctx context.Context, c *Cluster, group uint32, w io.Writer) error {
+	s := &Snapshot{cluster: c}
+	s.startHold(ctx)
+	defer s.releaseHold()
+	var opened OpenReply
+	if err := c.Call(ctx, group, CallOpen, &Ref{s.hold, group}, &opened); err != nil {
+		return err
+	}
+	return s.read(ctx, Ref{s.hold, group}, opened.Address, func(piece []byte) error {
+		_, err := w.Write(piece)
+		return err
+	})
+}
+
+func (s *Snapshot) startHold(ctx context.Context) {
+	s.hold, s.started = rand.Text(), time.Now()
+	ctx, s.stop = context.WithCancel(ctx)
+	s.renew(ctx, false)
+	s.renewal.Go(func() {
+		for Sleep(ctx, renewInterval) == nil {
+			s.renew(ctx, false)
+		}
+	})
+}
+
+func (s *Snapshot) releaseHold() {
+	s.stop()
+	s.renewal.Wait()
+	s.renew(context.Background(), true)
 }
 
 // Sleep waits for d, or until ctx ends.
@@ -113,7 +140,13 @@ func (s *Snapshot) download(ctx context.Context, ref Ref, address string) error 
 	if err != nil {
 		return err
 	}
-	defer f.Close()
+	return errors.Join(s.read(ctx, ref, address, func(piece []byte) error {
+		_, err := f.Write(piece)
+		return TempError(err)
+	}), f.Close())
+}
+
+func (s *Snapshot) read(ctx context.Context, ref Ref, address string, write func([]byte) error) error {
 	for {
 		var piece ReadReply
 		request, cancel := context.WithTimeout(ctx, s.cluster.Timeout)
@@ -123,18 +156,16 @@ func (s *Snapshot) download(ctx context.Context, ref Ref, address string) error 
 			return errs.E("", errs.Again, fmt.Sprintf("lost the snapshot of group %d", ref.Group), err)
 		}
 		if err != nil || len(piece.Data) == 0 {
-			return errors.Join(err, f.Close())
+			return err
 		}
-		if _, err := f.Write(piece.Data); err != nil {
-			return TempError(err)
+		if err := write(piece.Data); err != nil {
+			return err
 		}
 	}
 }
 
 // Close releases the hold and removes the files.
 func (s *Snapshot) Close() error {
-	s.stop()
-	s.renewal.Wait()
-	s.renew(context.Background(), true)
+	s.releaseHold()
 	return s.Files.Close()
 }
