@@ -24,7 +24,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"strings"
 
 	"agentdrive/internal/errs"
 )
@@ -38,6 +37,10 @@ type Key struct {
 	secret   [SecretSize]byte
 	identity ed25519.PrivateKey
 	codes    []byte
+
+	// Of a successor.
+	replaced []ed25519.PublicKey
+	storage  []byte
 }
 
 // New makes the secret of a new cluster.
@@ -115,9 +118,9 @@ func (k *Key) Checks(purpose string, message, code []byte) bool {
 func (k *Key) String() string { return "cluster key " + hex.EncodeToString(k.Public()[:4]) }
 
 // Text is the content of a key file.
-func (k *Key) Text() []byte { return []byte(hex.EncodeToString(k.secret[:]) + "\n") }
+func (k *Key) Text() []byte { return []byte(hex.EncodeToString(k.secret[:]) + "\n" + k.history()) }
 
-// Load reads a key file: the secret in hex. One that other users may read is
+// Load reads a key file: the secret in hex, and what a successor inherits. One that other users may read is
 // refused. errs.NotExist if there is none.
 func Load(path string) (*Key, error) {
 	fi, err := os.Stat(path)
@@ -136,10 +139,10 @@ func Load(path string) (*Key, error) {
 	if err != nil {
 		return nil, errs.E("cluster.key", errs.IO, "", err)
 	}
-	secret, err := hex.DecodeString(strings.TrimSpace(strings.TrimPrefix(string(b), "\ufeff")))
-	if err != nil || len(secret) != SecretSize {
-		return nil, errs.E("cluster.key", errs.Corrupt, path+" does not hold a cluster key (64 hex digits)", err).
+	k, ok := parse(string(b))
+	if !ok {
+		return nil, errs.E("cluster.key", errs.Corrupt, path+" does not hold a cluster key (64 hex digits)", nil).
 			WithHint("copy it again from another server of the cluster")
 	}
-	return FromSecret(secret)
+	return k, nil
 }

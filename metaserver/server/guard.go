@@ -66,6 +66,9 @@ func (h *host) admit(st *clientStream, frames []meta.Frame) error {
 				return err
 			}
 			c.Token, c.Facts = nil, factsOf(&k)
+			h.guard.bind(&f.Nonce)
+		case *meta.Resume:
+			h.guard.bind(&f.Nonce)
 		case *meta.Renew:
 			if len(f.Token) == 0 {
 				continue
@@ -80,6 +83,14 @@ func (h *host) admit(st *clientStream, frames []meta.Frame) error {
 		}
 	}
 	return nil
+}
+
+// bind ties a session's secret to a rotated key. A session needs no token to resume,
+// so it would otherwise outlive the key that admitted it.
+func (g *guard) bind(nonce *[16]byte) {
+	if g.key.Rotated() {
+		copy(nonce[:], g.key.Code("session", nonce[:]))
+	}
 }
 
 // check verifies the token of a capability, and that it allows it.

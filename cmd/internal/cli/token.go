@@ -17,9 +17,12 @@ import (
 
 func keyCommand() *Command {
 	return &Command{
-		Name: "key", Run: runKey, Summary: "generate the key file for a new multi-host cluster",
-		Help: `Copy the file to every server and to the hosts from which you administer the cluster. Keep it secret: it grants full access to all data. "agentdrive up" generates its own key.`,
-		Args: []Arg{{Name: "FILE", Help: "file to create; it must not exist"}},
+		Name: "key", Run: runKey, Summary: "generate the key file for a new multi-host cluster, or to rotate a key",
+		Help: `Copy the file to every server and to the hosts from which you administer the cluster. Keep it secret: it grants full access to all data. "agentdrive up" generates its own key.
+
+To rotate a cluster's key, create the new one with --replaces, unmount everything, stop all servers and start them with the new file. The old key and all its tokens then stop working.`,
+		Flags: []Flag{{Name: "replaces", Type: Text, Value: "FILE", NoEnv: true, Help: "the current key file of the cluster whose key is to be rotated"}},
+		Args:  []Arg{{Name: "FILE", Help: "file to create; it must not exist"}},
 		Examples: []Example{
 			{"agentdrive key /etc/agentdrive.key", "then start the servers with --key /etc/agentdrive.key"},
 		},
@@ -31,7 +34,15 @@ func runKey(_ context.Context, a *App, in *Input) error {
 	if err != nil {
 		return usage("FILE: %v", err)
 	}
-	if err := cluster.MakeKey(file); err != nil {
+	key := trust.New()
+	if in.given["replaces"] {
+		old, err := trust.Load(in.text("replaces"))
+		if err != nil {
+			return err
+		}
+		key = old.Successor()
+	}
+	if err := cluster.WriteKey(file, key); err != nil {
 		return err
 	}
 	return a.result(map[string]string{"key": file}, "wrote a new cluster key to %s; copy it to the cluster's hosts and keep it secret", file)

@@ -12,12 +12,15 @@ import (
 
 // MakeKey writes the key of a new cluster to a file that does not exist yet:
 // errs.Exist.
-func MakeKey(file string) error {
+func MakeKey(file string) error { return WriteKey(file, trust.New()) }
+
+// WriteKey is MakeKey for a given key.
+func WriteKey(file string, key *trust.Key) error {
 	if _, err := os.Lstat(file); !errors.Is(err, fs.ErrNotExist) {
 		return errs.E("cluster.key", errs.Exist, file+" exists", err).
-			WithHint("keep it: a cluster cannot change its key")
+			WithHint("keep it; to rotate the key, write another file with `agentdrive key NEW --replaces OLD`")
 	}
-	return atomicfile.Write(file, trust.New().Text())
+	return atomicfile.Write(file, key.Text())
 }
 
 // ServerKey gives the key of a server: that of the file, a copy of which is kept
@@ -39,11 +42,14 @@ func ServerKey(c ServerConfig) (*trust.Key, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case kept == nil:
+	case kept == nil || key.Replaces(kept):
 		if err := os.MkdirAll(c.Data, 0o755); err != nil {
 			return nil, errs.E("server.key", errs.IO, c.Data, err)
 		}
 		return key, atomicfile.Write(own, key.Text())
+	case kept.Replaces(key):
+		return nil, errs.E("server.key", errs.Mismatch, "the key in "+c.KeyFile+" has been replaced", nil).
+			WithHint("use the new key, of which " + own + " is a copy")
 	case !kept.Public().Equal(key.Public()):
 		return nil, errs.E("server.key", errs.Mismatch, c.Data+" belongs to a cluster whose key differs from "+c.KeyFile, nil).
 			WithHint("start it with the key of its own cluster, or on an empty --data directory")

@@ -83,7 +83,7 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 		Records: records, Directory: directory, Volumes: catalog, TemplateScratch: cli.TemplateScratch(c.Data),
 		Drives: drive.Servers{Client: mc}, Tokens: signer{c.Key, mc}, Workspace: plane.Workspace, Regions: regions,
 		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL, MaxLifetime: longest, Version: r.Version, Log: log, Metrics: r.registry("controlplane"),
-		SecretKey: string(c.Key.Code("workload variables", nil)), WorkloadLogs: filepath.Join(string(c.Dir), "workload-logs"),
+		SecretKey: string(c.Key.StorageKey()), WorkloadLogs: filepath.Join(string(c.Dir), "workload-logs"),
 		Mounts: cli.Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),
 		PreviewDomains: c.Config.PreviewDomains, GatewayTLS: addressOf(c.GatewayTLS),
 		Feed: func(ctx context.Context, call meta.FeedCall) (reply meta.FeedReply, err error) {
