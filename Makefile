@@ -55,7 +55,7 @@ test-vm: ## mounts in a QEMU guest with Debian's kernel: proxy, NBD, pause, snap
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -timeout 30m -run '^TestVirtualMachine$$' ./bench/e2e
 
 chaos: ## seeded faults under load for DURATION (20m); SEED chooses them
-	@scripts/install fusermount3 git fio sqlite3
+	@scripts/install fusermount3 git fio sqlite3 mkfs.ext4 minio
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -timeout 0 -run '^TestChaos$$' ./bench/e2e \
 		-chaos.duration $(DURATION) -chaos.seed $(SEED)
 

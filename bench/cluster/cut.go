@@ -42,6 +42,12 @@ func (c *Cluster) setApart() {
 	}
 }
 
+// SpawnApart is Spawn for a server that can be Cut off.
+func (c *Cluster) SpawnApart(name string, args ...string) int {
+	c.t.Helper()
+	return c.spawn(name, c.apart(name, append([]string{c.o.Bin}, args...))...)
+}
+
 // MountApart is Mount for a mount that can be Cut off.
 func (c *Cluster) MountApart(drive, name string, flags ...string) string {
 	c.t.Helper()

@@ -5,7 +5,6 @@ package e2e
 import (
 	"bytes"
 	"encoding/json"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,7 +13,6 @@ import (
 	"testing"
 
 	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"agentdrive/bench/cluster"
 	"agentdrive/metaserver/backup"
@@ -28,43 +26,10 @@ func runBackup(t *testing.T, c *cluster.Cluster, dest string) (result backup.Res
 	return result
 }
 
-// startMinIO serves the bucket "backups" on loopback, and points the environment at it.
-func startMinIO(t *testing.T, c *cluster.Cluster) (client *minio.Client, stop func()) {
-	const address, user, password = "127.0.0.1:19000", "tester", "not-a-secret"
-	t.Setenv("PATH", os.Getenv("PATH")+":"+strings.TrimSpace(must(t, ".", "realpath", "-m", "../../bin/tools")))
-	dir := t.TempDir()
-	server := exec.Command("minio", "server", "--quiet", "--address", address, "--certs-dir", dir+"/certs", dir+"/data")
-	server.Env = []string{"HOME=" + dir, "MINIO_ROOT_USER=" + user, "MINIO_ROOT_PASSWORD=" + password, "MINIO_BROWSER=off", "MINIO_UPDATE=off"}
-	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := server.Start(); err != nil {
-		t.Fatalf("%v; `make test-long` installs it", err)
-	}
-	stop = func() { _, _ = server.Process.Kill(), server.Wait() }
-	t.Cleanup(stop)
-	c.Eventually("MinIO is ready", func() bool {
-		r, err := http.Get("http://" + address + "/minio/health/cluster")
-		return err == nil && r.Body.Close() == nil && r.StatusCode == http.StatusOK
-	})
-	client, err := minio.New(address, &minio.Options{Creds: credentials.NewStaticV4(user, password, "")})
-	if err == nil {
-		err = client.MakeBucket(t.Context(), "backups", minio.MakeBucketOptions{})
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	for name, value := range map[string]string{
-		"AWS_ENDPOINT_URL_S3": "http://" + address, "AWS_ACCESS_KEY_ID": user, "AWS_SECRET_ACCESS_KEY": password,
-		"AWS_SESSION_TOKEN": "", "AWS_SHARED_CREDENTIALS_FILE": dir + "/none", "AWS_CONFIG_FILE": dir + "/none",
-	} {
-		t.Setenv(name, value)
-	}
-	return client, stop
-}
-
 func TestBackupToS3(t *testing.T) {
 	fit(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary, Groups: 2})
-	client, stopS3 := startMinIO(t, c)
+	s3 := startMinIO(t)
 	const dest = "S3://backups/with space/"
 	mounts := map[string]string{}
 	for i, drive := range []string{"one", "two"} {
@@ -83,10 +48,8 @@ func TestBackupToS3(t *testing.T) {
 	}
 	restored.Do("fsck")
 
-	var block minio.ObjectInfo
-	for block = range client.ListObjects(t.Context(), "backups", minio.ListObjectsOptions{Prefix: "with space/blocks/", Recursive: true}) {
-	}
-	if _, err := client.PutObject(t.Context(), "backups", block.Key, bytes.NewReader(make([]byte, block.Size)), block.Size, minio.PutObjectOptions{}); err != nil {
+	block := s3.objects("with space/blocks/")[0]
+	if _, err := s3.PutObject(t.Context(), "backups", block.Key, bytes.NewReader(make([]byte, block.Size)), block.Size, minio.PutObjectOptions{}); err != nil {
 		t.Fatal(err)
 	}
 	wantFailure(t, c.Run("restore", dest, "--verify-only"), "fails its checksum")
@@ -96,7 +59,7 @@ func TestBackupToS3(t *testing.T) {
 	wantFailure(t, c.Run("backup", "s3://absent"), "create the bucket")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong")
 	wantFailure(t, c.Run("backup", dest), "check the credentials")
-	stopS3()
+	s3.stop()
 	wantFailure(t, c.Run("backup", dest), "connection refused")
 	t.Setenv("AWS_ACCESS_KEY_ID", "")
 	wantFailure(t, c.Run("backup", dest), "no S3 credentials")

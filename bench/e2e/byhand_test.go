@@ -33,7 +33,7 @@ func (h byHand) chunkserver(id int, dir, addr string) []string {
 
 // freePorts returns addresses of ports that were free just now, below those
 // that the kernel gives to outgoing connections.
-func freePorts(t *testing.T, n int) []string {
+func freePorts(t testing.TB, n int) []string {
 	t.Helper()
 	var out []string
 	for port := 17001; len(out) < n; port++ {

@@ -1,13 +1,12 @@
-//go:build long
-
 package e2e
 
 import (
-	"flag"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -16,12 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"agentdrive/bench/cluster"
-)
+	"github.com/vishvananda/netlink"
 
-var (
-	chaosDuration = flag.Duration("chaos.duration", 5*time.Minute, "how long TestChaos injects faults")
-	chaosSeed     = flag.Uint64("chaos.seed", 1, "seed of the faults of TestChaos")
+	"agentdrive/bench/cluster"
 )
 
 // chaosWorkloads are scripts for one round of work each, with its number in $1.
@@ -29,47 +25,108 @@ var (
 var chaosWorkloads = map[string]string{
 	"fio": `fio --name=fio --filename=fio.data --size=8m --bs=16k --rw=randwrite --rate=2m --fsync=32 --randseed=$1 \
 		--verify=crc32c --verify_fatal=1 --verify_state_save=0 --output=/dev/null`,
-	"git": `git init -q repo; cd repo; seq $1 20000 >file$(($1 % 20)); git add .; git commit -qm $1
+	"git": `git init -q repo; cd repo; git config gc.auto 0; seq $1 20000 >file$(($1 % 20)); git add .; git commit -qm $1
 		test "$(git -C $OTHER/repo rev-list --count HEAD)" = $1; git -C $OTHER/repo fsck; sleep 1`,
 	"sqlite": `sqlite3 rows.db "create table if not exists t(n, v); insert into t values($1, randomblob(50000))"
 		test "$(sqlite3 $OTHER/rows.db 'select count(*) from t; pragma quick_check' | xargs)" = "$1 ok"; sleep 0.2`,
 }
 
-// chaos injects one fault at a time into a cluster of three nodes.
+// chaosHost is an address in the test's own network namespace. It is not a loopback
+// address, so that servers use TCP and TLS, as between hosts.
+const chaosHost = "192.0.2.1"
+
+// chaos injects one fault at a time into three metadata servers and four chunk
+// servers, whose drive is erasure coded.
 type chaos struct {
 	*growing
+	t       *testing.T
 	random  *rand.Rand
 	members map[string][]int // ids by role
 	lastID  int
-	other   string // the second mount
+	flipped int           // files with a damaged piece
+	scale   time.Duration // of the faults' durations
+	// newDisk prepares the parent of a server's directory.
+	newDisk func(dir string)
 }
 
-func (c *chaos) pick() (role string, id int) {
-	role = []string{cluster.Meta, cluster.Chunk}[c.random.IntN(2)]
-	return role, c.members[role][c.random.IntN(3)]
+func newChaos(t *testing.T, seed uint64, scale time.Duration, newDisk func(dir string)) *chaos {
+	fit(t, "fio", "git", "sqlite3")
+	lo, err := netlink.LinkByName("lo")
+	address, parseErr := netlink.ParseAddr(chaosHost + "/32")
+	if err = errors.Join(err, parseErr); err == nil {
+		err = netlink.AddrReplace(lo, address)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &chaos{
+		growing: newEmpty(t), t: t, random: rand.New(rand.NewPCG(seed, 0)), lastID: 4, scale: scale, newDisk: newDisk,
+		members: map[string][]int{cluster.Meta: {1, 2, 3}, cluster.Chunk: {1, 2, 3, 4}},
+	}
+	for i, port := range c.ports {
+		c.ports[i] = strings.Replace(port, "127.0.0.1", chaosHost, 1)
+	}
+	c.peers = c.members[cluster.Meta]
+	c.each(func(role string, id int) { c.launch(role, id) })
+	c.c.Eventually("all servers", func() bool { return strings.Count(c.c.Run(c.admin("server", "list")...).Stdout, " up ") == 7 })
+	c.do("status", "--wait")
+	c.do("drive", "create", "demo")
+	c.do("drive", "set", "demo", "--erasure", "2+2", "--cold-after", "3s")
+	return c
 }
 
-func (c *chaos) signal(role string, id int, sig syscall.Signal) {
-	pid := c.pids[fmt.Sprintf("%s-%d", role, id)]
-	if err := syscall.Kill(pid, sig); err != nil {
-		c.t.Fatalf("%s-%d has exited: %v", role, id, err)
+func (c *chaos) each(fn func(role string, id int)) {
+	for role, ids := range c.members {
+		for _, id := range ids {
+			fn(role, id)
+		}
 	}
-	if sig == syscall.SIGKILL {
-		c.c.Gone(pid)
+}
+
+func (c *chaos) disk(role string, id int) string {
+	return filepath.Join(c.c.Root, fmt.Sprint(role, id))
+}
+
+func (c *chaos) launch(role string, id int, more ...string) {
+	if err := os.Mkdir(c.disk(role, id), 0o755); err == nil {
+		c.newDisk(c.disk(role, id))
 	}
+	name, args := fmt.Sprintf("%s-%d", role, id), c.serverArgs(role, id, more...)
+	args[slices.Index(args, "--data")+1] += "/data"
+	c.pids[name] = c.c.SpawnApart(name, args...)
 }
 
 func (c *chaos) restart(role string, id int) {
 	if role == cluster.Meta {
-		c.start(role, id, "--join")
+		c.launch(role, id, "--join")
 	} else {
-		c.start(role, id)
+		c.launch(role, id)
 	}
 }
 
-// endure lets a fault last for up to limit. The cluster must not look healthy.
+func (c *chaos) pickOf(role string) int { return c.members[role][c.random.IntN(len(c.members[role]))] }
+
+func (c *chaos) pick() (role string, id int) {
+	role = []string{cluster.Meta, cluster.Chunk}[c.random.IntN(2)]
+	id = c.pickOf(role)
+	c.t.Logf("\t%s-%d", role, id)
+	return role, id
+}
+
+func (c *chaos) pid(role string, id int) int { return c.pids[fmt.Sprintf("%s-%d", role, id)] }
+
+func (c *chaos) signal(role string, id int, sig syscall.Signal) {
+	if err := syscall.Kill(c.pid(role, id), sig); err != nil {
+		c.t.Fatalf("%s-%d has exited: %v", role, id, err)
+	}
+	if sig == syscall.SIGKILL {
+		c.c.Gone(c.pid(role, id))
+	}
+}
+
+// endure lets a fault last for up to limit times the scale. The cluster must not look healthy.
 func (c *chaos) endure(limit time.Duration) {
-	time.Sleep(time.Duration(c.random.Int64N(int64(limit))))
+	time.Sleep(time.Duration(c.random.Int64N(int64(limit * c.scale))))
 	if r := c.c.Run(c.admin("status")...); r.Code == 0 {
 		c.t.Errorf("healthy during the fault: %v", r)
 	}
@@ -78,84 +135,60 @@ func (c *chaos) endure(limit time.Duration) {
 func (c *chaos) kill() {
 	role, id := c.pick()
 	c.signal(role, id, syscall.SIGKILL)
-	c.endure(10 * time.Second)
+	c.endure(2)
 	c.restart(role, id)
 }
 
 func (c *chaos) pause() {
 	role, id := c.pick()
 	c.signal(role, id, syscall.SIGSTOP)
-	c.endure(25 * time.Second)
+	c.endure(5)
 	c.signal(role, id, syscall.SIGCONT)
 }
 
-func (c *chaos) outage() {
-	for role, ids := range c.members {
-		for _, id := range ids {
-			c.signal(role, id, syscall.SIGKILL)
-		}
-	}
-	c.endure(2 * time.Minute)
-	for role, ids := range c.members {
-		for _, id := range ids {
-			c.restart(role, id)
-		}
-	}
-}
-
-func (c *chaos) chunkDir(id int) string {
-	return filepath.Join(c.c.Root, fmt.Sprint(cluster.Chunk, id))
+func (c *chaos) partition() {
+	heal := c.c.Cut(c.pid(c.pick()))
+	c.endure(5)
+	heal()
 }
 
 func (c *chaos) emptyDisk() {
-	id := c.members[cluster.Chunk][c.random.IntN(3)]
+	id := c.pickOf(cluster.Chunk)
 	c.signal(cluster.Chunk, id, syscall.SIGKILL)
-	must(c.t, "/", "rm", "-r", c.chunkDir(id))
+	must(c.t, "/", "rm", "-r", c.disk(cluster.Chunk, id)+"/data")
 	c.restart(cluster.Chunk, id)
 }
 
-// flipBit damages one copy of a new file, which is then read.
+// flipBit damages a copy or a shard of a new file, which is then read.
 func (c *chaos) flipBit() {
-	id, n := c.members[cluster.Chunk][c.random.IntN(3)], 1<<15+c.random.IntN(1<<15)
-	name := filepath.Join(c.other, fmt.Sprint(n))
+	n := 1<<16 - 1 - c.flipped
+	name := filepath.Join(c.mount("b"), fmt.Sprint(n))
 	write(c.t, name, string(numberedContent(n)))
 	must(c.t, "/", "sync", name)
-	c.do("status", "--wait")
-	damageStored(c.t, c.chunkDir(id), numberedContent(n)[:64])
-	if err := checkNumbered(c.idleMount(), n); err != nil {
+	c.flipped++
+	servers, first := c.members[cluster.Chunk], c.random.IntN(4)
+	if !slices.ContainsFunc(slices.Concat(servers[first:], servers[:first]), func(id int) bool {
+		return damageIfStored(c.t, c.disk(cluster.Chunk, id)+"/data", numberedContent(n)[:64])
+	}) {
+		c.t.Fatal("no chunk server stores the file")
+	}
+	if err := checkNumbered(c.mount("idle"), n); err != nil {
 		c.t.Error(err)
 	}
 }
 
-func (c *chaos) idleMount() string { return filepath.Join(c.c.Root, "m", "idle") }
-
-// replace adds a server and removes another, which is dead half of the time.
-func (c *chaos) replace() {
-	role, old := c.pick()
-	if c.random.IntN(2) == 0 {
-		c.signal(role, old, syscall.SIGKILL)
-	}
-	c.lastID++
-	c.members[role] = append(slices.DeleteFunc(c.members[role], func(id int) bool { return id == old }), c.lastID)
-	c.peers = c.members[cluster.Meta]
-	c.restart(role, c.lastID)
-	c.c.Eventually("the new server", func() bool {
-		return regexp.MustCompile(fmt.Sprintf(`%s-%d +up +active`, role, c.lastID)).MatchString(c.c.Run(c.admin("server", "list")...).Stdout)
-	})
-	c.do("server", "remove", fmt.Sprintf("%s-%d", role, old))
-	c.c.Gone(c.pids[fmt.Sprintf("%s-%d", role, old)])
-}
+func (c *chaos) mount(name string) string { return filepath.Join(c.c.Root, "m", name) }
 
 // work runs chaosWorkloads until the function that it returns is called.
-func (c *chaos) work(dir string) (stop func()) {
+func (c *chaos) work() (stop func()) {
 	var stopped atomic.Bool
 	var wg sync.WaitGroup
 	for name, script := range chaosWorkloads {
 		wg.Go(func() {
 			round := 1
 			for ; !stopped.Load(); round++ {
-				env := append(slices.Clone(quiet), "OTHER="+c.other)
-				if r := cluster.Exec(c.t.Context(), dir, 10*time.Minute, env, "sh", "-ec", script, name, fmt.Sprint(round)); r.Code != 0 && c.t.Context().Err() == nil {
+				env := append(slices.Clone(quiet), "OTHER="+c.mount("b"))
+				if r := cluster.Exec(c.t.Context(), c.mount("a"), 10*time.Minute, env, "sh", "-ec", script, name, fmt.Sprint(round)); r.Code != 0 && c.t.Context().Err() == nil {
 					c.t.Errorf("%s: %v", name, r)
 					return
 				} else if r.Code != 0 {
@@ -169,45 +202,73 @@ func (c *chaos) work(dir string) (stop func()) {
 	return func() { stopped.Store(true); wg.Wait() }
 }
 
-// Applications see no error and no wrong byte through seeded faults, and fsck finds
-// nothing afterwards.
-func TestChaos(t *testing.T) {
-	fit(t, "fio", "git", "sqlite3")
-	c := &chaos{
-		growing: newGrowing(t), random: rand.New(rand.NewPCG(*chaosSeed, 0)), lastID: 3,
-		members: map[string][]int{cluster.Meta: {1, 2, 3}, cluster.Chunk: {1, 2, 3}},
-	}
-	c.add(2, 3)
-	c.peers = c.members[cluster.Meta]
-	c.do("cluster", "set", "--copies", "3")
-	c.do("status", "--wait")
-	c.c.Mount("demo", "idle", c.admin()...)
-	dir := c.c.Mount("demo", "a", c.admin()...)
-	c.other = c.c.Mount("demo", "b", c.admin()...)
-	stopFiles, stopPrograms := keepBusy(t, dir, c.other), c.work(dir)
+type chaosFault struct {
+	name   string
+	inject func()
+}
 
-	faults := map[string]func(){
-		"kill": c.kill, "pause": c.pause, "outage": c.outage, "empty disk": c.emptyDisk, "flipped bit": c.flipBit, "replace": c.replace,
+// tierBytes is the part of `drive get --json` that says where blocks are.
+type tierBytes struct {
+	Replicated uint64 `json:"replicated_bytes"`
+	Erasure    uint64 `json:"erasure_bytes"`
+	S3         uint64 `json:"s3_bytes"`
+}
+
+func (g *growing) tiers() tierBytes {
+	var drive struct{ Tiers tierBytes }
+	if err := json.Unmarshal([]byte(g.do("drive", "get", "demo", "--json")), &drive); err != nil {
+		g.t.Fatal(err)
 	}
-	deck := strings.Split("kill,kill,pause,pause,outage,empty disk,flipped bit,replace,replace", ",")
-	for i, start := 0, time.Now(); time.Since(start) < *chaosDuration && !t.Failed(); i++ {
-		if i%len(deck) == 0 {
-			c.random.Shuffle(len(deck), func(a, b int) { deck[a], deck[b] = deck[b], deck[a] })
+	return drive.Tiers
+}
+
+// slowly is do for a command that may take minutes.
+func (g *growing) slowly(args ...string) string {
+	g.t.Helper()
+	r := cluster.Exec(g.t.Context(), g.c.Root, 6*time.Minute, []string{"AGENTDRIVE_DATA=" + g.c.Data}, append([]string{binary}, g.admin(args...)...)...)
+	if r.Code != 0 {
+		g.t.Fatal(r)
+	}
+	return r.Stdout
+}
+
+// run injects all faults in a random order, again and again until the duration is
+// over. Applications must see no error and no wrong byte, and fsck only what it can repair.
+func (c *chaos) run(faults []chaosFault, duration time.Duration) {
+	t := c.t
+	for _, name := range []string{"idle", "a", "b"} {
+		c.c.Mount("demo", name, c.admin()...)
+	}
+	stopFiles, stopPrograms := keepBusy(t, c.mount("a"), c.mount("b")), c.work()
+	c.c.Eventually("erasure-coded blocks", func() bool { return c.tiers().Erasure > 0 })
+	for i, start := 0, time.Now(); (i < len(faults) || time.Since(start) < duration) && !t.Failed(); i++ {
+		if i%len(faults) == 0 {
+			c.random.Shuffle(len(faults), func(a, b int) { faults[a], faults[b] = faults[b], faults[a] })
 		}
-		t.Logf("%s %s", time.Now().Format(time.TimeOnly), deck[i%len(deck)])
-		faults[deck[i%len(deck)]]()
-		c.do("status", "--wait", "--timeout", "80s")
+		t.Logf("%s %s", time.Now().UTC().Format(time.TimeOnly), faults[i%len(faults)].name)
+		faults[i%len(faults)].inject()
+		c.slowly("status", "--wait", "--timeout", "3m")
 	}
 	stopPrograms()
-	for n := range stopFiles() {
-		if err := checkNumbered(c.idleMount(), n); err != nil {
-			t.Error(err)
+	written := stopFiles()
+	t.Logf("%d synced files; bytes in each form: %+v", written, c.tiers())
+	fresh := c.c.Mount("demo", "fresh", c.admin()...)
+	for n := range written {
+		if err := checkNumbered(fresh, n); err != nil {
+			t.Fatal(err)
 		}
 	}
-	for _, name := range []string{"idle", "a", "b"} {
-		c.c.Do("umount", filepath.Join(c.c.Root, "m", name))
+	for _, name := range []string{"idle", "a", "b", "fresh"} {
+		c.c.Do("umount", c.mount(name))
 	}
-	c.c.Run(c.admin("fsck", "--repair")...) // flipped bits that the scrub has not reached
-	c.do("status", "--wait")
-	t.Log(c.do("fsck"))
+	report := c.slowly("fsck", "--repair")
+	if t.Log(report); strings.Count(report, "bad-copy") > c.flipped {
+		t.Errorf("more bad copies than the %d flipped bits", c.flipped)
+	}
+	c.slowly("status", "--wait", "--timeout", "3m")
+}
+
+func TestChaosShort(t *testing.T) {
+	c := newChaos(t, 1, 400*time.Millisecond, func(string) {})
+	c.run([]chaosFault{{"kill", c.kill}, {"partition", c.partition}, {"empty disk", c.emptyDisk}, {"flipped bit", c.flipBit}}, 0)
 }

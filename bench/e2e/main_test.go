@@ -139,7 +139,7 @@ func wantFailure(t *testing.T, r cluster.Result, text string) {
 	}
 }
 
-func noError(t *testing.T, err error) {
+func noError(t testing.TB, err error) {
 	if t.Helper(); err != nil {
 		t.Fatal(err)
 	}

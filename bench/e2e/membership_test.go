@@ -20,7 +20,7 @@ import (
 
 // growing is a cluster of servers that are started one by one.
 type growing struct {
-	t     *testing.T
+	t     testing.TB
 	c     *cluster.Cluster
 	key   string
 	ports []string
@@ -31,11 +31,17 @@ type growing struct {
 // maxServers bounds the IDs of each role.
 const maxServers = 100
 
-// newGrowing starts one node with one copy, and creates the drive "demo".
-func newGrowing(t *testing.T) *growing {
+// newEmpty creates the key of a cluster that has no servers yet.
+func newEmpty(t testing.TB) *growing {
 	c := cluster.New(t, cluster.Options{Bin: binary})
 	g := &growing{t: t, c: c, key: filepath.Join(c.Root, "key"), ports: freePorts(t, 2*maxServers), pids: map[string]int{}, peers: []int{1}}
 	c.Do("key", g.key)
+	return g
+}
+
+// newGrowing starts one node with one copy, and creates the drive "demo".
+func newGrowing(t *testing.T) *growing {
+	g := newEmpty(t)
 	g.start(cluster.Meta, 1, "--copies", "1")
 	g.start(cluster.Chunk, 1)
 	g.do("status", "--wait")

@@ -91,12 +91,20 @@ func TestScrubRepairsDamagedCopy(t *testing.T) {
 // damageStored flips a bit of content in the segment that stores it.
 func damageStored(t *testing.T, dir string, content []byte) {
 	t.Helper()
+	if !damageIfStored(t, dir, content) {
+		t.Fatalf("no segment of %s stores the content", dir)
+	}
+}
+
+func damageIfStored(t *testing.T, dir string, content []byte) bool {
+	t.Helper()
 	segments, err := filepath.Glob(filepath.Join(dir, "seg-*"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range segments {
-		if at := bytes.Index([]byte(read(t, name)), content); at >= 0 {
+		stored, _ := os.ReadFile(name) // a running server may have removed it
+		if at := bytes.Index(stored, content); at >= 0 {
 			f, err := os.OpenFile(name, os.O_WRONLY, 0)
 			if err != nil {
 				t.Fatal(err)
@@ -105,10 +113,10 @@ func damageStored(t *testing.T, dir string, content []byte) {
 			if err = errors.Join(err, f.Close()); err != nil {
 				t.Fatal(err)
 			}
-			return
+			return true
 		}
 	}
-	t.Fatalf("no segment of %s stores the content", dir)
+	return false
 }
 
 // The only chunk server starts without its disk, as after a failed mount at boot.

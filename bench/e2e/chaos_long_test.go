@@ -1,0 +1,77 @@
+//go:build long
+
+package e2e
+
+import (
+	"flag"
+	"fmt"
+	"regexp"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"agentdrive/bench/cluster"
+)
+
+var (
+	chaosDuration = flag.Duration("chaos.duration", 0, "least time for which TestChaos injects faults; it injects each kind once")
+	chaosSeed     = flag.Uint64("chaos.seed", 1, "seed of the faults of TestChaos")
+)
+
+func (c *chaos) outage() {
+	c.each(func(role string, id int) { c.signal(role, id, syscall.SIGKILL) })
+	c.endure(30)
+	c.each(c.restart)
+}
+
+func (c *chaos) fullDisk() {
+	undo := fillDisk(c.t, c.disk(c.pick()), 0)
+	c.c.Eventually("a report of the full disk", func() bool {
+		return regexp.MustCompile(`out of (disk )?space|disk is full|nearly full`).MatchString(c.c.Run(c.admin("status")...).Stdout)
+	})
+	c.endure(4)
+	undo()
+}
+
+// replace adds a server and removes another, which is dead half of the time.
+func (c *chaos) replace() {
+	role, old := c.pick()
+	if c.random.IntN(2) == 0 {
+		c.signal(role, old, syscall.SIGKILL)
+	}
+	c.lastID++
+	c.members[role] = append(slices.DeleteFunc(slices.Clone(c.members[role]), func(id int) bool { return id == old }), c.lastID)
+	c.peers = c.members[cluster.Meta]
+	c.restart(role, c.lastID)
+	c.c.Eventually("the new server", func() bool {
+		return regexp.MustCompile(fmt.Sprintf(`%s-%d +up +active`, role, c.lastID)).MatchString(c.c.Run(c.admin("server", "list")...).Stdout)
+	})
+	c.slowly("server", "remove", fmt.Sprintf("%s-%d", role, old), "--timeout", "5m")
+	c.c.Gone(c.pid(role, old))
+	must(c.t, "/", "umount", c.disk(role, old))
+}
+
+// TestChaos is TestChaosShort with longer and more faults, a disk for each server,
+// and an S3 tier.
+func TestChaos(t *testing.T) {
+	fit(t, "mkfs.ext4")
+	s3 := startMinIO(t)
+	c := newChaos(t, *chaosSeed, 5*time.Second, func(dir string) {
+		must(t, "/", "sh", "-ec", `mkfs.ext4 -q -m 0 "$0.image" 6G; mount -o loop "$0.image" "$0"; rm "$0.image"`, dir)
+	})
+	c.do("drive", "set", "demo", "--tier", "s3://backups/chaos", "--tier-after", "90s")
+	s3Outage := func() {
+		s3.stop()
+		c.endure(6)
+		s3.start()
+	}
+	c.run([]chaosFault{
+		{"kill", c.kill}, {"kill", c.kill}, {"pause", c.pause}, {"partition", c.partition}, {"partition", c.partition},
+		{"outage", c.outage}, {"empty disk", c.emptyDisk}, {"full disk", c.fullDisk}, {"flipped bit", c.flipBit},
+		{"replace", c.replace}, {"S3 outage", s3Outage},
+	}, *chaosDuration)
+	if tiers := c.tiers(); tiers.S3 == 0 {
+		t.Errorf("the S3 tier was not used: %+v", tiers)
+	}
+}

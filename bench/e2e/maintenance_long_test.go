@@ -1,0 +1,201 @@
+//go:build long
+
+package e2e
+
+import (
+	"crypto/rand"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"agentdrive/bench/cluster"
+)
+
+var maintenanceBlocks = flag.Int("maintenance.blocks", 10_000, "blocks of the smaller cluster in BenchmarkMaintenanceMemory")
+
+// The benchmarks of this file run once, with -benchtime 1x.
+
+const mib = 1 << 20
+
+// writeRate writes and syncs a file until done says so, and returns MiB a second.
+func writeRate(t testing.TB, name string, done func(written int) bool) float64 {
+	f, err := os.Create(name)
+	piece, written, start := make([]byte, mib), 0, time.Now()
+	for rand.Read(piece); err == nil && !done(written); written++ {
+		_, err = f.Write(piece)
+	}
+	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
+		t.Fatal(err)
+	}
+	return float64(written) / time.Since(start).Seconds()
+}
+
+// emptyChunkServer restarts chunk server 1 without its data, and returns once the
+// repair has begun.
+func (g *growing) emptyChunkServer() {
+	g.killServer(cluster.Chunk, 1)
+	if err := os.RemoveAll(g.c.Root + "/chunkserver1"); err != nil {
+		g.t.Fatal(err)
+	}
+	g.startInRack(1)
+	g.c.Eventually("the repair", func() bool { return g.repairBacklog() > 0 })
+}
+
+var backlogMetric = regexp.MustCompile(`(?m)^agentdrive_repair_backlog_copies\{.*\} (\S+)$`)
+
+func (g *growing) repairBacklog() float64 {
+	m := backlogMetric.FindStringSubmatch(g.metrics(cluster.Meta, 1))
+	n, err := strconv.ParseFloat(m[1], 64)
+	if err != nil {
+		g.t.Fatal(err)
+	}
+	return n
+}
+
+func (g *growing) awaitRepair() (took time.Duration) {
+	start := time.Now()
+	for g.repairBacklog() > 0 {
+		time.Sleep(100 * time.Millisecond)
+	}
+	return time.Since(start)
+}
+
+func median(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
+
+// BenchmarkRepair refills an emptied chunk server, with and without a writer. Rates
+// count the bytes of the blocks, not those of their shards.
+func BenchmarkRepair(b *testing.B) {
+	const size, rounds = 1024, 3
+	for name, servers := range map[string]int{"copies": 3, "4+2": 6} {
+		b.Run(name, func(b *testing.B) {
+			g := startChunkServers(b, servers)
+			g.do("drive", "create", "other")
+			dir, other := g.c.Mount("demo", "a", g.admin()...), g.c.Mount("other", "b", g.admin()...)
+			writeRate(b, dir+"/data", func(written int) bool { return written == size })
+			if servers == 6 {
+				g.do("drive", "set", "demo", "--erasure", name, "--cold-after", "1s")
+				g.slowly("status", "--wait", "--for", "balanced", "--timeout", "5m")
+				g.c.Eventually("deletion of the copies", func() bool { return g.storedBytes() < 2*size*mib })
+				time.Sleep(3 * time.Second)
+			}
+			stored := g.storedBytes()
+			var repair, write, busy []float64
+			for range rounds {
+				g.emptyChunkServer()
+				repair = append(repair, size/g.awaitRepair().Seconds())
+			}
+			for i := range rounds {
+				write = append(write, writeRate(b, fmt.Sprint(other, "/idle", i), func(written int) bool { return written == size/2 }))
+				g.emptyChunkServer()
+				var repaired atomic.Bool
+				go func() { g.awaitRepair(); repaired.Store(true) }()
+				busy = append(busy, writeRate(b, fmt.Sprint(other, "/busy", i), func(written int) bool { return written == size/2 || repaired.Load() }))
+				for !repaired.Load() {
+					time.Sleep(100 * time.Millisecond)
+				}
+			}
+			b.Logf("MiB/s: write %.0f, repair %.0f, write during repair %.0f", write, repair, busy)
+			b.ReportMetric(median(repair)/median(write), "repair/write")
+			b.ReportMetric(median(busy)/median(write), "busy/idle")
+			b.ReportMetric(float64(stored)/(size*mib), "stored/byte")
+		})
+	}
+}
+
+// peakMiB samples the anonymous memory of a process until during returns.
+func peakMiB(pid int, during func()) (peak float64) {
+	done := make(chan struct{})
+	go func() { defer close(done); during() }()
+	for {
+		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+		if _, rest, ok := strings.Cut(string(status), "RssAnon:"); ok {
+			kib, _ := strconv.ParseFloat(strings.Fields(rest)[0], 64)
+			peak = max(peak, kib/1024)
+		}
+		select {
+		case <-done:
+			return peak
+		case <-time.After(20 * time.Millisecond):
+		}
+	}
+}
+
+// addBlocks writes files of one small block each.
+func addBlocks(dir string, from, to int) error {
+	const writers = 8
+	var g errgroup.Group
+	for w := range writers {
+		g.Go(func() error {
+			sub := fmt.Sprint(dir, "/", from, "-", w)
+			err := os.Mkdir(sub, 0o755)
+			for i := from + w; i < to && err == nil; i += writers {
+				var f *os.File
+				if f, err = os.Create(fmt.Sprint(sub, "/", i)); err == nil {
+					_, err = f.Write(make([]byte, 8<<10))
+					err = errors.Join(err, f.Sync(), f.Close())
+				}
+			}
+			return err
+		})
+	}
+	return g.Wait()
+}
+
+// BenchmarkMaintenanceMemory reports the peak memory of fsck, and of a newly started
+// metadata server during a repair, in a cluster and in one with ten times the blocks.
+func BenchmarkMaintenanceMemory(b *testing.B) {
+	g, have := startChunkServers(b, 3), 0
+	for _, blocks := range []int{*maintenanceBlocks, 10 * *maintenanceBlocks} {
+		dir := g.c.Mount("demo", fmt.Sprint(blocks), g.admin()...)
+		if err := addBlocks(dir, have, blocks); err != nil {
+			b.Fatal(err)
+		}
+		g.c.Do("umount", dir)
+		have = blocks
+
+		var report strings.Builder
+		fsck := exec.Command(binary, g.admin("fsck")...)
+		fsck.Stdout, fsck.Stderr = &report, &report
+		err := fsck.Start()
+		if err == nil {
+			b.ReportMetric(peakMiB(fsck.Process.Pid, func() { err = fsck.Wait() }), fmt.Sprint("fsck-MiB@", blocks))
+		}
+		if b.Log(report.String()); err != nil {
+			b.Fatal(err)
+		}
+
+		g.killServer(cluster.Meta, 1)
+		g.start(cluster.Meta, 1, "--copies", "3")
+		g.slowly("status", "--wait", "--timeout", "5m")
+		server := g.pids["metaserver-1"]
+		b.ReportMetric(peakMiB(server, func() { time.Sleep(2 * time.Second) }), fmt.Sprint("idle-MiB@", blocks))
+		g.emptyChunkServer()
+		b.ReportMetric(peakMiB(server, func() { b.Log("repair took", g.awaitRepair()) }), fmt.Sprint("repair-MiB@", blocks))
+	}
+}
+
+func (g *growing) metrics(role string, id int) string {
+	r, err := http.Get("http://" + g.address(role, id) + "/metrics")
+	if err != nil {
+		g.t.Fatal(err)
+	}
+	defer r.Body.Close()
+	text, err := io.ReadAll(r.Body)
+	if err != nil {
+		g.t.Fatal(err)
+	}
+	return string(text)
+}
