@@ -102,10 +102,6 @@ func (c *Client) sendAppend(a *appending) {
 	}
 	o.done = func(res meta.Result, err error) { c.appended(a, res, err) }
 	a.op, a.req.op = o, o
-	if c.cfg.NoLeases {
-		c.submit(o)
-		return
-	}
 	c.syncChange(o)
 }
 
@@ -117,17 +113,12 @@ func (c *Client) appended(a *appending, res meta.Result, err error) {
 			c.latePublished(p)
 		}
 		c.raiseFence(at.Attr)
-		if !c.cfg.NoLeases {
-			c.dropMap(f.ino) // maps asked for meanwhile may be older
-		}
+		c.dropMap(f.ino) // maps asked for meanwhile may be older
 		var lost error
 		if a.data.Sync && !a.req.done { // it speaks for what was written before, too
 			lost = c.report(f.ino, nil)
 		}
 		c.answer(a.req, &meta.AttrResult{Attr: c.merged(at.Attr), Off: at.Off}, lost)
-		if c.cfg.NoLeases {
-			f.keep = c.ops.last
-		}
 	} else {
 		if err == nil {
 			err = errs.E("write", errs.Corrupt, "wrong kind of result", nil)

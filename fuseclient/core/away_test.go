@@ -24,7 +24,7 @@ func TestUnlinkedFileMayBeOutside(t *testing.T) {
 		{"whole drive", meta.RootIno, &meta.Unlink{Parent: meta.RootIno, Name: "f"}, 10, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			h := newHand(t, func(c *Config) { c.NoLeases = false })
+			h := newHand(t)
 			h.up()
 			h.frame(&meta.Welcome{Session: 77, Epoch: 4, Root: dirAttr(tt.root), TTLMillis: 15000, Now: 1e18})
 			h.out = nil

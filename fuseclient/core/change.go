@@ -65,10 +65,6 @@ func (c *Client) touchedBy(body meta.Op, inos []meta.Ino) (t touched) {
 // after another mount saw the new one. inos are inodes that the operation
 // changes besides those it names.
 func (c *Client) syncChange(o *op, inos ...meta.Ino) {
-	if c.cfg.NoLeases {
-		c.submit(o)
-		return
-	}
 	t := c.touchedBy(o.body, inos)
 	o.touched = &t
 	done := o.done
@@ -372,9 +368,6 @@ func (c *Client) fillAttr(o *op, n *node, a *meta.Attr) {
 
 // learnRead takes the answer to a read into the table.
 func (c *Client) learnRead(o *op, res meta.Result, err error) {
-	if c.cfg.NoLeases {
-		return
-	}
 	switch b := o.body.(type) {
 	case *meta.Lookup:
 		n := c.grantOf(o, b.Parent)

@@ -25,15 +25,6 @@ func (c *Client) checkData() (bad string) {
 
 // checkPlaces checks the places of one file's data in the log.
 func (c *Client) checkPlaces(f *file) string {
-	if c.cfg.NoLeases {
-		if f.placed != 0 || len(f.cuts) > 0 {
-			return "records without leases"
-		}
-		return ""
-	}
-	if f.write != nil || len(f.shadows) > 0 {
-		return "data under leases is published by operations"
-	}
 	if f.placed > len(f.parts) {
 		return "more parts have a place than there are"
 	}

@@ -68,13 +68,12 @@ type Client struct {
 
 // buffers account for the data held for all files.
 type buffers struct {
-	held     int        // cost of all buffered data
-	untaken  int        // part of it that no publication has taken yet
-	parts    int        // parts under way
-	aged     *list.List // *file with untaken data, by the age of the oldest
-	queue    *list.List // *part under way, by age
-	room     []*request // writes that wait for room, in order
-	lingered []linger   // files kept for reads that are older than a publication
+	held    int        // cost of all buffered data
+	untaken int        // part of it that no publication has taken yet
+	parts   int        // parts under way
+	aged    *list.List // *file with untaken data, by the age of the oldest
+	queue   *list.List // *part under way, by age
+	room    []*request // writes that wait for room, in order
 }
 
 // New makes a client that is not connected; the first Step asks for a stream.
@@ -215,7 +214,7 @@ func (c *Client) setTimer() {
 		}
 	}
 	c.sessionTimers(want)
-	if !c.cfg.NoLeases && c.ses.phase != phaseEnded {
+	if c.ses.phase != phaseEnded {
 		c.leaseTimers(want)
 		c.invalTimers(want)
 		c.logTimers(want)

@@ -33,9 +33,8 @@ func (c *Client) finishShutdown() {
 func (c *Client) drain() bool {
 	for _, ino := range c.dirtyInos() {
 		f, _ := c.files.Get(ino)
-		if c.takeAll(f); !c.cfg.NoLeases {
-			c.placeAll(f)
-		}
+		c.takeAll(f)
+		c.placeAll(f)
 	}
 	c.log.want = c.log.last
 	c.startPuts()

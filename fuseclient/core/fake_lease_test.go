@@ -9,7 +9,6 @@ import (
 
 // fakeLeases is what a fakeServer that grants leases knows besides.
 type fakeLeases struct {
-	on        bool
 	lease     map[meta.Ino]meta.LeaseKind
 	changed   map[meta.Ino]int // counts changes by others and gates
 	recall    *meta.Recall     // outstanding
@@ -25,7 +24,7 @@ type fakeLeases struct {
 
 func (s *fakeServer) grantLeases(refuse func() bool) {
 	s.fakeLeases = fakeLeases{
-		on: true, refuse: refuse, lastGroup: 1000,
+		refuse: refuse, lastGroup: 1000,
 		lease: map[meta.Ino]meta.LeaseKind{}, changed: map[meta.Ino]int{},
 		seen: map[*meta.Reply]map[meta.Ino]int{},
 	}

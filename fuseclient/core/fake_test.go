@@ -143,10 +143,7 @@ func (s *fakeServer) frame(id meta.SessionID, f meta.Frame) (now meta.Frame, rep
 	case *meta.OpFrame:
 		return nil, s.op(id, ses, f)
 	default:
-		if s.on {
-			return s.leaseFrame(id, ses, f), nil
-		}
-		s.fault("frame %T", f)
+		return s.leaseFrame(id, ses, f), nil
 	}
 	return nil, nil
 }
@@ -164,9 +161,7 @@ func (s *fakeServer) op(id meta.SessionID, ses *fakeSession, f *meta.OpFrame) *m
 	}
 	if f.Op.Kind().IsRead() {
 		r := &meta.Reply{ID: f.ID, Outcome: s.read(f.Op)}
-		if s.on {
-			s.note(r)
-		}
+		s.note(r)
 		return r
 	}
 	if ses.acked[f.ID] {
@@ -187,7 +182,7 @@ func (s *fakeServer) op(id meta.SessionID, ses *fakeSession, f *meta.OpFrame) *m
 		}
 	}
 	r := &meta.Reply{ID: f.ID, Outcome: out}
-	if s.on && !done { // a recorded outcome is old
+	if !done { // a recorded outcome is old
 		s.note(r)
 	}
 	return r
@@ -280,9 +275,7 @@ func (s *fakeServer) touch(n *fakeInode) *meta.AttrResult {
 	s.clock++
 	n.attr.Size = uint64(len(n.data))
 	n.attr.DataVersion++
-	if s.on {
-		s.changed[n.attr.Ino]++
-	}
+	s.changed[n.attr.Ino]++
 	now := s.clock * 1000
 	if s.now != 0 {
 		now = s.now

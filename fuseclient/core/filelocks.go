@@ -202,7 +202,7 @@ func (c *Client) lockDone(o *op, abandoned bool, err error) {
 		c.locks.Set(0, x.Lock, false)
 	}
 	n := c.grantOf(o, x.Lock.Ino)
-	if n != nil && n.peek().locks.flight == 0 && c.leaseNow(n) == meta.LeaseWrite && !c.cfg.NoLeases &&
+	if n != nil && n.peek().locks.flight == 0 && c.leaseNow(n) == meta.LeaseWrite &&
 		slices.Contains(o.grants, meta.Grant{Ino: n.ino, Kind: meta.LeaseWrite}) {
 		n.ownLocks = true
 	}
@@ -281,7 +281,7 @@ func (c *Client) cancelLock(r *request) bool {
 		return false
 	}
 	o := r.op
-	if o == nil || o.id == 0 || c.cfg.NoLeases {
+	if o == nil || o.id == 0 {
 		return false
 	}
 	if _, ok := o.body.(*meta.SetLock); !ok {

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"slices"
 	"testing"
 
 	"agentdrive/chunkserver/chunk"
@@ -15,6 +16,8 @@ type hand struct {
 	now  Time
 	out  []Effect // since the last look
 	last ReqID
+
+	refusing bool // see contended
 }
 
 const testBlock = 16 << 10
@@ -22,7 +25,7 @@ const testBlock = 16 << 10
 func newHand(t *testing.T, change ...func(*Config)) *hand {
 	cfg := Config{
 		Group: 1, Open: meta.Open{Nonce: [16]byte{9}, Capability: meta.Capability{Drive: 5}},
-		BlockSize: testBlock, Inline: lazyInline, NewBlockID: testIDs(), NoLeases: true,
+		BlockSize: testBlock, Inline: lazyInline, NewBlockID: testIDs(),
 	}
 	for _, f := range change {
 		f(&cfg)
@@ -46,6 +49,35 @@ func (h *hand) step(ev Event) {
 	h.out = append(h.out, h.c.Step(h.now, ev)...)
 	if err := h.c.CheckInvariants(); err != nil {
 		h.t.Fatal(err)
+	}
+	if h.refusing {
+		h.refuseLeases()
+	}
+}
+
+// contended is ready with servers that refuse every lease, and a kernel that forgets at once.
+func contended(t *testing.T) *hand {
+	h := ready(t)
+	h.refusing = true
+	return h
+}
+
+func (h *hand) refuseLeases() {
+	for i, e := range h.out {
+		var next Event
+		switch e := e.(type) {
+		case Invalidate:
+			next = Invalidated{Token: e.Token}
+		case Send:
+			if o, ok := e.Frame.(*meta.OpFrame); ok && o.Op.Kind() == meta.KindAcquire {
+				next = FrameIn{Stream: e.Stream, Frame: &meta.Reply{ID: o.ID, Outcome: done(&meta.AcquireResult{})}}
+			}
+		}
+		if next != nil {
+			h.out = slices.Delete(h.out, i, i+1)
+			h.step(next)
+			return
+		}
 	}
 }
 

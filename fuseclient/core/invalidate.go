@@ -293,9 +293,6 @@ func (c *Client) invalFile(items []Inval, ino meta.Ino) []Inval {
 // KeepPages reports whether the kernel may keep pages of an inode that it reads
 // or writes now: a lease counts, and no recall of it is under way.
 func (c *Client) KeepPages(ino meta.Ino) bool {
-	if c.cfg.NoLeases {
-		return true
-	}
 	n := c.nodeOf(ino)
 	return n != nil && n.recalls == 0 && c.leaseNow(n) >= meta.LeaseRead
 }

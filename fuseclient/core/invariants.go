@@ -22,17 +22,11 @@ func (c *Client) CheckInvariants() error {
 				bad = "parts out of order"
 			}
 		}
-		for _, p := range f.shadows {
-			held += p.cost
-		}
 		if (f.aged != nil) != (f.dirty.bytes > 0) {
 			bad = "a file's age and its data disagree"
 		}
-		if len(f.parts) == 0 && (len(f.waiters) > 0 || f.pending != 0) {
+		if len(f.parts) == 0 && len(f.waiters) > 0 {
 			bad = "somebody waits for nothing"
-		}
-		if len(f.shadows) > 0 && f.reads == 0 {
-			bad = "shadows without reads"
 		}
 		return true
 	})

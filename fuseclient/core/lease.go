@@ -187,9 +187,6 @@ func (c *Client) lower(n *node, to meta.LeaseKind) {
 // an inode that it changed without naming it.
 func (c *Client) granted(o *op, grants []meta.Grant) {
 	o.grants = grants
-	if c.cfg.NoLeases {
-		return
-	}
 	for _, g := range grants {
 		if g.Kind == meta.LeaseNone {
 			c.outdated(g.Ino)
@@ -218,9 +215,6 @@ func (c *Client) granted(o *op, grants []meta.Grant) {
 
 // grantOf is what a reply's grants say of an inode, as far as it counts.
 func (c *Client) grantOf(o *op, ino meta.Ino) *node {
-	if c.cfg.NoLeases {
-		return nil
-	}
 	for _, g := range o.grants {
 		if g.Ino == ino && g.Kind > meta.LeaseNone {
 			if n := c.nodeOf(ino); n != nil && o.id > n.ignore && n.lease > meta.LeaseNone {
@@ -293,9 +287,6 @@ func (c *Client) leasesDue() {
 // leaseLost runs when validity passed: lifetimes are over by C3, but pages of
 // open files ask nobody.
 func (c *Client) leaseLost() {
-	if c.cfg.NoLeases {
-		return
-	}
 	var items []Inval
 	if c.cfg.IncEpoch {
 		items = append(items, Inval{Epoch: true})
@@ -338,7 +329,7 @@ func (c *Client) lifetimesEnd(n *node) Time {
 // them when the table is full.
 func (c *Client) releaseIdle() {
 	l := &c.leases
-	if c.cfg.NoLeases || c.ses.phase != phaseReady || l.turns.len == 0 {
+	if c.ses.phase != phaseReady || l.turns.len == 0 {
 		return
 	}
 	over := 0
@@ -465,7 +456,7 @@ func (c *Client) release(nodes []*node) {
 // leaseTimers tells when leases want to be looked at.
 func (c *Client) leaseTimers(want func(Time)) {
 	l := &c.leases
-	if c.ses.id != 0 && !l.lapsed && c.ses.trustUntil != 0 && !c.cfg.NoLeases {
+	if c.ses.id != 0 && !l.lapsed && c.ses.trustUntil != 0 {
 		want(c.ses.trustUntil)
 	}
 	if c.ses.phase != phaseReady {
@@ -484,9 +475,6 @@ func (c *Client) leaseTimers(want func(Time)) {
 // loseLeases drops leases and log with their session, and makes the kernel
 // forget.
 func (c *Client) loseLeases(err *errs.Error) (lost lostLog) {
-	if c.cfg.NoLeases {
-		return lost
-	}
 	items := c.everything()
 	c.loseLocks(err) // first: who waits for one is noted with the lease
 	c.forgetLeases()

@@ -10,7 +10,7 @@ import (
 
 // holding is ready with leases: the server's clock is 1e18 at the time 1e9.
 func holding(t *testing.T, change ...func(*Config)) *hand {
-	h := newHand(t, append([]func(*Config){func(c *Config) { c.NoLeases, c.IncEpoch = false, true }}, change...)...)
+	h := newHand(t, append([]func(*Config){func(c *Config) { c.IncEpoch = true }}, change...)...)
 	h.up()
 	h.frame(&meta.Welcome{Session: 77, Epoch: 4, Root: dirAttr(1), TTLMillis: 15000, Now: 1e18})
 	h.out = nil

@@ -11,7 +11,7 @@ import (
 
 // leasedData is ready for a client that asks for leases.
 func leasedData(t *testing.T, change ...func(*Config)) *hand {
-	h := ready(t, append([]func(*Config){func(c *Config) { c.NoLeases = false }}, change...)...)
+	h := ready(t, change...)
 	h.frame(&meta.Credited{FirstGroup: 50, Groups: 100, Unlimited: true})
 	h.out = nil
 	return h

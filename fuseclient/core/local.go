@@ -11,7 +11,7 @@ var errNoEntry = errs.E("lookup", errs.NotExist, "", nil)
 
 // readLocal answers a read from the table, if it knows the answer.
 func (c *Client) readLocal(r *request, body meta.Op) (done bool) {
-	if c.cfg.NoLeases || r.done {
+	if r.done {
 		return false
 	}
 	switch o := body.(type) {
@@ -258,25 +258,10 @@ func (c *Client) resolve(r *request, body *meta.Lookup, fn func()) {
 
 // changeSync sends a change to the servers, behind the data that it concerns.
 func (c *Client) changeSync(r *request, body meta.Op) {
-	if !c.cfg.NoLeases {
-		if o, ok := body.(*meta.Rename); ok {
-			c.placeMoved(o)
-		}
-		c.call(r, body) // behind the log, into which it brings what it concerns
-		return
+	if o, ok := body.(*meta.Rename); ok {
+		c.placeMoved(o)
 	}
-	switch o := body.(type) {
-	case *meta.SetAttr:
-		// Published data must not come after the change: it would undo times,
-		// modes and sizes.
-		c.afterPublish(o.Ino, r, func(error) { c.call(r, o) })
-	case *meta.Link:
-		c.afterPublish(o.Ino, r, func(err error) { c.callUnless(err, r, o) })
-	case *meta.Rename:
-		c.rename(r, o)
-	default:
-		c.call(r, body)
-	}
+	c.call(r, body) // behind the log, into which it brings what it concerns
 }
 
 // placeMoved brings the data of what is renamed into the log: who finds a file

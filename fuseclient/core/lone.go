@@ -19,7 +19,7 @@ func (c *Client) lone() bool { return !c.cfg.IncEpoch || c.epochs.lone }
 func (c *Client) loneNames(r *request, on bool) {
 	e := &c.epochs
 	switch {
-	case c.cfg.NoLeases || on == e.lone: // nothing is believed, or nothing changes
+	case on == e.lone:
 	case on:
 		e.lone = true
 		if c.cfg.IncEpoch {

@@ -90,24 +90,3 @@ func (n *names) renamed(o *meta.Rename, res meta.Result, err error) {
 	}
 	n.set(o.NewParent, o.NewName, a.Attr.Ino)
 }
-
-// rename publishes the moved file's data before it sends the rename: who finds
-// the file under its new name finds its content.
-func (c *Client) rename(r *request, o *meta.Rename) {
-	moved := []nameKey{{o.OldParent, o.OldName}}
-	if o.Flags&meta.RenameExchange != 0 {
-		moved = append(moved, nameKey{o.NewParent, o.NewName})
-	}
-	var inos []meta.Ino
-	for _, k := range moved {
-		ino, known := c.names.byName[k]
-		if !known {
-			inos = c.dirtyInos()
-			break
-		}
-		if ino != 0 {
-			inos = append(inos, ino)
-		}
-	}
-	c.afterPublishAll(inos, r, func(err error) { c.callUnless(err, r, o) })
-}

@@ -218,7 +218,6 @@ func (c *Client) reply(r *meta.Reply) {
 	if !o.read {
 		c.emit(OpGone{r.ID})
 	}
-	c.reapLingering()
 }
 
 // roomComes reports whether the drive was full for an operation perhaps only

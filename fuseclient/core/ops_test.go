@@ -8,7 +8,7 @@ import (
 )
 
 func TestWindow(t *testing.T) {
-	h := ready(t)
+	h := contended(t)
 	var ids []ReqID
 	for range meta.OpWindow + 10 {
 		ids = append(ids, h.request(&meta.Unlink{Parent: 1, Name: "x"}))
@@ -35,7 +35,7 @@ func TestWindow(t *testing.T) {
 }
 
 func TestIdleAcknowledgement(t *testing.T) {
-	h := ready(t)
+	h := contended(t)
 	h.request(&meta.Unlink{Parent: 1, Name: "x"})
 	first := h.op()
 	h.bad(first.ID, errs.NotExist)
@@ -51,7 +51,7 @@ func TestIdleAcknowledgement(t *testing.T) {
 }
 
 func TestAgainIsTriedAgainLater(t *testing.T) {
-	h := ready(t)
+	h := contended(t)
 	id := h.request(&meta.SetAttr{Ino: 10, Set: meta.SetSize})
 	first := h.op()
 	h.bad(first.ID, errs.Again)
@@ -87,7 +87,7 @@ func TestCancel(t *testing.T) {
 		h.none("a cancelled mutation that was not sent")
 	})
 	t.Run("read in flight", func(t *testing.T) {
-		h := ready(t)
+		h := contended(t)
 		id := h.request(lookup)
 		o := h.op()
 		h.step(Cancel{ID: id})
@@ -100,7 +100,7 @@ func TestCancel(t *testing.T) {
 		}
 	})
 	t.Run("mutation in flight", func(t *testing.T) {
-		h := ready(t)
+		h := contended(t)
 		id := h.request(unlink)
 		o := h.op()
 		h.step(Cancel{ID: id})
@@ -109,7 +109,7 @@ func TestCancel(t *testing.T) {
 		h.answered(id)
 	})
 	t.Run("mutation in flight, then the stream breaks", func(t *testing.T) {
-		h := ready(t)
+		h := contended(t)
 		id := h.request(&meta.Make{Parent: 1, Name: "x", Mode: meta.ModeRegular})
 		h.op()
 		h.step(Cancel{ID: id})
@@ -123,14 +123,14 @@ func TestCancel(t *testing.T) {
 		one(h, frames[*meta.Unpin](h), "unpins")
 	})
 	t.Run("mutation in flight, stream already down", func(t *testing.T) {
-		h := ready(t)
+		h := contended(t)
 		id := h.request(unlink)
 		h.down()
 		h.step(Cancel{ID: id})
 		h.refused(id, errs.Interrupted)
 	})
 	t.Run("after errs.Again", func(t *testing.T) {
-		h := ready(t)
+		h := contended(t)
 		id := h.request(&meta.SetAttr{Ino: 10, Set: meta.SetSize})
 		h.bad(h.op().ID, errs.Again)
 		h.step(Cancel{ID: id}) // it was not executed
@@ -143,17 +143,17 @@ func TestCancel(t *testing.T) {
 		}
 	})
 	t.Run("fsync", func(t *testing.T) {
-		h := ready(t)
+		h := writer(t)
 		h.write(10, 0, 10)
 		id := h.request(Fsync{Ino: 10})
-		o := h.op()
+		h.record()
 		h.step(Cancel{ID: id})
 		h.refused(id, errs.Interrupted)
-		h.ok(o.ID, attrOf(10, 10, 2))
+		h.ackLog()
 		h.none("nobody waits")
 	})
 	t.Run("append before it is sent", func(t *testing.T) {
-		h := ready(t)
+		h := contended(t)
 		a := h.request(WriteFile{Ino: 10, Data: pattern(0, 8000), Append: true})
 		p := h.put()
 		b := h.request(WriteFile{Ino: 10, Data: []byte("b"), Append: true})
@@ -177,14 +177,14 @@ func TestCancel(t *testing.T) {
 		}
 	})
 	t.Run("unknown", func(t *testing.T) {
-		h := ready(t)
+		h := contended(t)
 		h.step(Cancel{ID: 99})
 		h.none("unknown request")
 	})
 }
 
 func TestPins(t *testing.T) {
-	h := ready(t)
+	h := contended(t)
 	entry := func(op any, r meta.Result) {
 		id := h.request(op)
 		h.ok(h.op().ID, r)
@@ -226,10 +226,10 @@ func TestPins(t *testing.T) {
 	}
 }
 
-// TestUnpinBeforeWelcome: what is forgotten between Reclaim and Welcome is
+// TestUnpinAroundReclaim: what is forgotten after Reclaim is
 // given back, what is forgotten before Reclaim is not declared.
-func TestUnpinBeforeWelcome(t *testing.T) {
-	h := ready(t)
+func TestUnpinAroundReclaim(t *testing.T) {
+	h := contended(t)
 	for _, ino := range []meta.Ino{10, 11} {
 		id := h.request(&meta.Lookup{Parent: 1, Name: "a"})
 		h.ok(h.op().ID, &meta.EntryResult{Attr: regular(ino, 0, 1)})
@@ -238,12 +238,12 @@ func TestUnpinBeforeWelcome(t *testing.T) {
 	h.down()
 	h.step(Forget{Ino: 10, N: 1})
 	h.up()
+	h.welcome(77)
 	rc := one(h, frames[*meta.Reclaim](h), "reclaims")
 	if len(rc.Pins) != 1 || rc.Pins[0].Ino != 11 {
 		t.Fatalf("reclaim %+v", rc)
 	}
 	h.step(Forget{Ino: 11, N: 1})
-	h.welcome(77)
 	h.after(unpinDelay)
 	if u := one(h, frames[*meta.Unpin](h), "unpins"); u.Pins[0] != (meta.Pin{Ino: 11, Count: 1}) {
 		t.Fatalf("unpin %+v", u)
@@ -254,7 +254,7 @@ func TestUnpinBeforeWelcome(t *testing.T) {
 // removal is asked again, since the room comes back a moment later; one that is
 // full otherwise is not.
 func TestRoomOfRemovedFiles(t *testing.T) {
-	h := ready(t)
+	h := contended(t)
 	h.request(&meta.Lookup{Parent: 1, Name: "a"})
 	h.ok(h.op().ID, &meta.EntryResult{Attr: regular(10, 0, 1)})
 	take[Answer](h)

@@ -163,9 +163,6 @@ func (c *Client) resentMakes(ino meta.Ino) uint32 {
 // changes: the servers must let nobody see it before, even where the lease was
 // given back behind it.
 func (c *Client) reclaimLeases(frame *meta.Reclaim) *meta.Reclaim {
-	if c.cfg.NoLeases {
-		return frame
-	}
 	c.leases.table.Scan(func(ino meta.Ino, n *node) bool {
 		kind := n.lease
 		if n.seq > c.log.acked {

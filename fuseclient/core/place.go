@@ -30,9 +30,7 @@ func (c *Client) placeReady(f *file) {
 func (c *Client) placeData(ino meta.Ino) uint64 {
 	if f, ok := c.files.Get(ino); ok {
 		c.takeAll(f)
-		if !c.cfg.NoLeases {
-			c.placeAll(f)
-		}
+		c.placeAll(f)
 	}
 	return c.lastSeq(ino)
 }
@@ -186,7 +184,7 @@ func (c *Client) beforeTruncate(ino meta.Ino, size uint64) {
 		} else if f.dirty.end() > size {
 			c.emptied(f, f.dirty.cost(), func() { f.dirty.cut(size, f.dirty.end()) })
 			if f.dirty.bytes == 0 {
-				f.writes, f.kill = 0, false
+				f.kill = false
 			}
 		}
 	}
@@ -269,7 +267,7 @@ func (c *Client) forgotten(ino meta.Ino) {
 func (c *Client) discard(f *file) {
 	if f.dirty.bytes > 0 {
 		c.emptied(f, f.dirty.cost(), func() { f.dirty.takeAll() })
-		f.writes, f.kill = 0, false
+		f.kill = false
 	}
 	if n := len(f.parts) - f.placed; n > 0 {
 		gone := slices.Clone(f.parts[f.placed:])
@@ -291,7 +289,7 @@ func (c *Client) unsaid(ino meta.Ino) bool {
 // said is the last seq of the log that changes an inode, for a question to the
 // servers. If their answer is what counts, it must have all own data.
 func (c *Client) said(ino meta.Ino) uint64 {
-	if !c.cfg.NoLeases && c.unsaid(ino) && !c.own(ino) {
+	if c.unsaid(ino) && !c.own(ino) {
 		return c.placeData(ino)
 	}
 	return c.lastSeq(ino)

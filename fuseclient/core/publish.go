@@ -35,19 +35,18 @@ func (s span) end() uint64 { return s.off + uint64(len(s.data)) }
 // of a file are published in order; parts taken together are published in one
 // Write if it holds them, so that what others see is a prefix of the writes.
 type part struct {
-	f      *file
-	no     uint64
-	spans  []span
-	view   []span // what reads see: spans, less what was truncated since
-	bytes  int
-	cost   int
-	writes int // for mtime
-	cred   meta.Cred
-	kill   bool
-	last   bool // of those taken together
-	put    *put // its block, nil if inline
-	ready  bool // may be written: inline, or the block is durable
-	// version of the file's content after publication, for shadows.
+	f     *file
+	no    uint64
+	spans []span
+	view  []span // what reads see: spans, less what was truncated since
+	bytes int
+	cost  int
+	cred  meta.Cred
+	kill  bool
+	last  bool // of those taken together
+	put   *put // its block, nil if inline
+	ready bool // may be written: inline, or the block is durable
+	// version of the file's content after publication.
 	version uint64
 
 	newest uint64  // number of the newest write taken with it: under a lease its stamp
@@ -111,15 +110,11 @@ func (c *Client) detach(f *file, segs []*segment, before, inline int) []*part {
 		p.newest, p.taken = newest, c.now
 		p.last = i == len(parts)-1
 		p.cost = p.bytes + partCost + segmentCost*len(p.spans)
-		f.partsEnd = max(f.partsEnd, p.end())
 		c.buf.held += p.cost
 		c.buf.parts++
 		p.elem = c.buf.queue.PushBack(p)
 	}
-	parts[0].writes = f.writes
-	f.pending += f.writes
 	f.parts = append(f.parts, parts...)
-	f.writes = 0
 	if f.dirty.bytes == 0 {
 		f.kill = false
 		c.buf.aged.Remove(f.aged)
@@ -217,8 +212,6 @@ func (c *Client) putParts(b *put) {
 			p.ready = err == nil
 			switch i := slices.Index(p.f.parts, p); {
 			case p.ready || i < 0: // stored, or rolled back with an earlier part
-			case c.cfg.NoLeases:
-				c.lose(p.f, i, 1, err)
 			default:
 				c.rollBack(p.f, i, err)
 			}
@@ -233,22 +226,10 @@ func (c *Client) putParts(b *put) {
 
 // advance publishes what of a file is ready, and answers who waited.
 func (c *Client) advance(f *file) {
-	if c.cfg.NoLeases {
-		if f.write == nil {
-			if n := f.writable(); n > 0 {
-				c.publish(f, n)
-			}
-		}
-	} else {
-		c.complete(f)
-		c.placeReady(f)
-	}
+	c.complete(f)
+	c.placeReady(f)
 	c.fire(f)
 }
-
-// writable returns how many parts, from the first that has no place in the
-// log, the next Write can publish.
-func (f *file) writable() int { return f.fit(true) }
 
 // fit returns how many parts the next Write holds: as many whole groups as fit
 // (and, if so wanted, are ready); a group that fits no Write goes in pieces.
@@ -291,22 +272,6 @@ func (f *file) overlaps(n int, p *part) bool {
 	return false
 }
 
-// publish sends the Write of the first n parts.
-func (c *Client) publish(f *file, n int) {
-	w := &meta.Write{Ino: f.ino}
-	o := &op{body: w}
-	for _, p := range f.parts[:n] {
-		f.joinWriter(&w.Cred, &w.KillPriv, p.cred, p.kill)
-		w.Extents = p.extents(w.Extents)
-		if p.put != nil {
-			p.put.name(o, w)
-		}
-	}
-	f.write, f.writing = o, n
-	o.done = func(res meta.Result, err error) { c.published(f, o, res, err) }
-	c.submit(o)
-}
-
 // extents appends what the part brings to a Write.
 func (p *part) extents(list []meta.Extent) []meta.Extent {
 	for _, s := range p.spans {
@@ -319,32 +284,6 @@ func (p *part) extents(list []meta.Extent) []meta.Extent {
 		list = append(list, e)
 	}
 	return list
-}
-
-func (c *Client) published(f *file, o *op, res meta.Result, err error) {
-	if f.write != o {
-		return // the session and the data were lost; see dropData
-	}
-	n := f.writing
-	f.write, f.writing = nil, 0
-	a, ok := res.(*meta.AttrResult)
-	switch {
-	case err != nil:
-		c.lose(f, 0, n, err)
-	case !ok:
-		c.lose(f, 0, n, errs.E("write", errs.Corrupt, "wrong kind of result", nil))
-	default:
-		f.observe(a.Attr)
-		for _, p := range f.parts[:n] {
-			p.version = a.Attr.DataVersion
-			if p.put != nil {
-				c.latePublished(p.put)
-			}
-		}
-		c.leave(f, n)
-	}
-	c.advance(f)
-	c.reap(f)
 }
 
 // lose drops n parts of a file from the given one on and remembers why.
@@ -395,25 +334,11 @@ func (c *Client) leavePut(p *part) {
 	}
 }
 
-// leave ends the life of the first n parts, published. While reads are under
-// way whose maps may be older, they stay visible as shadows; under leases such
-// maps are asked for again.
+// leave ends the life of the first n parts, published. Reads in flight whose maps are
+// older ask again.
 func (c *Client) leave(f *file, n int) {
-	published := f.parts[:n:n]
+	f.fence = max(f.fence, f.parts[n-1].version)
 	c.removeParts(f, 0, n)
-	if !c.cfg.NoLeases {
-		f.fence = max(f.fence, published[n-1].version)
-		return
-	}
-	f.keep = c.ops.last
-	if f.reads == 0 {
-		return
-	}
-	for _, p := range published {
-		p.put = nil
-		f.shadows = append(f.shadows, p)
-		c.buf.held += p.cost
-	}
 }
 
 // removeParts takes n parts off the list and their cost off the account.
@@ -422,17 +347,12 @@ func (c *Client) removeParts(f *file, from, n int) {
 		c.buf.held -= p.cost
 		c.buf.parts--
 		c.buf.queue.Remove(p.elem)
-		f.pending -= p.writes
 	}
 	f.placed -= max(0, min(f.placed, from+n)-from)
 	if from > 0 && f.parts[from+n-1].last {
 		f.parts[from-1].last = true // its group ends here now, if it did not before
 	}
 	f.parts = slices.Concat(f.parts[:from], f.parts[from+n:])
-	f.partsEnd = 0
-	for _, p := range f.parts {
-		f.partsEnd = max(f.partsEnd, p.end())
-	}
 }
 
 // gone returns the number up to which all parts are published or lost.
@@ -456,13 +376,6 @@ func (c *Client) fire(f *file) {
 func (c *Client) dropData(f *file, err *errs.Error) bool {
 	c.takeAllSilently(f)
 	f.newest, f.blind, f.recorded = 0, 0, 0
-	if f.write != nil {
-		if f.write.id == 0 {
-			c.drop(f.write)
-		}
-		f.write, f.writing = nil, 0
-	}
-	f.newest = 0 // the servers will not have it
 	n := len(f.parts)
 	if n > 0 {
 		for _, w := range f.waiters {
@@ -496,11 +409,10 @@ func (c *Client) takeAllSilently(f *file) {
 	c.emptied(f, f.dirty.cost(), func() { f.dirty.takeAll() })
 	f.taken++
 	c.buf.parts++
-	p := &part{f: f, no: f.taken, writes: f.writes}
+	p := &part{f: f, no: f.taken}
 	p.elem = c.buf.queue.PushBack(p)
 	f.parts = append(f.parts, p)
-	f.pending += f.writes
-	f.writes, f.kill = 0, false
+	f.kill = false
 }
 
 // emptied books what remove takes out of the buffer of a file, of which cost

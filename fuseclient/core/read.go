@@ -40,10 +40,6 @@ func (c *Client) readFile(r *request, o ReadFile) {
 	if o.Off > meta.MaxSize {
 		o.Off = meta.MaxSize
 	}
-	if c.cfg.NoLeases {
-		c.readServer(r, o)
-		return
-	}
 	if o.Fresh {
 		c.dropMap(o.Ino)
 	}
@@ -115,8 +111,8 @@ func (c *Client) keeps(n *node) bool {
 func (c *Client) readServer(r *request, o ReadFile) {
 	f := c.fileOf(o.Ino)
 	f.reads++
-	rd := &reading{req: r, ask: o, file: f, pos: o.Off, end: o.Off + uint64(o.Len), keep: !c.cfg.NoLeases}
-	rd.whole = rd.keep && c.mayKeep(o)
+	rd := &reading{req: r, ask: o, file: f, pos: o.Off, end: o.Off + uint64(o.Len), keep: true}
+	rd.whole = c.mayKeep(o)
 	c.askMap(rd)
 	if rd.whole {
 		c.mapsAhead(o.Ino)
@@ -165,7 +161,7 @@ func (c *Client) askMap(rd *reading) {
 // current reports whether what the answer to a read's question says still
 // holds, and will until a recall.
 func (c *Client) current(rd *reading, o *op) bool {
-	if c.cfg.NoLeases || c.leaseOf(rd.file.ino) < meta.LeaseRead {
+	if c.leaseOf(rd.file.ino) < meta.LeaseRead {
 		return false
 	}
 	return rd.held && rd.drops == rd.file.drops || c.grantOf(o, rd.file.ino) != nil
@@ -296,16 +292,7 @@ func (c *Client) endOver(f *file, a *meta.Attr) uint64 {
 	if c.own(f.ino) {
 		return c.nodeOf(f.ino).attr.Size
 	}
-	if !c.cfg.NoLeases {
-		return max(a.Size, f.dirty.end())
-	}
-	end := max(a.Size, f.partsEnd, f.dirty.end())
-	for _, p := range f.shadows {
-		if p.version > a.DataVersion {
-			end = max(end, p.end())
-		}
-	}
-	return end
+	return max(a.Size, f.dirty.end())
 }
 
 func (c *Client) readEnded(rd *reading, plan *FilePlan, err error) {
@@ -320,12 +307,7 @@ func (c *Client) readEnded(rd *reading, plan *FilePlan, err error) {
 
 // readLeft ends the part of a read that others have to know of.
 func (c *Client) readLeft(f *file) {
-	if f.reads--; f.reads == 0 {
-		for _, p := range f.shadows {
-			c.buf.held -= p.cost
-		}
-		f.shadows = nil
-	}
+	f.reads--
 	c.reap(f)
 }
 
@@ -350,7 +332,7 @@ func (c *Client) overlay(f *file, version uint64, server []Piece, lo, hi uint64)
 	if lo >= hi {
 		return nil
 	}
-	if len(f.shadows)+len(f.parts)+len(f.appends) == 0 && f.dirty.bytes == 0 {
+	if len(f.parts)+len(f.appends) == 0 && f.dirty.bytes == 0 {
 		return server
 	}
 	own := dirtySet{chunk: ^uint64(0), fill: make(map[uint64]int), view: true}
@@ -360,7 +342,7 @@ func (c *Client) overlay(f *file, version uint64, server []Piece, lo, hi uint64)
 			own.put(a, data[a-off:b-off], 0)
 		}
 	}
-	for _, p := range slices.Concat(f.shadows, f.parts) {
+	for _, p := range f.parts {
 		if p.version != 0 && version >= p.version {
 			continue
 		}

@@ -10,10 +10,11 @@ import (
 )
 
 func TestReadPlan(t *testing.T) {
-	h := ready(t)
-	id := h.request(ReadFile{Ino: 10, Off: 100, Len: 1000})
+	h := leasedData(t)
+	h.hold(meta.LeaseWrite, regular(10, 500, 4))
+	id := h.request(ReadFile{Ino: 10, Off: 100, Len: 1000, Direct: true})
 	o := h.op()
-	if m := o.Op.(*meta.ReadMap); m.Ino != 10 || m.Off != 100 || m.Len != 1000 {
+	if m := o.Op.(*meta.ReadMap); m.Ino != 10 || m.Off > 100 || m.Off+m.Len < 1100 {
 		t.Fatalf("%+v", m)
 	}
 	block := chunk.BlockID{1}
@@ -53,7 +54,7 @@ func TestReadEnds(t *testing.T) {
 	h := ready(t)
 	read := func(off uint64, n uint32, r *meta.MapResult) int {
 		t.Helper()
-		id := h.request(ReadFile{Ino: 10, Off: off, Len: n})
+		id := h.request(ReadFile{Ino: 10, Off: off, Len: n, Direct: true})
 		h.ok(h.op().ID, r)
 		total := 0
 		for _, p := range h.answered(id).(*FilePlan).Pieces {
@@ -74,15 +75,11 @@ func TestReadEnds(t *testing.T) {
 			t.Errorf("read %d+%d of %d bytes: %d, want %d", c.off, c.n, c.size, got, c.want)
 		}
 	}
-	h.write(10, 20, 5) // own data beyond the server's end
-	if got := read(0, 100, empty(5, 100)); got != 25 {
-		t.Errorf("%d bytes, want 25", got)
-	}
 }
 
 func TestReadInPieces(t *testing.T) {
-	h := ready(t)
-	id := h.request(ReadFile{Ino: 10, Len: 300})
+	h := contended(t)
+	id := h.request(ReadFile{Ino: 10, Len: 300, Direct: true})
 	part := func(off, n, covered uint64) *meta.MapResult {
 		return &meta.MapResult{Attr: regular(10, 300, 1), Covered: covered, Extents: []meta.Extent{
 			{Off: off, Len: uint32(n), Kind: meta.ExtentInline, Inline: pattern(off, int(n))}}}
@@ -96,8 +93,10 @@ func TestReadInPieces(t *testing.T) {
 	if got := assemble(h.answered(id).(*FilePlan), nil); !bytes.Equal(got, pattern(0, 300)) {
 		t.Fatal("wrong bytes")
 	}
-	id = h.request(ReadFile{Ino: 10, Len: 300})
-	h.ok(h.op().ID, part(0, 100, 0))
+	id = h.request(ReadFile{Ino: 10, Len: 300, Direct: true})
+	for range 2 { // from the start of the file, and then for the read itself
+		h.ok(h.op().ID, part(0, 100, 0))
+	}
 	h.refused(id, errs.Corrupt)
 }
 
@@ -115,7 +114,7 @@ func TestCorruptMaps(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := ready(t)
-			id := h.request(ReadFile{Ino: 10, Len: 300})
+			id := h.request(ReadFile{Ino: 10, Len: 300, Direct: true})
 			m.Attr, m.Covered = regular(10, 300, 1), 300
 			h.ok(h.op().ID, m)
 			h.refused(id, errs.Corrupt)
@@ -126,52 +125,10 @@ func TestCorruptMaps(t *testing.T) {
 	}
 }
 
-// TestMapOlderThanPublication: the ReadMap is executed before the Write and
-// its reply arrives after the Write's. The published data must not vanish.
-func TestMapOlderThanPublication(t *testing.T) {
-	h := ready(t)
-	h.write(10, 0, 100)
-	sync := h.request(Fsync{Ino: 10})
-	w := h.op()
-	read := h.request(ReadFile{Ino: 10, Len: 500})
-	m := h.op()
-	h.ok(w.ID, attrOf(10, 100, 2))
-	h.answered(sync)
-	h.ok(m.ID, &meta.MapResult{Attr: regular(10, 0, 1), Covered: 500})
-	if got := assemble(h.answered(read).(*FilePlan), nil); !bytes.Equal(got, pattern(0, 100)) {
-		t.Fatalf("read %d bytes", len(got))
-	}
-	if s := h.c.Stats(); s.Dirty+s.Files != 0 {
-		t.Fatalf("%+v", s)
-	}
-}
-
-// TestLateAttributes: attributes from before a publication must not take back
-// a size that was seen.
-func TestLateAttributes(t *testing.T) {
-	h := ready(t)
-	if a := h.write(10, 0, 100); a.Size != 100 {
-		t.Fatalf("size %d", a.Size)
-	}
-	stat := h.request(&meta.GetAttr{Ino: 10})
-	o := h.op()
-	sync := h.request(Flush{Ino: 10})
-	w := h.op()
-	h.ok(w.ID, attrOf(10, 100, 2))
-	h.answered(sync)
-	h.ok(o.ID, attrOf(10, 0, 1))
-	if a := h.answered(stat).(*meta.AttrResult).Attr; a.Size != 100 {
-		t.Fatalf("size went back to %d", a.Size)
-	}
-	if s := h.c.Stats(); s.Files != 0 {
-		t.Fatal("record stays")
-	}
-}
-
 // TestMapOlderThanTruncate: the read is asked again rather than mixed.
 func TestMapOlderThanTruncate(t *testing.T) {
-	h := ready(t)
-	read := h.request(ReadFile{Ino: 10, Len: 500})
+	h := contended(t)
+	read := h.request(ReadFile{Ino: 10, Len: 500, Direct: true})
 	m := h.op()
 	cut := h.request(&meta.SetAttr{Ino: 10, Set: meta.SetSize})
 	h.ok(h.op().ID, attrOf(10, 0, 5))
@@ -181,39 +138,5 @@ func TestMapOlderThanTruncate(t *testing.T) {
 	h.ok(h.op().ID, &meta.MapResult{Attr: regular(10, 0, 5), Covered: 500})
 	if got := h.answered(read).(*FilePlan); len(got.Pieces) != 0 {
 		t.Fatalf("read %+v", got.Pieces)
-	}
-}
-
-func TestAttributesAreMerged(t *testing.T) {
-	h := ready(t)
-	id := h.request(WriteFile{Ino: 10, Off: 50, Data: make([]byte, 50), KillPriv: true})
-	h.answered(id)
-	server := regular(10, 10, 1)
-	server.Mode |= meta.ModeSetuid | meta.ModeSetgid | 0o010
-	for _, c := range []struct {
-		op  meta.Op
-		res meta.Result
-	}{
-		{&meta.GetAttr{Ino: 10}, &meta.AttrResult{Attr: server}},
-		{&meta.Lookup{Parent: 1, Name: "a"}, &meta.EntryResult{Attr: server}},
-		{&meta.ReadDir{Dir: 1, Plus: true}, &meta.DirResult{Plus: true, Entries: []meta.DirEntry{{Attr: server}}}},
-	} {
-		id := h.request(c.op)
-		h.ok(h.op().ID, c.res)
-		var a meta.Attr
-		switch r := h.answered(id).(type) {
-		case *meta.AttrResult:
-			a = r.Attr
-		case *meta.EntryResult:
-			a = r.Attr
-		case *meta.DirResult:
-			a = r.Entries[0].Attr
-		}
-		if a.Size != 100 || a.Mtime != 1001 || a.Mode&(meta.ModeSetuid|meta.ModeSetgid) != 0 {
-			t.Errorf("%T: %+v", c.op, a)
-		}
-	}
-	if server.Size != 10 {
-		t.Error("the server's result was changed in place")
 	}
 }

@@ -54,7 +54,7 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, li
 // open: a notification about a name in one would wait for its answer (C5).
 func (c *Client) lockDirs(r *request) {
 	body, ok := r.what.(meta.Op)
-	if c.cfg.NoLeases || r.done || r.locks != nil || !ok {
+	if r.done || r.locks != nil || !ok {
 		return
 	}
 	switch o := body.(type) {
@@ -136,7 +136,7 @@ func (c *Client) request(ev Request) {
 		if c.prefetch.observe(r, o.(meta.Op)) || local {
 			break
 		}
-		if l, ok := o.(*meta.Lookup); !ok || c.cfg.NoLeases || !c.listFirst(r, l) {
+		if l, ok := o.(*meta.Lookup); !ok || !c.listFirst(r, l) {
 			c.call(r, o.(meta.Op))
 		}
 	case *meta.SetLock:
@@ -191,21 +191,9 @@ func (c *Client) call(r *request, body meta.Op) {
 		c.syncChange(o)
 		return
 	}
-	if !c.cfg.NoLeases {
-		o.after = c.readAfter(body)
-		c.log.want = max(c.log.want, o.after)
-	}
+	o.after = c.readAfter(body)
+	c.log.want = max(c.log.want, o.after)
 	c.submit(o)
-}
-
-// callUnless is call, or the answer err: a name must not appear for content
-// that was lost on the way.
-func (c *Client) callUnless(err error, r *request, body meta.Op) {
-	if err != nil {
-		c.answer(r, nil, err)
-		return
-	}
-	c.call(r, body)
 }
 
 func (c *Client) called(r *request, o *op, res meta.Result, err error) {
@@ -231,9 +219,6 @@ func (c *Client) called(r *request, o *op, res meta.Result, err error) {
 // lifeOf tells how long the kernel may believe an answer of the servers: as
 // long as the table says the same (D3: what was not granted is not in it).
 func (c *Client) lifeOf(body meta.Op, res meta.Result, err error) (life Cache) {
-	if c.cfg.NoLeases {
-		return life
-	}
 	entry := func(dir meta.Ino, name string, ino meta.Ino) Time {
 		p := c.nodeOf(dir)
 		if p == nil {
@@ -273,7 +258,7 @@ func (c *Client) lifeOf(body meta.Op, res meta.Result, err error) (life Cache) {
 func (c *Client) livesOf(body meta.Op, res meta.Result) []Cache {
 	d, ok := res.(*meta.DirResult)
 	o, isDir := body.(*meta.ReadDir)
-	if !ok || !isDir || !d.Plus || c.cfg.NoLeases {
+	if !ok || !isDir || !d.Plus {
 		return nil
 	}
 	p := c.nodeOf(o.Dir)

@@ -40,7 +40,7 @@ func (c *Client) rollBack(f *file, failed int, cause error) {
 	c.lose(f, from, len(lost), cause)
 	if f.dirty.bytes > 0 {
 		c.emptied(f, f.dirty.cost(), func() { f.dirty.takeAll() })
-		f.writes, f.kill = 0, false
+		f.kill = false
 	}
 	if f.handles > 0 {
 		f.lost = errs.E("write", errs.KindOf(cause), "earlier writes were lost; close the file and open it again", cause)

@@ -131,10 +131,7 @@ func (c *Client) streamUp(stream uint64) {
 		return
 	}
 	c.send(&meta.Resume{Session: s.id, Epoch: s.epoch, Nonce: s.nonce})
-	if c.cfg.NoLeases {
-		c.reclaim()
-	}
-	// With leases, what is held depends on how far the log got: Welcome tells.
+	// What is held depends on how far the log got: Welcome tells.
 }
 
 func (c *Client) frameIn(ev FrameIn) {
@@ -185,7 +182,7 @@ func (c *Client) welcome(w *meta.Welcome) {
 	case fresh:
 		c.log.last, c.log.acked, c.log.sent = w.LastLogSeq, w.LastLogSeq, w.LastLogSeq
 		c.reclaimFresh()
-	case !c.cfg.NoLeases:
+	default:
 		c.logResume(w.LastLogSeq)
 		c.reclaim()
 	}
@@ -200,7 +197,7 @@ func (c *Client) welcome(w *meta.Welcome) {
 
 // renewEvery is the pause between renewals: short sessions need more of them.
 func (c *Client) renewEvery() Time {
-	if c.cfg.NoLeases || c.ses.ttl == 0 {
+	if c.ses.ttl == 0 {
 		return c.cfg.RenewEvery
 	}
 	return min(c.cfg.RenewEvery, c.ses.ttl/3)

@@ -108,35 +108,39 @@ func TestNoWelcome(t *testing.T) {
 }
 
 func TestResumeReclaimsAndResends(t *testing.T) {
-	h := ready(t)
+	h := contended(t)
 	lookup := h.request(&meta.Lookup{Parent: 1, Name: "a"})
 	h.ok(h.op().ID, &meta.EntryResult{Attr: regular(10, 0, 1)})
 	h.answered(lookup)
 	mk := h.request(&meta.Make{Parent: 1, Name: "a", Mode: meta.ModeRegular})
-	h.ok(h.op().ID, &meta.EntryResult{Attr: regular(10, 0, 1)})
+	made := h.op().ID
+	h.ok(made, &meta.EntryResult{Attr: regular(10, 0, 1)})
 	h.answered(mk)
-	a := h.request(&meta.Unlink{Parent: 1, Name: "x"})
+	a := h.request(&meta.SetXattr{Ino: 10, Name: "user.x"})
 	b := h.request(&meta.GetAttr{Ino: 10})
 	first := sentOps(h)
 	h.down()
 	h.none("while down")
 	h.up()
+	h.welcome(77)
 	sent := take[Send](h)
 	if r, ok := sent[0].Frame.(*meta.Resume); !ok || r.Session != 77 || r.Epoch != 4 || r.Nonce != [16]byte{9} {
 		t.Fatalf("resume %+v", sent[0].Frame)
 	}
 	rc, ok := sent[1].Frame.(*meta.Reclaim)
-	if !ok || len(sent) != 2 || !rc.Last || len(rc.Pins) != 1 || rc.Pins[0] != (meta.Pin{Ino: 10, Count: 2}) {
+	if !ok || !rc.Last || len(rc.Pins) != 1 || rc.Pins[0] != (meta.Pin{Ino: 10, Count: 2}) {
 		t.Fatalf("reclaim %+v", rc)
 	}
-	h.welcome(77)
+	for _, s := range sent {
+		h.out = append(h.out, s)
+	}
 	again := sentOps(h)
 	if len(again) != 2 || again[0].ID != first[0].ID || again[1].ID != first[1].ID || again[0].Op != first[0].Op {
 		t.Fatalf("resent %+v, first %+v", again, first)
 	}
 	// The acknowledgement of the Make went with a frame whose arrival is not
 	// proven by any reply on this stream: it is told again.
-	if len(again[0].Acked) != 1 || again[0].Acked[0] != 2 {
+	if len(again[0].Acked) != 1 || again[0].Acked[0] != made {
 		t.Fatalf("acked %v", again[0].Acked)
 	}
 	h.bad(first[0].ID, errs.NotExist)
@@ -159,6 +163,7 @@ func TestReclaimInFrames(t *testing.T) {
 	h.answered(id)
 	h.down()
 	h.up()
+	h.welcome(77)
 	rc := frames[*meta.Reclaim](h)
 	if len(rc) != 2 || len(rc[0].Pins) != pinsPerReclaim || rc[0].Last || len(rc[1].Pins) != 5 || !rc[1].Last {
 		t.Fatalf("%d reclaims", len(rc))
@@ -202,17 +207,18 @@ func TestExpiredOpenIsTriedAgain(t *testing.T) {
 }
 
 func TestEvictionLosesDataAndSaysSo(t *testing.T) {
-	h := ready(t)
+	h := writer(t)
+	h.refusing = true
 	h.step(OpenFile{Ino: 10})
 	h.step(OpenFile{Ino: 10})
 	h.step(OpenFile{Ino: 11})
 	h.write(10, 0, 100)
 	h.write(11, 0, 100)
 	sync := h.request(Fsync{Ino: 10})
-	h.op()
+	h.record()
 	change := h.request(&meta.Unlink{Parent: 1, Name: "x"})
 	h.op()
-	read := h.request(&meta.GetAttr{Ino: 12})
+	read := h.request(&meta.GetAttr{Ino: 22})
 	getattr := h.op()
 	h.evict()
 	got := map[ReqID]errs.Kind{}
@@ -230,7 +236,7 @@ func TestEvictionLosesDataAndSaysSo(t *testing.T) {
 	if o := h.op(); o.ID != getattr.ID {
 		t.Fatalf("sent %+v, want the read again", o)
 	}
-	h.ok(getattr.ID, attrOf(12, 0, 1))
+	h.ok(getattr.ID, attrOf(22, 0, 1))
 	h.answered(read)
 	for range 2 { // not once but until all handles are closed
 		h.refused(h.request(WriteFile{Ino: 10, Data: []byte("x")}), errs.IO)
@@ -240,12 +246,14 @@ func TestEvictionLosesDataAndSaysSo(t *testing.T) {
 	h.refused(h.request(Fsync{Ino: 10}), errs.IO)
 	h.step(CloseFile{Ino: 10})
 	h.step(OpenFile{Ino: 10})
+	h.hold(meta.LeaseWrite, regular(10, 0, 1))
+	h.frame(&meta.Credited{Unlimited: true})
 	h.write(10, 0, 5)
 	h.refused(h.request(Fsync{Ino: 11}), errs.IO)
 }
 
 func TestNewSessionDeclaresPins(t *testing.T) {
-	h := ready(t)
+	h := contended(t)
 	id := h.request(&meta.Lookup{Parent: 1, Name: "a"})
 	h.ok(h.op().ID, &meta.EntryResult{Attr: regular(10, 0, 1)})
 	h.answered(id)
@@ -271,15 +279,15 @@ func TestNewSessionDeclaresPins(t *testing.T) {
 }
 
 func TestShutdown(t *testing.T) {
-	h := ready(t)
+	h := writer(t)
 	h.write(10, 0, 100)
 	id := h.request(Shutdown{})
-	w := h.op()
+	h.record()
 	h.refused(h.request(&meta.GetAttr{Ino: 1}), errs.Expired)
 	if len(frames[*meta.Close](h)) > 0 {
 		t.Fatal("closed before the data is published")
 	}
-	h.ok(w.ID, attrOf(10, 100, 2))
+	h.ackLog()
 	one(h, frames[*meta.Close](h), "closes")
 	// The stream breaks: Close is said again.
 	h.down()
@@ -315,10 +323,12 @@ func TestShutdownWaitsForChanges(t *testing.T) {
 }
 
 func TestShutdownTellsOfLostData(t *testing.T) {
-	h := ready(t)
-	h.write(10, 0, 100)
+	h := writer(t)
+	h.write(10, 0, 5000)
 	id := h.request(Shutdown{})
-	h.bad(h.op().ID, errs.NoSpace)
+	h.step(BlockFailed{Token: h.put().Token, Err: errs.E("put", errs.NoSpace, "", nil)})
+	h.after(logDelay)
+	h.ackLog()
 	h.evict()
 	h.refused(id, errs.NoSpace)
 

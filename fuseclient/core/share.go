@@ -19,8 +19,6 @@ func (c *Client) expire() {
 			break
 		}
 		switch {
-		case c.cfg.NoLeases:
-			c.takeAll(f)
 		case f.nobodys():
 			f.since = c.now
 			c.buf.aged.MoveToBack(e)

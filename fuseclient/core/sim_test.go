@@ -93,9 +93,7 @@ func newWorld(t testing.TB, seed int64, leases bool) *world {
 		Group: 1, Open: meta.Open{Nonce: [16]byte{1}}, NewBlockID: testIDs(),
 		MaxDirty: 128 << 10, BlockSize: block, Inline: lazyInline << (seed % 3), MaxPuts: 3, NoLeases: !leases,
 	})
-	if leases {
-		w.srv.grantLeases(func() bool { return w.rng.Intn(5) == 0 })
-	}
+	w.srv.grantLeases(func() bool { return !leases || w.rng.Intn(5) == 0 })
 	for i := range 3 {
 		w.files = append(w.files, &simFile{name: fmt.Sprint("f", i)})
 	}
@@ -117,9 +115,7 @@ func (w *world) step(ev Event) {
 	if err := w.c.CheckInvariants(); err != nil {
 		w.fatal("after %T: %v", ev, err)
 	}
-	if w.srv.on {
-		w.checkTruth()
-	}
+	w.checkTruth()
 }
 
 func (w *world) effect(e Effect) {
@@ -218,10 +214,8 @@ func (w *world) releaseReply() {
 		return
 	}
 	w.srv.sent(w.session, r)
-	if w.srv.on {
-		r.Grants = nil
-		w.srv.grantIn(r, w.kinds[r])
-	}
+	r.Grants = nil
+	w.srv.grantIn(r, w.kinds[r])
 	delete(w.kinds, r)
 	w.toClient = append(w.toClient, r)
 }
@@ -334,9 +328,7 @@ func (w *world) turn() {
 	case 12:
 		w.endInval()
 	case 13:
-		if w.srv.on {
-			w.foreigner()
-		}
+		w.foreigner()
 	case 0, 1, 2:
 		w.serve()
 	case 3, 4:
@@ -394,7 +386,9 @@ func TestRandom(t *testing.T) {
 		seeds = 200
 	}
 	for seed := int64(1); seed <= seeds; seed++ {
-		runSeed(t, seed, 700, false)
+		if seed%10 == 0 {
+			runSeed(t, seed, 700, false)
+		}
 		runSeed(t, seed, 700, true)
 	}
 }

@@ -139,11 +139,11 @@ func (w *world) answered(a Answer) {
 	case *meta.Make:
 		f.locked = false
 		if r, ok := a.Result.(*meta.EntryResult); ok {
-			f.ino, f.open, f.held = r.Attr.Ino, 1, w.srv.on
+			f.ino, f.open, f.held = r.Attr.Ino, 1, true
 			w.step(OpenFile{Ino: f.ino})
 		}
 	case *meta.GetAttr:
-		if r, ok := a.Result.(*meta.AttrResult); ok && !f.locked && !f.unknown && (!w.srv.on || f.changes == k.changes) && r.Attr.Size != uint64(len(f.data)) {
+		if r, ok := a.Result.(*meta.AttrResult); ok && !f.locked && !f.unknown && f.changes == k.changes && r.Attr.Size != uint64(len(f.data)) {
 			w.fatal("file %s has size %d, want %d", f.name, r.Attr.Size, len(f.data))
 		}
 	case ReadFile:
@@ -218,7 +218,7 @@ func (w *world) changed(f *simFile, op any, a Answer) {
 	f.locked = false
 	if a.Err != nil {
 		_, names := op.(*meta.Rename)
-		if names && w.srv.on && w.lost && errs.Is(a.Err, errs.IO) {
+		if names && w.lost && errs.Is(a.Err, errs.IO) {
 			return // operations in the directory were lost; told once
 		}
 		if k := errs.KindOf(a.Err); k != errs.Interrupted && !f.unknown {
@@ -242,21 +242,14 @@ func (w *world) changed(f *simFile, op any, a Answer) {
 		if !f.unknown && r.Attr.Ino == f.ino && r.Attr.Nlink > 0 && r.Attr.Size != uint64(len(d)) {
 			w.fatal("write to %s says size %d, want %d", f.name, r.Attr.Size, len(d))
 		}
-		if o.Sync || o.Append && !w.srv.on {
+		if o.Sync {
 			w.durable(f)
 		}
 	case *meta.SetAttr:
 		f.set(resize(f.data, o.Size))
 		f.held = true
-		if !w.srv.on {
-			w.durable(f)
-		}
 	case Fsync:
 		w.durable(f)
-	case Flush, *meta.Rename:
-		if !w.srv.on {
-			w.durable(f)
-		}
 	}
 }
 
@@ -307,7 +300,7 @@ func (w *world) finish() {
 	}
 	w.settle("forget", func() bool { return w.c.pins.flushAt == 0 && len(w.c.ops.acks) == 0 && w.c.ops.flight.Len() == 0 })
 	w.checkPins()
-	if s := w.c.Stats(); s.Requests+s.Dirty+s.Files+s.InFlight != 0 || s.Pins != 0 && !w.srv.on {
+	if s := w.c.Stats(); s.Requests+s.Dirty+s.Files+s.InFlight != 0 {
 		w.fatal("memory is not returned: %+v", s)
 	}
 	if n := len(w.srv.sessions[w.session].recorded); n != 0 || len(w.c.ops.acking) != 0 {
@@ -332,7 +325,7 @@ func (w *world) checkPins() {
 		}
 	}
 	for ino := range pins {
-		if p, _ := w.c.pins.table.Get(ino); w.kernel[ino] == 0 && !w.srv.on || p.replies != pins[ino] || p.kernel != w.kernel[ino] {
+		if p, _ := w.c.pins.table.Get(ino); p.replies != pins[ino] || p.kernel != w.kernel[ino] {
 			w.fatal("inode %d: server counts %d, client %+v, kernel %d", ino, pins[ino], p, w.kernel[ino])
 		}
 	}

@@ -20,7 +20,7 @@ func (c *Client) fallocate(r *request, x *meta.Fallocate) {
 		if err == nil && (!ok || a.Off < x.Off) {
 			err = errs.E("fallocate", errs.Corrupt, "unexpected result", nil)
 		}
-		if x.Punch && (err != nil || r.done) && !c.cfg.NoLeases {
+		if x.Punch && (err != nil || r.done) {
 			// Part of the range may be gone, but the kernel drops pages only on success.
 			c.invalidate([]Inval{{Ino: x.Ino}}, nil)
 		}
@@ -71,7 +71,7 @@ type SeekResult struct {
 
 func (c *Client) seekFile(r *request, s SeekFile) {
 	n := c.nodeOf(s.Ino)
-	if c.cfg.NoLeases || !c.readable(n) || !n.attrOK || n.guess || n.attr.Bytes != n.attr.Size {
+	if !c.readable(n) || !n.attrOK || n.guess || n.attr.Bytes != n.attr.Size {
 		c.afterWrites(s.Ino, r, func() { c.seekFrom(r, s, s.Off, 1) })
 		return
 	}

@@ -21,10 +21,6 @@ func (c *Client) writeFile(r *request, w WriteFile) {
 		c.answer(r, nil, errs.E("write", errs.FileTooLarge, "", nil))
 	case len(w.Data) == 0:
 		c.answer(r, &meta.AttrResult{Attr: c.merged(c.knownAttr(w.Ino)), Off: w.Off}, nil)
-	case c.cfg.NoLeases && w.Append:
-		c.appendFile(r)
-	case c.cfg.NoLeases:
-		c.roomFor(r)
 	default:
 		c.leasedWrite(r)
 	}
@@ -96,7 +92,7 @@ func (c *Client) roomFor(r *request) {
 	b := &c.buf
 	n := c.nodeOf(r.write.Ino)
 	switch {
-	case !c.cfg.NoLeases && c.driven(n, r.write):
+	case c.driven(n, r.write):
 		c.buffer(r)
 	case len(b.room) > 0 || !c.fits(len(r.write.Data)) || c.stalled():
 		b.room = append(b.room, r)
@@ -114,7 +110,7 @@ func (c *Client) fits(n int) bool {
 // stalled reports whether the oldest data under way is so for too long.
 func (c *Client) stalled() bool {
 	e := c.buf.queue.Front()
-	return !c.cfg.NoLeases && e != nil && e.Value.(*part).taken+stallAge < c.now
+	return e != nil && e.Value.(*part).taken+stallAge < c.now
 }
 
 // admit lets waiting writes in, first come first served, and keeps the data
@@ -126,7 +122,7 @@ func (c *Client) admit() {
 		r := shift(&b.room)
 		switch {
 		case r.done:
-		case c.cfg.NoLeases || c.bufferable(r.write):
+		case c.bufferable(r.write):
 			c.buffer(r)
 		default:
 			c.leasedWrite(r) // the lease went meanwhile
@@ -148,12 +144,9 @@ func (c *Client) buffer(r *request) {
 		c.answer(r, nil, f.lost)
 		return
 	}
-	first := f.seq + 1
-	if !c.cfg.NoLeases {
-		var ok bool
-		if first, ok = c.writeLocal(f, r); !ok {
-			return
-		}
+	first, ok := c.writeLocal(f, r)
+	if !ok {
+		return
 	}
 	f.seq = first - 1
 	for off, data := w.Off, w.Data; len(data) > 0; {
@@ -163,7 +156,6 @@ func (c *Client) buffer(r *request) {
 			f.aged = c.buf.aged.PushBack(f)
 		}
 		f.seq++
-		f.writes++
 		f.joinWriter(&f.cred, &f.kill, w.Cred, w.KillPriv)
 		before := f.dirty.cost()
 		f.dirty.put(off, data[:n], f.seq)
