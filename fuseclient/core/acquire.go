@@ -29,9 +29,9 @@ type acquirer struct {
 }
 
 // has reports whether nothing needs to be asked for want.
-func (c *Client) has(want meta.Grant) bool {
-	n := c.nodeOf(want.Ino)
-	return n != nil && n.attrOK && c.leaseNow(n) >= want.Kind
+func (lt *leases) has(want meta.Grant) bool {
+	n := lt.nodeOf(want.Ino)
+	return n != nil && n.attrOK && lt.leaseNow(n) >= want.Kind
 }
 
 // acquire asks for leases and calls fn when the answer is in the table, at
@@ -39,33 +39,33 @@ func (c *Client) has(want meta.Grant) bool {
 // r, if any, is the request on whose behalf: cancelled, fn is not called.
 // Nothing is asked while one of them was refused a moment ago: with that one
 // missing the operation goes to the servers anyway.
-func (c *Client) acquire(r *request, wants []meta.Grant, fn func(err error)) {
-	if c.cfg.Strict && slices.ContainsFunc(wants, func(w meta.Grant) bool { return w.Kind == meta.LeaseWrite }) {
+func (lt *leases) acquire(r *request, wants []meta.Grant, fn func(err error)) {
+	if lt.c.cfg.Strict && slices.ContainsFunc(wants, func(w meta.Grant) bool { return w.Kind == meta.LeaseWrite }) {
 		fn(nil) // as if it was refused: the operation goes to the servers
 		return
 	}
-	if c.cfg.NoLeases || c.cfg.Open.Capability.Mode == meta.ReadOnly || c.ses.phase == phaseEnded {
+	if lt.c.cfg.NoLeases || lt.c.cfg.Open.Capability.Mode == meta.ReadOnly || lt.c.ses.phase == phaseEnded {
 		fn(nil)
 		return
 	}
 	for _, w := range wants {
-		if n := c.nodeOf(w.Ino); n != nil && (n.peek().refused > c.now || n.mutating > 0) && w.Kind == meta.LeaseWrite {
+		if n := lt.nodeOf(w.Ino); n != nil && (n.peek().refused > lt.c.now || n.mutating > 0) && w.Kind == meta.LeaseWrite {
 			fn(nil)
 			return
 		}
 	}
-	c.acquireMore(r, wants, nil, fn)
+	lt.acquireMore(r, wants, nil, fn)
 }
 
 // acquireMore is acquire; extra are asked for on the way, if anything is, and
 // not waited for by themselves.
-func (c *Client) acquireMore(r *request, wants, extra []meta.Grant, fn func(err error)) {
+func (lt *leases) acquireMore(r *request, wants, extra []meta.Grant, fn func(err error)) {
 	a := &acquirer{req: r, fn: fn}
 	for _, w := range wants {
-		if c.has(w) {
+		if lt.has(w) {
 			continue
 		}
-		if c.ask(w, a) {
+		if lt.ask(w, a) {
 			a.left++
 		}
 	}
@@ -74,15 +74,15 @@ func (c *Client) acquireMore(r *request, wants, extra []meta.Grant, fn func(err 
 		return
 	}
 	for _, w := range extra {
-		if !c.has(w) {
-			c.ask(w, nil)
+		if !lt.has(w) {
+			lt.ask(w, nil)
 		}
 	}
 }
 
 // ask adds one inode to what is being asked for.
-func (c *Client) ask(w meta.Grant, a *acquirer) bool {
-	q := &c.leases.acq
+func (lt *leases) ask(w meta.Grant, a *acquirer) bool {
+	q := &lt.acq
 	x, ok := q.byIno.Get(w.Ino)
 	if !ok || x.kind < w.Kind {
 		if ok {
@@ -102,40 +102,40 @@ func (c *Client) ask(w meta.Grant, a *acquirer) bool {
 }
 
 // sendAcquires asks for what has been collected.
-func (c *Client) sendAcquires() {
-	q := &c.leases.acq
+func (lt *leases) sendAcquires() {
+	q := &lt.acq
 	for len(q.queue) > 0 {
 		n := min(len(q.queue), meta.MaxWants)
 		o := &op{body: &meta.Acquire{Wants: q.queue[:n:n]}, forReq: true}
 		for _, w := range q.queue[:n] {
-			o.after = max(o.after, c.lastSeq(w.Ino))
+			o.after = max(o.after, lt.c.log.lastSeq(w.Ino))
 		}
-		c.log.want = max(c.log.want, o.after)
+		lt.c.log.want = max(lt.c.log.want, o.after)
 		q.queue = q.queue[n:]
-		o.done = func(res meta.Result, err error) { c.acquired(o, res, err) }
-		c.submit(o)
+		o.done = func(res meta.Result, err error) { lt.acquired(o, res, err) }
+		lt.c.ops.submit(o)
 	}
 	q.queue = nil
 }
 
 // acquired takes the answer to an Acquire.
-func (c *Client) acquired(o *op, res meta.Result, err error) {
+func (lt *leases) acquired(o *op, res meta.Result, err error) {
 	body := o.body.(*meta.Acquire)
 	r, ok := res.(*meta.AcquireResult)
 	var done []*acquirer
 	for i, w := range body.Wants {
-		n := c.grantOf(o, w.Ino)
+		n := lt.grantOf(o, w.Ino)
 		if err == nil && ok && n != nil && i < len(r.Attrs) && r.Attrs[i].Ino == w.Ino {
-			c.fillAttr(o, n, &r.Attrs[i])
+			lt.c.cache.fillAttr(o, n, &r.Attrs[i])
 		}
-		if w.Kind == meta.LeaseWrite && !c.has(w) && err == nil {
-			c.node(w.Ino).edit().refused = c.now + refusalTime
+		if w.Kind == meta.LeaseWrite && !lt.has(w) && err == nil {
+			lt.node(w.Ino).edit().refused = lt.c.now + refusalTime
 		}
-		x, waiting := c.leases.acq.byIno.Get(w.Ino)
+		x, waiting := lt.acq.byIno.Get(w.Ino)
 		if !waiting || x.kind > w.Kind {
 			continue // a stronger want of it is on its way
 		}
-		c.leases.acq.byIno.Delete(w.Ino)
+		lt.acq.byIno.Delete(w.Ino)
 		done = append(done, x.waiters...)
 	}
 	for _, a := range done {

@@ -49,9 +49,9 @@ func (b *blockPrefetch) add(m *meta.MapResult) {
 func near(a, b meta.Ino) bool { return max(a, b)-min(a, b) <= aheadNear }
 
 // mapsAhead asks for the maps of neighbours of a file whose own was just asked for.
-func (c *Client) mapsAhead(ino meta.Ino) {
-	last := c.prefetch.lastMapMiss
-	if c.prefetch.lastMapMiss = ino; last == 0 || last == ino || !near(last, ino) {
+func (rp *readPlanner) mapsAhead(ino meta.Ino) {
+	last := rp.lastMiss
+	if rp.lastMiss = ino; last == 0 || last == ino || !near(last, ino) {
 		return
 	}
 	looks, left := aheadLooks, aheadFiles
@@ -59,64 +59,64 @@ func (c *Client) mapsAhead(ino meta.Ino) {
 		if looks--; looks < 0 || left == 0 || !near(ino, other) {
 			return false
 		}
-		if c.worthAhead(n) {
-			c.askAhead(n)
+		if rp.worthAhead(n) {
+			rp.askAhead(n)
 			left--
 		}
 		return true
 	}
-	c.leases.table.Ascend(ino+1, visit)
+	rp.c.leases.table.Ascend(ino+1, visit)
 	looks += aheadLooks / 2
-	c.leases.table.Descend(ino-1, visit)
+	rp.c.leases.table.Descend(ino-1, visit)
 }
 
 // worthAhead reports whether n is a file with content, held under a lease, of
 // which nothing else is known or going on.
-func (c *Client) worthAhead(n *node) bool {
+func (rp *readPlanner) worthAhead(n *node) bool {
 	if !n.attrOK || !n.attr.IsRegular() || n.attr.Size == 0 ||
-		n.attr.Size > mapExtents*uint64(c.cfg.BlockSize) || n.recalls > 0 || c.leaseNow(n) < meta.LeaseRead {
+		n.attr.Size > mapExtents*uint64(rp.c.cfg.BlockSize) || n.recalls > 0 || rp.c.leases.leaseNow(n) < meta.LeaseRead {
 		return false
 	}
-	_, used := c.files.Get(n.ino)
-	return !c.maps.Has(n.ino) && !used
+	_, used := rp.c.wb.files.Get(n.ino)
+	return !rp.maps.Has(n.ino) && !used
 }
 
-func (c *Client) askAhead(n *node) {
-	f := c.fileOf(n.ino)
+func (rp *readPlanner) askAhead(n *node) {
+	f := rp.c.wb.fileOf(n.ino)
 	f.reads++
-	rd := &reading{file: f, held: true, drops: f.drops, log: c.log.last}
-	o := &op{body: &meta.ReadMap{Ino: f.ino, Len: meta.MaxSize, Limit: mapExtents}, after: c.said(f.ino)}
-	c.log.want = max(c.log.want, o.after)
+	rd := &reading{file: f, held: true, drops: f.drops, log: rp.c.log.last}
+	o := &op{body: &meta.ReadMap{Ino: f.ino, Len: meta.MaxSize, Limit: mapExtents}, after: rp.c.wb.lastChangeSeq(f.ino)}
+	rp.c.log.want = max(rp.c.log.want, o.after)
 	f.ahead = &ahead{op: o}
 	o.done = func(res meta.Result, err error) {
-		c.learnRead(o, res, err)
+		rp.c.cache.learnRead(o, res, err)
 		m, ok := res.(*meta.MapResult)
-		if err == nil && ok && m.Attr.DataVersion >= c.fenceOf(f) && rd.log >= f.blind && c.current(rd, o) {
-			c.keepMap(f.ino, m, 0, f.cutAt(m.Attr.DataVersion))
+		if err == nil && ok && m.Attr.DataVersion >= rp.fenceOf(f) && rd.log >= f.blind && rp.current(rd, o) {
+			rp.keepMap(f.ino, m, 0, f.cutAt(m.Attr.DataVersion))
 			var blocks blockPrefetch
 			if blocks.add(m); len(blocks.pieces) > 0 {
-				c.emit(Prefetch{Pieces: blocks.pieces})
+				rp.c.emit(Prefetch{Pieces: blocks.pieces})
 			}
 		}
-		c.aheadEnded(f)
+		rp.aheadEnded(f)
 	}
-	o.withdrawn = func() { c.aheadEnded(f) }
-	c.submit(o)
+	o.withdrawn = func() { rp.aheadEnded(f) }
+	rp.c.ops.submit(o)
 }
 
 // aheadEnded lets those go on who waited: with the map, or they ask themselves.
-func (c *Client) aheadEnded(f *file) {
+func (rp *readPlanner) aheadEnded(f *file) {
 	a := f.ahead
 	f.ahead = nil
-	c.readLeft(f)
+	rp.readLeft(f)
 	for _, fn := range a.waiters {
 		fn()
 	}
 }
 
 // waitAhead calls fn when the map that is being asked for has come; false: none is.
-func (c *Client) waitAhead(ino meta.Ino, fn func()) bool {
-	f, ok := c.files.Get(ino)
+func (rp *readPlanner) waitAhead(ino meta.Ino, fn func()) bool {
+	f, ok := rp.c.wb.files.Get(ino)
 	if !ok || f.ahead == nil {
 		return false
 	}

@@ -20,17 +20,17 @@ type appending struct {
 	turn    func() // no write: called when those before it have ended
 }
 
-func (c *Client) appendFile(r *request) {
-	f := c.fileOf(r.write.Ino)
+func (wb *writeBack) appendFile(r *request) {
+	f := wb.fileOf(r.write.Ino)
 	a := &appending{req: r, file: f, data: *r.write}
 	r.write, r.app = nil, a
 	f.appends = append(f.appends, a)
-	c.nextAppend(f)
+	wb.nextAppend(f)
 }
 
 // nextAppend starts the first append of a file: own buffered data comes before
 // it.
-func (c *Client) nextAppend(f *file) {
+func (wb *writeBack) nextAppend(f *file) {
 	for len(f.appends) > 0 && f.appends[0].turn != nil {
 		a := shift(&f.appends)
 		a.req.app = nil
@@ -43,28 +43,28 @@ func (c *Client) nextAppend(f *file) {
 	}
 	a := f.appends[0]
 	a.started = true
-	c.afterPublish(f.ino, a.req, func(error) { c.storeAppend(a) })
+	wb.afterPublish(f.ino, a.req, func(error) { wb.storeAppend(a) })
 }
 
 // storeAppend brings the data into blocks, unless it travels inline.
-func (c *Client) storeAppend(a *appending) {
+func (wb *writeBack) storeAppend(a *appending) {
 	if a.file.lost != nil {
-		c.appended(a, nil, a.file.lost)
+		wb.appended(a, nil, a.file.lost)
 		return
 	}
-	if len(a.data.Data) <= c.cfg.Inline {
-		c.sendAppend(a)
+	if len(a.data.Data) <= wb.c.cfg.Inline {
+		wb.sendAppend(a)
 		return
 	}
 	for data := a.data.Data; len(data) > 0; {
-		n := min(len(data), c.cfg.BlockSize)
+		n := min(len(data), wb.c.cfg.BlockSize)
 		p := &put{data: data[:n:n]}
 		p.done = func(err error) {
 			if a.err == nil {
 				a.err = err
 			}
 			if a.left--; a.left == 0 {
-				c.sendAppend(a)
+				wb.sendAppend(a)
 			}
 		}
 		a.puts = append(a.puts, p)
@@ -72,18 +72,18 @@ func (c *Client) storeAppend(a *appending) {
 	}
 	if len(a.puts) > meta.MaxExtents {
 		a.puts = nil
-		c.appended(a, nil, errs.E("write", errs.Invalid, "append of more bytes than one operation carries", nil))
+		wb.appended(a, nil, errs.E("write", errs.Invalid, "append of more bytes than one operation carries", nil))
 		return
 	}
 	a.left = len(a.puts)
 	for _, p := range a.puts {
-		c.enqueuePut(p)
+		wb.enqueuePut(p)
 	}
 }
 
-func (c *Client) sendAppend(a *appending) {
+func (wb *writeBack) sendAppend(a *appending) {
 	if a.err != nil {
-		c.appended(a, nil, a.err)
+		wb.appended(a, nil, a.err)
 		return
 	}
 	w := &meta.Write{Cred: a.data.Cred, Ino: a.file.ino, Append: a.data.Append, KillPriv: a.data.KillPriv}
@@ -100,46 +100,46 @@ func (c *Client) sendAppend(a *appending) {
 		p.name(o, w)
 		off += uint64(p.fact.Len)
 	}
-	o.done = func(res meta.Result, err error) { c.appended(a, res, err) }
+	o.done = func(res meta.Result, err error) { wb.appended(a, res, err) }
 	a.op, a.req.op = o, o
-	c.syncChange(o)
+	wb.c.syncChange(o)
 }
 
 // appended ends an append and starts the next.
-func (c *Client) appended(a *appending, res meta.Result, err error) {
+func (wb *writeBack) appended(a *appending, res meta.Result, err error) {
 	f := a.file
 	if at, ok := res.(*meta.AttrResult); ok && err == nil {
 		for _, p := range a.puts {
-			c.latePublished(p)
+			wb.latePublished(p)
 		}
-		c.raiseFence(at.Attr)
-		c.dropMap(f.ino) // maps asked for meanwhile may be older
+		wb.raiseFence(at.Attr)
+		wb.c.reads.dropMap(f.ino) // maps asked for meanwhile may be older
 		var lost error
 		if a.data.Sync && !a.req.done { // it speaks for what was written before, too
-			lost = c.report(f.ino, nil)
+			lost = wb.report(f.ino, nil)
 		}
-		c.answer(a.req, &meta.AttrResult{Attr: c.merged(at.Attr), Off: at.Off}, lost)
+		wb.c.answer(a.req, &meta.AttrResult{Attr: wb.merged(at.Attr), Off: at.Off}, lost)
 	} else {
 		if err == nil {
 			err = errs.E("write", errs.Corrupt, "wrong kind of result", nil)
 		}
-		c.giveUpPuts(a)
+		wb.giveUpPuts(a)
 		if a.req.quiet {
-			c.blame(f, err)
+			wb.recordLoss(f, err)
 		}
-		c.answer(a.req, nil, err)
+		wb.c.answer(a.req, nil, err)
 	}
-	c.removeAppend(a)
+	wb.removeAppend(a)
 }
 
-func (c *Client) giveUpPuts(a *appending) {
+func (wb *writeBack) giveUpPuts(a *appending) {
 	for _, p := range a.puts {
-		c.forgetPut(p)
+		wb.forgetPut(p)
 	}
 	a.puts = nil
 }
 
-func (c *Client) removeAppend(a *appending) {
+func (wb *writeBack) removeAppend(a *appending) {
 	f := a.file
 	for i, b := range f.appends {
 		if a == b {
@@ -147,29 +147,29 @@ func (c *Client) removeAppend(a *appending) {
 			break
 		}
 	}
-	c.nextAppend(f)
-	c.reap(f)
+	wb.nextAppend(f)
+	wb.reap(f)
 }
 
 // appendCanceled takes an append back that was not sent; one that was stays
 // until its outcome is known.
-func (c *Client) appendCanceled(a *appending) {
+func (wb *writeBack) appendCanceled(a *appending) {
 	if a.op != nil && a.op.id != 0 {
 		return
 	}
-	c.giveUpPuts(a)
-	c.removeAppend(a)
+	wb.giveUpPuts(a)
+	wb.removeAppend(a)
 }
 
 // restartAppend makes the current append begin anew in the next session,
 // unless it was sent: then its outcome is lost with the session.
-func (c *Client) restartAppend(f *file) {
+func (wb *writeBack) restartAppend(f *file) {
 	if len(f.appends) == 0 || !f.appends[0].started || f.appends[0].op != nil && f.appends[0].op.id != 0 {
 		return
 	}
 	a := f.appends[0]
 	if a.op != nil {
-		c.drop(a.op)
+		wb.c.ops.drop(a.op)
 		a.op, a.req.op = nil, nil
 	}
 	f.dropWaiters(a.req)

@@ -17,10 +17,10 @@ import (
 // wrote after it never comes before that answer. Own later changes wait for it.
 
 // writeAside answers for such pages and writes them when it can.
-func (c *Client) writeAside(r *request) {
+func (wb *writeBack) writeAside(r *request) {
 	w := *r.write
-	c.answer(r, &meta.AttrResult{Attr: meta.Attr{Ino: w.Ino, Mode: meta.ModeRegular}, Off: w.Off}, nil)
-	c.appendFile(&request{write: &w, quiet: true})
+	wb.c.answer(r, &meta.AttrResult{Attr: meta.Attr{Ino: w.Ino, Mode: meta.ModeRegular}, Off: w.Off}, nil)
+	wb.appendFile(&request{write: &w, quiet: true})
 }
 
 // aside reports whether pages of the file are still to be written aside.
@@ -30,8 +30,8 @@ func (f *file) aside() bool {
 
 // afterAside calls fn once no pages of an inode are to be written aside any more, at
 // once if none are.
-func (c *Client) afterAside(ino meta.Ino, r *request, fn func()) {
-	f, ok := c.files.Get(ino)
+func (wb *writeBack) afterAside(ino meta.Ino, r *request, fn func()) {
+	f, ok := wb.files.Get(ino)
 	if !ok || !f.aside() {
 		fn()
 		return
@@ -42,9 +42,9 @@ func (c *Client) afterAside(ino meta.Ino, r *request, fn func()) {
 }
 
 // afterAllAside is afterAside for every inode.
-func (c *Client) afterAllAside(r *request, fn func()) {
+func (wb *writeBack) afterAllAside(r *request, fn func()) {
 	var inos []meta.Ino
-	c.files.Scan(func(ino meta.Ino, f *file) bool {
+	wb.files.Scan(func(ino meta.Ino, f *file) bool {
 		if f.aside() {
 			inos = append(inos, ino)
 		}
@@ -57,7 +57,7 @@ func (c *Client) afterAllAside(r *request, fn func()) {
 		}
 	}
 	for _, ino := range inos {
-		c.afterAside(ino, r, step)
+		wb.afterAside(ino, r, step)
 	}
 	step()
 }

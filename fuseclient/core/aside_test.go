@@ -12,7 +12,7 @@ import (
 func wroteAside(t *testing.T, data []byte) (h *hand, w *meta.OpFrame) {
 	h = leasedData(t)
 	h.step(OpenFile{Ino: 10})
-	h.c.pinned(10, true)
+	h.c.pins.pinned(10, true)
 	h.hold(meta.LeaseRead, regular(10, 100, 1))
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
 	pages := one(h, take[Invalidate](h), "invalidations")
@@ -83,7 +83,7 @@ func TestSyncWaitsForWhatIsWrittenAside(t *testing.T) {
 func TestLossOfAClosedFileIsTold(t *testing.T) {
 	lose := func(t *testing.T) *hand {
 		h := leasedData(t)
-		h.c.pinned(10, true)
+		h.c.pins.pinned(10, true)
 		h.hold(meta.LeaseWrite, regular(10, 0, 1))
 		h.step(OpenFile{Ino: 10})
 		h.write(10, 0, 10)
@@ -117,9 +117,9 @@ func TestLossOfAClosedFileIsTold(t *testing.T) {
 // name any more; nobody else would give the lease back.
 func TestLeaseThatComesWithALastUnlock(t *testing.T) {
 	h := leasedData(t)
-	h.c.pinned(10, true)
+	h.c.pins.pinned(10, true)
 	h.hold(meta.LeaseRead, regular(10, 0, 1))
-	h.c.nodeOf(10).gone = true
+	h.c.leases.nodeOf(10).gone = true
 	id := h.request(&meta.SetLock{Lock: meta.FileLock{Ino: 10, Owner: 1, End: 9}})
 	unlock := h.op()
 	h.step(Forget{Ino: 10, N: 1})
@@ -142,7 +142,7 @@ func TestLossIsNotToldToNobody(t *testing.T) {
 		h.step(Invalidated{Token: v.Token})
 	}
 	w := h.op()
-	h.c.blame(h.c.fileOf(10), errs.E("block.put", errs.NoSpace, "", nil))
+	h.c.wb.recordLoss(h.c.wb.fileOf(10), errs.E("block.put", errs.NoSpace, "", nil))
 	h.down()
 	h.step(Cancel{ID: id})
 	h.refused(id, errs.Interrupted)

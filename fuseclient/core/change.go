@@ -17,14 +17,14 @@ type touched struct {
 
 // touchedBy lists what an operation names. Inodes that it changes by name are
 // found in the table, if anything is known of them there.
-func (c *Client) touchedBy(body meta.Op, inos []meta.Ino) (t touched) {
+func (ic *inodeCache) touchedBy(body meta.Op, inos []meta.Ino) (t touched) {
 	t.inos = append(t.inos, inos...)
 	name := func(dir meta.Ino, name string) {
 		t.names = append(t.names, nameKey{dir, name})
 		t.inos = append(t.inos, dir)
 		// A hole keeps an older inode; what the kernel was told since, by a
 		// lookup without a grant of the directory, is in names only.
-		a, b := c.named(nameKey{dir, name}), c.names.byName[nameKey{dir, name}]
+		a, b := ic.named(nameKey{dir, name}), ic.names.byName[nameKey{dir, name}]
 		if a != 0 {
 			t.inos = append(t.inos, a)
 		}
@@ -65,45 +65,45 @@ func (c *Client) touchedBy(body meta.Op, inos []meta.Ino) (t touched) {
 // after another mount saw the new one. inos are inodes that the operation
 // changes besides those it names.
 func (c *Client) syncChange(o *op, inos ...meta.Ino) {
-	t := c.touchedBy(o.body, inos)
+	t := c.cache.touchedBy(o.body, inos)
 	o.touched = &t
 	done := o.done
 	o.done = func(res meta.Result, err error) {
-		c.changeDone(o, res, err)
+		c.cache.changeDone(o, res, err)
 		done(res, err)
 	}
 	for _, ino := range t.inos {
-		if n := c.nodeOf(ino); n != nil && n.lease == meta.LeaseWrite {
-			c.placeData(ino)
+		if n := c.leases.nodeOf(ino); n != nil && n.lease == meta.LeaseWrite {
+			c.wb.placeData(ino)
 		}
 	}
-	items := c.selfRecall(o, &t)
+	items := c.cache.selfRecall(o, &t)
 	o.after = c.log.last
 	c.log.want = max(c.log.want, o.after)
 	if len(items) == 0 {
-		c.submit(o)
+		c.ops.submit(o)
 		return
 	}
 	c.ops.telling++
-	c.invalidate(items, func() {
+	c.notify.invalidate(items, func() {
 		c.ops.telling--
 		if !o.dropped {
 			o.after = min(o.after, c.log.last) // the session may be another one by now
-			c.submit(o)
+			c.ops.submit(o)
 		}
 	})
 }
 
 // selfRecall gives up what is known of what an operation changes, and returns
 // what the kernel must forget (D4).
-func (c *Client) selfRecall(o *op, t *touched) (items []Inval) {
-	broken := c.broken("D4-no-self-recall")
+func (ic *inodeCache) selfRecall(o *op, t *touched) (items []Inval) {
+	broken := ic.c.broken("D4-no-self-recall")
 	for _, k := range t.names {
-		n := c.node(k.parent)
-		if !broken && c.cfg.IncEpoch {
-			items = c.invalNames(items, n, []string{k.name})
+		n := ic.c.leases.node(k.parent)
+		if !broken && ic.c.cfg.IncEpoch {
+			items = ic.c.notify.invalNames(items, n, []string{k.name})
 		}
-		e := c.dirOf(n).at(k.name)
+		e := ic.dirOf(n).at(k.name)
 		e.mutating++
 		if !broken {
 			e.known = false
@@ -111,17 +111,17 @@ func (c *Client) selfRecall(o *op, t *touched) (items []Inval) {
 	}
 	content := changesContent(o.body)
 	for _, ino := range t.inos {
-		n := c.node(ino)
+		n := ic.c.leases.node(ino)
 		if n.lease == meta.LeaseWrite {
-			c.placeData(ino) // the answer's attributes shall include it
+			ic.c.wb.placeData(ino) // the answer's attributes shall include it
 		}
 		n.mutating++
 		if !broken {
-			items = c.invalAttr(items, n)
+			items = ic.c.notify.invalAttr(items, n)
 			n.attrOK = false
 		}
 		if content {
-			c.dropMap(ino)
+			ic.c.reads.dropMap(ino)
 		}
 	}
 	return items
@@ -138,14 +138,14 @@ func changesContent(body meta.Op) bool {
 }
 
 // unblock ends the blocks of a change that is over or was never sent.
-func (c *Client) unblock(o *op) {
+func (ic *inodeCache) unblock(o *op) {
 	t := o.touched
 	if t == nil {
 		return
 	}
 	o.touched = nil
 	for _, k := range t.names {
-		if n := c.nodeOf(k.parent); n != nil && n.dir != nil {
+		if n := ic.c.leases.nodeOf(k.parent); n != nil && n.dir != nil {
 			if e := n.dir.get(k.name); e != nil {
 				e.mutating = max(e.mutating-1, 0)
 				n.dir.settle(e)
@@ -153,78 +153,78 @@ func (c *Client) unblock(o *op) {
 		}
 	}
 	for _, ino := range t.inos {
-		if n := c.nodeOf(ino); n != nil {
+		if n := ic.c.leases.nodeOf(ino); n != nil {
 			n.mutating = max(n.mutating-1, 0)
-			c.tidy(n)
-			c.settlePin(ino) // the kernel may have forgotten it meanwhile
+			ic.c.leases.tidy(n)
+			ic.c.pins.settlePin(ino) // the kernel may have forgotten it meanwhile
 		}
 	}
 }
 
 // changeDone learns from the answer to an own change.
-func (c *Client) changeDone(o *op, res meta.Result, err error) {
+func (ic *inodeCache) changeDone(o *op, res meta.Result, err error) {
 	if o.touched == nil {
 		return
 	}
 	for _, k := range o.touched.names {
-		if n := c.nodeOf(k.parent); n != nil {
-			c.touchNode(n)
-			n.edit().renamed = c.ops.last
+		if n := ic.c.leases.nodeOf(k.parent); n != nil {
+			ic.c.leases.touchNode(n)
+			n.edit().renamed = ic.c.ops.last
 		}
 	}
 	for _, ino := range o.touched.inos {
-		if n := c.nodeOf(ino); n != nil {
-			n.changed, n.via = c.ops.last, nil
+		if n := ic.c.leases.nodeOf(ino); n != nil {
+			n.changed, n.via = ic.c.ops.last, nil
 		}
 	}
 	t := o.touched
-	c.unblock(o)
+	ic.unblock(o)
 	if err != nil {
 		return
 	}
-	c.surprised(t, res)
-	c.leftReach(o.body, t, res)
+	ic.surprised(t, res)
+	ic.leftReach(o.body, t, res)
 	switch b := o.body.(type) {
 	case *meta.Make:
-		c.learnEntry(o, b.Parent, b.Name, res)
+		ic.learnEntry(o, b.Parent, b.Name, res)
 	case *meta.Link:
-		c.learnEntry(o, b.Parent, b.Name, res)
+		ic.learnEntry(o, b.Parent, b.Name, res)
 	case *meta.Unlink:
-		c.learnName(o, b.Parent, b.Name, 0, 0)
-		c.learnAttr(o, res)
-		c.learnGone(res)
+		ic.learnName(o, b.Parent, b.Name, 0, 0)
+		ic.learnAttr(o, res)
+		ic.learnGone(res)
 	case *meta.Rmdir:
-		c.learnName(o, b.Parent, b.Name, 0, 0)
-		c.learnGone(res)
+		ic.learnName(o, b.Parent, b.Name, 0, 0)
+		ic.learnGone(res)
 	case *meta.Rename:
 		a, ok := res.(*meta.AttrResult)
 		if !ok {
 			return
 		}
-		defer c.carryLives(b)()
+		defer ic.carryLives(b)()
 		// Of two names of one inode both stay: with several links the old name
 		// may be there still.
 		moved := b.OldParent != b.NewParent || b.OldName != b.NewName
 		if b.Flags&meta.RenameExchange == 0 && moved && (a.Attr.Nlink == 1 || a.Attr.IsDir()) {
-			c.learnName(o, b.OldParent, b.OldName, 0, 0)
+			ic.learnName(o, b.OldParent, b.OldName, 0, 0)
 		}
-		c.learnName(o, b.NewParent, b.NewName, a.Attr.Ino, a.Attr.Mode)
-		c.learnAttr(o, res)
+		ic.learnName(o, b.NewParent, b.NewName, a.Attr.Ino, a.Attr.Mode)
+		ic.learnAttr(o, res)
 	default:
-		c.learnAttr(o, res)
+		ic.learnAttr(o, res)
 	}
 }
 
 // carryLives notes how long the kernel believes two names that a Rename of the servers
 // has moved, or exchanged: its entries keep their lifetimes, also where nothing covers
 // them. What is returned has them forgotten. With epochs it believed neither.
-func (c *Client) carryLives(o *meta.Rename) (forget func()) {
-	if c.cfg.IncEpoch {
+func (ic *inodeCache) carryLives(o *meta.Rename) (forget func()) {
+	if ic.c.cfg.IncEpoch {
 		return func() {}
 	}
 	find := func(dir meta.Ino, name string) (e entry) {
-		if n := c.nodeOf(dir); n != nil {
-			if x := n.dir.get(name); x != nil && c.runs(x) {
+		if n := ic.c.leases.nodeOf(dir); n != nil {
+			if x := n.dir.get(name); x != nil && ic.runs(x) {
 				e = *x
 			}
 		}
@@ -232,8 +232,8 @@ func (c *Client) carryLives(o *meta.Rename) (forget func()) {
 	}
 	var items []Inval
 	carry := func(dir meta.Ino, name string, life entry) {
-		if life.until > c.now {
-			d := c.dirOf(c.node(dir))
+		if life.until > ic.c.now {
+			d := ic.dirOf(ic.c.leases.node(dir))
 			e := d.at(name)
 			e.until, e.gen = max(e.until, life.until), life.gen
 			d.until = max(d.until, e.until)
@@ -247,25 +247,25 @@ func (c *Client) carryLives(o *meta.Rename) (forget func()) {
 			carry(o.OldParent, o.OldName, to)
 		}
 		if len(items) > 0 {
-			c.invalidate(items, nil)
+			ic.c.notify.invalidate(items, nil)
 		}
 	}
 }
 
 // surprised handles the inode that a name really stood for: if it is not the
 // one that was expected, what is known of it was not given up before.
-func (c *Client) surprised(t *touched, res meta.Result) {
+func (ic *inodeCache) surprised(t *touched, res meta.Result) {
 	a, ok := res.(*meta.AttrResult)
 	if ok && !slices.Contains(t.inos, a.Attr.Ino) {
-		c.outdated(a.Attr.Ino)
+		ic.outdated(a.Attr.Ino)
 	}
 }
 
 // leftReach gives back what may lie outside of the mount's subtree now: see mayLeave.
 // Whoever has it open is told by the servers what he may still do.
-func (c *Client) leftReach(body meta.Op, t *touched, res meta.Result) {
+func (ic *inodeCache) leftReach(body meta.Op, t *touched, res meta.Result) {
 	a, ok := res.(*meta.AttrResult)
-	if !ok || c.ses.root == meta.RootIno {
+	if !ok || ic.c.ses.root == meta.RootIno {
 		return
 	}
 	stays := func(ino meta.Ino) bool { return ino != a.Attr.Ino }
@@ -282,37 +282,37 @@ func (c *Client) leftReach(body meta.Op, t *touched, res meta.Result) {
 		return
 	}
 	for _, ino := range t.inos {
-		if n := c.nodeOf(ino); n != nil && n.lease > meta.LeaseNone && !stays(ino) {
-			if n.away = true; !c.busy(n) {
-				c.release([]*node{n})
+		if n := ic.c.leases.nodeOf(ino); n != nil && n.lease > meta.LeaseNone && !stays(ino) {
+			if n.away = true; !ic.c.leases.busy(n) {
+				ic.c.leases.release([]*node{n})
 			}
 		}
 	}
 }
 
 // outdated drops attributes that turn out to be old.
-func (c *Client) outdated(ino meta.Ino) {
-	n := c.nodeOf(ino)
+func (ic *inodeCache) outdated(ino meta.Ino) {
+	n := ic.c.leases.nodeOf(ino)
 	if n == nil {
 		return
 	}
 	if n.lease == meta.LeaseWrite {
-		c.placeData(ino) // what only this client knows is in the log then, and comes back with the answer behind it
+		ic.c.wb.placeData(ino) // what only this client knows is in the log then, and comes back with the answer behind it
 	}
 	n.attrOK, n.via = false, nil
-	n.changed = c.ops.last
-	if items := c.invalAttr(nil, n); len(items) > 0 {
-		c.invalidate(items, nil)
+	n.changed = ic.c.ops.last
+	if items := ic.c.notify.invalAttr(nil, n); len(items) > 0 {
+		ic.c.notify.invalidate(items, nil)
 	}
 }
 
 // learnName takes what the answer to an own change says of a name.
-func (c *Client) learnName(o *op, dir meta.Ino, name string, ino meta.Ino, typ uint32) {
-	n := c.grantOf(o, dir)
+func (ic *inodeCache) learnName(o *op, dir meta.Ino, name string, ino meta.Ino, typ uint32) {
+	n := ic.c.leases.grantOf(o, dir)
 	if n == nil || n.dir == nil && ino == 0 {
 		return
 	}
-	e := c.dirOf(n).at(name)
+	e := ic.dirOf(n).at(name)
 	if e.mutating > 0 || e.blocked > 0 {
 		n.dir.settle(e)
 		return
@@ -320,63 +320,63 @@ func (c *Client) learnName(o *op, dir meta.Ino, name string, ino meta.Ino, typ u
 	n.dir.set(name, ino, typ)
 }
 
-func (c *Client) learnEntry(o *op, dir meta.Ino, name string, res meta.Result) {
+func (ic *inodeCache) learnEntry(o *op, dir meta.Ino, name string, res meta.Result) {
 	if e, ok := res.(*meta.EntryResult); ok {
-		c.learnName(o, dir, name, e.Attr.Ino, e.Attr.Mode)
-		c.seenBy(o, dir, name, e.Attr.Ino)
-		if n := c.grantOf(o, e.Attr.Ino); n != nil {
-			c.fillAttr(o, n, &e.Attr)
+		ic.learnName(o, dir, name, e.Attr.Ino, e.Attr.Mode)
+		ic.seenBy(o, dir, name, e.Attr.Ino)
+		if n := ic.c.leases.grantOf(o, e.Attr.Ino); n != nil {
+			ic.fillAttr(o, n, &e.Attr)
 			if e.Created && e.Attr.IsDir() && n.dir == nil {
-				c.dirOf(n).listed = listedAll // a new directory has no names
+				ic.dirOf(n).listed = listedAll // a new directory has no names
 			}
 		}
 	}
 }
 
 // learnGone looks whether a removal took the last name.
-func (c *Client) learnGone(res meta.Result) {
+func (ic *inodeCache) learnGone(res meta.Result) {
 	if a, ok := res.(*meta.AttrResult); ok && a.Attr.Nlink == 0 {
-		if n := c.nodeOf(a.Attr.Ino); n != nil {
-			c.lastNameGone(n)
+		if n := ic.c.leases.nodeOf(a.Attr.Ino); n != nil {
+			ic.c.leases.lastNameGone(n)
 		}
 	}
 }
 
-func (c *Client) learnAttr(o *op, res meta.Result) {
+func (ic *inodeCache) learnAttr(o *op, res meta.Result) {
 	if a, ok := res.(*meta.AttrResult); ok {
-		if n := c.grantOf(o, a.Attr.Ino); n != nil {
-			c.fillAttr(o, n, &a.Attr)
+		if n := ic.c.leases.grantOf(o, a.Attr.Ino); n != nil {
+			ic.fillAttr(o, n, &a.Attr)
 		}
 	}
 }
 
 // fillAttr takes attributes that an answer granted, unless better ones are
 // known.
-func (c *Client) fillAttr(o *op, n *node, a *meta.Attr) {
-	if n.seq > c.log.acked && o.after < n.seq {
+func (ic *inodeCache) fillAttr(o *op, n *node, a *meta.Attr) {
+	if n.seq > ic.c.log.acked && o.after < n.seq {
 		return // it may lack what was done locally before
 	}
-	if o.body.Kind().IsRead() && o.id <= n.changed || n.attrOK || n.mutating > 0 || n.recalls > 0 || n.lease == meta.LeaseNone || c.unsaid(n.ino) {
+	if o.body.Kind().IsRead() && o.id <= n.changed || n.attrOK || n.mutating > 0 || n.recalls > 0 || n.lease == meta.LeaseNone || ic.c.wb.hasUnpublished(n.ino) {
 		return
 	}
 	n.attr, n.attrOK, n.guess = *a, true, false
-	c.raiseFence(*a) // maps that are still on their way may be older
+	ic.c.wb.raiseFence(*a) // maps that are still on their way may be older
 	if a.Nlink == 0 {
-		c.lastNameGone(n)
+		ic.c.leases.lastNameGone(n)
 	}
 }
 
 // learnRead takes the answer to a read into the table.
-func (c *Client) learnRead(o *op, res meta.Result, err error) {
+func (ic *inodeCache) learnRead(o *op, res meta.Result, err error) {
 	switch b := o.body.(type) {
 	case *meta.Lookup:
-		n := c.grantOf(o, b.Parent)
+		n := ic.c.leases.grantOf(o, b.Parent)
 		if n != nil && o.id <= n.peek().renamed {
 			n = nil
 		}
 		if errs.Is(err, errs.NotExist) {
 			if n != nil && rules.CheckName(b.Name) == nil {
-				c.dirOf(n).learn(b.Name, 0, 0)
+				ic.dirOf(n).learn(b.Name, 0, 0)
 			}
 			return
 		}
@@ -385,35 +385,35 @@ func (c *Client) learnRead(o *op, res meta.Result, err error) {
 			return
 		}
 		if n != nil {
-			c.dirOf(n).learn(b.Name, e.Attr.Ino, e.Attr.Mode)
+			ic.dirOf(n).learn(b.Name, e.Attr.Ino, e.Attr.Mode)
 		}
-		if m := c.grantOf(o, e.Attr.Ino); m != nil {
-			c.fillAttr(o, m, &e.Attr)
+		if m := ic.c.leases.grantOf(o, e.Attr.Ino); m != nil {
+			ic.fillAttr(o, m, &e.Attr)
 		}
-		c.seenBy(o, b.Parent, b.Name, e.Attr.Ino)
+		ic.seenBy(o, b.Parent, b.Name, e.Attr.Ino)
 	case *meta.GetAttr:
-		c.learnAttr(o, res)
+		ic.learnAttr(o, res)
 	case *meta.ReadDir:
 		if d, ok := res.(*meta.DirResult); ok {
-			c.learnPage(o, b, d)
+			ic.learnPage(o, b, d)
 		}
 	case *meta.Readlink:
 		if t, ok := res.(*meta.BytesResult); ok {
-			if n := c.grantOf(o, b.Ino); n != nil && n.mutating == 0 {
+			if n := ic.c.leases.grantOf(o, b.Ino); n != nil && n.mutating == 0 {
 				n.edit().target = t.Data
 			}
 		}
 	case *meta.ReadMap:
 		if m, ok := res.(*meta.MapResult); ok {
-			if n := c.grantOf(o, m.Attr.Ino); n != nil {
-				c.fillAttr(o, n, &m.Attr)
+			if n := ic.c.leases.grantOf(o, m.Attr.Ino); n != nil {
+				ic.fillAttr(o, n, &m.Attr)
 			}
 		}
 	}
 }
 
-func (c *Client) learnPage(o *op, b *meta.ReadDir, d *meta.DirResult) {
-	if n := c.grantOf(o, b.Dir); n != nil && o.id > n.peek().renamed {
+func (ic *inodeCache) learnPage(o *op, b *meta.ReadDir, d *meta.DirResult) {
+	if n := ic.c.leases.grantOf(o, b.Dir); n != nil && o.id > n.peek().renamed {
 		to := uint64(listedAll)
 		if !d.EOF {
 			to = b.Cookie
@@ -421,21 +421,21 @@ func (c *Client) learnPage(o *op, b *meta.ReadDir, d *meta.DirResult) {
 				to = d.Entries[k-1].Cookie
 			}
 		}
-		c.dirOf(n).page(b.Cookie, to, d.Entries)
+		ic.dirOf(n).page(b.Cookie, to, d.Entries)
 	}
 	if !d.Plus {
 		return
 	}
 	// Grants name many inodes here: one pass over them, not one for each.
 	for _, g := range o.grants {
-		if n := c.nodeOf(g.Ino); n != nil && o.id > n.ignore && g.Ino != b.Dir {
+		if n := ic.c.leases.nodeOf(g.Ino); n != nil && o.id > n.ignore && g.Ino != b.Dir {
 			n.granted = o.id
 		}
 	}
 	for i := range d.Entries {
 		a := &d.Entries[i].Attr
-		if n := c.nodeOf(a.Ino); n != nil && n.granted == o.id && n.lease > meta.LeaseNone {
-			c.fillAttr(o, n, a)
+		if n := ic.c.leases.nodeOf(a.Ino); n != nil && n.granted == o.id && n.lease > meta.LeaseNone {
+			ic.fillAttr(o, n, a)
 		}
 	}
 }

@@ -5,18 +5,18 @@ import "agentdrive/metaserver/meta"
 // checkData is CheckInvariants for data under leases; it describes what is
 // wrong, if anything.
 func (c *Client) checkData() (bad string) {
-	if n := c.buf.queue.Len(); n != c.buf.parts {
+	if n := c.wb.buf.queue.Len(); n != c.wb.buf.parts {
 		return "parts under way are not in the queue by age"
 	}
-	for _, ino := range c.maps.Files() {
-		if n := c.nodeOf(ino); n == nil || n.lease < meta.LeaseRead {
+	for _, ino := range c.reads.maps.Files() {
+		if n := c.leases.nodeOf(ino); n == nil || n.lease < meta.LeaseRead {
 			return "a map is kept without a lease"
 		}
 	}
-	if err := c.maps.Check(); err != nil {
+	if err := c.reads.maps.Check(); err != nil {
 		return err.Error()
 	}
-	c.files.Scan(func(_ meta.Ino, f *file) bool {
+	c.wb.files.Scan(func(_ meta.Ino, f *file) bool {
 		bad = c.checkPlaces(f)
 		return bad == ""
 	})
@@ -46,7 +46,7 @@ func (c *Client) checkPlaces(f *file) string {
 			}
 		}
 	}
-	if n := c.nodeOf(f.ino); f.dirty.bytes > 0 || len(f.parts) > f.placed {
+	if n := c.leases.nodeOf(f.ino); f.dirty.bytes > 0 || len(f.parts) > f.placed {
 		if n == nil || n.lease != meta.LeaseWrite {
 			return "data without a place and without a lease"
 		}

@@ -1,8 +1,6 @@
 package core
 
 import (
-	"container/list"
-
 	"github.com/tidwall/btree"
 
 	"agentdrive/chunkserver/chunk"
@@ -38,42 +36,29 @@ type Client struct {
 	out     []Effect
 	timerAt Time // of the last Timer effect; 0 = none pending
 
-	ses       session
-	ops       ops
-	reqs      btree.Map[ReqID, *request]
-	pins      pins
-	names     names
-	files     btree.Map[meta.Ino, *file]
-	buf       buffers
-	puts      puts
-	late      late
-	leases    leases
-	log       logbook
-	epochs    epochs
-	credit    credit
-	use       driveUse
-	writes    uint64       // changes asked for so far
-	locks     *locks.Table // granted to this mount, as session 0
-	lockWaits lockWaits
-	stats     leaseStats
-	maps      *extentmap.Cache
-	prefetch  prefetcher
-	losses    losses
+	reqs   btree.Map[ReqID, *request]
+	writes uint64 // changes asked for so far
+	stats  leaseStats
+
+	// The components own their state. Each refers back to the Client for the clock,
+	// the configuration, effects and the other components.
+	ses      session
+	ops      ops
+	log      logbook
+	leases   leases
+	pins     pins
+	credit   credit
+	cache    inodeCache
+	prefetch prefetcher
+	reads    readPlanner
+	wb       writeBack
+	locks    fileLocks
+	notify   invalidator
 
 	shutdown *request // the Shutdown under way
 	stopErr  error    // first data error during it
 
 	quiescence quiescence
-}
-
-// buffers account for the data held for all files.
-type buffers struct {
-	held    int        // cost of all buffered data
-	untaken int        // part of it that no publication has taken yet
-	parts   int        // parts under way
-	aged    *list.List // *file with untaken data, by the age of the oldest
-	queue   *list.List // *part under way, by age
-	room    []*request // writes that wait for room, in order
 }
 
 // New makes a client that is not connected; the first Step asks for a stream.
@@ -92,17 +77,17 @@ func New(cfg Config) *Client {
 	cfg.Open.Leases = !cfg.NoLeases
 	cfg.Strict = cfg.Strict || cfg.Open.Capability.Mode == meta.AppendOnly // only the servers know what exists
 	c := &Client{cfg: cfg}
-	c.locks = locks.New()
-	c.prefetch.c = c
+	c.ses.c, c.ops.c, c.log.c, c.leases.c, c.pins.c, c.credit.c = c, c, c, c, c, c
+	c.cache.c, c.prefetch.c, c.notify.c = c, c, c
+	c.reads = readPlanner{c: c, maps: extentmap.New(mapsMax, c.log.durable)}
+	c.wb = newWriteBack(c)
+	c.locks = fileLocks{c: c, table: locks.New()}
 	c.ses.nonce = cfg.Open.Nonce
 	if c.ses.nonce == ([16]byte{}) {
 		c.ses.nonce = [16]byte(cfg.NewBlockID())
 	}
-	c.calm()
-	c.buf.aged, c.buf.queue = list.New(), list.New()
-	c.maps = extentmap.New(mapsMax, c.logDone)
-	c.names.init()
-	c.puts.byToken = make(map[uint64]*put)
+	c.ses.resetBackoff()
+	c.cache.names.init()
 	return c
 }
 
@@ -122,17 +107,17 @@ func (c *Client) Step(now Time, ev Event) []Effect {
 	if !c.started {
 		c.started = true
 		c.say(StateConnecting, nil, "looking for the leader")
-		c.connect("", 0)
+		c.ses.connect("", 0)
 	}
 	c.handle(ev)
 	c.due()
 	c.quiesceDue()
-	c.admit()
-	c.startPuts()
-	c.flushUnpins(false)
+	c.wb.admit()
+	c.wb.startPuts()
+	c.pins.flushUnpins(false)
 	c.pumpAll()
 	c.finishShutdown()
-	c.expect()
+	c.ses.expect()
 	c.setTimer()
 	return c.out
 }
@@ -140,14 +125,14 @@ func (c *Client) Step(now Time, ev Event) []Effect {
 // pumpAll sends what may be sent: the log before the operations that come after
 // it, and before the answers to recalls that name it.
 func (c *Client) pumpAll() {
-	c.invalsDue()
-	c.purgeDue()
-	c.settleNames()
-	c.sendAcquires()
-	c.pumpLog()
+	c.notify.due()
+	c.notify.purgeDue()
+	c.notify.settleNames()
+	c.leases.sendAcquires()
+	c.log.pump()
 	c.recallsDue()
-	c.releaseDead()
-	c.pump()
+	c.leases.releaseDead()
+	c.ops.pump()
 }
 
 func (c *Client) handle(ev Event) {
@@ -157,29 +142,29 @@ func (c *Client) handle(ev Event) {
 	case Cancel:
 		c.cancel(ev.ID)
 	case Forget:
-		c.forget(ev.Ino, ev.N)
+		c.pins.forget(ev.Ino, ev.N)
 	case OpenFile:
-		c.openFile(ev.Ino)
+		c.wb.openFile(ev.Ino)
 	case CloseFile:
-		c.closeFile(ev.Ino)
+		c.wb.closeFile(ev.Ino)
 	case StreamUp:
-		c.streamUp(ev.Stream)
+		c.ses.streamUp(ev.Stream)
 	case StreamDown:
-		c.streamDown(ev)
+		c.ses.streamDown(ev)
 	case FrameIn:
 		c.frameIn(ev)
 	case BlockStored:
-		c.blockStored(ev)
+		c.wb.blockStored(ev)
 	case BlockLate:
-		c.blockLate(ev)
+		c.wb.blockLate(ev)
 	case BlockFailed:
-		c.blockFailed(ev)
+		c.wb.blockFailed(ev)
 	case Invalidated:
-		c.invalidated(ev.Token)
+		c.notify.invalidated(ev.Token)
 	case Wake:
 		c.quiescence.leaving = c.quiescence.on
 	case SetToken:
-		c.setToken(ev.Token)
+		c.ses.setToken(ev.Token)
 	case ClusterVersion:
 		c.prefetch.enabled = ev.Version >= meta.ClusterV2
 	case Tick:
@@ -198,11 +183,11 @@ func (c *Client) send(f meta.Frame) { c.emit(Send{Stream: c.ses.stream, Frame: f
 // due does what the time asks for. Whatever has a moment is checked here on
 // every step, so a late or missing Tick delays but never loses anything.
 func (c *Client) due() {
-	c.sessionDue()
-	c.leasesDue()
-	c.opsDue()
-	c.lateDue()
-	c.expire()
+	c.ses.due()
+	c.leases.due()
+	c.ops.due()
+	c.wb.lateDue()
+	c.wb.expire()
 }
 
 // setTimer asks for a Tick at the nearest moment that has work.
@@ -213,14 +198,14 @@ func (c *Client) setTimer() {
 			at = t
 		}
 	}
-	c.sessionTimers(want)
+	c.ses.timers(want)
 	if c.ses.phase != phaseEnded {
-		c.leaseTimers(want)
-		c.invalTimers(want)
-		c.logTimers(want)
+		c.leases.timers(want)
+		c.notify.timers(want)
+		c.log.timers(want)
 	}
 	if c.ses.phase != phaseEnded {
-		if e := c.buf.aged.Front(); e != nil {
+		if e := c.wb.buf.aged.Front(); e != nil {
 			want(e.Value.(*file).since + c.cfg.DirtyAge)
 		}
 		if len(c.ops.delayed) > 0 {
@@ -230,7 +215,7 @@ func (c *Client) setTimer() {
 	if c.ses.phase == phaseReady {
 		want(c.pins.flushAt)
 		want(c.ops.ackAt)
-		want(c.late.flushAt)
+		want(c.wb.late.flushAt)
 	}
 	if at == 0 || at == c.timerAt {
 		return
@@ -304,7 +289,7 @@ type leaseStats struct{ Local, Waits, Recalls, Lost uint64 }
 func (c *Client) Stats() Stats {
 	s := Stats{
 		State: c.ses.state(), Session: c.ses.id, Requests: c.reqs.Len(), InFlight: c.ops.flight.Len(),
-		Dirty: c.buf.held, Files: c.files.Len(), Pins: c.pins.table.Len(),
+		Dirty: c.wb.buf.held, Files: c.wb.files.Len(), Pins: c.pins.table.Len(),
 	}
 	s.Local, s.Waits, s.Recalls, s.Lost = c.stats.Local, c.stats.Waits, c.stats.Recalls, c.stats.Lost
 	s.LogRecords, s.LogBytes = len(c.log.recs), c.log.bytes
@@ -324,7 +309,7 @@ func (c *Client) Stats() Stats {
 		}
 		return true
 	})
-	c.files.Scan(func(_ meta.Ino, f *file) bool {
+	c.wb.files.Scan(func(_ meta.Ino, f *file) bool {
 		n := f.dirty.bytes
 		for _, p := range f.parts {
 			n += p.bytes

@@ -31,15 +31,15 @@ func (c *Client) finishShutdown() {
 
 // drain starts publishing everything, and reports whether nothing is left.
 func (c *Client) drain() bool {
-	for _, ino := range c.dirtyInos() {
-		f, _ := c.files.Get(ino)
-		c.takeAll(f)
-		c.placeAll(f)
+	for _, ino := range c.wb.dirtyInos() {
+		f, _ := c.wb.files.Get(ino)
+		c.wb.takeAll(f)
+		c.wb.placeAll(f)
 	}
 	c.log.want = c.log.last
-	c.startPuts()
+	c.wb.startPuts()
 	c.pumpAll()
-	return c.buf.held == 0 && !c.changing() && len(c.log.recs) == 0
+	return c.wb.buf.held == 0 && !c.changing() && len(c.log.recs) == 0
 }
 
 // changing reports whether a mutation is queued, in flight or delayed, or a request
@@ -50,7 +50,7 @@ func (c *Client) changing() bool {
 		return true
 	}
 	busy := false
-	c.files.Scan(func(_ meta.Ino, f *file) bool {
+	c.wb.files.Scan(func(_ meta.Ino, f *file) bool {
 		busy = len(f.appends) > 0
 		return !busy
 	})
@@ -89,17 +89,17 @@ func (c *Client) dropEverything(err error) {
 		return true
 	})
 	c.ops.flight.Clear()
-	c.ops = ops{last: c.ops.last}
+	c.ops = ops{c: c, last: c.ops.last}
 	c.leases.reset()
-	c.log = logbook{}
-	c.pins = pins{}
-	c.files.Clear()
-	c.buf = buffers{aged: list.New(), queue: list.New()}
-	c.maps = extentmap.New(mapsMax, c.logDone)
-	c.puts.queue, c.puts.running = nil, 0
-	clear(c.puts.byToken)
-	c.late = late{}
+	c.log = logbook{c: c}
+	c.pins = pins{c: c}
+	c.wb.files.Clear()
+	c.wb.buf = buffers{aged: list.New(), queue: list.New()}
+	c.reads.maps = extentmap.New(mapsMax, c.log.durable)
+	c.wb.puts.queue, c.wb.puts.running = nil, 0
+	clear(c.wb.puts.byToken)
+	c.wb.late = late{}
 	c.prefetch = prefetcher{c: c}
-	c.names.init()
-	c.names.ring, c.names.next = nil, 0
+	c.cache.names.init()
+	c.cache.names.ring, c.cache.names.next = nil, 0
 }

@@ -18,7 +18,7 @@ func (v *conversion) lock() *meta.FileLock { return &v.o.body.(*meta.SetLock).Lo
 
 // convertLock begins a conversion, if a request is one. It returns what takes that back
 // if the request is never sent.
-func (c *Client) convertLock(n *node, o *op) (back func()) {
+func (fl *fileLocks) convertLock(n *node, o *op) (back func()) {
 	x := o.body.(*meta.SetLock)
 	if !x.Lock.Flock || x.Lock.Kind == meta.Unlocked {
 		return func() {}
@@ -26,25 +26,25 @@ func (c *Client) convertLock(n *node, o *op) (back func()) {
 	v := &conversion{o: o}
 	nl := &n.edit().locks
 	nl.conversions = append(nl.conversions, v)
-	for _, l := range c.locks.OwnedOn(x.Lock.Ino, 0) {
+	for _, l := range fl.table.OwnedOn(x.Lock.Ino, 0) {
 		if l.Flock && l.Owner == x.Lock.Owner && l.Kind != x.Lock.Kind {
 			had, gone := l, l
 			gone.Kind = meta.Unlocked
-			c.locks.Set(0, gone, false)
+			fl.table.Set(0, gone, false)
 			v.had = &had
 		}
 	}
 	return func() {
-		c.converted(o)
+		fl.converted(o)
 		if v.had != nil {
-			c.locks.Set(0, *v.had, false)
+			fl.table.Set(0, *v.had, false)
 		}
 	}
 }
 
 // converted ends the conversion that a request was, if it was one.
-func (c *Client) converted(o *op) {
-	if n := c.nodeOf(o.body.(*meta.SetLock).Lock.Ino); n != nil {
+func (fl *fileLocks) converted(o *op) {
+	if n := fl.c.leases.nodeOf(o.body.(*meta.SetLock).Lock.Ino); n != nil {
 		nl := &n.edit().locks
 		nl.conversions = slices.DeleteFunc(nl.conversions, func(v *conversion) bool { return v.o == o })
 	}
@@ -52,9 +52,9 @@ func (c *Client) converted(o *op) {
 
 // converting reports whether a flock that was just granted does not count: its owner
 // has asked for another kind meanwhile.
-func (c *Client) converting(o *op) bool {
+func (fl *fileLocks) converting(o *op) bool {
 	l := o.body.(*meta.SetLock).Lock
-	n := c.nodeOf(l.Ino)
+	n := fl.c.leases.nodeOf(l.Ino)
 	if n == nil || !l.Flock {
 		return false
 	}

@@ -4,6 +4,8 @@ import "agentdrive/metaserver/meta"
 
 // credit is what the session may use up without asking.
 type credit struct {
+	c *Client
+
 	groups    []groupRange
 	bytes     uint64
 	files     uint64
@@ -36,108 +38,103 @@ func (x *credit) low() bool {
 	return x.groupsLeft() < fewGroups || !x.unlimited && (x.files < wantFiles/4 || x.bytes < wantBytes/4)
 }
 
-// wantCredit asks for credit when there is little.
-func (c *Client) wantCredit() {
-	x := &c.credit
-	if x.asked || x.returning || c.cfg.NoLeases || c.cfg.Open.Capability.Mode != meta.ReadWrite || c.ses.phase != phaseReady || !x.low() || x.notBefore > c.now {
+// want asks for credit when there is little.
+func (cr *credit) want() {
+	if cr.asked || cr.returning || cr.c.cfg.NoLeases || cr.c.cfg.Open.Capability.Mode != meta.ReadWrite || cr.c.ses.phase != phaseReady || !cr.low() || cr.notBefore > cr.c.now {
 		return
 	}
-	x.asked = true
-	f := &meta.Credit{Bytes: wantBytes, Files: wantFiles, Held: c.heldRoom()}
-	if x.groupsLeft() < fewGroups {
+	cr.asked = true
+	f := &meta.Credit{Bytes: wantBytes, Files: wantFiles, Held: cr.held()}
+	if cr.groupsLeft() < fewGroups {
 		f.Groups = wantGroups
 	}
-	c.send(f)
+	cr.c.send(f)
 }
 
-// heldRoom is what this session may still add to the drive without asking: what
+// held is what this session may still add to the drive without asking: what
 // is left of its credit, and what it has done and the servers have not.
-func (c *Client) heldRoom() meta.Room {
+func (cr *credit) held() meta.Room {
 	return meta.Room{
-		Bytes: c.credit.bytes + uint64(c.buf.held),
-		Files: c.credit.files + uint64(len(c.log.recs)),
+		Bytes: cr.bytes + uint64(cr.c.wb.buf.held),
+		Files: cr.files + uint64(len(cr.c.log.recs)),
 	}
 }
 
-// returnRoom gives credit back that the servers need, and brings to them what
+// giveBack gives credit back that the servers need, and brings to them what
 // was used of it.
-func (c *Client) returnRoom() {
-	x := &c.credit
-	x.unlimited = false
-	if x.wanted = x.asked; x.asked || x.returning {
+func (cr *credit) giveBack() {
+	cr.unlimited = false
+	if cr.wanted = cr.asked; cr.asked || cr.returning {
 		return // the answer on its way brings more of it
 	}
-	x.returning = true
-	x.bytes, x.files = 0, 0
-	c.send(&meta.Credit{Held: c.heldRoom()})
-	for _, ino := range c.dirtyInos() {
-		c.placeData(ino)
+	cr.returning = true
+	cr.bytes, cr.files = 0, 0
+	cr.c.send(&meta.Credit{Held: cr.held()})
+	for _, ino := range cr.c.wb.dirtyInos() {
+		cr.c.wb.placeData(ino)
 	}
-	c.afterLog(c.log.last, nil, func(err error) {
-		x.returning = false
-		x.notBefore = c.now + refusalTime
-		if err == nil && c.ses.phase == phaseReady {
-			c.send(&meta.Credit{}) // since then everything went through the servers
+	cr.c.log.after(cr.c.log.last, nil, func(err error) {
+		cr.returning = false
+		cr.notBefore = cr.c.now + refusalTime
+		if err == nil && cr.c.ses.phase == phaseReady {
+			cr.c.send(&meta.Credit{}) // since then everything went through the servers
 		}
 	})
 }
 
-// creditAnew follows a Welcome: what was on its way is lost, and a limit may have
+// renew follows a Welcome: what was on its way is lost, and a limit may have
 // been set that nobody told of. What is held was declared.
-func (c *Client) creditAnew() {
-	x := &c.credit
-	x.asked, x.wanted = false, false
-	if x.unlimited {
-		x.unlimited = false
-		c.wantCredit()
+func (cr *credit) renew() {
+	cr.asked, cr.wanted = false, false
+	if cr.unlimited {
+		cr.unlimited = false
+		cr.want()
 	}
 }
 
-func (c *Client) credited(f *meta.Credited) {
-	x := &c.credit
+func (cr *credit) onCredited(f *meta.Credited) {
 	if f.Return {
-		c.returnRoom()
+		cr.giveBack()
 		return
 	}
-	x.asked = false
+	cr.asked = false
 	if f.Groups > 0 {
-		x.groups = append(x.groups, groupRange{f.FirstGroup, f.FirstGroup + uint64(f.Groups)})
+		cr.groups = append(cr.groups, groupRange{f.FirstGroup, f.FirstGroup + uint64(f.Groups)})
 	}
-	x.unlimited = f.Unlimited
-	x.bytes += f.Bytes
-	x.files += f.Files
-	if x.wanted {
-		c.returnRoom()
+	cr.unlimited = f.Unlimited
+	cr.bytes += f.Bytes
+	cr.files += f.Files
+	if cr.wanted {
+		cr.giveBack()
 	}
-	if x.low() {
-		x.notBefore = c.now + refusalTime
+	if cr.low() {
+		cr.notBefore = cr.c.now + refusalTime
 	}
 }
 
 // spend takes bytes off the credit, or reports that there are not enough.
-func (c *Client) spend(bytes uint64) bool {
-	x := &c.credit
-	defer c.wantCredit()
-	if x.unlimited {
+func (cr *credit) spend(bytes uint64) bool {
+	defer cr.want()
+	if cr.unlimited {
 		return true
 	}
-	if x.bytes < bytes {
+	if cr.bytes < bytes {
 		return false
 	}
-	x.bytes -= bytes
+	cr.bytes -= bytes
 	return true
 }
 
 // newIno takes a number for a child of dir; 0: there is none.
-func (c *Client) newIno(dir *node) meta.Ino {
-	d, x := c.dirOf(dir), &c.credit
+func (cr *credit) newIno(dir *node) meta.Ino {
+	d, x := cr.c.cache.dirOf(dir), cr
 	if !x.unlimited && x.files == 0 {
-		c.wantCredit()
+		cr.want()
 		return 0
 	}
 	if d.group == 0 || d.slot >= 1<<meta.SlotBits {
 		if x.groupsLeft() == 0 {
-			c.wantCredit()
+			cr.want()
 			return 0
 		}
 		g := &x.groups[0]
@@ -145,11 +142,11 @@ func (c *Client) newIno(dir *node) meta.Ino {
 		if g.next++; g.next == g.end {
 			x.groups = x.groups[1:]
 		}
-		c.wantCredit()
+		cr.want()
 	}
 	if !x.unlimited {
 		x.files--
-		c.wantCredit()
+		cr.want()
 	}
 	ino := meta.Ino(d.group<<meta.SlotBits | uint64(d.slot))
 	d.slot++

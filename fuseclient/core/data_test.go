@@ -102,8 +102,8 @@ func TestLateCopyAfterPublication(t *testing.T) {
 	h.step(BlockLate{Token: p.Token, Server: 3})
 	h.step(BlockLate{Token: p.Token, Server: 3})
 	h.after(lateDelay)
-	if l := h.op().Op.(*meta.LateAck); len(l.Copies) != 1 || len(h.c.puts.byToken) != 0 {
-		t.Fatalf("sent %+v; %d blocks are still tracked", l, len(h.c.puts.byToken))
+	if l := h.op().Op.(*meta.LateAck); len(l.Copies) != 1 || len(h.c.wb.puts.byToken) != 0 {
+		t.Fatalf("sent %+v; %d blocks are still tracked", l, len(h.c.wb.puts.byToken))
 	}
 }
 

@@ -12,6 +12,14 @@ import (
 // listedAll is the listed of a directory whose every name is known.
 const listedAll = ^uint64(0)
 
+// inodeCache answers from the names, listings and attributes that leases cover, and
+// keeps them in step with replies and changes. It stores them in the leases' nodes.
+type inodeCache struct {
+	c     *Client
+	names names
+	use   driveUse
+}
+
 // entry is what is known of one name in a directory. The fields are laid out to fit
 // 64 bytes.
 type entry struct {
@@ -86,9 +94,9 @@ func newDirectory(memo *cookies) *directory {
 
 // dirOf returns the names of a directory, and makes the record if there is
 // none.
-func (c *Client) dirOf(n *node) *directory {
+func (ic *inodeCache) dirOf(n *node) *directory {
 	if n.dir == nil {
-		n.dir = newDirectory(&c.leases.memo)
+		n.dir = newDirectory(&ic.c.leases.memo)
 	}
 	return n.dir
 }
@@ -224,43 +232,43 @@ func (d *directory) busy(now Time) bool {
 }
 
 // runs reports whether the kernel may still believe a name.
-func (c *Client) runs(e *entry) bool {
-	return e.until > c.now && e.gen >= c.epochs.done
+func (ic *inodeCache) runs(e *entry) bool {
+	return e.until > ic.c.now && e.gen >= ic.c.notify.epochs.done
 }
 
 // absenceRuns is runs for names without an entry.
-func (c *Client) absenceRuns(d *directory) bool {
-	return d != nil && d.negUntil > c.now && d.negGen >= c.epochs.done
+func (ic *inodeCache) absenceRuns(d *directory) bool {
+	return d != nil && d.negUntil > ic.c.now && d.negGen >= ic.c.notify.epochs.done
 }
 
 // lookupLocal answers a Lookup from the table.
-func (c *Client) lookupLocal(r *request, o *meta.Lookup) (done bool) {
-	p := c.nodeOf(o.Parent)
-	if rules.CheckName(o.Name) != nil || p != nil && c.nameChanging(p, o.Name) {
+func (ic *inodeCache) lookupLocal(r *request, o *meta.Lookup) (done bool) {
+	p := ic.c.leases.nodeOf(o.Parent)
+	if rules.CheckName(o.Name) != nil || p != nil && ic.nameChanging(p, o.Name) {
 		return false
 	}
-	if !c.readable(p) {
-		return c.lookupHeld(r, o)
+	if !ic.c.leases.readable(p) {
+		return ic.lookupHeld(r, o)
 	}
 	ino, _, known := p.dir.find(o.Name)
 	if !known {
-		return c.lookupHeld(r, o)
+		return ic.lookupHeld(r, o)
 	}
 	if ino == 0 {
-		c.touchNode(p)
-		c.answerCached(r, nil, errNoEntry, Cache{Entry: c.giveEntry(p, o.Name)}, nil)
+		ic.c.leases.touchNode(p)
+		ic.c.answerCached(r, nil, errNoEntry, Cache{Entry: ic.c.notify.giveEntry(p, o.Name)}, nil)
 		return true
 	}
-	n := c.nodeOf(ino)
-	pn, _ := c.pins.table.Get(ino)
-	if !c.readable(n) || !n.attrOK || pn.replies == 0 {
+	n := ic.c.leases.nodeOf(ino)
+	pn, _ := ic.c.pins.table.Get(ino)
+	if !ic.c.leases.readable(n) || !n.attrOK || pn.replies == 0 {
 		return false
 	}
-	c.touchNode(p)
-	c.touchNode(n)
-	c.pinLocal(ino)
-	res := &meta.EntryResult{Attr: c.merged(n.attr)}
-	c.answerCached(r, res, nil, Cache{Entry: c.giveEntry(p, o.Name), Attr: c.giveAttr(n)}, nil)
+	ic.c.leases.touchNode(p)
+	ic.c.leases.touchNode(n)
+	ic.c.pins.pinLocal(ino)
+	res := &meta.EntryResult{Attr: ic.c.wb.merged(n.attr)}
+	ic.c.answerCached(r, res, nil, Cache{Entry: ic.c.notify.giveEntry(p, o.Name), Attr: ic.c.notify.giveAttr(n)}, nil)
 	return true
 }
 
@@ -269,63 +277,63 @@ func (c *Client) lookupLocal(r *request, o *meta.Lookup) (done bool) {
 // whoever moves, removes or replaces it needs that lease first. So work below
 // such a directory does not ask for the way there each time, but now and then: the
 // directory may be had again.
-func (c *Client) lookupHeld(r *request, o *meta.Lookup) (done bool) {
+func (ic *inodeCache) lookupHeld(r *request, o *meta.Lookup) (done bool) {
 	k := nameKey{o.Parent, o.Name}
-	ino := c.names.byName[k]
-	n := c.nodeOf(ino)
-	pn, _ := c.pins.table.Get(ino)
-	if ino == 0 || !c.readable(n) || !n.via.holds(k, c.now) || n.recalls > 0 || !n.attrOK || pn.replies == 0 {
+	ino := ic.names.byName[k]
+	n := ic.c.leases.nodeOf(ino)
+	pn, _ := ic.c.pins.table.Get(ino)
+	if ino == 0 || !ic.c.leases.readable(n) || !n.via.holds(k, ic.c.now) || n.recalls > 0 || !n.attrOK || pn.replies == 0 {
 		return false
 	}
-	c.touchNode(n)
-	c.pinLocal(ino)
-	c.answerCached(r, &meta.EntryResult{Attr: c.merged(n.attr)}, nil, Cache{Attr: c.giveAttr(n)}, nil)
+	ic.c.leases.touchNode(n)
+	ic.c.pins.pinLocal(ino)
+	ic.c.answerCached(r, &meta.EntryResult{Attr: ic.c.wb.merged(n.attr)}, nil, Cache{Attr: ic.c.notify.giveAttr(n)}, nil)
 	return true
 }
 
 // seenBy notes that an answer gave an inode that is held under a name, of a
 // directory that is not.
-func (c *Client) seenBy(o *op, parent meta.Ino, name string, ino meta.Ino) {
-	n := c.grantOf(o, ino)
+func (ic *inodeCache) seenBy(o *op, parent meta.Ino, name string, ino meta.Ino) {
+	n := ic.c.leases.grantOf(o, ino)
 	if n == nil || n.mutating > 0 || n.recalls > 0 || o.body.Kind().IsRead() && o.id <= n.changed {
 		return
 	}
-	if n.via = nil; c.grantOf(o, parent) == nil {
-		n.via = &heldName{nameKey{parent, name}, c.now + heldTime}
+	if n.via = nil; ic.c.leases.grantOf(o, parent) == nil {
+		n.via = &heldName{nameKey{parent, name}, ic.c.now + heldTime}
 	}
 }
 
 // nameChanging reports whether an own synchronous change of a name is under way.
-func (c *Client) nameChanging(p *node, name string) bool {
+func (ic *inodeCache) nameChanging(p *node, name string) bool {
 	e := p.dir.get(name)
 	return e != nil && e.mutating > 0
 }
 
 // readDirLocal answers a page of a listing from the table, as far as it is
 // known without a gap.
-func (c *Client) readDirLocal(r *request, o *meta.ReadDir) (done bool) {
-	p := c.nodeOf(o.Dir)
-	if !c.readable(p) || p.dir == nil || o.Cookie >= p.dir.listed && p.dir.listed != listedAll {
+func (ic *inodeCache) readDirLocal(r *request, o *meta.ReadDir) (done bool) {
+	p := ic.c.leases.nodeOf(o.Dir)
+	if !ic.c.leases.readable(p) || p.dir == nil || o.Cookie >= p.dir.listed && p.dir.listed != listedAll {
 		return false
 	}
-	res, list, gap := c.listLocal(p.dir, o)
+	res, list, gap := ic.listLocal(p.dir, o)
 	if gap && len(res.Entries) == 0 {
 		return false
 	}
-	c.touchNode(p)
+	ic.c.leases.touchNode(p)
 	var lives []Cache
 	if o.Plus {
 		lives = make([]Cache, len(res.Entries))
 		for i := range res.Entries {
 			e := &res.Entries[i]
-			n := c.nodeOf(e.Attr.Ino)
-			c.touchNode(n)
-			c.pinLocal(e.Attr.Ino)
-			e.Attr = c.merged(n.attr)
-			lives[i] = Cache{Entry: c.giveName(p, list[i]), Attr: c.giveAttr(n)}
+			n := ic.c.leases.nodeOf(e.Attr.Ino)
+			ic.c.leases.touchNode(n)
+			ic.c.pins.pinLocal(e.Attr.Ino)
+			e.Attr = ic.c.wb.merged(n.attr)
+			lives[i] = Cache{Entry: ic.c.notify.giveName(p, list[i]), Attr: ic.c.notify.giveAttr(n)}
 		}
 	}
-	c.answerCached(r, res, nil, Cache{}, lives)
+	ic.c.answerCached(r, res, nil, Cache{}, lives)
 	return true
 }
 
@@ -334,7 +342,7 @@ const maxPage = 4096
 
 // listLocal collects a page; gap: what comes next is not known. Equal cookies
 // are never split.
-func (c *Client) listLocal(d *directory, o *meta.ReadDir) (res *meta.DirResult, list []*entry, gap bool) {
+func (ic *inodeCache) listLocal(d *directory, o *meta.ReadDir) (res *meta.DirResult, list []*entry, gap bool) {
 	res = &meta.DirResult{EOF: true, Plus: o.Plus}
 	limit := int(min(o.Limit, maxPage))
 	if limit == 0 {
@@ -354,9 +362,9 @@ func (c *Client) listLocal(d *directory, o *meta.ReadDir) (res *meta.DirResult, 
 		} else if e.ino == 0 {
 			return true
 		} else if o.Plus {
-			child := c.nodeOf(e.ino)
-			p, _ := c.pins.table.Get(e.ino)
-			gap = !c.readable(child) || !child.attrOK || p.replies == 0
+			child := ic.c.leases.nodeOf(e.ino)
+			p, _ := ic.c.pins.table.Get(e.ino)
+			gap = !ic.c.leases.readable(child) || !child.attrOK || p.replies == 0
 		}
 		if gap {
 			cut()

@@ -57,11 +57,11 @@ type waiter struct {
 	fn  func(err error)
 }
 
-func (c *Client) fileOf(ino meta.Ino) *file {
-	f, ok := c.files.Get(ino)
+func (wb *writeBack) fileOf(ino meta.Ino) *file {
+	f, ok := wb.files.Get(ino)
 	if !ok {
-		f = &file{ino: ino, dirty: newDirtySet(uint64(c.cfg.BlockSize))}
-		c.files.Set(ino, f)
+		f = &file{ino: ino, dirty: newDirtySet(uint64(wb.c.cfg.BlockSize))}
+		wb.files.Set(ino, f)
 	}
 	return f
 }
@@ -72,9 +72,9 @@ func (f *file) inUse() bool {
 }
 
 // reap removes the record when nothing needs it.
-func (c *Client) reap(f *file) {
+func (wb *writeBack) reap(f *file) {
 	if !f.inUse() {
-		c.settlePin(f.ino)
+		wb.c.pins.settlePin(f.ino)
 	}
 	if f.handles == 0 {
 		f.lost, f.failed, f.guardLost = nil, nil, false
@@ -82,42 +82,42 @@ func (c *Client) reap(f *file) {
 	if f.inUse() || f.reads > 0 || len(f.waiters)+len(f.cuts) > 0 || f.untold != nil {
 		return
 	}
-	if g, ok := c.files.Get(f.ino); ok && g == f {
-		c.files.Delete(f.ino)
+	if g, ok := wb.files.Get(f.ino); ok && g == f {
+		wb.files.Delete(f.ino)
 	}
 }
 
-func (c *Client) openFile(ino meta.Ino) {
-	if c.ses.phase != phaseEnded {
-		c.fileOf(ino).handles++
+func (wb *writeBack) openFile(ino meta.Ino) {
+	if wb.c.ses.phase != phaseEnded {
+		wb.fileOf(ino).handles++
 	}
 }
 
-func (c *Client) closeFile(ino meta.Ino) {
-	f, ok := c.files.Get(ino)
+func (wb *writeBack) closeFile(ino meta.Ino) {
+	f, ok := wb.files.Get(ino)
 	if !ok || f.handles == 0 {
 		return
 	}
 	f.handles--
-	c.reap(f)
+	wb.reap(f)
 }
 
 // merged returns what applications shall see when the server says a.
-func (c *Client) merged(a meta.Attr) meta.Attr {
-	if c.own(a.Ino) {
-		return c.nodeOf(a.Ino).attr
+func (wb *writeBack) merged(a meta.Attr) meta.Attr {
+	if wb.c.leases.own(a.Ino) {
+		return wb.c.leases.nodeOf(a.Ino).attr
 	}
 	return a
 }
 
 // ownAttr returns what applications shall see of a file just written.
-func (c *Client) ownAttr(f *file) meta.Attr {
-	return c.merged(meta.Attr{Ino: f.ino, Mode: meta.ModeRegular})
+func (wb *writeBack) ownAttr(f *file) meta.Attr {
+	return wb.merged(meta.Attr{Ino: f.ino, Mode: meta.ModeRegular})
 }
 
 // raiseFence notes the version that an own truncate or append made.
-func (c *Client) raiseFence(a meta.Attr) {
-	if f, ok := c.files.Get(a.Ino); ok {
+func (wb *writeBack) raiseFence(a meta.Attr) {
+	if f, ok := wb.files.Get(a.Ino); ok {
 		f.fence = max(f.fence, a.DataVersion)
 	}
 }
@@ -149,7 +149,7 @@ func (f *file) dropWaiters(r *request) {
 }
 
 // waitParts calls fn when all parts of a file are published or lost.
-func (c *Client) waitParts(f *file, r *request, fn func(error)) {
+func (wb *writeBack) waitParts(f *file, r *request, fn func(error)) {
 	if len(f.parts) == 0 {
 		fn(nil)
 		return
@@ -162,11 +162,11 @@ func (c *Client) waitParts(f *file, r *request, fn func(error)) {
 
 // afterPublish calls fn once all that is buffered or logged for the inode now is
 // durable, at once if that is nothing. fn's error tells of data that was lost instead.
-func (c *Client) afterPublish(ino meta.Ino, r *request, fn func(error)) {
-	if f, ok := c.files.Get(ino); ok {
-		c.takeWanted(f)
+func (wb *writeBack) afterPublish(ino meta.Ino, r *request, fn func(error)) {
+	if f, ok := wb.files.Get(ino); ok {
+		wb.takeWanted(f)
 	}
-	seq := c.placeData(ino)
+	seq := wb.placeData(ino)
 	left := 1
 	var lost error
 	step := func(err error) {
@@ -177,19 +177,19 @@ func (c *Client) afterPublish(ino meta.Ino, r *request, fn func(error)) {
 			fn(lost)
 		}
 	}
-	if f, ok := c.files.Get(ino); ok {
+	if f, ok := wb.files.Get(ino); ok {
 		left++
-		c.waitParts(f, r, step)
+		wb.waitParts(f, r, step)
 	}
 	if seq == 0 {
 		step(nil)
 		return
 	}
-	c.afterLog(seq, r, step)
+	wb.c.log.after(seq, r, step)
 }
 
 // afterPublishAll is afterPublish for several inodes; fn gets the first error.
-func (c *Client) afterPublishAll(inos []meta.Ino, r *request, fn func(error)) {
+func (wb *writeBack) afterPublishAll(inos []meta.Ino, r *request, fn func(error)) {
 	left := len(inos)
 	if left == 0 {
 		fn(nil)
@@ -197,7 +197,7 @@ func (c *Client) afterPublishAll(inos []meta.Ino, r *request, fn func(error)) {
 	}
 	var first error
 	for _, ino := range inos {
-		c.afterPublish(ino, nil, func(err error) {
+		wb.afterPublish(ino, nil, func(err error) {
 			if first == nil {
 				first = err
 			}
@@ -209,8 +209,8 @@ func (c *Client) afterPublishAll(inos []meta.Ino, r *request, fn func(error)) {
 }
 
 // dirtyInos lists the inodes with unpublished data, ascending.
-func (c *Client) dirtyInos() (inos []meta.Ino) {
-	c.files.Scan(func(ino meta.Ino, f *file) bool {
+func (wb *writeBack) dirtyInos() (inos []meta.Ino) {
+	wb.files.Scan(func(ino meta.Ino, f *file) bool {
 		if f.dirty.bytes > 0 || len(f.parts) > 0 {
 			inos = append(inos, ino)
 		}
@@ -221,16 +221,16 @@ func (c *Client) dirtyInos() (inos []meta.Ino) {
 
 // flushFile serves Flush. Close publishes nothing: the log and
 // the age of the data do, and others who look make them.
-func (c *Client) flushFile(r *request, ino meta.Ino) {
-	c.afterAside(ino, r, func() { c.answer(r, &meta.EmptyResult{}, c.report(ino, nil)) })
+func (wb *writeBack) flushFile(r *request, ino meta.Ino) {
+	wb.afterAside(ino, r, func() { wb.c.answer(r, &meta.EmptyResult{}, wb.report(ino, nil)) })
 }
 
 // syncFile serves Fsync.
-func (c *Client) syncFile(r *request, ino meta.Ino) {
-	c.afterAside(ino, r, func() {
-		c.afterPublish(ino, r, func(err error) {
+func (wb *writeBack) syncFile(r *request, ino meta.Ino) {
+	wb.afterAside(ino, r, func() {
+		wb.afterPublish(ino, r, func(err error) {
 			if !r.done { // else it would tell nobody
-				c.answer(r, &meta.EmptyResult{}, c.reportSync(ino, err))
+				wb.c.answer(r, &meta.EmptyResult{}, wb.reportSync(ino, err))
 			}
 		})
 	})
@@ -240,22 +240,22 @@ func (c *Client) syncFile(r *request, ino meta.Ino) {
 // what was lost while the file was closed. That is how Linux keeps such errors, and
 // like there it ends when the kernel forgets the file. Who merely closes a file that
 // he has read is not told.
-func (c *Client) reportSync(ino meta.Ino, err error) error {
-	err = c.report(ino, err)
-	if f, ok := c.files.Get(ino); ok && f.untold != nil {
+func (wb *writeBack) reportSync(ino meta.Ino, err error) error {
+	err = wb.report(ino, err)
+	if f, ok := wb.files.Get(ino); ok && f.untold != nil {
 		if err == nil {
 			err = f.untold
 		}
 		f.untold = nil
-		c.reap(f)
+		wb.reap(f)
 	}
 	return err
 }
 
 // report chooses what a Flush, Fsync or O_SYNC write tells: what was lost
 // while it waited, or else what was lost before and told to nobody.
-func (c *Client) report(ino meta.Ino, err error) error {
-	f, ok := c.files.Get(ino)
+func (wb *writeBack) report(ino meta.Ino, err error) error {
+	f, ok := wb.files.Get(ino)
 	if !ok {
 		return err
 	}
@@ -269,17 +269,17 @@ func (c *Client) report(ino meta.Ino, err error) error {
 	return err
 }
 
-func (c *Client) syncAll(r *request) {
-	c.afterAllAside(r, func() { c.syncLog(r) })
+func (wb *writeBack) syncAll(r *request) {
+	wb.afterAllAside(r, func() { wb.syncLog(r) })
 }
 
-func (c *Client) syncLog(r *request) {
-	c.afterPublishAll(c.dirtyInos(), r, func(err error) {
-		c.afterLog(c.log.last, r, func(lost error) {
+func (wb *writeBack) syncLog(r *request) {
+	wb.afterPublishAll(wb.dirtyInos(), r, func(err error) {
+		wb.c.log.after(wb.c.log.last, r, func(lost error) {
 			if err == nil {
 				err = lost
 			}
-			c.answer(r, &meta.EmptyResult{}, err)
+			wb.c.answer(r, &meta.EmptyResult{}, err)
 		})
 	})
 }

@@ -22,6 +22,13 @@ import (
 // is lost with its session, the file takes no other lock until all handles are closed.
 const MountLockOwner = ^uint64(0)
 
+// fileLocks holds the advisory locks of this mount.
+type fileLocks struct {
+	c         *Client
+	table     *locks.Table // granted to this mount, as session 0
+	lockWaits lockWaits
+}
+
 // nodeLocks is what goes on with the locks of one inode.
 type nodeLocks struct {
 	stale  []locks.Owner // whose locks the servers do not know as they are
@@ -46,68 +53,68 @@ type lockWaits struct {
 }
 
 // decides reports whether locks of n are decided here now.
-func (c *Client) decides(n *node) bool {
-	return n != nil && n.ownLocks && n.peek().locks.flight == 0 && c.leaseNow(n) == meta.LeaseWrite
+func (fl *fileLocks) decides(n *node) bool {
+	return n != nil && n.ownLocks && n.peek().locks.flight == 0 && fl.c.leases.leaseNow(n) == meta.LeaseWrite
 }
 
 // setLock serves SetLock.
-func (c *Client) setLock(r *request, x *meta.SetLock) {
-	if f, ok := c.files.Get(x.Lock.Ino); ok && f.guardLost && x.Lock.Kind != meta.Unlocked {
-		c.answer(r, nil, f.lost)
+func (fl *fileLocks) setLock(r *request, x *meta.SetLock) {
+	if f, ok := fl.c.wb.files.Get(x.Lock.Ino); ok && f.guardLost && x.Lock.Kind != meta.Unlocked {
+		fl.c.answer(r, nil, f.lost)
 		return
 	}
-	n := c.nodeOf(x.Lock.Ino)
-	if !c.decides(n) {
-		c.lockAtServer(r, x)
+	n := fl.c.leases.nodeOf(x.Lock.Ino)
+	if !fl.decides(n) {
+		fl.lockAtServer(r, x)
 		return
 	}
-	c.touchNode(n)
-	away := x.Wait && !x.Lock.Flock && c.lockWaits.away > 0
-	res := c.locks.Set(0, x.Lock, x.Wait && !away)
+	fl.c.leases.touchNode(n)
+	away := x.Wait && !x.Lock.Flock && fl.lockWaits.away > 0
+	res := fl.table.Set(0, x.Lock, x.Wait && !away)
 	if away && res.Verdict == locks.Conflict {
-		c.lockAtServer(r, x)
+		fl.lockAtServer(r, x)
 		return
 	}
 	if res.Verdict == locks.Granted || x.Lock.Flock { // a flock is given up before another waits
-		c.staleLocks(n, &x.Lock)
+		fl.staleLocks(n, &x.Lock)
 	}
 	switch res.Verdict {
 	case locks.Granted:
-		c.answer(r, &meta.EmptyResult{}, nil)
+		fl.c.answer(r, &meta.EmptyResult{}, nil)
 	case locks.Conflict:
-		c.answer(r, nil, errs.E("lock.set", errs.WouldBlock, "", nil))
+		fl.c.answer(r, nil, errs.E("lock.set", errs.WouldBlock, "", nil))
 	case locks.Deadlock:
-		c.answer(r, nil, errs.E("lock.set", errs.Deadlock, "", nil))
+		fl.c.answer(r, nil, errs.E("lock.set", errs.Deadlock, "", nil))
 	case locks.Queued:
 		w := &lockWait{res.Ticket, r, x}
 		r.lock = w
 		nl := &n.edit().locks
 		nl.waits = append(nl.waits, w)
-		c.waitsHere(n)
+		fl.waitsHere(n)
 	}
-	c.wakeLocks(n, res.Woken)
+	fl.wakeLocks(n, res.Woken)
 }
 
 // waitsHere notes that a request is blocked by a lock that is decided here.
-func (c *Client) waitsHere(n *node) {
-	w := &c.lockWaits
+func (fl *fileLocks) waitsHere(n *node) {
+	w := &fl.lockWaits
 	w.here = slices.DeleteFunc(w.here, func(m *node) bool { return m == n || len(m.peek().locks.waits) == 0 })
 	w.here = append(w.here, n)
 }
 
 // waitsAway gives the decision about all locks up for which somebody waits here.
-func (c *Client) waitsAway() {
-	here := c.lockWaits.here
-	c.lockWaits.here = nil
+func (fl *fileLocks) waitsAway() {
+	here := fl.lockWaits.here
+	fl.lockWaits.here = nil
 	for _, n := range here {
 		if len(n.peek().locks.waits) > 0 {
-			c.tellLocks(n)
+			fl.tellLocks(n)
 		}
 	}
 }
 
 // staleLocks notes that the servers do not know the locks of an owner any more.
-func (c *Client) staleLocks(n *node, l *meta.FileLock) {
+func (fl *fileLocks) staleLocks(n *node, l *meta.FileLock) {
 	o := locks.Owner{Flock: l.Flock, ID: l.Owner}
 	if !slices.Contains(n.peek().locks.stale, o) {
 		nl := &n.edit().locks
@@ -116,7 +123,7 @@ func (c *Client) staleLocks(n *node, l *meta.FileLock) {
 }
 
 // wakeLocks answers requests whose locks came.
-func (c *Client) wakeLocks(n *node, woken []locks.Ticket) {
+func (fl *fileLocks) wakeLocks(n *node, woken []locks.Ticket) {
 	for _, k := range woken {
 		i := slices.IndexFunc(n.peek().locks.waits, func(w *lockWait) bool { return w.ticket == k })
 		if i < 0 {
@@ -125,56 +132,56 @@ func (c *Client) wakeLocks(n *node, woken []locks.Ticket) {
 		w := n.peek().locks.waits[i]
 		nl := &n.edit().locks
 		nl.waits = slices.Delete(nl.waits, i, i+1)
-		c.staleLocks(n, &w.op.Lock)
+		fl.staleLocks(n, &w.op.Lock)
 		w.req.lock = nil
-		c.answer(w.req, &meta.EmptyResult{}, nil)
+		fl.c.answer(w.req, &meta.EmptyResult{}, nil)
 	}
 }
 
 // getLock serves GetLock.
-func (c *Client) getLock(r *request, x *meta.GetLock) {
-	n := c.nodeOf(x.Lock.Ino)
-	if !c.decides(n) {
-		c.tellLocks(n)
-		c.call(r, x)
+func (fl *fileLocks) getLock(r *request, x *meta.GetLock) {
+	n := fl.c.leases.nodeOf(x.Lock.Ino)
+	if !fl.decides(n) {
+		fl.tellLocks(n)
+		fl.c.call(r, x)
 		return
 	}
-	l, found := c.locks.Get(0, x.Lock)
+	l, found := fl.table.Get(0, x.Lock)
 	if !found {
 		l = meta.FileLock{Ino: x.Lock.Ino, Flock: x.Lock.Flock, Kind: meta.Unlocked, End: meta.LockEOF}
 	}
-	c.answer(r, &meta.LockResult{Lock: l}, nil)
+	fl.c.answer(r, &meta.LockResult{Lock: l}, nil)
 }
 
 // lockAtServer sends a SetLock, behind what the servers must know before.
-func (c *Client) lockAtServer(r *request, x *meta.SetLock) {
-	n := c.node(x.Lock.Ino)
-	c.tellLocks(n)
+func (fl *fileLocks) lockAtServer(r *request, x *meta.SetLock) {
+	n := fl.c.leases.node(x.Lock.Ino)
+	fl.tellLocks(n)
 	if x.Wait && !x.Lock.Flock {
-		c.lockWaits.away++ // first: those told of now go there, too
-		c.waitsAway()
+		fl.lockWaits.away++ // first: those told of now go there, too
+		fl.waitsAway()
 	}
 	o := &op{body: x, forReq: true}
-	o.withdrawn = c.convertLock(n, o)
+	o.withdrawn = fl.convertLock(n, o)
 	o.done = func(_ meta.Result, err error) {
-		c.lockDone(o, r.done, err)
-		c.answer(r, &meta.EmptyResult{}, err)
+		fl.lockDone(o, r.done, err)
+		fl.c.answer(r, &meta.EmptyResult{}, err)
 	}
 	r.op = o
-	c.submitLock(n, o)
+	fl.submitLock(n, o)
 }
 
 // submitLock sends a SetLock and counts it until its answer.
-func (c *Client) submitLock(n *node, o *op) {
+func (fl *fileLocks) submitLock(n *node, o *op) {
 	n.edit().locks.flight++
 	x, withdrawn := o.body.(*meta.SetLock), o.withdrawn
 	over := func() {
 		n.edit().locks.flight--
 		if x.Wait && !x.Lock.Flock {
-			c.lockWaits.away--
+			fl.lockWaits.away--
 		}
-		c.tidy(n)
-		c.settlePin(n.ino) // the kernel may have forgotten it meanwhile
+		fl.c.leases.tidy(n)
+		fl.c.pins.settlePin(n.ino) // the kernel may have forgotten it meanwhile
 	}
 	done := o.done
 	o.done = func(res meta.Result, err error) {
@@ -187,71 +194,71 @@ func (c *Client) submitLock(n *node, o *op) {
 		}
 		over()
 	}
-	c.submit(o)
+	fl.c.ops.submit(o)
 }
 
 // lockDone takes the outcome of a SetLock. A lock that came when nobody waited
 // for it any longer is given back.
-func (c *Client) lockDone(o *op, abandoned bool, err error) {
+func (fl *fileLocks) lockDone(o *op, abandoned bool, err error) {
 	x := o.body.(*meta.SetLock)
-	c.converted(o)
+	fl.converted(o)
 	if err != nil {
 		return
 	}
-	if !c.converting(o) {
-		c.locks.Set(0, x.Lock, false)
+	if !fl.converting(o) {
+		fl.table.Set(0, x.Lock, false)
 	}
-	n := c.grantOf(o, x.Lock.Ino)
-	if n != nil && n.peek().locks.flight == 0 && c.leaseNow(n) == meta.LeaseWrite &&
+	n := fl.c.leases.grantOf(o, x.Lock.Ino)
+	if n != nil && n.peek().locks.flight == 0 && fl.c.leases.leaseNow(n) == meta.LeaseWrite &&
 		slices.Contains(o.grants, meta.Grant{Ino: n.ino, Kind: meta.LeaseWrite}) {
 		n.ownLocks = true
 	}
 	if abandoned && x.Lock.Kind != meta.Unlocked {
 		back := x.Lock
 		back.Kind = meta.Unlocked
-		c.tellLock(c.node(back.Ino), back, nil)
+		fl.tellLock(fl.c.leases.node(back.Ino), back, nil)
 	}
 }
 
 // tellLock tells the servers of a lock that this mount has decided on.
-func (c *Client) tellLock(n *node, l meta.FileLock, fn func()) {
+func (fl *fileLocks) tellLock(n *node, l meta.FileLock, fn func()) {
 	u := &op{body: &meta.SetLock{Lock: l}}
 	u.done = func(_ meta.Result, err error) {
 		if fn == nil {
-			c.lockDone(u, false, err)
+			fl.lockDone(u, false, err)
 		} else {
 			fn()
 		}
 	}
-	c.submitLock(n, u)
+	fl.submitLock(n, u)
 }
 
 // tellLocks gives the decision about the locks of an inode up: the servers are
 // told what became of them, and requests blocked here wait there. What is sent
 // on the stream from now on comes behind. It returns the number of answers to
 // come.
-func (c *Client) tellLocks(n *node) (told int) { return c.tellLocksThen(n, func() {}) }
+func (fl *fileLocks) tellLocks(n *node) (told int) { return fl.tellLocksThen(n, func() {}) }
 
 // tellLocksThen is tellLocks; fn is called with each answer.
-func (c *Client) tellLocksThen(n *node, fn func()) (told int) {
+func (fl *fileLocks) tellLocksThen(n *node, fn func()) (told int) {
 	if n == nil || !n.ownLocks {
 		return 0
 	}
 	stale, waits := n.disownLocks()
 	for _, o := range stale { // all of them first: one may hold now what another held
-		c.tellLock(n, meta.FileLock{Ino: n.ino, Flock: o.Flock, Owner: o.ID, End: meta.LockEOF}, fn)
+		fl.tellLock(n, meta.FileLock{Ino: n.ino, Flock: o.Flock, Owner: o.ID, End: meta.LockEOF}, fn)
 		told++
 	}
-	for _, l := range c.locks.OwnedOn(n.ino, 0) {
+	for _, l := range fl.table.OwnedOn(n.ino, 0) {
 		if slices.Contains(stale, locks.Owner{Flock: l.Flock, ID: l.Owner}) {
-			c.tellLock(n, l, fn)
+			fl.tellLock(n, l, fn)
 			told++
 		}
 	}
 	for _, w := range waits {
-		c.locks.Cancel(w.ticket)
+		fl.table.Cancel(w.ticket)
 		if w.req.lock = nil; !w.req.done {
-			c.lockAtServer(w.req, w.op)
+			fl.lockAtServer(w.req, w.op)
 		}
 	}
 	return told
@@ -270,11 +277,11 @@ func (n *node) disownLocks() (stale []locks.Owner, waits []*lockWait) {
 
 // cancelLock takes a request for a lock back, and reports whether its answer
 // will come: blocked at the servers, from there.
-func (c *Client) cancelLock(r *request) bool {
+func (fl *fileLocks) cancelLock(r *request) bool {
 	if w := r.lock; w != nil {
-		c.locks.Cancel(w.ticket)
+		fl.table.Cancel(w.ticket)
 		r.lock = nil
-		if n := c.nodeOf(w.op.Lock.Ino); n != nil {
+		if n := fl.c.leases.nodeOf(w.op.Lock.Ino); n != nil {
 			nl := &n.edit().locks
 			nl.waits = slices.DeleteFunc(nl.waits, func(x *lockWait) bool { return x == w })
 		}
@@ -288,19 +295,19 @@ func (c *Client) cancelLock(r *request) bool {
 		return false
 	}
 	o.canceled = true
-	if c.ses.phase != phaseReady {
+	if fl.c.ses.phase != phaseReady {
 		return false // told when the operation is sent again
 	}
 	r.canceled = true
-	c.send(&meta.CancelOp{ID: o.id})
+	fl.c.send(&meta.CancelOp{ID: o.id})
 	return true
 }
 
 // reclaimLocks declares the locks held.
-func (c *Client) reclaimLocks(frame *meta.Reclaim) *meta.Reclaim {
-	for _, l := range c.locks.Owned(0) {
+func (fl *fileLocks) reclaimLocks(frame *meta.Reclaim) *meta.Reclaim {
+	for _, l := range fl.table.Owned(0) {
 		if len(frame.Locks) >= pinsPerReclaim {
-			c.send(frame)
+			fl.c.send(frame)
 			frame = &meta.Reclaim{}
 		}
 		frame.Locks = append(frame.Locks, l)
@@ -310,15 +317,15 @@ func (c *Client) reclaimLocks(frame *meta.Reclaim) *meta.Reclaim {
 
 // loseLocks forgets the locks of an ended session. Who relied on one is told by
 // the file; who waits for one asks the next session.
-func (c *Client) loseLocks(err *errs.Error) {
-	for _, l := range c.locks.Owned(0) {
-		if f, ok := c.files.Get(l.Ino); ok && f.handles > 0 {
+func (fl *fileLocks) loseLocks(err *errs.Error) {
+	for _, l := range fl.table.Owned(0) {
+		if f, ok := fl.c.wb.files.Get(l.Ino); ok && f.handles > 0 {
 			f.lost = err
 			f.guardLost = f.guardLost || l.Owner == MountLockOwner
 		}
 	}
 	var waits []*lockWait
-	c.leases.table.Scan(func(_ meta.Ino, n *node) bool {
+	fl.c.leases.table.Scan(func(_ meta.Ino, n *node) bool {
 		_, blocked := n.disownLocks()
 		waits = append(waits, blocked...)
 		for _, v := range n.peek().locks.conversions {
@@ -326,10 +333,10 @@ func (c *Client) loseLocks(err *errs.Error) {
 		}
 		return true
 	})
-	c.locks = locks.New()
+	fl.table = locks.New()
 	for _, w := range waits {
 		if w.req.lock = nil; !w.req.done {
-			c.lockAtServer(w.req, w.op)
+			fl.lockAtServer(w.req, w.op)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 func (c *Client) CheckInvariants() error {
 	var held, untaken, parts int
 	bad := ""
-	c.files.Scan(func(ino meta.Ino, f *file) bool {
+	c.wb.files.Scan(func(ino meta.Ino, f *file) bool {
 		held += f.dirty.cost()
 		untaken += f.dirty.cost()
 		for i, p := range f.parts {
@@ -48,13 +48,13 @@ func (c *Client) CheckInvariants() error {
 	})
 	switch {
 	case bad != "":
-	case held != c.buf.held || untaken != c.buf.untaken || parts != c.buf.parts:
+	case held != c.wb.buf.held || untaken != c.wb.buf.untaken || parts != c.wb.buf.parts:
 		bad = "buffer accounts are wrong"
 	case mutations != c.ops.mutations:
 		bad = "mutations in flight are miscounted"
 	case c.ops.mutations >= meta.OpWindow:
 		bad = "more mutations in flight than the window"
-	case c.puts.running > c.cfg.MaxPuts || c.puts.running < 0:
+	case c.wb.puts.running > c.cfg.MaxPuts || c.wb.puts.running < 0:
 		bad = "blocks under way are miscounted"
 	default:
 		if bad = c.checkLeases(); bad == "" {

@@ -25,6 +25,8 @@ const (
 
 // leases is the table of nodes and what goes on around them.
 type leases struct {
+	c *Client
+
 	table btree.Map[meta.Ino, *node]
 	turns turns
 	acq   acquisitions
@@ -47,7 +49,7 @@ func (l *leases) reset() {
 	for l.turns.first != nil {
 		l.turns.remove(l.turns.first)
 	}
-	*l = leases{lastTok: l.lastTok}
+	*l = leases{c: l.c, lastTok: l.lastTok}
 }
 
 // broken reports whether a test wants this rule broken.
@@ -55,33 +57,32 @@ func (c *Client) broken(rule string) bool { return c.cfg.Break != "" && c.cfg.Br
 
 // valid reports whether the servers certainly keep the session, and with it
 // its leases.
-func (c *Client) valid() bool {
-	s := &c.ses
-	return s.id != 0 && s.phase != phaseEnded && !c.log.poisoned && c.now < s.trustUntil
+func (ses *session) valid() bool {
+	return ses.id != 0 && ses.phase != phaseEnded && !ses.c.log.poisoned && ses.c.now < ses.trustUntil
 }
 
 // life is how long the kernel may believe an answer given now (C3).
-func (c *Client) life() Time {
-	s := &c.ses
-	if c.broken("C3-long") {
+func (lt *leases) life() Time {
+	s := &lt.c.ses
+	if lt.c.broken("C3-long") {
 		return 6 * maxLife
 	}
-	return max(0, min(maxLife, s.trustUntil-c.now-s.ttl*2/15))
+	return max(0, min(maxLife, s.trustUntil-lt.c.now-s.ttl*2/15))
 }
 
 // leaseOf tells what may be done with an inode locally right now: nothing
 // while the session's validity is in doubt or an own synchronous change of it
 // is under way, and no more than is left while a recall is being answered.
-func (c *Client) leaseOf(ino meta.Ino) meta.LeaseKind {
-	n := c.nodeOf(ino)
+func (lt *leases) leaseOf(ino meta.Ino) meta.LeaseKind {
+	n := lt.nodeOf(ino)
 	if n == nil {
 		return meta.LeaseNone
 	}
-	return c.leaseNow(n)
+	return lt.leaseNow(n)
 }
 
-func (c *Client) leaseNow(n *node) meta.LeaseKind {
-	if n.mutating > 0 || n.away || !c.valid() {
+func (lt *leases) leaseNow(n *node) meta.LeaseKind {
+	if n.mutating > 0 || n.away || !lt.c.ses.valid() {
 		return meta.LeaseNone
 	}
 	return min(n.lease, n.limit)
@@ -89,69 +90,69 @@ func (c *Client) leaseNow(n *node) meta.LeaseKind {
 
 // readable reports whether what the table knows of n is the truth. It stays so
 // until the Ack of a recall leaves: nobody can change it before.
-func (c *Client) readable(n *node) bool {
-	return n != nil && n.lease >= meta.LeaseRead && n.mutating == 0 && !n.away && c.valid()
+func (lt *leases) readable(n *node) bool {
+	return n != nil && n.lease >= meta.LeaseRead && n.mutating == 0 && !n.away && lt.c.ses.valid()
 }
 
 // owned reports whether n may be changed locally and everything needed for it
 // is known.
-func (c *Client) owned(n *node) bool {
-	return n != nil && n.attrOK && c.leaseNow(n) == meta.LeaseWrite
+func (lt *leases) owned(n *node) bool {
+	return n != nil && n.attrOK && lt.leaseNow(n) == meta.LeaseWrite
 }
 
 // mayBuffer reports whether a WRITE of the file may be taken into the buffer:
 // under a write lease, and also while the kernel is being told to forget pages
 // for a recall, for then its WRITEs must not wait for the servers (C7).
-func (c *Client) mayBuffer(ino meta.Ino) bool {
-	n := c.nodeOf(ino)
-	if n == nil || n.mutating > 0 || n.away || !c.valid() {
+func (lt *leases) mayBuffer(ino meta.Ino) bool {
+	n := lt.nodeOf(ino)
+	if n == nil || n.mutating > 0 || n.away || !lt.c.ses.valid() {
 		return false
 	}
 	if min(n.lease, n.limit) == meta.LeaseWrite {
 		return true
 	}
-	return n.lease == meta.LeaseWrite && c.invalidating(ino)
+	return n.lease == meta.LeaseWrite && lt.c.notify.invalidating(ino)
 }
 
 // nodeOf returns the record of an inode, or nil.
-func (c *Client) nodeOf(ino meta.Ino) *node {
-	n, _ := c.leases.table.Get(ino)
+func (lt *leases) nodeOf(ino meta.Ino) *node {
+	n, _ := lt.table.Get(ino)
 	return n
 }
 
 // node returns the record of an inode and makes it if there is none.
-func (c *Client) node(ino meta.Ino) *node {
-	n, ok := c.leases.table.Get(ino)
+func (lt *leases) node(ino meta.Ino) *node {
+	n, ok := lt.table.Get(ino)
 	if !ok {
-		n = &node{ino: ino, limit: meta.LeaseWrite, at: c.now, used: c.now}
-		c.leases.turns.add(n)
-		c.leases.table.Set(ino, n)
+		n = &node{ino: ino, limit: meta.LeaseWrite, at: lt.c.now, used: lt.c.now}
+		lt.turns.add(n)
+		lt.table.Set(ino, n)
 	}
 	return n
 }
 
 // touchNode notes a use.
-func (c *Client) touchNode(n *node) {
-	n.at, n.used = c.now, c.now
-	c.leases.turns.moveToBack(n)
+func (lt *leases) touchNode(n *node) {
+	n.at, n.used = lt.c.now, lt.c.now
+	lt.turns.moveToBack(n)
 }
 
 // tidy removes a node that nothing needs.
-func (c *Client) tidy(n *node) {
-	if n.lease != meta.LeaseNone || n.mutating > 0 || n.recalls > 0 || n.seq > c.log.acked ||
-		n.attrUntil > c.now || n.ignore >= c.ops.oldest() ||
-		n.rare.needed(c.now) || n.dir != nil && n.dir.busy(c.now) {
+func (lt *leases) tidy(n *node) {
+	if n.lease != meta.LeaseNone || n.mutating > 0 || n.recalls > 0 || n.seq > lt.c.log.acked ||
+		n.attrUntil > lt.c.now || n.ignore >= lt.c.ops.oldest() ||
+		n.rare.needed(lt.c.now) || n.dir != nil && n.dir.busy(lt.c.now) {
 		return
 	}
-	if m := c.nodeOf(n.ino); m == n {
-		c.leases.table.Delete(n.ino)
-		c.leases.turns.remove(n)
-		c.settlePin(n.ino)
+	if m := lt.nodeOf(n.ino); m == n {
+		lt.table.Delete(n.ino)
+		lt.turns.remove(n)
+		lt.c.pins.settlePin(n.ino)
 	}
 }
 
 // lower sets what is left of a lease, and forgets what needed more.
-func (c *Client) lower(n *node, to meta.LeaseKind) {
+func (lt *leases) lower(n *node, to meta.LeaseKind) {
 	if to >= n.lease {
 		return
 	}
@@ -168,16 +169,15 @@ func (c *Client) lower(n *node, to meta.LeaseKind) {
 		}
 		if n.drain {
 			n.drain = false
-			l := &c.leases
-			l.draining = slices.DeleteFunc(l.draining, func(m *node) bool { return m == n })
+			lt.draining = slices.DeleteFunc(lt.draining, func(m *node) bool { return m == n })
 		}
-		c.dropMap(n.ino)
-	} else if was == meta.LeaseWrite && n.attrOK && !c.exactAttr(n.ino) {
+		lt.c.reads.dropMap(n.ino)
+	} else if was == meta.LeaseWrite && n.attrOK && !lt.c.wb.exactAttr(n.ino) {
 		n.attrOK = false
 	}
 	if to == meta.LeaseNone {
-		c.tidy(n)
-		c.settlePin(n.ino)
+		lt.tidy(n)
+		lt.c.pins.settlePin(n.ino)
 	}
 }
 
@@ -185,39 +185,39 @@ func (c *Client) lower(n *node, to meta.LeaseKind) {
 // one held says only that the answer may be kept: leases fall by recalls, and
 // by what the client gives back. None, in the reply to an own change, tells of
 // an inode that it changed without naming it.
-func (c *Client) granted(o *op, grants []meta.Grant) {
+func (lt *leases) granted(o *op, grants []meta.Grant) {
 	o.grants = grants
 	for _, g := range grants {
 		if g.Kind == meta.LeaseNone {
-			c.outdated(g.Ino)
+			lt.c.cache.outdated(g.Ino)
 			continue
 		}
-		if c.cfg.Strict {
+		if lt.c.cfg.Strict {
 			g.Kind = meta.LeaseRead // the servers may believe that more is held
 		}
-		n := c.node(g.Ino)
+		n := lt.node(g.Ino)
 		if o.id <= n.ignore {
-			c.tidy(n)
+			lt.tidy(n)
 			continue
 		}
-		c.touchNode(n)
+		lt.touchNode(n)
 		if g.Kind > n.lease {
 			n.lease = g.Kind
 			if g.Kind == meta.LeaseWrite {
 				if n.rare != nil {
 					n.rare.refused = 0
 				}
-				c.wantCredit()
+				lt.c.credit.want()
 			}
 		}
 	}
 }
 
 // grantOf is what a reply's grants say of an inode, as far as it counts.
-func (c *Client) grantOf(o *op, ino meta.Ino) *node {
+func (lt *leases) grantOf(o *op, ino meta.Ino) *node {
 	for _, g := range o.grants {
 		if g.Ino == ino && g.Kind > meta.LeaseNone {
-			if n := c.nodeOf(ino); n != nil && o.id > n.ignore && n.lease > meta.LeaseNone {
+			if n := lt.nodeOf(ino); n != nil && o.id > n.ignore && n.lease > meta.LeaseNone {
 				return n
 			}
 			return nil
@@ -227,12 +227,12 @@ func (c *Client) grantOf(o *op, ino meta.Ino) *node {
 }
 
 // wallNow estimates the servers' wall clock, Unix nanoseconds.
-func (c *Client) wallNow() int64 { return int64(c.now) + c.ses.wall }
+func (ses *session) wallNow() int64 { return int64(ses.c.now) + ses.wall }
 
 // tellWall takes the servers' clock from a frame that just came.
-func (c *Client) tellWall(now int64) {
+func (ses *session) tellWall(now int64) {
 	if now != 0 {
-		c.ses.wall = now - int64(c.now)
+		ses.wall = now - int64(ses.c.now)
 	}
 }
 
@@ -242,11 +242,11 @@ func stampAt(now int64) rules.Stamp { return rules.Stamp{Now: now, Version: meta
 
 // stamp is the time of a local operation that changes these nodes: later than
 // their last change.
-func (c *Client) stamp(nodes ...*node) int64 {
-	now := c.wallNow()
+func (lt *leases) stamp(nodes ...*node) int64 {
+	now := lt.c.ses.wallNow()
 	for _, n := range nodes {
 		if n != nil && n.attrOK {
-			now = max(now, stampAt(c.wallNow()).NextCtime(n.attr.Ctime))
+			now = max(now, stampAt(lt.c.ses.wallNow()).NextCtime(n.attr.Ctime))
 		}
 	}
 	return now
@@ -254,8 +254,8 @@ func (c *Client) stamp(nodes ...*node) int64 {
 
 // lastSeq is the last record of the log that changes the inode and is not
 // durable; 0: none.
-func (c *Client) lastSeq(ino meta.Ino) uint64 {
-	if n := c.nodeOf(ino); n != nil && n.seq > c.log.acked {
+func (lb *logbook) lastSeq(ino meta.Ino) uint64 {
+	if n := lb.c.leases.nodeOf(ino); n != nil && n.seq > lb.acked {
 		return n.seq
 	}
 	return 0
@@ -263,61 +263,61 @@ func (c *Client) lastSeq(ino meta.Ino) uint64 {
 
 // renewedValidity follows an answered Open, Resume or Renew sent at: the
 // servers keep the session at least until two thirds of its life from then.
-func (c *Client) renewedValidity(at Time) {
-	s := &c.ses
+func (lt *leases) renewedValidity(at Time) {
+	s := &lt.c.ses
 	s.trustUntil = max(s.trustUntil, at+s.ttl*2/3)
-	if c.now < s.trustUntil {
-		c.leases.lapsed = false
+	if lt.c.now < s.trustUntil {
+		lt.lapsed = false
 	}
 }
 
-// leasesDue does what the time asks for: the loss of validity, leases to give
+// due does what the time asks for: the loss of validity, leases to give
 // back.
-func (c *Client) leasesDue() {
-	s := &c.ses
-	if s.id != 0 && s.phase != phaseEnded && !c.leases.lapsed && s.trustUntil != 0 && c.now >= s.trustUntil {
-		c.leases.lapsed = true
-		c.leaseLost()
+func (lt *leases) due() {
+	s := &lt.c.ses
+	if s.id != 0 && s.phase != phaseEnded && !lt.lapsed && s.trustUntil != 0 && lt.c.now >= s.trustUntil {
+		lt.lapsed = true
+		lt.leaseLost()
 	}
-	c.releaseDrained()
-	c.releaseIdle()
-	c.unstall()
+	lt.releaseDrained()
+	lt.releaseIdle()
+	lt.c.log.unstall()
 }
 
 // leaseLost runs when validity passed: lifetimes are over by C3, but pages of
 // open files ask nobody.
-func (c *Client) leaseLost() {
+func (lt *leases) leaseLost() {
 	var items []Inval
-	if c.cfg.IncEpoch {
+	if lt.c.cfg.IncEpoch {
 		items = append(items, Inval{Epoch: true})
 	}
-	c.files.Scan(func(ino meta.Ino, f *file) bool {
+	lt.c.wb.files.Scan(func(ino meta.Ino, f *file) bool {
 		if f.handles > 0 {
 			items = append(items, Inval{Ino: ino})
 		}
 		return true
 	})
 	if len(items) > 0 {
-		c.purgeLost(items)
+		lt.c.notify.purgeLost(items)
 	}
 }
 
 // releaseDrained gives directories back whose last lifetime is over.
-func (c *Client) releaseDrained() {
-	if len(c.leases.draining) == 0 || c.ses.phase != phaseReady {
+func (lt *leases) releaseDrained() {
+	if len(lt.draining) == 0 || lt.c.ses.phase != phaseReady {
 		return
 	}
 	var done []*node
-	for _, n := range c.leases.draining {
-		if !c.busy(n) && c.lifetimesEnd(n) <= c.now {
+	for _, n := range lt.draining {
+		if !lt.busy(n) && lt.lifetimesEnd(n) <= lt.c.now {
 			done = append(done, n)
 		}
 	}
-	c.release(done)
+	lt.release(done)
 }
 
 // lifetimesEnd is when the kernel believes nothing of n any more.
-func (c *Client) lifetimesEnd(n *node) Time {
+func (lt *leases) lifetimesEnd(n *node) Time {
 	end := n.attrUntil
 	if n.dir != nil {
 		end = max(end, n.dir.until)
@@ -327,193 +327,190 @@ func (c *Client) lifetimesEnd(n *node) Time {
 
 // releaseIdle gives back read leases that nobody used for long, and more of
 // them when the table is full.
-func (c *Client) releaseIdle() {
-	l := &c.leases
-	if c.ses.phase != phaseReady || l.turns.len == 0 {
+func (lt *leases) releaseIdle() {
+	if lt.c.ses.phase != phaseReady || lt.turns.len == 0 {
 		return
 	}
 	over := 0
-	if c.now >= l.crowdedAt {
-		over = l.table.Len() - c.cfg.MaxNodes
+	if lt.c.now >= lt.crowdedAt {
+		over = lt.table.Len() - lt.c.cfg.MaxNodes
 	}
 	var idle []*node
-	next, last := l.turns.first, l.turns.last
+	next, last := lt.turns.first, lt.turns.last
 	for scanned := 0; next != nil && len(idle) < idleBatch && scanned < 2*idleBatch; scanned++ {
 		n := next
 		if next = n.next; n == last {
 			next = nil // behind it are those that were looked at
 		}
 		crowded := len(idle) < over
-		if !crowded && n.used+idleTime > c.now {
+		if !crowded && n.used+idleTime > lt.c.now {
 			break
 		}
-		if from := c.idleFrom(n, crowded); from > c.now {
+		if from := lt.idleFrom(n, crowded); from > lt.c.now {
 			// Looked at again when it could be idle; the order by used stays
 			// nearly one, for lifetimes are short.
-			n.used = max(n.used, min(from-idleTime, c.now+maxLife))
+			n.used = max(n.used, min(from-idleTime, lt.c.now+maxLife))
 			if crowded {
-				n.used = c.now
+				n.used = lt.c.now
 			}
-			l.turns.moveToBack(n)
+			lt.turns.moveToBack(n)
 			continue
 		}
 		idle = append(idle, n)
 	}
 	if over > 0 {
-		l.crowdedAt = c.now + crowdedPause
+		lt.crowdedAt = lt.c.now + crowdedPause
 	}
-	c.release(idle)
+	lt.release(idle)
 }
 
 // idleFrom is when a node may be given back. A crowded table waits for
 // lifetimes only.
-func (c *Client) idleFrom(n *node, crowded bool) Time {
-	end := c.lifetimesEnd(n)
+func (lt *leases) idleFrom(n *node, crowded bool) Time {
+	end := lt.lifetimesEnd(n)
 	switch {
-	case c.busy(n):
-		return c.now + idleTime
+	case lt.busy(n):
+		return lt.c.now + idleTime
 	case crowded:
 		return end
-	case n.lease == meta.LeaseWrite && !n.gone && n.at+idleWrite*idleTime > c.now:
-		return c.now + idleTime // looked at in turn
+	case n.lease == meta.LeaseWrite && !n.gone && n.at+idleWrite*idleTime > lt.c.now:
+		return lt.c.now + idleTime // looked at in turn
 	}
 	return max(end, n.at) + idleTime
 }
 
 // busy reports whether a node must keep its lease.
-func (c *Client) busy(n *node) bool {
-	if n.mutating > 0 || n.recalls > 0 || n.seq > c.log.acked || n.rare.locking() {
+func (lt *leases) busy(n *node) bool {
+	if n.mutating > 0 || n.recalls > 0 || n.seq > lt.c.log.acked || n.rare.locking() {
 		return true
 	}
-	if f, ok := c.files.Get(n.ino); ok && (f.inUse() || f.reads > 0) {
+	if f, ok := lt.c.wb.files.Get(n.ino); ok && (f.inUse() || f.reads > 0) {
 		return true
 	}
-	_, wanted := c.leases.acq.byIno.Get(n.ino)
+	_, wanted := lt.acq.byIno.Get(n.ino)
 	return wanted
 }
 
 // lastNameGone notes that an inode has no name any more: once the kernel has
 // forgotten it and the servers have heard of it, everything is given back, so
 // that its space is free.
-func (c *Client) lastNameGone(n *node) {
+func (lt *leases) lastNameGone(n *node) {
 	n.gone = true
-	c.retire(n)
+	lt.retire(n)
 }
 
 // retire gives an inode without names back if nobody uses it, and one of which
 // nothing is known: a rename may have taken its last name.
-func (c *Client) retire(n *node) {
-	if p, known := c.pins.table.Get(n.ino); (n.gone || known && !n.attrOK) && !n.dying && n.lease > meta.LeaseNone && p.kernel == 0 && !c.busy(n) {
+func (lt *leases) retire(n *node) {
+	if p, known := lt.c.pins.table.Get(n.ino); (n.gone || known && !n.attrOK) && !n.dying && n.lease > meta.LeaseNone && p.kernel == 0 && !lt.busy(n) {
 		n.dying = true
-		c.leases.dead = append(c.leases.dead, n)
+		lt.dead = append(lt.dead, n)
 	}
 }
 
 // releaseDead gives back what retire found.
-func (c *Client) releaseDead() {
-	l := &c.leases
-	for len(l.dead) > 0 && c.ses.phase == phaseReady {
-		k := min(len(l.dead), idleBatch)
+func (lt *leases) releaseDead() {
+	for len(lt.dead) > 0 && lt.c.ses.phase == phaseReady {
+		k := min(len(lt.dead), idleBatch)
 		var list []*node
-		for _, n := range l.dead[:k] {
+		for _, n := range lt.dead[:k] {
 			n.dying = false
-			if m := c.nodeOf(n.ino); m == n && !c.busy(n) {
+			if m := lt.nodeOf(n.ino); m == n && !lt.busy(n) {
 				list = append(list, n)
 			}
 		}
-		l.dead = l.dead[k:]
-		c.release(list)
+		lt.dead = lt.dead[k:]
+		lt.release(list)
 	}
-	if len(l.dead) == 0 {
-		l.dead = nil
+	if len(lt.dead) == 0 {
+		lt.dead = nil
 	}
 }
 
 // release gives leases back.
-func (c *Client) release(nodes []*node) {
+func (lt *leases) release(nodes []*node) {
 	var out []meta.Grant
 	for _, n := range nodes {
 		switch {
-		case c.tellLocks(n) > 0: // given back next time
+		case lt.c.locks.tellLocks(n) > 0: // given back next time
 		case n.lease != meta.LeaseNone:
-			n.ignore = c.ops.last
+			n.ignore = lt.c.ops.last
 			out = append(out, meta.Grant{Ino: n.ino})
-			c.lower(n, meta.LeaseNone)
+			lt.lower(n, meta.LeaseNone)
 		default:
-			c.tidy(n)
+			lt.tidy(n)
 		}
-		if m := c.nodeOf(n.ino); m == n {
+		if m := lt.nodeOf(n.ino); m == n {
 			// Not to be met again at the front at once.
-			n.used = c.now
-			c.leases.turns.moveToBack(n)
+			n.used = lt.c.now
+			lt.turns.moveToBack(n)
 		}
 	}
 	if len(out) > 0 {
-		c.send(&meta.Release{LogSeq: c.log.acked, Leases: out})
+		lt.c.send(&meta.Release{LogSeq: lt.c.log.acked, Leases: out})
 	}
 }
 
-// leaseTimers tells when leases want to be looked at.
-func (c *Client) leaseTimers(want func(Time)) {
-	l := &c.leases
-	if c.ses.id != 0 && !l.lapsed && c.ses.trustUntil != 0 {
-		want(c.ses.trustUntil)
+// timers tells when leases want to be looked at.
+func (lt *leases) timers(want func(Time)) {
+	if lt.c.ses.id != 0 && !lt.lapsed && lt.c.ses.trustUntil != 0 {
+		want(lt.c.ses.trustUntil)
 	}
-	if c.ses.phase != phaseReady {
+	if lt.c.ses.phase != phaseReady {
 		return
 	}
-	for _, n := range l.draining {
-		if !c.busy(n) {
-			want(max(c.lifetimesEnd(n), c.now+1))
+	for _, n := range lt.draining {
+		if !lt.busy(n) {
+			want(max(lt.lifetimesEnd(n), lt.c.now+1))
 		}
 	}
-	if n := l.turns.first; n != nil {
-		want(max(n.used+idleTime, c.now+1))
+	if n := lt.turns.first; n != nil {
+		want(max(n.used+idleTime, lt.c.now+1))
 	}
 }
 
 // loseLeases drops leases and log with their session, and makes the kernel
 // forget.
-func (c *Client) loseLeases(err *errs.Error) (lost lostLog) {
-	items := c.everything()
-	c.loseLocks(err) // first: who waits for one is noted with the lease
-	c.forgetLeases()
-	lost = c.logLost(err)
-	c.ses.trustUntil, c.leases.lapsed = 0, false
-	for _, q := range [][]*op{c.ops.reads, c.ops.changes} {
+func (lt *leases) loseLeases(err *errs.Error) (lost lostLog) {
+	items := lt.everything()
+	lt.c.locks.loseLocks(err) // first: who waits for one is noted with the lease
+	lt.forgetLeases()
+	lost = lt.c.log.onLost(err)
+	lt.c.ses.trustUntil, lt.lapsed = 0, false
+	for _, q := range [][]*op{lt.c.ops.reads, lt.c.ops.changes} {
 		for _, o := range q {
 			o.after = 0
 		}
 	}
-	for i := range c.ops.delayed {
-		c.ops.delayed[i].op.after = 0
+	for i := range lt.c.ops.delayed {
+		lt.c.ops.delayed[i].op.after = 0
 	}
-	c.ops.flight.Scan(func(_ meta.OpID, o *op) bool { o.after = 0; return true })
-	c.credit = credit{}
+	lt.c.ops.flight.Scan(func(_ meta.OpID, o *op) bool { o.after = 0; return true })
+	lt.c.credit = credit{c: lt.c}
 	if len(items) > 0 {
-		c.purgeLost(items)
+		lt.c.notify.purgeLost(items)
 	}
 	return lost
 }
 
 // everything is all that the kernel may believe or hold.
-func (c *Client) everything() (items []Inval) {
-	if c.cfg.IncEpoch {
+func (lt *leases) everything() (items []Inval) {
+	if lt.c.cfg.IncEpoch {
 		items = append(items, Inval{Epoch: true})
 	}
-	c.pins.table.Scan(func(ino meta.Ino, p pin) bool {
+	lt.c.pins.table.Scan(func(ino meta.Ino, p pin) bool {
 		if p.kernel > 0 {
 			items = append(items, Inval{Ino: ino})
 		}
 		return true
 	})
-	c.leases.table.Scan(func(ino meta.Ino, n *node) bool {
-		if p, _ := c.pins.table.Get(ino); p.kernel == 0 {
-			items = c.invalAttr(items, n) // the root, which is not pinned
+	lt.table.Scan(func(ino meta.Ino, n *node) bool {
+		if p, _ := lt.c.pins.table.Get(ino); p.kernel == 0 {
+			items = lt.c.notify.invalAttr(items, n) // the root, which is not pinned
 		}
-		if n.dir != nil && n.dir.until > c.now && !c.cfg.IncEpoch {
+		if n.dir != nil && n.dir.until > lt.c.now && !lt.c.cfg.IncEpoch {
 			n.dir.names.Scan(func(e *entry) bool {
-				if c.runs(e) {
+				if lt.c.cache.runs(e) {
 					items = append(items, Inval{Dir: n.ino, Name: e.name})
 				}
 				return true
@@ -526,11 +523,10 @@ func (c *Client) everything() (items []Inval) {
 
 // forgetLeases drops every lease. What the kernel may still believe and what
 // was lost stays noted.
-func (c *Client) forgetLeases() {
-	l := &c.leases
+func (lt *leases) forgetLeases() {
 	var all []*node
-	l.table.Scan(func(_ meta.Ino, n *node) bool { all = append(all, n); return true })
-	l.recalls = nil
+	lt.table.Scan(func(_ meta.Ino, n *node) bool { all = append(all, n); return true })
+	lt.recalls = nil
 	for _, n := range all {
 		n.seq, n.born, n.recalls, n.limit, n.changed, n.ignore = 0, 0, 0, meta.LeaseWrite, 0, 0
 		if n.rare != nil {
@@ -540,7 +536,7 @@ func (c *Client) forgetLeases() {
 			n.dir.unblock()
 			n.dir.group = 0 // it was the session's
 		}
-		c.lower(n, meta.LeaseNone)
-		c.tidy(n)
+		lt.lower(n, meta.LeaseNone)
+		lt.tidy(n)
 	}
 }

@@ -19,7 +19,7 @@ func ownHand(b *testing.B) *Client {
 	c.Step(1, Request{ID: 3, Op: &meta.ReadDir{Dir: 1, Limit: 10}})
 	c.Step(1, FrameIn{Stream: 1, Frame: &meta.Reply{ID: 2, Outcome: done(&meta.DirResult{EOF: true}), Grants: write(1)}})
 	c.Step(1, FrameIn{Stream: 1, Frame: &meta.Credited{FirstGroup: 100, Groups: 1 << 20, Unlimited: true}})
-	if n := c.nodeOf(1); n == nil || !n.attrOK || n.dir.listed != listedAll {
+	if n := c.leases.nodeOf(1); n == nil || !n.attrOK || n.dir.listed != listedAll {
 		b.Fatal("nothing owned")
 	}
 	return c

@@ -41,7 +41,7 @@ func (h *hand) record() meta.LogRecord {
 
 func (h *hand) ackLog() { h.t.Helper(); h.frame(&meta.LogAck{Seq: h.c.log.sent}) }
 
-func (h *hand) attr(ino meta.Ino) meta.Attr { return h.c.nodeOf(ino).attr }
+func (h *hand) attr(ino meta.Ino) meta.Attr { return h.c.leases.nodeOf(ino).attr }
 
 // read reads and expects the answer at once.
 func (h *hand) read(ino meta.Ino, off uint64, n uint32) *FilePlan {
@@ -150,11 +150,11 @@ func TestPlacedDataKeepsItsPlace(t *testing.T) {
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.write(10, 0, 5000)
 	h.write(10, 100<<10, 10)
-	if seq := h.c.placeData(10); seq != 1 {
+	if seq := h.c.wb.placeData(10); seq != 1 {
 		t.Fatalf("place %d", seq)
 	}
 	h.write(10, 200<<10, 10)
-	if seq := h.c.placeData(10); seq != 2 {
+	if seq := h.c.wb.placeData(10); seq != 2 {
 		t.Fatalf("place %d", seq)
 	}
 	h.after(logDelay)
@@ -202,7 +202,7 @@ func TestBackgroundStoresBlocksFirst(t *testing.T) {
 func (h *hand) born(name string) meta.Ino {
 	h.t.Helper()
 	dir := meta.Attr{Ino: 1, Mode: meta.ModeDir | 0o755, Nlink: 2}
-	if h.c.nodeOf(1) == nil {
+	if h.c.leases.nodeOf(1) == nil {
 		h.hold(meta.LeaseWrite, dir)
 		id := h.request(&meta.ReadDir{Dir: 1, Limit: 10})
 		h.frame(&meta.Reply{ID: h.op().ID, Outcome: done(&meta.DirResult{EOF: true}), Grants: []meta.Grant{{Ino: 1, Kind: meta.LeaseWrite}}})
@@ -270,7 +270,7 @@ func TestReadBehindOwnRecords(t *testing.T) {
 	h.wants(h.readVia(10, old()), want, nil)
 	h.wants(h.read(10, 0, 100), want, nil) // kept
 	// A map asked for before and answered after all is durable is asked again.
-	h.c.dropMap(10)
+	h.c.reads.dropMap(10)
 	id = h.request(ReadFile{Ino: 10, Len: 200})
 	o := h.op()
 	h.request(Fsync{Ino: 10})
@@ -290,13 +290,13 @@ func TestTruncateDropsWhatItCuts(t *testing.T) {
 	h := leasedData(t)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.write(10, 0, 5000)
-	h.c.beforeTruncate(10, 0)
+	h.c.wb.beforeTruncate(10, 0)
 	if h.c.log.last != 0 || h.c.Stats().Dirty != 0 {
 		t.Fatal("data of a file cut to nothing is placed")
 	}
 	h.write(10, 0, 100)
 	h.write(10, 8000, 100)
-	h.c.beforeTruncate(10, 50)
+	h.c.wb.beforeTruncate(10, 50)
 	h.after(logDelay)
 	if w := h.record().Op.(*meta.Write); len(w.Extents) != 1 || w.Extents[0].Len != 50 {
 		t.Fatalf("%+v", w)
@@ -352,9 +352,9 @@ func TestSmallFilesShareABlock(t *testing.T) {
 		h.readVia(10+i, mapOf(regular(10+i, 0, 1), nil))
 	}
 	// One of them is needed: all take their places.
-	h.c.placeData(12)
-	if h.c.log.last != 5 || h.c.placeData(12) != 5 || h.c.lastSeq(10) != 5 {
-		t.Fatalf("%d records, the file waits for %d", h.c.log.last, h.c.lastSeq(12))
+	h.c.wb.placeData(12)
+	if h.c.log.last != 5 || h.c.wb.placeData(12) != 5 || h.c.log.lastSeq(10) != 5 {
+		t.Fatalf("%d records, the file waits for %d", h.c.log.last, h.c.log.lastSeq(12))
 	}
 	h.stored(p)
 	h.after(logDelay)
@@ -392,7 +392,7 @@ func TestSmallFilesShareABlock(t *testing.T) {
 func TestRecallTakesDirtyPages(t *testing.T) {
 	h := leasedData(t)
 	h.step(OpenFile{Ino: 10})
-	h.c.pinned(10, true)
+	h.c.pins.pinned(10, true)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.write(10, 0, 10)
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
@@ -415,7 +415,7 @@ func TestRecallTakesDirtyPages(t *testing.T) {
 func TestRecallUnderReadLease(t *testing.T) {
 	h := leasedData(t)
 	h.step(OpenFile{Ino: 10})
-	h.c.pinned(10, true)
+	h.c.pins.pinned(10, true)
 	h.hold(meta.LeaseRead, regular(10, 0, 1))
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
 	v := one(h, take[Invalidate](h), "invalidations")
@@ -440,7 +440,7 @@ func TestSessionLossUnderLease(t *testing.T) {
 	ino := h.born("f")
 	h.step(OpenFile{Ino: ino})
 	h.write(ino, 0, 5000)
-	h.c.placeData(ino)
+	h.c.wb.placeData(ino)
 	h.write(ino, 0, 10)
 	h.evict()
 	h.refused(h.request(WriteFile{Ino: ino, Data: []byte("x")}), errs.IO)
@@ -449,7 +449,7 @@ func TestSessionLossUnderLease(t *testing.T) {
 	if s := h.c.Stats(); s.Dirty != 0 || s.Files != 0 {
 		t.Fatalf("%+v", s)
 	}
-	if h.c.maps.Has(ino) {
+	if h.c.reads.maps.Has(ino) {
 		t.Fatal("the map of a file that never was stays")
 	}
 }

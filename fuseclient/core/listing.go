@@ -15,38 +15,38 @@ const (
 
 // listFirst has the names of a directory listed before a look-up of one that is not
 // known, where that is worth it. It reports whether the request goes on that way.
-func (c *Client) listFirst(r *request, o *meta.Lookup) bool {
-	n := c.nodeOf(o.Parent)
-	if r.done || !c.owned(n) {
+func (ic *inodeCache) listFirst(r *request, o *meta.Lookup) bool {
+	n := ic.c.leases.nodeOf(o.Parent)
+	if r.done || !ic.c.leases.owned(n) {
 		return false
 	}
-	d := c.dirOf(n)
+	d := ic.dirOf(n)
 	if d.misses++; d.listed == listedAll || d.misses < 2 || uint64(d.misses)*namesPerMiss < n.attr.Size {
 		return false
 	}
-	c.listMore(r, o, d.listed)
+	ic.listMore(r, o, d.listed)
 	return true
 }
 
 // listMore asks for the next page, and answers the look-up when it can.
-func (c *Client) listMore(r *request, o *meta.Lookup, from uint64) {
+func (ic *inodeCache) listMore(r *request, o *meta.Lookup, from uint64) {
 	body := &meta.ReadDir{Dir: o.Parent, Cookie: from, Limit: namesPerPage}
-	x := &op{body: body, after: c.readAfter(body), forReq: true}
-	c.log.want = max(c.log.want, x.after)
+	x := &op{body: body, after: ic.c.readAfter(body), forReq: true}
+	ic.c.log.want = max(ic.c.log.want, x.after)
 	x.done = func(res meta.Result, err error) {
-		c.learnRead(x, res, err)
-		if r.op = nil; r.done || err == nil && c.readLocal(r, o) {
+		ic.learnRead(x, res, err)
+		if r.op = nil; r.done || err == nil && ic.readLocal(r, o) {
 			return
 		}
-		if n := c.nodeOf(o.Parent); err == nil && c.owned(n) && n.dir != nil && n.dir.listed > from && n.dir.listed != listedAll {
-			c.listMore(r, o, n.dir.listed)
+		if n := ic.c.leases.nodeOf(o.Parent); err == nil && ic.c.leases.owned(n) && n.dir != nil && n.dir.listed > from && n.dir.listed != listedAll {
+			ic.listMore(r, o, n.dir.listed)
 			return
 		}
-		if n := c.nodeOf(o.Parent); n != nil && n.dir != nil {
+		if n := ic.c.leases.nodeOf(o.Parent); n != nil && n.dir != nil {
 			n.dir.misses = -listPause // others want the directory, too
 		}
-		c.call(r, o)
+		ic.c.call(r, o)
 	}
 	r.op = x
-	c.submit(x)
+	ic.c.ops.submit(x)
 }

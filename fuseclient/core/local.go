@@ -10,48 +10,48 @@ import (
 var errNoEntry = errs.E("lookup", errs.NotExist, "", nil)
 
 // readLocal answers a read from the table, if it knows the answer.
-func (c *Client) readLocal(r *request, body meta.Op) (done bool) {
+func (ic *inodeCache) readLocal(r *request, body meta.Op) (done bool) {
 	if r.done {
 		return false
 	}
 	switch o := body.(type) {
 	case *meta.StatFS:
-		return c.statFSLocal(r)
+		return ic.statFSLocal(r)
 	case *meta.Lookup:
-		return c.lookupLocal(r, o)
+		return ic.lookupLocal(r, o)
 	case *meta.ReadDir:
-		return c.readDirLocal(r, o)
+		return ic.readDirLocal(r, o)
 	case *meta.GetAttr:
-		n := c.nodeOf(o.Ino)
-		if !c.readable(n) || !n.attrOK {
+		n := ic.c.leases.nodeOf(o.Ino)
+		if !ic.c.leases.readable(n) || !n.attrOK {
 			return false
 		}
-		c.touchNode(n)
-		c.answerCached(r, &meta.AttrResult{Attr: c.merged(n.attr)}, nil, Cache{Attr: c.giveAttr(n)}, nil)
+		ic.c.leases.touchNode(n)
+		ic.c.answerCached(r, &meta.AttrResult{Attr: ic.c.wb.merged(n.attr)}, nil, Cache{Attr: ic.c.notify.giveAttr(n)}, nil)
 		return true
 	case *meta.Readlink:
-		n := c.nodeOf(o.Ino)
-		if !c.readable(n) || n.peek().target == nil {
+		n := ic.c.leases.nodeOf(o.Ino)
+		if !ic.c.leases.readable(n) || n.peek().target == nil {
 			return false
 		}
-		c.touchNode(n)
-		c.answer(r, &meta.BytesResult{Data: n.peek().target}, nil)
+		ic.c.leases.touchNode(n)
+		ic.c.answer(r, &meta.BytesResult{Data: n.peek().target}, nil)
 		return true
 	case *meta.GetXattr:
-		if !c.noXattrs(o.Ino) {
+		if !ic.noXattrs(o.Ino) {
 			return false
 		}
 		err := rules.CheckXattrName(o.Name)
 		if err == nil {
 			err = errs.E("getxattr", errs.NoAttr, "", nil)
 		}
-		c.answer(r, nil, err)
+		ic.c.answer(r, nil, err)
 		return true
 	case *meta.ListXattr:
-		if !c.noXattrs(o.Ino) {
+		if !ic.noXattrs(o.Ino) {
 			return false
 		}
-		c.answer(r, &meta.NamesResult{}, nil)
+		ic.c.answer(r, &meta.NamesResult{}, nil)
 		return true
 	}
 	return false
@@ -74,38 +74,38 @@ type driveUse struct {
 // statFSLocal answers from memory if the use was asked for a moment ago and
 // nothing was changed here since: walks of trees ask it for every file system
 // they meet, and no order is promised between it and other operations.
-func (c *Client) statFSLocal(r *request) (done bool) {
-	u := &c.use
-	if u.res == nil || u.writes != c.writes || u.at+useStale <= c.now || !c.valid() {
+func (ic *inodeCache) statFSLocal(r *request) (done bool) {
+	u := &ic.use
+	if u.res == nil || u.writes != ic.c.writes || u.at+useStale <= ic.c.now || !ic.c.ses.valid() {
 		return false
 	}
-	c.answer(r, u.res, nil)
-	if u.at+useFresh <= c.now && !u.asking {
+	ic.c.answer(r, u.res, nil)
+	if u.at+useFresh <= ic.c.now && !u.asking {
 		u.asking = true
 		o := &op{body: &meta.StatFS{}}
-		writes := c.writes
+		writes := ic.c.writes
 		o.done = func(res meta.Result, err error) {
 			u.asking = false
-			c.learnUse(res, writes)
+			ic.learnUse(res, writes)
 		}
-		c.submit(o)
+		ic.c.ops.submit(o)
 	}
 	return true
 }
 
-func (c *Client) learnUse(res meta.Result, writes uint64) {
-	if x, ok := res.(*meta.StatFSResult); ok && c.ses.phase != phaseEnded {
-		c.use.res, c.use.at, c.use.writes = x, c.now, writes
+func (ic *inodeCache) learnUse(res meta.Result, writes uint64) {
+	if x, ok := res.(*meta.StatFSResult); ok && ic.c.ses.phase != phaseEnded {
+		ic.use.res, ic.use.at, ic.use.writes = x, ic.c.now, writes
 	}
 }
 
 // noXattrs reports whether the inode is known to have no extended attributes.
-func (c *Client) noXattrs(ino meta.Ino) bool {
-	n := c.nodeOf(ino)
-	if !c.readable(n) || !n.attrOK || n.attr.Xattrs {
+func (ic *inodeCache) noXattrs(ino meta.Ino) bool {
+	n := ic.c.leases.nodeOf(ino)
+	if !ic.c.leases.readable(n) || !n.attrOK || n.attr.Xattrs {
 		return false
 	}
-	c.touchNode(n)
+	ic.c.leases.touchNode(n)
 	return true
 }
 
@@ -114,25 +114,25 @@ func (c *Client) noXattrs(ino meta.Ino) bool {
 func (c *Client) readAfter(body meta.Op) uint64 {
 	switch o := body.(type) {
 	case *meta.Lookup:
-		after := c.lastSeq(o.Parent)
-		if n := c.nodeOf(o.Parent); n != nil {
+		after := c.log.lastSeq(o.Parent)
+		if n := c.leases.nodeOf(o.Parent); n != nil {
 			if ino, _, known := n.dir.find(o.Name); known && ino != 0 {
-				after = max(after, c.said(ino))
+				after = max(after, c.wb.lastChangeSeq(ino))
 			} else {
 				after = c.log.last
 			}
 		}
 		return after
 	case *meta.GetAttr:
-		return c.said(o.Ino)
+		return c.wb.lastChangeSeq(o.Ino)
 	case *meta.Readlink:
-		return c.lastSeq(o.Ino)
+		return c.log.lastSeq(o.Ino)
 	case *meta.GetXattr:
-		return c.lastSeq(o.Ino)
+		return c.log.lastSeq(o.Ino)
 	case *meta.ListXattr:
-		return c.lastSeq(o.Ino)
+		return c.log.lastSeq(o.Ino)
 	case *meta.ReadMap:
-		return c.said(o.Ino)
+		return c.wb.lastChangeSeq(o.Ino)
 	}
 	return c.log.last
 }
@@ -146,7 +146,7 @@ func (c *Client) change(r *request, body meta.Op) {
 	}
 	c.prefetch.changing(body)
 	if o, ok := body.(*meta.SetAttr); ok && changesContent(body) {
-		c.afterAside(o.Ino, r, func() { c.tryLocal(r, body, 0) })
+		c.wb.afterAside(o.Ino, r, func() { c.tryLocal(r, body, 0) })
 		return
 	}
 	c.tryLocal(r, body, 0)
@@ -155,12 +155,12 @@ func (c *Client) change(r *request, body meta.Op) {
 // lostHere tells once, in each directory, that operations there were lost.
 func (c *Client) lostHere(body meta.Op) (err error) {
 	for _, dir := range dirsOf(body) {
-		if n := c.nodeOf(dir); n != nil && n.peek().lost != nil {
+		if n := c.leases.nodeOf(dir); n != nil && n.peek().lost != nil {
 			if err == nil {
 				err = n.peek().lost
 			}
 			n.edit().lost = nil
-			c.tidy(n)
+			c.leases.tidy(n)
 		}
 	}
 	return err
@@ -195,7 +195,7 @@ func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 	if r.done {
 		return
 	}
-	if c.cfg.NoLeases || c.cfg.Open.Capability.Mode != meta.ReadWrite || try >= maxTries || !c.valid() {
+	if c.cfg.NoLeases || c.cfg.Open.Capability.Mode != meta.ReadWrite || try >= maxTries || !c.ses.valid() {
 		c.changeSync(r, body)
 		return
 	}
@@ -210,8 +210,8 @@ func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 		c.resolve(r, p.lookup, func() { c.tryLocal(r, body, try+2) })
 	case p.err != nil:
 		c.answer(r, nil, p.err)
-	case !c.mayAppend():
-		c.stall(r, func() { c.tryLocal(r, body, try) })
+	case !c.log.mayAppend():
+		c.log.stall(r, func() { c.tryLocal(r, body, try) })
 	default:
 		p.run(r)
 	}
@@ -221,14 +221,14 @@ func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 // ago the servers do it all.
 func (c *Client) acquireFor(r *request, p *plan, fn func(error)) {
 	for _, w := range p.wants {
-		if n := c.nodeOf(w.Ino); n != nil && (n.peek().refused > c.now || n.mutating > 0) {
+		if n := c.leases.nodeOf(w.Ino); n != nil && (n.peek().refused > c.now || n.mutating > 0) {
 			c.changeSync(r, p.body)
 			return
 		}
 	}
-	c.acquireMore(r, p.wants, p.extra, func(err error) {
+	c.leases.acquireMore(r, p.wants, p.extra, func(err error) {
 		for _, w := range p.wants {
-			if !c.has(w) && c.ses.phase != phaseEnded {
+			if !c.leases.has(w) && c.ses.phase != phaseEnded {
 				c.changeSync(r, p.body)
 				return
 			}
@@ -241,10 +241,10 @@ func (c *Client) acquireFor(r *request, p *plan, fn func(error)) {
 func (c *Client) resolve(r *request, body *meta.Lookup, fn func()) {
 	o := &op{body: body, after: c.readAfter(body), forReq: true}
 	o.done = func(res meta.Result, err error) {
-		c.names.learn(body, res, err)
-		c.learnRead(o, res, err)
+		c.cache.names.learn(body, res, err)
+		c.cache.learnRead(o, res, err)
 		if e, ok := res.(*meta.EntryResult); ok {
-			c.pinned(e.Attr.Ino, false)
+			c.pins.pinned(e.Attr.Ino, false)
 		}
 		r.op = nil
 		if !r.done {
@@ -253,7 +253,7 @@ func (c *Client) resolve(r *request, body *meta.Lookup, fn func()) {
 	}
 	r.op = o
 	c.log.want = max(c.log.want, o.after)
-	c.submit(o)
+	c.ops.submit(o)
 }
 
 // changeSync sends a change to the servers, behind the data that it concerns.
@@ -268,14 +268,14 @@ func (c *Client) changeSync(r *request, body meta.Op) {
 // under its new name finds its content. Where that is not known all goes.
 func (c *Client) placeMoved(o *meta.Rename) {
 	for _, k := range [...]nameKey{{o.OldParent, o.OldName}, {o.NewParent, o.NewName}} {
-		if c.named(k) != 0 {
+		if c.cache.named(k) != 0 {
 			continue // syncChange does
 		}
-		if ino, known := c.names.byName[k]; known && ino == 0 || k.name == o.NewName && o.Flags&meta.RenameExchange == 0 {
+		if ino, known := c.cache.names.byName[k]; known && ino == 0 || k.name == o.NewName && o.Flags&meta.RenameExchange == 0 {
 			continue
 		}
-		for _, ino := range c.dirtyInos() {
-			c.placeData(ino)
+		for _, ino := range c.wb.dirtyInos() {
+			c.wb.placeData(ino)
 		}
 		return
 	}
@@ -283,11 +283,11 @@ func (c *Client) placeMoved(o *meta.Rename) {
 
 // named is the inode that a name stands for, as far as anything remembers; 0:
 // nothing does.
-func (c *Client) named(k nameKey) meta.Ino {
-	if n := c.nodeOf(k.parent); n != nil {
+func (ic *inodeCache) named(k nameKey) meta.Ino {
+	if n := ic.c.leases.nodeOf(k.parent); n != nil {
 		if e := n.dir.get(k.name); e != nil && e.ino != 0 {
 			return e.ino
 		}
 	}
-	return c.names.byName[k]
+	return ic.names.byName[k]
 }

@@ -132,7 +132,7 @@ func TestPrefetch(t *testing.T) {
 	list[3].Attr.Nlink = 2
 	h.granted(h.op().ID, &meta.DirResult{EOF: true, Plus: true, Entries: list}, read(1, 10, 11, 12, 13))
 	h.answered(id)
-	if got := h.c.prefetch.siblings(h.c.nodeOf(1), list[0].Name); got != nil {
+	if got := h.c.prefetch.siblings(h.c.leases.nodeOf(1), list[0].Name); got != nil {
 		t.Fatalf("a single unlink acquires %+v", got)
 	}
 	h.c.prefetch.usedAt, h.c.prefetch.access.changes.score = h.now, trendOn // as after several unlinks
@@ -225,9 +225,9 @@ func TestLogIsSentInOrderWhenReady(t *testing.T) {
 	h.own(1)
 	h.make(1, "a", meta.ModeRegular)
 	r := &record{now: 5, op: &meta.Unlink{Parent: 1, Name: "z"}}
-	h.c.logAppend(r)
+	h.c.log.append(r)
 	h.make(1, "b", meta.ModeRegular)
-	h.c.afterLog(3, nil, func(error) {})
+	h.c.log.after(3, nil, func(error) {})
 	h.step(Tick{})
 	if l := one(h, frames[*meta.Log](h), "logs"); len(l.Records) != 1 {
 		t.Fatalf("%+v", l)
@@ -236,7 +236,7 @@ func TestLogIsSentInOrderWhenReady(t *testing.T) {
 	if n := len(frames[*meta.Log](h)); n > 0 {
 		t.Fatal("sent what is not ready, or behind it")
 	}
-	h.c.logReady(r)
+	h.c.log.markReady(r)
 	h.step(Tick{})
 	if l := one(h, frames[*meta.Log](h), "logs"); l.First != 2 || len(l.Records) != 2 {
 		t.Fatalf("%+v", l)
@@ -305,7 +305,7 @@ func TestRefusedLog(t *testing.T) {
 func TestNoGroups(t *testing.T) {
 	h := holding(t)
 	h.own(1)
-	h.c.credit = credit{unlimited: true, asked: true}
+	h.c.credit = credit{c: h.c, unlimited: true, asked: true}
 	id := h.request(&meta.Make{Parent: 1, Name: "f", Mode: meta.ModeRegular})
 	h.told()
 	o := h.op()

@@ -36,6 +36,8 @@ type record struct {
 // logbook is the log of the session: records in order, those before the first
 // are durable.
 type logbook struct {
+	c *Client
+
 	recs     []*record
 	last     uint64 // seq of the last one appended
 	acked    uint64 // durable up to here
@@ -56,197 +58,187 @@ type logWaiter struct {
 	fn  func(err error)
 }
 
-// logAppend gives a record the next place in the log.
-func (c *Client) logAppend(r *record) {
-	l := &c.log
-	l.last++
-	r.seq, r.at, r.bytes = l.last, c.now, recordBytes(r.op)
-	l.recs = append(l.recs, r)
-	l.bytes += r.bytes
-	l.unsent += r.bytes
-	if l.flushAt == 0 {
-		l.flushAt = c.now + logDelay
+// append gives a record the next place in the log.
+func (lb *logbook) append(r *record) {
+	lb.last++
+	r.seq, r.at, r.bytes = lb.last, lb.c.now, recordBytes(r.op)
+	lb.recs = append(lb.recs, r)
+	lb.bytes += r.bytes
+	lb.unsent += r.bytes
+	if lb.flushAt == 0 {
+		lb.flushAt = lb.c.now + logDelay
 	}
 	for _, ino := range r.inos {
-		n := c.node(ino)
-		n.seq, n.changed = r.seq, c.ops.last
+		n := lb.c.leases.node(ino)
+		n.seq, n.changed = r.seq, lb.c.ops.last
 	}
 	if r.ready {
-		c.emit(Logged{r.seq, meta.LogRecord{Now: r.now, Op: r.op}})
+		lb.c.emit(Logged{r.seq, meta.LogRecord{Now: r.now, Op: r.op}})
 	}
 }
 
-// logReady says that a record may be sent: the blocks it names are durable.
-func (c *Client) logReady(r *record) {
+// markReady says that a record may be sent: the blocks it names are durable.
+func (lb *logbook) markReady(r *record) {
 	r.ready = true
 	n := recordBytes(r.op)
-	c.log.bytes += n - r.bytes
-	if r.seq > c.log.sent {
-		c.log.unsent += n - r.bytes
+	lb.bytes += n - r.bytes
+	if r.seq > lb.sent {
+		lb.unsent += n - r.bytes
 	}
 	r.bytes = n
-	c.leases.progress++
-	c.emit(Logged{r.seq, meta.LogRecord{Now: r.now, Op: r.op}})
+	lb.c.leases.progress++
+	lb.c.emit(Logged{r.seq, meta.LogRecord{Now: r.now, Op: r.op}})
 }
 
-// afterLog sends the log up to seq at once and calls fn when it is durable, or
+// after sends the log up to seq at once and calls fn when it is durable, or
 // with the error that lost it.
-func (c *Client) afterLog(seq uint64, r *request, fn func(err error)) {
-	l := &c.log
-	if seq <= l.acked {
+func (lb *logbook) after(seq uint64, r *request, fn func(err error)) {
+	if seq <= lb.acked {
 		fn(nil)
 		return
 	}
-	l.want = max(l.want, seq)
-	l.waiters = append(l.waiters, logWaiter{seq, r, fn})
+	lb.want = max(lb.want, seq)
+	lb.waiters = append(lb.waiters, logWaiter{seq, r, fn})
 }
 
-// logDone is the seq up to which the log is durable.
-func (c *Client) logDone() uint64 { return c.log.acked }
+// durable is the seq up to which the log is durable.
+func (lb *logbook) durable() uint64 { return lb.acked }
 
 // mayAppend reports whether a new local operation may begin, by the bounds of
 // what a crash may lose.
-func (c *Client) mayAppend() bool {
-	l := &c.log
-	return len(l.recs) == 0 || l.bytes < logMax && l.recs[0].at+logStall > c.now && !c.broken("C9-wait-for-log")
+func (lb *logbook) mayAppend() bool {
+	return len(lb.recs) == 0 || lb.bytes < logMax && lb.recs[0].at+logStall > lb.c.now && !lb.c.broken("C9-wait-for-log")
 }
 
 // stall makes a local operation wait until the log moves.
-func (c *Client) stall(r *request, fn func()) {
-	c.log.stalled = append(c.log.stalled, r)
-	c.log.resume = append(c.log.resume, fn)
-	c.log.want = c.log.last
+func (lb *logbook) stall(r *request, fn func()) {
+	lb.stalled = append(lb.stalled, r)
+	lb.resume = append(lb.resume, fn)
+	lb.want = lb.last
 }
 
 // unstall lets waiting operations go on, in order, as far as the bounds allow.
-func (c *Client) unstall() {
-	l := &c.log
-	for len(l.stalled) > 0 && (c.mayAppend() || !c.valid()) {
-		r, fn := shift(&l.stalled), shift(&l.resume)
+func (lb *logbook) unstall() {
+	for len(lb.stalled) > 0 && (lb.mayAppend() || !lb.c.ses.valid()) {
+		r, fn := shift(&lb.stalled), shift(&lb.resume)
 		if !r.done {
 			fn()
 		}
 	}
 }
 
-// pumpLog sends what is due: the longest prefix of records that are ready.
-func (c *Client) pumpLog() {
-	l := &c.log
-	if c.ses.phase != phaseReady || l.poisoned || l.sent >= l.last {
+// pump sends what is due: the longest prefix of records that are ready.
+func (lb *logbook) pump() {
+	if lb.c.ses.phase != phaseReady || lb.poisoned || lb.sent >= lb.last {
 		return
 	}
-	if c.now < l.flushAt && l.unsent < logBatch && l.want <= l.sent {
+	if lb.c.now < lb.flushAt && lb.unsent < logBatch && lb.want <= lb.sent {
 		return
 	}
-	if c.broken("log-reorder") {
-		c.sendLogReversed()
+	if lb.c.broken("log-reorder") {
+		lb.sendReversed()
 		return
 	}
-	for c.sendLogFrame() {
+	for lb.sendFrame() {
 	}
-	if l.sent >= l.last {
-		l.flushAt = 0
+	if lb.sent >= lb.last {
+		lb.flushAt = 0
 	} else {
-		l.flushAt = c.now + logDelay
+		lb.flushAt = lb.c.now + logDelay
 	}
 }
 
-// sendLogFrame sends one frame of records, and reports whether it could.
-func (c *Client) sendLogFrame() bool {
-	l := &c.log
-	i := int(l.sent - l.acked)
-	f := &meta.Log{First: l.sent + 1}
+// sendFrame sends one frame of records, and reports whether it could.
+func (lb *logbook) sendFrame() bool {
+	i := int(lb.sent - lb.acked)
+	f := &meta.Log{First: lb.sent + 1}
 	size := 0
-	for ; i < len(l.recs) && l.recs[i].ready && len(f.Records) < logRecords; i++ {
-		r := l.recs[i]
+	for ; i < len(lb.recs) && lb.recs[i].ready && len(f.Records) < logRecords; i++ {
+		r := lb.recs[i]
 		if size += r.bytes; size > logBatch && len(f.Records) > 0 {
 			break
 		}
 		f.Records = append(f.Records, meta.LogRecord{Now: r.now, Op: r.op})
-		c.recordLeaves(r)
+		lb.recordLeaves(r)
 	}
 	if len(f.Records) == 0 {
 		return false
 	}
-	c.send(f)
+	lb.c.send(f)
 	return true
 }
 
 // recordLeaves follows a record into a frame.
-func (c *Client) recordLeaves(r *record) {
-	l := &c.log
-	l.sent = r.seq
-	l.unsent -= r.bytes
+func (lb *logbook) recordLeaves(r *record) {
+	lb.sent = r.seq
+	lb.unsent -= r.bytes
 }
 
-// sendLogReversed breaks the order of the log, for a test of the tests: two
+// sendReversed breaks the order of the log, for a test of the tests: two
 // neighbours change places.
-func (c *Client) sendLogReversed() {
-	l := &c.log
-	i := int(l.sent - l.acked)
-	for j := i; j+1 < len(l.recs) && l.recs[j].ready && l.recs[j+1].ready; j += 2 {
-		l.recs[j].op, l.recs[j+1].op = l.recs[j+1].op, l.recs[j].op
-		l.recs[j].now, l.recs[j+1].now = l.recs[j+1].now, l.recs[j].now
+func (lb *logbook) sendReversed() {
+	i := int(lb.sent - lb.acked)
+	for j := i; j+1 < len(lb.recs) && lb.recs[j].ready && lb.recs[j+1].ready; j += 2 {
+		lb.recs[j].op, lb.recs[j+1].op = lb.recs[j+1].op, lb.recs[j].op
+		lb.recs[j].now, lb.recs[j+1].now = lb.recs[j+1].now, lb.recs[j].now
 	}
-	for c.sendLogFrame() {
+	for lb.sendFrame() {
 	}
-	l.flushAt = c.now + logDelay
+	lb.flushAt = lb.c.now + logDelay
 }
 
-// logAck takes the servers' word on the log.
-func (c *Client) logAck(a *meta.LogAck) {
+// onAck takes the servers' word on the log.
+func (lb *logbook) onAck(a *meta.LogAck) {
 	if a.Refused {
-		c.logRefused(a)
+		lb.onRefused(a)
 		return
 	}
-	c.logDurable(a.Seq)
+	lb.onDurable(a.Seq)
 }
 
-// logDurable ends the life of the records up to seq.
-func (c *Client) logDurable(seq uint64) {
-	l := &c.log
-	if seq <= l.acked {
+// onDurable ends the life of the records up to seq.
+func (lb *logbook) onDurable(seq uint64) {
+	if seq <= lb.acked {
 		return
 	}
-	c.leases.progress++
-	for len(l.recs) > 0 && l.recs[0].seq <= seq {
-		r := shift(&l.recs)
-		l.acked = r.seq
-		l.bytes -= r.bytes
-		if r.seq > l.sent {
-			c.recordLeaves(r)
+	lb.c.leases.progress++
+	for len(lb.recs) > 0 && lb.recs[0].seq <= seq {
+		r := shift(&lb.recs)
+		lb.acked = r.seq
+		lb.bytes -= r.bytes
+		if r.seq > lb.sent {
+			lb.recordLeaves(r)
 		}
 		if r.done != nil {
 			r.done(nil)
 		}
 		for _, ino := range r.inos {
-			if n := c.nodeOf(ino); n != nil && n.seq == r.seq {
-				c.retire(n)
-				c.tidy(n)
+			if n := lb.c.leases.nodeOf(ino); n != nil && n.seq == r.seq {
+				lb.c.leases.retire(n)
+				lb.c.leases.tidy(n)
 			}
-			c.settlePin(ino)
+			lb.c.pins.settlePin(ino)
 		}
 	}
-	c.emit(LogGone{l.acked})
-	c.fireLog(nil)
-	c.unstall()
+	lb.c.emit(LogGone{lb.acked})
+	lb.wakeWaiters(nil)
+	lb.unstall()
 }
 
-// fireLog calls those who waited for records that are durable, or with an
+// wakeWaiters calls those who waited for records that are durable, or with an
 // error everybody.
-func (c *Client) fireLog(err error) {
-	l := &c.log
+func (lb *logbook) wakeWaiters(err error) {
 	var ready []logWaiter
-	kept := l.waiters[:0]
-	for _, w := range l.waiters {
-		if err != nil || w.seq <= l.acked {
+	kept := lb.waiters[:0]
+	for _, w := range lb.waiters {
+		if err != nil || w.seq <= lb.acked {
 			ready = append(ready, w)
 		} else {
 			kept = append(kept, w)
 		}
 	}
-	clear(l.waiters[len(kept):])
-	l.waiters = kept
+	clear(lb.waiters[len(kept):])
+	lb.waiters = kept
 	for _, w := range ready {
 		if w.req == nil || !w.req.done {
 			w.fn(err)
@@ -254,45 +246,43 @@ func (c *Client) fireLog(err error) {
 	}
 }
 
-// logRefused handles a record that the servers do not take: it and all behind
+// onRefused handles a record that the servers do not take: it and all behind
 // it were not executed, and nothing that stands on them is true. The session
 // is given up.
-func (c *Client) logRefused(a *meta.LogAck) {
-	if c.log.poisoned {
+func (lb *logbook) onRefused(a *meta.LogAck) {
+	if lb.poisoned {
 		return
 	}
-	c.logDurable(a.Seq)
-	c.log.poisoned = true
+	lb.onDurable(a.Seq)
+	lb.poisoned = true
 	err := errs.E("log", errs.IO, "the servers refused a delegated operation", a.Err)
-	c.say(c.ses.state(), err, "the servers refused delegated operations; the session starts over")
-	c.send(&meta.Close{})
+	lb.c.say(lb.c.ses.state(), err, "the servers refused delegated operations; the session starts over")
+	lb.c.send(&meta.Close{})
 }
 
-// logResume continues the log on a new stream of the same session.
-func (c *Client) logResume(lastSeq uint64) {
-	l := &c.log
-	c.logDurable(min(lastSeq, l.last))
-	l.sent, l.unsent = l.acked, l.bytes
-	if len(l.recs) > 0 {
-		l.flushAt = c.now // at once
+// resumeAt continues the log on a new stream of the same session.
+func (lb *logbook) resumeAt(lastSeq uint64) {
+	lb.onDurable(min(lastSeq, lb.last))
+	lb.sent, lb.unsent = lb.acked, lb.bytes
+	if len(lb.recs) > 0 {
+		lb.flushAt = lb.c.now // at once
 	}
 }
 
 // lostLog is what a lost log means to people.
 type lostLog struct{ records, dirs int }
 
-// logLost drops the log: the session ended. Directories with lost operations
+// onLost drops the log: the session ended. Directories with lost operations
 // remember it.
-func (c *Client) logLost(err *errs.Error) (lost lostLog) {
-	l := &c.log
-	recs, waiters := l.recs, l.waiters
-	stalled, resume := l.stalled, l.resume
-	*l = logbook{waiters: waiters}
-	c.emit(LogGone{math.MaxUint64})
+func (lb *logbook) onLost(err *errs.Error) (lost lostLog) {
+	recs, waiters := lb.recs, lb.waiters
+	stalled, resume := lb.stalled, lb.resume
+	*lb = logbook{c: lb.c, waiters: waiters}
+	lb.c.emit(LogGone{math.MaxUint64})
 	lost.records = len(recs)
 	for _, r := range recs {
 		for _, dir := range r.dirs {
-			if n := c.node(dir); n.peek().lost == nil {
+			if n := lb.c.leases.node(dir); n.peek().lost == nil {
 				n.edit().lost = err
 				lost.dirs++
 			}
@@ -303,12 +293,12 @@ func (c *Client) logLost(err *errs.Error) (lost lostLog) {
 			r.done(err)
 		}
 		for _, ino := range r.inos {
-			if f, ok := c.files.Get(ino); ok && f.handles > 0 {
+			if f, ok := lb.c.wb.files.Get(ino); ok && f.handles > 0 {
 				f.lost = err
 			}
 		}
 	}
-	c.fireLog(err)
+	lb.wakeWaiters(err)
 	for i, r := range stalled {
 		if !r.done {
 			resume[i]()
@@ -317,10 +307,9 @@ func (c *Client) logLost(err *errs.Error) (lost lostLog) {
 	return lost
 }
 
-func (c *Client) logTimers(want func(Time)) {
-	l := &c.log
-	if c.ses.phase == phaseReady && !l.poisoned && l.sent < l.last && l.recs[l.sent-l.acked].ready {
-		want(max(l.flushAt, c.now+1))
+func (lb *logbook) timers(want func(Time)) {
+	if lb.c.ses.phase == phaseReady && !lb.poisoned && lb.sent < lb.last && lb.recs[lb.sent-lb.acked].ready {
+		want(max(lb.flushAt, lb.c.now+1))
 	}
 }
 

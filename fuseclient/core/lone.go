@@ -13,41 +13,41 @@ import (
 // once the kernel believes no others and no epoch is under way.
 type LoneNames struct{ On bool }
 
-// lone reports whether names are given only where this mount alone may change them.
-func (c *Client) lone() bool { return !c.cfg.IncEpoch || c.epochs.lone }
+// perEntryOnly reports whether names are given only where this mount alone may change them.
+func (iv *invalidator) perEntryOnly() bool { return !iv.c.cfg.IncEpoch || iv.epochs.lone }
 
-func (c *Client) loneNames(r *request, on bool) {
-	e := &c.epochs
+func (iv *invalidator) loneNames(r *request, on bool) {
+	e := &iv.epochs
 	switch {
 	case on == e.lone:
 	case on:
 		e.lone = true
-		if c.cfg.IncEpoch {
-			c.invalidate([]Inval{{Epoch: true}}, nil) // the last one
+		if iv.c.cfg.IncEpoch {
+			iv.invalidate([]Inval{{Epoch: true}}, nil) // the last one
 		}
 	default:
 		e.lone = false
-		c.cfg.IncEpoch = c.cfg.IncEpoch || e.off
+		iv.c.cfg.IncEpoch = iv.c.cfg.IncEpoch || e.off
 		e.off = false
 	}
 	e.waiting = append(e.waiting, r)
-	c.settleNames()
+	iv.settleNames()
 }
 
 // settleNames stops using epochs when the last one that was begun is over.
-func (c *Client) settleNames() {
-	e := &c.epochs
+func (iv *invalidator) settleNames() {
+	e := &iv.epochs
 	if len(e.waiting) == 0 {
 		return
 	}
-	if e.lone && c.cfg.IncEpoch {
-		if slices.ContainsFunc(c.leases.invals, func(v *inval) bool { return v.epoch != 0 }) {
+	if e.lone && iv.c.cfg.IncEpoch {
+		if slices.ContainsFunc(iv.c.leases.invals, func(v *inval) bool { return v.epoch != 0 }) {
 			return
 		}
-		c.cfg.IncEpoch, e.off = false, true
+		iv.c.cfg.IncEpoch, e.off = false, true
 	}
 	for _, r := range e.waiting {
-		c.answer(r, &meta.EmptyResult{}, nil)
+		iv.c.answer(r, &meta.EmptyResult{}, nil)
 	}
 	e.waiting = nil
 }

@@ -66,7 +66,7 @@ func TestRollbackKeepsSharedBlock(t *testing.T) {
 func TestLostBlockOfUnknownSize(t *testing.T) {
 	h := leasedData(t)
 	h.step(OpenFile{Ino: 10})
-	h.c.pinned(10, true)
+	h.c.pins.pinned(10, true)
 	h.request(&meta.GetXattr{Ino: 10, Name: "user.x"})
 	h.granted(h.op().ID, &meta.BytesResult{}, write(10)) // Write, and no attributes
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})

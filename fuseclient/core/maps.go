@@ -18,36 +18,36 @@ const (
 
 // keepMap caches a reply that speaks for the file from offset lo on. Content from
 // offset cut on has been truncated since.
-func (c *Client) keepMap(ino meta.Ino, m *meta.MapResult, lo, cut uint64) {
+func (rp *readPlanner) keepMap(ino meta.Ino, m *meta.MapResult, lo, cut uint64) {
 	hi := min(m.Covered, meta.MaxSize)
 	if hi >= m.Attr.Size {
 		hi = meta.MaxSize
 	}
 	ranges, err := extentmap.FromReply(m, lo, min(hi, cut))
 	if err == nil { // a read reports a corrupt map
-		c.maps.Fill(ino, m.Attr.DataVersion, append(ranges, extentmap.Range{Off: cut, End: meta.MaxSize})...)
+		rp.maps.Fill(ino, m.Attr.DataVersion, append(ranges, extentmap.Range{Off: cut, End: meta.MaxSize})...)
 	}
 }
 
 // dropMap forgets what is known of a file's content at the servers: its lease
 // falls, or it is about to be changed other than through the log.
-func (c *Client) dropMap(ino meta.Ino) {
-	if f, ok := c.files.Get(ino); ok {
+func (rp *readPlanner) dropMap(ino meta.Ino) {
+	if f, ok := rp.c.wb.files.Get(ino); ok {
 		f.drops++
 	}
-	c.maps.Drop(ino)
+	rp.maps.Drop(ino)
 }
 
 // clipMap cuts a cached map at size.
-func (c *Client) clipMap(ino meta.Ino, size uint64) {
-	if m := c.maps.Get(ino); m != nil {
-		c.maps.Overwrite(m, extentmap.Range{Off: size, End: meta.MaxSize})
+func (rp *readPlanner) clipMap(ino meta.Ino, size uint64) {
+	if m := rp.maps.Get(ino); m != nil {
+		rp.maps.Overwrite(m, extentmap.Range{Off: size, End: meta.MaxSize})
 	}
 }
 
 // foldMap enters a part into the cached map of its file: the servers have it.
-func (c *Client) foldMap(p *part) {
-	m := c.maps.Get(p.f.ino)
+func (rp *readPlanner) foldMap(p *part) {
+	m := rp.maps.Get(p.f.ino)
 	if m == nil {
 		return
 	}
@@ -63,7 +63,7 @@ func (c *Client) foldMap(p *part) {
 		if block == nil {
 			r.Inline, r.BlockOff = s.data, 0
 		}
-		c.maps.Overwrite(m, r)
+		rp.maps.Overwrite(m, r)
 	}
 }
 

@@ -29,6 +29,8 @@ type op struct {
 // ops is the exactly-once machinery. Ids grow; every frame of a stream is
 // sent in the order of ids.
 type ops struct {
+	c *Client
+
 	last      meta.OpID
 	reads     []*op // wait for a stream
 	changes   []*op // wait for a stream or the window
@@ -57,22 +59,22 @@ type delayedOp struct {
 	op *op
 }
 
-func (c *Client) submit(o *op) {
-	o.after = min(o.after, c.log.last) // of this session's log
+func (oq *ops) submit(o *op) {
+	o.after = min(o.after, oq.c.log.last) // of this session's log
 	o.read = o.body.Kind().IsRead()
 	if o.read {
-		c.ops.reads = append(c.ops.reads, o)
+		oq.reads = append(oq.reads, o)
 	} else {
-		c.ops.changes = append(c.ops.changes, o)
+		oq.changes = append(oq.changes, o)
 	}
 }
 
 // drop withdraws an operation that was not sent.
-func (c *Client) drop(o *op) {
+func (oq *ops) drop(o *op) {
 	o.dropped = true
-	sweep(&c.ops.reads)
-	sweep(&c.ops.changes)
-	c.unblock(o)
+	sweep(&oq.reads)
+	sweep(&oq.changes)
+	oq.c.cache.unblock(o)
 	if o.withdrawn != nil {
 		o.withdrawn()
 	}
@@ -101,30 +103,29 @@ func (o *ops) unacknowledged() int {
 }
 
 // pump sends what may be sent.
-func (c *Client) pump() {
-	if c.ses.phase != phaseReady {
+func (oq *ops) pump() {
+	if oq.c.ses.phase != phaseReady {
 		return
 	}
-	o := &c.ops
-	if len(o.reads)+len(o.changes) > 0 {
-		c.flushUnpins(true)
+	if len(oq.reads)+len(oq.changes) > 0 {
+		oq.c.pins.flushUnpins(true)
 	}
-	if len(o.reads) > 0 {
-		reads := o.reads
-		o.reads = nil
+	if len(oq.reads) > 0 {
+		reads := oq.reads
+		oq.reads = nil
 		for _, r := range reads {
-			if r.after > c.log.sent {
-				o.reads = append(o.reads, r) // behind what the log holds
+			if r.after > oq.c.log.sent {
+				oq.reads = append(oq.reads, r) // behind what the log holds
 				continue
 			}
-			c.launch(r)
+			oq.launch(r)
 		}
 	}
-	for len(o.changes) > 0 && o.unacknowledged() < meta.OpWindow-1 && o.changes[0].after <= c.log.sent {
-		c.launch(shift(&o.changes))
+	for len(oq.changes) > 0 && oq.unacknowledged() < meta.OpWindow-1 && oq.changes[0].after <= oq.c.log.sent {
+		oq.launch(shift(&oq.changes))
 	}
-	if len(o.changes) > 0 && len(o.acks) > 0 {
-		c.carryAcks()
+	if len(oq.changes) > 0 && len(oq.acks) > 0 {
+		oq.carryAcks()
 	}
 }
 
@@ -137,77 +138,76 @@ func shift[T any](q *[]T) T {
 }
 
 // launch sends an operation for the first time.
-func (c *Client) launch(o *op) {
-	c.ops.last++
-	o.id = c.ops.last
-	c.ops.flight.Set(o.id, o)
+func (oq *ops) launch(o *op) {
+	oq.last++
+	o.id = oq.last
+	oq.flight.Set(o.id, o)
 	if !o.read {
-		c.ops.mutations++
+		oq.mutations++
 	}
-	c.sendOp(o)
+	oq.sendOp(o)
 }
 
-func (c *Client) sendOp(o *op) {
+func (oq *ops) sendOp(o *op) {
 	f := &meta.OpFrame{ID: o.id, After: o.after, Op: o.body}
-	if n := min(len(c.ops.acks), meta.OpWindow); n > 0 {
-		f.Acked = append([]meta.OpID(nil), c.ops.acks[:n]...)
-		c.ops.acks = append([]meta.OpID(nil), c.ops.acks[n:]...)
-		c.ops.acking = append(c.ops.acking, ackBatch{o.id, f.Acked})
-		if len(c.ops.acks) == 0 {
-			c.ops.ackAt = 0
+	if n := min(len(oq.acks), meta.OpWindow); n > 0 {
+		f.Acked = append([]meta.OpID(nil), oq.acks[:n]...)
+		oq.acks = append([]meta.OpID(nil), oq.acks[n:]...)
+		oq.acking = append(oq.acking, ackBatch{o.id, f.Acked})
+		if len(oq.acks) == 0 {
+			oq.ackAt = 0
 		}
 	}
-	c.emit(Send{Stream: c.ses.stream, Frame: f, For: o.req})
+	oq.c.emit(Send{Stream: oq.c.ses.stream, Frame: f, For: o.req})
 }
 
 // resend repeats everything unanswered on a new stream, in the first order
 // and with the first ids.
-func (c *Client) resend() {
+func (oq *ops) resend() {
 	var again []*op
-	c.ops.flight.Scan(func(_ meta.OpID, o *op) bool { again = append(again, o); return true })
+	oq.flight.Scan(func(_ meta.OpID, o *op) bool { again = append(again, o); return true })
 	for _, o := range again {
-		c.sendOp(o)
+		oq.sendOp(o)
 		if o.canceled {
-			c.send(&meta.CancelOp{ID: o.id})
+			oq.c.send(&meta.CancelOp{ID: o.id})
 		}
 	}
 }
 
-func (c *Client) opsStreamDown() {
-	o := &c.ops
+func (oq *ops) streamDown() {
 	var acks []meta.OpID
-	for _, b := range o.acking {
+	for _, b := range oq.acking {
 		acks = append(acks, b.ids...)
 	}
-	o.acks, o.acking = append(acks, o.acks...), nil
-	if len(o.acks) > 0 && o.ackAt == 0 {
-		o.ackAt = c.now + ackDelay
+	oq.acks, oq.acking = append(acks, oq.acks...), nil
+	if len(oq.acks) > 0 && oq.ackAt == 0 {
+		oq.ackAt = oq.c.now + ackDelay
 	}
-	c.interruptCanceled()
+	oq.c.interruptCanceled()
 }
 
-func (c *Client) reply(r *meta.Reply) {
-	o, ok := c.ops.flight.Delete(r.ID)
+func (oq *ops) reply(r *meta.Reply) {
+	o, ok := oq.flight.Delete(r.ID)
 	if !ok {
 		return
 	}
 	if !o.read {
-		c.ops.mutations--
-		c.ops.acks = append(c.ops.acks, o.id)
-		if c.ops.ackAt == 0 {
-			c.ops.ackAt = c.now + ackDelay
+		oq.mutations--
+		oq.acks = append(oq.acks, o.id)
+		if oq.ackAt == 0 {
+			oq.ackAt = oq.c.now + ackDelay
 		}
 	}
-	for len(c.ops.acking) > 0 && c.ops.acking[0].with <= o.id {
-		shift(&c.ops.acking)
+	for len(oq.acking) > 0 && oq.acking[0].with <= o.id {
+		shift(&oq.acking)
 	}
 	if o.forReq {
-		c.stats.Waits++
+		oq.c.stats.Waits++
 	}
-	c.granted(o, r.Grants)
+	oq.c.leases.granted(o, r.Grants)
 	switch {
-	case r.Outcome.Err != nil && (r.Outcome.Err.Kind == errs.Again || c.roomComes(o, r.Outcome.Err)):
-		c.delay(o)
+	case r.Outcome.Err != nil && (r.Outcome.Err.Kind == errs.Again || oq.quotaMayFree(o, r.Outcome.Err)):
+		oq.delay(o)
 	case r.Outcome.Err != nil:
 		o.done(nil, r.Outcome.Err)
 	case r.Outcome.Result == nil:
@@ -216,23 +216,23 @@ func (c *Client) reply(r *meta.Reply) {
 		o.done(r.Outcome.Result, nil)
 	}
 	if !o.read {
-		c.emit(OpGone{r.ID})
+		oq.c.emit(OpGone{r.ID})
 	}
 }
 
-// roomComes reports whether the drive was full for an operation perhaps only
+// quotaMayFree reports whether the drive was full for an operation perhaps only
 // because inodes that were removed here were not given back, or not long ago:
 // who removes a file may make another.
-func (c *Client) roomComes(o *op, err *errs.Error) bool {
+func (oq *ops) quotaMayFree(o *op, err *errs.Error) bool {
 	if err.Kind != errs.Quota || o.pause >= quotaDelay {
 		return false
 	}
-	if len(c.pins.giveBack) > 0 || c.pins.given != 0 && c.now < c.pins.given+quotaDelay {
+	if len(oq.c.pins.giveBack) > 0 || oq.c.pins.given != 0 && oq.c.now < oq.c.pins.given+quotaDelay {
 		return true
 	}
 	waits := false
-	c.leases.table.Scan(func(ino meta.Ino, n *node) bool {
-		p, _ := c.pins.table.Get(ino)
+	oq.c.leases.table.Scan(func(ino meta.Ino, n *node) bool {
+		p, _ := oq.c.pins.table.Get(ino)
 		waits = n.gone && p.kernel == 0 && p.replies > 0
 		return !waits
 	})
@@ -241,41 +241,40 @@ func (c *Client) roomComes(o *op, err *errs.Error) bool {
 
 // delay puts an operation that the server could not start yet aside. It was
 // not executed and its id is spent, so it starts over with a new one.
-func (c *Client) delay(o *op) {
+func (oq *ops) delay(o *op) {
 	o.id = 0
 	o.pause = min(max(2*o.pause, againDelay), maxDelay)
-	d := delayedOp{c.now + o.pause, o}
-	q := append(c.ops.delayed, d)
+	d := delayedOp{oq.c.now + o.pause, o}
+	q := append(oq.delayed, d)
 	for i := len(q) - 1; i > 0 && q[i-1].at > d.at; i-- {
 		q[i-1], q[i] = q[i], q[i-1]
 	}
-	c.ops.delayed = q
+	oq.delayed = q
 }
 
-func (c *Client) opsDue() {
-	o := &c.ops
-	for len(o.delayed) > 0 && o.delayed[0].at <= c.now {
-		if d := shift(&o.delayed); !d.op.dropped {
-			c.submit(d.op)
+func (oq *ops) due() {
+	for len(oq.delayed) > 0 && oq.delayed[0].at <= oq.c.now {
+		if d := shift(&oq.delayed); !d.op.dropped {
+			oq.submit(d.op)
 		}
 	}
-	if c.ses.phase == phaseReady && o.ackAt != 0 && o.ackAt <= c.now && len(o.acks) > 0 {
-		c.carryAcks()
+	if oq.c.ses.phase == phaseReady && oq.ackAt != 0 && oq.ackAt <= oq.c.now && len(oq.acks) > 0 {
+		oq.carryAcks()
 	}
 }
 
 // carryAcks tells acknowledgements by means of a read that is cheap and wanted
 // for nothing else: no frame carries them alone.
-func (c *Client) carryAcks() {
-	if c.ops.carrier {
-		c.ops.ackAt = c.now + ackDelay
+func (oq *ops) carryAcks() {
+	if oq.carrier {
+		oq.ackAt = oq.c.now + ackDelay
 		return
 	}
-	c.ops.carrier = true
-	c.ops.ackAt = 0
-	c.launch(&op{
-		body: &meta.GetAttr{Ino: c.ses.root}, read: true,
-		done: func(meta.Result, error) { c.ops.carrier = false },
+	oq.carrier = true
+	oq.ackAt = 0
+	oq.launch(&op{
+		body: &meta.GetAttr{Ino: oq.c.ses.root}, read: true,
+		done: func(meta.Result, error) { oq.carrier = false },
 	})
 }
 

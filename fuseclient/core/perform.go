@@ -10,29 +10,29 @@ func (c *Client) delegate(rec *record, nodes ...*node) {
 	for _, n := range nodes {
 		if n != nil {
 			rec.inos = append(rec.inos, n.ino)
-			c.touchNode(n)
+			c.leases.touchNode(n)
 		}
 	}
 	rec.ready = true
 	rec.dirs = dirsOf(rec.op)
-	c.logAppend(rec)
+	c.log.append(rec)
 }
 
 // makeLocal gives birth to an inode under a write lease of its directory. It
 // starts with a write lease of its own.
 func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
-	ino := c.newIno(dir)
+	ino := c.credit.newIno(dir)
 	if ino == 0 {
 		c.changeSync(r, o)
 		return
 	}
-	now := c.stamp(dir)
-	n := c.node(ino)
+	now := c.leases.stamp(dir)
+	n := c.leases.node(ino)
 	n.lease, n.ownLocks = meta.LeaseWrite, true
 	n.attr, n.attrOK = rules.Born(&dir.attr, o, mode, ino, now), true
 	switch {
 	case n.attr.IsDir():
-		c.dirOf(n).listed = listedAll
+		c.cache.dirOf(n).listed = listedAll
 	case n.attr.Mode&meta.ModeType == meta.ModeSymlink:
 		n.edit().target = []byte(o.Target)
 	}
@@ -46,42 +46,42 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 	c.delegate(rec, dir, n)
 	n.born = rec.seq
 	if n.attr.IsRegular() {
-		c.bornLocal(ino, rec.seq)
+		c.wb.bornLocal(ino, rec.seq)
 	}
-	c.names.set(o.Parent, o.Name, ino)
+	c.cache.names.set(o.Parent, o.Name, ino)
 	r.local = true
-	cache := Cache{Entry: c.giveEntry(dir, o.Name)}
+	cache := Cache{Entry: c.notify.giveEntry(dir, o.Name)}
 	if c.broken("C2-attr-in-create") {
-		cache.Attr = c.giveAttr(n)
+		cache.Attr = c.notify.giveAttr(n)
 	}
 	c.answerCached(r, &meta.EntryResult{Attr: n.attr, Created: true}, nil, cache, nil)
 }
 
 // linkLocal adds a name to an inode.
 func (c *Client) linkLocal(r *request, o *meta.Link, dir, n *node) {
-	c.placeData(o.Ino) // who finds the new name finds the content
-	now := c.stamp(dir, n)
+	c.wb.placeData(o.Ino) // who finds the new name finds the content
+	now := c.leases.stamp(dir, n)
 	stampAt(now).Linked(&dir.attr, &n.attr)
 	dir.dir.set(o.Name, n.ino, n.attr.Mode)
 	c.delegate(&record{now: now, op: o}, dir, n)
-	c.names.set(o.Parent, o.Name, n.ino)
-	c.pinLocal(n.ino)
+	c.cache.names.set(o.Parent, o.Name, n.ino)
+	c.pins.pinLocal(n.ino)
 	r.local = true
-	c.answerCached(r, &meta.EntryResult{Attr: c.merged(n.attr)}, nil, Cache{Entry: c.giveEntry(dir, o.Name)}, nil)
+	c.answerCached(r, &meta.EntryResult{Attr: c.wb.merged(n.attr)}, nil, Cache{Entry: c.notify.giveEntry(dir, o.Name)}, nil)
 }
 
 // removeLocal takes a name away: Unlink and Rmdir.
 func (c *Client) removeLocal(r *request, body meta.Op, dir, n *node, name string) {
 	if n.attr.IsRegular() {
-		c.unlinkLocal(n.ino, n.attr.Nlink <= 1)
+		c.wb.unlinkLocal(n.ino, n.attr.Nlink <= 1)
 	}
-	now := c.stamp(dir, n)
+	now := c.leases.stamp(dir, n)
 	stampAt(now).Unlinked(&dir.attr, &n.attr)
 	c.gone(dir, name)
 	c.delegate(&record{now: now, op: body}, dir, n)
-	c.names.none(dir.ino, name)
+	c.cache.names.none(dir.ino, name)
 	r.local = true
-	c.answer(r, &meta.AttrResult{Attr: c.merged(n.attr)}, nil)
+	c.answer(r, &meta.AttrResult{Attr: c.wb.merged(n.attr)}, nil)
 	n.gone, n.via = n.attr.Nlink == 0, nil
 }
 
@@ -96,11 +96,11 @@ func (c *Client) gone(dir *node, name string) {
 // over.
 func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 	from, to, moved, over := nodes[0], nodes[1], nodes[2], nodes[3]
-	c.placeData(moved.ino) // never seen under its new name without its data
+	c.wb.placeData(moved.ino) // never seen under its new name without its data
 	if over != nil && over.attr.IsRegular() {
-		c.unlinkLocal(over.ino, over.attr.Nlink <= 1)
+		c.wb.unlinkLocal(over.ino, over.attr.Nlink <= 1)
 	}
-	now := c.stamp(from, to, moved, over)
+	now := c.leases.stamp(from, to, moved, over)
 	stampAt(now).Renamed(m)
 	// The kernel's entry moves with its lifetime.
 	old := from.dir.at(m.Op.OldName)
@@ -119,8 +119,8 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 	if over != nil {
 		over.gone, over.via = over.attr.Nlink == 0, nil
 	}
-	res := &meta.AttrResult{Attr: c.merged(moved.attr)}
-	c.names.renamed(m.Op, res, nil)
+	res := &meta.AttrResult{Attr: c.wb.merged(moved.attr)}
+	c.cache.names.renamed(m.Op, res, nil)
 	r.local = true
 	c.answer(r, res, nil)
 }
@@ -128,24 +128,24 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 // setAttrLocal changes attributes. Data written before comes before it in the
 // log: published later it would undo times and sizes.
 func (c *Client) setAttrLocal(r *request, o *meta.SetAttr, n *node) {
-	if f, ok := c.files.Get(o.Ino); ok && f.lost != nil && o.Set&meta.SetSize != 0 && o.Size > n.attr.Size {
+	if f, ok := c.wb.files.Get(o.Ino); ok && f.lost != nil && o.Set&meta.SetSize != 0 && o.Size > n.attr.Size {
 		c.answer(r, nil, f.lost) // the size would cover the lost data
 		return
 	}
 	if o.Set&meta.SetSize != 0 {
-		c.beforeTruncate(o.Ino, o.Size)
+		c.wb.beforeTruncate(o.Ino, o.Size)
 	} else {
-		c.placeData(o.Ino)
+		c.wb.placeData(o.Ino)
 	}
-	now := c.stamp(n)
+	now := c.leases.stamp(n)
 	if err := stampAt(now).SetAttr(&n.attr, o); err != nil {
 		c.answer(r, nil, err)
 		return
 	}
 	rec := &record{now: now, op: o}
 	if o.Set&meta.SetSize != 0 {
-		c.truncateLocal(rec, o.Ino, o.Size)
+		c.wb.truncateLocal(rec, o.Ino, o.Size)
 	}
 	c.delegate(rec, n)
-	c.answerCached(r, &meta.AttrResult{Attr: c.merged(n.attr)}, nil, Cache{Attr: c.giveAttr(n)}, nil)
+	c.answerCached(r, &meta.AttrResult{Attr: c.wb.merged(n.attr)}, nil, Cache{Attr: c.notify.giveAttr(n)}, nil)
 }

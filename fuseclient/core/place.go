@@ -14,31 +14,31 @@ type cut struct {
 }
 
 // placeReady gives the parts of a file that are ready their places in the log.
-func (c *Client) placeReady(f *file) {
+func (wb *writeBack) placeReady(f *file) {
 	for {
 		n := f.fit(true)
 		if n == 0 {
 			return
 		}
-		c.place(f, n)
+		wb.place(f, n)
 	}
 }
 
 // placeData gives all buffered data of a file its place in the log, so that
 // records appended later come after it, and returns the last seq that belongs
 // to the file (0: none is on its way).
-func (c *Client) placeData(ino meta.Ino) uint64 {
-	if f, ok := c.files.Get(ino); ok {
-		c.takeAll(f)
-		c.placeAll(f)
+func (wb *writeBack) placeData(ino meta.Ino) uint64 {
+	if f, ok := wb.files.Get(ino); ok {
+		wb.takeAll(f)
+		wb.placeAll(f)
 	}
-	return c.lastSeq(ino)
+	return wb.c.log.lastSeq(ino)
 }
 
 // placeAll places every part of a file, ready or not. A block that several
 // files share gets all its records at once: were one of them late, the block
 // might be freed with the data of the others before it is named again.
-func (c *Client) placeAll(f *file) {
+func (wb *writeBack) placeAll(f *file) {
 	var shared []*put
 	for _, p := range f.parts[f.placed:] {
 		if p.put != nil && len(p.put.parts) > 1 {
@@ -48,20 +48,20 @@ func (c *Client) placeAll(f *file) {
 	for _, b := range shared {
 		for _, p := range b.parts {
 			for p.rec == nil {
-				c.place(p.f, p.f.fit(false))
+				wb.place(p.f, p.f.fit(false))
 			}
 		}
 	}
 	for f.placed < len(f.parts) {
-		c.place(f, f.fit(false))
+		wb.place(f, f.fit(false))
 	}
 }
 
 // place appends the Write of the next n parts to the log. It is sent when
 // their blocks are durable.
-func (c *Client) place(f *file, n int) {
+func (wb *writeBack) place(f *file, n int) {
 	parts := f.parts[f.placed : f.placed+n]
-	at := c.nodeOf(f.ino)
+	at := wb.c.leases.nodeOf(f.ino)
 	r := &record{inos: []meta.Ino{f.ino}}
 	version := uint64(1) // not known: maps asked for from now on have it
 	if at.attrOK {
@@ -90,9 +90,9 @@ func (c *Client) place(f *file, n int) {
 	}
 	f.placed += n
 	f.stampRecord(at, r, parts)
-	r.done = func(err error) { c.placedDone(f, r, err) }
+	r.done = func(err error) { wb.placedDone(f, r, err) }
 	r.ready = f.fill(r)
-	c.logAppend(r)
+	wb.c.log.append(r)
 	if !at.attrOK {
 		f.blind = r.seq
 	}
@@ -140,17 +140,17 @@ func (f *file) fill(r *record) bool {
 }
 
 // complete finishes the records of a file whose blocks have become durable.
-func (c *Client) complete(f *file) {
+func (wb *writeBack) complete(f *file) {
 	for i, p := range f.parts[:f.placed] {
 		if r := p.rec; !r.ready && (i == 0 || f.parts[i-1].rec != r) && f.fill(r) {
-			c.logReady(r)
+			wb.c.log.markReady(r)
 		}
 	}
 }
 
 // placedDone ends the life of the parts of a record that is durable. If it is
 // lost, so is the session, and dropData sees to the rest.
-func (c *Client) placedDone(f *file, r *record, err error) {
+func (wb *writeBack) placedDone(f *file, r *record, err error) {
 	n := 0
 	for n < f.placed && f.parts[n].rec == r {
 		n++
@@ -159,50 +159,50 @@ func (c *Client) placedDone(f *file, r *record, err error) {
 		return
 	}
 	for _, p := range f.parts[:n] {
-		c.foldMap(p)
+		wb.c.reads.foldMap(p)
 		if p.put != nil && p.put.rec == r {
-			c.latePublished(p.put)
+			wb.latePublished(p.put)
 		}
 	}
-	c.leave(f, n)
-	c.fire(f)
-	c.reap(f)
+	wb.leave(f, n)
+	wb.wakeWaiters(f)
+	wb.reap(f)
 }
 
 // bornLocal notes that a regular file was made in the log at seq: what the
 // servers have of it is nothing, and need not be asked for.
-func (c *Client) bornLocal(ino meta.Ino, seq uint64) {
-	c.maps.Fill(ino, c.nodeOf(ino).attr.DataVersion, extentmap.Range{End: meta.MaxSize}).Born = seq
+func (wb *writeBack) bornLocal(ino meta.Ino, seq uint64) {
+	wb.c.reads.maps.Fill(ino, wb.c.leases.nodeOf(ino).attr.DataVersion, extentmap.Range{End: meta.MaxSize}).Born = seq
 }
 
 // beforeTruncate is placeData for a truncation: what it will cut off anyway
 // is not brought to the servers.
-func (c *Client) beforeTruncate(ino meta.Ino, size uint64) {
-	if f, ok := c.files.Get(ino); ok && f.lost == nil {
+func (wb *writeBack) beforeTruncate(ino meta.Ino, size uint64) {
+	if f, ok := wb.files.Get(ino); ok && f.lost == nil {
 		if size == 0 {
-			c.discard(f)
+			wb.discard(f)
 		} else if f.dirty.end() > size {
-			c.emptied(f, f.dirty.cost(), func() { f.dirty.cut(size, f.dirty.end()) })
+			wb.emptied(f, f.dirty.cost(), func() { f.dirty.cut(size, f.dirty.end()) })
 			if f.dirty.bytes == 0 {
 				f.kill = false
 			}
 		}
 	}
-	c.placeData(ino)
+	wb.placeData(ino)
 }
 
 // truncateLocal cuts what is known of the content of a file whose truncation
 // takes its place in the log. The caller has placed the data before it, set
 // the node's attributes, and appends r now.
-func (c *Client) truncateLocal(r *record, ino meta.Ino, size uint64) {
-	f, at := c.fileOf(ino), c.nodeOf(ino)
+func (wb *writeBack) truncateLocal(r *record, ino meta.Ino, size uint64) {
+	f, at := wb.fileOf(ino), wb.c.leases.nodeOf(ino)
 	if at.attr.Bytes, at.guess = min(at.attr.Bytes, size), true; size == 0 {
 		at.guess = false
 	}
 	for _, p := range f.parts {
 		p.view = clip(p.view, size)
 	}
-	c.clipMap(ino, size)
+	wb.c.reads.clipMap(ino, size)
 	x := &cut{size: size, version: at.attr.DataVersion}
 	f.cuts = append(f.cuts, x)
 	f.newest = x.version
@@ -215,7 +215,7 @@ func (c *Client) truncateLocal(r *record, ino meta.Ino, size uint64) {
 		if done != nil {
 			done(err)
 		}
-		c.reap(f)
+		wb.reap(f)
 	}
 }
 
@@ -236,14 +236,14 @@ func clip(spans []span, size uint64) []span {
 // unlinkLocal comes before the record that takes a name of an inode away, the
 // last one or not. Data of a file without names that nobody has open waits
 // for the kernel to forget it.
-func (c *Client) unlinkLocal(ino meta.Ino, last bool) {
-	f, ok := c.files.Get(ino)
+func (wb *writeBack) unlinkLocal(ino meta.Ino, last bool) {
+	f, ok := wb.files.Get(ino)
 	switch {
 	case !ok:
 	case last && f.handles == 0:
 		f.dead = true
 	default:
-		c.placeData(ino)
+		wb.placeData(ino)
 	}
 }
 
@@ -252,52 +252,52 @@ func (c *Client) unlinkLocal(ino meta.Ino, last bool) {
 func (f *file) nobodys() bool { return f.dead && f.handles == 0 }
 
 // forgotten drops the data of a file without names that the kernel forgot.
-func (c *Client) forgotten(ino meta.Ino) {
-	if f, ok := c.files.Get(ino); ok && f.untold != nil {
+func (wb *writeBack) forgotten(ino meta.Ino) {
+	if f, ok := wb.files.Get(ino); ok && f.untold != nil {
 		f.untold = nil
-		c.reap(f)
+		wb.reap(f)
 	}
-	if f, ok := c.files.Get(ino); ok && f.nobodys() && (f.dirty.bytes > 0 || len(f.parts) > f.placed) {
-		c.discard(f)
-		c.reap(f)
+	if f, ok := wb.files.Get(ino); ok && f.nobodys() && (f.dirty.bytes > 0 || len(f.parts) > f.placed) {
+		wb.discard(f)
+		wb.reap(f)
 	}
 }
 
 // discard drops the data of a file that has no place in the log.
-func (c *Client) discard(f *file) {
+func (wb *writeBack) discard(f *file) {
 	if f.dirty.bytes > 0 {
-		c.emptied(f, f.dirty.cost(), func() { f.dirty.takeAll() })
+		wb.emptied(f, f.dirty.cost(), func() { f.dirty.takeAll() })
 		f.kill = false
 	}
 	if n := len(f.parts) - f.placed; n > 0 {
 		gone := slices.Clone(f.parts[f.placed:])
-		c.removeParts(f, f.placed, n)
+		wb.removeParts(f, f.placed, n)
 		for _, p := range gone {
-			c.leavePut(p)
+			wb.leavePut(p)
 		}
 	}
-	c.fire(f)
+	wb.wakeWaiters(f)
 }
 
-// unsaid reports whether there is data of a file that answers of the servers
+// hasUnpublished reports whether there is data of a file that answers of the servers
 // may know nothing of.
-func (c *Client) unsaid(ino meta.Ino) bool {
-	f, ok := c.files.Get(ino)
+func (wb *writeBack) hasUnpublished(ino meta.Ino) bool {
+	f, ok := wb.files.Get(ino)
 	return ok && (f.dirty.bytes > 0 || len(f.parts) > 0)
 }
 
-// said is the last seq of the log that changes an inode, for a question to the
+// lastChangeSeq is the last seq of the log that changes an inode, for a question to the
 // servers. If their answer is what counts, it must have all own data.
-func (c *Client) said(ino meta.Ino) uint64 {
-	if c.unsaid(ino) && !c.own(ino) {
-		return c.placeData(ino)
+func (wb *writeBack) lastChangeSeq(ino meta.Ino) uint64 {
+	if wb.hasUnpublished(ino) && !wb.c.leases.own(ino) {
+		return wb.placeData(ino)
 	}
-	return c.lastSeq(ino)
+	return wb.c.log.lastSeq(ino)
 }
 
 // exactAttr reports whether the attributes of an inode held under LeaseWrite
 // are to the byte what the servers will have.
-func (c *Client) exactAttr(ino meta.Ino) bool {
-	n := c.nodeOf(ino)
+func (wb *writeBack) exactAttr(ino meta.Ino) bool {
+	n := wb.c.leases.nodeOf(ino)
 	return n == nil || !n.guess
 }

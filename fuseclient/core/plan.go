@@ -18,8 +18,8 @@ type plan struct {
 
 // need adds a write lease to what is missing, unless it is there.
 func (p *plan) need(c *Client, ino meta.Ino) *node {
-	n := c.nodeOf(ino)
-	if !c.owned(n) {
+	n := c.leases.nodeOf(ino)
+	if !c.leases.owned(n) {
 		p.wants = append(p.wants, meta.Grant{Ino: ino, Kind: meta.LeaseWrite})
 		return nil
 	}
@@ -29,7 +29,7 @@ func (p *plan) need(c *Client, ino meta.Ino) *node {
 // name finds what a name in an owned directory stands for; ok: it is known.
 func (p *plan) name(c *Client, dir *node, name string) (ino meta.Ino, ok bool) {
 	ino, _, known := dir.dir.find(name)
-	if !known || c.nameChanging(dir, name) {
+	if !known || c.cache.nameChanging(dir, name) {
 		if e := dir.dir.get(name); e != nil && (e.mutating > 0 || e.blocked > 0) {
 			p.sync = true
 		}
@@ -117,7 +117,7 @@ func (c *Client) planRemove(p *plan, parent meta.Ino, name string) {
 		return
 	}
 	dir := p.need(c, parent)
-	if d := c.nodeOf(parent); d != nil && c.readable(d) && d.dir != nil {
+	if d := c.leases.nodeOf(parent); d != nil && c.leases.readable(d) && d.dir != nil {
 		if ino, _, known := d.dir.find(name); known && ino != 0 {
 			p.need(c, ino)
 			if _, unlink := p.body.(*meta.Unlink); unlink && len(p.wants) > 0 && p.wants[len(p.wants)-1].Ino == ino {
@@ -139,7 +139,7 @@ func (c *Client) planRemove(p *plan, parent meta.Ino, name string) {
 		p.err = errNoEntry
 		return
 	}
-	n := c.nodeOf(ino)
+	n := c.leases.nodeOf(ino)
 	if p.sync = c.mayLeave(n); p.sync {
 		return
 	}
@@ -200,12 +200,12 @@ func (c *Client) planRename(p *plan, o *meta.Rename) {
 	if !ok {
 		return
 	}
-	c.planMove(p, o, [3]*node{from, to, c.nodeOf(old)}, taken)
+	c.planMove(p, o, [3]*node{from, to, c.leases.nodeOf(old)}, taken)
 }
 
 // needNamed asks for the inode behind a name, if it is known.
 func (p *plan) needNamed(c *Client, dir meta.Ino, name string) {
-	if d := c.nodeOf(dir); d != nil && c.readable(d) && d.dir != nil {
+	if d := c.leases.nodeOf(dir); d != nil && c.leases.readable(d) && d.dir != nil {
 		if ino, _, known := d.dir.find(name); known && ino != 0 {
 			p.need(c, ino)
 		}
@@ -225,7 +225,7 @@ func (c *Client) planMove(p *plan, o *meta.Rename, n [3]*node, taken meta.Ino) {
 	m := &rules.Move{Op: o, From: &from.attr, To: &to.attr, Moved: &moved.attr}
 	var over *node
 	if taken != 0 {
-		over = c.nodeOf(taken)
+		over = c.leases.nodeOf(taken)
 		m.Over = &over.attr
 		if over.attr.IsDir() && from != to || c.mayLeave(over) {
 			p.sync = true

@@ -26,8 +26,6 @@ const (
 // that missed, and ahead of a tree walk. It only adds to the cache, under the
 // leases that replies grant, so requests are answered by the usual rules.
 type prefetcher struct {
-	lastMapMiss meta.Ino // the last file whose map had to be asked for
-
 	c       *Client
 	enabled bool // the servers support ListDir
 
@@ -62,7 +60,7 @@ func (p *prefetcher) ready() bool {
 		p.history.Clear()
 	}
 	p.usedAt = c.now
-	return p.enabled && !c.cfg.NoLeases && c.valid() && c.shutdown == nil
+	return p.enabled && !c.cfg.NoLeases && c.ses.valid() && c.shutdown == nil
 }
 
 func (p *prefetcher) historyOf(dir meta.Ino) *dirHistory {
@@ -106,8 +104,8 @@ func (p *prefetcher) lookup(r *request, o *meta.Lookup) bool {
 	if r.done && !predicted || !p.ready() {
 		return false
 	}
-	dir := p.c.nodeOf(o.Parent)
-	if !p.c.readable(dir) {
+	dir := p.c.leases.nodeOf(o.Parent)
+	if !p.c.leases.readable(dir) {
 		return false
 	}
 	if p.walk.predicts(dir.ino) {
@@ -157,8 +155,8 @@ func (p *prefetcher) readDir(r *request, o *meta.ReadDir) bool {
 	if !p.ready() {
 		return false
 	}
-	dir := p.c.nodeOf(o.Dir)
-	if !p.c.readable(dir) {
+	dir := p.c.leases.nodeOf(o.Dir)
+	if !p.c.leases.readable(dir) {
 		return false
 	}
 	defer p.advance()
@@ -182,7 +180,7 @@ func (p *prefetcher) readDir(r *request, o *meta.ReadDir) bool {
 // application is likely to need next.
 func (p *prefetcher) forward(r *request, o *meta.ReadDir) bool {
 	c := p.c
-	dir := c.nodeOf(o.Dir)
+	dir := c.leases.nodeOf(o.Dir)
 	if !o.Plus || dir == nil {
 		return false
 	}
@@ -202,7 +200,7 @@ func (p *prefetcher) forward(r *request, o *meta.ReadDir) bool {
 	}
 	r.op = x
 	c.log.want = max(c.log.want, x.after)
-	c.submit(x)
+	c.ops.submit(x)
 	return true
 }
 
@@ -215,13 +213,13 @@ func (p *prefetcher) changing(body meta.Op) {
 	var ino meta.Ino
 	switch o := body.(type) {
 	case *meta.Unlink:
-		ino = p.c.named(nameKey{o.Parent, o.Name})
+		ino = p.c.cache.named(nameKey{o.Parent, o.Name})
 	case *meta.Rmdir:
-		ino = p.c.named(nameKey{o.Parent, o.Name})
+		ino = p.c.cache.named(nameKey{o.Parent, o.Name})
 	case *meta.SetAttr:
 		ino = o.Ino
 	}
-	if n := p.c.nodeOf(ino); n != nil && n.born == 0 {
+	if n := p.c.leases.nodeOf(ino); n != nil && n.born == 0 {
 		p.note(&p.access.changes, ino)
 	}
 }
@@ -232,7 +230,7 @@ func (p *prefetcher) note(t *trend, ino meta.Ino) {
 	if t.note(ino); !ready || held || !t.holds() {
 		return
 	}
-	if dir := p.c.nodeOf(p.current); p.c.readable(dir) {
+	if dir := p.c.leases.nodeOf(p.current); p.c.leases.readable(dir) {
 		p.complete(dir)
 	}
 	p.advance()
@@ -251,12 +249,12 @@ func (p *prefetcher) enter(dir *node) {
 
 // advance prefetches the directories that the walk reaches next.
 func (p *prefetcher) advance() {
-	for p.flight.Len() < prefetchFlight && p.c.valid() && p.c.shutdown == nil {
+	for p.flight.Len() < prefetchFlight && p.c.ses.valid() && p.c.shutdown == nil {
 		ino := p.walk.next(p.access.mode())
 		if ino == 0 {
 			return
 		}
-		if dir := p.c.nodeOf(ino); p.c.readable(dir) && dir.attr.Size <= prefetchDir {
+		if dir := p.c.leases.nodeOf(ino); p.c.leases.readable(dir) && dir.attr.Size <= prefetchDir {
 			p.queueCached(dir)
 			p.complete(dir)
 		}
@@ -280,7 +278,7 @@ func (p *prefetcher) complete(dir *node) {
 func (p *prefetcher) cached(dir *node, mode listMode) bool {
 	c := p.c
 	held := func(n *node) bool {
-		return c.readable(n) && n.attrOK && (n.lease == meta.LeaseWrite || !mode.covers(listWrite))
+		return c.leases.readable(n) && n.attrOK && (n.lease == meta.LeaseWrite || !mode.covers(listWrite))
 	}
 	if !held(dir) || dir.dir == nil || dir.dir.listed != listedAll {
 		return false
@@ -288,8 +286,8 @@ func (p *prefetcher) cached(dir *node, mode listMode) bool {
 	all := true
 	dir.dir.names.Scan(func(e *entry) bool {
 		if e.known && e.ino != 0 {
-			n := c.nodeOf(e.ino)
-			all = held(n) && !(mode.covers(listMaps) && c.worthAhead(n))
+			n := c.leases.nodeOf(e.ino)
+			all = held(n) && !(mode.covers(listMaps) && c.reads.worthAhead(n))
 		}
 		return all
 	})
@@ -315,7 +313,7 @@ func (p *prefetcher) queueCached(dir *node) {
 
 // appendLeased adds a directory if a lease on it shows that no other mount writes it.
 func (p *prefetcher) appendLeased(list []walkDir, ino meta.Ino) []walkDir {
-	if n := p.c.nodeOf(ino); p.c.readable(n) {
+	if n := p.c.leases.nodeOf(ino); p.c.leases.readable(n) {
 		list = append(list, walkDir{ino: ino, cost: 1 + int(min(n.attr.Size, prefetchDir))})
 	}
 	return list
@@ -337,11 +335,11 @@ func (p *prefetcher) list(dir *node, speculative bool) {
 func (p *prefetcher) send(body meta.ListDir) {
 	c := p.c
 	l := &listing{body: &body}
-	l.op = &op{body: l.body, after: max(c.lastSeq(body.Dir), c.log.acked)}
+	l.op = &op{body: l.body, after: max(c.log.lastSeq(body.Dir), c.log.acked)}
 	l.op.done = func(res meta.Result, _ error) { p.listed(l, res) }
 	p.flight.Set(body.Dir, l)
 	c.log.want = max(c.log.want, l.op.after)
-	c.submit(l.op)
+	c.ops.submit(l.op)
 }
 
 func (l *listing) wait(r *request) {
@@ -357,7 +355,7 @@ func (p *prefetcher) listed(l *listing, res meta.Result) {
 		page := &list.Page
 		p.learn(l, page)
 		p.received(l.op, ino, list)
-		if n := len(page.Entries); !page.EOF && n > 0 && c.grantOf(l.op, ino) != nil && c.shutdown == nil {
+		if n := len(page.Entries); !page.EOF && n > 0 && c.leases.grantOf(l.op, ino) != nil && c.shutdown == nil {
 			next := *l.body
 			next.Cookie = page.Entries[n-1].Cookie
 			p.send(next)
@@ -365,7 +363,7 @@ func (p *prefetcher) listed(l *listing, res meta.Result) {
 	}
 	for _, r := range l.waiters {
 		body := r.what.(meta.Op)
-		if r.done || c.readLocal(r, body) {
+		if r.done || c.cache.readLocal(r, body) {
 			continue
 		}
 		if o, ok := body.(*meta.ReadDir); !ok || !p.forward(r, o) {
@@ -378,20 +376,20 @@ func (p *prefetcher) listed(l *listing, res meta.Result) {
 // learn puts a page that no request has asked for into the cache.
 func (p *prefetcher) learn(l *listing, page *meta.DirResult) {
 	c, o := p.c, l.op
-	if granted := len(o.grants) - 1; c.grantOf(o, l.body.Dir) != nil && 2*granted < len(page.Entries) {
+	if granted := len(o.grants) - 1; c.leases.grantOf(o, l.body.Dir) != nil && 2*granted < len(page.Entries) {
 		p.historyOf(l.body.Dir).contended = true
 		p.walk.pause(prefetchPause)
 	}
 	var current []meta.Grant
 	for _, g := range o.grants {
-		if n := c.nodeOf(g.Ino); n != nil && (n.seq <= o.after || g.Ino == l.body.Dir) {
+		if n := c.leases.nodeOf(g.Ino); n != nil && (n.seq <= o.after || g.Ino == l.body.Dir) {
 			current = append(current, g)
 		}
 	}
 	o.grants = current
-	c.learnPage(o, l.body.ReadDir(), page)
+	c.cache.learnPage(o, l.body.ReadDir(), page)
 	for i := range page.Entries {
-		c.pinned(page.Entries[i].Attr.Ino, false)
+		c.pins.pinned(page.Entries[i].Attr.Ino, false)
 	}
 }
 
@@ -402,9 +400,9 @@ func (p *prefetcher) received(o *op, dir meta.Ino, list *meta.ListResult) {
 	var ahead blockPrefetch
 	for i := range list.Maps {
 		m := &list.Maps[i]
-		n := c.nodeOf(m.Attr.Ino)
-		if n != nil && n.granted == o.id && n.seq <= o.after && o.id > n.changed && c.worthAhead(n) && n.attr.DataVersion == m.Attr.DataVersion {
-			c.keepMap(n.ino, m, 0, meta.MaxSize)
+		n := c.leases.nodeOf(m.Attr.Ino)
+		if n != nil && n.granted == o.id && n.seq <= o.after && o.id > n.changed && c.reads.worthAhead(n) && n.attr.DataVersion == m.Attr.DataVersion {
+			c.reads.keepMap(n.ino, m, 0, meta.MaxSize)
 			ahead.add(m)
 		}
 	}
@@ -436,7 +434,7 @@ func (p *prefetcher) siblings(dir *node, name string) (list []meta.Grant) {
 		if !e.known || e.ino == 0 || e.typ == meta.ModeDir || e == from {
 			return true
 		}
-		n := c.nodeOf(e.ino)
+		n := c.leases.nodeOf(e.ino)
 		if n != nil && n.attrOK && n.attr.Nlink == 1 && n.lease != meta.LeaseWrite && n.recalls == 0 && n.mutating == 0 && n.peek().refused <= c.now {
 			list = append(list, meta.Grant{Ino: e.ino, Kind: meta.LeaseWrite})
 		}

@@ -65,59 +65,59 @@ func (p *part) end() (e uint64) {
 }
 
 // takeAll starts the publication of everything buffered for the file.
-func (c *Client) takeAll(f *file) { c.takeRanges(f, lazyInline) }
+func (wb *writeBack) takeAll(f *file) { wb.takeRanges(f, lazyInline) }
 
 // takeWanted is takeAll for data that somebody waits for: more of it travels
 // inline, which saves the sync of a block before that of the log.
-func (c *Client) takeWanted(f *file) { c.takeRanges(f, c.cfg.Inline) }
+func (wb *writeBack) takeWanted(f *file) { wb.takeRanges(f, wb.c.cfg.Inline) }
 
-func (c *Client) takeRanges(f *file, inline int) {
+func (wb *writeBack) takeRanges(f *file, inline int) {
 	if f.dirty.bytes == 0 {
 		return
 	}
 	before := f.dirty.cost()
-	c.take(f, f.dirty.takeAll(), before, inline)
+	wb.take(f, f.dirty.takeAll(), before, inline)
 }
 
 // takeChunk starts the publication of a chunk that is complete.
-func (c *Client) takeChunk(f *file, off uint64) {
+func (wb *writeBack) takeChunk(f *file, off uint64) {
 	before := f.dirty.cost()
-	c.take(f, f.dirty.takeChunk(off), before, lazyInline)
+	wb.take(f, f.dirty.takeChunk(off), before, lazyInline)
 }
 
-func (c *Client) take(f *file, segs []*segment, before, inline int) {
-	for _, p := range c.detach(f, segs, before, inline) {
+func (wb *writeBack) take(f *file, segs []*segment, before, inline int) {
+	for _, p := range wb.detach(f, segs, before, inline) {
 		if p.put != nil {
-			c.putParts(p.put)
+			wb.putParts(p.put)
 		}
 	}
-	c.advance(f)
+	wb.advance(f)
 }
 
 // detach makes parts of segments that left the buffer, of which the file had
 // the cost before. Ranges up to inline bytes are no blocks.
-func (c *Client) detach(f *file, segs []*segment, before, inline int) []*part {
-	c.buf.untaken -= before - f.dirty.cost()
-	c.buf.held -= before - f.dirty.cost()
+func (wb *writeBack) detach(f *file, segs []*segment, before, inline int) []*part {
+	wb.buf.untaken -= before - f.dirty.cost()
+	wb.buf.held -= before - f.dirty.cost()
 	newest := uint64(0)
 	for _, s := range segs {
 		newest = max(newest, s.last)
 	}
-	parts := pack(segs, c.cfg.BlockSize, inline)
+	parts := pack(segs, wb.c.cfg.BlockSize, inline)
 	for i, p := range parts {
 		f.taken++
 		p.f, p.no, p.cred, p.kill = f, f.taken, f.cred, f.kill
-		p.newest, p.taken = newest, c.now
+		p.newest, p.taken = newest, wb.c.now
 		p.last = i == len(parts)-1
 		p.cost = p.bytes + partCost + segmentCost*len(p.spans)
-		c.buf.held += p.cost
-		c.buf.parts++
-		p.elem = c.buf.queue.PushBack(p)
+		wb.buf.held += p.cost
+		wb.buf.parts++
+		p.elem = wb.buf.queue.PushBack(p)
 	}
 	f.parts = append(f.parts, parts...)
 	if f.dirty.bytes == 0 {
 		f.kill = false
-		c.buf.aged.Remove(f.aged)
+		wb.buf.aged.Remove(f.aged)
 		f.aged = nil
 	}
 	return parts
@@ -205,7 +205,7 @@ func (p *part) build() {
 }
 
 // putParts stores a block; the parts in it are ready when it is durable.
-func (c *Client) putParts(b *put) {
+func (wb *writeBack) putParts(b *put) {
 	b.done = func(err error) {
 		parts := slices.Clone(b.parts)
 		for _, p := range parts {
@@ -213,22 +213,22 @@ func (c *Client) putParts(b *put) {
 			switch i := slices.Index(p.f.parts, p); {
 			case p.ready || i < 0: // stored, or rolled back with an earlier part
 			default:
-				c.rollBack(p.f, i, err)
+				wb.rollBack(p.f, i, err)
 			}
 		}
 		for _, p := range parts {
-			c.advance(p.f)
-			c.reap(p.f)
+			wb.advance(p.f)
+			wb.reap(p.f)
 		}
 	}
-	c.enqueuePut(b)
+	wb.enqueuePut(b)
 }
 
 // advance publishes what of a file is ready, and answers who waited.
-func (c *Client) advance(f *file) {
-	c.complete(f)
-	c.placeReady(f)
-	c.fire(f)
+func (wb *writeBack) advance(f *file) {
+	wb.complete(f)
+	wb.placeReady(f)
+	wb.wakeWaiters(f)
 }
 
 // fit returns how many parts the next Write holds: as many whole groups as fit
@@ -287,8 +287,8 @@ func (p *part) extents(list []meta.Extent) []meta.Extent {
 }
 
 // lose drops n parts of a file from the given one on and remembers why.
-func (c *Client) lose(f *file, from, n int, err error) {
-	if e := c.blame(f, err); e != nil {
+func (wb *writeBack) lose(f *file, from, n int, err error) {
+	if e := wb.recordLoss(f, err); e != nil {
 		for _, w := range f.waiters {
 			if w.no >= f.parts[from].no && w.err == nil {
 				w.err = e
@@ -296,15 +296,15 @@ func (c *Client) lose(f *file, from, n int, err error) {
 		}
 	}
 	lost := slices.Clone(f.parts[from : from+n])
-	c.removeParts(f, from, n)
+	wb.removeParts(f, from, n)
 	for _, p := range lost {
-		c.leavePut(p)
+		wb.leavePut(p)
 	}
 }
 
-// blame remembers why data of a file was lost. Without handles, data of a file
+// recordLoss remembers why data of a file was lost. Without handles, data of a file
 // that is gone has nobody to miss it.
-func (c *Client) blame(f *file, err error) *errs.Error {
+func (wb *writeBack) recordLoss(f *file, err error) *errs.Error {
 	k := errs.KindOf(err)
 	if f.handles == 0 && (k == errs.Stale || k == errs.NotExist) {
 		return nil
@@ -312,41 +312,41 @@ func (c *Client) blame(f *file, err error) *errs.Error {
 	e := errs.E("publish", k, "buffered data could not be written", err)
 	f.failed = e
 	if !f.nobodys() {
-		c.losses.add(1, e)
+		wb.losses.add(1, e)
 	}
 	if f.handles == 0 {
-		c.closedLoss(f, e)
+		wb.closedLoss(f, e)
 	}
-	if c.shutdown != nil && c.stopErr == nil {
-		c.stopErr = e
+	if wb.c.shutdown != nil && wb.c.stopErr == nil {
+		wb.c.stopErr = e
 	}
-	c.say(c.ses.state(), e, fmt.Sprintf("buffered data could not be written (inode %d)", f.ino))
+	wb.c.say(wb.c.ses.state(), e, fmt.Sprintf("buffered data could not be written (inode %d)", f.ino))
 	return e
 }
 
 // leavePut takes a part that is given up out of its block, and gives the
 // block up if nothing else is in it.
-func (c *Client) leavePut(p *part) {
+func (wb *writeBack) leavePut(p *part) {
 	if b := p.put; b != nil {
 		if b.parts = slices.DeleteFunc(b.parts, func(q *part) bool { return q == p }); len(b.parts) == 0 {
-			c.forgetPut(b)
+			wb.forgetPut(b)
 		}
 	}
 }
 
 // leave ends the life of the first n parts, published. Reads in flight whose maps are
 // older ask again.
-func (c *Client) leave(f *file, n int) {
+func (wb *writeBack) leave(f *file, n int) {
 	f.fence = max(f.fence, f.parts[n-1].version)
-	c.removeParts(f, 0, n)
+	wb.removeParts(f, 0, n)
 }
 
 // removeParts takes n parts off the list and their cost off the account.
-func (c *Client) removeParts(f *file, from, n int) {
+func (wb *writeBack) removeParts(f *file, from, n int) {
 	for _, p := range f.parts[from : from+n] {
-		c.buf.held -= p.cost
-		c.buf.parts--
-		c.buf.queue.Remove(p.elem)
+		wb.buf.held -= p.cost
+		wb.buf.parts--
+		wb.buf.queue.Remove(p.elem)
 	}
 	f.placed -= max(0, min(f.placed, from+n)-from)
 	if from > 0 && f.parts[from+n-1].last {
@@ -363,8 +363,8 @@ func (f *file) gone() uint64 {
 	return f.taken
 }
 
-// fire answers those who waited for parts that are done.
-func (c *Client) fire(f *file) {
+// wakeWaiters answers those who waited for parts that are done.
+func (wb *writeBack) wakeWaiters(f *file) {
 	for len(f.waiters) > 0 && f.waiters[0].no <= f.gone() {
 		w := shift(&f.waiters)
 		w.fn(w.err)
@@ -373,56 +373,56 @@ func (c *Client) fire(f *file) {
 
 // dropData forgets all unpublished data of a file because its session ended,
 // and reports whether there was any.
-func (c *Client) dropData(f *file, err *errs.Error) bool {
-	c.takeAllSilently(f)
+func (wb *writeBack) dropData(f *file, err *errs.Error) bool {
+	wb.takeAllSilently(f)
 	f.newest, f.blind, f.recorded = 0, 0, 0
 	n := len(f.parts)
 	if n > 0 {
 		for _, w := range f.waiters {
 			w.err = err
 		}
-		c.removeParts(f, 0, n)
+		wb.removeParts(f, 0, n)
 		if f.handles > 0 {
 			f.lost = err
 		} else {
-			c.closedLoss(f, err)
+			wb.closedLoss(f, err)
 		}
 	}
-	c.fire(f)
+	wb.wakeWaiters(f)
 	return n > 0
 }
 
 // closedLoss remembers that data was lost of a file which nobody has open, as long as
 // the kernel knows it.
-func (c *Client) closedLoss(f *file, err *errs.Error) {
-	if p, ok := c.pins.table.Get(f.ino); ok && p.kernel > 0 && !f.dead {
+func (wb *writeBack) closedLoss(f *file, err *errs.Error) {
+	if p, ok := wb.c.pins.table.Get(f.ino); ok && p.kernel > 0 && !f.dead {
 		f.untold = err
 	}
 }
 
 // takeAllSilently turns buffered data into one part that is never published,
 // so that it is dropped like the others.
-func (c *Client) takeAllSilently(f *file) {
+func (wb *writeBack) takeAllSilently(f *file) {
 	if f.dirty.bytes == 0 {
 		return
 	}
-	c.emptied(f, f.dirty.cost(), func() { f.dirty.takeAll() })
+	wb.emptied(f, f.dirty.cost(), func() { f.dirty.takeAll() })
 	f.taken++
-	c.buf.parts++
+	wb.buf.parts++
 	p := &part{f: f, no: f.taken}
-	p.elem = c.buf.queue.PushBack(p)
+	p.elem = wb.buf.queue.PushBack(p)
 	f.parts = append(f.parts, p)
 	f.kill = false
 }
 
 // emptied books what remove takes out of the buffer of a file, of which cost
 // was there before.
-func (c *Client) emptied(f *file, cost int, remove func()) {
+func (wb *writeBack) emptied(f *file, cost int, remove func()) {
 	remove()
-	c.buf.held -= cost - f.dirty.cost()
-	c.buf.untaken -= cost - f.dirty.cost()
+	wb.buf.held -= cost - f.dirty.cost()
+	wb.buf.untaken -= cost - f.dirty.cost()
 	if f.dirty.bytes == 0 && f.aged != nil {
-		c.buf.aged.Remove(f.aged)
+		wb.buf.aged.Remove(f.aged)
 		f.aged = nil
 	}
 }

@@ -48,8 +48,8 @@ func (p *purge) has(ino meta.Ino) bool {
 }
 
 // purgeLost makes the kernel forget what nothing covers any more.
-func (c *Client) purgeLost(items []Inval) {
-	p := &c.leases.purge
+func (iv *invalidator) purgeLost(items []Inval) {
+	p := &iv.c.leases.purge
 	var inos []meta.Ino
 	for _, it := range items {
 		if it.Ino != 0 && !it.Attr {
@@ -58,22 +58,22 @@ func (c *Client) purgeLost(items []Inval) {
 			p.inos.Set(it.Ino, n+1)
 		}
 	}
-	c.purge(items, func() { c.purged(inos, 1) })
+	iv.startPurge(items, func() { iv.purged(inos, 1) })
 }
 
-// purge gives an order.
-func (c *Client) purge(items []Inval, fn func()) {
-	c.leases.purge.telling = true
-	c.invalidate(items, fn)
-	c.leases.purge.telling = false
+// startPurge gives an order.
+func (iv *invalidator) startPurge(items []Inval, fn func()) {
+	iv.c.leases.purge.telling = true
+	iv.invalidate(items, fn)
+	iv.c.leases.purge.telling = false
 }
 
 // purged ends an order and lets those go on who waited for it.
-func (c *Client) purged(inos []meta.Ino, tries int) {
-	p := &c.leases.purge
+func (iv *invalidator) purged(inos []meta.Ino, tries int) {
+	p := &iv.c.leases.purge
 	var held []meta.Ino
 	if tries < purgeTries {
-		held = c.changingPages()
+		held = iv.changingPages()
 	}
 	for _, ino := range inos {
 		switch n, _ := p.inos.Get(ino); {
@@ -97,8 +97,8 @@ func (c *Client) purged(inos []meta.Ino, tries int) {
 }
 
 // changingPages lists the inodes whose pages an open request changes.
-func (c *Client) changingPages() (inos []meta.Ino) {
-	c.reqs.Scan(func(_ ReqID, r *request) bool {
+func (iv *invalidator) changingPages() (inos []meta.Ino) {
+	iv.c.reqs.Scan(func(_ ReqID, r *request) bool {
 		switch o := r.what.(type) {
 		case WriteFile:
 			inos = append(inos, o.Ino)
@@ -113,30 +113,30 @@ func (c *Client) changingPages() (inos []meta.Ino) {
 }
 
 // purgeDue tells the kernel once more of pages that own requests held.
-func (c *Client) purgeDue() {
-	p := &c.leases.purge
+func (iv *invalidator) purgeDue() {
+	p := &iv.c.leases.purge
 	if len(p.again) == 0 {
 		return
 	}
-	held, list := c.changingPages(), p.again
+	held, list := iv.changingPages(), p.again
 	p.again = nil
 	for _, x := range list {
 		if slices.Contains(held, x.ino) {
 			p.again = append(p.again, x)
 		} else {
-			c.purge([]Inval{{Ino: x.ino}}, func() { c.purged([]meta.Ino{x.ino}, x.tries) })
+			iv.startPurge([]Inval{{Ino: x.ino}}, func() { iv.purged([]meta.Ino{x.ino}, x.tries) })
 		}
 	}
 }
 
 // afterPurge puts the answer to a GetAttr off until the kernel has forgotten the pages
 // that are read next, and reports whether it must wait.
-func (c *Client) afterPurge(r *request, result any) bool {
+func (iv *invalidator) afterPurge(r *request, result any) bool {
 	o, ok := r.what.(*meta.GetAttr)
-	if !ok || !c.leases.purge.has(o.Ino) {
+	if !ok || !iv.c.leases.purge.has(o.Ino) {
 		return false
 	}
-	p := &c.leases.purge
-	p.waits = append(p.waits, purgeWait{o.Ino, func() { c.answer(r, result, nil) }}) // without a lifetime: it began before
+	p := &iv.c.leases.purge
+	p.waits = append(p.waits, purgeWait{o.Ino, func() { iv.c.answer(r, result, nil) }}) // without a lifetime: it began before
 	return true
 }

@@ -9,7 +9,7 @@ import (
 // lostPages has a new session, while the kernel still has pages of the one before.
 func lostPages(t *testing.T) (h *hand, lost []Invalidate) {
 	h = leasedData(t)
-	h.c.pinned(10, true)
+	h.c.pins.pinned(10, true)
 	h.step(OpenFile{Ino: 10})
 	h.hold(meta.LeaseRead, regular(10, 100, 1))
 	h.evict()

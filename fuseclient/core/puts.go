@@ -33,13 +33,13 @@ type puts struct {
 	byToken map[uint64]*put // look-up only
 }
 
-func (c *Client) enqueuePut(p *put) { c.puts.queue = append(c.puts.queue, p) }
+func (wb *writeBack) enqueuePut(p *put) { wb.puts.queue = append(wb.puts.queue, p) }
 
 // startPuts begins what may begin. Blocks belong to the session, so without
 // one they wait.
-func (c *Client) startPuts() {
-	q := &c.puts
-	for len(q.queue) > 0 && q.running < c.cfg.MaxPuts && c.ses.id != 0 && c.ses.phase != phaseEnded {
+func (wb *writeBack) startPuts() {
+	q := &wb.puts
+	for len(q.queue) > 0 && q.running < wb.c.cfg.MaxPuts && wb.c.ses.id != 0 && wb.c.ses.phase != phaseEnded {
 		p := shift(&q.queue)
 		if p.done == nil {
 			continue
@@ -48,37 +48,37 @@ func (c *Client) startPuts() {
 		q.running++
 		p.started = true
 		p.token = q.last
-		p.fact.ID = c.cfg.NewBlockID()
+		p.fact.ID = wb.c.cfg.NewBlockID()
 		p.fact.Len = uint32(len(p.data))
 		q.byToken[p.token] = p
-		c.emit(PutBlock{Token: p.token, ID: p.fact.ID, Owner: c.owner(), Data: p.data})
+		wb.c.emit(PutBlock{Token: p.token, ID: p.fact.ID, Owner: wb.c.ses.owner(), Data: p.data})
 	}
 }
 
 // putEnded looks a block up whose storing ended one way or the other.
-func (c *Client) putEnded(token uint64) *put {
-	p := c.puts.byToken[token]
+func (wb *writeBack) putEnded(token uint64) *put {
+	p := wb.puts.byToken[token]
 	if p == nil || p.fact.Acked != nil {
 		return nil
 	}
-	c.puts.running--
+	wb.puts.running--
 	p.data = nil
 	return p
 }
 
-func (c *Client) blockStored(ev BlockStored) {
+func (wb *writeBack) blockStored(ev BlockStored) {
 	if len(ev.Acked) == 0 {
-		c.blockFailed(BlockFailed{ev.Token, errs.E("block.put", errs.Unavailable, "no copy is durable", nil)})
+		wb.blockFailed(BlockFailed{ev.Token, errs.E("block.put", errs.Unavailable, "no copy is durable", nil)})
 		return
 	}
-	p := c.putEnded(ev.Token)
+	p := wb.putEnded(ev.Token)
 	if p == nil {
 		return
 	}
 	p.fact.PG, p.fact.Epoch = ev.PG, ev.Epoch
 	p.fact.Acked, p.fact.Missing = slices.Clone(ev.Acked), slices.Clone(ev.Missing)
 	if len(ev.Missing) == 0 || p.done == nil {
-		delete(c.puts.byToken, ev.Token)
+		delete(wb.puts.byToken, ev.Token)
 	}
 	if done := p.done; done != nil {
 		p.done = nil
@@ -86,12 +86,12 @@ func (c *Client) blockStored(ev BlockStored) {
 	}
 }
 
-func (c *Client) blockFailed(ev BlockFailed) {
-	p := c.putEnded(ev.Token)
+func (wb *writeBack) blockFailed(ev BlockFailed) {
+	p := wb.putEnded(ev.Token)
 	if p == nil {
 		return
 	}
-	delete(c.puts.byToken, ev.Token)
+	delete(wb.puts.byToken, ev.Token)
 	err := ev.Err
 	if err == nil {
 		err = errs.E("block.put", errs.IO, "block could not be stored", nil)
@@ -110,19 +110,19 @@ func (p *put) name(o *op, w *meta.Write) {
 
 // forgetPut gives a block up whose data nobody wants any longer. A put under
 // way still counts until it ends: the adapter holds its memory.
-func (c *Client) forgetPut(p *put) {
+func (wb *writeBack) forgetPut(p *put) {
 	if p == nil {
 		return
 	}
 	p.done = nil
 	if !p.started || p.fact.Acked != nil {
-		delete(c.puts.byToken, p.token)
+		delete(wb.puts.byToken, p.token)
 	}
 }
 
 // forgetPuts gives all blocks up: they belong to an ended session.
-func (c *Client) forgetPuts() {
-	c.puts.queue = nil
-	c.puts.running = 0
-	clear(c.puts.byToken)
+func (wb *writeBack) forgetPuts() {
+	wb.puts.queue = nil
+	wb.puts.running = 0
+	clear(wb.puts.byToken)
 }

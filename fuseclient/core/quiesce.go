@@ -93,13 +93,13 @@ func (c *Client) quiesceDue() {
 // boundToSession returns an error if applications use something that ends with the session.
 func (c *Client) boundToSession() error {
 	unlinked := 0
-	c.files.Scan(func(ino meta.Ino, f *file) bool {
-		if n := c.nodeOf(ino); f.handles > 0 && n != nil && (n.gone || n.attrOK && n.attr.Nlink == 0) {
+	c.wb.files.Scan(func(ino meta.Ino, f *file) bool {
+		if n := c.leases.nodeOf(ino); f.handles > 0 && n != nil && (n.gone || n.attrOK && n.attr.Nlink == 0) {
 			unlinked++
 		}
 		return true
 	})
-	if locks := len(c.locks.Owned(0)); locks+unlinked > 0 {
+	if locks := len(c.locks.table.Owned(0)); locks+unlinked > 0 {
 		return errs.E("quiesce", errs.Busy, fmt.Sprintf("file locks (%d) and deleted files that are still open (%d) would be lost", locks, unlinked), nil).
 			WithHint("close those files, or use --force: they then fail with an error until they are reopened")
 	}
@@ -117,8 +117,8 @@ func (c *Client) quiesced(cause *errs.Error) bool {
 	s.id, s.phase, s.closeSent, s.renewals = 0, phaseDown, false, nil
 	s.stream++ // ignore the end of the old one
 	c.voidRecalls()
-	c.opsStreamDown()
-	c.pinsStreamDown()
+	c.ops.streamDown()
+	c.pins.streamDown()
 	c.loseSession(cause)
 	c.say(StateConnecting, nil, "quiesced; operations wait for `agentdrive resume`")
 	return true
@@ -131,10 +131,10 @@ func (c *Client) wake() {
 		c.answer(q.req, nil, errs.E("quiesce", errs.Canceled, "the mount was resumed", nil))
 	}
 	if q.closed {
-		c.renonce() // only now: each copy of a restored machine needs its own
-		c.calm()
+		c.ses.newNonce() // only now: each copy of a restored machine needs its own
+		c.ses.resetBackoff()
 		c.say(StateConnecting, nil, "looking for the leader")
-		c.connect("", 0)
+		c.ses.connect("", 0)
 	}
 	for _, r := range q.held {
 		if !r.done {

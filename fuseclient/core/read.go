@@ -15,6 +15,13 @@ const mapLimit = 1024
 // for, to be kept.
 const wholeFile = mapLimit
 
+// readPlanner answers a read with the places of its bytes.
+type readPlanner struct {
+	c        *Client
+	maps     *extentmap.Cache
+	lastMiss meta.Ino // the last file whose map had to be asked for
+}
+
 // reading is a ReadFile under way.
 type reading struct {
 	req    *request
@@ -36,56 +43,56 @@ type reading struct {
 // maxAsks bounds how often a map that is too old is asked for again.
 const maxAsks = 1000
 
-func (c *Client) readFile(r *request, o ReadFile) {
+func (rp *readPlanner) readFile(r *request, o ReadFile) {
 	if o.Off > meta.MaxSize {
 		o.Off = meta.MaxSize
 	}
 	if o.Fresh {
-		c.dropMap(o.Ino)
+		rp.dropMap(o.Ino)
 	}
-	f, ok := c.files.Get(o.Ino)
-	if ok && f.mapped && f.handles > 0 && c.leaseOf(o.Ino) != meta.LeaseWrite && !c.recalled(o.Ino) {
+	f, ok := rp.c.wb.files.Get(o.Ino)
+	if ok && f.mapped && f.handles > 0 && rp.c.leases.leaseOf(o.Ino) != meta.LeaseWrite && !rp.c.leases.recalled(o.Ino) {
 		// Pages read may be dirtied without a word (rule C8).
-		c.acquire(r, []meta.Grant{{Ino: o.Ino, Kind: meta.LeaseWrite}}, func(error) { c.readLeased(r, o) })
+		rp.c.leases.acquire(r, []meta.Grant{{Ino: o.Ino, Kind: meta.LeaseWrite}}, func(error) { rp.readLeased(r, o) })
 		return
 	}
-	c.readLeased(r, o)
+	rp.readLeased(r, o)
 }
 
 // recalled reports whether a recall of the inode is being answered: what is
 // read meanwhile must not wait for what waits for its answer.
-func (c *Client) recalled(ino meta.Ino) bool {
-	n := c.nodeOf(ino)
+func (lt *leases) recalled(ino meta.Ino) bool {
+	n := lt.nodeOf(ino)
 	return n != nil && n.recalls > 0
 }
 
 // readLeased reads by the map that is kept, or asks for one. A file that only
 // the log knows is no use asking for.
-func (c *Client) readLeased(r *request, o ReadFile) {
-	if r.done || c.readKept(r, o) {
+func (rp *readPlanner) readLeased(r *request, o ReadFile) {
+	if r.done || rp.readKept(r, o) {
 		return
 	}
-	if m := c.maps.Get(o.Ino); m != nil && m.Born > c.logDone() {
-		c.afterLog(m.Born, r, func(err error) {
+	if m := rp.maps.Get(o.Ino); m != nil && m.Born > rp.c.log.durable() {
+		rp.c.log.after(m.Born, r, func(err error) {
 			if err != nil {
-				c.answer(r, nil, err)
+				rp.c.answer(r, nil, err)
 			} else if !r.done {
-				c.readServer(r, o)
+				rp.readServer(r, o)
 			}
 		})
 		return
 	}
-	if c.waitAhead(o.Ino, func() { c.readLeased(r, o) }) {
+	if rp.waitAhead(o.Ino, func() { rp.readLeased(r, o) }) {
 		return
 	}
-	c.readServer(r, o)
+	rp.readServer(r, o)
 }
 
 // readKept answers a read without the servers, if a lease and a map are held.
-func (c *Client) readKept(r *request, o ReadFile) bool {
-	m := c.maps.Get(o.Ino)
-	n := c.nodeOf(o.Ino)
-	if m == nil || !c.readable(n) || !n.attrOK {
+func (rp *readPlanner) readKept(r *request, o ReadFile) bool {
+	m := rp.maps.Get(o.Ino)
+	n := rp.c.leases.nodeOf(o.Ino)
+	if m == nil || !rp.c.leases.readable(n) || !n.attrOK {
 		return false
 	}
 	end := min(o.Off+uint64(o.Len), n.attr.Size)
@@ -94,131 +101,131 @@ func (c *Client) readKept(r *request, o ReadFile) bool {
 	if !ok {
 		return false
 	}
-	c.touchNode(n)
+	rp.c.leases.touchNode(n)
 	pieces := piecesOf(ranges)
-	if f, ok := c.files.Get(o.Ino); ok {
-		pieces = c.overlay(f, m.Version, pieces, pos, end)
+	if f, ok := rp.c.wb.files.Get(o.Ino); ok {
+		pieces = rp.overlay(f, m.Version, pieces, pos, end)
 	}
-	c.answer(r, &FilePlan{Attr: n.attr, Pieces: join(pieces), Keep: c.keeps(n), Cached: !o.Fresh}, nil)
+	rp.c.answer(r, &FilePlan{Attr: n.attr, Pieces: join(pieces), Keep: rp.c.leases.keeps(n), Cached: !o.Fresh}, nil)
 	return true
 }
 
 // keeps reports whether the kernel may keep pages of an inode.
-func (c *Client) keeps(n *node) bool {
-	return n != nil && n.recalls == 0 && c.leaseNow(n) >= meta.LeaseRead || c.broken("keep-after-recall")
+func (lt *leases) keeps(n *node) bool {
+	return n != nil && n.recalls == 0 && lt.leaseNow(n) >= meta.LeaseRead || lt.c.broken("keep-after-recall")
 }
 
-func (c *Client) readServer(r *request, o ReadFile) {
-	f := c.fileOf(o.Ino)
+func (rp *readPlanner) readServer(r *request, o ReadFile) {
+	f := rp.c.wb.fileOf(o.Ino)
 	f.reads++
 	rd := &reading{req: r, ask: o, file: f, pos: o.Off, end: o.Off + uint64(o.Len), keep: true}
-	rd.whole = c.mayKeep(o)
-	c.askMap(rd)
+	rd.whole = rp.mayKeep(o)
+	rp.askMap(rd)
 	if rd.whole {
-		c.mapsAhead(o.Ino)
+		rp.mapsAhead(o.Ino)
 	}
 }
 
 // mayKeep reports whether the map is worth asking for from the start of the file.
-func (c *Client) mayKeep(o ReadFile) bool {
-	if c.maps.Has(o.Ino) {
+func (rp *readPlanner) mayKeep(o ReadFile) bool {
+	if rp.maps.Has(o.Ino) {
 		return false
 	}
-	if n := c.nodeOf(o.Ino); n != nil && n.attrOK {
-		return n.attr.Size <= wholeFile*uint64(c.cfg.BlockSize)
+	if n := rp.c.leases.nodeOf(o.Ino); n != nil && n.attrOK {
+		return n.attr.Size <= wholeFile*uint64(rp.c.cfg.BlockSize)
 	}
 	return o.Off == 0
 }
 
-func (c *Client) askMap(rd *reading) {
+func (rp *readPlanner) askMap(rd *reading) {
 	body := &meta.ReadMap{Ino: rd.file.ino, Off: rd.pos, Len: rd.end - rd.pos, Limit: mapLimit}
 	if rd.whole {
 		body.Off, body.Len, body.Limit = 0, meta.MaxSize, mapExtents
-		if n := c.nodeOf(rd.file.ino); n != nil && n.attrOK {
+		if n := rp.c.leases.nodeOf(rd.file.ino); n != nil && n.attrOK {
 			body.Limit = uint32(min(max(n.attr.Size/mapStride, mapExtents), mapLimit))
 		}
-	} else if rd.keep && rd.pos == rd.ask.Off && c.leaseOf(rd.file.ino) >= meta.LeaseRead {
+	} else if rd.keep && rd.pos == rd.ask.Off && rp.c.leases.leaseOf(rd.file.ino) >= meta.LeaseRead {
 		// Enough extents for this read if each is a page, and more of the file if not.
 		body.Len, body.Limit = meta.MaxSize-rd.pos, uint32(min(mapAhead+body.Len/4096, mapLimit))
 	}
 	rd.from = body.Off
 	o := &op{body: body, forReq: true}
-	if !c.own(rd.file.ino) {
+	if !rp.c.leases.own(rd.file.ino) {
 		// Under a write lease what the servers lack lies over their map.
-		o.after = c.said(rd.file.ino)
-		c.log.want = max(c.log.want, o.after)
+		o.after = rp.c.wb.lastChangeSeq(rd.file.ino)
+		rp.c.log.want = max(rp.c.log.want, o.after)
 	}
-	rd.held, rd.drops, rd.log = c.leaseOf(rd.file.ino) >= meta.LeaseRead, rd.file.drops, c.log.last
+	rd.held, rd.drops, rd.log = rp.c.leases.leaseOf(rd.file.ino) >= meta.LeaseRead, rd.file.drops, rp.c.log.last
 	o.done = func(res meta.Result, err error) {
-		c.learnRead(o, res, err)
-		c.mapped(rd, o, res, err)
+		rp.c.cache.learnRead(o, res, err)
+		rp.mapped(rd, o, res, err)
 	}
-	o.withdrawn = func() { c.readEnded(rd, nil, nil) }
+	o.withdrawn = func() { rp.readEnded(rd, nil, nil) }
 	rd.req.op = o
-	c.submit(o)
+	rp.c.ops.submit(o)
 }
 
 // current reports whether what the answer to a read's question says still
 // holds, and will until a recall.
-func (c *Client) current(rd *reading, o *op) bool {
-	if c.leaseOf(rd.file.ino) < meta.LeaseRead {
+func (rp *readPlanner) current(rd *reading, o *op) bool {
+	if rp.c.leases.leaseOf(rd.file.ino) < meta.LeaseRead {
 		return false
 	}
-	return rd.held && rd.drops == rd.file.drops || c.grantOf(o, rd.file.ino) != nil
+	return rd.held && rd.drops == rd.file.drops || rp.c.leases.grantOf(o, rd.file.ino) != nil
 }
 
-func (c *Client) mapped(rd *reading, o *op, res meta.Result, err error) {
+func (rp *readPlanner) mapped(rd *reading, o *op, res meta.Result, err error) {
 	m, ok := res.(*meta.MapResult)
 	if err == nil && !ok {
 		err = errs.E("read", errs.Corrupt, "wrong kind of result", nil)
 	}
 	if err != nil || rd.req.done {
-		c.readEnded(rd, nil, err)
+		rp.readEnded(rd, nil, err)
 		return
 	}
-	attr := c.merged(m.Attr)
-	if m.Attr.DataVersion < c.fenceOf(rd.file) || rd.log < rd.file.blind {
+	attr := rp.c.wb.merged(m.Attr)
+	if m.Attr.DataVersion < rp.fenceOf(rd.file) || rd.log < rd.file.blind {
 		// Older than an own change that was answered meanwhile: with own newer
 		// data over it, it would show what never was.
 		if rd.asked++; rd.asked > maxAsks {
-			c.readEnded(rd, nil, errs.E("read", errs.Corrupt, "map of a file stays older than what was written to it", nil))
+			rp.readEnded(rd, nil, errs.E("read", errs.Corrupt, "map of a file stays older than what was written to it", nil))
 			return
 		}
-		c.askMap(rd)
+		rp.askMap(rd)
 		return
 	}
-	rd.keep = rd.keep && c.current(rd, o)
+	rd.keep = rd.keep && rp.current(rd, o)
 	whole := rd.whole
 	if rd.whole = false; rd.keep {
-		c.keepMap(rd.file.ino, m, rd.from, rd.file.cutAt(m.Attr.DataVersion))
+		rp.keepMap(rd.file.ino, m, rd.from, rd.file.cutAt(m.Attr.DataVersion))
 	}
-	end := min(rd.end, max(c.endOver(rd.file, &m.Attr), rd.pos))
+	end := min(rd.end, max(rp.endOver(rd.file, &m.Attr), rd.pos))
 	upTo := min(end, m.Covered)
 	if rd.end <= rd.pos || end <= m.Covered {
 		upTo = end
 	} else if upTo <= rd.pos && whole {
-		c.askMap(rd) // the beginning of a large file
+		rp.askMap(rd) // the beginning of a large file
 		return
 	} else if upTo <= rd.pos {
-		c.readEnded(rd, nil, errs.E("read", errs.Corrupt, "map of a file makes no progress", nil))
+		rp.readEnded(rd, nil, errs.E("read", errs.Corrupt, "map of a file makes no progress", nil))
 		return
 	}
 	server, err := rd.file.serverPieces(m, rd.pos, upTo)
 	if err != nil {
-		c.readEnded(rd, nil, err)
+		rp.readEnded(rd, nil, err)
 		return
 	}
-	rd.pieces = append(rd.pieces, c.overlay(rd.file, m.Attr.DataVersion, server, rd.pos, upTo)...)
+	rd.pieces = append(rd.pieces, rp.overlay(rd.file, m.Attr.DataVersion, server, rd.pos, upTo)...)
 	rd.pos = upTo
 	if rd.pos < end {
-		c.askMap(rd)
+		rp.askMap(rd)
 		return
 	}
-	keep := rd.keep && c.keeps(c.nodeOf(rd.file.ino))
-	if !keep && attr.Nlink > 0 && c.readAgain(rd) { // nobody gets a lease on a dying file
+	keep := rd.keep && rp.c.leases.keeps(rp.c.leases.nodeOf(rd.file.ino))
+	if !keep && attr.Nlink > 0 && rp.readAgain(rd) { // nobody gets a lease on a dying file
 		return
 	}
-	c.readEnded(rd, &FilePlan{Attr: attr, Pieces: join(rd.pieces), Keep: keep}, nil)
+	rp.readEnded(rd, &FilePlan{Attr: attr, Pieces: join(rd.pieces), Keep: keep}, nil)
 }
 
 // leaseTries bounds how often a read that fills pages tries to get a lease.
@@ -229,14 +236,14 @@ const leaseTries = 16
 // elsewhere has returned (C6 comes too late for that): so they are asked for
 // together with a lease. Not while a recall is being answered: then nothing
 // changes elsewhere before our Ack, which waits for the pages to go.
-func (c *Client) readAgain(rd *reading) bool {
+func (rp *readPlanner) readAgain(rd *reading) bool {
 	r := rd.req
-	if c.cfg.NoLeases || rd.ask.Direct || r.leaseTries >= leaseTries || c.recalled(rd.file.ino) {
+	if rp.c.cfg.NoLeases || rd.ask.Direct || r.leaseTries >= leaseTries || rp.c.leases.recalled(rd.file.ino) {
 		return false
 	}
 	r.leaseTries++
-	c.readLeft(rd.file)
-	c.acquire(r, []meta.Grant{{Ino: rd.ask.Ino, Kind: meta.LeaseRead}}, func(error) { c.readLeased(r, rd.ask) })
+	rp.readLeft(rd.file)
+	rp.c.leases.acquire(r, []meta.Grant{{Ino: rd.ask.Ino, Kind: meta.LeaseRead}}, func(error) { rp.readLeased(r, rd.ask) })
 	return true
 }
 
@@ -244,11 +251,11 @@ func (c *Client) readAgain(rd *reading) bool {
 // write lease that is the last one before what lies over it: all records on
 // their way. Otherwise nothing may be missing, for others may have written
 // since.
-func (c *Client) fenceOf(f *file) uint64 {
-	if !c.own(f.ino) {
+func (rp *readPlanner) fenceOf(f *file) uint64 {
+	if !rp.c.leases.own(f.ino) {
 		return max(f.fence, f.newest)
 	}
-	at := c.nodeOf(f.ino).attr.DataVersion
+	at := rp.c.leases.nodeOf(f.ino).attr.DataVersion
 	if f.placed > 0 {
 		at = min(at, f.parts[0].version-1)
 	}
@@ -260,8 +267,8 @@ func (c *Client) fenceOf(f *file) uint64 {
 
 // own reports whether all that is newer about a file than what the servers say
 // is known here.
-func (c *Client) own(ino meta.Ino) bool {
-	n := c.nodeOf(ino)
+func (lt *leases) own(ino meta.Ino) bool {
+	n := lt.nodeOf(ino)
 	return n != nil && n.lease == meta.LeaseWrite && n.attrOK
 }
 
@@ -288,27 +295,27 @@ func (f *file) serverPieces(m *meta.MapResult, lo, hi uint64) ([]Piece, error) {
 // endOver returns the end of file as a map with the server's attributes a and
 // own data over it has it. Newer attributes do not count, unless all that is
 // newer is own: the map must agree.
-func (c *Client) endOver(f *file, a *meta.Attr) uint64 {
-	if c.own(f.ino) {
-		return c.nodeOf(f.ino).attr.Size
+func (rp *readPlanner) endOver(f *file, a *meta.Attr) uint64 {
+	if rp.c.leases.own(f.ino) {
+		return rp.c.leases.nodeOf(f.ino).attr.Size
 	}
 	return max(a.Size, f.dirty.end())
 }
 
-func (c *Client) readEnded(rd *reading, plan *FilePlan, err error) {
+func (rp *readPlanner) readEnded(rd *reading, plan *FilePlan, err error) {
 	f := rd.file
 	if err != nil {
-		c.answer(rd.req, nil, err)
+		rp.c.answer(rd.req, nil, err)
 	} else if !rd.req.done {
-		c.answer(rd.req, plan, nil)
+		rp.c.answer(rd.req, plan, nil)
 	}
-	c.readLeft(f)
+	rp.readLeft(f)
 }
 
 // readLeft ends the part of a read that others have to know of.
-func (c *Client) readLeft(f *file) {
+func (rp *readPlanner) readLeft(f *file) {
 	f.reads--
-	c.reap(f)
+	rp.c.wb.reap(f)
 }
 
 // serverPieces turns the map of [lo, hi) into pieces without gaps.
@@ -328,7 +335,7 @@ func hole(out []Piece, n uint64) []Piece {
 // overlay lays the file's own data over what the server said of [lo, hi). A
 // part that was published meanwhile counts only if the map is older: else
 // the map has it, or what others wrote after it.
-func (c *Client) overlay(f *file, version uint64, server []Piece, lo, hi uint64) []Piece {
+func (rp *readPlanner) overlay(f *file, version uint64, server []Piece, lo, hi uint64) []Piece {
 	if lo >= hi {
 		return nil
 	}

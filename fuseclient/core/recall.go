@@ -33,7 +33,7 @@ func (c *Client) onRecall(f *meta.Recall) {
 	var items []Inval
 	for i := range f.Items {
 		it := recallItem{RecallItem: f.Items[i]}
-		n := c.nodeOf(it.Ino)
+		n := c.leases.nodeOf(it.Ino)
 		if n == nil {
 			it.to = meta.LeaseNone
 			rc.items = append(rc.items, it)
@@ -41,7 +41,7 @@ func (c *Client) onRecall(f *meta.Recall) {
 		}
 		it.to, it.known = leftBy(it.Mode, n.lease), true
 		if it.Mode != meta.RecallQuery && it.Mode != meta.RecallDrain {
-			rc.locks += c.tellLocksThen(n, func() { rc.locks-- })
+			rc.locks += c.locks.tellLocksThen(n, func() { rc.locks-- })
 			n.via = nil
 		}
 		n.limit = min(n.limit, it.to)
@@ -53,7 +53,7 @@ func (c *Client) onRecall(f *meta.Recall) {
 	if c.broken("C7-flush-first") {
 		c.recallFlush(rc, true)
 	}
-	c.invalidate(items, func() { c.recallTold(rc) })
+	c.notify.invalidate(items, func() { c.recallTold(rc) })
 }
 
 // leftBy is what a mode leaves of a lease.
@@ -72,28 +72,28 @@ func leftBy(mode meta.RecallMode, have meta.LeaseKind) meta.LeaseKind {
 func (c *Client) recallInvals(items []Inval, rc *recall, n *node, it *recallItem) []Inval {
 	switch it.Mode {
 	case meta.RecallDowngrade:
-		if n.dir != nil && c.lone() {
-			return c.invalDir(items, n) // given under Write only, see giveEntry
+		if n.dir != nil && c.notify.perEntryOnly() {
+			return c.notify.invalDir(items, n) // given under Write only, see giveEntry
 		}
-		if f, ok := c.files.Get(n.ino); ok && f.handles > 0 && n.lease == meta.LeaseWrite {
-			items = c.invalFile(items, n.ino) // dirty pages of a mapping come as WRITEs
+		if f, ok := c.wb.files.Get(n.ino); ok && f.handles > 0 && n.lease == meta.LeaseWrite {
+			items = c.notify.invalFile(items, n.ino) // dirty pages of a mapping come as WRITEs
 		}
 	case meta.RecallRelease:
 		if n.dir != nil || n.attr.IsDir() {
-			return c.invalDir(items, n)
+			return c.notify.invalDir(items, n)
 		}
-		items = c.invalFile(items, n.ino)
+		items = c.notify.invalFile(items, n.ino)
 	case meta.RecallAttr:
-		items = c.invalAttr(items, n)
+		items = c.notify.invalAttr(items, n)
 	case meta.RecallNames:
-		items = c.invalAttr(c.invalNames(items, n, it.Names), n)
+		items = c.notify.invalAttr(c.notify.invalNames(items, n, it.Names), n)
 		for _, name := range it.Names {
-			if m := c.nodeOf(c.names.byName[nameKey{n.ino, name}]); m != nil {
+			if m := c.leases.nodeOf(c.cache.names.byName[nameKey{n.ino, name}]); m != nil {
 				m.via = nil
 			}
-			e := c.dirOf(n).at(name)
+			e := c.cache.dirOf(n).at(name)
 			e.blocked++
-			if p, _ := c.pins.table.Get(e.ino); e.ino != 0 && p.kernel > 0 && !c.runs(e) {
+			if p, _ := c.pins.table.Get(e.ino); e.ino != 0 && p.kernel > 0 && !c.cache.runs(e) {
 				// The kernel drops what it holds of the name only when told.
 				rc.after = append(rc.after, Inval{Dir: n.ino, Name: name})
 			}
@@ -121,17 +121,17 @@ func (c *Client) recallFlush(rc *recall, first bool) {
 		return
 	}
 	for _, it := range rc.items {
-		n := c.nodeOf(it.Ino)
+		n := c.leases.nodeOf(it.Ino)
 		if n == nil || it.Mode == meta.RecallQuery && !first {
 			continue
 		}
 		if n.lease == meta.LeaseWrite {
-			if f, ok := c.files.Get(it.Ino); ok {
-				c.takeWanted(f)
+			if f, ok := c.wb.files.Get(it.Ino); ok {
+				c.wb.takeWanted(f)
 			}
-			c.placeData(it.Ino)
+			c.wb.placeData(it.Ino)
 		}
-		rc.seq = max(rc.seq, c.lastSeq(it.Ino))
+		rc.seq = max(rc.seq, c.log.lastSeq(it.Ino))
 	}
 	c.log.want = max(c.log.want, rc.seq)
 }
@@ -165,7 +165,7 @@ func (c *Client) recallDone(rc *recall) {
 	var less []meta.Grant
 	for i := range rc.items {
 		it := &rc.items[i]
-		n := c.nodeOf(it.Ino)
+		n := c.leases.nodeOf(it.Ino)
 		if n == nil || !it.known {
 			if lowers(it.Mode) {
 				less = append(less, meta.Grant{Ino: it.Ino})
@@ -180,12 +180,12 @@ func (c *Client) recallDone(rc *recall) {
 		if n.lease < was {
 			n.ignore = c.ops.last
 		}
-		c.tidy(n)
+		c.leases.tidy(n)
 	}
 	c.emit(HandedOver{c.now - rc.began})
 	c.send(&meta.Ack{Recall: rc.id, LogSeq: rc.seq, Less: less})
 	if len(rc.after) > 0 {
-		c.invalidate(rc.after, nil)
+		c.notify.invalidate(rc.after, nil)
 	}
 }
 
@@ -197,7 +197,7 @@ func (c *Client) voidRecalls() {
 	for _, rc := range old {
 		for i := range rc.items {
 			if it := &rc.items[i]; it.known {
-				if n := c.nodeOf(it.Ino); n != nil {
+				if n := c.leases.nodeOf(it.Ino); n != nil {
 					c.recallEnds(n, it)
 				}
 			}
@@ -247,8 +247,8 @@ func (c *Client) recallItemDone(n *node, it *recallItem) {
 		}
 	}
 	c.recallEnds(n, it)
-	c.lower(n, min(n.lease, it.to))
-	c.settlePin(n.ino)
+	c.leases.lower(n, min(n.lease, it.to))
+	c.pins.settlePin(n.ino)
 }
 
 // owedProgress lists the recalls of this stream whose flush may have moved

@@ -34,7 +34,7 @@ func (c *Client) answer(r *request, result any, err error) {
 
 // answerCached is answer with lifetimes for the kernel.
 func (c *Client) answerCached(r *request, result any, err error, cache Cache, lives []Cache) {
-	if r.done || err == nil && c.afterPurge(r, result) {
+	if r.done || err == nil && c.notify.afterPurge(r, result) {
 		return
 	}
 	r.done = true
@@ -82,7 +82,7 @@ func (c *Client) lockDirs(r *request) {
 // namedDirs lists the inodes that an Rmdir or Rename names, as far as known.
 func (c *Client) namedDirs(body meta.Op) (inos []meta.Ino) {
 	named := func(dir meta.Ino, name string) {
-		if ino := c.named(nameKey{dir, name}); ino != 0 {
+		if ino := c.cache.named(nameKey{dir, name}); ino != 0 {
 			inos = append(inos, ino)
 		}
 	}
@@ -132,17 +132,17 @@ func (c *Client) request(ev Request) {
 	}
 	switch o := ev.Op.(type) {
 	case *meta.Lookup, *meta.GetAttr, *meta.Readlink, *meta.ReadDir, *meta.GetXattr, *meta.ListXattr, *meta.StatFS:
-		local := c.readLocal(r, o.(meta.Op))
+		local := c.cache.readLocal(r, o.(meta.Op))
 		if c.prefetch.observe(r, o.(meta.Op)) || local {
 			break
 		}
-		if l, ok := o.(*meta.Lookup); !ok || !c.listFirst(r, l) {
+		if l, ok := o.(*meta.Lookup); !ok || !c.cache.listFirst(r, l) {
 			c.call(r, o.(meta.Op))
 		}
 	case *meta.SetLock:
-		c.setLock(r, o)
+		c.locks.setLock(r, o)
 	case *meta.GetLock:
-		c.getLock(r, o)
+		c.locks.getLock(r, o)
 	case *meta.Make, *meta.Unlink, *meta.Rmdir, *meta.SetAttr, *meta.Link, *meta.Rename, *meta.SetXattr, *meta.RemoveXattr:
 		c.writes++
 		c.change(r, o.(meta.Op))
@@ -152,21 +152,21 @@ func (c *Client) request(ev Request) {
 	case SeekFile:
 		c.seekFile(r, o)
 	case ReadFile:
-		c.readFile(r, o)
+		c.reads.readFile(r, o)
 		if o.Off == 0 {
 			c.prefetch.fileRead(o.Ino)
 		}
 	case WriteFile:
 		c.writes++
-		c.writeFile(r, o)
+		c.wb.writeFile(r, o)
 	case Flush:
-		c.flushFile(r, o.Ino)
+		c.wb.flushFile(r, o.Ino)
 	case Fsync:
-		c.syncFile(r, o.Ino)
+		c.wb.syncFile(r, o.Ino)
 	case SyncAll:
-		c.syncAll(r)
+		c.wb.syncAll(r)
 	case LoneNames:
-		c.loneNames(r, o.On)
+		c.notify.loneNames(r, o.On)
 	case Shutdown:
 		c.shutdown = r
 	default:
@@ -182,7 +182,7 @@ func (c *Client) call(r *request, body meta.Op) {
 	o := &op{body: body, forReq: true, req: r.id}
 	writes := c.writes
 	o.done = func(res meta.Result, err error) {
-		c.learnUse(res, writes)
+		c.cache.learnUse(res, writes)
 		c.called(r, o, res, err)
 	}
 	r.op = o
@@ -193,21 +193,21 @@ func (c *Client) call(r *request, body meta.Op) {
 	}
 	o.after = c.readAfter(body)
 	c.log.want = max(c.log.want, o.after)
-	c.submit(o)
+	c.ops.submit(o)
 }
 
 func (c *Client) called(r *request, o *op, res meta.Result, err error) {
 	body := o.body
-	c.names.learn(body, res, err)
+	c.cache.names.learn(body, res, err)
 	if body.Kind().IsRead() {
-		c.learnRead(o, res, err)
+		c.cache.learnRead(o, res, err)
 	}
 	if err != nil {
 		c.answerCached(r, nil, err, c.lifeOf(body, nil, err), nil)
 		return
 	}
 	if a, ok := res.(*meta.AttrResult); ok && body.Kind() == meta.KindSetAttr {
-		c.raiseFence(a.Attr)
+		c.wb.raiseFence(a.Attr)
 	}
 	res = c.adopt(res, !r.done)
 	if r.done {
@@ -220,19 +220,19 @@ func (c *Client) called(r *request, o *op, res meta.Result, err error) {
 // long as the table says the same (D3: what was not granted is not in it).
 func (c *Client) lifeOf(body meta.Op, res meta.Result, err error) (life Cache) {
 	entry := func(dir meta.Ino, name string, ino meta.Ino) Time {
-		p := c.nodeOf(dir)
+		p := c.leases.nodeOf(dir)
 		if p == nil {
 			return 0
 		}
 		if known, _, ok := p.dir.find(name); !ok || known != ino {
 			return 0
 		}
-		return c.giveEntry(p, name)
+		return c.notify.giveEntry(p, name)
 	}
 	switch o := body.(type) {
 	case *meta.Lookup:
 		if e, ok := res.(*meta.EntryResult); ok {
-			life.Entry, life.Attr = entry(o.Parent, o.Name, e.Attr.Ino), c.giveAttr(c.nodeOf(e.Attr.Ino))
+			life.Entry, life.Attr = entry(o.Parent, o.Name, e.Attr.Ino), c.notify.giveAttr(c.leases.nodeOf(e.Attr.Ino))
 		} else if errs.Is(err, errs.NotExist) {
 			life.Entry = entry(o.Parent, o.Name, 0)
 		}
@@ -240,7 +240,7 @@ func (c *Client) lifeOf(body meta.Op, res meta.Result, err error) (life Cache) {
 		if e, ok := res.(*meta.EntryResult); ok { // C2: no attributes
 			life.Entry = entry(o.Parent, o.Name, e.Attr.Ino)
 			if c.broken("C2-attr-in-create") {
-				life.Attr = c.giveAttr(c.nodeOf(e.Attr.Ino))
+				life.Attr = c.notify.giveAttr(c.leases.nodeOf(e.Attr.Ino))
 			}
 		}
 	case *meta.Link:
@@ -249,7 +249,7 @@ func (c *Client) lifeOf(body meta.Op, res meta.Result, err error) (life Cache) {
 		}
 	case *meta.GetAttr, *meta.SetAttr:
 		if a, ok := res.(*meta.AttrResult); ok {
-			life.Attr = c.giveAttr(c.nodeOf(a.Attr.Ino))
+			life.Attr = c.notify.giveAttr(c.leases.nodeOf(a.Attr.Ino))
 		}
 	}
 	return life
@@ -261,16 +261,16 @@ func (c *Client) livesOf(body meta.Op, res meta.Result) []Cache {
 	if !ok || !isDir || !d.Plus {
 		return nil
 	}
-	p := c.nodeOf(o.Dir)
+	p := c.leases.nodeOf(o.Dir)
 	lives := make([]Cache, len(d.Entries))
 	for i := range d.Entries {
 		e := &d.Entries[i]
-		lives[i].Attr = c.giveAttr(c.nodeOf(e.Attr.Ino))
+		lives[i].Attr = c.notify.giveAttr(c.leases.nodeOf(e.Attr.Ino))
 		if p == nil {
 			continue
 		}
 		if known, _, ok := p.dir.find(e.Name); ok && known == e.Attr.Ino {
-			lives[i].Entry = c.giveEntry(p, e.Name)
+			lives[i].Entry = c.notify.giveEntry(p, e.Name)
 		}
 	}
 	return lives
@@ -278,7 +278,7 @@ func (c *Client) livesOf(body meta.Op, res meta.Result) []Cache {
 
 // truth replaces what an answer says of an inode by what the table knows.
 func (c *Client) truth(a meta.Attr) meta.Attr {
-	if n := c.nodeOf(a.Ino); n != nil && n.attrOK && c.readable(n) {
+	if n := c.leases.nodeOf(a.Ino); n != nil && n.attrOK && c.leases.readable(n) {
 		return n.attr
 	}
 	return a
@@ -291,13 +291,13 @@ func (c *Client) truth(a meta.Attr) meta.Attr {
 func (c *Client) adopt(res meta.Result, delivered bool) meta.Result {
 	switch x := res.(type) {
 	case *meta.EntryResult:
-		c.pinned(x.Attr.Ino, delivered)
+		c.pins.pinned(x.Attr.Ino, delivered)
 		y := *x
-		y.Attr = c.merged(c.truth(x.Attr))
+		y.Attr = c.wb.merged(c.truth(x.Attr))
 		return &y
 	case *meta.AttrResult:
 		y := *x
-		y.Attr = c.merged(c.truth(x.Attr))
+		y.Attr = c.wb.merged(c.truth(x.Attr))
 		return &y
 	case *meta.DirResult:
 		if !x.Plus {
@@ -306,8 +306,8 @@ func (c *Client) adopt(res meta.Result, delivered bool) meta.Result {
 		y := *x
 		y.Entries = append([]meta.DirEntry(nil), x.Entries...)
 		for i := range y.Entries {
-			c.pinned(y.Entries[i].Attr.Ino, delivered)
-			y.Entries[i].Attr = c.merged(c.truth(y.Entries[i].Attr))
+			c.pins.pinned(y.Entries[i].Attr.Ino, delivered)
+			y.Entries[i].Attr = c.wb.merged(c.truth(y.Entries[i].Attr))
 		}
 		return &y
 	}
@@ -326,7 +326,7 @@ func (c *Client) cancel(id ReqID) {
 		r.canceled = true
 		return
 	}
-	if c.cancelLock(r) {
+	if c.locks.cancelLock(r) {
 		return
 	}
 	c.interrupt(r)
@@ -336,13 +336,13 @@ func (c *Client) interrupt(r *request) {
 	o := r.op
 	c.answer(r, nil, errs.E("request", errs.Interrupted, "", nil))
 	if o != nil && o.id == 0 {
-		c.drop(o)
+		c.ops.drop(o)
 	}
 	if r.file != nil {
 		r.file.dropWaiters(r)
 	}
 	if r.app != nil {
-		c.appendCanceled(r.app)
+		c.wb.appendCanceled(r.app)
 	}
 }
 

@@ -24,43 +24,43 @@ func (l *losses) add(n int, err error) {
 // Lost returns an errs.IO error if any acknowledged change was lost since the
 // client started, whether or not an application has been told.
 func (c *Client) Lost() error {
-	if c.losses.count == 0 {
+	if c.wb.losses.count == 0 {
 		return nil
 	}
-	return errs.E("mount", errs.IO, fmt.Sprintf("%d buffered changes could not be stored", c.losses.count), c.losses.first)
+	return errs.E("mount", errs.IO, fmt.Sprintf("%d buffered changes could not be stored", c.wb.losses.count), c.wb.losses.first)
 }
 
 // rollBack handles a part whose block can never be stored, under a write lease.
 // It drops that part and all later writes to the file, so that the file keeps a
 // prefix of its writes and its size does not cover the lost data. Open handles
 // fail from now on: their next write would leave a hole.
-func (c *Client) rollBack(f *file, failed int, cause error) {
+func (wb *writeBack) rollBack(f *file, failed int, cause error) {
 	from := f.rollbackPoint(failed)
 	lost := slices.Clone(f.parts[from:])
-	c.lose(f, from, len(lost), cause)
+	wb.lose(f, from, len(lost), cause)
 	if f.dirty.bytes > 0 {
-		c.emptied(f, f.dirty.cost(), func() { f.dirty.takeAll() })
+		wb.emptied(f, f.dirty.cost(), func() { f.dirty.takeAll() })
 		f.kill = false
 	}
 	if f.handles > 0 {
 		f.lost = errs.E("write", errs.KindOf(cause), "earlier writes were lost; close the file and open it again", cause)
 	}
 	if lost[0].rec != nil {
-		c.voidRecords(f, lost)
+		wb.voidRecords(f, lost)
 	}
-	if c.own(f.ino) {
-		c.placeData(f.ino)
-		n := c.nodeOf(f.ino)
-		now := c.stamp(n)
+	if wb.c.leases.own(f.ino) {
+		wb.placeData(f.ino)
+		n := wb.c.leases.nodeOf(f.ino)
+		now := wb.c.leases.stamp(n)
 		n.attr.DataVersion++
 		n.attr.Size, n.attr.Bytes = f.logSize, min(n.attr.Bytes, f.logSize)
 		n.attr.Mtime, n.attr.Ctime, n.guess = now, now, true
-		c.logAppend(&record{
+		wb.c.log.append(&record{
 			now: now, ready: true, inos: []meta.Ino{f.ino},
 			op: &meta.SetAttr{Ino: f.ino, Set: meta.SetSize, Size: f.logSize},
 		})
 	}
-	c.invalidate([]Inval{{Ino: f.ino}}, nil)
+	wb.c.notify.invalidate([]Inval{{Ino: f.ino}}, nil)
 }
 
 // rollbackPoint returns the first part that is dropped with part i: the first of
@@ -77,9 +77,9 @@ func (f *file) rollbackPoint(i int) int {
 // extends the file. None of these records has been sent: the first was waiting
 // for its block. A Write becomes a SetAttr of the size, which advances the data
 // version and the times exactly as the Write would have.
-func (c *Client) voidRecords(f *file, lost []*part) {
+func (wb *writeBack) voidRecords(f *file, lost []*part) {
 	f.logSize = lost[0].size
-	for _, r := range c.log.recs[lost[0].rec.seq-c.log.acked-1:] {
+	for _, r := range wb.c.log.recs[lost[0].rec.seq-wb.c.log.acked-1:] {
 		switch op := r.op.(type) {
 		case *meta.Write:
 			if op.Ino != f.ino {
@@ -93,26 +93,26 @@ func (c *Client) voidRecords(f *file, lost []*part) {
 				void.Set, void.Cred = void.Set|meta.KillPriv, op.Cred
 			}
 			r.op = void
-			c.logReady(r)
+			wb.c.log.markReady(r)
 		case *meta.SetAttr:
 			if op.Ino == f.ino && op.Set&meta.SetSize != 0 && lost[0].sized {
 				clamped := *op
 				clamped.Size = min(op.Size, f.logSize)
 				f.logSize, r.op = clamped.Size, &clamped
-				c.logReady(r)
+				wb.c.log.markReady(r)
 			}
 		}
 	}
 	for _, p := range lost {
 		if p.put != nil && p.rec != nil && p.put.rec == p.rec {
-			c.reassignBlock(p.put)
+			wb.reassignBlock(p.put)
 		}
 	}
 }
 
 // reassignBlock makes the earliest remaining record that uses a shared block
 // publish it, after the record that was to do so has been voided.
-func (c *Client) reassignBlock(b *put) {
+func (wb *writeBack) reassignBlock(b *put) {
 	var owner *file
 	b.rec = nil
 	for _, p := range b.parts {
@@ -121,6 +121,6 @@ func (c *Client) reassignBlock(b *put) {
 		}
 	}
 	if owner != nil && owner.fill(b.rec) {
-		c.logReady(b.rec)
+		wb.c.log.markReady(b.rec)
 	}
 }

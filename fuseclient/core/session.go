@@ -22,6 +22,8 @@ const (
 // session outlives streams; its id is 0 until the first Welcome and between
 // an eviction and the next one.
 type session struct {
+	c *Client
+
 	phase   phase
 	stream  uint64 // number of the newest stream asked for; others are ignored
 	id      meta.SessionID
@@ -66,71 +68,70 @@ func (s *session) state() State {
 	return StateConnecting
 }
 
-func (c *Client) owner() chunk.Owner {
+func (ses *session) owner() chunk.Owner {
 	return chunk.Owner{
-		Group: c.cfg.Group, Drive: uint64(c.cfg.Open.Capability.Drive),
-		Session: uint64(c.ses.id), Epoch: c.ses.epoch,
+		Group: ses.c.cfg.Group, Drive: uint64(ses.c.cfg.Open.Capability.Drive),
+		Session: uint64(ses.id), Epoch: ses.epoch,
 	}
 }
 
-func (c *Client) connect(hint string, after Time) {
-	c.ses.phase = phaseDown
-	c.ses.stream++
-	c.emit(Connect{Stream: c.ses.stream, Hint: hint, After: after})
+func (ses *session) connect(hint string, after Time) {
+	ses.phase = phaseDown
+	ses.stream++
+	ses.c.emit(Connect{Stream: ses.stream, Hint: hint, After: after})
 }
 
 // retry asks for another stream after a pause that doubles until a Welcome.
 // A hint is worth a shorter one.
-func (c *Client) retry(hint string) {
-	d := c.ses.backoff
-	c.ses.backoff = min(2*d, maxRetry)
+func (ses *session) retry(hint string) {
+	d := ses.backoff
+	ses.backoff = min(2*d, maxRetry)
 	if hint != "" {
 		d /= 4
 	}
-	c.connect(hint, c.now+d)
+	ses.connect(hint, ses.c.now+d)
 }
 
-// calm forgets earlier attempts to reach a leader.
-func (c *Client) calm() {
-	c.ses.backoff, c.ses.welcome = c.cfg.RetryAfter, min(helloDelay, helloPeriods*c.cfg.RenewEvery)
+// resetBackoff forgets earlier attempts to reach a leader.
+func (ses *session) resetBackoff() {
+	ses.backoff, ses.welcome = ses.c.cfg.RetryAfter, min(helloDelay, helloPeriods*ses.c.cfg.RenewEvery)
 }
 
-// lost ends the use of the current stream.
-func (c *Client) lost(err *errs.Error, hint string) {
-	c.ses.renewals = nil
-	c.voidRecalls()
-	c.opsStreamDown()
-	c.pinsStreamDown()
-	c.say(StateConnecting, err, "operations wait for the metadata servers")
-	c.retry(hint)
+// dropStream ends the use of the current stream.
+func (ses *session) dropStream(err *errs.Error, hint string) {
+	ses.renewals = nil
+	ses.c.voidRecalls()
+	ses.c.ops.streamDown()
+	ses.c.pins.streamDown()
+	ses.c.say(StateConnecting, err, "operations wait for the metadata servers")
+	ses.retry(hint)
 }
 
-func (c *Client) streamDown(ev StreamDown) {
-	if ev.Stream != c.ses.stream || c.ses.phase == phaseEnded {
+func (ses *session) streamDown(ev StreamDown) {
+	if ev.Stream != ses.stream || ses.phase == phaseEnded {
 		return
 	}
 	hint := ""
 	if errs.Is(ev.Err, errs.NotLeader) {
 		hint = errs.HintOf(ev.Err) // another server told of it
 	}
-	c.lost(errs.E("stream", errs.Unavailable, "", ev.Err), hint)
+	ses.dropStream(errs.E("stream", errs.Unavailable, "", ev.Err), hint)
 }
 
-func (c *Client) streamUp(stream uint64) {
-	s := &c.ses
-	if stream != s.stream || s.phase != phaseDown {
+func (ses *session) streamUp(stream uint64) {
+	if stream != ses.stream || ses.phase != phaseDown {
 		return
 	}
-	s.phase = phaseOpening
-	s.helloAt = c.now
-	if s.id == 0 {
-		open := c.cfg.Open
-		open.Nonce = s.nonce
-		s.opens++
-		c.send(&open)
+	ses.phase = phaseOpening
+	ses.helloAt = ses.c.now
+	if ses.id == 0 {
+		open := ses.c.cfg.Open
+		open.Nonce = ses.nonce
+		ses.opens++
+		ses.c.send(&open)
 		return
 	}
-	c.send(&meta.Resume{Session: s.id, Epoch: s.epoch, Nonce: s.nonce})
+	ses.c.send(&meta.Resume{Session: ses.id, Epoch: ses.epoch, Nonce: ses.nonce})
 	// What is held depends on how far the log got: Welcome tells.
 }
 
@@ -141,157 +142,153 @@ func (c *Client) frameIn(ev FrameIn) {
 	c.ses.heardAt = c.now
 	switch f := ev.Frame.(type) {
 	case *meta.Welcome:
-		c.welcome(f)
+		c.ses.onWelcome(f)
 	case *meta.Reply:
-		c.reply(f)
+		c.ops.reply(f)
 	case *meta.Renewed:
-		c.renewed(f)
+		c.ses.renewed(f)
 	case *meta.LogAck:
-		c.logAck(f)
+		c.log.onAck(f)
 	case *meta.Recall:
 		c.onRecall(f)
 	case *meta.Credited:
-		c.credited(f)
+		c.credit.onCredited(f)
 	case *meta.Nameless:
-		c.nameless(f)
+		c.pins.nameless(f)
 	case *meta.Evicted:
 		c.evicted(f.Err)
 	case *meta.NotLeader:
 		c.emit(Disconnect{Stream: c.ses.stream})
-		c.lost(errs.E("stream", errs.NotLeader, "server does not lead the group", nil).WithHint(f.Address), f.Address)
+		c.ses.dropStream(errs.E("stream", errs.NotLeader, "server does not lead the group", nil).WithHint(f.Address), f.Address)
 	default:
 		// A frame of a protocol that this version does not speak.
 	}
 }
 
-func (c *Client) welcome(w *meta.Welcome) {
-	s := &c.ses
-	if s.phase != phaseOpening {
+func (ses *session) onWelcome(w *meta.Welcome) {
+	if ses.phase != phaseOpening {
 		return
 	}
-	fresh := s.id == 0
-	s.phase, s.id, s.epoch, s.root = phaseReady, w.Session, w.Epoch, w.Root.Ino
-	s.ttl = Time(w.TTLMillis) * 1e6
-	s.validUntil, s.warned = s.helloAt+s.ttl, false
-	c.tellWall(w.Now)
-	c.renewedValidity(s.helloAt)
-	s.renewAt = s.helloAt + c.renewEvery()
-	c.calm()
-	c.log.poisoned = false
+	fresh := ses.id == 0
+	ses.phase, ses.id, ses.epoch, ses.root = phaseReady, w.Session, w.Epoch, w.Root.Ino
+	ses.ttl = Time(w.TTLMillis) * 1e6
+	ses.validUntil, ses.warned = ses.helloAt+ses.ttl, false
+	ses.tellWall(w.Now)
+	ses.c.leases.renewedValidity(ses.helloAt)
+	ses.renewAt = ses.helloAt + ses.renewEvery()
+	ses.resetBackoff()
+	ses.c.log.poisoned = false
 	switch {
 	case fresh:
-		c.log.last, c.log.acked, c.log.sent = w.LastLogSeq, w.LastLogSeq, w.LastLogSeq
-		c.reclaimFresh()
+		ses.c.log.last, ses.c.log.acked, ses.c.log.sent = w.LastLogSeq, w.LastLogSeq, w.LastLogSeq
+		ses.c.pins.reclaimFresh()
 	default:
-		c.logResume(w.LastLogSeq)
-		c.reclaim()
+		ses.c.log.resumeAt(w.LastLogSeq)
+		ses.c.pins.reclaim()
 	}
-	c.say(StateReady, nil, fmt.Sprintf("session %d", s.id))
-	if s.closeSent {
-		c.send(&meta.Close{})
+	ses.c.say(StateReady, nil, fmt.Sprintf("session %d", ses.id))
+	if ses.closeSent {
+		ses.c.send(&meta.Close{})
 	}
-	c.pumpLog() // operations name what is in it
-	c.resend()
-	c.creditAnew()
+	ses.c.log.pump() // operations name what is in it
+	ses.c.ops.resend()
+	ses.c.credit.renew()
 }
 
 // renewEvery is the pause between renewals: short sessions need more of them.
-func (c *Client) renewEvery() Time {
-	if c.ses.ttl == 0 {
-		return c.cfg.RenewEvery
+func (ses *session) renewEvery() Time {
+	if ses.ttl == 0 {
+		return ses.c.cfg.RenewEvery
 	}
-	return min(c.cfg.RenewEvery, c.ses.ttl/3)
+	return min(ses.c.cfg.RenewEvery, ses.ttl/3)
 }
 
-func (c *Client) renewed(f *meta.Renewed) {
-	s, seq := &c.ses, f.Seq
-	c.tellWall(f.Now)
-	for len(s.renewals) > 0 && s.renewals[0].seq <= seq {
-		if s.renewals[0].seq == seq {
-			s.validUntil, s.warned = s.renewals[0].at+s.ttl, false
-			c.renewedValidity(s.renewals[0].at)
-			c.tokenArrived(seq)
+func (ses *session) renewed(f *meta.Renewed) {
+	seq := f.Seq
+	ses.tellWall(f.Now)
+	for len(ses.renewals) > 0 && ses.renewals[0].seq <= seq {
+		if ses.renewals[0].seq == seq {
+			ses.validUntil, ses.warned = ses.renewals[0].at+ses.ttl, false
+			ses.c.leases.renewedValidity(ses.renewals[0].at)
+			ses.tokenArrived(seq)
 		}
-		s.renewals = s.renewals[1:]
+		ses.renewals = ses.renewals[1:]
 	}
 }
 
-// sessionDue renews the session and gives up streams that are silent: the
+// due renews the session and gives up streams that are silent: the
 // server answers Renew before anything else, so silence for a whole period
 // means that the stream leads nowhere. So does a Welcome that does not come;
 // but a server under load may need long for it, and is given more time with
 // each attempt.
-func (c *Client) sessionDue() {
-	s := &c.ses
-	unwelcome := s.phase == phaseOpening && c.now >= s.helloAt+s.welcome
+func (ses *session) due() {
+	unwelcome := ses.phase == phaseOpening && ses.c.now >= ses.helloAt+ses.welcome
 	if unwelcome {
-		s.welcome = min(2*s.welcome, helloPeriods*c.cfg.RenewEvery)
+		ses.welcome = min(2*ses.welcome, helloPeriods*ses.c.cfg.RenewEvery)
 	}
 	switch {
 	case unwelcome,
-		s.phase == phaseReady && c.now >= s.renewAt && len(s.renewals) > 0,
-		s.phase == phaseReady && c.quiet() >= c.quietTime()+c.quietTime()/2:
-		c.emit(Disconnect{Stream: s.stream})
-		c.lost(errs.E("stream", errs.Timeout, "server does not answer", nil), "")
-	case s.phase == phaseReady && (c.now >= s.renewAt || c.quiet() >= c.quietTime() && len(s.renewals) == 0):
-		c.renew()
+		ses.phase == phaseReady && ses.c.now >= ses.renewAt && len(ses.renewals) > 0,
+		ses.phase == phaseReady && ses.silence() >= ses.silenceLimit()+ses.silenceLimit()/2:
+		ses.c.emit(Disconnect{Stream: ses.stream})
+		ses.dropStream(errs.E("stream", errs.Timeout, "server does not answer", nil), "")
+	case ses.phase == phaseReady && (ses.c.now >= ses.renewAt || ses.silence() >= ses.silenceLimit() && len(ses.renewals) == 0):
+		ses.renew()
 	}
-	if s.id != 0 && s.phase != phaseEnded && !s.warned && c.now > s.validUntil {
-		s.warned = true
-		c.say(s.state(), errs.E("session.renew", errs.Timeout, "", nil),
+	if ses.id != 0 && ses.phase != phaseEnded && !ses.warned && ses.c.now > ses.validUntil {
+		ses.warned = true
+		ses.c.say(ses.state(), errs.E("session.renew", errs.Timeout, "", nil),
 			"session not renewed in time: the servers may end it and unpublished data would be lost")
 	}
 }
 
-// quietTime is how long a stream may be silent while something is unanswered
+// silenceLimit is how long a stream may be silent while something is unanswered
 // before it is asked for a sign of life, and half of it more before it is given up: a
 // leader that stands still must not hold up who can be served by another.
-func (c *Client) quietTime() Time { return min(quietDelay, c.renewEvery()) }
+func (ses *session) silenceLimit() Time { return min(quietDelay, ses.renewEvery()) }
 
-// quiet is for how long nothing was heard that could have been.
-func (c *Client) quiet() Time {
-	s := &c.ses
-	if s.expectSince == 0 {
+// silence is for how long nothing was heard that could have been.
+func (ses *session) silence() Time {
+	if ses.expectSince == 0 {
 		return 0
 	}
-	return c.now - max(s.heardAt, s.expectSince)
+	return ses.c.now - max(ses.heardAt, ses.expectSince)
 }
 
 // expect notes whether the servers owe an answer. Who waits for a lock may wait
 // for long.
-func (c *Client) expect() {
-	s := &c.ses
-	owed := s.phase == phaseReady && (len(s.renewals) > 0 || c.log.sent > c.log.acked)
-	if s.phase == phaseReady && !owed {
-		c.ops.flight.Scan(func(_ meta.OpID, o *op) bool {
+func (ses *session) expect() {
+	owed := ses.phase == phaseReady && (len(ses.renewals) > 0 || ses.c.log.sent > ses.c.log.acked)
+	if ses.phase == phaseReady && !owed {
+		ses.c.ops.flight.Scan(func(_ meta.OpID, o *op) bool {
 			owed = o.body.Kind() != meta.KindSetLock
 			return !owed
 		})
 	}
 	switch {
 	case !owed:
-		s.expectSince = 0
-	case s.expectSince == 0:
-		s.expectSince = c.now
+		ses.expectSince = 0
+	case ses.expectSince == 0:
+		ses.expectSince = ses.c.now
 	}
 }
 
-func (c *Client) sessionTimers(want func(Time)) {
-	switch c.ses.phase {
+func (ses *session) timers(want func(Time)) {
+	switch ses.phase {
 	case phaseOpening:
-		want(c.ses.helloAt + c.ses.welcome)
+		want(ses.helloAt + ses.welcome)
 	case phaseReady:
-		want(c.ses.renewAt)
-		if s := &c.ses; s.expectSince != 0 {
-			t := max(s.heardAt, s.expectSince) + c.quietTime()
-			if c.quiet() >= c.quietTime() {
-				t += c.quietTime() / 2
+		want(ses.renewAt)
+		if s := ses; s.expectSince != 0 {
+			t := max(s.heardAt, s.expectSince) + ses.silenceLimit()
+			if ses.silence() >= ses.silenceLimit() {
+				t += ses.silenceLimit() / 2
 			}
 			want(t)
 		}
 	}
-	if c.ses.id != 0 && !c.ses.warned && c.ses.phase != phaseEnded {
-		want(c.ses.validUntil + 1)
+	if ses.id != 0 && !ses.warned && ses.phase != phaseEnded {
+		want(ses.validUntil + 1)
 	}
 }
 
@@ -306,8 +303,8 @@ func (c *Client) evicted(e *errs.Error) {
 		if e.Kind == errs.Expired && s.opens > 1 {
 			// An earlier Open with this nonce made a session that ended
 			// unseen. Nothing was done in it.
-			c.renonce()
-			c.lost(e, "")
+			c.ses.newNonce()
+			c.ses.dropStream(e, "")
 			return
 		}
 		c.end(e)
@@ -320,29 +317,29 @@ func (c *Client) evicted(e *errs.Error) {
 		return
 	}
 	s.id = 0
-	c.renonce()
-	c.lost(e, "")
+	c.ses.newNonce()
+	c.ses.dropStream(e, "")
 	c.loseSession(e)
 }
 
-func (c *Client) renonce() {
-	c.ses.nonce, c.ses.opens = [16]byte(c.cfg.NewBlockID()), 0
+func (ses *session) newNonce() {
+	ses.nonce, ses.opens = [16]byte(ses.c.cfg.NewBlockID()), 0
 }
 
 // loseSession drops what only the ended session could have completed.
 // Operations that were never sent and reads go on in the next session.
 func (c *Client) loseSession(cause *errs.Error) {
 	err := errs.E("session", errs.IO, "session expired; unpublished data is lost", cause)
-	lostOps := c.loseLeases(err)
-	c.forgetPuts()
-	c.late = late{}
+	lostOps := c.leases.loseLeases(err)
+	c.wb.forgetPuts()
+	c.wb.late = late{}
 	c.ops.acks, c.ops.ackAt = nil, 0
 	lostFiles := 0
 	var files []*file
-	c.files.Scan(func(_ meta.Ino, f *file) bool { files = append(files, f); return true })
+	c.wb.files.Scan(func(_ meta.Ino, f *file) bool { files = append(files, f); return true })
 	for _, f := range files {
-		c.restartAppend(f)
-		if c.dropData(f, err) {
+		c.wb.restartAppend(f)
+		if c.wb.dropData(f, err) {
 			lostFiles++
 		}
 	}
@@ -360,10 +357,10 @@ func (c *Client) loseSession(cause *errs.Error) {
 		c.emit(OpGone{o.id})
 	}
 	for _, f := range files {
-		c.nextAppend(f)
-		c.reap(f)
+		c.wb.nextAppend(f)
+		c.wb.reap(f)
 	}
-	c.losses.add(lostOps.records+lostFiles, err)
+	c.wb.losses.add(lostOps.records+lostFiles, err)
 	c.stats.Lost += uint64(lostOps.records + lostFiles)
 	if lostOps.records > 0 {
 		c.say(StateConnecting, err, fmt.Sprintf("%d operations in %d directories are lost", lostOps.records, lostOps.dirs))

@@ -10,57 +10,57 @@ type packer struct {
 
 // expire starts the publication of what has waited for DirtyAge. Under leases
 // it takes along what has waited for half of that: many files, few blocks.
-func (c *Client) expire() {
+func (wb *writeBack) expire() {
 	var k packer
-	age := c.cfg.DirtyAge
-	for e := c.buf.aged.Front(); e != nil; e = c.buf.aged.Front() {
+	age := wb.c.cfg.DirtyAge
+	for e := wb.buf.aged.Front(); e != nil; e = wb.buf.aged.Front() {
 		f := e.Value.(*file)
-		if f.since+age > c.now {
+		if f.since+age > wb.c.now {
 			break
 		}
 		switch {
 		case f.nobodys():
-			f.since = c.now
-			c.buf.aged.MoveToBack(e)
+			f.since = wb.c.now
+			wb.buf.aged.MoveToBack(e)
 		default:
-			age = c.cfg.DirtyAge / 2
-			c.takeShared(f, &k)
+			age = wb.c.cfg.DirtyAge / 2
+			wb.takeShared(f, &k)
 		}
 	}
-	c.shareOut(&k)
+	wb.shareOut(&k)
 	for _, f := range k.files {
-		c.advance(f)
+		wb.advance(f)
 	}
 }
 
 // takeShared is takeAll for a file whose data may share a block with that of
 // others. A block is shared only if its Writes can follow one another in the
 // log the moment it is durable.
-func (c *Client) takeShared(f *file, k *packer) {
+func (wb *writeBack) takeShared(f *file, k *packer) {
 	free := f.placed == len(f.parts)
 	before := f.dirty.cost()
 	var blocks []*part
-	for _, p := range c.detach(f, f.dirty.takeAll(), before, lazyInline) {
+	for _, p := range wb.detach(f, f.dirty.takeAll(), before, lazyInline) {
 		if p.put != nil {
 			blocks = append(blocks, p)
 		}
 	}
-	if free && len(blocks) == 1 && blocks[0].bytes <= c.cfg.BlockSize/4 {
-		if k.bytes+blocks[0].bytes > c.cfg.BlockSize {
-			c.shareOut(k)
+	if free && len(blocks) == 1 && blocks[0].bytes <= wb.c.cfg.BlockSize/4 {
+		if k.bytes+blocks[0].bytes > wb.c.cfg.BlockSize {
+			wb.shareOut(k)
 		}
 		k.parts = append(k.parts, blocks[0])
 		k.bytes += blocks[0].bytes
 	} else {
 		for _, p := range blocks {
-			c.putParts(p.put)
+			wb.putParts(p.put)
 		}
 	}
 	k.files = append(k.files, f)
 }
 
 // shareOut stores what was collected as one block.
-func (c *Client) shareOut(k *packer) {
+func (wb *writeBack) shareOut(k *packer) {
 	if len(k.parts) == 0 {
 		return
 	}
@@ -79,6 +79,6 @@ func (c *Client) shareOut(k *packer) {
 			p.put = b
 		}
 	}
-	c.putParts(b)
+	wb.putParts(b)
 	k.parts, k.bytes = nil, 0
 }

@@ -73,7 +73,7 @@ func (w *world) driveOut(e Invalidate) {
 		return
 	}
 	for _, it := range e.Items {
-		n := w.c.nodeOf(it.Ino)
+		n := w.c.leases.nodeOf(it.Ino)
 		if it.Ino == x.file.ino && !it.Attr && !x.file.unknown && n != nil && n.lease == meta.LeaseWrite {
 			data := make([]byte, 4096)
 			w.rng.Read(data)
@@ -91,7 +91,7 @@ func (w *world) endInval() {
 	if len(w.pages) > 0 {
 		k := w.pages[0]
 		w.pages = w.pages[1:]
-		if n := w.c.nodeOf(k.file.ino); n == nil || n.lease != meta.LeaseWrite {
+		if n := w.c.leases.nodeOf(k.file.ino); n == nil || n.lease != meta.LeaseWrite {
 			delete(w.calls, k.id)
 			return // dirtied without a lease: only promised to be seen after msync
 		}
@@ -125,11 +125,11 @@ func (w *world) blocks() map[chunk.BlockID]fakeBlock { return w.srv.blocks }
 // where nothing is under way.
 func (w *world) checkTruth() {
 	for _, f := range w.files {
-		n, s := w.c.nodeOf(f.ino), w.srv.inodes[f.ino]
-		if n == nil || s == nil || !n.attrOK || !w.c.readable(n) || n.seq > w.c.log.acked || n.mutating > 0 {
+		n, s := w.c.leases.nodeOf(f.ino), w.srv.inodes[f.ino]
+		if n == nil || s == nil || !n.attrOK || !w.c.leases.readable(n) || n.seq > w.c.log.acked || n.mutating > 0 {
 			continue
 		}
-		if r, ok := w.c.files.Get(f.ino); ok && (r.dirty.bytes > 0 || len(r.parts) > 0) {
+		if r, ok := w.c.wb.files.Get(f.ino); ok && (r.dirty.bytes > 0 || len(r.parts) > 0) {
 			continue
 		}
 		a, b := n.attr, s.attr

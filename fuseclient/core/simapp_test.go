@@ -282,7 +282,7 @@ func (w *world) finish() {
 	w.call(nil, SyncAll{})
 	w.settle("sync", func() bool { return len(w.calls) == 0 && w.c.Stats().Dirty == 0 })
 	// Everything that timers carry has left.
-	w.settle("quiet", func() bool { return len(w.c.ops.acks) == 0 && w.c.pins.flushAt == 0 && w.c.late.flushAt == 0 })
+	w.settle("quiet", func() bool { return len(w.c.ops.acks) == 0 && w.c.pins.flushAt == 0 && w.c.wb.late.flushAt == 0 })
 	w.checkPins()
 	for _, f := range w.files {
 		for ; f.open > 0; f.open-- {

@@ -11,7 +11,7 @@ func (c *Client) fallocate(r *request, x *meta.Fallocate) {
 	if r.done {
 		return
 	}
-	if f, ok := c.files.Get(x.Ino); ok && f.lost != nil {
+	if f, ok := c.wb.files.Get(x.Ino); ok && f.lost != nil {
 		c.answer(r, nil, f.lost)
 		return
 	}
@@ -22,14 +22,14 @@ func (c *Client) fallocate(r *request, x *meta.Fallocate) {
 		}
 		if x.Punch && (err != nil || r.done) {
 			// Part of the range may be gone, but the kernel drops pages only on success.
-			c.invalidate([]Inval{{Ino: x.Ino}}, nil)
+			c.notify.invalidate([]Inval{{Ino: x.Ino}}, nil)
 		}
 		if err != nil {
 			c.answer(r, nil, err)
 			return
 		}
-		c.raiseFence(a.Attr)
-		c.dropMap(x.Ino)
+		c.wb.raiseFence(a.Attr)
+		c.reads.dropMap(x.Ino)
 		if end := x.Off + x.Len; a.Off < end {
 			rest := *x
 			rest.Off, rest.Len = a.Off, end-a.Off
@@ -44,8 +44,8 @@ func (c *Client) fallocate(r *request, x *meta.Fallocate) {
 // afterWrites calls fn once the servers have all earlier writes to a file. If those
 // are lost instead, the request fails.
 func (c *Client) afterWrites(ino meta.Ino, r *request, fn func()) {
-	c.afterAside(ino, r, func() {
-		c.afterPublish(ino, r, func(err error) {
+	c.wb.afterAside(ino, r, func() {
+		c.wb.afterPublish(ino, r, func(err error) {
 			if err != nil {
 				c.answer(r, nil, err)
 			} else if !r.done {
@@ -70,8 +70,8 @@ type SeekResult struct {
 }
 
 func (c *Client) seekFile(r *request, s SeekFile) {
-	n := c.nodeOf(s.Ino)
-	if !c.readable(n) || !n.attrOK || n.guess || n.attr.Bytes != n.attr.Size {
+	n := c.leases.nodeOf(s.Ino)
+	if !c.leases.readable(n) || !n.attrOK || n.guess || n.attr.Bytes != n.attr.Size {
 		c.afterWrites(s.Ino, r, func() { c.seekFrom(r, s, s.Off, 1) })
 		return
 	}
@@ -87,7 +87,7 @@ func (c *Client) seekFile(r *request, s SeekFile) {
 func (c *Client) seekFrom(r *request, s SeekFile, pos uint64, limit uint32) {
 	o := &op{body: &meta.ReadMap{Ino: s.Ino, Off: pos, Len: meta.MaxSize, Limit: limit}, forReq: true}
 	o.done = func(res meta.Result, err error) {
-		c.learnRead(o, res, err)
+		c.cache.learnRead(o, res, err)
 		m, ok := res.(*meta.MapResult)
 		if err == nil && (!ok || pos < m.Attr.Size && m.Covered <= pos) {
 			err = errs.E("seek", errs.Corrupt, "unexpected result", nil)
@@ -104,7 +104,7 @@ func (c *Client) seekFrom(r *request, s SeekFile, pos uint64, limit uint32) {
 		c.answer(r, &SeekResult{Off: min(at, size), Found: s.Off < size && (s.Hole || at < size)}, nil)
 	}
 	r.op = o
-	c.submit(o)
+	c.ops.submit(o)
 }
 
 // search returns the first match at or after pos, or m.Covered if the page has none.

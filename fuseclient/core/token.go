@@ -14,26 +14,25 @@ type newToken struct {
 	seq  uint64 // first renewal with it
 }
 
-func (c *Client) setToken(text []byte) {
-	c.cfg.Open.Capability.Token = text
-	c.ses.token = newToken{text: text, seq: c.ses.renewSeq + 1}
-	if c.ses.phase == phaseReady {
-		c.renew()
+func (ses *session) setToken(text []byte) {
+	ses.c.cfg.Open.Capability.Token = text
+	ses.token = newToken{text: text, seq: ses.renewSeq + 1}
+	if ses.phase == phaseReady {
+		ses.renew()
 	}
 }
 
 // tokenArrived notes that a renewal was answered.
-func (c *Client) tokenArrived(seq uint64) {
-	if seq >= c.ses.token.seq {
-		c.ses.token.text = nil
+func (ses *session) tokenArrived(seq uint64) {
+	if seq >= ses.token.seq {
+		ses.token.text = nil
 	}
 }
 
 // renew asks for another period of life.
-func (c *Client) renew() {
-	s := &c.ses
-	s.renewSeq++
-	s.renewals = append(s.renewals, renewal{s.renewSeq, c.now})
-	s.renewAt = c.now + c.renewEvery()
-	c.send(&meta.Renew{Seq: s.renewSeq, Progress: c.owedProgress(), Token: s.token.text})
+func (ses *session) renew() {
+	ses.renewSeq++
+	ses.renewals = append(ses.renewals, renewal{ses.renewSeq, ses.c.now})
+	ses.renewAt = ses.c.now + ses.renewEvery()
+	ses.c.send(&meta.Renew{Seq: ses.renewSeq, Progress: ses.c.owedProgress(), Token: ses.token.text})
 }

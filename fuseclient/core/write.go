@@ -1,9 +1,37 @@
 package core
 
 import (
+	"container/list"
+
+	"github.com/tidwall/btree"
+
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
+
+// writeBack buffers written data, stores it in blocks and enters it into the log.
+type writeBack struct {
+	c      *Client
+	files  btree.Map[meta.Ino, *file]
+	buf    buffers
+	puts   puts
+	late   late
+	losses losses
+}
+
+func newWriteBack(c *Client) writeBack {
+	return writeBack{c: c, buf: buffers{aged: list.New(), queue: list.New()}, puts: puts{byToken: map[uint64]*put{}}}
+}
+
+// buffers account for the data held for all files.
+type buffers struct {
+	held    int        // cost of all buffered data
+	untaken int        // part of it that no publication has taken yet
+	parts   int        // parts under way
+	aged    *list.List // *file with untaken data, by the age of the oldest
+	queue   *list.List // *part under way, by age
+	blocked []*request // writes that wait for memory, in order
+}
 
 // stallAge is how long data may be on its way before writes wait for it: what
 // a crash can take is bounded in time, not only in bytes.
@@ -11,23 +39,23 @@ const stallAge = Time(5e8)
 
 // writeFile accepts a write: at once, when the file may be changed here and
 // there is room; else when it was executed at the server.
-func (c *Client) writeFile(r *request, w WriteFile) {
+func (wb *writeBack) writeFile(r *request, w WriteFile) {
 	r.write = &w
-	w.Append = w.Append && !w.Writeback && !c.broken("C8-append-offset")
+	w.Append = w.Append && !w.Writeback && !wb.c.broken("C8-append-offset")
 	switch {
-	case c.cfg.Open.Capability.Mode == meta.ReadOnly:
-		c.answer(r, nil, errs.E("write", errs.ReadOnly, "", nil))
+	case wb.c.cfg.Open.Capability.Mode == meta.ReadOnly:
+		wb.c.answer(r, nil, errs.E("write", errs.ReadOnly, "", nil))
 	case uint64(len(w.Data)) > meta.MaxSize || !w.Append && w.Off > meta.MaxSize-uint64(len(w.Data)):
-		c.answer(r, nil, errs.E("write", errs.FileTooLarge, "", nil))
+		wb.c.answer(r, nil, errs.E("write", errs.FileTooLarge, "", nil))
 	case len(w.Data) == 0:
-		c.answer(r, &meta.AttrResult{Attr: c.merged(c.knownAttr(w.Ino)), Off: w.Off}, nil)
+		wb.c.answer(r, &meta.AttrResult{Attr: wb.merged(wb.knownAttr(w.Ino)), Off: w.Off}, nil)
 	default:
-		c.leasedWrite(r)
+		wb.leasedWrite(r)
 	}
 }
 
-func (c *Client) knownAttr(ino meta.Ino) meta.Attr {
-	if f, ok := c.files.Get(ino); ok && f.known {
+func (wb *writeBack) knownAttr(ino meta.Ino) meta.Attr {
+	if f, ok := wb.files.Get(ino); ok && f.known {
 		return f.attr
 	}
 	return meta.Attr{Ino: ino, Mode: meta.ModeRegular}
@@ -35,35 +63,35 @@ func (c *Client) knownAttr(ino meta.Ino) meta.Attr {
 
 // leasedWrite buffers a write if the file is, or can be had, exclusively, and
 // else has the server execute it.
-func (c *Client) leasedWrite(r *request) {
+func (wb *writeBack) leasedWrite(r *request) {
 	w := r.write
-	f, ok := c.files.Get(w.Ino)
+	f, ok := wb.files.Get(w.Ino)
 	switch {
 	case ok && f.lost != nil:
-		c.answer(r, nil, f.lost)
+		wb.c.answer(r, nil, f.lost)
 		return
 	case ok && f.aside() && w.Writeback:
-		c.writeAside(r)
+		wb.writeAside(r)
 		return
 	case ok && f.aside():
-		c.afterAside(w.Ino, r, func() { c.leasedWrite(r) })
+		wb.afterAside(w.Ino, r, func() { wb.leasedWrite(r) })
 		return
-	case c.bufferable(w):
-		c.roomFor(r)
+	case wb.bufferable(w):
+		wb.bufferOrWait(r)
 		return
-	case w.Writeback && (c.recalled(w.Ino) || c.invalidating(w.Ino)):
-		c.writeAside(r)
+	case w.Writeback && (wb.c.leases.recalled(w.Ino) || wb.c.notify.invalidating(w.Ino)):
+		wb.writeAside(r)
 		return
 	}
-	c.acquire(r, []meta.Grant{{Ino: w.Ino, Kind: meta.LeaseWrite}}, func(err error) {
+	wb.c.leases.acquire(r, []meta.Grant{{Ino: w.Ino, Kind: meta.LeaseWrite}}, func(err error) {
 		switch {
 		case r.done:
 		case err != nil:
-			c.answer(r, nil, err)
-		case c.bufferable(w):
-			c.roomFor(r)
+			wb.c.answer(r, nil, err)
+		case wb.bufferable(w):
+			wb.bufferOrWait(r)
 		default:
-			c.appendFile(r)
+			wb.appendFile(r)
 		}
 	})
 }
@@ -71,80 +99,80 @@ func (c *Client) leasedWrite(r *request) {
 // bufferable reports whether a write may be taken into the buffer: the file is
 // held exclusively; or it is still, and the kernel, told to forget its pages,
 // waits for this write (C7).
-func (c *Client) bufferable(w *WriteFile) bool {
-	n := c.nodeOf(w.Ino)
+func (wb *writeBack) bufferable(w *WriteFile) bool {
+	n := wb.c.leases.nodeOf(w.Ino)
 	if n == nil || n.lease != meta.LeaseWrite {
 		return false
 	}
-	return n.attrOK && c.mayBuffer(w.Ino) || !w.Append && c.driven(n, w)
+	return n.attrOK && wb.c.leases.mayBuffer(w.Ino) || !w.Append && wb.driven(n, w)
 }
 
 // driven reports whether a write of a file that is held exclusively must not wait: the
 // kernel is told to forget its pages. It writes the dirty ones then, and for a recall it
 // waits for all others that are being written.
-func (c *Client) driven(n *node, w *WriteFile) bool {
-	return n.lease == meta.LeaseWrite && (c.recalling(n.ino) || w.Writeback && c.invalidating(n.ino))
+func (wb *writeBack) driven(n *node, w *WriteFile) bool {
+	return n.lease == meta.LeaseWrite && (wb.c.notify.recalling(n.ino) || w.Writeback && wb.c.notify.invalidating(n.ino))
 }
 
-// roomFor buffers a write when there is room. What a recall waits for does not
+// bufferOrWait buffers a write when there is room. What a recall waits for does not
 // wait for that.
-func (c *Client) roomFor(r *request) {
-	b := &c.buf
-	n := c.nodeOf(r.write.Ino)
+func (wb *writeBack) bufferOrWait(r *request) {
+	b := &wb.buf
+	n := wb.c.leases.nodeOf(r.write.Ino)
 	switch {
-	case c.driven(n, r.write):
-		c.buffer(r)
-	case len(b.room) > 0 || !c.fits(len(r.write.Data)) || c.stalled():
-		b.room = append(b.room, r)
+	case wb.driven(n, r.write):
+		wb.buffer(r)
+	case len(b.blocked) > 0 || !wb.fits(len(r.write.Data)) || wb.stalled():
+		b.blocked = append(b.blocked, r)
 	default:
-		c.buffer(r)
+		wb.buffer(r)
 	}
 }
 
 // fits reports whether n more bytes may be held. One write of any size fits
 // into an empty buffer.
-func (c *Client) fits(n int) bool {
-	return c.buf.held == 0 || c.buf.held+n+segmentCost <= c.cfg.MaxDirty
+func (wb *writeBack) fits(n int) bool {
+	return wb.buf.held == 0 || wb.buf.held+n+segmentCost <= wb.c.cfg.MaxDirty
 }
 
 // stalled reports whether the oldest data under way is so for too long.
-func (c *Client) stalled() bool {
-	e := c.buf.queue.Front()
-	return e != nil && e.Value.(*part).taken+stallAge < c.now
+func (wb *writeBack) stalled() bool {
+	e := wb.buf.queue.Front()
+	return e != nil && e.Value.(*part).taken+stallAge < wb.c.now
 }
 
 // admit lets waiting writes in, first come first served, and keeps the data
 // moving: at most half the bound may lie untaken, and none while writes wait
 // and nothing is under way.
-func (c *Client) admit() {
-	b := &c.buf
-	for len(b.room) > 0 && (b.room[0].done || c.fits(len(b.room[0].write.Data)) && !c.stalled()) {
-		r := shift(&b.room)
+func (wb *writeBack) admit() {
+	b := &wb.buf
+	for len(b.blocked) > 0 && (b.blocked[0].done || wb.fits(len(b.blocked[0].write.Data)) && !wb.stalled()) {
+		r := shift(&b.blocked)
 		switch {
 		case r.done:
-		case c.bufferable(r.write):
-			c.buffer(r)
+		case wb.bufferable(r.write):
+			wb.buffer(r)
 		default:
-			c.leasedWrite(r) // the lease went meanwhile
+			wb.leasedWrite(r) // the lease went meanwhile
 		}
 	}
 	for e := b.aged.Front(); e != nil; e = b.aged.Front() {
-		if b.untaken <= c.cfg.MaxDirty/2 && (len(b.room) == 0 || b.parts > 0) {
+		if b.untaken <= wb.c.cfg.MaxDirty/2 && (len(b.blocked) == 0 || b.parts > 0) {
 			break
 		}
-		c.takeAll(e.Value.(*file))
+		wb.takeAll(e.Value.(*file))
 	}
 }
 
 // buffer takes a write into the buffer.
-func (c *Client) buffer(r *request) {
+func (wb *writeBack) buffer(r *request) {
 	w := r.write
-	f := c.fileOf(w.Ino)
+	f := wb.fileOf(w.Ino)
 	if f.lost != nil {
-		c.answer(r, nil, f.lost)
+		wb.c.answer(r, nil, f.lost)
 		return
 	}
-	first, ok := c.writeLocal(f, r)
+	first, ok := wb.writeLocal(f, r)
 	if !ok {
 		return
 	}
@@ -152,28 +180,28 @@ func (c *Client) buffer(r *request) {
 	for off, data := w.Off, w.Data; len(data) > 0; {
 		n := int(min(f.dirty.chunk-off%f.dirty.chunk, uint64(len(data))))
 		if f.aged == nil {
-			f.since = c.now
-			f.aged = c.buf.aged.PushBack(f)
+			f.since = wb.c.now
+			f.aged = wb.buf.aged.PushBack(f)
 		}
 		f.seq++
 		f.joinWriter(&f.cred, &f.kill, w.Cred, w.KillPriv)
 		before := f.dirty.cost()
 		f.dirty.put(off, data[:n], f.seq)
-		c.buf.held += f.dirty.cost() - before
-		c.buf.untaken += f.dirty.cost() - before
+		wb.buf.held += f.dirty.cost() - before
+		wb.buf.untaken += f.dirty.cost() - before
 		if f.dirty.full(off) {
-			c.takeChunk(f, off)
+			wb.takeChunk(f, off)
 		}
 		off, data = off+uint64(n), data[n:]
 	}
 	r.write = nil
 	if !w.Sync {
-		c.answer(r, &meta.AttrResult{Attr: c.ownAttr(f), Off: w.Off}, nil)
+		wb.c.answer(r, &meta.AttrResult{Attr: wb.ownAttr(f), Off: w.Off}, nil)
 		return
 	}
-	c.afterPublish(w.Ino, r, func(err error) {
+	wb.afterPublish(w.Ino, r, func(err error) {
 		if !r.done {
-			c.answer(r, &meta.AttrResult{Attr: c.ownAttr(f), Off: w.Off}, c.reportSync(w.Ino, err))
+			wb.c.answer(r, &meta.AttrResult{Attr: wb.ownAttr(f), Off: w.Off}, wb.reportSync(w.Ino, err))
 		}
 	})
 }
@@ -181,16 +209,16 @@ func (c *Client) buffer(r *request) {
 // writeLocal makes a write part of the truth about a file that is held
 // exclusively, and returns the number of its first piece: numbers are the
 // times of the pieces. It is not ok if the write went another way.
-func (c *Client) writeLocal(f *file, r *request) (first uint64, ok bool) {
-	w, at := r.write, c.nodeOf(f.ino)
+func (wb *writeBack) writeLocal(f *file, r *request) (first uint64, ok bool) {
+	w, at := r.write, wb.c.leases.nodeOf(f.ino)
 	// The servers take a writer's privileges away by the same rule.
 	w.KillPriv = w.KillPriv || w.Cred.UID != 0
 	f.mapped = f.mapped || w.Writeback
-	now := max(c.stamp(at), int64(f.seq)+1)
+	now := max(wb.c.leases.stamp(at), int64(f.seq)+1)
 	if !at.attrOK {
 		// Driven out while nothing is known. It cannot be refused: a recall waits
 		// for it. So a full drive may take this much more.
-		c.spend(uint64(len(w.Data)))
+		wb.c.credit.spend(uint64(len(w.Data)))
 		return uint64(now), true
 	}
 	if f.dirty.bytes == 0 && f.placed == len(f.parts) {
@@ -199,7 +227,7 @@ func (c *Client) writeLocal(f *file, r *request) (first uint64, ok bool) {
 	if w.Append {
 		w.Off = at.attr.Size
 		if w.Off > meta.MaxSize-uint64(len(w.Data)) {
-			c.answer(r, nil, errs.E("write", errs.FileTooLarge, "", nil))
+			wb.c.answer(r, nil, errs.E("write", errs.FileTooLarge, "", nil))
 			return 0, false
 		}
 	}
@@ -217,8 +245,8 @@ func (c *Client) writeLocal(f *file, r *request) (first uint64, ok bool) {
 	if at.attr.Bytes == at.attr.Size && w.Off <= at.attr.Size && !at.guess {
 		cost = after - at.attr.Bytes
 	}
-	if !(w.Writeback && c.driven(at, w)) && !c.spend(cost) {
-		c.appendFile(r)
+	if !(w.Writeback && wb.driven(at, w)) && !wb.c.credit.spend(cost) {
+		wb.appendFile(r)
 		return 0, false
 	}
 	if w.KillPriv {
