@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,7 +23,7 @@ import (
 	"agentdrive/bench/cluster"
 )
 
-var maintenanceBlocks = flag.Int("maintenance.blocks", 10_000, "blocks of the smaller cluster in BenchmarkMaintenanceMemory")
+var maintenanceBlocks = flag.Int("maintenance.blocks", 5_000, "blocks of the smaller cluster in BenchmarkMaintenanceMemory")
 
 // The benchmarks of this file run once, with -benchtime 1x.
 
@@ -54,16 +53,19 @@ func (g *growing) emptyChunkServer() {
 	g.c.Eventually("the repair", func() bool { return g.repairBacklog() > 0 })
 }
 
-var backlogMetric = regexp.MustCompile(`(?m)^agentdrive_repair_backlog_copies\{.*\} (\S+)$`)
-
-func (g *growing) repairBacklog() float64 {
-	m := backlogMetric.FindStringSubmatch(g.metrics(cluster.Meta, 1))
-	n, err := strconv.ParseFloat(m[1], 64)
-	if err != nil {
-		g.t.Fatal(err)
-	}
+// metric returns a value of group 1 on metadata server 1.
+func (g *growing) metric(name string) float64 {
+	r, err := http.Get("http://" + g.address(cluster.Meta, 1) + "/metrics")
+	noError(g.t, err)
+	defer r.Body.Close()
+	text, err := io.ReadAll(r.Body)
+	noError(g.t, err)
+	n, err := strconv.ParseFloat(valuesOf(string(text))[name+`{group="1"}`], 64)
+	noError(g.t, err)
 	return n
 }
+
+func (g *growing) repairBacklog() float64 { return g.metric("agentdrive_repair_backlog_copies") }
 
 func (g *growing) awaitRepair() (took time.Duration) {
 	start := time.Now()
@@ -78,7 +80,7 @@ func median(values []float64) float64 { return slices.Sorted(slices.Values(value
 // BenchmarkRepair refills an emptied chunk server, with and without a writer. Rates
 // count the bytes of the blocks, not those of their shards.
 func BenchmarkRepair(b *testing.B) {
-	const size, rounds = 1024, 3
+	const size, rounds = 512, 3
 	for name, servers := range map[string]int{"copies": 3, "4+2": 6} {
 		b.Run(name, func(b *testing.B) {
 			g := startChunkServers(b, servers)
@@ -88,10 +90,8 @@ func BenchmarkRepair(b *testing.B) {
 			if servers == 6 {
 				g.do("drive", "set", "demo", "--erasure", name, "--cold-after", "1s")
 				g.slowly("status", "--wait", "--for", "balanced", "--timeout", "5m")
-				g.c.Eventually("deletion of the copies", func() bool { return g.storedBytes() < 2*size*mib })
-				time.Sleep(3 * time.Second)
+				g.c.Eventually("deletion of the copies", func() bool { return g.storedBytes() < size*mib*151/100 })
 			}
-			stored := g.storedBytes()
 			var repair, write, busy []float64
 			for range rounds {
 				g.emptyChunkServer()
@@ -110,7 +110,6 @@ func BenchmarkRepair(b *testing.B) {
 			b.Logf("MiB/s: write %.0f, repair %.0f, write during repair %.0f", write, repair, busy)
 			b.ReportMetric(median(repair)/median(write), "repair/write")
 			b.ReportMetric(median(busy)/median(write), "busy/idle")
-			b.ReportMetric(float64(stored)/(size*mib), "stored/byte")
 		})
 	}
 }
@@ -185,17 +184,4 @@ func BenchmarkMaintenanceMemory(b *testing.B) {
 		g.emptyChunkServer()
 		b.ReportMetric(peakMiB(server, func() { b.Log("repair took", g.awaitRepair()) }), fmt.Sprint("repair-MiB@", blocks))
 	}
-}
-
-func (g *growing) metrics(role string, id int) string {
-	r, err := http.Get("http://" + g.address(role, id) + "/metrics")
-	if err != nil {
-		g.t.Fatal(err)
-	}
-	defer r.Body.Close()
-	text, err := io.ReadAll(r.Body)
-	if err != nil {
-		g.t.Fatal(err)
-	}
-	return string(text)
 }

@@ -75,3 +75,10 @@ func (s *minioServer) objects(prefix string) (list []minio.ObjectInfo) {
 	}
 	return list
 }
+
+func totalSize(objects []minio.ObjectInfo) (size int64) {
+	for _, o := range objects {
+		size += o.Size
+	}
+	return size
+}

@@ -166,6 +166,16 @@ func (m *memory) Drive(_ context.Context, name string) (Drive, error) {
 	return d, nil
 }
 
+func (m *memory) SetTiers(ctx context.Context, name string, call meta.TiersCall) (Drive, error) {
+	d, err := m.Drive(ctx, name)
+	policy := meta.TierPolicy{Erasure: *call.Erasure, Bucket: *call.Bucket}
+	if call.ColdAfter != nil {
+		policy.ColdAfter = *call.ColdAfter
+	}
+	d.Tiers = NewTiers(&meta.TierUse{Policy: policy})
+	return d, err
+}
+
 func (m *memory) SetQuota(ctx context.Context, name string, q Quota) (Drive, error) {
 	d, err := m.Drive(ctx, name)
 	if err != nil {
