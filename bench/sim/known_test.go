@@ -44,7 +44,7 @@ var knownSeeds = map[string]uint64{
 	"wait-for-own-write":      12,
 	"attr-beside-change":      4294967315,
 	"attr-beside-setattr":     4294967297,
-	"log-before-reply":        82,
+	"log-before-reply":        1752,
 	"notify-alone":            4294967299,
 	"S1-no-wait":              4294967296,
 	"S1-no-recheck":           4294967344,
