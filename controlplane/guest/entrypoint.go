@@ -2,6 +2,7 @@ package guest
 
 import (
 	"maps"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -19,11 +20,14 @@ type entrypointState struct {
 }
 
 func (h *Handler) entrypointStatus(c *call) error {
-	open, err := sockets.Listening()
-	if err != nil {
-		return err
+	status := node.CommandStatus{Absent: h.entry.attempted.Load()}
+	if os.Getenv("PORT") != "" { // only servers need this, and the kernel scans all of the host's sockets
+		open, err := sockets.Listening()
+		if err != nil {
+			return err
+		}
+		status.Ports = slices.Sorted(maps.Keys(open))
 	}
-	status := node.CommandStatus{Absent: h.entry.attempted.Load(), Ports: slices.Sorted(maps.Keys(open))}
 	if p, err := h.processes.Find(entrypoint); err == nil {
 		status.Absent, status.Started, status.Exited = false, true, !isOpen(p.Ended())
 		status.ExitCode = p.Info().ExitCode

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"agentdrive/controlplane/internal/relay"
 	"agentdrive/internal/errs"
 )
 
@@ -70,7 +71,7 @@ func newPortProxy() http.Handler {
 			// Shorter than the delay of standby: servers close idle connections as they wake.
 			IdleConnTimeout: 10 * time.Second,
 		},
-		FlushInterval: -1, // streams pass at once
+		FlushInterval: relay.FlushInterval, BufferPool: relay.Buffers{},
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			if r.Context().Err() != nil {
 				abortOn(err) // the client is gone

@@ -126,6 +126,12 @@ type Runtime interface {
 	Dial(ctx context.Context, id string) (net.Conn, error)
 }
 
+// Finder is implemented by a Runtime that can describe one sandbox without listing all.
+type Finder interface {
+	// Find returns errs.NotExist for an unknown sandbox.
+	Find(id string) (State, error)
+}
+
 // DriveMount is a drive in a sandbox.
 type DriveMount struct {
 	Drive     string // name

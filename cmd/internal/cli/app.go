@@ -48,6 +48,9 @@ func (a *App) Run(ctx context.Context, args []string) int {
 }
 
 func (a *App) run(ctx context.Context, args []string) error {
+	if len(args) == 1 && args[0] == guestCommand().Name {
+		return runGuest(ctx, a, nil) // every sandbox would pay for building the command tree
+	}
 	c, in, err := a.parse(args)
 	if c == nil {
 		return err

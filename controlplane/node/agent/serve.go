@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"agentdrive/controlplane/internal/relay"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
@@ -51,7 +52,7 @@ type sandboxKey struct{}
 func newProxy(runtime node.Runtime) *proxy {
 	p := &proxy{}
 	p.reverse = httputil.ReverseProxy{
-		FlushInterval: -1, // streams are passed on as they come
+		FlushInterval: relay.FlushInterval, BufferPool: relay.Buffers{},
 		Rewrite: func(r *httputil.ProxyRequest) {
 			// Connections are kept by host: it names the sandbox.
 			r.Out.URL.Scheme, r.Out.URL.Host = "http", r.In.Context().Value(sandboxKey{}).(string)

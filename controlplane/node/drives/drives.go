@@ -142,6 +142,13 @@ func unknown(sandbox string) error {
 
 // pid finds the first process of a sandbox; 0: it does not run.
 func (d *Drives) pid(ctx context.Context, sandbox string) (int, error) {
+	if finder, ok := d.cfg.Sandboxes.(node.Finder); ok {
+		s, err := finder.Find(sandbox)
+		if errs.Is(err, errs.NotExist) {
+			return 0, nil
+		}
+		return s.PID, err
+	}
 	all, err := d.cfg.Sandboxes.List(ctx)
 	if err != nil {
 		return 0, err

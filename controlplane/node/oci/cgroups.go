@@ -72,8 +72,7 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// emptyCgroups kills what a crashed start left in a sandbox's groups, and removes
-// them.
+// emptyCgroups kills the processes in a sandbox's groups, and removes the groups.
 func emptyCgroups(ctx context.Context, id string) error {
 	for _, dir := range groups(filepath.Join(cgroupParent, id)) {
 		for {

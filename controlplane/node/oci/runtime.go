@@ -294,12 +294,12 @@ func (r *Runtime) Delete(ctx context.Context, id string) error {
 // erase ends a sandbox, whole or half made, and takes away all it had. It can be
 // repeated when it fails: the record goes last.
 func (r *Runtime) erase(ctx context.Context, id string, rec record) error {
-	out, err := exec.CommandContext(ctx, r.runc, "--root", r.runcRoot(), "delete", "--force", id).CombinedOutput()
-	if err != nil {
-		return errs.E("sandbox.delete", errs.IO, string(out), err)
-	}
+	// This is all that `runc delete` does here, without its process and its 100 ms polls.
 	if err := emptyCgroups(ctx, id); err != nil {
 		return err
+	}
+	if err := os.RemoveAll(filepath.Join(r.runcRoot(), id)); err != nil {
+		return errs.E("sandbox.delete", errs.IO, "", err)
 	}
 	if r.cfg.Egress != nil {
 		r.cfg.Egress.Remove(id)
@@ -345,6 +345,18 @@ func (r *Runtime) List(ctx context.Context) ([]node.State, error) {
 		states = append(states, r.state(rec))
 	}
 	return states, nil
+}
+
+// Find implements node.Finder.
+func (r *Runtime) Find(id string) (node.State, error) {
+	if !validID.MatchString(id) {
+		return node.State{}, errs.E("sandbox", errs.NotExist, "no sandbox "+id, nil)
+	}
+	rec, err := r.read(id)
+	if errors.Is(err, fs.ErrNotExist) {
+		return node.State{}, errs.E("sandbox", errs.NotExist, "no sandbox "+id, nil)
+	}
+	return r.state(rec), err
 }
 
 // Dial implements node.Runtime.
