@@ -88,6 +88,7 @@ type Handler struct {
 	uploads   uploads
 	monitors  monitors
 	entry     entrypointState
+	announced *announcedMounts
 	terminals terminal.Sessions
 	mcp       func() http.Handler
 	ports     http.Handler // the proxy to servers in the sandbox
@@ -111,7 +112,7 @@ func NewHandler(cfg Config) (*Handler, error) {
 	h.processes = process.NewManager(h.children, cfg.Shell, process.DefaultLogLimit)
 	h.engine = search.New(h.children)
 	h.terminals.Children, h.mcp = h.children, sync.OnceValue(h.newMCP)
-	h.routes = h.table()
+	h.routes, h.announced = h.table(), newAnnouncedMounts(cfg.Work.Mounts)
 	return h, nil
 }
 

@@ -74,8 +74,12 @@ func (h *Handler) startWork(ctx context.Context) error {
 	if _, err := process.FindUser(h.cfg.Work.User); err != nil {
 		return err
 	}
+	await := awaitMounts
+	if h.cfg.Work.GVisor {
+		await = h.announced.await
+	}
 	go func() {
-		err := awaitMounts(ctx, h.cfg.Work.Mounts)
+		err := await(ctx, h.cfg.Work.Mounts)
 		if err == nil {
 			err = h.startCommand()
 		}

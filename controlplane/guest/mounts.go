@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"os"
+	"path"
 	"slices"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -45,4 +47,39 @@ func awaitMounts(ctx context.Context, paths []string) error {
 		}
 	}
 	return nil
+}
+
+// announcedMounts takes the place of awaitMounts under gVisor.
+type announcedMounts struct {
+	mu      sync.Mutex
+	missing []string
+	all     chan struct{} // closed when none is missing
+}
+
+func newAnnouncedMounts(paths []string) *announcedMounts {
+	return &announcedMounts{missing: slices.Clone(paths), all: make(chan struct{})}
+}
+
+func (m *announcedMounts) await(ctx context.Context, _ []string) error {
+	select {
+	case <-m.all:
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}
+
+func (h *Handler) noteMounted(c *call) error {
+	var paths []string
+	if err := c.body(&paths); err != nil {
+		return err
+	}
+	m := h.announced
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	before := len(m.missing)
+	m.missing = slices.DeleteFunc(m.missing, func(p string) bool { return slices.Contains(paths, path.Clean(p)) })
+	if before > 0 && len(m.missing) == 0 {
+		close(m.all)
+	}
+	return c.reply(map[string]int{"missing": len(m.missing)})
 }

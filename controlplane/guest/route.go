@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"strings"
 
+	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
 
@@ -31,6 +32,7 @@ func (h *Handler) table() []route {
 		{"GET", "/health", h.health},
 		{"GET", "/entrypoint", h.entrypointStatus},
 		{"GET", "/entrypoint/output", h.entrypointOutput},
+		{"POST", node.MountedPath, h.noteMounted},
 
 		{"GET", "/filesystem-multipart", h.listUploads},
 		{"POST", "/filesystem-multipart/initiate/*", h.initiateUpload},

@@ -25,7 +25,13 @@ type Work struct {
 	Mounts []string
 	// StdioMCP is as in Spec.
 	StdioMCP bool `json:",omitempty"`
+	// GVisor means that the process inherits no socket and cannot see mounts being
+	// made, so the host announces them at MountedPath.
+	GVisor bool `json:",omitempty"`
 }
+
+// MountedPath is the route of the sandbox API that takes a JSON array of mount paths.
+const MountedPath = "/entrypoint/mounted"
 
 // Variable returns w as an environment variable, NAME=VALUE, for TakeWork.
 func (w Work) Variable() (string, error) {

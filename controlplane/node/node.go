@@ -109,7 +109,8 @@ type State struct {
 // change, so they are resolved inside its root (openat2, RESOLVE_IN_ROOT). Its
 // ids 0 to 65535 are a range of the host's of its own: mounts are id-mapped with
 // its user namespace, and mount points are made as its root. All its mounts go
-// with its last process.
+// with its last process. Under gVisor, State.PID is the file server, for which the
+// same holds.
 type Runtime interface {
 	// Start makes a sandbox run and returns when its API answers. A second
 	// Start of the same ID returns the state of the first.

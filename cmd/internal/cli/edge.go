@@ -2,6 +2,7 @@ package cli
 
 import (
 	"net/url"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -69,4 +70,18 @@ func defaultStandby(in *Input, d cluster.Dir) {
 	if _, err := cluster.Load(d); errs.Is(err, errs.NotExist) && in.text("standby-after") == "" {
 		in.values["standby-after"] = "15s"
 	}
+}
+
+func readRuntime(in *Input, c *plane.Config) error {
+	switch name := strings.ToLower(strings.TrimSpace(in.text("sandbox-runtime"))); name {
+	case "runc":
+	case "runsc", "gvisor":
+		c.GVisor = true
+		if _, err := exec.LookPath("runsc"); err != nil {
+			return usage("--sandbox-runtime %s: runsc is not in PATH; install gVisor, or use runc", name)
+		}
+	default:
+		return usage(`--sandbox-runtime: %.40q is not a runtime; use "runc" or "runsc"`, name)
+	}
+	return nil
 }

@@ -25,18 +25,15 @@ func guestCommand() *Command {
 
 func runGuest(ctx context.Context, a *App, _ *Input) error {
 	runtime.MemProfileRate = 0 // guests are not profiled, and sampling costs memory in every sandbox
-	file := os.NewFile(oci.ListenFD, "api")
-	l, err := net.FileListener(file) // a copy
-	if err != nil {
-		return errs.E("guest", errs.Usage, "no listening socket was inherited", err).
-			WithHint("this internal command runs only inside a sandbox")
-	}
-	if err := file.Close(); err != nil {
-		return errs.E("guest", errs.IO, "", err)
-	}
 	work, err := node.TakeWork()
 	if err != nil {
 		return err
+	}
+	var l net.Listener
+	if !work.GVisor {
+		if l, err = inheritedListener(); err != nil {
+			return err
+		}
 	}
 	self, err := os.Executable()
 	if err != nil {
@@ -50,6 +47,17 @@ func runGuest(ctx context.Context, a *App, _ *Input) error {
 			{Listen: node.InsideGateway, Socket: path.Join(node.InsideDir, node.GatewaySocket)},
 		},
 	})
+}
+
+func inheritedListener() (net.Listener, error) {
+	file := os.NewFile(oci.ListenFD, "api")
+	defer file.Close()
+	l, err := net.FileListener(file) // a copy
+	if err != nil {
+		return nil, errs.E("guest", errs.Usage, "no listening socket was inherited", err).
+			WithHint("this internal command runs only inside a sandbox")
+	}
+	return l, nil
 }
 
 // mcpBridgeCommand runs in the instances of functions with the stdio transport.

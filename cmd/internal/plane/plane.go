@@ -45,6 +45,8 @@ type Config struct {
 	MaxLifetime string `json:"max_lifetime,omitempty"`
 	// NoNetAdmin refuses sandboxes that would administer their network.
 	NoNetAdmin bool `json:"no_net_admin,omitempty"`
+	// GVisor starts new sandboxes with runsc.
+	GVisor bool `json:"gvisor,omitempty"`
 	// PreviewDomains are those of previews' host names; the first is the default.
 	PreviewDomains []string `json:"preview_domains,omitempty"`
 	// TLSCert and TLSKey are the PEM files of the TLS listeners.

@@ -73,7 +73,7 @@ func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog,
 	if err := settings.WriteFiles(inside); err != nil {
 		return nil, err
 	}
-	cfg := oci.Config{Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"}, Inside: inside, Env: settings.Env, NoNetAdmin: c.Config.NoNetAdmin}
+	cfg := oci.Config{Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"}, Inside: inside, Env: settings.Env, NoNetAdmin: c.Config.NoNetAdmin, GVisor: c.Config.GVisor}
 	if os.Geteuid() == 0 { // otherwise the runtime says what is missing
 		if cfg.Network, err = network.Open(network.Config{Owner: string(c.Data), Allow: settings.FirewallExceptions()}); err != nil {
 			cfg.NoNetwork = err.Error()

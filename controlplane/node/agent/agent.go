@@ -81,7 +81,10 @@ func (a *Agent) Start(ctx context.Context, s node.Spec) (node.State, error) {
 			return st, err
 		}
 	}
-	return st, a.drives.Restore(ctx, s.ID)
+	if err := a.drives.Restore(ctx, s.ID); err != nil {
+		return st, err
+	}
+	return st, a.announceMounts(ctx, s.ID, remembered...)
 }
 
 // Delete implements node.Agent. It fails and deletes nothing while what the

@@ -94,6 +94,9 @@ func (a *Agent) postMount(id string, w http.ResponseWriter, r *http.Request) {
 	if err = a.fillOwner(ctx, id, &m); err == nil {
 		err = a.drives.Mount(ctx, id, m)
 	}
+	if err == nil {
+		err = a.announceMounts(ctx, id, m.MountPath)
+	}
 	if err != nil {
 		failMount(w, q.MountPath, err)
 		return

@@ -45,6 +45,8 @@ const (
 	processesEachMiB = 2
 )
 
+const pingGroups = "net.ipv4.ping_group_range"
+
 const maxCPUShares = 1 << 18 // the kernel's limit
 
 func pointer[T any](v T) *T { return &v }
@@ -53,7 +55,7 @@ func pointer[T any](v T) *T { return &v }
 func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 	first := uint32(l.firstID())
 	ids := []specs.LinuxIDMapping{{ContainerID: 0, HostID: first, Size: idsEach}}
-	work, err := node.Work{Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, StdioMCP: l.spec.StdioMCP}.Variable()
+	work, err := node.Work{Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, StdioMCP: l.spec.StdioMCP, GVisor: l.gvisor}.Variable()
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +87,7 @@ func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 			CgroupsPath: "/" + cgroupParent + "/" + l.spec.ID,
 			Resources:   l.limits(),
 			Sysctl: map[string]string{ // ping without raw sockets, low ports for everybody
-				"net.ipv4.ping_group_range": "0 65535", "net.ipv4.ip_unprivileged_port_start": "0",
+				pingGroups: "0 65535", "net.ipv4.ip_unprivileged_port_start": "0",
 			},
 			MaskedPaths: masked, ReadonlyPaths: readonly,
 		},

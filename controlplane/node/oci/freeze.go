@@ -66,7 +66,7 @@ func (r *Runtime) Freeze(id string) (bool, error) {
 		return false, err
 	}
 	group := unifiedGroup(id)
-	if busy, err := hasOpenDriveFile(group, rec.PID); busy || err != nil {
+	if busy, err := mayHoldLock(group, rec); busy || err != nil {
 		return false, err
 	}
 	if err := setControl(group, "cgroup.freeze", "1"); err != nil {
@@ -75,7 +75,7 @@ func (r *Runtime) Freeze(id string) (bool, error) {
 	if !awaitFrozen(group) {
 		return false, r.Thaw(id)
 	}
-	if busy, err := hasOpenDriveFile(group, rec.PID); busy || err != nil { // opened since the first look
+	if busy, err := mayHoldLock(group, rec); busy || err != nil { // opened since the first look
 		return false, errors.Join(err, r.Thaw(id))
 	}
 	swapOut(id)
@@ -89,6 +89,14 @@ func awaitFrozen(group string) bool {
 		}
 	}
 	return false
+}
+
+// mayHoldLock is false under gVisor, whose locks never reach a drive.
+func mayHoldLock(group string, rec record) (bool, error) {
+	if rec.Gofer != 0 {
+		return false, nil
+	}
+	return hasOpenDriveFile(group, rec.PID)
 }
 
 // hasOpenDriveFile reads only /proc, so it sends no request to a drive.

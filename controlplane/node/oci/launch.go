@@ -14,6 +14,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
 	"agentdrive/controlplane/node"
@@ -22,15 +23,17 @@ import (
 
 // launch puts one sandbox together and starts it.
 type launch struct {
-	r     *Runtime
-	spec  node.Spec
-	image node.Image
-	slot  int
-	lower string // the image, mounted
+	r      *Runtime
+	spec   node.Spec
+	image  node.Image
+	slot   int
+	lower  string // the image, mounted
+	gvisor bool
 
-	log  *os.File // output of the OCI runtime and the first process
-	pid  int      // of the first process
-	born string
+	gofer int      // see findGofer
+	log   *os.File // output of the OCI runtime and the first process
+	pid   int      // of the first process
+	born  string
 }
 
 func (l *launch) firstID() int { return firstID + l.slot*idsEach }
@@ -75,11 +78,6 @@ func (l *launch) run(ctx context.Context) error {
 	if l.log, err = os.OpenFile(filepath.Join(filepath.Dir(root), "log"), os.O_CREATE|os.O_RDWR|os.O_APPEND, 0o600); err != nil {
 		return errs.E("sandbox.start", errs.IO, "", err)
 	}
-	listener, err := listen(spaces.net, l.r.path(l.spec.ID))
-	if err != nil {
-		return errs.E("sandbox.start", errs.IO, "open its socket", err)
-	}
-	defer listener.Close()
 	config, err := l.config(root, spaces)
 	if err != nil {
 		return errs.E("sandbox.start", errs.Invalid, "", err)
@@ -95,11 +93,27 @@ func (l *launch) run(ctx context.Context) error {
 	}
 	// The configuration contains secrets, and runc needs it only to start.
 	defer os.Remove(filepath.Join(l.r.path(l.spec.ID), "config.json"))
-	return l.runc(ctx, config, listener)
+	if l.gvisor {
+		return l.runsc(ctx, config, spaces)
+	}
+	return l.runc(ctx, config, spaces)
 }
 
-// runc starts the sandbox and notes its first process.
-func (l *launch) runc(ctx context.Context, config any, listener *os.File) error {
+func (l *launch) runc(ctx context.Context, config *specs.Spec, spaces *namespaces) error {
+	dir := l.r.path(l.spec.ID)
+	listener, err := listen(spaces.net, dir)
+	if err != nil {
+		return errs.E("sandbox.start", errs.IO, "open its socket", err)
+	}
+	defer listener.Close()
+	cmd := exec.CommandContext(ctx, l.r.runc, "--root", l.r.runcRoot(),
+		"run", "--detach", "--bundle", dir, "--pid-file", filepath.Join(dir, "pid"), "--preserve-fds", "1", l.spec.ID)
+	cmd.ExtraFiles = []*os.File{listener} // ListenFD
+	return l.start(cmd, config)
+}
+
+// start runs the OCI runtime and notes the sandbox's first process.
+func (l *launch) start(cmd *exec.Cmd, config *specs.Spec) error {
 	dir := l.r.path(l.spec.ID)
 	text, err := json.Marshal(config)
 	if err != nil {
@@ -109,12 +123,9 @@ func (l *launch) runc(ctx context.Context, config any, listener *os.File) error 
 		return errs.E("sandbox.start", errs.IO, "", err)
 	}
 	pidFile := filepath.Join(dir, "pid")
-	cmd := exec.CommandContext(ctx, l.r.runc, "--root", l.r.runcRoot(),
-		"run", "--detach", "--bundle", dir, "--pid-file", pidFile, "--preserve-fds", "1", l.spec.ID)
-	cmd.ExtraFiles = []*os.File{listener} // ListenFD
 	cmd.Stdout, cmd.Stderr = l.log, l.log
 	if err := cmd.Run(); err != nil {
-		return errs.E("sandbox.start", errs.IO, "runc: "+l.output(), err)
+		return errs.E("sandbox.start", errs.IO, filepath.Base(cmd.Path)+": "+l.output(), err)
 	}
 	pid, err := os.ReadFile(pidFile)
 	if err != nil {

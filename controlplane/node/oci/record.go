@@ -14,11 +14,13 @@ import (
 
 // record is what the disk knows of a sandbox: sandboxes/ID/record.json.
 type record struct {
-	ID      string
-	Phase   node.Phase // Starting until everything is there
-	Slot    int        // see slots.go; -1: none
-	PID     int
-	Born    string // start time of PID in the kernel's clock: numbers are used again
+	ID    string
+	Phase node.Phase // Starting until everything is there
+	Slot  int        // see slots.go; -1: none
+	PID   int
+	Born  string // start time of PID in the kernel's clock: numbers are used again
+	// Gofer is the file server of a gVisor sandbox, whose kernel is PID; otherwise 0.
+	Gofer   int `json:",omitempty"`
 	Weaker  []string
 	Started time.Time
 }
@@ -72,6 +74,9 @@ func (r *Runtime) write(rec record) error {
 // state says what became of a recorded sandbox.
 func (r *Runtime) state(rec record) node.State {
 	s := node.State{ID: rec.ID, Phase: rec.Phase, PID: rec.PID, Isolation: node.IsolationContainer, Weaker: rec.Weaker, Started: rec.Started}
+	if rec.Gofer != 0 {
+		s.PID, s.Isolation = rec.Gofer, node.IsolationGVisor
+	}
 	if s.Phase == node.Running && born(rec.PID) != rec.Born {
 		s.Phase, s.PID, s.Reason = node.Failed, 0, "its init process exited"
 		if killed := oomKills(rec.ID); killed > 0 {

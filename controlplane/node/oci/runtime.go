@@ -53,6 +53,8 @@ type Config struct {
 	Env []node.Env
 	// NoNetAdmin refuses sandboxes with node.Spec.NetAdmin.
 	NoNetAdmin bool
+	// GVisor starts sandboxes with runsc. Toolboxes still use runc.
+	GVisor bool
 }
 
 // ListenFD is the descriptor of the API's listening socket in a sandbox.
@@ -61,7 +63,9 @@ const ListenFD = 3
 // Runtime implements node.Runtime.
 type Runtime struct {
 	cfg         Config
-	runc        string   // path
+	runc        string // path
+	runsc       string // path; "" unless cfg.GVisor
+	runscFlags  []string
 	controllers []string // see limits
 	weaker      []string // about this host
 	lock        *os.File
@@ -99,6 +103,11 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 		return nil, errs.E("sandbox.open", errs.IO, "", err)
 	}
 	r := &Runtime{cfg: cfg, runc: runc, controllers: controllers, weaker: weaker, busy: map[string]chan struct{}{}}
+	if cfg.GVisor {
+		if r.runsc, r.runscFlags, err = findRunsc(ctx); err != nil {
+			return nil, err
+		}
+	}
 	if err := os.MkdirAll(r.path(""), 0o700); err != nil {
 		return nil, errs.E("sandbox.open", errs.IO, "", err)
 	}
@@ -108,7 +117,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	if err := unix.Flock(int(r.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return nil, errs.E("sandbox.open", errs.Locked, cfg.Dir+" is in use by another agent", errors.Join(err, r.lock.Close()))
 	}
-	r.lowers, err = newLowers([]string{cfg.Dir, cfg.Program, runc, cfg.Inside})
+	r.lowers, err = newLowers([]string{cfg.Dir, cfg.Program, runc, r.runsc, cfg.Inside})
 	if err == nil {
 		err = r.recover(ctx)
 	}
@@ -193,7 +202,9 @@ func (r *Runtime) check(s node.Spec) error {
 		return errs.E("sandbox.start", errs.Invalid, "too little memory", nil).WithHint("request at least 64 MiB")
 	case s.NetAdmin && r.cfg.NoNetAdmin:
 		return errs.E("sandbox.start", errs.Unsupported, "network administration is disabled on this host (--no-net-admin); do not enable iptables or tun", nil)
-	case s.Isolation != "" && s.Isolation != node.IsolationContainer:
+	case s.NetAdmin && r.cfg.GVisor:
+		return errs.E("sandbox.start", errs.Unsupported, "sandboxes under gVisor cannot administer their network; do not enable iptables or tun", nil)
+	case s.Isolation != "" && s.Isolation != node.IsolationContainer && (s.Isolation != node.IsolationGVisor || !r.cfg.GVisor):
 		return errs.E("sandbox.start", errs.Unsupported, "unsupported isolation level "+string(s.Isolation), nil).
 			WithHint("request container, or omit it for the strongest available")
 	}
@@ -242,7 +253,7 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	if err != nil {
 		return err
 	}
-	l := launch{r: r, spec: s, image: img, slot: rec.Slot, lower: lower}
+	l := launch{r: r, spec: s, image: img, slot: rec.Slot, lower: lower, gvisor: r.cfg.GVisor}
 	defer func() {
 		if l.log != nil {
 			l.log.Close()
@@ -256,8 +267,11 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	if s.NetAdmin {
 		rec.Weaker = append(rec.Weaker, netAdminNote)
 	}
+	if rec.Gofer = l.gofer; l.gvisor {
+		rec.Weaker = append(rec.Weaker, gvisorNote)
+	}
 	rec.Phase = node.Running
-	if err := r.healthy(ctx, s.ID, l.pid); err != nil {
+	if err := r.healthy(ctx, *rec); err != nil {
 		return l.failure("its API server is not responding", err)
 	}
 	return r.write(*rec)
@@ -374,5 +388,5 @@ func (r *Runtime) Dial(ctx context.Context, id string) (net.Conn, error) {
 	if s := r.state(rec); s.Phase != node.Running {
 		return nil, errs.E("sandbox.dial", errs.Unavailable, id+" is "+string(s.Phase)+": "+s.Reason, nil)
 	}
-	return r.dial(ctx, id, rec.PID)
+	return r.dial(ctx, rec)
 }

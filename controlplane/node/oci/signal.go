@@ -18,6 +18,9 @@ func (r *Runtime) Signal(id string, sig syscall.Signal) (n int, err error) {
 	} else if err != nil {
 		return 0, err
 	}
+	if rec.Gofer != 0 {
+		return r.signalGVisor(rec, sig)
+	}
 	for _, dir := range groups(filepath.Join(cgroupParent, id)) {
 		procs, err := os.ReadFile(filepath.Join(dir, "cgroup.procs"))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -56,15 +56,23 @@ func listen(ns *os.File, dir string) (*os.File, error) {
 	})
 }
 
-func (r *Runtime) dial(ctx context.Context, id string, pid int) (net.Conn, error) {
+func (r *Runtime) dial(ctx context.Context, rec record) (net.Conn, error) {
+	id := rec.ID
 	if ctx.Err() != nil {
 		return nil, errs.E("sandbox.dial", errs.Canceled, "", ctx.Err())
 	}
-	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", pid))
+	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", rec.PID))
 	if err != nil {
 		return nil, errs.E("sandbox.dial", errs.Unavailable, id+" has ended", err)
 	}
 	defer ns.Close()
+	if rec.Gofer != 0 {
+		conn, err := dialGuest(ns)
+		if err != nil {
+			return nil, errs.E("sandbox.dial", errs.Unavailable, id, err)
+		}
+		return conn, nil
+	}
 	file, err := socket(ns, r.path(id), unix.Connect)
 	if err != nil {
 		return nil, errs.E("sandbox.dial", errs.Unavailable, id, err)
@@ -79,10 +87,15 @@ func (r *Runtime) dial(ctx context.Context, id string, pid int) (net.Conn, error
 
 // healthy waits for the first answer of a sandbox's server. The socket listens
 // already, so the request waits in its queue, and fails when the server dies.
-func (r *Runtime) healthy(ctx context.Context, id string, pid int) error {
+func (r *Runtime) healthy(ctx context.Context, rec record) error {
+	if rec.Gofer != 0 {
+		if err := r.awaitGuest(ctx, rec); err != nil {
+			return err
+		}
+	}
 	client := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
-		DialContext:       func(ctx context.Context, _, _ string) (net.Conn, error) { return r.dial(ctx, id, pid) },
+		DialContext:       func(ctx context.Context, _, _ string) (net.Conn, error) { return r.dial(ctx, rec) },
 	}}
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://sandbox/health", nil)
 	if err != nil {
