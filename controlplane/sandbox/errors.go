@@ -34,7 +34,11 @@ func noImage(name string, known []string) error {
 	if len(known) > 0 {
 		have = strings.Join(known, ", ")
 	}
-	return &api.Problem{Status: http.StatusBadRequest, Code: codeImage, Message: fmt.Sprintf("image %.200q not found; available: %s; build or import one with `agentdrive image`", name, have)}
+	fix := "build or import one with `agentdrive image`"
+	if base := strings.TrimSuffix(name, ":latest"); base == "blaxel/jupyter-server" || base == "blaxel/nextjs" {
+		fix = "the operator builds it with `agentdrive image build-base " + base + "`"
+	}
+	return &api.Problem{Status: http.StatusBadRequest, Code: codeImage, Message: fmt.Sprintf("image %.200q not found; available: %s; %s", name, have, fix)}
 }
 
 // sandboxError puts an error of a creation into the form that clients expect

@@ -22,7 +22,8 @@ func imageCommands() []*Command {
 	return []*Command{
 		{
 			Name: "image build-base", Run: runImageBuildBase, Summary: "build the base images",
-			Help:  `Builds blaxel/base-image, blaxel/py-app and blaxel/node from Debian packages, so no container registry is needed. Requires root and mmdebstrap. Existing images are kept; to rebuild one, remove it first with "image rm".`,
+			Help:  `Builds blaxel/base-image, blaxel/py-app and blaxel/node from Debian packages, so no container registry is needed. With names, builds those images instead; blaxel/nextjs also needs an npm registry. Requires root and mmdebstrap. Existing images are kept; to rebuild one, remove it first with "image rm".`,
+			Args:  []Arg{{Name: "NAME", Optional: true, Many: true, Help: "blaxel/jupyter-server or blaxel/nextjs"}},
 			Flags: []Flag{dataFlag},
 		},
 		{
@@ -77,7 +78,7 @@ func runImageBuildBase(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	begin := time.Now()
-	made, err := s.BuildBase(ctx, func(line string) { a.note("%s", line) })
+	made, err := buildImages(ctx, s, in, func(line string) { a.note("%s", line) })
 	if err != nil {
 		return err
 	}
@@ -89,6 +90,28 @@ func runImageBuildBase(ctx context.Context, a *App, in *Input) error {
 	}
 	lines = append(lines, fmt.Sprintf("ready after %.1f s", took.Seconds()))
 	return a.result(map[string]any{"images": out, "seconds": took.Seconds()}, "%s", strings.Join(lines, "\n"))
+}
+
+func buildImages(ctx context.Context, s *image.Store, in *Input, progress image.Progress) (made []node.Image, err error) {
+	if len(in.Args) == 0 {
+		return s.BuildBase(ctx, progress)
+	}
+	d, err := dataDir(in)
+	if err != nil {
+		return nil, err
+	}
+	settings, err := builder.LoadSettings(string(d))
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range in.Args {
+		img, err := s.BuildTemplate(ctx, name, image.Mirrors{Env: settings.Env, CABundle: settings.CABundle()}, progress)
+		if err != nil {
+			return nil, err
+		}
+		made = append(made, img)
+	}
+	return made, nil
 }
 
 func runImageImport(ctx context.Context, a *App, in *Input) error {

@@ -24,13 +24,14 @@ import (
 type recipe struct {
 	refs     []string // its names
 	packages []string // of Debian
+	hook     string   // runs on the host after they are installed, with the root as $1
 }
 
 // The default image has all: programs written for the platform run node and
 // python3 in it. What a sandbox does not use costs it nothing.
 var recipes = []recipe{
-	{[]string{"blaxel/py-app:latest"}, []string{"ca-certificates", "curl", "git", "procps", "ripgrep", "python3", "python3-pip", "python3-venv"}},
-	{[]string{"blaxel/base-image:latest", "blaxel/node:latest"}, []string{"nodejs", "npm"}},
+	{refs: []string{"blaxel/py-app:latest"}, packages: []string{"ca-certificates", "curl", "git", "procps", "ripgrep", "python3", "python3-pip", "python3-venv"}},
+	{refs: []string{"blaxel/base-image:latest", "blaxel/node:latest"}, packages: []string{"nodejs", "npm"}},
 }
 
 // pip lets pip install into the system's own Python: the sandbox is the
@@ -72,7 +73,7 @@ func (s *Store) BuildBase(ctx context.Context, progress Progress) ([]node.Image,
 		return nil, err
 	}
 	for i, refs := range lacking {
-		made, err := s.fromTar(ctx, refs, work, tree(i))
+		made, err := s.fromTar(ctx, node.Image{Env: pip}, refs, work, tree(i))
 		if err != nil {
 			return nil, err
 		}
@@ -88,7 +89,7 @@ func (s *Store) BuildBase(ctx context.Context, progress Progress) ([]node.Image,
 func tree(i int) string { return fmt.Sprintf("%d.tar", i) }
 
 // fromTar makes one image of an archive in work, under each of the names refs.
-func (s *Store) fromTar(ctx context.Context, refs []string, work, name string) (made []node.Image, err error) {
+func (s *Store) fromTar(ctx context.Context, config node.Image, refs []string, work, name string) (made []node.Image, err error) {
 	if len(refs) == 0 {
 		return nil, nil
 	}
@@ -106,7 +107,8 @@ func (s *Store) fromTar(ctx context.Context, refs []string, work, name string) (
 		if err := os.Link(file, link); err != nil {
 			return nil, errs.E("image.base", errs.IO, "", err)
 		}
-		img, err := s.publish(node.Image{Reference: ref, Env: pip}, link)
+		config.Reference = ref
+		img, err := s.publish(config, link)
 		if err != nil {
 			return nil, err
 		}
@@ -122,7 +124,7 @@ var unneeded = []string{
 }
 
 // debootstrap installs the packages of all recipes, one recipe after the other,
-// and archives the root after each.
+// and archives the root after each that has names.
 func debootstrap(ctx context.Context, work string, all []recipe, progress Progress) error {
 	if os.Geteuid() != 0 {
 		return errs.E("image.base", errs.Permission, "building images requires root", nil)
@@ -149,6 +151,12 @@ func debootstrap(ctx context.Context, work string, all []recipe, progress Progre
 	for i, r := range all {
 		if i > 0 {
 			args = append(args, `--customize-hook=chroot "$1" apt-get install --yes --no-install-recommends `+strings.Join(r.packages, " "))
+		}
+		if r.hook != "" {
+			args = append(args, "--customize-hook="+r.hook)
+		}
+		if len(r.refs) == 0 {
+			continue
 		}
 		args = append(args, fmt.Sprintf(`--customize-hook=tar --one-file-system --numeric-owner --xattrs -C "$1" `+
 			`--exclude=./proc --exclude=./sys --exclude=./dev `+ // the host's; a sandbox gets its own
