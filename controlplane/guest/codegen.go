@@ -55,14 +55,25 @@ func (h *Handler) applyEdit(ctx context.Context, path, model, instruction, edit 
 	if err != nil && !errs.Is(err, errs.NotExist) {
 		return out, err
 	}
-	updated, err := provider.Apply(ctx, model, instruction, original, edit)
+	return h.runEdit(ctx, provider, model, pastEdit{path, instruction, edit, original, original})
+}
+
+// runEdit writes the model's result if the file still has the content e.current.
+func (h *Handler) runEdit(ctx context.Context, provider *codemodel.Provider, model string, e pastEdit) (out appliedEdit, err error) {
+	h.edits.remember(e)
+	updated, err := provider.Apply(ctx, model, e.instruction, e.original, e.edit)
 	if err != nil {
 		return out, err
 	}
-	if now, _ := readText(path, maxToolFile); now != original {
-		return out, errs.E("codegen", errs.Busy, path+" changed while the model was working; try again", nil)
+	if now, _ := readText(e.path, maxToolFile); now != e.current {
+		return out, errs.E("codegen", errs.Busy, e.path+" was changed by something else; send the edit again", nil)
 	}
-	return appliedEdit{true, "Code edit applied", path, provider.Name, original, updated}, h.writeFile(path, strings.NewReader(updated), 0)
+	if err := h.writeFile(e.path, strings.NewReader(updated), 0); err != nil {
+		return out, err
+	}
+	e.current = updated
+	h.edits.remember(e)
+	return appliedEdit{true, "Code edit applied", e.path, provider.Name, e.original, updated}, nil
 }
 
 func (h *Handler) fastApply(c *call) error {

@@ -253,7 +253,7 @@ func FuzzRoutes(f *testing.F) {
 func TestAbsentRoutesSaySo(t *testing.T) {
 	s := newSandbox(t)
 	var steps []step
-	for _, p := range []string{"/drives/mount", "/terminal", "/upgrade", "/archive/status"} {
+	for _, p := range []string{"/drives/mount", "/terminal", "/archive/status"} {
 		steps = append(steps, step{http.MethodGet, p, "", 501, "not implemented: "})
 	}
 	s.run(append(steps, step{"PUT", "/network/tunnel/config", "{}", 501, "tunnels"}))

@@ -36,6 +36,10 @@ type Config struct {
 	Log      *slog.Logger // nil discards
 	// MCPBridge is the command that serves the stdio MCP server in its further arguments.
 	MCPBridge []string
+	// Upgrade is the program that POST /upgrade executes; "" refuses that. Handover
+	// is from TakeHandover.
+	Upgrade  string
+	Handover *Handover
 
 	Grace         time.Duration // between SIGTERM and the end, for the processes; default 10 s
 	MaxWait       time.Duration // longest silent wait of a request; default 60 s
@@ -89,6 +93,8 @@ type Handler struct {
 	monitors  monitors
 	entry     entrypointState
 	announced *announcedMounts
+	edits     pastEdits
+	upgrading sync.Mutex
 	terminals terminal.Sessions
 	mcp       func() http.Handler
 	ports     http.Handler // the proxy to servers in the sandbox
@@ -110,6 +116,9 @@ func NewHandler(cfg Config) (*Handler, error) {
 		return nil, err
 	}
 	h.processes = process.NewManager(h.children, cfg.Shell, process.DefaultLogLimit)
+	if cfg.Handover != nil {
+		h.processes.Resume(cfg.Handover.Processes)
+	}
 	h.engine = search.New(h.children)
 	h.terminals.Children, h.mcp = h.children, sync.OnceValue(h.newMCP)
 	h.routes, h.announced = h.table(), newAnnouncedMounts(cfg.Work.Mounts)

@@ -35,13 +35,17 @@ func (h *Handler) health(c *call) error {
 	if version == "" {
 		version = "dev"
 	}
+	upgrade := map[string]any{"status": "idle", "step": "none", "version": version}
+	if h.cfg.Handover != nil {
+		upgrade["status"], upgrade["step"] = "completed", "completed"
+	}
 	up := time.Since(h.started)
 	kept := h.kept()
 	answer := map[string]any{
 		"status": "ok", "version": version, "gitCommit": commit, "buildTime": built,
 		"goVersion": runtime.Version(), "os": runtime.GOOS, "arch": runtime.GOARCH,
 		"uptime": up.Round(time.Second).String(), "uptimeSeconds": up.Seconds(), "startedAt": h.started.UTC().Format(time.RFC3339),
-		"upgradeCount": 0, "lastUpgrade": map[string]any{"status": "idle", "step": "none", "version": version},
+		"upgradeCount": h.cfg.Handover.upgrades(), "lastUpgrade": upgrade,
 		"keepAliveProcesses": kept.Processes, "keptUntil": kept.Until,
 	}
 	if h.uid != nil {

@@ -9,8 +9,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"agentdrive/controlplane/guest/process"
+	"agentdrive/controlplane/guest/sockets"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
@@ -112,6 +114,24 @@ func (h *Handler) startCommand() error {
 	}
 	_, err = h.processes.Start(process.Spec{Name: entrypoint, Command: strings.Join(words, " "), Dir: h.cfg.Dir, User: user})
 	return err
+}
+
+// readyPortVariable names a port that the image's command opens. A new sandbox
+// counts as started once it has.
+const readyPortVariable = "SANDBOX_READY_PORT"
+
+// awaitReadyPort gives up when the command exits, or after 30 seconds.
+func (h *Handler) awaitReadyPort(ctx context.Context) {
+	port, unset := strconv.Atoi(os.Getenv(readyPortVariable))
+	p, err := h.processes.Find(entrypoint)
+	if unset != nil || err != nil || h.cfg.Handover != nil {
+		return
+	}
+	for deadline := time.Now().Add(30 * time.Second); ctx.Err() == nil && isOpen(p.Ended()) && time.Now().Before(deadline); time.Sleep(25 * time.Millisecond) {
+		if open, err := sockets.Listening(); err != nil || open[port] {
+			return
+		}
+	}
 }
 
 var plain = regexp.MustCompile(`^[A-Za-z0-9_./:,@%+-]+$`)

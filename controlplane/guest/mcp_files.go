@@ -181,6 +181,8 @@ func (h *Handler) addCodeTools(s *mcp.Server) {
 		out, err := h.applyEdit(ctx, h.local(in.TargetFile), "", in.Instructions, in.CodeEdit)
 		return done{out.Message, out.Path}, err
 	})
+	addTool(s, "codegenParallelApply", "Apply up to 50 edits like codegenEditFile, to different files in parallel."+needsModel, h.applyEdits)
+	addTool(s, "codegenReapply", "Repeat the last edit of a file from its earlier content, with a stronger model if there is one."+needsModel, h.reapplyEdit)
 	addTool(s, "codegenRerank", "Rank the files in a directory by their relevance to a query."+needsModel, h.rank)
 	addTool(s, "codegenCodebaseSearch", "Find the files below the working directory that are relevant to a query."+needsModel, func(ctx context.Context, in codeSearchArgs) (ranking, error) {
 		req := rankRequest{Query: in.Query}

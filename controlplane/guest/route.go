@@ -30,6 +30,7 @@ func (h *Handler) table() []route {
 	routes := []route{
 		{"GET", "/", h.welcome},
 		{"GET", "/health", h.health},
+		{"POST", "/upgrade", h.upgrade},
 		{"GET", "/entrypoint", h.entrypointStatus},
 		{"GET", "/entrypoint/output", h.entrypointOutput},
 		{"POST", node.MountedPath, h.noteMounted},
@@ -88,7 +89,6 @@ var absent = map[string]string{
 	"/network/tunnel/*":   "not implemented: network tunnels",
 	"/archive/*":          "not implemented: archives; keep files on a drive",
 	"/environment/reload": "not implemented: environment reload; the environment is fixed at creation",
-	"/upgrade":            "not implemented: in-place upgrade; upgrade the host and recreate the sandbox",
 }
 
 // match reports whether the escaped path p fits the pattern.

@@ -47,6 +47,8 @@ func Run(ctx context.Context, cfg Config) error {
 		}
 		return err
 	}
+	h.awaitReadyPort(ctx)
+	cfg.Handover.confirm()
 	server := &http.Server{Handler: h, ReadHeaderTimeout: 30 * time.Second}
 	failed := make(chan error, len(listeners))
 	for _, l := range listeners {

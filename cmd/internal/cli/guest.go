@@ -29,9 +29,17 @@ func runGuest(ctx context.Context, a *App, _ *Input) error {
 	if err != nil {
 		return err
 	}
+	handover, err := guest.TakeHandover()
+	if err != nil {
+		return err
+	}
+	fd := oci.ListenFD
+	if handover != nil {
+		fd = handover.Listener
+	}
 	var l net.Listener
 	if !work.GVisor {
-		if l, err = inheritedListener(); err != nil {
+		if l, err = inheritedListener(fd); err != nil {
 			return err
 		}
 	}
@@ -42,6 +50,7 @@ func runGuest(ctx context.Context, a *App, _ *Input) error {
 	return guest.Run(ctx, guest.Config{
 		MCPBridge: []string{self, mcpBridgeCommand().Name, "--"},
 		Listener:  l, Listen: guestPort, Version: a.Version, Work: work, Refusals: a.Stderr,
+		Upgrade: path.Join(node.InsideDir, node.CurrentProgram), Handover: handover,
 		Doors: []guest.Door{
 			{Listen: node.InsideAPI, Socket: path.Join(node.InsideDir, node.APISocket)},
 			{Listen: node.InsideGateway, Socket: path.Join(node.InsideDir, node.GatewaySocket)},
@@ -49,8 +58,8 @@ func runGuest(ctx context.Context, a *App, _ *Input) error {
 	})
 }
 
-func inheritedListener() (net.Listener, error) {
-	file := os.NewFile(oci.ListenFD, "api")
+func inheritedListener(fd int) (net.Listener, error) {
+	file := os.NewFile(uintptr(fd), "api")
 	defer file.Close()
 	l, err := net.FileListener(file) // a copy
 	if err != nil {

@@ -59,6 +59,9 @@ func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog,
 	if err != nil {
 		return nil, err
 	}
+	if err := offerUpgrade(program, inside); err != nil {
+		return nil, err
+	}
 	attached, err := cli.VolumeHost(c.Data, catalog, c.Servers, c.KeyFile)
 	if err != nil {
 		return nil, err
@@ -216,6 +219,17 @@ func ownProgram(d plane.Dir) (string, error) {
 		return "", errs.E("controlplane.program", errs.IO, "", err)
 	}
 	return name, nil
+}
+
+// offerUpgrade links the program where running sandboxes can execute it.
+func offerUpgrade(program, inside string) error {
+	next := program + ".link"
+	_ = os.Remove(next)   // left by a crash
+	defer os.Remove(next) // renaming does nothing if the link is already there
+	if err := os.Link(program, next); err != nil {
+		return err
+	}
+	return os.Rename(next, filepath.Join(inside, node.CurrentProgram))
 }
 
 func copyProgram(from, to string) error {

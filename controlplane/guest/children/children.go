@@ -69,6 +69,22 @@ func (c *Child) Pid() int { return c.process.Pid }
 // Kill ends the process at once; one that is gone is no error.
 func (c *Child) Kill() { _ = c.process.Kill() }
 
+// Adopt takes over a child that this process started before it called exec.
+func (s *Set) Adopt(pid int) *Child {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.own[pid] = true
+	process, _ := os.FindProcess(pid) // never fails on Linux
+	return &Child{set: s, process: process}
+}
+
+// AwaitExit returns when the process has ended, but leaves its status for Wait.
+func (c *Child) AwaitExit() {
+	var info unix.Siginfo
+	for unix.Waitid(unix.P_PID, c.process.Pid, &info, unix.WEXITED|unix.WNOWAIT, nil) == unix.EINTR {
+	}
+}
+
 // Wait returns when the process has ended, whoever still holds its streams.
 func (c *Child) Wait() (*os.ProcessState, error) {
 	state, err := c.process.Wait()

@@ -4,7 +4,7 @@
 // end before what it started in the background; then the process counts as
 // ended, its output is still collected, and Stop and Kill still reach the group.
 //
-// Lock order: Manager.mu, Process.mu, Log.mu. None is held while the kernel
+// Lock order: Manager.changing, Manager.mu, Process.mu, Log.mu. Only the first is held while the kernel
 // starts or ends anything.
 package process
 
@@ -38,7 +38,7 @@ type Spec struct {
 	Stdin       bool              // keep a pipe for WriteStdin; otherwise the input is empty
 	// OnOutput, if set, receives all output, from one goroutine per stream. The
 	// process blocks while it does. It must not keep data.
-	OnOutput func(s Stream, data []byte)
+	OnOutput func(s Stream, data []byte) `json:"-"`
 }
 
 // Info is the state of a process at one moment.

@@ -30,6 +30,10 @@ type Manager struct {
 	shell    string
 	logLimit int
 
+	// changing is held for reading while something moves from the kernel into this
+	// program's memory: output, an exit status, a new child. Suspend stops that.
+	changing sync.RWMutex
+
 	mu    sync.Mutex // guards all
 	order []*Process // oldest first
 }
@@ -56,6 +60,8 @@ func (m *Manager) Start(spec Spec) (*Process, error) {
 		manager: m, log: newLog(m.logLimit), ended: make(chan struct{}), unwanted: make(chan struct{}),
 		info: Info{Spec: spec, Status: Running, StartedAt: time.Now()},
 	}
+	m.changing.RLock()
+	defer m.changing.RUnlock()
 	if err := m.add(p); err != nil {
 		return nil, err
 	}

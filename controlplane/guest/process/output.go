@@ -2,8 +2,10 @@ package process
 
 import (
 	"errors"
+	"io"
 	"os"
 	"sync"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -13,37 +15,50 @@ const readBytes = 8 << 10 // buffer of each output of each running process
 
 // output reads one stream of a started command.
 type output struct {
+	stream   Stream
 	file     *os.File
 	onOutput func(Stream, []byte) // may be nil
 	once     sync.Once
 	drained  chan struct{} // closed when what was written before drain is in the log
 }
 
-// copyTo fills log until the last writer has closed the stream.
-func (o *output) copyTo(log *Log, s Stream) {
+// copyTo fills the log of p until the last writer has closed the stream.
+func (o *output) copyTo(p *Process) {
 	defer o.file.Close()
 	defer o.reached()
+	conn, err := o.file.SyscallConn()
 	buf := make([]byte, readBytes)
-	for {
-		n, err := o.file.Read(buf)
-		o.deliver(log, s, buf[:n])
+	for err == nil {
+		_, err = o.read(conn, p, buf, true)
 		if errors.Is(err, os.ErrDeadlineExceeded) { // drain called
-			if err = o.takeReady(log, s, buf); err == nil {
-				o.reached()
-				continue
-			}
-		}
-		if err != nil {
-			return
+			err = o.takeReady(conn, p, buf)
+			o.reached()
 		}
 	}
 }
 
-func (o *output) deliver(log *Log, s Stream, data []byte) {
-	log.write(s, data)
-	if o.onOutput != nil && len(data) > 0 {
-		o.onOutput(s, data)
+// read moves one piece from the pipe to the log. Without wait, an empty pipe is unix.EAGAIN.
+func (o *output) read(conn syscall.RawConn, p *Process, buf []byte, wait bool) (n int, err error) {
+	waitErr := conn.Read(func(fd uintptr) bool {
+		p.manager.changing.RLock()
+		defer p.manager.changing.RUnlock()
+		for err = unix.EINTR; err == unix.EINTR; {
+			n, err = unix.Read(int(fd), buf)
+		}
+		p.log.write(o.stream, buf[:max(n, 0)])
+		return !wait || err != unix.EAGAIN
+	})
+	switch {
+	case waitErr != nil:
+		return 0, waitErr
+	case err != nil:
+		return 0, err
+	case n == 0:
+		return 0, io.EOF
+	case o.onOutput != nil:
+		o.onOutput(o.stream, buf[:n])
 	}
+	return n, nil
 }
 
 func (o *output) reached() { o.once.Do(func() { close(o.drained) }) }
@@ -58,42 +73,21 @@ func (o *output) drain() {
 }
 
 // takeReady reads what is in the pipe, without waiting. Any error is its end.
-func (o *output) takeReady(log *Log, s Stream, buf []byte) error {
+func (o *output) takeReady(conn syscall.RawConn, p *Process, buf []byte) error {
 	if err := o.file.SetReadDeadline(time.Time{}); err != nil {
-		return err
-	}
-	conn, err := o.file.SyscallConn()
-	if err != nil {
 		return err
 	}
 	// A background process can keep the pipe full, so stop after what is there now.
 	var pending int
 	var ioctlErr error
-	err = conn.Control(func(fd uintptr) { pending, ioctlErr = unix.IoctlGetInt(int(fd), unix.TIOCINQ) })
-	if err := errors.Join(err, ioctlErr); err != nil {
-		return err
-	}
-	for pending >= 0 {
+	err := conn.Control(func(fd uintptr) { pending, ioctlErr = unix.IoctlGetInt(int(fd), unix.TIOCINQ) })
+	for err = errors.Join(err, ioctlErr); err == nil && pending >= 0; {
 		var n int
-		var readErr error
-		err := conn.Read(func(fd uintptr) bool {
-			n, readErr = unix.Read(int(fd), buf)
-			return true
-		})
-		switch {
-		case err != nil:
-			return err
-		case errors.Is(readErr, unix.EINTR):
-		case errors.Is(readErr, unix.EAGAIN):
-			return nil
-		case readErr != nil:
-			return readErr
-		case n == 0:
-			return os.ErrClosed
-		default:
-			o.deliver(log, s, buf[:n])
-			pending -= n
-		}
+		n, err = o.read(conn, p, buf, false)
+		pending -= n
 	}
-	return nil
+	if errors.Is(err, unix.EAGAIN) {
+		return nil
+	}
+	return err
 }

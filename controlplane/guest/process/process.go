@@ -32,9 +32,10 @@ type Process struct {
 
 	mu      sync.Mutex // guards all below
 	info    Info
-	pids    []int  // of all starts, oldest first
-	verdict Status // what Stop, Kill or the timeout make of the next end; "" is its own end
-	open    int    // output pipes that somebody can still write to
+	pids    []int     // of all starts, oldest first
+	verdict Status    // what Stop, Kill or the timeout make of the next end; "" is its own end
+	open    []*output // pipes that somebody can still write to
+	reaped  bool      // the latest start has exited, and another may follow
 	stdin   *os.File
 	timeout *time.Timer
 }
@@ -58,7 +59,7 @@ func (p *Process) Ended() <-chan struct{} { return p.ended }
 func (p *Process) Abandoned() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.info.Status != Running && p.open == 0
+	return p.info.Status != Running && len(p.open) == 0
 }
 
 func (p *Process) over() bool { return p.Info().Status != Running }
@@ -72,7 +73,7 @@ func (p *Process) hadPid(pid int) bool {
 // run is one start of the command.
 type run struct {
 	child   *children.Child
-	outputs [2]*output
+	outputs []*output
 }
 
 // start launches the command and everything that watches over it.
@@ -81,9 +82,15 @@ func (p *Process) start() error {
 	if err != nil {
 		return err
 	}
-	if limit := p.Info().Timeout; limit > 0 {
+	p.watch(first)
+	return nil
+}
+
+// watch enforces the timeout and supervises r; nil means that a restart is due.
+func (p *Process) watch(r *run) {
+	if info := p.Info(); info.Timeout > 0 {
 		p.mu.Lock()
-		p.timeout = time.AfterFunc(limit, func() {
+		p.timeout = time.AfterFunc(time.Until(info.StartedAt.Add(info.Timeout)), func() {
 			p.mu.Lock()
 			p.info.TimedOut = p.info.Status == Running
 			p.mu.Unlock()
@@ -91,8 +98,7 @@ func (p *Process) start() error {
 		})
 		p.mu.Unlock()
 	}
-	go p.supervise(first)
-	return nil
+	go p.supervise(r)
 }
 
 // launch starts the shell once.
@@ -112,13 +118,13 @@ func (p *Process) launch() (*run, error) {
 			f.Close()
 		}
 	}()
-	for s := range r.outputs {
+	for _, s := range []Stream{Stdout, Stderr} {
 		read, write, err := os.Pipe()
 		if err != nil {
 			r.discard()
 			return nil, errs.E("process.start", errs.IO, "", err)
 		}
-		r.outputs[s] = &output{file: read, onOutput: spec.OnOutput, drained: make(chan struct{})}
+		r.outputs = append(r.outputs, &output{stream: s, file: read, onOutput: spec.OnOutput, drained: make(chan struct{})})
 		theirs = append(theirs, write)
 		if err := spec.User.own(write); err != nil {
 			r.discard()
@@ -159,9 +165,7 @@ func sacrifice(pid int) {
 
 func (r *run) discard() {
 	for _, o := range r.outputs {
-		if o != nil {
-			o.file.Close()
-		}
+		o.file.Close()
 	}
 }
 
@@ -169,7 +173,7 @@ func (r *run) discard() {
 func (p *Process) launched(r *run, input *os.File) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.info.Pid = r.child.Pid()
+	p.info.Pid, p.reaped = r.child.Pid(), false
 	p.pids = append(p.pids, r.child.Pid())
 	if len(p.pids) > 100 { // started again and again
 		p.pids = slices.Delete(p.pids, 1, 2) // the first is what the client was told
@@ -178,48 +182,66 @@ func (p *Process) launched(r *run, input *os.File) {
 		p.stdin.Close()
 	}
 	p.stdin = input
-	p.open += len(r.outputs)
-	for s, o := range r.outputs {
-		go func() {
-			o.copyTo(p.log, Stream(s))
-			p.mu.Lock()
-			p.open--
-			p.mu.Unlock()
-		}()
-	}
+	p.readLocked(r.outputs)
 	// Stop or Kill may have come between two starts.
 	if p.verdict != "" {
 		signalGroup(p.info.Pid, syscall.SIGKILL)
 	}
 }
 
+func (p *Process) readLocked(outputs []*output) {
+	p.open = append(p.open, outputs...)
+	for _, o := range outputs {
+		go func() {
+			o.copyTo(p)
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.open = slices.DeleteFunc(p.open, func(other *output) bool { return other == o })
+		}()
+	}
+}
+
 // supervise waits for the end, and starts the command again when that is
 // wanted.
 func (p *Process) supervise(r *run) {
-	pause := firstPause
-	for {
-		state, err := r.child.Wait()
-		for _, o := range r.outputs {
-			o.drain()
-		}
-		code := exitCode(state, err)
-		if !p.again(code) {
-			p.finish(code)
-			return
+	code := startFailed
+	for pause := firstPause; ; pause = min(2*pause, maxPause) {
+		if r != nil {
+			if code = p.reap(r); p.over() {
+				return
+			}
 		}
 		select {
 		case <-time.After(pause):
-			pause = min(2*pause, maxPause)
 		case <-p.unwanted:
 			p.finish(code)
 			return
 		}
-		if r, err = p.launch(); err != nil {
+		var err error
+		p.manager.changing.RLock()
+		r, err = p.launch()
+		p.manager.changing.RUnlock()
+		if err != nil {
 			p.note("restart failed: " + err.Error())
 			p.finish(code)
 			return
 		}
 	}
+}
+
+// reap waits for the exit code of r, and finishes p unless it starts again.
+func (p *Process) reap(r *run) int {
+	r.child.AwaitExit()
+	for _, o := range r.outputs {
+		o.drain()
+	}
+	p.manager.changing.RLock()
+	defer p.manager.changing.RUnlock()
+	code := exitCode(r.child.Wait())
+	if !p.again(code) {
+		p.finish(code)
+	}
+	return code
 }
 
 // again decides whether a command that ended with code starts once more, and
@@ -231,7 +253,7 @@ func (p *Process) again(code int) bool {
 		p.mu.Unlock()
 		return false
 	}
-	p.info.Restarts = count
+	p.info.Restarts, p.reaped = count, true
 	p.mu.Unlock()
 	limit := "unlimited"
 	if spec.MaxRestarts >= 0 {
@@ -307,7 +329,7 @@ func (p *Process) end(verdict Status, sig syscall.Signal) error {
 func (p *Process) signal(sig syscall.Signal) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.info.Status != Running && p.open == 0 {
+	if p.info.Status != Running && len(p.open) == 0 {
 		return false
 	}
 	return signalGroup(p.info.Pid, sig)

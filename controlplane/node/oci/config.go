@@ -143,7 +143,7 @@ func (l *launch) mounts() []specs.Mount {
 		{Destination: programPath, Type: "bind", Source: l.r.cfg.Program, Options: []string{"bind", "ro", "nosuid", "nodev"}},
 	}
 	if l.r.cfg.Inside != "" {
-		all = append(all, specs.Mount{Destination: node.InsideDir, Type: "bind", Source: l.r.cfg.Inside, Options: []string{"bind", "ro", "nosuid", "nodev", "noexec"}})
+		all = append(all, specs.Mount{Destination: node.InsideDir, Type: "bind", Source: l.r.cfg.Inside, Options: []string{"bind", "ro", "nosuid", "nodev"}})
 	}
 	return all
 }

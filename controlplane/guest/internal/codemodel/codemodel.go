@@ -145,3 +145,11 @@ func (p *Provider) post(ctx context.Context, url string, in, out any) error {
 	}
 	return nil
 }
+
+// StrongestModel is the model for a second attempt at an edit.
+func (p *Provider) StrongestModel() string {
+	if p.Name == "Morph" {
+		return "morph-v3-large"
+	}
+	return p.model
+}
