@@ -24,33 +24,56 @@ import (
 )
 
 // edge is a cluster with TLS and a short standby delay. In its network namespace
-// every domain resolves to an echo server at siteIP.
+// every domain but remote.test resolves to serveSite at siteIP.
 type edge struct {
 	*buildSite
 	roots *x509.CertPool
+	txt   string // directory with a file for each TXT record
 }
 
-func newEdge(t *testing.T) edge {
-	e := edge{newBuildSite(t, `"disk": "2GiB"`), x509.NewCertPool()}
+func newEdge(t *testing.T, flags ...string) edge {
+	e := edge{newBuildSite(t, `"disk": "2GiB"`), x509.NewCertPool(), t.TempDir()}
 	config := e.selfSigned("api.test", "other.test", "*.apps.test")
 	key, err := x509.MarshalPKCS8PrivateKey(config.Certificates[0].PrivateKey)
 	e.must(err)
 	cert, files := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: config.Certificates[0].Certificate[0]}), t.TempDir()
 	e.roots.AppendCertsFromPEM(cert)
 	e.write(files, map[string]string{"cert": string(cert), "key": string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}))})
-	e.Cluster = cluster.New(t, cluster.Options{Bin: e.Bin(), Platform: []string{
+	e.Cluster = cluster.New(t, cluster.Options{Bin: e.Bin(), Platform: append([]string{
 		"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0", "--api-tls", siteIP + ":8400", "--gateway-tls", siteIP + ":8401",
 		"--tls-cert", files + "/cert", "--tls-key", files + "/key", "--preview-domains", "preview.localhost,apps.test", "--standby-after", "2s",
-	}})
+	}, flags...)})
 	e.write(e.Data, map[string]string{"builds.json": fmt.Sprintf(`{"ca_file": %q, "allow": ["%s:443", %q]}`, files+"/cert", siteIP, e.registry)})
 	images(t, e.Bin(), e.Data)
 	l, err := tls.Listen("tcp", siteIP+":443", config)
 	e.must(err)
 	t.Cleanup(func() { l.Close() })
-	go http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprintf(w, "echo[%s]", r.Header.Get("Key")) }))
+	go http.Serve(l, http.HandlerFunc(serveSite))
 	e.serveDNS(t)
 	e.start()
 	return e
+}
+
+// serveSite is an echo server, a model provider, and repositories that need a key.
+func serveSite(w http.ResponseWriter, r *http.Request) {
+	body, _ := io.ReadAll(r.Body) // the caller sees what is missing
+	private := map[string]string{
+		"/npm/word":      `{"name": "word", "dist-tags": {"latest": "1.2.3"}, "versions": {"1.2.3": {"name": "word", "version": "1.2.3"}}}`,
+		"/pip/word/":     `<html><a href="word-1.2.3.tar.gz">word-1.2.3.tar.gz</a></html>`,
+		"/git/info/refs": strings.Repeat("1", 40) + "\trefs/heads/trunk\n",
+	}
+	switch path := r.URL.Path; {
+	case path == "/dump":
+		fmt.Fprintln(w, r.Header, string(body))
+	case strings.HasSuffix(path, "/chat/completions"):
+		fmt.Fprintf(w, `{"choices": [{"message": {"content": "merged for %s"}}]}`, r.Header.Get("Authorization"))
+	case private[path] != "" && r.Header.Get("Key") == "secret":
+		fmt.Fprint(w, private[path])
+	case path == "/":
+		fmt.Fprintf(w, "echo[%s]", r.Header.Get("Key"))
+	default:
+		http.NotFound(w, r)
+	}
 }
 
 // serveDNS takes the address of the host's first name server, in the private namespace.
@@ -77,9 +100,16 @@ func (e edge) serveDNS(t *testing.T) {
 			if err != nil || m.Unpack(packet[:n]) != nil {
 				return
 			}
-			if m.Response, m.RecursionAvailable, m.Additionals = true, true, nil; m.Questions[0].Type == dnsmessage.TypeA {
-				header := dnsmessage.ResourceHeader{Name: m.Questions[0].Name, Class: dnsmessage.ClassINET}
-				m.Answers = []dnsmessage.Resource{{Header: header, Body: &dnsmessage.AResource{A: netip.MustParseAddr(siteIP).As4()}}}
+			m.Response, m.RecursionAvailable, m.Additionals = true, true, nil
+			q, address := m.Questions[0], siteIP
+			header := dnsmessage.ResourceHeader{Name: q.Name, Class: dnsmessage.ClassINET}
+			if q.Name.String() == "remote.test." {
+				address = remoteIP
+			}
+			if text, err := os.ReadFile(filepath.Join(e.txt, strings.TrimSuffix(q.Name.String(), "."))); err == nil && q.Type == dnsmessage.TypeTXT {
+				m.Answers = []dnsmessage.Resource{{Header: header, Body: &dnsmessage.TXTResource{TXT: []string{string(text)}}}}
+			} else if q.Type == dnsmessage.TypeA {
+				m.Answers = []dnsmessage.Resource{{Header: header, Body: &dnsmessage.AResource{A: netip.MustParseAddr(address).As4()}}}
 			}
 			if reply, err := m.Pack(); err == nil {
 				_, _ = conn.WriteTo(reply, from)

@@ -30,8 +30,7 @@ var missingRoutes = map[string]string{
 	"agents": "agents", "applications": "applications", "functions": "functions",
 	"jobs/*/revisions": "job revisions", "jobs/*/executions/*/tasks": "pages of tasks",
 	"models": "models", "integrations": "integrations", "policies": "policies", "templates": "templates",
-	"customdomains": "registration of custom domains", "vpcs": "private networks", "publicIps": "public IP addresses",
-	"egressgateways": "egress gateways", "egressips": "egress gateways",
+	"customdomains/*/share": "sharing of custom domains", "vpcs": "private networks",
 	"mcp": "MCP hub", "sandbox/hub": "sandbox hub", "observability": "observability",
 	"images": "image management", "pending-image-shares": "image sharing",
 	"schedules": "workspace-wide lists of schedules", "schedule-executions": "workspace-wide lists of schedules", "snapshots": "snapshots",
@@ -100,7 +99,7 @@ var missingFields = []string{
 	"spec.policies", "spec.triggers", "spec.public",
 	"spec.triggers.configuration.path", "spec.triggers.configuration.authenticationType", "spec.triggers.configuration.schedule", "spec.triggers.configuration.tasks",
 	"spec.repository", "spec.integrationConnections", "spec.revision.stickySessionTtl", "spec.runtime.ports", "spec.runtime.timeout",
-	"spec.githubRunner", "spec.revision", "spec.runtime.diskPercent",
+	"spec.fallbackPreviewId", "spec.subjectAlternativeNames", "spec.githubRunner", "spec.revision", "spec.runtime.diskPercent",
 	"spec.runtime.dockerConfig", "groupMappings", "hipaaInfo",
 }
 

@@ -31,6 +31,12 @@ type PublicBackend interface {
 	Public(ctx context.Context, workspace, name string) bool
 }
 
+// TriggerBackend is a Backend whose private workloads may have public paths.
+type TriggerBackend interface {
+	// PublicPath takes the escaped path that follows the workload's own URL.
+	PublicPath(ctx context.Context, workspace, name, path string) bool
+}
+
 // Authenticator finds out who sends a request.
 type Authenticator interface {
 	// Authenticate returns errs.Refused for a credential that is missing or
@@ -76,19 +82,21 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err == nil && who.Role == identity.RoleWorkload && who.Place != parts[1]+"/"+parts[2] {
 		err = errs.E("", errs.Access, who.Place+" needs an API key to reach other workloads: set BL_API_KEY in its environment", nil)
 	}
+	rest := "/"
+	if len(parts) == 4 {
+		rest += parts[3]
+	}
+	triggers, hasTriggers := backend.(TriggerBackend)
 	anonymous, foreign := err != nil, errs.Is(err, errs.Refused)
 	switch public, ok := backend.(PublicBackend); {
 	case !anonymous, ok && public.Public(r.Context(), parts[0], parts[2]):
+	case hasTriggers && triggers.PublicPath(r.Context(), parts[0], parts[2], rest):
 	case foreign && identity.Credential(r) != "":
 		refuse(w, notKnown, api.PublicText(err))
 		return
 	default:
 		g.Fail(w, err)
 		return
-	}
-	rest := "/"
-	if len(parts) == 4 {
-		rest += parts[3]
 	}
 	inner, err := forward(r, rest, foreign)
 	if err != nil {

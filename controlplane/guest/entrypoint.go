@@ -4,11 +4,11 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 
 	"agentdrive/controlplane/guest/process"
-	"agentdrive/controlplane/guest/sockets"
 	"agentdrive/controlplane/node"
 )
 
@@ -21,8 +21,8 @@ type entrypointState struct {
 
 func (h *Handler) entrypointStatus(c *call) error {
 	status := node.CommandStatus{Absent: h.entry.attempted.Load()}
-	if os.Getenv("PORT") != "" { // only servers need this, and the kernel scans all of the host's sockets
-		open, err := sockets.Listening()
+	if port, unset := strconv.Atoi(os.Getenv("PORT")); unset == nil { // only servers need this, and the kernel scans all of the host's sockets
+		open, err := h.listening(c.r.Context(), port)
 		if err != nil {
 			return err
 		}

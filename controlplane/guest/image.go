@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"agentdrive/controlplane/guest/process"
-	"agentdrive/controlplane/guest/sockets"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
@@ -128,7 +127,7 @@ func (h *Handler) awaitReadyPort(ctx context.Context) {
 		return
 	}
 	for deadline := time.Now().Add(30 * time.Second); ctx.Err() == nil && isOpen(p.Ended()) && time.Now().Before(deadline); time.Sleep(25 * time.Millisecond) {
-		if open, err := sockets.Listening(); err != nil || open[port] {
+		if open, err := h.listening(ctx, port); err != nil || open[port] {
 			return
 		}
 	}

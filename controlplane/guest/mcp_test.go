@@ -114,6 +114,13 @@ func TestModelTools(t *testing.T) {
 	}
 	s.callTools([]toolStep{
 		{"codegenEditFile", `{"targetFile": "new", "codeEdit": "old"}`, "applied"},
+		{"codegenReapply", `{"targetFile": "new"}`, "applied"},
+		{"codegenReapply", `{"targetFile": "lib/b"}`, "error: no recent edit"},
+		{"fsWriteFile", `{"path": "new", "content": "by hand"}`, "new"},
+		{"codegenReapply", `{"targetFile": "new"}`, "error: changed by something else"},
+		{"codegenParallelApply", `{"edits": [{"targetFile": "p", "codeEdit": "old"}, {"targetFile": "./p", "codeEdit": "old"}]}`, "error: different files"},
+		{"codegenParallelApply", `{"edits": [{"targetFile": "p", "codeEdit": "old"}, {"targetFile": "q", "codeEdit": "cut"}]}`, "error: applied {D}/p"},
+		{"codegenParallelApply", `{"edits": [{"targetFile": "q", "codeEdit": "old"}]}`, "{D}/q"},
 		{"codegenCodebaseSearch", `{"query": "x", "targetDirectories": ["lib"]}`, "lib/b"},
 	})
 }

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
 
@@ -69,15 +70,15 @@ func (m *announcedMounts) await(ctx context.Context, _ []string) error {
 }
 
 func (h *Handler) noteMounted(c *call) error {
-	var paths []string
-	if err := c.body(&paths); err != nil {
+	var mounted node.Mounted
+	if err := c.body(&mounted); err != nil {
 		return err
 	}
 	m := h.announced
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	before := len(m.missing)
-	m.missing = slices.DeleteFunc(m.missing, func(p string) bool { return slices.Contains(paths, path.Clean(p)) })
+	m.missing = slices.DeleteFunc(m.missing, func(p string) bool { return slices.Contains(mounted.Paths, path.Clean(p)) })
 	if before > 0 && len(m.missing) == 0 {
 		close(m.all)
 	}

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"agentdrive/controlplane/guest/process"
-	"agentdrive/controlplane/guest/sockets"
 	"agentdrive/internal/errs"
 )
 
@@ -148,7 +147,7 @@ func (h *Handler) execute(c *call) error {
 func (h *Handler) await(ctx context.Context, p *process.Process, req processRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, h.cfg.MaxWait)
 	defer cancel()
-	if err := waitForPorts(ctx, p, req.WaitForPorts); err != nil || !req.WaitForCompletion {
+	if err := h.waitForPorts(ctx, p, req.WaitForPorts); err != nil || !req.WaitForCompletion {
 		return err
 	}
 	select {
@@ -166,7 +165,7 @@ func (h *Handler) await(ctx context.Context, p *process.Process, req processRequ
 // waitForPorts returns when all ports listen. A process that ended without them
 // is an error, unless something that it left in the background may still open
 // them.
-func waitForPorts(ctx context.Context, p *process.Process, ports []int) error {
+func (h *Handler) waitForPorts(ctx context.Context, p *process.Process, ports []int) error {
 	if len(ports) == 0 {
 		return nil
 	}
@@ -174,7 +173,7 @@ func waitForPorts(ctx context.Context, p *process.Process, ports []int) error {
 	defer tick.Stop()
 	for {
 		abandoned := p.Abandoned() // asked first: it may have opened them and ended
-		open, err := sockets.Listening()
+		open, err := h.listening(ctx, ports...)
 		if err != nil {
 			return err
 		}

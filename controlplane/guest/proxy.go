@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"agentdrive/controlplane/guest/sockets"
 	"agentdrive/controlplane/internal/relay"
 	"agentdrive/internal/errs"
 )
@@ -98,6 +99,25 @@ func dialPort(ctx context.Context, _, addr string) (net.Conn, error) {
 		failed = errors.Join(failed, err)
 	}
 	return nil, failed
+}
+
+// listening returns the open TCP ports. gVisor does not list IPv6 sockets, which
+// many servers use for both protocols, so there the wanted ports are also probed.
+func (h *Handler) listening(ctx context.Context, wanted ...int) (map[int]bool, error) {
+	open, err := sockets.Listening()
+	if err != nil || !h.cfg.Work.GVisor {
+		return open, err
+	}
+	for _, port := range wanted {
+		if open[port] {
+			continue
+		}
+		if conn, err := dialPort(ctx, "tcp", ":"+strconv.Itoa(port)); err == nil {
+			open[port] = true
+			conn.Close()
+		}
+	}
+	return open, nil
 }
 
 // ownAddresses are those of the sandbox's network.

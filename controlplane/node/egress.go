@@ -1,5 +1,7 @@
 package node
 
+import "net/netip"
+
 // Egress restricts and rewrites the outbound traffic of a sandbox. A pattern is a
 // lower-case domain, "*." and a domain for all names below it, or "*".
 type Egress struct {
@@ -7,6 +9,8 @@ type Egress struct {
 	Forbidden []string // takes precedence over Allowed
 	Bypass    []string // never rewritten
 	Routes    []EgressRoute
+	// Source is the host address that outbound traffic comes from; zero is the default one.
+	Source netip.Addr
 }
 
 // EgressRoute adds to the HTTPS requests for some domains. The first match applies.
@@ -19,6 +23,11 @@ type EgressRoute struct {
 
 // Filters reports whether all traffic must pass the rules.
 func (e *Egress) Filters() bool { return e != nil && len(e.Allowed)+len(e.Forbidden) > 0 }
+
+// OnlySource reports whether there are no rules but the source address.
+func (e *Egress) OnlySource() bool {
+	return e != nil && e.Source.IsValid() && !e.Filters() && len(e.Routes) == 0
+}
 
 // EgressCAFile, in InsideDir, has the certificates that a sandbox must trust for routes to work.
 const EgressCAFile = "egress-ca.pem"

@@ -30,8 +30,13 @@ type Work struct {
 	GVisor bool `json:",omitempty"`
 }
 
-// MountedPath is the route of the sandbox API that takes a JSON array of mount paths.
+// MountedPath is the route of the sandbox API that takes a Mounted.
 const MountedPath = "/entrypoint/mounted"
+
+// Mounted lists paths at which drives have been mounted.
+type Mounted struct {
+	Paths []string `json:"paths"`
+}
 
 // Variable returns w as an environment variable, NAME=VALUE, for TakeWork.
 func (w Work) Variable() (string, error) {

@@ -62,10 +62,13 @@ type Config struct {
 	// PreviewDomains are those below which previews get host names; the first is the
 	// default. Previews also need SecretKey.
 	PreviewDomains []string
-	MaxLifetime    time.Duration // of sandboxes; 0: none
-	Version        string
-	Log            *slog.Logger
-	Metrics        *obs.Registry
+	// EgressAddresses is the pool of egress gateways. PublicIPs are reported as the
+	// source of other traffic; nil means the host's public addresses.
+	EgressAddresses, PublicIPs []netip.Addr
+	MaxLifetime                time.Duration // of sandboxes; 0: none
+	Version                    string
+	Log                        *slog.Logger
+	Metrics                    *obs.Registry
 	// Mounts tells the metrics of the drives in this host's sandboxes.
 	Mounts func(context.Context) ([]obs.Sample, error)
 }
@@ -134,10 +137,11 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 		loop(c.Log, p.sandboxes.Resources, p.sandboxes),
 	}
 	services := []api.Service{
-		&workspace.Service{Directory: c.Directory, Regions: c.Regions.Names()},
+		&workspace.Service{Directory: c.Directory, Regions: c.Regions.Names(), EgressAvailable: len(c.EgressAddresses) > 0},
 		workspace.Features{Flags: map[string]bool{"generation_mk31": c.Volumes != nil}}, // means ephemeral volumes
 		p.drives,
 		p.sandboxes,
+		p.egressService(),
 	}
 	services = append(services, p.imageServices()...)
 	services = append(services, p.volumeServices()...)

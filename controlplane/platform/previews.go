@@ -1,6 +1,8 @@
 package platform
 
 import (
+	"context"
+	"net"
 	"net/http"
 
 	"agentdrive/controlplane/api"
@@ -16,6 +18,14 @@ func (p *Platform) previewServices() []api.Service {
 	}
 	s := preview.New(preview.Config{
 		Records: p.Records, Sandboxes: p.sandboxes, Domains: p.PreviewDomains, Key: []byte(p.SecretKey), Log: p.Log, Fail: p.run.Fail,
+		Regions: p.Regions, LookupTXT: net.DefaultResolver.LookupTXT,
+		RegionOf: func(ctx context.Context, workspace, name string) (string, error) {
+			r, err := p.sandboxes.Resources.Get(ctx, workspace, name)
+			if err != nil {
+				return "", err
+			}
+			return r.Spec.Region, nil
+		},
 		Gateway: func(base string) string {
 			if base == "http://"+node.InsideAPI { // a preview is for people outside
 				base = ""

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"net/netip"
 	"path"
 	"reflect"
 	"regexp"
@@ -30,9 +31,10 @@ type Secrets interface {
 
 // network is spec.network. Clients put the domain lists at either level.
 type network struct {
-	AllowedDomains   []string     `json:"allowedDomains,omitempty"`
-	ForbiddenDomains []string     `json:"forbiddenDomains,omitempty"`
-	Proxy            *proxyConfig `json:"proxy,omitempty"`
+	AllowedDomains   []string      `json:"allowedDomains,omitempty"`
+	ForbiddenDomains []string      `json:"forbiddenDomains,omitempty"`
+	Proxy            *proxyConfig  `json:"proxy,omitempty"`
+	Egress           *egressConfig `json:"egress,omitempty"` // stored as networkState.Gateway
 }
 
 type proxyConfig struct {
@@ -56,7 +58,12 @@ type networkState struct {
 	Version int `json:"version,omitempty"`
 	// TrustsProxy means that the sandbox's environment names the proxy's certificate.
 	TrustsProxy bool `json:"trustsProxy,omitempty"`
+	// Gateway is the egress gateway, and Source its address for this sandbox.
+	Gateway string     `json:"gateway,omitempty"`
+	Source  netip.Addr `json:"source,omitzero"`
 }
+
+func (n networkState) inUse() bool { return n.Rules != nil || n.Gateway != "" }
 
 func (n *network) proxy() proxyConfig {
 	if n == nil || n.Proxy == nil {
@@ -75,10 +82,13 @@ func (s *Service) applyNetwork(r *resource, in any, creating bool) error {
 		return err
 	}
 	state := &r.Spec.Network
+	if err := state.takeGateway(next, creating); err != nil {
+		return err
+	}
 	state.TrustsProxy = state.TrustsProxy || creating && next.Proxy != nil
 	_, enforced := s.Agent.(node.EgressSetter)
 	switch {
-	case empty(in):
+	case empty(in), reflect.DeepEqual(next, &network{}):
 		next = nil
 	case !enforced || s.Secrets == nil:
 		return api.NotImplemented("network rules", "remove spec.network")
@@ -99,12 +109,12 @@ func (s *Service) applyNetwork(r *resource, in any, creating bool) error {
 
 func parseNetwork(in any) (*network, error) {
 	var parsed struct {
-		AllowedDomains   []string     `json:"allowedDomains"`
-		ForbiddenDomains []string     `json:"forbiddenDomains"`
-		Proxy            *proxyConfig `json:"proxy"`
-		Egress           any          `json:"egress"`
-		Firewall         any          `json:"firewall"`
-		Subnet           string       `json:"subnet"`
+		AllowedDomains   []string      `json:"allowedDomains"`
+		ForbiddenDomains []string      `json:"forbiddenDomains"`
+		Proxy            *proxyConfig  `json:"proxy"`
+		Egress           *egressConfig `json:"egress"`
+		Firewall         any           `json:"firewall"`
+		Subnet           string        `json:"subnet"`
 	}
 	text, err := json.Marshal(in)
 	if len(text) > maxNetworkBytes {
@@ -113,19 +123,17 @@ func parseNetwork(in any) (*network, error) {
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.DisallowUnknownFields() // a misspelled list must not leave the network open
 	if err := cmp.Or(err, decoder.Decode(&parsed)); err != nil {
-		return nil, invalid("spec.network: %.300v; expected allowedDomains, forbiddenDomains and proxy {routing, bypass}", err)
+		return nil, invalid("spec.network: %.300v; expected allowedDomains, forbiddenDomains, proxy {routing, bypass} and egress {gateway}", err)
 	}
 	switch {
-	case !empty(parsed.Egress):
-		return nil, api.NotImplemented("egress gateways", "remove spec.network.egress")
 	case !empty(parsed.Firewall):
 		return nil, api.NotImplemented("firewall rulesets", "remove spec.network.firewall; domain lists are always enforced")
 	case parsed.Subnet != "":
 		return nil, api.NotImplemented("private networks", "remove spec.network.subnet")
 	}
-	n := &network{parsed.AllowedDomains, parsed.ForbiddenDomains, parsed.Proxy}
+	n := &network{parsed.AllowedDomains, parsed.ForbiddenDomains, parsed.Proxy, parsed.Egress}
 	p := n.proxy()
-	lists := [][]string{n.AllowedDomains, n.ForbiddenDomains, p.AllowedDomains, p.ForbiddenDomains, p.Bypass}
+	lists := [][]string{n.AllowedDomains, n.ForbiddenDomains, p.AllowedDomains, p.ForbiddenDomains}
 	for _, route := range p.Routing {
 		lists = append(lists, route.Destinations)
 	}
@@ -134,6 +142,17 @@ func parseNetwork(in any) (*network, error) {
 			if list[i], err = domainPattern(list[i]); err != nil {
 				return nil, err
 			}
+		}
+	}
+	for i, text := range p.Bypass {
+		// Connections to an address never pass the proxy, so listing one changes nothing.
+		if _, err := netip.ParseAddr(text); err == nil {
+			continue
+		} else if _, err := netip.ParsePrefix(text); err == nil {
+			continue
+		}
+		if p.Bypass[i], err = domainPattern(text); err != nil {
+			return nil, err
 		}
 	}
 	return n, nil
@@ -193,10 +212,13 @@ func (s *Service) sealRoute(r *resource, route *proxyRoute) error {
 
 // public returns the rules without their secrets, as Spec.Network.
 func (n networkState) public() any {
-	if n.Rules == nil {
+	if n.Rules == nil && n.Gateway == "" {
 		return nil
 	}
-	out, p := *n.Rules, n.Rules.proxy()
+	out, p := *cmp.Or(n.Rules, &network{}), n.Rules.proxy()
+	if n.Gateway != "" {
+		out.Egress = &egressConfig{Gateway: n.Gateway, Mode: dedicated}
+	}
 	p.Routing = slices.Clone(p.Routing)
 	for i := range p.Routing {
 		p.Routing[i].Secrets = nil
@@ -209,12 +231,12 @@ func (n networkState) public() any {
 
 // egress returns nil for a sandbox without rules.
 func (s *Service) egress(r *resource) (_ *node.Egress, err error) {
-	n := r.Spec.Network.Rules
-	if n == nil {
+	if !r.Spec.Network.inUse() {
 		return nil, nil
 	}
+	n := cmp.Or(r.Spec.Network.Rules, &network{})
 	p := n.proxy()
-	rules := &node.Egress{Allowed: slices.Concat(n.AllowedDomains, p.AllowedDomains), Forbidden: slices.Concat(n.ForbiddenDomains, p.ForbiddenDomains), Bypass: p.Bypass}
+	rules := &node.Egress{Allowed: slices.Concat(n.AllowedDomains, p.AllowedDomains), Forbidden: slices.Concat(n.ForbiddenDomains, p.ForbiddenDomains), Bypass: p.Bypass, Source: r.Spec.Network.Source}
 	for _, route := range p.Routing {
 		secrets := map[string]string{}
 		for name, sealed := range route.Secrets {
@@ -230,7 +252,7 @@ func (s *Service) egress(r *resource) (_ *node.Egress, err error) {
 // syncNetwork applies changed rules, and restores them after a restart.
 func (s *Service) syncNetwork(r *resource) error {
 	agent, ok := s.Agent.(node.EgressSetter)
-	if !ok || r.Spec.Network.Rules == nil && r.Status.Network == r.Spec.Network.Version && r.Status.NetworkError == "" {
+	if !ok || !r.Spec.Network.inUse() && r.Status.Network == r.Spec.Network.Version && r.Status.NetworkError == "" {
 		return nil
 	}
 	rules, err := s.egress(r)

@@ -57,7 +57,7 @@ func TestNetworkRules(t *testing.T) {
 		`{"forbiddenDomains": ["203.0.113.1"]}`:                                                     "not a domain",
 		`{"allowedDomain": ["api.test"]}`:                                                           "allowedDomains",
 		`{"proxy": {"forbidenDomains": ["a.test"]}}`:                                                "forbidenDomains",
-		`{"egress": {"gateway": "g"}}`:                                                              "not implemented: egress gateways",
+		`{"egress": {"gateway": "g"}}`:                                                              "fixed at creation",
 		`{"proxy": {"routing": [{"destinations": ["other.test"], "body": {"a": "{{SECRET:k}}"}}]}}`: "not among",
 	} {
 		if err := apply(text, false); !strings.Contains(fmt.Sprint(err), want) {

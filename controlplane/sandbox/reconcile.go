@@ -204,7 +204,10 @@ func (s *Service) start(ctx context.Context, r *resource, n int) error {
 	if err != nil {
 		return err
 	}
-	st, err := s.Agent.Start(sctx, spec)
+	var st node.State
+	if err = s.confirmSource(sctx, r); err == nil {
+		st, err = s.Agent.Start(sctx, spec)
+	}
 	switch {
 	case err == nil:
 	case errors.Is(sctx.Err(), context.Canceled):

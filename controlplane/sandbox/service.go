@@ -44,6 +44,8 @@ type Config struct {
 	Builds deploy.Builds
 	// Secrets is needed for network rules.
 	Secrets Secrets
+	// Gateways assigns egress addresses; nil refuses them.
+	Gateways Gateways
 	// Ended are called, perhaps repeatedly, with the UID of a sandbox that was deleted
 	// or has expired. They remove what belongs to it.
 	Ended []func(ctx context.Context, uid string) error
@@ -165,6 +167,9 @@ func (s *Service) fill(ctx context.Context, in *Sandbox, r *resource, req *api.R
 		return err
 	}
 	if err := cmp.Or(r.Spec.apply(&in.Spec, s.Regions), s.applyNetwork(r, in.Spec.Network, true)); err != nil {
+		return err
+	}
+	if err := s.assignSource(ctx, r); err != nil {
 		return err
 	}
 	now := time.Now()

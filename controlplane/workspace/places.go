@@ -43,6 +43,7 @@ type Region struct {
 	Location        string `json:"location"`
 	DrivesAvailable bool   `json:"drivesAvailable"`
 	ProxyAvailable  bool   `json:"proxyAvailable"`
+	EgressAvailable bool   `json:"egressAvailable"`
 }
 
 func (s *Service) locations(context.Context, *api.Request) (any, error) {
@@ -56,7 +57,7 @@ func (s *Service) locations(context.Context, *api.Request) (any, error) {
 func (s *Service) configuration(context.Context, *api.Request) (any, error) {
 	c := Configuration{Continents: []Named{}, Countries: []Named{}, PrivateLocations: []Named{}, Regions: []Region{}}
 	for _, name := range s.Regions {
-		c.Regions = append(c.Regions, Region{Name: name, Location: name, DrivesAvailable: true, ProxyAvailable: true})
+		c.Regions = append(c.Regions, Region{Name: name, Location: name, DrivesAvailable: true, ProxyAvailable: true, EgressAvailable: s.EgressAvailable})
 	}
 	if len(s.Regions) > 0 {
 		c.DetectedRegion = s.Regions[0]

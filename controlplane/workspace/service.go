@@ -17,6 +17,8 @@ type Service struct {
 	Directory *identity.Directory
 	// Regions are the names that clients may ask for, the default one first.
 	Regions []string
+	// EgressAvailable means that the operator has configured egress addresses.
+	EgressAvailable bool
 }
 
 // Deleted is the answer to a deletion of something that has no form of its own.

@@ -37,6 +37,7 @@ var appliesTo = map[string]string{
 	"public": servers, "runtime.minScale": servers, "runtime.maxScale": servers, "runtime.transport": Function,
 	"triggers.id": programs, "triggers.type": programs, "triggers.enabled": programs,
 	"triggers.configuration.callbackUrl": servers, "triggers.configuration.retry": servers, "triggers.configuration.timeout": servers,
+	"triggers.configuration.path": servers, "triggers.configuration.authenticationType": servers,
 	"drives.name": programs, "drives.mountPath": programs, "drives.drivePath": programs, "drives.readOnly": programs,
 
 	"runtime.timeout": Job, "runtime.maxRetries": Job, "runtime.maxConcurrentTasks": Job,
@@ -47,8 +48,8 @@ var appliesTo = map[string]string{
 
 	"policies": noType, "functions": noType, "models": noType, "agents": noType, "protocol": noType,
 	"memory": noType, "port": noType, "build.slim": noType,
-	"triggers.timeout": noType, "triggers.configuration.path": noType, "triggers.configuration.authenticationType": noType,
-	"function": noType, "agent": noType, "job": noType, "skipRoot": noType, "githubRunner": noType,
+	"triggers.timeout": noType,
+	"function":         noType, "agent": noType, "job": noType, "skipRoot": noType, "githubRunner": noType,
 	"runtime.diskPercent": noType, "runtime.type": noType, "runtime.extraArgs": noType,
 }
 

@@ -90,7 +90,8 @@ type Trigger struct {
 		Retry       int
 		Timeout     Scalar
 
-		Drive, DrivePath string
+		Path, AuthenticationType string
+		Drive, DrivePath         string
 	}
 }
 

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"net/netip"
 	"net/url"
 	"os/exec"
 	"path/filepath"
@@ -82,6 +83,30 @@ func readRuntime(in *Input, c *plane.Config) error {
 		}
 	default:
 		return usage(`--sandbox-runtime: %.40q is not a runtime; use "runc" or "runsc"`, name)
+	}
+	return nil
+}
+
+const maxAddresses = 256
+
+// readAddresses reads a list of IPv4 addresses and ranges.
+func readAddresses(in *Input, flag string, to *[]netip.Addr) error {
+	for text := range strings.FieldsSeq(strings.ReplaceAll(in.text(flag), ",", " ")) {
+		if !strings.Contains(text, "/") {
+			text += "/32"
+		}
+		p, err := netip.ParsePrefix(text)
+		if err != nil || !p.Addr().Is4() || !p.Addr().IsGlobalUnicast() || p != p.Masked() {
+			return usage("--%s: %.60q is not an IPv4 unicast address or range; use a form like 203.0.113.7 or 203.0.113.8/29", flag, strings.TrimSuffix(text, "/32"))
+		}
+		for a := p.Addr(); p.Contains(a); a = a.Next() {
+			if !slices.Contains(*to, a) {
+				*to = append(*to, a)
+			}
+			if len(*to) > maxAddresses {
+				return usage("--%s has more than %d addresses", flag, maxAddresses)
+			}
+		}
 	}
 	return nil
 }

@@ -25,6 +25,8 @@ func edgeFlags() []Flag {
 		{Name: "tls-cert", Type: Text, Value: "FILE", Help: "PEM certificate chain for --api-tls and --gateway-tls; reloaded when it changes"},
 		{Name: "tls-key", Type: Text, Value: "FILE", Help: "PEM private key of --tls-cert"},
 		{Name: "preview-domains", Type: Text, Value: "DOMAIN,...", Default: "preview.localhost", Help: "domains whose subdomains resolve to the gateway and serve previews; the first is the default"},
+		{Name: "egress-addresses", Type: Text, Value: "IP,...", Help: "IPv4 addresses or CIDR ranges of this host that workspaces can reserve for outbound traffic; at most 256"},
+		{Name: "public-ips", Type: Text, Value: "IP,...", Help: "IPv4 addresses that the API reports for other outbound traffic (default: this host's public addresses)"},
 		{Name: "sandbox-runtime", Type: Text, Value: "NAME", Default: "runc", Help: `runtime of new sandboxes, agents, functions and tasks: "runc", or "runsc" for gVisor`},
 		{Name: "standby-after", Type: Text, Value: "TIME", Help: `freeze sandboxes after this time without requests, or "off" (default: 15s if "up" creates the cluster, otherwise off)`},
 	}

@@ -35,10 +35,12 @@ type trigger struct {
 	Type          string `json:"type"`
 	Enabled       *bool  `json:"enabled,omitempty"`
 	Configuration struct {
-		Retry          int    `json:"retry"`
-		Timeout        int    `json:"timeout"` // seconds
-		CallbackURL    string `json:"callbackUrl,omitempty"`
-		CallbackSecret string `json:"callbackSecret,omitempty"`
+		Path               string `json:"path,omitempty"`
+		AuthenticationType string `json:"authenticationType,omitempty"`
+		Retry              int    `json:"retry"`
+		Timeout            int    `json:"timeout"` // seconds
+		CallbackURL        string `json:"callbackUrl,omitempty"`
+		CallbackSecret     string `json:"callbackSecret,omitempty"`
 	} `json:"configuration"`
 }
 
@@ -62,6 +64,7 @@ func (p *Project) loadServer(m *manifest.Manifest) error {
 		}
 		c := &t.Configuration
 		c.Retry, c.Timeout, c.CallbackURL = in.Configuration.Retry, int(math.Ceil(d.Seconds())), in.Configuration.CallbackURL
+		c.Path, c.AuthenticationType = in.Configuration.Path, in.Configuration.AuthenticationType
 		p.Server.Triggers = append(p.Server.Triggers, t)
 	}
 	return err

@@ -13,6 +13,7 @@ import (
 	_ "embed"
 	"encoding/json"
 	"errors"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -45,6 +46,10 @@ type Config struct {
 	MaxLifetime string `json:"max_lifetime,omitempty"`
 	// NoNetAdmin refuses sandboxes that would administer their network.
 	NoNetAdmin bool `json:"no_net_admin,omitempty"`
+	// EgressAddresses are the host's addresses that workspaces can reserve.
+	EgressAddresses []netip.Addr `json:"egress_addresses,omitempty"`
+	// PublicIPs are where other traffic comes from, as seen from outside.
+	PublicIPs []netip.Addr `json:"public_ips,omitempty"`
 	// GVisor starts new sandboxes with runsc.
 	GVisor bool `json:"gvisor,omitempty"`
 	// PreviewDomains are those of previews' host names; the first is the default.

@@ -78,7 +78,7 @@ func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog,
 	}
 	cfg := oci.Config{Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"}, Inside: inside, Env: settings.Env, NoNetAdmin: c.Config.NoNetAdmin, GVisor: c.Config.GVisor}
 	if os.Geteuid() == 0 { // otherwise the runtime says what is missing
-		if cfg.Network, err = network.Open(network.Config{Owner: string(c.Data), Allow: settings.FirewallExceptions()}); err != nil {
+		if cfg.Network, err = network.Open(network.Config{Owner: string(c.Data), Allow: settings.FirewallExceptions(), Sources: c.Config.EgressAddresses}); err != nil {
 			cfg.NoNetwork = err.Error()
 		} else if cfg.Network.Forwards() {
 			log.Info("enabled IPv4 forwarding on this host for sandboxes; it will stay enabled")
@@ -130,7 +130,7 @@ func openEgress(d plane.Dir, inside string, settings *builder.Settings, n *netwo
 	}
 	bundle := filepath.Join(inside, node.EgressCAFile)
 	err = errors.Join(atomicfile.Write(bundle, append([]byte(settings.CABundle()), authority.PEM()...)), os.Chmod(bundle, 0o644))
-	return &egress.Proxy{Authority: authority, Roots: settings.Transport().TLSClientConfig.RootCAs, Resolvers: n.Resolvers(), Dial: n.Dial}, err
+	return &egress.Proxy{Authority: authority, Roots: settings.Transport().TLSClientConfig.RootCAs, Resolvers: n.Resolvers(), Dial: n.Dial, DialFrom: n.DialFrom}, err
 }
 
 // SetEgress implements node.EgressSetter.

@@ -173,7 +173,7 @@ func TestRefusals(t *testing.T) {
 			`{"port": 80}`:                                         "reserved",
 			`{"port": 8080, "public": true}`:                       "let anyone run commands",
 			`{"port": 1, "prefixUrl": "a.b"}`:                      "prefixUrl",
-			`{"port": 1, "customDomain": "example.test"}`:          "--preview-domains",
+			`{"port": 1, "customDomain": "example.test"}`:          "verified custom domain",
 			`{"port": 1, "expires": "1999-01-01"}`:                 "future",
 			`{"port": 1, "responseHeaders": {"a": "1\r\nb: 2"}}`:   "invalid character",
 			`{"port": 1, "requestHeaders": {"content-length":""}}`: "reserved",

@@ -22,7 +22,10 @@ const (
 func (s *Service) Wrap(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		host := normalizeHost((&url.URL{Host: r.Host}).Hostname())
-		if _, parent, _ := strings.Cut(host, "."); !slices.Contains(s.Domains, parent) {
+		if preview, err := s.servesBelow(r.Context(), parentOf(host)); err != nil {
+			s.Fail(w, err)
+			return
+		} else if !preview {
 			next.ServeHTTP(w, r)
 			return
 		}

@@ -61,7 +61,7 @@ type PreviewTokenDeleted struct {
 // Routes implements api.Service.
 func (s *Service) Routes() []api.Route {
 	const all, one = "/sandboxes/{sandboxName}/previews", "/sandboxes/{sandboxName}/previews/{previewName}"
-	return []api.Route{
+	return append([]api.Route{
 		{Method: http.MethodGet, Path: all, ID: "ListSandboxPreviews", Doc: "List the previews of a sandbox.", Reply: Preview{}, Paged: api.BareArray, Do: s.list},
 		{Method: http.MethodPost, Path: all, ID: "CreateSandboxPreview", Doc: "Publish a port of a sandbox.", Body: Preview{}, Reply: Preview{}, Do: s.create,
 			Query: []api.Param{{Name: "force", Enum: []string{"true", "false"}, Doc: "true replaces a preview of the same name, and its tokens"}}},
@@ -71,7 +71,7 @@ func (s *Service) Routes() []api.Route {
 		{Method: http.MethodGet, Path: one + "/tokens", ID: "ListSandboxPreviewTokens", Doc: "List the tokens of a preview.", Reply: PreviewToken{}, Paged: api.BareArray, Do: s.listTokens},
 		{Method: http.MethodPost, Path: one + "/tokens", ID: "CreateSandboxPreviewToken", Doc: "Create a token.", Body: PreviewToken{}, Reply: PreviewToken{}, Do: s.createToken},
 		{Method: http.MethodDelete, Path: one + "/tokens/{tokenName}", ID: "DeleteSandboxPreviewToken", Doc: "Delete tokens by name or value, and close the preview's connections.", Reply: PreviewTokenDeleted{}, Do: s.deleteToken},
-	}
+	}, s.domainRoutes()...)
 }
 
 func (s *Service) find(ctx context.Context, req *api.Request) (*resource, error) {
@@ -109,10 +109,10 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 		return nil, err
 	}
 	r := &resource{Workspace: uid, Name: in.Metadata.Name, Meta: kernel.Meta{DisplayName: in.Metadata.DisplayName}, Spec: stored{Workspace: req.Workspace, Sandbox: sandbox}}
-	if err := cmp.Or(object.CheckName("preview", r.Name), s.apply(r, in.Spec)); err != nil {
-		return nil, err
-	}
 	err = s.write(ctx, func() error {
+		if err := cmp.Or(object.CheckName("preview", r.Name), s.apply(ctx, r, in.Spec)); err != nil {
+			return err
+		}
 		if err := s.claim(ctx, r); err != nil {
 			return err
 		}
@@ -161,7 +161,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 			return invalid("cannot rename preview %s", r.Name)
 		}
 		r.Meta.DisplayName = cmp.Or(in.Metadata.DisplayName, r.Meta.DisplayName)
-		if err := s.apply(r, in.Spec); err != nil {
+		if err := s.apply(ctx, r, in.Spec); err != nil {
 			return err
 		}
 		return s.claim(ctx, r)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/kernel"
+	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
 )
 
@@ -37,6 +38,10 @@ type Config struct {
 	Gateway func(base string) string
 	// IsCredential reports whether r carries a credential of the platform.
 	IsCredential func(r *http.Request) bool
+	Regions      region.Regions
+	// RegionOf returns the region of a sandbox.
+	RegionOf  func(ctx context.Context, workspace, sandbox string) (string, error)
+	LookupTXT func(ctx context.Context, name string) ([]string, error)
 	// Fail responds with an error of the gateway.
 	Fail func(w http.ResponseWriter, err error)
 }
@@ -45,11 +50,13 @@ type Config struct {
 type Service struct {
 	Config
 	previews *kernel.Collection[stored, struct{}]
+	domains  *kernel.Collection[registration, struct{}]
 
-	writing sync.Mutex // held during a change of records or a load of routes; taken before mu
-	mu      sync.RWMutex
-	routes  map[string]*route // by host; a cache of all records
-	loaded  bool
+	writing  sync.Mutex // held during a change of records or a load of routes; taken before mu
+	mu       sync.RWMutex
+	routes   map[string]*route  // by host; a cache of all records
+	verified map[string]*domain // by name; likewise
+	loaded   bool
 }
 
 type stored struct {
@@ -74,7 +81,11 @@ func expired(r *resource) bool { return !r.Spec.Ends.IsZero() && !time.Now().Bef
 
 // New returns the service.
 func New(c Config) *Service {
-	return &Service{Config: c, previews: kernel.NewCollection[stored, struct{}](c.Records, "preview"), routes: map[string]*route{}}
+	return &Service{
+		Config: c, routes: map[string]*route{},
+		previews: kernel.NewCollection[stored, struct{}](c.Records, "preview"),
+		domains:  kernel.NewCollection[registration, struct{}](c.Records, "custom-domain"),
+	}
 }
 
 // Run removes expired previews until ctx ends.

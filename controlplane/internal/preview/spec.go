@@ -2,6 +2,7 @@ package preview
 
 import (
 	"cmp"
+	"context"
 	"net/http"
 	"regexp"
 	"slices"
@@ -20,7 +21,7 @@ type PreviewSpec struct {
 	Port            int               `json:"port" minimum:"1" maximum:"65535" doc:"443 and 8080 are the sandbox API"`
 	Public          bool              `json:"public" doc:"Accept requests without a token"`
 	PrefixURL       string            `json:"prefixUrl,omitempty" doc:"Start of the host name"`
-	CustomDomain    string            `json:"customDomain,omitempty" doc:"One of the operator's preview domains, or a host directly below one"`
+	CustomDomain    string            `json:"customDomain,omitempty" doc:"A preview domain of the operator, a verified custom domain, or a host directly below one"`
 	Expires         string            `json:"expires,omitempty" doc:"The preview is deleted at this time"`
 	TTL             string            `json:"ttl,omitempty" doc:"The preview is deleted this long after its creation"`
 	RequestHeaders  map[string]string `json:"requestHeaders,omitempty"`
@@ -31,8 +32,8 @@ type PreviewSpec struct {
 
 func (p PreviewSpec) isSandboxAPI() bool { return p.Port == 443 || p.Port == 8080 }
 
-// apply validates in and makes it the spec of r.
-func (s *Service) apply(r *resource, in PreviewSpec) (err error) {
+// apply validates in and makes it the spec of r. It must be called within write.
+func (s *Service) apply(ctx context.Context, r *resource, in PreviewSpec) (err error) {
 	switch {
 	case in.Port == 0 || in.Port == 80:
 		return invalid("set spec.port to the port of a server in the sandbox; 80 is reserved")
@@ -43,7 +44,7 @@ func (s *Service) apply(r *resource, in PreviewSpec) (err error) {
 		return err
 	}
 	r.Spec.Spec = in
-	r.Spec.Host, err = s.hostOf(r)
+	r.Spec.Host, err = s.hostOf(ctx, r)
 	return cmp.Or(err, checkHeaders("requestHeaders", in.RequestHeaders), checkHeaders("responseHeaders", in.ResponseHeaders))
 }
 
@@ -98,13 +99,17 @@ var (
 )
 
 // hostOf is the same for the same names, but cannot be guessed from them.
-func (s *Service) hostOf(r *resource) (string, error) {
-	prefix, domain := strings.ToLower(r.Spec.Spec.PrefixURL), cmp.Or(normalizeHost(r.Spec.Spec.CustomDomain), s.Domains[0])
-	if !slices.Contains(s.Domains, domain) {
+func (s *Service) hostOf(ctx context.Context, r *resource) (string, error) {
+	usable, err := s.usableDomains(ctx, r)
+	if err != nil {
+		return "", err
+	}
+	prefix, domain := strings.ToLower(r.Spec.Spec.PrefixURL), cmp.Or(domainName(r.Spec.Spec.CustomDomain), s.Domains[0])
+	if !slices.Contains(usable, domain) {
 		label, parent, _ := strings.Cut(domain, ".")
 		switch {
-		case !slices.Contains(s.Domains, parent) || !labelForm.MatchString(label) || generatedLabel.MatchString(label):
-			return "", invalid("spec.customDomain must be one of %s, or a host directly below one; the operator adds domains with --preview-domains", strings.Join(s.Domains, ", "))
+		case !slices.Contains(usable, parent) || !labelForm.MatchString(label) || generatedLabel.MatchString(label):
+			return "", invalid("spec.customDomain must be %s or a verified custom domain of this workspace, or a host directly below one", strings.Join(s.Domains, ", "))
 		case prefix != "":
 			return "", invalid("spec.customDomain already names a host; remove spec.prefixUrl")
 		}

@@ -3,6 +3,7 @@ package preview
 import (
 	"context"
 	"crypto/sha256"
+	"slices"
 	"time"
 
 	"agentdrive/internal/errs"
@@ -46,12 +47,22 @@ func (s *Service) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	verified := map[string]*domain{}
+	err = s.domains.Each(ctx, "", func(d *domain) error {
+		if d.Spec.Verified {
+			verified[d.Name] = d
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for host, old := range s.routes {
 		old.handOver(routes[host])
 	}
-	s.routes, s.loaded = routes, true
+	s.routes, s.verified, s.loaded = routes, verified, true
 	return nil
 }
 
@@ -94,6 +105,20 @@ func (s *Service) unpublish(r *resource) {
 		old.revoke()
 		delete(s.routes, r.Spec.Host)
 	}
+}
+
+// servesBelow reports whether the hosts directly below a domain are previews.
+func (s *Service) servesBelow(ctx context.Context, name string) (found bool, err error) {
+	if slices.Contains(s.Domains, name) {
+		return true, nil
+	}
+	s.mu.RLock()
+	found, known := s.verified[name] != nil, s.verified != nil
+	s.mu.RUnlock()
+	if !known { // once after a start; later, an outage of the records must not stop the gateway
+		err = s.write(ctx, func() error { found = s.verified[name] != nil; return nil })
+	}
+	return found, err
 }
 
 // lookup returns errs.NotExist unless a preview has the host.

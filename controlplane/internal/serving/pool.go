@@ -181,6 +181,7 @@ func (p *pool) recentFailure(rev revision) error {
 type ticket struct {
 	pinned    string // ID of the only instance that can answer, or ""
 	anonymous bool
+	trigger   string // its path, or ""
 }
 
 // acquire waits for an instance and counts a request on it until release.
@@ -212,7 +213,7 @@ func (p *pool) choose(t ticket, roll int) (*instance, error) {
 	}
 	route := p.r.Status.Routing
 	switch {
-	case t.anonymous && !isPublic(&p.r): // it changed while the request waited
+	case t.anonymous && !admitsAnonymous(&p.r, t.trigger): // it changed while the request waited
 		return refuse(errs.Refused, "is private")
 	case p.r.Deleted != nil:
 		return refuse(errs.NotExist, "is being deleted")

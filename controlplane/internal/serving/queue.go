@@ -36,6 +36,7 @@ type asyncRequest struct {
 
 type payload struct {
 	Method, URI string
+	Trigger     string `json:",omitempty"` // path of the trigger that received it
 	Header      http.Header
 	Body        []byte
 }
@@ -86,13 +87,13 @@ func (t *tally) remove(r *queued) {
 }
 
 // accept responds once the request is stored.
-func (q *queue) accept(workspace, name string, w http.ResponseWriter, req *http.Request) error {
+func (q *queue) accept(workspace, name, trigger string, w http.ResponseWriter, req *http.Request) error {
 	owner, err := q.resources.Get(req.Context(), workspace, name)
 	if err != nil {
 		return err
 	}
 	t := owner.Spec.Trigger
-	if owner.Deleted != nil || owner.Spec.Disabled || t.Enabled != nil && !*t.Enabled {
+	if owner.Deleted != nil || owner.Spec.Disabled || t.disabled() {
 		return errs.E("", errs.Unavailable, q.Kind+" "+name+" or its trigger is disabled", nil)
 	}
 	body, err := io.ReadAll(io.LimitReader(req.Body, maxAsyncBody+1))
@@ -102,7 +103,7 @@ func (q *queue) accept(workspace, name string, w http.ResponseWriter, req *http.
 	id := kernel.NewUID()
 	req.Header.Set(requestIDHeader, id)
 	req.Header.Del("Accept-Encoding") // the callback carries the response as text
-	encoded, err := json.Marshal(payload{req.Method, req.URL.RequestURI(), req.Header, body})
+	encoded, err := json.Marshal(payload{req.Method, req.URL.RequestURI(), trigger, req.Header, body})
 	if err != nil || len(body) > maxAsyncBody || len(encoded) > maxAsyncEncoded {
 		return invalid("an asynchronous request is limited to a 64 KiB body and 12 KiB of headers; put larger input on a drive")
 	}
@@ -205,7 +206,7 @@ func (q *queue) replay(ctx context.Context, r *queued, w http.ResponseWriter) (e
 		return err
 	}
 	req.Header = in.Header
-	return q.proxy(r.Spec.Workspace, r.Spec.Name, w, req)
+	return q.proxy(r.Spec.Workspace, r.Spec.Name, in.Trigger, w, req)
 }
 
 // asyncResponse is an http.ResponseWriter that keeps the start of the body.

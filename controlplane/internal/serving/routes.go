@@ -154,7 +154,7 @@ func (s *Service) render(req *api.Request, r *resource) Deployment {
 		Spec: DeploymentSpec{
 			Enabled: new(!r.Spec.Disabled), Public: &route.Public, Region: r.Spec.Region, Volumes: workload.RenderVolumes(rev.Volumes), Drives: rev.Drives,
 			Runtime:  DeploymentRuntime{Image: rev.Image, Memory: rev.Memory, MinScale: &rev.MinScale, MaxScale: &rev.MaxScale, Generation: "mk3"},
-			Triggers: renderTriggers(req, r.Spec.Trigger),
+			Triggers: renderTriggers(req, r.Spec),
 			Revision: RevisionConfig{Active: route.Active, Canary: route.Canary, CanaryPercent: route.Percent},
 		},
 	}

@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"strings"
@@ -40,22 +41,49 @@ func (s *Service) Public(ctx context.Context, workspace, name string) bool {
 	return isPublic(&p.r)
 }
 
-// Serve implements gateway.Backend.
-func (s *Service) Serve(workspace, name string, w http.ResponseWriter, r *http.Request) error {
-	if strings.EqualFold(r.URL.Query().Get("async"), "true") {
-		return s.queue.accept(workspace, name, w, r)
+// PublicPath implements gateway.TriggerBackend.
+func (s *Service) PublicPath(ctx context.Context, workspace, name, path string) bool {
+	p, err := s.awaitPool(ctx, workspace, name)
+	if err != nil {
+		return false
 	}
-	return s.proxy(workspace, name, w, r)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return admitsAnonymous(&p.r, p.r.Spec.match(path).Configuration.Path)
 }
 
-func (s *Service) proxy(workspace, name string, w http.ResponseWriter, r *http.Request) error {
+// Serve implements gateway.Backend. The server sees the path that follows a trigger's.
+func (s *Service) Serve(workspace, name string, w http.ResponseWriter, r *http.Request) error {
+	p, err := s.awaitPool(r.Context(), workspace, name)
+	if err != nil {
+		return err
+	}
+	p.mu.Lock()
+	t := p.r.Spec.match(r.URL.EscapedPath())
+	p.mu.Unlock()
+	if prefix := t.prefix(); prefix != "" {
+		r.URL.Path, r.URL.RawPath = cmp.Or(r.URL.Path[len(prefix):], "/"), r.URL.EscapedPath()[len(prefix):]
+	}
+	switch trigger := t.Configuration.Path; {
+	case t.disabled():
+		return errs.E("", errs.Unavailable, "the trigger "+t.ID+" is disabled", nil)
+	case t.Type == asyncTrigger || strings.EqualFold(r.URL.Query().Get("async"), "true"):
+		return s.queue.accept(workspace, name, trigger, w, r)
+	default:
+		return withRetries(t.Configuration.Retry, w, r, func(w http.ResponseWriter, r *http.Request) error {
+			return s.proxy(workspace, name, trigger, w, r)
+		})
+	}
+}
+
+func (s *Service) proxy(workspace, name, trigger string, w http.ResponseWriter, r *http.Request) error {
 	ctx, cancel := context.WithTimeout(r.Context(), queueTimeout)
 	defer cancel()
 	p, err := s.awaitPool(ctx, workspace, name)
 	if err != nil {
 		return err
 	}
-	t := ticket{anonymous: r.Header.Get("X-Blaxel-Subject-Id") == ""}
+	t := ticket{anonymous: r.Header.Get("X-Blaxel-Subject-Id") == "", trigger: trigger}
 	if id, session, ok := strings.Cut(r.Header.Get(sessionHeader), "."); ok {
 		t.pinned = id
 		r.Header.Set(sessionHeader, session)

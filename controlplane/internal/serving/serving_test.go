@@ -63,6 +63,9 @@ func (b *fakeBackend) Proxy(id string, _ int, w http.ResponseWriter, r *http.Req
 	s, _ := b.find(id)
 	w.Header().Set(sessionHeader, "s.1")
 	w.WriteHeader(http.StatusOK)
+	if r.URL.Path == "/path" {
+		fmt.Fprint(w, r.URL.Path)
+	}
 	fmt.Fprint(w, s.Image, r.Header.Get(sessionHeader))
 }
 

@@ -84,6 +84,9 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 		return err
 	}
 	route.Public = *cmp.Or(in.Spec.Public, &route.Public)
+	if in.Spec.Triggers != nil || fromSource {
+		route.PublicPaths = r.Spec.publicPaths()
+	}
 	if in.Spec.Enabled != nil {
 		r.Spec.Disabled = !*in.Spec.Enabled
 	}

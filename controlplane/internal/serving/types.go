@@ -110,6 +110,8 @@ type routing struct {
 	Canary  string `json:"canary,omitempty"`
 	Percent int    `json:"percent,omitempty"`
 	Public  bool   `json:"public,omitempty"`
+	// PublicPaths are those of the public triggers, one per line.
+	PublicPaths string `json:"publicPaths,omitempty"`
 }
 
 func (r routing) has(id string) bool { return id != "" && (id == r.Active || id == r.Canary) }
@@ -117,8 +119,9 @@ func (r routing) has(id string) bool { return id != "" && (id == r.Active || id 
 type desired struct {
 	Region    string     `json:"region"`
 	Disabled  bool       `json:"disabled,omitempty"`
-	Trigger   Trigger    `json:"trigger,omitzero"`
-	Revisions []revision `json:"revisions"` // oldest first
+	Trigger   Trigger    `json:"trigger,omitzero"`    // of type http-async
+	Endpoints []Trigger  `json:"endpoints,omitempty"` // of type http
+	Revisions []revision `json:"revisions"`           // oldest first
 	Routing   routing    `json:"routing"`
 	Rollout   int        `json:"rollout"`           // counts updates
 	BuildID   string     `json:"buildId,omitempty"` // of the last revision, until it has an image

@@ -25,7 +25,7 @@ func (a *Agent) announceMounts(ctx context.Context, id string, paths ...string) 
 		return err
 	}
 	defer leave()
-	body, _ := json.Marshal(paths) // strings always encode
+	body, _ := json.Marshal(node.Mounted{Paths: paths}) // strings always encode
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+id+node.MountedPath, bytes.NewReader(body))
 	if err != nil {
 		return err

@@ -41,6 +41,8 @@ type Proxy struct {
 	Resolvers []netip.Addr
 	// Dial connects to a HOST:PORT, unless its address is closed to sandboxes.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// DialFrom replaces Dial for rules with a source address.
+	DialFrom func(ctx context.Context, from netip.Addr, address string) (net.Conn, error)
 
 	mu    sync.Mutex
 	gates map[string]*gate
@@ -53,6 +55,13 @@ type gate struct {
 	ctx       context.Context // ends its connections
 	cancel    context.CancelFunc
 	listeners []io.Closer
+}
+
+func (g *gate) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	if g.rules.Source.IsValid() {
+		return g.DialFrom(ctx, g.rules.Source, address)
+	}
+	return g.Dial(ctx, network, address)
 }
 
 func matches(patterns []string, host string) bool {

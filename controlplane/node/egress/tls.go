@@ -51,7 +51,7 @@ func readServerName(conn net.Conn) (host string, hello []byte) {
 }
 
 func (g *gate) tunnel(client net.Conn, host string) {
-	server, err := g.Dial(g.ctx, "tcp4", net.JoinHostPort(host, "443"))
+	server, err := g.dial(g.ctx, "tcp4", net.JoinHostPort(host, "443"))
 	if err != nil {
 		return
 	}

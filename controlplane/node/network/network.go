@@ -29,6 +29,8 @@ type Config struct {
 	// Deny lists ranges out of reach; nil takes Private. Metadata addresses,
 	// sandboxes and the host are always out of reach.
 	Deny []netip.Prefix
+	// Sources are the IPv4 addresses of this host that SetSource accepts.
+	Sources []netip.Addr
 }
 
 // Private returns the ranges that sandboxes do not reach unless configured.

@@ -48,7 +48,11 @@ func (n *Network) install(cfg Config) error {
 	// sets it loose for all devices overrides ours.
 	early := chain("prerouting", nftables.ChainHookPrerouting, nftables.ChainTypeFilter, nftables.ChainPriorityRaw)
 	add(early, from, forged(), verdict(expr.VerdictDrop))
-	add(early, from, closed(), verdict(expr.VerdictDrop))
+	for _, a := range cfg.Sources {
+		add(early, from, inGroup(sourceGroup(a), expr.CmpOpEq), verdict(expr.VerdictAccept))
+	}
+	// A sandbox whose source address has left the pool must not use the default one.
+	add(early, from, inGroup(0, expr.CmpOpNeq), verdict(expr.VerdictDrop))
 
 	// To the host itself: answers, and what is allowed.
 	input := chain("input", nftables.ChainHookInput, nftables.ChainTypeFilter, nftables.ChainPriorityFilter)
@@ -76,6 +80,12 @@ func (n *Network) install(cfg Config) error {
 	add(forward, to, verdict(expr.VerdictDrop))
 
 	nat := chain("nat", nftables.ChainHookPostrouting, nftables.ChainTypeNAT, nftables.ChainPriorityNATSource)
+	for _, a := range cfg.Sources {
+		add(nat, source(netip.MustParsePrefix(pool)), inGroup(sourceGroup(a), expr.CmpOpEq), []expr.Any{
+			&expr.Immediate{Register: 1, Data: a.AsSlice()},
+			&expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1},
+		})
+	}
 	add(nat, source(netip.MustParsePrefix(pool)), device(expr.MetaKeyOIFNAME, devices, false), []expr.Any{&expr.Masq{}})
 	n.ruleCounts = counts
 	return c.Flush()

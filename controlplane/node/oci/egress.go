@@ -33,11 +33,17 @@ func (r *Runtime) setEgress(id string, slot int, ns *os.File, rules *node.Egress
 		return errs.E("sandbox.egress", errs.Unsupported, "this host has no sandbox network, so it cannot apply network rules; remove spec.network", nil)
 	}
 	// The firewall comes first: a sandbox cannot evade its rules by making the rest fail.
-	if err := r.cfg.Network.SetClosed(slot, rules.Filters()); err != nil {
-		return err
+	var err error
+	if rules != nil && rules.Source.IsValid() && !rules.Filters() {
+		err = r.cfg.Network.SetSource(slot, rules.Source)
+	} else {
+		err = r.cfg.Network.SetClosed(slot, rules.Filters())
+	}
+	if rules.OnlySource() {
+		rules = nil
 	}
 	if err := r.cfg.Egress.Set(id, ns, rules); err != nil {
 		return errs.E("sandbox.egress", errs.Busy, "cannot apply the network rules, which need ports 53, 80 and 443 in the sandbox", err)
 	}
-	return nil
+	return err
 }

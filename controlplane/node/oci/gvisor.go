@@ -41,8 +41,8 @@ func findRunsc(ctx context.Context) (string, []string, error) {
 			WithHint("install gVisor, or start with --sandbox-runtime runc")
 	}
 	help, _ := exec.CommandContext(ctx, path, "flags").CombinedOutput() // some versions exit with an error
-	if !bytes.Contains(help, []byte("-host-uds")) {
-		return "", nil, errs.E("sandbox.open", errs.Unsupported, path+" lacks the flag --host-uds", nil).WithHint("install a newer gVisor")
+	if !bytes.Contains(help, []byte("-directfs")) {                     // Debian 12's lacks it, and cannot start in a user namespace with the host's network stack
+		return "", nil, errs.E("sandbox.open", errs.Unsupported, path+" is too old", nil).WithHint("install a current gVisor, or start with --sandbox-runtime runc")
 	}
 	return path, []string{
 		"--network=host",                          // of the sandbox's own namespace, where its rules apply

@@ -1,6 +1,6 @@
 // Runs cases one after the other and tells each as one line of JSON.
 
-const limit = 60_000; // ms; bounds a failure, nothing is decided by it
+const defaultLimit = 60_000; // ms; bounds a failure, nothing is decided by it
 
 export function assert(ok, why) {
   if (!ok) throw new Error(why);
@@ -29,7 +29,7 @@ export async function refused(action, what) {
 
 // until repeats an attempt until it returns something true.
 export async function until(what, attempt) {
-  const end = Date.now() + limit / 2;
+  const end = Date.now() + defaultLimit / 2;
   for (;;) {
     const got = await attempt();
     if (got) return got;
@@ -40,7 +40,7 @@ export async function until(what, attempt) {
 
 // run returns whether it came to the end: without the first case there is
 // nothing to go on with.
-export async function run(cases) {
+export async function run(cases, limit = defaultLimit) {
   for (const [name, body] of cases) {
     const begin = Date.now();
     let timer;

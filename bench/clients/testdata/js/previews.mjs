@@ -2,9 +2,9 @@ import dns from "node:dns";
 import { SandboxInstance, getTool } from "@blaxel/core";
 import { assert, equal, refused } from "./cases.mjs";
 
-// Not every resolver knows that *.localhost is the loopback.
+// Not every resolver knows that *.localhost is the loopback. Custom domains point there too.
 const { lookup } = dns;
-dns.lookup = (host, ...rest) => lookup(host.endsWith(".localhost") ? "127.0.0.1" : host, ...rest);
+dns.lookup = (host, ...rest) => lookup(/\.(localhost|owned\.test)$/.test(host) ? "127.0.0.1" : host, ...rest);
 
 // The server on port 3000 runs since process/wait-for-ports.
 export const previews = (one) => [

@@ -32,12 +32,12 @@ async def until(what, attempt):
         await asyncio.sleep(0.1)
 
 
-async def run(cases):
+async def run(cases, limit=LIMIT):
     """Without the first case there is nothing to go on with."""
     for name, body in cases:
         begin, error = time.monotonic(), ""
         try:
-            await asyncio.wait_for(body(), LIMIT)
+            await asyncio.wait_for(body(), limit)
         except Exception:
             error = traceback.format_exc()
         ms = int((time.monotonic() - begin) * 1000)
