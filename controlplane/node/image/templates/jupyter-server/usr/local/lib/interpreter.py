@@ -4,6 +4,7 @@ POST /contexts starts a kernel. POST /execute runs code in one, and streams its
 output as lines of JSON.
 """
 
+import contextlib
 import json
 import os
 import queue
@@ -86,8 +87,8 @@ class Context:
                 break
             if send and (event := translate(message["msg_type"], message["content"])):
                 send(event)
-        while self.client.shell_channel.msg_ready():  # replies only repeat the outcome
-            self.client.get_shell_msg()
+        with contextlib.suppress(queue.Empty):
+            self.client.get_shell_msg(timeout=1)  # only repeats the outcome
 
 
 def translate(kind, content):
