@@ -137,7 +137,7 @@ func TestGVisor(t *testing.T) {
 	}
 	e.api.t = t
 	t.Run("javascript", func(t *testing.T) { cases(t, e.Cluster, withScript(javascript(t), "gvisor.mjs")) })
-	t.Run("nested", func(t *testing.T) { nested(t, e.Cluster) })
 	t.Run("agents", func(t *testing.T) { agentsAndFunctions(t, e.Cluster) })
 	t.Run("jobs", func(t *testing.T) { jobCommands(t, e.Cluster) })
+	t.Run("nested", func(t *testing.T) { nested(t, e.Cluster) })
 }

@@ -14,7 +14,9 @@ func nested(t *testing.T, c *cluster.Cluster) {
 		outer, inner, deep = "/work", "/work/data", "/work/data/a/b"
 
 		write = `cd /; for d in work work/data work/data/a/b; do echo $d >>$d/f; done; sync work/f work/data/f work/data/a/b/f`
-		look  = `cat /work/f /work/data/f /work/data/a/b/f; mountpoint -q /work && mountpoint -q /work/data && mountpoint -q /work/data/a/b && echo all`
+		// Under gVisor, drives are not mount points.
+		look = `cat /work/f /work/data/f /work/data/a/b/f; dmesg 2>/dev/null | grep -q gVisor ||
+			{ mountpoint -q /work && mountpoint -q /work/data && mountpoint -q /work/data/a/b; } && echo all`
 	)
 	for _, name := range []string{"nest-a", "nest-b", "nest-c"} {
 		do(t, c, "drive", "create", name)
