@@ -106,6 +106,7 @@ func metadata(t *trial) {
 		}
 		return err
 	}))
+	t.do(statAll) // a read makes the kernel ask for the access time again
 	t.rate(ops("stat, warm"), n, statAll)
 	t.rate(ops("stat of a missing name"), n, t.repeat(n, func(int) error {
 		if err := stat(t.path("missing")); !errors.Is(err, fs.ErrNotExist) {

@@ -291,3 +291,21 @@ func TestWriteLimits(t *testing.T) {
 	h = ready(t, func(c *Config) { c.Open.Capability.Mode = meta.ReadOnly })
 	h.refused(h.request(WriteFile{Ino: 10, Data: []byte("x")}), errs.ReadOnly)
 }
+
+func TestAdjacentWritesAreNotCopied(t *testing.T) {
+	const block = 4 * mergeMax
+	for _, overwritten := range []bool{false, true} {
+		h := writer(t, func(c *Config) { c.BlockSize = block })
+		memory := pattern(0, block)
+		want := bytes.Clone(memory)
+		h.answered(h.request(WriteFile{Ino: 10, Data: memory[:block/2]}))
+		if overwritten {
+			want[100] = 0
+			h.answered(h.request(WriteFile{Ino: 10, Off: 100, Data: []byte{0}}))
+		}
+		h.answered(h.request(WriteFile{Ino: 10, Off: block / 2, Data: memory[block/2:]}))
+		if got := h.put().Data; !bytes.Equal(got, want) || (&got[0] == &memory[0]) == overwritten {
+			t.Errorf("overwritten %t: the block is wrong, or was copied when it need not be", overwritten)
+		}
+	}
+}

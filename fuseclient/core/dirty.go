@@ -20,6 +20,7 @@ type segment struct {
 	off         uint64
 	data        []byte
 	first, last uint64 // numbers of the oldest and newest write in it
+	memory      []byte // as it was written, with its capacity: see run.join
 	backing     int    // bytes of memory that data keeps alive
 }
 
@@ -48,6 +49,7 @@ func (d *dirtySet) cost() int { return d.bytes + segmentCost*d.segs.Len() }
 // put adds a write that lies within one chunk. Numbers of writes grow. The set
 // owns data from now on.
 func (d *dirtySet) put(off uint64, data []byte, seq uint64) {
+	memory := data
 	data = data[:len(data):len(data)]
 	before := d.last
 	d.last = seq
@@ -57,13 +59,13 @@ func (d *dirtySet) put(off uint64, data []byte, seq uint64) {
 		// of time, and publishing the older ones publishes a prefix.
 		if p := d.before(off); p != nil && p.end() == off && p.last == before && len(p.data)+len(data) <= mergeMax {
 			p.data = append(p.data, data...)
-			p.backing = cap(p.data)
+			p.memory, p.backing = nil, cap(p.data)
 			p.last = seq
 			d.count(off, len(data))
 			return
 		}
 	}
-	d.insert(&segment{off: off, data: data, first: seq, last: seq, backing: len(data)})
+	d.insert(&segment{off: off, data: data, memory: memory, first: seq, last: seq, backing: len(data)})
 }
 
 func (d *dirtySet) count(off uint64, n int) {
@@ -124,7 +126,7 @@ func (d *dirtySet) cut(lo, hi uint64) {
 func (d *dirtySet) trim(s *segment) *segment {
 	if !d.view && len(s.data)*4 < s.backing {
 		s.data = append(make([]byte, 0, len(s.data)), s.data...)
-		s.backing = len(s.data)
+		s.memory, s.backing = nil, len(s.data)
 	}
 	return s
 }

@@ -61,7 +61,7 @@ func (rp *readPlanner) foldMap(p *part) {
 	for _, s := range p.view {
 		r := extentmap.Range{Off: s.off, End: s.end(), Block: block, BlockOff: s.at}
 		if block == nil {
-			r.Inline, r.BlockOff = s.data, 0
+			r.Inline, r.BlockOff = slices.Clone(s.data), 0 // it may be part of a large buffer
 		}
 		rp.maps.Overwrite(m, r)
 	}

@@ -177,10 +177,23 @@ func pack(segs []*segment, blockSize, maxInline int) (parts []*part) {
 	return parts
 }
 
-// join returns the bytes of a run, copied only if they are in pieces.
+// join returns the bytes of a run, copied only if they are not adjacent in memory.
 func (r run) join() []byte {
 	if len(r.segs) == 1 {
 		return r.segs[0].data
+	}
+	if whole := r.segs[0].memory; cap(whole) >= r.n {
+		whole = whole[:r.n:r.n]
+		rest := whole
+		for _, s := range r.segs {
+			if &s.data[0] != &rest[0] {
+				break
+			}
+			rest = rest[len(s.data):]
+		}
+		if len(rest) == 0 {
+			return whole
+		}
 	}
 	out := make([]byte, 0, r.n)
 	for _, s := range r.segs {

@@ -136,7 +136,7 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 	if len(data) < int(in.Size) {
 		return 0, fuse.EINVAL
 	}
-	data = data[:in.Size:in.Size]
+	data = data[:in.Size]
 	writeback := in.WriteFlags&fuse.WRITE_CACHE != 0
 	op := core.WriteFile{
 		Cred: f.cred(&in.InHeader), Ino: f.ino(in.NodeId), Off: in.Offset, Data: data,

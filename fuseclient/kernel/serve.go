@@ -13,6 +13,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/blockbuf"
 	"agentdrive/fuseclient/internal/transport"
 	"agentdrive/metaserver/meta"
 )
@@ -70,6 +71,7 @@ type conn struct {
 	stats     *connStats
 	epochs    epochs
 	holds     *holds
+	copier    blockbuf.Copier
 	nested    nested
 	hasEpoch  bool // FUSE_NOTIFY_INC_EPOCH is there
 	noEntries bool // names get no lifetimes
@@ -190,7 +192,7 @@ func (c *conn) takeRequest(h header, to transport.Replier, msg []byte) *request 
 	head, data := msg, []byte(nil)
 	if h.op == opWrite && len(msg) >= writeInBytes {
 		req.writeback = uint32At(msg, writeFlagsAt)&fuse.WRITE_CACHE != 0
-		head, data = msg[:writeInBytes], append([]byte(nil), msg[writeInBytes:]...)
+		head, data = msg[:writeInBytes], c.copier.Copy(h.node, binary.NativeEndian.Uint64(msg[writeOffAt:]), msg[writeInBytes:])
 	}
 	if len(head) <= smallBuf {
 		req.pooled = smallBufs.Get().(*[smallBuf]byte)
