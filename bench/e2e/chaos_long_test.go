@@ -25,13 +25,24 @@ func (c *chaos) outage() {
 	c.each(c.restart)
 }
 
+// fullDisk fills a server's filesystem. A chunk server has unused segments, which a
+// large file then takes. A metadata server leads, which is the harder case.
 func (c *chaos) fullDisk() {
-	undo := fillDisk(c.t, c.disk(c.pick()), 0)
-	c.c.Eventually("a report of the full disk", func() bool {
-		return regexp.MustCompile(`out of (disk )?space|disk is full|nearly full`).MatchString(c.c.Run(c.admin("status")...).Stdout)
-	})
-	c.endure(4)
+	role, id := c.pick()
+	if role == cluster.Meta {
+		c.do("server", "lead", fmt.Sprint(id))
+	}
+	undo, ballast := fillDisk(c.t, c.disk(role, id), 0), c.mount("b")+"/ballast"
+	full := regexp.MustCompile(fmt.Sprintf(`%s %d is (out of space|nearly out of disk space|paused)`, role, id))
+	for written := 0; !full.MatchString(c.c.Run(c.admin("status")...).Stdout); written += 32 {
+		if written > 2048 {
+			c.t.Fatal("the full disk is not reported")
+		}
+		must(c.t, "/", "dd", "if=/dev/zero", "of="+ballast, "bs=1M", "count=32", "oflag=append", "conv=notrunc,fsync")
+	}
+	time.Sleep(time.Duration(c.random.Int64N(int64(4 * c.scale)))) // deletions may free some space meanwhile
 	undo()
+	must(c.t, "/", "rm", "-f", ballast)
 }
 
 // replace adds a server and removes another, which is dead half of the time.

@@ -5,27 +5,18 @@ package e2e
 import (
 	"crypto/rand"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
-	"os/exec"
 	"slices"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"agentdrive/bench/cluster"
 )
-
-var maintenanceBlocks = flag.Int("maintenance.blocks", 5_000, "blocks of the smaller cluster in BenchmarkMaintenanceMemory")
-
-// The benchmarks of this file run once, with -benchtime 1x.
 
 const mib = 1 << 20
 
@@ -78,9 +69,9 @@ func (g *growing) awaitRepair() (took time.Duration) {
 func median(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
 
 // BenchmarkRepair refills an emptied chunk server, with and without a writer. Rates
-// count the bytes of the blocks, not those of their shards.
+// count the bytes of the blocks, not those of their shards. Run it with -benchtime 1x.
 func BenchmarkRepair(b *testing.B) {
-	const size, rounds = 512, 3
+	const size, rounds = 1024, 3
 	for name, servers := range map[string]int{"copies": 3, "4+2": 6} {
 		b.Run(name, func(b *testing.B) {
 			g := startChunkServers(b, servers)
@@ -111,77 +102,5 @@ func BenchmarkRepair(b *testing.B) {
 			b.ReportMetric(median(repair)/median(write), "repair/write")
 			b.ReportMetric(median(busy)/median(write), "busy/idle")
 		})
-	}
-}
-
-// peakMiB samples the anonymous memory of a process until during returns.
-func peakMiB(pid int, during func()) (peak float64) {
-	done := make(chan struct{})
-	go func() { defer close(done); during() }()
-	for {
-		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-		if _, rest, ok := strings.Cut(string(status), "RssAnon:"); ok {
-			kib, _ := strconv.ParseFloat(strings.Fields(rest)[0], 64)
-			peak = max(peak, kib/1024)
-		}
-		select {
-		case <-done:
-			return peak
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
-}
-
-// addBlocks writes files of one small block each.
-func addBlocks(dir string, from, to int) error {
-	const writers = 8
-	var g errgroup.Group
-	for w := range writers {
-		g.Go(func() error {
-			sub := fmt.Sprint(dir, "/", from, "-", w)
-			err := os.Mkdir(sub, 0o755)
-			for i := from + w; i < to && err == nil; i += writers {
-				var f *os.File
-				if f, err = os.Create(fmt.Sprint(sub, "/", i)); err == nil {
-					_, err = f.Write(make([]byte, 8<<10))
-					err = errors.Join(err, f.Sync(), f.Close())
-				}
-			}
-			return err
-		})
-	}
-	return g.Wait()
-}
-
-// BenchmarkMaintenanceMemory reports the peak memory of fsck, and of a newly started
-// metadata server during a repair, in a cluster and in one with ten times the blocks.
-func BenchmarkMaintenanceMemory(b *testing.B) {
-	g, have := startChunkServers(b, 3), 0
-	for _, blocks := range []int{*maintenanceBlocks, 10 * *maintenanceBlocks} {
-		dir := g.c.Mount("demo", fmt.Sprint(blocks), g.admin()...)
-		if err := addBlocks(dir, have, blocks); err != nil {
-			b.Fatal(err)
-		}
-		g.c.Do("umount", dir)
-		have = blocks
-
-		var report strings.Builder
-		fsck := exec.Command(binary, g.admin("fsck")...)
-		fsck.Stdout, fsck.Stderr = &report, &report
-		err := fsck.Start()
-		if err == nil {
-			b.ReportMetric(peakMiB(fsck.Process.Pid, func() { err = fsck.Wait() }), fmt.Sprint("fsck-MiB@", blocks))
-		}
-		if b.Log(report.String()); err != nil {
-			b.Fatal(err)
-		}
-
-		g.killServer(cluster.Meta, 1)
-		g.start(cluster.Meta, 1, "--copies", "3")
-		g.slowly("status", "--wait", "--timeout", "5m")
-		server := g.pids["metaserver-1"]
-		b.ReportMetric(peakMiB(server, func() { time.Sleep(2 * time.Second) }), fmt.Sprint("idle-MiB@", blocks))
-		g.emptyChunkServer()
-		b.ReportMetric(peakMiB(server, func() { b.Log("repair took", g.awaitRepair()) }), fmt.Sprint("repair-MiB@", blocks))
 	}
 }

@@ -75,10 +75,3 @@ func (s *minioServer) objects(prefix string) (list []minio.ObjectInfo) {
 	}
 	return list
 }
-
-func totalSize(objects []minio.ObjectInfo) (size int64) {
-	for _, o := range objects {
-		size += o.Size
-	}
-	return size
-}

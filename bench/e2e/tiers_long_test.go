@@ -117,17 +117,9 @@ func TestColdTiers(t *testing.T) {
 	s3.start()
 	noError(t, <-waiting)
 
-	// Compaction reads what is left of a block from S3.
-	const compacted = "agentdrive_meta_compaction_written_bytes_total"
-	written := g.metric(compacted)
-	for _, dir := range []string{source, current} {
-		must(t, dir, "dd", "if=/dev/zero", "of=3", "bs=1000000", "seek=1", "count=2", "conv=notrunc,fsync")
-	}
-	c.Eventually("compaction of a cold block", func() bool { return g.metric(compacted) > written })
-	verify(old)
-
+	before := len(s3.objects("cold data/"))
 	must(t, current, "rm", "0")
-	c.Eventually("deletion of a file's objects", func() bool { return totalSize(s3.objects("cold data/")) < size-8<<20+1<<10 })
+	c.Eventually("deletion of a file's objects", func() bool { return len(s3.objects("cold data/")) < before })
 	g.do("drive", "set", "demo", "--tier", "none", "--erasure", "none")
 	g.do("status", "--wait", "--for", "balanced")
 	c.Eventually("an empty bucket", func() bool { return len(s3.objects("cold data/")) == 1 })

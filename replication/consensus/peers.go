@@ -58,6 +58,8 @@ type peerFindings struct {
 	differs    []uint32
 	catchingUp []uint32
 	lowSpace   bool // no majority is left without the members that are low on space
+	// othersSuffice: the other members that have space are a majority.
+	othersSuffice bool
 }
 
 // watchPeers fetches the other members' reports and acts on them.
@@ -72,9 +74,12 @@ func (g *Group) watchPeers() {
 			return
 		}
 		var found peerFindings
+		roomy := 0
 		for _, id := range slices.Sorted(maps.Keys(reports)) {
 			if reports[id].CatchingUp {
 				found.catchingUp = append(found.catchingUp, id)
+			} else if !reports[id].LowSpace {
+				roomy++
 			}
 			if same, compared := equal[id]; !same && (compared || slices.Contains(g.peers.Load().differs, id)) {
 				found.differs = append(found.differs, id)
@@ -90,6 +95,7 @@ func (g *Group) watchPeers() {
 			}
 		}
 		found.lowSpace = anyLow && len(withSpace) < len(voters)/2
+		found.othersSuffice = roomy > len(voters)/2
 		g.peers.Store(&found)
 		if g.cfg.Reserve.Low() && len(withSpace) > len(voters)/2 && len(reports) >= len(withSpace) {
 			g.handOver(withSpace[0])

@@ -16,8 +16,12 @@ import (
 const lowSpaceTrailingLogs = 64
 
 // OutOfSpace reports whether a leader should refuse entries that add data: its
-// own disk is below the reserve, or those of the followers that it depends on.
-func (g *Group) OutOfSpace() bool { return g.cfg.Reserve.Low() || g.peers.Load().lowSpace }
+// own disk is below the reserve and it cannot hand over, or those of the followers
+// that it depends on are.
+func (g *Group) OutOfSpace() bool {
+	peers := g.peers.Load()
+	return g.cfg.Reserve.Low() && !peers.othersSuffice || peers.lowSpace
+}
 
 // resignWhileFull reports leadership as lost while the disk is full. The library
 // cannot: its main loop may be waiting for space. To the owner the pause is then
