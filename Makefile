@@ -10,7 +10,7 @@ SEED     ?= 1
 DATA     ?= ./data
 MNT      ?= ./mnt
 
-TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr mkfs.ext4 make gcc rg runc busybox mmdebstrap \
+TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 make gcc rg runc busybox mmdebstrap \
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs
 
 .PHONY: all build package up down check test test-quick test-long test-vm chaos fuzz bench generate clean help

@@ -49,6 +49,7 @@ type Config struct {
 	MaxDirty   int    // bytes buffered before writes wait; default 256 MiB
 	Meter      *Meter // counts what the session does; nil: nobody does
 	NoRing     bool   // keep no copy of the log for LogFD
+	Sessions   SessionFiles
 	Log        *slog.Logger
 	Clock      clock.Clock
 }
@@ -122,6 +123,9 @@ func open(ctx context.Context, cfg Config, link *Link, a *admit) (*Client, error
 	}
 	if !cfg.NoRing {
 		r.keeps = newRecorder(r.log)
+	}
+	if r.sessionFile, err = cfg.Sessions.create(sessionRecord{Identity: a.server, Cluster: r.id, Group: r.group}); err != nil {
+		r.log.Warn("cannot create the session's file; after a crash, other mounts will wait for it to expire", "err", err)
 	}
 	r.core = core.New(core.Config{
 		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),

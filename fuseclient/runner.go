@@ -33,7 +33,8 @@ type runner struct {
 	stop   context.CancelFunc
 	wg     sync.WaitGroup
 
-	history metaclient.History
+	history     metaclient.History
+	sessionFile *sessionFile
 
 	version atomic.Uint32 // a cluster version known to be committed; a later map may lag
 
@@ -74,7 +75,7 @@ type waiter struct {
 
 // do executes a request of the kernel and waits for its answer.
 func (r *runner) do(call *kernel.Call, op any) core.Answer {
-	if _, ok := op.(*meta.Fallocate); ok {
+	if needsV2(op) {
 		if err := r.requireVersion(call.Cancel(), meta.ClusterV2); err != nil {
 			return core.Answer{Err: err}
 		}
@@ -137,6 +138,7 @@ func (r *runner) stepLocked(ev core.Event) {
 		switch f := f.Frame.(type) {
 		case *meta.Welcome:
 			r.welcome = f
+			r.saveSessionLocked(f)
 			r.changedLocked()
 			r.grants.put(f.Grant, f.Now)
 			r.trackVersionLocked()
@@ -391,6 +393,7 @@ func (r *runner) close() {
 	r.mu.Unlock()
 	r.meter.remove(r)
 	r.wg.Wait()
+	r.sessionFile.close(r.welcome == nil || r.state.State == core.StateEnded)
 	if err := r.keeps.close(); err != nil {
 		r.log.Warn("closing the log ring", "err", err)
 	}

@@ -70,3 +70,14 @@ func (r *runner) requireVersion(cancel <-chan struct{}, want meta.ClusterVersion
 		}
 	}
 }
+
+// needsV2 reports whether servers at meta.ClusterV1 cannot execute op.
+func needsV2(op any) bool {
+	switch op := op.(type) {
+	case *meta.Fallocate:
+		return true
+	case *meta.Make:
+		return op.Unnamed()
+	}
+	return false
+}

@@ -19,18 +19,9 @@ var lacking = map[string]struct {
 	try    func(dir string) error
 	errno  syscall.Errno
 }{
-	"Tmpfile": {"O_TMPFILE is not served yet", tmpfile, unix.EOPNOTSUPP},
 	// POSIX locks of one process do not exclude each other, and a local
 	// disk fails the test in the same way.
 	"FcntlFlockLocksFile": {"the test contradicts POSIX", lockTwice, 0},
-}
-
-func tmpfile(dir string) error {
-	fd, err := unix.Open(dir, unix.O_TMPFILE|unix.O_RDWR, 0o600)
-	if err == nil {
-		unix.Close(fd)
-	}
-	return err
 }
 
 func lockTwice(dir string) error {

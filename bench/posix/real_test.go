@@ -145,13 +145,13 @@ func (p *program) drive(t testing.TB) string {
 }
 
 // mount mounts a drive for everyone, until the test ends.
-func (p *program) mount(t testing.TB, drive string) string {
+func (p *program) mount(t testing.TB, drive string, flags ...string) string {
 	t.Helper()
 	dir, err := os.MkdirTemp(p.dir, "mnt")
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.must(t, "mount", "--allow-other", drive, dir)
+	p.must(t, append([]string{"mount", "--allow-other", drive, dir}, flags...)...)
 	t.Cleanup(func() {
 		if _, err := p.run("umount", dir); err != nil {
 			t.Error(err)

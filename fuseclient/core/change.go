@@ -34,7 +34,9 @@ func (ic *inodeCache) touchedBy(body meta.Op, inos []meta.Ino) (t touched) {
 	}
 	switch o := body.(type) {
 	case *meta.Make:
-		name(o.Parent, o.Name)
+		if !o.Unnamed() {
+			name(o.Parent, o.Name)
+		}
 	case *meta.Link:
 		name(o.Parent, o.Name)
 		t.inos = append(t.inos, o.Ino)
@@ -205,7 +207,7 @@ func (ic *inodeCache) changeDone(o *op, res meta.Result, err error) {
 		// Of two names of one inode both stay: with several links the old name
 		// may be there still.
 		moved := b.OldParent != b.NewParent || b.OldName != b.NewName
-		if b.Flags&meta.RenameExchange == 0 && moved && (a.Attr.Nlink == 1 || a.Attr.IsDir()) {
+		if b.Flags&(meta.RenameExchange|meta.RenameWhiteout) == 0 && moved && (a.Attr.Nlink == 1 || a.Attr.IsDir()) {
 			ic.learnName(o, b.OldParent, b.OldName, 0, 0)
 		}
 		ic.learnName(o, b.NewParent, b.NewName, a.Attr.Ino, a.Attr.Mode)
@@ -322,8 +324,13 @@ func (ic *inodeCache) learnName(o *op, dir meta.Ino, name string, ino meta.Ino, 
 
 func (ic *inodeCache) learnEntry(o *op, dir meta.Ino, name string, res meta.Result) {
 	if e, ok := res.(*meta.EntryResult); ok {
-		ic.learnName(o, dir, name, e.Attr.Ino, e.Attr.Mode)
-		ic.seenBy(o, dir, name, e.Attr.Ino)
+		if name != "" {
+			ic.learnName(o, dir, name, e.Attr.Ino, e.Attr.Mode)
+			ic.seenBy(o, dir, name, e.Attr.Ino)
+		}
+		if n := ic.c.leases.nodeOf(e.Attr.Ino); n != nil && e.Attr.Nlink > 0 {
+			n.gone = false // an unnamed file was linked
+		}
 		if n := ic.c.leases.grantOf(o, e.Attr.Ino); n != nil {
 			ic.fillAttr(o, n, &e.Attr)
 			if e.Created && e.Attr.IsDir() && n.dir == nil {

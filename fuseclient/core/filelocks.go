@@ -319,7 +319,7 @@ func (fl *fileLocks) reclaimLocks(frame *meta.Reclaim) *meta.Reclaim {
 // the file; who waits for one asks the next session.
 func (fl *fileLocks) loseLocks(err *errs.Error) {
 	for _, l := range fl.table.Owned(0) {
-		if f, ok := fl.c.wb.files.Get(l.Ino); ok && f.handles > 0 {
+		if f, ok := fl.c.wb.files.Get(l.Ino); ok && f.handles > 0 && l.Start != meta.ExecLockByte {
 			f.lost = err
 			f.guardLost = f.guardLost || l.Owner == MountLockOwner
 		}

@@ -111,7 +111,7 @@ func TestCachedReads(t *testing.T) {
 		t.Fatalf("%+v", a)
 	}
 	h.refused(h.request(&meta.GetXattr{Ino: 10, Name: "security.capability"}), errs.NoAttr)
-	h.refused(h.request(&meta.GetXattr{Ino: 10, Name: "system.posix_acl_access"}), errs.Unsupported)
+	h.refused(h.request(&meta.GetXattr{Ino: 10, Name: "system.other"}), errs.Unsupported)
 	if n := h.answered(h.request(&meta.ListXattr{Ino: 10})).(*meta.NamesResult); len(n.Names) != 0 {
 		t.Fatalf("%+v", n)
 	}

@@ -41,7 +41,7 @@ func (ic *inodeCache) readLocal(r *request, body meta.Op) (done bool) {
 		if !ic.noXattrs(o.Ino) {
 			return false
 		}
-		err := rules.CheckXattrName(o.Name)
+		err := rules.CheckXattrRead(o.Name)
 		if err == nil {
 			err = errs.E("getxattr", errs.NoAttr, "", nil)
 		}

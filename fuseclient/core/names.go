@@ -81,7 +81,7 @@ func (n *names) renamed(o *meta.Rename, res meta.Result, err error) {
 	}
 	was, known := n.byName[nameKey{o.NewParent, o.NewName}]
 	if o.Flags&meta.RenameExchange == 0 {
-		was, known = 0, true
+		was, known = 0, o.Flags&meta.RenameWhiteout == 0
 	}
 	if known {
 		n.set(o.OldParent, o.OldName, was)

@@ -65,6 +65,9 @@ func (c *Client) planLocal(body meta.Op) *plan {
 }
 
 func (c *Client) planMake(p *plan, o *meta.Make) {
+	if p.sync = o.Unnamed(); p.sync {
+		return
+	}
 	mode, err := rules.CheckMake(o)
 	if p.err = err; err != nil {
 		return
@@ -81,6 +84,8 @@ func (c *Client) planMake(p *plan, o *meta.Make) {
 	case !ok:
 	case ino != 0:
 		p.sync = true // it exists: the servers say with what
+	case o.Mode&meta.MakeInherit != 0 && dir.attr.Xattrs:
+		p.sync = true // there may be a default ACL
 	default:
 		if p.err = rules.CheckLive(&dir.attr); p.err == nil {
 			p.run = func(r *request) { c.makeLocal(r, o, dir, mode) }
@@ -106,6 +111,9 @@ func (c *Client) planLink(p *plan, o *meta.Link) {
 	if pn, _ := c.pins.table.Get(o.Ino); pn.replies == 0 {
 		p.sync = true // the answer gives a reference that the servers do not know of
 		return
+	}
+	if p.sync = n.attr.Nlink == 0; p.sync {
+		return // the servers know whether it has ever had a name
 	}
 	p.err = rules.CheckLink(o, &dir.attr, &n.attr, ino != 0)
 	p.run = func(r *request) { c.linkLocal(r, o, dir, n) }
@@ -162,7 +170,7 @@ func (c *Client) mayLeave(n *node) bool {
 // planRename plans a Rename: not an exchange, and of a directory only within
 // one.
 func (c *Client) planRename(p *plan, o *meta.Rename) {
-	if o.Flags&meta.RenameExchange != 0 {
+	if o.Flags&(meta.RenameExchange|meta.RenameWhiteout) != 0 {
 		p.sync = true
 		return
 	}

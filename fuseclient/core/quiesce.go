@@ -2,6 +2,7 @@ package core
 
 import (
 	"fmt"
+	"slices"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -99,7 +100,8 @@ func (c *Client) boundToSession() error {
 		}
 		return true
 	})
-	if locks := len(c.locks.table.Owned(0)); locks+unlinked > 0 {
+	locks := len(slices.DeleteFunc(c.locks.table.Owned(0), func(l meta.FileLock) bool { return l.Start == meta.ExecLockByte }))
+	if locks+unlinked > 0 {
 		return errs.E("quiesce", errs.Busy, fmt.Sprintf("file locks (%d) and deleted files that are still open (%d) would be lost", locks, unlinked), nil).
 			WithHint("close those files, or use --force: they then fail with an error until they are reopened")
 	}

@@ -322,6 +322,9 @@ func (c *Client) evicted(e *errs.Error) {
 	c.loseSession(e)
 }
 
+// Nonce is the secret of the current session.
+func (c *Client) Nonce() [16]byte { return c.ses.nonce }
+
 func (ses *session) newNonce() {
 	ses.nonce, ses.opens = [16]byte(ses.c.cfg.NewBlockID()), 0
 }

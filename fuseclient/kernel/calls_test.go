@@ -95,7 +95,6 @@ func TestNames(t *testing.T) {
 		return unix.Renameat2(unix.AT_FDCWD, p(o), unix.AT_FDCWD, p(n), flags)
 	}
 	wantErrno(t, "NOREPLACE", ren("a", "b", unix.RENAME_NOREPLACE), syscall.EEXIST)
-	wantErrno(t, "WHITEOUT", ren("a", "c", unix.RENAME_WHITEOUT), syscall.EINVAL)
 	must(t, ren("a", "b", unix.RENAME_EXCHANGE))
 	if b, err := os.ReadFile(p("a")); err != nil || string(b) != "b" {
 		t.Errorf("after exchange: %q %v", b, err)

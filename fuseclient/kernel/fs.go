@@ -25,6 +25,7 @@ type fileSystem struct {
 	fuse.RawFileSystem // answers ENOSYS to what is not implemented here
 	backend            Backend
 	conn               *conn
+	acl, locks         bool // as in Config
 }
 
 var _ fuse.RawFileSystem = (*fileSystem)(nil)
@@ -83,7 +84,7 @@ func (f *fileSystem) lifetimes(kind answerKind, t core.Cache) core.Cache {
 			t.Attr = 0
 		}
 	}
-	if f.conn.noEntries {
+	if f.conn.noEntries || f.conn.namesEnd.Load() != nil {
 		t.Entry = 0
 	}
 	return core.Cache{Entry: max(0, t.Entry), Attr: max(0, t.Attr)}
@@ -162,6 +163,7 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, ou
 	}
 	r, t, err := f.entry(h, &meta.Lookup{Parent: f.ino(h.NodeId), Name: name}, answerEntry, out)
 	if err == nil {
+		f.refreshACL(out)
 		f.disguise(h, name, &r.Attr, out)
 	}
 	if errs.Is(err, errs.NotExist) {
@@ -302,6 +304,16 @@ func setAttrOp(ino meta.Ino, in *fuse.SetAttrIn) *meta.SetAttr {
 
 // SetAttr implements fuse.RawFileSystem.
 func (f *fileSystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
+	if raisesEvent(in) {
+		st := f.attr(&in.InHeader, &meta.GetAttr{Ino: f.ino(in.NodeId)}, answerAttr, out)
+		out.SetTimeout(0)
+		return st
+	}
+	if in.Valid&(fuse.FATTR_SIZE|fuse.FATTR_FH) == fuse.FATTR_SIZE { // truncate(2) opens nothing
+		if st := f.checkNotRunning(&in.InHeader); !st.Ok() {
+			return st
+		}
+	}
 	op := setAttrOp(f.ino(in.NodeId), in)
 	op.Cred = f.cred(&in.InHeader)
 	op.UID, op.GID = f.conn.ids.stored(op.UID, op.GID)

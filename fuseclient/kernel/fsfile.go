@@ -46,7 +46,13 @@ func (f *fileSystem) open(ino meta.Ino, flags uint32, out *fuse.OpenOut) {
 // Open implements fuse.RawFileSystem. Access was checked by the kernel,
 // O_TRUNC arrives as SETATTR.
 func (f *fileSystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	if in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY {
+		if st := f.checkNotRunning(&in.InHeader); !st.Ok() {
+			return st
+		}
+	}
 	f.open(f.ino(in.NodeId), in.Flags, out)
+	f.markRunning(in, out.Fh)
 	return fuse.OK
 }
 

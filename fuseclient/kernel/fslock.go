@@ -124,6 +124,10 @@ func (f *fileSystem) GetLk(_ <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fu
 	if err != nil {
 		return status(err)
 	}
+	if r.Lock.Start == meta.ExecLockByte { // no application's
+		out.Lk = fuse.FileLock{Typ: syscall.F_UNLCK}
+		return fuse.OK
+	}
 	out.Lk = fuse.FileLock{Start: r.Lock.Start, End: min(r.Lock.End, math.MaxInt64), Typ: syscall.F_UNLCK, Pid: r.Lock.PID}
 	switch r.Lock.Kind {
 	case meta.LockShared:

@@ -18,12 +18,12 @@ func (f *fileSystem) makeEntry(h *fuse.InHeader, op *meta.Make, out *fuse.EntryO
 
 // Mknod implements fuse.RawFileSystem.
 func (f *fileSystem) Mknod(_ <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
-	return f.makeEntry(&in.InHeader, &meta.Make{Name: name, Mode: in.Mode, Rdev: in.Rdev}, out)
+	return f.makeEntry(&in.InHeader, f.inherit(&meta.Make{Name: name, Mode: in.Mode, Rdev: in.Rdev}, in.Umask), out)
 }
 
 // Mkdir implements fuse.RawFileSystem.
 func (f *fileSystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
-	return f.makeEntry(&in.InHeader, &meta.Make{Name: name, Mode: in.Mode&meta.ModePerm | meta.ModeDir}, out)
+	return f.makeEntry(&in.InHeader, f.inherit(&meta.Make{Name: name, Mode: in.Mode&meta.ModePerm | meta.ModeDir}, in.Umask), out)
 }
 
 // Symlink implements fuse.RawFileSystem.
@@ -68,8 +68,11 @@ func (f *fileSystem) Rmdir(_ <-chan struct{}, h *fuse.InHeader, name string) fus
 
 // Rename implements fuse.RawFileSystem.
 func (f *fileSystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, oldName, newName string) fuse.Status {
-	if in.Flags&^(meta.RenameNoReplace|meta.RenameExchange) != 0 {
-		return fuse.EINVAL // RENAME_WHITEOUT
+	if in.Flags&^(meta.RenameNoReplace|meta.RenameExchange|meta.RenameWhiteout) != 0 {
+		return fuse.EINVAL
+	}
+	if in.Flags&meta.RenameWhiteout != 0 {
+		f.conn.noteOverlay()
 	}
 	f.conn.standIns.arrived(caller(in.Pid))
 	other := f.displaced(in, newName)
@@ -103,7 +106,7 @@ func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 		Cred: f.cred(h), Parent: f.ino(h.NodeId), Name: name,
 		Mode: in.Mode&meta.ModePerm | meta.ModeRegular, Excl: excl,
 	}
-	r, life, err := f.entry(h, op, answerNew, &out.EntryOut)
+	r, life, err := f.entry(h, f.inherit(op, in.Umask), answerNew, &out.EntryOut)
 	if errs.Is(err, errs.Exist) && !excl {
 		return fuse.Status(syscall.ESTALE) // a symlink, a directory, ...
 	}
@@ -114,7 +117,8 @@ func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 	if !r.Created {
 		shown := r.Attr
 		shown.UID, shown.GID = f.conn.ids.shown(&r.Attr)
-		if !mayOpen(&shown, meta.Cred{UID: h.Uid, GID: h.Gid}, in.Flags) {
+		// OPEN checks ACLs, and whether it is a running program.
+		if f.acl && shown.Xattrs || f.locks && shown.Mode&0o111 != 0 || !mayOpen(&shown, meta.Cred{UID: h.Uid, GID: h.Gid}, in.Flags) {
 			f.backend.Forget(ino, 1)
 			return fuse.Status(syscall.ESTALE)
 		}
@@ -133,6 +137,16 @@ func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 	}
 	f.open(ino, in.Flags, &out.OpenOut)
 	return fuse.OK
+}
+
+// Tmpfile implements fuse.RawFileSystem: open(2) with O_TMPFILE.
+func (f *fileSystem) Tmpfile(_ <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
+	op := &meta.Make{Mode: in.Mode&meta.ModePerm | meta.ModeRegular | meta.MakeUnnamed}
+	st := f.makeEntry(&in.InHeader, f.inherit(op, in.Umask), &out.EntryOut)
+	if st.Ok() {
+		f.open(meta.Ino(out.Ino), in.Flags, &out.OpenOut)
+	}
+	return st
 }
 
 // mayOpen reports whether the mode bits alone allow c to open a file with

@@ -10,6 +10,9 @@ import (
 
 // GetXAttr implements fuse.RawFileSystem. An empty dest asks for the size.
 func (f *fileSystem) GetXAttr(_ <-chan struct{}, h *fuse.InHeader, name string, dest []byte) (uint32, fuse.Status) {
+	if f.hidesXattr(name) {
+		return 0, fuse.ENOTSUP
+	}
 	r, _, err := do[*meta.BytesResult](f, h, &meta.GetXattr{Ino: f.ino(h.NodeId), Name: name})
 	if err != nil {
 		return 0, status(err)
@@ -25,7 +28,9 @@ func (f *fileSystem) ListXAttr(_ <-chan struct{}, h *fuse.InHeader, dest []byte)
 	}
 	var list []byte
 	for _, n := range r.Names {
-		list = append(append(list, n...), 0)
+		if !f.hidesXattr(n) {
+			list = append(append(list, n...), 0)
+		}
 	}
 	return give(dest, list)
 }
@@ -45,6 +50,9 @@ func give(dest, data []byte) (uint32, fuse.Status) {
 // SetXAttr implements fuse.RawFileSystem. The value is copied: it stands in a
 // request buffer.
 func (f *fileSystem) SetXAttr(_ <-chan struct{}, in *fuse.SetXAttrIn, name string, data []byte) fuse.Status {
+	if f.hidesXattr(name) {
+		return fuse.ENOTSUP
+	}
 	if len(data) < int(in.Size) {
 		return fuse.EINVAL
 	}
@@ -57,6 +65,9 @@ func (f *fileSystem) SetXAttr(_ <-chan struct{}, in *fuse.SetXAttrIn, name strin
 
 // RemoveXAttr implements fuse.RawFileSystem.
 func (f *fileSystem) RemoveXAttr(_ <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
+	if f.hidesXattr(name) {
+		return fuse.ENOTSUP
+	}
 	_, _, err := do[*meta.EmptyResult](f, h, &meta.RemoveXattr{Cred: f.cred(h), Ino: f.ino(h.NodeId), Name: name})
 	return status(err)
 }

@@ -118,6 +118,9 @@ type Config struct {
 	// Locks makes fcntl(2) and flock(2) locks operations of the Backend.
 	// Otherwise they are local to this kernel.
 	Locks bool
+	// ACL supports POSIX ACLs. The kernel then fetches an inode's ACL whenever it has
+	// refreshed its attributes and somebody other than the owner accesses it.
+	ACL bool
 	// CachedWrites sends write(2) through the kernel's pages. Processes beside
 	// the writer then see its bytes before the write is answered, and before
 	// other mounts do. Otherwise handles that can write bypass the pages,

@@ -77,7 +77,7 @@ func (m *Mount) serve(b Backend, fd int) error {
 	if !m.loose {
 		m.conn.self.dir = m.cfg.Dir
 	}
-	fs := &fileSystem{RawFileSystem: fuse.NewDefaultRawFileSystem(), backend: b, conn: m.conn}
+	fs := &fileSystem{RawFileSystem: fuse.NewDefaultRawFileSystem(), backend: b, conn: m.conn, acl: m.cfg.ACL, locks: m.cfg.Locks}
 	if err := m.init(fs); err != nil {
 		return errors.Join(err, dev.Close())
 	}
@@ -102,6 +102,9 @@ func (m *Mount) protocolOptions() *fuse.MountOptions {
 		// one that comes late would be refused, for the file has grown past it.
 		extra |= fuse.CAP_ASYNC_DIO | fuse.CAP_DIRECT_IO_ALLOW_MMAP
 	}
+	if m.cfg.ACL {
+		extra |= fuse.CAP_POSIX_ACL | fuse.CAP_DONT_MASK
+	}
 	return &fuse.MountOptions{
 		MaxWrite:      m.cfg.MaxWrite,
 		MaxReadAhead:  m.cfg.ReadAhead,
@@ -110,7 +113,7 @@ func (m *Mount) protocolOptions() *fuse.MountOptions {
 		// READDIRPLUS, ASYNC_READ, PARALLEL_DIROPS, MAX_PAGES and
 		// AUTO_INVAL_DATA are go-fuse's own choice. Not asked for:
 		// WRITEBACK_CACHE (cannot be coherent), ATOMIC_O_TRUNC (truncation
-		// arrives as SETATTR), DONT_MASK (the kernel applies umask).
+		// arrives as SETATTR).
 		EnableLocks:          m.cfg.Locks,
 		IDMappedMount:        m.idmap,
 		ExtraCapabilities:    extra,

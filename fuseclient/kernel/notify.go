@@ -102,14 +102,15 @@ func (c *conn) carryOut(o *order, over <-chan struct{}) {
 	case <-c.gone:
 		return
 	}
-	if slices.ContainsFunc(o.items, func(it core.Inval) bool { return it.Name != "" && c.nodes.isDir(placeOf(c.node(it.Dir), it.Name)) }) {
+	items := c.expireNames(o.items)
+	if slices.ContainsFunc(items, func(it core.Inval) bool { return it.Name != "" && c.nodes.isDir(placeOf(c.node(it.Dir), it.Name)) }) {
 		c.lookInside()
 	}
 	var inodes []core.Inval
 	var dirs []meta.Ino
 	names := map[meta.Ino][]string{}
 	epoch := false
-	for _, it := range o.items {
+	for _, it := range items {
 		switch {
 		case it.Epoch:
 			epoch = true
@@ -180,7 +181,7 @@ func (c *conn) awaitNames(n *naming, over <-chan struct{}) {
 		if hung++; !sleepsInKernel(n.thread.Load()) {
 			hung = 0
 		}
-		if hung > 1 && c.hasEpoch && !c.holds.spares() {
+		if hung > 1 && c.hasEpoch && c.namesEnd.Load() == nil && !c.holds.spares() {
 			c.stats.hung.Inc()
 			c.newEpoch() // closes over
 		}

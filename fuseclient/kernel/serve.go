@@ -73,8 +73,9 @@ type conn struct {
 	holds     *holds
 	copier    blockbuf.Copier
 	nested    nested
-	hasEpoch  bool // FUSE_NOTIFY_INC_EPOCH is there
-	noEntries bool // names get no lifetimes
+	hasEpoch  bool                      // FUSE_NOTIFY_INC_EPOCH is there
+	noEntries bool                      // names get no lifetimes
+	namesEnd  atomic.Pointer[time.Time] // see noteOverlay; nil without one
 	// listingWait is the constant of that name; tests that starve a thread
 	// raise it.
 	listingWait time.Duration

@@ -91,6 +91,11 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	warm := make(chan struct{})
 	go func() {
 		defer close(warm)
+		ctx, cancel := context.WithTimeout(d.life, abortWait)
+		defer cancel()
+		if n := fuseclient.EndAbandoned(ctx, file(cfg.Dir, "sessions"), func(string) (rpc.Network, error) { return cfg.Network, nil }); n > 0 {
+			cfg.Log.Info("ended the sessions of a previous daemon", "sessions", n)
+		}
 		if err := link.Warm(d.life); err != nil && d.life.Err() == nil {
 			cfg.Log.Warn("cannot connect to the servers before the first mount", "err", err)
 		}

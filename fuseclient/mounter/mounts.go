@@ -121,6 +121,7 @@ func (d *daemon) open(ctx context.Context, r Request, space *nsmount.Space) (*mo
 	log := d.cfg.Log.With("sandbox", r.Sandbox)
 	client, err := openOrMake(ctx, fuseclient.Config{
 		Link: d.link, Token: r.Token, Drive: r.Drive, Path: r.Path, Mode: r.Mode, Dir: r.label(), Meter: d.meter, Log: log,
+		Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")},
 	})
 	if err != nil {
 		return nil, err

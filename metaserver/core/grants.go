@@ -88,7 +88,8 @@ func (s *Server) grantsOfMutation(se *session, op meta.Op, o *meta.Outcome) []me
 		}
 	}
 	inode := func(ino meta.Ino) {
-		if s.cleanInode(se, ino, now) && !dying(se, attrIn(o)) {
+		// An unnamed file has no link either, but its maker pins it.
+		if s.cleanInode(se, ino, now) && (op.Kind() == meta.KindMake || !dying(se, attrIn(o))) {
 			g.inode(ino, s.bestOf(se, ino))
 		}
 	}

@@ -253,7 +253,12 @@ type remains struct {
 // noteRemains remembers that an operation may have left work behind.
 func (s *Server) noteRemains(op meta.Op) {
 	r := &s.remains
-	switch op.(type) {
+	switch op := op.(type) {
+	case *meta.Make:
+		if !op.Unnamed() {
+			return
+		}
+		r.names = true
 	case *meta.Unlink, *meta.Rmdir, *meta.Rename:
 		r.names = true
 	case *meta.SetAttr, *meta.Write:

@@ -47,7 +47,7 @@ func (s *Server) tellNameless() {
 		k := o.linger[n].orphanKey
 		last := o.names[k]
 		for _, id := range o.pins[k] {
-			if se := s.sessions[id]; se == nil || se.stream == nil || !se.knew(&last) {
+			if se := s.sessions[id]; se == nil || se.stream == nil || last.name == "" || !se.knew(&last) {
 				continue
 			}
 			if frames[id] == nil {

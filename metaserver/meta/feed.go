@@ -34,6 +34,8 @@ type FeedCall struct {
 	Root      Ino    `json:",omitempty"`
 	Cursor    uint64 `json:",omitempty"`
 	Recursive bool   `json:",omitempty"` // below its directories as well
+	// Token authorizes a caller without the cluster key. Every call then needs Path.
+	Token string `json:",omitempty"`
 }
 
 // FeedReply answers FeedCall.

@@ -16,7 +16,11 @@ func (c *Client) Follow(ctx context.Context, drive, path string, recursive bool)
 	if err := c.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: drive}, &d); err != nil {
 		return nil, err
 	}
-	call := meta.FeedCall{Group: d.Group, Drive: d.ID, Path: path, Recursive: recursive}
+	return c.FollowCall(ctx, meta.FeedCall{Group: d.Group, Drive: d.ID, Path: path, Recursive: recursive})
+}
+
+// FollowCall is Follow for a drive that is known by its ID, as from a token.
+func (c *Client) FollowCall(ctx context.Context, call meta.FeedCall) (next func(context.Context) ([]meta.Change, error), err error) {
 	ask := func(ctx context.Context) ([]meta.Change, error) {
 		var r meta.FeedReply
 		if err := c.Leader(ctx, call.Group, meta.CallFeed, &call, &r); err != nil {

@@ -37,7 +37,6 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallSetTiers:   handle(s.setTiers),
 		meta.CallLocate:     handle(s.locate),
 		meta.CallRevoke:     handle(s.revoke),
-		meta.CallFeed:       handle(s.feed),
 
 		meta.CallDrain:     handle(s.drain),
 		meta.CallRemove:    handle(s.remove),
@@ -57,6 +56,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	admin[meta.CallHello] = handle(s.hello)
 	admin[meta.CallMap] = handle(s.clusterMap)
 	admin[meta.CallLeader] = handle(s.leader)
+	admin[meta.CallFeed] = handle(s.guardedFeed)
 	rpc.RegisterUnary(gs, ec, meta.AdminService, admin)
 }
 

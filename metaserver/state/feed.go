@@ -157,7 +157,7 @@ func eventOf(op meta.Op, res meta.Result) (e feedEvent, ok bool) {
 	}
 	switch op := op.(type) {
 	case *meta.Make:
-		return feedEvent{Kind: feedCreated, Ino: ino, At: place{op.Parent, op.Name}}, made
+		return feedEvent{Kind: feedCreated, Ino: ino, At: place{op.Parent, op.Name}}, made && !op.Unnamed()
 	case *meta.Link:
 		return feedEvent{Kind: feedCreated, Ino: ino, At: place{op.Parent, op.Name}}, true
 	case *meta.Unlink:

@@ -198,3 +198,6 @@ func FindSession(v kv.View, id meta.SessionID) (Session, error) {
 	}
 	return s, err
 }
+
+// CheckRevoked refuses a revoked token outside of a session.
+func CheckRevoked(v kv.View, d meta.DriveID, t *meta.TokenFacts) error { return checkRevoked(v, d, t) }

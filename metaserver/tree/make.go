@@ -9,6 +9,9 @@ import (
 
 // create executes Make.
 func (u *unit) create(x *meta.Make) (meta.Result, error) {
+	if x.Unnamed() && u.Version >= meta.ClusterV2 {
+		return u.createUnnamed(x)
+	}
 	mode, err := rules.CheckMake(x)
 	if err != nil {
 		return nil, err
@@ -33,17 +36,26 @@ func (u *unit) create(x *meta.Make) (meta.Result, error) {
 	} else if err := u.checkIno(ino, dir); err != nil {
 		return nil, err
 	}
-	n := &node{inode: inode{Attr: rules.Born(&dir.Attr, x, mode, ino, u.st.Now), Parent: dir.Ino}}
+	n := u.addInode(dir, x, mode, ino)
+	if err := u.inheritACL(x, dir, n); err != nil {
+		return nil, err
+	}
+	u.addEntry(dir, x.Name, n)
+	u.stamp().Made(&dir.Attr, &n.Attr)
+	changed(dir, n)
+	return &meta.EntryResult{Attr: n.Attr, Created: true}, nil
+}
+
+// addInode creates the inode of x in dir, without an entry.
+func (u *unit) addInode(dir *node, x *meta.Make, mode uint32, ino meta.Ino) *node {
+	n := &node{inode: inode{Attr: rules.Born(&dir.Attr, x, mode, ino, u.st.Now), Parent: dir.Ino}, dirty: true}
 	if mode&meta.ModeType == meta.ModeSymlink {
 		n.Target = x.Target
 	}
 	u.nodes = append(u.nodes, n)
 	u.count.Files++
 	u.dirty = true
-	u.addEntry(dir, x.Name, n)
-	u.stamp().Made(&dir.Attr, &n.Attr)
-	changed(dir, n)
-	return &meta.EntryResult{Attr: n.Attr, Created: true}, nil
+	return n
 }
 
 // MaxGroups bounds the locality groups allocated at once.
@@ -128,7 +140,13 @@ func (u *unit) link(x *meta.Link) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := rules.CheckLink(x, &dir.Attr, &n.Attr, taken); err != nil {
+	checked := n.Attr
+	if adopted, err := u.adopt(n); err != nil {
+		return nil, err
+	} else if adopted {
+		checked.Nlink = 1
+	}
+	if err := rules.CheckLink(x, &dir.Attr, &checked, taken); err != nil {
 		return nil, err
 	}
 	u.stamp().Linked(&dir.Attr, &n.Attr)
@@ -142,6 +160,10 @@ func (u *unit) link(x *meta.Link) (meta.Result, error) {
 
 // linked books the newest link of n, in the directory parent.
 func (u *unit) linked(n *node, parent meta.Ino) error {
+	if n.Nlink == 1 { // it was unnamed
+		n.Parent = parent
+		return nil
+	}
 	if n.Nlink == 2 { // from now on the parents are counted in K|
 		if n.Parent == parent {
 			u.set(u.parentKey(n.Ino, parent), encode(&count{2}))

@@ -16,6 +16,12 @@ type move struct {
 
 // rename executes Rename. The order of its checks is that of Linux.
 func (u *unit) rename(x *meta.Rename) (meta.Result, error) {
+	whiteout := x.Flags&(meta.RenameWhiteout|meta.RenameExchange) == meta.RenameWhiteout && u.Version >= meta.ClusterV2
+	if whiteout {
+		plain := *x
+		plain.Flags &^= meta.RenameWhiteout
+		x = &plain
+	}
 	m, err := u.prepareMove(x)
 	if err != nil {
 		return nil, err
@@ -42,6 +48,11 @@ func (u *unit) rename(x *meta.Rename) (meta.Result, error) {
 	}
 	if err != nil {
 		return nil, err
+	}
+	if whiteout {
+		n := u.addInode(m.from, &meta.Make{Cred: x.Cred}, meta.ModeChar, u.newIno(m.from))
+		u.addEntry(m.from, x.OldName, n)
+		m.from.Size++
 	}
 	return &meta.AttrResult{Attr: m.n.Attr}, nil
 }

@@ -43,6 +43,9 @@ func (u *unit) setXattr(x *meta.SetXattr) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	if u.isACL(x.Name) && len(x.Value) <= meta.MaxXattr {
+		return u.setACL(x.Cred, n, x.Name, x.Value)
+	}
 	if err := rules.CheckXattrWrite(x.Cred, &n.Attr, x.Name); err != nil {
 		return nil, err
 	}
@@ -59,13 +62,17 @@ func (u *unit) setXattr(x *meta.SetXattr) (meta.Result, error) {
 		was := xattr{x.Name, old}
 		total -= was.size()
 	}
+	limit := meta.MaxXattrs
+	if u.Version >= meta.ClusterV2 {
+		limit = meta.MaxXattrsV2
+	}
 	switch {
 	case exists && x.Flags&meta.XattrCreate != 0:
 		return nil, fail("tree.setxattr", errs.Exist, "attribute %q exists", x.Name)
 	case !exists && x.Flags&meta.XattrReplace != 0:
 		return nil, fail("tree.setxattr", errs.NoAttr, "no attribute %q", x.Name)
-	case total > meta.MaxXattrs:
-		return nil, fail("tree.setxattr", errs.NoSpace, "%d bytes of attributes, the limit is %d", total, meta.MaxXattrs)
+	case int(total) > limit:
+		return nil, fail("tree.setxattr", errs.NoSpace, "%d bytes of attributes, the limit is %d", total, limit)
 	}
 	if exists {
 		u.takeXattr(n, x.Name)
@@ -109,6 +116,9 @@ func (u *unit) removeXattr(x *meta.RemoveXattr) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	if u.isACL(x.Name) {
+		return u.setACL(x.Cred, n, x.Name, nil)
+	}
 	if err := rules.CheckXattrWrite(x.Cred, &n.Attr, x.Name); err != nil {
 		return nil, err
 	}
@@ -133,10 +143,13 @@ func (s Space) getXattr(v kv.View, x *meta.GetXattr) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := rules.CheckXattrName(x.Name); err != nil {
+	if err := rules.CheckXattrRead(x.Name); err != nil {
 		return nil, err
 	}
 	val, ok, err := s.xattr(v, n, x.Name)
+	if ok && x.Name == meta.XattrAccessACL {
+		val, err = s.acl(v, n, x.Name)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -32,6 +32,10 @@ type Deps struct {
 	ServeMounter func(ctx context.Context, c MounterConfig, ready func()) error
 	// Proxy runs a proxy until ctx ends.
 	Proxy func(ctx context.Context, c ProxyConfig) error
+	// Watch reports the changes in a drive until ctx ends or report fails.
+	Watch func(ctx context.Context, c WatchConfig, report func(meta.Change) error) error
+	// EndAbandoned ends the sessions that dead mount daemons have recorded in dir.
+	EndAbandoned func(ctx context.Context, dir string)
 }
 
 // ControlPlane says how to run one.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/mountd"
@@ -21,6 +22,7 @@ import (
 func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 	c := mountd.Config{
 		Drive: in.Args[0], Path: in.text("path"), Mode: modeOf(in), AllowOther: in.bool("allow-other"), Strict: in.bool("strict"),
+		ACL: in.bool("acl"), Inotify: in.bool("inotify"),
 		Log: a.Stderr, LogLevel: in.text("log-level"), LogFormat: logFormat(a), Metrics: in.text("metrics"),
 	}
 	if !strings.HasPrefix(c.Path, "/") || slices.Contains(strings.Split(c.Path, "/"), "..") {
@@ -31,7 +33,7 @@ func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 	if err != nil {
 		return d, c, err
 	}
-	c.CacheFile, c.CacheSize = d.BlockCache(), cacheSize(in)
+	c.CacheFile, c.CacheSize, c.SessionDir = d.BlockCache(), cacheSize(in), sessionDir(mountd.Registry(d.Mounts()))
 	if c.Dir, err = mountd.Canonical(in.Args[1]); err != nil {
 		return d, c, err
 	}
@@ -45,8 +47,14 @@ func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 	if err := mayMount(in, &c); err != nil {
 		return d, c, err
 	}
+	if c.Inotify && c.Mode == meta.ReadOnly {
+		return d, c, usage("--inotify does not work on a read-only mount").WithHint("use `agentdrive watch`, or let the application poll")
+	}
 	return d, c, d.Make()
 }
+
+// sessionDir holds the session files of a registry's mounts.
+func sessionDir(r mountd.Registry) string { return filepath.Join(string(r), "sessions") }
 
 var cacheSizeFlag = Flag{
 	Name: "cache-size", Type: Size, Value: "SIZE", Default: "0",
@@ -149,6 +157,7 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 		"--data", string(d), "--path", c.Path, "--log-level", c.LogLevel, "--cache-size", strconv.FormatInt(c.CacheSize, 10),
 		"--read-only=" + strconv.FormatBool(c.Mode == meta.ReadOnly), "--append-only=" + strconv.FormatBool(c.Mode == meta.AppendOnly),
 		"--allow-other=" + strconv.FormatBool(c.AllowOther), "--strict=" + strconv.FormatBool(c.Strict),
+		"--acl=" + strconv.FormatBool(c.ACL), "--inotify=" + strconv.FormatBool(c.Inotify),
 	}
 	if c.Metrics != "" {
 		args = append(args, "--metrics", c.Metrics)
@@ -207,6 +216,11 @@ func runUmount(ctx context.Context, a *App, in *Input) error {
 	out, err := r.Umount(ctx, dir, mode)
 	if err != nil {
 		return err
+	}
+	if (out.Dead || mode == mountd.Force) && a.EndAbandoned != nil {
+		ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // the servers may be down
+		defer cancel()
+		a.EndAbandoned(ctx, sessionDir(r))
 	}
 	a.tellOutcome(dir, out)
 	return a.result(struct {

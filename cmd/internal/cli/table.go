@@ -83,7 +83,7 @@ func buildSections() []section {
 	return []section{
 		{"Cluster", []*Command{upCommand(), downCommand(), statusCommand(), logsCommand(), doctorCommand(), versionCommand()}},
 		{"Storage", slices.Concat(driveCommands(), tokenCommands(), volumeCommands(), volumeTemplateCommands())},
-		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), quiesceCommand(), resumeCommand(), statsCommand()}},
+		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), quiesceCommand(), resumeCommand(), watchCommand(), statsCommand()}},
 		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{deployCommand(), envCommand()})},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(), servedKind("function").commands())},
 		{"Jobs", jobCommands()},
@@ -240,6 +240,8 @@ The mount must reach the metadata servers and the chunk servers, directly or thr
 			{Name: "append-only", Help: appendOnlyHelp},
 			{Name: "strict", Help: "make every change durable before acknowledging it; otherwise a crash of this host can lose recent writes that were not fsynced"},
 			{Name: "allow-other", Help: "allow access by other users, subject to file permissions"},
+			{Name: "acl", Help: "store and enforce POSIX ACLs; access by users other than a file's owner becomes slower"},
+			{Name: "inotify", Help: "raise inotify events for changes by other mounts"},
 			{Name: "foreground", NoEnv: true, Help: "serve in this process until unmounted or SIGTERM"},
 			{Name: "metrics", Type: Address, Value: "HOST:PORT", NoEnv: true, Help: "serve Prometheus metrics at this address"},
 			cacheSizeFlag, timeoutFlag("the mount"), logLevelFlag, readyFlag,

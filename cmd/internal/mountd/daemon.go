@@ -74,7 +74,8 @@ func Serve(ctx context.Context, r Registry, c Config, serve ServeFunc, ready fun
 		disconnected: make(chan struct{}), ended: make(chan struct{}), detached: make(chan struct{}, 1),
 		rec: Record{
 			Version: recordVersion, Drive: c.Drive, Path: c.Path, Dir: c.Dir, Mode: c.Mode,
-			AllowOther: c.AllowOther, Strict: c.Strict, Pid: os.Getpid(), Started: time.Now().UTC().Truncate(time.Second),
+			AllowOther: c.AllowOther, Strict: c.Strict, ACL: c.ACL, Inotify: c.Inotify,
+			Pid: os.Getpid(), Started: time.Now().UTC().Truncate(time.Second),
 		},
 	}
 	control, err := d.appear(key)

@@ -58,8 +58,11 @@ type Config struct {
 	Path       string // subtree, absolute and clean; "/" is the drive's root
 	Dir        string // mount point, absolute, free of symlinks
 	Mode       meta.MountMode
-	AllowOther bool     // other users may enter
-	Strict     bool     // changes are durable before they are answered
+	AllowOther bool // other users may enter
+	Strict     bool // changes are durable before they are answered
+	ACL        bool
+	Inotify    bool     // raise events for changes by other mounts
+	SessionDir string   // see fuseclient.SessionFiles
 	Servers    []string // addresses of the metaservers
 	Proxy      string   // address of a proxy, instead of Servers
 	Token      string   // that allows the mount; else Key
@@ -127,6 +130,8 @@ type Record struct {
 	Mode       meta.MountMode `json:"mode"`
 	AllowOther bool           `json:"allow_other"`
 	Strict     bool           `json:"strict,omitempty"`
+	ACL        bool           `json:"acl,omitempty"`
+	Inotify    bool           `json:"inotify,omitempty"`
 	Pid        int            `json:"pid"`
 	Started    time.Time      `json:"started"`
 	Detached   bool           `json:"detached,omitempty"`

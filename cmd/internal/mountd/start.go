@@ -101,7 +101,8 @@ func (r Registry) inspect(ctx context.Context, c Config, out *Started) (done boo
 		out.Buried = true
 		return false, r.remove(key)
 	}
-	if st.Drive != c.Drive || st.Path != c.Path || st.Mode != c.Mode || st.AllowOther != c.AllowOther || st.Strict != c.Strict {
+	if st.Drive != c.Drive || st.Path != c.Path || st.Mode != c.Mode || st.AllowOther != c.AllowOther || st.Strict != c.Strict ||
+		st.ACL != c.ACL || st.Inotify != c.Inotify {
 		return false, errs.E("mount", errs.Busy, fmt.Sprintf("%s already shows %s", c.Dir, describe(&st)), nil).
 			WithHint("unmount it first with `agentdrive umount`, or choose another directory")
 	}
@@ -116,6 +117,12 @@ func describe(st *Status) string {
 	}
 	if st.Strict {
 		s += ", strict"
+	}
+	if st.ACL {
+		s += ", with ACLs"
+	}
+	if st.Inotify {
+		s += ", with inotify events"
 	}
 	return s
 }

@@ -227,5 +227,7 @@ func Deps(version string) cli.Deps {
 		EndSandboxes: Runner{Version: version}.EndSandboxes,
 		ServeMounter: Runner{Version: version}.Mounter,
 		Proxy:        Runner{Version: version}.Proxy,
+		Watch:        Watch,
+		EndAbandoned: endAbandoned,
 	}
 }

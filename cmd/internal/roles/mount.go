@@ -7,9 +7,11 @@ import (
 	"runtime"
 	"runtime/debug"
 	"sync"
+	"time"
 
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/mountd"
+	"agentdrive/cmd/internal/proxy"
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/kernel"
@@ -31,9 +33,10 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	if err != nil {
 		return nil, err
 	}
+	go endAbandoned(ctx, c.SessionDir)
 	done := obs.Waiting(log.With("servers", servers), "the metadata servers")
 	client, err := fuseclient.Open(ctx, fuseclient.Config{
-		Meter:   fuseclient.NewMeter(reg),
+		Meter: fuseclient.NewMeter(reg), Sessions: fuseclient.SessionFiles{Dir: c.SessionDir, Proxy: c.Proxy},
 		Servers: servers, Network: network, Token: c.Token, Key: c.Key, Drive: c.Drive, Path: c.Path,
 		CreatePath: c.Mode != meta.ReadOnly, Mode: c.Mode, Strict: c.Strict, Dir: c.Dir, AllowOther: c.AllowOther, Log: log,
 		Disk: fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg},
@@ -50,7 +53,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	}
 	cfg := kernel.Config{
 		Dir: c.Dir, Root: client.Root().Ino, Source: "agentdrive:" + c.Drive,
-		Mode: c.Mode, AllowOther: c.AllowOther, Logger: log, Metrics: reg, Locks: true, Spin: kernel.DefaultSpin, IOUring: true,
+		Mode: c.Mode, AllowOther: c.AllowOther, Logger: log, Metrics: reg, Locks: true, ACL: c.ACL, Spin: kernel.DefaultSpin, IOUring: true,
 	}
 	if uid := os.Geteuid(); uid != 0 { // else a new drive, which is root's, would be closed to him
 		cfg.RootUID, cfg.RootGID = uint32(uid), uint32(os.Getegid())
@@ -62,6 +65,13 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 		return nil, errors.Join(err, client.Close(ended))
 	}
 	f := &filesystem{client: client, mount: m, metrics: reg, stopMetrics: func() {}, headroom: paceCollector()}
+	var following context.Context
+	following, f.stopEvents = context.WithCancel(context.Background())
+	if c.Inotify {
+		if err := raiseEvents(following, c, m, log); err != nil {
+			return nil, errors.Join(err, f.Close())
+		}
+	}
 	if c.Metrics != "" {
 		ln, err := listenMetrics(c.Metrics)
 		if err != nil {
@@ -70,6 +80,18 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 		f.stopMetrics = serveMetrics(reg, ln, log)
 	}
 	return f, nil
+}
+
+// endAbandoned ends the sessions of dead daemons, unless they expire first.
+func endAbandoned(ctx context.Context, dir string) {
+	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
+	defer cancel()
+	fuseclient.EndAbandoned(ctx, dir, func(via string) (rpc.Network, error) {
+		if via == "" {
+			return rpc.TCP{}, nil
+		}
+		return proxy.NewNetwork(via)
+	})
 }
 
 // Mounter serves the drives in the sandboxes of this host.
@@ -93,6 +115,7 @@ type filesystem struct {
 	mount       *kernel.Mount
 	metrics     *obs.Registry
 	stopMetrics func()
+	stopEvents  func()
 	headroom    []byte // see the constant
 	once        sync.Once
 	err         error
@@ -173,6 +196,7 @@ const closeWait = 2 * askTimeout
 func (f *filesystem) Close() error {
 	f.once.Do(func() {
 		f.stopMetrics()
+		f.stopEvents()
 		if f.err = f.mount.Abort(); f.err != nil {
 			return // it may live for ever: do not wait for its end
 		}

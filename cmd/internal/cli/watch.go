@@ -1,0 +1,64 @@
+package cli
+
+import (
+	"context"
+	"path"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"agentdrive/cmd/internal/mountd"
+	"agentdrive/metaserver/meta"
+)
+
+// WatchConfig says which changes to follow.
+type WatchConfig struct {
+	mountd.Config // drive, path, servers and credentials
+	Recursive     bool
+	Timeout       time.Duration // for the start
+}
+
+func watchCommand() *Command {
+	return &Command{
+		Name: "watch", Run: runWatch, Summary: "print the changes that any mount makes in a drive",
+		Help: `Prints one line for each change until it is interrupted: CREATE, WRITE, CHMOD, REMOVE or RENAME, and the path within the drive. A rename is RENAME with the old path, then CREATE with the new one. Paths with control characters are quoted. Changes appear when they reach the servers, normally within 0.5 s.
+
+READY comes first; no later change is missed. OVERFLOW means that the command fell more than 16,384 changes behind and skipped some: scan the files again.`,
+		Args: []Arg{{Name: "DRIVE", Help: "name of the drive"}, {Name: "PATH", Optional: true, Help: "directory in the drive (default: its root, or the token's subtree)"}},
+		Flags: []Flag{
+			dataFlag, serversFlag, keyFlag, tokenFileFlag, proxyFlag,
+			{Name: "no-recursive", NoEnv: true, Help: "leave out changes in subdirectories"},
+			timeoutFlag("the servers at the start"),
+		},
+		Examples: []Example{{"agentdrive watch demo /src", ""}, {`agentdrive watch demo --json | jq -r 'select(.op == "WRITE").path'`, ""}},
+	}
+}
+
+func runWatch(ctx context.Context, a *App, in *Input) (err error) {
+	c := WatchConfig{Config: mountd.Config{Drive: in.Args[0], Path: "/"}, Recursive: !in.bool("no-recursive"), Timeout: in.duration("timeout")}
+	if len(in.Args) == 2 {
+		c.Path = path.Join("/", in.Args[1])
+	}
+	if c.Servers, c.Proxy, err = route(in); err != nil {
+		return err
+	}
+	if err := mayMount(in, &c.Config); err != nil {
+		return err
+	}
+	if c.Token == "" && c.Key == nil {
+		return usage("--servers needs --key or --token-file")
+	}
+	err = a.Watch(ctx, c, func(change meta.Change) error {
+		name := path.Join(c.Path, change.Path)
+		shown := name
+		if strings.ContainsFunc(name, func(r rune) bool { return !strconv.IsPrint(r) || r == utf8.RuneError }) {
+			shown = strconv.Quote(name)
+		}
+		return a.result(map[string]string{"op": string(change.Op), "path": name}, "%s %s", change.Op, shown)
+	})
+	if ctx.Err() != nil {
+		return nil
+	}
+	return a.explain(in, err)
+}

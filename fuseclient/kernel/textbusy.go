@@ -1,0 +1,53 @@
+package kernel
+
+import (
+	"syscall"
+	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"agentdrive/metaserver/meta"
+)
+
+// A kernel refuses to write to a program that it runs, but knows nothing of other
+// mounts. So execve takes a shared lock on meta.ExecLockByte, which ends with its
+// handle, and whoever opens an executable file for writing tests that lock.
+
+const (
+	openExec = 0x20 // __FMODE_EXEC in the flags of OPEN
+	// exitWait covers the delay between a program's exit and its RELEASE.
+	exitWait = time.Second
+)
+
+func execLock(ino meta.Ino, owner uint64, kind meta.LockKind) meta.FileLock {
+	return meta.FileLock{Ino: ino, Owner: owner, Kind: kind, Start: meta.ExecLockByte, End: meta.ExecLockByte}
+}
+
+// markRunning follows the OPEN of a program. It runs even if it cannot be protected.
+func (f *fileSystem) markRunning(in *fuse.OpenIn, fh uint64) {
+	if !f.locks || in.Flags&openExec == 0 {
+		return
+	}
+	l := execLock(f.ino(in.NodeId), fh, meta.LockShared)
+	f.conn.locks.add(lockOwner{l.Ino, false, l.Owner}, fh)
+	_, _, _ = do[*meta.EmptyResult](f, &in.InHeader, &meta.SetLock{Lock: l})
+}
+
+// checkNotRunning precedes opening the request's inode for writing, or truncating it.
+func (f *fileSystem) checkNotRunning(h *fuse.InHeader) fuse.Status {
+	if !f.locks || f.conn.nodes.get(h.NodeId).view.access.mode&0o111 == 0 {
+		return fuse.OK
+	}
+	for start := time.Now(); ; time.Sleep(guardPoll) {
+		r, _, err := do[*meta.LockResult](f, h, &meta.GetLock{Lock: execLock(f.ino(h.NodeId), 0, meta.LockExcl)})
+		switch {
+		case err != nil:
+			return status(err)
+		case r.Lock.Kind == meta.Unlocked || r.Lock.Start != meta.ExecLockByte:
+			return fuse.OK
+		case time.Since(start) >= exitWait:
+			return fuse.Status(syscall.ETXTBSY)
+		}
+		f.conn.led.begin(f.conn.call(h.Unique)) // invalidations must not wait for this reply
+	}
+}
