@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"agentdrive/controlplane/guest/sockets"
-	"agentdrive/controlplane/internal/relay"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/relay"
 )
 
 // apiPorts lead back to this API; port 80 is reserved for the system.

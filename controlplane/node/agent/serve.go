@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"agentdrive/controlplane/internal/relay"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/relay"
 )
 
 // ServeSandbox implements node.Agent.
