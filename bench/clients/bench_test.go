@@ -123,7 +123,7 @@ func BenchmarkDeployed(b *testing.B) {
 			r = cluster.Exec(b.Context(), c.Root, 20*time.Minute, []string{"AGENTDRIVE_DATA=" + c.Data}, c.Bin(), "run", "job", "true", "--data", tasks, "--timeout", "20m")
 		})
 		if r.Code != 0 {
-			b.Fatal(r)
+			b.Fatalf("after %v: %s%s", took, r.Stderr, c.Do("job", "logs", "true"))
 		}
 		b.ReportMetric(took.Seconds(), "s")
 	})
