@@ -133,8 +133,8 @@ func whiteout(t *testing.T, a, b string) {
 	}
 }
 
+// Not parallel: its mount namespace would keep the mounts of other tests alive.
 func TestOverlayUpper(t *testing.T) {
-	t.Parallel()
 	a, b := twoMounts(t)
 	got := shell(t, a, b, `mkdir -p lower/dir upper work merged; echo old | tee lower/file lower/dir/gone >/dev/null
 		unshare --mount sh -ec 'mount -t overlay overlay -o lowerdir=lower,upperdir=upper,workdir=work merged
