@@ -29,9 +29,9 @@ func NotImplemented(feature, advice string) *Problem {
 var missingRoutes = map[string]string{
 	"agents": "agents", "applications": "applications", "functions": "functions",
 	"jobs/*/revisions": "job revisions", "jobs/*/executions/*/tasks": "pages of tasks",
-	"models": "models", "integrations": "integrations", "policies": "policies", "templates": "templates",
+	"models/*/revisions": "model revisions", "integrations/connections/*/endpointConfigurations": "Hugging Face Inference Endpoints", "templates": "templates",
 	"customdomains/*/share": "sharing of custom domains", "vpcs": "private networks",
-	"mcp": "MCP hub", "sandbox/hub": "sandbox hub", "observability": "observability",
+	"sandbox/hub": "sandbox hub", "observability": "observability",
 	"images": "image management", "pending-image-shares": "image sharing",
 	"schedules": "workspace-wide lists of schedules", "schedule-executions": "workspace-wide lists of schedules", "snapshots": "snapshots",
 	"sandboxes/*/snapshots": "snapshots", "sandboxes/*/fork": "sandbox forks", "sandboxes/*/previews": "previews",
@@ -100,7 +100,8 @@ var missingFields = []string{
 	"spec.triggers.configuration.path", "spec.triggers.configuration.authenticationType", "spec.triggers.configuration.schedule", "spec.triggers.configuration.tasks",
 	"spec.repository", "spec.integrationConnections", "spec.revision.stickySessionTtl", "spec.runtime.ports", "spec.runtime.timeout",
 	"spec.fallbackPreviewId", "spec.subjectAlternativeNames", "spec.githubRunner", "spec.revision", "spec.runtime.diskPercent",
-	"spec.runtime.dockerConfig", "groupMappings", "hipaaInfo",
+	"spec.runtime.dockerConfig", "spec.sandbox", "spec.flavors", "spec.runtime.endpointName", "spec.maxTokens.ratioInputOverOutput",
+	"groupMappings", "hipaaInfo",
 }
 
 // rejectUnknownFields fails for a field of a decoded JSON value that the

@@ -3,6 +3,7 @@
 package build
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -88,6 +89,18 @@ func (s *Service) logPath(r *resource) string    { return filepath.Join(s.dir(r)
 
 // Begin implements deploy.Builds.
 func (s *Service) Begin(ctx context.Context, req *api.Request, t deploy.Target) (string, error) {
+	return s.begin(ctx, t, func(r *resource) error {
+		s.uploads.Issue(req, maxUpload, func(ctx context.Context, body io.Reader) error { return s.receive(ctx, r, body) })
+		return nil
+	})
+}
+
+// BeginWith implements deploy.Builds.
+func (s *Service) BeginWith(ctx context.Context, t deploy.Target, source []byte) (string, error) {
+	return s.begin(ctx, t, func(r *resource) error { return s.receive(ctx, r, bytes.NewReader(source)) })
+}
+
+func (s *Service) begin(ctx context.Context, t deploy.Target, supply func(*resource) error) (string, error) {
 	if s.cfg.Builder == nil {
 		return "", api.NotImplemented("image builds", "this host cannot run sandboxes; see `agentdrive status`")
 	}
@@ -112,7 +125,7 @@ func (s *Service) Begin(ctx context.Context, req *api.Request, t deploy.Target) 
 			r = old
 		}
 		if err == nil {
-			s.uploads.Issue(req, maxUpload, func(ctx context.Context, body io.Reader) error { return s.receive(ctx, r, body) })
+			return spec.ID, supply(r)
 		}
 		if !errs.Is(err, errs.Exist) {
 			return spec.ID, err

@@ -6,15 +6,19 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"log/slog"
+	"math"
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/call"
 	"agentdrive/internal/errs"
 )
 
@@ -37,6 +41,15 @@ type TriggerBackend interface {
 	PublicPath(ctx context.Context, workspace, name, path string) bool
 }
 
+// ServiceBackend is a Backend that stands in for an outside API. It takes a
+// credential in the headers that the clients of such APIs use.
+type ServiceBackend interface {
+	// KeyHeaders lists the headers that may hold a bare credential.
+	KeyHeaders() []string
+	// Admits reports whether the workload at place may call it with its own identity.
+	Admits(place string) bool
+}
+
 // Authenticator finds out who sends a request.
 type Authenticator interface {
 	// Authenticate returns errs.Refused for a credential that is missing or
@@ -52,6 +65,8 @@ type Gateway struct {
 	// sandboxes.
 	Backends map[string]Backend
 	Log      *slog.Logger
+	// Observe, if set, is given each admitted request and must call serve once.
+	Observe func(c *call.Call, w http.ResponseWriter, r *http.Request, serve http.HandlerFunc)
 }
 
 // ServeHTTP implements http.Handler.
@@ -78,8 +93,12 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusNoContent)
 		return
 	}
+	service, isService := backend.(ServiceBackend)
+	if isService {
+		r = withBearer(r, service.KeyHeaders())
+	}
 	who, err := g.Who.Authenticate(r, parts[0])
-	if err == nil && who.Role == identity.RoleWorkload && who.Place != parts[1]+"/"+parts[2] {
+	if err == nil && who.Role == identity.RoleWorkload && who.Place != parts[1]+"/"+parts[2] && !(isService && service.Admits(who.Place)) {
 		err = errs.E("", errs.Access, who.Place+" needs an API key to reach other workloads: set BL_API_KEY in its environment", nil)
 	}
 	rest := "/"
@@ -112,9 +131,32 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if inner.Header.Get("X-Request-Id") == "" {
 		inner.Header.Set("X-Request-Id", rand.Text())
 	}
-	if err := backend.Serve(parts[0], parts[2], w, inner); err != nil {
-		g.Fail(w, err)
+	c := &call.Call{Workspace: parts[0], Kind: parts[1], Name: parts[2]}
+	if !anonymous {
+		c.Caller = who
 	}
+	serve := func(w http.ResponseWriter, r *http.Request) {
+		if c.Err = backend.Serve(c.Workspace, c.Name, w, r); c.Err != nil {
+			g.Fail(w, c.Err)
+		}
+	}
+	if inner = inner.WithContext(call.With(inner.Context(), c)); g.Observe != nil {
+		g.Observe(c, w, inner, serve)
+	} else {
+		serve(w, inner)
+	}
+}
+
+// withBearer takes the credential from one of the headers, unless r has another.
+func withBearer(r *http.Request, headers []string) *http.Request {
+	for _, name := range headers {
+		if key := r.Header.Get(name); key != "" && identity.Credential(r) == "" {
+			r = r.Clone(r.Context())
+			r.Header.Set("Authorization", "Bearer "+key)
+			r.Header.Del(name)
+		}
+	}
+	return r
 }
 
 // preflight tells whether a browser asks, on behalf of a page of another origin, if it
@@ -180,6 +222,14 @@ var (
 
 // Fail responds with err in the form of the gateway's errors.
 func (g *Gateway) Fail(w http.ResponseWriter, err error) {
+	if r, ok := errors.AsType[*call.Refusal](err); ok {
+		if r.RetryAfter > 0 {
+			w.Header().Set("Retry-After", strconv.Itoa(int(math.Ceil(r.RetryAfter.Seconds()))))
+		}
+		w.Header().Set("X-Should-Retry", strconv.FormatBool(r.Retryable)) // read by the OpenAI and Anthropic clients
+		refuse(w, problem{r.Status, r.Code, r.Retryable, r.Action}, r.Message)
+		return
+	}
 	p := broken
 	switch errs.KindOf(err) {
 	case errs.NotExist:

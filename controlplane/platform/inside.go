@@ -22,7 +22,7 @@ func (p *Platform) environment(r workload.Identity) ([]node.Env, error) {
 	if err != nil {
 		return nil, err
 	}
-	return []node.Env{
+	return append([]node.Env{
 		{Name: "BL_WORKSPACE", Value: r.Workspace}, {Name: "BL_WORKSPACE_ID", Value: r.Workspace},
 		{Name: "BL_TYPE", Value: r.Kind}, {Name: "BL_NAME", Value: r.Name},
 		{Name: "BL_REGION", Value: r.Region}, {Name: "BL_DRIVE_REGION", Value: r.Region},
@@ -31,7 +31,7 @@ func (p *Platform) environment(r workload.Identity) ([]node.Env, error) {
 		{Name: "BL_CLIENT_CREDENTIALS", Value: base64.StdEncoding.EncodeToString([]byte(r.ID + ":" + token))},
 		// As in the environment of clients outside: see package plane.
 		{Name: "BL_DISABLE_H2", Value: "1"},
-	}, nil
+	}, p.telemetryEnvironment(r, token)...), nil
 }
 
 // identities tells the directory which workloads there are.

@@ -20,7 +20,7 @@ func (p *Platform) jobServices() []api.Service {
 		LogDir: p.WorkloadLogs, Log: p.Log, Gateway: p.gatewayURL, PinImage: p.pinImage, Drives: driveFeeds{p},
 	})
 	p.builds.RuntimeLogs["job"], p.builds.ImageUsers = s.Logs, append(p.builds.ImageUsers, s.Images)
-	p.loops = append(p.loops, s.Run)
+	p.loops, p.jobs = append(p.loops, s.Run), s
 	return []api.Service{s}
 }
 

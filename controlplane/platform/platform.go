@@ -5,6 +5,7 @@ package platform
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"log/slog"
 	"net"
@@ -20,7 +21,9 @@ import (
 	"agentdrive/controlplane/drive"
 	"agentdrive/controlplane/gateway"
 	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/job"
 	"agentdrive/controlplane/internal/serving"
+	"agentdrive/controlplane/internal/telemetry"
 	"agentdrive/controlplane/internal/upload"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
@@ -50,8 +53,14 @@ type Config struct {
 	// the directory for their output. They are disabled unless both are set.
 	SecretKey, WorkloadLogs string
 	// AllowCallbacks lists local and private addresses that the callbacks of
-	// asynchronous requests may reach.
+	// asynchronous requests, and requests to model providers and collectors, may reach.
 	AllowCallbacks []netip.AddrPort
+	// RootCAs verifies model providers and collectors; nil means the system's.
+	RootCAs *x509.CertPool
+	// TelemetryDir keeps traces, log records and metrics, up to TelemetryLimit bytes
+	// (0: the default). "" disables them.
+	TelemetryDir   string
+	TelemetryLimit int64
 	// Gateway is the address of the run plane as clients reach it.
 	Gateway string
 	// GatewayURL is what clients are told instead, without a slash at its end, when a
@@ -86,6 +95,8 @@ type Platform struct {
 	runner    *workload.Runner
 	builds    *build.Service
 	served    []*serving.Service
+	jobs      *job.Service
+	telemetry *telemetry.Service
 	loops     []func(context.Context)
 
 	mu   sync.Mutex // guards what follows; held while loops end
@@ -137,7 +148,7 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 		loop(c.Log, p.sandboxes.Resources, p.sandboxes),
 	}
 	services := []api.Service{
-		&workspace.Service{Directory: c.Directory, Regions: c.Regions.Names(), EgressAvailable: len(c.EgressAddresses) > 0},
+		&workspace.Service{Directory: c.Directory, Regions: c.Regions.Names(), Locate: c.Regions.Location, EgressAvailable: len(c.EgressAddresses) > 0},
 		workspace.Features{Flags: map[string]bool{"generation_mk31": c.Volumes != nil}}, // means ephemeral volumes
 		p.drives,
 		p.sandboxes,
@@ -155,6 +166,11 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	services = append(services, p.scheduleServices()...)
 
 	p.run = &gateway.Gateway{Who: c.Directory, Backends: reachable, Log: c.Log}
+	models, err := p.modelServices(reachable)
+	if err != nil {
+		return nil, err
+	}
+	services = append(services, models...)
 	p.front = p.withJobURLs(p.run)
 	services = append(services, p.previewServices()...)
 	p.api, err = api.New(api.Options{Who: c.Directory, Log: c.Log, Metrics: c.Metrics, Mounts: c.Mounts, Version: c.Version}, services...)
@@ -178,6 +194,7 @@ func (p *Platform) Run(ctx context.Context, on Listeners) error {
 	p.mu.Lock()
 	p.base = ctx
 	p.mu.Unlock()
+	defer p.runTelemetry()()
 	p.Resume()
 	failed := make(chan error)
 	serve := func(list []net.Listener, h http.Handler) {
@@ -185,7 +202,7 @@ func (p *Platform) Run(ctx context.Context, on Listeners) error {
 			go func() { failed <- api.Serve(ctx, l, h, p.Log) }()
 		}
 	}
-	serve(on.API, p.uploads.Wrap(p.withJobURLs(p.api)))
+	serve(on.API, p.uploads.Wrap(p.withOTLP(p.withJobURLs(p.api))))
 	serve(on.Gateway, p.front)
 	var err error
 	for range len(on.API) + len(on.Gateway) {

@@ -20,7 +20,10 @@ const Default = "local"
 const DefaultWithAliases = Default + "=us-was-1=us-pdx-1=eu-lon-1=eu-fra-1=eu-dub-1"
 
 // Regions are the regions of an installation, the default one first. Immutable.
-type Regions struct{ places [][]string }
+type Regions struct {
+	places    [][]string
+	locations map[int]Location // by index in places
+}
 
 var word = regexp.MustCompile(`^[a-z0-9]+(-[a-z0-9]+)*$`)
 

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/region"
 )
 
 // Location is a place where things run.
@@ -49,7 +50,11 @@ type Region struct {
 func (s *Service) locations(context.Context, *api.Request) (any, error) {
 	list := []Location{}
 	for _, name := range s.Regions {
-		list = append(list, Location{Location: name, Region: name, Status: "healthy", Flavors: []Flavor{{Name: "cpu", Type: "cpu"}}})
+		var at region.Location
+		if s.Locate != nil {
+			at = s.Locate(name)
+		}
+		list = append(list, Location{Continent: at.Continent, Country: at.Country, Location: name, Region: name, Status: "healthy", Flavors: []Flavor{{Name: "cpu", Type: "cpu"}}})
 	}
 	return list, nil
 }

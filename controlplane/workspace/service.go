@@ -9,6 +9,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/kernel"
+	"agentdrive/controlplane/region"
 )
 
 // Service is the service of workspaces. Safe for concurrent use; set the fields
@@ -17,6 +18,8 @@ type Service struct {
 	Directory *identity.Directory
 	// Regions are the names that clients may ask for, the default one first.
 	Regions []string
+	// Locate says where a region is; nil means unknown.
+	Locate func(name string) region.Location
 	// EgressAvailable means that the operator has configured egress addresses.
 	EgressAvailable bool
 }

@@ -83,7 +83,7 @@ func TestDataPlaneNeedsNoControlPlane(t *testing.T) {
 // service, or a part of one, and knows no other: each can be added, understood
 // and taken out alone. Only the composition knows all.
 var (
-	foundation  = []string{"kernel", "identity", "api", "api/apitest", "object", "region", "node", "internal/upload", "internal/deploy", "internal/workload"}
+	foundation  = []string{"kernel", "identity", "api", "api/apitest", "object", "region", "node", "internal/upload", "internal/deploy", "internal/workload", "internal/call", "internal/outbound"}
 	composition = "platform"
 )
 

@@ -46,7 +46,11 @@ var appliesTo = map[string]string{
 
 	"directory": VolumeTemplate, "defaultSize": VolumeTemplate, "description": VolumeTemplate,
 
-	"policies": noType, "functions": noType, "models": noType, "agents": noType, "protocol": noType,
+	"policies": programs, "integrationConnections": Function,
+	// An agent can call any model of its workspace; bl uses this list only for templates.
+	"models": Agent,
+
+	"functions": noType, "agents": noType, "protocol": noType,
 	"memory": noType, "port": noType, "build.slim": noType,
 	"triggers.timeout": noType,
 	"function":         noType, "agent": noType, "job": noType, "skipRoot": noType, "githubRunner": noType,

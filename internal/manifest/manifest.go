@@ -48,6 +48,8 @@ type Manifest struct {
 		Ports                           []Port
 		TerminationGracePeriodSeconds   int
 	}
+	Policies, IntegrationConnections []string
+
 	Public     bool
 	Drives     []Drive
 	Triggers   []Trigger

@@ -11,6 +11,7 @@ import (
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/units"
 )
@@ -83,6 +84,26 @@ func readRuntime(in *Input, c *plane.Config) error {
 		}
 	default:
 		return usage(`--sandbox-runtime: %.40q is not a runtime; use "runc" or "runsc"`, name)
+	}
+	return nil
+}
+
+func readLocations(in *Input, c *plane.Config) error {
+	c.RegionLocations = in.text("region-locations")
+	regions, err := region.Parse(c.Regions)
+	if err == nil {
+		_, err = regions.WithLocations(c.RegionLocations)
+	}
+	return err
+}
+
+func readTelemetrySize(in *Input, c *plane.Config) error {
+	if text := in.text("telemetry-size"); text != "" {
+		size, err := units.ParseSize(text)
+		if err != nil || size < 16<<20 || size > 16<<30 {
+			return usage("--telemetry-size: %.40q is not a size from 16MiB to 16GiB", text)
+		}
+		c.TelemetryBytes = int64(size)
 	}
 	return nil
 }

@@ -28,6 +28,8 @@ func edgeFlags() []Flag {
 		{Name: "egress-addresses", Type: Text, Value: "IP,...", Help: "IPv4 addresses or CIDR ranges of this host that workspaces can reserve for outbound traffic; at most 256"},
 		{Name: "public-ips", Type: Text, Value: "IP,...", Help: "IPv4 addresses that the API reports for other outbound traffic (default: this host's public addresses)"},
 		{Name: "sandbox-runtime", Type: Text, Value: "NAME", Default: "runc", Help: `runtime of new sandboxes, agents, functions and tasks: "runc", or "runsc" for gVisor`},
+		{Name: "region-locations", Type: Text, Value: "REGION=CONTINENT/COUNTRY,...", Help: "where the regions are, for location policies, such as local=eu/de"},
+		{Name: "telemetry-size", Type: Text, Value: "SIZE", Help: "disk space for traces, log records and request metrics (default: 256MiB)"},
 		{Name: "standby-after", Type: Text, Value: "TIME", Help: `freeze sandboxes after this time without requests, or "off" (default: 15s if "up" creates the cluster, otherwise off)`},
 	}
 }

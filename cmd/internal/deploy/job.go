@@ -22,6 +22,7 @@ type JobSpec struct {
 	Volumes  []manifest.Volume `json:"volumes,omitempty"`
 	Drives   []manifest.Drive  `json:"drives,omitempty"`
 	Triggers []jobTrigger      `json:"triggers,omitempty"`
+	Policies []string          `json:"policies,omitzero"`
 }
 
 type jobTrigger struct {
@@ -37,7 +38,7 @@ type jobTrigger struct {
 }
 
 func (p *Project) loadJob(m *manifest.Manifest) (err error) {
-	p.Job = &JobSpec{Region: m.Region, Volumes: m.Volumes, Drives: m.Drives}
+	p.Job = &JobSpec{Region: m.Region, Volumes: m.Volumes, Drives: m.Drives, Policies: m.Policies}
 	for _, in := range m.Triggers {
 		t := jobTrigger{ID: in.ID, Type: in.Type, Enabled: in.Enabled}
 		t.Configuration.Schedule, t.Configuration.Tasks = in.Configuration.Schedule, in.Configuration.Tasks

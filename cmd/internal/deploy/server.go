@@ -28,6 +28,9 @@ type ServerSpec struct {
 	Volumes  []manifest.Volume `json:"volumes"`
 	Drives   []manifest.Drive  `json:"drives"`
 	Triggers []trigger         `json:"triggers"`
+	// These are kept unless the manifest has the key: an administrator may have attached them.
+	Policies    []string `json:"policies,omitzero"`
+	Connections []string `json:"integrationConnections,omitzero"`
 }
 
 type trigger struct {
@@ -47,7 +50,7 @@ type trigger struct {
 func (p *Project) loadServer(m *manifest.Manifest) error {
 	memory, err := m.MiB("runtime.memory", m.Runtime.Memory)
 	p.Server = &ServerSpec{
-		Region: m.Region, Public: m.Public, Triggers: []trigger{},
+		Region: m.Region, Public: m.Public, Triggers: []trigger{}, Policies: m.Policies, Connections: m.IntegrationConnections,
 		Volumes: append([]manifest.Volume{}, m.Volumes...), Drives: append([]manifest.Drive{}, m.Drives...),
 	}
 	r := &p.Server.Runtime

@@ -37,6 +37,9 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 	}
 	log = log.With("role", "controlplane")
 	regions, err := region.Parse(c.Config.Regions)
+	if err == nil {
+		regions, err = regions.WithLocations(c.Config.RegionLocations)
+	}
 	if err != nil {
 		return err
 	}
@@ -85,6 +88,7 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL, MaxLifetime: longest, Version: r.Version, Log: log, Metrics: r.registry("controlplane"),
 		SecretKey: string(c.Key.StorageKey()), WorkloadLogs: filepath.Join(string(c.Dir), "workload-logs"),
 		Mounts: cli.Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),
+		RootCAs: settings.Transport().TLSClientConfig.RootCAs, TelemetryDir: filepath.Join(string(c.Dir), "telemetry"), TelemetryLimit: c.Config.TelemetryBytes,
 		EgressAddresses: c.Config.EgressAddresses, PublicIPs: c.Config.PublicIPs,
 		PreviewDomains: c.Config.PreviewDomains, GatewayTLS: addressOf(c.GatewayTLS),
 		Feed: func(ctx context.Context, call meta.FeedCall) (reply meta.FeedReply, err error) {

@@ -42,6 +42,7 @@ type JobSpec struct {
 	Volumes  []any            `json:"volumes,omitempty" doc:"As for sandboxes, but only ephemeral"`
 	Drives   []manifest.Drive `json:"drives,omitempty"`
 	Triggers []JobTrigger     `json:"triggers,omitempty" maxItems:"16"`
+	Policies []string         `json:"policies,omitempty" maxItems:"16" doc:"An update that omits them keeps them"`
 }
 
 // JobRuntime describes the tasks.
@@ -73,7 +74,7 @@ func (s *Service) Routes() []api.Route {
 func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (d desired, err error) {
 	in := req.Body.(*Job)
 	d.Disabled = in.Spec.Enabled != nil && !*in.Spec.Enabled
-	d.Region, err = s.Regions.Choose(cmp.Or(in.Spec.Region, r.Spec.Region))
+	d.Region, d.Policies, err = s.place(ctx, r, in.Spec)
 	if err := cmp.Or(err, in.Metadata.Check()); err != nil {
 		return d, err
 	}
@@ -232,7 +233,7 @@ func (s *Service) render(req *api.Request, r *resource) Job {
 	out := Job{
 		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta), Status: status(r), Events: object.Events(r.Events),
 		Spec: JobSpec{
-			Enabled: new(!r.Spec.Disabled), Region: r.Spec.Region, Volumes: workload.RenderVolumes(t.Volumes), Drives: t.Drives, Triggers: t.Triggers,
+			Enabled: new(!r.Spec.Disabled), Region: r.Spec.Region, Volumes: workload.RenderVolumes(t.Volumes), Drives: t.Drives, Triggers: t.Triggers, Policies: r.Spec.Policies,
 			Runtime: JobRuntime{Image: t.Image, Memory: t.Memory, Timeout: t.Timeout, MaxRetries: t.MaxRetries, MaxConcurrentTasks: t.Concurrency, Generation: "mk3"},
 		},
 	}

@@ -45,6 +45,7 @@ type template struct {
 type desired struct {
 	Region   string   `json:"region"`
 	Disabled bool     `json:"disabled,omitempty"`
+	Policies []string `json:"policies,omitempty"`
 	Template template `json:"template"`
 	BuildID  string   `json:"buildId,omitempty"`
 }

@@ -45,6 +45,8 @@ type Config struct {
 	Gateway func(base string) string
 	// PinImage checks that an image exists, and returns a stable reference to it.
 	PinImage func(ctx context.Context, workspace, ref string) (string, error)
+	// Policies may be set after New, before the first request.
+	Policies deploy.Placer
 }
 
 // Service is the API and the reconcilers of jobs.

@@ -110,6 +110,11 @@ func (p *pool) start(in *instance) error {
 		{Name: "BL_SERVER_HOST", Value: "0.0.0.0"}, {Name: "BL_SERVER_PORT", Value: port},
 	}}
 	spec.StdioMCP = rev.Stdio
+	bound, _, err := p.svc.connectionEnv(p.ctx, in.Workspace, rev)
+	if err != nil {
+		return err
+	}
+	spec.Env = append(bound, spec.Env...) // a connection cannot move the port
 	for _, e := range rev.Envs {
 		value, err := p.svc.vault.open(in.Workspace, e)
 		if err != nil {

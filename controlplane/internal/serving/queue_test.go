@@ -93,8 +93,8 @@ func TestAsyncLimits(t *testing.T) {
 func TestCallbacksStayOffTheHost(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("reached the host") }))
 	defer server.Close()
-	_, dialErr := callbackPolicy{}.transport().RoundTrip(httptest.NewRequest(http.MethodPost, server.URL, nil))
-	for _, err := range []error{dialErr, callbackPolicy{}.checkURL(server.URL)} {
+	_, dialErr := callbackTransport(nil).RoundTrip(httptest.NewRequest(http.MethodPost, server.URL, nil))
+	for _, err := range []error{dialErr, callbackGuard(nil).CheckURL(server.URL)} {
 		if !strings.Contains(fmt.Sprint(err), "local or private") {
 			t.Errorf("got %v", err)
 		}
@@ -106,13 +106,13 @@ func TestOperatorAllowsOneCallbackAddress(t *testing.T) {
 	defer server.Close()
 	other := httptest.NewServer(http.NotFoundHandler())
 	defer other.Close()
-	policy := callbackPolicy{netip.MustParseAddrPort(server.Listener.Addr().String())}
-	res, err := policy.transport().RoundTrip(httptest.NewRequest(http.MethodPost, server.URL, nil))
+	policy := callbackGuard([]netip.AddrPort{netip.MustParseAddrPort(server.Listener.Addr().String())})
+	res, err := callbackTransport(policy.Allowed).RoundTrip(httptest.NewRequest(http.MethodPost, server.URL, nil))
 	if err != nil {
 		t.Fatal(err)
 	}
 	res.Body.Close()
-	if allowed, refused := policy.checkURL(server.URL), policy.checkURL(other.URL); allowed != nil || refused == nil {
+	if allowed, refused := policy.CheckURL(server.URL), policy.CheckURL(other.URL); allowed != nil || refused == nil {
 		t.Errorf("the allowed port: %v; another port: %v", allowed, refused)
 	}
 }

@@ -33,10 +33,21 @@ func (s *Service) Routes() []api.Route {
 
 // prepare validates the request against r, and only then starts its build, if any.
 func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (buildID string, err error) {
-	if err := s.apply(ctx, req, r); err != nil || !upload.Requested(req) {
+	if err := s.apply(ctx, req, r); err != nil {
 		return "", err
 	}
-	return s.Builds.Begin(ctx, req, s.target(r))
+	if upload.Requested(req) {
+		return s.Builds.Begin(ctx, req, s.target(r))
+	}
+	rev := r.Spec.Revisions[len(r.Spec.Revisions)-1]
+	if rev.Image != "" {
+		return "", nil
+	}
+	source, err := s.Catalog.Source(rev.Recipe)
+	if err != nil {
+		return "", err
+	}
+	return s.Builds.BeginWith(ctx, s.target(r), source)
 }
 
 func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
@@ -154,7 +165,7 @@ func (s *Service) render(req *api.Request, r *resource) Deployment {
 		Spec: DeploymentSpec{
 			Enabled: new(!r.Spec.Disabled), Public: &route.Public, Region: r.Spec.Region, Volumes: workload.RenderVolumes(rev.Volumes), Drives: rev.Drives,
 			Runtime:  DeploymentRuntime{Image: rev.Image, Memory: rev.Memory, MinScale: &rev.MinScale, MaxScale: &rev.MaxScale, Generation: "mk3"},
-			Triggers: renderTriggers(req, r.Spec),
+			Triggers: renderTriggers(req, r.Spec), Policies: r.Spec.Policies, Connections: rev.Connections,
 			Revision: RevisionConfig{Active: route.Active, Canary: route.Canary, CanaryPercent: route.Percent},
 		},
 	}

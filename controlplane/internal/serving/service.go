@@ -36,6 +36,10 @@ type Config struct {
 	PinImage func(ctx context.Context, workspace, ref string) (string, error)
 	// CheckVolume says why a holder cannot attach a volume; nil disables volumes.
 	CheckVolume func(ctx context.Context, workspace, volume, region, holder string) error
+	// Policies, Connections and Catalog may be set after New, before the first request.
+	Policies    deploy.Placer
+	Connections Connections
+	Catalog     Catalog
 }
 
 // Service is the API, reconciler and gateway backend of one kind.
@@ -56,7 +60,7 @@ type poolKey struct{ workspace, name string }
 func New(c Config) (*Service, error) {
 	v, err := newVault(c.SecretKey)
 	s := &Service{Config: c, vault: v, resources: kernel.NewCollection[desired, observed](c.Records, c.Kind), pools: map[poolKey]*pool{}}
-	s.queue = &queue{Service: s, requests: kernel.NewCollection[asyncRequest, asyncProgress](c.Records, c.Kind+"-request"), callbacks: callbackPolicy(c.AllowCallbacks).transport()}
+	s.queue = &queue{Service: s, requests: kernel.NewCollection[asyncRequest, asyncProgress](c.Records, c.Kind+"-request"), callbacks: callbackTransport(c.AllowCallbacks)}
 	return s, err
 }
 

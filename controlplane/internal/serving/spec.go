@@ -36,7 +36,7 @@ func invalid(format string, args ...any) error {
 // apply validates a request and makes it the next rollout of r.
 func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) error {
 	in, fromSource := req.Body.(*Deployment), upload.Requested(req)
-	region, err := s.Regions.Choose(cmp.Or(in.Spec.Region, r.Spec.Region))
+	region, err := s.place(ctx, r, &in.Spec)
 	switch err := cmp.Or(err, in.Metadata.Check()); {
 	case err != nil:
 		return err
@@ -51,7 +51,15 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 	case in.Spec.Runtime.Transport == stdio && s.Kind != "function":
 		return invalid("only functions have the stdio transport")
 	}
-	if image := &in.Spec.Runtime.Image; *image != "" && !fromSource {
+	route, spec := current(r), in.Spec
+	base := r.Spec.revision(route.Active)
+	bound, err := s.bind(ctx, req, base)
+	if err != nil {
+		return err
+	}
+	if image := &spec.Runtime.Image; bound.Recipe != "" {
+		*image = "" // that of base, or the next build's
+	} else if *image != "" && !fromSource {
 		if *image, err = s.PinImage(ctx, r.Workspace, *image); err != nil {
 			return err
 		}
@@ -61,22 +69,29 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 			return err
 		}
 	}
-	route := current(r)
-	r.Meta.Labels = r.Spec.revision(route.Active).Labels
+	r.Meta.Labels = base.Labels
 	in.Metadata.Apply(&r.Meta, req.Principal)
-	rev, changed, err := s.nextRevision(r, r.Spec.revision(route.Active), &in.Spec)
+	rev, changed, err := s.nextRevision(r, base, &spec, bound)
 	if err != nil {
 		return err
 	}
+	fromCatalog := bound.Recipe != "" && (bound.Recipe != base.Recipe || base.Image == "")
 	if fromSource {
 		// bl sends neither public = false nor drives, so these are not inherited.
 		rev.Image, rev.Drives, route.Public = "", in.Spec.Drives, false
 		rev.Stdio = in.Spec.Runtime.Transport == stdio
+	} else if fromCatalog {
+		rev.Image, rev.Stdio = "", true
 	} else if rev.Image == "" {
 		return invalid("set spec.runtime.image, or upload source code with ?upload=true")
 	}
+	if changed || rev.Image == "" {
+		if err := s.checkExposure(ctx, req, rev); err != nil {
+			return err
+		}
+	}
 	r.Spec.Revisions = slices.DeleteFunc(r.Spec.Revisions, func(r revision) bool { return r.Image == "" })
-	if rev.ID = ""; changed || fromSource {
+	if rev.ID = ""; changed || rev.Image == "" {
 		rev.ID, rev.CreatedAt, rev.CreatedBy = kernel.NewUID()[:8], time.Now().UTC(), r.Meta.UpdatedBy
 		r.Spec.Revisions = append(r.Spec.Revisions, rev)
 	}
@@ -109,8 +124,9 @@ func pruneRevisions(r *resource, next routing) {
 	})
 }
 
-func (s *Service) nextRevision(r *resource, base revision, in *DeploymentSpec) (rev revision, changed bool, err error) {
+func (s *Service) nextRevision(r *resource, base revision, in *DeploymentSpec, bound binding) (rev revision, changed bool, err error) {
 	rev = base
+	rev.binding = bound
 	rt := in.Runtime
 	rev.Image, rev.Memory, rev.Labels = cmp.Or(rt.Image, base.Image), cmp.Or(rt.Memory, base.Memory, defaultMemory), r.Meta.Labels
 	rev.MinScale, rev.MaxScale = *cmp.Or(rt.MinScale, &base.MinScale), *cmp.Or(rt.MaxScale, &base.MaxScale)

@@ -109,7 +109,7 @@ func (s *Service) applyTriggers(r *resource, in []Trigger) error {
 			return api.NotImplemented("several triggers of type "+asyncTrigger, "use one")
 		}
 		if t.ID = cmp.Or(t.ID, "async"); c.CallbackURL != "" {
-			if err := callbackPolicy(s.AllowCallbacks).checkURL(c.CallbackURL); err != nil {
+			if err := callbackGuard(s.AllowCallbacks).CheckURL(c.CallbackURL); err != nil {
 				return err
 			}
 			in[i].Configuration.CallbackSecret = ""

@@ -37,6 +37,10 @@ type DeploymentSpec struct {
 	Triggers []Trigger         `json:"triggers,omitempty"`
 	Volumes  []any             `json:"volumes,omitempty" doc:"As for sandboxes"`
 	Drives   []manifest.Drive  `json:"drives,omitempty"`
+	Policies []string          `json:"policies,omitempty" maxItems:"16"`
+
+	Connections []string `json:"integrationConnections,omitempty" maxItems:"8" doc:"Functions only; their settings and secrets become variables"`
+	Type        string   `json:"type,omitempty" enum:"mcp" doc:"Sent by clients; there is only one"`
 }
 
 // DeploymentRuntime describes the instances.
@@ -48,6 +52,7 @@ type DeploymentRuntime struct {
 	MaxScale   *int                `json:"maxScale,omitempty" minimum:"0" maximum:"100" doc:"0 means 10, or 1 with a persistent volume"`
 	Transport  string              `json:"transport,omitempty" enum:"http-stream,websocket,stdio" doc:"A function with stdio is served as http-stream, and reported so"`
 	Generation string              `json:"generation,omitempty" doc:"Sent by clients; there is only one"`
+	Type       string              `json:"type,omitempty" enum:"mcp" doc:"Likewise"`
 }
 
 // RevisionConfig divides the traffic.
@@ -84,6 +89,7 @@ type revision struct {
 	Volumes   []node.VolumeMount  `json:"volumes,omitempty"`
 	Drives    []manifest.Drive    `json:"drives,omitempty"`
 	Stdio     bool                `json:"stdio,omitempty"`
+	binding
 }
 
 func (r revision) usesVolume(name string) bool {
@@ -119,6 +125,7 @@ func (r routing) has(id string) bool { return id != "" && (id == r.Active || id 
 type desired struct {
 	Region    string     `json:"region"`
 	Disabled  bool       `json:"disabled,omitempty"`
+	Policies  []string   `json:"policies,omitempty"`
 	Trigger   Trigger    `json:"trigger,omitzero"`    // of type http-async
 	Endpoints []Trigger  `json:"endpoints,omitempty"` // of type http
 	Revisions []revision `json:"revisions"`           // oldest first

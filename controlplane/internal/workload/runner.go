@@ -2,6 +2,8 @@ package workload
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"time"
 
 	"agentdrive/controlplane/kernel"
@@ -33,9 +35,14 @@ func (r *Runner) Start(ctx context.Context, s Spec) error {
 	if err := r.Records.Create(ctx, &record{Workspace: scope, Name: s.ID, Spec: s}); err != nil {
 		return err
 	}
+	if slices.ContainsFunc(s.Env, func(e node.Env) bool { return isOTLP(e) && strings.HasSuffix(e.Name, "_ENDPOINT") }) {
+		env = slices.DeleteFunc(env, isOTLP) // the user's collector must not get the credential
+	}
 	s.Env = append(env, s.Env...)
 	return r.Backend.Start(ctx, s)
 }
+
+func isOTLP(e node.Env) bool { return strings.HasPrefix(e.Name, "OTEL_EXPORTER_OTLP_") }
 
 // Stop implements Backend.
 func (r *Runner) Stop(ctx context.Context, id string, grace time.Duration) error {
