@@ -47,7 +47,7 @@ test-quick: ## unit tests in short mode, without the race detector or whole clus
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: ## the tests that are too slow for `make test`
-	@scripts/install $(TEST_PROGRAMS) pgbench chromium pip3 minio qemu-system-x86_64 guest-kernel
+	@scripts/install $(TEST_PROGRAMS) pgbench chromium pip3 minio actionlint qemu-system-x86_64 guest-kernel
 	@scripts/test-long
 
 test-vm: ## mounts in a QEMU guest with Debian's kernel: proxy, NBD, pause, snapshots

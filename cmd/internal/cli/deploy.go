@@ -22,6 +22,7 @@ Changing a sandbox's image, memory, environment or volumes recreates it. Only it
 			{Name: "env-file", Short: "e", Type: Text, Value: "FILE", NoEnv: true, Help: "file of secret variables (default: DIR/.env)"},
 			{Name: "dry-run", NoEnv: true, Help: "check the files and print what would be deployed"},
 			{Name: "show-secrets", NoEnv: true, Help: "with --dry-run, print the values of secrets"},
+			{Name: "api-url", Type: Text, Value: "URL", NoEnv: true, Help: "deploy to this control plane with the key in $BL_API_KEY, instead of to the local one"},
 			dataFlag, timeout,
 		},
 		Examples: []Example{{Line: "agentdrive deploy ./web --env-file .env.prod"}},
@@ -54,7 +55,7 @@ func runDeploy(ctx context.Context, a *App, in *Input) error {
 		}
 		return a.result(p, "%s", text)
 	}
-	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+	send := func(ctx context.Context, c *plane.Client) error {
 		r, err := p.Deploy(ctx, *c)
 		if err != nil {
 			return err
@@ -63,5 +64,18 @@ func runDeploy(ctx context.Context, a *App, in *Input) error {
 			return a.result(r, "volume template %s:%s deployed", r.Name, r.Version)
 		}
 		return a.result(r, "%s %s deployed at %s", r.Type, r.Name, r.URL)
-	})
+	}
+	if !in.given["api-url"] {
+		return a.withPlane(ctx, in, send)
+	}
+	remote := &plane.Client{
+		API: strings.TrimSuffix(strings.TrimRight(in.text("api-url"), "/"), "/v0") + "/v0",
+		Key: strings.TrimSpace(o.Environ["BL_API_KEY"]), Workspace: o.Environ["BL_WORKSPACE"],
+	}
+	if !strings.HasPrefix(remote.API, "http") || remote.Key == "" {
+		return usage("--api-url needs a URL such as https://api.example.org/v0, and an API key in BL_API_KEY")
+	}
+	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	defer cancel()
+	return send(ctx, remote)
 }

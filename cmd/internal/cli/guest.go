@@ -7,7 +7,11 @@ import (
 	"os/exec"
 	"path"
 	"runtime"
+	"strings"
 
+	"github.com/modelcontextprotocol/go-sdk/mcp"
+
+	"agentdrive/cmd/internal/codemode"
 	"agentdrive/cmd/internal/mcpbridge"
 	"agentdrive/controlplane/guest"
 	"agentdrive/controlplane/node"
@@ -79,5 +83,33 @@ func mcpBridgeCommand() *Command {
 			server.Stderr = a.Stderr
 			return mcpbridge.Run(ctx, server, func() (net.Listener, error) { return net.Listen("tcp", "127.0.0.1:"+os.Getenv("PORT")) })
 		},
+	}
+}
+
+// codeModeCommand is the server of the catalog's blaxel/code-mode.
+func codeModeCommand() *Command {
+	return &Command{
+		Name: "code-mode", Hidden: true, Summary: "serve the API of $OPENAPI_REFERENCE as MCP tools on stdio",
+		Run: func(ctx context.Context, a *App, _ *Input) error {
+			env := map[string]string{}
+			for _, pair := range a.Env {
+				name, value, _ := strings.Cut(pair, "=")
+				env[name] = value
+			}
+			api, err := codemode.Load(ctx, env)
+			if err != nil {
+				return err
+			}
+			return codemode.NewServer(api, []string{"/proc/self/exe", confineCommand().Name, "--"}).Run(ctx, &mcp.StdioTransport{})
+		},
+	}
+}
+
+// confineCommand starts each script of code mode.
+func confineCommand() *Command {
+	return &Command{
+		Name: "confine", Hidden: true, Summary: "run a command as another user, without sockets or child processes",
+		Args: []Arg{{Name: "COMMAND", Many: true, Help: "a user ID, then the command and its arguments"}},
+		Run:  func(_ context.Context, _ *App, in *Input) error { return codemode.Confine(in.Args) },
 	}
 }

@@ -21,8 +21,6 @@ func (k servedKind) commands() []*Command {
 	kind := string(k)
 	name := []Arg{{Name: "NAME", Help: kind + " name"}}
 	flags := []Flag{dataFlag, timeoutFlag("the control plane")}
-	timeout := timeoutFlag("the response")
-	timeout.Default = "15m"
 	return []*Command{
 		{Name: kind + " list", Run: k.list, Flags: flags, Summary: "list " + kind + "s"},
 		{Name: kind + " get", Run: k.get, Args: name, Flags: flags, Summary: "show the " + kind + "'s status, settings and events"},
@@ -31,16 +29,25 @@ func (k servedKind) commands() []*Command {
 			Flags: append([]Flag{{Name: "lines", Short: "n", Type: Number, Value: "N", Default: "1000", NoEnv: true, Help: "number of lines"}}, flags...),
 		},
 		{Name: kind + " delete", Run: k.delete, Args: name, Flags: flags, Summary: "delete the " + kind + " and its logs"},
-		{
-			Name: "run " + kind, Run: k.run, Args: name, Summary: "send a request to a deployed " + kind,
-			Help: "Prints the response body as it arrives, and fails unless the status is 2xx. Unlike in other commands, --data is the request body.",
-			Flags: []Flag{
-				{Name: "data", Short: "d", Type: Text, Value: "JSON", NoEnv: true, Help: "request body"},
-				{Name: "path", Type: Text, Value: "PATH", Default: map[servedKind]string{"agent": "/", "function": "/mcp"}[k], NoEnv: true, Help: "request path"},
-				{Name: "method", Type: Text, Value: "METHOD", Default: http.MethodPost, NoEnv: true, Help: "HTTP method"},
-				{Name: "data-dir", Type: Text, Value: "DIR", NoEnv: true, Help: "data directory (default: $AGENTDRIVE_DATA, or ./data)"},
-				timeout,
-			},
+		k.runCommand(),
+	}
+}
+
+// runCommand also serves models.
+func (k servedKind) runCommand() *Command {
+	kind := string(k)
+	name := []Arg{{Name: "NAME", Help: kind + " name"}}
+	timeout := timeoutFlag("the response")
+	timeout.Default = "15m"
+	return &Command{
+		Name: "run " + kind, Run: k.run, Args: name, Summary: "send a request to a deployed " + kind,
+		Help: "Prints the response body as it arrives, and fails unless the status is 2xx. Unlike in other commands, --data is the request body.",
+		Flags: []Flag{
+			{Name: "data", Short: "d", Type: Text, Value: "JSON", NoEnv: true, Help: "request body"},
+			{Name: "path", Type: Text, Value: "PATH", Default: map[servedKind]string{"agent": "/", "function": "/mcp", "model": "/"}[k], NoEnv: true, Help: "request path"},
+			{Name: "method", Type: Text, Value: "METHOD", Default: http.MethodPost, NoEnv: true, Help: "HTTP method"},
+			{Name: "data-dir", Type: Text, Value: "DIR", NoEnv: true, Help: "data directory (default: $AGENTDRIVE_DATA, or ./data)"},
+			timeout,
 		},
 	}
 }

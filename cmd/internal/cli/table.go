@@ -87,11 +87,14 @@ func buildSections() []section {
 		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{deployCommand(), envCommand()})},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(), servedKind("function").commands())},
 		{"Jobs", jobCommands()},
+		{"Models and policies", modelCommands()},
+		{"Observability", telemetryCommands()},
 		{"Backups and checks", []*Command{backupCommand(), restoreCommand(), fsckCommand()}},
 		{"Benchmarks", benchCommands()},
 		{"Membership", membershipCommands()},
 		{"Servers", []*Command{
 			keyCommand(), metaserverCommand(), chunkserverCommand(), proxyCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(), mcpBridgeCommand(),
+			codeModeCommand(), confineCommand(),
 		}},
 	}
 }

@@ -1,0 +1,92 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"strings"
+	"time"
+)
+
+func telemetryCommands() []*Command {
+	filter := []Flag{
+		textFlag("workload", "KIND[/NAME]", "only these workloads, such as models or agents/writer"),
+		{Name: "since", Type: Duration, Value: "TIME", Default: "1h", NoEnv: true, Help: "how far to look back"},
+	}
+	limit := Flag{Name: "limit", Type: Number, Value: "N", Default: "20", NoEnv: true, Help: "number of traces"}
+	return []*Command{
+		{Name: "usage", Run: runUsage, Flags: planeFlags(filter...), Summary: "show requests, latency and tokens for each workload"},
+		{Name: "trace list", Run: runTraceList, Flags: planeFlags(append(filter, limit)...), Summary: "list recent traces"},
+		{Name: "trace get", Run: runTraceGet, Args: []Arg{{Name: "ID", Help: "trace ID"}}, Flags: planeFlags(), Summary: "show the spans and log records of a trace"},
+	}
+}
+
+func telemetryFilter(in *Input) string {
+	kind, name, _ := strings.Cut(in.text("workload"), "/")
+	return url.Values{"resourceType": {kind}, "workloadId": {name}, "start": {time.Now().Add(-in.duration("since")).UTC().Format(time.RFC3339)}}.Encode()
+}
+
+type workloadName struct{ ResourceType, WorkloadID string }
+
+func (w workloadName) place() string { return w.ResourceType + "/" + w.WorkloadID }
+
+func formatMs(ms float64) string { return fmt.Sprintf("%.1fms", ms) }
+
+func runUsage(ctx context.Context, a *App, in *Input) error {
+	type metrics struct {
+		Workloads []struct {
+			workloadName
+			Requests, Errors, InputTokens, OutputTokens int64
+			LatencyMs                                   struct{ P50, P90, P99 float64 }
+		}
+	}
+	return showReport(ctx, a, in, "/observability/metrics?"+telemetryFilter(in), func(m metrics) string {
+		var rows [][]string
+		for _, w := range m.Workloads {
+			l := w.LatencyMs
+			rows = append(rows, words(fmt.Sprintln(w.place(), w.Requests, w.Errors, formatMs(l.P50), formatMs(l.P90), formatMs(l.P99), w.InputTokens, w.OutputTokens)))
+		}
+		return formatTable("WORKLOAD\tREQUESTS\tERRORS\tP50\tP90\tP99\tINPUT TOKENS\tOUTPUT TOKENS", rows)
+	})
+}
+
+func runTraceList(ctx context.Context, a *App, in *Input) error {
+	type trace struct {
+		TraceID, StartTime, Name             string
+		DurationMs                           float64
+		SpanCount, InputTokens, OutputTokens int64
+		Error                                bool
+	}
+	return showReport(ctx, a, in, "/observability/traces?limit="+in.text("limit")+"&"+telemetryFilter(in), func(list []trace) string {
+		var rows [][]string
+		for _, t := range list {
+			rows = append(rows, append(words(fmt.Sprintln(t.TraceID, t.StartTime, formatMs(t.DurationMs), t.SpanCount, t.InputTokens+t.OutputTokens, t.Error)), t.Name))
+		}
+		return formatTable("TRACE\tSTART\tDURATION\tSPANS\tTOKENS\tERROR\tNAME", rows)
+	})
+}
+
+func runTraceGet(ctx context.Context, a *App, in *Input) error {
+	type trace struct {
+		Spans []struct {
+			SpanID, ParentSpanID, Name, Message string
+			OffsetMs, DurationMs                float64
+		}
+		Logs []struct {
+			workloadName
+			Timestamp, Message string
+		}
+	}
+	return showReport(ctx, a, in, "/observability/traces/"+url.PathEscape(in.Args[0]), func(t trace) string {
+		var spans, logs [][]string
+		depth := map[string]int{}
+		for _, s := range t.Spans {
+			depth[s.SpanID] = min(depth[s.ParentSpanID]+1, 20)
+			spans = append(spans, []string{formatMs(s.OffsetMs), formatMs(s.DurationMs), strings.Repeat("  ", depth[s.SpanID]-1) + s.Name, s.Message})
+		}
+		for _, l := range t.Logs {
+			logs = append(logs, []string{l.Timestamp, l.place(), l.Message})
+		}
+		return formatTable("START\tDURATION\tSPAN\tERROR", spans) + "\n\n" + formatTable("TIME\tWORKLOAD\tMESSAGE", logs)
+	})
+}

@@ -1,0 +1,3 @@
+FROM blaxel/py-app
+WORKDIR /app
+COPY main.py .
