@@ -25,7 +25,7 @@ var roles = []struct{ title, dirs string }{
 	{"Metadata server", "metaserver/server metaserver/internal/compactor replication/consensus"},
 	{"Chunk server", "cmd/internal/roles"},
 	{"Mounts, including those in sandboxes", "fuseclient fuseclient/kernel fuseclient/internal/diskcache"},
-	{"Control plane", "controlplane/api"},
+	{"Control plane", "controlplane/api controlplane/internal/telemetry"},
 	{"Proxy", "cmd/internal/proxy"},
 }
 
