@@ -5,7 +5,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/cmd/internal/plane"
 	"agentdrive/internal/trust"
 )
 
@@ -33,6 +36,19 @@ func TestUpRemembersSettings(t *testing.T) {
 	}
 	restart("lab")
 	restart("other", "--regions", "other")
+
+	wantStandby := func(want time.Duration) {
+		t.Helper()
+		if c, err := plane.In(cluster.Dir(data)).Load(); err != nil || c.StandbyAfter != want {
+			t.Errorf("standby after %v, %v; want %v", c.StandbyAfter, err, want)
+		}
+	}
+	wantStandby(15 * time.Second)
+	if err := os.Remove(settingsFile(cluster.Dir(data))); err != nil { // as the first release left it
+		t.Fatal(err)
+	}
+	restart("lab", "--regions", "lab")
+	wantStandby(0)
 }
 
 func TestCredentialFilesWithBOM(t *testing.T) {

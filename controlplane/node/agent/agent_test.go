@@ -125,7 +125,7 @@ func TestDrives(t *testing.T) {
 		{name: "no drive", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x"}`, fails: errs.E("", errs.NotExist, "no drive d", nil), code: 500,
 			reply: `{"error":"Failed to mount drive: no drive d`, asked: "mount s d / /x false 1000 -"},
 		{name: "list", method: "GET", path: "/drives/mount", code: 200,
-			reply: `{"mounts":[{"driveName":"d","mountPath":"/x","drivePath":"/p","readOnly":true,"uidMap":"","gidMap":""}]}`},
+			reply: `{"mounts":[{"driveName":"d","mountPath":"/x","drivePath":"/p","readOnly":true,"uidMap":"7","gidMap":""}]}`},
 		{name: "delete as typescript", method: "DELETE", path: "/drives/mount/mnt%2Fdata", code: 200,
 			reply: `{"success":true,"message":"Drive unmounted successfully","mountPath":"/mnt/data"}`, asked: "unmount s /mnt/data"},
 		{name: "delete as python", method: "DELETE", path: "/drives/mount/mnt/data", code: 200, reply: `{"success":true`, asked: "unmount s /mnt/data"},
@@ -137,7 +137,7 @@ func TestDrives(t *testing.T) {
 		{name: "put", method: "PUT", path: "/drives/mount", code: 405, reply: `{"error":`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			h := &host{guest: guest.Listener.Addr().String(), fails: c.fails, mounts: []node.DriveMount{{Drive: "d", DrivePath: "/p", MountPath: "/x", Mode: meta.ReadOnly}}}
+			h := &host{guest: guest.Listener.Addr().String(), fails: c.fails, mounts: []node.DriveMount{{Drive: "d", DrivePath: "/p", MountPath: "/x", Mode: meta.ReadOnly, UID: new(uint32(7))}}}
 			srv := serve(t, h)
 			r, err := http.NewRequest(c.method, srv.URL+"/s"+c.path, strings.NewReader(c.body))
 			if err != nil {

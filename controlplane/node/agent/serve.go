@@ -26,6 +26,10 @@ func (a *Agent) ServeSandbox(id string, w http.ResponseWriter, r *http.Request) 
 	}
 	if r.URL.Path == "/entrypoint/output" { // open for the life of the sandbox
 		leave()
+	} else if r.Header.Get("Upgrade") != "" && a.standby.delay > 0 {
+		upgrade := &idleUpgrade{ResponseWriter: w, standby: a.standby, id: id, leave: leave}
+		defer upgrade.end()
+		w = upgrade
 	} else {
 		defer leave()
 	}

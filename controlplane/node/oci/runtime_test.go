@@ -255,4 +255,11 @@ func TestHostSettingsDoNotLeakIn(t *testing.T) {
 	if got, want := h.exec("one", command), "1000 /chosen 0022 one 1099511627776"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
+	if got := h.exec("one", "grep ' /dev/shm ' /proc/mounts"); !strings.Contains(got, "size=536870912k") {
+		t.Errorf("/dev/shm is not half of the memory: %s", got)
+	}
+	// Without swap accounting neither file exists.
+	if got := h.exec("one", "cd /sys/fs/cgroup; cat memory.swap.max memory/memory.memsw.limit_in_bytes 2>/dev/null; true"); got != "" && got != "0" && got != "1099511627776" {
+		t.Errorf("the swap limit is %s", got)
+	}
 }
