@@ -97,7 +97,11 @@ func (c *Cluster) exec(args ...string) Result {
 	if c.o.Platform == nil {
 		env = append(env, "AGENTDRIVE_NO_CONTROLPLANE=1")
 	}
-	return Exec(context.Background(), c.Root, commandLimit, env, args...)
+	limit := commandLimit
+	if len(args) > 1 && args[1] == "deploy" {
+		limit = buildLimit
+	}
+	return Exec(context.Background(), c.Root, limit, env, args...)
 }
 
 // Do runs a verb that must succeed, and returns what it printed.

@@ -17,6 +17,9 @@ import (
 // commandLimit bounds every command; the verbs' own --timeout is shorter.
 const commandLimit = 90 * time.Second
 
+// buildLimit bounds a deployment, which unpacks and repacks a whole image.
+const buildLimit = 10 * time.Minute
+
 // Build compiles the binary into dir, with more flags of `go build`, and
 // returns its path.
 func Build(dir string, flags ...string) (string, error) {
