@@ -44,8 +44,13 @@ func (c *Client) RootFile(ctx context.Context, name string) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.OpenFile(entry.Attr.Ino)
-	return &File{client: c, ino: entry.Attr.Ino, changing: semaphore.NewWeighted(1)}, nil
+	return c.File(entry.Attr.Ino), nil
+}
+
+// File opens a regular file that this session has looked up.
+func (c *Client) File(ino meta.Ino) *File {
+	c.OpenFile(ino)
+	return &File{client: c, ino: ino, changing: semaphore.NewWeighted(1)}
 }
 
 func callOf(ctx context.Context) *kernel.Call { return kernel.NewCall(ctx.Done(), 0) }

@@ -153,6 +153,7 @@ func (s *Server) put(ctx context.Context, head, payload []byte) (wire.Message, e
 	if err := s.store.Put(ctx, req.Grant, b); err != nil { // which checks the block
 		return nil, err
 	}
+	s.cfg.Transferred(req.Grant.Owner.Drive, "write", len(payload))
 	return &chunkrpc.Empty{}, nil
 }
 
@@ -180,6 +181,7 @@ func (s *Server) get(ctx context.Context, head []byte, to *room) (wire.Message, 
 			return nil, nil, err
 		}
 	}
+	s.cfg.Transferred(req.Grant.Owner.Drive, "read", len(data))
 	return &chunkrpc.GetReply{Sum: crc32.Checksum(data, castagnoli)}, data, nil
 }
 

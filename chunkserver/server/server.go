@@ -38,6 +38,10 @@ type Config struct {
 	ID      chunk.ServerID // of this server; 0 reaches its own shards over the network
 	Locate  Locator        // nil: cold blocks are not served
 	Objects ObjectStore    // default: S3, as the environment describes it
+
+	// Transferred is called after each successful "read" or "write" of block data, with
+	// the drive of the caller's grant. It may be nil.
+	Transferred func(drive uint64, op string, bytes int)
 }
 
 // Server serves one store.
@@ -67,6 +71,9 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now
+	}
+	if cfg.Transferred == nil {
+		cfg.Transferred = func(uint64, string, int) {}
 	}
 	if cfg.Objects == nil {
 		cfg.Objects = new(s3.Objects)

@@ -41,6 +41,9 @@ func (h *Handler) terminalShell(q query) (*exec.Cmd, error) {
 	}
 	shell := h.user.Command(cmp.Or(path, h.cfg.Shell))
 	shell.Dir, shell.Env = h.local(q.Get("workingDir")), append(shell.Env, "TERM=xterm-256color")
+	if os.Getenv("LANG") == "" { // otherwise line editors treat each byte as a character
+		shell.Env = append(shell.Env, "LANG=C.UTF-8")
+	}
 	if isDir(shell.Dir) != nil {
 		return nil, errs.E("terminal", errs.NotDir, "the working directory "+shell.Dir+" is not a directory", nil)
 	}

@@ -59,10 +59,11 @@ func (c terminalClient) expect(input, want string) {
 }
 
 func TestTerminal(t *testing.T) {
+	t.Setenv("LANG", "")
 	s := newSandbox(t)
 	s.file("sub/x", "")
 	c := s.terminal("cols=100&rows=30&workingDir=sub&sessionId=a")
-	c.expect("echo $(stty size) $PWD; KEPT=yes\n", "30 100 "+s.dir+"/sub")
+	c.expect("echo $(stty size) $PWD $LANG; KEPT=yes\n", "30 100 "+s.dir+"/sub C.UTF-8")
 	c.send(TerminalMessage{Type: "resize", Cols: 50, Rows: 20})
 	c.expect("stty size\n", "20 50")
 	c.expect("sh -c 'echo a$((1+1)); exec sleep 600'\n", "a2")

@@ -80,6 +80,8 @@ type Config struct {
 	Metrics                    *obs.Registry
 	// Mounts tells the metrics of the drives in this host's sandboxes.
 	Mounts func(context.Context) ([]obs.Sample, error)
+	// Console enables the routes for cluster health, drive usage and drive files.
+	Console *ConsoleStorage
 }
 
 // Platform is the control plane of one process.
@@ -153,6 +155,7 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 		p.drives,
 		p.sandboxes,
 		p.egressService(),
+		p.consoleService(),
 	}
 	services = append(services, p.imageServices()...)
 	services = append(services, p.volumeServices()...)
@@ -202,7 +205,7 @@ func (p *Platform) Run(ctx context.Context, on Listeners) error {
 			go func() { failed <- api.Serve(ctx, l, h, p.Log) }()
 		}
 	}
-	serve(on.API, p.uploads.Wrap(p.withOTLP(p.withJobURLs(p.api))))
+	serve(on.API, p.withConsole(p.uploads.Wrap(p.withOTLP(p.withJobURLs(p.api)))))
 	serve(on.Gateway, p.front)
 	var err error
 	for range len(on.API) + len(on.Gateway) {

@@ -43,7 +43,10 @@ type Registry struct {
 func NewRegistry() *Registry { return &Registry{prom: prometheus.NewRegistry()} }
 
 // Counter only grows.
-type Counter struct{ v atomic.Uint64 }
+type Counter struct {
+	v         atomic.Uint64
+	collector prometheus.Collector
+}
 
 // Inc adds one.
 func (c *Counter) Inc() { c.v.Add(1) }
@@ -101,8 +104,12 @@ func SizeBounds() []float64 {
 // Counter registers a counter. Unlike a prometheus.Counter, it is cheap to read back.
 func (r *Registry) Counter(name, help string, labels ...Label) *Counter {
 	c := new(Counter)
-	return register(r, c, prometheus.NewCounterFunc(prometheus.CounterOpts(options(name, help, labels)), func() float64 { return float64(c.Value()) }))
+	c.collector = prometheus.NewCounterFunc(prometheus.CounterOpts(options(name, help, labels)), func() float64 { return float64(c.Value()) })
+	return register(r, c, c.collector)
 }
+
+// Remove drops the series of a counter that r returned.
+func (r *Registry) Remove(c *Counter) { r.prom.Unregister(c.collector) }
 
 // Gauge registers a gauge.
 func (r *Registry) Gauge(name, help string, labels ...Label) *Gauge {

@@ -116,6 +116,7 @@ func (a *App) sayReady(d cluster.Dir, nodes, pid int) error {
 	if c, err := plane.In(d).Load(); err == nil {
 		out["api"], out["gateway"] = c.API, c.Gateway
 		a.note("platform: API on %s, sandboxes on %s; clients need: eval \"$(agentdrive env --data %s)\"", c.API, c.Gateway, d)
+		a.note("console: http://%s/console/", c.API)
 	}
 	return a.result(out, "ready")
 }

@@ -80,6 +80,11 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 	if err != nil {
 		return err
 	}
+	console, err := r.consoleStorage(c, mc, log)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, console.Link.Close()) }()
 	hctx, stop := context.WithCancel(ctx)
 	var h *host
 	p, err := platform.New(platform.Config{
@@ -90,7 +95,7 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 		Mounts: cli.Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),
 		RootCAs: settings.Transport().TLSClientConfig.RootCAs, TelemetryDir: filepath.Join(string(c.Dir), "telemetry"), TelemetryLimit: c.Config.TelemetryBytes,
 		EgressAddresses: c.Config.EgressAddresses, PublicIPs: c.Config.PublicIPs,
-		PreviewDomains: c.Config.PreviewDomains, GatewayTLS: addressOf(c.GatewayTLS),
+		PreviewDomains: c.Config.PreviewDomains, GatewayTLS: addressOf(c.GatewayTLS), Console: console,
 		Feed: func(ctx context.Context, call meta.FeedCall) (reply meta.FeedReply, err error) {
 			err = mc.Leader(ctx, call.Group, meta.CallFeed, &call, &reply)
 			return reply, err

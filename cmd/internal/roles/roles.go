@@ -199,6 +199,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	}
 	srv, err := chunkserver.New(store, chunkserver.Config{
 		ID: chunk.ServerID(c.ID), Cluster: c.Cluster, Key: key, Locate: locator(mc), Dial: rpc.Secured{Network: network, Server: key.Public()}.Dial,
+		Transferred: newDriveTraffic(reg).add,
 	})
 	if err != nil {
 		return errors.Join(err, mux.Close())

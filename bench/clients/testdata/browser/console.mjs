@@ -1,0 +1,341 @@
+// The cases of TestConsole.
+
+import { spawn } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import fs from "node:fs";
+import { assert, equal, refused, run, until } from "./cases.mjs";
+import { api, browser, checked, cli, click, closed, examples, fill, logIn, mount, open, page, part, sandboxCount, see, sh, shot, submit, texts } from "./driver.mjs";
+
+const markup = "<img src=x onerror=injected=1><b>bold";
+const rows = () => texts("tbody td:first-child");
+
+const start = ["start", async () => {
+  await open("/");
+  await logIn();
+  await see("Servers");
+}];
+
+// during runs a shell loop on the mount for as long as body takes.
+async function during(script, body) {
+  const loop = spawn("bash", ["-c", `while [ -z "$stop" ]; do trap stop=1 TERM; ${script}; done`], { cwd: mount, stdio: "ignore" });
+  const ended = new Promise((resolve) => loop.on("exit", resolve));
+  await body().finally(() => loop.kill() && ended);
+}
+
+const storage = [
+  ["login", async () => {
+    await open("/");
+    await logIn("bl_wrong");
+    await see("invalid or expired credentials");
+    await shot("login");
+    await logIn();
+    await see("Healthy");
+    await see("6 of 6 up");
+    await page.reload();
+    await see("Healthy");
+  }],
+  ["empty-pages", async () => {
+    for (const title of ["Volumes", "Sandboxes", "Agents", "Functions", "Jobs"]) {
+      await click(title, "aside");
+      await see(`No ${title.toLowerCase()} yet`);
+    }
+    await shot("empty");
+    for (const [route, text] of [["/drives/missing", "drive missing not found"], ["/constructor", "no such page"], ["/drives/work/files?path=nowhere", "does not exist"]]) {
+      await open(route);
+      await see(text);
+    }
+  }],
+  ["hostile-names", async () => {
+    const names = [markup, "a b+c%2F&d=#?\"'", "line\nbreak", "gpj.\u202eexe", "日本語", "x".repeat(255), Buffer.from([0x62, 0xff, 0xfe]), "__proto__"];
+    const shown = [markup, names[1], "line\\nbreak", "gpj.\\u202eexe", "日本語", names[5], "b\ufffd\ufffd", "__proto__"];
+    const join = (...parts) => Buffer.concat(parts.flatMap((p) => [Buffer.from("/"), Buffer.from(p)]));
+    for (const [i, name] of names.entries()) {
+      fs.mkdirSync(join(mount, "odd", name), { recursive: true });
+      fs.writeFileSync(join(mount, "odd", name, name), `<script>injected=1</script>${markup} ${i}`);
+    }
+    await sh(`ln -s '/etc/${markup}' odd/link; mkfifo odd/pipe; : >odd/empty; printf '\\xff\\xfeh\\0i\\0' >odd/utf16`);
+    await open("/drives/work/files");
+    await click("odd");
+    await see(`→ /etc/${markup}`);
+    await shot("files");
+    for (const [i, name] of shown.entries()) {
+      await click(name, "table");
+      await see("1–1 of 1");
+      await click(name, "table");
+      await see(`<script>injected=1</script>${markup} ${i}`, "pre");
+      await click("odd", ".crumbs");
+    }
+    await click("utf16");
+    await see(/^hi$/, "pre");
+    for (const [query, text] of [["file=odd/empty", "file is empty"], ["file=odd/link", "not a regular file"], ["path=odd/link/x", "symbolic link"], ["path=../../odd", "utf16"]]) {
+      await open(`/drives/work/files?${query}`);
+      await see(text);
+    }
+  }],
+  ["download", async () => {
+    const data = randomBytes(9 << 20), saved = `${process.cwd()}/data.bin`;
+    fs.writeFileSync(`${mount}/data.bin`, data);
+    await (await browser.target().createCDPSession()).send("Browser.setDownloadBehavior", { behavior: "allow", downloadPath: process.cwd() });
+    await open("/drives/work/files?file=data.bin");
+    await see("Binary file");
+    await click("Download");
+    await until("the download", () => fs.existsSync(saved) && fs.readFileSync(saved).equals(data));
+    const version = async () => (await api("GET", "/drives/work/content?path=data.bin&length=1")).version;
+    const before = await version();
+    await sh("printf x | dd of=data.bin conv=notrunc status=none");
+    assert(before !== await version(), "the version does not follow a write");
+  }],
+  ["throughput-and-mounts", async () => {
+    await cli("sandbox", "create", "reader", "--memory", "256", "--drive", "work=/mnt/work");
+    await open("/drives/work");
+    await see(/reader sandbox\s+\/mnt\/work/);
+    await see(mount);
+    equal((await rows()).length, 2, "mounts");
+    await during("dd if=/dev/urandom of=stream bs=1M count=$((4 + RANDOM % 12)) conv=fsync; sleep 0.4", async () => {
+      await see(/Write\s+[\d.]+ MiB\/s/, ".stat");
+      await Promise.all([see(/Read\s+[\d.]+ MiB\/s/, ".stat"), cli("sandbox", "exec", "reader", "for n in $(seq 20); do cat /mnt/work/stream /mnt/work/data.bin >/dev/null; sleep 0.5; done")]);
+      await shot("drive");
+      await click("Cluster");
+      await see(/Write\W*[\d.]+ MiB\/s/, ".plot");
+      await shot("cluster");
+    });
+    await cli("sandbox", "delete", "reader");
+  }],
+  ["repair", async () => {
+    await open("/cluster");
+    const { pid } = JSON.parse(await cli("status", "--json")).servers.at(-1);
+    process.kill(pid, "SIGSTOP");
+    try {
+      await sh("dd if=/dev/urandom of=degraded bs=1M count=16 conv=fsync");
+      await see("chunkserver 3 does not answer");
+      await see(/Repair\s+[\d.]+ MiB left/);
+      await see("Degraded");
+      await shot("degraded");
+    } finally {
+      process.kill(pid, "SIGCONT");
+    }
+    await see("Healthy");
+    await see(/Repair\s+Idle/);
+  }],
+  ["drive-life", async () => {
+    await click("Drives", "aside");
+    await click("New drive");
+    await submit({ name: markup });
+    await see("is not a valid drive name", "dialog");
+    await shot("dialog");
+    await submit({ name: "scratch", size: "2" });
+    await see("of 2 GiB");
+    await click("Set quota");
+    await submit({ size: "3" });
+    await see("of 3 GiB");
+    await api("PUT", "/drives/scratch", { metadata: { labels: { team: markup } } });
+    await click("Drives", "aside");
+    await see("0 B of 3 GiB");
+    await shot("drives");
+    await click("scratch");
+    await click("Delete");
+    await submit({ name: "work" });
+    await see("not the drive's name");
+    await submit({ name: "scratch" });
+    await see("1–1 of 1");
+  }],
+  ["volume-life", async () => {
+    await click("Volumes");
+    await click("New volume");
+    await submit({ name: "disk", size: "16" });
+    await closed();
+    await click("Grow");
+    await submit({ size: "32" });
+    await see("32 MiB");
+    await shot("volumes");
+    await click("Delete");
+    await submit({ name: "disk" });
+    await see("No volumes yet");
+  }],
+  ["narrow-window", async () => {
+    await page.setViewport({ width: 380, height: 760 });
+    await page.emulateMediaFeatures([{ name: "prefers-color-scheme", value: "dark" }]);
+    for (const [route, text] of [["/cluster", "Servers"], ["/drives", "work"], ["/drives/work/files?path=odd", "utf16"], ["/keys", "admin"]]) {
+      await open(route);
+      await see(text, "main");
+      await shot(`narrow-${text}`);
+      equal(await page.evaluate("document.documentElement.scrollWidth"), 380, `the width of ${route}`);
+    }
+    await click("Menu");
+    await click("Jobs");
+    await see("No jobs yet");
+    await page.setViewport({ width: 1280, height: 860 });
+    await page.emulateMediaFeatures([]);
+  }],
+  ["outage", async () => {
+    await open("/cluster");
+    await see("Healthy");
+    await page.setOfflineMode(true);
+    await see(/unreachable.*out of date/);
+    await see("Unknown");
+    await page.setOfflineMode(false);
+    await see("Healthy");
+  }],
+  ["keys-and-roles", async () => {
+    await click("API keys");
+    await click("Add user");
+    await submit({ email: "member@example.org" });
+    await closed();
+    await click("Keys of member@example.org");
+    await see("Keys of member@example.org", "h2");
+    await click("New key");
+    await submit({ name: markup });
+    const key = await (await page.waitForSelector("dialog [readonly]")).evaluate((e) => e.value);
+    await page.keyboard.press("Escape");
+    await see(markup, "table");
+    await shot("keys");
+    await click("Log out");
+    await logIn(key);
+    await see("member@example.org (member)");
+    await open("/cluster");
+    await see("only administrators");
+    const usage = await api("GET", "/drives/work/usage", undefined, key);
+    equal(usage.mounts.map((m) => [m.host, m.mountPath]), [[null, null]], "a host's mount, for a member");
+    await click("API keys");
+    await click("Revoke");
+    await submit();
+    await see("expired or was revoked");
+    await api("POST", "/workspaces", { name: "other" });
+    await logIn();
+    await page.waitForSelector("aside option:nth-child(2)");
+    await page.select("aside select", "other");
+    await see("No drives yet");
+    assert((await refused(() => api("GET", "/drives/work/files?workspace=other"), "another workspace's drive")).includes("404"), "not a 404");
+  }],
+];
+
+const compute = [
+  start,
+  ["sandbox", async () => {
+    await click("Sandboxes");
+    await click("New sandbox");
+    await submit({ name: "box", memory: "256", ttl: "1h" });
+    await see("256 MiB", "dd");
+    await shot("sandbox");
+    await click("Drives", ".tabs");
+    await click("Mount a drive");
+    await submit({ driveName: "work" });
+    await see("/mnt/data", "table");
+    await click("Terminal");
+    await see(/[#$]/, ".xterm-rows");
+    await page.keyboard.type(`kept=$((6*7)); ls --color /; echo '${markup}' é | tee /mnt/data/typed; echo is-$kept\n`);
+    await see("is-42", ".xterm-rows");
+    await shot("terminal");
+    equal(fs.readFileSync(`${mount}/typed`, "utf8"), `${markup} é\n`, "the file");
+    await page.reload();
+    await see("is-42", ".xterm-rows");
+    await page.keyboard.type("exit $kept\n");
+    await see("exit code 42");
+    await click("Processes");
+    await click("Run a command");
+    await submit({ command: `echo '${markup}' >&2; sleep 600` });
+    await see(markup, "pre");
+    await shot("processes");
+    await click("Kill");
+    await submit();
+    await see("Killed");
+    await click("Drives", ".tabs");
+    await click("Unmount");
+    await submit();
+    await see("No drives are mounted");
+    await click("Delete");
+    await submit();
+    await see("No sandboxes yet");
+  }],
+  ["agent", async () => {
+    await cli("volume", "create", "counter", "--size", "64MiB");
+    await cli("deploy", `${examples}/counter-agent`);
+    await api("PUT", "/agents/counter", { spec: { runtime: { envs: [{ name: "RELEASE", value: "2" }] } } });
+    await open("/agents/counter/revisions");
+    await see(/Active\s+100%[^]*Inactive/);
+    await shot("revisions");
+    await click("Playground");
+    await click("Send");
+    await see('"release": 2', "pre");
+    await shot("playground");
+    await fill("[name=path]", "/../../../../../v0/drives");
+    await click("Send");
+    await see("must stay below");
+    await click("Revisions");
+    await click("Activate", "table");
+    await submit();
+    await see(/Inactive[^]*Active\s+100%/);
+    await click("Playground");
+    await click("Send");
+    await see('"release": 1', "pre");
+    await click("Logs");
+    await see("starting release 2", "pre");
+    await shot("logs");
+    await click("Deactivate");
+    await submit();
+    await see("Deactivated", ".badge");
+  }],
+  ["function", async () => {
+    await cli("drive", "create", "notes");
+    await cli("deploy", `${examples}/mcp-function`);
+    await open("/functions/notes/playground");
+    await click("Call");
+    await see('"content"', "pre");
+    await shot("function");
+  }],
+  ["job", async () => {
+    await cli("drive", "create", "squares");
+    await cli("deploy", `${examples}/squares-job`);
+    await click("Jobs");
+    await click("squares");
+    await click("Run");
+    await submit({ tasks: "[" });
+    await see("must be JSON");
+    await submit({ tasks: '[{"n": 2}, {"n": 3}]' });
+    await see(/Succeeded\s+2/, ".stat");
+    await see("squared", "pre");
+    await shot("job");
+    await click("Run");
+    await submit({ tasks: JSON.stringify(Array(500).fill({ n: 1 })) });
+    await see("1–50 of 500");
+    await click("Cancel");
+    await submit();
+    await see("Cancelled", ".row > .badge");
+  }],
+];
+
+const directory = [
+  start,
+  ["100000-files", async () => {
+    await open("/drives/work/files?path=big");
+    await see("1–100 of 100,001");
+    equal((await rows()).slice(0, 2), ["zdir", "file-000001"], "the first rows");
+    await click("Next");
+    await see("101–200 of 100,001");
+    equal((await rows())[0], "file-000100", "the second page");
+    await page.keyboard.type("/FILE-09999");
+    await see("1–10 of 10");
+  }],
+];
+
+const sandboxes = [
+  start,
+  ["many-sandboxes", async () => {
+    await click("Sandboxes");
+    await see(`1–50 of ${sandboxCount}`);
+    await shot("sandboxes");
+    await click("Next");
+    await see("51–");
+    await page.keyboard.type("/many-1007");
+    await see(/1–1$/, ".pager");
+    equal(await rows(), ["many-1007"], "the match");
+    await page.keyboard.press("Tab");
+    await page.keyboard.press("Tab");
+    await page.keyboard.press("Enter");
+    await see("many-1007", "h1");
+  }],
+];
+
+const done = await run({ storage, compute, directory, sandboxes }[part].map(checked), 300_000);
+await browser.close();
+process.stdout.write(JSON.stringify({ done }) + "\n");

@@ -1,0 +1,113 @@
+package console
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"agentdrive/controlplane/api"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+const maxUsageNames = 200
+
+// DriveUsage tells how a drive is used.
+type DriveUsage struct {
+	Name       string  `json:"name"`
+	Bytes      uint64  `json:"bytes"`
+	Files      uint64  `json:"files"`
+	MaxBytes   uint64  `json:"maxBytes,omitempty"`
+	MaxFiles   uint64  `json:"maxFiles,omitempty"`
+	MountCount int     `json:"mountCount"`
+	Mounts     []Mount `json:"mounts,omitempty" doc:"Omitted in lists"`
+	Throughput []Rate  `json:"throughput" doc:"Oldest first; sampled only while these routes are called"`
+}
+
+// Workload names a sandbox, agent, function or job.
+type Workload struct {
+	Type string `json:"type"`
+	Name string `json:"name"`
+}
+
+// Mount is a session with a drive.
+type Mount struct {
+	Workload  *Workload `json:"workload,omitempty" doc:"Absent for a mount on a host"`
+	Host      string    `json:"host,omitempty" doc:"Shown only to those who may see the cluster"`
+	MountPath string    `json:"mountPath,omitempty" doc:"On a host, shown only to those who may see the cluster"`
+	DrivePath string    `json:"drivePath"`
+	Mode      string    `json:"mode"`
+	Since     time.Time `json:"since"`
+}
+
+func sessionsOf(d meta.DriveInfo, g *meta.GroupReply) (sessions []meta.SessionInfo) {
+	for _, s := range g.Sessions {
+		if s.Drive == d.ID && s.Client.Dir != browserSession {
+			sessions = append(sessions, s)
+		}
+	}
+	return sessions
+}
+
+func usageOf(name string, d meta.DriveInfo, g *meta.GroupReply, history samples) DriveUsage {
+	u := DriveUsage{Name: name, MountCount: len(sessionsOf(d, g)), Throughput: history.of(d.ID)}
+	if i := slices.IndexFunc(g.Drives, func(use meta.DriveUse) bool { return use.ID == d.ID }); i >= 0 {
+		use := g.Drives[i]
+		u.Bytes, u.Files, u.MaxBytes, u.MaxFiles = use.Bytes, use.Files, use.MaxBytes, use.MaxFiles
+	}
+	return u
+}
+
+func (s *Service) getUsage(ctx context.Context, req *api.Request) (any, error) {
+	name := req.Path["driveName"]
+	d, err := s.FindDrive(ctx, req.Workspace, name)
+	if err != nil {
+		return nil, err
+	}
+	g, err := s.Storage.Meta.Group(ctx, meta.GroupCall{Group: d.Group})
+	if err != nil {
+		return nil, err
+	}
+	workloads, err := s.Workloads(ctx, req.Workspace)
+	if err != nil {
+		return nil, err
+	}
+	u := usageOf(name, d, g, s.traffic.history(ctx, s.Storage.Meta))
+	for _, session := range sessionsOf(d, g) {
+		m := Mount{DrivePath: session.Path, Mode: session.Mode.String(), Since: time.Unix(0, session.Opened).UTC()}
+		if s.isOperator(req.Principal) {
+			m.Host, m.MountPath = session.Client.Host, session.Client.Dir
+		}
+		id, mountPath, _ := strings.Cut(session.Client.Dir, ":") // as the mount daemon of sandboxes reports it
+		if w, ok := workloads[id]; ok {
+			m.Workload, m.MountPath = &w, mountPath
+		}
+		u.Mounts = append(u.Mounts, m)
+	}
+	return u, nil
+}
+
+func (s *Service) listUsage(ctx context.Context, req *api.Request) (any, error) {
+	names := strings.Split(req.Query.Get("drives"), ",")
+	if names[0] == "" || len(names) > maxUsageNames {
+		return nil, errs.E("", errs.Invalid, "set drives to 1 to 200 names, separated by commas", nil)
+	}
+	history := s.traffic.history(ctx, s.Storage.Meta)
+	history = history[max(0, len(history)-1):]
+	list, groups := []DriveUsage{}, map[uint32]*meta.GroupReply{}
+	for _, name := range names {
+		d, err := s.FindDrive(ctx, req.Workspace, name)
+		if errs.Is(err, errs.NotExist) {
+			continue
+		}
+		if err == nil && groups[d.Group] == nil {
+			groups[d.Group], err = s.Storage.Meta.Group(ctx, meta.GroupCall{Group: d.Group})
+		}
+		if err != nil {
+			return nil, err
+		}
+		list = append(list, usageOf(name, d, groups[d.Group], history))
+	}
+	return list, nil
+}

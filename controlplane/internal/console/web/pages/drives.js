@@ -1,0 +1,91 @@
+import { api, path, query } from "../api.js";
+import { ask, nameField } from "../dialog.js";
+import { bytes, count, rate, visible } from "../format.js";
+import { useQuery } from "../hooks.js";
+import { Throughput } from "../plot.js";
+import { Detail, Details, PagedList, column, workloadLink } from "../resource.js";
+import { Alert, Card, Empty, Loaded, LongTable, Meter, Page, Stat, Stats, Table, Time, code, html, labels } from "../ui.js";
+import { Files } from "./files.js";
+
+const quotaField = { name: "size", label: "Quota in GiB", type: "number", min: 1 };
+
+const create = () => ask({
+  title: "New drive", button: "Create", fields: [nameField, { ...quotaField, hint: "Leave empty for no limit" }],
+  async submit({ name, size }) {
+    const drive = await api("/drives", { method: "POST", body: { metadata: { name: name.trim() }, spec: { size: Number(size) } } });
+    location.hash = path`#/drives/${drive.metadata.name}`;
+  },
+});
+
+const setQuota = (drive) => ask({
+  title: "Set the quota", button: "Save", fields: [{ ...quotaField, required: true, value: drive.spec.size }],
+  submit: ({ size }) => api(path`/drives/${drive.metadata.name}`, { method: "PUT", body: { metadata: {}, spec: { size: Number(size) } } }),
+});
+
+function DriveTable({ rows, ...table }) {
+  const usage = useQuery(rows.length > 0 && `/drive-usage${query({ drives: rows.map((d) => d.metadata.name).join() })}`, 3);
+  const byName = new Map(usage.data?.map((u) => [u.name, u]));
+  const figure = (title, show, type = "") => ({
+    title, type: `number ${type}`, cell: (d) => (byName.has(d.metadata.name) ? show(byName.get(d.metadata.name)) : "…"),
+  });
+  const columns = [
+    column.name("drives"),
+    figure("Size", (u) => bytes(u.bytes) + (u.maxBytes ? ` of ${bytes(u.maxBytes)}` : "")),
+    figure("Files", (u) => count(u.files), "minor"),
+    figure("Mounts", (u) => count(u.mountCount)),
+    figure("Read", (u) => rate(u.throughput[0]?.read), "minor"),
+    figure("Write", (u) => rate(u.throughput[0]?.write), "minor"),
+    column.labels, column.created,
+  ];
+  return html`${usage.error && html`<${Alert}>${usage.error.message}<//>`}<${Table} ...${table} rows=${rows} columns=${columns} />`;
+}
+
+const mountColumns = [
+  { title: "Mounted by", cell: ({ workload: w, host }) => (w ? html`${workloadLink(w.type, w.name)} <span class="muted">${w.type}</span>` : html`${host} <span class="muted">host</span>`) },
+  { title: "Mount point", type: "wrap", cell: (m) => code(visible(m.mountPath ?? "")) },
+  { title: "Drive path", type: "wrap minor", cell: (m) => code(visible(m.drivePath)) },
+  { title: "Mode", cell: (m) => ({ rw: "read-write", ro: "read-only" })[m.mode] ?? m.mode },
+  { title: "Since", type: "minor", cell: (m) => html`<${Time} value=${m.since} />` },
+];
+
+const Quota = ({ label, value, max, format }) => html`
+  <${Stat} label=${label} value=${format(value)} note=${max ? `of ${format(max)}` : "No quota"}>${max && html`<${Meter} label=${label} value=${value} max=${max} />`}<//>`;
+
+const Activity = ({ name }) => html`
+  <${Loaded} query=${useQuery(path`/drives/${name}/usage`, 2)}>${(u) => html`
+    <${Stats}>
+      <${Quota} label="Size" value=${u.bytes} max=${u.maxBytes} format=${bytes} />
+      <${Quota} label="Files" value=${u.files} max=${u.maxFiles} format=${count} />
+      <${Stat} label="Read" value=${rate(u.throughput.at(-1)?.read)} note="Without cache hits" />
+      <${Stat} label="Write" value=${rate(u.throughput.at(-1)?.write)} note="Before replication" />
+    <//>
+    <${Throughput} samples=${u.throughput} />
+    <${Card} title="Mounts" actions=${html`<span class="muted">${count(u.mountCount)}</span>`}>
+      <${LongTable} columns=${mountColumns} rows=${u.mounts ?? []} empty=${html`<${Empty} title="Not mounted" command="agentdrive mount ${name} DIR" />`} />
+    <//>`}
+  <//>`;
+
+const Settings = ({ drive }) => html`
+  <${Details} of=${drive} facts=${{ Region: drive.spec.region, "External ID": drive.metadata.externalId }} />
+  <${Card} title="Permissions">
+    <${Table} rows=${drive.spec.permissions ?? []} empty=${html`<${Empty} title="No rules">Every workload of the workspace can read and write.<//>`} columns=${[
+      { title: "Workloads with labels", cell: (p) => labels(p.labels) || "All" },
+      { title: "Mode", cell: (p) => p.mode + (p.append ? ", append" : "") },
+      { title: "Path", cell: (p) => code(p.path ?? "/") },
+    ]} />
+  <//>`;
+
+export const Drives = ({ name, tab, params }) => name
+  ? html`
+    <${Detail} kind="drive" kinds="drives" name=${name} tab=${tab}
+      deletion=${{ typed: true, text: "All its files are deleted, and its mounts stop working. This cannot be undone." }}
+      actions=${(drive) => html`<button onClick=${() => setQuota(drive)}>Set quota</button>`}
+      tabs=${(drive) => ({
+        Activity: () => html`<${Activity} name=${name} />`,
+        Files: () => html`<${Files} drive=${name} params=${params} />`,
+        Settings: () => html`<${Settings} drive=${drive} />`,
+      })} />`
+  : html`
+    <${Page} title="Drives" about="Replicated filesystems that many sandboxes and hosts mount at once." actions=${html`<button class="primary" onClick=${create}>New drive</button>`}>
+      <${PagedList} route="/drives" body=${DriveTable} empty=${html`<${Empty} title="No drives yet" command="agentdrive drive create NAME" />`} />
+    <//>`;
