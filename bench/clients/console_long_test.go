@@ -5,6 +5,8 @@ package clients
 import (
 	"flag"
 	"fmt"
+	"net"
+	"net/http"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -17,6 +19,24 @@ var (
 	consoleShots     = flag.String("console.screenshots", "", "absolute directory for screenshots of the console")
 	consoleSandboxes = flag.Int("console.sandboxes", 60, "sandboxes in the console's list; more than 50")
 )
+
+// serveProvider is a model provider at siteIP:8000 whose answers contain markup.
+func serveProvider(t *testing.T, c *cluster.Cluster) {
+	b := buildSite{api: bl{t: t}}
+	b.must(exec.Command("ip", "address", "add", siteIP+"/32", "dev", "lo").Run())
+	t.Cleanup(func() { b.must(exec.Command("ip", "address", "del", siteIP+"/32", "dev", "lo").Run()) })
+	l, err := net.Listen("tcp", siteIP+":8000")
+	b.must(err)
+	t.Cleanup(func() { l.Close() })
+	b.write(c.Data, map[string]string{"builds.json": fmt.Sprintf(`{"allow": [%q]}`, l.Addr())})
+	go http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		if r.Header.Get("Authorization") != "Bearer provider-key" {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+		fmt.Fprint(w, `{"choices": [{"message": {"content": "Once upon a <b>time"}}], "usage": {"prompt_tokens": 100, "completion_tokens": 200}}`)
+	}))
+}
 
 // TestConsole uses the console in Chromium. Its script also acts as the operator, with
 // the command line and a mount.
@@ -38,6 +58,7 @@ func TestConsole(t *testing.T) {
 	}
 	c := cluster.New(t, cluster.Options{Bin: bin, Nodes: 3, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
 	images(t, bin, c.Data)
+	serveProvider(t, c)
 	c.Up()
 	c.WaitFor("healthy")
 	c.Do("drive", "create", "work")
@@ -51,6 +72,7 @@ func TestConsole(t *testing.T) {
 	}
 	t.Run("storage", browse)
 	t.Run("compute", browse)
+	t.Run("story", browse)
 	t.Run("directory", func(t *testing.T) {
 		const create = "mkdir big; cd big; seq -f file-%06g 100000 | xargs touch; mkdir zdir; sync ."
 		if r := cluster.Exec(t.Context(), mount, 15*time.Minute, nil, "sh", "-ec", create); r.Code != 0 {

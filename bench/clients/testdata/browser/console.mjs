@@ -35,7 +35,7 @@ const storage = [
     await see("Healthy");
   }],
   ["empty-pages", async () => {
-    for (const title of ["Volumes", "Sandboxes", "Agents", "Functions", "Jobs"]) {
+    for (const title of ["Volumes", "Sandboxes", "Agents", "Functions", "Jobs", "Models", "Policies", "Traces"]) {
       await click(title, "aside");
       await see(`No ${title.toLowerCase()} yet`);
     }
@@ -304,6 +304,95 @@ const compute = [
   }],
 ];
 
+// An agent calls a model, writes to a drive, and is stopped by its token policy.
+const story = [
+  start,
+  ["model", async () => {
+    await click("Models");
+    await click("New connection");
+    await page.waitForSelector("dialog select");
+    await page.select("dialog select", "openai");
+    await submit({ name: "provider", apiKey: "provider-key", endpoint: "http://10.77.0.1:8000/v1" });
+    await closed();
+    await click("New model");
+    await submit({ name: "chat", connection: "provider", model: "small" });
+    await click("Playground");
+    await click("Send");
+    await see("Once upon a <b>time", "pre");
+    await click("Models", "aside");
+    await see("small", "table");
+    await shot("models");
+  }],
+  ["policy-stops-agent", async () => {
+    await click("Policies", "aside");
+    await click("New token limit");
+    await page.waitForSelector("dialog select");
+    await page.select("dialog select", "month");
+    await submit({ name: "writer-budget", step: "1200", total: "500" }); // no window ends during the test
+    await see("500 total tokens per 1200 months");
+    await cli("drive", "create", "stories");
+    await cli("deploy", `${examples}/writer-agent`);
+    await open("/agents/writer/playground");
+    for (const count of [1, 2]) {
+      await click("Send");
+      await until("the story", async () => (await api("GET", "/drives/stories/files")).total === count);
+      await see('"file"', "pre");
+      await page.waitForSelector("[aria-busy=true]", { hidden: true });
+    }
+    await click("Send");
+    await see("POLICY_VIOLATION", "pre");
+    await see("429", ".badge");
+  }],
+  ["follow", async () => {
+    await click("Logs");
+    await see(/wrote \w+\.txt[^]*the model refused/, "pre");
+    await click("Overview");
+    await see(/Requests\s+3\s+1 failed[^]*Tokens\s+600/);
+    await shot("agent");
+    await click("stories");
+    await see(/writer agent\s+\/stories/);
+    await click("Files");
+    await see("1–2 of 2");
+    await click((await rows())[0]);
+    await see("Once upon a <b>time", "pre");
+    await open("/agents/writer/traces");
+    await see(/Error[^]*Ok[^]*Ok/, "table");
+    await click("POST agents/writer");
+    await see(/POST models\/chat[^]*writer-budget/, ".span");
+    await shot("trace");
+    await click("Metrics");
+    await see(/chat model\s+4\s+1\s.*900/, "table");
+    await shot("metrics");
+    await click("Policies", "aside");
+    await click("writer-budget");
+    await see(/writer agent\s+Exceeded\s+600 of 500/);
+    await shot("policy");
+  }],
+  ["raise-the-limit", async () => {
+    await click("Change limits");
+    await submit({ total: "1000" });
+    await see(/Within the limit\s+600 of 1,000/);
+    await open("/agents/writer/playground");
+    await click("Send");
+    await see('"file"', "pre");
+    await open("/models/chat");
+    await click("Set policies");
+    await submit({ policies: "writer-budget" });
+    await see("writer-budget", "dd");
+  }],
+  ["hostile-trace", async () => {
+    const traceId = "ab".repeat(16), now = BigInt(Date.now()) * 1_000_000n;
+    const span = (id, parent) => ({
+      traceId, spanId: id.repeat(16), parentSpanId: parent.repeat(16), name: markup + id, startTimeUnixNano: `${now}`, endTimeUnixNano: `${now + 5000n}`,
+      status: { code: 2, message: markup }, attributes: [{ key: markup, value: { stringValue: markup } }],
+    });
+    await api("POST", "/otlp/v1/traces", { resourceSpans: [{ scopeSpans: [{ spans: [span("1", "2"), span("2", "1"), span("3", "3")] }] }] });
+    await open(`/traces/${traceId}`);
+    await see(`${markup}3`, "summary");
+    equal((await texts("summary")).length, 3, "spans whose parents form cycles");
+  }],
+];
+
 const directory = [
   start,
   ["100000-files", async () => {
@@ -336,6 +425,6 @@ const sandboxes = [
   }],
 ];
 
-const done = await run({ storage, compute, directory, sandboxes }[part].map(checked), 300_000);
+const done = await run({ storage, compute, story, directory, sandboxes }[part].map(checked), 300_000);
 await browser.close();
 process.stdout.write(JSON.stringify({ done }) + "\n");

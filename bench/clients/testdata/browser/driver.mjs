@@ -13,7 +13,7 @@ export const cli = async (...args) => (await promisify(execFile)(binary, args)).
 export const sh = (script) => promisify(execFile)("bash", ["-ec", script], { cwd: mount });
 
 export async function api(method, route, body, key = BL_API_KEY) {
-  const response = await fetch(BL_API_URL + route, { method, headers: { Authorization: `Bearer ${key}` }, body: JSON.stringify(body) });
+  const response = await fetch(BL_API_URL + route, { method, headers: { Authorization: `Bearer ${key}`, "Content-Type": "application/json" }, body: JSON.stringify(body) });
   if (!response.ok) throw new Error(`${response.status} ${await response.text()}`);
   return response.json();
 }

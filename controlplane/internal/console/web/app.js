@@ -10,13 +10,18 @@ import { Deployments } from "./pages/deployments.js";
 import { Drives } from "./pages/drives.js";
 import { Jobs } from "./pages/jobs.js";
 import { Keys } from "./pages/keys.js";
+import { Models } from "./pages/models.js";
+import { Policies } from "./pages/policies.js";
+import { Metrics } from "./pages/requests.js";
 import { Sandboxes } from "./pages/sandboxes.js";
+import { Traces } from "./pages/traces.js";
 import { Volumes } from "./pages/volumes.js";
 import { Alert, Empty, Icon, Loaded, Page, html } from "./ui.js";
 
 const sections = {
   Storage: { cluster: ["Cluster", Cluster], drives: ["Drives", Drives], volumes: ["Volumes", Volumes] },
   Compute: { sandboxes: ["Sandboxes", Sandboxes], agents: ["Agents", Deployments], functions: ["Functions", Deployments], jobs: ["Jobs", Jobs] },
+  Gateway: { models: ["Models", Models], policies: ["Policies", Policies], metrics: ["Metrics", Metrics], traces: ["Traces", Traces] },
   Access: { keys: ["API keys", Keys] },
 };
 const pages = new Map(Object.values(sections).flatMap(Object.entries));

@@ -26,6 +26,7 @@ export function relative(time) {
 }
 
 export const clock = (time) => new Date(time).toLocaleTimeString("en-GB");
+export const day = (time) => new Date(time).toLocaleString("en-GB", { weekday: "short", hour: "2-digit", minute: "2-digit" });
 
 // visible escapes the characters with which one name can pass for another.
 export const visible = (name) =>

@@ -17,6 +17,11 @@ export function Output({ label, children }) {
 
 const severityError = 17; // as in OpenTelemetry
 
+export const Lines = ({ of }) => html`
+  <${Output} label="Logs">${of.map((line) => html`
+    <div class=${line.severity >= severityError ? "error" : ""}><time>${clock(line.timestamp)}</time>${plain(line.message)}</div>`)}
+  <//>`;
+
 // Logs shows the newest lines of an agent, function or job. filter adds query parameters.
 export function Logs({ kinds, name, filter }) {
   const [text, setText] = useState("");
@@ -27,9 +32,7 @@ export function Logs({ kinds, name, filter }) {
       <${Loaded} query=${logs}>${({ [name]: { logs, totalCount } }) => logs.length === 0
         ? html`<${Empty} title=${search ? "Nothing matches" : "No output yet"} />`
         : html`
-          <${Output} label="Logs">${logs.toReversed().map((line) => html`
-            <div class=${line.severity >= severityError ? "error" : ""}><time>${clock(line.timestamp)}</time>${plain(line.message)}</div>`)}
-          <//>
+          <${Lines} of=${logs.toReversed()} />
           ${totalCount > logs.length && html`<footer class="pager muted">The newest ${count(logs.length)} of ${count(totalCount)} lines</footer>`}`}
       <//>
     <//>`;

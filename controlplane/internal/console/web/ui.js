@@ -18,6 +18,7 @@ const icons = {
   jobs: "M10 6h11M10 12h11M10 18h11M3 6l1 1 2-2M3 12l1 1 2-2M3 18l1 1 2-2",
   models: "M12 3l2 7 7 2-7 2-2 7-2-7-7-2 7-2z",
   policies: "M12 3l8 3v6c0 5-4 8-8 9-4-1-8-4-8-9V6z",
+  metrics: "M4 20V10M10 20V4M16 20v-7M21 20H3",
   traces: "M3 6h10M7 12h14M11 18h7",
   keys: "M11 13a4 4 0 1 0 0 .01M10 11l9-8M16 6l3 3",
   directory: "M3 5h6l2 3h10v11H3z",

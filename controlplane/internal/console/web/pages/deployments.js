@@ -6,8 +6,10 @@ import { mebibytes } from "../format.js";
 import { useQuery } from "../hooks.js";
 import { Logs } from "../logs.js";
 import { HTTPPlayground, MCPPlayground } from "../playground.js";
-import { Detail, Details, Events, PagedList, column, storageFacts } from "../resource.js";
+import { Detail, Details, Events, PagedList, column, links, storageFacts } from "../resource.js";
 import { Badge, Card, Empty, Loaded, Page, Table, Time, chips, code, html } from "../ui.js";
+import { Requests } from "./requests.js";
+import { TraceList } from "./traces.js";
 
 const update = (route, spec) => api(route, { method: "PUT", body: { spec } });
 
@@ -45,6 +47,7 @@ const Overview = ({ of: d, of: { spec, spec: { runtime } } }) => html`
     URL: code(d.metadata.url), Access: spec.public ? "Public" : "Private", Image: code(runtime.image), Memory: runtime.memory && mebibytes(runtime.memory),
     Instances: `${runtime.minScale} to ${runtime.maxScale || "the default maximum"}`, Variables: chips(runtime.envs?.map((e) => e.name)),
     Triggers: chips(spec.triggers?.map((t) => `${t.type} ${t.configuration?.path ?? ""}`)), ...storageFacts(spec),
+    Policies: links("policies", spec.policies),
   }} />
   <${Events} of=${d} />`;
 
@@ -67,10 +70,11 @@ export function Deployments({ kinds, name, tab }) {
       <${Detail} kind=${kind} kinds=${kinds} name=${name} tab=${tab} deletion=${{ text: "Its revisions and logs are deleted too." }}
         actions=${(d) => html`<${Toggle} route=${route} of=${d} />`}
         tabs=${(d) => ({
-          Overview: () => html`<${Overview} of=${d} />`,
+          Overview: () => html`<${Requests} kinds=${kinds} name=${name} /><${Overview} of=${d} />`,
           Playground: () => (kind === "agent" ? html`<${HTTPPlayground} route=${route} body=${{ inputs: "Hello" }} />` : html`<${MCPPlayground} route=${route} />`),
           Revisions: () => html`<${Revisions} route=${route} />`,
           Logs: () => html`<${Logs} kinds=${kinds} name=${name} />`,
+          Traces: () => html`<${TraceList} kinds=${kinds} name=${name} />`,
         })} />`;
   }
   const columns = [

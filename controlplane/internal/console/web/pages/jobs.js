@@ -3,7 +3,7 @@ import { DeleteButton, ask } from "../dialog.js";
 import { count, duration, mebibytes, parseJSON } from "../format.js";
 import { useQuery } from "../hooks.js";
 import { Logs } from "../logs.js";
-import { Detail, Details, Events, PagedList, column, storageFacts } from "../resource.js";
+import { Detail, Details, Events, PagedList, column, links, storageFacts } from "../resource.js";
 import { Badge, Card, Empty, Loaded, LongTable, Page, Stat, Stats, chips, code, html } from "../ui.js";
 
 const run = (name) => ask({
@@ -52,6 +52,7 @@ const Overview = ({ job, job: { spec, spec: { runtime } } }) => html`
   <${Details} of=${job} facts=${{
     Image: code(runtime.image), Memory: runtime.memory && mebibytes(runtime.memory), "Tasks at once": runtime.maxConcurrentTasks,
     Timeout: runtime.timeout && duration(runtime.timeout * 1000), Retries: runtime.maxRetries ?? 0, Triggers: triggers(job), ...storageFacts(spec),
+    Policies: links("policies", spec.policies),
   }} />
   <${Events} of=${job} />`;
 
