@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/holder"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -43,9 +44,16 @@ type sessionFile struct {
 	record sessionRecord
 }
 
-func (s SessionFiles) create(record sessionRecord) (*sessionFile, error) {
+// create makes a file, or takes over the one that a holder has kept locked.
+func (s SessionFiles) create(held *holder.Scope, record sessionRecord) (*sessionFile, error) {
 	if s.Dir == "" {
 		return nil, nil
+	}
+	record.Proxy = s.Proxy
+	if f, err := held.File(heldSession); err != nil {
+		return nil, err
+	} else if f != nil {
+		return &sessionFile{file: f, record: record}, nil
 	}
 	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
 		return nil, err
@@ -57,8 +65,7 @@ func (s SessionFiles) create(record sessionRecord) (*sessionFile, error) {
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	record.Proxy = s.Proxy
-	return &sessionFile{file: f, record: record}, nil
+	return &sessionFile{file: f, record: record}, held.KeepFD(heldSession, int(f.Fd()))
 }
 
 // save records a session, unless a later one is recorded.

@@ -18,6 +18,7 @@ import (
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/internal/unique"
@@ -48,10 +49,13 @@ type Config struct {
 	Disk       DiskCache
 	MaxDirty   int    // bytes buffered before writes wait; default 256 MiB
 	Meter      *Meter // counts what the session does; nil: nobody does
-	NoRing     bool   // keep no copy of the log for LogFD
+	NoRing     bool   // ignored
 	Sessions   SessionFiles
 	Log        *slog.Logger
 	Clock      clock.Clock
+	// Holder keeps the session for the next daemon, or has that of the previous one:
+	// see Client.Inherited. It may be nil. The caller drops it after Close.
+	Holder *holder.Scope
 }
 
 // Client is a session with a drive. It implements kernel.Backend.
@@ -64,6 +68,9 @@ type Client struct {
 
 	path string
 	mode meta.MountMode
+
+	held       *holder.Scope
+	generation uint64 // how many daemons had the session before
 }
 
 var _ kernel.Backend = (*Client)(nil)
@@ -80,6 +87,12 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	if link != nil {
 		cfg.Key = link.cfg.Key
 	}
+	previous, err := holder.Load[savedClient](cfg.Holder, heldClient)
+	if err != nil {
+		return nil, err
+	} else if previous != nil {
+		cfg.Token = previous.Token
+	}
 	a, err := admission(&cfg)
 	if err != nil {
 		return nil, err
@@ -89,7 +102,7 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 			return nil, err
 		}
 	}
-	c, err := open(ctx, cfg, link, a)
+	c, err := open(ctx, cfg, link, a, previous)
 	switch {
 	case cfg.Link != nil:
 		return c, err
@@ -100,7 +113,7 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	return c, nil
 }
 
-func open(ctx context.Context, cfg Config, link *Link, a *admit) (*Client, error) {
+func open(ctx context.Context, cfg Config, link *Link, a *admit, previous *savedClient) (*Client, error) {
 	if err := a.ask(ctx, &cfg, link.client); err != nil {
 		return nil, err
 	}
@@ -121,47 +134,50 @@ func open(ctx context.Context, cfg Config, link *Link, a *admit) (*Client, error
 	if err != nil {
 		host = "unknown"
 	}
-	if !cfg.NoRing {
-		r.keeps = newRecorder(r.log)
+	contents, err := r.openJournal(cfg.Holder)
+	if err != nil {
+		r.stop()
+		return nil, err
 	}
-	if r.sessionFile, err = cfg.Sessions.create(sessionRecord{Identity: a.server, Cluster: r.id, Group: r.group}); err != nil {
+	if r.sessionFile, err = cfg.Sessions.create(cfg.Holder, sessionRecord{Identity: a.server, Cluster: r.id, Group: r.group}); err != nil {
 		r.log.Warn("cannot create the session's file; after a crash, other mounts will wait for it to expire", "err", err)
 	}
 	r.core = core.New(core.Config{
 		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),
+		Journal: r.journal != nil,
 		Open: meta.Open{
 			Nonce: newBlockID(), Capability: capa, CreatePath: cfg.CreatePath,
 			Client: meta.ClientInfo{Host: host, PID: uint32(os.Getpid()), Dir: cfg.Dir},
 		},
 	})
 	cfg.Meter.add(r)
+	c := &Client{run: r, admit: a, path: cfg.Path, mode: cfg.Mode, held: cfg.Holder}
+	if previous != nil {
+		c.root, c.sess, c.generation = previous.Root, contents.Inherit.Session.Session, previous.Generation+1
+		r.takeover.Store(&takeover{contents: contents, flushed: make(chan struct{}), pending: map[requestKey]inheritedRequest{}})
+		return c, c.save()
+	}
 	r.step(core.Tick{}) // makes the core connect
 	w, err := r.awaitWelcome(ctx)
 	if err != nil {
 		r.close()
 		return nil, err
 	}
-	c := &Client{run: r, root: w.Root, sess: w.Session, admit: a, path: cfg.Path, mode: cfg.Mode}
+	c.root, c.sess = w.Root, w.Session
 	if !w.Root.IsDir() { // the kernel would show a mount on which everything fails
 		err := errs.E("mount.open", errs.NotDir, fmt.Sprintf("%s of drive %s is not a directory", cfg.Path, cfg.Drive), nil).
 			WithHint("name a directory; symbolic links are not followed there")
 		return nil, errors.Join(err, c.Close(ctx))
 	}
-	return c, nil
+	return c, c.save()
 }
 
 func newBlockID() chunk.BlockID { return unique.ID() }
 
-// LogFD is the descriptor of the memory that holds what this process has begun
-// and not ended (package ring): the log of local operations, and changes sent to
-// the servers. It is for a process that shall keep it beyond this one, and stays
-// the client's; -1: there is none.
-func (c *Client) LogFD() int {
-	if c.run.keeps == nil {
-		return -1
-	}
-	return c.run.keeps.ring.FD()
-}
+// LogFD returns -1.
+//
+// Deprecated: the log is kept for the next daemon through Config.Holder.
+func (c *Client) LogFD() int { return -1 }
 
 // Root is the directory at which the session is rooted.
 func (c *Client) Root() meta.Attr { return c.root }

@@ -9,6 +9,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/journal"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
@@ -35,6 +36,8 @@ type runner struct {
 
 	history     metaclient.History
 	sessionFile *sessionFile
+	journal     *journal.Journal         // nil without a holder; used under mu
+	takeover    atomic.Pointer[takeover] // nil unless one is in progress
 
 	version atomic.Uint32 // a cluster version known to be committed; a later map may lag
 
@@ -43,7 +46,6 @@ type runner struct {
 	lastReq core.ReqID
 	waiting map[core.ReqID]waiter
 	kernel  kernel.Notifier // nil until a mount is attached
-	keeps   *recorder       // nil: nothing is kept
 	stream  *stream         // newest
 	timer   clock.Timer
 	state   core.Notice
@@ -70,11 +72,21 @@ type waiter struct {
 	call   *kernel.Call
 	answer chan core.Answer // holds one
 	writes meta.Ino         // of a WriteFile
-	sent   meta.OpID        // the last change sent for it; 0 = none
+
+	request *journal.Request // nil if the journal needs no record of it
 }
 
 // do executes a request of the kernel and waits for its answer.
 func (r *runner) do(call *kernel.Call, op any) core.Answer {
+	if t := r.takeover.Load(); t != nil {
+		if a, done := r.awaitTakeover(t, call, op); done {
+			return a
+		}
+	}
+	return r.execute(call, op)
+}
+
+func (r *runner) execute(call *kernel.Call, op any) core.Answer {
 	if needsV2(op) {
 		if err := r.requireVersion(call.Cancel(), meta.ClusterV2); err != nil {
 			return core.Answer{Err: err}
@@ -92,6 +104,11 @@ func (r *runner) do(call *kernel.Call, op any) core.Answer {
 	if op, ok := op.(core.WriteFile); ok {
 		w.writes = op.Ino
 	}
+	if r.journal != nil {
+		if w.request = journal.NewRequest(call.Unique(), op); w.request != nil {
+			call.WhenWritten(func() { r.journal.Forget(w.request) })
+		}
+	}
 	r.waiting[id] = w
 	r.stepLocked(core.Request{ID: id, Op: op})
 	_, waits := r.waiting[id]
@@ -99,6 +116,11 @@ func (r *runner) do(call *kernel.Call, op any) core.Answer {
 	if waits {
 		call.Waits()
 	}
+	return r.await(call, id, ch)
+}
+
+// await waits for the answer to a request at the core.
+func (r *runner) await(call *kernel.Call, id core.ReqID, ch <-chan core.Answer) core.Answer {
 	select {
 	case a := <-ch:
 		return a
@@ -147,20 +169,19 @@ func (r *runner) stepLocked(ev core.Event) {
 			r.trackVersionLocked()
 		}
 	}
-	for _, ef := range r.core.Step(core.Time(r.clock.Mono()), ev) {
+	effects := r.core.Step(core.Time(r.clock.Mono()), ev)
+	if r.journal != nil && len(effects) > 0 {
+		r.journal.Step(r.core.Session(), effects, func(id core.ReqID) *journal.Request { return r.waiting[id].request })
+	}
+	for _, ef := range effects {
 		r.doLocked(ef)
 	}
-	r.keeps.stepped()
 }
 
 func (r *runner) doLocked(ef core.Effect) {
 	switch ef := ef.(type) {
 	case core.Answer:
 		r.answerLocked(ef)
-	case core.Logged:
-		r.keeps.logged(ef)
-	case core.LogGone:
-		r.keeps.gone(ef.Seq)
 	case core.Invalidate:
 		done := func() { r.step(core.Invalidated{Token: ef.Token}) }
 		if r.kernel != nil {
@@ -170,8 +191,6 @@ func (r *runner) doLocked(ef core.Effect) {
 		}
 	case core.HandedOver:
 		r.meter.handedOver(ef.Took)
-	case core.OpGone:
-		r.keeps.settled(ef.ID)
 	case core.Send:
 		r.sendLocked(ef)
 	case core.Connect:
@@ -207,16 +226,6 @@ func (r *runner) sendLocked(ef core.Send) {
 		r.meter.sent(f)
 	case *meta.Ack:
 		st.tells = true
-	case *meta.OpFrame:
-		if f.Op.Kind().IsRead() {
-			break
-		}
-		w, waits := r.waiting[ef.For]
-		if waits {
-			w.sent = f.ID
-			r.waiting[ef.For] = w
-		}
-		r.keeps.sent(f, frame, w.call)
 	}
 	st.out = append(st.out, frame)
 	st.ready.Signal()
@@ -230,7 +239,6 @@ func (r *runner) answerLocked(a core.Answer) {
 		return
 	}
 	delete(r.waiting, a.ID)
-	r.keeps.answered(w.call, w.sent, &a)
 	w.call.Answered(&a, r.core.KeepPages(w.writes))
 	w.answer <- a
 }
@@ -393,9 +401,11 @@ func (r *runner) close() {
 	r.mu.Unlock()
 	r.meter.remove(r)
 	r.wg.Wait()
-	r.sessionFile.close(r.welcome == nil || r.state.State == core.StateEnded)
-	if err := r.keeps.close(); err != nil {
-		r.log.Warn("closing the log ring", "err", err)
+	r.sessionFile.close(r.core.Session().Session == 0 || r.state.State == core.StateEnded)
+	if r.journal != nil {
+		if err := r.journal.Close(); err != nil {
+			r.log.Warn("cannot close the journal", "err", err)
+		}
 	}
 }
 

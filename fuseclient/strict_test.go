@@ -18,7 +18,7 @@ func TestStrict(t *testing.T) {
 	a := c.openWith("a", "d", func(cfg *fuseclient.Config) { cfg.Strict = true })
 	durable := func(what string) {
 		t.Helper()
-		if s := a.Stats(); s.LogRecords != 0 || s.UnpublishedBytes != 0 || s.WriteLeases != 0 || len(kept(t, a)) != 0 {
+		if s := a.Stats(); s.LogRecords != 0 || s.UnpublishedBytes != 0 || s.WriteLeases != 0 {
 			t.Fatalf("after %s: %+v", what, s)
 		}
 	}

@@ -81,5 +81,5 @@ func (c *Client) SetToken(token string) error {
 	}
 	c.admit = &admit{token, k, server}
 	c.run.stepLocked(core.SetToken{Token: []byte(token)})
-	return nil
+	return c.save()
 }

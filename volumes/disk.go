@@ -8,6 +8,7 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 )
 
 // Device is a block device with a volatile write cache. Safe for concurrent use.
@@ -31,6 +32,7 @@ type Disk struct {
 	client  *fuseclient.Client
 	file    *fuseclient.File
 	size    atomic.Uint64
+	keeper  *holder.Scope
 }
 
 var _ Device = (*Disk)(nil)
@@ -104,8 +106,14 @@ func (d *Disk) AwaitGrowth(ctx context.Context) error {
 	if !v.heldBy(token) {
 		return errFenced(v.Ref)
 	}
-	d.size.Store(v.Spec.Size)
-	return nil
+	return d.setSize(v.Spec.Size)
+}
+
+func (d *Disk) setSize(size uint64) error {
+	d.size.Store(size)
+	kept := Volume{Ref: d.opened.Ref, UID: d.opened.UID, Status: d.opened.Status}
+	kept.Spec.Size = size
+	return holder.Save(d.keeper, heldVolume, kept)
 }
 
 // ReportResize records that the holder has acted on the disk's size, and how that

@@ -9,6 +9,7 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
@@ -17,7 +18,10 @@ import (
 // filesystem or virtual machine on the disk has its own.
 const dirtyBytes = 64 << 20
 
-const dataFile = "data"
+const (
+	dataFile   = "data"
+	heldVolume = "volume" // in OpenOptions.Keeper
+)
 
 // Access says what a holder will do with a volume.
 type Access uint8
@@ -41,6 +45,10 @@ type OpenOptions struct {
 	// volume after a crash.
 	Token meta.TokenID
 
+	// Keeper keeps the disk's write cache for the next daemon. It may be nil. If it has
+	// that of a previous daemon, Token must be that daemon's.
+	Keeper *holder.Scope
+
 	creating string // the UID of the unfinished volume that Create fills
 }
 
@@ -60,6 +68,11 @@ func (c *Catalog) Open(ctx context.Context, ref Ref, o OpenOptions) (*Disk, erro
 	if o.Token == (meta.TokenID{}) {
 		o.Token = NewToken()
 	}
+	if opened, err := holder.Load[Volume](o.Keeper, heldVolume); err != nil {
+		return nil, err
+	} else if opened != nil {
+		return c.openDisk(ctx, opened, o.Keeper) // if it was fenced meanwhile, its I/O fails
+	}
 	v, err := c.modify(ctx, ref, func(v *Volume) error {
 		if v.heldBy(o.Token) {
 			return nil // stored by an attempt whose reply was lost
@@ -77,7 +90,7 @@ func (c *Catalog) Open(ctx context.Context, ref Ref, o OpenOptions) (*Disk, erro
 	if err != nil {
 		return nil, err
 	}
-	d, err := c.openDisk(ctx, v)
+	d, err := c.openDisk(ctx, v, o.Keeper)
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 		defer cancel()
@@ -120,7 +133,7 @@ func (c *Catalog) drive(ctx context.Context, v *Volume) (d meta.DriveInfo, err e
 	return d, err
 }
 
-func (c *Catalog) openDisk(ctx context.Context, v *Volume) (*Disk, error) {
+func (c *Catalog) openDisk(ctx context.Context, v *Volume, keeper *holder.Scope) (*Disk, error) {
 	drive, err := c.drive(ctx, v)
 	if err != nil {
 		return nil, err
@@ -133,18 +146,20 @@ func (c *Catalog) openDisk(ctx context.Context, v *Volume) (*Disk, error) {
 	}
 	client, err := fuseclient.Open(ctx, fuseclient.Config{
 		Servers: c.cfg.Servers, Network: c.cfg.Network, Token: token, Drive: drive.Name, Dir: "volume:" + v.Name,
-		MaxDirty: dirtyBytes, Cache: -1, NoRing: true, Log: c.cfg.Log,
+		MaxDirty: dirtyBytes, Cache: -1, Log: c.cfg.Log, Holder: keeper,
 	})
 	if err != nil {
 		return nil, err
 	}
+	if client.Inherited() {
+		client.TakeOver(nil)
+	}
 	file, err := client.RootFile(ctx, dataFile)
-	if err != nil {
+	if fenced := client.Inherited() && client.Over(); err != nil && !fenced {
 		return nil, errors.Join(err, client.Close(ctx))
 	}
-	d := &Disk{catalog: c, opened: v, client: client, file: file}
-	d.size.Store(v.Spec.Size)
-	return d, nil
+	d := &Disk{catalog: c, opened: v, client: client, file: file, keeper: keeper}
+	return d, d.setSize(v.Spec.Size)
 }
 
 // Release fences the holder that has the token and frees the volume. It does

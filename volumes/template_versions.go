@@ -155,7 +155,7 @@ func (s Templates) withArchive(ctx context.Context, id string, use func(archiveF
 	}
 	client, err := fuseclient.Open(ctx, fuseclient.Config{
 		Servers: cfg.Servers, Network: cfg.Network, Token: token, Drive: drive.Name, Dir: "volume template",
-		MaxDirty: dirtyBytes, Cache: archiveCacheBytes, NoRing: true, Log: cfg.Log,
+		MaxDirty: dirtyBytes, Cache: archiveCacheBytes, Log: cfg.Log,
 	})
 	if err != nil {
 		return err

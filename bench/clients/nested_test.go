@@ -39,7 +39,15 @@ func nested(t *testing.T, c *cluster.Cluster) {
 			daemon = m.Pid
 		}
 	}
-	for what, pid := range map[string]int{"mount daemon": daemon, "agent": st.Node.Pid} {
+	group, err := syscall.Getpgid(daemon)
+	if daemon == 0 || err != nil {
+		t.Fatalf("no mount daemon: %v, %+v", err, st)
+	}
+	survivesMountDaemon(t, c, daemon, deep)
+	if got := do(t, c, "sandbox", "exec", "nest", look); got != want {
+		t.Fatalf("after a new daemon took over: %q", got)
+	}
+	for what, pid := range map[string]int{"mount daemon and its holder": -group, "agent": st.Node.Pid} {
 		if pid == 0 {
 			t.Fatalf("no %s: %+v", what, st)
 		}
@@ -69,4 +77,25 @@ func nested(t *testing.T, c *cluster.Cluster) {
 		t.Errorf("in the outer drive: %q", got)
 	}
 	do(t, c, "sandbox", "delete", "beside")
+}
+
+// survivesMountDaemon kills the daemon, then reloads it, while a program in the sandbox
+// has its working directory and a locked, deleted file in the drive at dir.
+func survivesMountDaemon(t *testing.T, c *cluster.Cluster, daemon int, dir string) {
+	const program = `exec 3<>open; flock 3; rm open; echo before >&3; touch /started
+		until test -e /continue; do sleep 0.05; done; echo after >&3; pwd -P; cat /proc/self/fd/3`
+	result := make(chan cluster.Result)
+	go func() { result <- c.Run("sandbox", "exec", "nest", "cd "+dir+"; "+program) }()
+	c.Eventually("the program's start", func() bool { return c.Run("sandbox", "exec", "nest", "test -e /started").Code == 0 })
+	if err := syscall.Kill(daemon, syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	c.Gone(daemon)
+	if out := do(t, c, "reload", "--json"); !strings.Contains(out, "sandboxes") {
+		t.Errorf("reload: %s", out)
+	}
+	do(t, c, "sandbox", "exec", "nest", "touch /continue")
+	if r := <-result; r.Code != 0 || r.Stdout != dir+"\nbefore\nafter\n" {
+		t.Errorf("after the daemon was replaced: %v", r)
+	}
 }

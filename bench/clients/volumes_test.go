@@ -138,7 +138,7 @@ func volumeRecovery(t *testing.T, c *cluster.Cluster) {
 
 	do(t, c, create("second")...)
 	wantOutput(t, c, "second", "echo 3 >>/data/log; sync /data/log; touch /own; stat -c %u:%g /data/log", "7:8")
-	sigkill(attached("durable").Pid)
+	c.KillWithHolder(attached("durable").Pid)
 	refuses(t, c, "attached to sandbox:second", create("third")...)
 	b, edits := bl{t: t, env: read[map[string]string](t, c, "env")}, 0
 	c.Eventually("the sandbox is restarted", func() bool {
@@ -157,7 +157,7 @@ func volumeRecovery(t *testing.T, c *cluster.Cluster) {
 	wantOutput(t, c, "rooted", "head -c 70M /dev/zero 2>&1 >/more | grep -o 'No space'", "No space")
 	do(t, c, "sandbox", "delete", "rooted")
 	wantOutput(t, c, "second", "cat /data/log", "1 2 3 4")
-	sigkill(attached("durable").Pid)
+	c.KillWithHolder(attached("durable").Pid)
 	do(t, c, "sandbox", "delete", "second")
 	wantHolder(t, c, "durable", "")
 	for _, pattern := range []string{"workloads/*", "tmp-*", "*.json"} {

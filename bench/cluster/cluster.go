@@ -206,6 +206,23 @@ func (c *Cluster) spawn(name string, args ...string) int {
 	return p.cmd.Process.Pid
 }
 
+// KillWithHolder kills the daemon of a mount or volume together with its holder process,
+// as the end of their host would, and waits until both are gone.
+func (c *Cluster) KillWithHolder(pid int) {
+	c.t.Helper()
+	group, err := syscall.Getpgid(pid)
+	if err != nil || group == syscall.Getpgrp() {
+		c.t.Fatalf("process %d has no group of its own: %v", pid, err)
+	}
+	members := slices.DeleteFunc(Processes(c.Root), func(p int) bool { g, _ := syscall.Getpgid(p); return g != group })
+	if err := syscall.Kill(-group, syscall.SIGKILL); err != nil {
+		c.t.Fatal(err)
+	}
+	for _, member := range members {
+		c.Gone(member)
+	}
+}
+
 // Signal sends a signal to one server.
 func (c *Cluster) Signal(s Server, sig syscall.Signal) {
 	c.t.Helper()

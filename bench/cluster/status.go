@@ -76,12 +76,13 @@ type Drive struct {
 
 // Mount is one mount of a Status.
 type Mount struct {
-	Drive string `json:"drive"`
-	Path  string `json:"path"`
-	Dir   string `json:"dir"`
-	Pid   int    `json:"pid"`
-	Mode  string `json:"mode"`
-	State string `json:"state"`
+	Session uint64 `json:"session"`
+	Drive   string `json:"drive"`
+	Path    string `json:"path"`
+	Dir     string `json:"dir"`
+	Pid     int    `json:"pid"`
+	Mode    string `json:"mode"`
+	State   string `json:"state"`
 }
 
 // Repair is the repair list of a Status.

@@ -53,7 +53,7 @@ func TestClientCrash(t *testing.T) {
 	for i, v := range victims {
 		c.Eventually("work under way", func() bool { return v.done.Load() > uint64(150*(i+1)) || v.failed.Load() != nil })
 		v.killed = time.Now()
-		if err := syscall.Kill(v.pid, syscall.SIGKILL); err != nil {
+		if err := syscall.Kill(-v.pid, syscall.SIGKILL); err != nil { // with its holder
 			t.Fatal(err)
 		}
 	}

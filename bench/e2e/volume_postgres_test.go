@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 
 	"agentdrive/bench/cluster"
@@ -79,7 +78,7 @@ func TestPostgresOnVolumeSurvivesKills(t *testing.T) {
 	progress()
 	c.Kill(c.Server(cluster.Chunk, 2))
 	progress()
-	check(t, syscall.Kill(daemon, syscall.SIGKILL))
+	c.KillWithHolder(daemon)
 	result := <-ended
 	_, summary, _ := strings.Cut(result.Stdout, "actually processed:")
 	var committed int

@@ -171,8 +171,7 @@ func volumeCrash(t *testing.T, v *testVolume) {
 		pid := v.attach(v.dir).Pid
 		v.store(text, text)
 		write(t, v.dir+"/unsynced", text)
-		check(t, syscall.Kill(pid, syscall.SIGKILL))
-		v.c.Gone(pid)
+		v.c.KillWithHolder(pid)
 	}
 	kill("first")
 	kill("second") // attach alone recovers

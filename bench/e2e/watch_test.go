@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -72,8 +71,7 @@ func TestDeadMountsSessionIsEnded(t *testing.T) {
 		write(t, dir+"/file", "text")
 		c.Do("sync", dir)
 		pid := pidOf(t, c, dir)
-		noError(t, syscall.Kill(pid, syscall.SIGKILL))
-		c.Gone(pid)
+		c.KillWithHolder(pid)
 		began := time.Now()
 		if unmount {
 			c.Do("umount", dir)

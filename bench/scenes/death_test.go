@@ -36,10 +36,7 @@ func TestUnlinkThenDies(t *testing.T) {
 		t.Errorf("%d bytes are used while the file is open, %d before", st.Bytes, before.Bytes)
 	}
 	pid := s.pid(s.b)
-	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
-	s.Gone(pid)
+	s.KillWithHolder(pid)
 	begin := time.Now()
 	// By its bytes: each round's own file is an inode without a name for a while,
 	// too, and counts among the files.
@@ -71,9 +68,7 @@ func TestWriterDies(t *testing.T) {
 	h.ok(order{Do: "write", Text: version(1)})
 	h.ok(order{Do: "sync"})
 	h.ok(order{Do: "write", Text: version(2)})
-	if err := syscall.Kill(s.pid(s.b), syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
+	s.KillWithHolder(s.pid(s.b))
 	locked := other.begin(order{Do: "lock", N: 1})
 	var got string
 	s.must("read (the writer died)", func() (err error) {

@@ -281,6 +281,7 @@ func (Answer) effect()     {}
 type Logged struct {
 	Seq    uint64
 	Record meta.LogRecord // shared with the core: read only
+	Inos   []meta.Ino     // that it changes
 }
 
 // LogGone says that the records up to Seq need not be kept any longer: they are
@@ -343,6 +344,8 @@ type Config struct {
 	IncEpoch bool // the kernel has FUSE_NOTIFY_INC_EPOCH (Linux 6.16)
 	NoLeases bool // ask for none: every operation goes to the servers
 	MaxNodes int  // inodes that something is known of; more are given back, the unused first; default 1 Mi
+	// Journal asks for the effects from which Inherit is made.
+	Journal bool
 	// Break names one rule to break, for tests that prove that they would see
 	// it: C2-attr-in-create, C3-long, C4-no-inval, C5-no-entry,
 	// C7-flush-first, C8-append-offset, C9-wait-for-log, D4-no-self-recall,

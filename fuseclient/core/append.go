@@ -129,6 +129,9 @@ func (wb *writeBack) appended(a *appending, res meta.Result, err error) {
 		}
 		wb.c.answer(a.req, nil, err)
 	}
+	if a.req.quiet && wb.c.cfg.Journal {
+		wb.c.emit(Placed{Ino: f.ino, Through: a.req.aside, Aside: true})
+	}
 	wb.removeAppend(a)
 }
 

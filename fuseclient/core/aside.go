@@ -20,7 +20,10 @@ import (
 func (wb *writeBack) writeAside(r *request) {
 	w := *r.write
 	wb.c.answer(r, &meta.AttrResult{Attr: meta.Attr{Ino: w.Ino, Mode: meta.ModeRegular}, Off: w.Off}, nil)
-	wb.appendFile(&request{write: &w, quiet: true})
+	wb.c.journal.asides++
+	number := wb.c.journal.asides
+	wb.c.journalWrite(BufferedWrite{Ino: w.Ino, Number: number, Off: w.Off, Data: w.Data, Cred: w.Cred, KillPriv: w.KillPriv, Aside: true}, 0)
+	wb.appendFile(&request{write: &w, quiet: true, aside: number})
 }
 
 // aside reports whether pages of the file are still to be written aside.

@@ -59,6 +59,7 @@ type Client struct {
 	stopErr  error    // first data error during it
 
 	quiescence quiescence
+	journal    journal
 }
 
 // New makes a client that is not connected; the first Step asks for a stream.
@@ -119,6 +120,7 @@ func (c *Client) Step(now Time, ev Event) []Effect {
 	c.finishShutdown()
 	c.ses.expect()
 	c.setTimer()
+	c.flushJournal()
 	return c.out
 }
 
@@ -161,6 +163,8 @@ func (c *Client) handle(ev Event) {
 		c.wb.blockFailed(ev)
 	case Invalidated:
 		c.notify.invalidated(ev.Token)
+	case Inherit:
+		c.inherit(ev)
 	case Wake:
 		c.quiescence.leaving = c.quiescence.on
 	case SetToken:

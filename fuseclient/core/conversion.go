@@ -21,7 +21,7 @@ func (v *conversion) lock() *meta.FileLock { return &v.o.body.(*meta.SetLock).Lo
 func (fl *fileLocks) convertLock(n *node, o *op) (back func()) {
 	x := o.body.(*meta.SetLock)
 	if !x.Lock.Flock || x.Lock.Kind == meta.Unlocked {
-		return func() {}
+		return fl.releaseEarly(x.Lock)
 	}
 	v := &conversion{o: o}
 	nl := &n.edit().locks
@@ -30,14 +30,31 @@ func (fl *fileLocks) convertLock(n *node, o *op) (back func()) {
 		if l.Flock && l.Owner == x.Lock.Owner && l.Kind != x.Lock.Kind {
 			had, gone := l, l
 			gone.Kind = meta.Unlocked
-			fl.table.Set(0, gone, false)
+			fl.set(gone, false)
 			v.had = &had
 		}
 	}
 	return func() {
 		fl.converted(o)
 		if v.had != nil {
-			fl.table.Set(0, *v.had, false)
+			fl.set(*v.had, false)
+		}
+	}
+}
+
+// releaseEarly takes what an unlock or a downgrade gives up out of the table before the
+// request is sent. The servers may give it to another mount before their reply arrives,
+// and they evict a session that claims it on a new stream. back undoes this.
+func (fl *fileLocks) releaseEarly(l meta.FileLock) (back func()) {
+	had := slices.DeleteFunc(fl.table.OwnedOn(l.Ino, 0), func(h meta.FileLock) bool { return h.Flock != l.Flock || h.Owner != l.Owner })
+	covers := func(h meta.FileLock) bool { return h.Start <= l.Start && l.End <= h.End }
+	if l.Kind == meta.LockExcl || l.Kind == meta.LockShared && !slices.ContainsFunc(had, covers) {
+		return func() {}
+	}
+	fl.set(l, false)
+	return func() {
+		for _, h := range had {
+			fl.set(h, false)
 		}
 	}
 }

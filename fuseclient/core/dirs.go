@@ -47,6 +47,9 @@ type directory struct {
 	negUntil Time
 	negGen   uint32
 
+	journaled      bool // see NamesCached
+	inheritedUntil Time // see inheritedNames
+
 	group uint64 // locality group of children born locally; 0 = none yet
 	slot  uint32 // next one in it
 }

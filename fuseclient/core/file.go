@@ -30,6 +30,8 @@ type file struct {
 	logSize  uint64  // size of the file without the data that has no place in the log
 	recorded int64   // time of the newest Write in the log
 
+	journaled uint64 // number of the last write that was reported as Placed
+
 	waiters []*waiter
 	appends []*appending
 
@@ -77,6 +79,7 @@ func (wb *writeBack) reap(f *file) {
 		wb.c.pins.settlePin(f.ino)
 	}
 	if f.handles == 0 {
+		wb.c.journal.failures = wb.c.journal.failures || f.lost != nil || f.failed != nil
 		f.lost, f.failed, f.guardLost = nil, nil, false
 	}
 	if f.inUse() || f.reads > 0 || len(f.waiters)+len(f.cuts) > 0 || f.untold != nil {
@@ -246,7 +249,7 @@ func (wb *writeBack) reportSync(ino meta.Ino, err error) error {
 		if err == nil {
 			err = f.untold
 		}
-		f.untold = nil
+		f.untold, wb.c.journal.failures = nil, true
 		wb.reap(f)
 	}
 	return err
@@ -265,6 +268,7 @@ func (wb *writeBack) report(ino meta.Ino, err error) error {
 	if err == nil {
 		err = f.failed
 	}
+	wb.c.journal.failures = wb.c.journal.failures || f.failed != nil
 	f.failed = nil
 	return err
 }

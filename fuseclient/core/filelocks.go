@@ -57,6 +57,12 @@ func (fl *fileLocks) decides(n *node) bool {
 	return n != nil && n.ownLocks && n.peek().locks.flight == 0 && fl.c.leases.leaseNow(n) == meta.LeaseWrite
 }
 
+// set changes the table.
+func (fl *fileLocks) set(l meta.FileLock, wait bool) locks.Result {
+	fl.c.journalLocks(l.Ino)
+	return fl.table.Set(0, l, wait)
+}
+
 // setLock serves SetLock.
 func (fl *fileLocks) setLock(r *request, x *meta.SetLock) {
 	if f, ok := fl.c.wb.files.Get(x.Lock.Ino); ok && f.guardLost && x.Lock.Kind != meta.Unlocked {
@@ -70,7 +76,7 @@ func (fl *fileLocks) setLock(r *request, x *meta.SetLock) {
 	}
 	fl.c.leases.touchNode(n)
 	away := x.Wait && !x.Lock.Flock && fl.lockWaits.away > 0
-	res := fl.table.Set(0, x.Lock, x.Wait && !away)
+	res := fl.set(x.Lock, x.Wait && !away)
 	if away && res.Verdict == locks.Conflict {
 		fl.lockAtServer(r, x)
 		return
@@ -206,7 +212,7 @@ func (fl *fileLocks) lockDone(o *op, abandoned bool, err error) {
 		return
 	}
 	if !fl.converting(o) {
-		fl.table.Set(0, x.Lock, false)
+		fl.set(x.Lock, false)
 	}
 	n := fl.c.leases.grantOf(o, x.Lock.Ino)
 	if n != nil && n.peek().locks.flight == 0 && fl.c.leases.leaseNow(n) == meta.LeaseWrite &&
@@ -319,6 +325,7 @@ func (fl *fileLocks) reclaimLocks(frame *meta.Reclaim) *meta.Reclaim {
 // the file; who waits for one asks the next session.
 func (fl *fileLocks) loseLocks(err *errs.Error) {
 	for _, l := range fl.table.Owned(0) {
+		fl.c.journalLocks(l.Ino)
 		if f, ok := fl.c.wb.files.Get(l.Ino); ok && f.handles > 0 && l.Start != meta.ExecLockByte {
 			f.lost = err
 			f.guardLost = f.guardLost || l.Owner == MountLockOwner

@@ -239,7 +239,7 @@ func (iv *invalidator) recalling(ino meta.Ino) bool {
 func (iv *invalidator) invalNames(items []Inval, n *node, names []string) []Inval {
 	var running []Inval
 	for _, name := range names {
-		if e := n.dir.get(name); e != nil && iv.c.cache.runs(e) || e == nil && iv.c.cache.absenceRuns(n.dir) {
+		if e := n.dir.get(name); e != nil && iv.c.cache.runs(e) || e == nil && iv.c.cache.absenceRuns(n.dir) || iv.inheritedNames(n.dir) {
 			running = append(running, Inval{Dir: n.ino, Name: name})
 		}
 	}
@@ -260,7 +260,9 @@ func (iv *invalidator) entriesOrEpoch(items []Inval, dir meta.Ino, running []Inv
 
 // invalDir adds what makes the kernel forget a whole directory.
 func (iv *invalidator) invalDir(items []Inval, n *node) []Inval {
-	if n.dir != nil && n.dir.until > iv.c.now {
+	if iv.inheritedNames(n.dir) {
+		items = append(items, Inval{Epoch: true}) // where the kernel has none, the adapter waits
+	} else if n.dir != nil && n.dir.until > iv.c.now {
 		var running []Inval
 		many := iv.c.cfg.IncEpoch && iv.c.cache.absenceRuns(n.dir) // names without an entry
 		n.dir.names.Scan(func(e *entry) bool {
@@ -320,6 +322,7 @@ func (iv *invalidator) giveEntry(p *node, name string) Time {
 		e.known = true
 		return iv.giveName(p, e)
 	}
+	iv.c.journalNames(p, true)
 	d, life := p.dir, iv.c.leases.life()
 	d.until = max(d.until, iv.c.now+life)
 	d.negUntil, d.negGen = max(d.negUntil, iv.c.now+life), iv.epochs.given
@@ -331,6 +334,7 @@ func (iv *invalidator) giveName(p *node, e *entry) Time {
 	if !e.known || e.mutating > 0 || e.blocked > 0 || !iv.givesNames(p) {
 		return 0
 	}
+	iv.c.journalNames(p, true)
 	life := iv.c.leases.life()
 	p.dir.until = max(p.dir.until, iv.c.now+life)
 	e.until, e.gen = max(e.until, iv.c.now+life), iv.epochs.given

@@ -166,6 +166,7 @@ func (lt *leases) lower(n *node, to meta.LeaseKind) {
 		}
 		if n.dir != nil {
 			n.dir.forget()
+			lt.c.journalNames(n, false)
 		}
 		if n.drain {
 			n.drain = false

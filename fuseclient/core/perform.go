@@ -110,6 +110,7 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 	if e := to.dir.get(m.Op.NewName); e != nil {
 		e.until, e.gen = until, gen
 		to.dir.until = max(to.dir.until, until)
+		c.journalNames(to, true)
 	}
 	if to == from {
 		to = nil

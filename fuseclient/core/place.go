@@ -96,6 +96,7 @@ func (wb *writeBack) place(f *file, n int) {
 	if !at.attrOK {
 		f.blind = r.seq
 	}
+	wb.c.journalPlaced(f)
 }
 
 // stampRecord gives a Write the time that makes the servers' mtime what it is
@@ -186,6 +187,7 @@ func (wb *writeBack) beforeTruncate(ino meta.Ino, size uint64) {
 			if f.dirty.bytes == 0 {
 				f.kill = false
 			}
+			wb.c.journalPlaced(f)
 		}
 	}
 	wb.placeData(ino)
@@ -254,7 +256,7 @@ func (f *file) nobodys() bool { return f.dead && f.handles == 0 }
 // forgotten drops the data of a file without names that the kernel forgot.
 func (wb *writeBack) forgotten(ino meta.Ino) {
 	if f, ok := wb.files.Get(ino); ok && f.untold != nil {
-		f.untold = nil
+		f.untold, wb.c.journal.failures = nil, true
 		wb.reap(f)
 	}
 	if f, ok := wb.files.Get(ino); ok && f.nobodys() && (f.dirty.bytes > 0 || len(f.parts) > f.placed) {
@@ -276,6 +278,7 @@ func (wb *writeBack) discard(f *file) {
 			wb.leavePut(p)
 		}
 	}
+	wb.c.journalPlaced(f)
 	wb.wakeWaiters(f)
 }
 

@@ -323,7 +323,7 @@ func (wb *writeBack) recordLoss(f *file, err error) *errs.Error {
 		return nil
 	}
 	e := errs.E("publish", k, "buffered data could not be written", err)
-	f.failed = e
+	f.failed, wb.c.journal.failures = e, true
 	if !f.nobodys() {
 		wb.losses.add(1, e)
 	}

@@ -13,6 +13,7 @@ type request struct {
 	write    *WriteFile // until its data is buffered or sent
 	app      *appending // WriteFile with Append
 	quiet    bool       // nobody waits: the kernel has its answer already
+	aside    uint64     // of a quiet write: its number in the journal
 	done     bool       // answered: whatever still comes is absorbed
 	canceled bool       // nobody waits, but the outcome must be told if it can be
 

@@ -48,6 +48,7 @@ func (wb *writeBack) rollBack(f *file, failed int, cause error) {
 	if lost[0].rec != nil {
 		wb.voidRecords(f, lost)
 	}
+	wb.c.journalPlaced(f)
 	if wb.c.leases.own(f.ino) {
 		wb.placeData(f.ino)
 		n := wb.c.leases.nodeOf(f.ino)

@@ -325,6 +325,14 @@ func (c *Client) evicted(e *errs.Error) {
 // Nonce is the secret of the current session.
 func (c *Client) Nonce() [16]byte { return c.ses.nonce }
 
+// Session identifies the current session; it is zero if there is none.
+func (c *Client) Session() meta.Resume {
+	if c.ses.id == 0 {
+		return meta.Resume{}
+	}
+	return meta.Resume{Session: c.ses.id, Epoch: c.ses.epoch, Nonce: c.ses.nonce}
+}
+
 func (ses *session) newNonce() {
 	ses.nonce, ses.opens = [16]byte(ses.c.cfg.NewBlockID()), 0
 }
@@ -333,6 +341,7 @@ func (ses *session) newNonce() {
 // Operations that were never sent and reads go on in the next session.
 func (c *Client) loseSession(cause *errs.Error) {
 	err := errs.E("session", errs.IO, "session expired; unpublished data is lost", cause)
+	c.journal.failures = true
 	lostOps := c.leases.loseLeases(err)
 	c.wb.forgetPuts()
 	c.wb.late = late{}

@@ -177,21 +177,16 @@ func (wb *writeBack) buffer(r *request) {
 		return
 	}
 	f.seq = first - 1
+	var appending ReqID
+	if w.Append {
+		appending = r.id
+	}
 	for off, data := w.Off, w.Data; len(data) > 0; {
 		n := int(min(f.dirty.chunk-off%f.dirty.chunk, uint64(len(data))))
-		if f.aged == nil {
-			f.since = wb.c.now
-			f.aged = wb.buf.aged.PushBack(f)
-		}
 		f.seq++
-		f.joinWriter(&f.cred, &f.kill, w.Cred, w.KillPriv)
-		before := f.dirty.cost()
-		f.dirty.put(off, data[:n], f.seq)
-		wb.buf.held += f.dirty.cost() - before
-		wb.buf.untaken += f.dirty.cost() - before
-		if f.dirty.full(off) {
-			wb.takeChunk(f, off)
-		}
+		piece := BufferedWrite{Ino: f.ino, Number: f.seq, Off: off, Data: data[:n], Cred: w.Cred, KillPriv: w.KillPriv}
+		wb.c.journalWrite(piece, appending)
+		wb.putPiece(f, piece)
 		off, data = off+uint64(n), data[n:]
 	}
 	r.write = nil
@@ -204,6 +199,22 @@ func (wb *writeBack) buffer(r *request) {
 			wb.c.answer(r, &meta.AttrResult{Attr: wb.ownAttr(f), Off: w.Off}, wb.reportSync(w.Ino, err))
 		}
 	})
+}
+
+// putPiece adds a write within one chunk to the buffer, as number f.seq.
+func (wb *writeBack) putPiece(f *file, w BufferedWrite) {
+	if f.aged == nil {
+		f.since = wb.c.now
+		f.aged = wb.buf.aged.PushBack(f)
+	}
+	f.joinWriter(&f.cred, &f.kill, w.Cred, w.KillPriv)
+	before := f.dirty.cost()
+	f.dirty.put(w.Off, w.Data, f.seq)
+	wb.buf.held += f.dirty.cost() - before
+	wb.buf.untaken += f.dirty.cost() - before
+	if f.dirty.full(w.Off) {
+		wb.takeChunk(f, w.Off)
+	}
 }
 
 // writeLocal makes a write part of the truth about a file that is held

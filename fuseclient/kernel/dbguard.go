@@ -181,6 +181,7 @@ func (f *fileSystem) takeGuard(in *fuse.LkIn, g *dbGuard) error {
 			return err
 		}
 	}
+	f.conn.saved.put(guardKey(f.ino(in.NodeId), in.Fh), 0)
 	delete(g.refused, in.Fh)
 	g.users[in.Fh] = true
 	return nil
@@ -193,6 +194,7 @@ func (f *fileSystem) releaseGuard(h *fuse.InHeader, fh uint64) error {
 	}
 	f.conn.led.begin(f.conn.call(h.Unique)) // invalidations must not wait for this reply
 	return f.conn.guards.with(f.ino(h.NodeId), nil, func(g *dbGuard) error {
+		defer f.conn.saved.remove(guardKey(f.ino(h.NodeId), fh))
 		last := g.users[fh] && len(g.users) == 1
 		delete(g.users, fh)
 		delete(g.refused, fh)

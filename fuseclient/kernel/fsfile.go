@@ -18,6 +18,10 @@ const (
 	handleDirect = 4 // FOPEN_DIRECT_IO
 )
 
+// handleOf returns the handle that a request opens, without its flags. It is the same
+// when the kernel delivers the request again.
+func handleOf(unique uint64) uint64 { return unique &^ resent * handleStep }
+
 // open answers OPEN and CREATE.
 //
 // The kernel keeps its pages where the Backend vouches for them; else the open
@@ -26,11 +30,11 @@ const (
 // appended bytes into pages at the end of file it believes in. So does every
 // handle that can write, unless told otherwise: see Config.CachedWrites. And
 // so do readers of a file that others have just cut: see view.
-func (f *fileSystem) open(ino meta.Ino, flags uint32, out *fuse.OpenOut) {
+func (f *fileSystem) open(h *fuse.InHeader, ino meta.Ino, flags uint32, out *fuse.OpenOut) {
 	if f.backend.OpenFile(ino) {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}
-	out.Fh = f.conn.handles.Add(handleStep) | uint64(flags&syscall.O_ACCMODE)
+	out.Fh = handleOf(h.Unique) | uint64(flags&syscall.O_ACCMODE)
 	bypass := f.conn.directWrites
 	if flags&syscall.O_ACCMODE == syscall.O_RDONLY {
 		bypass = f.conn.directMaps && f.conn.viewOf(ino).cut.within(settleTime)
@@ -51,7 +55,7 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 			return st
 		}
 	}
-	f.open(f.ino(in.NodeId), in.Flags, out)
+	f.open(&in.InHeader, f.ino(in.NodeId), in.Flags, out)
 	f.markRunning(in, out.Fh)
 	return fuse.OK
 }
@@ -59,6 +63,7 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 // Release implements fuse.RawFileSystem.
 func (f *fileSystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	f.unlockFile(&in.InHeader, in.Fh)
+	f.conn.saved.remove(handleKey(in.Fh))
 	f.conn.nodes.close(in.NodeId)
 	f.backend.CloseFile(f.ino(in.NodeId))
 }

@@ -71,6 +71,18 @@ func (o *owners) of(fh uint64) (all []lockOwner) {
 	return all
 }
 
+func (o *owners) has(k lockOwner) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	_, ok := o.handle[k]
+	return ok
+}
+
+func (c *conn) addLockOwner(k lockOwner, fh uint64) {
+	c.locks.add(k, fh)
+	c.saved.put(k.key(), fh)
+}
+
 // none reports whether nobody can hold a lock.
 func (o *owners) none() bool {
 	o.mu.Lock()
@@ -156,7 +168,7 @@ func (f *fileSystem) setLock(in *fuse.LkIn, wait bool) fuse.Status {
 	if l.Kind != meta.Unlocked {
 		// Before it is asked for: a grant whose reply nobody waits for any
 		// longer is released with the file all the same.
-		f.conn.locks.add(lockOwner{l.Ino, l.Flock, l.Owner}, in.Fh)
+		f.conn.addLockOwner(lockOwner{l.Ino, l.Flock, l.Owner}, in.Fh)
 	}
 	_, _, err = do[*meta.EmptyResult](f, &in.InHeader, &meta.SetLock{Lock: l, Wait: wait})
 	if err == nil && f.unlocksDatabase(in.NodeId, l) {
@@ -176,6 +188,8 @@ func (f *fileSystem) unlockAll(h *fuse.InHeader, fh uint64, k lockOwner) error {
 	}})
 	if errs.Is(err, errs.Interrupted) {
 		f.conn.locks.add(k, fh) // the next close tries again
+	} else if !f.conn.locks.has(k) {
+		f.conn.saved.remove(k.key())
 	}
 	return err
 }

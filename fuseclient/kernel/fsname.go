@@ -135,7 +135,7 @@ func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 			f.fillEntry(&out.EntryOut, &a.Attr, life)
 		}
 	}
-	f.open(ino, in.Flags, &out.OpenOut)
+	f.open(h, ino, in.Flags, &out.OpenOut)
 	return fuse.OK
 }
 
@@ -144,7 +144,7 @@ func (f *fileSystem) Tmpfile(_ <-chan struct{}, in *fuse.CreateIn, out *fuse.Cre
 	op := &meta.Make{Mode: in.Mode&meta.ModePerm | meta.ModeRegular | meta.MakeUnnamed}
 	st := f.makeEntry(&in.InHeader, f.inherit(op, in.Umask), &out.EntryOut)
 	if st.Ok() {
-		f.open(meta.Ino(out.Ino), in.Flags, &out.OpenOut)
+		f.open(&in.InHeader, meta.Ino(out.Ino), in.Flags, &out.OpenOut)
 	}
 	return st
 }

@@ -25,13 +25,19 @@ import (
 // Hold keeps the way to a directory.
 type Hold struct {
 	c      *conn
+	label  string
 	way    []*held
 	spares bool // it keeps epochs from being told
 	once   sync.Once
 	told   chan struct{} // see Release
 }
 
-func newHold(c *conn) *Hold { return &Hold{c: c, told: make(chan struct{})} }
+func newHold(c *conn, label string) *Hold {
+	return &Hold{c: c, label: label, told: make(chan struct{})}
+}
+
+// Label returns what HoldAs was given.
+func (h *Hold) Label() string { return h.label }
 
 // held is a name that stands. Its fields but attr are guarded by holds.mu.
 type held struct {
@@ -52,8 +58,10 @@ type holds struct {
 	lone bool          // the Backend was told of LoneNames
 	some atomic.Bool   // names is not empty
 
-	mu    sync.Mutex // guards names and what they hold; a leaf
-	names map[spot]*held
+	mu     sync.Mutex // guards names and what they hold; a leaf
+	names  map[spot]*held
+	active map[*Hold]bool
+	saved  *saved
 
 	// epochs guards spare, and is held for reading while an epoch is told, which
 	// takes 250 ms at most: nothing is mounted inside before the last is over.
@@ -69,7 +77,7 @@ const heldLife = time.Second
 const longestLife = 10 * time.Second
 
 func newHolds() *holds {
-	h := &holds{turn: make(chan struct{}, 1), names: map[spot]*held{}}
+	h := &holds{turn: make(chan struct{}, 1), names: map[spot]*held{}, active: map[*Hold]bool{}}
 	h.turn <- struct{}{}
 	return h
 }
@@ -79,6 +87,11 @@ func newHolds() *holds {
 // the directory. It must be looked up once more before that, for what the kernel knew
 // of names is dropped. errs.Stale: the names lead elsewhere; dir 0 is any.
 func (m *Mount) Hold(ctx context.Context, names []string, dir meta.Ino) (*Hold, error) {
+	return m.HoldAs(ctx, "", names, dir)
+}
+
+// HoldAs is Hold with a label by which the next daemon recognises it.
+func (m *Mount) HoldAs(ctx context.Context, label string, names []string, dir meta.Ino) (*Hold, error) {
 	const op = "kernel.hold"
 	c := m.conn
 	select {
@@ -90,7 +103,7 @@ func (m *Mount) Hold(ctx context.Context, names []string, dir meta.Ino) (*Hold, 
 	if c.isDead() {
 		return nil, errs.E(op, errs.Expired, "the mount has ended", nil)
 	}
-	h := newHold(c)
+	h := newHold(c, label)
 	call := NewCall(ctx.Done(), 0)
 	err := h.take(call, names, dir)
 	if err == nil {
@@ -109,21 +122,23 @@ func (m *Mount) Hold(ctx context.Context, names []string, dir meta.Ino) (*Hold, 
 // holdStanding is Hold where something is mounted already. It waits for no turn, for
 // an invalidation may wait for it.
 func (c *conn) holdStanding(call *Call, names []string) (*Hold, error) {
-	h := newHold(c)
+	h := newHold(c, "")
 	if err := h.take(call, names, 0); err != nil {
 		h.drop()
 		return nil, err
 	}
 	h.spare()
-	c.note(func() {
-		select {
-		case <-c.holds.turn:
-			c.tellLone()
-			c.holds.turn <- struct{}{}
-		case <-c.gone:
-		}
-	})
+	c.note(c.tellLoneInTurn)
 	return h, nil
+}
+
+func (c *conn) tellLoneInTurn() {
+	select {
+	case <-c.holds.turn:
+		c.tellLone()
+		c.holds.turn <- struct{}{}
+	case <-c.gone:
+	}
 }
 
 // take finds the directories and holds their names.
@@ -190,6 +205,8 @@ func (h *Hold) drop() (free []spot) {
 	}
 	t.some.Store(len(t.names) > 0)
 	h.way = nil
+	delete(t.active, h)
+	t.saveLocked()
 	t.mu.Unlock()
 	if h.spares {
 		t.epochs.Lock()
@@ -202,6 +219,10 @@ func (h *Hold) drop() (free []spot) {
 // spare keeps epochs from being told from now on.
 func (h *Hold) spare() {
 	t := h.c.holds
+	t.mu.Lock()
+	t.active[h] = true
+	t.saveLocked()
+	t.mu.Unlock()
 	t.epochs.Lock()
 	defer t.epochs.Unlock()
 	t.spare++
@@ -282,5 +303,8 @@ func (t *holds) moved(from, to spot, exchange bool) {
 	if b != nil && exchange {
 		b.at = from
 		t.names[from] = b
+	}
+	if a != nil || b != nil {
+		t.saveLocked()
 	}
 }

@@ -60,6 +60,7 @@ import (
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/internal/obs"
 	"agentdrive/metaserver/meta"
 )
@@ -130,6 +131,9 @@ type Config struct {
 	// Metrics receives counters and latencies of requests; nil: they are
 	// kept for Stats alone. Mounts that share a registry share them.
 	Metrics *obs.Registry
+
+	// Holder keeps the connection for the next daemon: see TakeOver. It may be nil.
+	Holder *holder.Scope
 
 	// Helper mounts through fusermount3 even where mount(2) is allowed.
 	Helper bool

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/internal/fusemount"
-	"agentdrive/fuseclient/internal/transport"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fusetransport"
 	"agentdrive/metaserver/meta"
 )
 
@@ -28,6 +28,8 @@ type Mount struct {
 	inside bool   // made within another user namespace
 	proto  Protocol
 	done   chan struct{} // closed when all is given back
+
+	inheritedHolds []*Hold
 }
 
 // Protocol is what the kernel offered at INIT.
@@ -65,34 +67,47 @@ func New(b Backend, cfg Config) (*Mount, error) {
 
 // serve speaks INIT and starts the workers; it takes fd over.
 func (m *Mount) serve(b Backend, fd int) error {
-	dev, err := transport.New(fd, transport.Config{
-		MaxWrite: m.cfg.MaxWrite, IdleReaders: m.cfg.IdleReaders, Sparing: m.cfg.Sparing, Spin: m.cfg.Spin, Log: m.log,
-	})
+	dev, err := fusetransport.New(fd, m.transportConfig())
 	if err != nil {
 		return err
 	}
+	if err := m.init(m.newConn(dev, b)); err != nil {
+		return errors.Join(err, dev.Close())
+	}
+	m.conn.probeEpoch()
+	m.attach(b)
+	m.start()
+	return nil
+}
+
+func (m *Mount) transportConfig() fusetransport.Config {
+	return fusetransport.Config{MaxWrite: m.cfg.MaxWrite, IdleReaders: m.cfg.IdleReaders, Sparing: m.cfg.Sparing, Spin: m.cfg.Spin, Log: m.log}
+}
+
+func (m *Mount) newConn(dev *fusetransport.Conn, b Backend) *fileSystem {
 	m.conn = newConn(dev, b, m.cfg)
 	m.conn.noDevices = m.loose
 	m.conn.self = self{dev: m.dev, barred: m.inside}
 	if !m.loose {
 		m.conn.self.dir = m.cfg.Dir
 	}
-	fs := &fileSystem{RawFileSystem: fuse.NewDefaultRawFileSystem(), backend: b, conn: m.conn, acl: m.cfg.ACL, locks: m.cfg.Locks}
-	if err := m.init(fs); err != nil {
-		return errors.Join(err, dev.Close())
-	}
-	m.conn.probeEpoch()
+	return &fileSystem{RawFileSystem: fuse.NewDefaultRawFileSystem(), backend: b, conn: m.conn, acl: m.cfg.ACL, locks: m.cfg.Locks}
+}
+
+func (m *Mount) attach(b Backend) {
 	m.conn.directMaps = m.proto.Flags&fuse.CAP_DIRECT_IO_ALLOW_MMAP != 0
 	m.conn.directWrites = m.cfg.Mode == meta.AppendOnly || !m.cfg.CachedWrites && m.conn.directMaps
 	b.Attach(m.conn)
-	dev.Start(m.conn)
+}
+
+func (m *Mount) start() {
+	m.conn.dev.Start(m.conn)
 	go func() {
 		if err := m.conn.settle(); err != nil {
 			m.log.Error("fuse: closing the device", "err", err)
 		}
 		close(m.done)
 	}()
-	return nil
 }
 
 func (m *Mount) protocolOptions() *fuse.MountOptions {
@@ -134,12 +149,25 @@ func (m *Mount) init(fs *fileSystem) error {
 	if err != nil {
 		return errs.E(op, errs.IO, "no first request", err)
 	}
+	reply, err := m.negotiate(fs, buf)
+	if err != nil {
+		return err
+	}
+	if !m.conn.dev.WriteInit(reply) {
+		return errs.E(op, errs.IO, "kernel refused the answer", nil)
+	}
+	return m.keep(buf)
+}
+
+// negotiate sets the protocol server up from the INIT request, and returns the reply.
+func (m *Mount) negotiate(fs *fileSystem, buf []byte) ([]byte, error) {
+	const op = "kernel.init"
 	if len(buf) < inHeaderBytes+16 {
-		return errs.E(op, errs.IO, "first request too short", nil)
+		return nil, errs.E(op, errs.IO, "first request too short", nil)
 	}
 	h := parseHeader(buf)
 	if h.op != opInit {
-		return errs.E(op, errs.IO, fmt.Sprintf("first request is %d", h.op), nil)
+		return nil, errs.E(op, errs.IO, fmt.Sprintf("first request is %d", h.op), nil)
 	}
 	m.proto = Protocol{
 		Major: uint32(uint32At(buf, inHeaderBytes)),
@@ -159,12 +187,9 @@ func (m *Mount) init(fs *fileSystem) error {
 	out := make([]byte, replyRoom(h.op, buf))
 	w, st := m.conn.ps.HandleRequest([][]byte{buf}, [][]byte{out})
 	if !st.Ok() || w < outHeaderBytes || uint32At(out, 4) != 0 {
-		return errs.E(op, errs.Unsupported, fmt.Sprintf("protocol %d.%d of this kernel", m.proto.Major, m.proto.Minor), nil)
+		return nil, errs.E(op, errs.Unsupported, fmt.Sprintf("protocol %d.%d of this kernel", m.proto.Major, m.proto.Minor), nil)
 	}
-	if !m.conn.dev.WriteInit(out[:w]) {
-		return errs.E(op, errs.IO, "kernel refused the answer", nil)
-	}
-	return nil
+	return out[:w], nil
 }
 
 // Protocol tells what the kernel offered.

@@ -3,6 +3,8 @@ package kernel
 import (
 	"maps"
 	"sync"
+
+	"agentdrive/internal/shmstore"
 )
 
 // node counts what the kernel holds of an inode.
@@ -18,6 +20,10 @@ type node struct {
 	db       dbKind
 	told     audience
 	view     view
+
+	saved     shmstore.Ref
+	given     moment // of the last entry reply
+	inherited bool   // from the previous daemon, which may have counted too many lookups
 }
 
 // nodes is the table of inodes known to the kernel, by node id.
@@ -27,6 +33,8 @@ type nodes struct {
 	dirs map[uint64]uint64 // directories by place
 	most int               // of m, since it was made
 	root node              // which no reply gives, and nothing counts
+
+	saved *saved
 }
 
 func (t *nodes) change(id uint64, f func(*node)) {
@@ -37,7 +45,7 @@ func (t *nodes) change(id uint64, f func(*node)) {
 		n = &node{}
 	}
 	place := n.place
-	f(n)
+	t.apply(id, n, f)
 	gone := n.lookups == 0 && n.opens == 0
 	if n.dir && (gone || n.place != place) && t.dirs[place] == id {
 		delete(t.dirs, place)
@@ -50,6 +58,15 @@ func (t *nodes) change(id uint64, f func(*node)) {
 		t.dirs[n.place] = id
 	}
 	t.m[id] = n
+}
+
+// apply changes a node, and its record for the next daemon.
+func (t *nodes) apply(id uint64, n *node, f func(*node)) {
+	lookups, flags := n.savedState()
+	f(n)
+	if newLookups, newFlags := n.savedState(); newLookups != lookups || newFlags != flags {
+		t.saved.node(id, n)
+	}
 }
 
 // someFiles returns up to n nodes that are not directories.
@@ -93,6 +110,9 @@ func (t *nodes) add(g gift) {
 		t.change(r.node, func(n *node) {
 			n.lookups++
 			n.dir = r.dir
+			if n.inherited {
+				n.given = thisMoment()
+			}
 			if r.place == 0 || r.place == n.place {
 				return
 			}
@@ -169,7 +189,7 @@ func (t *nodes) update(id uint64, f func(*node)) node {
 	if n == nil {
 		return node{}
 	}
-	f(n)
+	t.apply(id, n, f)
 	return *n
 }
 

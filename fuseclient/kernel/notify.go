@@ -221,6 +221,9 @@ func (c *conn) invalInode(ino meta.Ino, pages *span) {
 	node := c.node(ino)
 	msg := invalInodeMessage(node, pages)
 	for pause := firstPause; !c.tell(msg) && c.nodes.lookups(node) > 0; pause = min(2*pause, lastPause) {
+		if pause == lastPause {
+			c.dropUnknown(node)
+		}
 		t := time.NewTimer(pause)
 		select {
 		case <-t.C:
@@ -245,6 +248,7 @@ const (
 func (c *conn) newEpoch() {
 	if !c.hasEpoch {
 		c.log.Warn("fuse: this kernel cannot invalidate all names at once; they expire by timeout")
+		c.outlive()
 		return
 	}
 	c.lookInside()

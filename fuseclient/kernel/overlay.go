@@ -14,7 +14,9 @@ import (
 // noteOverlay follows a RENAME_WHITEOUT, which overlayfs tries while it is being mounted.
 func (c *conn) noteOverlay() {
 	end := time.Now().Add(longestLife)
-	c.namesEnd.CompareAndSwap(nil, &end)
+	if c.namesEnd.CompareAndSwap(nil, &end) {
+		c.saved.put(savedKey{kind: savedOverlay}, 0)
+	}
 }
 
 // expireNames takes names and epochs out of an order if the mount has an overlay, and

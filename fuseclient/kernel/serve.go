@@ -14,14 +14,14 @@ import (
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/blockbuf"
-	"agentdrive/fuseclient/internal/transport"
+	"agentdrive/internal/fusetransport"
 	"agentdrive/metaserver/meta"
 )
 
 // request is one request taken off the device.
 type request struct {
 	header
-	to     transport.Replier
+	to     fusetransport.Replier
 	in     [][]byte        // the message: header and, for WRITE, data
 	pooled *[smallBuf]byte // buffer behind in[0] to give back, or nil
 	cancel chan struct{}   // closed: nobody waits any longer
@@ -31,6 +31,7 @@ type request struct {
 	start  time.Time
 
 	writeback bool // a WRITE of dirty pages
+	counted   bool // the previous daemon has counted the handle that it opens
 
 	// Guarded by conn.mu.
 	canceled bool
@@ -44,14 +45,14 @@ type request struct {
 // a request that cannot be parked.
 func (r *request) takesSlot() bool { return r.op != opSetLockWait && r.to.Deferrable() }
 
-// Origin implements transport.Job. Large requests run in parallel.
+// Origin implements fusetransport.Job. Large requests run in parallel.
 func (r *request) Origin() (thread uint32, quick bool) {
 	return r.pid, r.op != opRead && r.op != opWrite || uint32At(r.in[0], writeSizeAt) <= 128<<10 // READ has its size at the same offset
 }
 
-// conn runs the requests of one FUSE connection. It implements transport.Handler.
+// conn runs the requests of one FUSE connection. It implements fusetransport.Handler.
 type conn struct {
-	dev       *transport.Conn
+	dev       *fusetransport.Conn
 	ps        *fuse.ProtocolServer
 	backend   Backend
 	root      meta.Ino
@@ -67,7 +68,7 @@ type conn struct {
 	led       *ledger
 	locks     owners
 	guards    dbGuards
-	handles   atomic.Uint64 // the last one given
+	saved     *saved
 	stats     *connStats
 	epochs    epochs
 	holds     *holds
@@ -102,7 +103,7 @@ const smallBuf = 4096 + 512
 
 var smallBufs = sync.Pool{New: func() any { return new([smallBuf]byte) }}
 
-func newConn(dev *transport.Conn, b Backend, cfg Config) *conn {
+func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 	c := &conn{
 		dev: dev, backend: b, root: cfg.Root, ids: ids{cfg.RootUID, cfg.RootGID}, log: cfg.Logger,
 		maxRunning: cfg.MaxRunning,
@@ -111,7 +112,6 @@ func newConn(dev *transport.Conn, b Backend, cfg Config) *conn {
 		calls:       make(map[uint64]*request), standIns: newStandIns(), guards: dbGuards{files: map[meta.Ino]*dbGuard{}},
 		probes: map[uint32]bool{}, probing: make(chan struct{}, maxProbes), resizes: resizes{m: map[meta.Ino]chan struct{}{}},
 	}
-	c.handles.Store(uint64(time.Now().UnixNano()) * handleStep) // above those of a process before this one
 	return c
 }
 
@@ -131,8 +131,8 @@ func (c *conn) node(ino meta.Ino) uint64 {
 	return uint64(ino)
 }
 
-// Accept implements transport.Handler.
-func (c *conn) Accept(msg []byte, to transport.Replier) transport.Job {
+// Accept implements fusetransport.Handler.
+func (c *conn) Accept(msg []byte, to fusetransport.Replier) fusetransport.Job {
 	if len(msg) < inHeaderBytes {
 		c.log.Error("fuse: short request", "bytes", len(msg))
 		return nil
@@ -156,7 +156,7 @@ func (c *conn) Accept(msg []byte, to transport.Replier) transport.Job {
 	return nil
 }
 
-// Run implements transport.Job. It goes on with parked requests while there are any.
+// Run implements fusetransport.Job. It goes on with parked requests while there are any.
 func (r *request) Run() {
 	c := r.call.conn
 	for req := r; req != nil; req = c.finish(req) {
@@ -164,7 +164,7 @@ func (r *request) Run() {
 	}
 }
 
-// Nodes implements transport.Handler.
+// Nodes implements fusetransport.Handler.
 func (c *conn) Nodes() []uint64 {
 	const each = 16
 	nodes := []uint64{rootNode}
@@ -181,7 +181,7 @@ func (c *conn) Nodes() []uint64 {
 // takeRequest copies a message out of the read buffer, so that a waiting
 // request holds no more memory than it needs. The data of a WRITE gets a
 // buffer of its own: it is handed to the Backend for good.
-func (c *conn) takeRequest(h header, to transport.Replier, msg []byte) *request {
+func (c *conn) takeRequest(h header, to fusetransport.Replier, msg []byte) *request {
 	req := &request{header: h, to: to, cancel: make(chan struct{}), start: time.Now()}
 	req.call = Call{
 		cancel: req.cancel, unique: h.unique &^ resent, led: c.led, counts: c.stats.op(h.op),
@@ -295,6 +295,9 @@ func (c *conn) run(req *request) {
 		req.to.Send(c.standIns.sendBack(req.header))
 		return
 	}
+	if req.unique&resent != 0 && c.saved != nil && c.redelivered(req) {
+		return
+	}
 	n, st := c.ps.HandleRequest(req.in, [][]byte{out})
 	reply := out[:n]
 	if n == 0 {
@@ -312,6 +315,12 @@ func (c *conn) run(req *request) {
 	}
 	g := parseGift(req.header, req.call.op, reply)
 	c.nodes.add(g)
+	if g.opened != 0 {
+		c.saved.put(handleKey(handleOf(req.unique)), g.opened)
+		if req.counted {
+			c.takeBack(gift{opened: g.opened})
+		}
+	}
 	c.markDatabases(&req.call)
 	if g.opened != 0 && uint32At(req.in[0], inHeaderBytes)&syscall.O_ACCMODE == syscall.O_RDWR { // the flags of OPEN and CREATE
 		c.nodes.update(g.opened, func(n *node) { n.mappable = true })
@@ -323,6 +332,7 @@ func (c *conn) run(req *request) {
 	}
 	c.outdated.flush(c.forgetAttrs)
 	if !req.to.Send(reply) {
+		c.saved.remove(handleKey(handleOf(req.unique)))
 		c.takeBack(g)
 	}
 }
@@ -370,6 +380,9 @@ func (c *conn) forget(node, n uint64) {
 	} else if n = c.nodes.forget(node, n); n > 0 {
 		c.backend.Forget(c.ino(node), n)
 	}
+	if c.saved != nil && c.nodes.get(node).inherited {
+		c.verifyLater(node)
+	}
 }
 
 func (c *conn) isDead() bool {
@@ -378,7 +391,7 @@ func (c *conn) isDead() bool {
 	return c.dead
 }
 
-// Ended implements transport.Handler. It lets every request go.
+// Ended implements fusetransport.Handler. It lets every request go.
 func (c *conn) Ended(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -421,6 +434,9 @@ func (c *conn) settle() error {
 		if n.lookups > n.lent {
 			c.backend.Forget(c.ino(id), n.lookups-n.lent)
 		}
+	}
+	if c.saved != nil {
+		return errors.Join(c.dev.Close(), c.saved.store.Close())
 	}
 	return c.dev.Close()
 }

@@ -29,7 +29,7 @@ func (f *fileSystem) markRunning(in *fuse.OpenIn, fh uint64) {
 		return
 	}
 	l := execLock(f.ino(in.NodeId), fh, meta.LockShared)
-	f.conn.locks.add(lockOwner{l.Ino, false, l.Owner}, fh)
+	f.conn.addLockOwner(lockOwner{l.Ino, false, l.Owner}, fh)
 	_, _, _ = do[*meta.EmptyResult](f, &in.InHeader, &meta.SetLock{Lock: l})
 }
 

@@ -88,7 +88,10 @@ func (v *view) give(a *meta.Attr) {
 	if size := sizeOf(a); v.followed() {
 		v.limit(size)
 	} else {
-		*v = view{size: size, ctime: a.Ctime, floor: size, access: accessOf(a)}
+		*v = view{size: size, ctime: a.Ctime, floor: size, access: accessOf(a), read: v.read, padded: v.padded}
+		if v.read { // opened under a previous daemon: the kernel's size is unknown
+			v.floor = 0
+		}
 	}
 	v.linked = v.linked || a.Nlink > 1 && !a.IsDir()
 }

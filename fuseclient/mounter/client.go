@@ -8,6 +8,7 @@ import (
 	"agentdrive/internal/background"
 	"agentdrive/internal/ctl"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/internal/lockfile"
 	"agentdrive/internal/obs"
 )
@@ -125,6 +126,15 @@ func (c *Client) Stop(ctx context.Context, discard bool) error {
 		return err
 	}
 	return l.Close()
+}
+
+// Restart replaces the daemon by one that runs program; its mounts go on. It reports
+// false if no daemon runs.
+func (c *Client) Restart(ctx context.Context, program string) (bool, error) {
+	if runs, err := c.Runs(ctx); err != nil || !runs {
+		return false, err
+	}
+	return true, holder.RequestRestart(ctx, file(c.Dir, "sock"), file(c.Dir, "lock"), program)
 }
 
 // lookEvery is the pause between looks at a daemon that begins or ends.

@@ -15,6 +15,7 @@ import (
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/ctl"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/internal/lockfile"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
@@ -36,6 +37,8 @@ type Config struct {
 	// Inside makes file systems within the sandboxes' user namespaces even
 	// where the kernel could map the ids of mounts: as before Linux 6.12.
 	Inside bool
+	// Holder keeps the mounts for the next daemon, and has those of the previous one. It may be nil.
+	Holder *holder.Link
 }
 
 // abortWait bounds the wait for mounts to end once their data is given up.
@@ -70,7 +73,7 @@ type box struct {
 // Serve runs the daemon until ctx ends or it is told to stop. ready is called
 // once it answers. errs.Locked: another one runs.
 func Serve(ctx context.Context, cfg Config, ready func()) error {
-	lock, err := lockfile.Try(file(cfg.Dir, "lock"))
+	lock, err := cfg.Holder.Scope("daemon").Lock(func() (*lockfile.Lock, error) { return lockfile.Try(file(cfg.Dir, "lock")) })
 	if err != nil {
 		return err
 	}
@@ -88,6 +91,9 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	}
 	d.life, d.giveUp = context.WithCancel(context.Background())
 	defer d.giveUp()
+	if err := d.takeOver(ctx); err != nil {
+		return errors.Join(err, link.Close())
+	}
 	warm := make(chan struct{})
 	go func() {
 		defer close(warm)
@@ -104,6 +110,7 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	if err != nil {
 		return errors.Join(err, link.Close())
 	}
+	cfg.Holder.Ready()
 	ready()
 	select {
 	case <-d.ended:
@@ -142,6 +149,12 @@ func (d *daemon) handle(ctx context.Context, op string, args json.RawMessage) (a
 		return nil, do(ctx, p)
 	case "ping":
 		return nil, nil
+	case "restart":
+		program, err := decode[string](args)
+		if err != nil {
+			return nil, err
+		}
+		return nil, d.restart(ctx, program)
 	case "list":
 		return d.list(), nil
 	case "metrics":

@@ -44,7 +44,7 @@ type placing struct {
 func (d *daemon) place(ctx context.Context, b *box, space *nsmount.Space, t placing, p nsmount.Place) error {
 	var s *stand
 	p.Hold = func(ctx context.Context, spot nsmount.Spot) (err error) {
-		s, err = d.hold(ctx, b, t.m, spot)
+		s, err = d.hold(ctx, b, t, spot)
 		return err
 	}
 	err := space.Attach(ctx, t.tree, p)
@@ -91,7 +91,7 @@ func (d *daemon) cover(ctx context.Context, b *box, space *nsmount.Space, m *mou
 	return nil
 }
 
-func (d *daemon) hold(ctx context.Context, b *box, m *mount, p nsmount.Spot) (*stand, error) {
+func (d *daemon) hold(ctx context.Context, b *box, t placing, p nsmount.Spot) (*stand, error) {
 	d.mu.Lock()
 	var outer *mount
 	for _, o := range b.mounts {
@@ -103,11 +103,11 @@ func (d *daemon) hold(ctx context.Context, b *box, m *mount, p nsmount.Spot) (*s
 	if outer == nil {
 		return nil, errs.E("drive.mount", errs.Invalid, "the enclosing drive is being unmounted", nil)
 	}
-	h, err := outer.tree.Hold(ctx, p.Names, meta.Ino(p.Ino))
+	h, err := outer.tree.HoldAs(ctx, t.at, p.Names, meta.Ino(p.Ino))
 	if err != nil {
 		return nil, err
 	}
-	return &stand{outer: outer, hold: h, m: m}, nil
+	return &stand{outer: outer, hold: h, m: t.m}, nil
 }
 
 // release lets the place go, and waits until the kernel asks the drive again, or ctx

@@ -2,6 +2,7 @@ package mounter
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/metaserver/meta"
 )
 
@@ -25,6 +27,7 @@ type mount struct {
 	client *fuseclient.Client
 	tree   *kernel.Detached
 	over   chan struct{} // closed when the session has ended
+	held   *holder.Scope
 
 	lossReported bool // guarded by the sandbox's turn
 }
@@ -37,14 +40,20 @@ func (d *daemon) serves(device string) bool {
 	return d.serving[device]
 }
 
-// take waits for the turn to change a sandbox's mounts; done gives it back.
-func (d *daemon) take(ctx context.Context, sandbox string) (b *box, done func(), err error) {
-	d.mu.Lock()
-	if b = d.boxes[sandbox]; b == nil {
+func (d *daemon) boxLocked(sandbox string) *box {
+	b := d.boxes[sandbox]
+	if b == nil {
 		b = &box{turn: make(chan struct{}, 1), mounts: map[string]*mount{}, stands: map[string]*stand{}}
 		b.turn <- struct{}{}
 		d.boxes[sandbox] = b
 	}
+	return b
+}
+
+// take waits for the turn to change a sandbox's mounts; done gives it back.
+func (d *daemon) take(ctx context.Context, sandbox string) (b *box, done func(), err error) {
+	d.mu.Lock()
+	b = d.boxLocked(sandbox)
 	d.mu.Unlock()
 	select {
 	case <-b.turn:
@@ -117,24 +126,36 @@ func (d *daemon) mount(ctx context.Context, r Request) (err error) {
 }
 
 // open opens the session and the tree that shows it.
-func (d *daemon) open(ctx context.Context, r Request, space *nsmount.Space) (*mount, error) {
-	log := d.cfg.Log.With("sandbox", r.Sandbox)
-	client, err := openOrMake(ctx, fuseclient.Config{
-		Link: d.link, Token: r.Token, Drive: r.Drive, Path: r.Path, Mode: r.Mode, Dir: r.label(), Meter: d.meter, Log: log,
-		Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")},
-	})
-	if err != nil {
+func (d *daemon) open(ctx context.Context, r Request, space *nsmount.Space) (_ *mount, err error) {
+	m := &mount{Mount: r.Mount, space: space.ID(), over: make(chan struct{}), held: d.cfg.Holder.Scope(mountScope + rand.Text())}
+	defer func() {
+		if err != nil {
+			m.held.Drop("")
+		}
+	}()
+	if m.client, err = openOrMake(ctx, d.clientConfig(m, r.Token)); err != nil {
 		return nil, err
 	}
-	m := &mount{Mount: r.Mount, space: space.ID(), client: client, over: make(chan struct{})}
-	m.tree, err = kernel.NewDetached(client, kernel.Config{
-		Dir: r.label(), Root: client.Root().Ino, Source: "agentdrive:" + r.Drive, Mode: r.Mode, AllowOther: true,
-		RootUID: r.UID, RootGID: r.GID, Logger: log, Metrics: d.cfg.Metrics, Locks: true, Sparing: true, Spin: kernel.DefaultSpin,
-	}, kernel.Users{Namespace: space.Users(), Inside: d.cfg.Inside})
+	m.tree, err = kernel.NewDetached(m.client, d.kernelConfig(m), kernel.Users{Namespace: space.Users(), Inside: d.cfg.Inside})
 	if err != nil {
-		return nil, errors.Join(err, closeUnused(client))
+		return nil, errors.Join(err, closeUnused(m.client))
 	}
 	return m, nil
+}
+
+func (d *daemon) clientConfig(m *mount, token string) fuseclient.Config {
+	return fuseclient.Config{
+		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, Dir: m.label(), Meter: d.meter,
+		Log: d.cfg.Log.With("sandbox", m.Sandbox), Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")}, Holder: m.held,
+	}
+}
+
+func (d *daemon) kernelConfig(m *mount) kernel.Config {
+	return kernel.Config{
+		Dir: m.label(), Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
+		RootUID: m.UID, RootGID: m.GID, Logger: d.cfg.Log.With("sandbox", m.Sandbox), Metrics: d.cfg.Metrics,
+		Locks: true, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.held,
+	}
 }
 
 // openOrMake opens a session whose subtree is made when it is missing. Who wants to
@@ -147,7 +168,8 @@ func openOrMake(ctx context.Context, cfg fuseclient.Config) (*fuseclient.Client,
 		return client, missing
 	}
 	maker := cfg
-	maker.Mode, maker.CreatePath = meta.ReadWrite, true
+	maker.Mode, maker.CreatePath, maker.Holder = meta.ReadWrite, true, nil
+	cfg.Holder.Drop("")
 	made, err := fuseclient.Open(ctx, maker)
 	switch {
 	case errs.Is(err, errs.Refused):
@@ -163,6 +185,7 @@ func openOrMake(ctx context.Context, cfg fuseclient.Config) (*fuseclient.Client,
 
 // discard ends a mount that nobody has used.
 func (m *mount) discard() error {
+	defer m.held.Drop("")
 	return errors.Join(m.tree.Abort(), m.tree.Drop(), closeUnused(m.client))
 }
 
@@ -197,7 +220,9 @@ func (d *daemon) add(b *box, m *mount) error {
 	}
 	if old := b.mounts[m.At]; old != nil {
 		b.leaving = append(b.leaving, old)
+		d.save(old, true)
 	}
+	d.save(m, false)
 	b.mounts[m.At] = m
 	d.serving[m.tree.Device()] = true
 	return nil
@@ -210,6 +235,7 @@ func (d *daemon) leave(b *box, m *mount) {
 	if b.mounts[m.At] == m {
 		delete(b.mounts, m.At)
 		b.leaving = append(b.leaving, m)
+		d.save(m, true)
 	}
 }
 
@@ -248,6 +274,7 @@ func (d *daemon) finish(b *box, m *mount) {
 	d.mu.Lock()
 	b.leaving = slices.DeleteFunc(b.leaving, func(o *mount) bool { return o == m })
 	d.mu.Unlock()
+	m.held.Drop("")
 	close(m.over)
 }
 

@@ -5,8 +5,9 @@
 // A record is appended before its reply is written, or before its operation is
 // sent. It carries the number of the kernel's request (bit 63 cleared: RESEND
 // sets it) and the result, so that a request which is delivered again gets the
-// same answer and is not executed twice. DESIGN.md has the format and the
-// argument.
+// same answer and is not executed twice.
+//
+// Deprecated: mounts no longer use it; see fuseclient.Config.Holder.
 package ring
 
 import (

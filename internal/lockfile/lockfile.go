@@ -55,6 +55,12 @@ func Try(path string) (*Lock, error) {
 	return l, nil
 }
 
+// Adopt takes over a locked file that another process has handed down.
+func Adopt(f *os.File) (*Lock, error) {
+	l := &Lock{f: f}
+	return l, l.writePid()
+}
+
 // Wait is Try that waits until the lock is free or ctx ends (errs.Timeout).
 func Wait(ctx context.Context, path string) (*Lock, error) {
 	tick := time.NewTicker(retryEvery)

@@ -8,18 +8,21 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"syscall"
 	"time"
 
 	"agentdrive/internal/ctl"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/internal/lockfile"
 	"agentdrive/volumes"
 )
 
 // Operations of the control socket.
 const (
-	opCheck  = "check"
-	opDetach = "detach" // result: the "unclean" of Host.Detach
+	opCheck   = "check"
+	opRestart = "restart" // see holder.RequestRestart
+	opDetach  = "detach"  // result: the "unclean" of Host.Detach
 )
 
 const (
@@ -38,8 +41,9 @@ type frontend interface {
 
 // daemon serves one attachment.
 type daemon struct {
-	disk *volumes.Disk
-	log  *slog.Logger
+	disk   *volumes.Disk
+	log    *slog.Logger
+	holder *holder.Link
 
 	mu       sync.Mutex // serializes growing and detaching; held across I/O
 	frontend frontend   // nil once detached
@@ -56,11 +60,15 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	if r.Socket == "" && os.Geteuid() != 0 {
 		return errs.E("", errs.Permission, "attaching a volume needs root", nil).WithHint("run as root, or use `agentdrive volume serve`")
 	}
-	lock, err := h.lock(ctx, r)
+	held := h.Holder.Scope("volume")
+	lock, err := held.Lock(func() (*lockfile.Lock, error) { return h.lock(ctx, r) })
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
+	if h.Holder.Inherited() {
+		return h.takeOver(ctx, r, log)
+	}
 	if err := h.cleanUp(ctx, r.Ref); err != nil {
 		return err
 	}
@@ -68,26 +76,23 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 		return err
 	}
 	a := Attachment{Request: r, Pid: os.Getpid(), Token: volumes.NewToken()}
+	if h.Holder != nil {
+		a.Group = syscall.Getpgrp()
+	}
 	if err := h.save(a); err != nil {
 		return err
 	}
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	defer func() {
-		ctx, cancel := context.WithTimeout(serving, forceTimeout)
-		defer cancel()
-		if cleanErr := h.cleanUp(ctx, r.Ref); err == nil {
-			err = cleanErr
-		}
-	}()
-	d := &daemon{log: log, detached: make(chan struct{})}
-	if d.disk, err = h.Catalog.Open(ctx, r.Ref, a.openOptions()); err != nil {
+	defer func() { err = cmp.Or(err, h.finish(serving, r.Ref)) }()
+	d := &daemon{log: log, holder: h.Holder, detached: make(chan struct{})}
+	if d.disk, err = h.open(ctx, a); err != nil {
 		return err
 	}
 	if r.Socket != "" {
 		d.frontend, err = startExport(serving, d.disk, r, log)
 	} else {
-		d.frontend, a.Device, err = startLoop(serving, d.disk, r, h.file(r.Ref, ".img"), log)
+		d.frontend, a.Device, err = startLoop(serving, d.disk, r, &loop{image: h.file(r.Ref, ".img"), held: held}, log)
 	}
 	if err == nil {
 		err = h.save(a)
@@ -101,8 +106,21 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	}
 	defer control.Close()
 	go d.followSize(serving)
+	h.Holder.Ready()
 	ready(a)
 	return d.wait(ctx)
+}
+
+func (h *Host) open(ctx context.Context, a Attachment) (*volumes.Disk, error) {
+	o := a.openOptions()
+	o.Keeper = h.Holder.Scope("volume")
+	return h.Catalog.Open(ctx, a.Ref, o)
+}
+
+func (h *Host) finish(ctx context.Context, ref volumes.Ref) error {
+	ctx, cancel := context.WithTimeout(ctx, forceTimeout)
+	defer cancel()
+	return h.cleanUp(ctx, ref)
 }
 
 // lock takes the volume's lock on this host.
@@ -159,13 +177,15 @@ func (d *daemon) wait(ctx context.Context) error {
 	return d.closeErr
 }
 
-func (d *daemon) handle(_ context.Context, op string, _ json.RawMessage) (any, error) {
+func (d *daemon) handle(_ context.Context, op string, args json.RawMessage) (any, error) {
 	switch op {
 	case opCheck:
 		if err := d.disk.Err(); err != nil {
 			return nil, errs.E("", errs.IO, "", err).WithHint("detach the volume and attach it again")
 		}
 		return nil, nil
+	case opRestart:
+		return nil, d.restart(args)
 	case opDetach:
 		if err := d.detach(); err != nil || d.closeErr == nil {
 			return "", err

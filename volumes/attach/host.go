@@ -13,6 +13,7 @@
 package attach
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -29,6 +30,7 @@ import (
 	"agentdrive/internal/background"
 	"agentdrive/internal/ctl"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/internal/lockfile"
 	"agentdrive/metaserver/meta"
 	"agentdrive/volumes"
@@ -52,6 +54,8 @@ type Attachment struct {
 	Device string       `json:"device,omitempty"` // the loop device
 	Pid    int          `json:"pid"`              // of the daemon; 0 if it has died
 	Token  meta.TokenID `json:"token"`
+	// Group is the process group of the daemon and its holder, or 0 in the foreground.
+	Group int `json:"group,omitempty"`
 }
 
 // Host manages the volumes that are attached through one data directory.
@@ -63,6 +67,8 @@ type Host struct {
 	// Daemon starts a process that calls Serve. Attach appends one argument, the
 	// Request as JSON.
 	Daemon background.Spec
+	// Holder keeps what Serve has attached for the next daemon. It may be nil.
+	Holder *holder.Link
 }
 
 func (h *Host) file(ref volumes.Ref, suffix string) string {
@@ -94,7 +100,9 @@ func (h *Host) Get(ref volumes.Ref) (Attachment, error) {
 		return a, errs.E("volume", errs.Corrupt, h.file(ref, ".json"), err)
 	}
 	pid, held, err := lockfile.Held(h.file(ref, ".lock"))
-	if !held || pid != a.Pid {
+	if group, groupErr := syscall.Getpgid(pid); held && pid != 0 && groupErr == nil && group == a.Group {
+		a.Pid = pid // a successor may have taken over
+	} else if !held || pid != a.Pid {
 		a.Pid = 0
 	}
 	return a, err
@@ -141,7 +149,25 @@ func (h *Host) Attach(ctx context.Context, r Request) (Attachment, error) {
 
 // Check returns nil if the volume's daemon is serving and its disk has not failed.
 func (h *Host) Check(ctx context.Context, ref volumes.Ref) error {
-	return ctl.Call(ctx, h.file(ref, ".sock"), opCheck, nil, nil)
+	return h.call(ctx, ref, opCheck, nil)
+}
+
+// call waits for the next daemon if the holder is replacing one.
+func (h *Host) call(ctx context.Context, ref volumes.Ref, op string, result *string) error {
+	for deadline := time.Now().Add(forceTimeout); ; time.Sleep(10 * time.Millisecond) {
+		err := ctl.Call(ctx, h.file(ref, ".sock"), op, nil, &result)
+		if !errs.Is(err, errs.Unavailable) || time.Now().After(deadline) {
+			return err
+		}
+		if a, getErr := h.Get(ref); getErr != nil || a.Pid == 0 || a.Group == 0 {
+			return err
+		}
+	}
+}
+
+// Restart replaces a volume's daemon by one that runs program. The volume stays in use.
+func (h *Host) Restart(ctx context.Context, ref volumes.Ref, program string) error {
+	return holder.RequestRestart(ctx, h.file(ref, ".sock"), h.file(ref, ".lock"), program)
 }
 
 // DetachMode says what Detach does if a volume cannot be detached cleanly.
@@ -176,7 +202,7 @@ func (h *Host) Detach(ctx context.Context, ref volumes.Ref, mode DetachMode) (un
 	if unclean = "its daemon had died"; a.Pid != 0 {
 		call, cancel := step()
 		defer cancel()
-		if err := ctl.Call(call, h.file(ref, ".sock"), opDetach, nil, &unclean); err != nil {
+		if err := h.call(call, ref, opDetach, &unclean); err != nil {
 			if mode == Clean || mode == EvenIfBusy && !errs.Is(err, errs.Busy) {
 				return "", err
 			}
@@ -204,7 +230,7 @@ func (h *Host) Detach(ctx context.Context, ref volumes.Ref, mode DetachMode) (un
 func (h *Host) killDaemon(ref volumes.Ref) error {
 	a, err := h.Get(ref)
 	if err == nil && a.Pid != 0 {
-		err = syscall.Kill(a.Pid, syscall.SIGKILL)
+		err = syscall.Kill(cmp.Or(-a.Group, a.Pid), syscall.SIGKILL)
 	}
 	if errs.Is(err, errs.NotExist) || errors.Is(err, syscall.ESRCH) {
 		return nil

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/internal/procfs"
 	"agentdrive/volumes"
 	"agentdrive/volumes/internal/diskfile"
@@ -45,19 +46,19 @@ type loop struct {
 	file   *diskfile.File
 	image  string // where file is mounted
 	device string
+	held   *holder.Scope
 }
 
 // startLoop sets up a loop device, and the filesystem on it if r asks for one. After
 // an error the caller calls removeLoop.
-func startLoop(ctx context.Context, disk *volumes.Disk, r Request, image string, log *slog.Logger) (f frontend, device string, err error) {
-	l := &loop{image: image}
-	if l.file, err = diskfile.Mount(ctx, image, disk, log); err != nil {
+func startLoop(ctx context.Context, disk *volumes.Disk, r Request, l *loop, log *slog.Logger) (f frontend, device string, err error) {
+	if l.file, err = diskfile.Mount(ctx, l.image, disk, l.held, log); err != nil {
 		return nil, "", err
 	}
 	if err := l.loadSize(); err != nil {
 		return nil, "", err
 	}
-	args := []string{"--find", "--show", "--direct-io=on", image}
+	args := []string{"--find", "--show", "--direct-io=on", l.image}
 	if r.ReadOnly && r.Dir == "" { // a read-only mount still has to replay the journal
 		args = append(args, "--read-only")
 	}

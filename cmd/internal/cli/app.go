@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/trust"
 )
@@ -26,6 +27,7 @@ type App struct {
 	Terminal       bool     // Stderr is a terminal: show progress there
 
 	json bool
+	args []string // of this run
 }
 
 // Run executes args (without the program's name) and returns the exit code.
@@ -51,6 +53,10 @@ func (a *App) run(ctx context.Context, args []string) error {
 	if len(args) == 1 && args[0] == guestCommand().Name {
 		return runGuest(ctx, a, nil) // every sandbox would pay for building the command tree
 	}
+	if len(args) > 0 && args[0] == holder.Command {
+		return a.runHolder(args[1:])
+	}
+	a.args = args
 	c, in, err := a.parse(args)
 	if c == nil {
 		return err

@@ -14,6 +14,7 @@ import (
 	"agentdrive/cmd/internal/mountd"
 	"agentdrive/internal/background"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
@@ -44,7 +45,7 @@ func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 	if c.Servers, c.Proxy, err = route(in); err != nil {
 		return d, c, err
 	}
-	if err := mayMount(in, &c); err != nil {
+	if err := mayMount(in, &c); err != nil && !holder.Inherited() { // the holder has the token
 		return d, c, err
 	}
 	if c.Inotify && c.Mode == meta.ReadOnly {
@@ -119,6 +120,10 @@ type mounted struct {
 func runMount(ctx context.Context, a *App, in *Input) error {
 	notify := background.NewNotifier(in.number("ready-fd"))
 	d, c, err := mountConfig(in, a)
+	if err == nil && in.number("ready-fd") != 0 {
+		c.Holder, err = a.attachHolder(ctx)
+		defer c.Holder.Close()
+	}
 	if err == nil {
 		r := mountd.Registry(d.Mounts())
 		switch {

@@ -12,6 +12,7 @@ import (
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/internal/background"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/internal/trust"
 )
 
@@ -24,6 +25,7 @@ type MounterConfig struct {
 	CacheSize int64  // bytes; 0 disables it
 	Log       io.Writer
 	LogLevel  string
+	Holder    *holder.Link
 }
 
 // Mounter is the way to the mount daemon of d, which is started when a sandbox
@@ -58,6 +60,10 @@ func runMounter(ctx context.Context, a *App, in *Input) error {
 	}
 	if err == nil {
 		c.Key, err = clusterKey(in)
+	}
+	if err == nil && in.number("ready-fd") != 0 {
+		c.Holder, err = a.attachHolder(ctx)
+		defer c.Holder.Close()
 	}
 	if err == nil {
 		err = a.ServeMounter(ctx, c, notify.Ready)

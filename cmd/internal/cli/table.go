@@ -83,7 +83,7 @@ func buildSections() []section {
 	return []section{
 		{"Cluster", []*Command{upCommand(), downCommand(), statusCommand(), logsCommand(), doctorCommand(), versionCommand()}},
 		{"Storage", slices.Concat(driveCommands(), tokenCommands(), volumeCommands(), volumeTemplateCommands())},
-		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), quiesceCommand(), resumeCommand(), watchCommand(), statsCommand()}},
+		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), quiesceCommand(), resumeCommand(), reloadCommand(), watchCommand(), statsCommand()}},
 		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{deployCommand(), envCommand()})},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(), servedKind("function").commands())},
 		{"Jobs", jobCommands()},

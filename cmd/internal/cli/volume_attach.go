@@ -14,6 +14,7 @@ import (
 	"agentdrive/cmd/internal/mountd"
 	"agentdrive/internal/background"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
 	"agentdrive/internal/obs"
 	"agentdrive/volumes"
 	"agentdrive/volumes/attach"
@@ -156,7 +157,7 @@ func runVolumeServe(ctx context.Context, a *App, in *Input) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	startup := time.AfterFunc(in.duration("timeout"), cancel)
-	return a.serveVolume(ctx, in, r, func(attach.Attachment) {
+	return a.serveVolume(ctx, in, r, nil, func(attach.Attachment) {
 		startup.Stop()
 		uri := "nbd+unix:///?socket=" + strings.NewReplacer("%2F", "/", "+", "%20").Replace(url.QueryEscape(r.Socket))
 		if err := a.result(map[string]string{"uri": uri}, "%s", uri); err != nil {
@@ -169,8 +170,13 @@ func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
 	notify := background.NewNotifier(in.number("ready-fd"))
 	var r attach.Request
 	err := json.Unmarshal([]byte(in.Args[0]), &r)
+	var held *holder.Link
 	if err == nil {
-		err = a.serveVolume(ctx, in, r, func(attach.Attachment) { notify.Ready() })
+		held, err = a.attachHolder(ctx)
+		defer held.Close()
+	}
+	if err == nil {
+		err = a.serveVolume(ctx, in, r, held, func(attach.Attachment) { notify.Ready() })
 	}
 	if err != nil {
 		notify.Fail(err)
@@ -178,7 +184,7 @@ func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
 	return err
 }
 
-func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, ready func(attach.Attachment)) error {
+func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, held *holder.Link, ready func(attach.Attachment)) error {
 	cfg, err := catalogConfig(in)
 	if err != nil {
 		return err
@@ -197,5 +203,6 @@ func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, read
 	if err != nil {
 		return err
 	}
+	h.Holder = held
 	return h.Serve(ctx, r, cfg.Log, ready)
 }

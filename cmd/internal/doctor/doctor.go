@@ -227,6 +227,11 @@ func (h Host) features(major, minor int) []Feature {
 		uring.Here = false
 		uring.For += ": echo Y > /sys/module/fuse/parameters/enable_uring"
 	}
+	if uring.Here {
+		table[0].For += "; with io_uring only in sandboxes and for volumes, and other mounts are mounted again"
+	} else if !table[0].Here {
+		table[0].For += "; without it, drives are mounted again and open files fail"
+	}
 	return table
 }
 

@@ -3,9 +3,12 @@ package mountd
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log"
 	"os"
+	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -24,6 +27,9 @@ const (
 	// unmount. If it does not, the filesystem is still mounted somewhere else.
 	disconnectWait = 5 * time.Second
 )
+
+// heldDaemon is the holder's scope for the daemon's lock.
+const heldDaemon = "daemon"
 
 type umountArgs struct {
 	Mode Mode `json:"mode"`
@@ -59,12 +65,16 @@ type daemon struct {
 func Serve(ctx context.Context, r Registry, c Config, serve ServeFunc, ready func()) error {
 	lctx, cancel := context.WithTimeout(ctx, lockWait)
 	defer cancel()
-	key := Key(c.Dir)
-	lock, err := lockfile.Wait(lctx, r.file(key, ".lock"))
+	lock, err := c.Holder.Scope(heldDaemon).Lock(func() (*lockfile.Lock, error) { return lockfile.Wait(lctx, r.file(Key(c.Dir), ".lock")) })
 	if err != nil {
 		return errs.E("mount", errs.Locked, c.Dir+" is served by another process", err)
 	}
-	defer func() { lock.Close() }() // lock is replaced by a lazy unmount
+	defer func() { lock.Close() }()                                       // lock is replaced by a lazy unmount
+	key := strings.TrimSuffix(filepath.Base(lock.File().Name()), ".lock") // the previous daemon may have moved aside
+	started := time.Now().UTC().Truncate(time.Second)
+	if previous, err := r.load(key); err == nil && c.Holder.Inherited() {
+		started, c.Detached = previous.Started, previous.Detached
+	}
 	fs, err := serve(ctx, c)
 	if err != nil {
 		return err
@@ -75,17 +85,21 @@ func Serve(ctx context.Context, r Registry, c Config, serve ServeFunc, ready fun
 		rec: Record{
 			Version: recordVersion, Drive: c.Drive, Path: c.Path, Dir: c.Dir, Mode: c.Mode,
 			AllowOther: c.AllowOther, Strict: c.Strict, ACL: c.ACL, Inotify: c.Inotify,
-			Pid: os.Getpid(), Started: time.Now().UTC().Truncate(time.Second),
+			Pid: os.Getpid(), Started: started, Detached: c.Detached,
 		},
+		gone: c.Detached,
 	}
 	control, err := d.appear(key)
-	if err != nil {
+	if err != nil && c.Holder.Inherited() {
+		return err // the holder tries again
+	} else if err != nil {
 		// Nobody has used the mount yet: nothing is lost.
 		_ = unmount(c.Dir, unix.MNT_DETACH)
 		_ = fs.Close()
 		return err
 	}
 	go d.finish()
+	c.Holder.Ready()
 	ready()
 	for done := ctx.Done(); ; {
 		select {
@@ -118,7 +132,9 @@ func (d *daemon) appear(key string) (*ctl.Server, error) {
 	d.mu.Lock()
 	rec := d.rec
 	d.mu.Unlock()
-	if err := d.reg.store(key, rec); err != nil {
+	if err := d.reg.store(key, rec); err != nil && d.cfg.Holder.Inherited() {
+		d.log.Printf("cannot update the registry: %v", err) // a full disk must not end the mount
+	} else if err != nil {
 		control.Close()
 		return nil, err
 	}
@@ -139,7 +155,7 @@ func (d *daemon) moveAside(lock *lockfile.Lock, control *ctl.Server, key string)
 		return lock, control, key, err
 	}
 	control.Close()
-	err = d.reg.remove(key)
+	err = errors.Join(d.cfg.Holder.Scope(heldDaemon).KeepLock(newLock), d.reg.remove(key))
 	lock.Close()
 	return newLock, newControl, aside, err
 }
@@ -206,6 +222,8 @@ func (d *daemon) handle(ctx context.Context, op string, args json.RawMessage) (a
 		return nil, d.quiesce(ctx, args)
 	case "resume":
 		return nil, d.fs.Resume(ctx)
+	case "restart":
+		return nil, d.restart(ctx, args)
 	case "stats":
 		return Metrics(d.fs.Stats()), nil
 	case "umount":

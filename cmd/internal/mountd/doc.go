@@ -22,6 +22,7 @@
 //	sync           everything published is durable
 //	quiesce {force} no session, operations wait
 //	resume         a new session
+//	restart PATH   see holder.RequestRestart
 //	stats          -> list of Metric
 //	umount {mode}  -> Outcome, sent when it is done
 //
@@ -32,7 +33,8 @@
 //
 // # Failures
 //
-//	daemon killed          the mount answers ENOTCONN; umount and mount clean
+//	daemon killed          its holder starts another, which takes over
+//	both killed            the mount answers ENOTCONN; umount and mount clean
 //	                       it up and say so
 //	servers away           a flush waits until its context ends: errs.Timeout,
 //	                       and the mount stays
@@ -44,6 +46,7 @@ import (
 	"io"
 	"time"
 
+	"agentdrive/internal/holder"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
@@ -70,9 +73,11 @@ type Config struct {
 	CacheFile  string // of the block cache on disk
 	CacheSize  int64  // bytes; 0 disables it
 	Log        io.Writer
-	LogLevel   string // debug, info, warn or error
-	LogFormat  string // text or json
-	Metrics    string // address for GET /metrics, "" = none
+	LogLevel   string       // debug, info, warn or error
+	LogFormat  string       // text or json
+	Metrics    string       // address for GET /metrics, "" = none
+	Holder     *holder.Link // nil in the foreground
+	Detached   bool         // the previous daemon was serving it after a lazy unmount
 }
 
 // Filesystem is a mounted, served filesystem. Safe for concurrent use.

@@ -39,24 +39,63 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 		Meter: fuseclient.NewMeter(reg), Sessions: fuseclient.SessionFiles{Dir: c.SessionDir, Proxy: c.Proxy},
 		Servers: servers, Network: network, Token: c.Token, Key: c.Key, Drive: c.Drive, Path: c.Path,
 		CreatePath: c.Mode != meta.ReadOnly, Mode: c.Mode, Strict: c.Strict, Dir: c.Dir, AllowOther: c.AllowOther, Log: log,
-		Disk: fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg},
+		Disk: fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg}, Holder: c.Holder.Scope(mountd.HeldMount),
 	})
 	done()
 	if err != nil {
 		return nil, err
 	}
+	cfg := kernel.Config{
+		Dir: c.Dir, Root: client.Root().Ino, Source: "agentdrive:" + c.Drive,
+		Mode: c.Mode, AllowOther: c.AllowOther, Logger: log, Metrics: reg, Locks: true, ACL: c.ACL, Spin: kernel.DefaultSpin, IOUring: true,
+		Holder: c.Holder.Scope(mountd.HeldMount),
+	}
+	if uid := os.Geteuid(); uid != 0 { // else a new drive, which is root's, would be closed to him
+		cfg.RootUID, cfg.RootGID = uint32(uid), uint32(os.Getegid())
+	}
+	var m *kernel.Mount
+	if client.Inherited() {
+		m, err = takeOver(ctx, c, client, cfg)
+	} else {
+		m, err = mountNew(ctx, client, cfg)
+	}
+	if err != nil {
+		return nil, err
+	}
+	f := &filesystem{client: client, mount: m, metrics: reg, stopMetrics: func() {}, headroom: paceCollector()}
+	var following context.Context
+	following, f.stopEvents = context.WithCancel(context.Background())
+	if c.Inotify {
+		if err := raiseEvents(following, c, m, log); err != nil && client.Inherited() {
+			log.Error("cannot raise inotify events", "err", err)
+		} else if err != nil {
+			return nil, errors.Join(err, f.Close())
+		}
+	}
+	if c.Metrics != "" {
+		ln, err := listenMetrics(c.Metrics)
+		for try := 0; err != nil && client.Inherited() && try < 20; try++ {
+			time.Sleep(100 * time.Millisecond) // the previous daemon may not have exited yet
+			ln, err = listenMetrics(c.Metrics)
+		}
+		switch {
+		case err == nil:
+			f.stopMetrics = serveMetrics(reg, ln, log)
+		case client.Inherited():
+			log.Error("cannot serve metrics", "err", err)
+		default:
+			return nil, errors.Join(err, f.Close())
+		}
+	}
+	return f, nil
+}
+
+func mountNew(ctx context.Context, client *fuseclient.Client, cfg kernel.Config) (*kernel.Mount, error) {
 	if err := client.ReachChunkServers(ctx, reachTimeout); err != nil {
 		closing, cancel := context.WithTimeout(ctx, closeWait)
 		defer cancel()
 		_ = client.Close(closing) // unused; the session expires otherwise
 		return nil, err
-	}
-	cfg := kernel.Config{
-		Dir: c.Dir, Root: client.Root().Ino, Source: "agentdrive:" + c.Drive,
-		Mode: c.Mode, AllowOther: c.AllowOther, Logger: log, Metrics: reg, Locks: true, ACL: c.ACL, Spin: kernel.DefaultSpin, IOUring: true,
-	}
-	if uid := os.Geteuid(); uid != 0 { // else a new drive, which is root's, would be closed to him
-		cfg.RootUID, cfg.RootGID = uint32(uid), uint32(os.Getegid())
 	}
 	m, err := kernel.New(client, cfg)
 	if err != nil {
@@ -64,22 +103,28 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 		cancel() // nothing is buffered: do not wait for the servers
 		return nil, errors.Join(err, client.Close(ended))
 	}
-	f := &filesystem{client: client, mount: m, metrics: reg, stopMetrics: func() {}, headroom: paceCollector()}
-	var following context.Context
-	following, f.stopEvents = context.WithCancel(context.Background())
-	if c.Inotify {
-		if err := raiseEvents(following, c, m, log); err != nil {
-			return nil, errors.Join(err, f.Close())
-		}
-	}
-	if c.Metrics != "" {
-		ln, err := listenMetrics(c.Metrics)
+	return m, nil
+}
+
+// takeOver continues a dead daemon's mount. If its connection could not be kept, it
+// stores the buffered writes and mounts the drive again.
+func takeOver(ctx context.Context, c mountd.Config, client *fuseclient.Client, cfg kernel.Config) (*kernel.Mount, error) {
+	if kernel.CanTakeOver(cfg.Holder) {
+		d, err := kernel.TakeOver(client, cfg)
 		if err != nil {
-			return nil, errors.Join(err, f.Close())
+			return nil, err
 		}
-		f.stopMetrics = serveMetrics(reg, ln, log)
+		return d.Mount, nil
 	}
-	return f, nil
+	client.TakeOver(nil)
+	if !c.Detached {
+		if m, err := kernel.Remount(client, cfg); m != nil || err != nil {
+			cfg.Logger.Warn("the connection was lost with the previous daemon; mounting again. Files that were open fail with ENOTCONN")
+			return m, err
+		}
+	}
+	c.Holder.Ready() // it needs no further attempt
+	return nil, errors.Join(errs.E("mount", errs.Expired, c.Dir+" is no longer mounted", nil), client.Close(ctx))
 }
 
 // endAbandoned ends the sessions of dead daemons, unless they expire first.
@@ -105,7 +150,7 @@ func (r Runner) Mounter(ctx context.Context, c cli.MounterConfig, ready func()) 
 	return mounter.Serve(ctx, mounter.Config{
 		Dir: c.Dir, Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log, Metrics: reg,
 		Disk:   fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg},
-		Helper: []string{cli.MountHelper},
+		Helper: []string{cli.MountHelper}, Holder: c.Holder,
 	}, ready)
 }
 

@@ -97,6 +97,13 @@ type Sender struct {
 	truncated bool
 }
 
+// Inherit says that another process, whose record is lost, has used the session.
+func (h *Sender) Inherit() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.truncated = true
+}
+
 // Begin starts a stream and returns its ID and the value of Header.
 func (h *Sender) Begin() (stream [16]byte, claim []byte) {
 	stream = unique.ID()

@@ -6,52 +6,15 @@ package diskfile
 import (
 	"context"
 	"log/slog"
-	"os"
 	"syscall"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"agentdrive/internal/background"
 	"agentdrive/internal/errs"
 	"agentdrive/volumes"
 )
-
-// File is a mounted device.
-type File struct {
-	server *fuse.Server
-	path   string
-}
-
-// Mount creates the file path and mounts the device on it. I/O is canceled when
-// ctx ends. This process must not open the file.
-func Mount(ctx context.Context, path string, device volumes.Device, log *slog.Logger) (*File, error) {
-	if err := os.WriteFile(path, nil, 0o600); err != nil {
-		return nil, err
-	}
-	fs := &fileSystem{RawFileSystem: fuse.NewDefaultRawFileSystem(), ctx: ctx, device: device, log: log}
-	server, err := fuse.NewServer(fs, path, &fuse.MountOptions{
-		FsName: "agentdrive", Name: "agentdrive-volume", DirectMountStrict: true, DisableXAttrs: true,
-		MaxWrite: 1 << 20, MaxBackground: 64, ExtraCapabilities: fuse.CAP_ASYNC_DIO,
-		ExplicitDataCacheControl: true,
-	})
-	if err != nil {
-		return nil, errs.E("volume.attach", errs.IO, "cannot mount "+path, err)
-	}
-	go server.Serve()
-	// go-fuse leaves /dev/fuse inheritable. A child that waits for the device would
-	// keep the connection open after our death, and wait for ever.
-	return &File{server: server, path: path}, background.SealDescriptors()
-}
-
-// Resized makes the kernel read the device's size again.
-func (f *File) Resized() error {
-	if status := f.server.InodeNotify(fuse.FUSE_ROOT_ID, -1, 0); !status.Ok() {
-		return errs.E("volume.resize", errs.IO, f.path, syscall.Errno(status))
-	}
-	return nil
-}
 
 // fileSystem has one inode, its root.
 type fileSystem struct {

@@ -1,7 +1,7 @@
-// Package transport carries the messages of one FUSE connection, over /dev/fuse or
+// Package fusetransport carries the messages of one FUSE connection, over /dev/fuse or
 // over io_uring. It decides which thread runs a request, and knows nothing of what
 // requests mean.
-package transport
+package fusetransport
 
 import (
 	"errors"
@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/holder"
 )
 
 // Handler serves the messages of a connection. It is called concurrently.
@@ -61,6 +63,7 @@ type Conn struct {
 	readers readers
 	rings   *rings // nil without io_uring
 	workers sync.WaitGroup
+	held    *holder.Scope // that has copies of the descriptors, or nil
 }
 
 // New takes over fd, a mounted descriptor of /dev/fuse, also on error.
@@ -141,7 +144,10 @@ func (c *Conn) Stop() int {
 
 // Sever lets go of the device after Stop. The kernel ends the connection once the
 // last worker has left.
-func (c *Conn) Sever() error { return c.dev.sever() }
+func (c *Conn) Sever() error {
+	c.held.Drop(heldDevice)
+	return c.dev.sever()
+}
 
 // Wait returns when the connection is over and all jobs have returned.
 func (c *Conn) Wait() { c.workers.Wait() }
@@ -150,6 +156,7 @@ func (c *Conn) Wait() { c.workers.Wait() }
 func (c *Conn) Close() error {
 	c.Stop()
 	c.Wait()
+	c.held.Drop(heldDevice)
 	if c.rings != nil {
 		return errors.Join(c.rings.close(), c.dev.close())
 	}

@@ -1,4 +1,4 @@
-package transport
+package fusetransport
 
 import "sync"
 
@@ -30,7 +30,15 @@ func newBuffers(write int) *buffers {
 		return func() any { b := make([]byte, n); return &b }
 	}
 	b := &buffers{}
-	b.readBufs.New = pool(write + 8192)
+	b.readBufs.New = func() any {
+		// A page fault in read(2) fails once the process is killed, and the kernel then
+		// answers the request with EIO instead of leaving it to the next daemon.
+		buf := make([]byte, write+8192)
+		for i := 0; i < len(buf); i += 4096 {
+			buf[i] = 1
+		}
+		return &buf
+	}
 	for i, n := range replyClasses {
 		b.replyBufs[i].New = pool(n)
 	}

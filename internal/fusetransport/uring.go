@@ -1,4 +1,4 @@
-package transport
+package fusetransport
 
 import (
 	"encoding/binary"

@@ -1,0 +1,265 @@
+package e2e
+
+import (
+	"bytes"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/bench/cluster"
+	"agentdrive/internal/lockfile"
+)
+
+var takeoverKills = flag.Int("takeover.kills", 12, "how often TestDaemonKills kills the daemons")
+
+// daemonOf returns the daemon that has a lock file, once it is not the process old.
+func daemonOf(c *cluster.Cluster, lock string, old int) (pid int) {
+	c.Eventually("a new daemon", func() bool {
+		pid, _, _ = lockfile.Held(lock)
+		return pid != 0 && pid != old
+	})
+	return pid
+}
+
+// lockOf returns the lock file that a daemon holds.
+func lockOf(t *testing.T, pid int) string {
+	for fd := range 64 {
+		if path, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd)); strings.HasSuffix(path, ".lock") {
+			return path
+		}
+	}
+	t.Fatalf("process %d holds no lock file", pid)
+	return ""
+}
+
+func holderOf(c *cluster.Cluster, daemon int) (holder int) {
+	group, _ := syscall.Getpgid(daemon)
+	c.Eventually("a holder process", func() bool {
+		for _, pid := range cluster.Processes(c.Root) {
+			line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+			if g, _ := syscall.Getpgid(pid); g == group && bytes.Contains(line, []byte("\x00holder\x00")) {
+				holder = pid
+			}
+		}
+		return holder != 0
+	})
+	return holder
+}
+
+// takeoverWork is work that fails if a request is lost or executed twice.
+type takeoverWork struct {
+	t       *testing.T
+	stopped atomic.Bool
+	wg      sync.WaitGroup
+}
+
+// repeat calls step with 0, 1, ... and then finish with the number of calls.
+func (w *takeoverWork) repeat(name string, step, finish func(n int) error) {
+	w.wg.Go(func() {
+		n := 0
+		var err error
+		for ; err == nil && (n == 0 || !w.stopped.Load()); n++ {
+			err = step(n)
+		}
+		if err == nil && finish != nil {
+			err = finish(n)
+		}
+		if w.t.Logf("%s: %d rounds", name, n); err != nil {
+			w.t.Errorf("%s: %v", name, err)
+		}
+	})
+}
+
+func (w *takeoverWork) fio(name, dir string) {
+	w.repeat(name, func(n int) error {
+		return try(dir, "fio", "--name=verify", "--size=8m", "--bsrange=4k-1m", "--rw=randwrite", "--verify=crc32c", "--verify_fatal=1",
+			"--verify_state_save=0", "--direct="+strconv.Itoa(n%2), "--ioengine="+[]string{"psync", "psync", "mmap", "libaio"}[n%4], "--randseed="+strconv.Itoa(n))
+	}, nil)
+}
+
+// names uses operations that fail when repeated.
+func (w *takeoverWork) names(prefix string) {
+	w.repeat("names "+prefix, func(int) error {
+		fd, err := unix.Open(prefix+"file", unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY|unix.O_CLOEXEC, 0o644)
+		time.Sleep(time.Millisecond)
+		return errors.Join(err, unix.Close(fd), unix.Mkdir(prefix+"dir", 0o755), unix.Link(prefix+"file", prefix+"link"), unix.Symlink("x", prefix+"symlink"),
+			unix.Rename(prefix+"file", prefix+"moved"), unix.Unlink(prefix+"moved"), unix.Unlink(prefix+"link"), unix.Unlink(prefix+"symlink"), unix.Rmdir(prefix+"dir"))
+	}, nil)
+}
+
+// appends never syncs, and reads the result at the path other.
+func (w *takeoverWork) appends(path, other string, flags int) {
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_APPEND|flags, 0o644)
+	noError(w.t, err)
+	var want bytes.Buffer
+	w.repeat("appends to "+path, func(n int) error {
+		time.Sleep(200 * time.Microsecond)
+		line := strconv.Itoa(n) + "\n"
+		want.WriteString(line)
+		_, err := file.WriteString(line)
+		return err
+	}, func(int) error {
+		got, err := os.ReadFile(other)
+		if err == nil && !bytes.Equal(got, want.Bytes()) {
+			err = fmt.Errorf("%d bytes differ from the %d that were written", len(got), want.Len())
+		}
+		return errors.Join(err, file.Close())
+	})
+}
+
+// TestDaemonKills kills the daemons of a mount and a volume at random moments, and
+// replaces them as an upgrade does. No application may notice.
+func TestDaemonKills(t *testing.T) {
+	fit(t)
+	c := start(t, 1)
+	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")
+	volume := newVolume(t, c, "disk", "128M")
+	pids := []int{pidOf(t, c, a), volume.attach(volume.dir).Pid}
+	locks, session := []string{lockOf(t, pids[0]), lockOf(t, pids[1])}, sessionOf(c, a)
+	must(t, a, "sh", "-c", "mkdir own shared fio && git init -q git && sqlite3 db 'create table t(mount)'")
+	held, err := os.Create(a + "/held")
+	noError(t, err)
+	defer held.Close()
+	_, err = held.WriteString("unsynced")
+	noError(t, errors.Join(err, unix.Flock(int(held.Fd()), unix.LOCK_EX), os.Link(a+"/held", a+"/lock"), os.Remove(a+"/held")))
+	deleted, err := os.OpenFile(a, os.O_RDWR|unix.O_TMPFILE, 0o600)
+	noError(t, err)
+	defer deleted.Close()
+
+	w := &takeoverWork{t: t}
+	defer func() { w.stopped.Store(true); w.wg.Wait() }()
+	w.fio("fio", a+"/fio")
+	w.fio("fio on the volume", volume.dir)
+	for _, prefix := range []string{a + "/own/", a + "/shared/a-", b + "/shared/b-"} {
+		w.names(prefix)
+	}
+	w.appends(a+"/own/log", b+"/own/log", 0)
+	w.appends(a+"/own/synced", b+"/own/synced", os.O_SYNC)
+	w.repeat("git", func(n int) error {
+		return try(a+"/git", "sh", "-c", fmt.Sprintf("date +%%N >f%d && git add . && git -c user.name=a -c user.email=a@example.com commit -qm x", n%20))
+	}, func(n int) error {
+		return try(b+"/git", "sh", "-c", fmt.Sprintf("git fsck --strict && test $(git rev-list --count HEAD) = %d", n))
+	})
+	for i, dir := range []string{a, b} {
+		sql := func(text string) error { return try(dir, "sqlite3", "-bail", "-cmd", ".timeout 120000", "db", text) }
+		w.repeat("SQLite in "+dir, func(int) error {
+			time.Sleep(50 * time.Millisecond)
+			return sql(fmt.Sprintf("insert into t values(%d)", i))
+		}, func(n int) error {
+			return sql(fmt.Sprintf("create temp table ok(x check(x)); insert into ok select count(*) = %d from t where mount = %d; "+
+				"insert into ok select integrity_check = 'ok' from pragma_integrity_check", n, i))
+		})
+	}
+
+	random := rand.New(rand.NewPCG(*crashSeed, 0))
+	var pauses []time.Duration
+	for round := 0; round < *takeoverKills && !t.Failed(); round++ {
+		time.Sleep(time.Duration(random.IntN(400)) * time.Millisecond)
+		_, err := deleted.WriteString("x")
+		noError(t, err)
+		began := time.Now()
+		for i, pid := range pids {
+			noError(t, syscall.Kill(pid, syscall.SIGKILL))
+			pids[i] = daemonOf(c, locks[i], pid)
+		}
+		noError(t, unix.Statx(int(held.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, new(unix.Statx_t)))
+		pauses = append(pauses, time.Since(began))
+		must(t, volume.dir, "dd", "if=/dev/zero", "of=probe", "count=1", "conv=fsync") // so the volume's daemon is serving too
+		if round%10 == 5 {
+			c.Do("reload")
+			for i, pid := range pids {
+				pids[i] = daemonOf(c, locks[i], pid)
+			}
+		}
+	}
+	w.stopped.Store(true)
+	w.wg.Wait()
+	slices.Sort(pauses)
+	t.Logf("seed %d: %d kills; the mount answered again after %v at the median, %v at most", *crashSeed, len(pauses), pauses[len(pauses)/2], slices.Max(pauses))
+
+	if try(b, "flock", "--nonblock", "lock", "true") == nil || read(t, b+"/lock") != "unsynced" || sessionOf(c, a) != session {
+		t.Error("the lock, the data or the session was lost")
+	}
+	if n, _ := deleted.ReadAt(make([]byte, 1000), 0); n != min(len(pauses), 1000) {
+		t.Errorf("the deleted file has %d bytes", n)
+	}
+	noError(t, errors.Join(held.Close(), deleted.Close()))
+	must(t, b, "flock", "--timeout", "60", "lock", "true")
+	volume.do("detach")
+	volume.fsck()
+	c.Do("umount", a)
+	c.Do("fsck")
+}
+
+func sessionOf(c *cluster.Cluster, dir string) uint64 {
+	for _, m := range c.Status().Mounts {
+		if m.Dir == dir {
+			return m.Session
+		}
+	}
+	return 0
+}
+
+func TestTakeover(t *testing.T) {
+	fit(t)
+	c := start(t, 1)
+	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")
+	pid := pidOf(t, c, a)
+	lock := lockOf(t, pid)
+	kill := func() {
+		noError(t, syscall.Kill(pid, syscall.SIGKILL))
+		pid = daemonOf(c, lock, pid)
+	}
+	t.Run("the kernel's caches stay coherent", func(t *testing.T) {
+		must(t, b, "sh", "-c", "mkdir dir && echo old >dir/file && touch dir/removed")
+		must(t, a, "sh", "-c", "cat dir/file dir/removed && ! stat dir/added")
+		kill()
+		must(t, b, "sh", "-c", "echo new >dir/file && rm dir/removed && touch dir/added")
+		must(t, a, "sh", "-c", "grep new dir/file && ! stat dir/removed && stat dir/added")
+	})
+	t.Run("the holder is replaced", func(t *testing.T) {
+		old := holderOf(c, pid)
+		noError(t, syscall.Kill(old, syscall.SIGKILL))
+		c.Gone(old)
+		holderOf(c, pid)
+		c.Do("reload") // which the daemon answers only after it has given everything to the new one
+		pid = daemonOf(c, lock, pid)
+		must(t, a, "grep", "new", "dir/file")
+	})
+	t.Run("during an outage", func(t *testing.T) {
+		write(t, a+"/outage", "acknowledged")
+		restart := c.Kill(c.Leader())
+		kill()
+		restart()
+		if got := read(t, b+"/outage"); got != "acknowledged" {
+			t.Errorf("read %q", got)
+		}
+	})
+	t.Run("after a lazy unmount", func(t *testing.T) {
+		file, err := os.Create(a + "/lazy")
+		noError(t, err)
+		c.Do("umount", "--lazy", a)
+		holder := holderOf(c, pid)
+		c.Eventually("the daemon moves aside", func() bool { _, held, _ := lockfile.Held(lock); return !held })
+		lock = lockOf(t, pid)
+		kill()
+		_, err = file.WriteString("last")
+		noError(t, errors.Join(err, file.Close()))
+		c.Gone(holder)
+		if got := read(t, b+"/lazy"); got != "last" {
+			t.Errorf("read %q", got)
+		}
+	})
+}

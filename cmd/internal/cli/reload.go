@@ -1,0 +1,81 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+
+	"agentdrive/cmd/internal/mountd"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
+)
+
+func (a *App) holderLog() *slog.Logger {
+	return slog.New(slog.NewTextHandler(a.Stderr, nil)).With("component", "holder")
+}
+
+// attachHolder makes this daemon's work survive it.
+func (a *App) attachHolder(ctx context.Context) (*holder.Link, error) {
+	return holder.Attach(ctx, a.args, a.holderLog())
+}
+
+// runHolder ignores signals: it ends with its daemon.
+func (a *App) runHolder(args []string) error { return holder.Run(args, a.holderLog()) }
+
+func reloadCommand() *Command {
+	return &Command{
+		Name: "reload", Run: runReload, Summary: "restart the daemons of mounts and volumes with this binary",
+		Help: `Use it after an upgrade. It covers the mounts, the drives in sandboxes and the attached volumes of one data directory. Applications pause for a moment, and keep their open files, locks and working directories.
+
+It needs Linux 6.9. A daemon is left running, and reported, if its users would be disconnected.`,
+		Flags: []Flag{dataFlag, timeoutFlag("each daemon")},
+	}
+}
+
+func runReload(ctx context.Context, a *App, in *Input) error {
+	d, err := dataDir(in)
+	if err != nil {
+		return err
+	}
+	program, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	registry := mountd.Registry(d.Mounts())
+	mounts, err := registry.List(ctx)
+	if err != nil {
+		return err
+	}
+	host, err := VolumeHost(d, nil, nil, d.KeyFile())
+	if err != nil {
+		return err
+	}
+	attached, err := host.List()
+	if err != nil {
+		return err
+	}
+	reloaded := []string{}
+	var failed error
+	reload := func(name string, restart func(context.Context) (bool, error)) {
+		ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+		defer cancel()
+		if runs, err := restart(ctx); err != nil {
+			failed = errors.Join(failed, errs.E("", errs.Other, "cannot reload "+name, err))
+		} else if runs {
+			reloaded = append(reloaded, name)
+		}
+	}
+	for _, m := range mounts {
+		if m.State != mountd.StateDead && !m.Detached {
+			reload(m.Dir, func(ctx context.Context) (bool, error) { return true, registry.Restart(ctx, m.Dir, program) })
+		}
+	}
+	for _, v := range attached {
+		if v.Pid != 0 {
+			reload("volume "+v.Name, func(ctx context.Context) (bool, error) { return true, host.Restart(ctx, v.Ref, program) })
+		}
+	}
+	reload("the drives in sandboxes", func(ctx context.Context) (bool, error) { return Mounter(d, nil).Restart(ctx, program) })
+	return errors.Join(a.result(map[string][]string{"reloaded": reloaded}, "daemons reloaded: %d", len(reloaded)), failed)
+}

@@ -1,0 +1,162 @@
+package kernel
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"sync"
+
+	"agentdrive/internal/shmstore"
+	"agentdrive/metaserver/meta"
+)
+
+// With Config.Holder, what the kernel holds of a connection is also kept in shared
+// memory for the next daemon. References are recorded before the reply that gives
+// them, and removed after the request that returns them, so a crash leaves too many,
+// never too few.
+
+// savedVersion is that of the records below. They are lists of 64-bit words.
+const savedVersion = 1
+
+const (
+	savedNode    shmstore.Kind = iota + 1 // node id, lookups, flags
+	savedHandle                           // handleKey, node id
+	savedOwner                            // lockOwner.key, handle
+	savedGuard                            // guardKey
+	savedOverlay                          // see noteOverlay
+	savedHolds                            // JSON: a list of savedHold
+)
+
+// Flags of a savedNode. The dbKind is above them.
+const (
+	savedDir = 1 << iota
+	savedPaged
+	savedMappable
+	savedDBShift = iota
+)
+
+// savedKey identifies a record other than a node's. Unused words are 0.
+type savedKey struct {
+	kind  shmstore.Kind
+	words [3]uint64
+}
+
+// saved is the record of one connection. A nil one records nothing.
+type saved struct {
+	store *shmstore.Store
+	mu    sync.Mutex // guards refs; taken before the store's lock only
+	refs  map[savedKey]shmstore.Ref
+}
+
+func appendWords(dst []byte, words ...uint64) []byte {
+	for _, w := range words {
+		dst = binary.NativeEndian.AppendUint64(dst, w)
+	}
+	return dst
+}
+
+// wordsOf returns 0 for words beyond the end of a record.
+func wordsOf(data []byte) (words [4]uint64) {
+	for i := 0; i < len(words) && len(data) >= 8*(i+1); i++ {
+		words[i] = binary.NativeEndian.Uint64(data[8*i:])
+	}
+	return words
+}
+
+func (s *saved) replace(key savedKey, data []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	ref := s.refs[key]
+	if s.store.Replace(&ref, key.kind, data); data == nil {
+		delete(s.refs, key)
+	} else {
+		s.refs[key] = ref
+	}
+}
+
+// put records a key and one more word.
+func (s *saved) put(key savedKey, value uint64) {
+	if s != nil {
+		var buf [32]byte
+		s.replace(key, appendWords(buf[:0], key.words[0], key.words[1], key.words[2], value))
+	}
+}
+
+func (s *saved) remove(key savedKey) {
+	if s != nil {
+		s.replace(key, nil)
+	}
+}
+
+func (s *saved) has(key savedKey) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, ok := s.refs[key]
+	return ok
+}
+
+func handleKey(fh uint64) savedKey { return savedKey{savedHandle, [3]uint64{fh / handleStep}} }
+
+func guardKey(ino meta.Ino, fh uint64) savedKey {
+	return savedKey{savedGuard, [3]uint64{uint64(ino), fh}}
+}
+
+func (k lockOwner) key() savedKey {
+	key := savedKey{savedOwner, [3]uint64{uint64(k.ino), 0, k.owner}}
+	if k.flock {
+		key.words[1] = 1
+	}
+	return key
+}
+
+// savedState is the part of a node that is recorded.
+func (n *node) savedState() (lookups, flags uint64) {
+	flags = uint64(n.db) << savedDBShift
+	for i, set := range [...]bool{n.dir, n.paged, n.mappable} {
+		if set {
+			flags |= 1 << i
+		}
+	}
+	return n.lookups, flags
+}
+
+// node records a node, or removes it if the kernel has no reference. The caller holds nodes.mu.
+func (s *saved) node(id uint64, n *node) {
+	if s == nil || id == rootNode {
+		return
+	}
+	var buf [24]byte
+	var data []byte
+	if lookups, flags := n.savedState(); lookups > 0 {
+		data = appendWords(buf[:0], id, lookups, flags)
+	}
+	s.store.Replace(&n.saved, savedNode, data)
+}
+
+// savedHold is a Hold.
+type savedHold struct {
+	Label string
+	Way   []savedName
+}
+
+type savedName struct {
+	Dir  uint64
+	Name []byte // need not be UTF-8
+	Attr meta.Attr
+}
+
+// saveLocked records all Holds. The caller holds t.mu.
+func (t *holds) saveLocked() {
+	if t.saved == nil {
+		return
+	}
+	var all []savedHold
+	for h := range t.active {
+		s := savedHold{Label: h.label}
+		for _, x := range h.way {
+			s.Way = append(s.Way, savedName{x.at.dir, []byte(x.at.name), x.attr})
+		}
+		all = append(all, s)
+	}
+	data, _ := json.Marshal(all) // plain data
+	t.saved.replace(savedKey{kind: savedHolds}, data)
+}

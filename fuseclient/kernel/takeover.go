@@ -1,0 +1,247 @@
+package kernel
+
+import (
+	"encoding/json"
+	"errors"
+	"syscall"
+	"time"
+
+	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/fusemount"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/fusetransport"
+	"agentdrive/internal/holder"
+	"agentdrive/internal/shmstore"
+	"agentdrive/metaserver/meta"
+)
+
+// Names of what the holder keeps for a connection, besides its descriptors.
+const (
+	heldMount = "kernel-mount"
+	heldState = "kernel-state"
+)
+
+// Successor is a Backend that continues the session of a previous daemon.
+type Successor interface {
+	Backend
+	// TakeOver gives it the kernel's references, after Attach and before the first request.
+	TakeOver(inodes []core.KernelInode)
+}
+
+// savedMount is how a connection was set up.
+type savedMount struct {
+	Dev                          string
+	Direct, Loose, IDMap, Inside bool
+	Init                         []byte // the kernel's first request
+}
+
+// CanTakeOver reports whether a holder has a connection for TakeOver. It has none if
+// the kernel cannot deliver requests again: before Linux 6.9, and over io_uring.
+func CanTakeOver(held *holder.Scope) bool { return held.Has(heldMount) && fusetransport.Kept(held) }
+
+// keep gives a new connection to the holder, if another daemon could continue it.
+func (m *Mount) keep(init []byte) error {
+	held, c := m.cfg.Holder, m.conn
+	if held == nil || m.proto.Flags&fusetransport.CapResend == 0 || c.dev.UsesRings() {
+		return nil
+	}
+	if err := m.openSaved(); err != nil {
+		return err
+	}
+	if err := c.dev.Keep(held); err != nil {
+		return err
+	}
+	return holder.Save(held, heldMount, savedMount{m.dev, m.direct, m.loose, m.idmap, m.inside, init})
+}
+
+func (m *Mount) openSaved() error {
+	store, err := m.cfg.Holder.Store(heldState, savedVersion, m.log)
+	if err == nil {
+		c := m.conn
+		c.saved = &saved{store: store, refs: map[savedKey]shmstore.Ref{}}
+		c.nodes.saved, c.holds.saved = c.saved, c.saved
+	}
+	return err
+}
+
+// TakeOver serves the connection that cfg.Holder has kept, with the configuration of
+// the previous daemon. Requests that it left unanswered are delivered again.
+func TakeOver(b Successor, cfg Config) (*Detached, error) {
+	cfg, err := cfg.complete()
+	if err != nil {
+		return nil, err
+	}
+	s, err := holder.Load[savedMount](cfg.Holder, heldMount)
+	if s == nil {
+		return nil, errs.E("kernel.takeover", errs.NotExist, "no connection was kept", err)
+	}
+	m := &Mount{
+		cfg: cfg, log: cfg.Logger.With("mount", cfg.Dir), done: make(chan struct{}),
+		dev: s.Dev, direct: s.Direct, loose: s.Loose, idmap: s.IDMap, inside: s.Inside,
+	}
+	dev, err := fusetransport.TakeOver(cfg.Holder, m.transportConfig())
+	if err != nil {
+		return nil, err
+	}
+	m.cfg.IOUring = false
+	_, err = m.negotiate(m.newConn(dev, b), s.Init)
+	if err == nil {
+		err = m.openSaved()
+	}
+	if err == nil {
+		err = m.restore()
+	}
+	if err != nil {
+		return nil, errors.Join(err, dev.Close())
+	}
+	c := m.conn
+	c.hasEpoch = HasIncEpoch() // trying it would detach nested mounts
+	c.standIns.last += uint64(time.Now().UnixMicro())
+	inodes := c.expireInherited()
+	m.attach(b)
+	b.TakeOver(inodes)
+	if err := dev.Resend(cfg.Holder); err != nil {
+		return nil, errors.Join(err, dev.Close())
+	}
+	m.start()
+	c.note(c.tellLoneInTurn)
+	if !m.loose {
+		c.note(m.adoptInside)
+	}
+	return &Detached{Mount: m, tree: -1}, nil
+}
+
+// restore loads the saved state into a connection that is not served yet.
+func (m *Mount) restore() error {
+	c := m.conn
+	var holds []savedHold
+	node := func(id uint64) *node {
+		if c.nodes.m[id] == nil {
+			c.nodes.m[id] = &node{inherited: true}
+		}
+		return c.nodes.m[id]
+	}
+	err := c.saved.store.Scan(func(ref shmstore.Ref, kind shmstore.Kind, data []byte) error {
+		w := wordsOf(data)
+		key := savedKey{kind, [3]uint64(w[:3])}
+		switch kind {
+		case savedNode:
+			n := node(w[0])
+			n.saved, n.lookups, n.db = ref, w[1], dbKind(w[2]>>savedDBShift)
+			n.dir, n.paged, n.mappable = w[2]&savedDir != 0, w[2]&savedPaged != 0, w[2]&savedMappable != 0
+			n.view.padded = n.paged
+			return nil
+		case savedHandle:
+			n := node(w[3])
+			n.opens, n.view.read = n.opens+1, true
+		case savedOwner:
+			c.locks.add(lockOwner{meta.Ino(w[0]), w[1] == 1, w[2]}, w[3])
+		case savedGuard:
+			return c.restoreGuard(key, ref)
+		case savedOverlay:
+			end := time.Now().Add(longestLife)
+			c.namesEnd.Store(&end)
+		case savedHolds:
+			c.saved.refs[savedKey{kind: kind}] = ref
+			return json.Unmarshal(data, &holds)
+		}
+		c.saved.refs[key] = ref
+		return nil
+	})
+	c.holds.saved = nil // until all are back
+	defer func() { c.holds.saved = c.saved }()
+	for _, s := range holds {
+		h := newHold(c, s.Label)
+		for _, name := range s.Way {
+			h.way = append(h.way, c.holds.add(spot{name.Dir, string(name.Name)}, name.Attr))
+		}
+		h.spare()
+		m.inheritedHolds = append(m.inheritedHolds, h)
+	}
+	return err
+}
+
+func (c *conn) restoreGuard(key savedKey, ref shmstore.Ref) error {
+	c.saved.refs[key] = ref
+	return c.guards.with(meta.Ino(key.words[0]), nil, func(g *dbGuard) error {
+		g.users[key.words[1]] = true
+		return nil
+	})
+}
+
+// expireInherited makes the kernel forget all attributes, which never blocks, and
+// lists its references.
+func (c *conn) expireInherited() []core.KernelInode {
+	inodes := []core.KernelInode{}
+	c.tell(invalInodeMessage(rootNode, nil))
+	c.nodes.mu.Lock()
+	defer c.nodes.mu.Unlock()
+	for id, n := range c.nodes.m {
+		known := c.tell(invalInodeMessage(id, nil))
+		if !known {
+			c.verifyLater(id)
+		}
+		inodes = append(inodes, core.KernelInode{Ino: c.ino(id), Lookups: n.lookups, Handles: int(n.opens), Paged: known && n.paged})
+	}
+	return inodes
+}
+
+// verifyLater drops an inherited node if the kernel turns out not to know it. The
+// previous daemon may have read its FORGET, or counted a reply that it never wrote.
+func (c *conn) verifyLater(id uint64) {
+	time.AfterFunc(2*applyTime, func() { c.note(func() { c.invalInode(c.ino(id), nil) }) })
+}
+
+// dropUnknown follows repeated refusals of a notification about a node.
+func (c *conn) dropUnknown(id uint64) {
+	if n := c.nodes.get(id); n.inherited && !n.given.within(applyTime) {
+		c.forget(id, n.lookups)
+	}
+}
+
+// redelivered prepares for a request that the previous daemon may have begun. It
+// reports whether nothing is left to do.
+func (c *conn) redelivered(req *request) (done bool) {
+	switch req.op {
+	case opRelease:
+		if !c.saved.has(handleKey(wordsOf(req.in[0][inHeaderBytes:])[0])) {
+			req.to.Send(errorReply(req.unique, syscall.Errno(0)))
+			return true
+		}
+	case opOpen, opCreate, opTmpfile:
+		req.counted = c.saved.has(handleKey(handleOf(req.unique)))
+	}
+	return false
+}
+
+// InheritedHolds returns the Holds that the previous daemon made with HoldAs.
+func (m *Mount) InheritedHolds() []*Hold { return m.inheritedHolds }
+
+// adoptInside finds the mounts inside this one again, then releases the previous daemon's Holds.
+func (m *Mount) adoptInside() {
+	n := &m.conn.nested
+	n.mu.Lock()
+	n.known, n.holds = map[mountKey]uint32{}, map[mountKey]*Hold{}
+	n.mu.Unlock()
+	m.conn.watchInside(m.dev)
+	for _, h := range m.inheritedHolds {
+		h.Release()
+	}
+}
+
+// Remount replaces the mount of a dead daemon at cfg.Dir. It returns nil if there is none.
+func Remount(b Backend, cfg Config) (*Mount, error) {
+	e, ok, err := fusemount.Top(cfg.Dir)
+	if !ok || err != nil || e.Type != "fuse."+fusemount.Subtype {
+		return nil, err
+	}
+	// Forcing it frees threads of the dead daemon that wait inside the mount.
+	if err = syscall.Unmount(cfg.Dir, syscall.MNT_DETACH|syscall.MNT_FORCE); errors.Is(err, syscall.EPERM) {
+		err = fusemount.UnmountWithHelper(cfg.Dir, true)
+	}
+	if err != nil {
+		return nil, err
+	}
+	cfg.Holder.Drop(heldState)
+	return New(b, cfg)
+}

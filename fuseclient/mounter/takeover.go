@@ -1,0 +1,129 @@
+package mounter
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/kernel"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/holder"
+)
+
+// Each mount has a scope of its own in the holder, with a savedMount.
+const (
+	mountScope = "mount-"
+	heldMount  = "mount"
+)
+
+type savedMount struct {
+	Mount   Mount
+	Space   uint64
+	Leaving bool
+}
+
+func (d *daemon) save(m *mount, leaving bool) {
+	if err := holder.Save(m.held, heldMount, savedMount{m.Mount, m.space, leaving}); err != nil {
+		d.cfg.Log.Error("cannot record a mount for the next daemon", "mount", m.label(), "err", err)
+	}
+}
+
+// takeOver continues the mounts of the previous daemon. After an error the process
+// must exit, and leave them to the next one.
+func (d *daemon) takeOver(ctx context.Context) error {
+	var all []*mount
+	leaving := map[*mount]bool{}
+	for _, name := range d.cfg.Holder.Scopes() {
+		if !strings.HasPrefix(name, mountScope) {
+			continue
+		}
+		held := d.cfg.Holder.Scope(name)
+		s, err := holder.Load[savedMount](held, heldMount)
+		if err != nil {
+			return err
+		} else if s == nil { // it was being set up, and never used
+			held.Drop("")
+			continue
+		}
+		m := &mount{Mount: s.Mount, space: s.Space, over: make(chan struct{}), held: held}
+		all, leaving[m] = append(all, m), s.Leaving
+	}
+	if err := each(all, func(m *mount) error { return d.resume(ctx, m) }); err != nil {
+		return err
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, m := range all {
+		if m.tree == nil {
+			continue
+		}
+		if b := d.boxLocked(m.Sandbox); leaving[m] {
+			b.leaving = append(b.leaving, m)
+		} else {
+			b.mounts[m.At] = m
+		}
+		d.serving[m.tree.Device()] = true
+	}
+	for _, m := range all {
+		if m.tree == nil {
+			continue
+		}
+		b := d.boxes[m.Sandbox]
+		for _, h := range m.tree.InheritedHolds() {
+			if old := b.stands[h.Label()]; old != nil { // it was being replaced
+				go old.hold.Release()
+			}
+			b.stands[h.Label()] = &stand{outer: m, hold: h, m: b.mounts[h.Label()]}
+		}
+		go d.finish(b, m)
+	}
+	return nil
+}
+
+// resume serves a mount again. If its connection is gone, m.tree stays nil and its
+// buffered writes are stored in the background. So it does if its state is damaged:
+// that must not take the other mounts down.
+func (d *daemon) resume(ctx context.Context, m *mount) (err error) {
+	m.client, err = fuseclient.Open(ctx, d.clientConfig(m, ""))
+	if err == nil && kernel.CanTakeOver(m.held) {
+		m.tree, err = kernel.TakeOver(m.client, d.kernelConfig(m))
+	} else if err == nil {
+		m.client.TakeOver(nil)
+		go func() {
+			if err := errors.Join(m.client.Close(d.life), m.client.Lost()); err != nil {
+				d.cfg.Log.Error("buffered writes of the previous daemon were lost", "mount", m.label(), "err", err)
+			}
+			m.held.Drop("")
+		}()
+	}
+	if errs.Is(err, errs.Corrupt) {
+		d.cfg.Log.Error("cannot take over a mount; its buffered writes are lost", "mount", m.label(), "err", err)
+		m.held.Drop("")
+		return nil
+	}
+	return err
+}
+
+// restart refuses to disconnect the mounts.
+func (d *daemon) restart(ctx context.Context, program string) error {
+	d.mu.Lock()
+	var all []*mount
+	for _, b := range d.boxes {
+		for _, m := range b.mounts {
+			all = append(all, m)
+		}
+	}
+	d.mu.Unlock()
+	err := each(all, func(m *mount) error {
+		if m.held != nil && !kernel.CanTakeOver(m.held) {
+			return errs.E("restart", errs.Unsupported, "open files would fail, because this kernel is older than Linux 6.9", nil).
+				WithHint("use `agentdrive down` and `agentdrive up`")
+		}
+		return m.flush(ctx)
+	})
+	if err != nil {
+		return err
+	}
+	return d.cfg.Holder.Restart(program)
+}
