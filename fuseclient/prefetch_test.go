@@ -138,3 +138,25 @@ func TestWalkPrefetchesWithoutRecalling(t *testing.T) {
 	}
 	m.walk(walker, busy, func(meta.Ino) bool { return true })
 }
+
+func TestRandomLookupsPrefetchLittle(t *testing.T) {
+	const dirs, files, lookups = 60, 400, 200
+	c, m := newModelTree(t, meta.ClusterV2)
+	maker := c.open("filler", "demo", "/large")
+	for i := range dirs {
+		dir := do[*meta.EntryResult](t, maker, &meta.Make{Parent: maker.Root().Ino, Name: fmt.Sprint(i), Mode: meta.ModeDir | 0o755}).Attr.Ino
+		for j := range files {
+			create(t, maker, dir, fmt.Sprint(j))
+		}
+	}
+	if err := maker.Close(c.ctx()); err != nil {
+		t.Fatal(err)
+	}
+	reader := c.open("reader", "demo", "/large")
+	for range lookups {
+		m.lookup(reader, m.lookup(reader, reader.Root().Ino, fmt.Sprint(m.rng.IntN(dirs))).Ino, fmt.Sprint(m.rng.IntN(files)))
+	}
+	if n := reader.Stats().ReadLeases; n > dirs*files/2 {
+		t.Errorf("%d lookups fetched %d of %d files", lookups, n, dirs*files)
+	}
+}

@@ -19,6 +19,11 @@ const (
 	missesAgain    = 16  // and before it is listed again; doubles each time
 	entriesPerMiss = 256 // a large directory needs one miss for so many entries
 
+	// Listings run up a debt of entries, which the application's operations pay off. So
+	// random access to a large tree cannot make each lookup wait for a whole directory.
+	maxDebt       = 2 * walkWindow
+	entriesPerUse = 4
+
 	siblingLooks = 8192 // entries examined for one batch of write leases
 )
 
@@ -35,6 +40,7 @@ type prefetcher struct {
 	flight  btree.Map[meta.Ino, *listing]
 	current meta.Ino // the directory entered last
 	usedAt  Time
+	debt    int
 }
 
 // dirHistory is what the prefetcher has tried in a directory.
@@ -56,12 +62,15 @@ type listing struct {
 func (p *prefetcher) ready() bool {
 	c := p.c
 	if c.now-p.usedAt > prefetchIdle {
-		p.walk, p.access, p.current = walk{}, access{}, 0
+		p.walk, p.access, p.current, p.debt = walk{}, access{}, 0, 0
 		p.history.Clear()
 	}
 	p.usedAt = c.now
 	return p.enabled && !c.cfg.NoLeases && c.ses.valid() && c.shutdown == nil
 }
+
+// used notes that the application has worked with n entries.
+func (p *prefetcher) used(n int) { p.debt = max(0, p.debt-n*entriesPerUse) }
 
 func (p *prefetcher) historyOf(dir meta.Ino) *dirHistory {
 	h, ok := p.history.Get(dir)
@@ -100,6 +109,7 @@ func (p *prefetcher) observe(r *request, body meta.Op) bool {
 }
 
 func (p *prefetcher) lookup(r *request, o *meta.Lookup) bool {
+	p.used(1)
 	predicted := p.walk.predicts(o.Parent)
 	if r.done && !predicted || !p.ready() {
 		return false
@@ -142,7 +152,7 @@ func (p *prefetcher) missed(dir *node) {
 	if h.listings > 0 {
 		need = max(need, missesAgain) << min(h.listings-1, 16)
 	}
-	if h.misses++; h.misses < need {
+	if h.misses++; h.misses < need || p.debt >= maxDebt {
 		return
 	}
 	p.current = dir.ino
@@ -161,6 +171,7 @@ func (p *prefetcher) readDir(r *request, o *meta.ReadDir) bool {
 	}
 	defer p.advance()
 	if o.Cookie == 0 {
+		p.used(int(dir.attr.Size))
 		p.enter(dir)
 	}
 	if r.done {
@@ -225,6 +236,7 @@ func (p *prefetcher) changing(body meta.Op) {
 }
 
 func (p *prefetcher) note(t *trend, ino meta.Ino) {
+	p.used(1)
 	ready := p.ready()
 	held := t.holds()
 	if t.note(ino); !ready || held || !t.holds() {
@@ -249,7 +261,7 @@ func (p *prefetcher) enter(dir *node) {
 
 // advance prefetches the directories that the walk reaches next.
 func (p *prefetcher) advance() {
-	for p.flight.Len() < prefetchFlight && p.c.ses.valid() && p.c.shutdown == nil {
+	for p.flight.Len() < prefetchFlight && p.debt < maxDebt && p.c.ses.valid() && p.c.shutdown == nil {
 		ino := p.walk.next(p.access.mode())
 		if ino == 0 {
 			return
@@ -264,7 +276,7 @@ func (p *prefetcher) advance() {
 // complete lists a directory speculatively, unless that has been tried or the cache
 // has everything.
 func (p *prefetcher) complete(dir *node) {
-	if _, listing := p.flight.Get(dir.ino); listing || !dir.attrOK || dir.attr.Size > prefetchMaps {
+	if _, listing := p.flight.Get(dir.ino); listing || !dir.attrOK || dir.attr.Size > prefetchMaps || p.debt >= maxDebt {
 		return
 	}
 	mode := p.modeFor(dir)
@@ -324,6 +336,7 @@ func (p *prefetcher) list(dir *node, speculative bool) {
 	mode, h := p.modeFor(dir), p.historyOf(dir.ino)
 	h.mode |= mode
 	h.listings++
+	p.debt += int(dir.attr.Size)
 	h.misses, h.contended = 0, false
 	p.send(meta.ListDir{
 		Dir: dir.ino, Limit: prefetchPage, Maps: mode.covers(listMaps), Write: mode.covers(listWrite), Speculative: speculative,
