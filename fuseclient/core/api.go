@@ -281,7 +281,6 @@ func (Answer) effect()     {}
 type Logged struct {
 	Seq    uint64
 	Record meta.LogRecord // shared with the core: read only
-	Inos   []meta.Ino     // that it changes
 }
 
 // LogGone says that the records up to Seq need not be kept any longer: they are

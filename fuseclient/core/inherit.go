@@ -19,7 +19,7 @@ type Inherit struct {
 	Generation uint64
 
 	Durable  uint64           // the last LogGone, or the LastLogSeq of a new session
-	Log      []Logged         // ascending
+	Log      []Recorded       // ascending
 	Writes   []InheritedWrite // oldest first
 	Ops      []InheritedOp
 	Locks    []meta.FileLock
@@ -111,7 +111,7 @@ func (c *Client) inheritKernel(inodes []KernelInode) {
 // inheritLog rebuilds the log. The records before the first gap, which is a Write whose
 // blocks were not durable, may have been sent, and are repeated exactly. Nothing after
 // it was sent, so those Writes are made again from the buffered data.
-func (c *Client) inheritLog(durable uint64, log []Logged, writes []InheritedWrite) {
+func (c *Client) inheritLog(durable uint64, log []Recorded, writes []InheritedWrite) {
 	lb := &c.log
 	lb.acked, lb.sent, lb.last = durable, durable, durable
 	for len(log) > 0 && log[0].Seq == lb.last+1 {
@@ -143,7 +143,7 @@ func (c *Client) inheritLog(durable uint64, log []Logged, writes []InheritedWrit
 	}
 }
 
-func (c *Client) inheritRecord(l Logged) {
+func (c *Client) inheritRecord(l Recorded) {
 	r := &record{now: l.Record.Now, op: l.Record.Op, ready: true, inos: l.Inos, dirs: dirsOf(l.Record.Op)}
 	for _, ino := range r.inos {
 		c.pins.inherit(ino)

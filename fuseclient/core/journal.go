@@ -9,8 +9,14 @@ import (
 
 // With Config.Journal the core reports everything that a later client needs to
 // continue the session (see Inherit). The adapter records the effects of each Step
-// atomically, before it carries out any of them. Logged, LogGone, Send and OpGone
+// atomically, before it carries out any of them. LogGone, Send and OpGone
 // belong to the journal as well.
+
+// Recorded is Logged with the inodes that the record changes.
+type Recorded struct {
+	Logged
+	Inos []meta.Ino
+}
 
 // BufferedWrite is data that was acknowledged to an application.
 type BufferedWrite struct {
@@ -67,6 +73,15 @@ type journal struct {
 	locks    []meta.Ino
 	failures bool
 	asides   uint64 // number of the last write aside
+}
+
+func (c *Client) journalRecord(r *record) {
+	logged := Logged{r.seq, meta.LogRecord{Now: r.now, Op: r.op}}
+	if c.cfg.Journal {
+		c.emit(Recorded{logged, r.inos})
+	} else {
+		c.emit(logged)
+	}
 }
 
 func (c *Client) journalWrite(w BufferedWrite, request ReqID) {

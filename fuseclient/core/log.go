@@ -73,7 +73,7 @@ func (lb *logbook) append(r *record) {
 		n.seq, n.changed = r.seq, lb.c.ops.last
 	}
 	if r.ready {
-		lb.c.emit(Logged{r.seq, meta.LogRecord{Now: r.now, Op: r.op}, r.inos})
+		lb.c.journalRecord(r)
 	}
 }
 
@@ -87,7 +87,7 @@ func (lb *logbook) markReady(r *record) {
 	}
 	r.bytes = n
 	lb.c.leases.progress++
-	lb.c.emit(Logged{r.seq, meta.LogRecord{Now: r.now, Op: r.op}, r.inos})
+	lb.c.journalRecord(r)
 }
 
 // after sends the log up to seq at once and calls fn when it is durable, or

@@ -58,6 +58,8 @@ type holds struct {
 	lone bool          // the Backend was told of LoneNames
 	some atomic.Bool   // names is not empty
 
+	inherited []*Hold // from the previous daemon; constant once requests are served
+
 	mu     sync.Mutex // guards names and what they hold; a leaf
 	names  map[spot]*held
 	active map[*Hold]bool

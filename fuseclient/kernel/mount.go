@@ -28,8 +28,6 @@ type Mount struct {
 	inside bool   // made within another user namespace
 	proto  Protocol
 	done   chan struct{} // closed when all is given back
-
-	inheritedHolds []*Hold
 }
 
 // Protocol is what the kernel offered at INIT.

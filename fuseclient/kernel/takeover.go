@@ -156,7 +156,7 @@ func (m *Mount) restore() error {
 			h.way = append(h.way, c.holds.add(spot{name.Dir, string(name.Name)}, name.Attr))
 		}
 		h.spare()
-		m.inheritedHolds = append(m.inheritedHolds, h)
+		m.conn.holds.inherited = append(m.conn.holds.inherited, h)
 	}
 	return err
 }
@@ -215,7 +215,7 @@ func (c *conn) redelivered(req *request) (done bool) {
 }
 
 // InheritedHolds returns the Holds that the previous daemon made with HoldAs.
-func (m *Mount) InheritedHolds() []*Hold { return m.inheritedHolds }
+func (m *Mount) InheritedHolds() []*Hold { return m.conn.holds.inherited }
 
 // adoptInside finds the mounts inside this one again, then releases the previous daemon's Holds.
 func (m *Mount) adoptInside() {
@@ -224,7 +224,7 @@ func (m *Mount) adoptInside() {
 	n.known, n.holds = map[mountKey]uint32{}, map[mountKey]*Hold{}
 	n.mu.Unlock()
 	m.conn.watchInside(m.dev)
-	for _, h := range m.inheritedHolds {
+	for _, h := range m.conn.holds.inherited {
 		h.Release()
 	}
 }

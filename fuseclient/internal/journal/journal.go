@@ -119,7 +119,7 @@ func remove[K comparable](tx *shmstore.Tx, m map[K]shmstore.Ref, key K) {
 
 func (j *Journal) apply(ef core.Effect, requests func(core.ReqID) *Request) {
 	switch ef := ef.(type) {
-	case core.Logged:
+	case core.Recorded:
 		j.records[ef.Seq] = j.replace(j.records[ef.Seq], entry{kind: kindRecord, seq: ef.Seq, inos: ef.Inos, record: ef.Record})
 	case core.LogGone:
 		j.logGone(ef.Seq)

@@ -66,7 +66,7 @@ func (j *Journal) load(c *Contents, e *entry, ref shmstore.Ref, uncovered map[me
 	case kindDurable:
 		in.Durable, j.durable, j.durableRef = e.seq, e.seq, ref
 	case kindRecord:
-		in.Log = append(in.Log, core.Logged{Seq: e.seq, Record: e.record, Inos: e.inos})
+		in.Log = append(in.Log, core.Recorded{Logged: core.Logged{Seq: e.seq, Record: e.record}, Inos: e.inos})
 		j.obsolete = append(j.obsolete, ref)
 	case kindWrite:
 		s := stream{e.write.Ino, e.write.Aside}
