@@ -3,14 +3,17 @@
 package e2e
 
 import (
+	"bytes"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
+	"os/exec"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -102,5 +105,53 @@ func BenchmarkRepair(b *testing.B) {
 			b.ReportMetric(median(repair)/median(write), "repair/write")
 			b.ReportMetric(median(busy)/median(write), "busy/idle")
 		})
+	}
+}
+
+// anonymousMiB is the memory of a process, without mapped files.
+func anonymousMiB(pid int) float64 {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)) // empty once it has exited
+	_, rest, _ := strings.Cut(string(status), "RssAnon:")
+	var kib float64
+	fmt.Sscan(rest, &kib)
+	return kib / 1024
+}
+
+// peakMiB samples the memory of a process while work runs.
+func peakMiB(pid int, work func()) (peak float64) {
+	done := make(chan struct{})
+	go func() { defer close(done); work() }()
+	for {
+		peak = max(peak, anonymousMiB(pid))
+		select {
+		case <-done:
+			return peak
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}
+
+// BenchmarkMaintenanceMemory reports the peak memory of fsck, and of a freshly started
+// metadata server during a repair, at two sizes. Run it with -benchtime 1x.
+func BenchmarkMaintenanceMemory(b *testing.B) {
+	g := startChunkServers(b, 3)
+	dir, written := g.c.Mount("demo", "a", g.admin()...), 0
+	for _, blocks := range []int{5_000, 50_000} {
+		const jobs = 20 // each synced write of 20 KiB is a block
+		noError(b, try(dir, "fio", "--name="+fmt.Sprint(blocks), "--rw=write", "--bs=20k", "--fsync=1", "--end_fsync=1", "--fallocate=none", "--create_on_open=1",
+			fmt.Sprint("--numjobs=", jobs), fmt.Sprint("--size=", (blocks-written)/jobs*20<<10), "--output=/dev/null"))
+		written = blocks
+		g.killServer(cluster.Meta, 1)
+		g.start(cluster.Meta, 1, "--copies", "3")
+		g.slowly("status", "--wait")
+		b.ReportMetric(peakMiB(g.pids[cluster.Meta+"-1"], func() { g.emptyChunkServer(); g.awaitRepair() }), fmt.Sprint("repair-MiB/", blocks))
+		var summary bytes.Buffer
+		fsck := exec.Command(binary, g.admin("fsck")...)
+		fsck.Stdout = &summary
+		noError(b, fsck.Start())
+		b.ReportMetric(peakMiB(fsck.Process.Pid, func() { fsck.Wait() }), fmt.Sprint("fsck-MiB/", blocks))
+		if b.Log(summary.String()); !fsck.ProcessState.Success() {
+			b.Fatal("fsck failed")
+		}
 	}
 }

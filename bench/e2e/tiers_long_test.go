@@ -128,3 +128,23 @@ func TestColdTiers(t *testing.T) {
 	g.do("status")
 	g.do("fsck")
 }
+
+func TestColdBlocksAreCompacted(t *testing.T) {
+	fit(t)
+	const size = 64 << 20
+	g := startChunkServers(t, 6)
+	dir, local := g.c.Mount("demo", "a", g.admin()...), t.TempDir()
+	must(t, local, "sh", "-c", `head -c 64M /dev/urandom >file && cp file "$0" && sync "$0/file"`, dir)
+	g.do("drive", "set", "demo", "--erasure", "4+2", "--cold-after", "1s")
+	g.c.Eventually("erasure coding", func() bool { return g.tiers().Erasure == size })
+	for _, in := range []string{dir, local} { // an eighth of each block stays
+		must(t, in, "sh", "-c", "for i in $(seq 0 63); do fallocate --punch-hole --offset ${i}M --length 896K file; done")
+	}
+	for deadline := time.Now().Add(5 * time.Minute); g.storedBytes() > size/2; time.Sleep(time.Second) {
+		if time.Now().After(deadline) {
+			t.Fatalf("%d bytes are stored for %d live ones", g.storedBytes(), size/8)
+		}
+	}
+	must(t, local, "cmp", "file", g.c.Mount("demo", "b", g.admin()...)+"/file")
+	g.do("fsck")
+}

@@ -53,7 +53,10 @@ func (f Files) Load(ctx context.Context, group uint32, use func(*store.Store) er
 		return TempError(err)
 	}
 	dir := f.Path(group) + ".store"
-	s, err := store.Open(store.Options{Dir: dir, Log: slog.New(slog.DiscardHandler), Reserve: reserve, Stop: noWait})
+	s, err := store.Open(store.Options{
+		Dir: dir, Log: slog.New(slog.DiscardHandler), Reserve: reserve, Stop: noWait,
+		MemTable: store.MinMemTable, BlockCache: 8 << 20, IndexCache: 4 << 20, // it is written once, and read in order
+	})
 	if err != nil {
 		return TempError(err)
 	}
