@@ -216,6 +216,16 @@ const compute = [
     await click("New sandbox");
     await submit({ name: "box", memory: "256", ttl: "1h" });
     await see("256 MiB", "dd");
+    await click("New preview");
+    await submit({ name: "api", port: "8080" });
+    await closed();
+    await click("Get a link");
+    await submit();
+    const preview = await browser.newPage();
+    equal((await preview.goto(await (await page.waitForSelector("dialog a")).evaluate((a) => a.href))).status(), 200, "the preview");
+    await preview.close();
+    await click("Done");
+    await closed();
     await shot("sandbox");
     await click("Drives", ".tabs");
     await click("Mount a drive");
@@ -262,6 +272,11 @@ const compute = [
     await click("Send");
     await see("must stay below");
     await click("Revisions");
+    await click("Canary");
+    await submit({ percent: "25" });
+    await see("cannot share a volume", "dialog");
+    await click("Close");
+    await closed();
     await click("Activate", "table");
     await submit();
     await see(/Inactive[^]*Active\s+100%/);
@@ -282,6 +297,12 @@ const compute = [
     await click("Call");
     await see('"content"', "pre");
     await shot("function");
+    await api("PUT", "/functions/notes", { spec: { runtime: { memory: 300 } } });
+    await click("Revisions");
+    await see(/Active\s+100%[^]*Inactive/);
+    await click("Canary");
+    await submit({ percent: "25" });
+    await see(/Active\s+75%[^]*Canary\s+25%/);
   }],
   ["job", async () => {
     await cli("drive", "create", "squares");

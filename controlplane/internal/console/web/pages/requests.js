@@ -13,7 +13,7 @@ const periods = { "Last hour": 1, "Last 24 hours": 24, "Last 7 days": 168 };
 // useMetrics returns the query, and the control that selects its period.
 function useMetrics(filter) {
   const [hours, setHours] = useState(1);
-  const start = () => new Date(Date.now() - hours * 3_600_000).toISOString();
+  const start = () => new Date(Date.now() - hours * 3_600_000 + 60_000).toISOString();
   const metrics = useQuery(JSON.stringify([filter, hours]), 5 * hours, (_, options) => api(`/observability/metrics${query({ ...filter, start: start() })}`, options));
   return [metrics, html`
     <select aria-label="Period" value=${hours} onChange=${(e) => setHours(Number(e.target.value))}>

@@ -113,15 +113,34 @@ function Mounts({ name }) {
 
 function Previews({ name }) {
   const route = path`/sandboxes/${name}/previews`;
+  const publish = () => ask({
+    title: "New preview", button: "Create",
+    fields: [
+      nameField,
+      { name: "port", label: "Port", type: "number", required: true, value: 3000 },
+      { name: "access", label: "Access", options: ["By token", "Public"] },
+    ],
+    submit: ({ name, port, access }) => api(route, { method: "POST", body: { metadata: { name: name.trim() }, spec: { port: Number(port), public: access === "Public" } } }),
+  });
+  const share = ({ metadata, spec }) => ask({
+    title: `Create a link to ${metadata.name}?`, text: "Anyone who has the link can use this port for 24 hours.", button: "Create",
+    submit: () => api(route + path`/${metadata.name}/tokens`, { method: "POST", body: { metadata: {}, spec: {} } }),
+    show: ({ spec: { token } }) => html`<a href=${spec.url + path`/?bl_preview_token=${token}`} target="_blank" rel="noreferrer">${spec.url}</a>`,
+  });
   return html`
-    <${Card} title="Previews">
+    <${Card} title="Previews" actions=${html`<button onClick=${publish}>New preview</button>`}>
       <${Loaded} query=${useQuery(route, 10)}>${(previews) => html`
         <${Table} rows=${previews} empty=${html`<${Empty} title="No previews">A preview publishes a port under a host name of its own.<//>`} columns=${[
           { title: "Name", cell: (p) => p.metadata.name },
           { title: "Port", type: "number", cell: (p) => p.spec.port },
           { title: "Access", cell: (p) => (p.spec.public ? "Public" : "By token") },
           { title: "URL", type: "wrap", cell: ({ spec: { url } }) => html`<a href=${url} target="_blank" rel="noreferrer">${url}</a>` },
-          { type: "action", cell: ({ metadata: m }) => html`<${DeleteButton} kind="preview" name=${m.name} route=${route + path`/${m.name}`} />` },
+          {
+            type: "action",
+            cell: (p) => html`
+              ${!p.spec.public && html`<button onClick=${() => share(p)}>Get a link</button>`}
+              <${DeleteButton} kind="preview" name=${p.metadata.name} route=${route + path`/${p.metadata.name}`} />`,
+          },
         ]} />`}
       <//>
     <//>`;
