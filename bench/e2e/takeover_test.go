@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/holder"
 	"agentdrive/internal/lockfile"
 )
 
@@ -44,18 +45,18 @@ func lockOf(t *testing.T, pid int) string {
 	return ""
 }
 
-func holderOf(c *cluster.Cluster, daemon int) (holder int) {
+func holderOf(c *cluster.Cluster, daemon int) (found int) {
 	group, _ := syscall.Getpgid(daemon)
 	c.Eventually("a holder process", func() bool {
 		for _, pid := range cluster.Processes(c.Root) {
 			line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 			if g, _ := syscall.Getpgid(pid); g == group && bytes.Contains(line, []byte("\x00holder\x00")) {
-				holder = pid
+				found = pid
 			}
 		}
-		return holder != 0
+		return found != 0
 	})
-	return holder
+	return found
 }
 
 // takeoverWork is work that fails if a request is lost or executed twice.
@@ -122,7 +123,7 @@ func (w *takeoverWork) appends(path, other string, flags int) {
 // TestDaemonKills kills the daemons of a mount and a volume at random moments, and
 // replaces them as an upgrade does. No application may notice.
 func TestDaemonKills(t *testing.T) {
-	fit(t)
+	needTakeover(t)
 	c := start(t, 1)
 	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")
 	volume := newVolume(t, c, "disk", "128M")
@@ -213,7 +214,7 @@ func sessionOf(c *cluster.Cluster, dir string) uint64 {
 }
 
 func TestTakeover(t *testing.T) {
-	fit(t)
+	needTakeover(t)
 	c := start(t, 1)
 	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")
 	pid := pidOf(t, c, a)
@@ -238,6 +239,16 @@ func TestTakeover(t *testing.T) {
 		pid = daemonOf(c, lock, pid)
 		must(t, a, "grep", "new", "dir/file")
 	})
+	t.Run("an upgrade that fails", func(t *testing.T) {
+		broken := t.TempDir() + "/broken"
+		noError(t, os.WriteFile(broken, []byte("#!/bin/sh\nexit 1\n"), 0o755))
+		err := holder.RequestRestart(t.Context(), strings.TrimSuffix(lock, "lock")+"sock", lock, broken)
+		if err == nil || !strings.Contains(err.Error(), "previous program is serving") {
+			t.Errorf("got %v", err)
+		}
+		pid = daemonOf(c, lock, pid)
+		must(t, a, "grep", "new", "dir/file")
+	})
 	t.Run("during an outage", func(t *testing.T) {
 		write(t, a+"/outage", "acknowledged")
 		restart := c.Kill(c.Leader())
@@ -251,15 +262,56 @@ func TestTakeover(t *testing.T) {
 		file, err := os.Create(a + "/lazy")
 		noError(t, err)
 		c.Do("umount", "--lazy", a)
-		holder := holderOf(c, pid)
+		keeper := holderOf(c, pid)
 		c.Eventually("the daemon moves aside", func() bool { _, held, _ := lockfile.Held(lock); return !held })
 		lock = lockOf(t, pid)
 		kill()
 		_, err = file.WriteString("last")
 		noError(t, errors.Join(err, file.Close()))
-		c.Gone(holder)
+		c.Gone(keeper)
 		if got := read(t, b+"/lazy"); got != "last" {
 			t.Errorf("read %q", got)
 		}
 	})
+}
+
+// keepsConnections reports whether a mount's FUSE connection can outlive its daemon here.
+func keepsConnections() bool {
+	var uts unix.Utsname
+	var major, minor int
+	unix.Uname(&uts)
+	fmt.Sscanf(unix.ByteSliceToString(uts.Release[:]), "%d.%d", &major, &minor)
+	uring, _ := os.ReadFile("/sys/module/fuse/parameters/enable_uring")
+	return (major > 6 || major == 6 && minor >= 9) && !bytes.HasPrefix(uring, []byte("Y"))
+}
+
+func needTakeover(t *testing.T) {
+	if fit(t); !keepsConnections() {
+		t.Skip("needs Linux 6.9, and mounts without io_uring; see TestRemount")
+	}
+}
+
+// TestRemount runs in scripts/test-io-uring, and on old kernels.
+func TestRemount(t *testing.T) {
+	if fit(t); keepsConnections() {
+		t.Skip("the connection survives here; see TestTakeover")
+	}
+	c := start(t, 1)
+	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")
+	if r := c.Run("reload"); r.Code == 0 || !strings.Contains(r.Stderr, "open files would fail") {
+		t.Errorf("reload: %v", r)
+	}
+	pid := pidOf(t, c, a)
+	lock := lockOf(t, pid)
+	file, err := os.Create(a + "/file")
+	noError(t, err)
+	defer file.Close()
+	_, err = file.WriteString("unsynced")
+	noError(t, errors.Join(err, unix.Flock(int(file.Fd()), unix.LOCK_EX), syscall.Kill(pid, syscall.SIGKILL)))
+	daemonOf(c, lock, pid)
+	c.Eventually("the new mount", func() bool { text, _ := os.ReadFile(a + "/file"); return string(text) == "unsynced" })
+	must(t, b, "flock", "--timeout", "60", "file", "true")
+	if _, err := file.WriteString("x"); !errors.Is(err, syscall.ENOTCONN) {
+		t.Errorf("a write to the old mount: %v", err)
+	}
 }

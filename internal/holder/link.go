@@ -62,7 +62,11 @@ func Attach(ctx context.Context, args []string, log *slog.Logger) (*Link, error)
 	if err != nil {
 		return nil, errs.E("holder", errs.Other, "", err)
 	}
-	context.AfterFunc(ctx, func() { l.send(message{Op: opDisarm}, 0) })
+	context.AfterFunc(ctx, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.closeLocked(true)
+	})
 	return l, nil
 }
 
@@ -153,12 +157,6 @@ func newSentinel() descriptor {
 	return <-result
 }
 
-func (l *Link) send(m message, fd descriptor) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.sendLocked(m, fd)
-}
-
 // sendLocked needs no reply: a message and its descriptor outlive their sender.
 func (l *Link) sendLocked(m message, fd descriptor) {
 	if l.socket == nil {
@@ -209,9 +207,14 @@ func (l *Link) Close() {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.closed = true; l.ready {
+	l.closeLocked(l.ready)
+}
+
+func (l *Link) closeLocked(disarm bool) {
+	if disarm {
 		l.sendLocked(message{Op: opDisarm}, 0)
 	}
+	l.closed, l.socket = true, nil
 }
 
 // Scope returns the items whose names begin with name and a slash.

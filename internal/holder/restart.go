@@ -19,26 +19,34 @@ func RequestRestart(ctx context.Context, socket, lock, program string) error {
 	if err != nil {
 		return err
 	}
-	old, _, err := lockfile.Held(lock)
+	old, err := awaitDaemon(ctx, socket, lock, 0)
 	if err != nil {
 		return err
 	}
 	if err := ctl.Call(ctx, socket, op, program, nil); !errs.Is(err, errs.Unavailable) {
 		return errs.E("", errs.Other, "", err)
 	}
+	pid, err := awaitDaemon(ctx, socket, lock, old)
+	if err != nil {
+		return err
+	}
+	if got, err := os.Stat(fmt.Sprintf("/proc/%d/exe", pid)); err != nil || !os.SameFile(got, want) {
+		return errs.E(op, errs.Other, program+" could not take over; the previous program is serving again", err).WithHint("see `agentdrive logs`")
+	}
+	return nil
+}
+
+// awaitDaemon returns the process that holds the lock, once it answers and is not old.
+func awaitDaemon(ctx context.Context, socket, lock string, old int) (int, error) {
 	for ; ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
 		pid, held, err := lockfile.Held(lock)
 		if err != nil || !held {
-			return errs.E(op, errs.Other, "no daemon took over", err).WithHint("see `agentdrive logs`")
+			return 0, errs.E("restart", errs.Other, "the daemon has ended", err).WithHint("see `agentdrive logs`")
 		}
 		// Any reply shows that it is serving.
-		if pid == old || pid == 0 || errs.Is(ctl.Call(ctx, socket, "ping", nil, nil), errs.Unavailable) {
-			continue
+		if pid != old && pid != 0 && !errs.Is(ctl.Call(ctx, socket, "ping", nil, nil), errs.Unavailable) && ctx.Err() == nil {
+			return pid, nil
 		}
-		if got, err := os.Stat(fmt.Sprintf("/proc/%d/exe", pid)); err != nil || !os.SameFile(got, want) {
-			return errs.E(op, errs.Other, program+" could not take over; the previous program is serving again", err).WithHint("see `agentdrive logs`")
-		}
-		return nil
 	}
-	return errs.E(op, errs.Timeout, "the new daemon is not serving yet", ctx.Err())
+	return 0, errs.E("restart", errs.Timeout, "the daemon is not serving yet", ctx.Err())
 }
