@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"agentdrive/bench/cluster"
 )
 
@@ -70,9 +72,9 @@ func TestConsole(t *testing.T) {
 	browse := func(t *testing.T) {
 		cases(t, c, append(program, filepath.Base(t.Name()), chromium, bin, mount, examples, fmt.Sprint(*consoleSandboxes), *consoleShots))
 	}
-	t.Run("storage", browse)
-	t.Run("compute", browse)
-	t.Run("story", browse)
+	for _, part := range []string{"storage", "sandbox", "agent", "function", "job", "story"} {
+		t.Run(part, browse)
+	}
 	t.Run("directory", func(t *testing.T) {
 		const create = "mkdir big; cd big; seq -f file-%06g 100000 | xargs touch; mkdir zdir; sync ."
 		if r := cluster.Exec(t.Context(), mount, 15*time.Minute, nil, "sh", "-ec", create); r.Code != 0 {
@@ -81,10 +83,18 @@ func TestConsole(t *testing.T) {
 		browse(t)
 	})
 	t.Run("sandboxes", func(t *testing.T) {
+		var creating errgroup.Group
+		creating.SetLimit(8)
 		for i := range *consoleSandboxes {
-			name := fmt.Sprint("many-", 1000+i)
-			do(t, c, "sandbox", "create", name, "--memory", "128")
-			defer do(t, c, "sandbox", "delete", name)
+			creating.Go(func() error {
+				if r := c.Run("sandbox", "create", fmt.Sprint("many-", 1000+i), "--memory", "128"); r.Code != 0 {
+					return fmt.Errorf("%v", r)
+				}
+				return nil
+			})
+		}
+		if err := creating.Wait(); err != nil {
+			t.Fatal(err)
 		}
 		browse(t)
 	})

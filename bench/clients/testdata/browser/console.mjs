@@ -210,7 +210,6 @@ const storage = [
 ];
 
 const compute = [
-  start,
   ["sandbox", async () => {
     await click("Sandboxes");
     await click("New sandbox");
@@ -446,6 +445,8 @@ const sandboxes = [
   }],
 ];
 
-const done = await run({ storage, compute, story, directory, sandboxes }[part].map(checked), 300_000);
+// Each case of compute is a part of its own, because builds are slow.
+const cases = { storage, story, directory, sandboxes }[part] ?? [start, compute.find(([name]) => name === part)];
+const done = await run(cases.map(checked), 300_000);
 await browser.close();
 process.stdout.write(JSON.stringify({ done }) + "\n");

@@ -18,7 +18,7 @@ export async function api(method, route, body, key = BL_API_KEY) {
   return response.json();
 }
 
-export const browser = await puppeteer.launch({ executablePath: chromium, args: ["--no-sandbox"], timeout: 180_000 });
+export const browser = await puppeteer.launch({ executablePath: chromium, args: ["--no-sandbox"], pipe: true, timeout: 180_000 });
 export const page = await browser.newPage();
 page.setDefaultTimeout(60_000);
 await page.setViewport({ width: 1280, height: 860 });
