@@ -170,7 +170,7 @@ func (m *maintainer) clusterChores(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, formed, err := state.ReadMap(v)
+	current, formed, err := state.ReadMap(v)
 	drives, err2 := state.Drives(v)
 	v.Release()
 	if err = errors.Join(err, err2); err != nil {
@@ -184,7 +184,7 @@ func (m *maintainer) clusterChores(ctx context.Context) error {
 		}})
 		return err
 	}
-	var all []error
+	all := []error{m.addGroups(ctx, current.Cluster.Groups)}
 	for _, d := range drives {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		if d.Deleting {

@@ -1,12 +1,20 @@
 package server
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/replication/consensus"
 )
 
 // groupPrefix begins the names of the groups' directories.
@@ -14,6 +22,67 @@ const groupPrefix = "group-"
 
 // groupDir is the directory of a group inside the server's.
 func groupDir(id uint32) string { return fmt.Sprint(groupPrefix, id) }
+
+func hasGroup(dir string, id uint32) bool {
+	_, err := os.Stat(filepath.Join(dir, groupDir(id)))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// founders returns the members with which a group starts if this server has no
+// data for it. Those of a group that is added later are the voters of group 0.
+func (s *Server) founders(id uint32) (peers []consensus.Peer) {
+	if id > 0 && s.cfg.Join != Joining {
+		for _, m := range s.hosts[0].group.Members() {
+			if m.Voter {
+				peers = append(peers, m.Peer)
+			}
+		}
+	}
+	if len(peers) == 0 && s.cfg.Join == Founder {
+		return s.cfg.Peers
+	}
+	return peers
+}
+
+// isSpare reports whether a group is beyond those of the cluster's record.
+func (s *Server) isSpare(id uint32) (spare bool) {
+	_ = newMaintainer(s, s.hosts[0]).withView(func(v kv.View) error { // if unknown, it is in use
+		m, formed, err := state.ReadMap(v)
+		spare = formed && id > m.Cluster.Groups
+		return err
+	})
+	return spare
+}
+
+// addGroups puts spare groups to use, once every metadata server has been restarted
+// with them and they have reached the cluster's version.
+func (m *maintainer) addGroups(ctx context.Context, inUse uint32) error {
+	s := m.s
+	if s.cfg.Groups <= inUse || s.clusterVersion() < meta.ClusterV2 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	ready := s.cfg.Groups
+	for _, peer := range s.metaServers() {
+		var hello meta.HelloReply
+		if s.callAt(ctx, peer.Address, meta.CallHello, []byte("{}"), &hello) != nil {
+			return nil // status reports it
+		}
+		ready = min(ready, uint32(len(hello.Groups)-1))
+	}
+	for id := inUse + 1; id <= ready; id++ {
+		if h := s.hosts[id]; h.clusterVersion() < s.clusterVersion() || len(h.group.Members()) != len(s.metaServers()) {
+			ready = id - 1
+		}
+	}
+	if ready <= inUse {
+		return nil
+	}
+	s.cfg.Log.Info("adding drive groups", "from", inUse, "to", ready)
+	_, err := m.h.submit(ctx, &state.SetPolicy{Groups: ready})
+	return err
+}
 
 // checkGroups refuses a directory that holds more groups than the server was
 // asked to run: their drives would have no server. Groups beyond those of the

@@ -2,11 +2,7 @@ package server
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
 
 	"agentdrive/chunkserver/chunk"
@@ -147,7 +143,8 @@ func (s *Server) watchRemoval() {
 // would vote without remembering its votes.
 func checkJoined(cfg *Config) error {
 	for id := uint32(0); cfg.Join == Joined && id <= cfg.Groups; id++ {
-		if _, err := os.Stat(filepath.Join(cfg.Dir, groupDir(id))); errors.Is(err, fs.ErrNotExist) {
+		// Missing groups at the end are being added, and start with a check of their terms.
+		if !hasGroup(cfg.Dir, id) && (id <= 1 || hasGroup(cfg.Dir, id+1)) {
 			return errs.E("metaserver.open", errs.Refused, fmt.Sprintf("%s has lost group %d", cfg.Dir, id), nil).
 				WithHint(fmt.Sprintf("run `agentdrive server remove metaserver-%d`, then start this server with --join, a new --id and an empty --data directory", cfg.ID))
 		}

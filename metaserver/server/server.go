@@ -168,14 +168,10 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 
 func (s *Server) openGroup(id uint32) (*host, error) {
 	stream := s.cfg.Mux.Raft(id)
-	var founders []consensus.Peer
-	if s.cfg.Join == Founder {
-		founders = s.cfg.Peers
-	}
 	g, err := consensus.Open(consensus.Config{
 		Group: id, ID: s.cfg.ID, Addr: s.cfg.Addr,
 		Dir:       filepath.Join(s.cfg.Dir, groupDir(id)),
-		Bootstrap: founders,
+		Bootstrap: s.founders(id),
 		Addresses: s.cfg.Peers,
 		Reserve:   s.reserve,
 		Stream:    stream,

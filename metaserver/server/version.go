@@ -35,7 +35,10 @@ func (h *host) clusterVersion() meta.ClusterVersion {
 func (s *Server) clusterVersion() meta.ClusterVersion {
 	version := meta.MaxClusterVersion
 	for _, h := range s.hosts {
-		version = min(version, h.clusterVersion())
+		// A group that is being added starts at the first version, and has no drives yet.
+		if v := h.clusterVersion(); v < version && !s.isSpare(h.id) {
+			version = v
+		}
 	}
 	return version
 }

@@ -126,7 +126,7 @@ func (w *writer) changeServers() {
 	states := []meta.ServerState{meta.ServerActive, meta.ServerOut, meta.ServerDraining}
 	server, block := chunk.ServerID(1+w.r.IntN(4)), w.blocks[w.r.IntN(len(w.blocks))]
 	w.apply(&SetServerState{Server: meta.ChunkRef(server), From: states[w.r.IntN(3)], To: states[w.r.IntN(3)]})
-	w.apply(&SetPolicy{Copies: uint32(w.r.IntN(4)), DownAfter: w.r.Uint64N(9)})
+	w.apply(&SetPolicy{Copies: uint32(w.r.IntN(4)), DownAfter: w.r.Uint64N(9), Groups: uint32(w.r.IntN(4))})
 	w.apply(&MoveBlocks{Epoch: 9, Moves: []tree.BlockMove{{ID: block, From: w.r.Uint64N(2), Added: []chunk.ServerID{5}, Dropped: []chunk.ServerID{1}}}})
 	w.apply(&ForgetSurplus{Copies: []meta.BlockCopy{{ID: block, Server: server}}})
 	w.apply(&SetTiers{Drive: meta.DriveID(1 + w.r.IntN(3)), Policy: meta.TierPolicy{Bucket: "s3://cold"}})

@@ -34,10 +34,11 @@ func (x *SetServerState) Wire(c *wire.Coder) {
 }
 
 // SetPolicy changes cluster settings; zero fields stay as they are. Copies can
-// only go from 1 to 3.
+// only go from 1 to 3, and Groups only up.
 type SetPolicy struct {
 	Copies    uint32
 	DownAfter uint64 // nanoseconds
+	Groups    uint32
 }
 
 func (*SetPolicy) internalKind() uint8 { return kindSetPolicy }
@@ -46,6 +47,7 @@ func (*SetPolicy) internalKind() uint8 { return kindSetPolicy }
 func (x *SetPolicy) Wire(c *wire.Coder) {
 	c.U32(&x.Copies)
 	c.U64(&x.DownAfter)
+	c.U32(&x.Groups)
 }
 
 // MoveBlocks records that blocks have been copied to their servers in Epoch.
@@ -202,6 +204,10 @@ func setPolicy(tx kv.Tx, now int64, op *SetPolicy) error {
 	var cluster Cluster
 	if _, err := load(tx, keyCluster(), &cluster); err != nil {
 		return err
+	}
+	if op.Groups > cluster.Groups {
+		cluster.Groups = op.Groups
+		store(tx, keyCluster(), &cluster)
 	}
 	if op.Copies != 0 && op.Copies != cluster.Copies {
 		if err := raiseCopies(tx, cluster, op.Copies); err != nil {

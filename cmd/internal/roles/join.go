@@ -64,10 +64,11 @@ func claimMetaDir(ctx context.Context, c *cluster.ServerConfig, log *slog.Logger
 		if err := json.Unmarshal(b, &rec); err != nil || rec.Groups < 1 {
 			return 0, errs.E("server.claim", errs.Corrupt, joinFile(c), err).WithHint("remove this server from the cluster, and join again with a new --id")
 		}
-		c.Groups = rec.Groups
 		if rec.Done {
+			c.Groups = max(c.Groups, rec.Groups)
 			return metaserver.Joined, claimFromPeers(ctx, c, log)
 		}
+		c.Groups = rec.Groups
 		return metaserver.Joining, claimFromPeers(ctx, c, log)
 	case !errors.Is(err, fs.ErrNotExist):
 		return 0, errs.E("server.claim", errs.IO, "", err)
