@@ -68,6 +68,7 @@ func TestClients(t *testing.T) {
 	t.Run("job-recovery", func(t *testing.T) { jobRecovery(t, c) })
 	t.Run("nested", func(t *testing.T) { nested(t, c) })
 	t.Run("kill", func(t *testing.T) { kill(t, c) }) // alone: requests of others would fail
+	t.Run("second-control-plane", func(t *testing.T) { secondControlPlane(t, c) })
 	t.Run("volume-recovery", func(t *testing.T) { volumeRecovery(t, c) })
 }
 

@@ -15,6 +15,8 @@ import (
 type Door struct {
 	Listen string // TCP address in the sandbox
 	Socket string // where connections to it are passed on
+	// Address is a TCP address to use instead of Socket.
+	Address string
 }
 
 // open lets connections through until ctx ends.
@@ -45,11 +47,18 @@ func (d Door) open(ctx context.Context) error {
 // client sees its connection end, as with any server that is being restarted.
 func (d Door) pass(in *net.TCPConn) {
 	defer in.Close()
-	c, err := net.Dial("unix", d.Socket)
+	network, address := "unix", d.Socket
+	if d.Address != "" {
+		network, address = "tcp", d.Address
+	}
+	c, err := net.Dial(network, address)
 	if err != nil {
 		return
 	}
-	out := c.(*net.UnixConn)
+	out := c.(interface {
+		net.Conn
+		CloseWrite() error
+	})
 	defer out.Close()
 	sent := make(chan struct{})
 	go func() {

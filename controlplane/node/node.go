@@ -20,6 +20,7 @@ type Spec struct {
 	ID        string
 	Workspace string
 	Name      string // unique in its workspace; the host name inside
+	Region    string // "" is the default region
 	Image     string // reference, such as blaxel/base-image:latest
 	MemoryMiB int    // limit; half of it may be files. CPU share follows from it
 	Env       []Env  // of every process inside

@@ -78,6 +78,8 @@ type Config struct {
 	Version                    string
 	Log                        *slog.Logger
 	Metrics                    *obs.Registry
+	// SandboxWorkers is kernel.Loop.Workers for sandboxes.
+	SandboxWorkers int
 	// Mounts tells the metrics of the drives in this host's sandboxes.
 	Mounts func(context.Context) ([]obs.Sample, error)
 	// Console enables the routes for cluster health, drive usage and drive files.
@@ -147,7 +149,7 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	// One line for each kind of resource, and one for what can be reached in it.
 	p.loops = []func(context.Context){
 		loop(c.Log, p.drives.Drives, p.drives),
-		loop(c.Log, p.sandboxes.Resources, p.sandboxes),
+		(&kernel.Loop[sandbox.Stored, sandbox.State]{Resources: p.sandboxes.Resources, Reconciler: p.sandboxes, Workers: c.SandboxWorkers, Log: c.Log}).Run,
 	}
 	services := []api.Service{
 		&workspace.Service{Directory: c.Directory, Regions: c.Regions.Names(), Locate: c.Regions.Location, EgressAvailable: len(c.EgressAddresses) > 0},
@@ -189,8 +191,14 @@ func loop[S, T any](log *slog.Logger, c *kernel.Collection[S, T], r kernel.Recon
 // Listeners are where a Platform answers.
 type Listeners struct{ API, Gateway []net.Listener }
 
-// Run serves the REST API and the run plane until ctx ends or one of them
-// fails. It closes the listeners.
+// Handlers returns the REST API and the run plane, for a caller that has its own
+// listeners. They need Run.
+func (p *Platform) Handlers() (restAPI, gateway http.Handler) {
+	return p.withConsole(p.uploads.Wrap(p.withOTLP(p.withJobURLs(p.api)))), p.front
+}
+
+// Run reconciles, and serves the REST API and the run plane, until ctx ends or a
+// listener fails. It closes the listeners.
 func (p *Platform) Run(ctx context.Context, on Listeners) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -205,13 +213,15 @@ func (p *Platform) Run(ctx context.Context, on Listeners) error {
 			go func() { failed <- api.Serve(ctx, l, h, p.Log) }()
 		}
 	}
-	serve(on.API, p.withConsole(p.uploads.Wrap(p.withOTLP(p.withJobURLs(p.api)))))
-	serve(on.Gateway, p.front)
+	restAPI, gateway := p.Handlers()
+	serve(on.API, restAPI)
+	serve(on.Gateway, gateway)
 	var err error
 	for range len(on.API) + len(on.Gateway) {
 		err = errors.Join(err, <-failed)
 		cancel()
 	}
+	<-ctx.Done()
 	p.hold()
 	return err
 }

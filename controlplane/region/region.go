@@ -68,6 +68,16 @@ func (r Regions) Choose(name string) (string, error) {
 	return name, nil
 }
 
+// Name returns the region of which name is an alias, or else name. "" is the default.
+func (r Regions) Name(name string) string {
+	if name == "" {
+		return r.Default()
+	} else if i := r.place(name); i >= 0 {
+		return r.places[i][0]
+	}
+	return name
+}
+
 // Same tells whether two names mean one place. A name that is not configured
 // any more means only itself.
 func (r Regions) Same(a, b string) bool {

@@ -262,7 +262,7 @@ func (s *Service) nodeSpec(r *resource, n int) (node.Spec, error) {
 		return node.Spec{}, err
 	}
 	spec := workload.Spec{
-		Identity: workload.Identity{ID: instance(r, n), Workspace: r.Workspace, Kind: "sandbox", Name: r.Name, Labels: r.Meta.Labels},
+		Identity: workload.Identity{ID: instance(r, n), Workspace: r.Workspace, Kind: "sandbox", Name: r.Name, Region: r.Spec.Region, Labels: r.Meta.Labels},
 		Image:    r.Spec.Image, MemoryMiB: r.Spec.Memory, Env: env, Volumes: r.Spec.mounts(),
 	}.NodeSpec()
 	spec.Tun = r.Spec.Extra.enabled(extraTun)

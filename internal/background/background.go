@@ -36,12 +36,18 @@ type Spec struct {
 	Args []string // command line after the program's name; paths absolute, it runs in /
 	Log  string   // file that receives stdout and stderr, appended
 	Env  []string // environment; nil inherits
+	// Launcher is the socket of a ServeLauncher that starts the daemon instead of this process.
+	Launcher string `json:"-"`
 }
 
 // Start runs the daemon and returns its pid when it is ready. If it fails
 // first, its error comes back with kind and hint. If ctx ends first, the
 // daemon is killed: errs.Timeout.
 func Start(ctx context.Context, s Spec) (pid int, err error) {
+	if s.Launcher != "" {
+		err = ctl.Call(ctx, s.Launcher, opLaunch, s, &pid)
+		return pid, err
+	}
 	exe, err := os.Executable()
 	if err != nil {
 		return 0, errs.E("background.start", errs.IO, "", err)

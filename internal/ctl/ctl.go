@@ -34,6 +34,7 @@ const (
 	maxSunPath  = 100 // of 108, with room for the terminating zero
 	socketPerms = 0o600
 
+	readTimeout  = time.Minute     // for a client to send its request
 	writeTimeout = 5 * time.Second // for a client to take its reply
 )
 
@@ -87,11 +88,16 @@ func Listen(path string, h Handler) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	return Serve(l, h), nil
+}
+
+// Serve serves h on a listener, which must authenticate its clients.
+func Serve(l net.Listener, h Handler) *Server {
 	s := &Server{l: l, handle: h}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.wg.Add(1)
 	go s.accept()
-	return s, nil
+	return s
 }
 
 // Socket replaces the socket at path, which may be longer than sun_path. Its file
@@ -131,8 +137,11 @@ func (s *Server) accept() {
 	defer s.wg.Done()
 	for {
 		conn, err := s.l.Accept()
-		if err != nil {
-			return // closed
+		if errors.Is(err, net.ErrClosed) {
+			return
+		} else if err != nil { // out of descriptors
+			time.Sleep(100 * time.Millisecond)
+			continue
 		}
 		s.wg.Add(1)
 		go func() {
@@ -152,7 +161,9 @@ func (s *Server) serve(conn net.Conn) {
 	in := bufio.NewReader(io.LimitReader(conn, maxLine))
 	var req request
 	rep := reply{}
+	_ = conn.SetReadDeadline(time.Now().Add(readTimeout))
 	line, err := in.ReadBytes('\n')
+	_ = conn.SetReadDeadline(time.Time{})
 	if !stop() || err != nil {
 		return // nobody asked anything
 	}
@@ -203,6 +214,11 @@ func Call(ctx context.Context, path, op string, args, result any) error {
 	if err != nil {
 		return errs.E("ctl.call", errs.Unavailable, "nothing is listening on "+path, err)
 	}
+	return Exchange(ctx, conn, path, op, args, result)
+}
+
+// Exchange is Call on a connection, which it closes. path names the peer in errors.
+func Exchange(ctx context.Context, conn net.Conn, path, op string, args, result any) (err error) {
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()

@@ -8,6 +8,7 @@ import (
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/mountd"
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/node/kube"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
 )
@@ -30,6 +31,8 @@ type Deps struct {
 	// ServeMounter serves the drives in this host's sandboxes until it is told
 	// to stop. ready is called once it answers.
 	ServeMounter func(ctx context.Context, c MounterConfig, ready func()) error
+	// NodeAgent runs the agent of a Kubernetes node until ctx ends.
+	NodeAgent func(ctx context.Context, c NodeAgent) error
 	// Proxy runs a proxy until ctx ends.
 	Proxy func(ctx context.Context, c ProxyConfig) error
 	// Watch reports the changes in a drive until ctx ends or report fails.
@@ -50,9 +53,14 @@ type ControlPlane struct {
 	API, Gateway net.Listener
 	// APITLS and GatewayTLS are optional, and do not speak TLS yet.
 	APITLS, GatewayTLS net.Listener
-	LogLevel           string
-	LogFormat          string
-	Log                io.Writer
+	// Kubernetes, if set, runs workloads as pods.
+	Kubernetes *kube.Settings
+	// Peer is optional, and receives the requests that other replicas forward.
+	Peer      net.Listener
+	TakeOver  bool // see replica.Election
+	LogLevel  string
+	LogFormat string
+	Log       io.Writer
 }
 
 // Cluster is a client of a cluster. Calls wait for servers until ctx ends:

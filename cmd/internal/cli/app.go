@@ -57,6 +57,9 @@ func (a *App) run(ctx context.Context, args []string) error {
 		return a.runHolder(args[1:])
 	}
 	a.args = args
+	if len(args) == 1 && args[0] == podInitName {
+		return runPodInit(ctx, a, nil)
+	}
 	c, in, err := a.parse(args)
 	if c == nil {
 		return err

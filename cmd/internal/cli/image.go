@@ -43,6 +43,12 @@ func imageCommands() []*Command {
 			},
 			Examples: []Example{{"agentdrive image pull registry.example.org/team/app:v2 --as app --username ci <password.txt", ""}},
 		},
+		{
+			Name: "image push", Run: runImagePush, Summary: "push an image to a registry",
+			Help: `Uses the credentials saved by "docker login" or "buildah login". A Kubernetes cluster takes its images from a registry.`,
+			Args: []Arg{{Name: "NAME", Help: "name of the image"}, {Name: "DESTINATION", Help: "REGISTRY/NAME[:TAG]"}}, Flags: []Flag{dataFlag},
+			Examples: []Example{{"agentdrive image push blaxel/base-image registry.example.org/agentdrive/base:1", ""}},
+		},
 		{Name: "image list", Run: runImageList, Summary: "list images", Flags: []Flag{dataFlag}},
 		{
 			Name: "image rm", Run: runImageRemove, Summary: "remove an image",
@@ -163,6 +169,22 @@ func runImagePull(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	return a.result(infoOf(i), "image %s pulled, %s", i.Reference, size(uint64(i.Size)))
+}
+
+func runImagePush(ctx context.Context, a *App, in *Input) error {
+	s, err := images(in)
+	if err != nil {
+		return err
+	}
+	settings, err := builder.LoadSettings(in.text("data"))
+	if err != nil {
+		return err
+	}
+	pushed, err := s.Push(ctx, in.Args[0], in.Args[1], image.Registries{Transport: settings.Transport(), Keychain: authn.DefaultKeychain})
+	if err != nil {
+		return err
+	}
+	return a.result(map[string]string{"pushed": pushed}, "%s", pushed)
 }
 
 func runImageList(ctx context.Context, a *App, in *Input) error {

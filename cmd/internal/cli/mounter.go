@@ -31,9 +31,14 @@ type MounterConfig struct {
 // Mounter is the way to the mount daemon of d, which is started when a sandbox
 // needs it.
 func Mounter(d cluster.Dir, servers []string) *mounter.Client {
+	return MounterWithKey(d, servers, d.KeyFile())
+}
+
+// MounterWithKey is Mounter for a data directory that does not hold the cluster key.
+func MounterWithKey(d cluster.Dir, servers []string, keyFile string) *mounter.Client {
 	return &mounter.Client{Dir: d.Mounter(), Daemon: background.Spec{
 		Args: []string{
-			"mounter", "--data", string(d), "--servers", strings.Join(servers, ","), "--key", d.KeyFile(), "--json=false",
+			"mounter", "--data", string(d), "--servers", strings.Join(servers, ","), "--key", keyFile, "--json=false",
 			"--ready-fd", strconv.Itoa(background.ReadyFD),
 		},
 		Log: d.LogOf("mounter"),

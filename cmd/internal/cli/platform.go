@@ -167,6 +167,17 @@ func runControlplane(ctx context.Context, a *App, in *Input) error {
 			}
 		}
 	}
+	if addr := in.text("peer-listen"); cluster.Wildcard(addr) {
+		return usage("--peer-listen is %s, but must be an address that other replicas can dial", addr)
+	} else if addr != "" {
+		if c.Peer, err = listenOn(in, "peer-listen"); err != nil {
+			return err
+		}
+	}
+	if c.Kubernetes, err = kubernetesSettings(in, config); err != nil {
+		return err
+	}
+	c.TakeOver = in.bool("take-over") || in.number("parent-fd") != 0 // `up` owns its cluster
 	// What it starts must not keep its descriptors: they are locks and ports.
 	if err := background.SealDescriptors(); err != nil {
 		return err

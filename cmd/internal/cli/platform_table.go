@@ -50,9 +50,12 @@ func controlplaneCommand() *Command {
 		Name: "controlplane", Run: runControlplane, Daemon: true, Summary: "run the control plane and this host's sandbox agent",
 		Help: `"agentdrive up" starts this automatically. In a multi-host cluster, run it on the sandbox host and pass the metadata servers as --servers. Its state is stored in the cluster, and sandboxes and mounts keep running while it restarts.
 
-Run only one control plane per cluster.`,
+The first control plane of a cluster becomes its leader and runs all sandboxes. Further ones forward their requests to the leader's --peer-listen address.`,
 		Flags: append([]Flag{
 			dataFlag, serversFlag, keyFlag, apiFlag, gatewayFlag, gatewayURLFlag, lifetimeFlag, netAdminFlag, regionsFlag, logLevelFlag, parentFlag,
+			{Name: "peer-listen", Type: Address, Value: "HOST:PORT", Help: "address at which other replicas reach this one, over TLS with the cluster key"},
+			{Name: "kubernetes", Type: Text, Value: "FILE", Help: "run workloads as pods, with the settings that the Helm chart writes; any replica can then become the leader"},
+			{Name: "take-over", NoEnv: true, Help: "become the leader and start all sandboxes again here; for when the leader's host is gone for good"},
 			{Name: "api-fd", Type: Number, Value: "FD", Hidden: true},
 			{Name: "gateway-fd", Type: Number, Value: "FD", Hidden: true},
 			{Name: "api-tls-fd", Type: Number, Value: "FD", Hidden: true},

@@ -96,6 +96,7 @@ func buildSections() []section {
 			keyCommand(), metaserverCommand(), chunkserverCommand(), proxyCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(), mcpBridgeCommand(),
 			codeModeCommand(), confineCommand(),
 		}},
+		{"Kubernetes", kubernetesCommands()},
 	}
 }
 
@@ -306,7 +307,7 @@ All servers share a key file, created by "agentdrive key", which authenticates t
 			{Name: "peers", Type: Text, Value: "ID=HOST:PORT,...", Help: "all metadata servers; a list without IDs is numbered from 1 in order"},
 			{Name: "join", Help: "join the running cluster of the servers in --peers instead of forming one"},
 			{Name: "copies", Type: Number, Value: "N", Default: "3", Help: "copies of each block in a new cluster: 3 or 1"},
-			{Name: "groups", Type: Number, Value: "N", Default: "1", Help: "number of Raft groups to spread drives over; the same on all servers and fixed at creation"},
+			{Name: "groups", Type: Number, Value: "N", Default: "1", Help: "number of Raft groups to spread drives over; to add groups, restart each server with a higher number"},
 		}, serverFlags()...),
 		Examples: []Example{{"agentdrive metaserver --data /srv/ad/meta --listen ms1:7001 --id 1 --peers 1=ms1:7001,2=ms2:7001,3=ms3:7001 --key /etc/agentdrive.key", ""}},
 	}

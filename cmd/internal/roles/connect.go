@@ -226,6 +226,7 @@ func Deps(version string) cli.Deps {
 		ControlPlane: Runner{Version: version}.ControlPlane,
 		EndSandboxes: Runner{Version: version}.EndSandboxes,
 		ServeMounter: Runner{Version: version}.Mounter,
+		NodeAgent:    Runner{Version: version}.NodeAgent,
 		Proxy:        Runner{Version: version}.Proxy,
 		Watch:        Watch,
 		EndAbandoned: endAbandoned,

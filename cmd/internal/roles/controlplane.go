@@ -14,6 +14,7 @@ import (
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/builder"
+	"agentdrive/controlplane/node/kube"
 	"agentdrive/controlplane/platform"
 	"agentdrive/controlplane/region"
 	"agentdrive/controlplane/sandbox"
@@ -36,21 +37,15 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 		return err
 	}
 	log = log.With("role", "controlplane")
-	regions, err := region.Parse(c.Config.Regions)
-	if err == nil {
-		regions, err = regions.WithLocations(c.Config.RegionLocations)
-	}
-	if err != nil {
-		return err
-	}
-	longest, err := sandbox.Lifetime(c.Config.MaxLifetime)
-	if err != nil {
-		return err
-	}
 	key, err := c.Dir.Key()
 	if err != nil {
 		return err
 	}
+	lock, err := lockPlane(ctx, c.Dir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
 	mc, err := metaclient.New(metaclient.Config{Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key})
 	if err != nil {
 		return err
@@ -71,6 +66,29 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 	if err := directory.Grant(ctx, plane.Workspace, developer, key); err != nil {
 		return err
 	}
+	election, err := newElection(c, records, log)
+	if err != nil {
+		return err
+	}
+	return runReplica(ctx, c, election, func(ctx context.Context, l leadership) error {
+		return r.lead(ctx, c, mc, directory, l)
+	})
+}
+
+// lead runs the services until ctx ends.
+func (r Runner) lead(ctx context.Context, c cli.ControlPlane, mc *metaclient.Client, directory *who.Directory, l leadership) (err error) {
+	log, records := l.log, l.term.Records()
+	regions, err := region.Parse(c.Config.Regions)
+	if err == nil {
+		regions, err = regions.WithLocations(c.Config.RegionLocations)
+	}
+	if err != nil {
+		return err
+	}
+	longest, err := sandbox.Lifetime(c.Config.MaxLifetime)
+	if err != nil {
+		return err
+	}
 	catalog, err := volumes.NewCatalog(volumes.Config{Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log})
 	if err != nil {
 		return err
@@ -87,6 +105,10 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 	defer func() { err = errors.Join(err, console.Link.Close()) }()
 	hctx, stop := context.WithCancel(ctx)
 	var h *host
+	workers := 0
+	if c.Kubernetes != nil {
+		workers = podWorkers
+	}
 	p, err := platform.New(platform.Config{
 		Records: records, Directory: directory, Volumes: catalog, TemplateScratch: cli.TemplateScratch(c.Data),
 		Drives: drive.Servers{Client: mc}, Tokens: signer{c.Key, mc}, Workspace: plane.Workspace, Regions: regions,
@@ -95,16 +117,26 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 		Mounts: cli.Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),
 		RootCAs: settings.Transport().TLSClientConfig.RootCAs, TelemetryDir: filepath.Join(string(c.Dir), "telemetry"), TelemetryLimit: c.Config.TelemetryBytes,
 		EgressAddresses: c.Config.EgressAddresses, PublicIPs: c.Config.PublicIPs,
-		PreviewDomains: c.Config.PreviewDomains, GatewayTLS: addressOf(c.GatewayTLS), Console: console,
+		PreviewDomains: c.Config.PreviewDomains, GatewayTLS: addressOf(c.GatewayTLS), Console: console, SandboxWorkers: workers,
 		Feed: func(ctx context.Context, call meta.FeedCall) (reply meta.FeedReply, err error) {
 			err = mc.Leader(ctx, call.Group, meta.CallFeed, &call, &reply)
 			return reply, err
 		},
 	}, func(to platform.Host) (node.Agent, error) {
-		if h, err = openHost(ctx, c, catalog, to, to.Tell, log); err == nil {
-			h.follow(mc)
+		if c.Kubernetes != nil {
+			h, err = openPods(ctx, c, settings, kube.Config{
+				Records: records, Term: l.term.Number, CheckTerm: l.term.Check, Catalog: catalog, Regions: regions, Granter: to, Event: to.Tell, Log: log,
+			})
+		} else {
+			h, err = openHost(ctx, c, catalog, to, to.Tell, log)
 		}
-		return h, err
+		if err != nil {
+			return nil, err
+		}
+		if h.follow(mc); h.pods != nil {
+			return h.Agent, nil // without SetEgress, so that network rules are refused
+		}
+		return h, nil
 	})
 	defer func() {
 		stop()
@@ -121,12 +153,8 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 		return err
 	}
 	defer func() { err = errors.Join(err, control.Close()) }()
-	on, err := listeners(c, log)
-	if err != nil {
-		return err
-	}
 	log.Info("control plane started", "api", c.API.Addr().String(), "gateway", c.Gateway.Addr().String())
-	return p.Run(ctx, on)
+	return l.run(ctx, p)
 }
 
 // control answers on the control socket.

@@ -1,6 +1,7 @@
 package roles
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -21,6 +22,7 @@ import (
 	nodedrives "agentdrive/controlplane/node/drives"
 	"agentdrive/controlplane/node/egress"
 	"agentdrive/controlplane/node/image"
+	"agentdrive/controlplane/node/kube"
 	"agentdrive/controlplane/node/network"
 	"agentdrive/controlplane/node/oci"
 	"agentdrive/controlplane/platform"
@@ -37,6 +39,7 @@ type host struct {
 	local   *agent.Agent     // Agent, unless sandboxes are off
 	network *network.Network // nil: there is none
 	runtime *oci.Runtime
+	pods    *kube.Backend // nil unless workloads run on Kubernetes
 	drives  *nodedrives.Drives
 	builds  build.Config
 	work    sync.WaitGroup
@@ -100,8 +103,12 @@ func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog,
 	if err != nil {
 		return nil, err
 	}
+	keyFile, err := filepath.Abs(cmp.Or(c.KeyFile, c.Data.KeyFile()))
+	if err != nil {
+		return nil, errors.Join(err, h.runtime.Close())
+	}
 	h.drives, err = nodedrives.New(nodedrives.Config{
-		Dir: filepath.Join(c.Data.Sandboxes(), "drives"), Mounter: cli.Mounter(c.Data, c.Servers), Sandboxes: h.runtime,
+		Dir: filepath.Join(c.Data.Sandboxes(), "drives"), Mounter: cli.MounterWithKey(c.Data, c.Servers, keyFile), Sandboxes: h.runtime,
 		Granter: granter, Log: log, Event: event,
 	})
 	if err != nil {
@@ -164,15 +171,17 @@ func (h *host) InStandby(id string) bool { return h.local != nil && h.local.InSt
 
 // follow has watches in sandboxes tell what others do on mounted drives.
 func (h *host) follow(f agent.Feeds) {
-	if a, ok := h.Agent.(*agent.Agent); ok {
-		a.Follow(f)
+	if h.local != nil {
+		h.local.Follow(f)
 	}
 }
 
 // keep brings the drives of sandboxes back that ended with a mount daemon, until
 // ctx ends. The granter must work.
 func (h *host) keep(ctx context.Context) {
-	if h.drives != nil {
+	if h.pods != nil {
+		h.work.Go(func() { h.pods.Run(ctx) })
+	} else if h.drives != nil {
 		h.work.Go(func() { h.drives.Run(ctx) })
 	}
 }
@@ -180,11 +189,11 @@ func (h *host) keep(ctx context.Context) {
 // close lets go of what runs; it goes on. Where nothing runs, nothing is left on
 // the host. The context of keep has ended.
 func (h *host) close() error {
+	h.stopWatch()
+	h.work.Wait()
 	if h.runtime == nil {
 		return nil
 	}
-	h.stopWatch()
-	h.work.Wait()
 	running, err := h.runtime.List(context.Background())
 	if err == nil && len(running) == 0 && h.network != nil {
 		err = h.network.Close()

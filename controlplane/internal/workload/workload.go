@@ -46,7 +46,7 @@ type Spec struct {
 // NodeSpec translates s for the agent of a host.
 func (s Spec) NodeSpec() node.Spec {
 	spec := node.Spec{
-		ID: s.ID, Workspace: s.Workspace, Name: s.Name, Labels: s.Labels, Holder: s.Holder(),
+		ID: s.ID, Workspace: s.Workspace, Name: s.Name, Region: s.Region, Labels: s.Labels, Holder: s.Holder(),
 		Image: s.Image, MemoryMiB: s.MemoryMiB, Env: s.Env, Volumes: s.Volumes, StdioMCP: s.StdioMCP,
 	}
 	for _, d := range s.Drives {

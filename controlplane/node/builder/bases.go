@@ -41,6 +41,13 @@ func (j *job) loadBase(ctx context.Context, ref string) (string, error) {
 		if name == node.PrivateImage(j.Workspace, "sandbox/"+ref) {
 			continue
 		}
+		if j.fetch != nil {
+			if err := j.fetch(ctx, name); errs.Is(err, errs.NotExist) {
+				continue
+			} else if err != nil {
+				return "", err
+			}
+		}
 		img, file, err := j.images.Find(name)
 		if errs.Is(err, errs.NotExist) || errs.Is(err, errs.Invalid) {
 			continue

@@ -30,6 +30,8 @@ type Builder struct {
 	Images   *image.Store
 	Runtime  *oci.Runtime
 	Settings *Settings
+	// Fetch, if set, brings a base image into Images, or returns errs.NotExist.
+	Fetch func(ctx context.Context, ref string) error
 }
 
 const (
@@ -55,7 +57,7 @@ func (b *Builder) Build(ctx context.Context, in node.Build) error {
 	defer os.Remove(output)
 	var config *v1.ConfigFile
 	err = b.Runtime.WithToolbox(ctx, b.toolbox(disk), func(box *oci.Toolbox) (err error) {
-		j := &job{Build: in, box: box, images: b.Images, settings: b.Settings}
+		j := &job{Build: in, box: box, images: b.Images, settings: b.Settings, fetch: b.Fetch}
 		if err = j.build(ctx); err == nil {
 			config, err = j.export(ctx, output)
 		}
@@ -131,6 +133,7 @@ type job struct {
 	box      *oci.Toolbox
 	images   *image.Store
 	settings *Settings
+	fetch    func(context.Context, string) error
 	project  *project
 	cached   []string // names of the images in the layer cache
 }

@@ -41,7 +41,8 @@ type Manager struct {
 	busy sync.Map // volumes.Ref to a channel that is closed on unlock
 }
 
-func ephemeralWorkspace(id string) string { return "tmp-" + id }
+// EphemeralWorkspace holds the ephemeral volumes of a workload.
+func EphemeralWorkspace(id string) string { return "tmp-" + id }
 
 func (m *Manager) mountPoint(id string, ref volumes.Ref) string {
 	return filepath.Join(m.Dir, id, ref.Workspace+"."+ref.Name)
@@ -83,7 +84,7 @@ func (m *Manager) Attach(ctx context.Context, s node.Spec) ([]node.VolumeMount, 
 	for i, v := range mounts {
 		r := attach.Request{Ref: volumes.Ref{Workspace: s.Workspace, Name: v.Name}, ReadOnly: v.ReadOnly, Tenant: s.Holder}
 		if v.EphemeralMiB != 0 {
-			r.Workspace = ephemeralWorkspace(s.ID)
+			r.Workspace = EphemeralWorkspace(s.ID)
 		}
 		r.Dir = m.mountPoint(s.ID, r.Ref)
 		err := m.attach(ctx, r, uint64(v.EphemeralMiB)<<20)
@@ -186,7 +187,7 @@ func (m *Manager) Release(ctx context.Context, id string) error {
 // Reset implements agent.Volumes.
 func (m *Manager) Reset(ctx context.Context, id string) error {
 	return m.each(id, func(ref volumes.Ref) error {
-		if ref.Workspace == ephemeralWorkspace(id) && ref.Name == node.RootVolume {
+		if ref.Workspace == EphemeralWorkspace(id) && ref.Name == node.RootVolume {
 			return m.detach(ctx, m.Host, id, ref)
 		}
 		return m.release(ctx, id, ref)
@@ -197,7 +198,7 @@ func (m *Manager) release(ctx context.Context, id string, ref volumes.Ref) error
 	if err := m.detach(ctx, m.Host, id, ref); err != nil {
 		return err
 	}
-	if ref.Workspace == ephemeralWorkspace(id) {
+	if ref.Workspace == EphemeralWorkspace(id) {
 		if _, err := m.Host.Catalog.Delete(ctx, ref, true); err != nil && !errs.Is(err, errs.NotExist) {
 			return err
 		}

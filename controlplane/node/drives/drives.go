@@ -17,6 +17,7 @@ import (
 	"strings"
 	"sync"
 
+	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/internal/errs"
@@ -40,7 +41,9 @@ type Sandboxes interface {
 
 // Config of Drives.
 type Config struct {
-	Dir       string // for its files alone; made if missing
+	Dir string // for its files alone; made if missing
+	// Records, if set, are used instead of Dir.
+	Records   kernel.Records
 	Mounter   Mounter
 	Sandboxes Sandboxes
 	Granter   node.Granter
@@ -53,8 +56,9 @@ type Config struct {
 //
 // Lock order: turn of a sandbox, then mu.
 type Drives struct {
-	cfg  Config
-	used chan struct{} // holds one: somebody has mounted, which may have started the daemon
+	cfg   Config
+	store store
+	used  chan struct{} // holds one: somebody has mounted, which may have started the daemon
 
 	mu    sync.Mutex // guards boxes, and rec of each against who has not its turn; leaf
 	boxes map[string]*box
@@ -75,7 +79,10 @@ func New(cfg Config) (*Drives, error) {
 		cfg.Event = func(node.Spec, string) {}
 	}
 	d := &Drives{cfg: cfg, used: make(chan struct{}, 1), boxes: map[string]*box{}}
-	all, err := loadAll(cfg.Dir)
+	if d.store = fileStore(cfg.Dir); cfg.Records != nil {
+		d.store = clusterStore{cfg.Records}
+	}
+	all, err := loadAll(d.store)
 	if err != nil {
 		return nil, err
 	}
@@ -105,7 +112,7 @@ func (d *Drives) Admit(s node.Spec) error {
 	if known {
 		return nil
 	}
-	return r.store(d.cfg.Dir)
+	return r.store(d.store)
 }
 
 // take waits for the turn to change a sandbox's drives; done gives it back.
@@ -210,7 +217,7 @@ func (d *Drives) mountNew(ctx context.Context, b *box, known bool, m node.DriveM
 	}
 	rec := b.rec.with(wanted{DriveMount: m})
 	stored := make(chan error, 1)
-	go func() { stored <- rec.store(d.cfg.Dir) }()
+	go func() { stored <- rec.store(d.store) }()
 	err := d.mount(ctx, r)
 	serr := <-stored
 	if err == nil && serr == nil {
@@ -220,7 +227,7 @@ func (d *Drives) mountNew(ctx context.Context, b *box, known bool, m node.DriveM
 	if err == nil {
 		err = errors.Join(serr, d.cfg.Mounter.Unmount(ctx, r.Sandbox, r.PID, m.MountPath))
 	}
-	return errors.Join(err, b.rec.store(d.cfg.Dir))
+	return errors.Join(err, b.rec.store(d.store))
 }
 
 func (d *Drives) mount(ctx context.Context, r mounter.Request) error {
@@ -286,7 +293,7 @@ func (d *Drives) Unmount(ctx context.Context, sandbox, mountPath string) error {
 		return nil
 	}
 	d.keep(b, b.rec.without(mountPath))
-	return b.rec.store(d.cfg.Dir)
+	return b.rec.store(d.store)
 }
 
 // Mounts implements node.Drives. It does not wait for changes, which may take as long
@@ -349,7 +356,7 @@ func (d *Drives) Inherit(ctx context.Context, old, heir string) error {
 			rec = rec.with(m)
 		}
 	}
-	if err := rec.store(d.cfg.Dir); err != nil {
+	if err := rec.store(d.store); err != nil {
 		return err
 	}
 	d.keep(to, rec)
@@ -387,7 +394,7 @@ func (d *Drives) release(ctx context.Context, sandbox string, remember bool) err
 		rec := b.rec
 		rec.Mounts = nil
 		d.keep(b, rec)
-		return rec.store(d.cfg.Dir)
+		return rec.store(d.store)
 	}
 	return d.forget(b)
 }
@@ -398,5 +405,5 @@ func (d *Drives) forget(b *box) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	delete(d.boxes, b.rec.Sandbox.ID)
-	return b.rec.remove(d.cfg.Dir) // under mu: Admit may write it anew at once
+	return d.store.remove(b.rec.Sandbox.ID) // under mu: Admit may write it anew at once
 }

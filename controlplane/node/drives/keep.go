@@ -116,6 +116,11 @@ func (d *Drives) Restore(ctx context.Context, sandbox string) error {
 	return d.restoreBox(ctx, sandbox, false)
 }
 
+// Remount is Restore for a sandbox whose mount daemon has died.
+func (d *Drives) Remount(ctx context.Context, sandbox string) error {
+	return d.restoreBox(ctx, sandbox, true)
+}
+
 func (d *Drives) restoreBox(ctx context.Context, id string, lost bool) error {
 	b, done, err := d.take(ctx, id)
 	if errs.Is(err, errs.NotExist) {
@@ -167,7 +172,7 @@ func (d *Drives) remake(ctx context.Context, b *box, pid int, mounts []wanted) (
 			rec = rec.with(m)
 		}
 	}
-	if err := rec.store(d.cfg.Dir); err != nil {
+	if err := rec.store(d.store); err != nil {
 		failed = append(failed, err)
 	} else {
 		d.keep(b, rec)

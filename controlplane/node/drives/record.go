@@ -2,16 +2,11 @@ package drives
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"sort"
-	"strings"
 
 	"agentdrive/controlplane/node"
-	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -101,21 +96,12 @@ func same(a, b node.DriveMount) bool {
 		id(a.UID) == id(b.UID) && id(a.GID) == id(b.GID)
 }
 
-const suffix = ".json"
-
-func (r record) store(dir string) error {
+func (r record) store(s store) error {
 	b, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {
 		return errs.E("drives.record", errs.Other, r.Sandbox.ID, err)
 	}
-	return atomicfile.Write(filepath.Join(dir, r.Sandbox.ID+suffix), append(b, '\n'))
-}
-
-func (r record) remove(dir string) error {
-	if err := os.Remove(filepath.Join(dir, r.Sandbox.ID+suffix)); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return errs.E("drives.record", errs.IO, "", err)
-	}
-	return nil
+	return s.put(r.Sandbox.ID, append(b, '\n'))
 }
 
 func (r *record) upgrade() {
@@ -127,35 +113,20 @@ func (r *record) upgrade() {
 	}
 }
 
-func loadAll(dir string) ([]record, error) {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, errs.E("drives.record", errs.IO, "", err)
-	}
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return nil, errs.E("drives.record", errs.IO, "", err)
-	}
-	var all []record
-	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), ".") || !strings.HasSuffix(e.Name(), suffix) {
-			continue // a temporary file of a write that a crash cut off
-		}
-		name := filepath.Join(dir, e.Name())
-		b, err := os.ReadFile(name)
-		if err != nil {
-			return nil, errs.E("drives.record", errs.IO, "", err)
-		}
+func loadAll(s store) (all []record, err error) {
+	err = s.each(func(id, where string, text []byte) error {
 		var r record
-		if err := json.Unmarshal(b, &r); err != nil || r.Sandbox.ID+suffix != e.Name() {
-			return nil, errs.E("drives.record", errs.Corrupt, name, err).
+		if err := json.Unmarshal(text, &r); err != nil || r.Sandbox.ID != id {
+			return errs.E("drives.record", errs.Corrupt, where, err).
 				WithHint("remove the file; the drives of that sandbox must be mounted again")
 		}
 		if r.Version > recordVersion {
-			return nil, errs.E("drives.record", errs.Version, fmt.Sprintf("%s has version %d", name, r.Version), nil).
+			return errs.E("drives.record", errs.Version, fmt.Sprintf("%s has version %d", where, r.Version), nil).
 				WithHint("upgrade this program to the version that wrote it")
 		}
 		r.upgrade()
 		all = append(all, r)
-	}
-	return all, nil
+		return nil
+	})
+	return all, err
 }

@@ -1,0 +1,168 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/cmd/internal/csi"
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/node/kube"
+	"agentdrive/internal/background"
+	"agentdrive/internal/ctl"
+	"agentdrive/internal/lockfile"
+	"agentdrive/internal/obs"
+	"agentdrive/metaserver/metaclient"
+	"agentdrive/volumes"
+)
+
+var launcherFlag = Flag{Name: "launcher", Help: `have "agentdrive launcher" with the same --data start the mount daemons, so that they outlive this container`}
+
+func kubernetesCommands() []*Command {
+	return []*Command{
+		{
+			Name: "csi", Run: runCSI, Daemon: true, Summary: "run the CSI driver",
+			Help: "Serves the identity, controller and node services of the driver " + csi.Name + ". Mounts keep working while it restarts. The Helm chart runs it.",
+			Flags: []Flag{
+				{Name: "endpoint", Type: Text, Value: "unix://PATH", Help: "socket to listen on"},
+				{Name: "node", Type: Text, Value: "NAME", Help: "name of this node (default: the host name)"},
+				{Name: "register", Type: Text, Value: "DIR", Help: "register with the kubelet whose plugins_registry directory this is"},
+				launcherFlag, dataFlag, serversFlag, keyFlag, logLevelFlag,
+			},
+			Examples: []Example{{Line: "agentdrive csi --endpoint unix:///run/csi.sock"}},
+		},
+		{
+			Name: "node-agent", Run: runNodeAgent, Daemon: true, Summary: "mount drives and volumes into the workloads of a Kubernetes node",
+			Help: "Needs the node's PID namespace. Mounts keep working while it restarts. The Helm chart runs it.",
+			Flags: []Flag{
+				{Name: "listen", Type: Address, Value: "HOST:PORT", Default: ":7404", Help: "address for the control plane, which must prove the cluster key"},
+				{Name: "settings", Type: Text, Value: "DIR", NoEnv: true, Help: "directory of builds.json (default: --data)"},
+				launcherFlag, dataFlag, serversFlag, keyFlag, logLevelFlag,
+			},
+		},
+		{Name: podInitName, Hidden: true, Run: runPodInit, Summary: "serve the API of the pod that this runs in"},
+		{
+			Name: "launcher", Run: runLauncher, Daemon: true, Summary: "start a node's mount daemons on behalf of other containers",
+			Help:  "A container's processes end with it. This command gives the daemons of drives and volumes a container that is rarely restarted.",
+			Flags: []Flag{dataFlag},
+		},
+	}
+}
+
+// kubernetesSettings refuses the flags that only a single host would honor.
+func kubernetesSettings(in *Input, c plane.Config) (*kube.Settings, error) {
+	switch {
+	case in.text("kubernetes") == "":
+		return nil, nil
+	case in.text("peer-listen") == "":
+		return nil, usage("--kubernetes needs --peer-listen")
+	case c.GVisor || c.StandbyAfter != 0 || len(c.EgressAddresses) > 0:
+		return nil, usage("--sandbox-runtime, --standby-after and --egress-addresses do not work with --kubernetes")
+	}
+	settings, err := kube.LoadSettings(in.text("kubernetes"))
+	return &settings, err
+}
+
+// NodeAgent says how to run the agent of a Kubernetes node.
+type NodeAgent struct {
+	Data                      cluster.Dir
+	Cluster                   volumes.Config
+	KeyFile, Listen, Launcher string
+	Settings                  string // directory of builds.json
+	Log                       *slog.Logger
+}
+
+func runNodeAgent(ctx context.Context, a *App, in *Input) error {
+	d, err := dataDir(in)
+	if err != nil {
+		return err
+	}
+	c := NodeAgent{Data: d, Listen: in.text("listen"), Launcher: launcherOf(in, d.Run()), Settings: cmp.Or(in.text("settings"), string(d))}
+	if c.KeyFile, err = filepath.Abs(cmp.Or(in.text("key"), d.KeyFile())); err != nil {
+		return err
+	}
+	if c.Log, err = obs.NewLogger(a.Stderr, logFormat(a), in.text("log-level")); err != nil {
+		return err
+	}
+	if c.Cluster, err = catalogConfig(in); err != nil {
+		return err
+	}
+	return a.NodeAgent(ctx, c)
+}
+
+const launcherSocket = "launcher.sock"
+
+func launcherOf(in *Input, dir string) string {
+	if !in.bool("launcher") {
+		return ""
+	}
+	return filepath.Join(dir, launcherSocket)
+}
+
+func runLauncher(ctx context.Context, _ *App, in *Input) error {
+	d, err := dataDir(in)
+	if err := cmp.Or(err, d.Make()); err != nil {
+		return err
+	}
+	lock, err := lockfile.Try(filepath.Join(d.Run(), "launcher.lock"))
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	return background.ServeLauncher(ctx, filepath.Join(d.Run(), launcherSocket))
+}
+
+func runCSI(ctx context.Context, a *App, in *Input) (err error) {
+	socket, ok := strings.CutPrefix(in.text("endpoint"), "unix:")
+	if !ok || !filepath.IsAbs(socket) {
+		return usage("--endpoint must name a Unix socket").WithHint("for example: --endpoint unix:///run/csi.sock")
+	}
+	d, err := dataDir(in)
+	if err != nil {
+		return err
+	}
+	host, _ := os.Hostname()
+	c := csi.Config{Node: cmp.Or(in.text("node"), host), Dir: filepath.Join(string(d), "csi"), Launcher: launcherOf(in, d.Run()), Version: a.Version}
+	if c.Log, err = obs.NewLogger(a.Stderr, logFormat(a), in.text("log-level")); err != nil {
+		return err
+	}
+	cfg, err := catalogConfig(in)
+	if err != nil {
+		return err
+	}
+	catalog, err := volumes.NewCatalog(cfg)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, catalog.Close()) }()
+	if c.Meta, err = metaclient.New(metaclient.Config{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key}); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, c.Meta.Close()) }()
+	c.Meta.WatchMap(nil)
+	if c.Volumes, err = volumeHost(in, catalog); err != nil {
+		return err
+	}
+	c.Servers, c.Key, c.Volumes.Daemon.Launcher = cfg.Servers, cfg.Key, c.Launcher
+	if err := os.MkdirAll(filepath.Dir(socket), 0o750); err != nil {
+		return err
+	}
+	l, err := ctl.Socket(filepath.Clean(socket), 0o600)
+	if err != nil {
+		return err
+	}
+	if dir := in.text("register"); dir != "" {
+		stop, registerErr := csi.Register(dir, filepath.Clean(socket), c.Log)
+		if registerErr != nil {
+			return registerErr
+		}
+		defer func() { err = errors.Join(err, stop()) }()
+	}
+	c.Log.Info("CSI driver started", "endpoint", in.text("endpoint"), "node", c.Node)
+	return csi.Serve(ctx, l, c)
+}

@@ -1,0 +1,41 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"runtime"
+
+	"agentdrive/controlplane/guest"
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/podinit"
+)
+
+const podInitName = "pod-init"
+
+// runPodInit is runGuest for a pod. The kubelet reports its last output as the
+// reason of a failure.
+func runPodInit(ctx context.Context, a *App, _ *Input) error {
+	runtime.MemProfileRate = 0
+	credential := os.Getenv(podinit.KeyVariable)
+	api, err := podinit.Listen(credential, fmt.Sprint(":", podinit.APIPort))
+	if err != nil {
+		return err
+	}
+	control, err := podinit.Listen(credential, fmt.Sprint(":", podinit.ControlPort))
+	if err != nil {
+		return err
+	}
+	boot, err := podinit.Await(ctx, control)
+	if err != nil {
+		return err
+	}
+	if err := boot.SetEnvironment(); err != nil {
+		return err
+	}
+	return guest.Run(ctx, guest.Config{
+		MCPBridge: []string{podinit.Command[0], mcpBridgeCommand().Name, "--"},
+		Listener:  api, Listen: "127.0.0.1" + guestPort, Version: a.Version, Work: boot.Work, Refusals: a.Stderr,
+		Doors: []guest.Door{{Listen: node.InsideAPI, Address: boot.API}, {Listen: node.InsideGateway, Address: boot.Gateway}},
+	})
+}

@@ -1,0 +1,112 @@
+package roles
+
+import (
+	"context"
+	"errors"
+	"net"
+	"path/filepath"
+
+	"github.com/google/go-containerregistry/pkg/authn"
+
+	"agentdrive/cmd/internal/cli"
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/build"
+	"agentdrive/controlplane/node/builder"
+	"agentdrive/controlplane/node/disks"
+	"agentdrive/controlplane/node/image"
+	"agentdrive/controlplane/node/kube"
+	"agentdrive/controlplane/node/network"
+	"agentdrive/controlplane/node/oci"
+	"agentdrive/controlplane/node/podhost"
+	"agentdrive/internal/rpc"
+	"agentdrive/volumes"
+)
+
+// podWorkers is how many sandboxes start at once. A pod takes seconds, mostly waiting.
+const podWorkers = 64
+
+// podAgent is the node.Agent of a Kubernetes cluster.
+type podAgent struct {
+	*kube.Backend
+	builds build.Config
+}
+
+// BuildConfig implements platform.BuildHost.
+func (a podAgent) BuildConfig() build.Config { return a.builds }
+
+// openPods is openHost for Kubernetes. This process then runs only builds.
+func openPods(ctx context.Context, c cli.ControlPlane, settings *builder.Settings, config kube.Config) (*host, error) {
+	config.Settings, config.Key, config.Env, config.NoNetAdmin = *c.Kubernetes, c.Key, settings.Env, c.Config.NoNetAdmin
+	config.Registries = image.Registries{Transport: settings.Transport(), Keychain: authn.DefaultKeychain}
+	backend, err := kube.Open(ctx, config)
+	if err != nil {
+		return nil, err
+	}
+	h := &host{pods: backend, local: backend.Agent, drives: backend.Drives, stopWatch: func() {}}
+	h.builds = build.Config{Dir: filepath.Join(string(c.Dir), "builds"), Concurrency: settings.Concurrency, Timeout: settings.Timeout}
+	if config.Registry != "" {
+		h.builds.Builder = backend.Builder(func() (*builder.Builder, error) {
+			images, err := image.Open(c.Data.Images())
+			if err == nil {
+				h.network, err = network.Open(network.Config{Owner: string(c.Data), Allow: settings.FirewallExceptions()})
+			}
+			if err == nil {
+				h.runtime, err = oci.New(ctx, oci.Config{Dir: c.Data.Sandboxes(), Images: images, Network: h.network})
+			}
+			return &builder.Builder{Dir: filepath.Join(c.Data.Images(), "cache"), Images: images, Runtime: h.runtime, Settings: settings}, err
+		})
+	}
+	h.Agent = podAgent{backend, h.builds}
+	return h, nil
+}
+
+// NodeAgent runs the agent of a Kubernetes node.
+func (r Runner) NodeAgent(ctx context.Context, c cli.NodeAgent) (err error) {
+	if err := c.Data.Make(); err != nil {
+		return err
+	}
+	if err := publishInside(c); err != nil {
+		return err
+	}
+	catalog, err := volumes.NewCatalog(c.Cluster)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, catalog.Close()) }()
+	attached, err := cli.VolumeHost(c.Data, catalog, c.Cluster.Servers, c.KeyFile)
+	if err != nil {
+		return err
+	}
+	a := &podhost.Agent{
+		Mounter: cli.MounterWithKey(c.Data, c.Cluster.Servers, c.KeyFile), Log: c.Log,
+		Disks: &disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: c.Log},
+	}
+	attached.Daemon.Launcher, a.Mounter.Daemon.Launcher = c.Launcher, c.Launcher
+	l, err := net.Listen("tcp", c.Listen)
+	if err == nil {
+		l, err = rpc.ListenMutual(l, c.Cluster.Key, c.Cluster.Key.Public())
+	}
+	if err != nil {
+		return err
+	}
+	c.Log.Info("node agent started", "address", c.Listen)
+	return a.Serve(ctx, l)
+}
+
+// publishInside fills the directory that the pods of workloads mount.
+func publishInside(c cli.NodeAgent) error {
+	d := plane.In(c.Data)
+	inside, err := d.Inside()
+	if err != nil {
+		return err
+	}
+	program, err := ownProgram(d)
+	if err != nil {
+		return err
+	}
+	settings, err := builder.LoadSettings(c.Settings)
+	if err != nil {
+		return err
+	}
+	return errors.Join(offerUpgrade(program, inside), settings.WriteFiles(inside))
+}

@@ -1,0 +1,89 @@
+// Package kube runs workloads as Kubernetes pods. It is a node.Runtime below the
+// same agent that a single host uses, so all services work on it unchanged.
+//
+//	control plane -> API server   create, watch and delete pods
+//	              -> pod          boot (package podinit), then the sandbox API
+//	              -> node agent   drives and volumes (package podhost)
+//
+// Only the leader uses it. A workload is one pod that is never restarted, and is
+// gone only when Kubernetes says so; nothing is force-deleted.
+package kube
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path"
+
+	"github.com/google/go-containerregistry/pkg/name"
+	corev1 "k8s.io/api/core/v1"
+
+	"agentdrive/controlplane/node/image"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/strictjson"
+)
+
+// Settings is the file that the Helm chart writes.
+type Settings struct {
+	Namespace string `json:"namespace"` // of the pods
+	// API and Gateway are the control plane's Service, as HOST:PORT.
+	API     string `json:"api"`
+	Gateway string `json:"gateway"`
+	// AgentPort and AgentData are the port and data directory of the node agents.
+	AgentPort int    `json:"agentPort"`
+	AgentData string `json:"agentData"`
+	// Images maps the names of shared images to references in a registry.
+	Images map[string]string `json:"images"`
+	// Registry is the prefix of built images; "" disables builds.
+	Registry   string `json:"registry"`
+	PullSecret string `json:"pullSecret"`
+
+	RuntimeClass string `json:"runtimeClass"`
+	// RegionLabel is the node label whose value is a region's name; "" ignores regions.
+	RegionLabel    string              `json:"regionLabel"`
+	NodeSelector   map[string]string   `json:"nodeSelector"`
+	Tolerations    []corev1.Toleration `json:"tolerations"`
+	UserNamespaces bool                `json:"userNamespaces"`
+	// RequestPercent is the share of its limits that a pod requests.
+	RequestPercent int64 `json:"requestPercent"`
+}
+
+// LoadSettings reads and checks a settings file.
+func LoadSettings(file string) (s Settings, err error) {
+	text, err := os.ReadFile(file)
+	if err == nil {
+		err = strictjson.Unmarshal(text, &s)
+	}
+	if err == nil {
+		err = s.check()
+	}
+	if err != nil {
+		return s, errs.E("", errs.Usage, file, err)
+	}
+	return s, nil
+}
+
+func (s *Settings) check() error {
+	if s.Namespace == "" || s.API == "" || s.Gateway == "" || s.AgentPort == 0 || !path.IsAbs(s.AgentData) {
+		return errors.New("namespace, api, gateway, agentPort and agentData are required")
+	}
+	if s.RequestPercent < 1 || s.RequestPercent > 100 {
+		return errors.New("requestPercent must be from 1 to 100")
+	}
+	if _, err := name.NewRepository(s.Registry + "/workspace"); s.Registry != "" && err != nil {
+		return fmt.Errorf("registry: %w", err)
+	}
+	images := map[string]string{}
+	for ref, source := range s.Images {
+		canonical, err := image.Canonical(ref)
+		if err == nil {
+			_, err = name.ParseReference(source)
+		}
+		if err != nil {
+			return fmt.Errorf("image %s: %w", ref, err)
+		}
+		images[canonical] = source
+	}
+	s.Images = images
+	return nil
+}

@@ -1,0 +1,118 @@
+package kube
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strconv"
+	"time"
+
+	"agentdrive/controlplane/node/podhost"
+	"agentdrive/fuseclient/mounter"
+	"agentdrive/internal/ctl"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
+)
+
+// lostAfter is how long a node agent must be unreachable before the unflushed
+// writes of its workloads are given up. It covers a restart of the agent.
+const lostAfter = time.Minute
+
+// nodeState is what the leader knows of a node.
+type nodeState struct {
+	daemon  int               // for which the drives have been mounted
+	failure map[string]string // of podhost.Status
+	checked time.Time         // when that was asked for
+	// The agent has been unreachable at each attempt between these times.
+	firstMiss, lastMiss time.Time
+}
+
+// node needs b.mu.
+func (b *Backend) node(ip string) *nodeState {
+	if b.nodes[ip] == nil {
+		b.nodes[ip] = &nodeState{}
+	}
+	return b.nodes[ip]
+}
+
+var errNodeLost = errors.New("the node is lost")
+
+// callNode wraps errNodeLost once the node has been unreachable for lostAfter.
+func (b *Backend) callNode(ctx context.Context, ip, op string, r podhost.Request, result any) error {
+	dial, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	conn, err := rpc.DialMutual(dial, net.JoinHostPort(ip, strconv.Itoa(b.AgentPort)), b.Key, b.Key.Public())
+	b.mu.Lock()
+	n, now := b.node(ip), time.Now()
+	if err == nil || now.Sub(n.lastMiss) > 2*lostAfter { // reconcilers retry at least once a minute
+		n.firstMiss, n.lastMiss = now, time.Time{}
+	}
+	if err != nil {
+		if n.lastMiss = now; now.Sub(n.firstMiss) > lostAfter {
+			err = errors.Join(errNodeLost, err)
+		}
+	}
+	b.mu.Unlock()
+	if err != nil {
+		return errs.E("", errs.Unavailable, "the agent of node "+ip+" does not answer", err)
+	}
+	r.Term = b.Term
+	return ctl.Exchange(ctx, conn, "the agent of node "+ip, op, r, result)
+}
+
+// remoteMounter implements drives.Mounter with the agents of the pods' nodes.
+type remoteMounter struct{ *Backend }
+
+func (m remoteMounter) call(ctx context.Context, op string, r mounter.Request) error {
+	p, err := m.find(r.Sandbox)
+	if err != nil {
+		return err
+	}
+	m.mounted.Store(p.id, p)
+	return m.callNode(ctx, p.hostIP, op, podhost.Request{Pod: p.uid, Container: p.container, Drive: r}, nil)
+}
+
+func at(id, path string) mounter.Request {
+	return mounter.Request{Mount: mounter.Mount{Sandbox: id, At: path}}
+}
+
+func (m remoteMounter) Mount(ctx context.Context, r mounter.Request) error {
+	return m.call(ctx, podhost.OpMount, r)
+}
+
+func (m remoteMounter) Unmount(ctx context.Context, id string, _ int, path string) error {
+	return m.call(ctx, podhost.OpUnmount, at(id, path))
+}
+
+func (m remoteMounter) Block(ctx context.Context, id string, _ int, path string) error {
+	return m.call(ctx, podhost.OpBlock, at(id, path))
+}
+
+// Release also waits for the last writes of a pod that is gone.
+func (m remoteMounter) Release(ctx context.Context, id string, _ int) error {
+	p, _ := m.pods.cached(id)
+	r := podhost.Request{Drive: at(id, "")}
+	if last, ok := m.mounted.Load(id); p == nil && ok {
+		p = last.(*pod)
+	} else if p == nil || p.hostIP == "" {
+		return nil
+	} else {
+		r.Container = p.container
+		m.mounted.Store(id, p)
+	}
+	r.Pod = p.uid
+	err := m.callNode(ctx, p.hostIP, podhost.OpRelease, r, nil)
+	if err != nil && !errors.Is(err, errNodeLost) {
+		return err
+	}
+	if r.Container == "" {
+		m.mounted.Delete(id)
+	}
+	return nil
+}
+
+// These serve drives.Drives.Run, whose place Backend.supervise takes.
+
+func (remoteMounter) Start(context.Context) error         { return errors.ErrUnsupported }
+func (remoteMounter) Runs(context.Context) (bool, error)  { return false, errors.ErrUnsupported }
+func (remoteMounter) Watch(context.Context) (bool, error) { return false, errors.ErrUnsupported }

@@ -1,0 +1,253 @@
+package kube
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"path"
+	"slices"
+	"syscall"
+	"time"
+
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/podinit"
+	"agentdrive/internal/ctl"
+	"agentdrive/internal/errs"
+)
+
+const (
+	minMemoryMiB = 64
+	dialTimeout  = 3 * time.Second
+	deleteLimit  = 25 * time.Second
+)
+
+// podRuntime implements node.Runtime, node.Finder and node.Signaler.
+type podRuntime struct{ *Backend }
+
+func (r podRuntime) check(s node.Spec) error {
+	unsupported := func(text string) error { return errs.E("", errs.Unsupported, text, nil) }
+	switch {
+	case s.MemoryMiB < minMemoryMiB:
+		return errs.E("", errs.Invalid, "too little memory", nil).WithHint("request at least 64 MiB")
+	case s.Egress != nil:
+		return unsupported("network rules are not available on Kubernetes; remove spec.network")
+	case s.NetAdmin && r.NoNetAdmin:
+		return unsupported("network administration is disabled in this cluster; do not enable iptables or tun")
+	case slices.ContainsFunc(s.Volumes, func(m node.VolumeMount) bool { return m.MountPath == "/" }):
+		return unsupported("storageMb is not available on Kubernetes; attach a volume instead")
+	}
+	return nil
+}
+
+// Start implements node.Runtime. It continues an interrupted start, and leaves the
+// pod of a failed one to Delete.
+func (r podRuntime) Start(ctx context.Context, s node.Spec) (node.State, error) {
+	if err := r.check(s); err != nil {
+		return node.State{}, err
+	}
+	r.starting.Store(s.ID, true)
+	defer r.starting.Delete(s.ID)
+	img, err := r.catalog.find(ctx, s.Workspace, s.Image)
+	if err != nil {
+		return node.State{}, err
+	}
+	p, err := r.pods.get(ctx, s.ID)
+	if err == nil && p != nil && p.ended != "" {
+		return r.state(p), nil
+	}
+	if err == nil && p == nil {
+		if err = r.CheckTerm(ctx); err == nil {
+			p, err = r.pods.create(ctx, r.podSpec(s, img))
+		}
+	}
+	if err != nil {
+		return node.State{}, err
+	}
+	p, err = r.pods.await(ctx, p, func(p *pod) bool { return p.container != "" || p.ended != "" || p.stuck })
+	switch {
+	case p == nil:
+		return node.State{}, errs.E("", errs.Unavailable, "its pod was deleted", nil)
+	case p.ended != "" || p.container == "":
+		return node.State{}, errs.E("", errs.Unavailable, "its pod did not start: "+cmp.Or(p.ended, p.waiting, "it is pending"), err)
+	}
+	if err := r.boot(ctx, p, s, img); err != nil {
+		return node.State{}, err
+	}
+	return r.state(p), r.awaitAPI(ctx, p)
+}
+
+// boot confirms the term after the pod exists, so the next leader will find the pod.
+func (r podRuntime) boot(ctx context.Context, p *pod, s node.Spec, img stored) (err error) {
+	var booted bool
+	for { // the process may not listen yet
+		if err = r.callPod(ctx, p, podinit.OpClaim, podinit.Request{}, &booted); err == nil {
+			break
+		}
+		if now, _ := r.pods.cached(p.id); now != nil && now.ended != "" {
+			return errs.E("", errs.Unavailable, "its pod did not start: "+now.ended, nil)
+		}
+		if errs.Is(err, errs.NotLeader) || !sleep(ctx, 50*time.Millisecond) {
+			return errs.E("", errs.Unavailable, "the control plane cannot reach its pod", err)
+		}
+	}
+	if !booted {
+		boot := &podinit.Boot{
+			Env: slices.Concat([]node.Env{
+				{Name: "PATH", Value: "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}, {Name: "HOME", Value: "/root"},
+				{Name: "HOSTNAME", Value: s.Name}, {Name: "PYTHONPATH", Value: path.Join(node.InsideDir, node.PythonDir)},
+			}, r.Env, img.Env, s.Env),
+			Work: node.Work{Command: img.Command, User: img.User, Mounts: s.Mounts, StdioMCP: s.StdioMCP},
+		}
+		if boot.API, err = resolve(ctx, r.API); err == nil {
+			boot.Gateway, err = resolve(ctx, r.Gateway)
+		}
+		if err == nil {
+			err = r.attachVolumes(ctx, p, s)
+		}
+		if err == nil {
+			err = r.CheckTerm(ctx)
+		}
+		if err == nil {
+			err = r.callPod(ctx, p, podinit.OpBoot, podinit.Request{Boot: boot}, nil)
+		}
+	}
+	r.noteBoot(p, err == nil)
+	return err
+}
+
+// resolve looks a Service up for a pod, which does not use the cluster's DNS.
+func resolve(ctx context.Context, address string) (string, error) {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return "", err
+	}
+	ips, err := net.DefaultResolver.LookupHost(ctx, host)
+	if err != nil {
+		return "", errs.E("", errs.Unavailable, "cannot resolve "+host, err)
+	}
+	return net.JoinHostPort(ips[0], port), nil
+}
+
+// awaitAPI waits for the first answer of the sandbox API, or for the reason why
+// there will be none.
+func (r podRuntime) awaitAPI(ctx context.Context, p *pod) error {
+	client := http.Client{Transport: &http.Transport{
+		DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return podinit.Dial(ctx, r.Key, p.id, p.ip, podinit.APIPort) // it accepts once its command is ready
+		},
+	}}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://sandbox/health", nil)
+	for err == nil {
+		var res *http.Response
+		if res, err = client.Do(req); err == nil {
+			return res.Body.Close()
+		}
+		if now, _ := r.pods.cached(p.id); now == nil {
+			break
+		} else if now.ended != "" {
+			return cmp.Or(node.Refusal(now.ended), error(errs.E("", errs.Unavailable, now.ended, nil)))
+		}
+		if sleep(ctx, 100*time.Millisecond) {
+			err = nil
+		}
+	}
+	return errs.E("", errs.Unavailable, "its API server is not responding", err)
+}
+
+func (b *Backend) callPod(ctx context.Context, p *pod, op string, r podinit.Request, result any) error {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	conn, err := podinit.Dial(ctx, b.Key, p.id, p.ip, podinit.ControlPort)
+	if err != nil {
+		return err
+	}
+	r.Term = b.Term
+	return ctl.Exchange(ctx, conn, "pod "+podPrefix+p.id, op, r, result)
+}
+
+// Delete implements node.Runtime. It fails until the pod is gone, which on an
+// unreachable node takes an administrator.
+func (r podRuntime) Delete(ctx context.Context, id string) error {
+	ctx, cancel := context.WithTimeout(ctx, deleteLimit)
+	defer cancel()
+	p, err := r.pods.get(ctx, id)
+	if err != nil || p == nil {
+		return err
+	}
+	if err := r.CheckTerm(ctx); err != nil {
+		return err
+	}
+	if err := r.pods.delete(ctx, p); err != nil {
+		return err
+	}
+	if p, err = r.pods.await(ctx, p, func(*pod) bool { return false }); err != nil {
+		return errs.E("", errs.Timeout, fmt.Sprintf("pod %s%s is still terminating on node %s", podPrefix, id, p.node), err)
+	}
+	return nil
+}
+
+func (b *Backend) state(p *pod) node.State {
+	st := node.State{ID: p.id, Phase: node.Running, Started: p.started, Isolation: cmp.Or(node.Isolation(b.RuntimeClass), node.IsolationContainer)}
+	if p.container != "" {
+		st.PID = 1 // in its own namespace; the node agent finds the host's
+	}
+	_, starting := b.starting.Load(p.id)
+	switch booted, known := b.bootOf(p); {
+	case p.ended != "":
+		st.Phase, st.Reason = node.Failed, p.ended
+	case booted:
+	case starting:
+		st.Phase = node.Starting
+	case known || p.container == "":
+		st.Phase, st.Reason = node.Failed, "its start was interrupted"
+	}
+	return st
+}
+
+// List implements node.Runtime.
+func (r podRuntime) List(context.Context) (states []node.State, err error) {
+	for _, p := range r.pods.all() {
+		states = append(states, r.state(p))
+	}
+	return states, nil
+}
+
+func (b *Backend) find(id string) (*pod, error) {
+	p, _ := b.pods.cached(id)
+	if p == nil {
+		return nil, errs.E("", errs.NotExist, "workload "+id+" has no pod", nil)
+	}
+	return p, nil
+}
+
+// Find implements node.Finder.
+func (r podRuntime) Find(id string) (node.State, error) {
+	p, err := r.find(id)
+	if err != nil {
+		return node.State{}, err
+	}
+	return r.state(p), nil
+}
+
+// Dial implements node.Runtime.
+func (r podRuntime) Dial(ctx context.Context, id string) (net.Conn, error) {
+	p, err := r.find(id)
+	if err != nil {
+		return nil, err
+	} else if p.container == "" {
+		return nil, errs.E("", errs.Unavailable, "the pod of workload "+id+" is not running", nil)
+	}
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	return podinit.Dial(ctx, r.Key, id, p.ip, podinit.APIPort)
+}
+
+// Signal implements node.Signaler.
+func (r podRuntime) Signal(id string, sig syscall.Signal) (n int, err error) {
+	if p, _ := r.pods.cached(id); p != nil && p.container != "" {
+		err = r.callPod(context.Background(), p, podinit.OpSignal, podinit.Request{Signal: sig}, &n)
+	}
+	return n, err
+}

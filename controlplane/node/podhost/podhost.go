@@ -1,0 +1,232 @@
+// Package podhost is the agent of a Kubernetes node. It mounts drives and volumes
+// into the running pods of workloads, as the control plane's leader asks.
+package podhost
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/singleflight"
+	"golang.org/x/sys/unix"
+
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/disks"
+	"agentdrive/fuseclient/mounter"
+	"agentdrive/fuseclient/nsmount"
+	"agentdrive/internal/ctl"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/lockfile"
+)
+
+// Operations. Each takes a Request; the first four are those of mounter.Client.
+const (
+	OpMount   = "mount"
+	OpUnmount = "unmount"
+	OpBlock   = "block"
+	OpRelease = "release"
+	OpAttach  = "attach" // mounts Volumes into the pod
+	OpDetach  = "detach" // flushes and releases the volumes of a pod that has ended
+	OpStatus  = "status" // -> Status
+)
+
+// Request is the argument of all operations.
+type Request struct {
+	Term      uint64
+	Pod       string          // UID
+	Container string          // ID; "" if it does not run
+	Drive     mounter.Request `json:",omitzero"`
+	Volumes   Volumes         `json:",omitzero"`
+}
+
+// Volumes are those of one workload.
+type Volumes struct {
+	Workspace, Holder string
+	Mounts            []node.VolumeMount
+}
+
+// Status describes a node.
+type Status struct {
+	Host    string            // as in volumes.Holder
+	Daemon  int               // PID of the mount daemon; if it changes, all mounts have died
+	Failure map[string]string // by pod UID: why one of its volumes has failed
+}
+
+// Agent answers requests.
+type Agent struct {
+	Mounter *mounter.Client
+	Disks   *disks.Manager // its workload IDs are pod UIDs
+	Log     *slog.Logger
+
+	detaching singleflight.Group
+	mu        sync.Mutex
+	term      uint64
+}
+
+const sweepEvery = 30 * time.Second
+
+// Serve answers on l until ctx ends. Mounts outlive it.
+func (a *Agent) Serve(ctx context.Context, l net.Listener) error {
+	server := ctl.Serve(l, a.answer)
+	for {
+		select {
+		case <-ctx.Done():
+			return server.Close()
+		case <-time.After(sweepEvery):
+			a.sweep(ctx)
+		}
+	}
+}
+
+// sweep releases the volumes of pods that ended while the control plane could not
+// reach this node.
+func (a *Agent) sweep(ctx context.Context) {
+	pods, err := a.podsWithVolumes()
+	for _, pod := range pods {
+		if running, findErr := podRuns(pod); findErr != nil || running {
+			err = errors.Join(err, findErr)
+		} else {
+			err = errors.Join(err, a.detach(ctx, pod))
+		}
+	}
+	if err != nil && ctx.Err() == nil {
+		a.Log.Warn("cannot release the volumes of pods that have ended; will retry", "err", err)
+	}
+}
+
+func (a *Agent) podsWithVolumes() (pods []string, err error) {
+	entries, err := os.ReadDir(a.Disks.Dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	for _, e := range entries {
+		pods = append(pods, e.Name())
+	}
+	return pods, err
+}
+
+func (a *Agent) detach(ctx context.Context, pod string) error {
+	_, err, _ := a.detaching.Do(pod, func() (any, error) { return nil, a.Disks.Release(ctx, pod) })
+	return err
+}
+
+func (a *Agent) admit(term uint64) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if term < a.term {
+		return errs.E("", errs.NotLeader, fmt.Sprintf("leader term %d has ended", term), nil)
+	}
+	a.term = term
+	return nil
+}
+
+var uidForm = regexp.MustCompile(`^[0-9a-f-]{36}$`)
+
+func (a *Agent) answer(ctx context.Context, op string, args json.RawMessage) (_ any, err error) {
+	var r Request
+	if err := json.Unmarshal(args, &r); err != nil || op != OpStatus && !uidForm.MatchString(r.Pod) {
+		return nil, errs.E("node-agent", errs.Invalid, "arguments", err)
+	}
+	if err := a.admit(r.Term); err != nil {
+		return nil, err
+	}
+	switch op {
+	case OpStatus:
+		return a.status(ctx)
+	case OpDetach:
+		return nil, a.detach(ctx, r.Pod)
+	}
+	d := r.Drive
+	if d.PID, err = firstProcess(r.Pod, r.Container); err != nil {
+		return nil, err
+	}
+	switch {
+	case op == OpRelease:
+		return nil, a.Mounter.Release(ctx, d.Sandbox, d.PID)
+	case d.PID == 0:
+		return nil, errs.E("", errs.Unsupported, "the node cannot see the workload's first process", nil).
+			WithHint("it has ended, or its RuntimeClass has a kernel of its own, into which nothing can be mounted")
+	case op == OpMount:
+		return nil, a.Mounter.Mount(ctx, d)
+	case op == OpUnmount:
+		return nil, a.Mounter.Unmount(ctx, d.Sandbox, d.PID, d.At)
+	case op == OpBlock:
+		return nil, a.Mounter.Block(ctx, d.Sandbox, d.PID, d.At)
+	case op == OpAttach:
+		return nil, a.attach(ctx, r, d.PID)
+	}
+	return nil, errs.E("node-agent", errs.Unsupported, "operation "+op, nil)
+}
+
+func (a *Agent) status(ctx context.Context) (st Status, err error) {
+	// Without a daemon there is nothing to report; the next mount says why.
+	if a.Mounter.Start(ctx) == nil {
+		st.Daemon, _, _ = lockfile.Held(filepath.Join(a.Mounter.Dir, "lock"))
+	}
+	if st.Host, err = os.Hostname(); err != nil {
+		return st, err
+	}
+	pods, err := a.podsWithVolumes()
+	st.Failure = map[string]string{}
+	for _, pod := range pods {
+		if failure := a.Disks.Check(ctx, pod); failure != "" {
+			st.Failure[pod] = failure
+		}
+	}
+	return st, err
+}
+
+func (a *Agent) attach(ctx context.Context, r Request, pid int) error {
+	mounts, err := a.Disks.Attach(ctx, node.Spec{ID: r.Pod, Workspace: r.Volumes.Workspace, Holder: r.Volumes.Holder, Volumes: r.Volumes.Mounts})
+	if err != nil {
+		return err
+	}
+	space, err := nsmount.Open(pid, nsmount.Inside{})
+	if err != nil {
+		return err
+	}
+	defer space.Close()
+	slices.SortFunc(mounts, func(a, b node.VolumeMount) int { return strings.Compare(a.MountPath, b.MountPath) })
+	for _, m := range mounts {
+		if err := inject(ctx, space, m); err != nil {
+			return errs.E("", errs.Other, "cannot mount volume "+m.Name, err)
+		}
+	}
+	return nil
+}
+
+// inject clones a volume's mount into a pod, unless it is there.
+func inject(ctx context.Context, space *nsmount.Space, m node.VolumeMount) error {
+	tree, err := unix.OpenTree(unix.AT_FDCWD, m.Source, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(tree)
+	var st unix.Stat_t
+	if err := unix.Fstat(tree, &st); err != nil {
+		return err
+	}
+	found, err := space.Look(ctx, m.MountPath)
+	if err != nil || found != nil && found.Device == fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev)) {
+		return err
+	}
+	attr := unix.MountAttr{Propagation: unix.MS_PRIVATE}
+	if users := space.Users(); users >= 0 {
+		attr.Attr_set, attr.Userns_fd = unix.MOUNT_ATTR_IDMAP, uint64(users)
+	}
+	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &attr); err != nil {
+		return err
+	}
+	return space.Attach(ctx, tree, nsmount.Place{Path: m.MountPath})
+}

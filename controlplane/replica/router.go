@@ -1,0 +1,187 @@
+package replica
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"strings"
+	"time"
+
+	"agentdrive/controlplane/api"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/relay"
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/trust"
+)
+
+const (
+	// HealthPath is answered by each replica itself, on its API listeners.
+	HealthPath = "/healthz"
+
+	// listenerHeader names the listener at which a forwarded request arrived.
+	listenerHeader = "X-Agentdrive-Listener"
+	clientHeader   = "X-Agentdrive-Client" // its RemoteAddr
+	tlsSuffix      = "+tls"
+
+	leaderWait  = 10 * time.Second
+	dialTimeout = time.Second
+)
+
+// Router passes each request to the services of the leader, in this process or another.
+type Router struct {
+	election *Election
+	key      *trust.Key
+	proxy    httputil.ReverseProxy
+	leading  chan struct{} // closed once local is set
+	local    map[string]http.Handler
+}
+
+// NewRouter returns a router that forwards until Lead is called.
+func NewRouter(e *Election, key *trust.Key) *Router {
+	r := &Router{election: e, key: key, leading: make(chan struct{})}
+	r.proxy = httputil.ReverseProxy{
+		FlushInterval: relay.FlushInterval, BufferPool: relay.Buffers{},
+		ErrorLog: slog.NewLogLogger(e.Log.Handler(), slog.LevelDebug),
+		Rewrite: func(p *httputil.ProxyRequest) {
+			// Connections are pooled by host, so a new term gets new ones.
+			p.Out.URL.Scheme, p.Out.URL.Host = "http", fmt.Sprint("term-", e.Leader().Term)
+			p.Out.Host, p.Out.URL.RawQuery = p.In.Host, p.In.URL.RawQuery
+			p.Out.Header.Set(clientHeader, p.In.RemoteAddr)
+			for _, name := range []string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", listenerHeader} {
+				if values, ok := p.In.Header[name]; ok {
+					p.Out.Header[name] = values
+				}
+			}
+		},
+		Transport: &http.Transport{DialContext: r.dialLeader, DisableCompression: true, MaxIdleConnsPerHost: 256, IdleConnTimeout: time.Minute},
+		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
+			if !errs.Is(err, errs.NotLeader) {
+				err = errs.E("", errs.Unavailable, "the connection to the control plane's leader was lost; the request may have been carried out", err)
+			}
+			api.WriteError(w, err)
+		},
+	}
+	return r
+}
+
+// Lead makes this process serve all requests.
+func (r *Router) Lead(restAPI, gateway http.Handler) {
+	r.local = map[string]http.Handler{"api": restAPI, "gateway": gateway}
+	close(r.leading)
+}
+
+// dialLeader waits out an election. No byte of the request has been sent yet.
+func (r *Router) dialLeader(ctx context.Context, _, _ string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, leaderWait)
+	defer cancel()
+	for {
+		l, current := r.election.follow()
+		if l.Term != 0 && l.Address == "" {
+			return nil, errs.E("", errs.NotLeader, "the control plane on "+l.Host+" is the leader", nil).
+				WithHint("send requests there, or start it with --peer-listen")
+		}
+		if l.Term != 0 && !l.Resigned {
+			attempt, cancel := context.WithTimeout(ctx, dialTimeout)
+			conn, err := rpc.DialMutual(attempt, l.Address, r.key, r.key.Public())
+			if cancel(); err == nil {
+				// A leader that hangs would keep its requests waiting for ever.
+				return leaderConn{conn, context.AfterFunc(current, func() { conn.Close() })}, nil
+			}
+		}
+		if !sleep(ctx, 50*time.Millisecond) {
+			err := errs.E("", errs.NotLeader, "the control plane's leader on "+l.Host+" does not answer", nil)
+			if l.Site != r.election.Self.Site {
+				err = err.WithHint("start it; if that host and its sandboxes are gone for good, restart this control plane with --take-over")
+			}
+			return nil, err
+		}
+	}
+}
+
+type leaderConn struct {
+	net.Conn
+	stop func() bool
+}
+
+func (c leaderConn) Close() error {
+	c.stop()
+	return c.Conn.Close()
+}
+
+// API is the handler of the REST API's listeners.
+func (r *Router) API() http.Handler { return r.public("api") }
+
+// Gateway is the handler of the gateway's listeners.
+func (r *Router) Gateway() http.Handler { return r.public("gateway") }
+
+func (r *Router) public(listener string) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		if listener == "api" && req.URL.Path == HealthPath {
+			r.health(w)
+			return
+		}
+		if r.elected(req.Context()) {
+			r.serveLocally(listener, w, req)
+			return
+		}
+		if req.Header.Set(listenerHeader, listener); req.TLS != nil {
+			req.Header.Set(listenerHeader, listener+tlsSuffix)
+		}
+		_ = http.NewResponseController(w).EnableFullDuplex() // HTTP/2 always is
+		r.proxy.ServeHTTP(w, req)
+	})
+}
+
+// elected waits until the replica has learned who leads.
+func (r *Router) elected(ctx context.Context) bool {
+	for r.election.Leader().Term == 0 && sleep(ctx, 10*time.Millisecond) {
+	}
+	return r.election.Leader().Member == r.election.Self
+}
+
+func (r *Router) serveLocally(listener string, w http.ResponseWriter, req *http.Request) {
+	select {
+	case <-r.leading:
+		r.local[listener].ServeHTTP(w, req)
+	case <-req.Context().Done():
+	}
+}
+
+func (r *Router) health(w http.ResponseWriter) {
+	switch l := r.election.Leader(); {
+	case l.Term == 0:
+		http.Error(w, "starting", http.StatusServiceUnavailable)
+	case l.Member == r.election.Self:
+		fmt.Fprintln(w, "leader")
+	default:
+		fmt.Fprintln(w, "follower")
+	}
+}
+
+// Peer is the handler of the listener that other replicas forward to.
+func (r *Router) Peer() http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		listener, secure := strings.CutSuffix(req.Header.Get(listenerHeader), tlsSuffix)
+		if listener != "api" && listener != "gateway" {
+			api.WriteError(w, errs.E("", errs.Invalid, "this address is for other control plane replicas", nil))
+			return
+		}
+		req.RemoteAddr = req.Header.Get(clientHeader)
+		req.Header.Del(clientHeader)
+		if req.Header.Del(listenerHeader); !secure {
+			req.TLS = nil // services ask about the client's connection
+		}
+		// The sender may know of this replica's election before the replica does.
+		ctx, cancel := context.WithTimeout(req.Context(), leaderWait)
+		defer cancel()
+		select {
+		case <-r.leading:
+			r.local[listener].ServeHTTP(w, req)
+		case <-ctx.Done():
+			api.WriteError(w, errs.E("", errs.NotLeader, "the control plane is electing a leader; try again", nil))
+		}
+	})
+}
