@@ -12,19 +12,24 @@ MNT      ?= ./mnt
 
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 make gcc rg runc busybox mmdebstrap \
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs
+KUBERNETES_PROGRAMS := kubernetes containerd-root csi-sanity iptables openssl
 
-.PHONY: all build package up down check test test-quick test-long test-vm chaos fuzz bench generate clean help
+.PHONY: all build package image up down check test test-quick test-long test-vm test-kubernetes chaos fuzz bench generate clean help
 
 all: build
 
 help: ## list the targets
-	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## one static binary, bin/agentdrive
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(VERSION)" -o bin/agentdrive ./cmd/agentdrive
 
 package: ## a tarball and a .deb for amd64 and arm64, in dist/
 	@VERSION="$(VERSION)" scripts/package
+
+image: build ## the container image, as dist/agentdrive-image.tar
+	@scripts/install mmdebstrap
+	@scripts/image bin/agentdrive dist/agentdrive-image.tar
 
 up: ## start the demo cluster in $(DATA), mount it below $(MNT)
 	@scripts/install fusermount3 $$([ $$(id -u) != 0 ] || echo runc mmdebstrap buildah mkfs.erofs mkfs.ext4)
@@ -47,12 +52,16 @@ test-quick: ## unit tests in short mode, without the race detector or whole clus
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: ## the tests that are too slow for `make test`
-	@scripts/install $(TEST_PROGRAMS) pgbench chromium pip3 minio actionlint qemu-system-x86_64 guest-kernel
+	@scripts/install $(TEST_PROGRAMS) pgbench chromium pip3 minio actionlint qemu-system-x86_64 guest-kernel $(KUBERNETES_PROGRAMS)
 	@scripts/test-long
 
 test-vm: ## mounts in a QEMU guest with Debian's kernel: proxy, NBD, pause, snapshots
 	@scripts/install fusermount3 busybox mkfs.ext4 qemu-system-x86_64 guest-kernel
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -timeout 30m -run '^TestVirtualMachine$$' ./bench/e2e
+
+test-kubernetes: ## the CSI driver and the Helm chart, in a real cluster of two nodes
+	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS)
+	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -p 1 -timeout 60m -run '^Test(CSISanity|Kubernetes)$$' ./bench/e2e ./bench/clients
 
 chaos: ## seeded faults under load for DURATION (20m); SEED chooses them
 	@scripts/install fusermount3 git fio sqlite3 mkfs.ext4 minio

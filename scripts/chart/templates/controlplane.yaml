@@ -1,0 +1,100 @@
+{{- $name := print .Release.Name "-controlplane" }}
+{{- $self := list . "controlplane" }}
+{{- $host := print $name "." (include "domain" .) }}
+{{- $settings := pick .Values.workloads "images" "registry" "runtimeClass" "regionLabel" "nodeSelector" "tolerations" "userNamespaces" "requestPercent" }}
+{{- $settings = merge $settings (dict "namespace" (include "workloads" .) "api" (print $host ":7400") "gateway" (print $host ":7401")
+  "agentPort" .Values.node.port "agentData" .Values.node.data "pullSecret" .Values.pullSecret) }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-settings
+data:
+  kubernetes.json: {{ toJson $settings | quote }}
+  builds.json: {{ toJson .Values.workloads.builds | quote }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+spec:
+  type: {{ .Values.controlplane.serviceType }}
+  ports: [{name: api, port: 7400}, {name: gateway, port: 7401}]
+  selector: {{- include "selector" $self | nindent 4 }}
+---
+{{ include "budget" $self }}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name }}
+spec:
+  replicas: {{ .Values.controlplane.replicas }}
+  selector:
+    matchLabels: {{- include "selector" $self | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "selector" $self | nindent 8 }}
+      annotations: {settings: {{ list $settings .Values.workloads.builds | toJson | sha256sum | quote }}}
+    spec:
+      {{- include "pod" . | nindent 6 }}
+      {{- include "spread" $self | nindent 6 }}
+      serviceAccountName: {{ $name }}
+      nodeSelector: {{ toJson .Values.controlplane.nodeSelector }}
+      containers:
+        - name: controlplane
+          {{- include "container" . | nindent 10 }}
+            - {name: AGENTDRIVE_DATA, value: /data}
+            - {name: DOCKER_CONFIG, value: /etc/agentdrive/registry}
+            - {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+          args:
+            - controlplane
+            - --api=:7400
+            - --gateway=:7401
+            - --peer-listen=[$(IP)]:7405
+            - --kubernetes=/etc/agentdrive/settings/kubernetes.json
+            - --no-net-admin={{ not .Values.workloads.allowNetAdmin }}
+            {{- with .Values.controlplane.regions }}
+            - --regions={{ . }}
+            {{- end }}
+            {{- range .Values.controlplane.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          ports: [{name: api, containerPort: 7400}, {name: gateway, containerPort: 7401}, {name: peer, containerPort: 7405}]
+          startupProbe: {httpGet: {path: /healthz, port: api}, periodSeconds: 2, failureThreshold: 1800}
+          readinessProbe: {httpGet: {path: /healthz, port: api}, periodSeconds: 2, timeoutSeconds: 2}
+          livenessProbe: {httpGet: {path: /healthz, port: api}, timeoutSeconds: 10, failureThreshold: 6}
+          lifecycle: {preStop: {sleep: {seconds: 3}}} # until the Service sends no more requests
+          resources: {{ toJson .Values.controlplane.resources }}
+          {{- if .Values.workloads.registry }}
+          securityContext: {privileged: true} # builds run in containers of their own
+          {{- else }}
+          {{- include "unprivileged" . | nindent 10 }}
+          {{- end }}
+          volumeMounts:
+            {{- include "keyMount" . | nindent 12 }}
+            - {name: data, mountPath: /data}
+            - {name: api-key, mountPath: /data/controlplane/key, subPath: api.key, readOnly: true}
+            - {name: settings, mountPath: /data/builds.json, subPath: builds.json, readOnly: true}
+            - {name: settings, mountPath: /etc/agentdrive/settings, readOnly: true}
+            {{- if .Values.workloads.registry }}
+            - {name: dev, mountPath: /dev}
+            {{- end }}
+            {{- if .Values.pullSecret }}
+            - {name: registry, mountPath: /etc/agentdrive/registry, readOnly: true}
+            {{- end }}
+      volumes:
+        {{- include "keyVolume" . | nindent 8 }}
+        - {name: data, emptyDir: {}}
+        - {name: settings, configMap: {name: {{ .Release.Name }}-settings}}
+        - {name: api-key, secret: {secretName: {{ include "secret" . }}, defaultMode: 0400}}
+        {{- if .Values.workloads.registry }}
+        - {name: dev, hostPath: {path: /dev}} # for new loop devices
+        {{- end }}
+        {{- with .Values.pullSecret }}
+        - {name: registry, secret: {secretName: {{ . | quote }}, items: [{key: .dockerconfigjson, path: config.json}]}}
+        {{- end }}

@@ -1,0 +1,25 @@
+{{- with .Values.workloads.images }}
+# Keeps the shared images on the nodes: a first pull can outlast the start of a sandbox.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: images, namespace: {{ include "workloads" $ }}}
+spec:
+  selector:
+    matchLabels: {{- include "selector" (list $ "images") | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "selector" (list $ "images") | nindent 8 }}
+    spec:
+      {{- include "pod" $ | nindent 6 }}
+      automountServiceAccountToken: false
+      nodeSelector: {{ toJson $.Values.workloads.nodeSelector }}
+      tolerations: {{ toJson $.Values.workloads.tolerations }}
+      containers:
+        {{- range $i, $image := values . | uniq | sortAlpha }}
+        - name: image-{{ $i }}
+          image: {{ quote $image }}
+          command: [/bin/sh, -c, "trap exit TERM; sleep 2147483647 & wait"]
+          {{- include "unprivileged" $ | nindent 10 }}
+          resources: {requests: {cpu: 1m, memory: 4Mi}}
+        {{- end }}
+{{- end }}

@@ -1,0 +1,76 @@
+# docs/kubernetes.md explains how to install this chart.
+
+image: ""       # required: the image of `make image`, in your registry
+pullSecret: ""  # a kubernetes.io/dockerconfigjson Secret, in both namespaces
+
+# A Secret with the entries cluster.key and api.key. By default the chart creates
+# one, and keeps it when it is uninstalled. Set this if you use `helm template`.
+existingSecret: ""
+
+clusterDomain: cluster.local
+
+metaserver:
+  replicas: 3   # 1, 3 or 5; fixed at installation
+  groups: 4     # Raft groups that hold drives; can only be raised
+  storage: 20Gi
+  storageClass: ""
+  resources: {requests: {cpu: 250m, memory: 1Gi}}
+  nodeSelector: {}
+  tolerations: []
+
+chunkserver:
+  replicas: 3   # with fewer than 3 at installation, blocks have one copy
+  storage: 100Gi
+  storageClass: ""
+  resources: {requests: {cpu: 250m, memory: 512Mi}}
+  nodeSelector: {}
+  tolerations: []
+
+# Keeps the servers of one kind on different nodes. Turn it off only for trials.
+spreadServers: true
+
+controlplane:
+  replicas: 2
+  serviceType: ClusterIP
+  regions: ""   # as in `agentdrive controlplane --regions`
+  extraArgs: [] # such as --gateway-url and --preview-domains
+  resources: {requests: {cpu: 250m, memory: 256Mi}}
+  nodeSelector: {}
+
+node:
+  data: /var/lib/agentdrive
+  kubelet: /var/lib/kubelet
+  port: 7404
+  tolerations: [{operator: Exists}]
+  # Of the pod that serves all mounts of a node. It has no limit on purpose.
+  mounterResources: {requests: {cpu: 100m, memory: 256Mi}}
+
+csi:
+  replicas: 2
+  nodeSelector: {}
+  provisioner: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
+  attacher: registry.k8s.io/sig-storage/csi-attacher:v4.9.0
+  resizer: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
+
+workloads:
+  namespace: "" # default: RELEASE-workloads
+  # Shared images. Each is pinned to a digest until its value changes.
+  images:
+    blaxel/base-image: node:22-bookworm
+    blaxel/node: node:22-bookworm
+    blaxel/py-app: python:3.12-bookworm
+  # Prefix of built images. Setting it enables builds and makes the control plane privileged.
+  registry: ""
+  builds: {}    # the content of builds.json: mirrors and limits
+  runtimeClass: ""
+  regionLabel: ""
+  nodeSelector: {}
+  tolerations: []
+  userNamespaces: false
+  allowNetAdmin: false
+  requestPercent: 25
+  # Workloads reach all addresses but these, and DNS.
+  deniedNetworks: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, 169.254.0.0/16]
+  extraEgress: [] # further egress rules of the NetworkPolicy
+
+grafanaDashboard: true
