@@ -98,9 +98,9 @@ func (k *kube) client(t *testing.T, bin string) *cluster.Cluster {
 	k.sh(t, `umask 077; mkdir -p "$1/controlplane"; cd "$1"
 		secret() { kubectl -n storage get secret ad-keys -o jsonpath="{.data.$1\.key}" | base64 -d; }
 		secret cluster >cluster.key; secret api >controlplane/key
-		echo '{"api": "127.0.0.1:7400", "gateway": "127.0.0.1:7401", "regions": "local"}' >controlplane/plane.json`, c.Data)
+		echo '{"api": "127.0.0.1:7400", "gateway": "127.0.0.1:7401", "regions": "local,lab"}' >controlplane/plane.json`, c.Data)
 	must(t, os.WriteFile(wrapper, fmt.Appendf(nil, `#!/bin/sh
-export AGENTDRIVE_KEY=%s/cluster.key AGENTDRIVE_SERVERS=$(echo %s | tr ' ' ,)
+export AGENTDRIVE_DATA=%s AGENTDRIVE_KEY=%[1]s/cluster.key AGENTDRIVE_SERVERS=$(echo %s | tr ' ' ,)
 exec unshare --mount sh -c 'mount --bind %s/node1/resolv.conf /etc/resolv.conf && exec %s "$@"' sh "$@"
 `, c.Data, k.sh(t, `echo ad-metaserver-{1,2,3}.ad-metaserver.storage.svc.cluster.local:7001`), k.dir, bin), 0o755))
 	return c
@@ -274,7 +274,7 @@ func takeover(t *testing.T, k *kube, c *cluster.Cluster) {
 	if now, _ := k.leader(t); now != follower {
 		t.Errorf("the leader is %s, not %s", now, follower)
 	}
-	k.until(t, `"$1" job executions tally | grep succeeded`, c.Bin())
+	k.until(t, `"$1" job executions tally | grep '12 of 12 tasks succeeded'`, c.Bin())
 	wantOutput(t, c, "tally", "echo $(ls /tally | wc -l) $(cat /tally/* | wc -l)", "12 12")
 	if now := k.podOf(t, "tally", "{.metadata.uid}"); now != uid {
 		t.Errorf("the pods of the sandbox and the job are %s; the sandbox had %s", now, uid)
