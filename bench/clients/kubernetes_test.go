@@ -288,7 +288,7 @@ func takeover(t *testing.T, k *kube, c *cluster.Cluster) {
 func lostNode(t *testing.T, k *kube, c *cluster.Cluster) {
 	k.claim(t, "fenced", volumeClaim)
 	k.pod(t, "old", "node2", "fenced")
-	k.want(t, "old", "echo old >/data/owner; sync; (while sleep 1; do echo old >/data/owner; sync; done) >/dev/null 2>&1 & echo started", "started")
+	k.want(t, "old", "echo old | dd of=/data/owner conv=fsync; (while sleep 1; do echo old | dd of=/data/owner conv=fsync; done) >/dev/null 2>&1 & echo started", "started")
 	do(t, c, "volume", "create", "moving", "--size", "32M", "--region", "lab")
 	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	b.ask("POST", b.env["BL_API_URL"]+"/drives", `{"metadata": {"name": "moving"}, "spec": {"region": "lab"}}`, nil)
@@ -299,7 +299,7 @@ func lostNode(t *testing.T, k *kube, c *cluster.Cluster) {
 		kubectl taint node node2 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute
 		kubectl wait --for=delete pod/old --timeout=4m`)
 	k.pod(t, "new", "node1", "fenced")
-	k.want(t, "new", "echo new >/data/owner; sync; echo done", "done")
+	k.want(t, "new", "echo new | dd of=/data/owner conv=fsync; echo done", "done")
 	k.until(t, `"$1" sandbox exec moving 'echo $(cat /v/f /d/f)' | grep 'volume drive'`, c.Bin())
 
 	k.sh(t, `ip link set node2 up; kubectl taint node node2 node.kubernetes.io/out-of-service-; kubectl label node node1 region=local --overwrite
