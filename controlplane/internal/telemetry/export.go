@@ -152,7 +152,7 @@ func (s *Service) post(ctx context.Context, c outbound.Connection, signal string
 		if value, err := url.PathUnescape(strings.TrimSpace(value)); found && err == nil {
 			req.Header.Set(strings.TrimSpace(name), value)
 		} else if pair != "" {
-			return true, fmt.Errorf("the secret %s must have the form NAME=VALUE,...", headersKey)
+			return true, fmt.Errorf("the secret %s must be NAME=VALUE pairs, separated by commas", headersKey)
 		}
 	}
 	req.Header.Set("Content-Type", protobufType)

@@ -174,22 +174,23 @@ func (t *Trace) add(r record) *tracepb.Span {
 		return nil
 	}
 	scope := data.ResourceSpans[0].ScopeSpans[0]
-	for _, span := range scope.Spans {
-		if t.SpanCount++; t.SpanCount == 1 || span.StartTimeUnixNano < t.start {
-			t.start, t.Name, t.Workload = span.StartTimeUnixNano, span.Name, workloadAt(string(r.place))
-		}
-		t.end, t.Error = max(t.end, span.EndTimeUnixNano), t.Error || span.Status.GetCode() == tracepb.Status_STATUS_CODE_ERROR
-		t.StartTime, t.DurationMs = timestamp(t.start), between(t.start, t.end)
-		for _, a := range span.Attributes {
-			if ours := scope.Scope.GetName() == gatewayScope; ours && a.Key == inputTokens { // a client's own span repeats them
-				t.InputTokens += a.Value.GetIntValue()
-			} else if ours && a.Key == outputTokens {
-				t.OutputTokens += a.Value.GetIntValue()
-			}
-		}
-		return span
+	if len(scope.Spans) != 1 {
+		return nil
 	}
-	return nil
+	span := scope.Spans[0]
+	if t.SpanCount++; t.SpanCount == 1 || span.StartTimeUnixNano < t.start {
+		t.start, t.Name, t.Workload = span.StartTimeUnixNano, span.Name, workloadAt(string(r.place))
+	}
+	t.end, t.Error = max(t.end, span.EndTimeUnixNano), t.Error || span.Status.GetCode() == tracepb.Status_STATUS_CODE_ERROR
+	t.StartTime, t.DurationMs = timestamp(t.start), between(t.start, t.end)
+	for _, a := range span.Attributes {
+		if ours := scope.Scope.GetName() == gatewayScope; ours && a.Key == inputTokens { // a client's own span repeats them
+			t.InputTokens += a.Value.GetIntValue()
+		} else if ours && a.Key == outputTokens {
+			t.OutputTokens += a.Value.GetIntValue()
+		}
+	}
+	return span
 }
 
 // listTraces picks the traces first, then collects their spans, which may have arrived at any time.
