@@ -273,6 +273,15 @@ func TestTakeover(t *testing.T) {
 			t.Errorf("read %q", got)
 		}
 	})
+	t.Run("umount --force does not wait for the servers", func(t *testing.T) {
+		pid = pidOf(t, c, b)
+		lock = lockOf(t, pid)
+		c.Kill(c.Leader())
+		kill()
+		if c.Do("umount", "--force", b); slices.Contains(cluster.Mounts(c.Root), b) {
+			t.Error("it is still mounted")
+		}
+	})
 }
 
 // keepsConnections reports whether a mount's FUSE connection can outlive its daemon here.

@@ -113,6 +113,11 @@ func (c *Client) Watch(ctx context.Context) (stopped bool, err error) {
 // sandboxes and answer with errors, until they are made again. errs.Timeout: it
 // could not flush, and nothing was stopped. discard gives such writes up.
 func (c *Client) Stop(ctx context.Context, discard bool) error {
+	if discard {
+		if err := holder.Abandon(ctx, file(c.Dir, "sock"), file(c.Dir, "lock")); err != nil {
+			return err
+		}
+	}
 	if runs, err := c.Runs(ctx); err != nil || !runs {
 		return err
 	}

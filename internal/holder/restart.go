@@ -1,10 +1,13 @@
 package holder
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/ctl"
 	"agentdrive/internal/errs"
@@ -49,4 +52,27 @@ func awaitDaemon(ctx context.Context, socket, lock string, old int) (int, error)
 		}
 	}
 	return 0, errs.E("restart", errs.Timeout, "the daemon is not serving yet", ctx.Err())
+}
+
+// Abandon kills a daemon that is taking over but not serving yet, as when the servers
+// are unreachable, together with its holder. What they keep is lost. It does nothing
+// to any other daemon.
+func Abandon(ctx context.Context, socket, lock string) error {
+	pid, held, err := lockfile.Held(lock)
+	if !held || pid == 0 || !errs.Is(ctl.Call(ctx, socket, "ping", nil, nil), errs.Unavailable) {
+		return err
+	}
+	env, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid)) // empty if it has died
+	group, err := unix.Getpgid(pid)
+	if err != nil || !bytes.Contains(env, []byte(socketEnv+"=")) {
+		return nil
+	}
+	if err := unix.Kill(-group, unix.SIGKILL); err != nil {
+		return os.NewSyscallError("kill", err)
+	}
+	free, err := lockfile.Wait(ctx, lock)
+	if err != nil {
+		return err
+	}
+	return free.Close()
 }

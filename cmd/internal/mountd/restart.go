@@ -33,3 +33,13 @@ func (d *daemon) restart(ctx context.Context, args json.RawMessage) error {
 	}
 	return d.cfg.Holder.Restart(program)
 }
+
+// aliveFor is alive before an unmount. Mode Force first ends a takeover that waits.
+func (r Registry) aliveFor(ctx context.Context, key string, mode Mode) (bool, error) {
+	if mode == Force {
+		if err := holder.Abandon(ctx, r.file(key, ".sock"), r.file(key, ".lock")); err != nil {
+			return false, err
+		}
+	}
+	return r.alive(key)
+}

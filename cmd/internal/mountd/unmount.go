@@ -22,7 +22,7 @@ import (
 // unmounted, but changes were lost while it was mounted.
 func (r Registry) Umount(ctx context.Context, dir string, mode Mode) (Outcome, error) {
 	key := Key(dir)
-	live, err := r.alive(key)
+	live, err := r.aliveFor(ctx, key, mode)
 	if err != nil {
 		return Outcome{}, err
 	}
@@ -133,7 +133,7 @@ func (r Registry) StopAll(ctx context.Context, mode Mode) (map[string]Outcome, e
 		}
 		var out Outcome
 		var uerr error
-		if live, lerr := r.alive(key); lerr != nil {
+		if live, lerr := r.aliveFor(ctx, key, mode); lerr != nil {
 			uerr = lerr
 		} else if live {
 			out, uerr = r.tell(ctx, key, mode)
