@@ -122,9 +122,9 @@ func runMount(ctx context.Context, a *App, in *Input) error {
 	d, c, err := mountConfig(in, a)
 	if err == nil && in.number("ready-fd") != 0 {
 		c.Holder, err = a.attachHolder(ctx)
-		defer c.Holder.Close()
 	}
 	if err == nil {
+		defer c.Holder.Close()
 		r := mountd.Registry(d.Mounts())
 		switch {
 		case in.number("ready-fd") != 0: // the starter has prepared the directory

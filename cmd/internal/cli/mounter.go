@@ -68,9 +68,9 @@ func runMounter(ctx context.Context, a *App, in *Input) error {
 	}
 	if err == nil && in.number("ready-fd") != 0 {
 		c.Holder, err = a.attachHolder(ctx)
-		defer c.Holder.Close()
 	}
 	if err == nil {
+		defer c.Holder.Close()
 		err = a.ServeMounter(ctx, c, notify.Ready)
 	}
 	if err != nil {

@@ -173,9 +173,9 @@ func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
 	var held *holder.Link
 	if err == nil {
 		held, err = a.attachHolder(ctx)
-		defer held.Close()
 	}
 	if err == nil {
+		defer held.Close()
 		err = a.serveVolume(ctx, in, r, held, func(attach.Attachment) { notify.Ready() })
 	}
 	if err != nil {
