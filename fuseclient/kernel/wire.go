@@ -23,6 +23,7 @@ const (
 	opForget      = 2
 	opGetAttr     = 3
 	opSetAttr     = 4
+	opReadlink    = 5
 	opSymlink     = 6
 	opMknod       = 8
 	opMkdir       = 9
@@ -110,6 +111,8 @@ func replyRoom(op uint32, in []byte) int {
 		n += uint32At(in, readSizeAt)
 	case opGetXattr, opListXattr:
 		n += uint32At(in, xattrSizeAt)
+	case opReadlink:
+		n += meta.MaxTarget
 	case opIoctl:
 		n += uint32At(in, ioctlSizeAt)
 	}
