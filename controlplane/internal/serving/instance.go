@@ -79,7 +79,8 @@ func (p *pool) supervise(in *instance) {
 	}
 	for !p.drained(in) && sleep(ctx, shortPoll) {
 	}
-	for pause := time.Second; ctx.Err() == nil; pause = min(2*pause, time.Minute) {
+	// An instance outlives the control plane. Only p.ctx is certain to end before in.retired.
+	for pause := time.Second; p.ctx.Err() == nil; pause = min(2*pause, time.Minute) {
 		if err = p.svc.Runner.Stop(ctx, in.ID, stopGrace); err == nil {
 			break
 		}
