@@ -15,6 +15,7 @@ import (
 	"agentdrive/controlplane/internal/model"
 	"agentdrive/controlplane/internal/outbound"
 	"agentdrive/controlplane/internal/policy"
+	"agentdrive/controlplane/internal/recordcache"
 	"agentdrive/controlplane/internal/telemetry"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/node"
@@ -75,13 +76,14 @@ func (p *Platform) modelServices(reachable map[string]gateway.Backend) (services
 	guard := outbound.Guard{Allowed: p.AllowCallbacks, Field: "config.endpoint"}
 	transport := guard.Transport(p.RootCAs)
 	g := &governance{kinds: []governed{p.jobs}, callers: map[string]modelCaller{"jobs": p.jobs}}
-	policies := policy.New(policy.Config{Records: p.Records, Regions: p.Regions, Attachments: g.attachments})
+	records := recordcache.New(p.Records) // only the leader writes these services' records
+	policies := policy.New(policy.Config{Records: records, Regions: p.Regions, Attachments: g.attachments})
 	connections := integration.New(integration.Config{
-		Records: p.Records, Secrets: p.served[0], Guard: guard, Users: g.connectionUsers,
+		Records: records, Secrets: p.served[0], Guard: guard, Users: g.connectionUsers,
 		Known: slices.Concat(model.Integrations(), hub.Integrations(), []outbound.Integration{telemetry.Collector}),
 	})
 	models := model.New(model.Config{
-		Records: p.Records, Connections: connections, Policies: policies, Transport: transport,
+		Records: records, Connections: connections, Policies: policies, Transport: transport,
 		Region: p.Regions.Default(), CallerPolicies: g.callerPolicies, Gateway: p.gatewayURL,
 	})
 	g.kinds, reachable["models"], p.jobs.Policies = append(g.kinds, models), models, policies
