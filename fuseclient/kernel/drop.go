@@ -2,6 +2,7 @@ package kernel
 
 import (
 	"context"
+	"os"
 	"runtime"
 	"slices"
 	"sync/atomic"
@@ -12,7 +13,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-const pageSize = 4096
+// pageSize is the unit in which the kernel locks and drops cached data.
+var pageSize = os.Getpagesize()
 
 // span is a range of a file, in whole pages; end is exclusive.
 type span struct{ off, end uint64 }
@@ -20,10 +22,13 @@ type span struct{ off, end uint64 }
 const endless = ^uint64(0)
 
 // pages widens a range to whole pages.
-func pages(off, n uint64) span {
-	s := span{off: off &^ (pageSize - 1), end: endless}
-	if end := off + n; end >= off && end <= endless-pageSize {
-		s.end = (end + pageSize - 1) &^ (pageSize - 1)
+func pages(off, n uint64) span { return widen(off, n, uint64(pageSize)) }
+
+// widen widens a range to multiples of unit, a power of two.
+func widen(off, n, unit uint64) span {
+	s := span{off: off &^ (unit - 1), end: endless}
+	if end := off + n; end >= off && end <= endless-unit {
+		s.end = (end + unit - 1) &^ (unit - 1)
 	}
 	return s
 }

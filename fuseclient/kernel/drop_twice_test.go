@@ -9,7 +9,7 @@ func TestDropDueTwice(t *testing.T) {
 	a, b := &change{ino: 5, all: true}, &change{ino: 5, all: true}
 	l.enter(a)
 	l.enter(b)
-	d := l.promise(5, span{0, pageSize})
+	d := l.promise(5, pages(0, 1))
 	for _, ch := range []*change{a, b} {
 		ch.drops = append(ch.drops, d)
 	}

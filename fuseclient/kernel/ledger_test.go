@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"agentdrive/fuseclient/core"
 	"agentdrive/metaserver/meta"
 )
@@ -183,8 +185,13 @@ func TestLateReply(t *testing.T) {
 }
 
 func TestSpans(t *testing.T) {
-	if got := pages(5000, 1); got != (span{4096, 8192}) {
-		t.Errorf("%v", got)
+	for unit, want := range map[uint64]span{4 << 10: {68 << 10, 72 << 10}, 16 << 10: {64 << 10, 80 << 10}, 64 << 10: {64 << 10, 128 << 10}} {
+		if got := widen(70000, 1, unit); got != want {
+			t.Errorf("pages of %d bytes: %v", unit, got)
+		}
+	}
+	if got := pages(1, 1); got != (span{0, uint64(unix.Getpagesize())}) {
+		t.Errorf("the first page is %v", got)
 	}
 	if got := pages(0, ^uint64(0)); got.end != endless {
 		t.Errorf("%v", got)

@@ -191,7 +191,7 @@ func (c *conn) awaitNames(n *naming, over <-chan struct{}) {
 // rangeOf tells which pages an item means.
 func rangeOf(it core.Inval) span {
 	if it.Len == 0 {
-		return span{it.Off &^ (pageSize - 1), endless}
+		return pages(it.Off, endless)
 	}
 	return pages(it.Off, it.Len)
 }

@@ -24,6 +24,9 @@ type writer struct {
 	symlinks map[string]tar.Header // by name
 }
 
+// blockSize is the page size: before Linux 6.4, the kernel mounts no other.
+var blockSize = os.Getpagesize()
+
 // writeErofs writes the tree of a flattened tar stream to a new file at name.
 func writeErofs(ctx context.Context, name, tmpDir string, in io.Reader) error {
 	out, err := os.OpenFile(name, os.O_CREATE|os.O_TRUNC|os.O_RDWR, 0o600)
@@ -31,7 +34,7 @@ func writeErofs(ctx context.Context, name, tmpDir string, in io.Reader) error {
 		return errs.E("image.write", errs.IO, "", err)
 	}
 	defer out.Close()
-	w := writer{fs: erofs.Create(out, erofs.WithTempDir(tmpDir), erofs.WithBlockSize(os.Getpagesize())), symlinks: map[string]tar.Header{}}
+	w := writer{fs: erofs.Create(out, erofs.WithTempDir(tmpDir), erofs.WithBlockSize(blockSize)), symlinks: map[string]tar.Header{}}
 	stream := tar.NewReader(in)
 	for {
 		h, err := stream.Next()
