@@ -25,12 +25,13 @@ type csiNode struct {
 	csi.NodeClient
 	c          *cluster.Cluster
 	name, data string
-	pid        int
+	pid        int // of the driver
+	launcher   int
 }
 
 func newCSINode(t *testing.T, c *cluster.Cluster, name string) *csiNode {
 	n := &csiNode{c: c, name: name, data: filepath.Join(c.Root, name)}
-	c.Spawn(name+"-launcher", "launcher", "--data", n.data)
+	n.launcher = c.Spawn(name+"-launcher", "launcher", "--data", n.data)
 	n.start()
 	conn, err := grpc.NewClient("unix://"+n.data+".sock", grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDefaultCallOptions(grpc.WaitForReady(true)))
 	noError(t, err)
@@ -67,10 +68,35 @@ func wantCode(t *testing.T, code codes.Code) func(any, error) {
 
 func TestCSI(t *testing.T) {
 	fit(t)
-	c := cluster.Start(t, cluster.Options{Bin: binary})
+	c := start(t, 1)
 	a, b := newCSINode(t, c, "a"), newCSINode(t, c, "b")
 	t.Run("drive", func(t *testing.T) { csiDrive(t, a) })
 	t.Run("fencing", func(t *testing.T) { csiFencing(t, a, b) })
+	t.Run("shutdown", func(t *testing.T) { csiShutdown(t, a) })
+}
+
+// csiShutdown stops the launcher after a daemon has crashed. Its replacement must flush and unmount.
+func csiShutdown(t *testing.T, n *csiNode) {
+	needTakeover(t)
+	ctx, ok, many := t.Context(), wantCode(t, codes.OK), csiMount(csi.VolumeCapability_AccessMode_MULTI_NODE_MULTI_WRITER)
+	dir := filepath.Join(n.c.Root, "pod")
+	ok(n.NodePublishVolume(ctx, &csi.NodePublishVolumeRequest{VolumeId: "drive/demo", TargetPath: dir, VolumeCapability: many}))
+	locks, _ := filepath.Glob(n.data + "/csi/*/mounts/*.lock")
+	if len(locks) != 1 {
+		t.Fatal("lock files:", locks)
+	}
+	crashed := daemonOf(n.c, locks[0], 0)
+	noError(t, syscall.Kill(crashed, syscall.SIGKILL))
+	daemon := daemonOf(n.c, locks[0], crashed)
+	write(t, dir+"/last", "kept")
+	stop(t, n.c, n.launcher)
+	n.c.Gone(daemon)
+	if slices.Contains(cluster.Mounts(n.c.Root), dir) {
+		t.Error("the drive is still mounted")
+	}
+	if got := read(t, n.c.Mount("demo", "after")+"/last"); got != "kept" {
+		t.Errorf("read %q", got)
+	}
 }
 
 func csiDrive(t *testing.T, n *csiNode) {

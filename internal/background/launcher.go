@@ -3,7 +3,6 @@ package background
 import (
 	"context"
 	"encoding/json"
-	"os"
 	"slices"
 	"sync"
 	"syscall"
@@ -20,33 +19,37 @@ const opLaunch = "launch"
 // sends them SIGTERM and waits for them.
 func ServeLauncher(ctx context.Context, socket string) error {
 	var mu sync.Mutex
-	var daemons []*os.Process
+	var groups []int // a daemon that replaces a crashed one is in the same process group
 	signal := func(sig syscall.Signal) int {
 		mu.Lock()
 		defer mu.Unlock()
-		daemons = slices.DeleteFunc(daemons, func(p *os.Process) bool { return p.Signal(sig) != nil })
-		return len(daemons)
+		groups = slices.DeleteFunc(groups, func(group int) bool { return syscall.Kill(-group, sig) != nil })
+		return len(groups)
 	}
 	server, err := ctl.Listen(socket, func(ctx context.Context, op string, args json.RawMessage) (any, error) {
 		var s Spec
 		if err := json.Unmarshal(args, &s); err != nil || op != opLaunch {
 			return nil, errs.E("launcher", errs.Unsupported, "control operation "+op, err)
 		}
-		signal(0) // forgets those that have ended
 		pid, err := Start(ctx, s)
 		if err != nil {
 			return nil, err
 		}
-		p, _ := os.FindProcess(pid) // cannot fail on Unix
 		mu.Lock()
 		defer mu.Unlock()
-		daemons = append(daemons, p)
+		groups = append(groups, pid)
 		return pid, nil
 	})
 	if err != nil {
 		return err
 	}
-	<-ctx.Done()
+	for ctx.Err() == nil {
+		select {
+		case <-ctx.Done():
+		case <-time.After(time.Second):
+			signal(0) // forgets groups that have ended, before their IDs are reused
+		}
+	}
 	err = server.Close()
 	for sig := syscall.SIGTERM; signal(sig) > 0; sig = 0 {
 		time.Sleep(50 * time.Millisecond)
