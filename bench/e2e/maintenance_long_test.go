@@ -137,9 +137,9 @@ func BenchmarkMaintenanceMemory(b *testing.B) {
 	g := startChunkServers(b, 3)
 	dir, written := g.c.Mount("demo", "a", g.admin()...), 0
 	for _, blocks := range []int{5_000, 50_000} {
-		const jobs = 20 // each synced write of 20 KiB is a block
-		noError(b, try(dir, "fio", "--name="+fmt.Sprint(blocks), "--rw=write", "--bs=20k", "--fsync=1", "--end_fsync=1", "--fallocate=none", "--create_on_open=1",
-			fmt.Sprint("--numjobs=", jobs), fmt.Sprint("--size=", (blocks-written)/jobs*20<<10), "--output=/dev/null"))
+		const jobs = 20 // each synced file of 20 KiB is a block, which compaction leaves alone
+		noError(b, try(dir, "fio", "--name="+fmt.Sprint(blocks), "--rw=write", "--bs=20k", "--filesize=20k", "--fsync_on_close=1", "--fallocate=none", "--create_on_open=1",
+			"--openfiles=1", "--file_service_type=sequential", "--alloc-size=65536", fmt.Sprint("--numjobs=", jobs), fmt.Sprint("--nrfiles=", (blocks-written)/jobs), "--output=/dev/null"))
 		written = blocks
 		g.killServer(cluster.Meta, 1)
 		g.start(cluster.Meta, 1, "--copies", "3")

@@ -198,6 +198,16 @@ func TestVirtualMachine(t *testing.T) {
 	write(t, host+"/host", "changed")
 	g.expect("cat /mnt/a/host", "changed")
 
+	t.Log("a daemon is killed on a kernel that cannot resend requests")
+	t.Log(g.run(`agentdrive doctor | grep RESEND`))
+	daemon := g.run(`for p in $(pidof agentdrive); do xargs -0 </proc/$p/cmdline | grep -q '^[^ ]* mount .*/mnt/a$' && echo $p; done; true`)
+	g.run(`exec 3>/mnt/a/crash && echo buffered >&3 && kill -9 ` + daemon)
+	g.run(`until grep -qs buffered /mnt/a/crash; do sleep 0.1; done; ! echo lost >&3`)
+	g.run(`exec 3>&-; echo remounted >>/mnt/a/crash`)
+	if got := read(t, host+"/crash"); got != "buffered\nremounted\n" {
+		t.Errorf("the host reads %q", got)
+	}
+
 	t.Log("a volume is the disk, for a cluster in the guest that is mounted over loopback vsock")
 	g.run("mkdir /disk && mount -t ext4 /dev/vda /disk && cp /mnt/a/guest /disk")
 	g.run(`(set -e; export AGENTDRIVE_DATA=/disk/cluster; agentdrive up --detach --no-controlplane --timeout 4m; agentdrive drive create inner; ` +
