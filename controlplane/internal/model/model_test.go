@@ -38,6 +38,9 @@ func TestProviderURLs(t *testing.T) {
 		{"azure-openai-service", "https://r.test/", "/v1/responses", "https://r.test/openai/v1/responses", "Api-Key: K"},
 		{"azure-ai-inference", "https://r.test/models", "/", "https://r.test/models/chat/completions?api-version=2024-05-01-preview", "Api-Key: K"},
 		{"azure-marketplace", "https://r.test", "/", "https://r.test/v1/chat/completions", bearer},
+		{"aws-bedrock", "https://r.test", "/v1/chat/completions", "https://r.test/openai/v1/chat/completions", bearer},
+		{"vertexai", "", "/models/other:generateContent", "https://aiplatform.googleapis.com/v1/publishers/google/models/M:generateContent", "X-Goog-Api-Key: K"},
+		{"vertexai", "", "/v1beta1/publishers/google/models/other:countTokens", "https://aiplatform.googleapis.com/v1beta1/publishers/google/models/M:countTokens", "X-Goog-Api-Key: K"},
 	} {
 		p, _ := providerOf(c[0])
 		in, _ := url.Parse(c[2])
@@ -50,6 +53,10 @@ func TestProviderURLs(t *testing.T) {
 		if name, value, _ := strings.Cut(c[4], ": "); err != nil || to.String() != c[3] || header.Get(name) != value {
 			t.Errorf("%s %s: %v %v %v", c[0], c[2], to, header, err)
 		}
+	}
+	vertex, _ := providerOf("vertexai")
+	if _, _, err := (upstream{provider: vertex}).locate(operation{path: chatCompletions}, nil); err == nil || !strings.Contains(err.Error(), "generateContent") {
+		t.Errorf("chat completions on Vertex AI: %v", err)
 	}
 	for _, path := range []string{"/v1/../files", "//files", "/v1/a b", "/v1/a?b"} {
 		if op, err := parseOperation(path); err == nil {

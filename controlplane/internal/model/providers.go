@@ -28,8 +28,9 @@ type provider struct {
 	// keyHeader takes the key in place of "Authorization: Bearer".
 	keyHeader string
 	// version is set for an API of its own kind, where clients choose the version.
-	// It is the default one. Its OpenAI-compatible part is at compatible.
+	// It is the default one. Its OpenAI-compatible part is at compatible, if it has one.
 	version, compatible string
+	publisher           string // precedes "models/" in a path
 	// asksUsage means that a stream reports usage only with stream_options.include_usage.
 	// Some of the others reject that field.
 	asksUsage  bool
@@ -50,6 +51,8 @@ var providers = []provider{
 	{name: "azure-openai-service", root: "/openai/v1", keyHeader: "Api-Key", asksUsage: true},
 	{name: "azure-ai-inference", root: "/models", keyHeader: "Api-Key", apiVersion: "2024-05-01-preview"},
 	{name: "azure-marketplace", root: "/v1"},
+	{name: "aws-bedrock", root: "/openai/v1", asksUsage: true},
+	{name: "vertexai", origin: "https://aiplatform.googleapis.com", keyHeader: "X-Goog-Api-Key", version: "v1", publisher: "publishers/google/"},
 }
 
 // providerOf also knows the model types that share an integration.
@@ -100,11 +103,14 @@ func (u upstream) locate(op operation, query url.Values) (*url.URL, http.Header,
 	}
 	root, path, keyHeader := cmp.Or(strings.TrimRight(to.Path, "/"), u.root), op.path, u.keyHeader
 	if _, method, ok := strings.Cut(path, ":"); ok && strings.HasPrefix(path, "models/") { // Gemini
-		path = "models/" + strings.TrimPrefix(u.model, "models/") + ":" + method
+		path = u.publisher + "models/" + strings.TrimPrefix(u.model, "models/") + ":" + method
 	}
 	if u.version != "" {
 		root = strings.TrimSuffix(root, "/"+u.version)
 		if path == chatCompletions || path == "embeddings" {
+			if u.compatible == "" {
+				return nil, nil, invalid("%s has no /%s; use /v1/models/MODEL:generateContent", u.name, path)
+			}
 			path, keyHeader = u.compatible+"/"+path, ""
 		} else if path == "models" && u.name == "cohere" {
 			path = "v1/models"

@@ -28,7 +28,7 @@ const (
 type operation struct{ version, path string }
 
 var (
-	pathForm = regexp.MustCompile(`^(?:/(?:openai|compatibility))?(?:/(v\d+(?:beta|alpha)?\d*))?(?:/openai)?((?:/[\w-][\w.:@-]*)*)/?$`)
+	pathForm = regexp.MustCompile(`^(?:/(?:openai|compatibility))?(?:/(v\d+(?:beta|alpha)?\d*))?(?:/openai|/publishers/google)?((?:/[\w-][\w.:@-]*)*)/?$`)
 	// inferencePaths leave out what manages the provider account, such as files and
 	// fine-tuning, and batches, whose tokens cannot be counted.
 	inferencePaths = regexp.MustCompile(`^((chat/|fim/)?completions|responses(/compact)?|messages|embeddings|embed|rerank|classify|chat|generate|moderations|ocr|` +
