@@ -137,14 +137,16 @@ func BenchmarkMaintenanceMemory(b *testing.B) {
 	g := startChunkServers(b, 3)
 	dir, written := g.c.Mount("demo", "a", g.admin()...), 0
 	for _, blocks := range []int{5_000, 50_000} {
-		const jobs = 20 // each synced file of 20 KiB is a block, which compaction leaves alone
-		noError(b, try(dir, "fio", "--name="+fmt.Sprint(blocks), "--rw=write", "--bs=20k", "--filesize=20k", "--fsync_on_close=1", "--fallocate=none", "--create_on_open=1",
-			"--openfiles=1", "--file_service_type=sequential", "--alloc-size=65536", fmt.Sprint("--numjobs=", jobs), fmt.Sprint("--nrfiles=", (blocks-written)/jobs), "--output=/dev/null"))
-		written = blocks
+		for ; written < blocks; written += 2500 { // each synced file is a block, which compaction leaves alone
+			noError(b, try(dir, "fio", "--name="+fmt.Sprint(written), "--numjobs=20", "--nrfiles=125", "--filesize=20k", "--bs=20k", "--rw=write", "--fsync_on_close=1",
+				"--fallocate=none", "--create_on_open=1", "--openfiles=1", "--file_service_type=sequential", "--output=/dev/null"))
+		}
 		g.killServer(cluster.Meta, 1)
 		g.start(cluster.Meta, 1, "--copies", "3")
 		g.slowly("status", "--wait")
-		b.ReportMetric(peakMiB(g.pids[cluster.Meta+"-1"], func() { g.emptyChunkServer(); g.awaitRepair() }), fmt.Sprint("repair-MiB/", blocks))
+		server := g.pids[cluster.Meta+"-1"]
+		b.ReportMetric(anonymousMiB(server), fmt.Sprint("before-repair-MiB/", blocks))
+		b.ReportMetric(peakMiB(server, func() { g.emptyChunkServer(); g.awaitRepair() }), fmt.Sprint("repair-MiB/", blocks))
 		var summary bytes.Buffer
 		fsck := exec.Command(binary, g.admin("fsck")...)
 		fsck.Stdout = &summary
