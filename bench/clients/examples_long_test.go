@@ -104,10 +104,8 @@ func TestExamples(t *testing.T) {
 	})
 }
 
-func TestGVisor(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+// installGVisor puts runsc on PATH.
+func installGVisor(t *testing.T) {
 	script, err := filepath.Abs("../../scripts/build-gvisor")
 	if err != nil {
 		t.Fatal(err)
@@ -122,6 +120,13 @@ func TestGVisor(t *testing.T) {
 	t.Cleanup(func() { os.RemoveAll(public) })
 	copyTo(t, public, kept)
 	t.Setenv("PATH", public+":"+os.Getenv("PATH"))
+}
+
+func TestGVisor(t *testing.T) {
+	if why := cluster.Unfit(); why != "" {
+		t.Skip(why)
+	}
+	installGVisor(t)
 	e := newEdge(t, "--sandbox-runtime", "runsc")
 	e.offerNewProgram()
 	t.Run("kernel", func(t *testing.T) {

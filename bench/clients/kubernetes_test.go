@@ -32,6 +32,7 @@ func TestKubernetes(t *testing.T) {
 	must(t, err)
 	k := &kube{dir: cmp.Or(*kubeDir, t.TempDir()), tools: tools}
 	if *kubeDir == "" {
+		installGVisor(t)
 		k.start(t)
 		defer k.hold(t)
 		k.prepare(t, bin)
@@ -60,6 +61,7 @@ func TestKubernetes(t *testing.T) {
 	t.Run("agents", func(t *testing.T) { agentsAndFunctions(t, c) })
 	t.Run("jobs", func(t *testing.T) { jobCommands(t, c) })
 	t.Run("takeover", func(t *testing.T) { takeover(t, k, c) })
+	t.Run("gvisor", func(t *testing.T) { gvisorPods(t, k, c, image) })
 	t.Run("add-groups", func(t *testing.T) {
 		k.sh(t, helmInstall+` --set metaserver.groups=2`, image)
 		k.until(t, `"$1" drive create "new-$RANDOM" --json | grep '"group": *2'`, c.Bin())
@@ -83,6 +85,7 @@ func (k *kube) prepare(t *testing.T, bin string) {
 	k.sh(t, `"$1" image push --data "$2" blaxel/node "$3/base:node"; "$1" image push --data "$2" blaxel/py-app "$3/base:python"; rm -r "$2/images"
 		kubectl label node node1 region=local; kubectl label node node2 region=lab`, bin, data, testRegistry)
 	k.apply(t, `{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: second}, handler: second}`)
+	k.apply(t, `{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: sandboxed}, handler: runsc}`)
 	for i := range 6 {
 		k.apply(t, `kind: PersistentVolume
 apiVersion: v1

@@ -63,6 +63,7 @@ workloads:
   registry: ""
   builds: {}    # the content of builds.json: mirrors and limits
   runtimeClass: ""
+  gvisor: false # whether runtimeClass is gVisor
   regionLabel: ""
   nodeSelector: {}
   tolerations: []

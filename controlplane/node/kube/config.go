@@ -39,6 +39,7 @@ type Settings struct {
 	PullSecret string `json:"pullSecret"`
 
 	RuntimeClass string `json:"runtimeClass"`
+	GVisor       bool   `json:"gvisor"` // RuntimeClass runs gVisor
 	// RegionLabel is the node label whose value is a region's name; "" ignores regions.
 	RegionLabel    string              `json:"regionLabel"`
 	NodeSelector   map[string]string   `json:"nodeSelector"`
@@ -66,6 +67,9 @@ func LoadSettings(file string) (s Settings, err error) {
 func (s *Settings) check() error {
 	if s.Namespace == "" || s.API == "" || s.Gateway == "" || s.AgentPort == 0 || !path.IsAbs(s.AgentData) {
 		return errors.New("namespace, api, gateway, agentPort and agentData are required")
+	}
+	if s.GVisor && s.RuntimeClass == "" {
+		return errors.New("gvisor needs the name of its runtimeClass")
 	}
 	if s.RequestPercent < 1 || s.RequestPercent > 100 {
 		return errors.New("requestPercent must be from 1 to 100")

@@ -69,7 +69,7 @@ func (m remoteMounter) call(ctx context.Context, op string, r mounter.Request) e
 		return err
 	}
 	m.mounted.Store(p.id, p)
-	return m.callNode(ctx, p.hostIP, op, podhost.Request{Pod: p.uid, Container: p.container, Drive: r}, nil)
+	return m.callNode(ctx, p.hostIP, op, podhost.Request{Pod: p.uid, Container: p.container, GVisor: p.gvisor, Drive: r}, nil)
 }
 
 func at(id, path string) mounter.Request {
@@ -97,7 +97,7 @@ func (m remoteMounter) Release(ctx context.Context, id string, _ int) error {
 	} else if p == nil || p.hostIP == "" {
 		return nil
 	} else {
-		r.Container = p.container
+		r.Container, r.GVisor = p.container, p.gvisor
 		m.mounted.Store(id, p)
 	}
 	r.Pod = p.uid

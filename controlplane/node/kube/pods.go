@@ -26,6 +26,8 @@ import (
 const (
 	podPrefix = "ad-"
 	idLabel   = "agentdrive/instance"
+	// gvisorLabel keeps Settings.GVisor with the pod, which may outlive the setting.
+	gvisorLabel = "agentdrive/gvisor"
 	// watchSeconds bounds how long a broken watch can go unnoticed.
 	watchSeconds = 120
 )
@@ -39,12 +41,13 @@ type pod struct {
 	ended          string // why it will never run again
 	waiting        string // why it does not run yet
 	stuck          bool   // waiting is a failure
+	gvisor         bool
 }
 
 func summarize(p *corev1.Pod) *pod {
 	s := &pod{
 		id: p.Labels[idLabel], uid: string(p.UID), image: p.Spec.Containers[0].Image,
-		node: p.Spec.NodeName, hostIP: p.Status.HostIP, ip: p.Status.PodIP,
+		node: p.Spec.NodeName, hostIP: p.Status.HostIP, ip: p.Status.PodIP, gvisor: p.Labels[gvisorLabel] == "true",
 	}
 	for _, c := range p.Status.Conditions {
 		if c.Type == corev1.PodScheduled && c.Status == corev1.ConditionFalse {

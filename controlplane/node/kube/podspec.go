@@ -3,6 +3,7 @@ package kube
 import (
 	"maps"
 	"path"
+	"strconv"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -71,6 +72,10 @@ func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
 	if b.RuntimeClass != "" {
 		spec.RuntimeClassName = &b.RuntimeClass
 	}
+	if b.GVisor { // or gVisor covers an empty /tmp with a tmpfs, which would hide drives
+		spec.Volumes = append(spec.Volumes, corev1.Volume{Name: "tmp", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}})
+		c.VolumeMounts = append(c.VolumeMounts, corev1.VolumeMount{Name: "tmp", MountPath: "/tmp"})
+	}
 	if b.UserNamespaces {
 		spec.HostUsers = new(false)
 	}
@@ -81,5 +86,6 @@ func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
 	kind, _, _ := strings.Cut(s.Holder, ":")
 	return &corev1.Pod{Spec: spec, ObjectMeta: metav1.ObjectMeta{Name: podPrefix + s.ID, Labels: map[string]string{
 		idLabel: s.ID, "agentdrive/workspace": s.Workspace, "agentdrive/kind": kind, "agentdrive/name": s.Name,
+		gvisorLabel: strconv.FormatBool(b.GVisor),
 	}}}
 }

@@ -33,7 +33,7 @@ func (r podRuntime) check(s node.Spec) error {
 		return errs.E("", errs.Invalid, "too little memory", nil).WithHint("request at least 64 MiB")
 	case s.Egress != nil:
 		return unsupported("network rules are not available on Kubernetes; remove spec.network")
-	case s.NetAdmin && r.NoNetAdmin:
+	case s.NetAdmin && (r.NoNetAdmin || r.GVisor):
 		return unsupported("network administration is disabled in this cluster; do not enable iptables or tun")
 	case slices.ContainsFunc(s.Volumes, func(m node.VolumeMount) bool { return m.MountPath == "/" }):
 		return unsupported("storageMb is not available on Kubernetes; attach a volume instead")
@@ -98,7 +98,7 @@ func (r podRuntime) boot(ctx context.Context, p *pod, s node.Spec, img stored) (
 				{Name: "PATH", Value: "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}, {Name: "HOME", Value: "/root"},
 				{Name: "HOSTNAME", Value: s.Name}, {Name: "PYTHONPATH", Value: path.Join(node.InsideDir, node.PythonDir)},
 			}, r.Env, img.Env, s.Env),
-			Work: node.Work{Command: img.Command, User: img.User, Mounts: s.Mounts, StdioMCP: s.StdioMCP},
+			Work: node.Work{Command: img.Command, User: img.User, Mounts: s.Mounts, StdioMCP: s.StdioMCP, GVisor: p.gvisor},
 		}
 		if boot.API, err = resolve(ctx, r.API); err == nil {
 			boot.Gateway, err = resolve(ctx, r.Gateway)
@@ -190,6 +190,9 @@ func (r podRuntime) Delete(ctx context.Context, id string) error {
 
 func (b *Backend) state(p *pod) node.State {
 	st := node.State{ID: p.id, Phase: node.Running, Started: p.started, Isolation: cmp.Or(node.Isolation(b.RuntimeClass), node.IsolationContainer)}
+	if p.gvisor {
+		st.Isolation = node.IsolationGVisor
+	}
 	if p.container != "" {
 		st.PID = 1 // in its own namespace; the node agent finds the host's
 	}

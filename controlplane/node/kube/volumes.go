@@ -42,7 +42,7 @@ func (b *Backend) attachVolumes(ctx context.Context, p *pod, s node.Spec) error 
 			return err
 		}
 	}
-	return b.callNode(ctx, p.hostIP, podhost.OpAttach, podhost.Request{Pod: p.uid, Container: p.container, Volumes: wanted}, nil)
+	return b.callNode(ctx, p.hostIP, podhost.OpAttach, podhost.Request{Pod: p.uid, Container: p.container, GVisor: p.gvisor, Volumes: wanted}, nil)
 }
 
 // remoteVolumes implements agent.Volumes. Volumes belong to a pod: podRuntime

@@ -46,6 +46,7 @@ type Request struct {
 	Term      uint64
 	Pod       string          // UID
 	Container string          // ID; "" if it does not run
+	GVisor    bool            `json:",omitempty"`
 	Drive     mounter.Request `json:",omitzero"`
 	Volumes   Volumes         `json:",omitzero"`
 }
@@ -148,15 +149,24 @@ func (a *Agent) answer(ctx context.Context, op string, args json.RawMessage) (_ 
 		return nil, a.detach(ctx, r.Pod)
 	}
 	d := r.Drive
-	if d.PID, err = firstProcess(r.Pod, r.Container); err != nil {
+	find := firstProcess
+	if r.GVisor {
+		find = gofer
+	}
+	if d.PID, err = find(r.Pod, r.Container); err != nil {
 		return nil, err
+	}
+	if r.GVisor && d.PID != 0 && (op == OpMount || op == OpAttach) {
+		if err := checkGofer(arguments(d.PID)); err != nil {
+			return nil, err
+		}
 	}
 	switch {
 	case op == OpRelease:
 		return nil, a.Mounter.Release(ctx, d.Sandbox, d.PID)
 	case d.PID == 0:
 		return nil, errs.E("", errs.Unsupported, "the node cannot see the workload's first process", nil).
-			WithHint("it has ended, or its RuntimeClass has a kernel of its own, into which nothing can be mounted")
+			WithHint("it has ended, or workloads.gvisor does not match its RuntimeClass; nothing can be mounted into a virtual machine")
 	case op == OpMount:
 		return nil, a.Mounter.Mount(ctx, d)
 	case op == OpUnmount:

@@ -1,7 +1,7 @@
 {{- $name := print .Release.Name "-controlplane" }}
 {{- $self := list . "controlplane" }}
 {{- $host := print $name "." (include "domain" .) }}
-{{- $settings := pick .Values.workloads "images" "registry" "runtimeClass" "regionLabel" "nodeSelector" "tolerations" "userNamespaces" "requestPercent" }}
+{{- $settings := pick .Values.workloads "images" "registry" "runtimeClass" "gvisor" "regionLabel" "nodeSelector" "tolerations" "userNamespaces" "requestPercent" }}
 {{- $settings = merge $settings (dict "namespace" (include "workloads" .) "api" (print $host ":7400") "gateway" (print $host ":7401")
   "agentPort" .Values.node.port "agentData" .Values.node.data "pullSecret" .Values.pullSecret) }}
 apiVersion: v1
