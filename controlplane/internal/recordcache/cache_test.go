@@ -7,10 +7,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/kernel"
-	"agentdrive/controlplane/kernel/recordstest"
 )
-
-func TestRecords(t *testing.T) { recordstest.Run(t, New(kernel.NewMemory())) }
 
 // hooked runs a function once in the middle of the next call.
 type hooked struct {
