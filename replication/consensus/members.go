@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -80,8 +81,18 @@ func (g *Group) Join(ctx context.Context, p Peer) (voter bool, err error) {
 }
 
 // CheckRemove fails with errs.Refused if the group would lack a working majority
-// without a member. Only on the leader.
+// without a member. Only on the leader. It waits before it refuses, because a new
+// leader needs a few heartbeats to learn that its followers are up to date.
 func (g *Group) CheckRemove(id uint32) error {
+	heartbeat := g.cfg.Tuning.Heartbeat
+	for deadline := time.Now().Add(staleHeartbeats * heartbeat); ; time.Sleep(heartbeat / 10) {
+		if err := g.checkMajorityWithout(id); !errs.Is(err, errs.Refused) || time.Now().After(deadline) {
+			return err
+		}
+	}
+}
+
+func (g *Group) checkMajorityWithout(id uint32) error {
 	const op = "consensus.remove"
 	health := g.Health()
 	if !health.Leading {

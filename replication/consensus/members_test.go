@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -38,4 +39,20 @@ func TestRemovalNeedsAWorkingMajority(t *testing.T) {
 	if err := leader.Remove(deadline(t), 3); err != nil || len(leader.Members()) != 2 {
 		t.Errorf("members %v, %v", leader.Members(), err)
 	}
+}
+
+// A new leader has not heard from its followers yet.
+func TestRemovalWaitsForHeartbeats(t *testing.T) {
+	c := newCluster(t)
+	c.stop(3)
+	eventually(t, "the removal of the dead server is allowed", func() bool {
+		leader := c.leader(1, 2)
+		follower, seen := 3-leader.cfg.ID, &leader.followers
+		seen.mu.Lock()
+		p := seen.byID[follower]
+		p.answered = time.Time{}
+		seen.byID[follower] = p
+		seen.mu.Unlock()
+		return leader.CheckRemove(3) == nil
+	})
 }
