@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -40,6 +41,9 @@ func (s *Server) founders(id uint32) (peers []consensus.Peer) {
 	}
 	if len(peers) == 0 && s.cfg.Join == Founder {
 		return s.cfg.Peers
+	}
+	if !slices.ContainsFunc(peers, func(p consensus.Peer) bool { return p.ID == s.cfg.ID }) {
+		return nil // it has been removed, or is a learner
 	}
 	return peers
 }
