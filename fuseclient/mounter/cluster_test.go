@@ -118,21 +118,13 @@ func (c *cluster) dial() *metaclient.Client {
 	return mc
 }
 
-// revoke ends a token, and returns when that has ended a session: one that was
-// given the token a moment ago tells the servers with its next renewal.
+// revoke revokes a token that exactly one session has.
 func (c *cluster) revoke(drive string, id meta.TokenID) {
 	c.t.Helper()
 	mc := c.dial()
 	defer mc.Close()
-	ctx := within(c.t)
-	for {
-		n, err := mc.Revoke(ctx, c.drives[drive], meta.Tokens{ID: id}, 0)
-		if err != nil {
-			c.t.Fatal(err)
-		}
-		if n > 0 {
-			return
-		}
+	if n, err := mc.Revoke(within(c.t), c.drives[drive], meta.Tokens{ID: id}, 0); n != 1 || err != nil {
+		c.t.Fatalf("the revocation ended %d sessions: %v", n, err)
 	}
 }
 

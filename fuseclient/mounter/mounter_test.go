@@ -209,6 +209,7 @@ func TestPermissionEnds(t *testing.T) {
 	// The same mount once more brings a fresh token.
 	r.Token = c.token("demo", meta.TokenID{9})
 	mustMount(t, d, r)
+	box.Must("touch /mnt/data/g && sync /mnt/data/g") // follows the token on the session's stream
 	c.revoke("demo", meta.TokenID{9})
 	box.Must("until ! ls /mnt/data 2>/dev/null; do sleep 0.01; done")
 }

@@ -75,11 +75,11 @@ func (h *host) admit(st *clientStream, frames []meta.Frame) error {
 			}
 			token, session := string(f.Token), meta.SessionID(st.session.Load())
 			f.Token = nil
-			h.spawn(func() {
-				if err := h.retoken(session, token); err != nil {
-					h.log.Warn("session keeps its old token", "group", h.id, "session", uint64(session), "err", err)
-				}
-			})
+			// The client sends a token until a renewal is answered, so the token must be
+			// committed first. Otherwise a change of leader could lose it.
+			if err := h.retoken(session, token); err != nil {
+				h.log.Warn("session keeps its old token", "group", h.id, "session", uint64(session), "err", err)
+			}
 		}
 	}
 	return nil

@@ -303,15 +303,15 @@ func TestEndOfTokens(t *testing.T) {
 	short, renewed := w.mustOpen(d, "/", w.claims(d, until(5))), w.mustOpen(d, "/", w.claims(d, until(5)))
 	renewed.send(&meta.Renew{Seq: 1, Token: w.signed(testKey, w.claims(d, until(1000)))})
 	recv[*meta.Renewed](renewed)
-	w.passUntil("fresh token in the log", func() bool {
-		v, err := w.srv.hosts[1].group.View()
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer v.Release()
-		s, err := state.FindSession(v, renewed.welcome.Session)
-		return err == nil && s.Token.Expires > w.clock.Now().Unix()+100
-	})
+	v, err := w.srv.hosts[1].group.View()
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := state.FindSession(v, renewed.welcome.Session)
+	v.Release()
+	if err != nil || s.Token.Expires <= w.clock.Now().Unix()+100 {
+		t.Fatalf("the renewal was answered before its token was committed: %+v, %v", s.Token, err)
+	}
 	sessions := func() int { return len(w.group().Sessions) }
 	w.clock.Advance(6 * time.Second)
 	w.passUntil("end of the session whose token expired", func() bool { return sessions() == 1 })
