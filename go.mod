@@ -24,6 +24,7 @@ require (
 	github.com/hashicorp/raft-wal v0.4.0
 	github.com/joho/godotenv v1.5.1
 	github.com/klauspost/reedsolomon v1.14.2
+	github.com/lanrat/extsort v1.5.0
 	github.com/mdlayher/netlink v1.7.3-0.20250113171957-fbb4dce95f42
 	github.com/mdlayher/vsock v1.2.1
 	github.com/minio/minio-go/v7 v7.4.1

@@ -19,7 +19,8 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// defaultBatch bounds memory: it is the number of inodes or blocks held at a time.
+// defaultBatch bounds memory. Naming the files of a batch of findings reads all
+// directories, so it should not be small.
 const defaultBatch = 250_000
 
 // Cluster says how to reach a cluster.
@@ -63,7 +64,7 @@ type Summary struct {
 type Options struct {
 	Quick  bool // check that copies exist, without reading them
 	Repair bool
-	Batch  uint64 // inodes or blocks in memory at a time; 0 for the default
+	Batch  uint64 // findings or lost blocks in memory at a time; 0 for the default
 
 	Found     func(Finding)
 	Progress  func(bytes uint64)
@@ -74,6 +75,7 @@ type checker struct {
 	Options
 	cluster *snapshot.Cluster
 	plan    *plan
+	sort    tree.Sort
 	names   map[meta.DriveID]state.Drive
 
 	mu      sync.Mutex // guards the fields below, plan and calls of Found
@@ -103,6 +105,7 @@ func Run(ctx context.Context, cfg Cluster, o Options) (_ Summary, err error) {
 		return Summary{}, err
 	}
 	defer c.plan.close()
+	c.sort = sortOnDisk(ctx, snap.Dir, int(min(o.Batch, sortRun)))
 	err = snap.View(ctx, 0, func(v kv.View) error {
 		drives, err := state.Drives(v)
 		for _, d := range drives {
@@ -160,11 +163,7 @@ func (g *groupChecker) run(ctx context.Context) (err error) {
 			return fmt.Errorf("drive %s: %w", d.Name, err)
 		}
 	}
-	var blocks uint64
-	if err := tree.ScanBlocks(g.view, chunk.BlockID{}, func(chunk.BlockID, tree.BlockRec) bool { blocks++; return true }); err != nil {
-		return err
-	}
-	err = tree.CheckBlocksInPasses(g.view, blocks/g.Batch+1, func(problem string) {
+	err = tree.CheckBlocksUsing(g.view, g.sort, func(problem string) {
 		g.inconsistent = true
 		g.report(Finding{Kind: Metadata, Detail: fmt.Sprintf("group %d: %s", g.id, problem)})
 	})
@@ -195,7 +194,7 @@ func (g *groupChecker) checkDrive(d state.DriveState) error {
 	}
 	findings := g.newFileFindings(d, Metadata)
 	var failed error
-	err = d.Space().CheckInPasses(g.view, files/g.Batch+1, func(ino meta.Ino, problem string) {
+	err = d.Space().CheckUsing(g.view, g.sort, func(ino meta.Ino, problem string) {
 		g.inconsistent = true
 		if ino == 0 {
 			g.report(Finding{Kind: Metadata, Drive: d.Name, Detail: problem})

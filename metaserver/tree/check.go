@@ -2,13 +2,9 @@ package tree
 
 import (
 	"cmp"
-	"encoding/binary"
 	"fmt"
-	"slices"
 
-	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
-	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/rules"
 )
@@ -17,218 +13,228 @@ import (
 // each violation, in a fixed order. It holds one small entry per inode in
 // memory: it is for tests, not for the apply path.
 func (s Space) Check(v kv.View, report func(problem string)) error {
-	return s.CheckInPasses(v, 1, func(_ meta.Ino, problem string) { report(problem) })
+	return s.CheckUsing(v, sortInMemory, func(_ meta.Ino, problem string) { report(problem) })
 }
 
-// CheckInPasses is Check with less memory: each pass reads the whole layer and
-// holds its share of the inodes. A problem's inode is 0 if it concerns none.
-func (s Space) CheckInPasses(v kv.View, passes uint64, report func(ino meta.Ino, problem string)) error {
-	for i := range passes {
-		c := &checker{Space: s, pass: pass{i, passes}, v: v, report: report, nodes: map[meta.Ino]*checked{}, owned: map[uint64]bool{}}
-		for _, step := range [...]func() error{c.inodes, c.entries, c.parents, c.orphans, c.extents, c.xattrs, c.counters} {
-			if err := cmp.Or(step(), c.failed); err != nil {
-				return err
-			}
-		}
+// CheckUsing is Check in constant memory, apart from what sort needs. A problem's
+// inode is 0 if it concerns none.
+func (s Space) CheckUsing(v kv.View, sort Sort, report func(ino meta.Ino, problem string)) error {
+	c := &checker{Space: s, v: v, report: report, reachable: map[meta.Ino]bool{}}
+	err := sort.join(func(add func([]byte)) error {
+		return cmp.Or(c.entries(add), c.parents(add), c.orphans(add), c.xattrs(add))
+	}, c.inodes)
+	if err == nil {
+		err = sort.join(c.owners, c.extents)
 	}
-	return nil
+	return cmp.Or(err, c.failed)
 }
 
-// pass is one of count passes of a check.
-type pass struct{ index, count uint64 }
+// A reference to an inode is key(0, ino, kind, values...).
+const (
+	refName    = iota // directory, type
+	refEntries        // entries of the directory, subdirectories among them
+	refParent         // links counted in a K| record
+	refOrphan
+	refXattr
+)
 
-// covers spreads inode, content and block numbers evenly over the passes.
-func (p pass) covers(id uint64) bool { return id*0x9e3779b97f4a7c15>>32%p.count == p.index }
+// maxReachable bounds the cache of directories that are known to be below the root.
+const maxReachable = 1 << 14
 
-func (p pass) coversBlock(id chunk.BlockID) bool { return p.covers(binary.LittleEndian.Uint64(id[:])) }
-
-// checked is what the checker found out about an inode.
+// checked is an inode and a summary of the references to it.
 type checked struct {
 	inode
 	names    uint32 // entries that name it
 	parent   meta.Ino
-	mixed    bool // named in several directories
 	children uint64
 	subdirs  uint32
 	counted  uint32 // links according to K|
-	extents  uint64
-	bytes    uint64
-	last     uint64 // end of the last living extent
 	keys     uint32 // A| records
 	orphan   bool
 }
 
 type checker struct {
 	Space
-	pass
-	v      kv.View
-	report func(meta.Ino, string)
-	nodes  map[meta.Ino]*checked // of this pass
-	order  []meta.Ino
-	owned  map[uint64]bool // contents of this pass that belong to an inode
-	sums   counters        // over all inodes
-	failed error
+	v         kv.View
+	report    func(meta.Ino, string)
+	reachable map[meta.Ino]bool
+	failed    error // of a lookup; nothing is reported after it
 }
 
 func (c *checker) problem(ino meta.Ino, format string, args ...any) {
-	c.report(ino, fmt.Sprintf(format, args...))
+	if c.failed == nil {
+		c.report(ino, fmt.Sprintf(format, args...))
+	}
 }
 
-// node returns an inode, or nil. For one of another pass it returns a copy that
-// is thrown away.
-func (c *checker) node(ino meta.Ino) *checked {
-	if c.covers(uint64(ino)) {
-		return c.nodes[ino]
-	}
-	n := &checked{}
-	ok, err := get(c.v, c.inodeKey(ino), &n.inode)
-	if c.failed = cmp.Or(c.failed, err); !ok {
-		return nil
-	}
-	return n
+func (c *checker) has(k []byte) bool {
+	_, ok, err := c.v.Get(k)
+	c.failed = cmp.Or(c.failed, err)
+	return ok
 }
 
-// inRing reports whether the parents of a directory never lead to the root.
-func (c *checker) inRing(dir *checked) bool {
-	mark, at := dir.Ino, dir.Parent
-	for steps := 1; at != meta.RootIno && at != mark; steps++ {
-		n := c.node(at)
-		if n == nil {
-			return false // reported with its entries
-		}
-		if steps&(steps-1) == 0 { // Brent's cycle detection
-			mark = at
-		}
-		at = n.Parent
-	}
-	return at != meta.RootIno
+// each calls fn for the layer's records under a prefix.
+func (c *checker) each(prefix byte, fn func(k, val []byte) error) error {
+	return scanPrefix(c.v, key(prefix, uint64(c.Layer)), func(k, val []byte) error { return cmp.Or(fn(k, val), c.failed) })
 }
 
-// each decodes all records of the layer under a prefix.
-func (c *checker) each(prefix byte, m wire.Message, fn func(k []byte)) error {
-	var failed error
-	lo := key(prefix, uint64(c.Layer))
-	err := c.v.Scan(lo, keysEnd(lo), func(k, val []byte) bool {
-		if failed = decode(k, val, m); failed == nil {
-			fn(k)
+func (c *checker) entries(add func([]byte)) error {
+	var dir, entries, subdirs uint64
+	endDirectory := func() {
+		if entries > 0 {
+			add(key(0, dir, refEntries, entries, subdirs))
 		}
-		return failed == nil
-	})
-	if err == nil {
-		err = failed
+		entries, subdirs = 0, 0
 	}
-	return err
-}
-
-func (c *checker) inodes() error {
-	lo := key(prefixInode, uint64(c.Layer))
-	var failed error
-	err := c.v.Scan(lo, keysEnd(lo), func(k, val []byte) bool {
-		n := &checked{}
-		if failed = decode(k, val, &n.inode); failed != nil {
-			return false
-		}
-		n.Ino = meta.Ino(keyInt(k, 1))
-		c.sums.Files++
-		c.sums.Bytes += n.Bytes
-		if n.Content != 0 && c.covers(n.Content) {
-			if c.owned[n.Content] {
-				c.problem(n.Ino, "content %d belongs to two inodes", n.Content)
-			}
-			c.owned[n.Content] = true
-		}
-		if c.covers(uint64(n.Ino)) {
-			n.Small, n.Target = nil, ""
-			c.nodes[n.Ino] = n
-			c.order = append(c.order, n.Ino)
-		}
-		return true
-	})
-	if err == nil {
-		err = failed
-	}
-	return err
-}
-
-func (c *checker) entries() error {
+	defer endDirectory()
 	var e entry
-	return c.each(prefixEntry, &e, func(k []byte) {
-		dir, name := meta.Ino(keyInt(k, 1)), string(k[25:])
-		ours := c.covers(uint64(dir)) // this pass reports on the entry
-		if !ours && !c.covers(uint64(e.Ino)) {
-			return
+	return c.each(prefixEntry, func(k, val []byte) error {
+		if err := decode(k, val, &e); err != nil {
+			return err
 		}
-		d, n := c.node(dir), c.node(e.Ino)
-		if ours && (rules.CheckName(name) != nil || meta.NameCookie(name) != keyInt(k, 2)) {
-			c.problem(dir, "entry %q of directory %d is under a wrong key", name, dir)
+		if keyInt(k, 1) != dir {
+			endDirectory()
+			dir = keyInt(k, 1)
 		}
-		if d == nil || !d.IsDir() || n == nil {
-			if ours {
-				c.problem(e.Ino, "entry %q: directory %d or inode %d does not exist", name, dir, e.Ino)
-			}
-			return
+		if name := string(k[25:]); rules.CheckName(name) != nil || meta.NameCookie(name) != keyInt(k, 2) {
+			c.problem(meta.Ino(dir), "entry %q of directory %d is under a wrong key", name, dir)
 		}
-		if ours && n.Mode&meta.ModeType != e.Type {
-			c.problem(e.Ino, "entry %q of directory %d has type %o, inode %d %o", name, dir, e.Type, e.Ino, n.Mode)
+		if entries++; e.Type == meta.ModeDir {
+			subdirs++
 		}
-		d.children++
-		if n.IsDir() {
-			d.subdirs++
-		}
-		n.mixed = n.mixed || n.names > 0 && n.parent != dir
-		n.names++
-		n.parent = dir
+		add(key(0, uint64(e.Ino), refName, dir, uint64(e.Type)))
+		return nil
 	})
 }
 
-func (c *checker) parents() error {
-	var k count
-	return c.each(prefixParent, &k, func(at []byte) {
-		ino, parent := meta.Ino(keyInt(at, 1)), meta.Ino(keyInt(at, 2))
-		if !c.covers(uint64(ino)) {
-			return
+func (c *checker) parents(add func([]byte)) error {
+	return c.each(prefixParent, func(k, val []byte) error {
+		var links count
+		if err := decode(k, val, &links); err != nil {
+			return err
 		}
-		n := c.nodes[ino]
-		if n == nil || c.node(parent) == nil || n.IsDir() || n.Nlink < 2 {
-			c.problem(ino, "inode %d has counted parents without reason", ino)
-			return
+		ino, parent := meta.Ino(keyInt(k, 1)), meta.Ino(keyInt(k, 2))
+		if c.has(c.inodeKey(parent)) {
+			add(key(0, uint64(ino), refParent, uint64(links.N)))
+		} else {
+			c.problem(ino, "inode %d has counted links in directory %d, which does not exist", ino, parent)
 		}
-		n.counted += k.N
+		return nil
 	})
 }
 
-func (c *checker) orphans() error {
-	var o orphan
-	err := c.each(prefixOrphan, &o, func(k []byte) {
+func (c *checker) orphans(add func([]byte)) error {
+	return c.each(prefixOrphan, func(k, val []byte) error {
+		var o orphan
+		if err := decode(k, val, &o); err != nil {
+			return err
+		}
 		ino := meta.Ino(keyInt(k, 1))
-		if !c.covers(uint64(ino)) {
-			return
-		}
-		n := c.nodes[ino]
-		if n == nil || n.names != 0 {
-			c.problem(ino, "orphan %d does not exist or has a name", ino)
-			return
-		}
-		n.orphan = true
+		add(key(0, uint64(ino), refOrphan))
 		if o.Resolved != (len(o.Pins) > 0) {
 			c.problem(ino, "orphan %d: resolved %v with %d pins", ino, o.Resolved, len(o.Pins))
 		}
-		if _, ok, err := c.v.Get(c.unresolvedKey(o.Since, ino)); err != nil || ok == o.Resolved {
-			c.problem(ino, "orphan %d: resolved %v, on the list of unresolved ones %v", ino, o.Resolved, ok)
+		if listed := c.has(c.unresolvedKey(o.Since, ino)); listed == o.Resolved {
+			c.problem(ino, "orphan %d: resolved %v, on the list of unresolved ones %v", ino, o.Resolved, listed)
 		}
 		for _, session := range o.Pins {
-			if _, ok, err := c.v.Get(c.pinKey(session, ino)); err != nil || !ok {
+			if !c.has(c.pinKey(session, ino)) {
 				c.problem(ino, "orphan %d: no index record for session %d", ino, session)
 			}
 		}
+		return nil
 	})
-	if err != nil {
-		return err
+}
+
+func (c *checker) xattrs(add func([]byte)) error {
+	return c.each(prefixXattr, func(k, val []byte) error {
+		add(key(0, keyInt(k, 1), refXattr))
+		return decode(k, val, &xattrRec{})
+	})
+}
+
+// inodes compares each inode with the references to it, and the counters with all.
+func (c *checker) inodes(refs *cursor) error {
+	var want, have counters
+	var n checked
+	err := c.each(prefixInode, func(k, val []byte) error {
+		n = checked{}
+		if err := decode(k, val, &n.inode); err != nil {
+			return err
+		}
+		n.Ino = meta.Ino(keyInt(k, 1))
+		want.Files++
+		want.Bytes += n.Bytes
+		if err := refs.advance(key(0, uint64(n.Ino)), c.dangling, func(ref []byte) error { return c.reference(&n, ref) }); err != nil {
+			return err
+		}
+		c.links(&n)
+		if n.XattrKeys != n.keys {
+			c.problem(n.Ino, "inode %d: %d attribute records, want %d", n.Ino, n.XattrKeys, n.keys)
+		}
+		if n.Trim.To != 0 && !c.has(c.debtKey(debtTrim, uint64(n.Ino))) {
+			c.problem(n.Ino, "inode %d: its trim is not queued", n.Ino)
+		}
+		return nil
+	})
+	if err == nil {
+		err = refs.finish(c.dangling)
 	}
-	for _, ino := range c.order {
-		c.links(c.nodes[ino])
+	if err == nil {
+		_, err = get(c.v, c.counterKey(), &have)
 	}
-	return nil
+	if err == nil && (have.Files != want.Files || have.Bytes != want.Bytes) {
+		c.problem(0, "counters: %d files, want %d; %d bytes, want %d", have.Files, want.Files, have.Bytes, want.Bytes)
+	}
+	return err
+}
+
+// reference adds a reference to the summary of its inode.
+func (c *checker) reference(n *checked, ref []byte) error {
+	switch keyInt(ref, 1) {
+	case refName:
+		n.names++
+		n.parent = meta.Ino(keyInt(ref, 2))
+		if kind := uint32(keyInt(ref, 3)); kind != n.Mode&meta.ModeType {
+			c.problem(n.Ino, "an entry of directory %d has type %o, inode %d %o", n.parent, kind, n.Ino, n.Mode)
+		}
+	case refEntries:
+		n.children, n.subdirs = keyInt(ref, 2), uint32(keyInt(ref, 3))
+		if !n.IsDir() {
+			c.problem(n.Ino, "inode %d has %d entries, but is not a directory", n.Ino, n.children)
+		}
+	case refParent:
+		n.counted += uint32(keyInt(ref, 2))
+		if n.IsDir() || n.Nlink < 2 {
+			c.problem(n.Ino, "inode %d has counted parents without reason", n.Ino)
+		}
+	case refOrphan: // sorted after the names
+		if n.orphan = n.names == 0; !n.orphan {
+			c.problem(n.Ino, "orphan %d has a name", n.Ino)
+		}
+	case refXattr:
+		n.keys++
+	}
+	return c.failed
+}
+
+// dangling reports a reference to an inode that does not exist.
+func (c *checker) dangling(ref []byte) error {
+	switch ino := meta.Ino(keyInt(ref, 0)); keyInt(ref, 1) {
+	case refName:
+		c.problem(ino, "inode %d has a name in directory %d, but does not exist", ino, keyInt(ref, 2))
+	case refEntries:
+		c.problem(ino, "directory %d has %d entries, but does not exist", ino, keyInt(ref, 2))
+	case refParent:
+		c.problem(ino, "inode %d has counted parents, but does not exist", ino)
+	case refOrphan:
+		c.problem(ino, "orphan %d does not exist", ino)
+	case refXattr:
+		if !c.has(c.debtKey(debtXattrs, uint64(ino))) {
+			c.problem(ino, "attribute of inode %d, which does not exist", ino)
+		}
+	}
+	return c.failed
 }
 
 // links checks what is known of an inode's names.
@@ -263,186 +269,26 @@ func (c *checker) links(n *checked) {
 	}
 }
 
-func (c *checker) extents() error {
-	byContent := make(map[uint64]*checked)
-	for _, ino := range c.order {
-		if n := c.nodes[ino]; n.Content != 0 {
-			byContent[n.Content] = n
-		}
-	}
-	var failed error
-	lo := key(prefixExtent, uint64(c.Layer))
-	err := c.v.Scan(lo, keysEnd(lo), func(k, val []byte) bool {
-		var e extent
-		if e, failed = decodeExtent(k, val); failed != nil {
-			return false
-		}
-		content := keyInt(k, 1)
-		if c.covers(content) && !c.owned[content] {
-			if _, owed, err := c.v.Get(c.debtKey(debtContent, content)); err != nil || !owed {
-				c.problem(0, "content %d belongs to nobody", content)
-			}
-		}
-		n := byContent[content]
-		if n == nil {
+// inRing reports whether the parents of a directory never lead to the root.
+func (c *checker) inRing(dir *checked) bool {
+	mark, at := dir.Ino, dir.Parent
+	for steps := 1; at != meta.RootIno && !c.reachable[at]; steps++ {
+		if at == mark {
 			return true
 		}
-		if e.Kind == meta.ExtentBlock {
-			rec, ok, err := block(c.v, e.Block)
-			if failed = err; err != nil {
-				return false
-			}
-			if !ok || rec.State != BlockLive || rec.Layer != c.Layer || uint64(e.BlockOff)+uint64(e.Len) > uint64(rec.Len) {
-				c.problem(n.Ino, "inode %d: extent %d+%d is not within a live block of this drive", n.Ino, e.Off, e.Len)
-			}
+		var n inode
+		ok, err := get(c.v, c.inodeKey(at), &n)
+		if c.failed = cmp.Or(c.failed, err); !ok || err != nil {
+			return false // reported with its entries
 		}
-		n.extents++
-		n.bytes += uint64(e.Len)
-		if n.Trim.covers(&e) {
-			return true
+		if steps&(steps-1) == 0 { // Brent's cycle detection
+			mark = at
 		}
-		if e.Off < n.last || e.end() > n.Size || e.Version > n.DataVersion {
-			c.problem(n.Ino, "inode %d: extent %d+%d, version %d, overlaps or is out of range", n.Ino, e.Off, e.Len, e.Version)
-		}
-		n.last = e.end()
-		return true
-	})
-	if err == nil {
-		err = failed
+		at = n.Parent
 	}
-	return err
-}
-
-func (c *checker) xattrs() error {
-	return c.each(prefixXattr, &xattrRec{}, func(k []byte) {
-		ino := meta.Ino(keyInt(k, 1))
-		if !c.covers(uint64(ino)) {
-			return
-		}
-		if n := c.nodes[ino]; n != nil {
-			n.keys++
-		} else if _, owed, err := c.v.Get(c.debtKey(debtXattrs, uint64(ino))); err != nil || !owed {
-			c.problem(ino, "attribute of inode %d, which does not exist", ino)
-		}
-	})
-}
-
-func (c *checker) counters() error {
-	want, have := c.sums, counters{}
-	for _, ino := range c.order {
-		n := c.nodes[ino]
-		if n.Extents != n.extents || n.Bytes != n.bytes {
-			c.problem(ino, "inode %d: %d extents, want %d; %d bytes, want %d", ino, n.Extents, n.extents, n.Bytes, n.bytes)
-		}
-		if n.XattrKeys != n.keys {
-			c.problem(ino, "inode %d: %d attribute records, want %d", ino, n.XattrKeys, n.keys)
-		}
-		if n.Trim.To != 0 {
-			if _, owed, err := c.v.Get(c.debtKey(debtTrim, uint64(ino))); err != nil || !owed {
-				c.problem(ino, "inode %d: a trim that nobody works off", ino)
-			}
-		}
+	if len(c.reachable) >= maxReachable {
+		clear(c.reachable)
 	}
-	if _, err := get(c.v, c.counterKey(), &have); err != nil {
-		return err
-	}
-	if c.index == 0 && (have.Files != want.Files || have.Bytes != want.Bytes) {
-		c.problem(0, "counters: %d files, want %d; %d bytes, want %d", have.Files, want.Files, have.Bytes, want.Bytes)
-	}
-	return nil
-}
-
-// CheckBlocks verifies the block table of a whole group against the extents of
-// all its layers, the repair list and the list of freed blocks.
-func CheckBlocks(v kv.View, report func(problem string)) error {
-	return CheckBlocksInPasses(v, 1, report)
-}
-
-// CheckBlocksInPasses is CheckBlocks with less memory: each pass holds its share of the blocks.
-func CheckBlocksInPasses(v kv.View, passes uint64, report func(problem string)) (err error) {
-	for i := uint64(0); i < passes && err == nil; i++ {
-		err = checkBlocks(v, pass{i, passes}, report)
-	}
-	return err
-}
-
-func checkBlocks(v kv.View, p pass, report func(problem string)) error {
-	live := make(map[chunk.BlockID]uint64)
-	var failed error
-	err := v.Scan([]byte{prefixExtent}, []byte{prefixExtent + 1}, func(k, val []byte) bool {
-		var e extent
-		if e, failed = decodeExtent(k, val); failed == nil && e.Kind == meta.ExtentBlock && p.coversBlock(e.Block) {
-			live[e.Block] += uint64(e.Len)
-		}
-		return failed == nil
-	})
-	if err != nil || failed != nil {
-		return firstError(err, failed)
-	}
-	repairs := make(map[chunk.BlockID][]chunk.ServerID)
-	var have, want totals
-	err = v.Scan([]byte{prefixRepair}, []byte{prefixRepair + 1}, func(k, val []byte) bool {
-		var r repair
-		failed = decode(k, val, &r)
-		if p.coversBlock(blockOf(k)) {
-			repairs[blockOf(k)] = append(repairs[blockOf(k)], chunk.ServerID(uint32(keyInt(append([]byte{0, 0, 0, 0}, k...), 0))))
-		}
-		want.add(1, r.Len)
-		return failed == nil
-	})
-	if err != nil || failed != nil {
-		return firstError(err, failed)
-	}
-	if _, err := get(v, totalsKey(), &have); err != nil {
-		return err
-	}
-	if p.index == 0 && have != want {
-		report(fmt.Sprintf("repair totals %+v, want %+v", have, want))
-	}
-	blocks := 0
-	err = v.Scan([]byte{prefixBlock}, []byte{prefixBlock + 1}, func(k, val []byte) bool {
-		var rec BlockRec
-		if failed = decode(k, val, &rec); failed != nil {
-			return false
-		}
-		id := blockOf(k)
-		if !p.coversBlock(id) {
-			return true
-		}
-		if rec.Live != live[id] || (rec.Live == 0) != (rec.State == BlockFreed) {
-			report(fmt.Sprintf("block %v: %d live bytes, want %d, state %d", id, rec.Live, live[id], rec.State))
-		}
-		if !slices.Equal(rec.Missing, repairs[id]) {
-			report(fmt.Sprintf("block %v: missing on %v, repair list says %v", id, rec.Missing, repairs[id]))
-		}
-		delete(live, id)
-		delete(repairs, id)
-		if rec.State == BlockFreed {
-			blocks++
-		}
-		return true
-	})
-	if err != nil || failed != nil {
-		return firstError(err, failed)
-	}
-	if len(live) > 0 || len(repairs) > 0 {
-		report(fmt.Sprintf("%d blocks with extents, %d with repairs have no record", len(live), len(repairs)))
-	}
-	err = v.Scan([]byte{prefixFreed}, []byte{prefixFreed + 1}, func(k, val []byte) bool {
-		if p.coversBlock(blockOf(k)) {
-			blocks--
-		}
-		return true
-	})
-	if blocks != 0 {
-		report(fmt.Sprintf("%d freed blocks are not on the list", blocks))
-	}
-	return err
-}
-
-func firstError(a, b error) error {
-	if a != nil {
-		return a
-	}
-	return b
+	c.reachable[dir.Ino], c.reachable[dir.Parent] = true, true
+	return false
 }

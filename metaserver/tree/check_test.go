@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,7 +11,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Each kind of damage is found, and equally with any number of passes.
+// Each kind of damage is found, with the path of its file.
 func TestCheckFindsDamage(t *testing.T) {
 	edit := func(w *world, ino meta.Ino, change func(*inode)) {
 		n, err := w.space.inode(w.tx, ino)
@@ -40,30 +41,116 @@ func TestCheckFindsDamage(t *testing.T) {
 		file := w.make(b, "file", meta.ModeRegular|0o644).Ino
 		w.writeBlock(file, chunk.BlockID{1}, 0)
 		damage(w, a, b, file)
-		check := func(passes uint64) (found []string) {
-			report := func(ino meta.Ino, problem string) {
-				if err := w.space.Paths(w.tx, []meta.Ino{ino}, func(_ meta.Ino, path string) { found = append(found, fmt.Sprint(path, ": ", problem)) }); err != nil {
-					t.Fatal(err)
-				}
-			}
-			if err := w.space.CheckInPasses(w.tx, passes, report); err != nil {
+		var found []string
+		err := w.space.CheckUsing(w.tx, sortInMemory, func(ino meta.Ino, problem string) {
+			if err := w.space.Paths(w.tx, []meta.Ino{ino}, func(_ meta.Ino, path string) { found = append(found, fmt.Sprint(path, ": ", problem)) }); err != nil {
 				t.Fatal(err)
 			}
-			if err := CheckBlocksInPasses(w.tx, passes, func(problem string) { found = append(found, problem) }); err != nil {
-				t.Fatal(err)
-			}
-			slices.Sort(found)
-			return found
+		})
+		if err != nil {
+			t.Fatal(err)
 		}
-		found := check(1)
 		path, text, _ := strings.Cut(want, ": ")
 		if !slices.ContainsFunc(found, func(f string) bool { return strings.HasPrefix(f, path) && strings.Contains(f, text) }) {
 			t.Errorf("no %q in %q", want, found)
 		}
-		for passes := uint64(2); passes <= 5; passes++ {
-			if got := check(passes); !slices.Equal(got, found) {
-				t.Errorf("%d passes found %q, one found %q", passes, got, found)
-			}
+	}
+}
+
+// addEveryRecord adds a directory whose files need each kind of record that is checked.
+func (w *world) addEveryRecord(n byte) {
+	top := w.make(meta.RootIno, fmt.Sprint(n), dir).Ino
+	sub := w.make(top, "sub", dir).Ino
+	linked, unlinked := w.make(sub, "linked", file).Ino, w.make(sub, "unlinked", file).Ino
+	w.do(&meta.Link{Ino: linked, Parent: top, Name: "link"})
+	w.do(&meta.SetXattr{Ino: linked, Name: "user.large", Value: make([]byte, 8000)})
+	w.writeBlock(linked, chunk.BlockID{n, 1}, 0)
+	w.writeBlock(linked, chunk.BlockID{n, 2}, 100)
+	w.writeBlock(unlinked, chunk.BlockID{n, 3}, 0)
+	w.do(&meta.Unlink{Parent: sub, Name: "unlinked"})
+	if n%2 == 0 {
+		w.resolve(unlinked, 7)
+	}
+}
+
+func (w *world) problems(sort Sort) (found []string, err error) {
+	err = w.space.CheckUsing(w.tx, sort, func(_ meta.Ino, problem string) { found = append(found, problem) })
+	return found, errors.Join(err, CheckBlocksUsing(w.tx, sort, func(problem string) { found = append(found, problem) }))
+}
+
+func TestCheckFindsEveryLostRecord(t *testing.T) {
+	w := newWorld(t)
+	for n := range byte(3) {
+		w.addEveryRecord(n)
+	}
+	w.check()
+	var records [][2][]byte
+	if err := w.tx.Scan(nil, nil, func(k, val []byte) bool {
+		records = append(records, [2][]byte{slices.Clone(k), slices.Clone(val)})
+		return true
+	}); err != nil {
+		t.Fatal(err)
+	}
+	for _, r := range records {
+		w.tx.Delete(r[0])
+		if found, err := w.problems(sortInMemory); len(found) == 0 || err != nil {
+			t.Errorf("the loss of %q was not found: %v", r[0], err)
+		}
+		w.tx.Set(r[0], r[1])
+	}
+}
+
+func TestCheckFindsSharedContent(t *testing.T) {
+	w := newWorld(t)
+	first, second := w.make(meta.RootIno, "first", file).Ino, w.make(meta.RootIno, "second", file).Ino
+	w.writeBlock(first, chunk.BlockID{1}, 0)
+	n, err := w.space.inode(w.tx, first)
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.tx.Set(w.space.inodeKey(second), encode(n))
+	if found, err := w.problems(sortInMemory); err != nil || !strings.Contains(fmt.Sprint(found), "belongs to two inodes") {
+		t.Errorf("%q, %v", found, err)
+	}
+}
+
+func TestCheckReadsGrowLinearly(t *testing.T) {
+	reads := func(directories byte) int {
+		w := newWorld(t)
+		for n := range directories {
+			w.addEveryRecord(n)
+		}
+		w.tx.keys = 0
+		w.check()
+		return w.tx.keys
+	}
+	if small, large := reads(20), reads(200); large > 10*small {
+		t.Errorf("%d records read, and %d for ten times the files", small, large)
+	}
+}
+
+// References that a failing sort withholds must not be reported as damage.
+func TestCheckStopsWhenSortFails(t *testing.T) {
+	w := newWorld(t)
+	w.addEveryRecord(1)
+	broken := errors.New("cannot read the sorted references")
+	for failAt := 0; ; failAt++ {
+		calls := 0
+		found, err := w.problems(func(produce func(func([]byte)) error, consume func(func() ([]byte, error)) error) error {
+			return sortInMemory(produce, func(next func() ([]byte, error)) error {
+				return consume(func() ([]byte, error) {
+					if calls++; calls-1 == failAt {
+						return nil, broken
+					}
+					return next()
+				})
+			})
+		})
+		if len(found) > 0 || errors.Is(err, broken) != (failAt < calls) {
+			t.Fatalf("failure at reference %d of %d: %q, %v", failAt, calls, found, err)
+		}
+		if failAt >= calls {
+			return
 		}
 	}
 }
