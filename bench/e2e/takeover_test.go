@@ -138,6 +138,13 @@ func TestDaemonKills(t *testing.T) {
 	deleted, err := os.OpenFile(a, os.O_RDWR|unix.O_TMPFILE, 0o600)
 	noError(t, err)
 	defer deleted.Close()
+	must(t, volume.dir, "dd", "if=/dev/urandom", "of=probe", "bs=4k", "count=1", "conv=fsync")
+	probe, err := os.OpenFile(volume.dir+"/probe", os.O_RDONLY|unix.O_DIRECT, 0)
+	noError(t, err)
+	defer probe.Close()
+	aligned, err := unix.Mmap(-1, 0, 4096, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+	noError(t, err)
+	defer unix.Munmap(aligned)
 
 	w := &takeoverWork{t: t}
 	defer func() { w.stopped.Store(true); w.wg.Wait() }()
@@ -165,7 +172,7 @@ func TestDaemonKills(t *testing.T) {
 	}
 
 	random := rand.New(rand.NewPCG(*crashSeed, 0))
-	var pauses []time.Duration
+	var pauses, volumePauses []time.Duration
 	for round := 0; round < *takeoverKills && !t.Failed(); round++ {
 		time.Sleep(time.Duration(random.IntN(400)) * time.Millisecond)
 		_, err := deleted.WriteString("x")
@@ -177,7 +184,10 @@ func TestDaemonKills(t *testing.T) {
 		}
 		noError(t, unix.Statx(int(held.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, new(unix.Statx_t)))
 		pauses = append(pauses, time.Since(began))
-		must(t, volume.dir, "dd", "if=/dev/zero", "of=probe", "count=1", "conv=fsync") // so the volume's daemon is serving too
+		_, err = probe.ReadAt(aligned, 0)
+		noError(t, err)
+		volumePauses = append(volumePauses, time.Since(began))
+		must(t, volume.dir, "dd", "if=/dev/zero", "of=synced", "count=1", "conv=fsync")
 		if round%10 == 5 {
 			c.Do("reload")
 			for i, pid := range pids {
@@ -187,8 +197,10 @@ func TestDaemonKills(t *testing.T) {
 	}
 	w.stopped.Store(true)
 	w.wg.Wait()
-	slices.Sort(pauses)
-	t.Logf("seed %d: %d kills; the mount answered again after %v at the median, %v at most", *crashSeed, len(pauses), pauses[len(pauses)/2], slices.Max(pauses))
+	for what, times := range map[string][]time.Duration{"mount": pauses, "volume": volumePauses} {
+		slices.Sort(times)
+		t.Logf("seed %d: %d kills; the %s answered again after %v at the median, %v at most", *crashSeed, len(times), what, times[len(times)/2], slices.Max(times))
+	}
 
 	if try(b, "flock", "--nonblock", "lock", "true") == nil || read(t, b+"/lock") != "unsynced" || sessionOf(c, a) != session {
 		t.Error("the lock, the data or the session was lost")
@@ -196,7 +208,7 @@ func TestDaemonKills(t *testing.T) {
 	if n, _ := deleted.ReadAt(make([]byte, 1000), 0); n != min(len(pauses), 1000) {
 		t.Errorf("the deleted file has %d bytes", n)
 	}
-	noError(t, errors.Join(held.Close(), deleted.Close()))
+	noError(t, errors.Join(held.Close(), deleted.Close(), probe.Close()))
 	must(t, b, "flock", "--timeout", "60", "lock", "true")
 	volume.do("detach")
 	volume.fsck()
