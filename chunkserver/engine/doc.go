@@ -5,6 +5,7 @@
 //
 //	LOCK          held while a process has the store open
 //	STORE         identity: cluster, server, format version
+//	SCRUB         optional JSON: position of the scrub, damaged blocks
 //	seg-00000001  segment files of Config.SegmentBytes, numbered from 1
 //
 // # Segment

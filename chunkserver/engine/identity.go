@@ -57,7 +57,7 @@ func checkIdentity(fs disk.FS, dir string, want identity, segments int) error {
 			return errs.E("store.identity", errs.Corrupt, fmt.Sprintf("%s is missing, but %d segments exist", name, segments), nil).
 				WithHint("restore the file from a backup, or, if the cluster keeps more than one copy, move the directory aside: an empty server is refilled from the others")
 		}
-		return writeIdentity(fs, dir, want)
+		return replaceFile(fs, dir, identityName, want.encode())
 	}
 	if err != nil {
 		return err
@@ -77,14 +77,14 @@ func checkIdentity(fs disk.FS, dir string, want identity, segments int) error {
 	return nil
 }
 
-// writeIdentity replaces the identity file atomically and durably.
-func writeIdentity(fs disk.FS, dir string, id identity) error {
-	tmp := path.Join(dir, identityName+".tmp")
+// replaceFile replaces a small file atomically and durably.
+func replaceFile(fs disk.FS, dir, name string, content []byte) error {
+	tmp := path.Join(dir, name+".tmp")
 	f, err := fs.OpenFile(tmp, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
 	if err != nil {
 		return err
 	}
-	_, err = f.WriteAt(id.encode(), 0)
+	_, err = f.WriteAt(content, 0)
 	if err == nil {
 		err = f.Sync()
 	}
@@ -92,7 +92,7 @@ func writeIdentity(fs disk.FS, dir string, id identity) error {
 		err = cerr
 	}
 	if err == nil {
-		err = fs.Rename(tmp, path.Join(dir, identityName))
+		err = fs.Rename(tmp, path.Join(dir, name))
 	}
 	if err == nil {
 		err = fs.SyncDir(dir)

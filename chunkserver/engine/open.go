@@ -50,6 +50,9 @@ func Open(cfg Config) (*Store, error) {
 			s.markUnreadable(it)
 		}
 	}
+	if err := s.loadScrubState(); err != nil {
+		cfg.Log.Warn("cannot read the scrub's state; it starts over", "file", path.Join(cfg.Dir, scrubStateName), "err", err)
+	}
 	ctx, stop := context.WithCancel(context.Background())
 	s.stop = stop
 	if !cfg.manual {

@@ -11,7 +11,7 @@ import (
 type ScrubReport struct {
 	Checked int64    // bytes of blocks read and verified
 	Bad     []Damage // found by this call, known before or not
-	Wrapped bool     // the end of the store was reached; the next call starts over
+	Wrapped bool     // the pass is complete; the next call starts over
 }
 
 // scrubCursor is the next entry to verify: entry number next of the segment
@@ -19,6 +19,9 @@ type ScrubReport struct {
 type scrubCursor struct {
 	seq  uint64
 	next int
+	// last is the newest sealed segment when the pass began. The pass ends there, or
+	// steady writes would keep it from ever returning to the old segments.
+	last uint64
 }
 
 // Scrub verifies about n bytes of stored blocks, going on where the last call
@@ -29,15 +32,18 @@ func (s *Store) Scrub(ctx context.Context, n int64) (ScrubReport, error) {
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
 	var r ScrubReport
+	if s.cursor.last == 0 {
+		s.cursor.last = s.newestSealed()
+	}
 	for {
 		g, seq := s.nextSealed(s.cursor.seq)
-		if g == nil {
+		if g == nil || seq > s.cursor.last {
 			s.cursor = scrubCursor{}
 			r.Wrapped = true
 			return r, nil
 		}
 		if seq != s.cursor.seq {
-			s.cursor = scrubCursor{seq: seq}
+			s.cursor.seq, s.cursor.next = seq, 0
 		}
 		entries, err := s.entriesForScrub(g)
 		if err != nil {
@@ -52,7 +58,7 @@ func (s *Store) Scrub(ctx context.Context, n int64) (ScrubReport, error) {
 			}
 			s.scrubOne(g, entries[s.cursor.next], &r)
 		}
-		s.cursor = scrubCursor{seq: seq + 1}
+		s.cursor.seq, s.cursor.next = seq+1, 0
 	}
 }
 
@@ -122,4 +128,16 @@ func (s *Store) nextSealed(from uint64) (best *segment, seq uint64) {
 		}
 	}
 	return best, seq
+}
+
+// newestSealed is the highest sequence of a sealed segment, or 0.
+func (s *Store) newestSealed() (seq uint64) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for _, g := range s.segs {
+		if g.sealed {
+			seq = max(seq, g.seq)
+		}
+	}
+	return seq
 }

@@ -29,6 +29,7 @@ type Store struct {
 
 	scrubMu sync.Mutex // rank 2
 	cursor  scrubCursor
+	saved   scrubState // content of the SCRUB file
 
 	queue queue // rank 3 inside
 

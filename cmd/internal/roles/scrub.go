@@ -13,6 +13,8 @@ import (
 const (
 	scrubPause = 4 * time.Second
 	scrubBytes = 8 << 20
+	// scrubSaveInterval is how much of the scrub a crash can make it repeat.
+	scrubSaveInterval = time.Minute
 )
 
 // scrub verifies stored blocks until ctx ends. The store reports the damaged ones
@@ -22,6 +24,14 @@ func scrub(ctx context.Context, store *engine.Store, reg *obs.Registry, log *slo
 	failures := reg.Counter("agentdrive_scrub_errors_total", "Records that failed verification during a scrub")
 	reg.GaugeFunc("agentdrive_store_damaged_blocks", "Stored blocks that failed to read and have not been replaced",
 		func() float64 { return float64(store.DamagedBlocks()) })
+	var savedAt time.Time
+	save := func() {
+		if err := store.SaveScrubState(); err != nil {
+			log.Warn("cannot save the scrub's state", "err", err)
+		}
+		savedAt = time.Now()
+	}
+	defer save()
 	for wait := scrubPause; pause(ctx, wait) == nil; {
 		r, err := store.Scrub(ctx, scrubBytes)
 		if err == nil && r.Wrapped {
@@ -34,6 +44,9 @@ func scrub(ctx context.Context, store *engine.Store, reg *obs.Registry, log *slo
 		}
 		for _, d := range r.Bad {
 			log.Error("a stored block is damaged", "file", d.File, "offset", d.Offset, "block", d.ID.String(), "err", d.Err)
+		}
+		if len(r.Bad) > 0 || time.Since(savedAt) > scrubSaveInterval {
+			save()
 		}
 		checked.Add(uint64(r.Checked))
 		failures.Add(uint64(len(r.Bad)))
