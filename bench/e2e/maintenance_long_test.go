@@ -136,7 +136,7 @@ func peakMiB(pid int, work func()) (peak float64) {
 func BenchmarkMaintenanceMemory(b *testing.B) {
 	g := startChunkServers(b, 3)
 	dir, written := g.c.Mount("demo", "a", g.admin()...), 0
-	for _, blocks := range []int{5_000, 50_000} {
+	for _, blocks := range []int{20_000, 200_000} {
 		for ; written < blocks; written += 2500 { // each synced file is a block, which compaction leaves alone
 			noError(b, try(dir, "fio", "--name="+fmt.Sprint(written), "--numjobs=20", "--nrfiles=125", "--filesize=20k", "--bs=20k", "--rw=write", "--fsync_on_close=1",
 				"--fallocate=none", "--create_on_open=1", "--openfiles=1", "--file_service_type=sequential", "--output=/dev/null"))
