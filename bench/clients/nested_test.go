@@ -47,6 +47,9 @@ func nested(t *testing.T, c *cluster.Cluster) {
 	if got := do(t, c, "sandbox", "exec", "nest", look); got != want {
 		t.Fatalf("after a new daemon took over: %q", got)
 	}
+	if events := do(t, c, "sandbox", "get", "nest", "--json"); !strings.Contains(events, `"events"`) || strings.Contains(events, "writes are lost") {
+		t.Errorf("a takeover loses nothing, but the sandbox is: %s", events)
+	}
 	for what, pid := range map[string]int{"mount daemon and its holder": -group, "agent": st.Node.Pid} {
 		if pid == 0 {
 			t.Fatalf("no %s: %+v", what, st)

@@ -27,19 +27,31 @@ func file(dir, name string) string { return filepath.Join(dir, name) }
 // no error; errs.Exist: something else is there; errs.NotExist: no such drive,
 // or the sandbox does not run.
 func (c *Client) Mount(ctx context.Context, r Request) error {
+	_, err := c.Ensure(ctx, r)
+	return err
+}
+
+// Ensure is Mount, and reports whether the daemon was already serving the mount.
+func (c *Client) Ensure(ctx context.Context, r Request) (existed bool, err error) {
 	for again := false; ; again = true {
 		if err := c.Start(ctx); err != nil {
-			return err
+			return false, err
 		}
-		err := c.call(ctx, "mount", r, nil)
+		err := c.call(ctx, "mount", r, &existed)
 		if err == nil || again {
-			return err
+			return existed, err
 		}
 		if runs, rerr := c.Runs(ctx); runs || rerr != nil {
-			return err
+			return false, err
 		}
 		// It died meanwhile.
 	}
+}
+
+// PID returns the daemon's process ID, or 0 if none is running.
+func (c *Client) PID() int {
+	pid, _, _ := lockfile.Held(file(c.Dir, "lock"))
+	return pid
 }
 
 // Unmount publishes what was written and takes the mount away, also while files

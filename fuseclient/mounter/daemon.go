@@ -139,7 +139,7 @@ func (d *daemon) handle(ctx context.Context, op string, args json.RawMessage) (a
 		if err != nil {
 			return nil, err
 		}
-		return nil, d.mount(ctx, r)
+		return d.mount(ctx, r)
 	case "unmount", "block", "release":
 		p, err := decode[place](args)
 		if err != nil {

@@ -63,26 +63,26 @@ func (d *daemon) take(ctx context.Context, sandbox string) (b *box, done func(),
 	}
 }
 
-func (d *daemon) mount(ctx context.Context, r Request) (err error) {
+func (d *daemon) mount(ctx context.Context, r Request) (existed bool, err error) {
 	const op = "drive.mount"
 	if r.Token == "" {
 		// The daemon holds the cluster's key; what a sandbox may do must not
 		// follow from that.
-		return errs.E(op, errs.Access, "a mount in a sandbox needs a token", nil)
+		return false, errs.E(op, errs.Access, "a mount in a sandbox needs a token", nil)
 	}
 	b, done, err := d.take(ctx, r.Sandbox)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer done()
 	space, err := d.space(r.PID)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer func() { err = errors.Join(err, space.Close()) }()
 	found, err := space.Look(ctx, r.At)
 	if err != nil {
-		return err
+		return false, err
 	}
 	// The sandbox may have taken it away itself a moment ago: what stands there
 	// tells.
@@ -92,22 +92,22 @@ func (d *daemon) mount(ctx context.Context, r Request) (err error) {
 		case m.client.Over(): // its permission ended; there is a new one
 			instead = found.Device
 		case m.Mount == r.Mount:
-			return m.client.SetToken(r.Token)
+			return true, m.client.SetToken(r.Token)
 		default:
-			return errs.E(op, errs.Exist, fmt.Sprintf("%s shows drive %s, path %s", r.At, m.Drive, m.Path), nil)
+			return false, errs.E(op, errs.Exist, fmt.Sprintf("%s shows drive %s, path %s", r.At, m.Drive, m.Path), nil)
 		}
 	} else if found != nil {
 		if found.Type != fsType || d.serves(found.Device) {
-			return errs.E(op, errs.Exist, r.At+" is the mount point of a "+found.Type+" filesystem", nil)
+			return false, errs.E(op, errs.Exist, r.At+" is the mount point of a "+found.Type+" filesystem", nil)
 		}
 		instead = found.Device // of a daemon that died
 	}
 	m, err := d.open(ctx, r, space)
 	if err != nil {
-		return err
+		return false, err
 	}
 	if err := d.add(b, m); err != nil {
-		return errors.Join(err, m.discard())
+		return false, errors.Join(err, m.discard())
 	}
 	go d.finish(b, m)
 	if instead != "" {
@@ -120,9 +120,9 @@ func (d *daemon) mount(ctx context.Context, r Request) (err error) {
 	}
 	if err != nil {
 		d.leave(b, m)
-		return errors.Join(err, m.tree.Abort(), m.tree.Drop())
+		return false, errors.Join(err, m.tree.Abort(), m.tree.Drop())
 	}
-	return m.tree.Drop()
+	return false, m.tree.Drop()
 }
 
 // open opens the session and the tree that shows it.

@@ -34,6 +34,20 @@ type Mounter interface {
 	Watch(ctx context.Context) (stopped bool, err error)
 }
 
+// Ensurer is a Mounter that can tell a mount that survived from one that it had to
+// make again. With any other Mounter, all count as made again.
+type Ensurer interface {
+	Ensure(ctx context.Context, r mounter.Request) (existed bool, err error)
+}
+
+// process is a Mounter whose daemons can be told apart.
+type process interface{ PID() int }
+
+var (
+	_ Ensurer = (*mounter.Client)(nil)
+	_ process = (*mounter.Client)(nil)
+)
+
 // Sandboxes tells which sandboxes run; a node.Runtime does.
 type Sandboxes interface {
 	List(ctx context.Context) ([]node.State, error)

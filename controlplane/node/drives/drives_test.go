@@ -29,6 +29,8 @@ type daemon struct {
 	order  []string                   // paths, as they were mounted
 	fails  error                      // of the next mounts
 	waits  map[string]chan struct{}   // by sandbox: its mounts wait until it is closed
+
+	beforeEnsure func(mounter.Request)
 }
 
 func (d *daemon) Start(context.Context) error {
@@ -65,6 +67,25 @@ func (d *daemon) Mount(ctx context.Context, r mounter.Request) error {
 	d.mounts[r.Sandbox+r.At] = r
 	d.order = append(d.order, r.At)
 	return nil
+}
+
+func (d *daemon) Ensure(ctx context.Context, r mounter.Request) (bool, error) {
+	d.mu.Lock()
+	existed, before := d.mounts[r.Sandbox+r.At].Mount == r.Mount, d.beforeEnsure
+	d.mu.Unlock()
+	if before != nil {
+		before(r)
+	}
+	return existed, d.Mount(ctx, r)
+}
+
+func (d *daemon) PID() int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.died == nil {
+		return 0
+	}
+	return d.starts
 }
 
 func (d *daemon) Unmount(_ context.Context, sandbox string, _ int, at string) error {

@@ -25,6 +25,7 @@ func (d *Drives) Run(ctx context.Context) {
 	lost := map[string]bool{}
 	for pause := firstPause; ctx.Err() == nil; {
 		err := d.cfg.Mounter.Start(ctx)
+		daemon := d.daemonPID()
 		if err == nil {
 			err = d.restore(ctx, lost)
 		}
@@ -35,7 +36,7 @@ func (d *Drives) Run(ctx context.Context) {
 			continue
 		}
 		pause = firstPause
-		stopped, err := d.cfg.Mounter.Watch(ctx)
+		stopped, err := d.watch(ctx, daemon)
 		switch {
 		case ctx.Err() != nil:
 		case err != nil:
@@ -49,6 +50,39 @@ func (d *Drives) Run(ctx context.Context) {
 			}
 		}
 	}
+}
+
+func (d *Drives) daemonPID() int {
+	if p, ok := d.cfg.Mounter.(process); ok {
+		return p.PID()
+	}
+	return 0
+}
+
+// replacedCheckInterval is how often watch compares the daemon's process ID.
+const replacedCheckInterval = time.Second
+
+// watch returns when the given daemon has ended. If that happened during restore, a
+// later mount has started another one, and Mounter.Watch alone would wait for that.
+func (d *Drives) watch(ctx context.Context, daemon int) (stopped bool, err error) {
+	watching, cancel := context.WithCancel(ctx)
+	var checker sync.WaitGroup
+	replaced := false
+	checker.Go(func() {
+		defer cancel()
+		for ; watching.Err() == nil; wait(watching, replacedCheckInterval) {
+			if pid := d.daemonPID(); pid != 0 && pid != daemon {
+				replaced = true
+				return
+			}
+		}
+	})
+	stopped, err = d.cfg.Mounter.Watch(watching)
+	cancel()
+	if checker.Wait(); replaced {
+		return false, nil
+	}
+	return stopped, err
 }
 
 func wait(ctx context.Context, d time.Duration) {
@@ -138,14 +172,14 @@ func (d *Drives) restoreBox(ctx context.Context, id string, lost bool) error {
 		return err // ended: Release cleans up
 	}
 	again, err := d.remake(ctx, b, pid, b.rec.Mounts)
-	if lost && err == nil && len(again) > 0 {
+	if lost && len(again) > 0 {
 		d.tell(b, "the mount daemon had died; mounted again: "+strings.Join(again, ", ")+". Unflushed writes are lost")
 	}
 	return err
 }
 
 // remake makes mounts again, outer ones first, and returns the paths of those that
-// are there. What cannot be mounted again is told, and marked.
+// had not survived. What cannot be mounted again is told, and marked.
 func (d *Drives) remake(ctx context.Context, b *box, pid int, mounts []wanted) (again []string, err error) {
 	rec := b.rec
 	var failed []error
@@ -156,12 +190,13 @@ func (d *Drives) remake(ctx context.Context, b *box, pid int, mounts []wanted) (
 			missing[m.MountPath] = true // it would stand in what the outer one will hide
 			continue
 		}
-		why, err := d.mountAgain(ctx, b, m, outer, pid)
+		existed, why, err := d.mountAgain(ctx, b, m, outer, pid)
 		switch {
 		case err != nil:
 			failed = append(failed, err)
 			missing[m.MountPath] = true
 			continue
+		case existed:
 		case why == "":
 			again = append(again, m.MountPath)
 		default:
@@ -182,19 +217,21 @@ func (d *Drives) remake(ctx context.Context, b *box, pid int, mounts []wanted) (
 
 // mountAgain mounts m, or has its path answer with errors and says why, where
 // trying again would change nothing. outer is the mount that it is inside of, or nil.
-func (d *Drives) mountAgain(ctx context.Context, b *box, m wanted, outer *wanted, pid int) (why string, err error) {
+func (d *Drives) mountAgain(ctx context.Context, b *box, m wanted, outer *wanted, pid int) (existed bool, why string, err error) {
 	if outer != nil && outer.Blocked {
-		return "it is inside " + outer.MountPath + ", which cannot be mounted", nil // and answers for it
+		return false, "it is inside " + outer.MountPath + ", which cannot be mounted", nil // and answers for it
 	}
 	r, err := d.request(ctx, b, m.DriveMount, pid)
-	if err == nil {
+	if ensurer, ok := d.cfg.Mounter.(Ensurer); err == nil && ok {
+		existed, err = ensurer.Ensure(ctx, r)
+	} else if err == nil {
 		err = d.cfg.Mounter.Mount(ctx, r)
 	}
 	switch errs.KindOf(err) {
 	case errs.Access, errs.NotExist, errs.Exist, errs.Refused:
-		return err.Error(), d.cfg.Mounter.Block(ctx, b.rec.Sandbox.ID, pid, m.MountPath)
+		return false, err.Error(), d.cfg.Mounter.Block(ctx, b.rec.Sandbox.ID, pid, m.MountPath)
 	}
-	return "", err
+	return existed, "", err
 }
 
 func (d *Drives) tell(b *box, text string) {

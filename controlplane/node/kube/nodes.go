@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"agentdrive/controlplane/node/drives"
 	"agentdrive/controlplane/node/podhost"
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/internal/ctl"
@@ -63,13 +64,15 @@ func (b *Backend) callNode(ctx context.Context, ip, op string, r podhost.Request
 // remoteMounter implements drives.Mounter with the agents of the pods' nodes.
 type remoteMounter struct{ *Backend }
 
-func (m remoteMounter) call(ctx context.Context, op string, r mounter.Request) error {
+var _ drives.Ensurer = remoteMounter{}
+
+func (m remoteMounter) call(ctx context.Context, op string, r mounter.Request, existed *bool) error {
 	p, err := m.find(r.Sandbox)
 	if err != nil {
 		return err
 	}
 	m.mounted.Store(p.id, p)
-	return m.callNode(ctx, p.hostIP, op, podhost.Request{Pod: p.uid, Container: p.container, GVisor: p.gvisor, Drive: r}, nil)
+	return m.callNode(ctx, p.hostIP, op, podhost.Request{Pod: p.uid, Container: p.container, GVisor: p.gvisor, Drive: r}, existed)
 }
 
 func at(id, path string) mounter.Request {
@@ -77,15 +80,20 @@ func at(id, path string) mounter.Request {
 }
 
 func (m remoteMounter) Mount(ctx context.Context, r mounter.Request) error {
-	return m.call(ctx, podhost.OpMount, r)
+	return m.call(ctx, podhost.OpMount, r, new(bool))
+}
+
+func (m remoteMounter) Ensure(ctx context.Context, r mounter.Request) (existed bool, err error) {
+	err = m.call(ctx, podhost.OpMount, r, &existed)
+	return existed, err
 }
 
 func (m remoteMounter) Unmount(ctx context.Context, id string, _ int, path string) error {
-	return m.call(ctx, podhost.OpUnmount, at(id, path))
+	return m.call(ctx, podhost.OpUnmount, at(id, path), new(bool))
 }
 
 func (m remoteMounter) Block(ctx context.Context, id string, _ int, path string) error {
-	return m.call(ctx, podhost.OpBlock, at(id, path))
+	return m.call(ctx, podhost.OpBlock, at(id, path), new(bool))
 }
 
 // Release also waits for the last writes of a pod that is gone.

@@ -11,7 +11,6 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -27,7 +26,6 @@ import (
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/internal/ctl"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/lockfile"
 )
 
 // Operations. Each takes a Request; the first four are those of mounter.Client.
@@ -168,7 +166,7 @@ func (a *Agent) answer(ctx context.Context, op string, args json.RawMessage) (_ 
 		return nil, errs.E("", errs.Unsupported, "the node cannot see the workload's first process", nil).
 			WithHint("it has ended, or workloads.gvisor does not match its RuntimeClass; nothing can be mounted into a virtual machine")
 	case op == OpMount:
-		return nil, a.Mounter.Mount(ctx, d)
+		return a.Mounter.Ensure(ctx, d)
 	case op == OpUnmount:
 		return nil, a.Mounter.Unmount(ctx, d.Sandbox, d.PID, d.At)
 	case op == OpBlock:
@@ -182,7 +180,7 @@ func (a *Agent) answer(ctx context.Context, op string, args json.RawMessage) (_ 
 func (a *Agent) status(ctx context.Context) (st Status, err error) {
 	// Without a daemon there is nothing to report; the next mount says why.
 	if a.Mounter.Start(ctx) == nil {
-		st.Daemon, _, _ = lockfile.Held(filepath.Join(a.Mounter.Dir, "lock"))
+		st.Daemon = a.Mounter.PID()
 	}
 	if st.Host, err = os.Hostname(); err != nil {
 		return st, err
