@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"agentdrive/bench/cluster"
 	"agentdrive/internal/testnet"
@@ -21,7 +22,7 @@ func buildRelease(t *testing.T) string {
 	must(t, "../..", "git", "archive", "-o", dir+"/source.tar", releaseCommit)
 	must(t, dir, "tar", "-xf", "source.tar")
 	build := testnet.Installer("go", "build", "-o", "agentdrive", "./cmd/agentdrive")
-	if r := cluster.Exec(t.Context(), dir, workLimit, nil, build...); r.Code != 0 {
+	if r := cluster.Exec(t.Context(), dir, 15*time.Minute, nil, build...); r.Code != 0 { // the build cache may be empty
 		t.Fatal(r)
 	}
 	return filepath.Join(dir, "agentdrive")
