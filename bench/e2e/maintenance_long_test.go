@@ -135,12 +135,14 @@ func peakMiB(pid int, work func()) (peak float64) {
 // metadata server during a repair, at two sizes. Run it with -benchtime 1x.
 func BenchmarkMaintenanceMemory(b *testing.B) {
 	g := startChunkServers(b, 3)
-	dir, written := g.c.Mount("demo", "a", g.admin()...), 0
+	written := 0
 	for _, blocks := range []int{20_000, 200_000} {
+		dir := g.c.Mount("demo", fmt.Sprint(blocks), g.admin()...)
 		for ; written < blocks; written += 2500 { // each synced file is a block, which compaction leaves alone
 			noError(b, try(dir, "fio", "--name="+fmt.Sprint(written), "--numjobs=20", "--nrfiles=125", "--filesize=20k", "--bs=20k", "--rw=write", "--fsync_on_close=1",
 				"--fallocate=none", "--create_on_open=1", "--openfiles=1", "--file_service_type=sequential", "--output=/dev/null"))
 		}
+		g.c.Do("umount", dir) // its leases are not part of a repair
 		g.killServer(cluster.Meta, 1)
 		g.start(cluster.Meta, 1, "--copies", "3")
 		g.slowly("status", "--wait")
