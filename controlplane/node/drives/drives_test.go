@@ -69,25 +69,6 @@ func (d *daemon) Mount(ctx context.Context, r mounter.Request) error {
 	return nil
 }
 
-func (d *daemon) Ensure(ctx context.Context, r mounter.Request) (bool, error) {
-	d.mu.Lock()
-	existed, before := d.mounts[r.Sandbox+r.At].Mount == r.Mount, d.beforeEnsure
-	d.mu.Unlock()
-	if before != nil {
-		before(r)
-	}
-	return existed, d.Mount(ctx, r)
-}
-
-func (d *daemon) PID() int {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.died == nil {
-		return 0
-	}
-	return d.starts
-}
-
 func (d *daemon) Unmount(_ context.Context, sandbox string, _ int, at string) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()

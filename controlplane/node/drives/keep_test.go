@@ -1,6 +1,7 @@
 package drives_test
 
 import (
+	"context"
 	"slices"
 	"sync"
 	"testing"
@@ -9,6 +10,25 @@ import (
 	"agentdrive/controlplane/node/drives"
 	"agentdrive/fuseclient/mounter"
 )
+
+func (d *daemon) Ensure(ctx context.Context, r mounter.Request) (bool, error) {
+	d.mu.Lock()
+	existed, before := d.mounts[r.Sandbox+r.At].Mount == r.Mount, d.beforeEnsure
+	d.mu.Unlock()
+	if before != nil {
+		before(r)
+	}
+	return existed, d.Mount(ctx, r)
+}
+
+func (d *daemon) PID() int {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.died == nil {
+		return 0
+	}
+	return d.starts
+}
 
 func mountTwo(h *host) *drives.Drives {
 	d := h.drives()
