@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"fmt"
 	"strings"
 	"syscall"
 	"testing"
@@ -47,8 +48,10 @@ func nested(t *testing.T, c *cluster.Cluster) {
 	if got := do(t, c, "sandbox", "exec", "nest", look); got != want {
 		t.Fatalf("after a new daemon took over: %q", got)
 	}
-	if events := do(t, c, "sandbox", "get", "nest", "--json"); !strings.Contains(events, `"events"`) || strings.Contains(events, "writes are lost") {
-		t.Errorf("a takeover loses nothing, but the sandbox is: %s", events)
+	var history struct{ Events []struct{ Message string } }
+	b.ask("GET", b.env["BL_API_URL"]+"/sandboxes/nest", "", &history)
+	if len(history.Events) == 0 || strings.Contains(fmt.Sprint(history.Events), "writes are lost") {
+		t.Errorf("events after a takeover, which loses nothing: %v", history.Events)
 	}
 	for what, pid := range map[string]int{"mount daemon and its holder": -group, "agent": st.Node.Pid} {
 		if pid == 0 {
