@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testnet"
 )
 
 var (
@@ -42,7 +43,7 @@ func TestKubernetes(t *testing.T) {
 	}
 	archive, image := filepath.Join(t.TempDir(), "image.tar"), "agentdrive:"+k.sh(t, `sha256sum "$1" | head -c 12`, bin)
 	if k.try(`curl -sf "$1"`, testRegistry+"/v2/"+strings.Replace(image, ":", "/manifests/", 1)).Code != 0 {
-		k.sh(t, `../../scripts/image "$1" "$2"`, bin, archive)
+		k.sh(t, `"$@"`, testnet.Installer("../../scripts/image", bin, archive)...) // its first run installs packages
 		pushArchive(t, image, archive)
 	}
 	image = testRegistry + "/" + image
