@@ -4,7 +4,12 @@ import (
 	"context"
 	"crypto/ed25519"
 	"crypto/tls"
+	"errors"
 	"net"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
@@ -29,9 +34,23 @@ func ListenMutual(l net.Listener, key *trust.Key, clients ed25519.PublicKey) (ne
 	}), nil
 }
 
+// peerTimeout ends a connection whose peer has vanished; by default the kernel retransmits
+// for 15 minutes. It is generous because it also ends one whose peer has stopped reading,
+// and the peer may be a user's program.
+const peerTimeout = time.Minute
+
+func setPeerTimeout(_, _ string, raw syscall.RawConn) error {
+	var failed error
+	err := raw.Control(func(fd uintptr) {
+		failed = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(peerTimeout.Milliseconds()))
+	})
+	return errors.Join(err, failed)
+}
+
 // DialMutual connects to a listener of ListenMutual whose key has the identity server.
 func DialMutual(ctx context.Context, addr string, key *trust.Key, server ed25519.PublicKey) (net.Conn, error) {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+	dialer := net.Dialer{KeepAliveConfig: keepAlive(), Control: setPeerTimeout}
+	conn, err := dialer.DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, errs.E("rpc.dial", errs.Unavailable, "", err)
 	}
