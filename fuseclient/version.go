@@ -13,10 +13,11 @@ import (
 // versionProbe bounds one attempt to fetch the cluster version.
 const versionProbe = 2 * time.Second
 
-// trackVersionLocked tells the core the cluster version. While that is not the newest,
-// each call also fetches the cluster map in the background.
+// trackVersionLocked tells the core the cluster version. While that is below
+// the last one that matters to the core, each call also fetches the cluster map in
+// the background.
 func (r *runner) trackVersionLocked() {
-	if r.tellVersionLocked(); r.coreVersion >= meta.MaxClusterVersion || r.refreshing {
+	if r.tellVersionLocked(); r.coreVersion >= meta.ClusterV2 || r.refreshing {
 		return
 	}
 	r.refreshing = true

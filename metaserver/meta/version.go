@@ -10,11 +10,12 @@ type ClusterVersion uint32
 const (
 	// ClusterV1 is the first release, which did not store a version.
 	ClusterV1 ClusterVersion = 1
-	// ClusterV2 is described in docs/upgrades.md.
+	// ClusterV2 and ClusterV3 are described in docs/upgrades.md.
 	ClusterV2 ClusterVersion = 2
+	ClusterV3 ClusterVersion = 3
 
 	// MaxClusterVersion is the newest version that this program supports.
-	MaxClusterVersion = ClusterV2
+	MaxClusterVersion = ClusterV3
 )
 
 // HeaderRefreshesMaps is a gRPC header of a client's stream. It says that the client
