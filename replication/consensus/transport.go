@@ -75,7 +75,7 @@ func (t *transport) admit(rpc raft.RPC) bool {
 			// Unread bytes would be parsed as the next request.
 			go func() {
 				_, rerr := io.Copy(io.Discard, rpc.Reader)
-				rpc.Respond(nil, errors.Join(err, rerr))
+				refuse(rpc, errors.Join(err, rerr))
 			}()
 			return false
 		}
@@ -83,9 +83,19 @@ func (t *transport) admit(rpc raft.RPC) bool {
 		err = t.mayVote()
 	}
 	if err != nil {
-		rpc.Respond(nil, err)
+		refuse(rpc, err)
 	}
 	return err == nil
+}
+
+// refuse answers a request with an error. AppendEntries also needs a response,
+// because the library's pipelines read it without looking at the error.
+func refuse(rpc raft.RPC, err error) {
+	if _, pipelined := rpc.Command.(*raft.AppendEntriesRequest); pipelined {
+		rpc.Respond(&raft.AppendEntriesResponse{}, err)
+		return
+	}
+	rpc.Respond(nil, err)
 }
 
 func (t *transport) mayFollow(leaderTerm, index, term uint64) error {
