@@ -9,33 +9,69 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 )
 
-const releasedAPI = "testdata/released-api.txt"
-
-var recordAPI = flag.String("record-api", "", "write "+releasedAPI+" from the release checked out in this directory")
+var (
+	record     = flag.String("record", "", "record the Go API and the metrics under this release name")
+	recordFrom = flag.String("source", "../..", "the directory in which the release to record is checked out")
+)
 
 // Everything that a release exported outside internal folders is still exported,
 // with the same type.
-func TestReleasedAPI(t *testing.T) {
-	if *recordAPI != "" {
-		if err := os.WriteFile(releasedAPI, []byte(strings.Join(exportedAPI(t, *recordAPI), "\n")+"\n"), 0o644); err != nil {
+func TestReleasedAPI(t *testing.T) { checkReleases(t, "api", exportedAPI) }
+
+// Every metric of a release is still registered, with the same type.
+func TestReleasedMetrics(t *testing.T) { checkReleases(t, "metrics", registeredMetrics) }
+
+// checkReleases checks that features still returns every line of testdata/KIND-*.txt.
+func checkReleases(t *testing.T, kind string, features func(t *testing.T, dir string) []string) {
+	if *record != "" {
+		text := strings.Join(features(t, *recordFrom), "\n") + "\n"
+		if err := os.WriteFile("testdata/"+kind+"-"+*record+".txt", []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	released, err := os.ReadFile(releasedAPI)
+	files, err := filepath.Glob("testdata/" + kind + "-*.txt")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("no recorded releases: %v", err)
+	}
+	current := features(t, "../..")
+	for _, file := range files {
+		released, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for feature := range strings.SplitSeq(strings.TrimSpace(string(released)), "\n") {
+			if _, found := slices.BinarySearch(current, feature); !found {
+				t.Errorf("%s: removed or changed: %s", file, feature)
+			}
+		}
+	}
+}
+
+// registeredMetrics returns the sorted names and types of the metrics in the source in dir.
+func registeredMetrics(t *testing.T, dir string) []string {
+	file := filepath.Join(t.TempDir(), "metrics.md")
+	gen := exec.Command("go", "run", "./internal/obs/gen", ".", file)
+	gen.Dir, gen.Stderr = dir, os.Stderr
+	if err := gen.Run(); err != nil {
+		t.Fatal(err)
+	}
+	page, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	current := exportedAPI(t, "../..")
-	for feature := range strings.SplitSeq(strings.TrimSpace(string(released)), "\n") {
-		if _, found := slices.BinarySearch(current, feature); !found {
-			t.Errorf("removed or changed: %s", feature)
-		}
+	var metrics []string
+	for _, row := range regexp.MustCompile("`(agentdrive_\\w+)` \\| (\\w+)").FindAllStringSubmatch(string(page), -1) {
+		metrics = append(metrics, row[1]+" "+row[2])
 	}
+	slices.Sort(metrics)
+	return slices.Compact(metrics)
 }
 
 // exportedAPI returns one sorted line for each feature of the module in dir.

@@ -1,8 +1,12 @@
 package cli
 
 import (
+	"cmp"
+	"flag"
+	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,9 +18,59 @@ func parseOnly(args, env []string) (*Command, *Input, error) {
 	return (&App{Env: env, Stdout: io.Discard, Stderr: io.Discard}).parse(args)
 }
 
-// Every command, flag, shorthand, variable and default of the release still works.
+var recordRelease = flag.String("record", "", "record the command line under this release name")
+
+// Every command, flag, shorthand, variable and default of each release still works.
 func TestReleasedCommandLine(t *testing.T) {
-	recorded, err := os.ReadFile("testdata/released.txt")
+	if *recordRelease != "" {
+		text := describeCommandLine(*recordRelease)
+		if err := os.WriteFile("testdata/release-"+*recordRelease+".txt", []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	files, err := filepath.Glob("testdata/release-*.txt")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("no recorded releases: %v", err)
+	}
+	checked := map[string]bool{}
+	for _, file := range files {
+		t.Run(filepath.Base(file), func(t *testing.T) { checkReleasedCommands(t, file, checked) })
+	}
+}
+
+// describeCommandLine lists the command table in the format of testdata/release-*.txt.
+func describeCommandLine(release string) string {
+	samples := map[Type]string{
+		Text: "text", Number: "7", Duration: "1m30s 7d", Address: "h:1", Addrs: "h:1,[::1]:2",
+		Size: "10GiB 2TB 5 none", Count: "5 none", Pairs: "a=b", Mebibytes: "7 2G",
+	}
+	var out strings.Builder
+	fmt.Fprintf(&out, "# The command line of release %s. Lines are never changed or removed.\n", release)
+	out.WriteString("# command|NAME|MIN ARGS|MAX ARGS\n")
+	out.WriteString("# flag|COMMAND|NAME|SHORTHAND|VARIABLE|DEFAULT|VALUES THAT IT ACCEPTS (none: boolean)\n")
+	for _, c := range Commands() {
+		least, most := 0, len(c.Args)
+		for _, arg := range c.Args {
+			if !arg.Optional {
+				least++
+			}
+			if arg.Many {
+				most = 9
+			}
+		}
+		fmt.Fprintf(&out, "command|%s|%d|%d\n", c.Name, least, most)
+		for _, f := range append(slices.Clone(c.Flags), jsonFlag) {
+			values := cmp.Or(samples[f.Type], strings.Join(f.Choices, " "))
+			fmt.Fprintf(&out, "flag|%s|%s|%s|%s|%s|%s\n", c.Name, f.Name, f.Short, f.Env(), f.Default, values)
+		}
+	}
+	return out.String()
+}
+
+// checkReleasedCommands checks one record. Parsing is slow, so checked holds the flags
+// that were already tried with the same definition and the same record.
+func checkReleasedCommands(t *testing.T, file string, checked map[string]bool) {
+	recorded, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,6 +94,17 @@ func TestReleasedCommandLine(t *testing.T) {
 				}
 			}
 		default:
+			c := find(f[1])
+			i := slices.IndexFunc(c.allFlags(), func(now Flag) bool { return now.Name == f[2] })
+			if i < 0 {
+				t.Errorf("%s has lost --%s", f[1], f[2])
+				continue
+			}
+			key := fmt.Sprint(f[2:], c.Hidden, c.allFlags()[i])
+			if checked[key] {
+				continue
+			}
+			checked[key] = true
 			checkReleasedFlag(t, line, Flag{Name: f[2], Short: f[3], Default: f[5], Choices: strings.Fields(f[6])}, f[4])
 		}
 	}
@@ -55,7 +120,7 @@ func checkReleasedFlag(t *testing.T, line []string, f Flag, variable string) {
 		return in.values[f.Name]
 	}
 	got := value(line)
-	if f.Name == "regions" { // the default region may gain aliases
+	if f.Name == "regions" && !strings.Contains(f.Default, "=") { // the default region may gain aliases
 		got, _, _ = strings.Cut(got, "=")
 	}
 	if got != f.Default {
