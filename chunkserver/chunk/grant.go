@@ -31,7 +31,7 @@ type Grant struct {
 	Rights    uint8
 	Expires   int64  // Unix seconds, 0 = no expiry
 	Signature []byte // code of the fields above
-	Proof     []byte // that the block asked for lies in the subtree: see Prove
+	Proof     []byte // that the block asked for lies in the subtree: see ProveSlice
 }
 
 // Wire codes the fields in order.
@@ -71,8 +71,9 @@ func (g *Grant) CheckSigned(op string, key *trust.Key) error {
 		WithHint("grants come from the metadata servers, with the session")
 }
 
-// Prove proves that a session bound to the grant's subtree may read a block. The
-// proof is good for all sessions with that root, as long as their grants are.
+// Prove proves that a session bound to the grant's subtree may read a whole block. The
+// proof is good for all sessions with that root whose grants lack SlicesOnly. It is
+// made only while a chunk server is too old for ProveSlice.
 func (g *Grant) Prove(key *trust.Key, id BlockID) []byte { return key.Code(purposeProof, g.proven(id)) }
 
 // Proves reports whether Proof is that of the block.

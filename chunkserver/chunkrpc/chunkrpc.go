@@ -13,6 +13,7 @@
 //	Status  Empty                      StatusReply                  gRPC
 //	Health  HealthRequest              HealthReply                  gRPC
 //	Pull    PullRequest                PullReply                    gRPC
+//	Slices  Empty                      Empty                        gRPC
 //
 // The calls for cold blocks are listed in cold.go.
 //
@@ -45,6 +46,7 @@ const (
 	Status = "Status"
 	Health = "Health"
 	Pull   = "Pull"
+	Slices = "Slices" // succeeds if the server serves a chunk.Slice
 )
 
 // Empty has no fields.

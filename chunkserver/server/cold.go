@@ -90,22 +90,6 @@ func (s *Server) orCold(ctx context.Context, g *chunk.Grant, id chunk.BlockID, l
 	}
 }
 
-// getCold is orCold for a range of a block.
-func (s *Server) getCold(ctx context.Context, req *chunkrpc.GetRequest, dst []byte, local error) error {
-	const op = "chunk.get"
-	return s.orCold(ctx, &req.Grant, req.ID, local, func(ctx context.Context, b *chunk.ColdBlock) error {
-		if !s.proven(&req.Grant, req.ID) {
-			if err := reachesOwner(op, &req.Grant, req.ID, &b.Layout.Owner); err != nil {
-				return err
-			}
-		}
-		if err := chunk.CheckRange(op, req.ID, req.Off, req.Length, b.Len); err != nil {
-			return err
-		}
-		return s.readCold(ctx, b, int(req.Off), dst)
-	})
-}
-
 // readCold reads a range of a cold block and verifies it.
 func (s *Server) readCold(ctx context.Context, b *chunk.ColdBlock, off int, dst []byte) (err error) {
 	from := off / chunk.SumStride * chunk.SumStride

@@ -149,6 +149,9 @@ func (s *Server) put(ctx context.Context, head, payload []byte) (wire.Message, e
 	if err := owns(op, &req.Grant, &req.Owner); err != nil {
 		return nil, err
 	}
+	if req.ID.IsAlias() {
+		return nil, errs.E(op, errs.Invalid, fmt.Sprintf("id %s is reserved for a slice of a block", req.ID), nil)
+	}
 	b := chunk.Block{ID: req.ID, Owner: req.Owner, Sums: req.Sums, Data: payload}
 	if err := s.store.Put(ctx, req.Grant, b); err != nil { // which checks the block
 		return nil, err
@@ -172,14 +175,8 @@ func (s *Server) get(ctx context.Context, head []byte, to *room) (wire.Message, 
 		return nil, nil, err
 	}
 	data := to.take(int(req.Length))
-	err := s.reaches(ctx, op, &req.Grant, req.ID)
-	if err == nil {
-		err = s.store.Read(ctx, req.Grant, req.ID, req.Off, data)
-	}
-	if err != nil {
-		if err := s.getCold(ctx, &req, data, err); err != nil {
-			return nil, nil, err
-		}
+	if err := s.read(ctx, &req, data); err != nil {
+		return nil, nil, err
 	}
 	s.cfg.Transferred(req.Grant.Owner.Drive, "read", len(data))
 	return &chunkrpc.GetReply{Sum: crc32.Checksum(data, castagnoli)}, data, nil

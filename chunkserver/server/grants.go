@@ -39,31 +39,32 @@ func owns(op string, g *chunk.Grant, owner *chunk.Owner) error {
 
 // reaches checks that a grant reaches a block. One that is not here is
 // errs.NotExist for every session, which makes a mount fetch its extent map again.
-func (s *Server) reaches(ctx context.Context, op string, g *chunk.Grant, id chunk.BlockID) error {
-	if s.proven(g, id) {
+func (s *Server) reaches(ctx context.Context, g *chunk.Grant, id chunk.BlockID, proven bool) error {
+	if g.Owner.Drive == 0 {
 		return nil
 	}
 	info, err := find(ctx, s.store, g, id)
 	switch {
 	case err != nil:
 		return err
-	case info != nil:
-		return reachesOwner(op, g, id, &info.Owner)
-	case g.Root == 0:
-		return nil // the store knows why it is not here
+	case info == nil && g.Root != 0 && !proven:
+		return errs.E(opGet, errs.NotExist, fmt.Sprintf("block %s", id), nil)
+	case info != nil && !reachesOwner(g, &info.Owner, proven):
+		return unreachable(id)
 	}
-	return errs.E(op, errs.NotExist, fmt.Sprintf("block %s", id), nil)
+	return nil // if it is not here, the store knows why
 }
 
-// proven reports whether a grant reaches a block whoever wrote it.
-func (s *Server) proven(g *chunk.Grant, id chunk.BlockID) bool {
-	return g.Owner.Drive == 0 || g.Root != 0 && g.Proves(s.cfg.Key, id)
+// reachesOwner reports whether a grant may read a block that o wrote. A proof does not
+// reach beyond the drive, since a client can publish any id that its group does not know.
+func reachesOwner(g *chunk.Grant, o *chunk.Owner, proven bool) bool {
+	if g.Owner.Drive == 0 {
+		return true
+	}
+	return o.Group == g.Owner.Group && o.Drive == g.Owner.Drive && (g.Root == 0 || proven || o.Session == g.Owner.Session)
 }
 
-func reachesOwner(op string, g *chunk.Grant, id chunk.BlockID, o *chunk.Owner) error {
-	if o.Group == g.Owner.Group && o.Drive == g.Owner.Drive && (g.Root == 0 || o.Session == g.Owner.Session) {
-		return nil
-	}
-	return errs.E(op, errs.Refused, fmt.Sprintf("the grant does not reach block %s", id), nil).
+func unreachable(id chunk.BlockID) error {
+	return errs.E(opGet, errs.Refused, fmt.Sprintf("the grant does not reach block %s", id), nil).
 		WithHint("a session reads the blocks of the files in its subtree")
 }

@@ -97,6 +97,7 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard),
 		chunkrpc.CheckBucket: method(s.checkBucket), chunkrpc.PrepareBucket: method(s.prepareBucket),
 		chunkrpc.DeleteObjects: method(s.deleteObjects), chunkrpc.ListObjects: method(s.listObjects),
+		chunkrpc.Slices: method(s.slices),
 	})
 }
 

@@ -182,6 +182,7 @@ func (x *restorer) nextBatch(v kv.View, group uint32, after []byte) (b batch, er
 		}
 		if isBlock {
 			block.rec.Missing, block.rec.Cold = nil, nil
+			block.rec.Writer = 0 // the new cluster numbers its own sessions
 			block.rec.PG, block.rec.Epoch, block.servers, err = x.cluster.Map().Place(block.id)
 			b.blocks, value = append(b.blocks, block), tree.EncodeBlock(block.rec)
 		}

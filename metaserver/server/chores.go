@@ -138,7 +138,7 @@ func (m *maintainer) pass(ctx context.Context) error {
 	if err := m.refreshMap(ctx, len(freed) > 0 || len(closed) > 0); err != nil {
 		return err
 	}
-	return errors.Join(m.repair(ctx), m.deleteFreed(ctx, freed), m.sweep(ctx, closed), m.measure(ctx))
+	return errors.Join(m.confineBlocks(ctx), m.repair(ctx), m.deleteFreed(ctx, freed), m.sweep(ctx, closed), m.measure(ctx))
 }
 
 // deletable lists the next freed blocks and closed sessions. Both are final:

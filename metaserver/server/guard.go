@@ -13,7 +13,6 @@ import (
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
-	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -33,25 +32,10 @@ const grantLife = 60 * time.Second
 func (h *host) sign(g *chunk.Grant, now int64) {
 	g.Cluster, g.Owner.Group = h.guard.cluster, h.id
 	g.Expires = now/1e9 + int64(grantLife/time.Second)
+	if g.Root != 0 && h.blocksConfined() {
+		g.Rights |= chunk.SlicesOnly
+	}
 	g.Sign(h.guard.key)
-}
-
-// proveBlocks adds to the map of a file why a session that is bound to a subtree may
-// read its blocks.
-func (h *host) proveBlocks(ef core.Read, res meta.Result) {
-	if list, ok := res.(*meta.ListResult); ok {
-		for i := range list.Maps {
-			h.proveBlocks(ef, &list.Maps[i])
-		}
-	}
-	m, ok := res.(*meta.MapResult)
-	if !ok || ef.Subtree == 0 {
-		return
-	}
-	g := chunk.Grant{Owner: chunk.Owner{Group: h.id, Drive: uint64(ef.Drive)}, Root: uint64(ef.Subtree)}
-	for i := range m.Blocks {
-		m.Blocks[i].Proof = g.Prove(h.guard.key, m.Blocks[i].ID)
-	}
 }
 
 // admit checks the tokens in a client's frames. The core sees what they say, and

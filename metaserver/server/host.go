@@ -36,6 +36,7 @@ type host struct {
 	histories histories
 
 	upgraded atomic.Bool // the group is at meta.MaxClusterVersion
+	confined atomic.Bool // see blocksConfined
 	// oldestEpochWritten is set by noteEpochs, and reset by the rebalancer.
 	oldestEpochWritten atomic.Uint64
 
@@ -332,6 +333,9 @@ func (h *host) read(ef core.Read) meta.Outcome {
 	}
 	defer v.Release()
 	res, err := state.ReadIn(v, ef.Drive, ef.Subtree, ef.Op)
+	if err == nil {
+		err = h.proveBlocks(v, ef, res)
+	}
 	if err != nil {
 		h.stopIfUnreadable(err)
 		return meta.Failed(err)
@@ -340,7 +344,6 @@ func (h *host) read(ef core.Read) meta.Outcome {
 	if st, ok := res.(*meta.StatFSResult); ok && h.group.OutOfSpace() {
 		st.FreeBytes = 1 // 0 means unknown
 	}
-	h.proveBlocks(ef, res)
 	return meta.Outcome{Result: res}
 }
 

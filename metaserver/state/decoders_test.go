@@ -17,6 +17,7 @@ func FuzzDecoders(f *testing.F) {
 		new(CopiesDone),
 		new(CopiesLost),
 		new(RaiseVersion),
+		new(ConfineBlocks),
 		new(counter),
 		new(CreateDrive),
 		new(Drive),

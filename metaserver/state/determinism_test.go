@@ -95,6 +95,11 @@ func writeAndApply(t *testing.T) string {
 		}
 	}
 	w.apply(&Import{Backup: "b", Pairs: []Pair{{Key: keyLastLayer()}}}) // refused: the group is in use
+	w.apply(&RaiseVersion{Version: meta.ClusterV3})
+	w.apply(&ConfineBlocks{})
+	for w.ops < logOps+logOps/10 {
+		w.entry()
+	}
 	w.requireAllKinds()
 	if w.done < w.ops/10 {
 		t.Errorf("only %d of %d operations did anything", w.done, w.ops)

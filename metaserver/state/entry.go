@@ -170,6 +170,7 @@ const (
 	kindRelocate       uint8 = 148
 	kindMoveBlocks     uint8 = 149
 	kindForgetSurplus  uint8 = 150
+	kindConfineBlocks  uint8 = 157
 	kindImport         uint8 = 159
 	kindInitCluster    uint8 = 160
 	kindPutServer      uint8 = 161
@@ -245,6 +246,8 @@ func newInternal(k uint8) Internal {
 		return new(ConvertBlocks)
 	case kindForgetObjects:
 		return new(ForgetObjects)
+	case kindConfineBlocks:
+		return new(ConfineBlocks)
 	case kindInitCluster:
 		return new(InitCluster)
 	case kindPutServer:

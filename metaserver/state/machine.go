@@ -141,6 +141,8 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (
 		return &meta.EmptyResult{}, nil
 	case *RaiseVersion:
 		return &meta.EmptyResult{}, raiseVersion(tx, op)
+	case *ConfineBlocks:
+		return &meta.EmptyResult{}, m.confineBlocks(tx, st)
 	case *Swept:
 		return &meta.EmptyResult{}, swept(tx, op)
 	case *AckReplies:

@@ -92,6 +92,9 @@ func sessionsOf(v kv.View, d meta.DriveID) ([]meta.SessionID, error) {
 	return ids, nil
 }
 
+// sessionPosBits are the low bits of a session's id, which hold its position in the entry.
+const sessionPosBits = 12
+
 // openSession numbers sessions by entry index and position in the entry, so
 // that ids never repeat.
 func (m *Machine) openSession(tx kv.Tx, st tree.Stamp, pos int, op *OpenSession) (meta.Result, error) {
@@ -125,7 +128,7 @@ func (m *Machine) openSession(tx kv.Tx, st tree.Stamp, pos int, op *OpenSession)
 		return nil, errs.E("session.open", errs.Other, fmt.Sprintf("subtree %q of drive %q", capa.Path, d.Name), err)
 	}
 	s := Session{
-		ID: meta.SessionID(st.Index<<12 | uint64(pos)), Epoch: 1, Nonce: op.Open.Nonce,
+		ID: meta.SessionID(st.Index<<sessionPosBits | uint64(pos)), Epoch: 1, Nonce: op.Open.Nonce,
 		Drive: d.ID, Root: root.Ino, Path: capa.Path, Mode: capa.Mode, Leases: op.Open.Leases,
 		Client: op.Open.Client, Opened: st.Now, Token: capa.Facts,
 	}
@@ -320,7 +323,8 @@ func (m *Machine) applyOp(tx kv.Tx, st tree.Stamp, it *Item) meta.Outcome {
 	}
 	res, err := m.execute(tx, &s, it.Op, func(d *DriveState, in tree.Space) (meta.Result, error) {
 		if it.Outside { // and what it names has come inside since the leader looked
-			return nil, outside(namedBy(it.Op)[0])
+			named, _ := namedBy(it.Op) // known, or execute would have refused it
+			return nil, outside(named[0])
 		}
 		return in.ApplyWithin(tx, st, it.Op, d.room(it.Reserved))
 	})
@@ -363,6 +367,9 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 	}
 	in := m.space(&d)
 	in.AppendOnly = s.Mode == meta.AppendOnly
+	if in.Writer, err = confinedWriter(tx, s, op); err != nil {
+		return nil, err
+	}
 	res, err := apply(&d, in)
 	if err == nil && d.Feed {
 		err = tell(tx, &d, op, res)

@@ -90,9 +90,14 @@ func (x *DriveState) wantedIn(v kv.View, subtree meta.Ino, op *meta.Acquire) (me
 	return res, nil
 }
 
-// checkWithin refuses an operation that names an inode outside of a subtree.
+// checkWithin refuses an operation that names an inode outside of a subtree, and one
+// of which it cannot tell.
 func (x *DriveState) checkWithin(v kv.View, subtree meta.Ino, op meta.Op) error {
-	for _, ino := range namedBy(op) {
+	named, known := namedBy(op)
+	if !known {
+		return errs.E("session.op", errs.Access, fmt.Sprintf("operation %d is not allowed in a subtree", op.Kind()), nil)
+	}
+	for _, ino := range named {
 		in, err := x.Space().InSubtree(v, subtree, ino)
 		if err != nil {
 			return err
@@ -109,50 +114,54 @@ func outside(ino meta.Ino) error {
 }
 
 // namedBy lists the inodes that an operation names by number.
-func namedBy(op meta.Op) []meta.Ino {
+func namedBy(op meta.Op) (named []meta.Ino, known bool) {
 	switch op := op.(type) {
+	case *meta.StatFS, *meta.LateAck:
+		return nil, true
+	case *meta.Acquire: // never refused: see wantedIn
+		return nil, true
 	case *meta.Lookup:
-		return []meta.Ino{op.Parent}
+		return []meta.Ino{op.Parent}, true
 	case *meta.ListDir:
-		return []meta.Ino{op.Dir}
+		return []meta.Ino{op.Dir}, true
 	case *meta.ReadDir:
-		return []meta.Ino{op.Dir}
+		return []meta.Ino{op.Dir}, true
 	case *meta.GetAttr:
-		return []meta.Ino{op.Ino}
+		return []meta.Ino{op.Ino}, true
 	case *meta.Readlink:
-		return []meta.Ino{op.Ino}
+		return []meta.Ino{op.Ino}, true
 	case *meta.GetXattr:
-		return []meta.Ino{op.Ino}
+		return []meta.Ino{op.Ino}, true
 	case *meta.ListXattr:
-		return []meta.Ino{op.Ino}
+		return []meta.Ino{op.Ino}, true
 	case *meta.ReadMap:
-		return []meta.Ino{op.Ino}
+		return []meta.Ino{op.Ino}, true
 	case *meta.SetLock:
-		return []meta.Ino{op.Lock.Ino}
+		return []meta.Ino{op.Lock.Ino}, true
 	case *meta.GetLock:
-		return []meta.Ino{op.Lock.Ino}
+		return []meta.Ino{op.Lock.Ino}, true
 	case *meta.Make:
-		return []meta.Ino{op.Parent}
+		return []meta.Ino{op.Parent}, true
 	case *meta.Link:
-		return []meta.Ino{op.Ino, op.Parent}
+		return []meta.Ino{op.Ino, op.Parent}, true
 	case *meta.Unlink:
-		return []meta.Ino{op.Parent}
+		return []meta.Ino{op.Parent}, true
 	case *meta.Rmdir:
-		return []meta.Ino{op.Parent}
+		return []meta.Ino{op.Parent}, true
 	case *meta.Rename:
-		return slices.Compact([]meta.Ino{op.OldParent, op.NewParent})
+		return slices.Compact([]meta.Ino{op.OldParent, op.NewParent}), true
 	case *meta.SetAttr:
-		return []meta.Ino{op.Ino}
+		return []meta.Ino{op.Ino}, true
 	case *meta.SetXattr:
-		return []meta.Ino{op.Ino}
+		return []meta.Ino{op.Ino}, true
 	case *meta.RemoveXattr:
-		return []meta.Ino{op.Ino}
+		return []meta.Ino{op.Ino}, true
 	case *meta.Write:
-		return []meta.Ino{op.Ino}
+		return []meta.Ino{op.Ino}, true
 	case *meta.Fallocate:
-		return []meta.Ino{op.Ino}
+		return []meta.Ino{op.Ino}, true
 	}
-	return nil
+	return nil, false
 }
 
 // left lists the roots of the subtrees that a rename takes a directory out of.

@@ -32,6 +32,8 @@ type BlockRec struct {
 
 	Born int64         // when it was published, in Unix seconds; 0 before meta.ClusterV2
 	Cold *chunk.Layout // nil while it has plain copies
+
+	Writer meta.SessionID // the Space.Writer that published it, or 0
 }
 
 // Wire codes the fields in order.
@@ -52,6 +54,9 @@ func (x *BlockRec) Wire(c *wire.Coder) {
 			}
 			x.Cold.Wire(c)
 		}
+	}
+	if c.Version() >= writerVersion {
+		wire.Uint(c, &x.Writer)
 	}
 	if c.Decoding() && c.Err() == nil && (x.State != BlockLive && x.State != BlockFreed || x.Len == 0 || x.Len > chunk.MaxBlock) {
 		c.Fail("block of %d bytes in state %d", x.Len, x.State)
@@ -139,7 +144,7 @@ func (u *unit) publish(list []meta.NewBlock) ([]newBlock, error) {
 			continue
 		}
 		missing := slices.Compact(slices.Sorted(slices.Values(b.Missing)))
-		rec = BlockRec{PG: b.PG, Epoch: b.Epoch, Len: b.Len, Layer: u.Layer, State: BlockLive, Missing: missing}
+		rec = BlockRec{PG: b.PG, Epoch: b.Epoch, Len: b.Len, Layer: u.Layer, State: BlockLive, Missing: missing, Writer: u.Writer}
 		if u.Version >= meta.ClusterV2 {
 			rec.Born = u.st.Now / 1e9
 		}

@@ -8,7 +8,7 @@ import (
 
 // Every layout of this package; internal/arch checks that none is missing.
 func FuzzDecoders(f *testing.F) {
-	wiretest.Fuzz(f, tieredVersion,
+	wiretest.Fuzz(f, writerVersion,
 		new(BlockRec),
 		new(Conversions),
 		new(DiscardedObject),

@@ -19,8 +19,15 @@ const recordVersion = 4
 // meta.ClusterV2 writes.
 const tieredVersion = 5
 
+// writerVersion is the version of a BlockRec with a Writer, which only
+// meta.ClusterV3 writes.
+const writerVersion = 6
+
 // encode makes the value of a record.
 func encode(m wire.Message) []byte {
+	if b, ok := m.(*BlockRec); ok && b.Writer != 0 {
+		return wire.Marshal(nil, writerVersion, m)
+	}
 	if b, ok := m.(*BlockRec); ok && (b.Born != 0 || b.Cold != nil) {
 		return wire.Marshal(nil, tieredVersion, m)
 	}
@@ -31,7 +38,7 @@ func encode(m wire.Message) []byte {
 func decode(k, val []byte, m wire.Message) error {
 	newest := uint8(recordVersion)
 	if _, ok := m.(*BlockRec); ok {
-		newest = tieredVersion
+		newest = writerVersion
 	}
 	if err := wire.Unmarshal(val, newest, m); err != nil {
 		return errs.E("tree.decode", errs.Other, fmt.Sprintf("record %q", k), err)

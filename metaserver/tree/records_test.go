@@ -41,7 +41,7 @@ var records = []struct {
 	{"orphan", func() wire.Message { return &orphan{} }, []wire.Message{&orphan{}, &orphan{true, []meta.SessionID{1, 500}, []meta.Ino{3, 1 << 40}, 7, 9, "name"}}},
 	{"debt", func() wire.Message { return &debt{} }, []wire.Message{&debt{77777}}},
 	{"BlockRec", func() wire.Message { return &BlockRec{} }, []wire.Message{
-		&BlockRec{1, 2, 3, 4, 5, BlockLive, []chunk.ServerID{1, 2}, 0, nil}, &BlockRec{Len: 1, State: BlockFreed}}},
+		&BlockRec{1, 2, 3, 4, 5, BlockLive, []chunk.ServerID{1, 2}, 0, nil, 0}, &BlockRec{Len: 1, State: BlockFreed}}},
 	{"repair", func() wire.Message { return &repair{} }, []wire.Message{&repair{1, 2, 3}}},
 	{"freed", func() wire.Message { return &freed{} }, []wire.Message{&freed{-1, 2, 3, 4}}},
 	{"Reservation", func() wire.Message { return &Reservation{} }, []wire.Message{&Reservation{[]ReservedBlock{{chunk.BlockID{1}, 2, 3, 4}}}}},
@@ -111,7 +111,7 @@ func TestRecordsRoundTrip(t *testing.T) {
 			if err := decode([]byte("k"), append(slices.Clone(b), 0), r.empty()); !errs.Is(err, errs.Corrupt) {
 				t.Errorf("%s %d: trailing byte: %v", r.name, i, err)
 			}
-			if err := decode([]byte("k"), append([]byte{tieredVersion + 1}, b[1:]...), r.empty()); !errs.Is(err, errs.Version) {
+			if err := decode([]byte("k"), append([]byte{writerVersion + 1}, b[1:]...), r.empty()); !errs.Is(err, errs.Version) {
 				t.Errorf("%s %d: future version: %v", r.name, i, err)
 			}
 			for cut := range b {

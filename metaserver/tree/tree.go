@@ -28,6 +28,10 @@ type Space struct {
 	// onlyAdds.
 	AppendOnly bool
 
+	// Writer, if not 0, is a session whose writes may name only the blocks that it
+	// published itself. Otherwise it could read any block by putting it into a file.
+	Writer meta.SessionID
+
 	// Version selects the rules by which operations are applied; 0 means
 	// meta.ClusterV1.
 	Version meta.ClusterVersion

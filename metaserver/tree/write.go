@@ -81,8 +81,8 @@ func place(x *meta.Write, size, version uint64) ([]extent, error) {
 	return exts, nil
 }
 
-// checkBlocks refuses extents that name a block this layer does not have, and
-// blocks that no extent names.
+// checkBlocks refuses extents that name a block this layer does not have or the
+// writer may not use, and blocks that no extent names.
 func (u *unit) checkBlocks(exts []extent, fresh []newBlock) error {
 	used := make([]bool, len(fresh))
 	for i := range exts {
@@ -101,6 +101,9 @@ func (u *unit) checkBlocks(exts []extent, fresh []newBlock) error {
 			}
 			if !ok || rec.Layer != u.Layer || rec.State != BlockLive {
 				return fail("tree.write", errs.Invalid, "block %v is not published in this layer", e.Block)
+			}
+			if u.Writer != 0 && rec.Writer != u.Writer {
+				return fail("tree.write", errs.Access, "block %v was written by another session", e.Block)
 			}
 			length = rec.Len
 		}

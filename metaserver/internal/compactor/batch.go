@@ -83,7 +83,7 @@ type packed struct {
 }
 
 // pack lays out the pieces that were read. Only files of one directory share a
-// block: a subtree mount that may read one file of a block can read all of it.
+// block: they tend to be read together, and by the same subtree mounts.
 func (b *batch) pack() []packed {
 	var blocks []packed
 	var parts [][][]byte

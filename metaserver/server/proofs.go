@@ -1,0 +1,162 @@
+package server
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"slices"
+	"sort"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// proveBlocks lets a session that is bound to a subtree read the extents in a result.
+func (h *host) proveBlocks(v kv.View, ef core.Read, res meta.Result) error {
+	maps := mapsOf(res)
+	if ef.Subtree == 0 || len(maps) == 0 {
+		return nil
+	}
+	confined, err := state.BlocksConfined(v)
+	if err != nil {
+		return err
+	}
+	g := chunk.Grant{Owner: chunk.Owner{Group: h.id, Drive: uint64(ef.Drive)}, Root: uint64(ef.Subtree)}
+	if confined {
+		all := slicesOf(maps)
+		for _, m := range maps {
+			h.guard.sliceMap(&g, m, all)
+		}
+		return nil
+	}
+	for _, m := range maps {
+		for i := range m.Blocks {
+			m.Blocks[i].Proof = g.Prove(h.guard.key, m.Blocks[i].ID)
+		}
+	}
+	return nil
+}
+
+func mapsOf(res meta.Result) (maps []*meta.MapResult) {
+	switch res := res.(type) {
+	case *meta.MapResult:
+		maps = append(maps, res)
+	case *meta.ListResult:
+		for i := range res.Maps {
+			maps = append(maps, &res.Maps[i])
+		}
+	}
+	return maps
+}
+
+func compareSlices(a, b chunk.Slice) int {
+	return cmp.Or(bytes.Compare(a.Block[:], b.Block[:]), cmp.Compare(a.Off, b.Off))
+}
+
+// slicesOf returns the ranges that the maps refer to, sorted. It joins those that
+// touch, so that small files which were written together are still fetched together.
+func slicesOf(maps []*meta.MapResult) []chunk.Slice {
+	var ranges []chunk.Slice
+	for _, m := range maps {
+		for _, e := range m.Extents {
+			if e.Kind == meta.ExtentBlock {
+				ranges = append(ranges, chunk.Slice{Block: e.Block, Off: e.BlockOff, Len: e.Len})
+			}
+		}
+	}
+	slices.SortFunc(ranges, compareSlices)
+	var joined []chunk.Slice
+	for _, r := range ranges {
+		if len(joined) > 0 {
+			last := &joined[len(joined)-1]
+			if last.Block == r.Block && r.Off <= last.Off+last.Len {
+				last.Len = max(last.Len, r.Off+r.Len-last.Off)
+				continue
+			}
+		}
+		joined = append(joined, r)
+	}
+	return joined
+}
+
+// sliceMap replaces the blocks of m by the slices in all that hold its extents. A slice
+// that is a whole block keeps its id, and so shares caches with mounts of the whole drive.
+func (g *guard) sliceMap(subtree *chunk.Grant, m *meta.MapResult, all []chunk.Slice) {
+	blocks := make(map[chunk.BlockID]meta.BlockRef, len(m.Blocks))
+	for _, b := range m.Blocks {
+		blocks[b.ID] = b
+	}
+	m.Blocks = nil
+	ids := map[chunk.Slice]chunk.BlockID{}
+	for i := range m.Extents {
+		e := &m.Extents[i]
+		if e.Kind != meta.ExtentBlock {
+			continue
+		}
+		start := chunk.Slice{Block: e.Block, Off: e.BlockOff}
+		s := all[sort.Search(len(all), func(j int) bool { return compareSlices(all[j], start) > 0 })-1]
+		if _, listed := ids[s]; !listed {
+			ref := blocks[s.Block]
+			if s.Len != ref.Len {
+				ref.ID, ref.Len = s.Alias(g.key), s.Len
+			}
+			ref.Proof = subtree.ProveSlice(g.key, s)
+			ids[s], m.Blocks = ref.ID, append(m.Blocks, ref)
+		}
+		e.Block, e.BlockOff = ids[s], e.BlockOff-s.Off
+	}
+}
+
+// blocksConfined is state.BlocksConfined, and false if the state cannot be read.
+func (h *host) blocksConfined() bool {
+	if h.confined.Load() {
+		return true
+	}
+	v, err := h.group.View()
+	if err != nil {
+		return false
+	}
+	defer v.Release()
+	confined, _ := state.BlocksConfined(v) // false after an error
+	if confined {
+		h.confined.Store(true)
+	}
+	return confined
+}
+
+// confineBlocks switches the group to slices once every chunk server serves them.
+// Only servers decide this: what a client says about its version plays no part.
+func (m *maintainer) confineBlocks(ctx context.Context) error {
+	if m.h.blocksConfined() || m.h.clusterVersion() < meta.ClusterV3 {
+		return nil
+	}
+	err := m.checkSlices(ctx)
+	if away(err) || errs.Is(err, errs.Unsupported) {
+		return nil
+	}
+	if err == nil {
+		_, err = m.h.submit(ctx, &state.ConfineBlocks{})
+	}
+	if err == nil {
+		m.s.cfg.Log.Info("subtree sessions are confined to byte ranges of blocks", "group", m.h.id)
+	}
+	return err
+}
+
+func (m *maintainer) checkSlices(ctx context.Context) error {
+	if err := m.refreshMap(ctx, true); err != nil {
+		return err
+	}
+	check := func(ctx context.Context, c *chunkclient.Client) error { return c.CheckSlices(ctx) }
+	for _, s := range m.view.ChunkServers {
+		if err := m.ask(ctx, s.ID, check); err != nil {
+			return err
+		}
+	}
+	return nil
+}

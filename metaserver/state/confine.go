@@ -1,0 +1,53 @@
+package state
+
+import (
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// ConfineBlocks records that all chunk servers serve a chunk.Slice. From then on the
+// group proves only slices, and subtree sessions that open later may put only their
+// own blocks into files. It needs meta.ClusterV3. Result: *meta.EmptyResult.
+type ConfineBlocks struct{}
+
+func (*ConfineBlocks) internalKind() uint8 { return kindConfineBlocks }
+
+// Wire codes nothing.
+func (*ConfineBlocks) Wire(*wire.Coder) {}
+
+// keyConfined holds the index of the first ConfineBlocks.
+func keyConfined() []byte { return append(prefix(spaceCounter), "confined"...) }
+
+// BlocksConfined reports whether the group has applied ConfineBlocks.
+func BlocksConfined(v kv.View) (bool, error) {
+	index, err := loadCounter(v, keyConfined())
+	return index != 0, err
+}
+
+func (m *Machine) confineBlocks(tx kv.Tx, st tree.Stamp) error {
+	if m.version < meta.ClusterV3 {
+		return errs.E("", errs.Invalid, "confining blocks needs cluster version 3", nil)
+	}
+	confined, err := BlocksConfined(tx)
+	if err == nil && !confined {
+		storeCounter(tx, keyConfined(), st.Index)
+	}
+	return err
+}
+
+// confinedWriter returns the tree.Space.Writer for an operation of a session. Sessions
+// from before ConfineBlocks are exempt: they may be between two writes that share a
+// block, and the first did not record its writer.
+func confinedWriter(v kv.View, s *Session, op meta.Op) (meta.SessionID, error) {
+	if s.Subtree() == 0 || op.Kind() != meta.KindWrite {
+		return 0, nil
+	}
+	index, err := loadCounter(v, keyConfined())
+	if err != nil || index == 0 || uint64(s.ID)>>sessionPosBits <= index {
+		return 0, err
+	}
+	return s.ID, nil
+}
