@@ -26,6 +26,7 @@ type FollowerHealth struct {
 	Reachable bool
 	Behind    uint64 // committed entries that it lacked at its last answer; rarely 0 under load
 	Lagging   bool   // it is not known to have what was committed a moment ago
+	Ahead     bool   // its log is longer than the leader's
 }
 
 // staleHeartbeats is the number of heartbeat timeouts after which a follower
@@ -48,6 +49,7 @@ func (g *Group) Health() Health {
 		h.Followers = append(h.Followers, FollowerHealth{
 			Peer: peer, Reachable: time.Since(p.answered) < stale, Behind: commit - min(commit, p.last),
 			Lagging: !p.matched || p.last < commit && time.Since(p.current) >= stale,
+			Ahead:   p.last > g.LastIndex(),
 		})
 	}
 	return h

@@ -61,6 +61,9 @@ func (g *Group) open(seams logSeams) error {
 	if err := checkIdentity(g.cfg); err != nil {
 		return err
 	}
+	if err := checkNotDiverged(g.cfg.Dir); err != nil {
+		return err
+	}
 	var err error
 	if g.log, err = openLog(filepath.Join(g.cfg.Dir, "log"), seams, g.state, g.failed, &g.cfg); err != nil {
 		return err

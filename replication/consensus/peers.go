@@ -65,7 +65,9 @@ type peerFindings struct {
 // watchPeers fetches the other members' reports and acts on them.
 func (g *Group) watchPeers() {
 	source, ok := g.cfg.Terms.(ReportPeers)
+	var shortLeader leaderTerm
 	for ok && g.sleep(2*g.cfg.Tuning.Heartbeat) {
+		shortLeader = g.checkAhead(shortLeader)
 		voters := g.voters()
 		reports := askAll(g, g.others(voters), source.AskReport)
 		equal, err := compareDigests(g.state.Digests(), reports, len(voters))

@@ -68,7 +68,10 @@ func (t *transport) admit(rpc raft.RPC) bool {
 			err = t.mayFollow(req.Term, req.PrevLogEntry, req.PrevLogTerm)
 		}
 		for i := 0; err == nil && i < len(req.Entries); i++ {
-			err = t.g.checkHistory(req.Term, req.Entries[i].Index, req.Entries[i].Term)
+			entry := req.Entries[i]
+			if err = t.g.checkHistory(req.Term, entry.Index, entry.Term); err == nil {
+				err = t.g.checkEntry(req.Term, entry)
+			}
 		}
 	case *raft.InstallSnapshotRequest:
 		if err = t.mayFollow(req.Term, req.LastLogIndex, req.LastLogTerm); err != nil {

@@ -1,0 +1,72 @@
+package consensus
+
+import (
+	"strings"
+	"testing"
+
+	"agentdrive/internal/errs"
+)
+
+// leadTermTwice lets server 1 commit entries with server 2, and then has older copies
+// of 2 and 3 elect another leader for the same term. Server 1 is left stopped.
+func leadTermTwice(t *testing.T) *cluster {
+	c := newCluster(t)
+	c.propose("add first")
+	for id := uint32(1); id <= 3; id++ {
+		c.stop(id)
+	}
+	old := map[uint32]string{1: c.dirs[1], 2: c.dirs[2], 3: c.dirs[3]}
+	elect := func(a, b uint32) uint64 {
+		c.dirs[a], c.dirs[b] = copyDir(t, old[a]), copyDir(t, old[b])
+		c.start(a)
+		c.start(b)
+		return c.leader(a, b).CurrentTerm()
+	}
+	for range 20 { // an election can take several terms
+		term := elect(1, 2)
+		for range 10 {
+			_, index := c.propose("add k")
+			if err := c.groups[1].WaitApplied(deadline(t), index); err != nil {
+				t.Fatal(err)
+			}
+		}
+		steady := c.groups[1].CurrentTerm() == term
+		c.stop(1)
+		c.stop(2)
+		if elect(2, 3) == term && steady {
+			return c
+		}
+		c.stop(2)
+		c.stop(3)
+	}
+	t.Fatal("the two histories never had the same term")
+	return nil
+}
+
+func TestSecondLeaderOfATermIsNotFollowed(t *testing.T) {
+	for name, entries := range map[string]int{"shorter log": 0, "longer log": 30} {
+		t.Run(name, func(t *testing.T) {
+			c := leadTermTwice(t)
+			for range entries {
+				c.propose("add other")
+			}
+			back := c.start(1)
+			if err := awaitStop(t, back); !errs.Is(err, errs.Mismatch) || !strings.HasPrefix(errs.HintOf(err), "keep") {
+				t.Fatal(err)
+			}
+			if counter(t, back, "k") < 10 || counter(t, back, "other") != 0 {
+				t.Error("its state was changed")
+			}
+		})
+	}
+}
+
+func TestDivergedReplicaDoesNotStartAgain(t *testing.T) {
+	c := newCluster(t)
+	cfg := c.groups[2].cfg
+	c.groups[2].stopDiverged("the reason")
+	c.stop(2)
+	if _, err := Open(cfg); !errs.Is(err, errs.Mismatch) || !strings.Contains(err.Error(), "the reason") {
+		t.Fatalf("restart: %v", err)
+	}
+}
