@@ -3,7 +3,6 @@ package s3
 import (
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -25,7 +24,7 @@ func TestCleanLocation(t *testing.T) {
 
 func TestReadThroughThrottlingAndErrors(t *testing.T) {
 	var requests atomic.Int32
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	serve(t, func(w http.ResponseWriter, r *http.Request) {
 		fail := func(status int, code string) {
 			w.WriteHeader(status)
 			fmt.Fprintf(w, "<Error><Code>%s</Code></Error>", code)
@@ -40,11 +39,7 @@ func TestReadThroughThrottlingAndErrors(t *testing.T) {
 		default:
 			http.ServeContent(w, r, "", time.Now(), strings.NewReader("0123456789"))
 		}
-	}))
-	defer server.Close()
-	for name, value := range map[string]string{"AWS_ENDPOINT_URL_S3": server.URL, "AWS_REGION": "test", "AWS_ACCESS_KEY_ID": "tester", "AWS_SECRET_ACCESS_KEY": "not-a-secret", "AWS_SESSION_TOKEN": ""} {
-		t.Setenv(name, value)
-	}
+	})
 	var o Objects
 	got := make([]byte, 3)
 	if err := o.Read(t.Context(), "s3://bucket/object", 4, got); err != nil || string(got) != "456" {
