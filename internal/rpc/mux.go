@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/formation"
 	"agentdrive/internal/trust"
 )
 
@@ -82,6 +83,8 @@ type Mux struct {
 	closed  bool
 	groups  map[uint32]*subListener
 	pending *list.List // of net.Conn, oldest first
+
+	formation formation.ID
 }
 
 // NewMux makes a Mux over listeners, of which there must be one at least. It
@@ -122,6 +125,20 @@ func (m *Mux) HTTP() net.Listener { return m.http }
 // Data is the listener for connections that begin with DataStart, which is read
 // already. Without anybody who accepts from it they are closed after HelloTimeout.
 func (m *Mux) Data() net.Listener { return m.data }
+
+// SetFormation refuses the Raft connections of other formations from now on.
+func (m *Mux) SetFormation(id formation.ID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.formation = id
+}
+
+// Formation returns the argument of the last SetFormation.
+func (m *Mux) Formation() formation.ID {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.formation
+}
 
 // Raft registers group and returns its stream layer, before or while Serve
 // runs. Closing the stream layer (the Raft transport does) unregisters the
@@ -343,7 +360,12 @@ func (m *Mux) meet(conn net.Conn) (*prefixConn, error) {
 func (m *Mux) preamble(c *prefixConn) (*subListener, error) {
 	buf := make([]byte, preambleSize)
 	copy(buf, c.prefix)
-	if err := readAll(c.Conn, buf[peekSize:]); err != nil {
+	err := readAll(c.Conn, buf[peekSize:])
+	if size := fullPreambleSize(buf); err == nil && size > len(buf) {
+		buf = append(buf, make([]byte, size-len(buf))...)
+		err = readAll(c.Conn, buf[preambleSize:])
+	}
+	if err != nil {
 		return nil, errs.E("rpc.mux", errs.Other, "reading the preamble", err)
 	}
 	to, answer, refusal := m.admitRaft(buf)
@@ -370,6 +392,10 @@ func (m *Mux) admitRaft(b []byte) (*subListener, byte, error) {
 	defer m.mu.Unlock()
 	if m.closed {
 		return nil, answerShutdown, net.ErrClosed
+	}
+	if p.Formation.Conflicts(m.formation) {
+		return nil, answerFormation, errs.E("rpc.mux", errs.Mismatch,
+			fmt.Sprintf("server %d of %s reached a server of %s", p.Sender, p.Formation.Describe(), m.formation.Describe()), nil)
 	}
 	l := m.groups[p.Group]
 	if l == nil {

@@ -208,14 +208,34 @@ func TestMuxMismatch(t *testing.T) {
 	// A later version of the preamble.
 	conn := dial(t, n.Host("x"), a.addr)
 	p := rpc.AppendPreamble(nil, rpc.Preamble{Cluster: cluster(1)})
-	p[4]++
+	p[4] += 2
 	if _, err := conn.Write(p); err != nil {
 		t.Fatal(err)
 	}
 	if answer, err := io.ReadAll(conn); err != nil || !bytes.Equal(answer, []byte{1}) {
 		t.Errorf("answer is %v, %v", answer, err)
 	}
-	a.log.await(t, "peer=x:", "version 2")
+	a.log.await(t, "peer=x:", "version 3")
+}
+
+func TestMuxKeepsFormationsApart(t *testing.T) {
+	n := memnet.New()
+	a, b := startMux(t, n, 1, nil), startMux(t, n, 2, nil)
+	from, to := a.Raft(0), b.Raft(0)
+	a.SetFormation([16]byte{1})
+	for _, id := range [][16]byte{{}, {1}} { // an empty server has none yet
+		b.SetFormation(id)
+		conn, err := from.Dial(raft.ServerAddress(b.addr), time.Minute)
+		if err != nil {
+			t.Fatal(err)
+		}
+		exchange(t, conn, accept(t, to))
+		conn.Close()
+	}
+	b.SetFormation([16]byte{2})
+	if _, err := from.Dial(raft.ServerAddress(b.addr), time.Minute); !errs.Is(err, errs.Mismatch) {
+		t.Errorf("Dial of another formation: %v", err)
+	}
 }
 
 func TestMuxGRPCBytes(t *testing.T) {

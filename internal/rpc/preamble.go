@@ -5,24 +5,28 @@ import (
 	"fmt"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/formation"
 )
 
-// ClusterID identifies a cluster for good. It is drawn at random when the
-// cluster is formed.
+// ClusterID identifies a cluster for good. See also package formation.
 type ClusterID [16]byte
 
 // String is the id in hexadecimal.
 func (c ClusterID) String() string { return fmt.Sprintf("%x", c[:]) }
 
-// Preamble is what the dialer of a Raft connection says first. On the wire it
-// has a fixed size, integers big endian:
+// Preamble is what the dialer of a Raft connection says first. On the wire its
+// integers are big endian:
 //
 //	offset  size
 //	     0     4  magic, bytes AD 52 46 54
-//	     4     1  version, 1
+//	     4     1  version, 1 or 2
 //	     5     4  group
 //	     9    16  cluster id
 //	    25     4  sender's server id
+//	    29    16  sender's formation, in version 2 only
+//
+// Version 2 is sent once the cluster has a formation, which needs all its servers
+// to know that version.
 //
 // The accepting side answers with one byte: answerWelcome, or the reason for
 // refusing, after which it closes. The magic's first byte is no ASCII, so
@@ -31,6 +35,8 @@ type Preamble struct {
 	Group   uint32
 	Cluster ClusterID
 	Sender  uint32
+
+	Formation formation.ID
 }
 
 // DataStart is what the dialer of a connection says first that a service speaks
@@ -39,8 +45,8 @@ const DataStart = "\xadBLK"
 
 const (
 	preambleMagic   = "\xadRFT"
-	preambleVersion = 1
-	preambleSize    = 29
+	preambleVersion = 2
+	preambleSize    = 29     // of version 1
 	http2Start      = "PRI " // of the HTTP/2 connection preface
 	httpGet         = "GET " // of an HTTP/1.1 request
 	tlsStart        = 0x16   // of a TLS handshake
@@ -49,41 +55,58 @@ const (
 
 // AppendPreamble appends the wire form of p to dst.
 func AppendPreamble(dst []byte, p Preamble) []byte {
+	version, tail := byte(preambleVersion), p.Formation[:]
+	if p.Formation.IsZero() {
+		version, tail = 1, nil
+	}
 	dst = append(dst, preambleMagic...)
-	dst = append(dst, preambleVersion)
+	dst = append(dst, version)
 	dst = binary.BigEndian.AppendUint32(dst, p.Group)
 	dst = append(dst, p.Cluster[:]...)
-	return binary.BigEndian.AppendUint32(dst, p.Sender)
+	dst = binary.BigEndian.AppendUint32(dst, p.Sender)
+	return append(dst, tail...)
+}
+
+// fullPreambleSize returns the size of the preamble that begins with b.
+func fullPreambleSize(b []byte) int {
+	if len(b) > 4 && b[4] == preambleVersion {
+		return preambleSize + len(formation.ID{})
+	}
+	return preambleSize
 }
 
 // DecodePreamble reads exactly one preamble. errs.Corrupt for a wrong size or
 // magic, errs.Version for a version this program does not know.
 func DecodePreamble(b []byte) (Preamble, error) {
 	var p Preamble
-	if len(b) != preambleSize {
-		return p, errs.E("rpc.preamble", errs.Corrupt, fmt.Sprintf("%d bytes instead of %d", len(b), preambleSize), nil)
+	if size := fullPreambleSize(b); len(b) != size {
+		return p, errs.E("rpc.preamble", errs.Corrupt, fmt.Sprintf("%d bytes instead of %d", len(b), size), nil)
 	}
 	if string(b[:4]) != preambleMagic {
 		return p, errs.E("rpc.preamble", errs.Corrupt, fmt.Sprintf("magic is %x", b[:4]), nil)
 	}
-	if b[4] != preambleVersion {
+	if b[4] < 1 || b[4] > preambleVersion {
 		return p, errs.E("rpc.preamble", errs.Version, fmt.Sprintf("version %d, this program knows %d", b[4], preambleVersion), nil).
 			WithHint("run the same version of agentdrive on all servers")
 	}
 	p.Group = binary.BigEndian.Uint32(b[5:])
 	copy(p.Cluster[:], b[9:25])
 	p.Sender = binary.BigEndian.Uint32(b[25:])
+	if copy(p.Formation[:], b[preambleSize:]) > 0 && p.Formation.IsZero() {
+		return p, errs.E("rpc.preamble", errs.Corrupt, "the formation is zero", nil)
+	}
 	return p, nil
 }
 
 // The answers to a preamble. Append only.
 const (
-	answerWelcome  = 0
-	answerVersion  = 1
-	answerCluster  = 2
-	answerGroup    = 3
-	answerShutdown = 4
-	answerKey      = 5
+	answerWelcome   = 0
+	answerVersion   = 1
+	answerCluster   = 2
+	answerGroup     = 3
+	answerShutdown  = 4
+	answerKey       = 5
+	answerFormation = 6
 )
 
 // answerError turns an answer into what the dialer returns.
@@ -97,6 +120,9 @@ func answerError(answer byte, addr string, p Preamble) error {
 	case answerCluster:
 		return errs.E("rpc.raft.dial", errs.Mismatch, fmt.Sprintf("%s belongs to another cluster than %s", addr, p.Cluster), nil).
 			WithHint("compare the cluster ids of both data directories; one of the addresses is wrong")
+	case answerFormation:
+		return errs.E("rpc.raft.dial", errs.Mismatch, fmt.Sprintf("%s does not belong to %s", addr, p.Formation.Describe()), nil).
+			WithHint("check that the disks of both servers are mounted")
 	case answerGroup:
 		return errs.E("rpc.raft.dial", errs.Unavailable, fmt.Sprintf("%s does not serve group %d now", addr, p.Group), nil)
 	case answerShutdown:
