@@ -70,8 +70,8 @@ workloads:
   userNamespaces: false
   allowNetAdmin: false
   requestPercent: 25
-  # Workloads reach all addresses but these, and DNS.
-  deniedNetworks: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, 169.254.0.0/16]
+  # Workloads reach all addresses but these, and DNS at any address. 168.63.129.16 is Azure's host endpoint.
+  deniedNetworks: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, 169.254.0.0/16, 168.63.129.16/32]
   extraEgress: [] # further egress rules of the NetworkPolicy
 
 grafanaDashboard: true

@@ -19,7 +19,10 @@ import (
 )
 
 // specialRanges are not public, or embed an IPv4 address that may not be.
-var specialRanges = []string{"0.0.0.0/8", "100.64.0.0/10", "192.0.0.0/24", "198.18.0.0/15", "240.0.0.0/4", "2001::/32", "2002::/16"}
+var specialRanges = []string{
+	"0.0.0.0/8", "100.64.0.0/10", "192.0.0.0/24", "198.18.0.0/15", "240.0.0.0/4", "2001::/32", "2002::/16",
+	"168.63.129.16/32", // Azure's host endpoint
+}
 
 // Guard admits public addresses, and the local and private ones that the operator allows.
 type Guard struct {

@@ -41,8 +41,12 @@ func Private() []netip.Prefix {
 // always lists what no configuration opens: this network, loopback, metadata
 // services, sandboxes, multicast and reserved ranges.
 func always() []netip.Prefix {
-	return prefixes("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", pool, "224.0.0.0/3")
+	return prefixes("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", azureHost, pool, "224.0.0.0/3")
 }
+
+// azureHost looks public, but serves an Azure VM's secrets. It is also the VM's name
+// server, whose port 53 the rules open before they drop anything.
+const azureHost = "168.63.129.16/32"
 
 // pool is where sandboxes have their addresses: the range for benchmarks of
 // network devices, which nobody routes.

@@ -139,11 +139,14 @@ func outside(t *testing.T, addresses ...string) {
 		}
 	}
 	err = within(t, netns.NsHandle(ns.Fd()), func() error {
-		l, err := net.Listen("tcp4", ":80")
-		if err == nil {
+		for _, port := range []string{":80", ":53"} {
+			l, err := net.Listen("tcp4", port)
+			if err != nil {
+				return err
+			}
 			t.Cleanup(func() { l.Close() })
 		}
-		return err
+		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -227,6 +230,41 @@ func TestWhatASandboxReaches(t *testing.T) {
 	}
 	if err := errors.Join(n.SetClosed(slot, false), connect(public, 30*time.Second)); err != nil {
 		t.Errorf("after reopening: %v", err)
+	}
+}
+
+// On Azure, the host's name server is also a metadata service. An address for
+// documentation stands in for it.
+func TestDeniedNameServerIsReachedOnlyOnPort53(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	ownHost(t) // rules and links end with it
+	const server = "203.0.113.53"
+	outside(t, server)
+	n, err := Open(Config{Owner: t.TempDir(), Deny: prefixes(server + "/32")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.resolvers = []netip.Addr{netip.MustParseAddr(server)}
+	ns := newNamespace(t)
+	if err := errors.Join(n.install(n.cfg), n.Attach(0, ns)); err != nil {
+		t.Fatal(err)
+	}
+	connect := func(port string, limit time.Duration) error {
+		return within(t, netns.NsHandle(ns.Fd()), func() error {
+			c, err := net.DialTimeout("tcp4", server+port, limit)
+			if err != nil {
+				return err
+			}
+			return c.Close()
+		})
+	}
+	if err := connect(":53", 30*time.Second); err != nil {
+		t.Errorf("the name server is out of reach: %v", err)
+	}
+	if connect(":80", 300*time.Millisecond) == nil {
+		t.Error("its port 80 is reached")
 	}
 }
 
