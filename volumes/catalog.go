@@ -157,7 +157,20 @@ func (c *Catalog) Update(ctx context.Context, ref Ref, size uint64, describe fun
 // Delete removes a volume and its data. It returns errs.Busy for an attached
 // volume unless force is set. Repeating it completes an interrupted deletion.
 func (c *Catalog) Delete(ctx context.Context, ref Ref, force bool) (*Volume, error) {
+	return c.delete(ctx, ref, "", force)
+}
+
+// DeleteUnused is Delete, without force, for a volume that the caller has examined.
+// It returns errs.NotExist if another volume has taken the name since.
+func (c *Catalog) DeleteUnused(ctx context.Context, v *Volume) (*Volume, error) {
+	return c.delete(ctx, v.Ref, v.UID, false)
+}
+
+func (c *Catalog) delete(ctx context.Context, ref Ref, uid string, force bool) (*Volume, error) {
 	v, err := c.modify(ctx, ref, func(v *Volume) error {
+		if uid != "" && v.UID != uid {
+			return errs.E("", errs.NotExist, "volume "+ref.Name+" was deleted and created again meanwhile", nil)
+		}
 		if v.Phase == PhaseReady && v.Status.Holder != nil && !force {
 			return v.errAttached().WithHint("detach it first")
 		}

@@ -71,6 +71,8 @@ func TestCSI(t *testing.T) {
 	c := start(t, 1)
 	a, b := newCSINode(t, c, "a"), newCSINode(t, c, "b")
 	t.Run("drive", func(t *testing.T) { csiDrive(t, a) })
+	t.Run("ownership", func(t *testing.T) { csiOwnership(t, a) })
+	t.Run("fsGroup", func(t *testing.T) { csiFSGroup(t, a) })
 	t.Run("fencing", func(t *testing.T) { csiFencing(t, a, b) })
 	t.Run("shutdown", func(t *testing.T) { csiShutdown(t, a) })
 }

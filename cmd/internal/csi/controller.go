@@ -123,8 +123,10 @@ func (d *driver) createVolume(ctx context.Context, ref volumes.Ref, size uint64)
 	v, err := catalog.Get(ctx, ref)
 	if err == nil && v.Phase == volumes.PhaseReady {
 		return v.Spec.Size, nil
+	} else if err == nil && v.Meta.CreatedBy != Name {
+		return 0, errs.E("", errs.Exist, "someone else is creating or deleting volume "+ref.Name, nil)
 	} else if err == nil { // left by an interrupted call
-		_, err = catalog.Delete(ctx, ref, false)
+		_, err = catalog.DeleteUnused(ctx, v)
 	}
 	if err = ignoreNotExist(err); err == nil {
 		_, err = catalog.Create(ctx, ref, volumes.Meta{CreatedBy: Name}, volumes.Spec{Size: size}, nil)
@@ -141,11 +143,11 @@ func (d *driver) createDrive(ctx context.Context, name string, size uint64, para
 	if _, err := drivePath(parameters); err != nil {
 		return 0, err
 	}
-	var info meta.DriveInfo
-	if err := d.Meta.Leader(ctx, 0, meta.CallCreate, &meta.DriveCall{Name: name, IfNotExists: true}, &info); err != nil {
+	info, ours, err := d.provisionDrive(ctx, name)
+	if err != nil {
 		return 0, err
 	}
-	if quota, err := d.quota(ctx, info); quota != 0 || err != nil {
+	if quota, err := d.quota(ctx, info); quota != 0 || !ours || err != nil {
 		return quota, err
 	}
 	return size, d.Meta.Leader(ctx, info.Group, meta.CallSetQuota, &meta.QuotaCall{Group: info.Group, Drive: info.ID, MaxBytes: &size, MaxFiles: &files}, &meta.Empty{})
@@ -164,13 +166,13 @@ func (d *driver) quota(ctx context.Context, info meta.DriveInfo) (uint64, error)
 	return 0, errs.E("", errs.Again, "drive "+info.Name+" is being created or deleted", nil)
 }
 
-// DeleteVolume implements spec.ControllerServer.
+// DeleteVolume implements spec.ControllerServer. It deletes only what CreateVolume made.
 func (d *driver) DeleteVolume(ctx context.Context, req *spec.DeleteVolumeRequest) (*spec.DeleteVolumeResponse, error) {
 	t, err := parseID(req.VolumeId)
 	if err == nil && t.drive != "" {
-		err = d.Meta.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: t.drive}, &meta.Empty{})
+		err = d.deleteDrive(ctx, t)
 	} else if err == nil {
-		_, err = d.Volumes.Catalog.Delete(ctx, t.volume, false)
+		err = d.deleteVolume(ctx, t)
 	}
 	return &spec.DeleteVolumeResponse{}, ignoreNotExist(err)
 }

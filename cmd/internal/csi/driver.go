@@ -138,6 +138,7 @@ func ignoreNotExist(err error) error {
 // target is a drive or a volume.
 type target struct {
 	drive  string // "" for a volume
+	alias  bool   // the ID has a #, so it was written by hand
 	volume volumes.Ref
 }
 
@@ -151,11 +152,11 @@ func (t target) id() string {
 // parseID returns errs.NotExist for an ID that cannot name anything.
 func parseID(id string) (target, error) {
 	kind, rest, _ := strings.Cut(id, "/")
-	drive, _, _ := strings.Cut(rest, "#")
+	drive, _, alias := strings.Cut(rest, "#")
 	workspace, name, _ := strings.Cut(rest, "/")
 	switch ref := (volumes.Ref{Workspace: workspace, Name: name}); {
 	case kind == "drive" && state.CheckDriveName(drive) == nil && !meta.IsHiddenDrive(drive):
-		return target{drive: drive}, nil
+		return target{drive: drive, alias: alias}, nil
 	case kind == "volume" && ref.Check() == nil:
 		return target{volume: ref}, nil
 	}

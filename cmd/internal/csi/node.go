@@ -27,6 +27,7 @@ func (d *driver) NodeGetCapabilities(context.Context, *spec.NodeGetCapabilitiesR
 	for _, rpc := range []spec.NodeServiceCapability_RPC_Type{
 		spec.NodeServiceCapability_RPC_STAGE_UNSTAGE_VOLUME, spec.NodeServiceCapability_RPC_GET_VOLUME_STATS,
 		spec.NodeServiceCapability_RPC_EXPAND_VOLUME, spec.NodeServiceCapability_RPC_SINGLE_NODE_MULTI_WRITER,
+		spec.NodeServiceCapability_RPC_VOLUME_MOUNT_GROUP,
 	} {
 		reply.Capabilities = append(reply.Capabilities, &spec.NodeServiceCapability{
 			Type: &spec.NodeServiceCapability_Rpc{Rpc: &spec.NodeServiceCapability_RPC{Type: rpc}},
@@ -87,10 +88,19 @@ func (d *driver) NodePublishVolume(ctx context.Context, req *spec.NodePublishVol
 	if err == nil {
 		err = t.check(req.VolumeCapability)
 	}
-	if err == nil && t.drive != "" {
-		err = d.mountDrive(ctx, t.drive, dir, req)
-	} else if err == nil {
-		err = d.publishVolume(t.volume, dir, req)
+	if err != nil {
+		return nil, err
+	}
+	gid, err := fsGroup(req)
+	if err != nil {
+		return nil, err
+	}
+	if t.drive == "" {
+		return &spec.NodePublishVolumeResponse{}, d.publishVolume(t.volume, dir, gid, req)
+	}
+	err = d.mountDrive(ctx, t.drive, dir, req)
+	if err == nil && gid != noGroup {
+		err = d.groupDrive(ctx, t, dir, gid)
 	}
 	return &spec.NodePublishVolumeResponse{}, err
 }

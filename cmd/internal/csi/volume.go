@@ -55,7 +55,7 @@ func (d *driver) detach(ctx context.Context, a attach.Attachment, mode attach.De
 }
 
 // publishVolume binds the staged filesystem or device to target.
-func (d *driver) publishVolume(ref volumes.Ref, target string, req *spec.NodePublishVolumeRequest) error {
+func (d *driver) publishVolume(ref volumes.Ref, target string, gid int, req *spec.NodePublishVolumeRequest) error {
 	block, ro := req.VolumeCapability.GetBlock() != nil, req.Readonly || readOnly(req.VolumeCapability)
 	a, err := d.Volumes.Get(ref)
 	if ignoreNotExist(err) != nil {
@@ -75,6 +75,11 @@ func (d *driver) publishVolume(ref volumes.Ref, target string, req *spec.NodePub
 		return err
 	} else if mounted {
 		return checkBound(source, target, !block && (ro || a.ReadOnly))
+	}
+	if gid != noGroup && !a.ReadOnly {
+		if err := groupVolume(source, gid); err != nil {
+			return errs.E("", errs.IO, "cannot apply fsGroup to volume "+ref.Name, err)
+		}
 	}
 	if block {
 		err = os.WriteFile(target, nil, 0o600)

@@ -129,7 +129,7 @@ func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {
 			return nil, err
 		}
 	}
-	if v, err = s.Catalog.Delete(ctx, v.Ref, false); err != nil {
+	if v, err = s.Catalog.DeleteUnused(ctx, v); err != nil {
 		return nil, err
 	}
 	return s.render(v), nil

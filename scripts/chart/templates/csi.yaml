@@ -6,7 +6,8 @@ metadata:
   name: csi.agentdrive
 spec:
   attachRequired: true # detaching is what fences a node
-  fsGroupPolicy: File
+  # The driver applies fsGroup itself; this keeps the kubelet off drives on nodes with an older one.
+  fsGroupPolicy: ReadWriteOnceWithFSType
   volumeLifecycleModes: [Persistent]
 {{- range list "drive" "volume" }}
 ---

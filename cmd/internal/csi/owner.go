@@ -1,0 +1,135 @@
+package csi
+
+import (
+	"context"
+	"encoding/json"
+	"math/rand/v2"
+	"regexp"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// Kubernetes also calls DeleteVolume for PersistentVolumes that were written by hand,
+// so the driver must know what it has created. A volume says so in Meta.CreatedBy.
+// A drive has a receipt.
+
+const receiptPrefix = "csi-drive/all/"
+
+// receipt is the record of a drive that CreateVolume made. It is stored before the drive.
+type receipt struct {
+	Drive meta.DriveID `json:"drive"` // never reused, unlike the name; 0 until the drive exists
+
+	revision uint64 // 0 if there is no record
+}
+
+// generatedName matches the names that csi-provisioner and newTarget generate.
+var generatedName = regexp.MustCompile(`^(pvc-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|csi-[0-9a-f]{32})$`)
+
+func (d *driver) loadReceipt(ctx context.Context, name string) (receipt, error) {
+	var reply meta.RecordsReply
+	key := receiptPrefix + name
+	err := d.Meta.Leader(ctx, 0, meta.CallRecords, &meta.RecordsCall{Prefix: key, Limit: 1}, &reply)
+	if err != nil || len(reply.Records) == 0 || reply.Records[0].Key != key {
+		return receipt{}, err
+	}
+	r := receipt{revision: reply.Records[0].Revision}
+	if err := json.Unmarshal(reply.Records[0].Value, &r); err != nil {
+		return r, errs.E("", errs.Corrupt, "record "+key, err)
+	}
+	return r, nil
+}
+
+// saveReceipt makes r name a drive, unless its record has changed since it was read.
+func (d *driver) saveReceipt(ctx context.Context, name string, r *receipt, drive meta.DriveID) error {
+	r.Drive = drive
+	value, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	var reply meta.RecordRevision
+	call := &meta.PutRecordCall{Key: receiptPrefix + name, Value: value, Expect: r.revision, Nonce: rand.Uint64() | 1}
+	err = d.Meta.Leader(ctx, 0, meta.CallPutRecord, call, &reply)
+	r.revision = reply.Revision
+	return err
+}
+
+// provisionDrive returns the drive of that name, which it creates if there is none,
+// and whether this or an earlier call has created it.
+func (d *driver) provisionDrive(ctx context.Context, name string) (info meta.DriveInfo, ours bool, err error) {
+	r, err := d.loadReceipt(ctx, name)
+	if err != nil {
+		return info, false, err
+	}
+	info, err = d.findDrive(ctx, name)
+	interrupted := r.revision != 0 && r.Drive == 0
+	switch {
+	case errs.Is(err, errs.NotExist):
+		err = d.saveReceipt(ctx, name, &r, 0)
+	case err == nil && !interrupted && r.Drive != info.ID:
+		return info, r.revision == 0 && generatedName.MatchString(name), nil
+	}
+	if err == nil {
+		err = d.Meta.Leader(ctx, 0, meta.CallCreate, &meta.DriveCall{Name: name, IfNotExists: true}, &info)
+	}
+	if err == nil && r.Drive == 0 {
+		err = d.saveReceipt(ctx, name, &r, info.ID)
+	}
+	return info, err == nil, err
+}
+
+// provisioned reports whether CreateVolume made a drive. Drivers before receipts left
+// two marks: a generated name, and the claim's size as the quota.
+func (d *driver) provisioned(ctx context.Context, info meta.DriveInfo, r receipt) (bool, error) {
+	if r.revision != 0 || !generatedName.MatchString(info.Name) {
+		return r.Drive == info.ID, nil
+	}
+	quota, err := d.quota(ctx, info)
+	return quota != 0, err
+}
+
+// checkProvisioned returns errs.Refused unless t is a handle that CreateVolume returned
+// for the drive that now has its name, and errs.NotExist if there is no such drive.
+func (d *driver) checkProvisioned(ctx context.Context, t target, r receipt) error {
+	info, err := d.findDrive(ctx, t.drive)
+	if err != nil {
+		return err
+	}
+	ours, err := d.provisioned(ctx, info, r)
+	if err == nil && (!ours || t.alias) {
+		return errNotOurs("drive", t.drive)
+	}
+	return err
+}
+
+func (d *driver) deleteDrive(ctx context.Context, t target) error {
+	r, err := d.loadReceipt(ctx, t.drive)
+	if err == nil {
+		err = d.checkProvisioned(ctx, t, r)
+	}
+	if err == nil { // refused while the drive is mounted
+		err = d.Meta.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: t.drive}, &meta.Empty{})
+	}
+	if err = ignoreNotExist(err); err != nil || r.revision == 0 || t.alias {
+		return err
+	}
+	call := &meta.DeleteRecordCall{Key: receiptPrefix + t.drive, Expect: r.revision}
+	return d.Meta.Leader(ctx, 0, meta.CallDeleteRecord, call, &meta.Empty{})
+}
+
+func (d *driver) deleteVolume(ctx context.Context, t target) error {
+	v, err := d.Volumes.Catalog.Get(ctx, t.volume)
+	if err != nil {
+		return err
+	}
+	if v.Meta.CreatedBy != Name {
+		return errNotOurs("volume", v.Name)
+	}
+	_, err = d.Volumes.Catalog.DeleteUnused(ctx, v)
+	return err
+}
+
+func errNotOurs(kind, name string) error {
+	return errs.E("", errs.Refused, kind+" "+name+" was not created for this PersistentVolume, so it is kept", nil).
+		WithHint("set the persistentVolumeReclaimPolicy to Retain; to delete the data, run `agentdrive " + kind + " delete`")
+}
