@@ -171,6 +171,11 @@ func csiFencing(t *testing.T, a, b *csiNode) {
 		}()
 	}
 	ok(stage(a))
+	must(t, "/", "umount", a.data+"-staged")
+	wantCode(t, codes.FailedPrecondition)(a.NodePublishVolume(ctx, &csi.NodePublishVolumeRequest{
+		VolumeId: id, StagingTargetPath: a.data + "-staged", TargetPath: a.data + "-pod", VolumeCapability: one,
+	}))
+	ok(stage(a))
 	ok(nil, save(a))
 	wantCode(t, codes.FailedPrecondition)(stage(b))
 	ok(b.ControllerUnpublishVolume(ctx, &csi.ControllerUnpublishVolumeRequest{VolumeId: id, NodeId: "node:a"}))

@@ -99,7 +99,7 @@ func TestVolumes(t *testing.T) {
 		run  func(*testing.T, *testVolume)
 	}{
 		{"lifecycle", volumeLifecycle}, {"space", volumeSpace}, {"crash", volumeCrash}, {"steal", volumeSteal},
-		{"crash-in-mkfs", volumeCrashInMkfs},
+		{"crash-in-mkfs", volumeCrashInMkfs}, {"unmounted", volumeUnmounted}, {"held", volumeHeld},
 		{"raw", volumeRaw}, {"nbd", volumeNBD}, {"down", volumeDown},
 	} {
 		t.Run(tt.name, func(t *testing.T) { tt.run(t, newVolume(t, c, tt.name, "64MiB")) })

@@ -36,7 +36,7 @@ type frontend interface {
 	grow(ctx context.Context) error
 	// stop writes the user's cached data to the disk and disconnects the user.
 	// After errs.Busy it continues to work.
-	stop() error
+	stop(stopOptions) error
 }
 
 // daemon serves one attachment.
@@ -169,7 +169,8 @@ func (d *daemon) wait(ctx context.Context) error {
 	select {
 	case <-d.detached:
 	case <-ctx.Done():
-		for err := d.detach(); err != nil; err = d.detach() {
+		o := stopOptions{IgnoreCopies: true}
+		for err := d.detach(o); err != nil; err = d.detach(o) {
 			d.log.Warn("cannot detach yet; will retry", "err", err)
 			time.Sleep(retryPause)
 		}
@@ -187,7 +188,13 @@ func (d *daemon) handle(_ context.Context, op string, args json.RawMessage) (any
 	case opRestart:
 		return nil, d.restart(args)
 	case opDetach:
-		if err := d.detach(); err != nil || d.closeErr == nil {
+		o := stopOptions{IgnoreCopies: true} // as earlier programs expect, which send none
+		if len(args) > 0 {
+			if err := json.Unmarshal(args, &o); err != nil {
+				return nil, errs.E("detach", errs.Invalid, "", err)
+			}
+		}
+		if err := d.detach(o); err != nil || d.closeErr == nil {
 			return "", err
 		}
 		return d.closeErr.Error(), nil
@@ -196,13 +203,13 @@ func (d *daemon) handle(_ context.Context, op string, args json.RawMessage) (any
 }
 
 // detach has no deadline: this process has the only copy of unflushed writes.
-func (d *daemon) detach() error {
+func (d *daemon) detach(o stopOptions) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.frontend == nil {
 		return nil
 	}
-	if err := d.frontend.stop(); err != nil && d.disk.Err() == nil {
+	if err := d.frontend.stop(o); err != nil && d.disk.Err() == nil {
 		// The caller may kill us next.
 		return errors.Join(err, d.disk.Flush(context.Background()))
 	}

@@ -61,7 +61,7 @@ func startExport(ctx context.Context, disk *volumes.Disk, r Request, log *slog.L
 // grow has nothing to do: NBD clients learn the size when they connect.
 func (e *export) grow(context.Context) error { return nil }
 
-func (e *export) stop() error {
+func (e *export) stop(stopOptions) error {
 	e.cancel()
 	<-e.done
 	return nil

@@ -3,10 +3,8 @@ package attach
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 
 	"golang.org/x/sys/unix"
 
@@ -135,47 +133,4 @@ func (e *ext4) fillDevice(ctx context.Context) error {
 		}
 	}
 	return e.disk.CommitFilesystem(ctx)
-}
-
-// active reports whether the filesystem is mounted in any mount namespace.
-func (e *ext4) active() bool {
-	_, err := os.Stat("/proc/fs/ext4/" + filepath.Base(e.device))
-	return err == nil
-}
-
-func (e *ext4) stop() error {
-	if err := e.unmount(); err != nil {
-		return err
-	}
-	if !e.attached() || !persists(e.active) {
-		return e.loop.stop()
-	}
-	// Another mount namespace has a copy of the mount. Making the filesystem
-	// read-only leaves it clean, and fails if a file is open for writing there.
-	if err := e.mount(); err != nil {
-		return err
-	}
-	if _, err := run("mount", "-o", "remount,ro", e.dir); err != nil {
-		return e.syncBusy(err)
-	}
-	return e.unmount()
-}
-
-func (e *ext4) unmount() error {
-	if !mountedAt(e.device, e.dir) {
-		return nil
-	}
-	if _, err := run("umount", e.dir); err != nil {
-		return e.syncBusy(err)
-	}
-	return nil
-}
-
-// syncBusy writes back a filesystem that stays mounted, and returns errs.Busy.
-func (e *ext4) syncBusy(cause error) error {
-	if _, err := run("sync", "--file-system", e.dir); err != nil {
-		return err
-	}
-	return errs.E("", errs.Busy, fmt.Sprintf("%s is in use by %v", e.dir, procfs.Users(e.dir)), cause).
-		WithHint("stop the programs that use it, or use --force")
 }

@@ -130,10 +130,12 @@ func (h *Host) List() ([]Attachment, error) {
 }
 
 // Attach starts a daemon and returns when the volume is usable. Repeating a request
-// returns the existing attachment if that still works.
+// returns the existing attachment if that still works, and mounts it again if needed.
 func (h *Host) Attach(ctx context.Context, r Request) (Attachment, error) {
 	if a, err := h.Get(r.Ref); err == nil && a.Pid != 0 && a.Request == r && !r.Steal {
-		return a, h.Check(ctx, r.Ref)
+		if attached, err := h.reattach(ctx, a); attached || err != nil {
+			return a, err
+		}
 	}
 	arg, err := json.Marshal(r)
 	if err != nil {
@@ -149,13 +151,13 @@ func (h *Host) Attach(ctx context.Context, r Request) (Attachment, error) {
 
 // Check returns nil if the volume's daemon is serving and its disk has not failed.
 func (h *Host) Check(ctx context.Context, ref volumes.Ref) error {
-	return h.call(ctx, ref, opCheck, nil)
+	return h.call(ctx, ref, opCheck, nil, nil)
 }
 
 // call waits for the next daemon if the holder is replacing one.
-func (h *Host) call(ctx context.Context, ref volumes.Ref, op string, result *string) error {
+func (h *Host) call(ctx context.Context, ref volumes.Ref, op string, args *stopOptions, result *string) error {
 	for deadline := time.Now().Add(forceTimeout); ; time.Sleep(10 * time.Millisecond) {
-		err := ctl.Call(ctx, h.file(ref, ".sock"), op, nil, &result)
+		err := ctl.Call(ctx, h.file(ref, ".sock"), op, args, &result)
 		if !errs.Is(err, errs.Unavailable) || time.Now().After(deadline) {
 			return err
 		}
@@ -202,7 +204,9 @@ func (h *Host) Detach(ctx context.Context, ref volumes.Ref, mode DetachMode) (un
 	if unclean = "its daemon had died"; a.Pid != 0 {
 		call, cancel := step()
 		defer cancel()
-		if err := h.call(call, ref, opDetach, &unclean); err != nil {
+		// A container that has copied a node's mounts must not keep a workload's volume there.
+		o := &stopOptions{IgnoreCopies: mode != Clean || a.Tenant != ""}
+		if err := h.call(call, ref, opDetach, o, &unclean); err != nil {
 			if mode == Clean || mode == EvenIfBusy && !errs.Is(err, errs.Busy) {
 				return "", err
 			}

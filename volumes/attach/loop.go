@@ -94,7 +94,7 @@ func (l *loop) grow(context.Context) error {
 	return err
 }
 
-func (l *loop) stop() error {
+func (l *loop) stop(stopOptions) error {
 	if !l.attached() {
 		return nil
 	}

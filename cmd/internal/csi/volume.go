@@ -68,6 +68,8 @@ func (d *driver) publishVolume(ref volumes.Ref, target string, gid int, req *spe
 	switch {
 	case req.StagingTargetPath == "" || a.Pid == 0 || a.Tenant != nodePrefix+d.Node || block != (a.Dir == ""):
 		return errs.E("", errs.Busy, "volume "+ref.Name+" is not staged for this use, or its daemon has died", nil)
+	case !d.Volumes.Present(a): // the pod would write to the node's disk
+		return errs.E("", errs.Busy, "volume "+ref.Name+" was unmounted on the node; it must be staged again", nil)
 	case block && ro && !a.ReadOnly: // a read-only bind mount does not protect a device
 		return invalid("a block volume cannot be published read-only while it is staged for writing")
 	}

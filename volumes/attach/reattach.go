@@ -1,0 +1,45 @@
+package attach
+
+import (
+	"context"
+	"slices"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/procfs"
+)
+
+// Present reports whether the kernel has what the attachment says: its loop device
+// and, in the caller's mount namespace, its mount.
+func (h *Host) Present(a Attachment) bool {
+	if a.Socket != "" {
+		return true
+	}
+	return backingFile(a.Device) == h.file(a.Ref, ".img") && (a.Dir == "" || mountedAt(a.Device, a.Dir))
+}
+
+// reattach repeats the request of a running daemon. Someone may have unmounted the
+// filesystem or removed the device since. It returns false after detaching a volume
+// that nothing uses any more.
+func (h *Host) reattach(ctx context.Context, a Attachment) (attached bool, err error) {
+	if err := h.Check(ctx, a.Ref); err != nil {
+		return true, err
+	}
+	if a, err = h.Get(a.Ref); err != nil || h.Present(a) { // the daemon may have been starting
+		return true, err
+	}
+	if a.Dir == "" || backingFile(a.Device) != h.file(a.Ref, ".img") || !filesystemActive(a.Device) {
+		_, err := h.Detach(ctx, a.Ref, Clean)
+		return false, err
+	}
+	mounts := procfs.MountsFrom(a.Device)
+	if slices.ContainsFunc(mounts, func(s procfs.Sighting) bool { return s.Dir == a.Dir }) {
+		return true, errs.E("", errs.Busy, "volume "+a.Name+" is attached, but not visible at "+a.Dir, errHeld(a.Device, mounts)).
+			WithHint("unmount what covers it, or what another mount namespace has of it")
+	}
+	// A bind mount or an open file has kept the filesystem alive.
+	if err := prepareMountPoint(a.Dir); err != nil {
+		return true, err
+	}
+	e := &ext4{loop: &loop{device: a.Device}, dir: a.Dir, readOnly: a.ReadOnly}
+	return true, e.mount()
+}
