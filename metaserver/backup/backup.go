@@ -11,6 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -30,10 +31,15 @@ type Result struct {
 	Manifest
 	CopiedBlocks uint64 `json:"copied_blocks"`
 	CopiedBytes  uint64 `json:"copied_bytes"`
+	// Archived counts blocks that were copied again because the bucket had archived them.
+	Archived uint64 `json:"archived_blocks,omitempty"`
+	// Expires is when a lifecycle rule of the bucket deletes the first of its objects.
+	Expires time.Time `json:"expires,omitzero"`
 }
 
 // Backup adds a backup of the cluster, and copies only the blocks that the
-// repository lacks. With verify it reads the others too, and replaces damaged ones.
+// repository lacks, has archived or will soon expire. With verify it reads the others
+// too, and replaces damaged ones.
 func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *Result, err error) {
 	cluster, err := snapshot.Connect(ctx, cfg)
 	if err != nil {
@@ -56,10 +62,11 @@ func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *R
 	}
 	b := &blockCopier{repository: r, cluster: cluster, reader: reader, verify: verify}
 	for group := range snap.Groups {
-		sum, err := r.putFile(ctx, metadataName(m.ID, int(group)), snap.Path(group))
+		sum, object, err := r.putFile(ctx, metadataName(m.ID, int(group)), snap.Path(group))
 		if err != nil {
 			return nil, writeError(err)
 		}
+		b.noteExpiry(object)
 		m.Metadata = append(m.Metadata, sum)
 		err = snap.View(ctx, group, func(v kv.View) error {
 			version, err := state.ClusterVersion(v)
@@ -78,10 +85,12 @@ func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *R
 		}
 	}
 	data, err := json.MarshalIndent(m, "", "  ")
-	if err == nil {
-		err = writeError(r.putSealed(ctx, manifestName(m.ID), data))
+	if err != nil {
+		return nil, err
 	}
-	return &Result{m, b.blocks.Load(), b.bytes.Load()}, err
+	object, err := r.putSealed(ctx, manifestName(m.ID), data)
+	b.noteExpiry(object)
+	return &Result{m, b.blocks.Load(), b.bytes.Load(), b.archived.Load(), b.expires}, writeError(err)
 }
 
 func writeError(err error) error {
@@ -92,18 +101,19 @@ func writeError(err error) error {
 }
 
 // putFile uploads a file and returns its SHA-256.
-func (r *Repository) putFile(ctx context.Context, name, path string) (string, error) {
+func (r *Repository) putFile(ctx context.Context, name, path string) (sum string, _ objectInfo, _ error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return "", err
+		return "", objectInfo{}, err
 	}
 	defer f.Close()
 	h := sha256.New()
 	size, err := io.Copy(h, f)
 	if err != nil {
-		return "", err
+		return "", objectInfo{}, err
 	}
-	return hex.EncodeToString(h.Sum(nil)), r.store.put(ctx, name, io.NewSectionReader(f, 0, size), size)
+	object, err := r.store.put(ctx, name, io.NewSectionReader(f, 0, size), size)
+	return hex.EncodeToString(h.Sum(nil)), object, err
 }
 
 // eachLiveBlock visits a group's blocks concurrently and counts them in total.
@@ -124,35 +134,75 @@ func (r *Repository) eachLiveBlock(ctx context.Context, v kv.View, total *Manife
 
 // blockCopier copies blocks from a cluster to a repository.
 type blockCopier struct {
-	repository    *Repository
-	cluster       *snapshot.Cluster
-	reader        *blockio.Reader
-	verify        bool
-	group         uint32 // of the blocks being copied
-	blocks, bytes atomic.Uint64
+	repository              *Repository
+	cluster                 *snapshot.Cluster
+	reader                  *blockio.Reader
+	verify                  bool
+	group                   uint32 // of the blocks being copied
+	blocks, bytes, archived atomic.Uint64
+
+	mu      sync.Mutex
+	expires time.Time // the earliest among the backup's objects
+}
+
+func (b *blockCopier) noteExpiry(o objectInfo) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !o.expires.IsZero() && (b.expires.IsZero() || o.expires.Before(b.expires)) {
+		b.expires = o.expires
+	}
+}
+
+// reuse reports whether the repository has a copy of a block that the backup can rely on.
+func (b *blockCopier) reuse(ctx context.Context, id chunk.BlockID, rec tree.BlockRec) (bool, error) {
+	object, err := b.repository.store.stat(ctx, blockName(id))
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return false, nil
+	case err != nil:
+		return false, writeError(err)
+	case object.archived:
+		b.archived.Add(1)
+		return false, nil
+	case object.size != int64(rec.Len)+sealSize || object.expiresSoon(time.Now()):
+		return false, nil
+	}
+	if b.verify {
+		_, err = b.repository.getSealed(ctx, blockName(id))
+		if unreadable(err) {
+			return false, nil
+		}
+	}
+	b.noteExpiry(object)
+	return err == nil, err
 }
 
 func (b *blockCopier) copy(ctx context.Context, id chunk.BlockID, rec tree.BlockRec) error {
-	size, err := b.repository.store.size(ctx, blockName(id))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return writeError(err)
-	}
-	if size == int64(rec.Len)+sealSize {
-		if !b.verify {
-			return nil
-		}
-		if _, err := b.repository.getSealed(ctx, blockName(id)); !errs.Is(err, errs.Corrupt) {
-			return err
-		}
+	if reused, err := b.reuse(ctx, id, rec); reused || err != nil {
+		return err
 	}
 	data := make([]byte, rec.Len, rec.Len+sealSize)
 	if err := b.read(ctx, id, rec, data); err != nil {
-		return errs.E("", errs.Other, fmt.Sprintf("cannot read block %v from the cluster", id), err).
-			WithHint("see `agentdrive status`; if the block is lost, delete or rewrite the files that `agentdrive fsck` names")
+		return errs.E("", errs.Other, fmt.Sprintf("cannot read block %v from the cluster", id), err).WithHint(readHint(err))
 	}
 	b.blocks.Add(1)
 	b.bytes.Add(uint64(rec.Len))
-	return writeError(b.repository.putSealed(ctx, blockName(id), data))
+	object, err := b.repository.putSealed(ctx, blockName(id), data)
+	b.noteExpiry(object)
+	return writeError(err)
+}
+
+// readHint advises giving up files only where the cluster has shown a block to be bad.
+func readHint(err error) string {
+	const giveUp = "delete or rewrite the files that `agentdrive fsck` names"
+	switch errs.KindOf(err) {
+	case errs.Corrupt:
+		return "the block has no intact copy: " + giveUp
+	case errs.NotExist:
+		return "run the backup again: the blocks of deleted files are freed if it pauses for over a minute. " +
+			"If it stops at the same block again, " + giveUp
+	}
+	return "no data is known to be lost: check the chunk servers and the S3 tier with `agentdrive status`, and run the backup again"
 }
 
 // read waits for servers that are down, and asks all servers if the block has
@@ -167,31 +217,6 @@ func (b *blockCopier) read(ctx context.Context, id chunk.BlockID, rec tree.Block
 		if !errs.Is(err, errs.Unavailable) || snapshot.Sleep(ctx, time.Second) != nil {
 			break
 		}
-	}
-	return err
-}
-
-// Verify reads a whole backup and checks every checksum.
-func (r *Repository) Verify(ctx context.Context, m *Manifest) error {
-	files, err := snapshot.NewFiles()
-	if err != nil {
-		return err
-	}
-	defer files.Close()
-	if err := r.fetchMetadata(ctx, m, files); err != nil {
-		return err
-	}
-	var total Manifest
-	for group := 1; group < len(m.Metadata) && err == nil; group++ {
-		err = files.View(ctx, uint32(group), func(v kv.View) error {
-			return r.eachLiveBlock(ctx, v, &total, func(ctx context.Context, id chunk.BlockID, _ tree.BlockRec) error {
-				_, err := r.getSealed(ctx, blockName(id))
-				return err
-			})
-		})
-	}
-	if errs.Is(err, errs.Corrupt) {
-		return errs.E("", errs.Other, "", err).WithHint("`agentdrive backup --verify` replaces damaged blocks that the cluster still has")
 	}
 	return err
 }

@@ -4,6 +4,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -85,7 +86,7 @@ func seal(name string, data []byte) []byte {
 	return fmt.Appendf(nil, "\n%x\n", h.Sum(nil))
 }
 
-func (r *Repository) putSealed(ctx context.Context, name string, data []byte) error {
+func (r *Repository) putSealed(ctx context.Context, name string, data []byte) (objectInfo, error) {
 	data = append(data, seal(name, data)...)
 	return r.store.put(ctx, name, bytes.NewReader(data), int64(len(data)))
 }
@@ -135,9 +136,9 @@ func (r *Repository) List(ctx context.Context) ([]Entry, error) {
 	var entries []Entry
 	for _, id := range ids {
 		e := Entry{ID: id, State: "complete"}
-		if _, err := r.store.size(ctx, manifestName(id)); errors.Is(err, fs.ErrNotExist) {
+		if _, err := r.store.stat(ctx, manifestName(id)); errors.Is(err, fs.ErrNotExist) {
 			e.State, e.err = "incomplete", errs.E("", errs.Corrupt, "backup "+id+" was interrupted or is still running", nil)
-		} else if e.Manifest, e.err = r.readManifest(ctx, id); errs.Is(e.err, errs.Corrupt) || errs.Is(e.err, errs.Version) {
+		} else if e.Manifest, e.err = r.readManifest(ctx, id); unreadable(e.err) || errs.Is(e.err, errs.Version) {
 			e.State = "unreadable"
 		} else if e.err != nil {
 			return nil, e.err
@@ -175,7 +176,7 @@ func (r *Repository) Find(ctx context.Context, id string) (*Manifest, error) {
 			continue
 		}
 		if e.err != nil {
-			return nil, errs.E("", errs.Other, "", e.err).WithHint(hint)
+			return nil, errs.E("", errs.Other, "", e.err).WithHint(cmp.Or(errs.HintOf(e.err), hint))
 		}
 		if id == "" && slices.ContainsFunc(entries, func(o Entry) bool { return o.Manifest != nil && o.Manifest.Cluster != e.Manifest.Cluster }) {
 			return nil, errs.E("", errs.Usage, r.location+" holds backups of several clusters", nil).WithHint(hint)

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 
 	"agentdrive/internal/errs"
 )
@@ -16,12 +17,28 @@ import (
 // objectStore holds objects under slash-separated names. A missing object is fs.ErrNotExist.
 type objectStore interface {
 	// put stores an object durably, and either whole or not at all.
-	put(ctx context.Context, name string, r io.Reader, size int64) error
+	put(ctx context.Context, name string, r io.Reader, size int64) (objectInfo, error)
 	get(ctx context.Context, name string) (io.ReadCloser, error)
-	size(ctx context.Context, name string) (int64, error)
+	stat(ctx context.Context, name string) (objectInfo, error)
 	// list returns the sorted names of the directories in dir.
 	list(ctx context.Context, dir string) ([]string, error)
 }
+
+// objectInfo describes an object, and what the lifecycle rules of a bucket do to it.
+type objectInfo struct {
+	size     int64
+	archived bool
+	written  time.Time
+	expires  time.Time // zero: never
+}
+
+// expiresSoon reports whether more than half of the object's life is over. Replacing
+// such objects lets each backup last that long, without copying everything every time.
+func (o objectInfo) expiresSoon(now time.Time) bool {
+	return !o.expires.IsZero() && o.expires.Sub(now) < now.Sub(o.written)
+}
+
+var errArchived = errors.New("the object has been archived")
 
 func openStore(ctx context.Context, location string) (objectStore, error) {
 	scheme, rest, isURL := strings.Cut(location, "://")
@@ -61,7 +78,11 @@ func makeDir(dir string) error {
 	return syncDir(filepath.Dir(dir))
 }
 
-func (d dirStore) put(_ context.Context, name string, r io.Reader, _ int64) error {
+func (d dirStore) put(_ context.Context, name string, r io.Reader, size int64) (objectInfo, error) {
+	return objectInfo{size: size}, d.write(name, r)
+}
+
+func (d dirStore) write(name string, r io.Reader) error {
 	dir := filepath.Dir(d.path(name))
 	if err := makeDir(dir); err != nil {
 		return err
@@ -85,12 +106,12 @@ func (d dirStore) get(_ context.Context, name string) (io.ReadCloser, error) {
 	return os.Open(d.path(name))
 }
 
-func (d dirStore) size(_ context.Context, name string) (int64, error) {
+func (d dirStore) stat(_ context.Context, name string) (objectInfo, error) {
 	info, err := os.Stat(d.path(name))
 	if err != nil {
-		return 0, err
+		return objectInfo{}, err
 	}
-	return info.Size(), nil
+	return objectInfo{size: info.Size()}, nil
 }
 
 func (d dirStore) list(_ context.Context, dir string) (names []string, err error) {

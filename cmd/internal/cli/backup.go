@@ -91,6 +91,13 @@ func runBackup(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return a.explain(in, err)
 	}
+	if r.Archived > 0 {
+		a.note("agentdrive: warning: the bucket had archived %d blocks, which were copied again; "+
+			"remove the lifecycle rule, or backups become unreadable until they are restored from the archive", r.Archived)
+	}
+	if !r.Expires.IsZero() {
+		a.note("agentdrive: warning: a lifecycle rule of the bucket deletes this backup from %s on", r.Expires.UTC().Format(time.RFC3339))
+	}
 	return a.result(r, "backup %s is complete: %s in blocks, %s copied", r.ID, humanize.IBytes(r.Bytes), humanize.IBytes(r.CopiedBytes))
 }
 

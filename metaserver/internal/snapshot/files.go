@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
+	"syscall"
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
@@ -14,13 +16,57 @@ import (
 	"agentdrive/replication/store"
 )
 
-// Files is a temporary directory with a snapshot stream for each group.
-type Files struct{ Dir string }
+const (
+	dirPrefix = "agentdrive-snapshot-"
+	lockName  = "lock"
+)
 
-// NewFiles creates the directory.
+// Files is a temporary directory with a snapshot stream for each group.
+type Files struct {
+	Dir  string
+	lock *os.File // held until Close, or until the process ends
+}
+
+// NewFiles creates the directory, and removes those that killed processes left.
 func NewFiles() (Files, error) {
-	dir, err := os.MkdirTemp("", "agentdrive-snapshot-")
-	return Files{dir}, TempError(err)
+	removeAbandoned()
+	dir, err := os.MkdirTemp("", dirPrefix)
+	if err != nil {
+		return Files{}, TempError(err)
+	}
+	lock, err := os.CreateTemp(dir, "")
+	if err != nil {
+		return Files{}, TempError(errors.Join(err, os.Remove(dir)))
+	}
+	// The file gets its name only once it is locked. Without one, the directory stays.
+	if syscall.Flock(int(lock.Fd()), syscall.LOCK_EX) == nil {
+		_ = os.Rename(lock.Name(), filepath.Join(dir, lockName))
+	}
+	return Files{dir, lock}, nil
+}
+
+// removeAbandoned removes this user's directories whose lock nobody holds. Those
+// without a lock file stay, since an older release may be using them.
+func removeAbandoned() {
+	entries, _ := os.ReadDir(os.TempDir()) // creating the directory reports the error
+	for _, e := range entries {
+		if !e.IsDir() || !strings.HasPrefix(e.Name(), dirPrefix) {
+			continue
+		}
+		info, err := e.Info()
+		if err != nil || info.Sys().(*syscall.Stat_t).Uid != uint32(os.Geteuid()) {
+			continue
+		}
+		dir := filepath.Join(os.TempDir(), e.Name())
+		lock, err := os.OpenFile(filepath.Join(dir, lockName), os.O_RDWR, 0)
+		if err != nil {
+			continue
+		}
+		if syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) == nil {
+			_ = os.RemoveAll(dir) // it only wastes space
+		}
+		lock.Close()
+	}
 }
 
 // TempError explains a failure to write temporary files. It returns nil for nil.
@@ -35,7 +81,7 @@ func TempError(err error) error {
 func (f Files) Path(group uint32) string { return filepath.Join(f.Dir, fmt.Sprint("group-", group)) }
 
 // Close removes the directory.
-func (f Files) Close() error { return os.RemoveAll(f.Dir) }
+func (f Files) Close() error { return errors.Join(os.RemoveAll(f.Dir), f.lock.Close()) }
 
 // Load verifies a group's stream, loads it into a temporary store on disk and
 // passes that to use.
