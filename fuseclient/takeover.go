@@ -30,6 +30,16 @@ type savedClient struct {
 	Generation uint64
 }
 
+// HeldToken returns the token of the session that a previous daemon has left in a
+// Config.Holder, or "".
+func HeldToken(held *holder.Scope) (string, error) {
+	previous, err := holder.Load[savedClient](held, heldClient)
+	if previous == nil {
+		return "", err
+	}
+	return previous.Token, err
+}
+
 // takeover is the state of a client that continues a previous daemon's session.
 type takeover struct {
 	contents *journal.Contents // until TakeOver

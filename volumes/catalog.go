@@ -12,6 +12,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
+	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 )
@@ -27,27 +28,45 @@ type Config struct {
 	Network rpc.Network
 	Key     *trust.Key
 	Log     *slog.Logger // default slog.Default()
+	// Token, from Catalog.Delegate, can take the place of Key. The catalog can then
+	// only Get, Await, Open and Release the volume that the token holds.
+	Token string
 }
 
 // Catalog manages the volumes of a cluster. It needs no control plane. Calls wait
 // for the servers until their context ends. Safe for concurrent use.
 type Catalog struct {
-	cfg  Config
-	meta *metaclient.Client
+	cfg    Config
+	meta   *metaclient.Client
+	holder meta.TokenID // of cfg.Token
 }
 
 // NewCatalog returns a catalog that connects on first use.
 func NewCatalog(cfg Config) (*Catalog, error) {
-	if cfg.Key == nil {
-		return nil, errs.E("", errs.Refused, "volumes need the cluster key", nil).WithHint("name the key file with --key")
+	c := &Catalog{cfg: cfg}
+	client := metaclient.Config{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key}
+	var err error
+	switch {
+	case cfg.Key != nil:
+	case cfg.Token != "":
+		var claims capability.Claims
+		claims, client.Server, err = capability.Parse(cfg.Token)
+		c.holder = claims.ID
+	default:
+		err = errs.E("", errs.Refused, "volumes need the cluster key", nil).WithHint("name the key file with --key")
 	}
-	mc, err := metaclient.New(metaclient.Config{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key})
 	if err != nil {
 		return nil, err
 	}
-	mc.WatchMap(nil)
-	return &Catalog{cfg: cfg, meta: mc}, nil
+	if c.meta, err = metaclient.New(client); err != nil {
+		return nil, err
+	}
+	c.meta.WatchMap(nil)
+	return c, nil
 }
+
+// Holder returns the ID of Config.Token, and false if the catalog has the key.
+func (c *Catalog) Holder() (meta.TokenID, bool) { return c.holder, c.delegated() }
 
 // Close closes the connections. Close all disks first.
 func (c *Catalog) Close() error { return c.meta.Close() }

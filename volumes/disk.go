@@ -9,6 +9,7 @@ import (
 	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/holder"
+	"agentdrive/metaserver/meta"
 )
 
 // Device is a block device with a volatile write cache. Safe for concurrent use.
@@ -33,6 +34,9 @@ type Disk struct {
 	file    *fuseclient.File
 	size    atomic.Uint64
 	keeper  *holder.Scope
+
+	ioError        atomic.Pointer[error]  // the first
+	recordedHealth atomic.Pointer[string] // the Holder.Health of the record; nil if unknown
 }
 
 var _ Device = (*Disk)(nil)
@@ -48,26 +52,35 @@ func (d *Disk) Err() error {
 	if d.client.Over() {
 		return errs.E("volume", errs.IO, "", errFenced(d.opened.Ref))
 	}
-	return d.client.Lost()
+	if lost := d.client.Lost(); lost != nil {
+		return errs.E("volume", errs.IO, "writes were lost, so all I/O fails until the volume is detached and attached again", lost)
+	}
+	return nil
 }
 
 // checked runs I/O on a range. A failure that occurs meanwhile fails the I/O too.
-func (d *Disk) checked(off, length uint64, io func() error) error {
+func (d *Disk) checked(ctx context.Context, off, length uint64, io func() error) error {
 	if size := d.Size(); off > size || length > size-off {
 		return errs.E("volume", errs.Invalid, fmt.Sprintf("%d bytes at offset %d exceed the size of %d", length, off, size), nil)
 	}
 	if err := d.Err(); err != nil {
 		return err
 	}
-	if err := io(); err != nil {
-		return err
+	err := io()
+	switch failed := d.Err(); {
+	case err == nil:
+		return failed
+	case failed != nil: // the client's advice is for the user of a file
+		return errs.E("", errs.KindOf(err), "", failed)
+	case !errs.Is(err, errs.Unsupported) && ctx.Err() == nil:
+		d.ioError.CompareAndSwap(nil, new(error(errs.E("", errs.IO, "I/O error", err))))
 	}
-	return d.Err()
+	return err
 }
 
 // Read implements Device.
 func (d *Disk) Read(ctx context.Context, p []byte, off uint64) error {
-	return d.checked(off, uint64(len(p)), func() error {
+	return d.checked(ctx, off, uint64(len(p)), func() error {
 		n, err := d.file.Read(ctx, p, off)
 		clear(p[n:]) // the file ends at the last byte written
 		return err
@@ -76,17 +89,17 @@ func (d *Disk) Read(ctx context.Context, p []byte, off uint64) error {
 
 // Write implements Device.
 func (d *Disk) Write(ctx context.Context, p []byte, off uint64) error {
-	return d.checked(off, uint64(len(p)), func() error { return d.file.Write(ctx, p, off) })
+	return d.checked(ctx, off, uint64(len(p)), func() error { return d.file.Write(ctx, p, off) })
 }
 
 // Discard implements Device.
 func (d *Disk) Discard(ctx context.Context, off, length uint64) error {
-	return d.checked(off, length, func() error { return d.file.PunchHole(ctx, off, length) })
+	return d.checked(ctx, off, length, func() error { return d.file.PunchHole(ctx, off, length) })
 }
 
 // Flush implements Device.
 func (d *Disk) Flush(ctx context.Context) error {
-	return d.checked(0, 0, func() error { return d.file.Sync(ctx) })
+	return d.checked(ctx, 0, 0, func() error { return d.file.Sync(ctx) })
 }
 
 // Blank reports whether nothing was ever written to the volume.
@@ -99,7 +112,12 @@ func (d *Disk) Blank(ctx context.Context) (bool, error) {
 // errs.Stale if the disk is fenced, and errs.NotExist if the volume is deleted.
 func (d *Disk) AwaitGrowth(ctx context.Context) error {
 	token := d.opened.Status.Holder.Token
-	v, err := d.catalog.Await(ctx, d.opened.Ref, func(v *Volume) bool { return v.Spec.Size > d.Size() || !v.heldBy(token) })
+	v, err := d.catalog.Await(ctx, d.opened.Ref, func(v *Volume) bool {
+		if v.heldBy(token) { // an older program drops the health when it changes the record
+			d.recordedHealth.Store(&v.Status.Holder.Health)
+		}
+		return v.Spec.Size > d.Size() || !v.heldBy(token)
+	})
 	if err != nil {
 		return err
 	}
@@ -119,11 +137,11 @@ func (d *Disk) setSize(size uint64) error {
 // ReportResize records that the holder has acted on the disk's size, and how that
 // failed if it did.
 func (d *Disk) ReportResize(ctx context.Context, failure error) error {
-	return d.updateStatus(ctx, func(s *Status) {
-		if s.Holder.Size, s.Holder.ResizeError = d.Size(), ""; failure != nil {
-			s.Holder.ResizeError = failure.Error()
-		}
-	})
+	text := ""
+	if failure != nil {
+		text = failure.Error()
+	}
+	return d.report(ctx, meta.VolumeReport{Size: new(d.Size()), ResizeError: &text})
 }
 
 // CommitFilesystem flushes the disk, then records that an ext4 filesystem fills it.
@@ -131,18 +149,11 @@ func (d *Disk) CommitFilesystem(ctx context.Context) error {
 	if err := d.Flush(ctx); err != nil {
 		return err
 	}
-	return d.updateStatus(ctx, func(s *Status) { s.FilesystemSize = d.Size() })
+	return d.report(ctx, meta.VolumeReport{FilesystemSize: new(d.Size())})
 }
 
-func (d *Disk) updateStatus(ctx context.Context, change func(*Status)) error {
-	_, err := d.catalog.modify(ctx, d.opened.Ref, func(v *Volume) error {
-		if !v.heldBy(d.opened.Status.Holder.Token) {
-			return errFenced(v.Ref)
-		}
-		change(&v.Status)
-		return nil
-	})
-	return err
+func (d *Disk) report(ctx context.Context, r meta.VolumeReport) error {
+	return d.catalog.report(ctx, d.opened.Ref, d.opened.Status.Holder.Token, r)
 }
 
 // Close flushes the disk and releases the volume. After an error, writes since the

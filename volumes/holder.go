@@ -10,7 +10,6 @@ import (
 	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/holder"
-	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
 
@@ -61,10 +60,6 @@ func NewToken() (id meta.TokenID) {
 // Open makes the caller the volume's holder. It returns errs.Busy, naming the
 // holder, if there is one already.
 func (c *Catalog) Open(ctx context.Context, ref Ref, o OpenOptions) (*Disk, error) {
-	host, err := os.Hostname()
-	if err != nil {
-		return nil, err
-	}
 	if o.Token == (meta.TokenID{}) {
 		o.Token = NewToken()
 	}
@@ -73,7 +68,29 @@ func (c *Catalog) Open(ctx context.Context, ref Ref, o OpenOptions) (*Disk, erro
 	} else if opened != nil {
 		return c.openDisk(ctx, opened, o.Keeper) // if it was fenced meanwhile, its I/O fails
 	}
-	v, err := c.modify(ctx, ref, func(v *Volume) error {
+	v, err := c.acquire(ctx, ref, o, "")
+	if err != nil {
+		return nil, err
+	}
+	d, err := c.openDisk(ctx, v, o.Keeper)
+	if err != nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+		defer cancel()
+		return nil, errors.Join(err, c.Release(ctx, ref, v.Status.Holder.Token))
+	}
+	return d, nil
+}
+
+// acquire records a new holder.
+func (c *Catalog) acquire(ctx context.Context, ref Ref, o OpenOptions, health string) (*Volume, error) {
+	if c.delegated() {
+		return c.Get(ctx, ref) // Delegate has done it
+	}
+	host, err := os.Hostname()
+	if err != nil {
+		return nil, err
+	}
+	return c.modify(ctx, ref, func(v *Volume) error {
 		if v.heldBy(o.Token) {
 			return nil // stored by an attempt whose reply was lost
 		}
@@ -83,20 +100,10 @@ func (c *Catalog) Open(ctx context.Context, ref Ref, o OpenOptions) (*Disk, erro
 		if err := c.fence(ctx, v); err != nil {
 			return err
 		}
-		v.Status.Holder = &Holder{Name: o.Holder, Host: host, Since: time.Now().UTC(), Token: o.Token, Size: v.Spec.Size}
+		v.Status.Holder = &Holder{Name: o.Holder, Host: host, Since: time.Now().UTC(), Token: o.Token, Size: v.Spec.Size, Health: health}
 		v.Status.RawWritten = v.Status.RawWritten || o.Access == RawWrite
 		return nil
 	})
-	if err != nil {
-		return nil, err
-	}
-	d, err := c.openDisk(ctx, v, o.Keeper)
-	if err != nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
-		defer cancel()
-		return nil, errors.Join(err, c.Release(ctx, ref, o.Token))
-	}
-	return d, nil
 }
 
 func (o *OpenOptions) admit(v *Volume) error {
@@ -134,18 +141,12 @@ func (c *Catalog) drive(ctx context.Context, v *Volume) (d meta.DriveInfo, err e
 }
 
 func (c *Catalog) openDisk(ctx context.Context, v *Volume, keeper *holder.Scope) (*Disk, error) {
-	drive, err := c.drive(ctx, v)
-	if err != nil {
-		return nil, err
-	}
-	// A revocation applies to tokens issued before it. The earliest issue time
-	// makes fencing independent of clocks.
-	token, err := capability.Sign(c.cfg.Key, capability.Claims{ID: v.Status.Holder.Token, Drive: drive.ID, Group: drive.Group, Issued: 1})
+	token, err := c.holderToken(ctx, v)
 	if err != nil {
 		return nil, err
 	}
 	client, err := fuseclient.Open(ctx, fuseclient.Config{
-		Servers: c.cfg.Servers, Network: c.cfg.Network, Token: token, Drive: drive.Name, Dir: "volume:" + v.Name,
+		Servers: c.cfg.Servers, Network: c.cfg.Network, Token: token, Drive: v.driveName(), Dir: "volume:" + v.Name,
 		MaxDirty: dirtyBytes, Cache: -1, Log: c.cfg.Log, Holder: keeper,
 	})
 	if err != nil {
@@ -165,14 +166,21 @@ func (c *Catalog) openDisk(ctx context.Context, v *Volume, keeper *holder.Scope)
 // Release fences the holder that has the token and frees the volume. It does
 // nothing if the volume is gone or has another holder.
 func (c *Catalog) Release(ctx context.Context, ref Ref, token meta.TokenID) error {
-	_, err := c.modify(ctx, ref, func(v *Volume) error {
-		if !v.heldBy(token) {
-			return errFenced(ref)
-		}
-		err := c.fence(ctx, v)
-		v.Status.Holder = nil
-		return err
-	})
+	var err error
+	if !c.delegated() {
+		_, err = c.modify(ctx, ref, func(v *Volume) error {
+			if !v.heldBy(token) {
+				return errFenced(ref)
+			}
+			err := c.fence(ctx, v)
+			v.Status.Holder = nil
+			return err
+		})
+	} else if token == c.holder {
+		_, err = c.asHolder(ctx, ref, meta.HeldVolumeCall{Release: true})
+	} else {
+		err = errs.E("", errs.Refused, "releasing another holder of volume "+ref.Name+" needs the cluster key", nil)
+	}
 	if errs.Is(err, errs.NotExist) || errs.Is(err, errs.Stale) {
 		return nil
 	}

@@ -24,6 +24,9 @@ func decode(rec meta.Record) (*Volume, error) {
 
 // Get returns a volume in any phase, or errs.NotExist.
 func (c *Catalog) Get(ctx context.Context, ref Ref) (*Volume, error) {
+	if c.delegated() {
+		return c.asHolder(ctx, ref, meta.HeldVolumeCall{})
+	}
 	v, _, err := c.getAt(ctx, ref)
 	return v, err
 }
@@ -44,8 +47,12 @@ func (c *Catalog) getAt(ctx context.Context, ref Ref) (*Volume, uint64, error) {
 
 // List returns the volumes of a workspace by name.
 func (c *Catalog) List(ctx context.Context, workspace string) ([]*Volume, error) {
+	return c.list(ctx, Ref{Workspace: workspace}.key())
+}
+
+func (c *Catalog) list(ctx context.Context, prefix string) ([]*Volume, error) {
 	var all []*Volume
-	for call := (meta.RecordsCall{Prefix: Ref{Workspace: workspace}.key()}); ; {
+	for call := (meta.RecordsCall{Prefix: prefix}); ; {
 		var page meta.RecordsReply
 		if err := c.meta.Leader(ctx, 0, meta.CallRecords, &call, &page); err != nil || len(page.Records) == 0 {
 			return all, err
@@ -62,6 +69,9 @@ func (c *Catalog) List(ctx context.Context, workspace string) ([]*Volume, error)
 
 // Await returns the volume as soon as it satisfies done.
 func (c *Catalog) Await(ctx context.Context, ref Ref, done func(*Volume) bool) (*Volume, error) {
+	if c.delegated() {
+		return c.awaitAsHolder(ctx, ref, done)
+	}
 	for {
 		v, revision, err := c.getAt(ctx, ref)
 		if err != nil || done(v) {

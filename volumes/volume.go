@@ -111,6 +111,9 @@ type Holder struct {
 	// its device or filesystem is still smaller.
 	Size        uint64 `json:"size"`
 	ResizeError string `json:"resizeError,omitempty"`
+	// Health and Failure are what the holder last said of itself: see Holdings.
+	Health  string `json:"health,omitempty"`
+	Failure string `json:"failure,omitempty"`
 }
 
 // String names the holder in messages.

@@ -171,6 +171,7 @@ func csiFencing(t *testing.T, a, b *csiNode) {
 		}()
 	}
 	ok(stage(a))
+	wantKeyless(t, a.data+"/volumes/default.disk.lock")
 	must(t, "/", "umount", a.data+"-staged")
 	wantCode(t, codes.FailedPrecondition)(a.NodePublishVolume(ctx, &csi.NodePublishVolumeRequest{
 		VolumeId: id, StagingTargetPath: a.data + "-staged", TargetPath: a.data + "-pod", VolumeCapability: one,

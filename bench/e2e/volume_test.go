@@ -100,6 +100,7 @@ func TestVolumes(t *testing.T) {
 	}{
 		{"lifecycle", volumeLifecycle}, {"space", volumeSpace}, {"crash", volumeCrash}, {"steal", volumeSteal},
 		{"crash-in-mkfs", volumeCrashInMkfs}, {"unmounted", volumeUnmounted}, {"held", volumeHeld},
+		{"credential", volumeCredential}, {"health", volumeHealth},
 		{"raw", volumeRaw}, {"nbd", volumeNBD}, {"down", volumeDown},
 	} {
 		t.Run(tt.name, func(t *testing.T) { tt.run(t, newVolume(t, c, tt.name, "64MiB")) })

@@ -12,7 +12,31 @@ import (
 	"agentdrive/internal/errs"
 )
 
-const opLaunch = "launch"
+const (
+	opLaunch = "launch"
+	opLevel  = "level"
+)
+
+// Level says which command lines a program accepts. A launcher starts its own program,
+// which may be older than its caller's.
+type Level int
+
+// LevelKeylessVolumes is the first level: a volume's daemon can do without the cluster key.
+const LevelKeylessVolumes Level = 1
+
+const ownLevel = LevelKeylessVolumes
+
+// LauncherLevel returns the level of the program that Start runs for a Spec.Launcher.
+func LauncherLevel(ctx context.Context, socket string) (level Level, err error) {
+	if socket == "" {
+		return ownLevel, nil
+	}
+	err = ctl.Call(ctx, socket, opLevel, nil, &level)
+	if errs.Is(err, errs.Unsupported) {
+		return 0, nil
+	}
+	return level, err
+}
 
 // ServeLauncher starts the daemons whose Spec.Launcher is socket. They belong to
 // this process's container, and so outlive that of the caller. When ctx ends it
@@ -27,6 +51,9 @@ func ServeLauncher(ctx context.Context, socket string) error {
 		return len(groups)
 	}
 	server, err := ctl.Listen(socket, func(ctx context.Context, op string, args json.RawMessage) (any, error) {
+		if op == opLevel {
+			return ownLevel, nil
+		}
 		var s Spec
 		if err := json.Unmarshal(args, &s); err != nil || op != opLaunch {
 			return nil, errs.E("launcher", errs.Unsupported, "control operation "+op, err)

@@ -57,6 +57,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	admin[meta.CallMap] = handle(s.clusterMap)
 	admin[meta.CallLeader] = handle(s.leader)
 	admin[meta.CallFeed] = handle(s.guardedFeed)
+	admin[meta.CallHeldVolume] = handle(s.heldVolume)
 	rpc.RegisterUnary(gs, ec, meta.AdminService, admin)
 }
 

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -20,10 +21,12 @@ import (
 
 // Operations of the control socket.
 const (
-	opCheck   = "check"
+	opCheck   = "check"   // result: detaching, or nothing
 	opRestart = "restart" // see holder.RequestRestart
 	opDetach  = "detach"  // result: the "unclean" of Host.Detach
 )
+
+const detaching = "detaching"
 
 const (
 	lockWait   = time.Second // for a daemon that is exiting
@@ -45,6 +48,8 @@ type daemon struct {
 	log    *slog.Logger
 	holder *holder.Link
 
+	stopping atomic.Bool // a detach is under way, or done
+
 	mu       sync.Mutex // serializes growing and detaching; held across I/O
 	frontend frontend   // nil once detached
 	closeErr error
@@ -54,14 +59,12 @@ type daemon struct {
 // Serve attaches a volume in this process, calls ready, and returns when the volume
 // has been detached. When ctx ends it detaches as soon as the volume is not busy.
 func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready func(Attachment)) (err error) {
-	if err := r.Check(); err != nil {
+	if err := r.checkCaller(); err != nil {
 		return err
 	}
-	if r.Socket == "" && os.Geteuid() != 0 {
-		return errs.E("", errs.Permission, "attaching a volume needs root", nil).WithHint("run as root, or use `agentdrive volume serve`")
-	}
 	held := h.Holder.Scope("volume")
-	lock, err := held.Lock(func() (*lockfile.Lock, error) { return h.lock(ctx, r) })
+	_, delegated := h.Catalog.Holder()
+	lock, err := held.Lock(func() (*lockfile.Lock, error) { return h.lock(ctx, r.Ref, r.Steal && !delegated) })
 	if err != nil {
 		return err
 	}
@@ -69,13 +72,11 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	if h.Holder.Inherited() {
 		return h.takeOver(ctx, r, log)
 	}
-	if err := h.cleanUp(ctx, r.Ref); err != nil {
+	a, err := h.begin(ctx, r)
+	if err != nil {
 		return err
 	}
-	if err := r.checkTarget(); err != nil {
-		return err
-	}
-	a := Attachment{Request: r, Pid: os.Getpid(), Token: volumes.NewToken()}
+	a.Pid = os.Getpid()
 	if h.Holder != nil {
 		a.Group = syscall.Getpgrp()
 	}
@@ -105,10 +106,38 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 		return err
 	}
 	defer control.Close()
+	health := h.newHealthReporter(d, a)
+	if err := health.report(ctx); err != nil {
+		log.Warn("cannot record the volume's health; will retry", "err", err)
+	}
+	go health.run(serving)
 	go d.followSize(serving)
 	h.Holder.Ready()
 	ready(a)
 	return d.wait(ctx)
+}
+
+func (r Request) checkCaller() error {
+	if err := r.Check(); err != nil {
+		return err
+	}
+	if r.Socket == "" && os.Geteuid() != 0 {
+		return errs.E("", errs.Permission, "attaching a volume needs root", nil).WithHint("run as root, or use `agentdrive volume serve`")
+	}
+	return nil
+}
+
+// begin returns the attachment that a new daemon serves.
+func (h *Host) begin(ctx context.Context, r Request) (Attachment, error) {
+	token, delegated := h.Catalog.Holder()
+	if !delegated {
+		return h.prepare(ctx, r)
+	}
+	a, err := h.Get(r.Ref)
+	if errs.Is(err, errs.NotExist) || err == nil && (a.Token != token || a.Request != r) {
+		return a, errDetachedMeanwhile(r.Ref)
+	}
+	return a, err
 }
 
 func (h *Host) open(ctx context.Context, a Attachment) (*volumes.Disk, error) {
@@ -124,20 +153,20 @@ func (h *Host) finish(ctx context.Context, ref volumes.Ref) error {
 }
 
 // lock takes the volume's lock on this host.
-func (h *Host) lock(ctx context.Context, r Request) (*lockfile.Lock, error) {
+func (h *Host) lock(ctx context.Context, r volumes.Ref, steal bool) (*lockfile.Lock, error) {
 	if err := os.MkdirAll(h.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	if r.Steal {
-		if _, err := h.Detach(ctx, r.Ref, Force); err != nil && !errs.Is(err, errs.NotExist) {
+	if steal {
+		if _, err := h.Detach(ctx, r, Force); err != nil && !errs.Is(err, errs.NotExist) {
 			return nil, err
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, lockWait)
 	defer cancel()
-	lock, err := lockfile.Wait(ctx, h.file(r.Ref, ".lock"))
-	if a, getErr := h.Get(r.Ref); err != nil && getErr == nil {
-		return nil, errs.E("", errs.Busy, "volume "+r.Name+" is already attached to "+a.openOptions().Holder+" on this host", nil).
+	lock, err := lockfile.Wait(ctx, h.file(r, ".lock"))
+	if a, getErr := h.Get(r); err != nil && getErr == nil {
+		return nil, errs.E("", errs.Busy, "volume "+r.Name+" is already attached to "+a.Holder()+" on this host", nil).
 			WithHint("detach it first, or take it over with --steal")
 	}
 	return lock, err
@@ -154,8 +183,11 @@ func (r Request) checkTarget() error {
 	return nil
 }
 
+// Holder names the attachment as the volume's record does.
+func (a Attachment) Holder() string { return cmp.Or(a.Tenant, a.Dir, a.Socket, "a loop device") }
+
 func (a Attachment) openOptions() volumes.OpenOptions {
-	o := volumes.OpenOptions{Holder: cmp.Or(a.Tenant, a.Dir, a.Socket, "a loop device"), Steal: a.Steal, Token: a.Token}
+	o := volumes.OpenOptions{Holder: a.Holder(), Steal: a.Steal, Token: a.Token}
 	switch {
 	case a.Dir == "" && !a.ReadOnly:
 		o.Access = volumes.RawWrite
@@ -184,6 +216,9 @@ func (d *daemon) handle(_ context.Context, op string, args json.RawMessage) (any
 		if err := d.disk.Err(); err != nil {
 			return nil, errs.E("", errs.IO, "", err).WithHint("detach the volume and attach it again")
 		}
+		if d.stopping.Load() {
+			return detaching, nil
+		}
 		return nil, nil
 	case opRestart:
 		return nil, d.restart(args)
@@ -209,7 +244,9 @@ func (d *daemon) detach(o stopOptions) error {
 	if d.frontend == nil {
 		return nil
 	}
+	d.stopping.Store(true)
 	if err := d.frontend.stop(o); err != nil && d.disk.Err() == nil {
+		d.stopping.Store(false)
 		// The caller may kill us next.
 		return errors.Join(err, d.disk.Flush(context.Background()))
 	}

@@ -7,6 +7,8 @@
 //	.lock  locked by the daemon while it runs
 //	.sock  the daemon's control socket
 //	.img   the FUSE file behind the loop device
+//	.token the daemon's credential, which takes the place of the cluster key
+//	.start locked by Attach
 //
 // A .json file whose lock is free was left by a crash. The next attach or detach
 // removes the remains and releases the volume with the token in that file.
@@ -21,7 +23,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -67,6 +68,9 @@ type Host struct {
 	// Daemon starts a process that calls Serve. Attach appends one argument, the
 	// Request as JSON.
 	Daemon background.Spec
+	// KeylessArgs, if set, replace Daemon.Args when Attach has acquired the volume
+	// itself. The daemon's Catalog then has the HolderToken instead of the key.
+	KeylessArgs []string
 	// Holder keeps what Serve has attached for the next daemon. It may be nil.
 	Holder *holder.Link
 }
@@ -132,18 +136,20 @@ func (h *Host) List() ([]Attachment, error) {
 // Attach starts a daemon and returns when the volume is usable. Repeating a request
 // returns the existing attachment if that still works, and mounts it again if needed.
 func (h *Host) Attach(ctx context.Context, r Request) (Attachment, error) {
+	if err := cmp.Or(r.Check(), os.MkdirAll(h.Dir, 0o700)); err != nil {
+		return Attachment{}, err
+	}
+	starting, err := lockfile.Wait(ctx, h.file(r.Ref, ".start"))
+	if err != nil {
+		return Attachment{}, errs.E("", errs.Busy, "volume "+r.Name+" is being attached by another process", err)
+	}
+	defer starting.Close()
 	if a, err := h.Get(r.Ref); err == nil && a.Pid != 0 && a.Request == r && !r.Steal {
 		if attached, err := h.reattach(ctx, a); attached || err != nil {
 			return a, err
 		}
 	}
-	arg, err := json.Marshal(r)
-	if err != nil {
-		return Attachment{}, err
-	}
-	daemon := h.Daemon
-	daemon.Args = append(slices.Clone(daemon.Args), string(arg))
-	if _, err := background.Start(ctx, daemon); err != nil {
+	if err := h.start(ctx, r); err != nil {
 		return Attachment{}, err
 	}
 	return h.Get(r.Ref)
@@ -158,7 +164,7 @@ func (h *Host) Check(ctx context.Context, ref volumes.Ref) error {
 func (h *Host) call(ctx context.Context, ref volumes.Ref, op string, args *stopOptions, result *string) error {
 	for deadline := time.Now().Add(forceTimeout); ; time.Sleep(10 * time.Millisecond) {
 		err := ctl.Call(ctx, h.file(ref, ".sock"), op, args, &result)
-		if !errs.Is(err, errs.Unavailable) || time.Now().After(deadline) {
+		if !errs.Is(err, errs.Unavailable) || time.Now().After(deadline) || ctx.Err() != nil {
 			return err
 		}
 		if a, getErr := h.Get(ref); getErr != nil || a.Pid == 0 || a.Group == 0 {
@@ -257,5 +263,5 @@ func (h *Host) cleanUp(ctx context.Context, ref volumes.Ref) error {
 	if err := h.Catalog.Release(ctx, ref, a.Token); err != nil {
 		return err
 	}
-	return errors.Join(os.RemoveAll(h.file(ref, ".sock")), os.Remove(h.file(ref, ".json")))
+	return errors.Join(os.RemoveAll(h.file(ref, ".sock")), os.RemoveAll(h.file(ref, ".token")), os.Remove(h.file(ref, ".json")))
 }

@@ -24,8 +24,15 @@ func (h *Host) reattach(ctx context.Context, a Attachment) (attached bool, err e
 	if err := h.Check(ctx, a.Ref); err != nil {
 		return true, err
 	}
-	if a, err = h.Get(a.Ref); err != nil || h.Present(a) { // the daemon may have been starting
+	if a, err = h.Get(a.Ref); err != nil { // the daemon may have been starting
 		return true, err
+	}
+	if h.Present(a) {
+		// A workload may be running on it, and Check decides when that must end.
+		if why := h.kernelFailure(a); why != "" && a.Tenant == "" {
+			return true, errs.E("", errs.IO, "volume "+a.Name+" has failed: "+why, nil).WithHint("detach it and attach it again")
+		}
+		return true, nil
 	}
 	if a.Dir == "" || backingFile(a.Device) != h.file(a.Ref, ".img") || !filesystemActive(a.Device) {
 		_, err := h.Detach(ctx, a.Ref, Clean)

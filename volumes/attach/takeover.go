@@ -53,6 +53,7 @@ func (h *Host) takeOver(ctx context.Context, r Request, log *slog.Logger) error 
 		return err
 	}
 	defer control.Close()
+	go h.newHealthReporter(d, a).run(serving)
 	go func() {
 		if err := d.finishResize(serving); err != nil {
 			log.Warn("cannot apply the volume's size", "err", err)

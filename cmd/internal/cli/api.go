@@ -11,6 +11,7 @@ import (
 	"agentdrive/controlplane/node/kube"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
+	"agentdrive/volumes"
 )
 
 // Deps is what the verbs stand on; main supplies it.
@@ -116,6 +117,11 @@ type Status struct {
 	Copies           int       `json:"copies"`
 	DownAfterSeconds uint64    `json:"down_after_seconds"`
 	Rebalance        Rebalance `json:"rebalance"`
+
+	Volumes []AttachedVolume `json:"volumes"`
+	// Holdings is what the servers know of Volumes, and HoldingsErr why that is missing.
+	Holdings    []volumes.Holding `json:"-"`
+	HoldingsErr error             `json:"-"`
 
 	plane.State
 }

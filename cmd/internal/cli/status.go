@@ -126,6 +126,9 @@ func (a *App) look(ctx context.Context, in *Input) (*Status, error) {
 	if merr := addMounts(ctx, &st, d); merr != nil {
 		return nil, merr
 	}
+	if verr := addVolumes(ctx, &st, d); verr != nil {
+		return nil, verr
+	}
 	st.Degraded, st.Servers, st.Drives, st.Mounts = list(st.Degraded), list(st.Servers), list(st.Drives), list(st.Mounts)
 	st.Problems = list(st.Problems)
 	return &st, err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -27,21 +28,29 @@ type Volume struct {
 	Host       string            `json:"host,omitempty"`
 	RawWritten bool              `json:"raw_written"`
 	Created    time.Time         `json:"created"`
+	volumes.Condition
 }
 
-func describeVolumes(ctx context.Context, c *volumes.Catalog, all ...*volumes.Volume) ([]Volume, error) {
+func describeVolumes(ctx context.Context, in *Input, c *volumes.Catalog, all ...*volumes.Volume) ([]Volume, error) {
 	used, err := c.Usage(ctx)
+	if err != nil {
+		return nil, err
+	}
+	conditions, err := volumeConditions(ctx, in, c, all)
+	if err != nil {
+		return nil, err
+	}
 	out := make([]Volume, len(all))
 	for i, v := range all {
 		out[i] = Volume{
 			Ref: v.Ref, Size: v.Spec.Size, Used: used[v.UID], Status: v.Phase, Region: v.Spec.Region, Template: v.Spec.Template,
-			Labels: v.Meta.Labels, RawWritten: v.Status.RawWritten, Created: v.Meta.CreatedAt,
+			Labels: v.Meta.Labels, RawWritten: v.Status.RawWritten, Created: v.Meta.CreatedAt, Condition: conditions[i],
 		}
 		if h := v.Status.Holder; h != nil {
 			out[i].AttachedTo, out[i].Host = h.Name, h.Host
 		}
 	}
-	return out, err
+	return out, nil
 }
 
 func volumeRef(in *Input) volumes.Ref {
@@ -97,7 +106,7 @@ func runVolumeCreate(ctx context.Context, a *App, in *Input) error {
 		if err != nil {
 			return err
 		}
-		return a.printVolume(ctx, c, v)
+		return a.printVolume(ctx, in, c, v)
 	})
 }
 
@@ -107,7 +116,7 @@ func runVolumeList(ctx context.Context, a *App, in *Input) error {
 		if err != nil {
 			return err
 		}
-		shown, err := describeVolumes(ctx, c, all...)
+		shown, err := describeVolumes(ctx, in, c, all...)
 		if err != nil {
 			return err
 		}
@@ -124,7 +133,7 @@ func runVolumeGet(ctx context.Context, a *App, in *Input) error {
 		if err != nil {
 			return err
 		}
-		return a.printVolume(ctx, c, v)
+		return a.printVolume(ctx, in, c, v)
 	})
 }
 
@@ -148,7 +157,7 @@ func runVolumeResize(ctx context.Context, a *App, in *Input) error {
 			return errs.E("", errs.IO, fmt.Sprintf("volume %s is now %s, but its holder cannot use the new space yet", resized.Name, size(resized.Spec.Size)), err).
 				WithHint("detach the volume and attach it again")
 		}
-		return a.printVolume(ctx, c, v)
+		return a.printVolume(ctx, in, c, v)
 	})
 }
 
@@ -162,8 +171,8 @@ func runVolumeDelete(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
-func (a *App) printVolume(ctx context.Context, c *volumes.Catalog, v *volumes.Volume) error {
-	shown, err := describeVolumes(ctx, c, v)
+func (a *App) printVolume(ctx context.Context, in *Input, c *volumes.Catalog, v *volumes.Volume) error {
+	shown, err := describeVolumes(ctx, in, c, v)
 	if err != nil {
 		return err
 	}
@@ -181,7 +190,11 @@ func (a *App) printVolumeTable(all []Volume) error {
 		if v.AttachedTo != "" {
 			holder = v.AttachedTo + " on " + v.Host
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", v.Name, size(v.Size), size(v.Used), v.Status, holder)
+		status := v.Status
+		if v.Why != "" {
+			status, holder = strings.ToUpper(string(v.State)), holder+" ("+v.Why+")"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", v.Name, size(v.Size), size(v.Used), status, holder)
 	}
 	return w.Flush()
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"net/url"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/holder"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/rpc"
 	"agentdrive/volumes"
 	"agentdrive/volumes/attach"
 )
@@ -28,13 +30,14 @@ func VolumeHost(d cluster.Dir, c *volumes.Catalog, servers []string, keyFile str
 		return nil, err
 	}
 	keyFile, err = filepath.Abs(keyFile)
-	return &attach.Host{Dir: dir, Catalog: c, Daemon: background.Spec{
-		Args: []string{
-			volumeDaemon, "--data", string(d), "--servers", strings.Join(servers, ","), "--key", keyFile, "--json=false",
-			"--ready-fd", strconv.Itoa(background.ReadyFD),
-		},
-		Log: d.LogOf("volumes"),
-	}}, err
+	args := []string{
+		volumeDaemon, "--data", string(d), "--servers", strings.Join(servers, ","), "--json=false",
+		"--ready-fd", strconv.Itoa(background.ReadyFD),
+	}
+	return &attach.Host{
+		Dir: dir, Catalog: c, KeylessArgs: slices.Concat(args, []string{"--keyless"}),
+		Daemon: background.Spec{Args: slices.Concat(args, []string{"--key", keyFile}), Log: d.LogOf("volumes")},
+	}, err
 }
 
 func volumeHost(in *Input, c *volumes.Catalog) (*attach.Host, error) {
@@ -157,7 +160,7 @@ func runVolumeServe(ctx context.Context, a *App, in *Input) (err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	startup := time.AfterFunc(in.duration("timeout"), cancel)
-	return a.serveVolume(ctx, in, r, nil, func(attach.Attachment) {
+	return a.serveVolume(ctx, in, r, nil, false, func(attach.Attachment) {
 		startup.Stop()
 		uri := "nbd+unix:///?socket=" + strings.NewReplacer("%2F", "/", "+", "%20").Replace(url.QueryEscape(r.Socket))
 		if err := a.result(map[string]string{"uri": uri}, "%s", uri); err != nil {
@@ -176,7 +179,7 @@ func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
 	}
 	if err == nil {
 		defer held.Close()
-		err = a.serveVolume(ctx, in, r, held, func(attach.Attachment) { notify.Ready() })
+		err = a.serveVolume(ctx, in, r, held, in.bool("keyless"), func(attach.Attachment) { notify.Ready() })
 	}
 	if err != nil {
 		notify.Fail(err)
@@ -184,25 +187,49 @@ func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
 	return err
 }
 
-func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, held *holder.Link, ready func(attach.Attachment)) error {
-	cfg, err := catalogConfig(in)
-	if err != nil {
-		return err
-	}
+func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, held *holder.Link, keyless bool, ready func(attach.Attachment)) error {
 	log, err := obs.NewLogger(a.Stderr, logFormat(a), in.text("log-level"))
 	if err != nil {
 		return err
 	}
-	cfg.Log = log.With("workspace", r.Workspace, "volume", r.Name)
-	c, err := volumes.NewCatalog(cfg)
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	h, err := volumeHost(in, c)
+	log = log.With("workspace", r.Workspace, "volume", r.Name)
+	h, err := volumeHost(in, nil)
 	if err != nil {
 		return err
 	}
 	h.Holder = held
-	return h.Serve(ctx, r, cfg.Log, ready)
+	cfg := volumes.Config{Network: rpc.TCP{}, Log: log}
+	if cfg.Servers, err = servers(in); err != nil {
+		return err
+	}
+	if keyless || held.Inherited() {
+		if cfg.Token, err = h.HolderToken(r.Ref); err != nil {
+			return err
+		}
+	}
+	// A daemon that was started with the key does without it from its next takeover on.
+	if !keyless && held.Inherited() {
+		if keyless, err = canDelegate(ctx, cfg); err != nil {
+			return err
+		}
+	}
+	if !keyless {
+		if cfg.Key, err = clusterKey(in); err != nil {
+			return err
+		}
+	}
+	if h.Catalog, err = volumes.NewCatalog(cfg); err != nil {
+		return err
+	}
+	defer h.Catalog.Close()
+	return h.Serve(ctx, r, log, ready)
+}
+
+func canDelegate(ctx context.Context, cfg volumes.Config) (bool, error) {
+	c, err := volumes.NewCatalog(cfg)
+	if err != nil {
+		return false, err
+	}
+	defer c.Close()
+	return c.CanDelegate(ctx)
 }

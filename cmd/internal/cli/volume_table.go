@@ -63,8 +63,9 @@ A volume that has been served for writing can no longer be mounted in a sandbox.
 		},
 		{
 			Name: volumeDaemon, Run: runVolumeDaemon, Hidden: true, Daemon: true, Summary: "serve one attached volume",
-			Args:  []Arg{{Name: "REQUEST", Help: "the attach request as JSON"}},
-			Flags: []Flag{dataFlag, serversFlag, keyFlag, logLevelFlag, readyFlag},
+			Args: []Arg{{Name: "REQUEST", Help: "the attach request as JSON"}},
+			Flags: []Flag{dataFlag, serversFlag, keyFlag, logLevelFlag, readyFlag,
+				{Name: "keyless", NoEnv: true, Help: "use the volume's own token instead of the cluster key"}},
 		},
 	}
 }

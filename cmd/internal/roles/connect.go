@@ -49,6 +49,7 @@ func (c *connection) Status(ctx context.Context) (cli.Status, error) {
 		st.Degraded = append(st.Degraded, p.Cause)
 	}
 	st.Healthy = len(st.Problems) == 0
+	st.Holdings, st.HoldingsErr = holdings(ctx, c.mc, v)
 	for _, g := range v.Groups {
 		if g.Reply != nil {
 			st.Repair.Blocks += g.Reply.Repair.Blocks

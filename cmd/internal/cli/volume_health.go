@@ -1,0 +1,131 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/volumes"
+)
+
+// inspectLimit is how long a volume's daemon may take to answer.
+const inspectLimit = 3 * time.Second
+
+// AttachedVolume is a volume that has a holder, in a Status.
+type AttachedVolume struct {
+	volumes.Ref
+	AttachedTo string `json:"attached_to"`
+	Host       string `json:"host"`
+	volumes.Condition
+}
+
+// inspectVolumes improves the conditions of the volumes that are attached through d,
+// and adds those that failed there and have another holder by now.
+func inspectVolumes(ctx context.Context, d cluster.Dir, held []volumes.Holding) ([]volumes.Holding, error) {
+	h, err := VolumeHost(d, nil, nil, d.KeyFile())
+	if err != nil {
+		return nil, err
+	}
+	local, err := h.List()
+	if err != nil {
+		return held, nil // they are another user's; the servers know their conditions
+	}
+	ctx, cancel := context.WithTimeout(ctx, inspectLimit)
+	defer cancel()
+	found := make([]volumes.Condition, len(local))
+	var wg sync.WaitGroup
+	for i, a := range local {
+		wg.Go(func() { found[i] = h.Inspect(ctx, a) })
+	}
+	wg.Wait()
+	for i, a := range local {
+		j := slices.IndexFunc(held, func(o volumes.Holding) bool { return o.Ref == a.Ref && o.Holder.Token == a.Token })
+		switch {
+		case j >= 0:
+			held[j].Condition = held[j].Combine(found[i])
+		case a.Pid != 0 && found[i].State == volumes.Failed:
+			held = append(held, volumes.Holding{Ref: a.Ref, Holder: volumes.Holder{Name: a.Holder(), Host: thisHost()}, Condition: found[i]})
+		}
+	}
+	return held, nil
+}
+
+func thisHost() string {
+	name, _ := os.Hostname() // only for display
+	return name
+}
+
+// volumeConditions returns the condition of each volume.
+func volumeConditions(ctx context.Context, in *Input, c *volumes.Catalog, all []*volumes.Volume) ([]volumes.Condition, error) {
+	conditions := slices.Repeat([]volumes.Condition{{State: volumes.Detached}}, len(all))
+	if !slices.ContainsFunc(all, func(v *volumes.Volume) bool { return v.Status.Holder != nil }) {
+		return conditions, nil
+	}
+	d, err := dataDir(in)
+	if err != nil {
+		return nil, err
+	}
+	held, err := c.Holdings(ctx)
+	if err == nil {
+		held, err = inspectVolumes(ctx, d, held)
+	}
+	for i, v := range all {
+		holds := func(h volumes.Holding) bool { return v.Status.Holder != nil && h.Holder.Token == v.Status.Holder.Token }
+		if j := slices.IndexFunc(held, holds); j >= 0 {
+			conditions[i] = held[j].Condition
+		}
+	}
+	return conditions, err
+}
+
+// addVolumes adds the attached volumes to a status, and a problem for each that is not
+// confirmed to work.
+func addVolumes(ctx context.Context, st *Status, d cluster.Dir) error {
+	held, err := inspectVolumes(ctx, d, st.Holdings)
+	if err != nil {
+		return err
+	}
+	var problems []Problem
+	if st.HoldingsErr != nil && st.Healthy {
+		problems = append(problems, Problem{"the volumes could not be checked: " + st.HoldingsErr.Error(), "run `agentdrive volume list`"})
+	}
+	st.Volumes = []AttachedVolume{}
+	for _, h := range held {
+		st.Volumes = append(st.Volumes, AttachedVolume{h.Ref, h.Holder.Name, h.Holder.Host, h.Condition})
+		if h.State == volumes.Failed || h.State == volumes.Unknown {
+			problems = append(problems, volumeProblem(h))
+			markMount(st, h)
+		}
+	}
+	for _, p := range problems {
+		st.Healthy, st.Degraded, st.Problems = false, append(st.Degraded, p.Cause), append(st.Problems, p)
+	}
+	return nil
+}
+
+// markMount gives the volume's session, which is listed as a mount, the volume's state.
+func markMount(st *Status, h volumes.Holding) {
+	for i, m := range st.Mounts {
+		if h.Session != 0 && m.Session == uint64(h.Session) && m.Dir == "volume:"+h.Name {
+			st.Mounts[i].State = string(h.State)
+		}
+	}
+}
+
+func volumeProblem(h volumes.Holding) Problem {
+	name := h.Name
+	if h.Workspace != "default" {
+		name += " --workspace " + h.Workspace
+	}
+	volume := fmt.Sprintf("volume %s/%s, attached to %s,", h.Workspace, h.Name, &h.Holder)
+	if h.State == volumes.Failed {
+		return Problem{volume + " has failed: " + h.Why,
+			"fix the cause (see volumes.log on that host), then run `agentdrive volume detach " + name + " --force` there and attach it again"}
+	}
+	return Problem{volume + " is not confirmed to work: " + h.Why,
+		"check that host, and run `agentdrive reload` there after an upgrade; if it is gone, run `agentdrive volume attach " + name + " DIR --steal` on another"}
+}
