@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
@@ -35,6 +36,7 @@ type dataPath struct {
 	cache      *cache.Cache
 	disk       *diskcache.Cache // or nil
 	maps       clusterMap
+	useReserve atomic.Bool // see Client.UseReserve
 
 	mu   sync.Mutex // guards the fields below; leaf
 	late map[chunk.BlockID]*lateAcks
@@ -66,7 +68,8 @@ func (d *dataPath) refresh(ctx context.Context) error {
 // that is stuck starts over when the cluster's chunk servers change.
 func (d *dataPath) put(ctx context.Context, grants *grants, ef core.PutBlock) (blockio.Ack, error) {
 	b := chunk.Block{ID: ef.ID, Owner: ef.Owner, Sums: chunk.Sums(ef.Data), Data: ef.Data}
-	for {
+	for began := time.Now(); ; {
+		b.Reserve = d.useReserve.Load()
 		p, epoch, err := d.place(ctx, ef.ID)
 		if err != nil {
 			return blockio.Ack{}, err
@@ -80,6 +83,9 @@ func (d *dataPath) put(ctx context.Context, grants *grants, ef core.PutBlock) (b
 		stop()
 		cancel()
 		if err != nil && ctx.Err() == nil && d.currentMap().Epoch() != p.Epoch {
+			continue
+		}
+		if b.Reserve && errs.Is(err, errs.NoSpace) && awaitReserve(ctx, began) {
 			continue
 		}
 		if err != nil && !errs.Is(err, errs.NoSpace) {

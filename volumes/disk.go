@@ -35,6 +35,7 @@ type Disk struct {
 	size    atomic.Uint64
 	keeper  *holder.Scope
 
+	inReserve      atomic.Bool
 	ioError        atomic.Pointer[error]  // the first
 	recordedHealth atomic.Pointer[string] // the Holder.Health of the record; nil if unknown
 }

@@ -152,14 +152,15 @@ func (c *Catalog) openDisk(ctx context.Context, v *Volume, keeper *holder.Scope)
 	if err != nil {
 		return nil, err
 	}
+	d := &Disk{catalog: c, opened: v, client: client, keeper: keeper}
 	if client.Inherited() {
+		d.setReserve(keeper.Has(heldReserve))
 		client.TakeOver(nil)
 	}
-	file, err := client.RootFile(ctx, dataFile)
+	d.file, err = client.RootFile(ctx, dataFile)
 	if fenced := client.Inherited() && client.Over(); err != nil && !fenced {
 		return nil, errors.Join(err, client.Close(ctx))
 	}
-	d := &Disk{catalog: c, opened: v, client: client, file: file, keeper: keeper}
 	return d, d.setSize(v.Spec.Size)
 }
 

@@ -73,6 +73,9 @@ type Block struct {
 	Owner Owner
 	Sums  []uint32 // of Data, see Sums
 	Data  []byte
+	// Reserve lets a full store take the block into a small part of the space that it
+	// keeps for deleting. It is not stored.
+	Reserve bool
 }
 
 // Info describes a stored block.

@@ -110,7 +110,14 @@ func (c *Client) Put(ctx context.Context, g chunk.Grant, b chunk.Block) error {
 		return err
 	}
 	req := chunkrpc.PutRequest{Grant: g, ID: b.ID, Owner: b.Owner, Sums: b.Sums}
-	return c.data.do(ctx, &call{op: op, kind: chunkrpc.Put, req: &req, payload: b.Data, reply: &chunkrpc.Empty{}, dst: []byte{}})
+	send := func(kind chunkrpc.Kind) error {
+		return c.data.do(ctx, &call{op: op, kind: kind, req: &req, payload: b.Data, reply: &chunkrpc.Empty{}, dst: []byte{}})
+	}
+	err := send(chunkrpc.Put)
+	if b.Reserve && errs.Is(err, errs.NoSpace) && send(chunkrpc.PutReserve) == nil {
+		return nil
+	}
+	return err
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -22,6 +22,8 @@ const (
 	Put                // PutRequest and the block -> Empty
 	Get                // GetRequest -> GetReply and the bytes
 	Fetch              // FetchRequest -> FetchReply and the whole block
+	// PutReserve is Put with chunk.Block.Reserve. An older server closes the connection.
+	PutReserve
 )
 
 // A frame begins with

@@ -93,7 +93,7 @@ func (b *batch) addBlock(r *request) (full bool, err error) {
 		return false, b.duplicate(r, it)
 	}
 	size := recordSize(uint32(len(r.block.Data)))
-	if full, err := b.reserve(size, 1, r.kind == reqPut); full || err != nil {
+	if full, err := b.reserve(size, 1, claimOf(r)); full || err != nil {
 		return full, err
 	}
 	rec := record{kind: kindBlock, id: id, owner: r.block.Owner, length: uint32(len(r.block.Data)), sums: r.block.Sums}
@@ -143,7 +143,7 @@ func (b *batch) addTombstone(r *request) (full bool, err error) {
 		return false, nil
 	}
 	data := tombstoneData(ids)
-	if full, err := b.reserve(recordSize(uint32(len(data))), len(ids), false); full || err != nil {
+	if full, err := b.reserve(recordSize(uint32(len(data))), len(ids), forUpkeep); full || err != nil {
 		return full, err
 	}
 	off := uint32(b.end / sector)
@@ -163,16 +163,16 @@ func sameBlock(a, b *chunk.Block) bool {
 
 // reserve makes sure that the batch has a segment with room, taking a new one
 // for an empty batch.
-func (b *batch) reserve(size int64, entries int, put bool) (full bool, err error) {
+func (b *batch) reserve(size int64, entries int, c claim) (full bool, err error) {
 	s := b.s
 	if b.seg == nil {
-		if put && s.active != nil {
-			if err := s.putsAllowed(); err != nil {
+		if s.active != nil {
+			if err := s.allows(c, alignUp(s.active.end, page)+size); err != nil {
 				return false, err
 			}
 		}
 		if s.active == nil || !s.active.room(alignUp(s.active.end, page), size, len(s.active.entries)+entries) {
-			if err := s.roll(put); err != nil {
+			if err := s.roll(c); err != nil {
 				return false, err
 			}
 		}
@@ -180,10 +180,8 @@ func (b *batch) reserve(size int64, entries int, put bool) (full bool, err error
 		b.start = alignUp(b.seg.end, page)
 		b.end = b.start
 		b.out = writer{file: b.seg.file, off: b.start, buf: s.outBuf[:0]}
-	} else if put {
-		if err := s.putsAllowed(); err != nil {
-			return false, err
-		}
+	} else if err := s.allows(c, b.end+size); err != nil {
+		return false, err
 	}
 	fits := b.seg.room(b.end, size, len(b.seg.entries)+len(b.entries)+entries)
 	if !fits && b.end == dataStart {
@@ -237,8 +235,8 @@ func (b *batch) publish() {
 }
 
 // roll seals the active segment and activates a free one.
-func (s *Store) roll(put bool) error {
-	next, err := s.takeFree(put)
+func (s *Store) roll(c claim) error {
+	next, err := s.takeFree(c)
 	if err != nil {
 		return err
 	}

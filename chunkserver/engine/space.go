@@ -27,6 +27,42 @@ func (s *Store) space() (obtainable, free int64, err error) {
 	return s.obtainable(u), int64(len(s.pool)), nil
 }
 
+// claim says how far a record may reach into the spare segments: it is the number
+// that must stay obtainable after a new segment has been taken for it.
+type claim int64
+
+const (
+	forUpkeep  claim = 0 // tombstones and moved blocks
+	forReserve claim = spareSegments - 1
+	forPut     claim = spareSegments
+)
+
+func claimOf(r *request) claim {
+	switch {
+	case r.kind != reqPut:
+		return forUpkeep
+	case r.block.Reserve:
+		return forReserve
+	}
+	return forPut
+}
+
+// allows checks a record that would end at that offset of the active segment. Puts
+// into the reserve get half of a spare segment; tombstones have the other half.
+func (s *Store) allows(c claim, end int64) error {
+	switch c {
+	case forUpkeep:
+		return nil
+	case forPut:
+		return s.putsAllowed()
+	}
+	n, _, err := s.space()
+	if err != nil || n >= spareSegments || n == int64(forReserve) && end <= s.active.size/2 {
+		return err
+	}
+	return s.errNoSpace()
+}
+
 // putsAllowed refuses puts into the active segment while space is low: what
 // remains is for deletes and compaction.
 func (s *Store) putsAllowed() error {
@@ -64,13 +100,16 @@ func (s *Store) errNoSpace() error {
 
 // takeFree hands out a free segment, creating one if need be; for a put only
 // while the spares stay obtainable.
-func (s *Store) takeFree(put bool) (*segment, error) {
+func (s *Store) takeFree(c claim) (*segment, error) {
 	n, _, err := s.space()
 	if err != nil {
 		return nil, err
 	}
-	if put && n <= spareSegments || n == 0 {
+	if n <= int64(c) {
 		return nil, s.errNoSpace()
+	}
+	if c == forReserve && n <= spareSegments {
+		s.setLow(true) // a spare is not for ordinary puts
 	}
 	if g := s.popFree(); g != nil { // without waiting for a segment being filled
 		return g, nil

@@ -78,12 +78,12 @@ func (s *Server) answer(conn net.Conn, in *bufio.Reader) error {
 	var reply wire.Message
 	var payload []byte
 	switch kind {
-	case chunkrpc.Put:
+	case chunkrpc.Put, chunkrpc.PutReserve:
 		block := room.take(n)
 		if _, err := io.ReadFull(in, block); err != nil {
 			return err
 		}
-		reply, err = s.put(s.ctx, head, block)
+		reply, err = s.put(s.ctx, head, block, kind == chunkrpc.PutReserve)
 	case chunkrpc.Get:
 		reply, payload, err = s.get(s.ctx, head, &room)
 	case chunkrpc.Fetch:
@@ -137,7 +137,7 @@ func (r *room) free() {
 	}
 }
 
-func (s *Server) put(ctx context.Context, head, payload []byte) (wire.Message, error) {
+func (s *Server) put(ctx context.Context, head, payload []byte, reserve bool) (wire.Message, error) {
 	const op = "chunk.put"
 	var req chunkrpc.PutRequest
 	if err := chunkrpc.Decode(head, &req); err != nil {
@@ -152,7 +152,7 @@ func (s *Server) put(ctx context.Context, head, payload []byte) (wire.Message, e
 	if req.ID.IsAlias() {
 		return nil, errs.E(op, errs.Invalid, fmt.Sprintf("id %s is reserved for a slice of a block", req.ID), nil)
 	}
-	b := chunk.Block{ID: req.ID, Owner: req.Owner, Sums: req.Sums, Data: payload}
+	b := chunk.Block{ID: req.ID, Owner: req.Owner, Sums: req.Sums, Data: payload, Reserve: reserve}
 	if err := s.store.Put(ctx, req.Grant, b); err != nil { // which checks the block
 		return nil, err
 	}

@@ -90,6 +90,7 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	if d.disk, err = h.open(ctx, a); err != nil {
 		return err
 	}
+	d.disk.EnterReserve(ctx)
 	if r.Socket != "" {
 		d.frontend, err = startExport(serving, d.disk, r, log)
 	} else {
@@ -101,6 +102,7 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	if err != nil {
 		return err
 	}
+	d.restrict()
 	control, err := ctl.Listen(h.file(r.Ref, ".sock"), d.handle)
 	if err != nil {
 		return err
@@ -111,6 +113,7 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 		log.Warn("cannot record the volume's health; will retry", "err", err)
 	}
 	go health.run(serving)
+	go d.awaitSpace(serving)
 	go d.followSize(serving)
 	h.Holder.Ready()
 	ready(a)

@@ -25,6 +25,8 @@ type ext4 struct {
 	disk     *volumes.Disk
 	dir      string
 	readOnly bool
+
+	usualReserved string // see refuseNewData
 }
 
 func prepareMountPoint(dir string) error {

@@ -54,6 +54,7 @@ func (h *Host) takeOver(ctx context.Context, r Request, log *slog.Logger) error 
 	}
 	defer control.Close()
 	go h.newHealthReporter(d, a).run(serving)
+	go d.awaitSpace(serving)
 	go func() {
 		if err := d.finishResize(serving); err != nil {
 			log.Warn("cannot apply the volume's size", "err", err)
