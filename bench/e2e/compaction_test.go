@@ -277,7 +277,7 @@ func TestCompactionOfASparseFile(t *testing.T) {
 func TestCompactionUnderKeptMaps(t *testing.T) {
 	fit(t)
 	t.Parallel()
-	released, program := buildRelease(t), filepath.Join(t.TempDir(), "agentdrive")
+	released, program := buildRelease(t, releases[0]), filepath.Join(t.TempDir(), "agentdrive")
 	install := func(bin string) { must(t, "/", "cp", "--remove-destination", bin, program) }
 	install(binary)
 	c := cluster.Start(t, cluster.Options{Bin: program, Nodes: 3, NoRespawn: true})

@@ -3,10 +3,14 @@
 package e2e
 
 import (
+	"bytes"
+	"crypto/rand"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -14,12 +18,13 @@ import (
 	"agentdrive/internal/testnet"
 )
 
-const releaseCommit = "d18f4d7"
+// releases are the commits of all releases, oldest first.
+var releases = []string{"d18f4d7", "da1075a"}
 
 // buildRelease needs a clone with history.
-func buildRelease(t *testing.T) string {
+func buildRelease(t *testing.T, commit string) string {
 	dir := t.TempDir()
-	must(t, "../..", "git", "archive", "-o", dir+"/source.tar", releaseCommit)
+	must(t, "../..", "git", "archive", "-o", dir+"/source.tar", commit)
 	must(t, dir, "tar", "-xf", "source.tar")
 	build := testnet.Installer("go", "build", "-o", "agentdrive", "./cmd/agentdrive")
 	if r := cluster.Exec(t.Context(), dir, 15*time.Minute, nil, build...); r.Code != 0 { // the build cache may be empty
@@ -32,12 +37,21 @@ func buildRelease(t *testing.T) string {
 // by one. The upgrade can be undone until the last metadata server has it.
 func TestRollingUpgrade(t *testing.T) {
 	fit(t)
-	released, program := buildRelease(t), filepath.Join(t.TempDir(), "agentdrive")
+	for _, commit := range releases {
+		t.Run(commit, func(t *testing.T) { upgradeFrom(t, buildRelease(t, commit)) })
+	}
+}
+
+func upgradeFrom(t *testing.T, released string) {
+	program := filepath.Join(t.TempDir(), "agentdrive")
 	install := func(bin string) { must(t, "/", "cp", "--remove-destination", bin, program) }
 	install(released)
 	c := cluster.Start(t, cluster.Options{Bin: program, Nodes: 3, NoRespawn: true})
 	c.Do("drive", "create", "demo")
 	mounts := []string{c.Mount("demo", "released")}
+	subtree := startSubtreeReader(t, c, mounts[0])
+	format := func() string { return read(t, c.Data+"/metaserver-1/FORMAT") }
+	releasedFormat := format()
 	install(binary)
 	mounts = append(mounts, c.Mount("demo", "new"))
 
@@ -57,22 +71,26 @@ func TestRollingUpgrade(t *testing.T) {
 				t.Fatalf("%s differs between the mounts", name)
 			}
 		}
+		subtree.step()
 	}
-	format := func() string { return read(t, c.Data+"/metaserver-1/FORMAT") }
 	restartWith(binary, cluster.Meta, 1)
 	restartWith(binary, cluster.Meta, 2)
 	restartWith(released, cluster.Meta, 1)
 	restartWith(binary, cluster.Meta, 1)
-	if format() != "2\n" {
+	if format() != releasedFormat {
 		t.Fatalf("format %q while a released server is a member", format())
 	}
 	restartWith(binary, cluster.Meta, 3)
-	c.Eventually("new directory format", func() bool { return format() != "2\n" })
+	c.Eventually("new directory format", func() bool { return format() != releasedFormat })
 	for id := uint32(1); id <= 3; id++ {
 		restartWith(binary, cluster.Chunk, id)
 	}
+	c.Eventually("the switch to slices", func() bool { return logged(c, "confined to byte ranges") })
+	subtree.step()
+	time.Sleep(6 * time.Second) // sessions renew their grants every 5 s
+	subtree.step()
 	files.verify(t, c)
-	for _, dir := range mounts {
+	for _, dir := range append(mounts, subtree.dir) {
 		c.Do("umount", dir)
 	}
 
@@ -83,4 +101,64 @@ func TestRollingUpgrade(t *testing.T) {
 		log, _ := os.ReadFile(c.Root + "/metaserver-1-again.log")
 		return strings.Contains(string(log), "upgrade this program")
 	})
+}
+
+// logged reports whether a restarted metadata server has logged text.
+func logged(c *cluster.Cluster, text string) bool {
+	logs, _ := filepath.Glob(c.Root + "/metaserver-*-again.log")
+	return slices.ContainsFunc(logs, func(name string) bool {
+		log, _ := os.ReadFile(name)
+		return strings.Contains(string(log), text)
+	})
+}
+
+// subtreeReader is a released mount of /sub, whose files share blocks with others.
+type subtreeReader struct {
+	t          *testing.T
+	c          *cluster.Cluster
+	dir, whole string
+	large      []byte
+	steps      int
+}
+
+func startSubtreeReader(t *testing.T, c *cluster.Cluster, whole string) *subtreeReader {
+	r := &subtreeReader{t: t, c: c, whole: whole, large: make([]byte, 64<<20)}
+	rand.Read(r.large)
+	write(t, whole+"/sub/large", string(r.large))
+	write(t, c.Root+"/sub.token", c.Do("token", "create", "demo", "--path", "/sub"))
+	r.dir = c.Mount("demo", "subtree", "--token-file", c.Root+"/sub.token")
+	r.step()
+	return r
+}
+
+// step reads new small files, writes some, and reads a block of the large file whose
+// proof the mount has had since the first step.
+func (r *subtreeReader) step() {
+	r.t.Helper()
+	r.steps++
+	for _, from := range []struct{ writer, reader string }{{r.whole + "/sub", r.dir}, {r.dir, r.whole + "/sub"}} {
+		files := map[string]string{}
+		for range 5 {
+			name := rand.Text()
+			files[name] = strings.Repeat(name, 1000)
+			write(r.t, filepath.Join(from.writer, name), files[name])
+			write(r.t, filepath.Join(r.whole, "outside-"+name), strings.Repeat("secret", 1000))
+		}
+		r.c.Do("sync", r.whole)
+		r.c.Do("sync", r.dir)
+		for name, want := range files {
+			if read(r.t, filepath.Join(from.reader, name)) != want {
+				r.t.Fatalf("%s differs in %s", name, from.reader)
+			}
+		}
+	}
+	f, err := os.OpenFile(r.dir+"/large", os.O_RDONLY|syscall.O_DIRECT, 0)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	defer f.Close()
+	got, at := make([]byte, 4096), r.steps<<22
+	if _, err := f.ReadAt(got, int64(at)); err != nil || !bytes.Equal(got, r.large[at:][:len(got)]) {
+		r.t.Fatalf("the large file at offset %d: wrong data or %v", at, err)
+	}
 }

@@ -56,7 +56,7 @@ func (g *growing) startInRack(id int) { g.start(cluster.Chunk, id, "--rack", fmt
 // release, and no mount has S3 credentials.
 func TestColdTiers(t *testing.T) {
 	fit(t)
-	released, s3 := buildRelease(t), startMinIO(t)
+	released, s3 := buildRelease(t, releases[0]), startMinIO(t)
 	g := startChunkServers(t, 6)
 	c, source := g.c, t.TempDir()
 	t.Setenv("AWS_ACCESS_KEY_ID", "")

@@ -3,61 +3,243 @@ package e2e
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
+	"maps"
+	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/trust"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
-// scripts/record-release writes the fixtures.
-func TestReleasedDataOpens(t *testing.T) {
+// eachFixture runs a test on each archive that scripts/record-release wrote.
+func eachFixture(t *testing.T, test func(*testing.T, *fixture)) {
 	fit(t, "xz", "getfattr", "curl")
 	testdata, err := filepath.Abs("testdata")
 	if err != nil {
 		t.Fatal(err)
 	}
-	fixtures, err := filepath.Glob(testdata + "/release-*.tar.xz")
-	if err != nil || len(fixtures) == 0 {
+	archives, err := filepath.Glob(testdata + "/release-*.tar.xz")
+	if err != nil || len(archives) == 0 {
 		t.Fatalf("no fixtures: %v", err)
 	}
-	for _, fixture := range fixtures {
-		t.Run(filepath.Base(fixture), func(t *testing.T) {
-			c := cluster.New(t, cluster.Options{Bin: binary, Platform: []string{}})
-			must(t, c.Root, "tar", "-xf", fixture)
-			for range 2 { // the second start reads what the first one upgraded
-				c.Up()
-				c.WaitFor("healthy")
-				dir := c.Mount("demo", "all")
-				write(t, c.Root+"/now.txt", must(t, dir, testdata+"/describe-tree", dir))
-				must(t, c.Root, "diff", "tree.txt", "now.txt")
-				verifyReleasedRecords(t, c)
-				write(t, c.Mount("by-api", "new")+"/file", strings.Repeat("new data", 10_000))
-				c.Eventually("new directory format", func() bool { return read(t, c.Data+"/metaserver-1/FORMAT") != "2\n" })
-				c.Do("down")
-			}
+	for _, archive := range archives {
+		t.Run(filepath.Base(archive), func(t *testing.T) {
+			dir := t.TempDir()
+			must(t, dir, "tar", "-xf", archive)
+			test(t, &fixture{t: t, dir: dir, describe: testdata + "/describe-tree"})
 		})
 	}
 }
 
-// verifyReleasedRecords checks the tokens, the quota and the API's records.
-func verifyReleasedRecords(t *testing.T, c *cluster.Cluster) {
-	t.Helper()
-	if got := read(t, c.Mount("demo", "token", "--token-file", "valid.token")+"/inline"); got != "inline\n" {
+// fixture is an unpacked archive of a release.
+type fixture struct {
+	t             *testing.T
+	dir, describe string
+}
+
+func (f *fixture) path(name string) string { return filepath.Join(f.dir, name) }
+
+// hasBackup is false for the first release, which also lacks volumes, erasure coding
+// and most kinds of records.
+func (f *fixture) hasBackup() bool {
+	_, err := os.Stat(f.path("backup"))
+	return err == nil
+}
+
+// The data directory and the backup of each release give the same files and records.
+func TestReleasedDataOpens(t *testing.T) {
+	eachFixture(t, func(t *testing.T, f *fixture) {
+		servers, _ := filepath.Glob(f.path("data/metaserver-*"))
+		c := cluster.New(t, cluster.Options{Bin: binary, Nodes: len(servers), Platform: []string{}})
+		format := read(t, f.path("data/metaserver-1/FORMAT"))
+		must(t, f.dir, "mv", "data", c.Data)
+		if f.hasBackup() {
+			f.verifyRestore(c)
+		}
+		for range 2 { // the second start reads what the first one upgraded
+			c.Do("up", "--detach", "--no-controlplane=false")
+			c.WaitFor("healthy")
+			f.verify(c)
+			write(t, c.Mount("by-api", "new")+"/file", strings.Repeat("new data", 10_000))
+			c.Eventually("new directory format", func() bool { return read(t, c.Data+"/metaserver-1/FORMAT") != format })
+			c.Do("fsck")
+			c.Do("down")
+		}
+	})
+}
+
+// verifyRestore restores the backup into a new cluster, and compares that with original,
+// on which no control plane has run since the backup.
+func (f *fixture) verifyRestore(original *cluster.Cluster) {
+	t := f.t
+	original.Do("up", "--detach")
+	want := apiRecords(t, original)
+	original.Eventually("count of the erasure-coded blocks", func() bool {
+		return regexp.MustCompile(`"erasure_bytes":[1-9]`).MatchString(original.Do("drive", "get", "cold", "--json"))
+	})
+	original.Do("down")
+	for _, kind := range releasedKinds {
+		if !slices.ContainsFunc(slices.Collect(maps.Keys(want)), func(key string) bool { return strings.HasPrefix(key, kind+"/") }) {
+			t.Errorf("the fixture has no record of kind %s", kind)
+		}
+	}
+
+	c := cluster.New(t, cluster.Options{Bin: binary, Platform: []string{}})
+	must(t, f.dir, "install", "-D", "-m", "600", original.Data+"/cluster.key", c.Data+"/cluster.key")
+	c.Do("up", "--detach", "--no-controlplane")
+	c.Do("restore", f.path("backup"), "--verify-only")
+	c.Do("restore", f.path("backup"))
+	c.Do("fsck")
+	if got := apiRecords(t, c); !maps.Equal(got, want) {
+		t.Errorf("restored records:\n%v\nwant:\n%v", got, want)
+	}
+	c.Do("down")
+	c.Do("up", "--detach", "--no-controlplane=false", "--egress-addresses", "203.0.113.10")
+	f.verify(c)
+	c.Do("down")
+}
+
+// releasedKinds are the kinds of API records outside Kubernetes.
+var releasedKinds = strings.Fields(`account agent agent-request apikey build connection custom-domain device drive
+	egress-gateway execution function identity instance job job-feed model policy preview sandbox schedule
+	schedule-execution task token-usage volume volume-template workspace`)
+
+// apiRecords returns the stored values of all API records, by key.
+func apiRecords(t *testing.T, c *cluster.Cluster) map[string]string {
+	key, err := trust.Load(c.Data + "/cluster.key")
+	if err != nil {
+		t.Fatal(err)
+	}
+	client, err := metaclient.New(metaclient.Config{Servers: []string{c.Server(cluster.Meta, 1).Address}, Network: rpc.TCP{}, Key: key})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	records := map[string]string{}
+	for call := new(meta.RecordsCall); ; {
+		var page meta.RecordsReply
+		if err := client.Leader(t.Context(), 0, meta.CallRecords, call, &page); err != nil {
+			t.Fatal(err)
+		}
+		if len(page.Records) == 0 {
+			return records
+		}
+		for _, r := range page.Records {
+			records[r.Key], call.After = string(r.Value), r.Key
+		}
+	}
+}
+
+// verify compares a cluster with what the release saw.
+func (f *fixture) verify(c *cluster.Cluster) {
+	f.verifyTree(c.Mount("demo", "all"), "tree.txt")
+	f.verifyTokensAndDrives(c)
+	if !f.hasBackup() {
+		return
+	}
+	f.verifyTree(c.Mount("cold", "cold"), "cold.txt")
+	volume := c.Root + "/m/disk"
+	defer func() {
+		if f.t.Failed() {
+			c.Run("volume", "detach", "disk", "--force")
+			c.Run("volume", "detach", "fresh", "--force")
+		}
+	}()
+	c.Do("volume", "attach", "disk", volume)
+	f.verifyTree(volume, "volume.txt")
+	c.Do("volume", "detach", "disk")
+	c.Do("volume", "create", "fresh", "--template", "seed")
+	c.Do("volume", "attach", "fresh", volume)
+	if read(f.t, volume+"/seeded") != must(f.t, f.dir, "seq", "5000") {
+		f.t.Error("a volume made from the template has the wrong content")
+	}
+	c.Do("volume", "detach", "fresh")
+	c.Do("volume", "delete", "fresh")
+
+	var replies map[string]any
+	f.decode(read(f.t, f.path("api.json")), &replies)
+	for route, want := range replies {
+		var got any
+		f.decode(f.get("api.key", route), &got)
+		for _, difference := range lostValues(route, want, got) {
+			f.t.Error(difference)
+		}
+	}
+	f.get("service-account.key", "drives")
+}
+
+func (f *fixture) verifyTree(dir, listing string) {
+	f.t.Helper()
+	write(f.t, f.path("now.txt"), must(f.t, dir, f.describe, dir))
+	must(f.t, f.dir, "diff", listing, "now.txt")
+}
+
+func (f *fixture) get(keyFile, route string) string {
+	f.t.Helper()
+	header := "Authorization: Bearer " + read(f.t, f.path(keyFile))
+	return must(f.t, f.dir, "curl", "-sS", "--fail-with-body", "-H", header, "http://127.0.0.1:7400/v0/"+route)
+}
+
+func (f *fixture) decode(text string, into any) {
+	f.t.Helper()
+	if err := json.Unmarshal([]byte(text), into); err != nil {
+		f.t.Fatalf("%v: %s", err, text)
+	}
+}
+
+// restartedFields change when the control plane starts a sandbox or an agent again,
+// which fails here because the fixture has no images.
+var restartedFields = regexp.MustCompile(`^(sandboxes/box|agents/web|functions/tools)\.(status|state|events|lastUsedAt)$`)
+
+// lostValues describes what the JSON value want has, and got lacks. Fields may be added.
+func lostValues(path string, want, got any) (lost []string) {
+	switch want := want.(type) {
+	case map[string]any:
+		fields, _ := got.(map[string]any)
+		for name, value := range want {
+			if field := path + "." + name; !restartedFields.MatchString(field) {
+				lost = append(lost, lostValues(field, value, fields[name])...)
+			}
+		}
+		return lost
+	case []any:
+		if list, _ := got.([]any); len(list) == len(want) {
+			for i := range want {
+				lost = append(lost, lostValues(fmt.Sprintf("%s[%d]", path, i), want[i], list[i])...)
+			}
+			return lost
+		}
+	default:
+		if want == got {
+			return nil
+		}
+	}
+	return []string{fmt.Sprintf("%s is %v, was %v", path, got, want)}
+}
+
+func (f *fixture) verifyTokensAndDrives(c *cluster.Cluster) {
+	t := f.t
+	if got := read(t, c.Mount("demo", "token", "--token-file", f.path("valid.token"))+"/inline"); got != "inline\n" {
 		t.Errorf("read %q with a released token", got)
 	}
-	if r := c.Run("mount", "demo", "m/revoked", "--token-file", "revoked.token"); !strings.Contains(r.Stderr, "was revoked") {
+	if r := c.Run("mount", "demo", "m/revoked", "--token-file", f.path("revoked.token")); !strings.Contains(r.Stderr, "was revoked") {
 		t.Errorf("mount with a revoked token: %v", r)
 	}
 	if got := c.Do("drive", "list", "--json"); !strings.Contains(got, "1073741824") {
 		t.Errorf("the quota is gone: %s", got)
 	}
 	var want, got struct{ Metadata, Spec json.RawMessage }
-	if err := json.Unmarshal([]byte(read(t, c.Root+"/api-drive.json")), &want); err != nil {
-		t.Fatal(err)
-	}
-	reply := must(t, c.Root, "curl", "-fsS", "-H", "Authorization: Bearer "+read(t, c.Root+"/api.key"), "http://127.0.0.1:7400/v0/drives/by-api")
-	if err := json.Unmarshal([]byte(reply), &got); err != nil || !bytes.Equal(got.Metadata, want.Metadata) || !bytes.Equal(got.Spec, want.Spec) {
-		t.Errorf("API record %s, want %s (%v)", reply, want, err)
+	f.decode(read(t, f.path("api-drive.json")), &want)
+	f.decode(f.get("api.key", "drives/by-api"), &got)
+	if !bytes.Equal(got.Metadata, want.Metadata) || !bytes.Equal(got.Spec, want.Spec) {
+		t.Errorf("API record %s, want %s", got, want)
 	}
 }
