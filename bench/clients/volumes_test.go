@@ -155,6 +155,16 @@ func volumeRecovery(t *testing.T, c *cluster.Cluster) {
 	const ownFiles = "stat -c %s:%u:%g /big; tail -n 1 /etc/passwd; test -e /etc/debian_version || echo gone"
 	wantOutput(t, c, "rooted", ownFiles, "73400320:7:8 kept gone")
 	wantOutput(t, c, "rooted", "head -c 70M /dev/zero 2>&1 >/more | grep -o 'No space'", "No space")
+
+	// A reboot keeps what sandboxes have not synced.
+	do(t, c, "sandbox", "exec", "rooted", "rm /more; echo own >/late")
+	do(t, c, "sandbox", "exec", "second", "echo data >/data/late")
+	do(t, c, "detach-all")
+	wantHolder(t, c, "durable", "")
+	c.KillAll()
+	c.Up()
+	wantOutput(t, c, "rooted", "cat /late", "own")
+	wantOutput(t, c, "second", "cat /data/late", "data")
 	do(t, c, "sandbox", "delete", "rooted")
 	wantOutput(t, c, "second", "cat /data/log", "1 2 3 4")
 	c.KillWithHolder(attached("durable").Pid)

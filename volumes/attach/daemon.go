@@ -15,6 +15,7 @@ import (
 	"agentdrive/internal/ctl"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/holder"
+	"agentdrive/internal/ioflusher"
 	"agentdrive/internal/lockfile"
 	"agentdrive/volumes"
 )
@@ -69,6 +70,9 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 		return err
 	}
 	defer lock.Close()
+	if r.Socket == "" && !ioflusher.Active() {
+		log.Warn("the daemon is not an I/O flusher, which needs CAP_SYS_RESOURCE and Linux 5.6; the volume may stall when memory is short")
+	}
 	if h.Holder.Inherited() {
 		return h.takeOver(ctx, r, log)
 	}

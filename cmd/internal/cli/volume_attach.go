@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"net/url"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"agentdrive/cmd/internal/cluster"
@@ -133,14 +135,23 @@ func (a *App) detachVolumes(ctx context.Context, d cluster.Dir, force bool) erro
 	if force {
 		mode, ctx = attach.Force, context.WithoutCancel(ctx) // each has its own timeout
 	}
-	for _, attached := range all {
-		unclean, err := h.Detach(ctx, attached.Ref, mode)
-		if err != nil && !errs.Is(err, errs.NotExist) {
-			return errs.E("down", errs.Other, "cannot detach volume "+attached.Name+"; the servers were not stopped", err).
-				WithHint("start any missing servers with `agentdrive up`, or discard unflushed writes with `agentdrive down --force`")
-		} else if unclean != "" {
-			a.note("%s", uncleanDetach(attached.Ref, unclean))
+	// All at once, so that one that cannot be flushed does not use up the time of the others.
+	unclean, failures := make([]string, len(all)), make([]error, len(all))
+	var wg sync.WaitGroup
+	for i, attached := range all {
+		wg.Go(func() { unclean[i], failures[i] = h.Detach(ctx, attached.Ref, mode) })
+	}
+	wg.Wait()
+	for i, attached := range all {
+		if failures[i] != nil && !errs.Is(failures[i], errs.NotExist) {
+			err = errors.Join(err, errs.E("", errs.Other, "volume "+attached.Name, failures[i]))
+		} else if unclean[i] != "" {
+			a.note("%s", uncleanDetach(attached.Ref, unclean[i]))
 		}
+	}
+	if err != nil {
+		return errs.E("", errs.Other, "cannot detach all volumes; the servers were not stopped", err).
+			WithHint("start any missing servers with `agentdrive up`, or discard unflushed writes with `agentdrive down --force`")
 	}
 	return nil
 }

@@ -261,7 +261,7 @@ func (r Runner) EndSandboxes(ctx context.Context, d cluster.Dir) (err error) {
 		return err
 	}
 	config, err := cluster.Load(d)
-	if err != nil {
+	if err != nil && !errs.Is(err, errs.NotExist) { // a control plane's own directory has no cluster
 		return err
 	}
 	c := cli.ControlPlane{Data: d, Dir: plane.In(d), Servers: config.Metaservers()}

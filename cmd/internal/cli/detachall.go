@@ -1,0 +1,68 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/cmd/internal/mountd"
+	"agentdrive/internal/errs"
+)
+
+func detachAllCommand() *Command {
+	return &Command{
+		Name: "detach-all", Run: runDetachAll, Summary: "flush and detach everything on this host before it shuts down",
+		Help: `Stops the sandboxes of a data directory, then flushes and detaches its volumes and mounts, also those that are in use. One that cannot be flushed does not hold up the others. Servers keep running, and the control plane starts no sandboxes until it is restarted.
+
+The systemd unit agentdrive-detach@.service runs it at shutdown.`,
+		Flags: []Flag{dataFlag, timeoutFlag("each of the four steps"),
+			{Name: "force", NoEnv: true, Help: "after the timeout, discard the writes that could not be flushed"}},
+	}
+}
+
+func runDetachAll(ctx context.Context, a *App, in *Input) error {
+	d, err := dataDir(in)
+	if err != nil {
+		return err
+	}
+	err = a.detachAll(ctx, d, in.duration("timeout"), false)
+	if err != nil && in.bool("force") {
+		a.note("%v", err)
+		err = a.detachAll(ctx, d, in.duration("timeout"), true)
+	}
+	if err != nil {
+		return errs.E("detach-all", errs.Other, "not everything was detached", err).
+			WithHint("check the servers with `agentdrive status`, or discard unflushed writes with --force")
+	}
+	return a.result(map[string]cluster.Dir{"detached": d}, "all volumes and mounts are detached")
+}
+
+// detachAll takes every step, also after one has failed. With force the sandboxes
+// come last, when nothing can keep their processes from ending.
+func (a *App) detachAll(ctx context.Context, d cluster.Dir, timeout time.Duration, force bool) (err error) {
+	step := func(run func(context.Context) error) {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		err = errors.Join(err, run(ctx))
+	}
+	sandboxes := func(ctx context.Context) error { return a.endSandboxes(ctx, d) }
+	mode := mountd.Force
+	if !force {
+		mode = mountd.Stop
+		step(sandboxes)
+	}
+	step(func(ctx context.Context) error { return a.detachVolumes(ctx, d, force) })
+	step(func(ctx context.Context) error {
+		mounts, err := mountd.Registry(d.Mounts()).StopAll(ctx, mode)
+		for dir, out := range mounts {
+			a.tellOutcome(dir, out)
+		}
+		return err
+	})
+	step(func(ctx context.Context) error { return stopMounter(ctx, d, force) })
+	if force {
+		step(sandboxes)
+	}
+	return err
+}
