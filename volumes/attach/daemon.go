@@ -51,10 +51,11 @@ type daemon struct {
 
 	stopping atomic.Bool // a detach is under way, or done
 
-	mu       sync.Mutex // serializes growing and detaching; held across I/O
-	frontend frontend   // nil once detached
-	closeErr error
-	detached chan struct{}
+	mu           sync.Mutex // serializes growing and detaching; held across I/O
+	frontend     frontend   // nil once detached
+	closeErr     error
+	disconnected error // why the user was not stopped, but cut off
+	detached     chan struct{}
 }
 
 // Serve attaches a volume in this process, calls ready, and returns when the volume
@@ -236,10 +237,13 @@ func (d *daemon) handle(_ context.Context, op string, args json.RawMessage) (any
 				return nil, errs.E("detach", errs.Invalid, "", err)
 			}
 		}
-		if err := d.detach(o); err != nil || d.closeErr == nil {
+		if err := d.detach(o); err != nil {
 			return "", err
 		}
-		return d.closeErr.Error(), nil
+		if unclean := cmp.Or(d.closeErr, d.disconnected); unclean != nil {
+			return unclean.Error(), nil
+		}
+		return "", nil
 	}
 	return nil, errs.E("volume", errs.Unsupported, "control operation "+op, nil)
 }
@@ -252,7 +256,10 @@ func (d *daemon) detach(o stopOptions) error {
 		return nil
 	}
 	d.stopping.Store(true)
-	if err := d.frontend.stop(o); err != nil && d.disk.Err() == nil {
+	err := d.frontend.stop(o)
+	if errs.Is(err, errs.Busy) && o.EvenIfBusy {
+		d.disconnected = err
+	} else if err != nil && d.disk.Err() == nil {
 		d.stopping.Store(false)
 		// The caller may kill us next.
 		return errors.Join(err, d.disk.Flush(context.Background()))

@@ -211,7 +211,7 @@ func (h *Host) Detach(ctx context.Context, ref volumes.Ref, mode DetachMode) (un
 		call, cancel := step()
 		defer cancel()
 		// A container that has copied a node's mounts must not keep a workload's volume there.
-		o := &stopOptions{IgnoreCopies: mode != Clean || a.Tenant != ""}
+		o := &stopOptions{IgnoreCopies: mode != Clean || a.Tenant != "", EvenIfBusy: mode != Clean}
 		if err := h.call(call, ref, opDetach, o, &unclean); err != nil {
 			if mode == Clean || mode == EvenIfBusy && !errs.Is(err, errs.Busy) {
 				return "", err

@@ -15,6 +15,8 @@ type stopOptions struct {
 	// IgnoreCopies disregards the copy of the mount that a private mount namespace
 	// gets when it is created, unless a process uses it.
 	IgnoreCopies bool `json:"ignore_copies"`
+	// EvenIfBusy flushes and releases a volume that is in use. Older daemons refuse.
+	EvenIfBusy bool `json:"even_if_busy,omitempty"`
 }
 
 // filesystemActive reports whether anything keeps the ext4 filesystem on a device
