@@ -51,6 +51,7 @@ func volumeHealth(t *testing.T, v *testVolume) {
 	everywhere(volumes.Attached, "")
 	write(t, "/sys/fs/ext4/"+filepath.Base(a.Device)+"/trigger_fs_error", "test")
 	everywhere(volumes.Failed, "ext4 has")
+	v.fails("has failed", "attach", v.dir)
 	v.do("detach", "--force")
 	everywhere(volumes.Detached, "")
 

@@ -28,11 +28,7 @@ func (h *Host) reattach(ctx context.Context, a Attachment) (attached bool, err e
 		return true, err
 	}
 	if h.Present(a) {
-		// A workload may be running on it, and Check decides when that must end.
-		if why := h.kernelFailure(a); why != "" && a.Tenant == "" {
-			return true, errs.E("", errs.IO, "volume "+a.Name+" has failed: "+why, nil).WithHint("detach it and attach it again")
-		}
-		return true, nil
+		return true, h.checkUsable(ctx, a)
 	}
 	if a.Dir == "" || backingFile(a.Device) != h.file(a.Ref, ".img") || !filesystemActive(a.Device) {
 		_, err := h.Detach(ctx, a.Ref, Clean)
@@ -49,4 +45,26 @@ func (h *Host) reattach(ctx context.Context, a Attachment) (attached bool, err e
 	}
 	e := &ext4{loop: &loop{device: a.Device}, dir: a.Dir, readOnly: a.ReadOnly}
 	return true, e.mount()
+}
+
+// checkUsable returns errs.IO if the kernel or the record shows a failure. It leaves
+// out a tenant's volume: its workload may be running, and Check decides when that must end.
+func (h *Host) checkUsable(ctx context.Context, a Attachment) error {
+	if a.Tenant != "" {
+		return nil
+	}
+	why := h.kernelFailure(a)
+	if why == "" && h.Catalog != nil {
+		v, err := h.Catalog.Get(ctx, a.Ref)
+		if err != nil {
+			return err
+		}
+		if holder := v.Status.Holder; holder != nil && holder.Token == a.Token {
+			why = holder.Failure
+		}
+	}
+	if why == "" {
+		return nil
+	}
+	return errs.E("", errs.IO, "volume "+a.Name+" has failed: "+why, nil).WithHint("detach it and attach it again")
 }
