@@ -6,9 +6,10 @@ import (
 	"agentdrive/internal/ioflusher"
 )
 
-// The writeback of a volume passes through its daemon and through servers, which may
-// be on the same host. With one node they run inside up.
-func init() {
+// markFlusher may execute the program again. The writeback of a volume passes through
+// its daemon and through servers, which may be on the same host. With one node they
+// run inside up.
+func markFlusher() {
 	if len(os.Args) < 2 {
 		return
 	}

@@ -23,6 +23,7 @@ var version = "dev"
 func main() { os.Exit(run()) }
 
 func run() int {
+	markFlusher()
 	if info, ok := debug.ReadBuildInfo(); ok && version == "dev" && strings.HasPrefix(info.Main.Version, "v") {
 		version = info.Main.Version // stamped by `go install` in a clone
 	}

@@ -19,15 +19,15 @@ func Active() bool {
 
 // Restart executes the program again with the state changed, because only new threads
 // inherit it. Child processes do too. It returns if the state is as wanted or cannot
-// be changed. Call it from an init function: those run on the main thread, which has
-// the parent's death signal, and before inherited descriptors are marked close-on-exec.
+// be changed. Call it first in main: on the thread that has the parent's death signal,
+// and before inherited descriptors are marked close-on-exec.
 func Restart(active bool) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
 	program, err := os.Executable()
 	if err != nil || Active() == active {
 		return
 	}
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
 	if set(active) == nil {
 		_ = unix.Exec(program, os.Args, os.Environ()) // the program may have been removed
 		_ = set(!active)                              // so that Active speaks for all threads
