@@ -100,7 +100,9 @@ func (c *Catalog) acquire(ctx context.Context, ref Ref, o OpenOptions, health st
 		if err := c.fence(ctx, v); err != nil {
 			return err
 		}
-		v.Status.Holder = &Holder{Name: o.Holder, Host: host, Since: time.Now().UTC(), Token: o.Token, Size: v.Spec.Size, Health: health}
+		v.Status.Holder = &Holder{
+			Name: o.Holder, Host: host, Since: time.Now().UTC(), Token: o.Token, Size: v.Spec.Size, Health: health,
+		}
 		v.Status.RawWritten = v.Status.RawWritten || o.Access == RawWrite
 		return nil
 	})

@@ -81,6 +81,11 @@ func TestShutdown(t *testing.T) {
 		t.Errorf("the drive has %q", got)
 	}
 	c.Do("detach-all", "--data", c.Root+"/unused")
+
+	// Without servers it must not claim success.
+	stopService()
+	wantFailure(t, c.Run("detach-all", "--timeout", "200ms"), "not everything was detached")
+	c.Up()
 }
 
 // All threads of the writeback path are I/O flushers, or else the log says why not.

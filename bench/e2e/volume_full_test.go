@@ -22,6 +22,7 @@ func TestVolumeFillsCluster(t *testing.T) {
 	c := cluster.New(t, cluster.Options{Bin: binary})
 	check(t, os.Symlink(small, c.Data))
 	c.Up()
+	enlarge := fillDisk(t, small, 500<<20)
 	v := newVolume(t, c, "thin", "8GiB")
 	v.attach(v.dir)
 	v.store("kept", "kept")
@@ -44,6 +45,8 @@ func TestVolumeFillsCluster(t *testing.T) {
 	}
 	must(t, v.dir, "sh", "-c", "rm victim* && sync -f .")
 	v.awaitState(volumes.Attached, "")
+	c.Eventually("space freed by discard", func() bool { return v.used() < 32<<20 })
+	enlarge() // sooner than the discarded blocks are deleted
 	c.Eventually("room for new data", func() bool {
 		_, err := appendSynced(v.dir+"/new", 1<<20, 8)
 		return err == nil

@@ -72,7 +72,8 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	}
 	defer lock.Close()
 	if r.Socket == "" && !ioflusher.Active() {
-		log.Warn("the daemon is not an I/O flusher, which needs CAP_SYS_RESOURCE and Linux 5.6; the volume may stall when memory is short")
+		log.Warn("the daemon is not an I/O flusher, which needs CAP_SYS_RESOURCE and Linux 5.6; " +
+			"the volume may stall when memory is short")
 	}
 	if h.Holder.Inherited() {
 		return h.takeOver(ctx, r, log)

@@ -74,7 +74,8 @@ func (e *ext4) unmount() error {
 
 func errHeld(device string, mounts []procfs.Sighting) error {
 	if len(mounts) == 0 {
-		return errs.E("", errs.Busy, "the filesystem on "+device+" is still in use, by open files or a namespace without processes", nil).
+		const users = "open files or a namespace without processes"
+		return errs.E("", errs.Busy, "the filesystem on "+device+" is still in use, by "+users, nil).
 			WithHint("stop the programs that use it, or use --force")
 	}
 	return errs.E("", errs.Busy, fmt.Sprintf("the filesystem on %s is still in use: it is mounted at %v", device, mounts), nil).

@@ -198,7 +198,8 @@ func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
 	return err
 }
 
-func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, held *holder.Link, keyless bool, ready func(attach.Attachment)) error {
+func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, held *holder.Link, keyless bool,
+	ready func(attach.Attachment)) error {
 	log, err := obs.NewLogger(a.Stderr, logFormat(a), in.text("log-level"))
 	if err != nil {
 		return err

@@ -48,7 +48,8 @@ func inspectVolumes(ctx context.Context, d cluster.Dir, held []volumes.Holding) 
 		case j >= 0:
 			held[j].Condition = held[j].Combine(found[i])
 		case a.Pid != 0 && found[i].State == volumes.Failed:
-			held = append(held, volumes.Holding{Ref: a.Ref, Holder: volumes.Holder{Name: a.Holder(), Host: thisHost()}, Condition: found[i]})
+			fenced := volumes.Holder{Name: a.Holder(), Host: thisHost()}
+			held = append(held, volumes.Holding{Ref: a.Ref, Holder: fenced, Condition: found[i]})
 		}
 	}
 	return held, nil
@@ -91,7 +92,8 @@ func addVolumes(ctx context.Context, st *Status, d cluster.Dir) error {
 	}
 	var problems []Problem
 	if st.HoldingsErr != nil && st.Healthy {
-		problems = append(problems, Problem{"the volumes could not be checked: " + st.HoldingsErr.Error(), "run `agentdrive volume list`"})
+		cause := "the volumes could not be checked: " + st.HoldingsErr.Error()
+		problems = append(problems, Problem{cause, "run `agentdrive volume list`"})
 	}
 	st.Volumes = []AttachedVolume{}
 	for _, h := range held {
@@ -124,8 +126,10 @@ func volumeProblem(h volumes.Holding) Problem {
 	volume := fmt.Sprintf("volume %s/%s, attached to %s,", h.Workspace, h.Name, &h.Holder)
 	if h.State == volumes.Failed {
 		return Problem{volume + " has failed: " + h.Why,
-			"fix the cause (see volumes.log on that host), then run `agentdrive volume detach " + name + " --force` there and attach it again"}
+			"fix the cause (see volumes.log on that host), " +
+				"then run `agentdrive volume detach " + name + " --force` there and attach it again"}
 	}
 	return Problem{volume + " is not confirmed to work: " + h.Why,
-		"check that host, and run `agentdrive reload` there after an upgrade; if it is gone, run `agentdrive volume attach " + name + " DIR --steal` on another"}
+		"check that host, and run `agentdrive reload` there after an upgrade; " +
+			"if it is gone, run `agentdrive volume attach " + name + " DIR --steal` on another"}
 }
