@@ -22,7 +22,7 @@ func TestVolumeFillsCluster(t *testing.T) {
 	c := cluster.New(t, cluster.Options{Bin: binary})
 	check(t, os.Symlink(small, c.Data))
 	c.Up()
-	enlarge := fillDisk(t, small, 500<<20)
+	enlarge := fillDisk(t, small, 400<<20)
 	v := newVolume(t, c, "thin", "8GiB")
 	v.attach(v.dir)
 	v.store("kept", "kept")
