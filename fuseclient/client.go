@@ -238,7 +238,14 @@ func (c *Client) ReadData(call *kernel.Call, plan *core.FilePlan, dst []byte) (i
 func (c *Client) Forget(ino meta.Ino, n uint64) { c.run.step(core.Forget{Ino: ino, N: n}) }
 
 // OpenFile implements kernel.Backend.
-func (c *Client) OpenFile(ino meta.Ino) (keep bool) { return c.run.openFile(ino) }
+func (c *Client) OpenFile(ino meta.Ino) (keep bool) {
+	return c.run.openFile(ino, core.OpenFile{Ino: ino})
+}
+
+// OpenWriteOnly implements kernel.WriteOnlyOpener.
+func (c *Client) OpenWriteOnly(ino meta.Ino) (keep bool) {
+	return c.run.openFile(ino, core.OpenWriteOnly{Ino: ino})
+}
 
 // CloseFile implements kernel.Backend.
 func (c *Client) CloseFile(ino meta.Ino) { c.run.step(core.CloseFile{Ino: ino}) }

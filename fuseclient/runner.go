@@ -139,10 +139,10 @@ func (r *runner) attach(n kernel.Notifier) {
 
 // openFile tells the core of a handle and reports whether the kernel's pages
 // of the file are good.
-func (r *runner) openFile(ino meta.Ino) bool {
+func (r *runner) openFile(ino meta.Ino, opened core.Event) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.stepLocked(core.OpenFile{Ino: ino})
+	r.stepLocked(opened)
 	return r.core.KeepPages(ino)
 }
 
@@ -188,6 +188,17 @@ func (r *runner) doLocked(ef core.Effect) {
 			r.kernel.Invalidate(ef.Items, done)
 		} else {
 			r.spawn(done) // no kernel believes anything yet
+		}
+	case core.Resize:
+		done := func() { r.step(core.Resized{Token: ef.Token, Ino: ef.Attr.Ino}) }
+		if u, ok := r.kernel.(kernel.Updater); ok {
+			u.Resize(ef.Attr, done)
+		} else {
+			r.spawn(done)
+		}
+	case core.Moved:
+		if u, ok := r.kernel.(kernel.Updater); ok {
+			u.Moved(ef.Dir)
 		}
 	case core.HandedOver:
 		r.meter.handedOver(ef.Took)

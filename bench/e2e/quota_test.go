@@ -116,6 +116,54 @@ func TestQuotaOfTwoMounts(t *testing.T) {
 	}
 }
 
+// What another mount has just deleted makes room, unless it is still open.
+func TestQuotaAfterDeleteElsewhere(t *testing.T) {
+	fit(t)
+	c := start(t, 1)
+	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")
+	c.Do("drive", "set", "demo", "--max-bytes", "10M")
+	put := func(path string) error {
+		f, err := os.Create(path)
+		if err != nil {
+			return err
+		}
+		return writeAll(f, 6<<20)
+	}
+	// In a new directory the delete is buffered. In one that both mounts change it is
+	// synchronous, and the writer's kernel is not told of it.
+	for round := range 8 {
+		dir := ""
+		if round < 4 {
+			dir = fmt.Sprint("/", round)
+			noError(t, os.Mkdir(b+dir, 0o755))
+		}
+		writer := []string{a, b}[round%2]
+		noError(t, put(writer+dir+"/first"))
+		noError(t, os.Remove(b+dir+"/first"))
+		if err := put(a + "/second"); err != nil {
+			t.Fatalf("round %d: %v", round, err)
+		}
+		noError(t, os.Remove(b+"/second"))
+	}
+
+	noError(t, put(a+"/open"))
+	open := openFor(t, b+"/open", os.O_RDONLY)
+	noError(t, os.Remove(a+"/open"))
+	if err := put(a + "/second"); !errors.Is(err, syscall.EDQUOT) {
+		t.Errorf("beside a deleted file that is open: %v", err)
+	}
+	noError(t, open.Close())
+	if err := put(a + "/second"); err != nil {
+		t.Errorf("after it was closed: %v", err)
+	}
+
+	c.Do("drive", "set", "demo", "--max-files", "7") // the root, four directories, second, and one more
+	for round := range 4 {
+		write(t, fmt.Sprint(a, "/file", round), "")
+		noError(t, os.Remove(fmt.Sprint(b, "/file", round)))
+	}
+}
+
 // writeAll writes n bytes and closes; the first error of write, fsync, close.
 func writeAll(f *os.File, n int) error {
 	_, err := f.Write(make([]byte, n))

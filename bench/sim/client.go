@@ -89,10 +89,8 @@ func (c *client) boot() {
 	c.kernel = newKernel(c)
 	c.inside = false
 	c.mountsInside()
-	version := meta.ClusterV2
-	if cfg.MaxPuts == 1 { // one client in four does not prefetch
-		version = meta.ClusterV1
-	}
+	// Some clients do not watch, and some do not prefetch either.
+	version := []meta.ClusterVersion{meta.ClusterV1, meta.ClusterV2, meta.ClusterV2, meta.ClusterV3}[cfg.MaxPuts-1]
 	c.later(span(c.rng, 0, 50*ms), func() { c.post(client_core.ClusterVersion{Version: version}) })
 }
 
@@ -260,6 +258,8 @@ func (c *client) do(ef client_core.Effect) {
 		})
 	case client_core.Invalidate:
 		c.kernel.ad.invalidate(ef)
+	case client_core.Resize: // this kernel has no call that goes by its size without asking
+		c.later(span(c.rng, 0, 5*ms), func() { c.post(client_core.Resized{Token: ef.Token, Ino: ef.Attr.Ino}) })
 	case client_core.Notice:
 		c.state = ef.State
 		w.note("%s: %s %s", c.name, ef.State, ef.Text)

@@ -245,6 +245,7 @@ type Inval struct {
 
 	Dir  meta.Ino // the name Name in directory Dir
 	Name string
+	Gone meta.Ino // with Name: the inode that had it and was deleted; 0 if none is known to be
 
 	Epoch bool // every name of the mount, at once (FUSE_NOTIFY_INC_EPOCH)
 }

@@ -54,6 +54,7 @@ type Client struct {
 	wb       writeBack
 	locks    fileLocks
 	notify   invalidator
+	watch    watcher
 
 	shutdown *request // the Shutdown under way
 	stopErr  error    // first data error during it
@@ -79,7 +80,7 @@ func New(cfg Config) *Client {
 	cfg.Strict = cfg.Strict || cfg.Open.Capability.Mode == meta.AppendOnly // only the servers know what exists
 	c := &Client{cfg: cfg}
 	c.ses.c, c.ops.c, c.log.c, c.leases.c, c.pins.c, c.credit.c = c, c, c, c, c, c
-	c.cache.c, c.prefetch.c, c.notify.c = c, c, c
+	c.cache.c, c.prefetch.c, c.notify.c, c.watch.c = c, c, c, c
 	c.reads = readPlanner{c: c, maps: extentmap.New(mapsMax, c.log.durable)}
 	c.wb = newWriteBack(c)
 	c.locks = fileLocks{c: c, table: locks.New()}
@@ -146,7 +147,11 @@ func (c *Client) handle(ev Event) {
 	case Forget:
 		c.pins.forget(ev.Ino, ev.N)
 	case OpenFile:
-		c.wb.openFile(ev.Ino)
+		c.wb.openFile(ev.Ino, false)
+	case OpenWriteOnly:
+		c.wb.openFile(ev.Ino, true)
+	case Resized:
+		c.watch.resized(ev)
 	case CloseFile:
 		c.wb.closeFile(ev.Ino)
 	case StreamUp:
@@ -171,6 +176,7 @@ func (c *Client) handle(ev Event) {
 		c.ses.setToken(ev.Token)
 	case ClusterVersion:
 		c.prefetch.enabled = ev.Version >= meta.ClusterV2
+		c.watch.enable(ev.Version >= meta.ClusterV3)
 	case Tick:
 		if now := c.now; now >= c.timerAt {
 			c.timerAt = 0

@@ -69,6 +69,7 @@ func (cr *credit) giveBack() {
 	}
 	cr.returning = true
 	cr.bytes, cr.files = 0, 0
+	cr.c.pins.flushUnpins(true) // deleted files take room until then
 	cr.c.send(&meta.Credit{Held: cr.held()})
 	for _, ino := range cr.c.wb.dirtyInos() {
 		cr.c.wb.placeData(ino)

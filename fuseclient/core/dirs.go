@@ -37,11 +37,12 @@ type entry struct {
 // directory is what is known of the names of one directory: entries, and that
 // every name up to the cookie listed which has no entry does not exist.
 type directory struct {
-	memo   *cookies
-	names  *btree.BTreeG[*entry]
-	listed uint64
-	misses int  // look-ups of names that were not known
-	until  Time // no lifetime of a name given here lasts longer
+	memo     *cookies
+	names    *btree.BTreeG[*entry]
+	listed   uint64
+	misses   int  // look-ups of names that were not known
+	absences int  // entries made for absent names: see maxAbsences
+	until    Time // no lifetime of a name given here lasts longer
 	// negUntil is until for names without an entry: the kernel believes that
 	// they do not exist.
 	negUntil Time
@@ -204,7 +205,7 @@ func (d *directory) page(from, to uint64, list []meta.DirEntry) {
 
 // forget drops what is known of all names. Lifetimes given go on.
 func (d *directory) forget() {
-	d.listed, d.misses = 0, 0
+	d.listed, d.misses, d.absences = 0, 0, 0
 	var all []*entry
 	d.names.Scan(func(e *entry) bool { all = append(all, e); return true })
 	for _, e := range all {

@@ -17,6 +17,9 @@ type file struct {
 	known   bool
 	handles int
 
+	writeOnly bool // no handle has been able to read since the first was opened
+	watched   bool // the servers report its size: see watcher
+
 	dirty dirtySet // not taken by a publication
 	seq   uint64   // number of the last write
 	cred  meta.Cred
@@ -90,10 +93,14 @@ func (wb *writeBack) reap(f *file) {
 	}
 }
 
-func (wb *writeBack) openFile(ino meta.Ino) {
-	if wb.c.ses.phase != phaseEnded {
-		wb.fileOf(ino).handles++
+func (wb *writeBack) openFile(ino meta.Ino, writeOnly bool) {
+	if wb.c.ses.phase == phaseEnded {
+		return
 	}
+	f := wb.fileOf(ino)
+	f.writeOnly = writeOnly && (f.handles == 0 || f.writeOnly)
+	f.handles++
+	wb.c.watch.update(f)
 }
 
 func (wb *writeBack) closeFile(ino meta.Ino) {
@@ -102,6 +109,7 @@ func (wb *writeBack) closeFile(ino meta.Ino) {
 		return
 	}
 	f.handles--
+	wb.c.watch.update(f)
 	wb.reap(f)
 }
 
@@ -232,9 +240,11 @@ func (wb *writeBack) flushFile(r *request, ino meta.Ino) {
 func (wb *writeBack) syncFile(r *request, ino meta.Ino) {
 	wb.afterAside(ino, r, func() {
 		wb.afterPublish(ino, r, func(err error) {
-			if !r.done { // else it would tell nobody
-				wb.c.answer(r, &meta.EmptyResult{}, wb.reportSync(ino, err))
-			}
+			wb.c.watch.afterAnnounced(func() {
+				if !r.done { // else it would tell nobody
+					wb.c.answer(r, &meta.EmptyResult{}, wb.reportSync(ino, err))
+				}
+			})
 		})
 	})
 }
@@ -283,7 +293,7 @@ func (wb *writeBack) syncLog(r *request) {
 			if err == nil {
 				err = lost
 			}
-			wb.c.answer(r, &meta.EmptyResult{}, err)
+			wb.c.watch.afterAnnounced(func() { wb.c.answer(r, &meta.EmptyResult{}, err) })
 		})
 	})
 }

@@ -8,7 +8,11 @@ import (
 
 // maxEntryInvals bounds the names told to the kernel one by one; more go at once
 // by an epoch.
-const maxEntryInvals = 64
+const maxEntryInvals = 1024
+
+// maxAbsences bounds the absent names of a directory that get an entry, by which they
+// can be invalidated. Others need an epoch, which can make getcwd(2) fail briefly.
+const maxAbsences = 256
 
 // invalidator tells the kernel what to forget, and for how long it may cache.
 type invalidator struct {
@@ -126,7 +130,10 @@ func (iv *invalidator) cachedUntil(items []Inval) (until Time) {
 // lockedEntries reports whether a name is to be forgotten in a directory whose
 // lock an open request holds: INVAL_ENTRY would wait for its answer.
 func (iv *invalidator) lockedEntries(v *inval) bool {
-	return slices.ContainsFunc(v.items, func(i Inval) bool { return i.Dir != 0 && iv.lockedDir(i.Dir) })
+	return slices.ContainsFunc(v.items, func(i Inval) bool {
+		// An epoch would not make the kernel let go of a deleted inode.
+		return i.Dir != 0 && iv.lockedDir(i.Dir) && (i.Gone == 0 || !iv.c.cfg.IncEpoch)
+	})
 }
 
 func (iv *invalidator) lockedDir(dir meta.Ino) bool {
@@ -205,7 +212,7 @@ func (iv *invalidator) escalate(v *inval) {
 		}
 	}
 	w := &inval{items: rest, fn: []func(){func() { iv.endInval(v) }}, lost: v.lost}
-	v.items = slices.DeleteFunc(v.items, func(i Inval) bool { return i.Dir != 0 })
+	v.items = slices.DeleteFunc(slices.Clone(v.items), func(i Inval) bool { return i.Dir != 0 }) // the adapter has them
 	v.until = 0
 	iv.c.leases.invals = append(iv.c.leases.invals, w)
 	iv.emitInval(w)
@@ -317,7 +324,8 @@ func (iv *invalidator) giveEntry(p *node, name string) Time {
 	if _, _, known := p.dir.find(name); !known || !iv.givesNames(p) {
 		return 0
 	}
-	if iv.perEntryOnly() { // names are taken back one by one: it needs an entry
+	if iv.perEntryOnly() || p.dir.absences < maxAbsences { // taken back by name: it needs an entry
+		p.dir.absences++
 		e := p.dir.at(name)
 		e.known = true
 		return iv.giveName(p, e)

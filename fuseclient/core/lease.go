@@ -157,7 +157,7 @@ func (lt *leases) lower(n *node, to meta.LeaseKind) {
 		return
 	}
 	was := n.lease
-	n.lease, n.ownLocks = to, false
+	n.lease, n.ownLocks, n.private = to, false, false
 	if to == meta.LeaseNone {
 		n.attrOK, n.via, n.away = false, nil, false
 		n.attr = meta.Attr{}
@@ -173,6 +173,7 @@ func (lt *leases) lower(n *node, to meta.LeaseKind) {
 			lt.draining = slices.DeleteFunc(lt.draining, func(m *node) bool { return m == n })
 		}
 		lt.c.reads.dropMap(n.ino)
+		lt.c.watch.leaseEnds(n.ino)
 	} else if was == meta.LeaseWrite && n.attrOK && !lt.c.wb.exactAttr(n.ino) {
 		n.attrOK = false
 	}

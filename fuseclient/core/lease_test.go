@@ -568,7 +568,7 @@ func TestNameless(t *testing.T) {
 	h.lookup(1, "c", regular(20, 5, 1), nil)
 	h.out = nil
 	h.frame(&meta.Nameless{Inos: []meta.LastName{{Ino: 10, Dir: 1, Name: "a"}, {Ino: 11, Dir: 1, Name: "b"}, {Ino: 12, Dir: 1, Name: "c"}}})
-	if got, want := h.told(), []Inval{{Dir: 1, Name: "a"}}; !slices.Equal(got, want) {
+	if got, want := h.told(), []Inval{{Dir: 1, Name: "a", Gone: 10}}; !slices.Equal(got, want) {
 		t.Errorf("told %+v, want %+v", got, want)
 	}
 }

@@ -20,6 +20,7 @@ type node struct {
 	attrOK   bool           // needs a lease
 	guess    bool           // attr.Bytes is an estimate
 	ownLocks bool           // advisory locks are decided here while Write lasts
+	private  bool           // made here, and never recalled
 	drain    bool           // a directory to be given back when its lifetimes are over
 	gone     bool           // its last name is
 	dying    bool           // it is in leases.dead

@@ -28,7 +28,7 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 	}
 	now := c.leases.stamp(dir)
 	n := c.leases.node(ino)
-	n.lease, n.ownLocks = meta.LeaseWrite, true
+	n.lease, n.ownLocks, n.private = meta.LeaseWrite, true, true
 	n.attr, n.attrOK = rules.Born(&dir.attr, o, mode, ino, now), true
 	switch {
 	case n.attr.IsDir():
@@ -116,6 +116,9 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 		to = nil
 	}
 	c.delegate(&record{now: now, op: m.Op}, from, to, moved, over)
+	if moved.attr.IsDir() && !moved.private {
+		c.log.want = c.log.last // another mount may have a working directory there
+	}
 	moved.via = nil
 	if over != nil {
 		over.gone, over.via = over.attr.Nlink == 0, nil

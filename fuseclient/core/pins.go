@@ -190,7 +190,7 @@ func (pt *pins) nameless(f *meta.Nameless) {
 	for _, last := range f.Inos {
 		now := pt.c.cache.names.byName[nameKey{last.Dir, last.Name}]
 		if p, _ := pt.table.Get(last.Ino); p.kernel > 0 && (now == 0 || now == last.Ino) {
-			items = append(items, Inval{Dir: last.Dir, Name: last.Name})
+			items = append(items, Inval{Dir: last.Dir, Name: last.Name, Gone: last.Ino})
 		}
 	}
 	if len(items) > 0 {

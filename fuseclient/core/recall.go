@@ -46,6 +46,7 @@ func (c *Client) onRecall(f *meta.Recall) {
 		}
 		n.limit = min(n.limit, it.to)
 		n.recalls++
+		n.private = false
 		rc.items = append(rc.items, it)
 		items = c.recallInvals(items, rc, n, &it)
 	}

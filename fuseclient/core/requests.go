@@ -140,6 +140,8 @@ func (c *Client) request(ev Request) {
 		if l, ok := o.(*meta.Lookup); !ok || !c.cache.listFirst(r, l) {
 			c.call(r, o.(meta.Op))
 		}
+	case *meta.PathOf:
+		c.watch.pathOf(r, o)
 	case *meta.SetLock:
 		c.locks.setLock(r, o)
 	case *meta.GetLock:

@@ -103,6 +103,7 @@ func (ses *session) dropStream(err *errs.Error, hint string) {
 	ses.c.voidRecalls()
 	ses.c.ops.streamDown()
 	ses.c.pins.streamDown()
+	ses.c.watch.streamDown()
 	ses.c.say(StateConnecting, err, "operations wait for the metadata servers")
 	ses.retry(hint)
 }
@@ -155,6 +156,12 @@ func (c *Client) frameIn(ev FrameIn) {
 		c.credit.onCredited(f)
 	case *meta.Nameless:
 		c.pins.nameless(f)
+	case *meta.SizeChanged:
+		c.watch.sizeChanged(f)
+	case *meta.Announcing:
+		c.watch.onAnnouncing(f)
+	case *meta.Moved:
+		c.emit(Moved{f.Dir})
 	case *meta.Evicted:
 		c.evicted(f.Err)
 	case *meta.NotLeader:
@@ -178,6 +185,7 @@ func (ses *session) onWelcome(w *meta.Welcome) {
 	ses.renewAt = ses.helloAt + ses.renewEvery()
 	ses.resetBackoff()
 	ses.c.log.poisoned = false
+	ses.c.watch.streamUp() // before Reclaim, for which the changes of others wait
 	switch {
 	case fresh:
 		ses.c.log.last, ses.c.log.acked, ses.c.log.sent = w.LastLogSeq, w.LastLogSeq, w.LastLogSeq
@@ -397,5 +405,6 @@ func (c *Client) end(e *errs.Error) {
 		text = "session refused"
 	}
 	c.dropEverything(s.err)
+	c.watch.streamDown()
 	c.say(StateEnded, e, text)
 }

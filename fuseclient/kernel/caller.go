@@ -41,6 +41,28 @@ func (t caller) systemCall() (systemCall, bool) {
 	return systemCall{}, false
 }
 
+// ranTime is how much processor time takes a thread that a reply has woken past applying it.
+const ranTime = time.Millisecond
+
+// awaitProgress waits until a thread that was woken has gone to sleep again, ended, or run
+// for ranTime. It reports false if none of that is seen before the deadline.
+func (t caller) awaitProgress(deadline time.Time) bool {
+	for start := t.processorTime(); wantsProcessor(uint32(t)) && t.processorTime()-start < ranTime; nap(4 * quickLook) {
+		if time.Now().After(deadline) {
+			return false
+		}
+	}
+	return true
+}
+
+// processorTime is how long the thread has run; 0 if the kernel does not say.
+func (t caller) processorTime() time.Duration {
+	text, _ := os.ReadFile(t.path("schedstat"))
+	first, _, _ := bytes.Cut(text, []byte(" "))
+	ns, _ := strconv.ParseInt(string(first), 10, 64)
+	return time.Duration(ns)
+}
+
 // busy reports whether the thread runs, wants to, or waits for a lock of the kernel.
 func (t caller) busy() bool {
 	state := threadState(strconv.FormatUint(uint64(t), 10))

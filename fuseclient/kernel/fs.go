@@ -165,6 +165,9 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, ou
 	if err == nil {
 		f.refreshACL(out)
 		f.disguise(h, name, &r.Attr, out)
+		if t.Entry > 0 {
+			f.conn.revalidating(caller(h.Pid), placeOf(h.NodeId, name), &r.Attr)
+		}
 	}
 	if errs.Is(err, errs.NotExist) {
 		if t = f.lifetimes(answerNegative, t); t.Entry > 0 {

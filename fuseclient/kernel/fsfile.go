@@ -31,7 +31,11 @@ func handleOf(unique uint64) uint64 { return unique &^ resent * handleStep }
 // handle that can write, unless told otherwise: see Config.CachedWrites. And
 // so do readers of a file that others have just cut: see view.
 func (f *fileSystem) open(h *fuse.InHeader, ino meta.Ino, flags uint32, out *fuse.OpenOut) {
-	if f.backend.OpenFile(ino) {
+	open := f.backend.OpenFile
+	if b, ok := f.backend.(WriteOnlyOpener); ok && flags&syscall.O_ACCMODE == syscall.O_WRONLY {
+		open = b.OpenWriteOnly
+	}
+	if open(ino) {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}
 	out.Fh = handleOf(h.Unique) | uint64(flags&syscall.O_ACCMODE)

@@ -287,6 +287,18 @@ func (t *holds) find(dir uint64, name string) *meta.Attr {
 	return nil
 }
 
+// keeps reports whether a directory is held under some name.
+func (t *holds) keeps(dir meta.Ino) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, x := range t.names {
+		if x.attr.Ino == dir {
+			return true
+		}
+	}
+	return false
+}
+
 // moved follows a rename of this mount: what is mounted below moves along. The
 // kernel refuses to move the mount point itself.
 func (t *holds) moved(from, to spot, exchange bool) {

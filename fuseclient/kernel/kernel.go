@@ -88,6 +88,12 @@ type Backend interface {
 	CloseFile(ino meta.Ino)
 }
 
+// WriteOnlyOpener is a Backend that wants to know which handles cannot read.
+type WriteOnlyOpener interface {
+	// OpenWriteOnly is called instead of OpenFile for them.
+	OpenWriteOnly(ino meta.Ino) (keep bool)
+}
+
 // Config of a mount. Zero values take the defaults named.
 type Config struct {
 	Dir    string   // mount point, an existing directory. Required

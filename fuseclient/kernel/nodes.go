@@ -14,6 +14,7 @@ type node struct {
 	place    uint64 // where the kernel saw it last (placeOf); 0: not known
 	moved    moment // a reply showed it at another place than that before
 	opens    uint32 // handles not yet released
+	opener   uint32 // thread that opened the last of them, by which a probe may get in
 	paged    bool   // it may have pages: there was a READ
 	dir      bool
 	mappable bool // it was opened with O_RDWR, which a writable mapping needs
@@ -95,12 +96,11 @@ func (t *nodes) remove(id uint64) {
 	}
 }
 
-// isDir reports whether the kernel knows a directory at a place.
-func (t *nodes) isDir(place uint64) bool {
+// dirAt returns the directory that the kernel knows at a place, or 0.
+func (t *nodes) dirAt(place uint64) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	_, ok := t.dirs[place]
-	return ok
+	return t.dirs[place]
 }
 
 // add counts a gift. It is called before the reply is written: a FORGET may

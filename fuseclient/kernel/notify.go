@@ -31,6 +31,15 @@ type Notifier interface {
 	Barrier() <-chan struct{}
 }
 
+// Updater is a Notifier that can also correct what the kernel uses without ever asking.
+// That of a Mount is one. Its methods are called like Invalidate, and do not block.
+type Updater interface {
+	// Resize carries out an effect core.Resize. done is called once, on another goroutine.
+	Resize(a meta.Attr, done func())
+	// Moved carries out an effect core.Moved.
+	Moved(dir meta.Ino)
+}
+
 // Pauses between attempts at an inode that the kernel does not know yet, or
 // whose FORGET has not arrived.
 const (
@@ -103,14 +112,19 @@ func (c *conn) carryOut(o *order, over <-chan struct{}) {
 		return
 	}
 	items := c.expireNames(o.items)
-	if slices.ContainsFunc(items, func(it core.Inval) bool { return it.Name != "" && c.nodes.isDir(placeOf(c.node(it.Dir), it.Name)) }) {
+	isDir := func(it core.Inval) bool { return it.Name != "" && c.nodes.dirAt(placeOf(c.node(it.Dir), it.Name)) != 0 }
+	if slices.ContainsFunc(items, isDir) {
 		c.lookInside()
 	}
 	var inodes []core.Inval
 	var dirs []meta.Ino
-	names := map[meta.Ino][]string{}
+	names := map[meta.Ino][]core.Inval{}
 	epoch := false
 	for _, it := range items {
+		if it.Gone != 0 {
+			// Unlike the notification of its name, this needs no lock. Linux 6.18 has it.
+			c.tell(pruneMessage(c.node(it.Gone)), syscall.EINVAL)
+		}
 		switch {
 		case it.Epoch:
 			epoch = true
@@ -122,16 +136,18 @@ func (c *conn) carryOut(o *order, over <-chan struct{}) {
 			if names[it.Dir] == nil {
 				dirs = append(dirs, it.Dir)
 			}
-			names[it.Dir] = append(names[it.Dir], it.Name)
+			names[it.Dir] = append(names[it.Dir], it)
 		}
 	}
 	told := make([]*naming, 0, len(dirs))
 	for _, d := range dirs {
 		n := &naming{done: make(chan struct{})}
-		if c.note(func() {
+		started := c.note(func() {
 			defer close(n.done)
-			c.invalNames(d, names[d], over, n)
-		}) {
+			c.invalNames(names[d], over, n)
+		})
+		// Nobody waits for the names of deleted inodes, so they are not worth an epoch.
+		if started && slices.ContainsFunc(names[d], func(it core.Inval) bool { return it.Gone == 0 }) {
 			told = append(told, n)
 		}
 	}
@@ -196,21 +212,20 @@ func rangeOf(it core.Inval) span {
 	return pages(it.Off, it.Len)
 }
 
-// invalNames makes the kernel forget names of a directory, plainly: a name
-// that is merely expired comes back with the reply to a LOOKUP under way.
-func (c *conn) invalNames(dir meta.Ino, names []string, over <-chan struct{}, as *naming) {
+// invalNames makes the kernel forget names of one directory.
+func (c *conn) invalNames(names []core.Inval, over <-chan struct{}, as *naming) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	as.thread.Store(int64(unix.Gettid()))
 	for i, n := range names {
-		if i > 0 {
+		if i > 0 && n.Gone == 0 {
 			select {
 			case <-over: // the rest is forgotten already
 				return
 			default:
 			}
 		}
-		c.tell(invalEntryMessage(c.node(dir), n), syscall.ENOTDIR)
+		c.forgetName(n)
 	}
 }
 

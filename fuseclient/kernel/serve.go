@@ -63,6 +63,7 @@ type conn struct {
 	outdated  outdated
 	resizes   resizes
 	standIns  *standIns
+	moves     moves
 	probing   chan struct{} // holds one for each probe under way
 	unprobed  sync.Once     // warns that a probe failed
 	led       *ledger
@@ -77,6 +78,8 @@ type conn struct {
 	hasEpoch  bool                      // FUSE_NOTIFY_INC_EPOCH is there
 	noEntries bool                      // names get no lifetimes
 	namesEnd  atomic.Pointer[time.Time] // see noteOverlay; nil without one
+
+	revalidations revalidations
 	// listingWait is the constant of that name; tests that starve a thread
 	// raise it.
 	listingWait time.Duration
@@ -322,8 +325,9 @@ func (c *conn) run(req *request) {
 		}
 	}
 	c.markDatabases(&req.call)
-	if g.opened != 0 && uint32At(req.in[0], inHeaderBytes)&syscall.O_ACCMODE == syscall.O_RDWR { // the flags of OPEN and CREATE
-		c.nodes.update(g.opened, func(n *node) { n.mappable = true })
+	if g.opened != 0 {
+		both := uint32At(req.in[0], inHeaderBytes)&syscall.O_ACCMODE == syscall.O_RDWR // the flags of OPEN and CREATE
+		c.nodes.update(g.opened, func(n *node) { n.mappable, n.opener = n.mappable || both, req.pid })
 	}
 	if len(g.nodes) > 0 {
 		for a := range shown(req.call.op, &core.Answer{Result: req.call.result}) {

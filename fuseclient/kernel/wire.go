@@ -59,6 +59,7 @@ const (
 	notifyInvalEntry = 3
 	notifyStore      = 4
 	notifyIncEpoch   = 8
+	notifyPrune      = 9
 )
 
 // Sizes and places of fields, bytes.
@@ -345,6 +346,14 @@ func invalEntryMessage(dir uint64, name string) []byte { return entryMessage(dir
 func expireEntryMessage(dir uint64, name string) []byte {
 	const expireOnly = 1 << 0 // FUSE_EXPIRE_ONLY
 	return entryMessage(dir, name, expireOnly)
+}
+
+// pruneMessage drops those names of a node that are not in use.
+func pruneMessage(node uint64) []byte {
+	b := make([]byte, 24)
+	binary.NativeEndian.PutUint32(b, 1) // count
+	binary.NativeEndian.PutUint64(b[16:], node)
+	return notification(notifyPrune, b)
 }
 
 func entryMessage(dir uint64, name string, flags uint32) []byte {

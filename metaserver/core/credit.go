@@ -192,12 +192,19 @@ func (s *Server) quotaSet(op *state.SetQuota) {
 	}
 	d.promises.reign++
 	for _, se := range d.sessions {
-		if se.Leases && se.local() && !se.promised.owing {
-			se.promised.owing = true
-			d.promises.owing++
+		if se.Leases && se.local() {
+			se.oweRoom()
 		}
 	}
 	s.wantRoom(d)
+}
+
+// oweRoom takes what a session holds for unknown until its next Credit.
+func (se *session) oweRoom() {
+	if !se.promised.owing {
+		se.promised.owing = true
+		se.drive.promises.owing++
+	}
 }
 
 // wantRoom asks all sessions for the room that they do not need.

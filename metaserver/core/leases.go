@@ -28,6 +28,8 @@ type drive struct {
 
 	promises promises
 
+	watches map[meta.Ino][]*sizeWatch
+
 	locks *fileLocks // nil while there never was one
 
 	undeclared int     // sessions of an earlier reign that have not declared their leases
@@ -118,6 +120,7 @@ func (s *Server) driveOf(id meta.DriveID) *drive {
 		d = &drive{id: id, nodes: map[meta.Ino]*node{}, gates: map[gateKey]*gate{}}
 		d.changes.keys = map[gateKey]change{}
 		d.history.of = map[meta.Ino]*past{}
+		d.watches = map[meta.Ino][]*sizeWatch{}
 		s.drives[id] = d
 	}
 	return d

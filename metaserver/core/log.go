@@ -203,6 +203,10 @@ func (s *Server) opApplied(q *queued, o meta.Outcome) {
 	if e, ok := o.Result.(*meta.EntryResult); ok {
 		se.owe(q.item.ID, e.Attr.Ino)
 	}
+	if o.Err == nil {
+		s.announce(se, q.item.Op, false)
+	}
+	o = s.awaitFreed(se, q.item.Op, o)
 	if se.stream != nil {
 		se.stream.answered[q.item.ID] = true
 		var grants []meta.Grant
@@ -233,6 +237,9 @@ func (s *Server) logApplied(q *queued, o meta.Outcome) {
 	} else if res, ok := o.Result.(*meta.SessionResult); ok {
 		ack.Seq = res.LastLogSeq
 		s.logChanged(se, q.item.Records)
+		for i := range q.item.Records {
+			s.announce(se, q.item.Records[i].Op, true)
+		}
 		s.logExecuted(se, res.LastLogSeq)
 	}
 	if se.stream == nil {

@@ -18,9 +18,11 @@ type lastName struct {
 	dir   meta.Ino // 0: not known
 	name  string
 	above []meta.Ino // subtrees in which it was
+
+	awaited Time // until when operations over the quota wait for its space; 0: none has
 }
 
-func lastNameOf(o *Orphan) lastName { return lastName{o.Dir, o.Name, o.Above} }
+func lastNameOf(o *Orphan) lastName { return lastName{dir: o.Dir, name: o.Name, above: o.Above} }
 
 // lingering is an orphan whose pins are looked at when it is time.
 type lingering struct {

@@ -12,6 +12,7 @@ type read struct {
 	after  uint64 // log record of the session that it must see
 	resume *meta.Resume
 	credit *credit
+	then   func(meta.Result) // see readFor
 
 	token  Token             // of its execution
 	asked  map[meta.Ino]bool // inodes whose holders of Write were asked since it arrived; look-up only
@@ -177,6 +178,10 @@ func (s *Server) onReadDone(ev ReadDone) {
 	defer s.closeToken(ev.Token)
 	if !s.alive(r) {
 		s.dropRead(r) // the client asks again on its new stream
+		return
+	}
+	if r.then != nil {
+		r.then(ev.Outcome.Result)
 		return
 	}
 	if r.credit != nil {

@@ -34,8 +34,9 @@ type Server struct {
 	drives  map[meta.DriveID]*drive
 	looks   map[Token]*pending // ReadTouched under way
 	proofs  map[Token]*proof
-	crowded []*session // have more leases than they may
-	ready   []*wait    // nothing is in their way any more: run at the end of the step
+	crowded []*session          // have more leases than they may
+	awaited map[*sizeWatch]bool // writers wait for their notices
+	ready   []*wait             // nothing is in their way any more: run at the end of the step
 	clock   tokenClock
 	stats   Stats
 	breaks  breaks
@@ -71,6 +72,8 @@ type stream struct {
 	asked int // reads and renewals without an answer
 
 	refreshesMaps bool // see meta.HeaderRefreshesMaps
+
+	watches map[meta.Ino]*sizeWatch // nil until the client has sent a Watch
 }
 
 // maxAsked bounds the unanswered reads and renewals of a stream, far above
@@ -100,6 +103,8 @@ type session struct {
 	owedPins map[meta.Ino]int // how often each is in owed
 
 	leaseState
+
+	overQuota map[gateKey]Time // operations that wait for deletes, and since when: see awaitFreed
 
 	acked    []meta.OpID // told by the client, on their way into the log
 	recorded []meta.OpID // replies found when it resumed, until Reclaim tells which are wanted
@@ -163,6 +168,7 @@ func (s *Server) reset() {
 	s.drives = map[meta.DriveID]*drive{}
 	s.looks = map[Token]*pending{}
 	s.proofs = map[Token]*proof{}
+	s.awaited = map[*sizeWatch]bool{}
 	s.ready, s.crowded = nil, nil
 	s.clock = tokenClock{open: map[Token]struct{}{}}
 	s.orphans = newOrphanage()
@@ -211,6 +217,7 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 	}
 	if s.leading {
 		s.endOverdue()
+		s.endOverdueNotices()
 		s.relieve()
 		s.runReady()
 		s.clearRemains()
@@ -301,6 +308,7 @@ func (s *Server) streamClosed(id StreamID) {
 	}
 	delete(s.streams, id)
 	s.dropLockWaits(st)
+	s.dropWatches(st)
 	if st.session != nil && st.session.stream == st {
 		st.session.stream = nil
 	}
@@ -310,7 +318,7 @@ func (s *Server) streamClosed(id StreamID) {
 func (s *Server) addSession(rec state.Session, deadline Time) *session {
 	se := &session{
 		Session: rec, deadline: deadline, pins: map[meta.Ino]uint32{}, inFlight: map[meta.OpID]bool{},
-		owed: map[meta.OpID]meta.Ino{}, owedPins: map[meta.Ino]int{},
+		owed: map[meta.OpID]meta.Ino{}, owedPins: map[meta.Ino]int{}, overQuota: map[gateKey]Time{},
 	}
 	s.sessions[rec.ID] = se
 	s.order = insertSorted(s.order, rec.ID)

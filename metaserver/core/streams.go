@@ -67,6 +67,10 @@ func (s *Server) onFrame(st *stream, f meta.Frame) {
 		s.onReclaim(st, se, f)
 	case *meta.Unpin:
 		s.onUnpin(se, f)
+	case *meta.Watch:
+		s.onWatch(st, se, f)
+	case *meta.SizeSeen:
+		s.onSizeSeen(st, f)
 	case *meta.Close:
 		if !se.closing {
 			se.closing = true

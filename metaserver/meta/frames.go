@@ -31,6 +31,8 @@ const (
 	FrameBarrierAck FrameKind = 11 // reserved
 	FrameClose      FrameKind = 12
 	FrameCancelOp   FrameKind = 13
+	FrameWatch      FrameKind = 14 // ClusterV3
+	FrameSizeSeen   FrameKind = 15 // ClusterV3
 )
 
 // Server to client.
@@ -46,6 +48,9 @@ const (
 	FrameNameless    FrameKind = 72
 	FrameBarrier     FrameKind = 74 // reserved
 	FrameBarrierDone FrameKind = 75 // reserved
+	FrameSizeChanged FrameKind = 76 // after a Watch
+	FrameAnnouncing  FrameKind = 77 // after a Watch
+	FrameMoved       FrameKind = 78 // after a Watch
 )
 
 // Frame is one message on the client stream.
@@ -98,6 +103,16 @@ func newFrame(k FrameKind) Frame {
 		return new(NotLeader)
 	case FrameLogAck:
 		return new(LogAck)
+	case FrameWatch:
+		return new(Watch)
+	case FrameSizeSeen:
+		return new(SizeSeen)
+	case FrameSizeChanged:
+		return new(SizeChanged)
+	case FrameAnnouncing:
+		return new(Announcing)
+	case FrameMoved:
+		return new(Moved)
 	}
 	return nil
 }

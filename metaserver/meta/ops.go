@@ -35,6 +35,7 @@ const (
 	KindSetLock   OpKind = 73
 	KindGetLock   OpKind = 74
 	KindListDir   OpKind = 75 // ClusterV2
+	KindPathOf    OpKind = 76 // ClusterV3
 )
 
 // Op is one operation. Mutations are executed exactly once per (session, id);
@@ -97,6 +98,8 @@ func NewOp(k OpKind) Op {
 		return new(GetLock)
 	case KindListDir:
 		return new(ListDir)
+	case KindPathOf:
+		return new(PathOf)
 	}
 	return nil
 }

@@ -193,7 +193,7 @@ func (h *host) do(ef core.Effect) {
 		h.spawn(func() { h.mail.put(core.Confirmed{Round: ef.Round, Err: h.confirmReign(term)}) })
 	case core.Read:
 		read := func() core.Event { return core.ReadDone{Token: ef.Token, Outcome: h.read(ef)} }
-		if k := ef.Op.Kind(); k == meta.KindReadDir || k == meta.KindListDir { // these may take long
+		if k := ef.Op.Kind(); k == meta.KindReadDir || k == meta.KindListDir || k == meta.KindPathOf { // these may take long
 			h.spawnRead(read)
 		} else {
 			h.readNow(read)

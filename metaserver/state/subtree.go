@@ -124,6 +124,8 @@ func namedBy(op meta.Op) (named []meta.Ino, known bool) {
 		return []meta.Ino{op.Parent}, true
 	case *meta.ListDir:
 		return []meta.Ino{op.Dir}, true
+	case *meta.PathOf:
+		return []meta.Ino{op.Top, op.Dir}, true
 	case *meta.ReadDir:
 		return []meta.Ino{op.Dir}, true
 	case *meta.GetAttr:

@@ -1,0 +1,156 @@
+package core
+
+import (
+	"slices"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// OpenWriteOnly is OpenFile for a handle that cannot read.
+type OpenWriteOnly struct{ Ino meta.Ino }
+
+// Resize gives the kernel the size of an open file, for the calls that never ask for
+// it. Attr may be older than an earlier Answer. Answer: Resized.
+type Resize struct {
+	Token uint64
+	Attr  meta.Attr
+}
+
+// Resized answers Resize.
+type Resized struct {
+	Token uint64
+	Ino   meta.Ino
+}
+
+// Moved says that another mount renamed a directory which the kernel knows, so that the
+// kernel has old paths for it and everything below. Dir 0: it may have been any.
+type Moved struct{ Dir meta.Ino }
+
+func (OpenWriteOnly) event() {}
+func (Resized) event()       {}
+func (Resize) effect()       {}
+func (Moved) effect()        {}
+
+// watcher has the servers report the sizes of files that are open for reading without
+// a lease, and makes fsync wait until the other mounts have the sizes that this one set.
+type watcher struct {
+	c *Client
+
+	enabled bool // the servers understand meta.Watch
+
+	announcing []uint64 // own changes that other kernels may lack, ascending
+	waits      []announced
+}
+
+// announced waits for the announcements up to id.
+type announced struct {
+	id uint64
+	fn func()
+}
+
+// enable follows the cluster version.
+func (w *watcher) enable(on bool) {
+	was := w.enabled
+	if w.enabled = on; on && !was && w.c.ses.phase == phaseReady {
+		w.streamUp()
+	}
+}
+
+// streamUp declares all watches on a new stream.
+func (w *watcher) streamUp() {
+	if !w.enabled {
+		return
+	}
+	var inos []meta.Ino
+	w.c.wb.files.Scan(func(ino meta.Ino, f *file) bool {
+		if f.watched = w.needed(f); f.watched {
+			inos = append(inos, ino)
+		}
+		return true
+	})
+	w.c.send(&meta.Watch{})
+	for part := range slices.Chunk(inos, pinsPerReclaim) {
+		w.c.send(&meta.Watch{Files: part})
+	}
+	if w.c.pins.table.Len() > 0 { // renames may have been missed
+		w.c.emit(Moved{})
+	}
+}
+
+// streamDown ends the waits: their announcements ended with the stream.
+func (w *watcher) streamDown() {
+	w.announcing = nil
+	w.wake()
+}
+
+func (w *watcher) needed(f *file) bool {
+	if f.handles == 0 || f.writeOnly {
+		return false
+	}
+	n := w.c.leases.nodeOf(f.ino)
+	return f.watched || n == nil || n.lease == meta.LeaseNone
+}
+
+// update begins or ends the watch of a file. It lasts from the first moment without a
+// lease until the last close.
+func (w *watcher) update(f *file) {
+	if !w.enabled || w.c.ses.phase != phaseReady || w.needed(f) == f.watched {
+		return
+	}
+	f.watched = !f.watched
+	w.c.send(&meta.Watch{Files: []meta.Ino{f.ino}, Off: !f.watched})
+}
+
+// leaseEnds is called before the servers hear that a lease is given up, so that no
+// change falls between the lease and the watch.
+func (w *watcher) leaseEnds(ino meta.Ino) {
+	if f, ok := w.c.wb.files.Get(ino); ok {
+		w.update(f)
+	}
+}
+
+func (w *watcher) sizeChanged(f *meta.SizeChanged) {
+	w.c.emit(Resize{f.ID, w.c.wb.merged(w.c.truth(f.Attr))})
+}
+
+func (w *watcher) resized(ev Resized) {
+	if w.c.ses.phase == phaseReady {
+		w.c.send(&meta.SizeSeen{ID: ev.Token, Ino: ev.Ino})
+	}
+}
+
+func (w *watcher) pathOf(r *request, o *meta.PathOf) {
+	if !w.enabled {
+		w.c.answer(r, nil, errs.E("request", errs.Unsupported, "the operation needs cluster version 3", nil))
+		return
+	}
+	w.c.call(r, o)
+}
+
+func (w *watcher) onAnnouncing(f *meta.Announcing) {
+	if !f.Done {
+		w.announcing = append(w.announcing, f.ID)
+		return
+	}
+	if i, ok := slices.BinarySearch(w.announcing, f.ID); ok {
+		w.announcing = slices.Delete(w.announcing, i, i+1)
+	}
+	w.wake()
+}
+
+// afterAnnounced calls fn when other mounts have the sizes that the servers have
+// acknowledged so far; at once if nobody watches them.
+func (w *watcher) afterAnnounced(fn func()) {
+	if len(w.announcing) == 0 {
+		fn()
+		return
+	}
+	w.waits = append(w.waits, announced{w.announcing[len(w.announcing)-1], fn})
+}
+
+func (w *watcher) wake() {
+	for len(w.waits) > 0 && (len(w.announcing) == 0 || w.announcing[0] > w.waits[0].id) {
+		shift(&w.waits).fn()
+	}
+}

@@ -1,0 +1,82 @@
+package core
+
+import (
+	"slices"
+	"testing"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// A writer hears when a watcher has its size, and waits only once for a silent one.
+func TestSizeWatch(t *testing.T) {
+	w, _, f := two(t, "")
+	grow := func(id meta.OpID, size uint64) { w.op(1, id, &meta.SetAttr{Ino: f, Set: meta.SetSize, Size: size}) }
+	notice := func(size uint64) *meta.SizeSeen {
+		t.Helper()
+		n := take[*meta.SizeChanged](w, 2)
+		if n.Attr.Size != size {
+			t.Fatalf("size %d, want %d", n.Attr.Size, size)
+		}
+		return &meta.SizeSeen{ID: n.ID, Ino: f}
+	}
+	announcing := func(done bool) {
+		t.Helper()
+		if got := take[*meta.Announcing](w, 1); got.Done != done {
+			t.Fatalf("%+v", got)
+		}
+	}
+	w.frame(1, &meta.Watch{})
+	w.frame(2, &meta.Watch{Files: []meta.Ino{f, 999}})
+	first := notice(0)
+
+	grow(1, 10)
+	announcing(false)
+	take[*meta.Reply](w, 1)
+	w.frame(2, first) // it is older than the change
+	w.nothing(1)
+	w.frame(2, notice(10))
+	announcing(true)
+
+	grow(2, 20)
+	announcing(false)
+	take[*meta.Reply](w, 1)
+	late := notice(20)
+	for range 2 {
+		w.later(w.s.beat())
+	}
+	announcing(true)
+	grow(3, 30)
+	take[*meta.Reply](w, 1)
+	w.nothing(1)
+	w.frame(2, late)
+	notice(30)
+
+	w.step(StreamClosed{2})
+	if n := len(w.s.drives[1].watches) + len(w.s.awaited); n != 0 {
+		t.Errorf("%d watches are left", n)
+	}
+}
+
+// Clients that have sent no Watch would not understand Moved.
+func TestMovedAndPathOf(t *testing.T) {
+	w, d, _ := two(t, "")
+	for st := StreamID(1); st <= 2; st++ {
+		w.call(st, 1, &meta.Lookup{Parent: 1, Name: "d"})
+		w.frame(st, &meta.Release{Leases: []meta.Grant{{Ino: 1}, {Ino: d}}})
+	}
+	w.frame(1, &meta.Watch{})
+	e := made(t, w.call(9, 3, mkdirIn(1, "e")))
+	w.call(9, 4, &meta.Rename{OldParent: 1, OldName: "d", NewParent: e, NewName: "new"})
+	if got := take[*meta.Moved](w, 1); got.Dir != d {
+		t.Errorf("%+v", got)
+	}
+	w.nothing(2)
+	o := w.call(1, 2, &meta.PathOf{Top: 1, Dir: d}).Outcome
+	if path, ok := o.Result.(*meta.NamesResult); !ok || !slices.Equal(path.Names, []string{"e", "new"}) {
+		t.Errorf("%+v", o)
+	}
+	if o := w.call(1, 3, &meta.PathOf{Top: d, Dir: e}).Outcome; o.Err == nil || o.Err.Kind != errs.NotExist {
+		t.Errorf("the way up: %+v", o)
+	}
+}
