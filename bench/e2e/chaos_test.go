@@ -21,14 +21,13 @@ import (
 )
 
 // chaosWorkloads are scripts for one round of work each, with its number in $1.
-// The first mount is the working directory, $OTHER is the second, and $LOCAL is not on a drive.
+// The first mount is the working directory, and $OTHER is the second.
 var chaosWorkloads = map[string]string{
 	"fio": `fio --name=fio --filename=fio.data --size=8m --bs=16k --rw=randwrite --rate=2m --fsync=32 --randseed=$1 \
 		--verify=crc32c --verify_fatal=1 --verify_state_save=0 --output=/dev/null`,
-	// The work tree is local, because getcwd in a mount can fail: see docs/STATUS.md.
-	"git": `export GIT_DIR=$PWD/repo.git; cd $LOCAL; git --work-tree=. init -q; git config gc.auto 0
-		seq $1 20000 >file$(($1 % 20)); git add .; git commit -qm $1; GIT_DIR=$OTHER/repo.git
-		test "$(git rev-list --count HEAD)" = $1; git fsck; sleep 1`,
+	"git": `mkdir -p repo; cd repo; git init -q; git config gc.auto 0
+		seq $1 20000 >file$(($1 % 20)); git add .; git commit -qm $1; cd $OTHER/repo
+		test "$(git rev-list --count HEAD)" = $1; git fsck; git diff --quiet HEAD; sleep 1`,
 	"sqlite": `sqlite3 rows.db "create table if not exists t(n, v); insert into t values($1, randomblob(50000))"
 		test "$(sqlite3 $OTHER/rows.db 'select count(*) from t; pragma quick_check' | xargs)" = "$1 ok"; sleep 0.2`,
 }
@@ -185,12 +184,11 @@ func (c *chaos) mount(name string) string { return filepath.Join(c.c.Root, "m", 
 func (c *chaos) work() (stop func()) {
 	var stopped atomic.Bool
 	var wg sync.WaitGroup
-	local := c.t.TempDir()
 	for name, script := range chaosWorkloads {
 		wg.Go(func() {
 			round := 1
 			for ; !stopped.Load(); round++ {
-				env := append(slices.Clone(quiet), "OTHER="+c.mount("b"), "LOCAL="+local)
+				env := append(slices.Clone(quiet), "OTHER="+c.mount("b"))
 				if r := cluster.Exec(c.t.Context(), c.mount("a"), 10*time.Minute, env, "sh", "-ec", script, name, fmt.Sprint(round)); r.Code != 0 && c.t.Context().Err() == nil {
 					c.t.Errorf("%s: %v", name, r)
 					return
