@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -195,21 +196,31 @@ func workDirAfterRename(t *testing.T, c *cluster.Cluster, a, b string) {
 
 // Changes that leave a directory where it is must not take its path away.
 func workDirBesideChanges(t *testing.T, _ *cluster.Cluster, a, b string) {
-	for i := range 20 {
-		parent := fmt.Sprint("/", i)
-		noError(t, os.MkdirAll(a+parent+"/work/full", 0o755))
-		_, cwd := workIn(t, b+parent+"/work")
-		if _, err := os.Stat(b + parent + "/absent"); !errors.Is(err, os.ErrNotExist) {
-			t.Fatal(err)
-		}
-		noError(t, writeAll(openFor(t, a+parent+"/file", os.O_CREATE|os.O_WRONLY), 1))
-		if err := syscall.Rmdir(a + parent + "/work"); !errors.Is(err, syscall.ENOTEMPTY) {
-			t.Fatal(err)
-		}
-		if got := cwd(); got != b+parent+"/work" {
-			t.Fatalf("the working directory is %s", got)
+	noError(t, os.MkdirAll(a+"/work/full", 0o755))
+	_, cwd := workIn(t, b+"/work")
+	check := func(after string) {
+		if got := cwd(); got != b+"/work" {
+			t.Errorf("after %s the working directory is %s", after, got)
 		}
 	}
+	lookAround := func() {
+		_, err := os.Stat(b + "/work")
+		noError(t, err)
+		if _, err := os.Stat(b + "/absent"); !errors.Is(err, os.ErrNotExist) {
+			t.Fatal(err)
+		}
+	}
+	// A change of a directory that has been idle for 2 s recalls all its names.
+	time.Sleep(2500 * time.Millisecond)
+	lookAround()
+	time.Sleep(1200 * time.Millisecond)
+	noError(t, writeAll(openFor(t, a+"/file", os.O_CREATE|os.O_WRONLY), 1))
+	check("a create beside it")
+	lookAround()
+	if err := syscall.Rmdir(a + "/work"); !errors.Is(err, syscall.ENOTEMPTY) {
+		t.Fatal(err)
+	}
+	check("a failed rmdir")
 }
 
 func gitAfterRename(t *testing.T, c *cluster.Cluster, a, b string) {
