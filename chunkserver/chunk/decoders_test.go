@@ -14,5 +14,6 @@ func FuzzDecoders(f *testing.F) {
 		new(Grant),
 		new(Layout),
 		new(Owner),
+		new(Position),
 	)
 }

@@ -15,7 +15,7 @@
 //	Pull    PullRequest                PullReply                    gRPC
 //	Slices  Empty                      Empty                        gRPC
 //
-// The calls for cold blocks are listed in cold.go.
+// The calls for cold blocks are listed in cold.go, and newer ones in report.go.
 //
 // A data connection begins with rpc.DataStart. Then requests and replies take
 // turns, each one frame (see WriteFrame). The payload is written from where it

@@ -35,6 +35,10 @@ func samples() []wire.Message {
 		&HealthReply{chunk.Health{Incarnation: 7, Damaged: ids, Failure: "EIO"}},
 		&ColdRequest{Grant: g, Block: chunk.ColdBlock{ID: ids[0], Len: 9, Layout: chunk.Layout{Tag: 1, Bucket: "s3://cold"}}, Shard: 2},
 		&BucketRequest{Grant: g, Bucket: "s3://cold", IDs: ids, After: ids[0]},
+		&ReportRequest{Grant: g, Position: chunk.Position{Epoch: 1, Index: 2}, Noted: ids},
+		&ReportReply{chunk.Report{Version: "v", Position: chunk.Position{Index: 2}, FailedReads: ids}},
+		&OwnersRequest{Grant: g, Bucket: "s3://cold", Add: "new", Remove: []string{"old"}},
+		&OwnersReply{Tokens: []string{"new"}},
 		&PullRequest{Grant: g, From: "host:1", IDs: ids},
 		&PullReply{Results: []rpcerr.Record{{}, rpcerr.NewRecord(errs.E("op", errs.IO, "m", nil))}},
 	}

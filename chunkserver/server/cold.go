@@ -102,11 +102,13 @@ func (s *Server) readCold(ctx context.Context, b *chunk.ColdBlock, off int, dst 
 	}
 	if b.Layout.InS3() {
 		err = s.readObject(ctx, b, from, data)
-	} else if !s.readDataShards(ctx, b, from, data) {
-		err = s.reconstruct(ctx, b, from, data)
-	}
-	if err == nil {
-		err = verify(b, from, data)
+	} else {
+		if !s.readDataShards(ctx, b, from, data) {
+			err = s.reconstruct(ctx, b, from, data)
+		}
+		if err == nil {
+			err = verify(b, from, data)
+		}
 	}
 	if err == nil && len(data) != len(dst) {
 		copy(dst, data[off-from:])

@@ -25,7 +25,7 @@ func (s *Server) allowServer(op string, g *chunk.Grant, rights uint8) error {
 		return errs.E(op, errs.Refused, "the call is for servers, not for sessions", nil).
 			WithHint("a session reads and writes single blocks")
 	}
-	return nil
+	return s.checkFormation(op, g, rights)
 }
 
 // owns checks that a session stores blocks as its own only.

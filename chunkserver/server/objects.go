@@ -27,7 +27,7 @@ const (
 	markerText = "An Agent Drive cluster keeps the only copy of some of its data here. Do not change or delete anything.\n"
 )
 
-// clusterDir keeps clusters apart, such as an original and its restored copy.
+// clusterDir keeps apart the clusters with different IDs. Owner tokens do for the others.
 func (s *Server) clusterDir(bucket string) string {
 	return fmt.Sprintf("%s/%x/", bucket, s.cfg.Cluster)
 }
@@ -47,15 +47,24 @@ func (s *Server) readMarker(ctx context.Context, bucket string) error {
 	return nil
 }
 
+// readObject reads a range of a block's object, and checks it with verify. It notes
+// failures that do not concern the whole bucket.
 func (s *Server) readObject(ctx context.Context, b *chunk.ColdBlock, off int, dst []byte) error {
-	err := s.cfg.Objects.Read(ctx, s.objectName(b), off, dst)
-	if !errs.Is(err, errs.NotExist) {
+	name := s.objectName(b)
+	err := s.cfg.Objects.Read(ctx, name, off, dst)
+	if err == nil {
+		if verify(b, off, dst) == nil {
+			return nil
+		}
+		err = errs.E(opGet, errs.Corrupt, name+" fails its checksums", nil)
+	} else if err := s.readMarker(ctx, b.Layout.Bucket); err != nil {
 		return err
 	}
-	if err := s.readMarker(ctx, b.Layout.Bucket); err != nil {
-		return err
+	s.failedReads.add(b)
+	if errs.Is(err, errs.NotExist) {
+		return errs.E(opGet, errs.Corrupt, name+" is missing", nil)
 	}
-	return errs.E("chunk.get", errs.Corrupt, "the object is missing", err)
+	return err
 }
 
 // writeObject uploads a block and reads it back.
@@ -66,7 +75,7 @@ func (s *Server) writeObject(ctx context.Context, b *chunk.ColdBlock, data []byt
 	var memory room
 	defer memory.free()
 	stored := memory.take(len(data))
-	if err := s.readObject(ctx, b, 0, stored); err != nil {
+	if err := s.cfg.Objects.Read(ctx, s.objectName(b), 0, stored); err != nil {
 		return err
 	}
 	if !bytes.Equal(stored, data) {
@@ -115,6 +124,26 @@ func (s *Server) deleteObjects(ctx context.Context, req *chunkrpc.BucketRequest)
 		names = append(names, id.String())
 	}
 	return &chunkrpc.Empty{}, s.cfg.Objects.Delete(ctx, s.groupDir(req.Bucket, req.Grant.Owner.Group), names)
+}
+
+// owners changes and lists the owner tokens of a group. Each is the name of an object.
+func (s *Server) owners(ctx context.Context, req *chunkrpc.OwnersRequest) (wire.Message, error) {
+	err := s.allowServer("chunk.owners", &req.Grant, chunk.RightWrite)
+	if err == nil {
+		err = s.readMarker(ctx, req.Bucket) // another service would list no owner
+	}
+	dir := fmt.Sprintf("%sowner-%d/", s.clusterDir(req.Bucket), req.Grant.Owner.Group)
+	if err == nil && req.Add != "" {
+		err = s.cfg.Objects.Put(ctx, dir+req.Add, []byte(markerText))
+	}
+	if err == nil && len(req.Remove) > 0 {
+		err = s.cfg.Objects.Delete(ctx, dir, req.Remove)
+	}
+	if err != nil {
+		return nil, err
+	}
+	tokens, err := s.cfg.Objects.List(ctx, dir, "", chunk.MaxPerCall)
+	return &chunkrpc.OwnersReply{Tokens: tokens}, err
 }
 
 // listObjects skips objects whose names are not ids.

@@ -10,6 +10,7 @@ package server
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net"
 	"sync"
 	"time"
@@ -39,6 +40,10 @@ type Config struct {
 	Locate  Locator        // nil: cold blocks are not served
 	Objects ObjectStore    // default: S3, as the environment describes it
 
+	Dir     string       // keeps the server's formation; "": it is kept in memory
+	Version string       // of the program
+	Log     *slog.Logger // default slog.Default()
+
 	// Transferred is called after each successful "read" or "write" of block data, with
 	// the drive of the caller's grant. It may be nil.
 	Transferred func(drive uint64, op string, bytes int)
@@ -46,17 +51,19 @@ type Config struct {
 
 // Server serves one store.
 type Server struct {
-	store  chunk.Store
-	cfg    Config
-	pulls  chan struct{} // one token for each block in memory
-	fences fences
+	store   chunk.Store
+	cfg     Config
+	pulls   chan struct{} // one token for each block in memory
+	fences  fences
+	witness *witness
 
-	layouts  layouts
-	suspects suspects
+	layouts     layouts
+	suspects    suspects
+	failedReads failedReads
 
 	ctx   context.Context // of calls on data connections; ends with the server
 	stop  context.CancelFunc
-	talks sync.WaitGroup // data connections; Add under mu while not closed
+	talks sync.WaitGroup // data connections and savePositions; Add under mu while not closed
 
 	mu     sync.Mutex // guards the fields below; leaf
 	peers  map[string]*chunkclient.Client
@@ -75,16 +82,24 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 	if cfg.Transferred == nil {
 		cfg.Transferred = func(uint64, string, int) {}
 	}
+	if cfg.Log == nil {
+		cfg.Log = slog.Default()
+	}
 	if cfg.Objects == nil {
-		cfg.Objects = new(s3.Objects)
+		cfg.Objects = &s3.Objects{Log: cfg.Log}
 	}
 	if store == nil || cfg.Cluster == [16]byte{} || cfg.Key == nil || cfg.PullBytes < chunk.MaxBlock {
 		return nil, errs.E("chunkserver.new", errs.Invalid, "no store, no cluster, no key, or less pull memory than a block", nil)
 	}
-	s := &Server{store: store, cfg: cfg, pulls: make(chan struct{}, cfg.PullBytes/chunk.MaxBlock),
+	witness, err := loadWitness(cfg.Dir)
+	if err != nil {
+		return nil, err
+	}
+	s := &Server{store: store, cfg: cfg, witness: witness, pulls: make(chan struct{}, cfg.PullBytes/chunk.MaxBlock),
 		peers: map[string]*chunkclient.Client{}, conns: map[net.Conn]bool{}}
 	s.fences.latest = map[uint32]chunk.FencingToken{}
 	s.ctx, s.stop = context.WithCancel(context.Background())
+	s.talks.Go(s.savePositions)
 	return s, nil
 }
 
@@ -97,7 +112,7 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard),
 		chunkrpc.CheckBucket: method(s.checkBucket), chunkrpc.PrepareBucket: method(s.prepareBucket),
 		chunkrpc.DeleteObjects: method(s.deleteObjects), chunkrpc.ListObjects: method(s.listObjects),
-		chunkrpc.Slices: method(s.slices),
+		chunkrpc.Slices: method(s.slices), chunkrpc.Report: method(s.report), chunkrpc.Owners: method(s.owners),
 	})
 }
 

@@ -144,6 +144,9 @@ func (g *groupChecker) findLeakedObjects(ctx context.Context) error {
 	}
 	delete(g.buckets, "")
 	for _, bucket := range slices.Sorted(maps.Keys(g.buckets)) {
+		if !g.owns(ctx, bucket) {
+			continue
+		}
 		for after, more := (chunk.BlockID{}), true; more; {
 			page, _ := g.listObjects(ctx, bucket, after)
 			if err := g.reportLeakedObjects(ctx, bucket, after, page); err != nil {
@@ -155,6 +158,24 @@ func (g *groupChecker) findLeakedObjects(ctx context.Context) error {
 		}
 	}
 	return ctx.Err()
+}
+
+// checkOwner fails unless the group's leader may delete in the bucket now.
+func checkOwner(ctx context.Context, cluster *snapshot.Cluster, group uint32, bucket string) error {
+	return cluster.Call(ctx, group, meta.CallCheckOwner, &meta.BucketCall{Group: group, Bucket: bucket}, &meta.Empty{})
+}
+
+// owns reports a bucket whose unknown objects may be another cluster's.
+func (g *groupChecker) owns(ctx context.Context, bucket string) bool {
+	if g.unreachable[bucket] {
+		return false
+	}
+	err := checkOwner(ctx, g.cluster, g.id, bucket)
+	if err == nil || errs.Is(err, errs.Again) { // it only must not delete yet
+		return true
+	}
+	g.report(Finding{Kind: Unchecked, Detail: fmt.Sprintf("group %d: leaked objects are not looked for: %v", g.id, err)})
+	return false
 }
 
 // listObjects returns nothing if the bucket has been reported as unreachable.
@@ -169,6 +190,7 @@ func (g *groupChecker) listObjects(ctx context.Context, bucket string, after chu
 func (g *groupChecker) reportLeakedObjects(ctx context.Context, bucket string, after chunk.BlockID, page []chunk.Info) error {
 	var unknown []chunk.Info
 	for _, object := range page {
+		g.stored.add(chunk.MaxBlock)
 		if known, err := tree.PieceKnown(g.view, 0, object.ID); err != nil {
 			return err
 		} else if !known {
@@ -182,6 +204,7 @@ func (g *groupChecker) reportLeakedObjects(ctx context.Context, bucket string, a
 	page, server := g.listObjects(ctx, bucket, after) // the cluster may have deleted some meanwhile
 	for i, status := range statuses {
 		if status.Record == nil && !status.Pending && slices.Contains(page, unknown[i]) {
+			g.leaked.add(chunk.MaxBlock)
 			f := Finding{Kind: LeakedBlock, Detail: fmt.Sprintf("object %v in %s", unknown[i].ID, bucket)}
 			err = cmp.Or(err, g.reportRepairable(f, action{Block: unknown[i].ID, Server: server, Group: g.id, Bucket: bucket}))
 		}

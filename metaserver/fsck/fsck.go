@@ -35,7 +35,7 @@ const (
 	DamagedFile Kind = "damaged-file" // some of its data has no intact copy
 	BadCopy     Kind = "bad-copy"     // missing or corrupt, while another copy is intact
 	LeakedBlock Kind = "leaked-block" // stored, but nothing refers to it
-	Unchecked   Kind = "unchecked"    // a chunk server or a bucket did not answer
+	Unchecked   Kind = "unchecked"    // a chunk server or a bucket did not answer, or leaks cannot be told
 	OverQuota   Kind = "over-quota"   // legal after a quota was lowered
 )
 
@@ -58,13 +58,17 @@ type Summary struct {
 	Problems      uint64 `json:"problems"`
 	Repairable    uint64 `json:"repairable"`
 	Repaired      uint64 `json:"repaired"`
+	// Withheld counts the repairable leaks that need Options.AllowMassDelete.
+	Withheld uint64 `json:"withheld"`
 }
 
 // Options configures a check. The functions are required, and are not called concurrently.
 type Options struct {
 	Quick  bool // check that copies exist, without reading them
 	Repair bool
-	Batch  uint64 // findings or lost blocks in memory at a time; 0 for the default
+	// AllowMassDelete lets Repair delete more than a twentieth of the stored data.
+	AllowMassDelete bool
+	Batch           uint64 // findings or lost blocks in memory at a time; 0 for the default
 
 	Found     func(Finding)
 	Progress  func(bytes uint64)
@@ -78,9 +82,10 @@ type checker struct {
 	sort    tree.Sort
 	names   map[meta.DriveID]state.Drive
 
-	mu      sync.Mutex // guards the fields below, plan and calls of Found
-	summary Summary
-	down    map[chunk.ServerID]bool
+	mu             sync.Mutex // guards the fields below, plan and calls of Found
+	summary        Summary
+	stored, leaked amount // of copies, shards and objects
+	down           map[chunk.ServerID]bool
 	// unreachable are the buckets that have been reported as such.
 	unreachable map[string]bool
 }
@@ -118,9 +123,12 @@ func Run(ctx context.Context, cfg Cluster, o Options) (_ Summary, err error) {
 			return (&groupChecker{checker: c, id: group, view: v, buckets: map[string]bool{}}).run(ctx)
 		})
 	}
-	if err == nil && o.Repair && c.summary.Repairable > 0 {
+	if !o.AllowMassDelete && c.leaked.muchOf(c.stored) {
+		c.summary.Withheld = c.leaked.pieces
+	}
+	if err == nil && o.Repair && c.summary.Repairable > c.summary.Withheld {
 		o.Repairing(c.summary)
-		c.summary.Repaired, err = c.plan.execute(ctx, c.cluster)
+		c.summary.Repaired, err = c.plan.execute(ctx, c.cluster, c.summary.Withheld == 0)
 	}
 	return c.summary, err
 }
@@ -170,7 +178,13 @@ func (g *groupChecker) run(ctx context.Context) (err error) {
 	if err == nil {
 		err = g.checkCopies(ctx)
 	}
-	if err == nil && !g.inconsistent {
+	if err != nil || g.inconsistent {
+		return err
+	}
+	rollback, err := state.Rollback(g.view)
+	if rollback.Pending() {
+		g.report(Finding{Kind: Unchecked, Detail: fmt.Sprintf("group %d: leaks are not looked for, because its metadata is outdated; see `agentdrive status`", g.id)})
+	} else if err == nil {
 		err = cmp.Or(g.findLeaks(ctx), g.findLeakedObjects(ctx))
 	}
 	return err

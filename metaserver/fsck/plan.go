@@ -14,6 +14,20 @@ import (
 	"agentdrive/metaserver/internal/snapshot"
 )
 
+// amount measures stored data. An object, whose size is not listed, counts as a full block.
+type amount struct{ pieces, bytes uint64 }
+
+func (a *amount) add(size uint32) {
+	a.pieces++
+	a.bytes += uint64(size)
+}
+
+// muchOf reports whether a is more than one block, and more than a twentieth of total.
+// So many leaks suggest that the metadata is not the right one.
+func (a amount) muchOf(total amount) bool {
+	return a.bytes > chunk.MaxBlock && (20*a.pieces > total.pieces || 20*a.bytes > total.bytes)
+}
+
 // action repairs one copy of a block.
 type action struct {
 	Block  chunk.BlockID
@@ -24,12 +38,14 @@ type action struct {
 	Bucket string `json:",omitempty"` // has the object to delete
 }
 
+func (a action) deletes() bool { return a.Bucket != "" || a.Group == 0 && a.Source == 0 }
+
 func (a action) String() string {
-	if a.Group != 0 && a.Bucket == "" {
-		return "rebuild it from the other shards"
-	}
-	if a.Source == 0 {
+	if a.deletes() {
 		return "delete it"
+	}
+	if a.Group != 0 {
+		return "rebuild it from the other shards"
 	}
 	return fmt.Sprintf("copy it from chunk server %d", a.Source)
 }
@@ -39,6 +55,9 @@ func (a action) apply(ctx context.Context, cluster *snapshot.Cluster) error {
 	return cluster.AtChunkServer(ctx, a.Server, func(ctx context.Context, c *chunkclient.Client) error {
 		switch {
 		case a.Bucket != "":
+			if err := checkOwner(ctx, cluster, a.Group, a.Bucket); err != nil {
+				return err
+			}
 			return c.DeleteObjects(ctx, cluster.GroupGrant(a.Group, chunk.RightDelete), a.Bucket, ids)
 		case a.Group != 0:
 			return rebuildShard(ctx, cluster, c, a)
@@ -67,8 +86,9 @@ func (p *plan) add(a action) error {
 	return snapshot.TempError(json.NewEncoder(p.file).Encode(a))
 }
 
-// execute tries every action, and returns how many succeeded and the first failure.
-func (p *plan) execute(ctx context.Context, cluster *snapshot.Cluster) (done uint64, failure error) {
+// execute tries every action, or every one that deletes nothing. It returns how many
+// succeeded and the first failure.
+func (p *plan) execute(ctx context.Context, cluster *snapshot.Cluster, mayDelete bool) (done uint64, failure error) {
 	if _, err := p.file.Seek(0, io.SeekStart); err != nil {
 		return 0, err
 	}
@@ -78,6 +98,9 @@ func (p *plan) execute(ctx context.Context, cluster *snapshot.Cluster) (done uin
 			return done, failure
 		} else if err != nil {
 			return done, err
+		}
+		if a.deletes() && !mayDelete {
+			continue
 		}
 		if err := a.apply(ctx, cluster); err != nil {
 			failure = cmp.Or(failure, fmt.Errorf("cannot repair block %v on chunk server %d: %w", a.Block, a.Server, err))

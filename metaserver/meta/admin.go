@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/formation"
 )
 
 // The calls of the service Admin, as JSON: they are few, seldom, and read by
@@ -45,6 +46,10 @@ type HelloReply struct {
 	Groups  []uint32
 	// MaxClusterVersion is the newest that the server supports; 0 means ClusterV1.
 	MaxClusterVersion ClusterVersion `json:",omitempty"`
+
+	Formation formation.ID `json:",omitzero"`
+	// Directory identifies the server's data directory, and differs in a copy of it.
+	Directory uint64 `json:",omitempty"`
 }
 
 // LeaderCall asks who leads a group in a later term than After. The answer comes
@@ -87,6 +92,8 @@ type MapReply struct {
 	Placements []PlacementInfo
 	// ClusterVersion is committed in every group; 0 means ClusterV1.
 	ClusterVersion ClusterVersion `json:",omitempty"`
+	// Formation is zero before ClusterV3.
+	Formation formation.ID `json:",omitzero"`
 	// Inactive lists the servers of either role that are not active.
 	Inactive []InactiveServer `json:",omitempty"`
 	// DownAfter is how long a chunk server may be down before it is out.
@@ -121,6 +128,8 @@ type RegisterCall struct {
 	Server  ServerInfo
 	// Incarnation tells the caller from another server with its ID; see chunk.Health.
 	Incarnation uint64 `json:",omitempty"`
+	// Formation is the one that the caller has joined before, if any.
+	Formation formation.ID `json:",omitzero"`
 }
 
 // DriveCall names a drive.
@@ -220,6 +229,12 @@ type GroupReply struct {
 	Rebalance *RebalanceReport `json:",omitempty"` // with Audit
 	Voters    []uint32         `json:",omitempty"`
 	Learners  []uint32         `json:",omitempty"`
+
+	Objects    *ObjectReport `json:",omitempty"` // with Audit, from ClusterV3 on
+	Restoring  string        `json:",omitempty"` // the backup whose restore is incomplete
+	RolledBack bool          `json:",omitempty"` // chunk servers have seen a later state
+	// Refused has the chunk servers that this leader of group 0 has not let join.
+	Refused map[chunk.ServerID]Refusal `json:",omitempty"`
 }
 
 // AuditReport is what a leader knows from comparing its group's block table with
@@ -230,6 +245,10 @@ type AuditReport struct {
 	Incarnations map[chunk.ServerID]uint64
 	Damaged      map[chunk.ServerID]int // copies that failed to read
 	Lost         uint64                 // blocks without an intact copy
+	Waiting      uint64                 `json:",omitempty"` // blocks that cannot be read until a server returns
+	// Blocks stands in for the incarnation of a server that is too old to have one. It
+	// is the most blocks that the server has stored since it was audited.
+	Blocks map[chunk.ServerID]uint64 `json:",omitempty"`
 }
 
 // DriveUse is what a drive takes.

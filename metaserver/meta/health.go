@@ -16,8 +16,12 @@ type FollowerHealth struct {
 	Address   string
 	Reachable bool
 	Lagging   bool
+	Ahead     bool   `json:",omitempty"` // its log is longer than the leader's
 	Behind    uint64 // log entries
 }
+
+// Refusal says why a chunk server could not join.
+type Refusal struct{ Cause, Hint string }
 
 // DiskUse is the disk usage of a metadata server, in bytes.
 type DiskUse struct {

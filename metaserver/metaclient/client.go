@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
@@ -37,7 +38,7 @@ type Config struct {
 
 // Client speaks to a cluster's metadata servers. Safe for concurrent use.
 type Client struct {
-	network rpc.Network
+	network *keyWatcher
 
 	ctx      context.Context // ends at Close
 	stop     context.CancelFunc
@@ -63,10 +64,11 @@ func New(cfg Config) (*Client, error) {
 		return nil, errs.E("metaclient", errs.Usage, "no metadata servers are known", nil).
 			WithHint("name them with --servers HOST:PORT,... or point --data at a local cluster")
 	}
+	network := &keyWatcher{Network: rpc.Secured{Network: cfg.Network, Key: cfg.Key, Server: cfg.Server}, foreign: map[string]bool{}}
 	ctx, stop := context.WithCancel(context.Background())
 	return &Client{
 		ctx: ctx, stop: stop,
-		network: rpc.Secured{Network: cfg.Network, Key: cfg.Key, Server: cfg.Server}, servers: append([]string(nil), cfg.Servers...),
+		network: network, servers: append([]string(nil), cfg.Servers...),
 		conns: map[string]*grpc.ClientConn{}, leaders: map[uint32]string{}, terms: map[uint32]reign{}, failed: map[string]time.Time{}, answered: map[string]time.Time{},
 	}, nil
 }
@@ -189,6 +191,16 @@ func codecFor(addr string) rpc.ErrorCodec {
 	return rpc.ErrorCodec{FromWire: func(err error) error { return rpcerr.FromStatus("metaserver", addr, err) }}
 }
 
+// withFormation names the formation of the maps that the client has seen.
+func (c *Client) withFormation(ctx context.Context) context.Context {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.last == nil || c.last.Formation.IsZero() {
+		return ctx
+	}
+	return metadata.AppendToOutgoingContext(ctx, meta.HeaderFormation, c.last.Formation.String())
+}
+
 // At makes a call of one server.
 func (c *Client) At(ctx context.Context, addr, method string, call, reply any) error {
 	req, err := json.Marshal(call)
@@ -199,7 +211,7 @@ func (c *Client) At(ctx context.Context, addr, method string, call, reply any) e
 	if err != nil {
 		return err
 	}
-	b, err := rpc.CallUnary(ctx, cc, codecFor(addr), rpc.Method{Service: meta.AdminService, Name: method}, req)
+	b, err := rpc.CallUnary(c.withFormation(ctx), cc, codecFor(addr), rpc.Method{Service: meta.AdminService, Name: method}, req)
 	if err != nil {
 		return err
 	}
@@ -258,6 +270,9 @@ func (c *Client) Leader(ctx context.Context, group uint32, method string, call, 
 		case errs.Is(err, errs.NotLeader):
 			c.learn(group, addr, errs.HintOf(err))
 		case errs.Is(err, errs.Unavailable):
+			if err := c.network.check(c.Servers()); err != nil {
+				return err
+			}
 			c.unanswered(group, addr)
 		case ctx.Err() != nil:
 			return errs.E("metaclient.call", errs.Unavailable, "no answer from the metadata servers", err).
@@ -329,6 +344,9 @@ func (c *Client) Any(ctx context.Context, method string, call, reply any) error 
 			timer.Reset(patience)
 		}
 	}
+	if err := c.network.check(c.Servers()); err != nil {
+		return err
+	}
 	return errs.E("metaclient.call", errs.Unavailable, "no metadata server answers", errors.Join(all...)).
 		WithHint("is the cluster running? start it with: agentdrive up")
 }
@@ -353,6 +371,9 @@ func (c *Client) Map(ctx context.Context) (*meta.MapReply, error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.last != nil && !c.last.Formation.IsZero() && r.Formation != c.last.Formation {
+		return c.last, nil // the server lags, or is of another formation
+	}
 	if c.last == nil || r.Version >= c.last.Version {
 		c.last = r
 	}

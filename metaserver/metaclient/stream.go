@@ -64,7 +64,7 @@ func (c *Client) OpenStreamOf(ctx context.Context, h *History, cluster [16]byte,
 		id, claim = h.Begin()
 		ctx = metadata.AppendToOutgoingContext(ctx, history.Header, string(claim))
 	}
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(c.withFormation(ctx))
 	fs, err := rpc.OpenFrames(metadata.AppendToOutgoingContext(ctx, meta.HeaderRefreshesMaps, "1"), cc, codecFor(addr))
 	if err == nil {
 		err = fs.Send(meta.EncodeGreeting(meta.Greeting{Cluster: cluster, Group: group}))

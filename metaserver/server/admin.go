@@ -44,6 +44,10 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallJoin:      handle(s.join),
 		meta.CallTransfer:  handle(s.transfer),
 
+		meta.CallAcceptRollback: handle(s.acceptRollback),
+		meta.CallClaimBucket:    handle(s.claimBucket),
+		meta.CallCheckOwner:     handle(s.checkOwner),
+
 		meta.CallPrepareVersion: handle(s.prepareVersion),
 
 		meta.CallRecords:      handle(s.records),
@@ -58,7 +62,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	admin[meta.CallLeader] = handle(s.leader)
 	admin[meta.CallFeed] = handle(s.guardedFeed)
 	admin[meta.CallHeldVolume] = handle(s.heldVolume)
-	rpc.RegisterUnary(gs, ec, meta.AdminService, admin)
+	rpc.RegisterUnary(gs, ec, meta.AdminService, s.forOwnFormation(admin))
 }
 
 // serveStream reads the greeting of a client's stream and hands it to its
@@ -75,6 +79,9 @@ func (s *Server) serveStream(fs rpc.FrameStream) error {
 	if g.Cluster != s.cfg.Cluster {
 		return errs.E("session.greeting", errs.Mismatch, fmt.Sprintf("this is cluster %s, the client wants another", s.clusterHex()), nil).
 			WithHint("check --servers or --data")
+	}
+	if err := s.checkClientFormation(fs.Context()); err != nil {
+		return err
 	}
 	h, err := s.host(g.Group)
 	if err != nil {
@@ -100,6 +107,7 @@ func handle[Q, R any](fn func(context.Context, *Q) (*R, error)) rpc.UnaryHandler
 
 func (s *Server) hello(context.Context, *meta.Empty) (*meta.HelloReply, error) {
 	r := &meta.HelloReply{Cluster: s.clusterHex(), Server: s.cfg.ID, Version: s.cfg.Version, MaxClusterVersion: s.cfg.MaxClusterVersion}
+	r.Formation, r.Directory = s.cfg.Mux.Formation(), s.directory
 	for _, h := range s.hosts {
 		r.Groups = append(r.Groups, h.id)
 	}
@@ -162,6 +170,9 @@ func (s *Server) mapFrom(v kv.View) (*meta.MapReply, error) {
 		Copies: int(m.Cluster.Copies), Quorum: int(m.Cluster.Quorum), MinCopies: int(m.Cluster.MinCopies),
 		Groups: int(m.Cluster.Groups), PGs: m.Cluster.PGs, ClusterVersion: s.clusterVersion(),
 	}
+	if r.Formation, err = state.Formation(v); err != nil {
+		return nil, err
+	}
 	membership, err := state.ReadMembership(v)
 	if err != nil {
 		return nil, err
@@ -216,6 +227,9 @@ func (s *Server) registerChunk(ctx context.Context, q *meta.RegisterCall) (*meta
 		if len(text) > maxText {
 			return nil, errs.E("server.register", errs.NameTooLong, fmt.Sprintf("an address or failure domain of %d bytes, the limit is %d", len(text), maxText), nil)
 		}
+	}
+	if err := s.checkJoin(ctx, q); err != nil {
+		return nil, err
 	}
 	if err := s.checkUnique(ctx, q); err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,35 +31,71 @@ const (
 // missing and damaged copies on the repair list. It keeps nothing on disk: a new
 // leader audits again.
 type auditor struct {
-	m          *maintainer // its own, so that a long repair does not delay an audit
-	wake       trigger
-	report     atomic.Pointer[meta.AuditReport]
-	due        int64  // monotonic time of the next audit
-	mapVersion uint64 // at the last audit
+	m       *maintainer // its own, so that a long repair does not delay an audit
+	objects *objectAuditor
+	wake    trigger
+	report  atomic.Pointer[auditReport]
+
+	due        int64                              // monotonic time of the next audit
+	mapVersion uint64                             // at the last audit
+	noted      map[chunk.ServerID][]chunk.BlockID // failed reads that objects has been told of
+}
+
+// auditReport is valid for one scope.
+type auditReport struct {
+	meta.AuditReport
+	scope auditScope
+}
+
+// auditScope changes when blocks may have been added that nobody has checked: by
+// another leader, or by a restore.
+type auditScope struct {
+	term     uint64
+	restored bool
 }
 
 func newAuditor(s *Server, h *host) *auditor {
-	a := &auditor{m: newMaintainer(s, h), wake: newTrigger()}
-	a.report.Store(&meta.AuditReport{})
+	a := &auditor{m: newMaintainer(s, h), objects: newObjectAuditor(s, h), wake: newTrigger(), noted: map[chunk.ServerID][]chunk.BlockID{}}
+	a.report.Store(&auditReport{})
 	return a
 }
 
+func (a *auditor) scope() (scope auditScope, err error) {
+	scope.term, _ = a.m.h.group.IsLeading()
+	err = a.m.withView(func(v kv.View) error {
+		restore, err := state.ReadRestoreProgress(v)
+		scope.restored = restore.Done
+		return err
+	})
+	return scope, err
+}
+
+// current returns the last report, or an empty one if that is outdated.
+func (a *auditor) current() *meta.AuditReport {
+	report := a.report.Load()
+	if scope, err := a.scope(); err != nil || scope != report.scope {
+		return &meta.AuditReport{}
+	}
+	return &report.AuditReport
+}
+
 // pass lists the damage that chunk servers report, and audits all blocks if a
-// server has restarted or an audit is due.
+// server has restarted or stopped, or an audit is due.
 func (a *auditor) pass(ctx context.Context) error {
 	a.m.up = map[chunk.ServerID]error{}
-	if err := a.m.refreshMap(ctx, false); err != nil {
+	scope, err := a.scope()
+	if err = cmp.Or(err, a.m.refreshMap(ctx, false)); err != nil {
 		return err
 	}
-	report := *a.report.Load()
+	report := auditReport{*a.current(), scope}
 	defer a.report.Store(&report)
 	report.Damaged = map[chunk.ServerID]int{}
-	reachable := map[chunk.ServerID]uint64{}
+	reachable, counts := map[chunk.ServerID]uint64{}, map[chunk.ServerID]uint64{}
 	now := a.m.s.cfg.Clock.Mono()
 	changed := a.m.view.Version != a.mapVersion // a server may have been removed
 	var failed []error
 	for _, server := range a.m.view.ChunkServers {
-		health, err := a.health(ctx, server.ID)
+		health, blocks, err := a.poll(ctx, server.ID)
 		if err != nil {
 			if !away(err) {
 				failed = append(failed, err)
@@ -66,39 +103,51 @@ func (a *auditor) pass(ctx context.Context) error {
 			continue
 		}
 		reachable[server.ID] = health.Incarnation
-		if audited, ok := report.Incarnations[server.ID]; !ok || audited != health.Incarnation {
-			changed = true
+		if health.Incarnation == 0 {
+			counts[server.ID] = blocks
+			changed = changed || blocks < report.Blocks[server.ID]
 		}
 		live, lastCopy, err := a.listDamaged(ctx, server.ID, health.Damaged)
 		report.Damaged[server.ID] = live
 		changed = changed || lastCopy
 		failed = append(failed, err)
 	}
+	changed = changed || !maps.Equal(reachable, report.Incarnations)
 	if !changed && now < a.due {
+		report.Blocks = counts
 		return errors.Join(failed...)
 	}
 	a.due = now // until it succeeds
-	lost, err := a.auditBlocks(ctx, slices.Sorted(maps.Keys(reachable)))
+	lost, waiting, err := a.auditBlocks(ctx, reachable)
 	if err != nil {
 		return errors.Join(append(failed, err)...)
 	}
-	report.Incarnations, report.Lost, a.mapVersion = reachable, lost, a.m.view.Version
-	if a.due = now + int64(auditInterval); changed || lost > 0 {
+	report.Incarnations, report.Blocks, report.Lost, report.Waiting = reachable, counts, lost, waiting
+	a.mapVersion = a.m.view.Version
+	if a.due = now + int64(auditInterval); changed || lost > 0 || waiting > 0 {
 		a.due = now + int64(auditFollowUp)
 	}
 	return errors.Join(failed...)
 }
 
-// health is empty for a server of the first release, which lacks the call.
-func (a *auditor) health(ctx context.Context, id chunk.ServerID) (h chunk.Health, err error) {
-	err = a.m.ask(ctx, id, func(ctx context.Context, c *chunkclient.Client) (err error) {
-		h, err = c.Health(ctx, a.m.grant(chunk.RightRead))
+// poll exchanges reports with a chunk server. A server of the first release has no
+// health to report; the number of its blocks is returned instead.
+func (a *auditor) poll(ctx context.Context, id chunk.ServerID) (h chunk.Health, blocks uint64, err error) {
+	err = a.m.ask(ctx, id, func(ctx context.Context, c *chunkclient.Client) error {
+		report, err := a.m.announce(ctx, id, c, a.noted[id])
+		if err != nil {
+			return err
+		}
+		a.noted[id] = report.FailedReads
+		a.objects.suspect(report.FailedReads)
+		if h, err = c.Health(ctx, a.m.grant(chunk.RightRead)); !errs.Is(err, errs.Unsupported) {
+			return err
+		}
+		status, err := c.Status(ctx)
+		blocks = status.Blocks
 		return err
 	})
-	if errs.Is(err, errs.Unsupported) {
-		err = nil
-	}
-	return h, err
+	return h, blocks, err
 }
 
 // listDamaged puts a server's damaged copies on the repair list. It returns how
@@ -161,33 +210,42 @@ func (a *auditor) readPage(after chunk.BlockID) (auditPage, error) {
 	return p, err
 }
 
-// auditBlocks checks that the servers have every copy that they should. It
-// returns the number of blocks that cannot be read.
-func (a *auditor) auditBlocks(ctx context.Context, servers []chunk.ServerID) (lost uint64, err error) {
+// auditBlocks checks that the reachable servers have every copy that they should. It
+// counts the blocks that are lost, and those that cannot be read without other servers.
+func (a *auditor) auditBlocks(ctx context.Context, reachable map[chunk.ServerID]uint64) (lost, waiting uint64, err error) {
 	for page := (auditPage{more: true}); page.more; {
 		if page, err = a.readPage(page.last); err != nil {
-			return 0, err
+			return 0, 0, err
 		}
-		for _, server := range servers {
-			missing, err := a.m.findMissing(ctx, server, page.expected[server])
+		unreachable := map[chunk.BlockID]int{}
+		for server, pieces := range page.expected {
+			if _, ok := reachable[server]; !ok {
+				for _, piece := range pieces {
+					unreachable[page.blockOf[piece]]++
+				}
+				continue
+			}
+			missing, err := a.m.findMissing(ctx, server, pieces)
 			if err != nil {
-				return 0, err
+				return 0, 0, err
 			}
 			for i := range missing {
 				missing[i].ID = page.blockOf[missing[i].ID]
 				page.spare[missing[i].ID]--
 			}
 			if err := a.listForRepair(ctx, missing, "missing"); err != nil {
-				return 0, err
+				return 0, 0, err
 			}
 		}
-		for _, n := range page.spare {
+		for id, n := range page.spare {
 			if n < 0 {
 				lost++
+			} else if n < unreachable[id] {
+				waiting++
 			}
 		}
 	}
-	return lost, nil
+	return lost, waiting, nil
 }
 
 func (m *maintainer) findMissing(ctx context.Context, server chunk.ServerID, ids []chunk.BlockID) (missing []meta.BlockCopy, err error) {

@@ -31,19 +31,23 @@ const (
 func (s *Server) startChores() {
 	s.chunks = members.New(rpc.Secured{Network: s.cfg.Network, Server: s.cfg.Key.Public()}.Dial)
 	s.auditors, s.rebalancers = map[uint32]*auditor{}, map[uint32]*rebalancer{}
-	s.tierers = map[uint32]*tierer{}
+	s.tierers, s.collectors = map[uint32]*tierer{}, map[uint32]*objectCollector{}
 	for _, h := range s.hosts[1:] {
 		a, r := newAuditor(s, h), newRebalancer(s, h)
 		s.auditors[h.id], s.rebalancers[h.id] = a, r
 		s.chores.Go(func() { a.m.runWhileLeading(s.ctx, "block audit", a.wake, a.pass) })
 		s.chores.Go(func() { r.m.runWhileLeading(s.ctx, "rebalancing", r.wake, r.pass) })
-		t := &tierer{m: newMaintainer(s, h)}
-		s.tierers[h.id] = t
+		s.chores.Go(func() { a.objects.m.runWhileLeading(s.ctx, "object audit", a.objects.wake, a.objects.pass) })
+		t := newTierer(s, h)
+		c := newObjectCollector(t)
+		s.tierers[h.id], s.collectors[h.id] = t, c
+		s.chores.Go(func() { c.m.runWhileLeading(s.ctx, "deleting objects", nil, c.pass) })
 		s.chores.Go(func() { t.m.runWhileLeading(s.ctx, "tiering", nil, t.pass) })
 	}
 	l := &liveness{m: newMaintainer(s, s.hosts[0])}
 	s.chores.Go(func() { l.m.runWhileLeading(s.ctx, "checking chunk servers", nil, l.pass) })
 	s.chores.Go(s.watchRemoval)
+	s.chores.Go(s.watchFormation)
 	s.registerHealthMetrics(s.cfg.Metrics)
 	for _, h := range s.hosts {
 		followers := followerMetrics{}
@@ -100,6 +104,8 @@ type maintainer struct {
 	closed meta.SessionID                   // where the sweep goes on
 	passes uint64
 
+	announced map[chunk.ServerID]uint64 // the last term in which announce succeeded
+
 	progressed bool // the last pass restored copies or deleted a full batch
 }
 
@@ -115,7 +121,7 @@ func (m *maintainer) nextPause() time.Duration {
 
 func newMaintainer(s *Server, h *host) *maintainer {
 	return &maintainer{
-		s: s, h: h, inited: map[meta.DriveID]bool{},
+		s: s, h: h, inited: map[meta.DriveID]bool{}, announced: map[chunk.ServerID]uint64{},
 		seen: map[meta.BlockCopy]bool{}, copies: map[chunk.ServerID]chunk.BlockID{},
 	}
 }
@@ -174,6 +180,10 @@ func (m *maintainer) clusterChores(ctx context.Context) error {
 	drives, err2 := state.Drives(v)
 	v.Release()
 	if err = errors.Join(err, err2); err != nil {
+		return err
+	}
+	// A new cluster gets its formation first, so that no chunk server joins without it.
+	if err := m.s.adoptFormation(ctx); err != nil {
 		return err
 	}
 	if !formed {
@@ -259,6 +269,7 @@ func away(err error) bool { return errs.Is(err, errs.Unavailable) || errs.Is(err
 // what it causes may take.
 func (m *maintainer) grant(rights uint8) chunk.Grant {
 	g := chunk.Grant{Cluster: m.s.cfg.Cluster, Owner: chunk.Owner{Group: m.h.id}, Rights: rights}
+	g.SetFormation(m.view.Formation)
 	g.Expires = m.s.cfg.Clock.Now().Add(serverGrantLife).Unix()
 	g.Sign(m.s.cfg.Key)
 	return g

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"log/slog"
 	"testing"
@@ -15,6 +16,7 @@ import (
 	chunkserver "agentdrive/chunkserver/server"
 	"agentdrive/chunkserver/servertest"
 	"agentdrive/internal/clock"
+	"agentdrive/internal/formation"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/memnet"
 	"agentdrive/internal/trust"
@@ -70,6 +72,9 @@ func newWorld(t *testing.T) *world {
 	for g := range uint32(2) { // an entry that changes nothing waits for the leader
 		w.call(g, meta.CallEndSession, &meta.EndSessionCall{Group: g, Session: 1}, &meta.Empty{})
 	}
+	if err := w.srv.raiseVersion(w.ctx, w.srv.hosts[0]); err != nil {
+		t.Fatal(err)
+	}
 	w.pass(newMaintainer(w.srv, w.srv.hosts[0])) // forms the cluster
 	for id := chunk.ServerID(1); id <= 3; id++ {
 		w.startChunk(id)
@@ -115,8 +120,13 @@ func chunkHost(id chunk.ServerID) string { return fmt.Sprintf("c%d", id) }
 func (w *world) startChunk(id chunk.ServerID) {
 	host := w.net.Host(chunkHost(id))
 	w.stores[id] = memstore.New(testCluster)
+	dir := w.t.TempDir()
+	joined, err := w.srv.committedFormation()
+	if err = errors.Join(err, formation.Store(dir, joined)); err != nil {
+		w.t.Fatal(err)
+	}
 	servertest.Serve(w.t, host, chunkHost(id)+":1", w.stores[id], chunkserver.Config{
-		ID: id, Cluster: testCluster, Key: testKey, Dial: host.Dial, Objects: &w.objects,
+		ID: id, Cluster: testCluster, Key: testKey, Dial: host.Dial, Objects: &w.objects, Dir: dir,
 		Locate: func(ctx context.Context, group uint32, id chunk.BlockID) (*chunk.ColdBlock, error) {
 			var reply meta.LocateReply
 			err := w.mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id}, &reply)

@@ -20,7 +20,7 @@ func replicaHealth(h consensus.Health) *meta.ReplicaHealth {
 		r.Stopped = h.Stopped.Error()
 	}
 	for _, f := range h.Followers {
-		r.Followers = append(r.Followers, meta.FollowerHealth{Server: f.ID, Address: f.Addr, Reachable: f.Reachable, Lagging: f.Lagging, Behind: f.Behind})
+		r.Followers = append(r.Followers, meta.FollowerHealth{Server: f.ID, Address: f.Addr, Reachable: f.Reachable, Lagging: f.Lagging, Ahead: f.Ahead, Behind: f.Behind})
 	}
 	return r
 }
@@ -149,5 +149,5 @@ func registerRepairMetrics(reg *obs.Registry, g *consensus.Group, a *auditor, gr
 	reg.GaugeFunc("agentdrive_repair_backlog_copies", "Block copies waiting for repair", func() float64 { n, _ := backlog(); return n }, group)
 	reg.GaugeFunc("agentdrive_repair_backlog_bytes", "Size of the block copies waiting for repair", func() float64 { _, size := backlog(); return size }, group)
 	reg.GaugeFunc("agentdrive_repair_lost_blocks", "Blocks without an intact copy at the last audit; 0 except on the leader",
-		func() float64 { return oneIf(g.Health().Leading) * float64(a.report.Load().Lost) }, group)
+		func() float64 { return oneIf(g.Health().Leading) * float64(a.current().Lost) }, group)
 }

@@ -294,6 +294,8 @@ func (r *rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[met
 				}
 				if copied[c] = err == nil; err == nil {
 					delete(failures, c)
+				} else if route.from == route.to && errs.Is(err, errs.Corrupt) && failures[c] == "" {
+					failures[c] = fmt.Sprintf("a block cannot be read (%v); `agentdrive fsck` names its file", err)
 				} else if route.from != route.to || !errs.Is(err, errs.NotExist) && failures[c] == "" {
 					failures[c] = fmt.Sprintf("copying from chunkserver %d to %d failed: %v", route.from, route.to, err)
 				} else if failures[c] == "" {

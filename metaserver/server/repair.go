@@ -206,7 +206,7 @@ func (m *maintainer) deleteFreed(ctx context.Context, list []tree.FreedBlock) er
 	failed := map[chunk.ServerID]bool{}
 	var all []error
 	for id, ids := range by { // the order does not matter
-		err := m.ask(ctx, id, func(ctx context.Context, c *chunkclient.Client) error {
+		err := m.askToDelete(ctx, id, func(ctx context.Context, c *chunkclient.Client) error {
 			return c.Delete(ctx, m.grant(chunk.RightDelete), ids)
 		})
 		if err != nil {
@@ -255,7 +255,7 @@ func (m *maintainer) sweepSession(ctx context.Context, se *state.Session) error 
 		if done {
 			continue
 		}
-		err = m.ask(ctx, srv.ID, func(ctx context.Context, c *chunkclient.Client) error { return m.sweepAt(ctx, se, c) })
+		err = m.askToDelete(ctx, srv.ID, func(ctx context.Context, c *chunkclient.Client) error { return m.sweepAt(ctx, se, c) })
 		if away(err) {
 			all = false // later
 			continue

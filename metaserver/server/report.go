@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"os"
 	"slices"
 
@@ -53,12 +54,22 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 	// The audit report is read before the state, so that the repair list has
 	// everything that the audit found.
 	if a := s.auditors[q.Group]; a != nil && q.Audit {
-		r.Audit = a.report.Load()
+		r.Audit = a.current()
 		a.wake.fire()
+		if a.m.h.clusterVersion() >= meta.ClusterV3 {
+			r.Objects = &meta.ObjectReport{Audited: a.objects.audited(), Owners: s.collectors[q.Group].owners()}
+			a.objects.wake.fire()
+		}
 		r.Rebalance = s.rebalancers[q.Group].progress()
 		s.rebalancers[q.Group].wake.fire()
 	}
+	if q.Group == 0 {
+		r.Refused = s.refusals.all()
+	}
 	err := s.leading(ctx, q.Group, func(h *host, v kv.View) error {
+		if err := fillIncidents(r, v); err != nil {
+			return err
+		}
 		for _, m := range h.group.Members() {
 			if m.Voter {
 				r.Voters = append(r.Voters, m.ID)
@@ -81,6 +92,21 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 	r.Sessions, moreSessions, err = firstPage(r.Sessions)
 	r.More = moreDrives || moreSessions
 	return r, err
+}
+
+// fillIncidents adds an incomplete restore, a rollback and lost objects to a reply.
+func fillIncidents(r *meta.GroupReply, v kv.View) error {
+	restore, restoreErr := state.ReadRestoreProgress(v)
+	rollback, rollbackErr := state.Rollback(v)
+	lost, lostErr := state.LostObjects(v)
+	if !restore.Done {
+		r.Restoring = restore.Backup
+	}
+	r.RolledBack = rollback.Pending()
+	if n := len(lost.Blocks); r.Objects != nil && n > 0 {
+		r.Objects.Lost, r.Objects.More, r.Objects.Cause = n, n == maxLostObjects, lost.Cause
+	}
+	return errors.Join(restoreErr, rollbackErr, lostErr)
 }
 
 func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {

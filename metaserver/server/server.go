@@ -23,6 +23,7 @@ import (
 	"agentdrive/internal/clock"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/formation"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
@@ -120,6 +121,10 @@ type Server struct {
 	auditors    map[uint32]*auditor // by drive group
 	rebalancers map[uint32]*rebalancer
 	tierers     map[uint32]*tierer
+	collectors  map[uint32]*objectCollector
+
+	refusals  refusals
+	directory uint64 // see directoryID
 
 	formatMu      sync.Mutex // guards markedVersion and the FORMAT file; leaf
 	markedVersion meta.ClusterVersion
@@ -144,6 +149,11 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 	if err := checkJoined(&cfg); err != nil {
 		return nil, err
 	}
+	known, err := formation.Load(cfg.Dir)
+	if err != nil {
+		return nil, err
+	}
+	cfg.Mux.SetFormation(known)
 	s := &Server{cfg: cfg, peers: newPeers(rpc.Secured{Network: cfg.Network, Key: cfg.Key})}
 	s.reserve = disk.NewReserve(cfg.Dir, store.WorkingSpace)
 	if err := s.reserve.Ensure(); err != nil {
@@ -156,6 +166,9 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 			return nil, errors.Join(err, s.Close())
 		}
 		s.hosts = append(s.hosts, h)
+	}
+	if s.directory, err = directoryID(cfg.Dir); err != nil {
+		return nil, errors.Join(err, s.Close())
 	}
 	s.register(gs)
 	s.chores.Go(s.watchSpace)

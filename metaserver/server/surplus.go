@@ -48,7 +48,7 @@ func (r *rebalancer) deleteSurplusOn(ctx context.Context, server chunk.ServerID,
 		if len(ids) == 0 {
 			return nil
 		}
-		err := r.m.ask(ctx, server, func(ctx context.Context, c *chunkclient.Client) error {
+		err := r.m.askToDelete(ctx, server, func(ctx context.Context, c *chunkclient.Client) error {
 			return c.Delete(ctx, r.grant(chunk.RightDelete), ids)
 		})
 		if err != nil {

@@ -33,10 +33,10 @@ const (
 )
 
 // tierer converts the old blocks of one group to shards or S3 objects, as their
-// drives' policies ask, and deletes discarded objects. The way back to copies is
-// the rebalancer's.
+// drives' policies ask. The way back to copies is the rebalancer's.
 type tierer struct {
 	m         *maintainer
+	owner     *bucketOwner
 	published atomic.Pointer[tierReport]
 
 	term   uint64
@@ -49,11 +49,14 @@ type tierer struct {
 	index           uint64
 	retry           time.Duration // pause after a pass that converted nothing
 
-	servers      map[chunk.ServerID]chunk.Status // that answer
-	bucketUsers  map[string][]chunk.ServerID     // those of them that reach a bucket
-	after        chunk.BlockID                   // where converting continues
-	objectsAfter chunk.BlockID
-	objectsDue   int64 // monotonic time
+	servers     map[chunk.ServerID]chunk.Status // that answer
+	bucketUsers map[string][]chunk.ServerID     // those of them that reach a bucket
+	after       chunk.BlockID                   // where converting continues
+	ownerErrs   map[string]error                // why a bucket must not be written
+}
+
+func newTierer(s *Server, h *host) *tierer {
+	return &tierer{m: newMaintainer(s, h), owner: &bucketOwner{h: h}}
 }
 
 type tierReport struct {
@@ -110,13 +113,14 @@ func (t *tierer) pass(ctx context.Context) error {
 		t.notBefore, t.retry = 0, 0
 	}
 	t.drives, t.servers, t.bucketUsers = drives, nil, map[string][]chunk.ServerID{}
+	t.ownerErrs = map[string]error{}
 	clock := t.m.s.cfg.Clock
 	if clock.Mono() >= t.notBefore && (index != t.index || clock.Now().UnixNano() >= t.ripe) {
 		if err = t.countAndConvert(ctx); err == nil {
 			t.index = index
 		}
 	}
-	return errors.Join(err, t.deleteObjects(ctx))
+	return err
 }
 
 // candidate is a block that is not in its target form.
@@ -126,16 +130,16 @@ type candidate struct {
 	to  meta.Form
 }
 
-// scan calls fn for each page of the live blocks of tiered drives, with their
+// scanTiered calls fn for each page of the live blocks of some drives, with their
 // target forms. No view is open during the call.
-func (t *tierer) scan(ctx context.Context, after chunk.BlockID, fn func([]candidate) error) error {
-	for read := scanPage; read == scanPage && len(t.drives) > 0 && ctx.Err() == nil; {
+func (m *maintainer) scanTiered(ctx context.Context, drives map[meta.LayerID]state.TieredDrive, after chunk.BlockID, fn func([]candidate) error) error {
+	for read := scanPage; read == scanPage && len(drives) > 0 && ctx.Err() == nil; {
 		var page []candidate
 		read = 0
-		now := t.m.s.cfg.Clock.Now()
-		err := t.m.withView(func(v kv.View) error {
+		now := m.s.cfg.Clock.Now()
+		err := m.withView(func(v kv.View) error {
 			return tree.ScanBlocks(v, after, func(id chunk.BlockID, rec tree.BlockRec) bool {
-				if d, ok := t.drives[rec.Layer]; ok && rec.State == tree.BlockLive {
+				if d, ok := drives[rec.Layer]; ok && rec.State == tree.BlockLive {
 					page = append(page, candidate{id, rec, targetForm(d.Policy, &rec, now)})
 				}
 				after, read = id, read+1
@@ -177,7 +181,7 @@ func (t *tierer) count(ctx context.Context) (due bool, err error) {
 		counts[layer] = meta.TierUse{Policy: d.Policy, Counted: true}
 	}
 	ripe := int64(math.MaxInt64)
-	err = t.scan(ctx, chunk.BlockID{}, func(page []candidate) error {
+	err = t.m.scanTiered(ctx, t.drives, chunk.BlockID{}, func(page []candidate) error {
 		for _, c := range page {
 			use, form := counts[c.rec.Layer], meta.FormOf(c.rec.Cold)
 			*bytesIn(&use, form) += uint64(c.rec.Len)
@@ -223,7 +227,7 @@ func (t *tierer) countAndConvert(ctx context.Context) error {
 	}
 	defer t.publish()
 	deadline, converted := clock.Mono()+max(rest, int64(rebalanceSlice)), 0
-	err = t.scan(ctx, t.after, func(page []candidate) error {
+	err = t.m.scanTiered(ctx, t.drives, t.after, func(page []candidate) error {
 		page = slices.DeleteFunc(page, func(c candidate) bool { return c.to == meta.FormOf(c.rec.Cold) || c.to == meta.Form{} })
 		for len(page) > 0 {
 			n, size := 0, 0
@@ -285,6 +289,17 @@ func (t *tierer) usersOf(ctx context.Context, bucket string) []chunk.ServerID {
 	return users
 }
 
+// checkOwner keeps blocks out of another cluster's bucket, where they would count as
+// leaked. It asks once in a pass.
+func (t *tierer) checkOwner(ctx context.Context, bucket string) error {
+	err, known := t.ownerErrs[bucket]
+	if !known && bucket != "" {
+		err = t.owner.check(ctx, &relays{m: t.m, servers: t.servers}, bucket, false)
+		t.ownerErrs[bucket] = err
+	}
+	return err
+}
+
 func (t *tierer) block(layer meta.LayerID, why string) {
 	use := t.use[layer]
 	use.Blocked = why
@@ -298,6 +313,9 @@ func (t *tierer) plan(ctx context.Context, c candidate) (plan tree.Conversion, w
 	workers := t.usersOf(ctx, c.to.Bucket)
 	if len(workers) == 0 && c.to.Bucket != "" {
 		return plan, 0, "no chunk server reaches " + c.to.Bucket
+	}
+	if err := t.checkOwner(ctx, c.to.Bucket); err != nil {
+		return plan, 0, err.Error()
 	}
 	if c.rec.Cold == nil {
 		plan.Copies = view.Members(c.rec.PG, c.rec.Epoch)
@@ -391,45 +409,15 @@ func (t *tierer) convert(ctx context.Context, batch []candidate) (int, error) {
 	return len(op.Done.List), t.m.refreshMap(ctx, false)
 }
 
-// deleteObjects deletes a page of the discarded objects.
-func (t *tierer) deleteObjects(ctx context.Context) error {
-	cfg := &t.m.s.cfg
-	if cfg.Clock.Mono() < t.objectsDue {
-		return nil
-	}
-	var page []tree.DiscardedObject
-	err := t.m.withView(func(v kv.View) (err error) {
-		page, err = tree.DiscardedObjects(v, t.objectsAfter, chunk.MaxPerCall)
-		return err
-	})
-	if t.objectsAfter = (chunk.BlockID{}); err != nil {
-		return err
-	} else if len(page) == chunk.MaxPerCall {
-		t.objectsAfter = page[len(page)-1].ID
-	}
-	byBucket := map[string][]chunk.BlockID{}
-	for _, o := range page {
-		if o.Since < cfg.Clock.Now().Add(-cfg.FreeGrace).UnixNano() {
-			byBucket[o.Bucket] = append(byBucket[o.Bucket], o.ID)
+// bucketsInUse lists the buckets that hold blocks or are to receive some.
+func (t *tierer) bucketsInUse() (buckets []string, err error) {
+	drives, err := t.m.tieredDrives()
+	counts := t.report()
+	for layer, d := range drives {
+		buckets = append(buckets, counts[layer].Buckets...)
+		if d.Policy.Bucket != "" {
+			buckets = append(buckets, d.Policy.Bucket)
 		}
 	}
-	var failed []error
-	for bucket, ids := range byBucket {
-		if err := t.findServers(ctx); err != nil {
-			return err
-		}
-		err := fmt.Errorf("no chunk server reaches %s, which has objects to delete", bucket)
-		if users := t.usersOf(ctx, bucket); len(users) > 0 {
-			err = t.m.call(ctx, users[rand.IntN(len(users))], convertTimeout, func(ctx context.Context, c *chunkclient.Client) error {
-				return c.DeleteObjects(ctx, t.m.grant(chunk.RightDelete), bucket, ids)
-			})
-		}
-		if err == nil {
-			_, err = t.m.h.submit(ctx, &state.ForgetObjects{IDs: ids})
-		}
-		if err != nil {
-			failed, t.objectsDue = append(failed, err), cfg.Clock.Mono()+int64(callTimeout)
-		}
-	}
-	return errors.Join(failed...)
+	return buckets, err
 }

@@ -98,9 +98,10 @@ var (
 // loops see no grace period, and convert blocks of any age.
 type cold struct {
 	*moving
-	tierer  *tierer
-	demo    meta.DriveInfo
-	content [][]byte
+	tierer    *tierer
+	collector *objectCollector
+	demo      meta.DriveInfo
+	content   [][]byte
 }
 
 func newCold(t *testing.T) *cold {
@@ -110,10 +111,11 @@ func newCold(t *testing.T) *cold {
 	}
 	w.demo = w.drive("demo")
 	w.se = w.open(w.demo)
-	hasty := &Server{cfg: w.srv.cfg, chunks: w.srv.chunks, hosts: w.srv.hosts, peers: w.srv.peers, ctx: w.srv.ctx}
+	hasty := &Server{cfg: w.srv.cfg, chunks: w.srv.chunks, hosts: w.srv.hosts, peers: w.srv.peers, ctx: w.srv.ctx, directory: w.srv.directory}
 	hasty.cfg.FreeGrace = -time.Second
 	w.r, w.chores = newRebalancer(w.srv, w.srv.hosts[1]), newMaintainer(hasty, w.srv.hosts[1])
-	w.tierer = &tierer{m: newMaintainer(hasty, w.srv.hosts[1])}
+	w.tierer = newTierer(hasty, w.srv.hosts[1])
+	w.collector = newObjectCollector(w.tierer)
 	random := rand.NewChaCha8([32]byte{})
 	for i, size := range []int{1, 5, 4097, chunk.SumStride, 4 * chunk.SumStride, 700_001} {
 		data := make([]byte, size)
@@ -162,8 +164,10 @@ func (w *cold) set(scheme erasure.Scheme, bucket string) meta.TierUse {
 
 func (w *cold) convert() (use meta.TierUse) {
 	w.t.Helper()
-	w.tierer.notBefore, w.tierer.index, w.tierer.objectsDue, w.tierer.after = 0, 0, 0, chunk.BlockID{}
+	w.tierer.notBefore, w.tierer.index, w.tierer.after = 0, 0, chunk.BlockID{}
 	w.must(w.tierer.pass(w.ctx))
+	w.collector.buckets = nil
+	w.must(w.collector.pass(w.ctx))
 	for _, use = range w.tierer.use {
 	}
 	return use
@@ -430,6 +434,7 @@ func TestS3Failures(t *testing.T) {
 			t.Errorf("damaged object %d: %v", i, err)
 		}
 	}
+	w.call(1, meta.CallClaimBucket, &meta.BucketCall{Group: 1, Bucket: testBucket}, &meta.Empty{}) // the server's own loop sleeps
 	w.fsck(true, "damaged-file demo /4", "damaged-file demo /5", "leaked-block")
 	w.wantStored(3, n)
 }

@@ -55,8 +55,26 @@ func (s *Server) setTiers(ctx context.Context, q *meta.TiersCall) (*meta.Empty, 
 		if err := m.checkServers(ctx, policy.Bucket); err != nil {
 			return nil, err
 		}
+		if err := s.acquireBucket(ctx, &meta.BucketCall{Group: q.Group, Bucket: policy.Bucket}); err != nil {
+			return nil, err
+		}
 	}
 	return s.inGroup(ctx, q.Group, &state.SetTiers{Drive: q.Drive, Policy: policy})
+}
+
+// acquireBucket fails if another cluster owns the group's objects in a bucket.
+func (s *Server) acquireBucket(ctx context.Context, q *meta.BucketCall) error {
+	_, err := s.bucketCall(ctx, q, func(c *objectCollector, via *relays, bucket string) error {
+		inUse, err := c.tierer.bucketsInUse()
+		if err != nil {
+			return err
+		}
+		if slices.Contains(inUse, bucket) {
+			return c.owner.check(ctx, via, bucket, false)
+		}
+		return c.owner.checkNew(ctx, via, bucket)
+	})
+	return err
 }
 
 func changePolicy(p meta.TierPolicy, q *meta.TiersCall) (_ meta.TierPolicy, err error) {

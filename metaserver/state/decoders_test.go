@@ -62,6 +62,10 @@ func FuzzDecoders(f *testing.F) {
 		new(SetTiers),
 		new(ConvertBlocks),
 		new(ForgetObjects),
+		new(SetFormation),
+		new(SetRollback),
+		new(ClaimBucket),
+		new(SetLostObjects),
 		new(Swept),
 		new(UnpinOrphans),
 	)

@@ -97,6 +97,10 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&Import{Backup: "b", Pairs: []Pair{{Key: keyLastLayer()}}}) // refused: the group is in use
 	w.apply(&RaiseVersion{Version: meta.ClusterV3})
 	w.apply(&ConfineBlocks{})
+	w.apply(&SetFormation{ID: [16]byte{1}})
+	w.apply(&SetRollback{Witnessed: chunk.Position{Index: 1}})
+	w.apply(&ClaimBucket{Bucket: "s3://cold", Tokens: []string{"a"}, Directories: []uint64{1}})
+	w.apply(&SetLostObjects{Blocks: w.blocks[:1], Cause: "missing"})
 	for w.ops < logOps+logOps/10 {
 		w.entry()
 	}

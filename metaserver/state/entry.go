@@ -184,6 +184,10 @@ const (
 	kindSetTiers       uint8 = 170
 	kindConvertBlocks  uint8 = 171
 	kindForgetObjects  uint8 = 172
+	kindSetFormation   uint8 = 180
+	kindSetRollback    uint8 = 181
+	kindClaimBucket    uint8 = 182
+	kindSetLostObjects uint8 = 183
 )
 
 func newInternal(k uint8) Internal {
@@ -248,6 +252,14 @@ func newInternal(k uint8) Internal {
 		return new(ForgetObjects)
 	case kindConfineBlocks:
 		return new(ConfineBlocks)
+	case kindSetFormation:
+		return new(SetFormation)
+	case kindSetRollback:
+		return new(SetRollback)
+	case kindClaimBucket:
+		return new(ClaimBucket)
+	case kindSetLostObjects:
+		return new(SetLostObjects)
 	case kindInitCluster:
 		return new(InitCluster)
 	case kindPutServer:

@@ -26,6 +26,7 @@ const (
 	spaceRevokedEnd   = 'u'             // u until key of a revocation -> nothing
 	spaceDrive        = 'V'             // V drive              -> DriveState
 	spaceTiers        = 'y'             // y drive              -> SetTiers
+	spaceClaim        = 'o'             // o bucket             -> ClaimBucket
 	spaceCounter      = 'k'             // k name               -> number
 	spaceServer       = 'M'             // M server             -> Server (group 0)
 	spaceServerState  = 'x'             // x role server        -> SetServerState (group 0)

@@ -143,6 +143,16 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (
 		return &meta.EmptyResult{}, raiseVersion(tx, op)
 	case *ConfineBlocks:
 		return &meta.EmptyResult{}, m.confineBlocks(tx, st)
+	case *SetFormation:
+		return &meta.EmptyResult{}, setFormation(tx, op)
+	case *SetRollback:
+		return &meta.EmptyResult{}, setRollback(tx, op)
+	case *ClaimBucket:
+		store(tx, keyClaim(op.Bucket), op)
+		return &meta.EmptyResult{}, nil
+	case *SetLostObjects:
+		store(tx, keyLostObjects(), op)
+		return &meta.EmptyResult{}, nil
 	case *Swept:
 		return &meta.EmptyResult{}, swept(tx, op)
 	case *AckReplies:

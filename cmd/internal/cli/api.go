@@ -111,6 +111,9 @@ type Status struct {
 	Mounts   []Mount  `json:"mounts"`
 	Repair   Repair   `json:"repair"`
 
+	// OutOfSpace: it is not Serving, but only because the chunk servers are full.
+	OutOfSpace bool `json:"out_of_space"`
+
 	Problems       []Problem `json:"problems"` // Degraded, with remedies
 	ClusterVersion uint32    `json:"cluster_version"`
 
@@ -130,6 +133,8 @@ type Status struct {
 type Problem struct {
 	Cause  string `json:"cause"`
 	Remedy string `json:"remedy"`
+	// TooOld: nothing is known to be wrong, but a server is too old to confirm that.
+	TooOld bool `json:"too_old,omitempty"`
 }
 
 // Space is the disk usage of a server, in bytes.

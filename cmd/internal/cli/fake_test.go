@@ -117,6 +117,8 @@ func (l listening) SetTiers(context.Context, string, meta.TiersCall) (Drive, err
 	return Drive{}, nil
 }
 func (l listening) Revoke(context.Context, string, meta.Tokens) (int, error) { return 0, nil }
+func (l listening) ClaimBucket(context.Context, string) error                { return nil }
+func (l listening) AcceptRollback(context.Context) (int, error)              { return 0, nil }
 func (l listening) Drain(context.Context, meta.DrainCall) error              { return nil }
 func (l listening) Remove(context.Context, meta.RemoveCall) error            { return nil }
 func (l listening) SetPolicy(context.Context, meta.PolicyCall) error         { return nil }

@@ -20,7 +20,8 @@ func fsckCommand() *Command {
 With --json, each finding is a line of JSON, and the last line is the summary.`,
 		Flags: maintenanceFlags(
 			Flag{Name: "quick", Help: "check that copies exist, without reading them"},
-			Flag{Name: "repair", Help: "after printing the plan, replace bad copies and delete leaked blocks"}),
+			Flag{Name: "repair", Help: "after printing the plan, replace bad copies and delete leaked blocks"},
+			Flag{Name: "allow-mass-delete", NoEnv: true, Help: "with --repair, delete leaked blocks even if they are more than 5% of the stored data"}),
 		Examples: []Example{{"agentdrive fsck", "check, and show what --repair would do"}, {Line: "agentdrive fsck --repair"}},
 	}
 }
@@ -42,15 +43,19 @@ func findingText(f fsck.Finding) string {
 }
 
 func runFsck(ctx context.Context, a *App, in *Input) error {
+	if in.bool("allow-mass-delete") && !in.bool("repair") {
+		return usage("--allow-mass-delete goes with --repair").WithHint("add --repair")
+	}
 	cfg, err := maintenanceConfig(in)
 	if err != nil {
 		return err
 	}
 	var printErr error
 	s, err := fsck.Run(ctx, cfg, fsck.Options{
-		Quick: in.bool("quick"), Repair: in.bool("repair"), Progress: a.byteProgress("checked"),
+		Quick: in.bool("quick"), Repair: in.bool("repair"), AllowMassDelete: in.bool("allow-mass-delete"),
+		Progress:  a.byteProgress("checked"),
 		Found:     func(f fsck.Finding) { printErr = cmp.Or(printErr, a.result(f, "%s", findingText(f))) },
-		Repairing: func(s fsck.Summary) { a.note("carrying out the %s listed above", plural(s.Repairable, "repair")) },
+		Repairing: func(s fsck.Summary) { a.note("carrying out %s", plural(s.Repairable-s.Withheld, "repair")) },
 	})
 	if err != nil {
 		return a.explain(in, err)
@@ -64,7 +69,10 @@ func runFsck(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	hint := "start any servers that are down, and replace damaged files from a backup"
-	if s.Repairable > s.Repaired {
+	if s.Withheld > 0 {
+		hint = fmt.Sprintf("the %d leaked blocks are more than 5%% of the stored data, so the metadata may be outdated or another cluster's; "+
+			"if you are sure that it is current, delete them with `agentdrive fsck --repair --allow-mass-delete`", s.Withheld)
+	} else if s.Repairable > s.Repaired {
 		hint = fmt.Sprintf("`agentdrive fsck --repair` fixes %d of them", s.Repairable)
 	}
 	return errs.E("", errs.Corrupt, plural(s.Problems-s.Repaired, "unrepaired problem"), nil).WithHint(hint)

@@ -24,6 +24,10 @@ type Membership interface {
 	SetPolicy(ctx context.Context, call meta.PolicyCall) error
 	// TransferLeadership makes a metadata server the leader of every group.
 	TransferLeadership(ctx context.Context, to uint32) error
+	// ClaimBucket makes the cluster the owner of its objects in s3://BUCKET/PREFIX.
+	ClaimBucket(ctx context.Context, bucket string) error
+	// AcceptRollback lets the groups with outdated metadata delete again, and counts them.
+	AcceptRollback(ctx context.Context) (groups int, err error)
 }
 
 // Rebalance is the progress of moving blocks between chunk servers.

@@ -60,7 +60,11 @@ func runReload(ctx context.Context, a *App, in *Input) error {
 	reload := func(name string, restart func(context.Context) (bool, error)) {
 		ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
 		defer cancel()
-		if runs, err := restart(ctx); err != nil {
+		runs, err := restart(ctx)
+		if errs.Is(err, errs.Unsupported) && errs.HintOf(err) == "" {
+			err = errs.E("", errs.Unsupported, "its daemon is too old to be reloaded", nil).WithHint("unmount it and mount it again")
+		}
+		if err != nil {
 			failed = errors.Join(failed, errs.E("", errs.Other, "cannot reload "+name, err))
 		} else if runs {
 			reloaded = append(reloaded, name)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -46,6 +47,8 @@ func (a *App) waitStatus(ctx context.Context, in *Input) error {
 	wctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
 	defer cancel()
 	want := in.text("for")
+	// An upgrade waits between its steps, when some servers are too old to confirm their health.
+	upgrading := !in.given["for"]
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
 	var last *Status
@@ -56,7 +59,7 @@ func (a *App) waitStatus(ctx context.Context, in *Input) error {
 			st, err = last, lastErr // the end of the wait cut this look off: it tells nothing
 		}
 		last, lastErr = st, err
-		if err == nil && reached(st, want) {
+		if err == nil && (reached(st, want) || upgrading && onlyTooOld(st)) {
 			return a.printStatus(st)
 		}
 		if errs.Is(err, errs.Usage) || errs.Is(err, errs.Corrupt) || errs.Is(err, errs.Version) || errs.Is(err, errs.Mismatch) {
@@ -79,6 +82,10 @@ func (a *App) waitStatus(ctx context.Context, in *Input) error {
 		}
 		return errs.E("status", errs.Timeout, msg, err).WithHint("`agentdrive status` shows the servers, `agentdrive logs` their logs")
 	}
+}
+
+func onlyTooOld(st *Status) bool {
+	return len(st.Problems) > 0 && !slices.ContainsFunc(st.Problems, func(p Problem) bool { return !p.TooOld })
 }
 
 func reached(st *Status, want string) bool {
@@ -120,7 +127,7 @@ func (a *App) look(ctx context.Context, in *Input) (*Status, error) {
 	}
 	if err != nil {
 		st.Version, st.Healthy, st.Serving = a.Version, false, false
-		p := Problem{"no metaserver answers", "run `agentdrive logs` to see why, and `agentdrive up` to start the cluster"}
+		p := Problem{Cause: "no metaserver answers", Remedy: "run `agentdrive logs` to see why, and `agentdrive up` to start the cluster"}
 		st.Degraded, st.Problems = append(st.Degraded, p.Cause), append(st.Problems, p)
 	}
 	if merr := addMounts(ctx, &st, d); merr != nil {
@@ -197,6 +204,8 @@ func (a *App) printStatus(st *Status) error {
 		b.WriteString("healthy\n")
 	case st.Serving:
 		b.WriteString("DEGRADED, serving\n")
+	case st.OutOfSpace:
+		b.WriteString("OUT OF SPACE, serving reads and deletes\n")
 	default:
 		b.WriteString("NOT SERVING\n")
 	}
@@ -207,15 +216,15 @@ func (a *App) printStatus(st *Status) error {
 		}
 	}
 	if st.Repair.Blocks > 0 {
-		fmt.Fprintf(&b, "  repair list: %d blocks, %s\n", st.Repair.Blocks, size(st.Repair.Bytes))
+		fmt.Fprintf(&b, "  repair list: %d copies, %s\n", st.Repair.Blocks, size(st.Repair.Bytes))
 	}
 	if st.Rebalance.Blocks > 0 {
 		fmt.Fprintf(&b, "  rebalancing: %v\n", st.Rebalance)
 	}
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
-	fmt.Fprint(w, "\nSERVER\tSTATE\tPID\tADDRESS\tLEADS\n")
+	fmt.Fprint(w, "\nSERVER\tSTATE\tPID\tADDRESS\tVERSION\tLEADS\n")
 	for _, s := range st.Servers {
-		fmt.Fprintf(w, "%s-%d\t%s\t%s\t%s\t%s\n", s.Role, s.ID, s.State, dash(s.Pid), s.Address, leads(s.Groups))
+		fmt.Fprintf(w, "%s-%d\t%s\t%s\t%s\t%s\t%s\n", s.Role, s.ID, s.State, dash(s.Pid), s.Address, versionOf(s), leads(s.Groups))
 	}
 	w.Flush()
 	printSpace(w, st.Servers)
@@ -303,6 +312,14 @@ func weaker(all []plane.Sandbox) []string {
 		out = append(out, why)
 	}
 	return out
+}
+
+// versionOf says "older" for the chunk servers of releases that did not tell theirs.
+func versionOf(s Server) string {
+	if s.State == StateUp {
+		return cmp.Or(s.Version, "older")
+	}
+	return "-"
 }
 
 func dash(pid int) string {

@@ -83,7 +83,7 @@ func buildSections() []section {
 	return []section{
 		{"Cluster", []*Command{upCommand(), downCommand(), statusCommand(), logsCommand(), doctorCommand(), versionCommand()}},
 		{"Storage", slices.Concat(driveCommands(), tokenCommands(), volumeCommands(), volumeTemplateCommands())},
-		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), quiesceCommand(), resumeCommand(), reloadCommand(), watchCommand(), statsCommand()}},
+		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), quiesceCommand(), resumeCommand(), reloadCommand(), detachAllCommand(), watchCommand(), statsCommand()}},
 		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{deployCommand(), envCommand()})},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(), servedKind("function").commands())},
 		{"Jobs", jobCommands()},
@@ -91,7 +91,7 @@ func buildSections() []section {
 		{"Observability", telemetryCommands()},
 		{"Backups and checks", []*Command{backupCommand(), restoreCommand(), fsckCommand()}},
 		{"Benchmarks", benchCommands()},
-		{"Membership", membershipCommands()},
+		{"Membership", append(membershipCommands(), ownershipCommands()...)},
 		{"Servers", []*Command{
 			keyCommand(), metaserverCommand(), chunkserverCommand(), proxyCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(), mcpBridgeCommand(),
 			codeModeCommand(), confineCommand(),
@@ -152,9 +152,9 @@ Volumes are detached. Data on drives and volumes is kept. Sandboxes lose their p
 func statusCommand() *Command {
 	return &Command{
 		Name: "status", Run: runStatus, Summary: "show cluster health, servers, drives and mounts",
-		Help: `A cluster is healthy when all servers are up, every Raft group has a leader and no repairs are pending. It is serving when enough servers are up to accept reads and writes.
+		Help: `A cluster is healthy when every server, Raft group, block, S3 object and volume has been confirmed good; whatever cannot be checked is listed as a problem. It is serving when enough servers are up to accept reads and writes.
 
-Exits with 0 if healthy, 7 if degraded and 5 if no server responds. With --wait, exits with 0 once the state is reached and 5 on timeout.`,
+Exits with 0 if healthy, 7 if degraded and 5 if no server responds. With --wait, exits with 0 once the state is reached and 5 on timeout. Without --for, the wait also ends when the only problem is that some servers are too old to be checked, as between the steps of an upgrade.`,
 		Flags: []Flag{
 			dataFlag, serversFlag, keyFlag,
 			{Name: "wait", NoEnv: true, Help: "wait until the cluster reaches the state given by --for"},

@@ -112,6 +112,7 @@ func (a *App) supervise(ctx context.Context, in *Input, d cluster.Dir, notify *b
 
 // sayReady prints the line that scripts wait for.
 func (a *App) sayReady(d cluster.Dir, nodes, pid int) error {
+	a.warnIfDegraded(d)
 	out := map[string]any{"ready": true, "data": d, "nodes": nodes, "copies": min(nodes, 3), "pid": pid}
 	if c, err := plane.In(d).Load(); err == nil {
 		out["api"], out["gateway"] = c.API, c.Gateway
@@ -119,6 +120,33 @@ func (a *App) sayReady(d cluster.Dir, nodes, pid int) error {
 		a.note("console: http://%s/console/", c.API)
 	}
 	return a.result(out, "ready")
+}
+
+// warnIfDegraded tells the problems of a cluster that has started all the same.
+func (a *App) warnIfDegraded(d cluster.Dir) {
+	ctx, cancel := context.WithTimeout(context.Background(), statusLimit)
+	defer cancel()
+	c, err := cluster.Load(d)
+	if err != nil {
+		return // the caller has just used it
+	}
+	client, err := a.connectLocal(d, c)
+	if err != nil {
+		return
+	}
+	defer client.Close()
+	st, _ := client.Status(ctx) // without an answer, there is nothing to tell
+	for _, p := range st.Problems {
+		a.note("warning: %s; %s", p.Cause, p.Remedy)
+	}
+}
+
+func (a *App) connectLocal(d cluster.Dir, c cluster.Config) (Cluster, error) {
+	key, err := trust.Load(d.KeyFile())
+	if err != nil {
+		return nil, err
+	}
+	return a.Connect(c.Metaservers(), key)
 }
 
 // detach starts the supervisor in the background, unless it runs already.
@@ -206,11 +234,7 @@ func (a *App) progress(d cluster.Dir, what string) (done func()) {
 // awaitServing returns when the cluster serves, and all its servers are up or
 // had time to come.
 func (a *App) awaitServing(ctx context.Context, d cluster.Dir, c cluster.Config) error {
-	key, err := trust.Load(d.KeyFile())
-	if err != nil {
-		return err
-	}
-	client, err := a.Connect(c.Metaservers(), key)
+	client, err := a.connectLocal(d, c)
 	if err != nil {
 		return err
 	}
@@ -227,13 +251,15 @@ func (a *App) awaitServing(ctx context.Context, d cluster.Dir, c cluster.Config)
 		switch {
 		case err == nil && st.Healthy:
 			return nil
+		case err == nil && st.OutOfSpace: // only a running cluster can delete
+			return nil
 		case err == nil && st.Serving && serving.IsZero():
 			serving = time.Now()
 		case err == nil && st.Serving && time.Since(serving) > settle:
 			return nil
 		case err == nil:
 			last = errs.E("", errs.Timeout, strings.Join(st.Degraded, "; "), nil)
-		default:
+		case ctx.Err() == nil || last == nil: // a look that was cut off tells nothing
 			last = err
 		}
 		if last != nil && time.Since(reported) > settle {
@@ -333,7 +359,9 @@ func runDown(ctx context.Context, a *App, in *Input) error {
 		a.note("unmounted %s; mount it again after `agentdrive up`", dir)
 	}
 	text := "stopped"
-	if !ran {
+	if !ran && len(mounts) > 0 {
+		text = "stopped the mounts; no servers run in this data directory"
+	} else if !ran {
 		text = "nothing was running"
 	}
 	return a.result(stopped{ran, mounts, d}, "%s", text)

@@ -91,9 +91,9 @@ func addVolumes(ctx context.Context, st *Status, d cluster.Dir) error {
 		return err
 	}
 	var problems []Problem
-	if st.HoldingsErr != nil && st.Healthy {
+	if st.HoldingsErr != nil && (st.Healthy || onlyTooOld(st)) {
 		cause := "the volumes could not be checked: " + st.HoldingsErr.Error()
-		problems = append(problems, Problem{cause, "run `agentdrive volume list`"})
+		problems = append(problems, Problem{Cause: cause, Remedy: "run `agentdrive volume list`"})
 	}
 	st.Volumes = []AttachedVolume{}
 	for _, h := range held {
@@ -125,11 +125,11 @@ func volumeProblem(h volumes.Holding) Problem {
 	}
 	volume := fmt.Sprintf("volume %s/%s, attached to %s,", h.Workspace, h.Name, &h.Holder)
 	if h.State == volumes.Failed {
-		return Problem{volume + " has failed: " + h.Why,
-			"fix the cause (see volumes.log on that host), " +
+		return Problem{Cause: volume + " has failed: " + h.Why,
+			Remedy: "fix the cause (see volumes.log on that host), " +
 				"then run `agentdrive volume detach " + name + " --force` there and attach it again"}
 	}
-	return Problem{volume + " is not confirmed to work: " + h.Why,
-		"check that host, and run `agentdrive reload` there after an upgrade; " +
+	return Problem{Cause: volume + " is not confirmed to work: " + h.Why, TooOld: h.Holder.Health == "" && h.Session != 0,
+		Remedy: "check that host, and run `agentdrive reload` there after an upgrade; " +
 			"if it is gone, run `agentdrive volume attach " + name + " DIR --steal` on another"}
 }

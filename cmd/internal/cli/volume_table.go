@@ -61,7 +61,6 @@ A volume that has been served for writing can no longer be mounted in a sandbox.
 			Flags:    volumeFlags(Flag{Name: "nbd", Type: Text, Value: "unix:PATH", NoEnv: true, Help: "socket to listen on"}, readOnly, steal, logLevelFlag),
 			Examples: []Example{{Line: "agentdrive volume serve disk --nbd unix:/run/disk.sock"}},
 		},
-		detachAllCommand(),
 		{
 			Name: volumeDaemon, Run: runVolumeDaemon, Hidden: true, Daemon: true, Summary: "serve one attached volume",
 			Args: []Arg{{Name: "REQUEST", Help: "the attach request as JSON"}},

@@ -41,7 +41,7 @@ func (c *connection) Status(ctx context.Context) (cli.Status, error) {
 	}
 	st := cli.Status{
 		Version: c.version, Cluster: v.Map.Cluster, ClusterVersion: uint32(max(v.Map.ClusterVersion, meta.ClusterV1)),
-		Problems: v.Problems(), Serving: v.Serving(),
+		Problems: v.Problems(), Serving: v.Serving(), OutOfSpace: v.OutOfSpace(),
 		Servers: servers(v), Drives: drives(v), Mounts: mounts(v),
 		Copies: v.Map.Copies, DownAfterSeconds: uint64(v.Map.DownAfter.Seconds()), Rebalance: v.rebalance(),
 	}
@@ -82,6 +82,9 @@ func servers(v *View) []cli.Server {
 		if s.Status != nil {
 			srv.State = cli.StateUp
 			srv.Space = &cli.Space{Used: s.Status.Used, Live: s.Status.Live, Free: s.Status.Free}
+		}
+		if s.Report != nil {
+			srv.Version = s.Report.Version
 		}
 		list = append(list, srv)
 	}

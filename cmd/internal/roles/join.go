@@ -203,25 +203,3 @@ func joinGroups(ctx context.Context, c *cluster.ServerConfig, key *trust.Key, lo
 func retryable(err error) bool {
 	return errs.Is(err, errs.Again) || errs.Is(err, errs.Unavailable) || errs.Is(err, errs.Timeout)
 }
-
-// watchMembership reports why a chunk server that registered at a map version must
-// stop: it has been removed, or another server has taken over its ID.
-func watchMembership(mc *metaclient.Client, self meta.ServerInfo, registered uint64) <-chan error {
-	ended, ref := make(chan error, 1), meta.ChunkRef(self.ID)
-	mc.WatchMap(func(_ context.Context, m *meta.MapReply) {
-		var err error
-		if m.StateOf(ref) == meta.ServerRemoved {
-			err = state.RemovedError(ref)
-		}
-		for _, s := range m.ChunkServers {
-			if s.ID == self.ID && s.Address != self.Address && m.Version > registered {
-				err = errs.E("", errs.Exist, fmt.Sprintf("another server at %s has joined as %s", s.Address, ref), nil).
-					WithHint("run only one server for each --id")
-			}
-		}
-		if err != nil && len(ended) == 0 {
-			ended <- err
-		}
-	})
-	return ended
-}

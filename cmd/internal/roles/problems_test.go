@@ -1,6 +1,7 @@
 package roles
 
 import (
+	"io"
 	"strings"
 	"testing"
 
@@ -11,14 +12,16 @@ import (
 func healthyView() *View {
 	replica := func(id uint32, state string, followers ...meta.FollowerHealth) MetaState {
 		group := meta.GroupState{Group: 1, State: state, Health: &meta.ReplicaHealth{Followers: followers}}
-		return MetaState{ID: id, Reply: &meta.ServerReply{Groups: []meta.GroupState{group}}}
+		return MetaState{ID: id, Reply: &meta.ServerReply{Server: id, Groups: []meta.GroupState{group}}}
 	}
 	audit := &meta.AuditReport{Incarnations: map[chunk.ServerID]uint64{1: 7}}
+	drives := []meta.DriveUse{{Tiers: &meta.TierUse{Buckets: []string{"s3://cold"}}}}
+	objects := &meta.ObjectReport{Audited: true, Owners: map[string]meta.BucketOwner{"s3://cold": {}}}
 	return &View{
 		Map:    &meta.MapReply{Copies: 1, Quorum: 1, ClusterVersion: meta.ClusterV2},
 		Meta:   []MetaState{replica(1, "leader", meta.FollowerHealth{Server: 2, Reachable: true}), replica(2, "follower")},
-		Chunks: []ChunkState{{ID: 1, Status: &chunk.Status{Used: 100, Free: 100}, Health: chunk.Health{Incarnation: 7}}},
-		Groups: []GroupView{{Group: 1, Reply: &meta.GroupReply{Group: 1, Audit: audit}}},
+		Chunks: []ChunkState{{ID: 1, Status: &chunk.Status{Used: 100, Free: 100}, Health: chunk.Health{Incarnation: 7}, Report: &chunk.Report{}}},
+		Groups: []GroupView{{Group: 1, Reply: &meta.GroupReply{Group: 1, Audit: audit, Drives: drives, Objects: objects}}},
 	}
 }
 
@@ -43,7 +46,28 @@ func TestEachFaultHasOneCauseAndARemedy(t *testing.T) {
 		"checking where its blocks belong":      func(v *View) { v.Map.Version, v.Groups[0].Reply.Rebalance = 2, &meta.RebalanceReport{MapVersion: 1} },
 		"7 blocks with fewer than":              func(v *View) { v.Groups[0].Reply.Rebalance = &meta.RebalanceReport{Underreplicated: 7} },
 		"may still write single copies":         func(v *View) { v.Groups[0].Reply.Rebalance = &meta.RebalanceReport{RaisingCopies: true} },
-		"changing its leader":                   func(v *View) { replica(v, 1).Followers = nil },
+		"metaserver 2 is ahead":                 func(v *View) { replica(v, 1).Followers[0].Ahead = true },
+		"metaserver 2 is too old":               func(v *View) { v.Meta[1].Reply.Groups[0].Health = nil },
+		"metaserver 2 does not run all":         func(v *View) { v.Meta[1].Reply.Groups = nil },
+		"at the address of metaserver 2":        func(v *View) { v.Meta[1].Reply.Server = 3 },
+		"at the address of chunkserver 1":       func(v *View) { v.Chunks[0].Health.Server = 2 },
+		"chunkserver 1 is too old":              func(v *View) { v.Chunks[0].Health.Incarnation, v.Groups[0].Reply.Audit.Incarnations[1] = 0, 0 },
+		"checked for missing blocks":            func(v *View) { v.Groups[0].Reply.Audit.Blocks = map[chunk.ServerID]uint64{1: 5} },
+		"too old to check its blocks":           func(v *View) { v.Groups[0].Reply.Audit = nil },
+		"reads of them wait":                    func(v *View) { v.Groups[0].Reply.Audit.Waiting = 1 },
+		"restore of backup b is incomplete":     func(v *View) { v.Groups[0].Reply.Restoring = "b" },
+		"older than the data":                   func(v *View) { v.Groups[0].Reply.RolledBack = true },
+		"drives cannot be listed":               func(v *View) { v.DrivesErr = io.EOF },
+		"until all metaservers":                 func(v *View) { v.Groups[0].Reply.Objects = nil },
+		"too old to report lost objects":        func(v *View) { v.Chunks[0].Report = nil },
+		"in S3 are being checked":               func(v *View) { v.Groups[0].Reply.Objects.Audited = false },
+		"of group 1 in S3":                      func(v *View) { v.Chunks[0].Report.FailedReads = []chunk.BlockID{{1}} },
+		"the objects of group 1":                func(v *View) { v.Groups[0].Reply.Objects.Owners = nil },
+		"2 blocks without an intact copy":       func(v *View) { v.Groups[0].Reply.Objects.Lost = 2 },
+		"a copy owns it": func(v *View) {
+			v.Groups[0].Reply.Objects.Owners["s3://cold"] = meta.BucketOwner{Other: "a copy owns it"}
+		},
+		"changing its leader": func(v *View) { replica(v, 1).Followers = nil },
 	} {
 		v := healthyView()
 		inject(v)

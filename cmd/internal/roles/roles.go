@@ -11,7 +11,6 @@ import (
 	"net"
 	"os"
 	"sync"
-	"time"
 
 	"google.golang.org/grpc"
 
@@ -23,8 +22,6 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
-
-	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	metaserver "agentdrive/metaserver/server"
 	"agentdrive/replication/consensus"
@@ -199,7 +196,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	}
 	srv, err := chunkserver.New(store, chunkserver.Config{
 		ID: chunk.ServerID(c.ID), Cluster: c.Cluster, Key: key, Locate: locator(mc), Dial: rpc.Secured{Network: network, Server: key.Public()}.Dial,
-		Transferred: newDriveTraffic(reg).add,
+		Transferred: newDriveTraffic(reg).add, Dir: c.Data, Version: r.Version, Log: log,
 	})
 	if err != nil {
 		return errors.Join(err, mux.Close())
@@ -217,10 +214,11 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 		log.Warn("other hosts cannot dial a wildcard address; set --advertise", "address", c.Address())
 	}
 
+	member := &chunkMember{config: c, mc: mc, server: srv, store: store, log: log}
 	joined := make(chan error, 1)
 	jctx, cancel := context.WithCancel(ctx)
 	var background sync.WaitGroup
-	background.Go(func() { joined <- join(jctx, mc, c, store.Incarnation(), log) })
+	background.Go(func() { joined <- member.run(jctx) })
 	background.Go(func() { scrub(jctx, store, reg, log) })
 	select {
 	case <-ctx.Done():
@@ -233,39 +231,4 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	err = errors.Join(err, srv.Close(), mux.Close())
 	log.Info("chunk server stopped", "err", err)
 	return err
-}
-
-// join registers a chunk server with the cluster, as long as it takes. It returns
-// when ctx ends or the server is no longer a member.
-func join(ctx context.Context, mc *metaclient.Client, c cluster.ServerConfig, incarnation uint64, log *slog.Logger) error {
-	host, err := os.Hostname()
-	if err != nil {
-		return errs.E("server.join", errs.IO, "host name", err)
-	}
-	call := &meta.RegisterCall{
-		Cluster:     hexID(c.Cluster),
-		Server:      meta.ServerInfo{ID: chunk.ServerID(c.ID), Address: c.Address(), Host: host, Rack: c.Rack, Zone: c.Zone},
-		Incarnation: incarnation,
-	}
-	for {
-		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
-		var m meta.MapReply
-		err := mc.Leader(attempt, 0, meta.CallRegister, call, &m)
-		cancel()
-		switch {
-		case err == nil:
-			log.Info("joined the cluster")
-			select {
-			case err = <-watchMembership(mc, call.Server, m.Version):
-			case <-ctx.Done():
-			}
-			return err
-		case ctx.Err() != nil:
-			return nil
-		case errs.Is(err, errs.Unavailable) || errs.Is(err, errs.Timeout):
-			log.Warn("cannot join the cluster yet", "err", err)
-		default:
-			return err
-		}
-	}
 }

@@ -46,6 +46,7 @@ type ChunkState struct {
 	Address string
 	Status  *chunk.Status // nil: no answer
 	Health  chunk.Health
+	Report  *chunk.Report // nil if the server is too old to make one
 	Err     error
 	// BucketErrs has the result of reading each bucket in use.
 	BucketErrs []error
@@ -95,7 +96,7 @@ func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, er
 	for i, s := range m.ChunkServers {
 		ask(func(ctx context.Context) {
 			v.Chunks[i] = ChunkState{ID: uint32(s.ID), Address: s.Address}
-			v.Chunks[i].Err = v.Chunks[i].load(ctx, cluster, key)
+			v.Chunks[i].Err = v.Chunks[i].load(ctx, v.grant(cluster, key), key)
 		})
 	}
 	for g := range v.Groups {
@@ -114,8 +115,29 @@ func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, er
 	return v, nil
 }
 
+// grant lets status ask the chunk servers. Without the key, it is worth nothing.
+func (v *View) grant(cluster [16]byte, key *trust.Key) chunk.Grant {
+	// The expiry allows for a wrong clock on the operator's machine.
+	g := chunk.Grant{Cluster: cluster, Rights: chunk.RightRead, Expires: time.Now().Add(time.Hour).Unix()}
+	g.SetFormation(v.Map.Formation)
+	if key != nil {
+		g.Sign(key)
+	}
+	return g
+}
+
+// chunk returns the state of a chunk server, or nil if it has not joined.
+func (v *View) chunk(id chunk.ServerID) *ChunkState {
+	for i := range v.Chunks {
+		if v.Chunks[i].ID == uint32(id) {
+			return &v.Chunks[i]
+		}
+	}
+	return nil
+}
+
 // load asks the chunk server for its status and health.
-func (s *ChunkState) load(ctx context.Context, cluster [16]byte, key *trust.Key) (err error) {
+func (s *ChunkState) load(ctx context.Context, grant chunk.Grant, key *trust.Key) (err error) {
 	network := rpc.Secured{Network: rpc.TCP{}}
 	if key != nil {
 		network.Server = key.Public()
@@ -126,9 +148,11 @@ func (s *ChunkState) load(ctx context.Context, cluster [16]byte, key *trust.Key)
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
 	if key != nil {
-		// The expiry allows for a wrong clock on the operator's machine.
-		grant := chunk.Grant{Cluster: cluster, Rights: chunk.RightRead, Expires: time.Now().Add(time.Hour).Unix()}
-		grant.Sign(key)
+		if report, err := c.Report(ctx, grant, chunk.Position{}, nil); err == nil {
+			s.Report = &report
+		} else if !errs.Is(err, errs.Unsupported) {
+			return err
+		}
 		if s.Health, err = c.Health(ctx, grant); err != nil && !errs.Is(err, errs.Unsupported) {
 			return err
 		}

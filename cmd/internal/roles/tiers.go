@@ -51,14 +51,22 @@ func (c *connection) SetTiers(ctx context.Context, name string, call meta.TiersC
 // buckets lists those that hold blocks or are to receive some.
 func (v *View) buckets() (list []string) {
 	for _, g := range v.Groups {
-		for i := 0; g.Reply != nil && i < len(g.Reply.Drives); i++ {
-			if use := g.Reply.Drives[i].Tiers; use != nil {
-				list = append(append(list, use.Buckets...), use.Policy.Bucket)
-			}
+		if g.Reply != nil {
+			list = append(list, bucketsOf(g.Reply)...)
 		}
 	}
 	slices.Sort(list)
 	return slices.Compact(list)
+}
+
+// bucketsOf is buckets for one group. The empty name stands for erasure coding.
+func bucketsOf(g *meta.GroupReply) (list []string) {
+	for _, d := range g.Drives {
+		if d.Tiers != nil {
+			list = append(append(list, d.Tiers.Buckets...), d.Tiers.Policy.Bucket)
+		}
+	}
+	return list
 }
 
 // checkBuckets asks the chunk servers that answer whether they reach the buckets.
@@ -69,8 +77,7 @@ func (v *View) checkBuckets(ctx context.Context, cluster [16]byte, key *trust.Ke
 	}
 	ctx, cancel := context.WithTimeout(ctx, bucketTimeout)
 	defer cancel()
-	grant := chunk.Grant{Cluster: cluster, Rights: chunk.RightRead, Expires: time.Now().Add(time.Hour).Unix()}
-	grant.Sign(key)
+	grant := v.grant(cluster, key)
 	var wg sync.WaitGroup
 	for i := range v.Chunks {
 		s := &v.Chunks[i]
@@ -108,5 +115,43 @@ func (p *problems) addBuckets(v *View) {
 			p.add(fmt.Sprintf("chunkservers %v cannot read %s: %v", servers, bucket, cause),
 				"check the S3 service and these servers' AWS variables; reads of its blocks wait while no server reaches it")
 		}
+	}
+}
+
+// addObjects reports what keeps a group's objects in S3 from being confirmed good.
+func (p *problems) addObjects(v *View, g *meta.GroupReply) {
+	buckets := slices.DeleteFunc(bucketsOf(g), func(name string) bool { return name == "" })
+	objects := g.Objects
+	if len(buckets) == 0 && (objects == nil || objects.Lost == 0) {
+		return
+	}
+	if objects == nil {
+		p.addTooOld(fmt.Sprintf("group %d cannot check its objects in S3 until all metaservers have been upgraded", g.Group))
+		return
+	}
+	checked, anyUpgraded := objects.Audited, false
+	for _, s := range v.Chunks {
+		if s.Report != nil {
+			checked, anyUpgraded = checked && len(s.Report.FailedReads) == 0, true
+		} else if s.Status != nil {
+			p.addTooOld(fmt.Sprintf("chunkserver %d is too old to report lost objects in S3", s.ID))
+		}
+	}
+	for _, bucket := range buckets {
+		owner, known := objects.Owners[bucket]
+		checked = checked && (known || !anyUpgraded)
+		if owner.Other != "" {
+			p.add(owner.Other, "nothing is added or deleted there; leave it with `agentdrive drive set DRIVE --tier none`, "+
+				"or, if the other cluster is gone for good, run `agentdrive cluster claim "+bucket+"`")
+		}
+	}
+	if count := fmt.Sprint(objects.Lost); objects.Lost > 0 {
+		if objects.More {
+			count = "at least " + count
+		}
+		p.add(fmt.Sprintf("group %d has %s blocks without an intact copy, because their objects in S3 cannot be read: %s", g.Group, count, objects.Cause),
+			"put the objects back or make them readable, or delete or restore the files that `agentdrive fsck` names")
+	} else if !checked {
+		p.add(fmt.Sprintf("the objects of group %d in S3 are being checked", g.Group), waitForRaft)
 	}
 }

@@ -105,6 +105,7 @@ func (c *Cluster) Grant(rights uint8) chunk.Grant { return c.GroupGrant(0, right
 // GroupGrant is Grant for a caller that also reads the cold blocks of a group.
 func (c *Cluster) GroupGrant(group uint32, rights uint8) chunk.Grant {
 	g := chunk.Grant{Cluster: c.id, Owner: chunk.Owner{Group: group}, Rights: rights, Expires: time.Now().Add(c.Timeout + 10*time.Minute).Unix()}
+	g.SetFormation(c.Map().Formation)
 	g.Sign(c.Key)
 	return g
 }

@@ -1,0 +1,26 @@
+package chunkclient
+
+import (
+	"context"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkrpc"
+)
+
+// Report announces the position of the grant's group and returns what the server knows
+// about that group, after forgetting the failed reads in noted. Servers up to release
+// da1075a answer errs.Unsupported.
+func (c *Client) Report(ctx context.Context, g chunk.Grant, at chunk.Position, noted []chunk.BlockID) (chunk.Report, error) {
+	var reply chunkrpc.ReportReply
+	err := c.call(ctx, chunkrpc.Report, &chunkrpc.ReportRequest{Grant: g, Position: at, Noted: noted}, &reply)
+	return reply.Report, err
+}
+
+// Owners adds a token, if add is not empty, to those that mark the owner of the group's
+// objects in a bucket. It then removes some, and returns the rest. Servers up to release
+// da1075a answer errs.Unsupported.
+func (c *Client) Owners(ctx context.Context, g chunk.Grant, bucket, add string, remove []string) ([]string, error) {
+	var reply chunkrpc.OwnersReply
+	err := c.call(ctx, chunkrpc.Owners, &chunkrpc.OwnersRequest{Grant: g, Bucket: bucket, Add: add, Remove: remove}, &reply)
+	return reply.Tokens, err
+}

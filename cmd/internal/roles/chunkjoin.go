@@ -1,0 +1,127 @@
+package roles
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/engine"
+	chunkserver "agentdrive/chunkserver/server"
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+	"agentdrive/metaserver/state"
+)
+
+// chunkMember keeps a chunk server registered with its cluster.
+type chunkMember struct {
+	config cluster.ServerConfig
+	mc     *metaclient.Client
+	server *chunkserver.Server
+	store  *engine.Store
+	log    *slog.Logger
+}
+
+// run joins the cluster, as long as that takes. It returns when ctx ends or the server
+// is no longer a member.
+func (m *chunkMember) run(ctx context.Context) error {
+	for {
+		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
+		version, err := m.register(attempt)
+		cancel()
+		switch {
+		case err == nil:
+			m.log.Info("joined the cluster")
+			select {
+			case err = <-m.watch(version):
+			case <-ctx.Done():
+			}
+			return err
+		case ctx.Err() != nil:
+			return nil
+		case errs.Is(err, errs.Unavailable) || errs.Is(err, errs.Timeout):
+			m.log.Warn("cannot join the cluster yet", "err", err, "hint", errs.HintOf(err))
+		default:
+			return err
+		}
+	}
+}
+
+// register returns the version of the map that has this server.
+func (m *chunkMember) register(ctx context.Context) (version uint64, err error) {
+	host, err := os.Hostname()
+	if err != nil {
+		return 0, errs.E("server.join", errs.IO, "host name", err)
+	}
+	c := &m.config
+	call := &meta.RegisterCall{
+		Cluster:     hexID(c.Cluster),
+		Server:      meta.ServerInfo{ID: chunk.ServerID(c.ID), Address: c.Address(), Host: host, Rack: c.Rack, Zone: c.Zone},
+		Incarnation: m.store.Incarnation(),
+		Formation:   m.server.Formation(),
+	}
+	if err := m.checkOldCluster(ctx, call); err != nil {
+		return 0, err
+	}
+	var joined meta.MapReply
+	if err := m.mc.Leader(ctx, 0, meta.CallRegister, call, &joined); err != nil {
+		return 0, err
+	}
+	if err := m.server.SetFormation(joined.Formation); err != nil { // a full disk must not keep it out
+		m.log.Warn("cannot record the cluster's formation; will retry", "err", err)
+	}
+	return joined.Version, nil
+}
+
+// checkOldCluster makes the check that a leader of an earlier release does not.
+func (m *chunkMember) checkOldCluster(ctx context.Context, call *meta.RegisterCall) error {
+	var current meta.MapReply
+	err := m.mc.Leader(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, &current)
+	if err != nil || !current.Formation.IsZero() || current.Cluster != call.Cluster {
+		return err
+	}
+	status, err := m.store.Status(ctx)
+	if err != nil {
+		return err
+	}
+	return current.CheckJoin(call.Server.ID, call.Formation, status.Blocks)
+}
+
+// watch reports why a server that registered at a map version must stop: it has been
+// removed, another has taken over its ID, or the metadata is of another formation now.
+func (m *chunkMember) watch(registered uint64) <-chan error {
+	ended, ref := make(chan error, 1), meta.ChunkRef(chunk.ServerID(m.config.ID))
+	m.mc.WatchMap(func(ctx context.Context, view *meta.MapReply) {
+		err := m.followFormation(ctx)
+		if view.StateOf(ref) == meta.ServerRemoved {
+			err = state.RemovedError(ref)
+		}
+		for _, s := range view.ChunkServers {
+			if uint32(s.ID) == ref.ID && s.Address != m.config.Address() && view.Version > registered {
+				err = errs.E("", errs.Exist, fmt.Sprintf("another server at %s has joined as %s", s.Address, ref), nil).
+					WithHint("run only one server for each --id")
+			}
+		}
+		if err != nil && len(ended) == 0 {
+			ended <- err
+		}
+	})
+	return ended
+}
+
+// followFormation registers again if a metadata server names another formation than
+// this server's. The leader then refuses it, or it adopts that of an upgraded cluster.
+func (m *chunkMember) followFormation(ctx context.Context) error {
+	var hello meta.HelloReply
+	if m.mc.Any(ctx, meta.CallHello, &meta.Empty{}, &hello) != nil || hello.Formation == m.server.Formation() {
+		return nil
+	}
+	if _, err := m.register(ctx); errs.Is(err, errs.Mismatch) {
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,227 @@
+package server
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/formation"
+	"agentdrive/internal/kv"
+	"agentdrive/internal/s3"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// keptTokens is how many earlier tokens a claim keeps, for the delayed upload of a
+// deposed leader.
+const keptTokens = 8
+
+// bucketOwner proves that this cluster, and not a copy of it or another with the same
+// ID, owns a group's objects in a bucket.
+//
+// The owner keeps a random token in the bucket, and commits each token before it
+// uploads it. Whoever finds a token that it has not committed is not the owner. The
+// owner replaces its token periodically, which locks out the copies made before. A copy
+// made while the cluster was stopped has the latest token, but is told by its directories.
+type bucketOwner struct {
+	h  *host
+	mu sync.Mutex // held across a whole check or renewal
+}
+
+// directoryID identifies the data directory in a way that copying it does not preserve:
+// by its time of creation, or by its inode number where the filesystem keeps none.
+func directoryID(dir string) (uint64, error) {
+	var st unix.Statx_t
+	if err := unix.Statx(unix.AT_FDCWD, filepath.Join(dir, groupDir(0)), 0, unix.STATX_BTIME|unix.STATX_INO, &st); err != nil {
+		return 0, errs.E("metaserver.open", errs.IO, dir, err)
+	}
+	if st.Mask&unix.STATX_BTIME == 0 || st.Btime.Sec == 0 {
+		return st.Ino, nil
+	}
+	return uint64(st.Btime.Sec)*1e9 + uint64(st.Btime.Nsec), nil
+}
+
+// directories returns the IDs of the metadata servers that answer.
+func (s *Server) directories(ctx context.Context) []uint64 {
+	ids := []uint64{s.directory}
+	for _, hello := range s.greetMembers(ctx) {
+		if hello.Server != s.cfg.ID && !hello.Formation.Conflicts(s.cfg.Mux.Formation()) {
+			ids = append(ids, hello.Directory)
+		}
+	}
+	return ids
+}
+
+func notOwner(bucket, why string) error {
+	return errs.E("", errs.Mismatch, fmt.Sprintf("this cluster does not own %s: %s", bucket, why), nil).
+		WithHint("use another prefix; if the other cluster is gone for good, run `agentdrive cluster claim " + bucket + "`")
+}
+
+// bucketState is a group's claim to a bucket, and the tokens that are there.
+type bucketState struct {
+	claim  state.ClaimBucket
+	tokens []string
+}
+
+func (o *bucketOwner) read(ctx context.Context, via *relays, bucket string) (b bucketState, err error) {
+	if via.m.view.Formation.IsZero() || o.h.clusterVersion() < meta.ClusterV3 {
+		return b, errs.E("", errs.Version, "the S3 tier needs cluster version 3", nil).WithHint("upgrade and start all metadata servers")
+	}
+	if b.tokens, err = via.owners(ctx, bucket, "", nil); err != nil {
+		return b, err
+	}
+	// A deposed leader would take the token of its successor for a stranger's.
+	if err := o.h.confirm(ctx); err != nil {
+		return b, err
+	}
+	err = via.m.withView(func(v kv.View) (err error) {
+		b.claim, err = state.BucketClaim(v, bucket)
+		return err
+	})
+	b.claim.Bucket = bucket
+	return b, err
+}
+
+// checkTokens fails with errs.Mismatch if the bucket has a token of another cluster.
+func (b bucketState) checkTokens(own formation.ID) error {
+	for _, token := range b.tokens {
+		if slices.Contains(b.claim.Tokens, token) {
+			continue
+		}
+		var other formation.ID
+		if text, _, _ := strings.Cut(token, "-"); other.UnmarshalText([]byte(text)) == nil && other != own {
+			return notOwner(b.claim.Bucket, other.Describe()+" does")
+		}
+		return notOwner(b.claim.Bucket, "another copy of this cluster has used it since")
+	}
+	return nil
+}
+
+// verify fails with errs.Mismatch if another cluster may own the bucket.
+func (o *bucketOwner) verify(ctx context.Context, via *relays, bucket string) (bucketState, error) {
+	b, err := o.read(ctx, via, bucket)
+	if err == nil {
+		err = b.checkTokens(via.m.view.Formation)
+	}
+	s, known := via.m.s, func(id uint64) bool { return slices.Contains(b.claim.Directories, id) }
+	if err != nil || len(b.claim.Tokens) == 0 || known(s.directory) || slices.ContainsFunc(s.directories(ctx), known) {
+		return b, err
+	}
+	return b, notOwner(bucket, "its metadata directories are copies, and the original may still need the objects")
+}
+
+// replaceToken commits a new token, and puts it in place of those of b.
+func (o *bucketOwner) replaceToken(ctx context.Context, via *relays, b bucketState) (err error) {
+	own := via.m.view.Formation
+	token := own.String() + "-" + rand.Text()
+	old := len(b.claim.Tokens) - keptTokens
+	kept := []string{}
+	for i, t := range b.claim.Tokens {
+		if i >= old || slices.Contains(b.tokens, t) {
+			kept = append(kept, t)
+		}
+	}
+	b.claim.Tokens, b.claim.Directories = append(kept, token), via.m.s.directories(ctx)
+	if _, err := o.h.submit(ctx, &b.claim); err != nil {
+		return err
+	}
+	// Of two copies that do this at once, at least one sees the other's token.
+	if b.tokens, err = via.owners(ctx, b.claim.Bucket, token, b.tokens); err != nil {
+		return err
+	}
+	return b.checkTokens(own)
+}
+
+// check verifies the ownership, and makes the first claim to a bucket that nobody owns.
+// With renew, it also replaces the token.
+func (o *bucketOwner) check(ctx context.Context, via *relays, bucket string, renew bool) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	b, err := o.verify(ctx, via, bucket)
+	if err != nil || !renew && len(b.tokens) > 0 {
+		return err
+	}
+	return o.replaceToken(ctx, via, b)
+}
+
+// checkNew is check for a bucket that the group has not used so far. Objects without
+// a token belong to a cluster of an earlier release.
+func (o *bucketOwner) checkNew(ctx context.Context, via *relays, bucket string) error {
+	o.mu.Lock()
+	b, err := o.verify(ctx, via, bucket)
+	o.mu.Unlock()
+	if err == nil && len(b.claim.Tokens) == 0 {
+		var objects []chunk.Info
+		if objects, err = via.listObjects(ctx, bucket, chunk.BlockID{}); len(objects) > 0 {
+			err = notOwner(bucket, "it holds objects of another cluster with the same ID")
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return o.check(ctx, via, bucket, false)
+}
+
+// takeOver makes this cluster the owner, whoever it was before.
+func (o *bucketOwner) takeOver(ctx context.Context, via *relays, bucket string) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	b, err := o.read(ctx, via, bucket)
+	if err != nil {
+		return err
+	}
+	return o.replaceToken(ctx, via, b)
+}
+
+// bucketCall runs a call about a bucket on the leader of a drive group. Its errors are
+// errs.Unavailable only if another leader may do better, because the caller retries them.
+func (s *Server) bucketCall(ctx context.Context, q *meta.BucketCall, fn func(*objectCollector, *relays, string) error) (*meta.Empty, error) {
+	bucket, err := s.checkBucketCall(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	m := newMaintainer(s, s.hosts[q.Group])
+	if err := m.refreshMap(ctx, true); err != nil {
+		return nil, err
+	}
+	err = fn(s.collectors[q.Group], &relays{m: m}, bucket)
+	if errs.Is(err, errs.Unavailable) {
+		err = errs.E("", errs.Refused, "cannot use "+bucket, err).
+			WithHint("check the location, the S3 service and the chunk servers' AWS variables")
+	}
+	return &meta.Empty{}, err
+}
+
+func (s *Server) checkBucketCall(ctx context.Context, q *meta.BucketCall) (bucket string, err error) {
+	if bucket, err = s3.CleanLocation(q.Bucket); err == nil && q.Group == 0 {
+		err = errs.E("", errs.Invalid, "group 0 has no objects", nil)
+	}
+	if err != nil {
+		return "", err
+	}
+	return bucket, s.leading(ctx, q.Group, func(*host, kv.View) error { return nil })
+}
+
+func (s *Server) claimBucket(ctx context.Context, q *meta.BucketCall) (*meta.Empty, error) {
+	return s.bucketCall(ctx, q, func(c *objectCollector, via *relays, bucket string) error {
+		err := c.owner.takeOver(ctx, via, bucket)
+		if err == nil {
+			c.record(bucket, nil, true)
+		}
+		return err
+	})
+}
+
+func (s *Server) checkOwner(ctx context.Context, q *meta.BucketCall) (*meta.Empty, error) {
+	return s.bucketCall(ctx, q, func(c *objectCollector, via *relays, bucket string) error {
+		return c.mayDelete(ctx, via, bucket)
+	})
+}

@@ -1,0 +1,187 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
+)
+
+// deleteBatch is small, because some services delete one object for each request.
+const deleteBatch = 64
+
+// objectCollector keeps up a group's ownership of its buckets, and deletes the
+// discarded objects in those that it owns.
+type objectCollector struct {
+	m      *maintainer
+	owner  *bucketOwner
+	tierer *tierer
+	// renewFrom is the monotonic time from which this process replaces tokens. A
+	// running original does so first, and so locks out a copy that has just started.
+	renewFrom int64
+	after     chunk.BlockID // where deleting continues
+
+	mu      sync.Mutex // guards the fields below; leaf
+	term    uint64
+	buckets map[string]ownership
+}
+
+// ownership is the result of the last check of a bucket.
+type ownership struct {
+	err     error
+	renewed bool  // by this leader
+	due     int64 // monotonic time of the next check
+}
+
+func newObjectCollector(t *tierer) *objectCollector {
+	cfg := &t.m.s.cfg
+	return &objectCollector{
+		m: newMaintainer(t.m.s, t.m.h), owner: t.owner, tierer: t,
+		renewFrom: cfg.Clock.Mono() + int64(cfg.FreeGrace)*3/2,
+	}
+}
+
+// currentLocked returns the results of this leader term.
+func (c *objectCollector) currentLocked() map[string]ownership {
+	if term, _ := c.m.h.group.IsLeading(); term != c.term || c.buckets == nil {
+		c.term, c.buckets = term, map[string]ownership{}
+	}
+	return c.buckets
+}
+
+func (c *objectCollector) current() map[string]ownership {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return maps.Clone(c.currentLocked())
+}
+
+// record stores the result of a check, and schedules the next.
+func (c *objectCollector) record(bucket string, err error, renewed bool) {
+	cfg := &c.m.s.cfg
+	o := ownership{err: err, renewed: renewed && err == nil, due: cfg.Clock.Mono() + int64(cfg.FreeGrace)}
+	if err != nil && !errs.Is(err, errs.Mismatch) {
+		o.due = cfg.Clock.Mono() + int64(rebalanceRetry)
+	} else if !renewed {
+		o.due = min(o.due, c.renewFrom)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.currentLocked()[bucket] = o
+}
+
+// owners reports the buckets whose owner is known.
+func (c *objectCollector) owners() map[string]meta.BucketOwner {
+	owners := map[string]meta.BucketOwner{}
+	for bucket, o := range c.current() {
+		if o.err == nil {
+			owners[bucket] = meta.BucketOwner{}
+		} else if errs.Is(o.err, errs.Mismatch) {
+			owners[bucket] = meta.BucketOwner{Other: o.err.Error()}
+		}
+	}
+	return owners
+}
+
+func (c *objectCollector) pass(ctx context.Context) error {
+	discarded, err := c.nextDiscarded()
+	if err != nil {
+		return err
+	}
+	buckets, err := c.tierer.bucketsInUse()
+	if buckets = slices.AppendSeq(buckets, maps.Keys(discarded)); err != nil || len(buckets) == 0 {
+		return err
+	}
+	if err := c.m.refreshMap(ctx, false); err != nil {
+		return err
+	}
+	via, clock := &relays{m: c.m}, c.m.s.cfg.Clock
+	var failed []error
+	for _, bucket := range slices.Compact(slices.Sorted(slices.Values(buckets))) {
+		if last := c.current()[bucket]; clock.Mono() >= last.due {
+			renew := clock.Mono() >= c.renewFrom
+			err := c.owner.check(ctx, via, bucket, renew)
+			c.record(bucket, err, renew)
+			if err != nil && (last.err == nil || errs.KindOf(last.err) != errs.KindOf(err)) {
+				c.m.s.cfg.Log.Warn("not deleting objects", "group", c.m.h.id, "bucket", bucket, "err", err, "hint", errs.HintOf(err))
+			}
+		}
+		if ids := discarded[bucket]; len(ids) > 0 && c.current()[bucket].renewed {
+			err := c.delete(ctx, via, bucket, ids)
+			if err != nil {
+				c.record(bucket, err, false)
+			}
+			failed = append(failed, err)
+		}
+	}
+	return errors.Join(failed...)
+}
+
+// nextDiscarded returns the objects of the next page whose grace period is over.
+func (c *objectCollector) nextDiscarded() (byBucket map[string][]chunk.BlockID, err error) {
+	var page []tree.DiscardedObject
+	err = c.m.withView(func(v kv.View) (err error) {
+		page, err = tree.DiscardedObjects(v, c.after, chunk.MaxPerCall)
+		return err
+	})
+	c.after = chunk.BlockID{}
+	if len(page) == chunk.MaxPerCall {
+		c.after = page[len(page)-1].ID
+	}
+	cfg := &c.m.s.cfg
+	byBucket = map[string][]chunk.BlockID{}
+	for _, o := range page {
+		if o.Since < cfg.Clock.Now().Add(-cfg.FreeGrace).UnixNano() {
+			byBucket[o.Bucket] = append(byBucket[o.Bucket], o.ID)
+		}
+	}
+	return byBucket, err
+}
+
+// mayDelete fails unless this leader has renewed the ownership and still has it.
+func (c *objectCollector) mayDelete(ctx context.Context, via *relays, bucket string) error {
+	if err := c.owner.check(ctx, via, bucket, false); err != nil {
+		return err
+	}
+	if !c.current()[bucket].renewed {
+		return errs.E("", errs.Again, "the ownership of "+bucket+" has not been renewed since the last restart or election", nil).
+			WithHint("try again in a minute")
+	}
+	return nil
+}
+
+// delete commits each batch, and stops in time for the next renewal.
+func (c *objectCollector) delete(ctx context.Context, via *relays, bucket string, ids []chunk.BlockID) error {
+	clock := c.m.s.cfg.Clock
+	start := clock.Mono()
+	for batch := range slices.Chunk(ids, deleteBatch) {
+		if time.Duration(clock.Mono()-start) > callTimeout {
+			return nil
+		}
+		if err := c.mayDelete(ctx, via, bucket); err != nil {
+			return err
+		}
+		err := via.call(ctx, func(ctx context.Context, id chunk.ServerID, client *chunkclient.Client) error {
+			if err := c.m.mayDelete(ctx, id, client); err != nil {
+				return err
+			}
+			return client.DeleteObjects(ctx, c.m.grant(chunk.RightDelete), bucket, batch)
+		})
+		if err == nil {
+			_, err = c.m.h.submit(ctx, &state.ForgetObjects{IDs: batch})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

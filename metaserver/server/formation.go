@@ -1,0 +1,182 @@
+package server
+
+import (
+	"context"
+	"maps"
+	"sync"
+
+	"google.golang.org/grpc/metadata"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/formation"
+	"agentdrive/internal/kv"
+	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// committedFormation reads this server's copy of group 0.
+func (s *Server) committedFormation() (id formation.ID, err error) {
+	err = newMaintainer(s, s.hosts[0]).withView(func(v kv.View) error {
+		id, err = state.Formation(v)
+		return err
+	})
+	return id, err
+}
+
+// adoptFormation gives the cluster a formation as soon as all metadata servers support
+// that. It runs on the leader of group 0.
+func (s *Server) adoptFormation(ctx context.Context) error {
+	id, err := s.committedFormation()
+	if err != nil || !id.IsZero() || s.hosts[0].clusterVersion() < meta.ClusterV3 {
+		return err
+	}
+	_, err = s.hosts[0].submit(ctx, &state.SetFormation{ID: formation.New(s.cfg.Clock.Now())})
+	return err
+}
+
+// storeFormation copies the formation to a file, because it must be known before the
+// first Raft message after a restart.
+func (s *Server) storeFormation() error {
+	id, err := s.committedFormation()
+	if err != nil || id.IsZero() || id == s.cfg.Mux.Formation() {
+		return err
+	}
+	if err := formation.Store(s.cfg.Dir, id); err != nil {
+		return err
+	}
+	s.cfg.Mux.SetFormation(id)
+	return nil
+}
+
+// watchFormation stops this server if most members of its cluster have another
+// formation. They do not speak Raft with it, so it hears from no leader.
+func (s *Server) watchFormation() {
+	for s.pause(s.ctx, chorePause) == nil {
+		if err := s.storeFormation(); err != nil && s.ctx.Err() == nil {
+			s.cfg.Log.Warn("cannot record the formation", "err", err)
+		}
+		own := s.cfg.Mux.Formation()
+		if leader, _ := s.hosts[0].group.Leader(); leader != 0 || own.IsZero() {
+			continue
+		}
+		members := map[formation.ID]int{}
+		for _, hello := range s.greetMembers(s.ctx) {
+			members[hello.Formation]++
+			if own.Conflicts(hello.Formation) && members[hello.Formation] > len(s.metaServers())/2 {
+				self := meta.ServerRef{Role: meta.MetaServer, ID: s.cfg.ID}
+				s.hosts[0].group.Fail(formation.Mismatch(self.String(), own, hello.Formation))
+				return
+			}
+		}
+	}
+}
+
+// greetMembers returns the answers of those metadata servers that answer, this one included.
+func (s *Server) greetMembers(ctx context.Context) (answers []meta.HelloReply) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for _, peer := range s.metaServers() {
+		wg.Go(func() {
+			var hello meta.HelloReply
+			if s.callAt(ctx, peer.Address, meta.CallHello, []byte("{}"), &hello) == nil && hello.Cluster == s.clusterHex() {
+				mu.Lock()
+				defer mu.Unlock()
+				answers = append(answers, hello)
+			}
+		})
+	}
+	wg.Wait()
+	return answers
+}
+
+// checkClientFormation refuses a client that has been using another formation. Its
+// drives, sessions and records mean nothing here.
+func (s *Server) checkClientFormation(ctx context.Context) error {
+	named := metadata.ValueFromIncomingContext(ctx, meta.HeaderFormation)
+	if len(named) == 0 || named[0] == s.cfg.Mux.Formation().String() {
+		return nil
+	}
+	own, err := s.committedFormation()
+	if err != nil || named[0] == own.String() {
+		return err
+	}
+	return errs.E("", errs.Unavailable, "the metadata is that of "+own.Describe()+", and the client has been using another", nil).
+		WithHint("check that the metadata servers have their disks; if they do, restart the client")
+}
+
+// forOwnFormation adds checkClientFormation to all calls but those that find out who is who.
+func (s *Server) forOwnFormation(calls map[string]rpc.UnaryHandler) map[string]rpc.UnaryHandler {
+	for name, call := range calls {
+		switch name {
+		case meta.CallHello, meta.CallMap, meta.CallServer, meta.CallRegister:
+			continue
+		}
+		calls[name] = func(ctx context.Context, req []byte) ([]byte, error) {
+			if err := s.checkClientFormation(ctx); err != nil {
+				return nil, err
+			}
+			return call(ctx, req)
+		}
+	}
+	return calls
+}
+
+// checkJoin refuses a chunk server that holds the blocks of another formation.
+func (s *Server) checkJoin(ctx context.Context, q *meta.RegisterCall) error {
+	view, err := s.clusterMap(ctx, &meta.MapCall{Fresh: true})
+	if err != nil {
+		return err
+	}
+	var blocks uint64
+	if q.Formation.IsZero() && !view.HasChunkServer(q.Server.ID) {
+		blocks = s.countBlocks(ctx, q.Server.Address)
+	}
+	err = view.CheckJoin(q.Server.ID, q.Formation, blocks)
+	s.refusals.set(q.Server.ID, err)
+	return err
+}
+
+// countBlocks asks a chunk server that may be too old to say so itself. It returns 0
+// for one that does not answer, which status reports once it has joined.
+func (s *Server) countBlocks(ctx context.Context, address string) uint64 {
+	network := rpc.Secured{Network: s.cfg.Network, Server: s.cfg.Key.Public()}
+	c, err := chunkclient.Dial(chunkclient.Config{Addr: address, Dial: network.Dial})
+	if err != nil {
+		return 0
+	}
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(ctx, callTimeout/2)
+	defer cancel()
+	status, _ := c.Status(ctx)
+	return status.Blocks
+}
+
+// refusals remembers why chunk servers could not join, for status. They exit.
+type refusals struct {
+	mu   sync.Mutex // leaf
+	byID map[chunk.ServerID]meta.Refusal
+}
+
+func (r *refusals) set(id chunk.ServerID, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err == nil {
+		delete(r.byID, id)
+		return
+	}
+	if r.byID == nil {
+		r.byID = map[chunk.ServerID]meta.Refusal{}
+	}
+	r.byID[id] = meta.Refusal{Cause: err.Error(), Hint: errs.HintOf(err)}
+}
+
+func (r *refusals) all() map[chunk.ServerID]meta.Refusal {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return maps.Clone(r.byID)
+}

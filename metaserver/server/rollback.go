@@ -1,0 +1,116 @@
+package server
+
+import (
+	"context"
+	"fmt"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// Metadata that was put back from an older copy does not know the blocks written since,
+// and would delete them. So each leader announces its position to the chunk servers,
+// which remember the furthest. A leader that is behind it commits that fact, and the
+// group deletes nothing until an operator accepts the loss.
+
+func (h *host) position() (at chunk.Position, rollback state.SetRollback, err error) {
+	v, err := h.group.View()
+	if err != nil {
+		return at, rollback, err
+	}
+	defer v.Release()
+	rollback, err = state.Rollback(v)
+	return chunk.Position{Epoch: rollback.Epoch, Index: v.Applied().Index}, rollback, err
+}
+
+// announce compares the group's position with that of a chunk server, and returns the
+// server's report. It is empty if the server is too old to make one.
+func (m *maintainer) announce(ctx context.Context, id chunk.ServerID, c *chunkclient.Client, noted []chunk.BlockID) (chunk.Report, error) {
+	term, _ := m.h.group.IsLeading()
+	at, rollback, err := m.h.position()
+	if err != nil {
+		return chunk.Report{}, err
+	}
+	if rollback.Pending() || m.h.clusterVersion() < meta.ClusterV3 {
+		at = chunk.Position{}
+	}
+	report, err := c.Report(ctx, m.grant(chunk.RightRead), at, noted)
+	if errs.Is(err, errs.Unsupported) {
+		err = nil
+	}
+	if err == nil && !rollback.Pending() && at.Before(report.Position) {
+		err = m.checkRollback(ctx, term, report.Position)
+	}
+	// Without the formation, the server does not tell its position.
+	if err == nil && !m.view.Formation.IsZero() {
+		m.announced[id] = term
+	}
+	return report, err
+}
+
+// checkRollback commits a rollback, unless this leader is merely deposed. A current
+// leader has applied everything that was committed before witnessed was read.
+func (m *maintainer) checkRollback(ctx context.Context, term uint64, witnessed chunk.Position) error {
+	if err := m.h.confirmTerm(ctx, term); err != nil {
+		return err
+	}
+	at, _, err := m.h.position()
+	if err != nil || !at.Before(witnessed) {
+		return err
+	}
+	if m.h.clusterVersion() < meta.ClusterV3 {
+		return errRolledBack(m.h.id)
+	}
+	m.s.cfg.Log.Error("the metadata is older than the data on the chunk servers; deletion is suspended",
+		"group", m.h.id, "position", at, "witnessed", witnessed, "hint", "see `agentdrive status`")
+	_, err = m.h.submit(ctx, &state.SetRollback{Epoch: at.Epoch, Witnessed: witnessed})
+	return err
+}
+
+// errRolledBack is errs.Unavailable, because deletions wait as for a server that is down.
+func errRolledBack(group uint32) error {
+	return errs.E("", errs.Unavailable, fmt.Sprintf("group %d deletes nothing, because its metadata is outdated", group), nil).
+		WithHint("see `agentdrive status`")
+}
+
+// askToDelete is ask for the calls that delete something.
+func (m *maintainer) askToDelete(ctx context.Context, id chunk.ServerID, fn func(context.Context, *chunkclient.Client) error) error {
+	return m.ask(ctx, id, func(ctx context.Context, c *chunkclient.Client) error {
+		if err := m.mayDelete(ctx, id, c); err != nil {
+			return err
+		}
+		return fn(ctx, c)
+	})
+}
+
+// mayDelete fails unless the chunk server has confirmed in this term that the group's
+// metadata is not outdated.
+func (m *maintainer) mayDelete(ctx context.Context, id chunk.ServerID, c *chunkclient.Client) error {
+	if term, _ := m.h.group.IsLeading(); term == 0 || m.announced[id] != term {
+		if _, err := m.announce(ctx, id, c, nil); err != nil {
+			return err
+		}
+	}
+	_, rollback, err := m.h.position()
+	if err == nil && rollback.Pending() {
+		return errRolledBack(m.h.id)
+	}
+	return err
+}
+
+func (s *Server) acceptRollback(ctx context.Context, q *meta.GroupCall) (*meta.AcceptRollbackReply, error) {
+	var rollback state.SetRollback
+	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
+		rollback, err = state.Rollback(v)
+		return err
+	})
+	if err != nil || !rollback.Pending() {
+		return &meta.AcceptRollbackReply{}, err
+	}
+	_, err = s.inGroup(ctx, q.Group, &state.SetRollback{Epoch: max(rollback.Epoch, rollback.Witnessed.Epoch) + 1})
+	return &meta.AcceptRollbackReply{Accepted: true}, err
+}
