@@ -45,7 +45,13 @@ func (c *Cluster) setApart() {
 // SpawnApart is Spawn for a server that can be Cut off.
 func (c *Cluster) SpawnApart(name string, args ...string) int {
 	c.t.Helper()
-	return c.spawn(name, c.apart(name, append([]string{c.o.Bin}, args...))...)
+	return c.SpawnProgram(name, c.o.Bin, args...)
+}
+
+// SpawnProgram is SpawnApart for another binary, such as that of a release.
+func (c *Cluster) SpawnProgram(name, program string, args ...string) int {
+	c.t.Helper()
+	return c.spawn(name, c.apart(name, append([]string{program}, args...))...)
 }
 
 // MountApart is Mount for a mount that can be Cut off.

@@ -64,14 +64,15 @@ func (c *chaos) replace() {
 }
 
 // TestChaos is TestChaosShort with longer and more faults, a disk for each server,
-// and an S3 tier.
+// an S3 tier, and an operator's mistakes.
 func TestChaos(t *testing.T) {
 	fit(t, "mkfs.ext4")
-	s3 := startMinIO(t)
+	const tier = "s3://backups/chaos"
+	released, s3 := buildRelease(t, releases[len(releases)-1]), startMinIO(t)
 	c := newChaos(t, *chaosSeed, 5*time.Second, func(dir string) {
 		must(t, "/", "sh", "-ec", `mkfs.ext4 -q -m 0 "$0.image" 6G; mount -o loop "$0.image" "$0"; rm "$0.image"`, dir)
 	})
-	c.do("drive", "set", "demo", "--tier", "s3://backups/chaos", "--tier-after", "90s")
+	c.do("drive", "set", "demo", "--tier", tier, "--tier-after", "90s")
 	s3Outage := func() {
 		s3.stop()
 		c.endure(6)
@@ -81,6 +82,8 @@ func TestChaos(t *testing.T) {
 		{"kill", c.kill}, {"kill", c.kill}, {"pause", c.pause}, {"partition", c.partition}, {"partition", c.partition},
 		{"outage", c.outage}, {"empty disk", c.emptyDisk}, {"full disk", c.fullDisk}, {"flipped bit", c.flipBit},
 		{"replace", c.replace}, {"S3 outage", s3Outage},
+		{"empty metadata", c.emptyMetadata}, {"swapped directories", c.swappedDirectories}, {"outdated directory", c.outdatedDirectory},
+		{"second cluster", func() { c.secondCluster(tier) }}, {"half-finished upgrade", func() { c.halfUpgraded(released) }},
 	}, *chaosDuration)
 	if tiers := c.tiers(); tiers.S3 == 0 {
 		t.Errorf("the S3 tier was not used: %+v", tiers)

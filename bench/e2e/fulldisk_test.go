@@ -149,4 +149,12 @@ func TestFullDisk(t *testing.T) {
 	if left, _ := filepath.Glob(fresh + "/victim*"); len(left) > 0 || !bytes.Equal([]byte(read(t, fresh+"/kept")), kept) {
 		t.Errorf("the first file has changed, or removed files are back: %v", left)
 	}
+
+	// Blocks fill it. The cluster must start all the same, or nothing could be deleted.
+	untilFull("/blocks", 4<<20)
+	statusSays("OUT OF SPACE")
+	c.Run("down") // reports the refused write
+	c.Run("down")
+	c.Up()
+	must(t, c.Mount("demo", "d"), "rm", "blocks")
 }

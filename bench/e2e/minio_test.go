@@ -75,3 +75,12 @@ func (s *minioServer) objects(prefix string) (list []minio.ObjectInfo) {
 	}
 	return list
 }
+
+// versions counts the versions and delete markers below a prefix.
+func (s *minioServer) versions(prefix string) (n int) {
+	for object := range s.ListObjects(s.t.Context(), "backups", minio.ListObjectsOptions{Prefix: prefix, Recursive: true, WithVersions: true}) {
+		noError(s.t, object.Err)
+		n++
+	}
+	return n
+}

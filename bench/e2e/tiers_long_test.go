@@ -117,12 +117,13 @@ func TestColdTiers(t *testing.T) {
 	s3.start()
 	noError(t, <-waiting)
 
-	before := len(s3.objects("cold data/"))
+	objects := "cold data/" + g.clusterID() + "/1/"
+	before := len(s3.objects(objects))
 	must(t, current, "rm", "0")
-	c.Eventually("deletion of a file's objects", func() bool { return len(s3.objects("cold data/")) < before })
+	c.Eventually("deletion of a file's objects", func() bool { return len(s3.objects(objects)) < before })
 	g.do("drive", "set", "demo", "--tier", "none", "--erasure", "none")
 	g.do("status", "--wait", "--for", "balanced")
-	c.Eventually("an empty bucket", func() bool { return len(s3.objects("cold data/")) == 1 })
+	c.Eventually("an empty bucket", func() bool { return len(s3.objects(objects)) == 0 })
 	s3.stop()
 	verify(old)
 	g.do("status")

@@ -1,0 +1,123 @@
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"agentdrive/bench/cluster"
+	"agentdrive/chunkserver/chunk"
+)
+
+func (g *growing) stopServer(role string, id int) {
+	g.t.Helper()
+	pid := g.pids[fmt.Sprintf("%s-%d", role, id)]
+	noError(g.t, syscall.Kill(pid, syscall.SIGTERM))
+	g.c.Gone(pid)
+}
+
+// statusSays waits until status is degraded with the given text.
+func (g *growing) statusSays(text string) {
+	g.t.Helper()
+	g.c.Eventually("status says: "+text, func() bool {
+		r := g.c.Run(g.admin("status")...)
+		return r.Code != 0 && strings.Contains(r.Stdout, text)
+	})
+}
+
+func writeNumbered(t *testing.T, dir string, n int) {
+	t.Helper()
+	name := filepath.Join(dir, fmt.Sprint(n))
+	write(t, name, string(numberedContent(n)))
+	must(t, "/", "sync", name)
+}
+
+// The metadata server starts once without its disk. The chunk server does not join what
+// it forms, and a mount waits for the real cluster.
+func TestMetadataOnAnEmptyDirectory(t *testing.T) {
+	fit(t)
+	g := newGrowing(t)
+	c := g.c
+	dir := c.Mount("demo", "a", g.admin()...)
+	writeNumbered(t, dir, 0)
+
+	g.stopServer(cluster.Meta, 1)
+	must(t, c.Root, "mv", "metaserver1", "real")
+	g.start(cluster.Meta, 1, "--copies", "1")
+	g.do("drive", "create", "demo")
+	written := make(chan error, 1)
+	go func() { written <- try(dir, "sh", "-c", "cp 0 copy && sync copy") }()
+	c.Gone(g.pids["chunkserver-1"])
+	g.refused("probably started on empty directories", g.serverArgs(cluster.Chunk, 1)...)
+	g.statusSays("probably started on empty directories")
+	g.do("fsck", "--repair")
+
+	g.stopServer(cluster.Meta, 1)
+	must(t, c.Root, "sh", "-c", "rm -r metaserver1 && mv real metaserver1")
+	g.start(cluster.Meta, 1, "--copies", "1")
+	g.start(cluster.Chunk, 1)
+	g.do("status", "--wait")
+	if err := <-written; err != nil {
+		t.Fatal(err)
+	}
+	fresh := c.Mount("demo", "b", g.admin()...)
+	if err := checkNumbered(fresh, 0); err != nil {
+		t.Error(err)
+	}
+	must(t, fresh, "cmp", "0", "copy")
+
+	c.Do("key", "other-key")
+	for _, args := range [][]string{{"status"}, {"mount", "demo", "m/c"}} {
+		g.refused("another cluster's key", append(args, "--servers", g.peerList(), "--key", "other-key")...)
+	}
+	c.Do("umount", dir)
+	c.Do("umount", fresh)
+}
+
+// The metadata is put back to a copy that was made while a mount was writing.
+func TestMetadataFromAnOlderCopy(t *testing.T) {
+	fit(t)
+	g := newGrowing(t)
+	c := g.c
+	restartAfter := func(script string) {
+		g.stopServer(cluster.Meta, 1)
+		must(t, c.Root, "sh", "-ec", script)
+		g.start(cluster.Meta, 1, "--copies", "1")
+	}
+	dir := c.Mount("demo", "a", g.admin()...)
+	restartAfter("cp -a metaserver1 old")
+	const files = 40
+	for n := range files {
+		writeNumbered(t, dir, n)
+	}
+	c.Do("umount", dir)
+	c.Eventually("the chunk server has seen the writes", func() bool {
+		var positions map[string]chunk.Position
+		b, _ := os.ReadFile(c.Root + "/chunkserver1/positions.json")
+		return json.Unmarshal(b, &positions) == nil && positions["1"].Index > files
+	})
+	g.stopServer(cluster.Chunk, 1)
+	g.start(cluster.Chunk, 1)
+
+	restartAfter("mv metaserver1 current; cp -a old metaserver1")
+	g.statusSays("older than the data")
+	g.do("drive", "delete", "demo", "--force") // ends the session, whose sweep would delete the files
+	g.refused("unrepaired", g.admin("fsck", "--repair", "--allow-mass-delete")...)
+
+	restartAfter("rm -r metaserver1; mv current metaserver1")
+	g.do("status", "--wait")
+	dir = c.Mount("demo", "b", g.admin()...)
+	for n := range files {
+		noError(t, checkNumbered(dir, n))
+	}
+	c.Do("umount", dir)
+
+	restartAfter("rm -r metaserver1; mv old metaserver1")
+	g.statusSays("accept-rollback")
+	g.do("cluster", "accept-rollback")
+	g.do("status", "--wait")
+}
