@@ -42,6 +42,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Blocks of group {{ $labels.group }} have no intact copy. Run agentdrive status."
+      - alert: AgentDriveMetadataOutdated
+        expr: max by (job, group) (agentdrive_meta_rolled_back) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Group {{ $labels.group }} has lost recent changes and deletes nothing. Run agentdrive status."
       - alert: AgentDriveScrubErrors
         expr: increase(agentdrive_scrub_errors_total[1h]) > 0
         labels: {severity: warning}

@@ -8,6 +8,7 @@ import (
 	"syscall"
 
 	"agentdrive/internal/disk"
+	"agentdrive/internal/kv"
 	"agentdrive/internal/obs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
@@ -148,6 +149,15 @@ func registerRepairMetrics(reg *obs.Registry, g *consensus.Group, a *auditor, gr
 	}
 	reg.GaugeFunc("agentdrive_repair_backlog_copies", "Block copies waiting for repair", func() float64 { n, _ := backlog(); return n }, group)
 	reg.GaugeFunc("agentdrive_repair_backlog_bytes", "Size of the block copies waiting for repair", func() float64 { _, size := backlog(); return size }, group)
-	reg.GaugeFunc("agentdrive_repair_lost_blocks", "Blocks without an intact copy at the last audit; 0 except on the leader",
-		func() float64 { return oneIf(g.Health().Leading) * float64(a.current().Lost) }, group)
+	incidents := func() meta.GroupReply {
+		r := meta.GroupReply{Objects: &meta.ObjectReport{}}
+		_ = a.m.withView(func(v kv.View) error { return fillIncidents(&r, v) }) // the gauges above show NaN then
+		return r
+	}
+	reg.GaugeFunc("agentdrive_repair_lost_blocks", "Blocks without an intact copy or a readable S3 object at the last audit; 0 except on the leader",
+		func() float64 {
+			return oneIf(g.Health().Leading) * (float64(a.current().Lost) + float64(incidents().Objects.Lost))
+		}, group)
+	reg.GaugeFunc("agentdrive_meta_rolled_back", "1 if the group's metadata is older than the data on the chunk servers",
+		func() float64 { return oneIf(incidents().RolledBack) }, group)
 }
