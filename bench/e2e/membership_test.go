@@ -64,11 +64,16 @@ func (g *growing) peerList() string {
 	return strings.Join(list, ",")
 }
 
+// serverArgs has defaults for --data and --peers, which more may replace.
 func (g *growing) serverArgs(role string, id int, more ...string) []string {
-	return append([]string{
-		role, "--data", filepath.Join(g.c.Root, fmt.Sprint(role, id)), "--id", fmt.Sprint(id), "--listen", g.address(role, id),
-		"--peers", g.peerList(), "--key", g.key,
-	}, more...)
+	args := append([]string{role, "--id", fmt.Sprint(id), "--listen", g.address(role, id), "--key", g.key}, more...)
+	if !slices.Contains(more, "--data") {
+		args = append(args, "--data", filepath.Join(g.c.Root, fmt.Sprint(role, id)))
+	}
+	if !slices.Contains(more, "--peers") {
+		args = append(args, "--peers", g.peerList())
+	}
+	return args
 }
 
 func (g *growing) start(role string, id int, more ...string) {

@@ -59,7 +59,7 @@ func (c *chaos) emptyMetadata() {
 
 	m := c.pickOf(cluster.Meta)
 	c.signal(cluster.Meta, m, syscall.SIGKILL)
-	c.refusedOn(cluster.Meta, m, fmt.Sprint(wrong, "/", m), "while the real disks were not mounted", founder...)
+	c.refusedOn(cluster.Meta, m, fmt.Sprint(wrong, "/", m, "/data"), "while the real disks were not mounted", founder...)
 	c.restart(cluster.Meta, m)
 	noError(c.t, os.RemoveAll(wrong))
 }

@@ -24,7 +24,10 @@ type identity struct {
 	ID      uint32 `json:"id"`
 }
 
-const identityVersion = 1
+const (
+	identityName    = "identity.json"
+	identityVersion = 1
+)
 
 // claim makes a server's directory its own, or checks that it is. The cluster
 // is the one given, the directory's, or what found tells, in this order.
@@ -32,7 +35,7 @@ func claim(c *cluster.ServerConfig, found func() ([16]byte, error)) error {
 	if err := os.MkdirAll(c.Data, 0o755); err != nil {
 		return errs.E("server.claim", errs.IO, c.Data, err)
 	}
-	name := filepath.Join(c.Data, "identity.json")
+	name := filepath.Join(c.Data, identityName)
 	b, err := os.ReadFile(name)
 	if os.IsNotExist(err) {
 		if c.Cluster == ([16]byte{}) {
@@ -52,6 +55,16 @@ func claim(c *cluster.ServerConfig, found func() ([16]byte, error)) error {
 	return checkIdentity(c, name, b)
 }
 
+// checkOwnDirectory is claim without its effects. It accepts an unclaimed directory.
+func checkOwnDirectory(c cluster.ServerConfig) error {
+	name := filepath.Join(c.Data, identityName)
+	b, err := os.ReadFile(name)
+	if err != nil {
+		return nil // claim reports it, unless the file is just missing
+	}
+	return checkIdentity(&c, name, b)
+}
+
 // checkIdentity compares a directory's identity with what the server should be.
 func checkIdentity(c *cluster.ServerConfig, name string, b []byte) error {
 	var id identity
@@ -65,7 +78,7 @@ func checkIdentity(c *cluster.ServerConfig, name string, b []byte) error {
 	}
 	if id.Role != c.Role || id.ID != c.ID {
 		return errs.E("server.claim", errs.Mismatch, fmt.Sprintf("%s belongs to %s %d, not to %s %d", c.Data, id.Role, id.ID, c.Role, c.ID), nil).
-			WithHint("give every server a --data directory of its own")
+			WithHint("start it on its own directory: check --data, --id and which disk is mounted there")
 	}
 	own, err := metaclient.Cluster(id.Cluster)
 	if err != nil {

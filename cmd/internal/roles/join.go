@@ -55,6 +55,10 @@ func peerClient(c *cluster.ServerConfig, key *trust.Key) (*metaclient.Client, er
 // claimMetaDir claims a metadata server's directory, completes c from it or from
 // the cluster, and returns how the server becomes a member.
 func claimMetaDir(ctx context.Context, c *cluster.ServerConfig, log *slog.Logger) (metaserver.JoinState, error) {
+	// Another server's directory has no groups either, and must not pass for an empty one.
+	if err := checkOwnDirectory(*c); err != nil {
+		return 0, err
+	}
 	_, err := os.Stat(filepath.Join(c.Data, "group-0"))
 	empty := errors.Is(err, fs.ErrNotExist)
 	b, err := os.ReadFile(joinFile(c))
