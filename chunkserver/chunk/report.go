@@ -21,6 +21,7 @@ func (g *Grant) FormationTag() uint64 {
 type Position struct {
 	Epoch uint64 // rises whenever an operator accepts a rollback
 	Index uint64 // in the Raft log
+	Run   uint64 // random for each leader term; tells histories of the same length apart
 }
 
 // Before reports whether p is earlier than other.
@@ -32,12 +33,13 @@ func (p Position) Before(other Position) bool {
 func (p *Position) Wire(c *wire.Coder) {
 	c.U64(&p.Epoch)
 	c.U64(&p.Index)
+	c.U64(&p.Run)
 }
 
 // Report is what a chunk server knows about one metadata group, or about all.
 type Report struct {
 	Version string // of the program
-	// Position is the furthest that a leader of the group has announced.
+	// Position is the furthest that a leader of the group had announced before.
 	Position Position
 	// FailedReads lists blocks whose S3 objects failed to read while the bucket worked.
 	FailedReads []BlockID

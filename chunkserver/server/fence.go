@@ -29,3 +29,10 @@ func (f *fences) run(op string, g *chunk.Grant, fn func() error) error {
 	f.latest[g.Owner.Group] = token
 	return fn()
 }
+
+// forget admits any token of a group again.
+func (f *fences) forget(group uint32) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delete(f.latest, group)
+}

@@ -53,9 +53,13 @@ func (s *Server) report(_ context.Context, req *chunkrpc.ReportRequest) (wire.Me
 	if err := s.allowServer("chunk.report", &req.Grant, chunk.RightRead); err != nil {
 		return nil, err
 	}
+	before, advanced := s.witness.advance(&req.Grant, req.Position)
+	if advanced && req.Position.Epoch > before.Epoch { // the group's terms have gone back
+		s.fences.forget(req.Grant.Owner.Group)
+	}
 	return &chunkrpc.ReportReply{Report: chunk.Report{
 		Version:     s.cfg.Version,
-		Position:    s.witness.advance(&req.Grant, req.Position),
+		Position:    before,
 		FailedReads: s.failedReads.list(req.Grant.Owner.Group, req.Noted),
 	}}, nil
 }

@@ -92,18 +92,18 @@ func (s *Server) checkFormation(op string, g *chunk.Grant, rights uint8) error {
 	return nil
 }
 
-// advance records a position that a leader announces, and returns the furthest.
-func (w *witness) advance(g *chunk.Grant, to chunk.Position) chunk.Position {
+// advance records a position that a leader announces, and returns the furthest before it.
+func (w *witness) advance(g *chunk.Grant, to chunk.Position) (before chunk.Position, advanced bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	group := g.Owner.Group
 	if w.formation.IsZero() || g.FormationTag() != w.formation.Tag() {
-		return chunk.Position{}
+		return before, false
 	}
-	if w.positions[group].Before(to) {
-		w.positions[group], w.unsaved = to, true
+	before = w.positions[g.Owner.Group]
+	if before.Before(to) {
+		w.positions[g.Owner.Group], w.unsaved = to, true
 	}
-	return w.positions[group]
+	return before, before.Before(to)
 }
 
 func (w *witness) save() error {

@@ -48,8 +48,7 @@ type HelloReply struct {
 	MaxClusterVersion ClusterVersion `json:",omitempty"`
 
 	Formation formation.ID `json:",omitzero"`
-	// Directory identifies the server's data directory, and differs in a copy of it.
-	Directory uint64 `json:",omitempty"`
+	Directory Directory    `json:",omitzero"`
 }
 
 // LeaderCall asks who leads a group in a later term than After. The answer comes

@@ -1,8 +1,6 @@
 package meta
 
 import (
-	"fmt"
-
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/formation"
@@ -44,7 +42,14 @@ type ObjectReport struct {
 
 // BucketOwner says who owns a group's objects in a bucket.
 type BucketOwner struct {
-	Other string `json:",omitempty"` // why it is not this cluster; empty if it is
+	Other   string `json:",omitempty"` // why it is not this cluster; empty if it is
+	Failure string `json:",omitempty"` // of the last check, renewal or deletion
+}
+
+// Directory describes a metadata server's data directory.
+type Directory struct {
+	ID     uint64 // differs in a copy
+	Copied bool   `json:",omitempty"` // it is known to be a copy of another
 }
 
 // CheckJoin refuses a chunk server whose blocks were not written by this cluster. own is
@@ -57,7 +62,7 @@ func (m *MapReply) CheckJoin(id chunk.ServerID, own formation.ID, blocks uint64)
 	if !own.IsZero() || blocks == 0 || m.HasChunkServer(id) || m.StateOf(ChunkRef(id)) == ServerRemoved {
 		return nil
 	}
-	return errs.E("", errs.Mismatch, fmt.Sprintf("%s stores %d blocks, but the metadata servers have never seen it", name, blocks), nil).
+	return errs.E("", errs.Mismatch, name+" stores blocks, but the metadata servers have never seen it", nil).
 		WithHint(formation.HintEmptyMetadata)
 }
 

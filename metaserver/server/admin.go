@@ -170,9 +170,11 @@ func (s *Server) mapFrom(v kv.View) (*meta.MapReply, error) {
 		Copies: int(m.Cluster.Copies), Quorum: int(m.Cluster.Quorum), MinCopies: int(m.Cluster.MinCopies),
 		Groups: int(m.Cluster.Groups), PGs: m.Cluster.PGs, ClusterVersion: s.clusterVersion(),
 	}
-	if r.Formation, err = state.Formation(v); err != nil {
+	formed, err := state.Formation(v)
+	if err != nil {
 		return nil, err
 	}
+	r.Formation = formed.ID
 	membership, err := state.ReadMembership(v)
 	if err != nil {
 		return nil, err

@@ -4,12 +4,9 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
-
-	"golang.org/x/sys/unix"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
@@ -34,30 +31,6 @@ const keptTokens = 8
 type bucketOwner struct {
 	h  *host
 	mu sync.Mutex // held across a whole check or renewal
-}
-
-// directoryID identifies the data directory in a way that copying it does not preserve:
-// by its time of creation, or by its inode number where the filesystem keeps none.
-func directoryID(dir string) (uint64, error) {
-	var st unix.Statx_t
-	if err := unix.Statx(unix.AT_FDCWD, filepath.Join(dir, groupDir(0)), 0, unix.STATX_BTIME|unix.STATX_INO, &st); err != nil {
-		return 0, errs.E("metaserver.open", errs.IO, dir, err)
-	}
-	if st.Mask&unix.STATX_BTIME == 0 || st.Btime.Sec == 0 {
-		return st.Ino, nil
-	}
-	return uint64(st.Btime.Sec)*1e9 + uint64(st.Btime.Nsec), nil
-}
-
-// directories returns the IDs of the metadata servers that answer.
-func (s *Server) directories(ctx context.Context) []uint64 {
-	ids := []uint64{s.directory}
-	for _, hello := range s.greetMembers(ctx) {
-		if hello.Server != s.cfg.ID && !hello.Formation.Conflicts(s.cfg.Mux.Formation()) {
-			ids = append(ids, hello.Directory)
-		}
-	}
-	return ids
 }
 
 func notOwner(bucket, why string) error {
@@ -111,9 +84,19 @@ func (o *bucketOwner) verify(ctx context.Context, via *relays, bucket string) (b
 	if err == nil {
 		err = b.checkTokens(via.m.view.Formation)
 	}
-	s, known := via.m.s, func(id uint64) bool { return slices.Contains(b.claim.Directories, id) }
-	if err != nil || len(b.claim.Tokens) == 0 || known(s.directory) || slices.ContainsFunc(s.directories(ctx), known) {
+	original := func(d meta.Directory) bool {
+		if len(b.claim.Tokens) == 0 { // an earlier release has left no claim
+			return !d.Copied
+		}
+		return slices.Contains(b.claim.Directories, d.ID)
+	}
+	if s := via.m.s; err != nil || original(s.directory) || slices.ContainsFunc(s.directories(ctx), original) {
 		return b, err
+	}
+	if len(b.claim.Tokens) == 0 {
+		if objects, err := via.listObjects(ctx, bucket, chunk.BlockID{}); len(objects) == 0 {
+			return b, err
+		}
 	}
 	return b, notOwner(bucket, "its metadata directories are copies, and the original may still need the objects")
 }
@@ -129,7 +112,10 @@ func (o *bucketOwner) replaceToken(ctx context.Context, via *relays, b bucketSta
 			kept = append(kept, t)
 		}
 	}
-	b.claim.Tokens, b.claim.Directories = append(kept, token), via.m.s.directories(ctx)
+	b.claim.Tokens, b.claim.Directories = append(kept, token), nil
+	for _, d := range via.m.s.directories(ctx) {
+		b.claim.Directories = append(b.claim.Directories, d.ID)
+	}
 	if _, err := o.h.submit(ctx, &b.claim); err != nil {
 		return err
 	}
@@ -148,6 +134,11 @@ func (o *bucketOwner) check(ctx context.Context, via *relays, bucket string, ren
 	b, err := o.verify(ctx, via, bucket)
 	if err != nil || !renew && len(b.tokens) > 0 {
 		return err
+	}
+	if len(b.tokens) > 1 { // no more are added while deleting them fails
+		if _, err := via.owners(ctx, bucket, "", b.tokens[1:]); err != nil {
+			return err
+		}
 	}
 	return o.replaceToken(ctx, via, b)
 }

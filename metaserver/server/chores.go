@@ -183,7 +183,7 @@ func (m *maintainer) clusterChores(ctx context.Context) error {
 		return err
 	}
 	// A new cluster gets its formation first, so that no chunk server joins without it.
-	if err := m.s.adoptFormation(ctx); err != nil {
+	if err := m.s.adoptFormation(ctx, formed); err != nil {
 		return err
 	}
 	if !formed {

@@ -79,7 +79,7 @@ func (c *objectCollector) record(bucket string, err error, renewed bool) {
 	c.currentLocked()[bucket] = o
 }
 
-// owners reports the buckets whose owner is known.
+// owners reports the buckets that have been checked.
 func (c *objectCollector) owners() map[string]meta.BucketOwner {
 	owners := map[string]meta.BucketOwner{}
 	for bucket, o := range c.current() {
@@ -87,6 +87,8 @@ func (c *objectCollector) owners() map[string]meta.BucketOwner {
 			owners[bucket] = meta.BucketOwner{}
 		} else if errs.Is(o.err, errs.Mismatch) {
 			owners[bucket] = meta.BucketOwner{Other: o.err.Error()}
+		} else if !errs.Is(o.err, errs.Version) { // status names the servers that are too old
+			owners[bucket] = meta.BucketOwner{Failure: o.err.Error()}
 		}
 	}
 	return owners

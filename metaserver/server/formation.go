@@ -2,7 +2,9 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"maps"
+	"slices"
 	"sync"
 
 	"google.golang.org/grpc/metadata"
@@ -15,25 +17,31 @@ import (
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
-// committedFormation reads this server's copy of group 0.
-func (s *Server) committedFormation() (id formation.ID, err error) {
+// formationRecord reads this server's copy of group 0.
+func (s *Server) formationRecord() (record state.SetFormation, err error) {
 	err = newMaintainer(s, s.hosts[0]).withView(func(v kv.View) error {
-		id, err = state.Formation(v)
+		record, err = state.Formation(v)
 		return err
 	})
-	return id, err
+	return record, err
+}
+
+func (s *Server) committedFormation() (formation.ID, error) {
+	record, err := s.formationRecord()
+	return record.ID, err
 }
 
 // adoptFormation gives the cluster a formation as soon as all metadata servers support
 // that. It runs on the leader of group 0.
-func (s *Server) adoptFormation(ctx context.Context) error {
+func (s *Server) adoptFormation(ctx context.Context, existed bool) error {
 	id, err := s.committedFormation()
 	if err != nil || !id.IsZero() || s.hosts[0].clusterVersion() < meta.ClusterV3 {
 		return err
 	}
-	_, err = s.hosts[0].submit(ctx, &state.SetFormation{ID: formation.New(s.cfg.Clock.Now())})
+	_, err = s.hosts[0].submit(ctx, &state.SetFormation{ID: formation.New(s.cfg.Clock.Now()), Adopted: existed})
 	return err
 }
 
@@ -132,28 +140,51 @@ func (s *Server) checkJoin(ctx context.Context, q *meta.RegisterCall) error {
 	if err != nil {
 		return err
 	}
-	var blocks uint64
-	if q.Formation.IsZero() && !view.HasChunkServer(q.Server.ID) {
-		blocks = s.countBlocks(ctx, q.Server.Address)
+	record, err := s.formationRecord()
+	if err != nil {
+		return err
 	}
-	err = view.CheckJoin(q.Server.ID, q.Formation, blocks)
+	member := view.HasChunkServer(q.Server.ID)
+	var sample []chunk.Info
+	if q.Formation.IsZero() && (!member || !record.ID.IsZero() && !record.Adopted) {
+		sample = s.sampleBlocks(ctx, q.Server.Address)
+	}
+	err = view.CheckJoin(q.Server.ID, q.Formation, uint64(len(sample)))
+	if err == nil && member && len(sample) > 0 && !s.knowsAny(q.Server.ID, sample) {
+		text := fmt.Sprintf("%s stores blocks, but %s knows none of them", meta.ChunkRef(q.Server.ID), record.ID.Describe())
+		err = errs.E("", errs.Mismatch, text, nil).WithHint(formation.HintEmptyMetadata)
+	}
 	s.refusals.set(q.Server.ID, err)
 	return err
 }
 
-// countBlocks asks a chunk server that may be too old to say so itself. It returns 0
-// for one that does not answer, which status reports once it has joined.
-func (s *Server) countBlocks(ctx context.Context, address string) uint64 {
+// sampleBlocks lists some blocks of a chunk server that has no formation. It returns
+// none for one that does not answer, which status reports once it has joined.
+func (s *Server) sampleBlocks(ctx context.Context, address string) []chunk.Info {
 	network := rpc.Secured{Network: s.cfg.Network, Server: s.cfg.Key.Public()}
 	c, err := chunkclient.Dial(chunkclient.Config{Addr: address, Dial: network.Dial})
 	if err != nil {
-		return 0
+		return nil
 	}
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(ctx, callTimeout/2)
 	defer cancel()
-	status, _ := c.Status(ctx)
-	return status.Blocks
+	sample, _ := c.List(ctx, newMaintainer(s, s.hosts[0]).grant(chunk.RightRead), nil, chunk.BlockID{}, chunk.MaxPerCall)
+	return sample
+}
+
+// knowsAny reports whether this server's replicas have a record of one of the blocks.
+func (s *Server) knowsAny(server chunk.ServerID, blocks []chunk.Info) bool {
+	return slices.ContainsFunc(blocks, func(b chunk.Info) (known bool) {
+		h, err := s.host(b.Owner.Group)
+		if err == nil && h.id != 0 {
+			err = newMaintainer(s, h).withView(func(v kv.View) (err error) {
+				known, err = tree.PieceKnown(v, server, b.ID)
+				return err
+			})
+		}
+		return known && err == nil
+	})
 }
 
 // refusals remembers why chunk servers could not join, for status. They exit.

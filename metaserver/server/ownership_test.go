@@ -3,6 +3,7 @@ package server
 import (
 	"encoding/hex"
 	"fmt"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -26,7 +27,7 @@ func TestChunkServersOfAnotherFormationAreRefused(t *testing.T) {
 	for name, call := range map[string]meta.RegisterCall{
 		"belongs to the cluster formed at": {Server: meta.ServerInfo{ID: 1, Address: "c1:1"}, Formation: earlier},
 		// A server of an earlier release has no formation.
-		"stores 1 blocks": {Server: meta.ServerInfo{ID: 4, Address: "c1:1"}},
+		"never seen it": {Server: meta.ServerInfo{ID: 4, Address: "c1:1"}},
 	} {
 		call.Cluster = hex.EncodeToString(testCluster[:])
 		err := w.mc.Leader(w.ctx, 0, meta.CallRegister, &call, new(meta.MapReply))
@@ -37,6 +38,14 @@ func TestChunkServersOfAnotherFormationAreRefused(t *testing.T) {
 			t.Errorf("%s: hints %q and %q", name, hint, errs.HintOf(err))
 		}
 	}
+
+	// The address is known, but the directory is from before the cluster was formed.
+	se.put(chunk.BlockID{9}, 2)
+	w.lose(block.ID, 2)
+	call := &meta.RegisterCall{Cluster: hex.EncodeToString(testCluster[:]), Server: meta.ServerInfo{ID: 2, Address: "c2:1"}}
+	wantError(t, w.mc.Leader(w.ctx, 0, meta.CallRegister, call, new(meta.MapReply)), errs.Mismatch, "knows none of them")
+	se.put(block.ID, 2)
+	w.register(2, chunkHost(2))
 
 	// Other metadata may know the address of a server that never joined it.
 	w.pass(w.chores)
@@ -57,10 +66,12 @@ func TestOutdatedMetadataDeletesNothing(t *testing.T) {
 	w.settle()
 	c, err := w.srv.chunks.Client(1)
 	w.must(err)
-	at, _, err := w.srv.hosts[1].position()
+	w.must(w.srv.hosts[1].startRun(w.ctx))
+	lineage, applied, err := w.srv.hosts[1].lineage()
 	w.must(err)
-	// A later state of the metadata has announced itself, and its sessions have written.
-	at.Index += 1000
+	// Another history, no longer than this one, has announced itself and has written.
+	at := lineage.Position(applied + 1)
+	at.Run++
 	_, err = c.Report(w.ctx, w.chores.grant(chunk.RightRead), at, nil)
 	w.must(err)
 	unknown := chunk.BlockID{0xee}
@@ -146,14 +157,50 @@ func TestBucketsOfEarlierReleases(t *testing.T) {
 	w.must(w.objects.Put(w.ctx, stranger, []byte("x")))
 	wantError(t, w.trySet(meta.TiersCall{Bucket: new(testBucket)}), errs.Mismatch, "objects of another cluster")
 
-	// A group that already uses the bucket becomes its owner.
+	// A group that already uses the bucket becomes its owner, unless it is a copy.
+	w.tierer.m.s.directory.Copied = true
 	policy := meta.TierPolicy{Bucket: testBucket, ColdAfter: time.Nanosecond}
 	_, err := w.srv.hosts[1].submit(w.ctx, &state.SetTiers{Drive: w.demo.ID, Policy: policy})
 	w.must(err)
 	w.settle()
+	w.wantStored(3*len(w.blocks), 1)
+	w.tierer.m.s.directory.Copied = false
+	w.convert()
+	w.settle()
 	w.se.free(w.files[0], w.blocks[0])
 	w.settle()
 	w.wantStored(0, len(w.blocks))
+}
+
+func TestCopiedDirectoryIsRecognized(t *testing.T) {
+	original, copied := newWorld(t).srv.cfg.Dir, t.TempDir()
+	time.Sleep(20 * time.Millisecond) // file times advance in ticks
+	if out, err := exec.Command("sh", "-c", `cd "$0" && cp -a --parents group-0/IDENTITY "$1"`, original, copied).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	a, aErr := identifyDirectory(original)
+	b, bErr := identifyDirectory(copied)
+	if aErr != nil || bErr != nil || a.ID == b.ID || a.Copied || !b.Copied {
+		t.Errorf("the original is %+v (%v), the copy %+v (%v)", a, aErr, b, bErr)
+	}
+}
+
+func TestDeniedDeletesDoNotPileUpTokens(t *testing.T) {
+	w := newCold(t)
+	w.set(erasure.Scheme{}, testBucket)
+	w.objects.change(func() { w.objects.keeps = true })
+	for range 5 {
+		w.convert()
+	}
+	tokens, _ := w.objects.List(w.ctx, testOwnerDir, "", 10)
+	if owner := w.collector.owners()[testBucket]; len(tokens) != 2 || !strings.Contains(owner.Failure, "denied") {
+		t.Errorf("tokens %q, and the report says %+v", tokens, owner)
+	}
+	w.objects.change(func() { w.objects.keeps = false })
+	w.convert()
+	if owner, known := w.collector.owners()[testBucket]; !known || owner != (meta.BucketOwner{}) {
+		t.Errorf("afterwards: %+v", owner)
+	}
 }
 
 func TestRestartedLeaderWaitsBeforeItDeletes(t *testing.T) {

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
@@ -14,35 +15,50 @@ import (
 
 // Metadata that was put back from an older copy does not know the blocks written since,
 // and would delete them. So each leader announces its position to the chunk servers,
-// which remember the furthest. A leader that is behind it commits that fact, and the
+// which remember the furthest. A leader whose history lacks it commits that fact, and the
 // group deletes nothing until an operator accepts the loss.
 
-func (h *host) position() (at chunk.Position, rollback state.SetRollback, err error) {
+// lineage returns the group's lineage and the index up to which it is applied.
+func (h *host) lineage() (l state.Lineage, applied uint64, err error) {
 	v, err := h.group.View()
 	if err != nil {
-		return at, rollback, err
+		return l, 0, err
 	}
 	defer v.Release()
-	rollback, err = state.Rollback(v)
-	return chunk.Position{Epoch: rollback.Epoch, Index: v.Applied().Index}, rollback, err
+	l, err = state.ReadLineage(v)
+	return l, v.Applied().Index, err
+}
+
+// startRun commits the run of this leader term, unless that has been done.
+func (h *host) startRun(ctx context.Context) error {
+	term, _ := h.group.IsLeading()
+	l, applied, err := h.lineage()
+	if err == nil && l.RunAt(applied).Term < term && h.clusterVersion() >= meta.ClusterV3 {
+		_, err = h.submit(ctx, &state.StartRun{ID: rand.Uint64(), Term: term})
+	}
+	return err
 }
 
 // announce compares the group's position with that of a chunk server, and returns the
 // server's report. It is empty if the server is too old to make one.
 func (m *maintainer) announce(ctx context.Context, id chunk.ServerID, c *chunkclient.Client, noted []chunk.BlockID) (chunk.Report, error) {
 	term, _ := m.h.group.IsLeading()
-	at, rollback, err := m.h.position()
+	if err := m.h.startRun(ctx); err != nil {
+		return chunk.Report{}, err
+	}
+	l, applied, err := m.h.lineage()
 	if err != nil {
 		return chunk.Report{}, err
 	}
-	if rollback.Pending() || m.h.clusterVersion() < meta.ClusterV3 {
-		at = chunk.Position{}
+	var at chunk.Position // at first it only asks, so that no evidence is overwritten
+	if m.announced[id] == term && !l.Rollback.Pending() && len(l.Runs) > 0 {
+		at = l.Position(applied)
 	}
 	report, err := c.Report(ctx, m.grant(chunk.RightRead), at, noted)
 	if errs.Is(err, errs.Unsupported) {
 		err = nil
 	}
-	if err == nil && !rollback.Pending() && at.Before(report.Position) {
+	if err == nil && !l.Rollback.Pending() && !l.Includes(report.Position, applied) {
 		err = m.checkRollback(ctx, term, report.Position)
 	}
 	// Without the formation, the server does not tell its position.
@@ -58,16 +74,16 @@ func (m *maintainer) checkRollback(ctx context.Context, term uint64, witnessed c
 	if err := m.h.confirmTerm(ctx, term); err != nil {
 		return err
 	}
-	at, _, err := m.h.position()
-	if err != nil || !at.Before(witnessed) {
+	l, applied, err := m.h.lineage()
+	if err != nil || l.Includes(witnessed, applied) {
 		return err
 	}
 	if m.h.clusterVersion() < meta.ClusterV3 {
 		return errRolledBack(m.h.id)
 	}
 	m.s.cfg.Log.Error("the metadata is older than the data on the chunk servers; deletion is suspended",
-		"group", m.h.id, "position", at, "witnessed", witnessed, "hint", "see `agentdrive status`")
-	_, err = m.h.submit(ctx, &state.SetRollback{Epoch: at.Epoch, Witnessed: witnessed})
+		"group", m.h.id, "position", l.Position(applied), "witnessed", witnessed, "hint", "see `agentdrive status`")
+	_, err = m.h.submit(ctx, &state.SetRollback{Epoch: l.Rollback.Epoch, Witnessed: witnessed})
 	return err
 }
 
@@ -95,8 +111,8 @@ func (m *maintainer) mayDelete(ctx context.Context, id chunk.ServerID, c *chunkc
 			return err
 		}
 	}
-	_, rollback, err := m.h.position()
-	if err == nil && rollback.Pending() {
+	l, _, err := m.h.lineage()
+	if err == nil && l.Rollback.Pending() {
 		return errRolledBack(m.h.id)
 	}
 	return err

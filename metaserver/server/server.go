@@ -124,7 +124,7 @@ type Server struct {
 	collectors  map[uint32]*objectCollector
 
 	refusals  refusals
-	directory uint64 // see directoryID
+	directory meta.Directory
 
 	formatMu      sync.Mutex // guards markedVersion and the FORMAT file; leaf
 	markedVersion meta.ClusterVersion
@@ -167,7 +167,7 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 		}
 		s.hosts = append(s.hosts, h)
 	}
-	if s.directory, err = directoryID(cfg.Dir); err != nil {
+	if s.directory, err = identifyDirectory(cfg.Dir); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	s.register(gs)

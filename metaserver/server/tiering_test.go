@@ -27,6 +27,7 @@ type memObjects struct {
 	byName  map[string][]byte
 	down    bool
 	garbles bool // it stores other bytes than it is given
+	keeps   bool // it denies deletions
 }
 
 func (o *memObjects) do(fn func() error) error {
@@ -68,6 +69,9 @@ func (o *memObjects) Read(_ context.Context, name string, off int, dst []byte) e
 
 func (o *memObjects) Delete(_ context.Context, dir string, names []string) error {
 	return o.do(func() error {
+		if o.keeps {
+			return errs.E("", errs.Unavailable, "access denied", nil)
+		}
 		for _, name := range names {
 			delete(o.byName, dir+name)
 		}

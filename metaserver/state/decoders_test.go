@@ -66,6 +66,8 @@ func FuzzDecoders(f *testing.F) {
 		new(SetRollback),
 		new(ClaimBucket),
 		new(SetLostObjects),
+		new(StartRun),
+		new(Lineage),
 		new(Swept),
 		new(UnpinOrphans),
 	)

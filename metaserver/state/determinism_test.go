@@ -98,6 +98,7 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&RaiseVersion{Version: meta.ClusterV3})
 	w.apply(&ConfineBlocks{})
 	w.apply(&SetFormation{ID: [16]byte{1}})
+	w.apply(&StartRun{ID: 1, Term: 1})
 	w.apply(&SetRollback{Witnessed: chunk.Position{Index: 1}})
 	w.apply(&ClaimBucket{Bucket: "s3://cold", Tokens: []string{"a"}, Directories: []uint64{1}})
 	w.apply(&SetLostObjects{Blocks: w.blocks[:1], Cause: "missing"})

@@ -188,6 +188,7 @@ const (
 	kindSetRollback    uint8 = 181
 	kindClaimBucket    uint8 = 182
 	kindSetLostObjects uint8 = 183
+	kindStartRun       uint8 = 184
 )
 
 func newInternal(k uint8) Internal {
@@ -260,6 +261,8 @@ func newInternal(k uint8) Internal {
 		return new(ClaimBucket)
 	case kindSetLostObjects:
 		return new(SetLostObjects)
+	case kindStartRun:
+		return new(StartRun)
 	case kindInitCluster:
 		return new(InitCluster)
 	case kindPutServer:

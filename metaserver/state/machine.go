@@ -145,6 +145,8 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (
 		return &meta.EmptyResult{}, m.confineBlocks(tx, st)
 	case *SetFormation:
 		return &meta.EmptyResult{}, setFormation(tx, op)
+	case *StartRun:
+		return &meta.EmptyResult{}, startRun(tx, st.Index, op)
 	case *SetRollback:
 		return &meta.EmptyResult{}, setRollback(tx, op)
 	case *ClaimBucket:

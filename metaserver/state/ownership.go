@@ -12,64 +12,34 @@ import (
 // A restore copies none of them.
 
 // SetFormation gives the cluster its formation; later ones are ignored. Group 0.
-type SetFormation struct{ ID formation.ID }
+type SetFormation struct {
+	ID formation.ID
+	// Adopted: the cluster existed before, so its chunk servers have blocks and no formation.
+	Adopted bool
+}
 
 func (*SetFormation) internalKind() uint8 { return kindSetFormation }
 
-// Wire codes the ID.
-func (x *SetFormation) Wire(c *wire.Coder) { c.Fixed(x.ID[:]) }
+// Wire codes the fields in order.
+func (x *SetFormation) Wire(c *wire.Coder) {
+	c.Fixed(x.ID[:])
+	c.Bool(&x.Adopted)
+}
 
 func keyFormation() []byte { return append(prefix(spaceCounter), "formation"...) }
 
-// Formation reads the cluster's formation, which is zero until it has one.
-func Formation(v kv.View) (formation.ID, error) {
-	var stored SetFormation
-	_, err := load(v, keyFormation(), &stored)
-	return stored.ID, err
+// Formation reads the cluster's formation, whose ID is zero until it has one.
+func Formation(v kv.View) (stored SetFormation, err error) {
+	_, err = load(v, keyFormation(), &stored)
+	return stored, err
 }
 
 func setFormation(tx kv.Tx, op *SetFormation) error {
-	if current, err := Formation(tx); err != nil || !current.IsZero() {
+	if current, err := Formation(tx); err != nil || !current.ID.IsZero() {
 		return err
 	}
 	store(tx, keyFormation(), op)
 	return bumpMapVersion(tx)
-}
-
-// SetRollback records whether a drive group has lost part of its history.
-type SetRollback struct {
-	Epoch uint64 // of the group's chunk.Position
-	// Witnessed is a position beyond the group's own that a chunk server has seen.
-	// Unless it is zero, the group deletes nothing.
-	Witnessed chunk.Position
-}
-
-func (*SetRollback) internalKind() uint8 { return kindSetRollback }
-
-// Wire codes the fields in order.
-func (x *SetRollback) Wire(c *wire.Coder) {
-	c.U64(&x.Epoch)
-	x.Witnessed.Wire(c)
-}
-
-// Pending reports whether a rollback has been found and not accepted.
-func (x SetRollback) Pending() bool { return x.Witnessed != chunk.Position{} }
-
-func keyRollback() []byte { return append(prefix(spaceCounter), "rollback"...) }
-
-// Rollback reads the group's last SetRollback.
-func Rollback(v kv.View) (r SetRollback, err error) {
-	_, err = load(v, keyRollback(), &r)
-	return r, err
-}
-
-// setRollback ignores a finding that was made before the last rollback was accepted.
-func setRollback(tx kv.Tx, op *SetRollback) error {
-	current, err := Rollback(tx)
-	if err == nil && op.Epoch >= current.Epoch {
-		store(tx, keyRollback(), op)
-	}
-	return err
 }
 
 // ClaimBucket is a drive group's half of the proof that it owns its objects in a bucket.

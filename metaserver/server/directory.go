@@ -1,0 +1,38 @@
+package server
+
+import (
+	"context"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// identifyDirectory tells a data directory from its copies, by a file that is written
+// once. A copy keeps the file's time of modification, but not that of creation.
+func identifyDirectory(dir string) (meta.Directory, error) {
+	var st unix.Statx_t
+	name := filepath.Join(dir, groupDir(0), "IDENTITY")
+	if err := unix.Statx(unix.AT_FDCWD, name, 0, unix.STATX_BTIME|unix.STATX_MTIME|unix.STATX_INO, &st); err != nil {
+		return meta.Directory{}, errs.E("metaserver.open", errs.IO, name, err)
+	}
+	if st.Mask&unix.STATX_BTIME == 0 || st.Btime.Sec == 0 {
+		return meta.Directory{ID: st.Ino}, nil
+	}
+	created, modified := time.Unix(st.Btime.Sec, int64(st.Btime.Nsec)), time.Unix(st.Mtime.Sec, int64(st.Mtime.Nsec))
+	return meta.Directory{ID: uint64(created.UnixNano()), Copied: modified.Before(created)}, nil
+}
+
+// directories returns those of the metadata servers that answer.
+func (s *Server) directories(ctx context.Context) []meta.Directory {
+	list := []meta.Directory{s.directory}
+	for _, hello := range s.greetMembers(ctx) {
+		if hello.Server != s.cfg.ID && !hello.Formation.Conflicts(s.cfg.Mux.Formation()) {
+			list = append(list, hello.Directory)
+		}
+	}
+	return list
+}
