@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -78,6 +79,46 @@ func TestMetadataOnAnEmptyDirectory(t *testing.T) {
 	c.Do("umount", fresh)
 }
 
+// Two servers run on what an empty start has left behind, without the file that names
+// its formation. They must not change the third, which has the only real state.
+func TestLeftoverMetadataDirectories(t *testing.T) {
+	fit(t)
+	g := newEmpty(t)
+	c := g.c
+	g.peers = []int{1, 2, 3}
+	restartAfter := func(script string) {
+		for _, id := range g.peers {
+			if pid := g.pids[fmt.Sprint("metaserver-", id)]; pid != 0 && syscall.Kill(pid, syscall.SIGTERM) == nil {
+				c.Gone(pid)
+			}
+		}
+		must(t, c.Root, "sh", "-ec", script)
+		for _, id := range g.peers {
+			g.start(cluster.Meta, id, "--copies", "1")
+		}
+	}
+	create := func(name string) {
+		c.Eventually("a drive", func() bool { return c.Run(g.admin("drive", "create", name, "--if-not-exists")...).Code == 0 })
+	}
+	restartAfter("true")
+	create("real")
+	c.Eventually("the formation", func() bool { _, err := os.Stat(c.Root + "/metaserver1/FORMATION"); return err == nil })
+	restartAfter("mkdir real; mv metaserver? real")
+	create("fake")
+	restartAfter("rm -rf metaserver1 metaserver?/FORMATION; mv real/metaserver1 .")
+	c.Eventually("a refusal", func() bool {
+		out, _ := exec.Command("sh", "-c", `cat "$0"/metaserver-?.log`, c.Root).Output()
+		return strings.Contains(string(out), "group stops")
+	})
+
+	restartAfter("test ! -e metaserver1/group-0/state.damaged; rm -r metaserver2 metaserver3; mv real/* .")
+	create("another")
+	g.do("server", "lead", "metaserver-1")
+	if list := g.do("drive", "list"); !strings.Contains(list, "real") || strings.Contains(list, "fake") {
+		t.Errorf("drives:\n%s", list)
+	}
+}
+
 // The metadata is put back to a copy that was made while a mount was writing.
 func TestMetadataFromAnOlderCopy(t *testing.T) {
 	fit(t)
@@ -107,6 +148,7 @@ func TestMetadataFromAnOlderCopy(t *testing.T) {
 	g.statusSays("older than the data")
 	g.do("drive", "delete", "demo", "--force") // ends the session, whose sweep would delete the files
 	g.refused("unrepaired", g.admin("fsck", "--repair", "--allow-mass-delete")...)
+	g.refused("older than the data", g.admin("backup", t.TempDir())...)
 
 	restartAfter("rm -r metaserver1; mv current metaserver1")
 	g.do("status", "--wait")

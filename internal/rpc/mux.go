@@ -393,7 +393,8 @@ func (m *Mux) admitRaft(b []byte) (*subListener, byte, error) {
 	if m.closed {
 		return nil, answerShutdown, net.ErrClosed
 	}
-	if p.Formation.Conflicts(m.formation) {
+	// A server without a formation may follow, as one that starts empty does, but not lead.
+	if !m.formation.IsZero() && p.Formation != m.formation {
 		return nil, answerFormation, errs.E("rpc.mux", errs.Mismatch,
 			fmt.Sprintf("server %d of %s reached a server of %s", p.Sender, p.Formation.Describe(), m.formation.Describe()), nil)
 	}

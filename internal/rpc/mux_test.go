@@ -233,8 +233,11 @@ func TestMuxKeepsFormationsApart(t *testing.T) {
 		conn.Close()
 	}
 	b.SetFormation([16]byte{2})
-	if _, err := from.Dial(raft.ServerAddress(b.addr), time.Minute); !errs.Is(err, errs.Mismatch) {
-		t.Errorf("Dial of another formation: %v", err)
+	for _, id := range [][16]byte{{1}, {}} {
+		a.SetFormation(id)
+		if _, err := from.Dial(raft.ServerAddress(b.addr), time.Minute); !errs.Is(err, errs.Mismatch) {
+			t.Errorf("Dial from formation %x: %v", id, err)
+		}
 	}
 }
 

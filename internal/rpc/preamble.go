@@ -121,7 +121,7 @@ func answerError(answer byte, addr string, p Preamble) error {
 		return errs.E("rpc.raft.dial", errs.Mismatch, fmt.Sprintf("%s belongs to another cluster than %s", addr, p.Cluster), nil).
 			WithHint("compare the cluster ids of both data directories; one of the addresses is wrong")
 	case answerFormation:
-		return errs.E("rpc.raft.dial", errs.Mismatch, fmt.Sprintf("%s does not belong to %s", addr, p.Formation.Describe()), nil).
+		return errs.E("rpc.raft.dial", errs.Mismatch, addr+" belongs to another formation of the cluster", nil).
 			WithHint("check that the disks of both servers are mounted")
 	case answerGroup:
 		return errs.E("rpc.raft.dial", errs.Unavailable, fmt.Sprintf("%s does not serve group %d now", addr, p.Group), nil)

@@ -69,6 +69,9 @@ func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *R
 		b.noteExpiry(object)
 		m.Metadata = append(m.Metadata, sum)
 		err = snap.View(ctx, group, func(v kv.View) error {
+			if err := checkNotRolledBack(v); err != nil {
+				return err
+			}
 			version, err := state.ClusterVersion(v)
 			if m.ClusterVersion = max(m.ClusterVersion, version); err != nil {
 				return err
@@ -219,4 +222,14 @@ func (b *blockCopier) read(ctx context.Context, id chunk.BlockID, rec tree.Block
 		}
 	}
 	return err
+}
+
+// checkNotRolledBack keeps outdated metadata from becoming the newest backup.
+func checkNotRolledBack(v kv.View) error {
+	rollback, err := state.Rollback(v)
+	if err != nil || !rollback.Pending() {
+		return err
+	}
+	return errs.E("", errs.Refused, "the metadata is older than the data on the chunk servers", nil).
+		WithHint("follow `agentdrive status`, then back up again")
 }

@@ -42,43 +42,57 @@ func (s *Server) adoptFormation(ctx context.Context, existed bool) error {
 		return err
 	}
 	_, err = s.hosts[0].submit(ctx, &state.SetFormation{ID: formation.New(s.cfg.Clock.Now()), Adopted: existed})
+	if err == nil {
+		_ = s.storeFormation() // watchFormation tries again, and reports a failure
+	}
 	return err
 }
 
 // storeFormation copies the formation to a file, because it must be known before the
 // first Raft message after a restart.
 func (s *Server) storeFormation() error {
-	id, err := s.committedFormation()
-	if err != nil || id.IsZero() || id == s.cfg.Mux.Formation() {
-		return err
+	if s.formationStored.Load() {
+		return nil
 	}
-	if err := formation.Store(s.cfg.Dir, id); err != nil {
+	id, err := s.committedFormation()
+	if err != nil || id.IsZero() {
 		return err
 	}
 	s.cfg.Mux.SetFormation(id)
-	return nil
+	err = formation.Store(s.cfg.Dir, id)
+	s.formationStored.Store(err == nil)
+	return err
 }
 
-// watchFormation stops this server if most members of its cluster have another
-// formation. They do not speak Raft with it, so it hears from no leader.
+// watchFormation stops this server if its leader or most members have another formation.
+// It can have a leader only over a connection that was made before it knew its own.
 func (s *Server) watchFormation() {
-	for s.pause(s.ctx, chorePause) == nil {
+	for confirmed := false; ; {
+		wait := chorePause
+		if s.cfg.Mux.Formation().IsZero() {
+			wait = retryPause // it cannot be elected until it has the others' formation
+		}
+		if s.pause(s.ctx, wait) != nil {
+			return
+		}
 		if err := s.storeFormation(); err != nil && s.ctx.Err() == nil {
 			s.cfg.Log.Warn("cannot record the formation", "err", err)
 		}
 		own := s.cfg.Mux.Formation()
-		if leader, _ := s.hosts[0].group.Leader(); leader != 0 || own.IsZero() {
+		leader, _ := s.hosts[0].group.Leader()
+		if own.IsZero() || confirmed && leader != 0 {
 			continue
 		}
-		members := map[formation.ID]int{}
+		members, half := map[formation.ID]int{}, len(s.metaServers())/2
 		for _, hello := range s.greetMembers(s.ctx) {
 			members[hello.Formation]++
-			if own.Conflicts(hello.Formation) && members[hello.Formation] > len(s.metaServers())/2 {
+			if own.Conflicts(hello.Formation) && (hello.Server == leader || members[hello.Formation] > half) {
 				self := meta.ServerRef{Role: meta.MetaServer, ID: s.cfg.ID}
 				s.hosts[0].group.Fail(formation.Mismatch(self.String(), own, hello.Formation))
 				return
 			}
 		}
+		confirmed = members[own] > half
 	}
 }
 
@@ -100,6 +114,14 @@ func (s *Server) greetMembers(ctx context.Context) (answers []meta.HelloReply) {
 	}
 	wg.Wait()
 	return answers
+}
+
+// namingFormation adds this server's formation to a call, if it has one.
+func namingFormation(ctx context.Context, own formation.ID) context.Context {
+	if own.IsZero() {
+		return ctx
+	}
+	return metadata.AppendToOutgoingContext(ctx, meta.HeaderFormation, own.String())
 }
 
 // checkClientFormation refuses a client that has been using another formation. Its

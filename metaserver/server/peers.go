@@ -99,9 +99,8 @@ func (p *peers) close() error {
 type groupPeers struct {
 	*peers
 	group uint32
+	mux   *rpc.Mux // knows this server's formation
 }
-
-func (p *peers) forGroup(id uint32) consensus.TermPeers { return groupPeers{p, id} }
 
 // AskTerm implements consensus.TermPeers.
 func (p groupPeers) AskTerm(ctx context.Context, peer consensus.Peer) (uint64, error) {
@@ -164,12 +163,16 @@ func (x *reportReply) Wire(c *wire.Coder) {
 // AskReport implements consensus.ReportPeers. Older servers lack the call.
 func (p groupPeers) AskReport(ctx context.Context, peer consensus.Peer) (consensus.Report, error) {
 	var reply reportReply
-	err := p.call(ctx, peer, callReport, reportVersion, &reply)
+	err := p.call(namingFormation(ctx, p.mux.Formation()), peer, callReport, reportVersion, &reply)
 	return consensus.Report(reply), err
 }
 
-// answerReport serves callReport.
-func (s *Server) answerReport(_ context.Context, req []byte) ([]byte, error) {
+// answerReport serves callReport. The digests of another formation would make the
+// caller replace its state.
+func (s *Server) answerReport(ctx context.Context, req []byte) ([]byte, error) {
+	if err := s.checkClientFormation(ctx); err != nil {
+		return nil, err
+	}
 	var call TermCall
 	if err := wire.Unmarshal(req, reportVersion, &call); err != nil {
 		return nil, err

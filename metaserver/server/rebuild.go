@@ -11,6 +11,7 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/formation"
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/replication/consensus"
 	"agentdrive/replication/store"
@@ -27,6 +28,10 @@ func Rebuild(ctx context.Context, cfg Config, others []string) (rebuilt bool, er
 	if err := reserve.Ensure(); err != nil {
 		return false, err
 	}
+	own, err := formation.Load(cfg.Dir)
+	if err != nil {
+		return false, err
+	}
 	for group := uint32(0); group <= cfg.Groups; group++ {
 		dir := filepath.Join(cfg.Dir, groupDir(group))
 		if _, err := os.Stat(dir); err != nil {
@@ -41,6 +46,9 @@ func Rebuild(ctx context.Context, cfg Config, others []string) (rebuilt bool, er
 			defer func() { err = errors.Join(err, cluster.Close()) }()
 			if id := cluster.Map().Cluster; id != fmt.Sprintf("%x", cfg.Cluster) {
 				return errs.E("metaserver.rebuild", errs.Mismatch, "the peers belong to cluster "+id, nil)
+			}
+			if !own.IsZero() && own != cluster.Map().Formation {
+				return formation.Mismatch(cfg.Dir, own, cluster.Map().Formation)
 			}
 			return snapshot.Export(ctx, cluster, group, w)
 		})

@@ -16,6 +16,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -123,8 +124,9 @@ type Server struct {
 	tierers     map[uint32]*tierer
 	collectors  map[uint32]*objectCollector
 
-	refusals  refusals
-	directory meta.Directory
+	formationStored atomic.Bool
+	refusals        refusals
+	directory       meta.Directory
 
 	formatMu      sync.Mutex // guards markedVersion and the FORMAT file; leaf
 	markedVersion meta.ClusterVersion
@@ -170,6 +172,7 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 	if s.directory, err = identifyDirectory(cfg.Dir); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
+	s.formationStored.Store(!known.IsZero())
 	s.register(gs)
 	s.chores.Go(s.watchSpace)
 	s.startChores()
@@ -188,7 +191,7 @@ func (s *Server) openGroup(id uint32) (*host, error) {
 		Addresses: s.cfg.Peers,
 		Reserve:   s.reserve,
 		Stream:    stream,
-		Terms:     s.peers.forGroup(id),
+		Terms:     groupPeers{s.peers, id, s.cfg.Mux},
 		Applier:   &state.Machine{Group: id},
 		Tuning:    s.cfg.Tuning,
 		Log:       s.cfg.Log,

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/procfs"
@@ -57,7 +58,8 @@ func (e *ext4) stop(o stopOptions) error {
 }
 
 func (e *ext4) onlyIdleCopies(others []procfs.Sighting) bool {
-	deliberate := func(s procfs.Sighting) bool { return s.Here || s.Dir != e.dir }
+	// A container that has the host's root at /host sees the copy below that.
+	deliberate := func(s procfs.Sighting) bool { return s.Here || !strings.HasSuffix(s.Dir, e.dir) }
 	return !slices.ContainsFunc(others, deliberate) && len(procfs.Users(e.dir)) == 0
 }
 

@@ -51,10 +51,14 @@ func runFsck(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	var printErr error
+	damaged := false
 	s, err := fsck.Run(ctx, cfg, fsck.Options{
 		Quick: in.bool("quick"), Repair: in.bool("repair"), AllowMassDelete: in.bool("allow-mass-delete"),
-		Progress:  a.byteProgress("checked"),
-		Found:     func(f fsck.Finding) { printErr = cmp.Or(printErr, a.result(f, "%s", findingText(f))) },
+		Progress: a.byteProgress("checked"),
+		Found: func(f fsck.Finding) {
+			damaged = damaged || f.Kind == fsck.DamagedFile || f.Kind == fsck.Metadata
+			printErr = cmp.Or(printErr, a.result(f, "%s", findingText(f)))
+		},
 		Repairing: func(s fsck.Summary) { a.note("carrying out %s", plural(s.Repairable-s.Withheld, "repair")) },
 	})
 	if err != nil {
@@ -68,7 +72,10 @@ func runFsck(ctx context.Context, a *App, in *Input) error {
 	if err != nil || s.Problems == s.Repaired {
 		return err
 	}
-	hint := "start any servers that are down, and replace damaged files from a backup"
+	hint := "not everything could be checked; follow `agentdrive status`, and check again"
+	if damaged {
+		hint = "start any servers that are down, and replace damaged files from a backup"
+	}
 	if s.Withheld > 0 {
 		hint = fmt.Sprintf("the %d leaked blocks are more than 5%% of the stored data, so the metadata may be outdated or another cluster's; "+
 			"if you are sure that it is current, delete them with `agentdrive fsck --repair --allow-mass-delete`", s.Withheld)

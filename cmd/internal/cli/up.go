@@ -243,7 +243,8 @@ func (a *App) awaitServing(ctx context.Context, d cluster.Dir, c cluster.Config)
 	defer tick.Stop()
 	var serving time.Time
 	var last error
-	reported := time.Now()
+	const logsHint = "check `agentdrive logs`, or raise --timeout"
+	reported, hint := time.Now(), logsHint
 	for {
 		lctx, cancel := context.WithTimeout(ctx, statusLimit)
 		st, err := client.Status(lctx)
@@ -259,6 +260,9 @@ func (a *App) awaitServing(ctx context.Context, d cluster.Dir, c cluster.Config)
 			return nil
 		case err == nil:
 			last = errs.E("", errs.Timeout, strings.Join(st.Degraded, "; "), nil)
+			if len(st.Problems) > 0 {
+				hint = st.Problems[0].Remedy + "; " + logsHint
+			}
 		case ctx.Err() == nil || last == nil: // a look that was cut off tells nothing
 			last = err
 		}
@@ -268,7 +272,7 @@ func (a *App) awaitServing(ctx context.Context, d cluster.Dir, c cluster.Config)
 		}
 		select {
 		case <-ctx.Done():
-			return errs.E("up", errs.Timeout, "timed out waiting for the cluster to start", last).WithHint("check `agentdrive logs`, or raise --timeout")
+			return errs.E("up", errs.Timeout, "timed out waiting for the cluster to start", last).WithHint(hint)
 		case <-tick.C:
 		}
 	}

@@ -123,7 +123,7 @@ func (p *problems) addReplica(v *View, server uint32, g meta.GroupState) {
 	case h.DiskFull:
 		p.add(fmt.Sprintf("metaserver %d is paused: its disk is full", server), "free space on that disk; the server then resumes")
 	case h.LowSpace:
-		p.add(fmt.Sprintf("metaserver %d is nearly out of disk space", server), freeSpace)
+		p.add(fmt.Sprintf("metaserver %d is nearly out of disk space", server), freeSpace+"; writes fail with ENOSPC unless most metaservers have space")
 	case h.CatchingUp && v.mostStartedEmpty(g.Group):
 		p.add(fmt.Sprintf("metaserver %d started empty, and too few others have their data to elect a leader", server),
 			"waiting does not help: start it on its original directory; if that is lost, see \"Losing most metadata servers\" in docs/operations.md")
@@ -190,7 +190,7 @@ func (p *problems) addCopies(v *View, g *meta.GroupReply) {
 	if g.Repair.Blocks > 0 || g.Rebalance != nil && g.Rebalance.Underreplicated > 0 {
 		if g.Audit != nil && g.Audit.Lost > 0 {
 			p.add(fmt.Sprintf("group %d has %d blocks without an intact copy; reading them fails with EIO", g.Group, g.Audit.Lost),
-				"start the chunkservers on their original disks, or delete or restore the affected files")
+				"start the chunkservers on their original disks, or delete or restore the files that `agentdrive fsck` names")
 			return
 		}
 	}
