@@ -62,7 +62,7 @@ func upgradeFrom(t *testing.T, released string) {
 		install(bin)
 		restart()
 		install(binary)
-		c.WaitFor("healthy")
+		c.Do("status", "--wait")
 		for i, dir := range mounts {
 			name := fmt.Sprint("file-", len(files))
 			files[name] = []byte(strings.Repeat(name, 20_000))
@@ -85,6 +85,7 @@ func upgradeFrom(t *testing.T, released string) {
 	for id := uint32(1); id <= 3; id++ {
 		restartWith(binary, cluster.Chunk, id)
 	}
+	c.WaitFor("healthy")
 	c.Eventually("the switch to slices", func() bool { return logged(c, "confined to byte ranges") })
 	subtree.step()
 	time.Sleep(6 * time.Second) // sessions renew their grants every 5 s

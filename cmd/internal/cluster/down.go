@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"syscall"
+	"time"
 
 	"agentdrive/internal/ctl"
 	"agentdrive/internal/errs"
@@ -19,6 +21,7 @@ import (
 func Down(ctx context.Context, d Dir) (ran bool, err error) {
 	_, held, err := lockfile.Held(d.Lock())
 	if err != nil || !held {
+		awaitExits(d)
 		return false, err
 	}
 	// errs.Unavailable: it was killed and its last servers are ending, or it
@@ -34,6 +37,7 @@ func Down(ctx context.Context, d Dir) (ran bool, err error) {
 		return true, err
 	}
 	defer lock.Close()
+	awaitExits(d)
 	// What a killed supervisor left behind.
 	if err := os.Remove(d.Socket()); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return true, errs.E("cluster.down", errs.IO, "", err)
@@ -44,6 +48,25 @@ func Down(ctx context.Context, d Dir) (ran bool, err error) {
 		}
 	}
 	return true, nil
+}
+
+// awaitExits waits for servers that have released the lock. An exiting process closes
+// its files one by one, so it may still hold its port. It has no executable by then,
+// which tells it from another process that has got its pid.
+func awaitExits(d Dir) {
+	c, err := Load(d)
+	if err != nil {
+		return
+	}
+	exiting := func(e Entry) bool {
+		pid := d.Pid(e)
+		_, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
+		return pid != 0 && errors.Is(err, os.ErrNotExist)
+	}
+	deadline := time.Now().Add(askTimeout)
+	for slices.ContainsFunc(c.Servers, exiting) && time.Now().Before(deadline) {
+		time.Sleep(time.Millisecond)
+	}
 }
 
 // kill ends every process that holds the lock of d: only the supervisor and
