@@ -112,7 +112,7 @@ func (w *world) publishBlocks(n byte) {
 }
 
 func TestBackupReplacesArchivedBlocks(t *testing.T) {
-	w := newBackupWorld(t)
+	w := newWorld(t)
 	w.publishBlocks(4)
 	r, bucket := openLifecycleBucket(w)
 	first := w.backup(r, false)
@@ -125,7 +125,7 @@ func TestBackupReplacesArchivedBlocks(t *testing.T) {
 	for _, text := range []string{"3 of 4 blocks", "blocks/01/", "blocks/02/", "archived", "blocks/03/"} {
 		wantError(t, err, errs.Corrupt, text)
 	}
-	_, err = r.Restore(w.ctx, &first.Manifest, newBackupWorld(t).admin(), true)
+	_, err = r.Restore(w.ctx, &first.Manifest, newWorld(t).admin(), true)
 	wantError(t, err, errs.Refused, "archived") // and not skipped as damage
 
 	bucket.change("backups/", glacier)
@@ -144,7 +144,7 @@ func TestBackupReplacesArchivedBlocks(t *testing.T) {
 
 func TestBackupReplacesExpiringBlocks(t *testing.T) {
 	const day = 24 * time.Hour
-	w := newBackupWorld(t)
+	w := newWorld(t)
 	w.publishBlocks(3)
 	r, bucket := openLifecycleBucket(w)
 	bucket.life = 30 * day
@@ -160,7 +160,7 @@ func TestBackupReplacesExpiringBlocks(t *testing.T) {
 }
 
 func TestBackupHintFitsTheFailure(t *testing.T) {
-	w := newBackupWorld(t)
+	w := newWorld(t)
 	w.publishBlocks(1)
 	r, _ := w.repository()
 	id, cluster := chunk.BlockID{1}, w.admin()

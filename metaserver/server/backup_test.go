@@ -15,15 +15,6 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// newBackupWorld is newWorld with more time, for tests that load snapshots.
-func newBackupWorld(t *testing.T) *world {
-	w := newWorld(t)
-	var cancel context.CancelFunc
-	w.ctx, cancel = context.WithTimeout(t.Context(), 5*time.Minute)
-	t.Cleanup(cancel)
-	return w
-}
-
 func (w *world) admin() backup.Cluster {
 	return backup.Cluster{Servers: []string{metaAddr}, Network: w.net.Host("admin"), Key: testKey, Timeout: time.Minute}
 }
@@ -67,7 +58,7 @@ func flipByte(t *testing.T, dir, pattern string) {
 }
 
 func TestBackupHoldsFreedBlocks(t *testing.T) {
-	w := newBackupWorld(t)
+	w := newWorld(t)
 	se := w.open(w.drive("demo"))
 	files := map[meta.Ino]meta.NewBlock{}
 	for i := range byte(12) { // more than are copied at a time
@@ -95,7 +86,7 @@ func TestBackupHoldsFreedBlocks(t *testing.T) {
 }
 
 func TestBackupIsIncrementalAndDetectsDamage(t *testing.T) {
-	w := newBackupWorld(t)
+	w := newWorld(t)
 	se := w.open(w.drive("demo"))
 	se.publish(se.file("a"), chunk.BlockID{1}, 1, 2, 3)
 	r, dir := w.repository()
@@ -137,7 +128,7 @@ func TestBackupIsIncrementalAndDetectsDamage(t *testing.T) {
 }
 
 func TestRestoreResumesAfterDamage(t *testing.T) {
-	w := newBackupWorld(t)
+	w := newWorld(t)
 	drive := w.drive("demo")
 	se := w.open(drive)
 	for i, name := range []string{"kept", "damaged", "unlinked"} {
@@ -154,7 +145,7 @@ func TestRestoreResumesAfterDamage(t *testing.T) {
 	_, err := r.Restore(w.ctx, m, w.admin(), false)
 	wantError(t, err, errs.NotEmpty, "already held")
 
-	fresh := newBackupWorld(t)
+	fresh := newWorld(t)
 	flipByte(t, dir, "blocks/02/*")
 	_, err = r.Restore(w.ctx, m, fresh.admin(), false)
 	wantError(t, err, errs.Corrupt, "blocks/02/")

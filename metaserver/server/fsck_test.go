@@ -33,7 +33,7 @@ func (w *world) fsck(repair bool, want ...string) fsck.Summary {
 }
 
 func TestFsck(t *testing.T) {
-	w := newBackupWorld(t)
+	w := newWorld(t)
 	drive := w.drive("demo")
 	se := w.open(drive)
 	missing, rotten, lost, late, unpublished, leaked := chunk.BlockID{1}, chunk.BlockID{2}, chunk.BlockID{3}, chunk.BlockID{4}, chunk.BlockID{5}, chunk.BlockID{6}

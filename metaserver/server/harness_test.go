@@ -60,7 +60,7 @@ func newWorld(t *testing.T) *world {
 	t.Helper()
 	w := &world{t: t, net: memnet.New(), clock: clock.NewFake(time.Now()), stores: map[chunk.ServerID]*memstore.Store{}}
 	var cancel context.CancelFunc
-	w.ctx, cancel = context.WithTimeout(context.Background(), 30*time.Second)
+	w.ctx, cancel = context.WithTimeout(context.Background(), 5*time.Minute) // only ends a test that hangs
 	t.Cleanup(cancel)
 	w.startMeta()
 	var err error

@@ -257,7 +257,7 @@ func TestLostObjectsAreReported(t *testing.T) {
 }
 
 func TestFsckNeedsAFlagToDeleteMuch(t *testing.T) {
-	w := newBackupWorld(t)
+	w := newWorld(t)
 	se := w.open(w.drive("demo"))
 	bad := se.publish(se.file("a"), chunk.BlockID{1}, 1, 2, 3)
 	w.lose(bad.ID, 2)

@@ -109,7 +109,7 @@ type cold struct {
 }
 
 func newCold(t *testing.T) *cold {
-	w := &cold{moving: &moving{world: newBackupWorld(t)}}
+	w := &cold{moving: &moving{world: newWorld(t)}}
 	for id := chunk.ServerID(4); id <= 6; id++ {
 		w.startChunk(id)
 	}
@@ -498,7 +498,7 @@ func TestBackupOfColdBlocks(t *testing.T) {
 		w.settle()
 		r, _ := w.repository()
 		result := w.backup(r, false)
-		restored := newBackupWorld(t)
+		restored := newWorld(t)
 		_, err := r.Restore(w.ctx, &result.Manifest, restored.admin(), false)
 		w.must(err)
 		if s := restored.fsck(false); s.Blocks != uint64(len(w.blocks)) || restored.has(w.blocks[5].ID) != "123" {
