@@ -82,7 +82,7 @@ func (c *chaos) outdatedDirectory() {
 	old := c.t.TempDir() + "/data"
 	for _, script := range []string{`cp -a "$0" "$1"`, `rm -r "$0"; mv "$1" "$0"`} {
 		c.slowly("status", "--wait", "--timeout", "3m")
-		time.Sleep(c.scale)
+		time.Sleep(c.scale) // the workloads write meanwhile, which outdates the copy
 		c.signal(role, id, syscall.SIGKILL)
 		must(c.t, "/", "sh", "-ec", script, c.data(role, id), old)
 		c.restart(role, id)
@@ -147,7 +147,9 @@ func TestCopyOfAClusterKeepsObjects(t *testing.T) {
 	noError(t, checkNumbered(dir, 0))
 	must(t, dir, "rm", "0")
 	c.Do("umount", dir)
-	time.Sleep(70 * time.Second) // two grace periods
+	// Nothing may happen, so there is no condition to wait for. An owner would have
+	// deleted the object by now: 45 s after its start, and 30 s after the file.
+	time.Sleep(70 * time.Second)
 
 	restartAfter("mkdir copy; mv metaserver1 chunkserver1 copy; mv original/* .")
 	g.do("status", "--wait")

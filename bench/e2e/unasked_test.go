@@ -210,7 +210,8 @@ func workDirBesideChanges(t *testing.T, _ *cluster.Cluster, a, b string) {
 			t.Fatal(err)
 		}
 	}
-	// A change of a directory that has been idle for 2 s recalls all its names.
+	// A change of a directory that has been idle for 2 s recalls all its names. Idle time
+	// is the input here, and cannot be observed from outside.
 	time.Sleep(2500 * time.Millisecond)
 	lookAround()
 	time.Sleep(1200 * time.Millisecond)
