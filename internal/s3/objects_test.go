@@ -6,9 +6,13 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"path"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"agentdrive/internal/errs"
 )
@@ -95,5 +99,42 @@ func TestDeleteInVersionedBucket(t *testing.T) {
 		if got := strings.Join(bucket.versions, " "); err != nil || got != want || (log.Len() > 0) != locked {
 			t.Errorf("locked %v: versions %q are left, want %q: %v %s", locked, got, want, err, &log)
 		}
+	}
+}
+
+// fakeGCS is a transport that opens no connection. Like Google Cloud Storage, it has
+// no bulk deletion, and answers 404 to the deletion of a missing object.
+type fakeGCS struct{ objects []string }
+
+func (g *fakeGCS) RoundTrip(r *http.Request) (*http.Response, error) {
+	w := httptest.NewRecorder()
+	i := slices.Index(g.objects, path.Base(r.URL.Path))
+	switch {
+	case r.Method != http.MethodDelete:
+		w.WriteHeader(http.StatusBadRequest)
+		fmt.Fprint(w, "<Error><Code>NotImplemented</Code></Error>")
+	case i < 0:
+		w.WriteHeader(http.StatusNotFound)
+		fmt.Fprint(w, "<Error><Code>NoSuchKey</Code></Error>")
+	default:
+		g.objects = slices.Delete(g.objects, i, i+1)
+		w.WriteHeader(http.StatusNoContent)
+	}
+	return w.Result(), nil
+}
+
+func TestDeleteWithoutBulkDeletion(t *testing.T) {
+	service := &fakeGCS{objects: []string{"a", "b", "c"}}
+	// The library recognizes the service by its host name.
+	client, err := minio.New("storage.googleapis.com", &minio.Options{
+		Transport: service, Region: "test", Creds: credentials.NewStaticV4("tester", "not-a-secret", ""),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	o := Objects{client: client}
+	err = o.Delete(t.Context(), "s3://bucket/d/", []string{"a", "missing", "c"})
+	if err != nil || !slices.Equal(service.objects, []string{"b"}) {
+		t.Errorf("objects %q are left: %v", service.objects, err)
 	}
 }

@@ -28,6 +28,8 @@ type memObjects struct {
 	down    bool
 	garbles bool // it stores other bytes than it is given
 	keeps   bool // it denies deletions
+	// beforeDelete, if set, may fail the deletion of n objects in dir.
+	beforeDelete func(dir string, n int) error
 }
 
 func (o *memObjects) do(fn func() error) error {
@@ -71,6 +73,11 @@ func (o *memObjects) Delete(_ context.Context, dir string, names []string) error
 	return o.do(func() error {
 		if o.keeps {
 			return errs.E("", errs.Unavailable, "access denied", nil)
+		}
+		if o.beforeDelete != nil {
+			if err := o.beforeDelete(dir, len(names)); err != nil {
+				return err
+			}
 		}
 		for _, name := range names {
 			delete(o.byName, dir+name)
@@ -505,4 +512,55 @@ func TestBackupOfColdBlocks(t *testing.T) {
 			t.Errorf("restored: %+v", s)
 		}
 	}
+}
+
+// A service that deletes one object for each request gets through only a few before
+// the call times out. Every pass must still make progress.
+func TestSlowDeletionsMakeProgress(t *testing.T) {
+	const perPass = 100
+	w := newCold(t)
+	for i := len(w.blocks); i <= perPass; i++ {
+		w.add(chunk.BlockID{1, byte(i)}, []byte("x"))
+	}
+	w.set(erasure.Scheme{}, testBucket)
+	w.settle()
+	w.wantStored(0, len(w.blocks))
+	for _, file := range w.files {
+		w.se.do(&meta.SetAttr{Ino: file, Set: meta.SetSize})
+	}
+	w.pass(w.chores)
+	for range 2 {
+		budget := perPass
+		w.objects.change(func() {
+			w.objects.beforeDelete = func(dir string, n int) error {
+				if dir != testObjDir {
+					return nil
+				}
+				budget -= n
+				if budget < 0 {
+					return errs.E("", errs.Unavailable, "timed out", nil)
+				}
+				return nil
+			}
+		})
+		w.collector.buckets = nil
+		if err := w.collector.pass(w.ctx); err != nil && !strings.Contains(err.Error(), "timed out") {
+			t.Fatal(err)
+		}
+	}
+	w.wantStored(0, 0)
+}
+
+func TestLeavingABucketReportsBadObjects(t *testing.T) {
+	w := newCold(t)
+	w.set(erasure.Scheme{}, testBucket)
+	w.settle()
+	name := testObjDir + w.record(2).Cold.PieceID(w.blocks[2].ID, 0).String()
+	w.objects.change(func() { w.objects.byName[name][0] ^= 1 })
+	w.set(erasure.Scheme{}, "")
+	if r := w.step(); r.Blocks != 1 || !strings.Contains(r.Blocked, "`agentdrive fsck` names its file") {
+		t.Errorf("the report is %+v", r)
+	}
+	w.deleteSurplus()
+	w.fsck(false, "damaged-file demo /2")
 }
