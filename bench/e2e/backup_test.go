@@ -84,4 +84,33 @@ func TestBackupAndRestore(t *testing.T) {
 	if r := restored.Run("fsck", "--quick"); r.Code != 1 || !strings.Contains(r.Stdout, "unchecked: chunk server 2") {
 		t.Errorf("fsck with a server down: %v", r)
 	}
+	t.Run("damaged backup", func(t *testing.T) { restoreDamaged(t, dest) })
+}
+
+// A cluster is not healthy while its restore is incomplete, nor for a moment after a
+// restore that left blocks out.
+func restoreDamaged(t *testing.T, backup string) {
+	blocks, _ := filepath.Glob(backup + "/blocks/*/*")
+	if len(blocks) == 0 {
+		t.Fatal("the backup has no blocks")
+	}
+	for _, block := range blocks {
+		write(t, block, "damaged")
+	}
+	c := cluster.Start(t, cluster.Options{Bin: binary})
+	wantDegraded := func(cause string) {
+		t.Helper()
+		r := c.Run("status")
+		if r.Code == 0 || !strings.HasPrefix(r.Stdout, "DEGRADED") || !strings.Contains(r.Stdout, cause) {
+			t.Errorf("want a degraded status with %q: %v", cause, r)
+		}
+	}
+	wantFailure(t, c.Run("restore", backup), "add --skip-damaged")
+	wantDegraded("is incomplete")
+
+	wantFailure(t, c.Run("restore", backup, "--skip-damaged"), "without its damaged blocks")
+	wantDegraded("blocks") // they are being checked, or already known to be lost
+	c.Eventually("a report of the lost blocks", func() bool {
+		return strings.Contains(c.Run("status").Stdout, "without an intact copy")
+	})
 }

@@ -4,9 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -74,7 +76,59 @@ func TestCSI(t *testing.T) {
 	t.Run("ownership", func(t *testing.T) { csiOwnership(t, a) })
 	t.Run("fsGroup", func(t *testing.T) { csiFSGroup(t, a) })
 	t.Run("fencing", func(t *testing.T) { csiFencing(t, a, b) })
+	t.Run("host root", func(t *testing.T) { csiBesideHostRoot(t, a) })
 	t.Run("shutdown", func(t *testing.T) { csiShutdown(t, a) })
+}
+
+// csiBesideHostRoot unstages a volume while a container has the host's root mounted, as
+// monitoring agents do. Only a container that uses the volume may prevent that.
+func csiBesideHostRoot(t *testing.T, n *csiNode) {
+	const id = "volume/default/watched"
+	ctx, ok := t.Context(), wantCode(t, codes.OK)
+	staged, host := n.data+"-watched", t.TempDir()
+	stage := &csi.NodeStageVolumeRequest{
+		VolumeId: id, StagingTargetPath: staged,
+		VolumeCapability: csiMount(csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER),
+	}
+	unstage := &csi.NodeUnstageVolumeRequest{VolumeId: id, StagingTargetPath: staged}
+	ok(n.create(t, "watched", "volume"))
+	ok(n.NodeStageVolume(ctx, stage))
+
+	end := startContainer(t, "mount --bind "+staged+" "+host)
+	wantCode(t, codes.FailedPrecondition)(n.NodeUnstageVolume(ctx, unstage))
+	end()
+	end = startContainer(t, "mount --rbind / "+host+"; exec 3>"+host+staged+"/log")
+	wantCode(t, codes.FailedPrecondition)(n.NodeUnstageVolume(ctx, unstage))
+	end()
+
+	write(t, staged+"/file", "not synced")
+	end = startContainer(t, "mount --rbind / "+host+"; test -e "+host+staged+"/file")
+	ok(n.NodeUnstageVolume(ctx, unstage))
+	end()
+	ok(n.NodeStageVolume(ctx, stage))
+	if got := read(t, staged+"/file"); got != "not synced" {
+		t.Errorf("read %q", got)
+	}
+	ok(n.NodeUnstageVolume(ctx, unstage))
+}
+
+// startContainer runs a script in a private mount namespace, which lasts until end.
+func startContainer(t *testing.T, script string) (end func()) {
+	t.Helper()
+	cmd := exec.Command("sh", "-ec", script+"; echo; exec sleep infinity")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
+	cmd.Stderr = t.Output()
+	ready, err := cmd.StdoutPipe()
+	noError(t, err)
+	noError(t, cmd.Start())
+	end = sync.OnceFunc(func() {
+		cmd.Process.Kill()
+		cmd.Wait()
+	})
+	t.Cleanup(end)
+	_, err = ready.Read(make([]byte, 1))
+	noError(t, err)
+	return end
 }
 
 // csiShutdown stops the launcher after a daemon has crashed. Its replacement must flush and unmount.

@@ -75,8 +75,13 @@ func TestMetadataOnAnEmptyDirectory(t *testing.T) {
 	for _, args := range [][]string{{"status"}, {"mount", "demo", "m/c"}} {
 		g.refused("another cluster's key", append(args, "--servers", g.peerList(), "--key", "other-key")...)
 	}
-	c.Do("umount", dir)
-	c.Do("umount", fresh)
+	if out := c.Do("down"); !strings.Contains(out, "stopped the mounts; no servers run") {
+		t.Errorf("down, where the servers were started by hand: %s", out)
+	}
+	if left := cluster.Mounts(c.Root); len(left) > 0 {
+		t.Errorf("still mounted: %v", left)
+	}
+	g.do("status", "--wait")
 }
 
 // Two servers run on what an empty start has left behind, without the file that names
@@ -103,7 +108,9 @@ func TestLeftoverMetadataDirectories(t *testing.T) {
 	restartAfter("true")
 	create("real")
 	c.Eventually("the formation", func() bool { _, err := os.Stat(c.Root + "/metaserver1/FORMATION"); return err == nil })
-	restartAfter("mkdir real; mv metaserver? real")
+	restartAfter("mkdir real; mv metaserver2 metaserver3 real")
+	g.statusSays("waiting does not help")
+	restartAfter("rm -r metaserver2 metaserver3; mv metaserver1 real")
 	create("fake")
 	restartAfter("rm -rf metaserver1 metaserver?/FORMATION; mv real/metaserver1 .")
 	c.Eventually("a refusal", func() bool {

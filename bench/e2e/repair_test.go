@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"testing"
 
 	"agentdrive/bench/cluster"
@@ -46,6 +47,7 @@ func TestChunkServerMissesWrites(t *testing.T) {
 	put("before", 6<<20+13)
 	put("overwritten", 5<<20)
 	c.Do("sync", a)
+	reloadTooOld(t, c, a)
 	again := c.Kill(c.Server(cluster.Chunk, 2))
 
 	put("during", 13<<20+7) // several blocks
@@ -58,6 +60,18 @@ func TestChunkServerMissesWrites(t *testing.T) {
 	st := c.Status()
 	if st.Healthy || !st.Serving || st.Repair.Blocks == 0 || st.Repair.Bytes == 0 {
 		t.Errorf("after writes that a server missed: healthy %v, serving %v, repair list %+v", st.Healthy, st.Serving, st.Repair)
+	}
+	text := c.Run("status").Stdout
+	for _, line := range []string{
+		`  repair list: [1-9]\d* copies, \d.*B`,
+		`SERVER +STATE +PID +ADDRESS +VERSION +LEADS`,
+		`metaserver-1 +up +\d+ +\S+ +` + regexp.QuoteMeta(st.Version) + ` .*`,
+		`chunkserver-1 +up +\d+ +\S+ +` + regexp.QuoteMeta(st.Version) + ` .*`,
+		`chunkserver-2 +down +- +\S+ +- .*`,
+	} {
+		if !regexp.MustCompile(`(?m)^` + line + `$`).MatchString(text) {
+			t.Errorf("status has no line %q:\n%s", line, text)
+		}
 	}
 
 	again()

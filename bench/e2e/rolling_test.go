@@ -38,11 +38,12 @@ func buildRelease(t *testing.T, commit string) string {
 func TestRollingUpgrade(t *testing.T) {
 	fit(t)
 	for _, commit := range releases {
-		t.Run(commit, func(t *testing.T) { upgradeFrom(t, buildRelease(t, commit)) })
+		t.Run(commit, func(t *testing.T) { upgradeFrom(t, commit) })
 	}
 }
 
-func upgradeFrom(t *testing.T, released string) {
+func upgradeFrom(t *testing.T, commit string) {
+	released := buildRelease(t, commit)
 	program := filepath.Join(t.TempDir(), "agentdrive")
 	install := func(bin string) { must(t, "/", "cp", "--remove-destination", bin, program) }
 	install(released)
@@ -54,6 +55,9 @@ func upgradeFrom(t *testing.T, released string) {
 	releasedFormat := format()
 	install(binary)
 	mounts = append(mounts, c.Mount("demo", "new"))
+	if status := c.Run("status").Stdout; strings.Count(status, " older ") != 6 {
+		t.Errorf("status does not show the released servers as older:\n%s", status)
+	}
 
 	files := sampleFiles{}
 	restartWith := func(bin, role string, id uint32) {
@@ -91,6 +95,9 @@ func upgradeFrom(t *testing.T, released string) {
 	time.Sleep(6 * time.Second) // sessions renew their grants every 5 s
 	subtree.step()
 	files.verify(t, c)
+	if commit == releases[0] {
+		wantFailure(t, c.Run("reload"), "cannot reload "+mounts[0]+": its daemon is too old to be reloaded")
+	}
 	for _, dir := range append(mounts, subtree.dir) {
 		c.Do("umount", dir)
 	}

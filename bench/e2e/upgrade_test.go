@@ -2,7 +2,9 @@ package e2e
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -13,6 +15,8 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/ctl"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
@@ -242,4 +246,28 @@ func (f *fixture) verifyTokensAndDrives(c *cluster.Cluster) {
 	if !bytes.Equal(got.Metadata, want.Metadata) || !bytes.Equal(got.Spec, want.Spec) {
 		t.Errorf("API record %s, want %s", got, want)
 	}
+}
+
+// reloadTooOld puts a stand-in for the first release's daemon, which knows no restart,
+// in front of the only mount. TestRollingUpgrade has the real one.
+func reloadTooOld(t *testing.T, c *cluster.Cluster, dir string) {
+	sockets, _ := filepath.Glob(c.Data + "/mounts/*.sock")
+	if len(sockets) != 1 {
+		t.Fatal("sockets:", sockets)
+	}
+	socket, daemon := sockets[0], c.Root+"/daemon.sock"
+	noError(t, os.Rename(socket, daemon))
+	old, err := ctl.Listen(socket, func(ctx context.Context, op string, args json.RawMessage) (any, error) {
+		if op == "restart" {
+			return nil, errs.E(op, errs.Unsupported, "", nil)
+		}
+		var reply json.RawMessage
+		err := ctl.Call(ctx, daemon, op, args, &reply)
+		return reply, err
+	})
+	noError(t, err)
+	r := c.Run("reload")
+	noError(t, errors.Join(old.Close(), os.Rename(daemon, socket)))
+	wantFailure(t, r, "cannot reload "+dir+": its daemon is too old to be reloaded")
+	wantFailure(t, r, "unmount it and mount it again")
 }

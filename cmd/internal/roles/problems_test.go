@@ -76,3 +76,28 @@ func TestEachFaultHasOneCauseAndARemedy(t *testing.T) {
 		}
 	}
 }
+
+// Waiting helps only while the servers that have their data can elect a leader.
+func TestRemedyForEmptiedMetaServers(t *testing.T) {
+	for emptied, remedy := range map[int]string{1: "then wait", 2: "waiting does not help", 3: "then wait"} {
+		v := healthyView()
+		v.Meta = nil
+		for i := range 3 {
+			group := meta.GroupState{State: "follower", Term: 5, Health: &meta.ReplicaHealth{}}
+			if i < emptied {
+				group.Term, group.Health.CatchingUp = 0, true
+			}
+			id := uint32(i + 1)
+			v.Meta = append(v.Meta, MetaState{ID: id, Reply: &meta.ServerReply{Server: id, Groups: []meta.GroupState{group}}})
+		}
+		found := 0
+		for _, p := range v.Problems() {
+			if strings.Contains(p.Cause, "started empty") && strings.Contains(p.Remedy, remedy) {
+				found++
+			}
+		}
+		if found != emptied {
+			t.Errorf("want %d problems with the remedy %q, got %v", emptied, remedy, v.Problems())
+		}
+	}
+}
