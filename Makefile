@@ -75,7 +75,7 @@ bench: build ## compare a drive, a volume, the FUSE limit and ext4 (flags in BEN
 	@scripts/install fusermount3 mkfs.ext4 fio git sqlite3 npm pip3
 	bin/agentdrive bench --html bin/bench.html $(BENCH)
 
-generate: ## docs/CLI.md from the command table, docs/METRICS.md from the source
+generate: ## docs/reference/cli.md from the command table, docs/reference/metrics.md from the source
 	$(GO) generate ./...
 
 clean: ## remove what was built

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"agentdrive/internal/holder"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -45,7 +45,7 @@ type sessionFile struct {
 }
 
 // create makes a file, or takes over the one that a holder has kept locked.
-func (s SessionFiles) create(held *holder.Scope, record sessionRecord) (*sessionFile, error) {
+func (s SessionFiles) create(held *keeper.Scope, record sessionRecord) (*sessionFile, error) {
 	if s.Dir == "" {
 		return nil, nil
 	}

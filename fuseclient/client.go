@@ -17,8 +17,8 @@ import (
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/clock"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/internal/unique"
@@ -55,7 +55,7 @@ type Config struct {
 	Clock      clock.Clock
 	// Holder keeps the session for the next daemon, or has that of the previous one:
 	// see Client.Inherited. It may be nil. The caller drops it after Close.
-	Holder *holder.Scope
+	Holder *keeper.Scope
 }
 
 // Client is a session with a drive. It implements kernel.Backend.
@@ -69,7 +69,7 @@ type Client struct {
 	path string
 	mode meta.MountMode
 
-	held       *holder.Scope
+	held       *keeper.Scope
 	generation uint64 // how many daemons had the session before
 }
 
@@ -87,7 +87,7 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	if link != nil {
 		cfg.Key = link.cfg.Key
 	}
-	previous, err := holder.Load[savedClient](cfg.Holder, heldClient)
+	previous, err := keeper.Load[savedClient](cfg.Holder, heldClient)
 	if err != nil {
 		return nil, err
 	} else if previous != nil {

@@ -8,8 +8,8 @@ import (
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/journal"
 	"agentdrive/fuseclient/kernel"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 	"agentdrive/metaserver/meta"
 )
 
@@ -32,8 +32,8 @@ type savedClient struct {
 
 // HeldToken returns the token of the session that a previous daemon has left in a
 // Config.Holder, or "".
-func HeldToken(held *holder.Scope) (string, error) {
-	previous, err := holder.Load[savedClient](held, heldClient)
+func HeldToken(held *keeper.Scope) (string, error) {
+	previous, err := keeper.Load[savedClient](held, heldClient)
 	if previous == nil {
 		return "", err
 	}
@@ -62,7 +62,7 @@ type inheritedRequest struct {
 }
 
 // openJournal returns what a previous client left, if anything.
-func (r *runner) openJournal(scope *holder.Scope) (*journal.Contents, error) {
+func (r *runner) openJournal(scope *keeper.Scope) (*journal.Contents, error) {
 	store, err := scope.Store(heldJournal, journal.Version, r.log)
 	if store == nil {
 		return nil, err
@@ -77,7 +77,7 @@ func (r *runner) openJournal(scope *holder.Scope) (*journal.Contents, error) {
 
 // save follows Open and, under the runner's lock, a change of the token.
 func (c *Client) save() error {
-	return holder.Save(c.held, heldClient, savedClient{Token: c.admit.token, Root: c.root, Generation: c.generation})
+	return keeper.Save(c.held, heldClient, savedClient{Token: c.admit.token, Root: c.root, Generation: c.generation})
 }
 
 // Inherited reports whether Open found a previous daemon's session in Config.Holder.

@@ -12,8 +12,8 @@ import (
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/kernel"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 	"agentdrive/metaserver/meta"
 )
 
@@ -21,12 +21,12 @@ import (
 type crashing struct {
 	*fuseclient.Client
 	cluster *testCluster
-	held    *holder.Scope
+	held    *keeper.Scope
 	strict  bool
 }
 
 func newCrashing(c *testCluster, strict bool) *crashing {
-	a := &crashing{cluster: c, held: new(holder.Link).Scope("mount"), strict: strict}
+	a := &crashing{cluster: c, held: new(keeper.Link).Scope("mount"), strict: strict}
 	c.t.Cleanup(func() { a.held.Drop("") })
 	a.open()
 	return a

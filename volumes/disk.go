@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 
 	"agentdrive/fuseclient"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 	"agentdrive/metaserver/meta"
 )
 
@@ -33,7 +33,7 @@ type Disk struct {
 	client  *fuseclient.Client
 	file    *fuseclient.File
 	size    atomic.Uint64
-	keeper  *holder.Scope
+	keeper  *keeper.Scope
 
 	inReserve      atomic.Bool
 	ioError        atomic.Pointer[error]  // the first
@@ -132,7 +132,7 @@ func (d *Disk) setSize(size uint64) error {
 	d.size.Store(size)
 	kept := Volume{Ref: d.opened.Ref, UID: d.opened.UID, Status: d.opened.Status}
 	kept.Spec.Size = size
-	return holder.Save(d.keeper, heldVolume, kept)
+	return keeper.Save(d.keeper, heldVolume, kept)
 }
 
 // ReportResize records that the holder has acted on the disk's size, and how that

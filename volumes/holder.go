@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"agentdrive/fuseclient"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 	"agentdrive/metaserver/meta"
 )
 
@@ -46,7 +46,7 @@ type OpenOptions struct {
 
 	// Keeper keeps the disk's write cache for the next daemon. It may be nil. If it has
 	// that of a previous daemon, Token must be that daemon's.
-	Keeper *holder.Scope
+	Keeper *keeper.Scope
 
 	creating string // the UID of the unfinished volume that Create fills
 }
@@ -63,7 +63,7 @@ func (c *Catalog) Open(ctx context.Context, ref Ref, o OpenOptions) (*Disk, erro
 	if o.Token == (meta.TokenID{}) {
 		o.Token = NewToken()
 	}
-	if opened, err := holder.Load[Volume](o.Keeper, heldVolume); err != nil {
+	if opened, err := keeper.Load[Volume](o.Keeper, heldVolume); err != nil {
 		return nil, err
 	} else if opened != nil {
 		return c.openDisk(ctx, opened, o.Keeper) // if it was fenced meanwhile, its I/O fails
@@ -142,7 +142,7 @@ func (c *Catalog) drive(ctx context.Context, v *Volume) (d meta.DriveInfo, err e
 	return d, err
 }
 
-func (c *Catalog) openDisk(ctx context.Context, v *Volume, keeper *holder.Scope) (*Disk, error) {
+func (c *Catalog) openDisk(ctx context.Context, v *Volume, keeper *keeper.Scope) (*Disk, error) {
 	token, err := c.holderToken(ctx, v)
 	if err != nil {
 		return nil, err

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"agentdrive/internal/holder"
+	"agentdrive/internal/daemon/keeper"
 )
 
 const (
@@ -48,7 +48,7 @@ func (d *Disk) setReserve(use bool) {
 	d.inReserve.Store(use)
 	d.client.UseReserve(use)
 	if use {
-		_ = holder.Save(d.keeper, heldReserve, true) // a bool can be encoded
+		_ = keeper.Save(d.keeper, heldReserve, true) // a bool can be encoded
 	} else {
 		d.keeper.Drop(heldReserve)
 	}

@@ -10,7 +10,7 @@ import (
 
 	"agentdrive/bench/cluster"
 	"agentdrive/controlplane/region"
-	"agentdrive/internal/testnet"
+	"agentdrive/internal/testing/testnet"
 )
 
 const casesLimit = 6 * time.Minute // of all cases of a client; bounds a failure

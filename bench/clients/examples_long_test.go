@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/bench/cluster"
-	"agentdrive/internal/testnet"
+	"agentdrive/internal/testing/testnet"
 )
 
 // remoteIP is a server in a namespace of its own, so that traffic to it is forwarded.

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
-	"agentdrive/internal/testnet"
+	"agentdrive/internal/testing/testnet"
 )
 
 // examples returns the sh blocks of a page as one script, up to the text end.
@@ -48,8 +48,8 @@ func TestManual(t *testing.T) {
 		want []string
 	}{
 		{"README.md", []string{"\nhello\nhello\n"}},
-		{"docs/volumes.md", []string{"2.0 GiB"}},
-		{"docs/getting-started.md", []string{"\nshared\n", "the sandbox reads: written on", "written in a sandbox\n", "still writable\n"}},
+		{"docs/guide/volumes.md", []string{"2.0 GiB"}},
+		{"docs/guide/getting-started.md", []string{"\nshared\n", "the sandbox reads: written on", "written in a sandbox\n", "still writable\n"}},
 	} {
 		r := cluster.Exec(t.Context(), c.Root, casesLimit, env, "bash", "-exc", examples(t, page.name, "## Three hosts"))
 		for _, want := range page.want {

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
-	"agentdrive/internal/fakemodel"
+	"agentdrive/internal/testing/fakemodel"
 )
 
 // BenchmarkFirstToken alternates between a provider on loopback and the gateway in front of it.

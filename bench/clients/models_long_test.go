@@ -18,7 +18,7 @@ import (
 	"testing/fstest"
 
 	"agentdrive/bench/cluster"
-	"agentdrive/internal/fakemodel"
+	"agentdrive/internal/testing/fakemodel"
 )
 
 // outside is every service that TestModels needs: a model provider, a collector, an
@@ -106,7 +106,7 @@ func deployRemotely(t *testing.T, c *cluster.Cluster, project string) {
 	}
 }
 
-// writerExample follows the example in docs/policies.md, with a window that cannot end during the test.
+// writerExample follows the example in docs/guide/policies.md, with a window that cannot end during the test.
 func writerExample(t *testing.T, c *cluster.Cluster, o *outside) {
 	source := example(t, "../../docs/examples/writer-agent", nil)
 	do(t, c, "drive", "create", "stories")

@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"agentdrive/internal/procfs"
+	"agentdrive/internal/daemon/procfs"
 )
 
 // sweep detaches the mounts below $1 and kills the processes that name it on

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"agentdrive/internal/procfs"
+	"agentdrive/internal/daemon/procfs"
 )
 
 // Limits of waiting. They bound a failure; nothing is decided by them.

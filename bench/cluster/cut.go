@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"agentdrive/internal/procfs"
+	"agentdrive/internal/daemon/procfs"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"agentdrive/internal/procfs"
+	"agentdrive/internal/daemon/procfs"
 )
 
 // Status is what `status --json` prints.

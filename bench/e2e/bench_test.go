@@ -14,7 +14,7 @@ import (
 
 	"agentdrive/bench/cluster"
 	"agentdrive/bench/harness"
-	"agentdrive/internal/procfs"
+	"agentdrive/internal/daemon/procfs"
 )
 
 // runBench runs a tiny benchmark and returns its rows by name.

@@ -21,7 +21,7 @@ import (
 	"agentdrive/bench/cluster"
 )
 
-// The fixed reserves of docs/compaction.md, in MiB.
+// The fixed reserves of docs/operations/compaction.md, in MiB.
 const chunkReserve, metaReserve = 448, 80
 
 // mirroredFile is a file on a mount and its expected content.

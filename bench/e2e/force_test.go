@@ -10,7 +10,7 @@ import (
 
 // With every server gone and a program waiting inside the mount, --force ends
 // the mount, and with it the wait. (That it says what it discards is tested in
-// cmd/internal/mountd: here every command that the test starts would flush the
+// fuseclient/mountd: here every command that the test starts would flush the
 // file that it holds open.)
 func TestForceWithoutServers(t *testing.T) {
 	fit(t)

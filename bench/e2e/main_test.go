@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
-	"agentdrive/internal/testnet"
+	"agentdrive/internal/testing/testnet"
 )
 
 const workLimit = 100 * time.Second // of one program

@@ -14,7 +14,7 @@ import (
 )
 
 // Every role tells Prometheus what it does, each number where it belongs, and
-// nothing that docs/METRICS.md does not list.
+// nothing that docs/reference/metrics.md does not list.
 func TestMetrics(t *testing.T) {
 	fit(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
@@ -38,7 +38,7 @@ func TestMetrics(t *testing.T) {
 		t.Fatal(err)
 	}
 	api := strings.TrimSuffix(env["BL_API_URL"], "/v0")
-	page, err := os.ReadFile("../../docs/METRICS.md")
+	page, err := os.ReadFile("../../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +70,7 @@ func TestMetrics(t *testing.T) {
 		})
 		for line := range strings.Lines(text) {
 			if f := strings.Fields(line); f[0] == "#" && f[1] == "TYPE" && !documents(string(page), f[2]) {
-				t.Errorf("%s: docs/METRICS.md lacks %s", role.name, f[2])
+				t.Errorf("%s: docs/reference/metrics.md lacks %s", role.name, f[2])
 			}
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
-	"agentdrive/internal/testnet"
+	"agentdrive/internal/testing/testnet"
 )
 
 // releases are the commits of all releases, oldest first.

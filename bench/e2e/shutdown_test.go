@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/bench/cluster"
-	"agentdrive/internal/lockfile"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/volumes"
 )
 

@@ -19,8 +19,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/bench/cluster"
-	"agentdrive/internal/holder"
-	"agentdrive/internal/lockfile"
+	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/lockfile"
 )
 
 var takeoverKills = flag.Int("takeover.kills", 12, "how often TestDaemonKills kills the daemons")
@@ -254,7 +254,7 @@ func TestTakeover(t *testing.T) {
 	t.Run("an upgrade that fails", func(t *testing.T) {
 		broken := t.TempDir() + "/broken"
 		noError(t, os.WriteFile(broken, []byte("#!/bin/sh\nexit 1\n"), 0o755))
-		err := holder.RequestRestart(t.Context(), strings.TrimSuffix(lock, "lock")+"sock", lock, broken)
+		err := keeper.RequestRestart(t.Context(), strings.TrimSuffix(lock, "lock")+"sock", lock, broken)
 		if err == nil || !strings.Contains(err.Error(), "previous program is serving") {
 			t.Errorf("got %v", err)
 		}

@@ -52,7 +52,7 @@ func startChunkServers(t testing.TB, n int) *growing {
 
 func (g *growing) startInRack(id int) { g.start(cluster.Chunk, id, "--rack", fmt.Sprint("rack", id%3)) }
 
-// The procedures of docs/tiers.md, with a real S3 server. One mount is of the first
+// The procedures of docs/operations/tiers.md, with a real S3 server. One mount is of the first
 // release, and no mount has S3 credentials.
 func TestColdTiers(t *testing.T) {
 	fit(t)

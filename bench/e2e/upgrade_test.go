@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"

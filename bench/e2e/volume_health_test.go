@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/lockfile"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
-	"agentdrive/internal/testnet"
+	"agentdrive/internal/testing/testnet"
 )
 
 func TestMain(m *testing.M) {

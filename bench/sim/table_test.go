@@ -11,10 +11,10 @@ import (
 	"testing"
 )
 
-var writeFlag = flag.Bool("sim.write", false, "find and shrink what notices each broken rule; write docs/SIMULATION.md and known_test.go")
+var writeFlag = flag.Bool("sim.write", false, "find and shrink what notices each broken rule; write docs/design/simulation.md and known_test.go")
 
 const (
-	tableDoc  = "../../docs/SIMULATION.md"
+	tableDoc  = "../../docs/design/simulation.md"
 	knownFile = "known_test.go"
 	tableMark = "<!-- table: go test ./bench/sim -run TestTable -sim.write -timeout 60m -->"
 	tableEnd  = "<!-- end of table -->"

@@ -10,8 +10,8 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunktest"
-	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/fakedisk"
 )
 
 func putReq(b chunk.Block) *request {
@@ -47,7 +47,7 @@ func TestOneBatch(t *testing.T) {
 	}
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
-			fs := disk.NewMem()
+			fs := fakedisk.NewMem()
 			s := mustOpenOnce(t, smallConfig(fs))
 			if tc.name == "two segments" {
 				tc.want[1] = 0
@@ -83,15 +83,15 @@ func TestOneBatch(t *testing.T) {
 
 // Puts that race share syncs.
 func TestGroupSync(t *testing.T) {
-	fs := disk.NewMem()
+	fs := fakedisk.NewMem()
 	cfg := testConfig(fs, "/store")
 	cfg.manual = true
 	s := mustOpen(t, cfg)
 	chunktest.MustPut(t, s, chunktest.Block(0, 10)) // activates a segment
 	var syncs atomic.Int64
 	begun, gate := make(chan struct{}), make(chan struct{})
-	fs.SetHook(func(op disk.Op, name string) error {
-		if op == disk.OpSync && syncs.Add(1) == 1 {
+	fs.SetHook(func(op fakedisk.Op, name string) error {
+		if op == fakedisk.OpSync && syncs.Add(1) == 1 {
 			close(begun)
 			<-gate
 		}
@@ -129,7 +129,7 @@ func TestGroupSync(t *testing.T) {
 // Compaction must not bring back what is deleted, nor lose what is put, while
 // it moves blocks.
 func TestCompactionRaces(t *testing.T) {
-	s := mustOpenOnce(t, smallConfig(disk.NewMem()))
+	s := mustOpenOnce(t, smallConfig(fakedisk.NewMem()))
 	b := chunktest.Block(1, 1000)
 	chunktest.MustPut(t, s, b)
 	it, _ := s.find(b.ID)
@@ -168,7 +168,7 @@ func TestCompactionRaces(t *testing.T) {
 
 // A put that finds, when its turn comes, what another one stored.
 func TestDuplicateInQueue(t *testing.T) {
-	s := mustOpen(t, smallConfig(disk.NewMem()))
+	s := mustOpen(t, smallConfig(fakedisk.NewMem()))
 	b, fake := chunktest.Block(1, 1000), chunktest.Block(2, 1000)
 	fake.ID = b.ID
 	chunktest.MustPut(t, s, b)
@@ -186,7 +186,7 @@ func TestDuplicateInQueue(t *testing.T) {
 
 // A segment is not recycled under a reader.
 func TestPinnedSegment(t *testing.T) {
-	fs := disk.NewMem()
+	fs := fakedisk.NewMem()
 	s := mustOpenOnce(t, smallConfig(fs))
 	b := chunktest.Block(1, 1000)
 	chunktest.MustPut(t, s, b)
@@ -218,7 +218,7 @@ func TestWithdraw(t *testing.T) {
 	if !r.state.CompareAndSwap(stateQueued, stateWithdrawn) || r.take() {
 		t.Error("a withdrawn request can be taken")
 	}
-	s := mustOpenOnce(t, smallConfig(disk.NewMem()))
+	s := mustOpenOnce(t, smallConfig(fakedisk.NewMem()))
 	pushTogether(s, []*request{r, putReq(chunktest.Block(2, 10))})
 	if err := s.Close(); err != nil {
 		t.Fatal(err)

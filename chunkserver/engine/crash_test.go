@@ -13,8 +13,8 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunktest"
-	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/fakedisk"
 )
 
 var (
@@ -30,7 +30,7 @@ type cutter struct {
 	seen atomic.Int64
 }
 
-func (c *cutter) hook(op disk.Op, _ string) error {
+func (c *cutter) hook(op fakedisk.Op, _ string) error {
 	if op.Changes() {
 		c.seen.Add(1)
 	}
@@ -53,7 +53,7 @@ const (
 type world struct {
 	t      *testing.T
 	label  string
-	fs     *disk.Mem
+	fs     *fakedisk.Mem
 	s      *Store
 	rng    *rand.Rand
 	model  map[chunk.BlockID]fate
@@ -62,7 +62,7 @@ type world struct {
 }
 
 func newWorld(t *testing.T, seed uint64) *world {
-	return &world{t: t, fs: disk.NewMem(), rng: rand.New(rand.NewPCG(seed, 2)),
+	return &world{t: t, fs: fakedisk.NewMem(), rng: rand.New(rand.NewPCG(seed, 2)),
 		model: map[chunk.BlockID]fate{}, blocks: map[chunk.BlockID]chunk.Block{}, next: seed << 32}
 }
 
@@ -247,7 +247,7 @@ func (w *world) run(n int) error {
 // crash replaces the filesystem by what a power cut leaves of it.
 func (w *world) crash() {
 	clone := w.fs.CrashClone(w.rng)
-	w.fs.SetHook(func(disk.Op, string) error { return errPower })
+	w.fs.SetHook(func(fakedisk.Op, string) error { return errPower })
 	if w.s != nil {
 		_ = w.s.Close() // reports the failed power
 	}
@@ -328,7 +328,7 @@ func TestFailedCall(t *testing.T) {
 		n := 1 + w.rng.Int64N(150)
 		w.label = fmt.Sprintf("seed %d, call %d fails", seed, n)
 		var seen atomic.Int64
-		w.fs.SetHook(func(op disk.Op, _ string) error {
+		w.fs.SetHook(func(op fakedisk.Op, _ string) error {
 			if op.Changes() && seen.Add(1) == n {
 				return boom
 			}

@@ -10,13 +10,14 @@ import (
 	"agentdrive/chunkserver/chunktest"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/fakedisk"
 )
 
 // filled is a closed store of ten blocks in one segment, the first put of
 // which is block 0 at dataStart.
-func filled(t *testing.T, seal bool) (*disk.Mem, []chunk.Block) {
+func filled(t *testing.T, seal bool) (*fakedisk.Mem, []chunk.Block) {
 	t.Helper()
-	fs := disk.NewMem()
+	fs := fakedisk.NewMem()
 	s := mustOpenOnce(t, smallConfig(fs))
 	var blocks []chunk.Block
 	for i := range uint64(10) {
@@ -155,7 +156,7 @@ func TestDamagedHeader(t *testing.T) {
 // What was cut from a torn tail never comes back, not even when the footer
 // written over it is lost later.
 func TestCutStaysCut(t *testing.T) {
-	fs := disk.NewMem()
+	fs := fakedisk.NewMem()
 	s := mustOpenOnce(t, smallConfig(fs))
 	chunktest.MustPut(t, s, chunktest.Block(0, 100))
 	lost, ghost := chunktest.Block(1, 2*page), chunktest.Block(2, 100) // the footer will not cover the ghost

@@ -7,6 +7,7 @@ import (
 	"agentdrive/chunkserver/chunktest"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/fakedisk"
 )
 
 const testServer = 7
@@ -53,7 +54,7 @@ func reopen(t *testing.T, s *Store, fs disk.FS) *Store {
 func TestConformance(t *testing.T) {
 	t.Run("mem", func(t *testing.T) {
 		chunktest.Run(t, func(t *testing.T) chunk.Store {
-			cfg := testConfig(disk.NewMem(), "/store")
+			cfg := testConfig(fakedisk.NewMem(), "/store")
 			cfg.manual = true // filling segments ahead would be most of the test's time
 			return mustOpen(t, cfg)
 		})
@@ -64,7 +65,7 @@ func TestConformance(t *testing.T) {
 }
 
 func TestIdentity(t *testing.T) {
-	fs := disk.NewMem()
+	fs := fakedisk.NewMem()
 	s := mustOpen(t, testConfig(fs, "/a/b"))
 	chunktest.MustPut(t, s, chunktest.Block(1, 10))
 	_, err := Open(testConfig(fs, "/a/b"))
@@ -110,7 +111,7 @@ func TestConfigInvalid(t *testing.T) {
 		"odd segment":   func(c *Config) { c.SegmentBytes = minSegment + 1 },
 		"negative rate": func(c *Config) { c.CompactRate = -1 },
 	} {
-		cfg := testConfig(disk.NewMem(), "/store")
+		cfg := testConfig(fakedisk.NewMem(), "/store")
 		change(&cfg)
 		if _, err := Open(cfg); !errs.Is(err, errs.Invalid) {
 			t.Errorf("%s: %v", name, err)
@@ -119,7 +120,7 @@ func TestConfigInvalid(t *testing.T) {
 }
 
 func TestClosed(t *testing.T) {
-	s := reopen(t, mustOpenOnce(t, smallConfig(disk.NewMem())), disk.NewMem())
+	s := reopen(t, mustOpenOnce(t, smallConfig(fakedisk.NewMem())), fakedisk.NewMem())
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -5,13 +5,13 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunktest"
-	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/fakedisk"
 )
 
 // Puts into the reserve are bounded, open no space to others, and leave enough to empty the store.
 func TestReservePuts(t *testing.T) {
-	fs := disk.NewMem()
+	fs := fakedisk.NewMem()
 	const segments, reserve, size = 8, 100 << 10, 8000
 	fs.SetCapacity(segments*minSegment + reserve + 8192)
 	cfg := smallConfig(fs)

@@ -6,8 +6,8 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunktest"
-	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/fakedisk"
 )
 
 func maintainAll(t *testing.T, s *Store) {
@@ -46,7 +46,7 @@ func fillUp(t *testing.T, s *Store, seed uint64) (blocks []chunk.Block) {
 // A full store refuses puts before the disk does, still deletes and compacts,
 // and then takes puts again; the reserve stays free throughout.
 func TestNoSpace(t *testing.T) {
-	fs := disk.NewMem()
+	fs := fakedisk.NewMem()
 	const segments, reserve = 12, 100 << 10
 	fs.SetCapacity(segments*minSegment + reserve + 8192)
 	cfg := smallConfig(fs)
@@ -97,7 +97,7 @@ func TestNoSpace(t *testing.T) {
 // Everything deleted: all segments but the spares' worth come free, and no
 // tombstone stays needed.
 func TestCompactToNothing(t *testing.T) {
-	fs := disk.NewMem()
+	fs := fakedisk.NewMem()
 	s := mustOpenOnce(t, smallConfig(fs))
 	for round := range uint64(5) {
 		var ids []chunk.BlockID
@@ -128,7 +128,7 @@ func TestCompactToNothing(t *testing.T) {
 // A tombstone outlives the compaction of its segment as long as an older
 // record of its block is on disk.
 func TestTombstoneKept(t *testing.T) {
-	fs := disk.NewMem()
+	fs := fakedisk.NewMem()
 	s := mustOpenOnce(t, smallConfig(fs))
 	victim := chunktest.Block(1, 1000)
 	chunktest.MustPut(t, s, victim)
@@ -161,12 +161,12 @@ func TestTombstoneKept(t *testing.T) {
 
 // A failed sync stops changes, not reads.
 func TestFailStop(t *testing.T) {
-	fs := disk.NewMem()
+	fs := fakedisk.NewMem()
 	s := mustOpenOnce(t, smallConfig(fs))
 	b := chunktest.Block(1, 1000)
 	chunktest.MustPut(t, s, b)
-	fs.SetHook(func(op disk.Op, name string) error {
-		if op == disk.OpSync && strings.Contains(name, "seg-") {
+	fs.SetHook(func(op fakedisk.Op, name string) error {
+		if op == fakedisk.OpSync && strings.Contains(name, "seg-") {
 			return errs.E("", errs.IO, "bad sector", nil)
 		}
 		return nil
@@ -191,7 +191,7 @@ func TestFailStop(t *testing.T) {
 // because no further block fits are not.
 func TestCompactsMostlyLiveSegments(t *testing.T) {
 	for size, shrinks := range map[int]bool{10_000: true, minSegment * 2 / 3: false} {
-		s := mustOpen(t, smallConfig(disk.NewMem()))
+		s := mustOpen(t, smallConfig(fakedisk.NewMem()))
 		var dead []chunk.BlockID
 		for i := range 30 * minSegment / size {
 			b := chunktest.Block(uint64(i), size)

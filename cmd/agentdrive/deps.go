@@ -1,6 +1,29 @@
 package main
 
-import "agentdrive/cmd/internal/roles"
+import (
+	"agentdrive/cmd/internal/admin"
+	"agentdrive/cmd/internal/cli"
+	"agentdrive/cmd/internal/roles"
+	"agentdrive/internal/trust"
+)
 
-// deps wires the verbs to the servers, the client and the filesystem.
-var deps = roles.Deps
+// deps wires the commands to the servers, the client and the filesystem.
+func deps(version string) cli.Deps {
+	runner := roles.Runner{Version: version}
+	return cli.Deps{
+		Version: version,
+		Connect: func(servers []string, key *trust.Key) (cli.Cluster, error) {
+			return admin.Connect(version, servers, key)
+		},
+		Run:   runner.Run,
+		Serve: runner.Serve,
+
+		ControlPlane: runner.ControlPlane,
+		EndSandboxes: runner.EndSandboxes,
+		ServeMounter: runner.Mounter,
+		NodeAgent:    runner.NodeAgent,
+		Proxy:        runner.Proxy,
+		Watch:        roles.Watch,
+		EndAbandoned: roles.EndAbandoned,
+	}
+}

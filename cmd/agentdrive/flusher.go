@@ -3,7 +3,7 @@ package main
 import (
 	"os"
 
-	"agentdrive/internal/ioflusher"
+	"agentdrive/internal/daemon/ioflusher"
 )
 
 // markFlusher may execute the program again. The writeback of a volume passes through

@@ -1,6 +1,6 @@
 // Command agentdrive is Agent Drive: servers, mounts and operator's verbs in
 // one binary. The verbs, their flags and the exit codes are described in
-// docs/CLI.md and by `agentdrive help`.
+// docs/reference/cli.md and by `agentdrive help`.
 package main
 
 import (

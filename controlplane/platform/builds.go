@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"agentdrive/controlplane/api"
-	"agentdrive/controlplane/build"
-	"agentdrive/controlplane/image"
+	"agentdrive/controlplane/internal/service/build"
+	"agentdrive/controlplane/internal/service/image"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )

@@ -5,7 +5,7 @@ import (
 	"net/http"
 
 	"agentdrive/controlplane/api"
-	"agentdrive/controlplane/internal/console"
+	"agentdrive/controlplane/internal/service/console"
 	"agentdrive/metaserver/meta"
 )
 

@@ -4,9 +4,9 @@ import (
 	"context"
 
 	"agentdrive/controlplane/api"
-	"agentdrive/controlplane/internal/egressip"
+	"agentdrive/controlplane/internal/service/egressip"
+	"agentdrive/controlplane/internal/service/sandbox"
 	"agentdrive/controlplane/kernel"
-	"agentdrive/controlplane/sandbox"
 )
 
 // egressService connects egress gateways to the sandboxes that use them.

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"sync"
 
+	"agentdrive/controlplane/internal/service/sandbox"
 	"agentdrive/controlplane/node"
-	"agentdrive/controlplane/sandbox"
 )
 
 // Resume lets the reconcile loops work, as they do from the start of Run.

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"agentdrive/controlplane/api"
-	"agentdrive/controlplane/internal/job"
+	"agentdrive/controlplane/internal/service/job"
 	"agentdrive/metaserver/meta"
 )
 
@@ -16,7 +16,7 @@ func (p *Platform) jobServices() []api.Service {
 		return nil
 	}
 	s := job.New(job.Config{
-		Records: p.Records, Runner: p.runner, Builds: p.builds, Regions: p.Regions, Secrets: p.served[0],
+		Records: p.Records, Runner: p.runner, Builds: p.builds, Regions: p.Regions, Secrets: p.vault,
 		LogDir: p.WorkloadLogs, Log: p.Log, Gateway: p.gatewayURL, PinImage: p.pinImage, Drives: driveFeeds{p},
 	})
 	p.builds.RuntimeLogs["job"], p.builds.ImageUsers = s.Logs, append(p.builds.ImageUsers, s.Images)

@@ -10,13 +10,13 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/gateway"
 	"agentdrive/controlplane/internal/deploy"
-	"agentdrive/controlplane/internal/hub"
-	"agentdrive/controlplane/internal/integration"
-	"agentdrive/controlplane/internal/model"
 	"agentdrive/controlplane/internal/outbound"
-	"agentdrive/controlplane/internal/policy"
 	"agentdrive/controlplane/internal/recordcache"
-	"agentdrive/controlplane/internal/telemetry"
+	"agentdrive/controlplane/internal/service/hub"
+	"agentdrive/controlplane/internal/service/integration"
+	"agentdrive/controlplane/internal/service/model"
+	"agentdrive/controlplane/internal/service/policy"
+	"agentdrive/controlplane/internal/service/telemetry"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/obs"
@@ -79,7 +79,7 @@ func (p *Platform) modelServices(reachable map[string]gateway.Backend) (services
 	records := recordcache.New(p.Records) // only the leader writes these services' records
 	policies := policy.New(policy.Config{Records: records, Regions: p.Regions, Attachments: g.attachments})
 	connections := integration.New(integration.Config{
-		Records: records, Secrets: p.served[0], Guard: guard, Users: g.connectionUsers,
+		Records: records, Secrets: p.vault, Guard: guard, Users: g.connectionUsers,
 		Known: slices.Concat(model.Integrations(), hub.Integrations(), []outbound.Integration{telemetry.Collector}),
 	})
 	models := model.New(model.Config{

@@ -20,7 +20,7 @@ import (
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/region"
-	"agentdrive/internal/fakemodel"
+	"agentdrive/internal/testing/fakemodel"
 )
 
 // modelSite is replicas of a control plane, without reconcilers, and a provider.

@@ -17,20 +17,21 @@ import (
 	"time"
 
 	"agentdrive/controlplane/api"
-	"agentdrive/controlplane/build"
-	"agentdrive/controlplane/drive"
 	"agentdrive/controlplane/gateway"
 	"agentdrive/controlplane/identity"
-	"agentdrive/controlplane/internal/job"
-	"agentdrive/controlplane/internal/serving"
-	"agentdrive/controlplane/internal/telemetry"
+	"agentdrive/controlplane/internal/secrets"
+	"agentdrive/controlplane/internal/service/build"
+	"agentdrive/controlplane/internal/service/drive"
+	"agentdrive/controlplane/internal/service/job"
+	"agentdrive/controlplane/internal/service/sandbox"
+	"agentdrive/controlplane/internal/service/serving"
+	"agentdrive/controlplane/internal/service/telemetry"
+	"agentdrive/controlplane/internal/service/workspace"
 	"agentdrive/controlplane/internal/upload"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/region"
-	"agentdrive/controlplane/sandbox"
-	"agentdrive/controlplane/workspace"
 	"agentdrive/internal/obs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/volumes"
@@ -99,6 +100,7 @@ type Platform struct {
 	runner    *workload.Runner
 	builds    *build.Service
 	served    []*serving.Service
+	vault     secrets.Vault // set with served
 	jobs      *job.Service
 	telemetry *telemetry.Service
 	loops     []func(context.Context)

@@ -6,7 +6,7 @@ import (
 	"net/http"
 
 	"agentdrive/controlplane/api"
-	"agentdrive/controlplane/internal/preview"
+	"agentdrive/controlplane/internal/service/preview"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )

@@ -8,7 +8,8 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/gateway"
-	"agentdrive/controlplane/internal/serving"
+	"agentdrive/controlplane/internal/secrets"
+	"agentdrive/controlplane/internal/service/serving"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
@@ -17,6 +18,9 @@ import (
 func (p *Platform) servingServices(reachable map[string]gateway.Backend) (services []api.Service, err error) {
 	if len(p.SecretKey) == 0 || p.WorkloadLogs == "" {
 		return nil, nil
+	}
+	if p.vault, err = secrets.New([]byte(p.SecretKey)); err != nil {
+		return nil, err
 	}
 	standby, _ := p.agent.(node.Standby)
 	for _, kind := range []string{"agent", "function"} {
@@ -32,7 +36,7 @@ func (p *Platform) servingServices(reachable map[string]gateway.Backend) (servic
 		p.builds.ImageUsers = append(p.builds.ImageUsers, s.Images)
 		services, p.loops, p.served = append(services, s), append(p.loops, s.Run), append(p.served, s)
 	}
-	p.sandboxes.Secrets = p.served[0]
+	p.sandboxes.Secrets = p.vault
 	return services, nil
 }
 

@@ -2,7 +2,7 @@ package platform
 
 import (
 	"agentdrive/controlplane/api"
-	"agentdrive/controlplane/internal/volume"
+	"agentdrive/controlplane/internal/service/volume"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/volumes"
 	"agentdrive/volumes/template"

@@ -3,10 +3,10 @@ package platform
 import (
 	"context"
 
-	"agentdrive/controlplane/drive"
+	"agentdrive/controlplane/internal/service/drive"
+	"agentdrive/controlplane/internal/service/sandbox"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/node"
-	"agentdrive/controlplane/sandbox"
 	"agentdrive/internal/errs"
 )
 

@@ -84,7 +84,7 @@ func (h crowd) costs(what string, limit int) {
 }
 
 // The limits leave room for the adapter and the collector within 1 KiB of RSS
-// (docs/PERFORMANCE.md, "Size").
+// (docs/reference/performance.md, "Size").
 func TestMemoryOfCachedInodes(t *testing.T) {
 	const leased, referenced, forgotten = 450, 64, 4
 	t.Run("leases end first", func(t *testing.T) {

@@ -53,7 +53,7 @@ func TestDirectoryNamesExpire(t *testing.T) {
 	s.end()
 }
 
-// The experiment behind an exception in docs/consistency.md: after an epoch, Linux drops a
+// The experiment behind an exception in docs/reference/consistency.md: after an epoch, Linux drops a
 // name before it asks for it, so a directory has no path during that one lookup.
 func TestEpochTakesPathDuringLookup(t *testing.T) {
 	s := newScene(t, nil)

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/procfs"
 	"agentdrive/metaserver/meta"
 )
 

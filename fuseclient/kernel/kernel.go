@@ -59,8 +59,8 @@ import (
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/fusemount"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 	"agentdrive/internal/obs"
 	"agentdrive/metaserver/meta"
 )
@@ -139,7 +139,7 @@ type Config struct {
 	Metrics *obs.Registry
 
 	// Holder keeps the connection for the next daemon: see TakeOver. It may be nil.
-	Holder *holder.Scope
+	Holder *keeper.Scope
 
 	// Helper mounts through fusermount3 even where mount(2) is allowed.
 	Helper bool

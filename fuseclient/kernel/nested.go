@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/procfs"
 )
 
 // nested finds what others have mounted inside this file system, wherever: a bind

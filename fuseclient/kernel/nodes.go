@@ -4,7 +4,7 @@ import (
 	"maps"
 	"sync"
 
-	"agentdrive/internal/shmstore"
+	"agentdrive/internal/daemon/shmstore"
 )
 
 // node counts what the kernel holds of an inode.

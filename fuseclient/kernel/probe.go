@@ -143,7 +143,7 @@ func (c *conn) giveUp(ino meta.Ino, reading bool, err error) {
 	c.stats.unprobed.Inc()
 	c.unprobed.Do(func() {
 		c.log.Warn("fuse: the daemon cannot access its own mount; calls on a busy file may use "+
-			"its mode or size from before a change by another mount (docs/consistency.md)", "err", err)
+			"its mode or size from before a change by another mount (docs/reference/consistency.md)", "err", err)
 	})
 }
 

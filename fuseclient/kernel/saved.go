@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"sync"
 
-	"agentdrive/internal/shmstore"
+	"agentdrive/internal/daemon/shmstore"
 	"agentdrive/metaserver/meta"
 )
 

@@ -8,10 +8,10 @@ import (
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/fusemount"
+	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/shmstore"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/fusetransport"
-	"agentdrive/internal/holder"
-	"agentdrive/internal/shmstore"
 	"agentdrive/metaserver/meta"
 )
 
@@ -37,7 +37,7 @@ type savedMount struct {
 
 // CanTakeOver reports whether a holder has a connection for TakeOver. It has none if
 // the kernel cannot deliver requests again: before Linux 6.9, and over io_uring.
-func CanTakeOver(held *holder.Scope) bool { return held.Has(heldMount) && fusetransport.Kept(held) }
+func CanTakeOver(held *keeper.Scope) bool { return held.Has(heldMount) && fusetransport.Kept(held) }
 
 // keep gives a new connection to the holder, if another daemon could continue it.
 func (m *Mount) keep(init []byte) error {
@@ -51,7 +51,7 @@ func (m *Mount) keep(init []byte) error {
 	if err := c.dev.Keep(held); err != nil {
 		return err
 	}
-	return holder.Save(held, heldMount, savedMount{m.dev, m.direct, m.loose, m.idmap, m.inside, init})
+	return keeper.Save(held, heldMount, savedMount{m.dev, m.direct, m.loose, m.idmap, m.inside, init})
 }
 
 func (m *Mount) openSaved() error {
@@ -71,7 +71,7 @@ func TakeOver(b Successor, cfg Config) (*Detached, error) {
 	if err != nil {
 		return nil, err
 	}
-	s, err := holder.Load[savedMount](cfg.Holder, heldMount)
+	s, err := keeper.Load[savedMount](cfg.Holder, heldMount)
 	if s == nil {
 		return nil, errs.E("kernel.takeover", errs.NotExist, "no connection was kept", err)
 	}

@@ -5,11 +5,11 @@ import (
 	"path/filepath"
 	"time"
 
-	"agentdrive/internal/background"
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/background"
+	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
-	"agentdrive/internal/lockfile"
 	"agentdrive/internal/obs"
 )
 
@@ -126,7 +126,7 @@ func (c *Client) Watch(ctx context.Context) (stopped bool, err error) {
 // could not flush, and nothing was stopped. discard gives such writes up.
 func (c *Client) Stop(ctx context.Context, discard bool) error {
 	if discard {
-		if err := holder.Abandon(ctx, file(c.Dir, "sock"), file(c.Dir, "lock")); err != nil {
+		if err := keeper.Abandon(ctx, file(c.Dir, "sock"), file(c.Dir, "lock")); err != nil {
 			return err
 		}
 	}
@@ -151,7 +151,7 @@ func (c *Client) Restart(ctx context.Context, program string) (bool, error) {
 	if runs, err := c.Runs(ctx); err != nil || !runs {
 		return false, err
 	}
-	return true, holder.RequestRestart(ctx, file(c.Dir, "sock"), file(c.Dir, "lock"), program)
+	return true, keeper.RequestRestart(ctx, file(c.Dir, "sock"), file(c.Dir, "lock"), program)
 }
 
 // lookEvery is the pause between looks at a daemon that begins or ends.

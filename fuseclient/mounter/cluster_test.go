@@ -21,7 +21,7 @@ import (
 	"agentdrive/chunkserver/servertest"
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/fuseclient/nsmount"
-	"agentdrive/internal/background"
+	"agentdrive/internal/daemon/background"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"

@@ -13,10 +13,10 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
-	"agentdrive/internal/lockfile"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
@@ -38,7 +38,7 @@ type Config struct {
 	// where the kernel could map the ids of mounts: as before Linux 6.12.
 	Inside bool
 	// Holder keeps the mounts for the next daemon, and has those of the previous one. It may be nil.
-	Holder *holder.Link
+	Holder *keeper.Link
 }
 
 // abortWait bounds the wait for mounts to end once their data is given up.

@@ -12,8 +12,8 @@ import (
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/fuseclient/nsmount"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 	"agentdrive/metaserver/meta"
 )
 
@@ -27,7 +27,7 @@ type mount struct {
 	client *fuseclient.Client
 	tree   *kernel.Detached
 	over   chan struct{} // closed when the session has ended
-	held   *holder.Scope
+	held   *keeper.Scope
 
 	lossReported bool // guarded by the sandbox's turn
 }

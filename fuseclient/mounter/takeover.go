@@ -7,8 +7,8 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/kernel"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 )
 
 // Each mount has a scope of its own in the holder, with a savedMount.
@@ -24,7 +24,7 @@ type savedMount struct {
 }
 
 func (d *daemon) save(m *mount, leaving bool) {
-	if err := holder.Save(m.held, heldMount, savedMount{m.Mount, m.space, leaving}); err != nil {
+	if err := keeper.Save(m.held, heldMount, savedMount{m.Mount, m.space, leaving}); err != nil {
 		d.cfg.Log.Error("cannot record a mount for the next daemon", "mount", m.label(), "err", err)
 	}
 }
@@ -39,7 +39,7 @@ func (d *daemon) takeOver(ctx context.Context) error {
 			continue
 		}
 		held := d.cfg.Holder.Scope(name)
-		s, err := holder.Load[savedMount](held, heldMount)
+		s, err := keeper.Load[savedMount](held, heldMount)
 		if err != nil {
 			return err
 		} else if s == nil { // it was being set up, and never used

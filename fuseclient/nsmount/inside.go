@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/procfs"
 )
 
 // Inside says how places are reached that lie inside a file system which the caller

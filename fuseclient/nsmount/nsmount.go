@@ -23,8 +23,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/procfs"
 )
 
 // Space is what a process sees: its mounts, its root, its users. It keeps them

@@ -1,8 +1,7 @@
 // Package disk is the seam between Agent Drive and a local filesystem.
 //
-// Production uses OS. Tests use Mem, which keeps apart what was written and
-// what is on stable storage, and can lose, tear and reorder whatever was not
-// synced when the power fails, or fail a chosen call.
+// Production uses OS. Tests use package fakedisk, which simulates power failures
+// and failed calls.
 package disk
 
 import "io/fs"

@@ -14,12 +14,13 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/fakedisk"
 )
 
 // Both implementations pass the same tests.
 func TestConformance(t *testing.T) {
 	backends := map[string]func(t *testing.T) (disk.FS, string){
-		"mem": func(*testing.T) (disk.FS, string) { return disk.NewMem(), "/" },
+		"mem": func(*testing.T) (disk.FS, string) { return fakedisk.NewMem(), "/" },
 		"os":  func(t *testing.T) (disk.FS, string) { return disk.OS{}, t.TempDir() },
 	}
 	tests := map[string]func(t *testing.T, fs disk.FS, dir string){

@@ -9,6 +9,7 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/fakedisk"
 )
 
 func rng(seed uint64) *rand.Rand { return rand.New(rand.NewPCG(seed, 0)) }
@@ -23,9 +24,9 @@ func create(t *testing.T, fs disk.FS, name string) disk.File {
 // What was synced survives every crash; what was not is lost in some crashes,
 // kept in some, and torn in some, at sector granularity.
 func TestCrashContent(t *testing.T) {
-	m := disk.NewMem()
+	m := fakedisk.NewMem()
 	f := create(t, m, "f")
-	old, young := bytes.Repeat([]byte{1}, 4*disk.Sector), bytes.Repeat([]byte{2}, 4*disk.Sector)
+	old, young := bytes.Repeat([]byte{1}, 4*fakedisk.Sector), bytes.Repeat([]byte{2}, 4*fakedisk.Sector)
 	_, err := f.WriteAt(old, 0)
 	ok(t, err)
 	ok(t, f.Sync())
@@ -38,10 +39,10 @@ func TestCrashContent(t *testing.T) {
 		if len(got) != len(old) {
 			t.Fatalf("seed %d: size %d", seed, len(got))
 		}
-		for i := 0; i < len(got); i += disk.Sector {
-			s := got[i : i+disk.Sector]
-			if !bytes.Equal(s, old[:disk.Sector]) && !bytes.Equal(s, young[:disk.Sector]) {
-				t.Fatalf("seed %d: sector %d is neither old nor new", seed, i/disk.Sector)
+		for i := 0; i < len(got); i += fakedisk.Sector {
+			s := got[i : i+fakedisk.Sector]
+			if !bytes.Equal(s, old[:fakedisk.Sector]) && !bytes.Equal(s, young[:fakedisk.Sector]) {
+				t.Fatalf("seed %d: sector %d is neither old nor new", seed, i/fakedisk.Sector)
 			}
 		}
 		switch {
@@ -65,7 +66,7 @@ func TestCrashContent(t *testing.T) {
 // Sync of a file does not make its name durable; SyncDir does not make
 // content durable.
 func TestCrashNames(t *testing.T) {
-	m := disk.NewMem()
+	m := fakedisk.NewMem()
 	synced := create(t, m, "content")
 	_, err := synced.WriteAt([]byte("x"), 0)
 	ok(t, err)
@@ -111,7 +112,7 @@ func TestCrashNames(t *testing.T) {
 }
 
 func TestCrashIsReplayable(t *testing.T) {
-	m := disk.NewMem()
+	m := fakedisk.NewMem()
 	f := create(t, m, "f")
 	r := rng(7)
 	for range 50 {
@@ -135,13 +136,13 @@ func TestCrashIsReplayable(t *testing.T) {
 }
 
 func TestHook(t *testing.T) {
-	m := disk.NewMem()
+	m := fakedisk.NewMem()
 	f := create(t, m, "f")
 	boom := errors.New("boom")
-	var got []disk.Op
-	m.SetHook(func(op disk.Op, name string) error {
+	var got []fakedisk.Op
+	m.SetHook(func(op fakedisk.Op, name string) error {
 		got = append(got, op)
-		if op == disk.OpSync {
+		if op == fakedisk.OpSync {
 			return boom
 		}
 		return nil
@@ -152,14 +153,14 @@ func TestHook(t *testing.T) {
 		t.Errorf("Sync: %v", err)
 	}
 	m.SetHook(nil)
-	if len(got) != 2 || got[0] != disk.OpWrite || got[1] != disk.OpSync {
+	if len(got) != 2 || got[0] != fakedisk.OpWrite || got[1] != fakedisk.OpSync {
 		t.Errorf("hook saw %v", got)
 	}
 	ok(t, f.Sync())
 }
 
 func TestCapacity(t *testing.T) {
-	m := disk.NewMem()
+	m := fakedisk.NewMem()
 	m.SetCapacity(1000)
 	f := create(t, m, "f")
 	_, err := f.WriteAt(make([]byte, 900), 0)
@@ -169,7 +170,7 @@ func TestCapacity(t *testing.T) {
 	wantKind(t, f.Truncate(2000), errs.NoSpace)
 	u, err := m.Usage("/")
 	if err != nil || u.Total != 1000 || u.Free != 100 {
-		t.Errorf("Usage %+v, %v", u, err)
+		t.Errorf("disk.Usage %+v, %v", u, err)
 	}
 	ok(t, m.Remove("f"))
 	if u, _ = m.Usage("/"); u.Free != 100 {
@@ -182,7 +183,7 @@ func TestCapacity(t *testing.T) {
 }
 
 func TestCorrupt(t *testing.T) {
-	m := disk.NewMem()
+	m := fakedisk.NewMem()
 	write(t, m, "f", "hello")
 	ok(t, m.Corrupt("f", 1, 2, rng(1)))
 	got := read(t, m, "f")

@@ -72,7 +72,7 @@ func (id *ID) UnmarshalText(text []byte) error {
 // HintEmptyMetadata is the remedy when the metadata is newer than a server's data.
 const HintEmptyMetadata = "the metadata servers have probably started on empty directories: stop them, " +
 	"mount their disks or correct --data, and start all servers again; " +
-	`keep this server's directory, and see "Wrong directories" in docs/operations.md`
+	`keep this server's directory, and see "Wrong directories" in docs/operations/cluster.md`
 
 // Mismatch explains why a server of formation own cannot join a cluster.
 func Mismatch(server string, own, cluster ID) error {

@@ -7,8 +7,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 )
 
 // CapResend is FUSE_HAS_RESEND (Linux 6.9), a flag of the kernel's INIT request.
@@ -22,7 +22,7 @@ const (
 )
 
 // Keep gives the connection to a holder, until Sever or Close. It must not use io_uring.
-func (c *Conn) Keep(held *holder.Scope) error {
+func (c *Conn) Keep(held *keeper.Scope) error {
 	c.held = held
 	if c.dev.poll >= 0 {
 		if err := held.KeepFD(heldClone, c.dev.poll); err != nil {
@@ -34,7 +34,7 @@ func (c *Conn) Keep(held *holder.Scope) error {
 
 // TakeOver continues a connection that a previous daemon has kept with the same cfg.
 // Call Resend before Start.
-func TakeOver(held *holder.Scope, cfg Config) (*Conn, error) {
+func TakeOver(held *keeper.Scope, cfg Config) (*Conn, error) {
 	fd, err := held.FD(heldDevice)
 	if fd < 0 {
 		return nil, errs.E("fuse.takeover", errs.NotExist, "the holder has no connection", err)
@@ -57,7 +57,7 @@ func TakeOver(held *holder.Scope, cfg Config) (*Conn, error) {
 
 // Resend makes the kernel deliver all unanswered requests again, with the top bit of
 // their number set. From then on, Sever and Close also end the holder's copy.
-func (c *Conn) Resend(held *holder.Scope) error {
+func (c *Conn) Resend(held *keeper.Scope) error {
 	const notifyResend = 7
 	var msg [16]byte
 	binary.NativeEndian.PutUint32(msg[0:], uint32(len(msg)))
@@ -70,4 +70,4 @@ func (c *Conn) Resend(held *holder.Scope) error {
 }
 
 // Kept reports whether a holder has a connection.
-func Kept(held *holder.Scope) bool { return held.Has(heldDevice) }
+func Kept(held *keeper.Scope) bool { return held.Has(heldDevice) }

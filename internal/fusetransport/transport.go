@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"agentdrive/internal/holder"
+	"agentdrive/internal/daemon/keeper"
 )
 
 // Handler serves the messages of a connection. It is called concurrently.
@@ -63,7 +63,7 @@ type Conn struct {
 	readers readers
 	rings   *rings // nil without io_uring
 	workers sync.WaitGroup
-	held    *holder.Scope // that has copies of the descriptors, or nil
+	held    *keeper.Scope // that has copies of the descriptors, or nil
 }
 
 // New takes over fd, a mounted descriptor of /dev/fuse, also on error.

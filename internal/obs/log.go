@@ -8,7 +8,7 @@
 // package, base units (seconds, bytes), "_total" for counters.
 package obs
 
-//go:generate go run ./gen ../.. ../../docs/METRICS.md
+//go:generate go run ./gen ../.. ../../docs/reference/metrics.md
 
 import (
 	"fmt"

@@ -1,5 +1,5 @@
 // Package backup copies a running cluster to a directory or an S3 bucket, and
-// restores it into a new cluster. docs/backup.md describes the stored format.
+// restores it into a new cluster. docs/operations/backup.md describes the stored format.
 package backup
 
 import (

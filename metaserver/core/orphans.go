@@ -8,7 +8,7 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// Orphans in two steps (a variation of rule S6, docs/decisions): apply leaves
+// Orphans in two steps (a variation of rule S6, docs/design/decisions): apply leaves
 // an inode without a name as an unresolved orphan; the leader, who alone knows
 // the pins, then stamps them into a second entry. So no operation has to read
 // the state before it is proposed, and unlinks need not wait for each other.

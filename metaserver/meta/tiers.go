@@ -10,7 +10,7 @@ import (
 	"agentdrive/replication/placement"
 )
 
-// Calls for cold blocks; see docs/tiers.md.
+// Calls for cold blocks; see docs/operations/tiers.md.
 const (
 	CallSetTiers = "SetTiers" // TiersCall -> Empty; leader of the group; needs ClusterV2
 	CallLocate   = "Locate"   // LocateCall -> LocateReply; leader of the group

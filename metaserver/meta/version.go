@@ -10,7 +10,7 @@ type ClusterVersion uint32
 const (
 	// ClusterV1 is the first release, which did not store a version.
 	ClusterV1 ClusterVersion = 1
-	// ClusterV2 and ClusterV3 are described in docs/upgrades.md.
+	// ClusterV2 and ClusterV3 are described in docs/operations/upgrades.md.
 	ClusterV2 ClusterVersion = 2
 	ClusterV3 ClusterVersion = 3
 

@@ -15,10 +15,10 @@ import (
 	"agentdrive/chunkserver/chunk/memstore"
 	chunkserver "agentdrive/chunkserver/server"
 	"agentdrive/chunkserver/servertest"
-	"agentdrive/internal/clock"
 	"agentdrive/internal/formation"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/memnet"
+	"agentdrive/internal/testing/fakeclock"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
@@ -39,7 +39,7 @@ type world struct {
 	t      *testing.T
 	ctx    context.Context
 	net    *memnet.Net
-	clock  *clock.Fake
+	clock  *fakeclock.Fake
 	srv    *Server
 	mc     *metaclient.Client
 	stores map[chunk.ServerID]*memstore.Store
@@ -58,7 +58,7 @@ func (w testLog) Write(b []byte) (int, error) {
 
 func newWorld(t *testing.T) *world {
 	t.Helper()
-	w := &world{t: t, net: memnet.New(), clock: clock.NewFake(time.Now()), stores: map[chunk.ServerID]*memstore.Store{}}
+	w := &world{t: t, net: memnet.New(), clock: fakeclock.New(time.Now()), stores: map[chunk.ServerID]*memstore.Store{}}
 	var cancel context.CancelFunc
 	w.ctx, cancel = context.WithTimeout(context.Background(), 5*time.Minute) // only ends a test that hangs
 	t.Cleanup(cancel)

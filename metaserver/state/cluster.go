@@ -3,7 +3,6 @@ package state
 import (
 	"cmp"
 	"fmt"
-	"strings"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
@@ -235,27 +234,10 @@ func FindDrive(v kv.View, name string) (Drive, error) {
 }
 
 // MaxDriveName is the longest drive name in bytes.
-const MaxDriveName = 63
+const MaxDriveName = meta.MaxDriveName
 
-// CheckDriveName says whether name can name a drive: lower-case letters,
-// digits and inner hyphens, at most MaxDriveName bytes, as in DNS labels.
-func CheckDriveName(name string) error {
-	bad := name == "" || len(name) > MaxDriveName || strings.HasPrefix(name, "-") || strings.HasSuffix(name, "-")
-	for _, r := range name {
-		if !(r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '-') {
-			bad = true
-		}
-	}
-	if bad {
-		kind := errs.Invalid
-		if len(name) > MaxDriveName {
-			kind, name = errs.NameTooLong, name[:MaxDriveName]+"..."
-		}
-		return errs.E("drive.name", kind, fmt.Sprintf("%q cannot name a drive", name), nil).
-			WithHint(fmt.Sprintf("use 1 to %d lower-case letters, digits and inner hyphens", MaxDriveName))
-	}
-	return nil
-}
+// CheckDriveName is meta.CheckDriveName.
+func CheckDriveName(name string) error { return meta.CheckDriveName(name) }
 
 func (m *Machine) applyCluster(tx kv.Tx, now int64, op Internal) (meta.Result, error) {
 	switch op := op.(type) {

@@ -6,7 +6,7 @@ import (
 	"agentdrive/internal/wire/wiretest"
 )
 
-// Every layout of this package; internal/arch checks that none is missing.
+// Every layout of this package; internal/testing/arch checks that none is missing.
 func FuzzDecoders(f *testing.F) {
 	wiretest.Fuzz(f, writerVersion,
 		new(BlockRec),

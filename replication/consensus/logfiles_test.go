@@ -12,6 +12,7 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/fakedisk"
 )
 
 const (
@@ -51,7 +52,7 @@ func appendSynced(t *testing.T, f types.WritableFile, p []byte, off int64) {
 }
 
 func TestNextSegmentIsPrepared(t *testing.T) {
-	fs := disk.NewMem()
+	fs := fakedisk.NewMem()
 	v := newLogFiles(t, fs)
 	f := createSegment(t, v, "1.wal")
 	appendSynced(t, f, []byte("a"), 0)
@@ -71,7 +72,7 @@ func TestNextSegmentIsPrepared(t *testing.T) {
 // TestFailureToPrepareIsMadeUpFor: what fails in the background is tried again
 // where it can be reported.
 func TestFailureToPrepareIsMadeUpFor(t *testing.T) {
-	fs := disk.NewMem()
+	fs := fakedisk.NewMem()
 	v := newLogFiles(t, fs)
 	f := createSegment(t, v, "1.wal")
 	fs.SetCapacity(testLogSize + 100)
@@ -91,7 +92,7 @@ func TestFailureToPrepareIsMadeUpFor(t *testing.T) {
 func TestPowerCutLeavesNoEntriesInTheSpare(t *testing.T) {
 	asSpare := 0
 	for seed := range uint64(60) {
-		fs := disk.NewMem()
+		fs := fakedisk.NewMem()
 		v := newLogFiles(t, fs)
 		appendSynced(t, createSegment(t, v, "1.wal"), []byte("entry"), testLogSize-10)
 		f := createSegment(t, v, "2.wal")

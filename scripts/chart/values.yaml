@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains how to install this chart.
+# docs/operations/kubernetes.md explains how to install this chart.
 
 image: ""       # required: the image of `make image`, in your registry
 pullSecret: ""  # a kubernetes.io/dockerconfigjson Secret, in both namespaces

@@ -12,18 +12,18 @@ import (
 	"syscall"
 	"time"
 
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon/ioflusher"
+	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
-	"agentdrive/internal/ioflusher"
-	"agentdrive/internal/lockfile"
 	"agentdrive/volumes"
 )
 
 // Operations of the control socket.
 const (
 	opCheck   = "check"   // result: detaching, or nothing
-	opRestart = "restart" // see holder.RequestRestart
+	opRestart = "restart" // see keeper.RequestRestart
 	opDetach  = "detach"  // result: the "unclean" of Host.Detach
 )
 
@@ -47,7 +47,7 @@ type frontend interface {
 type daemon struct {
 	disk   *volumes.Disk
 	log    *slog.Logger
-	holder *holder.Link
+	holder *keeper.Link
 
 	stopping atomic.Bool // a detach is under way, or done
 

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
 	"agentdrive/volumes"
 	"agentdrive/volumes/internal/nbd"

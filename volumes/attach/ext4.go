@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/procfs"
 	"agentdrive/volumes"
 )
 

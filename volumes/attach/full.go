@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"agentdrive/internal/holder"
+	"agentdrive/internal/daemon/keeper"
 )
 
 // A volume that is attached while the cluster is full writes to a small reserve. To keep
@@ -28,7 +28,7 @@ func (e *ext4) refuseNewData() error {
 		return err
 	}
 	e.usualReserved = string(usual)
-	if err := holder.Save(e.held, heldClusters, e.usualReserved); err != nil {
+	if err := keeper.Save(e.held, heldClusters, e.usualReserved); err != nil {
 		return err
 	}
 	all, err := run("stat", "--file-system", "--format=%b", e.dir)
@@ -39,7 +39,7 @@ func (e *ext4) refuseNewData() error {
 }
 
 func (e *ext4) acceptNewData() error {
-	if kept, _ := holder.Load[string](e.held, heldClusters); kept != nil {
+	if kept, _ := keeper.Load[string](e.held, heldClusters); kept != nil {
 		e.usualReserved = *kept
 	}
 	if e.usualReserved == "" || !e.active() {

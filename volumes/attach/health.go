@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
+	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
-	"agentdrive/internal/lockfile"
 	"agentdrive/volumes"
 )
 
@@ -92,10 +92,10 @@ type healthReporter struct {
 func (h *Host) newHealthReporter(d *daemon, a Attachment) *healthReporter {
 	r := &healthReporter{daemon: d, host: h, attachment: a, errors: errorCount(a.Device)}
 	held := h.Holder.Scope("volume")
-	if first, _ := holder.Load[string](held, heldErrors); first != nil {
+	if first, _ := keeper.Load[string](held, heldErrors); first != nil {
 		r.errors = *first
 	}
-	_ = holder.Save(held, heldErrors, r.errors) // a string can be encoded
+	_ = keeper.Save(held, heldErrors, r.errors) // a string can be encoded
 	return r
 }
 

@@ -28,11 +28,11 @@ import (
 	"time"
 
 	"agentdrive/internal/atomicfile"
-	"agentdrive/internal/background"
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/background"
+	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
-	"agentdrive/internal/lockfile"
 	"agentdrive/metaserver/meta"
 	"agentdrive/volumes"
 )
@@ -72,7 +72,7 @@ type Host struct {
 	// itself. The daemon's Catalog then has the HolderToken instead of the key.
 	KeylessArgs []string
 	// Holder keeps what Serve has attached for the next daemon. It may be nil.
-	Holder *holder.Link
+	Holder *keeper.Link
 }
 
 func (h *Host) file(ref volumes.Ref, suffix string) string {
@@ -175,7 +175,7 @@ func (h *Host) call(ctx context.Context, ref volumes.Ref, op string, args *stopO
 
 // Restart replaces a volume's daemon by one that runs program. The volume stays in use.
 func (h *Host) Restart(ctx context.Context, ref volumes.Ref, program string) error {
-	return holder.RequestRestart(ctx, h.file(ref, ".sock"), h.file(ref, ".lock"), program)
+	return keeper.RequestRestart(ctx, h.file(ref, ".sock"), h.file(ref, ".lock"), program)
 }
 
 // DetachMode says what Detach does if a volume cannot be detached cleanly.

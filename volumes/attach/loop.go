@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
-	"agentdrive/internal/procfs"
 	"agentdrive/volumes"
 	"agentdrive/volumes/internal/diskfile"
 )
@@ -46,7 +46,7 @@ type loop struct {
 	file   *diskfile.File
 	image  string // where file is mounted
 	device string
-	held   *holder.Scope
+	held   *keeper.Scope
 }
 
 // startLoop sets up a loop device, and the filesystem on it if r asks for one. After

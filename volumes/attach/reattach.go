@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/procfs"
 )
 
 // Present reports whether the kernel has what the attachment says: its loop device

@@ -11,9 +11,9 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/internal/atomicfile"
-	"agentdrive/internal/background"
+	"agentdrive/internal/daemon/background"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/lockfile"
 	"agentdrive/volumes"
 )
 

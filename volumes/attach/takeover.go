@@ -8,7 +8,7 @@ import (
 	"log/slog"
 	"os"
 
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/fusetransport"
 	"agentdrive/volumes/internal/diskfile"

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/procfs"
 )
 
 // stopOptions are the arguments of opDetach.

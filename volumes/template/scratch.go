@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"time"
 
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/lockfile"
 )
 
 // scratchSlots bounds concurrent work, and with it the disk space used.

@@ -12,8 +12,8 @@ import (
 	"strings"
 
 	"agentdrive/cmd/internal/cluster"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/trust"
 )
@@ -53,7 +53,7 @@ func (a *App) run(ctx context.Context, args []string) error {
 	if len(args) == 1 && args[0] == guestCommand().Name {
 		return runGuest(ctx, a, nil) // every sandbox would pay for building the command tree
 	}
-	if len(args) > 0 && args[0] == holder.Command {
+	if len(args) > 0 && args[0] == keeper.Command {
 		return a.runHolder(args[1:])
 	}
 	a.args = args

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"agentdrive/cmd/internal/cluster"
-	"agentdrive/cmd/internal/mountd"
+	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/errs"
 )
 

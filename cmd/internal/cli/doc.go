@@ -18,4 +18,4 @@
 // stands behind the interfaces.
 package cli
 
-//go:generate go run ./gen ../../../docs/CLI.md
+//go:generate go run ./gen ../../../docs/reference/cli.md

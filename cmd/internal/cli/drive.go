@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"text/tabwriter"
 
+	"agentdrive/cmd/internal/admin"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/state"
 )
 
 func runDriveCreate(ctx context.Context, a *App, in *Input) error {
-	if err := state.CheckDriveName(in.Args[0]); err != nil {
+	if err := meta.CheckDriveName(in.Args[0]); err != nil {
 		return errs.E("", errs.KindOf(err), fmt.Sprintf("invalid drive name %.70q", in.Args[0]), nil).WithHint(errs.HintOf(err))
 	}
 	if meta.IsHiddenDrive(in.Args[0]) {
@@ -33,7 +33,7 @@ func runDriveCreate(ctx context.Context, a *App, in *Input) error {
 			text = "drive %s already exists"
 		}
 		return a.result(struct {
-			Drive
+			admin.Drive
 			Created bool `json:"created"`
 		}{d, created}, text, d.Name)
 	})
@@ -48,7 +48,7 @@ func runDriveList(ctx context.Context, a *App, in *Input) error {
 			return err
 		}
 		if a.json {
-			return a.result(map[string][]Drive{"drives": list(drives)}, "")
+			return a.result(map[string][]admin.Drive{"drives": list(drives)}, "")
 		}
 		return a.printDrives(drives)
 	})
@@ -65,29 +65,29 @@ func runDriveGet(ctx context.Context, a *App, in *Input) error {
 		if a.json {
 			return a.result(d, "")
 		}
-		return a.printDrives([]Drive{d})
+		return a.printDrives([]admin.Drive{d})
 	})
 }
 
 func runDriveSet(ctx context.Context, a *App, in *Input) error {
-	q := Quota{MaxBytes: in.limit("max-bytes"), MaxFiles: in.limit("max-files")}
+	q := admin.Quota{MaxBytes: in.limit("max-bytes"), MaxFiles: in.limit("max-files")}
 	tiers, err := tiersCall(in)
 	if err != nil {
 		return err
 	}
-	if q == (Quota{}) && tiers == (meta.TiersCall{}) {
+	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) {
 		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --erasure or --tier").WithHint(seeHelp(find("drive set")))
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
 	defer cancel()
 	return a.withCluster(in, func(c Cluster) (err error) {
-		var d Drive
+		var d admin.Drive
 		var policy string
 		if tiers != (meta.TiersCall{}) { // first, since it may be refused
 			d, err = c.SetTiers(ctx, in.Args[0], tiers)
-			policy = "; cold blocks: " + d.Tiers.policy()
+			policy = "; cold blocks: " + tierPolicy(d.Tiers)
 		}
-		if err == nil && q != (Quota{}) {
+		if err == nil && q != (admin.Quota{}) {
 			d, err = c.SetQuota(ctx, in.Args[0], q)
 		}
 		if err != nil {
@@ -108,7 +108,7 @@ func runDriveDelete(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
-func (a *App) printDrives(drives []Drive) error {
+func (a *App) printDrives(drives []admin.Drive) error {
 	w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "DRIVE\tFILES\tSIZE\tGROUP")
 	for _, d := range drives {

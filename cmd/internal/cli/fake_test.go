@@ -13,12 +13,14 @@ import (
 	"syscall"
 	"testing"
 
+	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
-	"agentdrive/cmd/internal/mountd"
 	"agentdrive/cmd/internal/plane"
-	"agentdrive/internal/ctl"
+	"agentdrive/cmd/internal/roles"
+	"agentdrive/fuseclient/mountd"
+	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/lockfile"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
 )
@@ -66,7 +68,7 @@ func fakeDeps() Deps {
 			return l.Close()
 		},
 		EndSandboxes: func(context.Context, cluster.Dir) error { return nil },
-		ControlPlane: func(ctx context.Context, c ControlPlane) error {
+		ControlPlane: func(ctx context.Context, c roles.ControlPlane) error {
 			answer := func(context.Context, string, json.RawMessage) (any, error) {
 				return plane.State{ControlPlane: plane.Part{State: plane.Up, Pid: os.Getpid()}, Node: plane.Part{State: plane.Off, Why: "a test"}}, nil
 			}
@@ -87,10 +89,10 @@ func fakeDeps() Deps {
 // connections.
 type listening []string
 
-func (l listening) Status(context.Context) (Status, error) {
-	st := Status{Version: "test", Healthy: true, Serving: true}
+func (l listening) Status(context.Context) (admin.Status, error) {
+	st := admin.Status{Version: "test", Healthy: true, Serving: true}
 	for i, addr := range l {
-		s := Server{Role: cluster.Metaserver, ID: uint32(i + 1), Address: addr, State: StateUp}
+		s := admin.Server{Role: cluster.Metaserver, ID: uint32(i + 1), Address: addr, State: admin.StateUp}
 		if conn, err := net.Dial("tcp", addr); err == nil {
 			conn.Close()
 			st.Servers = append(st.Servers, s)
@@ -106,15 +108,17 @@ func (l listening) Status(context.Context) (Status, error) {
 	return st, nil
 }
 
-func (l listening) CreateDrive(context.Context, string) (Drive, error) { return Drive{}, nil }
-func (l listening) Drives(context.Context) ([]Drive, error)            { return nil, nil }
-func (l listening) Drive(context.Context, string) (Drive, error)       { return Drive{}, nil }
-func (l listening) DeleteDrive(context.Context, string, bool) error    { return nil }
-func (l listening) SetQuota(context.Context, string, Quota) (Drive, error) {
-	return Drive{}, nil
+func (l listening) CreateDrive(context.Context, string) (admin.Drive, error) {
+	return admin.Drive{}, nil
 }
-func (l listening) SetTiers(context.Context, string, meta.TiersCall) (Drive, error) {
-	return Drive{}, nil
+func (l listening) Drives(context.Context) ([]admin.Drive, error)      { return nil, nil }
+func (l listening) Drive(context.Context, string) (admin.Drive, error) { return admin.Drive{}, nil }
+func (l listening) DeleteDrive(context.Context, string, bool) error    { return nil }
+func (l listening) SetQuota(context.Context, string, admin.Quota) (admin.Drive, error) {
+	return admin.Drive{}, nil
+}
+func (l listening) SetTiers(context.Context, string, meta.TiersCall) (admin.Drive, error) {
+	return admin.Drive{}, nil
 }
 func (l listening) Revoke(context.Context, string, meta.Tokens) (int, error) { return 0, nil }
 func (l listening) ClaimBucket(context.Context, string) error                { return nil }
@@ -128,39 +132,39 @@ func (l listening) Close() error                                             { r
 // memory is a Cluster of drives in memory.
 type memory struct {
 	listening
-	status Status
-	drives map[string]Drive
+	status admin.Status
+	drives map[string]admin.Drive
 	busy   string // drive that is mounted
 	looks  int    // so many looks at the status are answered, later ones hang; 0: all
 	looked int
 }
 
-func (m *memory) Status(ctx context.Context) (Status, error) {
+func (m *memory) Status(ctx context.Context) (admin.Status, error) {
 	if m.looked++; m.looks > 0 && m.looked > m.looks {
 		<-ctx.Done()
-		return Status{}, errs.E("status", errs.Timeout, "", ctx.Err())
+		return admin.Status{}, errs.E("status", errs.Timeout, "", ctx.Err())
 	}
 	return m.status, nil
 }
 
-func (m *memory) CreateDrive(_ context.Context, name string) (Drive, error) {
+func (m *memory) CreateDrive(_ context.Context, name string) (admin.Drive, error) {
 	if _, ok := m.drives[name]; ok {
-		return Drive{}, errs.E("drive.create", errs.Exist, "drive "+name, nil)
+		return admin.Drive{}, errs.E("drive.create", errs.Exist, "drive "+name, nil)
 	}
-	d := Drive{Name: name, ID: uint64(len(m.drives) + 1), Group: 1}
+	d := admin.Drive{Name: name, ID: uint64(len(m.drives) + 1), Group: 1}
 	m.drives[name] = d
 	return d, nil
 }
 
-func (m *memory) Drives(context.Context) ([]Drive, error) {
-	var out []Drive
+func (m *memory) Drives(context.Context) ([]admin.Drive, error) {
+	var out []admin.Drive
 	for _, d := range m.drives {
 		out = append(out, d)
 	}
 	return out, nil
 }
 
-func (m *memory) Drive(_ context.Context, name string) (Drive, error) {
+func (m *memory) Drive(_ context.Context, name string) (admin.Drive, error) {
 	d, ok := m.drives[name]
 	if !ok {
 		return d, errs.E("drive.get", errs.NotExist, "no drive "+name, nil).WithHint("`agentdrive drive list` shows them")
@@ -168,17 +172,17 @@ func (m *memory) Drive(_ context.Context, name string) (Drive, error) {
 	return d, nil
 }
 
-func (m *memory) SetTiers(ctx context.Context, name string, call meta.TiersCall) (Drive, error) {
+func (m *memory) SetTiers(ctx context.Context, name string, call meta.TiersCall) (admin.Drive, error) {
 	d, err := m.Drive(ctx, name)
 	policy := meta.TierPolicy{Erasure: *call.Erasure, Bucket: *call.Bucket}
 	if call.ColdAfter != nil {
 		policy.ColdAfter = *call.ColdAfter
 	}
-	d.Tiers = NewTiers(&meta.TierUse{Policy: policy})
+	d.Tiers = admin.NewTiers(&meta.TierUse{Policy: policy})
 	return d, err
 }
 
-func (m *memory) SetQuota(ctx context.Context, name string, q Quota) (Drive, error) {
+func (m *memory) SetQuota(ctx context.Context, name string, q admin.Quota) (admin.Drive, error) {
 	d, err := m.Drive(ctx, name)
 	if err != nil {
 		return d, err

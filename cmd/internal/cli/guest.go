@@ -11,9 +11,9 @@ import (
 
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 
-	"agentdrive/cmd/internal/codemode"
-	"agentdrive/cmd/internal/mcpbridge"
 	"agentdrive/controlplane/guest"
+	"agentdrive/controlplane/guest/codemode"
+	"agentdrive/controlplane/guest/mcpbridge"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/oci"
 	"agentdrive/internal/errs"

@@ -142,7 +142,7 @@ const valueFormats = `## Values
 
 `
 
-// Markdown is the reference docs/CLI.md.
+// Markdown is the reference docs/reference/cli.md.
 func Markdown() string {
 	var b strings.Builder
 	b.WriteString("# Command line\n\nGenerated from the command table by `make generate`; do not edit.\n\n")

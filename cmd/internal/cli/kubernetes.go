@@ -4,21 +4,20 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 
-	"agentdrive/cmd/internal/cluster"
-	"agentdrive/cmd/internal/csi"
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/cmd/internal/roles"
 	"agentdrive/controlplane/node/kube"
-	"agentdrive/internal/background"
-	"agentdrive/internal/ctl"
-	"agentdrive/internal/lockfile"
+	"agentdrive/internal/daemon/background"
+	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/obs"
 	"agentdrive/metaserver/metaclient"
 	"agentdrive/volumes"
+	"agentdrive/volumes/csi"
 )
 
 var launcherFlag = Flag{Name: "launcher", Help: `have "agentdrive launcher" with the same --data start the mount daemons, so that they outlive this container`}
@@ -68,21 +67,12 @@ func kubernetesSettings(in *Input, c plane.Config) (*kube.Settings, error) {
 	return &settings, err
 }
 
-// NodeAgent says how to run the agent of a Kubernetes node.
-type NodeAgent struct {
-	Data                      cluster.Dir
-	Cluster                   volumes.Config
-	KeyFile, Listen, Launcher string
-	Settings                  string // directory of builds.json
-	Log                       *slog.Logger
-}
-
 func runNodeAgent(ctx context.Context, a *App, in *Input) error {
 	d, err := dataDir(in)
 	if err != nil {
 		return err
 	}
-	c := NodeAgent{Data: d, Listen: in.text("listen"), Launcher: launcherOf(in, d.Run()), Settings: cmp.Or(in.text("settings"), string(d))}
+	c := roles.NodeAgent{Data: d, Listen: in.text("listen"), Launcher: launcherOf(in, d.Run()), Settings: cmp.Or(in.text("settings"), string(d))}
 	if c.KeyFile, err = filepath.Abs(cmp.Or(in.text("key"), d.KeyFile())); err != nil {
 		return err
 	}

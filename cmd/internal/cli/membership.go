@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -30,16 +31,8 @@ type Membership interface {
 	AcceptRollback(ctx context.Context) (groups int, err error)
 }
 
-// Rebalance is the progress of moving blocks between chunk servers.
-type Rebalance struct {
-	Blocks      uint64 `json:"blocks"` // left to move
-	Bytes       uint64 `json:"bytes"`
-	SecondsLeft uint64 `json:"seconds_left,omitempty"` // an estimate
-	Blocked     string `json:"blocked,omitempty"`      // why some blocks cannot move
-}
-
-// String describes the progress in one line.
-func (r Rebalance) String() string {
+// rebalanceText describes the progress in one line.
+func rebalanceText(r admin.Rebalance) string {
 	text := fmt.Sprintf("%d blocks (%s) left to move", r.Blocks, size(r.Bytes))
 	if r.Blocked != "" {
 		return text + "; " + r.Blocked
@@ -116,7 +109,7 @@ func runServerList(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	if a.json {
-		return a.result(map[string][]Server{"servers": st.Servers}, "")
+		return a.result(map[string][]admin.Server{"servers": st.Servers}, "")
 	}
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)

@@ -10,11 +10,12 @@ import (
 	"strings"
 	"time"
 
+	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
-	"agentdrive/cmd/internal/mountd"
-	"agentdrive/internal/background"
+	"agentdrive/fuseclient/mountd"
+	"agentdrive/internal/daemon/background"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
@@ -45,7 +46,7 @@ func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 	if c.Servers, c.Proxy, err = route(in); err != nil {
 		return d, c, err
 	}
-	if err := mayMount(in, &c); err != nil && !holder.Inherited() { // the holder has the token
+	if err := mayMount(in, &c); err != nil && !keeper.Inherited() { // the holder has the token
 		return d, c, err
 	}
 	if c.Inotify && c.Mode == meta.ReadOnly {
@@ -113,7 +114,7 @@ func logFormat(a *App) string {
 
 // mounted is the answer of `mount`.
 type mounted struct {
-	Mount
+	admin.Mount
 	Already bool `json:"already"`
 }
 
@@ -192,7 +193,7 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 	if st.Buried {
 		a.note("removed a stale mount on %s whose daemon had died", c.Dir)
 	}
-	out := mounted{Already: st.Already, Mount: Mount{
+	out := mounted{Already: st.Already, Mount: admin.Mount{
 		Drive: st.Drive, Path: st.Path, Dir: st.Dir, Pid: st.Pid, Session: st.Session, Mode: st.Mode.String(), State: st.State, Why: st.Why,
 	}}
 	if st.Already {

@@ -2,48 +2,15 @@ package cli
 
 import (
 	"context"
-	"io"
 	"os"
-	"strconv"
-	"strings"
 
+	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
-	"agentdrive/fuseclient/mounter"
+	"agentdrive/cmd/internal/roles"
 	"agentdrive/fuseclient/nsmount"
-	"agentdrive/internal/background"
+	"agentdrive/internal/daemon/background"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
-	"agentdrive/internal/trust"
 )
-
-// MounterConfig says what the mount daemon of this host's sandboxes needs.
-type MounterConfig struct {
-	Dir       string   // its own, in the data directory
-	Servers   []string // metaservers
-	Key       *trust.Key
-	CacheFile string // of the block cache on disk
-	CacheSize int64  // bytes; 0 disables it
-	Log       io.Writer
-	LogLevel  string
-	Holder    *holder.Link
-}
-
-// Mounter is the way to the mount daemon of d, which is started when a sandbox
-// needs it.
-func Mounter(d cluster.Dir, servers []string) *mounter.Client {
-	return MounterWithKey(d, servers, d.KeyFile())
-}
-
-// MounterWithKey is Mounter for a data directory that does not hold the cluster key.
-func MounterWithKey(d cluster.Dir, servers []string, keyFile string) *mounter.Client {
-	return &mounter.Client{Dir: d.Mounter(), Daemon: background.Spec{
-		Args: []string{
-			"mounter", "--data", string(d), "--servers", strings.Join(servers, ","), "--key", keyFile, "--json=false",
-			"--ready-fd", strconv.Itoa(background.ReadyFD),
-		},
-		Log: d.LogOf("mounter"),
-	}}
-}
 
 func mounterCommand() *Command {
 	return &Command{
@@ -59,7 +26,7 @@ func runMounter(ctx context.Context, a *App, in *Input) error {
 	if err == nil {
 		err = d.Make()
 	}
-	c := MounterConfig{Dir: d.Mounter(), CacheFile: d.BlockCache(), CacheSize: cacheSize(in), Log: a.Stderr, LogLevel: in.text("log-level")}
+	c := roles.MounterConfig{Dir: d.Mounter(), CacheFile: d.BlockCache(), CacheSize: cacheSize(in), Log: a.Stderr, LogLevel: in.text("log-level")}
 	if err == nil {
 		c.Servers, err = servers(in)
 	}
@@ -79,20 +46,16 @@ func runMounter(ctx context.Context, a *App, in *Input) error {
 	return err
 }
 
-// MountHelper is the verb of the process that the mount daemon sends into drives
-// which it serves itself.
-const MountHelper = "mount-helper"
-
 func mountHelperCommand() *Command {
 	return &Command{
-		Name: MountHelper, Hidden: true, Summary: "mount a drive inside another one",
+		Name: roles.MountHelper, Hidden: true, Summary: "mount a drive inside another one",
 		Run: func(context.Context, *App, *Input) error { return nsmount.Help(os.Stdin, os.Stdout) },
 	}
 }
 
 // stopMounter flushes and ends the drives in sandboxes.
 func stopMounter(ctx context.Context, d cluster.Dir, discard bool) error {
-	err := Mounter(d, nil).Stop(ctx, discard)
+	err := roles.Mounter(d, nil).Stop(ctx, discard)
 	if errs.Is(err, errs.Timeout) {
 		return errs.E("down", errs.Timeout, "a drive in a sandbox cannot flush its buffered writes; the servers were not stopped", err).
 			WithHint("start the servers again with `agentdrive up`, or discard those writes with `agentdrive down --force`")
@@ -101,14 +64,14 @@ func stopMounter(ctx context.Context, d cluster.Dir, discard bool) error {
 }
 
 // sandboxMounts are the drives in this host's sandboxes.
-func sandboxMounts(ctx context.Context, d cluster.Dir) ([]Mount, error) {
-	all, err := Mounter(d, nil).List(ctx)
+func sandboxMounts(ctx context.Context, d cluster.Dir) ([]admin.Mount, error) {
+	all, err := roles.Mounter(d, nil).List(ctx)
 	if errs.Is(err, errs.Timeout) {
 		return nil, nil // it is busy; the servers know its sessions
 	}
-	var out []Mount
+	var out []admin.Mount
 	for _, m := range all {
-		out = append(out, Mount{
+		out = append(out, admin.Mount{
 			Drive: m.Drive, Path: m.Path, Dir: m.Sandbox + ":" + m.At, Pid: m.Daemon, Session: m.Session,
 			Mode: m.Mode.String(), State: m.State, Why: m.Why,
 		})

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/pflag"
 	"golang.org/x/sys/unix"
 
-	"agentdrive/cmd/internal/mountd"
+	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/errs"
 )
 

@@ -186,12 +186,12 @@ func TestExitCodes(t *testing.T) {
 }
 
 func TestReferenceIsCurrent(t *testing.T) {
-	b, err := os.ReadFile("../../../docs/CLI.md")
+	b, err := os.ReadFile("../../../docs/reference/cli.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if string(b) != Markdown() {
-		t.Error("docs/CLI.md is stale: run `make generate`")
+		t.Error("docs/reference/cli.md is stale: run `make generate`")
 	}
 }
 

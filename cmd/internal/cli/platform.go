@@ -13,10 +13,11 @@ import (
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/cmd/internal/roles"
 	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/region"
 	sandboxes "agentdrive/controlplane/sandbox"
-	"agentdrive/internal/background"
+	"agentdrive/internal/daemon/background"
 	"agentdrive/internal/errs"
 )
 
@@ -148,7 +149,7 @@ func runControlplane(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return err
 	}
-	c := ControlPlane{Data: d, Dir: plane.In(d), Servers: list, LogLevel: in.text("log-level"), LogFormat: logFormat(a), Log: a.Stderr}
+	c := roles.ControlPlane{Data: d, Dir: plane.In(d), Servers: list, LogLevel: in.text("log-level"), LogFormat: logFormat(a), Log: a.Stderr}
 	c.KeyFile = cmp.Or(in.text("key"), d.KeyFile())
 	if c.Key, err = clusterKey(in); err != nil {
 		return err

@@ -3,9 +3,9 @@ package cli
 import (
 	"context"
 	"crypto/ed25519"
-	"io"
 
-	"agentdrive/cmd/internal/proxy"
+	"agentdrive/cmd/internal/roles"
+	"agentdrive/fuseclient/proxy"
 	"agentdrive/metaserver/capability"
 )
 
@@ -13,18 +13,6 @@ var (
 	tokenFileFlag = Flag{Name: "token-file", Type: Text, Value: "FILE", Help: `authenticate with a token from "token create" instead of the cluster key`}
 	proxyFlag     = Flag{Name: "proxy", Type: Text, Value: "ADDRESS", Help: `reach the cluster through "agentdrive proxy" at HOST:PORT, unix:PATH or vsock:CID:PORT`}
 )
-
-// ProxyConfig says how to run a proxy.
-type ProxyConfig struct {
-	Listen         string
-	Servers        []string          // metaservers
-	Cluster        ed25519.PublicKey // identity that they must prove
-	MaxConnections int
-	Metrics        string // address, or ""
-	Log            io.Writer
-	LogLevel       string
-	LogFormat      string
-}
 
 func proxyCommand() *Command {
 	return &Command{
@@ -47,7 +35,7 @@ The proxy needs the cluster key, or any token of the cluster, only to recognize 
 }
 
 func runProxy(ctx context.Context, a *App, in *Input) (err error) {
-	c := ProxyConfig{
+	c := roles.ProxyConfig{
 		Listen: in.text("listen"), MaxConnections: in.number("max-connections"), Metrics: in.text("metrics"),
 		Log: a.Stderr, LogLevel: in.text("log-level"), LogFormat: logFormat(a),
 	}

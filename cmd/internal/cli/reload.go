@@ -6,9 +6,10 @@ import (
 	"log/slog"
 	"os"
 
-	"agentdrive/cmd/internal/mountd"
+	"agentdrive/cmd/internal/roles"
+	"agentdrive/fuseclient/mountd"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 )
 
 func (a *App) holderLog() *slog.Logger {
@@ -16,12 +17,12 @@ func (a *App) holderLog() *slog.Logger {
 }
 
 // attachHolder makes this daemon's work survive it.
-func (a *App) attachHolder(ctx context.Context) (*holder.Link, error) {
-	return holder.Attach(ctx, a.args, a.holderLog())
+func (a *App) attachHolder(ctx context.Context) (*keeper.Link, error) {
+	return keeper.Attach(ctx, a.args, a.holderLog())
 }
 
 // runHolder ignores signals: it ends with its daemon.
-func (a *App) runHolder(args []string) error { return holder.Run(args, a.holderLog()) }
+func (a *App) runHolder(args []string) error { return keeper.Run(args, a.holderLog()) }
 
 func reloadCommand() *Command {
 	return &Command{
@@ -47,7 +48,7 @@ func runReload(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return err
 	}
-	host, err := VolumeHost(d, nil, nil, d.KeyFile())
+	host, err := roles.VolumeHost(d, nil, nil, d.KeyFile())
 	if err != nil {
 		return err
 	}
@@ -80,6 +81,6 @@ func runReload(ctx context.Context, a *App, in *Input) error {
 			reload("volume "+v.Name, func(ctx context.Context) (bool, error) { return true, host.Restart(ctx, v.Ref, program) })
 		}
 	}
-	reload("the drives in sandboxes", func(ctx context.Context) (bool, error) { return Mounter(d, nil).Restart(ctx, program) })
+	reload("the drives in sandboxes", func(ctx context.Context) (bool, error) { return roles.Mounter(d, nil).Restart(ctx, program) })
 	return errors.Join(a.result(map[string][]string{"reloaded": reloaded}, "daemons reloaded: %d", len(reloaded)), failed)
 }

@@ -9,7 +9,8 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"agentdrive/cmd/internal/mountd"
+	"agentdrive/cmd/internal/roles"
+	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/errs"
 )
 
@@ -18,7 +19,7 @@ func statsCommand() *Command {
 		Name: "stats", Run: runStats, Summary: "show a mount's request, lease and latency metrics",
 		Help: `Counters start at mount time. Zero values are hidden unless --all is given. Histograms show the count, median and 99th percentile.
 
-Prometheus can scrape the same metrics from a mount started with --metrics. Every server serves GET /metrics on its own port. The API port serves /metrics (control plane) and /metrics/mounts (sandbox mounts) and requires an administrator's key (Authorization: Bearer KEY). See docs/METRICS.md.`,
+Prometheus can scrape the same metrics from a mount started with --metrics. Every server serves GET /metrics on its own port. The API port serves /metrics (control plane) and /metrics/mounts (sandbox mounts) and requires an administrator's key (Authorization: Bearer KEY). See docs/reference/metrics.md.`,
 		Args: []Arg{{Name: "DIR", Optional: true, Help: "the mount point (default: totals for all sandbox mounts on this host)"}},
 		Flags: []Flag{
 			dataFlag,
@@ -78,7 +79,7 @@ func statsOf(ctx context.Context, in *Input) (dir string, list []mountd.Metric, 
 		if err != nil {
 			return "", nil, err
 		}
-		samples, err := Mounter(d, nil).Metrics(ctx)
+		samples, err := roles.Mounter(d, nil).Metrics(ctx)
 		if err == nil && samples == nil {
 			err = errs.E("stats", errs.NotExist, "no drive is mounted in a sandbox of this host", nil).
 				WithHint("for a host mount, run: agentdrive stats DIR")

@@ -11,10 +11,12 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
-	"agentdrive/cmd/internal/mountd"
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/health"
 )
 
 const (
@@ -51,7 +53,7 @@ func (a *App) waitStatus(ctx context.Context, in *Input) error {
 	upgrading := !in.given["for"]
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
-	var last *Status
+	var last *admin.Status
 	var lastErr error
 	for {
 		st, err := a.look(wctx, in)
@@ -78,34 +80,34 @@ func (a *App) waitStatus(ctx context.Context, in *Input) error {
 			msg += ": " + strings.Join(st.Degraded, "; ")
 		}
 		if st != nil && st.Rebalance.Blocks > 0 {
-			msg += " (" + st.Rebalance.String() + ")"
+			msg += " (" + rebalanceText(st.Rebalance) + ")"
 		}
 		return errs.E("status", errs.Timeout, msg, err).WithHint("`agentdrive status` shows the servers, `agentdrive logs` their logs")
 	}
 }
 
-func onlyTooOld(st *Status) bool {
-	return len(st.Problems) > 0 && !slices.ContainsFunc(st.Problems, func(p Problem) bool { return !p.TooOld })
+func onlyTooOld(st *admin.Status) bool {
+	return len(st.Problems) > 0 && !slices.ContainsFunc(st.Problems, func(p health.Problem) bool { return !p.TooOld })
 }
 
-func reached(st *Status, want string) bool {
+func reached(st *admin.Status, want string) bool {
 	if want == "serving" {
 		return st.Serving
 	}
-	converting := slices.ContainsFunc(st.Drives, func(d Drive) bool { return !d.Tiers.settled() })
+	converting := slices.ContainsFunc(st.Drives, func(d admin.Drive) bool { return !d.Tiers.Settled() })
 	return st.Healthy && (want != "balanced" || st.Rebalance.Blocks == 0 && !converting)
 }
 
 // look asks the servers and adds what this host knows. With an error there
 // may still be a Status: of a local cluster that does not answer.
-func (a *App) look(ctx context.Context, in *Input) (*Status, error) {
+func (a *App) look(ctx context.Context, in *Input) (*admin.Status, error) {
 	d, err := dataDir(in)
 	if err != nil {
 		return nil, err
 	}
 	lctx, cancel := context.WithTimeout(ctx, statusLimit)
 	defer cancel()
-	var st Status
+	var st admin.Status
 	err = a.withCluster(in, func(c Cluster) error {
 		st, err = c.Status(lctx)
 		return err
@@ -127,7 +129,7 @@ func (a *App) look(ctx context.Context, in *Input) (*Status, error) {
 	}
 	if err != nil {
 		st.Version, st.Healthy, st.Serving = a.Version, false, false
-		p := Problem{Cause: "no metaserver answers", Remedy: "run `agentdrive logs` to see why, and `agentdrive up` to start the cluster"}
+		p := health.Problem{Cause: "no metaserver answers", Remedy: "run `agentdrive logs` to see why, and `agentdrive up` to start the cluster"}
 		st.Degraded, st.Problems = append(st.Degraded, p.Cause), append(st.Problems, p)
 	}
 	if merr := addMounts(ctx, &st, d); merr != nil {
@@ -143,15 +145,15 @@ func (a *App) look(ctx context.Context, in *Input) (*Status, error) {
 
 // addServers adds pids, and the servers that the cluster does not know of
 // because they never spoke to it.
-func addServers(st *Status, d cluster.Dir, config cluster.Config) {
+func addServers(st *admin.Status, d cluster.Dir, config cluster.Config) {
 	if st.Cluster == "" {
 		st.Cluster = config.Cluster
 	}
 	for _, e := range config.Servers {
-		i := slices.IndexFunc(st.Servers, func(s Server) bool { return s.Role == e.Role && s.ID == e.ID })
+		i := slices.IndexFunc(st.Servers, func(s admin.Server) bool { return s.Role == e.Role && s.ID == e.ID })
 		if i < 0 {
 			i = len(st.Servers)
-			st.Servers = append(st.Servers, Server{Role: e.Role, ID: e.ID, Address: e.Address, State: StateDown})
+			st.Servers = append(st.Servers, admin.Server{Role: e.Role, ID: e.ID, Address: e.Address, State: admin.StateDown})
 		}
 		if st.Servers[i].Pid == 0 {
 			st.Servers[i].Pid = d.Pid(e)
@@ -171,7 +173,7 @@ func addServers(st *Status, d cluster.Dir, config cluster.Config) {
 
 // addMounts merges the mounts of this host, those in sandboxes too, into the
 // sessions that the servers know.
-func addMounts(ctx context.Context, st *Status, d cluster.Dir) error {
+func addMounts(ctx context.Context, st *admin.Status, d cluster.Dir) error {
 	local, err := mountd.Registry(d.Mounts()).List(ctx)
 	if err != nil {
 		return err
@@ -181,10 +183,12 @@ func addMounts(ctx context.Context, st *Status, d cluster.Dir) error {
 		return err
 	}
 	for _, m := range local {
-		all = append(all, Mount{Drive: m.Drive, Path: m.Path, Dir: m.Dir, Pid: m.Pid, Session: m.Session, Mode: m.Mode.String(), State: m.State, Why: m.Why})
+		all = append(all, admin.Mount{Drive: m.Drive, Path: m.Path, Dir: m.Dir, Pid: m.Pid, Session: m.Session, Mode: m.Mode.String(), State: m.State, Why: m.Why})
 	}
 	for _, mine := range all {
-		i := slices.IndexFunc(st.Mounts, func(o Mount) bool { return mine.Session != 0 && o.Session == mine.Session && o.Drive == mine.Drive })
+		i := slices.IndexFunc(st.Mounts, func(o admin.Mount) bool {
+			return mine.Session != 0 && o.Session == mine.Session && o.Drive == mine.Drive
+		})
 		if i < 0 {
 			st.Mounts = append(st.Mounts, mine)
 		} else {
@@ -194,7 +198,7 @@ func addMounts(ctx context.Context, st *Status, d cluster.Dir) error {
 	return nil
 }
 
-func (a *App) printStatus(st *Status) error {
+func (a *App) printStatus(st *admin.Status) error {
 	if a.json {
 		return a.result(st, "")
 	}
@@ -211,7 +215,7 @@ func (a *App) printStatus(st *Status) error {
 	}
 	for _, why := range st.Degraded {
 		fmt.Fprintf(&b, "  - %s\n", why)
-		if i := slices.IndexFunc(st.Problems, func(p Problem) bool { return p.Cause == why }); i >= 0 {
+		if i := slices.IndexFunc(st.Problems, func(p health.Problem) bool { return p.Cause == why }); i >= 0 {
 			fmt.Fprintf(&b, "    remedy: %s\n", st.Problems[i].Remedy)
 		}
 	}
@@ -251,7 +255,7 @@ func (a *App) printStatus(st *Status) error {
 	return a.print(b.String())
 }
 
-func printSpace(w *tabwriter.Writer, servers []Server) {
+func printSpace(w *tabwriter.Writer, servers []admin.Server) {
 	header := "\nDISK\tUSED\tLIVE\tFREE\n"
 	for _, s := range servers {
 		if s.Space != nil {
@@ -315,8 +319,8 @@ func weaker(all []plane.Sandbox) []string {
 }
 
 // versionOf says "older" for the chunk servers of releases that did not tell theirs.
-func versionOf(s Server) string {
-	if s.State == StateUp {
+func versionOf(s admin.Server) string {
+	if s.State == admin.StateUp {
 		return cmp.Or(s.Version, "older")
 	}
 	return "-"
@@ -329,7 +333,7 @@ func dash(pid int) string {
 	return fmt.Sprint(pid)
 }
 
-func leads(groups []Group) string {
+func leads(groups []admin.Group) string {
 	var out []string
 	for _, g := range groups {
 		if g.Leader {

@@ -7,51 +7,13 @@ import (
 	"strings"
 	"time"
 
+	"agentdrive/cmd/internal/admin"
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/s3"
 	"agentdrive/metaserver/meta"
 )
 
-// Tiers is a drive's policy for cold blocks, and where its blocks are.
-type Tiers struct {
-	Erasure          string `json:"erasure,omitempty"`
-	ColdAfterSeconds uint64 `json:"cold_after_seconds,omitempty"`
-	Tier             string `json:"tier,omitempty"`
-	TierAfterSeconds uint64 `json:"tier_after_seconds,omitempty"`
-
-	Counted         bool   `json:"counted"` // the sizes have been counted under this policy
-	ReplicatedBytes uint64 `json:"replicated_bytes"`
-	ErasureBytes    uint64 `json:"erasure_bytes"`
-	S3Bytes         uint64 `json:"s3_bytes"`
-	PendingBytes    uint64 `json:"pending_bytes"` // not yet stored as the policy asks
-	Blocked         string `json:"blocked,omitempty"`
-}
-
-// NewTiers returns nil for a drive with neither a policy nor cold blocks.
-func NewTiers(use *meta.TierUse) *Tiers {
-	if use == nil {
-		return nil
-	}
-	p := use.Policy
-	t := &Tiers{
-		Erasure: p.Erasure.String(), Tier: p.Bucket, Counted: use.Counted, Blocked: use.Blocked,
-		ReplicatedBytes: use.Replicated, ErasureBytes: use.Erasure, S3Bytes: use.S3, PendingBytes: use.Pending,
-	}
-	if t.Erasure != "" {
-		t.ColdAfterSeconds = uint64(p.ErasureAge().Seconds())
-	}
-	if t.Tier != "" {
-		t.TierAfterSeconds = uint64(p.BucketAge().Seconds())
-	}
-	if t.Erasure == "" && t.Tier == "" && t.settled() {
-		return nil
-	}
-	return t
-}
-
-func (t *Tiers) settled() bool { return t == nil || t.Counted && t.PendingBytes == 0 }
-
-func (t *Tiers) policy() string {
+func tierPolicy(t *admin.Tiers) string {
 	var parts []string
 	if t != nil && t.Erasure != "" {
 		parts = append(parts, t.Erasure+" after "+age(t.ColdAfterSeconds))
@@ -73,7 +35,7 @@ func age(seconds uint64) string {
 }
 
 // printTiers writes a table of the drives that have Tiers, if there are any.
-func printTiers(w io.Writer, drives []Drive) {
+func printTiers(w io.Writer, drives []admin.Drive) {
 	header := "\nDRIVE\tREPLICATED\tERASURE\tS3\tPENDING\tPOLICY\n"
 	for _, d := range drives {
 		if t := d.Tiers; t != nil {
@@ -81,7 +43,7 @@ func printTiers(w io.Writer, drives []Drive) {
 			if t.Counted {
 				sizes = strings.Join([]string{size(t.ReplicatedBytes), size(t.ErasureBytes), size(t.S3Bytes), size(t.PendingBytes)}, "\t")
 			}
-			fmt.Fprintf(w, "%s%s\t%s\t%s", header, d.Name, sizes, t.policy())
+			fmt.Fprintf(w, "%s%s\t%s\t%s", header, d.Name, sizes, tierPolicy(t))
 			if header = ""; t.Blocked != "" {
 				fmt.Fprintf(w, " (waiting: %s)", strings.Join(strings.Fields(t.Blocked), " "))
 			}

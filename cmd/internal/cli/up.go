@@ -14,11 +14,11 @@ import (
 	"time"
 
 	"agentdrive/cmd/internal/cluster"
-	"agentdrive/cmd/internal/mountd"
 	"agentdrive/cmd/internal/plane"
-	"agentdrive/internal/background"
+	"agentdrive/fuseclient/mountd"
+	"agentdrive/internal/daemon/background"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/lockfile"
 	"agentdrive/internal/trust"
 )
 

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"testing"
 
+	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/doctor"
 	"agentdrive/cmd/internal/plane"
@@ -25,7 +26,7 @@ func withMemory(m *memory) Deps {
 }
 
 func TestDriveVerbs(t *testing.T) {
-	m := &memory{drives: map[string]Drive{}, busy: "demo"}
+	m := &memory{drives: map[string]admin.Drive{}, busy: "demo"}
 	for _, step := range []struct {
 		args string
 		code int
@@ -63,12 +64,12 @@ func TestDriveVerbs(t *testing.T) {
 
 // The shape of `status --json`: keys are added, never renamed.
 func TestStatusShape(t *testing.T) {
-	m := &memory{status: Status{
+	m := &memory{status: admin.Status{
 		Version: "v1", Serving: true, Degraded: []string{"chunkserver 2 is down"},
-		Servers: []Server{{Role: "metaserver", ID: 1, Pid: 7, Address: "a:1", State: StateUp, Leader: true, Groups: []Group{{ID: 1, Leader: true}}}},
-		Drives:  []Drive{{Name: "demo", ID: 3, Group: 1, Bytes: 5, Files: 2}},
-		Mounts:  []Mount{{Drive: "demo", Path: "/", Dir: "/m", Pid: 9, Session: 4, Mode: "rw", State: "mounted"}},
-		Repair:  Repair{Blocks: 1, Bytes: 2},
+		Servers: []admin.Server{{Role: "metaserver", ID: 1, Pid: 7, Address: "a:1", State: admin.StateUp, Leader: true, Groups: []admin.Group{{ID: 1, Leader: true}}}},
+		Drives:  []admin.Drive{{Name: "demo", ID: 3, Group: 1, Bytes: 5, Files: 2}},
+		Mounts:  []admin.Mount{{Drive: "demo", Path: "/", Dir: "/m", Pid: 9, Session: 4, Mode: "rw", State: "mounted"}},
+		Repair:  admin.Repair{Blocks: 1, Bytes: 2},
 	}}
 	r := runApp(withMemory(m), nil, "status", "--json", "--servers", "localhost:1", "--data", t.TempDir())
 	if r.code != ExitDegraded || r.err != "" {
@@ -83,7 +84,7 @@ func TestStatusShape(t *testing.T) {
 	wantKeys(t, first("mounts"), "drive", "path", "dir", "pid", "session", "mode", "state")
 	wantKeys(t, got["repair"].(map[string]any), "blocks", "bytes")
 
-	m.status = Status{Healthy: true, Serving: true}
+	m.status = admin.Status{Healthy: true, Serving: true}
 	r = runApp(withMemory(m), nil, "status", "--json", "--servers", "localhost:1", "--data", t.TempDir())
 	if r.code != ExitDone || strings.Contains(r.out, "null") {
 		t.Errorf("empty lists must be []: %v", r)
@@ -105,7 +106,7 @@ func wantKeys(t *testing.T, got map[string]any, want ...string) {
 }
 
 func TestStatusWaitTimesOut(t *testing.T) {
-	m := &memory{status: Status{Serving: true, Degraded: []string{"chunkserver 2 is down"}}}
+	m := &memory{status: admin.Status{Serving: true, Degraded: []string{"chunkserver 2 is down"}}}
 	r := runApp(withMemory(m), nil, "status", "--wait", "--timeout", "50ms", "--servers", "localhost:1", "--data", t.TempDir())
 	if r.code != ExitUnavailable || !strings.Contains(r.err, "chunkserver 2 is down") {
 		t.Fatal(r)
@@ -177,7 +178,7 @@ func TestUpDetachedThenDown(t *testing.T) {
 	if r := program(t, "up", "--data", data); r.code != ExitInUse || !strings.Contains(r.err, "agentdrive down") {
 		t.Fatal("up in the foreground:", r)
 	}
-	var st Status
+	var st admin.Status
 	mustRun(t, "status", "--json", "--data", data).decode(t, &st)
 	if !st.Healthy || len(st.Servers) != 6 {
 		t.Fatalf("%+v", st)
@@ -224,7 +225,7 @@ func TestUpDetachedThenDown(t *testing.T) {
 	}
 	r = program(t, "status", "--json", "--data", data)
 	r.decode(t, &st)
-	if r.code != ExitUnavailable || st.Healthy || len(st.Servers) != 6 || st.Servers[0].State != StateDown {
+	if r.code != ExitUnavailable || st.Healthy || len(st.Servers) != 6 || st.Servers[0].State != admin.StateDown {
 		t.Error("status after down:", r)
 	}
 }
@@ -328,13 +329,13 @@ func TestVersionAndDoctor(t *testing.T) {
 }
 
 func TestMergeOfMounts(t *testing.T) {
-	st := Status{Mounts: []Mount{{Drive: "demo", Session: 4}, {Drive: "demo", Session: 5}}}
+	st := admin.Status{Mounts: []admin.Mount{{Drive: "demo", Session: 4}, {Drive: "demo", Session: 5}}}
 	if err := addMounts(context.Background(), &st, cluster.Dir(t.TempDir())); err != nil || len(st.Mounts) != 2 {
 		t.Fatal(st, err)
 	}
 	config := cluster.Config{Cluster: "00", Servers: []cluster.Entry{{Role: cluster.Chunkserver, ID: 1}, {Role: cluster.Metaserver, ID: 1}}}
 	addServers(&st, cluster.Dir(t.TempDir()), config)
-	if len(st.Servers) != 2 || st.Servers[0].Role != cluster.Metaserver || st.Servers[1].State != StateDown || st.Servers[1].Groups == nil {
+	if len(st.Servers) != 2 || st.Servers[0].Role != cluster.Metaserver || st.Servers[1].State != admin.StateDown || st.Servers[1].Groups == nil {
 		t.Fatalf("%+v", st.Servers)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"agentdrive/cmd/internal/roles"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/volumes"
@@ -101,7 +102,7 @@ func runVolumeCreate(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
-		builder := template.Builder{Catalog: c, Dir: TemplateScratch(d)}
+		builder := template.Builder{Catalog: c, Dir: roles.TemplateScratch(d)}
 		v, err := builder.CreateVolume(ctx, volumeRef(in), volumes.Meta{Labels: in.pairs("label")}, spec)
 		if err != nil {
 			return err

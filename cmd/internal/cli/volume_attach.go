@@ -7,40 +7,21 @@ import (
 	"errors"
 	"net/url"
 	"path/filepath"
-	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
 
 	"agentdrive/cmd/internal/cluster"
-	"agentdrive/cmd/internal/mountd"
-	"agentdrive/internal/background"
+	"agentdrive/cmd/internal/roles"
+	"agentdrive/fuseclient/mountd"
+	"agentdrive/internal/daemon/background"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/holder"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/volumes"
 	"agentdrive/volumes/attach"
 )
-
-// VolumeHost returns the volumes that are attached through the data directory d.
-// Its daemons reach the cluster with servers and keyFile.
-func VolumeHost(d cluster.Dir, c *volumes.Catalog, servers []string, keyFile string) (*attach.Host, error) {
-	dir, err := mountd.Canonical(filepath.Join(string(d), "volumes"))
-	if err != nil {
-		return nil, err
-	}
-	keyFile, err = filepath.Abs(keyFile)
-	args := []string{
-		volumeDaemon, "--data", string(d), "--servers", strings.Join(servers, ","), "--json=false",
-		"--ready-fd", strconv.Itoa(background.ReadyFD),
-	}
-	return &attach.Host{
-		Dir: dir, Catalog: c, KeylessArgs: slices.Concat(args, []string{"--keyless"}),
-		Daemon: background.Spec{Args: slices.Concat(args, []string{"--key", keyFile}), Log: d.LogOf("volumes")},
-	}, err
-}
 
 func volumeHost(in *Input, c *volumes.Catalog) (*attach.Host, error) {
 	d, err := dataDir(in)
@@ -54,7 +35,7 @@ func volumeHost(in *Input, c *volumes.Catalog) (*attach.Host, error) {
 	if err := d.Make(); err != nil {
 		return nil, err
 	}
-	return VolumeHost(d, c, list, cmp.Or(in.text("key"), d.KeyFile()))
+	return roles.VolumeHost(d, c, list, cmp.Or(in.text("key"), d.KeyFile()))
 }
 
 func attachRequest(in *Input) attach.Request {
@@ -123,7 +104,7 @@ func uncleanDetach(ref volumes.Ref, why string) string {
 func (a *App) detachVolumes(ctx context.Context, d cluster.Dir, force bool) error {
 	// Without a catalog, the volume of a dead daemon is released by the next
 	// attach or detach. It may belong to a remote cluster.
-	h, err := VolumeHost(d, nil, nil, d.KeyFile())
+	h, err := roles.VolumeHost(d, nil, nil, d.KeyFile())
 	if err != nil {
 		return err
 	}
@@ -184,7 +165,7 @@ func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
 	notify := background.NewNotifier(in.number("ready-fd"))
 	var r attach.Request
 	err := json.Unmarshal([]byte(in.Args[0]), &r)
-	var held *holder.Link
+	var held *keeper.Link
 	if err == nil {
 		held, err = a.attachHolder(ctx)
 	}
@@ -198,7 +179,7 @@ func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
 	return err
 }
 
-func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, held *holder.Link, keyless bool,
+func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, held *keeper.Link, keyless bool,
 	ready func(attach.Attachment)) error {
 	log, err := obs.NewLogger(a.Stderr, logFormat(a), in.text("log-level"))
 	if err != nil {

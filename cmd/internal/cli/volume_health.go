@@ -8,25 +8,20 @@ import (
 	"sync"
 	"time"
 
+	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
+	"agentdrive/cmd/internal/roles"
+	"agentdrive/metaserver/health"
 	"agentdrive/volumes"
 )
 
 // inspectLimit is how long a volume's daemon may take to answer.
 const inspectLimit = 3 * time.Second
 
-// AttachedVolume is a volume that has a holder, in a Status.
-type AttachedVolume struct {
-	volumes.Ref
-	AttachedTo string `json:"attached_to"`
-	Host       string `json:"host"`
-	volumes.Condition
-}
-
 // inspectVolumes improves the conditions of the volumes that are attached through d,
 // and adds those that failed there and have another holder by now.
 func inspectVolumes(ctx context.Context, d cluster.Dir, held []volumes.Holding) ([]volumes.Holding, error) {
-	h, err := VolumeHost(d, nil, nil, d.KeyFile())
+	h, err := roles.VolumeHost(d, nil, nil, d.KeyFile())
 	if err != nil {
 		return nil, err
 	}
@@ -85,19 +80,19 @@ func volumeConditions(ctx context.Context, in *Input, c *volumes.Catalog, all []
 
 // addVolumes adds the attached volumes to a status, and a problem for each that is not
 // confirmed to work.
-func addVolumes(ctx context.Context, st *Status, d cluster.Dir) error {
+func addVolumes(ctx context.Context, st *admin.Status, d cluster.Dir) error {
 	held, err := inspectVolumes(ctx, d, st.Holdings)
 	if err != nil {
 		return err
 	}
-	var problems []Problem
+	var problems []health.Problem
 	if st.HoldingsErr != nil && (st.Healthy || onlyTooOld(st)) {
 		cause := "the volumes could not be checked: " + st.HoldingsErr.Error()
-		problems = append(problems, Problem{Cause: cause, Remedy: "run `agentdrive volume list`"})
+		problems = append(problems, health.Problem{Cause: cause, Remedy: "run `agentdrive volume list`"})
 	}
-	st.Volumes = []AttachedVolume{}
+	st.Volumes = []admin.AttachedVolume{}
 	for _, h := range held {
-		st.Volumes = append(st.Volumes, AttachedVolume{h.Ref, h.Holder.Name, h.Holder.Host, h.Condition})
+		st.Volumes = append(st.Volumes, admin.AttachedVolume{h.Ref, h.Holder.Name, h.Holder.Host, h.Condition})
 		if h.State == volumes.Failed || h.State == volumes.Unknown {
 			problems = append(problems, volumeProblem(h))
 			markMount(st, h)
@@ -110,7 +105,7 @@ func addVolumes(ctx context.Context, st *Status, d cluster.Dir) error {
 }
 
 // markMount gives the volume's session, which is listed as a mount, the volume's state.
-func markMount(st *Status, h volumes.Holding) {
+func markMount(st *admin.Status, h volumes.Holding) {
 	for i, m := range st.Mounts {
 		if h.Session != 0 && m.Session == uint64(h.Session) && m.Dir == "volume:"+h.Name {
 			st.Mounts[i].State = string(h.State)
@@ -118,18 +113,18 @@ func markMount(st *Status, h volumes.Holding) {
 	}
 }
 
-func volumeProblem(h volumes.Holding) Problem {
+func volumeProblem(h volumes.Holding) health.Problem {
 	name := h.Name
 	if h.Workspace != "default" {
 		name += " --workspace " + h.Workspace
 	}
 	volume := fmt.Sprintf("volume %s/%s, attached to %s,", h.Workspace, h.Name, &h.Holder)
 	if h.State == volumes.Failed {
-		return Problem{Cause: volume + " has failed: " + h.Why,
+		return health.Problem{Cause: volume + " has failed: " + h.Why,
 			Remedy: "fix the cause (see volumes.log on that host), " +
 				"then run `agentdrive volume detach " + name + " --force` there and attach it again"}
 	}
-	return Problem{Cause: volume + " is not confirmed to work: " + h.Why, TooOld: h.Holder.Health == "" && h.Session != 0,
+	return health.Problem{Cause: volume + " is not confirmed to work: " + h.Why, TooOld: h.Holder.Health == "" && h.Session != 0,
 		Remedy: "check that host, and run `agentdrive reload` there after an upgrade; " +
 			"if it is gone, run `agentdrive volume attach " + name + " DIR --steal` on another"}
 }

@@ -1,6 +1,8 @@
 package cli
 
-const volumeDaemon = "volume-daemon"
+import (
+	"agentdrive/cmd/internal/roles"
+)
 
 var volumeArg = Arg{Name: "NAME", Help: "volume name"}
 
@@ -62,7 +64,7 @@ A volume that has been served for writing can no longer be mounted in a sandbox.
 			Examples: []Example{{Line: "agentdrive volume serve disk --nbd unix:/run/disk.sock"}},
 		},
 		{
-			Name: volumeDaemon, Run: runVolumeDaemon, Hidden: true, Daemon: true, Summary: "serve one attached volume",
+			Name: roles.VolumeDaemon, Run: runVolumeDaemon, Hidden: true, Daemon: true, Summary: "serve one attached volume",
 			Args: []Arg{{Name: "REQUEST", Help: "the attach request as JSON"}},
 			Flags: []Flag{dataFlag, serversFlag, keyFlag, logLevelFlag, readyFlag,
 				{Name: "keyless", NoEnv: true, Help: "use the volume's own token instead of the cluster key"}},

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/deploy"
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/cmd/internal/roles"
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
 	"agentdrive/volumes"
@@ -38,9 +38,6 @@ func volumeTemplateCommands() []*Command {
 		},
 	}
 }
-
-// TemplateScratch is where volume templates are unpacked.
-func TemplateScratch(d cluster.Dir) string { return filepath.Join(string(d), "volumes", "scratch") }
 
 // volumeRegion validates --region against the control plane's configuration.
 func volumeRegion(in *Input, d cluster.Dir) (string, error) {
@@ -71,7 +68,7 @@ func runTemplatePush(ctx context.Context, a *App, in *Input) error {
 	ref, version := volumeRef(in), ""
 	ref.Name, version, _ = strings.Cut(ref.Name, ":")
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
-		t, err := template.Builder{Catalog: c, Dir: TemplateScratch(d)}.Upload(ctx, ref, version, source, func(t *volumes.Template) {
+		t, err := template.Builder{Catalog: c, Dir: roles.TemplateScratch(d)}.Upload(ctx, ref, version, source, func(t *volumes.Template) {
 			t.DefaultSize = *cmp.Or(in.limit("default-size"), &t.DefaultSize)
 		})
 		if err != nil {

@@ -5,19 +5,12 @@ import (
 	"path"
 	"strconv"
 	"strings"
-	"time"
 	"unicode/utf8"
 
-	"agentdrive/cmd/internal/mountd"
+	"agentdrive/cmd/internal/roles"
+	"agentdrive/fuseclient/mountd"
 	"agentdrive/metaserver/meta"
 )
-
-// WatchConfig says which changes to follow.
-type WatchConfig struct {
-	mountd.Config // drive, path, servers and credentials
-	Recursive     bool
-	Timeout       time.Duration // for the start
-}
 
 func watchCommand() *Command {
 	return &Command{
@@ -36,7 +29,7 @@ READY comes first; no later change is missed. OVERFLOW means that the command fe
 }
 
 func runWatch(ctx context.Context, a *App, in *Input) (err error) {
-	c := WatchConfig{Config: mountd.Config{Drive: in.Args[0], Path: "/"}, Recursive: !in.bool("no-recursive"), Timeout: in.duration("timeout")}
+	c := roles.WatchConfig{Config: mountd.Config{Drive: in.Args[0], Path: "/"}, Recursive: !in.bool("no-recursive"), Timeout: in.duration("timeout")}
 	if len(in.Args) == 2 {
 		c.Path = path.Join("/", in.Args[1])
 	}

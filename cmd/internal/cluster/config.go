@@ -13,8 +13,8 @@ import (
 	"strconv"
 
 	"agentdrive/internal/atomicfile"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/procfs"
 )
 
 // Roles of servers.

@@ -9,10 +9,10 @@ import (
 	"syscall"
 	"time"
 
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon/lockfile"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/lockfile"
-	"agentdrive/internal/procfs"
 )
 
 // Down stops the supervisor of d with all its servers and waits until they

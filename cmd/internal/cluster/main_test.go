@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"agentdrive/cmd/internal/cluster"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/lockfile"
 )
 
 // The test binary doubles as the program: `up` runs a supervisor, the roles

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"agentdrive/internal/background"
+	"agentdrive/internal/daemon/background"
 	"agentdrive/internal/errs"
 )
 

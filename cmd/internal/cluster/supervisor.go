@@ -13,9 +13,9 @@ import (
 	"sync"
 	"time"
 
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/lockfile"
 )
 
 // Delays of the supervisor.

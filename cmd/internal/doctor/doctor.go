@@ -209,7 +209,7 @@ func (h Host) disk(add adder) {
 	add("free disk", state, fmt.Sprintf("%d MiB of %d MiB", free>>20, total>>20), "free some space, or choose another disk with --data")
 }
 
-// features is the kernel table of docs/consistency.md, for this host.
+// features is the kernel table of docs/reference/consistency.md, for this host.
 func (h Host) features(major, minor int) []Feature {
 	table := []Feature{
 		{Name: "RESEND", Since: "6.9", For: "a mount outlives its daemon"},

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
 )
 

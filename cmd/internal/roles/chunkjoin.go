@@ -125,3 +125,15 @@ func (m *chunkMember) followFormation(ctx context.Context) error {
 	}
 	return nil
 }
+
+// locator lets a chunk server look up cold blocks.
+func locator(mc *metaclient.Client) chunkserver.Locator {
+	return func(ctx context.Context, group uint32, id chunk.BlockID) (*chunk.ColdBlock, error) {
+		var reply meta.LocateReply
+		err := mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id}, &reply)
+		if errs.Is(err, errs.Unsupported) { // a leader of the first release has no cold blocks
+			return nil, nil
+		}
+		return reply.Cold, err
+	}
+}

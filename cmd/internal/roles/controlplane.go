@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/drive"
 	who "agentdrive/controlplane/identity"
@@ -18,7 +17,7 @@ import (
 	"agentdrive/controlplane/platform"
 	"agentdrive/controlplane/region"
 	"agentdrive/controlplane/sandbox"
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
@@ -31,7 +30,7 @@ import (
 const developer = "developer@localhost"
 
 // ControlPlane runs the control plane and the agent of this host.
-func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error) {
+func (r Runner) ControlPlane(ctx context.Context, c ControlPlane) (err error) {
 	log, err := logger(c.Log, c.LogFormat, c.LogLevel)
 	if err != nil {
 		return err
@@ -76,7 +75,7 @@ func (r Runner) ControlPlane(ctx context.Context, c cli.ControlPlane) (err error
 }
 
 // lead runs the services until ctx ends.
-func (r Runner) lead(ctx context.Context, c cli.ControlPlane, mc *metaclient.Client, directory *who.Directory, l leadership) (err error) {
+func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client, directory *who.Directory, l leadership) (err error) {
 	log, records := l.log, l.term.Records()
 	regions, err := region.Parse(c.Config.Regions)
 	if err == nil {
@@ -110,11 +109,11 @@ func (r Runner) lead(ctx context.Context, c cli.ControlPlane, mc *metaclient.Cli
 		workers = podWorkers
 	}
 	p, err := platform.New(platform.Config{
-		Records: records, Directory: directory, Volumes: catalog, TemplateScratch: cli.TemplateScratch(c.Data),
+		Records: records, Directory: directory, Volumes: catalog, TemplateScratch: TemplateScratch(c.Data),
 		Drives: drive.Servers{Client: mc}, Tokens: signer{c.Key, mc}, Workspace: plane.Workspace, Regions: regions,
 		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL, MaxLifetime: longest, Version: r.Version, Log: log, Metrics: r.registry("controlplane"),
 		SecretKey: string(c.Key.StorageKey()), WorkloadLogs: filepath.Join(string(c.Dir), "workload-logs"),
-		Mounts: cli.Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),
+		Mounts: Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),
 		RootCAs: settings.Transport().TLSClientConfig.RootCAs, TelemetryDir: filepath.Join(string(c.Dir), "telemetry"), TelemetryLimit: c.Config.TelemetryBytes,
 		EgressAddresses: c.Config.EgressAddresses, PublicIPs: c.Config.PublicIPs,
 		PreviewDomains: c.Config.PreviewDomains, GatewayTLS: addressOf(c.GatewayTLS), Console: console, SandboxWorkers: workers,

@@ -11,7 +11,6 @@ import (
 	"sync"
 	"syscall"
 
-	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/build"
@@ -49,7 +48,7 @@ type host struct {
 
 // openHost makes the agent of this host. Where the host cannot run sandboxes it
 // says so, and drives work all the same.
-func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog, granter node.Granter, event func(s node.Spec, text string), log *slog.Logger) (*host, error) {
+func openHost(ctx context.Context, c ControlPlane, catalog *volumes.Catalog, granter node.Granter, event func(s node.Spec, text string), log *slog.Logger) (*host, error) {
 	images, err := image.Open(c.Data.Images())
 	if err != nil {
 		return nil, err
@@ -65,7 +64,7 @@ func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog,
 	if err := offerUpgrade(program, inside); err != nil {
 		return nil, err
 	}
-	attached, err := cli.VolumeHost(c.Data, catalog, c.Servers, c.KeyFile)
+	attached, err := VolumeHost(c.Data, catalog, c.Servers, c.KeyFile)
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +107,7 @@ func openHost(ctx context.Context, c cli.ControlPlane, catalog *volumes.Catalog,
 		return nil, errors.Join(err, h.runtime.Close())
 	}
 	h.drives, err = nodedrives.New(nodedrives.Config{
-		Dir: filepath.Join(c.Data.Sandboxes(), "drives"), Mounter: cli.MounterWithKey(c.Data, c.Servers, keyFile), Sandboxes: h.runtime,
+		Dir: filepath.Join(c.Data.Sandboxes(), "drives"), Mounter: MounterWithKey(c.Data, c.Servers, keyFile), Sandboxes: h.runtime,
 		Granter: granter, Log: log, Event: event,
 	})
 	if err != nil {
@@ -264,7 +263,7 @@ func (r Runner) EndSandboxes(ctx context.Context, d cluster.Dir) (err error) {
 	if err != nil && !errs.Is(err, errs.NotExist) { // a control plane's own directory has no cluster
 		return err
 	}
-	c := cli.ControlPlane{Data: d, Dir: plane.In(d), Servers: config.Metaservers()}
+	c := ControlPlane{Data: d, Dir: plane.In(d), Servers: config.Metaservers()}
 	h, err := openHost(ctx, c, nil, nobody{}, func(node.Spec, string) {}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return err

@@ -2,6 +2,7 @@ package roles
 
 import (
 	"context"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -17,6 +18,7 @@ import (
 	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
@@ -195,7 +197,7 @@ func joinGroups(ctx context.Context, c *cluster.ServerConfig, key *trust.Key, lo
 				warnAt = time.Now().Add(time.Minute)
 				log.Info("waiting to become a voter", "group", group, "err", err)
 			}
-			if err := pause(ctx, pollPause); err != nil {
+			if err := retry.Sleep(ctx, pollPause); err != nil {
 				return err
 			}
 		}
@@ -207,3 +209,21 @@ func joinGroups(ctx context.Context, c *cluster.ServerConfig, key *trust.Key, lo
 func retryable(err error) bool {
 	return errs.Is(err, errs.Again) || errs.Is(err, errs.Unavailable) || errs.Is(err, errs.Timeout)
 }
+
+// pollPause is the pause between looks at a cluster that is not there yet.
+const pollPause = 100 * time.Millisecond
+
+// awaitMap waits until a metadata server knows the cluster's map.
+func awaitMap(ctx context.Context, mc *metaclient.Client) (*meta.MapReply, error) {
+	for {
+		m, err := mc.Map(ctx)
+		if err == nil || !errs.Is(err, errs.Unavailable) && !errs.Is(err, errs.Timeout) {
+			return m, err
+		}
+		if retry.Sleep(ctx, pollPause) != nil {
+			return nil, err
+		}
+	}
+}
+
+func hexID(id [16]byte) string { return hex.EncodeToString(id[:]) }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/authn"
 
-	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/build"
 	"agentdrive/controlplane/node/builder"
@@ -35,7 +34,7 @@ type podAgent struct {
 func (a podAgent) BuildConfig() build.Config { return a.builds }
 
 // openPods is openHost for Kubernetes. This process then runs only builds.
-func openPods(ctx context.Context, c cli.ControlPlane, settings *builder.Settings, config kube.Config) (*host, error) {
+func openPods(ctx context.Context, c ControlPlane, settings *builder.Settings, config kube.Config) (*host, error) {
 	config.Settings, config.Key, config.Env, config.NoNetAdmin = *c.Kubernetes, c.Key, settings.Env, c.Config.NoNetAdmin
 	config.Registries = image.Registries{Transport: settings.Transport(), Keychain: authn.DefaultKeychain}
 	backend, err := kube.Open(ctx, config)
@@ -61,7 +60,7 @@ func openPods(ctx context.Context, c cli.ControlPlane, settings *builder.Setting
 }
 
 // NodeAgent runs the agent of a Kubernetes node.
-func (r Runner) NodeAgent(ctx context.Context, c cli.NodeAgent) (err error) {
+func (r Runner) NodeAgent(ctx context.Context, c NodeAgent) (err error) {
 	if err := c.Data.Make(); err != nil {
 		return err
 	}
@@ -73,12 +72,12 @@ func (r Runner) NodeAgent(ctx context.Context, c cli.NodeAgent) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, catalog.Close()) }()
-	attached, err := cli.VolumeHost(c.Data, catalog, c.Cluster.Servers, c.KeyFile)
+	attached, err := VolumeHost(c.Data, catalog, c.Cluster.Servers, c.KeyFile)
 	if err != nil {
 		return err
 	}
 	a := &podhost.Agent{
-		Mounter: cli.MounterWithKey(c.Data, c.Cluster.Servers, c.KeyFile), Log: c.Log,
+		Mounter: MounterWithKey(c.Data, c.Cluster.Servers, c.KeyFile), Log: c.Log,
 		Disks: &disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: c.Log},
 	}
 	attached.Daemon.Launcher, a.Mounter.Daemon.Launcher = c.Launcher, c.Launcher
@@ -94,7 +93,7 @@ func (r Runner) NodeAgent(ctx context.Context, c cli.NodeAgent) (err error) {
 }
 
 // publishInside fills the directory that the pods of workloads mount.
-func publishInside(c cli.NodeAgent) error {
+func publishInside(c NodeAgent) error {
 	d := plane.In(c.Data)
 	inside, err := d.Inside()
 	if err != nil {

@@ -11,11 +11,10 @@ import (
 	"golang.org/x/net/netutil"
 	"golang.org/x/sys/unix"
 
-	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/platform"
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
 )
 
 // Limits of the connections to each socket that sandboxes see. They leave room for
@@ -26,7 +25,7 @@ const (
 )
 
 // listeners are those of c, and the sockets that sandboxes see.
-func listeners(c cli.ControlPlane, log *slog.Logger) (on platform.Listeners, err error) {
+func listeners(c ControlPlane, log *slog.Logger) (on platform.Listeners, err error) {
 	on = platform.Listeners{API: []net.Listener{c.API}, Gateway: []net.Listener{c.Gateway}}
 	if c.APITLS != nil {
 		config, err := plane.TLSConfig(c.Config.TLSCert, c.Config.TLSKey, func(err error) {

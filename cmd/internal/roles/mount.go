@@ -9,13 +9,12 @@ import (
 	"sync"
 	"time"
 
-	"agentdrive/cmd/internal/cli"
-	"agentdrive/cmd/internal/mountd"
-	"agentdrive/cmd/internal/proxy"
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/kernel"
+	"agentdrive/fuseclient/mountd"
 	"agentdrive/fuseclient/mounter"
+	"agentdrive/fuseclient/proxy"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
@@ -33,7 +32,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	if err != nil {
 		return nil, err
 	}
-	go endAbandoned(ctx, c.SessionDir)
+	go EndAbandoned(ctx, c.SessionDir)
 	done := obs.Waiting(log.With("servers", servers), "the metadata servers")
 	client, err := fuseclient.Open(ctx, fuseclient.Config{
 		Meter: fuseclient.NewMeter(reg), Sessions: fuseclient.SessionFiles{Dir: c.SessionDir, Proxy: c.Proxy},
@@ -127,8 +126,8 @@ func takeOver(ctx context.Context, c mountd.Config, client *fuseclient.Client, c
 	return nil, errors.Join(errs.E("mount", errs.Expired, c.Dir+" is no longer mounted", nil), client.Close(ctx))
 }
 
-// endAbandoned ends the sessions of dead daemons, unless they expire first.
-func endAbandoned(ctx context.Context, dir string) {
+// EndAbandoned ends the sessions of dead daemons, unless they expire first.
+func EndAbandoned(ctx context.Context, dir string) {
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
 	fuseclient.EndAbandoned(ctx, dir, func(via string) (rpc.Network, error) {
@@ -140,7 +139,7 @@ func endAbandoned(ctx context.Context, dir string) {
 }
 
 // Mounter serves the drives in the sandboxes of this host.
-func (r Runner) Mounter(ctx context.Context, c cli.MounterConfig, ready func()) error {
+func (r Runner) Mounter(ctx context.Context, c MounterConfig, ready func()) error {
 	log, err := logger(c.Log, "text", c.LogLevel)
 	if err != nil {
 		return err
@@ -150,7 +149,7 @@ func (r Runner) Mounter(ctx context.Context, c cli.MounterConfig, ready func()) 
 	return mounter.Serve(ctx, mounter.Config{
 		Dir: c.Dir, Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log, Metrics: reg,
 		Disk:   fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg},
-		Helper: []string{cli.MountHelper}, Holder: c.Holder,
+		Helper: []string{MountHelper}, Holder: c.Holder,
 	}, ready)
 }
 
@@ -234,7 +233,7 @@ func (f *filesystem) Wait() error {
 
 // closeWait is how long the end of the session may take; the servers end it
 // by themselves otherwise.
-const closeWait = 2 * askTimeout
+const closeWait = 4 * time.Second
 
 // Close implements mountd.Filesystem. A session that cannot be ended now, for
 // the servers are away, ends by itself: that is no failure of the unmount.

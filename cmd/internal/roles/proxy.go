@@ -6,9 +6,9 @@ import (
 
 	"golang.org/x/net/netutil"
 
-	"agentdrive/cmd/internal/cli"
-	"agentdrive/cmd/internal/proxy"
+	"agentdrive/fuseclient/proxy"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/metaclient"
 )
@@ -17,7 +17,7 @@ import (
 const reachTimeout = 10 * time.Second
 
 // Proxy runs a proxy until ctx ends.
-func (r Runner) Proxy(ctx context.Context, c cli.ProxyConfig) error {
+func (r Runner) Proxy(ctx context.Context, c ProxyConfig) error {
 	log, err := logger(c.Log, c.LogFormat, c.LogLevel)
 	if err != nil {
 		return err
@@ -64,7 +64,7 @@ func connectVia(ctx context.Context, servers []string, via string) (rpc.Network,
 		if failure == nil || ctx.Err() == nil {
 			failure = err
 		}
-		if pause(ctx, pollPause) != nil {
+		if retry.Sleep(ctx, pollPause) != nil {
 			return nil, nil, errs.E("", errs.Unavailable, "", failure).WithHint("check that `agentdrive proxy` runs at that address, and see its log")
 		}
 	}

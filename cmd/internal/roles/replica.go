@@ -16,16 +16,15 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/platform"
 	"agentdrive/controlplane/replica"
 	"agentdrive/internal/atomicfile"
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/lockfile"
 	"agentdrive/internal/rpc"
 )
 
@@ -51,7 +50,7 @@ func replicaID(d plane.Dir) (string, error) {
 	return strings.TrimSpace(string(b)), err
 }
 
-func newElection(c cli.ControlPlane, records kernel.Records, log *slog.Logger) (*replica.Election, error) {
+func newElection(c ControlPlane, records kernel.Records, log *slog.Logger) (*replica.Election, error) {
 	id, err := replicaID(c.Dir)
 	if err != nil {
 		return nil, err
@@ -70,7 +69,7 @@ func newElection(c cli.ControlPlane, records kernel.Records, log *slog.Logger) (
 // runReplica serves a control plane's listeners, and calls lead if it is elected. A
 // leader that is replaced returns an error: its process restarts as a follower,
 // without anything that it had in memory.
-func runReplica(ctx context.Context, c cli.ControlPlane, e *replica.Election, lead func(context.Context, leadership) error) error {
+func runReplica(ctx context.Context, c ControlPlane, e *replica.Election, lead func(context.Context, leadership) error) error {
 	on, err := listeners(c, e.Log)
 	if err != nil {
 		return err

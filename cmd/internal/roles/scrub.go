@@ -7,6 +7,7 @@ import (
 
 	"agentdrive/chunkserver/engine"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/retry"
 )
 
 // The scrub reads about 2 MiB a second: a terabyte in six days.
@@ -32,7 +33,7 @@ func scrub(ctx context.Context, store *engine.Store, reg *obs.Registry, log *slo
 		savedAt = time.Now()
 	}
 	defer save()
-	for wait := scrubPause; pause(ctx, wait) == nil; {
+	for wait := scrubPause; retry.Sleep(ctx, wait) == nil; {
 		r, err := store.Scrub(ctx, scrubBytes)
 		if err == nil && r.Wrapped {
 			var active engine.ScrubReport

@@ -6,10 +6,10 @@ import (
 	"path"
 	"time"
 
-	"agentdrive/cmd/internal/cli"
-	"agentdrive/cmd/internal/mountd"
 	"agentdrive/fuseclient/kernel"
+	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -22,7 +22,7 @@ const (
 )
 
 // Watch reports the changes in a subtree until ctx ends or report fails.
-func Watch(ctx context.Context, c cli.WatchConfig, report func(meta.Change) error) error {
+func Watch(ctx context.Context, c WatchConfig, report func(meta.Change) error) error {
 	return watch(ctx, c, func(changes []meta.Change) error {
 		for _, change := range changes {
 			if err := report(change); err != nil {
@@ -33,7 +33,7 @@ func Watch(ctx context.Context, c cli.WatchConfig, report func(meta.Change) erro
 	})
 }
 
-func watch(ctx context.Context, c cli.WatchConfig, report func([]meta.Change) error) error {
+func watch(ctx context.Context, c WatchConfig, report func([]meta.Change) error) error {
 	network, servers, err := connectVia(ctx, c.Servers, c.Proxy)
 	if err != nil {
 		return err
@@ -97,10 +97,10 @@ func raiseEvents(ctx context.Context, c mountd.Config, m *kernel.Mount, log *slo
 			if err := m.RaiseEvents(paths); err != nil {
 				return err
 			}
-			return pause(ctx, eventPause)
+			return retry.Sleep(ctx, eventPause)
 		}
 		for {
-			err := watch(ctx, cli.WatchConfig{Config: c, Recursive: true, Timeout: reachTimeout}, report)
+			err := watch(ctx, WatchConfig{Config: c, Recursive: true, Timeout: reachTimeout}, report)
 			if !ready {
 				started <- err
 				return
@@ -108,7 +108,7 @@ func raiseEvents(ctx context.Context, c mountd.Config, m *kernel.Mount, log *slo
 			if ctx.Err() == nil {
 				log.Warn("cannot raise inotify events; will retry", "err", err)
 			}
-			if pause(ctx, reachTimeout) != nil {
+			if retry.Sleep(ctx, reachTimeout) != nil {
 				return
 			}
 		}

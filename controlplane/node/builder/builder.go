@@ -1,5 +1,5 @@
 // Package builder builds images with buildah inside an oci.Toolbox. See
-// controlplane/build/DESIGN.md.
+// controlplane/internal/service/build/DESIGN.md.
 package builder
 
 import (

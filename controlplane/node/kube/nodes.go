@@ -10,7 +10,7 @@ import (
 	"agentdrive/controlplane/node/drives"
 	"agentdrive/controlplane/node/podhost"
 	"agentdrive/fuseclient/mounter"
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 )

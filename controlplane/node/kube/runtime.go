@@ -13,7 +13,7 @@ import (
 
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/podinit"
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
 )
 

@@ -25,7 +25,7 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/network"
-	"agentdrive/internal/testnet"
+	"agentdrive/internal/testing/testnet"
 )
 
 // host is a runtime with one small image, for tests.

@@ -24,7 +24,7 @@ import (
 	"agentdrive/controlplane/node/disks"
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/fuseclient/nsmount"
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
 )
 

@@ -22,7 +22,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/node"
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"agentdrive/controlplane/node"
-	"agentdrive/internal/ctl"
+	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
 )

@@ -1,4 +1,4 @@
-// Package worked is the example of docs/adding-a-service.md: timers, a kind of
+// Package worked is the example of docs/design/adding-a-service.md: timers, a kind of
 // resource with a life of its own. No program has it.
 package worked
 

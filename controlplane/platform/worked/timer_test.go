@@ -45,11 +45,11 @@ func TestThePageIsCurrent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, err := os.ReadFile("../../../docs/adding-a-service.md")
+	page, err := os.ReadFile("../../../docs/design/adding-a-service.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if !strings.Contains(string(page), "```go\n"+string(code)+"```\n") {
-		t.Error("docs/adding-a-service.md shows other code than timer.go")
+		t.Error("docs/design/adding-a-service.md shows other code than timer.go")
 	}
 }

@@ -4,8 +4,8 @@ import (
 	"encoding/binary"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/daemon/shmstore"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/shmstore"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
 )

@@ -6,7 +6,7 @@ import (
 	"math"
 
 	"agentdrive/fuseclient/core"
-	"agentdrive/internal/shmstore"
+	"agentdrive/internal/daemon/shmstore"
 	"agentdrive/metaserver/meta"
 )
 

@@ -25,8 +25,8 @@ var roles = []struct{ title, dirs string }{
 	{"Metadata server", "metaserver/server metaserver/internal/compactor replication/consensus"},
 	{"Chunk server", "cmd/internal/roles"},
 	{"Mounts, including those in sandboxes", "fuseclient fuseclient/kernel fuseclient/internal/diskcache"},
-	{"Control plane", "controlplane/api controlplane/internal/telemetry"},
-	{"Proxy", "cmd/internal/proxy"},
+	{"Control plane", "controlplane/api controlplane/internal/service/telemetry"},
+	{"Proxy", "fuseclient/proxy"},
 }
 
 const intro = `# Metrics

@@ -1,6 +1,6 @@
 // Package wiretest checks the law of package wire: what decodes encodes to
 // the same bytes, in any number of goroutines at once. Every package that describes layouts lists them in a fuzz
-// test with Fuzz; internal/arch fails when one is missing.
+// test with Fuzz; internal/testing/arch fails when one is missing.
 package wiretest
 
 import (

@@ -1,6 +1,6 @@
 // Package compactor rewrites file data in the background on a group's leader: it
 // empties mostly dead blocks, merges fragmented extents and moves inline data into
-// blocks. See docs/compaction.md.
+// blocks. See docs/operations/compaction.md.
 package compactor
 
 import (

@@ -13,9 +13,9 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/fusetransport"
-	"agentdrive/internal/holder"
 	"agentdrive/volumes"
 )
 
@@ -55,7 +55,7 @@ func transportConfig(log *slog.Logger) fusetransport.Config {
 
 // Mount creates the file path and mounts the device on it. I/O is canceled when
 // ctx ends. This process must not open the file. held may be nil.
-func Mount(ctx context.Context, path string, device volumes.Device, held *holder.Scope, log *slog.Logger) (*File, error) {
+func Mount(ctx context.Context, path string, device volumes.Device, held *keeper.Scope, log *slog.Logger) (*File, error) {
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		return nil, err
 	}
@@ -81,8 +81,8 @@ func Mount(ctx context.Context, path string, device volumes.Device, held *holder
 
 // TakeOver serves the file of a previous daemon. All of its requests may be repeated.
 // It returns nil if the kernel was too old for the connection to be kept.
-func TakeOver(ctx context.Context, device volumes.Device, held *holder.Scope, log *slog.Logger) (*File, error) {
-	request, err := holder.Load[[]byte](held, heldInit)
+func TakeOver(ctx context.Context, device volumes.Device, held *keeper.Scope, log *slog.Logger) (*File, error) {
+	request, err := keeper.Load[[]byte](held, heldInit)
 	if request == nil {
 		return nil, err
 	}
@@ -107,7 +107,7 @@ func newFile(ctx context.Context, conn *fusetransport.Conn, device volumes.Devic
 	})}
 }
 
-func (f *File) init(held *holder.Scope) error {
+func (f *File) init(held *keeper.Scope) error {
 	request, err := f.conn.ReadInit()
 	if err != nil {
 		return err
@@ -121,7 +121,7 @@ func (f *File) init(held *holder.Scope) error {
 	if err := f.conn.Keep(held); err != nil {
 		return err
 	}
-	return holder.Save(held, heldInit, request)
+	return keeper.Save(held, heldInit, request)
 }
 
 // handle executes a request, and returns its reply, which it builds in out.

@@ -1,0 +1,124 @@
+// Package admin is the client through which commands and the console inspect and
+// change a cluster. Its types are the JSON output of those commands.
+package admin
+
+import (
+	"context"
+
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/trust"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+)
+
+// Client administers one cluster. Interface cli.Cluster documents its methods.
+type Client struct {
+	version string
+	mc      *metaclient.Client
+	key     *trust.Key
+}
+
+// Connect returns a client of the cluster whose metadata servers listen on
+// servers.
+func Connect(version string, servers []string, key *trust.Key) (*Client, error) {
+	mc, err := metaclient.New(metaclient.Config{Servers: servers, Network: rpc.TCP{}, Key: key})
+	if err != nil {
+		return nil, err
+	}
+	return New(version, mc, key), nil
+}
+
+// New returns a client that uses mc.
+func New(version string, mc *metaclient.Client, key *trust.Key) *Client {
+	return &Client{version, mc, key}
+}
+
+// Close implements cli.Cluster.
+func (c *Client) Close() error { return c.mc.Close() }
+
+// CreateDrive implements cli.Cluster.
+func (c *Client) CreateDrive(ctx context.Context, name string) (Drive, error) {
+	var info meta.DriveInfo
+	if err := c.mc.Leader(ctx, 0, meta.CallCreate, &meta.DriveCall{Name: name}, &info); err != nil {
+		return Drive{}, err
+	}
+	return c.Drive(ctx, name)
+}
+
+// Drives implements cli.Cluster.
+func (c *Client) Drives(ctx context.Context) ([]Drive, error) {
+	all, err := c.mc.Drives(ctx)
+	if err != nil {
+		return nil, err
+	}
+	groups := map[uint32]*meta.GroupReply{}
+	list := []Drive{}
+	for _, d := range all {
+		g := groups[d.Group]
+		if g == nil {
+			var err error
+			if g, err = c.group(ctx, d.Group); err != nil {
+				return nil, err
+			}
+			groups[d.Group] = g
+		}
+		list = append(list, withUse(d, g))
+	}
+	return list, nil
+}
+
+func (c *Client) group(ctx context.Context, id uint32) (*meta.GroupReply, error) {
+	return c.mc.Group(ctx, meta.GroupCall{Group: id})
+}
+
+func withUse(d meta.DriveInfo, g *meta.GroupReply) Drive {
+	out := Drive{Name: d.Name, ID: uint64(d.ID), Group: d.Group}
+	for _, u := range g.Drives {
+		if u.ID == d.ID {
+			out.Bytes, out.Files = u.Bytes, u.Files
+			out.MaxBytes, out.MaxFiles = u.MaxBytes, u.MaxFiles
+			out.Tiers = NewTiers(u.Tiers)
+		}
+	}
+	return out
+}
+
+// Drive implements cli.Cluster.
+func (c *Client) Drive(ctx context.Context, name string) (Drive, error) {
+	var d meta.DriveInfo
+	if err := c.mc.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: name}, &d); err != nil {
+		return Drive{}, err
+	}
+	g, err := c.group(ctx, d.Group)
+	if err != nil {
+		return Drive{}, err
+	}
+	return withUse(d, g), nil
+}
+
+// SetQuota implements cli.Cluster.
+func (c *Client) SetQuota(ctx context.Context, name string, q Quota) (Drive, error) {
+	var d meta.DriveInfo
+	if err := c.mc.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: name}, &d); err != nil {
+		return Drive{}, err
+	}
+	call := &meta.QuotaCall{Group: d.Group, Drive: d.ID, MaxBytes: q.MaxBytes, MaxFiles: q.MaxFiles}
+	if err := c.mc.Leader(ctx, d.Group, meta.CallSetQuota, call, &meta.Empty{}); err != nil {
+		return Drive{}, err
+	}
+	return c.Drive(ctx, name)
+}
+
+// Revoke implements cli.Cluster.
+func (c *Client) Revoke(ctx context.Context, name string, tokens meta.Tokens) (int, error) {
+	var d meta.DriveInfo
+	if err := c.mc.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: name}, &d); err != nil {
+		return 0, err
+	}
+	return c.mc.Revoke(ctx, d, tokens, 0)
+}
+
+// DeleteDrive implements cli.Cluster.
+func (c *Client) DeleteDrive(ctx context.Context, name string, force bool) error {
+	return c.mc.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: name, Force: force}, &meta.Empty{})
+}

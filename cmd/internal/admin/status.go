@@ -1,0 +1,147 @@
+package admin
+
+import (
+	"context"
+	"path"
+	"slices"
+	"time"
+
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/fuseclient/mountd"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/health"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+	"agentdrive/volumes"
+)
+
+// Status implements cli.Cluster.
+func (c *Client) Status(ctx context.Context) (Status, error) {
+	v, err := health.Look(ctx, c.mc, c.key)
+	if err != nil {
+		return Status{}, err
+	}
+	st := Status{
+		Version: c.version, Cluster: v.Map.Cluster, ClusterVersion: uint32(max(v.Map.ClusterVersion, meta.ClusterV1)),
+		Problems: v.Problems(), Serving: v.Serving(), OutOfSpace: v.OutOfSpace(),
+		Servers: servers(v), Drives: drives(v), Mounts: mounts(v),
+		Copies: v.Map.Copies, DownAfterSeconds: uint64(v.Map.DownAfter.Seconds()), Rebalance: rebalance(v),
+	}
+	for _, p := range st.Problems {
+		st.Degraded = append(st.Degraded, p.Cause)
+	}
+	st.Healthy = len(st.Problems) == 0
+	st.Holdings, st.HoldingsErr = holdings(ctx, c.mc, v)
+	for _, g := range v.Groups {
+		if g.Reply != nil {
+			st.Repair.Blocks += g.Reply.Repair.Blocks
+			st.Repair.Bytes += g.Reply.Repair.Bytes
+		}
+	}
+	return st, nil
+}
+
+func servers(v *health.View) []Server {
+	list := []Server{}
+	for _, s := range v.Meta {
+		srv := Server{Role: cluster.Metaserver, ID: s.ID, Address: s.Address, State: StateDown, Groups: []Group{}}
+		srv.Membership = v.MetaMembership(s.ID)
+		if s.Reply != nil {
+			srv.State, srv.Pid, srv.Version = StateUp, s.Reply.PID, s.Reply.Version
+			srv.Space = (*Space)(s.Reply.Disk)
+			for _, g := range s.Reply.Groups {
+				leads := g.State == "leader"
+				srv.Groups = append(srv.Groups, Group{ID: g.Group, Leader: leads})
+				srv.Leader = srv.Leader || leads && g.Group == 1
+			}
+		}
+		list = append(list, srv)
+	}
+	for i, s := range v.Chunks {
+		srv := Server{Role: cluster.Chunkserver, ID: s.ID, Address: s.Address, State: StateDown, Groups: []Group{}}
+		info := v.Map.ChunkServers[i]
+		srv.Membership, srv.Domain = string(v.Map.StateOf(meta.ChunkRef(info.ID))), path.Join(info.Zone, info.Rack, info.Host)
+		if s.Status != nil {
+			srv.State = StateUp
+			srv.Space = &Space{Used: s.Status.Used, Live: s.Status.Live, Free: s.Status.Free}
+		}
+		if s.Report != nil {
+			srv.Version = s.Report.Version
+		}
+		list = append(list, srv)
+	}
+	return list
+}
+
+func drives(v *health.View) []Drive {
+	use := map[meta.DriveID]meta.DriveUse{}
+	for _, g := range v.Groups {
+		if g.Reply != nil {
+			for _, d := range g.Reply.Drives {
+				use[d.ID] = d
+			}
+		}
+	}
+	list := []Drive{}
+	for _, d := range v.Drives {
+		u := use[d.ID]
+		list = append(list, Drive{
+			Name: d.Name, ID: uint64(d.ID), Group: d.Group,
+			Bytes: u.Bytes, Files: u.Files, MaxBytes: u.MaxBytes, MaxFiles: u.MaxFiles, Tiers: NewTiers(u.Tiers),
+		})
+	}
+	return list
+}
+
+func mounts(v *health.View) []Mount {
+	names := map[meta.DriveID]string{}
+	for _, d := range v.Drives {
+		names[d.ID] = d.Name
+	}
+	list := []Mount{}
+	for _, g := range v.Groups {
+		if g.Reply == nil {
+			continue
+		}
+		for _, s := range g.Reply.Sessions {
+			m := Mount{
+				Drive: names[s.Drive], Path: s.Path, Dir: s.Client.Dir, Pid: int(s.Client.PID),
+				Session: uint64(s.ID), Mode: s.Mode.String(), State: mountd.StateMounted,
+			}
+			list = append(list, m)
+		}
+	}
+	return list
+}
+
+// rebalance sums up the groups' reports.
+func rebalance(v *health.View) (sum Rebalance) {
+	for _, g := range v.Groups {
+		if g.Reply == nil || g.Reply.Rebalance == nil || g.Reply.Rebalance.Blocks == 0 {
+			continue
+		}
+		r := g.Reply.Rebalance
+		sum.Blocks, sum.Bytes = sum.Blocks+r.Blocks, sum.Bytes+r.Bytes
+		if r.Blocked != "" {
+			sum.Blocked = r.Blocked
+		} else if r.BytesPerSecond > 0 {
+			sum.SecondsLeft = max(sum.SecondsLeft, r.Bytes/r.BytesPerSecond+1)
+		}
+	}
+	return sum
+}
+
+const holdingsTimeout = 2 * time.Second
+
+// holdings returns the attached volumes. It does not wait for a group that has no leader.
+func holdings(ctx context.Context, mc *metaclient.Client, v *health.View) ([]volumes.Holding, error) {
+	if slices.ContainsFunc(v.Groups, func(g health.GroupView) bool { return g.Reply == nil }) {
+		return nil, errs.E("", errs.Unavailable, "a group has no leader", nil)
+	}
+	if v.Map.ClusterVersion < meta.ClusterV2 { // it cannot have volumes
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, holdingsTimeout)
+	defer cancel()
+	return volumes.Holdings(ctx, mc)
+}

@@ -1,0 +1,125 @@
+package admin
+
+import (
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/metaserver/health"
+	"agentdrive/volumes"
+)
+
+// States of a server.
+const (
+	StateUp   = "up"
+	StateDown = "down"
+)
+
+// Status is the answer of `status --json`. Keys are added, never renamed.
+type Status struct {
+	Version  string   `json:"version"`
+	Cluster  string   `json:"cluster"`  // id in hex
+	Healthy  bool     `json:"healthy"`  // Problems is empty
+	Serving  bool     `json:"serving"`  // majorities live
+	Degraded []string `json:"degraded"` // reasons for not being healthy
+	Servers  []Server `json:"servers"`
+	Drives   []Drive  `json:"drives"`
+	Mounts   []Mount  `json:"mounts"`
+	Repair   Repair   `json:"repair"`
+
+	// OutOfSpace: it is not Serving, but only because the chunk servers are full.
+	OutOfSpace bool `json:"out_of_space"`
+
+	Problems       []health.Problem `json:"problems"` // Degraded, with remedies
+	ClusterVersion uint32           `json:"cluster_version"`
+
+	Copies           int       `json:"copies"`
+	DownAfterSeconds uint64    `json:"down_after_seconds"`
+	Rebalance        Rebalance `json:"rebalance"`
+
+	Volumes []AttachedVolume `json:"volumes"`
+	// Holdings is what the servers know of Volumes, and HoldingsErr why that is missing.
+	Holdings    []volumes.Holding `json:"-"`
+	HoldingsErr error             `json:"-"`
+
+	plane.State
+}
+
+// Space is the disk usage of a server, in bytes.
+type Space struct {
+	Used uint64 `json:"used"` // allocated on disk
+	Live uint64 `json:"live"` // the part of Used that holds current data
+	Free uint64 `json:"free"` // available for new data, without the reserve
+}
+
+// Server is one server of a Status.
+type Server struct {
+	Role    string  `json:"role"` // metaserver or chunkserver
+	ID      uint32  `json:"id"`
+	Pid     int     `json:"pid"`
+	Address string  `json:"address"`
+	State   string  `json:"state"`  // StateUp, StateDown, or a phase between
+	Leader  bool    `json:"leader"` // leads the drives' group
+	Groups  []Group `json:"groups"` // Raft groups that it serves
+
+	Version string `json:"version,omitempty"` // of the program
+	Space   *Space `json:"space,omitempty"`
+
+	Membership string `json:"membership,omitempty"` // see `server list`
+	Domain     string `json:"domain,omitempty"`     // ZONE/RACK/HOST of a chunk server
+}
+
+// Group is a server's part in one Raft group.
+type Group struct {
+	ID     uint32 `json:"id"`     // 0 is the cluster's own, 1 and on hold drives
+	Leader bool   `json:"leader"` // this server leads it
+}
+
+// Drive is one drive.
+type Drive struct {
+	Name  string `json:"name"`
+	ID    uint64 `json:"id"`
+	Group uint32 `json:"group"`
+	Bytes uint64 `json:"bytes"`
+	Files uint64 `json:"files"`
+	// Limits of Bytes and Files; 0: there is none.
+	MaxBytes uint64 `json:"max_bytes"`
+	MaxFiles uint64 `json:"max_files"`
+
+	Tiers *Tiers `json:"tiers,omitempty"`
+}
+
+// Quota is a change of limits: 0 takes one away, nil leaves it.
+type Quota struct{ MaxBytes, MaxFiles *uint64 }
+
+// Mount is one mount, as the servers' session or this host's registry knows
+// it.
+type Mount struct {
+	Drive   string `json:"drive"`
+	Path    string `json:"path"`
+	Dir     string `json:"dir"`
+	Pid     int    `json:"pid"`
+	Session uint64 `json:"session"`
+	Mode    string `json:"mode"`  // rw, append or ro
+	State   string `json:"state"` // mountd's states
+	Why     string `json:"why,omitempty"`
+}
+
+// Repair is the repair list.
+type Repair struct {
+	Blocks uint64 `json:"blocks"`
+	Bytes  uint64 `json:"bytes"`
+}
+
+// Rebalance is the progress of moving blocks between chunk servers.
+type Rebalance struct {
+	Blocks      uint64 `json:"blocks"` // left to move
+	Bytes       uint64 `json:"bytes"`
+	SecondsLeft uint64 `json:"seconds_left,omitempty"` // an estimate
+	Blocked     string `json:"blocked,omitempty"`      // why some blocks cannot move
+}
+
+// AttachedVolume is a volume that has a holder, in a Status.
+type AttachedVolume struct {
+	volumes.Ref
+	AttachedTo string `json:"attached_to"`
+	Host       string `json:"host"`
+	volumes.Condition
+}

@@ -1,0 +1,79 @@
+package roles
+
+import (
+	"crypto/ed25519"
+	"io"
+	"log/slog"
+	"net"
+	"time"
+
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/node/kube"
+	"agentdrive/fuseclient/mountd"
+	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/trust"
+	"agentdrive/volumes"
+)
+
+// ControlPlane says how to run one.
+type ControlPlane struct {
+	Data    cluster.Dir
+	Dir     plane.Dir // in Data
+	Config  plane.Config
+	Servers []string // metaservers of the cluster
+	Key     *trust.Key
+	KeyFile string // of Key, for volume daemons
+	// API and Gateway are where it answers; they are closed at its end.
+	API, Gateway net.Listener
+	// APITLS and GatewayTLS are optional, and do not speak TLS yet.
+	APITLS, GatewayTLS net.Listener
+	// Kubernetes, if set, runs workloads as pods.
+	Kubernetes *kube.Settings
+	// Peer is optional, and receives the requests that other replicas forward.
+	Peer      net.Listener
+	TakeOver  bool // see replica.Election
+	LogLevel  string
+	LogFormat string
+	Log       io.Writer
+}
+
+// MounterConfig says what the mount daemon of this host's sandboxes needs.
+type MounterConfig struct {
+	Dir       string   // its own, in the data directory
+	Servers   []string // metaservers
+	Key       *trust.Key
+	CacheFile string // of the block cache on disk
+	CacheSize int64  // bytes; 0 disables it
+	Log       io.Writer
+	LogLevel  string
+	Holder    *keeper.Link
+}
+
+// NodeAgent says how to run the agent of a Kubernetes node.
+type NodeAgent struct {
+	Data                      cluster.Dir
+	Cluster                   volumes.Config
+	KeyFile, Listen, Launcher string
+	Settings                  string // directory of builds.json
+	Log                       *slog.Logger
+}
+
+// ProxyConfig says how to run a proxy.
+type ProxyConfig struct {
+	Listen         string
+	Servers        []string          // metaservers
+	Cluster        ed25519.PublicKey // identity that they must prove
+	MaxConnections int
+	Metrics        string // address, or ""
+	Log            io.Writer
+	LogLevel       string
+	LogFormat      string
+}
+
+// WatchConfig says which changes to follow.
+type WatchConfig struct {
+	mountd.Config // drive, path, servers and credentials
+	Recursive     bool
+	Timeout       time.Duration // for the start
+}

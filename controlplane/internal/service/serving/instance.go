@@ -1,0 +1,194 @@
+package serving
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"agentdrive/controlplane/internal/workload"
+	"agentdrive/controlplane/node"
+	"agentdrive/internal/errs"
+)
+
+const (
+	startTimeout = time.Minute
+	stopGrace    = 10 * time.Second
+	healthPoll   = 5 * time.Second
+	shortPoll    = 10 * time.Millisecond
+)
+
+type instance struct {
+	workload.Identity // the ID is UID-REVISION-RANDOM
+	rev               revision
+	adopted           bool
+	retired           context.Context // ends when it starts to drain
+	retire            context.CancelFunc
+
+	// Guarded by pool.mu.
+	ready, stopping bool
+	load            int
+	lastUsed        time.Time
+	deadline        time.Time // for requests in flight
+}
+
+func (in *instance) drain(timeout time.Duration) {
+	if deadline := time.Now().Add(timeout); in.deadline.IsZero() || deadline.Before(in.deadline) {
+		in.deadline = deadline
+	}
+	in.retire()
+}
+
+// sleep reports whether ctx is still live after d.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}
+
+// supervise takes an instance from its start to its removal.
+func (p *pool) supervise(in *instance) {
+	ctx, cancel := context.WithCancel(p.ctx)
+	defer cancel()
+	output, endOutput := context.WithCancel(ctx)
+	err := p.start(in)
+	if err == nil {
+		p.svc.supervisors.Go(func() {
+			defer endOutput()
+			p.collectLogs(ctx, in)
+		})
+		err = p.watch(in, output.Done())
+	} else {
+		endOutput()
+	}
+	if err != nil && in.retired.Err() == nil {
+		if !in.ready { // only this goroutine writes it
+			sleep(output, time.Second) // the last lines explain the failure
+		}
+		p.log.Add(fmt.Sprintf("agentdrive: revision %s: %v", in.rev.ID, err))
+		p.mu.Lock()
+		if in.drain(time.Second); !in.ready && !in.adopted {
+			p.failures[in.rev.ID] = startFailure{err, time.Now()}
+		}
+		p.notify()
+		p.mu.Unlock()
+	}
+	for !p.drained(in) && sleep(ctx, shortPoll) {
+	}
+	// An instance outlives the control plane. Only p.ctx is certain to end before in.retired.
+	for pause := time.Second; p.ctx.Err() == nil; pause = min(2*pause, time.Minute) {
+		if err = p.svc.Runner.Stop(ctx, in.ID, stopGrace); err == nil {
+			break
+		}
+		p.log.Add("agentdrive: cannot stop an instance; will retry: " + err.Error())
+		sleep(ctx, pause)
+	}
+	sleep(output, time.Second)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.instances = slices.DeleteFunc(p.instances, func(other *instance) bool { return other == in })
+	p.notify()
+}
+
+func (p *pool) drained(in *instance) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	in.stopping = in.load == 0 || time.Now().After(in.deadline)
+	return in.stopping
+}
+
+func (p *pool) start(in *instance) error {
+	if in.adopted {
+		return nil
+	}
+	rev, port := in.rev, strconv.Itoa(in.rev.Port)
+	spec := workload.Spec{Identity: in.Identity, Image: rev.Image, MemoryMiB: rev.Memory, Volumes: rev.Volumes, Drives: rev.Drives, Env: []node.Env{
+		{Name: "HOST", Value: "0.0.0.0"}, {Name: "PORT", Value: port},
+		{Name: "BL_SERVER_HOST", Value: "0.0.0.0"}, {Name: "BL_SERVER_PORT", Value: port},
+	}}
+	spec.StdioMCP = rev.Stdio
+	bound, _, err := p.svc.connectionEnv(p.ctx, in.Workspace, rev)
+	if err != nil {
+		return err
+	}
+	spec.Env = append(bound, spec.Env...) // a connection cannot move the port
+	for _, e := range rev.Envs {
+		value, err := p.svc.vault.Open(in.Workspace, e)
+		if err != nil {
+			return err
+		}
+		spec.Env = append(spec.Env, node.Env{Name: e.Name, Value: value})
+	}
+	ctx, cancel := context.WithTimeout(p.ctx, startTimeout)
+	defer cancel()
+	return p.svc.Runner.Start(ctx, spec)
+}
+
+// watch marks the instance ready once it listens. It returns why the instance has
+// failed, or nil when it is retired.
+func (p *pool) watch(in *instance, exited <-chan struct{}) error {
+	for listened := time.Now(); ; {
+		// Asking would wake the instance. If it dies in standby, its output ends.
+		for in.ready && exited != nil && p.svc.Standby != nil && p.svc.Standby.InStandby(in.ID) {
+			select {
+			case <-in.retired.Done():
+				return nil
+			case <-exited:
+				exited = nil
+			case <-time.After(healthPoll):
+			}
+			listened = time.Now()
+		}
+		pause := shortPoll + time.Since(listened)/20
+		switch status, err := p.svc.Runner.Status(in.retired, in.ID); {
+		case errs.Is(err, errs.NotExist):
+			return err
+		case status.Absent:
+			return errors.New("the image has no command to run; set prod under [entrypoint], or CMD in the Dockerfile")
+		case status.Exited:
+			return fmt.Errorf("the command exited with code %d", status.ExitCode)
+		case slices.Contains(status.Ports, in.rev.Port):
+			p.markReady(in)
+			if p.svc.Standby != nil && in.rev.MinScale == 0 {
+				p.svc.Standby.AllowStandby(in.ID)
+			}
+			listened, pause = time.Now(), healthPoll
+		case in.adopted && !in.ready && err == nil:
+			return errors.New("the control plane restarted while an instance was starting or stopping")
+		case time.Since(listened) > startTimeout:
+			return errors.Join(fmt.Errorf("nothing has listened on port %d for %v; listen on $HOST:$PORT, or for a stdio MCP server set transport = \"stdio\" under [runtime]", in.rev.Port, startTimeout), err)
+		}
+		select {
+		case <-in.retired.Done():
+			return nil
+		case <-exited:
+			exited = nil
+		case <-time.After(pause):
+		}
+	}
+}
+
+func (p *pool) markReady(in *instance) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !in.ready {
+		in.ready, in.lastUsed = true, time.Now()
+		p.notify()
+	}
+}
+
+// collectLogs returns when the command has exited or the instance is gone.
+func (p *pool) collectLogs(ctx context.Context, in *instance) {
+	for pause, exited := shortPoll, false; ; pause = min(2*pause, time.Second) {
+		logErr := p.svc.Runner.Logs(ctx, in.ID, p.log.Add) // fails until the command has started
+		status, err := p.svc.Runner.Status(ctx, in.ID)
+		if exited || status.Exited && logErr == nil || status.Absent || errs.Is(err, errs.NotExist) || !sleep(ctx, pause) {
+			return
+		}
+		exited = status.Exited
+	}
+}

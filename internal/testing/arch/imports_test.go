@@ -1,0 +1,173 @@
+package arch
+
+import (
+	"go/ast"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// layers lists the components from the top down. A package imports its own
+// component and components of lower layers, so that each can be understood,
+// tested and replaced without what stands on it.
+var layers = [][]string{
+	{"cmd"},
+	{"bench", "e2e"},
+	{"controlplane"},
+	{"volumes"},
+	{"fuseclient"},
+	{"metaserver"},
+	{"replication"},
+	{"chunkserver"},
+	{"internal"},
+}
+
+// faces are the packages of a service that others may import: its vocabulary,
+// its client, its conformance suite, and rules that both sides must apply
+// alike. What else it is made of is its own
+// business. Programs construct services, and tests may run one.
+var faces = map[string][]string{
+	"metaserver":  {"metaserver/meta", "metaserver/metaclient", "metaserver/capability", "metaserver/rules", "metaserver/locks"},
+	"chunkserver": {"chunkserver/chunk", "chunkserver/chunkclient", "chunkserver/chunktest"},
+}
+
+func component(dir string) (name string, layer int) {
+	name, _, _ = strings.Cut(dir, "/")
+	layer = slices.IndexFunc(layers, func(l []string) bool { return slices.Contains(l, name) })
+	return name, layer
+}
+
+func TestImportDirection(t *testing.T) {
+	for _, s := range sources(t) {
+		from, fromLayer := component(s.dir)
+		if fromLayer < 0 {
+			t.Errorf("%s: folder %q is in no layer; see layers", s.path, from)
+			continue
+		}
+		for _, imp := range s.imports() {
+			dir, ours := strings.CutPrefix(imp, module+"/")
+			if !ours {
+				continue
+			}
+			to, toLayer := component(dir)
+			if to == from {
+				continue
+			}
+			if toLayer <= fromLayer {
+				t.Errorf("%s imports %s, which is not below it", s.path, dir)
+			}
+			allowed, closed := faces[to]
+			if closed && !s.test && fromLayer > 1 && !slices.Contains(allowed, dir) {
+				t.Errorf("%s imports %s: a service is reached through %v", s.path, dir, allowed)
+			}
+		}
+	}
+}
+
+// The data plane works while the control plane is down, and is built without
+// it.
+func TestDataPlaneNeedsNoControlPlane(t *testing.T) {
+	for _, s := range sources(t) {
+		if within(s.dir, "controlplane") || within(s.dir, "cmd") || within(s.dir, "bench") || within(s.dir, "e2e") {
+			continue
+		}
+		for _, imp := range s.imports() {
+			if within(imp, module+"/controlplane") {
+				t.Errorf("%s imports %s", s.path, imp)
+			}
+		}
+	}
+}
+
+// A service of the control plane imports no other, so that each can be understood and
+// removed alone. Shared packages import no service. Only package platform and the alias
+// packages of released import paths know services.
+func TestServicesNeverImportEachOther(t *testing.T) {
+	const services = "controlplane/internal/service/"
+	seen := map[string]bool{}
+	for _, s := range sources(t) {
+		if !within(s.dir, "controlplane") || within(s.dir, "controlplane/platform") {
+			continue
+		}
+		own := path.Base(s.dir) // of an alias package
+		if rest, isService := strings.CutPrefix(s.dir, services); isService {
+			own, _, _ = strings.Cut(rest, "/")
+			seen[own] = true
+		} else if !slices.Contains(aliasPackages, s.dir) {
+			own = ""
+		}
+		for _, imp := range s.imports() {
+			dir := strings.TrimPrefix(imp, module+"/")
+			foreign := strings.HasPrefix(dir, services) && !within(dir, services+own)
+			if foreign || slices.Contains(aliasPackages, dir) || within(dir, "controlplane/platform") {
+				t.Errorf("%s imports %s: declare an interface, and let package platform supply it", s.path, dir)
+			}
+		}
+	}
+	if len(seen) < 2 {
+		t.Fatalf("found the services %v in %s", seen, services)
+	}
+}
+
+var aliasPackages = []string{
+	"controlplane/build", "controlplane/drive", "controlplane/image", "controlplane/sandbox", "controlplane/workspace",
+}
+
+// Only the program and its generators know the command line.
+func TestServersDoNotImportCommandLine(t *testing.T) {
+	const cli = "cmd/internal/cli"
+	for _, s := range sources(t) {
+		if within(s.dir, cli) || s.dir == "cmd/agentdrive" {
+			continue
+		}
+		for _, imp := range s.imports() {
+			if imp == module+"/"+cli {
+				t.Errorf("%s imports %s", s.path, cli)
+			}
+		}
+	}
+}
+
+// Test aids stay out of the product. Benchmarks and conformance suites may use them.
+func TestProductDoesNotImportTestAids(t *testing.T) {
+	for _, s := range sources(t) {
+		if s.test || within(s.dir, "bench") || within(s.dir, "internal/testing") || strings.HasSuffix(s.dir, "test") {
+			continue
+		}
+		for _, imp := range s.imports() {
+			if within(imp, module+"/internal/testing") {
+				t.Errorf("%s imports %s", s.path, imp)
+			}
+		}
+	}
+}
+
+// Pure cores are step machines: the simulator replays a seed exactly only if
+// nothing in them reads a clock, does I/O or runs beside the caller.
+var (
+	pureCores = []string{"metaserver/core", "metaserver/tree", "metaserver/rules", "metaserver/locks", "fuseclient/core", "fuseclient/internal/extentmap"}
+	impure    = []string{"time", "sync", "os", "net", "math/rand", "crypto/rand", "io/ioutil", "log", "runtime", "syscall", "golang.org/x/sys", "context"}
+)
+
+func TestPureCores(t *testing.T) {
+	for _, s := range sources(t) {
+		if s.test || !slices.ContainsFunc(pureCores, func(core string) bool { return within(s.dir, core) }) {
+			continue
+		}
+		for _, imp := range s.imports() {
+			if slices.ContainsFunc(impure, func(bad string) bool { return within(imp, bad) }) {
+				t.Errorf("%s imports %s: a core has no clock, lock or I/O", s.path, imp)
+			}
+		}
+		ast.Inspect(s.ast, func(n ast.Node) bool {
+			switch n.(type) {
+			case *ast.GoStmt:
+				t.Errorf("%s: go statement in a core", s.line(n))
+			case *ast.SelectStmt, *ast.SendStmt, *ast.ChanType:
+				t.Errorf("%s: channel in a core", s.line(n))
+			}
+			return true
+		})
+	}
+}

@@ -1,0 +1,67 @@
+package arch
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// scripts/test-report must name every way in which a package can fail.
+func TestReportShowsCrashes(t *testing.T) {
+	dir := t.TempDir()
+	files := map[string]string{"go.mod": "module m\n"}
+	for name, body := range map[string]string{
+		"passes": ``,
+		"fails":  `t.Error("wrong sum")`,
+		"panics": `go panic("in another goroutine"); time.Sleep(time.Hour)`,
+		"hangs":  `time.Sleep(time.Hour)`,
+		"exits":  `println("last words"); os.Exit(3)`,
+		"broken": `missing()`,
+	} {
+		files[name+"/x_test.go"] = `package x; import ("os"; "testing"; "time"); var _, _ = os.Exit, time.Sleep
+			func TestX(t *testing.T) {` + body + `}`
+	}
+	for name, text := range files {
+		path := filepath.Join(dir, name)
+		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	run := exec.Command("sh", "-c", `
+		go test -v -vet=off ./broken ./exits ./fails ./panics ./passes
+		go test -v -vet=off -timeout 100ms ./hangs`)
+	run.Dir = dir
+	log, err := run.CombinedOutput()
+	if err == nil {
+		t.Fatalf("the tests passed:\n%s", log)
+	}
+	for mode, wants := range map[string][]string{
+		"summary": {
+			"1 packages passed, 5 failed (", "1 panicked", "1 timed out", "1 did not build",
+			"1 exited without a failed test", "1 tests passed, 1 failed", "  m/panics panicked\n",
+		},
+		"complaints": {
+			"TestX said:\n    x_test.go:2: wrong sum", "m/panics panicked:\npanic: in another goroutine",
+			"m/hangs timed out:\npanic: test timed out", "m/broken did not build:\nbroken/x_test.go:2",
+			"m/exits exited without a failed test:\n", "last words",
+		},
+	} {
+		report := exec.Command("../../../scripts/test-report", mode)
+		report.Stdin = bytes.NewReader(log)
+		out, err := report.CombinedOutput()
+		if err != nil {
+			t.Fatalf("%s: %v\n%s", mode, err, out)
+		}
+		for _, want := range wants {
+			if !strings.Contains(string(out), want) {
+				t.Errorf("%s lacks %q:\n%s", mode, want, out)
+			}
+		}
+	}
+}

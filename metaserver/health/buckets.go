@@ -1,0 +1,129 @@
+package health
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/trust"
+	"agentdrive/metaserver/meta"
+)
+
+// bucketTimeout leaves time for a chunk server's own retries.
+const bucketTimeout = 4 * time.Second
+
+// buckets lists those that hold blocks or are to receive some.
+func (v *View) buckets() (list []string) {
+	for _, g := range v.Groups {
+		if g.Reply != nil {
+			list = append(list, bucketsOf(g.Reply)...)
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
+}
+
+// bucketsOf is buckets for one group. The empty name stands for erasure coding.
+func bucketsOf(g *meta.GroupReply) (list []string) {
+	for _, d := range g.Drives {
+		if d.Tiers != nil {
+			list = append(append(list, d.Tiers.Buckets...), d.Tiers.Policy.Bucket)
+		}
+	}
+	return list
+}
+
+// checkBuckets asks the chunk servers that answer whether they reach the buckets.
+func (v *View) checkBuckets(ctx context.Context, cluster [16]byte, key *trust.Key) {
+	buckets := v.buckets()
+	if key == nil || len(buckets) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, bucketTimeout)
+	defer cancel()
+	grant := v.grant(cluster, key)
+	var wg sync.WaitGroup
+	for i := range v.Chunks {
+		s := &v.Chunks[i]
+		c, err := chunkclient.Dial(chunkclient.Config{Addr: s.Address, Dial: rpc.Secured{Network: rpc.TCP{}, Server: key.Public()}.Dial})
+		if err != nil {
+			continue // already in s.Err
+		}
+		defer c.Close()
+		s.BucketErrs = make([]error, len(buckets))
+		for j, bucket := range buckets {
+			if s.Status != nil {
+				wg.Go(func() { s.BucketErrs[j] = c.CheckBucket(ctx, grant, bucket) })
+			}
+		}
+	}
+	wg.Wait()
+}
+
+// addBuckets reports each bucket that chunk servers cannot read.
+func (p *problems) addBuckets(v *View) {
+	for j, bucket := range v.buckets() {
+		var servers []uint32
+		var cause error
+		for _, s := range v.Chunks {
+			if j >= len(s.BucketErrs) || s.BucketErrs[j] == nil {
+				continue
+			}
+			if errs.Is(s.BucketErrs[j], errs.Unsupported) {
+				p.add(fmt.Sprintf("chunkserver %d is too old to serve cold blocks", s.ID), "upgrade it")
+			} else if bucket != "" {
+				servers, cause = append(servers, s.ID), s.BucketErrs[j]
+			}
+		}
+		if cause != nil {
+			p.add(fmt.Sprintf("chunkservers %v cannot read %s: %v", servers, bucket, cause),
+				"check the S3 service and these servers' AWS variables; reads of its blocks wait while no server reaches it")
+		}
+	}
+}
+
+// addObjects reports what keeps a group's objects in S3 from being confirmed good.
+func (p *problems) addObjects(v *View, g *meta.GroupReply) {
+	buckets := slices.DeleteFunc(bucketsOf(g), func(name string) bool { return name == "" })
+	objects := g.Objects
+	if len(buckets) == 0 && (objects == nil || objects.Lost == 0) {
+		return
+	}
+	if objects == nil {
+		p.addTooOld(fmt.Sprintf("group %d cannot check its objects in S3 until all metaservers have been upgraded", g.Group))
+		return
+	}
+	checked, anyUpgraded := objects.Audited, false
+	for _, s := range v.Chunks {
+		if s.Report != nil {
+			checked, anyUpgraded = checked && len(s.Report.FailedReads) == 0, true
+		} else if s.Status != nil {
+			p.addTooOld(fmt.Sprintf("chunkserver %d is too old to report lost objects in S3", s.ID))
+		}
+	}
+	for _, bucket := range buckets {
+		owner, known := objects.Owners[bucket]
+		checked = checked && (known || !anyUpgraded)
+		if owner.Failure != "" {
+			p.add(fmt.Sprintf("nothing can be deleted in %s: %s", bucket, owner.Failure), "check the S3 service, and that the chunkservers may list, write and delete objects")
+		}
+		if owner.Other != "" {
+			p.add(owner.Other, "nothing is added or deleted there; leave it with `agentdrive drive set DRIVE --tier none`, "+
+				"or, if the other cluster is gone for good, run `agentdrive cluster claim "+bucket+"`")
+		}
+	}
+	if count := fmt.Sprint(objects.Lost); objects.Lost > 0 {
+		if objects.More {
+			count = "at least " + count
+		}
+		p.add(fmt.Sprintf("group %d has %s blocks without an intact copy, because their objects in S3 cannot be read: %s", g.Group, count, objects.Cause),
+			"put the objects back or make them readable, or delete or restore the files that `agentdrive fsck` names")
+	} else if !checked {
+		p.add(fmt.Sprintf("the objects of group %d in S3 are being checked", g.Group), waitForRaft)
+	}
+}

@@ -1,0 +1,280 @@
+package health
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// Remedies that several problems share.
+const (
+	startServer   = "start it, or check its log and the network"
+	waitForRepair = "repair runs by itself; run `agentdrive status --wait` before you stop another server"
+	waitForRaft   = "run `agentdrive status --wait` before you stop another server"
+	freeSpace     = "delete data or enlarge the disk"
+)
+
+type problems []Problem
+
+func (p *problems) add(cause, remedy string) {
+	if problem := (Problem{Cause: cause, Remedy: remedy}); !slices.Contains(*p, problem) {
+		*p = append(*p, problem)
+	}
+}
+
+// addTooOld reports something that cannot be confirmed until an upgrade is complete.
+func (p *problems) addTooOld(cause string) {
+	problem := Problem{Cause: cause, Remedy: "finish the upgrade, and replace no disk before that", TooOld: true}
+	if !slices.Contains(*p, problem) {
+		*p = append(*p, problem)
+	}
+}
+
+// Problems lists what has not been confirmed good: every server, and every group with
+// its blocks. An answer that is missing is a problem too. The cluster is healthy if
+// there are none.
+func (v *View) Problems() []Problem {
+	p := problems{}
+	for _, s := range v.Meta {
+		p.addMetaServer(v, s)
+	}
+	p.addMembership(v)
+	p.addBuckets(v)
+	for _, s := range v.Chunks {
+		p.addChunkServer(s, v.Map.StateOf(meta.ChunkRef(chunk.ServerID(s.ID))))
+	}
+	for _, g := range v.Groups {
+		p.addGroup(v, g)
+	}
+	if n := len(v.Chunks); n < v.Map.Copies {
+		p.add(fmt.Sprintf("%d of %d chunkservers have joined", n, v.Map.Copies), "start the others with the same --peers and key, or see their logs")
+	} else if live, need := v.writable(); live < need {
+		p.add(fmt.Sprintf("%d chunkservers accept writes, %d are needed", live, need), "fix the chunkservers listed above")
+	}
+	if v.DrivesErr != nil && len(p) == 0 {
+		p.add(fmt.Sprintf("the drives cannot be listed: %v", v.DrivesErr), waitForRaft)
+	}
+	return p
+}
+
+func (p *problems) addMetaServer(v *View, s MetaState) {
+	switch {
+	case s.Reply == nil:
+		p.add(fmt.Sprintf("metaserver %d does not answer", s.ID), startServer)
+		return
+	case s.Reply.Server != s.ID:
+		p.add(fmt.Sprintf("metaserver %d answers at the address of metaserver %d", s.Reply.Server, s.ID), "start each server with its own --id, --data and --listen")
+		return
+	case len(s.Reply.Groups) < len(v.Groups):
+		p.add(fmt.Sprintf("metaserver %d does not run all groups", s.ID), fmt.Sprintf("start it with --groups %d", v.Map.Groups))
+	}
+	for _, g := range s.Reply.Groups {
+		if g.Health == nil {
+			p.addTooOld(fmt.Sprintf("metaserver %d is too old to report its health", s.ID))
+			continue
+		}
+		p.addReplica(v, s.ID, g)
+		p.addFollowers(v, g)
+	}
+}
+
+func (p *problems) addGroup(v *View, g GroupView) {
+	if g.Reply == nil {
+		p.add(fmt.Sprintf("group %d has no leader", g.Group), "a majority of the metaservers must be running, with their data and free disk space")
+		return
+	}
+	if !v.followersKnown(g.Group) {
+		p.add(fmt.Sprintf("group %d is changing its leader", g.Group), waitForRaft)
+	}
+	p.addIncidents(v, g.Reply)
+	if g.Group != 0 {
+		p.addCopies(v, g.Reply)
+		p.addMisplaced(v, g.Reply)
+		p.addObjects(v, g.Reply)
+	}
+}
+
+// mostStartedEmpty reports whether too few metadata servers have their data to elect a
+// leader of a group. In a new cluster, none has any.
+func (v *View) mostStartedEmpty(group uint32) bool {
+	empty, withData := 0, 0
+	for _, s := range v.Meta {
+		if s.Reply == nil || int(group) >= len(s.Reply.Groups) {
+			continue
+		}
+		if g := s.Reply.Groups[group]; g.Health != nil && g.Health.CatchingUp {
+			empty++
+		} else if g.Term > 1 {
+			withData++
+		}
+	}
+	return withData > 0 && len(v.Meta)-empty <= len(v.Meta)/2
+}
+
+func (p *problems) addReplica(v *View, server uint32, g meta.GroupState) {
+	switch h := g.Health; {
+	case h.Stopped != "":
+		p.add(fmt.Sprintf("metaserver %d has stopped group %d: %s", server, g.Group, h.Stopped), "follow the hint in its log")
+	case h.DiskFull:
+		p.add(fmt.Sprintf("metaserver %d is paused: its disk is full", server), "free space on that disk; the server then resumes")
+	case h.LowSpace:
+		p.add(fmt.Sprintf("metaserver %d is nearly out of disk space", server), freeSpace+"; writes fail with ENOSPC unless most metaservers have space")
+	case h.CatchingUp && v.mostStartedEmpty(g.Group):
+		p.add(fmt.Sprintf("metaserver %d started empty, and too few others have their data to elect a leader", server),
+			"waiting does not help: start it on its original directory; if that is lost, see \"Losing most metadata servers\" in docs/operations/cluster.md")
+	case h.CatchingUp:
+		p.add(fmt.Sprintf("metaserver %d started empty and does not vote until it has caught up", server), "start all other metaservers, then wait")
+	}
+	for _, other := range g.Health.Differs {
+		p.add(fmt.Sprintf("metaservers %d and %d hold different state for group %d", min(server, other), max(server, other), g.Group),
+			"start all metaservers: the replica that disagrees with the majority is rebuilt from it")
+	}
+}
+
+// addFollowers reports servers that answer us but do not follow their leader.
+func (p *problems) addFollowers(v *View, g meta.GroupState) {
+	for _, f := range g.Health.Followers {
+		switch {
+		case slices.ContainsFunc(v.Meta, func(s MetaState) bool { return s.ID == f.Server && s.Reply == nil }):
+		case !f.Reachable:
+			p.add(fmt.Sprintf("the leader of group %d cannot reach metaserver %d at %s", g.Group, f.Server, f.Address),
+				"check the network, and that all servers have the same --peers")
+		case f.Ahead:
+			p.add(fmt.Sprintf("metaserver %d is ahead of the leader of group %d", f.Server, g.Group),
+				"if this lasts, another metaserver was restored from an older copy and writes are missing: keep this server's directory")
+		case f.Lagging:
+			p.add(fmt.Sprintf("metaserver %d is behind the leader of group %d", f.Server, g.Group), waitForRaft)
+		}
+	}
+}
+
+// followersKnown reports whether a leader of the group described its followers.
+// The servers may have answered just before an election ended.
+func (v *View) followersKnown(group uint32) bool {
+	return slices.ContainsFunc(v.Meta, func(s MetaState) bool {
+		return s.Reply != nil && slices.ContainsFunc(s.Reply.Groups, func(g meta.GroupState) bool {
+			return g.Group == group && g.State == "leader" && (g.Health == nil || len(g.Health.Followers) > 0 || len(v.Meta) == 1)
+		})
+	})
+}
+
+func (p *problems) addChunkServer(s ChunkState, state meta.ServerState) {
+	if s.Status != nil && s.Health.Incarnation == 0 {
+		p.addTooOld(fmt.Sprintf("chunkserver %d is too old to report restarts and damage", s.ID))
+	}
+	switch {
+	case errs.Is(s.Err, errs.Mismatch) || errs.Is(s.Err, errs.Refused):
+		p.add(fmt.Sprintf("chunkserver %d refuses this cluster: %v", s.ID, s.Err), cmp.Or(errs.HintOf(s.Err), "see its log"))
+	case s.Health.Server != 0 && uint32(s.Health.Server) != s.ID:
+		p.add(fmt.Sprintf("chunkserver %d answers at the address of chunkserver %d", s.Health.Server, s.ID), startServer)
+	case s.Status == nil && state != meta.ServerActive:
+		p.add(fmt.Sprintf("chunkserver %d does not answer", s.ID), fmt.Sprintf("start it, or run `agentdrive server remove chunkserver-%d`", s.ID))
+	case s.Status == nil:
+		p.add(fmt.Sprintf("chunkserver %d does not answer", s.ID), startServer)
+	case s.Health.Failure != "":
+		p.add(fmt.Sprintf("chunkserver %d has a disk error: %s", s.ID, s.Health.Failure), "check the disk, then restart the server")
+	case s.Status.ReadOnly:
+		p.add(fmt.Sprintf("chunkserver %d is out of space", s.ID), freeSpace)
+	case s.Status.NearlyFull():
+		p.add(fmt.Sprintf("chunkserver %d is nearly full: less than 10%% of its space is free", s.ID), freeSpace)
+	}
+}
+
+// addCopies reports the blocks of a group that lack copies, or may lack some.
+func (p *problems) addCopies(v *View, g *meta.GroupReply) {
+	if g.Repair.Blocks > 0 || g.Rebalance != nil && g.Rebalance.Underreplicated > 0 {
+		if g.Audit != nil && g.Audit.Lost > 0 {
+			p.add(fmt.Sprintf("group %d has %d blocks without an intact copy; reading them fails with EIO", g.Group, g.Audit.Lost),
+				"start the chunkservers on their original disks, or delete or restore the files that `agentdrive fsck` names")
+			return
+		}
+	}
+	if g.Audit != nil && g.Audit.Waiting > 0 {
+		p.add(fmt.Sprintf("group %d has %d blocks that cannot be read or repaired now; reads of them wait", g.Group, g.Audit.Waiting),
+			"start the chunkservers that do not answer")
+	} else if g.Repair.Blocks > 0 {
+		p.add(fmt.Sprintf("group %d lacks %d copies of blocks", g.Group, g.Repair.Blocks), waitForRepair)
+	}
+	if g.Audit == nil {
+		p.addTooOld(fmt.Sprintf("the leader of group %d is too old to check its blocks", g.Group))
+		return
+	}
+	remedy := waitForRepair
+	if v.Map.ClusterVersion < meta.ClusterV2 {
+		remedy = "wait; lost copies are repaired only after all metaservers have been upgraded"
+	}
+	for _, s := range v.Chunks {
+		id := chunk.ServerID(s.ID)
+		switch audited, ok := g.Audit.Incarnations[id]; {
+		case s.Status == nil:
+		case !ok || audited != s.Health.Incarnation || s.Status.Blocks < g.Audit.Blocks[id]:
+			p.add(fmt.Sprintf("chunkserver %d is being checked for missing blocks", id), remedy)
+		case g.Audit.Damaged[id] > 0 && len(s.Health.Damaged) > 0:
+			p.add(fmt.Sprintf("chunkserver %d has damaged copies of blocks", id), "check its disk; "+remedy)
+		case slices.Contains(g.RepairTargets, id):
+			p.add(fmt.Sprintf("chunkserver %d is being refilled: it missed writes or lost data", id), remedy)
+		}
+	}
+}
+
+// writable returns how many chunk servers accept writes, and how many must.
+func (v *View) writable() (live, need int) {
+	for _, s := range v.Chunks {
+		if s.Status != nil && !s.Status.ReadOnly && v.Map.StateOf(meta.ChunkRef(chunk.ServerID(s.ID))) == meta.ServerActive {
+			live++
+		}
+	}
+	return live, max(v.Map.Quorum, v.Map.MinCopies)
+}
+
+// Serving reports whether every group has a leader and enough chunk servers
+// accept writes.
+func (v *View) Serving() bool {
+	live, need := v.writable()
+	leaderless := slices.ContainsFunc(v.Groups, func(g GroupView) bool { return g.Reply == nil })
+	return !leaderless && len(v.Chunks) >= v.Map.Copies && live >= need
+}
+
+// OutOfSpace reports whether the cluster would be serving if its chunk servers had space.
+// Reading and deleting then work.
+func (v *View) OutOfSpace() bool {
+	live, need := v.writable()
+	for _, s := range v.Chunks {
+		if s.Status != nil && s.Status.ReadOnly && s.Health.Failure == "" {
+			live++
+		}
+	}
+	leaderless := slices.ContainsFunc(v.Groups, func(g GroupView) bool { return g.Reply == nil })
+	return !v.Serving() && !leaderless && len(v.Chunks) >= v.Map.Copies && live >= need
+}
+
+// Problem is one reason why a cluster is not healthy.
+type Problem struct {
+	Cause  string `json:"cause"`
+	Remedy string `json:"remedy"`
+	// TooOld: nothing is known to be wrong, but a server is too old to confirm that.
+	TooOld bool `json:"too_old,omitempty"`
+}
+
+// addIncidents reports the states of a group that only an operator can end.
+func (p *problems) addIncidents(v *View, g *meta.GroupReply) {
+	if g.Restoring != "" {
+		p.add(fmt.Sprintf("the restore of backup %s is incomplete", g.Restoring), "wait for it, or run `agentdrive restore` again to resume it")
+	}
+	if g.RolledBack {
+		p.add(fmt.Sprintf("the metadata of group %d is older than the data on the chunkservers, so recent writes are missing and nothing is deleted", g.Group),
+			"start the metaservers on their latest directories; if those are lost, run `agentdrive cluster accept-rollback`")
+	}
+	for _, id := range slices.Sorted(maps.Keys(g.Refused)) {
+		refusal := g.Refused[id]
+		// A stray server of another cluster is no problem of this one.
+		if s := v.chunk(id); s == nil && len(v.Chunks) < v.Map.Copies || s != nil && s.Status == nil {
+			p.add(refusal.Cause, refusal.Hint)
+		}
+	}
+}

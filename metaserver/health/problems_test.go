@@ -1,0 +1,103 @@
+package health
+
+import (
+	"io"
+	"strings"
+	"testing"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/metaserver/meta"
+)
+
+func healthyView() *View {
+	replica := func(id uint32, state string, followers ...meta.FollowerHealth) MetaState {
+		group := meta.GroupState{Group: 1, State: state, Health: &meta.ReplicaHealth{Followers: followers}}
+		return MetaState{ID: id, Reply: &meta.ServerReply{Server: id, Groups: []meta.GroupState{group}}}
+	}
+	audit := &meta.AuditReport{Incarnations: map[chunk.ServerID]uint64{1: 7}}
+	drives := []meta.DriveUse{{Tiers: &meta.TierUse{Buckets: []string{"s3://cold"}}}}
+	objects := &meta.ObjectReport{Audited: true, Owners: map[string]meta.BucketOwner{"s3://cold": {}}}
+	return &View{
+		Map:    &meta.MapReply{Copies: 1, Quorum: 1, ClusterVersion: meta.ClusterV2},
+		Meta:   []MetaState{replica(1, "leader", meta.FollowerHealth{Server: 2, Reachable: true}), replica(2, "follower")},
+		Chunks: []ChunkState{{ID: 1, Status: &chunk.Status{Used: 100, Free: 100}, Health: chunk.Health{Incarnation: 7}, Report: &chunk.Report{}}},
+		Groups: []GroupView{{Group: 1, Reply: &meta.GroupReply{Group: 1, Audit: audit, Drives: drives, Objects: objects}}},
+	}
+}
+
+func TestEachFaultHasOneCauseAndARemedy(t *testing.T) {
+	if p := healthyView().Problems(); len(p) != 0 {
+		t.Fatalf("a healthy cluster has problems: %v", p)
+	}
+	replica := func(v *View, id int) *meta.ReplicaHealth { return v.Meta[id-1].Reply.Groups[0].Health }
+	for cause, inject := range map[string]func(*View){
+		"chunkserver 1 is being checked":        func(v *View) { v.Chunks[0].Health.Incarnation++ },
+		"chunkserver 1 is nearly full":          func(v *View) { v.Chunks[0].Status.Free = 5 },
+		"chunkserver 1 has a disk error":        func(v *View) { v.Chunks[0].Health.Failure = "EIO" },
+		"0 of 1 chunkservers":                   func(v *View) { v.Chunks = nil },
+		"cannot reach metaserver 2":             func(v *View) { replica(v, 1).Followers[0].Reachable = false },
+		"metaserver 2 is behind":                func(v *View) { replica(v, 1).Followers[0].Lagging = true },
+		"metaserver 2 does not answer":          func(v *View) { v.Meta[1].Reply, replica(v, 1).Followers[0].Reachable = nil, false },
+		"metaserver 2 started empty":            func(v *View) { replica(v, 2).CatchingUp = true },
+		"metaserver 2 is nearly out":            func(v *View) { replica(v, 2).LowSpace = true },
+		"1 and 2 hold different state":          func(v *View) { replica(v, 1).Differs, replica(v, 2).Differs = []uint32{2}, []uint32{1} },
+		"metaserver 2 has not finished joining": func(v *View) { v.Groups[0].Reply.Voters = []uint32{1} },
+		"there are 2 metaservers":               func(v *View) { v.Map.MetaServers = make([]meta.ServerInfo, 2) },
+		"checking where its blocks belong":      func(v *View) { v.Map.Version, v.Groups[0].Reply.Rebalance = 2, &meta.RebalanceReport{MapVersion: 1} },
+		"7 blocks with fewer than":              func(v *View) { v.Groups[0].Reply.Rebalance = &meta.RebalanceReport{Underreplicated: 7} },
+		"may still write single copies":         func(v *View) { v.Groups[0].Reply.Rebalance = &meta.RebalanceReport{RaisingCopies: true} },
+		"metaserver 2 is ahead":                 func(v *View) { replica(v, 1).Followers[0].Ahead = true },
+		"metaserver 2 is too old":               func(v *View) { v.Meta[1].Reply.Groups[0].Health = nil },
+		"metaserver 2 does not run all":         func(v *View) { v.Meta[1].Reply.Groups = nil },
+		"at the address of metaserver 2":        func(v *View) { v.Meta[1].Reply.Server = 3 },
+		"at the address of chunkserver 1":       func(v *View) { v.Chunks[0].Health.Server = 2 },
+		"chunkserver 1 is too old":              func(v *View) { v.Chunks[0].Health.Incarnation, v.Groups[0].Reply.Audit.Incarnations[1] = 0, 0 },
+		"checked for missing blocks":            func(v *View) { v.Groups[0].Reply.Audit.Blocks = map[chunk.ServerID]uint64{1: 5} },
+		"too old to check its blocks":           func(v *View) { v.Groups[0].Reply.Audit = nil },
+		"reads of them wait":                    func(v *View) { v.Groups[0].Reply.Audit.Waiting = 1 },
+		"restore of backup b is incomplete":     func(v *View) { v.Groups[0].Reply.Restoring = "b" },
+		"older than the data":                   func(v *View) { v.Groups[0].Reply.RolledBack = true },
+		"drives cannot be listed":               func(v *View) { v.DrivesErr = io.EOF },
+		"until all metaservers":                 func(v *View) { v.Groups[0].Reply.Objects = nil },
+		"too old to report lost objects":        func(v *View) { v.Chunks[0].Report = nil },
+		"in S3 are being checked":               func(v *View) { v.Groups[0].Reply.Objects.Audited = false },
+		"of group 1 in S3":                      func(v *View) { v.Chunks[0].Report.FailedReads = []chunk.BlockID{{1}} },
+		"the objects of group 1":                func(v *View) { v.Groups[0].Reply.Objects.Owners = nil },
+		"2 blocks without an intact copy":       func(v *View) { v.Groups[0].Reply.Objects.Lost = 2 },
+		"a copy owns it": func(v *View) {
+			v.Groups[0].Reply.Objects.Owners["s3://cold"] = meta.BucketOwner{Other: "a copy owns it"}
+		},
+		"changing its leader": func(v *View) { replica(v, 1).Followers = nil },
+	} {
+		v := healthyView()
+		inject(v)
+		if p := v.Problems(); len(p) != 1 || !strings.Contains(p[0].Cause, cause) || p[0].Remedy == "" {
+			t.Errorf("want one problem %q, got %v", cause, p)
+		}
+	}
+}
+
+// Waiting helps only while the servers that have their data can elect a leader.
+func TestRemedyForEmptiedMetaServers(t *testing.T) {
+	for emptied, remedy := range map[int]string{1: "then wait", 2: "waiting does not help", 3: "then wait"} {
+		v := healthyView()
+		v.Meta = nil
+		for i := range 3 {
+			group := meta.GroupState{State: "follower", Term: 5, Health: &meta.ReplicaHealth{}}
+			if i < emptied {
+				group.Term, group.Health.CatchingUp = 0, true
+			}
+			id := uint32(i + 1)
+			v.Meta = append(v.Meta, MetaState{ID: id, Reply: &meta.ServerReply{Server: id, Groups: []meta.GroupState{group}}})
+		}
+		found := 0
+		for _, p := range v.Problems() {
+			if strings.Contains(p.Cause, "started empty") && strings.Contains(p.Remedy, remedy) {
+				found++
+			}
+		}
+		if found != emptied {
+			t.Errorf("want %d problems with the remedy %q, got %v", emptied, remedy, v.Problems())
+		}
+	}
+}

@@ -1,0 +1,166 @@
+// Package health asks every server of a cluster for its state, and lists what keeps
+// the cluster from being healthy. A missing answer counts as a problem.
+package health
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/trust"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+)
+
+// askTimeout bounds each question of a status.
+const askTimeout = 2 * time.Second
+
+// View is the cluster as far as it answers.
+type View struct {
+	Map    *meta.MapReply
+	Meta   []MetaState
+	Chunks []ChunkState
+	Groups []GroupView
+	Drives []meta.DriveInfo
+	// DrivesErr says why Drives is unknown.
+	DrivesErr error
+	// Outdated: the leader has a newer Map.
+	Outdated bool
+}
+
+// MetaState is one metadata server's answer.
+type MetaState struct {
+	ID      uint32
+	Address string
+	Reply   *meta.ServerReply // nil: no answer
+	Err     error
+}
+
+// ChunkState is one chunk server's answer.
+type ChunkState struct {
+	ID      uint32
+	Address string
+	Status  *chunk.Status // nil: no answer
+	Health  chunk.Health
+	Report  *chunk.Report // nil if the server is too old to make one
+	Err     error
+	// BucketErrs has the result of reading each bucket in use.
+	BucketErrs []error
+}
+
+// GroupView is a group as its leader tells.
+type GroupView struct {
+	Group uint32
+	Reply *meta.GroupReply // nil: no leader answers
+	Err   error
+}
+
+// Look asks every server of the cluster at once.
+func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, error) {
+	m, err := mc.Map(ctx)
+	if err != nil {
+		return nil, err
+	}
+	cluster, err := metaclient.Cluster(m.Cluster)
+	if err != nil {
+		return nil, err
+	}
+	v := &View{
+		Map: m, Meta: make([]MetaState, len(m.MetaServers)), Chunks: make([]ChunkState, len(m.ChunkServers)),
+		Groups: make([]GroupView, m.Groups+1),
+	}
+	var wg sync.WaitGroup
+	ask := func(fn func(ctx context.Context)) {
+		wg.Add(1)
+		go func() {
+			defer wg.Done()
+			ctx, cancel := context.WithTimeout(ctx, askTimeout)
+			defer cancel()
+			fn(ctx)
+		}()
+	}
+	for i, s := range m.MetaServers {
+		ask(func(ctx context.Context) {
+			r := new(meta.ServerReply)
+			err := mc.At(ctx, s.Address, meta.CallServer, &meta.Empty{}, r)
+			v.Meta[i] = MetaState{ID: uint32(s.ID), Address: s.Address, Err: err}
+			if err == nil {
+				v.Meta[i].Reply = r
+			}
+		})
+	}
+	for i, s := range m.ChunkServers {
+		ask(func(ctx context.Context) {
+			v.Chunks[i] = ChunkState{ID: uint32(s.ID), Address: s.Address}
+			v.Chunks[i].Err = v.Chunks[i].load(ctx, v.grant(cluster, key), key)
+		})
+	}
+	for g := range v.Groups {
+		ask(func(ctx context.Context) {
+			r, err := mc.Group(ctx, meta.GroupCall{Group: uint32(g), Audit: true})
+			v.Groups[g] = GroupView{Group: uint32(g), Reply: r, Err: err}
+		})
+	}
+	ask(func(ctx context.Context) { v.Drives, v.DrivesErr = mc.Drives(ctx) })
+	// The first map may come from a follower that has not applied the last change.
+	var fresh meta.MapReply
+	ask(func(ctx context.Context) { _ = mc.Leader(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, &fresh) })
+	wg.Wait()
+	v.checkBuckets(ctx, cluster, key)
+	v.Outdated = fresh.Version > m.Version || fresh.Version > 0 && len(fresh.MetaServers) != len(m.MetaServers)
+	return v, nil
+}
+
+// grant lets status ask the chunk servers. Without the key, it is worth nothing.
+func (v *View) grant(cluster [16]byte, key *trust.Key) chunk.Grant {
+	// The expiry allows for a wrong clock on the operator's machine.
+	g := chunk.Grant{Cluster: cluster, Rights: chunk.RightRead, Expires: time.Now().Add(time.Hour).Unix()}
+	g.SetFormation(v.Map.Formation)
+	if key != nil {
+		g.Sign(key)
+	}
+	return g
+}
+
+// chunk returns the state of a chunk server, or nil if it has not joined.
+func (v *View) chunk(id chunk.ServerID) *ChunkState {
+	for i := range v.Chunks {
+		if v.Chunks[i].ID == uint32(id) {
+			return &v.Chunks[i]
+		}
+	}
+	return nil
+}
+
+// load asks the chunk server for its status and health.
+func (s *ChunkState) load(ctx context.Context, grant chunk.Grant, key *trust.Key) (err error) {
+	network := rpc.Secured{Network: rpc.TCP{}}
+	if key != nil {
+		network.Server = key.Public()
+	}
+	c, err := chunkclient.Dial(chunkclient.Config{Addr: s.Address, Dial: network.Dial})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, c.Close()) }()
+	if key != nil {
+		if report, err := c.Report(ctx, grant, chunk.Position{}, nil); err == nil {
+			s.Report = &report
+		} else if !errs.Is(err, errs.Unsupported) {
+			return err
+		}
+		if s.Health, err = c.Health(ctx, grant); err != nil && !errs.Is(err, errs.Unsupported) {
+			return err
+		}
+	}
+	status, err := c.Status(ctx)
+	if err == nil {
+		s.Status = &status
+	}
+	return err
+}
