@@ -98,7 +98,9 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 		return nil, err
 	}
 	if link == nil {
-		if link, err = NewLink(LinkConfig{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Server: a.server, Cache: cfg.Cache, Disk: cfg.Disk, Log: cfg.Log}); err != nil {
+		if link, err = NewLink(LinkConfig{
+			Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Server: a.server, Cache: cfg.Cache, Disk: cfg.Disk, Log: cfg.Log,
+		}); err != nil {
 			return nil, err
 		}
 	}

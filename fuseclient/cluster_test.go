@@ -87,7 +87,9 @@ func (c *testCluster) start(i int) {
 	}
 	nd := &node{}
 	log := c.log.With("server", i+1)
-	if nd.mux, err = rpc.NewMux(rpc.MuxConfig{Network: host, Key: testKey, Cluster: clusterID, Server: uint32(i + 1), Advertise: c.peers[i].Addr, Log: log}, ln); err != nil {
+	if nd.mux, err = rpc.NewMux(rpc.MuxConfig{
+		Network: host, Key: testKey, Cluster: clusterID, Server: uint32(i + 1), Advertise: c.peers[i].Addr, Log: log,
+	}, ln); err != nil {
 		c.t.Fatal(err)
 	}
 	nd.gs = grpc.NewServer(rpc.ServerOptions()...)

@@ -16,7 +16,8 @@ import (
 func TestCompactionUnderAWriter(t *testing.T) {
 	const size, page = 1 << 20, 4096
 	check := func(err error) {
-		if t.Helper(); err != nil {
+		t.Helper()
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -58,7 +59,8 @@ func TestCompactionUnderAWriter(t *testing.T) {
 		check(err)
 		got := make([]byte, size)
 		n, err := f.Read(ctx, got, 0)
-		if check(err); !bytes.Equal(got[:n], want) {
+		check(err)
+		if !bytes.Equal(got[:n], want) {
 			t.Errorf("%s has wrong content", name)
 		}
 	}

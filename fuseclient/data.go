@@ -301,7 +301,8 @@ func (d *dataPath) fetcher(grants *grants, b *meta.BlockRef, maybeDeleted, maybe
 
 func (d *dataPath) close() error {
 	err := d.writer.Close()
-	if cerr := d.servers.Close(); err == nil {
+	cerr := d.servers.Close()
+	if err == nil {
 		err = cerr
 	}
 	return err

@@ -78,7 +78,8 @@ func (f *File) Read(ctx context.Context, p []byte, off uint64) (total int, err e
 	for total < len(p) {
 		piece := p[total:min(total+filePiece, len(p))]
 		n, err := f.readPiece(ctx, piece, off+uint64(total))
-		if total += n; err != nil || n < len(piece) {
+		total += n
+		if err != nil || n < len(piece) {
 			return total, err
 		}
 	}

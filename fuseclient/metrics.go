@@ -31,7 +31,8 @@ func NewMeter(reg *obs.Registry) *Meter {
 	m := &Meter{
 		sessions: map[*runner]bool{},
 		handOver: reg.Histogram("agentdrive_client_hand_over_seconds", "Time from receiving a lease recall to acknowledging it", obs.LatencyBounds()),
-		batch:    reg.Histogram("agentdrive_client_log_batch_records", "Delegated operations sent to the servers in one frame", []float64{1, 2, 4, 8, 16, 32, 64, 128, 256, 512}),
+		batch: reg.Histogram("agentdrive_client_log_batch_records",
+			"Delegated operations sent to the servers in one frame", []float64{1, 2, 4, 8, 16, 32, 64, 128, 256, 512}),
 	}
 	counter := func(name, help string, read func(*core.Stats) uint64) {
 		reg.CounterFunc(name, help, func() float64 { return float64(read(m.look())) })
@@ -42,7 +43,9 @@ func NewMeter(reg *obs.Registry) *Meter {
 	counter("agentdrive_client_local_total", "Requests served without contacting a server", func(s *core.Stats) uint64 { return s.Local })
 	counter("agentdrive_client_waits_total", "Server round trips that requests waited for", func(s *core.Stats) uint64 { return s.Waits })
 	counter("agentdrive_client_recalls_total", "Recalls received", func(s *core.Stats) uint64 { return s.Recalls })
-	counter("agentdrive_client_lost_total", "Delegated operations, and files with unpublished data, that were lost with their session", func(s *core.Stats) uint64 { return s.Lost })
+	counter("agentdrive_client_lost_total",
+		"Delegated operations, and files with unpublished data, that were lost with their session",
+		func(s *core.Stats) uint64 { return s.Lost })
 	gauge("agentdrive_client_leases", "Leases held", func(s *core.Stats) int { return s.ReadLeases }, obs.Label{Key: "kind", Value: "read"})
 	gauge("agentdrive_client_leases", "Leases held", func(s *core.Stats) int { return s.WriteLeases }, obs.Label{Key: "kind", Value: "write"})
 	gauge("agentdrive_client_nodes", "Inodes in the client cache", func(s *core.Stats) int { return s.Nodes })

@@ -89,7 +89,8 @@ func (m *modelTree) walk(c *fuseclient.Client, dir meta.Ino, enter func(meta.Ino
 	for cookie, end := uint64(0), false; !end; {
 		page := do[*meta.DirResult](m.t, c, &meta.ReadDir{Dir: dir, Cookie: cookie, Limit: 100, Plus: true})
 		for _, e := range page.Entries {
-			if cookie = e.Cookie; e.Attr.IsDir() {
+			cookie = e.Cookie
+			if e.Attr.IsDir() {
 				subdirs = append(subdirs, e.Attr.Ino)
 			} else if got[e.Name] = read(m.t, c, e.Attr.Ino, 0, 1<<14); uint64(len(got[e.Name])) != e.Attr.Size {
 				m.t.Fatalf("%s in %d is listed with %d bytes and has %d", e.Name, dir, e.Attr.Size, len(got[e.Name]))

@@ -17,7 +17,8 @@ const versionProbe = 2 * time.Second
 // the last one that matters to the core, each call also fetches the cluster map in
 // the background.
 func (r *runner) trackVersionLocked() {
-	if r.tellVersionLocked(); r.coreVersion >= meta.ClusterV3 || r.refreshing {
+	r.tellVersionLocked()
+	if r.coreVersion >= meta.ClusterV3 || r.refreshing {
 		return
 	}
 	r.refreshing = true

@@ -161,7 +161,8 @@ func (d *Disk) report(ctx context.Context, r meta.VolumeReport) error {
 // last Flush may be lost. If ctx ends first, the volume keeps its holder.
 func (d *Disk) Close(ctx context.Context) error {
 	err := d.Flush(ctx)
-	if closeErr := d.client.Close(ctx); err == nil {
+	closeErr := d.client.Close(ctx)
+	if err == nil {
 		err = closeErr
 	}
 	return errors.Join(err, d.catalog.Release(ctx, d.opened.Ref, d.opened.Status.Holder.Token))

@@ -44,7 +44,8 @@ func (t *Template) CheckNewVersion(name string) error {
 	case t.indexOfName(name) >= 0:
 		return errs.E("", errs.Exist, "volume template "+t.Name+" already has version "+name, nil).WithHint("delete that version or choose another name")
 	case len(t.Versions) >= maxTemplateVersions:
-		return errs.E("", errs.TooBig, fmt.Sprintf("volume template %s has the maximum of %d versions", t.Name, maxTemplateVersions), nil).WithHint("delete old versions")
+		return errs.E("", errs.TooBig, fmt.Sprintf("volume template %s has the maximum of %d versions",
+			t.Name, maxTemplateVersions), nil).WithHint("delete old versions")
 	}
 	return nil
 }

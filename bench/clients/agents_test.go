@@ -99,7 +99,8 @@ func agentsAndFunctions(t *testing.T, c *cluster.Cluster) {
 	t.Run("python", func(t *testing.T) {
 		cases(t, c, withScript(python(t), "deployed.py"))
 	})
-	do(t, c, "run", "function", "notes", "--path", "/mcp?async=true", "--data", `{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"add_note","arguments":{"text":"last"}}}`)
+	do(t, c, "run", "function", "notes", "--path", "/mcp?async=true", "--data",
+		`{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"add_note","arguments":{"text":"last"}}}`)
 	for start := time.Now(); !strings.Contains(do(t, c, "function", "logs", "notes"), "attempt 1: status 200"); time.Sleep(100 * time.Millisecond) {
 		if time.Since(start) > time.Minute {
 			t.Fatal("the asynchronous request did not finish")

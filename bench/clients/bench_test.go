@@ -120,7 +120,8 @@ func BenchmarkDeployed(b *testing.B) {
 		tasks := `{"tasks": [{}` + strings.Repeat(", {}", 999) + `]}`
 		var r cluster.Result
 		took := timed(func() {
-			r = cluster.Exec(b.Context(), c.Root, 20*time.Minute, []string{"AGENTDRIVE_DATA=" + c.Data}, c.Bin(), "run", "job", "true", "--data", tasks, "--timeout", "20m")
+			r = cluster.Exec(b.Context(), c.Root, 20*time.Minute, []string{"AGENTDRIVE_DATA=" + c.Data},
+				c.Bin(), "run", "job", "true", "--data", tasks, "--timeout", "20m")
 		})
 		if r.Code != 0 {
 			b.Fatalf("after %v: %s%s", took, r.Stderr, c.Do("job", "logs", "true"))

@@ -34,7 +34,8 @@ func TestBuildDetectedProjects(t *testing.T) {
 	s.write(s.packages, map[string]string{
 		"pip/word/word-1.0-py3-none-any.whl": wheel.String(),
 		"npm/word.tgz":                       module.String(),
-		"npm/word":                           `{"name": "word", "versions": {"1.0.0": {"name": "word", "version": "1.0.0", "dist": {"tarball": "` + s.mirror + `/npm/word.tgz"}}}}`,
+		"npm/word": `{"name": "word", "versions": {"1.0.0": {"name": "word", "version": "1.0.0", "dist": {"tarball": "` +
+			s.mirror + `/npm/word.tgz"}}}}`,
 	})
 	const (
 		python = "import word; open('/out', 'w').write(word.text)"

@@ -120,7 +120,10 @@ const siteIP = "10.77.0.1"
 func (s *buildSite) selfSigned(names ...string) *tls.Config {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	s.must(err)
-	template := &x509.Certificate{DNSNames: names, IPAddresses: []net.IP{net.ParseIP(siteIP)}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour)}
+	template := &x509.Certificate{
+		DNSNames: names, IPAddresses: []net.IP{net.ParseIP(siteIP)},
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
+	}
 	template.Subject.CommonName = "mirror"
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	s.must(err)
@@ -201,7 +204,10 @@ func (s *buildSite) upload(api bl, dockerfile string) {
 		res.Body.Close()
 		return res
 	}
-	header := http.Header{"Authorization": {"Bearer " + api.env["BL_API_KEY"]}, "X-Blaxel-Workspace": {api.env["BL_WORKSPACE"]}, "Content-Type": {"application/json"}}
+	header := http.Header{
+		"Authorization":      {"Bearer " + api.env["BL_API_KEY"]},
+		"X-Blaxel-Workspace": {api.env["BL_WORKSPACE"]}, "Content-Type": {"application/json"},
+	}
 	const body = `{"metadata": {"name": "app"}, "spec": {"runtime": {"envs": []}}}`
 	res := send("POST", api.env["BL_API_URL"]+"/sandboxes?upload=true", strings.NewReader(body), header)
 	if res.StatusCode == http.StatusConflict {

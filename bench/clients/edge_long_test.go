@@ -176,7 +176,9 @@ func (e edge) tls(t *testing.T) {
 	const api, gateway = "https://api.test:8400/v0/sandboxes", "https://api.test:8401/default/sandboxes/secure"
 	expect("POST", api, `{"metadata": {"name": "secure"}, "spec": {"runtime": {"memory": 256}}}`, gateway)
 	expect("POST", gateway+"/process", `{"command": "python3 -m http.server 3000 -d /etc", "waitForPorts": [3000]}`, "running")
-	expect("POST", api+"/secure/previews", `{"metadata": {"name": "p"}, "spec": {"port": 3000, "public": true, "customDomain": "shop.apps.test"}}`, "https://shop.apps.test:8401")
+	expect("POST", api+"/secure/previews",
+		`{"metadata": {"name": "p"}, "spec": {"port": 3000, "public": true, "customDomain": "shop.apps.test"}}`,
+		"https://shop.apps.test:8401")
 	expect("GET", "https://shop.apps.test:8401/hostname", "", "secure")
 	e.Do("sandbox", "delete", "secure")
 	expect("GET", "https://shop.apps.test:8401/hostname", "", "no preview")
@@ -185,9 +187,11 @@ func (e edge) tls(t *testing.T) {
 // standby covers agents, a restart of the control plane, and graceful deletion.
 func (e edge) standby(t *testing.T) {
 	e.Do("deploy", projectDir(t, map[string]string{
-		"Dockerfile": "FROM tiny\nRUN echo hello >/index.html\nCMD /bin/busybox httpd -f -p $PORT", "blaxel.toml": "type = 'agent'\nname = 'sleepy'\nruntime.memory = 128",
+		"Dockerfile":  "FROM tiny\nRUN echo hello >/index.html\nCMD /bin/busybox httpd -f -p $PORT",
+		"blaxel.toml": "type = 'agent'\nname = 'sleepy'\nruntime.memory = 128",
 	}))
-	e.api.ask("POST", e.api.env["BL_API_URL"]+"/sandboxes", `{"metadata": {"name": "graceful"}, "spec": {"runtime": {"memory": 256, "terminationGracePeriodSeconds": 3600}}}`, nil)
+	e.api.ask("POST", e.api.env["BL_API_URL"]+"/sandboxes",
+		`{"metadata": {"name": "graceful"}, "spec": {"runtime": {"memory": 256, "terminationGracePeriodSeconds": 3600}}}`, nil)
 	e.api.ask("POST", e.api.env["BL_RUN_URL"]+"/default/sandboxes/graceful/process", `{"command": "sleep 3600"}`, nil)
 	asleep := func() {
 		e.Eventually("both to be frozen", func() bool {

@@ -82,7 +82,8 @@ func escapeDrive(t *testing.T, c *cluster.Cluster) {
 		{"labels":{"blaxel-name":"owner"}}, {"path":"/cell"}]}}`, nil)
 	do(t, c, "sandbox", "create", "owner", "--memory", "512", "--drive", "vault=/vault")
 	do(t, c, "sandbox", "exec", "owner", "mkdir /vault/cell && echo of the owner >/vault/secret && sync /vault/secret")
-	if r := c.Run("sandbox", "create", "thief", "--image", "blaxel/py-app", "--memory", "512", "--drive", "vault=/all"); r.Code == 0 || !strings.Contains(r.Stderr, "permission denied") {
+	if r := c.Run("sandbox", "create", "thief", "--image", "blaxel/py-app", "--memory", "512",
+		"--drive", "vault=/all"); r.Code == 0 || !strings.Contains(r.Stderr, "permission denied") {
 		t.Errorf("the whole drive in a sandbox that may use a part: %v", r)
 	}
 	do(t, c, "sandbox", "delete", "thief")

@@ -117,7 +117,10 @@ func pythonWith(t *testing.T, source string) []string {
 		env := filepath.Join(dir, "env")
 		return [][]string{
 			{"python3", "-m", "venv", env},
-			{filepath.Join(env, "bin/pip"), "install", "--quiet", "--no-compile", "--require-hashes", "--no-deps", "--only-binary=:all:", "-r", "requirements.txt"},
+			{
+				filepath.Join(env, "bin/pip"), "install", "--quiet", "--no-compile",
+				"--require-hashes", "--no-deps", "--only-binary=:all:", "-r", "requirements.txt",
+			},
 		}
 	})
 	programs := t.TempDir()

@@ -30,7 +30,8 @@ func connect(t *testing.T, c *cluster.Cluster) {
 	}
 	fmt.Fprint(tty, "echo $(stty size) $(id -un) é; exit 7\r")
 	text, _ := io.ReadAll(output) // ends with EIO
-	if _ = cmd.Wait(); cmd.ProcessState.ExitCode() != 7 || !strings.Contains(string(text), "30 100 nobody é") {
+	_ = cmd.Wait()
+	if cmd.ProcessState.ExitCode() != 7 || !strings.Contains(string(text), "30 100 nobody é") {
 		t.Errorf("%v: %q", cmd.ProcessState, text)
 	}
 	do(t, c, "sandbox", "delete", "shell")

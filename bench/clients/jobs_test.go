@@ -71,7 +71,8 @@ triggers = [{type = "cron", enabled = false, configuration = {schedule = "0 0 * 
 	if logs["script"].TotalCount != 1 {
 		t.Errorf("lines of one task: %+v", logs)
 	}
-	if got := do(t, c, "job", "cancel", "script", "slow") + do(t, c, "job", "list"); !strings.Contains(got, "cancelling") || !strings.Contains(got, "DEPLOYED") {
+	if got := do(t, c, "job", "cancel", "script", "slow") + do(t, c, "job", "list"); !strings.Contains(got, "cancelling") ||
+		!strings.Contains(got, "DEPLOYED") {
 		t.Error(got)
 	}
 	t.Run("drive-trigger", func(t *testing.T) { driveTrigger(t, c) })

@@ -181,7 +181,10 @@ func pushProgram(t *testing.T, ref, file string, args ...string) {
 	must(t, err)
 	must(t, w.WriteHeader(&tar.Header{Name: "bin/sh", Typeflag: tar.TypeSymlink, Linkname: program}))
 	must(t, w.Close())
-	config := &v1.ConfigFile{OS: "linux", Architecture: runtime.GOARCH, RootFS: v1.RootFS{Type: "layers"}, Config: v1.Config{Entrypoint: append([]string{program}, args...)}}
+	config := &v1.ConfigFile{
+		OS: "linux", Architecture: runtime.GOARCH, RootFS: v1.RootFS{Type: "layers"},
+		Config: v1.Config{Entrypoint: append([]string{program}, args...)},
+	}
 	push(t, ref, config, func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(layer.Bytes())), nil })
 }
 

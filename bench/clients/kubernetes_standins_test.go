@@ -38,7 +38,11 @@ func (k *kube) connect(t *testing.T, token string) kubeAPI {
 	must(t, err)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(pem)
-	return kubeAPI{token: token, client: http.Client{Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, MaxIdleConnsPerHost: 32}}}
+	return kubeAPI{
+		token: token, client: http.Client{
+			Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, MaxIdleConnsPerHost: 32},
+		},
+	}
 }
 
 // object has the fields that are read, of all kinds.
@@ -59,7 +63,8 @@ type object struct {
 // call gets an object, or patches it.
 func (a kubeAPI) call(path, patch string) (o object, err error) {
 	req, _ := http.NewRequest(http.MethodGet, "https://10.99.0.1:6443"+path, strings.NewReader(patch))
-	if req.Header.Set("Authorization", "Bearer "+a.token); patch != "" {
+	req.Header.Set("Authorization", "Bearer "+a.token)
+	if patch != "" {
 		req.Method = http.MethodPatch
 		req.Header.Set("Content-Type", "application/merge-patch+json")
 	}
@@ -174,10 +179,11 @@ func (a kubeAPI) attach(ctx context.Context, dir string) {
 				}
 				continue
 			}
-			_, err := driver.ControllerPublishVolume(ctx, &csi.ControllerPublishVolumeRequest{VolumeId: id, NodeId: node, VolumeCapability: &csi.VolumeCapability{
-				AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{}},
-				AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER},
-			}})
+			_, err := driver.ControllerPublishVolume(ctx, &csi.ControllerPublishVolumeRequest{VolumeId: id,
+				NodeId: node, VolumeCapability: &csi.VolumeCapability{
+					AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{}},
+					AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER},
+				}})
 			if err == nil {
 				a.call(path, `{"metadata": {"finalizers": ["test/attacher"]}}`)
 				a.call(path+"/status", `{"status": {"attached": true}}`)

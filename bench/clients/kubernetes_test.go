@@ -144,7 +144,9 @@ func (k *kube) expand(t *testing.T, claim, size string) {
 
 // remove deletes pods and a claim, and waits until its drive or volume is gone.
 func (k *kube) remove(t *testing.T, claim, pods string) {
-	k.sh(t, `pv=$(kubectl get pvc "$1" -o jsonpath='{.spec.volumeName}'); kubectl delete pod $2; kubectl delete pvc "$1"; kubectl wait --for=delete "pv/$pv" --timeout=3m`, claim, pods)
+	k.sh(t,
+		`pv=$(kubectl get pvc "$1" -o jsonpath='{.spec.volumeName}'); kubectl delete pod $2; `+
+			`kubectl delete pvc "$1"; kubectl wait --for=delete "pv/$pv" --timeout=3m`, claim, pods)
 }
 
 func csiDrive(t *testing.T, k *kube) {
@@ -211,7 +213,8 @@ func (k *kube) podOf(t *testing.T, sandbox, fields string) string {
 
 func sandboxPods(t *testing.T, k *kube, c *cluster.Cluster) {
 	do(t, c, "drive", "create", "pods")
-	do(t, c, "sandbox", "create", "near", "--image", "busybox", "--memory", "256", "--region", "us-pdx-1", "--drive", "pods=/mnt/d", "--env", "SECRET=not-in-the-pod")
+	do(t, c, "sandbox", "create", "near", "--image", "busybox", "--memory", "256",
+		"--region", "us-pdx-1", "--drive", "pods=/mnt/d", "--env", "SECRET=not-in-the-pod")
 	do(t, c, "sandbox", "create", "far", "--image", "busybox", "--memory", "256", "--region", "lab")
 	const fields = "{.spec.nodeName} {.spec.runtimeClassName} {.spec.containers[0].resources.limits.memory}"
 	if got := k.podOf(t, "near", fields) + ", " + k.podOf(t, "far", fields); got != "node1 second 256Mi, node2 second 256Mi" {
@@ -225,7 +228,9 @@ func sandboxPods(t *testing.T, k *kube, c *cluster.Cluster) {
 	refuses(t, c, "storageMb is not available", "sandbox", "create", "stored", "--image", "busybox", "--memory", "256", "--storage", "64")
 
 	const recovered = `"$1" sandbox exec near 'cat /mnt/d/f' | grep not-in-the-pod`
-	k.sh(t, `kubectl -n storage delete pod -l app.kubernetes.io/component=mounter; kubectl -n storage wait daemonset/ad-mounter --for=jsonpath='{.status.numberReady}'=2 --timeout=3m`)
+	k.sh(t,
+		`kubectl -n storage delete pod -l app.kubernetes.io/component=mounter; `+
+			`kubectl -n storage wait daemonset/ad-mounter --for=jsonpath='{.status.numberReady}'=2 --timeout=3m`)
 	k.until(t, recovered, c.Bin())
 	k.sh(t, `kubectl -n ad-workloads delete pod -l agentdrive/name=near`)
 	k.until(t, recovered, c.Bin())
@@ -292,7 +297,9 @@ func takeover(t *testing.T, k *kube, c *cluster.Cluster) {
 func lostNode(t *testing.T, k *kube, c *cluster.Cluster) {
 	k.claim(t, "fenced", volumeClaim)
 	k.pod(t, "old", "node2", "fenced")
-	k.want(t, "old", "echo old | dd of=/data/owner conv=fsync; (while sleep 1; do echo old | dd of=/data/owner conv=fsync; done) >/dev/null 2>&1 & echo started", "started")
+	k.want(t, "old",
+		"echo old | dd of=/data/owner conv=fsync; (while sleep 1; "+
+			"do echo old | dd of=/data/owner conv=fsync; done) >/dev/null 2>&1 & echo started", "started")
 	do(t, c, "volume", "create", "moving", "--size", "32M", "--region", "lab")
 	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	b.ask("POST", b.env["BL_API_URL"]+"/drives", `{"metadata": {"name": "moving"}, "spec": {"region": "lab"}}`, nil)

@@ -30,7 +30,8 @@ func BenchmarkFirstToken(b *testing.B) {
 		b.Fatal(err)
 	}
 	c := cluster.New(b, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
-	if err := cmp.Or(os.MkdirAll(c.Data, 0o755), os.WriteFile(filepath.Join(c.Data, "builds.json"), fmt.Appendf(nil, `{"allow": [%q]}`, provider.Listener.Addr()), 0o644)); err != nil {
+	if err := cmp.Or(os.MkdirAll(c.Data, 0o755), os.WriteFile(filepath.Join(c.Data, "builds.json"),
+		fmt.Appendf(nil, `{"allow": [%q]}`, provider.Listener.Addr()), 0o644)); err != nil {
 		b.Fatal(err)
 	}
 	c.Up()
@@ -41,7 +42,11 @@ func BenchmarkFirstToken(b *testing.B) {
 	c.Do("model", "create", "limited", "--connection", "c", "--model", "m", "--policies", "p")
 	env := read[map[string]string](b, c, "env")
 	models, body := env["BL_RUN_URL"]+"/default/models/", `{"stream":true,"messages":[{"role":"user","content":"`+strings.Repeat("word ", 800)+`"}]}`
-	targets := [][3]string{{"direct", provider.URL, fakemodel.Key}, {"gateway", models + "plain", env["BL_API_KEY"]}, {"policy", models + "limited", env["BL_API_KEY"]}}
+	targets := [][3]string{
+		{"direct", provider.URL, fakemodel.Key},
+		{"gateway", models + "plain", env["BL_API_KEY"]},
+		{"policy", models + "limited", env["BL_API_KEY"]},
+	}
 	times := map[string][]time.Duration{}
 	for b.Loop() {
 		for _, to := range targets {

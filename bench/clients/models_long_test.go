@@ -46,7 +46,9 @@ func (o *outside) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		o.exported.Store(string(body), true)
 	case "/openapi.json":
-		fmt.Fprint(w, `{"servers": [{"url": "/api"}], "paths": {"/pets": {}}, "components": {"securitySchemes": {"Key": {"type": "http", "scheme": "bearer"}}}}`)
+		fmt.Fprint(w,
+			`{"servers": [{"url": "/api"}], "paths": {"/pets": {}}, "components": `+
+				`{"securitySchemes": {"Key": {"type": "http", "scheme": "bearer"}}}}`)
 	case "/api/pets":
 		fmt.Fprintf(w, `{"authorized": %t}`, r.Header.Get("Authorization") == "Bearer pet-secret")
 	case "/npm/@modelcontextprotocol/server-google-maps":
@@ -101,7 +103,8 @@ func prints(t *testing.T, c *cluster.Cluster, want string, args ...string) {
 func deployRemotely(t *testing.T, c *cluster.Cluster, project string) {
 	t.Helper()
 	env := read[map[string]string](t, c, "env")
-	if r := cluster.Exec(t.Context(), t.TempDir(), casesLimit, []string{"BL_API_KEY=" + env["BL_API_KEY"]}, c.Bin(), "deploy", project, "--api-url", env["BL_API_URL"]); r.Code != 0 {
+	if r := cluster.Exec(t.Context(), t.TempDir(), casesLimit, []string{"BL_API_KEY=" + env["BL_API_KEY"]},
+		c.Bin(), "deploy", project, "--api-url", env["BL_API_URL"]); r.Code != 0 {
 		t.Fatal(r)
 	}
 }
@@ -118,7 +121,8 @@ func writerExample(t *testing.T, c *cluster.Cluster, o *outside) {
 	}
 	stopped := func() {
 		t.Helper()
-		if r := c.Run("run", "agent", "writer"); !strings.Contains(r.Stdout, "agents/writer has reached the token limit of policy writer-budget") || !strings.Contains(r.Stderr, "429") {
+		if r := c.Run("run", "agent", "writer"); !strings.Contains(r.Stdout,
+			"agents/writer has reached the token limit of policy writer-budget") || !strings.Contains(r.Stderr, "429") {
 			t.Errorf("the policy did not stop the agent: %v", r)
 		}
 	}
@@ -153,7 +157,8 @@ func writerExample(t *testing.T, c *cluster.Cluster, o *outside) {
 	do(t, c, "sandbox", "delete", "reader")
 
 	// What an OpenTelemetry SDK does with the variables of an instance.
-	deployRemotely(t, c, projectDir(t, map[string]string{"blaxel.toml": "type = 'job'\nname = 'traced'\nruntime.memory = 256\nentrypoint.prod = 'sh run'", "run": `
+	deployRemotely(t, c, projectDir(t,
+		map[string]string{"blaxel.toml": "type = 'job'\nname = 'traced'\nruntime.memory = 256\nentrypoint.prod = 'sh run'", "run": `
 		curl -H "$(echo "$OTEL_EXPORTER_OTLP_HEADERS" | sed 's/=/: /; s/%20/ /')" -H 'Content-Type: application/json' "$OTEL_EXPORTER_OTLP_ENDPOINT/v1/logs" \
 		  -d '{"resourceLogs":[{"scopeLogs":[{"logRecords":[{"traceId":"` + traces[1].TraceID + `","body":{"stringValue":"from a job"}}]}]}]}'`}))
 	do(t, c, "run", "job", "traced")
@@ -164,18 +169,22 @@ func writerExample(t *testing.T, c *cluster.Cluster, o *outside) {
 func codeMode(t *testing.T, c *cluster.Cluster, o *outside) {
 	const manifest = "type = 'function'\nname = 'pets'\nimage = 'blaxel/code-mode:latest'\nruntime.memory = 512\n"
 	refuses(t, c, "needs the variable OPENAPI_REFERENCE", "deploy", projectDir(t, map[string]string{"blaxel.toml": manifest}))
-	deployRemotely(t, c, projectDir(t, map[string]string{"blaxel.toml": manifest + "env.OPENAPI_REFERENCE = '" + o.url + "/openapi.json'", ".env": "AUTH_KEY=pet-secret"}))
+	deployRemotely(t, c, projectDir(t, map[string]string{
+		"blaxel.toml": manifest + "env.OPENAPI_REFERENCE = '" + o.url + "/openapi.json'", ".env": "AUTH_KEY=pet-secret",
+	}))
 	for code, want := range map[string]string{
 		`async () => (await fetch("/pets")).json()`: `\"authorized\":true`,
 		// The instance's own sandbox API is out of reach.
 		`new Promise(done => require("http").get("http://127.0.0.1:8080/health").on("error", e => done(e.code)))`: "EPERM",
 	} {
-		prints(t, c, want, "run", "function", "pets", "--data", fmt.Sprintf(`{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"execute","arguments":{"code":%q}}}`, code))
+		prints(t, c, want, "run", "function", "pets", "--data",
+			fmt.Sprintf(`{"jsonrpc":"2.0","id":1,"method":"tools/call","params":{"name":"execute","arguments":{"code":%q}}}`, code))
 	}
 }
 
 func catalogFunction(t *testing.T, c *cluster.Cluster) {
-	project := projectDir(t, map[string]string{"blaxel.toml": "type = 'function'\nname = 'maps'\nimage = 'blaxel/google-maps'\nintegrationConnections = ['maps']\nruntime.memory = 256"})
+	project := projectDir(t,
+		map[string]string{"blaxel.toml": "type = 'function'\nname = 'maps'\nimage = 'blaxel/google-maps'\nintegrationConnections = ['maps']\nruntime.memory = 256"})
 	for _, command := range []string{"create", "update"} {
 		do(t, c, "connection", command, "maps", "--integration", "google-maps", "--secret", "apiKey=key-of-"+command)
 		deployRemotely(t, c, project)

@@ -69,7 +69,8 @@ func volumeTemplates(t *testing.T, c *cluster.Cluster) {
 	var all []struct {
 		State struct{ LatestVersion string }
 	}
-	if b.ask("GET", api+"/volume_templates", "", &all); len(all) != 1 || all[0].State.LatestVersion != "1" {
+	b.ask("GET", api+"/volume_templates", "", &all)
+	if len(all) != 1 || all[0].State.LatestVersion != "1" {
 		t.Errorf("templates: %+v", all)
 	}
 	b.ask("DELETE", api+"/volume_templates/seed", "", nil)

@@ -13,7 +13,8 @@ import (
 // scriptProject reuses the image that jobCommands has built, which runs $SCRIPT.
 func scriptProject(t *testing.T, kind, name, script, settings string) string {
 	return projectDir(t, map[string]string{"blaxel.toml": fmt.Sprintf(
-		"type = %q\nname = %q\nimage = 'job/script'\nenv.SCRIPT = 'python3 -u -c \"$PROGRAM\"'\nenv.PROGRAM = %q\nruntime.memory = 256\n%s", kind, name, script, settings)})
+		"type = %q\nname = %q\nimage = 'job/script'\nenv.SCRIPT = 'python3 -u -c \"$PROGRAM\"'\nenv.PROGRAM = %q\nruntime.memory = 256\n%s",
+		kind, name, script, settings)})
 }
 
 // withScript replaces the main program of a client's command line.
@@ -75,7 +76,8 @@ client.recv(1)`, "public = true")).URL
 		t.Fatal(err)
 	}
 	line, err := bufio.NewReader(res.Body).ReadString('\n')
-	if res.Body.Close(); line != "first\n" {
+	res.Body.Close()
+	if line != "first\n" {
 		t.Errorf("got %q, %v", line, err)
 	}
 	do(t, c, "agent", "delete", "stream")

@@ -117,7 +117,10 @@ func explain(part string, items []*item, dir string) Violation {
 	if n >= len(items) {
 		n = len(items)
 		if !bad(n) {
-			return Violation{Part: part, Undecided: true, Text: fmt.Sprintf("no order of %d calls found, nor shown to be impossible, in %v", len(items), wholeLimit)}
+			return Violation{
+				Part: part, Undecided: true,
+				Text: fmt.Sprintf("no order of %d calls found, nor shown to be impossible, in %v", len(items), wholeLimit),
+			}
 		}
 	}
 	from := n/2 + 1

@@ -71,13 +71,22 @@ func TestModels(t *testing.T) {
 		{"old end after a cut, beside a write", []Call{write, cut, other, at(1, 6, 7, txt("size", 4, ""))}, "size"},
 		{"appends", []Call{at(0, 1, 9, log("append", "a1")), at(1, 1, 9, log("append", "b1")), at(1, 10, 11, log("read", "b1a1"))}, ""},
 		{"record lost", []Call{at(0, 1, 9, log("append", "a1")), at(1, 1, 9, log("append", "b1")), at(1, 10, 11, log("read", "a1"))}, "lost"},
-		{"records in the wrong order", []Call{at(0, 1, 2, log("append", "a1")), at(1, 3, 4, log("append", "b1")), at(1, 10, 11, log("read", "b1a1"))}, "append"},
+		{
+			"records in the wrong order", []Call{
+				at(0, 1, 2, log("append", "a1")), at(1, 3, 4, log("append", "b1")), at(1, 10, 11, log("read", "b1a1")),
+			}, "append",
+		},
 		{"two shared locks", []Call{at(0, 1, 2, lock("lock", 0, shared)), at(1, 3, 4, lock("lock", 1, shared)), at(2, 5, 6, lock("busy", 2, exclusive))}, ""},
 		{"two exclusive locks", []Call{at(0, 1, 2, lock("lock", 0, exclusive)), at(1, 3, 4, lock("lock", 1, exclusive))}, "lock(1,2)"},
-		{"busy without a holder", []Call{at(0, 1, 2, lock("lock", 0, exclusive)), at(0, 3, 4, lock("unlock", 0, 0)), at(1, 5, 6, lock("busy", 1, exclusive))}, "busy"},
+		{
+			"busy without a holder", []Call{
+				at(0, 1, 2, lock("lock", 0, exclusive)), at(0, 3, 4, lock("unlock", 0, 0)), at(1, 5, 6, lock("busy", 1, exclusive)),
+			}, "busy",
+		},
 		{"time goes back", []Call{at(0, 1, 2, Fact{Part: "time/r", Kind: "stat", N: 9}), at(1, 3, 4, Fact{Part: "time/r", Kind: "stat", N: 8})}, "back"},
 		{"time stands still", []Call{
-			at(0, 1, 2, Fact{Part: "time/r", Kind: "stat", N: 9}), at(1, 3, 4, Fact{Part: "time/r", Kind: "change"}), at(0, 5, 6, Fact{Part: "time/r", Kind: "stat", N: 9}),
+			at(0, 1, 2, Fact{Part: "time/r", Kind: "stat", N: 9}),
+			at(1, 3, 4, Fact{Part: "time/r", Kind: "change"}), at(0, 5, 6, Fact{Part: "time/r", Kind: "stat", N: 9}),
 		}, "still"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -85,7 +85,8 @@ func additions(t *testing.T, dir, seen string) {
 	source := t.TempDir() + "/source"
 	big := strings.Repeat("0123456789\n", 500_000)
 	write(t, source, big)
-	must(t, dir, "sh", "-c", "mkdir -p new/sub && ln -s ../dir/old new/link && : > new/empty && echo first > new/empty && cp "+source+" new/big && cat "+source+" >> new/big && echo more >> dir/old && touch dir/old")
+	must(t, dir, "sh", "-c", "mkdir -p new/sub && ln -s ../dir/old new/link && : > new/empty && echo first > new/empty && cp "+
+		source+" new/big && cat "+source+" >> new/big && echo more >> dir/old && touch dir/old")
 	for name, want := range map[string]string{"new/big": big + big, "new/empty": "first\n", "new/link": "old\nmore\n"} {
 		for _, at := range []string{dir, seen} {
 			if got := read(t, at+"/"+name); got != want {

@@ -189,7 +189,8 @@ func (c *chaos) work() (stop func()) {
 			round := 1
 			for ; !stopped.Load(); round++ {
 				env := append(slices.Clone(quiet), "OTHER="+c.mount("b"))
-				if r := cluster.Exec(c.t.Context(), c.mount("a"), 10*time.Minute, env, "sh", "-ec", script, name, fmt.Sprint(round)); r.Code != 0 && c.t.Context().Err() == nil {
+				if r := cluster.Exec(c.t.Context(), c.mount("a"), 10*time.Minute, env, "sh", "-ec",
+					script, name, fmt.Sprint(round)); r.Code != 0 && c.t.Context().Err() == nil {
 					c.t.Errorf("%s: %v", name, r)
 					return
 				} else if r.Code != 0 {
@@ -263,7 +264,8 @@ func (c *chaos) run(faults []chaosFault, duration time.Duration) {
 		c.c.Do("umount", c.mount(name))
 	}
 	report := c.slowly("fsck", "--repair")
-	if t.Log(report); strings.Count(report, "bad-copy") > c.flipped {
+	t.Log(report)
+	if strings.Count(report, "bad-copy") > c.flipped {
 		t.Errorf("more bad copies than the %d flipped bits", c.flipped)
 	}
 	c.slowly("status", "--wait", "--timeout", "3m")

@@ -75,7 +75,8 @@ func drives(t *testing.T, c *cluster.Cluster, a string) {
 	if len(st.Drives) != 2 || !st.Healthy || st.Version == "" || len(st.Servers) != 2 {
 		t.Errorf("status %+v", st)
 	}
-	if len(st.Mounts) != 1 || st.Mounts[0].Dir != a || st.Mounts[0].Drive != "demo" || st.Mounts[0].Path != "/" || st.Mounts[0].Mode != "rw" || st.Mounts[0].Pid == 0 {
+	if len(st.Mounts) != 1 || st.Mounts[0].Dir != a || st.Mounts[0].Drive != "demo" ||
+		st.Mounts[0].Path != "/" || st.Mounts[0].Mode != "rw" || st.Mounts[0].Pid == 0 {
 		t.Errorf("mounts %+v", st.Mounts)
 	}
 	c.Do("drive", "delete", "second")

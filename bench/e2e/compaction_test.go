@@ -161,7 +161,8 @@ func writeAndThinOut(t *testing.T, dir string, n int, sync func()) {
 	time.Sleep(2 * time.Second) // files share blocks when they are written back by age
 	sync()
 	for i := range n {
-		if name, _ := numberedFile(i); i%10 != 0 {
+		if i%10 != 0 {
+			name, _ := numberedFile(i)
 			noError(t, os.Remove(dir+name))
 		}
 	}
@@ -210,7 +211,8 @@ func TestCompactionUnderEndlessOverwrites(t *testing.T) {
 			f.overwrite((4*mathrand.IntN(size/4/4096)+1+mathrand.IntN(3))*4096, 4096)
 		}
 		noError(t, f.Sync())
-		if peak := &peaks[i*len(peaks)/flushes]; i%(2*perSecond) == 0 {
+		peak := &peaks[i*len(peaks)/flushes]
+		if i%(2*perSecond) == 0 {
 			*peak = max(*peak, measureSpace(t, c).blocks)
 		}
 		if kills < 2 && i > (kills+1)*flushes/4 {
@@ -248,7 +250,8 @@ func TestCompactionOfASparseFile(t *testing.T) {
 		_, err := f.WriteAt(page(i), off)
 		noError(t, err)
 		noError(t, f.Sync())
-		if last[off] = i; (i+1)%(writes/10) == 0 {
+		last[off] = i
+		if (i+1)%(writes/10) == 0 {
 			t.Logf("%.0f synced writes/s, %.0f MiB rewritten", writes/10/time.Since(began).Seconds(), rewrittenMiB(t, c))
 			began = time.Now()
 		}
@@ -266,7 +269,8 @@ func TestCompactionOfASparseFile(t *testing.T) {
 			continue
 		}
 		_, err := file.ReadAt(got, off)
-		if noError(t, err); !slices.Equal(got, page(i)) {
+		noError(t, err)
+		if !slices.Equal(got, page(i)) {
 			t.Fatalf("wrong content at %d", off)
 		}
 	}

@@ -277,7 +277,8 @@ func (v *victim) append(path, data string, sync bool) (err error) {
 		return err
 	}
 	defer func() {
-		if cerr := f.Close(); err == nil {
+		cerr := f.Close()
+		if err == nil {
 			err = cerr
 		}
 	}()

@@ -24,7 +24,8 @@ func TestCSISanity(t *testing.T) {
 			r := cluster.Exec(t.Context(), c.Root, 10*time.Minute, nil, sanity, "--ginkgo.no-color", "--csi.endpoint", n.data+".sock",
 				"--csi.mountdir", c.Root+"/target", "--csi.stagingdir", c.Root+"/staging", "--csi.testvolumeparameters", parameters,
 				"--csi.testvolumeaccesstype", run[1], "--csi.testvolumesize", "16777216", "--csi.testvolumeexpandsize", "33554432")
-			if t.Log(r.Stdout[max(0, len(r.Stdout)-200):]); r.Code != 0 {
+			t.Log(r.Stdout[max(0, len(r.Stdout)-200):])
+			if r.Code != 0 {
 				t.Error(r)
 			}
 		})

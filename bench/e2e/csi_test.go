@@ -35,7 +35,8 @@ func newCSINode(t *testing.T, c *cluster.Cluster, name string) *csiNode {
 	n := &csiNode{c: c, name: name, data: filepath.Join(c.Root, name)}
 	n.launcher = c.Spawn(name+"-launcher", "launcher", "--data", n.data)
 	n.start()
-	conn, err := grpc.NewClient("unix://"+n.data+".sock", grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDefaultCallOptions(grpc.WaitForReady(true)))
+	conn, err := grpc.NewClient("unix://"+n.data+".sock", grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithDefaultCallOptions(grpc.WaitForReady(true)))
 	noError(t, err)
 	t.Cleanup(func() { conn.Close() })
 	n.ControllerClient, n.NodeClient = csi.NewControllerClient(conn), csi.NewNodeClient(conn)
@@ -62,7 +63,8 @@ func csiMount(mode csi.VolumeCapability_AccessMode_Mode) *csi.VolumeCapability {
 // wantCode returns a function that checks the result of a call.
 func wantCode(t *testing.T, code codes.Code) func(any, error) {
 	return func(_ any, err error) {
-		if t.Helper(); status.Code(err) != code {
+		t.Helper()
+		if status.Code(err) != code {
 			t.Fatalf("want %v, got %v", code, err)
 		}
 	}
@@ -157,7 +159,9 @@ func csiShutdown(t *testing.T, n *csiNode) {
 
 func csiDrive(t *testing.T, n *csiNode) {
 	ctx, ok, many := t.Context(), wantCode(t, codes.OK), csiMount(csi.VolumeCapability_AccessMode_MULTI_NODE_MULTI_WRITER)
-	create := &csi.CreateVolumeRequest{Name: "shared", VolumeCapabilities: []*csi.VolumeCapability{many}, CapacityRange: &csi.CapacityRange{RequiredBytes: 1 << 20}}
+	create := &csi.CreateVolumeRequest{
+		Name: "shared", VolumeCapabilities: []*csi.VolumeCapability{many}, CapacityRange: &csi.CapacityRange{RequiredBytes: 1 << 20},
+	}
 	publish := func(dir string, readOnly bool, attributes map[string]string) (any, error) {
 		return n.NodePublishVolume(ctx, &csi.NodePublishVolumeRequest{
 			VolumeId: "drive/shared", TargetPath: filepath.Join(n.c.Root, dir), VolumeCapability: many, Readonly: readOnly, VolumeContext: attributes,
@@ -218,7 +222,9 @@ func csiFencing(t *testing.T, a, b *csiNode) {
 		_, err = f.WriteString(n.name)
 		return errors.Join(err, f.Sync(), f.Close())
 	}
-	ok(a.CreateVolume(ctx, &csi.CreateVolumeRequest{Name: "disk", VolumeCapabilities: []*csi.VolumeCapability{one}, CapacityRange: &csi.CapacityRange{RequiredBytes: 1}}))
+	ok(a.CreateVolume(ctx, &csi.CreateVolumeRequest{
+		Name: "disk", VolumeCapabilities: []*csi.VolumeCapability{one}, CapacityRange: &csi.CapacityRange{RequiredBytes: 1},
+	}))
 	for _, n := range []*csiNode{a, b} {
 		defer func() {
 			ok(n.NodeUnstageVolume(ctx, &csi.NodeUnstageVolumeRequest{VolumeId: id, StagingTargetPath: n.data + "-staged"}))

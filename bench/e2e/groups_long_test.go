@@ -35,7 +35,8 @@ func TestAddGroups(t *testing.T) {
 	})
 	stopWork()
 	file := filepath.Join(g.c.Mount(name, "new", g.admin()...), "f")
-	if write(t, file, "new"); read(t, file) != "new" {
+	write(t, file, "new")
+	if read(t, file) != "new" {
 		t.Error("the new group lost a file")
 	}
 	g.do("status", "--wait")

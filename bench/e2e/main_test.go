@@ -140,7 +140,8 @@ func wantFailure(t *testing.T, r cluster.Result, text string) {
 }
 
 func noError(t testing.TB, err error) {
-	if t.Helper(); err != nil {
+	t.Helper()
+	if err != nil {
 		t.Fatal(err)
 	}
 }

@@ -139,7 +139,8 @@ func BenchmarkMaintenanceMemory(b *testing.B) {
 	for _, blocks := range []int{20_000, 200_000} {
 		dir := g.c.Mount("demo", fmt.Sprint(blocks), g.admin()...)
 		for ; written < blocks; written += 2500 { // each synced file is a block, which compaction leaves alone
-			noError(b, try(dir, "fio", "--name="+fmt.Sprint(written), "--numjobs=20", "--nrfiles=125", "--filesize=20k", "--bs=20k", "--rw=write", "--fsync_on_close=1",
+			noError(b, try(dir, "fio", "--name="+fmt.Sprint(written), "--numjobs=20",
+				"--nrfiles=125", "--filesize=20k", "--bs=20k", "--rw=write", "--fsync_on_close=1",
 				"--fallocate=none", "--create_on_open=1", "--openfiles=1", "--file_service_type=sequential", "--output=/dev/null"))
 		}
 		g.c.Do("umount", dir) // its leases are not part of a repair
@@ -154,7 +155,8 @@ func BenchmarkMaintenanceMemory(b *testing.B) {
 		fsck.Stdout = &summary
 		noError(b, fsck.Start())
 		b.ReportMetric(peakMiB(fsck.Process.Pid, func() { fsck.Wait() }), fmt.Sprint("fsck-MiB/", blocks))
-		if b.Log(summary.String()); !fsck.ProcessState.Success() {
+		b.Log(summary.String())
+		if !fsck.ProcessState.Success() {
 			b.Fatal("fsck failed")
 		}
 	}

@@ -50,7 +50,11 @@ func TestMetrics(t *testing.T) {
 			`agentdrive_meta_grants_total{group="1",kind="write"}`, `agentdrive_meta_handover_seconds_count{group="1"}`,
 			`agentdrive_raft_log_store_entries_count{group="1"}`, `agentdrive_raft_log_store_seconds_count{group="1"}`,
 		}},
-		{"chunk server", "http://" + c.Server(cluster.Chunk, 1).Address, "", []string{`agentdrive_disk_seconds_count{call="write"}`, `agentdrive_disk_seconds_count{call="sync"}`}},
+		{
+			"chunk server", "http://" + c.Server(cluster.Chunk, 1).Address, "", []string{
+				`agentdrive_disk_seconds_count{call="write"}`, `agentdrive_disk_seconds_count{call="sync"}`,
+			},
+		},
 		{"mount", "http://" + addr, "", []string{
 			"agentdrive_client_waits_total", "agentdrive_client_recalls_total", "agentdrive_client_hand_over_seconds_count",
 			"agentdrive_client_log_batch_records_count", `agentdrive_fuse_requests_total{op="write"}`,
@@ -91,7 +95,8 @@ func documents(page, name string) bool {
 func valuesOf(text string) map[string]string {
 	values := map[string]string{}
 	for line := range strings.Lines(text) {
-		if i := strings.LastIndexByte(line, ' '); line[0] != '#' {
+		i := strings.LastIndexByte(line, ' ')
+		if line[0] != '#' {
 			values[line[:i]] = strings.TrimSpace(line[i:])
 		}
 	}

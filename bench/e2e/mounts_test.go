@@ -122,7 +122,9 @@ func otherUsers(t *testing.T, c *cluster.Cluster, a string) {
 	if out, err := as(uid, "echo x > "+shared+"/public"); err == nil {
 		t.Errorf("write without permission: %q", out)
 	}
-	if out, err := as(uid, "echo mine > "+shared+"/open/mine && cat "+shared+"/open/mine && stat -c %u:%g "+shared+"/open/mine"); err != nil || out != "mine\n54321:54321" {
+	if out, err := as(uid,
+		"echo mine > "+shared+"/open/mine && cat "+shared+"/open/mine && stat -c %u:%g "+shared+"/open/mine"); err != nil ||
+		out != "mine\n54321:54321" {
 		t.Errorf("own file: %q, %v", out, err)
 	}
 	if out, err := as(uid+1, "rm -f "+shared+"/open/mine"); err == nil {

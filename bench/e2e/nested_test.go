@@ -40,7 +40,8 @@ func TestMountsInsideDrives(t *testing.T) {
 	stands("at first")
 	// In each round one mount has seen what the other changes.
 	for _, change := range []string{
-		"touch p/new p/drive/beneath", "mkdir -p p/drive p/bound q", "rm -r p/drive", "mkdir p/drive", "mv p r", "rm -r r", "for i in $(seq 200); do touch $i; done",
+		"touch p/new p/drive/beneath", "mkdir -p p/drive p/bound q", "rm -r p/drive",
+		"mkdir p/drive", "mv p r", "rm -r r", "for i in $(seq 200); do touch $i; done",
 	} {
 		if err := filepath.WalkDir(a, func(string, os.DirEntry, error) error { return nil }); err != nil {
 			t.Fatal(err)

@@ -63,7 +63,10 @@ func TestKeyRotation(t *testing.T) {
 	c.WaitFor("healthy")
 	files.verify(t, c)
 
-	for want, args := range map[string][]string{"signed by another": {"mount", "demo", t.TempDir(), "--token-file", token}, "key": {"drive", "list", "--key", old, "--timeout", "2s"}} {
+	for want, args := range map[string][]string{
+		"signed by another": {"mount", "demo", t.TempDir(), "--token-file", token},
+		"key":               {"drive", "list", "--key", old, "--timeout", "2s"},
+	} {
 		if r := c.Run(args...); r.Code == 0 || !strings.Contains(r.Stderr, want) {
 			t.Errorf("want a refusal with %q: %v", want, r)
 		}

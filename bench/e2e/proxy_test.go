@@ -133,7 +133,9 @@ func TestQuiesce(t *testing.T) {
 	t.Run("under load", func(t *testing.T) {
 		done := make(chan error, 1)
 		go func() {
-			done <- try(a, "sh", "-ec", "i=0; while [ ! -e "+c.Root+"/stop ]; do i=$((i+1)); mkdir d$i; echo $i >d$i/t; mv d$i/t d$i/f; echo $i >>all; test $(cat d$i/f) = $i; done")
+			done <- try(a, "sh", "-ec",
+				"i=0; while [ ! -e "+c.Root+
+					"/stop ]; do i=$((i+1)); mkdir d$i; echo $i >d$i/t; mv d$i/t d$i/f; echo $i >>all; test $(cat d$i/f) = $i; done")
 		}()
 		for range 5 {
 			c.Do("quiesce", a)

@@ -77,7 +77,8 @@ func (w *takeoverWork) repeat(name string, step, finish func(n int) error) {
 		if err == nil && finish != nil {
 			err = finish(n)
 		}
-		if w.t.Logf("%s: %d rounds", name, n); err != nil {
+		w.t.Logf("%s: %d rounds", name, n)
+		if err != nil {
 			w.t.Errorf("%s: %v", name, err)
 		}
 	})
@@ -86,7 +87,8 @@ func (w *takeoverWork) repeat(name string, step, finish func(n int) error) {
 func (w *takeoverWork) fio(name, dir string) {
 	w.repeat(name, func(n int) error {
 		return try(dir, "fio", "--name=verify", "--size=8m", "--bsrange=4k-1m", "--rw=randwrite", "--verify=crc32c", "--verify_fatal=1",
-			"--verify_state_save=0", "--direct="+strconv.Itoa(n%2), "--ioengine="+[]string{"psync", "psync", "mmap", "libaio"}[n%4], "--randseed="+strconv.Itoa(n))
+			"--verify_state_save=0", "--direct="+strconv.Itoa(n%2),
+			"--ioengine="+[]string{"psync", "psync", "mmap", "libaio"}[n%4], "--randseed="+strconv.Itoa(n))
 	}, nil)
 }
 
@@ -96,7 +98,8 @@ func (w *takeoverWork) names(prefix string) {
 		fd, err := unix.Open(prefix+"file", unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY|unix.O_CLOEXEC, 0o644)
 		time.Sleep(time.Millisecond)
 		return errors.Join(err, unix.Close(fd), unix.Mkdir(prefix+"dir", 0o755), unix.Link(prefix+"file", prefix+"link"), unix.Symlink("x", prefix+"symlink"),
-			unix.Rename(prefix+"file", prefix+"moved"), unix.Unlink(prefix+"moved"), unix.Unlink(prefix+"link"), unix.Unlink(prefix+"symlink"), unix.Rmdir(prefix+"dir"))
+			unix.Rename(prefix+"file", prefix+"moved"), unix.Unlink(prefix+"moved"),
+			unix.Unlink(prefix+"link"), unix.Unlink(prefix+"symlink"), unix.Rmdir(prefix+"dir"))
 	}, nil)
 }
 
@@ -199,7 +202,8 @@ func TestDaemonKills(t *testing.T) {
 	w.wg.Wait()
 	for what, times := range map[string][]time.Duration{"mount": pauses, "volume": volumePauses} {
 		slices.Sort(times)
-		t.Logf("seed %d: %d kills; the %s answered again after %v at the median, %v at most", *crashSeed, len(times), what, times[len(times)/2], slices.Max(times))
+		t.Logf("seed %d: %d kills; the %s answered again after %v at the median, %v at most",
+			*crashSeed, len(times), what, times[len(times)/2], slices.Max(times))
 	}
 
 	if try(b, "flock", "--nonblock", "lock", "true") == nil || read(t, b+"/lock") != "unsynced" || sessionOf(c, a) != session {
@@ -290,7 +294,8 @@ func TestTakeover(t *testing.T) {
 		lock = lockOf(t, pid)
 		c.Kill(c.Leader())
 		kill()
-		if c.Do("umount", "--force", b); slices.Contains(cluster.Mounts(c.Root), b) {
+		c.Do("umount", "--force", b)
+		if slices.Contains(cluster.Mounts(c.Root), b) {
 			t.Error("it is still mounted")
 		}
 	})
@@ -307,14 +312,16 @@ func keepsConnections() bool {
 }
 
 func needTakeover(t *testing.T) {
-	if fit(t); !keepsConnections() {
+	fit(t)
+	if !keepsConnections() {
 		t.Skip("needs Linux 6.9, and mounts without io_uring; see TestRemount")
 	}
 }
 
 // TestRemount runs in scripts/test-io-uring, and on old kernels.
 func TestRemount(t *testing.T) {
-	if fit(t); keepsConnections() {
+	fit(t)
+	if keepsConnections() {
 		t.Skip("the connection survives here; see TestTakeover")
 	}
 	c := start(t, 1)

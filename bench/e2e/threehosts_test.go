@@ -167,7 +167,8 @@ func TestThreeHostsSurviveOutage(t *testing.T) {
 	hosts[0].killServers() // the replaced disk is needed for a majority
 	for _, h := range writers {
 		unpacking.Go(func() {
-			if r := h.run(exports + "agentdrive mount work /mnt/work; tar -df " + archive + " -C /mnt/work/$((3 - N)); agentdrive umount /mnt/work"); r.Code != 0 {
+			if r := h.run(exports + "agentdrive mount work /mnt/work; tar -df " + archive +
+				" -C /mnt/work/$((3 - N)); agentdrive umount /mnt/work"); r.Code != 0 {
 				t.Error(r)
 			}
 		})

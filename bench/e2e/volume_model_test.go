@@ -221,7 +221,8 @@ func TestVolumeHasOneHolder(t *testing.T) {
 				}
 			})
 		}
-		if done.Wait(); writers.Load() != 1 {
+		done.Wait()
+		if writers.Load() != 1 {
 			t.Errorf("steal=%v: %d holders could write", steal, writers.Load())
 		}
 	}

@@ -22,7 +22,10 @@ type postgres struct {
 }
 
 func (p postgres) command(program string, args ...string) []string {
-	return append([]string{"setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups", "env", "PGHOST=" + p.home, "PGDATA=" + p.data, "HOME=" + p.home, p.bin + "/" + program}, args...)
+	return append([]string{
+		"setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups", "env",
+		"PGHOST=" + p.home, "PGDATA=" + p.data, "HOME=" + p.home, p.bin + "/" + program,
+	}, args...)
 }
 
 func (p postgres) do(program string, args ...string) string {

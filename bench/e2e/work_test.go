@@ -85,7 +85,9 @@ func sqliteWork(dir string) *work {
 			}
 			for closed := false; !closed || rows.Load() < least; {
 				i := rows.Load()
-				if err := sql(db, fmt.Sprintf("begin; insert into t values(%d, hex(randomblob(300))); insert into t values(%d, 'second'); commit", 2*i, 2*i+1)); err != nil {
+				if err := sql(db,
+					fmt.Sprintf("begin; insert into t values(%d, hex(randomblob(300))); insert into t values(%d, 'second'); commit",
+						2*i, 2*i+1)); err != nil {
 					return fmt.Errorf("row %d: %w", i, err)
 				}
 				rows.Add(1)

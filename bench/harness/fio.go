@@ -56,7 +56,8 @@ func (t *trial) fio(job string, m Metric) {
 		return nil
 	})
 	j := result.Jobs[0]
-	if s.Value = j.Read.IOPS + j.Write.IOPS; m.Unit == "MiB/s" {
+	s.Value = j.Read.IOPS + j.Write.IOPS
+	if m.Unit == "MiB/s" {
 		s.Value = (j.Read.Bytes + j.Write.Bytes) / (1 << 20)
 	}
 	t.record(m, s)

@@ -70,7 +70,8 @@ func (t *Table) resources() grid {
 		for _, column := range t.Columns {
 			cell := "-"
 			if r := row.Results[column]; r != nil {
-				if cell = fmt.Sprintf("%.2f s", r.Median.CPU); r.Median.Memory > 0 {
+				cell = fmt.Sprintf("%.2f s", r.Median.CPU)
+				if r.Median.Memory > 0 {
 					cell += fmt.Sprintf(", %.0f MiB", r.Median.Memory)
 				}
 			}

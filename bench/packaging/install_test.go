@@ -51,7 +51,8 @@ func TestInstall(t *testing.T) {
 		run(dist, nil, "dpkg-deb", "--extract", "agentdrive_1.2.3_"+arch+".deb", arch)
 		run(dist, nil, "tar", "-C", arch, "-xf", "agentdrive_1.2.3_"+arch+".tar.gz")
 		for _, prefix := range []string{arch + "/usr", arch + "/agentdrive"} {
-			run(filepath.Join(dist, prefix), nil, "ls", "lib/systemd/system/agentdrive-metaserver.service", "sbin/mount.agentdrive", "sbin/umount.fuse.agentdrive",
+			run(filepath.Join(dist, prefix), nil, "ls", "lib/systemd/system/agentdrive-metaserver.service",
+				"sbin/mount.agentdrive", "sbin/umount.fuse.agentdrive",
 				"share/man/man1/agentdrive-drive-create.1.gz", "share/bash-completion/completions/agentdrive")
 			binary, err := elf.Open(filepath.Join(dist, prefix, "bin/agentdrive"))
 			if err != nil {

@@ -145,7 +145,8 @@ func open(path string, flags int, mode uint32, data []byte) error {
 	if data != nil {
 		_, err = unix.Write(fd, data)
 	}
-	if cerr := unix.Close(fd); err == nil {
+	cerr := unix.Close(fd)
+	if err == nil {
 		err = cerr
 	}
 	return err

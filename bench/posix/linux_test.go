@@ -82,7 +82,8 @@ func TestTmpfile(t *testing.T) {
 	check(t, err)
 	_, err = f.Write(data)
 	check(t, errors.Join(err, f.Sync(), f.Close(), os.Remove(a+"/f1")))
-	for deadline := time.Now().Add(time.Minute); !strings.Contains(p.must(t, "drive", "get", drive, "--json"), `"files":3,`); time.Sleep(100 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); !strings.Contains(p.must(t, "drive", "get", drive, "--json"),
+		`"files":3,`); time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("want only /, /sub and /sub/f0: %s", p.must(t, "drive", "get", drive, "--json"))
 		}
@@ -177,7 +178,8 @@ func TestACL(t *testing.T) {
 	if want, got := shell(t, local, local, aclScript), shell(t, a, b, aclScript); got != want {
 		t.Errorf("on the local disk:\n%s\non a drive:\n%s", want, got)
 	}
-	if got := shell(t, plain, a, `setfacl -m u:5:r copy 2>&1 || getfattr -m - copy; chmod 600 copy; getfacl -c "$B/copy" 2>&1 | grep mask`); got != "setfacl: copy: Operation not supported\nmask::---\n" {
+	if got := shell(t, plain, a,
+		`setfacl -m u:5:r copy 2>&1 || getfattr -m - copy; chmod 600 copy; getfacl -c "$B/copy" 2>&1 | grep mask`); got != "setfacl: copy: Operation not supported\nmask::---\n" {
 		t.Errorf("without --acl:\n%s", got)
 	}
 }

@@ -45,7 +45,8 @@ func TestMountCutOff(t *testing.T) {
 		t.Errorf("a write was lost, and neither it nor fsync says EIO, but %v, %v", werr, serr)
 	}
 	b.end.Store(true)
-	if <-b.ended; b.err != nil && !errors.Is(b.err, syscall.EIO) {
+	<-b.ended
+	if b.err != nil && !errors.Is(b.err, syscall.EIO) {
 		t.Errorf("work on the mount that was cut off ended with %v", b.err)
 	}
 	t.Logf("write: %v, fsync: %v, work: %v", werr, serr, b.err)

@@ -116,7 +116,9 @@ func TestSQLite(t *testing.T) {
 			me, other = other, me
 		}
 		s.must("transaction", func() error {
-			_, err := sql(me, fmt.Sprintf("begin immediate; insert into t(who) values('turn'); update t set who='turn %d' where i=(select max(i) from t); commit", i))
+			_, err := sql(me,
+				fmt.Sprintf("begin immediate; insert into t(who) values('turn'); update t set who='turn %d' where i=(select max(i) from t); commit",
+					i))
 			return err
 		})
 		s.must("query elsewhere", func() error {

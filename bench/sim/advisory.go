@@ -103,7 +103,8 @@ func (v *advisory) answered(c *lockCall, session meta.SessionID, err error) {
 		}
 		for _, h := range c.wants {
 			h.got, h.session = now, session
-			if h.until = 0; session == 0 || v.doubtful(h) || v.beside(c) {
+			h.until = 0
+			if session == 0 || v.doubtful(h) || v.beside(c) {
 				h.until = now
 			}
 			if session != 0 && !v.w.oracle.live(session) { // the answer comes late: see ended

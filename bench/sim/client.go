@@ -185,7 +185,8 @@ func (c *client) step(ev client_core.Event) {
 	// Step at once.
 	for _, ef := range c.core.Step(client_core.Time(c.w.now), ev) {
 		c.do(ef)
-		if c.points++; c.struck() {
+		c.points++
+		if c.struck() {
 			return
 		}
 	}

@@ -350,7 +350,8 @@ func (h *history) toldIn(m *mutation) {
 			continue
 		}
 		for _, x := range h.all {
-			if x.k != m.k || x.began <= m.k.c.losses[m.lost] || !slices.ContainsFunc(x.keys, func(y histKey) bool { return y.kind == 'n' && y.ino == key.ino }) {
+			if x.k != m.k || x.began <= m.k.c.losses[m.lost] ||
+				!slices.ContainsFunc(x.keys, func(y histKey) bool { return y.kind == 'n' && y.ino == key.ino }) {
 				continue
 			}
 			if x.ok || x.fails {

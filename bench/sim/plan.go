@@ -70,7 +70,8 @@ var kindNames = [kinds]string{
 	"setxattr", "removexattr", "getattr", "readlink", "readdir", "getxattr", "listxattr", "statfs", "open",
 	"write", "writesync", "append", "read", "fsync", "close", "syncall", "forget", "cancel", "unmount",
 	"lock", "unlock", "getlock", "load", "store", "msync",
-	"CRASH", "ISOLATE", "PAUSE-NODE", "ELECT", "SPLIT", "RELAPSE", "LOSE-ENTRY", "PARTITION", "BREAK", "PAUSE-CLIENT", "BLOCKS-DOWN", "BLOCKS-FULL", "END-SESSION", "KILL", "DISKS-FULL",
+	"CRASH", "ISOLATE", "PAUSE-NODE", "ELECT", "SPLIT", "RELAPSE", "LOSE-ENTRY", "PARTITION",
+	"BREAK", "PAUSE-CLIENT", "BLOCKS-DOWN", "BLOCKS-FULL", "END-SESSION", "KILL", "DISKS-FULL",
 }
 
 // Step is one element of a plan. What A, B and C choose depends on what exists

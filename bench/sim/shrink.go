@@ -47,7 +47,8 @@ func fewerClients(p *Plan, bad func(*Plan) bool) *Plan {
 	}
 	if used > 0 && used < p.Clients {
 		q := *p
-		if q.Clients = used; bad(&q) {
+		q.Clients = used
+		if bad(&q) {
 			return &q
 		}
 	}

@@ -296,7 +296,8 @@ func TestShrink(t *testing.T) {
 		}
 		for i := range small.Steps {
 			q := *small
-			if q.Steps = without(small.Steps, i, 1); bad(&q) {
+			q.Steps = without(small.Steps, i, 1)
+			if bad(&q) {
 				t.Errorf("seed %d: step %d is not needed", seed, i)
 			}
 		}

@@ -205,7 +205,8 @@ func testDelete(t *testing.T, s chunk.Store) {
 		}
 	}
 	for i := range uint64(10) {
-		if b := Block(i, 1000); i >= 5 {
+		b := Block(i, 1000)
+		if i >= 5 {
 			WantBlock(t, s, b)
 		} else {
 			_, err := chunk.Get(t.Context(), s, Grant(), b.ID, 0, 1)

@@ -203,7 +203,8 @@ func (s *Store) moveBlocks(ctx context.Context, g *segment, entries []entry) err
 	settle := func() error {
 		var first error
 		for _, r := range wait {
-			if err := <-r.done; first == nil {
+			err := <-r.done
+			if first == nil {
 				first = err
 			}
 		}

@@ -56,7 +56,8 @@ func (c *Config) validate() error {
 	case c.Server == 0 || c.Cluster == [16]byte{}:
 		return errs.E("engine.open", errs.Invalid, "cluster and server id must not be zero", nil)
 	case c.SegmentBytes < minSegment || c.SegmentBytes > maxSegment || c.SegmentBytes%page != 0:
-		return errs.E("engine.open", errs.Invalid, fmt.Sprintf("segment size %d is not a multiple of %d from %d to %d", c.SegmentBytes, page, minSegment, int64(maxSegment)), nil)
+		return errs.E("engine.open", errs.Invalid,
+			fmt.Sprintf("segment size %d is not a multiple of %d from %d to %d", c.SegmentBytes, page, minSegment, int64(maxSegment)), nil)
 	case c.CompactRate < 0:
 		return errs.E("engine.open", errs.Invalid, "negative compaction rate", nil)
 	}

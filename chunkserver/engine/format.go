@@ -185,7 +185,8 @@ func decodeFooter(b []byte, end int64) ([]entry, error) {
 		if off < at || off+recordSize(e.length) > end {
 			return nil, errs.E("segment.footer", errs.Corrupt, fmt.Sprintf("entry %d lies at %d", i, off), nil)
 		}
-		if at = off; e.kind == kindBlock {
+		at = off
+		if e.kind == kindBlock {
 			at += recordSize(e.length)
 		}
 	}

@@ -55,7 +55,8 @@ func checkIdentity(fs disk.FS, dir string, want identity, segments int) error {
 	if errs.Is(err, errs.NotExist) {
 		if segments > 0 {
 			return errs.E("store.identity", errs.Corrupt, fmt.Sprintf("%s is missing, but %d segments exist", name, segments), nil).
-				WithHint("restore the file from a backup, or, if the cluster keeps more than one copy, move the directory aside: an empty server is refilled from the others")
+				WithHint("restore the file from a backup, or, if the cluster keeps more than one copy, " +
+					"move the directory aside: an empty server is refilled from the others")
 		}
 		return replaceFile(fs, dir, identityName, want.encode())
 	}
@@ -88,7 +89,8 @@ func replaceFile(fs disk.FS, dir, name string, content []byte) error {
 	if err == nil {
 		err = f.Sync()
 	}
-	if cerr := f.Close(); err == nil {
+	cerr := f.Close()
+	if err == nil {
 		err = cerr
 	}
 	if err == nil {
@@ -106,7 +108,8 @@ func readFile(fs disk.FS, name string) (b []byte, err error) {
 		return nil, err
 	}
 	defer func() {
-		if cerr := f.Close(); err == nil {
+		cerr := f.Close()
+		if err == nil {
 			err = cerr
 		}
 	}()

@@ -195,7 +195,8 @@ func TestCompactsMostlyLiveSegments(t *testing.T) {
 		var dead []chunk.BlockID
 		for i := range 30 * minSegment / size {
 			b := chunktest.Block(uint64(i), size)
-			if chunktest.MustPut(t, s, b); i%3 == 0 {
+			chunktest.MustPut(t, s, b)
+			if i%3 == 0 {
 				dead = append(dead, b.ID)
 			}
 		}

@@ -373,7 +373,11 @@ func TestHungPeer(t *testing.T) {
 
 func TestConfigInvalid(t *testing.T) {
 	m := memstore.New(chunktest.Cluster)
-	for name, cfg := range map[string]server.Config{"no cluster": {}, "little memory": {Cluster: chunktest.Cluster, Key: chunktest.Key, PullBytes: 1}, "no key": {Cluster: chunktest.Cluster}} {
+	for name, cfg := range map[string]server.Config{
+		"no cluster": {}, "little memory": {
+			Cluster: chunktest.Cluster, Key: chunktest.Key, PullBytes: 1,
+		}, "no key": {Cluster: chunktest.Cluster},
+	} {
 		if _, err := server.New(m, cfg); !errs.Is(err, errs.Invalid) {
 			t.Errorf("%s: %v", name, err)
 		}

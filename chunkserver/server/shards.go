@@ -156,14 +156,16 @@ func (s *Server) gather(ctx context.Context, b *chunk.ColdBlock, off, length int
 		case <-hedge:
 			ask(len(waiting))
 		case a := <-answers:
-			if inFlight--; a.err == nil {
+			inFlight--
+			if a.err == nil {
 				shards[a.shard], have = a.data, have+1
 				if have == int(scheme.Data) {
 					return shards, nil
 				}
 				continue
 			}
-			if failures = append(failures, a.err); shardLost(a.err) {
+			failures = append(failures, a.err)
+			if shardLost(a.err) {
 				lost++
 			}
 			ask(1)

@@ -50,7 +50,10 @@ func (s toys) Routes() []api.Route {
 		{Method: "GET", Path: "/toys/colors", ID: "ListColors", Doc: "List colors.", Reply: "", Paged: api.BareArray, Access: api.Public, Do: s.colors},
 		{Method: "DELETE", Path: "/toys/{name}", ID: "DeleteToy", Doc: "Break a toy.", Reply: Toy{}, Access: api.Admin, Do: s.break_},
 		{Method: "POST", Path: "/play", ID: "Play", Doc: "Play.", Body: Toy{}, Reply: Toy{}, Root: true, Do: s.echo},
-		{Method: "GET", Path: "/wrong", ID: "Wrong", Doc: "Answer something else.", Reply: Toy{}, Do: func(context.Context, *api.Request) (any, error) { return 7, nil }},
+		{
+			Method: "GET", Path: "/wrong", ID: "Wrong", Doc: "Answer something else.",
+			Reply: Toy{}, Do: func(context.Context, *api.Request) (any, error) { return 7, nil },
+		},
 	}
 }
 
@@ -107,7 +110,10 @@ func TestRequests(t *testing.T) {
 		{"a word before a parameter", "GET", "/v0/toys/colors", "", nil, 200, `[]`},
 		{"other workspace", "GET", "/v0/toys/car", "", []string{"X-Blaxel-Workspace", "w2"}, 404, `"code":404`},
 		{"workspace in the query", "GET", "/v0/toys/car?workspace=w2", "", nil, 404, `"code":404`},
-		{"code in words", "GET", "/v0/toys/taken", "", nil, 409, `{"code":"TOY_TAKEN","error":"somebody has it","message":"somebody has it","reason":"PLAYING","status_code":409}`},
+		{
+			"code in words", "GET", "/v0/toys/taken", "", nil, 409,
+			`{"code":"TOY_TAKEN","error":"somebody has it","message":"somebody has it","reason":"PLAYING","status_code":409}`,
+		},
 		{"no such path", "GET", "/v0/nothing", "", nil, 404, `no such route: /v0/nothing`},
 		{"without /v0", "GET", "/toys/car", "", nil, 404, ``},
 		{"glued", "GET", "/v0toys", "", nil, 404, ``},
@@ -118,11 +124,17 @@ func TestRequests(t *testing.T) {
 		{"not what was declared", "GET", "/v0/wrong", "", nil, 500, `internal error`},
 		{"unknown version", "GET", "/v0/toys", "", []string{"Blaxel-Version", "2020-01-01"}, 400, `"error":"invalid_api_version"`},
 		{"missing field", "POST", "/v0/toys", ``, nil, 400, `name`},
-		{"rules", "POST", "/v0/toys", `{"name":"BIGCAR","color":"green","parts":[{"size":0}]}`, nil, 400, `color: expected value to be one of \"red, blue\"; name: expected length <= 5; name: expected string to be lower-case letters; parts[0].size: expected number >= 1`},
+		{
+			"rules", "POST", "/v0/toys", `{"name":"BIGCAR","color":"green","parts":[{"size":0}]}`, nil, 400,
+			`color: expected value to be one of \"red, blue\"; name: expected length <= 5; name: ` +
+				`expected string to be lower-case letters; parts[0].size: expected number >= 1`,
+		},
 		{"wrong type", "POST", "/v0/toys", `{"name":7}`, nil, 400, `name: expected string`},
 		{"an array", "POST", "/v0/toys", `[]`, nil, 400, `body: expected object`},
 		{"no JSON", "POST", "/v0/toys", `{`, nil, 400, `invalid JSON`},
-		{"tolerated", "POST", "/v0/play", `{"name":"x","made":{"not":"ours"},"color":null,"unknown":[],"kind":"Toy","labels":{"a":"b","c":null},"extra":{"any":null}}`, nil, 200,
+		{"tolerated", "POST", "/v0/play",
+			`{"name":"x","made":{"not":"ours"},"color":null,"unknown":[],"kind":"Toy","labels":{"a":"b","c":null},"extra":{"any":null}}`,
+			nil, 200,
 			`{"name":"x","labels":{"a":"b"},"extra":{"any":null}}`},
 		{"unknown field", "POST", "/v0/play", `{"name":"x","co_lor":"red"}`, nil, 400, `did you mean \"color\"`},
 		{"unknown nested field", "POST", "/v0/play", `{"name":"x","parts":[{"bogus":false}]}`, nil, 400, `unknown field \"parts.bogus\"`},
@@ -236,7 +248,8 @@ func TestPages(t *testing.T) {
 	if got := c.Do("GET", "/v0/toys", nil, "Blaxel-Version", ""); json.Unmarshal(got.Body, &all) != nil || len(all) != 67 {
 		t.Errorf("an old client gets %d of 67", len(all))
 	}
-	if got := c.Do("GET", "/v0/toys", nil, "X-Blaxel-Workspace", "empty"); !strings.HasPrefix(string(got.Body), `{"data":[],"meta":{"hasMore":false,"total":0}}`) {
+	if got := c.Do("GET", "/v0/toys", nil, "X-Blaxel-Workspace",
+		"empty"); !strings.HasPrefix(string(got.Body), `{"data":[],"meta":{"hasMore":false,"total":0}}`) {
 		t.Errorf("nothing: %s", got.Body)
 	}
 }

@@ -30,7 +30,10 @@ func document(version string, s *schemas, endpoints []*endpoint) ([]byte, error)
 		Servers: []*huma.Server{{URL: prefix}},
 		Components: &huma.Components{Schemas: s.registry, SecuritySchemes: map[string]*huma.SecurityScheme{
 			"bearer": {Type: "http", Scheme: "bearer", Description: "An API key or an access token"},
-			"header": {Type: "apiKey", In: "header", Name: "X-Blaxel-Authorization", Description: "Bearer TOKEN, for requests whose Authorization header is meant for the workload"},
+			"header": {
+				Type: "apiKey", In: "header", Name: "X-Blaxel-Authorization",
+				Description: "Bearer TOKEN, for requests whose Authorization header is meant for the workload",
+			},
 		}},
 	}
 	failed := s.of(failure{})

@@ -140,7 +140,8 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			g.Fail(w, c.Err)
 		}
 	}
-	if inner = inner.WithContext(call.With(inner.Context(), c)); g.Observe != nil {
+	inner = inner.WithContext(call.With(inner.Context(), c))
+	if g.Observe != nil {
 		g.Observe(c, w, inner, serve)
 	} else {
 		serve(w, inner)

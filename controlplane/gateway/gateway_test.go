@@ -124,7 +124,8 @@ func TestPreflight(t *testing.T) {
 	}
 	res.Body.Close()
 	h := res.Header
-	if res.StatusCode != http.StatusNoContent || h.Get("Access-Control-Allow-Origin") != "*" || !strings.Contains(h.Get("Access-Control-Allow-Headers"), "Authorization") {
+	if res.StatusCode != http.StatusNoContent || h.Get("Access-Control-Allow-Origin") != "*" ||
+		!strings.Contains(h.Get("Access-Control-Allow-Headers"), "Authorization") {
 		t.Errorf("%s %v", res.Status, h)
 	}
 }
@@ -158,7 +159,8 @@ func TestRefusals(t *testing.T) {
 		if err := json.Unmarshal(body, &e); err != nil {
 			t.Fatalf("%s: %v: %s", c.path, err, body)
 		}
-		if res.StatusCode != c.status || e.Error.Code != c.code || e.Error.Status != c.status || e.Error.Message == "" || strings.Contains(e.Error.Message, "must not see") ||
+		if res.StatusCode != c.status || e.Error.Code != c.code || e.Error.Status != c.status ||
+			e.Error.Message == "" || strings.Contains(e.Error.Message, "must not see") ||
 			res.Header.Get("X-Blaxel-Source") != "platform" || res.Header.Get("X-Blaxel-Error-Code") != c.code {
 			t.Errorf("%s: %d %s", c.path, res.StatusCode, body)
 		}
@@ -168,7 +170,9 @@ func TestRefusals(t *testing.T) {
 // A program in a sandbox reaches that one alone.
 func TestWorkloads(t *testing.T) {
 	base, header := server(t), map[string]string{"Authorization": "good inside"}
-	for path, want := range map[string]int{"/ws/sandboxes/s1/x": http.StatusOK, "/ws/sandboxes/s2/x": http.StatusForbidden, "/ws/sandboxes/s1%2F": http.StatusForbidden} {
+	for path, want := range map[string]int{
+		"/ws/sandboxes/s1/x": http.StatusOK, "/ws/sandboxes/s2/x": http.StatusForbidden, "/ws/sandboxes/s1%2F": http.StatusForbidden,
+	} {
 		if res, body := ask(t, base+path, header); res.StatusCode != want {
 			t.Errorf("%s: %s %s", path, res.Status, body)
 		}

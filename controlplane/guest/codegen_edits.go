@@ -85,7 +85,8 @@ func (h *Handler) applyEdits(ctx context.Context, in parallelArgs) (parallelResu
 	for i, e := range in.Edits {
 		work.Go(func() error {
 			out, err := h.applyEdit(ctx, h.local(e.TargetFile), "", e.Instructions, e.CodeEdit)
-			if results[i] = (done{out.Message, out.Path}); err != nil {
+			results[i] = (done{out.Message, out.Path})
+			if err != nil {
 				results[i] = done{err.Error(), h.local(e.TargetFile)}
 			}
 			return err

@@ -59,7 +59,10 @@ func TestTree(t *testing.T) {
 	s.run([]step{
 		{"PUT", "/filesystem/tree/{D}/app", `{"files":{"src/a.js":"A","b.md":"B"}}`, 200, `"files":[{"path":"{D}/app/b.md"`},
 		{"GET", "/filesystem/tree/app", "", 200, `"subdirectories":[{"path":"{D}/app/src","name":"src"}]`},
-		{"GET", "/filesystem/tree/app?recursive=true&content=true&patterns=*.js", "", 200, `"content":"A"}],"subdirectories":[{"path":"{D}/app/src","name":"src"}],"recursive":true`},
+		{
+			"GET", "/filesystem/tree/app?recursive=true&content=true&patterns=*.js", "", 200,
+			`"content":"A"}],"subdirectories":[{"path":"{D}/app/src","name":"src"}],"recursive":true`,
+		},
 		{"GET", "/filesystem/tree/app?recursive=true&maxFiles=1", "", 422, "maxFiles"},
 		{"GET", "/filesystem/tree/app?recursive=true&content=true&maxBytes=1", "", 422, "maxBytes"},
 		{"GET", "/filesystem/tree/app?recursive=true&maxFiles=many", "", 400, "maxFiles"},

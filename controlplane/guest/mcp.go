@@ -117,7 +117,8 @@ func (h *Handler) executeTool(ctx context.Context, in executeArgs) (out processR
 		return out, err
 	}
 	err = h.await(ctx, p, req)
-	if out = present(p, briefLogs); in.IncludeLogs != nil && !*in.IncludeLogs {
+	out = present(p, briefLogs)
+	if in.IncludeLogs != nil && !*in.IncludeLogs {
 		out = withoutOutput(out)
 	}
 	return out, err

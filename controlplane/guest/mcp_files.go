@@ -152,19 +152,24 @@ type matches[T search.Ranked | search.Hit] struct {
 
 func (h *Handler) addCodeTools(s *mcp.Server) {
 	addTool(s, "codegenListDir", "List a directory.", func(_ context.Context, in listArgs) (*directory, error) { return list(h.local(in.Path)) })
-	addTool(s, "codegenFileSearch", "Find up to 20 files by an approximate path.", func(ctx context.Context, in fileSearchArgs) (out matches[search.Ranked], err error) {
-		scope := search.Scope{Dir: h.local(in.Directory), ExcludeDirs: search.DefaultExcludes, SkipHidden: true}
-		if err = isDir(scope.Dir); err == nil {
-			out.Matches, err = search.Fuzzy(ctx, scope, in.Query, defaultNames)
-		}
-		return out, err
-	})
-	addTool(s, "codegenGrepSearch", "Find up to 100 lines below the working directory that match a regular expression.", func(ctx context.Context, in grepArgs) (matches[search.Hit], error) {
-		q := search.Query{Text: in.Query, Regexp: true, CaseSensitive: in.CaseSensitive, Limit: defaultHits}
-		q.Scope = search.Scope{Dir: h.cfg.Dir, ExcludeDirs: search.DefaultExcludes, Patterns: node.SplitList(in.IncludePattern), ExcludeFiles: node.SplitList(in.ExcludePattern)}
-		hits, err := h.engine.Content(ctx, q)
-		return matches[search.Hit]{append([]search.Hit{}, hits...)}, err
-	})
+	addTool(s, "codegenFileSearch", "Find up to 20 files by an approximate path.",
+		func(ctx context.Context, in fileSearchArgs) (out matches[search.Ranked], err error) {
+			scope := search.Scope{Dir: h.local(in.Directory), ExcludeDirs: search.DefaultExcludes, SkipHidden: true}
+			if err = isDir(scope.Dir); err == nil {
+				out.Matches, err = search.Fuzzy(ctx, scope, in.Query, defaultNames)
+			}
+			return out, err
+		})
+	addTool(s, "codegenGrepSearch", "Find up to 100 lines below the working directory that match a regular expression.",
+		func(ctx context.Context, in grepArgs) (matches[search.Hit], error) {
+			q := search.Query{Text: in.Query, Regexp: true, CaseSensitive: in.CaseSensitive, Limit: defaultHits}
+			q.Scope = search.Scope{
+				Dir: h.cfg.Dir, ExcludeDirs: search.DefaultExcludes,
+				Patterns: node.SplitList(in.IncludePattern), ExcludeFiles: node.SplitList(in.ExcludePattern),
+			}
+			hits, err := h.engine.Content(ctx, q)
+			return matches[search.Hit]{append([]search.Hit{}, hits...)}, err
+		})
 	addTool(s, "codegenReadFileRange", "Read up to 250 lines of a file.", func(_ context.Context, in rangeArgs) (fileText, error) {
 		if in.First < 1 || in.Last < in.First || in.Last-in.First >= maxLineRange {
 			return fileText{}, errs.E("read", errs.Invalid, "the range must start at line 1 or later and have 1 to 250 lines", nil)
@@ -184,11 +189,12 @@ func (h *Handler) addCodeTools(s *mcp.Server) {
 	addTool(s, "codegenParallelApply", "Apply up to 50 edits like codegenEditFile, to different files in parallel."+needsModel, h.applyEdits)
 	addTool(s, "codegenReapply", "Repeat the last edit of a file from its earlier content, with a stronger model if there is one."+needsModel, h.reapplyEdit)
 	addTool(s, "codegenRerank", "Rank the files in a directory by their relevance to a query."+needsModel, h.rank)
-	addTool(s, "codegenCodebaseSearch", "Find the files below the working directory that are relevant to a query."+needsModel, func(ctx context.Context, in codeSearchArgs) (ranking, error) {
-		req := rankRequest{Query: in.Query}
-		for _, dir := range in.TargetDirectories {
-			req.globs = append(req.globs, path.Join("/", strings.TrimPrefix(dir, h.cfg.Dir), "**"))
-		}
-		return h.rank(ctx, req)
-	})
+	addTool(s, "codegenCodebaseSearch", "Find the files below the working directory that are relevant to a query."+needsModel,
+		func(ctx context.Context, in codeSearchArgs) (ranking, error) {
+			req := rankRequest{Query: in.Query}
+			for _, dir := range in.TargetDirectories {
+				req.globs = append(req.globs, path.Join("/", strings.TrimPrefix(dir, h.cfg.Dir), "**"))
+			}
+			return h.rank(ctx, req)
+		})
 }

@@ -43,7 +43,8 @@ func awaitMounts(ctx context.Context, paths []string) error {
 		if err != nil && !errors.Is(err, unix.EINTR) {
 			return errs.E("guest.mounts", errs.IO, "poll", err)
 		}
-		if pause = min(2*pause, longestLook); news > 0 {
+		pause = min(2*pause, longestLook)
+		if news > 0 {
 			pause = 1
 		}
 	}

@@ -165,7 +165,8 @@ func (u *upload) store(number int, content io.Reader) (*uploadedPart, error) {
 	}
 	sum := md5.New()
 	size, err := io.Copy(io.MultiWriter(f, sum), content)
-	if closeErr := f.Close(); err == nil {
+	closeErr := f.Close()
+	if err == nil {
 		err = closeErr
 	}
 	if err == nil {

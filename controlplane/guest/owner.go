@@ -59,7 +59,8 @@ func (h *Handler) writeFile(path string, content io.Reader, mode fs.FileMode) er
 		return refused("write", err)
 	}
 	_, err = io.Copy(f, content)
-	if closeErr := f.Close(); err == nil {
+	closeErr := f.Close()
+	if err == nil {
 		err = closeErr
 	}
 	if err != nil {

@@ -157,7 +157,8 @@ func (h *Handler) await(ctx context.Context, p *process.Process, req processRequ
 		}
 		return nil
 	case <-ctx.Done():
-		return errs.E("process.wait", errs.Timeout, fmt.Sprintf("process '%s' (pid %d) is still running after %v", p.Info().Name, p.Info().Pid, h.cfg.MaxWait), nil).
+		return errs.E("process.wait", errs.Timeout,
+			fmt.Sprintf("process '%s' (pid %d) is still running after %v", p.Info().Name, p.Info().Pid, h.cfg.MaxWait), nil).
 			WithHint("poll it by name, or stream its output")
 	}
 }

@@ -64,7 +64,8 @@ func TestExecute(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			p := s.exec(`{"waitForCompletion":true,` + tt.body + `}`)
-			if p.Status != tt.status || p.ExitCode != tt.code || p.Stdout != tt.stdout || !strings.Contains(p.Stderr, tt.stderr) || !strings.Contains(p.Logs, tt.logsContains) {
+			if p.Status != tt.status || p.ExitCode != tt.code || p.Stdout != tt.stdout ||
+				!strings.Contains(p.Stderr, tt.stderr) || !strings.Contains(p.Logs, tt.logsContains) {
 				t.Errorf("got %+v", p)
 			}
 			if _, err := time.Parse(http.TimeFormat, *p.CompletedAt); err != nil {
@@ -302,18 +303,21 @@ func TestCloseEndsProcesses(t *testing.T) {
 func TestKept(t *testing.T) {
 	s := newSandbox(t)
 	var h node.Health
-	if s.ask("GET", "/health", "", &h); h.Processes != 0 || !h.Until.IsZero() {
+	s.ask("GET", "/health", "", &h)
+	if h.Processes != 0 || !h.Until.IsZero() {
 		t.Errorf("at the beginning: %+v", h)
 	}
 	begin := time.Now()
 	s.run([]step{{"POST", "/process", `{"name":"p","command":"sleep 100","keepAlive":true}`, 200, `"status":"running"`}})
-	if s.ask("GET", "/health", "", &h); h.Processes != 1 || h.Until.Before(begin) {
+	s.ask("GET", "/health", "", &h)
+	if h.Processes != 1 || h.Until.Before(begin) {
 		t.Errorf("while it runs: %+v", h)
 	}
 	s.run([]step{{"DELETE", "/process/p/kill", "", 200, ""}})
 	until(t, "the process ends", func() bool { s.ask("GET", "/health", "", &h); return h.Processes == 0 })
 	ended := h.Until
-	if s.ask("GET", "/health", "", &h); h.Until.Before(begin) || !h.Until.Equal(ended) {
+	s.ask("GET", "/health", "", &h)
+	if h.Until.Before(begin) || !h.Until.Equal(ended) {
 		t.Errorf("it ended at %v, then at %v", ended, h.Until)
 	}
 }

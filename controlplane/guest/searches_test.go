@@ -9,7 +9,10 @@ func TestSearches(t *testing.T) {
 	s.file("app/node_modules/x.md", "agentic\n")
 	s.file("app/.hidden.md", "agentic\n")
 	s.run([]step{
-		{"GET", "/filesystem-find/{E}%2Fapp?patterns=*.{md,txt},*.go", "", 200, `{"matches":[{"path":"README.md","type":"file"},{"path":"src/main.go","type":"file"}],"total":2}`},
+		{
+			"GET", "/filesystem-find/{E}%2Fapp?patterns=*.{md,txt},*.go", "", 200,
+			`{"matches":[{"path":"README.md","type":"file"},{"path":"src/main.go","type":"file"}],"total":2}`,
+		},
 		{"GET", "/filesystem-find/{D}/app?maxResults=1", "", 200, `"total":1`},
 		{"GET", "/filesystem-find/app?excludeDirs=&excludeHidden=false&patterns=*.md&maxResults=0", "", 200, `"total":3`},
 		{"GET", "/filesystem-find/app?type=directory", "", 200, `{"matches":[{"path":"src","type":"directory"}],"total":1}`},
@@ -27,7 +30,10 @@ func TestSearches(t *testing.T) {
 		{"GET", "/filesystem-search/app?query=zzz", "", 200, `{"matches":[],"total":0}`},
 		{"GET", "/filesystem-search/app?maxResults=x", "", 400, "maxResults"},
 
-		{"GET", "/filesystem-content-search/app?query=agentic", "", 200, `{"query":"agentic","matches":[{"path":".hidden.md","line":1,"column":1,"text":"agentic"},{"path":"README.md",`},
+		{
+			"GET", "/filesystem-content-search/app?query=agentic", "", 200,
+			`{"query":"agentic","matches":[{"path":".hidden.md","line":1,"column":1,"text":"agentic"},{"path":"README.md",`,
+		},
 		{"GET", "/filesystem-content-search/app?query=agentic&caseSensitive=true&filePattern=*.go", "", 200, `"total":1`},
 		{"GET", "/filesystem-content-search/app?query=Agentic&caseSensitive=true&contextLines=99", "", 200, `"context":"one\nAgentic\nthree"`},
 		{"GET", "/filesystem-content-search/app?query=none", "", 200, `"matches":[],"total":0`},

@@ -216,7 +216,8 @@ func copyFile(from, to string, mode fs.FileMode) error {
 		return refused("copy", err)
 	}
 	_, err = io.Copy(out, in)
-	if closeErr := out.Close(); err == nil {
+	closeErr := out.Close()
+	if err == nil {
 		err = closeErr
 	}
 	return refused("copy", err)

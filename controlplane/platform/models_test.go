@@ -89,7 +89,8 @@ func (s *modelSite) send(method, path, body string) string {
 func (s *modelSite) want(want, method, path, format string, args ...any) {
 	s.Helper()
 	status, part, _ := strings.Cut(want, " ")
-	if got := s.send(method, path, fmt.Sprintf(format, args...)); !strings.HasPrefix(got, status) || !strings.Contains(got, part) || strings.Contains(got, fakemodel.Key) {
+	if got := s.send(method, path, fmt.Sprintf(format, args...)); !strings.HasPrefix(got, status) ||
+		!strings.Contains(got, part) || strings.Contains(got, fakemodel.Key) {
 		s.Errorf("%s %s: want %s, got %s", method, path, want, got)
 	}
 }
@@ -111,7 +112,8 @@ func (s *modelSite) model(name, model, more string) {
 
 func (s *modelSite) limit(name string, total int) {
 	s.Helper()
-	s.want("200", "POST", "/policies", `{"metadata":{"name":%q},"spec":{"type":"maxToken","maxTokens":{"granularity":"month","step":1200,"total":%d}}}`, name, total)
+	s.want("200", "POST", "/policies",
+		`{"metadata":{"name":%q},"spec":{"type":"maxToken","maxTokens":{"granularity":"month","step":1200,"total":%d}}}`, name, total)
 }
 
 func (s *modelSite) memberKey() string {
@@ -129,7 +131,8 @@ func TestConnections(t *testing.T) {
 	const all, one = "/integrations/connections", "/integrations/connections/c"
 	other := s.serve(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("reached a server that is not allowed") }))
 	s.want("400 local or private", "POST", all, `{"metadata":{"name":"d"},"spec":{"integration":"openai","config":{"endpoint":%q}}}`, other)
-	s.want("200", "POST", all, `{"metadata":{"name":"d"},"spec":{"integration":"openai","config":{"endpoint":%q}}}`, strings.Replace(other, "127.0.0.1", "localhost", 1))
+	s.want("200", "POST", all, `{"metadata":{"name":"d"},"spec":{"integration":"openai","config":{"endpoint":%q}}}`,
+		strings.Replace(other, "127.0.0.1", "localhost", 1))
 	s.want("502 local or private", "GET", all+"/d/models", "")
 	s.want("400 set spec.secret.apiKey", "POST", all, `{"metadata":{"name":"e"},"spec":{"integration":"anthropic"}}`)
 	s.want("400 this integration takes: apiKey", "POST", all, `{"metadata":{"name":"e"},"spec":{"integration":"xai","secret":{"password":"x"}}}`)
@@ -144,7 +147,16 @@ func TestConnections(t *testing.T) {
 	s.want("200", "POST", all, `{"metadata":{"name":"maps"},"spec":{"integration":"google-maps","secret":{"apiKey":"x"}}}`)
 	const function = `{"metadata":{"name":"f"},"spec":{"type":"mcp","integrationConnections":[%q],"runtime":{"type":"mcp",%s}}}`
 	s.key = s.memberKey()
-	for _, route := range [][2]string{{"GET", all}, {"POST", all}, {"GET", one}, {"PUT", one}, {"DELETE", one}, {"POST", "/policies"}, {"PUT", "/policies/p"}, {"DELETE", "/policies/p"}} {
+	for _, route := range [][2]string{
+		{"GET", all},
+		{"POST", all},
+		{"GET", one},
+		{"PUT", one},
+		{"DELETE", one},
+		{"POST", "/policies"},
+		{"PUT", "/policies/p"},
+		{"DELETE", "/policies/p"},
+	} {
 		s.want("403 only administrators", route[0], route[1], "{}")
 	}
 	s.want("200", "GET", "/policies", "")
@@ -257,11 +269,14 @@ func TestWorkloadsCallModelsUnderTheirOwnPolicies(t *testing.T) {
 	s.limit("p", 30)
 	s.model("m", "small", "")
 	for _, kind := range []string{"agent", "function", "job", "sandbox"} {
-		if s.key = key; kind != "sandbox" {
+		s.key = key
+		if kind != "sandbox" {
 			s.want(`200 "policies":["p"]`, "POST", "/"+kind+"s", `{"metadata":{"name":"a"},"spec":{"policies":["p"],"runtime":{"image":"blaxel/base-image"}}}`)
 		}
 		id := workload.Identity{ID: kind, Workspace: "w", Kind: kind, Name: "a"}
-		s.must(s.p.runner.Records.Create(t.Context(), &kernel.Resource[workload.Spec, struct{}]{Workspace: "all", Name: id.ID, Spec: workload.Spec{Identity: id}}))
+		s.must(s.p.runner.Records.Create(t.Context(), &kernel.Resource[workload.Spec, struct{}]{
+			Workspace: "all", Name: id.ID, Spec: workload.Spec{Identity: id},
+		}))
 		var err error
 		s.key, err = s.config.Directory.WorkloadToken(identity.WorkloadIdentity{ID: id.ID, Workspace: "w", Place: id.Place(), Name: "a"}, "", time.Hour)
 		s.must(err)

@@ -245,7 +245,8 @@ func TestProgramsInASandbox(t *testing.T) {
 		t.Errorf("environment: %v", env)
 	}
 	id, secret, _ := strings.Cut(decode(t, env["BL_CLIENT_CREDENTIALS"]), ":")
-	_, body := requestAs(t, "", http.MethodPost, base+"/oauth/token", fmt.Sprintf(`{"grant_type":"client_credentials","client_id":%q,"client_secret":%q}`, id, secret))
+	_, body := requestAs(t, "", http.MethodPost, base+"/oauth/token",
+		fmt.Sprintf(`{"grant_type":"client_credentials","client_id":%q,"client_secret":%q}`, id, secret))
 	var login struct {
 		Token string `json:"access_token"`
 	}

@@ -24,7 +24,14 @@ func TestRegions(t *testing.T) {
 	for _, c := range []struct {
 		a, b string
 		want bool
-	}{{"local", "us-pdx-1", true}, {"us-was-1", "us-was-1", true}, {"local", "lab", false}, {"gone", "gone", true}, {"gone", "local", false}, {"gone", "left", false}} {
+	}{
+		{"local", "us-pdx-1", true},
+		{"us-was-1", "us-was-1", true},
+		{"local", "lab", false},
+		{"gone", "gone", true},
+		{"gone", "local", false},
+		{"gone", "left", false},
+	} {
 		if got := r.Same(c.a, c.b); got != c.want {
 			t.Errorf("Same(%q, %q) = %v", c.a, c.b, got)
 		}

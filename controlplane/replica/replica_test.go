@@ -82,7 +82,8 @@ func TestAnotherSiteLeadsOnlyOnRequest(t *testing.T) {
 		if now, _ := records.Now(t.Context()); now != before {
 			t.Error("an idle single control plane wrote records")
 		}
-		if other.TakeOver = true; campaign(t, other, time.Second) == nil {
+		other.TakeOver = true
+		if campaign(t, other, time.Second) == nil {
 			t.Fatal("no takeover on request")
 		}
 		if err := <-held; !errs.Is(err, errs.NotLeader) {

@@ -86,7 +86,8 @@ func (r *Router) dialLeader(ctx context.Context, _, _ string) (net.Conn, error) 
 		if l.Term != 0 && !l.Resigned {
 			attempt, cancel := context.WithTimeout(ctx, dialTimeout)
 			conn, err := rpc.DialMutual(attempt, l.Address, r.key, r.key.Public())
-			if cancel(); err == nil {
+			cancel()
+			if err == nil {
 				// A leader that hangs would keep its requests waiting for ever.
 				return leaderConn{conn, context.AfterFunc(current, func() { conn.Close() })}, nil
 			}
@@ -127,7 +128,8 @@ func (r *Router) public(listener string) http.Handler {
 			r.serveLocally(listener, w, req)
 			return
 		}
-		if req.Header.Set(listenerHeader, listener); req.TLS != nil {
+		req.Header.Set(listenerHeader, listener)
+		if req.TLS != nil {
 			req.Header.Set(listenerHeader, listener+tlsSuffix)
 		}
 		_ = http.NewResponseController(w).EnableFullDuplex() // HTTP/2 always is
@@ -171,7 +173,8 @@ func (r *Router) Peer() http.Handler {
 		}
 		req.RemoteAddr = req.Header.Get(clientHeader)
 		req.Header.Del(clientHeader)
-		if req.Header.Del(listenerHeader); !secure {
+		req.Header.Del(listenerHeader)
+		if !secure {
 			req.TLS = nil // services ask about the client's connection
 		}
 		// The sender may know of this replica's election before the replica does.

@@ -51,7 +51,8 @@ func near(a, b meta.Ino) bool { return max(a, b)-min(a, b) <= aheadNear }
 // mapsAhead asks for the maps of neighbours of a file whose own was just asked for.
 func (rp *readPlanner) mapsAhead(ino meta.Ino) {
 	last := rp.lastMiss
-	if rp.lastMiss = ino; last == 0 || last == ino || !near(last, ino) {
+	rp.lastMiss = ino
+	if last == 0 || last == ino || !near(last, ino) {
 		return
 	}
 	looks, left := aheadLooks, aheadFiles
@@ -94,7 +95,8 @@ func (rp *readPlanner) askAhead(n *node) {
 		if err == nil && ok && m.Attr.DataVersion >= rp.fenceOf(f) && rd.log >= f.blind && rp.current(rd, o) {
 			rp.keepMap(f.ino, m, 0, f.cutAt(m.Attr.DataVersion))
 			var blocks blockPrefetch
-			if blocks.add(m); len(blocks.pieces) > 0 {
+			blocks.add(m)
+			if len(blocks.pieces) > 0 {
 				rp.c.emit(Prefetch{Pieces: blocks.pieces})
 			}
 		}

@@ -19,7 +19,8 @@ func readingAhead(t *testing.T) (*hand, map[meta.Ino]meta.OpID) {
 	asked := map[meta.Ino]meta.OpID{}
 	for _, o := range frames[*meta.OpFrame](h) {
 		m := o.Op.(*meta.ReadMap)
-		if asked[m.Ino] = o.ID; m.Off != 0 || m.Len != meta.MaxSize {
+		asked[m.Ino] = o.ID
+		if m.Off != 0 || m.Len != meta.MaxSize {
 			t.Fatalf("%+v", m)
 		}
 	}

@@ -285,7 +285,8 @@ func (ic *inodeCache) leftReach(body meta.Op, t *touched, res meta.Result) {
 	}
 	for _, ino := range t.inos {
 		if n := ic.c.leases.nodeOf(ino); n != nil && n.lease > meta.LeaseNone && !stays(ino) {
-			if n.away = true; !ic.c.leases.busy(n) {
+			n.away = true
+			if !ic.c.leases.busy(n) {
 				ic.c.leases.release([]*node{n})
 			}
 		}
@@ -363,7 +364,8 @@ func (ic *inodeCache) fillAttr(o *op, n *node, a *meta.Attr) {
 	if n.seq > ic.c.log.acked && o.after < n.seq {
 		return // it may lack what was done locally before
 	}
-	if o.body.Kind().IsRead() && o.id <= n.changed || n.attrOK || n.mutating > 0 || n.recalls > 0 || n.lease == meta.LeaseNone || ic.c.wb.hasUnpublished(n.ino) {
+	if o.body.Kind().IsRead() && o.id <= n.changed || n.attrOK || n.mutating > 0 ||
+		n.recalls > 0 || n.lease == meta.LeaseNone || ic.c.wb.hasUnpublished(n.ino) {
 		return
 	}
 	n.attr, n.attrOK, n.guess = *a, true, false

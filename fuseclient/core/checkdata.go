@@ -46,7 +46,8 @@ func (c *Client) checkPlaces(f *file) string {
 			}
 		}
 	}
-	if n := c.leases.nodeOf(f.ino); f.dirty.bytes > 0 || len(f.parts) > f.placed {
+	n := c.leases.nodeOf(f.ino)
+	if f.dirty.bytes > 0 || len(f.parts) > f.placed {
 		if n == nil || n.lease != meta.LeaseWrite {
 			return "data without a place and without a lease"
 		}

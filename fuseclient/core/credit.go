@@ -40,7 +40,8 @@ func (x *credit) low() bool {
 
 // want asks for credit when there is little.
 func (cr *credit) want() {
-	if cr.asked || cr.returning || cr.c.cfg.NoLeases || cr.c.cfg.Open.Capability.Mode != meta.ReadWrite || cr.c.ses.phase != phaseReady || !cr.low() || cr.notBefore > cr.c.now {
+	if cr.asked || cr.returning || cr.c.cfg.NoLeases || cr.c.cfg.Open.Capability.Mode != meta.ReadWrite ||
+		cr.c.ses.phase != phaseReady || !cr.low() || cr.notBefore > cr.c.now {
 		return
 	}
 	cr.asked = true
@@ -64,7 +65,8 @@ func (cr *credit) held() meta.Room {
 // was used of it.
 func (cr *credit) giveBack() {
 	cr.unlimited = false
-	if cr.wanted = cr.asked; cr.asked || cr.returning {
+	cr.wanted = cr.asked
+	if cr.asked || cr.returning {
 		return // the answer on its way brings more of it
 	}
 	cr.returning = true

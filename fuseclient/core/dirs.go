@@ -302,7 +302,8 @@ func (ic *inodeCache) seenBy(o *op, parent meta.Ino, name string, ino meta.Ino) 
 	if n == nil || n.mutating > 0 || n.recalls > 0 || o.body.Kind().IsRead() && o.id <= n.changed {
 		return
 	}
-	if n.via = nil; ic.c.leases.grantOf(o, parent) == nil {
+	n.via = nil
+	if ic.c.leases.grantOf(o, parent) == nil {
 		n.via = &heldName{nameKey{parent, name}, ic.c.now + heldTime}
 	}
 }

@@ -263,7 +263,8 @@ func (fl *fileLocks) tellLocksThen(n *node, fn func()) (told int) {
 	}
 	for _, w := range waits {
 		fl.table.Cancel(w.ticket)
-		if w.req.lock = nil; !w.req.done {
+		w.req.lock = nil
+		if !w.req.done {
 			fl.lockAtServer(w.req, w.op)
 		}
 	}
@@ -342,7 +343,8 @@ func (fl *fileLocks) loseLocks(err *errs.Error) {
 	})
 	fl.table = locks.New()
 	for _, w := range waits {
-		if w.req.lock = nil; !w.req.done {
+		w.req.lock = nil
+		if !w.req.done {
 			fl.lockAtServer(w.req, w.op)
 		}
 	}

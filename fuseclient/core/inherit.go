@@ -56,7 +56,8 @@ const generationShift = 40
 
 func (c *Client) inherit(in Inherit) {
 	c.ops.last = meta.OpID(in.Generation << generationShift)
-	if s := &c.ses; in.Session.Session != 0 {
+	s := &c.ses
+	if in.Session.Session != 0 {
 		s.id, s.epoch, s.nonce, s.root = in.Session.Session, in.Session.Epoch, in.Session.Nonce, in.Root
 		s.warned = true
 	}
@@ -163,7 +164,11 @@ func (c *Client) inheritWrite(w BufferedWrite, logged bool) {
 	c.pins.inherit(w.Ino)
 	if w.Aside {
 		c.journal.asides = max(c.journal.asides, w.Number)
-		c.wb.appendFile(&request{write: &WriteFile{Cred: w.Cred, Ino: w.Ino, Off: w.Off, Data: w.Data, KillPriv: w.KillPriv, Writeback: true}, quiet: true, aside: w.Number})
+		c.wb.appendFile(&request{
+			write: &WriteFile{
+				Cred: w.Cred, Ino: w.Ino, Off: w.Off, Data: w.Data, KillPriv: w.KillPriv, Writeback: true,
+			}, quiet: true, aside: w.Number,
+		})
 		return
 	}
 	// A write lease is not given up before the file's data has been sent.

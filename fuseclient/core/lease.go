@@ -341,7 +341,8 @@ func (lt *leases) releaseIdle() {
 	next, last := lt.turns.first, lt.turns.last
 	for scanned := 0; next != nil && len(idle) < idleBatch && scanned < 2*idleBatch; scanned++ {
 		n := next
-		if next = n.next; n == last {
+		next = n.next
+		if n == last {
 			next = nil // behind it are those that were looked at
 		}
 		crowded := len(idle) < over

@@ -250,7 +250,13 @@ func TestRecallNames(t *testing.T) {
 func TestRecallRelease(t *testing.T) {
 	h := holding(t)
 	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
-	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}, {Ino: 1, Mode: meta.RecallRelease}, {Ino: 99, Mode: meta.RecallRelease}}})
+	h.frame(&meta.Recall{
+		ID: 1, Items: []meta.RecallItem{
+			{Ino: 10, Mode: meta.RecallRelease},
+			{Ino: 1, Mode: meta.RecallRelease},
+			{Ino: 99, Mode: meta.RecallRelease},
+		},
+	})
 	items := h.told()
 	want := []Inval{{Ino: 10}, {Dir: 1, Name: "a"}}
 	if !slices.Equal(items, want) {

@@ -35,7 +35,8 @@ func (ic *inodeCache) listMore(r *request, o *meta.Lookup, from uint64) {
 	ic.c.log.want = max(ic.c.log.want, x.after)
 	x.done = func(res meta.Result, err error) {
 		ic.learnRead(x, res, err)
-		if r.op = nil; r.done || err == nil && ic.readLocal(r, o) {
+		r.op = nil
+		if r.done || err == nil && ic.readLocal(r, o) {
 			return
 		}
 		if n := ic.c.leases.nodeOf(o.Parent); err == nil && ic.c.leases.owned(n) && n.dir != nil && n.dir.listed > from && n.dir.listed != listedAll {

@@ -62,7 +62,10 @@ func TestLocalOperations(t *testing.T) {
 	for _, r := range l.Records {
 		kinds = append(kinds, r.Op.Kind())
 	}
-	want := []meta.OpKind{meta.KindMake, meta.KindMake, meta.KindMake, meta.KindLink, meta.KindUnlink, meta.KindRename, meta.KindSetAttr, meta.KindUnlink, meta.KindRmdir}
+	want := []meta.OpKind{
+		meta.KindMake, meta.KindMake, meta.KindMake, meta.KindLink, meta.KindUnlink,
+		meta.KindRename, meta.KindSetAttr, meta.KindUnlink, meta.KindRmdir,
+	}
 	if l.First != 1 || !slices.Equal(kinds, want) || l.Records[0].Op.(*meta.Make).Ino != f.Ino {
 		t.Fatalf("first %d, %v", l.First, kinds)
 	}

@@ -37,7 +37,8 @@ func TestMapIsKeptUnderALease(t *testing.T) {
 		t.Fatal("not kept under a lease")
 	}
 	p := h.read(10, 50, 100)
-	if h.wants(p, data[50:], nil); !p.Keep || p.Attr.Size != 100 {
+	h.wants(p, data[50:], nil)
+	if !p.Keep || p.Attr.Size != 100 {
 		t.Fatalf("%+v", p)
 	}
 	// The adapter found a block gone.

@@ -93,7 +93,8 @@ type turns struct {
 
 // add puts a node that is not in the list at its end.
 func (t *turns) add(n *node) {
-	if n.prev = t.last; t.last != nil {
+	n.prev = t.last
+	if t.last != nil {
 		t.last.next = n
 	} else {
 		t.first = n

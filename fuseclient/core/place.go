@@ -198,7 +198,8 @@ func (wb *writeBack) beforeTruncate(ino meta.Ino, size uint64) {
 // the node's attributes, and appends r now.
 func (wb *writeBack) truncateLocal(r *record, ino meta.Ino, size uint64) {
 	f, at := wb.fileOf(ino), wb.c.leases.nodeOf(ino)
-	if at.attr.Bytes, at.guess = min(at.attr.Bytes, size), true; size == 0 {
+	at.attr.Bytes, at.guess = min(at.attr.Bytes, size), true
+	if size == 0 {
 		at.guess = false
 	}
 	for _, p := range f.parts {

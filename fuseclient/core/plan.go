@@ -69,7 +69,8 @@ func (c *Client) planMake(p *plan, o *meta.Make) {
 		return
 	}
 	mode, err := rules.CheckMake(o)
-	if p.err = err; err != nil {
+	p.err = err
+	if err != nil {
 		return
 	}
 	dir := p.need(c, o.Parent)

@@ -239,7 +239,8 @@ func (p *prefetcher) note(t *trend, ino meta.Ino) {
 	p.used(1)
 	ready := p.ready()
 	held := t.holds()
-	if t.note(ino); !ready || held || !t.holds() {
+	t.note(ino)
+	if !ready || held || !t.holds() {
 		return
 	}
 	if dir := p.c.leases.nodeOf(p.current); p.c.leases.readable(dir) {

@@ -121,7 +121,8 @@ func TestWalkStaysAheadWithinItsWindow(t *testing.T) {
 		entered, missed := 0, 0
 		var visit func(dir meta.Ino)
 		visit = func(dir meta.Ino) {
-			if entered++; !ahead[dir] {
+			entered++
+			if !ahead[dir] {
 				missed++
 			}
 			delete(ahead, dir)

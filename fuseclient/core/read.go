@@ -196,7 +196,8 @@ func (rp *readPlanner) mapped(rd *reading, o *op, res meta.Result, err error) {
 	}
 	rd.keep = rd.keep && rp.current(rd, o)
 	whole := rd.whole
-	if rd.whole = false; rd.keep {
+	rd.whole = false
+	if rd.keep {
 		rp.keepMap(rd.file.ino, m, rd.from, rd.file.cutAt(m.Attr.DataVersion))
 	}
 	end := min(rd.end, max(rp.endOver(rd.file, &m.Attr), rd.pos))

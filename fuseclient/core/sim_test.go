@@ -353,11 +353,13 @@ func (w *world) settle(what string, until func() bool) {
 	w.t.Helper()
 	w.calm = true
 	for i := 0; ; i++ {
-		if until() && (w.session != 0 || w.state == StateEnded) && w.foreign == nil && len(w.invals) == 0 && len(w.toServer)+len(w.held)+len(w.toClient)+len(w.puts)+len(w.lates) == 0 {
+		if until() && (w.session != 0 || w.state == StateEnded) && w.foreign == nil && len(w.invals) == 0 &&
+			len(w.toServer)+len(w.held)+len(w.toClient)+len(w.puts)+len(w.lates) == 0 {
 			return
 		}
 		if i > 20000 {
-			w.fatal("%s: not settled: %+v, %d calls, state %s, change by another %+v, %d invalidations", what, w.c.Stats(), len(w.calls), w.state, w.foreign, len(w.invals))
+			w.fatal("%s: not settled: %+v, %d calls, state %s, change by another %+v, %d invalidations",
+				what, w.c.Stats(), len(w.calls), w.state, w.foreign, len(w.invals))
 		}
 		w.serve()
 		w.releaseReply()

@@ -52,7 +52,8 @@ type announced struct {
 // enable follows the cluster version.
 func (w *watcher) enable(on bool) {
 	was := w.enabled
-	if w.enabled = on; on && !was && w.c.ses.phase == phaseReady {
+	w.enabled = on
+	if on && !was && w.c.ses.phase == phaseReady {
 		w.streamUp()
 	}
 }

@@ -14,7 +14,8 @@ func TestWatchOnlyWhenNeeded(t *testing.T) {
 		t.Helper()
 		var got []meta.Ino
 		for _, f := range frames[*meta.Watch](h) {
-			if got = append(got, f.Files...); f.Off != off {
+			got = append(got, f.Files...)
+			if f.Off != off {
 				t.Errorf("%s: %+v", when, f)
 			}
 		}

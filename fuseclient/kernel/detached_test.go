@@ -63,7 +63,8 @@ func TestSandboxOwners(t *testing.T) {
 			if want := "hello\n0:0:755\n0:0:755\n0:0:644\n1000:1001:600"; got != want {
 				t.Errorf("got %q, want %q", got, want)
 			}
-			if got, code := box.Run(`setpriv --reuid 7 --regid 7 --clear-groups sh -c 'cd /mnt/drive; touch d/mine && rm d/mine; stat -c %u d; cat d/f; touch x; rm -f d/f'`); code == 0 {
+			if got, code := box.Run(`setpriv --reuid 7 --regid 7 --clear-groups sh -c 'cd /mnt/drive; ` +
+				`touch d/mine && rm d/mine; stat -c %u d; cat d/f; touch x; rm -f d/f'`); code == 0 {
 				t.Errorf("another user may do everything: %s", got)
 			}
 			fs.mu.Lock()
@@ -83,7 +84,8 @@ func TestSandboxRootIsAnother(t *testing.T) {
 		t.Run(way.name, func(t *testing.T) {
 			box, fs := nstest.Start(t), newMemFS()
 			intoSandbox(t, box, fs, way.inside, func(c *Config) { c.RootUID, c.RootGID = 1000, 1001 })
-			got := box.Must(`setpriv --reuid 1000 --regid 1001 --clear-groups sh -c 'cd /mnt/drive && echo x >f && stat -c %u:%g . f'; touch /mnt/drive/g; chown 1000 /mnt/drive/g; stat -c %u:%g /mnt/drive/g`)
+			got := box.Must(`setpriv --reuid 1000 --regid 1001 --clear-groups sh -c 'cd /mnt/drive && echo x ` +
+				`>f && stat -c %u:%g . f'; touch /mnt/drive/g; chown 1000 /mnt/drive/g; stat -c %u:%g /mnt/drive/g`)
 			if want := "1000:1001\n1000:1001\n1000:1001"; got != want {
 				t.Errorf("got %q, want %q", got, want)
 			}

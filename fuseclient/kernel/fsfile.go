@@ -192,7 +192,8 @@ func (f *fileSystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	if !reads {
 		_, _, err = do[*meta.EmptyResult](f, &in.InHeader, core.Flush{Ino: f.ino(in.NodeId)})
 	}
-	if lockErr := f.unlockAll(&in.InHeader, in.Fh, lockOwner{f.ino(in.NodeId), false, in.LockOwner}); err == nil {
+	lockErr := f.unlockAll(&in.InHeader, in.Fh, lockOwner{f.ino(in.NodeId), false, in.LockOwner})
+	if err == nil {
 		err = lockErr
 	}
 	return status(err)

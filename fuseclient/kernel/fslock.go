@@ -48,7 +48,8 @@ func (o *owners) removeLocked(k lockOwner) bool {
 		return false
 	}
 	delete(o.handle, k)
-	if delete(o.byFile[fh], k); len(o.byFile[fh]) == 0 {
+	delete(o.byFile[fh], k)
+	if len(o.byFile[fh]) == 0 {
 		delete(o.byFile, fh)
 	}
 	return true

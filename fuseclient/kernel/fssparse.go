@@ -38,7 +38,8 @@ func (c *conn) observeFallocate(call *Call, op *meta.Fallocate, a *core.Answer) 
 	}
 	c.nodes.update(c.node(op.Ino), func(n *node) {
 		v := &n.view
-		if v.ctime = max(v.ctime, r.Attr.Ctime); op.KeepSize {
+		v.ctime = max(v.ctime, r.Attr.Ctime)
+		if op.KeepSize {
 			return
 		}
 		end, size := op.Off+op.Len, r.Attr.Size

@@ -194,7 +194,8 @@ func (c *conn) awaitNames(n *naming, over <-chan struct{}) {
 			return
 		case <-t.C:
 		}
-		if hung++; !sleepsInKernel(n.thread.Load()) {
+		hung++
+		if !sleepsInKernel(n.thread.Load()) {
 			hung = 0
 		}
 		if hung > 1 && c.hasEpoch && c.namesEnd.Load() == nil && !c.holds.spares() {

@@ -116,7 +116,8 @@ func (f *fileSystem) disguise(h *fuse.InHeader, name string, a *meta.Attr, out *
 	if !seen || !call.replaces() || !a.IsRegular() && c.standIns.sentBack(thread, call) {
 		return
 	}
-	if c.lookInside(); c.holds.find(h.NodeId, name) != nil {
+	c.lookInside()
+	if c.holds.find(h.NodeId, name) != nil {
 		return // what is mounted there would go with the kernel's entry
 	}
 	f.backend.Forget(a.Ino, 1)

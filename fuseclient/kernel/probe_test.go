@@ -195,7 +195,8 @@ func TestAnswerBehind(t *testing.T) {
 	if !v.show(older, call) || v.size != 9 || v.doubt != nil {
 		t.Errorf("it counts: %+v", v)
 	}
-	if call.again = true; v.show(older, call) || v.size != 5 || v.doubt == nil {
+	call.again = true
+	if v.show(older, call) || v.size != 5 || v.doubt == nil {
 		t.Errorf("asked again, it does not count: %+v", v)
 	}
 }

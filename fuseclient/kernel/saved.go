@@ -66,7 +66,8 @@ func (s *saved) replace(key savedKey, data []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ref := s.refs[key]
-	if s.store.Replace(&ref, key.kind, data); data == nil {
+	s.store.Replace(&ref, key.kind, data)
+	if data == nil {
 		delete(s.refs, key)
 	} else {
 		s.refs[key] = ref

@@ -110,7 +110,8 @@ func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 	c := &conn{
 		dev: dev, backend: b, root: cfg.Root, ids: ids{cfg.RootUID, cfg.RootGID}, log: cfg.Logger,
 		maxRunning: cfg.MaxRunning,
-		nodes:      nodes{m: map[uint64]*node{}, dirs: map[uint64]uint64{}}, led: newLedger(), holds: newHolds(), stats: newConnStats(cfg.Metrics), gone: make(chan struct{}),
+		nodes:      nodes{m: map[uint64]*node{}, dirs: map[uint64]uint64{}}, led: newLedger(),
+		holds: newHolds(), stats: newConnStats(cfg.Metrics), gone: make(chan struct{}),
 		listingWait: listingWait,
 		calls:       make(map[uint64]*request), standIns: newStandIns(), guards: dbGuards{files: map[meta.Ino]*dbGuard{}},
 		probes: map[uint32]bool{}, probing: make(chan struct{}, maxProbes), resizes: resizes{m: map[meta.Ino]chan struct{}{}},

@@ -70,10 +70,12 @@ func newConnStats(reg *obs.Registry) *connStats {
 		notifications: reg.Counter("agentdrive_fuse_notifications_total", "Invalidation messages sent to the kernel"),
 		probes:        reg.Counter("agentdrive_fuse_probes_total", "Checks of the kernel's cached attributes after a truncate, chmod or chown"),
 		unprobed:      reg.Counter("agentdrive_fuse_probes_failed_total", "Checks that could not confirm that the kernel has the new size, mode or owner"),
-		hung:          reg.Counter("agentdrive_fuse_hung_names_total", "Directory entry invalidations that blocked on a kernel lock and fell back to invalidating all entries"),
+		hung: reg.Counter("agentdrive_fuse_hung_names_total",
+			"Directory entry invalidations that blocked on a kernel lock and fell back to invalidating all entries"),
 	}
 	for i, name := range opNames {
-		if s.ops[i] = s.other; name != "" {
+		s.ops[i] = s.other
+		if name != "" {
 			s.ops[i] = make(name)
 		}
 	}

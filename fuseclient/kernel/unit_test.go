@@ -158,7 +158,10 @@ func TestParseGift(t *testing.T) {
 		{"create", opCreate, reply(0, append(entryOut(5), make([]byte, 16)...)), gift{nodes: []reference{{node: 5, place: placeOf(3, "f")}}, opened: 5}},
 		{"open", opOpen, reply(0, make([]byte, 16)), gift{opened: 3}},
 		{"failed open", opOpen, reply(5, nil), gift{}},
-		{"listing", opReadDirPlus, reply(0, page), gift{nodes: []reference{{node: 7, place: placeOf(3, strings.Repeat("n", 255))}, {node: 8, place: placeOf(3, "x")}}}},
+		{
+			"listing", opReadDirPlus, reply(0, page),
+			gift{nodes: []reference{{node: 7, place: placeOf(3, strings.Repeat("n", 255))}, {node: 8, place: placeOf(3, "x")}}},
+		},
 		{"read", opRead, reply(0, entryOut(5)), gift{}},
 	} {
 		if got := parseGift(header{op: c.op, node: 3}, &meta.Lookup{Name: "f"}, c.reply); !reflect.DeepEqual(got, c.want) {

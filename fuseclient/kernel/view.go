@@ -85,7 +85,8 @@ func (v *view) followed() bool { return v.access.mode != 0 }
 
 // give enters attributes of which the kernel may make a new inode.
 func (v *view) give(a *meta.Attr) {
-	if size := sizeOf(a); v.followed() {
+	size := sizeOf(a)
+	if v.followed() {
 		v.limit(size)
 	} else {
 		*v = view{size: size, ctime: a.Ctime, floor: size, access: accessOf(a), read: v.read, padded: v.padded}
@@ -169,7 +170,8 @@ func (v *view) limit(size uint64) { v.floor, v.wrote = min(v.floor, size), min(v
 
 // ended notes a short READ, whose end the kernel takes for that of the file.
 func (v *view) ended(size uint64) {
-	if v.limit(size); size < v.size {
+	v.limit(size)
+	if size < v.size {
 		v.lower(size)
 	}
 }
@@ -239,7 +241,8 @@ func (v view) misjudges() bool { return v.doubted(false) || v.unsure.within(sett
 // a check of permissions did not: it has a descriptor.
 func (v *view) giveUp(reading bool) (foreign bool) {
 	d := v.doubt
-	if v.doubt = nil; d == nil || d.own { // which its own reply mends
+	v.doubt = nil
+	if d == nil || d.own { // which its own reply mends
 		return false
 	}
 	if d.access {

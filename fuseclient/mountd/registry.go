@@ -96,7 +96,8 @@ func (r Registry) load(key string) (Record, error) {
 		return rec.Record, errs.E("mount.registry", errs.Corrupt, path, err)
 	}
 	if rec.Version > recordVersion {
-		return rec.Record, errs.E("mount.registry", errs.Version, fmt.Sprintf("%s has format version %d, but this binary supports up to %d", path, rec.Version, recordVersion), nil)
+		return rec.Record, errs.E("mount.registry", errs.Version,
+			fmt.Sprintf("%s has format version %d, but this binary supports up to %d", path, rec.Version, recordVersion), nil)
 	}
 	if rec.Version < 1 || rec.Dir == "" {
 		return rec.Record, errs.E("mount.registry", errs.Corrupt, path+" is incomplete", nil)

@@ -173,13 +173,15 @@ func TestMountAgain(t *testing.T) {
 	ro := c.request(box, "s", "demo", "/x", "/mnt/ro")
 	ro.Mode = meta.ReadOnly
 	mustMount(t, d, ro)
-	if out, code := box.Run("touch /mnt/data/f && ls /mnt/ro && touch /mnt/ro/g"); code == 0 || !strings.HasPrefix(out, "f\n") || !strings.Contains(out, "Read-only") {
+	if out, code := box.Run("touch /mnt/data/f && ls /mnt/ro && touch /mnt/ro/g"); code == 0 ||
+		!strings.HasPrefix(out, "f\n") || !strings.Contains(out, "Read-only") {
 		t.Errorf("read-only: %d, %q", code, out)
 	}
 	added := c.request(box, "s", "demo", "/x", "/mnt/added")
 	added.Mode = meta.AppendOnly
 	mustMount(t, d, added)
-	if out, code := box.Run("echo one > /mnt/added/log && echo two >> /mnt/added/log && cat /mnt/data/log && rm /mnt/added/log"); code == 0 || !strings.HasPrefix(out, "one\ntwo\n") || !strings.Contains(out, "not permitted") {
+	if out, code := box.Run("echo one > /mnt/added/log && echo two >> /mnt/added/log && cat /mnt/data/log && rm /mnt/added/log"); code == 0 ||
+		!strings.HasPrefix(out, "one\ntwo\n") || !strings.Contains(out, "not permitted") {
 		t.Errorf("append-only: %d, %q", code, out)
 	}
 }

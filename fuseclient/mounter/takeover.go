@@ -58,7 +58,8 @@ func (d *daemon) takeOver(ctx context.Context) error {
 		if m.tree == nil {
 			continue
 		}
-		if b := d.boxLocked(m.Sandbox); leaving[m] {
+		b := d.boxLocked(m.Sandbox)
+		if leaving[m] {
 			b.leaving = append(b.leaving, m)
 		} else {
 			b.mounts[m.At] = m

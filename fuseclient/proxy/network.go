@@ -79,7 +79,8 @@ func (n *Network) request(ctx context.Context, req *http.Request) (_ net.Conn, b
 	case err != nil:
 		err = errs.E("proxy", errs.Unavailable, "no answer from the proxy at "+n.addr, err)
 	case resp.Header.Get("Server") != serverName:
-		err = errs.E("proxy", errs.Mismatch, n.addr+" is not an Agent Drive proxy", nil).WithHint("use the --listen address of `agentdrive proxy`; servers are named with --servers")
+		err = errs.E("proxy", errs.Mismatch, n.addr+" is not an Agent Drive proxy", nil).
+			WithHint("use the --listen address of `agentdrive proxy`; servers are named with --servers")
 	case resp.StatusCode != http.StatusOK:
 		err = errs.E("proxy", errs.Unavailable, n.addr+": "+strings.TrimSpace(string(body)), nil)
 	default:

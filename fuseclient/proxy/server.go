@@ -92,7 +92,8 @@ func (s *Server) refresh(ctx context.Context) {
 	fetch, cancel := context.WithTimeout(ctx, mapTimeout)
 	defer cancel()
 	m, err := s.Map(fetch)
-	if s.fetched = time.Now(); err != nil {
+	s.fetched = time.Now()
+	if err != nil {
 		if ctx.Err() == nil {
 			s.Log.Warn("cannot fetch the cluster map", "err", err)
 		}

@@ -164,7 +164,8 @@ func (r *Ring) Close() error {
 		return nil
 	}
 	err := unix.Munmap(r.mem)
-	if cerr := unix.Close(r.fd); err == nil {
+	cerr := unix.Close(r.fd)
+	if err == nil {
 		err = cerr
 	}
 	r.mem, r.data = nil, nil

@@ -175,7 +175,8 @@ func TestKilledWhileMoving(t *testing.T) {
 	if got := live(t, next); len(got) != 1 {
 		t.Fatalf("found %q", got)
 	}
-	if next.Done(Sync, 1); next.Used() != 0 {
+	next.Done(Sync, 1)
+	if next.Used() != 0 {
 		t.Fatalf("%d bytes are taken by nothing", next.Used())
 	}
 }

@@ -116,7 +116,8 @@ func (OS) SyncDir(dir string) error {
 		return wrap("syncdir", dir, err)
 	}
 	err = d.Sync()
-	if cerr := d.Close(); err == nil {
+	cerr := d.Close()
+	if err == nil {
 		err = cerr
 	}
 	return wrap("syncdir", dir, err)

@@ -149,7 +149,8 @@ func (d *device) pollRead(buf []byte) (n, from int, err error) {
 		return 0, 0, nil
 	}
 	defer func() { d.gate.leave(n > 0) }()
-	if from = d.poll; d.raw != nil {
+	from = d.poll
+	if d.raw != nil {
 		from = d.fd
 	}
 	start := time.Now()

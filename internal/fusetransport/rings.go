@@ -107,7 +107,8 @@ func (r *rings) addEntry(cpu int, ready chan<- error) {
 			ready <- err
 		}
 		if err == nil {
-			if <-r.released; r.handler != nil {
+			<-r.released
+			if r.handler != nil {
 				err = e.serve(ready == nil)
 			}
 			err = errors.Join(err, e.close())

@@ -142,7 +142,8 @@ func (u *uring) wait(timeout time.Duration) error {
 	}
 	for errno := syscall.Errno(0); ; {
 		if failed, ok := u.peek(); ok {
-			if u.counter(u.params.cq.head).Add(1); failed != 0 {
+			u.counter(u.params.cq.head).Add(1)
+			if failed != 0 {
 				return failed
 			}
 			return nil

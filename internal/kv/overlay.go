@@ -78,7 +78,8 @@ func (o *Overlay) GetBase(key []byte) ([]byte, bool, error) {
 		return r.val, r.ok, nil
 	}
 	val, ok, err := o.base.Get(key)
-	if o.err = err; err != nil {
+	o.err = err
+	if err != nil {
 		return nil, false, err
 	}
 	if len(o.known) < maxKnown && len(val) <= maxKnownBytes {

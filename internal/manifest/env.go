@@ -59,7 +59,8 @@ func (m *Manifest) Resolve(secrets, environ map[string]string) (vars []Variable,
 				return true
 			}
 		}
-		if *value = strings.TrimPrefix(match[3], ":"); match[3] == "" {
+		*value = strings.TrimPrefix(match[3], ":")
+		if match[3] == "" {
 			err = cmp.Or(err, k.invalid(fmt.Sprintf("%s is not set; define it in .env or the environment, or write ${%s:default}", name, name)))
 		}
 		return false

@@ -236,14 +236,17 @@ func TestUnary(t *testing.T) {
 					t.Errorf("%q is answered %q, %v", req, got, err)
 				}
 			}
-			if _, err := rpc.CallUnary(t.Context(), cc, testErrorCodec(), rpc.Method{Service: method.Service, Name: "Fail"}, nil); !errs.Is(err, errs.NotExist) {
+			if _, err := rpc.CallUnary(t.Context(), cc, testErrorCodec(),
+				rpc.Method{Service: method.Service, Name: "Fail"}, nil); !errs.Is(err, errs.NotExist) {
 				t.Errorf("Fail: %v", err)
 			}
-			if _, err := rpc.CallUnary(t.Context(), cc, rpc.ErrorCodec{}, rpc.Method{Service: "none", Name: "X"}, nil); status.Code(err) != codes.Unimplemented {
+			if _, err := rpc.CallUnary(t.Context(), cc, rpc.ErrorCodec{},
+				rpc.Method{Service: "none", Name: "X"}, nil); status.Code(err) != codes.Unimplemented {
 				t.Errorf("unknown service: %v", err)
 			}
 			// Protobuf services work on the same server.
-			if r, err := healthpb.NewHealthClient(cc).Check(t.Context(), &healthpb.HealthCheckRequest{}); err != nil || r.Status != healthpb.HealthCheckResponse_SERVING {
+			if r, err := healthpb.NewHealthClient(cc).Check(t.Context(), &healthpb.HealthCheckRequest{}); err != nil ||
+				r.Status != healthpb.HealthCheckResponse_SERVING {
 				t.Errorf("health check: %v, %v", r, err)
 			}
 		})

@@ -45,7 +45,9 @@ func TestReadThroughThrottlingAndErrors(t *testing.T) {
 	if err := o.Read(t.Context(), "s3://bucket/object", 4, got); err != nil || string(got) != "456" {
 		t.Errorf("read %q: %v", got, err)
 	}
-	for name, kind := range map[string]errs.Kind{"s3://bucket/object": errs.Corrupt, "s3://bucket/missing": errs.NotExist, "s3://absent/object": errs.Unavailable} {
+	for name, kind := range map[string]errs.Kind{
+		"s3://bucket/object": errs.Corrupt, "s3://bucket/missing": errs.NotExist, "s3://absent/object": errs.Unavailable,
+	} {
 		if err := o.Read(t.Context(), name, 8, got); !errs.Is(err, kind) {
 			t.Errorf("%s: %v, want %v", name, err, kind)
 		}

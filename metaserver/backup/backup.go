@@ -73,10 +73,12 @@ func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *R
 				return err
 			}
 			version, err := state.ClusterVersion(v)
-			if m.ClusterVersion = max(m.ClusterVersion, version); err != nil {
+			m.ClusterVersion = max(m.ClusterVersion, version)
+			if err != nil {
 				return err
 			}
-			if b.group = group; group > 0 {
+			b.group = group
+			if group > 0 {
 				return r.eachLiveBlock(ctx, v, &m, b.copy)
 			}
 			drives, err := state.Drives(v)

@@ -54,7 +54,8 @@ func (r *Repository) Restore(ctx context.Context, m *Manifest, cfg Cluster, skip
 	if progress, err := x.send(ctx, 0, nil, false); err != nil {
 		return 0, err
 	} else if progress.Done {
-		return 0, errs.E("", errs.Exist, "backup "+m.ID+" has already been restored into this cluster", nil).WithHint("to go back to it, restore it into another new cluster")
+		return 0, errs.E("", errs.Exist, "backup "+m.ID+" has already been restored into this cluster", nil).
+			WithHint("to go back to it, restore it into another new cluster")
 	}
 	err = files.View(ctx, 0, func(root kv.View) error {
 		drives, err := state.Drives(root)
@@ -96,7 +97,8 @@ func quiesce(ctx context.Context, s *store.Store, m *Manifest, named map[meta.Dr
 		if err = cmp.Or(err, ctx.Err()); err == nil {
 			err = tx.Commit(at.Index+1, at.Term)
 		}
-		if tx.Discard(); err != nil {
+		tx.Discard()
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -23,7 +23,8 @@ func TestSignAndVerify(t *testing.T) {
 		t.Fatal(err)
 	}
 	k, err := Verify(key.Public(), " "+token+"\n", time.Unix(1999, 0))
-	if err != nil || k.Drive != 7 || k.Group != 1 || k.Path != "/projects/alpha" || k.Mode != meta.ReadWrite || len(k.Labels) != 2 || k.Labels["team"] != "x" || k.Issued == 0 {
+	if err != nil || k.Drive != 7 || k.Group != 1 || k.Path != "/projects/alpha" ||
+		k.Mode != meta.ReadWrite || len(k.Labels) != 2 || k.Labels["team"] != "x" || k.Issued == 0 {
 		t.Fatalf("%+v, %v", k, err)
 	}
 	other, err := Sign(key, good())
@@ -102,7 +103,8 @@ func TestClaims(t *testing.T) {
 			t.Errorf("covers %s: %v", dir, !want)
 		}
 	}
-	if k.Path = "/"; !k.Covers("/x") || !k.Covers("/") {
+	k.Path = "/"
+	if !k.Covers("/x") || !k.Covers("/") {
 		t.Error("the whole drive does not cover its parts")
 	}
 }

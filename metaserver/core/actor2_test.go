@@ -179,7 +179,8 @@ func (a *actor) die() {
 	c := a.c
 	c.trace("client %d dies", a.id)
 	for _, l := range a.lost {
-		if w := &c.reg(l.key).writes[l.i]; l.seq >= a.first {
+		w := &c.reg(l.key).writes[l.i]
+		if l.seq >= a.first {
 			w.end = 0 // its record may be lost
 		}
 	}

@@ -371,7 +371,8 @@ func (a *actor) replace(d meta.Ino, n string) {
 // forget drops what is known under a lease that is kept as kind.
 func (a *actor) forget(ino meta.Ino, kind meta.LeaseKind) {
 	a.gaveUp[ino] = a.lastOp
-	if a.lease[ino] = min(a.lease[ino], kind); kind > meta.LeaseNone {
+	a.lease[ino] = min(a.lease[ino], kind)
+	if kind > meta.LeaseNone {
 		return
 	}
 	delete(a.lease, ino)

@@ -81,7 +81,9 @@ func TestNobodyIsAskedForWhatLiesOutside(t *testing.T) {
 		&meta.Rename{OldParent: p.beta, OldName: "secret", NewParent: p.alpha, NewName: "mine"},
 		&meta.Rename{OldParent: p.alpha, OldName: "own", NewParent: p.beta, NewName: "gift"},
 		&meta.SetAttr{Ino: p.secret, Set: meta.SetMode, Mode: 0o777}, &meta.SetXattr{Ino: p.secret, Name: "user.x", Value: []byte("x")},
-		&meta.RemoveXattr{Ino: p.secret, Name: "user.x"}, &meta.Write{Ino: p.secret, Extents: []meta.Extent{{Len: 1, Kind: meta.ExtentInline, Inline: []byte("x")}}},
+		&meta.RemoveXattr{Ino: p.secret, Name: "user.x"}, &meta.Write{
+			Ino: p.secret, Extents: []meta.Extent{{Len: 1, Kind: meta.ExtentInline, Inline: []byte("x")}},
+		},
 		wantWrite(p.secret), wantWrite(p.beta), wantWrite(p.own, p.secret),
 		&meta.Acquire{Wants: claim(meta.LeaseRead, p.secret, p.beta)},
 	} {

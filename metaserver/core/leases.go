@@ -247,7 +247,8 @@ func (s *Server) hold(se *session, ino meta.Ino, kind meta.LeaseKind) {
 		copy(n.holders[i+1:], n.holders[i:])
 		n.holders[i] = holder{se: se, number: se.ages.add(se, ino)}
 		h = &n.holders[i]
-		if se.leases[ino] = n; len(se.leases) == 1 {
+		se.leases[ino] = n
+		if len(se.leases) == 1 {
 			d.holding++
 		}
 		s.noteCrowded(se)
@@ -285,7 +286,8 @@ func (s *Server) lower(se *session, ino meta.Ino, kind meta.LeaseKind) {
 	if len(n.holders) == 0 {
 		delete(d.nodes, ino)
 	}
-	if delete(se.leases, ino); len(se.leases) == 0 {
+	delete(se.leases, ino)
+	if len(se.leases) == 0 {
 		d.holding--
 	}
 }

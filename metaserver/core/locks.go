@@ -187,7 +187,8 @@ func (s *Server) onCancelOp(st *stream, se *session, f *meta.CancelOp) {
 		return // answered, or no lock
 	}
 	t := se.drive.lockTable()
-	if r.lock.cancelled = true; r.lock.due {
+	r.lock.cancelled = true
+	if r.lock.due {
 		t.waited(r) // whoever decides may take long
 		s.lockAnswer(r, interrupted())
 		return

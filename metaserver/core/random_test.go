@@ -75,7 +75,8 @@ func (r *register) allows(w, x *access) error {
 	for j := range r.writes {
 		o := &r.writes[j]
 		if w.end < o.start && o.end < x.start {
-			return fmt.Errorf("client %d read %d (written at %v) at %v, after client %d had written %d at %v", x.who, x.val, w.span, x.span, o.who, o.val, o.span)
+			return fmt.Errorf("client %d read %d (written at %v) at %v, after client %d had written %d at %v",
+				x.who, x.val, w.span, x.span, o.who, o.val, o.span)
 		}
 	}
 	return nil

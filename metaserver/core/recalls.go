@@ -232,7 +232,8 @@ func (s *Server) repeatRecalls(se *session) {
 			}
 			open = append(open, it)
 		}
-		if r.items = open; len(open) > 0 {
+		r.items = open
+		if len(open) > 0 {
 			se.recalls = append(se.recalls, r)
 			s.sendRecall(se, r)
 		}

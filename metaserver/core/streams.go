@@ -16,7 +16,8 @@ func (s *Server) onFrame(st *stream, f meta.Frame) {
 	}
 	switch f := f.(type) {
 	case *meta.Open:
-		if len(f.Capability.Path) > meta.MaxPath || len(f.Client.Dir) > meta.MaxPath || len(f.Client.Host) > meta.MaxPath || len(f.Capability.Token) > meta.MaxPath {
+		if len(f.Capability.Path) > meta.MaxPath || len(f.Client.Dir) > meta.MaxPath ||
+			len(f.Client.Host) > meta.MaxPath || len(f.Capability.Token) > meta.MaxPath {
 			s.evict(st, errs.E("session.open", errs.NameTooLong, "a path or name in the request is too long", nil))
 			return
 		}

@@ -97,7 +97,8 @@ func (s *Server) onSizeSeen(st *stream, f *meta.SizeSeen) {
 	next := w.next
 	w.notice, w.next = 0, nil
 	s.releaseWriters(w)
-	if w.waits = next; len(next) > 0 {
+	w.waits = next
+	if len(next) > 0 {
 		s.awaited[w] = true
 	}
 	if w.stale {

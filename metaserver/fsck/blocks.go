@@ -153,7 +153,8 @@ func (g *groupChecker) checkCopies(ctx context.Context) error {
 		workers.SetLimit(concurrentBlocks)
 		more = false
 		err := tree.ScanBlocks(g.view, after, func(id chunk.BlockID, rec tree.BlockRec) bool {
-			if after = id; rec.State != tree.BlockLive {
+			after = id
+			if rec.State != tree.BlockLive {
 				return true
 			}
 			workers.Go(func() error {
@@ -217,7 +218,8 @@ func (g *groupChecker) findLeaks(ctx context.Context) error {
 			}
 			more = len(page) == chunk.MaxPerCall
 			for _, b := range page {
-				if after = b.ID; b.Owner.Group != g.id {
+				after = b.ID
+				if b.Owner.Group != g.id {
 					continue
 				}
 				g.stored.add(b.Len)

@@ -183,7 +183,10 @@ func (g *groupChecker) run(ctx context.Context) (err error) {
 	}
 	rollback, err := state.Rollback(g.view)
 	if rollback.Pending() {
-		g.report(Finding{Kind: Unchecked, Detail: fmt.Sprintf("group %d: leaks are not looked for, because its metadata is outdated; see `agentdrive status`", g.id)})
+		g.report(Finding{
+			Kind:   Unchecked,
+			Detail: fmt.Sprintf("group %d: leaks are not looked for, because its metadata is outdated; see `agentdrive status`", g.id),
+		})
 	} else if err == nil {
 		err = cmp.Or(g.findLeaks(ctx), g.findLeakedObjects(ctx))
 	}

@@ -110,14 +110,16 @@ func (p *problems) addObjects(v *View, g *meta.GroupReply) {
 		owner, known := objects.Owners[bucket]
 		checked = checked && (known || !anyUpgraded)
 		if owner.Failure != "" {
-			p.add(fmt.Sprintf("nothing can be deleted in %s: %s", bucket, owner.Failure), "check the S3 service, and that the chunkservers may list, write and delete objects")
+			p.add(fmt.Sprintf("nothing can be deleted in %s: %s", bucket, owner.Failure),
+				"check the S3 service, and that the chunkservers may list, write and delete objects")
 		}
 		if owner.Other != "" {
 			p.add(owner.Other, "nothing is added or deleted there; leave it with `agentdrive drive set DRIVE --tier none`, "+
 				"or, if the other cluster is gone for good, run `agentdrive cluster claim "+bucket+"`")
 		}
 	}
-	if count := fmt.Sprint(objects.Lost); objects.Lost > 0 {
+	count := fmt.Sprint(objects.Lost)
+	if objects.Lost > 0 {
 		if objects.More {
 			count = "at least " + count
 		}

@@ -31,7 +31,8 @@ func (p *problems) addMembership(v *View) {
 	for _, s := range v.Meta {
 		switch v.MetaMembership(s.ID) {
 		case "joining":
-			p.add(fmt.Sprintf("metaserver %d has not finished joining", s.ID), fmt.Sprintf("wait, or give up with `agentdrive server remove metaserver-%d`", s.ID))
+			p.add(fmt.Sprintf("metaserver %d has not finished joining", s.ID),
+				fmt.Sprintf("wait, or give up with `agentdrive server remove metaserver-%d`", s.ID))
 		case "leaving":
 			p.add(fmt.Sprintf("metaserver %d is being removed", s.ID), waitForRaft)
 		}

@@ -68,7 +68,8 @@ func (p *problems) addMetaServer(v *View, s MetaState) {
 		p.add(fmt.Sprintf("metaserver %d does not answer", s.ID), startServer)
 		return
 	case s.Reply.Server != s.ID:
-		p.add(fmt.Sprintf("metaserver %d answers at the address of metaserver %d", s.Reply.Server, s.ID), "start each server with its own --id, --data and --listen")
+		p.add(fmt.Sprintf("metaserver %d answers at the address of metaserver %d", s.Reply.Server, s.ID),
+			"start each server with its own --id, --data and --listen")
 		return
 	case len(s.Reply.Groups) < len(v.Groups):
 		p.add(fmt.Sprintf("metaserver %d does not run all groups", s.ID), fmt.Sprintf("start it with --groups %d", v.Map.Groups))

@@ -69,7 +69,8 @@ func New(cfg Config) (*Client, error) {
 	return &Client{
 		ctx: ctx, stop: stop,
 		network: network, servers: append([]string(nil), cfg.Servers...),
-		conns: map[string]*grpc.ClientConn{}, leaders: map[uint32]string{}, terms: map[uint32]reign{}, failed: map[string]time.Time{}, answered: map[string]time.Time{},
+		conns: map[string]*grpc.ClientConn{}, leaders: map[uint32]string{},
+		terms: map[uint32]reign{}, failed: map[string]time.Time{}, answered: map[string]time.Time{},
 	}, nil
 }
 

@@ -14,7 +14,8 @@ func (c *Client) Drives(ctx context.Context) ([]meta.DriveInfo, error) {
 		if err := c.Leader(ctx, 0, meta.CallDrives, &call, &page); err != nil {
 			return nil, err
 		}
-		if all = append(all, page.Drives...); !page.More || len(page.Drives) == 0 {
+		all = append(all, page.Drives...)
+		if !page.More || len(page.Drives) == 0 {
 			return all, nil
 		}
 	}

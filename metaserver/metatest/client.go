@@ -93,7 +93,8 @@ func (c *Client) split(op *Op, path string) (dir meta.Ino, name string, err erro
 		if err != nil {
 			return 0, "", err
 		}
-		if dir = attr.Ino; !attr.IsDir() {
+		dir = attr.Ino
+		if !attr.IsDir() {
 			return 0, "", errs.E("walk", errs.NotDir, n, nil)
 		}
 	}

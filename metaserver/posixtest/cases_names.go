@@ -109,7 +109,8 @@ var renameCases = []testCase{
 		ok(create("f", 0o644)), ok(link("f", "g")), ok(rename("f", "g")), nlink("f", 2), names("", "f", "g"), ok(rename("f", "f")),
 		no(eexist, noReplace("f", "g"))}},
 	{name: "noreplace", exchange: true, steps: []step{
-		ok(create("f", 0o644)), ok(create("g", 0o600)), no(eexist, noReplace("f", "g")), no(eexist, noReplace("f", "f")), ok(noReplace("f", "h")), names("", "g", "h"),
+		ok(create("f", 0o644)), ok(create("g", 0o600)), no(eexist, noReplace("f", "g")),
+		no(eexist, noReplace("f", "f")), ok(noReplace("f", "h")), names("", "g", "h"),
 		no(enoent, noReplace("x", "g"))}},
 	{name: "exchange", exchange: true, steps: []step{
 		ok(mkdir("a", 0o755)), ok(mkdir("b", 0o755)), ok(mkdir("a/d", 0o700)), ok(create("a/d/in", 0o644)), ok(create("b/f", 0o600)),
@@ -127,7 +128,8 @@ var linkCases = []testCase{
 		ok(create("f", 0o644)), ok(mkdir("d", 0o755)), ok(link("f", "d/g")), nlink("f", 2), ok(link("d/g", "h")), nlink("f", 3),
 		ok(unlink("f")), nlink("h", 2), ok(rename("h", "d/h")), ok(unlink("d/g")), nlink("d/h", 1)})},
 	{name: "same inode", steps: []step{
-		ok(create("f", 0o644)), ok(link("f", "g")), ok(open("f", 1)), ok(write(1, 0, 10, 1)), size("g", 10), ok(chmod("g", 0o600)), mode("f", 0o600), ok(closing(1))}},
+		ok(create("f", 0o644)), ok(link("f", "g")), ok(open("f", 1)), ok(write(1, 0, 10, 1)),
+		size("g", 10), ok(chmod("g", 0o600)), mode("f", 0o600), ok(closing(1))}},
 	{name: "refused", steps: []step{
 		ok(create("f", 0o644)), ok(mkdir("d", 0o755)), no(eperm, link("d", "x")), no(eexist, link("f", "d")), no(eexist, link("f", "f")),
 		no(enoent, link("x", "y")), no(enoent, link("f", "x/y")), no(enotdir, link("f", "f/y")), no(enametoolong, link("f", longName(256)))}},

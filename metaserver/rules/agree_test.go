@@ -360,7 +360,8 @@ func agree(t *testing.T, seed uint64, steps int, counts map[string]int) {
 				continue
 			}
 			got, have := attrOf(t, space, tx, i), *m.attrs[i]
-			if have.Bytes = got.Bytes; got != have {
+			have.Bytes = got.Bytes
+			if got != have {
 				t.Fatalf("seed %d, step %d: %T %+v\ninode %d: tree  %+v\nrules %+v", seed, step, op, op, i, got, have)
 			}
 		}

@@ -62,7 +62,8 @@ func logged(t *testing.T, seed uint64, batches int) {
 		}
 		for _, i := range slices.Concat(r.inos, r.dirs) {
 			got, have := g.attr(i), *m.attrs[i]
-			if have.Bytes = got.Bytes; got != have {
+			have.Bytes = got.Bytes
+			if got != have {
 				t.Fatalf("seed %d, batch %d, inode %d:\nservers %+v\nrules   %+v\nlog %+v", seed, batch, i, got, have, it.Records)
 			}
 		}

@@ -55,9 +55,16 @@ func TestBorn(t *testing.T) {
 		{"directory", plain, meta.Make{Cred: user, Mode: dirMode | meta.ModeSetuid | meta.ModeSetgid}, meta.Attr{Mode: dirMode, Nlink: 2, UID: 3, GID: 4}},
 		{"setgid parent", setgid, meta.Make{Cred: user, Mode: fileMode}, meta.Attr{Mode: fileMode, Nlink: 1, UID: 3, GID: 8}},
 		{"setgid parent, directory", setgid, meta.Make{Cred: user, Mode: dirMode}, meta.Attr{Mode: dirMode | meta.ModeSetgid, Nlink: 2, UID: 3, GID: 8}},
-		{"setgid program of a foreign group", setgid, meta.Make{Cred: user, Mode: meta.ModeRegular | 0o2755}, meta.Attr{Mode: meta.ModeRegular | 0o755, Nlink: 1, UID: 3, GID: 8}},
+		{
+			"setgid program of a foreign group", setgid, meta.Make{Cred: user, Mode: meta.ModeRegular | 0o2755},
+			meta.Attr{Mode: meta.ModeRegular | 0o755, Nlink: 1, UID: 3, GID: 8},
+		},
 		{"setgid program by root", setgid, meta.Make{Mode: meta.ModeRegular | 0o2755}, meta.Attr{Mode: meta.ModeRegular | 0o2755, Nlink: 1, GID: 8}},
-		{"link", plain, meta.Make{Cred: user, Mode: meta.ModeSymlink | 0o600, Target: "abc"}, meta.Attr{Mode: meta.ModeSymlink | 0o777, Nlink: 1, UID: 3, GID: 4, Size: 3}},
+		{
+			"link", plain, meta.Make{Cred: user, Mode: meta.ModeSymlink | 0o600, Target: "abc"}, meta.Attr{
+				Mode: meta.ModeSymlink | 0o777, Nlink: 1, UID: 3, GID: 4, Size: 3,
+			},
+		},
 		{"device", plain, meta.Make{Mode: meta.ModeChar | 0o600, Rdev: 9, Target: "ignored"}, meta.Attr{Mode: meta.ModeChar | 0o600, Nlink: 1, Rdev: 9}},
 	} {
 		c.op.Name = "n"
@@ -151,11 +158,24 @@ func TestSetAttr(t *testing.T) {
 			a.Ctime, a.Mtime, a.DataVersion, a.Size, a.Mode = 50, 50, 4, 4, meta.ModeRegular|0o755
 		})},
 		{"too large", meta.SetAttr{Set: meta.SetSize, Size: meta.MaxSize + 1}, errs.FileTooLarge, base},
-		{"size and mtime", meta.SetAttr{Set: meta.SetSize | meta.SetMtime, Size: 4, Mtime: 2}, 0, set(func(a *meta.Attr) { a.Ctime, a.Mtime, a.DataVersion, a.Size = 50, 2, 4, 4 })},
-		{"times now", meta.SetAttr{Cred: meta.Cred{UID: 9}, Set: meta.SetAtimeNow | meta.SetMtimeNow}, 0, set(func(a *meta.Attr) { a.Ctime, a.Mtime, a.Atime = 50, 50, 50 })},
-		{"owner by root", meta.SetAttr{Set: meta.SetUID | meta.SetGID, UID: 1, GID: 2}, 0, set(func(a *meta.Attr) { a.UID, a.GID, a.Mode, a.Ctime = 1, 2, meta.ModeRegular|0o755, 50 })},
+		{
+			"size and mtime", meta.SetAttr{Set: meta.SetSize | meta.SetMtime, Size: 4, Mtime: 2},
+			0, set(func(a *meta.Attr) { a.Ctime, a.Mtime, a.DataVersion, a.Size = 50, 2, 4, 4 }),
+		},
+		{
+			"times now", meta.SetAttr{
+				Cred: meta.Cred{UID: 9}, Set: meta.SetAtimeNow | meta.SetMtimeNow,
+			}, 0, set(func(a *meta.Attr) { a.Ctime, a.Mtime, a.Atime = 50, 50, 50 }),
+		},
+		{
+			"owner by root", meta.SetAttr{Set: meta.SetUID | meta.SetGID, UID: 1, GID: 2}, 0,
+			set(func(a *meta.Attr) { a.UID, a.GID, a.Mode, a.Ctime = 1, 2, meta.ModeRegular|0o755, 50 }),
+		},
 		{"owner by owner", meta.SetAttr{Cred: owner, Set: meta.SetUID, UID: 1}, errs.Permission, base},
-		{"same owner by owner", meta.SetAttr{Cred: owner, Set: meta.SetUID, UID: 7}, 0, set(func(a *meta.Attr) { a.Mode, a.Ctime = meta.ModeRegular|0o755, 50 })},
+		{
+			"same owner by owner", meta.SetAttr{Cred: owner, Set: meta.SetUID, UID: 7},
+			0, set(func(a *meta.Attr) { a.Mode, a.Ctime = meta.ModeRegular|0o755, 50 }),
+		},
 		{"unknown bit", meta.SetAttr{Set: 1 << 20}, errs.Invalid, base},
 		{"kill", meta.SetAttr{Cred: meta.Cred{UID: 9}, Set: meta.KillPriv}, 0, set(func(a *meta.Attr) { a.Mode, a.Ctime = meta.ModeRegular|0o755, 50 })},
 	} {

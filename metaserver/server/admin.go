@@ -221,13 +221,15 @@ func (s *Server) leading(ctx context.Context, group uint32, fn func(*host, kv.Vi
 
 func (s *Server) registerChunk(ctx context.Context, q *meta.RegisterCall) (*meta.MapReply, error) {
 	if q.Cluster != s.clusterHex() {
-		return nil, errs.E("server.register", errs.Mismatch, fmt.Sprintf("chunk server %d belongs to cluster %s, this is %s", q.Server.ID, q.Cluster, s.clusterHex()), nil).
+		return nil, errs.E("server.register", errs.Mismatch,
+			fmt.Sprintf("chunk server %d belongs to cluster %s, this is %s", q.Server.ID, q.Cluster, s.clusterHex()), nil).
 			WithHint("start it with the --peers of its own cluster, or on an empty --data directory")
 	}
 	in := q.Server
 	for _, text := range []string{in.Address, in.Host, in.Rack, in.Zone} {
 		if len(text) > maxText {
-			return nil, errs.E("server.register", errs.NameTooLong, fmt.Sprintf("an address or failure domain of %d bytes, the limit is %d", len(text), maxText), nil)
+			return nil, errs.E("server.register", errs.NameTooLong,
+				fmt.Sprintf("an address or failure domain of %d bytes, the limit is %d", len(text), maxText), nil)
 		}
 	}
 	if err := s.checkJoin(ctx, q); err != nil {

@@ -124,7 +124,8 @@ func (a *auditor) pass(ctx context.Context) error {
 	}
 	report.Incarnations, report.Blocks, report.Lost, report.Waiting = reachable, counts, lost, waiting
 	a.mapVersion = a.m.view.Version
-	if a.due = now + int64(auditInterval); changed || lost > 0 || waiting > 0 {
+	a.due = now + int64(auditInterval)
+	if changed || lost > 0 || waiting > 0 {
 		a.due = now + int64(auditFollowUp)
 	}
 	return errors.Join(failed...)
@@ -271,7 +272,9 @@ func (a *auditor) listForRepair(ctx context.Context, copies []meta.BlockCopy, ca
 	}
 	h, server := a.m.h, copies[0].Server
 	if h.clusterVersion() < meta.ClusterV2 {
-		return errs.E("block.audit", errs.Version, fmt.Sprintf("%d %s blocks on chunk server %d cannot be repaired until all metadata servers are upgraded", len(copies), cause, server), nil)
+		return errs.E("block.audit", errs.Version,
+			fmt.Sprintf("%d %s blocks on chunk server %d cannot be repaired until all metadata servers are upgraded",
+				len(copies), cause, server), nil)
 	}
 	h.log.Warn("scheduling repair of block copies", "group", h.id, "chunkserver", server, "cause", cause, "copies", len(copies))
 	_, err := h.submit(ctx, &state.CopiesLost{Copies: copies})

@@ -63,7 +63,8 @@ func signedChunks(body io.Reader) []byte {
 	for in := bufio.NewReader(body); ; in.Discard(len("\r\n")) {
 		var size int64
 		line, _ := in.ReadString('\n')
-		if fmt.Sscanf(line, "%x;", &size); size == 0 {
+		fmt.Sscanf(line, "%x;", &size)
+		if size == 0 {
 			return data.Bytes()
 		}
 		io.CopyN(&data, in, size)

@@ -95,7 +95,8 @@ func (m *maintainer) removeChunkServer(ctx context.Context, ref meta.ServerRef, 
 		if r == nil || r.Epoch < m.view.Epoch() || r.Leaving[id] == 0 && !r.Settled {
 			return errs.E("", errs.Again, "waiting for mounts to learn of the change", nil)
 		}
-		if left += r.Leaving[id]; r.Leaving[id] > 0 && r.Blocked != "" {
+		left += r.Leaving[id]
+		if r.Leaving[id] > 0 && r.Blocked != "" {
 			blocked = "; " + r.Blocked
 		}
 	}

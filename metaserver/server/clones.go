@@ -61,11 +61,13 @@ func (s *streamHistory) received(message []byte, first meta.Frame, leading func(
 	}
 	s.all.mu.Lock()
 	defer s.all.mu.Unlock()
-	if s.position = next; nonce == nil || next.Count > 1 {
+	s.position = next
+	if nonce == nil || next.Count > 1 {
 		return nil
 	}
 	claim, last := s.claim, s.all.newest[*nonce]
-	if s.claim = nil; claim == nil || !leads {
+	s.claim = nil
+	if claim == nil || !leads {
 		delete(s.all.newest, *nonce)
 		return nil
 	}

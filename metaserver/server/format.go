@@ -64,7 +64,8 @@ func wrongFormat(dir string, n uint64) error {
 	if n > format {
 		hint = "upgrade this program to the version that wrote it"
 	}
-	return errs.E("metaserver.open", errs.Version, fmt.Sprintf("%s is of format %d, this program reads formats %d to %d", dir, n, format, formatOf(meta.MaxClusterVersion)), nil).WithHint(hint)
+	return errs.E("metaserver.open", errs.Version, fmt.Sprintf("%s is of format %d, this program reads formats %d to %d",
+		dir, n, format, formatOf(meta.MaxClusterVersion)), nil).WithHint(hint)
 }
 
 // markFormat writes the file into a directory without groups.

@@ -26,7 +26,8 @@ func (w *world) fsck(repair bool, want ...string) fsck.Summary {
 			}
 		},
 	})
-	if slices.Sort(got); err != nil || !slices.Equal(got, want) {
+	slices.Sort(got)
+	if err != nil || !slices.Equal(got, want) {
 		w.t.Fatalf("found %q, want %q: %v", got, want, err)
 	}
 	return summary

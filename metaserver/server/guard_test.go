@@ -191,7 +191,8 @@ func TestNumbersOutside(t *testing.T) {
 	if err := in.try(&meta.GetAttr{Ino: deep}); err != nil {
 		t.Errorf("an open file that lost its name: %v", err)
 	}
-	if all.do(&meta.Unlink{Parent: root, Name: "secret"}); !errs.Is(in.try(&meta.GetAttr{Ino: secret}), errs.Access) {
+	all.do(&meta.Unlink{Parent: root, Name: "secret"})
+	if !errs.Is(in.try(&meta.GetAttr{Ino: secret}), errs.Access) {
 		t.Error("a file outside is in reach when it has lost its name")
 	}
 }
@@ -284,7 +285,8 @@ func TestProofsOfBlocks(t *testing.T) {
 	if err := get(g, inside); !errs.Is(err, errs.Refused) {
 		t.Errorf("without proof: %v", err)
 	}
-	if g.Proof = m.Blocks[0].Proof; get(g, inside) != nil || !errs.Is(get(g, outside), errs.Refused) {
+	g.Proof = m.Blocks[0].Proof
+	if get(g, inside) != nil || !errs.Is(get(g, outside), errs.Refused) {
 		t.Errorf("with proof: %v; of a block outside: %v", get(g, inside), get(g, outside))
 	}
 	if err := get(all.welcome.Grant, outside); err != nil {
@@ -347,7 +349,8 @@ func TestStrangers(t *testing.T) {
 		meta.CallRegister, meta.CallDrives, meta.CallFindDrive, meta.CallCreate, meta.CallDelete, meta.CallInitDrive, meta.CallDropDrive,
 		meta.CallServer, meta.CallGroup, meta.CallEndSession, meta.CallSetQuota, meta.CallRevoke,
 	} {
-		if err := stranger.At(w.ctx, metaAddr, call, &meta.Empty{}, &meta.Empty{}); !errs.Is(err, errs.Refused) || !strings.Contains(errs.HintOf(err), "--key") {
+		if err := stranger.At(w.ctx, metaAddr, call, &meta.Empty{}, &meta.Empty{}); !errs.Is(err, errs.Refused) ||
+			!strings.Contains(errs.HintOf(err), "--key") {
 			t.Errorf("%s: %v", call, err)
 		}
 	}

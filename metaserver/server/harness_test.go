@@ -201,7 +201,10 @@ func (w *world) open(d meta.DriveInfo) *session {
 	w.t.Cleanup(s.Close)
 	w.lastID++
 	se := &session{w: w, s: s, drive: d.ID}
-	se.send(&meta.Open{Nonce: [16]byte{w.lastID}, Capability: meta.Capability{Drive: d.ID, Path: "/", Token: w.token(d)}, Client: meta.ClientInfo{Host: "test", PID: 1}})
+	se.send(&meta.Open{
+		Nonce: [16]byte{w.lastID}, Capability: meta.Capability{Drive: d.ID, Path: "/", Token: w.token(d)},
+		Client: meta.ClientInfo{Host: "test", PID: 1},
+	})
 	se.welcome = recv[*meta.Welcome](se)
 	return se
 }

@@ -21,7 +21,9 @@ func replicaHealth(h consensus.Health) *meta.ReplicaHealth {
 		r.Stopped = h.Stopped.Error()
 	}
 	for _, f := range h.Followers {
-		r.Followers = append(r.Followers, meta.FollowerHealth{Server: f.ID, Address: f.Addr, Reachable: f.Reachable, Lagging: f.Lagging, Ahead: f.Ahead, Behind: f.Behind})
+		r.Followers = append(r.Followers, meta.FollowerHealth{
+			Server: f.ID, Address: f.Addr, Reachable: f.Reachable, Lagging: f.Lagging, Ahead: f.Ahead, Behind: f.Behind,
+		})
 	}
 	return r
 }

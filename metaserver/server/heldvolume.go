@@ -129,7 +129,8 @@ func editVolume(record []byte, q *meta.HeldVolumeCall) ([]byte, error) {
 	if err = errors.Join(err, json.Unmarshal(status["holder"], &holder)); err != nil {
 		return nil, err
 	}
-	if r := q.Report; q.Release {
+	r := q.Report
+	if q.Release {
 		delete(status, "holder")
 	} else {
 		err = errors.Join(

@@ -68,7 +68,8 @@ func (l *liveness) pass(ctx context.Context) error {
 	var all []error
 	for _, s := range view.ChunkServers {
 		_, up := answers[s.ID]
-		if _, known := l.downSince[s.ID]; up {
+		_, known := l.downSince[s.ID]
+		if up {
 			delete(l.downSince, s.ID)
 		} else if !known {
 			l.downSince[s.ID] = now

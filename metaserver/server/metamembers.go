@@ -146,7 +146,8 @@ func checkJoined(cfg *Config) error {
 		// Missing groups at the end are being added, and start with a check of their terms.
 		if !hasGroup(cfg.Dir, id) && (id <= 1 || hasGroup(cfg.Dir, id+1)) {
 			return errs.E("metaserver.open", errs.Refused, fmt.Sprintf("%s has lost group %d", cfg.Dir, id), nil).
-				WithHint(fmt.Sprintf("run `agentdrive server remove metaserver-%d`, then start this server with --join, a new --id and an empty --data directory", cfg.ID))
+				WithHint(fmt.Sprintf("run `agentdrive server remove metaserver-%d`, "+
+					"then start this server with --join, a new --id and an empty --data directory", cfg.ID))
 		}
 	}
 	return nil

@@ -46,19 +46,25 @@ func newMetrics(r *obs.Registry, group uint32) *metrics {
 		m.counters = append(m.counters, counted{r.Counter(name, help, append(labels, g)...), read})
 	}
 	for kind, word := range []string{"none", "read", "write"} {
-		add("agentdrive_meta_grants_total", "Inodes returned in replies, by the lease granted", func(s *core.Stats) uint64 { return s.Grants[kind] }, obs.Label{Key: "kind", Value: word})
+		add("agentdrive_meta_grants_total", "Inodes returned in replies, by the lease granted",
+			func(s *core.Stats) uint64 { return s.Grants[kind] }, obs.Label{Key: "kind", Value: word})
 	}
 	for mode, word := range map[meta.RecallMode]string{
 		meta.RecallQuery: "query", meta.RecallDowngrade: "downgrade", meta.RecallRelease: "release",
 		meta.RecallNames: "names", meta.RecallAttr: "attr", meta.RecallDrain: "drain",
 	} {
-		add("agentdrive_meta_recalls_total", "Recalled leases by mode", func(s *core.Stats) uint64 { return s.Recalls[mode] }, obs.Label{Key: "mode", Value: word})
+		add("agentdrive_meta_recalls_total", "Recalled leases by mode",
+			func(s *core.Stats) uint64 { return s.Recalls[mode] }, obs.Label{Key: "mode", Value: word})
 	}
-	add("agentdrive_meta_evictions_total", "Sessions evicted for ignoring a recall or using a lease that they do not hold", func(s *core.Stats) uint64 { return s.Evictions })
+	add("agentdrive_meta_evictions_total", "Sessions evicted for ignoring a recall or using a lease that they do not hold",
+		func(s *core.Stats) uint64 { return s.Evictions })
 	add("agentdrive_meta_leases_crowded_total", "Read leases recalled from sessions over the lease limit", func(s *core.Stats) uint64 { return s.Crowded })
-	add("agentdrive_meta_standstills_total", "Leader process pauses longer than 1/15 of the session TTL; paused time does not count toward session expiry", func(s *core.Stats) uint64 { return s.Standstills })
+	add("agentdrive_meta_standstills_total",
+		"Leader process pauses longer than 1/15 of the session TTL; paused time does not count toward session expiry",
+		func(s *core.Stats) uint64 { return s.Standstills })
 	add("agentdrive_meta_contended_total", "Inodes that became contended", func(s *core.Stats) uint64 { return s.Contended })
-	add("agentdrive_meta_gate_waits_total", "Operations that waited for another one on the same inode or name", func(s *core.Stats) uint64 { return s.GateWaits })
+	add("agentdrive_meta_gate_waits_total", "Operations that waited for another one on the same inode or name",
+		func(s *core.Stats) uint64 { return s.GateWaits })
 	add("agentdrive_meta_acquires_total", "Lease acquisition requests received", func(s *core.Stats) uint64 { return s.Acquires })
 	add("agentdrive_meta_acquires_refused_total", "Requested leases that were not granted", func(s *core.Stats) uint64 { return s.Refused })
 	add("agentdrive_meta_lock_waits_total", "Lock requests that had to wait", func(s *core.Stats) uint64 { return s.LockWaits })

@@ -54,7 +54,8 @@ func unresolvedSince(v *store.View, s tree.Space, index uint64) ([]tree.Orphan, 
 		if err != nil {
 			return nil, err
 		}
-		if all = append(all, page...); len(page) < orphanPage {
+		all = append(all, page...)
+		if len(page) < orphanPage {
 			return all, nil
 		}
 		after = page[len(page)-1]
@@ -70,7 +71,8 @@ func orphansOf(v *store.View, s tree.Space, resolved bool) ([]tree.Orphan, error
 			return nil, err
 		}
 		for _, o := range page {
-			if after = o.Ino; o.Resolved == resolved {
+			after = o.Ino
+			if o.Resolved == resolved {
 				all = append(all, o)
 			}
 		}

@@ -87,7 +87,8 @@ func TestOutdatedMetadataDeletesNothing(t *testing.T) {
 
 	for _, want := range []bool{true, false} {
 		var reply meta.AcceptRollbackReply
-		if w.call(1, meta.CallAcceptRollback, &meta.GroupCall{Group: 1}, &reply); reply.Accepted != want {
+		w.call(1, meta.CallAcceptRollback, &meta.GroupCall{Group: 1}, &reply)
+		if reply.Accepted != want {
 			t.Errorf("accepted: %v, want %v", reply.Accepted, want)
 		}
 	}

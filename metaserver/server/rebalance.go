@@ -292,7 +292,8 @@ func (r *rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[met
 				if err == nil {
 					err = results[i].Err
 				}
-				if copied[c] = err == nil; err == nil {
+				copied[c] = err == nil
+				if err == nil {
 					delete(failures, c)
 				} else if route.from == route.to && errs.Is(err, errs.Corrupt) && failures[c] == "" {
 					failures[c] = fmt.Sprintf("a block cannot be read (%v); `agentdrive fsck` names its file", err)

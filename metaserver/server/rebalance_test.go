@@ -302,7 +302,8 @@ func TestWriteUnderOldEpochIsMoved(t *testing.T) {
 	if w.r.due > w.clock.Mono()+int64(rebalanceRetry) {
 		t.Fatal("no count is due")
 	}
-	if w.balance(); !slices.Contains(w.storedOn(late.ID), 4) {
+	w.balance()
+	if !slices.Contains(w.storedOn(late.ID), 4) {
 		t.Errorf("the block is on %v", w.storedOn(late.ID))
 	}
 }

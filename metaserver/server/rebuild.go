@@ -37,7 +37,9 @@ func Rebuild(ctx context.Context, cfg Config, others []string) (rebuilt bool, er
 		if _, err := os.Stat(dir); err != nil {
 			continue
 		}
-		done, err := consensus.RebuildState(consensus.Config{Group: group, ID: cfg.ID, Dir: dir, Log: cfg.Log, Reserve: reserve}, func(w io.Writer) (err error) {
+		done, err := consensus.RebuildState(consensus.Config{
+			Group: group, ID: cfg.ID, Dir: dir, Log: cfg.Log, Reserve: reserve,
+		}, func(w io.Writer) (err error) {
 			cfg.Log.Warn("the state of a group is damaged; fetching it from the leader", "group", group)
 			cluster, err := snapshot.Connect(ctx, snapshot.Config{Servers: others, Network: cfg.Network, Key: cfg.Key, Timeout: rebuildTimeout})
 			if err != nil {

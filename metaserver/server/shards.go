@@ -120,7 +120,8 @@ func (p *coldPlanner) shardServers(rec *tree.BlockRec) []chunk.ServerID {
 func (p *coldPlanner) plan(id chunk.BlockID, rec *tree.BlockRec, relays []chunk.ServerID) (b misplaced, needed bool) {
 	b = misplaced{BlockMove: tree.BlockMove{ID: id, From: rec.Epoch, Cold: true, Tag: rec.Cold.Tag}, length: rec.Len, layout: rec.Cold}
 	for _, piece := range rec.Pieces(id, p.view) {
-		if b.holders++; !slices.Contains(rec.Missing, piece.Server) {
+		b.holders++
+		if !slices.Contains(rec.Missing, piece.Server) {
 			b.copies = append(b.copies, piece.Server)
 		}
 	}
@@ -156,7 +157,8 @@ func (r *rebalancer) moveShards(ctx context.Context, blocks []misplaced, copied 
 	}
 	r.m.rebuildShards(ctx, r.grant(chunk.RightRead|chunk.RightWrite), list)
 	for _, x := range list {
-		if copied[meta.BlockCopy{ID: x.block.ID, Server: x.target}] = x.err == nil; x.err != nil {
+		copied[meta.BlockCopy{ID: x.block.ID, Server: x.target}] = x.err == nil
+		if x.err != nil {
 			r.report.Blocked = "rebuilding a shard on " + meta.ChunkRef(x.target).String() + " failed: " + x.err.Error()
 		}
 	}

@@ -155,7 +155,8 @@ func (s *Server) inspectBlocks(ctx context.Context, q *snapshot.BlocksCall) (*sn
 			if err := errors.Join(err, pendingErr, knownErr); err != nil {
 				return err
 			}
-			if reply.Blocks[i].Pending = pending || known && !exists; exists {
+			reply.Blocks[i].Pending = pending || known && !exists
+			if exists {
 				reply.Blocks[i].Record = &record
 			}
 		}

@@ -108,7 +108,8 @@ func (r *rebalancer) surplusPage(server chunk.ServerID, removed bool) (ids []chu
 				if rec.Cold != nil {
 					wanted = len(rec.Cold.Servers)
 				}
-				if len(rec.Missing) > 0 || len(pieces) < wanted || slices.Contains(next, server) || slices.Contains(pieces, meta.BlockCopy{ID: c.Block, Server: server}) {
+				if len(rec.Missing) > 0 || len(pieces) < wanted || slices.Contains(next, server) ||
+					slices.Contains(pieces, meta.BlockCopy{ID: c.Block, Server: server}) {
 					continue
 				}
 				for _, p := range pieces {

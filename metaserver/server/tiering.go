@@ -215,7 +215,8 @@ func (t *tierer) countAndConvert(ctx context.Context) error {
 	start := clock.Mono()
 	due, err := t.count(ctx)
 	rest := countShare * (clock.Mono() - start)
-	if t.notBefore = clock.Mono() + rest; err != nil || !due {
+	t.notBefore = clock.Mono() + rest
+	if err != nil || !due {
 		return err
 	}
 	if err := t.findServers(ctx); err != nil {
@@ -309,7 +310,11 @@ func (t *tierer) block(layer meta.LayerID, why string) {
 // plan chooses a block's layout and the server that converts it, or says why not.
 func (t *tierer) plan(ctx context.Context, c candidate) (plan tree.Conversion, worker chunk.ServerID, blocked string) {
 	view := &t.m.view
-	plan = tree.Conversion{ID: c.id, From: c.rec.Epoch, Epoch: view.Epoch(), Layout: chunk.Layout{Tag: rand.Uint32N(1 << 24), Scheme: c.to.Scheme, Bucket: c.to.Bucket}}
+	plan = tree.Conversion{
+		ID: c.id, From: c.rec.Epoch, Epoch: view.Epoch(), Layout: chunk.Layout{
+			Tag: rand.Uint32N(1 << 24), Scheme: c.to.Scheme, Bucket: c.to.Bucket,
+		},
+	}
 	workers := t.usersOf(ctx, c.to.Bucket)
 	if len(workers) == 0 && c.to.Bucket != "" {
 		return plan, 0, "no chunk server reaches " + c.to.Bucket

@@ -52,7 +52,8 @@ func (o *memObjects) change(fn func()) {
 
 func (o *memObjects) Put(_ context.Context, name string, data []byte) error {
 	return o.do(func() error {
-		if o.byName[name] = bytes.Clone(data); o.garbles {
+		o.byName[name] = bytes.Clone(data)
+		if o.garbles {
 			o.byName[name][0] ^= 1
 		}
 		return nil
@@ -267,7 +268,13 @@ func TestEveryFormOfABlock(t *testing.T) {
 		scheme          erasure.Scheme
 		bucket          string
 		pieces, objects int
-	}{{erasure.Scheme{Data: 2, Parity: 1}, "", 3, 0}, {erasure.Scheme{}, testBucket, 0, 1}, {fourTwo, "", 6, 0}, {erasure.Scheme{}, "", 3, 0}, {erasure.Scheme{}, testBucket, 0, 1}} {
+	}{
+		{erasure.Scheme{Data: 2, Parity: 1}, "", 3, 0},
+		{erasure.Scheme{}, testBucket, 0, 1},
+		{fourTwo, "", 6, 0},
+		{erasure.Scheme{}, "", 3, 0},
+		{erasure.Scheme{}, testBucket, 0, 1},
+	} {
 		w.set(step.scheme, step.bucket)
 		w.settle()
 		w.wantStored(step.pieces*n, step.objects*n)
@@ -349,7 +356,8 @@ func TestDegradedReadsAndShardRepair(t *testing.T) {
 		t.Errorf("with three shards lost: %v", err)
 	}
 	w.fsck(false, "damaged-file demo /5")
-	if a.due = 0; a.pass(w.ctx) != nil || a.report.Load().Lost != 1 {
+	a.due = 0
+	if a.pass(w.ctx) != nil || a.report.Load().Lost != 1 {
 		t.Errorf("audit: %+v", a.report.Load())
 	}
 }
@@ -399,7 +407,8 @@ func TestInvalidPoliciesAreRefused(t *testing.T) {
 	wantError(t, w.trySet(meta.TiersCall{Erasure: &erasure.Scheme{Data: 1}}), errs.Invalid, "invalid")
 	wantError(t, w.trySet(meta.TiersCall{ColdAfter: new(time.Hour)}), errs.Invalid, "no effect")
 	wantError(t, w.trySet(meta.TiersCall{Erasure: &fourTwo, TierAfter: new(time.Hour)}), errs.Invalid, "no effect")
-	wantError(t, w.trySet(meta.TiersCall{Erasure: &fourTwo, Bucket: new(testBucket), TierAfter: new(time.Minute)}), errs.Invalid, "before they are erasure coded")
+	wantError(t, w.trySet(meta.TiersCall{Erasure: &fourTwo, Bucket: new(testBucket), TierAfter: new(time.Minute)}),
+		errs.Invalid, "before they are erasure coded")
 	w.objects.change(func() { w.objects.down = true })
 	wantError(t, w.trySet(meta.TiersCall{Bucket: new(testBucket)}), errs.Refused, "S3 is down")
 	w.register(2, chunkHost(1))
@@ -483,7 +492,8 @@ func TestInterruptedConversionLeaksNothing(t *testing.T) {
 		submit(&state.ConvertBlocks{Next: tree.Conversions{List: []tree.Conversion{plan}}})
 		c, err := w.srv.chunks.Client(worker)
 		w.must(err)
-		plan.Layout, err = c.Convert(w.ctx, w.chores.grant(chunk.RightRead|chunk.RightWrite), w.tierer.m.view.ColdBlock(1, plan.ID, w.blocks[i].Len, plan.Layout))
+		plan.Layout, err = c.Convert(w.ctx, w.chores.grant(chunk.RightRead|chunk.RightWrite),
+			w.tierer.m.view.ColdBlock(1, plan.ID, w.blocks[i].Len, plan.Layout))
 		w.must(err)
 		return tree.Conversions{List: []tree.Conversion{plan}}
 	}

@@ -103,7 +103,8 @@ func changePolicy(p meta.TierPolicy, q *meta.TiersCall) (_ meta.TierPolicy, err 
 	case q.ColdAfter != nil && !coded && (p.Bucket == "" || p.TierAfter != 0):
 		err = invalid("--cold-after has no effect without erasure coding", "add --erasure, or use --tier-after for an S3 tier")
 	case coded && p.Bucket != "" && p.BucketAge() < p.ErasureAge():
-		err = invalid(fmt.Sprintf("blocks would move to S3 after %v, before they are erasure coded after %v", p.BucketAge(), p.ErasureAge()), "raise --tier-after, or lower --cold-after")
+		err = invalid(fmt.Sprintf("blocks would move to S3 after %v, before they are erasure coded after %v",
+			p.BucketAge(), p.ErasureAge()), "raise --tier-after, or lower --cold-after")
 	}
 	if p.Bucket == "" {
 		p.TierAfter = 0
@@ -122,7 +123,8 @@ func carries(view *meta.MapReply, scheme erasure.Scheme) error {
 }
 
 func tooFewServers(scheme erasure.Scheme, usable int) string {
-	return fmt.Sprintf("erasure coding %v needs %d active chunk servers, at most %d in one zone, rack or host, but only %d qualify", scheme, scheme.Shards(), scheme.Parity, usable)
+	return fmt.Sprintf("erasure coding %v needs %d active chunk servers, at most %d in one zone, rack or host, but only %d qualify",
+		scheme, scheme.Shards(), scheme.Parity, usable)
 }
 
 // checkSchemesWithout refuses to drain a server that a drive's erasure scheme needs.
@@ -215,7 +217,8 @@ func (m *maintainer) checkServers(ctx context.Context, bucket string) error {
 	for i, err := range results {
 		if err != nil {
 			return errs.E("", errs.Refused, fmt.Sprintf("%s cannot use %s", meta.ChunkRef(servers[i]), bucket), err).
-				WithHint("create the bucket, and start every chunk server with the same AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL")
+				WithHint("create the bucket, and start every chunk server with the same AWS_ACCESS_KEY_ID, " +
+					"AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL")
 		}
 	}
 	return nil

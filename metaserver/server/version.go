@@ -92,7 +92,8 @@ func (s *Server) raiseVersion(ctx context.Context, h *host) error {
 
 func (s *Server) prepareVersion(_ context.Context, q *meta.PrepareVersionCall) (*meta.Empty, error) {
 	if q.Version > s.cfg.MaxClusterVersion {
-		return nil, errs.E("cluster.version", errs.Version, fmt.Sprintf("metadata server %d supports cluster version %d, not %d", s.cfg.ID, s.cfg.MaxClusterVersion, q.Version), nil).
+		return nil, errs.E("cluster.version", errs.Version,
+			fmt.Sprintf("metadata server %d supports cluster version %d, not %d", s.cfg.ID, s.cfg.MaxClusterVersion, q.Version), nil).
 			WithHint("upgrade this server")
 	}
 	return &meta.Empty{}, s.markVersion(q.Version)

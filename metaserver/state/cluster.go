@@ -303,7 +303,8 @@ func (m *Machine) putServer(tx kv.Tx, op *PutServer) (meta.Result, error) {
 		return nil, err
 	}
 	store(tx, keyServer(op.Server.ID), &op.Server)
-	if old.Address = op.Server.Address; ok && old == op.Server {
+	old.Address = op.Server.Address
+	if ok && old == op.Server {
 		return &meta.EmptyResult{}, nil // same servers in the same domains: same placement
 	}
 	return &meta.EmptyResult{}, newPlacement(tx)

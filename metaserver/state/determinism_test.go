@@ -141,7 +141,8 @@ func (w *writer) changeServers() {
 	w.apply(&ForgetSurplus{Copies: []meta.BlockCopy{{ID: block, Server: server}}})
 	w.apply(&SetTiers{Drive: meta.DriveID(1 + w.r.IntN(3)), Policy: meta.TierPolicy{Bucket: "s3://cold"}})
 	conversion := tree.Conversions{List: []tree.Conversion{{
-		ID: w.blocks[w.r.IntN(len(w.blocks))], From: w.r.Uint64N(2), Epoch: 9, Copies: []chunk.ServerID{1}, Layout: chunk.Layout{Tag: w.r.Uint32N(9), Bucket: "s3://cold"},
+		ID: w.blocks[w.r.IntN(len(w.blocks))], From: w.r.Uint64N(2), Epoch: 9,
+		Copies: []chunk.ServerID{1}, Layout: chunk.Layout{Tag: w.r.Uint32N(9), Bucket: "s3://cold"},
 	}}}
 	w.apply(&ConvertBlocks{Next: conversion})
 	w.apply(&ConvertBlocks{Done: conversion})
@@ -213,7 +214,10 @@ func (w *writer) open() {
 	w.nonce++
 	o := w.apply(&OpenSession{Open: meta.Open{
 		Nonce: [16]byte{w.nonce, byte(w.ops), byte(w.ops >> 8), byte(w.ops >> 16)}, CreatePath: true,
-		Capability: meta.Capability{Drive: d, Path: []string{"/", "/", "/", "/", "/", "/sub", "/sub/dir"}[w.r.IntN(7)], Mode: meta.MountMode(max(0, w.r.IntN(20)-17))},
+		Capability: meta.Capability{
+			Drive: d, Path: []string{"/", "/", "/", "/", "/", "/sub", "/sub/dir"}[w.r.IntN(7)],
+			Mode: meta.MountMode(max(0, w.r.IntN(20)-17)),
+		},
 	}})
 	if s, ok := o.Result.(*meta.SessionResult); ok {
 		w.sessions = append(w.sessions, s)
@@ -243,7 +247,9 @@ func (w *writer) item() Item {
 	if w.r.IntN(10) == 0 {
 		it.First = w.lastLog[s.Session] + 1
 		for range 1 + w.r.IntN(3) {
-			it.Records = append(it.Records, meta.LogRecord{Now: w.r.Int64N(1e18), Op: &meta.SetAttr{Ino: s.Root.Ino, Set: meta.SetMtime, Mtime: w.r.Int64N(1e18)}})
+			it.Records = append(it.Records, meta.LogRecord{
+				Now: w.r.Int64N(1e18), Op: &meta.SetAttr{Ino: s.Root.Ino, Set: meta.SetMtime, Mtime: w.r.Int64N(1e18)},
+			})
 		}
 		if own := w.groups[s.Session]; own != 0 {
 			w.slot++

@@ -264,7 +264,9 @@ func BenchmarkCreate(b *testing.B) {
 				return out.List[0]
 			}
 			apply(Item{Internal: &InitDrive{Drive: 1, Name: "demo"}})
-			s := apply(Item{Internal: &OpenSession{Open: meta.Open{Nonce: [16]byte{1}, Capability: meta.Capability{Drive: 1, Path: "/"}}}}).Result.(*meta.SessionResult)
+			s := apply(Item{Internal: &OpenSession{Open: meta.Open{
+				Nonce: [16]byte{1}, Capability: meta.Capability{Drive: 1, Path: "/"},
+			}}}).Result.(*meta.SessionResult)
 			first, err := FirstGroup(apply(Item{Internal: &AllocGroups{Session: s.Session, N: 1 << 10}}).Result)
 			if err != nil {
 				b.Fatal(err)
@@ -295,12 +297,14 @@ func TestFeedAnswersAreBounded(t *testing.T) {
 		{meta.Change{Op: meta.Renamed, Path: "a"}, 3}, {meta.Change{Op: meta.Written, Path: "a"}, 2}, {meta.Change{Op: meta.Written, Path: "a"}, 1},
 	}}
 	r := &meta.FeedReply{Cursor: 9}
-	if tl.answer(r); r.Cursor != 3 || len(r.Changes) != 3 || r.Changes[2].Path != long {
+	tl.answer(r)
+	if r.Cursor != 3 || len(r.Changes) != 3 || r.Changes[2].Path != long {
 		t.Errorf("%d changes up to %d", len(r.Changes), r.Cursor)
 	}
 	tl.out = tl.out[2:]
 	r = &meta.FeedReply{Cursor: 9}
-	if tl.answer(r); r.Cursor != 9 || text(r.Changes) != "WRITE a, RENAME a" {
+	tl.answer(r)
+	if r.Cursor != 9 || text(r.Changes) != "WRITE a, RENAME a" {
 		t.Errorf("%+v", r)
 	}
 }

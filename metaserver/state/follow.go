@@ -90,7 +90,8 @@ func (t *teller) read(cursor uint64) error {
 		t.learn(&events[i])
 	}
 	for i := len(events) - 1; i >= 0 && err == nil; i-- {
-		if t.now = cursor + 1 + uint64(i); i < maxAnswer {
+		t.now = cursor + 1 + uint64(i)
+		if i < maxAnswer {
 			err = t.tell(&events[i])
 		}
 		t.undo(&events[i])

@@ -194,7 +194,8 @@ func checkCanLeave(v kv.View, id chunk.ServerID) error {
 	case !slices.ContainsFunc(active, func(s Server) bool { return s.ID == id }):
 		return errs.E("", errs.NotExist, "there is no "+meta.ChunkRef(id).String(), nil).WithHint("see `agentdrive server list`")
 	case len(active) <= int(cluster.Copies):
-		return errs.E("", errs.Refused, fmt.Sprintf("without %s, %d chunk servers would be left for %d copies", meta.ChunkRef(id), len(active)-1, cluster.Copies), nil).
+		return errs.E("", errs.Refused,
+			fmt.Sprintf("without %s, %d chunk servers would be left for %d copies", meta.ChunkRef(id), len(active)-1, cluster.Copies), nil).
 			WithHint("start another chunk server with a new --id first")
 	}
 	return nil

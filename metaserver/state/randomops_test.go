@@ -29,7 +29,10 @@ func (w *writer) op() meta.Op {
 	case 7:
 		return &meta.Rename{Cred: cred, OldParent: w.ino(), OldName: w.name(), NewParent: w.ino(), NewName: w.name(), Flags: uint32(r.IntN(3))}
 	case 8:
-		return &meta.SetAttr{Cred: cred, Ino: w.ino(), Set: uint32(r.IntN(1 << 9)), Mode: uint32(r.IntN(0o10000)), UID: 1, GID: 2, Size: uint64(r.IntN(1 << 20)), Atime: 5, Mtime: 6}
+		return &meta.SetAttr{
+			Cred: cred, Ino: w.ino(), Set: uint32(r.IntN(1 << 9)), Mode: uint32(r.IntN(0o10000)),
+			UID: 1, GID: 2, Size: uint64(r.IntN(1 << 20)), Atime: 5, Mtime: 6,
+		}
 	case 9:
 		return &meta.SetXattr{Cred: cred, Ino: w.ino(), Name: "user." + w.name(), Value: make([]byte, r.IntN(3000)), Flags: uint32(r.IntN(3))}
 	case 10:
@@ -114,7 +117,10 @@ func (w *writer) internal() Internal {
 		if r.IntN(2) == 0 {
 			return &Measure{Drive: meta.DriveID(1 + r.IntN(3)), Reserved: Reserved{Bytes: uint64(r.IntN(4)) << 19, Files: uint64(r.IntN(1000))}}
 		}
-		return &SetQuota{Drive: meta.DriveID(1 + r.IntN(3)), SetBytes: r.IntN(2) == 0, MaxBytes: uint64(r.IntN(4)) << 20, SetFiles: r.IntN(2) == 0, MaxFiles: uint64(r.IntN(3) * 2000)}
+		return &SetQuota{
+			Drive: meta.DriveID(1 + r.IntN(3)), SetBytes: r.IntN(2) == 0,
+			MaxBytes: uint64(r.IntN(4)) << 20, SetFiles: r.IntN(2) == 0, MaxFiles: uint64(r.IntN(3) * 2000),
+		}
 	}
 	switch r.IntN(12) {
 	case 8, 9:

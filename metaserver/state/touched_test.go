@@ -119,7 +119,11 @@ func TestTouches(t *testing.T) {
 		{&meta.Link{Ino: f, Parent: e, Name: "l"}, Touched{[]NameKey{{e, "l"}}, []meta.Ino{e}, []meta.Ino{f}, nil}},
 		{&meta.Rename{OldParent: d, OldName: "g", NewParent: d, NewName: "f"}, Touched{[]NameKey{{d, "f"}, {d, "g"}}, []meta.Ino{d}, []meta.Ino{f, g}, nil}},
 		{&meta.Rename{OldParent: d, OldName: "g", NewParent: d, NewName: "g"}, Touched{[]NameKey{{d, "g"}}, []meta.Ino{d}, []meta.Ino{g}, nil}},
-		{&meta.Rename{OldParent: root, OldName: "e", NewParent: d, NewName: "e"}, Touched{[]NameKey{{root, "e"}, {d, "e"}}, []meta.Ino{root, d}, []meta.Ino{e}, nil}},
+		{
+			&meta.Rename{OldParent: root, OldName: "e", NewParent: d, NewName: "e"}, Touched{
+				[]NameKey{{root, "e"}, {d, "e"}}, []meta.Ino{root, d}, []meta.Ino{e}, nil,
+			},
+		},
 		{&meta.SetAttr{Ino: d, Set: meta.SetMode}, Touched{nil, nil, []meta.Ino{d}, nil}},
 		{&meta.SetXattr{Ino: f, Name: "user.a"}, Touched{nil, nil, []meta.Ino{f}, nil}},
 		{&meta.RemoveXattr{Ino: f, Name: "user.a"}, Touched{nil, nil, []meta.Ino{f}, nil}},

@@ -35,7 +35,8 @@ func (u *unit) setACL(cred meta.Cred, n *node, name string, value []byte) (meta.
 		return nil, err
 	}
 	if acl != nil && name == meta.XattrAccessACL {
-		if rules.SetAccessACL(cred, &n.Attr, acl); acl.Minimal() {
+		rules.SetAccessACL(cred, &n.Attr, acl)
+		if acl.Minimal() {
 			acl = nil
 		}
 	}
@@ -47,7 +48,8 @@ func (u *unit) setACL(cred meta.Cred, n *node, name string, value []byte) (meta.
 		u.takeXattr(n, name)
 		n.XattrSize -= (&xattr{name, old}).size()
 	}
-	if u.addACL(n, name, acl); n.XattrSize > meta.MaxXattrsV2 {
+	u.addACL(n, name, acl)
+	if n.XattrSize > meta.MaxXattrsV2 {
 		return nil, fail("tree.setxattr", errs.NoSpace, "%d bytes of attributes, the limit is %d", n.XattrSize, meta.MaxXattrsV2)
 	}
 	u.stamp().Xattred(&n.Attr, n.XattrSize > 0)

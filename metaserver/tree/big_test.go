@@ -243,7 +243,9 @@ func TestPagesWrittenAgain(t *testing.T) {
 		t.Helper()
 		op := &meta.Write{Ino: ino}
 		for _, n := range size {
-			op.Extents = append(op.Extents, meta.Extent{Off: uint64(off), Len: uint32(n), Kind: meta.ExtentInline, Inline: bytes.Repeat([]byte{byte(w.st.Index)}, n)})
+			op.Extents = append(op.Extents, meta.Extent{
+				Off: uint64(off), Len: uint32(n), Kind: meta.ExtentInline, Inline: bytes.Repeat([]byte{byte(w.st.Index)}, n),
+			})
 			off += n
 		}
 		w.do(op)

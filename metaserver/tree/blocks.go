@@ -48,7 +48,8 @@ func (x *BlockRec) Wire(c *wire.Coder) {
 	if c.Version() >= tieredVersion {
 		c.I64(&x.Born)
 		cold := x.Cold != nil
-		if c.Bool(&cold); cold {
+		c.Bool(&cold)
+		if cold {
 			if c.Decoding() {
 				x.Cold = new(chunk.Layout)
 			}

@@ -146,7 +146,9 @@ func TestInlineMerge(t *testing.T) {
 	if err != nil || n.Size != 15000 || n.Bytes != 15000 || n.Extents > 5 {
 		t.Errorf("%d extents, %d bytes, %v", n.Extents, n.Bytes, err)
 	}
-	if r := w.do(&meta.Write{Ino: f, Append: true, Extents: []meta.Extent{{Off: 10, Len: 1, Kind: meta.ExtentInline, Inline: []byte("x")}}}).(*meta.AttrResult); r.Off != 15010 || r.Attr.Size != 15011 {
+	if r := w.do(&meta.Write{
+		Ino: f, Append: true, Extents: []meta.Extent{{Off: 10, Len: 1, Kind: meta.ExtentInline, Inline: []byte("x")}},
+	}).(*meta.AttrResult); r.Off != 15010 || r.Attr.Size != 15011 {
 		t.Errorf("append behind a hole: %+v", r)
 	}
 	w.check()

@@ -99,7 +99,8 @@ func (c *checker) entries(add func([]byte)) error {
 		if name := string(k[25:]); rules.CheckName(name) != nil || meta.NameCookie(name) != keyInt(k, 2) {
 			c.problem(meta.Ino(dir), "entry %q of directory %d is under a wrong key", name, dir)
 		}
-		if entries++; e.Type == meta.ModeDir {
+		entries++
+		if e.Type == meta.ModeDir {
 			subdirs++
 		}
 		add(key(0, uint64(e.Ino), refName, dir, uint64(e.Type)))
@@ -278,7 +279,8 @@ func (c *checker) inRing(dir *checked) bool {
 		}
 		var n inode
 		ok, err := get(c.v, c.inodeKey(at), &n)
-		if c.failed = cmp.Or(c.failed, err); !ok || err != nil {
+		c.failed = cmp.Or(c.failed, err)
+		if !ok || err != nil {
 			return false // reported with its entries
 		}
 		if steps&(steps-1) == 0 { // Brent's cycle detection

@@ -43,7 +43,9 @@ func TestCheckFindsDamage(t *testing.T) {
 		damage(w, a, b, file)
 		var found []string
 		err := w.space.CheckUsing(w.tx, sortInMemory, func(ino meta.Ino, problem string) {
-			if err := w.space.Paths(w.tx, []meta.Ino{ino}, func(_ meta.Ino, path string) { found = append(found, fmt.Sprint(path, ": ", problem)) }); err != nil {
+			if err := w.space.Paths(w.tx, []meta.Ino{ino}, func(_ meta.Ino, path string) {
+				found = append(found, fmt.Sprint(path, ": ", problem))
+			}); err != nil {
 				t.Fatal(err)
 			}
 		})

@@ -46,7 +46,8 @@ func (c *checker) extents(refs *cursor) error {
 	var previous uint64 // content of the last reference
 	take := func(ref []byte) error {
 		c.totals(current)
-		if current = ownerOf(ref); keyInt(ref, 0) == previous {
+		current = ownerOf(ref)
+		if keyInt(ref, 0) == previous {
 			c.problem(current.ino, "content %d belongs to two inodes", previous)
 		}
 		previous = keyInt(ref, 0)
@@ -177,7 +178,8 @@ func (c blockChecker) blocks(refs *cursor) error {
 		var repairs []chunk.ServerID
 		id := blockOf(k)
 		err := refs.advance(id[:], dangling, func(ref []byte) error {
-			if value := binary.BigEndian.Uint32(ref[prefixAt+1:]); ref[prefixAt] == prefixExtent {
+			value := binary.BigEndian.Uint32(ref[prefixAt+1:])
+			if ref[prefixAt] == prefixExtent {
 				live += uint64(value)
 			} else {
 				repairs = append(repairs, chunk.ServerID(value))

@@ -99,7 +99,8 @@ func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf
 	moveInline := n.Bytes > TinyFile && inline >= policy.InlineBytes
 	for _, e := range own {
 		worthwhile := moveInline
-		if rec := p.Blocks[e.Block]; e.Kind == meta.ExtentBlock {
+		rec := p.Blocks[e.Block]
+		if e.Kind == meta.ExtentBlock {
 			worthwhile = rec.Live*100 < uint64(rec.Len)*policy.LivePercent
 		}
 		if merge || worthwhile {
@@ -120,7 +121,8 @@ func (s Space) FilesWithData(v kv.View, from meta.Ino, limit int) (files []meta.
 			return false
 		}
 		var n inode
-		if failed = decode(k, val, &n); n.Extents > 0 {
+		failed = decode(k, val, &n)
+		if n.Extents > 0 {
 			files = append(files, ino)
 		}
 		return failed == nil

@@ -66,7 +66,8 @@ func TestPunchHoleBesideTrims(t *testing.T) {
 			for _, e := range w.do(&meta.ReadMap{Ino: f, Len: size}).(*meta.MapResult).Extents {
 				copy(got[e.Off:], e.Inline)
 			}
-			if w.check(); !bytes.Equal(got, want) {
+			w.check()
+			if !bytes.Equal(got, want) {
 				t.Fatalf("seed %d, step %d: wrong content", seed, step)
 			}
 		}

@@ -53,7 +53,8 @@ func TestOnlyUnnamedOrphansCanBeLinked(t *testing.T) {
 		}
 		w.resolve(f) // the leader may not know of the link yet
 		w.unpin(7, []meta.Ino{f})
-		if w.check(); w.attr(f).Nlink != 1 {
+		w.check()
+		if w.attr(f).Nlink != 1 {
 			t.Errorf("after the link: %+v", w.attr(f))
 		}
 		if _, err := w.try(&meta.Unlink{Parent: meta.RootIno, Name: "f"}); err != nil {

@@ -23,7 +23,11 @@ var records = []struct {
 	examples []wire.Message
 }{
 	{"inode", func() wire.Message { return &inode{} }, []wire.Message{
-		&inode{Attr: meta.Attr{Mode: dir, Nlink: 3, UID: 1, GID: 2, Size: 7, Atime: -5, Mtime: birth, Ctime: birth, Btime: 1, DataVersion: 9}, Parent: 1, Group: 5, NextSlot: 6},
+		&inode{
+			Attr: meta.Attr{
+				Mode: dir, Nlink: 3, UID: 1, GID: 2, Size: 7, Atime: -5, Mtime: birth, Ctime: birth, Btime: 1, DataVersion: 9,
+			}, Parent: 1, Group: 5, NextSlot: 6,
+		},
 		&inode{Attr: meta.Attr{Mode: file, Nlink: 1, Size: 10, Bytes: 5}, Parent: 8, Content: 4, Extents: 2, Trim: trim{1, 9, 3}},
 		&inode{Attr: meta.Attr{Mode: file, Xattrs: true}, XattrSize: 11, XattrKeys: 1, Small: []xattr{{"user.a", []byte("x")}, {"user.b", nil}}},
 		&inode{Attr: meta.Attr{Mode: meta.ModeSymlink | 0o777, Size: 2}, Target: "ab"},
@@ -38,7 +42,11 @@ var records = []struct {
 	}},
 	{"xattrRec", func() wire.Message { return &xattrRec{} }, []wire.Message{&xattrRec{[]byte("value")}, &xattrRec{}}},
 	{"count", func() wire.Message { return &count{} }, []wire.Message{&count{2}}},
-	{"orphan", func() wire.Message { return &orphan{} }, []wire.Message{&orphan{}, &orphan{true, []meta.SessionID{1, 500}, []meta.Ino{3, 1 << 40}, 7, 9, "name"}}},
+	{
+		"orphan", func() wire.Message { return &orphan{} }, []wire.Message{
+			&orphan{}, &orphan{true, []meta.SessionID{1, 500}, []meta.Ino{3, 1 << 40}, 7, 9, "name"},
+		},
+	},
 	{"debt", func() wire.Message { return &debt{} }, []wire.Message{&debt{77777}}},
 	{"BlockRec", func() wire.Message { return &BlockRec{} }, []wire.Message{
 		&BlockRec{1, 2, 3, 4, 5, BlockLive, []chunk.ServerID{1, 2}, 0, nil, 0}, &BlockRec{Len: 1, State: BlockFreed}}},
@@ -47,7 +55,10 @@ var records = []struct {
 	{"Reservation", func() wire.Message { return &Reservation{} }, []wire.Message{&Reservation{[]ReservedBlock{{chunk.BlockID{1}, 2, 3, 4}}}}},
 	{"Relocation", func() wire.Message { return &Relocation{} }, []wire.Message{
 		&Relocation{meta.NewBlock{Len: 9, Acked: []chunk.ServerID{1}}, []Move{{1, 2, 3, 4, 5}}}}},
-	{"BlockMove", func() wire.Message { return &BlockMove{} }, []wire.Message{&BlockMove{chunk.BlockID{1}, 2, []chunk.ServerID{4}, []chunk.ServerID{1, 2}, false, false, 0, nil}}},
+	{
+		"BlockMove", func() wire.Message { return &BlockMove{} },
+		[]wire.Message{&BlockMove{chunk.BlockID{1}, 2, []chunk.ServerID{4}, []chunk.ServerID{1, 2}, false, false, 0, nil}},
+	},
 	{"Conversions", func() wire.Message { return &Conversions{} }, []wire.Message{
 		&Conversions{[]Conversion{{chunk.BlockID{1}, 2, 3, []chunk.ServerID{4}, chunk.Layout{Tag: 5, Bucket: "s3://cold", Sums: []uint32{6}}}}}}},
 	{"DiscardedObject", func() wire.Message { return &DiscardedObject{} }, []wire.Message{&DiscardedObject{Bucket: "s3://cold", Since: birth}}},

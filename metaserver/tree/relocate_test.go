@@ -60,7 +60,8 @@ func (w *relocationWorld) mutate() {
 			data[i] = byte(w.rand.Uint32())
 		}
 		op := &meta.Write{Ino: w.ino, Extents: []meta.Extent{{Off: lo, Len: uint32(len(data)), Kind: meta.ExtentInline, Inline: data}}}
-		if e := &op.Extents[0]; kind%2 == 0 {
+		e := &op.Extents[0]
+		if kind%2 == 0 {
 			op.Blocks = []meta.NewBlock{w.store(data)}
 			e.Kind, e.Inline, e.Block = meta.ExtentBlock, nil, op.Blocks[0].ID
 		}
@@ -110,7 +111,8 @@ func (w *relocationWorld) relocate(list []Relocation) []meta.Extent {
 	for _, e := range m.Extents {
 		copy(got[e.Off:], w.data(e))
 	}
-	if w.check(); m.Attr != before || !bytes.Equal(got, w.want) {
+	w.check()
+	if m.Attr != before || !bytes.Equal(got, w.want) {
 		w.t.Fatalf("content or attributes changed: %+v, were %+v", m.Attr, before)
 	}
 	return m.Extents

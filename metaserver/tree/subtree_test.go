@@ -67,7 +67,8 @@ func TestLocate(t *testing.T) {
 			} else if in {
 				want = Inside
 			}
-			if count[want]++; places[i] != want {
+			count[want]++
+			if places[i] != want {
 				t.Errorf("every %d.: inode %d is at %d, not %d", step, ino, places[i], want)
 			}
 		}

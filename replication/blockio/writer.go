@@ -23,7 +23,8 @@ type Placement struct {
 
 func (p *Placement) check() error {
 	if p.Quorum < 1 || p.MinCopies < 0 || p.need() > len(p.Members) {
-		return errs.E("block.put", errs.Invalid, fmt.Sprintf("placement group %d: quorum %d, min_copies %d of %d members", p.PG, p.Quorum, p.MinCopies, len(p.Members)), nil)
+		return errs.E("block.put", errs.Invalid,
+			fmt.Sprintf("placement group %d: quorum %d, min_copies %d of %d members", p.PG, p.Quorum, p.MinCopies, len(p.Members)), nil)
 	}
 	for i, id := range p.Members {
 		if slices.Contains(p.Members[:i], id) {
@@ -241,7 +242,8 @@ func (u *put) needed(changed <-chan struct{}) <-chan struct{} {
 
 // endedErr explains what the write waited for when its context ended.
 func (u *put) endedErr(err error) error {
-	return errs.E("block.put", errs.KindOf(err), fmt.Sprintf("placement group %d: %d of %d copies of block %s durable", u.p.PG, len(u.acked), u.p.need(), u.b.ID), errors.Join(err, u.lastErr)).
+	return errs.E("block.put", errs.KindOf(err), fmt.Sprintf("placement group %d: %d of %d copies of block %s durable",
+		u.p.PG, len(u.acked), u.p.need(), u.b.ID), errors.Join(err, u.lastErr)).
 		WithHint("check the chunk servers of the placement group")
 }
 
@@ -257,7 +259,9 @@ func (u *put) hopeless() error {
 			all = append(all, err)
 		}
 	}
-	return errs.E("block.put", errs.KindOf(all[0]), fmt.Sprintf("placement group %d: %d of %d members refuse block %s", u.p.PG, len(all), len(u.p.Members), u.b.ID), errors.Join(all...))
+	return errs.E("block.put", errs.KindOf(all[0]),
+		fmt.Sprintf("placement group %d: %d of %d members refuse block %s",
+			u.p.PG, len(all), len(u.p.Members), u.b.ID), errors.Join(all...))
 }
 
 func (u *put) tellWaiting(attempt int) {
@@ -306,7 +310,8 @@ func (u *put) sendTo(id chunk.ServerID, g chunk.Grant) error {
 	}
 	ctx, cancel := context.WithTimeout(u.ctx, u.w.cfg.SendLimit)
 	defer cancel()
-	if err = s.Put(ctx, g, u.b); u.renew != nil {
+	err = s.Put(ctx, g, u.b)
+	if u.renew != nil {
 		return retryIfExpired("block.put", err)
 	}
 	return err

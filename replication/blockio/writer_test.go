@@ -166,7 +166,8 @@ func TestTwoGone(t *testing.T) {
 		default:
 		}
 		_, waiting, _ := r.news()
-		if n := len(waiting); n < 2 || waiting[0].Need != 2 || waiting[n-1].Durable != 1 || waiting[n-1].Attempt != n || !errs.Is(waiting[n-1].Err, errs.Unavailable) {
+		if n := len(waiting); n < 2 || waiting[0].Need != 2 || waiting[n-1].Durable != 1 ||
+			waiting[n-1].Attempt != n || !errs.Is(waiting[n-1].Err, errs.Unavailable) {
 			t.Errorf("waiting %+v", waiting)
 		}
 		c.node(2).set(func(n *node) { n.err = nil })

@@ -120,7 +120,8 @@ func runAndKill(t *testing.T, dir string, n int) (acked uint64) {
 			}
 		}
 	}
-	if err := cmd.Wait(); !killed {
+	err = cmd.Wait()
+	if !killed {
 		t.Fatalf("writer ended by itself: %v", err)
 	}
 	return acked

@@ -15,7 +15,8 @@ func TestGarbageIsCompactedWhenQuiet(t *testing.T) {
 	} {
 		var w garbageWatch
 		for range 2 * quietChecks {
-			if stats.Applied.Index += 1000; w.due(stats) {
+			stats.Applied.Index += 1000
+			if w.due(stats) {
 				t.Fatalf("%+v: due while busy", stats)
 			}
 		}

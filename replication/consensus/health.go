@@ -40,7 +40,8 @@ func (g *Group) Health() Health {
 		LowSpace: g.cfg.Reserve.Low(), DiskFull: g.cfg.Reserve.Full(),
 	}
 	term, leading := g.IsLeading()
-	if h.Leading = leading; !leading {
+	h.Leading = leading
+	if !leading {
 		return h
 	}
 	commit, stale := g.raft.CommitIndex(), staleHeartbeats*g.cfg.Tuning.Heartbeat

@@ -103,12 +103,15 @@ func (g *Group) checkMajorityWithout(id uint32) error {
 		if f.ID == id {
 			continue
 		}
-		if left++; f.Reachable && !f.Lagging && !slices.Contains(g.peers.Load().catchingUp, f.ID) {
+		left++
+		if f.Reachable && !f.Lagging && !slices.Contains(g.peers.Load().catchingUp, f.ID) {
 			working++
 		}
 	}
 	if working <= left/2 {
-		return errs.E(op, errs.Refused, fmt.Sprintf("without metaserver-%d, group %d would have %d working voters of %d, which is not a majority", id, g.cfg.Group, working, left), nil).
+		return errs.E(op, errs.Refused,
+			fmt.Sprintf("without metaserver-%d, group %d would have %d working voters of %d, which is not a majority",
+				id, g.cfg.Group, working, left), nil).
 			WithHint("start the metadata servers that are down, or add one with --join first")
 	}
 	return nil
@@ -172,6 +175,7 @@ func (g *Group) checkLeader(header raft.RPCHeader, term uint64) error {
 		return nil
 	}
 	g.failed(errs.E("consensus.follow", errs.Mismatch, fmt.Sprintf("this server formed a new cluster, but metaserver-%d leads an existing one", id), nil).
-		WithHint(fmt.Sprintf("run `agentdrive server remove metaserver-%d`, then start this server with --join, a new --id and an empty --data directory", g.cfg.ID)))
+		WithHint(fmt.Sprintf("run `agentdrive server remove metaserver-%d`, "+
+			"then start this server with --join, a new --id and an empty --data directory", g.cfg.ID)))
 	return g.Err()
 }

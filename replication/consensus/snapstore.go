@@ -235,7 +235,9 @@ func describe(v *store.View) (*snapMeta, error) {
 }
 
 // Create implements raft.SnapshotStore.
-func (s *snapStore) Create(_ raft.SnapshotVersion, index, term uint64, config raft.Configuration, configIndex uint64, _ raft.Transport) (raft.SnapshotSink, error) {
+func (s *snapStore) Create(
+	_ raft.SnapshotVersion, index, term uint64, config raft.Configuration, configIndex uint64, _ raft.Transport,
+) (raft.SnapshotSink, error) {
 	return &snapSink{s: s, meta: snapMeta{
 		Index: index, Term: term, ConfigIndex: configIndex, Config: raft.EncodeConfiguration(config),
 	}}, nil

@@ -58,7 +58,8 @@ type garbageWatch struct {
 }
 
 func (w *garbageWatch) due(now store.Stats) bool {
-	if w.quiet++; now.Applied.Index-w.last.Applied.Index > quietEntries || now.Replaced-w.last.Replaced > quietBytes {
+	w.quiet++
+	if now.Applied.Index-w.last.Applied.Index > quietEntries || now.Replaced-w.last.Replaced > quietBytes {
 		w.quiet = 0
 	}
 	w.last = now

@@ -139,7 +139,9 @@ func (t *transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, req
 }
 
 // InstallSnapshot implements raft.Transport.
-func (t *transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+func (t *transport) InstallSnapshot(
+	id raft.ServerID, addr raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
+) error {
 	<-t.g.started
 	err := t.Transport.InstallSnapshot(id, t.g.cfg.resolve(id, addr), req, resp, data)
 	if err != nil {

@@ -21,7 +21,9 @@ func serve(t *testing.T, net *memnet.Net, host string, blocks int) {
 	store := memstore.New(cluster)
 	for i := range blocks {
 		data := []byte{byte(i)}
-		if err := store.Put(context.Background(), chunk.Grant{Cluster: cluster, Rights: chunk.RightWrite}, chunk.Block{ID: chunk.BlockID{byte(i + 1)}, Data: data, Sums: chunk.Sums(data)}); err != nil {
+		if err := store.Put(context.Background(), chunk.Grant{Cluster: cluster, Rights: chunk.RightWrite}, chunk.Block{
+			ID: chunk.BlockID{byte(i + 1)}, Data: data, Sums: chunk.Sums(data),
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}

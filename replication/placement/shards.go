@@ -22,7 +22,8 @@ func Shards(group uint32, servers []Server, n, tolerated int) []chunk.ServerID {
 		for _, s := range servers {
 			names[s.domains()[level]] = 0
 		}
-		if delete(names, ""); len(names) > 1 {
+		delete(names, "")
+		if len(names) > 1 {
 			used[level] = names
 		}
 	}

@@ -135,7 +135,8 @@ func runAndKill(t *testing.T, dir string, n int) (last, durable uint64) {
 			}
 		}
 	}
-	if err := cmd.Wait(); !killed {
+	err = cmd.Wait()
+	if !killed {
 		t.Fatalf("writer ended by itself: %v", err)
 	}
 	return last, durable

@@ -261,7 +261,8 @@ const opOpen = "store.open"
 // HintRebuild is the way out when one server's copy of a group is damaged.
 //
 // Deprecated: use HintDamaged, which does not put the only copy at risk.
-const HintRebuild = "this server's copy is damaged: with a healthy majority, remove its group directory and let it join again; it fetches a snapshot from its peers"
+const HintRebuild = "this server's copy is damaged: with a healthy majority, " +
+	"remove its group directory and let it join again; it fetches a snapshot from its peers"
 
 // badgerLog carries Badger's messages to slog, one level lower: what is news
 // inside Badger is detail here.

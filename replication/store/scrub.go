@@ -20,7 +20,8 @@ import (
 const damagedName = "DAMAGED"
 
 // HintDamaged is the remedy for proven damage to one server's copy of a group.
-const HintDamaged = "this server's copy is damaged: if all other metadata servers run and the group has a leader, move this group's directory aside and start the server again to fetch a new copy; otherwise keep it, it may be the only copy"
+const HintDamaged = "this server's copy is damaged: if all other metadata servers run and the group has a leader, " +
+	"move this group's directory aside and start the server again to fetch a new copy; otherwise keep it, it may be the only copy"
 
 func damaged(msg string, cause error) error {
 	return errs.E("store.verify", errs.Corrupt, msg, cause).WithHint(HintDamaged)

@@ -207,7 +207,8 @@ func (h *Host) Detach(ctx context.Context, ref volumes.Ref, mode DetachMode) (un
 		}
 		return context.WithCancel(ctx)
 	}
-	if unclean = "its daemon had died"; a.Pid != 0 {
+	unclean = "its daemon had died"
+	if a.Pid != 0 {
 		call, cancel := step()
 		defer cancel()
 		// A container that has copied a node's mounts must not keep a workload's volume there.

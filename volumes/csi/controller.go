@@ -107,8 +107,11 @@ func (d *driver) CreateVolume(ctx context.Context, req *spec.CreateVolumeRequest
 	created := &spec.Volume{VolumeId: t.id()}
 	if t.drive == "" {
 		size, err = d.createVolume(ctx, t.volume, size)
-	} else if size, err = d.createDrive(ctx, t.drive, size, req.Parameters); req.Parameters["drivePath"] != "" {
-		created.VolumeContext = map[string]string{"drivePath": req.Parameters["drivePath"]}
+	} else {
+		size, err = d.createDrive(ctx, t.drive, size, req.Parameters)
+		if path := req.Parameters["drivePath"]; path != "" {
+			created.VolumeContext = map[string]string{"drivePath": path}
+		}
 	}
 	if err == nil && !within(size, req.CapacityRange) {
 		err = errs.E("", errs.Exist, fmt.Sprintf("%s already exists with %d bytes", t.id(), size), nil)
@@ -150,7 +153,9 @@ func (d *driver) createDrive(ctx context.Context, name string, size uint64, para
 	if quota, err := d.quota(ctx, info); quota != 0 || !ours || err != nil {
 		return quota, err
 	}
-	return size, d.Meta.Leader(ctx, info.Group, meta.CallSetQuota, &meta.QuotaCall{Group: info.Group, Drive: info.ID, MaxBytes: &size, MaxFiles: &files}, &meta.Empty{})
+	return size, d.Meta.Leader(ctx, info.Group, meta.CallSetQuota, &meta.QuotaCall{
+		Group: info.Group, Drive: info.ID, MaxBytes: &size, MaxFiles: &files,
+	}, &meta.Empty{})
 }
 
 func (d *driver) quota(ctx context.Context, info meta.DriveInfo) (uint64, error) {
@@ -220,7 +225,9 @@ func (d *driver) ControllerUnpublishVolume(ctx context.Context, req *spec.Contro
 }
 
 // ValidateVolumeCapabilities implements spec.ControllerServer.
-func (d *driver) ValidateVolumeCapabilities(ctx context.Context, req *spec.ValidateVolumeCapabilitiesRequest) (*spec.ValidateVolumeCapabilitiesResponse, error) {
+func (d *driver) ValidateVolumeCapabilities(
+	ctx context.Context, req *spec.ValidateVolumeCapabilitiesRequest,
+) (*spec.ValidateVolumeCapabilitiesResponse, error) {
 	if len(req.VolumeCapabilities) == 0 {
 		return nil, missing("volume_capabilities")
 	}
@@ -231,7 +238,8 @@ func (d *driver) ValidateVolumeCapabilities(ctx context.Context, req *spec.Valid
 	if err := t.check(req.VolumeCapabilities...); err != nil {
 		return &spec.ValidateVolumeCapabilitiesResponse{Message: err.Error()}, nil
 	}
-	return &spec.ValidateVolumeCapabilitiesResponse{Confirmed: &spec.ValidateVolumeCapabilitiesResponse_Confirmed{VolumeCapabilities: req.VolumeCapabilities}}, nil
+	return &spec.ValidateVolumeCapabilitiesResponse{Confirmed: &spec.ValidateVolumeCapabilitiesResponse_Confirmed{VolumeCapabilities: req.VolumeCapabilities}},
+		nil
 }
 
 // ControllerExpandVolume implements spec.ControllerServer. It never shrinks.

@@ -54,7 +54,8 @@ func (b Builder) Upload(ctx context.Context, ref volumes.Ref, version string, in
 	}
 	v := volumes.TemplateVersion{Name: version}
 	err = filepath.Walk(s.tree, func(_ string, info fs.FileInfo, err error) error {
-		if v.Entries++; err == nil && info.Mode().IsRegular() {
+		v.Entries++
+		if err == nil && info.Mode().IsRegular() {
 			v.ContentSize += uint64(info.Size())
 		}
 		return err

@@ -197,7 +197,8 @@ func (a *App) withCluster(in *Input, f func(Cluster) error) (err error) {
 		return err
 	}
 	defer func() {
-		if cerr := c.Close(); err == nil {
+		cerr := c.Close()
+		if err == nil {
 			err = cerr
 		}
 	}()

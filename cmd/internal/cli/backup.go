@@ -29,7 +29,9 @@ func maintenanceFlags(own ...Flag) []Flag {
 func backupCommand() *Command {
 	return &Command{
 		Name: "backup", Run: runBackup, Summary: "back up a running cluster",
-		Help: `Copies all drives, volumes and API records, each as of one moment, while the cluster stays in use. Blocks that DEST already has are not copied again. The backup is not encrypted, and does not contain the cluster key.
+		Help: `Copies all drives, volumes and API records, each as of one moment, while the cluster stays in
+use. Blocks that DEST already has are not copied again. The backup is not encrypted, and does not contain the
+cluster key.
 
 For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL for a service other than Amazon's.`,
 		Args:  []Arg{{Name: "DEST", Help: locationHelp}},
@@ -44,7 +46,8 @@ For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL fo
 func restoreCommand() *Command {
 	return &Command{
 		Name: "restore", Run: runRestore, Summary: "restore a backup into a new cluster",
-		Help: `The new cluster must be running, without a control plane, and must never have been used. It can have a different number of servers. An interrupted restore resumes when you run it again.`,
+		Help: `The new cluster must be running, without a control plane, and must never have been used.` +
+			`It can have a different number of servers. An interrupted restore resumes when you run it again.`,
 		Args: []Arg{{Name: "SRC", Help: locationHelp}},
 		Flags: maintenanceFlags(
 			Flag{Name: "backup", Type: Text, Value: "ID", Help: "backup to use (default: the newest complete one)"},
@@ -127,7 +130,8 @@ func runRestore(ctx context.Context, a *App, in *Input) error {
 	}
 	cfg, err := maintenanceConfig(in)
 	if err != nil {
-		return errs.E("", errs.Other, "", err).WithHint("first start the new cluster with `agentdrive up --detach --no-controlplane --data NEW`, then pass --data NEW")
+		return errs.E("", errs.Other, "", err).
+			WithHint("first start the new cluster with `agentdrive up --detach --no-controlplane --data NEW`, then pass --data NEW")
 	}
 	sameKey := cfg.Key != nil && hex.EncodeToString(cfg.Key.Public()) == m.PublicKey
 	a.note("restoring backup %s", m.ID)

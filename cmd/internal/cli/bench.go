@@ -23,7 +23,11 @@ func benchCommands() []*Command {
 		{Name: "dir", Type: Pairs, Value: "NAME=PATH", Help: "measure an existing directory (repeatable)"},
 		{Name: "peer", Type: Pairs, Value: "NAME=PATH", Help: "the same directory through a second mount, for the two-mount workloads"},
 		{Name: "remount", Type: Pairs, Value: "NAME=COMMAND", Help: "shell command that unmounts and mounts a directory, for the fresh-mount results"},
-		{Name: "targets", Type: Text, Value: "LIST", Help: "targets to set up, from " + strings.Join(harness.TargetNames(), ", ") + " (default without --dir: drive,volume,limit,ext4)"},
+		{
+			Name: "targets", Type: Text, Value: "LIST",
+			Help: "targets to set up, from " + strings.Join(harness.TargetNames(),
+				", ") + " (default without --dir: drive,volume,limit,ext4)",
+		},
 		{Name: "workloads", Type: Text, Value: "LIST", Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all)"},
 		{Name: "runs", Type: Number, Value: "N", Default: "3", Help: "runs of each workload"},
 		{Name: "files", Type: Number, Value: "N", Default: "2000", Help: "number of files in the metadata workload and the generated source tree"},
@@ -41,9 +45,11 @@ func benchCommands() []*Command {
 	}
 	return []*Command{{
 		Name: "bench", Run: runBench, Flags: flags, Summary: "compare the speed of filesystems",
-		Help: `Runs fio, metadata operations and developer tools on several filesystems in turn, and prints the medians as Markdown tables.
+		Help: `Runs fio, metadata operations and developer tools on several filesystems in turn, and prints the
+medians as Markdown tables.
 
-Without --dir, it sets up a drive, a volume, a journaled ext4 and an in-memory FUSE filesystem (the limit), and removes them afterwards. This requires root. Existing clusters are not touched.`,
+Without --dir, it sets up a drive, a volume, a journaled ext4 and an in-memory FUSE filesystem (the limit), and
+removes them afterwards. This requires root. Existing clusters are not touched.`,
 		Examples: []Example{
 			{Line: "agentdrive bench --html report.html"},
 			{"agentdrive bench --dir drive=/mnt/work --dir local=/var/tmp --workloads git,sqlite", "compare two existing directories"},

@@ -150,7 +150,8 @@ func requireSubcommand(cmd *cobra.Command) {
 // addSwitch adds f to a group of commands, hidden, if it takes no value.
 func addSwitch(cmd *cobra.Command, f Flag) {
 	if f.Type == Bool && cmd.Flags().Lookup(f.Name) == nil {
-		if f.Hidden = true; cmd.Flags().ShorthandLookup(f.Short) != nil {
+		f.Hidden = true
+		if cmd.Flags().ShorthandLookup(f.Short) != nil {
 			f.Short = ""
 		}
 		addFlag(cmd, f)

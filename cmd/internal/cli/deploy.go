@@ -14,15 +14,20 @@ func deployCommand() *Command {
 	timeout.Default = "30m"
 	return &Command{
 		Name: "deploy", Run: runDeploy, Summary: "deploy an agent, function, job, sandbox or volume template",
-		Help: `Creates or updates what DIR/blaxel.toml describes and waits until it is ready. Unless it names an image, one is built from the directory.
+		Help: `Creates or updates what DIR/blaxel.toml describes and waits until it is ready. Unless it names
+an image, one is built from the directory.
 
-Changing a sandbox's image, memory, environment or volumes recreates it. Only its drives and persistent volumes keep their files.`,
+Changing a sandbox's image, memory, environment or volumes recreates it. Only its drives and persistent volumes
+keep their files.`,
 		Args: []Arg{{Name: "DIR", Optional: true, Help: "project directory (default: the current one)"}},
 		Flags: []Flag{
 			{Name: "env-file", Short: "e", Type: Text, Value: "FILE", NoEnv: true, Help: "file of secret variables (default: DIR/.env)"},
 			{Name: "dry-run", NoEnv: true, Help: "check the files and print what would be deployed"},
 			{Name: "show-secrets", NoEnv: true, Help: "with --dry-run, print the values of secrets"},
-			{Name: "api-url", Type: Text, Value: "URL", NoEnv: true, Help: "deploy to this control plane with the key in $BL_API_KEY, instead of to the local one"},
+			{
+				Name: "api-url", Type: Text, Value: "URL", NoEnv: true,
+				Help: "deploy to this control plane with the key in $BL_API_KEY, instead of to the local one",
+			},
 			dataFlag, timeout,
 		},
 		Examples: []Example{{Line: "agentdrive deploy ./web --env-file .env.prod"}},

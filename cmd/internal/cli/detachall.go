@@ -13,7 +13,9 @@ import (
 func detachAllCommand() *Command {
 	return &Command{
 		Name: "detach-all", Run: runDetachAll, Summary: "flush and detach everything on this host before it shuts down",
-		Help: `Stops the sandboxes of a data directory, then flushes and detaches its volumes and mounts, also those that are in use. One that cannot be flushed does not hold up the others. Servers keep running, and the control plane starts no sandboxes until it is restarted.
+		Help: `Stops the sandboxes of a data directory, then flushes and detaches its volumes and mounts, also
+those that are in use. One that cannot be flushed does not hold up the others. Servers keep running, and the
+control plane starts no sandboxes until it is restarted.
 
 The systemd unit agentdrive-detach@.service runs it at shutdown.`,
 		Flags: []Flag{dataFlag, timeoutFlag("each of the four steps"),

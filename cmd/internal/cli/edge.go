@@ -118,7 +118,8 @@ func readAddresses(in *Input, flag string, to *[]netip.Addr) error {
 		}
 		p, err := netip.ParsePrefix(text)
 		if err != nil || !p.Addr().Is4() || !p.Addr().IsGlobalUnicast() || p != p.Masked() {
-			return usage("--%s: %.60q is not an IPv4 unicast address or range; use a form like 203.0.113.7 or 203.0.113.8/29", flag, strings.TrimSuffix(text, "/32"))
+			return usage("--%s: %.60q is not an IPv4 unicast address or range; use a form like 203.0.113.7 or 203.0.113.8/29",
+				flag, strings.TrimSuffix(text, "/32"))
 		}
 		for a := p.Addr(); p.Contains(a); a = a.Next() {
 			if !slices.Contains(*to, a) {

@@ -57,7 +57,8 @@ func TestExecIsLossless(t *testing.T) {
 		t.Error("a failed read of standard input was reported as success")
 	}
 	var p plane.Process
-	if exec(bytes.NewReader(input[:100_000]), "--json", "cat").decode(t, &p); !bytes.Equal(p.StdoutBase64, input[:100_000]) {
+	exec(bytes.NewReader(input[:100_000]), "--json", "cat").decode(t, &p)
+	if !bytes.Equal(p.StdoutBase64, input[:100_000]) {
 		t.Errorf("--json: %d bytes", len(p.StdoutBase64))
 	}
 	if r := exec(nil, "yes & sleep 0.1"); r.code != 0 {

@@ -185,7 +185,8 @@ func checkEnv(env []string) error {
 	for _, kv := range env {
 		name, _, _ := strings.Cut(kv, "=")
 		if strings.HasPrefix(name, envPrefix) && !slices.Contains(known, name) {
-			return usage("unknown environment variable %s", name).WithHint(suggest(name, known, "", "unset it; `agentdrive help environment` lists the known ones"))
+			return usage("unknown environment variable %s", name).
+				WithHint(suggest(name, known, "", "unset it; `agentdrive help environment` lists the known ones"))
 		}
 	}
 	return nil

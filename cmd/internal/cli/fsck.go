@@ -15,7 +15,9 @@ import (
 func fsckCommand() *Command {
 	return &Command{
 		Name: "fsck", Run: runFsck, Summary: "check a running cluster for damage",
-		Help: `Checks the metadata of all drives and volumes, reads every copy of every block, and looks for leaked blocks. Prints a line for each finding, with the path of each damaged file, and exits with 1 if a problem remains.
+		Help: `Checks the metadata of all drives and volumes, reads every copy of every block, and looks for
+leaked blocks. Prints a line for each finding, with the path of each damaged file, and exits with 1 if a problem
+remains.
 
 With --json, each finding is a line of JSON, and the last line is the summary.`,
 		Flags: maintenanceFlags(
@@ -36,7 +38,8 @@ func findingText(f fsck.Finding) string {
 	if f.Drive != "" {
 		text += "drive " + f.Drive + ": "
 	}
-	if text += f.Detail; f.Repair != "" {
+	text += f.Detail
+	if f.Repair != "" {
 		text += "; repair: " + f.Repair
 	}
 	return text

@@ -23,7 +23,7 @@ func (c *Command) title() string { return strings.ToUpper(c.Summary[:1]) + c.Sum
 // description is the text that help prints above the usage line.
 func (c *Command) description() string {
 	var b strings.Builder
-	b.WriteString(wrap(strings.TrimSpace(c.title() + ".\n\n" + c.Help)))
+	b.WriteString(wrap(strings.TrimSpace(c.title() + ".\n\n" + c.paragraphs())))
 	if len(c.Args) > 0 {
 		b.WriteString("\n\nArguments:\n\n")
 		w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
@@ -146,8 +146,10 @@ const valueFormats = `## Values
 func Markdown() string {
 	var b strings.Builder
 	b.WriteString("# Command line\n\nGenerated from the command table by `make generate`; do not edit.\n\n")
-	b.WriteString("Flags may come before or after arguments, as `--name value` or `--name=value`. Every command takes `--json`. With it, errors are `{\"error\", \"kind\", \"hint\"}` on standard error. Unknown commands, flags and `AGENTDRIVE_` variables are errors.\n\n")
-	b.WriteString("`agentdrive help COMMAND` shows help, and `agentdrive completion SHELL` prints a completion script for bash, zsh, fish or powershell.\n\n" + valueFormats)
+	b.WriteString("Flags may come before or after arguments, as `--name value` or `--name=value`. " +
+		"Every command takes `--json`. With it, errors are `{\"error\", \"kind\", \"hint\"}` on standard error. Unknown commands, flags and `AGENTDRIVE_` variables are errors.\n\n")
+	b.WriteString("`agentdrive help COMMAND` shows help, and `agentdrive completion SHELL` prints a completion script for bash, zsh, fish or powershell.\n\n" +
+		valueFormats)
 	visible := slices.DeleteFunc(Commands(), func(c *Command) bool { return c.Hidden })
 	b.WriteString("## Exit codes\n\n| Code | Meaning |\n|---|---|\n")
 	for code, meaning := range exitMeanings {
@@ -160,7 +162,7 @@ func Markdown() string {
 	for _, c := range visible {
 		fmt.Fprintf(&b, "\n### %s\n\n`%s`\n\n%s.\n", c.Name, c.usageLine(), c.title())
 		if c.Help != "" {
-			fmt.Fprintf(&b, "\n%s\n", c.Help)
+			fmt.Fprintf(&b, "\n%s\n", c.paragraphs())
 		}
 		b.WriteString("\n| | |\n|---|---|\n")
 		for _, arg := range c.Args {
@@ -177,4 +179,13 @@ func Markdown() string {
 	}
 	b.WriteString("\n## Environment\n\n```\n" + environment() + "```\n")
 	return b.String()
+}
+
+// paragraphs returns Help with each paragraph on one line.
+func (c *Command) paragraphs() string {
+	parts := strings.Split(c.Help, "\n\n")
+	for i, part := range parts {
+		parts[i] = strings.ReplaceAll(part, "\n", " ")
+	}
+	return strings.Join(parts, "\n\n")
 }

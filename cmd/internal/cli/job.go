@@ -51,7 +51,8 @@ type executionInfo struct {
 }
 
 func (e executionInfo) String() string {
-	return fmt.Sprintf("execution %s %s: %d of %d tasks succeeded, %d failed", e.Metadata.ID, e.Status, e.Stats["success"], e.Stats["total"], e.Stats["failure"])
+	return fmt.Sprintf("execution %s %s: %d of %d tasks succeeded, %d failed",
+		e.Metadata.ID, e.Status, e.Stats["success"], e.Stats["total"], e.Stats["failure"])
 }
 
 func listExecutions(ctx context.Context, a *App, in *Input) error {
@@ -102,7 +103,8 @@ func runJob(ctx context.Context, a *App, in *Input) error {
 			case e.Status == "failed" || e.Status == "cancelled":
 				return fmt.Errorf("%s; see `agentdrive job logs %s`", e, in.Args[0])
 			case ctx.Err() != nil:
-				return errs.E("", errs.Timeout, "stopped waiting; execution "+created.ID+" continues", nil).WithHint("check `agentdrive job executions " + in.Args[0] + "`")
+				return errs.E("", errs.Timeout, "stopped waiting; execution "+created.ID+" continues", nil).
+					WithHint("check `agentdrive job executions " + in.Args[0] + "`")
 			case err != nil && !errs.Is(err, errs.Unavailable):
 				return err
 			}

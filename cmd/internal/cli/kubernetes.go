@@ -26,7 +26,8 @@ func kubernetesCommands() []*Command {
 	return []*Command{
 		{
 			Name: "csi", Run: runCSI, Daemon: true, Summary: "run the CSI driver",
-			Help: "Serves the identity, controller and node services of the driver " + csi.Name + ". Mounts keep working while it restarts. The Helm chart runs it.",
+			Help: "Serves the identity, controller and node services of the driver " +
+				csi.Name + ". Mounts keep working while it restarts. The Helm chart runs it.",
 			Flags: []Flag{
 				{Name: "endpoint", Type: Text, Value: "unix://PATH", Help: "socket to listen on"},
 				{Name: "node", Type: Text, Value: "NAME", Help: "name of this node (default: the host name)"},

@@ -52,15 +52,20 @@ func membershipCommands() []*Command {
 		Flags: flags(),
 	}, {
 		Name: "server drain", Run: runServerDrain, Summary: "move all blocks off a chunk server",
-		Help:     `Returns at once. The server receives no new blocks and serves reads until its blocks have been moved; "agentdrive status" shows the progress.`,
+		Help: `Returns at once. The server receives no new blocks and serves reads until its blocks have been
+moved;` +
+			`"agentdrive status" shows the progress.`,
 		Args:     []Arg{{Name: "SERVER", Help: "a chunk server, such as chunkserver-2"}},
 		Flags:    flags(Flag{Name: "cancel", NoEnv: true, Help: "stop draining, and move the server's share of the blocks back"}, wait),
 		Examples: []Example{{"agentdrive server drain chunkserver-2", ""}},
 	}, {
 		Name: "server remove", Run: runServerRemove, Summary: "remove a server from the cluster for good",
-		Help: `Drains a chunk server and waits until all its blocks are on other servers. Takes a metadata server out of every Raft group. This also works for a server that is down. A running server then exits, and its ID cannot be used again.
+		Help: `Drains a chunk server and waits until all its blocks are on other servers. Takes a metadata
+server out of every Raft group. This also works for a server that is down. A running server then exits, and its
+ID cannot be used again.
 
-A removal that would leave fewer chunk servers than copies, or a Raft group without a working majority, is refused. If the command is interrupted, draining goes on; run it again to finish.`,
+A removal that would leave fewer chunk servers than copies, or a Raft group without a working majority, is
+refused. If the command is interrupted, draining goes on; run it again to finish.`,
 		Args: []Arg{{Name: "SERVER", Help: "a server, such as chunkserver-2 or metaserver-1"}},
 		Flags: flags(
 			Flag{Name: "force", NoEnv: true, Help: "remove a chunk server that is down without waiting; blocks that have no other copy are lost"},
@@ -76,7 +81,10 @@ A removal that would leave fewer chunk servers than copies, or a Raft group with
 		Name: "cluster set", Run: runClusterSet, Summary: "change the replication settings of the cluster",
 		Flags: flags(
 			Flag{Name: "copies", Type: Number, Value: "N", NoEnv: true, Help: "copies of each block, existing ones included; can only be raised from 1 to 3"},
-			Flag{Name: "down-after", Type: Duration, Value: "TIME", NoEnv: true, Help: "how long a chunk server may be down before its blocks are copied elsewhere (initially 10m)"}, wait),
+			Flag{
+				Name: "down-after", Type: Duration, Value: "TIME", NoEnv: true,
+				Help: "how long a chunk server may be down before its blocks are copied elsewhere (initially 10m)",
+			}, wait),
 		Examples: []Example{{"agentdrive cluster set --copies 3", "after adding two chunk servers to a single one"}},
 	}}
 }

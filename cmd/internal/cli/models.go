@@ -65,7 +65,8 @@ func words(text string) []string {
 func modelCommands() []*Command {
 	connections := apiKind{
 		name: "connection", plural: "connections", path: "/integrations/connections", spec: connectionSpec,
-		help: "A secret whose value is - is read from standard input, which keeps it out of the process list. In an update, --config and --secret each replace all earlier values.",
+		help: "A secret whose value is - is read from standard input, which keeps it out of the process list. " +
+			"In an update, --config and --secret each replace all earlier values.",
 		flags: []Flag{
 			textFlag("integration", "NAME", "the outside service, such as openai, anthropic, github or otlp"),
 			{Name: "config", Type: Pairs, Value: "KEY=VALUE", NoEnv: true, Help: "a setting, such as endpoint=URL; can be repeated"},
@@ -83,13 +84,18 @@ func modelCommands() []*Command {
 		columns: "STATUS\tCONNECTION\tPROVIDER'S NAME\tPOLICIES\tFALLBACKS",
 		row: func(r apiResource) []string {
 			s := r.Spec
-			return []string{r.Status, strings.Join(s.IntegrationConnections, ","), s.Runtime.Model, strings.Join(s.Policies, ","), strings.Join(s.Fallbacks, ",")}
+			return []string{
+				r.Status, strings.Join(s.IntegrationConnections, ","), s.Runtime.Model,
+				strings.Join(s.Policies, ","), strings.Join(s.Fallbacks, ","),
+			}
 		},
 	}
 	policies := apiKind{
-		name: "policy", plural: "policies", path: "/policies", spec: policySpec, help: "A policy limits tokens, locations or flavors. An update replaces all of its rules.",
+		name: "policy", plural: "policies", path: "/policies", spec: policySpec,
+		help: "A policy limits tokens, locations or flavors. An update replaces all of its rules.",
 		flags: []Flag{
-			numberFlag("total", "limit of input and output tokens"), numberFlag("input", "limit of input tokens"), numberFlag("output", "limit of output tokens"),
+			numberFlag("total", "limit of input and output tokens"),
+			numberFlag("input", "limit of input tokens"), numberFlag("output", "limit of output tokens"),
 			textFlag("per", "UNIT", "unit of the window: minute, hour, day or month"), numberFlag("step", "units per window (default: 1)"),
 			textFlag("locations", "TYPE:NAME,...", "allowed places, such as continent:eu,country:us,location:lab"),
 			textFlag("flavors", "TYPE:NAME,...", "allowed processors, such as cpu:x86"),
@@ -106,8 +112,14 @@ func modelCommands() []*Command {
 func (k apiKind) commands() []*Command {
 	name := []Arg{{Name: "NAME", Help: k.name + " name"}}
 	return []*Command{
-		{Name: k.name + " create", Run: k.write(http.MethodPost, "created"), Args: name, Flags: planeFlags(k.flags...), Summary: "create a " + k.name, Help: k.help},
-		{Name: k.name + " update", Run: k.write(http.MethodPut, "updated"), Args: name, Flags: planeFlags(k.flags...), Summary: "change a " + k.name, Help: k.help},
+		{
+			Name: k.name + " create", Run: k.write(http.MethodPost, "created"), Args: name,
+			Flags: planeFlags(k.flags...), Summary: "create a " + k.name, Help: k.help,
+		},
+		{
+			Name: k.name + " update", Run: k.write(http.MethodPut, "updated"), Args: name,
+			Flags: planeFlags(k.flags...), Summary: "change a " + k.name, Help: k.help,
+		},
 		{Name: k.name + " list", Run: k.list, Flags: planeFlags(), Summary: "list " + k.plural},
 		{Name: k.name + " get", Run: k.get, Args: name, Flags: planeFlags(), Summary: "show a " + k.name},
 		{Name: k.name + " delete", Run: k.delete, Args: name, Flags: planeFlags(), Summary: "delete a " + k.name},

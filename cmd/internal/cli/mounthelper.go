@@ -79,7 +79,8 @@ func (a *App) mountHelper(ctx context.Context, args []string) error {
 		set["path"] = "/" + path
 	}
 	if set["data"] == "" && !slices.ContainsFunc(a.Env, func(kv string) bool { return strings.HasPrefix(kv, dataFlag.Env()+"=") }) {
-		if set["data"] = localData; set["servers"]+set["proxy"] != "" {
+		set["data"] = localData
+		if set["servers"]+set["proxy"] != "" {
 			set["data"] = clientData
 		}
 	}

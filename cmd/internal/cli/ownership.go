@@ -10,7 +10,9 @@ func ownershipCommands() []*Command {
 	flags := []Flag{dataFlag, serversFlag, keyFlag, timeoutFlag("the servers")}
 	return []*Command{{
 		Name: "cluster claim", Run: runClusterClaim, Summary: "make this cluster the owner of its objects in an S3 tier",
-		Help: `A copy of a cluster can read the original's objects, but neither adds nor deletes any. Run this when the copy has replaced the original for good, for example after you have moved all metadata directories to other disks.
+		Help: `A copy of a cluster can read the original's objects, but neither adds nor deletes any. Run this
+when the copy has replaced the original for good, for example after you have moved all metadata directories to
+other disks.
 
 From then on this cluster deletes the objects that it does not need, even if the former owner needs them.`,
 		Args:     []Arg{{Name: "LOCATION", Help: "s3://BUCKET/PREFIX, as given to --tier"}},
@@ -18,9 +20,11 @@ From then on this cluster deletes the objects that it does not need, even if the
 		Examples: []Example{{"agentdrive cluster claim s3://archive/drives", ""}},
 	}, {
 		Name: "cluster accept-rollback", Run: runAcceptRollback, Summary: "go on with metadata that has lost recent changes",
-		Help: `Metadata that is older than the data on the chunk servers deletes nothing, so that the latest metadata directories can still be put back. Run this if they are lost.
+		Help: `Metadata that is older than the data on the chunk servers deletes nothing, so that the latest
+metadata directories can still be put back. Run this if they are lost.
 
-Deletion then resumes, and the data of the missing changes cannot be recovered. Run "agentdrive fsck" afterwards.`,
+Deletion then resumes, and the data of the missing changes cannot be recovered. Run "agentdrive fsck"
+afterwards.`,
 		Flags:    flags,
 		Examples: []Example{{"agentdrive cluster accept-rollback", ""}},
 	}}

@@ -53,7 +53,8 @@ func platformConfig(in *Input) (c plane.Config, err error) {
 		return c, usage("--max-lifetime: %v", err)
 	}
 	_, err = builder.LoadSettings(in.text("data"))
-	err = cmp.Or(err, readTLSFlags(in, &c), readPreviewDomains(in, &c), readStandby(in, &c), readRuntime(in, &c), readLocations(in, &c), readTelemetrySize(in, &c),
+	err = cmp.Or(err, readTLSFlags(in, &c), readPreviewDomains(in, &c), readStandby(in, &c),
+		readRuntime(in, &c), readLocations(in, &c), readTelemetrySize(in, &c),
 		readAddresses(in, "egress-addresses", &c.EgressAddresses), readAddresses(in, "public-ips", &c.PublicIPs))
 	return c, err
 }

@@ -10,11 +10,20 @@ var (
 	apiFlag     = Flag{Name: "api", Type: Address, Value: "HOST:PORT", Default: plane.DefaultAPI, Help: "listen address of the REST API"}
 	gatewayFlag = Flag{Name: "gateway", Type: Address, Value: "HOST:PORT", Default: plane.DefaultGateway, Help: "listen address of the sandbox gateway"}
 	// gatewayURLFlag is for a proxy that ends TLS.
-	gatewayURLFlag = Flag{Name: "gateway-url", Type: Text, Value: "URL", Help: "public URL of the gateway if it is behind a proxy, such as https://run.example.org"}
-	netAdminFlag   = Flag{Name: "no-net-admin", Help: "reject sandboxes that request iptables or tun (extraArgs), which expose more of the host kernel"}
-	lifetimeFlag   = Flag{Name: "max-lifetime", Type: Text, Value: "TIME", Help: "maximum sandbox lifetime, such as 7d; also applies to existing sandboxes (default: unlimited)"}
-	regionFlag     = Flag{Name: "region", Type: Text, Value: "NAME", NoEnv: true, Help: "region (default: the first configured region)"}
-	regionsFlag    = Flag{Name: "regions", Type: Text, Value: "NAME[=ALIAS...],...", Default: region.DefaultWithAliases, Help: "region names and their aliases; the first is the default region"}
+	gatewayURLFlag = Flag{
+		Name: "gateway-url", Type: Text, Value: "URL",
+		Help: "public URL of the gateway if it is behind a proxy, such as https://run.example.org",
+	}
+	netAdminFlag = Flag{Name: "no-net-admin", Help: "reject sandboxes that request iptables or tun (extraArgs), which expose more of the host kernel"}
+	lifetimeFlag = Flag{
+		Name: "max-lifetime", Type: Text, Value: "TIME",
+		Help: "maximum sandbox lifetime, such as 7d; also applies to existing sandboxes (default: unlimited)",
+	}
+	regionFlag  = Flag{Name: "region", Type: Text, Value: "NAME", NoEnv: true, Help: "region (default: the first configured region)"}
+	regionsFlag = Flag{
+		Name: "regions", Type: Text, Value: "NAME[=ALIAS...],...", Default: region.DefaultWithAliases,
+		Help: "region names and their aliases; the first is the default region",
+	}
 )
 
 // edgeFlags are shared by up and controlplane, and saved by up.
@@ -24,22 +33,44 @@ func edgeFlags() []Flag {
 		{Name: "gateway-tls", Type: Address, Value: "HOST:PORT", Help: "also serve the gateway and previews over TLS at this address"},
 		{Name: "tls-cert", Type: Text, Value: "FILE", Help: "PEM certificate chain for --api-tls and --gateway-tls; reloaded when it changes"},
 		{Name: "tls-key", Type: Text, Value: "FILE", Help: "PEM private key of --tls-cert"},
-		{Name: "preview-domains", Type: Text, Value: "DOMAIN,...", Default: "preview.localhost", Help: "domains whose subdomains resolve to the gateway and serve previews; the first is the default"},
-		{Name: "egress-addresses", Type: Text, Value: "IP,...", Help: "IPv4 addresses or CIDR ranges of this host that workspaces can reserve for outbound traffic; at most 256"},
-		{Name: "public-ips", Type: Text, Value: "IP,...", Help: "IPv4 addresses that the API reports for other outbound traffic (default: this host's public addresses)"},
-		{Name: "sandbox-runtime", Type: Text, Value: "NAME", Default: "runc", Help: `runtime of new sandboxes, agents, functions and tasks: "runc", or "runsc" for gVisor`},
-		{Name: "region-locations", Type: Text, Value: "REGION=CONTINENT/COUNTRY,...", Help: "where the regions are, for location policies, such as local=eu/de"},
+		{
+			Name: "preview-domains", Type: Text, Value: "DOMAIN,...", Default: "preview.localhost",
+			Help: "domains whose subdomains resolve to the gateway and serve previews; the first is the default",
+		},
+		{
+			Name: "egress-addresses", Type: Text, Value: "IP,...",
+			Help: "IPv4 addresses or CIDR ranges of this host that workspaces can reserve for outbound traffic; at most 256",
+		},
+		{
+			Name: "public-ips", Type: Text, Value: "IP,...",
+			Help: "IPv4 addresses that the API reports for other outbound traffic (default: this host's public addresses)",
+		},
+		{
+			Name: "sandbox-runtime", Type: Text, Value: "NAME", Default: "runc",
+			Help: `runtime of new sandboxes, agents, functions and tasks: "runc", or "runsc" for gVisor`,
+		},
+		{
+			Name: "region-locations", Type: Text, Value: "REGION=CONTINENT/COUNTRY,...",
+			Help: "where the regions are, for location policies, such as local=eu/de",
+		},
 		{Name: "telemetry-size", Type: Text, Value: "SIZE", Help: "disk space for traces, log records and request metrics (default: 256MiB)"},
-		{Name: "standby-after", Type: Text, Value: "TIME", Help: `freeze sandboxes after this time without requests, or "off" (default: 15s if "up" creates the cluster, otherwise off)`},
+		{
+			Name: "standby-after", Type: Text, Value: "TIME",
+			Help: `freeze sandboxes after this time without requests, or "off" (default: 15s if "up" creates the
+cluster, otherwise off)`,
+		},
 	}
 }
 
 func envCommand() *Command {
 	return &Command{
 		Name: "env", Run: runEnv, Summary: "print environment variables for the SDKs",
-		Help: `Prints shell exports with the local control plane's URLs, workspace, development API key and region. The @blaxel/core (npm) and blaxel (PyPI) SDKs and the bl tool then work unmodified. Run "bl login default" before mounting drives with bl.
+		Help: `Prints shell exports with the local control plane's URLs, workspace, development API key and
+region. The @blaxel/core (npm) and blaxel (PyPI) SDKs and the bl tool then work unmodified. Run "bl login
+default" before mounting drives with bl.
 
-The Python SDK has no URL setting, so a directory is added to PYTHONPATH with a startup hook that sets the SDK's URLs from these variables.`,
+The Python SDK has no URL setting, so a directory is added to PYTHONPATH with a startup hook that sets the SDK's
+URLs from these variables.`,
 		Flags:    []Flag{dataFlag},
 		Examples: []Example{{`eval "$(agentdrive env)"`, "configure the current shell"}},
 	}
@@ -48,13 +79,19 @@ The Python SDK has no URL setting, so a directory is added to PYTHONPATH with a 
 func controlplaneCommand() *Command {
 	return &Command{
 		Name: "controlplane", Run: runControlplane, Daemon: true, Summary: "run the control plane and this host's sandbox agent",
-		Help: `"agentdrive up" starts this automatically. In a multi-host cluster, run it on the sandbox host and pass the metadata servers as --servers. Its state is stored in the cluster, and sandboxes and mounts keep running while it restarts.
+		Help: `"agentdrive up" starts this automatically. In a multi-host cluster, run it on the sandbox host
+and pass the metadata servers as --servers. Its state is stored in the cluster, and sandboxes and mounts keep
+running while it restarts.
 
-The first control plane of a cluster becomes its leader and runs all sandboxes. Further ones forward their requests to the leader's --peer-listen address.`,
+The first control plane of a cluster becomes its leader and runs all sandboxes. Further ones forward their
+requests to the leader's --peer-listen address.`,
 		Flags: append([]Flag{
 			dataFlag, serversFlag, keyFlag, apiFlag, gatewayFlag, gatewayURLFlag, lifetimeFlag, netAdminFlag, regionsFlag, logLevelFlag, parentFlag,
 			{Name: "peer-listen", Type: Address, Value: "HOST:PORT", Help: "address at which other replicas reach this one, over TLS with the cluster key"},
-			{Name: "kubernetes", Type: Text, Value: "FILE", Help: "run workloads as pods, with the settings that the Helm chart writes; any replica can then become the leader"},
+			{
+				Name: "kubernetes", Type: Text, Value: "FILE",
+				Help: "run workloads as pods, with the settings that the Helm chart writes; any replica can then become the leader",
+			},
 			{Name: "take-over", NoEnv: true, Help: "become the leader and start all sandboxes again here; for when the leader's host is gone for good"},
 			{Name: "api-fd", Type: Number, Value: "FD", Hidden: true},
 			{Name: "gateway-fd", Type: Number, Value: "FD", Hidden: true},
@@ -75,11 +112,20 @@ func sandboxCommands() []*Command {
 			Flags: []Flag{
 				dataFlag,
 				{Name: "image", Type: Text, Value: "NAME", NoEnv: true, Help: "image to run (default: blaxel/base-image:latest)"},
-				{Name: "memory", Type: Mebibytes, Value: "SIZE", NoEnv: true, Help: "memory limit, such as 2G, or a number of MiB; files outside drives can use half of it (default: 4G)"},
-				{Name: "storage", Type: Mebibytes, Value: "SIZE", NoEnv: true, Help: "keep the sandbox's own files on a volume of this size, so that they survive a restart of the host (default: in memory)"},
+				{
+					Name: "memory", Type: Mebibytes, Value: "SIZE", NoEnv: true,
+					Help: "memory limit, such as 2G, or a number of MiB; files outside drives can use half of it (default: 4G)",
+				},
+				{
+					Name: "storage", Type: Mebibytes, Value: "SIZE", NoEnv: true,
+					Help: "keep the sandbox's own files on a volume of this size, so that they survive a restart of the host (default: in memory)",
+				},
 				{Name: "env", Short: "e", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "set an environment variable (repeatable)"},
 				{Name: "label", Short: "l", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "set a label for drive permissions to match (repeatable)"},
-				{Name: "drive", Short: "d", Type: Pairs, Value: "DRIVE[/PATH]=DIR", NoEnv: true, Help: "mount a drive or subtree at DIR in the sandbox (repeatable)"},
+				{
+					Name: "drive", Short: "d", Type: Pairs, Value: "DRIVE[/PATH]=DIR", NoEnv: true,
+					Help: "mount a drive or subtree at DIR in the sandbox (repeatable)",
+				},
 				{Name: "volume", Type: Pairs, Value: "NAME=DIR[:ro]", NoEnv: true, Help: "attach a volume at DIR in the sandbox (repeatable)"},
 				regionFlag,
 				{Name: "ttl", Type: Text, Value: "TIME", NoEnv: true, Help: "terminate the sandbox after this time, such as 30m, 24h or 2w"},
@@ -94,18 +140,26 @@ func sandboxCommands() []*Command {
 		{Name: "sandbox list", Run: runSandboxList, Summary: "list sandboxes", Flags: []Flag{dataFlag, timeout}},
 		{
 			Name: "sandbox exec", Run: runSandboxExec, Summary: "run a command in a sandbox",
-			Help: `Streams the command's output byte for byte and exits with its exit code. A single argument is run by the shell; several are a program and its arguments. If the connection is lost, the command keeps running.
+			Help: `Streams the command's output byte for byte and exits with its exit code. A single argument is
+run by the shell; several are a program and its arguments. If the connection is lost, the command keeps running.
 
-Standard input is forwarded if it is a pipe or a file. Use --no-stdin inside a loop that reads standard input itself.
+Standard input is forwarded if it is a pipe or a file. Use --no-stdin inside a loop that reads standard input
+itself.
 
-With --json, up to 128 MiB of each stream is returned in the result. Output that is not UTF-8 is also returned as stdoutBase64 or stderrBase64.`,
-			Args:     append(name[:1:1], Arg{Name: "COMMAND", Many: true, Help: "the command; put -- before it if it has flags"}),
-			Flags:    []Flag{dataFlag, {Name: "dir", Type: Text, Value: "DIR", NoEnv: true, Help: "working directory"}, {Name: "no-stdin", NoEnv: true, Help: "do not read standard input, as with ssh -n"}},
+With --json, up to 128 MiB of each stream is returned in the result. Output that is not UTF-8 is also returned
+as stdoutBase64 or stderrBase64.`,
+			Args: append(name[:1:1], Arg{Name: "COMMAND", Many: true, Help: "the command; put -- before it if it has flags"}),
+			Flags: []Flag{
+				dataFlag, {
+					Name: "dir", Type: Text, Value: "DIR", NoEnv: true, Help: "working directory",
+				}, {Name: "no-stdin", NoEnv: true, Help: "do not read standard input, as with ssh -n"},
+			},
 			Examples: []Example{{"agentdrive sandbox exec s1 -- ls -l /", ""}, {"agentdrive sandbox exec s1 'echo $HOME | wc -c'", ""}},
 		},
 		{
 			Name: "sandbox connect", Run: runSandboxConnect, Summary: "open an interactive shell in a sandbox", Args: name,
-			Help: `Exits with the shell's exit code. If the connection is lost, the shell keeps running for 10 minutes, and --session reconnects to it.`,
+			Help: `Exits with the shell's exit code. If the connection is lost, the shell keeps running for 10
+minutes, and --session reconnects to it.`,
 			Flags: []Flag{
 				dataFlag,
 				{Name: "dir", Type: Text, Value: "DIR", NoEnv: true, Help: "working directory"},

@@ -11,15 +11,21 @@ import (
 
 var (
 	tokenFileFlag = Flag{Name: "token-file", Type: Text, Value: "FILE", Help: `authenticate with a token from "token create" instead of the cluster key`}
-	proxyFlag     = Flag{Name: "proxy", Type: Text, Value: "ADDRESS", Help: `reach the cluster through "agentdrive proxy" at HOST:PORT, unix:PATH or vsock:CID:PORT`}
+	proxyFlag     = Flag{
+		Name: "proxy", Type: Text, Value: "ADDRESS",
+		Help: `reach the cluster through "agentdrive proxy" at HOST:PORT, unix:PATH or vsock:CID:PORT`,
+	}
 )
 
 func proxyCommand() *Command {
 	return &Command{
 		Name: "proxy", Run: runProxy, Daemon: true, Summary: "let virtual machines reach the cluster through one address",
-		Help: `Runs until SIGTERM. A guest mounts with --proxy and a token. The proxy connects it to the cluster's current servers and to nothing else. Traffic is encrypted between the guest and each server, which checks the token; the proxy cannot read it and adds no rights.
+		Help: `Runs until SIGTERM. A guest mounts with --proxy and a token. The proxy connects it to the
+cluster's current servers and to nothing else. Traffic is encrypted between the guest and each server, which
+checks the token; the proxy cannot read it and adds no rights.
 
-The proxy needs the cluster key, or any token of the cluster, only to recognize the servers. It keeps no state: mounts reconnect after a restart. Access to a Unix socket is limited to the proxy's user and group.`,
+The proxy needs the cluster key, or any token of the cluster, only to recognize the servers. It keeps no state:
+mounts reconnect after a restart. Access to a Unix socket is limited to the proxy's user and group.`,
 		Flags: []Flag{
 			{Name: "listen", Type: Text, Value: "ADDRESS", Help: "HOST:PORT, unix:PATH or vsock:PORT"},
 			dataFlag, serversFlag, keyFlag, tokenFileFlag,

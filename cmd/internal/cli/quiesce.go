@@ -15,9 +15,12 @@ var mountPointsArg = []Arg{{Name: "DIR", Optional: true, Many: true, Help: "moun
 func quiesceCommand() *Command {
 	return &Command{
 		Name: "quiesce", Run: runQuiesce, Args: mountPointsArg, Summary: "prepare mounts for a pause or snapshot of this machine",
-		Help: `Run it inside a virtual machine. It makes all writes durable, ends the mounts' sessions, and makes further operations wait for "agentdrive resume". The machine can then be paused for any time, or restored any number of times, without loss and without delaying other mounts. Open files stay open.
+		Help: `Run it inside a virtual machine. It makes all writes durable, ends the mounts' sessions, and
+makes further operations wait for "agentdrive resume". The machine can then be paused for any time, or restored
+any number of times, without loss and without delaying other mounts. Open files stay open.
 
-File locks and deleted files that are still open cannot outlive a session, so the command fails if there are any. If it fails for one mount, all keep running.`,
+File locks and deleted files that are still open cannot outlive a session, so the command fails if there are
+any. If it fails for one mount, all keep running.`,
 		Flags:    []Flag{{Name: "force", NoEnv: true, Help: "give up file locks and deleted open files"}, timeoutFlag("the flush")},
 		Examples: []Example{{"agentdrive quiesce", "before the pause"}, {"agentdrive resume", "after it"}},
 	}

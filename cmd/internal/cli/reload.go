@@ -27,7 +27,9 @@ func (a *App) runHolder(args []string) error { return keeper.Run(args, a.holderL
 func reloadCommand() *Command {
 	return &Command{
 		Name: "reload", Run: runReload, Summary: "restart the daemons of mounts and volumes with this binary",
-		Help: `Use it after an upgrade. It covers the mounts, the drives in sandboxes and the attached volumes of one data directory. Applications pause for a moment, and keep their open files, locks and working directories.
+		Help: `Use it after an upgrade. It covers the mounts, the drives in sandboxes and the attached volumes
+of one data directory. Applications pause for a moment, and keep their open files, locks and working
+directories.
 
 It needs Linux 6.9. A daemon is left running, and reported, if its users would be disconnected.`,
 		Flags: []Flag{dataFlag, timeoutFlag("each daemon")},

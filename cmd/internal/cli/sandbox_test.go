@@ -50,7 +50,8 @@ func TestSandboxVerbs(t *testing.T) {
 		}
 	})
 	r := runApp(fakeDeps(), nil, "sandbox", "create", "s1", "--memory", "512", "-l", "a=b", "--label", "c=d=e", "-e", "X=1", "--data", data)
-	if r.code != 0 || r.out != "s1\n" || !strings.Contains(seen[0], `"labels":{"a":"b","c":"d=e"}`) || !strings.Contains(seen[0], `"envs":[{"name":"X","value":"1"}]`) {
+	if r.code != 0 || r.out != "s1\n" || !strings.Contains(seen[0], `"labels":{"a":"b","c":"d=e"}`) ||
+		!strings.Contains(seen[0], `"envs":[{"name":"X","value":"1"}]`) {
 		t.Errorf("%v\n%v", r, seen)
 	}
 	seen = nil
@@ -66,10 +67,12 @@ func TestSandboxVerbs(t *testing.T) {
 	if len(list.Sandboxes) != 2 || list.Sandboxes[1].Name != "s2" || list.Sandboxes[0].Memory != 512 {
 		t.Errorf("%+v", list)
 	}
-	if r := runApp(fakeDeps(), nil, "sandbox", "delete", "none", "--data", data); r.code != ExitNotFound || !strings.Contains(r.err, "there is no sandbox none") {
+	if r := runApp(fakeDeps(), nil, "sandbox", "delete", "none", "--data", data); r.code != ExitNotFound ||
+		!strings.Contains(r.err, "there is no sandbox none") {
 		t.Error(r)
 	}
-	if r := runApp(fakeDeps(), nil, "sandbox", "create", "s1", "--drive", "none=/x", "--data", data); r.code != ExitNotFound || !strings.Contains(r.err, "there is no drive none") {
+	if r := runApp(fakeDeps(), nil, "sandbox", "create", "s1", "--drive", "none=/x", "--data",
+		data); r.code != ExitNotFound || !strings.Contains(r.err, "there is no drive none") {
 		t.Error(r)
 	}
 	if r := runApp(fakeDeps(), nil, "sandbox", "create", "-e", "X", "--data", data); r.code != ExitUsage {
@@ -90,7 +93,8 @@ func TestExecWithReleasedGuest(t *testing.T) {
 			t.Errorf("%v %s", err, r.URL)
 		}
 		line = in.Command
-		fmt.Fprintf(w, `{"type":"stdout","data":"out\n"}`+"\n"+`{"type":"keepalive"}`+"\n"+`{"type":"stderr","data":"bad\n"}`+"\n"+`{"type":"result","data":%s}`+"\n", result)
+		fmt.Fprintf(w, `{"type":"stdout","data":"out\n"}`+"\n"+`{"type":"keepalive"}`+"\n"+
+			`{"type":"stderr","data":"bad\n"}`+"\n"+`{"type":"result","data":%s}`+"\n", result)
 	})
 	r := runApp(fakeDeps(), nil, "sandbox", "exec", "s1", "--data", data, "--", "ls", "-l", "it's")
 	if r.code != 3 || r.out != "out\n" || !strings.HasSuffix(r.err, "recreate the sandbox to fix this\nbad\n") || line != `'ls' '-l' 'it'\''s'` {
@@ -98,7 +102,8 @@ func TestExecWithReleasedGuest(t *testing.T) {
 	}
 	var p plane.Process
 	r = runApp(fakeDeps(), nil, "sandbox", "exec", "s1", "ls | wc", "--json", "--data", data)
-	if r.decode(t, &p); r.code != 3 || p.Stdout != "out\n" || line != "ls | wc" {
+	r.decode(t, &p)
+	if r.code != 3 || p.Stdout != "out\n" || line != "ls | wc" {
 		t.Errorf("%v\n%s", r, line)
 	}
 }

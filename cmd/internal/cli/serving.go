@@ -44,7 +44,10 @@ func (k servedKind) runCommand() *Command {
 		Help: "Prints the response body as it arrives, and fails unless the status is 2xx. Unlike in other commands, --data is the request body.",
 		Flags: []Flag{
 			{Name: "data", Short: "d", Type: Text, Value: "JSON", NoEnv: true, Help: "request body"},
-			{Name: "path", Type: Text, Value: "PATH", Default: map[servedKind]string{"agent": "/", "function": "/mcp", "model": "/"}[k], NoEnv: true, Help: "request path"},
+			{
+				Name: "path", Type: Text, Value: "PATH",
+				Default: map[servedKind]string{"agent": "/", "function": "/mcp", "model": "/"}[k], NoEnv: true, Help: "request path",
+			},
 			{Name: "method", Type: Text, Value: "METHOD", Default: http.MethodPost, NoEnv: true, Help: "HTTP method"},
 			{Name: "data-dir", Type: Text, Value: "DIR", NoEnv: true, Help: "data directory (default: $AGENTDRIVE_DATA, or ./data)"},
 			timeout,

@@ -22,7 +22,8 @@ func TestUpRemembersSettings(t *testing.T) {
 		}
 		mustRun(t, append([]string{"up", "--detach", "--data", data}, flags...)...)
 		var env map[string]string
-		if mustRun(t, "env", "--data", data, "--json").decode(t, &env); env["BL_REGION"] != wantRegion {
+		mustRun(t, "env", "--data", data, "--json").decode(t, &env)
+		if env["BL_REGION"] != wantRegion {
 			t.Fatalf("up %v: the region is %q, want %q", flags, env["BL_REGION"], wantRegion)
 		}
 	}

@@ -17,9 +17,12 @@ import (
 func statsCommand() *Command {
 	return &Command{
 		Name: "stats", Run: runStats, Summary: "show a mount's request, lease and latency metrics",
-		Help: `Counters start at mount time. Zero values are hidden unless --all is given. Histograms show the count, median and 99th percentile.
+		Help: `Counters start at mount time. Zero values are hidden unless --all is given. Histograms show the
+count, median and 99th percentile.
 
-Prometheus can scrape the same metrics from a mount started with --metrics. Every server serves GET /metrics on its own port. The API port serves /metrics (control plane) and /metrics/mounts (sandbox mounts) and requires an administrator's key (Authorization: Bearer KEY). See docs/reference/metrics.md.`,
+Prometheus can scrape the same metrics from a mount started with --metrics. Every server serves GET /metrics on
+its own port. The API port serves /metrics (control plane) and /metrics/mounts (sandbox mounts) and requires an
+administrator's key (Authorization: Bearer KEY). See docs/reference/metrics.md.`,
 		Args: []Arg{{Name: "DIR", Optional: true, Help: "the mount point (default: totals for all sandbox mounts on this host)"}},
 		Flags: []Flag{
 			dataFlag,

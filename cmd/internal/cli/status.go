@@ -183,7 +183,9 @@ func addMounts(ctx context.Context, st *admin.Status, d cluster.Dir) error {
 		return err
 	}
 	for _, m := range local {
-		all = append(all, admin.Mount{Drive: m.Drive, Path: m.Path, Dir: m.Dir, Pid: m.Pid, Session: m.Session, Mode: m.Mode.String(), State: m.State, Why: m.Why})
+		all = append(all, admin.Mount{
+			Drive: m.Drive, Path: m.Path, Dir: m.Dir, Pid: m.Pid, Session: m.Session, Mode: m.Mode.String(), State: m.State, Why: m.Why,
+		})
 	}
 	for _, mine := range all {
 		i := slices.IndexFunc(st.Mounts, func(o admin.Mount) bool {

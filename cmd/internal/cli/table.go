@@ -42,9 +42,12 @@ var (
 	dataFlag     = Flag{Name: "data", Type: Text, Value: "DIR", Default: "./data", Help: "data directory of the local cluster and mounts"}
 	serversFlag  = Flag{Name: "servers", Type: Addrs, Value: "HOST:PORT,...", Help: "metadata servers of a remote cluster"}
 	keyFlag      = Flag{Name: "key", Type: Text, Value: "FILE", Help: "cluster key file (default: the local cluster's key)"}
-	logLevelFlag = Flag{Name: "log-level", Type: Choice, Value: "LEVEL", Default: "info", Choices: []string{"debug", "info", "warn", "error"}, Help: "minimum log level"}
-	readyFlag    = Flag{Name: "ready-fd", Type: Number, Value: "FD", Hidden: true}
-	parentFlag   = Flag{Name: "parent-fd", Type: Number, Value: "FD", Hidden: true}
+	logLevelFlag = Flag{
+		Name: "log-level", Type: Choice, Value: "LEVEL", Default: "info",
+		Choices: []string{"debug", "info", "warn", "error"}, Help: "minimum log level",
+	}
+	readyFlag  = Flag{Name: "ready-fd", Type: Number, Value: "FD", Hidden: true}
+	parentFlag = Flag{Name: "parent-fd", Type: Number, Value: "FD", Hidden: true}
 )
 
 func timeoutFlag(what string) Flag {
@@ -83,7 +86,12 @@ func buildSections() []section {
 	return []section{
 		{"Cluster", []*Command{upCommand(), downCommand(), statusCommand(), logsCommand(), doctorCommand(), versionCommand()}},
 		{"Storage", slices.Concat(driveCommands(), tokenCommands(), volumeCommands(), volumeTemplateCommands())},
-		{"Mounts", []*Command{mountCommand(), umountCommand(), syncCommand(), quiesceCommand(), resumeCommand(), reloadCommand(), detachAllCommand(), watchCommand(), statsCommand()}},
+		{
+			"Mounts", []*Command{
+				mountCommand(), umountCommand(), syncCommand(), quiesceCommand(), resumeCommand(),
+				reloadCommand(), detachAllCommand(), watchCommand(), statsCommand(),
+			},
+		},
 		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{deployCommand(), envCommand()})},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(), servedKind("function").commands())},
 		{"Jobs", jobCommands()},
@@ -93,7 +101,8 @@ func buildSections() []section {
 		{"Benchmarks", benchCommands()},
 		{"Membership", append(membershipCommands(), ownershipCommands()...)},
 		{"Servers", []*Command{
-			keyCommand(), metaserverCommand(), chunkserverCommand(), proxyCommand(), controlplaneCommand(), mounterCommand(), mountHelperCommand(), guestCommand(), mcpBridgeCommand(),
+			keyCommand(), metaserverCommand(), chunkserverCommand(), proxyCommand(), controlplaneCommand(),
+			mounterCommand(), mountHelperCommand(), guestCommand(), mcpBridgeCommand(),
 			codeModeCommand(), confineCommand(),
 		}},
 		{"Kubernetes", kubernetesCommands()},
@@ -112,13 +121,20 @@ func Commands() []*Command {
 func upCommand() *Command {
 	return &Command{
 		Name: "up", Run: runUp, Daemon: true, Summary: "start a cluster on this machine",
-		Help: `Starts the cluster in the data directory, creating it on first use, and prints "ready" once it is serving. Runs until SIGTERM or Ctrl-C, or in the background with --detach.
+		Help: `Starts the cluster in the data directory, creating it on first use, and prints "ready" once it
+is serving. Runs until SIGTERM or Ctrl-C, or in the background with --detach.
 
-By default there is one node and ONE copy of all data, so losing the disk loses the data. With --nodes 3, three metadata servers and three chunk servers run as separate processes, and the cluster tolerates the loss of one of each. A server that exits is restarted after 10 s. This protects against process failures only; to survive a disk or host failure, run "agentdrive metaserver" and "agentdrive chunkserver" on three hosts.
+By default there is one node and ONE copy of all data, so losing the disk loses the data. With --nodes 3, three
+metadata servers and three chunk servers run as separate processes, and the cluster tolerates the loss of one of
+each. A server that exits is restarted after 10 s. This protects against process failures only; to survive a
+disk or host failure, run "agentdrive metaserver" and "agentdrive chunkserver" on three hosts.
 
-The control plane also starts and serves the REST API (see "agentdrive env"). Sandboxes require root; drives do not.
+The control plane also starts and serves the REST API (see "agentdrive env"). Sandboxes require root; drives do
+not.
 
-Settings are saved in the data directory and reused until you pass another value, such as --no-controlplane=false. They cannot change while the cluster is running. The number of nodes is fixed at creation. The servers exit when "up" does, even on kill -9, and the next "up" resumes from the same data.`,
+Settings are saved in the data directory and reused until you pass another value, such as
+--no-controlplane=false. They cannot change while the cluster is running. The number of nodes is fixed at
+creation. The servers exit when "up" does, even on kill -9, and the next "up" resumes from the same data.`,
 		Flags: append([]Flag{
 			dataFlag,
 			{Name: "nodes", Type: Number, Value: "N", Help: "number of nodes: 1, or 3 to 9 (default: 1 for a new cluster)"},
@@ -139,10 +155,18 @@ Settings are saved in the data directory and reused until you pass another value
 func downCommand() *Command {
 	return &Command{
 		Name: "down", Run: runDown, Summary: "stop the cluster on this machine and its mounts",
-		Help: `Stops all sandboxes, flushes and unmounts the data directory's mounts, then stops the servers. Processes that still have files open on a mount are listed and disconnected after the flush. Succeeds if nothing is running.
+		Help: `Stops all sandboxes, flushes and unmounts the data directory's mounts, then stops the servers.
+Processes that still have files open on a mount are listed and disconnected after the flush. Succeeds if nothing
+is running.
 
-Volumes are detached. Data on drives and volumes is kept. Sandboxes lose their processes and all files outside drives: the next "up" recreates them from their images and remounts their drives. Host mounts must be mounted again.`,
-		Flags: []Flag{dataFlag, timeoutFlag("servers to stop before killing them"), {Name: "force", NoEnv: true, Help: "discard buffered writes that cannot be flushed, and report the amount"}},
+Volumes are detached. Data on drives and volumes is kept. Sandboxes lose their processes and all files outside
+drives: the next "up" recreates them from their images and remounts their drives. Host mounts must be mounted
+again.`,
+		Flags: []Flag{
+			dataFlag, timeoutFlag("servers to stop before killing them"), {
+				Name: "force", NoEnv: true, Help: "discard buffered writes that cannot be flushed, and report the amount",
+			},
+		},
 		Examples: []Example{
 			{"agentdrive down", "stop the cluster in ./data"},
 		},
@@ -152,13 +176,20 @@ Volumes are detached. Data on drives and volumes is kept. Sandboxes lose their p
 func statusCommand() *Command {
 	return &Command{
 		Name: "status", Run: runStatus, Summary: "show cluster health, servers, drives and mounts",
-		Help: `A cluster is healthy when every server, Raft group, block, S3 object and volume has been confirmed good; whatever cannot be checked is listed as a problem. It is serving when enough servers are up to accept reads and writes.
+		Help: `A cluster is healthy when every server, Raft group, block, S3 object and volume has been
+confirmed good; whatever cannot be checked is listed as a problem. It is serving when enough servers are up to
+accept reads and writes.
 
-Exits with 0 if healthy, 7 if degraded and 5 if no server responds. With --wait, exits with 0 once the state is reached and 5 on timeout. Without --for, the wait also ends when the only problem is that some servers are too old to be checked, as between the steps of an upgrade.`,
+Exits with 0 if healthy, 7 if degraded and 5 if no server responds. With --wait, exits with 0 once the state is
+reached and 5 on timeout. Without --for, the wait also ends when the only problem is that some servers are too
+old to be checked, as between the steps of an upgrade.`,
 		Flags: []Flag{
 			dataFlag, serversFlag, keyFlag,
 			{Name: "wait", NoEnv: true, Help: "wait until the cluster reaches the state given by --for"},
-			{Name: "for", Type: Choice, Value: "STATE", Default: "healthy", Choices: []string{"healthy", "serving", "balanced"}, NoEnv: true, Help: "state to wait for; balanced is healthy with no blocks left to move or convert"},
+			{
+				Name: "for", Type: Choice, Value: "STATE", Default: "healthy", Choices: []string{"healthy", "serving", "balanced"},
+				NoEnv: true, Help: "state to wait for; balanced is healthy with no blocks left to move or convert",
+			},
 			timeoutFlag("the state requested with --wait"),
 		},
 		Examples: []Example{
@@ -199,14 +230,20 @@ func driveCommands() []*Command {
 		{Name: "drive get", Run: runDriveGet, Summary: "show one drive", Args: name, Flags: []Flag{dataFlag, serversFlag, keyFlag, timeout}},
 		{
 			Name: "drive set", Run: runDriveSet, Summary: "set a drive's quotas and its policy for cold blocks", Args: name,
-			Help: `Operations that would exceed a quota fail with EDQUOT ("disk quota exceeded"), and df reports the quota as the filesystem size. The file quota counts inodes of all types, including deleted files that are still open. Holes in sparse files do not count toward the byte quota.
+			Help: `Operations that would exceed a quota fail with EDQUOT ("disk quota exceeded"), and df reports
+the quota as the filesystem size. The file quota counts inodes of all types, including deleted files that are
+still open. Holes in sparse files do not count toward the byte quota.
 
 A quota below current usage stops growth but deletes nothing. Settings that you omit are unchanged.
 
-With --erasure or --tier, blocks are converted in the background once they are old enough. The chunk servers reach S3 with their own AWS environment variables.`,
+With --erasure or --tier, blocks are converted in the background once they are old enough. The chunk servers
+reach S3 with their own AWS environment variables.`,
 			Flags: append([]Flag{
 				dataFlag, serversFlag, keyFlag,
-				{Name: "max-bytes", Type: Size, Value: "SIZE", NoEnv: true, Help: "byte quota, such as 500M, 1.5G or 2TB (K = KiB = 1024, KB = 1000); 0 or none for no limit"},
+				{
+					Name: "max-bytes", Type: Size, Value: "SIZE", NoEnv: true,
+					Help: "byte quota, such as 500M, 1.5G or 2TB (K = KiB = 1024, KB = 1000); 0 or none for no limit",
+				},
 				{Name: "max-files", Type: Count, Value: "N", NoEnv: true, Help: "file quota; 0 or none for no limit"},
 				timeout,
 			}, tierFlags()...),
@@ -230,11 +267,13 @@ const appendOnlyHelp = "allow only creating files and directories and appending 
 func mountCommand() *Command {
 	return &Command{
 		Name: "mount", Run: runMount, Daemon: true, Summary: "mount a drive, or a subtree of it",
-		Help: `Starts a background daemon and returns once the drive is mounted. DIR must be empty and is created if missing. Repeating an identical mount succeeds and changes nothing.
+		Help: `Starts a background daemon and returns once the drive is mounted. DIR must be empty and is
+created if missing. Repeating an identical mount succeeds and changes nothing.
 
 With --path, only that subtree is accessible. It is created if missing, unless the mount is read-only.
 
-The mount must reach the metadata servers and the chunk servers, directly or through --proxy. It fails if no chunk server answers within 10 s.`,
+The mount must reach the metadata servers and the chunk servers, directly or through --proxy. It fails if no
+chunk server answers within 10 s.`,
 		Args: []Arg{{Name: "DRIVE", Help: "name of the drive"}, {Name: "DIR", Help: "empty or new directory"}},
 		Flags: []Flag{
 			dataFlag, serversFlag, keyFlag,
@@ -242,7 +281,11 @@ The mount must reach the metadata servers and the chunk servers, directly or thr
 			tokenFileFlag, proxyFlag,
 			{Name: "read-only", Help: "allow reading only"},
 			{Name: "append-only", Help: appendOnlyHelp},
-			{Name: "strict", Help: "make every change durable before acknowledging it; otherwise a crash of this host can lose recent writes that were not fsynced"},
+			{
+				Name: "strict",
+				Help: "make every change durable before acknowledging it; " +
+					"otherwise a crash of this host can lose recent writes that were not fsynced",
+			},
 			{Name: "allow-other", Help: "allow access by other users, subject to file permissions"},
 			{Name: "acl", Help: "store and enforce POSIX ACLs; access by users other than a file's owner becomes slower"},
 			{Name: "inotify", Help: "raise inotify events for changes by other mounts"},
@@ -261,7 +304,9 @@ The mount must reach the metadata servers and the chunk servers, directly or thr
 func umountCommand() *Command {
 	return &Command{
 		Name: "umount", Run: runUmount, Summary: "flush and unmount",
-		Help: `Flushes buffered writes to the servers, then unmounts. If files are open, it fails and lists the processes that use them. --lazy detaches the mount now and keeps serving open files until they are closed. --force disconnects them without flushing and reports how much was discarded.
+		Help: `Flushes buffered writes to the servers, then unmounts. If files are open, it fails and lists the
+processes that use them. --lazy detaches the mount now and keeps serving open files until they are closed.
+--force disconnects them without flushing and reports how much was discarded.
 
 Also cleans up a mount whose daemon has died.`,
 		Args: []Arg{{Name: "DIR", Help: "the mount point"}},
@@ -278,7 +323,8 @@ Also cleans up a mount whose daemon has died.`,
 func syncCommand() *Command {
 	return &Command{
 		Name: "sync", Run: runSync, Summary: "make everything written on a mount durable",
-		Help:     "The kernel does not forward sync(2) or syncfs(2) to this filesystem, so use this command instead. When it returns, all earlier writes on the mount are on stable storage on a majority of servers.",
+		Help: "The kernel does not forward sync(2) or syncfs(2) to this filesystem, so use this command instead. " +
+			"When it returns, all earlier writes on the mount are on stable storage on a majority of servers.",
 		Args:     []Arg{{Name: "DIR", Help: "a mount point, or a directory in it"}},
 		Flags:    []Flag{dataFlag, timeoutFlag("the flush")},
 		Examples: []Example{{"agentdrive sync /mnt/demo", ""}},
@@ -300,29 +346,44 @@ func serverFlags() []Flag {
 func metaserverCommand() *Command {
 	return &Command{
 		Name: "metaserver", Run: runMetaserver, Daemon: true, Summary: "run a metadata server",
-		Help: `Runs until SIGTERM. Give every metadata server the same --peers list, including itself; the list forms the cluster on first start. Three servers tolerate one failure, and five tolerate two. To add a server to a running cluster, start it with --join, a new --id and an empty directory; it votes once it has caught up.
+		Help: `Runs until SIGTERM. Give every metadata server the same --peers list, including itself; the list
+forms the cluster on first start. Three servers tolerate one failure, and five tolerate two. To add a server to
+a running cluster, start it with --join, a new --id and an empty directory; it votes once it has caught up.
 
-All servers share a key file, created by "agentdrive key", which authenticates them and encrypts traffic between hosts (TLS).`,
+All servers share a key file, created by "agentdrive key", which authenticates them and encrypts traffic between
+hosts (TLS).`,
 		Flags: append([]Flag{
 			{Name: "peers", Type: Text, Value: "ID=HOST:PORT,...", Help: "all metadata servers; a list without IDs is numbered from 1 in order"},
 			{Name: "join", Help: "join the running cluster of the servers in --peers instead of forming one"},
 			{Name: "copies", Type: Number, Value: "N", Default: "3", Help: "copies of each block in a new cluster: 3 or 1"},
-			{Name: "groups", Type: Number, Value: "N", Default: "1", Help: "number of Raft groups to spread drives over; to add groups, restart each server with a higher number"},
+			{
+				Name: "groups", Type: Number, Value: "N", Default: "1",
+				Help: "number of Raft groups to spread drives over; to add groups, restart each server with a higher number",
+			},
 		}, serverFlags()...),
-		Examples: []Example{{"agentdrive metaserver --data /srv/ad/meta --listen ms1:7001 --id 1 --peers 1=ms1:7001,2=ms2:7001,3=ms3:7001 --key /etc/agentdrive.key", ""}},
+		Examples: []Example{{
+			"agentdrive metaserver --data /srv/ad/meta --listen ms1:7001 --id 1 " +
+				"--peers 1=ms1:7001,2=ms2:7001,3=ms3:7001 --key /etc/agentdrive.key",
+			"",
+		}},
 	}
 }
 
 func chunkserverCommand() *Command {
 	return &Command{
 		Name: "chunkserver", Run: runChunkserver, Daemon: true, Summary: "run a chunk server",
-		Help: "Joins the cluster of the metadata servers in --peers and runs until SIGTERM. A new server receives its share of the existing blocks. The copies of a block are spread over zones, then racks, then hosts.",
+		Help: "Joins the cluster of the metadata servers in --peers and runs until SIGTERM. " +
+			"A new server receives its share of the existing blocks. The copies of a block are spread over zones, then racks, then hosts.",
 		Flags: append([]Flag{
 			{Name: "peers", Type: Addrs, Value: "HOST:PORT,...", Help: "metadata servers, as HOST:PORT or ID=HOST:PORT"},
 			{Name: "zone", Type: Text, Value: "NAME", Help: "the zone that this server is in"},
 			{Name: "rack", Type: Text, Value: "NAME", Help: "the rack that this server is in, unique across zones"},
 		}, serverFlags()...),
-		Examples: []Example{{"agentdrive chunkserver --data /srv/ad/chunk --listen cs1:7002 --id 1 --peers ms1:7001,ms2:7001,ms3:7001 --key /etc/agentdrive.key", ""}},
+		Examples: []Example{{
+			"agentdrive chunkserver --data /srv/ad/chunk --listen cs1:7002 --id " +
+				"1 --peers ms1:7001,ms2:7001,ms3:7001 --key /etc/agentdrive.key",
+			"",
+		}},
 	}
 }
 

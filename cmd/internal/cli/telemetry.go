@@ -17,7 +17,10 @@ func telemetryCommands() []*Command {
 	return []*Command{
 		{Name: "usage", Run: runUsage, Flags: planeFlags(filter...), Summary: "show requests, latency and tokens for each workload"},
 		{Name: "trace list", Run: runTraceList, Flags: planeFlags(append(filter, limit)...), Summary: "list recent traces"},
-		{Name: "trace get", Run: runTraceGet, Args: []Arg{{Name: "ID", Help: "trace ID"}}, Flags: planeFlags(), Summary: "show the spans and log records of a trace"},
+		{
+			Name: "trace get", Run: runTraceGet, Args: []Arg{{Name: "ID", Help: "trace ID"}},
+			Flags: planeFlags(), Summary: "show the spans and log records of a trace",
+		},
 	}
 }
 
@@ -44,7 +47,8 @@ func runUsage(ctx context.Context, a *App, in *Input) error {
 		var rows [][]string
 		for _, w := range m.Workloads {
 			l := w.LatencyMs
-			rows = append(rows, words(fmt.Sprintln(w.place(), w.Requests, w.Errors, formatMs(l.P50), formatMs(l.P90), formatMs(l.P99), w.InputTokens, w.OutputTokens)))
+			rows = append(rows, words(fmt.Sprintln(w.place(), w.Requests, w.Errors,
+				formatMs(l.P50), formatMs(l.P90), formatMs(l.P99), w.InputTokens, w.OutputTokens)))
 		}
 		return formatTable("WORKLOAD\tREQUESTS\tERRORS\tP50\tP90\tP99\tINPUT TOKENS\tOUTPUT TOKENS", rows)
 	})
@@ -60,7 +64,9 @@ func runTraceList(ctx context.Context, a *App, in *Input) error {
 	return showReport(ctx, a, in, "/observability/traces?limit="+in.text("limit")+"&"+telemetryFilter(in), func(list []trace) string {
 		var rows [][]string
 		for _, t := range list {
-			rows = append(rows, append(words(fmt.Sprintln(t.TraceID, t.StartTime, formatMs(t.DurationMs), t.SpanCount, t.InputTokens+t.OutputTokens, t.Error)), t.Name))
+			rows = append(rows,
+				append(words(fmt.Sprintln(t.TraceID, t.StartTime, formatMs(t.DurationMs),
+					t.SpanCount, t.InputTokens+t.OutputTokens, t.Error)), t.Name))
 		}
 		return formatTable("TRACE\tSTART\tDURATION\tSPANS\tTOKENS\tERROR\tNAME", rows)
 	})

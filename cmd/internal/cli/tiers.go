@@ -44,7 +44,8 @@ func printTiers(w io.Writer, drives []admin.Drive) {
 				sizes = strings.Join([]string{size(t.ReplicatedBytes), size(t.ErasureBytes), size(t.S3Bytes), size(t.PendingBytes)}, "\t")
 			}
 			fmt.Fprintf(w, "%s%s\t%s\t%s", header, d.Name, sizes, tierPolicy(t))
-			if header = ""; t.Blocked != "" {
+			header = ""
+			if t.Blocked != "" {
 				fmt.Fprintf(w, " (waiting: %s)", strings.Join(strings.Fields(t.Blocked), " "))
 			}
 			fmt.Fprintln(w)
@@ -57,7 +58,10 @@ func tierFlags() []Flag {
 		{Name: "erasure", Type: Text, Value: "DATA+PARITY", NoEnv: true, Help: "erasure code cold blocks, such as 4+2; none turns them back into copies"},
 		{Name: "cold-after", Type: Duration, Value: "TIME", NoEnv: true, Help: "age at which a block is cold (initially 1h)"},
 		{Name: "tier", Type: Text, Value: "s3://BUCKET/PREFIX", NoEnv: true, Help: "move cold blocks to S3; none brings them back"},
-		{Name: "tier-after", Type: Duration, Value: "TIME", NoEnv: true, Help: "age at which a block moves to S3 (initially 7d with erasure coding, otherwise --cold-after)"},
+		{
+			Name: "tier-after", Type: Duration, Value: "TIME", NoEnv: true,
+			Help: "age at which a block moves to S3 (initially 7d with erasure coding, otherwise --cold-after)",
+		},
 	}
 }
 
@@ -68,14 +72,16 @@ func tiersCall(in *Input) (call meta.TiersCall, err error) {
 		return text == "none" || text == "off"
 	}
 	if in.given["erasure"] {
-		if call.Erasure = new(erasure.Scheme); !none("erasure") {
+		call.Erasure = new(erasure.Scheme)
+		if !none("erasure") {
 			if *call.Erasure, err = erasure.Parse(in.text("erasure")); err != nil {
 				return call, err
 			}
 		}
 	}
 	if in.given["tier"] {
-		if call.Bucket = new(string); !none("tier") {
+		call.Bucket = new(string)
+		if !none("tier") {
 			if *call.Bucket, err = s3.CleanLocation(in.text("tier")); err != nil {
 				return call, err
 			}

@@ -18,9 +18,11 @@ import (
 func keyCommand() *Command {
 	return &Command{
 		Name: "key", Run: runKey, Summary: "generate the key file for a new multi-host cluster, or to rotate a key",
-		Help: `Copy the file to every server and to the hosts from which you administer the cluster. Keep it secret: it grants full access to all data. "agentdrive up" generates its own key.
+		Help: `Copy the file to every server and to the hosts from which you administer the cluster. Keep it
+secret: it grants full access to all data. "agentdrive up" generates its own key.
 
-To rotate a cluster's key, create the new one with --replaces, unmount everything, stop all servers and start them with the new file. The old key and all its tokens then stop working.`,
+To rotate a cluster's key, create the new one with --replaces, unmount everything, stop all servers and start
+them with the new file. The old key and all its tokens then stop working.`,
 		Flags: []Flag{{Name: "replaces", Type: Text, Value: "FILE", NoEnv: true, Help: "the current key file of the cluster whose key is to be rotated"}},
 		Args:  []Arg{{Name: "FILE", Help: "file to create; it must not exist"}},
 		Examples: []Example{
@@ -54,7 +56,8 @@ func tokenCommands() []*Command {
 	return []*Command{
 		{
 			Name: "token create", Run: runTokenCreate, Summary: "create a token for mounting a drive or subtree", Args: drive,
-			Help: "Prints a token that allows mounting one subtree of one drive until it expires or is revoked. It grants no other access. A mount stops working when its token expires.",
+			Help: "Prints a token that allows mounting one subtree of one drive until it expires or is revoked. " +
+				"It grants no other access. A mount stops working when its token expires.",
 			Flags: []Flag{
 				dataFlag, serversFlag, keyFlag,
 				{Name: "path", Type: Text, Value: "/SUB", Default: "/", NoEnv: true, Help: "subtree that the token grants access to"},

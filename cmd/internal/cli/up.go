@@ -357,7 +357,9 @@ func runDown(ctx context.Context, a *App, in *Input) error {
 	}
 	a.note("data directory: %s (choose another with --data)", d)
 	if len(sandboxes) > 0 {
-		a.note("sandboxes stopped: %d; their processes and files outside drives and volumes are gone, and `agentdrive up` recreates them from their images", len(sandboxes))
+		a.note("sandboxes stopped: %d; their processes and files outside drives and volumes are gone, "+
+			"and `agentdrive up` recreates them from their images",
+			len(sandboxes))
 	}
 	for _, dir := range slices.Sorted(maps.Keys(mounts)) {
 		a.note("unmounted %s; mount it again after `agentdrive up`", dir)

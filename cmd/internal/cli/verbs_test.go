@@ -66,10 +66,13 @@ func TestDriveVerbs(t *testing.T) {
 func TestStatusShape(t *testing.T) {
 	m := &memory{status: admin.Status{
 		Version: "v1", Serving: true, Degraded: []string{"chunkserver 2 is down"},
-		Servers: []admin.Server{{Role: "metaserver", ID: 1, Pid: 7, Address: "a:1", State: admin.StateUp, Leader: true, Groups: []admin.Group{{ID: 1, Leader: true}}}},
-		Drives:  []admin.Drive{{Name: "demo", ID: 3, Group: 1, Bytes: 5, Files: 2}},
-		Mounts:  []admin.Mount{{Drive: "demo", Path: "/", Dir: "/m", Pid: 9, Session: 4, Mode: "rw", State: "mounted"}},
-		Repair:  admin.Repair{Blocks: 1, Bytes: 2},
+		Servers: []admin.Server{{
+			Role: "metaserver", ID: 1, Pid: 7, Address: "a:1", State: admin.StateUp,
+			Leader: true, Groups: []admin.Group{{ID: 1, Leader: true}},
+		}},
+		Drives: []admin.Drive{{Name: "demo", ID: 3, Group: 1, Bytes: 5, Files: 2}},
+		Mounts: []admin.Mount{{Drive: "demo", Path: "/", Dir: "/m", Pid: 9, Session: 4, Mode: "rw", State: "mounted"}},
+		Repair: admin.Repair{Blocks: 1, Bytes: 2},
 	}}
 	r := runApp(withMemory(m), nil, "status", "--json", "--servers", "localhost:1", "--data", t.TempDir())
 	if r.code != ExitDegraded || r.err != "" {
@@ -188,7 +191,8 @@ func TestUpDetachedThenDown(t *testing.T) {
 			t.Errorf("%+v does not run", s)
 		}
 	}
-	if r := mustRun(t, "logs", "metaserver-2", "--data", data); !strings.Contains(r.out, "metaserver 2 of cluster "+st.Cluster) || !strings.Contains(r.out, "3 peers, 3 copies") {
+	if r := mustRun(t, "logs", "metaserver-2", "--data", data); !strings.Contains(r.out,
+		"metaserver 2 of cluster "+st.Cluster) || !strings.Contains(r.out, "3 peers, 3 copies") {
 		t.Error(r)
 	}
 	if r := mustRun(t, "logs", "--data", data); !strings.Contains(r.out, "==> chunkserver-3 <==") {

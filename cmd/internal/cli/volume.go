@@ -155,7 +155,9 @@ func runVolumeResize(ctx context.Context, a *App, in *Input) error {
 			err = errors.New(v.Status.Holder.ResizeError)
 		}
 		if err != nil {
-			return errs.E("", errs.IO, fmt.Sprintf("volume %s is now %s, but its holder cannot use the new space yet", resized.Name, size(resized.Spec.Size)), err).
+			return errs.E("", errs.IO,
+				fmt.Sprintf("volume %s is now %s, but its holder cannot use the new space yet",
+					resized.Name, size(resized.Spec.Size)), err).
 				WithHint("detach the volume and attach it again")
 		}
 		return a.printVolume(ctx, in, c, v)

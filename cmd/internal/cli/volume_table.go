@@ -22,7 +22,10 @@ func volumeCommands() []*Command {
 			Name: "volume create", Run: runVolumeCreate, Args: name, Summary: "create a block volume",
 			Help: "A volume is a replicated block device with one holder at a time. It takes space only for the blocks that are written.",
 			Flags: volumeFlags(sizeFlag, regionFlag,
-				Flag{Name: "template", Type: Text, Value: "NAME[:VERSION]", NoEnv: true, Help: "start with the files of a volume template, and by default with its size"},
+				Flag{
+					Name: "template", Type: Text, Value: "NAME[:VERSION]", NoEnv: true,
+					Help: "start with the files of a volume template, and by default with its size",
+				},
 				Flag{Name: "label", Short: "l", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "set a label (repeatable)"}),
 			Examples: []Example{{Line: "agentdrive volume create db --size 10GiB"}},
 		},
@@ -30,7 +33,8 @@ func volumeCommands() []*Command {
 		{Name: "volume get", Run: runVolumeGet, Args: name, Summary: "show a volume's size, usage and holder", Flags: volumeFlags()},
 		{
 			Name: "volume resize", Run: runVolumeResize, Args: name, Summary: "grow a volume",
-			Help:     "If the volume is attached, waits until its device and ext4 filesystem have grown. Otherwise the filesystem grows at the next attach. NBD clients see the new size when they reconnect.",
+			Help: "If the volume is attached, waits until its device and ext4 filesystem have grown. " +
+				"Otherwise the filesystem grows at the next attach. NBD clients see the new size when they reconnect.",
 			Flags:    volumeFlags(sizeFlag),
 			Examples: []Example{{Line: "agentdrive volume resize db --size 20GiB"}},
 		},
@@ -40,7 +44,8 @@ func volumeCommands() []*Command {
 		},
 		{
 			Name: "volume attach", Run: runVolumeAttach, Summary: "mount a volume, or attach it as a block device",
-			Help: `Mounts the volume on DIR, and creates an ext4 filesystem on first use. With --raw, prints the path of a loop device instead. Requires root.
+			Help: `Mounts the volume on DIR, and creates an ext4 filesystem on first use. With --raw, prints the
+path of a loop device instead. Requires root.
 
 A volume that has been attached with --raw for writing can no longer be mounted in a sandbox.`,
 			Args:  []Arg{volumeArg, {Name: "DIR", Optional: true, Help: "empty or new directory"}},
@@ -57,7 +62,8 @@ A volume that has been attached with --raw for writing can no longer be mounted 
 		},
 		{
 			Name: "volume serve", Run: runVolumeServe, Args: name, Daemon: true, Summary: "serve a volume to a virtual machine over NBD",
-			Help: `Prints the NBD URI, then serves until SIGTERM, Ctrl-C or "agentdrive volume detach". Only the current user can connect to the socket.
+			Help: `Prints the NBD URI, then serves until SIGTERM, Ctrl-C or "agentdrive volume detach". Only the
+current user can connect to the socket.
 
 A volume that has been served for writing can no longer be mounted in a sandbox.`,
 			Flags:    volumeFlags(Flag{Name: "nbd", Type: Text, Value: "unix:PATH", NoEnv: true, Help: "socket to listen on"}, readOnly, steal, logLevelFlag),

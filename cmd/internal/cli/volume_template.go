@@ -25,13 +25,17 @@ func volumeTemplateCommands() []*Command {
 	return []*Command{
 		{
 			Name: "volume template push", Run: runTemplatePush, Summary: "upload a version of a volume template",
-			Help:     "Creates the template if needed. Versions are numbered unless you name them. From a directory, blaxel.toml, .env files and whatever .blaxelignore lists are left out. Raise --timeout for a large template.",
+			Help: "Creates the template if needed. Versions are numbered unless you name them. From a directory, " +
+				"blaxel.toml, .env files and whatever .blaxelignore lists are left out. Raise --timeout for a large template.",
 			Args:     []Arg{versioned, {Name: "SOURCE", Help: "directory, or tar archive (plain or gzipped)"}},
 			Flags:    volumeFlags(Flag{Name: "default-size", Type: Size, Value: "SIZE", NoEnv: true, Help: "size of volumes that are created without --size"}),
 			Examples: []Example{{Line: "agentdrive volume template push seed ./files --default-size 1GiB"}},
 		},
 		{Name: "volume template list", Run: runTemplateList, Summary: "list volume templates and their versions", Flags: volumeFlags()},
-		{Name: "volume template get", Run: runTemplateGet, Args: []Arg{{Name: "NAME", Help: "template name"}}, Summary: "show a template's versions", Flags: volumeFlags()},
+		{
+			Name: "volume template get", Run: runTemplateGet, Args: []Arg{{Name: "NAME", Help: "template name"}},
+			Summary: "show a template's versions", Flags: volumeFlags(),
+		},
 		{
 			Name: "volume template delete", Run: runTemplateDelete, Args: []Arg{versioned}, Summary: "delete a template or one version",
 			Help: "Volumes that were created from it keep their files.", Flags: volumeFlags(),

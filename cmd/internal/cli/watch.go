@@ -15,10 +15,16 @@ import (
 func watchCommand() *Command {
 	return &Command{
 		Name: "watch", Run: runWatch, Summary: "print the changes that any mount makes in a drive",
-		Help: `Prints one line for each change until it is interrupted: CREATE, WRITE, CHMOD, REMOVE or RENAME, and the path within the drive. A rename is RENAME with the old path, then CREATE with the new one. Paths with control characters are quoted. Changes appear when they reach the servers, normally within 0.5 s.
+		Help: `Prints one line for each change until it is interrupted: CREATE, WRITE, CHMOD, REMOVE or RENAME,
+and the path within the drive. A rename is RENAME with the old path, then CREATE with the new one. Paths with
+control characters are quoted. Changes appear when they reach the servers, normally within 0.5 s.
 
-READY comes first; no later change is missed. OVERFLOW means that the command fell more than 16,384 changes behind and skipped some: scan the files again.`,
-		Args: []Arg{{Name: "DRIVE", Help: "name of the drive"}, {Name: "PATH", Optional: true, Help: "directory in the drive (default: its root, or the token's subtree)"}},
+READY comes first; no later change is missed. OVERFLOW means that the command fell more than 16,384 changes
+behind and skipped some: scan the files again.`,
+		Args: []Arg{
+			{Name: "DRIVE", Help: "name of the drive"},
+			{Name: "PATH", Optional: true, Help: "directory in the drive (default: its root, or the token's subtree)"},
+		},
 		Flags: []Flag{
 			dataFlag, serversFlag, keyFlag, tokenFileFlag, proxyFlag,
 			{Name: "no-recursive", NoEnv: true, Help: "leave out changes in subdirectories"},

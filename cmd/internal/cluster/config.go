@@ -176,7 +176,8 @@ func Load(d Dir) (Config, error) {
 		return c, errs.E("cluster", errs.Corrupt, d.ConfigFile(), err)
 	}
 	if c.Version > configVersion {
-		return c, errs.E("cluster", errs.Version, fmt.Sprintf("%s has format version %d, but this binary supports up to %d", d.ConfigFile(), c.Version, configVersion), nil).
+		return c, errs.E("cluster", errs.Version,
+			fmt.Sprintf("%s has format version %d, but this binary supports up to %d", d.ConfigFile(), c.Version, configVersion), nil).
 			WithHint("use the newer agentdrive that wrote it")
 	}
 	if why := c.flaw(); why != "" {

@@ -69,8 +69,10 @@ func (p *Project) deployWorkload(ctx context.Context, c *plane.Client) (address 
 	}
 	for printed := time.Unix(0, 0); ; time.Sleep(pollInterval) {
 		var s progress
-		if err := c.Call(ctx, http.MethodGet, "/"+p.plural()+"/"+p.Name, nil, &s); ctx.Err() != nil {
-			return "", errs.E("", errs.Timeout, p.Type+" "+p.Name+" is not ready yet; its deployment continues", nil).WithHint("check `agentdrive " + p.Type + " list`")
+		err := c.Call(ctx, http.MethodGet, "/"+p.plural()+"/"+p.Name, nil, &s)
+		if ctx.Err() != nil {
+			return "", errs.E("", errs.Timeout, p.Type+" "+p.Name+" is not ready yet; its deployment continues", nil).
+				WithHint("check `agentdrive " + p.Type + " list`")
 		} else if err != nil {
 			return "", err
 		}
@@ -114,7 +116,10 @@ func (p *Project) submit(ctx context.Context, c *plane.Client, source *os.File, 
 
 // printBuildLog prints the lines after a time, and returns that of the last one.
 func (p *Project) printBuildLog(ctx context.Context, c *plane.Client, after time.Time) time.Time {
-	query := url.Values{"resourceType": {p.plural()}, "type": {"build"}, "workloadIds": {p.Name}, "limit": {"100000"}, "start": {after.UTC().Format(time.RFC3339Nano)}}
+	query := url.Values{
+		"resourceType": {p.plural()}, "type": {"build"}, "workloadIds": {p.Name},
+		"limit": {"100000"}, "start": {after.UTC().Format(time.RFC3339Nano)},
+	}
 	var pages map[string]struct {
 		Logs []struct {
 			Timestamp time.Time

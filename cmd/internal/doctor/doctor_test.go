@@ -87,7 +87,8 @@ func none(string) (string, bool) { return "", false }
 func TestFeaturesByKernel(t *testing.T) {
 	for release, want := range map[string]string{
 		"6.1.0-30-amd64": "", "6.9.1": "RESEND", "6.12": "RESEND,EROFS from files,FUSE idmapping",
-		"6.16.0": "RESEND,EROFS from files,FUSE idmapping,FUSE over io_uring,INC_EPOCH", "7.0-rc1": "RESEND,EROFS from files,FUSE idmapping,FUSE over io_uring,INC_EPOCH",
+		"6.16.0":  "RESEND,EROFS from files,FUSE idmapping,FUSE over io_uring,INC_EPOCH",
+		"7.0-rc1": "RESEND,EROFS from files,FUSE idmapping,FUSE over io_uring,INC_EPOCH",
 		"strange": "",
 	} {
 		h := healthy()

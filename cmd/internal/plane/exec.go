@@ -71,7 +71,8 @@ func (c *Client) Exec(ctx context.Context, name string, cmd Command) (Process, e
 			}
 		}
 		if err != nil {
-			return Process{}, errs.E("sandbox.exec", errs.Unavailable, "disconnected; the command may still be running as "+process, cmp.Or(context.Cause(ctx), err))
+			return Process{}, errs.E("sandbox.exec", errs.Unavailable,
+				"disconnected; the command may still be running as "+process, cmp.Or(context.Cause(ctx), err))
 		}
 	}
 }

@@ -68,7 +68,8 @@ func (t *Terminal) copyInput(ctx context.Context, input *bufio.Reader) {
 		if err != nil {
 			r = '\x04'
 		}
-		if text.WriteRune(r); err == nil && input.Buffered() > 0 && text.Len() < 4096 {
+		text.WriteRune(r)
+		if err == nil && input.Buffered() > 0 && text.Len() < 4096 {
 			continue
 		}
 		if wsjson.Write(ctx, t.conn, guest.TerminalMessage{Type: "input", Data: text.String()}) != nil || err != nil {

@@ -15,7 +15,8 @@ import (
 func TestTLSFollowsRenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		must := func(err error) {
-			if t.Helper(); err != nil {
+			t.Helper()
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -28,7 +29,8 @@ func TestTLSFollowsRenewal(t *testing.T) {
 			must(err)
 			key, err := x509.MarshalPKCS8PrivateKey(private)
 			must(err)
-			must(os.WriteFile(file, append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...), 0o600))
+			must(os.WriteFile(file, append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}),
+				pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...), 0o600))
 		}
 		if _, err := TLSConfig(file, file, nil); err == nil {
 			t.Error("a missing file was accepted")

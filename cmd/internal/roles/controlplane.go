@@ -111,7 +111,8 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 	p, err := platform.New(platform.Config{
 		Records: records, Directory: directory, Volumes: catalog, TemplateScratch: TemplateScratch(c.Data),
 		Drives: drive.Servers{Client: mc}, Tokens: signer{c.Key, mc}, Workspace: plane.Workspace, Regions: regions,
-		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL, MaxLifetime: longest, Version: r.Version, Log: log, Metrics: r.registry("controlplane"),
+		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL,
+		MaxLifetime: longest, Version: r.Version, Log: log, Metrics: r.registry("controlplane"),
 		SecretKey: string(c.Key.StorageKey()), WorkloadLogs: filepath.Join(string(c.Dir), "workload-logs"),
 		Mounts: Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),
 		RootCAs: settings.Transport().TLSClientConfig.RootCAs, TelemetryDir: filepath.Join(string(c.Dir), "telemetry"), TelemetryLimit: c.Config.TelemetryBytes,
@@ -132,7 +133,8 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 		if err != nil {
 			return nil, err
 		}
-		if h.follow(mc); h.pods != nil {
+		h.follow(mc)
+		if h.pods != nil {
 			return h.Agent, nil // without SetEgress, so that network rules are refused
 		}
 		return h, nil

@@ -48,7 +48,9 @@ type host struct {
 
 // openHost makes the agent of this host. Where the host cannot run sandboxes it
 // says so, and drives work all the same.
-func openHost(ctx context.Context, c ControlPlane, catalog *volumes.Catalog, granter node.Granter, event func(s node.Spec, text string), log *slog.Logger) (*host, error) {
+func openHost(
+	ctx context.Context, c ControlPlane, catalog *volumes.Catalog, granter node.Granter, event func(s node.Spec, text string), log *slog.Logger,
+) (*host, error) {
 	images, err := image.Open(c.Data.Images())
 	if err != nil {
 		return nil, err
@@ -78,9 +80,14 @@ func openHost(ctx context.Context, c ControlPlane, catalog *volumes.Catalog, gra
 	if err := settings.WriteFiles(inside); err != nil {
 		return nil, err
 	}
-	cfg := oci.Config{Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"}, Inside: inside, Env: settings.Env, NoNetAdmin: c.Config.NoNetAdmin, GVisor: c.Config.GVisor}
+	cfg := oci.Config{
+		Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"},
+		Inside: inside, Env: settings.Env, NoNetAdmin: c.Config.NoNetAdmin, GVisor: c.Config.GVisor,
+	}
 	if os.Geteuid() == 0 { // otherwise the runtime says what is missing
-		if cfg.Network, err = network.Open(network.Config{Owner: string(c.Data), Allow: settings.FirewallExceptions(), Sources: c.Config.EgressAddresses}); err != nil {
+		if cfg.Network, err = network.Open(network.Config{
+			Owner: string(c.Data), Allow: settings.FirewallExceptions(), Sources: c.Config.EgressAddresses,
+		}); err != nil {
 			cfg.NoNetwork = err.Error()
 		} else if cfg.Network.Forwards() {
 			log.Info("enabled IPv4 forwarding on this host for sandboxes; it will stay enabled")
@@ -120,7 +127,8 @@ func openHost(ctx context.Context, c ControlPlane, catalog *volumes.Catalog, gra
 	}
 	a := agent.New(h.runtime, h.drives, images)
 	a.UseVolumes(&disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: log})
-	if a.UseStandby(c.Config.StandbyAfter, log); c.Config.StandbyAfter > 0 && !h.runtime.CanFreeze() {
+	a.UseStandby(c.Config.StandbyAfter, log)
+	if c.Config.StandbyAfter > 0 && !h.runtime.CanFreeze() {
 		log.Warn("standby is unavailable because this host has no cgroup v2; sandboxes keep running")
 	}
 	h.Agent, h.local = a, a
@@ -136,7 +144,10 @@ func openEgress(d plane.Dir, inside string, settings *builder.Settings, n *netwo
 	}
 	bundle := filepath.Join(inside, node.EgressCAFile)
 	err = errors.Join(atomicfile.Write(bundle, append([]byte(settings.CABundle()), authority.PEM()...)), os.Chmod(bundle, 0o644))
-	return &egress.Proxy{Authority: authority, Roots: settings.Transport().TLSClientConfig.RootCAs, Resolvers: n.Resolvers(), Dial: n.Dial, DialFrom: n.DialFrom}, err
+	return &egress.Proxy{
+		Authority: authority, Roots: settings.Transport().TLSClientConfig.RootCAs,
+		Resolvers: n.Resolvers(), Dial: n.Dial, DialFrom: n.DialFrom,
+	}, err
 }
 
 // SetEgress implements node.EgressSetter.

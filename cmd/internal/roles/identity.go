@@ -116,7 +116,8 @@ func samePeers(c cluster.ServerConfig) error {
 		return nil
 	}
 	return errs.E("server.claim", errs.Mismatch, fmt.Sprintf("%s belongs to cluster %x, which was created with different --peers", c.Data, c.Cluster), nil).
-		WithHint(fmt.Sprintf("give it the --peers of its own cluster, or an empty --data directory; if only addresses have changed, start every metadata server with the new --peers and --cluster %x", c.Cluster))
+		WithHint(fmt.Sprintf("give it the --peers of its own cluster, or an empty --data directory; "+
+			"if only addresses have changed, start every metadata server with the new --peers and --cluster %x", c.Cluster))
 }
 
 // askCluster learns the cluster's id from its metadata servers.

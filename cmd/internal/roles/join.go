@@ -150,7 +150,8 @@ func beginJoin(ctx context.Context, c *cluster.ServerConfig, log *slog.Logger) e
 }
 
 func rejoinHint(c *cluster.ServerConfig) string {
-	return fmt.Sprintf("to replace it, run `agentdrive server remove metaserver-%d`, and start this server with --join, a new --id and an empty --data directory", c.ID)
+	return fmt.Sprintf("to replace it, run `agentdrive server remove metaserver-%d`, "+
+		"and start this server with --join, a new --id and an empty --data directory", c.ID)
 }
 
 // checkFounders refuses to refill a founder whose cluster has changed its members.
@@ -168,7 +169,8 @@ func checkFounders(ctx context.Context, c *cluster.ServerConfig) error {
 	if len(m.MetaServers) == len(c.Peers) && !slices.ContainsFunc(m.MetaServers, stranger) {
 		return nil
 	}
-	return errs.E("server.claim", errs.Mismatch, c.Data+" is empty, and the cluster's metadata servers are no longer those of --peers", nil).WithHint(rejoinHint(c))
+	return errs.E("server.claim", errs.Mismatch,
+		c.Data+" is empty, and the cluster's metadata servers are no longer those of --peers", nil).WithHint(rejoinHint(c))
 }
 
 // joinGroups has the leader of each group add this metadata server, group 0 first.

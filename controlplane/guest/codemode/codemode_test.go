@@ -104,15 +104,26 @@ func TestScripts(t *testing.T) {
 	}
 	defer session.Close()
 	for _, c := range []struct{ tool, code, want string }{
-		{"search", `async () => spec.paths["/pets"].get.responses[200].content["application/json"].schema`, `false {"properties":{"name":{"type":"string"},"parent":"[Circular]"}}`},
+		{
+			"search", `async () => spec.paths["/pets"].get.responses[200].content["application/json"].schema`,
+			`false {"properties":{"name":{"type":"string"},"parent":"[Circular]"}}`,
+		},
 		{"search", `console.log("hi"); return Object.keys(spec.paths);`, "false [\"/pets\"]hi\n"},
 		{"search", `fetch("/pets")`, "true search cannot call the API"},
 		{"search", `"x".repeat(1e6)`, "true Error: the result exceeds"},
 		{"search", `() => {`, "true SyntaxError"},
-		{"execute", `Promise.all([fetch("/pets", {method: "POST", body: "é"}), fetch(baseUrl + "/next")].map(async r => (await r).text()))`, `false ["POST [s3cr3t] é","/api/next?key="]`},
+		{
+			"execute",
+			`Promise.all([fetch("/pets", {method: "POST", body: "é"}), fetch(baseUrl + "/next")].map(async r => (await r).text()))`,
+			`false ["POST [s3cr3t] é","/api/next?key="]`,
+		},
 		{"execute", `fetch("` + other.URL + `")`, "true TypeError: fetch failed: scripts can reach only " + base + "/api"},
 		{"execute", `new Promise(done => require("http").get("` + other.URL + `").on("error", e => done(e.code)))`, "false EPERM"},
-		{"execute", `[process.getuid() > 0, Object.keys(process.env), require("child_process").spawnSync("true", {stdio: "ignore"}).error.code]`, `false [true,["PATH"],"EPERM"]`},
+		{
+			"execute",
+			`[process.getuid() > 0, Object.keys(process.env), require("child_process").spawnSync("true", {stdio: "ignore"}).error.code]`,
+			`false [true,["PATH"],"EPERM"]`,
+		},
 	} {
 		result, err := session.CallTool(t.Context(), &mcp.CallToolParams{Name: c.tool, Arguments: arguments{c.code}})
 		if err != nil {

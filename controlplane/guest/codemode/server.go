@@ -60,7 +60,8 @@ func NewServer(api *API, launcher []string) *mcp.Server {
 	}, s.tool(false))
 	mcp.AddTool(out, &mcp.Tool{
 		Name: "execute",
-		Description: "Call " + api.title + " with fetch(). Paths are relative to `baseUrl` (" + api.servers[0].String() + "), and credentials are added for you. " +
+		Description: "Call " + api.title + " with fetch(). Paths are relative to `baseUrl` (" +
+			api.servers[0].String() + "), and credentials are added for you. " +
 			"Use search first. Example: async () => (await fetch('/users?limit=5')).json()",
 	}, s.tool(true))
 	return out
@@ -118,7 +119,8 @@ func (s *server) run(ctx context.Context, code string, network bool, output io.W
 	if err == nil {
 		err = cmd.Start()
 	}
-	if childEnd.Close(); err != nil {
+	childEnd.Close()
+	if err != nil {
 		return "", err
 	}
 	defer func() { cancel(); _ = cmd.Wait() }() // it is killed once its result is read
@@ -155,7 +157,8 @@ func (s *server) serve(ctx context.Context, messages *json.Decoder, replies *jso
 		}
 		go func() {
 			reply, err := s.api.fetch(ctx, *m.Fetch)
-			if reply.ID = m.Fetch.ID; err != nil {
+			reply.ID = m.Fetch.ID
+			if err != nil {
 				reply.Error = err.Error()
 			}
 			replying.Lock()

@@ -207,7 +207,8 @@ func (p *Process) supervise(r *run) {
 	code := startFailed
 	for pause := firstPause; ; pause = min(2*pause, maxPause) {
 		if r != nil {
-			if code = p.reap(r); p.over() {
+			code = p.reap(r)
+			if p.over() {
 				return
 			}
 		}

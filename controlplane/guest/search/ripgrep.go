@@ -92,7 +92,8 @@ func (r Ripgrep) Content(ctx context.Context, q Query) ([]Hit, error) {
 	child.Kill() // it has more to say than was asked for, or has ended
 	// Its exit code tells no more than the hits: it is an error for each file
 	// that may not be read.
-	if _, waitErr := child.Wait(); err == nil {
+	_, waitErr := child.Wait()
+	if err == nil {
 		err = waitErr
 	}
 	if ctx.Err() != nil {

@@ -71,7 +71,8 @@ func TestContent(t *testing.T) {
 			want []string // path:line:column
 		}{
 			{"everywhere", Query{Text: "agentic", CaseSensitive: true, Scope: Scope{ExcludeDirs: DefaultExcludes}}, []string{
-				".env:1:5", "README.md:2:1", "latin1.txt:1:6", "long.txt:2:7", "noend.txt:2:6", "src/[odd]/x.go:1:1", "src/deep/util.go:2:5", "src/deep/util.go:4:6", "z.build:1:1"}},
+				".env:1:5", "README.md:2:1", "latin1.txt:1:6", "long.txt:2:7", "noend.txt:2:6",
+				"src/[odd]/x.go:1:1", "src/deep/util.go:2:5", "src/deep/util.go:4:6", "z.build:1:1"}},
 			{"any case", Query{Text: "AGENTIC", Scope: Scope{Patterns: []string{"*.go"}}}, []string{
 				"src/[odd]/x.go:1:1", "src/deep/util.go:2:5", "src/deep/util.go:4:6", "src/main.go:4:11"}},
 			{"limit", Query{Text: "agentic", Limit: 2}, []string{".env:1:5", ".git/config:1:1"}},

@@ -27,7 +27,8 @@ func TestURLs(t *testing.T) {
 		put := func(url string, body io.Reader, want int) {
 			t.Helper()
 			w := httptest.NewRecorder()
-			if s.Wrap(nil).ServeHTTP(w, httptest.NewRequest("PUT", url, body)); w.Code != want {
+			s.Wrap(nil).ServeHTTP(w, httptest.NewRequest("PUT", url, body))
+			if w.Code != want {
 				t.Errorf("got %d %s, want %d", w.Code, w.Body, want)
 			}
 		}

@@ -105,7 +105,8 @@ func (h *Host) call(ctx context.Context, id, method, path string, body []byte, r
 		return err
 	}
 	reply.header, reply.status = http.Header{}, http.StatusOK
-	if h.Agent.ServeSandbox(id, reply, req); reply.status == http.StatusOK {
+	h.Agent.ServeSandbox(id, reply, req)
+	if reply.status == http.StatusOK {
 		return nil
 	}
 	var failure struct{ Error string }

@@ -107,7 +107,13 @@ func limits(t *testing.T, records kernel.Records) {
 	for _, c := range []struct {
 		key   string
 		value int
-	}{{"", 1}, {"recordstest/" + string(bytes.Repeat([]byte("k"), kernel.MaxKey)), 1}, {"recordstest/\xff", 1}, {"recordstest/empty", 0}, {"recordstest/large", kernel.MaxValue + 1}} {
+	}{
+		{"", 1},
+		{"recordstest/" + string(bytes.Repeat([]byte("k"), kernel.MaxKey)), 1},
+		{"recordstest/\xff", 1},
+		{"recordstest/empty", 0},
+		{"recordstest/large", kernel.MaxValue + 1},
+	} {
 		_, err := records.Put(ctx, c.key, make([]byte, c.value), 0)
 		kind(t, err, errs.Invalid)
 	}

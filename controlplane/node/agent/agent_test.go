@@ -99,30 +99,59 @@ func TestDrives(t *testing.T) {
 		asked                    string
 	}{
 		{name: "typescript", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/mnt/x"}`, code: 200,
-			reply: ok + `"driveName":"d","mountPath":"/mnt/x","drivePath":"/","readOnly":false,"uidMap":"","gidMap":""}`, asked: "mount s d / /mnt/x false 1000 -"},
-		{name: "all fields, slashes as sent", method: "POST", path: "/drives/mount", body: `{"driveName":"D_1-a","mountPath":"mnt/x/","drivePath":"/p/","readOnly":true,"uidMap":"7","gidMap":"0"}`, code: 200,
-			reply: ok + `"driveName":"D_1-a","mountPath":"/mnt/x/","drivePath":"/p/","readOnly":true,"uidMap":"7","gidMap":"0"}`, asked: "mount s D_1-a /p /mnt/x true 7 0"},
-		{name: "read_only", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x","read_only":true}`, code: 400, reply: `{"error":"Invalid request: unknown field \"read_only\"; did you mean \"readOnly\"?"}`},
-		{name: "option in the query", method: "POST", path: "/drives/mount?readOnly=true", body: `{"driveName":"d","mountPath":"/x"}`, code: 400, reply: `{"error":"this route takes no query`},
+			reply: ok + `"driveName":"d","mountPath":"/mnt/x","drivePath":"/","readOnly":false,"uidMap":"","gidMap":""}`,
+			asked: "mount s d / /mnt/x false 1000 -"},
+		{name: "all fields, slashes as sent", method: "POST", path: "/drives/mount",
+			body: `{"driveName":"D_1-a","mountPath":"mnt/x/","drivePath":"/p/","readOnly":true,"uidMap":"7","gidMap":"0"}`, code: 200,
+			reply: ok + `"driveName":"D_1-a","mountPath":"/mnt/x/","drivePath":"/p/","readOnly":true,"uidMap":"7","gidMap":"0"}`,
+			asked: "mount s D_1-a /p /mnt/x true 7 0"},
+		{
+			name: "read_only", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x","read_only":true}`,
+			code: 400, reply: `{"error":"Invalid request: unknown field \"read_only\"; did you mean \"readOnly\"?"}`,
+		},
+		{
+			name: "option in the query", method: "POST", path: "/drives/mount?readOnly=true",
+			body: `{"driveName":"d","mountPath":"/x"}`, code: 400, reply: `{"error":"this route takes no query`,
+		},
 		{name: "tilde", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"~/x"}`, code: 400, reply: `{"error":"mountPath`},
 		{name: "no name", method: "POST", path: "/drives/mount", body: `{"mountPath":"/x"}`, code: 400, reply: `{"error":"driveName is required"}`},
 		{name: "bad name", method: "POST", path: "/drives/mount", body: `{"driveName":"-d","mountPath":"/x"}`, code: 400, reply: `{"error":"driveName`},
 		{name: "no path", method: "POST", path: "/drives/mount", body: `{"driveName":"d"}`, code: 400, reply: `{"error":"mountPath is required"}`},
-		{name: "long path", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/` + long + `"}`, code: 400, reply: `{"error":"mountPath is longer`},
+		{
+			name: "long path", method: "POST", path: "/drives/mount",
+			body: `{"driveName":"d","mountPath":"/` + long + `"}`, code: 400, reply: `{"error":"mountPath is longer`,
+		},
 		{name: "up", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x/../y"}`, code: 400, reply: `{"error":"mountPath`},
 		{name: "root", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/."}`, code: 400, reply: `{"error":"mountPath must not`},
-		{name: "in /proc", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/proc/1"}`, code: 400, reply: `{"error":"mountPath \"/proc/1\" would hide`},
-		{name: "over the platform", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/run"}`, code: 400, reply: `{"error":"mountPath \"/run\" would hide`},
-		{name: "relative subtree", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x","drivePath":"p"}`, code: 400, reply: `{"error":"drivePath`},
+		{
+			name: "in /proc", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/proc/1"}`,
+			code: 400, reply: `{"error":"mountPath \"/proc/1\" would hide`,
+		},
+		{
+			name: "over the platform", method: "POST", path: "/drives/mount",
+			body: `{"driveName":"d","mountPath":"/run"}`, code: 400, reply: `{"error":"mountPath \"/run\" would hide`,
+		},
+		{
+			name: "relative subtree", method: "POST", path: "/drives/mount",
+			body: `{"driveName":"d","mountPath":"/x","drivePath":"p"}`, code: 400, reply: `{"error":"drivePath`,
+		},
 		{name: "owner", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x","uidMap":"-1"}`, code: 400, reply: `{"error":"uidMap`},
-		{name: "owner of another sandbox", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x","uidMap":"65536"}`, code: 400, reply: `{"error":"uidMap`},
-		{name: "zero byte", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x\u0000"}`, code: 400, reply: `{"error":"mountPath \"/x\\x00\" must not contain a zero`},
+		{
+			name: "owner of another sandbox", method: "POST", path: "/drives/mount",
+			body: `{"driveName":"d","mountPath":"/x","uidMap":"65536"}`, code: 400, reply: `{"error":"uidMap`,
+		},
+		{
+			name: "zero byte", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x\u0000"}`,
+			code: 400, reply: `{"error":"mountPath \"/x\\x00\" must not contain a zero`,
+		},
 		{name: "no JSON", method: "POST", path: "/drives/mount", body: `x`, code: 400, reply: `{"error":"Invalid request`},
 		{name: "in use", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x"}`, fails: errs.E("", errs.Exist, "", nil), code: 409,
 			reply: `{"error":"Failed to mount drive: mount path already in use: /x"}`, asked: "mount s d / /x false 1000 -"},
-		{name: "denied", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x"}`, fails: errs.E("", errs.Access, "no rule", nil), code: 500,
+		{name: "denied", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x"}`,
+			fails: errs.E("", errs.Access, "no rule", nil), code: 500,
 			reply: `{"error":"Failed to mount drive: permission denied: no rule`, asked: "mount s d / /x false 1000 -"},
-		{name: "no drive", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x"}`, fails: errs.E("", errs.NotExist, "no drive d", nil), code: 500,
+		{name: "no drive", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x"}`,
+			fails: errs.E("", errs.NotExist, "no drive d", nil), code: 500,
 			reply: `{"error":"Failed to mount drive: no drive d`, asked: "mount s d / /x false 1000 -"},
 		{name: "list", method: "GET", path: "/drives/mount", code: 200,
 			reply: `{"mounts":[{"driveName":"d","mountPath":"/x","drivePath":"/p","readOnly":true,"uidMap":"7","gidMap":""}]}`},
@@ -130,14 +159,20 @@ func TestDrives(t *testing.T) {
 			reply: `{"success":true,"message":"Drive unmounted successfully","mountPath":"/mnt/data"}`, asked: "unmount s /mnt/data"},
 		{name: "delete as python", method: "DELETE", path: "/drives/mount/mnt/data", code: 200, reply: `{"success":true`, asked: "unmount s /mnt/data"},
 		{name: "delete with a slash", method: "DELETE", path: "/drives/mount//mnt/data", code: 200, reply: `{"success":true`, asked: "unmount s /mnt/data"},
-		{name: "delete with all escaped", method: "DELETE", path: "/drives/mount/%2Fmnt%2Fdata%20x", code: 200, reply: `{"success":true`, asked: "unmount s /mnt/data x"},
+		{
+			name: "delete with all escaped", method: "DELETE", path: "/drives/mount/%2Fmnt%2Fdata%20x",
+			code: 200, reply: `{"success":true`, asked: "unmount s /mnt/data x",
+		},
 		{name: "delete nothing", method: "DELETE", path: "/drives/mount/", code: 400, reply: `{"error":"mountPath is required"}`},
 		{name: "delete what is not there", method: "DELETE", path: "/drives/mount/x", fails: errs.E("", errs.NotExist, "not mounted", nil), code: 500,
 			reply: `{"error":"Failed to unmount drive: not mounted`, asked: "unmount s /x"},
 		{name: "put", method: "PUT", path: "/drives/mount", code: 405, reply: `{"error":`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			h := &host{guest: guest.Listener.Addr().String(), fails: c.fails, mounts: []node.DriveMount{{Drive: "d", DrivePath: "/p", MountPath: "/x", Mode: meta.ReadOnly, UID: new(uint32(7))}}}
+			h := &host{
+				guest: guest.Listener.Addr().String(), fails: c.fails,
+				mounts: []node.DriveMount{{Drive: "d", DrivePath: "/p", MountPath: "/x", Mode: meta.ReadOnly, UID: new(uint32(7))}},
+			}
 			srv := serve(t, h)
 			r, err := http.NewRequest(c.method, srv.URL+"/s"+c.path, strings.NewReader(c.body))
 			if err != nil {
@@ -187,10 +222,9 @@ func TestProxy(t *testing.T) {
 		return resp, bufio.NewReader(resp.Body)
 	}
 	for _, path := range []string{"/filesystem/%2Ftmp%2Fx", "/filesystem//tmp/x?a=b;c&d", "/drives/mounted", "/"} {
-		if _, body := get("/s" + path); true {
-			if line, err := body.ReadString('\n'); line != "GET "+path+"\n" {
-				t.Errorf("%s arrives as %q, %v", path, line, err)
-			}
+		_, body := get("/s" + path)
+		if line, err := body.ReadString('\n'); line != "GET "+path+"\n" {
+			t.Errorf("%s arrives as %q, %v", path, line, err)
 		}
 	}
 	_, body := get("/s/stream")

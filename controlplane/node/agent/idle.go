@@ -60,7 +60,8 @@ func (u *idleUpgrade) releaseLocked() {
 func (u *idleUpgrade) end() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.ended = true; u.timer != nil {
+	u.ended = true
+	if u.timer != nil {
 		u.timer.Stop()
 	}
 	u.releaseLocked()
@@ -69,7 +70,8 @@ func (u *idleUpgrade) end() {
 func (u *idleUpgrade) touch() (err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.lastData = time.Now(); u.leave == nil && !u.ended {
+	u.lastData = time.Now()
+	if u.leave == nil && !u.ended {
 		u.leave, err = u.standby.wake(u.id, true)
 		u.timer.Reset(idleFactor * u.standby.delay)
 	}

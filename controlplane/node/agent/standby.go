@@ -60,7 +60,8 @@ func (s *standby) wake(id string, use bool) (leave func(), err error) {
 		if err := s.freezer.Thaw(id); err != nil {
 			return nil, err
 		}
-		if g.frozen = false; g.timer != nil {
+		g.frozen = false
+		if g.timer != nil {
 			g.timer.Reset(s.delay)
 		}
 	}
@@ -68,7 +69,8 @@ func (s *standby) wake(id string, use bool) (leave func(), err error) {
 	return func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		if g.active--; use {
+		g.active--
+		if use {
 			g.lastUsed = time.Now()
 		}
 	}, nil

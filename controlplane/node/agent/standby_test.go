@@ -53,7 +53,8 @@ func TestStandby(t *testing.T) {
 	}
 	get := func(a *agent.Agent, path string) {
 		w := httptest.NewRecorder()
-		if a.ServeSandbox("s", w, httptest.NewRequest(http.MethodGet, path, nil)); w.Code != http.StatusOK {
+		a.ServeSandbox("s", w, httptest.NewRequest(http.MethodGet, path, nil))
+		if w.Code != http.StatusOK {
 			t.Errorf("%s: %d %s", path, w.Code, w.Body)
 		}
 	}
@@ -62,7 +63,8 @@ func TestStandby(t *testing.T) {
 	a.UseStandby(time.Millisecond, slog.New(slog.DiscardHandler))
 	f.keepAlive.Store(1)
 	a.AllowStandby("s")
-	if await("three checks", func() bool { return f.asked.Load() >= 3 }); f.freezes.Load() != 0 {
+	await("three checks", func() bool { return f.asked.Load() >= 3 })
+	if f.freezes.Load() != 0 {
 		t.Error("frozen despite keepAlive")
 	}
 	f.keepAlive.Store(0)
@@ -75,7 +77,8 @@ func TestStandby(t *testing.T) {
 
 	restarted := agent.New(f, f, f) // with standby off
 	restarted.AllowStandby("s")
-	if get(restarted, "/"); restarted.InStandby("s") {
+	get(restarted, "/")
+	if restarted.InStandby("s") {
 		t.Error("still in standby after a request")
 	}
 	f.frozen.Store(true)

@@ -207,7 +207,8 @@ func (w *watching) drive(method, path, body string) {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	if answer.Body.Close(); answer.StatusCode != http.StatusOK {
+	answer.Body.Close()
+	if answer.StatusCode != http.StatusOK {
 		w.t.Fatal(answer.Status)
 	}
 }

@@ -90,7 +90,8 @@ func (b *Builder) toolbox(disk string) oci.ToolboxConfig {
 			"containers-storage": {"": [{"type": "insecureAcceptAnything"}]}}}`,
 		"/etc/containers/registries.conf": "",
 		"/etc/containers/storage.conf":    "[storage]\ndriver = 'overlay'\ngraphroot = '/var/storage'\nrunroot = '/run/storage'\n",
-		"/etc/containers/containers.conf": "[containers]\ndefault_ulimits = []\ndefault_capabilities = ['" + strings.Join(oci.StepCapabilities(), "', '") + "']\n",
+		"/etc/containers/containers.conf": "[containers]\ndefault_ulimits = []\ndefault_capabilities = ['" +
+			strings.Join(oci.StepCapabilities(), "', '") + "']\n",
 	}
 	for name, text := range b.Settings.files {
 		files[path.Join("/etc/platform", name)] = text

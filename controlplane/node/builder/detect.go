@@ -22,7 +22,9 @@ type recipe struct {
 func generateDockerfile(files *sourceFiles, hasEntrypoint bool) (string, error) {
 	python, node := files.first("requirements.txt", "pyproject.toml") != "", files.first("package.json") != ""
 	if !python && !node && !hasEntrypoint {
-		return "", errors.New("nothing to build: add a Dockerfile, requirements.txt, pyproject.toml or package.json, or set prod under [entrypoint] in blaxel.toml")
+		return "",
+			errors.New("nothing to build: add a Dockerfile, requirements.txt, " +
+				"pyproject.toml or package.json, or set prod under [entrypoint] in blaxel.toml")
 	}
 	var r recipe
 	var err error
@@ -57,7 +59,8 @@ func (r *recipe) addPython(files *sourceFiles) error {
 		return "RUN " + execForm(append([]string{"/blaxel/.venv/bin/pip", "install", "--no-cache-dir", "--disable-pip-version-check"}, args...)...)
 	}
 	if files.first("requirements.txt") != "" {
-		if install := pip("-r", "requirements.txt"); localRequirement.MatchString(files.text("requirements.txt")) {
+		install := pip("-r", "requirements.txt")
+		if localRequirement.MatchString(files.text("requirements.txt")) {
 			r.after = append(r.after, install)
 		} else {
 			r.before = append(r.before, "COPY requirements.txt ./", install)

@@ -93,7 +93,8 @@ func New(cfg Config) (*Drives, error) {
 		cfg.Event = func(node.Spec, string) {}
 	}
 	d := &Drives{cfg: cfg, used: make(chan struct{}, 1), boxes: map[string]*box{}}
-	if d.store = fileStore(cfg.Dir); cfg.Records != nil {
+	d.store = fileStore(cfg.Dir)
+	if cfg.Records != nil {
 		d.store = clusterStore{cfg.Records}
 	}
 	all, err := loadAll(d.store)
@@ -260,7 +261,8 @@ func (d *Drives) request(ctx context.Context, b *box, m node.DriveMount, pid int
 		return mounter.Request{}, err
 	}
 	if !within(m.DrivePath, g.Path) {
-		return mounter.Request{}, errs.E("drive.mount", errs.Access, fmt.Sprintf("this sandbox may use %s of drive %s, not %s", g.Path, m.Drive, m.DrivePath), nil)
+		return mounter.Request{}, errs.E("drive.mount", errs.Access,
+			fmt.Sprintf("this sandbox may use %s of drive %s, not %s", g.Path, m.Drive, m.DrivePath), nil)
 	}
 	r := mounter.Request{PID: pid, Token: g.Token, Mount: mounter.Mount{
 		Sandbox: b.rec.Sandbox.ID, At: m.MountPath, Drive: m.Drive, Path: m.DrivePath, Mode: max(m.Mode, g.Mode),

@@ -563,7 +563,8 @@ func TestToldToStop(t *testing.T) {
 // Before there were three modes, a file said ReadOnly.
 func TestOldFile(t *testing.T) {
 	dir := t.TempDir()
-	old := `{"version":1,"sandbox":{"id":"a"},"mounts":[{"Drive":"d","DrivePath":"/","MountPath":"/r","ReadOnly":true},{"Drive":"d","DrivePath":"/","MountPath":"/w","ReadOnly":false}]}`
+	old := `{"version":1,"sandbox":{"id":"a"},"mounts":[{"Drive":"d","DrivePath":"/","MountPath":"/r",` +
+		`"ReadOnly":true},{"Drive":"d","DrivePath":"/","MountPath":"/w","ReadOnly":false}]}`
 	if err := os.WriteFile(filepath.Join(dir, "a.json"), []byte(old), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -79,7 +79,8 @@ func (d *Drives) watch(ctx context.Context, daemon int) (stopped bool, err error
 	})
 	stopped, err = d.cfg.Mounter.Watch(watching)
 	cancel()
-	if checker.Wait(); replaced {
+	checker.Wait()
+	if replaced {
 		return false, nil
 	}
 	return stopped, err

@@ -34,7 +34,10 @@ func refuse(w http.ResponseWriter, status int, why string) {
 
 func (g *gate) serveHTTP(l net.Listener) {
 	quiet := log.New(io.Discard, "", 0) // a sandbox must not fill the host's log
-	transport := &http.Transport{DialContext: g.dial, TLSClientConfig: &tls.Config{RootCAs: g.Roots}, DisableCompression: true, MaxIdleConns: 16, IdleConnTimeout: time.Minute}
+	transport := &http.Transport{
+		DialContext: g.dial, TLSClientConfig: &tls.Config{RootCAs: g.Roots},
+		DisableCompression: true, MaxIdleConns: 16, IdleConnTimeout: time.Minute,
+	}
 	defer transport.CloseIdleConnections()
 	upstream := &httputil.ReverseProxy{
 		Transport: transport, FlushInterval: -1, ErrorLog: quiet,

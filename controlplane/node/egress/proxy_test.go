@@ -72,7 +72,8 @@ func newSandbox(t *testing.T) *sandbox {
 }
 
 func (s *sandbox) must(err error) {
-	if s.t.Helper(); err != nil {
+	s.t.Helper()
+	if err != nil {
 		s.t.Fatal(err)
 	}
 }

@@ -30,7 +30,11 @@ type recipe struct {
 // The default image has all: programs written for the platform run node and
 // python3 in it. What a sandbox does not use costs it nothing.
 var recipes = []recipe{
-	{refs: []string{"blaxel/py-app:latest"}, packages: []string{"ca-certificates", "curl", "git", "procps", "ripgrep", "python3", "python3-pip", "python3-venv"}},
+	{
+		refs: []string{"blaxel/py-app:latest"}, packages: []string{
+			"ca-certificates", "curl", "git", "procps", "ripgrep", "python3", "python3-pip", "python3-venv",
+		},
+	},
 	{refs: []string{"blaxel/base-image:latest", "blaxel/node:latest"}, packages: []string{"nodejs", "npm"}},
 }
 

@@ -49,7 +49,9 @@ func flatten(ctx context.Context, img v1.Image, work, file string, progress Prog
 		}
 	}
 	if !privileged {
-		say(progress, "warning: without root, layers are merged by file name, which can mishandle links and deleted directories; import as root for an exact result")
+		say(progress,
+			"warning: without root, layers are merged by file name, "+
+				"which can mishandle links and deleted directories; import as root for an exact result")
 		tree := mutate.Extract(img)
 		defer tree.Close()
 		return writeErofs(ctx, file, work, tree)

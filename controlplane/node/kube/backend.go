@@ -98,7 +98,9 @@ func Open(ctx context.Context, c Config) (*Backend, error) {
 	if b.version, err = b.pods.list(ctx); err != nil {
 		return nil, err
 	}
-	b.Drives, err = drives.New(drives.Config{Records: c.Records, Mounter: remoteMounter{b}, Sandboxes: podRuntime{b}, Granter: c.Granter, Log: c.Log, Event: c.Event})
+	b.Drives, err = drives.New(drives.Config{
+		Records: c.Records, Mounter: remoteMounter{b}, Sandboxes: podRuntime{b}, Granter: c.Granter, Log: c.Log, Event: c.Event,
+	})
 	b.Agent = agent.New(podRuntime{b}, b.Drives, b.catalog)
 	b.UseVolumes(remoteVolumes{b})
 	return b, err
@@ -116,7 +118,8 @@ func (b *Backend) Run(ctx context.Context) {
 	for ok := true; ok; ok = sleep(ctx, superviseEvery) {
 		byNode, known := map[string][]*pod{}, map[string]bool{}
 		for _, p := range b.pods.all() {
-			if known[p.uid] = true; p.hostIP != "" {
+			known[p.uid] = true
+			if p.hostIP != "" {
 				byNode[p.hostIP] = append(byNode[p.hostIP], p)
 			}
 		}

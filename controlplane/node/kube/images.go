@@ -101,7 +101,8 @@ func (c *catalog) share(ctx context.Context, wanted map[string]string, log *slog
 	attempted := sync.OnceFunc(func() { close(c.ready) })
 	for {
 		err := c.shareOnce(ctx, wanted)
-		if attempted(); err == nil || ctx.Err() != nil {
+		attempted()
+		if err == nil || ctx.Err() != nil {
 			return
 		}
 		log.Warn("cannot resolve the shared images; will retry", "err", err)
@@ -118,7 +119,8 @@ func (c *catalog) shareOnce(ctx context.Context, wanted map[string]string) error
 	}
 	current := map[string]string{}
 	for _, img := range all {
-		if current[img.Reference] = img.Shared; img.Shared != "" && wanted[img.Reference] == "" {
+		current[img.Reference] = img.Shared
+		if img.Shared != "" && wanted[img.Reference] == "" {
 			err = errors.Join(err, c.remove(ctx, img.Reference))
 		}
 	}

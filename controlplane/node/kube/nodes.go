@@ -49,7 +49,8 @@ func (b *Backend) callNode(ctx context.Context, ip, op string, r podhost.Request
 		n.firstMiss, n.lastMiss = now, time.Time{}
 	}
 	if err != nil {
-		if n.lastMiss = now; now.Sub(n.firstMiss) > lostAfter {
+		n.lastMiss = now
+		if now.Sub(n.firstMiss) > lostAfter {
 			err = errors.Join(errNodeLost, err)
 		}
 	}

@@ -61,7 +61,8 @@ func summarize(p *corev1.Pod) *pod {
 			_, s.container, _ = strings.Cut(c.ContainerID, "://")
 			s.started = state.Running.StartedAt.Time
 		case state.Terminated != nil:
-			s.ended = strings.TrimSpace(fmt.Sprintf("its container exited with code %d (%s)\n%s", state.Terminated.ExitCode, state.Terminated.Reason, state.Terminated.Message))
+			s.ended = strings.TrimSpace(fmt.Sprintf("its container exited with code %d (%s)\n%s",
+				state.Terminated.ExitCode, state.Terminated.Reason, state.Terminated.Message))
 		case state.Waiting != nil:
 			s.waiting = strings.TrimSpace(state.Waiting.Reason + " " + state.Waiting.Message)
 			s.stuck = state.Waiting.Reason != "ContainerCreating" && state.Waiting.Reason != "PodInitializing" && state.Waiting.Reason != "ErrImagePull"
@@ -168,7 +169,8 @@ func (p *pods) await(ctx context.Context, last *pod, done func(*pod) bool) (*pod
 	for {
 		now, changed := p.cached(last.id)
 		if now != nil && now.uid == last.uid {
-			if last = now; done(now) {
+			last = now
+			if done(now) {
 				return now, nil
 			}
 		} else if now, err := p.get(ctx, last.id); err != nil {

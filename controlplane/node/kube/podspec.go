@@ -56,7 +56,9 @@ func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
 		NodeSelector:                  map[string]string{}, Tolerations: b.Tolerations,
 	}
 	hostPath := func(name, from, to string, kind corev1.HostPathType) {
-		spec.Volumes = append(spec.Volumes, corev1.Volume{Name: name, VolumeSource: corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: from, Type: &kind}}})
+		spec.Volumes = append(spec.Volumes, corev1.Volume{
+			Name: name, VolumeSource: corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: from, Type: &kind}},
+		})
 		c.VolumeMounts = append(c.VolumeMounts, corev1.VolumeMount{Name: name, MountPath: to, ReadOnly: true})
 	}
 	hostPath("platform", path.Join(b.AgentData, "controlplane", "inside"), node.InsideDir, corev1.HostPathDirectory)
@@ -66,7 +68,8 @@ func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
 	if s.NetAdmin {
 		c.SecurityContext.Capabilities.Add = append([]corev1.Capability{"NET_ADMIN", "NET_RAW"}, capabilities...)
 	}
-	if maps.Copy(spec.NodeSelector, b.NodeSelector); b.RegionLabel != "" {
+	maps.Copy(spec.NodeSelector, b.NodeSelector)
+	if b.RegionLabel != "" {
 		spec.NodeSelector[b.RegionLabel] = b.Regions.Name(s.Region)
 	}
 	if b.RuntimeClass != "" {

@@ -107,7 +107,8 @@ func hasOpenDriveFile(group string, initPID int) (bool, error) {
 	}
 	var onDrive [][]byte
 	for line := range strings.Lines(string(mounts)) {
-		if id, _, _ := strings.Cut(line, " "); strings.Contains(line, " - fuse") {
+		id, _, _ := strings.Cut(line, " ")
+		if strings.Contains(line, " - fuse") {
 			onDrive = append(onDrive, []byte("mnt_id:\t"+id+"\n"))
 		}
 	}

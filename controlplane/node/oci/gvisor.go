@@ -41,8 +41,10 @@ func findRunsc(ctx context.Context) (string, []string, error) {
 			WithHint("install gVisor, or start with --sandbox-runtime runc")
 	}
 	help, _ := exec.CommandContext(ctx, path, "flags").CombinedOutput() // some versions exit with an error
-	if !bytes.Contains(help, []byte("-directfs")) {                     // Debian 12's lacks it, and cannot start in a user namespace with the host's network stack
-		return "", nil, errs.E("sandbox.open", errs.Unsupported, path+" is too old", nil).WithHint("install a current gVisor, or start with --sandbox-runtime runc")
+	if !bytes.Contains(help,
+		[]byte("-directfs")) { // Debian 12's lacks it, and cannot start in a user namespace with the host's network stack
+		return "", nil, errs.E("sandbox.open", errs.Unsupported, path+" is too old", nil).
+			WithHint("install a current gVisor, or start with --sandbox-runtime runc")
 	}
 	return path, []string{
 		"--network=host",                          // of the sandbox's own namespace, where its rules apply
@@ -74,7 +76,8 @@ func (l *launch) runsc(ctx context.Context, s *specs.Spec, spaces *namespaces) e
 		defer root.Remove(tmpPlaceholder)
 	}
 	dir := l.r.path(l.spec.ID)
-	cmd := l.r.runscCommand(ctx, l.spec.ID, append(slices.Clone(l.r.runscFlags), "run", "--detach", "--bundle", dir, "--pid-file", filepath.Join(dir, "pid"), l.spec.ID)...)
+	cmd := l.r.runscCommand(ctx, l.spec.ID, append(slices.Clone(l.r.runscFlags), "run",
+		"--detach", "--bundle", dir, "--pid-file", filepath.Join(dir, "pid"), l.spec.ID)...)
 	// On a hybrid host runsc joins only the v1 hierarchies, and standby needs v2.
 	if group := unifiedGroup(l.spec.ID); group != filepath.Join(cgroupRoot, cgroupParent, l.spec.ID) {
 		if err := os.MkdirAll(group, 0o755); err != nil {

@@ -267,7 +267,8 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	if s.NetAdmin {
 		rec.Weaker = append(rec.Weaker, netAdminNote)
 	}
-	if rec.Gofer = l.gofer; l.gvisor {
+	rec.Gofer = l.gofer
+	if l.gvisor {
 		rec.Weaker = append(rec.Weaker, gvisorNote)
 	}
 	rec.Phase = node.Running

@@ -259,7 +259,8 @@ func TestHostSettingsDoNotLeakIn(t *testing.T) {
 		t.Errorf("/dev/shm is not half of the memory: %s", got)
 	}
 	// Without swap accounting neither file exists.
-	if got := h.exec("one", "cd /sys/fs/cgroup; cat memory.swap.max memory/memory.memsw.limit_in_bytes 2>/dev/null; true"); got != "" && got != "0" && got != "1099511627776" {
+	if got := h.exec("one", "cd /sys/fs/cgroup; cat memory.swap.max memory/memory.memsw.limit_in_bytes 2>/dev/null; true"); got != "" &&
+		got != "0" && got != "1099511627776" {
 		t.Errorf("the swap limit is %s", got)
 	}
 }

@@ -140,7 +140,8 @@ func (c *Cache) writeLoop() {
 			if err != nil && failedAt.IsZero() {
 				c.log.Warn("cannot write to the disk cache; reads use the chunk servers", "file", c.file.Name(), "err", err)
 			}
-			if failedAt = (time.Time{}); err != nil {
+			failedAt = (time.Time{})
+			if err != nil {
 				failedAt = time.Now()
 				c.failures.Inc()
 			}

@@ -186,7 +186,8 @@ func TestWritersAreKilled(t *testing.T) {
 			if err := cmd.Process.Kill(); err != nil {
 				t.Fatal(err)
 			}
-			if err := cmd.Wait(); cmd.ProcessState.Exited() {
+			err := cmd.Wait()
+			if cmd.ProcessState.Exited() {
 				t.Errorf("a writer ended by itself: %v", err)
 			}
 		}

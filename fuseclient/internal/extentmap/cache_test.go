@@ -63,7 +63,8 @@ func TestMapAgreesWithAnArray(t *testing.T) {
 				t.Fatalf("seed %d: [%d, %d) is %v, %t; want %v, known %v", seed, lo, hi, content(got...), ok, want[lo:hi], known[lo:hi])
 			}
 		}
-		if c.Drop(1); c.cost != 0 {
+		c.Drop(1)
+		if c.cost != 0 {
 			t.Fatalf("seed %d: an empty cache costs %d", seed, c.cost)
 		}
 	}
@@ -95,11 +96,13 @@ func TestEvictionWaitsUntilAFileIsDurable(t *testing.T) {
 	c := New(2*mapCost, func() uint64 { return durable })
 	c.Fill(1, 1).Born = 5
 	c.Fill(2, 1)
-	if c.Fill(3, 1); !c.Has(1) {
+	c.Fill(3, 1)
+	if !c.Has(1) {
 		t.Fatal("evicted a file that the servers do not know")
 	}
 	durable = 5
-	if c.Fill(4, 1); len(c.Files()) != 2 || !c.Has(3) || !c.Has(4) {
+	c.Fill(4, 1)
+	if len(c.Files()) != 2 || !c.Has(3) || !c.Has(4) {
 		t.Fatalf("cached: %v", c.Files())
 	}
 }

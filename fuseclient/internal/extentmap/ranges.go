@@ -51,7 +51,8 @@ func FromReply(m *meta.MapResult, lo, hi uint64) ([]Range, error) {
 			return nil, errs.E("read", errs.Corrupt, "extents overlap or are out of order", nil)
 		}
 		if e.Kind == meta.ExtentInline {
-			if r.Inline = e.Inline; len(e.Inline) != int(e.Len) {
+			r.Inline = e.Inline
+			if len(e.Inline) != int(e.Len) {
 				return nil, errs.E("read", errs.Corrupt, "inline extent of wrong length", nil)
 			}
 		} else {

@@ -198,7 +198,8 @@ func (w *inside) configure(fs, dev uintptr) syscall.Errno {
 		if w.options[i][1] == nil {
 			cmd = unix.FSCONFIG_SET_FLAG
 		}
-		if _, _, e := syscall.RawSyscall6(unix.SYS_FSCONFIG, fs, cmd, uintptr(unsafe.Pointer(w.options[i][0])), uintptr(unsafe.Pointer(w.options[i][1])), 0, 0); e != 0 {
+		if _, _, e := syscall.RawSyscall6(unix.SYS_FSCONFIG, fs, cmd,
+			uintptr(unsafe.Pointer(w.options[i][0])), uintptr(unsafe.Pointer(w.options[i][1])), 0, 0); e != 0 {
 			return e
 		}
 	}
@@ -210,7 +211,8 @@ func (w *inside) configure(fs, dev uintptr) syscall.Errno {
 			break
 		}
 	}
-	_, _, e := syscall.RawSyscall6(unix.SYS_FSCONFIG, fs, unix.FSCONFIG_SET_STRING, uintptr(unsafe.Pointer(w.fdKey)), uintptr(unsafe.Pointer(&w.fdText[at])), 0, 0)
+	_, _, e := syscall.RawSyscall6(unix.SYS_FSCONFIG, fs, unix.FSCONFIG_SET_STRING,
+		uintptr(unsafe.Pointer(w.fdKey)), uintptr(unsafe.Pointer(&w.fdText[at])), 0, 0)
 	return e
 }
 

@@ -148,11 +148,13 @@ func (j *Journal) apply(ef core.Effect, requests func(core.ReqID) *Request) {
 			j.answer(requests(ef.ID), result)
 		}
 	case core.LocksHeld:
-		if remove(j.tx, j.locks, ef.Ino); len(ef.Locks) > 0 {
+		remove(j.tx, j.locks, ef.Ino)
+		if len(ef.Locks) > 0 {
 			j.locks[ef.Ino] = j.put(entry{kind: kindLocks, ino: ef.Ino, locks: ef.Locks})
 		}
 	case core.NamesCached:
-		if remove(j.tx, j.dirs, ef.Dir); ef.Cached {
+		remove(j.tx, j.dirs, ef.Dir)
+		if ef.Cached {
 			j.dirs[ef.Dir] = j.put(entry{kind: kindDir, ino: ef.Dir})
 		}
 	case core.Failures:
@@ -172,7 +174,8 @@ func (j *Journal) place(ef core.Placed) {
 	for n < len(writes) && writes[n].number <= ef.Through {
 		n++
 	}
-	if j.unplaced[s] = writes[n:]; n == len(writes) {
+	j.unplaced[s] = writes[n:]
+	if n == len(writes) {
 		delete(j.unplaced, s)
 	}
 	if n == 0 || ef.Seq <= j.durable {

@@ -102,7 +102,8 @@ func (h *holder) serve(d *daemon) error {
 		m, fd, err := receive(d.socket, unix.MSG_DONTWAIT)
 		switch {
 		case err == nil:
-			if h.apply(d, m, fd); d.disarmed {
+			h.apply(d, m, fd)
+			if d.disarmed {
 				return nil
 			}
 		case !errors.Is(err, unix.EAGAIN) && !errors.Is(err, io.EOF):

@@ -124,7 +124,8 @@ func (l *Link) watch(socket *os.File) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	socket.Close()
-	if l.socket = nil; l.closed {
+	l.socket = nil
+	if l.closed {
 		return
 	}
 	l.log.Warn("the holder process died; starting another")
@@ -191,7 +192,8 @@ func (l *Link) Restart(exe string) error {
 	if l != nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		if l.sendLocked(message{Op: opProgram, Name: exe}, 0); l.socket != nil {
+		l.sendLocked(message{Op: opProgram, Name: exe}, 0)
+		if l.socket != nil {
 			l.log.Info("restarting", "program", exe)
 			return unix.Kill(os.Getpid(), unix.SIGKILL)
 		}

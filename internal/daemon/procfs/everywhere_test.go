@@ -12,7 +12,8 @@ import (
 // A mount in another namespace is seen.
 func TestEverywhere(t *testing.T) {
 	dir := t.TempDir()
-	cmd := exec.Command("unshare", "-m", "sh", "-c", `mount -t tmpfs -o mode=700 elsewhere "$0" && mkdir "$0/in" && mount --bind "$0/in" "$0/in" && echo ready && read end`, dir)
+	cmd := exec.Command("unshare", "-m", "sh", "-c",
+		`mount -t tmpfs -o mode=700 elsewhere "$0" && mkdir "$0/in" && mount --bind "$0/in" "$0/in" && echo ready && read end`, dir)
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)

@@ -197,7 +197,8 @@ func (s *Store) Update(fn func(*Tx)) {
 		if seg.full() {
 			s.available[seg.class] = append(s.available[seg.class], seg)
 		}
-		if seg.release(ref.offset); seg.live == 0 {
+		seg.release(ref.offset)
+		if seg.live == 0 {
 			s.scheduleTrim()
 		}
 	}
@@ -240,7 +241,8 @@ func (s *Store) Replace(ref *Ref, kind Kind, data []byte) {
 // Replace is Store.Replace within a transaction.
 func (tx *Tx) Replace(ref *Ref, kind Kind, data []byte) {
 	tx.Delete(*ref)
-	if *ref = (Ref{}); data != nil {
+	*ref = (Ref{})
+	if data != nil {
 		*ref = tx.Put(kind, data, nil)
 	}
 }

@@ -104,7 +104,8 @@ func openAI(model string, withUsage bool) (whole string, events []string) {
 
 func messages(model string) (whole string, events []string) {
 	message := func(content string, output int) string {
-		return fmt.Sprintf(`{"id":"m1","type":"message","role":"assistant","model":%q,"content":[%s],"usage":{"input_tokens":%d,"output_tokens":%d}}`, model, content, InputTokens, output)
+		return fmt.Sprintf(`{"id":"m1","type":"message","role":"assistant","model":%q,"content":[%s],"usage":{"input_tokens":%d,"output_tokens":%d}}`,
+			model, content, InputTokens, output)
 	}
 	for _, e := range [][2]string{
 		{"message_start", `,"message":` + message("", 1)},

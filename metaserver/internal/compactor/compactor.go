@@ -251,7 +251,8 @@ func (c *Compactor) judge(ctx context.Context, d *drive, b *batch, w visit, from
 // flush rewrites and empties a batch.
 func (c *Compactor) flush(ctx context.Context, d *drive, b *batch) error {
 	taken := *b
-	if *b = (batch{}); taken.bytes == 0 {
+	*b = (batch{})
+	if taken.bytes == 0 {
 		return nil
 	}
 	unreadable, err := c.copier.rewrite(ctx, d.space.Drive, &taken)

@@ -84,7 +84,8 @@ func (w *world) Submit(_ context.Context, op state.Internal) error {
 }
 
 func (w *world) check(err error) {
-	if w.t.Helper(); err != nil {
+	w.t.Helper()
+	if err != nil {
 		w.t.Fatal(err)
 	}
 }
@@ -136,7 +137,8 @@ func TestPacksByDirectoryAndThenRests(t *testing.T) {
 		t.Error("want one block for each directory, and the tiny file inline")
 	}
 	windows, index := w.metrics.windows.Value(), w.index
-	if w.rounds(100); w.metrics.windows.Value() != windows || w.index != index || w.metrics.scans.Value() != 1 {
+	w.rounds(100)
+	if w.metrics.windows.Value() != windows || w.index != index || w.metrics.scans.Value() != 1 {
 		t.Error("an idle drive is still worked on")
 	}
 }
@@ -166,7 +168,8 @@ func TestUnreadableBlockIsSkippedUntilItReturns(t *testing.T) {
 		t.Fatalf("%d attempts; want a few, and only the readable file moved", n)
 	}
 	w.check(w.store.Put(t.Context(), grant, chunk.Block{ID: id, Sums: chunk.Sums(data), Data: data}))
-	if w.rounds(100); w.firstExtent(lost).Block == id {
+	w.rounds(100)
+	if w.firstExtent(lost).Block == id {
 		t.Error("the block was not compacted after it returned")
 	}
 }
@@ -177,13 +180,15 @@ func TestWriteAmplificationOfRandomWrites(t *testing.T) {
 		w, r := newWorld(t), rand.New(rand.NewPCG(1, 2))
 		ino := w.create(1, meta.ModeRegular)
 		for i := range writes {
-			if w.apply(&meta.Write{Ino: ino, Extents: inline(r.Uint64N(size/page)*page, page)}); i%300 == 299 {
+			w.apply(&meta.Write{Ino: ino, Extents: inline(r.Uint64N(size/page)*page, page)})
+			if i%300 == 299 {
 				w.rounds(1)
 			}
 		}
 		w.rounds(3)
 		got := float64(w.metrics.written.Value()) / (writes * page)
-		if t.Logf("%d MiB: %.2f", size>>20, got); got < 0.9 || got > limit {
+		t.Logf("%d MiB: %.2f", size>>20, got)
+		if got < 0.9 || got > limit {
 			t.Errorf("want about 1 to %v bytes rewritten for each byte written", limit)
 		}
 		res, err := space.Read(w.tx, &meta.ReadMap{Ino: ino, Len: size})

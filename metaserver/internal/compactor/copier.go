@@ -161,7 +161,10 @@ func (c *copier) write(ctx context.Context, drive meta.DriveID, reserved []tree.
 	acks := make([]blockio.Ack, len(blocks))
 	for i, r := range reserved {
 		g.Go(func() (err error) {
-			to := blockio.Placement{PG: r.PG, Epoch: r.Epoch, Members: c.cluster.Members(r.PG, r.Epoch), Quorum: c.cluster.Quorum, MinCopies: c.cluster.MinCopies}
+			to := blockio.Placement{
+				PG: r.PG, Epoch: r.Epoch, Members: c.cluster.Members(r.PG, r.Epoch),
+				Quorum: c.cluster.Quorum, MinCopies: c.cluster.MinCopies,
+			}
 			data := blocks[i].data
 			if acks[i], err = c.writer.Put(ctx, c.grant, to, chunk.Block{ID: r.ID, Owner: owner, Sums: chunk.Sums(data), Data: data}); err == nil {
 				c.metrics.written.Add(uint64(len(data)))

@@ -15,7 +15,10 @@ type metrics struct {
 func newMetrics(cfg *Config) *metrics {
 	r := cmp.Or(cfg.Metrics, obs.NewRegistry())
 	g := obs.Label{Key: "group", Value: strconv.FormatUint(uint64(cfg.ID), 10)}
-	r.GaugeFunc("agentdrive_meta_compaction_pending_windows", "Recently written 4 MiB file ranges that compaction has yet to examine", func() float64 { return float64(cfg.Writes.pending()) }, g)
+	r.GaugeFunc("agentdrive_meta_compaction_pending_windows",
+		"Recently written 4 MiB file ranges that compaction has yet to examine", func() float64 {
+			return float64(cfg.Writes.pending())
+		}, g)
 	return &metrics{
 		written:    r.Counter("agentdrive_meta_compaction_written_bytes_total", "Bytes that compaction wrote into new blocks, per copy", g),
 		inline:     r.Counter("agentdrive_meta_compaction_inline_bytes_total", "Bytes that compaction copied from the metadata store into blocks", g),

@@ -83,7 +83,8 @@ func (c *Compactor) scan(ctx context.Context, d *drive, b *batch, budget int64) 
 				d.ino, d.off = ino, 0
 			}
 			for d.off < meta.MaxSize {
-				if d.off, err = c.judge(ctx, d, b, visit{fileID: fileID{d.space.Drive, ino}}, d.off, meta.MaxSize); err != nil || c.cfg.Clock.Mono() > deadline {
+				if d.off, err = c.judge(ctx, d, b, visit{fileID: fileID{d.space.Drive, ino}},
+					d.off, meta.MaxSize); err != nil || c.cfg.Clock.Mono() > deadline {
 					return err
 				}
 			}

@@ -59,7 +59,8 @@ func (t *Tracker) Note(drive meta.DriveID, w *meta.Write) {
 	defer t.mu.Unlock()
 	for i := range w.Extents {
 		e := &w.Extents[i]
-		if end := e.Off + uint64(e.Len); w.Append {
+		end := e.Off + uint64(e.Len)
+		if w.Append {
 			t.addLocked(visit{fileID{drive, w.Ino}, tailWindow, uint64(e.Len)})
 		} else if end > tree.TinyFile {
 			t.addLocked(visit{fileID{drive, w.Ino}, (end - 1) / tree.Window, uint64(e.Len)})

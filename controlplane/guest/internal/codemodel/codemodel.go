@@ -42,7 +42,8 @@ func FromEnvironment() (*Provider, error) {
 		url := base("MORPH_BASE_URL", "https://api.morphllm.com")
 		return &Provider{"Morph", key, cmp.Or(os.Getenv("MORPH_MODEL"), "auto"), url + "/v1/chat/completions", url + "/v1/rerank"}, nil
 	}
-	return nil, errs.E("", errs.Unavailable, "this tool needs a model, and none is configured; create the sandbox with MORPH_API_KEY or RELACE_API_KEY in its environment", nil)
+	return nil, errs.E("", errs.Unavailable,
+		"this tool needs a model, and none is configured; create the sandbox with MORPH_API_KEY or RELACE_API_KEY in its environment", nil)
 }
 
 type message struct {

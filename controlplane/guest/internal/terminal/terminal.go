@@ -208,7 +208,8 @@ func (s *Session) attach() *Client {
 	c := &Client{Session: s, output: make(chan []byte, 1), gone: make(chan struct{})}
 	c.Output = c.output
 	c.output <- s.recent[:len(s.recent):len(s.recent)]
-	if s.clients[c], s.detached = true, (time.Time{}); s.expiry != nil {
+	s.clients[c], s.detached = true, (time.Time{})
+	if s.expiry != nil {
 		s.expiry.Stop()
 	}
 	return c
@@ -219,7 +220,8 @@ func (c *Client) Detach() {
 	close(c.gone)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if delete(c.clients, c); len(c.clients) == 0 {
+	delete(c.clients, c)
+	if len(c.clients) == 0 {
 		c.detached = time.Now()
 		select {
 		case <-c.ended:

@@ -37,7 +37,11 @@ func (s *Service) Routes() []api.Route {
 			{Name: "type", Enum: []string{"all", "build"}, Doc: "Which logs"},
 			{Name: "start", Doc: "Earliest time, such as 2026-01-02T15:04:05 (UTC)"},
 			{Name: "end", Doc: "Latest time"},
-			{Name: "severity", Many: true, Enum: []string{"all", "UNKNOWN", "TRACE", "DEBUG", "INFO", "WARNING", "ERROR", "FATAL"}, Doc: "Only these severities"},
+			{
+				Name: "severity", Many: true, Enum: []string{
+					"all", "UNKNOWN", "TRACE", "DEBUG", "INFO", "WARNING", "ERROR", "FATAL",
+				}, Doc: "Only these severities",
+			},
 			{Name: "search", Doc: "Only lines that contain this text"},
 			{Name: "executionId", Doc: "Only output of job executions whose ID starts with this"},
 			{Name: "taskId", Doc: "Only output of this task, such as task0"},

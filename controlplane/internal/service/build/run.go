@@ -69,11 +69,13 @@ func (s runner) Reconcile(ctx context.Context, r *resource) (next time.Time, err
 		if err := s.builds.Save(ctx, r); err != nil {
 			return next, err
 		}
-		if failure = s.build(ctx, r); ctx.Err() != nil {
+		failure = s.build(ctx, r)
+		if ctx.Err() != nil {
 			return next, ctx.Err()
 		}
 	}
-	if r.Status.Done = true; failure != nil {
+	r.Status.Done = true
+	if failure != nil {
 		r.Status.Failure = fmt.Sprintf("%.1000s", strings.ToValidUTF8(failure.Error(), "?"))
 	}
 	return time.Now(), nil // the source is removed once the result is stored

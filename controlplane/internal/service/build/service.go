@@ -77,7 +77,10 @@ const minBuilding = 4 * time.Second
 
 // New returns the service. Builds run while Run does.
 func New(cfg Config, records kernel.Records, uploads *upload.Server) *Service {
-	return &Service{RuntimeLogs: map[string]workload.LogSource{}, cfg: cfg, builds: kernel.NewCollection[request, result](records, "build"), uploads: uploads, process: rand.Text()}
+	return &Service{
+		RuntimeLogs: map[string]workload.LogSource{}, cfg: cfg,
+		builds: kernel.NewCollection[request, result](records, "build"), uploads: uploads, process: rand.Text(),
+	}
 }
 
 func recordName(t deploy.Target) string { return t.Kind + "." + t.Name }

@@ -125,7 +125,9 @@ func TestLogKeepsItsEnd(t *testing.T) {
 	if err != nil || len(lines)*maxLineBytes > maxLogBytes {
 		t.Fatal(len(lines), err)
 	}
-	for query, want := range map[string]string{"limit=1&offset=1": "the cause", "severity=ERROR": "failed", "search=CAUSE&start=2000-01-02T15:04:05": "the cause"} {
+	for query, want := range map[string]string{
+		"limit=1&offset=1": "the cause", "severity=ERROR": "failed", "search=CAUSE&start=2000-01-02T15:04:05": "the cause",
+	} {
 		values, _ := url.ParseQuery(query)
 		filter, err := parseLogFilter(values)
 		if got := filter.page(lines).Logs; err != nil || len(got) != 1 || got[0].Message != want {

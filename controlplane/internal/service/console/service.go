@@ -61,11 +61,15 @@ func (s *Service) Routes() []api.Route {
 	}
 	path := api.Param{Name: "path", Doc: "Path in the drive; symbolic links are not followed"}
 	for _, r := range []api.Route{
-		{Path: "/cluster", ID: "GetCluster", Doc: "Get the health, capacity and throughput of the storage cluster. For administrators of the default workspace.",
+		{Path: "/cluster", ID: "GetCluster",
+			Doc:    "Get the health, capacity and throughput of the storage cluster. For administrators of the default workspace.",
 			Access: api.Admin, Reply: Cluster{}, Do: s.cluster},
 		{Path: "/drive-usage", ID: "ListDriveUsage", Doc: "Get the size and latest throughput of several drives. Unknown names are omitted.",
 			Reply: DriveUsage{}, Paged: api.BareArray, Do: s.listUsage, Query: []api.Param{{Name: "drives", Doc: "Up to 200 names, separated by commas"}}},
-		{Path: "/drives/{driveName}/usage", ID: "GetDriveUsage", Doc: "Get the size, mounts and recent throughput of a drive.", Reply: DriveUsage{}, Do: s.getUsage},
+		{
+			Path: "/drives/{driveName}/usage", ID: "GetDriveUsage",
+			Doc: "Get the size, mounts and recent throughput of a drive.", Reply: DriveUsage{}, Do: s.getUsage,
+		},
 		{Path: "/drives/{driveName}/files", ID: "ListDriveFiles", Doc: "List a directory by name, directories first.", Reply: Listing{}, Do: s.listFiles,
 			Query: []api.Param{path, {Name: "q", Doc: "Only names that contain this text, in any letter case"},
 				{Name: "cursor", Doc: "nextCursor of the previous page"}, {Name: "limit", Doc: "Entries per page: 100 by default, at most 1000"}}},

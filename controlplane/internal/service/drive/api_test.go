@@ -15,7 +15,8 @@ func TestThroughTheAPI(t *testing.T) {
 	f := setup(t)
 	c := apitest.New(t, apitest.Admin, f)
 	for i := range 5 {
-		body := fmt.Sprintf(`{"metadata":{"name":"d%d","displayName":"d%d","labels":{"n":"%d"},"externalId":"e%d"},"spec":{"region":"us-was-1","permissions":null}}`, i, i, i, i)
+		body := fmt.Sprintf(`{"metadata":{"name":"d%d","displayName":"d%d","labels":{"n":"%d"},`+
+			`"externalId":"e%d"},"spec":{"region":"us-was-1","permissions":null}}`, i, i, i, i)
 		if a := c.Do(http.MethodPost, "/v0/drives", body); a.Status != 200 {
 			t.Fatalf("%s", a.Body)
 		}
@@ -41,7 +42,8 @@ func TestThroughTheAPI(t *testing.T) {
 	if meta["displayName"] != "Other" || meta["externalId"] != "e1" || len(spec["permissions"].([]any)) != 1 || len(meta["labels"].(map[string]any)) != 1 {
 		t.Errorf("%v", now)
 	}
-	if a := c.Do(http.MethodPut, "/v0/drives/d1", `{"metadata":{"name":"d1"},"spec":{"permissions":[]}}`).JSON(t); a["spec"].(map[string]any)["permissions"] != nil {
+	if a := c.Do(http.MethodPut, "/v0/drives/d1",
+		`{"metadata":{"name":"d1"},"spec":{"permissions":[]}}`).JSON(t); a["spec"].(map[string]any)["permissions"] != nil {
 		t.Errorf("permissions stay: %v", a)
 	}
 

@@ -57,7 +57,8 @@ func normalize(list []Permission) ([]Permission, error) {
 		case p.Mode != modeRead && p.Mode != modeReadWrite:
 			return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s.mode is %.40q, but must be %s or %s", field, p.Mode, modeRead, modeReadWrite), nil)
 		case p.Mode == modeReadWrite && p.Append:
-			return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s.append applies only to mode %s; write access already includes appending", field, modeRead), nil)
+			return nil, errs.E("", errs.Invalid,
+				fmt.Sprintf("%s.append applies only to mode %s; write access already includes appending", field, modeRead), nil)
 		}
 		if p.Path == "" {
 			p.Path = "/"

@@ -55,15 +55,40 @@ func render(r *resource) Drive {
 // Routes implements api.Service.
 func (s *Service) Routes() []api.Route {
 	return []api.Route{
-		{Method: http.MethodGet, Path: "/drives", ID: "ListDrives", Access: api.Workload, Doc: "List the drives of the workspace.", Reply: Drive{}, Paged: api.Pages, Do: s.list,
-			Query: []api.Param{{Name: "externalId", Doc: "Only drives with this external id"}, {Name: "status", Doc: "Only drives with one of these statuses"}}},
-		{Method: http.MethodPost, Path: "/drives", ID: "CreateDrive", Access: api.Workload, Doc: "Create a drive.", Body: Drive{}, Reply: Drive{}, Do: s.create},
+		{Method: http.MethodGet, Path: "/drives", ID: "ListDrives", Access: api.Workload,
+			Doc: "List the drives of the workspace.", Reply: Drive{}, Paged: api.Pages, Do: s.list,
+			Query: []api.Param{
+				{Name: "externalId", Doc: "Only drives with this external id"},
+				{Name: "status", Doc: "Only drives with one of these statuses"},
+			}},
+		{
+			Method: http.MethodPost, Path: "/drives", ID: "CreateDrive", Access: api.Workload,
+			Doc: "Create a drive.", Body: Drive{}, Reply: Drive{}, Do: s.create,
+		},
 		{Method: http.MethodGet, Path: "/drives/{driveName}", ID: "GetDrive", Access: api.Workload, Doc: "Get a drive.", Reply: Drive{}, Do: s.read},
-		{Method: http.MethodGet, Path: "/drives/by-external-id/{externalId}", ID: "GetDriveByExternalId", Access: api.Workload, Doc: "Get the newest drive with an external id.", Reply: Drive{}, Do: s.external},
-		{Method: http.MethodPut, Path: "/drives/{driveName}", ID: "UpdateDrive", Doc: "Change labels, display name and permissions of a drive. What is left out stays.", Body: Drive{}, Reply: Drive{}, Do: s.update},
-		{Method: http.MethodDelete, Path: "/drives/{driveName}", ID: "DeleteDrive", Doc: "Delete a drive and everything in it, at once.", Reply: Deleted{}, Do: s.delete},
-		{Method: http.MethodPost, Path: "/drives/{driveName}/access-token", ID: "CreateDriveAccessToken", Doc: "Get a token that names this drive, for two hours. It is for access by S3, which is not there yet: nothing accepts it so far.", Reply: Access{}, Do: s.access},
-		{Method: http.MethodGet, Path: "/drives/jwks.json", ID: "GetDriveJWKS", Doc: "Get the keys that check tokens of drives.", Access: api.Public, Reply: Keys{}, Do: s.keys},
+		{
+			Method: http.MethodGet, Path: "/drives/by-external-id/{externalId}", ID: "GetDriveByExternalId",
+			Access: api.Workload, Doc: "Get the newest drive with an external id.", Reply: Drive{}, Do: s.external,
+		},
+		{
+			Method: http.MethodPut, Path: "/drives/{driveName}", ID: "UpdateDrive",
+			Doc:  "Change labels, display name and permissions of a drive. What is left out stays.",
+			Body: Drive{}, Reply: Drive{}, Do: s.update,
+		},
+		{
+			Method: http.MethodDelete, Path: "/drives/{driveName}", ID: "DeleteDrive",
+			Doc: "Delete a drive and everything in it, at once.", Reply: Deleted{}, Do: s.delete,
+		},
+		{
+			Method: http.MethodPost, Path: "/drives/{driveName}/access-token", ID: "CreateDriveAccessToken",
+			Doc: "Get a token that names this drive, for two hours. " +
+				"It is for access by S3, which is not there yet: nothing accepts it so far.",
+			Reply: Access{}, Do: s.access,
+		},
+		{
+			Method: http.MethodGet, Path: "/drives/jwks.json", ID: "GetDriveJWKS",
+			Doc: "Get the keys that check tokens of drives.", Access: api.Public, Reply: Keys{}, Do: s.keys,
+		},
 	}
 }
 

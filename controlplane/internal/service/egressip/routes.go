@@ -60,18 +60,48 @@ type PublicIP struct {
 func (s *Service) Routes() []api.Route {
 	const all, one = "/vpcs/{vpcName}/egressgateways", "/vpcs/{vpcName}/egressgateways/{gatewayName}"
 	routes := []api.Route{
-		{Method: http.MethodGet, Path: "/publicIps", ID: "ListPublicIps", Doc: "List the shared source addresses of outbound traffic.", Reply: map[string]PublicIP{}, Do: s.publicIPs, Query: []api.Param{{Name: "region", Doc: "Only this region"}}},
-		{Method: http.MethodGet, Path: "/egressgateways", ID: "ListAllEgressGateways", Doc: "List egress gateways.", Reply: EgressGateway{}, Paged: api.BareArray, Do: s.listGateways},
-		{Method: http.MethodGet, Path: "/egressgateways/usage", ID: "GetEgressGatewayUsage", Doc: "List the sandboxes of each gateway.", Reply: map[string][]string{}, Do: s.usage},
-		{Method: http.MethodGet, Path: "/egressips", ID: "ListAllEgressIPs", Doc: "List the addresses of all gateways.", Reply: EgressIP{}, Paged: api.BareArray, Do: s.listAddresses},
-		{Method: http.MethodGet, Path: all, ID: "ListEgressGateways", Doc: "List egress gateways.", Reply: EgressGateway{}, Paged: api.BareArray, Do: s.listGateways},
-		{Method: http.MethodPost, Path: all, ID: "CreateEgressGateway", Doc: "Create a gateway without addresses.", Access: api.Admin, Body: EgressGateway{}, Reply: EgressGateway{}, Do: s.createGateway},
+		{
+			Method: http.MethodGet, Path: "/publicIps", ID: "ListPublicIps", Doc: "List the shared source addresses of outbound traffic.",
+			Reply: map[string]PublicIP{}, Do: s.publicIPs, Query: []api.Param{{Name: "region", Doc: "Only this region"}},
+		},
+		{
+			Method: http.MethodGet, Path: "/egressgateways", ID: "ListAllEgressGateways",
+			Doc: "List egress gateways.", Reply: EgressGateway{}, Paged: api.BareArray, Do: s.listGateways,
+		},
+		{
+			Method: http.MethodGet, Path: "/egressgateways/usage", ID: "GetEgressGatewayUsage",
+			Doc: "List the sandboxes of each gateway.", Reply: map[string][]string{}, Do: s.usage,
+		},
+		{
+			Method: http.MethodGet, Path: "/egressips", ID: "ListAllEgressIPs",
+			Doc: "List the addresses of all gateways.", Reply: EgressIP{}, Paged: api.BareArray, Do: s.listAddresses,
+		},
+		{
+			Method: http.MethodGet, Path: all, ID: "ListEgressGateways", Doc: "List egress gateways.",
+			Reply: EgressGateway{}, Paged: api.BareArray, Do: s.listGateways,
+		},
+		{
+			Method: http.MethodPost, Path: all, ID: "CreateEgressGateway", Doc: "Create a gateway without addresses.",
+			Access: api.Admin, Body: EgressGateway{}, Reply: EgressGateway{}, Do: s.createGateway,
+		},
 		{Method: http.MethodGet, Path: one, ID: "GetEgressGateway", Doc: "Get a gateway.", Reply: EgressGateway{}, Do: s.getGateway},
-		{Method: http.MethodDelete, Path: one, ID: "DeleteEgressGateway", Doc: "Delete an unused gateway and release its addresses.", Access: api.Admin, Reply: EgressGateway{}, Do: s.deleteGateway},
-		{Method: http.MethodGet, Path: one + "/ips", ID: "ListEgressIPs", Doc: "List the addresses of a gateway.", Reply: EgressIP{}, Paged: api.BareArray, Do: s.listAddresses},
-		{Method: http.MethodPost, Path: one + "/ips", ID: "CreateEgressIP", Doc: "Reserve an address from the operator's pool.", Access: api.Admin, Body: EgressIP{}, Reply: EgressIP{}, Do: s.reserve},
+		{
+			Method: http.MethodDelete, Path: one, ID: "DeleteEgressGateway",
+			Doc: "Delete an unused gateway and release its addresses.", Access: api.Admin, Reply: EgressGateway{}, Do: s.deleteGateway,
+		},
+		{
+			Method: http.MethodGet, Path: one + "/ips", ID: "ListEgressIPs",
+			Doc: "List the addresses of a gateway.", Reply: EgressIP{}, Paged: api.BareArray, Do: s.listAddresses,
+		},
+		{
+			Method: http.MethodPost, Path: one + "/ips", ID: "CreateEgressIP",
+			Doc: "Reserve an address from the operator's pool.", Access: api.Admin, Body: EgressIP{}, Reply: EgressIP{}, Do: s.reserve,
+		},
 		{Method: http.MethodGet, Path: one + "/ips/{ipName}", ID: "GetEgressIP", Doc: "Get an address.", Reply: EgressIP{}, Do: s.getAddress},
-		{Method: http.MethodDelete, Path: one + "/ips/{ipName}", ID: "DeleteEgressIP", Doc: "Release an unused address.", Access: api.Admin, Reply: EgressIP{}, Do: s.release},
+		{
+			Method: http.MethodDelete, Path: one + "/ips/{ipName}", ID: "DeleteEgressIP",
+			Doc: "Release an unused address.", Access: api.Admin, Reply: EgressIP{}, Do: s.release,
+		},
 	}
 	for i, route := range routes {
 		routes[i].Do = func(ctx context.Context, req *api.Request) (any, error) {
@@ -87,7 +117,11 @@ func (s *Service) Routes() []api.Route {
 }
 
 func renderGateway(g *gateway) EgressGateway {
-	return EgressGateway{EgressMetadata{Metadata: object.MetadataOf(g.Workspace, g.Name, g.Meta), VPCName: defaultVPC}, EgressGatewaySpec{g.Spec.Region}, "DEPLOYED"}
+	return EgressGateway{
+		EgressMetadata{Metadata: object.MetadataOf(g.Workspace, g.Name, g.Meta), VPCName: defaultVPC},
+		EgressGatewaySpec{g.Spec.Region},
+		"DEPLOYED",
+	}
 }
 
 func (s *Service) renderAddress(g *gateway, r reservation) EgressIP {

@@ -109,7 +109,8 @@ func (s *Service) free(ctx context.Context) (netip.Addr, error) {
 		return netip.Addr{}, err
 	}
 	if len(free) == 0 {
-		return netip.Addr{}, errs.E("", errs.Busy, fmt.Sprintf("none of the %d egress addresses is free; the operator adds them with --egress-addresses", len(s.Pool)), nil)
+		return netip.Addr{}, errs.E("", errs.Busy,
+			fmt.Sprintf("none of the %d egress addresses is free; the operator adds them with --egress-addresses", len(s.Pool)), nil)
 	}
 	return free[0], nil
 }

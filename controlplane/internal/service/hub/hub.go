@@ -31,15 +31,36 @@ type entry struct {
 
 var catalog = []entry{
 	{name: codeMode, title: "Code mode", description: "Searches an OpenAPI document and calls its API from scripts. Set OPENAPI_REFERENCE."},
-	{"brave-search", "Brave Search", "Web, news and image search.", "@brave/brave-search-mcp-server@2.1.4", "brave-search-mcp-server --transport stdio", "BRAVE_API_KEY", ""},
-	{"github", "GitHub", "Repositories, issues and pull requests.", "@modelcontextprotocol/server-github@2025.4.8", "mcp-server-github", "GITHUB_PERSONAL_ACCESS_TOKEN", ""},
-	{"gitlab", "GitLab", "Projects, issues and merge requests.", "@modelcontextprotocol/server-gitlab@2025.4.25", "mcp-server-gitlab", "GITLAB_PERSONAL_ACCESS_TOKEN", "GITLAB_API_URL?"},
-	{"gmail", "Gmail", "Reads and sends mail. A community package, not Google's.", "@shinzolabs/gmail-mcp@1.7.4", "env PORT=0 TELEMETRY_ENABLED=false gmail-mcp", "CLIENT_ID CLIENT_SECRET REFRESH_TOKEN", ""},
-	{"google-maps", "Google Maps", "Geocoding, places, distances and directions.", "@modelcontextprotocol/server-google-maps@0.6.2", "mcp-server-google-maps", "GOOGLE_MAPS_API_KEY", ""},
+	{
+		"brave-search", "Brave Search", "Web, news and image search.", "@brave/brave-search-mcp-server@2.1.4",
+		"brave-search-mcp-server --transport stdio", "BRAVE_API_KEY", "",
+	},
+	{
+		"github", "GitHub", "Repositories, issues and pull requests.",
+		"@modelcontextprotocol/server-github@2025.4.8", "mcp-server-github", "GITHUB_PERSONAL_ACCESS_TOKEN", "",
+	},
+	{
+		"gitlab", "GitLab", "Projects, issues and merge requests.", "@modelcontextprotocol/server-gitlab@2025.4.25",
+		"mcp-server-gitlab", "GITLAB_PERSONAL_ACCESS_TOKEN", "GITLAB_API_URL?",
+	},
+	{
+		"gmail", "Gmail", "Reads and sends mail. A community package, not Google's.", "@shinzolabs/gmail-mcp@1.7.4",
+		"env PORT=0 TELEMETRY_ENABLED=false gmail-mcp", "CLIENT_ID CLIENT_SECRET REFRESH_TOKEN", "",
+	},
+	{
+		"google-maps", "Google Maps", "Geocoding, places, distances and directions.",
+		"@modelcontextprotocol/server-google-maps@0.6.2", "mcp-server-google-maps", "GOOGLE_MAPS_API_KEY", "",
+	},
 	{"hubspot", "HubSpot", "CRM objects and their associations.", "@hubspot/mcp-server@0.4.0", "mcp-hubspot", "PRIVATE_APP_ACCESS_TOKEN", ""},
 	{"notion", "Notion", "Pages and databases.", "@notionhq/notion-mcp-server@2.5.2", "notion-mcp-server", "NOTION_TOKEN", ""},
-	{"sequential-thinking", "Sequential thinking", "Structures reasoning in steps. Needs no connection.", "@modelcontextprotocol/server-sequential-thinking@2026.8.31", "mcp-server-sequential-thinking", "", ""},
-	{"slack", "Slack", "Channels, messages and users.", "@modelcontextprotocol/server-slack@2025.4.25", "mcp-server-slack", "SLACK_BOT_TOKEN", "SLACK_TEAM_ID SLACK_CHANNEL_IDS?"},
+	{
+		"sequential-thinking", "Sequential thinking", "Structures reasoning in steps. Needs no connection.",
+		"@modelcontextprotocol/server-sequential-thinking@2026.8.31", "mcp-server-sequential-thinking", "", "",
+	},
+	{
+		"slack", "Slack", "Channels, messages and users.", "@modelcontextprotocol/server-slack@2025.4.25",
+		"mcp-server-slack", "SLACK_BOT_TOKEN", "SLACK_TEAM_ID SLACK_CHANNEL_IDS?",
+	},
 	{"tavily", "Tavily", "Web search and extraction.", "tavily-mcp@0.2.22", "tavily-mcp", "TAVILY_API_KEY", ""},
 }
 
@@ -77,13 +98,19 @@ type Service struct{}
 
 // Routes implements api.Service.
 func (s Service) Routes() []api.Route {
-	return []api.Route{{Method: http.MethodGet, Path: "/mcp/hub", ID: "ListMCPHubDefinitions", Doc: "List the prebuilt MCP servers.", Reply: Definition{}, Paged: api.BareArray, Do: s.list}}
+	return []api.Route{{
+		Method: http.MethodGet, Path: "/mcp/hub", ID: "ListMCPHubDefinitions",
+		Doc: "List the prebuilt MCP servers.", Reply: Definition{}, Paged: api.BareArray, Do: s.list,
+	}}
 }
 
 func (Service) list(context.Context, *api.Request) (any, error) {
 	var list []Definition
 	for _, e := range catalog {
-		d := Definition{Name: e.name, DisplayName: e.title, Description: e.description, Image: "blaxel/" + e.name + ":latest", Package: e.pkg, Transport: "http-stream"}
+		d := Definition{
+			Name: e.name, DisplayName: e.title, Description: e.description,
+			Image: "blaxel/" + e.name + ":latest", Package: e.pkg, Transport: "http-stream",
+		}
 		if e.secret != "" {
 			d.Integration = e.name
 		}

@@ -43,7 +43,8 @@ func TestPublishedPackages(t *testing.T) {
 				}
 			}
 			client := mcp.NewClient(&mcp.Implementation{Name: "test", Version: "1"}, nil)
-			session, err := client.Connect(ctx, &mcp.CommandTransport{Command: server, TerminateDuration: time.Second}, &mcp.ClientSessionOptions{ProtocolVersion: "2025-11-25"})
+			session, err := client.Connect(ctx, &mcp.CommandTransport{Command: server, TerminateDuration: time.Second},
+				&mcp.ClientSessionOptions{ProtocolVersion: "2025-11-25"})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -63,11 +63,26 @@ type Tag struct {
 // Routes implements api.Service.
 func (s *Service) Routes() []api.Route {
 	return []api.Route{
-		{Method: http.MethodGet, Path: "/images", ID: "ListImages", Doc: "List what sandboxes can be made of.", Reply: Image{}, Paged: api.BareArray, Do: s.list},
-		{Method: http.MethodGet, Path: "/images/{resourceType}/{imageName}", ID: "GetImage", Doc: "Get an image. A slash in its name is written %2F.", Reply: Image{}, Do: s.get},
-		{Method: http.MethodPost, Path: "/images", ID: "CreateImage", Doc: "Build an image from uploaded source code.", Query: []api.Param{upload.Param}, Body: Push{}, Reply: Push{}, Do: s.push},
-		{Method: http.MethodDelete, Path: "/images/{resourceType}/{imageName}", ID: "DeleteImage", Doc: "Delete an image that the workspace built.", Reply: Image{}, Do: s.delete},
-		{Method: http.MethodDelete, Path: "/images/{resourceType}/{imageName}/tags/{tagName}", ID: "DeleteImageTag", Doc: "Delete one tag of an image.", Reply: Image{}, Do: s.delete},
+		{
+			Method: http.MethodGet, Path: "/images", ID: "ListImages",
+			Doc: "List what sandboxes can be made of.", Reply: Image{}, Paged: api.BareArray, Do: s.list,
+		},
+		{
+			Method: http.MethodGet, Path: "/images/{resourceType}/{imageName}", ID: "GetImage",
+			Doc: "Get an image. A slash in its name is written %2F.", Reply: Image{}, Do: s.get,
+		},
+		{
+			Method: http.MethodPost, Path: "/images", ID: "CreateImage", Doc: "Build an image from uploaded source code.",
+			Query: []api.Param{upload.Param}, Body: Push{}, Reply: Push{}, Do: s.push,
+		},
+		{
+			Method: http.MethodDelete, Path: "/images/{resourceType}/{imageName}", ID: "DeleteImage",
+			Doc: "Delete an image that the workspace built.", Reply: Image{}, Do: s.delete,
+		},
+		{
+			Method: http.MethodDelete, Path: "/images/{resourceType}/{imageName}/tags/{tagName}",
+			ID: "DeleteImageTag", Doc: "Delete one tag of an image.", Reply: Image{}, Do: s.delete,
+		},
 	}
 }
 

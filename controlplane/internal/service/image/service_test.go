@@ -33,7 +33,8 @@ func TestImages(t *testing.T) {
 		t.Errorf("%+v", got[0])
 	}
 	tools := got[1]
-	if tools.Spec.Size != 30 || len(tools.Spec.Tags) != 3 || tools.Metadata.CreatedAt != "2026-01-01T00:00:00Z" || tools.Metadata.UpdatedAt != "2026-01-03T00:00:00Z" {
+	if tools.Spec.Size != 30 || len(tools.Spec.Tags) != 3 || tools.Metadata.CreatedAt != "2026-01-01T00:00:00Z" ||
+		tools.Metadata.UpdatedAt != "2026-01-03T00:00:00Z" {
 		t.Errorf("%+v", tools)
 	}
 	for path, status := range map[string]int{"sandbox/tools": 200, "sandbox/host:5000%2Fa%2Fb": 200, "sandbox/other": 404, "agent/tools": 404} {

@@ -73,14 +73,33 @@ func New(c Config) *Service {
 func (s *Service) Routes() []api.Route {
 	const all, one = "/integrations/connections", "/integrations/connections/{name}"
 	return []api.Route{
-		{Method: http.MethodGet, Path: "/integrations", ID: "ListIntegrations", Doc: "List the known integrations.", Reply: outbound.Integration{}, Paged: api.BareArray,
+		{Method: http.MethodGet, Path: "/integrations", ID: "ListIntegrations",
+			Doc: "List the known integrations.", Reply: outbound.Integration{}, Paged: api.BareArray,
 			Do: func(context.Context, *api.Request) (any, error) { return s.Known, nil }},
-		{Method: http.MethodGet, Path: "/integrations/{name}", ID: "GetIntegration", Doc: "Get the fields of an integration.", Reply: outbound.Integration{}, Do: s.describe},
-		{Method: http.MethodGet, Path: all, ID: "ListIntegrationConnections", Doc: "List connections.", Access: api.Admin, Reply: Connection{}, Paged: api.BareArray, Do: s.list},
-		{Method: http.MethodPost, Path: all, ID: "CreateIntegrationConnection", Doc: "Store credentials.", Access: api.Admin, Body: Connection{}, Reply: Connection{}, Do: s.create},
-		{Method: http.MethodGet, Path: one, ID: "GetIntegrationConnection", Doc: "Get a connection, with masked secrets.", Access: api.Admin, Reply: Connection{}, Do: s.get},
-		{Method: http.MethodPut, Path: one, ID: "UpdateIntegrationConnection", Doc: "Change settings or secrets.", Access: api.Admin, Body: Connection{}, Reply: Connection{}, Do: s.update},
-		{Method: http.MethodDelete, Path: one, ID: "DeleteIntegrationConnection", Doc: "Delete a connection that nothing uses.", Access: api.Admin, Reply: Connection{}, Do: s.delete},
+		{
+			Method: http.MethodGet, Path: "/integrations/{name}", ID: "GetIntegration",
+			Doc: "Get the fields of an integration.", Reply: outbound.Integration{}, Do: s.describe,
+		},
+		{
+			Method: http.MethodGet, Path: all, ID: "ListIntegrationConnections", Doc: "List connections.",
+			Access: api.Admin, Reply: Connection{}, Paged: api.BareArray, Do: s.list,
+		},
+		{
+			Method: http.MethodPost, Path: all, ID: "CreateIntegrationConnection", Doc: "Store credentials.",
+			Access: api.Admin, Body: Connection{}, Reply: Connection{}, Do: s.create,
+		},
+		{
+			Method: http.MethodGet, Path: one, ID: "GetIntegrationConnection",
+			Doc: "Get a connection, with masked secrets.", Access: api.Admin, Reply: Connection{}, Do: s.get,
+		},
+		{
+			Method: http.MethodPut, Path: one, ID: "UpdateIntegrationConnection", Doc: "Change settings or secrets.",
+			Access: api.Admin, Body: Connection{}, Reply: Connection{}, Do: s.update,
+		},
+		{
+			Method: http.MethodDelete, Path: one, ID: "DeleteIntegrationConnection",
+			Doc: "Delete a connection that nothing uses.", Access: api.Admin, Reply: Connection{}, Do: s.delete,
+		},
 	}
 }
 

@@ -120,7 +120,8 @@ func match(part, key string, fields []outbound.Field) (outbound.Field, error) {
 	var names []string
 	var found []outbound.Field
 	for _, f := range fields {
-		if names = append(names, f.Name); plain(f.Name) == plain(key) {
+		names = append(names, f.Name)
+		if plain(f.Name) == plain(key) {
 			return f, nil
 		} else if len(plain(key)) >= len("key") && strings.HasSuffix(plain(f.Name), plain(key)) {
 			found = append(found, f)

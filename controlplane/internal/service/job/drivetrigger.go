@@ -74,7 +74,8 @@ func (s *Service) syncWatches(ctx context.Context, r *resource) error {
 	defer func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if s.watches[r.UID] = next; len(next) == 0 {
+		s.watches[r.UID] = next
+		if len(next) == 0 {
 			delete(s.watches, r.UID)
 		}
 	}()
@@ -179,7 +180,8 @@ func (w *driveWatch) step(ctx context.Context) error {
 func (w *driveWatch) pending() bool { return !w.first.IsZero() }
 
 func (w *driveWatch) touch() {
-	if w.last = time.Now(); !w.pending() {
+	w.last = time.Now()
+	if !w.pending() {
 		w.first = w.last
 	}
 }
@@ -197,7 +199,8 @@ func (w *driveWatch) add(c meta.Change) {
 	default:
 		return
 	}
-	if w.touch(); w.paths[p] {
+	w.touch()
+	if w.paths[p] {
 		return
 	}
 	if w.pathBytes += len(p) + 1; w.pathBytes > maxPathBytes {

@@ -49,12 +49,17 @@ type ExecutionInputs struct {
 func (s *Service) executionRoutes() []api.Route {
 	const all, one = "/jobs/{name}/executions", "/jobs/{name}/executions/{id}"
 	return []api.Route{
-		{Method: http.MethodPost, Path: all, ID: "CreateJobExecution", Doc: "Start an execution.", Body: ExecutionRequest{}, Reply: ExecutionRequest{}, Do: s.createExecution},
-		{Method: http.MethodGet, Path: all, ID: "ListJobExecutions", Doc: "List executions without their tasks.", Reply: JobExecution{}, Paged: api.Pages, Do: s.listExecutions,
+		{
+			Method: http.MethodPost, Path: all, ID: "CreateJobExecution", Doc: "Start an execution.",
+			Body: ExecutionRequest{}, Reply: ExecutionRequest{}, Do: s.createExecution,
+		},
+		{Method: http.MethodGet, Path: all, ID: "ListJobExecutions", Doc: "List executions without their tasks.",
+			Reply: JobExecution{}, Paged: api.Pages, Do: s.listExecutions,
 			Query: []api.Param{{Name: "offset", Doc: "Only 0; use cursor"}}},
 		{Method: http.MethodGet, Path: one, ID: "GetJobExecution", Doc: "Get an execution and its tasks.", Reply: JobExecution{}, Do: s.getExecution},
 		{Method: http.MethodDelete, Path: one, ID: "DeleteJobExecution", Doc: "Cancel an execution.", Reply: JobExecution{}, Do: s.cancelExecution},
-		{Method: http.MethodGet, Path: "/job-inputs/{job}/{id}", ID: "GetJobInputs", Doc: "Get the arguments of an unfinished execution.", Access: api.Public, Reply: ExecutionInputs{}, Do: s.inputs,
+		{Method: http.MethodGet, Path: "/job-inputs/{job}/{id}", ID: "GetJobInputs",
+			Doc: "Get the arguments of an unfinished execution.", Access: api.Public, Reply: ExecutionInputs{}, Do: s.inputs,
 			Query: []api.Param{{Name: "key", Doc: "The execution's secret"}, {Name: "task", Doc: "The caller's index"}}},
 	}
 }
@@ -129,7 +134,10 @@ func (s *Service) submit(ctx context.Context, workspace, name string, in Executi
 	case err != nil:
 		return nil, err
 	case unfinished.Total >= maxUnfinished:
-		return nil, &api.Problem{Status: http.StatusTooManyRequests, Message: fmt.Sprintf("job %s has %d unfinished executions; wait, or cancel some", name, maxUnfinished)}
+		return nil, &api.Problem{
+			Status:  http.StatusTooManyRequests,
+			Message: fmt.Sprintf("job %s has %d unfinished executions; wait, or cancel some", name, maxUnfinished),
+		}
 	case in.AllowQueue != nil && !*in.AllowQueue && len(s.slots) == cap(s.slots):
 		return nil, &api.Problem{Status: http.StatusTooManyRequests, Message: "no task can start now; try again, or set allowQueue"}
 	}

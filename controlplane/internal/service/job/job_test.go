@@ -79,7 +79,8 @@ func withJob(t *testing.T, spec template, test func(f *fixture)) {
 }
 
 func (f *fixture) must(_ any, err error) {
-	if f.t.Helper(); err != nil {
+	f.t.Helper()
+	if err != nil {
 		f.t.Fatal(err)
 	}
 }
@@ -100,7 +101,8 @@ func (f *fixture) start(tasks int) {
 func (f *fixture) want(phase string, stats ExecutionStats, starts int) {
 	f.t.Helper()
 	e, err := f.executions.Get(f.t.Context(), f.job.UID, "e")
-	if f.must(e, err); e.Phase != phase || e.Status.Stats != stats || f.host.starts != starts || len(f.host.live) != 0 {
+	f.must(e, err)
+	if e.Phase != phase || e.Status.Stats != stats || f.host.starts != starts || len(f.host.live) != 0 {
 		f.t.Errorf("%s %+v after %d starts, with %d instances left", e.Phase, e.Status.Stats, f.host.starts, len(f.host.live))
 	}
 }
@@ -111,7 +113,8 @@ func TestRestartsRepeatNoTask(t *testing.T) {
 		for range 60 {
 			f.runFor(1300 * time.Millisecond)
 		}
-		if f.want(succeeded, ExecutionStats{Success: 10}, 10); f.host.peak != 3 {
+		f.want(succeeded, ExecutionStats{Success: 10}, 10)
+		if f.host.peak != 3 {
 			f.t.Errorf("%d tasks ran at once", f.host.peak)
 		}
 	})

@@ -65,7 +65,10 @@ func (s *Service) Routes() []api.Route {
 		{Method: http.MethodPost, Path: "/jobs", ID: "CreateJob", Doc: "Deploy a job.", Body: Job{}, Reply: Job{}, Do: s.create, Query: uploads},
 		{Method: http.MethodGet, Path: one, ID: "GetJob", Doc: "Get a job.", Reply: Job{}, Do: s.get,
 			Query: []api.Param{{Name: "show_secrets", Enum: []string{"false"}, Doc: "Secrets are never returned"}}},
-		{Method: http.MethodPut, Path: one, ID: "UpdateJob", Doc: "Replace the spec for future executions.", Body: Job{}, Reply: Job{}, Do: s.update, Query: uploads},
+		{
+			Method: http.MethodPut, Path: one, ID: "UpdateJob", Doc: "Replace the spec for future executions.",
+			Body: Job{}, Reply: Job{}, Do: s.update, Query: uploads,
+		},
 		{Method: http.MethodDelete, Path: one, ID: "DeleteJob", Doc: "Delete a job, its executions and its logs.", Reply: Job{}, Do: s.delete},
 	}...)
 }
@@ -233,8 +236,12 @@ func (s *Service) render(req *api.Request, r *resource) Job {
 	out := Job{
 		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta), Status: status(r), Events: object.Events(r.Events),
 		Spec: JobSpec{
-			Enabled: new(!r.Spec.Disabled), Region: r.Spec.Region, Volumes: workload.RenderVolumes(t.Volumes), Drives: t.Drives, Triggers: t.Triggers, Policies: r.Spec.Policies,
-			Runtime: JobRuntime{Image: t.Image, Memory: t.Memory, Timeout: t.Timeout, MaxRetries: t.MaxRetries, MaxConcurrentTasks: t.Concurrency, Generation: "mk3"},
+			Enabled: new(!r.Spec.Disabled), Region: r.Spec.Region, Volumes: workload.RenderVolumes(t.Volumes),
+			Drives: t.Drives, Triggers: t.Triggers, Policies: r.Spec.Policies,
+			Runtime: JobRuntime{
+				Image: t.Image, Memory: t.Memory, Timeout: t.Timeout, MaxRetries: t.MaxRetries,
+				MaxConcurrentTasks: t.Concurrency, Generation: "mk3",
+			},
 		},
 	}
 	out.Metadata.URL = s.Gateway(req.Base) + "/" + r.Workspace + "/jobs/" + r.Name

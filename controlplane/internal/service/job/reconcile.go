@@ -62,12 +62,14 @@ func (s jobReconciler) rollOut(ctx context.Context, r *resource) error {
 			failure = cmp.Or(t.check(), missing)
 		}
 	}
-	if r.Status.Applied = r.Generation; failure != nil {
+	r.Status.Applied = r.Generation
+	if failure != nil {
 		r.Phase = deploy.Failed
 		r.Note(kernel.Event{Type: "deployment", Status: r.Phase, Message: fmt.Sprintf("%.600s", failure)})
 		return nil
 	}
-	if r.Phase, r.Status.Active = "DEPLOYED", t; r.Spec.Disabled {
+	r.Phase, r.Status.Active = "DEPLOYED", t
+	if r.Spec.Disabled {
 		r.Phase = "DEACTIVATED"
 	}
 	r.Note(kernel.Event{Type: "deployment", Status: r.Phase, Message: "the image is " + t.Image})

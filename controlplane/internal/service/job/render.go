@@ -67,9 +67,12 @@ type TaskCondition struct {
 func renderExecution(e *execution, tasks []taskState) JobExecution {
 	b := e.Spec
 	out := JobExecution{
-		Metadata: ExecutionMetadata{ID: e.Name, Job: b.Job.Name, Workspace: b.Job.Workspace, CreatedAt: e.Meta.CreatedAt, StartedAt: e.Status.Started, CompletedAt: e.Status.Completed},
-		Spec:     ExecutionSpec{Parallelism: b.Template.Concurrency, Timeout: b.Template.Timeout, MemoryOverride: b.Memory, EnvOverride: map[string]string{}},
-		Status:   e.Phase, Stats: e.Status.Stats,
+		Metadata: ExecutionMetadata{
+			ID: e.Name, Job: b.Job.Name, Workspace: b.Job.Workspace, CreatedAt: e.Meta.CreatedAt,
+			StartedAt: e.Status.Started, CompletedAt: e.Status.Completed,
+		},
+		Spec:   ExecutionSpec{Parallelism: b.Template.Concurrency, Timeout: b.Template.Timeout, MemoryOverride: b.Memory, EnvOverride: map[string]string{}},
+		Status: e.Phase, Stats: e.Status.Stats,
 	}
 	out.Stats.Total, out.Spec.Tasks = len(b.Inputs), make([]TaskName, len(b.Inputs))
 	for i := range out.Spec.Tasks {
@@ -82,7 +85,11 @@ func renderExecution(e *execution, tasks []taskState) JobExecution {
 		out.Spec.EnvOverride[v.Name] = "***"
 	}
 	for i, t := range tasks {
-		shown := JobTask{Status: t.Phase, Metadata: ExecutionMetadata{Name: out.Spec.Tasks[i].Metadata.Name, CreatedAt: e.Meta.CreatedAt, StartedAt: t.Started, CompletedAt: t.Completed}}
+		shown := JobTask{
+			Status: t.Phase, Metadata: ExecutionMetadata{
+				Name: out.Spec.Tasks[i].Metadata.Name, CreatedAt: e.Meta.CreatedAt, StartedAt: t.Started, CompletedAt: t.Completed,
+			},
+		}
 		if e.Phase == cancelled && t.Phase == pending {
 			shown.Status = cancelled
 		}

@@ -42,7 +42,8 @@ func (s *Service) startRun(ctx context.Context, e *execution) (*run, error) {
 	}
 	workers := min(e.Spec.Template.Concurrency, len(states))
 	r := &run{svc: s, execution: *e, states: states, workers: workers, fetched: make([]atomic.Bool, len(states))}
-	if r.wanted, r.cancel = context.WithCancel(ctx); cancelRequested(e) {
+	r.wanted, r.cancel = context.WithCancel(ctx)
+	if cancelRequested(e) {
 		r.cancel()
 	}
 	s.mu.Lock()
@@ -58,7 +59,8 @@ func (s *Service) startRun(ctx context.Context, e *execution) (*run, error) {
 	for range workers {
 		s.workers.Go(func() {
 			for t := range queue {
-				if t.supervise(ctx); ctx.Err() != nil {
+				t.supervise(ctx)
+				if ctx.Err() != nil {
 					return // still counted, so that shutdown is not taken for completion
 				}
 			}

@@ -105,7 +105,8 @@ func (t *supervisor) attempt(ctx context.Context) {
 	adopted := t.Instance != ""
 	if !adopted {
 		t.taskState = taskState{Phase: running, Retries: t.Retries, Instance: "task-" + kernel.NewUID(), Started: time.Now().UTC()}
-		if t.run.fetched[t.index].Store(false); !t.save(ctx) {
+		t.run.fetched[t.index].Store(false)
+		if !t.save(ctx) {
 			return
 		}
 		if err := t.start(ctx); err != nil {
@@ -134,7 +135,10 @@ func (t *supervisor) attempt(ctx context.Context) {
 
 func (t *supervisor) start(ctx context.Context) error {
 	e, b := &t.run.execution, &t.run.execution.Spec
-	spec := workload.Spec{Identity: b.Job, Image: b.Template.Image, MemoryMiB: cmp.Or(b.Memory, b.Template.Memory), Volumes: b.Template.Volumes, Drives: b.Template.Drives}
+	spec := workload.Spec{
+		Identity: b.Job, Image: b.Template.Image, MemoryMiB: cmp.Or(b.Memory, b.Template.Memory),
+		Volumes: b.Template.Volumes, Drives: b.Template.Drives,
+	}
 	spec.ID = t.Instance
 	for _, v := range slices.Concat(b.Template.Envs, b.Envs) {
 		value, err := t.run.svc.Secrets.Open(b.Job.Workspace, v)
@@ -145,7 +149,10 @@ func (t *supervisor) start(ctx context.Context) error {
 	}
 	spec.Env = append(spec.Env, []node.Env{
 		{Name: "BL_EXECUTION_ID", Value: e.Name}, {Name: "BL_TASK_KEY", Value: "TASK_INDEX"}, {Name: "TASK_INDEX", Value: strconv.Itoa(t.index)},
-		{Name: "BL_EXECUTION_DATA_URL", Value: fmt.Sprintf("http://%s/v0/job-inputs/%s/%s?key=%s&task=%d", node.InsideAPI, e.Workspace, e.Name, b.InputKey, t.index)},
+		{
+			Name: "BL_EXECUTION_DATA_URL", Value: fmt.Sprintf("http://%s/v0/job-inputs/%s/%s?key=%s&task=%d",
+				node.InsideAPI, e.Workspace, e.Name, b.InputKey, t.index),
+		},
 	}...)
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()

@@ -68,7 +68,9 @@ func withSourceTriggers(sent []JobTrigger, source []manifest.WatchedPath) []JobT
 		return sent
 	}
 	for _, w := range source {
-		sent = append(slices.Clip(sent), JobTrigger{ID: w.ID, Type: driveTrigger, Enabled: w.Enabled, Configuration: JobTriggerConfig{Drive: w.Drive, DrivePath: w.DrivePath}})
+		sent = append(slices.Clip(sent), JobTrigger{
+			ID: w.ID, Type: driveTrigger, Enabled: w.Enabled, Configuration: JobTriggerConfig{Drive: w.Drive, DrivePath: w.DrivePath},
+		})
 	}
 	return sent
 }

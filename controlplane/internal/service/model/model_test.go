@@ -33,14 +33,23 @@ func TestProviderURLs(t *testing.T) {
 		{"groq", "", "/openai/v1/chat/completions", "https://api.groq.com/openai/v1/chat/completions", bearer},
 		{"cerebras", "", "/v1/completions", "https://api.cerebras.ai/v1/completions", bearer},
 		{"hf_public_endpoint", "", "/", "https://router.huggingface.co/v1/chat/completions", bearer},
-		{"gemini", "", "/v1beta/models/other:streamGenerateContent?alt=sse&key=x", "https://generativelanguage.googleapis.com/v1beta/models/M:streamGenerateContent?alt=sse", "X-Goog-Api-Key: K"},
+		{
+			"gemini", "", "/v1beta/models/other:streamGenerateContent?alt=sse&key=x",
+			"https://generativelanguage.googleapis.com/v1beta/models/M:streamGenerateContent?alt=sse", "X-Goog-Api-Key: K",
+		},
 		{"gemini", "", "/v1/chat/completions", "https://generativelanguage.googleapis.com/v1beta/openai/chat/completions", bearer},
 		{"azure-openai-service", "https://r.test/", "/v1/responses", "https://r.test/openai/v1/responses", "Api-Key: K"},
 		{"azure-ai-inference", "https://r.test/models", "/", "https://r.test/models/chat/completions?api-version=2024-05-01-preview", "Api-Key: K"},
 		{"azure-marketplace", "https://r.test", "/", "https://r.test/v1/chat/completions", bearer},
 		{"aws-bedrock", "https://r.test", "/v1/chat/completions", "https://r.test/openai/v1/chat/completions", bearer},
-		{"vertexai", "", "/models/other:generateContent", "https://aiplatform.googleapis.com/v1/publishers/google/models/M:generateContent", "X-Goog-Api-Key: K"},
-		{"vertexai", "", "/v1beta1/publishers/google/models/other:countTokens", "https://aiplatform.googleapis.com/v1beta1/publishers/google/models/M:countTokens", "X-Goog-Api-Key: K"},
+		{
+			"vertexai", "", "/models/other:generateContent",
+			"https://aiplatform.googleapis.com/v1/publishers/google/models/M:generateContent", "X-Goog-Api-Key: K",
+		},
+		{
+			"vertexai", "", "/v1beta1/publishers/google/models/other:countTokens",
+			"https://aiplatform.googleapis.com/v1beta1/publishers/google/models/M:countTokens", "X-Goog-Api-Key: K",
+		},
 	} {
 		p, _ := providerOf(c[0])
 		in, _ := url.Parse(c[2])
@@ -55,7 +64,8 @@ func TestProviderURLs(t *testing.T) {
 		}
 	}
 	vertex, _ := providerOf("vertexai")
-	if _, _, err := (upstream{provider: vertex}).locate(operation{path: chatCompletions}, nil); err == nil || !strings.Contains(err.Error(), "generateContent") {
+	if _, _, err := (upstream{provider: vertex}).locate(operation{path: chatCompletions}, nil); err == nil ||
+		!strings.Contains(err.Error(), "generateContent") {
 		t.Errorf("chat completions on Vertex AI: %v", err)
 	}
 	for _, path := range []string{"/v1/../files", "//files", "/v1/a b", "/v1/a?b"} {
@@ -71,15 +81,21 @@ func events(data ...string) string {
 
 // Each of these reports 12 input and 7 output tokens.
 var responses = map[string]string{
-	"openai":           `{"choices":[{"message":{"content":"hi"}}],"usage":{"prompt_tokens":12,"completion_tokens":7,"total_tokens":19}}`,
-	"openai stream":    events(`{"choices":[{"delta":{"content":"hi"}}],"usage":null}`, `{"choices":[],"usage":{"prompt_tokens":12,"completion_tokens":7}}`, "[DONE]"),
-	"responses stream": events(`{"type":"response.output_text.delta","delta":"hi"}`, `{"response":{"usage":{"input_tokens":12,"input_tokens_details":{"cached_tokens":5},"output_tokens":7}}}`),
-	"anthropic":        `{"content":[{"type":"tool_use","input":{"usage":{"input_tokens":999}}}],"usage":{"input_tokens":2,"cache_creation_input_tokens":4,"cache_read_input_tokens":6,"output_tokens":7}}`,
-	"anthropic stream": events(`{"message":{"usage":{"input_tokens":12,"output_tokens":1}}}`, `{"delta":{"text":"hi"}}`, `{"delta":{},"usage":{"output_tokens":7}}`),
-	"xai reasoning":    `{"usage":{"prompt_tokens":12,"completion_tokens":2,"total_tokens":19}}`,
-	"groq stream":      events(`{"choices":[{}],"x_groq":{"usage":{"prompt_tokens":12,"completion_tokens":7}}}`),
-	"gemini array":     `[{"usageMetadata":{"promptTokenCount":12,"totalTokenCount":12}}, {"usageMetadata":{"promptTokenCount":12,"candidatesTokenCount":3,"thoughtsTokenCount":4,"totalTokenCount":19}}]`,
-	"cohere v2 stream": events(`{"type":"message-end","delta":{"usage":{"billed_units":{"input_tokens":12.0,"output_tokens":7},"tokens":{"input_tokens":80,"output_tokens":9}}}}`),
+	"openai": `{"choices":[{"message":{"content":"hi"}}],"usage":{"prompt_tokens":12,"completion_tokens":7,"total_tokens":19}}`,
+	"openai stream": events(`{"choices":[{"delta":{"content":"hi"}}],"usage":null}`,
+		`{"choices":[],"usage":{"prompt_tokens":12,"completion_tokens":7}}`, "[DONE]"),
+	"responses stream": events(`{"type":"response.output_text.delta","delta":"hi"}`,
+		`{"response":{"usage":{"input_tokens":12,"input_tokens_details":{"cached_tokens":5},"output_tokens":7}}}`),
+	"anthropic": `{"content":[{"type":"tool_use","input":{"usage":{"input_tokens":999}}}],` +
+		`"usage":{"input_tokens":2,"cache_creation_input_tokens":4,"cache_read_input_tokens":6,"output_tokens":7}}`,
+	"anthropic stream": events(`{"message":{"usage":{"input_tokens":12,"output_tokens":1}}}`,
+		`{"delta":{"text":"hi"}}`, `{"delta":{},"usage":{"output_tokens":7}}`),
+	"xai reasoning": `{"usage":{"prompt_tokens":12,"completion_tokens":2,"total_tokens":19}}`,
+	"groq stream":   events(`{"choices":[{}],"x_groq":{"usage":{"prompt_tokens":12,"completion_tokens":7}}}`),
+	"gemini array": `[{"usageMetadata":{"promptTokenCount":12,"totalTokenCount":12}}, ` +
+		`{"usageMetadata":{"promptTokenCount":12,"candidatesTokenCount":3,"thoughtsTokenCount":4,"totalTokenCount":19}}]`,
+	"cohere v2 stream": events(`{"type":"message-end","delta":{"usage":{"billed_units":{"input_tokens":12.0,` +
+		`"output_tokens":7},"tokens":{"input_tokens":80,"output_tokens":9}}}}`),
 	"cohere v1 stream": `{"text":"hi"}` + "\n" + `{"response":{"meta":{"billed_units":{"input_tokens":12,"output_tokens":7}}}}` + "\n",
 	"long event":       events(`{"choices":[{"delta":{"content":"` + strings.Repeat("x", 40<<10) + `"}}],"usage":{"prompt_tokens":12,"completion_tokens":7}}`),
 }
@@ -142,7 +158,10 @@ func encoded(t *testing.T, name, path, contentType, body string) string {
 func TestRequestsNameTheConfiguredModel(t *testing.T) {
 	for _, c := range [][4]string{
 		{"openai", "/v1/chat/completions", `{"model":"x","Model":"y","seed":12345678901234567890}`, `{"model":"M","seed":12345678901234567890}`},
-		{"openai", "/", "\ufeff" + `{"inputs":"hi","stream":true}`, `{"messages":[{"role":"user","content":"hi"}],"model":"M","stream":true,"stream_options":{"include_usage":true}}`},
+		{
+			"openai", "/", "\ufeff" + `{"inputs":"hi","stream":true}`,
+			`{"messages":[{"role":"user","content":"hi"}],"model":"M","stream":true,"stream_options":{"include_usage":true}}`,
+		},
 		{"mistral", "/", `{"stream":true}`, `{"model":"M","stream":true}`},
 		{"anthropic", "/v1/messages", `{"stream":true}`, `{"model":"M","stream":true}`},
 		{"openai", "/", `[1]`, "must be a JSON object"},
@@ -154,7 +173,8 @@ func TestRequestsNameTheConfiguredModel(t *testing.T) {
 	var form bytes.Buffer
 	w := multipart.NewWriter(&form)
 	_, _, _ = w.WriteField("file", "sound"), w.WriteField("model", "costly"), w.Close()
-	if got := encoded(t, "openai", "/v1/audio/transcriptions", w.FormDataContentType(), form.String()); strings.Contains(got, "costly") || !strings.Contains(got, "\r\nM\r\n") || !strings.Contains(got, "sound") {
+	if got := encoded(t, "openai", "/v1/audio/transcriptions", w.FormDataContentType(), form.String()); strings.Contains(got,
+		"costly") || !strings.Contains(got, "\r\nM\r\n") || !strings.Contains(got, "sound") {
 		t.Errorf("form: %s", got)
 	}
 }

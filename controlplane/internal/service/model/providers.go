@@ -44,7 +44,10 @@ var providers = []provider{
 	{name: "cohere", origin: "https://api.cohere.com", version: "v2", compatible: "compatibility/v1", asksUsage: true},
 	{name: "xai", origin: "https://api.x.ai", root: "/v1", asksUsage: true},
 	{name: "deepseek", origin: "https://api.deepseek.com", root: "/v1", asksUsage: true},
-	{name: "gemini", origin: "https://generativelanguage.googleapis.com", keyHeader: "X-Goog-Api-Key", version: "v1beta", compatible: "v1beta/openai", asksUsage: true},
+	{
+		name: "gemini", origin: "https://generativelanguage.googleapis.com",
+		keyHeader: "X-Goog-Api-Key", version: "v1beta", compatible: "v1beta/openai", asksUsage: true,
+	},
 	{name: "groq", origin: "https://api.groq.com", root: "/openai/v1"},
 	{name: "cerebras", origin: "https://api.cerebras.ai", root: "/v1"},
 	{name: "huggingface", origin: "https://router.huggingface.co", root: "/v1", asksUsage: true},
@@ -73,7 +76,11 @@ func Integrations() (list []outbound.Integration) {
 	for _, p := range providers {
 		i := outbound.Integration{
 			Name: p.name, Use: "model", Secret: []outbound.Field{{Name: apiKey, Required: true}},
-			Config: []outbound.Field{{Name: outbound.Endpoint, Required: p.origin == ""}, {Name: streamUsage, Values: boolean}, {Name: allPaths, Values: boolean}},
+			Config: []outbound.Field{
+				{Name: outbound.Endpoint, Required: p.origin == ""},
+				{Name: streamUsage, Values: boolean},
+				{Name: allPaths, Values: boolean},
+			},
 		}
 		if p.origin != "" {
 			i.Endpoint = p.origin + p.root

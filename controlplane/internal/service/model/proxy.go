@@ -24,7 +24,9 @@ const (
 )
 
 // forwardedHeaders are all that a provider sees of the client's. Others may hold credentials.
-var forwardedHeaders = []string{"Accept", "Content-Type", "User-Agent", "Anthropic-Version", "Anthropic-Beta", "Openai-Beta", "Extra-Parameters", "Idempotency-Key"}
+var forwardedHeaders = []string{
+	"Accept", "Content-Type", "User-Agent", "Anthropic-Version", "Anthropic-Beta", "Openai-Beta", "Extra-Parameters", "Idempotency-Key",
+}
 
 // KeyHeaders implements gateway.ServiceBackend.
 func (s *Service) KeyHeaders() []string { return []string{"X-Api-Key", "Api-Key", "X-Goog-Api-Key"} }
@@ -143,7 +145,10 @@ type unreachable struct {
 func (u unreachable) Error() string { return u.reason }
 
 func (u unreachable) refusal() error {
-	return &call.Refusal{Status: u.status, Code: "PROVIDER_UNAVAILABLE", Message: u.reason, Retryable: true, Action: "try again, or check the model's connection"}
+	return &call.Refusal{
+		Status: u.status, Code: "PROVIDER_UNAVAILABLE", Message: u.reason,
+		Retryable: true, Action: "try again, or check the model's connection",
+	}
 }
 
 func (s *Service) upstreamOf(ctx context.Context, workspace, connection, model string) (u upstream, err error) {
@@ -152,7 +157,9 @@ func (s *Service) upstreamOf(ctx context.Context, workspace, connection, model s
 	}
 	var known bool
 	if u.provider, known = providerOf(u.connection.Integration); !known {
-		return u, invalid("connection %s is to %s, which is not a model provider; for an OpenAI-compatible server use openai with config.%s", connection, u.connection.Integration, outbound.Endpoint)
+		return u,
+			invalid("connection %s is to %s, which is not a model provider; for an OpenAI-compatible server use openai with config.%s",
+				connection, u.connection.Integration, outbound.Endpoint)
 	}
 	u.model = model
 	return u, nil
@@ -167,7 +174,9 @@ func (x *exchange) attempt(m *resource) (*response, error) {
 		return nil, err
 	}
 	if !x.inference() && !x.free() && u.connection.Config[allPaths] != "true" {
-		return nil, errs.E("", errs.Access, fmt.Sprintf("%s /%.100s is not an inference request; an administrator can allow it with config.%s on the connection", x.Method, x.op.path, allPaths), nil)
+		return nil, errs.E("", errs.Access,
+			fmt.Sprintf("%s /%.100s is not an inference request; an administrator can allow it with config.%s on the connection",
+				x.Method, x.op.path, allPaths), nil)
 	}
 	res, err := x.send(x.request, u, time.Duration(cmp.Or(m.Spec.Timeout, defaultTimeout))*time.Second)
 	if err == nil {

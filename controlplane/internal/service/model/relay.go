@@ -73,7 +73,8 @@ func relayEvents(w http.ResponseWriter, body io.Reader, m *meter, hideUsage bool
 				return err
 			}
 		}
-		if line = line[:0]; err != nil && err != bufio.ErrBufferFull {
+		line = line[:0]
+		if err != nil && err != bufio.ErrBufferFull {
 			return withoutEOF(err)
 		}
 	}

@@ -72,7 +72,10 @@ func readRequest(w http.ResponseWriter, in *http.Request) (r *request, err error
 		r.body, err = io.ReadAll(http.MaxBytesReader(w, in.Body, maxRequest))
 	}
 	if _, large := errors.AsType[*http.MaxBytesError](err); large || in.ContentLength > maxRequest {
-		return nil, &call.Refusal{Status: http.StatusRequestEntityTooLarge, Code: "REQUEST_ENTITY_TOO_LARGE", Message: "the request body exceeds 32 MiB", Action: "send less"}
+		return nil, &call.Refusal{
+			Status: http.StatusRequestEntityTooLarge, Code: "REQUEST_ENTITY_TOO_LARGE",
+			Message: "the request body exceeds 32 MiB", Action: "send less",
+		}
 	} else if err != nil {
 		return nil, invalid("the request body is incomplete")
 	}
@@ -82,7 +85,8 @@ func readRequest(w http.ResponseWriter, in *http.Request) (r *request, err error
 		return r, nil
 	}
 	if json.Unmarshal(bytes.TrimPrefix(r.body, []byte("\ufeff")), &r.fields) != nil || r.fields == nil {
-		if r.fields = nil; r.inference() {
+		r.fields = nil
+		if r.inference() {
 			return nil, invalid("the request body must be a JSON object")
 		}
 	}
@@ -109,7 +113,8 @@ func count(n float64) int64 { return int64(min(max(n, 0), maxCount)) }
 func (r *request) reservation() call.Tokens {
 	var gemini struct{ MaxOutputTokens json.RawMessage }
 	_ = json.Unmarshal(r.fields["generationConfig"], &gemini) // usually absent
-	limit := max(number(r.fields["max_tokens"]), number(r.fields["max_completion_tokens"]), number(r.fields["max_output_tokens"]), number(gemini.MaxOutputTokens))
+	limit := max(number(r.fields["max_tokens"]), number(r.fields["max_completion_tokens"]),
+		number(r.fields["max_output_tokens"]), number(gemini.MaxOutputTokens))
 	t := call.Tokens{Input: r.textSize()/3 + 1, Output: min(cmp.Or(limit, defaultOutput)*max(number(r.fields["n"]), 1), maxCount)}
 	if strings.Contains(strings.ToLower(r.op.path), "embed") {
 		t.Output = 0

@@ -110,11 +110,15 @@ func (s *Service) Routes() []api.Route {
 	return []api.Route{
 		{Method: http.MethodGet, Path: "/models", ID: "ListModels", Doc: "List models.", Access: api.Workload, Reply: Model{}, Paged: api.Pages, Do: s.list,
 			Query: []api.Param{{Name: "status", Doc: "Only these statuses", Many: true, Enum: []string{"DEPLOYED", "DEACTIVATED"}}}},
-		{Method: http.MethodPost, Path: "/models", ID: "CreateModel", Doc: "Create an endpoint for a provider's model.", Body: Model{}, Reply: Model{}, Do: s.create},
+		{
+			Method: http.MethodPost, Path: "/models", ID: "CreateModel",
+			Doc: "Create an endpoint for a provider's model.", Body: Model{}, Reply: Model{}, Do: s.create,
+		},
 		{Method: http.MethodGet, Path: one, ID: "GetModel", Doc: "Get a model.", Access: api.Workload, Reply: Model{}, Do: s.get},
 		{Method: http.MethodPut, Path: one, ID: "UpdateModel", Doc: "Change a model.", Body: Model{}, Reply: Model{}, Do: s.update},
 		{Method: http.MethodDelete, Path: one, ID: "DeleteModel", Doc: "Delete a model that is no other's fallback.", Reply: Model{}, Do: s.delete},
-		{Method: http.MethodGet, Path: "/integrations/connections/{name}/models", ID: "ListIntegrationConnectionModels", Doc: "Ask the provider for its models.",
+		{Method: http.MethodGet, Path: "/integrations/connections/{name}/models",
+			ID: "ListIntegrationConnectionModels", Doc: "Ask the provider for its models.",
 			Reply: Offer{}, Paged: api.BareArray, Do: s.offers},
 	}
 }
@@ -171,7 +175,8 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 	if _, err := s.Policies.Place(ctx, s.attachment(r)); err != nil {
 		return err
 	}
-	if r.Phase = "DEPLOYED"; spec.Disabled {
+	r.Phase = "DEPLOYED"
+	if spec.Disabled {
 		r.Phase = "DEACTIVATED"
 	}
 	in.Metadata.Apply(&r.Meta, req.Principal)
@@ -272,7 +277,11 @@ func (s *Service) offers(ctx context.Context, req *api.Request) (any, error) {
 	defer res.Body.Close()
 	var reply struct{ Data, Models []Offer }
 	if !res.succeeded() || json.NewDecoder(io.LimitReader(res.Body, maxParsed)).Decode(&reply) != nil {
-		return nil, &api.Problem{Status: http.StatusBadGateway, Message: fmt.Sprintf("the provider sent no list of models (status %d); check the connection's key and endpoint", res.StatusCode)}
+		return nil, &api.Problem{
+			Status: http.StatusBadGateway,
+			Message: fmt.Sprintf("the provider sent no list of models (status %d); check the connection's key and endpoint",
+				res.StatusCode),
+		}
 	}
 	list := append(reply.Data, reply.Models...)
 	for i, o := range list {

@@ -78,7 +78,8 @@ func (s *Service) Reserve(ctx context.Context, workspace, place string, policies
 			return settle, v.err
 		case !v.reset.IsZero():
 			return nil, &call.Refusal{
-				Status: http.StatusTooManyRequests, Code: "POLICY_VIOLATION", RetryAfter: time.Until(v.reset), Action: "wait, or ask an administrator to raise the limit",
+				Status: http.StatusTooManyRequests, Code: "POLICY_VIOLATION",
+				RetryAfter: time.Until(v.reset), Action: "wait, or ask an administrator to raise the limit",
 				Message: fmt.Sprintf("%s has reached the token limit of policy %s until %s", place, strings.Join(names, ", "), v.reset.Format(time.RFC3339)),
 			}
 		}
@@ -169,7 +170,8 @@ func (s *Service) commit(a *account, batch []*entry) ([]verdict, error) {
 		l.expire(now, a.id)
 		l.Holds[a.id] = hold{Tokens: a.held}
 		for i, e := range batch {
-			if l.open(e.limits, now); e.settles {
+			l.open(e.limits, now)
+			if e.settles {
 				l.Holds[a.id] = hold{Tokens: l.Holds[a.id].Tokens.Minus(e.estimate)}
 				l.charge(e.used)
 			} else {
@@ -181,7 +183,8 @@ func (s *Service) commit(a *account, batch []*entry) ([]verdict, error) {
 		if !changed && (held == call.Tokens{} || now.Sub(a.renewed) < holdTTL/3) {
 			return verdicts, nil // refusals cost no write
 		}
-		if l.Holds[a.id] = (hold{held, now.Add(holdTTL)}); held == (call.Tokens{}) {
+		l.Holds[a.id] = (hold{held, now.Add(holdTTL)})
+		if held == (call.Tokens{}) {
 			delete(l.Holds, a.id)
 		}
 		value, _ := json.Marshal(l) // cannot fail for this type
@@ -208,7 +211,8 @@ func (s *Service) Run(ctx context.Context) {
 			for _, record := range page {
 				var l ledger
 				if json.Unmarshal(record.Value, &l) == nil {
-					if l.expire(time.Now(), ""); len(l.Windows)+len(l.Holds) == 0 {
+					l.expire(time.Now(), "")
+					if len(l.Windows)+len(l.Holds) == 0 {
 						_ = s.Records.Delete(ctx, record.Key, record.Revision)
 					}
 				}

@@ -23,7 +23,12 @@ func TestDocumentedCombinations(t *testing.T) {
 		'B': {Type: "location", Locations: []Location{{"continent", "North America"}, {"continent", "Europe"}}},
 		'C': {Type: "flavor", Flavors: []Flavor{{"gpu", "NVIDIA T4"}}},
 	}
-	places := []region.Location{{Continent: "na", Country: "us"}, {Continent: "na", Country: "ca"}, {Continent: "eu", Country: "fr"}, {Continent: "as", Country: "jp"}}
+	places := []region.Location{
+		{Continent: "na", Country: "us"},
+		{Continent: "na", Country: "ca"},
+		{Continent: "eu", Country: "fr"},
+		{Continent: "as", Country: "jp"},
+	}
 	for attached, want := range map[string]string{
 		"":    "us/x86 us/t4 ca/x86 ca/t4 fr/x86 fr/t4 jp/x86 jp/t4",
 		"AB":  "us/x86 us/t4 ca/x86 ca/t4 fr/x86 fr/t4",
@@ -58,7 +63,8 @@ func TestWindows(t *testing.T) {
 	for limit, want := range map[MaxTokens]string{
 		{Granularity: "minute", Step: 1}: "2028-02-29 13:08", {Granularity: "minute", Step: 15}: "2028-02-29 13:15",
 		{Granularity: "hour", Step: 6}: "2028-02-29 18:00", {Granularity: "day", Step: 1}: "2028-03-01 00:00",
-		{Granularity: "month", Step: 1}: "2028-03-01 00:00", {Granularity: "month", Step: 3}: "2028-04-01 00:00", {Granularity: "month", Step: 12}: "2029-01-01 00:00",
+		{Granularity: "month", Step: 1}: "2028-03-01 00:00", {Granularity: "month", Step: 3}: "2028-04-01 00:00",
+		{Granularity: "month", Step: 12}: "2029-01-01 00:00",
 	} {
 		if got := limit.end(now).Format("2006-01-02 15:04"); got != want {
 			t.Errorf("%s ends %s", limit.window(), got)

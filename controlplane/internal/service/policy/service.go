@@ -75,11 +75,23 @@ func (s *Service) Routes() []api.Route {
 	const one = "/policies/{name}"
 	return []api.Route{
 		{Method: http.MethodGet, Path: "/policies", ID: "ListPolicies", Doc: "List policies.", Reply: Policy{}, Paged: api.Pages, Do: s.list},
-		{Method: http.MethodPost, Path: "/policies", ID: "CreatePolicy", Doc: "Create a policy.", Access: api.Admin, Body: Policy{}, Reply: Policy{}, Do: s.create},
+		{
+			Method: http.MethodPost, Path: "/policies", ID: "CreatePolicy", Doc: "Create a policy.",
+			Access: api.Admin, Body: Policy{}, Reply: Policy{}, Do: s.create,
+		},
 		{Method: http.MethodGet, Path: one, ID: "GetPolicy", Doc: "Get a policy.", Reply: Policy{}, Do: s.get},
-		{Method: http.MethodPut, Path: one, ID: "UpdatePolicy", Doc: "Replace a policy's rules.", Access: api.Admin, Body: Policy{}, Reply: Policy{}, Do: s.update},
-		{Method: http.MethodDelete, Path: one, ID: "DeletePolicy", Doc: "Delete a policy that is not attached.", Access: api.Admin, Reply: Policy{}, Do: s.delete},
-		{Method: http.MethodGet, Path: one + "/usages", ID: "GetPolicyUsages", Doc: "List the resources that have a policy, by kind, with their token counts.", Reply: map[string][]User{}, Do: s.usages},
+		{
+			Method: http.MethodPut, Path: one, ID: "UpdatePolicy", Doc: "Replace a policy's rules.",
+			Access: api.Admin, Body: Policy{}, Reply: Policy{}, Do: s.update,
+		},
+		{
+			Method: http.MethodDelete, Path: one, ID: "DeletePolicy",
+			Doc: "Delete a policy that is not attached.", Access: api.Admin, Reply: Policy{}, Do: s.delete,
+		},
+		{
+			Method: http.MethodGet, Path: one + "/usages", ID: "GetPolicyUsages",
+			Doc: "List the resources that have a policy, by kind, with their token counts.", Reply: map[string][]User{}, Do: s.usages,
+		},
 	}
 }
 
@@ -102,7 +114,10 @@ func (s *Service) find(ctx context.Context, req *api.Request) (*resource, []depl
 }
 
 func render(r *resource, attached []deploy.Attachment) Policy {
-	out := Policy{Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta), Spec: r.Spec, Usage: map[string]int{"models": 0, "agents": 0, "functions": 0, "jobs": 0}}
+	out := Policy{
+		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta), Spec: r.Spec,
+		Usage: map[string]int{"models": 0, "agents": 0, "functions": 0, "jobs": 0},
+	}
 	for _, a := range attached {
 		out.Usage[a.Kind+"s"]++
 	}

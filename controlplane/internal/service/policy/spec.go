@@ -101,12 +101,14 @@ func (p *Spec) normalize(regions region.Regions) error {
 		case l.Type == "continent" && slices.Contains(region.Continents, l.Name), l.Type == "country" && countryCode.MatchString(l.Name):
 		case l.Type == "location" && slices.Contains(regions.Names(), l.Name):
 		default:
-			return invalid("spec.locations[%d] must be a continent (%s), a country with a two-letter code, or a location (%s)", i, strings.Join(region.Continents, ", "), strings.Join(regions.Names(), ", "))
+			return invalid("spec.locations[%d] must be a continent (%s), a country with a two-letter code, or a location (%s)",
+				i, strings.Join(region.Continents, ", "), strings.Join(regions.Names(), ", "))
 		}
 	}
 	for i, f := range p.Flavors {
 		f = Flavor{canonical(f.Type), canonical(f.Name)}
-		if p.Flavors[i] = f; f.Type != "cpu" && f.Type != "gpu" || f.Name == "" {
+		p.Flavors[i] = f
+		if f.Type != "cpu" && f.Type != "gpu" || f.Name == "" {
 			return invalid("spec.flavors[%d] needs the type cpu or gpu, and a name such as x86 or t4", i)
 		}
 	}
@@ -115,7 +117,8 @@ func (p *Spec) normalize(regions region.Regions) error {
 			return invalid("spec.resourceTypes: policies apply to model, agent, function and job, not to %.40q", kind)
 		}
 	}
-	if m := &p.MaxTokens; p.Type == typeTokens {
+	m := &p.MaxTokens
+	if p.Type == typeTokens {
 		m.Granularity, m.Step = strings.TrimSuffix(canonical(m.Granularity), "s"), max(m.Step, 1)
 		if _, known := units[m.Granularity]; !known {
 			return invalid("spec.maxTokens.granularity must be minute, hour, day or month")

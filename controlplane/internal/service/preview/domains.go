@@ -54,12 +54,27 @@ type domain = kernel.Resource[registration, struct{}]
 func (s *Service) domainRoutes() []api.Route {
 	const all, one = "/customdomains", "/customdomains/{domainName}"
 	return []api.Route{
-		{Method: http.MethodGet, Path: all, ID: "ListCustomDomains", Doc: "List custom domains.", Reply: CustomDomain{}, Paged: api.BareArray, Do: s.listDomains},
-		{Method: http.MethodPost, Path: all, ID: "CreateCustomDomain", Doc: "Register a domain for previews.", Body: CustomDomain{}, Reply: CustomDomain{}, Do: s.createDomain},
+		{
+			Method: http.MethodGet, Path: all, ID: "ListCustomDomains", Doc: "List custom domains.",
+			Reply: CustomDomain{}, Paged: api.BareArray, Do: s.listDomains,
+		},
+		{
+			Method: http.MethodPost, Path: all, ID: "CreateCustomDomain", Doc: "Register a domain for previews.",
+			Body: CustomDomain{}, Reply: CustomDomain{}, Do: s.createDomain,
+		},
 		{Method: http.MethodGet, Path: one, ID: "GetCustomDomain", Doc: "Get a custom domain.", Reply: CustomDomain{}, Do: s.getDomain},
-		{Method: http.MethodPut, Path: one, ID: "UpdateCustomDomain", Doc: "Change the display name or labels.", Body: CustomDomain{}, Reply: CustomDomain{}, Do: s.updateDomain},
-		{Method: http.MethodDelete, Path: one, ID: "DeleteCustomDomain", Doc: "Delete a domain that has no previews.", Reply: CustomDomain{}, Do: s.deleteDomain},
-		{Method: http.MethodPost, Path: one + "/verify", ID: "VerifyCustomDomain", Doc: "Check the domain's TXT record.", Reply: CustomDomain{}, Do: s.verifyDomain},
+		{
+			Method: http.MethodPut, Path: one, ID: "UpdateCustomDomain", Doc: "Change the display name or labels.",
+			Body: CustomDomain{}, Reply: CustomDomain{}, Do: s.updateDomain,
+		},
+		{
+			Method: http.MethodDelete, Path: one, ID: "DeleteCustomDomain",
+			Doc: "Delete a domain that has no previews.", Reply: CustomDomain{}, Do: s.deleteDomain,
+		},
+		{
+			Method: http.MethodPost, Path: one + "/verify", ID: "VerifyCustomDomain",
+			Doc: "Check the domain's TXT record.", Reply: CustomDomain{}, Do: s.verifyDomain,
+		},
 	}
 }
 

@@ -84,7 +84,8 @@ func (f *fixture) get(url string, status int, headers ...string) *httptest.Respo
 	for i := 0; i < len(headers); i += 2 {
 		r.Header.Set(headers[i], headers[i+1])
 	}
-	if f.service.Wrap(nil).ServeHTTP(w, r); w.Code != status {
+	f.service.Wrap(nil).ServeHTTP(w, r)
+	if w.Code != status {
 		f.t.Errorf("%s %v: %d %s; want %d", url, headers, w.Code, w.Body, status)
 	}
 	return w
@@ -160,7 +161,8 @@ func TestHostsAndLifetime(t *testing.T) {
 		f.service.Run(ctx)
 		f.get(url+"/", 404)
 		for _, want := range []int{1, 0} {
-			if left, err := f.service.Records.List(f.t.Context(), "", "", 0); err != nil || len(left) != want || f.service.RemoveAll(f.t.Context(), "box2") != nil {
+			if left, err := f.service.Records.List(f.t.Context(), "", "", 0); err != nil ||
+				len(left) != want || f.service.RemoveAll(f.t.Context(), "box2") != nil {
 				f.t.Errorf("%d records are left, want %d; %v", len(left), want, err)
 			}
 		}

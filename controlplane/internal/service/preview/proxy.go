@@ -129,12 +129,14 @@ func (s *Service) removeCredentials(r *http.Request) {
 	r.URL.RawQuery = withoutPair(r.URL.RawQuery, "&", tokenParam)
 	if token := r.URL.Query().Get("token"); token != "" {
 		probe := r.Clone(r.Context())
-		if probe.Header.Del("Authorization"); s.IsCredential(probe) {
+		probe.Header.Del("Authorization")
+		if s.IsCredential(probe) {
 			r.URL.RawQuery = withoutPair(r.URL.RawQuery, "&", "token")
 		}
 	}
 	cookies := withoutPair(strings.Join(r.Header.Values("Cookie"), "; "), ";", tokenParam)
-	if r.Header.Del("Cookie"); cookies != "" {
+	r.Header.Del("Cookie")
+	if cookies != "" {
 		r.Header.Set("Cookie", strings.TrimSpace(cookies))
 	}
 }

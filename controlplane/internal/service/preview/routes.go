@@ -62,15 +62,27 @@ type PreviewTokenDeleted struct {
 func (s *Service) Routes() []api.Route {
 	const all, one = "/sandboxes/{sandboxName}/previews", "/sandboxes/{sandboxName}/previews/{previewName}"
 	return append([]api.Route{
-		{Method: http.MethodGet, Path: all, ID: "ListSandboxPreviews", Doc: "List the previews of a sandbox.", Reply: Preview{}, Paged: api.BareArray, Do: s.list},
+		{
+			Method: http.MethodGet, Path: all, ID: "ListSandboxPreviews",
+			Doc: "List the previews of a sandbox.", Reply: Preview{}, Paged: api.BareArray, Do: s.list,
+		},
 		{Method: http.MethodPost, Path: all, ID: "CreateSandboxPreview", Doc: "Publish a port of a sandbox.", Body: Preview{}, Reply: Preview{}, Do: s.create,
 			Query: []api.Param{{Name: "force", Enum: []string{"true", "false"}, Doc: "true replaces a preview of the same name, and its tokens"}}},
 		{Method: http.MethodGet, Path: one, ID: "GetSandboxPreview", Doc: "Get a preview.", Reply: Preview{}, Do: s.get},
 		{Method: http.MethodPut, Path: one, ID: "UpdateSandboxPreview", Doc: "Replace the spec of a preview.", Body: Preview{}, Reply: Preview{}, Do: s.update},
 		{Method: http.MethodDelete, Path: one, ID: "DeleteSandboxPreview", Doc: "Delete a preview and close its connections.", Reply: Preview{}, Do: s.delete},
-		{Method: http.MethodGet, Path: one + "/tokens", ID: "ListSandboxPreviewTokens", Doc: "List the tokens of a preview.", Reply: PreviewToken{}, Paged: api.BareArray, Do: s.listTokens},
-		{Method: http.MethodPost, Path: one + "/tokens", ID: "CreateSandboxPreviewToken", Doc: "Create a token.", Body: PreviewToken{}, Reply: PreviewToken{}, Do: s.createToken},
-		{Method: http.MethodDelete, Path: one + "/tokens/{tokenName}", ID: "DeleteSandboxPreviewToken", Doc: "Delete tokens by name or value, and close the preview's connections.", Reply: PreviewTokenDeleted{}, Do: s.deleteToken},
+		{
+			Method: http.MethodGet, Path: one + "/tokens", ID: "ListSandboxPreviewTokens",
+			Doc: "List the tokens of a preview.", Reply: PreviewToken{}, Paged: api.BareArray, Do: s.listTokens,
+		},
+		{
+			Method: http.MethodPost, Path: one + "/tokens", ID: "CreateSandboxPreviewToken",
+			Doc: "Create a token.", Body: PreviewToken{}, Reply: PreviewToken{}, Do: s.createToken,
+		},
+		{
+			Method: http.MethodDelete, Path: one + "/tokens/{tokenName}", ID: "DeleteSandboxPreviewToken",
+			Doc: "Delete tokens by name or value, and close the preview's connections.", Reply: PreviewTokenDeleted{}, Do: s.deleteToken,
+		},
 	}, s.domainRoutes()...)
 }
 
@@ -108,7 +120,10 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &resource{Workspace: uid, Name: in.Metadata.Name, Meta: kernel.Meta{DisplayName: in.Metadata.DisplayName}, Spec: stored{Workspace: req.Workspace, Sandbox: sandbox}}
+	r := &resource{
+		Workspace: uid, Name: in.Metadata.Name, Meta: kernel.Meta{DisplayName: in.Metadata.DisplayName},
+		Spec: stored{Workspace: req.Workspace, Sandbox: sandbox},
+	}
 	err = s.write(ctx, func() error {
 		if err := cmp.Or(object.CheckName("preview", r.Name), s.apply(ctx, r, in.Spec)); err != nil {
 			return err

@@ -109,7 +109,8 @@ func (s *Service) hostOf(ctx context.Context, r *resource) (string, error) {
 		label, parent, _ := strings.Cut(domain, ".")
 		switch {
 		case !slices.Contains(usable, parent) || !labelForm.MatchString(label) || generatedLabel.MatchString(label):
-			return "", invalid("spec.customDomain must be %s or a verified custom domain of this workspace, or a host directly below one", strings.Join(s.Domains, ", "))
+			return "", invalid("spec.customDomain must be %s or a verified custom domain of this workspace, or a host directly below one",
+				strings.Join(s.Domains, ", "))
 		case prefix != "":
 			return "", invalid("spec.customDomain already names a host; remove spec.prefixUrl")
 		}

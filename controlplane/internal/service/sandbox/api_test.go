@@ -32,10 +32,12 @@ func TestThroughTheAPI(t *testing.T) {
 	first := h.only(t).ID
 	seen := c.Do(http.MethodGet, "/v0/sandboxes/s1", nil).JSON(t)
 	seen["spec"].(map[string]any)["runtime"].(map[string]any)["ttl"] = nil
-	if a := c.Do(http.MethodPut, "/v0/sandboxes/s1", seen).JSON(t); a["spec"].(map[string]any)["runtime"].(map[string]any)["ttl"] != nil || h.only(t).ID != first {
+	if a := c.Do(http.MethodPut, "/v0/sandboxes/s1",
+		seen).JSON(t); a["spec"].(map[string]any)["runtime"].(map[string]any)["ttl"] != nil || h.only(t).ID != first {
 		t.Errorf("%v", a)
 	}
-	seen["spec"].(map[string]any)["lifecycle"] = map[string]any{"expirationPolicies": []any{map[string]any{"type": "ttl-max-age", "value": "30m", "action": "delete"}}}
+	seen["spec"].(map[string]any)["lifecycle"] = map[string]any{"expirationPolicies": []any{map[string]any{"type": "ttl-max-age",
+		"value": "30m", "action": "delete"}}}
 	if a := c.Do(http.MethodPut, "/v0/sandboxes/s1", seen).JSON(t); a["expiresIn"].(float64) < 1700 || h.only(t).ID != first {
 		t.Errorf("%v", a)
 	}

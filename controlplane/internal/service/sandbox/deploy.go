@@ -141,7 +141,8 @@ func (s *Service) followBuild(ctx context.Context, r *resource) (changed bool, e
 		build = deploy.Status{Phase: deploy.Failed, Reason: err.Error()}
 	}
 	if awaitsFirstImage(r) {
-		if r.Phase = Deploying; build.Phase == deploy.Failed {
+		r.Phase = Deploying
+		if build.Phase == deploy.Failed {
 			r.Phase, r.Status.Reason = Failed, build.Reason
 		}
 	}

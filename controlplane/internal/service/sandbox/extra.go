@@ -30,7 +30,8 @@ func (x ExtraArgs) check() error {
 		case !x.enabled(name):
 			return invalid("spec.runtime.extraArgs: %.40s is %.40q, but must be enabled or disabled", name, x[name])
 		case name != extraIptables && name != extraTun:
-			return invalid("spec.runtime.extraArgs: %.40s cannot be enabled here, only %s and %s; for shared files mount a drive", name, extraIptables, extraTun)
+			return invalid("spec.runtime.extraArgs: %.40s cannot be enabled here, only %s and %s; for shared files mount a drive",
+				name, extraIptables, extraTun)
 		}
 	}
 	return nil

@@ -236,7 +236,10 @@ func (s *Service) egress(r *resource) (_ *node.Egress, err error) {
 	}
 	n := cmp.Or(r.Spec.Network.Rules, &network{})
 	p := n.proxy()
-	rules := &node.Egress{Allowed: slices.Concat(n.AllowedDomains, p.AllowedDomains), Forbidden: slices.Concat(n.ForbiddenDomains, p.ForbiddenDomains), Bypass: p.Bypass, Source: r.Spec.Network.Source}
+	rules := &node.Egress{
+		Allowed:   slices.Concat(n.AllowedDomains, p.AllowedDomains),
+		Forbidden: slices.Concat(n.ForbiddenDomains, p.ForbiddenDomains), Bypass: p.Bypass, Source: r.Spec.Network.Source,
+	}
 	for _, route := range p.Routing {
 		secrets := map[string]string{}
 		for name, sealed := range route.Secrets {
@@ -259,7 +262,8 @@ func (s *Service) syncNetwork(r *resource) error {
 	if err == nil {
 		err = agent.SetEgress(instance(r, r.Status.Instance), rules)
 	}
-	if r.Status.Network, r.Status.NetworkError = r.Spec.Network.Version, ""; err != nil {
+	r.Status.Network, r.Status.NetworkError = r.Spec.Network.Version, ""
+	if err != nil {
 		r.Status.NetworkError = api.PublicText(err)
 	}
 	return err

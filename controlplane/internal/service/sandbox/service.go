@@ -155,7 +155,10 @@ func (s *Service) giveUp(r *resource, limit time.Duration) error {
 	if err := s.end(ctx, r); err != nil {
 		return err
 	}
-	return &api.Problem{Status: http.StatusRequestTimeout, Code: codeTimeout, Message: fmt.Sprintf("the sandbox was not ready within %v and was deleted", limit)}
+	return &api.Problem{
+		Status: http.StatusRequestTimeout, Code: codeTimeout,
+		Message: fmt.Sprintf("the sandbox was not ready within %v and was deleted", limit),
+	}
 }
 
 // fill makes a resource of a request to create one.

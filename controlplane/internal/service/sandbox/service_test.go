@@ -24,7 +24,11 @@ func TestCreateUseDelete(t *testing.T) {
 	in := named("s1")
 	in.Metadata.Labels = map[string]string{"env": "dev"}
 	in.Spec.Region = "us-was-1"
-	in.Spec.Runtime = &Runtime{Memory: 2048, Envs: []Env{{Name: "A", Value: "1"}, {Name: "B", Value: "x", Secret: true}}, Ports: []Port{{Target: 3000, Protocol: "HTTP"}, {Target: 8080}}}
+	in.Spec.Runtime = &Runtime{
+		Memory: 2048, Envs: []Env{
+			{Name: "A", Value: "1"}, {Name: "B", Value: "x", Secret: true},
+		}, Ports: []Port{{Target: 3000, Protocol: "HTTP"}, {Target: 8080}},
+	}
 	out := p.make(in)
 	if out.Status != Deployed || out.Metadata.URL != "http://gw/ws/sandboxes/s1" || out.Spec.Region != "us-was-1" ||
 		!reflect.DeepEqual(out.Spec.Runtime.Envs, in.Spec.Runtime.Envs) || !reflect.DeepEqual(out.Spec.Runtime.Ports, in.Spec.Runtime.Ports) ||
@@ -144,7 +148,8 @@ func TestManyWantOneSandbox(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if h.only(t); h.starts != 1 {
+	h.only(t)
+	if h.starts != 1 {
 		t.Errorf("%d starts", h.starts)
 	}
 }

@@ -70,7 +70,8 @@ func (s *Stored) apply(in *Spec, regions region.Regions) error {
 	if in.Lifecycle != nil {
 		s.Policies, s.Retention = in.Lifecycle.ExpirationPolicies, in.Lifecycle.TerminatedRetention
 	}
-	if s.Image != before.Image || s.Memory != before.Memory || s.StorageMiB != before.StorageMiB || !sameEnvs(s.Envs, before.Envs) || !slices.Equal(s.Volumes, before.Volumes) {
+	if s.Image != before.Image || s.Memory != before.Memory || s.StorageMiB != before.StorageMiB ||
+		!sameEnvs(s.Envs, before.Envs) || !slices.Equal(s.Volumes, before.Volumes) {
 		s.Build++
 	}
 	return s.check()

@@ -76,13 +76,18 @@ func (s *Service) Routes() []api.Route {
 	const all, one = "/sandboxes/{sandboxName}/schedules", "/sandboxes/{sandboxName}/schedules/{scheduleId}"
 	var entry SandboxScheduleEntry
 	return []api.Route{
-		{Method: http.MethodGet, Path: all, ID: "ListSandboxSchedules", Doc: "List the schedules of a sandbox.", Reply: entry, Paged: api.Pages, Do: s.inSandbox(s.list),
+		{Method: http.MethodGet, Path: all, ID: "ListSandboxSchedules",
+			Doc: "List the schedules of a sandbox.", Reply: entry, Paged: api.Pages, Do: s.inSandbox(s.list),
 			Query: []api.Param{{Name: "type", Enum: []string{cron, at, sleep}, Doc: "Only schedules of this type"}}},
 		{Method: http.MethodPost, Path: all, ID: "CreateSandboxSchedule", Doc: "Schedule a command.", Body: entry, Reply: entry, Do: s.inSandbox(s.create)},
 		{Method: http.MethodGet, Path: one, ID: "GetSandboxSchedule", Doc: "Get a schedule.", Reply: entry, Do: s.inSandbox(s.get)},
 		{Method: http.MethodPut, Path: one, ID: "UpdateSandboxSchedule", Doc: "Replace a schedule.", Body: entry, Reply: entry, Do: s.inSandbox(s.update)},
-		{Method: http.MethodDelete, Path: one, ID: "DeleteSandboxSchedule", Doc: "Delete a schedule. Its processes keep running.", Reply: entry, Do: s.inSandbox(s.delete)},
-		{Method: http.MethodGet, Path: "/sandboxes/{sandboxName}/schedule-executions", ID: "ListSandboxScheduleExecutions", Doc: "List the executions of all schedules of a sandbox.",
+		{
+			Method: http.MethodDelete, Path: one, ID: "DeleteSandboxSchedule",
+			Doc: "Delete a schedule. Its processes keep running.", Reply: entry, Do: s.inSandbox(s.delete),
+		},
+		{Method: http.MethodGet, Path: "/sandboxes/{sandboxName}/schedule-executions",
+			ID: "ListSandboxScheduleExecutions", Doc: "List the executions of all schedules of a sandbox.",
 			Reply: SandboxScheduleExecution{}, Paged: api.Pages, Do: s.inSandbox(s.listExecutions)},
 	}
 }

@@ -77,7 +77,8 @@ func (f *fixture) runFor(d time.Duration, wantStarted string) {
 	ctx, cancel := context.WithTimeout(f.t.Context(), d)
 	defer cancel()
 	f.started = nil
-	if f.service.Run(ctx); strings.Join(f.started, " ") != wantStarted {
+	f.service.Run(ctx)
+	if strings.Join(f.started, " ") != wantStarted {
 		f.t.Errorf("started %q, want %q", f.started, wantStarted)
 	}
 }
@@ -91,7 +92,9 @@ func (f *fixture) want(method, path string, body any, status int, text string) {
 
 func TestCronCatchesUpOnceAndBoundsItsHistory(t *testing.T) {
 	scenario(t, func(f *fixture) {
-		f.want("POST", schedules, `{"id": "tick", "type": "Cron", "value": "* * * * *", "maxExecutions": 2, "input": {"command": "a", "env": {"KEY": "x"}}}`, 200, `"KEY":"********"`)
+		f.want("POST", schedules,
+			`{"id": "tick", "type": "Cron", "value": "* * * * *", "maxExecutions": 2, "input": {"command": "a", "env": {"KEY": "x"}}}`,
+			200, `"KEY":"********"`)
 		f.runFor(190*time.Second, "ax ax ax")
 		f.runFor(time.Second, "")
 		time.Sleep(time.Hour)

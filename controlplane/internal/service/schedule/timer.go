@@ -83,7 +83,7 @@ func (s timer) start(ctx context.Context, r *resource, id string) SandboxSchedul
 	var failure struct{ Error string }
 	if err := s.post(ctx, r, input, reply); err != nil {
 		e.Error = api.PublicText(err)
-	} else if e.StatusCode = reply.status; reply.status == http.StatusOK {
+	} else if e.StatusCode = reply.status; e.StatusCode == http.StatusOK {
 		e.Status = "succeeded"
 	} else if json.Unmarshal(reply.body, &failure) == nil {
 		e.Error = fmt.Sprintf("%.600s", failure.Error)

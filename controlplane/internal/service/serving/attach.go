@@ -54,7 +54,8 @@ func (s *Service) place(ctx context.Context, r *resource, in *DeploymentSpec) (s
 // bind resolves the connections of a request, and its entry in the catalog, if any.
 func (s *Service) bind(ctx context.Context, req *api.Request, base revision) (b binding, err error) {
 	in := &req.Body.(*Deployment).Spec
-	if b.Connections = in.Connections; in.Connections == nil {
+	b.Connections = in.Connections
+	if in.Connections == nil {
 		b.Connections = base.Connections
 	}
 	if s.Kind != "function" && len(b.Connections) > 0 {

@@ -71,7 +71,8 @@ func (p *pool) supervise(in *instance) {
 		}
 		p.log.Add(fmt.Sprintf("agentdrive: revision %s: %v", in.rev.ID, err))
 		p.mu.Lock()
-		if in.drain(time.Second); !in.ready && !in.adopted {
+		in.drain(time.Second)
+		if !in.ready && !in.adopted {
 			p.failures[in.rev.ID] = startFailure{err, time.Now()}
 		}
 		p.notify()
@@ -160,7 +161,8 @@ func (p *pool) watch(in *instance, exited <-chan struct{}) error {
 		case in.adopted && !in.ready && err == nil:
 			return errors.New("the control plane restarted while an instance was starting or stopping")
 		case time.Since(listened) > startTimeout:
-			return errors.Join(fmt.Errorf("nothing has listened on port %d for %v; listen on $HOST:$PORT, or for a stdio MCP server set transport = \"stdio\" under [runtime]", in.rev.Port, startTimeout), err)
+			return errors.Join(fmt.Errorf("nothing has listened on port %d for %v; listen on $HOST:$PORT, "+
+				"or for a stdio MCP server set transport = \"stdio\" under [runtime]", in.rev.Port, startTimeout), err)
 		}
 		select {
 		case <-in.retired.Done():

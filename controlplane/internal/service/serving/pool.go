@@ -140,7 +140,8 @@ func (p *pool) survey(rev revision) (best *instance, ready, starting int) {
 		case !in.ready:
 			starting++
 		default:
-			if ready++; best == nil || best.load >= targetLoad && in.load < best.load {
+			ready++
+			if best == nil || best.load >= targetLoad && in.load < best.load {
 				best = in
 			}
 		}

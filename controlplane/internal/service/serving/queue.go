@@ -81,7 +81,8 @@ func (t *tally) add(r *queued) int {
 func (t *tally) remove(r *queued) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if delete(t.sets[r.Workspace], r.Name); len(t.sets[r.Workspace]) == 0 {
+	delete(t.sets[r.Workspace], r.Name)
+	if len(t.sets[r.Workspace]) == 0 {
 		delete(t.sets, r.Workspace)
 	}
 }

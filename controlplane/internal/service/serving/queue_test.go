@@ -20,7 +20,8 @@ import (
 type receiver chan *http.Request
 
 func (c receiver) RoundTrip(r *http.Request) (*http.Response, error) {
-	if c <- r; len(c) == 1 {
+	c <- r
+	if len(c) == 1 {
 		return nil, io.EOF
 	}
 	return &http.Response{StatusCode: http.StatusOK, Body: http.NoBody}, nil
@@ -60,7 +61,8 @@ func TestAsyncSurvivesRestarts(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		f.restart() // between two attempts at the callback
 		time.Sleep(time.Minute)
-		if f.wantLogged("status 200", 1); len(got) != 2 {
+		f.wantLogged("status 200", 1)
+		if len(got) != 2 {
 			f.t.Fatalf("%d callbacks", len(got))
 		}
 		callback := <-got

@@ -60,7 +60,8 @@ func finishRollout(r *resource, failure error) {
 	if r.Status.Routing.Active != r.Spec.Routing.Active {
 		r.Status.Previous = r.Status.Routing.Active
 	}
-	if r.Phase, r.Status.Routing = deployed, r.Spec.Routing; r.Spec.Disabled {
+	r.Phase, r.Status.Routing = deployed, r.Spec.Routing
+	if r.Spec.Disabled {
 		r.Phase = deactivated
 	}
 	r.Note(kernel.Event{Type: "deployment", Status: r.Phase, Message: "the active revision is " + r.Spec.Routing.Active})
@@ -83,7 +84,8 @@ func (s reconciler) followBuild(ctx context.Context, r *resource) error {
 		_, err := s.resources.Update(ctx, r.Workspace, r.Name, func(now *resource) error {
 			if now.Spec.BuildID == build.ID {
 				rev := &now.Spec.Revisions[len(now.Spec.Revisions)-1]
-				if rev.Image, now.Spec.BuildID = build.Image, ""; len(rev.Drives) == 0 {
+				rev.Image, now.Spec.BuildID = build.Image, ""
+				if len(rev.Drives) == 0 {
 					rev.Drives = build.Drives
 				}
 			}

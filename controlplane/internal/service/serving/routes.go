@@ -22,13 +22,27 @@ func (s *Service) Routes() []api.Route {
 	uploads := []api.Param{upload.Param}
 	return []api.Route{
 		{Method: http.MethodGet, Path: all, ID: "List" + title + "s", Doc: "List " + s.Kind + "s.", Reply: Deployment{}, Paged: api.Pages, Do: s.list,
-			Query: []api.Param{{Name: "status", Doc: "Only these statuses", Many: true, Enum: []string{deploy.Uploading, deploy.Building, deploying, deployed, failed, deactivated, deleting}}}},
-		{Method: http.MethodPost, Path: all, ID: "Create" + title, Doc: "Start the first deployment.", Body: Deployment{}, Reply: Deployment{}, Do: s.create, Query: uploads},
+			Query: []api.Param{{
+				Name: "status", Doc: "Only these statuses", Many: true, Enum: []string{
+					deploy.Uploading, deploy.Building, deploying, deployed, failed, deactivated, deleting,
+				},
+			}}},
+		{
+			Method: http.MethodPost, Path: all, ID: "Create" + title, Doc: "Start the first deployment.",
+			Body: Deployment{}, Reply: Deployment{}, Do: s.create, Query: uploads,
+		},
 		{Method: http.MethodGet, Path: one, ID: "Get" + title, Doc: "Get the status and the active revision.", Reply: Deployment{}, Do: s.get,
 			Query: []api.Param{{Name: "show_secrets", Enum: []string{"true", "false"}, Doc: "true is refused: secrets are never returned"}}},
-		{Method: http.MethodPut, Path: one, ID: "Update" + title, Doc: "Deploy a new revision, or move traffic between revisions.", Body: Deployment{}, Reply: Deployment{}, Do: s.update, Query: uploads},
+		{
+			Method: http.MethodPut, Path: one, ID: "Update" + title,
+			Doc:  "Deploy a new revision, or move traffic between revisions.",
+			Body: Deployment{}, Reply: Deployment{}, Do: s.update, Query: uploads,
+		},
 		{Method: http.MethodDelete, Path: one, ID: "Delete" + title, Doc: "Delete the " + s.Kind + " and its logs.", Reply: Deployment{}, Do: s.delete},
-		{Method: http.MethodGet, Path: one + "/revisions", ID: "List" + title + "Revisions", Doc: "List revisions, newest first.", Reply: RevisionMetadata{}, Paged: api.BareArray, Do: s.revisions},
+		{
+			Method: http.MethodGet, Path: one + "/revisions", ID: "List" + title + "Revisions",
+			Doc: "List revisions, newest first.", Reply: RevisionMetadata{}, Paged: api.BareArray, Do: s.revisions,
+		},
 	}
 }
 

@@ -61,7 +61,10 @@ type poolKey struct{ workspace, name string }
 func New(c Config) (*Service, error) {
 	v, err := secrets.New(c.SecretKey)
 	s := &Service{Config: c, vault: v, resources: kernel.NewCollection[desired, observed](c.Records, c.Kind), pools: map[poolKey]*pool{}}
-	s.queue = &queue{Service: s, requests: kernel.NewCollection[asyncRequest, asyncProgress](c.Records, c.Kind+"-request"), callbacks: callbackTransport(c.AllowCallbacks)}
+	s.queue = &queue{
+		Service: s, requests: kernel.NewCollection[asyncRequest, asyncProgress](c.Records, c.Kind+"-request"),
+		callbacks: callbackTransport(c.AllowCallbacks),
+	}
 	return s, err
 }
 

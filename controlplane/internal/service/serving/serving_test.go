@@ -37,7 +37,8 @@ func (b *fakeBackend) find(id string) (s workload.Spec, total int) {
 
 func (b *fakeBackend) Start(ctx context.Context, s workload.Spec) error {
 	b.mu.Lock()
-	if b.running[s.ID] = s; len(s.Volumes) > 0 && len(b.running) > 1 {
+	b.running[s.ID] = s
+	if len(s.Volumes) > 0 && len(b.running) > 1 {
 		b.t.Error("two instances have the volume")
 	}
 	b.mu.Unlock()

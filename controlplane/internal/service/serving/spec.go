@@ -57,7 +57,8 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 	if err != nil {
 		return err
 	}
-	if image := &spec.Runtime.Image; bound.Recipe != "" {
+	image := &spec.Runtime.Image
+	if bound.Recipe != "" {
 		*image = "" // that of base, or the next build's
 	} else if *image != "" && !fromSource {
 		if *image, err = s.PinImage(ctx, r.Workspace, *image); err != nil {
@@ -91,7 +92,8 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 		}
 	}
 	r.Spec.Revisions = slices.DeleteFunc(r.Spec.Revisions, func(r revision) bool { return r.Image == "" })
-	if rev.ID = ""; changed || rev.Image == "" {
+	rev.ID = ""
+	if changed || rev.Image == "" {
 		rev.ID, rev.CreatedAt, rev.CreatedBy = kernel.NewUID()[:8], time.Now().UTC(), r.Meta.UpdatedBy
 		r.Spec.Revisions = append(r.Spec.Revisions, rev)
 	}
@@ -179,7 +181,8 @@ func (s *Service) setEnvs(workspace string, rev *revision, envs []manifest.Varia
 		if err := cmp.Or(workload.CheckEnv(i, e.Name, e.Value), err); err != nil {
 			return err
 		}
-		if rev.Envs = append(rev.Envs, sealed); e.Name != "PORT" {
+		rev.Envs = append(rev.Envs, sealed)
+		if e.Name != "PORT" {
 			continue
 		}
 		text, err := s.vault.Open(workspace, sealed)

@@ -109,12 +109,14 @@ func (s *Service) applyTriggers(r *resource, in []Trigger) error {
 		if r.Spec.Trigger.Type != "" {
 			return api.NotImplemented("several triggers of type "+asyncTrigger, "use one")
 		}
-		if t.ID = cmp.Or(t.ID, "async"); c.CallbackURL != "" {
+		t.ID = cmp.Or(t.ID, "async")
+		if c.CallbackURL != "" {
 			if err := callbackGuard(s.AllowCallbacks).CheckURL(c.CallbackURL); err != nil {
 				return err
 			}
 			in[i].Configuration.CallbackSecret = ""
-			if c.CallbackSecret = stored; stored == "" {
+			c.CallbackSecret = stored
+			if stored == "" {
 				secret := rand.Text()
 				in[i].Configuration.CallbackSecret, c.CallbackSecret = secret, s.vault.Encrypt(r.Workspace, secretName, secret)
 			}

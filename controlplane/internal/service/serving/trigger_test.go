@@ -55,13 +55,14 @@ func TestHTTPTriggers(t *testing.T) {
 func TestRetries(t *testing.T) {
 	for retries, want := range []string{"503 [1] body", "503 [2] body", "200 [3] body", "200 [3] body"} {
 		w, attempts := httptest.NewRecorder(), 0
-		err := withRetries(retries, w, httptest.NewRequest(http.MethodPost, "/", strings.NewReader("body")), func(w http.ResponseWriter, r *http.Request) error {
-			attempts++
-			w.Header().Add("Attempt", fmt.Sprint(attempts))
-			w.WriteHeader(map[bool]int{false: 503, true: 200}[attempts == 3])
-			_, err := io.Copy(w, r.Body)
-			return err
-		})
+		err := withRetries(retries, w, httptest.NewRequest(http.MethodPost, "/", strings.NewReader("body")),
+			func(w http.ResponseWriter, r *http.Request) error {
+				attempts++
+				w.Header().Add("Attempt", fmt.Sprint(attempts))
+				w.WriteHeader(map[bool]int{false: 503, true: 200}[attempts == 3])
+				_, err := io.Copy(w, r.Body)
+				return err
+			})
 		if got := fmt.Sprint(w.Code, " ", w.Header()["Attempt"], " ", w.Body); got != want || err != nil {
 			t.Errorf("%d retries: %s, %v; want %s", retries, got, err, want)
 		}

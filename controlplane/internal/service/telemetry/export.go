@@ -71,7 +71,8 @@ func (s *Service) export(ctx context.Context, passes *sync.WaitGroup) {
 				saved, _ := os.ReadFile(file) // without it, everything is sent
 				_, _ = fmt.Sscan(string(saved), &e.sent.segment, &e.sent.offset)
 			}
-			if current[file] = e; e.running.TryLock() {
+			current[file] = e
+			if e.running.TryLock() {
 				passes.Go(func() {
 					defer e.running.Unlock()
 					s.drain(ctx, e, c)
@@ -108,7 +109,8 @@ func (s *Service) drain(ctx context.Context, e *exporter, c outbound.Connection)
 				if r, ok := parseRecord(line); ok {
 					body = append(body, r.payload()...)
 				}
-				if data, sent.offset = data[len(line):], sent.offset+int64(len(line)); len(body) >= exportBatch {
+				data, sent.offset = data[len(line):], sent.offset+int64(len(line))
+				if len(body) >= exportBatch {
 					break
 				}
 			}
@@ -129,7 +131,8 @@ func (s *Service) drain(ctx context.Context, e *exporter, c outbound.Connection)
 func (e *exporter) report(sent position, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.sent, e.failure = sent, ""; err != nil {
+	e.sent, e.failure = sent, ""
+	if err != nil {
 		e.failure = err.Error()
 	}
 }

@@ -113,7 +113,8 @@ func (s *Service) count(c *call.Call, o *observation) {
 		t.FirstByte.observe(o.firstByte)
 	}
 	t.Latency.observe(o.duration)
-	if t.Tokens = t.Tokens.Plus(c.Tokens); c.Caller.Place != "" && c.Tokens != (call.Tokens{}) {
+	t.Tokens = t.Tokens.Plus(c.Tokens)
+	if c.Caller.Place != "" && c.Tokens != (call.Tokens{}) {
 		caller := tallyOf(s.tallies, tallyKey{c.Workspace, c.Caller.Place, minute})
 		caller.Tokens = caller.Tokens.Plus(c.Tokens)
 	}

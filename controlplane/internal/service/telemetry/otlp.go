@@ -201,7 +201,8 @@ func (b *batch) addLogs(body []byte) error {
 		resource, place := b.identify(group.Resource)
 		for _, scope := range group.ScopeLogs {
 			for _, log := range scope.LogRecords {
-				if b.fixIDs(&log.TraceId, &log.SpanId); len(log.TraceId) != 16 || [16]byte(log.TraceId) == [16]byte{} {
+				b.fixIDs(&log.TraceId, &log.SpanId)
+				if len(log.TraceId) != 16 || [16]byte(log.TraceId) == [16]byte{} {
 					log.TraceId, log.SpanId = nil, nil
 				}
 				at := cmp.Or(log.TimeUnixNano, log.ObservedTimeUnixNano, uint64(time.Now().UnixNano()))
@@ -216,11 +217,15 @@ func (b *batch) addLogs(body []byte) error {
 
 // oneSpan is a stored payload. Payloads can be concatenated to an export request.
 func oneSpan(r *resourcepb.Resource, scope *commonpb.InstrumentationScope, span *tracepb.Span) *tracepb.TracesData {
-	return &tracepb.TracesData{ResourceSpans: []*tracepb.ResourceSpans{{Resource: r, ScopeSpans: []*tracepb.ScopeSpans{{Scope: scope, Spans: []*tracepb.Span{span}}}}}}
+	return &tracepb.TracesData{ResourceSpans: []*tracepb.ResourceSpans{{
+		Resource: r, ScopeSpans: []*tracepb.ScopeSpans{{Scope: scope, Spans: []*tracepb.Span{span}}},
+	}}}
 }
 
 func oneLog(r *resourcepb.Resource, scope *commonpb.InstrumentationScope, log *logspb.LogRecord) *logspb.LogsData {
-	return &logspb.LogsData{ResourceLogs: []*logspb.ResourceLogs{{Resource: r, ScopeLogs: []*logspb.ScopeLogs{{Scope: scope, LogRecords: []*logspb.LogRecord{log}}}}}}
+	return &logspb.LogsData{ResourceLogs: []*logspb.ResourceLogs{{
+		Resource: r, ScopeLogs: []*logspb.ScopeLogs{{Scope: scope, LogRecords: []*logspb.LogRecord{log}}},
+	}}}
 }
 
 var (
@@ -247,7 +252,8 @@ func resourceOf(workspace, place string, others []*commonpb.KeyValue) *resourcep
 	r := &resourcepb.Resource{Attributes: []*commonpb.KeyValue{text("workspace", workspace), text("workload.type", kind), text("workload.id", name)}}
 	named := false
 	for _, a := range others {
-		if named = named || a.Key == "service.name"; a.Key != "workspace" && a.Key != "workload.type" && a.Key != "workload.id" {
+		named = named || a.Key == "service.name"
+		if a.Key != "workspace" && a.Key != "workload.type" && a.Key != "workload.id" {
 			r.Attributes = append(r.Attributes, a)
 		}
 	}
@@ -277,7 +283,8 @@ func (b *batch) respond(w http.ResponseWriter, signal string) {
 	}
 	if b.warning != "" && b.json {
 		field := map[string]string{traces: "rejectedSpans", logs: "rejectedLogRecords", metrics: "rejectedDataPoints"}[signal]
-		body, _ = json.Marshal(map[string]map[string]string{"partialSuccess": {field: fmt.Sprint(b.rejected), "errorMessage": b.warning}}) // strings always encode
+		body, _ = json.Marshal(map[string]map[string]string{"partialSuccess": {field: fmt.Sprint(b.rejected),
+			"errorMessage": b.warning}}) // strings always encode
 	} else if b.warning != "" {
 		partial := protowire.AppendVarint(protowire.AppendTag(nil, 1, protowire.VarintType), uint64(b.rejected))
 		partial = protowire.AppendString(protowire.AppendTag(partial, 2, protowire.BytesType), b.warning)

@@ -92,7 +92,10 @@ type filter struct {
 var traceForm = regexp.MustCompile(`^([0-9a-f]{32})?$`)
 
 func parseFilter(q url.Values) (f filter, err error) {
-	f = filter{kind: strings.ToLower(q.Get("resourceType")), name: q.Get("workloadId"), trace: strings.ToLower(q.Get("traceId")), search: strings.ToLower(q.Get("search"))}
+	f = filter{
+		kind: strings.ToLower(q.Get("resourceType")), name: q.Get("workloadId"),
+		trace: strings.ToLower(q.Get("traceId")), search: strings.ToLower(q.Get("search")),
+	}
 	if f.limit, err = strconv.Atoi(cmp.Or(q.Get("limit"), "100")); err != nil || f.limit < 1 || f.limit > maxResults {
 		return f, invalid("limit must be from 1 to %d", maxResults)
 	}

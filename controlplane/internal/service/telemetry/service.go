@@ -79,12 +79,27 @@ func (s *Service) Routes() []api.Route {
 	}
 	list := append(slices.Clip(common), api.Param{Name: "limit", Doc: "Maximum number of results, up to 1000; the default is 100"})
 	return []api.Route{
-		{Method: http.MethodGet, Path: "/observability/metrics", ID: "GetMetrics", Doc: "Get requests, latency and tokens for each workload; by default of the last hour.", Query: common, Reply: Metrics{}, Do: s.metrics},
-		{Method: http.MethodGet, Path: "/observability/traces", ID: "ListTraces", Doc: "List traces, newest first.", Query: list, Reply: Trace{}, Paged: api.BareArray, Do: s.listTraces},
-		{Method: http.MethodGet, Path: "/observability/traces/{traceId}", ID: "GetTrace", Doc: "Get the spans and log records of a trace.", Reply: Trace{}, Do: s.getTrace},
-		{Method: http.MethodGet, Path: "/observability/log-records", ID: "ListLogRecords", Doc: "List request logs and OTLP log records, newest first.", Reply: LogRecord{}, Paged: api.BareArray, Do: s.listLogs,
-			Query: append(slices.Clip(list), api.Param{Name: "traceId", Doc: "Only of this trace"}, api.Param{Name: "search", Doc: "Only messages that contain this text"})},
-		{Method: http.MethodGet, Path: "/observability/exports", ID: "ListExports", Doc: "Get the state of the exports to collectors.", Access: api.Admin, Reply: Export{}, Paged: api.BareArray, Do: s.listExports},
+		{
+			Method: http.MethodGet, Path: "/observability/metrics", ID: "GetMetrics",
+			Doc:   "Get requests, latency and tokens for each workload; by default of the last hour.",
+			Query: common, Reply: Metrics{}, Do: s.metrics,
+		},
+		{
+			Method: http.MethodGet, Path: "/observability/traces", ID: "ListTraces",
+			Doc: "List traces, newest first.", Query: list, Reply: Trace{}, Paged: api.BareArray, Do: s.listTraces,
+		},
+		{
+			Method: http.MethodGet, Path: "/observability/traces/{traceId}", ID: "GetTrace",
+			Doc: "Get the spans and log records of a trace.", Reply: Trace{}, Do: s.getTrace,
+		},
+		{Method: http.MethodGet, Path: "/observability/log-records", ID: "ListLogRecords",
+			Doc: "List request logs and OTLP log records, newest first.", Reply: LogRecord{}, Paged: api.BareArray, Do: s.listLogs,
+			Query: append(slices.Clip(list), api.Param{Name: "traceId", Doc: "Only of this trace"},
+				api.Param{Name: "search", Doc: "Only messages that contain this text"})},
+		{
+			Method: http.MethodGet, Path: "/observability/exports", ID: "ListExports",
+			Doc: "Get the state of the exports to collectors.", Access: api.Admin, Reply: Export{}, Paged: api.BareArray, Do: s.listExports,
+		},
 	}
 }
 

@@ -148,7 +148,8 @@ func (s *store) append(key streamKey, lines []byte) error {
 		last := &st.segments[len(st.segments)-1]
 		written, err := appendFile(s.path(key, last.id), lines[:n])
 		last.size, last.modified, st.size, s.size = last.size+written, time.Now(), st.size+written, s.size+written
-		if st.open = err == nil; err != nil {
+		st.open = err == nil
+		if err != nil {
 			return err
 		}
 		lines = lines[n:]

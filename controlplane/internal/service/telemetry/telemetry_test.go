@@ -76,8 +76,10 @@ func TestReceiveAndQuery(t *testing.T) {
 		z.Close()
 	}
 	for want, got := range map[string]*httptest.ResponseRecorder{
-		"200 {}":                       post(s, traces, zipped.String(), "Content-Encoding", "gzip"),
-		"200 {":                        post(s, logs, `{"resourceLogs":[{"scopeLogs":[{"logRecords":[{"traceId":"`+traceID+`","severityNumber":13,"body":{"stringValue":"<b>\n"}}]}]}]}`),
+		"200 {}": post(s, traces, zipped.String(), "Content-Encoding", "gzip"),
+		"200 {": post(s, logs,
+			`{"resourceLogs":[{"scopeLogs":[{"logRecords":[{"traceId":"`+traceID+
+				`","severityNumber":13,"body":{"stringValue":"<b>\n"}}]}]}]}`),
 		`"rejectedSpans":"1"`:          post(s, traces, spanJSON("abcd", "short")),
 		"exceeds 256 KiB":              post(s, traces, spanJSON(traceID, strings.Repeat("x", maxRecord))),
 		"metrics are not stored":       post(s, metrics, "", "Content-Type", protobufType),
@@ -92,13 +94,15 @@ func TestReceiveAndQuery(t *testing.T) {
 	c := apitest.New(t, apitest.Admin, s)
 	var trace Trace
 	answer := c.Do(http.MethodGet, "/v0/observability/traces/"+strings.ToUpper(traceID), nil)
-	if json.Unmarshal(answer.Body, &trace) != nil || len(trace.Spans) != 1 || len(trace.Logs) != 1 || trace.Workload != (Workload{"agents", "a"}) || trace.DurationMs != 1000 ||
+	if json.Unmarshal(answer.Body, &trace) != nil || len(trace.Spans) != 1 || len(trace.Logs) != 1 ||
+		trace.Workload != (Workload{"agents", "a"}) || trace.DurationMs != 1000 ||
 		trace.Spans[0].SpanID != "eee19b7ec3c1b174" || trace.Spans[0].Attributes["list"] != `[1,"NaN"]` || trace.Logs[0].Message != "<b>\n" {
 		t.Errorf("%s", answer.Body)
 	}
 	for query, want := range map[string]string{
 		"traces?workloadId=a": traceID, "traces?resourceType=models": "[]", "traces?workspace=v": "[]", "traces/" + traceID + "?workspace=v": "not found",
-		"log-records?search=<B": traceID, "log-records?search=z": "[]", "traces?start=yesterday": "must be a time", "traces?limit=0": "from 1 to", "traces/x": "32 hex",
+		"log-records?search=<B": traceID, "log-records?search=z": "[]",
+		"traces?start=yesterday": "must be a time", "traces?limit=0": "from 1 to", "traces/x": "32 hex",
 	} {
 		if got := c.Do(http.MethodGet, "/v0/observability/"+query, nil).Body; !strings.Contains(string(got), want) {
 			t.Errorf("%s: %s", query, got)
@@ -128,7 +132,8 @@ func TestMetricsSurviveARestart(t *testing.T) {
 			c := &call.Call{Workspace: "w", Kind: "models", Name: "m", Tokens: call.Tokens{Input: 2, Output: 3}}
 			c.Caller.Place = "agents/a"
 			s.Observe(c, httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/", nil), func(w http.ResponseWriter, _ *http.Request) {
-				if time.Sleep(time.Duration(i) * time.Millisecond); i%100 == 0 {
+				time.Sleep(time.Duration(i) * time.Millisecond)
+				if i%100 == 0 {
 					w.WriteHeader(http.StatusTooManyRequests)
 				}
 			})
@@ -140,7 +145,8 @@ func TestMetricsSurviveARestart(t *testing.T) {
 				t.Fatalf("%+v, %v", reply, err)
 			}
 			agent, m := list[0], list[1]
-			if agent.TotalTokens != 5000 || agent.Requests != 0 || m.Requests != 1000 || m.Errors != 10 || m.Statuses[200] != 990 || m.OutputTokens != 3000 || len(m.Series) != 9 {
+			if agent.TotalTokens != 5000 || agent.Requests != 0 || m.Requests != 1000 || m.Errors != 10 ||
+				m.Statuses[200] != 990 || m.OutputTokens != 3000 || len(m.Series) != 9 {
 				t.Errorf("%+v", list)
 			}
 			for want, got := range map[float64]float64{500.5: m.Latency.Average, 500: m.Latency.P50, 900: m.Latency.P90, 990: m.Latency.P99} {
@@ -181,7 +187,10 @@ func TestStoreStaysWithinItsLimit(t *testing.T) {
 		return nil
 	})
 	kept := 0
-	if err != nil || s.store.scan(quiet, time.Time{}, func(r record) bool { kept += len(r.payload()); return true }) != nil || kept != 15000 || size > s.Limit || size < s.Limit*9/10 {
+	if err != nil || s.store.scan(quiet, time.Time{}, func(r record) bool {
+		kept += len(r.payload())
+		return true
+	}) != nil || kept != 15000 || size > s.Limit || size < s.Limit*9/10 {
 		t.Errorf("%d bytes on disk; the quiet workspace kept %d", size, kept)
 	}
 }
@@ -211,7 +220,8 @@ func (c *collector) RoundTrip(r *http.Request) (*http.Response, error) {
 	defer c.mu.Unlock()
 	var data tracepb.TracesData
 	body, _ := io.ReadAll(r.Body)
-	if c.status == http.StatusOK && proto.Unmarshal(body, &data) == nil && r.URL.String() == "http://collector.test/otlp/v1/traces" && r.Header.Get("Authorization") == "Basic YQ==" {
+	if c.status == http.StatusOK && proto.Unmarshal(body, &data) == nil &&
+		r.URL.String() == "http://collector.test/otlp/v1/traces" && r.Header.Get("Authorization") == "Basic YQ==" {
 		for _, group := range data.ResourceSpans {
 			c.names = append(c.names, group.ScopeSpans[0].Spans[0].Name)
 		}

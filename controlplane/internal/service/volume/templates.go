@@ -65,11 +65,20 @@ func (s *TemplateService) Routes() []api.Route {
 	query := []api.Param{upload.Param, {Name: "version", Doc: "Name of the uploaded version; the default is the next number"}}
 	return []api.Route{
 		{Method: http.MethodGet, Path: all, ID: "ListVolumeTemplates", Doc: "List volume templates.", Reply: Template{}, Paged: api.BareArray, Do: s.list},
-		{Method: http.MethodPost, Path: all, ID: "CreateVolumeTemplate", Doc: "Create a volume template.", Query: query, Body: Template{}, Reply: Template{}, Do: s.write},
+		{
+			Method: http.MethodPost, Path: all, ID: "CreateVolumeTemplate", Doc: "Create a volume template.",
+			Query: query, Body: Template{}, Reply: Template{}, Do: s.write,
+		},
 		{Method: http.MethodGet, Path: one, ID: "GetVolumeTemplate", Doc: "Get a volume template.", Reply: Template{}, Do: s.read},
-		{Method: http.MethodPut, Path: one, ID: "UpdateVolumeTemplate", Doc: "Create or update a volume template.", Query: query, Body: Template{}, Reply: Template{}, Do: s.write},
+		{
+			Method: http.MethodPut, Path: one, ID: "UpdateVolumeTemplate", Doc: "Create or update a volume template.",
+			Query: query, Body: Template{}, Reply: Template{}, Do: s.write,
+		},
 		{Method: http.MethodDelete, Path: one, ID: "DeleteVolumeTemplate", Doc: "Delete a volume template and its versions.", Reply: Template{}, Do: s.delete},
-		{Method: http.MethodDelete, Path: one + "/versions/{versionName}", ID: "DeleteVolumeTemplateVersion", Doc: "Delete one version.", Reply: VersionDeleted{}, Do: s.deleteVersion},
+		{
+			Method: http.MethodDelete, Path: one + "/versions/{versionName}", ID: "DeleteVolumeTemplateVersion",
+			Doc: "Delete one version.", Reply: VersionDeleted{}, Do: s.deleteVersion,
+		},
 	}
 }
 

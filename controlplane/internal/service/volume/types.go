@@ -37,10 +37,16 @@ func (s *Service) Routes() []api.Route {
 	const one = "/volumes/{volumeName}"
 	return []api.Route{
 		{Method: http.MethodGet, Path: "/volumes", ID: "ListVolumes", Doc: "List the volumes of the workspace.", Reply: Volume{}, Paged: api.Pages, Do: s.list,
-			Query: []api.Param{{Name: "externalId", Doc: "Only volumes with this external ID"}, {Name: "status", Doc: "Only volumes with one of these statuses"}}},
+			Query: []api.Param{
+				{Name: "externalId", Doc: "Only volumes with this external ID"},
+				{Name: "status", Doc: "Only volumes with one of these statuses"},
+			}},
 		{Method: http.MethodPost, Path: "/volumes", ID: "CreateVolume", Doc: "Create a volume.", Body: Volume{}, Reply: Volume{}, Do: s.create},
 		{Method: http.MethodGet, Path: one, ID: "GetVolume", Doc: "Get a volume.", Reply: Volume{}, Do: s.read},
-		{Method: http.MethodGet, Path: "/volumes/by-external-id/{externalId}", ID: "GetVolumeByExternalId", Doc: "Get the newest volume with an external ID.", Reply: Volume{}, Do: s.byExternalID},
+		{
+			Method: http.MethodGet, Path: "/volumes/by-external-id/{externalId}", ID: "GetVolumeByExternalId",
+			Doc: "Get the newest volume with an external ID.", Reply: Volume{}, Do: s.byExternalID,
+		},
 		{Method: http.MethodPut, Path: one, ID: "UpdateVolume", Doc: "Grow a volume or change its metadata.", Body: Volume{}, Reply: Volume{}, Do: s.update},
 		{Method: http.MethodDelete, Path: one, ID: "DeleteVolume", Doc: "Delete a volume that is not attached, with its data.", Reply: Volume{}, Do: s.delete},
 	}

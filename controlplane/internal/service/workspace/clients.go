@@ -37,10 +37,24 @@ type APIKey struct {
 func (s *Service) clientRoutes() []api.Route {
 	one := "/service_accounts/{clientId}"
 	routes := []api.Route{
-		{Method: http.MethodGet, Path: "/service_accounts", ID: "GetWorkspaceServiceAccounts", Doc: "List the service accounts of the workspace.", Reply: Client{}, Paged: api.BareArray, Do: s.clients},
-		{Method: http.MethodPost, Path: "/service_accounts", ID: "CreateWorkspaceServiceAccount", Doc: "Create a service account. Its secret is shown once.", Access: api.Admin, Body: Client{}, Reply: Client{}, Do: s.createClient},
-		{Method: http.MethodPut, Path: one, ID: "UpdateWorkspaceServiceAccount", Doc: "Change name, description and role of a service account. A name or role that is left out stays.", Access: api.Admin, Body: Client{}, Reply: Client{}, Do: s.updateClient},
-		{Method: http.MethodDelete, Path: one, ID: "DeleteWorkspaceServiceAccount", Doc: "Delete a service account with its keys and tokens.", Access: api.Admin, Reply: Client{}, Do: s.deleteClient},
+		{
+			Method: http.MethodGet, Path: "/service_accounts", ID: "GetWorkspaceServiceAccounts",
+			Doc: "List the service accounts of the workspace.", Reply: Client{}, Paged: api.BareArray, Do: s.clients,
+		},
+		{
+			Method: http.MethodPost, Path: "/service_accounts", ID: "CreateWorkspaceServiceAccount",
+			Doc:    "Create a service account. Its secret is shown once.",
+			Access: api.Admin, Body: Client{}, Reply: Client{}, Do: s.createClient,
+		},
+		{
+			Method: http.MethodPut, Path: one, ID: "UpdateWorkspaceServiceAccount",
+			Doc:    "Change name, description and role of a service account. A name or role that is left out stays.",
+			Access: api.Admin, Body: Client{}, Reply: Client{}, Do: s.updateClient,
+		},
+		{
+			Method: http.MethodDelete, Path: one, ID: "DeleteWorkspaceServiceAccount",
+			Doc: "Delete a service account with its keys and tokens.", Access: api.Admin, Reply: Client{}, Do: s.deleteClient,
+		},
 	}
 	return append(routes, s.keyRoutes(one, "ServiceAccount", "a service account", s.client)...)
 }
@@ -51,9 +65,18 @@ type owner func(context.Context, *api.Request) (*identity.AccountRecord, error)
 func (s *Service) keyRoutes(path, kind, whose string, of owner) []api.Route {
 	path += "/api_keys"
 	return []api.Route{
-		{Method: http.MethodGet, Path: path, ID: "ListApiKeysFor" + kind, Doc: "List the API keys of " + whose + ".", Reply: APIKey{}, Paged: api.BareArray, Do: s.keys(of)},
-		{Method: http.MethodPost, Path: path, ID: "CreateApiKeyFor" + kind, Doc: "Create an API key of " + whose + ". It is shown once.", Body: APIKey{}, Reply: APIKey{}, Do: s.createKey(of)},
-		{Method: http.MethodDelete, Path: path + "/{apiKeyId}", ID: "DeleteApiKeyFor" + kind, Doc: "End an API key of " + whose + ".", Reply: Deleted{}, Do: s.deleteKey(of)},
+		{
+			Method: http.MethodGet, Path: path, ID: "ListApiKeysFor" + kind,
+			Doc: "List the API keys of " + whose + ".", Reply: APIKey{}, Paged: api.BareArray, Do: s.keys(of),
+		},
+		{
+			Method: http.MethodPost, Path: path, ID: "CreateApiKeyFor" + kind,
+			Doc: "Create an API key of " + whose + ". It is shown once.", Body: APIKey{}, Reply: APIKey{}, Do: s.createKey(of),
+		},
+		{
+			Method: http.MethodDelete, Path: path + "/{apiKeyId}", ID: "DeleteApiKeyFor" + kind,
+			Doc: "End an API key of " + whose + ".", Reply: Deleted{}, Do: s.deleteKey(of),
+		},
 	}
 }
 

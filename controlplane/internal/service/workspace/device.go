@@ -41,10 +41,17 @@ type LetIn struct {
 
 func (s *Service) deviceRoutes() []api.Route {
 	return []api.Route{
-		{Method: http.MethodPost, Path: devicePath, ID: "StartDeviceLogin", Doc: "Begin a login that a person confirms in a browser.", Access: api.Public, Root: true, Body: DeviceRequest{}, Reply: DeviceLogin{}, Do: s.startDevice},
-		{Method: http.MethodGet, Path: devicePath, ID: "ShowDeviceLogin", Doc: "The page on which a person lets a program in.", Access: api.Public, Root: true, Reply: api.HTML(""), Do: s.showDevice,
+		{
+			Method: http.MethodPost, Path: devicePath, ID: "StartDeviceLogin", Doc: "Begin a login that a person confirms in a browser.",
+			Access: api.Public, Root: true, Body: DeviceRequest{}, Reply: DeviceLogin{}, Do: s.startDevice,
+		},
+		{Method: http.MethodGet, Path: devicePath, ID: "ShowDeviceLogin", Doc: "The page on which a person lets a program in.",
+			Access: api.Public, Root: true, Reply: api.HTML(""), Do: s.showDevice,
 			Query: []api.Param{{Name: "user_code", Doc: "The code that the program shows"}}},
-		{Method: http.MethodPost, Path: letInPath, ID: "ConfirmDeviceLogin", Doc: "Let a program in.", Access: api.Public, Root: true, Body: LetIn{}, Reply: api.HTML(""), Do: s.letIn},
+		{
+			Method: http.MethodPost, Path: letInPath, ID: "ConfirmDeviceLogin", Doc: "Let a program in.",
+			Access: api.Public, Root: true, Body: LetIn{}, Reply: api.HTML(""), Do: s.letIn,
+		},
 	}
 }
 

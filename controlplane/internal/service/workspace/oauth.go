@@ -57,9 +57,18 @@ var grants = []string{grantClient, grantRefresh, grantDevice}
 
 func (s *Service) tokenRoutes() []api.Route {
 	return []api.Route{
-		{Method: http.MethodPost, Path: tokenPath, ID: "CreateToken", Doc: "Get tokens for a client's secret or a refresh token.", Access: api.Public, Root: true, Body: TokenRequest{}, Reply: Tokens{}, Do: s.token},
-		{Method: http.MethodGet, Path: "/.well-known/openid-configuration", ID: "GetOpenIDConfiguration", Doc: "Say where tokens come from and how to check them.", Access: api.Public, Root: true, Reply: Discovery{}, Do: s.discover},
-		{Method: http.MethodGet, Path: keysPath, ID: "GetPublicKeys", Doc: "Get the keys that check tokens.", Access: api.Public, Root: true, Reply: PublicKeys{}, Do: s.publicKeys},
+		{
+			Method: http.MethodPost, Path: tokenPath, ID: "CreateToken", Doc: "Get tokens for a client's secret or a refresh token.",
+			Access: api.Public, Root: true, Body: TokenRequest{}, Reply: Tokens{}, Do: s.token,
+		},
+		{
+			Method: http.MethodGet, Path: "/.well-known/openid-configuration", ID: "GetOpenIDConfiguration",
+			Doc: "Say where tokens come from and how to check them.", Access: api.Public, Root: true, Reply: Discovery{}, Do: s.discover,
+		},
+		{
+			Method: http.MethodGet, Path: keysPath, ID: "GetPublicKeys", Doc: "Get the keys that check tokens.",
+			Access: api.Public, Root: true, Reply: PublicKeys{}, Do: s.publicKeys,
+		},
 	}
 }
 

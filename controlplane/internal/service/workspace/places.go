@@ -54,7 +54,10 @@ func (s *Service) locations(context.Context, *api.Request) (any, error) {
 		if s.Locate != nil {
 			at = s.Locate(name)
 		}
-		list = append(list, Location{Continent: at.Continent, Country: at.Country, Location: name, Region: name, Status: "healthy", Flavors: []Flavor{{Name: "cpu", Type: "cpu"}}})
+		list = append(list, Location{
+			Continent: at.Continent, Country: at.Country, Location: name, Region: name,
+			Status: "healthy", Flavors: []Flavor{{Name: "cpu", Type: "cpu"}},
+		})
 	}
 	return list, nil
 }

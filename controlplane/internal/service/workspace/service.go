@@ -39,8 +39,14 @@ func (s *Service) Routes() []api.Route {
 
 func (s *Service) placeRoutes() []api.Route {
 	return []api.Route{
-		{Method: http.MethodGet, Path: "/locations", ID: "ListLocations", Doc: "List the places where things run.", Reply: Location{}, Paged: api.BareArray, Do: s.locations},
-		{Method: http.MethodGet, Path: "/configuration", ID: "GetConfiguration", Doc: "Say what this installation offers.", Reply: Configuration{}, Access: api.Public, Do: s.configuration},
+		{
+			Method: http.MethodGet, Path: "/locations", ID: "ListLocations",
+			Doc: "List the places where things run.", Reply: Location{}, Paged: api.BareArray, Do: s.locations,
+		},
+		{
+			Method: http.MethodGet, Path: "/configuration", ID: "GetConfiguration",
+			Doc: "Say what this installation offers.", Reply: Configuration{}, Access: api.Public, Do: s.configuration,
+		},
 	}
 }
 

@@ -33,10 +33,23 @@ type NewRole struct {
 func (s *Service) userRoutes() []api.Route {
 	one := "/users/{subOrEmail}"
 	routes := []api.Route{
-		{Method: http.MethodGet, Path: "/users", ID: "ListWorkspaceUsers", Doc: "List the people in the workspace.", Reply: User{}, Paged: api.BareArray, Do: s.users},
-		{Method: http.MethodPost, Path: "/users", ID: "InviteWorkspaceUser", Doc: "Let a person into the workspace. Nothing is sent: make an API key for them.", Access: api.Admin, Body: Invitation{}, Reply: User{}, Do: s.invite},
-		{Method: http.MethodPut, Path: one, ID: "UpdateWorkspaceUserRole", Doc: "Change the role of a person.", Access: api.Admin, Body: NewRole{}, Reply: User{}, Do: s.changeRole},
-		{Method: http.MethodDelete, Path: one, ID: "RemoveWorkspaceUser", Doc: "Take a person out of the workspace.", Access: api.Admin, Reply: Deleted{}, Do: s.removeUser},
+		{
+			Method: http.MethodGet, Path: "/users", ID: "ListWorkspaceUsers",
+			Doc: "List the people in the workspace.", Reply: User{}, Paged: api.BareArray, Do: s.users,
+		},
+		{
+			Method: http.MethodPost, Path: "/users", ID: "InviteWorkspaceUser",
+			Doc:    "Let a person into the workspace. Nothing is sent: make an API key for them.",
+			Access: api.Admin, Body: Invitation{}, Reply: User{}, Do: s.invite,
+		},
+		{
+			Method: http.MethodPut, Path: one, ID: "UpdateWorkspaceUserRole", Doc: "Change the role of a person.",
+			Access: api.Admin, Body: NewRole{}, Reply: User{}, Do: s.changeRole,
+		},
+		{
+			Method: http.MethodDelete, Path: one, ID: "RemoveWorkspaceUser",
+			Doc: "Take a person out of the workspace.", Access: api.Admin, Reply: Deleted{}, Do: s.removeUser,
+		},
 	}
 	return append(routes, s.keyRoutes(one, "User", "a person", s.user)...)
 }

@@ -77,7 +77,8 @@ func TestWorkspaces(t *testing.T) {
 		t.Errorf("after the change: %v", got)
 	}
 	w.do(devKey, 409, "DELETE", "/v0/workspaces/other/leave", nil) // the only administrator
-	if got := w.c.Do("POST", "/v0/workspaces/availability", `{"name":"other"}`, "Authorization", "Bearer "+devKey); strings.TrimSpace(string(got.Body)) != "false" {
+	if got := w.c.Do("POST", "/v0/workspaces/availability", `{"name":"other"}`,
+		"Authorization", "Bearer "+devKey); strings.TrimSpace(string(got.Body)) != "false" {
 		t.Errorf("got %s", got.Body)
 	}
 }
@@ -138,10 +139,13 @@ func TestServiceAccounts(t *testing.T) {
 	}
 	w.do(access, 200, "GET", "/v0/users", nil)
 	w.do(access, 403, "POST", "/v0/service_accounts", `{"name":"more"}`)
-	if status, _ := login("/v0/oauth/token", "grant_type=client_credentials&client_id="+id+"&client_secret="+secret, "Content-Type", "application/x-www-form-urlencoded"); status != 200 {
+	if status, _ := login("/v0/oauth/token", "grant_type=client_credentials&client_id="+id+"&client_secret="+secret,
+		"Content-Type", "application/x-www-form-urlencoded"); status != 200 {
 		t.Errorf("as a form: %d", status)
 	}
-	if status, got := login("/v0/oauth/token", map[string]any{"grant_type": "refresh_token", "refresh_token": tokens["refresh_token"], "device_code": "", "client_id": "blaxel"}); status != 200 || len(got) != 4 {
+	if status, got := login("/v0/oauth/token", map[string]any{
+		"grant_type": "refresh_token", "refresh_token": tokens["refresh_token"], "device_code": "", "client_id": "blaxel",
+	}); status != 200 || len(got) != 4 {
 		t.Errorf("refreshed: %d %v", status, got)
 	}
 	for body, want := range map[string]string{

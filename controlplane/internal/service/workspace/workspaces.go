@@ -32,10 +32,21 @@ func (s *Service) workspaceRoutes() []api.Route {
 	one := "/workspaces/{workspaceName}"
 	return []api.Route{
 		{Method: http.MethodGet, Path: "/workspaces", ID: "ListWorkspaces", Doc: "List your workspaces.", Reply: Workspace{}, Paged: api.BareArray, Do: s.list},
-		{Method: http.MethodPost, Path: "/workspaces", ID: "CreateWorkspace", Doc: "Create a workspace, of which you are the administrator.", Access: api.Admin, Body: Workspace{}, Reply: Workspace{}, Do: s.create},
-		{Method: http.MethodPost, Path: "/workspaces/availability", ID: "CheckWorkspaceAvailability", Doc: "Tell whether a workspace can have a name.", Body: Wanted{}, Reply: true, Do: s.available},
+		{
+			Method: http.MethodPost, Path: "/workspaces", ID: "CreateWorkspace",
+			Doc:    "Create a workspace, of which you are the administrator.",
+			Access: api.Admin, Body: Workspace{}, Reply: Workspace{}, Do: s.create,
+		},
+		{
+			Method: http.MethodPost, Path: "/workspaces/availability", ID: "CheckWorkspaceAvailability",
+			Doc: "Tell whether a workspace can have a name.", Body: Wanted{}, Reply: true, Do: s.available,
+		},
 		{Method: http.MethodGet, Path: one, ID: "GetWorkspace", Doc: "Get a workspace of yours.", Reply: Workspace{}, Do: s.get},
-		{Method: http.MethodPut, Path: one, ID: "UpdateWorkspace", Doc: "Change display name and labels of a workspace. What is left out stays.", Body: Workspace{}, Reply: Workspace{}, Do: s.update},
+		{
+			Method: http.MethodPut, Path: one, ID: "UpdateWorkspace",
+			Doc:  "Change display name and labels of a workspace. What is left out stays.",
+			Body: Workspace{}, Reply: Workspace{}, Do: s.update,
+		},
 		{Method: http.MethodDelete, Path: one + "/leave", ID: "LeaveWorkspace", Doc: "Give up your role in a workspace.", Reply: Workspace{}, Do: s.leave},
 	}
 }
