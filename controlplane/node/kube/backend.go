@@ -87,6 +87,10 @@ func Open(ctx context.Context, c Config) (*Backend, error) {
 	if err != nil {
 		return nil, errs.E("", errs.Usage, "--kubernetes works only in a pod with a service account", err)
 	}
+	return connect(ctx, c, config)
+}
+
+func connect(ctx context.Context, c Config, config *rest.Config) (_ *Backend, err error) {
 	b := &Backend{
 		Config: c, nodes: map[string]*nodeState{}, boots: map[string]bootState{},
 		placements: kernel.NewCollection[placement, struct{}](c.Records, "pod-volumes"),
