@@ -11,10 +11,10 @@ DATA     ?= ./data
 MNT      ?= ./mnt
 
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 make gcc rg runc busybox mmdebstrap \
-	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs
+	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium
 KUBERNETES_PROGRAMS := kubernetes containerd-root csi-sanity iptables openssl
 
-.PHONY: all build package image up down check test test-quick test-long test-vm test-kubernetes chaos fuzz bench generate clean help
+.PHONY: all build console package image up down check test test-quick test-long test-vm test-kubernetes chaos fuzz bench generate clean help
 
 all: build
 
@@ -22,12 +22,16 @@ help: ## list the targets
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## one static binary, bin/agentdrive
+	@scripts/console-libraries || echo "warning: this binary will have no console" >&2
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(VERSION)" -o bin/agentdrive ./cmd/agentdrive
 
 package: ## a tarball and a .deb for amd64 and arm64, in dist/
 	@VERSION="$(VERSION)" scripts/package
 
-image: build ## the container image, as dist/agentdrive-image.tar
+console:
+	@scripts/console-libraries
+
+image: console build ## the container image, as dist/agentdrive-image.tar
 	@scripts/install mmdebstrap
 	@scripts/image bin/agentdrive dist/agentdrive-image.tar
 
@@ -43,16 +47,16 @@ check: ## formatting, vet, staticcheck, modules, generated files, alert rules, c
 	@scripts/install promtool
 	@scripts/check
 
-test: build ## install what the tests need and run them
+test: console build ## install what the tests need and run them
 	@scripts/install $(TEST_PROGRAMS)
 	@scripts/test
 
-test-quick: ## unit tests in short mode, without the race detector or whole clusters
-	@scripts/install fusermount3 runc busybox rg mkfs.ext4 mkfs.erofs
+test-quick: console ## unit tests in short mode, without the race detector or whole clusters
+	@scripts/install fusermount3 runc busybox rg mkfs.ext4 mkfs.erofs node
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
-test-long: ## the tests that are too slow for `make test`
-	@scripts/install $(TEST_PROGRAMS) pgbench chromium pip3 minio actionlint qemu-system-x86_64 guest-kernel $(KUBERNETES_PROGRAMS)
+test-long: console ## the tests that are too slow for `make test`
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3 minio actionlint qemu-system-x86_64 guest-kernel $(KUBERNETES_PROGRAMS)
 	@scripts/test-long
 
 test-vm: ## mounts in a QEMU guest with Debian's kernel: proxy, NBD, pause, snapshots

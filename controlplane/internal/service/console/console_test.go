@@ -125,6 +125,9 @@ func get(h http.Handler, url string, header ...string) *httptest.ResponseRecorde
 
 func TestFilesAreServedAndImportsResolve(t *testing.T) {
 	site := Site{API: http.NotFoundHandler()}
+	if !strings.Contains(get(site, prefix).Body.String(), "app.js") {
+		t.Fatal("the console's libraries are missing; `make build` installs them")
+	}
 	references := regexp.MustCompile(`"(\.\.?/[\w./-]+\.js|third_party/[\w./-]+)"`)
 	err := fs.WalkDir(web, "web", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
@@ -151,6 +154,26 @@ func TestFilesAreServedAndImportsResolve(t *testing.T) {
 	for url, want := range map[string]int{"/": 302, "/console": 302, "/console/": 200, "/console/pages": 404, "/console/../site.go": 404, "/v0/x": 404} {
 		if got := get(site, url, "Accept", "text/html").Code; got != want {
 			t.Errorf("%s: %d, want %d", url, got, want)
+		}
+	}
+}
+
+// withoutLibraries is what a plain `go build` embeds in a new clone.
+type withoutLibraries struct{}
+
+func (withoutLibraries) Open(name string) (fs.File, error) {
+	if strings.HasPrefix(name, "web/third_party") {
+		return nil, fs.ErrNotExist
+	}
+	return web.Open(name)
+}
+
+func TestPageSaysThatLibrariesAreMissing(t *testing.T) {
+	site := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { serveFile(w, r, withoutLibraries{}) })
+	for _, url := range []string{prefix, prefix + "index.html"} {
+		page := get(site, url).Body.String()
+		if !strings.Contains(page, "built without the console's libraries") || strings.Contains(page, "<script") {
+			t.Errorf("%s:\n%s", url, page)
 		}
 	}
 }

@@ -55,7 +55,7 @@ func (s Site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case r.Method != http.MethodGet && r.Method != http.MethodHead:
 		s.API.ServeHTTP(w, r)
 	case strings.HasPrefix(p, prefix):
-		serveFile(w, r)
+		serveFile(w, r, web)
 	case p+"/" == prefix, p == "/" && strings.Contains(r.Header.Get("Accept"), "text/html"):
 		http.Redirect(w, r, prefix, http.StatusFound)
 	default:
@@ -63,12 +63,20 @@ func (s Site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func serveFile(w http.ResponseWriter, r *http.Request) {
-	name := "web/" + strings.TrimPrefix(r.URL.Path, prefix)
-	if name == "web/" {
-		name += "index.html"
+// frontPage explains the absence of the libraries, which only `make build` adds.
+func frontPage(files fs.FS) string {
+	if _, err := fs.Stat(files, "web/third_party"); err != nil {
+		return "web/no-libraries.html"
 	}
-	data, err := fs.ReadFile(web, name)
+	return "web/index.html"
+}
+
+func serveFile(w http.ResponseWriter, r *http.Request, files fs.FS) {
+	name := "web/" + strings.TrimPrefix(r.URL.Path, prefix)
+	if name == "web/" || name == "web/index.html" {
+		name = frontPage(files)
+	}
+	data, err := fs.ReadFile(files, name)
 	if err != nil {
 		http.NotFound(w, r)
 		return
