@@ -14,8 +14,8 @@ var unitTests = map[string]unitTest{
 	"epoch-beside-listing": {"bench/sim", "TestEpochBesideListing", "it takes a new epoch within microseconds of a listing"},
 	"full-lifetimes":       {"bench/sim", "TestFullLifetimes", "it takes a look at the end of a lifetime whose reply came late"},
 	"ahead-of-change":      {"bench/sim", "TestAheadOfChange", "it takes a look within microseconds of an own change"},
-	"C9-wait-for-log":      {"fuseclient/core", "TestLocalOperationsWaitForNobody", "it costs time, not truth"},
-	"keep-after-recall":    {"fuseclient/core", "TestPagesReadBesideARecall", "the adapter drops pages of READs that an invalidation overtook"},
+	"C9-wait-for-log":      {"fuseclient/core", "TestLocalOperationsDoNotWait", "it costs time, not truth"},
+	"keep-after-recall":    {"fuseclient/core", "TestPagesReadDuringRecall", "the adapter drops pages of READs that an invalidation overtook"},
 }
 
 // knownSeeds are seeds that noticed a broken rule when this was written (see

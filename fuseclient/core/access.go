@@ -14,55 +14,57 @@ const (
 func (m listMode) covers(o listMode) bool { return m&o == o }
 
 const (
-	trendStep = 8   // for each file
-	trendOn   = 24  // from this score on the trend holds
-	trendMax  = 256 // largest score
-	trendFade = 16  // largest loss for one directory
+	trendStep      = 8   // score added for each file
+	trendThreshold = 24  // score at which the trend is active
+	trendMax       = 256 // largest score
+	trendMaxDecay  = 16  // largest decay for one directory
 )
 
-// trend tells whether an application does something to most files that it passes.
-// Each such file raises a score, and each directory entry lowers it a little.
+// trend detects whether an application does the same thing to most files that
+// it visits. Each such file raises a score, and each directory entry lowers it
+// a little.
 type trend struct {
 	score int
 	last  meta.Ino
 }
 
-func (t *trend) holds() bool { return t.score >= trendOn }
+func (t *trend) active() bool { return t.score >= trendThreshold }
 
-func (t *trend) note(ino meta.Ino) {
+func (t *trend) hit(ino meta.Ino) {
 	if ino != t.last {
 		t.last, t.score = ino, min(t.score+trendStep, trendMax)
 	}
 }
 
-func (t *trend) pass(entries int) { t.score = max(t.score-min(entries, trendFade), 0) }
+func (t *trend) decay(entries int) { t.score = max(t.score-min(entries, trendMaxDecay), 0) }
 
-// access is how applications have been using files: whether they only look at
-// attributes (find, git status), read them (grep) or change them (rm, chmod).
-type access struct {
+// accessPattern records how applications have been using files: whether they
+// only look at attributes (find, git status), read them (grep) or change them
+// (rm, chmod).
+type accessPattern struct {
 	reads, changes trend
 }
 
-func (a *access) mode() listMode {
+func (a *accessPattern) mode() listMode {
 	mode := listAttrs
-	if a.reads.holds() {
+	if a.reads.active() {
 		mode |= listMaps
 	}
-	if a.changes.holds() {
+	if a.changes.active() {
 		mode |= listWrite
 	}
 	return mode
 }
 
-// pass notes that a directory with so many entries was entered.
-func (a *access) pass(entries int) {
-	a.reads.pass(entries)
-	a.changes.pass(entries)
+// decay lowers both scores when a directory with this many entries is entered.
+func (a *accessPattern) decay(entries int) {
+	a.reads.decay(entries)
+	a.changes.decay(entries)
 }
 
-// leaseBatch is how many more write leases are worth acquiring with the next one.
-func (a *access) leaseBatch() int {
-	if !a.changes.holds() {
+// leaseBatch returns how many extra write leases to request with the next one.
+func (a *accessPattern) leaseBatch() int {
+	if !a.changes.active() {
 		return 0
 	}
 	return min(a.changes.score, meta.MaxWants-4)

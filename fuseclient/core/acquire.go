@@ -8,40 +8,42 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// acquisitions are the leases asked for. Wants of one moment travel together,
-// and an inode is asked for once at a time.
+// acquisitions tracks the leases being requested. Requests made in one step are
+// batched, and concurrent requests for one inode are merged.
 type acquisitions struct {
-	byIno btree.Map[meta.Ino, *wanted]
-	queue []meta.Grant // to be asked for in the next Acquire
+	byIno btree.Map[meta.Ino, *pendingLease]
+	queue []meta.Grant // to be sent in the next Acquire
 }
 
-// wanted is one inode that is being asked for.
-type wanted struct {
+// pendingLease is a lease that is being requested.
+type pendingLease struct {
 	kind    meta.LeaseKind
-	waiters []*acquirer
+	waiters []*leaseWaiter
 }
 
-// acquirer waits for several inodes.
-type acquirer struct {
-	left int
-	req  *request
-	fn   func(err error)
+// leaseWaiter waits for the replies to several lease requests.
+type leaseWaiter struct {
+	remaining int
+	req       *request
+	fn        func(err error)
 }
 
-// has reports whether nothing needs to be asked for want.
-func (lt *leases) has(want meta.Grant) bool {
+// holds reports whether the wanted lease is usable and the inode's attributes
+// are cached.
+func (lt *leases) holds(want meta.Grant) bool {
 	n := lt.nodeOf(want.Ino)
-	return n != nil && n.attrOK && lt.leaseNow(n) >= want.Kind
+	return n != nil && n.attrValid && lt.usableLease(n) >= want.Kind
 }
 
-// acquire asks for leases and calls fn when the answer is in the table, at
-// once if all are held. What was refused is not there: fn looks with leaseOf.
-// r, if any, is the request on whose behalf: cancelled, fn is not called.
-// Nothing is asked while one of them was refused a moment ago: with that one
-// missing the operation goes to the servers anyway.
+// acquire requests leases and calls fn once the reply has been applied, or at
+// once if all are held. A refusal is not an error: fn must check with
+// usableLeaseOf. If r is not nil and is cancelled, fn is not called.
+//
+// If one of the write leases was refused recently, nothing is requested,
+// because the operation has to go to the servers anyway.
 func (lt *leases) acquire(r *request, wants []meta.Grant, fn func(err error)) {
 	if lt.c.cfg.Strict && slices.ContainsFunc(wants, func(w meta.Grant) bool { return w.Kind == meta.LeaseWrite }) {
-		fn(nil) // as if it was refused: the operation goes to the servers
+		fn(nil) // as after a refusal, the operation goes to the servers
 		return
 	}
 	if lt.c.cfg.NoLeases || lt.c.cfg.Open.Capability.Mode == meta.ReadOnly || lt.c.ses.phase == phaseEnded {
@@ -49,48 +51,49 @@ func (lt *leases) acquire(r *request, wants []meta.Grant, fn func(err error)) {
 		return
 	}
 	for _, w := range wants {
-		if n := lt.nodeOf(w.Ino); n != nil && (n.peek().refused > lt.c.now || n.mutating > 0) && w.Kind == meta.LeaseWrite {
+		if n := lt.nodeOf(w.Ino); n != nil &&
+			(n.readExtra().refusedUntil > lt.c.now || n.mutating > 0) && w.Kind == meta.LeaseWrite {
 			fn(nil)
 			return
 		}
 	}
-	lt.acquireMore(r, wants, nil, fn)
+	lt.acquireWithExtra(r, wants, nil, fn)
 }
 
-// acquireMore is acquire; extra are asked for on the way, if anything is, and
-// not waited for by themselves.
-func (lt *leases) acquireMore(r *request, wants, extra []meta.Grant, fn func(err error)) {
-	a := &acquirer{req: r, fn: fn}
+// acquireWithExtra is like acquire. If it has to send a request, it adds the
+// extra leases, but does not wait for them.
+func (lt *leases) acquireWithExtra(r *request, wants, extra []meta.Grant, fn func(err error)) {
+	a := &leaseWaiter{req: r, fn: fn}
 	for _, w := range wants {
-		if lt.has(w) {
+		if lt.holds(w) {
 			continue
 		}
-		if lt.ask(w, a) {
-			a.left++
+		if lt.queueAcquire(w, a) {
+			a.remaining++
 		}
 	}
-	if a.left == 0 {
+	if a.remaining == 0 {
 		fn(nil)
 		return
 	}
 	for _, w := range extra {
-		if !lt.has(w) {
-			lt.ask(w, nil)
+		if !lt.holds(w) {
+			lt.queueAcquire(w, nil)
 		}
 	}
 }
 
-// ask adds one inode to what is being asked for.
-func (lt *leases) ask(w meta.Grant, a *acquirer) bool {
+// queueAcquire adds one lease to the next Acquire.
+func (lt *leases) queueAcquire(w meta.Grant, a *leaseWaiter) bool {
 	q := &lt.acq
 	x, ok := q.byIno.Get(w.Ino)
 	if !ok || x.kind < w.Kind {
 		if ok {
-			// Asked for less already: the stronger want goes out behind, and
-			// who waits for the weaker one is served by whichever comes first.
+			// A weaker lease is being requested already. The stronger request
+			// follows it, and all waiters wait for that one.
 			x.kind = w.Kind
 		} else {
-			x = &wanted{kind: w.Kind}
+			x = &pendingLease{kind: w.Kind}
 			q.byIno.Set(w.Ino, x)
 		}
 		q.queue = append(q.queue, w)
@@ -101,45 +104,45 @@ func (lt *leases) ask(w meta.Grant, a *acquirer) bool {
 	return true
 }
 
-// sendAcquires asks for what has been collected.
+// sendAcquires submits the queued lease requests.
 func (lt *leases) sendAcquires() {
 	q := &lt.acq
 	for len(q.queue) > 0 {
 		n := min(len(q.queue), meta.MaxWants)
-		o := &op{body: &meta.Acquire{Wants: q.queue[:n:n]}, forReq: true}
+		o := &op{body: &meta.Acquire{Wants: q.queue[:n:n]}, awaited: true}
 		for _, w := range q.queue[:n] {
-			o.after = max(o.after, lt.c.log.lastSeq(w.Ino))
+			o.afterSeq = max(o.afterSeq, lt.c.log.lastSeq(w.Ino))
 		}
-		lt.c.log.want = max(lt.c.log.want, o.after)
+		lt.c.log.flushTo = max(lt.c.log.flushTo, o.afterSeq)
 		q.queue = q.queue[n:]
-		o.done = func(res meta.Result, err error) { lt.acquired(o, res, err) }
+		o.done = func(res meta.Result, err error) { lt.onAcquireReply(o, res, err) }
 		lt.c.ops.submit(o)
 	}
 	q.queue = nil
 }
 
-// acquired takes the answer to an Acquire.
-func (lt *leases) acquired(o *op, res meta.Result, err error) {
+// onAcquireReply handles the reply to an Acquire.
+func (lt *leases) onAcquireReply(o *op, res meta.Result, err error) {
 	body := o.body.(*meta.Acquire)
 	r, ok := res.(*meta.AcquireResult)
-	var done []*acquirer
+	var done []*leaseWaiter
 	for i, w := range body.Wants {
-		n := lt.grantOf(o, w.Ino)
+		n := lt.grantedNode(o, w.Ino)
 		if err == nil && ok && n != nil && i < len(r.Attrs) && r.Attrs[i].Ino == w.Ino {
-			lt.c.cache.fillAttr(o, n, &r.Attrs[i])
+			lt.c.cache.cacheAttr(o, n, &r.Attrs[i])
 		}
-		if w.Kind == meta.LeaseWrite && !lt.has(w) && err == nil {
-			lt.node(w.Ino).edit().refused = lt.c.now + refusalTime
+		if w.Kind == meta.LeaseWrite && !lt.holds(w) && err == nil {
+			lt.ensureNode(w.Ino).editExtra().refusedUntil = lt.c.now + refusalBackoff
 		}
 		x, waiting := lt.acq.byIno.Get(w.Ino)
 		if !waiting || x.kind > w.Kind {
-			continue // a stronger want of it is on its way
+			continue // a stronger request for it is in flight
 		}
 		lt.acq.byIno.Delete(w.Ino)
 		done = append(done, x.waiters...)
 	}
 	for _, a := range done {
-		if a.left--; a.left == 0 && (a.req == nil || !a.req.done) {
+		if a.remaining--; a.remaining == 0 && (a.req == nil || !a.req.done) {
 			a.fn(nil)
 		}
 	}

@@ -1,13 +1,3 @@
-// Package core is the client's protocol logic: a step machine without
-// goroutines, clocks or I/O.
-//
-// An adapter feeds it events (requests of the kernel, frames from the server,
-// completions of block writes, time) through Client.Step and carries out the
-// effects it returns. Everything that decides what an application sees stands
-// here: sessions and their resumption, exactly-once retry of operations,
-// pins, buffered writes and the moments of their publication, and the merging
-// of own unpublished data into what the server says. A simulator drives the
-// same Step through seeded faults.
 package core
 
 import (
@@ -20,17 +10,17 @@ import (
 // the host sleeps (CLOCK_BOOTTIME).
 type Time int64
 
-// ReqID names a request of the kernel while it is open.
+// ReqID identifies a kernel request until it is answered.
 type ReqID uint64
 
-// Event is what the adapter tells the core.
+// Event is an input from the adapter to the core.
 type Event interface{ event() }
 
-// Request is a call that wants an answer: exactly one Answer effect follows
-// for each, whatever happens. Op is one of the meta operations (Lookup,
-// GetAttr, SetAttr, Make, ...; not Write and ReadMap) or one of the client's
-// own (ReadFile, WriteFile, SeekFile, Flush, Fsync, SyncAll, LoneNames, Shutdown). Operations of
-// meta are given as pointers, the client's own as values.
+// Request is a call from the kernel. Exactly one Answer effect follows for
+// each, even after a failure. Op is either an operation of package meta
+// (Lookup, GetAttr, SetAttr, Make and so on, but not Write or ReadMap), passed
+// as a pointer, or an operation of this package (ReadFile, WriteFile, SeekFile,
+// Flush, Fsync, SyncAll, LoneNames, Quiesce, Shutdown), passed as a value.
 type Request struct {
 	ID ReqID
 	Op any
@@ -41,71 +31,75 @@ type ReadFile struct {
 	Ino    meta.Ino
 	Off    uint64
 	Len    uint32
-	Direct bool // its bytes stay in no page of the kernel
-	Fresh  bool // the plan before named a block that is gone: ask the servers
+	Direct bool // the read bypasses the kernel's page cache
+	Fresh  bool // the last plan named a deleted block: fetch the extent map again
 }
 
-// WriteFile writes file content into the buffer. The core owns Data from now
-// on. Answer: *meta.AttrResult at once while there is room; with Append or
-// Sync after publication, Off telling where the data went. Until something
-// was heard from the server about the inode, the attributes of an answer to a
-// buffered write have Nlink 0 and only Ino, type and Size mean something.
+// WriteFile writes file content. The core takes ownership of Data. Answer:
+// *meta.AttrResult, whose Off is where the data was written. A buffered write
+// is answered at once if the buffer has space. A write with Sync, or one that
+// the server executes, is answered when it is durable. If the inode's
+// attributes are not cached, the answer has Nlink 0 and only Ino and the file
+// type are meaningful.
 type WriteFile struct {
 	Cred     meta.Cred
 	Ino      meta.Ino
 	Off      uint64
 	Data     []byte
-	Append   bool // to the true end of file, atomically
+	Append   bool // write atomically at the current end of the file
 	Sync     bool // O_SYNC: answer when durable
 	KillPriv bool // clear setuid and setgid
-	// Writeback: dirty pages of a mapping (FUSE_WRITE_CACHE). They go where
-	// they were, whatever Append says.
+	// Writeback marks dirty pages of a memory mapping (FUSE_WRITE_CACHE). They
+	// are written at Off, and Append is ignored.
 	Writeback bool
 }
 
-// Flush publishes the file's buffered data (close). Answer: *meta.EmptyResult
-// or the file's pending error, reported once.
+// Flush is sent for close(2). It does not wait for buffered data to be
+// published. Answer: *meta.EmptyResult, or the file's pending write error,
+// which is reported once.
 type Flush struct{ Ino meta.Ino }
 
-// Fsync publishes the file's buffered data; the answer means durable.
+// Fsync publishes the file's buffered data and is answered when that is
+// durable.
 type Fsync struct{ Ino meta.Ino }
 
 // SyncAll publishes everything buffered by this mount.
 type SyncAll struct{}
 
-// Shutdown publishes everything, closes the session and answers: with
-// *meta.EmptyResult, or with the first error if data was lost. Later requests
-// fail with errs.Expired. It waits for the servers if data is unpublished;
-// cancelled, it is answered and goes on.
+// Shutdown publishes all buffered data and closes the session. Answer:
+// *meta.EmptyResult, or the first error if data was lost. Later requests fail
+// with errs.Expired. Shutdown waits for the servers while data is unpublished.
+// If it is cancelled, it is answered at once and continues in the background.
 type Shutdown struct{}
 
-// Cancel says that nobody waits for the request any longer. The core answers
-// it: with errs.Interrupted if it was not sent, only reads, or no stream is up
-// (then it may still be executed at the server); a mutation that was sent on
-// a living stream is answered with its outcome when that comes.
+// Cancel reports that the caller no longer waits for a request. The core
+// answers with errs.Interrupted if the request has not been sent, is a read, or
+// the stream is down (in which case the server may still execute it). A
+// mutation that was sent on a live stream is answered with its outcome when
+// that arrives.
 type Cancel struct{ ID ReqID }
 
-// Forget says that the kernel dropped N references to an inode given by entry
-// results (Lookup, Make, Link, ReadDir with Plus). Each entry of an answer
-// counts as one reference from the moment of the Answer; the adapter forgets
-// those that it does not hand to the kernel.
+// Forget reports that the kernel dropped N references to an inode. References
+// come from entry results (Lookup, Make, Link, and ReadDir with Plus): each
+// entry counts as one from the moment of its Answer. The adapter sends Forget
+// itself for entries that it does not deliver to the kernel.
 type Forget struct {
 	Ino meta.Ino
 	N   uint64
 }
 
-// OpenFile and CloseFile tell of open handles, so that data errors find
-// somebody to report to. They have no answer.
+// OpenFile reports a new open handle, so that the core knows whether a write
+// error can still be reported to an application. It has no answer.
 type OpenFile struct{ Ino meta.Ino }
 
-// CloseFile ends what OpenFile began.
+// CloseFile reports that a handle counted by OpenFile was closed.
 type CloseFile struct{ Ino meta.Ino }
 
 // StreamUp says that a stream to the presumed leader is open.
 type StreamUp struct{ Stream uint64 }
 
-// StreamDown says that the stream ended or could not be opened. Unrefused
-// effects Send for it are lost.
+// StreamDown reports that the stream ended or could not be opened. Frames sent
+// on it may be lost.
 type StreamDown struct {
 	Stream uint64
 	Err    error
@@ -123,28 +117,28 @@ type BlockStored struct {
 	PG    uint32
 	Epoch uint64
 	Acked []chunk.ServerID
-	// Missing are the members without a durable copy so far.
+	// Missing lists the replicas that have no durable copy yet.
 	Missing []chunk.ServerID
 }
 
-// BlockLate says that a copy missing in BlockStored is durable now.
+// BlockLate reports that a replica listed in BlockStored.Missing now has a
+// durable copy.
 type BlockLate struct {
 	Token  uint64
 	Server chunk.ServerID
 }
 
-// BlockFailed answers PutBlock when the block cannot be stored: a permanent
-// error (no space, refused). While servers are merely away the adapter goes
-// on trying.
+// BlockFailed answers PutBlock after a permanent error (no space, refused). The
+// adapter keeps retrying as long as chunk servers are only unreachable.
 type BlockFailed struct {
 	Token uint64
 	Err   error
 }
 
-// Tick tells the time when nothing else happens; see the effect Timer.
+// Tick advances the time when there is no other event; see Timer.
 type Tick struct{}
 
-// Invalidated answers Invalidate: the kernel believes nothing of it any more.
+// Invalidated answers Invalidate: the kernel no longer caches any of its items.
 type Invalidated struct{ Token uint64 }
 
 // ClusterVersion reports the version that the cluster has committed. Until then the
@@ -167,25 +161,23 @@ func (BlockLate) event()   {}
 func (BlockFailed) event() {}
 func (Tick) event()        {}
 
-// Effect is what the core asks of the adapter. Effects are carried out in
-// order; none may block the next Step.
+// Effect is an action that the core asks the adapter to perform. Effects are
+// carried out in order, and none may block the next Step.
 type Effect interface{ effect() }
 
-// Connect asks for a new stream with this number to the leader (the adapter
-// finds it; hint, if any, comes from a NotLeader frame). Any older stream is
+// Connect asks the adapter to find the leader and open a stream with this
+// number. Hint, if set, comes from a NotLeader frame. Any older stream is
 // abandoned. Answer: StreamUp or StreamDown.
 type Connect struct {
 	Stream uint64
 	Hint   string // address
-	After  Time   // not before (back-off); 0 = at once
+	After  Time   // earliest time to connect (back-off); 0 means at once
 }
 
-// Send sends a frame on a stream; frames of a stream arrive in order or not
-// at all.
-//
-// An operation that changes something (a meta.OpFrame whose operation is no
-// read) is kept by the adapter where it outlives the process, before it is
-// sent, until OpGone. For is the request that it carries out; 0: none.
+// Send sends a frame on a stream. Frames of a stream arrive in order or not at
+// all. Before it sends a mutation (a meta.OpFrame whose operation is not a
+// read), the adapter saves it in storage that outlives the process, and keeps
+// it until OpGone. For is the request that the operation carries out, or 0.
 type Send struct {
 	Stream uint64
 	Frame  meta.Frame
@@ -215,52 +207,55 @@ type Answer struct {
 	ID     ReqID
 	Result any // a meta result or *FilePlan
 	Err    error
-	Cache  Cache   // how long the kernel may believe it; with errs.NotExist of a Lookup, Entry is that of the absence
-	Lives  []Cache // of a *meta.DirResult with Plus: one for each entry; nil = all zero
-	// Local: a change of names that the servers will hear of by the log.
+	Cache  Cache   // kernel cache timeouts; after a Lookup with errs.NotExist, Entry is the negative entry's
+	Lives  []Cache // timeouts for each entry of a *meta.DirResult with Plus; nil means all zero
+	// Local is set for a namespace change that was executed locally and reaches
+	// the servers through the log.
 	Local bool
 }
 
-// Cache says how long the kernel may believe an answer without asking again,
-// in nanoseconds from now; 0 = not at all (rule C3).
+// Cache holds the timeouts for which the kernel may cache an answer, in
+// nanoseconds from now. Zero disables caching (rule C3).
 type Cache struct {
-	Entry Time // that the name stands for the inode, or for nothing
-	Attr  Time // the attributes
+	Entry Time // for the directory entry, positive or negative
+	Attr  Time // for the attributes
 }
 
-// Invalidate tells the kernel to forget. The adapter carries it out outside
-// the core's lock and may run several at a time: every reply whose Answer came
-// before this effect is written first, then the kernel is told (rules C4, C5).
-// Answer: Invalidated, whatever the kernel said.
+// Invalidate removes items from the kernel's caches. The adapter first writes
+// every reply whose Answer preceded this effect, and then notifies the kernel
+// (rules C4, C5). It does so outside the core's lock and may run several
+// invalidations at a time. Answer: Invalidated, even if the kernel returned an
+// error.
 type Invalidate struct {
 	Token uint64
 	Items []Inval
 }
 
-// Inval is one thing to forget. Exactly one of its three forms is given.
+// Inval is one item to invalidate: an inode, a directory entry, or all entries.
+// Exactly one of the three forms is set.
 type Inval struct {
-	Ino      meta.Ino // this inode's attributes, and unless Attr its pages
+	Ino      meta.Ino // the inode's attributes and, unless Attr is set, its pages
 	Attr     bool
-	Off, Len uint64 // the range of the pages, bytes; Len 0: to the end
+	Off, Len uint64 // byte range of the pages; Len 0 means to the end
 
-	Dir  meta.Ino // the name Name in directory Dir
+	Dir  meta.Ino // the entry Name in directory Dir
 	Name string
-	Gone meta.Ino // with Name: the inode that had it and was deleted; 0 if none is known to be
+	Gone meta.Ino // with Name: the deleted inode that had this name, or 0
 
-	Epoch bool // every name of the mount, at once (FUSE_NOTIFY_INC_EPOCH)
+	Epoch bool // all entries of the mount (FUSE_NOTIFY_INC_EPOCH)
 }
 
 // Timer asks for a Tick at or soon after At; a later Timer replaces it.
 type Timer struct{ At Time }
 
-// Event for people: logged, shown by status.
+// Notice is a message for operators. It is logged and shown by status.
 type Notice struct {
 	State State
-	Err   *errs.Error // why, when not ready
+	Err   *errs.Error // the reason, if State is not ready
 	Text  string
 }
 
-// State of the session as people see it.
+// State is the state of the session as shown to operators.
 type State string
 
 // The states.
@@ -276,23 +271,25 @@ func (Disconnect) effect() {}
 func (PutBlock) effect()   {}
 func (Answer) effect()     {}
 
-// Logged gives a local operation with its place in the log, as it will be sent.
-// It comes before the Answer that it belongs to: the adapter keeps both where
-// they outlive the process, before the kernel gets the reply.
+// Logged reports a local operation and its log sequence number, exactly as it
+// will be sent. It precedes the operation's Answer. The adapter saves both in
+// storage that outlives the process before it replies to the kernel.
 type Logged struct {
 	Seq    uint64
 	Record meta.LogRecord // shared with the core: read only
 }
 
-// LogGone says that the records up to Seq need not be kept any longer: they are
-// durable at the servers, or lost with their session.
+// LogGone reports that the records up to Seq can be discarded: they are durable
+// at the servers, or were lost with their session.
 type LogGone struct{ Seq uint64 }
 
-// OpGone says that the outcome of a change sent with this id is known, or lost
-// with its session. It comes behind the Answer that tells it.
+// OpGone reports that the mutation sent with this id can be discarded: its
+// outcome is known, or was lost with its session. It follows the Answer that
+// delivers the outcome.
 type OpGone struct{ ID meta.OpID }
 
-// HandedOver tells how long a recall took to its answer, for statistics.
+// HandedOver reports the time from receiving a recall to acknowledging it, for
+// statistics.
 type HandedOver struct{ Took Time }
 
 func (Timer) effect()      {}
@@ -303,23 +300,24 @@ func (HandedOver) effect() {}
 func (Invalidate) effect() {}
 func (Notice) effect()     {}
 
-// FilePlan tells the adapter how to assemble the bytes of a read: pieces in
-// ascending order without gaps; the total is the length to return (short at
-// end of file). Data pieces are read-only copies.
+// FilePlan tells the adapter how to assemble the bytes of a read. The pieces
+// are in ascending order without gaps, and their total is the length to return
+// (short at the end of the file). The adapter must not modify their Data.
 type FilePlan struct {
-	Attr   meta.Attr // merged with own buffered data
+	Attr   meta.Attr // includes the effect of buffered writes
 	Pieces []Piece
-	// Keep: the kernel may keep the pages. Otherwise the adapter makes it
-	// forget their range once the reply is written, and lets no other read of
-	// the inode begin before (rule C6).
+	// Keep allows the kernel to keep the pages cached. If it is false, the
+	// adapter invalidates their range once the reply is written, and holds back
+	// other reads of the inode until then (rule C6).
 	Keep bool
-	// Cached: the plan comes from a kept map, whose blocks compaction may have
-	// replaced. If one is gone, plan again with ReadFile.Fresh.
+	// Cached is set if the plan comes from a cached extent map, whose blocks
+	// compaction may have replaced. If a block is missing, the adapter plans
+	// again with ReadFile.Fresh.
 	Cached bool
 }
 
-// Piece is one part of a read: own or inline Data, a range of a block, or
-// zeros when neither is given.
+// Piece is one part of a read: buffered or inline Data, a range of a block, or
+// zeros if neither is set.
 type Piece struct {
 	Len      uint32
 	Data     []byte
@@ -327,27 +325,28 @@ type Piece struct {
 	BlockOff uint32
 }
 
-// Config of a client. Zero values take the defaults named.
+// Config configures a client. Zero values select the defaults.
 type Config struct {
 	Group      uint32 // Raft group of the drive
 	Open       meta.Open
 	MaxDirty   int  // bytes buffered before writes wait; default 256 MiB
 	BlockSize  int  // bytes of a full block; default chunk.MaxBlock
-	Inline     int  // longest range that travels without a block when somebody waits for it; default meta.MaxInline
-	MaxPuts    int  // blocks under way; default 16
-	DirtyAge   Time // publish after; default 0.5 s
+	Inline     int  // longest range sent inline when a caller waits for it; default meta.MaxInline
+	MaxPuts    int  // block uploads in flight; default 16
+	DirtyAge   Time // age at which buffered data is published; default 0.5 s
 	RenewEvery Time // default 5 s
 	RetryAfter Time // first reconnect back-off; default 50 ms, doubles to 250 ms
-	// Strict answers changes when they are durable: nothing is done under write
-	// leases. Otherwise ("ordered") a crash may lose the last moment (P2).
+	// Strict disables write leases, so that changes are answered only when they
+	// are durable. Otherwise ("ordered" mode) a crash may lose the most recent
+	// changes (P2).
 	Strict   bool
 	IncEpoch bool // the kernel has FUSE_NOTIFY_INC_EPOCH (Linux 6.16)
-	NoLeases bool // ask for none: every operation goes to the servers
-	MaxNodes int  // inodes that something is known of; more are given back, the unused first; default 1 Mi
-	// Journal asks for the effects from which Inherit is made.
+	NoLeases bool // request no leases: every operation goes to the servers
+	MaxNodes int  // limit on cached inodes, least recently used released first; default 1 Mi
+	// Journal enables the effects from which the adapter builds Inherit.
 	Journal bool
-	// Break names one rule to break, for tests that prove that they would see
-	// it: C2-attr-in-create, C3-long, C4-no-inval, C5-no-entry,
+	// Break names one rule to violate, so that tests can prove that they detect
+	// the violation: C2-attr-in-create, C3-long, C4-no-inval, C5-no-entry,
 	// C7-flush-first, C8-append-offset, C9-wait-for-log, D4-no-self-recall,
 	// ack-before-flush, log-reorder, keep-after-recall.
 	Break string

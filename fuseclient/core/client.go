@@ -10,41 +10,41 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Delays that nobody needs to tune.
+// Fixed delays.
 const (
-	unpinDelay   = Time(100e6) // pins given back wait so long for company
-	ackDelay     = Time(1e9)   // acknowledgements wait so long for a frame to ride on
-	lateDelay    = Time(200e6) // late copies wait so long for company
-	againDelay   = Time(20e6)  // first pause after errs.Again; doubles to maxDelay
-	maxDelay     = Time(1e9)   // longest pause between attempts of anything else
-	quotaDelay   = Time(640e6) // until the room of what was given back is certain to be there
-	maxRetry     = Time(250e6) // longest pause between streams: a new leader is found at once
-	quietDelay   = Time(1e9)   // silence of a stream that owes an answer before it is questioned
-	helloDelay   = Time(1e9)   // first wait for Welcome; doubles until one comes
-	helloPeriods = 2           // RenewEvery periods to wait for Welcome at most
+	unpinDelay        = Time(100e6) // unpins are batched for this long
+	ackDelay          = Time(1e9)   // acknowledgements wait this long for a frame to piggyback on
+	lateAckDelay      = Time(200e6) // reports of late replicas are batched for this long
+	againDelay        = Time(20e6)  // first back-off after errs.Again; doubles up to maxDelay
+	maxDelay          = Time(1e9)   // longest back-off before an operation is retried
+	quotaDelay        = Time(640e6) // time for the servers to free the quota of unpinned inodes
+	maxReconnectDelay = Time(250e6) // longest reconnect back-off; short, to find a new leader quickly
+	silenceTimeout    = Time(1e9)   // silence before a stream with unanswered frames is probed
+	welcomeTimeout    = Time(1e9)   // first wait for Welcome; doubles with each attempt
+	welcomePeriods    = 2           // longest wait for Welcome, in RenewEvery periods
 )
 
-// Client is the step machine. It is not safe for concurrent use.
+// Client is the state machine. It is not safe for concurrent use.
 //
-// Determinism: the effects depend on nothing but the configuration and the
-// sequence of (now, event) pairs. Go maps are used for look-up only; whatever
-// is iterated is a slice, a list or a B-tree.
+// It is deterministic: the effects depend only on the configuration and the
+// sequence of (now, event) pairs. Go maps are used only for lookup; all
+// iteration is over slices, lists and B-trees.
 type Client struct {
 	cfg     Config
 	now     Time
 	started bool
-	out     []Effect
-	timerAt Time // of the last Timer effect; 0 = none pending
+	effects []Effect
+	timerAt Time // time of the last Timer effect; 0 if none is pending
 
-	reqs   btree.Map[ReqID, *request]
-	writes uint64 // changes asked for so far
-	stats  leaseStats
+	reqs          btree.Map[ReqID, *request]
+	mutationCount uint64 // mutations requested so far
+	stats         leaseStats
 
 	// The components own their state. Each refers back to the Client for the clock,
 	// the configuration, effects and the other components.
 	ses      session
 	ops      ops
-	log      logbook
+	log      opLog
 	leases   leases
 	pins     pins
 	credit   credit
@@ -53,11 +53,11 @@ type Client struct {
 	reads    readPlanner
 	wb       writeBack
 	locks    fileLocks
-	notify   invalidator
+	inval    invalidator
 	watch    watcher
 
-	shutdown *request // the Shutdown under way
-	stopErr  error    // first data error during it
+	shutdown    *request // the Shutdown in progress
+	shutdownErr error    // first data loss during the Shutdown
 
 	quiescence quiescence
 	journal    journal
@@ -77,11 +77,11 @@ func New(cfg Config) *Client {
 	setDefault(&cfg.RetryAfter, Time(50e6))
 	setDefault(&cfg.MaxNodes, 1<<20)
 	cfg.Open.Leases = !cfg.NoLeases
-	cfg.Strict = cfg.Strict || cfg.Open.Capability.Mode == meta.AppendOnly // only the servers know what exists
+	cfg.Strict = cfg.Strict || cfg.Open.Capability.Mode == meta.AppendOnly // only the servers can enforce append-only
 	c := &Client{cfg: cfg}
 	c.ses.c, c.ops.c, c.log.c, c.leases.c, c.pins.c, c.credit.c = c, c, c, c, c, c
-	c.cache.c, c.prefetch.c, c.notify.c, c.watch.c = c, c, c, c
-	c.reads = readPlanner{c: c, maps: extentmap.New(mapsMax, c.log.durable)}
+	c.cache.c, c.prefetch.c, c.inval.c, c.watch.c = c, c, c, c
+	c.reads = readPlanner{c: c, maps: extentmap.New(mapCacheBytes, c.log.durable)}
 	c.wb = newWriteBack(c)
 	c.locks = fileLocks{c: c, table: locks.New()}
 	c.ses.nonce = cfg.Open.Nonce
@@ -89,7 +89,7 @@ func New(cfg Config) *Client {
 		c.ses.nonce = [16]byte(cfg.NewBlockID())
 	}
 	c.ses.resetBackoff()
-	c.cache.names.init()
+	c.cache.recent.init()
 	return c
 }
 
@@ -99,49 +99,49 @@ func setDefault[T int | Time](p *T, v T) {
 	}
 }
 
-// Step takes one event and returns what is to be done about it, in order. The
-// slice is valid until the next Step. now never goes back; a smaller value is
-// taken for the last one.
+// Step processes one event and returns the effects to carry out, in order. The
+// slice is valid until the next Step. Time never goes back: if now is earlier
+// than in the previous Step, the previous value is used.
 func (c *Client) Step(now Time, ev Event) []Effect {
 	c.now = max(c.now, now)
-	clear(c.out)
-	c.out = c.out[:0]
+	clear(c.effects)
+	c.effects = c.effects[:0]
 	if !c.started {
 		c.started = true
-		c.say(StateConnecting, nil, "looking for the leader")
+		c.emitNotice(StateConnecting, nil, "looking for the leader")
 		c.ses.connect("", 0)
 	}
-	c.handle(ev)
-	c.due()
-	c.quiesceDue()
-	c.wb.admit()
-	c.wb.startPuts()
+	c.handleEvent(ev)
+	c.runTimers()
+	c.advanceQuiesce()
+	c.wb.admitBlocked()
+	c.wb.startUploads()
 	c.pins.flushUnpins(false)
-	c.pumpAll()
-	c.finishShutdown()
-	c.ses.expect()
+	c.sendPending()
+	c.advanceShutdown()
+	c.ses.updateAwaiting()
 	c.setTimer()
 	c.flushJournal()
-	return c.out
+	return c.effects
 }
 
-// pumpAll sends what may be sent: the log before the operations that come after
-// it, and before the answers to recalls that name it.
-func (c *Client) pumpAll() {
-	c.notify.due()
-	c.notify.purgeDue()
-	c.notify.settleNames()
+// sendPending sends everything that is ready. The log goes first, because
+// operations and recall acknowledgements refer to its sequence numbers.
+func (c *Client) sendPending() {
+	c.inval.advance()
+	c.inval.retryPurges()
+	c.inval.finishNestedMounts()
 	c.leases.sendAcquires()
-	c.log.pump()
-	c.recallsDue()
-	c.leases.releaseDead()
-	c.ops.pump()
+	c.log.sendReady()
+	c.ackFlushedRecalls()
+	c.leases.releaseQueued()
+	c.ops.sendReady()
 }
 
-func (c *Client) handle(ev Event) {
+func (c *Client) handleEvent(ev Event) {
 	switch ev := ev.(type) {
 	case Request:
-		c.request(ev)
+		c.handleRequest(ev)
 	case Cancel:
 		c.cancel(ev.ID)
 	case Forget:
@@ -151,7 +151,7 @@ func (c *Client) handle(ev Event) {
 	case OpenWriteOnly:
 		c.wb.openFile(ev.Ino, true)
 	case Resized:
-		c.watch.resized(ev)
+		c.watch.onResized(ev)
 	case CloseFile:
 		c.wb.closeFile(ev.Ino)
 	case StreamUp:
@@ -159,19 +159,19 @@ func (c *Client) handle(ev Event) {
 	case StreamDown:
 		c.ses.streamDown(ev)
 	case FrameIn:
-		c.frameIn(ev)
+		c.handleFrame(ev)
 	case BlockStored:
-		c.wb.blockStored(ev)
+		c.wb.onBlockStored(ev)
 	case BlockLate:
-		c.wb.blockLate(ev)
+		c.wb.onBlockLate(ev)
 	case BlockFailed:
-		c.wb.blockFailed(ev)
+		c.wb.onBlockFailed(ev)
 	case Invalidated:
-		c.notify.invalidated(ev.Token)
+		c.inval.onInvalidated(ev.Token)
 	case Inherit:
 		c.inherit(ev)
 	case Wake:
-		c.quiescence.leaving = c.quiescence.on
+		c.quiescence.waking = c.quiescence.on
 	case SetToken:
 		c.ses.setToken(ev.Token)
 	case ClusterVersion:
@@ -186,21 +186,21 @@ func (c *Client) handle(ev Event) {
 	}
 }
 
-func (c *Client) emit(e Effect) { c.out = append(c.out, e) }
+func (c *Client) emit(e Effect) { c.effects = append(c.effects, e) }
 
 func (c *Client) send(f meta.Frame) { c.emit(Send{Stream: c.ses.stream, Frame: f}) }
 
-// due does what the time asks for. Whatever has a moment is checked here on
-// every step, so a late or missing Tick delays but never loses anything.
-func (c *Client) due() {
-	c.ses.due()
-	c.leases.due()
-	c.ops.due()
-	c.wb.lateDue()
-	c.wb.expire()
+// runTimers does the work whose deadline has passed. It runs on every step, so
+// a late or missing Tick delays work but never loses it.
+func (c *Client) runTimers() {
+	c.ses.runTimers()
+	c.leases.runTimers()
+	c.ops.runTimers()
+	c.wb.flushLateCopies()
+	c.wb.publishAged()
 }
 
-// setTimer asks for a Tick at the nearest moment that has work.
+// setTimer asks for a Tick at the earliest deadline.
 func (c *Client) setTimer() {
 	var at Time
 	want := func(t Time) {
@@ -211,12 +211,12 @@ func (c *Client) setTimer() {
 	c.ses.timers(want)
 	if c.ses.phase != phaseEnded {
 		c.leases.timers(want)
-		c.notify.timers(want)
+		c.inval.timers(want)
 		c.log.timers(want)
 	}
 	if c.ses.phase != phaseEnded {
 		if e := c.wb.buf.aged.Front(); e != nil {
-			want(e.Value.(*file).since + c.cfg.DirtyAge)
+			want(e.Value.(*file).dirtySince + c.cfg.DirtyAge)
 		}
 		if len(c.ops.delayed) > 0 {
 			want(c.ops.delayed[0].at)
@@ -234,41 +234,41 @@ func (c *Client) setTimer() {
 	c.emit(Timer{At: at})
 }
 
-// say emits a Notice unless it repeats the last one.
-func (c *Client) say(s State, err *errs.Error, text string) {
+// emitNotice emits a Notice unless it repeats the last one.
+func (c *Client) emitNotice(s State, err *errs.Error, text string) {
 	n := Notice{State: s, Err: err, Text: text}
-	last := c.ses.said
+	last := c.ses.lastNotice
 	if last.State == n.State && last.Text == n.Text && (last.Err == nil) == (err == nil) &&
 		(err == nil || last.Err.Kind == err.Kind) {
 		return
 	}
-	c.ses.said = n
+	c.ses.lastNotice = n
 	c.emit(n)
 }
 
-// Stats are numbers for status and for tests.
+// Stats holds numbers for status and for tests.
 type Stats struct {
 	State      State
 	Session    meta.SessionID
-	Requests   int // without an answer
+	Requests   int // unanswered
 	InFlight   int // operations sent and unanswered
-	Dirty      int // bytes of memory that buffered data costs
+	Dirty      int // bytes of memory used by buffered data
 	Files      int // file records
-	Pins       int // inodes kept at the servers: for the kernel, a lease or unpublished data
-	Referenced int // those of them that the kernel references
+	Pins       int // inodes pinned at the servers for the kernel, a lease or unpublished data
+	Referenced int // pinned inodes that the kernel references
 
 	UnpublishedFiles int // files with data that the servers do not have yet
-	UnpublishedBytes int // bytes of it
+	UnpublishedBytes int // bytes of that data
 
-	Nodes       int    // inodes that something is known of
+	Nodes       int    // inodes in the lease table
 	ReadLeases  int    // held
 	WriteLeases int    // held
 	Local       uint64 // requests answered at once
-	Waits       uint64 // replies that requests waited for
-	LogRecords  int    // delegated operations that are not durable yet
+	Waits       uint64 // server replies that requests waited for
+	LogRecords  int    // local operations that are not durable yet
 	LogBytes    int
 	Recalls     uint64 // received
-	Lost        uint64 // operations, and files with data, that ended with their session
+	Lost        uint64 // operations and files whose changes were lost with their session
 }
 
 // Add adds the numbers of another client; State and Session stay.
@@ -295,11 +295,11 @@ func (s *Stats) Add(o Stats) {
 // leaseStats are the counters of Stats that only grow.
 type leaseStats struct{ Local, Waits, Recalls, Lost uint64 }
 
-// Stats describes the client now.
+// Stats returns the client's current statistics.
 func (c *Client) Stats() Stats {
 	s := Stats{
-		State: c.ses.state(), Session: c.ses.id, Requests: c.reqs.Len(), InFlight: c.ops.flight.Len(),
-		Dirty: c.wb.buf.held, Files: c.wb.files.Len(), Pins: c.pins.table.Len(),
+		State: c.ses.state(), Session: c.ses.id, Requests: c.reqs.Len(), InFlight: c.ops.inFlight.Len(),
+		Dirty: c.wb.buf.total, Files: c.wb.files.Len(), Pins: c.pins.table.Len(),
 	}
 	s.Local, s.Waits, s.Recalls, s.Lost = c.stats.Local, c.stats.Waits, c.stats.Recalls, c.stats.Lost
 	s.LogRecords, s.LogBytes = len(c.log.recs), c.log.bytes
@@ -332,3 +332,6 @@ func (c *Client) Stats() Stats {
 	})
 	return s
 }
+
+// breaksRule reports whether a test asked to violate this rule (Config.Break).
+func (c *Client) breaksRule(rule string) bool { return c.cfg.Break != "" && c.cfg.Break == rule }

@@ -2,18 +2,19 @@ package core
 
 import "agentdrive/metaserver/meta"
 
-// credit is what the session may use up without asking.
+// credit is the quota and the inode numbers that the servers have given to the
+// session in advance, for local operations.
 type credit struct {
 	c *Client
 
-	groups    []groupRange
-	bytes     uint64
-	files     uint64
-	unlimited bool
-	asked     bool // a Credit is on its way on this stream
-	wanted    bool // back by the servers, who wait for it
-	returning bool // it was given back, what was used of it is on its way to them
-	notBefore Time // the servers had no more a moment ago
+	groups        []groupRange
+	bytes         uint64
+	files         uint64
+	unlimited     bool
+	requested     bool // a Credit request is in flight on this stream
+	returnPending bool // the servers want the credit back, once that request is answered
+	returning     bool // the credit was returned, and the changes that used it are being flushed
+	notBefore     Time // back-off after the servers had too little to give
 }
 
 type groupRange struct{ next, end uint64 }
@@ -21,7 +22,7 @@ type groupRange struct{ next, end uint64 }
 // Amounts of credit.
 const (
 	wantGroups = 64
-	fewGroups  = 16
+	minGroups  = 16
 	wantBytes  = 256 << 20
 	wantFiles  = 8192
 )
@@ -33,91 +34,92 @@ func (x *credit) groupsLeft() (n uint64) {
 	return n
 }
 
-// low reports whether it is time to ask for more.
-func (x *credit) low() bool {
-	return x.groupsLeft() < fewGroups || !x.unlimited && (x.files < wantFiles/4 || x.bytes < wantBytes/4)
+// isLow reports whether it is time to request more credit.
+func (x *credit) isLow() bool {
+	return x.groupsLeft() < minGroups || !x.unlimited && (x.files < wantFiles/4 || x.bytes < wantBytes/4)
 }
 
-// want asks for credit when there is little.
-func (cr *credit) want() {
-	if cr.asked || cr.returning || cr.c.cfg.NoLeases || cr.c.cfg.Open.Capability.Mode != meta.ReadWrite ||
-		cr.c.ses.phase != phaseReady || !cr.low() || cr.notBefore > cr.c.now {
+// refill requests more credit if it is low.
+func (cr *credit) refill() {
+	if cr.requested || cr.returning || cr.c.cfg.NoLeases || cr.c.cfg.Open.Capability.Mode != meta.ReadWrite ||
+		cr.c.ses.phase != phaseReady || !cr.isLow() || cr.notBefore > cr.c.now {
 		return
 	}
-	cr.asked = true
-	f := &meta.Credit{Bytes: wantBytes, Files: wantFiles, Held: cr.held()}
-	if cr.groupsLeft() < fewGroups {
+	cr.requested = true
+	f := &meta.Credit{Bytes: wantBytes, Files: wantFiles, Held: cr.outstanding()}
+	if cr.groupsLeft() < minGroups {
 		f.Groups = wantGroups
 	}
 	cr.c.send(f)
 }
 
-// held is what this session may still add to the drive without asking: what
-// is left of its credit, and what it has done and the servers have not.
-func (cr *credit) held() meta.Room {
+// outstanding returns how much the session may still add to the servers' usage
+// figures: its remaining credit plus its unpublished changes.
+func (cr *credit) outstanding() meta.Room {
 	return meta.Room{
-		Bytes: cr.bytes + uint64(cr.c.wb.buf.held),
+		Bytes: cr.bytes + uint64(cr.c.wb.buf.total),
 		Files: cr.files + uint64(len(cr.c.log.recs)),
 	}
 }
 
-// giveBack gives credit back that the servers need, and brings to them what
-// was used of it.
-func (cr *credit) giveBack() {
+// returnToServers gives up the remaining credit and flushes the changes that
+// used credit. The servers ask for this when the drive is almost full.
+func (cr *credit) returnToServers() {
 	cr.unlimited = false
-	cr.wanted = cr.asked
-	if cr.asked || cr.returning {
-		return // the answer on its way brings more of it
+	cr.returnPending = cr.requested
+	if cr.requested || cr.returning {
+		return // onCredited calls again, to return what the pending reply brings
 	}
 	cr.returning = true
 	cr.bytes, cr.files = 0, 0
-	cr.c.pins.flushUnpins(true) // deleted files take room until then
-	cr.c.send(&meta.Credit{Held: cr.held()})
+	cr.c.pins.flushUnpins(true) // deleted files count against the quota until they are unpinned
+	cr.c.send(&meta.Credit{Held: cr.outstanding()})
 	for _, ino := range cr.c.wb.dirtyInos() {
-		cr.c.wb.placeData(ino)
+		cr.c.wb.logBufferedData(ino)
 	}
-	cr.c.log.after(cr.c.log.last, nil, func(err error) {
+	cr.c.log.afterDurable(cr.c.log.last, nil, func(err error) {
 		cr.returning = false
-		cr.notBefore = cr.c.now + refusalTime
+		cr.notBefore = cr.c.now + refusalBackoff
 		if err == nil && cr.c.ses.phase == phaseReady {
-			cr.c.send(&meta.Credit{}) // since then everything went through the servers
+			cr.c.send(&meta.Credit{}) // all later changes went through the servers
 		}
 	})
 }
 
-// renew follows a Welcome: what was on its way is lost, and a limit may have
-// been set that nobody told of. What is held was declared.
-func (cr *credit) renew() {
-	cr.asked, cr.wanted = false, false
+// onWelcome resets the state for a new stream. A pending request is lost, and a
+// quota may have been set while the stream was down. Reclaim has declared the
+// remaining credit.
+func (cr *credit) onWelcome() {
+	cr.requested, cr.returnPending = false, false
 	if cr.unlimited {
 		cr.unlimited = false
-		cr.want()
+		cr.refill()
 	}
 }
 
 func (cr *credit) onCredited(f *meta.Credited) {
 	if f.Return {
-		cr.giveBack()
+		cr.returnToServers()
 		return
 	}
-	cr.asked = false
+	cr.requested = false
 	if f.Groups > 0 {
 		cr.groups = append(cr.groups, groupRange{f.FirstGroup, f.FirstGroup + uint64(f.Groups)})
 	}
 	cr.unlimited = f.Unlimited
 	cr.bytes += f.Bytes
 	cr.files += f.Files
-	if cr.wanted {
-		cr.giveBack()
+	if cr.returnPending {
+		cr.returnToServers()
 	}
-	if cr.low() {
-		cr.notBefore = cr.c.now + refusalTime
+	if cr.isLow() {
+		cr.notBefore = cr.c.now + refusalBackoff
 	}
 }
 
-// spend takes bytes off the credit, or reports that there are not enough.
+// spend deducts bytes from the credit. It returns false if there is not enough.
 func (cr *credit) spend(bytes uint64) bool {
-	defer cr.want()
+	defer cr.refill()
 	if cr.unlimited {
 		return true
 	}
@@ -128,16 +130,17 @@ func (cr *credit) spend(bytes uint64) bool {
 	return true
 }
 
-// newIno takes a number for a child of dir; 0: there is none.
+// newIno allocates an inode number for a child of dir. It returns 0 if there is
+// no credit for one.
 func (cr *credit) newIno(dir *node) meta.Ino {
-	d, x := cr.c.cache.dirOf(dir), cr
+	d, x := cr.c.cache.ensureDir(dir), cr
 	if !x.unlimited && x.files == 0 {
-		cr.want()
+		cr.refill()
 		return 0
 	}
 	if d.group == 0 || d.slot >= 1<<meta.SlotBits {
 		if x.groupsLeft() == 0 {
-			cr.want()
+			cr.refill()
 			return 0
 		}
 		g := &x.groups[0]
@@ -145,11 +148,11 @@ func (cr *credit) newIno(dir *node) meta.Ino {
 		if g.next++; g.next == g.end {
 			x.groups = x.groups[1:]
 		}
-		cr.want()
+		cr.refill()
 	}
 	if !x.unlimited {
 		x.files--
-		cr.want()
+		cr.refill()
 	}
 	ino := meta.Ino(d.group<<meta.SlotBits | uint64(d.slot))
 	d.slot++

@@ -6,31 +6,31 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Room under a quota is used up locally; the servers get back what is left, and
-// hear when everything that was done with it has reached them.
-func TestRoomUnderAQuota(t *testing.T) {
-	h := holding(t)
-	h.own(1)
+// Credit under a quota is spent locally. On request the client returns the
+// rest, and reports when the changes that used credit have reached the servers.
+func TestCreditUnderAQuota(t *testing.T) {
+	h := withLeases(t)
+	h.ownDir(1)
 	h.frame(&meta.Credited{Return: true}) // a limit was set
 	told := frames[*meta.Credit](h)
 	if len(told) != 2 || told[0].Held != (meta.Room{}) || told[1].Bytes != 0 {
 		t.Fatalf("%+v", told)
 	}
-	h.after(refusalTime)
+	h.advance(refusalBackoff)
 	id := h.request(&meta.Make{Parent: 1, Name: "sync", Mode: meta.ModeRegular, Excl: true})
 	if want := one(h, frames[*meta.Credit](h), "credits"); want.Bytes == 0 || want.Files == 0 || want.Groups != 0 {
 		t.Fatalf("%+v", want)
 	}
 	dir := dirAttr(1)
 	dir.Size = 1
-	h.told()
-	h.granted(h.op().ID, &meta.EntryResult{Attr: regular(900, 0, 1), Created: true}, write(1, 900))
-	h.answered(id)
+	h.completeInval()
+	h.replyWithGrants(h.op().ID, &meta.EntryResult{Attr: regular(900, 0, 1), Created: true}, writeGrants(1, 900))
+	h.wantResult(id)
 	id = h.request(&meta.GetAttr{Ino: 1})
-	h.granted(h.op().ID, &meta.AttrResult{Attr: dir}, write(1))
-	h.answered(id)
+	h.replyWithGrants(h.op().ID, &meta.AttrResult{Attr: dir}, writeGrants(1))
+	h.wantResult(id)
 	h.frame(&meta.Credited{Bytes: 100, Files: 2})
-	h.after(refusalTime)
+	h.advance(refusalBackoff)
 	a := h.make(1, "a", meta.ModeRegular|0o644)
 	h.frame(&meta.Credited{Bytes: 0, Files: 0})
 	frames[*meta.Credit](h)

@@ -9,65 +9,65 @@ import (
 	"agentdrive/metaserver/rules"
 )
 
-// listedAll is the listed of a directory whose every name is known.
+// listedAll is the value of directory.listedTo when the listing is complete.
 const listedAll = ^uint64(0)
 
-// inodeCache answers from the names, listings and attributes that leases cover, and
-// keeps them in step with replies and changes. It stores them in the leases' nodes.
+// inodeCache answers requests from the entries, listings and attributes that
+// leases cover, and updates them from replies and mutations. The cached state
+// is stored in the nodes of the lease table.
 type inodeCache struct {
-	c     *Client
-	names names
-	use   driveUse
+	c      *Client
+	recent recentNames
+	statFS statFSCache
 }
 
-// entry is what is known of one name in a directory. The fields are laid out to fit
-// 64 bytes.
+// entry is the cached state of one name in a directory. The fields are laid out
+// to fit 64 bytes.
 type entry struct {
 	cookie   uint64
 	name     string
-	ino      meta.Ino // 0: there is no such name; kept in a hole, for the kernel may reference it
+	ino      meta.Ino // 0 for a negative entry; kept while invalid, as the kernel may reference it
 	typ      uint32   // type bits
-	known    bool     // otherwise a hole: the name changed and nothing is known
-	mutating int32    // own synchronous changes of the name without an answer
-	blocked  int32    // recalls of the name without an Ack
-	until    Time     // the kernel believes it until then
-	gen      uint32   // of that lifetime
+	valid    bool     // if false, the name may have changed and must be looked up
+	mutating int32    // this client's unanswered synchronous mutations of the name
+	recalls  int32    // unacknowledged recalls of the name
+	until    Time     // when the kernel's cached entry expires
+	epoch    uint32   // epoch in which that timeout was issued
 }
 
-// directory is what is known of the names of one directory: entries, and that
-// every name up to the cookie listed which has no entry does not exist.
+// directory caches the entries of one directory, in cookie order. A name that
+// has no entry and whose cookie is at most listedTo is known not to exist.
 type directory struct {
-	memo     *cookies
-	names    *btree.BTreeG[*entry]
-	listed   uint64
-	misses   int  // look-ups of names that were not known
-	absences int  // entries made for absent names: see maxAbsences
-	until    Time // no lifetime of a name given here lasts longer
-	// negUntil is until for names without an entry: the kernel believes that
-	// they do not exist.
+	cookies   *cookieCache
+	entries   *btree.BTreeG[*entry]
+	listedTo  uint64
+	misses    int  // lookups that the cache could not answer
+	negatives int  // negative entries created; see maxNegativeEntries
+	until     Time // when the last entry timeout in this directory expires
+	// negUntil is when the kernel's untracked negative entries expire.
 	negUntil Time
-	negGen   uint32
+	negEpoch uint32
 
 	journaled      bool // see NamesCached
-	inheritedUntil Time // see inheritedNames
+	inheritedUntil Time // see hasInheritedEntries
 
-	group uint64 // locality group of children born locally; 0 = none yet
-	slot  uint32 // next one in it
+	group uint64 // locality group for inodes created locally; 0 if there is none yet
+	slot  uint32 // next free slot in the group
 }
 
-// cookies remembers the cookies of the last few names: each costs a hash, and
-// one request asks for the same ones several times.
-type cookies struct {
+// cookieCache remembers the cookies of the last few names. Each costs a hash,
+// and one request needs the same ones several times.
+type cookieCache struct {
 	last [4]struct {
 		name   string
 		cookie uint64
 	}
 	next int
-	key  entry // for look-ups only
+	key  entry // scratch key for B-tree lookups
 }
 
-// of returns a key for a name, good until the next call.
-func (m *cookies) of(name string) *entry {
+// keyFor returns the B-tree key of a name. It is valid until the next call.
+func (m *cookieCache) keyFor(name string) *entry {
 	m.key.name = name
 	for i := range m.last {
 		if m.last[i].name == name {
@@ -81,14 +81,14 @@ func (m *cookies) of(name string) *entry {
 	return &m.key
 }
 
-// page of a listing: the key to begin with.
-func (m *cookies) from(cookie uint64) *entry {
+// keyAt returns the B-tree key at which a listing from cookie starts.
+func (m *cookieCache) keyAt(cookie uint64) *entry {
 	m.key.name, m.key.cookie = "", cookie
 	return &m.key
 }
 
-func newDirectory(memo *cookies) *directory {
-	return &directory{memo: memo, names: btree.NewBTreeGOptions(func(a, b *entry) bool {
+func newDirectory(cookies *cookieCache) *directory {
+	return &directory{cookies: cookies, entries: btree.NewBTreeGOptions(func(a, b *entry) bool {
 		if a.cookie != b.cookie {
 			return a.cookie < b.cookie
 		}
@@ -96,11 +96,10 @@ func newDirectory(memo *cookies) *directory {
 	}, btree.Options{NoLocks: true, Degree: 16})}
 }
 
-// dirOf returns the names of a directory, and makes the record if there is
-// none.
-func (ic *inodeCache) dirOf(n *node) *directory {
+// ensureDir returns n's directory cache, creating it if necessary.
+func (ic *inodeCache) ensureDir(n *node) *directory {
 	if n.dir == nil {
-		n.dir = newDirectory(&ic.c.leases.memo)
+		n.dir = newDirectory(&ic.c.leases.cookies)
 	}
 	return n.dir
 }
@@ -110,148 +109,153 @@ func (d *directory) get(name string) *entry {
 	if d == nil {
 		return nil
 	}
-	e, _ := d.names.Get(d.memo.of(name))
+	e, _ := d.entries.Get(d.cookies.keyFor(name))
 	return e
 }
 
-// at returns the entry of a name, and makes it, as a hole, if there is none.
-func (d *directory) at(name string) *entry {
-	k := d.memo.of(name)
-	if e, ok := d.names.Get(k); ok {
+// ensureEntry returns the entry of a name, creating an invalid one if
+// necessary.
+func (d *directory) ensureEntry(name string) *entry {
+	k := d.cookies.keyFor(name)
+	if e, ok := d.entries.Get(k); ok {
 		return e
 	}
 	e := &entry{cookie: k.cookie, name: name}
-	d.names.Set(e)
+	d.entries.Set(e)
 	return e
 }
 
-// find tells what a name stands for: 0 for nothing; known is false if that is
-// not known.
+// find looks a name up. ino is 0 if the name does not exist, and known is false
+// if the cache cannot tell.
 func (d *directory) find(name string) (ino meta.Ino, typ uint32, known bool) {
 	if d == nil {
 		return 0, 0, false
 	}
-	k := d.memo.of(name)
-	if e, ok := d.names.Get(k); ok {
-		if !e.known {
+	k := d.cookies.keyFor(name)
+	if e, ok := d.entries.Get(k); ok {
+		if !e.valid {
 			return 0, 0, false
 		}
 		return e.ino, e.typ, true
 	}
-	return 0, 0, k.cookie <= d.listed
+	return 0, 0, k.cookie <= d.listedTo
 }
 
-// set notes what a name stands for from now on: own changes.
+// set records the result of this client's own change of a name.
 func (d *directory) set(name string, ino meta.Ino, typ uint32) {
-	e := d.at(name)
-	e.known, e.ino, e.typ = true, ino, typ&meta.ModeType
-	d.settle(e)
+	e := d.ensureEntry(name)
+	e.valid, e.ino, e.typ = true, ino, typ&meta.ModeType
+	d.removeIfRedundant(e)
 }
 
-// learn takes what an answer says of a name. What is known already is newer,
-// or the same.
-func (d *directory) learn(name string, ino meta.Ino, typ uint32) {
-	k := d.memo.of(name)
-	e, ok := d.names.Get(k)
+// fill caches what a reply says about a name, unless the cache has an answer
+// already, which is at least as new.
+func (d *directory) fill(name string, ino meta.Ino, typ uint32) {
+	k := d.cookies.keyFor(name)
+	e, ok := d.entries.Get(k)
 	switch {
-	case !ok && k.cookie <= d.listed:
+	case !ok && k.cookie <= d.listedTo:
 		return // known not to exist
 	case !ok:
 		e = &entry{cookie: k.cookie, name: name}
-		d.names.Set(e)
-	case e.known || e.mutating > 0 || e.blocked > 0:
+		d.entries.Set(e)
+	case e.valid || e.mutating > 0 || e.recalls > 0:
 		return
 	}
-	e.known, e.ino, e.typ = true, ino, typ&meta.ModeType
-	d.settle(e)
+	e.valid, e.ino, e.typ = true, ino, typ&meta.ModeType
+	d.removeIfRedundant(e)
 }
 
-// settle removes an entry that says no more than its absence.
-func (d *directory) settle(e *entry) {
-	if e.mutating > 0 || e.blocked > 0 {
+// removeIfRedundant removes an entry if find would give the same result without
+// it and nothing else needs it.
+func (d *directory) removeIfRedundant(e *entry) {
+	if e.mutating > 0 || e.recalls > 0 {
 		return
 	}
-	if e.known && e.ino == 0 && e.cookie <= d.listed && e.until == 0 || !e.known && e.ino == 0 && e.cookie > d.listed && e.until == 0 {
-		d.names.Delete(e)
+	if e.valid && e.ino == 0 && e.cookie <= d.listedTo && e.until == 0 ||
+		!e.valid && e.ino == 0 && e.cookie > d.listedTo && e.until == 0 {
+		d.entries.Delete(e)
 	}
 }
 
-// page takes one page of a listing: the names with cookies in (from, to], all
-// of them.
-func (d *directory) page(from, to uint64, list []meta.DirEntry) {
-	var holes []*entry
-	d.names.Ascend(d.memo.from(from+1), func(e *entry) bool {
+// fillPage caches one page of a listing, which has all names with cookies in
+// (from, to].
+func (d *directory) fillPage(from, to uint64, list []meta.DirEntry) {
+	var invalid []*entry
+	d.entries.Ascend(d.cookies.keyAt(from+1), func(e *entry) bool {
 		if e.cookie > to {
 			return false
 		}
-		if !e.known && e.mutating == 0 && e.blocked == 0 {
-			holes = append(holes, e)
+		if !e.valid && e.mutating == 0 && e.recalls == 0 {
+			invalid = append(invalid, e)
 		}
 		return true
 	})
 	for i := range list {
-		d.learn(list[i].Name, list[i].Attr.Ino, list[i].Attr.Mode)
+		d.fill(list[i].Name, list[i].Attr.Ino, list[i].Attr.Mode)
 	}
-	if from <= d.listed && to > d.listed {
-		d.listed = to
+	if from <= d.listedTo && to > d.listedTo {
+		d.listedTo = to
 	}
-	for _, e := range holes {
-		if !e.known {
-			e.known, e.ino = true, 0
-			d.settle(e)
+	for _, e := range invalid {
+		if !e.valid {
+			e.valid, e.ino = true, 0
+			d.removeIfRedundant(e)
 		}
 	}
 }
 
-// forget drops what is known of all names. Lifetimes given go on.
-func (d *directory) forget() {
-	d.listed, d.misses, d.absences = 0, 0, 0
+// dropEntries invalidates all entries. It keeps the record of the kernel's
+// cache timeouts.
+func (d *directory) dropEntries() {
+	d.listedTo, d.misses, d.negatives = 0, 0, 0
 	var all []*entry
-	d.names.Scan(func(e *entry) bool { all = append(all, e); return true })
+	d.entries.Scan(func(e *entry) bool { all = append(all, e); return true })
 	for _, e := range all {
-		e.known = false
-		if e.mutating == 0 && e.blocked == 0 && e.until == 0 {
-			d.names.Delete(e)
+		e.valid = false
+		if e.mutating == 0 && e.recalls == 0 && e.until == 0 {
+			d.entries.Delete(e)
 		}
 	}
 }
 
-// unblock ends all recalls of names.
-func (d *directory) unblock() {
-	d.names.Scan(func(e *entry) bool { e.blocked = 0; return true })
+// clearRecalls resets the recall count of every entry.
+func (d *directory) clearRecalls() {
+	d.entries.Scan(func(e *entry) bool { e.recalls = 0; return true })
 }
 
-// busy reports whether the record of the names is still needed when nothing is
-// known of them.
-func (d *directory) busy(now Time) bool {
+// inUse reports whether the directory must be kept even without a lease, for a
+// kernel cache timeout or a blocked entry.
+func (d *directory) inUse(now Time) bool {
 	if d.until > now {
 		return true
 	}
 	busy := false
-	d.names.Scan(func(e *entry) bool {
-		busy = e.mutating > 0 || e.blocked > 0
+	d.entries.Scan(func(e *entry) bool {
+		busy = e.mutating > 0 || e.recalls > 0
 		return !busy
 	})
 	return busy
 }
 
-// runs reports whether the kernel may still believe a name.
-func (ic *inodeCache) runs(e *entry) bool {
-	return e.until > ic.c.now && e.gen >= ic.c.notify.epochs.done
+// kernelCaches reports whether the kernel may still cache an entry.
+func (ic *inodeCache) kernelCaches(e *entry) bool {
+	return e.until > ic.c.now && e.epoch >= ic.c.inval.epochs.completed
 }
 
-// absenceRuns is runs for names without an entry.
-func (ic *inodeCache) absenceRuns(d *directory) bool {
-	return d != nil && d.negUntil > ic.c.now && d.negGen >= ic.c.notify.epochs.done
+// kernelCachesNegatives is kernelCaches for the untracked negative entries of a
+// directory.
+func (ic *inodeCache) kernelCachesNegatives(d *directory) bool {
+	return d != nil && d.negUntil > ic.c.now && d.negEpoch >= ic.c.inval.epochs.completed
 }
 
-// lookupLocal answers a Lookup from the table.
+// lookupLocal answers a Lookup from the cache, if it can.
 func (ic *inodeCache) lookupLocal(r *request, o *meta.Lookup) (done bool) {
 	p := ic.c.leases.nodeOf(o.Parent)
 	if rules.CheckName(o.Name) != nil || p != nil && ic.nameChanging(p, o.Name) {
 		return false
 	}
-	if !ic.c.leases.readable(p) {
+	if !ic.c.leases.canRead(p) {
 		return ic.lookupHeld(r, o)
 	}
 	ino, _, known := p.dir.find(o.Name)
@@ -260,65 +264,71 @@ func (ic *inodeCache) lookupLocal(r *request, o *meta.Lookup) (done bool) {
 	}
 	if ino == 0 {
 		ic.c.leases.touchNode(p)
-		ic.c.answerCached(r, nil, errNoEntry, Cache{Entry: ic.c.notify.giveEntry(p, o.Name)}, nil)
+		ic.c.answerCached(r, nil, errNoEntry, Cache{Entry: ic.c.inval.issueNameTimeout(p, o.Name)}, nil)
 		return true
 	}
 	n := ic.c.leases.nodeOf(ino)
 	pn, _ := ic.c.pins.table.Get(ino)
-	if !ic.c.leases.readable(n) || !n.attrOK || pn.replies == 0 {
+	if !ic.c.leases.canRead(n) || !n.attrValid || pn.replies == 0 {
 		return false
 	}
 	ic.c.leases.touchNode(p)
 	ic.c.leases.touchNode(n)
 	ic.c.pins.pinLocal(ino)
-	res := &meta.EntryResult{Attr: ic.c.wb.merged(n.attr)}
-	ic.c.answerCached(r, res, nil, Cache{Entry: ic.c.notify.giveEntry(p, o.Name), Attr: ic.c.notify.giveAttr(n)}, nil)
+	res := &meta.EntryResult{Attr: ic.c.wb.withLocalWrites(n.attr)}
+	ic.c.answerCached(r, res, nil, Cache{
+		Entry: ic.c.inval.issueNameTimeout(p, o.Name), Attr: ic.c.inval.issueAttrTimeout(n),
+	}, nil)
 	return true
 }
 
-// lookupHeld answers a Lookup in a directory without a lease, as one that several
-// mounts change, if the name was seen to stand for an inode that is held since:
-// whoever moves, removes or replaces it needs that lease first. So work below
-// such a directory does not ask for the way there each time, but now and then: the
-// directory may be had again.
+// lookupHeld answers a Lookup in a directory that has no lease, such as one
+// that several mounts change. It can do so if the name was seen to refer to an
+// inode whose lease has been held ever since, because a session that renames,
+// removes or replaces the name must recall that lease first. So paths through a
+// contended directory do not cost a round trip each. The name is still looked
+// up every heldNameTimeout, in case the directory can be leased again.
 func (ic *inodeCache) lookupHeld(r *request, o *meta.Lookup) (done bool) {
 	k := nameKey{o.Parent, o.Name}
-	ino := ic.names.byName[k]
+	ino := ic.recent.byName[k]
 	n := ic.c.leases.nodeOf(ino)
 	pn, _ := ic.c.pins.table.Get(ino)
-	if ino == 0 || !ic.c.leases.readable(n) || !n.via.holds(k, ic.c.now) || n.recalls > 0 || !n.attrOK || pn.replies == 0 {
+	if ino == 0 || !ic.c.leases.canRead(n) || !n.heldName.matches(k, ic.c.now) || n.recalls > 0 ||
+		!n.attrValid || pn.replies == 0 {
 		return false
 	}
 	ic.c.leases.touchNode(n)
 	ic.c.pins.pinLocal(ino)
-	ic.c.answerCached(r, &meta.EntryResult{Attr: ic.c.wb.merged(n.attr)}, nil, Cache{Attr: ic.c.notify.giveAttr(n)}, nil)
+	ic.c.answerCached(r, &meta.EntryResult{Attr: ic.c.wb.withLocalWrites(n.attr)}, nil,
+		Cache{Attr: ic.c.inval.issueAttrTimeout(n)}, nil)
 	return true
 }
 
-// seenBy notes that an answer gave an inode that is held under a name, of a
-// directory that is not.
-func (ic *inodeCache) seenBy(o *op, parent meta.Ino, name string, ino meta.Ino) {
-	n := ic.c.leases.grantOf(o, ino)
-	if n == nil || n.mutating > 0 || n.recalls > 0 || o.body.Kind().IsRead() && o.id <= n.changed {
+// noteHeldName records the name of an inode if a reply granted the inode but
+// not its directory; see lookupHeld.
+func (ic *inodeCache) noteHeldName(o *op, parent meta.Ino, name string, ino meta.Ino) {
+	n := ic.c.leases.grantedNode(o, ino)
+	if n == nil || n.mutating > 0 || n.recalls > 0 || o.body.Kind().IsRead() && o.id <= n.changedAfter {
 		return
 	}
-	n.via = nil
-	if ic.c.leases.grantOf(o, parent) == nil {
-		n.via = &heldName{nameKey{parent, name}, ic.c.now + heldTime}
+	n.heldName = nil
+	if ic.c.leases.grantedNode(o, parent) == nil {
+		n.heldName = &heldName{nameKey{parent, name}, ic.c.now + heldNameTimeout}
 	}
 }
 
-// nameChanging reports whether an own synchronous change of a name is under way.
+// nameChanging reports whether this client has a synchronous mutation of the
+// name in flight.
 func (ic *inodeCache) nameChanging(p *node, name string) bool {
 	e := p.dir.get(name)
 	return e != nil && e.mutating > 0
 }
 
-// readDirLocal answers a page of a listing from the table, as far as it is
-// known without a gap.
+// readDirLocal answers a ReadDir from the cache, up to the first gap in the
+// cached listing.
 func (ic *inodeCache) readDirLocal(r *request, o *meta.ReadDir) (done bool) {
 	p := ic.c.leases.nodeOf(o.Dir)
-	if !ic.c.leases.readable(p) || p.dir == nil || o.Cookie >= p.dir.listed && p.dir.listed != listedAll {
+	if !ic.c.leases.canRead(p) || p.dir == nil || o.Cookie >= p.dir.listedTo && p.dir.listedTo != listedAll {
 		return false
 	}
 	res, list, gap := ic.listLocal(p.dir, o)
@@ -326,50 +336,51 @@ func (ic *inodeCache) readDirLocal(r *request, o *meta.ReadDir) (done bool) {
 		return false
 	}
 	ic.c.leases.touchNode(p)
-	var lives []Cache
+	var timeouts []Cache
 	if o.Plus {
-		lives = make([]Cache, len(res.Entries))
+		timeouts = make([]Cache, len(res.Entries))
 		for i := range res.Entries {
 			e := &res.Entries[i]
 			n := ic.c.leases.nodeOf(e.Attr.Ino)
 			ic.c.leases.touchNode(n)
 			ic.c.pins.pinLocal(e.Attr.Ino)
-			e.Attr = ic.c.wb.merged(n.attr)
-			lives[i] = Cache{Entry: ic.c.notify.giveName(p, list[i]), Attr: ic.c.notify.giveAttr(n)}
+			e.Attr = ic.c.wb.withLocalWrites(n.attr)
+			timeouts[i] = Cache{Entry: ic.c.inval.issueEntryTimeout(p, list[i]), Attr: ic.c.inval.issueAttrTimeout(n)}
 		}
 	}
-	ic.c.answerCached(r, res, nil, Cache{}, lives)
+	ic.c.answerCached(r, res, nil, Cache{}, timeouts)
 	return true
 }
 
 // maxPage bounds the entries of a page answered locally.
 const maxPage = 4096
 
-// listLocal collects a page; gap: what comes next is not known. Equal cookies
-// are never split.
+// listLocal collects one page of a listing. gap is set if the page ends because
+// the next entry is not cached. Entries with equal cookies are never split
+// across pages.
 func (ic *inodeCache) listLocal(d *directory, o *meta.ReadDir) (res *meta.DirResult, list []*entry, gap bool) {
 	res = &meta.DirResult{EOF: true, Plus: o.Plus}
 	limit := int(min(o.Limit, maxPage))
 	if limit == 0 {
 		limit = maxPage
 	}
-	cut := func() { // takes back the entries of the cookie that cannot be given whole
+	cut := func() { // ends the page before the end of the directory
 		res.EOF = false
 	}
-	d.names.Ascend(d.memo.from(o.Cookie+1), func(e *entry) bool {
+	d.entries.Ascend(d.cookies.keyAt(o.Cookie+1), func(e *entry) bool {
 		n := len(res.Entries)
 		if n >= limit && res.Entries[n-1].Cookie != e.cookie {
 			cut()
 			return false
 		}
-		if e.cookie > d.listed || !e.known || e.mutating > 0 {
+		if e.cookie > d.listedTo || !e.valid || e.mutating > 0 {
 			gap = true
 		} else if e.ino == 0 {
 			return true
 		} else if o.Plus {
 			child := ic.c.leases.nodeOf(e.ino)
 			p, _ := ic.c.pins.table.Get(e.ino)
-			gap = !ic.c.leases.readable(child) || !child.attrOK || p.replies == 0
+			gap = !ic.c.leases.canRead(child) || !child.attrValid || p.replies == 0
 		}
 		if gap {
 			cut()
@@ -380,10 +391,11 @@ func (ic *inodeCache) listLocal(d *directory, o *meta.ReadDir) (res *meta.DirRes
 			return false
 		}
 		list = append(list, e)
-		res.Entries = append(res.Entries, meta.DirEntry{Name: e.name, Cookie: e.cookie, Attr: meta.Attr{Ino: e.ino, Mode: e.typ}})
+		res.Entries = append(res.Entries,
+			meta.DirEntry{Name: e.name, Cookie: e.cookie, Attr: meta.Attr{Ino: e.ino, Mode: e.typ}})
 		return true
 	})
-	if res.EOF && d.listed != listedAll {
+	if res.EOF && d.listedTo != listedAll {
 		res.EOF, gap = false, true
 	}
 	return res, list, gap

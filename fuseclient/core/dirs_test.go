@@ -7,21 +7,21 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// In a directory that others change, too, nothing is leased. A name there that
-// stands for an inode held here needs no question: who changes it needs that
-// lease first.
+// A directory that several mounts change has no lease. A name in it that refers
+// to a leased inode is still answered locally, because changing the name
+// recalls that lease first.
 func TestNameOfAHeldInode(t *testing.T) {
-	below := func(t *testing.T) *hand {
-		h := holding(t)
-		h.lookup(1, "d", dirAttr(10), write(10))
+	below := func(t *testing.T) *harness {
+		h := withLeases(t)
+		h.lookup(1, "d", dirAttr(10), writeGrants(10))
 		frames[*meta.Credit](h)
 		if a := h.answer(h.request(&meta.Lookup{Parent: 1, Name: "d"})); a.Result.(*meta.EntryResult).Attr.Ino != 10 || a.Cache.Entry != 0 {
 			t.Fatalf("%+v", a)
 		}
-		h.none("the name is known")
+		h.wantQuiet("the name is known")
 		return h
 	}
-	asks := func(h *hand) {
+	asks := func(h *harness) {
 		h.t.Helper()
 		h.request(&meta.Lookup{Parent: 1, Name: "d"})
 		if o := h.op(); o.Op.Kind() != meta.KindLookup {
@@ -40,8 +40,8 @@ func TestNameOfAHeldInode(t *testing.T) {
 			h.step(Invalidated{Token: v.Token})
 		}
 		for _, o := range sentOps(h) {
-			if o.Op.Kind() == meta.KindAcquire { // the directory is refused
-				h.granted(o.ID, &meta.AcquireResult{Attrs: []meta.Attr{dirAttr(1)}}, nil)
+			if o.Op.Kind() == meta.KindAcquire { // the directory's lease is refused
+				h.replyWithGrants(o.ID, &meta.AcquireResult{Attrs: []meta.Attr{dirAttr(1)}}, nil)
 			}
 		}
 		for _, v := range take[Invalidate](h) {
@@ -49,7 +49,7 @@ func TestNameOfAHeldInode(t *testing.T) {
 		}
 		move := h.op()
 		asks(h)
-		h.granted(move.ID, &meta.AttrResult{Attr: dirAttr(10)}, write(10))
+		h.replyWithGrants(move.ID, &meta.AttrResult{Attr: dirAttr(10)}, writeGrants(10))
 		asks(h)
 	})
 	t.Run("gone", func(t *testing.T) {
@@ -59,7 +59,7 @@ func TestNameOfAHeldInode(t *testing.T) {
 			h.step(Invalidated{Token: v.Token})
 		}
 		id := h.request(&meta.Lookup{Parent: 1, Name: "d"})
-		h.bad(h.op().ID, errs.NotExist)
-		h.refused(id, errs.NotExist)
+		h.replyErr(h.op().ID, errs.NotExist)
+		h.wantErr(id, errs.NotExist)
 	})
 }

@@ -166,7 +166,7 @@ func TestDirtySetAppends(t *testing.T) {
 			n := min(size, 4<<20-off%(4<<20), total-off)
 			seq++
 			d.put(uint64(off), buf[:n], seq)
-			if p := d.before(uint64(off) + 1); p.first != p.last && cap(p.data) != p.backing {
+			if p := d.segmentBefore(uint64(off) + 1); p.first != p.last && cap(p.data) != p.backing {
 				t.Fatalf("backing says %d, is %d", p.backing, cap(p.data))
 			}
 			off += n
@@ -188,7 +188,7 @@ func BenchmarkDirtySetAppend4K(b *testing.B) {
 	for i := range b.N {
 		off := uint64(i) * (4 << 10)
 		d.put(off, buf, uint64(i+1))
-		if d.full(off) {
+		if d.chunkFull(off) {
 			d.takeChunk(off)
 		}
 	}

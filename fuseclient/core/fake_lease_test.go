@@ -7,18 +7,19 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// fakeLeases is what a fakeServer that grants leases knows besides.
+// fakeLeases is the lease state of a fakeServer.
 type fakeLeases struct {
 	lease     map[meta.Ino]meta.LeaseKind
-	changed   map[meta.Ino]int // counts changes by others and gates
+	changed   map[meta.Ino]int // incremented by each change or recall of an inode
 	recall    *meta.Recall     // outstanding
-	acked     bool             // its Ack came; the log up to ackSeq is awaited
+	acked     bool             // its Ack has arrived; the log up to ackSeq is awaited
 	ackSeq    uint64
 	ackBy     *fakeSession
 	recallID  uint64
 	lastGroup uint64
-	refuse    func() bool // a grant?
-	// seen is changed at the moment of execution, of replies not sent yet.
+	refuse    func() bool // reports whether to refuse a grant
+	// seen holds, for each unsent reply, the values of changed when it was
+	// computed.
 	seen map[*meta.Reply]map[meta.Ino]int
 }
 
@@ -30,7 +31,7 @@ func (s *fakeServer) grantLeases(refuse func() bool) {
 	}
 }
 
-// leaseFrame takes the frames of a client with leases.
+// leaseFrame handles the frames that concern leases and the log.
 func (s *fakeServer) leaseFrame(id meta.SessionID, ses *fakeSession, f meta.Frame) meta.Frame {
 	switch f := f.(type) {
 	case *meta.Log:
@@ -45,7 +46,7 @@ func (s *fakeServer) leaseFrame(id meta.SessionID, ses *fakeSession, f meta.Fram
 		}
 		s.acked, s.ackSeq, s.ackBy = true, f.LogSeq, ses
 		for _, it := range s.recall.Items {
-			s.lower(it.Ino, leftBy(it.Mode, s.lease[it.Ino]))
+			s.lower(it.Ino, leaseAfterRecall(it.Mode, s.lease[it.Ino]))
 		}
 		for _, g := range f.Less {
 			s.lower(g.Ino, g.Kind)
@@ -87,7 +88,7 @@ func (s *fakeServer) logRecord(id meta.SessionID, ses *fakeSession, r meta.LogRe
 	var out meta.Outcome
 	switch o := r.Op.(type) {
 	case *meta.Make:
-		if s.lease[o.Parent] != meta.LeaseWrite && !s.owes(o.Parent) {
+		if s.lease[o.Parent] != meta.LeaseWrite && !s.isRecalling(o.Parent) {
 			s.fault("make in the log without a lease on its directory")
 		}
 		s.lease[o.Ino] = meta.LeaseWrite
@@ -102,7 +103,7 @@ func (s *fakeServer) logRecord(id meta.SessionID, ses *fakeSession, r meta.LogRe
 		if o.Set&meta.SetSize != 0 {
 			n.data = resize(n.data, o.Size)
 		}
-		out = done(s.touch(n))
+		out = succeed(s.touch(n))
 	case *meta.Rename:
 		out = s.execute(id, o)
 	default:
@@ -113,12 +114,12 @@ func (s *fakeServer) logRecord(id meta.SessionID, ses *fakeSession, r meta.LogRe
 	}
 }
 
-func (s *fakeServer) owes(ino meta.Ino) bool {
+func (s *fakeServer) isRecalling(ino meta.Ino) bool {
 	return s.recall != nil && slices.ContainsFunc(s.recall.Items, func(i meta.RecallItem) bool { return i.Ino == ino })
 }
 
 func (s *fakeServer) mustHold(ino meta.Ino) {
-	if s.lease[ino] != meta.LeaseWrite && !s.owes(ino) {
+	if s.lease[ino] != meta.LeaseWrite && !s.isRecalling(ino) {
 		s.fault("record on inode %d without a lease", ino)
 	}
 	if s.inodes[ino] == nil {
@@ -126,8 +127,8 @@ func (s *fakeServer) mustHold(ino meta.Ino) {
 	}
 }
 
-// note remembers what a reply was computed from.
-func (s *fakeServer) note(r *meta.Reply) {
+// recordVersions records the versions from which a reply was computed.
+func (s *fakeServer) recordVersions(r *meta.Reply) {
 	m := map[meta.Ino]int{}
 	for _, ino := range s.inosOf(r) {
 		m[ino] = s.changed[ino]
@@ -160,9 +161,9 @@ func (s *fakeServer) inosOf(r *meta.Reply) (inos []meta.Ino) {
 	return inos
 }
 
-// grantIn adds grants to a reply that is about to be sent. A lease that is
-// held is repeated if the answer still holds.
-func (s *fakeServer) grantIn(r *meta.Reply, op meta.OpKind) {
+// addGrants adds grants to a reply that is about to be sent. A lease that is
+// already held is repeated if the reply is still current.
+func (s *fakeServer) addGrants(r *meta.Reply, op meta.OpKind) {
 	if s.seen[r] == nil {
 		return
 	}
@@ -174,7 +175,7 @@ func (s *fakeServer) grantIn(r *meta.Reply, op meta.OpKind) {
 		if op == meta.KindAcquire || op == meta.KindMake {
 			kind = meta.LeaseWrite
 		}
-		if ino == 0 || s.owes(ino) || then != s.changed[ino] || s.refuse() {
+		if ino == 0 || s.isRecalling(ino) || then != s.changed[ino] || s.refuse() {
 			continue
 		}
 		s.lease[ino] = max(s.lease[ino], kind)
@@ -183,8 +184,9 @@ func (s *fakeServer) grantIn(r *meta.Reply, op meta.OpKind) {
 	delete(s.seen, r)
 }
 
-// begin starts a change by another session; the recall is sent.
-func (s *fakeServer) begin(ino meta.Ino) *meta.Recall {
+// startRecall starts a change by another session and returns the recall to
+// send.
+func (s *fakeServer) startRecall(ino meta.Ino) *meta.Recall {
 	s.recallID++
 	s.acked = false
 	s.changed[ino]++
@@ -192,5 +194,8 @@ func (s *fakeServer) begin(ino meta.Ino) *meta.Recall {
 	return s.recall
 }
 
-// free reports whether the recall has been answered and its log executed.
-func (s *fakeServer) free() bool { return s.acked && (s.ackBy.ended || s.ackBy.log >= s.ackSeq) }
+// recallFinished reports whether the recall is acknowledged and its log
+// applied.
+func (s *fakeServer) recallFinished() bool {
+	return s.acked && (s.ackBy.ended || s.ackBy.log >= s.ackSeq)
+}

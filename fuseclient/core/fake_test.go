@@ -9,9 +9,9 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// fakeServer is a metadata server in memory: one directory, exactly-once by
-// recorded outcome, pins by the book. It complains about every breach of the
-// protocol through fault.
+// fakeServer is an in-memory metadata server with one directory. It records
+// outcomes for exactly-once execution, counts pins, and reports every protocol
+// violation through fault.
 type fakeServer struct {
 	fault     func(format string, args ...any)
 	clock     int64
@@ -28,7 +28,7 @@ type fakeServer struct {
 	mapMax    int         // extents in one MapResult
 	noSpace   bool        // refuse every Write
 	lates     int
-	now       int64 // time of the record being executed, 0 none
+	now       int64 // time of the record being applied, or 0
 
 	fakeLeases
 }
@@ -107,8 +107,8 @@ func (s *fakeServer) welcome(id meta.SessionID) *meta.Welcome {
 	return &meta.Welcome{Session: id, Epoch: 1, Root: s.root(), TTLMillis: 15000, LastLogSeq: s.sessions[id].log}
 }
 
-// frame takes a frame of an open stream. It returns what is sent at once and
-// the reply, which may be sent later.
+// frame handles a frame of an open stream. It returns the frame to send at once
+// and the reply, which may be sent later.
 func (s *fakeServer) frame(id meta.SessionID, f meta.Frame) (now meta.Frame, reply *meta.Reply) {
 	ses := s.sessions[id]
 	if _, err := meta.DecodeFrame(meta.EncodeFrame(nil, f)); err != nil {
@@ -161,7 +161,7 @@ func (s *fakeServer) op(id meta.SessionID, ses *fakeSession, f *meta.OpFrame) *m
 	}
 	if f.Op.Kind().IsRead() {
 		r := &meta.Reply{ID: f.ID, Outcome: s.read(f.Op)}
-		s.note(r)
+		s.recordVersions(r)
 		return r
 	}
 	if ses.acked[f.ID] {
@@ -182,14 +182,14 @@ func (s *fakeServer) op(id meta.SessionID, ses *fakeSession, f *meta.OpFrame) *m
 		}
 	}
 	r := &meta.Reply{ID: f.ID, Outcome: out}
-	if !done { // a recorded outcome is old
-		s.note(r)
+	if !done { // a recorded outcome is stale and grants nothing
+		s.recordVersions(r)
 	}
 	return r
 }
 
-// sent counts the pins of a reply that goes to the client.
-func (s *fakeServer) sent(id meta.SessionID, r *meta.Reply) {
+// countPins counts the pins of a reply that goes to the client.
+func (s *fakeServer) countPins(id meta.SessionID, r *meta.Reply) {
 	ses := s.sessions[id]
 	switch x := r.Outcome.Result.(type) {
 	case *meta.EntryResult:
@@ -205,7 +205,7 @@ func (s *fakeServer) sent(id meta.SessionID, r *meta.Reply) {
 
 func fail(k errs.Kind) meta.Outcome { return meta.Outcome{Err: errs.E("fake", k, "", nil)} }
 
-func done(r meta.Result) meta.Outcome { return meta.Outcome{Result: r} }
+func succeed(r meta.Result) meta.Outcome { return meta.Outcome{Result: r} }
 
 func (s *fakeServer) read(o meta.Op) meta.Outcome {
 	switch o := o.(type) {
@@ -214,13 +214,13 @@ func (s *fakeServer) read(o meta.Op) meta.Outcome {
 		if n == nil {
 			return fail(errs.NotExist)
 		}
-		return done(&meta.EntryResult{Attr: n.attr})
+		return succeed(&meta.EntryResult{Attr: n.attr})
 	case *meta.GetAttr:
 		if o.Ino == meta.RootIno {
-			return done(&meta.AttrResult{Attr: s.root()})
+			return succeed(&meta.AttrResult{Attr: s.root()})
 		}
 		if n := s.inodes[o.Ino]; n != nil {
-			return done(&meta.AttrResult{Attr: n.attr})
+			return succeed(&meta.AttrResult{Attr: n.attr})
 		}
 		return fail(errs.Stale)
 	case *meta.ReadDir:
@@ -233,7 +233,7 @@ func (s *fakeServer) read(o meta.Op) meta.Outcome {
 		for i, name := range names {
 			r.Entries = append(r.Entries, meta.DirEntry{Name: name, Cookie: uint64(i + 1), Attr: s.inodes[s.names[name]].attr})
 		}
-		return done(r)
+		return succeed(r)
 	case *meta.ReadMap:
 		return s.readMap(o)
 	case *meta.Acquire:
@@ -248,7 +248,7 @@ func (s *fakeServer) read(o meta.Op) meta.Outcome {
 				r.Attrs = append(r.Attrs, meta.Attr{})
 			}
 		}
-		return done(r)
+		return succeed(r)
 	}
 	return fail(errs.Unsupported)
 }
@@ -268,7 +268,7 @@ func (s *fakeServer) readMap(o *meta.ReadMap) meta.Outcome {
 		b := n.data[off:min(off+step, uint64(len(n.data)))]
 		m.Extents = append(m.Extents, meta.Extent{Off: off, Len: uint32(len(b)), Kind: meta.ExtentInline, Inline: slices.Clone(b)})
 	}
-	return done(m)
+	return succeed(m)
 }
 
 func (s *fakeServer) touch(n *fakeInode) *meta.AttrResult {
@@ -288,7 +288,7 @@ func (s *fakeServer) execute(id meta.SessionID, o meta.Op) meta.Outcome {
 	switch o := o.(type) {
 	case *meta.Make:
 		if n := s.inodes[s.names[o.Name]]; n != nil {
-			return done(&meta.EntryResult{Attr: n.attr})
+			return succeed(&meta.EntryResult{Attr: n.attr})
 		}
 		ino := o.Ino
 		if ino == 0 {
@@ -299,7 +299,7 @@ func (s *fakeServer) execute(id meta.SessionID, o meta.Op) meta.Outcome {
 		s.touch(n)
 		n.attr.DataVersion = 0
 		s.inodes[ino], s.names[o.Name] = n, ino
-		return done(&meta.EntryResult{Attr: n.attr, Created: true})
+		return succeed(&meta.EntryResult{Attr: n.attr, Created: true})
 	case *meta.Rename:
 		ino, ok := s.names[o.OldName]
 		if !ok {
@@ -307,7 +307,7 @@ func (s *fakeServer) execute(id meta.SessionID, o meta.Op) meta.Outcome {
 		}
 		delete(s.names, o.OldName)
 		s.names[o.NewName] = ino
-		return done(&meta.AttrResult{Attr: s.inodes[ino].attr})
+		return succeed(&meta.AttrResult{Attr: s.inodes[ino].attr})
 	case *meta.Unlink:
 		ino, ok := s.names[o.Name]
 		if !ok {
@@ -316,7 +316,7 @@ func (s *fakeServer) execute(id meta.SessionID, o meta.Op) meta.Outcome {
 		delete(s.names, o.Name)
 		a := s.inodes[ino].attr
 		a.Nlink--
-		return done(&meta.AttrResult{Attr: a})
+		return succeed(&meta.AttrResult{Attr: a})
 	case *meta.SetAttr:
 		n := s.inodes[o.Ino]
 		if n == nil {
@@ -328,14 +328,14 @@ func (s *fakeServer) execute(id meta.SessionID, o meta.Op) meta.Outcome {
 			}
 			n.data = resize(n.data, o.Size)
 		}
-		return done(s.touch(n))
+		return succeed(s.touch(n))
 	case *meta.Write:
 		return s.write(id, o)
 	case *meta.LateAck:
 		s.lates += len(o.Copies)
-		return done(&meta.EmptyResult{})
+		return succeed(&meta.EmptyResult{})
 	case *meta.SetXattr, *meta.RemoveXattr:
-		return done(&meta.EmptyResult{})
+		return succeed(&meta.EmptyResult{})
 	}
 	return fail(errs.Unsupported)
 }
@@ -391,7 +391,7 @@ func (s *fakeServer) write(id meta.SessionID, o *meta.Write) meta.Outcome {
 	}
 	r := s.touch(n)
 	r.Off = base + o.Extents[0].Off
-	return done(r)
+	return succeed(r)
 }
 
 // testIDs makes block ids by counting.

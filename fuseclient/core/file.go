@@ -8,61 +8,62 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// file is the record of an inode with buffered data, open handles or reads
-// under way. Data moves from dirty through parts to the server; each step
-// keeps it visible to own reads.
+// file is the state of an inode that has buffered data, open handles or reads
+// in flight. Data moves from dirty through parts to the servers, and is visible
+// to this mount's reads at every stage.
 type file struct {
-	ino     meta.Ino
-	attr    meta.Attr // newest of the server's that was seen, if known
-	known   bool
-	handles int
+	ino       meta.Ino
+	attr      meta.Attr // attributes after the last buffered write, if attrKnown
+	attrKnown bool
+	handles   int
 
-	writeOnly bool // no handle has been able to read since the first was opened
+	writeOnly bool // no readable handle since the first was opened
 	watched   bool // the servers report its size: see watcher
 
-	dirty dirtySet // not taken by a publication
-	seq   uint64   // number of the last write
-	cred  meta.Cred
-	kill  bool // a write in dirty clears setuid and setgid
-	since Time // age of dirty
-	aged  *list.Element
+	dirty      dirtySet // data whose publication has not started
+	seq        uint64   // number of the last write
+	cred       meta.Cred
+	killPriv   bool // a write in dirty clears setuid and setgid
+	dirtySince Time // when dirty became non-empty
+	agedElem   *list.Element
 
-	parts    []*part // taken and not yet published, in order
-	taken    uint64  // number of the last part taken
-	placed   int     // parts that have their place in the log, from the first
-	logSize  uint64  // size of the file without the data that has no place in the log
-	recorded int64   // time of the newest Write in the log
+	parts          []*part // data being published, in order
+	lastPart       uint64  // number of the last part created
+	loggedParts    int     // the first loggedParts parts have a log record
+	logSize        uint64  // file size according to the log, without unlogged data
+	lastRecordTime int64   // time of the newest Write in the log
 
 	journaled uint64 // number of the last write that was reported as Placed
 
-	waiters []*waiter
-	appends []*appending
+	waiters      []*publishWaiter
+	serverWrites []*serverWrite
 
-	reads  int    // ReadMaps under way
-	ahead  *ahead // the one that nobody asked for yet, nil if none
-	fence  uint64 // version of content that maps must not be older than
-	blind  uint64 // seq of the last record of data of unknown version: maps must have been asked for after it
-	newest uint64 // version of content after the last record of the log
-	cuts   []*cut // truncations in the log
-	drops  uint64 // counts what dropMap was told
-	mapped bool   // has had dirty pages of a mapping
-	dead   bool   // its last name went: data nobody asks for is not published
+	reads          int           // ReadMaps in flight
+	mapPrefetch    *mapPrefetch  // the prefetch among them, or nil
+	minMapVersion  uint64        // extent maps with an older data version are stale
+	unversionedSeq uint64        // last Write record of unknown version; maps must be requested after it
+	loggedVersion  uint64        // data version after the last log record
+	truncations    []*truncation // those in the log
+	mapDrops       uint64        // number of dropMap calls
+	mapped         bool          // has had dirty pages of a mapping
+	unlinked       bool          // its last name was removed; data is published only on demand
 
-	lost      *errs.Error // session loss: reported until all handles are closed
-	failed    error       // publication failed: reported once
-	untold    *errs.Error // data was lost while nobody had the file open: the next fsync says so
-	guardLost bool        // lost includes a lock of MountLockOwner
+	stickyErr     *errs.Error // data or locks were lost; reported until all handles are closed
+	pendingErr    error       // a publication failed; reported once
+	syncErr       *errs.Error // data was lost while the file was closed; reported by the next fsync
+	mountLockLost bool        // the loss includes a lock of MountLockOwner
 }
 
-// waiter waits until part no and all before it are published or lost.
-type waiter struct {
-	no  uint64
-	req *request // nil for the client's own
-	err error    // what was lost meanwhile
-	fn  func(err error)
+// publishWaiter waits until the given part and all earlier ones are published
+// or lost.
+type publishWaiter struct {
+	part uint64
+	req  *request // nil if the client itself waits
+	err  error    // set if data was lost meanwhile
+	fn   func(err error)
 }
 
-func (wb *writeBack) fileOf(ino meta.Ino) *file {
+func (wb *writeBack) ensureFile(ino meta.Ino) *file {
 	f, ok := wb.files.Get(ino)
 	if !ok {
 		f = &file{ino: ino, dirty: newDirtySet(uint64(wb.c.cfg.BlockSize))}
@@ -73,19 +74,20 @@ func (wb *writeBack) fileOf(ino meta.Ino) *file {
 
 // inUse reports whether the inode must stay pinned for the file's sake.
 func (f *file) inUse() bool {
-	return f.handles > 0 || f.dirty.bytes > 0 || len(f.parts) > 0 || len(f.appends) > 0
+	return f.handles > 0 || f.dirty.bytes > 0 || len(f.parts) > 0 || len(f.serverWrites) > 0
 }
 
-// reap removes the record when nothing needs it.
-func (wb *writeBack) reap(f *file) {
+// removeIfUnused removes the file's state if nothing needs it. It also clears
+// the errors that end with the last handle.
+func (wb *writeBack) removeIfUnused(f *file) {
 	if !f.inUse() {
-		wb.c.pins.settlePin(f.ino)
+		wb.c.pins.unpinIfUnused(f.ino)
 	}
 	if f.handles == 0 {
-		wb.c.journal.failures = wb.c.journal.failures || f.lost != nil || f.failed != nil
-		f.lost, f.failed, f.guardLost = nil, nil, false
+		wb.c.journal.failuresChanged = wb.c.journal.failuresChanged || f.stickyErr != nil || f.pendingErr != nil
+		f.stickyErr, f.pendingErr, f.mountLockLost = nil, nil, false
 	}
-	if f.inUse() || f.reads > 0 || len(f.waiters)+len(f.cuts) > 0 || f.untold != nil {
+	if f.inUse() || f.reads > 0 || len(f.waiters)+len(f.truncations) > 0 || f.syncErr != nil {
 		return
 	}
 	if g, ok := wb.files.Get(f.ino); ok && g == f {
@@ -97,7 +99,7 @@ func (wb *writeBack) openFile(ino meta.Ino, writeOnly bool) {
 	if wb.c.ses.phase == phaseEnded {
 		return
 	}
-	f := wb.fileOf(ino)
+	f := wb.ensureFile(ino)
 	f.writeOnly = writeOnly && (f.handles == 0 || f.writeOnly)
 	f.handles++
 	wb.c.watch.update(f)
@@ -110,33 +112,36 @@ func (wb *writeBack) closeFile(ino meta.Ino) {
 	}
 	f.handles--
 	wb.c.watch.update(f)
-	wb.reap(f)
+	wb.removeIfUnused(f)
 }
 
-// merged returns what applications shall see when the server says a.
-func (wb *writeBack) merged(a meta.Attr) meta.Attr {
-	if wb.c.leases.own(a.Ino) {
+// withLocalWrites returns the attributes to show to applications: the cached
+// ones under a write lease, which include buffered writes, and otherwise a.
+func (wb *writeBack) withLocalWrites(a meta.Attr) meta.Attr {
+	if wb.c.leases.isAuthoritative(a.Ino) {
 		return wb.c.leases.nodeOf(a.Ino).attr
 	}
 	return a
 }
 
-// ownAttr returns what applications shall see of a file just written.
-func (wb *writeBack) ownAttr(f *file) meta.Attr {
-	return wb.merged(meta.Attr{Ino: f.ino, Mode: meta.ModeRegular})
+// attrAfterWrite returns the attributes for the answer to a buffered write.
+func (wb *writeBack) attrAfterWrite(f *file) meta.Attr {
+	return wb.withLocalWrites(meta.Attr{Ino: f.ino, Mode: meta.ModeRegular})
 }
 
-// raiseFence notes the version that an own truncate or append made.
-func (wb *writeBack) raiseFence(a meta.Attr) {
+// raiseMinMapVersion records a data version that the file is known to have
+// reached, so that older extent maps are rejected.
+func (wb *writeBack) raiseMinMapVersion(a meta.Attr) {
 	if f, ok := wb.files.Get(a.Ino); ok {
-		f.fence = max(f.fence, a.DataVersion)
+		f.minMapVersion = max(f.minMapVersion, a.DataVersion)
 	}
 }
 
-// joinWriter adds a write by w to what is published as one by cred. Setgid
-// without group execution survives only writers of the file's group, so that
-// one who is not must be the one named.
-func (f *file) joinWriter(cred *meta.Cred, kill *bool, w meta.Cred, kills bool) {
+// mergeWriterCred chooses the credentials of a publication that combines
+// several writes, given one more write by w. Setgid without group execute
+// permission survives only writes by members of the file's group, so a writer
+// outside the group takes precedence.
+func (f *file) mergeWriterCred(cred *meta.Cred, kill *bool, w meta.Cred, kills bool) {
 	member := func(c meta.Cred) bool { return c.UID == 0 || c.GID == f.attr.GID }
 	if *kill && (!kills || member(w) && !member(*cred)) {
 		return
@@ -144,9 +149,10 @@ func (f *file) joinWriter(cred *meta.Cred, kill *bool, w meta.Cred, kills bool) 
 	*cred, *kill = w, kills
 }
 
-// killPriv is what the servers will make of the mode: setgid without group
-// execution stays for members of the group.
-func killPriv(a meta.Attr, cred meta.Cred) uint32 {
+// modeAfterWrite returns the mode with setuid and setgid cleared, as the
+// servers will compute it. Setgid without group execute permission stays if the
+// writer is in the file's group.
+func modeAfterWrite(a meta.Attr, cred meta.Cred) uint32 {
 	mode := a.Mode &^ meta.ModeSetuid
 	if mode&0o010 != 0 || cred.UID != 0 && cred.GID != a.GID {
 		mode &^= meta.ModeSetgid
@@ -156,7 +162,7 @@ func killPriv(a meta.Attr, cred meta.Cred) uint32 {
 
 // dropWaiters removes a cancelled request's waiters.
 func (f *file) dropWaiters(r *request) {
-	f.waiters = slices.DeleteFunc(f.waiters, func(w *waiter) bool { return w.req == r })
+	f.waiters = slices.DeleteFunc(f.waiters, func(w *publishWaiter) bool { return w.req == r })
 }
 
 // waitParts calls fn when all parts of a file are published or lost.
@@ -168,16 +174,17 @@ func (wb *writeBack) waitParts(f *file, r *request, fn func(error)) {
 	if r != nil {
 		r.file = f
 	}
-	f.waiters = append(f.waiters, &waiter{no: f.taken, req: r, fn: fn})
+	f.waiters = append(f.waiters, &publishWaiter{part: f.lastPart, req: r, fn: fn})
 }
 
-// afterPublish calls fn once all that is buffered or logged for the inode now is
-// durable, at once if that is nothing. fn's error tells of data that was lost instead.
+// afterPublish calls fn once everything now buffered or logged for the inode is
+// durable, or at once if there is nothing. If data is lost instead, fn gets the
+// error.
 func (wb *writeBack) afterPublish(ino meta.Ino, r *request, fn func(error)) {
 	if f, ok := wb.files.Get(ino); ok {
-		wb.takeWanted(f)
+		wb.startUrgentPublish(f)
 	}
-	seq := wb.placeData(ino)
+	seq := wb.logBufferedData(ino)
 	left := 1
 	var lost error
 	step := func(err error) {
@@ -196,7 +203,7 @@ func (wb *writeBack) afterPublish(ino meta.Ino, r *request, fn func(error)) {
 		step(nil)
 		return
 	}
-	wb.c.log.after(seq, r, step)
+	wb.c.log.afterDurable(seq, r, step)
 }
 
 // afterPublishAll is afterPublish for several inodes; fn gets the first error.
@@ -230,66 +237,67 @@ func (wb *writeBack) dirtyInos() (inos []meta.Ino) {
 	return inos
 }
 
-// flushFile serves Flush. Close publishes nothing: the log and
-// the age of the data do, and others who look make them.
+// flushFile serves Flush. Closing a file does not publish its data. That
+// happens after DirtyAge, or earlier if another mount recalls the lease.
 func (wb *writeBack) flushFile(r *request, ino meta.Ino) {
-	wb.afterAside(ino, r, func() { wb.c.answer(r, &meta.EmptyResult{}, wb.report(ino, nil)) })
+	wb.afterDeferredWrites(ino, r, func() { wb.c.answer(r, &meta.EmptyResult{}, wb.takeError(ino, nil)) })
 }
 
 // syncFile serves Fsync.
 func (wb *writeBack) syncFile(r *request, ino meta.Ino) {
-	wb.afterAside(ino, r, func() {
+	wb.afterDeferredWrites(ino, r, func() {
 		wb.afterPublish(ino, r, func(err error) {
 			wb.c.watch.afterAnnounced(func() {
-				if !r.done { // else it would tell nobody
-					wb.c.answer(r, &meta.EmptyResult{}, wb.reportSync(ino, err))
+				if !r.done { // a cancelled request must not consume the error
+					wb.c.answer(r, &meta.EmptyResult{}, wb.takeSyncError(ino, err))
 				}
 			})
 		})
 	})
 }
 
-// reportSync is report for who asks that data be durable: he is told, once, also of
-// what was lost while the file was closed. That is how Linux keeps such errors, and
-// like there it ends when the kernel forgets the file. Who merely closes a file that
-// he has read is not told.
-func (wb *writeBack) reportSync(ino meta.Ino, err error) error {
-	err = wb.report(ino, err)
-	if f, ok := wb.files.Get(ino); ok && f.untold != nil {
+// takeSyncError is takeError for fsync and O_SYNC. It also reports, once, data
+// that was lost while the file was closed. As in Linux, that error is kept
+// until the kernel forgets the inode, and a process that only reads and closes
+// the file does not see it.
+func (wb *writeBack) takeSyncError(ino meta.Ino, err error) error {
+	err = wb.takeError(ino, err)
+	if f, ok := wb.files.Get(ino); ok && f.syncErr != nil {
 		if err == nil {
-			err = f.untold
+			err = f.syncErr
 		}
-		f.untold, wb.c.journal.failures = nil, true
-		wb.reap(f)
+		f.syncErr, wb.c.journal.failuresChanged = nil, true
+		wb.removeIfUnused(f)
 	}
 	return err
 }
 
-// report chooses what a Flush, Fsync or O_SYNC write tells: what was lost
-// while it waited, or else what was lost before and told to nobody.
-func (wb *writeBack) report(ino meta.Ino, err error) error {
+// takeError returns the error for a Flush, Fsync or O_SYNC write: the sticky
+// error if there is one, else err (a loss while the request waited), else an
+// earlier loss that has not been reported yet.
+func (wb *writeBack) takeError(ino meta.Ino, err error) error {
 	f, ok := wb.files.Get(ino)
 	if !ok {
 		return err
 	}
-	if f.lost != nil {
-		return f.lost
+	if f.stickyErr != nil {
+		return f.stickyErr
 	}
 	if err == nil {
-		err = f.failed
+		err = f.pendingErr
 	}
-	wb.c.journal.failures = wb.c.journal.failures || f.failed != nil
-	f.failed = nil
+	wb.c.journal.failuresChanged = wb.c.journal.failuresChanged || f.pendingErr != nil
+	f.pendingErr = nil
 	return err
 }
 
 func (wb *writeBack) syncAll(r *request) {
-	wb.afterAllAside(r, func() { wb.syncLog(r) })
+	wb.afterAllDeferredWrites(r, func() { wb.syncLog(r) })
 }
 
 func (wb *writeBack) syncLog(r *request) {
 	wb.afterPublishAll(wb.dirtyInos(), r, func(err error) {
-		wb.c.log.after(wb.c.log.last, r, func(lost error) {
+		wb.c.log.afterDurable(wb.c.log.last, r, func(lost error) {
 			if err == nil {
 				err = lost
 			}

@@ -8,15 +8,17 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Advisory locks are the servers' memory. The client remembers what it was
-// granted, to declare it on a new stream. While it holds Write on an inode and
-// the servers have said that nobody else has to do with its locks (a grant of
-// Write in the reply to a SetLock; who makes an inode is its first holder), it
-// decides them itself; before it gives that up it tells the servers what has
-// become of them.
+// The leader keeps advisory locks in memory only. The client remembers the
+// locks that it was granted, and declares them again on a new stream.
 //
-// A circle of waiting processes is found by whoever sees all of it: so processes
-// of this mount wait either here or at the servers, never at both.
+// The client decides an inode's locks locally while it holds the write lease
+// and no other session holds or waits for a lock on it. It knows that if it
+// created the inode, or if the reply to a SetLock granted the write lease.
+// Before it gives the lease up, it sends the changed locks to the servers.
+//
+// A deadlock can be detected only where the whole cycle is visible. So the
+// blocked processes of this mount wait either all locally or all at the
+// servers.
 
 // MountLockOwner owns locks that reserve a file for the whole mount. If such a lock
 // is lost with its session, the file takes no other lock until all handles are closed.
@@ -25,39 +27,39 @@ const MountLockOwner = ^uint64(0)
 // fileLocks holds the advisory locks of this mount.
 type fileLocks struct {
 	c         *Client
-	table     *locks.Table // granted to this mount, as session 0
+	table     *locks.Table // locks granted to this mount, recorded as session 0
 	lockWaits lockWaits
 }
 
-// nodeLocks is what goes on with the locks of one inode.
+// nodeLocks is the pending lock state of one inode.
 type nodeLocks struct {
-	stale  []locks.Owner // whose locks the servers do not know as they are
-	flight int           // SetLocks without an answer
-	waits  []*lockWait   // blocked here
+	unsyncedOwners []locks.Owner // owners whose locks have changed locally
+	inFlight       int           // unanswered SetLocks
+	waits          []*lockWait   // requests blocked locally
 
-	conversions []*conversion // those of flocks without an answer
+	conversions []*conversion // unanswered flock requests
 }
 
-// lockWait is a request that is blocked by a lock of this mount.
+// lockWait is a request that is blocked locally by another lock of this mount.
 type lockWait struct {
 	ticket locks.Ticket
 	req    *request
 	op     *meta.SetLock
 }
 
-// lockWaits are the requests for locks of processes (not of flock, which may wait
-// in a circle) that are blocked.
+// lockWaits tracks where blocked fcntl lock requests wait. flock requests are
+// not counted, because flock has no deadlock detection.
 type lockWaits struct {
-	here []*node // on which one is blocked here, or was
-	away int     // sent to the servers
+	local    []*node // nodes that have, or had, a locally blocked request
+	atServer int     // blocking requests sent to the servers
 }
 
-// decides reports whether locks of n are decided here now.
-func (fl *fileLocks) decides(n *node) bool {
-	return n != nil && n.ownLocks && n.peek().locks.flight == 0 && fl.c.leases.leaseNow(n) == meta.LeaseWrite
+// decidesLocally reports whether the client may decide n's locks now.
+func (fl *fileLocks) decidesLocally(n *node) bool {
+	return n != nil && n.localLocks && n.readExtra().locks.inFlight == 0 && fl.c.leases.usableLease(n) == meta.LeaseWrite
 }
 
-// set changes the table.
+// set applies a lock request to the local table.
 func (fl *fileLocks) set(l meta.FileLock, wait bool) locks.Result {
 	fl.c.journalLocks(l.Ino)
 	return fl.table.Set(0, l, wait)
@@ -65,24 +67,24 @@ func (fl *fileLocks) set(l meta.FileLock, wait bool) locks.Result {
 
 // setLock serves SetLock.
 func (fl *fileLocks) setLock(r *request, x *meta.SetLock) {
-	if f, ok := fl.c.wb.files.Get(x.Lock.Ino); ok && f.guardLost && x.Lock.Kind != meta.Unlocked {
-		fl.c.answer(r, nil, f.lost)
+	if f, ok := fl.c.wb.files.Get(x.Lock.Ino); ok && f.mountLockLost && x.Lock.Kind != meta.Unlocked {
+		fl.c.answer(r, nil, f.stickyErr)
 		return
 	}
 	n := fl.c.leases.nodeOf(x.Lock.Ino)
-	if !fl.decides(n) {
+	if !fl.decidesLocally(n) {
 		fl.lockAtServer(r, x)
 		return
 	}
 	fl.c.leases.touchNode(n)
-	away := x.Wait && !x.Lock.Flock && fl.lockWaits.away > 0
-	res := fl.set(x.Lock, x.Wait && !away)
-	if away && res.Verdict == locks.Conflict {
+	waitAtServer := x.Wait && !x.Lock.Flock && fl.lockWaits.atServer > 0
+	res := fl.set(x.Lock, x.Wait && !waitAtServer)
+	if waitAtServer && res.Verdict == locks.Conflict {
 		fl.lockAtServer(r, x)
 		return
 	}
-	if res.Verdict == locks.Granted || x.Lock.Flock { // a flock is given up before another waits
-		fl.staleLocks(n, &x.Lock)
+	if res.Verdict == locks.Granted || x.Lock.Flock { // a flock conversion releases the old lock even if it fails
+		fl.markUnsynced(n, &x.Lock)
 	}
 	switch res.Verdict {
 	case locks.Granted:
@@ -94,51 +96,53 @@ func (fl *fileLocks) setLock(r *request, x *meta.SetLock) {
 	case locks.Queued:
 		w := &lockWait{res.Ticket, r, x}
 		r.lock = w
-		nl := &n.edit().locks
+		nl := &n.editExtra().locks
 		nl.waits = append(nl.waits, w)
-		fl.waitsHere(n)
+		fl.noteLocalWait(n)
 	}
 	fl.wakeLocks(n, res.Woken)
 }
 
-// waitsHere notes that a request is blocked by a lock that is decided here.
-func (fl *fileLocks) waitsHere(n *node) {
+// noteLocalWait records that n has a locally blocked request.
+func (fl *fileLocks) noteLocalWait(n *node) {
 	w := &fl.lockWaits
-	w.here = slices.DeleteFunc(w.here, func(m *node) bool { return m == n || len(m.peek().locks.waits) == 0 })
-	w.here = append(w.here, n)
+	w.local = slices.DeleteFunc(w.local, func(m *node) bool { return m == n || len(m.readExtra().locks.waits) == 0 })
+	w.local = append(w.local, n)
 }
 
-// waitsAway gives the decision about all locks up for which somebody waits here.
-func (fl *fileLocks) waitsAway() {
-	here := fl.lockWaits.here
-	fl.lockWaits.here = nil
-	for _, n := range here {
-		if len(n.peek().locks.waits) > 0 {
-			fl.tellLocks(n)
+// moveWaitsToServer hands over the locks of every inode that has a locally
+// blocked request.
+func (fl *fileLocks) moveWaitsToServer() {
+	nodes := fl.lockWaits.local
+	fl.lockWaits.local = nil
+	for _, n := range nodes {
+		if len(n.readExtra().locks.waits) > 0 {
+			fl.handOverLocks(n)
 		}
 	}
 }
 
-// staleLocks notes that the servers do not know the locks of an owner any more.
-func (fl *fileLocks) staleLocks(n *node, l *meta.FileLock) {
+// markUnsynced records that the servers' copy of an owner's locks is out of
+// date.
+func (fl *fileLocks) markUnsynced(n *node, l *meta.FileLock) {
 	o := locks.Owner{Flock: l.Flock, ID: l.Owner}
-	if !slices.Contains(n.peek().locks.stale, o) {
-		nl := &n.edit().locks
-		nl.stale = append(nl.stale, o)
+	if !slices.Contains(n.readExtra().locks.unsyncedOwners, o) {
+		nl := &n.editExtra().locks
+		nl.unsyncedOwners = append(nl.unsyncedOwners, o)
 	}
 }
 
-// wakeLocks answers requests whose locks came.
+// wakeLocks answers the blocked requests that have been granted.
 func (fl *fileLocks) wakeLocks(n *node, woken []locks.Ticket) {
 	for _, k := range woken {
-		i := slices.IndexFunc(n.peek().locks.waits, func(w *lockWait) bool { return w.ticket == k })
+		i := slices.IndexFunc(n.readExtra().locks.waits, func(w *lockWait) bool { return w.ticket == k })
 		if i < 0 {
 			continue
 		}
-		w := n.peek().locks.waits[i]
-		nl := &n.edit().locks
+		w := n.readExtra().locks.waits[i]
+		nl := &n.editExtra().locks
 		nl.waits = slices.Delete(nl.waits, i, i+1)
-		fl.staleLocks(n, &w.op.Lock)
+		fl.markUnsynced(n, &w.op.Lock)
 		w.req.lock = nil
 		fl.c.answer(w.req, &meta.EmptyResult{}, nil)
 	}
@@ -147,9 +151,9 @@ func (fl *fileLocks) wakeLocks(n *node, woken []locks.Ticket) {
 // getLock serves GetLock.
 func (fl *fileLocks) getLock(r *request, x *meta.GetLock) {
 	n := fl.c.leases.nodeOf(x.Lock.Ino)
-	if !fl.decides(n) {
-		fl.tellLocks(n)
-		fl.c.call(r, x)
+	if !fl.decidesLocally(n) {
+		fl.handOverLocks(n)
+		fl.c.callServer(r, x)
 		return
 	}
 	l, found := fl.table.Get(0, x.Lock)
@@ -159,79 +163,80 @@ func (fl *fileLocks) getLock(r *request, x *meta.GetLock) {
 	fl.c.answer(r, &meta.LockResult{Lock: l}, nil)
 }
 
-// lockAtServer sends a SetLock, behind what the servers must know before.
+// lockAtServer sends a SetLock, after any local lock state that the servers
+// need to decide it.
 func (fl *fileLocks) lockAtServer(r *request, x *meta.SetLock) {
-	n := fl.c.leases.node(x.Lock.Ino)
-	fl.tellLocks(n)
+	n := fl.c.leases.ensureNode(x.Lock.Ino)
+	fl.handOverLocks(n)
 	if x.Wait && !x.Lock.Flock {
-		fl.lockWaits.away++ // first: those told of now go there, too
-		fl.waitsAway()
+		fl.lockWaits.atServer++ // first, so that the requests moved next also wait at the servers
+		fl.moveWaitsToServer()
 	}
-	o := &op{body: x, forReq: true}
-	o.withdrawn = fl.convertLock(n, o)
+	o := &op{body: x, awaited: true}
+	o.onWithdrawn = fl.beginConversion(n, o)
 	o.done = func(_ meta.Result, err error) {
-		fl.lockDone(o, r.done, err)
+		fl.onLockReply(o, r.done, err)
 		fl.c.answer(r, &meta.EmptyResult{}, err)
 	}
 	r.op = o
 	fl.submitLock(n, o)
 }
 
-// submitLock sends a SetLock and counts it until its answer.
+// submitLock sends a SetLock and counts it until it is answered.
 func (fl *fileLocks) submitLock(n *node, o *op) {
-	n.edit().locks.flight++
-	x, withdrawn := o.body.(*meta.SetLock), o.withdrawn
-	over := func() {
-		n.edit().locks.flight--
+	n.editExtra().locks.inFlight++
+	x, withdrawn := o.body.(*meta.SetLock), o.onWithdrawn
+	finish := func() {
+		n.editExtra().locks.inFlight--
 		if x.Wait && !x.Lock.Flock {
-			fl.lockWaits.away--
+			fl.lockWaits.atServer--
 		}
-		fl.c.leases.tidy(n)
-		fl.c.pins.settlePin(n.ino) // the kernel may have forgotten it meanwhile
+		fl.c.leases.removeIfUnused(n)
+		fl.c.pins.unpinIfUnused(n.ino) // the kernel may have forgotten it meanwhile
 	}
 	done := o.done
 	o.done = func(res meta.Result, err error) {
-		over()
+		finish()
 		done(res, err)
 	}
-	o.withdrawn = func() {
+	o.onWithdrawn = func() {
 		if withdrawn != nil {
 			withdrawn()
 		}
-		over()
+		finish()
 	}
 	fl.c.ops.submit(o)
 }
 
-// lockDone takes the outcome of a SetLock. A lock that came when nobody waited
-// for it any longer is given back.
-func (fl *fileLocks) lockDone(o *op, abandoned bool, err error) {
+// onLockReply handles the outcome of a SetLock. A lock that was granted after
+// its request was abandoned is released again.
+func (fl *fileLocks) onLockReply(o *op, abandoned bool, err error) {
 	x := o.body.(*meta.SetLock)
-	fl.converted(o)
+	fl.endConversion(o)
 	if err != nil {
 		return
 	}
-	if !fl.converting(o) {
+	if !fl.supersededByConversion(o) {
 		fl.set(x.Lock, false)
 	}
-	n := fl.c.leases.grantOf(o, x.Lock.Ino)
-	if n != nil && n.peek().locks.flight == 0 && fl.c.leases.leaseNow(n) == meta.LeaseWrite &&
+	n := fl.c.leases.grantedNode(o, x.Lock.Ino)
+	if n != nil && n.readExtra().locks.inFlight == 0 && fl.c.leases.usableLease(n) == meta.LeaseWrite &&
 		slices.Contains(o.grants, meta.Grant{Ino: n.ino, Kind: meta.LeaseWrite}) {
-		n.ownLocks = true
+		n.localLocks = true
 	}
 	if abandoned && x.Lock.Kind != meta.Unlocked {
-		back := x.Lock
-		back.Kind = meta.Unlocked
-		fl.tellLock(fl.c.leases.node(back.Ino), back, nil)
+		unlock := x.Lock
+		unlock.Kind = meta.Unlocked
+		fl.sendLock(fl.c.leases.ensureNode(unlock.Ino), unlock, nil)
 	}
 }
 
-// tellLock tells the servers of a lock that this mount has decided on.
-func (fl *fileLocks) tellLock(n *node, l meta.FileLock, fn func()) {
+// sendLock sends a locally decided lock to the servers.
+func (fl *fileLocks) sendLock(n *node, l meta.FileLock, fn func()) {
 	u := &op{body: &meta.SetLock{Lock: l}}
 	u.done = func(_ meta.Result, err error) {
 		if fn == nil {
-			fl.lockDone(u, false, err)
+			fl.onLockReply(u, false, err)
 		} else {
 			fn()
 		}
@@ -239,26 +244,25 @@ func (fl *fileLocks) tellLock(n *node, l meta.FileLock, fn func()) {
 	fl.submitLock(n, u)
 }
 
-// tellLocks gives the decision about the locks of an inode up: the servers are
-// told what became of them, and requests blocked here wait there. What is sent
-// on the stream from now on comes behind. It returns the number of answers to
-// come.
-func (fl *fileLocks) tellLocks(n *node) (told int) { return fl.tellLocksThen(n, func() {}) }
+// handOverLocks stops deciding an inode's locks locally. It sends the changed
+// locks to the servers and moves the blocked requests there, ahead of any later
+// SetLock. It returns the number of replies to expect.
+func (fl *fileLocks) handOverLocks(n *node) (sent int) { return fl.handOverLocksThen(n, func() {}) }
 
-// tellLocksThen is tellLocks; fn is called with each answer.
-func (fl *fileLocks) tellLocksThen(n *node, fn func()) (told int) {
-	if n == nil || !n.ownLocks {
+// handOverLocksThen is like handOverLocks and calls fn for each reply.
+func (fl *fileLocks) handOverLocksThen(n *node, fn func()) (sent int) {
+	if n == nil || !n.localLocks {
 		return 0
 	}
-	stale, waits := n.disownLocks()
-	for _, o := range stale { // all of them first: one may hold now what another held
-		fl.tellLock(n, meta.FileLock{Ino: n.ino, Flock: o.Flock, Owner: o.ID, End: meta.LockEOF}, fn)
-		told++
+	unsynced, waits := n.endLocalLocks()
+	for _, o := range unsynced { // unlock all first: one owner may now hold another's range
+		fl.sendLock(n, meta.FileLock{Ino: n.ino, Flock: o.Flock, Owner: o.ID, End: meta.LockEOF}, fn)
+		sent++
 	}
 	for _, l := range fl.table.OwnedOn(n.ino, 0) {
-		if slices.Contains(stale, locks.Owner{Flock: l.Flock, ID: l.Owner}) {
-			fl.tellLock(n, l, fn)
-			told++
+		if slices.Contains(unsynced, locks.Owner{Flock: l.Flock, ID: l.Owner}) {
+			fl.sendLock(n, l, fn)
+			sent++
 		}
 	}
 	for _, w := range waits {
@@ -268,28 +272,29 @@ func (fl *fileLocks) tellLocksThen(n *node, fn func()) (told int) {
 			fl.lockAtServer(w.req, w.op)
 		}
 	}
-	return told
+	return sent
 }
 
-// disownLocks ends the deciding of locks here, and returns what that leaves to do.
-func (n *node) disownLocks() (stale []locks.Owner, waits []*lockWait) {
-	n.ownLocks = false
-	if n.rare != nil {
-		l := &n.rare.locks
-		stale, waits = l.stale, l.waits
-		l.stale, l.waits = nil, nil
+// endLocalLocks clears localLocks, and returns the owners and blocked requests
+// that must be handed over.
+func (n *node) endLocalLocks() (unsynced []locks.Owner, waits []*lockWait) {
+	n.localLocks = false
+	if n.extra != nil {
+		l := &n.extra.locks
+		unsynced, waits = l.unsyncedOwners, l.waits
+		l.unsyncedOwners, l.waits = nil, nil
 	}
-	return stale, waits
+	return unsynced, waits
 }
 
-// cancelLock takes a request for a lock back, and reports whether its answer
-// will come: blocked at the servers, from there.
+// cancelLock cancels a lock request. It returns true if the request is blocked
+// at the servers, which will then answer it.
 func (fl *fileLocks) cancelLock(r *request) bool {
 	if w := r.lock; w != nil {
 		fl.table.Cancel(w.ticket)
 		r.lock = nil
 		if n := fl.c.leases.nodeOf(w.op.Lock.Ino); n != nil {
-			nl := &n.edit().locks
+			nl := &n.editExtra().locks
 			nl.waits = slices.DeleteFunc(nl.waits, func(x *lockWait) bool { return x == w })
 		}
 		return false
@@ -303,7 +308,7 @@ func (fl *fileLocks) cancelLock(r *request) bool {
 	}
 	o.canceled = true
 	if fl.c.ses.phase != phaseReady {
-		return false // told when the operation is sent again
+		return false // CancelOp follows when the operation is resent
 	}
 	r.canceled = true
 	fl.c.send(&meta.CancelOp{ID: o.id})
@@ -322,22 +327,22 @@ func (fl *fileLocks) reclaimLocks(frame *meta.Reclaim) *meta.Reclaim {
 	return frame
 }
 
-// loseLocks forgets the locks of an ended session. Who relied on one is told by
-// the file; who waits for one asks the next session.
-func (fl *fileLocks) loseLocks(err *errs.Error) {
+// onSessionLost drops the locks of an ended session. Open files that had a lock
+// get a sticky error, and blocked requests are repeated in the next session.
+func (fl *fileLocks) onSessionLost(err *errs.Error) {
 	for _, l := range fl.table.Owned(0) {
 		fl.c.journalLocks(l.Ino)
 		if f, ok := fl.c.wb.files.Get(l.Ino); ok && f.handles > 0 && l.Start != meta.ExecLockByte {
-			f.lost = err
-			f.guardLost = f.guardLost || l.Owner == MountLockOwner
+			f.stickyErr = err
+			f.mountLockLost = f.mountLockLost || l.Owner == MountLockOwner
 		}
 	}
 	var waits []*lockWait
 	fl.c.leases.table.Scan(func(_ meta.Ino, n *node) bool {
-		_, blocked := n.disownLocks()
+		_, blocked := n.endLocalLocks()
 		waits = append(waits, blocked...)
-		for _, v := range n.peek().locks.conversions {
-			v.had = nil
+		for _, v := range n.readExtra().locks.conversions {
+			v.previous = nil
 		}
 		return true
 	})

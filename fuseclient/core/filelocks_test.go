@@ -11,24 +11,24 @@ func lockBy(ino meta.Ino, owner uint64, wait bool) *meta.SetLock {
 	return &meta.SetLock{Lock: meta.FileLock{Ino: ino, Owner: owner, Kind: meta.LockExcl, End: 9}, Wait: wait}
 }
 
-// twoLocked has locks of inode 10 decided here, and those of 11 by the servers;
-// process 1 holds the one, process 2 the other.
-func twoLocked(t *testing.T) *hand {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), write(1, 10))
-	h.lookup(1, "b", regular(11, 5, 1), write(1, 11))
+// twoLocked sets up a lock on inode 10, decided locally and held by process 1,
+// and one on inode 11, decided by the servers and held by process 2.
+func twoLocked(t *testing.T) *harness {
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), writeGrants(1, 10))
+	h.lookup(1, "b", regular(11, 5, 1), writeGrants(1, 11))
 	frames[*meta.Credit](h)
 	id := h.request(lockBy(10, 1, false))
-	h.granted(h.op().ID, &meta.EmptyResult{}, write(10))
-	h.answered(id)
+	h.replyWithGrants(h.op().ID, &meta.EmptyResult{}, writeGrants(10))
+	h.wantResult(id)
 	id = h.request(lockBy(11, 2, false))
-	h.ok(h.op().ID, &meta.EmptyResult{})
-	h.answered(id)
+	h.reply(h.op().ID, &meta.EmptyResult{})
+	h.wantResult(id)
 	return h
 }
 
 // wantSetLocks takes SetLocks that were sent and compares owners and inodes.
-func wantSetLocks(h *hand, want ...*meta.SetLock) []*meta.OpFrame {
+func wantSetLocks(h *harness, want ...*meta.SetLock) []*meta.OpFrame {
 	h.t.Helper()
 	ops := sentOps(h)
 	if len(ops) != len(want) {
@@ -43,13 +43,13 @@ func wantSetLocks(h *hand, want ...*meta.SetLock) []*meta.OpFrame {
 	return ops
 }
 
-// A circle of processes is closed by a wait here and one at the servers: the
-// servers are told of both, whichever comes first.
-func TestWaitsMeetInOnePlace(t *testing.T) {
+// A local wait and a wait at the servers form a cycle. The servers must see
+// both, whichever comes first.
+func TestLockWaitsAreInOnePlace(t *testing.T) {
 	t.Run("here first", func(t *testing.T) {
 		h := twoLocked(t)
 		h.request(lockBy(10, 2, true))
-		h.none("blocked here")
+		h.wantQuiet("blocked here")
 		h.request(lockBy(11, 1, true))
 		wantSetLocks(h, lockBy(10, 2, true), lockBy(11, 1, true))
 	})
@@ -57,53 +57,55 @@ func TestWaitsMeetInOnePlace(t *testing.T) {
 		h := twoLocked(t)
 		away := h.request(lockBy(11, 1, true))
 		first := wantSetLocks(h, lockBy(11, 1, true))
-		h.refused(h.request(lockBy(10, 2, false)), errs.WouldBlock)
+		h.wantErr(h.request(lockBy(10, 2, false)), errs.WouldBlock)
 		h.request(lockBy(10, 2, true))
 		wantSetLocks(h, lockBy(10, 2, true))
-		h.ok(first[0].ID, &meta.EmptyResult{})
-		h.answered(away)
+		h.reply(first[0].ID, &meta.EmptyResult{})
+		h.wantResult(away)
 	})
 }
 
-// Nobody else can know of an inode that was made here: its locks need nobody.
-func TestLocksOfTheNewborn(t *testing.T) {
-	h := holding(t)
-	h.own(1)
+// No other session knows an inode that this client created, so its locks are
+// decided locally.
+func TestLocksOfNewFileAreLocal(t *testing.T) {
+	h := withLeases(t)
+	h.ownDir(1)
 	ino := h.make(1, "new", meta.ModeRegular|0o644).Ino
-	h.answered(h.request(lockBy(ino, 1, false)))
-	h.refused(h.request(lockBy(ino, 2, false)), errs.WouldBlock)
-	h.none("the servers were asked")
+	h.wantResult(h.request(lockBy(ino, 1, false)))
+	h.wantErr(h.request(lockBy(ino, 2, false)), errs.WouldBlock)
+	h.wantQuiet("the servers were asked")
 }
 
-// Who waits here for a lock when the session ends asks the next one.
+// A request that is blocked locally when the session ends is repeated in the
+// next session.
 func TestBlockedLockOutlivesTheSession(t *testing.T) {
 	h := twoLocked(t)
 	id := h.request(lockBy(10, 2, true))
-	h.none("blocked here")
+	h.wantQuiet("blocked here")
 	h.evict()
-	h.up()
+	h.streamUp()
 	h.frame(&meta.Welcome{Session: 78, Epoch: 1, Root: dirAttr(1), TTLMillis: 15000, Now: 1e18})
 	o := wantSetLocks(h, lockBy(10, 2, true))
-	h.ok(o[0].ID, &meta.EmptyResult{})
-	h.answered(id)
+	h.reply(o[0].ID, &meta.EmptyResult{})
+	h.wantResult(id)
 }
 
-// A flock whose owner has asked for another kind meanwhile is given up at the servers
-// when they come to that: another owner may have it then, and that is what a new leader
-// must be told.
+// If an owner has asked to convert a flock, the servers release it when they
+// process that request, and another owner may get it. Reclaim must declare that
+// state to a new leader.
 func TestGrantOfAFlockThatIsConverted(t *testing.T) {
 	flock := func(owner uint64, kind meta.LockKind) *meta.SetLock {
 		return &meta.SetLock{Lock: meta.FileLock{Ino: 10, Flock: true, Owner: owner, Kind: kind, End: meta.LockEOF}, Wait: true}
 	}
-	declared := func(h *hand) []meta.FileLock {
+	declared := func(h *harness) []meta.FileLock {
 		h.out = nil
-		h.down()
-		h.up()
+		h.streamDown()
+		h.streamUp()
 		h.welcome(77)
 		return one(h, frames[*meta.Reclaim](h), "declarations").Locks
 	}
-	begin := func(t *testing.T) (h *hand, shared, excl *meta.OpFrame) {
-		h = holding(t)
+	begin := func(t *testing.T) (h *harness, shared, excl *meta.OpFrame) {
+		h = withLeases(t)
 		h.request(flock(1, meta.LockShared))
 		shared = h.op()
 		h.request(flock(1, meta.LockExcl))
@@ -113,30 +115,30 @@ func TestGrantOfAFlockThatIsConverted(t *testing.T) {
 		h, shared, _ := begin(t)
 		h.request(flock(2, meta.LockExcl))
 		other := h.op()
-		h.ok(shared.ID, &meta.EmptyResult{})
-		h.ok(other.ID, &meta.EmptyResult{})
+		h.reply(shared.ID, &meta.EmptyResult{})
+		h.reply(other.ID, &meta.EmptyResult{})
 		if l := one(h, declared(h), "locks"); l.Owner != 2 || l.Kind != meta.LockExcl {
 			t.Fatalf("%+v", l)
 		}
 	})
 	t.Run("converted", func(t *testing.T) {
 		h, shared, excl := begin(t)
-		h.ok(shared.ID, &meta.EmptyResult{})
-		h.ok(excl.ID, &meta.EmptyResult{})
+		h.reply(shared.ID, &meta.EmptyResult{})
+		h.reply(excl.ID, &meta.EmptyResult{})
 		if l := one(h, declared(h), "locks"); l.Owner != 1 || l.Kind != meta.LockExcl {
 			t.Fatalf("%+v", l)
 		}
 	})
 	t.Run("never asked for", func(t *testing.T) {
-		h := holding(t)
+		h := withLeases(t)
 		h.request(flock(1, meta.LockShared))
 		shared := h.op()
-		h.down()
+		h.streamDown()
 		excl := h.request(flock(1, meta.LockExcl))
 		h.step(Cancel{ID: excl})
-		h.up()
+		h.streamUp()
 		h.welcome(77)
-		h.ok(shared.ID, &meta.EmptyResult{})
+		h.reply(shared.ID, &meta.EmptyResult{})
 		if l := one(h, declared(h), "locks"); l.Owner != 1 || l.Kind != meta.LockShared {
 			t.Fatalf("%+v", l)
 		}
@@ -145,14 +147,14 @@ func TestGrantOfAFlockThatIsConverted(t *testing.T) {
 
 // A database must not go on after another mount may have taken it over.
 func TestLostMountLockRefusesLocks(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.step(OpenFile{Ino: 10})
 	guard := &meta.SetLock{Lock: meta.FileLock{Ino: 10, Flock: true, Owner: MountLockOwner, Kind: meta.LockExcl, End: meta.LockEOF}}
 	id := h.request(guard)
-	h.ok(h.op().ID, &meta.EmptyResult{})
-	h.answered(id)
+	h.reply(h.op().ID, &meta.EmptyResult{})
+	h.wantResult(id)
 	h.evict()
-	h.refused(h.request(&meta.SetLock{Lock: meta.FileLock{Ino: 10, Owner: 1, Kind: meta.LockExcl, Start: 120, End: 120}}), errs.IO)
+	h.wantErr(h.request(&meta.SetLock{Lock: meta.FileLock{Ino: 10, Owner: 1, Kind: meta.LockExcl, Start: 120, End: 120}}), errs.IO)
 	h.step(CloseFile{Ino: 10})
 	h.request(guard)
 	if a := take[Answer](h); len(a) != 0 {

@@ -7,13 +7,12 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Inherit continues the session of a client that died, from its journal. It must be
-// the first event, and no request may follow until a SyncAll has been answered. The
-// kernel must already have forgotten all attributes.
-//
-// The effects of this Step replace the journal's Log and Placed. Its Writes stay.
+// Inherit continues the session of a client that died, from its journal. It
+// must be the first event, and no request may follow until a SyncAll has been
+// answered. The kernel's cached attributes must already be invalidated. The
+// effects of this Step replace the journal's Log and Placed; its Writes stay.
 type Inherit struct {
-	Session meta.Resume // Session 0: there was none
+	Session meta.Resume // zero if there was none
 	Root    meta.Ino
 	// Generation counts the clients of the session. It keeps their operation ids apart.
 	Generation uint64
@@ -30,43 +29,44 @@ type Inherit struct {
 
 func (Inherit) event() {}
 
-// InheritedWrite is a Buffered write.
+// InheritedWrite is a write from a Buffered effect.
 type InheritedWrite struct {
 	BufferedWrite
 	Placed bool
-	Seq    uint64 // of its Placed
+	Seq    uint64 // Placed.Seq, if Placed is set
 }
 
-// InheritedOp is a change without a known outcome. It is answered as request Request.
+// InheritedOp is a mutation whose outcome is unknown. Its Answer has the id
+// Request.
 type InheritedOp struct {
 	Request ReqID
 	Frame   *meta.OpFrame
 }
 
-// KernelInode is what the kernel holds of an inode.
+// KernelInode describes the kernel's references to an inode.
 type KernelInode struct {
 	Ino     meta.Ino
 	Lookups uint64
 	Handles int
-	Paged   bool // it may have pages
+	Paged   bool // it may have cached pages
 }
 
 // generationShift leaves each client 2^40 operation ids.
 const generationShift = 40
 
 func (c *Client) inherit(in Inherit) {
-	c.ops.last = meta.OpID(in.Generation << generationShift)
+	c.ops.lastID = meta.OpID(in.Generation << generationShift)
 	s := &c.ses
 	if in.Session.Session != 0 {
 		s.id, s.epoch, s.nonce, s.root = in.Session.Session, in.Session.Epoch, in.Session.Nonce, in.Root
-		s.warned = true
+		s.expiryWarned = true
 	}
 	c.inheritKernel(in.Kernel)
 	for _, ino := range in.Dirs {
-		n := c.leases.node(ino)
-		d := c.cache.dirOf(n)
+		n := c.leases.ensureNode(ino)
+		d := c.cache.ensureDir(n)
 		n.lease, d.journaled = meta.LeaseRead, true
-		d.until, d.inheritedUntil = c.now+maxLife, c.now+maxLife
+		d.until, d.inheritedUntil = c.now+maxCacheTimeout, c.now+maxCacheTimeout
 	}
 	for _, l := range in.Locks {
 		c.locks.table.Set(0, l, false)
@@ -77,24 +77,24 @@ func (c *Client) inherit(in Inherit) {
 	}
 	c.wb.losses.add(in.Failures.Count, errInheritedLoss)
 	for _, ino := range in.Failures.Inos {
-		if f := c.wb.fileOf(ino); f.handles > 0 {
-			f.lost = errInheritedLoss
+		if f := c.wb.ensureFile(ino); f.handles > 0 {
+			f.stickyErr = errInheritedLoss
 		} else {
-			c.wb.closedLoss(f, errInheritedLoss)
-			c.wb.reap(f)
+			c.wb.recordClosedLoss(f, errInheritedLoss)
+			c.wb.removeIfUnused(f)
 		}
 	}
 }
 
-// inheritKernel takes over the kernel's references. Leases on files are not inherited,
-// so their pages must go; those of open files first.
+// inheritKernel takes over the kernel's references. Leases on files are not
+// inherited, so their pages are invalidated, those of open files first.
 func (c *Client) inheritKernel(inodes []KernelInode) {
 	var open, closed []Inval
 	for _, k := range inodes {
 		p, _ := c.pins.table.Get(k.Ino)
 		c.pins.table.Set(k.Ino, pin{kernel: p.kernel + k.Lookups, replies: 1})
 		if k.Handles > 0 {
-			c.wb.fileOf(k.Ino).handles += k.Handles
+			c.wb.ensureFile(k.Ino).handles += k.Handles
 		}
 		if k.Paged && k.Handles > 0 {
 			open = append(open, Inval{Ino: k.Ino})
@@ -104,21 +104,22 @@ func (c *Client) inheritKernel(inodes []KernelInode) {
 	}
 	for _, items := range [][]Inval{open, closed} {
 		if len(items) > 0 {
-			c.notify.purgeLost(items)
+			c.inval.purgeUnleased(items)
 		}
 	}
 }
 
-// inheritLog rebuilds the log. The records before the first gap, which is a Write whose
-// blocks were not durable, may have been sent, and are repeated exactly. Nothing after
-// it was sent, so those Writes are made again from the buffered data.
+// inheritLog rebuilds the log. The first gap in it is a Write whose blocks were
+// not durable. Records before the gap may have been sent, and are repeated
+// exactly. Nothing after the gap was sent, so those Writes are rebuilt from the
+// buffered data.
 func (c *Client) inheritLog(durable uint64, log []Recorded, writes []InheritedWrite) {
-	lb := &c.log
-	lb.acked, lb.sent, lb.last = durable, durable, durable
-	for len(log) > 0 && log[0].Seq == lb.last+1 {
+	lg := &c.log
+	lg.acked, lg.sent, lg.last = durable, durable, durable
+	for len(log) > 0 && log[0].Seq == lg.last+1 {
 		c.inheritRecord(shift(&log))
 	}
-	exact := lb.last
+	exact := lg.last
 	position := func(w InheritedWrite) uint64 {
 		switch {
 		case w.Aside:
@@ -128,7 +129,9 @@ func (c *Client) inheritLog(durable uint64, log []Recorded, writes []InheritedWr
 		}
 		return w.Seq
 	}
-	writes = slices.SortedStableFunc(slices.Values(writes), func(a, b InheritedWrite) int { return cmp.Compare(position(a), position(b)) })
+	writes = slices.SortedStableFunc(slices.Values(writes), func(a, b InheritedWrite) int {
+		return cmp.Compare(position(a), position(b))
+	})
 	for len(writes) > 0 || len(log) > 0 {
 		if len(log) == 0 || len(writes) > 0 && position(writes[0]) < log[0].Seq {
 			w := shift(&writes)
@@ -137,7 +140,7 @@ func (c *Client) inheritLog(durable uint64, log []Recorded, writes []InheritedWr
 		}
 		if l := shift(&log); l.Record.Op.Kind() != meta.KindWrite {
 			for _, ino := range l.Inos {
-				c.wb.placeData(ino)
+				c.wb.logBufferedData(ino)
 			}
 			c.inheritRecord(l)
 		}
@@ -145,17 +148,17 @@ func (c *Client) inheritLog(durable uint64, log []Recorded, writes []InheritedWr
 }
 
 func (c *Client) inheritRecord(l Recorded) {
-	r := &record{now: l.Record.Now, op: l.Record.Op, ready: true, inos: l.Inos, dirs: dirsOf(l.Record.Op)}
+	r := &record{timestamp: l.Record.Now, op: l.Record.Op, ready: true, inos: l.Inos, dirs: dirsOf(l.Record.Op)}
 	for _, ino := range r.inos {
 		c.pins.inherit(ino)
 	}
 	c.log.append(r)
 	if m, ok := r.op.(*meta.Make); ok {
-		c.leases.node(m.Ino).born = r.seq
+		c.leases.ensureNode(m.Ino).createSeq = r.seq
 	}
 }
 
-// inheritWrite buffers a write again, unless the log has it.
+// inheritWrite buffers a write again, unless it is in the log already.
 func (c *Client) inheritWrite(w BufferedWrite, logged bool) {
 	if logged {
 		c.emit(Placed{Ino: w.Ino, Through: w.Number, Seq: c.log.last})
@@ -163,39 +166,40 @@ func (c *Client) inheritWrite(w BufferedWrite, logged bool) {
 	}
 	c.pins.inherit(w.Ino)
 	if w.Aside {
-		c.journal.asides = max(c.journal.asides, w.Number)
-		c.wb.appendFile(&request{
+		c.journal.lastDeferred = max(c.journal.lastDeferred, w.Number)
+		c.wb.writeAtServer(&request{
 			write: &WriteFile{
 				Cred: w.Cred, Ino: w.Ino, Off: w.Off, Data: w.Data, KillPriv: w.KillPriv, Writeback: true,
-			}, quiet: true, aside: w.Number,
+			}, deferred: true, deferredNumber: w.Number,
 		})
 		return
 	}
 	// A write lease is not given up before the file's data has been sent.
-	c.leases.node(w.Ino).lease = meta.LeaseWrite
-	f := c.wb.fileOf(w.Ino)
+	c.leases.ensureNode(w.Ino).lease = meta.LeaseWrite
+	f := c.wb.ensureFile(w.Ino)
 	f.seq = max(f.seq+1, w.Number)
-	c.wb.putPiece(f, w)
+	c.wb.bufferPiece(f, w)
 }
 
-// inheritOp sends a change again under its id, so that it is executed once.
+// inheritOp resends a mutation with its original id, so that it is executed
+// once.
 func (c *Client) inheritOp(in InheritedOp) {
-	r := &request{id: in.Request, what: in.Frame.Op}
+	r := &request{id: in.Request, args: in.Frame.Op}
 	c.reqs.Set(r.id, r)
 	c.lockDirs(r)
-	o := &op{id: in.Frame.ID, body: in.Frame.Op, after: in.Frame.After, req: r.id}
+	o := &op{id: in.Frame.ID, body: in.Frame.Op, afterSeq: in.Frame.After, req: r.id}
 	touched := c.cache.touchedBy(o.body, nil)
 	o.touched, r.op = &touched, o
 	for _, ino := range touched.inos {
 		c.pins.inherit(ino)
 	}
-	c.cache.selfRecall(o, &touched) // the previous client has told the kernel
+	c.cache.selfRecall(o, &touched) // the previous client has invalidated the kernel's caches
 	o.done = func(res meta.Result, err error) {
-		c.cache.changeDone(o, res, err)
-		c.called(r, o, res, err)
+		c.cache.onMutationDone(o, res, err)
+		c.onServerReply(r, o, res, err)
 	}
-	c.ops.flight.Set(o.id, o)
-	c.ops.mutations++
+	c.ops.inFlight.Set(o.id, o)
+	c.ops.mutationsInFlight++
 }
 
 // inherit makes sure that an inode is declared as pinned.
@@ -205,8 +209,8 @@ func (pt *pins) inherit(ino meta.Ino) {
 	}
 }
 
-// inheritedNames reports whether the kernel may cache names of a directory that only
-// the previous client knew.
-func (iv *invalidator) inheritedNames(d *directory) bool {
-	return d != nil && d.inheritedUntil > iv.c.now && iv.epochs.done == 0
+// hasInheritedEntries reports whether the kernel may cache entries of a
+// directory that only the previous client tracked.
+func (iv *invalidator) hasInheritedEntries(d *directory) bool {
+	return d != nil && d.inheritedUntil > iv.c.now && iv.epochs.completed == 0
 }

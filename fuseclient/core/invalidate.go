@@ -6,55 +6,60 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// maxEntryInvals bounds the names told to the kernel one by one; more go at once
-// by an epoch.
+// maxEntryInvals is the most entries that are invalidated one by one. Beyond
+// it, a new epoch invalidates all entries at once.
 const maxEntryInvals = 1024
 
-// maxAbsences bounds the absent names of a directory that get an entry, by which they
-// can be invalidated. Others need an epoch, which can make getcwd(2) fail briefly.
-const maxAbsences = 256
+// maxNegativeEntries bounds the negative entries that are tracked for each
+// directory, so that they can be invalidated by name. Untracked ones need a new
+// epoch, which can make getcwd(2) fail briefly.
+const maxNegativeEntries = 256
 
-// invalidator tells the kernel what to forget, and for how long it may cache.
+// invalidator manages the kernel's caches: it issues cache timeouts, remembers
+// them, and invalidates what must go before it expires.
 type invalidator struct {
 	c      *Client
 	epochs epochs
 }
 
-// epochs number the moments at which the kernel was told to forget every name.
-// A lifetime carries the number that was current when it was given.
+// epochs counts the invalidations of all directory entries
+// (FUSE_NOTIFY_INC_EPOCH). Each entry timeout records the epoch in which it was
+// issued.
 type epochs struct {
-	given uint32 // of lifetimes given now
-	done  uint32 // lifetimes with a smaller number have ended
+	current   uint32 // epoch of the timeouts issued now
+	completed uint32 // timeouts from earlier epochs are void
 
-	lone    bool       // see LoneNames
-	off     bool       // the kernel has them, and they are not used
-	waiting []*request // LoneNames without an answer
+	nestedMounts bool       // see LoneNames
+	suspended    bool       // the kernel supports epochs, but nested mounts forbid them
+	waiting      []*request // unanswered LoneNames requests
 }
 
-// inval is the kernel being told to forget something.
-type inval struct {
-	token uint64 // of the effect; 0: not emitted, a directory is locked
-	items []Inval
-	epoch uint32 // lifetimes before it end with this one, if it has an Epoch
-	until Time   // without pages: nothing of it is believed after that anyway
-	fn    []func()
-	done  bool
-	lost  bool // of pages whose session is over: nobody waits for them at the servers
+// invalidation tracks an Invalidate effect until it completes.
+type invalidation struct {
+	token     uint64 // 0 until emitted, while a directory is locked
+	items     []Inval
+	epoch     uint32 // the epoch that it starts, if an item has Epoch set
+	until     Time   // when the items expire anyway; 0 if they do not
+	callbacks []func()
+	done      bool
+	purge     bool // drops pages of a lost session, so no recall waits for it
 }
 
-// invalidate tells the kernel to forget and calls fn when it has. With no items
-// it is a barrier: fn is called when every reply answered before is written.
+// invalidate removes items from the kernel's caches and then calls fn. With no
+// items it is a barrier: fn is called once all earlier replies have been
+// written to the kernel.
 func (iv *invalidator) invalidate(items []Inval, fn func()) {
-	if iv.c.broken("C4-no-inval") || iv.c.broken("C5-no-entry") && iv.onlyEntries(items) {
+	if iv.c.breaksRule("C4-no-inval") || iv.c.breaksRule("C5-no-entry") && iv.onlyEntries(items) {
 		if fn != nil {
 			fn()
 		}
 		return
 	}
 	if !iv.c.cfg.IncEpoch {
-		// Names may hang at a directory that an own request holds. They end with
-		// their lifetimes; pages have none.
-		if names, pages := apart(items); len(names) > 0 && len(pages) > 0 {
+		// Invalidating an entry may block on a directory lock that one of this
+		// mount's requests holds. Entries then expire by their timeouts. Pages
+		// have no timeout, so they must not wait behind entries.
+		if names, pages := splitPages(items); len(names) > 0 && len(pages) > 0 {
 			left := 2
 			both := func() {
 				if left--; left == 0 && fn != nil {
@@ -66,33 +71,34 @@ func (iv *invalidator) invalidate(items []Inval, fn func()) {
 			return
 		}
 	}
-	v := &inval{items: items, lost: iv.c.leases.purge.telling}
+	v := &invalidation{items: items, purge: iv.c.leases.purge.starting}
 	if fn != nil {
-		v.fn = append(v.fn, fn)
+		v.callbacks = append(v.callbacks, fn)
 	}
 	v.until = iv.cachedUntil(items)
 	iv.c.leases.invals = append(iv.c.leases.invals, v)
-	if !iv.c.cfg.IncEpoch && iv.lockedEntries(v) {
-		return // told when the directory is free, or over by itself
+	if !iv.c.cfg.IncEpoch && iv.touchesLockedDir(v) {
+		return // advance emits it when the directory is unlocked, unless it expires first
 	}
 	iv.emitInval(v)
 }
 
-func (iv *invalidator) emitInval(v *inval) {
+func (iv *invalidator) emitInval(v *invalidation) {
 	l := &iv.c.leases
-	l.lastTok++
-	v.token = l.lastTok
+	l.lastInvalToken++
+	v.token = l.lastInvalToken
 	for i := range v.items {
 		if v.items[i].Epoch {
-			iv.epochs.given++
-			v.epoch = iv.epochs.given
+			iv.epochs.current++
+			v.epoch = iv.epochs.current
 		}
 	}
 	iv.c.emit(Invalidate{Token: v.token, Items: v.items})
 }
 
-// apart parts names and attributes from pages.
-func apart(items []Inval) (names, pages []Inval) {
+// splitPages separates the items that cover pages from those that cover only
+// entries or attributes.
+func splitPages(items []Inval) (names, pages []Inval) {
 	for _, it := range items {
 		if it.Ino != 0 && !it.Attr {
 			pages = append(pages, it)
@@ -107,8 +113,8 @@ func (iv *invalidator) onlyEntries(items []Inval) bool {
 	return len(items) > 0 && !slices.ContainsFunc(items, func(i Inval) bool { return i.Ino != 0 })
 }
 
-// cachedUntil is when the lifetimes of what is to be forgotten are over; 0 if
-// pages or an epoch are among it, or nothing.
+// cachedUntil returns when the cache timeouts of all items have expired. It
+// returns 0 if there are no items or they include pages or an epoch.
 func (iv *invalidator) cachedUntil(items []Inval) (until Time) {
 	for i := range items {
 		switch it := &items[i]; {
@@ -127,32 +133,34 @@ func (iv *invalidator) cachedUntil(items []Inval) (until Time) {
 	return until
 }
 
-// lockedEntries reports whether a name is to be forgotten in a directory whose
-// lock an open request holds: INVAL_ENTRY would wait for its answer.
-func (iv *invalidator) lockedEntries(v *inval) bool {
+// touchesLockedDir reports whether v invalidates an entry in a directory whose
+// kernel lock an open request holds. INVAL_ENTRY would block until that request
+// is answered.
+func (iv *invalidator) touchesLockedDir(v *invalidation) bool {
 	return slices.ContainsFunc(v.items, func(i Inval) bool {
-		// An epoch would not make the kernel let go of a deleted inode.
-		return i.Dir != 0 && iv.lockedDir(i.Dir) && (i.Gone == 0 || !iv.c.cfg.IncEpoch)
+		// An epoch would not make the kernel release a deleted inode.
+		return i.Dir != 0 && iv.isDirLocked(i.Dir) && (i.Gone == 0 || !iv.c.cfg.IncEpoch)
 	})
 }
 
-func (iv *invalidator) lockedDir(dir meta.Ino) bool {
-	n, _ := iv.c.leases.locked.Get(dir)
+func (iv *invalidator) isDirLocked(dir meta.Ino) bool {
+	n, _ := iv.c.leases.lockedDirs.Get(dir)
 	return n > 0
 }
 
-// invalidated ends what a token stands for.
-func (iv *invalidator) invalidated(token uint64) {
+// onInvalidated completes the invalidation with this token.
+func (iv *invalidator) onInvalidated(token uint64) {
 	for _, v := range iv.c.leases.invals {
 		if v.token == token {
-			iv.endInval(v)
+			iv.finishInval(v)
 			return
 		}
 	}
 }
 
-// endInval notes that the kernel believes nothing of v any more.
-func (iv *invalidator) endInval(v *inval) {
+// finishInval records that the kernel no longer caches v's items, and runs v's
+// callbacks.
+func (iv *invalidator) finishInval(v *invalidation) {
 	if v.done {
 		return
 	}
@@ -162,12 +170,13 @@ func (iv *invalidator) endInval(v *inval) {
 	if i := slices.Index(l.invals, v); i >= 0 {
 		l.invals = slices.Delete(l.invals, i, i+1)
 	}
-	iv.epochs.done = max(iv.epochs.done, v.epoch)
+	iv.epochs.completed = max(iv.epochs.completed, v.epoch)
 	for i := range v.items {
 		it := &v.items[i]
 		if it.Ino != 0 {
-			// Attributes told after the order went out may still be believed.
-			if n := iv.c.leases.nodeOf(it.Ino); n != nil && n.attrTok < max(v.token, 1) {
+			// Attributes issued after the Invalidate was emitted may still be
+			// cached.
+			if n := iv.c.leases.nodeOf(it.Ino); n != nil && n.attrInvalToken < max(v.token, 1) {
 				n.attrUntil = 0
 			}
 			continue
@@ -176,43 +185,46 @@ func (iv *invalidator) endInval(v *inval) {
 			if n := iv.c.leases.nodeOf(it.Dir); n != nil {
 				if e := n.dir.get(it.Name); e != nil {
 					e.until = 0
-					n.dir.settle(e)
+					n.dir.removeIfRedundant(e)
 				}
 			}
 		}
 	}
-	for _, fn := range v.fn {
+	for _, fn := range v.callbacks {
 		fn()
 	}
 }
 
-// due ends what is over by itself, tells what had to wait for a lock, and
-// gives up on names whose directory got locked by a request that waits for the
-// servers: they may be waiting for us (C5). INVAL_ENTRY ends by itself then.
-func (iv *invalidator) due() {
+// advance completes invalidations whose items have expired, and emits those
+// that waited for a directory lock. If a request has since locked the directory
+// of a pending entry invalidation, it escalates to an epoch: that request waits
+// for the servers, which may be waiting for this client's Ack (C5). The blocked
+// INVAL_ENTRY finishes later by itself.
+func (iv *invalidator) advance() {
 	for _, v := range slices.Clone(iv.c.leases.invals) {
 		switch {
 		case v.done:
 		case v.until != 0 && v.until <= iv.c.now:
-			iv.endInval(v)
-		case v.token == 0 && !iv.lockedEntries(v):
+			iv.finishInval(v)
+		case v.token == 0 && !iv.touchesLockedDir(v):
 			iv.emitInval(v)
-		case iv.c.cfg.IncEpoch && iv.lockedEntries(v):
-			iv.escalate(v)
+		case iv.c.cfg.IncEpoch && iv.touchesLockedDir(v):
+			iv.escalateToEpoch(v)
 		}
 	}
 }
 
-// escalate replaces names by an epoch.
-func (iv *invalidator) escalate(v *inval) {
+// escalateToEpoch replaces v's entry invalidations by a new epoch.
+func (iv *invalidator) escalateToEpoch(v *invalidation) {
 	rest := []Inval{{Epoch: true}}
 	for _, it := range v.items {
 		if it.Dir == 0 && !it.Epoch {
 			rest = append(rest, it)
 		}
 	}
-	w := &inval{items: rest, fn: []func(){func() { iv.endInval(v) }}, lost: v.lost}
-	v.items = slices.DeleteFunc(slices.Clone(v.items), func(i Inval) bool { return i.Dir != 0 }) // the adapter has them
+	w := &invalidation{items: rest, callbacks: []func(){func() { iv.finishInval(v) }}, purge: v.purge}
+	// Cloned: the adapter shares the slice.
+	v.items = slices.DeleteFunc(slices.Clone(v.items), func(i Inval) bool { return i.Dir != 0 })
 	v.until = 0
 	iv.c.leases.invals = append(iv.c.leases.invals, w)
 	iv.emitInval(w)
@@ -226,68 +238,72 @@ func (iv *invalidator) timers(want func(Time)) {
 	}
 }
 
-// invalidating reports whether the kernel is being told to forget pages of an
-// inode.
-func (iv *invalidator) invalidating(ino meta.Ino) bool {
-	return slices.ContainsFunc(iv.c.leases.invals, func(v *inval) bool {
+// isInvalidatingPages reports whether an invalidation of the inode's pages is
+// in progress.
+func (iv *invalidator) isInvalidatingPages(ino meta.Ino) bool {
+	return slices.ContainsFunc(iv.c.leases.invals, func(v *invalidation) bool {
 		return slices.ContainsFunc(v.items, func(i Inval) bool { return i.Ino == ino && !i.Attr })
 	})
 }
 
-// recalling is invalidating for a recall, which waits for the pages.
-func (iv *invalidator) recalling(ino meta.Ino) bool {
-	return slices.ContainsFunc(iv.c.leases.invals, func(v *inval) bool {
-		return !v.lost && slices.ContainsFunc(v.items, func(i Inval) bool { return i.Ino == ino && !i.Attr })
+// isRecallingPages is like isInvalidatingPages but ignores purges, for which no
+// recall waits.
+func (iv *invalidator) isRecallingPages(ino meta.Ino) bool {
+	return slices.ContainsFunc(iv.c.leases.invals, func(v *invalidation) bool {
+		return !v.purge && slices.ContainsFunc(v.items, func(i Inval) bool { return i.Ino == ino && !i.Attr })
 	})
 }
 
-// invalNames adds what makes the kernel forget names of a directory: those
-// whose lifetime runs.
+// invalNames appends invalidations for those of the names in directory n that
+// the kernel may still cache.
 func (iv *invalidator) invalNames(items []Inval, n *node, names []string) []Inval {
-	var running []Inval
+	var cached []Inval
 	for _, name := range names {
-		if e := n.dir.get(name); e != nil && iv.c.cache.runs(e) || e == nil && iv.c.cache.absenceRuns(n.dir) || iv.inheritedNames(n.dir) {
-			running = append(running, Inval{Dir: n.ino, Name: name})
+		if e := n.dir.get(name); e != nil && iv.c.cache.kernelCaches(e) ||
+			e == nil && iv.c.cache.kernelCachesNegatives(n.dir) || iv.hasInheritedEntries(n.dir) {
+			cached = append(cached, Inval{Dir: n.ino, Name: name})
 		}
 	}
-	return iv.entriesOrEpoch(items, n.ino, running)
+	return iv.entriesOrEpoch(items, n.ino, cached)
 }
 
-// entriesOrEpoch adds the names, or an epoch where they are too many or their
-// directory's lock is held by a request that waits.
-func (iv *invalidator) entriesOrEpoch(items []Inval, dir meta.Ino, running []Inval) []Inval {
+// entriesOrEpoch appends the entry invalidations, or one epoch instead if there
+// are too many or an open request holds the directory's lock.
+func (iv *invalidator) entriesOrEpoch(items []Inval, dir meta.Ino, cached []Inval) []Inval {
 	switch {
-	case len(running) == 0:
+	case len(cached) == 0:
 		return items
-	case iv.c.cfg.IncEpoch && (len(running) > maxEntryInvals || iv.lockedDir(dir)):
+	case iv.c.cfg.IncEpoch && (len(cached) > maxEntryInvals || iv.isDirLocked(dir)):
 		return append(items, Inval{Epoch: true})
 	}
-	return append(items, running...)
+	return append(items, cached...)
 }
 
-// invalDir adds what makes the kernel forget a whole directory.
+// invalDir appends invalidations for a directory's attributes and all its
+// entries.
 func (iv *invalidator) invalDir(items []Inval, n *node) []Inval {
-	if iv.inheritedNames(n.dir) {
-		items = append(items, Inval{Epoch: true}) // where the kernel has none, the adapter waits
+	if iv.hasInheritedEntries(n.dir) {
+		items = append(items, Inval{Epoch: true}) // on a kernel without epochs the adapter waits instead
 	} else if n.dir != nil && n.dir.until > iv.c.now {
-		var running []Inval
-		many := iv.c.cfg.IncEpoch && iv.c.cache.absenceRuns(n.dir) // names without an entry
-		n.dir.names.Scan(func(e *entry) bool {
-			if iv.c.cache.runs(e) {
-				running = append(running, Inval{Dir: n.ino, Name: e.name})
+		var cached []Inval
+		needEpoch := iv.c.cfg.IncEpoch && iv.c.cache.kernelCachesNegatives(n.dir) // for untracked negative entries
+		n.dir.entries.Scan(func(e *entry) bool {
+			if iv.c.cache.kernelCaches(e) {
+				cached = append(cached, Inval{Dir: n.ino, Name: e.name})
 			}
-			return !many || len(running) == 0
+			return !needEpoch || len(cached) == 0
 		})
-		if many {
+		if needEpoch {
 			items = append(items, Inval{Epoch: true})
 		} else {
-			items = iv.entriesOrEpoch(items, n.ino, running)
+			items = iv.entriesOrEpoch(items, n.ino, cached)
 		}
 	}
 	return iv.invalAttr(items, n)
 }
 
-// invalAttr adds what makes the kernel forget attributes, if it believes any.
+// invalAttr appends an invalidation of n's attributes, if the kernel may still
+// cache them.
 func (iv *invalidator) invalAttr(items []Inval, n *node) []Inval {
 	if n.attrUntil <= iv.c.now {
 		return items
@@ -295,74 +311,78 @@ func (iv *invalidator) invalAttr(items []Inval, n *node) []Inval {
 	return append(items, Inval{Ino: n.ino, Attr: true})
 }
 
-// invalFile adds what makes the kernel forget an inode with its pages. The
-// adapter leaves out what own open writes and truncates have locked, until they
-// are answered (C6).
+// invalFile appends an invalidation of an inode's attributes and pages. The
+// adapter postpones pages that this mount's open writes and truncations have
+// locked until those are answered (C6).
 func (iv *invalidator) invalFile(items []Inval, ino meta.Ino) []Inval {
 	if p, ok := iv.c.pins.table.Get(ino); !ok || p.kernel == 0 {
-		return items // the kernel does not know it
+		return items // the kernel does not have the inode
 	}
 	return append(items, Inval{Ino: ino})
 }
 
-// KeepPages reports whether the kernel may keep pages of an inode that it reads
-// or writes now: a lease counts, and no recall of it is under way.
+// KeepPages reports whether the kernel may keep the pages of an inode that it
+// reads or writes now: the inode has a usable lease and no pending recall.
 func (c *Client) KeepPages(ino meta.Ino) bool {
 	n := c.leases.nodeOf(ino)
-	return n != nil && n.recalls == 0 && c.leases.leaseNow(n) >= meta.LeaseRead
+	return n != nil && n.recalls == 0 && c.leases.usableLease(n) >= meta.LeaseRead
 }
 
-// giveEntry notes and returns how long the kernel may believe what the table
-// says of a name.
-func (iv *invalidator) giveEntry(p *node, name string) Time {
+// issueNameTimeout returns how long the kernel may cache the result of looking
+// up a name in p, and records that timeout.
+func (iv *invalidator) issueNameTimeout(p *node, name string) Time {
 	if p == nil || p.dir == nil {
 		return 0
 	}
 	if e := p.dir.get(name); e != nil {
-		return iv.giveName(p, e)
+		return iv.issueEntryTimeout(p, e)
 	}
-	if _, _, known := p.dir.find(name); !known || !iv.givesNames(p) {
+	if _, _, known := p.dir.find(name); !known || !iv.mayCacheEntries(p) {
 		return 0
 	}
-	if iv.perEntryOnly() || p.dir.absences < maxAbsences { // taken back by name: it needs an entry
-		p.dir.absences++
-		e := p.dir.at(name)
-		e.known = true
-		return iv.giveName(p, e)
+	if iv.perEntryOnly() || p.dir.negatives < maxNegativeEntries { // track it, to invalidate it by name
+		p.dir.negatives++
+		e := p.dir.ensureEntry(name)
+		e.valid = true
+		return iv.issueEntryTimeout(p, e)
 	}
 	iv.c.journalNames(p, true)
-	d, life := p.dir, iv.c.leases.life()
-	d.until = max(d.until, iv.c.now+life)
-	d.negUntil, d.negGen = max(d.negUntil, iv.c.now+life), iv.epochs.given
-	return life
+	d, timeout := p.dir, iv.c.leases.cacheTimeout()
+	d.until = max(d.until, iv.c.now+timeout)
+	d.negUntil, d.negEpoch = max(d.negUntil, iv.c.now+timeout), iv.epochs.current
+	return timeout
 }
 
-// giveName is giveEntry for a name with an entry.
-func (iv *invalidator) giveName(p *node, e *entry) Time {
-	if !e.known || e.mutating > 0 || e.blocked > 0 || !iv.givesNames(p) {
+// issueEntryTimeout is issueNameTimeout for a name that has an entry.
+func (iv *invalidator) issueEntryTimeout(p *node, e *entry) Time {
+	if !e.valid || e.mutating > 0 || e.recalls > 0 || !iv.mayCacheEntries(p) {
 		return 0
 	}
 	iv.c.journalNames(p, true)
-	life := iv.c.leases.life()
-	p.dir.until = max(p.dir.until, iv.c.now+life)
-	e.until, e.gen = max(e.until, iv.c.now+life), iv.epochs.given
-	return life
+	timeout := iv.c.leases.cacheTimeout()
+	p.dir.until = max(p.dir.until, iv.c.now+timeout)
+	e.until, e.epoch = max(e.until, iv.c.now+timeout), iv.epochs.current
+	return timeout
 }
 
-// givesNames reports whether names of a directory may be given for a time.
-// Without INC_EPOCH only exclusive ones: others could not be taken back while an
-// own request holds the directory's lock (C5).
-func (iv *invalidator) givesNames(p *node) bool {
-	return !p.drain && p.recalls == 0 && iv.c.leases.readable(p) && (!iv.perEntryOnly() || iv.c.leases.leaseNow(p) == meta.LeaseWrite)
+// mayCacheEntries reports whether the kernel may cache entries of directory p.
+// Without epochs that needs a write lease: a read lease can be recalled while
+// one of this mount's requests holds the directory's lock, and the entries
+// could not be invalidated then (C5).
+func (iv *invalidator) mayCacheEntries(p *node) bool {
+	return !p.draining && p.recalls == 0 && iv.c.leases.canRead(p) &&
+		(!iv.perEntryOnly() || iv.c.leases.usableLease(p) == meta.LeaseWrite)
 }
 
-// giveAttr notes and returns how long the kernel may believe attributes.
-func (iv *invalidator) giveAttr(n *node) Time {
+// issueAttrTimeout returns how long the kernel may cache n's attributes, and
+// records that timeout.
+func (iv *invalidator) issueAttrTimeout(n *node) Time {
 	l := &iv.c.leases
-	if n == nil || !n.attrOK || n.drain || n.recalls > 0 || !iv.c.leases.readable(n) || iv.c.leases.purge.has(n.ino) {
+	if n == nil || !n.attrValid || n.draining || n.recalls > 0 || !iv.c.leases.canRead(n) ||
+		iv.c.leases.purge.has(n.ino) {
 		return 0
 	}
-	life := iv.c.leases.life()
-	n.attrUntil, n.attrTok = max(n.attrUntil, iv.c.now+life), l.lastTok
-	return life
+	timeout := iv.c.leases.cacheTimeout()
+	n.attrUntil, n.attrInvalToken = max(n.attrUntil, iv.c.now+timeout), l.lastInvalToken
+	return timeout
 }

@@ -7,31 +7,31 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// CheckInvariants compares what the client counts with what it holds. It is
-// for tests and simulators; an error is a bug.
+// CheckInvariants verifies the client's counters and structures against each
+// other. It is for tests and simulators; an error is a bug.
 func (c *Client) CheckInvariants() error {
-	var held, untaken, parts int
+	var total, dirty, parts int
 	bad := ""
 	c.wb.files.Scan(func(ino meta.Ino, f *file) bool {
-		held += f.dirty.cost()
-		untaken += f.dirty.cost()
+		total += f.dirty.cost()
+		dirty += f.dirty.cost()
 		for i, p := range f.parts {
-			held += p.cost
+			total += p.cost
 			parts++
-			if i > 0 && f.parts[i-1].no >= p.no {
+			if i > 0 && f.parts[i-1].number >= p.number {
 				bad = "parts out of order"
 			}
 		}
-		if (f.aged != nil) != (f.dirty.bytes > 0) {
+		if (f.agedElem != nil) != (f.dirty.bytes > 0) {
 			bad = "a file's age and its data disagree"
 		}
 		if len(f.parts) == 0 && len(f.waiters) > 0 {
-			bad = "somebody waits for nothing"
+			bad = "a file without parts has waiters"
 		}
 		return true
 	})
 	mutations := 0
-	c.ops.flight.Scan(func(id meta.OpID, o *op) bool {
+	c.ops.inFlight.Scan(func(id meta.OpID, o *op) bool {
 		if !o.read {
 			mutations++
 		}
@@ -48,14 +48,14 @@ func (c *Client) CheckInvariants() error {
 	})
 	switch {
 	case bad != "":
-	case held != c.wb.buf.held || untaken != c.wb.buf.untaken || parts != c.wb.buf.parts:
+	case total != c.wb.buf.total || dirty != c.wb.buf.dirty || parts != c.wb.buf.parts:
 		bad = "buffer accounts are wrong"
-	case mutations != c.ops.mutations:
+	case mutations != c.ops.mutationsInFlight:
 		bad = "mutations in flight are miscounted"
-	case c.ops.mutations >= meta.OpWindow:
+	case c.ops.mutationsInFlight >= meta.OpWindow:
 		bad = "more mutations in flight than the window"
-	case c.wb.puts.running > c.cfg.MaxPuts || c.wb.puts.running < 0:
-		bad = "blocks under way are miscounted"
+	case c.wb.uploads.running > c.cfg.MaxPuts || c.wb.uploads.running < 0:
+		bad = "uploads in flight are miscounted"
 	default:
 		if bad = c.checkLeases(); bad == "" {
 			bad = c.checkData()
@@ -67,8 +67,8 @@ func (c *Client) CheckInvariants() error {
 	return errs.E("core.invariant", errs.Other, bad, nil)
 }
 
-// checkLeases is CheckInvariants for leases, the log and what goes on around
-// them; it describes what is wrong, if anything.
+// checkLeases is the part of CheckInvariants for leases, recalls and the log.
+// It describes a violation, or returns "".
 func (c *Client) checkLeases() (bad string) {
 	if c.ses.phase == phaseEnded {
 		return ""
@@ -80,12 +80,12 @@ func (c *Client) checkLeases() (bad string) {
 		m.Set(ino, n+1)
 	}
 	c.reqs.Scan(func(_ ReqID, r *request) bool {
-		for _, dir := range r.locks {
+		for _, dir := range r.lockedDirs {
 			count(&locked, dir)
 		}
 		return true
 	})
-	l.locked.Scan(func(dir meta.Ino, n int) bool {
+	l.lockedDirs.Scan(func(dir meta.Ino, n int) bool {
 		if m, _ := locked.Get(dir); m != n {
 			bad = "locks of directories are miscounted"
 		}
@@ -93,12 +93,12 @@ func (c *Client) checkLeases() (bad string) {
 	})
 	for _, rc := range l.recalls {
 		for _, it := range rc.items {
-			if it.known {
+			if it.hasNode {
 				count(&recalls, it.Ino)
 			}
 		}
 	}
-	c.ops.flight.Scan(func(_ meta.OpID, o *op) bool {
+	c.ops.inFlight.Scan(func(_ meta.OpID, o *op) bool {
 		if o.touched != nil {
 			for _, ino := range o.touched.inos {
 				count(&mutating, ino)
@@ -114,10 +114,10 @@ func (c *Client) checkLeases() (bad string) {
 		if m, _ := mutating.Get(ino); m > int(n.mutating) {
 			bad = "changes of a node are miscounted"
 		}
-		if n.drain {
+		if n.draining {
 			draining++
 		}
-		if b := n.check(); b != "" {
+		if b := n.checkInvariants(); b != "" {
 			bad = b
 		}
 		return true
@@ -127,48 +127,49 @@ func (c *Client) checkLeases() (bad string) {
 		return bad
 	case draining != len(l.draining):
 		return "draining directories are miscounted"
-	case l.turns.len != l.table.Len():
+	case l.lru.len != l.table.Len():
 		return "the order of use and the table disagree"
-	case locked.Len() != l.locked.Len():
+	case locked.Len() != l.lockedDirs.Len():
 		return "locks of directories are miscounted"
 	}
 	return c.checkLog()
 }
 
-// check describes what is wrong with a node by itself.
-func (n *node) check() string {
+// checkInvariants describes a violation within one node, or returns "".
+func (n *node) checkInvariants() string {
 	switch {
-	case n.recalls == 0 && n.limit != meta.LeaseWrite:
+	case n.recalls == 0 && n.recallLimit != meta.LeaseWrite:
 		return "a node is limited without a recall"
-	case n.peek().locks.flight < 0 || !n.ownLocks && len(n.peek().locks.stale)+len(n.peek().locks.waits) > 0:
+	case n.readExtra().locks.inFlight < 0 ||
+		!n.localLocks && len(n.readExtra().locks.unsyncedOwners)+len(n.readExtra().locks.waits) > 0:
 		return "locks of a node are miscounted"
 	case n.recalls < 0 || n.mutating < 0:
-		return "a node counts below nothing"
+		return "a node has a negative count"
 	case n.lease > meta.LeaseNone:
-	case n.attrOK || n.peek().target != nil || n.drain:
-		return "something is known of an inode without a lease"
-	case n.dir != nil && n.dir.listed != 0:
-		return "a listing is known without a lease"
+	case n.attrValid || n.readExtra().target != nil || n.draining:
+		return "an inode is cached without a lease"
+	case n.dir != nil && n.dir.listedTo != 0:
+		return "a listing is cached without a lease"
 	}
 	if n.dir == nil {
 		return ""
 	}
 	bad := ""
-	n.dir.names.Scan(func(e *entry) bool {
+	n.dir.entries.Scan(func(e *entry) bool {
 		switch {
-		case e.known && n.lease == meta.LeaseNone:
-			bad = "a name is known without a lease"
-		case e.mutating < 0 || e.blocked < 0:
-			bad = "a name counts below nothing"
+		case e.valid && n.lease == meta.LeaseNone:
+			bad = "an entry is cached without a lease"
+		case e.mutating < 0 || e.recalls < 0:
+			bad = "an entry has a negative count"
 		case e.until > n.dir.until:
-			bad = "a name is believed longer than its directory says"
+			bad = "an entry's timeout exceeds its directory's"
 		}
 		return bad == ""
 	})
 	return bad
 }
 
-// checkLog describes what is wrong with the log.
+// checkLog describes a violation in the log, or returns "".
 func (c *Client) checkLog() string {
 	l := &c.log
 	bytes, unsent := 0, 0
@@ -185,7 +186,7 @@ func (c *Client) checkLog() string {
 	case bytes != l.bytes || unsent != l.unsent:
 		return "bytes of the log are miscounted"
 	case l.last != l.acked+uint64(len(l.recs)):
-		return "the log ends elsewhere"
+		return "the log's length and last record disagree"
 	case l.sent < l.acked || l.sent > l.last:
 		return "the log was sent beyond its ends"
 	case len(l.stalled) != len(l.resume):

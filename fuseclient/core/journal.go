@@ -21,12 +21,12 @@ type Recorded struct {
 // BufferedWrite is data that was acknowledged to an application.
 type BufferedWrite struct {
 	Ino      meta.Ino
-	Number   uint64 // increases within a file; counted separately with Aside
+	Number   uint64 // increases within a file; writes with Aside are numbered separately
 	Off      uint64
 	Data     []byte
 	Cred     meta.Cred
 	KillPriv bool
-	Aside    bool // the servers execute it: see writeAside
+	Aside    bool // a deferred write, which the servers execute: see deferWrite
 }
 
 // Buffered reports a write. Append is the request if it must not be executed twice, else 0.
@@ -59,7 +59,7 @@ type NamesCached struct {
 // Failures replaces the record of lost data.
 type Failures struct {
 	Count int        // see Client.Lost
-	Inos  []meta.Ino // files whose users have yet to be told
+	Inos  []meta.Ino // files with an error that is still to be reported
 }
 
 func (Buffered) effect()    {}
@@ -70,13 +70,13 @@ func (Failures) effect()    {}
 
 // journal collects what is reported at the end of a Step.
 type journal struct {
-	locks    []meta.Ino
-	failures bool
-	asides   uint64 // number of the last write aside
+	locks           []meta.Ino
+	failuresChanged bool
+	lastDeferred    uint64 // number of the last deferred write
 }
 
 func (c *Client) journalRecord(r *record) {
-	logged := Logged{r.seq, meta.LogRecord{Now: r.now, Op: r.op}}
+	logged := Logged{r.seq, meta.LogRecord{Now: r.timestamp, Op: r.op}}
 	if c.cfg.Journal {
 		c.emit(Recorded{logged, r.inos})
 	} else {
@@ -90,13 +90,14 @@ func (c *Client) journalWrite(w BufferedWrite, request ReqID) {
 	}
 }
 
-// journalPlaced follows a change of the file's data that has no place in the log.
+// journalPlaced emits Placed after unlogged data of a file was logged or
+// dropped.
 func (c *Client) journalPlaced(f *file) {
 	through := f.journaled
-	if f.placed == len(f.parts) && f.dirty.bytes == 0 {
+	if f.loggedParts == len(f.parts) && f.dirty.bytes == 0 {
 		through = f.seq
-	} else if f.placed > 0 && f.parts[f.placed-1].last {
-		through = f.parts[f.placed-1].newest
+	} else if f.loggedParts > 0 && f.parts[f.loggedParts-1].endsGroup {
+		through = f.parts[f.loggedParts-1].newest
 	}
 	if c.cfg.Journal && through > f.journaled {
 		f.journaled = through
@@ -125,7 +126,7 @@ func (c *Client) flushJournal() {
 	for _, ino := range j.locks {
 		c.emit(LocksHeld{ino, c.locks.table.OwnedOn(ino, 0)})
 	}
-	if j.failures {
+	if j.failuresChanged {
 		failures := Failures{Count: c.wb.losses.count}
 		c.wb.files.Scan(func(ino meta.Ino, f *file) bool {
 			if f.hasError() {
@@ -135,9 +136,9 @@ func (c *Client) flushJournal() {
 		})
 		c.emit(failures)
 	}
-	j.locks, j.failures = j.locks[:0], false
+	j.locks, j.failuresChanged = j.locks[:0], false
 }
 
-func (f *file) hasError() bool { return f.lost != nil || f.failed != nil || f.untold != nil }
+func (f *file) hasError() bool { return f.stickyErr != nil || f.pendingErr != nil || f.syncErr != nil }
 
 var errInheritedLoss = errs.E("write", errs.IO, "buffered data was lost before the daemon was restarted", nil)

@@ -7,19 +7,19 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// ownHand is a session that owns the root and has credit.
-func ownHand(b *testing.B) *Client {
+// clientOwningRoot returns a client with a write lease on the root, and credit.
+func clientOwningRoot(b *testing.B) *Client {
 	c := New(Config{Group: 1, Open: meta.Open{Nonce: [16]byte{9}}, NewBlockID: testIDs(), IncEpoch: true})
 	c.Step(1, Tick{})
 	c.Step(1, StreamUp{Stream: 1})
 	c.Step(1, FrameIn{Stream: 1, Frame: &meta.Welcome{Session: 1, Epoch: 1, Root: dirAttr(1), TTLMillis: 15000, Now: 1e18}})
 	c.Step(1, Request{ID: 1, Op: &meta.Acquire{}})
 	c.Step(1, Request{ID: 2, Op: &meta.GetAttr{Ino: 1}})
-	c.Step(1, FrameIn{Stream: 1, Frame: &meta.Reply{ID: 1, Outcome: done(&meta.AttrResult{Attr: dirAttr(1)}), Grants: write(1)}})
+	c.Step(1, FrameIn{Stream: 1, Frame: &meta.Reply{ID: 1, Outcome: succeed(&meta.AttrResult{Attr: dirAttr(1)}), Grants: writeGrants(1)}})
 	c.Step(1, Request{ID: 3, Op: &meta.ReadDir{Dir: 1, Limit: 10}})
-	c.Step(1, FrameIn{Stream: 1, Frame: &meta.Reply{ID: 2, Outcome: done(&meta.DirResult{EOF: true}), Grants: write(1)}})
+	c.Step(1, FrameIn{Stream: 1, Frame: &meta.Reply{ID: 2, Outcome: succeed(&meta.DirResult{EOF: true}), Grants: writeGrants(1)}})
 	c.Step(1, FrameIn{Stream: 1, Frame: &meta.Credited{FirstGroup: 100, Groups: 1 << 20, Unlimited: true}})
-	if n := c.leases.nodeOf(1); n == nil || !n.attrOK || n.dir.listed != listedAll {
+	if n := c.leases.nodeOf(1); n == nil || !n.attrValid || n.dir.listedTo != listedAll {
 		b.Fatal("nothing owned")
 	}
 	return c
@@ -48,7 +48,7 @@ func BenchmarkLocal(b *testing.B) {
 		c.Step(now, FrameIn{Stream: 1, Frame: &meta.LogAck{Seq: c.log.last}})
 	}
 	b.Run("make+unlink", func(b *testing.B) {
-		c := ownHand(b)
+		c := clientOwningRoot(b)
 		b.ReportAllocs()
 		for i := 0; b.Loop(); i++ {
 			do(c, &meta.Make{Parent: 1, Name: names[i%files], Mode: meta.ModeRegular, Excl: true})
@@ -58,7 +58,7 @@ func BenchmarkLocal(b *testing.B) {
 			}
 		}
 	})
-	c := ownHand(b)
+	c := clientOwningRoot(b)
 	var inos []meta.Ino
 	for i, n := range names {
 		inos = append(inos, do(c, &meta.Make{Parent: 1, Name: n, Mode: meta.ModeRegular, Excl: true}).(*meta.EntryResult).Attr.Ino)

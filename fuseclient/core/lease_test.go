@@ -8,10 +8,11 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// holding is ready with leases: the server's clock is 1e18 at the time 1e9.
-func holding(t *testing.T, change ...func(*Config)) *hand {
-	h := newHand(t, append([]func(*Config){func(c *Config) { c.IncEpoch = true }}, change...)...)
-	h.up()
+// withLeases returns a ready client on a kernel with epochs. The server's clock
+// is 1e18 at time 1e9.
+func withLeases(t *testing.T, change ...func(*Config)) *harness {
+	h := newHarness(t, append([]func(*Config){func(c *Config) { c.IncEpoch = true }}, change...)...)
+	h.streamUp()
 	h.frame(&meta.Welcome{Session: 77, Epoch: 4, Root: dirAttr(1), TTLMillis: 15000, Now: 1e18})
 	h.out = nil
 	return h
@@ -21,27 +22,27 @@ func dirAttr(ino meta.Ino) meta.Attr {
 	return meta.Attr{Ino: ino, Mode: meta.ModeDir | 0o755, Nlink: 2, Mtime: 1000, Ctime: 1000, DataVersion: 1}
 }
 
-func read(inos ...meta.Ino) (g []meta.Grant) {
+func readGrants(inos ...meta.Ino) (g []meta.Grant) {
 	for _, i := range inos {
 		g = append(g, meta.Grant{Ino: i, Kind: meta.LeaseRead})
 	}
 	return g
 }
 
-func write(inos ...meta.Ino) (g []meta.Grant) {
+func writeGrants(inos ...meta.Ino) (g []meta.Grant) {
 	for _, i := range inos {
 		g = append(g, meta.Grant{Ino: i, Kind: meta.LeaseWrite})
 	}
 	return g
 }
 
-// granted answers an operation with grants.
-func (h *hand) granted(id meta.OpID, r meta.Result, grants []meta.Grant) {
+// replyWithGrants replies to an operation with grants.
+func (h *harness) replyWithGrants(id meta.OpID, r meta.Result, grants []meta.Grant) {
 	h.t.Helper()
-	h.frame(&meta.Reply{ID: id, Outcome: done(r), Grants: grants})
+	h.frame(&meta.Reply{ID: id, Outcome: succeed(r), Grants: grants})
 }
 
-func (h *hand) answer(id ReqID) Answer {
+func (h *harness) answer(id ReqID) Answer {
 	h.t.Helper()
 	a := one(h, take[Answer](h), "answers")
 	if a.ID != id {
@@ -50,37 +51,38 @@ func (h *hand) answer(id ReqID) Answer {
 	return a
 }
 
-// told carries out the one Invalidate there is.
-func (h *hand) told() []Inval {
+// completeInval completes the only pending Invalidate and returns its items.
+func (h *harness) completeInval() []Inval {
 	h.t.Helper()
 	v := one(h, take[Invalidate](h), "invalidations")
 	h.step(Invalidated{Token: v.Token})
 	return v.Items
 }
 
-// lookup makes a name known under a lease of both inodes.
-func (h *hand) lookup(dir meta.Ino, name string, a meta.Attr, grants []meta.Grant) {
+// lookup looks a name up, with these grants in the reply.
+func (h *harness) lookup(dir meta.Ino, name string, a meta.Attr, grants []meta.Grant) {
 	h.t.Helper()
 	id := h.request(&meta.Lookup{Parent: dir, Name: name})
-	h.granted(h.op().ID, &meta.EntryResult{Attr: a}, grants)
-	h.answered(id)
+	h.replyWithGrants(h.op().ID, &meta.EntryResult{Attr: a}, grants)
+	h.wantResult(id)
 }
 
-// own acquires a directory with attributes, all names known (none but list).
-func (h *hand) own(dir meta.Ino, list ...meta.DirEntry) {
+// ownDir gives the client a write lease on a directory, with its attributes and
+// list as its complete listing.
+func (h *harness) ownDir(dir meta.Ino, list ...meta.DirEntry) {
 	h.t.Helper()
 	id := h.request(&meta.ReadDir{Dir: dir, Limit: 100, Plus: true})
-	grants := write(dir)
+	grants := writeGrants(dir)
 	for _, e := range list {
 		grants = append(grants, meta.Grant{Ino: e.Attr.Ino, Kind: meta.LeaseWrite})
 	}
-	h.granted(h.op().ID, &meta.DirResult{EOF: true, Plus: true, Entries: list}, grants)
-	h.answered(id)
+	h.replyWithGrants(h.op().ID, &meta.DirResult{EOF: true, Plus: true, Entries: list}, grants)
+	h.wantResult(id)
 	id = h.request(&meta.GetAttr{Ino: dir})
 	a := dirAttr(dir)
 	a.Size = uint64(len(list))
-	h.granted(h.op().ID, &meta.AttrResult{Attr: a}, write(dir))
-	h.answered(id)
+	h.replyWithGrants(h.op().ID, &meta.AttrResult{Attr: a}, writeGrants(dir))
+	h.wantResult(id)
 	frames[*meta.Credit](h)
 	h.frame(&meta.Credited{FirstGroup: 500, Groups: 64, Unlimited: true})
 }
@@ -91,8 +93,8 @@ func entryOf(name string, ino meta.Ino) meta.DirEntry {
 
 func TestOpenAnnouncesLeases(t *testing.T) {
 	for _, no := range []bool{false, true} {
-		h := newHand(t, func(c *Config) { c.NoLeases = no })
-		h.up()
+		h := newHarness(t, func(c *Config) { c.NoLeases = no })
+		h.streamUp()
 		if o := one(h, frames[*meta.Open](h), "opens"); o.Leases == no {
 			t.Fatalf("NoLeases %v announces %v", no, o.Leases)
 		}
@@ -100,25 +102,25 @@ func TestOpenAnnouncesLeases(t *testing.T) {
 }
 
 func TestCachedReads(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
 	a := h.answer(h.request(&meta.Lookup{Parent: 1, Name: "a"}))
 	if e := a.Result.(*meta.EntryResult); e.Attr.Ino != 10 || a.Cache.Entry != 8e9 || a.Cache.Attr != 8e9 {
-		t.Fatalf("%+v", a) // C3: 10 s of trust, less 2
+		t.Fatalf("%+v", a) // C3: 10 s of lease validity, minus 2 s
 	}
 	a = h.answer(h.request(&meta.GetAttr{Ino: 10}))
 	if a.Result.(*meta.AttrResult).Attr.Size != 5 || a.Cache.Attr != 8e9 {
 		t.Fatalf("%+v", a)
 	}
-	h.refused(h.request(&meta.GetXattr{Ino: 10, Name: "security.capability"}), errs.NoAttr)
-	h.refused(h.request(&meta.GetXattr{Ino: 10, Name: "system.other"}), errs.Unsupported)
-	if n := h.answered(h.request(&meta.ListXattr{Ino: 10})).(*meta.NamesResult); len(n.Names) != 0 {
+	h.wantErr(h.request(&meta.GetXattr{Ino: 10, Name: "security.capability"}), errs.NoAttr)
+	h.wantErr(h.request(&meta.GetXattr{Ino: 10, Name: "system.other"}), errs.Unsupported)
+	if n := h.wantResult(h.request(&meta.ListXattr{Ino: 10})).(*meta.NamesResult); len(n.Names) != 0 {
 		t.Fatalf("%+v", n)
 	}
-	h.none("all of it was local")
+	h.wantQuiet("all of it was local")
 	// A name that does not exist.
 	id := h.request(&meta.Lookup{Parent: 1, Name: "no"})
-	h.frame(&meta.Reply{ID: h.op().ID, Outcome: fail(errs.NotExist), Grants: read(1)})
+	h.frame(&meta.Reply{ID: h.op().ID, Outcome: fail(errs.NotExist), Grants: readGrants(1)})
 	if a := h.answer(id); !errs.Is(a.Err, errs.NotExist) || a.Cache.Entry != 8e9 {
 		t.Fatalf("%+v", a)
 	}
@@ -128,11 +130,11 @@ func TestCachedReads(t *testing.T) {
 	// The target of a link.
 	link := regular(11, 3, 1)
 	link.Mode = meta.ModeSymlink | 0o777
-	h.lookup(1, "l", link, read(1, 11))
+	h.lookup(1, "l", link, readGrants(1, 11))
 	id = h.request(&meta.Readlink{Ino: 11})
-	h.granted(h.op().ID, &meta.BytesResult{Data: []byte("to")}, read(11))
-	h.answered(id)
-	if b := h.answered(h.request(&meta.Readlink{Ino: 11})).(*meta.BytesResult); string(b.Data) != "to" {
+	h.replyWithGrants(h.op().ID, &meta.BytesResult{Data: []byte("to")}, readGrants(11))
+	h.wantResult(id)
+	if b := h.wantResult(h.request(&meta.Readlink{Ino: 11})).(*meta.BytesResult); string(b.Data) != "to" {
 		t.Fatalf("%+v", b)
 	}
 	if s := h.c.Stats(); s.ReadLeases != 3 || s.WriteLeases != 0 || s.Local != 7 || s.Waits != 4 {
@@ -141,26 +143,26 @@ func TestCachedReads(t *testing.T) {
 }
 
 func TestNotGrantedIsUsedOnce(t *testing.T) {
-	h := holding(t)
+	h := withLeases(t)
 	id := h.request(&meta.Lookup{Parent: 1, Name: "a"})
-	h.granted(h.op().ID, &meta.EntryResult{Attr: regular(10, 5, 1)}, read(1))
+	h.replyWithGrants(h.op().ID, &meta.EntryResult{Attr: regular(10, 5, 1)}, readGrants(1))
 	if a := h.answer(id); a.Cache.Entry != 8e9 || a.Cache.Attr != 0 {
 		t.Fatalf("%+v", a)
 	}
 	id = h.request(&meta.Lookup{Parent: 1, Name: "a"}) // the attributes are not known
-	h.granted(h.op().ID, &meta.EntryResult{Attr: regular(10, 5, 1)}, nil)
+	h.replyWithGrants(h.op().ID, &meta.EntryResult{Attr: regular(10, 5, 1)}, nil)
 	if a := h.answer(id); a.Cache.Attr != 0 {
 		t.Fatalf("%+v", a)
 	}
 	id = h.request(&meta.Lookup{Parent: 2, Name: "b"})
-	h.granted(h.op().ID, &meta.EntryResult{Attr: regular(12, 5, 1)}, read(12))
+	h.replyWithGrants(h.op().ID, &meta.EntryResult{Attr: regular(12, 5, 1)}, readGrants(12))
 	if a := h.answer(id); a.Cache.Entry != 0 || a.Cache.Attr != 8e9 {
 		t.Fatalf("%+v", a)
 	}
 }
 
 func TestListing(t *testing.T) {
-	h := holding(t)
+	h := withLeases(t)
 	names := []string{"a", "b", "c", "d", "e"}
 	slices.SortFunc(names, func(a, b string) int {
 		if meta.NameCookie(a) < meta.NameCookie(b) {
@@ -174,27 +176,27 @@ func TestListing(t *testing.T) {
 	}
 	page := func(cookie uint64, part []meta.DirEntry, eof bool) {
 		id := h.request(&meta.ReadDir{Dir: 1, Cookie: cookie, Limit: 3, Plus: true})
-		grants := read(1)
+		grants := readGrants(1)
 		for _, e := range part {
-			grants = append(grants, read(e.Attr.Ino)...)
+			grants = append(grants, readGrants(e.Attr.Ino)...)
 		}
-		h.granted(h.op().ID, &meta.DirResult{EOF: eof, Plus: true, Entries: part}, grants)
+		h.replyWithGrants(h.op().ID, &meta.DirResult{EOF: eof, Plus: true, Entries: part}, grants)
 		a := h.answer(id)
 		if len(a.Lives) != len(part) || a.Lives[0] != (Cache{8e9, 8e9}) {
 			t.Fatalf("%+v", a)
 		}
 	}
 	page(0, all[:3], false)
-	id := h.request(&meta.Lookup{Parent: 1, Name: "zz"}) // not known yet, unless its place is
+	id := h.request(&meta.Lookup{Parent: 1, Name: "zz"}) // unknown, unless its cookie is in the listed range
 	if meta.NameCookie("zz") > all[2].Cookie {
 		h.frame(&meta.Reply{ID: h.op().ID, Outcome: fail(errs.NotExist)})
 	}
-	h.refused(id, errs.NotExist)
+	h.wantErr(id, errs.NotExist)
 	page(all[2].Cookie, all[3:], true)
-	h.refused(h.request(&meta.Lookup{Parent: 1, Name: "yy"}), errs.NotExist)
+	h.wantErr(h.request(&meta.Lookup{Parent: 1, Name: "yy"}), errs.NotExist)
 	var got []string
 	for cookie, eof := uint64(0), false; !eof; {
-		r := h.answered(h.request(&meta.ReadDir{Dir: 1, Cookie: cookie, Limit: 2, Plus: true})).(*meta.DirResult)
+		r := h.wantResult(h.request(&meta.ReadDir{Dir: 1, Cookie: cookie, Limit: 2, Plus: true})).(*meta.DirResult)
 		for _, e := range r.Entries {
 			got = append(got, e.Name)
 			cookie = e.Cookie
@@ -204,37 +206,38 @@ func TestListing(t *testing.T) {
 	if !slices.Equal(got, names) {
 		t.Fatalf("%v, want %v", got, names)
 	}
-	h.none("local")
-	// A name changes elsewhere: the page ends before it, and it is asked for.
+	h.wantQuiet("local")
+	// Another mount changes a name. The cached page ends before it, and the
+	// rest is fetched.
 	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: 1, Mode: meta.RecallNames, Names: []string{names[1]}}}})
-	h.told()
+	h.completeInval()
 	one(h, frames[*meta.Ack](h), "acks")
-	r := h.answered(h.request(&meta.ReadDir{Dir: 1, Limit: 10, Plus: true})).(*meta.DirResult)
+	r := h.wantResult(h.request(&meta.ReadDir{Dir: 1, Limit: 10, Plus: true})).(*meta.DirResult)
 	if len(r.Entries) != 1 || r.EOF {
 		t.Fatalf("%+v", r)
 	}
 	id = h.request(&meta.ReadDir{Dir: 1, Cookie: r.Entries[0].Cookie, Limit: 10, Plus: true})
-	h.granted(h.op().ID, &meta.DirResult{EOF: true, Plus: true, Entries: all[2:]}, read(1))
-	h.answered(id)
-	r = h.answered(h.request(&meta.ReadDir{Dir: 1, Limit: 10})).(*meta.DirResult)
+	h.replyWithGrants(h.op().ID, &meta.DirResult{EOF: true, Plus: true, Entries: all[2:]}, readGrants(1))
+	h.wantResult(id)
+	r = h.wantResult(h.request(&meta.ReadDir{Dir: 1, Limit: 10})).(*meta.DirResult)
 	if len(r.Entries) != 4 || !r.EOF {
 		t.Fatalf("%+v", r)
 	}
 }
 
 func TestRecallNames(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
-	h.lookup(1, "b", regular(11, 5, 1), read(1, 11))
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
+	h.lookup(1, "b", regular(11, 5, 1), readGrants(1, 11))
 	h.frame(&meta.Recall{ID: 9, Items: []meta.RecallItem{{Ino: 1, Mode: meta.RecallNames, Names: []string{"a", "never"}}}})
 	v := one(h, take[Invalidate](h), "invalidations")
 	if len(v.Items) != 1 || v.Items[0] != (Inval{Dir: 1, Name: "a"}) {
 		t.Fatalf("%+v", v.Items)
 	}
 	if len(frames[*meta.Ack](h)) > 0 {
-		t.Fatal("ack before the kernel forgot")
+		t.Fatal("ack before the invalidation finished")
 	}
-	// Meanwhile: the truth, with no lifetime.
+	// Until the Ack, lookups are answered from the cache without a timeout.
 	if a := h.answer(h.request(&meta.Lookup{Parent: 1, Name: "a"})); a.Cache.Entry != 0 {
 		t.Fatalf("%+v", a)
 	}
@@ -242,14 +245,14 @@ func TestRecallNames(t *testing.T) {
 	if a := one(h, frames[*meta.Ack](h), "acks"); a.Recall != 9 || a.LogSeq != 0 || len(a.Less) != 0 {
 		t.Fatalf("%+v", a)
 	}
-	h.answered(h.request(&meta.Lookup{Parent: 1, Name: "b"}))
+	h.wantResult(h.request(&meta.Lookup{Parent: 1, Name: "b"}))
 	h.request(&meta.Lookup{Parent: 1, Name: "a"})
 	h.op()
 }
 
 func TestRecallRelease(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
 	h.frame(&meta.Recall{
 		ID: 1, Items: []meta.RecallItem{
 			{Ino: 10, Mode: meta.RecallRelease},
@@ -257,7 +260,7 @@ func TestRecallRelease(t *testing.T) {
 			{Ino: 99, Mode: meta.RecallRelease},
 		},
 	})
-	items := h.told()
+	items := h.completeInval()
 	want := []Inval{{Ino: 10}, {Dir: 1, Name: "a"}}
 	if !slices.Equal(items, want) {
 		t.Fatalf("%+v, want %+v", items, want)
@@ -266,55 +269,55 @@ func TestRecallRelease(t *testing.T) {
 	if s := h.c.Stats(); s.ReadLeases != 0 {
 		t.Fatalf("%+v", s)
 	}
-	// The recall of a lease that is not held voids no later grant: the servers grant
-	// nothing while a recall is outstanding, so this one was made after the ack.
+	// Recalling a lease that is not held voids no later grant. The servers
+	// grant nothing during a recall, so this grant was made after the Ack.
 	id := h.request(&meta.GetAttr{Ino: 10})
 	early := h.op()
 	h.frame(&meta.Recall{ID: 2, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
-	h.told()
-	h.granted(early.ID, attrOf(10, 5, 1), read(10))
+	h.completeInval()
+	h.replyWithGrants(early.ID, attrOf(10, 5, 1), readGrants(10))
 	if a := h.answer(id); a.Cache.Attr == 0 || h.c.Stats().ReadLeases != 1 {
 		t.Fatalf("the grant was ignored: %+v", a)
 	}
 }
 
 func TestGrantThatCrossesARelease(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
 	id := h.request(&meta.Lookup{Parent: 1, Name: "b"})
 	early := h.op()
 	h.frame(&meta.Recall{ID: 2, Items: []meta.RecallItem{{Ino: 1, Mode: meta.RecallRelease}}})
-	h.told()
-	h.granted(early.ID, &meta.EntryResult{Attr: regular(11, 5, 1)}, read(1, 11))
+	h.completeInval()
+	h.replyWithGrants(early.ID, &meta.EntryResult{Attr: regular(11, 5, 1)}, readGrants(1, 11))
 	if a := h.answer(id); a.Cache.Entry != 0 || a.Cache.Attr == 0 {
 		t.Fatalf("%+v", a)
 	}
-	h.now += heldTime
+	h.now += heldNameTimeout
 	id = h.request(&meta.Lookup{Parent: 1, Name: "b"})
-	h.granted(h.op().ID, &meta.EntryResult{Attr: regular(11, 5, 1)}, read(1, 11))
+	h.replyWithGrants(h.op().ID, &meta.EntryResult{Attr: regular(11, 5, 1)}, readGrants(1, 11))
 	if a := h.answer(id); a.Cache.Entry == 0 {
 		t.Fatalf("%+v", a)
 	}
 }
 
 func TestDrain(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
 	h.now += 1e9
 	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: 1, Mode: meta.RecallDrain}}})
-	h.told()
+	h.completeInval()
 	one(h, frames[*meta.Ack](h), "acks")
 	if a := h.answer(h.request(&meta.Lookup{Parent: 1, Name: "a"})); a.Cache.Entry != 0 {
 		t.Fatalf("%+v", a)
 	}
-	h.after(4e9)
+	h.advance(4e9)
 	r := one(h, frames[*meta.Renew](h), "renewals")
 	h.frame(&meta.Renewed{Seq: r.Seq, Now: 1e18})
-	h.after(2e9) // 7 s since the lifetime was given, which was 8
+	h.advance(2e9) // 7 s into a timeout of 8 s
 	if len(frames[*meta.Release](h)) > 0 {
-		t.Fatal("released while a lifetime runs")
+		t.Fatal("released before its cache timeout expired")
 	}
-	h.after(1e9)
+	h.advance(1e9)
 	if f := one(h, frames[*meta.Release](h), "releases"); len(f.Leases) != 1 || f.Leases[0] != (meta.Grant{Ino: 1}) {
 		t.Fatalf("%+v", f)
 	}
@@ -322,91 +325,90 @@ func TestDrain(t *testing.T) {
 	h.op()
 }
 
-// TestSelfRecall: before a synchronous change leaves, the kernel forgets.
+// The kernel's caches are invalidated before a synchronous mutation is sent.
 func TestSelfRecall(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
 	id := h.request(&meta.Unlink{Parent: 1, Name: "a"})
 	acq := h.op() // acquire first
-	if w := acq.Op.(*meta.Acquire); !slices.Equal(w.Wants, write(1, 10)) {
+	if w := acq.Op.(*meta.Acquire); !slices.Equal(w.Wants, writeGrants(1, 10)) {
 		t.Fatalf("%+v", w)
 	}
-	h.granted(acq.ID, &meta.AcquireResult{Attrs: []meta.Attr{dirAttr(1), regular(10, 5, 1)}}, read(1, 10))
-	h.none("before the kernel forgot")
-	items := h.told()
+	h.replyWithGrants(acq.ID, &meta.AcquireResult{Attrs: []meta.Attr{dirAttr(1), regular(10, 5, 1)}}, readGrants(1, 10))
+	h.wantQuiet("before the invalidation finished")
+	items := h.completeInval()
 	if want := []Inval{{Epoch: true}, {Ino: 10, Attr: true}}; !slices.Equal(items, want) {
 		t.Fatalf("%+v", items)
 	}
 	u := h.op()
-	// While it is under way nothing is known.
+	// While the mutation is in flight, nothing is cached.
 	look := h.request(&meta.GetAttr{Ino: 10})
 	ga := h.op()
-	h.granted(ga.ID, attrOf(10, 5, 1), read(10))
+	h.replyWithGrants(ga.ID, attrOf(10, 5, 1), readGrants(10))
 	if a := h.answer(look); a.Cache.Attr != 0 {
 		t.Fatalf("%+v", a)
 	}
 	gone := regular(10, 5, 1)
 	gone.Nlink = 0
-	h.granted(u.ID, &meta.AttrResult{Attr: gone}, read(1))
-	h.answered(id)
-	h.refused(h.request(&meta.Lookup{Parent: 1, Name: "a"}), errs.NotExist)
-	// Refused a moment ago: not asked for again.
+	h.replyWithGrants(u.ID, &meta.AttrResult{Attr: gone}, readGrants(1))
+	h.wantResult(id)
+	h.wantErr(h.request(&meta.Lookup{Parent: 1, Name: "a"}), errs.NotExist)
+	// A lease that was just refused is not requested again.
 	h.request(&meta.Make{Parent: 1, Name: "a", Mode: meta.ModeRegular})
 	if o := one(h, take[Invalidate](h), "invalidations"); !o.Items[0].Epoch {
 		t.Fatalf("%+v", o)
 	}
 }
 
-func TestLifetimesWithoutEpoch(t *testing.T) {
-	h := holding(t, func(c *Config) { c.IncEpoch = false })
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
+func TestTimeoutsWithoutEpoch(t *testing.T) {
+	h := withLeases(t, func(c *Config) { c.IncEpoch = false })
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
 	if a := h.answer(h.request(&meta.Lookup{Parent: 1, Name: "a"})); a.Cache.Entry != 0 || a.Cache.Attr == 0 {
 		t.Fatalf("%+v", a)
 	}
-	h.lookup(2, "b", regular(11, 5, 1), write(2, 11))
+	h.lookup(2, "b", regular(11, 5, 1), writeGrants(2, 11))
 	if a := h.answer(h.request(&meta.Lookup{Parent: 2, Name: "b"})); a.Cache.Entry != 8e9 {
 		t.Fatalf("%+v", a)
 	}
 }
 
-// TestExchangedNamesWithoutEpoch: the kernel's entries keep their lifetimes when they
-// change places, also where the client has given none.
+// Exchanged entries keep their kernel timeouts, even in a directory where the
+// client issued none.
 func TestExchangedNamesWithoutEpoch(t *testing.T) {
-	h := holding(t, func(c *Config) { c.IncEpoch = false })
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
-	h.lookup(2, "b", regular(11, 5, 1), write(2, 11))
-	h.answered(h.request(&meta.Lookup{Parent: 2, Name: "b"}))
+	h := withLeases(t, func(c *Config) { c.IncEpoch = false })
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
+	h.lookup(2, "b", regular(11, 5, 1), writeGrants(2, 11))
+	h.wantResult(h.request(&meta.Lookup{Parent: 2, Name: "b"}))
 	id := h.request(&meta.Rename{OldParent: 2, OldName: "b", NewParent: 1, NewName: "a", Flags: meta.RenameExchange})
 	for _, v := range take[Invalidate](h) {
 		h.step(Invalidated{Token: v.Token})
 	}
-	h.granted(h.op().ID, &meta.AttrResult{Attr: regular(11, 5, 1)}, read(1, 2))
-	h.answered(id)
-	if items := h.told(); !slices.Equal(items, []Inval{{Dir: 1, Name: "a"}}) {
-		t.Fatalf("told %+v", items)
+	h.replyWithGrants(h.op().ID, &meta.AttrResult{Attr: regular(11, 5, 1)}, readGrants(1, 2))
+	h.wantResult(id)
+	if items := h.completeInval(); !slices.Equal(items, []Inval{{Dir: 1, Name: "a"}}) {
+		t.Fatalf("invalidated %+v", items)
 	}
 }
 
-// TestAbsenceWithoutEpoch: without INC_EPOCH the kernel is told of each name that
-// it believes not to exist.
-func TestAbsenceWithoutEpoch(t *testing.T) {
-	h := holding(t, func(c *Config) { c.IncEpoch = false })
-	h.own(1)
+// Without INC_EPOCH, each negative entry is invalidated by name.
+func TestNegativeEntryWithoutEpoch(t *testing.T) {
+	h := withLeases(t, func(c *Config) { c.IncEpoch = false })
+	h.ownDir(1)
 	if a := h.answer(h.request(&meta.Lookup{Parent: 1, Name: "none"})); !errs.Is(a.Err, errs.NotExist) || a.Cache.Entry == 0 {
 		t.Fatalf("%+v", a)
 	}
 	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: 1, Mode: meta.RecallDowngrade}}})
-	if items := h.told(); !slices.Contains(items, Inval{Dir: 1, Name: "none"}) {
-		t.Errorf("told %+v", items)
+	if items := h.completeInval(); !slices.Contains(items, Inval{Dir: 1, Name: "none"}) {
+		t.Errorf("invalidated %+v", items)
 	}
 	one(h, frames[*meta.Ack](h), "acks")
 }
 
-// TestNamesBesidePages: without INC_EPOCH a name that hangs at an own request ends
-// with its lifetime, also when pages are forgotten by the same recall.
-func TestNamesBesidePages(t *testing.T) {
-	h := holding(t, func(c *Config) { c.IncEpoch = false })
-	h.lookup(2, "b", regular(11, 5, 1), write(2, 11))
+// Without INC_EPOCH, a blocked entry invalidation completes when its timeout
+// expires, even if the same recall invalidates pages.
+func TestBlockedEntryExpiresWithoutEpoch(t *testing.T) {
+	h := withLeases(t, func(c *Config) { c.IncEpoch = false })
+	h.lookup(2, "b", regular(11, 5, 1), writeGrants(2, 11))
 	life := h.answer(h.request(&meta.Lookup{Parent: 2, Name: "b"})).Cache.Entry
 	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{
 		{Ino: 2, Mode: meta.RecallNames, Names: []string{"b"}}, {Ino: 11, Mode: meta.RecallRelease}}})
@@ -416,71 +418,71 @@ func TestNamesBesidePages(t *testing.T) {
 		}
 	}
 	if len(frames[*meta.Ack](h)) > 0 {
-		t.Fatal("ack while the kernel believes the name")
+		t.Fatal("ack while the kernel caches the entry")
 	}
-	h.after(life)
+	h.advance(life)
 	one(h, frames[*meta.Ack](h), "acks")
 }
 
-// TestLockedDirectory: with an own request open that holds the directory's
-// lock, no name is told to the kernel one by one.
+// While an open request holds the directory's lock, an epoch replaces the
+// invalidation of single entries.
 func TestLockedDirectory(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
 	h.request(&meta.Lookup{Parent: 1, Name: "other"})
 	h.op()
 	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: 1, Mode: meta.RecallNames, Names: []string{"a"}}}})
-	if items := h.told(); len(items) != 1 || !items[0].Epoch {
+	if items := h.completeInval(); len(items) != 1 || !items[0].Epoch {
 		t.Fatalf("%+v", items)
 	}
 	one(h, frames[*meta.Ack](h), "acks")
 
-	h = holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
+	h = withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
 	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: 1, Mode: meta.RecallNames, Names: []string{"a"}}}})
 	first := one(h, take[Invalidate](h), "invalidations")
 	h.request(&meta.Lookup{Parent: 1, Name: "other"}) // takes the lock before the notification does
 	h.op()
-	if items := h.told(); len(items) != 1 || !items[0].Epoch {
+	if items := h.completeInval(); len(items) != 1 || !items[0].Epoch {
 		t.Fatalf("%+v", items)
 	}
 	one(h, frames[*meta.Ack](h), "acks")
-	h.step(Invalidated{Token: first.Token}) // ends by itself
-	h.none("long done")
+	h.step(Invalidated{Token: first.Token}) // the first one finishes later
+	h.wantQuiet("long done")
 }
 
 func TestValidity(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
 	h.step(OpenFile{Ino: 10})
-	h.down()
+	h.streamDown()
 	h.now += 9e9
 	if a := h.answer(h.request(&meta.Lookup{Parent: 1, Name: "a"})); a.Cache.Entry != 0 {
-		t.Fatalf("%+v", a) // the leases count, lifetimes are over
+		t.Fatalf("%+v", a) // the leases are valid, but no timeout is left
 	}
-	h.after(1e9)
-	if items := h.told(); !slices.Equal(items, []Inval{{Epoch: true}, {Ino: 10}}) {
+	h.advance(1e9)
+	if items := h.completeInval(); !slices.Equal(items, []Inval{{Epoch: true}, {Ino: 10}}) {
 		t.Fatalf("%+v", items)
 	}
 	id := h.request(&meta.GetAttr{Ino: 10})
-	h.none("validity is in doubt")
-	h.up()
+	h.wantQuiet("the leases have expired")
+	h.streamUp()
 	h.frame(&meta.Welcome{Session: 77, Epoch: 4, Root: dirAttr(1), TTLMillis: 15000, Now: 1e18, Resumed: true})
 	sent := take[Send](h)
 	rc, ok := sent[1].Frame.(*meta.Reclaim)
-	if !ok || !slices.Equal(rc.Leases, read(1, 10)) || !rc.Last {
+	if !ok || !slices.Equal(rc.Leases, readGrants(1, 10)) || !rc.Last {
 		t.Fatalf("%+v", sent[1].Frame)
 	}
-	h.granted(sent[2].Frame.(*meta.OpFrame).ID, attrOf(10, 5, 1), read(10))
-	h.answered(id)
-	h.answered(h.request(&meta.Lookup{Parent: 1, Name: "a"})) // counts again
+	h.replyWithGrants(sent[2].Frame.(*meta.OpFrame).ID, attrOf(10, 5, 1), readGrants(10))
+	h.wantResult(id)
+	h.wantResult(h.request(&meta.Lookup{Parent: 1, Name: "a"})) // the leases are valid again
 }
 
 func TestIdleLeasesAreReleased(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
 	for range 9 {
-		h.after(5e9)
+		h.advance(5e9)
 		for _, r := range frames[*meta.Renew](h) {
 			h.frame(&meta.Renewed{Seq: r.Seq, Now: 1e18})
 		}
@@ -490,18 +492,17 @@ func TestIdleLeasesAreReleased(t *testing.T) {
 	}
 }
 
-// TestLateAnswerIsOlder: an answer to a read from before an own change is not
-// taken for the truth after it.
-func TestLateAnswerIsOlder(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), write(1, 10))
+// The reply to a read that was sent before a mutation is not cached after it.
+func TestStaleReplyIsNotCached(t *testing.T) {
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), writeGrants(1, 10))
 	id := h.request(&meta.ReadDir{Dir: 1, Limit: 10, Plus: true})
 	early := h.op()
 	x := h.request(&meta.SetXattr{Ino: 10, Name: "user.x"})
-	h.told()
-	h.granted(h.op().ID, &meta.EmptyResult{}, write(10))
-	h.answered(x)
-	h.granted(early.ID, &meta.DirResult{EOF: true, Plus: true, Entries: []meta.DirEntry{entryOf("a", 10)}}, write(1, 10))
+	h.completeInval()
+	h.replyWithGrants(h.op().ID, &meta.EmptyResult{}, writeGrants(10))
+	h.wantResult(x)
+	h.replyWithGrants(early.ID, &meta.DirResult{EOF: true, Plus: true, Entries: []meta.DirEntry{entryOf("a", 10)}}, writeGrants(1, 10))
 	if a := h.answer(id); a.Lives[0].Attr != 0 {
 		t.Fatalf("%+v", a)
 	}
@@ -509,64 +510,64 @@ func TestLateAnswerIsOlder(t *testing.T) {
 	h.op()
 }
 
-// TestCrowdedTable: beyond the cap the least recently used go early.
-func TestCrowdedTable(t *testing.T) {
-	h := holding(t, func(c *Config) { c.MaxNodes = 3 })
+// Beyond MaxNodes, the least recently used leases are released early.
+func TestTableOverLimit(t *testing.T) {
+	h := withLeases(t, func(c *Config) { c.MaxNodes = 3 })
 	for i := range 6 {
 		id := h.request(&meta.GetAttr{Ino: meta.Ino(10 + i)})
-		h.granted(h.op().ID, attrOf(meta.Ino(10+i), 0, 1), read(meta.Ino(10+i)))
-		h.answered(id)
-		h.after(1e6)
+		h.replyWithGrants(h.op().ID, attrOf(meta.Ino(10+i), 0, 1), readGrants(meta.Ino(10+i)))
+		h.wantResult(id)
+		h.advance(1e6)
 	}
 	if n := h.c.Stats().Nodes; n != 6 {
-		t.Fatalf("%d nodes: the kernel believes their attributes", n)
+		t.Fatalf("%d nodes: the kernel caches their attributes", n)
 	}
 	for range 2 {
-		h.after(5e9)
+		h.advance(5e9)
 		for _, r := range frames[*meta.Renew](h) {
 			h.frame(&meta.Renewed{Seq: r.Seq, Now: 1e18})
 		}
 	}
-	h.after(1e9)
+	h.advance(1e9)
 	if n := h.c.Stats().Nodes; n != 3 {
 		t.Fatalf("%d nodes", n)
 	}
-	h.answered(h.request(&meta.GetAttr{Ino: 15}))
+	h.wantResult(h.request(&meta.GetAttr{Ino: 15}))
 }
 
-// TestDriveUse: statfs is answered from memory while nothing changes here, and
-// asked for again behind the answer.
-func TestDriveUse(t *testing.T) {
-	h := holding(t)
-	ask := func() *meta.StatFSResult { return h.answered(h.request(&meta.StatFS{})).(*meta.StatFSResult) }
+// statfs is answered from memory while this mount changes nothing, and is
+// refreshed in the background.
+func TestStatFSCache(t *testing.T) {
+	h := withLeases(t)
+	ask := func() *meta.StatFSResult { return h.wantResult(h.request(&meta.StatFS{})).(*meta.StatFSResult) }
 	id := h.request(&meta.StatFS{})
-	h.ok(h.op().ID, &meta.StatFSResult{Bytes: 5})
-	h.answered(id)
+	h.reply(h.op().ID, &meta.StatFSResult{Bytes: 5})
+	h.wantResult(id)
 	if u := ask(); u.Bytes != 5 {
 		t.Fatalf("%+v", u)
 	}
-	h.none("fresh")
-	h.after(useFresh)
+	h.wantQuiet("fresh")
+	h.advance(statFSFresh)
 	if u := ask(); u.Bytes != 5 {
 		t.Fatalf("%+v", u)
 	}
-	h.ok(h.op().ID, &meta.StatFSResult{Bytes: 6})
+	h.reply(h.op().ID, &meta.StatFSResult{Bytes: 6})
 	if u := ask(); u.Bytes != 6 {
 		t.Fatalf("%+v", u)
 	}
-	h.own(1)
+	h.ownDir(1)
 	h.make(1, "f", meta.ModeRegular)
 	h.request(&meta.StatFS{})
-	sent := take[Send](h) // behind what was changed
+	sent := take[Send](h) // ordered after the change
 	if o, ok := sent[len(sent)-1].Frame.(*meta.OpFrame); !ok || o.After != 1 {
 		t.Fatalf("%+v", sent)
 	}
 }
 
-// TestNameless: names that went unheard are dropped if the kernel still references
-// their inodes, and unless they stand for others by now.
+// Entries that another mount removed are invalidated if the kernel still
+// references their inodes, unless they now refer to other inodes.
 func TestNameless(t *testing.T) {
-	h := holding(t)
+	h := withLeases(t)
 	for i, name := range []string{"a", "b", "c"} {
 		h.lookup(1, name, regular(meta.Ino(10+i), 5, 1), nil)
 	}
@@ -574,7 +575,7 @@ func TestNameless(t *testing.T) {
 	h.lookup(1, "c", regular(20, 5, 1), nil)
 	h.out = nil
 	h.frame(&meta.Nameless{Inos: []meta.LastName{{Ino: 10, Dir: 1, Name: "a"}, {Ino: 11, Dir: 1, Name: "b"}, {Ino: 12, Dir: 1, Name: "c"}}})
-	if got, want := h.told(), []Inval{{Dir: 1, Name: "a", Gone: 10}}; !slices.Equal(got, want) {
-		t.Errorf("told %+v, want %+v", got, want)
+	if got, want := h.completeInval(), []Inval{{Dir: 1, Name: "a", Gone: 10}}; !slices.Equal(got, want) {
+		t.Errorf("invalidated %+v, want %+v", got, want)
 	}
 }

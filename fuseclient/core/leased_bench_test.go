@@ -8,8 +8,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// BenchmarkSmallFile is the life of a file of 4 or 8 KiB under leases: made,
-// opened, written, closed, published, read twice; the servers answer at once.
+// BenchmarkSmallFile creates, opens, writes, closes, publishes and twice reads
+// a file of 4 or 8 KiB under leases. The servers answer at once.
 func BenchmarkSmallFile(b *testing.B) {
 	for _, size := range []int{4096, 8192} {
 		b.Run(fmt.Sprint(size), func(b *testing.B) { smallFiles(b, size) })
@@ -17,7 +17,7 @@ func BenchmarkSmallFile(b *testing.B) {
 }
 
 func smallFiles(b *testing.B, size int) {
-	c := ownHand(b)
+	c := clientOwningRoot(b)
 	id, now := ReqID(10), Time(2)
 	var puts []PutBlock
 	step := func(ev Event) (result any) {

@@ -9,8 +9,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// leasedData is ready for a client that asks for leases.
-func leasedData(t *testing.T, change ...func(*Config)) *hand {
+// withCredit returns a ready client with unlimited credit.
+func withCredit(t *testing.T, change ...func(*Config)) *harness {
 	h := ready(t, change...)
 	h.frame(&meta.Credited{FirstGroup: 50, Groups: 100, Unlimited: true})
 	h.out = nil
@@ -18,38 +18,38 @@ func leasedData(t *testing.T, change ...func(*Config)) *hand {
 }
 
 // hold gives the client a lease with these attributes.
-func (h *hand) hold(kind meta.LeaseKind, a meta.Attr) {
+func (h *harness) hold(kind meta.LeaseKind, a meta.Attr) {
 	h.t.Helper()
 	id := h.request(&meta.GetAttr{Ino: a.Ino})
-	h.frame(&meta.Reply{ID: h.op().ID, Outcome: done(&meta.AttrResult{Attr: a}), Grants: []meta.Grant{{Ino: a.Ino, Kind: kind}}})
-	h.answered(id)
+	h.frame(&meta.Reply{ID: h.op().ID, Outcome: succeed(&meta.AttrResult{Attr: a}), Grants: []meta.Grant{{Ino: a.Ino, Kind: kind}}})
+	h.wantResult(id)
 	h.out = nil
 }
 
-// records returns the records sent since the last look at frames.
-func (h *hand) records() (recs []meta.LogRecord) {
+// records removes all pending Send effects and returns the log records.
+func (h *harness) records() (recs []meta.LogRecord) {
 	for _, f := range frames[*meta.Log](h) {
 		recs = append(recs, f.Records...)
 	}
 	return recs
 }
 
-func (h *hand) record() meta.LogRecord {
+func (h *harness) record() meta.LogRecord {
 	h.t.Helper()
 	return one(h, h.records(), "records")
 }
 
-func (h *hand) ackLog() { h.t.Helper(); h.frame(&meta.LogAck{Seq: h.c.log.sent}) }
+func (h *harness) ackLog() { h.t.Helper(); h.frame(&meta.LogAck{Seq: h.c.log.sent}) }
 
-func (h *hand) attr(ino meta.Ino) meta.Attr { return h.c.leases.nodeOf(ino).attr }
+func (h *harness) attr(ino meta.Ino) meta.Attr { return h.c.leases.nodeOf(ino).attr }
 
 // read reads and expects the answer at once.
-func (h *hand) read(ino meta.Ino, off uint64, n uint32) *FilePlan {
+func (h *harness) read(ino meta.Ino, off uint64, n uint32) *FilePlan {
 	h.t.Helper()
-	return h.answered(h.request(ReadFile{Ino: ino, Off: off, Len: n})).(*FilePlan)
+	return h.wantResult(h.request(ReadFile{Ino: ino, Off: off, Len: n})).(*FilePlan)
 }
 
-func (h *hand) wants(p *FilePlan, want []byte, blocks map[chunk.BlockID]fakeBlock) {
+func (h *harness) wantData(p *FilePlan, want []byte, blocks map[chunk.BlockID]fakeBlock) {
 	h.t.Helper()
 	if got := assemble(p, blocks); !bytes.Equal(got, want) {
 		h.t.Fatalf("read %d bytes, want %d, or wrong ones", len(got), len(want))
@@ -57,19 +57,19 @@ func (h *hand) wants(p *FilePlan, want []byte, blocks map[chunk.BlockID]fakeBloc
 }
 
 func TestLeasedWriteGoesThroughTheLog(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.hold(meta.LeaseWrite, regular(10, 50, 7))
 	a := h.write(10, 50, 20)
 	b := h.write(10, 0, 10)
 	if a.Size != 70 || b.Size != 70 || b.Mtime <= a.Mtime || b.Ctime != b.Mtime || a.Mtime <= 1000 {
 		t.Fatalf("attributes %+v, %+v", a, b)
 	}
-	h.answered(h.request(Flush{Ino: 10}))
+	h.wantResult(h.request(Flush{Ino: 10}))
 	if recs := h.records(); len(recs) != 0 {
 		t.Fatalf("sent %+v before the data's age", recs)
 	}
-	h.after(5e8)
-	h.after(logDelay)
+	h.advance(5e8)
+	h.advance(logDelay)
 	r := h.record()
 	w := r.Op.(*meta.Write)
 	if r.Now != b.Mtime || len(w.Extents) != 2 || w.Extents[1].Off != 50 {
@@ -85,56 +85,56 @@ func TestLeasedWriteGoesThroughTheLog(t *testing.T) {
 }
 
 func TestLeasedFsync(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.write(10, 0, 10)
 	for _, op := range []any{Fsync{Ino: 10}, SyncAll{}, WriteFile{Ino: 10, Data: []byte("x"), Sync: true}} {
 		h.write(10, 0, 10)
 		id := h.request(op)
 		h.record()
-		h.none("not durable")
+		h.wantQuiet("not durable")
 		h.ackLog()
-		h.answered(id)
+		h.wantResult(id)
 	}
-	h.answered(h.request(Fsync{Ino: 10}))
+	h.wantResult(h.request(Fsync{Ino: 10}))
 }
 
 func TestRefusedLeaseMeansSynchronous(t *testing.T) {
 	for _, app := range []bool{false, true} {
-		h := leasedData(t)
+		h := withCredit(t)
 		id := h.request(WriteFile{Ino: 10, Off: 100, Data: []byte("abc"), Append: app})
 		o := h.op()
 		if a, ok := o.Op.(*meta.Acquire); !ok || len(a.Wants) != 1 || a.Wants[0] != (meta.Grant{Ino: 10, Kind: meta.LeaseWrite}) {
 			t.Fatalf("sent %+v", o.Op)
 		}
-		h.ok(o.ID, &meta.AcquireResult{Attrs: []meta.Attr{regular(10, 0, 1)}})
+		h.reply(o.ID, &meta.AcquireResult{Attrs: []meta.Attr{regular(10, 0, 1)}})
 		o = h.op()
 		w := writeOf(h, o)
 		if w.Append != app || !app && w.Extents[0].Off != 100 {
 			t.Fatalf("sent %+v", w)
 		}
-		h.none("not executed")
+		h.wantQuiet("not executed")
 		r := attrOf(10, 103, 2)
 		r.Off = 100
-		h.ok(o.ID, r)
-		if got := h.answered(id).(*meta.AttrResult); got.Off != 100 || got.Attr.Size != 103 {
+		h.reply(o.ID, r)
+		if got := h.wantResult(id).(*meta.AttrResult); got.Off != 100 || got.Attr.Size != 103 {
 			t.Fatalf("%+v", got)
 		}
 		if h.c.KeepPages(10) {
-			t.Fatal("the kernel would keep pages that no lease stands for")
+			t.Fatal("the kernel would keep pages that no lease covers")
 		}
 	}
 }
 
 func TestAcquiredLeaseMeansLocal(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	id := h.request(WriteFile{Ino: 10, Data: []byte("abc"), Append: true})
-	h.frame(&meta.Reply{ID: h.op().ID, Outcome: done(&meta.AcquireResult{Attrs: []meta.Attr{regular(10, 5, 1)}}),
+	h.frame(&meta.Reply{ID: h.op().ID, Outcome: succeed(&meta.AcquireResult{Attrs: []meta.Attr{regular(10, 5, 1)}}),
 		Grants: []meta.Grant{{Ino: 10, Kind: meta.LeaseWrite}}})
-	if got := h.answered(id).(*meta.AttrResult); got.Off != 5 || got.Attr.Size != 8 {
+	if got := h.wantResult(id).(*meta.AttrResult); got.Off != 5 || got.Attr.Size != 8 {
 		t.Fatalf("%+v", got)
 	}
-	if id = h.request(WriteFile{Ino: 10, Off: 77, Data: []byte("d"), Append: true}); h.answered(id).(*meta.AttrResult).Off != 8 {
+	if id = h.request(WriteFile{Ino: 10, Off: 77, Data: []byte("d"), Append: true}); h.wantResult(id).(*meta.AttrResult).Off != 8 {
 		t.Fatal("second append")
 	}
 	h.request(Fsync{Ino: 10})
@@ -143,27 +143,26 @@ func TestAcquiredLeaseMeansLocal(t *testing.T) {
 	}
 }
 
-// TestPlacedDataKeepsItsPlace: a rename finds the data before it, and both
-// wait for the block.
-func TestPlacedDataKeepsItsPlace(t *testing.T) {
-	h := leasedData(t)
+// Records stay in order, so a later one also waits for an earlier one's block.
+func TestLoggedDataKeepsItsOrder(t *testing.T) {
+	h := withCredit(t)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.write(10, 0, 5000)
 	h.write(10, 100<<10, 10)
-	if seq := h.c.wb.placeData(10); seq != 1 {
+	if seq := h.c.wb.logBufferedData(10); seq != 1 {
 		t.Fatalf("place %d", seq)
 	}
 	h.write(10, 200<<10, 10)
-	if seq := h.c.wb.placeData(10); seq != 2 {
+	if seq := h.c.wb.logBufferedData(10); seq != 2 {
 		t.Fatalf("place %d", seq)
 	}
-	h.after(logDelay)
+	h.advance(logDelay)
 	p := h.put()
 	if recs := h.records(); len(recs) != 0 {
 		t.Fatalf("sent %+v before the block is durable", recs)
 	}
 	h.stored(p)
-	h.after(logDelay)
+	h.advance(logDelay)
 	recs := h.records()
 	if len(recs) != 2 || recs[0].Now >= recs[1].Now {
 		t.Fatalf("records %+v", recs)
@@ -179,7 +178,7 @@ func TestPlacedDataKeepsItsPlace(t *testing.T) {
 }
 
 func TestBackgroundStoresBlocksFirst(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.write(10, 0, testBlock) // a full chunk
 	p := h.put()
@@ -188,7 +187,7 @@ func TestBackgroundStoresBlocksFirst(t *testing.T) {
 		t.Fatal("record before the block is durable")
 	}
 	h.stored(p)
-	h.after(logDelay)
+	h.advance(logDelay)
 	if r := h.record(); r.Now != int64(h.attr(10).Mtime)-1 && r.Now >= h.attr(10).Mtime {
 		t.Fatalf("time %d, newest %d", r.Now, h.attr(10).Mtime)
 	}
@@ -199,47 +198,47 @@ func TestBackgroundStoresBlocksFirst(t *testing.T) {
 	}
 }
 
-func (h *hand) born(name string) meta.Ino {
+func (h *harness) createFile(name string) meta.Ino {
 	h.t.Helper()
 	dir := meta.Attr{Ino: 1, Mode: meta.ModeDir | 0o755, Nlink: 2}
 	if h.c.leases.nodeOf(1) == nil {
 		h.hold(meta.LeaseWrite, dir)
 		id := h.request(&meta.ReadDir{Dir: 1, Limit: 10})
-		h.frame(&meta.Reply{ID: h.op().ID, Outcome: done(&meta.DirResult{EOF: true}), Grants: []meta.Grant{{Ino: 1, Kind: meta.LeaseWrite}}})
-		h.answered(id)
+		h.frame(&meta.Reply{ID: h.op().ID, Outcome: succeed(&meta.DirResult{EOF: true}), Grants: []meta.Grant{{Ino: 1, Kind: meta.LeaseWrite}}})
+		h.wantResult(id)
 	}
 	id := h.request(&meta.Make{Parent: 1, Name: name, Mode: meta.ModeRegular | 0o644, Excl: true})
-	return h.answered(id).(*meta.EntryResult).Attr.Ino
+	return h.wantResult(id).(*meta.EntryResult).Attr.Ino
 }
 
-// TestBornFileNeedsNoServer: nothing is asked about a file that only the log
-// knows, and nothing after either.
-func TestBornFileNeedsNoServer(t *testing.T) {
-	h := leasedData(t)
-	ino := h.born("f")
+// Reading a locally created file needs no server, before or after its records
+// are durable.
+func TestNewFileNeedsNoServer(t *testing.T) {
+	h := withCredit(t)
+	ino := h.createFile("f")
 	if p := h.read(ino, 0, 100); len(p.Pieces) != 0 || !p.Keep {
 		t.Fatalf("%+v", p)
 	}
 	want := pattern(0, 9000)
-	h.answered(h.request(WriteFile{Ino: ino, Data: bytes.Clone(want)}))
-	h.wants(h.read(ino, 0, 10000), want, nil)
+	h.wantResult(h.request(WriteFile{Ino: ino, Data: bytes.Clone(want)}))
+	h.wantData(h.read(ino, 0, 10000), want, nil)
 	id := h.request(Fsync{Ino: ino})
 	p := h.put()
 	blocks := map[chunk.BlockID]fakeBlock{p.ID: {data: p.Data}}
-	h.wants(h.read(ino, 0, 10000), want, nil)
+	h.wantData(h.read(ino, 0, 10000), want, nil)
 	h.stored(p)
 	recs := h.records()
 	if len(recs) != 2 || recs[0].Op.Kind() != meta.KindMake {
 		t.Fatalf("records %+v", recs)
 	}
-	h.wants(h.read(ino, 0, 10000), want, nil)
+	h.wantData(h.read(ino, 0, 10000), want, nil)
 	h.ackLog()
-	h.answered(id)
+	h.wantResult(id)
 	if h.c.Stats().Files != 0 {
 		t.Fatal("file record stays")
 	}
 	plan := h.read(ino, 100, 10000)
-	h.wants(plan, want[100:], blocks)
+	h.wantData(plan, want[100:], blocks)
 	if len(plan.Pieces) != 1 || plan.Pieces[0].Block == nil || plan.Pieces[0].Block.PG != 3 || !plan.Keep {
 		t.Fatalf("%+v", plan)
 	}
@@ -249,64 +248,63 @@ func TestBornFileNeedsNoServer(t *testing.T) {
 	h.request(Fsync{Ino: ino})
 	h.ackLog()
 	h.out = nil
-	h.wants(h.read(ino, 0, 10000), want, blocks)
+	h.wantData(h.read(ino, 0, 10000), want, blocks)
 }
 
-// TestReadBehindOwnRecords: maps from before own records of the log have them
-// laid over, truncations too.
-func TestReadBehindOwnRecords(t *testing.T) {
-	h := leasedData(t)
+// Writes and truncations in the log are overlaid on older maps.
+func TestReadOverlaysLogRecords(t *testing.T) {
+	h := withCredit(t)
 	h.hold(meta.LeaseWrite, regular(10, 100, 3))
 	old := func() *meta.MapResult { return mapOf(regular(10, 100, 3), pattern(0, 100)) }
 	h.write(10, 50, 100)
 	id := h.request(&meta.SetAttr{Ino: 10, Set: meta.SetSize, Size: 60})
-	h.answered(id)
-	h.answered(h.request(WriteFile{Ino: 10, Off: 80, Data: []byte("abc")}))
+	h.wantResult(id)
+	h.wantResult(h.request(WriteFile{Ino: 10, Off: 80, Data: []byte("abc")}))
 	if a := h.attr(10); a.Size != 83 || a.DataVersion != 5 {
 		t.Fatalf("%+v", a)
 	}
 	want := append(pattern(0, 60), make([]byte, 20)...)
 	want = append(want, "abc"...)
-	h.wants(h.readVia(10, old()), want, nil)
-	h.wants(h.read(10, 0, 100), want, nil) // kept
-	// A map asked for before and answered after all is durable is asked again.
+	h.wantData(h.readVia(10, old()), want, nil)
+	h.wantData(h.read(10, 0, 100), want, nil) // cached
+	// A map that was requested before the records became durable, and arrives
+	// afterwards, is requested again.
 	h.c.reads.dropMap(10)
 	id = h.request(ReadFile{Ino: 10, Len: 200})
 	o := h.op()
 	h.request(Fsync{Ino: 10})
 	h.ackLog()
 	h.out = nil
-	h.ok(o.ID, old())
+	h.reply(o.ID, old())
 	o = h.op()
-	h.ok(o.ID, &meta.MapResult{Attr: regular(10, 83, 6), Covered: meta.MaxSize, Extents: []meta.Extent{
+	h.reply(o.ID, &meta.MapResult{Attr: regular(10, 83, 6), Covered: meta.MaxSize, Extents: []meta.Extent{
 		{Len: 60, Kind: meta.ExtentInline, Inline: pattern(0, 60)}, {Off: 80, Len: 3, Kind: meta.ExtentInline, Inline: []byte("abc")},
 	}})
-	h.wants(h.answered(id).(*FilePlan), want, nil)
+	h.wantData(h.wantResult(id).(*FilePlan), want, nil)
 }
 
-// TestTruncateDropsWhatItCuts: data that a truncation cuts off anyway is not
-// brought to the servers.
+// Data that a truncation removes is not sent to the servers.
 func TestTruncateDropsWhatItCuts(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.write(10, 0, 5000)
 	h.c.wb.beforeTruncate(10, 0)
 	if h.c.log.last != 0 || h.c.Stats().Dirty != 0 {
-		t.Fatal("data of a file cut to nothing is placed")
+		t.Fatal("data of a file truncated to 0 was logged")
 	}
 	h.write(10, 0, 100)
 	h.write(10, 8000, 100)
 	h.c.wb.beforeTruncate(10, 50)
-	h.after(logDelay)
+	h.advance(logDelay)
 	if w := h.record().Op.(*meta.Write); len(w.Extents) != 1 || w.Extents[0].Len != 50 {
 		t.Fatalf("%+v", w)
 	}
 }
 
-// TestWantedDataNeedsNoBlock: what is fsynced or recalled saves the sync of a
-// block; what only its age drives out is kept by the chunk servers.
-func TestWantedDataNeedsNoBlock(t *testing.T) {
-	h := leasedData(t, func(c *Config) { c.Inline = meta.MaxInline })
+// Data that is fsynced or recalled is sent inline, which avoids syncing a
+// block. Data that only ages out goes to the chunk servers.
+func TestUrgentDataIsInline(t *testing.T) {
+	h := withCredit(t, func(c *Config) { c.Inline = meta.MaxInline })
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	inline := func() {
 		t.Helper()
@@ -325,25 +323,25 @@ func TestWantedDataNeedsNoBlock(t *testing.T) {
 	inline()
 	h.hold(meta.LeaseWrite, regular(11, 0, 1))
 	h.write(11, 0, 9000)
-	h.after(5e8)
+	h.advance(5e8)
 	if p := h.put(); len(p.Data) != 9000 {
 		t.Fatalf("block of %d bytes", len(p.Data))
 	}
 }
 
-// TestSmallFilesShareABlock: and the records that name it follow one another.
+// Small files share a block, and the records that refer to it are consecutive.
 func TestSmallFilesShareABlock(t *testing.T) {
-	h := leasedData(t, func(c *Config) { c.BlockSize = 64 << 10 })
+	h := withCredit(t, func(c *Config) { c.BlockSize = 64 << 10 })
 	var want [][]byte
 	for i := range meta.Ino(5) {
 		h.hold(meta.LeaseWrite, regular(10+i, 0, 1))
 		data := bytes.Repeat([]byte{byte('a' + i)}, 5000+int(i))
 		want = append(want, data)
-		h.answered(h.request(WriteFile{Ino: 10 + i, Data: bytes.Clone(data)}))
+		h.wantResult(h.request(WriteFile{Ino: 10 + i, Data: bytes.Clone(data)}))
 		h.write(10+i, 100<<10, 10)
-		h.after(1e6)
+		h.advance(1e6)
 	}
-	h.after(5e8)
+	h.advance(5e8)
 	p := h.put()
 	if len(p.Data) != 5*5000+10 {
 		t.Fatalf("block of %d bytes", len(p.Data))
@@ -351,13 +349,13 @@ func TestSmallFilesShareABlock(t *testing.T) {
 	for i := range meta.Ino(5) {
 		h.readVia(10+i, mapOf(regular(10+i, 0, 1), nil))
 	}
-	// One of them is needed: all take their places.
-	h.c.wb.placeData(12)
-	if h.c.log.last != 5 || h.c.wb.placeData(12) != 5 || h.c.log.lastSeq(10) != 5 {
+	// Logging one of the files logs them all.
+	h.c.wb.logBufferedData(12)
+	if h.c.log.last != 5 || h.c.wb.logBufferedData(12) != 5 || h.c.log.lastSeq(10) != 5 {
 		t.Fatalf("%d records, the file waits for %d", h.c.log.last, h.c.log.lastSeq(12))
 	}
 	h.stored(p)
-	h.after(logDelay)
+	h.advance(logDelay)
 	recs := h.records()
 	if len(recs) != 5 {
 		t.Fatalf("%d records", len(recs))
@@ -380,24 +378,24 @@ func TestSmallFilesShareABlock(t *testing.T) {
 	for i := range meta.Ino(5) {
 		plan := h.read(10+i, 0, 6000)
 		plan.Pieces = plan.Pieces[:1]
-		h.wants(plan, want[i], blocks)
+		h.wantData(plan, want[i], blocks)
 	}
 	if h.c.Stats().Dirty != 0 {
 		t.Fatal("data stays")
 	}
 }
 
-// TestRecallTakesDirtyPages: WRITEs that the kernel makes while it is told to
-// forget belong to the flush.
+// Pages that the kernel writes back during a recall's invalidation are part of
+// the recall's flush.
 func TestRecallTakesDirtyPages(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.step(OpenFile{Ino: 10})
-	h.c.pins.pinned(10, true)
+	h.c.pins.pinFromReply(10, true)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.write(10, 0, 10)
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
 	v := one(h, take[Invalidate](h), "invalidations")
-	h.answered(h.request(WriteFile{Ino: 10, Off: 4096, Data: pattern(0, 4096), Writeback: true, Append: true}))
+	h.wantResult(h.request(WriteFile{Ino: 10, Off: 4096, Data: pattern(0, 4096), Writeback: true, Append: true}))
 	h.step(Invalidated{Token: v.Token})
 	recs := h.records()
 	if len(recs) != 1 || len(recs[0].Op.(*meta.Write).Extents) != 2 {
@@ -410,17 +408,17 @@ func TestRecallTakesDirtyPages(t *testing.T) {
 	}
 }
 
-// TestRecallUnderReadLease: dirty pages of a file that is not held exclusively
-// must not wait for what waits for the recall.
+// Dirty pages of a file without a write lease must not wait for the servers,
+// which wait for the recall.
 func TestRecallUnderReadLease(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.step(OpenFile{Ino: 10})
-	h.c.pins.pinned(10, true)
+	h.c.pins.pinFromReply(10, true)
 	h.hold(meta.LeaseRead, regular(10, 0, 1))
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
 	v := one(h, take[Invalidate](h), "invalidations")
-	h.answered(h.request(WriteFile{Ino: 10, Data: pattern(0, 100), Writeback: true}))
-	for _, v := range take[Invalidate](h) { // of attributes: no page stands in its way
+	h.wantResult(h.request(WriteFile{Ino: 10, Data: pattern(0, 100), Writeback: true}))
+	for _, v := range take[Invalidate](h) { // attributes only, which no page blocks
 		h.step(Invalidated{Token: v.Token})
 	}
 	w := writeOf(h, h.op())
@@ -428,23 +426,23 @@ func TestRecallUnderReadLease(t *testing.T) {
 		t.Fatalf("%+v", w)
 	}
 	h.step(Invalidated{Token: v.Token})
-	h.bad(h.c.ops.last, errs.NoSpace)
+	h.replyErr(h.c.ops.lastID, errs.NoSpace)
 	if len(take[Answer](h)) != 0 {
 		t.Fatal("answered twice")
 	}
-	h.refused(h.request(Fsync{Ino: 10}), errs.NoSpace)
+	h.wantErr(h.request(Fsync{Ino: 10}), errs.NoSpace)
 }
 
 func TestSessionLossUnderLease(t *testing.T) {
-	h := leasedData(t)
-	ino := h.born("f")
+	h := withCredit(t)
+	ino := h.createFile("f")
 	h.step(OpenFile{Ino: ino})
 	h.write(ino, 0, 5000)
-	h.c.wb.placeData(ino)
+	h.c.wb.logBufferedData(ino)
 	h.write(ino, 0, 10)
 	h.evict()
-	h.refused(h.request(WriteFile{Ino: ino, Data: []byte("x")}), errs.IO)
-	h.refused(h.request(Flush{Ino: ino}), errs.IO)
+	h.wantErr(h.request(WriteFile{Ino: ino, Data: []byte("x")}), errs.IO)
+	h.wantErr(h.request(Flush{Ino: ino}), errs.IO)
 	h.step(CloseFile{Ino: ino})
 	if s := h.c.Stats(); s.Dirty != 0 || s.Files != 0 {
 		t.Fatalf("%+v", s)
@@ -454,48 +452,46 @@ func TestSessionLossUnderLease(t *testing.T) {
 	}
 }
 
-// TestStalledDataStopsWrites: what a crash takes is bounded in time.
+// The age of the data that a crash can lose is bounded.
 func TestStalledDataStopsWrites(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.hold(meta.LeaseWrite, regular(11, 0, 1))
 	h.write(10, 0, 5000)
-	h.after(5e8)
+	h.advance(5e8)
 	p := h.put()
 	h.write(11, 0, 10)
-	h.after(stallAge + 1)
+	h.advance(stallAge + 1)
 	id := h.request(WriteFile{Ino: 11, Off: 10, Data: []byte("x")})
-	h.none("the oldest data is on its way for too long")
+	h.wantQuiet("the oldest data has been in flight for too long")
 	h.stored(p)
-	h.after(logDelay)
+	h.advance(logDelay)
 	h.ackLog()
-	h.answered(id)
+	h.wantResult(id)
 }
 
-// TestUnlinkedFileIsForgotten: data of a file that nobody can reach any more
-// is not published.
+// Data of an unlinked, closed file is not published.
 func TestUnlinkedFileIsForgotten(t *testing.T) {
-	h := leasedData(t)
-	ino := h.born("f")
+	h := withCredit(t)
+	ino := h.createFile("f")
 	h.write(ino, 0, 5000)
-	h.answered(h.request(&meta.Unlink{Parent: 1, Name: "f"}))
-	h.after(6e8)
-	h.after(logDelay)
+	h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: "f"}))
+	h.advance(6e8)
+	h.advance(logDelay)
 	if n := len(take[PutBlock](h)); n != 0 {
 		t.Fatal("published")
 	}
-	h.wants(h.read(ino, 0, 10), pattern(0, 10), nil)
+	h.wantData(h.read(ino, 0, 10), pattern(0, 10), nil)
 	h.step(Forget{Ino: ino, N: 1})
 	if h.c.Stats().Dirty != 0 {
 		t.Fatal("data stays")
 	}
 }
 
-// TestLateCopyOfARecord: a copy that becomes durable while the record that
-// names the block is on its way changes nothing in the record, and is told
-// behind it.
+// A copy that becomes durable while the block's record is in flight does not
+// change the record, and is reported afterwards.
 func TestLateCopyOfARecord(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.write(10, 0, testBlock)
 	id := h.request(Fsync{Ino: 10})
@@ -506,11 +502,11 @@ func TestLateCopyOfARecord(t *testing.T) {
 	if len(b.Missing) != 1 || b.Missing[0] != 3 || len(b.Acked) != 2 {
 		t.Fatalf("the record that was sent changed: %+v", b)
 	}
-	h.after(lateDelay)
-	h.none("nothing is published yet")
+	h.advance(lateAckDelay)
+	h.wantQuiet("nothing is published yet")
 	h.ackLog()
-	h.answered(id)
-	h.after(lateDelay)
+	h.wantResult(id)
+	h.advance(lateAckDelay)
 	l, ok := h.op().Op.(*meta.LateAck)
 	if !ok || len(l.Copies) != 1 || l.Copies[0] != (meta.BlockCopy{ID: p.ID, Server: 3}) {
 		t.Fatalf("sent %+v", l)
@@ -521,22 +517,22 @@ func TestLateCopyOfARecord(t *testing.T) {
 // between them.
 func TestMapOfALargeFileIsCachedInParts(t *testing.T) {
 	const stride, start = 8 << 10, 100 << 30
-	h := leasedData(t)
+	h := withCredit(t)
 	attr := regular(10, 2*start, 3)
 	h.hold(meta.LeaseRead, attr)
-	m := &meta.MapResult{Attr: attr, Covered: start + mapAhead*stride}
-	for i := range uint64(mapAhead) {
+	m := &meta.MapResult{Attr: attr, Covered: start + mapMinExtents*stride}
+	for i := range uint64(mapMinExtents) {
 		id := chunk.BlockID{byte(i), 1}
 		m.Extents = append(m.Extents, meta.Extent{Off: start + i*stride, Len: 4096, Kind: meta.ExtentBlock, Block: id})
 		m.Blocks = append(m.Blocks, meta.BlockRef{ID: id, Len: 4096})
 	}
 	id := h.request(ReadFile{Ino: 10, Off: start, Len: 100})
 	o := h.op()
-	if ask := o.Op.(*meta.ReadMap); ask.Off != start || ask.Off+ask.Len != meta.MaxSize || ask.Limit != mapAhead {
+	if ask := o.Op.(*meta.ReadMap); ask.Off != start || ask.Off+ask.Len != meta.MaxSize || ask.Limit != mapMinExtents {
 		t.Fatalf("asked for %+v", ask)
 	}
-	h.ok(o.ID, m)
-	h.answered(id)
+	h.reply(o.ID, m)
+	h.wantResult(id)
 	p := h.read(10, start+9*stride+4000, 100)
 	if len(p.Pieces) != 2 || p.Pieces[0].Block.ID != (chunk.BlockID{9, 1}) || p.Pieces[0].BlockOff != 4000 || p.Pieces[1].Block != nil {
 		t.Errorf("planned %+v", p.Pieces)
@@ -552,15 +548,15 @@ func TestMapOfALargeFileIsCachedInParts(t *testing.T) {
 // A map may arrive with two overwrites in it before either is acknowledged. The
 // first acknowledgement must not bring back the older data.
 func TestMapNewerThanTheAcknowledgedWrite(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	for _, data := range []string{"old", "new"} {
-		h.answered(h.request(WriteFile{Ino: 10, Data: []byte(data)}))
+		h.wantResult(h.request(WriteFile{Ino: 10, Data: []byte(data)}))
 		h.request(Fsync{Ino: 10})
 	}
 	h.records()
 	h.readVia(10, mapOf(regular(10, 3, 3), []byte("new")))
 	h.frame(&meta.LogAck{Seq: 1})
 	h.out = nil
-	h.wants(h.read(10, 0, 3), []byte("new"), nil)
+	h.wantData(h.read(10, 0, 3), []byte("new"), nil)
 }

@@ -7,15 +7,15 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// TestNewNamesInADirectoryOfOthers: the first costs a question, the second lists the
+// Under a write lease the first miss costs a Lookup, the second lists the
 // directory, and the rest cost nothing.
-func TestNewNamesInADirectoryOfOthers(t *testing.T) {
-	h := holding(t)
+func TestSecondMissListsTheDirectory(t *testing.T) {
+	h := withLeases(t)
 	id := h.request(&meta.GetAttr{Ino: 1})
 	dir := dirAttr(1)
 	dir.Size = 1
-	h.granted(h.op().ID, &meta.AttrResult{Attr: dir}, write(1))
-	h.answered(id)
+	h.replyWithGrants(h.op().ID, &meta.AttrResult{Attr: dir}, writeGrants(1))
+	h.wantResult(id)
 	frames[*meta.Credit](h)
 	absent := func(name string, answer func(o *meta.OpFrame)) {
 		t.Helper()
@@ -23,19 +23,19 @@ func TestNewNamesInADirectoryOfOthers(t *testing.T) {
 		if answer != nil {
 			answer(h.op())
 		}
-		h.refused(id, errs.NotExist)
+		h.wantErr(id, errs.NotExist)
 	}
 	absent("a", func(o *meta.OpFrame) {
 		if o.Op.Kind() != meta.KindLookup {
 			t.Fatalf("sent %v", o.Op.Kind())
 		}
-		h.bad(o.ID, errs.NotExist)
+		h.replyErr(o.ID, errs.NotExist)
 	})
 	absent("b", func(o *meta.OpFrame) {
 		if o.Op.Kind() != meta.KindReadDir {
 			t.Fatalf("sent %v", o.Op.Kind())
 		}
-		h.granted(o.ID, &meta.DirResult{EOF: true, Entries: []meta.DirEntry{entryOf("old", 10)}}, write(1))
+		h.replyWithGrants(o.ID, &meta.DirResult{EOF: true, Entries: []meta.DirEntry{entryOf("old", 10)}}, writeGrants(1))
 	})
 	absent("c", nil)
 }

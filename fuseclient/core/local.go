@@ -9,7 +9,7 @@ import (
 // errNoEntry answers a Lookup of a name that is known not to exist.
 var errNoEntry = errs.E("lookup", errs.NotExist, "", nil)
 
-// readLocal answers a read from the table, if it knows the answer.
+// readLocal answers a metadata read from the cache, if it can.
 func (ic *inodeCache) readLocal(r *request, body meta.Op) (done bool) {
 	if r.done {
 		return false
@@ -23,19 +23,20 @@ func (ic *inodeCache) readLocal(r *request, body meta.Op) (done bool) {
 		return ic.readDirLocal(r, o)
 	case *meta.GetAttr:
 		n := ic.c.leases.nodeOf(o.Ino)
-		if !ic.c.leases.readable(n) || !n.attrOK {
+		if !ic.c.leases.canRead(n) || !n.attrValid {
 			return false
 		}
 		ic.c.leases.touchNode(n)
-		ic.c.answerCached(r, &meta.AttrResult{Attr: ic.c.wb.merged(n.attr)}, nil, Cache{Attr: ic.c.notify.giveAttr(n)}, nil)
+		ic.c.answerCached(r, &meta.AttrResult{Attr: ic.c.wb.withLocalWrites(n.attr)}, nil,
+			Cache{Attr: ic.c.inval.issueAttrTimeout(n)}, nil)
 		return true
 	case *meta.Readlink:
 		n := ic.c.leases.nodeOf(o.Ino)
-		if !ic.c.leases.readable(n) || n.peek().target == nil {
+		if !ic.c.leases.canRead(n) || n.readExtra().target == nil {
 			return false
 		}
 		ic.c.leases.touchNode(n)
-		ic.c.answer(r, &meta.BytesResult{Data: n.peek().target}, nil)
+		ic.c.answer(r, &meta.BytesResult{Data: n.readExtra().target}, nil)
 		return true
 	case *meta.GetXattr:
 		if !ic.noXattrs(o.Ino) {
@@ -57,61 +58,61 @@ func (ic *inodeCache) readLocal(r *request, body meta.Op) (done bool) {
 	return false
 }
 
-// Ages of what the servers said of the drive's use.
+// Age limits of a cached StatFS result.
 const (
-	useFresh = Time(1e9)  // answered as it is
-	useStale = Time(10e9) // answered, and asked for again for the next call
+	statFSFresh = Time(1e9)  // until this age it is used as is
+	statFSStale = Time(10e9) // until this age it is used and refreshed in the background
 )
 
-// driveUse is what the servers said of the drive's use, last.
-type driveUse struct {
-	res    *meta.StatFSResult
-	at     Time
-	writes uint64 // Client.writes when it was asked for
-	asking bool
+// statFSCache holds the last StatFS result.
+type statFSCache struct {
+	res           *meta.StatFSResult
+	at            Time
+	mutationCount uint64 // Client.mutationCount when it was requested
+	refreshing    bool
 }
 
-// statFSLocal answers from memory if the use was asked for a moment ago and
-// nothing was changed here since: walks of trees ask it for every file system
-// they meet, and no order is promised between it and other operations.
+// statFSLocal answers from a recent result if this mount has changed nothing
+// since. Tree walks call statfs for every filesystem that they meet, and statfs
+// has no ordering guarantee relative to other operations.
 func (ic *inodeCache) statFSLocal(r *request) (done bool) {
-	u := &ic.use
-	if u.res == nil || u.writes != ic.c.writes || u.at+useStale <= ic.c.now || !ic.c.ses.valid() {
+	u := &ic.statFS
+	if u.res == nil || u.mutationCount != ic.c.mutationCount || u.at+statFSStale <= ic.c.now || !ic.c.ses.leasesValid() {
 		return false
 	}
 	ic.c.answer(r, u.res, nil)
-	if u.at+useFresh <= ic.c.now && !u.asking {
-		u.asking = true
+	if u.at+statFSFresh <= ic.c.now && !u.refreshing {
+		u.refreshing = true
 		o := &op{body: &meta.StatFS{}}
-		writes := ic.c.writes
+		mutationCount := ic.c.mutationCount
 		o.done = func(res meta.Result, err error) {
-			u.asking = false
-			ic.learnUse(res, writes)
+			u.refreshing = false
+			ic.cacheStatFS(res, mutationCount)
 		}
 		ic.c.ops.submit(o)
 	}
 	return true
 }
 
-func (ic *inodeCache) learnUse(res meta.Result, writes uint64) {
+func (ic *inodeCache) cacheStatFS(res meta.Result, mutationCount uint64) {
 	if x, ok := res.(*meta.StatFSResult); ok && ic.c.ses.phase != phaseEnded {
-		ic.use.res, ic.use.at, ic.use.writes = x, ic.c.now, writes
+		ic.statFS.res, ic.statFS.at, ic.statFS.mutationCount = x, ic.c.now, mutationCount
 	}
 }
 
 // noXattrs reports whether the inode is known to have no extended attributes.
 func (ic *inodeCache) noXattrs(ino meta.Ino) bool {
 	n := ic.c.leases.nodeOf(ino)
-	if !ic.c.leases.readable(n) || !n.attrOK || n.attr.Xattrs {
+	if !ic.c.leases.canRead(n) || !n.attrValid || n.attr.Xattrs {
 		return false
 	}
 	ic.c.leases.touchNode(n)
 	return true
 }
 
-// readAfter is how far the log must be executed before a read: what it looks at
-// must contain what was done locally.
-func (c *Client) readAfter(body meta.Op) uint64 {
+// seqBeforeRead returns how far the servers must apply the log before a read,
+// so that the read sees this client's local changes.
+func (c *Client) seqBeforeRead(body meta.Op) uint64 {
 	switch o := body.(type) {
 	case *meta.Lookup:
 		after := c.log.lastSeq(o.Parent)
@@ -137,30 +138,31 @@ func (c *Client) readAfter(body meta.Op) uint64 {
 	return c.log.last
 }
 
-// change makes a change of the namespace: locally if everything that it needs
-// is held, which is asked for first, and by the servers otherwise.
-func (c *Client) change(r *request, body meta.Op) {
-	if err := c.lostHere(body); err != nil {
+// mutate executes a metadata mutation. It runs locally if the leases that it
+// needs are held or can be acquired, and at the servers otherwise.
+func (c *Client) mutate(r *request, body meta.Op) {
+	if err := c.takeLostError(body); err != nil {
 		c.answer(r, nil, err)
 		return
 	}
-	c.prefetch.changing(body)
+	c.prefetch.noteMutation(body)
 	if o, ok := body.(*meta.SetAttr); ok && changesContent(body) {
-		c.wb.afterAside(o.Ino, r, func() { c.tryLocal(r, body, 0) })
+		c.wb.afterDeferredWrites(o.Ino, r, func() { c.tryLocal(r, body, 0) })
 		return
 	}
 	c.tryLocal(r, body, 0)
 }
 
-// lostHere tells once, in each directory, that operations there were lost.
-func (c *Client) lostHere(body meta.Op) (err error) {
+// takeLostError returns the error of a directory in which operations were lost
+// with a session. Each directory reports it once.
+func (c *Client) takeLostError(body meta.Op) (err error) {
 	for _, dir := range dirsOf(body) {
-		if n := c.leases.nodeOf(dir); n != nil && n.peek().lost != nil {
+		if n := c.leases.nodeOf(dir); n != nil && n.readExtra().lostErr != nil {
 			if err == nil {
-				err = n.peek().lost
+				err = n.readExtra().lostErr
 			}
-			n.edit().lost = nil
-			c.leases.tidy(n)
+			n.editExtra().lostErr = nil
+			c.leases.removeIfUnused(n)
 		}
 	}
 	return err
@@ -186,28 +188,29 @@ func dirsOf(body meta.Op) []meta.Ino {
 	return nil
 }
 
-// maxTries bounds the rounds in which an operation asks for what it lacks.
-const maxTries = 6
+// maxLocalTries bounds the rounds in which a mutation fetches the leases and
+// names that it lacks.
+const maxLocalTries = 6
 
-// tryLocal executes a change locally, asks for what is missing, or sends it to
-// the servers.
+// tryLocal executes a mutation locally, fetches what it lacks and retries, or
+// sends it to the servers.
 func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 	if r.done {
 		return
 	}
-	if c.cfg.NoLeases || c.cfg.Open.Capability.Mode != meta.ReadWrite || try >= maxTries || !c.ses.valid() {
-		c.changeSync(r, body)
+	if c.cfg.NoLeases || c.cfg.Open.Capability.Mode != meta.ReadWrite || try >= maxLocalTries || !c.ses.leasesValid() {
+		c.mutateAtServer(r, body)
 		return
 	}
 	p := c.planLocal(body)
 	switch {
-	case p.sync:
-		c.changeSync(r, body)
+	case p.atServer:
+		c.mutateAtServer(r, body)
 	case len(p.wants) > 0:
 		again := func(error) { c.tryLocal(r, body, try+1) }
 		c.acquireFor(r, p, again)
 	case p.lookup != nil:
-		c.resolve(r, p.lookup, func() { c.tryLocal(r, body, try+2) })
+		c.resolveName(r, p.lookup, func() { c.tryLocal(r, body, try+2) })
 	case p.err != nil:
 		c.answer(r, nil, p.err)
 	case !c.log.mayAppend():
@@ -217,19 +220,19 @@ func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 	}
 }
 
-// acquireFor asks for what a plan lacks; where something was refused a moment
-// ago the servers do it all.
+// acquireFor requests the leases that a plan lacks. If one is refused, or was
+// refused recently, the mutation goes to the servers instead.
 func (c *Client) acquireFor(r *request, p *plan, fn func(error)) {
 	for _, w := range p.wants {
-		if n := c.leases.nodeOf(w.Ino); n != nil && (n.peek().refused > c.now || n.mutating > 0) {
-			c.changeSync(r, p.body)
+		if n := c.leases.nodeOf(w.Ino); n != nil && (n.readExtra().refusedUntil > c.now || n.mutating > 0) {
+			c.mutateAtServer(r, p.body)
 			return
 		}
 	}
-	c.leases.acquireMore(r, p.wants, p.extra, func(err error) {
+	c.leases.acquireWithExtra(r, p.wants, p.extra, func(err error) {
 		for _, w := range p.wants {
-			if !c.leases.has(w) && c.ses.phase != phaseEnded {
-				c.changeSync(r, p.body)
+			if !c.leases.holds(w) && c.ses.phase != phaseEnded {
+				c.mutateAtServer(r, p.body)
 				return
 			}
 		}
@@ -237,14 +240,14 @@ func (c *Client) acquireFor(r *request, p *plan, fn func(error)) {
 	})
 }
 
-// resolve asks the servers what a name stands for, so that the table knows.
-func (c *Client) resolve(r *request, body *meta.Lookup, fn func()) {
-	o := &op{body: body, after: c.readAfter(body), forReq: true}
+// resolveName looks a name up at the servers to fill the cache.
+func (c *Client) resolveName(r *request, body *meta.Lookup, fn func()) {
+	o := &op{body: body, afterSeq: c.seqBeforeRead(body), awaited: true}
 	o.done = func(res meta.Result, err error) {
-		c.cache.names.learn(body, res, err)
-		c.cache.learnRead(o, res, err)
+		c.cache.recent.update(body, res, err)
+		c.cache.cacheReadResult(o, res, err)
 		if e, ok := res.(*meta.EntryResult); ok {
-			c.pins.pinned(e.Attr.Ino, false)
+			c.pins.pinFromReply(e.Attr.Ino, false)
 		}
 		r.op = nil
 		if !r.done {
@@ -252,42 +255,45 @@ func (c *Client) resolve(r *request, body *meta.Lookup, fn func()) {
 		}
 	}
 	r.op = o
-	c.log.want = max(c.log.want, o.after)
+	c.log.flushTo = max(c.log.flushTo, o.afterSeq)
 	c.ops.submit(o)
 }
 
-// changeSync sends a change to the servers, behind the data that it concerns.
-func (c *Client) changeSync(r *request, body meta.Op) {
+// mutateAtServer sends a mutation to the servers, ordered after the buffered
+// data of the files that it affects.
+func (c *Client) mutateAtServer(r *request, body meta.Op) {
 	if o, ok := body.(*meta.Rename); ok {
-		c.placeMoved(o)
+		c.logDataBeforeRename(o)
 	}
-	c.call(r, body) // behind the log, into which it brings what it concerns
+	c.callServer(r, body) // submitMutation logs that data first
 }
 
-// placeMoved brings the data of what is renamed into the log: who finds a file
-// under its new name finds its content. Where that is not known all goes.
-func (c *Client) placeMoved(o *meta.Rename) {
+// logDataBeforeRename logs the buffered data of a file that is being renamed,
+// so that it never appears under its new name without its content. If the
+// file's inode is unknown, the data of all files is logged.
+func (c *Client) logDataBeforeRename(o *meta.Rename) {
 	for _, k := range [...]nameKey{{o.OldParent, o.OldName}, {o.NewParent, o.NewName}} {
-		if c.cache.named(k) != 0 {
-			continue // syncChange does
+		if c.cache.lastKnownIno(k) != 0 {
+			continue // submitMutation logs it
 		}
-		if ino, known := c.cache.names.byName[k]; known && ino == 0 || k.name == o.NewName && o.Flags&meta.RenameExchange == 0 {
+		if ino, known := c.cache.recent.byName[k]; known && ino == 0 ||
+			k.name == o.NewName && o.Flags&meta.RenameExchange == 0 {
 			continue
 		}
 		for _, ino := range c.wb.dirtyInos() {
-			c.wb.placeData(ino)
+			c.wb.logBufferedData(ino)
 		}
 		return
 	}
 }
 
-// named is the inode that a name stands for, as far as anything remembers; 0:
-// nothing does.
-func (ic *inodeCache) named(k nameKey) meta.Ino {
+// lastKnownIno returns the inode that a name last referred to, or 0 if that is
+// unknown. The result may be stale.
+func (ic *inodeCache) lastKnownIno(k nameKey) meta.Ino {
 	if n := ic.c.leases.nodeOf(k.parent); n != nil {
 		if e := n.dir.get(k.name); e != nil && e.ino != 0 {
 			return e.ino
 		}
 	}
-	return ic.names.byName[k]
+	return ic.recent.byName[k]
 }

@@ -8,14 +8,14 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// log waits for the log to leave and returns it.
-func (h *hand) log() *meta.Log {
+// log waits for the log to be sent and returns the frame.
+func (h *harness) log() *meta.Log {
 	h.t.Helper()
-	h.after(logDelay)
+	h.advance(logDelay)
 	return one(h, frames[*meta.Log](h), "logs")
 }
 
-func (h *hand) make(dir meta.Ino, name string, mode uint32) meta.Attr {
+func (h *harness) make(dir meta.Ino, name string, mode uint32) meta.Attr {
 	h.t.Helper()
 	a := h.answer(h.request(&meta.Make{Parent: dir, Name: name, Mode: mode, Excl: true}))
 	if a.Err != nil || a.Cache.Attr != 0 {
@@ -25,8 +25,8 @@ func (h *hand) make(dir meta.Ino, name string, mode uint32) meta.Attr {
 }
 
 func TestLocalOperations(t *testing.T) {
-	h := holding(t)
-	h.own(1)
+	h := withLeases(t)
+	h.ownDir(1)
 	f := h.make(1, "f", meta.ModeRegular|0o644)
 	if f.Ino != 500<<meta.SlotBits || f.Nlink != 1 || f.Ctime != 1e18 {
 		t.Fatalf("%+v", f)
@@ -39,24 +39,24 @@ func TestLocalOperations(t *testing.T) {
 	if g.Ino>>meta.SlotBits != 501 {
 		t.Fatalf("%+v", g)
 	}
-	root := h.answered(h.request(&meta.GetAttr{Ino: 1})).(*meta.AttrResult).Attr
+	root := h.wantResult(h.request(&meta.GetAttr{Ino: 1})).(*meta.AttrResult).Attr
 	if root.Size != 2 || root.Nlink != 3 || root.Mtime != 1e18+1 || root.DataVersion != 3 {
 		t.Fatalf("%+v", root)
 	}
-	h.refused(h.request(&meta.Rmdir{Parent: 1, Name: "d"}), errs.NotEmpty)
-	h.answered(h.request(&meta.Link{Parent: d.Ino, Name: "f2", Ino: f.Ino}))
-	h.answered(h.request(&meta.Unlink{Parent: 1, Name: "f"}))
-	h.answered(h.request(&meta.Rename{OldParent: d.Ino, OldName: "f2", NewParent: 1, NewName: "f3"}))
-	h.answered(h.request(&meta.SetAttr{Ino: f.Ino, Set: meta.SetMode, Mode: 0o600}))
-	h.answered(h.request(&meta.Unlink{Parent: d.Ino, Name: "g"}))
-	h.answered(h.request(&meta.Rmdir{Parent: 1, Name: "d"}))
-	h.refused(h.request(&meta.Lookup{Parent: 1, Name: "d"}), errs.NotExist)
-	h.refused(h.request(&meta.Unlink{Parent: 1, Name: "nothing"}), errs.NotExist)
-	a := h.answered(h.request(&meta.Lookup{Parent: 1, Name: "f3"})).(*meta.EntryResult).Attr
+	h.wantErr(h.request(&meta.Rmdir{Parent: 1, Name: "d"}), errs.NotEmpty)
+	h.wantResult(h.request(&meta.Link{Parent: d.Ino, Name: "f2", Ino: f.Ino}))
+	h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: "f"}))
+	h.wantResult(h.request(&meta.Rename{OldParent: d.Ino, OldName: "f2", NewParent: 1, NewName: "f3"}))
+	h.wantResult(h.request(&meta.SetAttr{Ino: f.Ino, Set: meta.SetMode, Mode: 0o600}))
+	h.wantResult(h.request(&meta.Unlink{Parent: d.Ino, Name: "g"}))
+	h.wantResult(h.request(&meta.Rmdir{Parent: 1, Name: "d"}))
+	h.wantErr(h.request(&meta.Lookup{Parent: 1, Name: "d"}), errs.NotExist)
+	h.wantErr(h.request(&meta.Unlink{Parent: 1, Name: "nothing"}), errs.NotExist)
+	a := h.wantResult(h.request(&meta.Lookup{Parent: 1, Name: "f3"})).(*meta.EntryResult).Attr
 	if a.Ino != f.Ino || a.Mode != meta.ModeRegular|0o600 || a.Nlink != 1 {
 		t.Fatalf("%+v", a)
 	}
-	h.none("all of it was local")
+	h.wantQuiet("all of it was local")
 	l := h.log()
 	var kinds []meta.OpKind
 	for _, r := range l.Records {
@@ -75,40 +75,40 @@ func TestLocalOperations(t *testing.T) {
 	}
 }
 
-// TestAcquireFirst: a change asks for what it lacks, then is local.
+// A mutation acquires the leases that it lacks and then runs locally.
 func TestAcquireFirst(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), read(1, 10))
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
 	h.frame(&meta.Credited{FirstGroup: 500, Groups: 64, Unlimited: true})
 	id := h.request(&meta.Unlink{Parent: 1, Name: "a"})
 	acq := h.op()
 	dir := dirAttr(1)
 	dir.Size = 1
-	h.granted(acq.ID, &meta.AcquireResult{Attrs: []meta.Attr{dir, regular(10, 5, 1)}}, write(1, 10))
-	if a := h.answered(id).(*meta.AttrResult).Attr; a.Nlink != 0 {
+	h.replyWithGrants(acq.ID, &meta.AcquireResult{Attrs: []meta.Attr{dir, regular(10, 5, 1)}}, writeGrants(1, 10))
+	if a := h.wantResult(id).(*meta.AttrResult).Attr; a.Nlink != 0 {
 		t.Fatalf("%+v", a)
 	}
-	// A name that is not known is looked up on the way.
+	// An uncached name is looked up first.
 	id = h.request(&meta.Make{Parent: 1, Name: "b", Mode: meta.ModeRegular})
 	sent := take[Send](h)
-	_, ok := sent[0].Frame.(*meta.Log) // it comes behind what was done locally
+	_, ok := sent[0].Frame.(*meta.Log) // the lookup follows the local changes
 	l, ok2 := sent[1].Frame.(*meta.OpFrame)
 	if !ok || !ok2 || l.Op.Kind() != meta.KindLookup || l.After != 1 {
 		t.Fatalf("%+v", sent)
 	}
-	h.frame(&meta.Reply{ID: l.ID, Outcome: fail(errs.NotExist), Grants: write(1)})
-	h.answered(id)
+	h.frame(&meta.Reply{ID: l.ID, Outcome: fail(errs.NotExist), Grants: writeGrants(1)})
+	h.wantResult(id)
 }
 
-func TestLookupComesBehindTheLog(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), write(1, 10))
+func TestLookupFollowsTheLog(t *testing.T) {
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), writeGrants(1, 10))
 	frames[*meta.Credit](h)
 	h.frame(&meta.Credited{FirstGroup: 500, Groups: 64, Unlimited: true})
 	id := h.request(&meta.GetAttr{Ino: 1})
-	h.granted(h.op().ID, &meta.AttrResult{Attr: dirAttr(1)}, write(1))
-	h.answered(id)
-	h.answered(h.request(&meta.Unlink{Parent: 1, Name: "a"}))
+	h.replyWithGrants(h.op().ID, &meta.AttrResult{Attr: dirAttr(1)}, writeGrants(1))
+	h.wantResult(id)
+	h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: "a"}))
 	h.request(&meta.ReadDir{Dir: 1, Limit: 10, Plus: true})
 	sent := take[Send](h)
 	l, ok := sent[0].Frame.(*meta.Log)
@@ -116,45 +116,45 @@ func TestLookupComesBehindTheLog(t *testing.T) {
 	if !ok || !ok2 || len(l.Records) != 1 || o.After != 1 {
 		t.Fatalf("%+v", sent)
 	}
-	// What the table knows is newer than what the page says.
-	h.granted(o.ID, &meta.DirResult{EOF: true, Plus: true, Entries: []meta.DirEntry{entryOf("b", 11)}}, write(1, 11))
-	h.refused2(errs.NotExist, &meta.Lookup{Parent: 1, Name: "a"})
+	// The cache is newer than the page.
+	h.replyWithGrants(o.ID, &meta.DirResult{EOF: true, Plus: true, Entries: []meta.DirEntry{entryOf("b", 11)}}, writeGrants(1, 11))
+	h.wantRequestErr(errs.NotExist, &meta.Lookup{Parent: 1, Name: "a"})
 }
 
-func (h *hand) refused2(k errs.Kind, op any) {
+func (h *harness) wantRequestErr(k errs.Kind, op any) {
 	h.t.Helper()
 	take[Answer](h)
-	h.refused(h.request(op), k)
+	h.wantErr(h.request(op), k)
 }
 
 func TestPrefetch(t *testing.T) {
-	h := holding(t)
+	h := withLeases(t)
 	id := h.request(&meta.ReadDir{Dir: 1, Limit: 100, Plus: true})
 	list := []meta.DirEntry{entryOf("a", 10), entryOf("b", 11), entryOf("c", 12), entryOf("d", 13)}
 	slices.SortFunc(list, func(a, b meta.DirEntry) int { return int(int64(a.Cookie>>1) - int64(b.Cookie>>1)) })
 	list[3].Attr.Nlink = 2
-	h.granted(h.op().ID, &meta.DirResult{EOF: true, Plus: true, Entries: list}, read(1, 10, 11, 12, 13))
-	h.answered(id)
-	if got := h.c.prefetch.siblings(h.c.leases.nodeOf(1), list[0].Name); got != nil {
+	h.replyWithGrants(h.op().ID, &meta.DirResult{EOF: true, Plus: true, Entries: list}, readGrants(1, 10, 11, 12, 13))
+	h.wantResult(id)
+	if got := h.c.prefetch.siblingLeases(h.c.leases.nodeOf(1), list[0].Name); got != nil {
 		t.Fatalf("a single unlink acquires %+v", got)
 	}
-	h.c.prefetch.usedAt, h.c.prefetch.access.changes.score = h.now, trendOn // as after several unlinks
+	h.c.prefetch.usedAt, h.c.prefetch.access.changes.score = h.now, trendThreshold // as after several unlinks
 	h.request(&meta.Unlink{Parent: 1, Name: list[0].Name})
 	w := h.op().Op.(*meta.Acquire)
-	want := write(1, list[0].Attr.Ino, list[1].Attr.Ino, list[2].Attr.Ino)
+	want := writeGrants(1, list[0].Attr.Ino, list[1].Attr.Ino, list[2].Attr.Ino)
 	if !slices.Equal(w.Wants, want) {
 		t.Fatalf("%+v", w)
 	}
 	h.request(&meta.Unlink{Parent: 1, Name: list[1].Name})
-	h.none("asked for already")
+	h.wantQuiet("asked for already")
 }
 
 func TestRecallOfWriteFlushesFirst(t *testing.T) {
-	h := holding(t)
-	h.own(1)
+	h := withLeases(t)
+	h.ownDir(1)
 	f := h.make(1, "f", meta.ModeRegular|0o644)
 	h.frame(&meta.Recall{ID: 3, Items: []meta.RecallItem{{Ino: 1, Mode: meta.RecallDowngrade}}})
-	if items := h.told(); len(items) != 0 {
+	if items := h.completeInval(); len(items) != 0 {
 		t.Fatalf("%+v", items)
 	}
 	sent := take[Send](h)
@@ -167,19 +167,20 @@ func TestRecallOfWriteFlushesFirst(t *testing.T) {
 	if a := sent[1].Frame.(*meta.Ack); a.LogSeq != 1 || a.Recall != 3 {
 		t.Fatalf("%+v", a)
 	}
-	// The file stays this session's, the directory is read only.
-	h.answered(h.request(&meta.SetAttr{Ino: f.Ino, Set: meta.SetMode, Mode: 0o600}))
+	// The client keeps the file's write lease, and a read lease on the
+	// directory.
+	h.wantResult(h.request(&meta.SetAttr{Ino: f.Ino, Set: meta.SetMode, Mode: 0o600}))
 	h.request(&meta.Make{Parent: 1, Name: "g", Mode: meta.ModeRegular})
 	if o := h.op(); o.Op.Kind() != meta.KindAcquire {
 		t.Fatalf("%+v", o)
 	}
-	// A resume declares what the rest of the log changes as held.
-	h.down()
-	h.up()
+	// Reclaim claims write leases on everything that the remaining log changes.
+	h.streamDown()
+	h.streamUp()
 	h.frame(&meta.Welcome{Session: 77, Epoch: 4, Root: dirAttr(1), TTLMillis: 15000, Now: 1e18, Resumed: true})
 	sent = take[Send](h)
 	rc := sent[1].Frame.(*meta.Reclaim)
-	if !slices.Equal(rc.Leases, write(1, f.Ino)) {
+	if !slices.Equal(rc.Leases, writeGrants(1, f.Ino)) {
 		t.Fatalf("%+v", rc)
 	}
 	for _, p := range rc.Pins {
@@ -193,13 +194,13 @@ func TestRecallOfWriteFlushesFirst(t *testing.T) {
 }
 
 func TestResumeAfterTheLogArrived(t *testing.T) {
-	h := holding(t)
-	h.own(1)
+	h := withLeases(t)
+	h.ownDir(1)
 	f := h.make(1, "f", meta.ModeRegular|0o644)
 	h.make(1, "g", meta.ModeRegular|0o644)
 	h.log()
-	h.down()
-	h.up()
+	h.streamDown()
+	h.streamUp()
 	h.frame(&meta.Welcome{Session: 77, Epoch: 4, Root: dirAttr(1), TTLMillis: 15000, Now: 1e18, Resumed: true, LastLogSeq: 1})
 	sent := take[Send](h)
 	rc := sent[1].Frame.(*meta.Reclaim)
@@ -212,30 +213,30 @@ func TestResumeAfterTheLogArrived(t *testing.T) {
 }
 
 func TestLogStall(t *testing.T) {
-	h := holding(t)
-	h.own(1)
+	h := withLeases(t)
+	h.ownDir(1)
 	h.make(1, "a", meta.ModeRegular)
 	h.log()
-	h.after(logStall)
+	h.advance(logStallAge)
 	id := h.request(&meta.Make{Parent: 1, Name: "b", Mode: meta.ModeRegular})
-	h.none("the log does not move")
+	h.wantQuiet("the log does not move")
 	h.frame(&meta.LogAck{Seq: 1})
-	h.answered(id)
+	h.wantResult(id)
 }
 
 func TestLogIsSentInOrderWhenReady(t *testing.T) {
-	h := holding(t)
-	h.own(1)
+	h := withLeases(t)
+	h.ownDir(1)
 	h.make(1, "a", meta.ModeRegular)
-	r := &record{now: 5, op: &meta.Unlink{Parent: 1, Name: "z"}}
+	r := &record{timestamp: 5, op: &meta.Unlink{Parent: 1, Name: "z"}}
 	h.c.log.append(r)
 	h.make(1, "b", meta.ModeRegular)
-	h.c.log.after(3, nil, func(error) {})
+	h.c.log.afterDurable(3, nil, func(error) {})
 	h.step(Tick{})
 	if l := one(h, frames[*meta.Log](h), "logs"); len(l.Records) != 1 {
 		t.Fatalf("%+v", l)
 	}
-	h.after(10 * logDelay)
+	h.advance(10 * logDelay)
 	if n := len(frames[*meta.Log](h)); n > 0 {
 		t.Fatal("sent what is not ready, or behind it")
 	}
@@ -246,14 +247,14 @@ func TestLogIsSentInOrderWhenReady(t *testing.T) {
 	}
 }
 
-// TestSynchronousComesBehindTheLog: an exchange is for the servers.
-func TestSynchronousComesBehindTheLog(t *testing.T) {
-	h := holding(t)
-	h.own(1)
+// An exchange is executed by the servers, after the log.
+func TestSynchronousMutationFollowsTheLog(t *testing.T) {
+	h := withLeases(t)
+	h.ownDir(1)
 	h.make(1, "a", meta.ModeRegular)
 	h.make(1, "b", meta.ModeRegular)
 	id := h.request(&meta.Rename{OldParent: 1, OldName: "a", NewParent: 1, NewName: "b", Flags: meta.RenameExchange})
-	h.told()
+	h.completeInval()
 	sent := take[Send](h)
 	l, ok := sent[0].Frame.(*meta.Log)
 	o, ok2 := sent[1].Frame.(*meta.OpFrame)
@@ -261,13 +262,13 @@ func TestSynchronousComesBehindTheLog(t *testing.T) {
 		t.Fatalf("%+v", sent)
 	}
 	h.frame(&meta.LogAck{Seq: 2})
-	h.granted(o.ID, attrOf(500<<meta.SlotBits, 0, 3), write(1, 500<<meta.SlotBits))
-	h.answered(id)
+	h.replyWithGrants(o.ID, attrOf(500<<meta.SlotBits, 0, 3), writeGrants(1, 500<<meta.SlotBits))
+	h.wantResult(id)
 }
 
 func TestEvictionLosesTheLog(t *testing.T) {
-	h := holding(t)
-	h.own(1, entryOf("old", 10))
+	h := withLeases(t)
+	h.ownDir(1, entryOf("old", 10))
 	f := h.make(1, "f", meta.ModeRegular)
 	h.step(OpenFile{Ino: f.Ino})
 	h.evict()
@@ -278,51 +279,51 @@ func TestEvictionLosesTheLog(t *testing.T) {
 	if n := h.c.Stats().Lost; n != 1 {
 		t.Errorf("%d operations are counted as lost, not 1", n)
 	}
-	h.up()
+	h.streamUp()
 	h.frame(&meta.Welcome{Session: 78, Epoch: 4, Root: dirAttr(1), TTLMillis: 15000, Now: 1e18})
 	h.out = nil
-	h.refused(h.request(&meta.Make{Parent: 1, Name: "x", Mode: meta.ModeRegular}), errs.IO)
-	h.request(&meta.Make{Parent: 1, Name: "x", Mode: meta.ModeRegular}) // told once
+	h.wantErr(h.request(&meta.Make{Parent: 1, Name: "x", Mode: meta.ModeRegular}), errs.IO)
+	h.request(&meta.Make{Parent: 1, Name: "x", Mode: meta.ModeRegular}) // the error is reported once
 	if o := h.op(); o.Op.Kind() != meta.KindAcquire {
 		t.Fatalf("%+v", o)
 	}
-	h.refused(h.request(Fsync{Ino: f.Ino}), errs.IO)
+	h.wantErr(h.request(Fsync{Ino: f.Ino}), errs.IO)
 }
 
 func TestRefusedLog(t *testing.T) {
-	h := holding(t)
-	h.own(1)
+	h := withLeases(t)
+	h.ownDir(1)
 	h.make(1, "f", meta.ModeRegular)
 	h.log()
 	h.frame(&meta.LogAck{Seq: 0, Refused: true, Err: errs.E("x", errs.Exist, "", nil)})
 	one(h, frames[*meta.Close](h), "closes")
 	h.request(&meta.Lookup{Parent: 1, Name: "f"})
 	if a := take[Answer](h); len(a) > 0 {
-		t.Fatalf("%+v: nothing that stands on the log is true", a)
+		t.Fatalf("%+v: answered from state that builds on a refused log", a)
 	}
 	h.evict()
-	h.up()
+	h.streamUp()
 	one(h, frames[*meta.Open](h), "opens")
 }
 
 func TestNoGroups(t *testing.T) {
-	h := holding(t)
-	h.own(1)
-	h.c.credit = credit{c: h.c, unlimited: true, asked: true}
+	h := withLeases(t)
+	h.ownDir(1)
+	h.c.credit = credit{c: h.c, unlimited: true, requested: true}
 	id := h.request(&meta.Make{Parent: 1, Name: "f", Mode: meta.ModeRegular})
-	h.told()
+	h.completeInval()
 	o := h.op()
 	if m := o.Op.(*meta.Make); m.Ino != 0 {
 		t.Fatalf("%+v", m)
 	}
-	h.granted(o.ID, &meta.EntryResult{Attr: regular(40, 0, 1), Created: true}, write(1, 40))
-	h.answered(id)
-	h.answered(h.request(&meta.Lookup{Parent: 1, Name: "f"}))
+	h.replyWithGrants(o.ID, &meta.EntryResult{Attr: regular(40, 0, 1), Created: true}, writeGrants(1, 40))
+	h.wantResult(id)
+	h.wantResult(h.request(&meta.Lookup{Parent: 1, Name: "f"}))
 }
 
 func TestShutdownSendsTheLog(t *testing.T) {
-	h := holding(t)
-	h.own(1)
+	h := withLeases(t)
+	h.ownDir(1)
 	h.make(1, "f", meta.ModeRegular)
 	h.request(Shutdown{})
 	one(h, frames[*meta.Log](h), "logs")
@@ -331,38 +332,38 @@ func TestShutdownSendsTheLog(t *testing.T) {
 }
 
 func TestLocks(t *testing.T) {
-	h := holding(t)
+	h := withLeases(t)
 	lock := meta.FileLock{Ino: 10, Owner: 5, Kind: meta.LockExcl, Start: 0, End: 99}
 	set := func(l meta.FileLock, wait bool) (ReqID, *meta.OpFrame) {
 		id := h.request(&meta.SetLock{Lock: l, Wait: wait})
 		return id, h.op()
 	}
 	id, o := set(lock, false)
-	h.ok(o.ID, &meta.EmptyResult{})
-	h.answered(id)
+	h.reply(o.ID, &meta.EmptyResult{})
+	h.wantResult(id)
 	half := lock
 	half.Kind, half.End = meta.Unlocked, 49
 	id, o = set(half, false)
-	h.ok(o.ID, &meta.EmptyResult{})
-	h.answered(id)
+	h.reply(o.ID, &meta.EmptyResult{})
+	h.wantResult(id)
 
-	// A wait that is cancelled ends by the servers' word.
+	// The servers answer a cancelled wait.
 	other := meta.FileLock{Ino: 11, Owner: 5, Kind: meta.LockShared, End: meta.LockEOF}
 	id, o = set(other, true)
 	h.step(Cancel{ID: id})
 	if x := one(h, frames[*meta.CancelOp](h), "cancels"); x.ID != o.ID {
 		t.Fatalf("%+v", x)
 	}
-	h.none("its answer comes from the servers")
-	h.bad(o.ID, errs.Interrupted)
-	h.refused(id, errs.Interrupted)
+	h.wantQuiet("its answer comes from the servers")
+	h.replyErr(o.ID, errs.Interrupted)
+	h.wantErr(id, errs.Interrupted)
 
-	// Without a stream the caller goes, and the wait is cancelled later.
+	// Without a stream the request is interrupted, and CancelOp follows later.
 	id, o = set(other, true)
-	h.down()
+	h.streamDown()
 	h.step(Cancel{ID: id})
-	h.refused(id, errs.Interrupted)
-	h.up()
+	h.wantErr(id, errs.Interrupted)
+	h.streamUp()
 	h.frame(&meta.Welcome{Session: 77, Epoch: 4, Root: dirAttr(1), TTLMillis: 15000, Now: 1e18, Resumed: true})
 	sent := take[Send](h)
 	rc := sent[1].Frame.(*meta.Reclaim)
@@ -374,43 +375,43 @@ func TestLocks(t *testing.T) {
 	if x, ok := sent[3].Frame.(*meta.CancelOp); !ok || x.ID != o.ID {
 		t.Fatalf("%+v", sent)
 	}
-	// It was granted all the same: it is given back.
-	h.ok(o.ID, &meta.EmptyResult{})
+	// The lock was granted anyway, so it is released.
+	h.reply(o.ID, &meta.EmptyResult{})
 	u := h.op().Op.(*meta.SetLock)
 	if u.Lock.Kind != meta.Unlocked || u.Lock.Ino != 11 {
 		t.Fatalf("%+v", u)
 	}
 }
 
-// TestConvertedFlock: the servers give a flock up before they convert it, so that
-// another owner may get it; what is declared later must not say otherwise.
+// The servers release a flock before they convert it, so another owner may get
+// it. Reclaim must agree with that.
 func TestConvertedFlock(t *testing.T) {
-	h := holding(t)
+	h := withLeases(t)
 	set := func(owner uint64, kind meta.LockKind) meta.OpID {
 		h.request(&meta.SetLock{Lock: meta.FileLock{Ino: 10, Flock: true, Owner: owner, Kind: kind, End: meta.LockEOF}, Wait: true})
 		return h.op().ID
 	}
-	h.ok(set(1, meta.LockShared), &meta.EmptyResult{})
+	h.reply(set(1, meta.LockShared), &meta.EmptyResult{})
 	waits := set(2, meta.LockExcl)
 	converts := set(1, meta.LockExcl)
-	h.ok(waits, &meta.EmptyResult{})
+	h.reply(waits, &meta.EmptyResult{})
 	declared := func() []meta.FileLock {
 		t.Helper()
-		h.down()
-		h.up()
+		h.streamDown()
+		h.streamUp()
 		h.frame(&meta.Welcome{Session: 77, Epoch: 4, Root: dirAttr(1), TTLMillis: 15000, Now: 1e18, Resumed: true})
 		return one(h, frames[*meta.Reclaim](h), "reclaims").Locks
 	}
 	if l := declared(); len(l) != 1 || l[0].Owner != 2 {
 		t.Fatalf("%+v", l)
 	}
-	h.ok(set(2, meta.Unlocked), &meta.EmptyResult{})
-	h.ok(converts, &meta.EmptyResult{})
+	h.reply(set(2, meta.Unlocked), &meta.EmptyResult{})
+	h.reply(converts, &meta.EmptyResult{})
 	if l := declared(); len(l) != 1 || l[0].Owner != 1 || l[0].Kind != meta.LockExcl {
 		t.Fatalf("%+v", l)
 	}
-	// One that is never sent converts nothing.
-	h.down()
+	// A request that is never sent converts nothing.
+	h.streamDown()
 	id := h.request(&meta.SetLock{Lock: meta.FileLock{Ino: 10, Flock: true, Owner: 1, Kind: meta.LockShared, End: meta.LockEOF}})
 	h.step(Cancel{ID: id})
 	if l := declared(); len(l) != 1 || l[0].Kind != meta.LockExcl {
@@ -418,20 +419,20 @@ func TestConvertedFlock(t *testing.T) {
 	}
 }
 
-// TestDeadInodesAreGivenBack: leases and pins of what was removed go as soon as
-// the servers know and the kernel has forgotten.
-func TestDeadInodesAreGivenBack(t *testing.T) {
-	h := holding(t)
-	h.own(1)
+// The lease and pin of a removed inode are released once the removal is durable
+// and the kernel has forgotten the inode.
+func TestUnlinkedInodesAreReleased(t *testing.T) {
+	h := withLeases(t)
+	h.ownDir(1)
 	f := h.make(1, "f", meta.ModeRegular)
-	h.answered(h.request(&meta.Unlink{Parent: 1, Name: "f"}))
+	h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: "f"}))
 	h.step(Forget{Ino: f.Ino, N: 1})
 	h.log()
 	if len(frames[*meta.Release](h)) > 0 {
-		t.Fatal("given back before the servers know")
+		t.Fatal("released before the removal is durable")
 	}
 	h.frame(&meta.LogAck{Seq: 2})
-	h.after(unpinDelay)
+	h.advance(unpinDelay)
 	sent := take[Send](h)
 	r, ok := sent[0].Frame.(*meta.Release)
 	u, ok2 := sent[1].Frame.(*meta.Unpin)
@@ -441,62 +442,61 @@ func TestDeadInodesAreGivenBack(t *testing.T) {
 	// Open files stay.
 	f = h.make(1, "g", meta.ModeRegular)
 	h.step(OpenFile{Ino: f.Ino})
-	h.answered(h.request(&meta.Unlink{Parent: 1, Name: "g"}))
+	h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: "g"}))
 	h.step(Forget{Ino: f.Ino, N: 1})
 	h.log()
 	h.frame(&meta.LogAck{Seq: 4})
-	h.after(unpinDelay)
+	h.advance(unpinDelay)
 	if len(take[Send](h)) > 0 {
-		t.Fatal("given back while open")
+		t.Fatal("released while open")
 	}
 	h.step(CloseFile{Ino: f.Ino})
-	h.after(unpinDelay)
+	h.advance(unpinDelay)
 	if n := len(take[Send](h)); n != 2 {
 		t.Fatalf("%d frames", n)
 	}
 }
 
-// TestLocksUnderWrite: once the servers have said that nobody else has to do
-// with the locks of an inode held for writing, they are decided here; before
-// the lease goes the servers are told.
+// Once the reply to a SetLock has granted the write lease, locks are decided
+// locally. They are sent to the servers before the lease is given up.
 func TestLocksUnderWrite(t *testing.T) {
-	h := holding(t)
-	h.lookup(1, "a", regular(10, 5, 1), write(1, 10))
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), writeGrants(1, 10))
 	frames[*meta.Credit](h)
 	lock := func(owner uint64, kind meta.LockKind, from, to uint64) *meta.SetLock {
 		return &meta.SetLock{Lock: meta.FileLock{Ino: 10, Owner: owner, Kind: kind, Start: from, End: to}}
 	}
 	id := h.request(lock(5, meta.LockExcl, 0, 9))
-	h.granted(h.op().ID, &meta.EmptyResult{}, write(10))
-	h.answered(id)
-	h.answered(h.request(lock(5, meta.Unlocked, 0, 4)))
-	h.answered(h.request(lock(6, meta.LockExcl, 0, 4)))
-	h.refused(h.request(lock(6, meta.LockShared, 3, 7)), errs.WouldBlock)
-	g := h.answered(h.request(&meta.GetLock{Lock: lock(7, meta.LockExcl, 8, 8).Lock})).(*meta.LockResult)
+	h.replyWithGrants(h.op().ID, &meta.EmptyResult{}, writeGrants(10))
+	h.wantResult(id)
+	h.wantResult(h.request(lock(5, meta.Unlocked, 0, 4)))
+	h.wantResult(h.request(lock(6, meta.LockExcl, 0, 4)))
+	h.wantErr(h.request(lock(6, meta.LockShared, 3, 7)), errs.WouldBlock)
+	g := h.wantResult(h.request(&meta.GetLock{Lock: lock(7, meta.LockExcl, 8, 8).Lock})).(*meta.LockResult)
 	if g.Lock.Owner != 5 || g.Lock.Start != 5 {
 		t.Fatalf("%+v", g)
 	}
 	wait := lock(6, meta.LockExcl, 3, 7)
 	wait.Wait = true
 	blocked := h.request(wait)
-	h.none("blocked here")
+	h.wantQuiet("blocked here")
 	second := lock(7, meta.LockExcl, 0, 9)
 	second.Wait = true
 	other := h.request(second)
-	h.answered(h.request(lock(8, meta.LockExcl, 50, 59)))
+	h.wantResult(h.request(lock(8, meta.LockExcl, 50, 59)))
 	h.step(Cancel{ID: other})
-	h.refused(other, errs.Interrupted)
+	h.wantErr(other, errs.Interrupted)
 
-	// Somebody else looks: the servers hear of everything, then the Ack.
+	// On a recall, all locks are sent before the Ack.
 	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallDowngrade}}})
-	h.told()
+	h.completeInval()
 	told := sentOps(h)
 	var held []meta.FileLock
 	for _, o := range told[:len(told)-1] {
 		if l := o.Op.(*meta.SetLock).Lock; l.Kind != meta.Unlocked {
 			held = append(held, l)
 		} else if len(held) > 0 {
-			t.Fatal("told of a lock before the one that was in its way is gone")
+			t.Fatal("a lock was sent before the unlock of a conflicting one")
 		}
 	}
 	want := []meta.FileLock{lock(6, meta.LockExcl, 0, 4).Lock, lock(5, meta.LockExcl, 5, 9).Lock, lock(8, meta.LockExcl, 50, 59).Lock}
@@ -511,11 +511,11 @@ func TestLocksUnderWrite(t *testing.T) {
 		if len(frames[*meta.Ack](h)) > 0 {
 			t.Fatalf("ack before answer %d", i)
 		}
-		h.ok(o.ID, &meta.EmptyResult{})
+		h.reply(o.ID, &meta.EmptyResult{})
 	}
 	one(h, frames[*meta.Ack](h), "acks")
-	h.ok(told[6].ID, &meta.EmptyResult{})
-	h.answered(blocked)
+	h.reply(told[6].ID, &meta.EmptyResult{})
+	h.wantResult(blocked)
 	h.request(lock(9, meta.LockShared, 100, 100))
 	if o := h.op(); o.Op.Kind() != meta.KindSetLock {
 		t.Fatalf("%+v", o)

@@ -9,47 +9,47 @@ import (
 
 // Bounds of the log.
 const (
-	logDelay   = Time(50e6)  // records wait so long for company
-	logBatch   = 256 << 10   // bytes of records in one frame, and that send it at once
-	logRecords = 512         // records in one frame
-	logStall   = Time(500e6) // a record unacknowledged for so long stops new local operations (P2)
-	logMax     = 16 << 20    // bytes of records; more stop new local operations
+	logDelay        = Time(50e6)  // records are batched for this long
+	logFrameBytes   = 256 << 10   // bytes in one frame; a full frame is sent at once
+	logFrameRecords = 512         // records in one frame
+	logStallAge     = Time(500e6) // local operations wait while a record is older than this (P2)
+	logMaxBytes     = 16 << 20    // local operations wait while the log is this large
 )
 
-// record is one delegated operation in the log. Its place is its seq; it is
-// sent when it and all before it are ready. The operation of a record that is
-// not ready may still be completed in place.
+// record is one locally executed operation in the log. It is sent once it and
+// all earlier records are ready. Until it is ready, its op may still be
+// modified.
 type record struct {
-	seq   uint64
-	now   int64
-	op    meta.Op
-	ready bool
-	inos  []meta.Ino      // that it changes: they stay pinned until it is durable
-	done  func(err error) // it is durable, or the session ended
+	seq       uint64
+	timestamp int64
+	op        meta.Op
+	ready     bool
+	inos      []meta.Ino      // the inodes that it changes; pinned until it is durable
+	done      func(err error) // called when it is durable or the session is lost
 
-	at    Time // when it was appended
-	bytes int
-	born  meta.Ino // Make: the server pins it when the record arrives
-	dirs  []meta.Ino
+	appendedAt Time
+	bytes      int
+	created    meta.Ino // the inode of a Make; the server pins it when the record arrives
+	dirs       []meta.Ino
 }
 
-// logbook is the log of the session: records in order, those before the first
-// are durable.
-type logbook struct {
+// opLog is the session's log of operations that were executed locally under
+// write leases. It holds, in order, the records that are not durable yet.
+type opLog struct {
 	c *Client
 
-	recs     []*record
-	last     uint64 // seq of the last one appended
-	acked    uint64 // durable up to here
-	sent     uint64 // sent on this stream up to here
-	bytes    int
-	unsent   int    // bytes not sent on this stream
-	flushAt  Time   // when what is not sent leaves; 0 = nothing waits
-	want     uint64 // send at once up to here
-	waiters  []logWaiter
-	stalled  []*request // local operations that wait for the log to move
-	resume   []func()   // how these go on
-	poisoned bool       // the servers refused a record
+	recs    []*record
+	last    uint64 // seq of the last one appended
+	acked   uint64 // durable up to here
+	sent    uint64 // sent on this stream up to here
+	bytes   int
+	unsent  int    // bytes not yet sent on this stream
+	flushAt Time   // when to send the unsent records; 0 if there are none
+	flushTo uint64 // send up to here without delay
+	waiters []logWaiter
+	stalled []*request // local operations waiting for the log to drain
+	resume  []func()   // continuations of the stalled operations
+	refused bool       // the servers refused a record
 }
 
 type logWaiter struct {
@@ -58,187 +58,191 @@ type logWaiter struct {
 	fn  func(err error)
 }
 
-// append gives a record the next place in the log.
-func (lb *logbook) append(r *record) {
-	lb.last++
-	r.seq, r.at, r.bytes = lb.last, lb.c.now, recordBytes(r.op)
-	lb.recs = append(lb.recs, r)
-	lb.bytes += r.bytes
-	lb.unsent += r.bytes
-	if lb.flushAt == 0 {
-		lb.flushAt = lb.c.now + logDelay
+// append assigns the next sequence number to a record and adds it to the log.
+func (lg *opLog) append(r *record) {
+	lg.last++
+	r.seq, r.appendedAt, r.bytes = lg.last, lg.c.now, recordBytes(r.op)
+	lg.recs = append(lg.recs, r)
+	lg.bytes += r.bytes
+	lg.unsent += r.bytes
+	if lg.flushAt == 0 {
+		lg.flushAt = lg.c.now + logDelay
 	}
 	for _, ino := range r.inos {
-		n := lb.c.leases.node(ino)
-		n.seq, n.changed = r.seq, lb.c.ops.last
+		n := lg.c.leases.ensureNode(ino)
+		n.lastSeq, n.changedAfter = r.seq, lg.c.ops.lastID
 	}
 	if r.ready {
-		lb.c.journalRecord(r)
+		lg.c.journalRecord(r)
 	}
 }
 
-// markReady says that a record may be sent: the blocks it names are durable.
-func (lb *logbook) markReady(r *record) {
+// markReady allows a record to be sent, because the blocks that it refers to
+// are durable.
+func (lg *opLog) markReady(r *record) {
 	r.ready = true
 	n := recordBytes(r.op)
-	lb.bytes += n - r.bytes
-	if r.seq > lb.sent {
-		lb.unsent += n - r.bytes
+	lg.bytes += n - r.bytes
+	if r.seq > lg.sent {
+		lg.unsent += n - r.bytes
 	}
 	r.bytes = n
-	lb.c.leases.progress++
-	lb.c.journalRecord(r)
+	lg.c.leases.progress++
+	lg.c.journalRecord(r)
 }
 
-// after sends the log up to seq at once and calls fn when it is durable, or
-// with the error that lost it.
-func (lb *logbook) after(seq uint64, r *request, fn func(err error)) {
-	if seq <= lb.acked {
+// afterDurable sends the log up to seq without delay and calls fn when that
+// record is durable, or with an error if it is lost.
+func (lg *opLog) afterDurable(seq uint64, r *request, fn func(err error)) {
+	if seq <= lg.acked {
 		fn(nil)
 		return
 	}
-	lb.want = max(lb.want, seq)
-	lb.waiters = append(lb.waiters, logWaiter{seq, r, fn})
+	lg.flushTo = max(lg.flushTo, seq)
+	lg.waiters = append(lg.waiters, logWaiter{seq, r, fn})
 }
 
 // durable is the seq up to which the log is durable.
-func (lb *logbook) durable() uint64 { return lb.acked }
+func (lg *opLog) durable() uint64 { return lg.acked }
 
-// mayAppend reports whether a new local operation may begin, by the bounds of
-// what a crash may lose.
-func (lb *logbook) mayAppend() bool {
-	return len(lb.recs) == 0 || lb.bytes < logMax && lb.recs[0].at+logStall > lb.c.now && !lb.c.broken("C9-wait-for-log")
+// mayAppend reports whether a new local operation may start. It bounds the age
+// and size of what a crash can lose.
+func (lg *opLog) mayAppend() bool {
+	return len(lg.recs) == 0 ||
+		lg.bytes < logMaxBytes && lg.recs[0].appendedAt+logStallAge > lg.c.now && !lg.c.breaksRule("C9-wait-for-log")
 }
 
-// stall makes a local operation wait until the log moves.
-func (lb *logbook) stall(r *request, fn func()) {
-	lb.stalled = append(lb.stalled, r)
-	lb.resume = append(lb.resume, fn)
-	lb.want = lb.last
+// stall makes a local operation wait until mayAppend allows it.
+func (lg *opLog) stall(r *request, fn func()) {
+	lg.stalled = append(lg.stalled, r)
+	lg.resume = append(lg.resume, fn)
+	lg.flushTo = lg.last
 }
 
-// unstall lets waiting operations go on, in order, as far as the bounds allow.
-func (lb *logbook) unstall() {
-	for len(lb.stalled) > 0 && (lb.mayAppend() || !lb.c.ses.valid()) {
-		r, fn := shift(&lb.stalled), shift(&lb.resume)
+// resumeStalled resumes waiting operations in order, as far as the bounds
+// allow.
+func (lg *opLog) resumeStalled() {
+	for len(lg.stalled) > 0 && (lg.mayAppend() || !lg.c.ses.leasesValid()) {
+		r, fn := shift(&lg.stalled), shift(&lg.resume)
 		if !r.done {
 			fn()
 		}
 	}
 }
 
-// pump sends what is due: the longest prefix of records that are ready.
-func (lb *logbook) pump() {
-	if lb.c.ses.phase != phaseReady || lb.poisoned || lb.sent >= lb.last {
+// sendReady sends the longest prefix of ready records, if a flush is due.
+func (lg *opLog) sendReady() {
+	if lg.c.ses.phase != phaseReady || lg.refused || lg.sent >= lg.last {
 		return
 	}
-	if lb.c.now < lb.flushAt && lb.unsent < logBatch && lb.want <= lb.sent {
+	if lg.c.now < lg.flushAt && lg.unsent < logFrameBytes && lg.flushTo <= lg.sent {
 		return
 	}
-	if lb.c.broken("log-reorder") {
-		lb.sendReversed()
+	if lg.c.breaksRule("log-reorder") {
+		lg.sendReversed()
 		return
 	}
-	for lb.sendFrame() {
+	for lg.sendFrame() {
 	}
-	if lb.sent >= lb.last {
-		lb.flushAt = 0
+	if lg.sent >= lg.last {
+		lg.flushAt = 0
 	} else {
-		lb.flushAt = lb.c.now + logDelay
+		lg.flushAt = lg.c.now + logDelay
 	}
 }
 
-// sendFrame sends one frame of records, and reports whether it could.
-func (lb *logbook) sendFrame() bool {
-	i := int(lb.sent - lb.acked)
-	f := &meta.Log{First: lb.sent + 1}
+// sendFrame sends one frame of records and reports whether there were any to
+// send.
+func (lg *opLog) sendFrame() bool {
+	i := int(lg.sent - lg.acked)
+	f := &meta.Log{First: lg.sent + 1}
 	size := 0
-	for ; i < len(lb.recs) && lb.recs[i].ready && len(f.Records) < logRecords; i++ {
-		r := lb.recs[i]
-		if size += r.bytes; size > logBatch && len(f.Records) > 0 {
+	for ; i < len(lg.recs) && lg.recs[i].ready && len(f.Records) < logFrameRecords; i++ {
+		r := lg.recs[i]
+		if size += r.bytes; size > logFrameBytes && len(f.Records) > 0 {
 			break
 		}
-		f.Records = append(f.Records, meta.LogRecord{Now: r.now, Op: r.op})
-		lb.recordLeaves(r)
+		f.Records = append(f.Records, meta.LogRecord{Now: r.timestamp, Op: r.op})
+		lg.markSent(r)
 	}
 	if len(f.Records) == 0 {
 		return false
 	}
-	lb.c.send(f)
+	lg.c.send(f)
 	return true
 }
 
-// recordLeaves follows a record into a frame.
-func (lb *logbook) recordLeaves(r *record) {
-	lb.sent = r.seq
-	lb.unsent -= r.bytes
+// markSent accounts for a record that has been sent.
+func (lg *opLog) markSent(r *record) {
+	lg.sent = r.seq
+	lg.unsent -= r.bytes
 }
 
-// sendReversed breaks the order of the log, for a test of the tests: two
-// neighbours change places.
-func (lb *logbook) sendReversed() {
-	i := int(lb.sent - lb.acked)
-	for j := i; j+1 < len(lb.recs) && lb.recs[j].ready && lb.recs[j+1].ready; j += 2 {
-		lb.recs[j].op, lb.recs[j+1].op = lb.recs[j+1].op, lb.recs[j].op
-		lb.recs[j].now, lb.recs[j+1].now = lb.recs[j+1].now, lb.recs[j].now
+// sendReversed swaps neighbouring records before it sends them. It implements
+// Config.Break "log-reorder".
+func (lg *opLog) sendReversed() {
+	i := int(lg.sent - lg.acked)
+	for j := i; j+1 < len(lg.recs) && lg.recs[j].ready && lg.recs[j+1].ready; j += 2 {
+		lg.recs[j].op, lg.recs[j+1].op = lg.recs[j+1].op, lg.recs[j].op
+		lg.recs[j].timestamp, lg.recs[j+1].timestamp = lg.recs[j+1].timestamp, lg.recs[j].timestamp
 	}
-	for lb.sendFrame() {
+	for lg.sendFrame() {
 	}
-	lb.flushAt = lb.c.now + logDelay
+	lg.flushAt = lg.c.now + logDelay
 }
 
-// onAck takes the servers' word on the log.
-func (lb *logbook) onAck(a *meta.LogAck) {
+// onAck handles a LogAck.
+func (lg *opLog) onAck(a *meta.LogAck) {
 	if a.Refused {
-		lb.onRefused(a)
+		lg.onRefused(a)
 		return
 	}
-	lb.onDurable(a.Seq)
+	lg.onDurable(a.Seq)
 }
 
-// onDurable ends the life of the records up to seq.
-func (lb *logbook) onDurable(seq uint64) {
-	if seq <= lb.acked {
+// onDurable removes the records up to seq, which the servers have committed.
+func (lg *opLog) onDurable(seq uint64) {
+	if seq <= lg.acked {
 		return
 	}
-	lb.c.leases.progress++
-	for len(lb.recs) > 0 && lb.recs[0].seq <= seq {
-		r := shift(&lb.recs)
-		lb.acked = r.seq
-		lb.bytes -= r.bytes
-		if r.seq > lb.sent {
-			lb.recordLeaves(r)
+	lg.c.leases.progress++
+	for len(lg.recs) > 0 && lg.recs[0].seq <= seq {
+		r := shift(&lg.recs)
+		lg.acked = r.seq
+		lg.bytes -= r.bytes
+		if r.seq > lg.sent {
+			lg.markSent(r)
 		}
 		if r.done != nil {
 			r.done(nil)
 		}
 		for _, ino := range r.inos {
-			if n := lb.c.leases.nodeOf(ino); n != nil && n.seq == r.seq {
-				lb.c.leases.retire(n)
-				lb.c.leases.tidy(n)
+			if n := lg.c.leases.nodeOf(ino); n != nil && n.lastSeq == r.seq {
+				lg.c.leases.queueReleaseIfUnlinked(n)
+				lg.c.leases.removeIfUnused(n)
 			}
-			lb.c.pins.settlePin(ino)
+			lg.c.pins.unpinIfUnused(ino)
 		}
 	}
-	lb.c.emit(LogGone{lb.acked})
-	lb.wakeWaiters(nil)
-	lb.unstall()
+	lg.c.emit(LogGone{lg.acked})
+	lg.wakeWaiters(nil)
+	lg.resumeStalled()
 }
 
-// wakeWaiters calls those who waited for records that are durable, or with an
-// error everybody.
-func (lb *logbook) wakeWaiters(err error) {
+// wakeWaiters calls the waiters whose records are durable, or all waiters if
+// err is set.
+func (lg *opLog) wakeWaiters(err error) {
 	var ready []logWaiter
-	kept := lb.waiters[:0]
-	for _, w := range lb.waiters {
-		if err != nil || w.seq <= lb.acked {
+	kept := lg.waiters[:0]
+	for _, w := range lg.waiters {
+		if err != nil || w.seq <= lg.acked {
 			ready = append(ready, w)
 		} else {
 			kept = append(kept, w)
 		}
 	}
-	clear(lb.waiters[len(kept):])
-	lb.waiters = kept
+	clear(lg.waiters[len(kept):])
+	lg.waiters = kept
 	for _, w := range ready {
 		if w.req == nil || !w.req.done {
 			w.fn(err)
@@ -246,44 +250,44 @@ func (lb *logbook) wakeWaiters(err error) {
 	}
 }
 
-// onRefused handles a record that the servers do not take: it and all behind
-// it were not executed, and nothing that stands on them is true. The session
-// is given up.
-func (lb *logbook) onRefused(a *meta.LogAck) {
-	if lb.poisoned {
+// onRefused handles a record that the servers refused. Neither it nor any later
+// record was executed, so the local state that builds on them is wrong and the
+// session is closed.
+func (lg *opLog) onRefused(a *meta.LogAck) {
+	if lg.refused {
 		return
 	}
-	lb.onDurable(a.Seq)
-	lb.poisoned = true
+	lg.onDurable(a.Seq)
+	lg.refused = true
 	err := errs.E("log", errs.IO, "the servers refused a delegated operation", a.Err)
-	lb.c.say(lb.c.ses.state(), err, "the servers refused delegated operations; the session starts over")
-	lb.c.send(&meta.Close{})
+	lg.c.emitNotice(lg.c.ses.state(), err, "the servers refused delegated operations; the session starts over")
+	lg.c.send(&meta.Close{})
 }
 
 // resumeAt continues the log on a new stream of the same session.
-func (lb *logbook) resumeAt(lastSeq uint64) {
-	lb.onDurable(min(lastSeq, lb.last))
-	lb.sent, lb.unsent = lb.acked, lb.bytes
-	if len(lb.recs) > 0 {
-		lb.flushAt = lb.c.now // at once
+func (lg *opLog) resumeAt(lastSeq uint64) {
+	lg.onDurable(min(lastSeq, lg.last))
+	lg.sent, lg.unsent = lg.acked, lg.bytes
+	if len(lg.recs) > 0 {
+		lg.flushAt = lg.c.now // at once
 	}
 }
 
-// lostLog is what a lost log means to people.
+// lostLog summarises a lost log for the operator's Notice.
 type lostLog struct{ records, dirs int }
 
-// onLost drops the log: the session ended. Directories with lost operations
-// remember it.
-func (lb *logbook) onLost(err *errs.Error) (lost lostLog) {
-	recs, waiters := lb.recs, lb.waiters
-	stalled, resume := lb.stalled, lb.resume
-	*lb = logbook{c: lb.c, waiters: waiters}
-	lb.c.emit(LogGone{math.MaxUint64})
+// onSessionLost drops the log. Each directory with lost operations remembers
+// the error.
+func (lg *opLog) onSessionLost(err *errs.Error) (lost lostLog) {
+	recs, waiters := lg.recs, lg.waiters
+	stalled, resume := lg.stalled, lg.resume
+	*lg = opLog{c: lg.c, waiters: waiters}
+	lg.c.emit(LogGone{math.MaxUint64})
 	lost.records = len(recs)
 	for _, r := range recs {
 		for _, dir := range r.dirs {
-			if n := lb.c.leases.node(dir); n.peek().lost == nil {
-				n.edit().lost = err
+			if n := lg.c.leases.ensureNode(dir); n.readExtra().lostErr == nil {
+				n.editExtra().lostErr = err
 				lost.dirs++
 			}
 		}
@@ -293,12 +297,12 @@ func (lb *logbook) onLost(err *errs.Error) (lost lostLog) {
 			r.done(err)
 		}
 		for _, ino := range r.inos {
-			if f, ok := lb.c.wb.files.Get(ino); ok && f.handles > 0 {
-				f.lost = err
+			if f, ok := lg.c.wb.files.Get(ino); ok && f.handles > 0 {
+				f.stickyErr = err
 			}
 		}
 	}
-	lb.wakeWaiters(err)
+	lg.wakeWaiters(err)
 	for i, r := range stalled {
 		if !r.done {
 			resume[i]()
@@ -307,13 +311,13 @@ func (lb *logbook) onLost(err *errs.Error) (lost lostLog) {
 	return lost
 }
 
-func (lb *logbook) timers(want func(Time)) {
-	if lb.c.ses.phase == phaseReady && !lb.poisoned && lb.sent < lb.last && lb.recs[lb.sent-lb.acked].ready {
-		want(max(lb.flushAt, lb.c.now+1))
+func (lg *opLog) timers(want func(Time)) {
+	if lg.c.ses.phase == phaseReady && !lg.refused && lg.sent < lg.last && lg.recs[lg.sent-lg.acked].ready {
+		want(max(lg.flushAt, lg.c.now+1))
 	}
 }
 
-// recordBytes estimates the encoded size of a record, rather too high.
+// recordBytes returns a generous estimate of a record's encoded size.
 func recordBytes(op meta.Op) int {
 	const base = 96
 	switch op := op.(type) {
@@ -339,4 +343,13 @@ func recordBytes(op meta.Op) int {
 		return base + len(op.Name)
 	}
 	return base
+}
+
+// lastSeq returns the last log record that changes the inode and is not durable
+// yet, or 0.
+func (lg *opLog) lastSeq(ino meta.Ino) uint64 {
+	if n := lg.c.leases.nodeOf(ino); n != nil && n.lastSeq > lg.acked {
+		return n.lastSeq
+	}
+	return 0
 }

@@ -7,18 +7,18 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// A file's extent map is cached, as the servers have it, while a lease on the inode
-// is held. Reads lay the unpublished data over it.
+// The servers' extent map of a file is cached while the inode is leased. Reads
+// overlay the unpublished data on it.
 const (
-	mapExtents = 64       // asked for from the start of a file, or one for each mapStride of it
-	mapStride  = 1 << 20  // bytes
-	mapAhead   = 16       // least extents asked for from the offset of a read
-	mapsMax    = 32 << 20 // bytes of memory for all maps
+	mapExtents    = 64       // extents requested from the start of a file, or one for each mapStride
+	mapStride     = 1 << 20  // bytes
+	mapMinExtents = 16       // fewest extents requested from the offset of a read
+	mapCacheBytes = 32 << 20 // bytes of memory for all maps
 )
 
-// keepMap caches a reply that speaks for the file from offset lo on. Content from
+// cacheMap caches a reply that covers the file from offset lo. Content from
 // offset cut on has been truncated since.
-func (rp *readPlanner) keepMap(ino meta.Ino, m *meta.MapResult, lo, cut uint64) {
+func (rp *readPlanner) cacheMap(ino meta.Ino, m *meta.MapResult, lo, cut uint64) {
 	hi := min(m.Covered, meta.MaxSize)
 	if hi >= m.Attr.Size {
 		hi = meta.MaxSize
@@ -29,37 +29,41 @@ func (rp *readPlanner) keepMap(ino meta.Ino, m *meta.MapResult, lo, cut uint64) 
 	}
 }
 
-// dropMap forgets what is known of a file's content at the servers: its lease
-// falls, or it is about to be changed other than through the log.
+// dropMap drops a file's cached extent map, because its lease ends or its
+// content is about to change other than through the log.
 func (rp *readPlanner) dropMap(ino meta.Ino) {
 	if f, ok := rp.c.wb.files.Get(ino); ok {
-		f.drops++
+		f.mapDrops++
 	}
 	rp.maps.Drop(ino)
 }
 
-// clipMap cuts a cached map at size.
-func (rp *readPlanner) clipMap(ino meta.Ino, size uint64) {
+// truncateMap truncates a cached map to size.
+func (rp *readPlanner) truncateMap(ino meta.Ino, size uint64) {
 	if m := rp.maps.Get(ino); m != nil {
 		rp.maps.Overwrite(m, extentmap.Range{Off: size, End: meta.MaxSize})
 	}
 }
 
-// foldMap enters a part into the cached map of its file: the servers have it.
-func (rp *readPlanner) foldMap(p *part) {
+// addPartToMap adds a part that has been published to its file's cached map.
+func (rp *readPlanner) addPartToMap(p *part) {
 	m := rp.maps.Get(p.f.ino)
 	if m == nil {
 		return
 	}
-	// The map may already have had later parts, which this one now hides. They are
-	// still in flight, so the lower version lays them over it again.
+	// The map may already have included later parts, which this one now hides.
+	// They are still in flight, so lowering the version makes reads overlay
+	// them again.
 	m.Version = p.version
 	var block *meta.BlockRef
-	if b := p.put; b != nil {
-		block = &meta.BlockRef{ID: b.fact.ID, PG: b.fact.PG, Epoch: b.fact.Epoch, Len: b.fact.Len, Missing: slices.Clone(b.fact.Missing)}
+	if b := p.upload; b != nil {
+		block = &meta.BlockRef{
+			ID: b.block.ID, PG: b.block.PG, Epoch: b.block.Epoch, Len: b.block.Len,
+			Missing: slices.Clone(b.block.Missing),
+		}
 	}
-	for _, s := range p.view {
-		r := extentmap.Range{Off: s.off, End: s.end(), Block: block, BlockOff: s.at}
+	for _, s := range p.visible {
+		r := extentmap.Range{Off: s.off, End: s.end(), Block: block, BlockOff: s.blockOff}
 		if block == nil {
 			r.Inline, r.BlockOff = slices.Clone(s.data), 0 // it may be part of a large buffer
 		}

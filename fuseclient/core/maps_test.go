@@ -14,19 +14,19 @@ func mapOf(a meta.Attr, data []byte) *meta.MapResult {
 	return m
 }
 
-func (h *hand) readVia(ino meta.Ino, m *meta.MapResult, grants ...meta.Grant) *FilePlan {
+func (h *harness) readVia(ino meta.Ino, m *meta.MapResult, grants ...meta.Grant) *FilePlan {
 	h.t.Helper()
 	id := h.request(ReadFile{Ino: ino, Len: 10000, Direct: true})
 	o := h.op()
 	if o.Op.Kind() != meta.KindReadMap {
 		h.t.Fatalf("sent %T", o.Op)
 	}
-	h.frame(&meta.Reply{ID: o.ID, Outcome: done(m), Grants: grants})
-	return h.answered(id).(*FilePlan)
+	h.frame(&meta.Reply{ID: o.ID, Outcome: succeed(m), Grants: grants})
+	return h.wantResult(id).(*FilePlan)
 }
 
 func TestMapIsKeptUnderALease(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	data := pattern(0, 100)
 	a := regular(10, 100, 3)
 	read := meta.Grant{Ino: 10, Kind: meta.LeaseRead}
@@ -37,15 +37,15 @@ func TestMapIsKeptUnderALease(t *testing.T) {
 		t.Fatal("not kept under a lease")
 	}
 	p := h.read(10, 50, 100)
-	h.wants(p, data[50:], nil)
+	h.wantData(p, data[50:], nil)
 	if !p.Keep || p.Attr.Size != 100 {
 		t.Fatalf("%+v", p)
 	}
 	// The adapter found a block gone.
 	id := h.request(ReadFile{Ino: 10, Len: 10000, Fresh: true})
-	h.frame(&meta.Reply{ID: h.op().ID, Outcome: done(mapOf(a, data)), Grants: []meta.Grant{read}})
-	h.answered(id)
-	// A recall: until the Ack the map is the truth, after it is gone.
+	h.frame(&meta.Reply{ID: h.op().ID, Outcome: succeed(mapOf(a, data)), Grants: []meta.Grant{read}})
+	h.wantResult(id)
+	// A recall drops the map at the Ack.
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
 	for _, v := range take[Invalidate](h) {
 		h.step(Invalidated{Token: v.Token})
@@ -63,22 +63,22 @@ func TestMapIsKeptUnderALease(t *testing.T) {
 	if o.Op.(*meta.ReadMap).Len != meta.MaxSize {
 		t.Fatalf("%+v", o.Op)
 	}
-	h.frame(&meta.Reply{ID: o.ID, Outcome: done(big), Grants: []meta.Grant{read}})
+	h.frame(&meta.Reply{ID: o.ID, Outcome: succeed(big), Grants: []meta.Grant{read}})
 	o = h.op()
 	if m := o.Op.(*meta.ReadMap); m.Off != 80 || m.Len != 20 {
 		t.Fatalf("%+v", o.Op)
 	}
 	rest := &meta.MapResult{Attr: a, Covered: 100, Extents: []meta.Extent{{Off: 80, Len: 20, Kind: meta.ExtentInline, Inline: data[80:]}}}
-	h.frame(&meta.Reply{ID: o.ID, Outcome: done(rest), Grants: []meta.Grant{read}})
-	h.wants(h.answered(id).(*FilePlan), data, nil)
-	h.wants(h.read(10, 0, 80), data[:80], nil)
-	h.wants(h.read(10, 75, 10), data[75:85], nil)
+	h.frame(&meta.Reply{ID: o.ID, Outcome: succeed(rest), Grants: []meta.Grant{read}})
+	h.wantData(h.wantResult(id).(*FilePlan), data, nil)
+	h.wantData(h.read(10, 0, 80), data[:80], nil)
+	h.wantData(h.read(10, 75, 10), data[75:85], nil)
 }
 
 // TestSyncedPagesStayInTheMap: a database reads what it has committed without
 // asking the servers.
 func TestSyncedPagesStayInTheMap(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.readVia(10, mapOf(regular(10, 0, 1), nil))
 	const page, last = 4 << 10, 39
@@ -87,13 +87,13 @@ func TestSyncedPagesStayInTheMap(t *testing.T) {
 		id := h.request(Fsync{Ino: 10})
 		h.record()
 		h.ackLog()
-		h.answered(id)
+		h.wantResult(id)
 	}
-	h.wants(h.read(10, 0, page), pattern(0, page), nil)
+	h.wantData(h.read(10, 0, page), pattern(0, page), nil)
 	end := pattern(last*page, page)
-	h.wants(h.read(10, last*page, page), end, nil)
-	h.answered(h.request(&meta.SetAttr{Ino: 10, Set: meta.SetSize, Size: page + 10}))
+	h.wantData(h.read(10, last*page, page), end, nil)
+	h.wantResult(h.request(&meta.SetAttr{Ino: 10, Set: meta.SetSize, Size: page + 10}))
 	h.write(10, last*page, 5)
 	want := append(pattern(0, page+10), make([]byte, (last-1)*page-10)...)
-	h.wants(h.read(10, 0, (last+1)*page), append(want, end[:5]...), nil)
+	h.wantData(h.read(10, 0, (last+1)*page), append(want, end[:5]...), nil)
 }

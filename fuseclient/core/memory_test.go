@@ -8,7 +8,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// liveHeap is the size of all that is reachable, bytes.
+// liveHeap returns the size of the reachable heap, in bytes.
 func liveHeap() int {
 	runtime.GC()
 	runtime.GC() // pools are emptied by the second
@@ -17,66 +17,68 @@ func liveHeap() int {
 	return int(m.HeapAlloc)
 }
 
-// crowd is a client whose kernel has listed many files.
-type crowd struct {
-	*hand
+// manyFiles is a client whose kernel has listed many files.
+type manyFiles struct {
+	*harness
 	empty int // the heap before
 }
 
 const (
-	crowdDirs, crowdPerDir = 40, 500
-	crowdFiles             = crowdDirs * crowdPerDir
-	crowdFirst             = meta.Ino(1000) // the files' numbers follow
+	manyDirs, filesPerDir = 40, 500
+	totalFiles            = manyDirs * filesPerDir
+	firstFileIno          = meta.Ino(1000) // the files' numbers follow
 )
 
-func newCrowd(t *testing.T, kind meta.LeaseKind) crowd {
-	h := crowd{holding(t), liveHeap()}
-	ino := crowdFirst
-	for dir := meta.Ino(2); dir < 2+crowdDirs; dir++ {
+func newManyFiles(t *testing.T, kind meta.LeaseKind) manyFiles {
+	h := manyFiles{withLeases(t), liveHeap()}
+	ino := firstFileIno
+	for dir := meta.Ino(2); dir < 2+manyDirs; dir++ {
 		page := &meta.DirResult{EOF: true, Plus: true}
 		grants := []meta.Grant{{Ino: dir, Kind: kind}}
-		for range crowdPerDir {
+		for range filesPerDir {
 			page.Entries = append(page.Entries, entryOf(fmt.Sprintf("file-%07d", ino), ino))
 			grants = append(grants, meta.Grant{Ino: ino, Kind: kind})
 			ino++
 		}
-		id := h.request(&meta.ReadDir{Dir: dir, Limit: crowdPerDir, Plus: true})
-		h.granted(h.op().ID, page, grants)
-		h.answered(id)
+		id := h.request(&meta.ReadDir{Dir: dir, Limit: filesPerDir, Plus: true})
+		h.replyWithGrants(h.op().ID, page, grants)
+		h.wantResult(id)
 	}
 	return h
 }
 
-// idle lets time pass with a session that is renewed. Invariants are left to costs:
-// to check them takes as long as the table is large.
-func (h crowd) idle(d Time) {
+// idle lets time pass while the session is renewed. It does not check the
+// invariants, which takes time proportional to the table; wantBytesPerFile
+// does.
+func (h manyFiles) idle(d Time) {
 	for end := h.now + d; h.now < end; h.now += 50e6 {
 		h.out = h.c.Step(h.now, Tick{})
-		for _, r := range frames[*meta.Renew](h.hand) {
+		for _, r := range frames[*meta.Renew](h.harness) {
 			h.c.Step(h.now, FrameIn{Stream: h.c.ses.stream, Frame: &meta.Renewed{Seq: r.Seq}})
 		}
 	}
 	h.out = nil
 }
 
-// forget drops the kernel's references, which counts at once whatever is held.
-func (h crowd) forget() {
+// forget drops the kernel's references. Stats shows that at once, even under
+// leases.
+func (h manyFiles) forget() {
 	h.t.Helper()
 	before := h.c.Stats().Referenced
-	for i := range meta.Ino(crowdFiles) {
-		h.c.Step(h.now, Forget{Ino: crowdFirst + i, N: 1})
+	for i := range meta.Ino(totalFiles) {
+		h.c.Step(h.now, Forget{Ino: firstFileIno + i, N: 1})
 	}
-	if after := h.c.Stats().Referenced; before != crowdFiles || after != 0 {
+	if after := h.c.Stats().Referenced; before != totalFiles || after != 0 {
 		h.t.Errorf("%d inodes referenced before, %d after", before, after)
 	}
 }
 
-// costs fails the test if more than limit bytes live for each file.
-func (h crowd) costs(what string, limit int) {
+// wantBytesPerFile fails the test if more than limit bytes live for each file.
+func (h manyFiles) wantBytesPerFile(what string, limit int) {
 	h.t.Helper()
 	h.out = nil
-	each := (liveHeap() - h.empty) / crowdFiles
-	h.step(Tick{}) // behind it, so that the client lives
+	each := (liveHeap() - h.empty) / totalFiles
+	h.step(Tick{}) // after the measurement, to keep the client alive
 	h.t.Logf("%s: %d bytes for each inode", what, each)
 	if each > limit {
 		h.t.Errorf("%s: want at most %d; %+v", what, limit, h.c.Stats())
@@ -88,20 +90,20 @@ func (h crowd) costs(what string, limit int) {
 func TestMemoryOfCachedInodes(t *testing.T) {
 	const leased, referenced, forgotten = 450, 64, 4
 	t.Run("leases end first", func(t *testing.T) {
-		h := newCrowd(t, meta.LeaseRead)
-		h.costs("under a lease", leased)
-		h.idle(3 * idleTime)
-		h.costs("only referenced", referenced)
+		h := newManyFiles(t, meta.LeaseRead)
+		h.wantBytesPerFile("under a lease", leased)
+		h.idle(3 * idleTimeout)
+		h.wantBytesPerFile("only referenced", referenced)
 		h.forget()
 		h.idle(2 * unpinDelay)
-		h.costs("forgotten", forgotten)
+		h.wantBytesPerFile("forgotten", forgotten)
 	})
 	t.Run("the kernel forgets first", func(t *testing.T) {
-		h := newCrowd(t, meta.LeaseWrite)
-		h.costs("under a lease", leased)
+		h := newManyFiles(t, meta.LeaseWrite)
+		h.wantBytesPerFile("under a lease", leased)
 		h.forget()
-		h.idle((idleWrite + 3) * idleTime)
-		h.costs("forgotten", forgotten)
+		h.idle((idleWriteFactor + 3) * idleTimeout)
+		h.wantBytesPerFile("forgotten", forgotten)
 		if s := h.c.Stats(); s.Pins+s.Nodes != 0 {
 			t.Errorf("something is left: %+v", s)
 		}

@@ -2,97 +2,100 @@ package core
 
 import "agentdrive/metaserver/meta"
 
-// node is what the client knows of one inode: its lease, and what may be
-// believed under it. It lives as long as a lease, a lifetime given to the
-// kernel, a record in the log or an operation under way needs it.
+// node is the client's state for one inode: its lease and the metadata cached
+// under it. A node exists as long as a lease, a kernel cache timeout, a log
+// record or an operation in flight needs it.
 //
-// There may be a million. So small fields lie together, and what a plain file
-// does not need belongs into rare.
+// There may be a million nodes, so small fields are grouped to avoid padding,
+// and fields that a plain file does not need belong in nodeExtra.
 type node struct {
-	ino  meta.Ino
-	attr meta.Attr  // true while attrOK; under LeaseWrite the only truth
-	dir  *directory // names, or nil
-	via  *heldName  // or nil
-	rare *rare      // or nil: see peek and edit
+	ino      meta.Ino
+	attr     meta.Attr  // valid if attrValid; authoritative under LeaseWrite
+	dir      *directory // cached entries of a directory, or nil
+	heldName *heldName  // may be nil
+	extra    *nodeExtra // may be nil; use readExtra and editExtra
 
-	lease    meta.LeaseKind // what the servers may count this session as holding
-	limit    meta.LeaseKind // what is left of it while recalls are being answered
-	attrOK   bool           // needs a lease
-	guess    bool           // attr.Bytes is an estimate
-	ownLocks bool           // advisory locks are decided here while Write lasts
-	private  bool           // made here, and never recalled
-	drain    bool           // a directory to be given back when its lifetimes are over
-	gone     bool           // its last name is
-	dying    bool           // it is in leases.dead
-	away     bool           // perhaps outside of the mount's subtree, until the lease is given back: see mayLeave
-	mutating int32          // own synchronous changes of it without an answer
-	recalls  int32          // recalls of it without an Ack
+	lease          meta.LeaseKind // the lease that the servers may have on record
+	recallLimit    meta.LeaseKind // caps the usable lease while recalls are pending
+	attrValid      bool           // implies a lease
+	bytesEstimated bool           // attr.Bytes is an estimate
+	localLocks     bool           // advisory locks are decided locally while the write lease lasts
+	private        bool           // created by this client and never recalled
+	draining       bool           // release the directory when its cache timeouts have expired
+	unlinked       bool           // its last name was removed
+	releaseQueued  bool           // it is in leases.releaseQueue
+	outsideSubtree bool           // may have left the mount's subtree: see mayLeaveSubtree
+	mutating       int32          // this client's unanswered synchronous mutations of the inode
+	recalls        int32          // unacknowledged recalls of the inode
 
-	attrUntil Time   // the kernel believes attributes until then
-	attrTok   uint64 // the last order to forget anything that was out when it was told so
-	seq       uint64 // the last record of the log that changes it
-	born      uint64 // the record that makes it; 0: none
+	attrUntil      Time   // when the kernel's cached attributes expire
+	attrInvalToken uint64 // token of the last Invalidate emitted before attrUntil was set
+	lastSeq        uint64 // last log record that changes the inode
+	createSeq      uint64 // log record that creates the inode, or 0
 
-	changed meta.OpID // answers to reads sent up to this one are older than an own change
-	granted meta.OpID // the last listing that granted it; scratch
-	ignore  meta.OpID // grants in replies to operations up to this one are void: a Release left after them
+	changedAfter  meta.OpID // replies to reads up to this id predate a change by this client
+	grantedBy     meta.OpID // the last listing that granted a lease on the inode
+	releasedAfter meta.OpID // grants in replies up to this id are void: the lease was given up since
 
-	at         Time  // last use
-	used       Time  // the same, or a later moment before which it is not looked at
-	prev, next *node // in leases.turns
+	lastUsed   Time
+	lruTime    Time  // lastUsed, or later to postpone the next idle check
+	prev, next *node // links in leases.lru
 }
 
-// heldName is a name that stands for an inode as long as the lease of that lasts;
-// see lookupHeld.
+// heldName is a name that is known to refer to an inode for as long as the
+// inode's lease lasts, even without a lease on the directory; see lookupHeld.
 type heldName struct {
 	key   nameKey
-	until Time // the servers are asked again then
+	until Time // after this time the servers are asked again
 }
 
-func (h *heldName) holds(k nameKey, now Time) bool { return h != nil && h.key == k && h.until > now }
+func (h *heldName) matches(k nameKey, now Time) bool { return h != nil && h.key == k && h.until > now }
 
-// rare is the part of a node that is zero for most.
-type rare struct {
-	target  []byte // of a symbolic link, if known
-	locks   nodeLocks
-	renamed meta.OpID // as node.changed, for names, and synchronous changes
-	refused Time      // no Write is asked for before
-	lost    error     // operations here were lost; the first one is told
+// nodeExtra holds the fields of a node that are zero for most inodes.
+type nodeExtra struct {
+	target            []byte // target of a symbolic link, if cached
+	locks             nodeLocks
+	namesChangedAfter meta.OpID // like node.changedAfter, for synchronous changes of entries
+	refusedUntil      Time      // do not request a write lease before this time
+	lostErr           error     // operations in this directory were lost; the next change reports it
 }
 
-// peek returns the rare part to be read: a copy, so that an assignment does not compile.
-func (n *node) peek() rare {
-	if n.rare == nil {
-		return rare{}
+// readExtra returns n.extra for reading. It returns a copy, so that an
+// assignment to one of its fields does not compile.
+func (n *node) readExtra() nodeExtra {
+	if n.extra == nil {
+		return nodeExtra{}
 	}
-	return *n.rare
+	return *n.extra
 }
 
-// edit returns the rare part to be changed, and makes it if there is none.
-func (n *node) edit() *rare {
-	if n.rare == nil {
-		n.rare = &rare{}
+// editExtra returns n.extra for writing, allocating it if necessary.
+func (n *node) editExtra() *nodeExtra {
+	if n.extra == nil {
+		n.extra = &nodeExtra{}
 	}
-	return n.rare
+	return n.extra
 }
 
-// needed reports whether something in r keeps its node in the table.
-func (r *rare) needed(now Time) bool {
-	return r != nil && (r.refused > now || r.lost != nil || r.locks.flight > 0)
+// needed reports whether r has state that must keep its node in the table.
+func (r *nodeExtra) needed(now Time) bool {
+	return r != nil && (r.refusedUntil > now || r.lostErr != nil || r.locks.inFlight > 0)
 }
 
-// locking reports whether a request for an advisory lock is open.
-func (r *rare) locking() bool { return r != nil && (r.locks.flight > 0 || len(r.locks.waits) > 0) }
+// hasLockRequests reports whether an advisory lock request is pending.
+func (r *nodeExtra) hasLockRequests() bool {
+	return r != nil && (r.locks.inFlight > 0 || len(r.locks.waits) > 0)
+}
 
-// turns is the nodes of the table, the least recently used first. They are linked by
-// fields of their own: an element of container/list costs 48 bytes.
-type turns struct {
+// lruList lists the nodes, least recently used first. The links are in the
+// nodes, because an element of container/list would cost 48 bytes.
+type lruList struct {
 	first, last *node
 	len         int
 }
 
-// add puts a node that is not in the list at its end.
-func (t *turns) add(n *node) {
+// pushBack appends a node that is not in the list.
+func (t *lruList) pushBack(n *node) {
 	n.prev = t.last
 	if t.last != nil {
 		t.last.next = n
@@ -103,8 +106,8 @@ func (t *turns) add(n *node) {
 	t.len++
 }
 
-// remove takes a node out that is in the list.
-func (t *turns) remove(n *node) {
+// remove unlinks a node that is in the list.
+func (t *lruList) remove(n *node) {
 	if n.prev != nil {
 		n.prev.next = n.next
 	} else {
@@ -119,10 +122,11 @@ func (t *turns) remove(n *node) {
 	t.len--
 }
 
-// moveToBack makes a node the last. One that has left the table stays out.
-func (t *turns) moveToBack(n *node) {
+// moveToBack marks a node as most recently used. It does nothing if the node is
+// no longer in the list.
+func (t *lruList) moveToBack(n *node) {
 	if n.next != nil {
 		t.remove(n)
-		t.add(n)
+		t.pushBack(n)
 	}
 }

@@ -7,51 +7,52 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// op is one operation or read on its way to the server.
+// op is a mutation or read that is sent to the server.
 type op struct {
-	id       meta.OpID // 0 until sent; a retry after errs.Again is a new operation
-	body     meta.Op   // frozen once sent
+	id       meta.OpID // 0 until sent; a retry after errs.Again gets a new id
+	body     meta.Op   // immutable once sent
 	read     bool
-	dropped  bool         // nobody wants it sent any longer
-	canceled bool         // a SetLock whose caller is gone: CancelOp follows it
-	forReq   bool         // a request waits for its reply, for Stats.Waits
-	req      ReqID        // of a change: the request that it carries out; 0 = none
-	after    uint64       // the log must be executed up to here before it
-	touched  *touched     // a change that has its knowledge blocked
-	grants   []meta.Grant // of the reply, set before done runs
-	pause    Time         // before the next attempt after errs.Again
-	// done takes the outcome: exactly one of result and error. If the
-	// operation is withdrawn before it is sent, withdrawn is called instead, if set.
-	done      func(meta.Result, error)
-	withdrawn func()
+	dropped  bool         // withdrawn before it was sent
+	canceled bool         // a cancelled SetLock; CancelOp is sent after it
+	awaited  bool         // a request waits for the reply; for Stats.Waits
+	req      ReqID        // the request that a mutation carries out, or 0
+	afterSeq uint64       // the server must apply the log up to here first
+	touched  *touched     // the cached state that a synchronous mutation blocks
+	grants   []meta.Grant // from the reply; set before done runs
+	backoff  Time         // pause before the next attempt after errs.Again
+	// done receives the outcome, either a result or an error. If the operation
+	// is withdrawn before it is sent, onWithdrawn, if set, is called instead.
+	done        func(meta.Result, error)
+	onWithdrawn func()
 }
 
-// ops is the exactly-once machinery. Ids grow; every frame of a stream is
-// sent in the order of ids.
+// ops sends operations so that each is executed exactly once. Ids increase, and
+// each stream carries the operations in id order.
 type ops struct {
 	c *Client
 
-	last      meta.OpID
-	reads     []*op // wait for a stream
-	changes   []*op // wait for a stream or the window
-	flight    btree.Map[meta.OpID, *op]
-	mutations int // in flight
-	telling   int // changes that wait until the kernel has forgotten
-	delayed   []delayedOp
+	lastID            meta.OpID
+	queuedReads       []*op // waiting for a stream or the log
+	queuedMutations   []*op // waiting for a stream, the log or the window
+	inFlight          btree.Map[meta.OpID, *op]
+	mutationsInFlight int
+	awaitingInval     int // mutations waiting for a kernel invalidation
+	delayed           []delayedOp
 
-	// Acknowledgements: replies that the client has and the server does not
-	// yet know of, and those told in a frame whose arrival is not yet proven.
-	acks    []meta.OpID
-	ackAt   Time // when acks are told without a frame to ride on; 0 = none
-	acking  []ackBatch
-	carrier bool // a read that only carries acks is in flight
+	// The server records the outcome of each mutation until the client
+	// acknowledges the reply. acks are not sent yet. unconfirmedAcks were sent
+	// in a frame that is not known to have arrived.
+	acks            []meta.OpID
+	ackAt           Time // when to send acks if no frame has carried them; 0 if there are none
+	unconfirmedAcks []ackBatch
+	ackReadInFlight bool // a read that was sent only to carry acks is unanswered
 }
 
-// ackBatch are acknowledgements told in the frame of operation with: any
-// reply to it or to a later operation proves their arrival.
+// ackBatch holds the acknowledgements that were sent with one operation. A
+// reply to that operation or a later one proves that they arrived.
 type ackBatch struct {
-	with meta.OpID
-	ids  []meta.OpID
+	sentWith meta.OpID
+	ids      []meta.OpID
 }
 
 type delayedOp struct {
@@ -60,29 +61,29 @@ type delayedOp struct {
 }
 
 func (oq *ops) submit(o *op) {
-	o.after = min(o.after, oq.c.log.last) // of this session's log
+	o.afterSeq = min(o.afterSeq, oq.c.log.last) // afterSeq may refer to a lost session's log
 	o.read = o.body.Kind().IsRead()
 	if o.read {
-		oq.reads = append(oq.reads, o)
+		oq.queuedReads = append(oq.queuedReads, o)
 	} else {
-		oq.changes = append(oq.changes, o)
+		oq.queuedMutations = append(oq.queuedMutations, o)
 	}
 }
 
-// drop withdraws an operation that was not sent.
-func (oq *ops) drop(o *op) {
+// withdraw cancels an operation that has not been sent.
+func (oq *ops) withdraw(o *op) {
 	o.dropped = true
-	sweep(&oq.reads)
-	sweep(&oq.changes)
+	removeDropped(&oq.queuedReads)
+	removeDropped(&oq.queuedMutations)
 	oq.c.cache.unblock(o)
-	if o.withdrawn != nil {
-		o.withdrawn()
+	if o.onWithdrawn != nil {
+		o.onWithdrawn()
 	}
 }
 
-// sweep removes dropped operations at once: queues grow while no stream is up,
-// and the operations of cancelled callers must not pile up then.
-func sweep(q *[]*op) {
+// removeDropped removes withdrawn operations from a queue immediately, so that
+// they do not pile up while the stream is down.
+func removeDropped(q *[]*op) {
 	kept := (*q)[:0]
 	for _, o := range *q {
 		if !o.dropped {
@@ -93,39 +94,41 @@ func sweep(q *[]*op) {
 	*q = kept
 }
 
-// unacknowledged counts the mutations that the server may hold a record of.
+// unacknowledged counts the mutations whose outcome the server may still have
+// on record.
 func (o *ops) unacknowledged() int {
-	n := o.mutations + len(o.acks)
-	for i := range o.acking {
-		n += len(o.acking[i].ids)
+	n := o.mutationsInFlight + len(o.acks)
+	for i := range o.unconfirmedAcks {
+		n += len(o.unconfirmedAcks[i].ids)
 	}
 	return n
 }
 
-// pump sends what may be sent.
-func (oq *ops) pump() {
+// sendReady sends the queued operations that the log and the window allow.
+func (oq *ops) sendReady() {
 	if oq.c.ses.phase != phaseReady {
 		return
 	}
-	if len(oq.reads)+len(oq.changes) > 0 {
+	if len(oq.queuedReads)+len(oq.queuedMutations) > 0 {
 		oq.c.pins.flushUnpins(true)
 	}
-	if len(oq.reads) > 0 {
-		reads := oq.reads
-		oq.reads = nil
+	if len(oq.queuedReads) > 0 {
+		reads := oq.queuedReads
+		oq.queuedReads = nil
 		for _, r := range reads {
-			if r.after > oq.c.log.sent {
-				oq.reads = append(oq.reads, r) // behind what the log holds
+			if r.afterSeq > oq.c.log.sent {
+				oq.queuedReads = append(oq.queuedReads, r) // its log records must be sent first
 				continue
 			}
-			oq.launch(r)
+			oq.start(r)
 		}
 	}
-	for len(oq.changes) > 0 && oq.unacknowledged() < meta.OpWindow-1 && oq.changes[0].after <= oq.c.log.sent {
-		oq.launch(shift(&oq.changes))
+	for len(oq.queuedMutations) > 0 && oq.unacknowledged() < meta.OpWindow-1 &&
+		oq.queuedMutations[0].afterSeq <= oq.c.log.sent {
+		oq.start(shift(&oq.queuedMutations))
 	}
-	if len(oq.changes) > 0 && len(oq.acks) > 0 {
-		oq.carryAcks()
+	if len(oq.queuedMutations) > 0 && len(oq.acks) > 0 {
+		oq.flushAcks()
 	}
 }
 
@@ -137,23 +140,23 @@ func shift[T any](q *[]T) T {
 	return x
 }
 
-// launch sends an operation for the first time.
-func (oq *ops) launch(o *op) {
-	oq.last++
-	o.id = oq.last
-	oq.flight.Set(o.id, o)
+// start assigns an id to an operation and sends it for the first time.
+func (oq *ops) start(o *op) {
+	oq.lastID++
+	o.id = oq.lastID
+	oq.inFlight.Set(o.id, o)
 	if !o.read {
-		oq.mutations++
+		oq.mutationsInFlight++
 	}
 	oq.sendOp(o)
 }
 
 func (oq *ops) sendOp(o *op) {
-	f := &meta.OpFrame{ID: o.id, After: o.after, Op: o.body}
+	f := &meta.OpFrame{ID: o.id, After: o.afterSeq, Op: o.body}
 	if n := min(len(oq.acks), meta.OpWindow); n > 0 {
 		f.Acked = append([]meta.OpID(nil), oq.acks[:n]...)
 		oq.acks = append([]meta.OpID(nil), oq.acks[n:]...)
-		oq.acking = append(oq.acking, ackBatch{o.id, f.Acked})
+		oq.unconfirmedAcks = append(oq.unconfirmedAcks, ackBatch{o.id, f.Acked})
 		if len(oq.acks) == 0 {
 			oq.ackAt = 0
 		}
@@ -161,11 +164,11 @@ func (oq *ops) sendOp(o *op) {
 	oq.c.emit(Send{Stream: oq.c.ses.stream, Frame: f, For: o.req})
 }
 
-// resend repeats everything unanswered on a new stream, in the first order
-// and with the first ids.
+// resend repeats all unanswered operations on a new stream, with their original
+// order and ids.
 func (oq *ops) resend() {
 	var again []*op
-	oq.flight.Scan(func(_ meta.OpID, o *op) bool { again = append(again, o); return true })
+	oq.inFlight.Scan(func(_ meta.OpID, o *op) bool { again = append(again, o); return true })
 	for _, o := range again {
 		oq.sendOp(o)
 		if o.canceled {
@@ -176,38 +179,38 @@ func (oq *ops) resend() {
 
 func (oq *ops) streamDown() {
 	var acks []meta.OpID
-	for _, b := range oq.acking {
+	for _, b := range oq.unconfirmedAcks {
 		acks = append(acks, b.ids...)
 	}
-	oq.acks, oq.acking = append(acks, oq.acks...), nil
+	oq.acks, oq.unconfirmedAcks = append(acks, oq.acks...), nil
 	if len(oq.acks) > 0 && oq.ackAt == 0 {
 		oq.ackAt = oq.c.now + ackDelay
 	}
 	oq.c.interruptCanceled()
 }
 
-func (oq *ops) reply(r *meta.Reply) {
-	o, ok := oq.flight.Delete(r.ID)
+func (oq *ops) onReply(r *meta.Reply) {
+	o, ok := oq.inFlight.Delete(r.ID)
 	if !ok {
 		return
 	}
 	if !o.read {
-		oq.mutations--
+		oq.mutationsInFlight--
 		oq.acks = append(oq.acks, o.id)
 		if oq.ackAt == 0 {
 			oq.ackAt = oq.c.now + ackDelay
 		}
 	}
-	for len(oq.acking) > 0 && oq.acking[0].with <= o.id {
-		shift(&oq.acking)
+	for len(oq.unconfirmedAcks) > 0 && oq.unconfirmedAcks[0].sentWith <= o.id {
+		shift(&oq.unconfirmedAcks)
 	}
-	if o.forReq {
+	if o.awaited {
 		oq.c.stats.Waits++
 	}
-	oq.c.leases.granted(o, r.Grants)
+	oq.c.leases.applyGrants(o, r.Grants)
 	switch {
 	case r.Outcome.Err != nil && (r.Outcome.Err.Kind == errs.Again || oq.quotaMayFree(o, r.Outcome.Err)):
-		oq.delay(o)
+		oq.retryLater(o)
 	case r.Outcome.Err != nil:
 		o.done(nil, r.Outcome.Err)
 	case r.Outcome.Result == nil:
@@ -220,31 +223,31 @@ func (oq *ops) reply(r *meta.Reply) {
 	}
 }
 
-// quotaMayFree reports whether the drive was full for an operation perhaps only
-// because inodes that were removed here were not given back, or not long ago:
-// who removes a file may make another.
+// quotaMayFree reports whether a quota error is worth a retry, because this
+// client has deleted inodes that it still pins or has only just unpinned. A
+// program that removes a file expects to be able to create another.
 func (oq *ops) quotaMayFree(o *op, err *errs.Error) bool {
-	if err.Kind != errs.Quota || o.pause >= quotaDelay {
+	if err.Kind != errs.Quota || o.backoff >= quotaDelay {
 		return false
 	}
-	if len(oq.c.pins.giveBack) > 0 || oq.c.pins.given != 0 && oq.c.now < oq.c.pins.given+quotaDelay {
+	if len(oq.c.pins.unpinQueue) > 0 || oq.c.pins.lastUnpinAt != 0 && oq.c.now < oq.c.pins.lastUnpinAt+quotaDelay {
 		return true
 	}
 	waits := false
 	oq.c.leases.table.Scan(func(ino meta.Ino, n *node) bool {
 		p, _ := oq.c.pins.table.Get(ino)
-		waits = n.gone && p.kernel == 0 && p.replies > 0
+		waits = n.unlinked && p.kernel == 0 && p.replies > 0
 		return !waits
 	})
 	return waits
 }
 
-// delay puts an operation that the server could not start yet aside. It was
-// not executed and its id is spent, so it starts over with a new one.
-func (oq *ops) delay(o *op) {
+// retryLater schedules another attempt of an operation that the server did not
+// execute. Its id is used up, so the retry gets a new one.
+func (oq *ops) retryLater(o *op) {
 	o.id = 0
-	o.pause = min(max(2*o.pause, againDelay), maxDelay)
-	d := delayedOp{oq.c.now + o.pause, o}
+	o.backoff = min(max(2*o.backoff, againDelay), maxDelay)
+	d := delayedOp{oq.c.now + o.backoff, o}
 	q := append(oq.delayed, d)
 	for i := len(q) - 1; i > 0 && q[i-1].at > d.at; i-- {
 		q[i-1], q[i] = q[i], q[i-1]
@@ -252,36 +255,37 @@ func (oq *ops) delay(o *op) {
 	oq.delayed = q
 }
 
-func (oq *ops) due() {
+func (oq *ops) runTimers() {
 	for len(oq.delayed) > 0 && oq.delayed[0].at <= oq.c.now {
 		if d := shift(&oq.delayed); !d.op.dropped {
 			oq.submit(d.op)
 		}
 	}
 	if oq.c.ses.phase == phaseReady && oq.ackAt != 0 && oq.ackAt <= oq.c.now && len(oq.acks) > 0 {
-		oq.carryAcks()
+		oq.flushAcks()
 	}
 }
 
-// carryAcks tells acknowledgements by means of a read that is cheap and wanted
-// for nothing else: no frame carries them alone.
-func (oq *ops) carryAcks() {
-	if oq.carrier {
+// flushAcks sends the pending acknowledgements on a cheap read, because the
+// protocol has no frame for acknowledgements alone.
+func (oq *ops) flushAcks() {
+	if oq.ackReadInFlight {
 		oq.ackAt = oq.c.now + ackDelay
 		return
 	}
-	oq.carrier = true
+	oq.ackReadInFlight = true
 	oq.ackAt = 0
-	oq.launch(&op{
+	oq.start(&op{
 		body: &meta.GetAttr{Ino: oq.c.ses.root}, read: true,
-		done: func(meta.Result, error) { oq.carrier = false },
+		done: func(meta.Result, error) { oq.ackReadInFlight = false },
 	})
 }
 
-// oldest returns the smallest id in flight, or one beyond the last.
-func (o *ops) oldest() meta.OpID {
-	if id, _, ok := o.flight.Min(); ok {
+// oldestInFlight returns the smallest id in flight, or the next id if there is
+// none.
+func (o *ops) oldestInFlight() meta.OpID {
+	if id, _, ok := o.inFlight.Min(); ok {
 		return id
 	}
-	return o.last + 1
+	return o.lastID + 1
 }

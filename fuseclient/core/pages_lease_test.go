@@ -6,11 +6,10 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// TestPagesWantALease: a read that fills pages of the kernel, and whose answer
-// no lease covers, asks for one and reads again; not for ever, and not when it
-// goes around the pages.
+// A page cache read whose reply no lease covers requests a lease and is
+// repeated, a bounded number of times. A direct read is not.
 func TestPagesWantALease(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	m := mapOf(regular(10, 100, 3), pattern(0, 100))
 	read := meta.Grant{Ino: 10, Kind: meta.LeaseRead}
 	next := func(k meta.OpKind, res meta.Result, grants ...meta.Grant) {
@@ -19,29 +18,29 @@ func TestPagesWantALease(t *testing.T) {
 		if o.Op.Kind() != k {
 			t.Fatalf("sent %T", o.Op)
 		}
-		h.frame(&meta.Reply{ID: o.ID, Outcome: done(res), Grants: grants})
+		h.frame(&meta.Reply{ID: o.ID, Outcome: succeed(res), Grants: grants})
 	}
 	acquired := &meta.AcquireResult{Attrs: []meta.Attr{m.Attr}}
 	id := h.request(ReadFile{Ino: 10, Len: 10000})
 	next(meta.KindReadMap, m)
 	next(meta.KindAcquire, acquired, read)
 	next(meta.KindReadMap, m, read)
-	if p := h.answered(id).(*FilePlan); !p.Keep {
+	if p := h.wantResult(id).(*FilePlan); !p.Keep {
 		t.Fatal("not kept under the lease that was asked for")
 	}
-	h = leasedData(t)
+	h = withCredit(t)
 	id = h.request(ReadFile{Ino: 10, Len: 10000})
 	next(meta.KindReadMap, m)
-	for range leaseTries {
+	for range maxLeaseTries {
 		next(meta.KindAcquire, acquired)
 		next(meta.KindReadMap, m)
 	}
-	if p := h.answered(id).(*FilePlan); p.Keep {
+	if p := h.wantResult(id).(*FilePlan); p.Keep {
 		t.Fatal("kept without a lease")
 	}
 	id = h.request(ReadFile{Ino: 10, Len: 10000, Direct: true})
 	next(meta.KindReadMap, m)
-	if p := h.answered(id).(*FilePlan); p.Keep {
+	if p := h.wantResult(id).(*FilePlan); p.Keep {
 		t.Fatal("kept without a lease")
 	}
 }

@@ -11,29 +11,33 @@ const (
 	pinsPerUnpin   = 1024
 )
 
-// pin counts one inode from both sides: the kernel's references, which FORGET
-// takes back one by one, and the entry replies that the server counts on this
-// stream, which Unpin gives back all at once when the kernel's are gone.
+// pin counts the references to one inode on both sides. kernel is the kernel's
+// lookup count, which FORGET decrements. replies is the number of entry replies
+// that the server has counted on this stream; one Unpin returns them all when
+// the kernel has no reference left.
 type pin struct {
 	kernel  uint64
 	replies uint32
 }
 
-// pins is the table of inodes that the kernel may name.
+// pins is the table of inodes that the servers must keep for this session, even
+// if they are unlinked.
 type pins struct {
 	c *Client
 
 	table btree.Map[meta.Ino, pin]
-	// declared: the server counts for this session on this stream, so that
-	// changes must be told. Before, Reclaim will tell the whole truth.
-	declared bool
-	giveBack []meta.Pin
-	flushAt  Time
-	given    Time // when something was given back last
+	// declared is set once the server has this session's counts on the current
+	// stream, so that changes must be sent to it. Until then, the coming
+	// Reclaim covers them.
+	declared    bool
+	unpinQueue  []meta.Pin
+	flushAt     Time
+	lastUnpinAt Time // when the last Unpin was sent
 }
 
-// pinned notes an entry reply.
-func (pt *pins) pinned(ino meta.Ino, delivered bool) {
+// pinFromReply counts an entry reply from the server. delivered says whether it
+// reaches the kernel.
+func (pt *pins) pinFromReply(ino meta.Ino, delivered bool) {
 	p, _ := pt.table.Get(ino)
 	p.replies++
 	if delivered {
@@ -41,12 +45,12 @@ func (pt *pins) pinned(ino meta.Ino, delivered bool) {
 	}
 	pt.table.Set(ino, p)
 	if p.kernel == 0 {
-		pt.settlePin(ino)
+		pt.unpinIfUnused(ino)
 	}
 }
 
-// pinLocal notes an entry that the table answered; the servers pin the inode
-// already.
+// pinLocal counts an entry that was answered from the cache. The servers pin
+// the inode already.
 func (pt *pins) pinLocal(ino meta.Ino) {
 	p, _ := pt.table.Get(ino)
 	p.kernel++
@@ -61,14 +65,14 @@ func (pt *pins) forget(ino meta.Ino, n uint64) {
 	p.kernel -= min(p.kernel, n)
 	pt.table.Set(ino, p)
 	if p.kernel == 0 {
-		pt.c.wb.forgotten(ino)
-		pt.settlePin(ino)
+		pt.c.wb.onKernelForget(ino)
+		pt.unpinIfUnused(ino)
 	}
 }
 
-// settlePin gives an inode's pin back if neither the kernel nor unpublished
-// data needs it.
-func (pt *pins) settlePin(ino meta.Ino) {
+// unpinIfUnused releases an inode's pin unless the kernel, an open file,
+// unpublished data or a lease needs it.
+func (pt *pins) unpinIfUnused(ino meta.Ino) {
 	p, ok := pt.table.Get(ino)
 	if !ok || p.kernel != 0 {
 		return
@@ -76,46 +80,47 @@ func (pt *pins) settlePin(ino meta.Ino) {
 	if f, ok := pt.c.wb.files.Get(ino); ok && f.inUse() {
 		return
 	}
-	if n := pt.c.leases.nodeOf(ino); n != nil && (n.lease > meta.LeaseNone || n.seq > pt.c.log.acked) {
-		pt.c.leases.retire(n)
-		return // answers from the table give references that the servers must know of
+	if n := pt.c.leases.nodeOf(ino); n != nil && (n.lease > meta.LeaseNone || n.lastSeq > pt.c.log.acked) {
+		pt.c.leases.queueReleaseIfUnlinked(n)
+		return // answers from the cache create kernel references, which need the pin
 	}
 	pt.table.Delete(ino)
 	if !pt.declared || p.replies == 0 {
 		return
 	}
-	pt.giveBack = append(pt.giveBack, meta.Pin{Ino: ino, Count: p.replies})
+	pt.unpinQueue = append(pt.unpinQueue, meta.Pin{Ino: ino, Count: p.replies})
 	if pt.flushAt == 0 {
 		pt.flushAt = pt.c.now + unpinDelay
 	}
 }
 
-// flushUnpins sends what is to be given back: when it is time, when a frame
-// is full, or (now) because another frame goes out anyway.
+// flushUnpins sends the queued unpins if they are due or fill a frame. The
+// caller sets now if it is about to send another frame anyway.
 func (pt *pins) flushUnpins(now bool) {
-	if pt.c.ses.phase != phaseReady || len(pt.giveBack) == 0 {
+	if pt.c.ses.phase != phaseReady || len(pt.unpinQueue) == 0 {
 		return
 	}
 	due := now || pt.c.now >= pt.flushAt
-	for len(pt.giveBack) >= pinsPerUnpin || due && len(pt.giveBack) > 0 {
-		n := min(len(pt.giveBack), pinsPerUnpin)
-		pt.c.send(&meta.Unpin{Pins: pt.giveBack[:n:n]})
-		pt.giveBack = pt.giveBack[n:]
-		pt.given = pt.c.now
+	for len(pt.unpinQueue) >= pinsPerUnpin || due && len(pt.unpinQueue) > 0 {
+		n := min(len(pt.unpinQueue), pinsPerUnpin)
+		pt.c.send(&meta.Unpin{Pins: pt.unpinQueue[:n:n]})
+		pt.unpinQueue = pt.unpinQueue[n:]
+		pt.lastUnpinAt = pt.c.now
 	}
-	if len(pt.giveBack) == 0 {
-		pt.giveBack, pt.flushAt = nil, 0
+	if len(pt.unpinQueue) == 0 {
+		pt.unpinQueue, pt.flushAt = nil, 0
 	}
 }
 
-// streamDown forgets what was to be told: the next Reclaim includes it.
+// streamDown drops the queued unpins, because the next Reclaim replaces all
+// counts.
 func (pt *pins) streamDown() {
 	pt.declared = false
-	pt.giveBack, pt.flushAt = nil, 0
+	pt.unpinQueue, pt.flushAt = nil, 0
 }
 
-// reclaim declares all pins on a new stream. The counts declared are those
-// kept here: the server starts from exactly them.
+// reclaim declares the session's pins, leases, locks and credit on a new
+// stream. The server's pin counts restart from exactly these values.
 func (pt *pins) reclaim() {
 	pt.declared = true
 	frame := &meta.Reclaim{}
@@ -130,20 +135,21 @@ func (pt *pins) reclaim() {
 		return true
 	})
 	frame = pt.c.locks.reclaimLocks(pt.reclaimLeases(frame))
-	pt.c.ops.flight.Scan(func(id meta.OpID, o *op) bool {
+	pt.c.ops.inFlight.Scan(func(id meta.OpID, o *op) bool {
 		if !o.read {
 			frame.Open = append(frame.Open, id)
 		}
 		return true
 	})
-	frame.Held = pt.c.credit.held()
+	frame.Held = pt.c.credit.outstanding()
 	frame.Last = true
 	pt.c.send(frame)
 }
 
-// reclaimFresh follows the Welcome of a new session: the first has nothing to
-// declare, one after an eviction has the kernel's references.
-func (pt *pins) reclaimFresh() {
+// reclaimInNewSession follows the Welcome of a new session. The first session
+// has nothing to declare; one that follows an eviction declares the kernel's
+// references.
+func (pt *pins) reclaimInNewSession() {
 	if pt.table.Len() == 0 {
 		pt.declared = true
 		return
@@ -151,22 +157,23 @@ func (pt *pins) reclaimFresh() {
 	pt.reclaim()
 }
 
-// resentMakes is how many pins of an inode the servers count when they meet the
-// log again.
+// resentMakes returns how many pins of an inode the servers will add when the
+// log is resent.
 func (pt *pins) resentMakes(ino meta.Ino) uint32 {
-	if n := pt.c.leases.nodeOf(ino); n != nil && n.born > pt.c.log.acked {
+	if n := pt.c.leases.nodeOf(ino); n != nil && n.createSeq > pt.c.log.acked {
 		return 1
 	}
 	return 0
 }
 
-// reclaimLeases declares what is held, and Write on whatever the rest of the log
-// changes: the servers must let nobody see it before, even where the lease was
-// given back behind it.
+// reclaimLeases declares the leases held. It also claims a write lease on every
+// inode that the remaining log changes, even if that lease has since been given
+// up, because no other session may see the inode before those records are
+// applied.
 func (pt *pins) reclaimLeases(frame *meta.Reclaim) *meta.Reclaim {
 	pt.c.leases.table.Scan(func(ino meta.Ino, n *node) bool {
 		kind := n.lease
-		if n.seq > pt.c.log.acked {
+		if n.lastSeq > pt.c.log.acked {
 			kind = meta.LeaseWrite
 		}
 		if kind == meta.LeaseNone {
@@ -182,18 +189,19 @@ func (pt *pins) reclaimLeases(frame *meta.Reclaim) *meta.Reclaim {
 	return frame
 }
 
-// nameless makes the kernel drop names that went elsewhere, unheard because nothing
-// was believed of them: it would keep their inodes, and so their space, until it
-// needs the memory. A name that stands for another inode by now is left alone.
-func (pt *pins) nameless(f *meta.Nameless) {
+// onNameless invalidates entries that another mount removed. They had no cache
+// timeout, so no recall covered them, but the kernel would keep their inodes,
+// and so their space, until it runs short of memory. A name that now refers to
+// another inode is left alone.
+func (pt *pins) onNameless(f *meta.Nameless) {
 	var items []Inval
 	for _, last := range f.Inos {
-		now := pt.c.cache.names.byName[nameKey{last.Dir, last.Name}]
-		if p, _ := pt.table.Get(last.Ino); p.kernel > 0 && (now == 0 || now == last.Ino) {
+		current := pt.c.cache.recent.byName[nameKey{last.Dir, last.Name}]
+		if p, _ := pt.table.Get(last.Ino); p.kernel > 0 && (current == 0 || current == last.Ino) {
 			items = append(items, Inval{Dir: last.Dir, Name: last.Name, Gone: last.Ino})
 		}
 	}
 	if len(items) > 0 {
-		pt.c.notify.invalidate(items, nil)
+		pt.c.inval.invalidate(items, nil)
 	}
 }

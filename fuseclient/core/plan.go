@@ -5,33 +5,36 @@ import (
 	"agentdrive/metaserver/rules"
 )
 
-// plan says how a change can be made locally: what is missing, or what to do.
+// plan says whether a mutation can run locally: what it still lacks, or how to
+// run it.
 type plan struct {
-	body   meta.Op
-	sync   bool         // the servers must do it
-	wants  []meta.Grant // leases to ask for first
-	extra  []meta.Grant // leases worth asking for on the way
-	lookup *meta.Lookup // a name to resolve first
-	err    error        // the answer, by the rules
-	run    func(r *request)
+	body     meta.Op
+	atServer bool         // the servers must execute it
+	wants    []meta.Grant // leases to request first
+	extra    []meta.Grant // leases worth requesting in the same batch
+	lookup   *meta.Lookup // a name to resolve first
+	err      error        // the error that package rules gives
+	run      func(r *request)
 }
 
-// need adds a write lease to what is missing, unless it is there.
-func (p *plan) need(c *Client, ino meta.Ino) *node {
+// needWriteLease returns the inode's node if it can be changed locally.
+// Otherwise it adds a write lease to p.wants and returns nil.
+func (p *plan) needWriteLease(c *Client, ino meta.Ino) *node {
 	n := c.leases.nodeOf(ino)
-	if !c.leases.owned(n) {
+	if !c.leases.canMutate(n) {
 		p.wants = append(p.wants, meta.Grant{Ino: ino, Kind: meta.LeaseWrite})
 		return nil
 	}
 	return n
 }
 
-// name finds what a name in an owned directory stands for; ok: it is known.
-func (p *plan) name(c *Client, dir *node, name string) (ino meta.Ino, ok bool) {
+// findName looks a name up in a directory under a write lease. If the cache
+// cannot tell, it sets p.lookup and ok is false.
+func (p *plan) findName(c *Client, dir *node, name string) (ino meta.Ino, ok bool) {
 	ino, _, known := dir.dir.find(name)
 	if !known || c.cache.nameChanging(dir, name) {
-		if e := dir.dir.get(name); e != nil && (e.mutating > 0 || e.blocked > 0) {
-			p.sync = true
+		if e := dir.dir.get(name); e != nil && (e.mutating > 0 || e.recalls > 0) {
+			p.atServer = true
 		}
 		p.lookup = &meta.Lookup{Parent: dir.ino, Name: name}
 		return 0, false
@@ -39,7 +42,7 @@ func (p *plan) name(c *Client, dir *node, name string) (ino meta.Ino, ok bool) {
 	return ino, true
 }
 
-// planLocal looks at what a change needs.
+// planLocal works out what a mutation needs to run locally.
 func (c *Client) planLocal(body meta.Op) *plan {
 	p := &plan{body: body}
 	switch o := body.(type) {
@@ -54,18 +57,18 @@ func (c *Client) planLocal(body meta.Op) *plan {
 	case *meta.Rename:
 		c.planRename(p, o)
 	case *meta.SetAttr:
-		if n := p.need(c, o.Ino); n != nil {
+		if n := p.needWriteLease(c, o.Ino); n != nil {
 			p.err = rules.CheckSetAttr(&n.attr, o)
 			p.run = func(r *request) { c.setAttrLocal(r, o, n) }
 		}
 	default:
-		p.sync = true
+		p.atServer = true
 	}
 	return p
 }
 
 func (c *Client) planMake(p *plan, o *meta.Make) {
-	if p.sync = o.Unnamed(); p.sync {
+	if p.atServer = o.Unnamed(); p.atServer {
 		return
 	}
 	mode, err := rules.CheckMake(o)
@@ -73,20 +76,20 @@ func (c *Client) planMake(p *plan, o *meta.Make) {
 	if err != nil {
 		return
 	}
-	dir := p.need(c, o.Parent)
+	dir := p.needWriteLease(c, o.Parent)
 	if dir == nil {
 		return
 	}
 	if p.err = rules.CheckDir(&dir.attr); p.err != nil {
 		return
 	}
-	ino, ok := p.name(c, dir, o.Name)
+	ino, ok := p.findName(c, dir, o.Name)
 	switch {
 	case !ok:
 	case ino != 0:
-		p.sync = true // it exists: the servers say with what
+		p.atServer = true // the name exists: the servers decide the outcome
 	case o.Mode&meta.MakeInherit != 0 && dir.attr.Xattrs:
-		p.sync = true // there may be a default ACL
+		p.atServer = true // there may be a default ACL
 	default:
 		if p.err = rules.CheckLive(&dir.attr); p.err == nil {
 			p.run = func(r *request) { c.makeLocal(r, o, dir, mode) }
@@ -98,23 +101,23 @@ func (c *Client) planLink(p *plan, o *meta.Link) {
 	if p.err = rules.CheckName(o.Name); p.err != nil {
 		return
 	}
-	dir, n := p.need(c, o.Parent), p.need(c, o.Ino)
+	dir, n := p.needWriteLease(c, o.Parent), p.needWriteLease(c, o.Ino)
 	if dir == nil || n == nil {
 		return
 	}
 	if p.err = rules.CheckDir(&dir.attr); p.err != nil {
 		return
 	}
-	ino, ok := p.name(c, dir, o.Name)
+	ino, ok := p.findName(c, dir, o.Name)
 	if !ok {
 		return
 	}
 	if pn, _ := c.pins.table.Get(o.Ino); pn.replies == 0 {
-		p.sync = true // the answer gives a reference that the servers do not know of
+		p.atServer = true // the answer would create a kernel reference without a pin
 		return
 	}
-	if p.sync = n.attr.Nlink == 0; p.sync {
-		return // the servers know whether it has ever had a name
+	if p.atServer = n.attr.Nlink == 0; p.atServer {
+		return // only the servers know whether it has ever had a name
 	}
 	p.err = rules.CheckLink(o, &dir.attr, &n.attr, ino != 0)
 	p.run = func(r *request) { c.linkLocal(r, o, dir, n) }
@@ -125,12 +128,12 @@ func (c *Client) planRemove(p *plan, parent meta.Ino, name string) {
 	if p.err = rules.CheckName(name); p.err != nil {
 		return
 	}
-	dir := p.need(c, parent)
-	if d := c.leases.nodeOf(parent); d != nil && c.leases.readable(d) && d.dir != nil {
+	dir := p.needWriteLease(c, parent)
+	if d := c.leases.nodeOf(parent); d != nil && c.leases.canRead(d) && d.dir != nil {
 		if ino, _, known := d.dir.find(name); known && ino != 0 {
-			p.need(c, ino)
+			p.needWriteLease(c, ino)
 			if _, unlink := p.body.(*meta.Unlink); unlink && len(p.wants) > 0 && p.wants[len(p.wants)-1].Ino == ino {
-				p.extra = c.prefetch.siblings(d, name)
+				p.extra = c.prefetch.siblingLeases(d, name)
 			}
 		}
 	}
@@ -140,7 +143,7 @@ func (c *Client) planRemove(p *plan, parent meta.Ino, name string) {
 	if p.err = rules.CheckDir(&dir.attr); p.err != nil {
 		return
 	}
-	ino, ok := p.name(c, dir, name)
+	ino, ok := p.findName(c, dir, name)
 	switch {
 	case !ok:
 		return
@@ -149,7 +152,7 @@ func (c *Client) planRemove(p *plan, parent meta.Ino, name string) {
 		return
 	}
 	n := c.leases.nodeOf(ino)
-	if p.sync = c.mayLeave(n); p.sync {
+	if p.atServer = c.mayLeaveSubtree(n); p.atServer {
 		return
 	}
 	switch o := p.body.(type) {
@@ -161,18 +164,19 @@ func (c *Client) planRemove(p *plan, parent meta.Ino, name string) {
 	p.run = func(r *request) { c.removeLocal(r, p.body, dir, n, name) }
 }
 
-// mayLeave reports whether taking a name of an inode away can take it out of the
-// subtree that the mount is bound to: it has names elsewhere then. The servers would
-// refuse the log of what is written to it afterwards, and end the session.
-func (c *Client) mayLeave(n *node) bool {
+// mayLeaveSubtree reports whether removing one name of an inode could take it
+// out of the mount's subtree, because its other links may be outside. The
+// servers would then refuse log records of later writes to it, and end the
+// session.
+func (c *Client) mayLeaveSubtree(n *node) bool {
 	return c.ses.root != meta.RootIno && !n.attr.IsDir() && n.attr.Nlink > 1
 }
 
-// planRename plans a Rename: not an exchange, and of a directory only within
-// one.
+// planRename plans a Rename. Exchanges, whiteouts and moves of a directory to
+// another parent go to the servers.
 func (c *Client) planRename(p *plan, o *meta.Rename) {
 	if o.Flags&(meta.RenameExchange|meta.RenameWhiteout) != 0 {
-		p.sync = true
+		p.atServer = true
 		return
 	}
 	if p.err = rules.CheckRename(o); p.err != nil {
@@ -181,13 +185,13 @@ func (c *Client) planRename(p *plan, o *meta.Rename) {
 	if p.err = rules.CheckName(o.OldName); p.err != nil {
 		return
 	}
-	from := p.need(c, o.OldParent)
+	from := p.needWriteLease(c, o.OldParent)
 	to := from
 	if o.NewParent != o.OldParent {
-		to = p.need(c, o.NewParent)
+		to = p.needWriteLease(c, o.NewParent)
 	}
-	p.needNamed(c, o.OldParent, o.OldName)
-	p.needNamed(c, o.NewParent, o.NewName)
+	p.needWriteLeaseByName(c, o.OldParent, o.OldName)
+	p.needWriteLeaseByName(c, o.NewParent, o.NewName)
 	if len(p.wants) > 0 || from == nil || to == nil {
 		return
 	}
@@ -197,7 +201,7 @@ func (c *Client) planRename(p *plan, o *meta.Rename) {
 	if p.err != nil {
 		return
 	}
-	old, ok := p.name(c, from, o.OldName)
+	old, ok := p.findName(c, from, o.OldName)
 	if !ok {
 		return
 	}
@@ -205,27 +209,29 @@ func (c *Client) planRename(p *plan, o *meta.Rename) {
 		p.err = errNoEntry
 		return
 	}
-	taken, ok := p.name(c, to, o.NewName)
+	taken, ok := p.findName(c, to, o.NewName)
 	if !ok {
 		return
 	}
 	c.planMove(p, o, [3]*node{from, to, c.leases.nodeOf(old)}, taken)
 }
 
-// needNamed asks for the inode behind a name, if it is known.
-func (p *plan) needNamed(c *Client, dir meta.Ino, name string) {
-	if d := c.leases.nodeOf(dir); d != nil && c.leases.readable(d) && d.dir != nil {
+// needWriteLeaseByName is needWriteLease for the inode that a name refers to,
+// if the name is cached.
+func (p *plan) needWriteLeaseByName(c *Client, dir meta.Ino, name string) {
+	if d := c.leases.nodeOf(dir); d != nil && c.leases.canRead(d) && d.dir != nil {
 		if ino, _, known := d.dir.find(name); known && ino != 0 {
-			p.need(c, ino)
+			p.needWriteLease(c, ino)
 		}
 	}
 }
 
-// planMove ends planRename: n are the directories and what moves.
+// planMove finishes planRename. n holds the old directory, the new directory
+// and the moved inode.
 func (c *Client) planMove(p *plan, o *meta.Rename, n [3]*node, taken meta.Ino) {
 	from, to, moved := n[0], n[1], n[2]
 	if moved.attr.IsDir() && from != to {
-		p.sync = true // loops are the servers' to see
+		p.atServer = true // only the servers can detect a cycle
 		return
 	}
 	if p.err = rules.CheckNew(o, &to.attr, taken != 0); p.err != nil {
@@ -236,13 +242,13 @@ func (c *Client) planMove(p *plan, o *meta.Rename, n [3]*node, taken meta.Ino) {
 	if taken != 0 {
 		over = c.leases.nodeOf(taken)
 		m.Over = &over.attr
-		if over.attr.IsDir() && from != to || c.mayLeave(over) {
-			p.sync = true
+		if over.attr.IsDir() && from != to || c.mayLeaveSubtree(over) {
+			p.atServer = true
 			return
 		}
 	}
 	if m.Nothing() {
-		p.sync = true // a kernel that asks for it moves its entry all the same: see carryLives
+		p.atServer = true // a no-op, but the kernel still moves its entry: see moveEntryTimeouts
 		return
 	}
 	p.err = m.Check()

@@ -7,24 +7,24 @@ import (
 )
 
 const (
-	prefetchPage   = 1024      // entries per ListDir
-	prefetchFlight = 8         // listings in flight for a walk
-	prefetchDir    = 2048      // entries of the largest directory that a walk lists ahead
-	prefetchMaps   = 4096      // entries of the largest directory whose maps are fetched
-	prefetchIdle   = Time(5e9) // the history is dropped after so long without use
-	prefetchPause  = 32        // directories without prefetching after one that another mount writes
-	prefetchKnown  = 8192      // directories in the history
+	prefetchPage    = 1024      // entries per ListDir
+	prefetchFlight  = 8         // listings in flight for a walk
+	prefetchDir     = 2048      // entries of the largest directory that a walk lists ahead
+	prefetchMaps    = 4096      // entries of the largest directory whose maps are fetched
+	prefetchIdle    = Time(5e9) // the history is dropped after this long without use
+	prefetchPause   = 32        // directories without prefetching after a contended one
+	prefetchHistory = 8192      // directories in the history
 
 	missesFirst    = 3   // lookups that miss before a directory is listed
-	missesAgain    = 16  // and before it is listed again; doubles each time
-	entriesPerMiss = 256 // a large directory needs one miss for so many entries
+	missesAgain    = 16  // misses before it is listed again; doubles each time
+	entriesPerMiss = 256 // a large directory needs one miss for this many entries
 
 	// Listings run up a debt of entries, which the application's operations pay off. So
 	// random access to a large tree cannot make each lookup wait for a whole directory.
 	maxDebt       = 2 * walkWindow
 	entriesPerUse = 4
 
-	siblingLooks = 8192 // entries examined for one batch of write leases
+	siblingScanLimit = 8192 // entries examined for one batch of write leases
 )
 
 // prefetcher fills the inode cache a directory at a time: after a few lookups
@@ -34,13 +34,13 @@ type prefetcher struct {
 	c       *Client
 	enabled bool // the servers support ListDir
 
-	walk    walk
-	access  access
-	history btree.Map[meta.Ino, *dirHistory]
-	flight  btree.Map[meta.Ino, *listing]
-	current meta.Ino // the directory entered last
-	usedAt  Time
-	debt    int
+	walk     walk
+	access   accessPattern
+	history  btree.Map[meta.Ino, *dirHistory]
+	inFlight btree.Map[meta.Ino, *listing]
+	current  meta.Ino // the directory entered last
+	usedAt   Time
+	debt     int
 }
 
 // dirHistory is what the prefetcher has tried in a directory.
@@ -55,27 +55,27 @@ type dirHistory struct {
 type listing struct {
 	op      *op
 	body    *meta.ListDir
-	waiters []*request // lookups and listings of the directory
+	waiters []*request // Lookup and ReadDir requests in the directory
 }
 
 // ready reports whether prefetching is possible, and drops a stale history.
 func (p *prefetcher) ready() bool {
 	c := p.c
 	if c.now-p.usedAt > prefetchIdle {
-		p.walk, p.access, p.current, p.debt = walk{}, access{}, 0, 0
+		p.walk, p.access, p.current, p.debt = walk{}, accessPattern{}, 0, 0
 		p.history.Clear()
 	}
 	p.usedAt = c.now
-	return p.enabled && !c.cfg.NoLeases && c.ses.valid() && c.shutdown == nil
+	return p.enabled && !c.cfg.NoLeases && c.ses.leasesValid() && c.shutdown == nil
 }
 
-// used notes that the application has worked with n entries.
-func (p *prefetcher) used(n int) { p.debt = max(0, p.debt-n*entriesPerUse) }
+// payDebt records that the application has used n entries.
+func (p *prefetcher) payDebt(n int) { p.debt = max(0, p.debt-n*entriesPerUse) }
 
 func (p *prefetcher) historyOf(dir meta.Ino) *dirHistory {
 	h, ok := p.history.Get(dir)
 	if !ok {
-		if p.history.Len() >= prefetchKnown {
+		if p.history.Len() >= prefetchHistory {
 			p.history.Clear()
 		}
 		h = &dirHistory{}
@@ -96,39 +96,39 @@ func (p *prefetcher) modeFor(dir *node) listMode {
 	return mode
 }
 
-// observe follows the application's reads of directories. It runs after the cache
-// has been tried, and reports whether it took over a request without an answer.
+// observe tracks the application's reads of directories. It runs after the
+// cache has been tried, and reports whether it took over an unanswered request.
 func (p *prefetcher) observe(r *request, body meta.Op) bool {
 	switch o := body.(type) {
 	case *meta.Lookup:
-		return p.lookup(r, o)
+		return p.observeLookup(r, o)
 	case *meta.ReadDir:
-		return p.readDir(r, o)
+		return p.observeReadDir(r, o)
 	}
 	return false
 }
 
-func (p *prefetcher) lookup(r *request, o *meta.Lookup) bool {
-	p.used(1)
+func (p *prefetcher) observeLookup(r *request, o *meta.Lookup) bool {
+	p.payDebt(1)
 	predicted := p.walk.predicts(o.Parent)
 	if r.done && !predicted || !p.ready() {
 		return false
 	}
 	dir := p.c.leases.nodeOf(o.Parent)
-	if !p.c.leases.readable(dir) {
+	if !p.c.leases.canRead(dir) {
 		return false
 	}
 	if p.walk.predicts(dir.ino) {
 		p.enter(dir)
 		if p.walk.active() {
-			p.complete(dir)
+			p.listIfNeeded(dir)
 		}
 	}
 	if !r.done {
-		p.missed(dir)
+		p.onMiss(dir)
 	}
 	defer p.advance()
-	l, ok := p.flight.Get(dir.ino)
+	l, ok := p.inFlight.Get(dir.ino)
 	if !ok || r.done {
 		return false
 	}
@@ -141,10 +141,10 @@ func (p *prefetcher) lookup(r *request, o *meta.Lookup) bool {
 	return true
 }
 
-// missed counts a lookup that the cache could not answer, and lists the directory
+// onMiss counts a lookup that the cache could not answer, and lists the directory
 // when there have been enough.
-func (p *prefetcher) missed(dir *node) {
-	if _, listing := p.flight.Get(dir.ino); listing || dir.attr.Size > uint64(p.c.cfg.MaxNodes/4) {
+func (p *prefetcher) onMiss(dir *node) {
+	if _, listing := p.inFlight.Get(dir.ino); listing || dir.attr.Size > uint64(p.c.cfg.MaxNodes/4) {
 		return
 	}
 	h := p.historyOf(dir.ino)
@@ -158,93 +158,95 @@ func (p *prefetcher) missed(dir *node) {
 	p.current = dir.ino
 	// If another mount holds the files, each of these misses has recalled one. The
 	// application is working through the directory, so hand it over as ls -l would.
-	p.list(dir, !h.contended)
+	p.startListing(dir, !h.contended)
 }
 
-func (p *prefetcher) readDir(r *request, o *meta.ReadDir) bool {
+func (p *prefetcher) observeReadDir(r *request, o *meta.ReadDir) bool {
 	if !p.ready() {
 		return false
 	}
 	dir := p.c.leases.nodeOf(o.Dir)
-	if !p.c.leases.readable(dir) {
+	if !p.c.leases.canRead(dir) {
 		return false
 	}
 	defer p.advance()
 	if o.Cookie == 0 {
-		p.used(int(dir.attr.Size))
+		p.payDebt(int(dir.attr.Size))
 		p.enter(dir)
 	}
 	if r.done {
 		if o.Cookie == 0 && p.walk.active() {
-			p.complete(dir)
+			p.listIfNeeded(dir)
 		}
 		return false
 	}
-	if l, ok := p.flight.Get(dir.ino); ok && l.body.Speculative {
+	if l, ok := p.inFlight.Get(dir.ino); ok && l.body.Speculative {
 		l.wait(r)
 		return true
 	}
-	return p.forward(r, o)
+	return p.forwardReadDir(r, o)
 }
 
-// forward sends the application's own listing, and fetches with it what the
-// application is likely to need next.
-func (p *prefetcher) forward(r *request, o *meta.ReadDir) bool {
+// forwardReadDir sends the application's own ReadDir as a ListDir, which also
+// fetches what the application is likely to need next.
+func (p *prefetcher) forwardReadDir(r *request, o *meta.ReadDir) bool {
 	c := p.c
 	dir := c.leases.nodeOf(o.Dir)
 	if !o.Plus || dir == nil {
 		return false
 	}
 	mode := p.modeFor(dir)
-	body := &meta.ListDir{Dir: o.Dir, Cookie: o.Cookie, Limit: o.Limit, Maps: mode.covers(listMaps), Write: mode.covers(listWrite)}
-	x := &op{body: body, after: c.log.last, forReq: true}
+	body := &meta.ListDir{
+		Dir: o.Dir, Cookie: o.Cookie, Limit: o.Limit, Maps: mode.covers(listMaps), Write: mode.covers(listWrite),
+	}
+	x := &op{body: body, afterSeq: c.log.last, awaited: true}
 	x.done = func(res meta.Result, err error) {
 		x.body = o
 		list, ok := res.(*meta.ListResult)
 		if !ok {
-			c.called(r, x, res, err)
+			c.onServerReply(r, x, res, err)
 			return
 		}
-		c.called(r, x, &list.Page, nil)
-		p.received(x, o.Dir, list)
+		c.onServerReply(r, x, &list.Page, nil)
+		p.useMapsAndSubdirs(x, o.Dir, list)
 		p.advance()
 	}
 	r.op = x
-	c.log.want = max(c.log.want, x.after)
+	c.log.flushTo = max(c.log.flushTo, x.afterSeq)
 	c.ops.submit(x)
 	return true
 }
 
-// fileRead notes a read at the start of a file.
-func (p *prefetcher) fileRead(ino meta.Ino) { p.note(&p.access.reads, ino) }
+// noteFileRead notes a read at the start of a file.
+func (p *prefetcher) noteFileRead(ino meta.Ino) { p.noteAccess(&p.access.reads, ino) }
 
-// changing notes removals and attribute changes of inodes that this session did
+// noteMutation notes removals and attribute changes of inodes that this session did
 // not create.
-func (p *prefetcher) changing(body meta.Op) {
+func (p *prefetcher) noteMutation(body meta.Op) {
 	var ino meta.Ino
 	switch o := body.(type) {
 	case *meta.Unlink:
-		ino = p.c.cache.named(nameKey{o.Parent, o.Name})
+		ino = p.c.cache.lastKnownIno(nameKey{o.Parent, o.Name})
 	case *meta.Rmdir:
-		ino = p.c.cache.named(nameKey{o.Parent, o.Name})
+		ino = p.c.cache.lastKnownIno(nameKey{o.Parent, o.Name})
 	case *meta.SetAttr:
 		ino = o.Ino
 	}
-	if n := p.c.leases.nodeOf(ino); n != nil && n.born == 0 {
-		p.note(&p.access.changes, ino)
+	if n := p.c.leases.nodeOf(ino); n != nil && n.createSeq == 0 {
+		p.noteAccess(&p.access.changes, ino)
 	}
 }
 
-func (p *prefetcher) note(t *trend, ino meta.Ino) {
-	p.used(1)
+func (p *prefetcher) noteAccess(t *trend, ino meta.Ino) {
+	p.payDebt(1)
 	ready := p.ready()
-	held := t.holds()
-	t.note(ino)
-	if !ready || held || !t.holds() {
+	wasActive := t.active()
+	t.hit(ino)
+	if !ready || wasActive || !t.active() {
 		return
 	}
-	if dir := p.c.leases.nodeOf(p.current); p.c.leases.readable(dir) {
-		p.complete(dir)
+	if dir := p.c.leases.nodeOf(p.current); p.c.leases.canRead(dir) {
+		p.listIfNeeded(dir)
 	}
 	p.advance()
 }
@@ -256,51 +258,52 @@ func (p *prefetcher) enter(dir *node) {
 		return
 	}
 	p.current = dir.ino
-	p.access.pass(int(min(dir.attr.Size, trendFade)))
+	p.access.decay(int(min(dir.attr.Size, trendMaxDecay)))
 	p.queueCached(dir)
 }
 
 // advance prefetches the directories that the walk reaches next.
 func (p *prefetcher) advance() {
-	for p.flight.Len() < prefetchFlight && p.debt < maxDebt && p.c.ses.valid() && p.c.shutdown == nil {
-		ino := p.walk.next(p.access.mode())
+	for p.inFlight.Len() < prefetchFlight && p.debt < maxDebt && p.c.ses.leasesValid() && p.c.shutdown == nil {
+		ino := p.walk.nextToPrefetch(p.access.mode())
 		if ino == 0 {
 			return
 		}
-		if dir := p.c.leases.nodeOf(ino); p.c.leases.readable(dir) && dir.attr.Size <= prefetchDir {
+		if dir := p.c.leases.nodeOf(ino); p.c.leases.canRead(dir) && dir.attr.Size <= prefetchDir {
 			p.queueCached(dir)
-			p.complete(dir)
+			p.listIfNeeded(dir)
 		}
 	}
 }
 
-// complete lists a directory speculatively, unless that has been tried or the cache
+// listIfNeeded lists a directory speculatively, unless that has been tried or the cache
 // has everything.
-func (p *prefetcher) complete(dir *node) {
-	if _, listing := p.flight.Get(dir.ino); listing || !dir.attrOK || dir.attr.Size > prefetchMaps || p.debt >= maxDebt {
+func (p *prefetcher) listIfNeeded(dir *node) {
+	if _, listing := p.inFlight.Get(dir.ino); listing || !dir.attrValid ||
+		dir.attr.Size > prefetchMaps || p.debt >= maxDebt {
 		return
 	}
 	mode := p.modeFor(dir)
-	if h, ok := p.history.Get(dir.ino); ok && h.mode.covers(mode) || p.cached(dir, mode) {
+	if h, ok := p.history.Get(dir.ino); ok && h.mode.covers(mode) || p.fullyCached(dir, mode) {
 		return
 	}
-	p.list(dir, true)
+	p.startListing(dir, true)
 }
 
-// cached reports whether a listing in this mode would bring nothing new.
-func (p *prefetcher) cached(dir *node, mode listMode) bool {
+// fullyCached reports whether a listing in this mode would bring nothing new.
+func (p *prefetcher) fullyCached(dir *node, mode listMode) bool {
 	c := p.c
 	held := func(n *node) bool {
-		return c.leases.readable(n) && n.attrOK && (n.lease == meta.LeaseWrite || !mode.covers(listWrite))
+		return c.leases.canRead(n) && n.attrValid && (n.lease == meta.LeaseWrite || !mode.covers(listWrite))
 	}
-	if !held(dir) || dir.dir == nil || dir.dir.listed != listedAll {
+	if !held(dir) || dir.dir == nil || dir.dir.listedTo != listedAll {
 		return false
 	}
 	all := true
-	dir.dir.names.Scan(func(e *entry) bool {
-		if e.known && e.ino != 0 {
+	dir.dir.entries.Scan(func(e *entry) bool {
+		if e.valid && e.ino != 0 {
 			n := c.leases.nodeOf(e.ino)
-			all = held(n) && !(mode.covers(listMaps) && c.reads.worthAhead(n))
+			all = held(n) && !(mode.covers(listMaps) && c.reads.shouldPrefetchMap(n))
 		}
 		return all
 	})
@@ -309,114 +312,117 @@ func (p *prefetcher) cached(dir *node, mode listMode) bool {
 
 // queueCached gives the walk the subdirectories that are in the cache.
 func (p *prefetcher) queueCached(dir *node) {
-	if dir.dir == nil || dir.attrOK && dir.attr.Nlink == 2 {
+	if dir.dir == nil || dir.attrValid && dir.attr.Nlink == 2 {
 		return
 	}
 	var subdirs []walkDir
-	looks := walkDirs
-	dir.dir.names.Scan(func(e *entry) bool {
-		if e.known && e.typ == meta.ModeDir {
+	budget := walkDirs
+	dir.dir.entries.Scan(func(e *entry) bool {
+		if e.valid && e.typ == meta.ModeDir {
 			subdirs = p.appendLeased(subdirs, e.ino)
 		}
-		looks--
-		return looks > 0
+		budget--
+		return budget > 0
 	})
 	p.walk.add(dir.ino, subdirs)
 }
 
 // appendLeased adds a directory if a lease on it shows that no other mount writes it.
 func (p *prefetcher) appendLeased(list []walkDir, ino meta.Ino) []walkDir {
-	if n := p.c.leases.nodeOf(ino); p.c.leases.readable(n) {
+	if n := p.c.leases.nodeOf(ino); p.c.leases.canRead(n) {
 		list = append(list, walkDir{ino: ino, cost: 1 + int(min(n.attr.Size, prefetchDir))})
 	}
 	return list
 }
 
-// list starts to list a whole directory.
-func (p *prefetcher) list(dir *node, speculative bool) {
+// startListing starts to list a whole directory.
+func (p *prefetcher) startListing(dir *node, speculative bool) {
 	mode, h := p.modeFor(dir), p.historyOf(dir.ino)
 	h.mode |= mode
 	h.listings++
 	p.debt += int(dir.attr.Size)
 	h.misses, h.contended = 0, false
-	p.send(meta.ListDir{
-		Dir: dir.ino, Limit: prefetchPage, Maps: mode.covers(listMaps), Write: mode.covers(listWrite), Speculative: speculative,
+	p.requestPage(meta.ListDir{
+		Dir: dir.ino, Limit: prefetchPage, Maps: mode.covers(listMaps), Write: mode.covers(listWrite),
+		Speculative: speculative,
 	})
 }
 
-// send requests one page. It waits only for the directory's own log records:
-// entries with later ones are ignored in the reply.
-func (p *prefetcher) send(body meta.ListDir) {
+// requestPage requests one page. It waits only for the directory's own log
+// records, so cachePage ignores entries that later records change.
+func (p *prefetcher) requestPage(body meta.ListDir) {
 	c := p.c
 	l := &listing{body: &body}
-	l.op = &op{body: l.body, after: max(c.log.lastSeq(body.Dir), c.log.acked)}
-	l.op.done = func(res meta.Result, _ error) { p.listed(l, res) }
-	p.flight.Set(body.Dir, l)
-	c.log.want = max(c.log.want, l.op.after)
+	l.op = &op{body: l.body, afterSeq: max(c.log.lastSeq(body.Dir), c.log.acked)}
+	l.op.done = func(res meta.Result, _ error) { p.onPageReply(l, res) }
+	p.inFlight.Set(body.Dir, l)
+	c.log.flushTo = max(c.log.flushTo, l.op.afterSeq)
 	c.ops.submit(l.op)
 }
 
 func (l *listing) wait(r *request) {
-	l.op.forReq = true
+	l.op.awaited = true
 	l.waiters = append(l.waiters, r)
 }
 
-// listed takes the reply to send. After an error the waiters ask for themselves.
-func (p *prefetcher) listed(l *listing, res meta.Result) {
+// onPageReply handles the reply to requestPage. After an error the waiters send
+// their own requests.
+func (p *prefetcher) onPageReply(l *listing, res meta.Result) {
 	c, ino := p.c, l.body.Dir
-	p.flight.Delete(ino)
+	p.inFlight.Delete(ino)
 	if list, ok := res.(*meta.ListResult); ok {
 		page := &list.Page
-		p.learn(l, page)
-		p.received(l.op, ino, list)
-		if n := len(page.Entries); !page.EOF && n > 0 && c.leases.grantOf(l.op, ino) != nil && c.shutdown == nil {
+		p.cachePage(l, page)
+		p.useMapsAndSubdirs(l.op, ino, list)
+		if n := len(page.Entries); !page.EOF && n > 0 && c.leases.grantedNode(l.op, ino) != nil && c.shutdown == nil {
 			next := *l.body
 			next.Cookie = page.Entries[n-1].Cookie
-			p.send(next)
+			p.requestPage(next)
 		}
 	}
 	for _, r := range l.waiters {
-		body := r.what.(meta.Op)
+		body := r.args.(meta.Op)
 		if r.done || c.cache.readLocal(r, body) {
 			continue
 		}
-		if o, ok := body.(*meta.ReadDir); !ok || !p.forward(r, o) {
-			c.call(r, body)
+		if o, ok := body.(*meta.ReadDir); !ok || !p.forwardReadDir(r, o) {
+			c.callServer(r, body)
 		}
 	}
 	p.advance()
 }
 
-// learn puts a page that no request has asked for into the cache.
-func (p *prefetcher) learn(l *listing, page *meta.DirResult) {
+// cachePage puts a page that no request has asked for into the cache.
+func (p *prefetcher) cachePage(l *listing, page *meta.DirResult) {
 	c, o := p.c, l.op
-	if granted := len(o.grants) - 1; c.leases.grantOf(o, l.body.Dir) != nil && 2*granted < len(page.Entries) {
+	if granted := len(o.grants) - 1; c.leases.grantedNode(o, l.body.Dir) != nil && 2*granted < len(page.Entries) {
 		p.historyOf(l.body.Dir).contended = true
 		p.walk.pause(prefetchPause)
 	}
 	var current []meta.Grant
 	for _, g := range o.grants {
-		if n := c.leases.nodeOf(g.Ino); n != nil && (n.seq <= o.after || g.Ino == l.body.Dir) {
+		if n := c.leases.nodeOf(g.Ino); n != nil && (n.lastSeq <= o.afterSeq || g.Ino == l.body.Dir) {
 			current = append(current, g)
 		}
 	}
 	o.grants = current
-	c.cache.learnPage(o, l.body.ReadDir(), page)
+	c.cache.cacheDirPage(o, l.body.ReadDir(), page)
 	for i := range page.Entries {
-		c.pins.pinned(page.Entries[i].Attr.Ino, false)
+		c.pins.pinFromReply(page.Entries[i].Attr.Ino, false)
 	}
 }
 
-// received keeps the maps of a page whose entries are in the cache, and gives its
-// subdirectories to the walk.
-func (p *prefetcher) received(o *op, dir meta.Ino, list *meta.ListResult) {
+// useMapsAndSubdirs caches the extent maps of a page whose entries are cached
+// already, and gives its subdirectories to the walk.
+func (p *prefetcher) useMapsAndSubdirs(o *op, dir meta.Ino, list *meta.ListResult) {
 	c := p.c
 	var ahead blockPrefetch
 	for i := range list.Maps {
 		m := &list.Maps[i]
 		n := c.leases.nodeOf(m.Attr.Ino)
-		if n != nil && n.granted == o.id && n.seq <= o.after && o.id > n.changed && c.reads.worthAhead(n) && n.attr.DataVersion == m.Attr.DataVersion {
-			c.reads.keepMap(n.ino, m, 0, meta.MaxSize)
+		if n != nil && n.grantedBy == o.id && n.lastSeq <= o.afterSeq && o.id > n.changedAfter &&
+			c.reads.shouldPrefetchMap(n) && n.attr.DataVersion == m.Attr.DataVersion {
+			c.reads.cacheMap(n.ino, m, 0, meta.MaxSize)
 			ahead.add(m)
 		}
 	}
@@ -433,28 +439,29 @@ func (p *prefetcher) received(o *op, dir meta.Ino, list *meta.ListResult) {
 	p.walk.add(dir, subdirs)
 }
 
-// siblings returns more files of a directory to acquire together with one that is
+// siblingLeases returns more files of a directory to acquire together with one that is
 // being removed. The batch grows with the number of files removed so far.
-func (p *prefetcher) siblings(dir *node, name string) (list []meta.Grant) {
+func (p *prefetcher) siblingLeases(dir *node, name string) (list []meta.Grant) {
 	c, from, limit := p.c, dir.dir.get(name), p.access.leaseBatch()
 	if from == nil || limit == 0 {
 		return nil
 	}
-	looks := siblingLooks
+	budget := siblingScanLimit
 	visit := func(e *entry) bool {
-		if looks--; looks < 0 || len(list) == limit {
+		if budget--; budget < 0 || len(list) == limit {
 			return false
 		}
-		if !e.known || e.ino == 0 || e.typ == meta.ModeDir || e == from {
+		if !e.valid || e.ino == 0 || e.typ == meta.ModeDir || e == from {
 			return true
 		}
 		n := c.leases.nodeOf(e.ino)
-		if n != nil && n.attrOK && n.attr.Nlink == 1 && n.lease != meta.LeaseWrite && n.recalls == 0 && n.mutating == 0 && n.peek().refused <= c.now {
+		if n != nil && n.attrValid && n.attr.Nlink == 1 && n.lease != meta.LeaseWrite &&
+			n.recalls == 0 && n.mutating == 0 && n.readExtra().refusedUntil <= c.now {
 			list = append(list, meta.Grant{Ino: e.ino, Kind: meta.LeaseWrite})
 		}
 		return true
 	}
-	dir.dir.names.Ascend(from, visit) // the order of rm -r
-	dir.dir.names.Descend(from, visit)
+	dir.dir.entries.Ascend(from, visit) // the order of rm -r
+	dir.dir.entries.Descend(from, visit)
 	return list
 }

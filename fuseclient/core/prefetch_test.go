@@ -9,17 +9,17 @@ import (
 )
 
 // missing looks up f0, f1, ... in the root, one server reply each.
-func (h *hand) missing(from, to int) {
+func (h *harness) missing(from, to int) {
 	h.t.Helper()
 	for i := from; i < to; i++ {
 		ino := meta.Ino(10 + i)
-		h.lookup(1, fmt.Sprint("f", i), regular(ino, 100, 3), read(1, ino))
+		h.lookup(1, fmt.Sprint("f", i), regular(ino, 100, 3), readGrants(1, ino))
 	}
 }
 
 // listingFiles has missed often enough that the root is being listed for a lookup of f2.
-func listingFiles(t *testing.T) (*hand, ReqID, *meta.OpFrame) {
-	h := holding(t)
+func listingFiles(t *testing.T) (*harness, ReqID, *meta.OpFrame) {
+	h := withLeases(t)
 	h.step(ClusterVersion{meta.ClusterV2})
 	h.hold(meta.LeaseRead, dirAttr(1))
 	h.missing(0, missesFirst-1)
@@ -45,38 +45,38 @@ func filesPage(n int) *meta.ListResult {
 
 func TestMissesListTheDirectory(t *testing.T) {
 	h, id, o := listingFiles(t)
-	h.granted(o.ID, filesPage(5), read(1, 10, 11, 12, 13))
-	h.answered(id)
-	h.answered(h.request(&meta.Lookup{Parent: 1, Name: "f3"}))
-	h.wants(h.read(13, 0, 100), pattern(0, 100), nil)
-	h.refused(h.request(&meta.Lookup{Parent: 1, Name: "none"}), errs.NotExist)
+	h.replyWithGrants(o.ID, filesPage(5), readGrants(1, 10, 11, 12, 13))
+	h.wantResult(id)
+	h.wantResult(h.request(&meta.Lookup{Parent: 1, Name: "f3"}))
+	h.wantData(h.read(13, 0, 100), pattern(0, 100), nil)
+	h.wantErr(h.request(&meta.Lookup{Parent: 1, Name: "none"}), errs.NotExist)
 
 	// f4 was in the reply without a grant, so nothing of it may be used.
 	id = h.request(&meta.Lookup{Parent: 1, Name: "f4"})
-	h.granted(h.op().ID, &meta.EntryResult{Attr: regular(14, 50, 4)}, read(1, 14))
-	h.answered(id)
+	h.replyWithGrants(h.op().ID, &meta.EntryResult{Attr: regular(14, 50, 4)}, readGrants(1, 14))
+	h.wantResult(id)
 	id = h.request(ReadFile{Ino: 14, Len: 100})
-	h.ok(h.op().ID, mapOf(regular(14, 50, 4), pattern(7, 50)))
-	h.wants(h.answered(id).(*FilePlan), pattern(7, 50), nil)
+	h.reply(h.op().ID, mapOf(regular(14, 50, 4), pattern(7, 50)))
+	h.wantData(h.wantResult(id).(*FilePlan), pattern(7, 50), nil)
 }
 
 func TestFailedListingFallsBackToLookup(t *testing.T) {
 	h, id, o := listingFiles(t)
-	h.bad(o.ID, errs.IO)
-	h.granted(h.op().ID, &meta.EntryResult{Attr: regular(12, 100, 3)}, read(1, 12))
-	h.answered(id)
+	h.replyErr(o.ID, errs.IO)
+	h.replyWithGrants(h.op().ID, &meta.EntryResult{Attr: regular(12, 100, 3)}, readGrants(1, 12))
+	h.wantResult(id)
 }
 
 func TestListedMapDoesNotOutliveARecall(t *testing.T) {
 	h, id, o := listingFiles(t)
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 11, Mode: meta.RecallRelease}}})
-	h.told()
+	h.completeInval()
 	h.hold(meta.LeaseRead, regular(11, 50, 4))
-	h.granted(o.ID, filesPage(3), read(1, 10, 11, 12))
-	h.answered(id)
+	h.replyWithGrants(o.ID, filesPage(3), readGrants(1, 10, 11, 12))
+	h.wantResult(id)
 	id = h.request(ReadFile{Ino: 11, Len: 100})
-	h.ok(h.op().ID, mapOf(regular(11, 50, 4), pattern(7, 50)))
-	h.wants(h.answered(id).(*FilePlan), pattern(7, 50), nil)
+	h.reply(h.op().ID, mapOf(regular(11, 50, 4), pattern(7, 50)))
+	h.wantData(h.wantResult(id).(*FilePlan), pattern(7, 50), nil)
 }
 
 func TestListedMapDoesNotHideOwnWrite(t *testing.T) {
@@ -85,16 +85,16 @@ func TestListedMapDoesNotHideOwnWrite(t *testing.T) {
 	h.hold(meta.LeaseWrite, regular(12, 100, 3))
 	write := h.request(WriteFile{Ino: 12, Data: pattern(7, 100), Sync: true})
 	h.ackLog()
-	h.answered(write)
-	h.granted(o.ID, filesPage(3), read(1, 10, 11, 12))
-	h.answered(id)
+	h.wantResult(write)
+	h.replyWithGrants(o.ID, filesPage(3), readGrants(1, 10, 11, 12))
+	h.wantResult(id)
 	id = h.request(ReadFile{Ino: 12, Len: 100})
-	h.ok(h.op().ID, mapOf(regular(12, 100, 4), pattern(7, 100)))
-	h.wants(h.answered(id).(*FilePlan), pattern(7, 100), nil)
+	h.reply(h.op().ID, mapOf(regular(12, 100, 4), pattern(7, 100)))
+	h.wantData(h.wantResult(id).(*FilePlan), pattern(7, 100), nil)
 }
 
 func TestNoListDirBeforeClusterV2(t *testing.T) {
-	h := holding(t)
+	h := withLeases(t)
 	h.step(ClusterVersion{meta.ClusterV1})
 	h.hold(meta.LeaseRead, dirAttr(1))
 	h.missing(0, 4*missesAgain)
@@ -128,7 +128,7 @@ func TestWalkStaysAheadWithinItsWindow(t *testing.T) {
 			delete(ahead, dir)
 			w.enter(dir)
 			w.add(dir, children(dir))
-			for ino := w.next(listAttrs); ino != 0; ino = w.next(listAttrs) {
+			for ino := w.nextToPrefetch(listAttrs); ino != 0; ino = w.nextToPrefetch(listAttrs) {
 				ahead[ino] = true
 				w.add(ino, children(ino))
 			}

@@ -17,44 +17,46 @@ const (
 	writeInline = 192 << 10 // inline bytes in one Write
 	partCost    = 256
 
-	// Ranges up to this travel inline when nobody waits for them: a block costs
-	// the metadata servers less. Config.Inline is for the others.
+	// lazyInline is the longest range that is sent inline if no caller waits
+	// for it. Above it a block costs the metadata servers less. Config.Inline
+	// applies when a caller waits.
 	lazyInline = 4 << 10
 )
 
 // span is one range of a file inside a part.
 type span struct {
-	off  uint64
-	data []byte
-	at   uint32 // in the part's block
+	off      uint64
+	data     []byte
+	blockOff uint32 // offset in the part's block
 }
 
 func (s span) end() uint64 { return s.off + uint64(len(s.data)) }
 
-// part is data taken for publication: one block, or some inline ranges. Parts
-// of a file are published in order; parts taken together are published in one
-// Write if it holds them, so that what others see is a prefix of the writes.
+// part is a unit of data being published: one block, or several inline ranges.
+// The parts of a file are published in order. Parts that left the dirty set
+// together form a group, which is published in one Write if it fits, so that
+// other mounts see a prefix of the writes.
 type part struct {
-	f     *file
-	no    uint64
-	spans []span
-	view  []span // what reads see: spans, less what was truncated since
-	bytes int
-	cost  int
-	cred  meta.Cred
-	kill  bool
-	last  bool // of those taken together
-	put   *put // its block, nil if inline
-	ready bool // may be written: inline, or the block is durable
-	// version of the file's content after publication.
+	f         *file
+	number    uint64
+	spans     []span
+	visible   []span // what reads see: spans, minus later truncations
+	bytes     int
+	cost      int
+	cred      meta.Cred
+	killPriv  bool
+	endsGroup bool    // last part of its group
+	upload    *upload // its block, or nil if inline
+	ready     bool    // inline, or its block is durable
+	// version is the file's data version after this part is published.
 	version uint64
 
-	newest uint64  // number of the newest write taken with it: under a lease its stamp
-	rec    *record // its place in the log, once it has one
-	size   uint64  // of the file, by the log before this part
-	sized  bool    // size was known then
-	taken  Time
-	elem   *list.Element // in buffers.queue
+	newest     uint64  // number (and time) of the newest write in its group
+	rec        *record // its log record, once it has one
+	sizeBefore uint64  // file size according to the log before this part
+	sizeKnown  bool    // sizeBefore is valid
+	takenAt    Time
+	elem       *list.Element // in buffers.queue
 }
 
 func (p *part) end() (e uint64) {
@@ -64,61 +66,62 @@ func (p *part) end() (e uint64) {
 	return e
 }
 
-// takeAll starts the publication of everything buffered for the file.
-func (wb *writeBack) takeAll(f *file) { wb.takeRanges(f, lazyInline) }
+// startPublish starts to publish all dirty data of a file.
+func (wb *writeBack) startPublish(f *file) { wb.publishDirty(f, lazyInline) }
 
-// takeWanted is takeAll for data that somebody waits for: more of it travels
-// inline, which saves the sync of a block before that of the log.
-func (wb *writeBack) takeWanted(f *file) { wb.takeRanges(f, wb.c.cfg.Inline) }
+// startUrgentPublish is startPublish for data that a caller waits for. More of
+// it is sent inline, which avoids syncing a block before the log.
+func (wb *writeBack) startUrgentPublish(f *file) { wb.publishDirty(f, wb.c.cfg.Inline) }
 
-func (wb *writeBack) takeRanges(f *file, inline int) {
+func (wb *writeBack) publishDirty(f *file, inline int) {
 	if f.dirty.bytes == 0 {
 		return
 	}
 	before := f.dirty.cost()
-	wb.take(f, f.dirty.takeAll(), before, inline)
+	wb.publishSegments(f, f.dirty.takeAll(), before, inline)
 }
 
-// takeChunk starts the publication of a chunk that is complete.
-func (wb *writeBack) takeChunk(f *file, off uint64) {
+// publishChunk starts to publish a full chunk.
+func (wb *writeBack) publishChunk(f *file, off uint64) {
 	before := f.dirty.cost()
-	wb.take(f, f.dirty.takeChunk(off), before, lazyInline)
+	wb.publishSegments(f, f.dirty.takeChunk(off), before, lazyInline)
 }
 
-func (wb *writeBack) take(f *file, segs []*segment, before, inline int) {
-	for _, p := range wb.detach(f, segs, before, inline) {
-		if p.put != nil {
-			wb.putParts(p.put)
+func (wb *writeBack) publishSegments(f *file, segs []*segment, before, inline int) {
+	for _, p := range wb.makeParts(f, segs, before, inline) {
+		if p.upload != nil {
+			wb.uploadParts(p.upload)
 		}
 	}
 	wb.advance(f)
 }
 
-// detach makes parts of segments that left the buffer, of which the file had
-// the cost before. Ranges up to inline bytes are no blocks.
-func (wb *writeBack) detach(f *file, segs []*segment, before, inline int) []*part {
-	wb.buf.untaken -= before - f.dirty.cost()
-	wb.buf.held -= before - f.dirty.cost()
+// makeParts turns segments that were removed from f.dirty into parts. before is
+// the cost of f.dirty before the removal. Ranges of up to inline bytes are sent
+// inline.
+func (wb *writeBack) makeParts(f *file, segs []*segment, before, inline int) []*part {
+	wb.buf.dirty -= before - f.dirty.cost()
+	wb.buf.total -= before - f.dirty.cost()
 	newest := uint64(0)
 	for _, s := range segs {
 		newest = max(newest, s.last)
 	}
-	parts := pack(segs, wb.c.cfg.BlockSize, inline)
+	parts := packParts(segs, wb.c.cfg.BlockSize, inline)
 	for i, p := range parts {
-		f.taken++
-		p.f, p.no, p.cred, p.kill = f, f.taken, f.cred, f.kill
-		p.newest, p.taken = newest, wb.c.now
-		p.last = i == len(parts)-1
+		f.lastPart++
+		p.f, p.number, p.cred, p.killPriv = f, f.lastPart, f.cred, f.killPriv
+		p.newest, p.takenAt = newest, wb.c.now
+		p.endsGroup = i == len(parts)-1
 		p.cost = p.bytes + partCost + segmentCost*len(p.spans)
-		wb.buf.held += p.cost
+		wb.buf.total += p.cost
 		wb.buf.parts++
 		p.elem = wb.buf.queue.PushBack(p)
 	}
 	f.parts = append(f.parts, parts...)
 	if f.dirty.bytes == 0 {
-		f.kill = false
-		wb.buf.aged.Remove(f.aged)
-		f.aged = nil
+		f.killPriv = false
+		wb.buf.aged.Remove(f.agedElem)
+		f.agedElem = nil
 	}
 	return parts
 }
@@ -129,7 +132,7 @@ type run struct {
 	n    int
 }
 
-func runs(segs []*segment, chunk uint64) (out []run) {
+func groupRuns(segs []*segment, chunk uint64) (out []run) {
 	for i, s := range segs {
 		if i > 0 && segs[i-1].end() == s.off && s.off%chunk != 0 {
 			r := &out[len(out)-1]
@@ -142,10 +145,11 @@ func runs(segs []*segment, chunk uint64) (out []run) {
 	return out
 }
 
-// pack distributes segments (ascending) over parts. Ranges up to maxInline
-// bytes travel inline unless they are too many; the others share blocks.
-func pack(segs []*segment, blockSize, maxInline int) (parts []*part) {
-	all := runs(segs, uint64(blockSize))
+// packParts distributes segments, given in ascending order, over parts. Ranges
+// of up to maxInline bytes are sent inline unless there are too many; the
+// others share blocks.
+func packParts(segs []*segment, blockSize, maxInline int) (parts []*part) {
+	all := groupRuns(segs, uint64(blockSize))
 	short := 0
 	for _, r := range all {
 		if r.n <= maxInline {
@@ -161,18 +165,18 @@ func pack(segs []*segment, blockSize, maxInline int) (parts []*part) {
 		if *p == nil || len((*p).spans) == partExtents || p == &block && (*p).bytes+r.n > blockSize {
 			*p = &part{ready: p == &inline}
 			if p == &block {
-				(*p).put = &put{parts: []*part{*p}}
+				(*p).upload = &upload{parts: []*part{*p}}
 			}
 			parts = append(parts, *p)
 		}
-		(*p).spans = append((*p).spans, span{off: r.segs[0].off, data: r.join(), at: uint32((*p).bytes)})
+		(*p).spans = append((*p).spans, span{off: r.segs[0].off, data: r.join(), blockOff: uint32((*p).bytes)})
 		(*p).bytes += r.n
 	}
 	for _, p := range parts {
-		if p.put != nil {
-			p.build()
+		if p.upload != nil {
+			p.buildBlock()
 		}
-		p.view = p.spans
+		p.visible = p.spans
 	}
 	return parts
 }
@@ -202,23 +206,23 @@ func (r run) join() []byte {
 	return out
 }
 
-// build makes the content of a part's block.
-func (p *part) build() {
+// buildBlock assembles the content of a part's block.
+func (p *part) buildBlock() {
 	if len(p.spans) == 1 {
-		p.put.data = p.spans[0].data
+		p.upload.data = p.spans[0].data
 		return
 	}
 	buf := make([]byte, 0, p.bytes)
 	for i := range p.spans {
 		s := &p.spans[i]
 		buf = append(buf, s.data...)
-		s.data = buf[s.at : int(s.at)+len(s.data) : int(s.at)+len(s.data)]
+		s.data = buf[s.blockOff : int(s.blockOff)+len(s.data) : int(s.blockOff)+len(s.data)]
 	}
-	p.put.data = buf
+	p.upload.data = buf
 }
 
-// putParts stores a block; the parts in it are ready when it is durable.
-func (wb *writeBack) putParts(b *put) {
+// uploadParts stores a block. Its parts become ready when it is durable.
+func (wb *writeBack) uploadParts(b *upload) {
 	b.done = func(err error) {
 		parts := slices.Clone(b.parts)
 		for _, p := range parts {
@@ -231,26 +235,28 @@ func (wb *writeBack) putParts(b *put) {
 		}
 		for _, p := range parts {
 			wb.advance(p.f)
-			wb.reap(p.f)
+			wb.removeIfUnused(p.f)
 		}
 	}
-	wb.enqueuePut(b)
+	wb.enqueueUpload(b)
 }
 
-// advance publishes what of a file is ready, and answers who waited.
+// advance logs the parts of a file that are ready, and wakes the waiters that
+// are done.
 func (wb *writeBack) advance(f *file) {
-	wb.complete(f)
-	wb.placeReady(f)
+	wb.markRecordsReady(f)
+	wb.logReadyParts(f)
 	wb.wakeWaiters(f)
 }
 
-// fit returns how many parts the next Write holds: as many whole groups as fit
-// (and, if so wanted, are ready); a group that fits no Write goes in pieces.
-func (f *file) fit(ready bool) int {
+// partsForNextWrite returns how many parts go into the next Write: as many
+// whole groups as fit and, if ready is set, are ready. A group that is too
+// large for one Write is split.
+func (f *file) partsForNextWrite(ready bool) int {
 	n, whole, extents, inline := 0, 0, 0, 0
-	for _, p := range f.parts[f.placed:] {
+	for _, p := range f.parts[f.loggedParts:] {
 		extents += len(p.spans)
-		if p.put == nil {
+		if p.upload == nil {
 			inline += p.bytes
 		}
 		if extents > meta.MaxExtents || inline > writeInline || f.overlaps(n, p) {
@@ -260,7 +266,7 @@ func (f *file) fit(ready bool) int {
 			return whole
 		}
 		n++
-		if p.last {
+		if p.endsGroup {
 			whole = n
 		}
 	}
@@ -270,10 +276,10 @@ func (f *file) fit(ready bool) int {
 	return n
 }
 
-// overlaps reports whether p covers bytes of one of the n parts before it: one
-// Write must not name a byte twice. Parts taken together never do.
+// overlaps reports whether p overlaps one of the first n unlogged parts. One
+// Write must not cover a byte twice. Parts of one group never overlap.
 func (f *file) overlaps(n int, p *part) bool {
-	for _, q := range f.parts[f.placed : f.placed+n] {
+	for _, q := range f.parts[f.loggedParts : f.loggedParts+n] {
 		for _, a := range q.spans {
 			for _, b := range p.spans {
 				if a.off < b.end() && b.off < a.end() {
@@ -285,25 +291,26 @@ func (f *file) overlaps(n int, p *part) bool {
 	return false
 }
 
-// extents appends what the part brings to a Write.
-func (p *part) extents(list []meta.Extent) []meta.Extent {
+// appendExtents appends the part's extents to list.
+func (p *part) appendExtents(list []meta.Extent) []meta.Extent {
 	for _, s := range p.spans {
 		e := meta.Extent{Off: s.off, Len: uint32(len(s.data))}
-		if p.put == nil {
+		if p.upload == nil {
 			e.Kind, e.Inline = meta.ExtentInline, s.data
 		} else {
-			e.Kind, e.Block, e.BlockOff = meta.ExtentBlock, p.put.fact.ID, s.at
+			e.Kind, e.Block, e.BlockOff = meta.ExtentBlock, p.upload.block.ID, s.blockOff
 		}
 		list = append(list, e)
 	}
 	return list
 }
 
-// lose drops n parts of a file from the given one on and remembers why.
-func (wb *writeBack) lose(f *file, from, n int, err error) {
+// loseParts drops n parts of a file, starting at index from, and records the
+// error.
+func (wb *writeBack) loseParts(f *file, from, n int, err error) {
 	if e := wb.recordLoss(f, err); e != nil {
 		for _, w := range f.waiters {
-			if w.no >= f.parts[from].no && w.err == nil {
+			if w.part >= f.parts[from].number && w.err == nil {
 				w.err = e
 			}
 		}
@@ -311,84 +318,86 @@ func (wb *writeBack) lose(f *file, from, n int, err error) {
 	lost := slices.Clone(f.parts[from : from+n])
 	wb.removeParts(f, from, n)
 	for _, p := range lost {
-		wb.leavePut(p)
+		wb.detachFromUpload(p)
 	}
 }
 
-// recordLoss remembers why data of a file was lost. Without handles, data of a file
-// that is gone has nobody to miss it.
+// recordLoss records why data of a file was lost. The loss is ignored if the
+// file was deleted and has no open handle.
 func (wb *writeBack) recordLoss(f *file, err error) *errs.Error {
 	k := errs.KindOf(err)
 	if f.handles == 0 && (k == errs.Stale || k == errs.NotExist) {
 		return nil
 	}
 	e := errs.E("publish", k, "buffered data could not be written", err)
-	f.failed, wb.c.journal.failures = e, true
-	if !f.nobodys() {
+	f.pendingErr, wb.c.journal.failuresChanged = e, true
+	if !f.unlinkedAndClosed() {
 		wb.losses.add(1, e)
 	}
 	if f.handles == 0 {
-		wb.closedLoss(f, e)
+		wb.recordClosedLoss(f, e)
 	}
-	if wb.c.shutdown != nil && wb.c.stopErr == nil {
-		wb.c.stopErr = e
+	if wb.c.shutdown != nil && wb.c.shutdownErr == nil {
+		wb.c.shutdownErr = e
 	}
-	wb.c.say(wb.c.ses.state(), e, fmt.Sprintf("buffered data could not be written (inode %d)", f.ino))
+	wb.c.emitNotice(wb.c.ses.state(), e, fmt.Sprintf("buffered data could not be written (inode %d)", f.ino))
 	return e
 }
 
-// leavePut takes a part that is given up out of its block, and gives the
-// block up if nothing else is in it.
-func (wb *writeBack) leavePut(p *part) {
-	if b := p.put; b != nil {
+// detachFromUpload removes a dropped part from its block, and abandons the
+// upload if no other part uses it.
+func (wb *writeBack) detachFromUpload(p *part) {
+	if b := p.upload; b != nil {
 		if b.parts = slices.DeleteFunc(b.parts, func(q *part) bool { return q == p }); len(b.parts) == 0 {
-			wb.forgetPut(b)
+			wb.abandonUpload(b)
 		}
 	}
 }
 
-// leave ends the life of the first n parts, published. Reads in flight whose maps are
-// older ask again.
-func (wb *writeBack) leave(f *file, n int) {
-	f.fence = max(f.fence, f.parts[n-1].version)
+// removePublished removes the first n parts, which have been published. Reads
+// in flight with older maps will fetch them again.
+func (wb *writeBack) removePublished(f *file, n int) {
+	f.minMapVersion = max(f.minMapVersion, f.parts[n-1].version)
 	wb.removeParts(f, 0, n)
 }
 
-// removeParts takes n parts off the list and their cost off the account.
+// removeParts removes n parts, starting at index from, and releases their
+// memory charge.
 func (wb *writeBack) removeParts(f *file, from, n int) {
 	for _, p := range f.parts[from : from+n] {
-		wb.buf.held -= p.cost
+		wb.buf.total -= p.cost
 		wb.buf.parts--
 		wb.buf.queue.Remove(p.elem)
 	}
-	f.placed -= max(0, min(f.placed, from+n)-from)
-	if from > 0 && f.parts[from+n-1].last {
-		f.parts[from-1].last = true // its group ends here now, if it did not before
+	f.loggedParts -= max(0, min(f.loggedParts, from+n)-from)
+	if from > 0 && f.parts[from+n-1].endsGroup {
+		f.parts[from-1].endsGroup = true // the group now ends here
 	}
 	f.parts = slices.Concat(f.parts[:from], f.parts[from+n:])
 }
 
-// gone returns the number up to which all parts are published or lost.
-func (f *file) gone() uint64 {
+// finishedThrough returns the number up to which all parts are published or
+// lost.
+func (f *file) finishedThrough() uint64 {
 	if len(f.parts) > 0 {
-		return f.parts[0].no - 1
+		return f.parts[0].number - 1
 	}
-	return f.taken
+	return f.lastPart
 }
 
-// wakeWaiters answers those who waited for parts that are done.
+// wakeWaiters calls the waiters whose parts are published or lost.
 func (wb *writeBack) wakeWaiters(f *file) {
-	for len(f.waiters) > 0 && f.waiters[0].no <= f.gone() {
+	for len(f.waiters) > 0 && f.waiters[0].part <= f.finishedThrough() {
 		w := shift(&f.waiters)
 		w.fn(w.err)
 	}
 }
 
-// dropData forgets all unpublished data of a file because its session ended,
-// and reports whether there was any.
+// dropData drops all unpublished data of a file because the session ended, and
+// reports whether there was any.
 func (wb *writeBack) dropData(f *file, err *errs.Error) bool {
-	wb.takeAllSilently(f)
-	f.newest, f.blind, f.recorded = 0, 0, 0
+	wb.dirtyToEmptyPart(f)
+	f.loggedVersion, f.unversionedSeq, f.lastRecordTime = 0, 0, 0
 	n := len(f.parts)
 	if n > 0 {
 		for _, w := range f.waiters {
@@ -396,46 +405,46 @@ func (wb *writeBack) dropData(f *file, err *errs.Error) bool {
 		}
 		wb.removeParts(f, 0, n)
 		if f.handles > 0 {
-			f.lost = err
+			f.stickyErr = err
 		} else {
-			wb.closedLoss(f, err)
+			wb.recordClosedLoss(f, err)
 		}
 	}
 	wb.wakeWaiters(f)
 	return n > 0
 }
 
-// closedLoss remembers that data was lost of a file which nobody has open, as long as
-// the kernel knows it.
-func (wb *writeBack) closedLoss(f *file, err *errs.Error) {
-	if p, ok := wb.c.pins.table.Get(f.ino); ok && p.kernel > 0 && !f.dead {
-		f.untold = err
+// recordClosedLoss keeps the error of a closed file for the next fsync, if the
+// kernel still has the inode.
+func (wb *writeBack) recordClosedLoss(f *file, err *errs.Error) {
+	if p, ok := wb.c.pins.table.Get(f.ino); ok && p.kernel > 0 && !f.unlinked {
+		f.syncErr = err
 	}
 }
 
-// takeAllSilently turns buffered data into one part that is never published,
-// so that it is dropped like the others.
-func (wb *writeBack) takeAllSilently(f *file) {
+// dirtyToEmptyPart replaces the dirty data by a placeholder part, so that
+// dropData treats it like the other parts.
+func (wb *writeBack) dirtyToEmptyPart(f *file) {
 	if f.dirty.bytes == 0 {
 		return
 	}
-	wb.emptied(f, f.dirty.cost(), func() { f.dirty.takeAll() })
-	f.taken++
+	wb.shrinkDirty(f, f.dirty.cost(), func() { f.dirty.takeAll() })
+	f.lastPart++
 	wb.buf.parts++
-	p := &part{f: f, no: f.taken}
+	p := &part{f: f, number: f.lastPart}
 	p.elem = wb.buf.queue.PushBack(p)
 	f.parts = append(f.parts, p)
-	f.kill = false
+	f.killPriv = false
 }
 
-// emptied books what remove takes out of the buffer of a file, of which cost
-// was there before.
-func (wb *writeBack) emptied(f *file, cost int, remove func()) {
+// shrinkDirty calls remove, which removes data from f.dirty, and updates the
+// memory accounting. cost is the cost of f.dirty before.
+func (wb *writeBack) shrinkDirty(f *file, cost int, remove func()) {
 	remove()
-	wb.buf.held -= cost - f.dirty.cost()
-	wb.buf.untaken -= cost - f.dirty.cost()
-	if f.dirty.bytes == 0 && f.aged != nil {
-		wb.buf.aged.Remove(f.aged)
-		f.aged = nil
+	wb.buf.total -= cost - f.dirty.cost()
+	wb.buf.dirty -= cost - f.dirty.cost()
+	if f.dirty.bytes == 0 && f.agedElem != nil {
+		wb.buf.aged.Remove(f.agedElem)
+		f.agedElem = nil
 	}
 }

@@ -8,30 +8,33 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// purge is what goes on with pages that outlived what covered them: the session is
-// over, or may be, others may have written since, and the kernel is told to forget
-// them. That takes time where a READ holds some. A recall needs none of this: nothing
-// changes elsewhere before its Ack.
+// purge tracks the invalidation of pages that have outlived their lease. The
+// session has ended or may have, so other mounts may have changed the data.
+// Invalidation takes time if a READ has pages locked, and until it finishes the
+// kernel could serve stale pages. A recall does not have this problem, because
+// nothing changes before its Ack.
 //
-// Whoever reads asks for attributes first, unless the kernel believes those it has.
-// So while an inode is here, the answer to a GetAttr waits, and attributes get no
-// lifetime.
+// The kernel fetches attributes before a read unless it has them cached. So
+// while an inode is being purged, its GetAttr waits and its attributes get no
+// cache timeout.
 type purge struct {
-	inos  btree.Map[meta.Ino, int] // how many orders are out
-	again []purgeAgain
-	waits []purgeWait
+	inos    btree.Map[meta.Ino, int] // number of purges in progress for each inode
+	retries []purgeRetry
+	waits   []purgeWait
 
-	telling bool // while an order is given
+	starting bool // set while startPurge runs
 }
 
-// purgeAgain is an inode whose pages an own request may have held: the adapter leaves
-// those until it is answered, and so the kernel is told once more then.
-type purgeAgain struct {
+// purgeRetry is an inode whose pages an open request may have had locked. The
+// adapter skips such pages until the request is answered, so the purge is
+// repeated then.
+type purgeRetry struct {
 	ino   meta.Ino
 	tries int
 }
 
-// purgeTries bounds how often one who always writes can put that off.
+// purgeTries bounds the retries, so that a continuous writer cannot prolong a
+// purge forever.
 const purgeTries = 3
 
 type purgeWait struct {
@@ -47,8 +50,8 @@ func (p *purge) has(ino meta.Ino) bool {
 	return ok
 }
 
-// purgeLost makes the kernel forget what nothing covers any more.
-func (iv *invalidator) purgeLost(items []Inval) {
+// purgeUnleased invalidates items that no lease covers any more.
+func (iv *invalidator) purgeUnleased(items []Inval) {
 	p := &iv.c.leases.purge
 	var inos []meta.Ino
 	for _, it := range items {
@@ -58,27 +61,27 @@ func (iv *invalidator) purgeLost(items []Inval) {
 			p.inos.Set(it.Ino, n+1)
 		}
 	}
-	iv.startPurge(items, func() { iv.purged(inos, 1) })
+	iv.startPurge(items, func() { iv.onPurged(inos, 1) })
 }
 
-// startPurge gives an order.
+// startPurge starts an invalidation that is marked as a purge.
 func (iv *invalidator) startPurge(items []Inval, fn func()) {
-	iv.c.leases.purge.telling = true
+	iv.c.leases.purge.starting = true
 	iv.invalidate(items, fn)
-	iv.c.leases.purge.telling = false
+	iv.c.leases.purge.starting = false
 }
 
-// purged ends an order and lets those go on who waited for it.
-func (iv *invalidator) purged(inos []meta.Ino, tries int) {
+// onPurged finishes a purge and wakes the requests that waited for it.
+func (iv *invalidator) onPurged(inos []meta.Ino, tries int) {
 	p := &iv.c.leases.purge
-	var held []meta.Ino
+	var busy []meta.Ino
 	if tries < purgeTries {
-		held = iv.changingPages()
+		busy = iv.inodesBeingWritten()
 	}
 	for _, ino := range inos {
 		switch n, _ := p.inos.Get(ino); {
-		case slices.Contains(held, ino):
-			p.again = append(p.again, purgeAgain{ino, tries + 1})
+		case slices.Contains(busy, ino):
+			p.retries = append(p.retries, purgeRetry{ino, tries + 1})
 		case n > 1:
 			p.inos.Set(ino, n-1)
 		default:
@@ -96,10 +99,10 @@ func (iv *invalidator) purged(inos []meta.Ino, tries int) {
 	}
 }
 
-// changingPages lists the inodes whose pages an open request changes.
-func (iv *invalidator) changingPages() (inos []meta.Ino) {
+// inodesBeingWritten lists the inodes with an open write or truncation.
+func (iv *invalidator) inodesBeingWritten() (inos []meta.Ino) {
 	iv.c.reqs.Scan(func(_ ReqID, r *request) bool {
-		switch o := r.what.(type) {
+		switch o := r.args.(type) {
 		case WriteFile:
 			inos = append(inos, o.Ino)
 		case *meta.SetAttr:
@@ -112,31 +115,32 @@ func (iv *invalidator) changingPages() (inos []meta.Ino) {
 	return inos
 }
 
-// purgeDue tells the kernel once more of pages that own requests held.
-func (iv *invalidator) purgeDue() {
+// retryPurges repeats the purges whose open requests have been answered.
+func (iv *invalidator) retryPurges() {
 	p := &iv.c.leases.purge
-	if len(p.again) == 0 {
+	if len(p.retries) == 0 {
 		return
 	}
-	held, list := iv.changingPages(), p.again
-	p.again = nil
+	busy, list := iv.inodesBeingWritten(), p.retries
+	p.retries = nil
 	for _, x := range list {
-		if slices.Contains(held, x.ino) {
-			p.again = append(p.again, x)
+		if slices.Contains(busy, x.ino) {
+			p.retries = append(p.retries, x)
 		} else {
-			iv.startPurge([]Inval{{Ino: x.ino}}, func() { iv.purged([]meta.Ino{x.ino}, x.tries) })
+			iv.startPurge([]Inval{{Ino: x.ino}}, func() { iv.onPurged([]meta.Ino{x.ino}, x.tries) })
 		}
 	}
 }
 
-// afterPurge puts the answer to a GetAttr off until the kernel has forgotten the pages
-// that are read next, and reports whether it must wait.
-func (iv *invalidator) afterPurge(r *request, result any) bool {
-	o, ok := r.what.(*meta.GetAttr)
+// deferUntilPurged postpones the answer to a GetAttr until the inode's pages
+// are purged, and reports whether it did.
+func (iv *invalidator) deferUntilPurged(r *request, result any) bool {
+	o, ok := r.args.(*meta.GetAttr)
 	if !ok || !iv.c.leases.purge.has(o.Ino) {
 		return false
 	}
 	p := &iv.c.leases.purge
-	p.waits = append(p.waits, purgeWait{o.Ino, func() { iv.c.answer(r, result, nil) }}) // without a lifetime: it began before
+	// No cache timeout: the result predates the purge.
+	p.waits = append(p.waits, purgeWait{o.Ino, func() { iv.c.answer(r, result, nil) }})
 	return true
 }

@@ -6,31 +6,32 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// lostPages has a new session, while the kernel still has pages of the one before.
-func lostPages(t *testing.T) (h *hand, lost []Invalidate) {
-	h = leasedData(t)
-	h.c.pins.pinned(10, true)
+// lostPages returns a client in a new session whose kernel still has pages from
+// the previous one.
+func lostPages(t *testing.T) (h *harness, lost []Invalidate) {
+	h = withCredit(t)
+	h.c.pins.pinFromReply(10, true)
 	h.step(OpenFile{Ino: 10})
 	h.hold(meta.LeaseRead, regular(10, 100, 1))
 	h.evict()
 	lost = take[Invalidate](h)
-	h.up()
+	h.streamUp()
 	h.frame(&meta.Welcome{Session: 78, Epoch: 1, Root: dirAttr(1), TTLMillis: 15000, Now: 1e18})
 	h.out = nil
 	return h, lost
 }
 
-// TestAttributesWaitForLostPages: whoever is told attributes looks at the pages next.
-// Those of an ended session may be old.
+// The kernel reads pages after it has fetched attributes, so GetAttr waits
+// until the pages of an ended session are purged.
 func TestAttributesWaitForLostPages(t *testing.T) {
 	h, lost := lostPages(t)
 	id := h.request(&meta.GetAttr{Ino: 10})
-	h.frame(&meta.Reply{ID: h.op().ID, Outcome: done(attrOf(10, 100, 2)), Grants: []meta.Grant{{Ino: 10, Kind: meta.LeaseRead}}})
-	h.none("old pages are there")
+	h.frame(&meta.Reply{ID: h.op().ID, Outcome: succeed(attrOf(10, 100, 2)), Grants: []meta.Grant{{Ino: 10, Kind: meta.LeaseRead}}})
+	h.wantQuiet("old pages are there")
 	h.request(&meta.Lookup{Parent: 1, Name: "f"})
-	h.frame(&meta.Reply{ID: h.op().ID, Outcome: done(&meta.EntryResult{Attr: regular(10, 100, 2)}), Grants: []meta.Grant{{Ino: 10, Kind: meta.LeaseRead}}})
+	h.frame(&meta.Reply{ID: h.op().ID, Outcome: succeed(&meta.EntryResult{Attr: regular(10, 100, 2)}), Grants: []meta.Grant{{Ino: 10, Kind: meta.LeaseRead}}})
 	if a := one(h, take[Answer](h), "answers"); a.Cache.Attr != 0 {
-		t.Fatalf("attributes are believed for %d ns", a.Cache.Attr)
+		t.Fatalf("attributes are cached for %d ns", a.Cache.Attr)
 	}
 	for _, v := range lost {
 		h.step(Invalidated{Token: v.Token})
@@ -44,22 +45,22 @@ func TestAttributesWaitForLostPages(t *testing.T) {
 	}
 }
 
-// TestLostPagesBesideAnOwnWrite: the adapter leaves pages that an own request holds
-// until that is answered.
-func TestLostPagesBesideAnOwnWrite(t *testing.T) {
+// The adapter skips pages that an open request has locked until that request is
+// answered.
+func TestPurgeIsRepeatedAfterOpenWrite(t *testing.T) {
 	h, lost := lostPages(t)
 	write := h.request(WriteFile{Ino: 10, Data: []byte("x")})
 	lease := h.op()
 	look := h.request(&meta.GetAttr{Ino: 10})
-	h.ok(h.op().ID, attrOf(10, 100, 2))
+	h.reply(h.op().ID, attrOf(10, 100, 2))
 	for _, v := range lost {
 		h.step(Invalidated{Token: v.Token})
 	}
-	h.none("the write holds pages")
-	h.ok(lease.ID, &meta.AcquireResult{Attrs: make([]meta.Attr, 1)}) // refused: the servers write
-	h.ok(h.op().ID, attrOf(10, 100, 3))
-	h.answered(write)
+	h.wantQuiet("the write holds pages")
+	h.reply(lease.ID, &meta.AcquireResult{Attrs: make([]meta.Attr, 1)}) // refused: the servers write
+	h.reply(h.op().ID, attrOf(10, 100, 3))
+	h.wantResult(write)
 	again := one(h, take[Invalidate](h), "invalidations")
 	h.step(Invalidated{Token: again.Token})
-	h.answered(look)
+	h.wantResult(look)
 }

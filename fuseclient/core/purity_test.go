@@ -49,7 +49,7 @@ func TestPurity(t *testing.T) {
 				}
 			case *ast.MapType:
 				switch name {
-				case "dirty.go", "names.go", "puts.go", "write.go", "read.go":
+				case "dirty.go", "recentnames.go", "upload.go", "write.go", "read.go":
 				default:
 					t.Errorf("%s: a map in a file that has none; iterate over ordered structures only", fset.Position(n.Pos()))
 				}

@@ -21,19 +21,20 @@ func (Wake) event() {}
 
 // quiescence is the state of a Quiesce.
 type quiescence struct {
-	on      bool
-	force   bool
-	closed  bool       // the session has ended
-	leaving bool       // wake as soon as possible
-	req     *request   // the Quiesce, until it is answered
-	held    []*request // in order of arrival
+	on     bool
+	force  bool
+	closed bool       // the session has ended
+	waking bool       // wake as soon as possible
+	req    *request   // the Quiesce, until it is answered
+	held   []*request // in order of arrival
 }
 
-// holdBack takes a Quiesce, and the requests that must wait for its end.
+// holdBack intercepts a Quiesce and the requests that must wait for Wake. It
+// reports whether it took over r.
 func (c *Client) holdBack(r *request) bool {
 	q := &c.quiescence
-	if o, ok := r.what.(Quiesce); ok {
-		if q.req != nil || q.leaving {
+	if o, ok := r.args.(Quiesce); ok {
+		if q.req != nil || q.waking {
 			c.answer(r, nil, errs.E("quiesce", errs.Busy, "another quiesce or resume is in progress", nil))
 		} else {
 			q.on, q.force, q.req = true, o.Force, r
@@ -43,11 +44,12 @@ func (c *Client) holdBack(r *request) bool {
 	if !q.on {
 		return false
 	}
-	// While data is being published, reads and dirty pages go on: a recall may need them.
-	r.held = q.closed || c.ses.closeSent || changes(r.what)
-	switch o := r.what.(type) {
+	// While data is being published, reads and the writeback of dirty pages
+	// continue, because a recall may need them.
+	r.held = q.closed || c.ses.closeSent || isMutation(r.args)
+	switch o := r.args.(type) {
 	case Shutdown:
-		r.held, q.leaving = false, true
+		r.held, q.waking = false, true
 	case Flush, Fsync, SyncAll:
 		r.held = false // nothing is left to publish
 	case WriteFile:
@@ -59,20 +61,20 @@ func (c *Client) holdBack(r *request) bool {
 	return r.held
 }
 
-// quiesceDue advances a Quiesce.
-func (c *Client) quiesceDue() {
+// advanceQuiesce advances a Quiesce.
+func (c *Client) advanceQuiesce() {
 	q, s := &c.quiescence, &c.ses
 	if !q.on {
 		return
 	}
 	if q.req != nil && q.req.done { // cancelled
-		q.req, q.leaving = nil, true
+		q.req, q.waking = nil, true
 	}
 	switch {
 	case s.phase == phaseEnded:
 		*q = quiescence{}
 	case s.closeSent:
-	case q.leaving:
+	case q.waking:
 		c.wake()
 	case q.closed:
 		// A held request may block an invalidation until Wake.
@@ -80,8 +82,8 @@ func (c *Client) quiesceDue() {
 			c.answer(q.req, &meta.EmptyResult{}, nil)
 			q.req = nil
 		}
-	case c.drain() && s.phase == phaseReady:
-		if err := c.boundToSession(); err != nil && !q.force {
+	case c.flushEverything() && s.phase == phaseReady:
+		if err := c.checkSessionIdle(); err != nil && !q.force {
 			c.answer(q.req, nil, err)
 			c.wake()
 			return
@@ -91,38 +93,41 @@ func (c *Client) quiesceDue() {
 	}
 }
 
-// boundToSession returns an error if applications use something that ends with the session.
-func (c *Client) boundToSession() error {
+// checkSessionIdle returns an error if applications use something that ends with the session.
+func (c *Client) checkSessionIdle() error {
 	unlinked := 0
 	c.wb.files.Scan(func(ino meta.Ino, f *file) bool {
-		if n := c.leases.nodeOf(ino); f.handles > 0 && n != nil && (n.gone || n.attrOK && n.attr.Nlink == 0) {
+		if n := c.leases.nodeOf(ino); f.handles > 0 && n != nil && (n.unlinked || n.attrValid && n.attr.Nlink == 0) {
 			unlinked++
 		}
 		return true
 	})
-	locks := len(slices.DeleteFunc(c.locks.table.Owned(0), func(l meta.FileLock) bool { return l.Start == meta.ExecLockByte }))
+	locks := len(slices.DeleteFunc(c.locks.table.Owned(0), func(l meta.FileLock) bool {
+		return l.Start == meta.ExecLockByte
+	}))
 	if locks+unlinked > 0 {
-		return errs.E("quiesce", errs.Busy, fmt.Sprintf("file locks (%d) and deleted files that are still open (%d) would be lost", locks, unlinked), nil).
+		msg := fmt.Sprintf("file locks (%d) and deleted files that are still open (%d) would be lost", locks, unlinked)
+		return errs.E("quiesce", errs.Busy, msg, nil).
 			WithHint("close those files, or use --force: they then fail with an error until they are reopened")
 	}
 	return nil
 }
 
-// quiesced handles the end of a session that was closed on purpose. It reports
+// onQuiesceClosed handles the end of a session that was closed on purpose. It reports
 // whether that was for a Quiesce.
-func (c *Client) quiesced(cause *errs.Error) bool {
+func (c *Client) onQuiesceClosed(cause *errs.Error) bool {
 	s := &c.ses
 	if !c.quiescence.on || c.shutdown != nil {
 		return false
 	}
 	c.quiescence.closed = true
 	s.id, s.phase, s.closeSent, s.renewals = 0, phaseDown, false, nil
-	s.stream++ // ignore the end of the old one
-	c.voidRecalls()
+	s.stream++ // ignore the end of the old stream
+	c.abandonRecalls()
 	c.ops.streamDown()
 	c.pins.streamDown()
 	c.loseSession(cause)
-	c.say(StateConnecting, nil, "quiesced; operations wait for `agentdrive resume`")
+	c.emitNotice(StateConnecting, nil, "quiesced; operations wait for `agentdrive resume`")
 	return true
 }
 
@@ -135,14 +140,14 @@ func (c *Client) wake() {
 	if q.closed {
 		c.ses.newNonce() // only now: each copy of a restored machine needs its own
 		c.ses.resetBackoff()
-		c.say(StateConnecting, nil, "looking for the leader")
+		c.emitNotice(StateConnecting, nil, "looking for the leader")
 		c.ses.connect("", 0)
 	}
 	for _, r := range q.held {
 		if !r.done {
 			c.reqs.Delete(r.id)
 			c.unlockDirs(r)
-			c.request(Request{ID: r.id, Op: r.what})
+			c.handleRequest(Request{ID: r.id, Op: r.args})
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 func TestReadPlan(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.hold(meta.LeaseWrite, regular(10, 500, 4))
 	id := h.request(ReadFile{Ino: 10, Off: 100, Len: 1000, Direct: true})
 	o := h.op()
@@ -18,8 +18,8 @@ func TestReadPlan(t *testing.T) {
 		t.Fatalf("%+v", m)
 	}
 	block := chunk.BlockID{1}
-	h.write(10, 250, 100) // after the ReadMap left: counts all the same
-	h.ok(o.ID, &meta.MapResult{
+	h.write(10, 250, 100) // written after the ReadMap was sent, and still visible
+	h.reply(o.ID, &meta.MapResult{
 		Attr: regular(10, 500, 4), Covered: 1100,
 		Extents: []meta.Extent{
 			{Off: 0, Len: 150, Kind: meta.ExtentInline, Inline: pattern(0, 150)},
@@ -27,7 +27,7 @@ func TestReadPlan(t *testing.T) {
 		},
 		Blocks: []meta.BlockRef{{ID: block, PG: 3, Len: 1200}},
 	})
-	p := h.answered(id).(*FilePlan)
+	p := h.wantResult(id).(*FilePlan)
 	if p.Attr.Size != 500 {
 		t.Fatalf("size %d", p.Attr.Size)
 	}
@@ -55,9 +55,9 @@ func TestReadEnds(t *testing.T) {
 	read := func(off uint64, n uint32, r *meta.MapResult) int {
 		t.Helper()
 		id := h.request(ReadFile{Ino: 10, Off: off, Len: n, Direct: true})
-		h.ok(h.op().ID, r)
+		h.reply(h.op().ID, r)
 		total := 0
-		for _, p := range h.answered(id).(*FilePlan).Pieces {
+		for _, p := range h.wantResult(id).(*FilePlan).Pieces {
 			total += int(p.Len)
 		}
 		return total
@@ -84,20 +84,20 @@ func TestReadInPieces(t *testing.T) {
 		return &meta.MapResult{Attr: regular(10, 300, 1), Covered: covered, Extents: []meta.Extent{
 			{Off: off, Len: uint32(n), Kind: meta.ExtentInline, Inline: pattern(off, int(n))}}}
 	}
-	h.ok(h.op().ID, part(0, 100, 100))
-	o := h.op() // half a map is no answer
+	h.reply(h.op().ID, part(0, 100, 100))
+	o := h.op() // the map is incomplete
 	if m := o.Op.(*meta.ReadMap); m.Off != 100 || m.Len != 200 {
 		t.Fatalf("%+v", m)
 	}
-	h.ok(o.ID, part(100, 200, 300))
-	if got := assemble(h.answered(id).(*FilePlan), nil); !bytes.Equal(got, pattern(0, 300)) {
+	h.reply(o.ID, part(100, 200, 300))
+	if got := assemble(h.wantResult(id).(*FilePlan), nil); !bytes.Equal(got, pattern(0, 300)) {
 		t.Fatal("wrong bytes")
 	}
 	id = h.request(ReadFile{Ino: 10, Len: 300, Direct: true})
 	for range 2 { // from the start of the file, and then for the read itself
-		h.ok(h.op().ID, part(0, 100, 0))
+		h.reply(h.op().ID, part(0, 100, 0))
 	}
-	h.refused(id, errs.Corrupt)
+	h.wantErr(id, errs.Corrupt)
 }
 
 func TestCorruptMaps(t *testing.T) {
@@ -116,8 +116,8 @@ func TestCorruptMaps(t *testing.T) {
 			h := ready(t)
 			id := h.request(ReadFile{Ino: 10, Len: 300, Direct: true})
 			m.Attr, m.Covered = regular(10, 300, 1), 300
-			h.ok(h.op().ID, m)
-			h.refused(id, errs.Corrupt)
+			h.reply(h.op().ID, m)
+			h.wantErr(id, errs.Corrupt)
 			if s := h.c.Stats(); s.Files != 0 {
 				t.Fatal("record stays")
 			}
@@ -125,18 +125,18 @@ func TestCorruptMaps(t *testing.T) {
 	}
 }
 
-// TestMapOlderThanTruncate: the read is asked again rather than mixed.
+// A map that is older than a truncation is requested again.
 func TestMapOlderThanTruncate(t *testing.T) {
 	h := contended(t)
 	read := h.request(ReadFile{Ino: 10, Len: 500, Direct: true})
 	m := h.op()
 	cut := h.request(&meta.SetAttr{Ino: 10, Set: meta.SetSize})
-	h.ok(h.op().ID, attrOf(10, 0, 5))
-	h.answered(cut)
-	h.ok(m.ID, &meta.MapResult{Attr: regular(10, 4, 4), Covered: 500,
+	h.reply(h.op().ID, attrOf(10, 0, 5))
+	h.wantResult(cut)
+	h.reply(m.ID, &meta.MapResult{Attr: regular(10, 4, 4), Covered: 500,
 		Extents: []meta.Extent{{Len: 4, Kind: meta.ExtentInline, Inline: []byte("AAAA")}}})
-	h.ok(h.op().ID, &meta.MapResult{Attr: regular(10, 0, 5), Covered: 500})
-	if got := h.answered(read).(*FilePlan); len(got.Pieces) != 0 {
+	h.reply(h.op().ID, &meta.MapResult{Attr: regular(10, 0, 5), Covered: 500})
+	if got := h.wantResult(read).(*FilePlan); len(got.Pieces) != 0 {
 		t.Fatalf("read %+v", got.Pieces)
 	}
 }

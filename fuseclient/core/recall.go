@@ -6,59 +6,60 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// recall is a Recall of the servers on its way to its Ack: the kernel forgets,
-// what only this client has gets its place in the log, the log is sent.
+// recall tracks a meta.Recall until it is acknowledged. The package comment
+// describes the steps, and the functions of this file follow their order.
 type recall struct {
-	id    uint64
-	items []recallItem
-	told  bool   // the kernel has forgotten
-	seq   uint64 // the log must be sent up to here
-	after []Inval
-	locks int // answers to come to what the servers are told of locks
-	began Time
-	seen  uint64 // leases.progress at the last Renew
+	id               uint64
+	items            []recallItem
+	invalidated      bool   // the kernel's caches have been invalidated
+	flushSeq         uint64 // the log must be sent up to here before the Ack
+	invalAfterAck    []Inval
+	pendingLocks     int // unanswered SetLocks that hand local locks to the servers
+	start            Time
+	reportedProgress uint64 // leases.progress at the last Renew
 }
 
 type recallItem struct {
 	meta.RecallItem
-	to    meta.LeaseKind
-	known bool // something was held: the node counts this recall
+	remaining meta.LeaseKind
+	hasNode   bool // the inode had a node, whose recalls field counts this item
 }
 
-// onRecall begins a recall: from now on its leases allow no more than what is
-// left of them.
+// onRecall starts a recall. It caps each lease at what will remain of it, so
+// that no new local operation relies on more, sends locally decided locks to
+// the servers, and starts to invalidate the kernel's caches.
 func (c *Client) onRecall(f *meta.Recall) {
 	c.stats.Recalls++
-	rc := &recall{id: f.ID, began: c.now}
+	rc := &recall{id: f.ID, start: c.now}
 	var items []Inval
 	for i := range f.Items {
 		it := recallItem{RecallItem: f.Items[i]}
 		n := c.leases.nodeOf(it.Ino)
 		if n == nil {
-			it.to = meta.LeaseNone
+			it.remaining = meta.LeaseNone
 			rc.items = append(rc.items, it)
 			continue
 		}
-		it.to, it.known = leftBy(it.Mode, n.lease), true
+		it.remaining, it.hasNode = leaseAfterRecall(it.Mode, n.lease), true
 		if it.Mode != meta.RecallQuery && it.Mode != meta.RecallDrain {
-			rc.locks += c.locks.tellLocksThen(n, func() { rc.locks-- })
-			n.via = nil
+			rc.pendingLocks += c.locks.handOverLocksThen(n, func() { rc.pendingLocks-- })
+			n.heldName = nil
 		}
-		n.limit = min(n.limit, it.to)
+		n.recallLimit = min(n.recallLimit, it.remaining)
 		n.recalls++
 		n.private = false
 		rc.items = append(rc.items, it)
 		items = c.recallInvals(items, rc, n, &it)
 	}
 	c.leases.recalls = append(c.leases.recalls, rc)
-	if c.broken("C7-flush-first") {
-		c.recallFlush(rc, true)
+	if c.breaksRule("C7-flush-first") {
+		c.flushForRecall(rc, true)
 	}
-	c.notify.invalidate(items, func() { c.recallTold(rc) })
+	c.inval.invalidate(items, func() { c.onRecallInvalidated(rc) })
 }
 
-// leftBy is what a mode leaves of a lease.
-func leftBy(mode meta.RecallMode, have meta.LeaseKind) meta.LeaseKind {
+// leaseAfterRecall returns what remains of a lease after a recall in this mode.
+func leaseAfterRecall(mode meta.RecallMode, have meta.LeaseKind) meta.LeaseKind {
 	switch mode {
 	case meta.RecallQuery:
 		return have
@@ -68,57 +69,61 @@ func leftBy(mode meta.RecallMode, have meta.LeaseKind) meta.LeaseKind {
 	return min(have, meta.LeaseRead)
 }
 
-// recallInvals adds what the kernel must forget for one item, and blocks the
-// names that it is about.
+// recallInvals appends the kernel invalidations that one item needs. For
+// RecallNames it also blocks the names, so that they are not cached again
+// before the Ack.
 func (c *Client) recallInvals(items []Inval, rc *recall, n *node, it *recallItem) []Inval {
 	switch it.Mode {
 	case meta.RecallDowngrade:
-		if n.dir != nil && c.notify.perEntryOnly() {
-			return c.notify.invalDir(items, n) // given under Write only, see giveEntry
+		if n.dir != nil && c.inval.perEntryOnly() {
+			return c.inval.invalDir(items, n) // entries are cached under a write lease only: see mayCacheEntries
 		}
 		if f, ok := c.wb.files.Get(n.ino); ok && f.handles > 0 && n.lease == meta.LeaseWrite {
-			items = c.notify.invalFile(items, n.ino) // dirty pages of a mapping come as WRITEs
+			items = c.inval.invalFile(items, n.ino) // makes the kernel write back dirty mapped pages
 		}
 	case meta.RecallRelease:
 		if n.dir != nil || n.attr.IsDir() {
-			return c.notify.invalDir(items, n)
+			return c.inval.invalDir(items, n)
 		}
-		items = c.notify.invalFile(items, n.ino)
+		items = c.inval.invalFile(items, n.ino)
 	case meta.RecallAttr:
-		items = c.notify.invalAttr(items, n)
+		items = c.inval.invalAttr(items, n)
 	case meta.RecallNames:
-		items = c.notify.invalAttr(c.notify.invalNames(items, n, it.Names), n)
+		items = c.inval.invalAttr(c.inval.invalNames(items, n, it.Names), n)
 		for _, name := range it.Names {
-			if m := c.leases.nodeOf(c.cache.names.byName[nameKey{n.ino, name}]); m != nil {
-				m.via = nil
+			if m := c.leases.nodeOf(c.cache.recent.byName[nameKey{n.ino, name}]); m != nil {
+				m.heldName = nil
 			}
-			e := c.cache.dirOf(n).at(name)
-			e.blocked++
-			if p, _ := c.pins.table.Get(e.ino); e.ino != 0 && p.kernel > 0 && !c.cache.runs(e) {
-				// The kernel drops what it holds of the name only when told.
-				rc.after = append(rc.after, Inval{Dir: n.ino, Name: name})
+			e := c.cache.ensureDir(n).ensureEntry(name)
+			e.recalls++
+			if p, _ := c.pins.table.Get(e.ino); e.ino != 0 && p.kernel > 0 && !c.cache.kernelCaches(e) {
+				// The entry has expired, but the kernel keeps it, and its
+				// inode, until it is invalidated.
+				rc.invalAfterAck = append(rc.invalAfterAck, Inval{Dir: n.ino, Name: name})
 			}
 		}
 	}
 	return items
 }
 
-// recallTold goes on when the kernel has forgotten: WRITEs that this caused
-// are in the buffer.
-func (c *Client) recallTold(rc *recall) {
-	rc.told = true
+// onRecallInvalidated continues a recall once the kernel's caches are
+// invalidated. The dirty pages that the kernel wrote back are now in the
+// buffer.
+func (c *Client) onRecallInvalidated(rc *recall) {
+	rc.invalidated = true
 	if !slices.Contains(c.leases.recalls, rc) {
-		return // its stream ended
+		return // abandoned with its stream
 	}
-	c.recallFlush(rc, true)
+	c.flushForRecall(rc, true)
 }
 
-// recallFlush gives all data that a recall concerns its place in the log.
-// Another invalidation may drive out more of it before the Ack. A Query wants
-// what there was when it was told: the holder goes on meanwhile, and must not
-// put the answer off by that.
-func (c *Client) recallFlush(rc *recall, first bool) {
-	if rc.told && c.broken("C7-flush-first") {
+// flushForRecall appends the buffered data of the recalled inodes to the log,
+// and asks for the log to be sent up to their last record. It is repeated until
+// the Ack, because another invalidation may write back more pages. A Query is
+// flushed only the first time: the client keeps its lease and continues to
+// write, which must not delay the Ack.
+func (c *Client) flushForRecall(rc *recall, first bool) {
+	if rc.invalidated && c.breaksRule("C7-flush-first") {
 		return
 	}
 	for _, it := range rc.items {
@@ -128,17 +133,18 @@ func (c *Client) recallFlush(rc *recall, first bool) {
 		}
 		if n.lease == meta.LeaseWrite {
 			if f, ok := c.wb.files.Get(it.Ino); ok {
-				c.wb.takeWanted(f)
+				c.wb.startUrgentPublish(f)
 			}
-			c.wb.placeData(it.Ino)
+			c.wb.logBufferedData(it.Ino)
 		}
-		rc.seq = max(rc.seq, c.log.lastSeq(it.Ino))
+		rc.flushSeq = max(rc.flushSeq, c.log.lastSeq(it.Ino))
 	}
-	c.log.want = max(c.log.want, rc.seq)
+	c.log.flushTo = max(c.log.flushTo, rc.flushSeq)
 }
 
-// recallsDue answers the recalls whose flush has been sent.
-func (c *Client) recallsDue() {
+// ackFlushedRecalls acknowledges each recall whose invalidation has finished,
+// whose locks the servers have accepted, and whose log records have been sent.
+func (c *Client) ackFlushedRecalls() {
 	l := &c.leases
 	if c.ses.phase != phaseReady || len(l.recalls) == 0 {
 		return
@@ -146,10 +152,10 @@ func (c *Client) recallsDue() {
 	kept := l.recalls[:0]
 	var done []*recall
 	for _, rc := range l.recalls {
-		if rc.told {
-			c.recallFlush(rc, false)
+		if rc.invalidated {
+			c.flushForRecall(rc, false)
 		}
-		if rc.told && rc.locks == 0 && (rc.seq <= c.log.sent || c.broken("ack-before-flush")) {
+		if rc.invalidated && rc.pendingLocks == 0 && (rc.flushSeq <= c.log.sent || c.breaksRule("ack-before-flush")) {
 			done = append(done, rc)
 		} else {
 			kept = append(kept, rc)
@@ -158,106 +164,113 @@ func (c *Client) recallsDue() {
 	clear(l.recalls[len(kept):])
 	l.recalls = kept
 	for _, rc := range done {
-		c.recallDone(rc)
+		c.ackRecall(rc)
 	}
 }
 
-func (c *Client) recallDone(rc *recall) {
-	var less []meta.Grant
+// ackRecall lowers the recalled leases and sends the Ack. The servers wait for
+// the log up to Ack.LogSeq before they let another session proceed.
+func (c *Client) ackRecall(rc *recall) {
+	var lowered []meta.Grant
 	for i := range rc.items {
 		it := &rc.items[i]
 		n := c.leases.nodeOf(it.Ino)
-		if n == nil || !it.known {
-			if lowers(it.Mode) {
-				less = append(less, meta.Grant{Ino: it.Ino})
+		if n == nil || !it.hasNode {
+			if ackReportsLease(it.Mode) {
+				lowered = append(lowered, meta.Grant{Ino: it.Ino})
 			}
 			continue
 		}
 		was := n.lease
-		c.recallItemDone(n, it)
-		if n.lease < leftBy(it.Mode, meta.LeaseWrite) && lowers(it.Mode) {
-			less = append(less, meta.Grant{Ino: it.Ino, Kind: n.lease})
+		c.applyRecallItem(n, it)
+		if n.lease < leaseAfterRecall(it.Mode, meta.LeaseWrite) && ackReportsLease(it.Mode) {
+			lowered = append(lowered, meta.Grant{Ino: it.Ino, Kind: n.lease})
 		}
 		if n.lease < was {
-			n.ignore = c.ops.last
+			n.releasedAfter = c.ops.lastID
 		}
-		c.leases.tidy(n)
+		c.leases.removeIfUnused(n)
 	}
-	c.emit(HandedOver{c.now - rc.began})
-	c.send(&meta.Ack{Recall: rc.id, LogSeq: rc.seq, Less: less})
-	if len(rc.after) > 0 {
-		c.notify.invalidate(rc.after, nil)
+	c.emit(HandedOver{c.now - rc.start})
+	c.send(&meta.Ack{Recall: rc.id, LogSeq: rc.flushSeq, Less: lowered})
+	if len(rc.invalAfterAck) > 0 {
+		c.inval.invalidate(rc.invalAfterAck, nil)
 	}
 }
 
-// voidRecalls drops the recalls of a stream that ended: nobody relies on them,
-// nothing was changed by others. What is still wanted is asked for again.
-func (c *Client) voidRecalls() {
+// abandonRecalls drops the recalls of a stream that has ended. This is safe
+// because other sessions cannot proceed without the Ack. The leader repeats the
+// recalls that it still needs on the next stream.
+func (c *Client) abandonRecalls() {
 	old := c.leases.recalls
 	c.leases.recalls = nil
 	for _, rc := range old {
 		for i := range rc.items {
-			if it := &rc.items[i]; it.known {
+			if it := &rc.items[i]; it.hasNode {
 				if n := c.leases.nodeOf(it.Ino); n != nil {
-					c.recallEnds(n, it)
+					c.unblockRecallItem(n, it)
 				}
 			}
 		}
 	}
 }
 
-// recallEnds takes a recall off its node and names.
-func (c *Client) recallEnds(n *node, it *recallItem) {
+// unblockRecallItem removes the limits that a recall item put on its node and
+// names.
+func (c *Client) unblockRecallItem(n *node, it *recallItem) {
 	if n.recalls--; n.recalls == 0 {
-		n.limit = meta.LeaseWrite
+		n.recallLimit = meta.LeaseWrite
 	}
 	if it.Mode != meta.RecallNames {
 		return
 	}
 	for _, name := range it.Names {
 		if e := n.dir.get(name); e != nil {
-			e.blocked = max(e.blocked-1, 0)
-			n.dir.settle(e)
+			e.recalls = max(e.recalls-1, 0)
+			n.dir.removeIfRedundant(e)
 		}
 	}
 }
 
-// lowers reports whether the Ack of a mode may say that less is kept. While such
-// a recall is unanswered the servers grant nothing on its inode; a Query does not
-// hold them up, and what its Ack says may be older than a grant under way.
-func lowers(mode meta.RecallMode) bool {
+// ackReportsLease reports whether the Ack for this mode may say that the client
+// keeps a weaker lease than the mode allows. That is safe only if the servers
+// grant nothing on the inode until the Ack. They do keep granting during a
+// Query, so its Ack could be older than a grant in flight.
+func ackReportsLease(mode meta.RecallMode) bool {
 	return mode == meta.RecallDowngrade || mode == meta.RecallNames || mode == meta.RecallAttr
 }
 
-// recallItemDone forgets what the recall says is about to change.
-func (c *Client) recallItemDone(n *node, it *recallItem) {
+// applyRecallItem drops the cached metadata that is about to change, and lowers
+// the lease.
+func (c *Client) applyRecallItem(n *node, it *recallItem) {
 	switch it.Mode {
 	case meta.RecallNames:
-		n.attrOK = false
+		n.attrValid = false
 		for _, name := range it.Names {
 			if e := n.dir.get(name); e != nil {
-				e.known = false
+				e.valid = false
 			}
 		}
 	case meta.RecallAttr:
-		n.attrOK = false
+		n.attrValid = false
 	case meta.RecallDrain:
-		if n.lease > meta.LeaseNone && !n.drain {
-			n.drain = true
+		if n.lease > meta.LeaseNone && !n.draining {
+			n.draining = true
 			c.leases.draining = append(c.leases.draining, n)
 		}
 	}
-	c.recallEnds(n, it)
-	c.leases.lower(n, min(n.lease, it.to))
-	c.pins.settlePin(n.ino)
+	c.unblockRecallItem(n, it)
+	c.leases.downgrade(n, min(n.lease, it.remaining))
+	c.pins.unpinIfUnused(n.ino)
 }
 
-// owedProgress lists the recalls of this stream whose flush may have moved
-// since it was asked for last.
-func (c *Client) owedProgress() (ids []uint64) {
+// recallsWithProgress lists the pending recalls whose flush may have advanced
+// since the previous call. Renew reports them, because the leader evicts a
+// session whose recall makes no progress.
+func (c *Client) recallsWithProgress() (ids []uint64) {
 	for _, rc := range c.leases.recalls {
-		if rc.seen != c.leases.progress {
-			rc.seen = c.leases.progress
+		if rc.reportedProgress != c.leases.progress {
+			rc.reportedProgress = c.leases.progress
 			ids = append(ids, rc.id)
 		}
 	}

@@ -5,85 +5,86 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// request is a call of the kernel without an answer so far.
+// request is a kernel request that has not been answered yet.
 type request struct {
-	id       ReqID
-	op       *op        // the operation that stands for it, once there is one
-	file     *file      // on whose publication it waits
-	write    *WriteFile // until its data is buffered or sent
-	app      *appending // WriteFile with Append
-	quiet    bool       // nobody waits: the kernel has its answer already
-	aside    uint64     // of a quiet write: its number in the journal
-	done     bool       // answered: whatever still comes is absorbed
-	canceled bool       // nobody waits, but the outcome must be told if it can be
+	id             ReqID
+	op             *op          // the server operation that carries it out, if any
+	file           *file        // the file whose publication it waits for
+	write          *WriteFile   // set until its data is buffered or sent
+	serverWrite    *serverWrite // set for a write that the server executes
+	deferred       bool         // a deferred write: the kernel has its answer already
+	deferredNumber uint64       // the deferred write's number in the journal
+	done           bool         // answered; later outcomes are ignored
+	canceled       bool         // cancelled, but its outcome is still reported if it arrives
 
-	lock       *lockWait // SetLock that is blocked here
-	leaseTries int       // of a ReadFile: leases asked for because it had none
+	lock       *lockWait // set for a SetLock that is blocked locally
+	leaseTries int       // leases that a ReadFile has requested so far
 
-	what  any        // the operation as the kernel asked for it
-	locks []meta.Ino // directories whose kernel lock it holds
+	args       any        // Request.Op
+	lockedDirs []meta.Ino // directories whose kernel lock it holds
 
 	local bool // see Answer
-	held  bool // by a Quiesce
+	held  bool // held back by a Quiesce
 }
 
-// answer completes a request; later ones for the same request are ignored, so
-// that a late outcome finds its caller gone.
+// answer completes a request. Only the first answer counts, so an outcome that
+// arrives after a cancellation is dropped.
 func (c *Client) answer(r *request, result any, err error) {
 	c.answerCached(r, result, err, Cache{}, nil)
 }
 
-// answerCached is answer with lifetimes for the kernel.
-func (c *Client) answerCached(r *request, result any, err error, cache Cache, lives []Cache) {
-	if r.done || err == nil && c.notify.afterPurge(r, result) {
+// answerCached is like answer, with kernel cache timeouts.
+func (c *Client) answerCached(r *request, result any, err error, cache Cache, timeouts []Cache) {
+	if r.done || err == nil && c.inval.deferUntilPurged(r, result) {
 		return
 	}
 	r.done = true
 	r.op, r.write = nil, nil
-	if r.quiet {
+	if r.deferred {
 		return
 	}
 	c.reqs.Delete(r.id)
 	if err != nil {
 		result = nil
 	}
-	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: lives, Local: r.local})
+	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: timeouts, Local: r.local})
 	c.unlockDirs(r)
 }
 
-// lockDirs notes the directories whose lock the kernel holds while a request is
-// open: a notification about a name in one would wait for its answer (C5).
+// lockDirs records the directories that the kernel keeps locked while r is
+// open. Invalidating an entry in one of them would block until r is answered
+// (C5).
 func (c *Client) lockDirs(r *request) {
-	body, ok := r.what.(meta.Op)
-	if r.done || r.locks != nil || !ok {
+	body, ok := r.args.(meta.Op)
+	if r.done || r.lockedDirs != nil || !ok {
 		return
 	}
 	switch o := body.(type) {
 	case *meta.Lookup:
-		r.locks = []meta.Ino{o.Parent}
+		r.lockedDirs = []meta.Ino{o.Parent}
 	case *meta.ReadDir:
-		r.locks = []meta.Ino{o.Dir}
+		r.lockedDirs = []meta.Ino{o.Dir}
 	case *meta.SetAttr:
-		r.locks = []meta.Ino{o.Ino}
+		r.lockedDirs = []meta.Ino{o.Ino}
 	case *meta.SetXattr:
-		r.locks = []meta.Ino{o.Ino}
+		r.lockedDirs = []meta.Ino{o.Ino}
 	case *meta.RemoveXattr:
-		r.locks = []meta.Ino{o.Ino}
+		r.lockedDirs = []meta.Ino{o.Ino}
 	case *meta.Make, *meta.Link, *meta.Unlink, *meta.Rmdir, *meta.Rename:
-		// Also of the directories that are removed or moved; names in those
-		// are notified of under their own locks.
-		r.locks = append(append([]meta.Ino{}, dirsOf(body)...), c.namedDirs(body)...)
+		// The kernel also locks a directory that is being removed or moved.
+		r.lockedDirs = append(append([]meta.Ino{}, dirsOf(body)...), c.namedDirs(body)...)
 	}
-	for _, dir := range r.locks {
-		n, _ := c.leases.locked.Get(dir)
-		c.leases.locked.Set(dir, n+1)
+	for _, dir := range r.lockedDirs {
+		n, _ := c.leases.lockedDirs.Get(dir)
+		c.leases.lockedDirs.Set(dir, n+1)
 	}
 }
 
-// namedDirs lists the inodes that an Rmdir or Rename names, as far as known.
+// namedDirs returns the inodes that an Rmdir or Rename refers to by name, as
+// far as they are cached.
 func (c *Client) namedDirs(body meta.Op) (inos []meta.Ino) {
 	named := func(dir meta.Ino, name string) {
-		if ino := c.cache.named(nameKey{dir, name}); ino != 0 {
+		if ino := c.cache.lastKnownIno(nameKey{dir, name}); ino != 0 {
 			inos = append(inos, ino)
 		}
 	}
@@ -98,18 +99,18 @@ func (c *Client) namedDirs(body meta.Op) (inos []meta.Ino) {
 }
 
 func (c *Client) unlockDirs(r *request) {
-	for _, dir := range r.locks {
-		if n, _ := c.leases.locked.Get(dir); n > 1 {
-			c.leases.locked.Set(dir, n-1)
+	for _, dir := range r.lockedDirs {
+		if n, _ := c.leases.lockedDirs.Get(dir); n > 1 {
+			c.leases.lockedDirs.Set(dir, n-1)
 		} else {
-			c.leases.locked.Delete(dir)
+			c.leases.lockedDirs.Delete(dir)
 		}
 	}
-	r.locks = nil
+	r.lockedDirs = nil
 }
 
-func (c *Client) request(ev Request) {
-	r := &request{id: ev.ID, what: ev.Op}
+func (c *Client) handleRequest(ev Request) {
+	r := &request{id: ev.ID, args: ev.Op}
 	defer func() {
 		if r.done {
 			c.stats.Local++
@@ -137,8 +138,8 @@ func (c *Client) request(ev Request) {
 		if c.prefetch.observe(r, o.(meta.Op)) || local {
 			break
 		}
-		if l, ok := o.(*meta.Lookup); !ok || !c.cache.listFirst(r, l) {
-			c.call(r, o.(meta.Op))
+		if l, ok := o.(*meta.Lookup); !ok || !c.cache.listBeforeLookup(r, l) {
+			c.callServer(r, o.(meta.Op))
 		}
 	case *meta.PathOf:
 		c.watch.pathOf(r, o)
@@ -147,20 +148,20 @@ func (c *Client) request(ev Request) {
 	case *meta.GetLock:
 		c.locks.getLock(r, o)
 	case *meta.Make, *meta.Unlink, *meta.Rmdir, *meta.SetAttr, *meta.Link, *meta.Rename, *meta.SetXattr, *meta.RemoveXattr:
-		c.writes++
-		c.change(r, o.(meta.Op))
+		c.mutationCount++
+		c.mutate(r, o.(meta.Op))
 	case *meta.Fallocate:
-		c.writes++
+		c.mutationCount++
 		c.afterWrites(o.Ino, r, func() { c.fallocate(r, o) })
 	case SeekFile:
 		c.seekFile(r, o)
 	case ReadFile:
 		c.reads.readFile(r, o)
 		if o.Off == 0 {
-			c.prefetch.fileRead(o.Ino)
+			c.prefetch.noteFileRead(o.Ino)
 		}
 	case WriteFile:
-		c.writes++
+		c.mutationCount++
 		c.wb.writeFile(r, o)
 	case Flush:
 		c.wb.flushFile(r, o.Ino)
@@ -169,7 +170,7 @@ func (c *Client) request(ev Request) {
 	case SyncAll:
 		c.wb.syncAll(r)
 	case LoneNames:
-		c.notify.loneNames(r, o.On)
+		c.inval.setNestedMounts(r, o.On)
 	case Shutdown:
 		c.shutdown = r
 	default:
@@ -177,51 +178,53 @@ func (c *Client) request(ev Request) {
 	}
 }
 
-// call sends an operation for a request and answers with its outcome.
-func (c *Client) call(r *request, body meta.Op) {
+// callServer sends an operation for a request and answers the request with its
+// outcome.
+func (c *Client) callServer(r *request, body meta.Op) {
 	if r.done {
 		return
 	}
-	o := &op{body: body, forReq: true, req: r.id}
-	writes := c.writes
+	o := &op{body: body, awaited: true, req: r.id}
+	mutationCount := c.mutationCount
 	o.done = func(res meta.Result, err error) {
-		c.cache.learnUse(res, writes)
-		c.called(r, o, res, err)
+		c.cache.cacheStatFS(res, mutationCount)
+		c.onServerReply(r, o, res, err)
 	}
 	r.op = o
 	if !body.Kind().IsRead() {
 		c.lockDirs(r)
-		c.syncChange(o)
+		c.submitMutation(o)
 		return
 	}
-	o.after = c.readAfter(body)
-	c.log.want = max(c.log.want, o.after)
+	o.afterSeq = c.seqBeforeRead(body)
+	c.log.flushTo = max(c.log.flushTo, o.afterSeq)
 	c.ops.submit(o)
 }
 
-func (c *Client) called(r *request, o *op, res meta.Result, err error) {
+func (c *Client) onServerReply(r *request, o *op, res meta.Result, err error) {
 	body := o.body
-	c.cache.names.learn(body, res, err)
+	c.cache.recent.update(body, res, err)
 	if body.Kind().IsRead() {
-		c.cache.learnRead(o, res, err)
+		c.cache.cacheReadResult(o, res, err)
 	}
 	if err != nil {
-		c.answerCached(r, nil, err, c.lifeOf(body, nil, err), nil)
+		c.answerCached(r, nil, err, c.timeoutsFor(body, nil, err), nil)
 		return
 	}
 	if a, ok := res.(*meta.AttrResult); ok && body.Kind() == meta.KindSetAttr {
-		c.wb.raiseFence(a.Attr)
+		c.wb.raiseMinMapVersion(a.Attr)
 	}
-	res = c.adopt(res, !r.done)
+	res = c.acceptResult(res, !r.done)
 	if r.done {
 		return
 	}
-	c.answerCached(r, res, nil, c.lifeOf(body, res, nil), c.livesOf(body, res))
+	c.answerCached(r, res, nil, c.timeoutsFor(body, res, nil), c.listingTimeoutsFor(body, res))
 }
 
-// lifeOf tells how long the kernel may believe an answer of the servers: as
-// long as the table says the same (D3: what was not granted is not in it).
-func (c *Client) lifeOf(body meta.Op, res meta.Result, err error) (life Cache) {
+// timeoutsFor returns the kernel cache timeouts for a server reply. They are
+// zero unless the client's cache holds the same result, which it does only for
+// what the reply granted.
+func (c *Client) timeoutsFor(body meta.Op, res meta.Result, err error) (timeout Cache) {
 	entry := func(dir meta.Ino, name string, ino meta.Ino) Time {
 		p := c.leases.nodeOf(dir)
 		if p == nil {
@@ -230,77 +233,79 @@ func (c *Client) lifeOf(body meta.Op, res meta.Result, err error) (life Cache) {
 		if known, _, ok := p.dir.find(name); !ok || known != ino {
 			return 0
 		}
-		return c.notify.giveEntry(p, name)
+		return c.inval.issueNameTimeout(p, name)
 	}
 	switch o := body.(type) {
 	case *meta.Lookup:
 		if e, ok := res.(*meta.EntryResult); ok {
-			life.Entry, life.Attr = entry(o.Parent, o.Name, e.Attr.Ino), c.notify.giveAttr(c.leases.nodeOf(e.Attr.Ino))
+			timeout.Entry = entry(o.Parent, o.Name, e.Attr.Ino)
+			timeout.Attr = c.inval.issueAttrTimeout(c.leases.nodeOf(e.Attr.Ino))
 		} else if errs.Is(err, errs.NotExist) {
-			life.Entry = entry(o.Parent, o.Name, 0)
+			timeout.Entry = entry(o.Parent, o.Name, 0)
 		}
 	case *meta.Make:
-		if e, ok := res.(*meta.EntryResult); ok { // C2: no attributes
-			life.Entry = entry(o.Parent, o.Name, e.Attr.Ino)
-			if c.broken("C2-attr-in-create") {
-				life.Attr = c.notify.giveAttr(c.leases.nodeOf(e.Attr.Ino))
+		if e, ok := res.(*meta.EntryResult); ok { // C2: no attribute timeout
+			timeout.Entry = entry(o.Parent, o.Name, e.Attr.Ino)
+			if c.breaksRule("C2-attr-in-create") {
+				timeout.Attr = c.inval.issueAttrTimeout(c.leases.nodeOf(e.Attr.Ino))
 			}
 		}
 	case *meta.Link:
 		if e, ok := res.(*meta.EntryResult); ok {
-			life.Entry = entry(o.Parent, o.Name, e.Attr.Ino)
+			timeout.Entry = entry(o.Parent, o.Name, e.Attr.Ino)
 		}
 	case *meta.GetAttr, *meta.SetAttr:
 		if a, ok := res.(*meta.AttrResult); ok {
-			life.Attr = c.notify.giveAttr(c.leases.nodeOf(a.Attr.Ino))
+			timeout.Attr = c.inval.issueAttrTimeout(c.leases.nodeOf(a.Attr.Ino))
 		}
 	}
-	return life
+	return timeout
 }
 
-func (c *Client) livesOf(body meta.Op, res meta.Result) []Cache {
+func (c *Client) listingTimeoutsFor(body meta.Op, res meta.Result) []Cache {
 	d, ok := res.(*meta.DirResult)
 	o, isDir := body.(*meta.ReadDir)
 	if !ok || !isDir || !d.Plus {
 		return nil
 	}
 	p := c.leases.nodeOf(o.Dir)
-	lives := make([]Cache, len(d.Entries))
+	timeouts := make([]Cache, len(d.Entries))
 	for i := range d.Entries {
 		e := &d.Entries[i]
-		lives[i].Attr = c.notify.giveAttr(c.leases.nodeOf(e.Attr.Ino))
+		timeouts[i].Attr = c.inval.issueAttrTimeout(c.leases.nodeOf(e.Attr.Ino))
 		if p == nil {
 			continue
 		}
 		if known, _, ok := p.dir.find(e.Name); ok && known == e.Attr.Ino {
-			lives[i].Entry = c.notify.giveEntry(p, e.Name)
+			timeouts[i].Entry = c.inval.issueNameTimeout(p, e.Name)
 		}
 	}
-	return lives
+	return timeouts
 }
 
-// truth replaces what an answer says of an inode by what the table knows.
-func (c *Client) truth(a meta.Attr) meta.Attr {
-	if n := c.leases.nodeOf(a.Ino); n != nil && n.attrOK && c.leases.readable(n) {
+// preferCachedAttr returns the inode's cached attributes if a lease covers
+// them, and otherwise a, which came from the server and may be older.
+func (c *Client) preferCachedAttr(a meta.Attr) meta.Attr {
+	if n := c.leases.nodeOf(a.Ino); n != nil && n.attrValid && c.leases.canRead(n) {
 		return n.attr
 	}
 	return a
 }
 
-// adopt counts the pins that a result carries and merges what is known here
-// into it. A result that reaches nobody (delivered false) leaves no
-// reference in the kernel. Results are copied, not changed: their sender may
-// keep them.
-func (c *Client) adopt(res meta.Result, delivered bool) meta.Result {
+// acceptResult counts the pins that a result carries and merges the locally
+// cached attributes into it. If delivered is false, the result does not reach
+// the kernel and adds no kernel reference. The result is copied, because its
+// sender may keep it.
+func (c *Client) acceptResult(res meta.Result, delivered bool) meta.Result {
 	switch x := res.(type) {
 	case *meta.EntryResult:
-		c.pins.pinned(x.Attr.Ino, delivered)
+		c.pins.pinFromReply(x.Attr.Ino, delivered)
 		y := *x
-		y.Attr = c.wb.merged(c.truth(x.Attr))
+		y.Attr = c.wb.withLocalWrites(c.preferCachedAttr(x.Attr))
 		return &y
 	case *meta.AttrResult:
 		y := *x
-		y.Attr = c.wb.merged(c.truth(x.Attr))
+		y.Attr = c.wb.withLocalWrites(c.preferCachedAttr(x.Attr))
 		return &y
 	case *meta.DirResult:
 		if !x.Plus {
@@ -309,17 +314,17 @@ func (c *Client) adopt(res meta.Result, delivered bool) meta.Result {
 		y := *x
 		y.Entries = append([]meta.DirEntry(nil), x.Entries...)
 		for i := range y.Entries {
-			c.pins.pinned(y.Entries[i].Attr.Ino, delivered)
-			y.Entries[i].Attr = c.wb.merged(c.truth(y.Entries[i].Attr))
+			c.pins.pinFromReply(y.Entries[i].Attr.Ino, delivered)
+			y.Entries[i].Attr = c.wb.withLocalWrites(c.preferCachedAttr(y.Entries[i].Attr))
 		}
 		return &y
 	}
 	return res
 }
 
-// cancel answers a request early where that is no lie. A mutation that was
-// sent may have happened: with a stream its outcome is near and is told;
-// without one nobody knows when it comes, and the caller is let go.
+// cancel answers a request early where possible. A mutation that was sent may
+// have been executed, so while the stream is up the request waits for its
+// outcome. Without a stream that could take indefinitely, so it is interrupted.
 func (c *Client) cancel(id ReqID) {
 	r, ok := c.reqs.Get(id)
 	if !ok {
@@ -339,26 +344,27 @@ func (c *Client) interrupt(r *request) {
 	o := r.op
 	c.answer(r, nil, errs.E("request", errs.Interrupted, "", nil))
 	if o != nil && o.id == 0 {
-		c.ops.drop(o)
+		c.ops.withdraw(o)
 	}
 	if r.file != nil {
 		r.file.dropWaiters(r)
 	}
-	if r.app != nil {
-		c.wb.appendCanceled(r.app)
+	if r.serverWrite != nil {
+		c.wb.cancelServerWrite(r.serverWrite)
 	}
 }
 
-// interruptCanceled lets those go whose outcome got out of reach.
+// interruptCanceled interrupts the cancelled requests that were waiting for an
+// outcome when the stream went down.
 func (c *Client) interruptCanceled() {
-	var gone []*request
+	var canceled []*request
 	c.reqs.Scan(func(_ ReqID, r *request) bool {
 		if r.canceled {
-			gone = append(gone, r)
+			canceled = append(canceled, r)
 		}
 		return true
 	})
-	for _, r := range gone {
+	for _, r := range canceled {
 		c.interrupt(r)
 	}
 }

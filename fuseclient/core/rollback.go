@@ -22,12 +22,13 @@ func (l *losses) add(n int, err error) {
 }
 
 // Lost returns an errs.IO error if any acknowledged change was lost since the
-// client started, whether or not an application has been told.
+// client started, whether or not that was reported to an application.
 func (c *Client) Lost() error {
 	if c.wb.losses.count == 0 {
 		return nil
 	}
-	return errs.E("mount", errs.IO, fmt.Sprintf("%d buffered changes could not be stored", c.wb.losses.count), c.wb.losses.first)
+	return errs.E("mount", errs.IO, fmt.Sprintf("%d buffered changes could not be stored", c.wb.losses.count),
+		c.wb.losses.first)
 }
 
 // rollBack handles a part whose block can never be stored, under a write lease.
@@ -37,38 +38,39 @@ func (c *Client) Lost() error {
 func (wb *writeBack) rollBack(f *file, failed int, cause error) {
 	from := f.rollbackPoint(failed)
 	lost := slices.Clone(f.parts[from:])
-	wb.lose(f, from, len(lost), cause)
+	wb.loseParts(f, from, len(lost), cause)
 	if f.dirty.bytes > 0 {
-		wb.emptied(f, f.dirty.cost(), func() { f.dirty.takeAll() })
-		f.kill = false
+		wb.shrinkDirty(f, f.dirty.cost(), func() { f.dirty.takeAll() })
+		f.killPriv = false
 	}
 	if f.handles > 0 {
-		f.lost = errs.E("write", errs.KindOf(cause), "earlier writes were lost; close the file and open it again", cause)
+		f.stickyErr = errs.E("write", errs.KindOf(cause),
+			"earlier writes were lost; close the file and open it again", cause)
 	}
 	if lost[0].rec != nil {
 		wb.voidRecords(f, lost)
 	}
 	wb.c.journalPlaced(f)
-	if wb.c.leases.own(f.ino) {
-		wb.placeData(f.ino)
+	if wb.c.leases.isAuthoritative(f.ino) {
+		wb.logBufferedData(f.ino)
 		n := wb.c.leases.nodeOf(f.ino)
-		now := wb.c.leases.stamp(n)
+		now := wb.c.leases.nextTimestamp(n)
 		n.attr.DataVersion++
 		n.attr.Size, n.attr.Bytes = f.logSize, min(n.attr.Bytes, f.logSize)
-		n.attr.Mtime, n.attr.Ctime, n.guess = now, now, true
+		n.attr.Mtime, n.attr.Ctime, n.bytesEstimated = now, now, true
 		wb.c.log.append(&record{
-			now: now, ready: true, inos: []meta.Ino{f.ino},
+			timestamp: now, ready: true, inos: []meta.Ino{f.ino},
 			op: &meta.SetAttr{Ino: f.ino, Set: meta.SetSize, Size: f.logSize},
 		})
 	}
-	wb.c.notify.invalidate([]Inval{{Ino: f.ino}}, nil)
+	wb.c.inval.invalidate([]Inval{{Ino: f.ino}}, nil)
 }
 
-// rollbackPoint returns the first part that is dropped with part i: the first of
-// its log record or, if it has none, of the parts taken together with it.
+// rollbackPoint returns the first part that is dropped with part i: the first
+// of its log record or, if it has none, of its group.
 func (f *file) rollbackPoint(i int) int {
 	rec := f.parts[i].rec
-	for i > 0 && f.parts[i-1].rec == rec && (rec != nil || !f.parts[i-1].last) {
+	for i > 0 && f.parts[i-1].rec == rec && (rec != nil || !f.parts[i-1].endsGroup) {
 		i--
 	}
 	return i
@@ -79,7 +81,7 @@ func (f *file) rollbackPoint(i int) int {
 // for its block. A Write becomes a SetAttr of the size, which advances the data
 // version and the times exactly as the Write would have.
 func (wb *writeBack) voidRecords(f *file, lost []*part) {
-	f.logSize = lost[0].size
+	f.logSize = lost[0].sizeBefore
 	for _, r := range wb.c.log.recs[lost[0].rec.seq-wb.c.log.acked-1:] {
 		switch op := r.op.(type) {
 		case *meta.Write:
@@ -87,7 +89,7 @@ func (wb *writeBack) voidRecords(f *file, lost []*part) {
 				continue
 			}
 			void := &meta.SetAttr{Ino: f.ino}
-			if lost[0].sized {
+			if lost[0].sizeKnown {
 				void.Set, void.Size = meta.SetSize, f.logSize
 			}
 			if op.KillPriv {
@@ -96,7 +98,7 @@ func (wb *writeBack) voidRecords(f *file, lost []*part) {
 			r.op = void
 			wb.c.log.markReady(r)
 		case *meta.SetAttr:
-			if op.Ino == f.ino && op.Set&meta.SetSize != 0 && lost[0].sized {
+			if op.Ino == f.ino && op.Set&meta.SetSize != 0 && lost[0].sizeKnown {
 				clamped := *op
 				clamped.Size = min(op.Size, f.logSize)
 				f.logSize, r.op = clamped.Size, &clamped
@@ -105,15 +107,15 @@ func (wb *writeBack) voidRecords(f *file, lost []*part) {
 		}
 	}
 	for _, p := range lost {
-		if p.put != nil && p.rec != nil && p.put.rec == p.rec {
-			wb.reassignBlock(p.put)
+		if p.upload != nil && p.rec != nil && p.upload.rec == p.rec {
+			wb.reassignBlock(p.upload)
 		}
 	}
 }
 
 // reassignBlock makes the earliest remaining record that uses a shared block
 // publish it, after the record that was to do so has been voided.
-func (wb *writeBack) reassignBlock(b *put) {
+func (wb *writeBack) reassignBlock(b *upload) {
 	var owner *file
 	b.rec = nil
 	for _, p := range b.parts {
@@ -121,7 +123,7 @@ func (wb *writeBack) reassignBlock(b *put) {
 			b.rec, owner = p.rec, p.f
 		}
 	}
-	if owner != nil && owner.fill(b.rec) {
+	if owner != nil && owner.buildWrite(b.rec) {
 		wb.c.log.markReady(b.rec)
 	}
 }

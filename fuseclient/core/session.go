@@ -8,49 +8,49 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// phase is where the session's stream stands.
+// phase is the state of the session's stream.
 type phase uint8
 
 const (
-	phaseDown    phase = iota // a stream was asked for
-	phaseOpening              // it is up; Open or Resume went out
-	phaseReady                // Welcome came
-	phaseEnded                // closed or refused: no stream ever again
+	phaseDown    phase = iota // a stream has been requested
+	phaseOpening              // the stream is up and Open or Resume was sent
+	phaseReady                // Welcome has arrived
+	phaseEnded                // closed or refused, permanently
 )
 
-// session is the state of the connection and of the session above it. The
-// session outlives streams; its id is 0 until the first Welcome and between
-// an eviction and the next one.
+// session is the state of the session and its stream. A session outlives its
+// streams. Its id is 0 before the first Welcome, and from an eviction until the
+// next Welcome.
 type session struct {
 	c *Client
 
-	phase   phase
-	stream  uint64 // number of the newest stream asked for; others are ignored
-	id      meta.SessionID
-	epoch   uint64
-	nonce   [16]byte
-	opens   int // Open frames sent with this nonce
-	root    meta.Ino
-	backoff Time // before the next stream
-	helloAt Time // when Open or Resume was sent
-	welcome Time // how long after that Welcome may come
-	ttl     Time
+	phase       phase
+	stream      uint64 // number of the latest stream; events of older ones are ignored
+	id          meta.SessionID
+	epoch       uint64
+	nonce       [16]byte
+	opens       int // Open frames sent with this nonce
+	root        meta.Ino
+	backoff     Time // pause before the next stream
+	helloAt     Time // when Open or Resume was sent
+	welcomeWait Time // how long after helloAt to wait for Welcome
+	ttl         Time
 
-	validUntil Time  // the server keeps the session at least until then
-	trustUntil Time  // leases count until then
-	wall       int64 // the servers' wall clock minus the own time, Unix nanoseconds
-	warned     bool  // that this moment passed
-	renewSeq   uint64
-	renewAt    Time
-	renewals   []renewal // unanswered, oldest first
-	token      newToken
+	validUntil       Time  // the server keeps the session at least until then
+	leasesValidUntil Time  // leases may be used until then
+	wallOffset       int64 // the servers' Unix time minus Client.now, in nanoseconds
+	expiryWarned     bool  // a Notice has reported that validUntil passed
+	renewSeq         uint64
+	renewAt          Time
+	renewals         []renewal // unanswered, oldest first
+	token            pendingToken
 
-	heardAt     Time // when the last frame came
-	expectSince Time // since when something is unanswered; 0 = nothing is
+	lastFrameAt   Time
+	awaitingSince Time // since when a reply has been outstanding; 0 if none is
 
-	closeSent bool
-	err       error // phaseEnded: what later requests are told
-	said      Notice
+	closeSent  bool
+	err        error // in phaseEnded, the error for all later requests
+	lastNotice Notice
 }
 
 type renewal struct {
@@ -81,11 +81,11 @@ func (ses *session) connect(hint string, after Time) {
 	ses.c.emit(Connect{Stream: ses.stream, Hint: hint, After: after})
 }
 
-// retry asks for another stream after a pause that doubles until a Welcome.
-// A hint is worth a shorter one.
-func (ses *session) retry(hint string) {
+// reconnect asks for another stream after a back-off that doubles until a
+// Welcome arrives. With a hint about the leader the pause is shorter.
+func (ses *session) reconnect(hint string) {
 	d := ses.backoff
-	ses.backoff = min(2*d, maxRetry)
+	ses.backoff = min(2*d, maxReconnectDelay)
 	if hint != "" {
 		d /= 4
 	}
@@ -94,18 +94,18 @@ func (ses *session) retry(hint string) {
 
 // resetBackoff forgets earlier attempts to reach a leader.
 func (ses *session) resetBackoff() {
-	ses.backoff, ses.welcome = ses.c.cfg.RetryAfter, min(helloDelay, helloPeriods*ses.c.cfg.RenewEvery)
+	ses.backoff, ses.welcomeWait = ses.c.cfg.RetryAfter, min(welcomeTimeout, welcomePeriods*ses.c.cfg.RenewEvery)
 }
 
 // dropStream ends the use of the current stream.
 func (ses *session) dropStream(err *errs.Error, hint string) {
 	ses.renewals = nil
-	ses.c.voidRecalls()
+	ses.c.abandonRecalls()
 	ses.c.ops.streamDown()
 	ses.c.pins.streamDown()
 	ses.c.watch.streamDown()
-	ses.c.say(StateConnecting, err, "operations wait for the metadata servers")
-	ses.retry(hint)
+	ses.c.emitNotice(StateConnecting, err, "operations wait for the metadata servers")
+	ses.reconnect(hint)
 }
 
 func (ses *session) streamDown(ev StreamDown) {
@@ -114,7 +114,7 @@ func (ses *session) streamDown(ev StreamDown) {
 	}
 	hint := ""
 	if errs.Is(ev.Err, errs.NotLeader) {
-		hint = errs.HintOf(ev.Err) // another server told of it
+		hint = errs.HintOf(ev.Err) // another server reported the new leader
 	}
 	ses.dropStream(errs.E("stream", errs.Unavailable, "", ev.Err), hint)
 }
@@ -133,21 +133,21 @@ func (ses *session) streamUp(stream uint64) {
 		return
 	}
 	ses.c.send(&meta.Resume{Session: ses.id, Epoch: ses.epoch, Nonce: ses.nonce})
-	// What is held depends on how far the log got: Welcome tells.
+	// Reclaim must wait for Welcome, which says how much of the log arrived.
 }
 
-func (c *Client) frameIn(ev FrameIn) {
+func (c *Client) handleFrame(ev FrameIn) {
 	if ev.Stream != c.ses.stream || c.ses.phase == phaseDown || c.ses.phase == phaseEnded {
 		return
 	}
-	c.ses.heardAt = c.now
+	c.ses.lastFrameAt = c.now
 	switch f := ev.Frame.(type) {
 	case *meta.Welcome:
 		c.ses.onWelcome(f)
 	case *meta.Reply:
-		c.ops.reply(f)
+		c.ops.onReply(f)
 	case *meta.Renewed:
-		c.ses.renewed(f)
+		c.ses.onRenewed(f)
 	case *meta.LogAck:
 		c.log.onAck(f)
 	case *meta.Recall:
@@ -155,20 +155,21 @@ func (c *Client) frameIn(ev FrameIn) {
 	case *meta.Credited:
 		c.credit.onCredited(f)
 	case *meta.Nameless:
-		c.pins.nameless(f)
+		c.pins.onNameless(f)
 	case *meta.SizeChanged:
-		c.watch.sizeChanged(f)
+		c.watch.onSizeChanged(f)
 	case *meta.Announcing:
 		c.watch.onAnnouncing(f)
 	case *meta.Moved:
 		c.emit(Moved{f.Dir})
 	case *meta.Evicted:
-		c.evicted(f.Err)
+		c.onEvicted(f.Err)
 	case *meta.NotLeader:
 		c.emit(Disconnect{Stream: c.ses.stream})
-		c.ses.dropStream(errs.E("stream", errs.NotLeader, "server does not lead the group", nil).WithHint(f.Address), f.Address)
+		err := errs.E("stream", errs.NotLeader, "server does not lead the group", nil).WithHint(f.Address)
+		c.ses.dropStream(err, f.Address)
 	default:
-		// A frame of a protocol that this version does not speak.
+		// Ignore frames of newer protocol versions.
 	}
 }
 
@@ -179,31 +180,32 @@ func (ses *session) onWelcome(w *meta.Welcome) {
 	fresh := ses.id == 0
 	ses.phase, ses.id, ses.epoch, ses.root = phaseReady, w.Session, w.Epoch, w.Root.Ino
 	ses.ttl = Time(w.TTLMillis) * 1e6
-	ses.validUntil, ses.warned = ses.helloAt+ses.ttl, false
-	ses.tellWall(w.Now)
-	ses.c.leases.renewedValidity(ses.helloAt)
+	ses.validUntil, ses.expiryWarned = ses.helloAt+ses.ttl, false
+	ses.setWallClock(w.Now)
+	ses.c.leases.extendValidity(ses.helloAt)
 	ses.renewAt = ses.helloAt + ses.renewEvery()
 	ses.resetBackoff()
-	ses.c.log.poisoned = false
-	ses.c.watch.streamUp() // before Reclaim, for which the changes of others wait
+	ses.c.log.refused = false
+	ses.c.watch.streamUp() // before Reclaim, which unblocks other sessions' changes
 	switch {
 	case fresh:
 		ses.c.log.last, ses.c.log.acked, ses.c.log.sent = w.LastLogSeq, w.LastLogSeq, w.LastLogSeq
-		ses.c.pins.reclaimFresh()
+		ses.c.pins.reclaimInNewSession()
 	default:
 		ses.c.log.resumeAt(w.LastLogSeq)
 		ses.c.pins.reclaim()
 	}
-	ses.c.say(StateReady, nil, fmt.Sprintf("session %d", ses.id))
+	ses.c.emitNotice(StateReady, nil, fmt.Sprintf("session %d", ses.id))
 	if ses.closeSent {
 		ses.c.send(&meta.Close{})
 	}
-	ses.c.log.pump() // operations name what is in it
+	ses.c.log.sendReady() // first, because operations refer to log records
 	ses.c.ops.resend()
-	ses.c.credit.renew()
+	ses.c.credit.onWelcome()
 }
 
-// renewEvery is the pause between renewals: short sessions need more of them.
+// renewEvery returns the interval between renewals, which is at most a third of
+// the TTL.
 func (ses *session) renewEvery() Time {
 	if ses.ttl == 0 {
 		return ses.c.cfg.RenewEvery
@@ -211,97 +213,99 @@ func (ses *session) renewEvery() Time {
 	return min(ses.c.cfg.RenewEvery, ses.ttl/3)
 }
 
-func (ses *session) renewed(f *meta.Renewed) {
+func (ses *session) onRenewed(f *meta.Renewed) {
 	seq := f.Seq
-	ses.tellWall(f.Now)
+	ses.setWallClock(f.Now)
 	for len(ses.renewals) > 0 && ses.renewals[0].seq <= seq {
 		if ses.renewals[0].seq == seq {
-			ses.validUntil, ses.warned = ses.renewals[0].at+ses.ttl, false
-			ses.c.leases.renewedValidity(ses.renewals[0].at)
-			ses.tokenArrived(seq)
+			ses.validUntil, ses.expiryWarned = ses.renewals[0].at+ses.ttl, false
+			ses.c.leases.extendValidity(ses.renewals[0].at)
+			ses.confirmToken(seq)
 		}
 		ses.renewals = ses.renewals[1:]
 	}
 }
 
-// due renews the session and gives up streams that are silent: the
-// server answers Renew before anything else, so silence for a whole period
-// means that the stream leads nowhere. So does a Welcome that does not come;
-// but a server under load may need long for it, and is given more time with
-// each attempt.
-func (ses *session) due() {
-	unwelcome := ses.phase == phaseOpening && ses.c.now >= ses.helloAt+ses.welcome
-	if unwelcome {
-		ses.welcome = min(2*ses.welcome, helloPeriods*ses.c.cfg.RenewEvery)
+// runTimers renews the session and abandons silent streams. The server answers
+// Renew ahead of everything else, so a Renew that is unanswered for a whole
+// period means that the stream is dead. So does a missing Welcome, but a loaded
+// server may be slow to send one, so that timeout grows with each attempt.
+func (ses *session) runTimers() {
+	welcomeOverdue := ses.phase == phaseOpening && ses.c.now >= ses.helloAt+ses.welcomeWait
+	if welcomeOverdue {
+		ses.welcomeWait = min(2*ses.welcomeWait, welcomePeriods*ses.c.cfg.RenewEvery)
 	}
 	switch {
-	case unwelcome,
+	case welcomeOverdue,
 		ses.phase == phaseReady && ses.c.now >= ses.renewAt && len(ses.renewals) > 0,
 		ses.phase == phaseReady && ses.silence() >= ses.silenceLimit()+ses.silenceLimit()/2:
 		ses.c.emit(Disconnect{Stream: ses.stream})
 		ses.dropStream(errs.E("stream", errs.Timeout, "server does not answer", nil), "")
-	case ses.phase == phaseReady && (ses.c.now >= ses.renewAt || ses.silence() >= ses.silenceLimit() && len(ses.renewals) == 0):
+	case ses.phase == phaseReady &&
+		(ses.c.now >= ses.renewAt || ses.silence() >= ses.silenceLimit() && len(ses.renewals) == 0):
 		ses.renew()
 	}
-	if ses.id != 0 && ses.phase != phaseEnded && !ses.warned && ses.c.now > ses.validUntil {
-		ses.warned = true
-		ses.c.say(ses.state(), errs.E("session.renew", errs.Timeout, "", nil),
+	if ses.id != 0 && ses.phase != phaseEnded && !ses.expiryWarned && ses.c.now > ses.validUntil {
+		ses.expiryWarned = true
+		ses.c.emitNotice(ses.state(), errs.E("session.renew", errs.Timeout, "", nil),
 			"session not renewed in time: the servers may end it and unpublished data would be lost")
 	}
 }
 
-// silenceLimit is how long a stream may be silent while something is unanswered
-// before it is asked for a sign of life, and half of it more before it is given up: a
-// leader that stands still must not hold up who can be served by another.
-func (ses *session) silenceLimit() Time { return min(quietDelay, ses.renewEvery()) }
+// silenceLimit returns how long a stream with outstanding replies may be silent
+// before it is probed with a Renew. After half as long again it is abandoned,
+// so that a paused leader does not block a client that a new leader could
+// serve.
+func (ses *session) silenceLimit() Time { return min(silenceTimeout, ses.renewEvery()) }
 
-// silence is for how long nothing was heard that could have been.
+// silence returns how long the stream has been silent while a reply was
+// outstanding.
 func (ses *session) silence() Time {
-	if ses.expectSince == 0 {
+	if ses.awaitingSince == 0 {
 		return 0
 	}
-	return ses.c.now - max(ses.heardAt, ses.expectSince)
+	return ses.c.now - max(ses.lastFrameAt, ses.awaitingSince)
 }
 
-// expect notes whether the servers owe an answer. Who waits for a lock may wait
-// for long.
-func (ses *session) expect() {
-	owed := ses.phase == phaseReady && (len(ses.renewals) > 0 || ses.c.log.sent > ses.c.log.acked)
-	if ses.phase == phaseReady && !owed {
-		ses.c.ops.flight.Scan(func(_ meta.OpID, o *op) bool {
-			owed = o.body.Kind() != meta.KindSetLock
-			return !owed
+// updateAwaiting records whether a reply is outstanding. SetLock does not
+// count, because it may wait for a lock indefinitely.
+func (ses *session) updateAwaiting() {
+	awaiting := ses.phase == phaseReady && (len(ses.renewals) > 0 || ses.c.log.sent > ses.c.log.acked)
+	if ses.phase == phaseReady && !awaiting {
+		ses.c.ops.inFlight.Scan(func(_ meta.OpID, o *op) bool {
+			awaiting = o.body.Kind() != meta.KindSetLock
+			return !awaiting
 		})
 	}
 	switch {
-	case !owed:
-		ses.expectSince = 0
-	case ses.expectSince == 0:
-		ses.expectSince = ses.c.now
+	case !awaiting:
+		ses.awaitingSince = 0
+	case ses.awaitingSince == 0:
+		ses.awaitingSince = ses.c.now
 	}
 }
 
 func (ses *session) timers(want func(Time)) {
 	switch ses.phase {
 	case phaseOpening:
-		want(ses.helloAt + ses.welcome)
+		want(ses.helloAt + ses.welcomeWait)
 	case phaseReady:
 		want(ses.renewAt)
-		if s := ses; s.expectSince != 0 {
-			t := max(s.heardAt, s.expectSince) + ses.silenceLimit()
+		if s := ses; s.awaitingSince != 0 {
+			t := max(s.lastFrameAt, s.awaitingSince) + ses.silenceLimit()
 			if ses.silence() >= ses.silenceLimit() {
 				t += ses.silenceLimit() / 2
 			}
 			want(t)
 		}
 	}
-	if ses.id != 0 && !ses.warned && ses.phase != phaseEnded {
+	if ses.id != 0 && !ses.expiryWarned && ses.phase != phaseEnded {
 		want(ses.validUntil + 1)
 	}
 }
 
-// evicted handles the end of the session or the refusal of Open.
-func (c *Client) evicted(e *errs.Error) {
+// onEvicted handles the end of the session or the refusal of Open.
+func (c *Client) onEvicted(e *errs.Error) {
 	s := &c.ses
 	if e == nil {
 		e = errs.E("session", errs.Expired, "", nil)
@@ -309,18 +313,19 @@ func (c *Client) evicted(e *errs.Error) {
 	c.emit(Disconnect{Stream: s.stream})
 	if s.id == 0 {
 		if e.Kind == errs.Expired && s.opens > 1 {
-			// An earlier Open with this nonce made a session that ended
-			// unseen. Nothing was done in it.
+			// An earlier Open with this nonce created a session that expired
+			// before its Welcome arrived. That session was never used, so open
+			// a new one.
 			c.ses.newNonce()
 			c.ses.dropStream(e, "")
 			return
 		}
-		c.end(e)
+		c.terminate(e)
 		return
 	}
 	if s.closeSent {
-		if !c.quiesced(e) {
-			c.end(nil)
+		if !c.onQuiesceClosed(e) {
+			c.terminate(nil)
 		}
 		return
 	}
@@ -345,56 +350,58 @@ func (ses *session) newNonce() {
 	ses.nonce, ses.opens = [16]byte(ses.c.cfg.NewBlockID()), 0
 }
 
-// loseSession drops what only the ended session could have completed.
-// Operations that were never sent and reads go on in the next session.
+// loseSession drops the work that only the ended session could have completed.
+// Reads, and operations that were never sent, continue in the next session.
 func (c *Client) loseSession(cause *errs.Error) {
 	err := errs.E("session", errs.IO, "session expired; unpublished data is lost", cause)
-	c.journal.failures = true
-	lostOps := c.leases.loseLeases(err)
-	c.wb.forgetPuts()
-	c.wb.late = late{}
+	c.journal.failuresChanged = true
+	lostOps := c.leases.onSessionLost(err)
+	c.wb.abandonAllUploads()
+	c.wb.late = lateCopies{}
 	c.ops.acks, c.ops.ackAt = nil, 0
 	lostFiles := 0
 	var files []*file
 	c.wb.files.Scan(func(_ meta.Ino, f *file) bool { files = append(files, f); return true })
 	for _, f := range files {
-		c.wb.restartAppend(f)
+		c.wb.restartServerWrite(f)
 		if c.wb.dropData(f, err) {
 			lostFiles++
 		}
 	}
-	var gone []*op
-	c.ops.flight.Scan(func(_ meta.OpID, o *op) bool {
+	var mutations []*op
+	c.ops.inFlight.Scan(func(_ meta.OpID, o *op) bool {
 		if !o.read {
-			gone = append(gone, o)
+			mutations = append(mutations, o)
 		}
 		return true
 	})
-	for _, o := range gone {
-		c.ops.flight.Delete(o.id)
-		c.ops.mutations--
+	for _, o := range mutations {
+		c.ops.inFlight.Delete(o.id)
+		c.ops.mutationsInFlight--
 		o.done(nil, errs.E("session", errs.IO, "session expired; the outcome is unknown", cause))
 		c.emit(OpGone{o.id})
 	}
 	for _, f := range files {
-		c.wb.nextAppend(f)
-		c.wb.reap(f)
+		c.wb.startNextServerWrite(f)
+		c.wb.removeIfUnused(f)
 	}
 	c.wb.losses.add(lostOps.records+lostFiles, err)
 	c.stats.Lost += uint64(lostOps.records + lostFiles)
 	if lostOps.records > 0 {
-		c.say(StateConnecting, err, fmt.Sprintf("%d operations in %d directories are lost", lostOps.records, lostOps.dirs))
+		c.emitNotice(StateConnecting, err,
+			fmt.Sprintf("%d operations in %d directories are lost", lostOps.records, lostOps.dirs))
 	}
 	if lostFiles > 0 {
-		c.say(StateConnecting, err, fmt.Sprintf("unpublished data of %d files is lost", lostFiles))
+		c.emitNotice(StateConnecting, err, fmt.Sprintf("unpublished data of %d files is lost", lostFiles))
 	}
-	if c.shutdown != nil && c.stopErr == nil && lostFiles+lostOps.records > 0 {
-		c.stopErr = err
+	if c.shutdown != nil && c.shutdownErr == nil && lostFiles+lostOps.records > 0 {
+		c.shutdownErr = err
 	}
 }
 
-// end makes the client refuse everything: after Shutdown (e nil) or a refusal.
-func (c *Client) end(e *errs.Error) {
+// terminate makes the client fail all requests from now on, after a Shutdown (e
+// is nil) or a refused Open.
+func (c *Client) terminate(e *errs.Error) {
 	s := &c.ses
 	s.phase = phaseEnded
 	s.err = e
@@ -406,5 +413,5 @@ func (c *Client) end(e *errs.Error) {
 	}
 	c.dropEverything(s.err)
 	c.watch.streamDown()
-	c.say(StateEnded, e, text)
+	c.emitNotice(StateEnded, e, text)
 }

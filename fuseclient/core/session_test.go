@@ -8,38 +8,38 @@ import (
 )
 
 func TestFirstSession(t *testing.T) {
-	h := newHand(t)
+	h := newHarness(t)
 	c := one(h, take[Connect](h), "connects")
 	if c.Stream != 1 || c.Hint != "" || c.After != 0 {
 		t.Fatalf("connect %+v", c)
 	}
 	id := h.request(&meta.GetAttr{Ino: 1})
-	h.none("without a stream")
-	h.up()
+	h.wantQuiet("without a stream")
+	h.streamUp()
 	if o := one(h, frames[*meta.Open](h), "opens"); o.Nonce != [16]byte{9} {
 		t.Fatalf("nonce %v", o.Nonce)
 	}
 	h.welcome(77)
 	o := h.op()
-	h.ok(o.ID, attrOf(1, 0, 1))
-	h.answered(id)
+	h.reply(o.ID, attrOf(1, 0, 1))
+	h.wantResult(id)
 	if s := h.c.Stats(); s.State != StateReady || s.Session != 77 {
 		t.Fatalf("%+v", s)
 	}
 }
 
 func TestBackOffDoublesAndWelcomeResetsIt(t *testing.T) {
-	h := newHand(t)
+	h := newHarness(t)
 	take[Connect](h)
 	for _, want := range []Time{50e6, 100e6, 200e6, 250e6, 250e6} {
-		h.down()
+		h.streamDown()
 		if c := one(h, take[Connect](h), "connects"); c.After != h.now+want {
 			t.Fatalf("after %d, want %d", c.After-h.now, want)
 		}
 	}
-	h.up()
+	h.streamUp()
 	h.welcome(1)
-	h.down()
+	h.streamDown()
 	if c := one(h, take[Connect](h), "connects"); c.After != h.now+50e6 {
 		t.Fatalf("after welcome: %d", c.After-h.now)
 	}
@@ -53,7 +53,7 @@ func TestNotLeaderGivesHint(t *testing.T) {
 		t.Fatalf("connect %+v at %d", c, h.now)
 	}
 	one(h, take[Disconnect](h), "disconnects")
-	// What still comes on the old stream is ignored.
+	// Frames that still arrive on the old stream are ignored.
 	h.step(FrameIn{Stream: 1, Frame: &meta.Evicted{}})
 	if h.c.Stats().Session != 77 {
 		t.Fatal("old stream was heard")
@@ -62,66 +62,66 @@ func TestNotLeaderGivesHint(t *testing.T) {
 
 func TestRenewAndSilence(t *testing.T) {
 	h := ready(t)
-	h.after(5e9)
+	h.advance(5e9)
 	r := one(h, frames[*meta.Renew](h), "renewals")
 	h.frame(&meta.Renewed{Seq: r.Seq})
-	h.after(5e9)
+	h.advance(5e9)
 	one(h, frames[*meta.Renew](h), "renewals")
 	// Valid from the send of the last one answered: 5 s after the start + 15 s.
 	if got, want := h.c.ses.validUntil, Time(1e9+5e9+15e9); got != want {
 		t.Fatalf("valid until %d, want %d", got, want)
 	}
-	h.after(5e9) // unanswered for a period: the stream is given up
+	h.advance(5e9) // unanswered for a period: the stream is given up
 	one(h, take[Disconnect](h), "disconnects")
 	one(h, take[Connect](h), "connects")
 	take[Notice](h)
-	h.after(5e9 + 1)
+	h.advance(5e9 + 1)
 	if n := one(h, take[Notice](h), "notices"); n.Err == nil || n.Err.Kind != errs.Timeout {
 		t.Fatalf("notice %+v", n)
 	}
 	// The client does not end the session: the server may still know it.
-	h.up()
+	h.streamUp()
 	one(h, frames[*meta.Resume](h), "resumes")
 }
 
-// TestNoWelcome: a server that does not answer the hello is given up after a
-// second; each further one gets more time, until one has answered.
+// A server that does not answer Open is abandoned after a second. Each further
+// attempt gets more time, until one is answered.
 func TestNoWelcome(t *testing.T) {
-	h := newHand(t)
+	h := newHarness(t)
 	for _, patience := range []Time{1e9, 2e9, 4e9, 8e9, 10e9, 10e9} {
-		h.up()
+		h.streamUp()
 		h.out = nil
-		h.after(patience - 1)
+		h.advance(patience - 1)
 		if n := len(take[Disconnect](h)); n > 0 {
 			t.Fatalf("given up before %v", patience)
 		}
-		h.after(1)
+		h.advance(1)
 		one(h, take[Disconnect](h), "disconnects")
 	}
-	h.up()
+	h.streamUp()
 	h.welcome(77)
-	h.down()
-	h.up()
+	h.streamDown()
+	h.streamUp()
 	h.out = nil
-	h.after(helloDelay)
+	h.advance(welcomeTimeout)
 	one(h, take[Disconnect](h), "disconnects")
 }
 
 func TestResumeReclaimsAndResends(t *testing.T) {
 	h := contended(t)
 	lookup := h.request(&meta.Lookup{Parent: 1, Name: "a"})
-	h.ok(h.op().ID, &meta.EntryResult{Attr: regular(10, 0, 1)})
-	h.answered(lookup)
+	h.reply(h.op().ID, &meta.EntryResult{Attr: regular(10, 0, 1)})
+	h.wantResult(lookup)
 	mk := h.request(&meta.Make{Parent: 1, Name: "a", Mode: meta.ModeRegular})
 	made := h.op().ID
-	h.ok(made, &meta.EntryResult{Attr: regular(10, 0, 1)})
-	h.answered(mk)
+	h.reply(made, &meta.EntryResult{Attr: regular(10, 0, 1)})
+	h.wantResult(mk)
 	a := h.request(&meta.SetXattr{Ino: 10, Name: "user.x"})
 	b := h.request(&meta.GetAttr{Ino: 10})
 	first := sentOps(h)
-	h.down()
-	h.none("while down")
-	h.up()
+	h.streamDown()
+	h.wantQuiet("while down")
+	h.streamUp()
 	h.welcome(77)
 	sent := take[Send](h)
 	if r, ok := sent[0].Frame.(*meta.Resume); !ok || r.Session != 77 || r.Epoch != 4 || r.Nonce != [16]byte{9} {
@@ -138,17 +138,17 @@ func TestResumeReclaimsAndResends(t *testing.T) {
 	if len(again) != 2 || again[0].ID != first[0].ID || again[1].ID != first[1].ID || again[0].Op != first[0].Op {
 		t.Fatalf("resent %+v, first %+v", again, first)
 	}
-	// The acknowledgement of the Make went with a frame whose arrival is not
-	// proven by any reply on this stream: it is told again.
+	// No reply has confirmed the frame that carried the Make's acknowledgement,
+	// so it is sent again.
 	if len(again[0].Acked) != 1 || again[0].Acked[0] != made {
 		t.Fatalf("acked %v", again[0].Acked)
 	}
-	h.bad(first[0].ID, errs.NotExist)
-	h.refused(a, errs.NotExist)
-	h.ok(first[1].ID, attrOf(10, 0, 1))
-	h.answered(b)
-	h.bad(first[1].ID, errs.IO)
-	h.none("a reply to nothing")
+	h.replyErr(first[0].ID, errs.NotExist)
+	h.wantErr(a, errs.NotExist)
+	h.reply(first[1].ID, attrOf(10, 0, 1))
+	h.wantResult(b)
+	h.replyErr(first[1].ID, errs.IO)
+	h.wantQuiet("a reply to nothing")
 }
 
 func TestReclaimInFrames(t *testing.T) {
@@ -159,10 +159,10 @@ func TestReclaimInFrames(t *testing.T) {
 		dir.Entries = append(dir.Entries, meta.DirEntry{Attr: regular(meta.Ino(1000+i), 0, 1)})
 	}
 	id := h.request(&meta.ReadDir{Dir: 1, Limit: n, Plus: true})
-	h.ok(h.op().ID, dir)
-	h.answered(id)
-	h.down()
-	h.up()
+	h.reply(h.op().ID, dir)
+	h.wantResult(id)
+	h.streamDown()
+	h.streamUp()
 	h.welcome(77)
 	rc := frames[*meta.Reclaim](h)
 	if len(rc) != 2 || len(rc[0].Pins) != pinsPerReclaim || rc[0].Last || len(rc[1].Pins) != 5 || !rc[1].Last {
@@ -171,18 +171,18 @@ func TestReclaimInFrames(t *testing.T) {
 }
 
 func TestRefusedOpenIsFinal(t *testing.T) {
-	h := newHand(t)
+	h := newHarness(t)
 	a := h.request(&meta.GetAttr{Ino: 1})
-	h.up()
+	h.streamUp()
 	h.frame(&meta.Evicted{Err: errs.E("open", errs.NotExist, "no such drive", nil)})
-	h.refused(a, errs.NotExist)
+	h.wantErr(a, errs.NotExist)
 	if h.c.Stats().State != StateEnded {
 		t.Fatal("not ended")
 	}
 	take[Connect](h)
 	b := h.request(Fsync{Ino: 9})
-	h.refused(b, errs.NotExist)
-	h.after(60e9)
+	h.wantErr(b, errs.NotExist)
+	h.advance(60e9)
 	if len(take[Connect](h)) > 0 {
 		t.Fatal("connects again")
 	}
@@ -191,23 +191,23 @@ func TestRefusedOpenIsFinal(t *testing.T) {
 // TestExpiredOpenIsTriedAgain: the session that an unanswered Open made ended
 // before the client learned of it.
 func TestExpiredOpenIsTriedAgain(t *testing.T) {
-	h := newHand(t)
-	h.up()
-	h.down()
-	h.up()
+	h := newHarness(t)
+	h.streamUp()
+	h.streamDown()
+	h.streamUp()
 	o := frames[*meta.Open](h)
 	if len(o) != 2 || o[0].Nonce != o[1].Nonce {
 		t.Fatalf("opens %+v", o)
 	}
 	h.evict()
-	h.up()
+	h.streamUp()
 	if p := one(h, frames[*meta.Open](h), "opens"); p.Nonce == o[0].Nonce {
 		t.Fatal("same nonce again")
 	}
 }
 
-func TestEvictionLosesDataAndSaysSo(t *testing.T) {
-	h := writer(t)
+func TestEvictionReportsLostData(t *testing.T) {
+	h := withWriteLeases(t)
 	h.refusing = true
 	h.step(OpenFile{Ino: 10})
 	h.step(OpenFile{Ino: 10})
@@ -228,7 +228,7 @@ func TestEvictionLosesDataAndSaysSo(t *testing.T) {
 	if len(got) != 2 || got[sync] != errs.IO || got[change] != errs.IO {
 		t.Fatalf("answers %v", got)
 	}
-	h.up()
+	h.streamUp()
 	if o := one(h, frames[*meta.Open](h), "opens"); o.Nonce == [16]byte{9} {
 		t.Fatal("nonce used again")
 	}
@@ -236,35 +236,35 @@ func TestEvictionLosesDataAndSaysSo(t *testing.T) {
 	if o := h.op(); o.ID != getattr.ID {
 		t.Fatalf("sent %+v, want the read again", o)
 	}
-	h.ok(getattr.ID, attrOf(22, 0, 1))
-	h.answered(read)
+	h.reply(getattr.ID, attrOf(22, 0, 1))
+	h.wantResult(read)
 	for range 2 { // not once but until all handles are closed
-		h.refused(h.request(WriteFile{Ino: 10, Data: []byte("x")}), errs.IO)
-		h.refused(h.request(Flush{Ino: 10}), errs.IO)
+		h.wantErr(h.request(WriteFile{Ino: 10, Data: []byte("x")}), errs.IO)
+		h.wantErr(h.request(Flush{Ino: 10}), errs.IO)
 	}
 	h.step(CloseFile{Ino: 10})
-	h.refused(h.request(Fsync{Ino: 10}), errs.IO)
+	h.wantErr(h.request(Fsync{Ino: 10}), errs.IO)
 	h.step(CloseFile{Ino: 10})
 	h.step(OpenFile{Ino: 10})
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.frame(&meta.Credited{Unlimited: true})
 	h.write(10, 0, 5)
-	h.refused(h.request(Fsync{Ino: 11}), errs.IO)
+	h.wantErr(h.request(Fsync{Ino: 11}), errs.IO)
 }
 
 func TestNewSessionDeclaresPins(t *testing.T) {
 	h := contended(t)
 	id := h.request(&meta.Lookup{Parent: 1, Name: "a"})
-	h.ok(h.op().ID, &meta.EntryResult{Attr: regular(10, 0, 1)})
-	h.answered(id)
+	h.reply(h.op().ID, &meta.EntryResult{Attr: regular(10, 0, 1)})
+	h.wantResult(id)
 	late := h.request(&meta.Unlink{Parent: 1, Name: "b"}) // never sent before the eviction
 	h.op()
-	h.down()
+	h.streamDown()
 	queued := h.request(&meta.Rmdir{Parent: 1, Name: "c"})
-	h.up()
+	h.streamUp()
 	h.evict()
-	h.refused(late, errs.IO)
-	h.up()
+	h.wantErr(late, errs.IO)
+	h.streamUp()
 	h.welcome(78)
 	sent := take[Send](h)
 	var order []meta.FrameKind
@@ -274,38 +274,37 @@ func TestNewSessionDeclaresPins(t *testing.T) {
 	if order[0] != meta.FrameReclaim || order[1] != meta.FrameOp {
 		t.Fatalf("order %v", order)
 	}
-	h.ok(sent[len(sent)-1].Frame.(*meta.OpFrame).ID, attrOf(5, 0, 1))
-	h.answered(queued)
+	h.reply(sent[len(sent)-1].Frame.(*meta.OpFrame).ID, attrOf(5, 0, 1))
+	h.wantResult(queued)
 }
 
 func TestShutdown(t *testing.T) {
-	h := writer(t)
+	h := withWriteLeases(t)
 	h.write(10, 0, 100)
 	id := h.request(Shutdown{})
 	h.record()
-	h.refused(h.request(&meta.GetAttr{Ino: 1}), errs.Expired)
+	h.wantErr(h.request(&meta.GetAttr{Ino: 1}), errs.Expired)
 	if len(frames[*meta.Close](h)) > 0 {
 		t.Fatal("closed before the data is published")
 	}
 	h.ackLog()
 	one(h, frames[*meta.Close](h), "closes")
-	// The stream breaks: Close is said again.
-	h.down()
-	h.up()
+	// The stream breaks, so Close is sent again.
+	h.streamDown()
+	h.streamUp()
 	h.welcome(77)
 	one(h, frames[*meta.Close](h), "closes")
 	h.evict()
-	h.answered(id)
-	h.refused(h.request(&meta.GetAttr{Ino: 1}), errs.Expired)
+	h.wantResult(id)
+	h.wantErr(h.request(&meta.GetAttr{Ino: 1}), errs.Expired)
 	if s := h.c.Stats(); s.State != StateEnded || s.Dirty+s.Files+s.Requests != 0 {
 		t.Fatalf("%+v", s)
 	}
 }
 
-// TestShutdownWaitsForChanges: one may still wait for the lease under which it is
-// answered at once.
+// Shutdown waits for a mutation that is still acquiring its lease.
 func TestShutdownWaitsForChanges(t *testing.T) {
-	h := leasedData(t)
+	h := withCredit(t)
 	h.hold(meta.LeaseRead, regular(10, 0, 1))
 	change := h.request(&meta.SetAttr{Ino: 10, Set: meta.SetMode, Mode: 0o600})
 	lease := h.op()
@@ -313,66 +312,66 @@ func TestShutdownWaitsForChanges(t *testing.T) {
 	if len(frames[*meta.Close](h)) > 0 {
 		t.Fatal("closed too early")
 	}
-	h.frame(&meta.Reply{ID: lease.ID, Outcome: done(&meta.AcquireResult{Attrs: []meta.Attr{regular(10, 0, 1)}}), Grants: write(10)})
-	h.answered(change)
+	h.frame(&meta.Reply{ID: lease.ID, Outcome: succeed(&meta.AcquireResult{Attrs: []meta.Attr{regular(10, 0, 1)}}), Grants: writeGrants(10)})
+	h.wantResult(change)
 	h.record()
 	h.ackLog()
 	one(h, frames[*meta.Close](h), "closes")
 	h.frame(&meta.Evicted{Err: errs.E("session", errs.Expired, "closed", nil)})
-	h.answered(end)
+	h.wantResult(end)
 }
 
-func TestShutdownTellsOfLostData(t *testing.T) {
-	h := writer(t)
+func TestShutdownReportsLostData(t *testing.T) {
+	h := withWriteLeases(t)
 	h.write(10, 0, 5000)
 	id := h.request(Shutdown{})
 	h.step(BlockFailed{Token: h.put().Token, Err: errs.E("put", errs.NoSpace, "", nil)})
-	h.after(logDelay)
+	h.advance(logDelay)
 	h.ackLog()
 	h.evict()
-	h.refused(id, errs.NoSpace)
+	h.wantErr(id, errs.NoSpace)
 
-	h = newHand(t)
-	h.answered(h.request(Shutdown{})) // never connected, nothing to do
+	h = newHarness(t)
+	h.wantResult(h.request(Shutdown{})) // never connected, nothing to do
 }
 
-// TestSilentLeader: with an operation unanswered, silence is questioned after a
-// second and ends the stream after another; idle streams are left alone.
+// While an operation is unanswered, a silent stream is probed after a second
+// and abandoned half a second later. Idle streams are left alone.
 func TestSilentLeader(t *testing.T) {
 	h := ready(t)
-	h.after(3e9)
+	h.advance(3e9)
 	if len(frames[*meta.Renew](h)) > 0 {
-		t.Fatal("an idle stream is questioned")
+		t.Fatal("an idle stream was probed")
 	}
 	h.request(&meta.GetAttr{Ino: 1})
 	o := h.op()
-	h.after(quietDelay)
+	h.advance(silenceTimeout)
 	r := one(h, frames[*meta.Renew](h), "renewals")
-	h.after(quietDelay / 4)
+	h.advance(silenceTimeout / 4)
 	h.frame(&meta.Renewed{Seq: r.Seq}) // alive, the operation just takes long
-	h.after(quietDelay)
+	h.advance(silenceTimeout)
 	one(h, frames[*meta.Renew](h), "renewals")
-	h.after(quietDelay / 2)
+	h.advance(silenceTimeout / 2)
 	one(h, take[Disconnect](h), "disconnects")
-	h.up()
+	h.streamUp()
 	h.welcome(77)
 	if again := h.op(); again.ID != o.ID {
 		t.Fatalf("%+v", again)
 	}
-	h.ok(o.ID, attrOf(1, 0, 1))
+	h.reply(o.ID, attrOf(1, 0, 1))
 
-	// Waiting for a lock is no reason.
+	// A wait for a lock does not trigger a probe.
 	h.request(&meta.SetLock{Wait: true})
 	h.out = nil
-	h.after(3 * quietDelay / 2)
+	h.advance(3 * silenceTimeout / 2)
 	if n := len(frames[*meta.Renew](h)); n > 0 {
-		t.Fatal("questioned")
+		t.Fatal("a wait for a lock caused a probe")
 	}
 }
 
-// TestToldOfAnotherLeader: a stream that ended because another server leads is
-// replaced sooner than a broken one, there.
-func TestToldOfAnotherLeader(t *testing.T) {
+// If a stream ends because another server leads, the client connects to that
+// server, with a shorter back-off.
+func TestStreamDownWithLeaderHint(t *testing.T) {
 	h := ready(t)
 	h.step(StreamDown{Stream: h.c.ses.stream, Err: errs.E("stream", errs.NotLeader, "", nil).WithHint("b:1")})
 	if c := one(h, take[Connect](h), "connects"); c.Hint != "b:1" || c.After != h.now+h.c.cfg.RetryAfter/4 {

@@ -7,8 +7,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// foreign is a change of a file by another mount.
-type foreign struct {
+// remoteChange is a change of a file by another mount.
+type remoteChange struct {
 	file  *simFile
 	off   int
 	data  []byte
@@ -17,31 +17,31 @@ type foreign struct {
 	stream uint64 // on which the recall was sent
 }
 
-// foreigner moves a change by another mount on, or begins one.
-func (w *world) foreigner() {
-	x := w.foreign
+// stepRemoteChange advances a change by another mount, or starts one.
+func (w *world) stepRemoteChange() {
+	x := w.remote
 	if x == nil {
 		f := w.files[w.rng.Intn(len(w.files))]
-		if w.calm || f.ino == 0 || f.locked || f.unknown || w.session == 0 || w.rng.Intn(3) > 0 || w.srv.inodes[f.ino] == nil {
+		if w.faultsOff || f.ino == 0 || f.locked || f.unknown || w.session == 0 || w.rng.Intn(3) > 0 || w.srv.inodes[f.ino] == nil {
 			return
 		}
 		f.locked = true
 		data := make([]byte, 1+w.rng.Intn(8000))
 		w.rng.Read(data)
-		w.foreign = &foreign{file: f, off: w.rng.Intn(30 << 10), data: data}
+		w.remote = &remoteChange{file: f, off: w.rng.Intn(30 << 10), data: data}
 		w.recall()
 		return
 	}
 	ses := w.srv.sessions[w.srv.lastSes]
-	if !ses.ended && !w.srv.free() {
+	if !ses.ended && !w.srv.recallFinished() {
 		if w.session != 0 && ses.claimed && !w.srv.acked && w.stream != x.stream {
-			w.recall() // that of the old stream is void
+			w.recall() // the recall on the old stream is void
 		}
 		return
 	}
 	f := x.file
 	n := w.srv.inodes[f.ino]
-	w.foreign, w.srv.recall = nil, nil
+	w.remote, w.srv.recall = nil, nil
 	w.srv.lease[f.ino] = meta.LeaseNone
 	w.srv.changed[f.ino]++
 	f.locked = false
@@ -61,14 +61,14 @@ func (w *world) foreigner() {
 }
 
 func (w *world) recall() {
-	w.foreign.stream = w.stream
-	w.toClient = append(w.toClient, w.srv.begin(w.foreign.file.ino))
+	w.remote.stream = w.stream
+	w.toClient = append(w.toClient, w.srv.startRecall(w.remote.file.ino))
 }
 
-// driveOut is the kernel that finds dirty pages of a mapping when it is told
-// to forget.
-func (w *world) driveOut(e Invalidate) {
-	x := w.foreign
+// writeBackPages simulates a kernel that finds dirty mapped pages during an
+// invalidation.
+func (w *world) writeBackPages(e Invalidate) {
+	x := w.remote
 	if x == nil || w.rng.Intn(3) > 0 {
 		return
 	}
@@ -85,21 +85,21 @@ func (w *world) driveOut(e Invalidate) {
 	}
 }
 
-// endInval is the kernel that has forgotten; pages that are being written
-// come first.
-func (w *world) endInval() {
+// completeInval completes an invalidation, after the dirty pages have been
+// written back.
+func (w *world) completeInval() {
 	if len(w.pages) > 0 {
 		k := w.pages[0]
 		w.pages = w.pages[1:]
 		if n := w.c.leases.nodeOf(k.file.ino); n == nil || n.lease != meta.LeaseWrite {
 			delete(w.calls, k.id)
-			return // dirtied without a lease: only promised to be seen after msync
+			return // dirtied without a lease: visible only after msync
 		}
 		w.step(Request{ID: k.id, Op: k.op})
 		if _, open := w.calls[k.id]; open && !k.file.unknown {
-			w.fatal("dirty pages of %s wait while the kernel is told to forget", k.file.name)
+			w.fatal("dirty pages of %s wait during an invalidation", k.file.name)
 		}
-		k.file.locked = w.foreign != nil
+		k.file.locked = w.remote != nil
 		return
 	}
 	if len(w.invals) == 0 {
@@ -118,15 +118,15 @@ func (w *world) endInval() {
 	w.step(Invalidated{Token: e.Token})
 }
 
-// blocks are those that may be read.
+// blocks returns the blocks that can be read.
 func (w *world) blocks() map[chunk.BlockID]fakeBlock { return w.srv.blocks }
 
-// checkTruth compares what the client takes for the truth with the server,
-// where nothing is under way.
-func (w *world) checkTruth() {
+// checkCachedAttrs compares the cached attributes with the server's, for files
+// with nothing in flight.
+func (w *world) checkCachedAttrs() {
 	for _, f := range w.files {
 		n, s := w.c.leases.nodeOf(f.ino), w.srv.inodes[f.ino]
-		if n == nil || s == nil || !n.attrOK || !w.c.leases.readable(n) || n.seq > w.c.log.acked || n.mutating > 0 {
+		if n == nil || s == nil || !n.attrValid || !w.c.leases.canRead(n) || n.lastSeq > w.c.log.acked || n.mutating > 0 {
 			continue
 		}
 		if r, ok := w.c.wb.files.Get(f.ino); ok && (r.dirty.bytes > 0 || len(r.parts) > 0) {
@@ -134,7 +134,7 @@ func (w *world) checkTruth() {
 		}
 		a, b := n.attr, s.attr
 		if a.Size != b.Size || a.Mtime != b.Mtime || a.Ctime != b.Ctime || a.DataVersion != b.DataVersion {
-			w.fatal("%s: the client believes %+v, the server says %+v", f.name, a, b)
+			w.fatal("%s: the client caches %+v, the server has %+v", f.name, a, b)
 		}
 	}
 }

@@ -13,19 +13,19 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// world is one client under a seeded schedule: a server that answers late and
-// out of order, streams that break, sessions that are ended, blocks that are
-// stored late or not at all, and applications that write, read and give up.
+// world runs one client under a seeded schedule: a server that answers late and
+// out of order, streams that break, sessions that end, blocks that are stored
+// late or never, and applications that write, read and cancel.
 type world struct {
-	t    testing.TB
-	seed int64
-	rng  *rand.Rand
-	now  Time
-	c    *Client
-	srv  *fakeServer
-	hash hash.Hash64
-	calm bool // no more faults
-	lost bool // a session was lost
+	t         testing.TB
+	seed      int64
+	rng       *rand.Rand
+	now       Time
+	c         *Client
+	srv       *fakeServer
+	hash      hash.Hash64
+	faultsOff bool
+	lost      bool // a session was lost
 
 	connect  *Connect // asked for
 	stream   uint64   // open, 0 none
@@ -36,12 +36,12 @@ type world struct {
 	toClient []meta.Frame
 	timer    Time
 	state    State
-	kept     map[meta.OpID]bool // changes sent, not gone
+	kept     map[meta.OpID]bool // mutations that were sent and have no OpGone yet
 
-	invals  []Invalidate
-	pages   []*call // dirty pages that an invalidation drives out
-	kinds   map[*meta.Reply]meta.OpKind
-	foreign *foreign // a change by another mount, under way
+	invals []Invalidate
+	pages  []*call // dirty pages that an invalidation writes back
+	kinds  map[*meta.Reply]meta.OpKind
+	remote *remoteChange // a change by another mount, in progress
 
 	puts  []PutBlock
 	lates []BlockLate
@@ -52,23 +52,23 @@ type world struct {
 	kernel  map[meta.Ino]uint64
 }
 
-// simFile is a file as the applications know it. ops is the kernel's inode
-// lock: a change has it alone.
+// simFile is a file as the applications see it. locked stands for the kernel's
+// inode lock, which a change holds exclusively.
 type simFile struct {
-	name    string
-	ino     meta.Ino
-	open    int
-	data    []byte
-	past    [][]byte // contents since the oldest read under way began
-	locked  bool
-	reads   int
-	unknown bool // an outcome is unknown: not checked until the end
-	held    bool // has data that only the client has
-	changes int  // how often data changed
-	kept    bool // the kernel may have pages that it need not ask for
+	name        string
+	ino         meta.Ino
+	open        int
+	data        []byte
+	past        [][]byte // contents since the oldest read in flight began
+	locked      bool
+	reads       int
+	unknown     bool // an outcome is unknown: not checked until the end
+	unpublished bool // has data that only the client has
+	changes     int  // how often data changed
+	kept        bool // the kernel may have cached pages
 }
 
-// call is a request under way.
+// call is a request in flight.
 type call struct {
 	id   ReqID
 	op   any
@@ -83,7 +83,7 @@ func newWorld(t testing.TB, seed int64, leases bool) *world {
 		calls: map[ReqID]*call{}, kernel: map[meta.Ino]uint64{}, kinds: map[*meta.Reply]meta.OpKind{},
 		kept: map[meta.OpID]bool{}}
 	w.srv = newFakeServer(w.fatal)
-	w.srv.again = func() bool { return !w.calm && w.rng.Intn(3) == 0 }
+	w.srv.again = func() bool { return !w.faultsOff && w.rng.Intn(3) == 0 }
 	w.srv.mapMax = 2 + w.rng.Intn(20)
 	block := 16 << 10
 	if leases && seed%2 == 0 {
@@ -115,7 +115,7 @@ func (w *world) step(ev Event) {
 	if err := w.c.CheckInvariants(); err != nil {
 		w.fatal("after %T: %v", ev, err)
 	}
-	w.checkTruth()
+	w.checkCachedAttrs()
 }
 
 func (w *world) effect(e Effect) {
@@ -151,7 +151,7 @@ func (w *world) effect(e Effect) {
 	case Invalidate:
 		fmt.Fprintf(w.hash, "invalidate %d %+v\n", e.Token, e.Items)
 		w.invals = append(w.invals, e)
-		w.driveOut(e)
+		w.writeBackPages(e)
 	case Timer:
 		fmt.Fprintf(w.hash, "timer %d\n", e.At)
 		w.timer = e.At
@@ -179,7 +179,7 @@ func (w *world) serve() {
 	f := w.toServer[0]
 	w.toServer = w.toServer[1:]
 	if w.hello {
-		if !w.calm && w.rng.Intn(6) == 0 {
+		if !w.faultsOff && w.rng.Intn(6) == 0 {
 			w.toServer = nil
 			w.toClient = append(w.toClient, &meta.NotLeader{Leader: 2, Address: "other"})
 			return
@@ -213,9 +213,9 @@ func (w *world) releaseReply() {
 	if ses := w.srv.sessions[w.session]; ses == nil || ses.ended {
 		return
 	}
-	w.srv.sent(w.session, r)
+	w.srv.countPins(w.session, r)
 	r.Grants = nil
-	w.srv.grantIn(r, w.kinds[r])
+	w.srv.addGrants(r, w.kinds[r])
 	delete(w.kinds, r)
 	w.toClient = append(w.toClient, r)
 }
@@ -232,12 +232,13 @@ func (w *world) deliver() {
 	w.step(FrameIn{Stream: w.stream, Frame: f})
 }
 
-// sessionLost: what the client alone had is gone when it learns of it.
+// sessionLost marks the files whose unpublished data the client loses when it
+// learns of the eviction.
 func (w *world) sessionLost() {
 	w.lost = true
 	for _, f := range w.files {
-		f.kept = false // about to be told to forget; servers do not wait for it
-		if f.held || f.locked {
+		f.kept = false // about to be invalidated; the servers do not wait for that
+		if f.unpublished || f.locked {
 			f.unknown = true
 		}
 	}
@@ -262,7 +263,7 @@ func (w *world) endPut() {
 	i := w.rng.Intn(len(w.puts))
 	p := w.puts[i]
 	w.puts = append(w.puts[:i:i], w.puts[i+1:]...)
-	if !w.calm && w.rng.Intn(60) == 0 {
+	if !w.faultsOff && w.rng.Intn(60) == 0 {
 		for _, f := range w.files {
 			f.unknown = true
 		}
@@ -297,7 +298,7 @@ func (w *world) tick() {
 	if w.connect != nil && w.now >= w.connect.After {
 		n := w.connect.Stream
 		w.connect = nil
-		if !w.calm && w.rng.Intn(4) == 0 {
+		if !w.faultsOff && w.rng.Intn(4) == 0 {
 			w.step(StreamDown{Stream: n, Err: errs.E("dial", errs.Unavailable, "", nil)})
 		} else {
 			w.stream, w.hello = n, true
@@ -313,7 +314,7 @@ func (w *world) tick() {
 // fault breaks something now and then.
 func (w *world) fault() {
 	switch n := w.rng.Intn(40); {
-	case w.calm || n > 1:
+	case w.faultsOff || n > 1:
 	case n == 0 && w.stream != 0:
 		s := w.stream
 		w.cutStream()
@@ -326,9 +327,9 @@ func (w *world) fault() {
 func (w *world) turn() {
 	switch w.rng.Intn(14) {
 	case 12:
-		w.endInval()
+		w.completeInval()
 	case 13:
-		w.foreigner()
+		w.stepRemoteChange()
 	case 0, 1, 2:
 		w.serve()
 	case 3, 4:
@@ -348,26 +349,26 @@ func (w *world) turn() {
 	}
 }
 
-// settle runs without faults until nothing is under way.
+// settle runs without faults until nothing is in flight.
 func (w *world) settle(what string, until func() bool) {
 	w.t.Helper()
-	w.calm = true
+	w.faultsOff = true
 	for i := 0; ; i++ {
-		if until() && (w.session != 0 || w.state == StateEnded) && w.foreign == nil && len(w.invals) == 0 &&
+		if until() && (w.session != 0 || w.state == StateEnded) && w.remote == nil && len(w.invals) == 0 &&
 			len(w.toServer)+len(w.held)+len(w.toClient)+len(w.puts)+len(w.lates) == 0 {
 			return
 		}
 		if i > 20000 {
 			w.fatal("%s: not settled: %+v, %d calls, state %s, change by another %+v, %d invalidations",
-				what, w.c.Stats(), len(w.calls), w.state, w.foreign, len(w.invals))
+				what, w.c.Stats(), len(w.calls), w.state, w.remote, len(w.invals))
 		}
 		w.serve()
 		w.releaseReply()
 		w.deliver()
 		w.endPut()
 		w.endLate()
-		w.endInval()
-		w.foreigner()
+		w.completeInval()
+		w.stepRemoteChange()
 		w.tick()
 	}
 }

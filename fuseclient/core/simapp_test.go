@@ -24,7 +24,7 @@ func (w *world) application() {
 	}
 	switch n := w.rng.Intn(20); {
 	case n < 4:
-		w.look(f)
+		w.statOrList(f)
 	case n < 8:
 		w.read(f)
 	case n == 8 && f.open > 1:
@@ -69,7 +69,7 @@ func (w *world) forgetSome(ino meta.Ino) {
 	}
 }
 
-func (w *world) look(f *simFile) {
+func (w *world) statOrList(f *simFile) {
 	switch w.rng.Intn(4) {
 	case 0:
 		w.call(f, &meta.Lookup{Parent: meta.RootIno, Name: f.name})
@@ -139,7 +139,7 @@ func (w *world) answered(a Answer) {
 	case *meta.Make:
 		f.locked = false
 		if r, ok := a.Result.(*meta.EntryResult); ok {
-			f.ino, f.open, f.held = r.Attr.Ino, 1, true
+			f.ino, f.open, f.unpublished = r.Attr.Ino, 1, true
 			w.step(OpenFile{Ino: f.ino})
 		}
 	case *meta.GetAttr:
@@ -149,7 +149,7 @@ func (w *world) answered(a Answer) {
 	case ReadFile:
 		w.readDone(k, o, a)
 	case WriteFile, *meta.SetAttr, Flush, Fsync, *meta.Rename:
-		w.changed(f, o, a)
+		w.onChangeAnswered(f, o, a)
 	}
 }
 
@@ -163,11 +163,11 @@ func (w *world) readDone(k *call, o ReadFile, a Answer) {
 	f.kept = f.kept || p.Keep
 	got := assemble(p, w.blocks())
 	versions := slices.Clone(f.past[k.from:])
-	if w.foreign != nil && w.foreign.file == f {
-		versions = append(versions, w.foreign.after)
+	if w.remote != nil && w.remote.file == f {
+		versions = append(versions, w.remote.after)
 	}
 	for _, other := range w.calls {
-		// A change under way may be visible already.
+		// A change in flight may be visible already.
 		switch o := other.op.(type) {
 		case WriteFile:
 			if other.file == f {
@@ -214,12 +214,12 @@ func (f *simFile) set(data []byte) {
 	}
 }
 
-func (w *world) changed(f *simFile, op any, a Answer) {
+func (w *world) onChangeAnswered(f *simFile, op any, a Answer) {
 	f.locked = false
 	if a.Err != nil {
 		_, names := op.(*meta.Rename)
 		if names && w.lost && errs.Is(a.Err, errs.IO) {
-			return // operations in the directory were lost; told once
+			return // operations in the directory were lost; reported once
 		}
 		if k := errs.KindOf(a.Err); k != errs.Interrupted && !f.unknown {
 			w.fatal("%T on %s: %v", op, f.name, a.Err)
@@ -238,7 +238,7 @@ func (w *world) changed(f *simFile, op any, a Answer) {
 		}
 		d := written(f.data, r.Off, o.Data)
 		f.set(d)
-		f.held = true
+		f.unpublished = true
 		if !f.unknown && r.Attr.Ino == f.ino && r.Attr.Nlink > 0 && r.Attr.Size != uint64(len(d)) {
 			w.fatal("write to %s says size %d, want %d", f.name, r.Attr.Size, len(d))
 		}
@@ -247,15 +247,15 @@ func (w *world) changed(f *simFile, op any, a Answer) {
 		}
 	case *meta.SetAttr:
 		f.set(resize(f.data, o.Size))
-		f.held = true
+		f.unpublished = true
 	case Fsync:
 		w.durable(f)
 	}
 }
 
-// durable: the server has the file as applications see it.
+// durable checks that the server has the file as applications see it.
 func (w *world) durable(f *simFile) {
-	f.held = false
+	f.unpublished = false
 	if f.unknown {
 		return
 	}
@@ -281,7 +281,7 @@ func (w *world) finish() {
 	}
 	w.call(nil, SyncAll{})
 	w.settle("sync", func() bool { return len(w.calls) == 0 && w.c.Stats().Dirty == 0 })
-	// Everything that timers carry has left.
+	// Wait until all batched frames have been sent.
 	w.settle("quiet", func() bool { return len(w.c.ops.acks) == 0 && w.c.pins.flushAt == 0 && w.c.wb.late.flushAt == 0 })
 	w.checkPins()
 	for _, f := range w.files {
@@ -298,13 +298,13 @@ func (w *world) finish() {
 		w.step(Forget{Ino: ino, N: w.kernel[ino]})
 		delete(w.kernel, ino)
 	}
-	w.settle("forget", func() bool { return w.c.pins.flushAt == 0 && len(w.c.ops.acks) == 0 && w.c.ops.flight.Len() == 0 })
+	w.settle("forget", func() bool { return w.c.pins.flushAt == 0 && len(w.c.ops.acks) == 0 && w.c.ops.inFlight.Len() == 0 })
 	w.checkPins()
 	if s := w.c.Stats(); s.Requests+s.Dirty+s.Files+s.InFlight != 0 {
 		w.fatal("memory is not returned: %+v", s)
 	}
-	if n := len(w.srv.sessions[w.session].recorded); n != 0 || len(w.c.ops.acking) != 0 {
-		w.fatal("%d outcomes stay recorded, %d acknowledgements unproven", n, len(w.c.ops.acking))
+	if n := len(w.srv.sessions[w.session].recorded); n != 0 || len(w.c.ops.unconfirmedAcks) != 0 {
+		w.fatal("%d outcomes stay recorded, %d acknowledgements unproven", n, len(w.c.ops.unconfirmedAcks))
 	}
 	if len(w.kept) != 0 {
 		w.fatal("changes %v are kept although their outcome is known", w.kept)

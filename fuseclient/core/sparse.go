@@ -11,24 +11,24 @@ func (c *Client) fallocate(r *request, x *meta.Fallocate) {
 	if r.done {
 		return
 	}
-	if f, ok := c.wb.files.Get(x.Ino); ok && f.lost != nil {
-		c.answer(r, nil, f.lost)
+	if f, ok := c.wb.files.Get(x.Ino); ok && f.stickyErr != nil {
+		c.answer(r, nil, f.stickyErr)
 		return
 	}
-	r.op = &op{body: x, forReq: true, req: r.id, done: func(res meta.Result, err error) {
+	r.op = &op{body: x, awaited: true, req: r.id, done: func(res meta.Result, err error) {
 		a, ok := res.(*meta.AttrResult)
 		if err == nil && (!ok || a.Off < x.Off) {
 			err = errs.E("fallocate", errs.Corrupt, "unexpected result", nil)
 		}
 		if x.Punch && (err != nil || r.done) {
 			// Part of the range may be gone, but the kernel drops pages only on success.
-			c.notify.invalidate([]Inval{{Ino: x.Ino}}, nil)
+			c.inval.invalidate([]Inval{{Ino: x.Ino}}, nil)
 		}
 		if err != nil {
 			c.answer(r, nil, err)
 			return
 		}
-		c.wb.raiseFence(a.Attr)
+		c.wb.raiseMinMapVersion(a.Attr)
 		c.reads.dropMap(x.Ino)
 		if end := x.Off + x.Len; a.Off < end {
 			rest := *x
@@ -36,15 +36,15 @@ func (c *Client) fallocate(r *request, x *meta.Fallocate) {
 			c.fallocate(r, &rest)
 			return
 		}
-		c.answer(r, c.adopt(a, true), nil)
+		c.answer(r, c.acceptResult(a, true), nil)
 	}}
-	c.syncChange(r.op)
+	c.submitMutation(r.op)
 }
 
 // afterWrites calls fn once the servers have all earlier writes to a file. If those
 // are lost instead, the request fails.
 func (c *Client) afterWrites(ino meta.Ino, r *request, fn func()) {
-	c.wb.afterAside(ino, r, func() {
+	c.wb.afterDeferredWrites(ino, r, func() {
 		c.wb.afterPublish(ino, r, func(err error) {
 			if err != nil {
 				c.answer(r, nil, err)
@@ -71,7 +71,7 @@ type SeekResult struct {
 
 func (c *Client) seekFile(r *request, s SeekFile) {
 	n := c.leases.nodeOf(s.Ino)
-	if !c.leases.readable(n) || !n.attrOK || n.guess || n.attr.Bytes != n.attr.Size {
+	if !c.leases.canRead(n) || !n.attrValid || n.bytesEstimated || n.attr.Bytes != n.attr.Size {
 		c.afterWrites(s.Ino, r, func() { c.seekFrom(r, s, s.Off, 1) })
 		return
 	}
@@ -85,9 +85,9 @@ func (c *Client) seekFile(r *request, s SeekFile) {
 
 // seekFrom scans the extent map from pos on, in pages of growing size.
 func (c *Client) seekFrom(r *request, s SeekFile, pos uint64, limit uint32) {
-	o := &op{body: &meta.ReadMap{Ino: s.Ino, Off: pos, Len: meta.MaxSize, Limit: limit}, forReq: true}
+	o := &op{body: &meta.ReadMap{Ino: s.Ino, Off: pos, Len: meta.MaxSize, Limit: limit}, awaited: true}
 	o.done = func(res meta.Result, err error) {
-		c.cache.learnRead(o, res, err)
+		c.cache.cacheReadResult(o, res, err)
 		m, ok := res.(*meta.MapResult)
 		if err == nil && (!ok || pos < m.Attr.Size && m.Covered <= pos) {
 			err = errs.E("seek", errs.Corrupt, "unexpected result", nil)

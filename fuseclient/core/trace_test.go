@@ -88,7 +88,7 @@ func brief(x any) string {
 	return fmt.Sprintf("%T %+v", x, x)
 }
 
-// TestMoreSeeds is TestRandom for as long as one likes.
+// TestMoreSeeds runs TestRandom for -trace.more further seeds.
 func TestMoreSeeds(t *testing.T) {
 	for i := range *moreSeeds {
 		runSeed(t, *traceSeed+i, *traceTurns, true)

@@ -30,7 +30,7 @@ type walkDir struct {
 	ino     meta.Ino
 	depth   int
 	cost    int
-	offered listMode // zero: not yet
+	offered listMode // modes in which it was offered for prefetching
 }
 
 func (w *walk) window() int { return min((w.hits-walkWarmup)*walkStep, walkWindow) }
@@ -113,17 +113,17 @@ func (w *walk) charge(ino meta.Ino, cost int) {
 	}
 }
 
-// next returns the first directory in the window that has not been offered in
+// nextToPrefetch returns the first directory in the window that has not been offered in
 // this mode, or 0.
-func (w *walk) next(mode listMode) meta.Ino {
-	room := w.window()
-	for i := len(w.stack) - 1; i >= 0 && room > 0; i-- {
+func (w *walk) nextToPrefetch(mode listMode) meta.Ino {
+	budget := w.window()
+	for i := len(w.stack) - 1; i >= 0 && budget > 0; i-- {
 		d := w.stack[i]
 		if !d.offered.covers(mode) {
 			d.offered |= mode
 			return d.ino
 		}
-		room -= d.cost
+		budget -= d.cost
 	}
 	return 0
 }

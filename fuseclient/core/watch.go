@@ -10,8 +10,9 @@ import (
 // OpenWriteOnly is OpenFile for a handle that cannot read.
 type OpenWriteOnly struct{ Ino meta.Ino }
 
-// Resize gives the kernel the size of an open file, for the calls that never ask for
-// it. Attr may be older than an earlier Answer. Answer: Resized.
+// Resize gives the kernel the new size of an open file, for system calls that
+// use the cached size without revalidating it. Attr may be older than an
+// earlier Answer. Answer: Resized.
 type Resize struct {
 	Token uint64
 	Attr  meta.Attr
@@ -23,8 +24,9 @@ type Resized struct {
 	Ino   meta.Ino
 }
 
-// Moved says that another mount renamed a directory which the kernel knows, so that the
-// kernel has old paths for it and everything below. Dir 0: it may have been any.
+// Moved reports that another mount renamed a directory that the kernel has
+// cached, so the kernel's paths for it and everything below it are stale. Dir 0
+// means that any directory may have moved.
 type Moved struct{ Dir meta.Ino }
 
 func (OpenWriteOnly) event() {}
@@ -39,12 +41,12 @@ type watcher struct {
 
 	enabled bool // the servers understand meta.Watch
 
-	announcing []uint64 // own changes that other kernels may lack, ascending
-	waits      []announced
+	announcing []uint64 // this client's size changes that other kernels may lack, ascending
+	waits      []announceWaiter
 }
 
-// announced waits for the announcements up to id.
-type announced struct {
+// announceWaiter waits for the announcements up to id.
+type announceWaiter struct {
 	id uint64
 	fn func()
 }
@@ -103,19 +105,19 @@ func (w *watcher) update(f *file) {
 	w.c.send(&meta.Watch{Files: []meta.Ino{f.ino}, Off: !f.watched})
 }
 
-// leaseEnds is called before the servers hear that a lease is given up, so that no
-// change falls between the lease and the watch.
-func (w *watcher) leaseEnds(ino meta.Ino) {
+// onLeaseEnd is called before the servers learn that a lease is given up, so
+// that no change falls between the lease and the watch.
+func (w *watcher) onLeaseEnd(ino meta.Ino) {
 	if f, ok := w.c.wb.files.Get(ino); ok {
 		w.update(f)
 	}
 }
 
-func (w *watcher) sizeChanged(f *meta.SizeChanged) {
-	w.c.emit(Resize{f.ID, w.c.wb.merged(w.c.truth(f.Attr))})
+func (w *watcher) onSizeChanged(f *meta.SizeChanged) {
+	w.c.emit(Resize{f.ID, w.c.wb.withLocalWrites(w.c.preferCachedAttr(f.Attr))})
 }
 
-func (w *watcher) resized(ev Resized) {
+func (w *watcher) onResized(ev Resized) {
 	if w.c.ses.phase == phaseReady {
 		w.c.send(&meta.SizeSeen{ID: ev.Token, Ino: ev.Ino})
 	}
@@ -126,7 +128,7 @@ func (w *watcher) pathOf(r *request, o *meta.PathOf) {
 		w.c.answer(r, nil, errs.E("request", errs.Unsupported, "the operation needs cluster version 3", nil))
 		return
 	}
-	w.c.call(r, o)
+	w.c.callServer(r, o)
 }
 
 func (w *watcher) onAnnouncing(f *meta.Announcing) {
@@ -140,14 +142,14 @@ func (w *watcher) onAnnouncing(f *meta.Announcing) {
 	w.wake()
 }
 
-// afterAnnounced calls fn when other mounts have the sizes that the servers have
-// acknowledged so far; at once if nobody watches them.
+// afterAnnounced calls fn when other mounts have the sizes that the servers
+// have acknowledged so far, or at once if no mount watches them.
 func (w *watcher) afterAnnounced(fn func()) {
 	if len(w.announcing) == 0 {
 		fn()
 		return
 	}
-	w.waits = append(w.waits, announced{w.announcing[len(w.announcing)-1], fn})
+	w.waits = append(w.waits, announceWaiter{w.announcing[len(w.announcing)-1], fn})
 }
 
 func (w *watcher) wake() {

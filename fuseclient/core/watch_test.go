@@ -7,9 +7,10 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Only a readable file without a lease is watched, and only where the servers can.
+// Only a readable file without a lease is watched, and only if the cluster
+// version allows it.
 func TestWatchOnlyWhenNeeded(t *testing.T) {
-	h := holding(t)
+	h := withLeases(t)
 	watches := func(when string, off bool, want ...meta.Ino) {
 		t.Helper()
 		var got []meta.Ino
@@ -31,11 +32,11 @@ func TestWatchOnlyWhenNeeded(t *testing.T) {
 	watches("after the close", true, 11)
 
 	h.request(&meta.Lookup{Parent: 1, Name: "f"})
-	h.granted(h.op().ID, &meta.EntryResult{Attr: regular(10, 0, 1)}, read(1, 10))
+	h.replyWithGrants(h.op().ID, &meta.EntryResult{Attr: regular(10, 0, 1)}, readGrants(1, 10))
 	h.step(OpenFile{Ino: 10})
 	h.step(OpenWriteOnly{Ino: 12})
 	watches("with a lease, or write-only", false)
 	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
-	h.told()
+	h.completeInval()
 	watches("after the recall", false, 10)
 }

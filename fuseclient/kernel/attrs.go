@@ -12,175 +12,183 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// outdated holds inodes whose attributes the kernel must forget before it gets
-// another reply.
+// attrInvalQueue holds the inodes whose cached attributes must be invalidated
+// before the kernel gets another reply. There are two reasons. Linux applies a
+// change by this mount only when the calling thread runs again, which may be
+// long after other threads have seen the change in their replies; until then
+// stat(2) shows the old attributes. And a change of entries does not give the
+// directory's attributes a new version, so an earlier reply could restore the
+// old ones. INVAL_INODE solves both, and without a page range it never blocks.
 //
-// Linux learns of an own change when the thread that made it runs again, which
-// may be long after other threads have seen the change in their replies; until
-// then stat(2) shows the attributes from before. And a change of names gives those
-// of the directory no new version, so that a reply from before could bring them
-// back. INVAL_INODE ends both, and without a range it waits for no request.
-//
-// It costs a directory one more GETATTR for the next check of permissions, though.
-// So that is put off while one thread works there alone: others cannot see its change
-// of names before they ask for the directory's attributes, or the servers hear of it.
-type outdated struct {
-	// telling is held while the kernel is told, so that no reply passes. It is
-	// taken before mu.
-	telling sync.Mutex
-	open    atomic.Int64 // entered, and not yet told
+// For a directory it costs an extra GETATTR at the next permission check. So it
+// is deferred while only one thread works in the directory: other threads
+// cannot see the change until they fetch the directory's attributes or the
+// change reaches the servers.
+type attrInvalQueue struct {
+	// flushMu is held while the kernel is notified, so that no reply overtakes
+	// the invalidation. It is taken before mu.
+	flushMu sync.Mutex
+	pending atomic.Int64 // added and not yet invalidated
 
-	mu    sync.Mutex // guards the fields below; a leaf
-	inos  []meta.Ino
-	later map[meta.Ino]uint32 // directories that are put off, and the thread that changed each
+	mu       sync.Mutex // guards the fields below; a leaf
+	inos     []meta.Ino
+	deferred map[meta.Ino]uint32 // deferred directories, and the thread that changed each
 }
 
-func (o *outdated) add(ino meta.Ino) {
+func (o *attrInvalQueue) add(ino meta.Ino) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.inos = append(o.inos, ino)
-	o.open.Add(1)
+	o.pending.Add(1)
 }
 
-// putOff notes a directory whose attributes only the thread that changed it was given.
-func (o *outdated) putOff(dir meta.Ino, thread uint32) {
+// deferDir defers the invalidation of a directory whose attributes were given
+// only to the thread that changed it.
+func (o *attrInvalQueue) deferDir(dir meta.Ino, thread uint32) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.later == nil {
-		o.later = map[meta.Ino]uint32{}
+	if o.deferred == nil {
+		o.deferred = map[meta.Ino]uint32{}
 	}
-	o.later[dir] = thread
+	o.deferred[dir] = thread
 }
 
-// showing adds a directory that was put off for another thread than this one.
-func (o *outdated) showing(dir meta.Ino, thread uint32) {
+// onDirShown is called when a directory's attributes are given to a thread. A
+// deferred invalidation is queued if another thread made the change.
+func (o *attrInvalQueue) onDirShown(dir meta.Ino, thread uint32) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if changer, ok := o.later[dir]; ok && changer != thread {
+	if changer, ok := o.deferred[dir]; ok && changer != thread {
 		o.inos = append(o.inos, dir)
-		o.open.Add(1)
+		o.pending.Add(1)
 	}
-	delete(o.later, dir) // if the same asks again, it has applied its change
+	delete(o.deferred, dir) // if the same thread asks again, it has applied its change
 }
 
-// publishing adds all that was put off, and reports whether there is anything to flush.
-func (o *outdated) publishing() bool {
+// addDeferred queues all deferred directories, and reports whether there is
+// anything to flush.
+func (o *attrInvalQueue) addDeferred() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.inos = slices.AppendSeq(o.inos, maps.Keys(o.later))
-	open := o.open.Add(int64(len(o.later)))
-	clear(o.later)
+	o.inos = slices.AppendSeq(o.inos, maps.Keys(o.deferred))
+	open := o.pending.Add(int64(len(o.deferred)))
+	clear(o.deferred)
 	return open > 0
 }
 
-// audience says who was given an inode's attributes with a lifetime, since an own
-// change outdated them: a thread by its id, or one of the constants.
-type audience uint32
+// attrReaders records which threads were given an inode's attributes with a
+// cache timeout since this mount last changed them. It is a thread id or one of
+// the constants.
+type attrReaders uint32
 
 const (
-	anybody audience = 0 // several, or not known; also the id of threads not seen from here
-	nobody  audience = math.MaxUint32
+	manyReaders attrReaders = 0 // several or unknown; also the id of threads in other pid namespaces
+	noReaders   attrReaders = math.MaxUint32
 )
 
-func (a audience) and(thread uint32) audience {
-	if a == nobody || a == audience(thread) {
-		return audience(thread)
+func (a attrReaders) with(thread uint32) attrReaders {
+	if a == noReaders || a == attrReaders(thread) {
+		return attrReaders(thread)
 	}
-	return anybody
+	return manyReaders
 }
 
-// flush returns when all that was added before is told, by this call or another.
-func (o *outdated) flush(tell func(meta.Ino)) {
-	if o.open.Load() == 0 {
+// flush returns once every inode added before it has been invalidated, by this
+// call or a concurrent one.
+func (o *attrInvalQueue) flush(invalidate func(meta.Ino)) {
+	if o.pending.Load() == 0 {
 		return
 	}
-	o.telling.Lock()
-	defer o.telling.Unlock()
+	o.flushMu.Lock()
+	defer o.flushMu.Unlock()
 	o.mu.Lock()
 	inos := o.inos
 	o.inos = nil
 	o.mu.Unlock()
 	for _, ino := range inos {
-		tell(ino)
+		invalidate(ino)
 	}
-	o.open.Add(-int64(len(inos)))
+	o.pending.Add(-int64(len(inos)))
 }
 
-// forgetAttrs makes the kernel forget the attributes of an inode, and discard
-// those in replies to requests that it has begun.
-func (c *conn) forgetAttrs(ino meta.Ino) { c.tell(invalInodeMessage(c.node(ino), nil)) }
+// invalAttrs invalidates an inode's attributes. The kernel also discards the
+// attributes in replies to requests that it has already started.
+func (c *conn) invalAttrs(ino meta.Ino) { c.notify(invalInodeMessage(c.node(ino), nil)) }
 
-// observe follows what an answer does to the kernel's inodes. It is called in the
-// order of the answers, and does not block.
+// observe tracks the effect of an answer on the kernel's inodes. It is called
+// in answer order and does not block.
 func (c *conn) observe(call *Call, a *core.Answer) {
 	if a.Err != nil {
 		return
 	}
-	parents, object := changed(call.op, a)
-	c.outdate(object, 0)
+	parents, object := changedInodes(call.op, a)
+	c.queueAttrInval(object, 0)
 	c.observeNames(call, a)
-	var alone uint32
+	var onlyThread uint32
 	if a.Local {
-		alone = call.thread
+		onlyThread = call.thread
 	}
 	for _, dir := range parents {
-		c.outdate(dir, alone)
+		c.queueAttrInval(dir, onlyThread)
 	}
 	c.observeData(call, a)
-	for attr, life := range shown(call.op, a) {
+	for attr, timeout := range replyAttrs(call.op, a) {
 		n := c.nodes.update(c.node(attr.Ino), func(n *node) {
-			if life > 0 {
-				n.told = n.told.and(call.thread)
+			if timeout > 0 {
+				n.attrReaders = n.attrReaders.with(call.thread)
 			}
-			n.view.returned(call.thread)
-			call.behind = n.view.show(attr, call)
+			n.view.noteThreadReturned(call.thread)
+			call.outOfOrder = n.view.noteAnswer(attr, call)
 		})
 		if attr.IsDir() {
-			c.outdated.showing(attr.Ino, call.thread)
+			c.attrInvals.onDirShown(attr.Ino, call.thread)
 		}
-		// The kernel shall discard what is behind, what an own change is about to undo,
-		// and a larger size that would uncover the zeros behind the end of an old page.
-		if v := n.view; call.behind || v.waits() || v.lags() && !v.misjudges() && c.led.dropping(attr.Ino) {
-			c.outdated.add(attr.Ino)
+		// Make the kernel discard the reply if it is out of order, if a pending
+		// change by this mount would undo it, or if its larger size would
+		// expose the zero padding of a stale last page.
+		if v := n.view; call.outOfOrder || v.probeMustWait() ||
+			v.mayBeTooSmall() && !v.accessMayBeStale() && c.sequencer.hasDrops(attr.Ino) {
+			c.attrInvals.add(attr.Ino)
 		}
 	}
 }
 
-// observeNames follows own changes whose replies hold no attributes.
+// observeNames tracks the mutations whose replies carry no attributes.
 func (c *conn) observeNames(call *Call, a *core.Answer) {
 	switch op := call.op.(type) {
 	case *meta.Rename:
-		// What has a stand-in loses its link unseen by the kernel.
-		c.outdate(c.standIns.inodeAt(placeOf(c.node(op.NewParent), op.NewName)), 0)
+		// The kernel does not see that the inode behind an alias loses a link.
+		c.queueAttrInval(c.aliases.inodeAt(dentryID(c.node(op.NewParent), op.NewName)), 0)
 	case *meta.Unlink:
 	default:
 		return
 	}
-	if r, ok := a.Result.(*meta.AttrResult); ok { // the new ctime is not of others
+	if r, ok := a.Result.(*meta.AttrResult); ok { // do not mistake the new ctime for another mount's change
 		c.nodes.update(c.node(r.Attr.Ino), func(n *node) { n.view.ctime = max(n.view.ctime, r.Attr.Ctime) })
 	}
 }
 
-// outdate withdraws the attributes of an inode, if the kernel may believe any; later,
-// if only the thread alone was given them. 0 is no inode, and no thread.
-func (c *conn) outdate(ino meta.Ino, alone uint32) {
+// queueAttrInval queues the invalidation of an inode's attributes if the kernel
+// may have them cached. It is deferred if only onlyThread was given them. An
+// ino or onlyThread of 0 means none.
+func (c *conn) queueAttrInval(ino meta.Ino, onlyThread uint32) {
 	if ino == 0 {
 		return
 	}
-	told := anybody
-	c.nodes.update(c.node(ino), func(n *node) { told, n.told = n.told, nobody })
+	readers := manyReaders
+	c.nodes.update(c.node(ino), func(n *node) { readers, n.attrReaders = n.attrReaders, noReaders })
 	switch {
-	case told == nobody:
-	case told != anybody && told == audience(alone):
-		c.outdated.putOff(ino, alone)
+	case readers == noReaders:
+	case readers != manyReaders && readers == attrReaders(onlyThread):
+		c.attrInvals.deferDir(ino, onlyThread)
 	default:
-		c.outdated.add(ino)
+		c.attrInvals.add(ino)
 	}
 }
 
-// shown yields the attributes that the reply to an operation holds, each with its
-// lifetime.
-func shown(op any, a *core.Answer) iter.Seq2[*meta.Attr, core.Time] {
+// replyAttrs yields the attributes in the reply to an operation, each with its
+// cache timeout.
+func replyAttrs(op any, a *core.Answer) iter.Seq2[*meta.Attr, core.Time] {
 	return func(yield func(*meta.Attr, core.Time) bool) {
 		switch r := a.Result.(type) {
 		case *meta.AttrResult:
@@ -192,11 +200,11 @@ func shown(op any, a *core.Answer) iter.Seq2[*meta.Attr, core.Time] {
 			yield(&r.Attr, a.Cache.Attr)
 		case *meta.DirResult:
 			for i := 0; r.Plus && i < len(r.Entries); i++ {
-				var life core.Time
+				var timeout core.Time
 				if i < len(a.Lives) {
-					life = a.Lives[i].Attr
+					timeout = a.Lives[i].Attr
 				}
-				if !yield(&r.Entries[i].Attr, life) {
+				if !yield(&r.Entries[i].Attr, timeout) {
 					return
 				}
 			}
@@ -204,12 +212,12 @@ func shown(op any, a *core.Answer) iter.Seq2[*meta.Attr, core.Time] {
 	}
 }
 
-// changed tells the inodes whose attributes an operation has changed: directories
-// whose names it changed, and another. 0 is none.
-//
-// Those that gain or lose a link are left to the kernel, which changes their count
-// together with the name. Withdrawn, they would show it before.
-func changed(op any, a *core.Answer) (parents [2]meta.Ino, object meta.Ino) {
+// changedInodes returns the inodes whose attributes an operation changed: the
+// directories whose entries changed, and one other object. 0 means none. Inodes
+// that only gain or lose a link are left to the kernel, which updates the link
+// count together with the entry. Invalidating them would show the new count too
+// early.
+func changedInodes(op any, a *core.Answer) (parents [2]meta.Ino, object meta.Ino) {
 	switch op := op.(type) {
 	case core.WriteFile:
 		object = op.Ino

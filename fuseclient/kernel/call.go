@@ -8,45 +8,45 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Call is one request of the kernel on its way through the Backend: how it is
-// cancelled, and where its answer stands between the moment it is decided and
-// the moment the kernel has it. A Backend passes it on and reports to it. A nil
-// Call is no request of the kernel, and is never cancelled.
+// Call is one kernel request on its way through the Backend. It carries the
+// request's cancellation, and tracks the answer from the moment it is decided
+// until the kernel has the reply. A nil Call is not a kernel request and is
+// never cancelled.
 type Call struct {
-	cancel   <-chan struct{}
-	unique   uint64
-	thread   uint32      // that asks; 0: not seen from here
-	conn     *conn       // that follows what answers do to the kernel's inodes; may be nil
-	led      *ledger     // nil: nobody writes a reply (see NewCall)
-	op       any         // under way at the Backend
-	probe    bool        // the thread is of this process: see probe.go
-	direct   bool        // op is a write past the kernel's pages
-	uncovers bool        // and extends the file into a page that the kernel may have
-	beyond   uint64      // size that the kernel must have before the reply; 0: none
-	behind   bool        // the attributes in its answer are older than those of another
-	again    bool        // and it has asked once more
-	changes  atomic.Bool // it is answered, and the kernel will not discard the reply
-	result   any         // of op, once it has succeeded
-	counts   *opStats
-	after    []func() // see WhenWritten
+	cancel         <-chan struct{}
+	unique         uint64
+	thread         uint32      // the calling thread; 0 if it is in another pid namespace
+	conn           *conn       // observes the answer; may be nil
+	sequencer      *sequencer  // nil if no reply is written (see NewCall)
+	op             any         // the operation running at the Backend
+	isProbe        bool        // the calling thread is this process's probe: see probe.go
+	direct         bool        // op is a write that bypasses the page cache
+	exposesPadding bool        // the write extends the file within a page that may be cached
+	raiseTo        uint64      // size that the kernel must have before the reply, or 0
+	outOfOrder     bool        // the answer's attributes are older than another answer's
+	retried        bool        // the call was repeated because of that
+	forcesAttrs    atomic.Bool // it is answered, and the kernel will apply the reply unconditionally
+	result         any         // the result of op, once it has succeeded
+	counts         *opStats
+	onWritten      []func() // see WhenWritten
 
-	// Guarded by led.mu.
-	prev, next *Call  // in led's list
-	seq        uint64 // of the answer; 0: none now
-	at         time.Time
-	since      uint64 // of the first answer, if there was more than one
-	listed     bool   // in led's list
-	drop       *drop  // to be made due when the reply is written
-	loose      bool   // not waited for
+	// Guarded by sequencer.mu.
+	prev, next *Call  // links in the sequencer's list
+	seq        uint64 // sequence number of the answer; 0 while unanswered
+	answeredAt time.Time
+	firstSeq   uint64    // sequence number of the first answer, if there were several
+	listed     bool      // in the sequencer's list
+	drop       *pageDrop // becomes due when the reply is written
+	unordered  bool      // invalidations do not wait for the reply
 }
 
-// NewCall makes a call whose reply nobody writes. unique is 0 if it is no request
-// of the kernel.
+// NewCall returns a call for which no reply is written. unique is 0 if it is
+// not a kernel request.
 func NewCall(cancel <-chan struct{}, unique uint64) *Call {
 	return &Call{cancel: cancel, unique: unique}
 }
 
-// Cancel is closed when nobody waits for the answer any longer.
+// Cancel returns a channel that is closed when the caller stops waiting.
 func (c *Call) Cancel() <-chan struct{} {
 	if c == nil {
 		return nil
@@ -54,8 +54,8 @@ func (c *Call) Cancel() <-chan struct{} {
 	return c.cancel
 }
 
-// Unique is the number of the kernel's request, which names it when the kernel
-// delivers it again; 0 for a call that is none.
+// Unique returns the id of the kernel's request, which stays the same if the
+// kernel delivers it again. It is 0 if the call is not a kernel request.
 func (c *Call) Unique() uint64 {
 	if c == nil {
 		return 0
@@ -63,8 +63,8 @@ func (c *Call) Unique() uint64 {
 	return c.unique
 }
 
-// Waits says that the answer did not come at once: it depends on the servers
-// or on other requests. It does not block.
+// Waits reports that the answer is not immediate, because it depends on the
+// servers or on other requests. It does not block.
 func (c *Call) Waits() {
 	if c != nil && c.counts != nil {
 		c.counts.waited.Inc()
@@ -80,56 +80,57 @@ func (c *Call) Blocks() {
 	}
 }
 
-// Answered says that the answer is decided. The Backend calls it at that
-// moment, under the lock that orders answers and calls of
-// Notifier.Invalidate: an invalidation after it is carried out only when the
-// reply has been written, one before it does not concern the answer. It does
-// not block. keep, of a core.WriteFile: a lease covers what the kernel has of
-// the file's pages; otherwise it forgets what was written (C6). Of a
-// core.ReadFile the plan says it.
+// Answered reports that the answer is decided. The Backend calls it at that
+// moment, under the lock that orders answers with Notifier.Invalidate. A later
+// invalidation is carried out only after the reply has been written; an earlier
+// one does not affect the answer. Answered does not block.
+//
+// For a core.WriteFile, keep says that a lease covers the file's cached pages;
+// otherwise the written range is invalidated (C6). For a core.ReadFile, the
+// plan's Keep says the same.
 func (c *Call) Answered(a *core.Answer, keep bool) {
-	if c == nil || c.led == nil {
+	if c == nil || c.sequencer == nil {
 		return
 	}
-	c.led.answered(c, a, keep)
+	c.sequencer.onAnswered(c, a, keep)
 	if c.conn != nil {
 		c.conn.observe(c, a)
 	}
 }
 
-// WhenWritten has fn called when the kernel has the reply to this request, or
-// will never take it. The Backend says so before the answer is on its way; fn
-// must not block.
-func (c *Call) WhenWritten(fn func()) { c.after = append(c.after, fn) }
+// WhenWritten registers fn to be called once the kernel has accepted or refused
+// the reply. The Backend must call it before it returns the answer. fn must not
+// block.
+func (c *Call) WhenWritten(fn func()) { c.onWritten = append(c.onWritten, fn) }
 
-// begin prepares for another operation at the Backend: the call is
-// unanswered, again.
+// begin prepares the call for another Backend operation, which makes it
+// unanswered again.
 func (c *Call) begin(op any) {
 	c.op = op
-	c.led.begin(c)
+	c.sequencer.markUnanswered(c)
 }
 
-// leaves tells which pages the kernel must forget when it has this answer,
-// because they are not covered by a lease (C6).
-func leaves(op any, a *core.Answer) (meta.Ino, span, bool) {
+// pagesToDrop returns the pages that an answer leaves in the kernel, and that
+// must be dropped unless a lease covers them (C6).
+func pagesToDrop(op any, a *core.Answer) (meta.Ino, span, bool) {
 	if a.Err != nil {
 		return 0, span{}, false
 	}
 	switch op := op.(type) {
 	case core.ReadFile:
 		if plan, ok := a.Result.(*core.FilePlan); ok && !plan.Keep && !op.Direct && op.Len > 0 {
-			return op.Ino, pages(op.Off, uint64(op.Len)), true
+			return op.Ino, pageSpan(op.Off, uint64(op.Len)), true
 		}
 	case core.WriteFile:
 		if r, ok := a.Result.(*meta.AttrResult); ok && len(op.Data) > 0 {
-			return op.Ino, pages(offsetOf(op, r), uint64(len(op.Data))), true
+			return op.Ino, pageSpan(writeOffset(op, r), uint64(len(op.Data))), true
 		}
 	}
 	return 0, span{}, false
 }
 
-// offsetOf tells where a write went.
-func offsetOf(op core.WriteFile, r *meta.AttrResult) uint64 {
+// writeOffset returns the offset at which a write took effect.
+func writeOffset(op core.WriteFile, r *meta.AttrResult) uint64 {
 	if op.Append {
 		return r.Off
 	}

@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// caller is the thread behind an open request, as /proc shows it. What is read there
-// is the caller's to choose, and decides nothing about access.
+// caller is the thread that made an open request, as /proc shows it. The thread
+// controls what is read there, so it must never decide access.
 type caller uint32
 
 func (t caller) path(name string) string { return fmt.Sprintf("/proc/%d/%s", t, name) }
 
-// systemCall is what a thread asks of the kernel.
+// systemCall is a system call in progress.
 type systemCall struct {
 	number int
 	args   [5]uint64
@@ -26,10 +26,11 @@ func parseSystemCall(text string) (s systemCall, ok bool) {
 	return s, err == nil && s.number >= 0
 }
 
-// systemCall reports false for a thread that this process may not trace, or cannot see.
+// systemCall returns the call in which the thread is blocked. It returns false
+// if this process may not trace the thread or cannot see it.
 func (t caller) systemCall() (systemCall, bool) {
-	// Its request can be here before it has gone to sleep over it.
-	for start := time.Now(); time.Since(start) < applyTime; nap(quickLook) {
+	// The request can arrive before the thread has gone to sleep on it.
+	for start := time.Now(); time.Since(start) < applyTime; nanosleep(fastPoll) {
 		text, err := os.ReadFile(t.path("syscall"))
 		if err != nil {
 			break
@@ -41,13 +42,16 @@ func (t caller) systemCall() (systemCall, bool) {
 	return systemCall{}, false
 }
 
-// ranTime is how much processor time takes a thread that a reply has woken past applying it.
-const ranTime = time.Millisecond
+// applyCPUTime is the CPU time after which a thread that a reply woke is
+// assumed to have applied it.
+const applyCPUTime = time.Millisecond
 
-// awaitProgress waits until a thread that was woken has gone to sleep again, ended, or run
-// for ranTime. It reports false if none of that is seen before the deadline.
+// awaitProgress waits until a woken thread has gone to sleep again, exited, or
+// run for applyCPUTime. It returns false if none of these happens before the
+// deadline.
 func (t caller) awaitProgress(deadline time.Time) bool {
-	for start := t.processorTime(); wantsProcessor(uint32(t)) && t.processorTime()-start < ranTime; nap(4 * quickLook) {
+	start := t.processorTime()
+	for ; isRunnable(uint32(t)) && t.processorTime()-start < applyCPUTime; nanosleep(4 * fastPoll) {
 		if time.Now().After(deadline) {
 			return false
 		}
@@ -63,7 +67,7 @@ func (t caller) processorTime() time.Duration {
 	return time.Duration(ns)
 }
 
-// busy reports whether the thread runs, wants to, or waits for a lock of the kernel.
+// busy reports whether the thread is runnable or waits for a kernel lock.
 func (t caller) busy() bool {
 	state := threadState(strconv.FormatUint(uint64(t), 10))
 	return state == 'R' || state == 'D'

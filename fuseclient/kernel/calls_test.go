@@ -118,7 +118,7 @@ func TestNames(t *testing.T) {
 	fd, err := os.OpenFile(p("l"), os.O_CREATE|os.O_RDONLY, 0o644)
 	must(t, err)
 	must(t, fd.Close())
-	// The umask is the kernel's: modes arrive with it applied.
+	// The kernel applies the umask, so modes arrive masked.
 	old := unix.Umask(0o077)
 	err = os.Mkdir(p("masked"), 0o777)
 	unix.Umask(old)
@@ -172,7 +172,7 @@ func TestXattrSizes(t *testing.T) {
 func asUser(uid, gid int, f func() error) error {
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for good: the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
 		if err := unix.Setfsgid(gid); err != nil {
 			done <- err
 			return
@@ -186,12 +186,12 @@ func asUser(uid, gid int, f func() error) error {
 	return <-done
 }
 
-// TestCreateRace: another mount makes the file between this kernel's lookup
-// and its CREATE. Access must be checked and O_TRUNC honoured all the same.
+// Another mount creates the file between this kernel's lookup and its CREATE.
+// Access must still be checked and O_TRUNC honoured.
 func TestCreateRace(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		mode uint32 // of the file that is there first, root's
+		mode uint32 // of the existing file, which root owns
 		flag int
 		want syscall.Errno
 		size uint64
@@ -208,7 +208,7 @@ func TestCreateRace(t *testing.T) {
 			must(t, os.Chmod(m.Dir(), 0o777))
 			first := &meta.Make{Parent: meta.RootIno, Name: "f", Mode: meta.ModeRegular | c.mode}
 			if c.mode == meta.ModeSymlink {
-				r, err := fs.direct(&meta.Make{Parent: meta.RootIno, Name: "target", Mode: meta.ModeRegular | 0o600})
+				r, err := fs.execRemote(&meta.Make{Parent: meta.RootIno, Name: "target", Mode: meta.ModeRegular | 0o600})
 				must(t, err)
 				setData(fs, r, "data")
 				first.Mode, first.Target = meta.ModeSymlink|0o777, "target"
@@ -218,7 +218,7 @@ func TestCreateRace(t *testing.T) {
 			must(t, err)
 			opened := make(chan error, 1)
 			go func() {
-				// Only root may walk the directories of tests.
+				// Only root may traverse the test's directories.
 				opened <- asUser(65534, 65534, func() error {
 					fd, err := unix.Openat(dir, "f", unix.O_CREAT|c.flag, 0o644)
 					if err != nil {
@@ -232,12 +232,12 @@ func TestCreateRace(t *testing.T) {
 			case err := <-opened:
 				t.Fatalf("open ended before CREATE: %v", err)
 			}
-			r, err := fs.direct(first)
+			r, err := fs.execRemote(first)
 			must(t, err)
 			if first.Target == "" {
 				setData(fs, r, "data")
 			}
-			fs.letGo()
+			fs.releaseHeld()
 			if err := <-opened; !errors.Is(err, c.want) && !(err == nil && c.want == 0) {
 				t.Errorf("open: %v, want %v", err, c.want)
 			}
@@ -269,7 +269,7 @@ func TestReadOnly(t *testing.T) {
 // TestSubtree mounts a directory inside a drive: its inode shows as the root.
 func TestSubtree(t *testing.T) {
 	fs := newMemFS()
-	r, err := fs.direct(&meta.Make{
+	r, err := fs.execRemote(&meta.Make{
 		Cred:   meta.Cred{UID: uint32(os.Getuid()), GID: uint32(os.Getgid())},
 		Parent: meta.RootIno, Name: "sub", Mode: meta.ModeDir | 0o755, Excl: true,
 	})
@@ -282,7 +282,7 @@ func TestSubtree(t *testing.T) {
 	must(t, os.Mkdir(filepath.Join(m.Dir(), "d"), 0o755))
 	must(t, os.WriteFile(filepath.Join(m.Dir(), "d", "f"), nil, 0o644))
 	must(t, os.Rename(filepath.Join(m.Dir(), "d", "f"), filepath.Join(m.Dir(), "f")))
-	if _, err := fs.direct(&meta.Lookup{Parent: sub, Name: "f"}); err != nil {
+	if _, err := fs.execRemote(&meta.Lookup{Parent: sub, Name: "f"}); err != nil {
 		t.Errorf("renamed into the root: %v", err)
 	}
 	unmount(t, m, fs)

@@ -20,14 +20,14 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-func (s *scene) open(name string, flags int) int {
+func (s *fixture) open(name string, flags int) int {
 	s.t.Helper()
 	fd, err := unix.Open(s.path(name), flags, 0)
 	must(s.t, err)
 	return fd
 }
 
-func (s *scene) pread(fd int, off int64, n int) string {
+func (s *fixture) pread(fd int, off int64, n int) string {
 	s.t.Helper()
 	buf := make([]byte, n)
 	got, err := unix.Pread(fd, buf, off)
@@ -35,15 +35,15 @@ func (s *scene) pread(fd int, off int64, n int) string {
 	return string(buf[:got])
 }
 
-func (s *scene) set(change func(fs *memFS)) {
+func (s *fixture) set(change func(fs *memFS)) {
 	s.fs.mu.Lock()
 	defer s.fs.mu.Unlock()
 	change(s.fs)
 }
 
-// sneak changes data without a trace in size or times, as a writer does that
-// sets them back.
-func (s *scene) sneak(ino meta.Ino, data string) func() {
+// changeDataOnly changes data without changing size or times, like a writer
+// that restores the times.
+func (s *fixture) changeDataOnly(ino meta.Ino, data string) func() {
 	return func() {
 		n := s.fs.inodes[ino]
 		if len(n.data) != len(data) {
@@ -53,24 +53,25 @@ func (s *scene) sneak(ino meta.Ino, data string) func() {
 	}
 }
 
-// TestPagesKeptAndDropped: pages read under a lease are read again only after
-// an invalidation, of the inode or of their range.
+// Pages that were read under a lease stay cached until the inode or their range
+// is invalidated.
 func TestPagesKeptAndDropped(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	a, b := strings.Repeat("a", 8192), strings.Repeat("b", 8192)
 	ino := s.file("f", a)
 	fd := s.open("f", unix.O_RDONLY)
 	if s.pread(fd, 0, 8192) != a {
 		t.Fatal("first read")
 	}
-	// A change that the kernel is not told of is not seen: so it does cache.
-	s.set(func(*memFS) { s.sneak(ino, b)() })
+	// A change without an invalidation is not seen, which proves that the pages
+	// are cached.
+	s.set(func(*memFS) { s.changeDataOnly(ino, b)() })
 	if s.pread(fd, 0, 8192) != a {
 		t.Error("pages were not kept")
 	}
 	<-s.fs.invalidate(nil, core.Inval{Ino: ino, Attr: true})
 	if s.pread(fd, 0, 8192) != a {
-		t.Error("forgetting attributes dropped pages")
+		t.Error("invalidating attributes dropped pages")
 	}
 	<-s.fs.invalidate(nil, core.Inval{Ino: ino, Off: 4096, Len: 1})
 	if got := s.pread(fd, 0, 8192); got != a[:4096]+b[:4096] {
@@ -84,35 +85,34 @@ func TestPagesKeptAndDropped(t *testing.T) {
 	s.end()
 }
 
-// TestPagesWithoutLease: what a READ without a lease brings is not shown to a
-// read that begins later, even if size and times do not tell (C6).
+// Pages from a READ without a lease are not served to a later read, even if
+// size and times are unchanged (C6).
 func TestPagesWithoutLease(t *testing.T) {
-	s := newScene(t, nil)
-	s.set(func(fs *memFS) { fs.lives, fs.keep = core.Cache{}, false })
+	s := newFixture(t, nil)
+	s.set(func(fs *memFS) { fs.timeouts, fs.keep = core.Cache{}, false })
 	ino := s.file("f", "aaaa")
 	fd := s.open("f", unix.O_RDONLY)
 	for i := range 200 {
 		want := fmt.Sprintf("%04d", i)
-		s.set(func(*memFS) { s.sneak(ino, want)() })
+		s.set(func(*memFS) { s.changeDataOnly(ino, want)() })
 		if got := s.pread(fd, 0, 4); got != want {
 			t.Fatalf("read %q, want %q", got, want)
 		}
 	}
-	// Nobody asks for attributes: the pages go by themselves.
+	// Without a request for attributes, the pages are dropped after dropDelay.
 	until(t, "the pages are gone", func() bool {
-		s.m.conn.led.mu.Lock()
-		defer s.m.conn.led.mu.Unlock()
-		return len(s.m.conn.led.files) == 0
+		s.m.conn.sequencer.mu.Lock()
+		defer s.m.conn.sequencer.mu.Unlock()
+		return len(s.m.conn.sequencer.files) == 0
 	})
 	must(t, unix.Close(fd))
 	s.end()
 }
 
-// TestReadersWithoutLease: many readers of one file do not keep each other
-// from their pages.
+// Concurrent readers of an unleased file do not starve each other of pages.
 func TestReadersWithoutLease(t *testing.T) {
-	s := newScene(t, nil)
-	s.set(func(fs *memFS) { fs.lives, fs.keep = core.Cache{}, false })
+	s := newFixture(t, nil)
+	s.set(func(fs *memFS) { fs.timeouts, fs.keep = core.Cache{}, false })
 	data := strings.Repeat("0123456789abcdef", 1<<14) // 256 KiB
 	s.file("f", data)
 	var wg sync.WaitGroup
@@ -131,16 +131,15 @@ func TestReadersWithoutLease(t *testing.T) {
 	s.end()
 }
 
-// TestWrittenPagesWithoutLease: the kernel keeps no copy of what was written
-// without a lease.
+// The kernel keeps no pages that were written without a lease.
 func TestWrittenPagesWithoutLease(t *testing.T) {
-	s := newScene(t, cachedWrites)
+	s := newFixture(t, cachedWrites)
 	s.set(func(fs *memFS) { fs.keep = false })
 	ino := s.file("f", strings.Repeat("a", 4096))
 	fd := s.open("f", unix.O_RDWR)
 	_, err := unix.Pwrite(fd, bytes.Repeat([]byte("w"), 4096), 0)
 	must(t, err)
-	s.set(func(*memFS) { s.sneak(ino, strings.Repeat("b", 4096))() })
+	s.set(func(*memFS) { s.changeDataOnly(ino, strings.Repeat("b", 4096))() })
 	if got := s.pread(fd, 0, 4096); got[0] != 'b' {
 		t.Errorf("read %q after another mount wrote", got[0])
 	}
@@ -148,10 +147,10 @@ func TestWrittenPagesWithoutLease(t *testing.T) {
 	s.end()
 }
 
-// TestInvalidateBehindOwnWrite: the kernel holds a page locked while a WRITE
-// of part of it is open, which may wait for the invalidation at the servers.
-func TestInvalidateBehindOwnWrite(t *testing.T) {
-	s := newScene(t, cachedWrites)
+// The kernel keeps a page locked during a partial WRITE of it, and that WRITE
+// may be waiting for the invalidation at the servers.
+func TestInvalidateDuringWrite(t *testing.T) {
+	s := newFixture(t, cachedWrites)
 	ino := s.file("f", strings.Repeat("a", 1<<16))
 	fd := s.open("f", unix.O_RDWR)
 	s.pread(fd, 0, 4096)
@@ -160,8 +159,8 @@ func TestInvalidateBehindOwnWrite(t *testing.T) {
 		_, err := unix.Pwrite(fd, []byte("w"), 20_000)
 		return err
 	})
-	<-s.fs.invalidate(s.sneak(ino, strings.Repeat("b", 1<<16)), core.Inval{Ino: ino})
-	s.fs.letGo()
+	<-s.fs.invalidate(s.changeDataOnly(ino, strings.Repeat("b", 1<<16)), core.Inval{Ino: ino})
+	s.fs.releaseHeld()
 	must(t, <-done)
 	if got := s.pread(fd, 0, 1); got != "b" {
 		t.Errorf("read %q far from what was written", got)
@@ -173,10 +172,10 @@ func TestInvalidateBehindOwnWrite(t *testing.T) {
 	s.end()
 }
 
-// TestWriteIsNotSeenEarly: nobody beside the writer sees its bytes before the
-// write is answered, everybody does afterwards: those who read meanwhile, too.
+// No other process sees a write's bytes before it is answered. All do
+// afterwards, including those that read in between.
 func TestWriteIsNotSeenEarly(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	if !s.m.conn.directWrites {
 		t.Skip("this kernel maps no handle that bypasses its pages")
 	}
@@ -198,9 +197,10 @@ func TestWriteIsNotSeenEarly(t *testing.T) {
 		if got := p.ask(""); i == 0 && got != "a" {
 			t.Errorf("the mapping shows %q while the write is open", got)
 		}
-		s.fs.letGo()
+		s.fs.releaseHeld()
 		must(t, <-done)
-		// The mapping first: a read(2) makes the kernel look at times.
+		// Check the mapping first, because read(2) makes the kernel compare
+		// times.
 		until(t, "the mapping shows the write", func() bool { return p.ask("") == "w" })
 		if got, want := s.pread(rd, off, 2), fmt.Sprint("w", i); got != want {
 			t.Errorf("read %q after the write, want %q", got, want)
@@ -217,11 +217,11 @@ func TestWriteIsNotSeenEarly(t *testing.T) {
 	s.end()
 }
 
-// TestInvalidateBesideDirectWrite: an own WRITE that bypasses the pages has none
-// locked. So an invalidation that waits while one is open waits for a READ, and
-// must go on waiting: the page that this fills could be loaded afterwards.
-func TestInvalidateBesideDirectWrite(t *testing.T) {
-	s := newScene(t, nil)
+// A direct WRITE has no pages locked. So an invalidation that blocks during one
+// is waiting for a READ, and must keep waiting: the page that the READ fills
+// could be loaded afterwards.
+func TestInvalidateDuringDirectWrite(t *testing.T) {
+	s := newFixture(t, nil)
 	if !s.m.conn.directWrites {
 		t.Skip("this kernel maps no handle that bypasses its pages")
 	}
@@ -230,20 +230,20 @@ func TestInvalidateBesideDirectWrite(t *testing.T) {
 	p := startDirty(t, s.path("f"))
 	s.set(func(fs *memFS) {
 		fs.hanging, fs.release = isOp(func(core.WriteFile) bool { return true }), make(chan struct{})
-		fs.late = isOp(func(core.ReadFile) bool { return true })
+		fs.delayed = isOp(func(core.ReadFile) bool { return true })
 	})
 	wrote := s.start(func() error {
 		_, err := unix.Pwrite(fd, []byte("w"), 5000)
 		return err
 	})
 	loaded := s.start(func() error { p.ask(""); return nil })
-	told := s.fs.invalidate(s.sneak(ino, strings.Repeat("b", 8192)), core.Inval{Ino: ino})
+	told := s.fs.invalidate(s.changeDataOnly(ino, strings.Repeat("b", 8192)), core.Inval{Ino: ino})
 	select {
 	case <-told:
-		t.Error("a page counts as forgotten that a READ is about to fill")
+		t.Error("the invalidation finished although a READ is about to fill a page")
 	case <-time.After(50 * time.Millisecond): // long enough to give up
 	}
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-loaded)
 	must(t, <-wrote)
 	<-told
@@ -255,11 +255,10 @@ func TestInvalidateBesideDirectWrite(t *testing.T) {
 	s.end()
 }
 
-// TestFaultThroughDirectHandle: read(2) through a handle that bypasses the pages
-// fills none, a page fault through the same handle does: the Backend must know,
-// for pages need a lease.
+// read(2) through a direct handle fills no pages, but a page fault through it
+// does. The Backend must be able to tell, because pages need a lease.
 func TestFaultThroughDirectHandle(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	if !s.m.conn.directWrites {
 		t.Skip("this kernel maps no handle that bypasses its pages")
 	}
@@ -288,11 +287,11 @@ func TestFaultThroughDirectHandle(t *testing.T) {
 	s.end()
 }
 
-// TestForgetWhatAWriteShows: through the kernel's pages a WRITE shows its bytes
-// as soon as they are there. A Backend that must ask the servers first forgets
-// the page meanwhile; the WRITE itself does not stand in the way.
-func TestForgetWhatAWriteShows(t *testing.T) {
-	s := newScene(t, cachedWrites)
+// A cached WRITE shows its bytes before it is answered. A Backend that must ask
+// the servers first invalidates the page meanwhile, and the WRITE does not
+// block that.
+func TestInvalidateUnansweredWrite(t *testing.T) {
+	s := newFixture(t, cachedWrites)
 	ino := s.file("f", strings.Repeat("a", 4096))
 	fd, rd := s.open("f", unix.O_RDWR), s.open("f", unix.O_RDONLY)
 	s.pread(rd, 0, 10)
@@ -305,7 +304,7 @@ func TestForgetWhatAWriteShows(t *testing.T) {
 	if got := s.pread(rd, 4, 3); got != "aaa" {
 		t.Errorf("read %q while the write is open", got)
 	}
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-done)
 	if got := s.pread(rd, 4, 3); got != "awa" {
 		t.Errorf("read %q after the write", got)
@@ -317,10 +316,10 @@ func TestForgetWhatAWriteShows(t *testing.T) {
 
 func cachedWrites(c *Config) { c.CachedWrites = true }
 
-// TestInvalidateBehindLateWrite: the WRITE comes while the invalidation waits
-// for a READ, and would hang it in its turn.
-func TestInvalidateBehindLateWrite(t *testing.T) {
-	s := newScene(t, cachedWrites)
+// The WRITE arrives while the invalidation waits for a READ, and would block it
+// next.
+func TestInvalidateWithLateWrite(t *testing.T) {
+	s := newFixture(t, cachedWrites)
 	ino := s.file("f", strings.Repeat("a", 1<<20))
 	rd, wr := s.open("f", unix.O_RDONLY), s.open("f", unix.O_WRONLY)
 	must(t, unix.Fadvise(rd, 0, 0, unix.FADV_RANDOM))
@@ -335,13 +334,13 @@ func TestInvalidateBehindLateWrite(t *testing.T) {
 		_, err := unix.Pread(rd, make([]byte, 100), 0)
 		return err
 	})
-	told := s.fs.invalidate(s.sneak(ino, strings.Repeat("b", 1<<20)), core.Inval{Ino: ino})
+	told := s.fs.invalidate(s.changeDataOnly(ino, strings.Repeat("b", 1<<20)), core.Inval{Ino: ino})
 	wrote := s.start(func() error {
 		_, err := unix.Pwrite(wr, []byte("w"), 500_000)
 		return err
 	})
 	<-told // READ and WRITE are still open
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-read)
 	must(t, <-wrote)
 	if got := s.pread(rd, 499_999, 3); got != "bwb" {
@@ -352,10 +351,10 @@ func TestInvalidateBehindLateWrite(t *testing.T) {
 	s.end()
 }
 
-// TestInvalidateBehindOwnTruncate: while a SETATTR of the size is open the
-// kernel sends no dirty pages, and an invalidation would wait for them.
-func TestInvalidateBehindOwnTruncate(t *testing.T) {
-	s := newScene(t, nil)
+// During a truncation the kernel writes back no dirty pages, and an
+// invalidation would wait for them.
+func TestInvalidateDuringTruncate(t *testing.T) {
+	s := newFixture(t, nil)
 	ino := s.file("f", strings.Repeat("a", 8192))
 	p := startDirty(t, s.path("f"))
 	if got := p.ask("x"); got != "a" {
@@ -364,8 +363,8 @@ func TestInvalidateBehindOwnTruncate(t *testing.T) {
 	fd := s.open("f", unix.O_RDWR)
 	s.fs.hang(isOp(func(a *meta.SetAttr) bool { return a.Set&meta.SetSize != 0 }))
 	done := s.start(func() error { return unix.Ftruncate(fd, 5000) })
-	<-s.fs.invalidate(s.sneak(ino, strings.Repeat("b", 8192)), core.Inval{Ino: ino})
-	s.fs.letGo()
+	<-s.fs.invalidate(s.changeDataOnly(ino, strings.Repeat("b", 8192)), core.Inval{Ino: ino})
+	s.fs.releaseHeld()
 	must(t, <-done)
 	// The page that was dirty is written back as a whole: the mapping had it
 	// before the other mount wrote.
@@ -378,14 +377,14 @@ func TestInvalidateBehindOwnTruncate(t *testing.T) {
 	s.end()
 }
 
-// TestAppliedLateReads: reads race with changes and their invalidations; no
-// read shows what was over before it began.
+// Reads race with changes and their invalidations. No read returns data that
+// was replaced before it began.
 func TestAppliedLateReads(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	ino := s.file("f", "00000000")
 	var wg sync.WaitGroup
 	var mu sync.Mutex
-	truth := 0 // completed changes
+	completed := 0 // completed changes
 	stop := make(chan struct{})
 	for range 3 {
 		fd := s.open("f", unix.O_RDONLY)
@@ -399,7 +398,7 @@ func TestAppliedLateReads(t *testing.T) {
 				default:
 				}
 				mu.Lock()
-				least := truth
+				least := completed
 				mu.Unlock()
 				if _, err := unix.Pread(fd, buf, 0); err != nil {
 					t.Error(err)
@@ -413,9 +412,9 @@ func TestAppliedLateReads(t *testing.T) {
 		})
 	}
 	for i := 1; i <= 500; i++ {
-		<-s.fs.invalidate(s.sneak(ino, fmt.Sprintf("%08d", i)), core.Inval{Ino: ino})
+		<-s.fs.invalidate(s.changeDataOnly(ino, fmt.Sprintf("%08d", i)), core.Inval{Ino: ino})
 		mu.Lock()
-		truth = i
+		completed = i
 		mu.Unlock()
 	}
 	close(stop)
@@ -481,10 +480,10 @@ func (p *dirtyApp) end() {
 	must(p.t, p.cmd.Wait())
 }
 
-// TestMappedPages: an invalidation brings the dirty pages of a mapping (C7)
-// and makes the next load ask; pages without a lease leave a mapping, too.
+// An invalidation writes back the dirty pages of a mapping (C7) and makes the
+// next load fault. Pages without a lease are removed from a mapping too.
 func TestMappedPages(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	ino := s.file("f", strings.Repeat("a", 4096))
 	p := startDirty(t, s.path("f"))
 	ask := p.ask
@@ -504,7 +503,7 @@ func TestMappedPages(t *testing.T) {
 	if got := ask(""); got != "b" {
 		t.Errorf("the mapping shows %q after another mount wrote b", got)
 	}
-	// Without a lease the page goes by itself.
+	// Without a lease the page is dropped without an invalidation.
 	s.set(func(fs *memFS) { fs.keep = false })
 	<-s.fs.invalidate(nil, core.Inval{Ino: ino})
 	if got := ask(""); got != "b" {

@@ -18,9 +18,9 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// TestCachedAnswers: what may be believed is not asked again.
+// Answers with a cache timeout are not requested again.
 func TestCachedAnswers(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	s.file("f", "data")
 	s.stat("f")()
 	wantErrno(t, "absent", s.stat("no")(), syscall.ENOENT)
@@ -50,13 +50,13 @@ func TestCachedAnswers(t *testing.T) {
 	s.end()
 }
 
-// TestLateLookup: the reply to a LOOKUP of an inode that the kernel does not
-// know is written after the inode was to be forgotten. The kernel, asked to
-// forget, knows nothing; the reply must not be believed.
+// The reply to a LOOKUP of a new inode is delayed until after the inode's
+// invalidation. The kernel does not know the inode yet and would ignore the
+// notification, so the reply must not be cached.
 func TestLateLookup(t *testing.T) {
 	for _, what := range []string{"attributes", "everything", "name", "epoch"} {
 		t.Run(what, func(t *testing.T) {
-			s := newScene(t, nil)
+			s := newFixture(t, nil)
 			ino := s.file("f", "old")
 			s.fs.delay(lookupOf("f"))
 			done := s.start(s.stat("f"))
@@ -66,7 +66,7 @@ func TestLateLookup(t *testing.T) {
 			}[what]
 			told := s.fs.invalidate(s.change(ino, "newer"), item)
 			s.waitsOrDone(told)
-			s.fs.letGo()
+			s.fs.releaseHeld()
 			must(t, <-done)
 			<-told
 			asked := fmt.Sprint("getattr ", ino)
@@ -77,60 +77,59 @@ func TestLateLookup(t *testing.T) {
 					t.Errorf("size %d, want 5; asked %d times, want 1", size, s.count(asked)-g)
 				}
 			} else if s.count("lookup f") != n+1 {
-				t.Errorf("the name was believed")
+				t.Errorf("the entry stayed cached")
 			}
 			s.end()
 		})
 	}
 }
 
-// TestLateNegative: so with a name that is absent.
+// The same for a negative entry.
 func TestLateNegative(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	s.fs.delay(lookupOf("f"))
 	done := s.start(s.stat("f"))
-	s.foreign(&meta.Make{Parent: s.dir, Name: "f", Mode: meta.ModeRegular | 0o644})
+	s.remoteMake(&meta.Make{Parent: s.dir, Name: "f", Mode: meta.ModeRegular | 0o644})
 	told := s.fs.invalidate(nil, core.Inval{Dir: s.dir, Name: "f"})
 	s.waitsOrDone(told)
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	wantErrno(t, "the late reply", <-done, syscall.ENOENT)
 	<-told
 	must(t, s.stat("f")())
 	s.end()
 }
 
-// TestRevalidation: a LOOKUP that renews a name the kernel has, late.
+// The same for a LOOKUP that revalidates an existing entry.
 func TestRevalidation(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	s.file("f", "old")
 	s.fs.mu.Lock()
-	s.fs.lives = core.Cache{}
+	s.fs.timeouts = core.Cache{}
 	s.fs.mu.Unlock()
 	must(t, s.stat("f")())
 	s.fs.mu.Lock()
-	s.fs.lives = forLong
+	s.fs.timeouts = longTimeouts
 	s.fs.mu.Unlock()
 	s.fs.delay(lookupOf("f"))
 	done := s.start(s.stat("f"))
 	told := s.fs.invalidate(nil, core.Inval{Dir: s.dir, Name: "f"})
 	s.waitsOrDone(told)
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-done)
 	<-told
 	n := s.count("lookup f")
 	must(t, s.stat("f")())
 	if s.count("lookup f") == n {
-		t.Error("the name was believed")
+		t.Error("the entry stayed cached")
 	}
 	s.end()
 }
 
-// TestLateListing: the reply to READDIRPLUS brings names and attributes; it is
-// written after both were to be forgotten.
+// The same for a READDIRPLUS reply, which carries entries and attributes.
 func TestLateListing(t *testing.T) {
 	for _, what := range []string{"inode", "name", "epoch"} {
 		t.Run(what, func(t *testing.T) {
-			s := newScene(t, nil)
+			s := newFixture(t, nil)
 			ino := s.file("f", "old")
 			s.fs.delay(isOp(func(r *meta.ReadDir) bool { return r.Dir == s.dir && r.Plus }))
 			done := s.start(func() error {
@@ -140,7 +139,7 @@ func TestLateListing(t *testing.T) {
 			item := map[string]core.Inval{"inode": {Ino: ino, Attr: true}, "name": {Dir: s.dir, Name: "f"}, "epoch": {Epoch: true}}[what]
 			told := s.fs.invalidate(s.change(ino, "newer"), item)
 			s.waitsOrDone(told)
-			s.fs.letGo()
+			s.fs.releaseHeld()
 			must(t, <-done)
 			<-told
 			n := s.count("lookup f")
@@ -149,22 +148,22 @@ func TestLateListing(t *testing.T) {
 				t.Errorf("size %d, want 5", size)
 			}
 			if what != "inode" && s.count("lookup f") != n+1 {
-				t.Error("the name was believed")
+				t.Error("the entry stayed cached")
 			}
 			s.end()
 		})
 	}
 }
 
-// TestAppliedLate: replies and invalidations race without any help of ours. A
-// reply may be written and not yet applied by the kernel when it is told to
-// forget: it knows nothing of the inode then.
+// Replies and invalidations race freely. A reply may be written but not yet
+// applied when the notification arrives, so that the kernel does not know the
+// inode.
 func TestAppliedLate(t *testing.T) {
 	const rounds = 600
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	rnd := rand.New(rand.NewPCG(seed, 1))
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	for i := range rounds {
 		name := fmt.Sprint("f", i)
 		ino := s.file(name, "old")
@@ -185,7 +184,8 @@ func TestAppliedLate(t *testing.T) {
 		if how == 3 {
 			item = core.Inval{Epoch: true}
 		}
-		// The truth changes with the invalidation: whoever asks later is told.
+		// The file changes together with the invalidation, so later requests
+		// see the change.
 		told := s.fs.invalidate(func() {
 			if how == 3 {
 				s.fs.detach(s.fs.inodes[s.dir], name)
@@ -209,13 +209,12 @@ func TestAppliedLate(t *testing.T) {
 	s.end()
 }
 
-// TestAppliedVeryLate: the process that asked does not get to run after the
-// reply is written, so that the kernel applies it long after it was told to
-// forget what the reply brings.
+// The calling thread is starved after the reply is written, so the kernel
+// applies the reply long after the invalidation.
 func TestAppliedVeryLate(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	s.m.conn.listingWait = 20 * time.Second
-	hogs(t)
+	hogFirstCPU(t)
 	for i := range 8 {
 		for _, what := range []string{"lookup", "listing", "listing, epoch"} {
 			name := fmt.Sprint("f", i, what)
@@ -232,9 +231,9 @@ func TestAppliedVeryLate(t *testing.T) {
 			if what == "listing, epoch" {
 				item = core.Inval{Epoch: true}
 			}
-			done := s.start(func() error { return lazily(ask) })
-			s.fs.letGo()
-			for s.m.conn.led.barrier() != nil { // the reply is not written yet
+			done := s.start(func() error { return runStarved(ask) })
+			s.fs.releaseHeld()
+			for s.m.conn.sequencer.barrier() != nil { // the reply is not written yet
 				runtime.Gosched()
 			}
 			told := s.fs.invalidate(s.change(ino, "newer"), item)
@@ -253,24 +252,24 @@ func TestAppliedVeryLate(t *testing.T) {
 	s.end()
 }
 
-// TestNewNamesLeaveNoAttributes: the kernel applies the attributes of replies
-// to CREATE, MKNOD, MKDIR, SYMLINK and LINK whatever overtook them (C2).
+// The kernel applies the attributes in replies to CREATE, MKNOD, MKDIR, SYMLINK
+// and LINK even if an invalidation overtook them (C2).
 func TestNewNamesLeaveNoAttributes(t *testing.T) {
-	for name, make := range map[string]func(s *scene) error{
-		"create": func(s *scene) error {
+	for name, make := range map[string]func(s *fixture) error{
+		"create": func(s *fixture) error {
 			fd, err := unix.Open(s.path("f"), unix.O_CREAT|unix.O_RDWR, 0o644)
 			if err == nil {
 				err = unix.Close(fd)
 			}
 			return err
 		},
-		"mknod":   func(s *scene) error { return unix.Mknod(s.path("f"), unix.S_IFREG|0o644, 0) },
-		"mkdir":   func(s *scene) error { return unix.Mkdir(s.path("f"), 0o755) },
-		"symlink": func(s *scene) error { return unix.Symlink("x", s.path("f")) },
-		"link":    func(s *scene) error { return unix.Link(s.path("old"), s.path("f")) },
+		"mknod":   func(s *fixture) error { return unix.Mknod(s.path("f"), unix.S_IFREG|0o644, 0) },
+		"mkdir":   func(s *fixture) error { return unix.Mkdir(s.path("f"), 0o755) },
+		"symlink": func(s *fixture) error { return unix.Symlink("x", s.path("f")) },
+		"link":    func(s *fixture) error { return unix.Link(s.path("old"), s.path("f")) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newScene(t, nil)
+			s := newFixture(t, nil)
 			old := s.file("old", "old")
 			must(t, s.stat("old")())
 			s.fs.delay(func(op any) bool {
@@ -287,24 +286,24 @@ func TestNewNamesLeaveNoAttributes(t *testing.T) {
 				ino = s.fs.inodes[s.dir].children["f"]
 			}
 			s.fs.mu.Unlock()
-			// The notification would come too late for the attributes, and
-			// too early for the reply: nothing but the zero lifetime helps.
-			s.fs.letGo()
+			// A notification would be too late for the attributes and too early
+			// for the reply, so only a zero timeout helps.
+			s.fs.releaseHeld()
 			must(t, <-done)
 			must(t, s.stat("f")()) // open(2) may have asked already
 			if s.count(fmt.Sprint("getattr ", ino)) == 0 {
-				t.Errorf("attributes of inode %d were believed", ino)
+				t.Errorf("attributes of inode %d stayed cached", ino)
 			}
 			s.end()
 		})
 	}
 }
 
-// TestNameBehindOwnCreate: a name cannot be forgotten while an own CREATE
-// holds its directory's lock, and the CREATE may wait for just that at the
-// servers. A new epoch ends it.
-func TestNameBehindOwnCreate(t *testing.T) {
-	s := newScene(t, nil)
+// An entry cannot be invalidated while a CREATE holds its directory's lock, and
+// the CREATE may be waiting for that invalidation at the servers. A new epoch
+// ends the deadlock.
+func TestEntryInvalDuringCreate(t *testing.T) {
+	s := newFixture(t, nil)
 	if !s.m.conn.hasEpoch {
 		t.Skip("this kernel has no FUSE_NOTIFY_INC_EPOCH")
 	}
@@ -316,7 +315,7 @@ func TestNameBehindOwnCreate(t *testing.T) {
 	blocked := s.fs.invalidate(nil, core.Inval{Dir: s.dir, Name: "neg"}, core.Inval{Dir: s.dir, Name: "pos"})
 	<-s.fs.invalidate(nil, core.Inval{Epoch: true})
 	<-blocked // the CREATE is still open
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-done)
 	n, p := s.count("lookup neg"), s.count("lookup pos")
 	wantErrno(t, "absent", s.stat("neg")(), syscall.ENOENT)
@@ -327,22 +326,21 @@ func TestNameBehindOwnCreate(t *testing.T) {
 	s.end()
 }
 
-// TestNameBehindOwnRmdir: RMDIR locks the directory that it removes, which no
-// Backend can know of. The name below it is dropped by an epoch that nobody
-// asked for.
-func TestNameBehindOwnRmdir(t *testing.T) {
-	s := newScene(t, nil)
+// RMDIR locks the directory that it removes, which the Backend cannot know. The
+// adapter starts an epoch itself to invalidate an entry in it.
+func TestEntryInvalDuringRmdir(t *testing.T) {
+	s := newFixture(t, nil)
 	if !s.m.conn.hasEpoch {
 		t.Skip("this kernel has no FUSE_NOTIFY_INC_EPOCH")
 	}
-	sub := s.foreign(&meta.Make{Parent: s.dir, Name: "sub", Mode: meta.ModeDir | 0o755})
+	sub := s.remoteMake(&meta.Make{Parent: s.dir, Name: "sub", Mode: meta.ModeDir | 0o755})
 	must(t, s.stat("sub")())
 	wantErrno(t, "absent", s.stat("sub/neg")(), syscall.ENOENT)
 	s.fs.hang(isOp(func(*meta.Rmdir) bool { return true }))
 	done := s.start(func() error { return unix.Rmdir(s.path("sub")) })
 	n := s.count("lookup neg")
 	<-s.fs.invalidate(nil, core.Inval{Dir: sub, Name: "neg"}) // RMDIR is still open
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-done)
 	wantErrno(t, "removed", s.stat("sub")(), syscall.ENOENT)
 	if st := s.m.Stats(); st.Hung == 0 || s.count("lookup neg") != n {
@@ -351,15 +349,15 @@ func TestNameBehindOwnRmdir(t *testing.T) {
 	s.end()
 }
 
-// TestUnansweredIsNotWaitedFor: a request that the Backend has not answered
-// says nothing old, and may wait for the invalidation itself.
+// An invalidation does not wait for an unanswered request, which has nothing
+// stale and may be waiting for the invalidation.
 func TestUnansweredIsNotWaitedFor(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	ino := s.file("f", "old")
 	s.fs.hang(lookupOf("f"))
 	done := s.start(s.stat("f"))
 	<-s.fs.invalidate(s.change(ino, "newer"), core.Inval{Ino: ino}, core.Inval{Ino: s.dir})
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-done)
 	if size := s.size("f"); size != 5 {
 		t.Errorf("size %d, want 5", size)
@@ -367,9 +365,9 @@ func TestUnansweredIsNotWaitedFor(t *testing.T) {
 	s.end()
 }
 
-// TestManyInvalidations: many of all kinds beside traffic, none is lost.
+// No invalidation of any kind is lost under concurrent traffic.
 func TestManyInvalidations(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	const files, rounds = 8, 200
 	inos := make([]meta.Ino, files)
 	for i := range inos {
@@ -411,33 +409,32 @@ func TestManyInvalidations(t *testing.T) {
 	s.end()
 }
 
-// TestEpochDuringListing: the kernel gives the names of a listing the epoch of
-// the moment when it takes them over, not that of the request. It shows in the
-// root only: another directory's own name ends with its epoch, and takes those
-// below with it.
+// The entries of a listing get the epoch in which the kernel applies the reply,
+// not that of the request. This shows only in the root, because an epoch drops
+// any other directory's entry together with those below it.
 func TestEpochDuringListing(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	s.dir = meta.RootIno
 	const files = 200
 	for i := range files {
 		s.file(fmt.Sprint("n", i), "")
 	}
 	s.m.conn.listingWait = 20 * time.Second
-	hogs(t)
+	hogFirstCPU(t)
 	for i := range 8 {
 		s.fs.delay(isOp(func(r *meta.ReadDir) bool { return r.Dir == s.dir && r.Plus && r.Cookie == 0 }))
 		done := s.start(func() error {
-			return lazily(func() error {
+			return runStarved(func() error {
 				_, err := os.ReadDir(s.m.Dir())
 				return err
 			})
 		})
-		s.fs.letGo()
-		for s.m.conn.led.barrier() != nil { // the reply is not written yet
+		s.fs.releaseHeld()
+		for s.m.conn.sequencer.barrier() != nil { // the reply is not written yet
 			runtime.Gosched()
 		}
-		// What is answered from now on leaves nothing.
-		<-s.fs.invalidate(func() { s.fs.lives = core.Cache{} }, core.Inval{Epoch: true})
+		// Answers have no cache timeout from now on.
+		<-s.fs.invalidate(func() { s.fs.timeouts = core.Cache{} }, core.Inval{Epoch: true})
 		before := make([]int, files)
 		for j := range before {
 			before[j] = s.count(fmt.Sprint("lookup n", j))
@@ -450,7 +447,7 @@ func TestEpochDuringListing(t *testing.T) {
 				t.Fatalf("round %d: %s outlived its epoch", i, name)
 			}
 		}
-		s.set(func(fs *memFS) { fs.lives = forLong })
+		s.set(func(fs *memFS) { fs.timeouts = longTimeouts })
 		<-s.fs.invalidate(nil, core.Inval{Epoch: true})
 	}
 	s.end()

@@ -42,7 +42,7 @@ func TestLargeData(t *testing.T) {
 				t.Errorf("read back differs (%d bytes, %v)", len(got), err)
 			}
 			var wg sync.WaitGroup
-			for i := range 4 { // parallel, unaligned, around the kernel's cache
+			for i := range 4 { // parallel, unaligned, bypassing the page cache
 				wg.Go(func() {
 					fd, err := unix.Open(f, unix.O_RDONLY|unix.O_DIRECT, 0)
 					if err != nil {
@@ -90,9 +90,9 @@ func TestSyncFlags(t *testing.T) {
 	must(t, err)
 	must(t, r.Close())
 	fs.mu.Lock()
-	// After an O_DSYNC write through its pages the kernel sends FSYNC too; the
-	// file of primePoll was closed too; closing a handle that only reads
-	// flushes nothing.
+	// After a cached O_DSYNC write the kernel also sends FSYNC. primePoll's
+	// file accounts for one flush, and closing a read-only handle flushes
+	// nothing.
 	fsyncs := 2
 	if m.conn.directWrites {
 		fsyncs = 1
@@ -148,9 +148,9 @@ func TestAppendFromTwoProcesses(t *testing.T) {
 	unmount(t, m, fs)
 }
 
-// TestAppendSeesForeignGrowth: the kernel's idea of the end of file is stale,
-// the data goes to the true one.
-func TestAppendSeesForeignGrowth(t *testing.T) {
+// An append goes to the true end of the file, even if the kernel's size is
+// stale.
+func TestAppendSeesRemoteGrowth(t *testing.T) {
 	fs := newMemFS()
 	m := mount(t, fs, nil)
 	name := filepath.Join(m.Dir(), "f")
@@ -158,7 +158,7 @@ func TestAppendSeesForeignGrowth(t *testing.T) {
 	must(t, err)
 	_, err = f.Write([]byte("one"))
 	must(t, err)
-	r, err := fs.direct(&meta.Lookup{Parent: meta.RootIno, Name: "f"})
+	r, err := fs.execRemote(&meta.Lookup{Parent: meta.RootIno, Name: "f"})
 	must(t, err)
 	setData(fs, r, "one two")
 	_, err = f.Write([]byte(" three"))
@@ -215,8 +215,8 @@ func TestMmap(t *testing.T) {
 	}
 }
 
-// Where files are only appended to, what a mapping changes would be refused too
-// late: it cannot be made.
+// An append-only mount refuses writable mappings, because it could refuse their
+// changes only at writeback.
 func TestMmapAppendOnly(t *testing.T) {
 	fs := newMemFS()
 	m := mount(t, fs, func(c *Config) { c.Mode = meta.AppendOnly })
@@ -230,9 +230,9 @@ func TestMmapAppendOnly(t *testing.T) {
 	unmount(t, m, fs)
 }
 
-// TestForeignWriteIsSeen: with nothing cached, what another mount did shows at
-// once: content, size, names, absence.
-func TestForeignWriteIsSeen(t *testing.T) {
+// With nothing cached, another mount's changes show at once: content, size, new
+// names and removed names.
+func TestRemoteWriteIsSeen(t *testing.T) {
 	fs := newMemFS()
 	m := mount(t, fs, nil)
 	name := filepath.Join(m.Dir(), "f")
@@ -242,7 +242,7 @@ func TestForeignWriteIsSeen(t *testing.T) {
 	defer f.Close()
 	buf := make([]byte, 100)
 	for _, data := range []string{"old", "new", "newer, longer", "s"} {
-		r, err := fs.direct(&meta.Lookup{Parent: meta.RootIno, Name: "f"})
+		r, err := fs.execRemote(&meta.Lookup{Parent: meta.RootIno, Name: "f"})
 		must(t, err)
 		setData(fs, r, data)
 		n, err := f.ReadAt(buf, 0)
@@ -255,10 +255,10 @@ func TestForeignWriteIsSeen(t *testing.T) {
 	}
 	_, err = os.Lstat(filepath.Join(m.Dir(), "late"))
 	wantErrno(t, "absent", err, syscall.ENOENT)
-	_, err = fs.direct(&meta.Make{Parent: meta.RootIno, Name: "late", Mode: meta.ModeRegular | 0o644})
+	_, err = fs.execRemote(&meta.Make{Parent: meta.RootIno, Name: "late", Mode: meta.ModeRegular | 0o644})
 	must(t, err)
 	lstat(t, filepath.Join(m.Dir(), "late"))
-	_, err = fs.direct(&meta.Unlink{Parent: meta.RootIno, Name: "late"})
+	_, err = fs.execRemote(&meta.Unlink{Parent: meta.RootIno, Name: "late"})
 	must(t, err)
 	_, err = os.Lstat(filepath.Join(m.Dir(), "late"))
 	wantErrno(t, "removed", err, syscall.ENOENT)

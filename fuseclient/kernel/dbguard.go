@@ -17,7 +17,7 @@ import (
 // one well-known byte. The mount grants that lock only while it holds a guard: an
 // exclusive flock on the file, in the name of the whole mount.
 
-// dbKind is the database whose coordination file an inode is named like.
+// dbKind is the database to which a file belongs, judging by its name.
 type dbKind uint8
 
 const (
@@ -52,7 +52,8 @@ func (k dbKind) usageByte() uint64 {
 	return 0
 }
 
-// markDatabases notes the inodes that a reply shows under such names.
+// markDatabases records which inodes of a reply are named like a database's
+// coordination file.
 func (c *conn) markDatabases(call *Call) {
 	mark := func(name string, ino meta.Ino) {
 		if kind := dbKindOf(name); kind != dbNone {
@@ -85,7 +86,7 @@ func (c *conn) markDatabases(call *Call) {
 // dbGuard is the state of one file's guard.
 type dbGuard struct {
 	callers int             // guarded by dbGuards.mu
-	turn    chan struct{}   // a cancelable mutex for the rest, held across Backend calls
+	lock    chan struct{}   // a cancellable mutex for the fields below, held across Backend calls
 	users   map[uint64]bool // handles that the guard is held for
 	refused map[uint64]bool // handles whose last attempt failed
 }
@@ -97,12 +98,12 @@ type dbGuards struct {
 	warned time.Time
 }
 
-// with runs fn with exclusive access to a file's guard.
-func (t *dbGuards) with(ino meta.Ino, cancel <-chan struct{}, fn func(*dbGuard) error) error {
+// withGuard runs fn with exclusive access to a file's guard.
+func (t *dbGuards) withGuard(ino meta.Ino, cancel <-chan struct{}, fn func(*dbGuard) error) error {
 	t.mu.Lock()
 	g := t.files[ino]
 	if g == nil {
-		g = &dbGuard{turn: make(chan struct{}, 1), users: map[uint64]bool{}, refused: map[uint64]bool{}}
+		g = &dbGuard{lock: make(chan struct{}, 1), users: map[uint64]bool{}, refused: map[uint64]bool{}}
 		t.files[ino] = g
 	}
 	g.callers++
@@ -115,8 +116,8 @@ func (t *dbGuards) with(ino meta.Ino, cancel <-chan struct{}, fn func(*dbGuard) 
 		}
 	}()
 	select {
-	case g.turn <- struct{}{}:
-		defer func() { <-g.turn }()
+	case g.lock <- struct{}{}:
+		defer func() { <-g.lock }()
 		return fn(g)
 	case <-cancel:
 		return errs.E("kernel.lock", errs.Interrupted, "", nil)
@@ -133,7 +134,7 @@ func (t *dbGuards) shouldWarn() bool {
 	return true
 }
 
-// guardDatabase precedes a request to test or set lock l. It fails with
+// guardDatabase is called before a request to test or set lock l. It fails with
 // errs.WouldBlock if the request opens a database that another mount uses.
 func (f *fileSystem) guardDatabase(in *fuse.LkIn, l meta.FileLock, wait bool) error {
 	kind := f.conn.nodes.get(in.NodeId).db
@@ -150,18 +151,19 @@ func (f *fileSystem) guardDatabase(in *fuse.LkIn, l meta.FileLock, wait bool) er
 		case opening:
 			return f.takeGuard(in, g)
 		case g.refused[in.Fh] && l.Kind == meta.LockShared:
-			// Even if the other mount has left by now: nobody initialized the file.
+			// Refuse even if the other mount has left by now: this process has
+			// not initialized the file.
 			return errs.E("kernel.lock", errs.WouldBlock, "", nil)
 		}
 		return nil
 	}
 	for start := time.Now(); ; time.Sleep(guardPoll) {
-		err := f.conn.guards.with(l.Ino, f.conn.call(in.Unique).Cancel(), try)
+		err := f.conn.guards.withGuard(l.Ino, f.conn.call(in.Unique).Cancel(), try)
 		if !opening || !errs.Is(err, errs.WouldBlock) {
 			return err
 		}
 		if kind == dbLMDB && time.Since(start) < lmdbWait {
-			f.conn.led.begin(f.conn.call(in.Unique)) // invalidations must not wait for this reply
+			f.conn.sequencer.markUnanswered(f.conn.call(in.Unique)) // invalidations must not wait for this reply
 			continue
 		}
 		if f.conn.guards.shouldWarn() {
@@ -192,8 +194,8 @@ func (f *fileSystem) releaseGuard(h *fuse.InHeader, fh uint64) error {
 	if f.conn.nodes.get(h.NodeId).db == dbNone {
 		return nil
 	}
-	f.conn.led.begin(f.conn.call(h.Unique)) // invalidations must not wait for this reply
-	return f.conn.guards.with(f.ino(h.NodeId), nil, func(g *dbGuard) error {
+	f.conn.sequencer.markUnanswered(f.conn.call(h.Unique)) // invalidations must not wait for this reply
+	return f.conn.guards.withGuard(f.ino(h.NodeId), nil, func(g *dbGuard) error {
 		defer f.conn.saved.remove(guardKey(f.ino(h.NodeId), fh))
 		last := g.users[fh] && len(g.users) == 1
 		delete(g.users, fh)
@@ -205,8 +207,8 @@ func (f *fileSystem) releaseGuard(h *fuse.InHeader, fh uint64) error {
 	})
 }
 
-// unlocksDatabase reports whether l gives up the usage byte, as programs do that
-// merely have a lock file of a similar name.
+// unlocksDatabase reports whether l releases the usage byte. Programs that only
+// have a similarly named lock file do that.
 func (f *fileSystem) unlocksDatabase(node uint64, l meta.FileLock) bool {
 	at := f.conn.nodes.get(node).db.usageByte()
 	return l.Kind == meta.Unlocked && !l.Flock && l.Start <= at && at <= l.End

@@ -8,36 +8,37 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Users says for whom a Detached mount is made.
+// Users selects the user namespace for which a Detached mount is made.
 type Users struct {
-	// Namespace is an open user namespace, as in /proc/PID/ns/user. Its ids
-	// are those of the drive: root there owns what root owns on the drive. -1:
-	// the ids of the host.
+	// Namespace is a descriptor of a user namespace (/proc/PID/ns/user). Its
+	// ids are those of the drive, so root in the namespace owns what root owns
+	// on the drive. -1 selects the host's ids.
 	Namespace int
-	// Inside makes the file system within the namespace even where the kernel
-	// could map the ids of a mount. That is the way for kernels before 6.12.
+	// Inside creates the file system within the namespace even if the kernel
+	// supports id-mapped FUSE mounts. Kernels before 6.12 always do so.
 	Inside bool
 }
 
-// MapsIDs tells whether this kernel can map the ids of a FUSE mount (Linux 6.12).
-func MapsIDs() bool { return kernelFrom(6, 12) }
+// MapsIDs reports whether this kernel can map the ids of a FUSE mount (Linux
+// 6.12).
+func MapsIDs() bool { return kernelAtLeast(6, 12) }
 
-// Detached is a mount that is served and stands nowhere yet.
+// Detached is a mount that is served but has no mount point yet.
 type Detached struct {
 	*Mount
 	tree int // descriptor of the tree
 }
 
-// NewDetached serves the Backend's file system without a mount point; whoever
-// takes the Tree places it by move_mount(2). cfg.Dir is for messages alone.
-// The mount ends when the last place and the Tree are gone, or by Abort. It
-// needs root.
+// NewDetached serves the Backend's file system without a mount point. The
+// caller attaches Tree with move_mount(2); cfg.Dir is used only in messages.
+// The mount ends when Tree is closed and its last mount point is gone, or by
+// Abort. It needs root.
 func NewDetached(b Backend, cfg Config, u Users) (*Detached, error) {
-	cfg, err := cfg.complete()
+	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
 	}
-	m := &Mount{cfg: cfg, log: cfg.Logger.With("mount", cfg.Dir), loose: true, done: make(chan struct{})}
+	m := &Mount{cfg: cfg, log: cfg.Logger.With("mount", cfg.Dir), detached: true, done: make(chan struct{})}
 	m.inside = u.Namespace >= 0 && (u.Inside || !MapsIDs())
 	m.idmap = u.Namespace >= 0 && !m.inside
 	var dev, tree int
@@ -65,10 +66,12 @@ func NewDetached(b Backend, cfg Config, u Users) (*Detached, error) {
 	return d, nil
 }
 
-// Tree is the descriptor of the mount, for move_mount(2). It stays d's.
+// Tree returns the mount's descriptor, for move_mount(2). d keeps ownership of
+// it.
 func (d *Detached) Tree() int { return d.tree }
 
-// Drop lets go of the tree: from now on the places where it stands keep it.
+// Drop closes the tree's descriptor. From then on only its mount points keep it
+// alive.
 func (d *Detached) Drop() error {
 	if d.tree < 0 {
 		return nil
@@ -81,11 +84,10 @@ func (d *Detached) Drop() error {
 // Device is the number of the file system, "major:minor" as in mountinfo.
 func (m *Mount) Device() string { return m.dev }
 
-// NewBroken makes a file system that answers everything with ENOTCONN, as one
-// does whose server has died. The caller closes the tree once it stands
-// somewhere.
+// NewBroken creates a file system that answers every call with ENOTCONN, like
+// one whose daemon has died. The caller closes the tree after attaching it.
 func NewBroken(source string) (tree int, err error) {
-	cfg, err := Config{Dir: source, Source: source, AllowOther: true}.complete()
+	cfg, err := Config{Dir: source, Source: source, AllowOther: true}.withDefaults()
 	if err != nil {
 		return -1, err
 	}

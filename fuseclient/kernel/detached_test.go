@@ -45,8 +45,8 @@ func intoSandbox(t *testing.T, box *nstest.Sandbox, fs Backend, inside bool, cha
 	return d
 }
 
-// ways are those to give a sandbox's users their numbers on the drive.
-var ways = []struct {
+// idModes are the two ways to map a sandbox's users to ids on the drive.
+var idModes = []struct {
 	name   string
 	inside bool
 }{{"idmap", false}, {"inside", true}}
@@ -54,7 +54,7 @@ var ways = []struct {
 // Root of the sandbox is root on the drive, its users keep their numbers, and
 // modes hold.
 func TestSandboxOwners(t *testing.T) {
-	for _, way := range ways {
+	for _, way := range idModes {
 		t.Run(way.name, func(t *testing.T) {
 			box, fs := nstest.Start(t), newMemFS()
 			intoSandbox(t, box, fs, way.inside, nil)
@@ -80,7 +80,7 @@ func TestSandboxOwners(t *testing.T) {
 
 // With RootUID, root of the drive appears as that user, whose files are root's.
 func TestSandboxRootIsAnother(t *testing.T) {
-	for _, way := range ways {
+	for _, way := range idModes {
 		t.Run(way.name, func(t *testing.T) {
 			box, fs := nstest.Start(t), newMemFS()
 			intoSandbox(t, box, fs, way.inside, func(c *Config) { c.RootUID, c.RootGID = 1000, 1001 })
@@ -101,7 +101,7 @@ func TestSandboxRootIsAnother(t *testing.T) {
 }
 
 func TestSandboxReadOnly(t *testing.T) {
-	for _, way := range ways {
+	for _, way := range idModes {
 		t.Run(way.name, func(t *testing.T) {
 			box, fs := nstest.Start(t), newMemFS()
 			intoSandbox(t, box, fs, way.inside, func(c *Config) { c.Mode = meta.ReadOnly })
@@ -115,12 +115,12 @@ func TestSandboxReadOnly(t *testing.T) {
 	}
 }
 
-// The end of the sandbox is the end of its mount, and everything comes back.
+// The mount ends with its sandbox, and all references are returned.
 func TestSandboxEnds(t *testing.T) {
-	for _, way := range ways {
+	for _, way := range idModes {
 		t.Run(way.name, func(t *testing.T) {
 			box, fs := nstest.Start(t), newMemFS()
-			fs.lives = core.Cache{Entry: 1e9, Attr: 1e9}
+			fs.timeouts = core.Cache{Entry: 1e9, Attr: 1e9}
 			d := intoSandbox(t, box, fs, way.inside, nil)
 			box.Must("exec 9>/mnt/drive/open; mkdir /mnt/drive/d; ls -lR /mnt/drive")
 			box.End()

@@ -22,7 +22,7 @@ func TestReaddirUnderChange(t *testing.T) {
 	const stable, churn = 50_000, 500
 	fs := newMemFS()
 	mk := func(name string) {
-		_, err := fs.direct(&meta.Make{Parent: meta.RootIno, Name: name, Mode: meta.ModeRegular | 0o644, Excl: true})
+		_, err := fs.execRemote(&meta.Make{Parent: meta.RootIno, Name: name, Mode: meta.ModeRegular | 0o644, Excl: true})
 		must(t, err)
 	}
 	fs.fill("stable-", stable)
@@ -47,7 +47,7 @@ func TestReaddirUnderChange(t *testing.T) {
 			i := rng.IntN(churn)
 			name := fmt.Sprintf("churn-%d", i)
 			if present[i] {
-				_, err := fs.direct(&meta.Unlink{Parent: meta.RootIno, Name: name})
+				_, err := fs.execRemote(&meta.Unlink{Parent: meta.RootIno, Name: name})
 				must(t, err)
 			} else {
 				mk(name)
@@ -69,8 +69,9 @@ func TestReaddirUnderChange(t *testing.T) {
 	unmount(t, m, fs)
 }
 
-// TestReaddirPins lists with attributes long names that never end a page
-// evenly: what the pages gave beyond the reply must come back.
+// TestReaddirPins lists long names with attributes, so that pages do not fit
+// the kernel's buffer exactly. The pins of the surplus entries must be
+// returned.
 func TestReaddirPins(t *testing.T) {
 	fs := newMemFS()
 	m := mount(t, fs, nil)
@@ -86,7 +87,7 @@ func TestReaddirPins(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	// What the adapter counts is what the Backend believes.
+	// The adapter's lookup counts equal the Backend's pins.
 	fs.mu.Lock()
 	for ino, n := range fs.pins {
 		if c := m.conn.nodes.lookups(uint64(ino)); int64(c) != n {

@@ -10,81 +10,84 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// getcwd(2) fails with ENOENT while the name of the working directory is dropped, and
-// nothing brings that name back but a lookup. So the names of directories are only
-// expired. That is undone by the reply to a LOOKUP which revalidates the name, if its
-// thread applies it afterwards; therefore those threads are waited for first.
+// getcwd(2) fails with ENOENT once the working directory's entry has been
+// dropped, and only a lookup restores it. So the entries of directories are
+// expired instead of dropped. A LOOKUP reply that revalidates the entry undoes
+// the expiry if its thread applies it later, so those threads are waited for
+// first.
 
-// hasExpire reports whether the kernel knows FUSE_EXPIRE_ONLY. Older ones drop the name.
-var hasExpire = kernelFrom(6, 2)
+// hasExpire reports whether the kernel supports FUSE_EXPIRE_ONLY. Older kernels
+// drop the entry.
+var hasExpire = kernelAtLeast(6, 2)
 
-// forgetName makes the kernel look a name up again.
-func (c *conn) forgetName(it core.Inval) {
+// invalEntry makes the kernel look a name up again.
+func (c *conn) invalEntry(it core.Inval) {
 	dir := c.node(it.Dir)
-	place := placeOf(dir, it.Name)
-	node := c.nodes.dirAt(place)
+	dentry := dentryID(dir, it.Name)
+	node := c.nodes.dirAt(dentry)
 	alive := node != 0 && node != c.node(it.Gone)
-	if alive && hasExpire && c.revalidations.await(node, place) {
-		c.tell(expireEntryMessage(dir, it.Name), syscall.ENOTDIR)
+	if alive && hasExpire && c.revalidations.await(node, dentry) {
+		c.notify(expireEntryMessage(dir, it.Name), syscall.ENOTDIR)
 		return
 	}
-	c.tell(invalEntryMessage(dir, it.Name), syscall.ENOTDIR)
+	c.notify(invalEntryMessage(dir, it.Name), syscall.ENOTDIR)
 	if alive {
 		c.Moved(c.ino(node)) // looks it up again if it is a working directory
 	}
 }
 
-// revalidating notes a reply to LOOKUP with a lifetime, if its name may be expired later.
-func (c *conn) revalidating(thread caller, place uint64, a *meta.Attr) {
-	if a.IsDir() || c.nodes.dirAt(place) != 0 {
-		c.revalidations.add(thread, uint64(a.Ino), place)
+// noteRevalidation records a LOOKUP reply with an entry timeout, if the entry
+// may be expired later.
+func (c *conn) noteRevalidation(thread caller, dentry uint64, a *meta.Attr) {
+	if a.IsDir() || c.nodes.dirAt(dentry) != 0 {
+		c.revalidations.add(thread, uint64(a.Ino), dentry)
 	}
 }
 
-// revalidations are the replies to LOOKUP that gave a directory's name a lifetime, and
-// that the kernel may not have applied yet.
+// revalidations tracks the LOOKUP replies that gave a directory's entry a
+// timeout and that the kernel may not have applied yet.
 type revalidations struct {
-	mu     sync.Mutex // guards the fields; a leaf
-	last   map[caller]revalidation
-	unseen moment // of the last one for a thread outside this pid namespace
+	mu            sync.Mutex // guards the fields; a leaf
+	last          map[caller]revalidation
+	lastInvisible coarseTime // time of the last one for a thread in another pid namespace
 }
 
 type revalidation struct {
-	node, place uint64
-	at          time.Time
+	node, dentry uint64
+	at           time.Time
 }
 
 // add is called before such a reply is written. The thread has applied its previous one.
-func (r *revalidations) add(thread caller, node, place uint64) {
+func (r *revalidations) add(thread caller, node, dentry uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if thread == 0 {
-		r.unseen = thisMoment()
+		r.lastInvisible = coarseNow()
 		return
 	}
 	if r.last == nil {
 		r.last = map[caller]revalidation{}
 	}
 	_, known := r.last[thread]
-	r.last[thread] = revalidation{node, place, time.Now()}
+	r.last[thread] = revalidation{node, dentry, time.Now()}
 	if !known && len(r.last)%256 == 0 {
-		maps.DeleteFunc(r.last, func(_ caller, x revalidation) bool { return time.Since(x.at) > longestLife })
+		maps.DeleteFunc(r.last, func(_ caller, x revalidation) bool { return time.Since(x.at) > maxCacheTimeout })
 	}
 }
 
-// await waits until all replies about a node or a place are applied. It reports false if
-// that cannot be confirmed soon.
-func (r *revalidations) await(node, place uint64) bool {
+// await waits until all replies about a node or dentry have been applied. It
+// returns false if that cannot be confirmed soon.
+func (r *revalidations) await(node, dentry uint64) bool {
 	pending := map[caller]revalidation{}
 	r.mu.Lock()
-	unseen := r.unseen
+	invisible := r.lastInvisible
 	for thread, x := range r.last {
-		if x.node == node || x.place == place {
+		if x.node == node || x.dentry == dentry {
 			pending[thread] = x
 		}
 	}
 	r.mu.Unlock()
-	if unseen.within(applyTime) {
+	if invisible.within(applyTime) {
 		return false
 	}
 	deadline := time.Now().Add(listingWait)

@@ -15,12 +15,12 @@ import (
 // rootNode is the node id of the mount's root in the FUSE protocol.
 const rootNode = fuse.FUSE_ROOT_ID
 
-// generation of every node: their ids never come again.
+// generation is the same for every node, because node ids are never reused.
 const generation = 1
 
-// fileSystem translates requests into operations. It is stateless but for the
-// connection's tables. The cancel channels that go-fuse hands out are not
-// used: it cannot be told that the connection died; see Call.
+// fileSystem translates FUSE requests into operations. All its state is in the
+// connection. It ignores go-fuse's cancel channels, because go-fuse cannot be
+// told that the connection died; see Call.
 type fileSystem struct {
 	fuse.RawFileSystem // answers ENOSYS to what is not implemented here
 	backend            Backend
@@ -35,14 +35,14 @@ func (*fileSystem) String() string { return fusemount.Subtype }
 
 func (f *fileSystem) ino(node uint64) meta.Ino { return f.conn.ino(node) }
 
-// status turns an error into what the kernel is told.
+// status converts an error to the errno for the kernel.
 func status(err error) fuse.Status { return fuse.Status(errs.Errno(err)) }
 
-// cred is who asks, as the drive knows him.
+// cred returns the caller's credentials as the drive knows them.
 func (f *fileSystem) cred(h *fuse.InHeader) meta.Cred { return f.conn.ids.cred(h.Uid, h.Gid) }
 
-// do runs op and returns its result as R, and the answer that it came with.
-// Another type is a broken backend.
+// do runs op and returns its result as R, together with the full answer. A
+// result of another type is a bug in the Backend and gives errs.IO.
 func do[R any](f *fileSystem, h *fuse.InHeader, op any) (R, core.Answer, error) {
 	var zero R
 	call := f.conn.call(h.Unique)
@@ -59,32 +59,34 @@ func do[R any](f *fileSystem, h *fuse.InHeader, op any) (R, core.Answer, error) 
 	return r, a, nil
 }
 
-// answerKind says what a lifetime is for.
+// answerKind is the kind of reply that a cache timeout is for.
 type answerKind int
 
 const (
-	answerAttr     answerKind = iota // attributes alone
-	answerSet                        // attributes after they were set
-	answerEntry                      // a name and its inode
-	answerNew                        // a name just made
-	answerNegative                   // a name that is absent
+	answerAttr     answerKind = iota // attributes only
+	answerSet                        // attributes after SETATTR
+	answerEntry                      // an existing entry and its inode
+	answerNew                        // a newly created entry
+	answerNegative                   // a negative entry
 )
 
-// lifetimes is the only source of cache lifetimes given to the kernel: those
-// of the answer, as far as the kernel can be trusted with them.
-func (f *fileSystem) lifetimes(kind answerKind, t core.Cache) core.Cache {
+// cacheTimeouts is the only source of the cache timeouts in replies to Backend
+// answers. It returns the answer's timeouts, except where the kernel cannot be
+// trusted with them.
+func (f *fileSystem) cacheTimeouts(kind answerKind, t core.Cache) core.Cache {
 	switch kind {
 	case answerNew:
 		// The kernel applies the attributes of such a reply without
 		// checking whether a newer answer overtook it (C2).
 		t.Attr = 0
 	case answerSet:
-		// Nor before Linux 6.16, which brought INC_EPOCH.
+		// The same holds for SETATTR before Linux 6.16, the version that added
+		// INC_EPOCH.
 		if !f.conn.hasEpoch {
 			t.Attr = 0
 		}
 	}
-	if f.conn.noEntries || f.conn.namesEnd.Load() != nil {
+	if f.conn.noEntryCache || f.conn.entriesExpireAt.Load() != nil {
 		t.Entry = 0
 	}
 	return core.Cache{Entry: max(0, t.Entry), Attr: max(0, t.Attr)}
@@ -119,7 +121,7 @@ func (f *fileSystem) fillAttr(out *fuse.Attr, a *meta.Attr) {
 	out.Mtime, out.Mtimensec = splitTime(a.Mtime)
 	out.Ctime, out.Ctimensec = splitTime(a.Ctime)
 	out.Mode, out.Nlink = a.Mode, a.Nlink
-	out.Uid, out.Gid = f.conn.ids.shown(a)
+	out.Uid, out.Gid = f.conn.ids.toMount(a)
 	out.Rdev, out.Blksize = f.conn.rdev(a), blockSize
 }
 
@@ -131,9 +133,9 @@ func (f *fileSystem) fillEntry(out *fuse.EntryOut, a *meta.Attr, t core.Cache) {
 	f.fillAttr(&out.Attr, a)
 }
 
-// entry runs op, whose result is an entry, and fills out. An inode that cannot
-// stand below the root is refused: its node id would name the root.
-func (f *fileSystem) entry(h *fuse.InHeader, op any, kind answerKind, out *fuse.EntryOut) (*meta.EntryResult, core.Cache, error) {
+// doEntry runs op, whose result is an entry, and fills out. It refuses an inode
+// whose node id would alias the root.
+func (f *fileSystem) doEntry(h *fuse.InHeader, op any, kind answerKind, out *fuse.EntryOut) (*meta.EntryResult, core.Cache, error) {
 	r, a, err := do[*meta.EntryResult](f, h, op)
 	if err != nil {
 		return nil, a.Cache, err
@@ -142,7 +144,7 @@ func (f *fileSystem) entry(h *fuse.InHeader, op any, kind answerKind, out *fuse.
 		f.backend.Forget(r.Attr.Ino, 1)
 		return nil, a.Cache, err
 	}
-	t := f.lifetimes(kind, a.Cache)
+	t := f.cacheTimeouts(kind, a.Cache)
 	f.fillEntry(out, &r.Attr, t)
 	return r, t, nil
 }
@@ -157,21 +159,21 @@ func (f *fileSystem) checkChild(ino meta.Ino) error {
 // Lookup implements fuse.RawFileSystem.
 func (f *fileSystem) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	if a := f.conn.holds.find(h.NodeId, name); a != nil {
-		f.conn.nodes.lend(uint64(a.Ino))
-		f.fillEntry(out, a, core.Cache{Entry: core.Time(heldLife)})
+		f.conn.nodes.noteUnpinnedLookup(uint64(a.Ino))
+		f.fillEntry(out, a, core.Cache{Entry: core.Time(heldEntryTimeout)})
 		return fuse.OK
 	}
-	r, t, err := f.entry(h, &meta.Lookup{Parent: f.ino(h.NodeId), Name: name}, answerEntry, out)
+	r, t, err := f.doEntry(h, &meta.Lookup{Parent: f.ino(h.NodeId), Name: name}, answerEntry, out)
 	if err == nil {
 		f.refreshACL(out)
-		f.disguise(h, name, &r.Attr, out)
+		f.aliasIfRenameRaced(h, name, &r.Attr, out)
 		if t.Entry > 0 {
-			f.conn.revalidating(caller(h.Pid), placeOf(h.NodeId, name), &r.Attr)
+			f.conn.noteRevalidation(caller(h.Pid), dentryID(h.NodeId, name), &r.Attr)
 		}
 	}
 	if errs.Is(err, errs.NotExist) {
-		if t = f.lifetimes(answerNegative, t); t.Entry > 0 {
-			*out = fuse.EntryOut{} // node 0: absent
+		if t = f.cacheTimeouts(answerNegative, t); t.Entry > 0 {
+			*out = fuse.EntryOut{} // node 0 means a negative entry
 			out.SetEntryTimeout(time.Duration(t.Entry))
 			return fuse.OK
 		}
@@ -182,52 +184,53 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, ou
 // Forget implements fuse.RawFileSystem.
 func (f *fileSystem) Forget(node, n uint64) {
 	if node == rootNode {
-		return // never given by a reply
+		return // no reply gives a reference to the root
 	}
 	f.conn.forget(node, n)
 }
 
-// attr runs op, whose result is attributes, and fills out.
-func (f *fileSystem) attr(h *fuse.InHeader, op any, kind answerKind, out *fuse.AttrOut) fuse.Status {
+// doAttr runs op, whose result is attributes, and fills out.
+func (f *fileSystem) doAttr(h *fuse.InHeader, op any, kind answerKind, out *fuse.AttrOut) fuse.Status {
 	r, a, err := do[*meta.AttrResult](f, h, op)
 	if err != nil {
 		return status(err)
 	}
-	out.SetTimeout(time.Duration(f.lifetimes(kind, a.Cache).Attr))
+	out.SetTimeout(time.Duration(f.cacheTimeouts(kind, a.Cache).Attr))
 	f.fillAttr(&out.Attr, &r.Attr)
 	return fuse.OK
 }
 
-// getAttr returns the attributes of the request's inode and their lifetime, when
-// the kernel's size and pages agree with them. flags are those of GETATTR.
+// getAttr returns the attributes of the request's inode and their cache
+// timeout, once the kernel's size and pages agree with them. flags are those of
+// GETATTR.
 func (f *fileSystem) getAttr(h *fuse.InHeader, flags uint32) (*meta.Attr, time.Duration, error) {
 	ino, call := f.ino(h.NodeId), f.conn.call(h.Unique)
 	r, a, err := do[*meta.AttrResult](f, h, &meta.GetAttr{Ino: ino})
-	if call.again = call.behind; call.again {
+	if call.retried = call.outOfOrder; call.retried {
 		r, a, err = do[*meta.AttrResult](f, h, &meta.GetAttr{Ino: ino})
 	}
 	if err != nil {
 		return nil, 0, err
 	}
-	switch late, ok := f.conn.catchUp(call, &r.Attr, flags&fuse.FUSE_GETATTR_FH != 0); {
+	switch late, ok := f.conn.syncKernelInode(call, &r.Attr, flags&fuse.FUSE_GETATTR_FH != 0); {
 	case !ok:
 		return nil, 0, errs.E("kernel.getattr", errs.Interrupted, "", nil)
 	case late:
 		return &r.Attr, 0, nil
 	}
-	return &r.Attr, time.Duration(f.lifetimes(answerAttr, a.Cache).Attr), nil
+	return &r.Attr, time.Duration(f.cacheTimeouts(answerAttr, a.Cache).Attr), nil
 }
 
 // GetAttr implements fuse.RawFileSystem.
 func (f *fileSystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
-	if f.conn.call(in.Unique).probe {
-		return f.probed(f.ino(in.NodeId), out)
+	if f.conn.call(in.Unique).isProbe {
+		return f.answerProbe(f.ino(in.NodeId), out)
 	}
-	a, life, err := f.getAttr(&in.InHeader, in.Flags())
+	a, timeout, err := f.getAttr(&in.InHeader, in.Flags())
 	if err != nil {
 		return status(err)
 	}
-	out.SetTimeout(life)
+	out.SetTimeout(timeout)
 	f.fillAttr(&out.Attr, a)
 	return fuse.OK
 }
@@ -237,16 +240,16 @@ const statxMask = 0x7ff | 0x800 // STATX_BASIC_STATS, STATX_BTIME
 
 // Statx implements fuse.RawFileSystem: attributes with the time of birth.
 func (f *fileSystem) Statx(_ <-chan struct{}, in *fuse.StatxIn, out *fuse.StatxOut) fuse.Status {
-	a, life, err := f.getAttr(&in.InHeader, in.GetattrFlags)
+	a, timeout, err := f.getAttr(&in.InHeader, in.GetattrFlags)
 	if err != nil {
 		return status(err)
 	}
-	out.SetTimeout(life)
+	out.SetTimeout(timeout)
 	s := &out.Statx
 	s.Mask, s.Blksize = statxMask, blockSize
 	s.Ino, s.Size, s.Blocks = uint64(a.Ino), a.Size, (a.Bytes+511)/512
 	s.Mode, s.Nlink = uint16(a.Mode), a.Nlink
-	s.Uid, s.Gid = f.conn.ids.shown(a)
+	s.Uid, s.Gid = f.conn.ids.toMount(a)
 	s.Atime.Sec, s.Atime.Nsec = splitTime(a.Atime)
 	s.Mtime.Sec, s.Mtime.Nsec = splitTime(a.Mtime)
 	s.Ctime.Sec, s.Ctime.Nsec = splitTime(a.Ctime)
@@ -269,7 +272,7 @@ var setBits = []struct{ fattr, set uint32 }{
 	{fuse.FATTR_KILL_SUIDGID, meta.KillPriv},
 }
 
-// setAny are all bits that say what to set.
+// setAny is the set of all bits that select an attribute.
 const setAny = fuse.FATTR_MODE | fuse.FATTR_UID | fuse.FATTR_GID | fuse.FATTR_SIZE | fuse.FATTR_ATIME | fuse.FATTR_ATIME_NOW |
 	fuse.FATTR_MTIME | fuse.FATTR_MTIME_NOW | fuse.FATTR_CTIME | fuse.FATTR_KILL_SUIDGID
 
@@ -282,9 +285,10 @@ func setAttrOp(ino meta.Ino, in *fuse.SetAttrIn) *meta.SetAttr {
 			op.Set |= b.set
 		}
 	}
-	// With HANDLE_KILLPRIV_V2 a change of owner kills setuid and setgid
-	// here, not in the kernel, unless the same call sets the mode. A request
-	// without a bit is chown(2) of neither owner nor group, which kills too.
+	// With HANDLE_KILLPRIV_V2 the daemon, not the kernel, clears setuid and
+	// setgid on a change of owner, unless the same call sets the mode. A
+	// request with no bit set is chown(2) with neither owner nor group, which
+	// clears them too.
 	if op.Set&(meta.SetUID|meta.SetGID) != 0 && op.Set&meta.SetMode == 0 || in.Valid&setAny == 0 {
 		op.Set |= meta.KillPriv
 	}
@@ -308,35 +312,35 @@ func setAttrOp(ino meta.Ino, in *fuse.SetAttrIn) *meta.SetAttr {
 // SetAttr implements fuse.RawFileSystem.
 func (f *fileSystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
 	if raisesEvent(in) {
-		st := f.attr(&in.InHeader, &meta.GetAttr{Ino: f.ino(in.NodeId)}, answerAttr, out)
+		st := f.doAttr(&in.InHeader, &meta.GetAttr{Ino: f.ino(in.NodeId)}, answerAttr, out)
 		out.SetTimeout(0)
 		return st
 	}
-	if in.Valid&(fuse.FATTR_SIZE|fuse.FATTR_FH) == fuse.FATTR_SIZE { // truncate(2) opens nothing
+	if in.Valid&(fuse.FATTR_SIZE|fuse.FATTR_FH) == fuse.FATTR_SIZE { // truncate(2), which no OPEN precedes
 		if st := f.checkNotRunning(&in.InHeader); !st.Ok() {
 			return st
 		}
 	}
 	op := setAttrOp(f.ino(in.NodeId), in)
 	op.Cred = f.cred(&in.InHeader)
-	op.UID, op.GID = f.conn.ids.stored(op.UID, op.GID)
+	op.UID, op.GID = f.conn.ids.toDrive(op.UID, op.GID)
 	if op.Set == 0 {
-		return f.attr(&in.InHeader, &meta.GetAttr{Ino: op.Ino}, answerAttr, out)
+		return f.doAttr(&in.InHeader, &meta.GetAttr{Ino: op.Ino}, answerAttr, out)
 	}
-	st := f.attr(&in.InHeader, op, answerSet, out)
+	st := f.doAttr(&in.InHeader, op, answerSet, out)
 	switch call := f.conn.call(in.Unique); {
 	case op.Set&meta.SetSize != 0 && f.conn.beforeTruncation(call, op.Ino):
 		out.SetTimeout(0)
-	case call.beyond > 0:
-		f.conn.raiseFirst(call, op.Ino)
+	case call.raiseTo > 0:
+		f.conn.raiseBeforeReply(call, op.Ino)
 		out.SetTimeout(0)
 	}
 	return st
 }
 
-// StatFs implements fuse.RawFileSystem. What is free is the least that quota
-// and the cluster's disks allow; without a quota on files their number is
-// bounded by nothing that could be told.
+// StatFs implements fuse.RawFileSystem. Free space is the smaller of what the
+// quota and the cluster's disks allow. Without a file quota, the number of free
+// inodes is a large constant.
 func (f *fileSystem) StatFs(_ <-chan struct{}, h *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
 	r, _, err := do[*meta.StatFSResult](f, h, &meta.StatFS{})
 	if err != nil {

@@ -12,18 +12,19 @@ import (
 // hidesXattr reports whether name is an ACL on a mount that would not enforce it.
 func (f *fileSystem) hidesXattr(name string) bool { return !f.acl && meta.IsACL(name) }
 
-// inherit completes a Make whose mode comes from the kernel, which applies the
-// umask itself only without Config.ACL.
-func (f *fileSystem) inherit(op *meta.Make, umask uint32) *meta.Make {
+// withUmask passes the umask to the servers with a Make. The kernel applies it
+// itself only without Config.ACL.
+func (f *fileSystem) withUmask(op *meta.Make, umask uint32) *meta.Make {
 	if f.acl {
 		op.Inherit(umask)
 	}
 	return op
 }
 
-// refreshACL corrects the reply to a LOOKUP. If that finds an inode that the kernel has
-// cached under no name or another one, it renews the attributes but keeps the old ACLs.
-// A GETATTR drops them.
+// refreshACL clears the attribute timeout of a LOOKUP reply for an inode that
+// the kernel has already. If the kernel has that inode under no name or another
+// one, it refreshes the attributes but keeps the old ACLs. The GETATTR that
+// follows drops them.
 func (f *fileSystem) refreshACL(out *fuse.EntryOut) {
 	if f.acl && f.conn.nodes.get(out.NodeId).lookups > 0 {
 		out.SetAttrTimeout(0)

@@ -8,8 +8,9 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Offsets of a directory stream: 0 the start, 1 behind ".", 2 behind "..",
-// else the cookie of the entry before. The servers give no cookie below 3.
+// Offsets in a directory stream: 0 is the start, 1 follows ".", 2 follows "..",
+// and any other is the cookie of the previous entry. The servers issue no
+// cookie below 3.
 const (
 	offStart  = 0
 	offDotDot = 2
@@ -30,14 +31,15 @@ func entryBytes(name string, plus bool) int {
 	return n
 }
 
-// OpenDir implements fuse.RawFileSystem. A directory handle has no state:
-// cookies are stable whatever changes.
+// OpenDir implements fuse.RawFileSystem. A directory handle has no state,
+// because cookies stay valid when the directory changes.
 func (*fileSystem) OpenDir(<-chan struct{}, *fuse.OpenIn, *fuse.OpenOut) fuse.Status { return fuse.OK }
 
 // ReleaseDir implements fuse.RawFileSystem.
 func (*fileSystem) ReleaseDir(*fuse.ReleaseIn) {}
 
-// FsyncDir implements fuse.RawFileSystem: the directory's names are durable.
+// FsyncDir implements fuse.RawFileSystem. It makes the directory's entries
+// durable.
 func (f *fileSystem) FsyncDir(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	_, _, err := do[*meta.EmptyResult](f, &in.InHeader, core.Fsync{Ino: f.ino(in.NodeId)})
 	return status(err)
@@ -58,52 +60,52 @@ type dirWriter struct {
 	f    *fileSystem
 	out  *fuse.DirEntryList
 	dir  uint64 // node
-	room int    // bytes left
+	free int    // bytes left
 	plus bool
 }
 
-// dots writes "." and ".." as far as the stream has not passed them. The
-// number shown for ".." is the directory's own: its parent may lie outside the
+// writeDots writes "." and ".." unless the stream has passed them. ".." shows
+// the directory's own inode number, because the parent may be outside the
 // mount.
-func (w *dirWriter) dots(off uint64, ino meta.Ino) {
+func (w *dirWriter) writeDots(off uint64, ino meta.Ino) {
 	for i, name := range []string{".", ".."} {
 		if off > uint64(i) {
 			continue
 		}
 		d := fuse.DirEntry{Name: name, Ino: uint64(ino), Mode: meta.ModeDir, Off: uint64(i + 1)}
 		if w.plus {
-			// Node 0: the kernel takes no reference for the two.
+			// Node 0: the kernel takes no reference for these two.
 			w.out.AddDirLookupEntry(d)
 		} else {
 			w.out.AddDirEntry(d)
 		}
-		w.room -= entryBytes(name, w.plus)
+		w.free -= entryBytes(name, w.plus)
 	}
 }
 
-// group writes entries that share a cookie, all or none: a stream can be
-// resumed behind them only. lives are their lifetimes, nil if none has any. It
-// reports whether they fit.
-func (w *dirWriter) group(g []meta.DirEntry, lives []core.Cache) bool {
+// writeGroup writes entries that share a cookie. It writes all or none, because
+// the stream can resume only after the whole group, and reports whether they
+// fit. timeouts is nil if all are zero.
+func (w *dirWriter) writeGroup(g []meta.DirEntry, timeouts []core.Cache) bool {
 	need := 0
 	for i := range g {
 		need += entryBytes(g[i].Name, w.plus)
 	}
-	if need > w.room {
+	if need > w.free {
 		return false
 	}
-	w.room -= need
+	w.free -= need
 	for i := range g {
 		e := &g[i]
 		d := fuse.DirEntry{Name: e.Name, Ino: uint64(e.Attr.Ino), Mode: e.Attr.Mode, Off: e.Cookie}
 		switch {
 		case w.plus && w.f.conn.holds.find(w.dir, e.Name) != nil:
-			w.out.AddDirLookupEntry(d) // node 0: the kernel keeps what it has
+			w.out.AddDirLookupEntry(d) // node 0: the kernel keeps its existing entry
 			w.f.backend.Forget(e.Attr.Ino, 1)
 		case w.plus:
 			var t core.Cache
-			if lives != nil {
-				t = w.f.lifetimes(answerEntry, lives[i])
+			if timeouts != nil {
+				t = w.f.cacheTimeouts(answerEntry, timeouts[i])
 			}
 			w.f.fillEntry(w.out.AddDirLookupEntry(d), &e.Attr, t)
 		default:
@@ -116,10 +118,10 @@ func (w *dirWriter) group(g []meta.DirEntry, lives []core.Cache) bool {
 func (f *fileSystem) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool) error {
 	const op = "kernel.readdir"
 	ino := f.ino(in.NodeId)
-	w := &dirWriter{f: f, out: out, dir: in.NodeId, room: int(in.Size), plus: plus}
+	w := &dirWriter{f: f, out: out, dir: in.NodeId, free: int(in.Size), plus: plus}
 	cookie := in.Offset
 	if cookie <= offDotDot {
-		w.dots(cookie, ino)
+		w.writeDots(cookie, ino)
 		cookie = offStart
 	}
 	typical := direntBytes + typicalName
@@ -127,7 +129,7 @@ func (f *fileSystem) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool)
 		typical += entryOutBytes
 	}
 	r, a, err := do[*meta.DirResult](f, &in.InHeader, &meta.ReadDir{
-		Dir: ino, Cookie: cookie, Limit: uint32(max(1, w.room/typical)), Plus: plus,
+		Dir: ino, Cookie: cookie, Limit: uint32(max(1, w.free/typical)), Plus: plus,
 	})
 	if err != nil {
 		return err
@@ -156,11 +158,11 @@ func (f *fileSystem) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool)
 		for end < len(r.Entries) && r.Entries[end].Cookie == r.Entries[given].Cookie {
 			end++
 		}
-		var lives []core.Cache
+		var timeouts []core.Cache
 		if a.Lives != nil {
-			lives = a.Lives[given:end]
+			timeouts = a.Lives[given:end]
 		}
-		if !w.group(r.Entries[given:end], lives) {
+		if !w.writeGroup(r.Entries[given:end], timeouts) {
 			break
 		}
 		given = end
@@ -171,8 +173,7 @@ func (f *fileSystem) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool)
 	return nil
 }
 
-// unpin returns the pins of entries that the page gave and the reply does not
-// hold.
+// unpin returns the pins of the page's entries that did not fit into the reply.
 func (f *fileSystem) unpin(r *meta.DirResult, given int) {
 	if !r.Plus {
 		return

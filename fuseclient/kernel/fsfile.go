@@ -10,9 +10,9 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Handles are numbers that never come again, with the access mode in the last
-// two bits: with FLUSH the kernel does not say otherwise whether a handle was
-// opened for writing. They name nothing here but the owners of locks.
+// A handle is a number that is never reused, with the access mode in its low
+// two bits, because FLUSH does not otherwise say whether the handle can write.
+// The number is used only to track the owners of locks.
 const (
 	handleStep   = 8
 	handleDirect = 4 // FOPEN_DIRECT_IO
@@ -20,16 +20,16 @@ const (
 
 // handleOf returns the handle that a request opens, without its flags. It is the same
 // when the kernel delivers the request again.
-func handleOf(unique uint64) uint64 { return unique &^ resent * handleStep }
+func handleOf(unique uint64) uint64 { return unique &^ resentBit * handleStep }
 
-// open answers OPEN and CREATE.
+// open answers OPEN and CREATE. The kernel keeps the file's cached pages only
+// if the Backend says that they are valid, so a mapping made after the open
+// sees what other mounts wrote before it.
 //
-// The kernel keeps its pages where the Backend vouches for them; else the open
-// drops them, so that a mapping made after it sees what others wrote before
-// it. An O_APPEND handle bypasses the page cache (C8): the kernel would copy
-// appended bytes into pages at the end of file it believes in. So does every
-// handle that can write, unless told otherwise: see Config.CachedWrites. And
-// so do readers of a file that others have just cut: see view.
+// Three kinds of handle bypass the page cache. An O_APPEND handle does, because
+// the kernel would put the bytes at its own idea of the end of the file (C8).
+// So does every writable handle, unless Config.CachedWrites is set, and a
+// reader of a file that another mount has just truncated (see attrView).
 func (f *fileSystem) open(h *fuse.InHeader, ino meta.Ino, flags uint32, out *fuse.OpenOut) {
 	open := f.backend.OpenFile
 	if b, ok := f.backend.(WriteOnlyOpener); ok && flags&syscall.O_ACCMODE == syscall.O_WRONLY {
@@ -41,13 +41,13 @@ func (f *fileSystem) open(h *fuse.InHeader, ino meta.Ino, flags uint32, out *fus
 	out.Fh = handleOf(h.Unique) | uint64(flags&syscall.O_ACCMODE)
 	bypass := f.conn.directWrites
 	if flags&syscall.O_ACCMODE == syscall.O_RDONLY {
-		bypass = f.conn.directMaps && f.conn.viewOf(ino).cut.within(settleTime)
+		bypass = f.conn.directMaps && f.conn.viewOf(ino).truncatedAt.within(settleTime)
 	}
 	if flags&(syscall.O_APPEND|syscall.O_DIRECT) != 0 || bypass {
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO
 		out.Fh |= handleDirect
 	} else {
-		f.conn.nodes.update(f.conn.node(ino), func(n *node) { n.view.read = true })
+		f.conn.nodes.update(f.conn.node(ino), func(n *node) { n.view.cachedReader = true })
 	}
 }
 
@@ -68,25 +68,24 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 func (f *fileSystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	f.unlockFile(&in.InHeader, in.Fh)
 	f.conn.saved.remove(handleKey(in.Fh))
-	f.conn.nodes.close(in.NodeId)
+	f.conn.nodes.closeHandle(in.NodeId)
 	f.backend.CloseFile(f.ino(in.NodeId))
 }
 
-// filled is a read result that stands in the reply buffer already.
-type filled []byte
+// inPlaceResult is a read result whose bytes are already in the reply buffer.
+type inPlaceResult []byte
 
 // Bytes implements fuse.ReadResult.
-func (r filled) Bytes([]byte) ([]byte, fuse.Status) { return r, fuse.OK }
+func (r inPlaceResult) Bytes([]byte) ([]byte, fuse.Status) { return r, fuse.OK }
 
 // Size implements fuse.ReadResult.
-func (r filled) Size() int { return len(r) }
+func (r inPlaceResult) Size() int { return len(r) }
 
 // Done implements fuse.ReadResult.
-func (filled) Done() {}
+func (inPlaceResult) Done() {}
 
-// Readv hands the bytes over: there is nothing to copy when they stand at
-// their place.
-func (r filled) Readv(dst [][]byte) (int, fuse.Status) {
+// Readv copies the bytes to dst, unless they are there already.
+func (r inPlaceResult) Readv(dst [][]byte) (int, fuse.Status) {
 	if len(dst) == 1 && len(r) > 0 && len(dst[0]) >= len(r) && &dst[0][0] == &r[0] {
 		return len(r), fuse.OK
 	}
@@ -97,17 +96,17 @@ func (r filled) Readv(dst [][]byte) (int, fuse.Status) {
 	return n, fuse.OK
 }
 
-// planAttempts bounds how often a read is planned anew.
+// planAttempts bounds how often a read is planned.
 const planAttempts = 5
 
-// direct reports whether a READ fills no pages. Those of read(2) past the pages
-// name the owner of locks; a page fault through the same handle does not.
-func direct(in *fuse.ReadIn) bool { return in.ReadFlags&fuse.READ_LOCKOWNER != 0 }
+// isDirectRead reports whether a READ bypasses the page cache. A direct read(2)
+// carries a lock owner; a page fault through the same handle does not.
+func isDirectRead(in *fuse.ReadIn) bool { return in.ReadFlags&fuse.READ_LOCKOWNER != 0 }
 
 // Read implements fuse.RawFileSystem.
 func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
 	buf = buf[:min(len(buf), int(in.Size))]
-	op := core.ReadFile{Ino: f.ino(in.NodeId), Off: in.Offset, Len: uint32(len(buf)), Direct: direct(in)}
+	op := core.ReadFile{Ino: f.ino(in.NodeId), Off: in.Offset, Len: uint32(len(buf)), Direct: isDirectRead(in)}
 	var n int
 	for attempt := 1; ; attempt++ {
 		plan, _, err := do[*core.FilePlan](f, &in.InHeader, op)
@@ -120,11 +119,13 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 		if status(err) == fuse.EINTR {
 			return nil, fuse.EINTR
 		}
-		// A plan that slept (a stopped process, a long wait for servers) may
-		// name blocks that were overwritten and deleted since: ask again. A
-		// subtree mount is refused such a block instead of told that it is gone.
+		// An old plan (after a process pause or a long wait for servers) may
+		// name blocks that have since been overwritten and deleted, so plan
+		// again. A subtree mount gets errs.Refused for such a block instead of
+		// errs.NotExist.
 		if attempt == planAttempts || !errs.Is(err, errs.NotExist) && !errs.Is(err, errs.Refused) {
-			f.conn.log.Error("file data is unreadable; see `agentdrive status`", "inode", uint64(op.Ino), "offset", op.Off, "err", err)
+			f.conn.log.Error("file data is unreadable; see `agentdrive status`", "inode",
+				uint64(op.Ino), "offset", op.Off, "err", err)
 			return nil, fuse.EIO
 		}
 		op.Fresh = true
@@ -132,21 +133,21 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 	if n < 0 || n > len(buf) {
 		return nil, status(errs.E("kernel.read", errs.IO, "backend returned more data than requested", nil))
 	}
-	if size := f.conn.call(in.Unique).beyond; size > 0 {
+	if size := f.conn.call(in.Unique).raiseTo; size > 0 {
 		f.conn.raiseDuringRead(op.Ino, size)
 	}
 	switch {
-	case op.Direct: // who has these bytes must not find older ones in a mapping
+	case op.Direct: // a caller that has read these bytes must not see older ones in a mapping
 		f.conn.awaitDropsBriefly(op.Ino)
 	case n < len(buf):
-		f.conn.nodes.update(in.NodeId, func(x *node) { x.view.ended(op.Off + uint64(n)) })
+		f.conn.nodes.update(in.NodeId, func(x *node) { x.view.noteShortRead(op.Off + uint64(n)) })
 	}
-	return filled(buf[:n]), fuse.OK
+	return inPlaceResult(buf[:n]), fuse.OK
 }
 
-// Write implements fuse.RawFileSystem. data is not part of a pooled buffer
-// (see takeRequest), so that the core may keep it. FUSE_WRITE_LOCKOWNER means
-// nothing: locks are advisory.
+// Write implements fuse.RawFileSystem. data is not part of a pooled buffer (see
+// newRequest), so the core may keep it. FUSE_WRITE_LOCKOWNER is ignored,
+// because locks are advisory.
 func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
 	if len(data) < int(in.Size) {
 		return 0, fuse.EINVAL
@@ -155,8 +156,8 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 	writeback := in.WriteFlags&fuse.WRITE_CACHE != 0
 	op := core.WriteFile{
 		Cred: f.cred(&in.InHeader), Ino: f.ino(in.NodeId), Off: in.Offset, Data: data,
-		// Dirty pages of a mapping go where they were, even if the
-		// handle that the kernel lends them appends.
+		// Dirty mapped pages are written at their offset, even if the kernel
+		// uses an O_APPEND handle for the writeback.
 		Append:    in.Flags&syscall.O_APPEND != 0 && !writeback,
 		Sync:      in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0,
 		KillPriv:  in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0,
@@ -165,31 +166,31 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 	call := f.conn.call(in.Unique)
 	call.direct = in.Fh&handleDirect != 0
 	if call.direct && !writeback {
-		f.conn.resizes.await(op.Ino) // a busy writer would have every probe discarded
+		f.conn.resizes.await(op.Ino) // a busy writer would make the kernel discard every probe
 	}
 	if _, _, err := do[*meta.AttrResult](f, &in.InHeader, op); err != nil {
 		return 0, status(err)
 	}
 	switch {
-	case call.beyond > 0:
-		f.conn.raiseFirst(call, op.Ino)
-	case call.uncovers:
-		f.conn.dropFirst(call)
+	case call.raiseTo > 0:
+		f.conn.raiseBeforeReply(call, op.Ino)
+	case call.exposesPadding:
+		f.conn.dropBeforeReply(call)
 	}
 	return in.Size, fuse.OK
 }
 
-// Flush implements fuse.RawFileSystem: close(2) of a descriptor. A handle that
-// cannot write has nothing to publish and no error to collect. Every close
-// releases the process's fcntl locks on the file, after what they protected.
+// Flush implements fuse.RawFileSystem for close(2). A read-only handle has no
+// data to flush and no error to collect. Every close releases the process's
+// fcntl locks on the file, after flushing.
 func (f *fileSystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
-	reads := in.Fh&syscall.O_ACCMODE == syscall.O_RDONLY
-	if reads && f.conn.locks.none() {
+	readOnly := in.Fh&syscall.O_ACCMODE == syscall.O_RDONLY
+	if readOnly && f.conn.locks.empty() {
 		return fuse.OK
 	}
-	defer f.conn.letDie(in.Unique)()
+	defer f.conn.cancelIfKilled(in.Unique)()
 	var err error
-	if !reads {
+	if !readOnly {
 		_, _, err = do[*meta.EmptyResult](f, &in.InHeader, core.Flush{Ino: f.ino(in.NodeId)})
 	}
 	lockErr := f.unlockAll(&in.InHeader, in.Fh, lockOwner{f.ino(in.NodeId), false, in.LockOwner})
@@ -199,13 +200,13 @@ func (f *fileSystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	return status(err)
 }
 
-// Fsync implements fuse.RawFileSystem; fdatasync is no less.
+// Fsync implements fuse.RawFileSystem. fdatasync is treated like fsync.
 func (f *fileSystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	_, _, err := do[*meta.EmptyResult](f, &in.InHeader, core.Fsync{Ino: f.ino(in.NodeId)})
 	return status(err)
 }
 
-// Ioctl implements fuse.RawFileSystem: there are none.
+// Ioctl implements fuse.RawFileSystem. No ioctl is supported.
 func (*fileSystem) Ioctl(<-chan struct{}, *fuse.IoctlIn, []byte, *fuse.IoctlOut, []byte) fuse.Status {
 	return fuse.Status(syscall.ENOTTY)
 }

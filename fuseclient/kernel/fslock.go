@@ -11,24 +11,24 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// lockOwner is who holds locks on a file: a process (fcntl), or an open file
-// (flock, and F_OFD_SETLK), by the kernel's number for it.
+// lockOwner identifies an owner of locks on a file by the kernel's number for
+// it: a process (fcntl) or an open file (flock, F_OFD_SETLK).
 type lockOwner struct {
 	ino   meta.Ino
 	flock bool
 	owner uint64
 }
 
-// owners are those that may hold locks, with the handle through which they
-// asked last. A close must release them, and need not ask the Backend for
-// anybody else.
-type owners struct {
+// lockOwners tracks the owners that may hold locks, with the handle that each
+// used last. A close releases their locks, and needs no Backend call for any
+// other owner.
+type lockOwners struct {
 	mu     sync.Mutex // guards the maps; leaf
 	handle map[lockOwner]uint64
 	byFile map[uint64]map[lockOwner]struct{} // the reverse of handle
 }
 
-func (o *owners) add(k lockOwner, fh uint64) {
+func (o *lockOwners) add(k lockOwner, fh uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.handle == nil {
@@ -42,7 +42,7 @@ func (o *owners) add(k lockOwner, fh uint64) {
 	o.byFile[fh][k] = struct{}{}
 }
 
-func (o *owners) removeLocked(k lockOwner) bool {
+func (o *lockOwners) removeLocked(k lockOwner) bool {
 	fh, ok := o.handle[k]
 	if !ok {
 		return false
@@ -55,15 +55,15 @@ func (o *owners) removeLocked(k lockOwner) bool {
 	return true
 }
 
-// take removes k and reports whether it was there.
-func (o *owners) take(k lockOwner) bool {
+// remove removes k and reports whether it was there.
+func (o *lockOwners) remove(k lockOwner) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.removeLocked(k)
 }
 
-// of returns those that asked through a handle last.
-func (o *owners) of(fh uint64) (all []lockOwner) {
+// ofHandle returns the owners whose last request used this handle.
+func (o *lockOwners) ofHandle(fh uint64) (all []lockOwner) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for k := range o.byFile[fh] {
@@ -72,7 +72,7 @@ func (o *owners) of(fh uint64) (all []lockOwner) {
 	return all
 }
 
-func (o *owners) has(k lockOwner) bool {
+func (o *lockOwners) has(k lockOwner) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	_, ok := o.handle[k]
@@ -84,15 +84,15 @@ func (c *conn) addLockOwner(k lockOwner, fh uint64) {
 	c.saved.put(k.key(), fh)
 }
 
-// none reports whether nobody can hold a lock.
-func (o *owners) none() bool {
+// empty reports whether no owner can hold a lock.
+func (o *lockOwners) empty() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return len(o.handle) == 0
 }
 
-// lockOf translates a request. Ends are inclusive on both sides; the kernel's
-// largest offset means "to the end, wherever that is".
+// lockOf translates a request. Both ends of the range are inclusive, and the
+// kernel's largest offset means the end of the file.
 func (f *fileSystem) lockOf(in *fuse.LkIn) (meta.FileLock, error) {
 	l := meta.FileLock{
 		Ino: f.ino(in.NodeId), Flock: in.LkFlags&fuse.LK_FLOCK != 0, Owner: in.Owner,
@@ -137,11 +137,13 @@ func (f *fileSystem) GetLk(_ <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fu
 	if err != nil {
 		return status(err)
 	}
-	if r.Lock.Start == meta.ExecLockByte { // no application's
+	if r.Lock.Start == meta.ExecLockByte { // not an application's lock
 		out.Lk = fuse.FileLock{Typ: syscall.F_UNLCK}
 		return fuse.OK
 	}
-	out.Lk = fuse.FileLock{Start: r.Lock.Start, End: min(r.Lock.End, math.MaxInt64), Typ: syscall.F_UNLCK, Pid: r.Lock.PID}
+	out.Lk = fuse.FileLock{
+		Start: r.Lock.Start, End: min(r.Lock.End, math.MaxInt64), Typ: syscall.F_UNLCK, Pid: r.Lock.PID,
+	}
 	switch r.Lock.Kind {
 	case meta.LockShared:
 		out.Lk.Typ = syscall.F_RDLCK
@@ -151,11 +153,11 @@ func (f *fileSystem) GetLk(_ <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fu
 	return fuse.OK
 }
 
-// SetLk implements fuse.RawFileSystem: a lock now or not at all, or an unlock.
+// SetLk implements fuse.RawFileSystem: a non-blocking lock, or an unlock.
 func (f *fileSystem) SetLk(_ <-chan struct{}, in *fuse.LkIn) fuse.Status { return f.setLock(in, false) }
 
-// SetLkw implements fuse.RawFileSystem: a lock when it is free. Interrupted it
-// fails with EINTR, unless it was granted meanwhile.
+// SetLkw implements fuse.RawFileSystem: a blocking lock. If it is interrupted
+// it fails with EINTR, unless the lock was granted meanwhile.
 func (f *fileSystem) SetLkw(_ <-chan struct{}, in *fuse.LkIn) fuse.Status { return f.setLock(in, true) }
 
 func (f *fileSystem) setLock(in *fuse.LkIn, wait bool) fuse.Status {
@@ -167,8 +169,8 @@ func (f *fileSystem) setLock(in *fuse.LkIn, wait bool) fuse.Status {
 		return status(err)
 	}
 	if l.Kind != meta.Unlocked {
-		// Before it is asked for: a grant whose reply nobody waits for any
-		// longer is released with the file all the same.
+		// Register the owner first, so that a lock granted to an abandoned
+		// request is still released when the file is closed.
 		f.conn.addLockOwner(lockOwner{l.Ino, l.Flock, l.Owner}, in.Fh)
 	}
 	_, _, err = do[*meta.EmptyResult](f, &in.InHeader, &meta.SetLock{Lock: l, Wait: wait})
@@ -178,10 +180,10 @@ func (f *fileSystem) setLock(in *fuse.LkIn, wait bool) fuse.Status {
 	return status(err)
 }
 
-// unlockAll releases what an owner may hold of a file. The kernel drops its own
-// record, whatever comes of it.
+// unlockAll releases an owner's locks on a file. The kernel drops its own
+// record of them regardless of the outcome.
 func (f *fileSystem) unlockAll(h *fuse.InHeader, fh uint64, k lockOwner) error {
-	if !f.conn.locks.take(k) {
+	if !f.conn.locks.remove(k) {
 		return nil
 	}
 	_, _, err := do[*meta.EmptyResult](f, h, &meta.SetLock{Lock: meta.FileLock{
@@ -195,11 +197,11 @@ func (f *fileSystem) unlockAll(h *fuse.InHeader, fh uint64, k lockOwner) error {
 	return err
 }
 
-// unlockFile releases the locks of an open file at its last RELEASE. Those of
-// flock(2) are announced there, those of F_OFD_SETLK are not; the locks of
-// processes are gone by then, for each of them has closed it.
+// unlockFile releases the locks of an open file at its RELEASE. The kernel
+// announces flock(2) locks there but not F_OFD_SETLK locks. Process locks are
+// gone by then, because every process has closed the file.
 func (f *fileSystem) unlockFile(h *fuse.InHeader, fh uint64) {
-	for _, k := range f.conn.locks.of(fh) {
+	for _, k := range f.conn.locks.ofHandle(fh) {
 		if err := f.unlockAll(h, fh, k); err != nil {
 			f.conn.log.Warn("fuse: a lock of a closed file was not released", "inode", uint64(k.ino), "err", err)
 		}

@@ -9,21 +9,22 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// makeEntry runs a Make that must not find anything there.
+// makeEntry runs a Make that fails if the name exists.
 func (f *fileSystem) makeEntry(h *fuse.InHeader, op *meta.Make, out *fuse.EntryOut) fuse.Status {
 	op.Cred, op.Parent, op.Excl = f.cred(h), f.ino(h.NodeId), true
-	_, _, err := f.entry(h, op, answerNew, out)
+	_, _, err := f.doEntry(h, op, answerNew, out)
 	return status(err)
 }
 
 // Mknod implements fuse.RawFileSystem.
 func (f *fileSystem) Mknod(_ <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
-	return f.makeEntry(&in.InHeader, f.inherit(&meta.Make{Name: name, Mode: in.Mode, Rdev: in.Rdev}, in.Umask), out)
+	return f.makeEntry(&in.InHeader, f.withUmask(&meta.Make{Name: name, Mode: in.Mode, Rdev: in.Rdev}, in.Umask), out)
 }
 
 // Mkdir implements fuse.RawFileSystem.
 func (f *fileSystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
-	return f.makeEntry(&in.InHeader, f.inherit(&meta.Make{Name: name, Mode: in.Mode&meta.ModePerm | meta.ModeDir}, in.Umask), out)
+	op := &meta.Make{Name: name, Mode: in.Mode&meta.ModePerm | meta.ModeDir}
+	return f.makeEntry(&in.InHeader, f.withUmask(op, in.Umask), out)
 }
 
 // Symlink implements fuse.RawFileSystem.
@@ -46,9 +47,9 @@ func (f *fileSystem) Readlink(_ <-chan struct{}, h *fuse.InHeader) ([]byte, fuse
 // Link implements fuse.RawFileSystem.
 func (f *fileSystem) Link(_ <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
 	op := &meta.Link{Cred: f.cred(&in.InHeader), Ino: f.ino(in.Oldnodeid), Parent: f.ino(in.NodeId), Name: name}
-	_, _, err := f.entry(&in.InHeader, op, answerNew, out)
-	if call := f.conn.call(in.Unique); call.beyond > 0 {
-		f.conn.raiseFirst(call, op.Ino)
+	_, _, err := f.doEntry(&in.InHeader, op, answerNew, out)
+	if call := f.conn.call(in.Unique); call.raiseTo > 0 {
+		f.conn.raiseBeforeReply(call, op.Ino)
 		out.SetEntryTimeout(0)
 	}
 	return status(err)
@@ -74,8 +75,8 @@ func (f *fileSystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, oldName, newNa
 	if in.Flags&meta.RenameWhiteout != 0 {
 		f.conn.noteOverlay()
 	}
-	f.conn.standIns.arrived(caller(in.Pid))
-	other := f.displaced(in, newName)
+	f.conn.aliases.onRename(caller(in.Pid))
+	other := f.exchangeTarget(in, newName)
 	r, _, err := do[*meta.AttrResult](f, &in.InHeader, &meta.Rename{
 		Cred:      f.cred(&in.InHeader),
 		OldParent: f.ino(in.NodeId), OldName: oldName,
@@ -83,22 +84,22 @@ func (f *fileSystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, oldName, newNa
 		Flags: in.Flags,
 	})
 	if err == nil {
-		f.conn.nodes.moved(uint64(r.Attr.Ino), placeOf(in.Newdir, newName))
+		f.conn.nodes.setDentry(uint64(r.Attr.Ino), dentryID(in.Newdir, newName))
 		if other != 0 {
-			f.conn.nodes.moved(uint64(other), placeOf(in.NodeId, oldName))
+			f.conn.nodes.setDentry(uint64(other), dentryID(in.NodeId, oldName))
 		}
-		f.conn.holds.moved(spot{in.NodeId, oldName}, spot{in.Newdir, newName}, in.Flags&meta.RenameExchange != 0)
+		f.conn.holds.onRename(entryKey{in.NodeId, oldName}, entryKey{in.Newdir, newName},
+			in.Flags&meta.RenameExchange != 0)
 	}
 	return status(err)
 }
 
-// Create implements fuse.RawFileSystem: make and open in one request, sent
-// when the kernel found the name absent.
-//
-// If the file is there by now, the kernel would take it for new: it would
-// neither check access nor truncate. So without O_EXCL, and unless access is
-// plain from the mode bits, the answer is ESTALE: the kernel then looks the
-// name up again and opens what it finds by the ordinary way.
+// Create implements fuse.RawFileSystem. The kernel sends CREATE, which creates
+// and opens in one request, after a lookup found no such name. If the file
+// exists by now, the kernel treats it as new, and neither checks access nor
+// truncates. So without O_EXCL, unless the mode bits alone allow the access,
+// the answer is ESTALE. The kernel then looks the name up again and opens the
+// file in the normal way.
 func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
 	h := &in.InHeader
 	excl := in.Flags&syscall.O_EXCL != 0
@@ -106,7 +107,7 @@ func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 		Cred: f.cred(h), Parent: f.ino(h.NodeId), Name: name,
 		Mode: in.Mode&meta.ModePerm | meta.ModeRegular, Excl: excl,
 	}
-	r, life, err := f.entry(h, f.inherit(op, in.Umask), answerNew, &out.EntryOut)
+	r, timeout, err := f.doEntry(h, f.withUmask(op, in.Umask), answerNew, &out.EntryOut)
 	if errs.Is(err, errs.Exist) && !excl {
 		return fuse.Status(syscall.ESTALE) // a symlink, a directory, ...
 	}
@@ -116,23 +117,24 @@ func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 	ino := r.Attr.Ino
 	if !r.Created {
 		shown := r.Attr
-		shown.UID, shown.GID = f.conn.ids.shown(&r.Attr)
-		// OPEN checks ACLs, and whether it is a running program.
-		if f.acl && shown.Xattrs || f.locks && shown.Mode&0o111 != 0 || !mayOpen(&shown, meta.Cred{UID: h.Uid, GID: h.Gid}, in.Flags) {
+		shown.UID, shown.GID = f.conn.ids.toMount(&r.Attr)
+		// Only OPEN checks ACLs and whether the file is a running program.
+		if f.acl && shown.Xattrs || f.locks && shown.Mode&0o111 != 0 ||
+			!mayOpen(&shown, meta.Cred{UID: h.Uid, GID: h.Gid}, in.Flags) {
 			f.backend.Forget(ino, 1)
 			return fuse.Status(syscall.ESTALE)
 		}
 		if in.Flags&syscall.O_TRUNC != 0 {
-			cut := &meta.SetAttr{Cred: op.Cred, Ino: ino, Set: meta.SetSize}
+			truncate := &meta.SetAttr{Cred: op.Cred, Ino: ino, Set: meta.SetSize}
 			if op.Cred.UID != 0 {
-				cut.Set |= meta.KillPriv
+				truncate.Set |= meta.KillPriv
 			}
-			a, _, err := do[*meta.AttrResult](f, h, cut)
+			a, _, err := do[*meta.AttrResult](f, h, truncate)
 			if err != nil {
 				f.backend.Forget(ino, 1)
 				return status(err)
 			}
-			f.fillEntry(&out.EntryOut, &a.Attr, life)
+			f.fillEntry(&out.EntryOut, &a.Attr, timeout)
 		}
 	}
 	f.open(h, ino, in.Flags, &out.OpenOut)
@@ -142,16 +144,16 @@ func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 // Tmpfile implements fuse.RawFileSystem: open(2) with O_TMPFILE.
 func (f *fileSystem) Tmpfile(_ <-chan struct{}, in *fuse.CreateIn, out *fuse.CreateOut) fuse.Status {
 	op := &meta.Make{Mode: in.Mode&meta.ModePerm | meta.ModeRegular | meta.MakeUnnamed}
-	st := f.makeEntry(&in.InHeader, f.inherit(op, in.Umask), &out.EntryOut)
+	st := f.makeEntry(&in.InHeader, f.withUmask(op, in.Umask), &out.EntryOut)
 	if st.Ok() {
 		f.open(&in.InHeader, meta.Ino(out.Ino), in.Flags, &out.OpenOut)
 	}
 	return st
 }
 
-// mayOpen reports whether the mode bits alone allow c to open a file with
-// these flags. False means "not known": supplementary groups, capabilities and
-// ACLs are the kernel's to judge.
+// mayOpen reports whether the mode bits alone allow c to open a file with these
+// flags. False means unknown: only the kernel can judge supplementary groups,
+// capabilities and ACLs.
 func mayOpen(a *meta.Attr, c meta.Cred, flags uint32) bool {
 	if c.UID == 0 {
 		return true
@@ -172,7 +174,7 @@ func mayOpen(a *meta.Attr, c meta.Cred, flags uint32) bool {
 	case c.GID == a.GID:
 		return a.Mode>>3&want == want
 	}
-	// A member of the owning group by a supplementary one is bound by the
-	// group's bits: grant only what both give.
+	// The caller may be in the file's group through a supplementary group, so
+	// grant only what both the group and other bits allow.
 	return a.Mode&want == want && a.Mode>>3&want == want
 }

@@ -23,14 +23,14 @@ func (f *fileSystem) Fallocate(_ <-chan struct{}, in *fuse.FallocateIn) fuse.Sta
 		return fuse.Status(unix.EOPNOTSUPP)
 	}
 	_, _, err := do[*meta.AttrResult](f, &in.InHeader, op)
-	if call := f.conn.call(in.Unique); call.beyond > 0 {
-		f.conn.raiseFirst(call, op.Ino)
+	if call := f.conn.call(in.Unique); call.raiseTo > 0 {
+		f.conn.raiseBeforeReply(call, op.Ino)
 	}
 	return status(err)
 }
 
-// observeFallocate follows a Fallocate, after which the kernel raises its size to the
-// end of the range as it does after a write.
+// observeFallocate tracks a Fallocate. The kernel raises its size to the end of
+// the range, as it does after a write.
 func (c *conn) observeFallocate(call *Call, op *meta.Fallocate, a *core.Answer) {
 	r, ok := a.Result.(*meta.AttrResult)
 	if !ok {
@@ -43,10 +43,10 @@ func (c *conn) observeFallocate(call *Call, op *meta.Fallocate, a *core.Answer) 
 			return
 		}
 		end, size := op.Off+op.Len, r.Attr.Size
-		if v.read && max(v.floor, v.wrote) < end {
-			call.beyond, v.size = size, max(v.size, size)
+		if v.cachedReader && max(v.minSize, v.writtenTo) < end {
+			call.raiseTo, v.size = size, max(v.size, size)
 		}
-		v.extend(call, end, size)
+		v.noteExtend(call, end, size)
 	})
 }
 
@@ -76,9 +76,9 @@ func (f *fileSystem) Lseek(_ <-chan struct{}, in *fuse.LseekIn, out *fuse.LseekO
 // It reports false if the request was canceled first.
 func (c *conn) writeBack(call *Call, ino meta.Ino) bool {
 	done := make(chan struct{})
-	if !c.note(func() {
+	if !c.goNotify(func() {
 		defer close(done)
-		c.invalInode(ino, &span{0, endless})
+		c.invalInode(ino, &span{0, endOfFile})
 	}) {
 		return false
 	}

@@ -17,7 +17,7 @@ func (f *fileSystem) GetXAttr(_ <-chan struct{}, h *fuse.InHeader, name string, 
 	if err != nil {
 		return 0, status(err)
 	}
-	return give(dest, r.Data)
+	return copyXattr(dest, r.Data)
 }
 
 // ListXAttr implements fuse.RawFileSystem.
@@ -32,11 +32,12 @@ func (f *fileSystem) ListXAttr(_ <-chan struct{}, h *fuse.InHeader, dest []byte)
 			list = append(append(list, n...), 0)
 		}
 	}
-	return give(dest, list)
+	return copyXattr(dest, list)
 }
 
-// give copies data into dest, or tells its size when dest is empty or short.
-func give(dest, data []byte) (uint32, fuse.Status) {
+// copyXattr copies data into dest, or only returns its size if dest is empty or
+// too short.
+func copyXattr(dest, data []byte) (uint32, fuse.Status) {
 	switch {
 	case len(dest) == 0:
 	case len(dest) < len(data):
@@ -47,8 +48,8 @@ func give(dest, data []byte) (uint32, fuse.Status) {
 	return uint32(len(data)), fuse.OK
 }
 
-// SetXAttr implements fuse.RawFileSystem. The value is copied: it stands in a
-// request buffer.
+// SetXAttr implements fuse.RawFileSystem. The value is copied, because the
+// request buffer is reused.
 func (f *fileSystem) SetXAttr(_ <-chan struct{}, in *fuse.SetXAttrIn, name string, data []byte) fuse.Status {
 	if f.hidesXattr(name) {
 		return fuse.ENOTSUP

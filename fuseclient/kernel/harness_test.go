@@ -17,9 +17,9 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// TestMain lets the test binary act as an application: faults, signals and
-// O_APPEND races need a process of their own, for one that touches a mapping
-// of the mount it serves would wait for itself.
+// TestMain lets the test binary act as an application. Page faults, signals and
+// O_APPEND races need a separate process, because a process that touches a
+// mapping of its own mount would wait for itself.
 func TestMain(m *testing.M) {
 	if name := os.Getenv("KERNEL_TEST_APP"); name != "" {
 		if err := apps[name](os.Args[1:]); err != nil {
@@ -28,9 +28,10 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(0)
 	}
-	// Unlike a daemon, tests have files of their mounts open. A thread for probes that
-	// began later would flush them, and might wait for the very call that waits for it.
-	if err := apart(func() error { return nil }); err != nil {
+	// Unlike a daemon, tests have files of their own mounts open. An isolated
+	// thread that started later would flush them, and might wait for the call
+	// that is waiting for it.
+	if err := runIsolated(func() error { return nil }); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
@@ -77,7 +78,7 @@ func mount(t *testing.T, fs Backend, change func(*Config)) *Mount {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if !m.over() {
+		if !m.hasEnded() {
 			if err := m.Abort(); err != nil {
 				t.Errorf("abort: %v", err)
 			}
@@ -98,9 +99,9 @@ func mount(t *testing.T, fs Backend, change func(*Config)) *Mount {
 	return m
 }
 
-// primePoll makes the kernel learn that there is no FUSE_POLL here. Else Go's
-// runtime, adding a file of the mount to its epoll set, would sit in an upcall
-// with a processor in its hands that the server may need.
+// primePoll teaches the kernel that FUSE_POLL is not implemented. Otherwise
+// Go's runtime, adding a file of the mount to its epoll set, would block in
+// that request while holding a processor that the server may need.
 func primePoll(t *testing.T, dir string) {
 	t.Helper()
 	name := filepath.Join(dir, ".prime")
@@ -133,7 +134,7 @@ func (w testLog) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// unmount unmounts and checks that everything came back.
+// unmount unmounts and checks that all references were returned.
 func unmount(t *testing.T, m *Mount, fs *memFS) {
 	t.Helper()
 	must(t, m.detach(false))
@@ -149,7 +150,7 @@ func checkBalance(t *testing.T, fs *memFS) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	if len(fs.pins) > 0 || len(fs.opens) > 0 {
-		t.Errorf("not given back: pins %v, open handles %v", fs.pins, fs.opens)
+		t.Errorf("not returned: pins %v, open handles %v", fs.pins, fs.opens)
 	}
 	for _, s := range fs.badPins {
 		t.Error(s)
@@ -166,7 +167,7 @@ var apps = map[string]func(args []string) error{
 	"mmap":   appMmap,
 }
 
-// until waits for a condition that nothing announces.
+// until polls for a condition that has no notification.
 func until(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	for range 20_000 {

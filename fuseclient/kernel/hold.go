@@ -12,82 +12,87 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Something may be mounted inside this file system. The kernel takes it away, in
-// all mount namespaces and without a word, when a name on the way to it is dropped:
-// by INVAL_ENTRY, by an epoch, by a LOOKUP that fails or finds another inode, by a
-// listing that does. What is written there then lands in the directory beneath.
+// Other file systems may be mounted inside this one. The kernel silently
+// detaches such a nested mount, in all mount namespaces, when it drops an entry
+// on the path to it: after INVAL_ENTRY, after a new epoch, or when a LOOKUP or
+// listing fails to find the same inode. Later writes would then go to the
+// directory underneath.
 //
-// So the names on the way are held. They stand for their directories as long as the
-// Hold lasts, whatever becomes of them elsewhere: LOOKUP is answered from here, no
-// notification names them, listings do not say what they are. And there are no
-// epochs; the Backend gives names accordingly (core.LoneNames).
+// So the entries on the path are held. While a Hold lasts they keep referring
+// to the same directories, whatever other mounts do: LOOKUP is answered from
+// the hold table, invalidations skip them, and listings give no inode for them.
+// Epochs are not used either, and the Backend limits entry timeouts accordingly
+// (core.LoneNames).
 
-// Hold keeps the way to a directory.
+// Hold keeps the entries on the path to a directory in the kernel.
 type Hold struct {
-	c      *conn
-	label  string
-	way    []*held
-	spares bool // it keeps epochs from being told
-	once   sync.Once
-	told   chan struct{} // see Release
+	c            *conn
+	label        string
+	path         []*heldEntry
+	blocksEpochs bool // counted in holdTable.epochBlockers
+	once         sync.Once
+	released     chan struct{} // see Release
 }
 
 func newHold(c *conn, label string) *Hold {
-	return &Hold{c: c, label: label, told: make(chan struct{})}
+	return &Hold{c: c, label: label, released: make(chan struct{})}
 }
 
-// Label returns what HoldAs was given.
+// Label returns the label passed to HoldAs.
 func (h *Hold) Label() string { return h.label }
 
-// held is a name that stands. Its fields but attr are guarded by holds.mu.
-type held struct {
-	at   spot
-	attr meta.Attr // when it was first held; never believed but for the type
-	n    int       // Holds that need it
+// heldEntry is an entry on the path of a Hold. Its fields, except attr, are
+// guarded by holdTable.mu.
+type heldEntry struct {
+	key  entryKey
+	attr meta.Attr // as of when it was first held; only the type is relied on
+	refs int       // number of Holds that need it
 }
 
-// spot is a name in a directory.
-type spot struct {
+// entryKey is a name in a directory.
+type entryKey struct {
 	dir  uint64 // node
 	name string
 }
 
-// holds are the names held in a connection.
-type holds struct {
-	turn chan struct{} // holds one; who takes it may use lone
-	lone bool          // the Backend was told of LoneNames
-	some atomic.Bool   // names is not empty
+// holdTable is a connection's table of held entries.
+type holdTable struct {
+	lock            chan struct{} // a cancellable mutex that guards backendNotified; receive to lock
+	backendNotified bool          // the last LoneNames.On sent to the Backend
+	nonEmpty        atomic.Bool   // names is not empty
 
 	inherited []*Hold // from the previous daemon; constant once requests are served
 
-	mu     sync.Mutex // guards names and what they hold; a leaf
-	names  map[spot]*held
+	mu     sync.Mutex // guards names and its entries; a leaf
+	names  map[entryKey]*heldEntry
 	active map[*Hold]bool
-	saved  *saved
+	saved  *savedStore
 
-	// epochs guards spare, and is held for reading while an epoch is told, which
-	// takes 250 ms at most: nothing is mounted inside before the last is over.
-	epochs sync.RWMutex
-	spare  int // Holds that keep epochs from being told
+	// epochMu guards epochBlockers. It is read-locked while an epoch is
+	// started, which takes at most 250 ms, so nothing is mounted inside before
+	// the last epoch has finished.
+	epochMu       sync.RWMutex
+	epochBlockers int // number of Holds that forbid new epochs
 }
 
-// heldLife is how long the kernel believes a held name without asking. Nothing is
-// waited for when the Hold ends, if a reply is being applied just then.
-const heldLife = time.Second
+// heldEntryTimeout is the cache timeout of a held entry. It is short because
+// Release does not wait for a reply that is being applied.
+const heldEntryTimeout = time.Second
 
-// longestLife is that of any name that the Backend gives (C3).
-const longestLife = 10 * time.Second
+// maxCacheTimeout is the longest timeout that the Backend issues (C3).
+const maxCacheTimeout = 10 * time.Second
 
-func newHolds() *holds {
-	h := &holds{turn: make(chan struct{}, 1), names: map[spot]*held{}, active: map[*Hold]bool{}}
-	h.turn <- struct{}{}
+func newHolds() *holdTable {
+	h := &holdTable{lock: make(chan struct{}, 1), names: map[entryKey]*heldEntry{}, active: map[*Hold]bool{}}
+	h.lock <- struct{}{}
 	return h
 }
 
-// Hold keeps the directory dir, to which the names lead from the root, and all
-// above it, where they are: something is about to be mounted there. The kernel knows
-// the directory. It must be looked up once more before that, for what the kernel knew
-// of names is dropped. errs.Stale: the names lead elsewhere; dir 0 is any.
+// Hold keeps the directory dir and its ancestors in place, because something is
+// about to be mounted on it. names is its path from the root, and the kernel
+// must know the directory. The caller must look the path up again before it
+// mounts, because Hold drops the kernel's cached entries. Hold fails with
+// errs.Stale if the path leads to another directory; dir 0 accepts any.
 func (m *Mount) Hold(ctx context.Context, names []string, dir meta.Ino) (*Hold, error) {
 	return m.HoldAs(ctx, "", names, dir)
 }
@@ -97,59 +102,59 @@ func (m *Mount) HoldAs(ctx context.Context, label string, names []string, dir me
 	const op = "kernel.hold"
 	c := m.conn
 	select {
-	case <-c.holds.turn:
+	case <-c.holds.lock:
 	case <-ctx.Done():
 		return nil, errs.E(op, errs.Timeout, "another mount inside this one", ctx.Err())
 	}
-	defer func() { c.holds.turn <- struct{}{} }()
+	defer func() { c.holds.lock <- struct{}{} }()
 	if c.isDead() {
 		return nil, errs.E(op, errs.Expired, "the mount has ended", nil)
 	}
 	h := newHold(c, label)
 	call := NewCall(ctx.Done(), 0)
-	err := h.take(call, names, dir)
+	err := h.holdPath(call, names, dir)
 	if err == nil {
-		c.holds.lone = true
+		c.holds.backendNotified = true
 		err = c.backend.Do(call, core.LoneNames{On: true}).Err
 	}
 	if err != nil {
-		h.drop()
-		c.tellLone()
+		h.unholdPath()
+		c.syncLoneNames()
 		return nil, err
 	}
-	h.spare()
+	h.activate()
 	return h, nil
 }
 
-// holdStanding is Hold where something is mounted already. It waits for no turn, for
-// an invalidation may wait for it.
-func (c *conn) holdStanding(call *Call, names []string) (*Hold, error) {
+// holdExisting is Hold for a nested mount that exists already. It does not wait
+// for holdTable.lock, because an invalidation may be waiting for it.
+func (c *conn) holdExisting(call *Call, names []string) (*Hold, error) {
 	h := newHold(c, "")
-	if err := h.take(call, names, 0); err != nil {
-		h.drop()
+	if err := h.holdPath(call, names, 0); err != nil {
+		h.unholdPath()
 		return nil, err
 	}
-	h.spare()
-	c.note(c.tellLoneInTurn)
+	h.activate()
+	c.goNotify(c.lockAndSyncLoneNames)
 	return h, nil
 }
 
-func (c *conn) tellLoneInTurn() {
+func (c *conn) lockAndSyncLoneNames() {
 	select {
-	case <-c.holds.turn:
-		c.tellLone()
-		c.holds.turn <- struct{}{}
-	case <-c.gone:
+	case <-c.holds.lock:
+		c.syncLoneNames()
+		c.holds.lock <- struct{}{}
+	case <-c.ended:
 	}
 }
 
-// take finds the directories and holds their names.
-func (h *Hold) take(call *Call, names []string, dir meta.Ino) error {
+// holdPath looks up the directories on a path and holds their entries.
+func (h *Hold) holdPath(call *Call, names []string, dir meta.Ino) error {
 	const op = "kernel.hold"
 	at := h.c.root
 	for _, name := range names {
 		if a := h.c.holds.find(h.c.node(at), name); a != nil {
-			h.way = append(h.way, h.c.holds.add(spot{h.c.node(at), name}, *a))
+			h.path = append(h.path, h.c.holds.add(entryKey{h.c.node(at), name}, *a))
 			at = a.Ino
 			continue
 		}
@@ -161,7 +166,7 @@ func (h *Hold) take(call *Call, names []string, dir meta.Ino) error {
 		if !ok {
 			return errs.E(op, errs.IO, "backend answered with another type of result", nil)
 		}
-		h.way = append(h.way, h.c.holds.add(spot{h.c.node(at), name}, r.Attr))
+		h.path = append(h.path, h.c.holds.add(entryKey{h.c.node(at), name}, r.Attr))
 		at = r.Attr.Ino
 		h.c.backend.Forget(at, 1) // the kernel has references of its own
 	}
@@ -171,124 +176,127 @@ func (h *Hold) take(call *Call, names []string, dir meta.Ino) error {
 	return nil
 }
 
-// Release lets the names go: from now on they stand for what the drive says. The
-// channel is closed when the kernel knows.
-func (h *Hold) Release() (told <-chan struct{}) {
+// Release ends the Hold, so that its entries follow the drive again. The
+// returned channel is closed once the kernel has expired them.
+func (h *Hold) Release() (done <-chan struct{}) {
 	h.once.Do(func() {
-		<-h.c.holds.turn
-		free := h.drop()
-		h.c.tellLone()
-		h.c.holds.turn <- struct{}{}
-		// Merely expired: they may be what they were, and somebody's working directory.
-		if !h.c.note(func() {
-			defer close(h.told)
+		<-h.c.holds.lock
+		free := h.unholdPath()
+		h.c.syncLoneNames()
+		h.c.holds.lock <- struct{}{}
+		// Only expire the entries: they may be unchanged, and may be a
+		// process's working directory.
+		if !h.c.goNotify(func() {
+			defer close(h.released)
 			for _, s := range free {
-				h.c.tell(expireEntryMessage(s.dir, s.name))
+				h.c.notify(expireEntryMessage(s.dir, s.name))
 			}
 		}) {
-			close(h.told)
+			close(h.released)
 		}
 	})
-	return h.told
+	return h.released
 }
 
-// drop uncounts the names and returns those that nobody else holds.
-func (h *Hold) drop() (free []spot) {
+// unholdPath releases the Hold's entries and returns those that no other Hold
+// needs.
+func (h *Hold) unholdPath() (free []entryKey) {
 	t := h.c.holds
 	t.mu.Lock()
-	for _, x := range h.way {
-		if x.n--; x.n > 0 {
+	for _, x := range h.path {
+		if x.refs--; x.refs > 0 {
 			continue
 		}
-		if t.names[x.at] == x {
-			delete(t.names, x.at)
+		if t.names[x.key] == x {
+			delete(t.names, x.key)
 		}
-		free = append(free, x.at)
+		free = append(free, x.key)
 	}
-	t.some.Store(len(t.names) > 0)
-	h.way = nil
+	t.nonEmpty.Store(len(t.names) > 0)
+	h.path = nil
 	delete(t.active, h)
 	t.saveLocked()
 	t.mu.Unlock()
-	if h.spares {
-		t.epochs.Lock()
-		t.spare--
-		t.epochs.Unlock()
+	if h.blocksEpochs {
+		t.epochMu.Lock()
+		t.epochBlockers--
+		t.epochMu.Unlock()
 	}
 	return free
 }
 
-// spare keeps epochs from being told from now on.
-func (h *Hold) spare() {
+// activate records the Hold and forbids new epochs from now on.
+func (h *Hold) activate() {
 	t := h.c.holds
 	t.mu.Lock()
 	t.active[h] = true
 	t.saveLocked()
 	t.mu.Unlock()
-	t.epochs.Lock()
-	defer t.epochs.Unlock()
-	t.spare++
-	h.spares = true
+	t.epochMu.Lock()
+	defer t.epochMu.Unlock()
+	t.epochBlockers++
+	h.blocksEpochs = true
 }
 
-// tellLone tells the Backend whether something is mounted inside, with the turn.
-func (c *conn) tellLone() {
-	for c.holds.lone != c.holds.some.Load() {
-		c.holds.lone = !c.holds.lone
-		a := c.backend.Do(nil, core.LoneNames{On: c.holds.lone})
+// syncLoneNames tells the Backend whether there are nested mounts. The caller
+// holds holdTable.lock.
+func (c *conn) syncLoneNames() {
+	for c.holds.backendNotified != c.holds.nonEmpty.Load() {
+		c.holds.backendNotified = !c.holds.backendNotified
+		a := c.backend.Do(nil, core.LoneNames{On: c.holds.backendNotified})
 		if a.Err != nil && !errs.Is(a.Err, errs.Expired) {
 			c.log.Warn("fuse: a mount inside this one makes others wait", "err", a.Err)
 		}
 	}
 }
 
-// spares reports whether epochs are no longer told.
-func (t *holds) spares() bool {
+// epochsBlocked reports whether a Hold forbids new epochs.
+func (t *holdTable) epochsBlocked() bool {
 	if !t.beginEpoch() {
 		return true
 	}
-	t.epochs.RUnlock()
+	t.epochMu.RUnlock()
 	return false
 }
 
-// beginEpoch takes epochs for reading, unless none may be told.
-func (t *holds) beginEpoch() bool {
-	t.epochs.RLock()
-	if t.spare > 0 {
-		t.epochs.RUnlock()
+// beginEpoch read-locks epochMu and returns true, unless epochs are forbidden.
+func (t *holdTable) beginEpoch() bool {
+	t.epochMu.RLock()
+	if t.epochBlockers > 0 {
+		t.epochMu.RUnlock()
 		return false
 	}
 	return true
 }
 
-func (t *holds) add(at spot, a meta.Attr) *held {
+func (t *holdTable) add(at entryKey, a meta.Attr) *heldEntry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	x := t.names[at]
 	if x == nil {
-		x = &held{at: at, attr: a}
+		x = &heldEntry{key: at, attr: a}
 		t.names[at] = x
-		t.some.Store(true)
+		t.nonEmpty.Store(true)
 	}
-	x.n++
+	x.refs++
 	return x
 }
 
-// find returns what a name is held as, or nil.
-func (t *holds) find(dir uint64, name string) *meta.Attr {
-	if !t.some.Load() {
+// find returns the attributes of a held entry, or nil.
+func (t *holdTable) find(dir uint64, name string) *meta.Attr {
+	if !t.nonEmpty.Load() {
 		return nil
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if x := t.names[spot{dir, name}]; x != nil {
+	if x := t.names[entryKey{dir, name}]; x != nil {
 		return &x.attr
 	}
 	return nil
 }
 
-// keeps reports whether a directory is held under some name.
-func (t *holds) keeps(dir meta.Ino) bool {
+// holdsDir reports whether a directory is held under some name.
+func (t *holdTable) holdsDir(dir meta.Ino) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, x := range t.names {
@@ -299,10 +307,11 @@ func (t *holds) keeps(dir meta.Ino) bool {
 	return false
 }
 
-// moved follows a rename of this mount: what is mounted below moves along. The
-// kernel refuses to move the mount point itself.
-func (t *holds) moved(from, to spot, exchange bool) {
-	if !t.some.Load() {
+// onRename updates the table after a rename by this mount, which moves the
+// nested mounts below the entry too. The kernel refuses to rename a mount point
+// itself.
+func (t *holdTable) onRename(from, to entryKey, exchange bool) {
+	if !t.nonEmpty.Load() {
 		return
 	}
 	t.mu.Lock()
@@ -311,11 +320,11 @@ func (t *holds) moved(from, to spot, exchange bool) {
 	delete(t.names, from)
 	delete(t.names, to)
 	if a != nil {
-		a.at = to
+		a.key = to
 		t.names[to] = a
 	}
 	if b != nil && exchange {
-		b.at = from
+		b.key = from
 		t.names[from] = b
 	}
 	if a != nil || b != nil {

@@ -16,28 +16,28 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// nest mounts a file system in memory at a new directory d/sub/point and holds the
-// way there.
-func nest(t *testing.T, s *scene) (h *Hold, sub, point meta.Ino) {
+// nest mounts a tmpfs on a new directory d/sub/point and holds the path to it.
+func nest(t *testing.T, s *fixture) (h *Hold, sub, point meta.Ino) {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("mounting needs root")
 	}
-	sub = s.foreign(&meta.Make{Parent: s.dir, Name: "sub", Mode: meta.ModeDir | 0o755})
-	point = s.foreign(&meta.Make{Parent: sub, Name: "point", Mode: meta.ModeDir | 0o755})
+	sub = s.remoteMake(&meta.Make{Parent: s.dir, Name: "sub", Mode: meta.ModeDir | 0o755})
+	point = s.remoteMake(&meta.Make{Parent: sub, Name: "point", Mode: meta.ModeDir | 0o755})
 	must(t, s.stat("sub/point")())
 	h, err := s.m.Hold(t.Context(), []string{"d", "sub", "point"}, point)
 	must(t, err)
 	shell(t, "mount -t tmpfs nested "+s.path("sub/point"))
 	t.Cleanup(func() {
-		if standing(t) > 0 {
+		if countNested(t) > 0 {
 			shell(t, "umount -l "+s.path("sub/point"))
 		}
 	})
 	return h, sub, point
 }
 
-// shell runs a command in a process of its own: this one serves the mount.
+// shell runs a command in a separate process, because this one serves the
+// mount.
 func shell(t *testing.T, command string) string {
 	t.Helper()
 	out, err := exec.Command("sh", "-c", command).CombinedOutput()
@@ -47,8 +47,8 @@ func shell(t *testing.T, command string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// standing counts the mounts of nest.
-func standing(t *testing.T) (n int) {
+// countNested counts the mounts of nest.
+func countNested(t *testing.T) (n int) {
 	t.Helper()
 	all, err := procfs.Mounts()
 	must(t, err)
@@ -60,48 +60,48 @@ func standing(t *testing.T) (n int) {
 	return n
 }
 
-// TestHold: whatever other mounts do to the directories on the way, what is mounted
-// inside stays, and is found.
+// A nested mount stays reachable whatever other mounts do to the directories on
+// its path.
 func TestHold(t *testing.T) {
-	direct := func(s *scene, ops ...any) {
+	direct := func(s *fixture, ops ...any) {
 		for _, op := range ops {
-			_, err := s.fs.direct(op)
+			_, err := s.fs.execRemote(op)
 			must(t, err)
 		}
 	}
 	for _, c := range []struct {
 		name   string
-		change func(s *scene, sub, point meta.Ino)
-		paths  []string // that lead there
+		change func(s *fixture, sub, point meta.Ino)
+		paths  []string // further paths that lead to it
 	}{
-		{name: "names are dropped", change: func(s *scene, sub, point meta.Ino) {
+		{name: "names are dropped", change: func(s *fixture, sub, point meta.Ino) {
 			<-s.fs.invalidate(nil, core.Inval{Dir: s.dir, Name: "sub"}, core.Inval{Dir: sub, Name: "point"})
 		}},
-		{name: "attributes are dropped", change: func(s *scene, sub, point meta.Ino) {
+		{name: "attributes are dropped", change: func(s *fixture, sub, point meta.Ino) {
 			<-s.fs.invalidate(nil, core.Inval{Ino: s.dir, Attr: true}, core.Inval{Ino: sub, Attr: true}, core.Inval{Ino: point, Attr: true})
 		}},
-		{name: "the mount point is removed", change: func(s *scene, sub, point meta.Ino) {
+		{name: "the mount point is removed", change: func(s *fixture, sub, point meta.Ino) {
 			direct(s, &meta.Rmdir{Parent: sub, Name: "point"})
 			<-s.fs.invalidate(nil, core.Inval{Dir: sub, Name: "point"})
 		}},
-		{name: "another directory takes its name", change: func(s *scene, sub, point meta.Ino) {
+		{name: "another directory takes its name", change: func(s *fixture, sub, point meta.Ino) {
 			direct(s, &meta.Rmdir{Parent: sub, Name: "point"}, &meta.Make{Parent: sub, Name: "point", Mode: meta.ModeDir | 0o755})
 			<-s.fs.invalidate(nil, core.Inval{Dir: sub, Name: "point"})
 		}},
-		{name: "a directory above is renamed", change: func(s *scene, sub, point meta.Ino) {
+		{name: "a directory above is renamed", change: func(s *fixture, sub, point meta.Ino) {
 			direct(s, &meta.Rename{OldParent: s.dir, OldName: "sub", NewParent: s.dir, NewName: "moved"})
 			<-s.fs.invalidate(nil, core.Inval{Dir: s.dir, Name: "sub"}, core.Inval{Dir: s.dir, Name: "moved"})
 		}, paths: []string{"moved/point", "sub/point", "moved/point"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s := newScene(t, nil)
+			s := newFixture(t, nil)
 			h, sub, point := nest(t, s)
 			c.change(s, sub, point)
 			for _, p := range append([]string{"sub/point"}, c.paths...) {
-				// Listings tell of directories, too.
+				// Listings return directories too.
 				shell(t, "ls -l "+s.path(".")+" "+s.path("sub")+" && mountpoint -q "+s.path(p))
 			}
-			if n := standing(t); n != 1 {
+			if n := countNested(t); n != 1 {
 				t.Fatalf("%d mounts", n)
 			}
 			shell(t, "umount "+s.path("sub/point"))
@@ -111,17 +111,17 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// TestHoldEnds: afterwards names stand for what the drive says, and epochs are used.
+// After a Hold ends, its entries follow the drive again and epochs are used.
 func TestHoldEnds(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	h, sub, point := nest(t, s)
-	_, err := s.fs.direct(&meta.Rmdir{Parent: sub, Name: "point"})
+	_, err := s.fs.execRemote(&meta.Rmdir{Parent: sub, Name: "point"})
 	must(t, err)
 	if _, err := s.m.Hold(t.Context(), []string{"d", "sub"}, point); !errs.Is(err, errs.Stale) {
 		t.Errorf("another directory was held: %v", err)
 	}
 	again, err := s.m.Hold(t.Context(), []string{"d", "sub", "point"}, 0)
-	must(t, err) // it stands
+	must(t, err) // the entry is still held
 	<-h.Release()
 	shell(t, "mountpoint -q "+s.path("sub/point")+" && umount "+s.path("sub/point"))
 	<-again.Release()
@@ -134,15 +134,15 @@ func TestHoldEnds(t *testing.T) {
 	<-s.fs.invalidate(nil, core.Inval{Epoch: true})
 	must(t, s.stat("sub")())
 	if s.m.conn.hasEpoch && s.count("lookup sub") == n {
-		t.Error("the epoch was not told")
+		t.Error("no epoch was started")
 	}
 	s.end()
 }
 
-// TestHoldFollowsRename: a directory above a mount point can be renamed by this
-// mount, and takes what is mounted along.
+// This mount can rename a directory above a mount point, and the nested mount
+// moves with it.
 func TestHoldFollowsRename(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	h, sub, _ := nest(t, s)
 	shell(t, "mv "+s.path("sub")+" "+s.path("new"))
 	<-s.fs.invalidate(nil, core.Inval{Dir: s.dir, Name: "new"}, core.Inval{Dir: sub, Name: "point"})
@@ -151,17 +151,17 @@ func TestHoldFollowsRename(t *testing.T) {
 	s.end()
 }
 
-// TestNested: what somebody has mounted inside stays, too, without a word of his.
-// An epoch would take it away; the lifetimes of names are waited for instead.
+// A mount that another program makes inside the drive is detected and kept. An
+// epoch would detach it, so the adapter waits for the entry timeouts instead.
 func TestNested(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("mounting needs root")
 	}
 	for _, way := range []string{"host", "container"} {
 		t.Run(way, func(t *testing.T) {
-			s := newScene(t, nil)
-			sub := s.foreign(&meta.Make{Parent: s.dir, Name: "sub", Mode: meta.ModeDir | 0o755})
-			point := s.foreign(&meta.Make{Parent: sub, Name: "point", Mode: meta.ModeDir | 0o755})
+			s := newFixture(t, nil)
+			sub := s.remoteMake(&meta.Make{Parent: s.dir, Name: "sub", Mode: meta.ModeDir | 0o755})
+			point := s.remoteMake(&meta.Make{Parent: sub, Name: "point", Mode: meta.ModeDir | 0o755})
 			run := func(command string) { shell(t, command) }
 			if way == "container" {
 				run = container(t)
@@ -172,12 +172,12 @@ func TestNested(t *testing.T) {
 			told := s.fs.invalidate(nil, core.Inval{Epoch: true})
 			select {
 			case <-told:
-				t.Error("an epoch ended before the lifetimes of names")
+				t.Error("an epoch finished before the entry timeouts expired")
 			case <-time.After(50 * time.Millisecond):
 			}
 			run("mountpoint -q " + s.path("sub/point") + " && umount " + s.path("sub/point"))
 			n := s.count("lookup sub")
-			<-s.fs.invalidate(nil, core.Inval{Dir: s.dir, Name: "sub"}) // it is seen that nothing is there
+			<-s.fs.invalidate(nil, core.Inval{Dir: s.dir, Name: "sub"}) // triggers a scan, which finds the mount gone
 			until(t, "names are asked for again", func() bool {
 				must(t, s.stat("sub")())
 				return s.count("lookup sub") > n

@@ -6,17 +6,17 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// ids is who stands for root of the drive at this mount. Root and he are one
-// owner on the drive: what either makes there belongs to root, and is shown as
-// his. All others keep their numbers.
-type ids struct{ uid, gid uint32 }
+// idMap is the user and group that represent the drive's root user on this
+// mount. Files that they or root create belong to root on the drive, and are
+// shown as theirs. All other ids are unchanged.
+type idMap struct{ uid, gid uint32 }
 
-// unsaid is the owner in requests of an id-mapped mount that make no inode: the
-// kernel has judged them and does not say who asks.
-const unsaid = math.MaxUint32
+// unmappedID is the caller's id in those requests of an id-mapped mount that
+// create no inode. The kernel has checked their permissions already.
+const unmappedID = math.MaxUint32
 
-// stored turns an owner as this mount shows it into the drive's.
-func (m ids) stored(uid, gid uint32) (u, g uint32) {
+// toDrive converts an owner as this mount shows it to the drive's ids.
+func (m idMap) toDrive(uid, gid uint32) (u, g uint32) {
 	if uid == m.uid {
 		uid = 0
 	}
@@ -26,8 +26,8 @@ func (m ids) stored(uid, gid uint32) (u, g uint32) {
 	return uid, gid
 }
 
-// shown turns the owner of an inode into what this mount shows.
-func (m ids) shown(a *meta.Attr) (uid, gid uint32) {
+// toMount returns the owner of an inode as this mount shows it.
+func (m idMap) toMount(a *meta.Attr) (uid, gid uint32) {
 	uid, gid = a.UID, a.GID
 	if uid == 0 {
 		uid = m.uid
@@ -38,17 +38,17 @@ func (m ids) shown(a *meta.Attr) (uid, gid uint32) {
 	return uid, gid
 }
 
-// cred is who asks, as the drive knows him.
-func (m ids) cred(uid, gid uint32) meta.Cred {
-	if uid == unsaid {
+// cred returns a caller's credentials as the drive knows them.
+func (m idMap) cred(uid, gid uint32) meta.Cred {
+	if uid == unmappedID {
 		return meta.Cred{}
 	}
-	u, g := m.stored(uid, gid)
+	u, g := m.toDrive(uid, gid)
 	return meta.Cred{UID: u, GID: g}
 }
 
-// rdev is the device that an inode stands for. In a sandbox there is none: its
-// root may allow devices on a mount that forbids them.
+// rdev returns the device number of an inode. In a sandbox it is always 0,
+// because the sandbox's root user could enable devices on a nodev mount.
 func (c *conn) rdev(a *meta.Attr) uint32 {
 	if c.noDevices {
 		return 0

@@ -21,12 +21,12 @@ func raisesEvent(in *fuse.SetAttrIn) bool {
 // RaiseEvents raises IN_MODIFY for files and directories, by their paths below the
 // mount point. For a path that is gone, the event is about its directory.
 func (m *Mount) RaiseEvents(paths []string) error {
-	return apart(func() error {
+	return runIsolated(func() error {
 		root, err := m.conn.self.openDir("/", m.cfg.Dir, 0)
 		if err != nil {
 			return err
 		}
-		defer shut(root)
+		defer closeFD(root)
 		raised := map[string]bool{}
 		for _, name := range paths {
 			for name = path.Clean(name); !raised[name]; name = path.Dir(name) {
@@ -41,7 +41,8 @@ func (m *Mount) RaiseEvents(paths []string) error {
 }
 
 func raiseEvent(root int, name string) error {
-	// Elsewhere the call would really set the time, so the path must not lead out.
+	// On another file system the call would really set the time, so the path
+	// must not leave this one.
 	fd, err := unix.Openat2(root, name, &unix.OpenHow{
 		Flags:   unix.O_PATH | unix.O_NOFOLLOW | unix.O_CLOEXEC,
 		Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_XDEV,
@@ -49,6 +50,6 @@ func raiseEvent(root int, name string) error {
 	if err != nil {
 		return err
 	}
-	defer shut(fd)
+	defer closeFD(fd)
 	return unix.UtimesNanoAt(fd, "", []unix.Timespec{{Nsec: unix.UTIME_OMIT}, {Sec: eventTime}}, unix.AT_EMPTY_PATH)
 }

@@ -21,10 +21,10 @@ func lockRange(fd, cmd int, typ int16, start, n int64) error {
 	return unix.FcntlFlock(uintptr(fd), cmd, &unix.Flock_t{Type: typ, Start: start, Len: n})
 }
 
-// TestRangeLocks: fcntl(2) locks are the Backend's, with their ranges, and a
-// conflict is told of.
+// fcntl(2) locks reach the Backend with their ranges, and conflicts are
+// reported.
 func TestRangeLocks(t *testing.T) {
-	s := newScene(t, withLocks)
+	s := newFixture(t, withLocks)
 	s.file("f", "data")
 	a, b := s.open("f", unix.O_RDWR), s.open("f", unix.O_RDWR)
 	must(t, lockRange(a, unix.F_OFD_SETLK, unix.F_WRLCK, 10, 10))
@@ -49,7 +49,7 @@ func TestRangeLocks(t *testing.T) {
 // TestCloseReleasesProcessLocks: closing any descriptor of a file releases
 // what the process has locked there, one that only reads, too.
 func TestCloseReleasesProcessLocks(t *testing.T) {
-	s := newScene(t, withLocks)
+	s := newFixture(t, withLocks)
 	s.file("f", "data")
 	s.file("g", "data")
 	f, g, other := s.open("f", unix.O_RDWR), s.open("g", unix.O_RDWR), s.open("f", unix.O_RDONLY)
@@ -71,10 +71,10 @@ func TestCloseReleasesProcessLocks(t *testing.T) {
 	s.end()
 }
 
-// TestFlock: flock(2) locks belong to the open file and end with its last
-// descriptor; they and fcntl's do not meet.
+// flock(2) locks belong to the open file and end with its last descriptor. They
+// do not conflict with fcntl locks.
 func TestFlock(t *testing.T) {
-	s := newScene(t, withLocks)
+	s := newFixture(t, withLocks)
 	s.file("f", "data")
 	a, b := s.open("f", unix.O_RDWR), s.open("f", unix.O_RDWR)
 	must(t, unix.Flock(a, unix.LOCK_EX))
@@ -119,7 +119,7 @@ func appLock(args []string) error {
 // restarted calls, so the kernel asks anew), and so does the death of the
 // process.
 func TestLockWaitIsInterruptible(t *testing.T) {
-	s := newScene(t, withLocks)
+	s := newFixture(t, withLocks)
 	s.file("f", "data")
 	fd := s.open("f", unix.O_RDWR)
 	must(t, lockRange(fd, unix.F_OFD_SETLK, unix.F_WRLCK, 0, 0))
@@ -157,9 +157,9 @@ func TestLockWaitIsInterruptible(t *testing.T) {
 	s.end()
 }
 
-// TestLocalLocks: without the switch locks stay in this kernel.
+// Without Config.Locks, locks stay in this kernel.
 func TestLocalLocks(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	s.file("f", "data")
 	a, b := s.open("f", unix.O_RDWR), s.open("f", unix.O_RDWR)
 	must(t, unix.Flock(a, unix.LOCK_EX))
@@ -176,11 +176,11 @@ func TestLocalLocks(t *testing.T) {
 
 // TestStats: requests are counted by kind, and those that had to wait.
 func TestStats(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	s.file("f", "data")
 	s.fs.hang(lookupOf("f"))
 	done := s.start(s.stat("f"))
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-done)
 	must(t, os.Remove(s.path("f")))
 	<-s.fs.invalidate(nil)
@@ -205,7 +205,7 @@ func TestStats(t *testing.T) {
 // More lock waiters than request slots block neither other requests nor the unlock.
 func TestLockWaitersTakeNoSlots(t *testing.T) {
 	const waiters = 8
-	s := newScene(t, func(c *Config) { c.Locks, c.MaxRunning = true, 2 })
+	s := newFixture(t, func(c *Config) { c.Locks, c.MaxRunning = true, 2 })
 	s.file("f", "data")
 	holder := s.open("f", unix.O_RDWR)
 	must(t, unix.Flock(holder, unix.LOCK_EX))

@@ -17,24 +17,24 @@ import (
 // memFS is a Backend that keeps a small file system in memory. It counts pins
 // and open handles like a real one and can hold requests back.
 type memFS struct {
-	mu       sync.Mutex // guards everything below
-	inodes   map[meta.Ino]*memInode
-	next     meta.Ino
-	clock    int64
-	pins     map[meta.Ino]int64
-	opens    map[meta.Ino]int64
-	counts   map[string]int    // requests by name of their type
-	hanging  func(op any) bool // requests to hold before they are executed
-	late     func(op any) bool // answers to hold before they are given
-	held     chan any          // each op held back is announced here
-	stubborn bool              // held requests take no notice of cancel
-	canceled int               // held requests that were cancelled
-	release  chan struct{}
-	badPins  []string
-	notifier Notifier
-	lives    core.Cache // given with every answer
-	keep     bool       // reads and opens may keep pages
-	locks    *memLocks
+	mu           sync.Mutex // guards everything below
+	inodes       map[meta.Ino]*memInode
+	next         meta.Ino
+	clock        int64
+	pins         map[meta.Ino]int64
+	opens        map[meta.Ino]int64
+	counts       map[string]int    // requests by name of their type
+	hanging      func(op any) bool // requests to hold before they are executed
+	delayed      func(op any) bool // answers to hold before they are given
+	held         chan any          // each op held back is announced here
+	ignoreCancel bool              // held requests ignore cancellation
+	canceled     int               // held requests that were cancelled
+	release      chan struct{}
+	badPins      []string
+	notifier     Notifier
+	timeouts     core.Cache // given with every answer
+	keep         bool       // reads and opens may keep pages
+	locks        *memLocks
 }
 
 type memInode struct {
@@ -79,33 +79,34 @@ func (f *memFS) inode(ino meta.Ino, mode uint32, c meta.Cred) *memInode {
 	return n
 }
 
-// hang makes requests for which match is true wait until letGo or cancel.
+// hang makes requests for which match is true wait until releaseHeld or cancel.
 func (f *memFS) hang(match func(op any) bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.hanging, f.release = match, make(chan struct{})
 }
 
-// delay makes answers wait, once decided, until letGo.
+// delay makes answers wait, once decided, until releaseHeld.
 func (f *memFS) delay(match func(op any) bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.late, f.release = match, make(chan struct{})
+	f.delayed, f.release = match, make(chan struct{})
 }
 
-func (f *memFS) letGo() {
+func (f *memFS) releaseHeld() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.hanging != nil || f.late != nil {
-		f.hanging, f.late = nil, nil
+	if f.hanging != nil || f.delayed != nil {
+		f.hanging, f.delayed = nil, nil
 		close(f.release)
 	}
 }
 
 func memErr(k errs.Kind) error { return errs.E("memfs", k, "", nil) }
 
-// Do holds a request back before it is executed, so that a reply is late by
-// what the Backend waits for; see late for replies that are late after it.
+// Do implements Backend. It can hold a request before it is executed (hang),
+// like a Backend that waits for the servers, or after its answer is decided
+// (delay).
 func (f *memFS) Do(call *Call, op any) core.Answer {
 	if f.hold(call, op, true) {
 		return core.Answer{Err: memErr(errs.Interrupted)}
@@ -117,10 +118,10 @@ func (f *memFS) Do(call *Call, op any) core.Answer {
 	r, err := f.exec(op)
 	a := core.Answer{Result: r, Err: err, Local: true}
 	if err == nil || errs.Is(err, errs.NotExist) {
-		a.Cache = f.lives
+		a.Cache = f.timeouts
 	}
 	if d, ok := r.(*meta.DirResult); ok && d.Plus {
-		a.Lives = slices.Repeat([]core.Cache{f.lives}, len(d.Entries))
+		a.Lives = slices.Repeat([]core.Cache{f.timeouts}, len(d.Entries))
 	}
 	call.Answered(&a, f.keep)
 	f.mu.Unlock()
@@ -132,7 +133,7 @@ func (f *memFS) Do(call *Call, op any) core.Answer {
 // it. It reports whether call was cancelled meanwhile.
 func (f *memFS) hold(call *Call, op any, before bool) (canceled bool) {
 	f.mu.Lock()
-	match := f.late
+	match := f.delayed
 	if before {
 		match = f.hanging
 	}
@@ -144,7 +145,7 @@ func (f *memFS) hold(call *Call, op any, before bool) (canceled bool) {
 	call.Waits()
 	f.held <- op
 	cancel := call.Cancel()
-	if f.stubborn {
+	if f.ignoreCancel {
 		cancel = nil
 	}
 	select {
@@ -161,8 +162,9 @@ func (f *memFS) hold(call *Call, op any, before bool) (canceled bool) {
 // Attach implements Backend.
 func (f *memFS) Attach(n Notifier) { f.notifier = n }
 
-// invalidate changes the file system and tells the kernel, in one step as the
-// core does. The channel is closed when the kernel believes nothing of it.
+// invalidate changes the file system and invalidates the kernel's caches in one
+// step, as the core does. The channel is closed when the invalidation is
+// complete.
 func (f *memFS) invalidate(change func(), items ...core.Inval) <-chan struct{} {
 	done := make(chan struct{})
 	f.mu.Lock()
@@ -477,8 +479,8 @@ func (f *memFS) CloseFile(ino meta.Ino) {
 	}
 }
 
-// direct runs an operation as another mount would: its pin is returned.
-func (f *memFS) direct(op any) (any, error) {
+// execRemote runs an operation as another mount would: its pin is returned.
+func (f *memFS) execRemote(op any) (any, error) {
 	f.mu.Lock()
 	r, err := f.exec(op)
 	f.mu.Unlock()

@@ -18,16 +18,16 @@ import (
 
 // Mount is a mounted file system that is being served.
 type Mount struct {
-	cfg    Config
-	log    *slog.Logger
-	conn   *conn
-	dev    string // of the mount, as in mountinfo: "0:57"
-	direct bool   // mounted by mount(2), not by fusermount3
-	loose  bool   // in no tree of this process: whoever placed it takes it away
-	idmap  bool   // asks for FUSE_ALLOW_IDMAP
-	inside bool   // made within another user namespace
-	proto  Protocol
-	done   chan struct{} // closed when all is given back
+	cfg      Config
+	log      *slog.Logger
+	conn     *conn
+	dev      string // device number as in mountinfo, such as "0:57"
+	direct   bool   // mounted by mount(2), not by fusermount3
+	detached bool   // made by NewDetached: the process that attached it unmounts it
+	idmap    bool   // asks for FUSE_ALLOW_IDMAP
+	inside   bool   // made within another user namespace
+	proto    Protocol
+	done     chan struct{} // closed when all references are returned to the Backend
 }
 
 // Protocol is what the kernel offered at INIT.
@@ -37,10 +37,10 @@ type Protocol struct {
 }
 
 // New mounts the Backend's file system at cfg.Dir and serves it until it is
-// unmounted. The caller must not use files below Dir itself: a page fault or a
-// poll there would wait for this very process.
+// unmounted. The calling process must not use files below Dir: a page fault or
+// a poll there would wait for the process itself.
 func New(b Backend, cfg Config) (*Mount, error) {
-	cfg, err := cfg.complete()
+	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
 	}
@@ -58,12 +58,12 @@ func New(b Backend, cfg Config) (*Mount, error) {
 	if err := m.serve(b, fd); err != nil {
 		return nil, errors.Join(err, m.detach(true)) // ends the workers
 	}
-	m.conn.watchInside(m.dev)
+	m.conn.watchNestedMounts(m.dev)
 	m.raiseReadAhead()
 	return m, nil
 }
 
-// serve speaks INIT and starts the workers; it takes fd over.
+// serve answers INIT and starts the workers. It takes ownership of fd.
 func (m *Mount) serve(b Backend, fd int) error {
 	dev, err := fusetransport.New(fd, m.transportConfig())
 	if err != nil {
@@ -72,24 +72,28 @@ func (m *Mount) serve(b Backend, fd int) error {
 	if err := m.init(m.newConn(dev, b)); err != nil {
 		return errors.Join(err, dev.Close())
 	}
-	m.conn.probeEpoch()
+	m.conn.detectEpochSupport()
 	m.attach(b)
 	m.start()
 	return nil
 }
 
 func (m *Mount) transportConfig() fusetransport.Config {
-	return fusetransport.Config{MaxWrite: m.cfg.MaxWrite, IdleReaders: m.cfg.IdleReaders, Sparing: m.cfg.Sparing, Spin: m.cfg.Spin, Log: m.log}
+	return fusetransport.Config{
+		MaxWrite: m.cfg.MaxWrite, IdleReaders: m.cfg.IdleReaders, Sparing: m.cfg.Sparing, Spin: m.cfg.Spin, Log: m.log,
+	}
 }
 
 func (m *Mount) newConn(dev *fusetransport.Conn, b Backend) *fileSystem {
 	m.conn = newConn(dev, b, m.cfg)
-	m.conn.noDevices = m.loose
-	m.conn.self = self{dev: m.dev, barred: m.inside}
-	if !m.loose {
+	m.conn.noDevices = m.detached
+	m.conn.self = selfAccess{dev: m.dev, denied: m.inside}
+	if !m.detached {
 		m.conn.self.dir = m.cfg.Dir
 	}
-	return &fileSystem{RawFileSystem: fuse.NewDefaultRawFileSystem(), backend: b, conn: m.conn, acl: m.cfg.ACL, locks: m.cfg.Locks}
+	return &fileSystem{
+		RawFileSystem: fuse.NewDefaultRawFileSystem(), backend: b, conn: m.conn, acl: m.cfg.ACL, locks: m.cfg.Locks,
+	}
 }
 
 func (m *Mount) attach(b Backend) {
@@ -101,7 +105,7 @@ func (m *Mount) attach(b Backend) {
 func (m *Mount) start() {
 	m.conn.dev.Start(m.conn)
 	go func() {
-		if err := m.conn.settle(); err != nil {
+		if err := m.conn.teardown(); err != nil {
 			m.log.Error("fuse: closing the device", "err", err)
 		}
 		close(m.done)
@@ -111,8 +115,9 @@ func (m *Mount) start() {
 func (m *Mount) protocolOptions() *fuse.MountOptions {
 	extra := uint64(fuse.CAP_HANDLE_KILLPRIV_V2 | fuse.CAP_READDIRPLUS_AUTO)
 	if m.cfg.Mode != meta.AppendOnly {
-		// With ASYNC_DIO the pieces of one large write may overtake each other:
-		// one that comes late would be refused, for the file has grown past it.
+		// With ASYNC_DIO the pieces of one large write may be reordered. An
+		// append-only mount would refuse a late piece, because the file has
+		// grown past it.
 		extra |= fuse.CAP_ASYNC_DIO | fuse.CAP_DIRECT_IO_ALLOW_MMAP
 	}
 	if m.cfg.ACL {
@@ -123,10 +128,10 @@ func (m *Mount) protocolOptions() *fuse.MountOptions {
 		MaxReadAhead:  m.cfg.ReadAhead,
 		MaxBackground: m.cfg.MaxBackground,
 		Name:          fusemount.Subtype,
-		// READDIRPLUS, ASYNC_READ, PARALLEL_DIROPS, MAX_PAGES and
-		// AUTO_INVAL_DATA are go-fuse's own choice. Not asked for:
-		// WRITEBACK_CACHE (cannot be coherent), ATOMIC_O_TRUNC (truncation
-		// arrives as SETATTR).
+		// go-fuse enables READDIRPLUS, ASYNC_READ, PARALLEL_DIROPS, MAX_PAGES
+		// and AUTO_INVAL_DATA itself. Two features stay off: WRITEBACK_CACHE,
+		// which cannot be kept coherent, and ATOMIC_O_TRUNC, so that truncation
+		// arrives as SETATTR.
 		EnableLocks:          m.cfg.Locks,
 		IDMappedMount:        m.idmap,
 		ExtraCapabilities:    extra,
@@ -139,8 +144,8 @@ func (m *Mount) protocolOptions() *fuse.MountOptions {
 	}
 }
 
-// init answers the kernel's first request. It runs before any worker, so that
-// what go-fuse learns from it is ordered before all else.
+// init answers the kernel's first request. It runs before any worker starts, so
+// that go-fuse's negotiated state is visible to all of them.
 func (m *Mount) init(fs *fileSystem) error {
 	const op = "kernel.init"
 	buf, err := m.conn.dev.ReadInit()
@@ -154,7 +159,7 @@ func (m *Mount) init(fs *fileSystem) error {
 	if !m.conn.dev.WriteInit(reply) {
 		return errs.E(op, errs.IO, "kernel refused the answer", nil)
 	}
-	return m.keep(buf)
+	return m.handToKeeper(buf)
 }
 
 // negotiate sets the protocol server up from the INIT request, and returns the reply.
@@ -182,22 +187,24 @@ func (m *Mount) negotiate(fs *fileSystem, buf []byte) ([]byte, error) {
 		}
 	}
 	m.conn.ps = fuse.NewProtocolServer(fs, options)
-	out := make([]byte, replyRoom(h.op, buf))
+	out := make([]byte, maxReplySize(h.op, buf))
 	w, st := m.conn.ps.HandleRequest([][]byte{buf}, [][]byte{out})
 	if !st.Ok() || w < outHeaderBytes || uint32At(out, 4) != 0 {
-		return nil, errs.E(op, errs.Unsupported, fmt.Sprintf("protocol %d.%d of this kernel", m.proto.Major, m.proto.Minor), nil)
+		return nil, errs.E(op, errs.Unsupported,
+			fmt.Sprintf("protocol %d.%d of this kernel", m.proto.Major, m.proto.Minor), nil)
 	}
 	return out[:w], nil
 }
 
-// Protocol tells what the kernel offered.
+// Protocol returns what the kernel offered at INIT.
 func (m *Mount) Protocol() Protocol { return m.proto }
 
 // Dir is the mount point, absolute and without symbolic links.
 func (m *Mount) Dir() string { return m.cfg.Dir }
 
-// raiseReadAhead lifts the kernel's read-ahead window for this mount above the
-// 128 KiB it offers at INIT. Only root may; others read with the smaller one.
+// raiseReadAhead raises this mount's read-ahead window above the 128 KiB that
+// the kernel offers at INIT. Only root may do so; other users keep the smaller
+// window.
 func (m *Mount) raiseReadAhead() {
 	if os.Geteuid() != 0 {
 		return

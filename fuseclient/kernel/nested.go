@@ -10,62 +10,64 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// nested finds what others have mounted inside this file system, wherever: a bind
-// mount of this host, or a volume that a container has within a directory of the
-// drive. Nobody tells of it. So it is looked for now and then, and before the kernel is
-// told to drop what it may stand on.
-type nested struct {
-	mu    sync.Mutex // guards the fields; held while mounts are listed, and above the locks of holds
-	dev   string     // of this file system; "": who mounts inside holds the way himself
-	blind bool       // the kernel does not list mounts
-	table procfs.Everywhere
-	known map[mountKey]uint32 // mounts and the look that has seen them last
-	looks uint32
-	holds map[mountKey]*Hold
+// nestedMounts detects mounts that other programs make inside this file system,
+// in any mount namespace: a bind mount on the host, or a container's volume in
+// a directory of the drive. There is no notification of them, so they are
+// scanned for periodically, and before any invalidation that could detach one.
+type nestedMounts struct {
+	mu          sync.Mutex // guards the fields; held during a scan; taken before the locks of holdTable
+	dev         string     // this file system's device; "" if callers use Hold instead
+	unsupported bool       // the kernel cannot list mounts
+	table       procfs.Everywhere
+	known       map[mountKey]uint32 // the last scan that saw each mount
+	scans       uint32
+	holds       map[mountKey]*Hold
 }
 
 // mountKey is a mount in a namespace.
 type mountKey struct{ space, id uint64 }
 
-// lookLimit bounds how long the way to a mount is looked up; it is known, as a rule.
-const lookLimit = 2 * time.Second
+// nestedLookupTimeout bounds the lookup of the path to a nested mount, which is
+// normally cached.
+const nestedLookupTimeout = 2 * time.Second
 
-// lookEvery is how often it is looked for mounts, which takes some 30 us.
-const lookEvery = time.Second
+// nestedScanInterval is the time between scans. One takes about 30 us.
+const nestedScanInterval = time.Second
 
-// watchInside has mounts inside this file system looked for from now on.
-func (c *conn) watchInside(dev string) {
+// watchNestedMounts starts the periodic scan.
+func (c *conn) watchNestedMounts(dev string) {
 	c.nested.mu.Lock()
 	c.nested.dev = dev
 	c.nested.mu.Unlock()
-	c.lookInside()
-	c.note(func() {
-		t := time.NewTicker(lookEvery)
+	c.scanNestedMounts()
+	c.goNotify(func() {
+		t := time.NewTicker(nestedScanInterval)
 		defer t.Stop()
 		for {
 			select {
 			case <-t.C:
-				c.lookInside()
-			case <-c.gone:
+				c.scanNestedMounts()
+			case <-c.ended:
 				return
 			}
 		}
 	})
 }
 
-// lookInside holds the ways to new mounts, and lets go of those that went.
-func (c *conn) lookInside() {
+// scanNestedMounts holds the paths to new nested mounts, and releases those of
+// mounts that are gone.
+func (c *conn) scanNestedMounts() {
 	n := &c.nested
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.dev == "" || n.blind {
+	if n.dev == "" || n.unsupported {
 		return
 	}
-	first := n.known == nil // what was there before this mount is not inside
+	first := n.known == nil // mounts older than this one cannot be inside it
 	if first {
 		n.known, n.holds = map[mountKey]uint32{}, map[mountKey]*Hold{}
 	}
-	n.looks++
+	n.scans++
 	var fresh []mountKey
 	total := 0
 	err := n.table.Each(func(space, id uint64) {
@@ -73,17 +75,17 @@ func (c *conn) lookInside() {
 		if _, ok := n.known[k]; !ok && !first {
 			fresh = append(fresh, k)
 		}
-		n.known[k] = n.looks
+		n.known[k] = n.scans
 		total++
 	})
 	if err != nil {
-		if n.blind = errs.Is(err, errs.Unsupported); !n.blind {
+		if n.unsupported = errs.Is(err, errs.Unsupported); !n.unsupported {
 			c.log.Warn("fuse: cannot detect nested mounts; they may be detached", "err", err)
 		}
 		return
 	}
 	for _, k := range fresh {
-		if names, ok := n.way(k); ok {
+		if names, ok := n.pathTo(k); ok {
 			c.holdFound(k, names)
 		}
 	}
@@ -91,22 +93,22 @@ func (c *conn) lookInside() {
 		return
 	}
 	for k, seen := range n.known {
-		if seen != n.looks {
+		if seen != n.scans {
 			delete(n.known, k)
 			if h := n.holds[k]; h != nil {
 				delete(n.holds, k)
-				c.note(func() { <-h.Release() })
+				c.goNotify(func() { <-h.Release() })
 			}
 		}
 	}
 }
 
 func (c *conn) holdFound(k mountKey, names []string) {
-	ctx, cancel := context.WithTimeout(context.Background(), lookLimit)
+	ctx, cancel := context.WithTimeout(context.Background(), nestedLookupTimeout)
 	defer cancel()
-	h, err := c.holdStanding(NewCall(ctx.Done(), 0), names)
+	h, err := c.holdExisting(NewCall(ctx.Done(), 0), names)
 	if errs.Is(err, errs.Interrupted) {
-		delete(c.nested.known, k) // the next look tries again
+		delete(c.nested.known, k) // the next scan tries again
 	}
 	if err != nil {
 		c.log.Warn("fuse: nested mounts may be detached", "at", "/"+strings.Join(names, "/"), "err", err)
@@ -115,12 +117,12 @@ func (c *conn) holdFound(k mountKey, names []string) {
 	c.nested.holds[k] = h
 }
 
-// way tells how a mount is reached from the root of this file system, if it stands
-// directly in it.
-func (n *nested) way(k mountKey) (names []string, inside bool) {
+// pathTo returns a mount's path from the root of this file system, if it is
+// mounted directly inside it.
+func (n *nestedMounts) pathTo(k mountKey) (names []string, inside bool) {
 	m, err := n.table.Stat(k.space, k.id)
 	if err != nil {
-		return nil, false // gone again
+		return nil, false // unmounted meanwhile
 	}
 	in, err := n.table.Stat(k.space, m.Parent)
 	if err != nil || in.Device != n.dev {

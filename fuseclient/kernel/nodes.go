@@ -7,62 +7,62 @@ import (
 	"agentdrive/internal/daemon/shmstore"
 )
 
-// node counts what the kernel holds of an inode.
+// node tracks the kernel's references to an inode, and what it has cached.
 type node struct {
-	lookups  uint64 // entry replies not yet forgotten
-	lent     uint64 // those of them that the Backend knows nothing of
-	place    uint64 // where the kernel saw it last (placeOf); 0: not known
-	moved    moment // a reply showed it at another place than that before
-	opens    uint32 // handles not yet released
-	opener   uint32 // thread that opened the last of them, by which a probe may get in
-	paged    bool   // it may have pages: there was a READ
-	dir      bool
-	mappable bool // it was opened with O_RDWR, which a writable mapping needs
-	db       dbKind
-	told     audience
-	view     view
+	lookups     uint64     // the kernel's lookup count
+	unpinned    uint64     // those lookups that have no pin at the Backend
+	dentry      uint64     // where the kernel last saw it (dentryID); 0 if unknown
+	movedAt     coarseTime // when a reply last showed it at a different dentry
+	opens       uint32     // handles not yet released
+	opener      uint32     // thread that opened it last; a probe may use its descriptor
+	paged       bool       // it may have cached pages, because there was a READ
+	dir         bool
+	mappable    bool // it was opened with O_RDWR, which a writable mapping needs
+	db          dbKind
+	attrReaders attrReaders
+	view        attrView
 
-	saved     shmstore.Ref
-	given     moment // of the last entry reply
-	inherited bool   // from the previous daemon, which may have counted too many lookups
+	saved       shmstore.Ref
+	lastReplyAt coarseTime // time of the last entry reply
+	inherited   bool       // from the previous daemon, which may have counted too many lookups
 }
 
-// nodes is the table of inodes known to the kernel, by node id.
-type nodes struct {
+// nodeTable holds the inodes that the kernel knows, by node id.
+type nodeTable struct {
 	mu   sync.Mutex // guards the fields; a leaf: nothing is called under it
 	m    map[uint64]*node
-	dirs map[uint64]uint64 // directories by place
-	most int               // of m, since it was made
-	root node              // which no reply gives, and nothing counts
+	dirs map[uint64]uint64 // node ids of directories, by dentryID
+	peak int               // largest size of m since it was allocated
+	root node              // not reference-counted
 
-	saved *saved
+	saved *savedStore
 }
 
-func (t *nodes) change(id uint64, f func(*node)) {
+func (t *nodeTable) modify(id uint64, f func(*node)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := t.m[id]
 	if n == nil {
 		n = &node{}
 	}
-	place := n.place
+	dentry := n.dentry
 	t.apply(id, n, f)
 	gone := n.lookups == 0 && n.opens == 0
-	if n.dir && (gone || n.place != place) && t.dirs[place] == id {
-		delete(t.dirs, place)
+	if n.dir && (gone || n.dentry != dentry) && t.dirs[dentry] == id {
+		delete(t.dirs, dentry)
 	}
 	if gone {
 		t.remove(id)
 		return
 	}
-	if n.dir && n.place != 0 {
-		t.dirs[n.place] = id
+	if n.dir && n.dentry != 0 {
+		t.dirs[n.dentry] = id
 	}
 	t.m[id] = n
 }
 
 // apply changes a node, and its record for the next daemon.
-func (t *nodes) apply(id uint64, n *node, f func(*node)) {
+func (t *nodeTable) apply(id uint64, n *node, f func(*node)) {
 	lookups, flags := n.savedState()
 	f(n)
 	if newLookups, newFlags := n.savedState(); newLookups != lookups || newFlags != flags {
@@ -71,7 +71,7 @@ func (t *nodes) apply(id uint64, n *node, f func(*node)) {
 }
 
 // someFiles returns up to n nodes that are not directories.
-func (t *nodes) someFiles(n int) (ids []uint64) {
+func (t *nodeTable) someFiles(n int) (ids []uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, node := range t.m {
@@ -84,102 +84,107 @@ func (t *nodes) someFiles(n int) (ids []uint64) {
 	return ids
 }
 
-// shrinkFrom is the size from which the table is made anew when three quarters are gone.
+// shrinkFrom is the peak size from which the map is reallocated once three
+// quarters of its entries are gone.
 const shrinkFrom = 1 << 14
 
-// remove takes a node out, under mu. A map keeps the memory of its largest size.
-func (t *nodes) remove(id uint64) {
-	t.most = max(t.most, len(t.m))
+// remove deletes a node. The caller holds mu. A Go map never shrinks, so it may
+// be reallocated.
+func (t *nodeTable) remove(id uint64) {
+	t.peak = max(t.peak, len(t.m))
 	delete(t.m, id)
-	if t.most >= shrinkFrom && len(t.m) < t.most/4 {
-		t.m, t.most = maps.Collect(maps.All(t.m)), 0
+	if t.peak >= shrinkFrom && len(t.m) < t.peak/4 {
+		t.m, t.peak = maps.Collect(maps.All(t.m)), 0
 	}
 }
 
-// dirAt returns the directory that the kernel knows at a place, or 0.
-func (t *nodes) dirAt(place uint64) uint64 {
+// dirAt returns the directory that the kernel has at a dentry, or 0.
+func (t *nodeTable) dirAt(dentry uint64) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.dirs[place]
+	return t.dirs[dentry]
 }
 
-// add counts a gift. It is called before the reply is written: a FORGET may
-// overtake the writer's next step.
-func (t *nodes) add(g gift) {
+// addRefs counts the references in a reply. It is called before the reply is
+// written, because a FORGET can arrive before the write returns.
+func (t *nodeTable) addRefs(g replyRefs) {
 	for _, r := range g.nodes {
-		t.change(r.node, func(n *node) {
+		t.modify(r.node, func(n *node) {
 			n.lookups++
 			n.dir = r.dir
 			if n.inherited {
-				n.given = thisMoment()
+				n.lastReplyAt = coarseNow()
 			}
-			if r.place == 0 || r.place == n.place {
+			if r.dentry == 0 || r.dentry == n.dentry {
 				return
 			}
-			// If the reply only tells the kernel that another inode is no longer there,
-			// it does not have this one at the new place yet.
-			if n.place != 0 && (!n.dir || t.dirs[r.place] != 0) {
-				n.moved = thisMoment()
+			// If the reply only tells the kernel that another inode has left
+			// this dentry, the kernel does not have this inode there yet.
+			if n.dentry != 0 && (!n.dir || t.dirs[r.dentry] != 0) {
+				n.movedAt = coarseNow()
 			}
-			n.place = r.place
+			n.dentry = r.dentry
 		})
 	}
 	if g.opened != 0 {
-		t.change(g.opened, func(n *node) { n.opens, n.moved = n.opens+1, 0 })
+		t.modify(g.opened, func(n *node) { n.opens, n.movedAt = n.opens+1, 0 })
 	}
 }
 
-// lend notes that the next entry reply for an inode gives no pin of the Backend.
-// The kernel has others of it.
-func (t *nodes) lend(id uint64) {
-	t.change(id, func(x *node) { x.lent++ })
+// noteUnpinnedLookup records that the next entry reply for an inode has no pin
+// at the Backend. The kernel's other references keep it pinned.
+func (t *nodeTable) noteUnpinnedLookup(id uint64) {
+	t.modify(id, func(x *node) { x.unpinned++ })
 }
 
-// forget uncounts n lookups and returns how many pins that gives back: the last
-// ones, for the kernel has the inode until then.
-func (t *nodes) forget(id, n uint64) (pins uint64) {
-	t.change(id, func(x *node) {
+// forget subtracts n lookups and returns how many pins to release. Unpinned
+// lookups go first, so that the inode stays pinned as long as the kernel has
+// it.
+func (t *nodeTable) forget(id, n uint64) (pins uint64) {
+	t.modify(id, func(x *node) {
 		x.lookups -= min(n, x.lookups)
-		lent := min(n, x.lent)
-		x.lent -= lent
-		pins = n - lent
+		unpinned := min(n, x.unpinned)
+		x.unpinned -= unpinned
+		pins = n - unpinned
 	})
 	return pins
 }
 
-// close uncounts a handle.
-func (t *nodes) close(id uint64) {
-	t.change(id, func(x *node) {
+// closeHandle subtracts one open handle.
+func (t *nodeTable) closeHandle(id uint64) {
+	t.modify(id, func(x *node) {
 		x.opens -= min(1, x.opens)
 		x.mappable = x.mappable && x.opens > 0
 	})
 }
 
-// moved notes the place to which the kernel moves an inode by itself.
-func (t *nodes) moved(id, place uint64) {
-	t.change(id, func(n *node) { n.place = place })
+// setDentry records that the kernel has moved an inode itself, in a rename.
+func (t *nodeTable) setDentry(id, dentry uint64) {
+	t.modify(id, func(n *node) { n.dentry = dentry })
 }
 
-// elsewhere reports whether others may have moved the inode to a place, from one at which
-// the kernel still has it. A file of several links is at several places without that.
-func (n node) elsewhere(place uint64) bool {
-	if n.view.linked && !n.view.touched.within(longestLife) {
+// mayHaveMoved reports whether another mount may have moved the inode to this
+// dentry while the kernel still has it at the old one. A file with several
+// links has several dentries without any move.
+func (n node) mayHaveMoved(dentry uint64) bool {
+	if n.view.multiLink && !n.view.remoteChangeAt.within(maxCacheTimeout) {
 		return false
 	}
-	return n.place != 0 && n.place != place || n.moved.within(applyTime)
+	return n.dentry != 0 && n.dentry != dentry || n.movedAt.within(applyTime)
 }
 
-// get returns what is known of an inode; the zero node if the kernel has none.
-func (t *nodes) get(id uint64) node {
+// get returns a copy of a node, or the zero node if the kernel does not have
+// the inode.
+func (t *nodeTable) get(id uint64) node {
 	return t.update(id, func(*node) {})
 }
 
-// lookups tells how many references the kernel holds.
-func (t *nodes) lookups(id uint64) uint64 { return t.get(id).lookups }
+// lookups returns the kernel's lookup count of a node.
+func (t *nodeTable) lookups(id uint64) uint64 { return t.get(id).lookups }
 
-// update is get after f has changed the node, if there is one. f leaves counts and
-// place alone.
-func (t *nodes) update(id uint64, f func(*node)) node {
+// update applies f to a node, if it exists, and returns a copy. f must not
+// change the counts or the dentry.
+func (t *nodeTable) update(id uint64, f func(*node)) node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := t.m[id]
@@ -194,7 +199,7 @@ func (t *nodes) update(id uint64, f func(*node)) node {
 }
 
 // drain empties the table and returns what it held.
-func (t *nodes) drain() map[uint64]*node {
+func (t *nodeTable) drain() map[uint64]*node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.m

@@ -16,7 +16,7 @@ import (
 )
 
 // chmod changes a mode as another mount does.
-func (s *scene) chmod(ino meta.Ino, perm uint32) {
+func (s *fixture) chmod(ino meta.Ino, perm uint32) {
 	<-s.fs.invalidate(func() {
 		n := s.fs.inodes[ino]
 		n.attr.Mode = n.attr.Mode&^meta.ModePerm | perm
@@ -24,8 +24,9 @@ func (s *scene) chmod(ino meta.Ino, perm uint32) {
 	}, core.Inval{Ino: ino, Attr: true})
 }
 
-// wantEnd is for start and discarded: it checks where SEEK_END goes.
-func (s *scene) wantEnd(fd int, want int64) func() error {
+// wantEnd returns a function, for start or withDiscardedReply, that checks the
+// result of SEEK_END.
+func (s *fixture) wantEnd(fd int, want int64) func() error {
 	return func() error {
 		got, err := unix.Seek(fd, 0, unix.SEEK_END)
 		if got != want {
@@ -35,14 +36,14 @@ func (s *scene) wantEnd(fd int, want int64) func() error {
 	}
 }
 
-// TestCutBesideRecall: another mount's truncation counts, though the reply that tells of
-// it is discarded.
-func TestCutBesideRecall(t *testing.T) {
-	s := newScene(t, nil)
-	ino, fd := s.reading("f", "a long text")
+// Another mount's truncation takes effect even if the kernel discards the reply
+// that reports it.
+func TestTruncationDuringRecall(t *testing.T) {
+	s := newFixture(t, nil)
+	ino, fd := s.cachedFile("f", "a long text")
 	for _, data := range []string{"a long", "a", ""} {
 		<-s.fs.invalidate(s.change(ino, data), core.Inval{Ino: ino})
-		s.discarded(ino, s.wantEnd(fd, int64(len(data))))
+		s.withDiscardedReply(ino, s.wantEnd(fd, int64(len(data))))
 		s.wantContent(fd, data)
 	}
 	asked := s.count("getattr")
@@ -54,11 +55,11 @@ func TestCutBesideRecall(t *testing.T) {
 	s.end() // no probe has left the mount busy
 }
 
-// TestCutBesideOwnTruncate: the kernel takes no size while an own truncation waits, so
-// the reader waits with it.
-func TestCutBesideOwnTruncate(t *testing.T) {
-	s := newScene(t, nil)
-	ino, fd := s.reading("f", "a long text")
+// The kernel accepts no size while a truncation is open, so the reader waits
+// for it.
+func TestRemoteTruncationDuringTruncate(t *testing.T) {
+	s := newFixture(t, nil)
+	ino, fd := s.cachedFile("f", "a long text")
 	s.fs.hang(anyOp[*meta.SetAttr]())
 	done := s.start(func() error { return unix.Truncate(s.path("f"), 1) })
 	<-s.fs.invalidate(s.change(ino, "short"), core.Inval{Ino: ino})
@@ -69,7 +70,7 @@ func TestCutBesideOwnTruncate(t *testing.T) {
 		read <- string(buf[:max(n, 0)])
 	}()
 	until(t, "the reader waits, or is done", func() bool { return len(read) > 0 || s.m.conn.stats.probes.Value() > 1 })
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-done)
 	if got := <-read; got != "s" && got != "short" {
 		t.Errorf("read %q", got)
@@ -78,22 +79,22 @@ func TestCutBesideOwnTruncate(t *testing.T) {
 	s.end()
 }
 
-// TestChmodBesideRecall: permissions are checked by another mount's chmod, though the
-// reply that tells of it is discarded.
-func TestChmodBesideRecall(t *testing.T) {
+// Permission checks see another mount's chmod even if the kernel discards the
+// reply that reports it.
+func TestChmodDuringRecall(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root opens by handle")
 	}
-	s := newScene(t, func(c *Config) { c.MaxRunning = 1 }) // the probe's requests need no place
+	s := newFixture(t, func(c *Config) { c.MaxRunning = 1 }) // the probe's requests need no slot
 	ino := s.file("f", "#!")
 	must(t, s.stat("f")())
 	for _, tt := range []struct {
 		perm uint32
 		want error
 	}{{0o755, nil}, {0o644, unix.EACCES}, {0o700, nil}} {
-		must(t, s.stat("f")()) // or the lookup brings the mode
+		must(t, s.stat("f")()) // otherwise the lookup would bring the mode
 		s.chmod(ino, tt.perm)
-		s.discarded(ino, func() error {
+		s.withDiscardedReply(ino, func() error {
 			if err := unix.Access(s.path("f"), unix.X_OK); err != tt.want {
 				t.Errorf("mode %o: %v, want %v", tt.perm, err, tt.want)
 			}
@@ -103,21 +104,21 @@ func TestChmodBesideRecall(t *testing.T) {
 	s.end()
 }
 
-// TestChmodInSandbox: the same for a user of a sandbox, whose mount has no place in this
-// process, with each inode on his way.
+// The same for a sandbox's user and each inode on the path, although the mount
+// is not attached in this process.
 func TestChmodInSandbox(t *testing.T) {
 	if !MapsIDs() {
 		t.Skip("a file system made inside the sandbox does not let this process in")
 	}
 	box, fs := nstest.Start(t), newMemFS()
-	fs.lives = forLong
-	s := &scene{t: t, fs: fs, m: intoSandbox(t, box, fs, false, nil).Mount}
-	s.dir = s.foreign(&meta.Make{Parent: meta.RootIno, Name: "d", Mode: meta.ModeDir | 0o755})
+	fs.timeouts = longTimeouts
+	s := &fixture{t: t, fs: fs, m: intoSandbox(t, box, fs, false, nil).Mount}
+	s.dir = s.remoteMake(&meta.Make{Parent: meta.RootIno, Name: "d", Mode: meta.ModeDir | 0o755})
 	const cat = "setpriv --reuid 7 --regid 7 --clear-groups cat /mnt/drive/d/f"
 	for _, ino := range []meta.Ino{s.file("f", "secret"), s.dir, meta.RootIno} {
 		box.Must(cat + " && " + cat)
 		s.chmod(ino, 0o700)
-		s.discarded(ino, func() error {
+		s.withDiscardedReply(ino, func() error {
 			if out, code := box.Run(cat); code == 0 {
 				t.Errorf("inode %d has mode 700, and another user reads %q", ino, out)
 			}
@@ -130,16 +131,17 @@ func TestChmodInSandbox(t *testing.T) {
 	}
 }
 
-// TestOutOfReach: where no probe gets in, the reply itself must do, and caching goes on.
-func TestOutOfReach(t *testing.T) {
+// If no probe can reach the inode, only the reply updates the kernel, and
+// caching continues.
+func TestProbeCannotReachInode(t *testing.T) {
 	box, fs := nstest.Start(t), newMemFS()
-	fs.lives = forLong
-	s := &scene{t: t, fs: fs, dir: meta.RootIno, m: intoSandbox(t, box, fs, true, nil).Mount}
+	fs.timeouts = longTimeouts
+	s := &fixture{t: t, fs: fs, dir: meta.RootIno, m: intoSandbox(t, box, fs, true, nil).Mount}
 	ino := s.file("f", "")
 	box.Must("test ! -x /mnt/drive/f")
 	s.set(func(*memFS) { s.change(ino, "#!/bin/sh\necho runs")() })
 	s.chmod(ino, 0o755)
-	s.discarded(ino, func() error { // this one may go wrong, but not the next
+	s.withDiscardedReply(ino, func() error { // this one may go wrong, but not the next
 		box.Run("test -x /mnt/drive/f")
 		return nil
 	})
@@ -151,12 +153,12 @@ func TestOutOfReach(t *testing.T) {
 	}
 }
 
-// TestAloneNeedsNoProbe: a mount's own changes reach its kernel by their replies.
-func TestAloneNeedsNoProbe(t *testing.T) {
+// A mount's own changes reach its kernel through their replies.
+func TestLocalChangesNeedNoProbe(t *testing.T) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	s := newScene(t, nil)
-	_, fd := s.reading("f", "a long text")
+	s := newFixture(t, nil)
+	_, fd := s.cachedFile("f", "a long text")
 	must(t, unix.Truncate(s.path("f"), 6))
 	must(t, unix.Chmod(s.path("f"), 0o755))
 	must(t, unix.Access(s.path("f"), unix.X_OK))
@@ -168,11 +170,11 @@ func TestAloneNeedsNoProbe(t *testing.T) {
 	s.end()
 }
 
-// TestOwnWriteBehindOthers: the kernel's size never stands at the end of an own write
-// that others have written beyond. A read that is under way would end there.
-func TestOwnWriteBehindOthers(t *testing.T) {
-	s := newScene(t, nil)
-	ino, reader := s.reading("f", "ab")
+// After an append to a file that another mount has extended, the kernel has the
+// true size. A concurrent read would otherwise end early.
+func TestAppendAfterRemoteGrowth(t *testing.T) {
+	s := newFixture(t, nil)
+	ino, reader := s.cachedFile("f", "ab")
 	writer := s.open("f", unix.O_WRONLY|unix.O_APPEND)
 	<-s.fs.invalidate(s.change(ino, "abcdefgh"), core.Inval{Ino: ino})
 	_, err := unix.Write(writer, []byte("i"))
@@ -187,29 +189,29 @@ func TestOwnWriteBehindOthers(t *testing.T) {
 	s.end()
 }
 
-// TestAnswerBehind: an answer that a newer one has overtaken is no truncation.
-func TestAnswerBehind(t *testing.T) {
-	var v view
-	v.give(&meta.Attr{Mode: meta.ModeRegular, Size: 9, Ctime: 2})
+// An out-of-order answer with a smaller size is not taken for a truncation.
+func TestOutOfOrderAnswer(t *testing.T) {
+	var v attrView
+	v.noteEntry(&meta.Attr{Mode: meta.ModeRegular, Size: 9, Ctime: 2})
 	older, call := &meta.Attr{Mode: meta.ModeRegular, Size: 5, Ctime: 1}, &Call{op: &meta.GetAttr{}}
-	if !v.show(older, call) || v.size != 9 || v.doubt != nil {
+	if !v.noteAnswer(older, call) || v.size != 9 || v.stale != nil {
 		t.Errorf("it counts: %+v", v)
 	}
-	call.again = true
-	if v.show(older, call) || v.size != 5 || v.doubt == nil {
+	call.retried = true
+	if v.noteAnswer(older, call) || v.size != 5 || v.stale == nil {
 		t.Errorf("asked again, it does not count: %+v", v)
 	}
 }
 
-// TestApart: the thread of a probe keeps no descriptor open, and so not the device of a
-// process that was killed; the runtime works on it.
-func TestApart(t *testing.T) {
-	s := newScene(t, nil)
-	for len(idleApart) > 0 { // they are older than the mount
-		close(<-idleApart)
+// An isolated thread keeps no descriptor open, so it cannot keep a killed
+// process's device alive. The Go runtime still works on it.
+func TestRunIsolated(t *testing.T) {
+	s := newFixture(t, nil)
+	for len(idleIsolated) > 0 { // they are older than the mount
+		close(<-idleIsolated)
 	}
 	for range 3 {
-		must(t, apart(func() error {
+		must(t, runIsolated(func() error {
 			if to, _ := os.Readlink(fmt.Sprint("/proc/thread-self/fd/", s.m.conn.dev.FD())); to == fusemount.Device {
 				t.Error("it has the device")
 			}
@@ -223,18 +225,18 @@ func TestApart(t *testing.T) {
 	s.end()
 }
 
-// TestNodesShrink: nothing is lost when the table is made anew.
+// No node is lost when the table is reallocated.
 func TestNodesShrink(t *testing.T) {
-	table := nodes{m: map[uint64]*node{}}
+	table := nodeTable{m: map[uint64]*node{}}
 	const first, end = 2, 2 * shrinkFrom
 	for id := uint64(first); id < end; id++ {
-		table.add(gift{nodes: []reference{{node: id}}})
+		table.addRefs(replyRefs{nodes: []nodeRef{{node: id}}})
 	}
 	for id := uint64(first + 1); id < end; id++ {
 		table.forget(id, 1)
 	}
-	if table.lookups(first) != 1 || len(table.m) != 1 || table.most >= shrinkFrom {
-		t.Errorf("%d nodes in a map of %d", len(table.m), table.most)
+	if table.lookups(first) != 1 || len(table.m) != 1 || table.peak >= shrinkFrom {
+		t.Errorf("%d nodes in a map of %d", len(table.m), table.peak)
 	}
 }
 

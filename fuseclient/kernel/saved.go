@@ -9,12 +9,13 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// With Config.Holder, what the kernel holds of a connection is also kept in shared
-// memory for the next daemon. References are recorded before the reply that gives
-// them, and removed after the request that returns them, so a crash leaves too many,
-// never too few.
+// With Config.Holder, the kernel's references on a connection are also recorded
+// in shared memory for the next daemon. A reference is recorded before the
+// reply that gives it, and removed after the request that returns it, so a
+// crash leaves too many, never too few.
 
-// savedVersion is that of the records below. They are lists of 64-bit words.
+// savedVersion is the format version of the records below, which are lists of
+// 64-bit words.
 const savedVersion = 1
 
 const (
@@ -40,8 +41,9 @@ type savedKey struct {
 	words [3]uint64
 }
 
-// saved is the record of one connection. A nil one records nothing.
-type saved struct {
+// savedStore holds the records of one connection. A nil savedStore records
+// nothing.
+type savedStore struct {
 	store *shmstore.Store
 	mu    sync.Mutex // guards refs; taken before the store's lock only
 	refs  map[savedKey]shmstore.Ref
@@ -62,7 +64,7 @@ func wordsOf(data []byte) (words [4]uint64) {
 	return words
 }
 
-func (s *saved) replace(key savedKey, data []byte) {
+func (s *savedStore) replace(key savedKey, data []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	ref := s.refs[key]
@@ -75,20 +77,20 @@ func (s *saved) replace(key savedKey, data []byte) {
 }
 
 // put records a key and one more word.
-func (s *saved) put(key savedKey, value uint64) {
+func (s *savedStore) put(key savedKey, value uint64) {
 	if s != nil {
 		var buf [32]byte
 		s.replace(key, appendWords(buf[:0], key.words[0], key.words[1], key.words[2], value))
 	}
 }
 
-func (s *saved) remove(key savedKey) {
+func (s *savedStore) remove(key savedKey) {
 	if s != nil {
 		s.replace(key, nil)
 	}
 }
 
-func (s *saved) has(key savedKey) bool {
+func (s *savedStore) has(key savedKey) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	_, ok := s.refs[key]
@@ -121,7 +123,7 @@ func (n *node) savedState() (lookups, flags uint64) {
 }
 
 // node records a node, or removes it if the kernel has no reference. The caller holds nodes.mu.
-func (s *saved) node(id uint64, n *node) {
+func (s *savedStore) node(id uint64, n *node) {
 	if s == nil || id == rootNode {
 		return
 	}
@@ -146,15 +148,15 @@ type savedName struct {
 }
 
 // saveLocked records all Holds. The caller holds t.mu.
-func (t *holds) saveLocked() {
+func (t *holdTable) saveLocked() {
 	if t.saved == nil {
 		return
 	}
 	var all []savedHold
 	for h := range t.active {
 		s := savedHold{Label: h.label}
-		for _, x := range h.way {
-			s.Way = append(s.Way, savedName{x.at.dir, []byte(x.at.name), x.attr})
+		for _, x := range h.path {
+			s.Way = append(s.Way, savedName{x.key.dir, []byte(x.key.name), x.attr})
 		}
 		all = append(all, s)
 	}

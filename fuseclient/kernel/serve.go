@@ -18,87 +18,88 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// request is one request taken off the device.
+// request is one request read from the device.
 type request struct {
 	header
 	to     fusetransport.Replier
 	in     [][]byte        // the message: header and, for WRITE, data
-	pooled *[smallBuf]byte // buffer behind in[0] to give back, or nil
-	cancel chan struct{}   // closed: nobody waits any longer
+	pooled *[smallBuf]byte // buffer of in[0] to return to the pool, or nil
+	cancel chan struct{}   // closed when the caller stops waiting
 	call   Call
-	change *change // of a WRITE, or SETATTR of the size
-	dir    uint64  // of a RENAME, the other directory
+	locker *pageLocker // set for a WRITE or truncation that may lock pages
+	dir    uint64      // the new parent of a RENAME
 	start  time.Time
 
-	writeback bool // a WRITE of dirty pages
-	counted   bool // the previous daemon has counted the handle that it opens
+	writeback     bool // a WRITE of dirty pages
+	handleCounted bool // the previous daemon has counted the handle that it opens
 
 	// Guarded by conn.mu.
-	canceled bool
-	parked   bool
-	checked  bool          // for a missed interrupt
-	watched  chan struct{} // made by watch, closed when the request is over
+	canceled       bool
+	parked         bool
+	signalsChecked bool          // for a missed interrupt
+	watchDone      chan struct{} // made by watchSignals; closed when the request ends
 }
 
-// takesSlot reports whether the request counts against MaxRunning. A wait for a lock
-// does not: enough of them would keep out the unlock that they wait for. Nor does
-// a request that cannot be parked.
+// takesSlot reports whether the request counts against MaxRunning. A blocking
+// lock request does not, because enough of them would keep out the unlock that
+// they wait for. Nor does a request that cannot be parked.
 func (r *request) takesSlot() bool { return r.op != opSetLockWait && r.to.Deferrable() }
 
 // Origin implements fusetransport.Job. Large requests run in parallel.
 func (r *request) Origin() (thread uint32, quick bool) {
-	return r.pid, r.op != opRead && r.op != opWrite || uint32At(r.in[0], writeSizeAt) <= 128<<10 // READ has its size at the same offset
+	// READ has its size at the same offset.
+	return r.pid, r.op != opRead && r.op != opWrite || uint32At(r.in[0], writeSizeAt) <= 128<<10
 }
 
 // conn runs the requests of one FUSE connection. It implements fusetransport.Handler.
 type conn struct {
-	dev       *fusetransport.Conn
-	ps        *fuse.ProtocolServer
-	backend   Backend
-	root      meta.Ino
-	self      self
-	ids       ids
-	noDevices bool // device nodes open nothing
-	nodes     nodes
-	outdated  outdated
-	resizes   resizes
-	standIns  *standIns
-	moves     moves
-	probing   chan struct{} // holds one for each probe under way
-	unprobed  sync.Once     // warns that a probe failed
-	led       *ledger
-	locks     owners
-	guards    dbGuards
-	saved     *saved
-	stats     *connStats
-	epochs    epochs
-	holds     *holds
-	copier    blockbuf.Copier
-	nested    nested
-	hasEpoch  bool                      // FUSE_NOTIFY_INC_EPOCH is there
-	noEntries bool                      // names get no lifetimes
-	namesEnd  atomic.Pointer[time.Time] // see noteOverlay; nil without one
+	dev             *fusetransport.Conn
+	ps              *fuse.ProtocolServer
+	backend         Backend
+	root            meta.Ino
+	self            selfAccess
+	ids             idMap
+	noDevices       bool // device nodes report device 0
+	nodes           nodeTable
+	attrInvals      attrInvalQueue
+	resizes         resizeTable
+	aliases         *aliasTable
+	moves           movedDirs
+	probeSlots      chan struct{} // semaphore of the running probes
+	warnUnprobed    sync.Once     // warns that a probe failed
+	sequencer       *sequencer
+	locks           lockOwners
+	guards          dbGuards
+	saved           *savedStore
+	stats           *connStats
+	epochs          epochs
+	holds           *holdTable
+	copier          blockbuf.Copier
+	nested          nestedMounts
+	hasEpoch        bool                      // the kernel supports FUSE_NOTIFY_INC_EPOCH
+	noEntryCache    bool                      // entries get no cache timeout
+	entriesExpireAt atomic.Pointer[time.Time] // see noteOverlay; nil without overlayfs
 
 	revalidations revalidations
 	// listingWait is the constant of that name; tests that starve a thread
 	// raise it.
 	listingWait time.Duration
-	// directWrites: handles that can write bypass the kernel's pages.
+	// directWrites makes writable handles bypass the page cache.
 	directWrites bool
-	directMaps   bool // handles that do can be mapped all the same
+	directMaps   bool // handles that bypass it can still be mapped
 	log          *slog.Logger
 	maxRunning   int
-	watchers     sync.WaitGroup // of signals
-	notes        sync.WaitGroup // goroutines that write notifications
-	gone         chan struct{}  // closed with dead
+	watchers     sync.WaitGroup // goroutines of watchSignals
+	notifiers    sync.WaitGroup // goroutines that write notifications
+	ended        chan struct{}  // closed when dead is set
 
-	mu      sync.Mutex // guards what follows; taken before no other lock
-	running int
-	parked  []*request          // read but not started, in order of arrival
-	calls   map[uint64]*request // running and parked, by unique
-	probes  map[uint32]bool     // own threads that ask for attributes
-	missed  missedInterrupts
-	dead    bool // the connection is over, or shall be
+	mu           sync.Mutex // guards the fields below; a leaf
+	running      int
+	parked       []*request          // read but not started, in order of arrival
+	calls        map[uint64]*request // running and parked, by unique
+	probeThreads map[uint32]bool     // threads of this process that run a probe
+	missed       missedInterrupts
+	dead         bool // the connection has ended or is being ended
 }
 
 // smallBuf holds any request but WRITE and large SETXATTR.
@@ -108,13 +109,24 @@ var smallBufs = sync.Pool{New: func() any { return new([smallBuf]byte) }}
 
 func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 	c := &conn{
-		dev: dev, backend: b, root: cfg.Root, ids: ids{cfg.RootUID, cfg.RootGID}, log: cfg.Logger,
-		maxRunning: cfg.MaxRunning,
-		nodes:      nodes{m: map[uint64]*node{}, dirs: map[uint64]uint64{}}, led: newLedger(),
-		holds: newHolds(), stats: newConnStats(cfg.Metrics), gone: make(chan struct{}),
-		listingWait: listingWait,
-		calls:       make(map[uint64]*request), standIns: newStandIns(), guards: dbGuards{files: map[meta.Ino]*dbGuard{}},
-		probes: map[uint32]bool{}, probing: make(chan struct{}, maxProbes), resizes: resizes{m: map[meta.Ino]chan struct{}{}},
+		dev:          dev,
+		backend:      b,
+		root:         cfg.Root,
+		ids:          idMap{cfg.RootUID, cfg.RootGID},
+		log:          cfg.Logger,
+		maxRunning:   cfg.MaxRunning,
+		nodes:        nodeTable{m: map[uint64]*node{}, dirs: map[uint64]uint64{}},
+		sequencer:    newSequencer(),
+		holds:        newHolds(),
+		stats:        newConnStats(cfg.Metrics),
+		ended:        make(chan struct{}),
+		listingWait:  listingWait,
+		calls:        make(map[uint64]*request),
+		aliases:      newAliasTable(),
+		guards:       dbGuards{files: map[meta.Ino]*dbGuard{}},
+		probeThreads: map[uint32]bool{},
+		probeSlots:   make(chan struct{}, maxProbes),
+		resizes:      resizeTable{m: map[meta.Ino]chan struct{}{}},
 	}
 	return c
 }
@@ -148,19 +160,20 @@ func (c *conn) Accept(msg []byte, to fusetransport.Replier) fusetransport.Job {
 		return nil
 	case opInterrupt:
 		if len(msg) >= interruptedAt+8 && !c.interrupt(binary.NativeEndian.Uint64(msg[interruptedAt:])) {
-			// Not here yet: another worker is about to take it.
-			// The kernel sends the interrupt again.
+			// The request is not registered yet: another worker has just read
+			// it. EAGAIN makes the kernel send the interrupt again.
 			to.Send(errorReply(h.unique, syscall.EAGAIN))
 		}
 		return nil
 	}
-	if req := c.takeRequest(h, to, msg); c.admit(req) {
+	if req := c.newRequest(h, to, msg); c.admit(req) {
 		return req
 	}
 	return nil
 }
 
-// Run implements fusetransport.Job. It goes on with parked requests while there are any.
+// Run implements fusetransport.Job. Afterwards it runs parked requests as long
+// as there are any.
 func (r *request) Run() {
 	c := r.call.conn
 	for req := r; req != nil; req = c.finish(req) {
@@ -182,14 +195,14 @@ func (c *conn) Nodes() []uint64 {
 	return append(nodes, c.nodes.someFiles(each)...)
 }
 
-// takeRequest copies a message out of the read buffer, so that a waiting
-// request holds no more memory than it needs. The data of a WRITE gets a
-// buffer of its own: it is handed to the Backend for good.
-func (c *conn) takeRequest(h header, to fusetransport.Replier, msg []byte) *request {
+// newRequest copies a message out of the read buffer, so that a waiting request
+// holds no more memory than it needs. The data of a WRITE gets its own buffer,
+// which the Backend keeps.
+func (c *conn) newRequest(h header, to fusetransport.Replier, msg []byte) *request {
 	req := &request{header: h, to: to, cancel: make(chan struct{}), start: time.Now()}
 	req.call = Call{
-		cancel: req.cancel, unique: h.unique &^ resent, led: c.led, counts: c.stats.op(h.op),
-		loose: h.op == opRead, thread: h.pid, conn: c,
+		cancel: req.cancel, unique: h.unique &^ resentBit, sequencer: c.sequencer, counts: c.stats.op(h.op),
+		unordered: h.op == opRead, thread: h.pid, conn: c,
 	}
 	if (h.op == opRename || h.op == opRename2) && len(msg) >= renameDirAt+8 {
 		req.dir = binary.NativeEndian.Uint64(msg[renameDirAt:])
@@ -197,7 +210,8 @@ func (c *conn) takeRequest(h header, to fusetransport.Replier, msg []byte) *requ
 	head, data := msg, []byte(nil)
 	if h.op == opWrite && len(msg) >= writeInBytes {
 		req.writeback = uint32At(msg, writeFlagsAt)&fuse.WRITE_CACHE != 0
-		head, data = msg[:writeInBytes], c.copier.Copy(h.node, binary.NativeEndian.Uint64(msg[writeOffAt:]), msg[writeInBytes:])
+		head = msg[:writeInBytes]
+		data = c.copier.Copy(h.node, binary.NativeEndian.Uint64(msg[writeOffAt:]), msg[writeInBytes:])
 	}
 	if len(head) <= smallBuf {
 		req.pooled = smallBufs.Get().(*[smallBuf]byte)
@@ -212,39 +226,41 @@ func (c *conn) takeRequest(h header, to fusetransport.Replier, msg []byte) *requ
 	return req
 }
 
-// changeOf recognises the requests during which the kernel may hold pages of a
-// file locked while they wait for the servers.
-func (c *conn) changeOf(req *request) *change {
+// pageLockerOf returns a pageLocker if the kernel may keep pages locked while
+// this request waits for the servers, and otherwise nil.
+func (c *conn) pageLockerOf(req *request) *pageLocker {
 	e, in := binary.NativeEndian, req.in[0]
 	switch {
 	case req.op == opWrite && len(in) >= writeInBytes:
 		if e.Uint64(in[writeHandleAt:])&handleDirect != 0 && uint32At(in, writeFlagsAt)&fuse.WRITE_CACHE == 0 {
-			// Direct I/O: the kernel gave up its pages of the range before it
-			// sent the request, and has none locked. What an invalidation waits
-			// for is a READ, whose bytes it must not let pass.
+			// Direct I/O: the kernel dropped its pages of the range before it
+			// sent the request, and has none locked. If an invalidation blocks,
+			// it is waiting for a READ, whose pages it must not skip.
 			return nil
 		}
-		return &change{ino: c.ino(req.node), span: pages(e.Uint64(in[writeOffAt:]), uint64(e.Uint32(in[writeSizeAt:])))}
+		return &pageLocker{
+			ino: c.ino(req.node), span: pageSpan(e.Uint64(in[writeOffAt:]), uint64(e.Uint32(in[writeSizeAt:]))),
+		}
 	case req.op == opSetAttr && uint32At(in, setAttrValidAt)&setAttrSize != 0:
-		return &change{ino: c.ino(req.node), span: span{0, endless}, all: true}
+		return &pageLocker{ino: c.ino(req.node), span: span{0, endOfFile}, wholeFile: true}
 	}
 	return nil
 }
 
-// admit registers a request. It reports whether the caller shall run it now;
-// otherwise it is parked.
+// admit registers a request. It returns true if the caller should run it now,
+// and otherwise parks it.
 func (c *conn) admit(req *request) bool {
-	if req.change = c.changeOf(req); req.change != nil {
-		c.led.enter(req.change)
+	if req.locker = c.pageLockerOf(req); req.locker != nil {
+		c.sequencer.addLocker(req.locker)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.dead {
-		return false // the kernel has answered it
+		return false // the kernel has failed the request already
 	}
 	c.calls[req.unique] = req
-	req.call.probe = c.probes[req.pid]
-	if req.takesSlot() && c.running >= c.maxRunning && !req.call.probe { // one that runs waits for it
+	req.call.isProbe = c.probeThreads[req.pid]
+	if req.takesSlot() && c.running >= c.maxRunning && !req.call.isProbe { // a running request waits for the probe
 		req.parked = true
 		c.parked = append(c.parked, req)
 		return false
@@ -265,8 +281,8 @@ func (c *conn) finish(req *request) (next *request) {
 	if c.calls[req.unique] == req {
 		delete(c.calls, req.unique)
 	}
-	if req.watched != nil {
-		close(req.watched)
+	if req.watchDone != nil {
+		close(req.watchDone)
 	}
 	if req.takesSlot() && len(c.parked) > 0 && c.running <= c.maxRunning {
 		next = c.parked[0]
@@ -280,108 +296,110 @@ func (c *conn) finish(req *request) (next *request) {
 	return nil
 }
 
-// call returns what the Backend is given of a request.
+// call returns the Call of a request.
 func (c *conn) call(unique uint64) *Call {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if req := c.calls[unique]; req != nil {
 		return &req.call
 	}
-	return &Call{led: c.led} // abandoned: nobody gets the answer
+	return &Call{sequencer: c.sequencer} // abandoned: the answer is discarded
 }
 
 // run executes a request and writes its reply.
 func (c *conn) run(req *request) {
-	out, put := req.to.Buffer(replyRoom(req.op, req.in[0]))
+	out, put := req.to.Buffer(maxReplySize(req.op, req.in[0]))
 	defer put()
-	defer c.settled(req)
-	if req.node&standInBit != 0 {
-		req.to.Send(c.standIns.sendBack(req.header))
+	defer c.afterReply(req)
+	if req.node&aliasBit != 0 {
+		req.to.Send(c.aliases.restartCall(req.header))
 		return
 	}
-	if req.unique&resent != 0 && c.saved != nil && c.redelivered(req) {
+	if req.unique&resentBit != 0 && c.saved != nil && c.redelivered(req) {
 		return
 	}
 	n, st := c.ps.HandleRequest(req.in, [][]byte{out})
 	reply := out[:n]
 	if n == 0 {
 		if st.Ok() {
-			return // no reply wanted
+			return // the request has no reply
 		}
 		reply = errorReply(req.unique, syscall.Errno(st))
 	}
-	c.led.censor(&req.call, req.header, req.in[0], reply, c.ino)
+	c.sequencer.trimTimeouts(&req.call, req.header, req.in[0], reply, c.ino)
 	if r, ok := req.call.op.(core.ReadFile); ok && req.op == opRead {
-		c.led.distrust(&req.call, r)
+		c.sequencer.dropIfRaced(&req.call, r)
 	}
 	if req.op == opReadDirPlus {
-		c.epochs.list(listing{req.node, req.pid})
+		c.epochs.noteListing(listing{req.node, req.pid})
 	}
-	g := parseGift(req.header, req.call.op, reply)
-	c.nodes.add(g)
-	if g.opened != 0 {
-		c.saved.put(handleKey(handleOf(req.unique)), g.opened)
-		if req.counted {
-			c.takeBack(gift{opened: g.opened})
+	refs := parseReplyRefs(req.header, req.call.op, reply)
+	c.nodes.addRefs(refs)
+	if refs.opened != 0 {
+		c.saved.put(handleKey(handleOf(req.unique)), refs.opened)
+		if req.handleCounted {
+			c.revokeRefs(replyRefs{opened: refs.opened})
 		}
 	}
 	c.markDatabases(&req.call)
-	if g.opened != 0 {
-		both := uint32At(req.in[0], inHeaderBytes)&syscall.O_ACCMODE == syscall.O_RDWR // the flags of OPEN and CREATE
-		c.nodes.update(g.opened, func(n *node) { n.mappable, n.opener = n.mappable || both, req.pid })
+	if refs.opened != 0 {
+		// The flags of OPEN and CREATE.
+		readWrite := uint32At(req.in[0], inHeaderBytes)&syscall.O_ACCMODE == syscall.O_RDWR
+		c.nodes.update(refs.opened, func(n *node) { n.mappable, n.opener = n.mappable || readWrite, req.pid })
 	}
-	if len(g.nodes) > 0 {
-		for a := range shown(req.call.op, &core.Answer{Result: req.call.result}) {
-			c.nodes.update(uint64(a.Ino), func(n *node) { n.view.give(a) })
+	if len(refs.nodes) > 0 {
+		for a := range replyAttrs(req.call.op, &core.Answer{Result: req.call.result}) {
+			c.nodes.update(uint64(a.Ino), func(n *node) { n.view.noteEntry(a) })
 		}
 	}
-	c.outdated.flush(c.forgetAttrs)
+	c.attrInvals.flush(c.invalAttrs)
 	if !req.to.Send(reply) {
 		c.saved.remove(handleKey(handleOf(req.unique)))
-		c.takeBack(g)
+		c.revokeRefs(refs)
 	}
 }
 
-// settled follows the writing of a reply: invalidations may pass it now, and
-// what it left in the kernel without a lease is dropped.
-func (c *conn) settled(req *request) {
+// afterReply runs once a reply is written. It unblocks the invalidations that
+// waited for it, and schedules the drop of pages that it left without a lease.
+func (c *conn) afterReply(req *request) {
 	if req.pooled != nil {
 		smallBufs.Put(req.pooled)
 		req.pooled = nil
 	}
-	if d := c.led.written(&req.call); d != nil {
-		c.release(d.ino, d)
+	if d := c.sequencer.onWritten(&req.call); d != nil {
+		c.scheduleDrops(d.ino, d)
 	}
-	for _, fn := range req.call.after {
+	for _, fn := range req.call.onWritten {
 		fn()
 	}
-	c.withdraw(req)
-	req.call.counts.took(time.Since(req.start))
+	c.endPageLocker(req)
+	req.call.counts.observe(time.Since(req.start))
 }
 
-// withdraw ends the change that a request was.
-func (c *conn) withdraw(req *request) {
-	if ch := req.change; ch != nil {
-		req.change = nil
-		c.release(ch.ino, c.led.leave(ch)...)
+// endPageLocker ends the request's pageLocker, and schedules the drops that
+// waited for it.
+func (c *conn) endPageLocker(req *request) {
+	if ch := req.locker; ch != nil {
+		req.locker = nil
+		c.scheduleDrops(ch.ino, c.sequencer.removeLocker(ch)...)
 	}
 }
 
-// takeBack returns what a reply would have given.
-func (c *conn) takeBack(g gift) {
-	for _, r := range g.nodes {
+// revokeRefs returns the references of a reply that the kernel did not take.
+func (c *conn) revokeRefs(refs replyRefs) {
+	for _, r := range refs.nodes {
 		c.forget(r.node, 1)
 	}
-	if g.opened != 0 {
-		c.nodes.close(g.opened)
-		c.backend.CloseFile(c.ino(g.opened))
+	if refs.opened != 0 {
+		c.nodes.closeHandle(refs.opened)
+		c.backend.CloseFile(c.ino(refs.opened))
 	}
 }
 
-// forget takes references back that a reply has given.
+// forget releases n lookups of a node.
 func (c *conn) forget(node, n uint64) {
-	if node&standInBit != 0 {
-		c.standIns.forget(node)
+	if node&aliasBit != 0 {
+		c.aliases.forget(node)
 	} else if n = c.nodes.forget(node, n); n > 0 {
 		c.backend.Forget(c.ino(node), n)
 	}
@@ -396,7 +414,7 @@ func (c *conn) isDead() bool {
 	return c.dead
 }
 
-// Ended implements fusetransport.Handler. It lets every request go.
+// Ended implements fusetransport.Handler. It cancels every request.
 func (c *conn) Ended(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -404,13 +422,13 @@ func (c *conn) Ended(err error) {
 		return
 	}
 	c.dead = true
-	close(c.gone)
+	close(c.ended)
 	c.dev.Stop()
 	if !errors.Is(err, syscall.ENODEV) && !errors.Is(err, syscall.ECONNABORTED) {
 		c.log.Error("fuse: cannot read requests", "err", err)
 	}
 	for _, req := range c.calls {
-		c.cancelLocked(req) // ends the watchers of parked ones too
+		c.cancelLocked(req) // also stops the signal watchers of parked requests
 	}
 	for _, req := range c.parked {
 		delete(c.calls, req.unique)
@@ -426,18 +444,18 @@ func (c *conn) cancelLocked(req *request) {
 	}
 }
 
-// settle waits for the workers to go and gives back to the Backend everything
-// that the kernel still held.
-func (c *conn) settle() error {
+// teardown waits for the workers to exit, and returns to the Backend all
+// references that the kernel still held.
+func (c *conn) teardown() error {
 	c.dev.Wait()
 	c.watchers.Wait()
-	c.notes.Wait()
+	c.notifiers.Wait()
 	for id, n := range c.nodes.drain() {
 		for range n.opens {
 			c.backend.CloseFile(c.ino(id))
 		}
-		if n.lookups > n.lent {
-			c.backend.Forget(c.ino(id), n.lookups-n.lent)
+		if n.lookups > n.unpinned {
+			c.backend.Forget(c.ino(id), n.lookups-n.unpinned)
 		}
 	}
 	if c.saved != nil {

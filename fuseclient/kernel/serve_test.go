@@ -66,7 +66,7 @@ func TestManyBlocked(t *testing.T) {
 			} else {
 				killParked(t, m, dir)
 			}
-			fs.letGo()
+			fs.releaseHeld()
 			wg.Wait()
 			for range blocked {
 				wantErrno(t, "lookup", <-results, syscall.ENOENT)
@@ -122,7 +122,7 @@ func TestInterruptKillsProcess(t *testing.T) {
 		t.Errorf("%d requests were cancelled, want 1", fs.canceled)
 	}
 	fs.mu.Unlock()
-	fs.letGo()
+	fs.releaseHeld()
 	unmount(t, m, fs)
 }
 
@@ -169,7 +169,7 @@ func TestHarmlessSignal(t *testing.T) {
 				m.conn.mu.Lock()
 				defer m.conn.mu.Unlock()
 				for _, r := range m.conn.calls {
-					if r.watched != nil {
+					if r.watchDone != nil {
 						return true
 					}
 				}
@@ -178,14 +178,14 @@ func TestHarmlessSignal(t *testing.T) {
 			if c.stop {
 				must(t, unix.Tgkill(p.Process.Pid, tid, syscall.SIGTERM))
 			} else {
-				fs.letGo()
+				fs.releaseHeld()
 			}
 			lines.Scan()
 			if lines.Text() != c.want {
 				t.Errorf("the call gave %q, want %s", lines.Text(), c.want)
 			}
 			must(t, p.Wait())
-			fs.letGo()
+			fs.releaseHeld()
 			unmount(t, m, fs)
 		})
 	}
@@ -218,8 +218,8 @@ func TestUnmountBusy(t *testing.T) {
 	checkBalance(t, fs)
 }
 
-// TestAbortOfWhatIsOver: a connection may end while somebody goes to abort it.
-func TestAbortOfWhatIsOver(t *testing.T) {
+// A connection may end just before it is aborted.
+func TestAbortAfterEnd(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can tell that it is over")
 	}
@@ -228,14 +228,14 @@ func TestAbortOfWhatIsOver(t *testing.T) {
 	}
 }
 
-// TestAbortWhileHanging: requests that hang at the Backend end with the
-// connection, and what they bring too late goes back.
+// Requests that hang at the Backend end with the connection, and the references
+// in their late answers are returned.
 func TestAbortWhileHanging(t *testing.T) {
 	for _, stubborn := range []bool{false, true} {
 		t.Run(fmt.Sprintf("stubborn=%v", stubborn), func(t *testing.T) {
 			const n = 20
 			fs := newMemFS()
-			fs.stubborn = stubborn
+			fs.ignoreCancel = stubborn
 			m := mount(t, fs, nil)
 			var wg sync.WaitGroup
 			for i := range n {
@@ -263,7 +263,7 @@ func TestAbortWhileHanging(t *testing.T) {
 			aborted := make(chan error)
 			go func() { aborted <- m.Abort() }()
 			wg.Wait() // the callers are free before the Backend answers
-			fs.letGo()
+			fs.releaseHeld()
 			must(t, <-aborted)
 			_, err = open.WriteString("x")
 			if e := errnoOf(err); e != syscall.ENOTCONN && e != syscall.EIO && e != syscall.ECONNABORTED {
@@ -274,11 +274,11 @@ func TestAbortWhileHanging(t *testing.T) {
 	}
 }
 
-// TestSever ends a connection without any privilege, while a request hangs at
-// a Backend that takes no notice.
-func TestSever(t *testing.T) {
+// TestCloseDevice ends a connection without any privilege, while a request
+// hangs at a Backend that ignores cancellation.
+func TestCloseDevice(t *testing.T) {
 	fs := newMemFS()
-	fs.stubborn = true
+	fs.ignoreCancel = true
 	m := mount(t, fs, func(c *Config) { c.Spin = maxSpin })
 	must(t, os.WriteFile(filepath.Join(m.Dir(), "hang"), nil, 0o644))
 	hangNames(fs)
@@ -288,12 +288,12 @@ func TestSever(t *testing.T) {
 		done <- unix.Lstat(filepath.Join(m.Dir(), "hang"), &st)
 	}()
 	<-fs.held
-	must(t, m.sever())
+	must(t, m.closeDevice())
 	if e := errnoOf(<-done); e != syscall.ENOTCONN && e != syscall.ECONNABORTED {
 		t.Errorf("hanging call ended with %v", e)
 	}
 	must(t, m.UnmountLazy())
-	fs.letGo()
+	fs.releaseHeld()
 	m.Wait()
 	checkBalance(t, fs)
 }
@@ -346,7 +346,7 @@ func TestHelperMount(t *testing.T) {
 func TestFeaturesMatchTheKernel(t *testing.T) {
 	fs := newMemFS()
 	m := mount(t, fs, nil)
-	if c := m.conn; kernelFrom(6, 7) && !(c.directMaps && c.directWrites) || HasIncEpoch() && !c.hasEpoch {
+	if c := m.conn; kernelAtLeast(6, 7) && !(c.directMaps && c.directWrites) || HasIncEpoch() && !c.hasEpoch {
 		t.Errorf("directMaps %v, directWrites %v, hasEpoch %v", c.directMaps, c.directWrites, c.hasEpoch)
 	}
 	unmount(t, m, fs)

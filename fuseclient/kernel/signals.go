@@ -10,14 +10,14 @@ import (
 	"time"
 )
 
-// signalPoll is how often a process is looked at again whose request was
-// interrupted by a signal that does not mean "stop". The kernel sends one
-// FUSE_INTERRUPT for a request, whatever comes later, and tells nobody of
-// further signals.
+// signalPoll is how often a thread's signals are checked again after a signal
+// that is not in stopSignals interrupted its request. The kernel sends only one
+// FUSE_INTERRUPT for a request and does not report later signals.
 const signalPoll = 100 * time.Millisecond
 
-// stopSignals end a wait: those by which people and supervisors stop a
-// program. Any other signal that kills a process shows as SIGKILL pending.
+// stopSignals are the signals that cancel a request: those with which users and
+// supervisors stop a program. Any other fatal signal shows as a pending
+// SIGKILL.
 const stopSignals = 1<<(syscall.SIGHUP-1) | 1<<(syscall.SIGINT-1) | 1<<(syscall.SIGQUIT-1) |
 	1<<(syscall.SIGABRT-1) | 1<<(syscall.SIGKILL-1) | 1<<(syscall.SIGTERM-1)
 
@@ -30,46 +30,46 @@ func (c *conn) interrupt(unique uint64) bool {
 	if req == nil {
 		return false
 	}
-	// A wait for a lock ends with any signal that has a handler: alarm(2)
-	// around it is how programs bound it.
-	if req.op == opSetLockWait || wantsStop(req.pid) {
-		c.stop(req)
+	// Any handled signal interrupts a blocking lock request, because programs
+	// use alarm(2) to limit the wait.
+	if req.op == opSetLockWait || hasStopSignal(req.pid) {
+		c.cancelRequest(req)
 	} else {
-		c.watch(req)
+		c.watchSignals(req)
 	}
 	return true
 }
 
-// stop cancels a request; one that is parked is answered here.
-func (c *conn) stop(req *request) {
+// cancelRequest cancels a request, and answers it if it is parked.
+func (c *conn) cancelRequest(req *request) {
 	c.mu.Lock()
 	parked := req.parked
 	if parked {
 		req.parked = false
 		c.parked = slices.DeleteFunc(c.parked, func(r *request) bool { return r == req })
 		delete(c.calls, req.unique)
-		if req.watched != nil {
-			close(req.watched)
-			req.watched = nil
+		if req.watchDone != nil {
+			close(req.watchDone)
+			req.watchDone = nil
 		}
 	}
 	c.cancelLocked(req)
 	c.mu.Unlock()
 	if parked {
 		req.to.Send(errorReply(req.unique, syscall.EINTR))
-		c.withdraw(req)
+		c.endPageLocker(req)
 	}
 }
 
-// watch looks at the process from time to time until the request is over.
-func (c *conn) watch(req *request) {
+// watchSignals polls the calling thread's signals until the request ends.
+func (c *conn) watchSignals(req *request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.calls[req.unique] != req || req.watched != nil || req.canceled {
+	if c.calls[req.unique] != req || req.watchDone != nil || req.canceled {
 		return
 	}
-	over := make(chan struct{})
-	req.watched = over
+	done := make(chan struct{})
+	req.watchDone = done
 	c.watchers.Add(1)
 	go func() {
 		defer c.watchers.Done()
@@ -77,13 +77,13 @@ func (c *conn) watch(req *request) {
 		defer t.Stop()
 		for {
 			select {
-			case <-over:
+			case <-done:
 				return
 			case <-req.cancel:
 				return
 			case <-t.C:
-				if wantsStop(req.pid) {
-					c.stop(req)
+				if hasStopSignal(req.pid) {
+					c.cancelRequest(req)
 					return
 				}
 			}
@@ -91,18 +91,18 @@ func (c *conn) watch(req *request) {
 	}()
 }
 
-// letDie cancels a slow request of a process that a signal has killed and that
-// closes its files now. The kernel waits for the answer without listening to
-// signals, so that with the servers away nothing could end the process. Nobody
-// reads the answer; what is buffered is published nevertheless. The function
-// returned ends the watch.
-func (c *conn) letDie(unique uint64) (done func()) {
+// cancelIfKilled cancels a slow request if its process was killed by a signal
+// and is now closing its files. The kernel waits for that reply
+// uninterruptibly, so the process could not exit while the servers are
+// unreachable. No one reads the reply, and buffered data is still published.
+// The returned function stops the check.
+func (c *conn) cancelIfKilled(unique uint64) (done func()) {
 	t := time.AfterFunc(signalPoll, func() {
 		c.mu.Lock()
 		req := c.calls[unique]
 		c.mu.Unlock()
 		if req != nil && wasKilled(req.pid) {
-			c.stop(req)
+			c.cancelRequest(req)
 		}
 	})
 	return func() { t.Stop() }
@@ -114,7 +114,7 @@ func wasKilled(tid uint32) bool {
 	return err == nil && exitingBySignal(stat)
 }
 
-// Fields of /proc/pid/stat, counted from the state, the first behind the name.
+// Fields of /proc/pid/stat, counted from the state, which follows the name.
 const (
 	statFlags    = 6
 	statExitCode = 49
@@ -124,7 +124,7 @@ const (
 
 // exitingBySignal reads /proc/pid/stat.
 func exitingBySignal(stat []byte) bool {
-	i := bytes.LastIndexByte(stat, ')') // the name may hold anything
+	i := bytes.LastIndexByte(stat, ')') // the name may contain any character
 	if i < 0 {
 		return false
 	}
@@ -140,19 +140,20 @@ func exitingBySignal(stat []byte) bool {
 	return err == nil && code&exitSignal != 0
 }
 
-// sleepsInKernel reports whether a thread of this process waits in the kernel
-// for a lock (state D), and not merely for a processor. One that cannot be
-// seen counts as waiting.
+// sleepsInKernel reports whether a thread of this process is blocked on a
+// kernel lock (state D), as opposed to waiting for a CPU. A thread whose state
+// cannot be read counts as blocked.
 func sleepsInKernel(tid int64) bool {
 	if tid == 0 {
-		return false // not begun
+		return false // not started
 	}
 	state := threadState(strconv.FormatInt(tid, 10))
 	return state == 'D' || state == 0
 }
 
-// wantsProcessor reports whether a thread could run, or does (state R).
-func wantsProcessor(tid uint32) bool {
+// isRunnable reports whether a thread is running or waiting for a CPU (state
+// R).
+func isRunnable(tid uint32) bool {
 	return threadState(strconv.FormatUint(uint64(tid), 10)) == 'R'
 }
 
@@ -169,10 +170,10 @@ func threadState(tid string) byte {
 	return state[0]
 }
 
-// wantsStop reports whether a thread has a stop signal pending that it does
-// not block. A thread that cannot be seen (another pid namespace) counts as
-// stopping: better an interrupted call than one that cannot be ended.
-func wantsStop(tid uint32) bool {
+// hasStopSignal reports whether a thread has an unblocked stop signal pending.
+// A thread in another pid namespace is assumed to have one, because an
+// interrupted call is better than one that cannot be ended.
+func hasStopSignal(tid uint32) bool {
 	if tid == 0 {
 		return true
 	}

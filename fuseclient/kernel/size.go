@@ -13,8 +13,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// observeData follows reads into pages, own writes and truncations, and leaves drops
-// for the pages that these outdate.
+// observeData tracks page cache reads, writes and truncations, and registers
+// drops for the pages that they make stale.
 func (c *conn) observeData(call *Call, a *core.Answer) {
 	switch op := call.op.(type) {
 	case core.ReadFile:
@@ -22,18 +22,18 @@ func (c *conn) observeData(call *Call, a *core.Answer) {
 			c.observeGrowth(call, op, a)
 			c.nodes.update(c.node(op.Ino), func(n *node) {
 				n.paged = true
-				n.view.padded = n.view.padded || op.Off+uint64(op.Len) > n.view.floor
+				n.view.padded = n.view.padded || op.Off+uint64(op.Len) > n.view.minSize
 			})
 		}
 	case core.Flush:
-		c.nodes.update(c.node(op.Ino), func(n *node) { n.view.returned(call.thread) })
+		c.nodes.update(c.node(op.Ino), func(n *node) { n.view.noteThreadReturned(call.thread) })
 	case core.WriteFile:
 		if !op.Writeback {
 			c.observeWrite(call, op, a)
 		}
 	case *meta.SetAttr:
 		if op.Set&meta.SetSize != 0 && c.nodes.get(c.node(op.Ino)).paged {
-			c.led.refilled(call, op.Ino, pages(op.Size, endless))
+			c.sequencer.dropAfterReply(call, op.Ino, pageSpan(op.Size, endOfFile))
 		}
 		c.observeForced(call, a)
 	case *meta.Fallocate:
@@ -43,99 +43,104 @@ func (c *conn) observeData(call *Call, a *core.Answer) {
 	}
 }
 
-// observeForced follows an answer whose size the kernel takes whatever pages it has.
+// observeForced tracks an answer whose size the kernel applies unconditionally,
+// whatever pages it has cached.
 func (c *conn) observeForced(call *Call, a *core.Answer) {
-	for attr := range shown(call.op, a) {
-		v := c.nodes.update(c.node(attr.Ino), func(n *node) { n.view.returned(call.thread) }).view
-		if v.read && v.floor < sizeOf(attr) && (!a.Local || v.lags()) {
-			call.beyond = attr.Size
+	for attr := range replyAttrs(call.op, a) {
+		v := c.nodes.update(c.node(attr.Ino), func(n *node) { n.view.noteThreadReturned(call.thread) }).view
+		if v.cachedReader && v.minSize < sizeOf(attr) && (!a.Local || v.mayBeTooSmall()) {
+			call.raiseTo = attr.Size
 		}
 	}
 }
 
-// observeWrite follows a write(2). The kernel raises its size by its own idea of
-// the offset, even if the bytes went elsewhere, when the writer runs again.
+// observeWrite tracks a write(2). When the writer runs again, the kernel raises
+// its size from its own idea of the offset, even if the bytes were written
+// elsewhere.
 func (c *conn) observeWrite(call *Call, op core.WriteFile, a *core.Answer) {
 	r, ok := a.Result.(*meta.AttrResult)
 	if !ok {
 		return
 	}
-	end, size := op.Off+uint64(len(op.Data)), max(r.Attr.Size, offsetOf(op, r)+uint64(len(op.Data)))
+	end, size := op.Off+uint64(len(op.Data)), max(r.Attr.Size, writeOffset(op, r)+uint64(len(op.Data)))
 	n := c.nodes.update(c.node(op.Ino), func(n *node) {
 		v := &n.view
-		call.uncovers = call.direct && v.padded && end > v.floor
-		v.padded = v.padded && !call.uncovers
-		if call.direct && v.read && max(v.floor, v.wrote) < end && end < size {
-			call.beyond, v.size = size, max(v.size, size)
+		call.exposesPadding = call.direct && v.padded && end > v.minSize
+		v.padded = v.padded && !call.exposesPadding
+		if call.direct && v.cachedReader && max(v.minSize, v.writtenTo) < end && end < size {
+			call.raiseTo, v.size = size, max(v.size, size)
 		}
 		v.ctime = max(v.ctime, r.Attr.Ctime)
-		v.extend(call, end, size)
+		v.noteExtend(call, end, size)
 	})
-	// The kernel dropped its pages before a direct write; whoever read since has
-	// brought them back as they were.
-	if _, s, ok := leaves(op, a); ok && call.direct && n.paged {
-		if call.uncovers {
-			s.end = endless
+	// The kernel dropped its pages before a direct write, but a read since then
+	// may have cached the old content again.
+	if _, s, ok := pagesToDrop(op, a); ok && call.direct && n.paged {
+		if call.exposesPadding {
+			s.end = endOfFile
 		}
-		c.led.refilled(call, op.Ino, s)
+		c.sequencer.dropAfterReply(call, op.Ino, s)
 	}
 }
 
-// dropFirst carries out the drop of a direct write before its reply, upon which the
-// kernel raises its size: readers would take the zeros behind the old end for data.
-func (c *conn) dropFirst(call *Call) {
-	c.outdated.flush(c.forgetAttrs)
-	if d := c.led.written(call); d != nil { // nothing waits for the reply now: see catchUp
-		c.release(d.ino, d)
+// dropBeforeReply carries out the drop of a direct write before its reply. The
+// reply makes the kernel raise its size, and readers would mistake the zero
+// padding after the old end for data.
+func (c *conn) dropBeforeReply(call *Call) {
+	c.attrInvals.flush(c.invalAttrs)
+	if d := c.sequencer.onWritten(call); d != nil { // invalidations no longer wait for the reply: see syncKernelInode
+		c.scheduleDrops(d.ino, d)
 		c.awaitDropsBriefly(d.ino)
 	}
 }
 
-// raiseFirst gives the kernel the true size, after the drops, before the reply to an own
-// change of a file that others have extended. A read that is under way would otherwise
-// end with an own write, where the file never did, or take zeros in an old page for data.
-func (c *conn) raiseFirst(call *Call, ino meta.Ino) {
-	c.dropFirst(call)
-	briefly(func(brief *Call) {
+// raiseBeforeReply gives the kernel the true size, after the drops, before the
+// reply to this mount's change of a file that another mount has extended.
+// Otherwise a concurrent read could end at this mount's write, where the file
+// never ended, or mistake the zero padding of a stale page for data.
+func (c *conn) raiseBeforeReply(call *Call, ino meta.Ino) {
+	c.dropBeforeReply(call)
+	withBriefTimeout(func(brief *Call) {
 		if !c.awaitDrops(brief, ino) {
 			return
 		}
-		c.resize(brief, ino, func() {
-			if c.viewOf(ino).waits() { // cut meanwhile; the reply undoes that in any case
-				c.raiseSize(c.node(ino), call.beyond)
+		c.runResize(brief, ino, func() {
+			if c.viewOf(ino).probeMustWait() { // truncated meanwhile; the reply undoes that anyway
+				c.notifySize(c.node(ino), call.raiseTo)
 			} else {
-				c.raise(ino, call.beyond)
+				c.raiseSize(ino, call.raiseTo)
 			}
 		})
 	})
 }
 
-// catchUp follows the answer to a request for attributes. Whatever becomes of its
-// reply, the kernel then has no pages that no lease covers (C6), its mode and owner are
-// right, and its size is not too small; nor too large if reading: the request is of
-// read(2) or lseek(2).
+// syncKernelInode runs between the answer to a request for attributes and its
+// reply. Afterwards, even if the kernel discards the reply, it has no unleased
+// pages (C6), its mode and owner are current, and its size is not too small. If
+// reading is set, for read(2) and lseek(2), the size is not too large either.
 //
-// If there was anything to do, the answer has lost its place among the
-// invalidations and must get no lifetime (late). ok is false when the request was
-// cancelled.
-func (c *conn) catchUp(call *Call, a *meta.Attr, reading bool) (late, ok bool) {
+// If there was any work to do, the answer is no longer ordered with
+// invalidations and must get no cache timeout; late reports that. ok is false
+// if the request was cancelled.
+func (c *conn) syncKernelInode(call *Call, a *meta.Attr, reading bool) (late, ok bool) {
 	ino, size := a.Ino, sizeOf(a)
 	v := c.viewOf(ino)
-	if !v.doubted(reading) && (!v.lags() && !c.led.dropping(ino) || c.needsReply(ino, reading)) {
+	if !v.needsProbe(reading) && (!v.mayBeTooSmall() && !c.sequencer.hasDrops(ino) || c.needsReply(ino, reading)) {
 		return false, true
 	}
-	// All steps may wait for a page that a READ keeps locked, and that for the
-	// servers, which may wait for all replies that are answered.
-	c.led.begin(call)
-	if v.passed && (v.doubted(reading) || reading && v.lowered != 0) {
+	// Each step may wait for a page that a READ has locked. That READ may wait
+	// for the servers, which may wait for an invalidation, which must not wait
+	// for this reply.
+	c.sequencer.markUnanswered(call)
+	if v.superseded && (v.needsProbe(reading) || reading && v.loweredAt != 0) {
 		c.awaitApplied(ino, v.changer)
 	}
-	if v.doubted(reading) {
-		switch err := c.dispel(call, a); {
+	if v.needsProbe(reading) {
+		switch err := c.forceRevalidate(call, a); {
 		case errs.Is(err, errs.Interrupted):
 			return true, false
 		case err != nil:
-			c.giveUp(ino, reading, err)
+			c.onProbeFailed(ino, reading, err)
 		}
 	}
 	if c.needsReply(ino, reading) {
@@ -144,27 +149,29 @@ func (c *conn) catchUp(call *Call, a *meta.Attr, reading bool) (late, ok bool) {
 	if !c.awaitDrops(call, ino) {
 		return true, false
 	}
-	// Not beyond the size of this answer: a later one has drops of its own.
-	return true, size <= c.viewOf(ino).floor || c.resize(call, ino, func() { c.raise(ino, size) })
+	// Raise only to this answer's size: a later answer has its own drops.
+	return true, size <= c.viewOf(ino).minSize || c.runResize(call, ino, func() { c.raiseSize(ino, size) })
 }
 
-// needsReply reports whether nothing but the reply can bring the kernel a new mode or
-// owner. Drops and raises would have it discarded, and are left to readers.
+// needsReply reports whether only the reply can give the kernel a new mode or
+// owner, because probes fail. Drops and raises would make the kernel discard
+// the reply, so they are left to readers.
 func (c *conn) needsReply(ino meta.Ino, reading bool) bool {
-	return !reading && c.viewOf(ino).unsure.within(settleTime) && !c.led.obstructed(ino)
+	return !reading && c.viewOf(ino).probeFailedAt.within(settleTime) && !c.sequencer.hasLockers(ino)
 }
 
-func (c *conn) viewOf(ino meta.Ino) view { return c.nodes.get(c.node(ino)).view }
+func (c *conn) viewOf(ino meta.Ino) attrView { return c.nodes.get(c.node(ino)).view }
 
-// resizes are the inodes that have a raise or a probe under way, each with a channel
-// that is closed at its end. There is one at a time, for it may block a thread.
-type resizes struct {
+// resizeTable holds the inodes with a raise or probe in progress, each with a
+// channel that is closed when it ends. An inode has one at a time, because each
+// may block a thread.
+type resizeTable struct {
 	mu sync.Mutex // guards m; a leaf
 	m  map[meta.Ino]chan struct{}
 }
 
-// begin enters one, unless there is another.
-func (r *resizes) begin(ino meta.Ino) (done <-chan struct{}, begun bool) {
+// begin registers a resize, unless the inode has one in progress.
+func (r *resizeTable) begin(ino meta.Ino) (done <-chan struct{}, begun bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if begun = r.m[ino] == nil; begun {
@@ -173,24 +180,25 @@ func (r *resizes) begin(ino meta.Ino) (done <-chan struct{}, begun bool) {
 	return r.m[ino], begun
 }
 
-func (r *resizes) end(ino meta.Ino) {
+func (r *resizeTable) end(ino meta.Ino) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	close(r.m[ino])
 	delete(r.m, ino)
 }
 
-// of returns nil if there is none.
-func (r *resizes) of(ino meta.Ino) <-chan struct{} {
+// pending returns the channel of the resize in progress, or nil.
+func (r *resizeTable) pending(ino meta.Ino) <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.m[ino]
 }
 
-// await returns when the one under way is over, or has taken so long that it must have
-// set the size, and waits for a page: perhaps for the caller's reply.
-func (r *resizes) await(ino meta.Ino) {
-	if done := r.of(ino); done != nil {
+// await returns when the resize in progress has ended, or has taken so long
+// that it must have set the size and be waiting for a page, perhaps one that
+// needs the caller's reply.
+func (r *resizeTable) await(ino meta.Ino) {
+	if done := r.pending(ino); done != nil {
 		select {
 		case <-done:
 		case <-time.After(briefWait):
@@ -198,20 +206,20 @@ func (r *resizes) await(ino meta.Ino) {
 	}
 }
 
-// resize runs f in its turn among an inode's resizes. It reports false when the request
-// was cancelled; f may still run then.
-func (c *conn) resize(call *Call, ino meta.Ino, f func()) bool {
+// runResize runs f once no other resize of the inode is in progress. It returns
+// false if the request was cancelled, in which case f may still run.
+func (c *conn) runResize(call *Call, ino meta.Ino, f func()) bool {
 	for {
-		done, own := c.resizes.begin(ino)
-		if own && !c.note(func() {
+		done, begun := c.resizes.begin(ino)
+		if begun && !c.goNotify(func() {
 			defer c.resizes.end(ino)
 			f()
 		}) {
-			c.resizes.end(ino) // the connection is over
+			c.resizes.end(ino) // the connection has ended
 		}
 		select {
 		case <-done:
-			if own {
+			if begun {
 				return true
 			}
 		case <-call.cancel:
@@ -220,53 +228,56 @@ func (c *conn) resize(call *Call, ino meta.Ino, f func()) bool {
 	}
 }
 
-// raise brings the kernel's size up to size, or to what truncations have left of it.
-// Those that are answered from now on wait for it: see beforeTruncation.
-func (c *conn) raise(ino meta.Ino, size uint64) { c.raiseThen(ino, size, func() {}) }
+// raiseSize raises the kernel's size to size, or to what truncations have left
+// of it. Truncations that are answered from now on wait for it: see
+// beforeTruncation.
+func (c *conn) raiseSize(ino meta.Ino, size uint64) { c.raiseSizeThen(ino, size, func() {}) }
 
-// raiseThen is raise; if it sets the size, it calls set before it waits for pages.
-func (c *conn) raiseThen(ino meta.Ino, size uint64, set func()) {
+// raiseSizeThen is like raiseSize. If it sets the size, it calls set before it
+// waits for pages.
+func (c *conn) raiseSizeThen(ino meta.Ino, size uint64, set func()) {
 	id := c.node(ino)
 	v := c.nodes.get(id).view
-	if size = min(size, v.size); size <= v.floor {
+	if size = min(size, v.size); size <= v.minSize {
 		return
 	}
-	c.raiseSize(id, size)
+	c.notifySize(id, size)
 	set()
-	// Who finds the empty page that this leaves holds on to it while it
-	// is filled, and would read it by the size of a later moment.
-	c.dropPages(ino, []span{pages(size-1, 1)}, nil)
+	// NOTIFY_STORE leaves an empty page behind. A reader that finds it keeps it
+	// while it is filled, and would then read it with a later size.
+	c.dropPages(ino, []span{pageSpan(size-1, 1)}, nil)
 	c.nodes.update(id, func(n *node) {
-		n.view.floor = max(n.view.floor, n.view.lasting(min(size, n.view.size)))
+		n.view.minSize = max(n.view.minSize, n.view.sizeAfterPending(min(size, n.view.size)))
 	})
 }
 
-// beforeTruncation keeps the reply to one back while a size from before is on its way
-// to the kernel, and would undo it. One that extends the file has the size raised first:
-// else Linux fills its pages with zeros from the end that it knew, under the eyes of
-// readers, and over what others have written there. late is as with catchUp.
+// beforeTruncation delays the reply to a truncation while an earlier size,
+// which would undo it, is being sent to the kernel. If the truncation extends
+// the file, the size is raised first. Otherwise Linux would zero its pages from
+// the old end on, visibly to readers and over what other mounts wrote there.
+// late is as for syncKernelInode.
 func (c *conn) beforeTruncation(call *Call, ino meta.Ino) (late bool) {
-	if call.beyond == 0 && c.resizes.of(ino) == nil {
+	if call.raiseTo == 0 && c.resizes.pending(ino) == nil {
 		return false
 	}
-	c.outdated.flush(c.forgetAttrs)
-	c.led.begin(call)
-	briefly(func(brief *Call) { c.resize(brief, ino, func() { c.raise(ino, call.beyond) }) })
+	c.attrInvals.flush(c.invalAttrs)
+	c.sequencer.markUnanswered(call)
+	withBriefTimeout(func(brief *Call) { c.runResize(brief, ino, func() { c.raiseSize(ino, call.raiseTo) }) })
 	return true
 }
 
-// raiseSize makes the kernel's size of a file at least size, which is above 0.
-//
-// NOTIFY_STORE is the only message that does so unconditionally, and it must bring
-// a byte. Any byte might overwrite a newer one in a page, so its address is none:
-// the kernel sets the size, and then fails to copy.
-func (c *conn) raiseSize(node, size uint64) {
+// notifySize makes the kernel's size of a file at least size, which must be
+// positive. NOTIFY_STORE is the only message that does so unconditionally, and
+// it must carry a byte. Any byte could overwrite a newer one in a page, so the
+// data pointer is nil: the kernel sets the size and then fails to copy.
+func (c *conn) notifySize(node, size uint64) {
 	c.stats.notifications.Inc()
 	head := storeMessage(node, size-1, 1)
 	parts := [2]unix.Iovec{{Base: &head[0]}}
 	parts[0].SetLen(len(head))
 	parts[1].SetLen(1)
-	_, _, errno := unix.Syscall(unix.SYS_WRITEV, uintptr(c.dev.FD()), uintptr(unsafe.Pointer(&parts)), uintptr(len(parts)))
+	_, _, errno := unix.Syscall(unix.SYS_WRITEV, uintptr(c.dev.FD()), uintptr(unsafe.Pointer(&parts)),
+		uintptr(len(parts)))
 	if errno != syscall.EFAULT && errno != syscall.ENOENT && !c.isDead() && !c.dev.Aborted() {
 		c.log.Error("fuse: the kernel did not accept a file size update; reads may end early", "node", node, "err", errno)
 	}

@@ -13,19 +13,19 @@ import (
 
 func anyOp[T any]() func(any) bool { return isOp(func(T) bool { return true }) }
 
-// discarded runs f, and makes the kernel discard the reply to its request for the
-// attributes of an inode, as a recall does that comes meanwhile.
-func (s *scene) discarded(ino meta.Ino, f func() error) {
+// withDiscardedReply runs f, and makes the kernel discard the reply to its
+// GETATTR of an inode, as a concurrent recall does.
+func (s *fixture) withDiscardedReply(ino meta.Ino, f func() error) {
 	s.t.Helper()
 	s.fs.hang(isOp(func(g *meta.GetAttr) bool { return g.Ino == ino }))
 	done := s.start(f)
 	<-s.fs.invalidate(nil, core.Inval{Ino: ino, Attr: true})
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(s.t, <-done)
 }
 
-// reading returns a file that the kernel has read into its pages, and the handle.
-func (s *scene) reading(name, data string) (meta.Ino, int) {
+// cachedFile returns a file that the kernel has read into its pages, and the handle.
+func (s *fixture) cachedFile(name, data string) (meta.Ino, int) {
 	s.t.Helper()
 	ino := s.file(name, data)
 	fd := s.open(name, unix.O_RDONLY)
@@ -33,16 +33,16 @@ func (s *scene) reading(name, data string) (meta.Ino, int) {
 	return ino, fd
 }
 
-func (s *scene) wantContent(fd int, want string) {
+func (s *fixture) wantContent(fd int, want string) {
 	s.t.Helper()
 	if got := s.pread(fd, 0, 4*pageSize); got != want {
 		s.t.Errorf("read %d bytes, %.40q; want %d, %.40q", len(got), got, len(want), want)
 	}
 }
 
-// TestGrowthBesideRecall: what another mount has appended is there for all that goes
-// by the kernel's size, though the reply that tells of it is discarded.
-func TestGrowthBesideRecall(t *testing.T) {
+// Every call that uses the kernel's size sees another mount's append, even if
+// the kernel discards the reply that reports it.
+func TestGrowthDuringRecall(t *testing.T) {
 	null, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0)
 	must(t, err)
 	defer null.Close()
@@ -60,13 +60,13 @@ func TestGrowthBesideRecall(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newScene(t, nil)
-			ino, fd := s.reading("f", "")
+			s := newFixture(t, nil)
+			ino, fd := s.cachedFile("f", "")
 			for _, size := range []int{1, 10, pageSize, pageSize + 1, 3 * pageSize} {
 				data := strings.Repeat("x", size)
 				<-s.fs.invalidate(s.change(ino, data), core.Inval{Ino: ino})
 				var got int
-				s.discarded(ino, func() (err error) {
+				s.withDiscardedReply(ino, func() (err error) {
 					got, err = length(fd)
 					return err
 				})
@@ -86,11 +86,11 @@ func TestGrowthBesideRecall(t *testing.T) {
 	}
 }
 
-// TestGrowthBesideOwnTruncate: while a truncation waits, the kernel discards all
-// attributes, and Linux 7.3 lets stat(2) show no more than the size that it has.
-func TestGrowthBesideOwnTruncate(t *testing.T) {
-	s := newScene(t, nil)
-	ino, fd := s.reading("f", "old")
+// While a truncation is open the kernel discards all attributes, and Linux 7.3
+// limits stat(2) to the size that it has.
+func TestGrowthDuringTruncate(t *testing.T) {
+	s := newFixture(t, nil)
+	ino, fd := s.cachedFile("f", "old")
 	s.fs.hang(anyOp[*meta.SetAttr]())
 	done := s.start(func() error { return unix.Truncate(s.path("f"), 1) })
 	<-s.fs.invalidate(s.change(ino, "old and new"), core.Inval{Ino: ino})
@@ -98,18 +98,18 @@ func TestGrowthBesideOwnTruncate(t *testing.T) {
 		t.Errorf("size %d, want 11", got)
 	}
 	s.wantContent(fd, "old and new")
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-done)
 	s.wantContent(fd, "o")
 	must(t, unix.Close(fd))
 	s.end()
 }
 
-// TestGrowthBesideOwnWrite: a write that the kernel has no reply to yet has not raised
-// its size, and does not stand in for what another mount appended before.
-func TestGrowthBesideOwnWrite(t *testing.T) {
-	s := newScene(t, nil)
-	ino, reader := s.reading("f", "")
+// A write whose reply is still pending has not raised the kernel's size, so the
+// size must still be raised for another mount's earlier append.
+func TestGrowthDuringWrite(t *testing.T) {
+	s := newFixture(t, nil)
+	ino, reader := s.cachedFile("f", "")
 	writer := s.open("f", unix.O_WRONLY|unix.O_APPEND)
 	<-s.fs.invalidate(s.change(ino, "far"), core.Inval{Ino: ino})
 	s.fs.delay(func(op any) bool { return anyOp[*meta.GetAttr]()(op) || anyOp[core.WriteFile]()(op) })
@@ -127,37 +127,37 @@ func TestGrowthBesideOwnWrite(t *testing.T) {
 	})
 	close(answerRead)
 	must(t, <-read)
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-written)
 	must(t, unix.Close(reader))
 	must(t, unix.Close(writer))
 	s.end()
 }
 
-// TestOpenAfterCut: a handle opened after another mount has cut the file does not
+// A handle that is opened after another mount has truncated the file does not
 // depend on the kernel's size.
-func TestOpenAfterCut(t *testing.T) {
-	s := newScene(t, nil)
+func TestOpenAfterTruncation(t *testing.T) {
+	s := newFixture(t, nil)
 	if !s.m.conn.directMaps {
 		t.Skip("on this kernel readers keep their pages")
 	}
-	ino, old := s.reading("f", "a long text")
+	ino, old := s.cachedFile("f", "a long text")
 	s.fs.hang(anyOp[*meta.SetAttr]()) // no reply changes the kernel's size meanwhile
 	done := s.start(func() error { return unix.Truncate(s.path("f"), 1) })
 	<-s.fs.invalidate(s.change(ino, "short"), core.Inval{Ino: ino})
 	fd := s.open("f", unix.O_RDONLY)
 	s.wantContent(fd, "short")
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-done)
 	must(t, unix.Close(fd))
 	must(t, unix.Close(old))
 	s.end()
 }
 
-// TestModeWithGrowth: raising the size has the reply discarded, which must not cost
-// the kernel a new mode.
+// Raising the size makes the kernel discard the reply, which must not lose a
+// new mode.
 func TestModeWithGrowth(t *testing.T) {
-	s := newScene(t, nil)
+	s := newFixture(t, nil)
 	ino := s.file("f", "#!")
 	wantErrno(t, "before", unix.Access(s.path("f"), unix.X_OK), unix.EACCES)
 	<-s.fs.invalidate(func() {
@@ -168,9 +168,9 @@ func TestModeWithGrowth(t *testing.T) {
 	s.end()
 }
 
-// TestOwnChangeOnceSeen: a process that has read what a change brought is not shown
-// the file as it was, though the kernel has no reply to the change yet.
-func TestOwnChangeOnceSeen(t *testing.T) {
+// A process that has read the result of a change does not see the old size
+// afterwards, even before the change's reply is written.
+func TestChangeStaysVisibleOnceRead(t *testing.T) {
 	for name, tt := range map[string]struct {
 		op     func(any) bool
 		change func(fd int) error
@@ -184,19 +184,19 @@ func TestOwnChangeOnceSeen(t *testing.T) {
 		"extend": {anyOp[*meta.SetAttr](), func(fd int) error { return unix.Ftruncate(fd, 4) }, "old\x00"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newScene(t, nil)
+			s := newFixture(t, nil)
 			s.file("f", "old")
 			fd := s.open("f", unix.O_RDWR|unix.O_APPEND)
 			s.size("f")
 			s.fs.delay(tt.op)
 			done := s.start(func() error { return tt.change(fd) })
 			s.wantContent(fd, tt.want)
-			var st unix.Statx_t // of the size alone: a read makes the kernel ask for atime
+			var st unix.Statx_t // the size only: after a read the kernel would refetch atime
 			must(t, unix.Statx(fd, "", unix.AT_EMPTY_PATH, unix.STATX_SIZE, &st))
 			if int(st.Size) != len(tt.want) {
 				t.Errorf("size %d after %q was read", st.Size, tt.want)
 			}
-			s.fs.letGo()
+			s.fs.releaseHeld()
 			must(t, <-done)
 			must(t, unix.Close(fd))
 			s.end()
@@ -204,22 +204,22 @@ func TestOwnChangeOnceSeen(t *testing.T) {
 	}
 }
 
-// TestAppendUncoversNoZeros: the page that a reader fetches while an append is on
-// its way is gone before the append is answered, and the kernel's size grows.
-func TestAppendUncoversNoZeros(t *testing.T) {
-	s := newScene(t, nil)
-	ino, reader := s.reading("f", "old")
+// A page that a reader fetches during an append is dropped before the append's
+// reply raises the kernel's size.
+func TestAppendExposesNoZeros(t *testing.T) {
+	s := newFixture(t, nil)
+	ino, reader := s.cachedFile("f", "old")
 	writer := s.open("f", unix.O_WRONLY|unix.O_APPEND)
 	s.fs.hang(anyOp[core.WriteFile]())
 	done := s.start(func() error {
 		_, err := unix.Write(writer, []byte("er"))
-		if s.m.conn.led.dropping(ino) {
+		if s.m.conn.sequencer.hasDrops(ino) {
 			t.Error("the append was answered before the page was dropped")
 		}
 		return err
 	})
 	s.wantContent(reader, "old")
-	s.fs.letGo()
+	s.fs.releaseHeld()
 	must(t, <-done)
 	s.wantContent(reader, "older")
 	must(t, unix.Close(reader))
@@ -227,9 +227,9 @@ func TestAppendUncoversNoZeros(t *testing.T) {
 	s.end()
 }
 
-// TestCachedAfterOwnGrowth: databases grow by ftruncate, and look at the size often.
-func TestCachedAfterOwnGrowth(t *testing.T) {
-	s := newScene(t, nil)
+// Databases grow by ftruncate, and look at the size often.
+func TestCachedAfterExtendingTruncate(t *testing.T) {
+	s := newFixture(t, nil)
 	s.file("f", "")
 	for size := int64(100); size <= 300; size += 100 {
 		must(t, unix.Truncate(s.path("f"), size))
@@ -244,17 +244,17 @@ func TestCachedAfterOwnGrowth(t *testing.T) {
 	s.end()
 }
 
-// TestTruncateBehindRaise: a size that was on its way does not undo a truncation.
-func TestTruncateBehindRaise(t *testing.T) {
-	s := newScene(t, nil)
+// A raise that is in progress does not undo a truncation.
+func TestTruncateDuringRaise(t *testing.T) {
+	s := newFixture(t, nil)
 	ino, c := s.file("f", "0123456789"), s.m.conn
 	fd := s.open("f", unix.O_RDWR)
 	c.resizes.begin(ino)
 	s.fs.delay(anyOp[*meta.SetAttr]())
 	done := s.start(func() error { return unix.Ftruncate(fd, 1) })
-	s.fs.letGo()
-	until(t, "the reply waits, or is written", func() bool { return c.led.barrier() == nil })
-	c.raiseSize(c.node(ino), 10)
+	s.fs.releaseHeld()
+	until(t, "the reply waits, or is written", func() bool { return c.sequencer.barrier() == nil })
+	c.notifySize(c.node(ino), 10)
 	c.resizes.end(ino)
 	must(t, <-done)
 	var st unix.Statx_t
@@ -266,15 +266,15 @@ func TestTruncateBehindRaise(t *testing.T) {
 	s.end()
 }
 
-// TestDirectReadBesideStuckDrop: the drop may wait for the very slot that the READ has.
-func TestDirectReadBesideStuckDrop(t *testing.T) {
-	s := newScene(t, nil)
+// The drop may be waiting for the background slot that the READ occupies.
+func TestDirectReadDuringStuckDrop(t *testing.T) {
+	s := newFixture(t, nil)
 	ino := s.file("f", "data")
 	fd := s.open("f", unix.O_RDWR|unix.O_APPEND)
 	var never Call
-	s.m.conn.led.refilled(&never, ino, pages(0, 1))
+	s.m.conn.sequencer.dropAfterReply(&never, ino, pageSpan(0, 1))
 	s.wantContent(fd, "data")
-	s.m.conn.led.dropped([]*drop{never.drop})
+	s.m.conn.sequencer.finishDrops([]*pageDrop{never.drop})
 	must(t, unix.Close(fd))
 	s.end()
 }

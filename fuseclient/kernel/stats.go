@@ -11,7 +11,7 @@ import (
 type OpStats struct {
 	Op      string // as in the FUSE protocol, lower case: "lookup"
 	Calls   uint64 // replied to
-	Waited  uint64 // times that an answer did not come at once: from the servers, or behind other requests
+	Waited  uint64 // answers that waited for the servers or for other requests
 	Seconds float64
 }
 
@@ -20,10 +20,10 @@ type Stats struct {
 	Ops           []OpStats // those that occurred, by opcode
 	Invalidations uint64    // effects of the Backend
 	Notifications uint64    // messages to the kernel, repeats included
-	Hung          uint64    // names that hung at a lock and were dropped with all others
+	Hung          uint64    // entry invalidations that blocked on a lock and became an epoch
 }
 
-// opNames name the requests that are counted apart.
+// opNames names the requests that are counted separately.
 var opNames = [opCount]string{
 	1: "lookup", 3: "getattr", 4: "setattr", 5: "readlink", 6: "symlink", 8: "mknod", 9: "mkdir", 10: "unlink",
 	11: "rmdir", 12: "rename", 13: "link", 14: "open", 15: "read", 16: "write", 17: "statfs", 18: "release",
@@ -33,18 +33,18 @@ var opNames = [opCount]string{
 	47: "copy_file_range", 51: "tmpfile", 52: "statx",
 }
 
-// opStats are the instruments of one kind of request.
+// opStats holds the metrics of one kind of request.
 type opStats struct {
 	calls, waited *obs.Counter
 	seconds       *obs.Histogram
 }
 
-func (o *opStats) took(d time.Duration) {
+func (o *opStats) observe(d time.Duration) {
 	o.calls.Inc()
 	o.seconds.ObserveDuration(d)
 }
 
-// connStats are the instruments of a connection.
+// connStats holds the metrics of a connection.
 type connStats struct {
 	ops           [opCount]*opStats
 	other         *opStats
@@ -56,27 +56,31 @@ type connStats struct {
 }
 
 func newConnStats(reg *obs.Registry) *connStats {
-	make := func(name string) *opStats {
+	newOp := func(name string) *opStats {
 		l := obs.Label{Key: "op", Value: name}
 		return &opStats{
-			calls:   reg.Counter("agentdrive_fuse_requests_total", "FUSE requests completed", l),
-			waited:  reg.Counter("agentdrive_fuse_requests_waited_total", "FUSE requests that waited for a server or for another request", l),
-			seconds: reg.Histogram("agentdrive_fuse_request_seconds", "Time from reading a request to writing its reply.", obs.LatencyBounds(), l),
+			calls: reg.Counter("agentdrive_fuse_requests_total", "FUSE requests completed", l),
+			waited: reg.Counter("agentdrive_fuse_requests_waited_total",
+				"FUSE requests that waited for a server or for another request", l),
+			seconds: reg.Histogram("agentdrive_fuse_request_seconds",
+				"Time from reading a request to writing its reply.", obs.LatencyBounds(), l),
 		}
 	}
 	s := &connStats{
-		other:         make("other"),
+		other:         newOp("other"),
 		invalidations: reg.Counter("agentdrive_fuse_invalidations_total", "Kernel cache invalidations requested"),
 		notifications: reg.Counter("agentdrive_fuse_notifications_total", "Invalidation messages sent to the kernel"),
-		probes:        reg.Counter("agentdrive_fuse_probes_total", "Checks of the kernel's cached attributes after a truncate, chmod or chown"),
-		unprobed:      reg.Counter("agentdrive_fuse_probes_failed_total", "Checks that could not confirm that the kernel has the new size, mode or owner"),
+		probes: reg.Counter("agentdrive_fuse_probes_total",
+			"Checks of the kernel's cached attributes after a truncate, chmod or chown"),
+		unprobed: reg.Counter("agentdrive_fuse_probes_failed_total",
+			"Checks that could not confirm that the kernel has the new size, mode or owner"),
 		hung: reg.Counter("agentdrive_fuse_hung_names_total",
 			"Directory entry invalidations that blocked on a kernel lock and fell back to invalidating all entries"),
 	}
 	for i, name := range opNames {
 		s.ops[i] = s.other
 		if name != "" {
-			s.ops[i] = make(name)
+			s.ops[i] = newOp(name)
 		}
 	}
 	return s
@@ -89,7 +93,7 @@ func (s *connStats) op(code uint32) *opStats {
 	return s.ops[code]
 }
 
-// Stats tells what was done so far.
+// Stats returns the mount's statistics.
 func (m *Mount) Stats() Stats {
 	s := m.conn.stats
 	out := Stats{Invalidations: s.invalidations.Value(), Notifications: s.notifications.Value(), Hung: s.hung.Value()}

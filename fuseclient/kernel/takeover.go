@@ -15,10 +15,11 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Names of what the holder keeps for a connection, besides its descriptors.
+// Names of the items that the keeper stores for a connection, besides its
+// descriptors.
 const (
-	heldMount = "kernel-mount"
-	heldState = "kernel-state"
+	keptMount = "kernel-mount"
+	keptState = "kernel-state"
 )
 
 // Successor is a Backend that continues the session of a previous daemon.
@@ -35,49 +36,52 @@ type savedMount struct {
 	Init                         []byte // the kernel's first request
 }
 
-// CanTakeOver reports whether a holder has a connection for TakeOver. It has none if
-// the kernel cannot deliver requests again: before Linux 6.9, and over io_uring.
-func CanTakeOver(held *keeper.Scope) bool { return held.Has(heldMount) && fusetransport.Kept(held) }
+// CanTakeOver reports whether the keeper has a connection for TakeOver. It has
+// none if the kernel cannot deliver requests again: before Linux 6.9, and over
+// io_uring.
+func CanTakeOver(scope *keeper.Scope) bool { return scope.Has(keptMount) && fusetransport.Kept(scope) }
 
-// keep gives a new connection to the holder, if another daemon could continue it.
-func (m *Mount) keep(init []byte) error {
-	held, c := m.cfg.Holder, m.conn
-	if held == nil || m.proto.Flags&fusetransport.CapResend == 0 || c.dev.UsesRings() {
+// handToKeeper gives a new connection to the keeper, if another daemon could
+// continue it.
+func (m *Mount) handToKeeper(init []byte) error {
+	scope, c := m.cfg.Holder, m.conn
+	if scope == nil || m.proto.Flags&fusetransport.CapResend == 0 || c.dev.UsesRings() {
 		return nil
 	}
 	if err := m.openSaved(); err != nil {
 		return err
 	}
-	if err := c.dev.Keep(held); err != nil {
+	if err := c.dev.Keep(scope); err != nil {
 		return err
 	}
-	return keeper.Save(held, heldMount, savedMount{m.dev, m.direct, m.loose, m.idmap, m.inside, init})
+	return keeper.Save(scope, keptMount, savedMount{m.dev, m.direct, m.detached, m.idmap, m.inside, init})
 }
 
 func (m *Mount) openSaved() error {
-	store, err := m.cfg.Holder.Store(heldState, savedVersion, m.log)
+	store, err := m.cfg.Holder.Store(keptState, savedVersion, m.log)
 	if err == nil {
 		c := m.conn
-		c.saved = &saved{store: store, refs: map[savedKey]shmstore.Ref{}}
+		c.saved = &savedStore{store: store, refs: map[savedKey]shmstore.Ref{}}
 		c.nodes.saved, c.holds.saved = c.saved, c.saved
 	}
 	return err
 }
 
-// TakeOver serves the connection that cfg.Holder has kept, with the configuration of
-// the previous daemon. Requests that it left unanswered are delivered again.
+// TakeOver serves the connection that the keeper (cfg.Holder) has kept open,
+// with the configuration of the previous daemon. Requests that it left
+// unanswered are delivered again.
 func TakeOver(b Successor, cfg Config) (*Detached, error) {
-	cfg, err := cfg.complete()
+	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
 	}
-	s, err := keeper.Load[savedMount](cfg.Holder, heldMount)
+	s, err := keeper.Load[savedMount](cfg.Holder, keptMount)
 	if s == nil {
 		return nil, errs.E("kernel.takeover", errs.NotExist, "no connection was kept", err)
 	}
 	m := &Mount{
 		cfg: cfg, log: cfg.Logger.With("mount", cfg.Dir), done: make(chan struct{}),
-		dev: s.Dev, direct: s.Direct, loose: s.Loose, idmap: s.IDMap, inside: s.Inside,
+		dev: s.Dev, direct: s.Direct, detached: s.Loose, idmap: s.IDMap, inside: s.Inside,
 	}
 	dev, err := fusetransport.TakeOver(cfg.Holder, m.transportConfig())
 	if err != nil {
@@ -96,7 +100,7 @@ func TakeOver(b Successor, cfg Config) (*Detached, error) {
 	}
 	c := m.conn
 	c.hasEpoch = HasIncEpoch() // trying it would detach nested mounts
-	c.standIns.last += uint64(time.Now().UnixMicro())
+	c.aliases.last += uint64(time.Now().UnixMicro())
 	inodes := c.expireInherited()
 	m.attach(b)
 	b.TakeOver(inodes)
@@ -104,9 +108,9 @@ func TakeOver(b Successor, cfg Config) (*Detached, error) {
 		return nil, errors.Join(err, dev.Close())
 	}
 	m.start()
-	c.note(c.tellLoneInTurn)
-	if !m.loose {
-		c.note(m.adoptInside)
+	c.goNotify(c.lockAndSyncLoneNames)
+	if !m.detached {
+		c.goNotify(m.adoptNestedMounts)
 	}
 	return &Detached{Mount: m, tree: -1}, nil
 }
@@ -133,14 +137,14 @@ func (m *Mount) restore() error {
 			return nil
 		case savedHandle:
 			n := node(w[3])
-			n.opens, n.view.read = n.opens+1, true
+			n.opens, n.view.cachedReader = n.opens+1, true
 		case savedOwner:
 			c.locks.add(lockOwner{meta.Ino(w[0]), w[1] == 1, w[2]}, w[3])
 		case savedGuard:
 			return c.restoreGuard(key, ref)
 		case savedOverlay:
-			end := time.Now().Add(longestLife)
-			c.namesEnd.Store(&end)
+			end := time.Now().Add(maxCacheTimeout)
+			c.entriesExpireAt.Store(&end)
 		case savedHolds:
 			c.saved.refs[savedKey{kind: kind}] = ref
 			return json.Unmarshal(data, &holds)
@@ -148,14 +152,14 @@ func (m *Mount) restore() error {
 		c.saved.refs[key] = ref
 		return nil
 	})
-	c.holds.saved = nil // until all are back
+	c.holds.saved = nil // do not save until all Holds are restored
 	defer func() { c.holds.saved = c.saved }()
 	for _, s := range holds {
 		h := newHold(c, s.Label)
 		for _, name := range s.Way {
-			h.way = append(h.way, c.holds.add(spot{name.Dir, string(name.Name)}, name.Attr))
+			h.path = append(h.path, c.holds.add(entryKey{name.Dir, string(name.Name)}, name.Attr))
 		}
-		h.spare()
+		h.activate()
 		m.conn.holds.inherited = append(m.conn.holds.inherited, h)
 	}
 	return err
@@ -163,25 +167,27 @@ func (m *Mount) restore() error {
 
 func (c *conn) restoreGuard(key savedKey, ref shmstore.Ref) error {
 	c.saved.refs[key] = ref
-	return c.guards.with(meta.Ino(key.words[0]), nil, func(g *dbGuard) error {
+	return c.guards.withGuard(meta.Ino(key.words[0]), nil, func(g *dbGuard) error {
 		g.users[key.words[1]] = true
 		return nil
 	})
 }
 
-// expireInherited makes the kernel forget all attributes, which never blocks, and
-// lists its references.
+// expireInherited invalidates all attributes, which never blocks, and lists the
+// kernel's references.
 func (c *conn) expireInherited() []core.KernelInode {
 	inodes := []core.KernelInode{}
-	c.tell(invalInodeMessage(rootNode, nil))
+	c.notify(invalInodeMessage(rootNode, nil))
 	c.nodes.mu.Lock()
 	defer c.nodes.mu.Unlock()
 	for id, n := range c.nodes.m {
-		known := c.tell(invalInodeMessage(id, nil))
+		known := c.notify(invalInodeMessage(id, nil))
 		if !known {
 			c.verifyLater(id)
 		}
-		inodes = append(inodes, core.KernelInode{Ino: c.ino(id), Lookups: n.lookups, Handles: int(n.opens), Paged: known && n.paged})
+		inodes = append(inodes, core.KernelInode{
+			Ino: c.ino(id), Lookups: n.lookups, Handles: int(n.opens), Paged: known && n.paged,
+		})
 	}
 	return inodes
 }
@@ -189,12 +195,13 @@ func (c *conn) expireInherited() []core.KernelInode {
 // verifyLater drops an inherited node if the kernel turns out not to know it. The
 // previous daemon may have read its FORGET, or counted a reply that it never wrote.
 func (c *conn) verifyLater(id uint64) {
-	time.AfterFunc(2*applyTime, func() { c.note(func() { c.invalInode(c.ino(id), nil) }) })
+	time.AfterFunc(2*applyTime, func() { c.goNotify(func() { c.invalInode(c.ino(id), nil) }) })
 }
 
-// dropUnknown follows repeated refusals of a notification about a node.
+// dropUnknown forgets an inherited node that the kernel has repeatedly reported
+// as unknown.
 func (c *conn) dropUnknown(id uint64) {
-	if n := c.nodes.get(id); n.inherited && !n.given.within(applyTime) {
+	if n := c.nodes.get(id); n.inherited && !n.lastReplyAt.within(applyTime) {
 		c.forget(id, n.lookups)
 	}
 }
@@ -209,7 +216,7 @@ func (c *conn) redelivered(req *request) (done bool) {
 			return true
 		}
 	case opOpen, opCreate, opTmpfile:
-		req.counted = c.saved.has(handleKey(handleOf(req.unique)))
+		req.handleCounted = c.saved.has(handleKey(handleOf(req.unique)))
 	}
 	return false
 }
@@ -217,13 +224,13 @@ func (c *conn) redelivered(req *request) (done bool) {
 // InheritedHolds returns the Holds that the previous daemon made with HoldAs.
 func (m *Mount) InheritedHolds() []*Hold { return m.conn.holds.inherited }
 
-// adoptInside finds the mounts inside this one again, then releases the previous daemon's Holds.
-func (m *Mount) adoptInside() {
+// adoptNestedMounts finds the mounts inside this one again, then releases the previous daemon's Holds.
+func (m *Mount) adoptNestedMounts() {
 	n := &m.conn.nested
 	n.mu.Lock()
 	n.known, n.holds = map[mountKey]uint32{}, map[mountKey]*Hold{}
 	n.mu.Unlock()
-	m.conn.watchInside(m.dev)
+	m.conn.watchNestedMounts(m.dev)
 	for _, h := range m.conn.holds.inherited {
 		h.Release()
 	}
@@ -242,6 +249,6 @@ func Remount(b Backend, cfg Config) (*Mount, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Holder.Drop(heldState)
+	cfg.Holder.Drop(keptState)
 	return New(b, cfg)
 }

@@ -9,9 +9,10 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// A kernel refuses to write to a program that it runs, but knows nothing of other
-// mounts. So execve takes a shared lock on meta.ExecLockByte, which ends with its
-// handle, and whoever opens an executable file for writing tests that lock.
+// A kernel refuses writes to a program that it is running, but does not know
+// about other mounts. So execve takes a shared lock on meta.ExecLockByte, which
+// ends with its handle, and opening an executable file for writing tests that
+// lock.
 
 const (
 	openExec = 0x20 // __FMODE_EXEC in the flags of OPEN
@@ -23,7 +24,8 @@ func execLock(ino meta.Ino, owner uint64, kind meta.LockKind) meta.FileLock {
 	return meta.FileLock{Ino: ino, Owner: owner, Kind: kind, Start: meta.ExecLockByte, End: meta.ExecLockByte}
 }
 
-// markRunning follows the OPEN of a program. It runs even if it cannot be protected.
+// markRunning takes the lock when a program is opened for execution. If that
+// fails, the program runs unprotected.
 func (f *fileSystem) markRunning(in *fuse.OpenIn, fh uint64) {
 	if !f.locks || in.Flags&openExec == 0 {
 		return
@@ -33,7 +35,8 @@ func (f *fileSystem) markRunning(in *fuse.OpenIn, fh uint64) {
 	_, _, _ = do[*meta.EmptyResult](f, &in.InHeader, &meta.SetLock{Lock: l})
 }
 
-// checkNotRunning precedes opening the request's inode for writing, or truncating it.
+// checkNotRunning is called before the request's inode is opened for writing or
+// truncated. It returns ETXTBSY if another mount runs the file.
 func (f *fileSystem) checkNotRunning(h *fuse.InHeader) fuse.Status {
 	if !f.locks || f.conn.nodes.get(h.NodeId).view.access.mode&0o111 == 0 {
 		return fuse.OK
@@ -48,6 +51,6 @@ func (f *fileSystem) checkNotRunning(h *fuse.InHeader) fuse.Status {
 		case time.Since(start) >= exitWait:
 			return fuse.Status(syscall.ETXTBSY)
 		}
-		f.conn.led.begin(f.conn.call(h.Unique)) // invalidations must not wait for this reply
+		f.conn.sequencer.markUnanswered(f.conn.call(h.Unique)) // invalidations must not wait for this reply
 	}
 }

@@ -17,7 +17,7 @@ import (
 )
 
 func TestConfig(t *testing.T) {
-	c, err := Config{Dir: "/x"}.complete()
+	c, err := Config{Dir: "/x"}.withDefaults()
 	if err != nil || c.Root != meta.RootIno || c.MaxWrite != 1<<20 || c.Source == "" || c.IdleReaders < 2 || c.Spin != 0 {
 		t.Errorf("defaults %+v %v", c, err)
 	}
@@ -30,7 +30,7 @@ func TestConfig(t *testing.T) {
 		"negative limit":  {Dir: "/x", MaxRunning: -1},
 		"huge background": {Dir: "/x", MaxBackground: 1 << 16},
 	} {
-		if _, err := c.complete(); !errs.Is(err, errs.Usage) {
+		if _, err := c.withDefaults(); !errs.Is(err, errs.Usage) {
 			t.Errorf("%s: %v, want usage", name, err)
 		}
 	}
@@ -144,54 +144,54 @@ func direntPlus(node uint64, name string) []byte {
 	return b
 }
 
-func TestParseGift(t *testing.T) {
+func TestParseReplyRefs(t *testing.T) {
 	page := slices.Concat(direntPlus(0, "."), direntPlus(0, ".."), direntPlus(7, strings.Repeat("n", 255)), direntPlus(8, "x"))
 	for _, c := range []struct {
 		name  string
 		op    uint32
 		reply []byte
-		want  gift
+		want  replyRefs
 	}{
-		{"lookup", opLookup, reply(0, entryOut(5)), gift{nodes: []reference{{node: 5, place: placeOf(3, "f")}}}},
-		{"negative lookup", opLookup, reply(0, entryOut(0)), gift{}},
-		{"failed lookup", opLookup, reply(2, nil), gift{}},
-		{"create", opCreate, reply(0, append(entryOut(5), make([]byte, 16)...)), gift{nodes: []reference{{node: 5, place: placeOf(3, "f")}}, opened: 5}},
-		{"open", opOpen, reply(0, make([]byte, 16)), gift{opened: 3}},
-		{"failed open", opOpen, reply(5, nil), gift{}},
+		{"lookup", opLookup, reply(0, entryOut(5)), replyRefs{nodes: []nodeRef{{node: 5, dentry: dentryID(3, "f")}}}},
+		{"negative lookup", opLookup, reply(0, entryOut(0)), replyRefs{}},
+		{"failed lookup", opLookup, reply(2, nil), replyRefs{}},
+		{"create", opCreate, reply(0, append(entryOut(5), make([]byte, 16)...)), replyRefs{nodes: []nodeRef{{node: 5, dentry: dentryID(3, "f")}}, opened: 5}},
+		{"open", opOpen, reply(0, make([]byte, 16)), replyRefs{opened: 3}},
+		{"failed open", opOpen, reply(5, nil), replyRefs{}},
 		{
 			"listing", opReadDirPlus, reply(0, page),
-			gift{nodes: []reference{{node: 7, place: placeOf(3, strings.Repeat("n", 255))}, {node: 8, place: placeOf(3, "x")}}},
+			replyRefs{nodes: []nodeRef{{node: 7, dentry: dentryID(3, strings.Repeat("n", 255))}, {node: 8, dentry: dentryID(3, "x")}}},
 		},
-		{"read", opRead, reply(0, entryOut(5)), gift{}},
+		{"read", opRead, reply(0, entryOut(5)), replyRefs{}},
 	} {
-		if got := parseGift(header{op: c.op, node: 3}, &meta.Lookup{Name: "f"}, c.reply); !reflect.DeepEqual(got, c.want) {
+		if got := parseReplyRefs(header{op: c.op, node: 3}, &meta.Lookup{Name: "f"}, c.reply); !reflect.DeepEqual(got, c.want) {
 			t.Errorf("%s: %+v, want %+v", c.name, got, c.want)
 		}
 	}
 }
 
-// TestGiftMatchesGoFuse: what go-fuse writes is what parseGift reads.
-func TestGiftMatchesGoFuse(t *testing.T) {
+// parseReplyRefs reads exactly the references that go-fuse writes.
+func TestReplyRefsMatchGoFuse(t *testing.T) {
 	body := make([]byte, 4096)
 	list := fuse.NewDirEntryList(body, 0)
 	f := &fileSystem{conn: &conn{holds: newHolds()}}
-	w := &dirWriter{f: f, out: list, room: len(body), plus: true}
-	w.dots(offStart, 1)
-	var want []reference
+	w := &dirWriter{f: f, out: list, free: len(body), plus: true}
+	w.writeDots(offStart, 1)
+	var want []nodeRef
 	for i := 0; ; i++ {
 		e := meta.DirEntry{Name: strings.Repeat("e", 1+i*7%255), Cookie: uint64(i + 10), Attr: meta.Attr{Ino: meta.Ino(i + 100), Mode: meta.ModeRegular}}
 		if i%2 > 0 {
 			e.Attr.Mode = meta.ModeDir
 		}
-		if !w.group([]meta.DirEntry{e}, nil) {
+		if !w.writeGroup([]meta.DirEntry{e}, nil) {
 			break
 		}
-		want = append(want, reference{uint64(e.Attr.Ino), placeOf(0, e.Name), e.Attr.IsDir()})
+		want = append(want, nodeRef{uint64(e.Attr.Ino), dentryID(0, e.Name), e.Attr.IsDir()})
 	}
-	if got := len(list.Bytes()) + w.room; got != len(body) {
+	if got := len(list.Bytes()) + w.free; got != len(body) {
 		t.Errorf("written and left are %d bytes of %d", got, len(body))
 	}
-	if g := parseGift(header{op: opReadDirPlus}, nil, reply(0, list.Bytes())); !slices.Equal(g.nodes, want) {
+	if g := parseReplyRefs(header{op: opReadDirPlus}, nil, reply(0, list.Bytes())); !slices.Equal(g.nodes, want) {
 		t.Errorf("counted %v, want %v", g.nodes, want)
 	}
 }
@@ -201,37 +201,37 @@ func TestGiftMatchesGoFuse(t *testing.T) {
 func TestEqualCookiesStayTogether(t *testing.T) {
 	g := []meta.DirEntry{{Name: "a", Cookie: 9, Attr: meta.Attr{Ino: 100}}, {Name: "b", Cookie: 9, Attr: meta.Attr{Ino: 101}}}
 	buf := make([]byte, entryBytes("a", false)*2-1)
-	w := &dirWriter{f: &fileSystem{conn: new(conn)}, out: fuse.NewDirEntryList(buf, 0), room: len(buf)}
-	if w.group(g, nil) || len(w.out.Bytes()) != 0 || w.room != len(buf) {
+	w := &dirWriter{f: &fileSystem{conn: new(conn)}, out: fuse.NewDirEntryList(buf, 0), free: len(buf)}
+	if w.writeGroup(g, nil) || len(w.out.Bytes()) != 0 || w.free != len(buf) {
 		t.Error("a group was split")
 	}
-	if !w.group(g[:1], nil) {
+	if !w.writeGroup(g[:1], nil) {
 		t.Error("what fits must be written")
 	}
 }
 
 func TestNodes(t *testing.T) {
-	n := nodes{m: map[uint64]*node{}}
-	n.add(gift{nodes: []reference{{node: 5}, {node: 5}, {node: 6}}, opened: 5})
+	n := nodeTable{m: map[uint64]*node{}}
+	n.addRefs(replyRefs{nodes: []nodeRef{{node: 5}, {node: 5}, {node: 6}}, opened: 5})
 	n.forget(5, 1)
-	n.forget(6, 9) // more than given: a kernel that lies does not underflow
+	n.forget(6, 9) // more than were given, which must not underflow
 	if n.lookups(5) != 1 || n.lookups(6) != 0 {
 		t.Errorf("%v", n.m)
 	}
-	n.close(5)
+	n.closeHandle(5)
 	if got := n.drain(); len(got) != 1 || *got[5] != (node{lookups: 1}) || len(n.m) != 0 {
 		t.Errorf("drained %v", got)
 	}
 }
 
-func FuzzParseGift(f *testing.F) {
+func FuzzParseReplyRefs(f *testing.F) {
 	f.Add(uint32(opReadDirPlus), reply(0, slices.Concat(direntPlus(7, "name"), direntPlus(8, ""))))
 	f.Add(uint32(opCreate), reply(0, entryOut(1)))
 	f.Add(uint32(opLookup), reply(2, nil))
 	f.Add(uint32(opOpen), []byte{})
 	f.Fuzz(func(t *testing.T, op uint32, b []byte) {
-		g := parseGift(header{op: op, node: 3}, nil, b)
-		if len(g.nodes) > 1+len(b)/entryOutBytes || slices.ContainsFunc(g.nodes, func(r reference) bool { return r.node == 0 }) {
+		g := parseReplyRefs(header{op: op, node: 3}, nil, b)
+		if len(g.nodes) > 1+len(b)/entryOutBytes || slices.ContainsFunc(g.nodes, func(r nodeRef) bool { return r.node == 0 }) {
 			t.Errorf("%v of %d bytes", g.nodes, len(b))
 		}
 	})
@@ -258,7 +258,7 @@ func TestExitingBySignal(t *testing.T) {
 		{line("cat", 0x404004, 9), true},
 		{line("a) R (b", 0x4, 15), true},
 		{line("cat", 0x4, 2<<8), false},   // exit(2)
-		{line("cat", 0x400000, 9), false}, // a stop, or the code of nothing
+		{line("cat", 0x400000, 9), false}, // not exiting
 		{[]byte("7 (cat) R 1"), false},
 		{nil, false},
 	} {

@@ -10,15 +10,15 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// Wait returns when the connection is over, every request has returned and
-// everything that the kernel held was given back to the Backend.
+// Wait returns when the connection has ended, every request has returned, and
+// all of the kernel's references have been returned to the Backend.
 func (m *Mount) Wait() { <-m.done }
 
 // Done is closed when Wait would return.
 func (m *Mount) Done() <-chan struct{} { return m.done }
 
-// Unmount detaches the file system if nobody uses it and waits for the end.
-// Otherwise it fails with errs.Busy and the mount lives on.
+// Unmount detaches the file system and waits for the connection to end. If the
+// file system is in use, it fails with errs.Busy and the mount stays.
 func (m *Mount) Unmount() error {
 	if err := m.detach(false); err != nil {
 		return err
@@ -31,9 +31,10 @@ func (m *Mount) Unmount() error {
 // until its last user leaves: see Wait.
 func (m *Mount) UnmountLazy() error { return m.detach(true) }
 
-// Abort ends the connection whatever hangs, takes the file system out of the
-// tree and waits for the end. Open requests and all later use of open files
-// fail with ENOTCONN (ECONNABORTED if under way); what the kernel had not yet written back is lost.
+// Abort ends the connection even if requests hang, detaches the file system and
+// waits for the end. Requests in flight fail with ECONNABORTED, and later use
+// of open files with ENOTCONN. Dirty pages that the kernel has not written back
+// are lost.
 func (m *Mount) Abort() error {
 	if err := m.abort(); err != nil {
 		return err
@@ -43,8 +44,8 @@ func (m *Mount) Abort() error {
 	return err
 }
 
-// over reports whether the connection has ended.
-func (m *Mount) over() bool {
+// hasEnded reports whether the connection has ended.
+func (m *Mount) hasEnded() bool {
 	select {
 	case <-m.done:
 		return true
@@ -53,8 +54,8 @@ func (m *Mount) over() bool {
 	}
 }
 
-// mounted reports whether the file system is on top of its directory.
-func (m *Mount) mounted() (bool, error) {
+// isMounted reports whether the file system is on top of its directory.
+func (m *Mount) isMounted() (bool, error) {
 	e, ok, err := fusemount.Top(m.cfg.Dir)
 	if m.dev == "" { // not looked up yet: mounted a moment ago
 		return ok && strings.HasPrefix(e.Type, "fuse"), err
@@ -62,19 +63,20 @@ func (m *Mount) mounted() (bool, error) {
 	return ok && e.Device == m.dev, err
 }
 
-// detach unmounts. What is not mounted any more is detached already, but while
-// somebody uses it a plain unmount says so.
+// detach unmounts the file system. If it was unmounted already, that is a
+// success, except that a plain unmount reports errs.Busy while it is still in
+// use.
 func (m *Mount) detach(lazy bool) error {
 	const op = "kernel.unmount"
-	if m.loose {
+	if m.detached {
 		return nil
 	}
-	there, err := m.mounted()
+	mounted, err := m.isMounted()
 	if err != nil {
 		return err
 	}
-	if !there {
-		if lazy || m.over() {
+	if !mounted {
+		if lazy || m.hasEnded() {
 			return nil
 		}
 		return errs.E(op, errs.Busy, m.cfg.Dir+" was unmounted lazily and is still in use", nil)
@@ -96,18 +98,19 @@ func (m *Mount) detach(lazy bool) error {
 	}
 }
 
-// detachHelper unmounts as an ordinary user. The helper does not say why it
-// failed; what is still mounted afterwards is in use, unless lazy.
+// detachHelper unmounts as an ordinary user. fusermount3 does not say why it
+// failed, so after a plain unmount a file system that is still mounted counts
+// as busy.
 func (m *Mount) detachHelper(lazy bool) error {
 	err := fusemount.UnmountWithHelper(m.cfg.Dir, lazy)
 	if err == nil {
 		return nil
 	}
-	there, lookErr := m.mounted()
+	mounted, lookErr := m.isMounted()
 	switch {
 	case lookErr != nil:
 		return errors.Join(err, lookErr)
-	case !there:
+	case !mounted:
 		return nil
 	case lazy:
 		return errs.E("kernel.unmount", errs.IO, m.cfg.Dir, err)
@@ -115,11 +118,10 @@ func (m *Mount) detachHelper(lazy bool) error {
 	return errs.E("kernel.unmount", errs.Busy, m.cfg.Dir+" is in use", err).WithHint("fuser -vm " + m.cfg.Dir)
 }
 
-// abort ends the connection: through fusectl, which the mounting user may
-// write; else by umount2(MNT_FORCE), which root may; else by letting
-// go of the device.
+// abort ends the connection. It tries fusectl, which the mounting user may
+// write; then umount2(MNT_FORCE), which needs root; and then closes the device.
 func (m *Mount) abort() error {
-	if m.over() {
+	if m.hasEnded() {
 		return nil
 	}
 	_, minor, _ := strings.Cut(m.dev, ":")
@@ -127,19 +129,19 @@ func (m *Mount) abort() error {
 	if err == nil {
 		return nil
 	}
-	if m.loose {
+	if m.detached {
 		return errs.E("kernel.abort", errs.Permission, m.cfg.Dir, err).
 			WithHint("mount -t fusectl fusectl /sys/fs/fuse/connections")
 	}
-	there, lookErr := m.mounted()
-	if there {
-		// EBUSY is the rule: the connection is ended all the same.
+	mounted, lookErr := m.isMounted()
+	if mounted {
+		// EBUSY is normal here, and the connection is aborted regardless.
 		forced := unix.Unmount(m.cfg.Dir, unix.MNT_FORCE|unix.UMOUNT_NOFOLLOW)
 		if forced == nil || errors.Is(forced, unix.EBUSY) {
 			return nil
 		}
 		if errors.Is(forced, unix.EPERM) {
-			return m.sever()
+			return m.closeDevice()
 		}
 		err = errors.Join(err, forced)
 	}
@@ -147,10 +149,11 @@ func (m *Mount) abort() error {
 		WithHint("mount -t fusectl fusectl /sys/fs/fuse/connections")
 }
 
-// sever ends the connection by letting go of the device. A worker that stands
-// in read(2) leaves when a request comes; each of the calls of statfs(2) here
-// is one, and is never answered: it ends with the connection.
-func (m *Mount) sever() error {
+// closeDevice ends the connection by closing the device. A worker that is
+// blocked in read(2) returns only when a request arrives, so one statfs(2) is
+// issued for each. These calls are never answered and fail when the connection
+// ends.
+func (m *Mount) closeDevice() error {
 	m.conn.Ended(unix.ENODEV)
 	readers := m.conn.dev.Stop()
 	if err := m.conn.dev.Sever(); err != nil {
@@ -160,7 +163,7 @@ func (m *Mount) sever() error {
 		go func() {
 			var st unix.Statfs_t
 			if err := unix.Statfs(m.cfg.Dir, &st); err != nil {
-				m.log.Debug("fuse: connection ended", "err", err) // as it must
+				m.log.Debug("fuse: connection ended", "err", err) // expected
 			}
 		}()
 	}

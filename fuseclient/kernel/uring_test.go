@@ -72,7 +72,7 @@ func TestRingsGrowForABurst(t *testing.T) {
 	for range burst {
 		<-fs.held
 	}
-	fs.letGo()
+	fs.releaseHeld()
 	wg.Wait()
 	unmount(t, m, fs)
 }

@@ -11,13 +11,13 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// The parts of the FUSE protocol that the transport reads itself; all else is
-// decoded by go-fuse. Integers are in the machine's byte order.
+// This file has the parts of the FUSE protocol that the package reads or writes
+// itself; go-fuse handles the rest. Integers are in native byte order.
 
-// resent marks the number of a request that the kernel delivers again.
-const resent = uint64(1) << 63
+// resentBit marks the id of a request that the kernel delivers again.
+const resentBit = uint64(1) << 63
 
-// Opcodes that the transport tells apart.
+// Opcodes that this package distinguishes.
 const (
 	opLookup      = 1
 	opForget      = 2
@@ -53,7 +53,8 @@ const (
 	opCount       = 64 // above all opcodes
 )
 
-// Notifications: messages without a request, told apart by their error field.
+// Notification codes, which take the place of the error field in a message
+// without a request.
 const (
 	notifyInvalInode = 2
 	notifyInvalEntry = 3
@@ -62,7 +63,7 @@ const (
 	notifyPrune      = 9
 )
 
-// Sizes and places of fields, bytes.
+// Sizes and offsets of fields, in bytes.
 const (
 	inHeaderBytes  = 40
 	outHeaderBytes = 16
@@ -104,8 +105,8 @@ func uint32At(b []byte, at int) int {
 	return int(binary.NativeEndian.Uint32(b[at:]))
 }
 
-// replyRoom is how many bytes the reply to a request may take.
-func replyRoom(op uint32, in []byte) int {
+// maxReplySize returns the largest possible size of the reply to a request.
+func maxReplySize(op uint32, in []byte) int {
 	n := outHeaderBytes + maxOutStruct
 	switch op {
 	case opRead, opReadDir, opReadDirPlus:
@@ -130,18 +131,18 @@ func errorReply(unique uint64, errno syscall.Errno) []byte {
 	return b
 }
 
-// gift lists the references that a reply hands to the kernel: one lookup for
-// each of nodes, and an open handle of opened unless it is 0.
-type gift struct {
-	nodes  []reference
+// replyRefs lists the references that a reply gives to the kernel: one lookup
+// for each of nodes, and an open handle of opened unless that is 0.
+type replyRefs struct {
+	nodes  []nodeRef
 	opened uint64
 }
 
-// reference is an inode that a reply gives, and the place where the kernel
-// sees it from then on; 0: not known.
-type reference struct {
-	node, place uint64
-	dir         bool
+// nodeRef is an inode in a reply, and the dentry at which the kernel has it
+// from then on (0 if unknown).
+type nodeRef struct {
+	node, dentry uint64
+	dir          bool
 }
 
 // isDirAt reads the mode in struct fuse_entry_out.
@@ -149,71 +150,74 @@ func isDirAt(entry []byte) bool {
 	return uint32At(entry, entryModeAt)&syscall.S_IFMT == syscall.S_IFDIR
 }
 
-var placeSeed = maphash.MakeSeed()
+var dentrySeed = maphash.MakeSeed()
 
-// placeOf is a number for a name in a directory, never 0.
-func placeOf(dir uint64, name string) uint64 { return placeAt(dir, maphash.String(placeSeed, name)) }
+// dentryID returns a non-zero hash that identifies a name in a directory.
+func dentryID(dir uint64, name string) uint64 {
+	return dentryIDFromHash(dir, maphash.String(dentrySeed, name))
+}
 
-// placeAt is placeOf for a name whose hash is known.
-func placeAt(dir, hash uint64) uint64 { return hash ^ dir*0x9e3779b97f4a7c15 | 1 }
+// dentryIDFromHash is dentryID for a name whose hash is known.
+func dentryIDFromHash(dir, hash uint64) uint64 { return hash ^ dir*0x9e3779b97f4a7c15 | 1 }
 
-// placeIn is the place of the entry that op made or looked for.
-func placeIn(op any, node uint64) uint64 {
+// dentryOfOp returns the dentryID of the entry that op created or looked up.
+func dentryOfOp(op any, node uint64) uint64 {
 	switch op := op.(type) {
 	case *meta.Lookup:
-		return placeOf(node, op.Name)
+		return dentryID(node, op.Name)
 	case *meta.Make:
-		return placeOf(node, op.Name)
+		return dentryID(node, op.Name)
 	case *meta.Link:
-		return placeOf(node, op.Name)
+		return dentryID(node, op.Name)
 	}
 	return 0
 }
 
-// parseGift reads them off a reply as it will be written, so that what is
-// counted is what the kernel is told.
-func parseGift(h header, op any, reply []byte) gift {
-	var g gift
+// parseReplyRefs reads the references from an encoded reply, so that the counts
+// match exactly what the kernel receives.
+func parseReplyRefs(h header, op any, reply []byte) replyRefs {
+	var refs replyRefs
 	e := binary.NativeEndian
 	if len(reply) < outHeaderBytes || e.Uint32(reply[4:]) != 0 {
-		return g
+		return refs
 	}
 	body := reply[outHeaderBytes:]
 	switch h.op {
 	case opOpen:
-		g.opened = h.node
+		refs.opened = h.node
 	case opLookup, opSymlink, opMknod, opMkdir, opLink, opCreate, opTmpfile:
 		if len(body) < entryOutBytes {
-			return g
+			return refs
 		}
-		if node := e.Uint64(body); node != 0 && node&standInBit == 0 {
-			g.nodes = []reference{{node, placeIn(op, h.node), isDirAt(body)}}
+		if node := e.Uint64(body); node != 0 && node&aliasBit == 0 {
+			refs.nodes = []nodeRef{{node, dentryOfOp(op, h.node), isDirAt(body)}}
 			if h.op == opCreate || h.op == opTmpfile {
-				g.opened = node
+				refs.opened = node
 			}
 		}
 	case opReadDirPlus:
 		eachDirent(body, func(entry, name []byte) {
 			if node := e.Uint64(entry); node != 0 {
-				g.nodes = append(g.nodes, reference{node, placeAt(h.node, maphash.Bytes(placeSeed, name)), isDirAt(entry)})
+				refs.nodes = append(refs.nodes,
+					nodeRef{node, dentryIDFromHash(h.node, maphash.Bytes(dentrySeed, name)), isDirAt(entry)})
 			}
 		})
 	}
-	return g
+	return refs
 }
 
-// valid is a lifetime inside a reply.
-type valid struct{ sec, nsec []byte }
+// timeoutField refers to a cache timeout inside an encoded reply.
+type timeoutField struct{ sec, nsec []byte }
 
-func (v *valid) clear() {
+func (v *timeoutField) clear() {
 	if v != nil {
 		clear(v.sec)
 		clear(v.nsec)
 	}
 }
 
-// shorten takes d off, but nothing below zero.
-func (v *valid) shorten(d time.Duration) {
+// shorten subtracts d from the timeout, stopping at zero.
+func (v *timeoutField) shorten(d time.Duration) {
 	if v == nil {
 		return
 	}
@@ -224,31 +228,32 @@ func (v *valid) shorten(d time.Duration) {
 	e.PutUint32(v.nsec, nsec)
 }
 
-// locksDir are the requests during which the kernel holds the lock of the
-// directory they name for them alone.
+// locksDir marks the requests during which the kernel holds their directory's
+// lock exclusively.
 var locksDir = [opCount]bool{
 	opSetAttr: true, opSymlink: true, opMknod: true, opMkdir: true, opUnlink: true, opRmdir: true,
 	opRename: true, opLink: true, opSetXattr: true, opCreate: true, opRename2: true, opTmpfile: true,
 }
 
-// life is what a reply lets the kernel believe for a while: that a name of a
-// directory stands for a node (0: for nothing), and the node's attributes.
-type life struct {
+// cacheItem is one cacheable item in a reply: an entry that maps a name to a
+// node (0 for a negative entry), and the node's attributes.
+type cacheItem struct {
 	dir   uint64
 	name  []byte
 	node  uint64
-	entry *valid // nil: none
-	attr  *valid
+	entry *timeoutField // nil if the reply has no entry
+	attr  *timeoutField
 }
 
-// nameAt is where the name stands in requests that are answered with an entry.
+// nameAt gives the offset of the name in requests that are answered with an
+// entry.
 var nameAt = map[uint32]int{
 	opLookup: inHeaderBytes, opSymlink: inHeaderBytes, opMknod: inHeaderBytes + 16, opMkdir: inHeaderBytes + 8,
 	opLink: inHeaderBytes + 8, opCreate: inHeaderBytes + 16, opTmpfile: inHeaderBytes + 16,
 }
 
-// eachLife visits the lifetimes of a reply.
-func eachLife(h header, in, reply []byte, visit func(life)) {
+// eachCacheItem visits the cacheable items of a reply.
+func eachCacheItem(h header, in, reply []byte, visit func(cacheItem)) {
 	e := binary.NativeEndian
 	if len(reply) < outHeaderBytes || e.Uint32(reply[4:]) != 0 {
 		return
@@ -258,23 +263,23 @@ func eachLife(h header, in, reply []byte, visit func(life)) {
 	switch {
 	case h.op == opGetAttr || h.op == opSetAttr || h.op == opStatx:
 		if len(body) >= 12 {
-			visit(life{node: h.node, attr: &valid{body[:8], body[8:12]}})
+			visit(cacheItem{node: h.node, attr: &timeoutField{body[:8], body[8:12]}})
 		}
 	case named:
 		if len(body) >= entryOutBytes && len(in) >= at {
 			name, _, _ := bytes.Cut(in[at:], []byte{0})
-			visit(entryLife(h.node, name, body))
+			visit(entryCacheItem(h.node, name, body))
 		}
 	case h.op == opReadDirPlus:
-		eachDirent(body, func(entry, name []byte) { visit(entryLife(h.node, name, entry)) })
+		eachDirent(body, func(entry, name []byte) { visit(entryCacheItem(h.node, name, entry)) })
 	}
 }
 
-// entryLife reads struct fuse_entry_out.
-func entryLife(dir uint64, name, b []byte) life {
-	return life{
+// entryCacheItem reads struct fuse_entry_out.
+func entryCacheItem(dir uint64, name, b []byte) cacheItem {
+	return cacheItem{
 		dir: dir, name: name, node: binary.NativeEndian.Uint64(b),
-		entry: &valid{b[16:24], b[32:36]}, attr: &valid{b[24:32], b[36:40]},
+		entry: &timeoutField{b[16:24], b[32:36]}, attr: &timeoutField{b[24:32], b[36:40]},
 	}
 }
 
@@ -295,7 +300,7 @@ func eachDirent(body []byte, visit func(entry, name []byte)) {
 	}
 }
 
-// notification makes a message of ours to the kernel.
+// notification encodes a message from the daemon to the kernel.
 func notification(code uint32, body ...[]byte) []byte {
 	b := make([]byte, outHeaderBytes)
 	for _, x := range body {
@@ -307,13 +312,13 @@ func notification(code uint32, body ...[]byte) []byte {
 	return b
 }
 
-// invalInodeMessage tells to forget a node's attributes and, unless pages is
-// nil, that range of its pages. A length of 0 means to the end.
+// invalInodeMessage invalidates a node's attributes and, unless pages is nil,
+// that range of its pages. A length of 0 means to the end.
 func invalInodeMessage(node uint64, pages *span) []byte {
-	off, n := uint64(math.MaxUint64), uint64(0) // -1: attributes alone
+	off, n := uint64(math.MaxUint64), uint64(0) // -1 means attributes only
 	if pages != nil {
 		off = pages.off
-		if pages.end != endless {
+		if pages.end != endOfFile {
 			n = pages.end - pages.off
 		}
 	}
@@ -338,17 +343,17 @@ func storeMessage(node, off uint64, n uint32) []byte {
 	return msg
 }
 
-// invalEntryMessage tells to forget a name of a directory.
+// invalEntryMessage drops an entry of a directory.
 func invalEntryMessage(dir uint64, name string) []byte { return entryMessage(dir, name, 0) }
 
-// expireEntryMessage tells to ask for a name of a directory before it is believed
-// again. What uses it stays as it is.
+// expireEntryMessage makes the kernel revalidate an entry before its next
+// lookup. Current users of the entry are not affected.
 func expireEntryMessage(dir uint64, name string) []byte {
 	const expireOnly = 1 << 0 // FUSE_EXPIRE_ONLY
 	return entryMessage(dir, name, expireOnly)
 }
 
-// pruneMessage drops those names of a node that are not in use.
+// pruneMessage drops the entries of a node that are not in use.
 func pruneMessage(node uint64) []byte {
 	b := make([]byte, 24)
 	binary.NativeEndian.PutUint32(b, 1) // count

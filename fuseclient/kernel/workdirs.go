@@ -16,20 +16,20 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// getcwd(2) reads the kernel's names and never asks. No FUSE message renames one, but the
-// kernel moves a directory when a lookup finds it at another place. So after another mount
-// has renamed a directory, this process looks up the new path of each working directory
-// below it.
+// getcwd(2) reads the kernel's cached entries without revalidating them. No
+// FUSE message renames an entry, but the kernel moves a directory when a lookup
+// finds it under another name. So after another mount has renamed a directory,
+// this process looks up the new path of each working directory below it.
 
-// moves are the renamed directories that have not been followed yet.
-type moves struct {
+// movedDirs holds the renamed directories that have not been handled yet.
+type movedDirs struct {
 	mu      sync.Mutex        // guards the fields; a leaf
-	dirs    map[meta.Ino]bool // 0: any
-	working bool              // a goroutine takes them
+	dirs    map[meta.Ino]bool // inode 0 means any directory
+	working bool              // a goroutine is handling them
 }
 
 // add reports whether the caller must start that goroutine.
-func (m *moves) add(dir meta.Ino) (start bool) {
+func (m *movedDirs) add(dir meta.Ino) (start bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.dirs == nil {
@@ -40,8 +40,8 @@ func (m *moves) add(dir meta.Ino) (start bool) {
 	return start
 }
 
-// take returns nil when the goroutine is to end.
-func (m *moves) take() (dirs map[meta.Ino]bool) {
+// take returns the queued directories, or nil if the goroutine must exit.
+func (m *movedDirs) take() (dirs map[meta.Ino]bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	dirs, m.dirs = m.dirs, nil
@@ -51,48 +51,49 @@ func (m *moves) take() (dirs map[meta.Ino]bool) {
 
 // Moved implements Updater.
 func (c *conn) Moved(dir meta.Ino) {
-	if c.self.barred || !c.moves.add(dir) {
+	if c.self.denied || !c.moves.add(dir) {
 		return
 	}
-	c.note(func() {
+	c.goNotify(func() {
 		for dirs := c.moves.take(); dirs != nil; dirs = c.moves.take() {
 			start := time.Now()
 			found := workDirs(c.self.dev)
 			searched := time.Since(start)
 			for _, w := range found {
-				c.follow(w, dirs)
+				c.refreshWorkDir(w, dirs)
 			}
-			select { // searching takes a tenth of a processor at most
+			select { // limit the scans to a tenth of a CPU
 			case <-time.After(10 * searched):
-			case <-c.gone:
+			case <-c.ended:
 				return
 			}
 		}
 	})
 }
 
-// workDir is a directory in one mount, and the processes that work there.
+// workDir is a working directory in one mount, and the processes that use it.
 type workDir struct {
 	ino   meta.Ino
 	users []caller
 }
 
-// searching lets one of a daemon's mounts search /proc at a time.
-var searching sync.Mutex
+// procScanMu lets only one of a daemon's mounts scan /proc at a time.
+var procScanMu sync.Mutex
 
 // workDirs lists the working directories on a device. It causes no request.
 func workDirs(dev string) []*workDir {
-	searching.Lock()
-	defer searching.Unlock()
+	procScanMu.Lock()
+	defer procScanMu.Unlock()
 	found := map[[2]uint64]*workDir{}
-	all, _ := os.ReadDir("/proc") // what it could read
+	all, _ := os.ReadDir("/proc") // use whatever could be read
 	for _, e := range all {
 		pid, err := strconv.ParseUint(e.Name(), 10, 32)
 		if err != nil {
 			continue
 		}
 		var st unix.Statx_t
-		err = unix.Statx(unix.AT_FDCWD, caller(pid).path("cwd"), unix.AT_STATX_DONT_SYNC, unix.STATX_INO|unix.STATX_MNT_ID, &st)
+		err = unix.Statx(unix.AT_FDCWD, caller(pid).path("cwd"), unix.AT_STATX_DONT_SYNC,
+			unix.STATX_INO|unix.STATX_MNT_ID, &st)
 		if err != nil || fusemount.DeviceName(&st) != dev {
 			continue
 		}
@@ -105,67 +106,69 @@ func workDirs(dev string) []*workDir {
 	return slices.Collect(maps.Values(found))
 }
 
-// followTries bounds the attempts at one working directory. The kernel refuses to move a
+// refreshTries bounds the attempts at one working directory. The kernel refuses to move a
 // directory while a call has its old parent locked.
-const followTries = 8
+const refreshTries = 8
 
-// follow gives a working directory its true path, if it lies below one of the moved ones.
-func (c *conn) follow(w *workDir, moved map[meta.Ino]bool) {
+// refreshWorkDir updates the kernel's path of a working directory, if it is
+// below one of the moved directories.
+func (c *conn) refreshWorkDir(w *workDir, moved map[meta.Ino]bool) {
 	var err error
-	for try := range followTries {
-		if err = c.walkTo(w, moved); err == nil {
+	for try := range refreshTries {
+		if err = c.lookUpNewPath(w, moved); err == nil {
 			return
 		}
 		select {
 		case <-time.After(time.Millisecond << try):
-		case <-c.gone:
+		case <-c.ended:
 			return
 		}
 	}
 	c.log.Warn("fuse: a working directory keeps its path from before a rename", "inode", uint64(w.ino), "err", err)
 }
 
-func (c *conn) walkTo(w *workDir, moved map[meta.Ino]bool) error {
-	var way []meta.Ino
-	err := w.atTop(func(_ int, climbed []meta.Ino) error {
-		way = climbed
+func (c *conn) lookUpNewPath(w *workDir, moved map[meta.Ino]bool) error {
+	var ancestors []meta.Ino
+	err := w.withMountRoot(func(_ int, climbed []meta.Ino) error {
+		ancestors = climbed
 		return nil
 	})
-	if err != nil || len(way) < 2 {
+	if err != nil || len(ancestors) < 2 {
 		return err
 	}
-	top, below := way[len(way)-1], way[:len(way)-1]
+	top, below := ancestors[len(ancestors)-1], ancestors[:len(ancestors)-1]
 	concerned := moved[0] || slices.ContainsFunc(below, func(ino meta.Ino) bool { return moved[ino] })
-	if !concerned || slices.ContainsFunc(below, func(ino meta.Ino) bool { return moved[ino] && c.holds.keeps(ino) }) {
+	if !concerned || slices.ContainsFunc(below, func(ino meta.Ino) bool { return moved[ino] && c.holds.holdsDir(ino) }) {
 		return nil
 	}
-	a := c.backend.Do(NewCall(c.gone, 0), &meta.PathOf{Top: top, Dir: w.ino})
+	a := c.backend.Do(NewCall(c.ended, 0), &meta.PathOf{Top: top, Dir: w.ino})
 	path, ok := a.Result.(*meta.NamesResult)
 	if !ok {
 		return nil // it was removed or left the mount, or the servers are too old to say
 	}
-	return w.atTop(func(fd int, _ []meta.Ino) error { return descend(fd, path.Names, w.ino) })
+	return w.withMountRoot(func(fd int, _ []meta.Ino) error { return descend(fd, path.Names, w.ino) })
 }
 
-// atTop calls fn with the root of the directory's mount and the inodes from the directory
-// up to that root, on a thread apart. It does nothing if all the processes have left.
-func (w *workDir) atTop(fn func(top int, way []meta.Ino) error) error {
-	return apart(func() error {
+// withMountRoot calls fn, on an isolated thread, with the root of the
+// directory's mount and the inodes from the directory up to that root. It does
+// nothing if all the processes have left the directory.
+func (w *workDir) withMountRoot(fn func(top int, ancestors []meta.Ino) error) error {
+	return runIsolated(func() error {
 		for _, user := range w.users {
 			fd, err := unix.Open(user.path("cwd"), dirPath, 0)
 			if err != nil {
 				continue
 			}
 			if ino, err := inodeOf(fd); err != nil || ino != w.ino {
-				shut(fd)
+				closeFD(fd)
 				continue
 			}
-			top, way, err := climb(fd)
-			defer shut(top)
+			top, ancestors, err := climbToRoot(fd)
+			defer closeFD(top)
 			if err != nil {
 				return err
 			}
-			return fn(top, way)
+			return fn(top, ancestors)
 		}
 		return nil
 	})
@@ -174,9 +177,10 @@ func (w *workDir) atTop(fn func(top int, way []meta.Ino) error) error {
 // dirPath opens a directory without a request.
 const dirPath = unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC
 
-// step opens a directory's child or parent in the same mount.
-func step(dir int, name string) (fd int, err error) {
-	fd, err = unix.Openat2(dir, name, &unix.OpenHow{Flags: dirPath, Resolve: unix.RESOLVE_NO_XDEV | unix.RESOLVE_NO_SYMLINKS})
+// openRelative opens a directory's child or parent in the same mount.
+func openRelative(dir int, name string) (fd int, err error) {
+	fd, err = unix.Openat2(dir, name,
+		&unix.OpenHow{Flags: dirPath, Resolve: unix.RESOLVE_NO_XDEV | unix.RESOLVE_NO_SYMLINKS})
 	return fd, os.NewSyscallError("openat2", err)
 }
 
@@ -185,23 +189,24 @@ func inodeOf(fd int) (meta.Ino, error) {
 	return meta.Ino(st.Ino), err
 }
 
-// climb follows the kernel's parents from fd, which it takes over, to the root of the
-// mount. The caller closes top, also after an error.
-func climb(fd int) (top int, way []meta.Ino, err error) {
+// climbToRoot follows the kernel's parent links from fd, which it takes
+// ownership of, to the root of the mount. The caller closes top, even after an
+// error.
+func climbToRoot(fd int) (top int, ancestors []meta.Ino, err error) {
 	for {
 		ino, err := inodeOf(fd)
-		if err != nil || slices.Contains(way, ino) { // a detached mount's root is its own parent
-			return fd, way, err
+		if err != nil || slices.Contains(ancestors, ino) { // a detached mount's root is its own parent
+			return fd, ancestors, err
 		}
-		way = append(way, ino)
-		parent, err := step(fd, "..")
+		ancestors = append(ancestors, ino)
+		parent, err := openRelative(fd, "..")
 		if errors.Is(err, unix.EXDEV) {
-			return fd, way, nil
+			return fd, ancestors, nil
 		}
 		if err != nil {
-			return fd, way, err
+			return fd, ancestors, err
 		}
-		shut(fd)
+		closeFD(fd)
 		fd = parent
 	}
 }
@@ -215,10 +220,10 @@ func descend(dir int, names []string, want meta.Ino) error {
 		}
 		return err
 	}
-	child, err := step(dir, names[0])
+	child, err := openRelative(dir, names[0])
 	if err != nil {
 		return err
 	}
-	defer shut(child)
+	defer closeFD(child)
 	return descend(child, names[1:], want)
 }

@@ -21,15 +21,16 @@ func (fs pathFS) Do(call *Call, op any) core.Answer {
 	return fs.memFS.Do(call, op)
 }
 
-// A sandbox's mount has no place on the host: the daemon gets in through its processes.
+// A sandbox's mount has no mount point on the host, so the daemon enters it
+// through the sandbox's processes.
 func TestSandboxFollowsRename(t *testing.T) {
-	if !kernelFrom(6, 12) {
+	if !kernelAtLeast(6, 12) {
 		t.Skip("needs id-mapped FUSE mounts")
 	}
 	box, fs := nstest.Start(t), newMemFS()
 	d := intoSandbox(t, box, pathFS{fs, []string{"new", "src"}}, false, nil)
 	box.Must("mkdir -p /mnt/drive/old/src && cd /mnt/drive/old/src")
-	r, err := fs.direct(&meta.Rename{OldParent: meta.RootIno, OldName: "old", NewParent: meta.RootIno, NewName: "new"})
+	r, err := fs.execRemote(&meta.Rename{OldParent: meta.RootIno, OldName: "old", NewParent: meta.RootIno, NewName: "new"})
 	must(t, err)
 	d.conn.Moved(r.(*meta.AttrResult).Attr.Ino)
 	until(t, "the working directory follows", func() bool {

@@ -1,0 +1,158 @@
+package core
+
+import (
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/rules"
+)
+
+// logLocalOp appends the record of a local operation that changes these nodes.
+func (c *Client) logLocalOp(rec *record, nodes ...*node) {
+	for _, n := range nodes {
+		if n != nil {
+			rec.inos = append(rec.inos, n.ino)
+			c.leases.touchNode(n)
+		}
+	}
+	rec.ready = true
+	rec.dirs = dirsOf(rec.op)
+	c.log.append(rec)
+}
+
+// makeLocal creates an inode under its directory's write lease. The new inode
+// starts with a write lease of its own.
+func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
+	ino := c.credit.newIno(dir)
+	if ino == 0 {
+		c.mutateAtServer(r, o)
+		return
+	}
+	now := c.leases.nextTimestamp(dir)
+	n := c.leases.ensureNode(ino)
+	n.lease, n.localLocks, n.private = meta.LeaseWrite, true, true
+	n.attr, n.attrValid = rules.Born(&dir.attr, o, mode, ino, now), true
+	switch {
+	case n.attr.IsDir():
+		c.cache.ensureDir(n).listedTo = listedAll
+	case n.attr.Mode&meta.ModeType == meta.ModeSymlink:
+		n.editExtra().target = []byte(o.Target)
+	}
+	stampAt(now).Made(&dir.attr, &n.attr)
+	dir.dir.set(o.Name, ino, n.attr.Mode)
+
+	op := *o
+	op.Ino = ino
+	c.pins.table.Set(ino, pin{kernel: 1, replies: 1})
+	rec := &record{timestamp: now, op: &op, created: ino}
+	c.logLocalOp(rec, dir, n)
+	n.createSeq = rec.seq
+	if n.attr.IsRegular() {
+		c.wb.cacheEmptyMap(ino, rec.seq)
+	}
+	c.cache.recent.set(o.Parent, o.Name, ino)
+	r.local = true
+	cache := Cache{Entry: c.inval.issueNameTimeout(dir, o.Name)}
+	if c.breaksRule("C2-attr-in-create") {
+		cache.Attr = c.inval.issueAttrTimeout(n)
+	}
+	c.answerCached(r, &meta.EntryResult{Attr: n.attr, Created: true}, nil, cache, nil)
+}
+
+// linkLocal adds a name to an inode.
+func (c *Client) linkLocal(r *request, o *meta.Link, dir, n *node) {
+	c.wb.logBufferedData(o.Ino) // the new name must not appear before the content
+	now := c.leases.nextTimestamp(dir, n)
+	stampAt(now).Linked(&dir.attr, &n.attr)
+	dir.dir.set(o.Name, n.ino, n.attr.Mode)
+	c.logLocalOp(&record{timestamp: now, op: o}, dir, n)
+	c.cache.recent.set(o.Parent, o.Name, n.ino)
+	c.pins.pinLocal(n.ino)
+	r.local = true
+	c.answerCached(r, &meta.EntryResult{Attr: c.wb.withLocalWrites(n.attr)}, nil,
+		Cache{Entry: c.inval.issueNameTimeout(dir, o.Name)}, nil)
+}
+
+// removeLocal executes an Unlink or Rmdir.
+func (c *Client) removeLocal(r *request, body meta.Op, dir, n *node, name string) {
+	if n.attr.IsRegular() {
+		c.wb.beforeUnlink(n.ino, n.attr.Nlink <= 1)
+	}
+	now := c.leases.nextTimestamp(dir, n)
+	stampAt(now).Unlinked(&dir.attr, &n.attr)
+	c.removeEntry(dir, name)
+	c.logLocalOp(&record{timestamp: now, op: body}, dir, n)
+	c.cache.recent.setAbsent(dir.ino, name)
+	r.local = true
+	c.answer(r, &meta.AttrResult{Attr: c.wb.withLocalWrites(n.attr)}, nil)
+	n.unlinked, n.heldName = n.attr.Nlink == 0, nil
+}
+
+// removeEntry records that a name no longer exists. The kernel drops its own
+// entry without an invalidation.
+func (c *Client) removeEntry(dir *node, name string) {
+	e := dir.dir.ensureEntry(name)
+	e.valid, e.ino, e.until = true, 0, 0
+	dir.dir.removeIfRedundant(e)
+}
+
+// renameLocal executes a Rename. nodes holds the old directory, the new
+// directory, the moved inode, and the replaced inode or nil.
+func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
+	from, to, moved, over := nodes[0], nodes[1], nodes[2], nodes[3]
+	c.wb.logBufferedData(moved.ino) // the new name must not appear before the content
+	if over != nil && over.attr.IsRegular() {
+		c.wb.beforeUnlink(over.ino, over.attr.Nlink <= 1)
+	}
+	now := c.leases.nextTimestamp(from, to, moved, over)
+	stampAt(now).Renamed(m)
+	// The kernel's entry keeps its timeout when it moves.
+	old := from.dir.ensureEntry(m.Op.OldName)
+	until, gen := old.until, old.epoch
+	c.removeEntry(from, m.Op.OldName)
+	to.dir.set(m.Op.NewName, moved.ino, moved.attr.Mode)
+	if e := to.dir.get(m.Op.NewName); e != nil {
+		e.until, e.epoch = until, gen
+		to.dir.until = max(to.dir.until, until)
+		c.journalNames(to, true)
+	}
+	if to == from {
+		to = nil
+	}
+	c.logLocalOp(&record{timestamp: now, op: m.Op}, from, to, moved, over)
+	if moved.attr.IsDir() && !moved.private {
+		c.log.flushTo = c.log.last // another mount may have a working directory there
+	}
+	moved.heldName = nil
+	if over != nil {
+		over.unlinked, over.heldName = over.attr.Nlink == 0, nil
+	}
+	res := &meta.AttrResult{Attr: c.wb.withLocalWrites(moved.attr)}
+	c.cache.recent.applyRename(m.Op, res, nil)
+	r.local = true
+	c.answer(r, res, nil)
+}
+
+// setAttrLocal changes attributes. Earlier writes are logged first, because
+// publishing them later would overwrite the new times and size.
+func (c *Client) setAttrLocal(r *request, o *meta.SetAttr, n *node) {
+	if f, ok := c.wb.files.Get(o.Ino); ok && f.stickyErr != nil && o.Set&meta.SetSize != 0 && o.Size > n.attr.Size {
+		c.answer(r, nil, f.stickyErr) // the size would cover the lost data
+		return
+	}
+	if o.Set&meta.SetSize != 0 {
+		c.wb.beforeTruncate(o.Ino, o.Size)
+	} else {
+		c.wb.logBufferedData(o.Ino)
+	}
+	now := c.leases.nextTimestamp(n)
+	if err := stampAt(now).SetAttr(&n.attr, o); err != nil {
+		c.answer(r, nil, err)
+		return
+	}
+	rec := &record{timestamp: now, op: o}
+	if o.Set&meta.SetSize != 0 {
+		c.wb.truncateLocal(rec, o.Ino, o.Size)
+	}
+	c.logLocalOp(rec, n)
+	c.answerCached(r, &meta.AttrResult{Attr: c.wb.withLocalWrites(n.attr)}, nil,
+		Cache{Attr: c.inval.issueAttrTimeout(n)}, nil)
+}

@@ -1,0 +1,64 @@
+package core
+
+import (
+	"testing"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// A subtree mount that unlinks a file with other links may lose access to it.
+// The servers would refuse the log records of later writes and end the session.
+func TestUnlinkedFileMayBeOutside(t *testing.T) {
+	linked := regular(10, 5, 1)
+	linked.Nlink = 2
+	for _, tt := range []struct {
+		name string
+		root meta.Ino
+		op   meta.Op
+		ino  meta.Ino // in the reply
+		sync bool
+	}{
+		{"unlink", 5, &meta.Unlink{Parent: 5, Name: "f"}, 10, true},
+		{"renamed over", 5, &meta.Rename{OldParent: 5, OldName: "g", NewParent: 5, NewName: "f"}, 11, true},
+		{"whole drive", meta.RootIno, &meta.Unlink{Parent: meta.RootIno, Name: "f"}, 10, false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			h := newHarness(t)
+			h.streamUp()
+			h.frame(&meta.Welcome{Session: 77, Epoch: 4, Root: dirAttr(tt.root), TTLMillis: 15000, Now: 1e18})
+			h.out = nil
+			h.lookup(tt.root, "f", linked, writeGrants(tt.root, 10))
+			h.lookup(tt.root, "g", regular(11, 5, 1), writeGrants(tt.root, 11))
+			h.request(&meta.GetAttr{Ino: tt.root})
+			for _, o := range sentOps(h) {
+				h.replyWithGrants(o.ID, &meta.AttrResult{Attr: dirAttr(tt.root)}, writeGrants(tt.root))
+			}
+			h.out = nil
+			id := h.request(tt.op)
+			for _, v := range take[Invalidate](h) {
+				h.step(Invalidated{Token: v.Token})
+			}
+			if !tt.sync {
+				h.wantResult(id)
+				return
+			}
+			a := linked
+			a.Ino, a.Nlink = tt.ino, 1
+			h.replyWithGrants(h.op().ID, &meta.AttrResult{Attr: a}, writeGrants(tt.root, tt.ino))
+			h.wantResult(id)
+			id = h.request(WriteFile{Ino: 10, Data: []byte("x")})
+			for range 2 { // the lease is refused, and then the write
+				for _, v := range take[Invalidate](h) {
+					h.step(Invalidated{Token: v.Token})
+				}
+				if o := h.op(); o.Op.Kind() == meta.KindAcquire {
+					h.reply(o.ID, &meta.AcquireResult{Attrs: make([]meta.Attr, 1)})
+				} else {
+					h.replyErr(o.ID, errs.Access)
+				}
+			}
+			h.wantErr(id, errs.Access)
+		})
+	}
+}

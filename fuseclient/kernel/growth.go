@@ -1,0 +1,63 @@
+package kernel
+
+import (
+	"runtime"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/fuseclient/core"
+	"agentdrive/metaserver/meta"
+)
+
+// Neither mmap(2) nor a page fault refreshes the kernel's size of a file, and
+// writeback drops what lies beyond that size. So when a READ is the first to learn
+// that another mount has extended the file, the size is raised before its reply.
+
+// observeGrowth sets call.raiseTo if the answer to a page cache READ shows a
+// larger size than any before, and the file may have a writable mapping.
+func (c *conn) observeGrowth(call *Call, op core.ReadFile, a *core.Answer) {
+	plan, ok := a.Result.(*core.FilePlan)
+	if !ok {
+		return
+	}
+	stalePages := c.sequencer.hasDrops(op.Ino)
+	c.nodes.update(c.node(op.Ino), func(n *node) {
+		v := &n.view
+		if !n.mappable || plan.Attr.Size <= v.size || plan.Attr.Ctime < v.ctime {
+			return
+		}
+		if stalePages && op.Off+uint64(op.Len) < v.size {
+			return // a larger size would expose the zero padding of a stale last page
+		}
+		call.raiseTo = plan.Attr.Size
+		v.size, v.ctime, v.remoteChangeAt = plan.Attr.Size, plan.Attr.Ctime, coarseNow()
+		if v.stale != nil {
+			v.stale = new(*v.stale)
+			v.stale.attr.Size = v.size
+		}
+	})
+}
+
+// raiseDuringRead returns when the kernel has the size. It cannot wait for the
+// raise to finish: after setting the size, that may block on a page which the
+// READ keeps locked.
+func (c *conn) raiseDuringRead(ino meta.Ino, size uint64) {
+	var thread atomic.Int64
+	var set atomic.Bool
+	started := c.goNotify(func() {
+		c.runResize(NewCall(c.ended, 0), ino, func() {
+			runtime.LockOSThread()
+			defer runtime.UnlockOSThread()
+			thread.Store(int64(unix.Gettid()))
+			c.raiseSizeThen(ino, size, func() { set.Store(true) })
+			set.Store(true)
+		})
+	})
+	for start := time.Now(); started && !set.Load() && time.Since(start) < briefWait; nanosleep(fastPoll) {
+		if tid := thread.Load(); tid != 0 && sleepsInKernel(tid) {
+			return
+		}
+	}
+}

@@ -1,0 +1,434 @@
+package kernel
+
+import (
+	"context"
+	"os"
+	"runtime"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/metaserver/meta"
+)
+
+// pageSize is the unit in which the kernel locks and drops cached data.
+var pageSize = os.Getpagesize()
+
+// span is a page-aligned byte range of a file; end is exclusive.
+type span struct{ off, end uint64 }
+
+const endOfFile = ^uint64(0)
+
+// pageSpan rounds a range outwards to whole pages.
+func pageSpan(off, n uint64) span { return alignSpan(off, n, uint64(pageSize)) }
+
+// alignSpan rounds a range outwards to multiples of unit, a power of two.
+func alignSpan(off, n, unit uint64) span {
+	s := span{off: off &^ (unit - 1), end: endOfFile}
+	if end := off + n; end >= off && end <= endOfFile-unit {
+		s.end = (end + unit - 1) &^ (unit - 1)
+	}
+	return s
+}
+
+func (s span) overlaps(t span) bool { return s.off < t.end && t.off < s.end }
+
+// subtractSpan removes t from each of spans.
+func subtractSpan(spans []span, t span) (out []span) {
+	for _, s := range spans {
+		if !s.overlaps(t) {
+			out = append(out, s)
+			continue
+		}
+		if s.off < t.off {
+			out = append(out, span{s.off, t.off})
+		}
+		if t.end < s.end {
+			out = append(out, span{t.end, s.end})
+		}
+	}
+	return out
+}
+
+// mergeSpans sorts and merges spans.
+func mergeSpans(spans []span) (out []span) {
+	slices.SortFunc(spans, func(a, b span) int {
+		if a.off < b.off {
+			return -1
+		}
+		return 1
+	})
+	for _, s := range spans {
+		if n := len(out); n > 0 && s.off <= out[n-1].end {
+			out[n-1].end = max(out[n-1].end, s.end)
+			continue
+		}
+		out = append(out, s)
+	}
+	return out
+}
+
+// pageDrop is a pending invalidation of pages: those of a READ or WRITE without
+// a lease, or those that an invalidation had to skip because one of this
+// mount's requests had them locked (C6). Requests for the inode's attributes
+// wait for it. So does every read(2), because it fetches the attributes first.
+type pageDrop struct {
+	ino   meta.Ino
+	spans []span
+	done  chan struct{}
+}
+
+// pageLocker is a WRITE or truncation during which the kernel may keep pages
+// locked. It lasts from the request's arrival until its reply is written.
+type pageLocker struct {
+	ino       meta.Ino
+	span      span // the whole file for a truncation
+	wholeFile bool
+	drops     []*pageDrop // become due when the request ends
+}
+
+// pageState is the sequencer's state for an inode's pages.
+type pageState struct {
+	lockers []*pageLocker
+	drops   []*pageDrop   // unfinished
+	due     []*pageDrop   // those of drops that may be carried out now
+	working bool          // dropLoop is running
+	wake    chan struct{} // closed when a request waits for drops
+	urgent  bool
+}
+
+func (l *sequencer) ensureFile(ino meta.Ino) *pageState {
+	f := l.files[ino]
+	if f == nil {
+		f = &pageState{wake: make(chan struct{})}
+		l.files[ino] = f
+	}
+	return f
+}
+
+func (l *sequencer) removeIfUnused(ino meta.Ino, f *pageState) {
+	if len(f.lockers) == 0 && len(f.drops) == 0 && !f.working {
+		delete(l.files, ino)
+	}
+}
+
+// addDrop registers a drop that is not due yet.
+func (l *sequencer) addDrop(ino meta.Ino, spans ...span) *pageDrop {
+	d := &pageDrop{ino: ino, spans: spans, done: make(chan struct{})}
+	f := l.ensureFile(ino)
+	f.drops = append(f.drops, d)
+	l.busy.Add(1)
+	return d
+}
+
+// addLocker registers a pageLocker. removeLocker ends it and returns the drops
+// that waited for it.
+func (l *sequencer) addLocker(ch *pageLocker) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	f := l.ensureFile(ch.ino)
+	f.lockers = append(f.lockers, ch)
+}
+
+func (l *sequencer) removeLocker(ch *pageLocker) []*pageDrop {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	f := l.ensureFile(ch.ino)
+	f.lockers = slices.DeleteFunc(f.lockers, func(x *pageLocker) bool { return x == ch })
+	l.removeIfUnused(ch.ino, f)
+	return ch.drops
+}
+
+// deferLockedSpans returns the parts of spans that can be invalidated now. The
+// parts that a pageLocker may have locked become a drop that is due when that
+// request ends. If all is set, any pageLocker defers everything. If spans
+// belong to the drop d, d is reused instead of a new drop.
+func (l *sequencer) deferLockedSpans(ino meta.Ino, spans []span, all bool, d *pageDrop) (free []span, deferred bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	f := l.files[ino]
+	if f == nil || len(f.lockers) == 0 {
+		return spans, false
+	}
+	free = spans
+	for _, ch := range f.lockers {
+		rest := subtractSpan(free, ch.span)
+		if all || ch.wholeFile {
+			rest = nil
+		}
+		if slices.Equal(rest, free) {
+			continue
+		}
+		if d == nil {
+			d = l.addDrop(ino)
+		}
+		if !deferred {
+			d.spans, deferred = nil, true
+		}
+		locked := free
+		for _, s := range rest {
+			locked = subtractSpan(locked, s)
+		}
+		d.spans = append(d.spans, locked...)
+		if !slices.Contains(ch.drops, d) {
+			ch.drops = append(ch.drops, d)
+		}
+		free = rest
+	}
+	return free, deferred
+}
+
+// hasLockers reports whether the inode has an open pageLocker.
+func (l *sequencer) hasLockers(ino meta.Ino) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	f := l.files[ino]
+	return f != nil && len(f.lockers) > 0
+}
+
+// makeDue allows drops to be carried out. It reports whether the caller must
+// start a goroutine for it.
+func (l *sequencer) makeDue(ino meta.Ino, drops []*pageDrop) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	f := l.ensureFile(ino)
+	for _, d := range drops {
+		// A drop that waited for two requests may be finished when the second
+		// ends.
+		if slices.Contains(f.drops, d) && !slices.Contains(f.due, d) {
+			f.due = append(f.due, d)
+		}
+	}
+	start := !f.working && len(f.due) > 0
+	f.working = f.working || start
+	l.removeIfUnused(ino, f)
+	return start
+}
+
+// takeDue removes and returns the due drops. If there are none, the calling
+// dropLoop must exit.
+func (l *sequencer) takeDue(ino meta.Ino) []*pageDrop {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	f := l.ensureFile(ino)
+	due := f.due
+	f.due = nil
+	if len(due) == 0 {
+		f.working = false
+		l.removeIfUnused(ino, f)
+	}
+	return due
+}
+
+func (l *sequencer) finishDrops(drops []*pageDrop) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, d := range drops {
+		f := l.ensureFile(d.ino)
+		i := slices.Index(f.drops, d)
+		if i < 0 {
+			// The drop waited for two requests, and the second ended while it
+			// was being carried out for the first, so it became due twice.
+			l.removeIfUnused(d.ino, f)
+			continue
+		}
+		f.drops = slices.Delete(f.drops, i, i+1)
+		l.busy.Add(-1)
+		if len(f.drops) == 0 && f.urgent {
+			f.urgent, f.wake = false, make(chan struct{})
+		}
+		l.removeIfUnused(d.ino, f)
+		close(d.done)
+	}
+}
+
+// hasDrops reports whether an inode has drops.
+func (l *sequencer) hasDrops(ino meta.Ino) bool {
+	if l.busy.Load() == 0 {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	f := l.files[ino]
+	return f != nil && len(f.drops) > 0
+}
+
+// expediteDrops returns the drops of an inode and makes them skip dropDelay.
+func (l *sequencer) expediteDrops(ino meta.Ino) []*pageDrop {
+	if l.busy.Load() == 0 {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	f := l.files[ino]
+	if f == nil || len(f.drops) == 0 {
+		return nil
+	}
+	if !f.urgent {
+		f.urgent = true
+		close(f.wake)
+	}
+	return slices.Clone(f.drops)
+}
+
+func (l *sequencer) wakeChan(ino meta.Ino) <-chan struct{} {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.ensureFile(ino).wake
+}
+
+// dropDelay is how long unleased pages may stay if no request needs the inode's
+// attributes. It gives the thread that faulted them in time to use them. If
+// they were dropped at once, they would be gone before that thread woke up, and
+// it would fault again forever.
+const dropDelay = time.Millisecond
+
+// Intervals for polling a page invalidation, to see whether it has finished or
+// is blocked on a page that one of this mount's requests has locked.
+const (
+	fastPoll  = 50 * time.Microsecond // for the first fastPolls polls, while the inode has a pageLocker
+	fastPolls = 20
+	slowPoll  = 2 * time.Millisecond
+)
+
+// nanosleep sleeps for times that are too short for Go's timers.
+func nanosleep(d time.Duration) {
+	t := unix.NsecToTimespec(int64(d))
+	_ = unix.Nanosleep(&t, nil) // a signal may shorten it, which is harmless
+}
+
+// scheduleDrops makes drops of one inode due, and starts its dropLoop.
+func (c *conn) scheduleDrops(ino meta.Ino, drops ...*pageDrop) {
+	if len(drops) > 0 && c.sequencer.makeDue(ino, drops) {
+		if !c.goNotify(func() { c.dropLoop(ino) }) {
+			c.discardDrops(ino) // the connection has ended, so nothing is cached
+		}
+	}
+}
+
+func (c *conn) discardDrops(ino meta.Ino) {
+	for due := c.sequencer.takeDue(ino); len(due) > 0; due = c.sequencer.takeDue(ino) {
+		c.sequencer.finishDrops(due)
+	}
+}
+
+// dropLoop carries out the drops of one inode until none is due.
+func (c *conn) dropLoop(ino meta.Ino) {
+	for {
+		t := time.NewTimer(dropDelay)
+		select {
+		case <-c.sequencer.wakeChan(ino):
+		case <-t.C:
+		case <-c.ended:
+		}
+		t.Stop()
+		due := c.sequencer.takeDue(ino)
+		if len(due) == 0 {
+			return
+		}
+		var done []*pageDrop
+		for _, d := range due {
+			if !c.dropPages(ino, mergeSpans(d.spans), d) {
+				done = append(done, d)
+			}
+		}
+		c.sequencer.finishDrops(done)
+	}
+}
+
+// dropPages invalidates pages of an inode. That can block on a page locked by
+// an open WRITE or truncation, which may itself be waiting, at the servers, for
+// this invalidation. The request's range is then postponed until after its
+// reply, and if the invalidation blocks again, everything is. This is safe
+// because such a locked page cannot be read: a WRITE unlocks up-to-date pages
+// at once.
+//
+// dropPages reports whether it postponed anything. If so, d or a new drop
+// covers it.
+func (c *conn) dropPages(ino meta.Ino, spans []span, d *pageDrop) (postponed bool) {
+	for hung := 0; ; hung++ {
+		free := spans
+		if hung > 0 {
+			c.invalInode(ino, nil) // make readers fetch attributes, which waits for the drop
+			var deferred bool
+			free, deferred = c.sequencer.deferLockedSpans(ino, spans, hung > 1, d)
+			postponed = postponed || deferred
+		}
+		if len(free) == 0 || c.tryInvalPages(ino, free) {
+			return postponed
+		}
+	}
+}
+
+// tryInvalPages invalidates spans and waits for that. It returns false if the
+// invalidation blocks while a pageLocker is open, and leaves it to finish in
+// the background.
+func (c *conn) tryInvalPages(ino meta.Ino, spans []span) bool {
+	done := make(chan struct{})
+	var thread atomic.Int64
+	if !c.goNotify(func() {
+		defer close(done)
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		thread.Store(int64(unix.Gettid()))
+		for i := range spans {
+			c.invalInode(ino, &spans[i])
+		}
+	}) {
+		return true
+	}
+	for try := 0; ; try++ {
+		if c.sequencer.hasLockers(ino) && try < fastPolls {
+			nanosleep(fastPoll)
+		} else {
+			t := time.NewTimer(slowPoll)
+			select {
+			case <-done:
+			case <-t.C:
+			}
+			t.Stop()
+		}
+		select {
+		case <-done:
+			return true
+		default:
+		}
+		if c.sequencer.hasLockers(ino) && sleepsInKernel(thread.Load()) {
+			return false
+		}
+	}
+}
+
+// awaitDrops waits until the inode's pending drops are finished. It returns
+// false if the request was cancelled.
+func (c *conn) awaitDrops(call *Call, ino meta.Ino) bool {
+	for _, d := range c.sequencer.expediteDrops(ino) {
+		select {
+		case <-d.done:
+		case <-call.cancel:
+			return false
+		}
+	}
+	return true
+}
+
+// briefWait bounds a wait for pages that may themselves wait for the waiter's reply.
+const briefWait = time.Second
+
+// withBriefTimeout runs f with a call that is cancelled after briefWait.
+func withBriefTimeout(f func(*Call)) {
+	ctx, cancel := context.WithTimeout(context.Background(), briefWait)
+	defer cancel()
+	f(NewCall(ctx.Done(), 0))
+}
+
+// awaitDropsBriefly is awaitDrops for direct READs and WRITEs, with a timeout.
+// Asynchronous ones can occupy all of the kernel's background slots while a
+// drop waits for a read-ahead or writeback that needs a slot.
+func (c *conn) awaitDropsBriefly(ino meta.Ino) {
+	if c.sequencer.hasDrops(ino) {
+		withBriefTimeout(func(brief *Call) { c.awaitDrops(brief, ino) })
+	}
+}
