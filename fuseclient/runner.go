@@ -87,8 +87,8 @@ func (r *runner) do(call *kernel.Call, op any) core.Answer {
 }
 
 func (r *runner) execute(call *kernel.Call, op any) core.Answer {
-	if needsV2(op) {
-		if err := r.requireVersion(call.Cancel(), meta.ClusterV2); err != nil {
+	if need := requiredVersion(op); need > meta.ClusterV1 {
+		if err := r.requireVersion(call.Cancel(), need); err != nil {
 			return core.Answer{Err: err}
 		}
 	}

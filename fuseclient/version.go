@@ -73,13 +73,11 @@ func (r *runner) requireVersion(cancel <-chan struct{}, want meta.ClusterVersion
 	}
 }
 
-// needsV2 reports whether servers at meta.ClusterV1 cannot execute op.
-func needsV2(op any) bool {
-	switch op := op.(type) {
-	case *meta.Fallocate:
-		return true
-	case *meta.Make:
-		return op.Unnamed()
+// requiredVersion returns the cluster version that a request must wait for. Only
+// mutations wait: the core does without the reads that the servers lack.
+func requiredVersion(request any) meta.ClusterVersion {
+	if op, ok := request.(meta.Op); ok && !op.Kind().IsRead() {
+		return meta.Describe(op).MinVersion
 	}
-	return false
+	return meta.ClusterV1
 }

@@ -19,6 +19,13 @@ type Fallocate struct {
 // Kind implements Op.
 func (*Fallocate) Kind() OpKind { return KindFallocate }
 
+func (x *Fallocate) inodes() []Ino              { return []Ino{x.Ino} }
+func (x *Fallocate) names() []DirName           { return nil }
+func (x *Fallocate) access() Access             { return ChangesContent }
+func (x *Fallocate) minVersion() ClusterVersion { return ClusterV2 }
+func (x *Fallocate) addsData() bool             { return !x.Punch }
+func (x *Fallocate) delegable() bool            { return false }
+
 // Wire codes the fields in order.
 func (x *Fallocate) Wire(c *wire.Coder) {
 	x.Cred.Wire(c)

@@ -54,6 +54,12 @@ type Acquire struct {
 // Kind implements Op.
 func (*Acquire) Kind() OpKind { return KindAcquire }
 
+// Acquire declares no inodes, because it is never refused as a whole: state.ReadIn
+// leaves out the wanted inodes that are outside the session's subtree.
+func (x *Acquire) inodes() []Ino              { return nil }
+func (x *Acquire) access() Access             { return IgnoresLeases }
+func (x *Acquire) minVersion() ClusterVersion { return ClusterV1 }
+
 // Wire codes the fields in order.
 func (x *Acquire) Wire(c *wire.Coder) {
 	wireGrants(c, &x.Wants)
@@ -130,6 +136,10 @@ type SetLock struct {
 // Kind implements Op.
 func (*SetLock) Kind() OpKind { return KindSetLock }
 
+func (x *SetLock) inodes() []Ino              { return []Ino{x.Lock.Ino} }
+func (x *SetLock) access() Access             { return IgnoresLeases }
+func (x *SetLock) minVersion() ClusterVersion { return ClusterV1 }
+
 // Wire codes the fields in order.
 func (x *SetLock) Wire(c *wire.Coder) {
 	x.Lock.Wire(c)
@@ -144,6 +154,10 @@ type GetLock struct {
 
 // Kind implements Op.
 func (*GetLock) Kind() OpKind { return KindGetLock }
+
+func (x *GetLock) inodes() []Ino              { return []Ino{x.Lock.Ino} }
+func (x *GetLock) access() Access             { return IgnoresLeases }
+func (x *GetLock) minVersion() ClusterVersion { return ClusterV1 }
 
 // Wire codes the fields in order.
 func (x *GetLock) Wire(c *wire.Coder) { x.Lock.Wire(c) }

@@ -18,6 +18,10 @@ type ListDir struct {
 // Kind implements Op.
 func (*ListDir) Kind() OpKind { return KindListDir }
 
+func (x *ListDir) inodes() []Ino              { return []Ino{x.Dir} }
+func (x *ListDir) access() Access             { return ReadsEntries }
+func (x *ListDir) minVersion() ClusterVersion { return ClusterV2 }
+
 // Wire codes the fields in order.
 func (x *ListDir) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Dir)

@@ -21,7 +21,7 @@ const (
 	KindRemoveXattr OpKind = 8
 	KindWrite       OpKind = 9
 	KindLateAck     OpKind = 10
-	KindFallocate   OpKind = 11 // ClusterV2
+	KindFallocate   OpKind = 11
 
 	KindLookup    OpKind = 64
 	KindGetAttr   OpKind = 65
@@ -34,8 +34,8 @@ const (
 	KindAcquire   OpKind = 72
 	KindSetLock   OpKind = 73
 	KindGetLock   OpKind = 74
-	KindListDir   OpKind = 75 // ClusterV2
-	KindPathOf    OpKind = 76 // ClusterV3
+	KindListDir   OpKind = 75
+	KindPathOf    OpKind = 76
 )
 
 // Op is one operation. Mutations are executed exactly once per (session, id);
@@ -51,6 +51,13 @@ func (k OpKind) IsRead() bool { return k >= 64 && k < 128 }
 
 // NewOp returns an empty client operation of kind k, or nil if there is none.
 func NewOp(k OpKind) Op {
+	if k.IsRead() {
+		return newRead(k)
+	}
+	return newMutation(k)
+}
+
+func newMutation(k OpKind) mutationOp {
 	switch k {
 	case KindMake:
 		return new(Make)
@@ -74,6 +81,12 @@ func NewOp(k OpKind) Op {
 		return new(LateAck)
 	case KindFallocate:
 		return new(Fallocate)
+	}
+	return nil
+}
+
+func newRead(k OpKind) describedOp {
+	switch k {
 	case KindLookup:
 		return new(Lookup)
 	case KindGetAttr:
@@ -150,6 +163,19 @@ type Make struct {
 // Kind implements Op.
 func (*Make) Kind() OpKind { return KindMake }
 
+func (x *Make) inodes() []Ino    { return nil }
+func (x *Make) names() []DirName { return []DirName{{x.Parent, x.Name}} }
+func (x *Make) access() Access   { return CreatesInode }
+func (x *Make) addsData() bool   { return true }
+func (x *Make) delegable() bool  { return true }
+
+func (x *Make) minVersion() ClusterVersion {
+	if x.Unnamed() {
+		return ClusterV2
+	}
+	return ClusterV1
+}
+
 // Wire codes the fields in order.
 func (x *Make) Wire(c *wire.Coder) {
 	x.Cred.Wire(c)
@@ -173,6 +199,13 @@ type Link struct {
 // Kind implements Op.
 func (*Link) Kind() OpKind { return KindLink }
 
+func (x *Link) inodes() []Ino              { return []Ino{x.Ino} }
+func (x *Link) names() []DirName           { return []DirName{{x.Parent, x.Name}} }
+func (x *Link) access() Access             { return ChangesAttributes }
+func (x *Link) minVersion() ClusterVersion { return ClusterV1 }
+func (x *Link) addsData() bool             { return true }
+func (x *Link) delegable() bool            { return true }
+
 // Wire codes the fields in order.
 func (x *Link) Wire(c *wire.Coder) {
 	x.Cred.Wire(c)
@@ -192,6 +225,13 @@ type Unlink struct {
 // Kind implements Op.
 func (*Unlink) Kind() OpKind { return KindUnlink }
 
+func (x *Unlink) inodes() []Ino              { return nil }
+func (x *Unlink) names() []DirName           { return []DirName{{x.Parent, x.Name}} }
+func (x *Unlink) access() Access             { return RemovesNames }
+func (x *Unlink) minVersion() ClusterVersion { return ClusterV1 }
+func (x *Unlink) addsData() bool             { return false }
+func (x *Unlink) delegable() bool            { return true }
+
 // Wire codes the fields in order.
 func (x *Unlink) Wire(c *wire.Coder) {
 	x.Cred.Wire(c)
@@ -208,6 +248,13 @@ type Rmdir struct {
 
 // Kind implements Op.
 func (*Rmdir) Kind() OpKind { return KindRmdir }
+
+func (x *Rmdir) inodes() []Ino              { return nil }
+func (x *Rmdir) names() []DirName           { return []DirName{{x.Parent, x.Name}} }
+func (x *Rmdir) access() Access             { return RemovesNames }
+func (x *Rmdir) minVersion() ClusterVersion { return ClusterV1 }
+func (x *Rmdir) addsData() bool             { return false }
+func (x *Rmdir) delegable() bool            { return true }
 
 // Wire codes the fields in order.
 func (x *Rmdir) Wire(c *wire.Coder) {
@@ -234,6 +281,16 @@ type Rename struct {
 
 // Kind implements Op.
 func (*Rename) Kind() OpKind { return KindRename }
+
+func (x *Rename) inodes() []Ino              { return nil }
+func (x *Rename) access() Access             { return RemovesNames }
+func (x *Rename) minVersion() ClusterVersion { return ClusterV1 }
+func (x *Rename) addsData() bool             { return false }
+func (x *Rename) delegable() bool            { return true }
+
+func (x *Rename) names() []DirName {
+	return []DirName{{x.OldParent, x.OldName}, {x.NewParent, x.NewName}}
+}
 
 // Wire codes the fields in order.
 func (x *Rename) Wire(c *wire.Coder) {
@@ -274,6 +331,19 @@ type SetAttr struct {
 // Kind implements Op.
 func (*SetAttr) Kind() OpKind { return KindSetAttr }
 
+func (x *SetAttr) inodes() []Ino              { return []Ino{x.Ino} }
+func (x *SetAttr) names() []DirName           { return nil }
+func (x *SetAttr) minVersion() ClusterVersion { return ClusterV1 }
+func (x *SetAttr) addsData() bool             { return false }
+func (x *SetAttr) delegable() bool            { return true }
+
+func (x *SetAttr) access() Access {
+	if x.Set&SetSize != 0 {
+		return ChangesContent
+	}
+	return ChangesAttributes
+}
+
 // Wire codes the fields in order.
 func (x *SetAttr) Wire(c *wire.Coder) {
 	x.Cred.Wire(c)
@@ -305,6 +375,13 @@ type SetXattr struct {
 // Kind implements Op.
 func (*SetXattr) Kind() OpKind { return KindSetXattr }
 
+func (x *SetXattr) inodes() []Ino              { return []Ino{x.Ino} }
+func (x *SetXattr) names() []DirName           { return nil }
+func (x *SetXattr) access() Access             { return ChangesAttributes }
+func (x *SetXattr) minVersion() ClusterVersion { return ClusterV1 }
+func (x *SetXattr) addsData() bool             { return true }
+func (x *SetXattr) delegable() bool            { return true }
+
 // Wire codes the fields in order.
 func (x *SetXattr) Wire(c *wire.Coder) {
 	x.Cred.Wire(c)
@@ -323,6 +400,13 @@ type RemoveXattr struct {
 
 // Kind implements Op.
 func (*RemoveXattr) Kind() OpKind { return KindRemoveXattr }
+
+func (x *RemoveXattr) inodes() []Ino              { return []Ino{x.Ino} }
+func (x *RemoveXattr) names() []DirName           { return nil }
+func (x *RemoveXattr) access() Access             { return ChangesAttributes }
+func (x *RemoveXattr) minVersion() ClusterVersion { return ClusterV1 }
+func (x *RemoveXattr) addsData() bool             { return false }
+func (x *RemoveXattr) delegable() bool            { return true }
 
 // Wire codes the fields in order.
 func (x *RemoveXattr) Wire(c *wire.Coder) {
@@ -346,6 +430,13 @@ type Write struct {
 
 // Kind implements Op.
 func (*Write) Kind() OpKind { return KindWrite }
+
+func (x *Write) inodes() []Ino              { return []Ino{x.Ino} }
+func (x *Write) names() []DirName           { return nil }
+func (x *Write) access() Access             { return ChangesContent }
+func (x *Write) minVersion() ClusterVersion { return ClusterV1 }
+func (x *Write) addsData() bool             { return true }
+func (x *Write) delegable() bool            { return true }
 
 // Wire codes the fields in order.
 func (x *Write) Wire(c *wire.Coder) {
@@ -380,6 +471,13 @@ type LateAck struct {
 
 // Kind implements Op.
 func (*LateAck) Kind() OpKind { return KindLateAck }
+
+func (x *LateAck) inodes() []Ino              { return nil }
+func (x *LateAck) names() []DirName           { return nil }
+func (x *LateAck) access() Access             { return IgnoresLeases }
+func (x *LateAck) minVersion() ClusterVersion { return ClusterV1 }
+func (x *LateAck) addsData() bool             { return false }
+func (x *LateAck) delegable() bool            { return true }
 
 // Wire codes the fields in order.
 func (x *LateAck) Wire(c *wire.Coder) {

@@ -12,6 +12,10 @@ type Lookup struct {
 // Kind implements Op.
 func (*Lookup) Kind() OpKind { return KindLookup }
 
+func (x *Lookup) inodes() []Ino              { return []Ino{x.Parent} }
+func (x *Lookup) access() Access             { return ReadsEntries }
+func (x *Lookup) minVersion() ClusterVersion { return ClusterV1 }
+
 // Wire codes the fields in order.
 func (x *Lookup) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Parent)
@@ -27,6 +31,10 @@ type GetAttr struct {
 // Kind implements Op.
 func (*GetAttr) Kind() OpKind { return KindGetAttr }
 
+func (x *GetAttr) inodes() []Ino              { return []Ino{x.Ino} }
+func (x *GetAttr) access() Access             { return ReadsInode }
+func (x *GetAttr) minVersion() ClusterVersion { return ClusterV1 }
+
 // Wire codes the fields in order.
 func (x *GetAttr) Wire(c *wire.Coder) { wire.Uint(c, &x.Ino) }
 
@@ -37,6 +45,10 @@ type Readlink struct {
 
 // Kind implements Op.
 func (*Readlink) Kind() OpKind { return KindReadlink }
+
+func (x *Readlink) inodes() []Ino              { return []Ino{x.Ino} }
+func (x *Readlink) access() Access             { return ReadsInode }
+func (x *Readlink) minVersion() ClusterVersion { return ClusterV1 }
 
 // Wire codes the fields in order.
 func (x *Readlink) Wire(c *wire.Coder) { wire.Uint(c, &x.Ino) }
@@ -55,6 +67,10 @@ type ReadDir struct {
 // Kind implements Op.
 func (*ReadDir) Kind() OpKind { return KindReadDir }
 
+func (x *ReadDir) inodes() []Ino              { return []Ino{x.Dir} }
+func (x *ReadDir) access() Access             { return ReadsEntries }
+func (x *ReadDir) minVersion() ClusterVersion { return ClusterV1 }
+
 // Wire codes the fields in order.
 func (x *ReadDir) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Dir)
@@ -72,6 +88,10 @@ type GetXattr struct {
 // Kind implements Op.
 func (*GetXattr) Kind() OpKind { return KindGetXattr }
 
+func (x *GetXattr) inodes() []Ino              { return []Ino{x.Ino} }
+func (x *GetXattr) access() Access             { return ReadsInode }
+func (x *GetXattr) minVersion() ClusterVersion { return ClusterV1 }
+
 // Wire codes the fields in order.
 func (x *GetXattr) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Ino)
@@ -86,6 +106,10 @@ type ListXattr struct {
 // Kind implements Op.
 func (*ListXattr) Kind() OpKind { return KindListXattr }
 
+func (x *ListXattr) inodes() []Ino              { return []Ino{x.Ino} }
+func (x *ListXattr) access() Access             { return ReadsInode }
+func (x *ListXattr) minVersion() ClusterVersion { return ClusterV1 }
+
 // Wire codes the fields in order.
 func (x *ListXattr) Wire(c *wire.Coder) { wire.Uint(c, &x.Ino) }
 
@@ -94,6 +118,10 @@ type StatFS struct{}
 
 // Kind implements Op.
 func (*StatFS) Kind() OpKind { return KindStatFS }
+
+func (x *StatFS) inodes() []Ino              { return nil }
+func (x *StatFS) access() Access             { return IgnoresLeases }
+func (x *StatFS) minVersion() ClusterVersion { return ClusterV1 }
 
 // Wire codes nothing.
 func (*StatFS) Wire(*wire.Coder) {}
@@ -111,6 +139,10 @@ type ReadMap struct {
 
 // Kind implements Op.
 func (*ReadMap) Kind() OpKind { return KindReadMap }
+
+func (x *ReadMap) inodes() []Ino              { return []Ino{x.Ino} }
+func (x *ReadMap) access() Access             { return ReadsInode }
+func (x *ReadMap) minVersion() ClusterVersion { return ClusterV1 }
 
 // Wire codes the fields in order.
 func (x *ReadMap) Wire(c *wire.Coder) {

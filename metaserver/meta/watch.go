@@ -88,6 +88,10 @@ type PathOf struct{ Top, Dir Ino }
 // Kind implements Op.
 func (*PathOf) Kind() OpKind { return KindPathOf }
 
+func (x *PathOf) inodes() []Ino              { return []Ino{x.Top, x.Dir} }
+func (x *PathOf) access() Access             { return IgnoresLeases }
+func (x *PathOf) minVersion() ClusterVersion { return ClusterV3 }
+
 // Wire codes the fields in order.
 func (x *PathOf) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Top)

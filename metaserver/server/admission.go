@@ -52,14 +52,8 @@ func (h *host) encodeAdmitted(e state.Entry) (cmd []byte, refused map[int]error)
 // addsData reports whether an item is refused when space is low. Log records never
 // are: the mount has reported success for them. Withholding credit ends them.
 func addsData(it *state.Item) bool {
-	switch op := it.Op.(type) {
-	case *meta.Fallocate:
-		return !op.Punch
-	case *meta.Write, *meta.Make, *meta.Link, *meta.SetXattr:
-		return true
-	}
 	_, create := it.Internal.(*state.CreateDrive)
-	return create
+	return create || meta.Describe(it.Op).AddsData
 }
 
 // executed reports whether an item may be a retry, which must get its recorded reply.

@@ -51,3 +51,43 @@ func TestLowSpaceRefusesOnlyNewData(t *testing.T) {
 		t.Fatalf("refused %v, entry %+v, %v", refused, e, err)
 	}
 }
+
+func TestAdmissionOfEveryMutation(t *testing.T) {
+	type admission struct {
+		addsData, delegable bool
+		version             meta.ClusterVersion
+	}
+	want := map[meta.OpKind]admission{
+		meta.KindMake:        {true, true, meta.ClusterV1},
+		meta.KindLink:        {true, true, meta.ClusterV1},
+		meta.KindUnlink:      {false, true, meta.ClusterV1},
+		meta.KindRmdir:       {false, true, meta.ClusterV1},
+		meta.KindRename:      {false, true, meta.ClusterV1},
+		meta.KindSetAttr:     {false, true, meta.ClusterV1},
+		meta.KindSetXattr:    {true, true, meta.ClusterV1},
+		meta.KindRemoveXattr: {false, true, meta.ClusterV1},
+		meta.KindWrite:       {true, true, meta.ClusterV1},
+		meta.KindLateAck:     {false, true, meta.ClusterV1},
+		meta.KindFallocate:   {true, false, meta.ClusterV2},
+	}
+	accepts := func(f meta.Frame, v meta.ClusterVersion) bool {
+		return checkOpVersions([]meta.Frame{f}, func() meta.ClusterVersion { return v }) == nil
+	}
+	for kind := meta.OpKind(0); !kind.IsRead(); kind++ {
+		op := meta.NewOp(kind)
+		if op == nil {
+			continue
+		}
+		got := admission{addsData: addsData(&state.Item{Op: op})}
+		got.delegable = accepts(&meta.Log{Records: []meta.LogRecord{{Op: op}}}, meta.MaxClusterVersion)
+		for v := meta.MaxClusterVersion; v >= meta.ClusterV1 && accepts(&meta.OpFrame{Op: op}, v); v-- {
+			got.version = v
+		}
+		if got != want[kind] {
+			t.Errorf("%T: got %+v, want %+v", op, got, want[kind])
+		}
+	}
+	if addsData(&state.Item{Op: &meta.Fallocate{Punch: true}}) {
+		t.Error("punching a hole is refused on a full disk")
+	}
+}

@@ -122,7 +122,7 @@ func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
 		}
 		frames, err := meta.DecodeBatch(b)
 		if err == nil {
-			err = h.checkOpVersions(frames)
+			err = checkOpVersions(frames, h.clusterVersion)
 		}
 		if err != nil {
 			err = errs.E("session.stream", errs.Other, "from "+st.peer, err)
@@ -156,20 +156,35 @@ func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
 
 // checkOpVersions keeps operations out of the Raft log that another replica might not
 // decode. Clients check the cluster version first, so only a faulty one fails here.
-func (h *host) checkOpVersions(frames []meta.Frame) error {
+func checkOpVersions(frames []meta.Frame, current func() meta.ClusterVersion) error {
 	for _, f := range frames {
 		switch f := f.(type) {
 		case *meta.OpFrame:
-			if f.Op.Kind() == meta.KindFallocate && h.clusterVersion() < meta.ClusterV2 {
-				return errs.E("session.op", errs.Unsupported, "fallocate needs cluster version 2", nil)
+			if err := checkOpVersion(f.Op, current); err != nil {
+				return err
 			}
 		case *meta.Log:
-			for i := range f.Records {
-				if f.Records[i].Op.Kind() == meta.KindFallocate {
-					return errs.E("session.log", errs.Invalid, "fallocate cannot be delegated", nil)
+			for _, record := range f.Records {
+				if !record.Op.Kind().IsRead() && !meta.Describe(record.Op).Delegable {
+					return errs.E("session.log", errs.Invalid, fmt.Sprintf("%T cannot be delegated", record.Op), nil)
+				}
+				if err := checkOpVersion(record.Op, current); err != nil {
+					return err
 				}
 			}
 		}
+	}
+	return nil
+}
+
+func checkOpVersion(op meta.Op, current func() meta.ClusterVersion) error {
+	if op.Kind().IsRead() || meta.Describe(op).MinVersion == meta.ClusterV1 {
+		return nil
+	}
+	// Only the kind matters here. Older servers can decode a newer flag of a known kind.
+	need := meta.Describe(meta.NewOp(op.Kind())).MinVersion
+	if current() < need {
+		return errs.E("session.op", errs.Unsupported, fmt.Sprintf("%T needs cluster version %d", op, need), nil)
 	}
 	return nil
 }

@@ -170,19 +170,12 @@ func eventOf(op meta.Op, res meta.Result) (e feedEvent, ok bool) {
 			e.Kind = feedSwapped
 		}
 		return e, e.At != e.To
-	case *meta.Write:
-		return feedEvent{Kind: feedWritten, Ino: op.Ino}, true
-	case *meta.Fallocate:
-		return feedEvent{Kind: feedWritten, Ino: op.Ino}, true
-	case *meta.SetAttr:
-		if op.Set&meta.SetSize != 0 {
-			return feedEvent{Kind: feedWritten, Ino: op.Ino}, true
-		}
-		return feedEvent{Kind: feedAttrsSet, Ino: op.Ino}, true
-	case *meta.SetXattr:
-		return feedEvent{Kind: feedAttrsSet, Ino: op.Ino}, true
-	case *meta.RemoveXattr:
-		return feedEvent{Kind: feedAttrsSet, Ino: op.Ino}, true
+	}
+	switch desc := meta.Describe(op); desc.Access {
+	case meta.ChangesContent:
+		return feedEvent{Kind: feedWritten, Ino: desc.Inodes[0]}, true
+	case meta.ChangesAttributes:
+		return feedEvent{Kind: feedAttrsSet, Ino: desc.Inodes[0]}, true
 	}
 	return e, false
 }

@@ -323,8 +323,7 @@ func (m *Machine) applyOp(tx kv.Tx, st tree.Stamp, it *Item) meta.Outcome {
 	}
 	res, err := m.execute(tx, &s, it.Op, func(d *DriveState, in tree.Space) (meta.Result, error) {
 		if it.Outside { // and what it names has come inside since the leader looked
-			named, _ := namedBy(it.Op) // known, or execute would have refused it
-			return nil, outside(named[0])
+			return nil, outside(referencedInodes(meta.Describe(it.Op))[0])
 		}
 		return in.ApplyWithin(tx, st, it.Op, d.room(it.Reserved))
 	})
@@ -397,11 +396,8 @@ func (m *Machine) executeLogged(tx kv.Tx, index uint64, s *Session, rec *meta.Lo
 // an inode that nobody keeps for it: nobody can miss the change, and it must
 // not cost the session everything else.
 func onDead(op meta.Op, err error) bool {
-	switch op.(type) {
-	case *meta.Write, *meta.SetAttr, *meta.SetXattr, *meta.RemoveXattr:
-		return errs.Is(err, errs.Stale)
-	}
-	return false
+	desc := meta.Describe(op)
+	return desc.Delegable && len(desc.Inodes) > 0 && len(desc.Names) == 0 && errs.Is(err, errs.Stale)
 }
 
 // applyLog executes delegated operations in order. One that fails poisons the

@@ -93,11 +93,11 @@ func (x *DriveState) wantedIn(v kv.View, subtree meta.Ino, op *meta.Acquire) (me
 // checkWithin refuses an operation that names an inode outside of a subtree, and one
 // of which it cannot tell.
 func (x *DriveState) checkWithin(v kv.View, subtree meta.Ino, op meta.Op) error {
-	named, known := namedBy(op)
-	if !known {
+	desc := meta.Describe(op)
+	if desc.Access == meta.AccessUnknown {
 		return errs.E("session.op", errs.Access, fmt.Sprintf("operation %d is not allowed in a subtree", op.Kind()), nil)
 	}
-	for _, ino := range named {
+	for _, ino := range referencedInodes(desc) {
 		in, err := x.Space().InSubtree(v, subtree, ino)
 		if err != nil {
 			return err
@@ -113,57 +113,15 @@ func outside(ino meta.Ino) error {
 	return errs.E("session.op", errs.Access, fmt.Sprintf("inode %d is outside of the session's subtree", ino), nil)
 }
 
-// namedBy lists the inodes that an operation names by number.
-func namedBy(op meta.Op) (named []meta.Ino, known bool) {
-	switch op := op.(type) {
-	case *meta.StatFS, *meta.LateAck:
-		return nil, true
-	case *meta.Acquire: // never refused: see wantedIn
-		return nil, true
-	case *meta.Lookup:
-		return []meta.Ino{op.Parent}, true
-	case *meta.ListDir:
-		return []meta.Ino{op.Dir}, true
-	case *meta.PathOf:
-		return []meta.Ino{op.Top, op.Dir}, true
-	case *meta.ReadDir:
-		return []meta.Ino{op.Dir}, true
-	case *meta.GetAttr:
-		return []meta.Ino{op.Ino}, true
-	case *meta.Readlink:
-		return []meta.Ino{op.Ino}, true
-	case *meta.GetXattr:
-		return []meta.Ino{op.Ino}, true
-	case *meta.ListXattr:
-		return []meta.Ino{op.Ino}, true
-	case *meta.ReadMap:
-		return []meta.Ino{op.Ino}, true
-	case *meta.SetLock:
-		return []meta.Ino{op.Lock.Ino}, true
-	case *meta.GetLock:
-		return []meta.Ino{op.Lock.Ino}, true
-	case *meta.Make:
-		return []meta.Ino{op.Parent}, true
-	case *meta.Link:
-		return []meta.Ino{op.Ino, op.Parent}, true
-	case *meta.Unlink:
-		return []meta.Ino{op.Parent}, true
-	case *meta.Rmdir:
-		return []meta.Ino{op.Parent}, true
-	case *meta.Rename:
-		return slices.Compact([]meta.Ino{op.OldParent, op.NewParent}), true
-	case *meta.SetAttr:
-		return []meta.Ino{op.Ino}, true
-	case *meta.SetXattr:
-		return []meta.Ino{op.Ino}, true
-	case *meta.RemoveXattr:
-		return []meta.Ino{op.Ino}, true
-	case *meta.Write:
-		return []meta.Ino{op.Ino}, true
-	case *meta.Fallocate:
-		return []meta.Ino{op.Ino}, true
+// referencedInodes lists the inodes that an operation refers to by number, including the
+// directories of its names. The order decides which inode a refusal names, and refusals
+// are stored, so it must not change.
+func referencedInodes(desc meta.Description) []meta.Ino {
+	inos := desc.Inodes
+	for _, n := range desc.Names {
+		inos = append(inos, n.Dir)
 	}
-	return nil, false
+	return slices.Compact(inos)
 }
 
 // left lists the roots of the subtrees that a rename takes a directory out of.

@@ -2,8 +2,10 @@ package state
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
+	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 )
@@ -69,53 +71,46 @@ func (x *Intent) Touches(v kv.View) (Touched, error) {
 // number are listed whether they exist or not. An operation that fails may
 // touch less, none touches more; reads and LateAck touch nothing. Ancestors,
 // which a rename of a directory looks at, are not listed.
-// errs.NotExist: the group has no such drive.
+// errs.NotExist: the group has no such drive. errs.Invalid: the operation is unknown.
 func Touches(v kv.View, drive meta.DriveID, op meta.Op) (Touched, error) {
 	d, err := LoadDrive(v, drive)
 	if err != nil {
 		return Touched{}, err
 	}
-	var t Touched
-	name := func(dir meta.Ino, name string) {
-		t.Names = append(t.Names, NameKey{dir, name})
-		t.Dirs = append(t.Dirs, dir)
-		ino, taken, lookup := d.Space().NameOf(v, dir, name)
-		if lookup != nil {
-			err = lookup
+	if meta.Describe(op).Access == meta.AccessUnknown {
+		return Touched{}, errs.E("session.op", errs.Invalid, fmt.Sprintf("unknown operation %T", op), nil)
+	}
+	t := DeclaredBy(op)
+	for _, n := range t.Names {
+		ino, taken, lookupErr := d.Space().NameOf(v, n.Dir, n.Name)
+		if lookupErr != nil {
+			err = lookupErr
 		}
 		if taken {
 			t.Inos = append(t.Inos, ino)
 		}
-	}
-	switch x := op.(type) {
-	case *meta.Make:
-		name(x.Parent, x.Name)
-	case *meta.Link:
-		name(x.Parent, x.Name)
-		t.Inos = append(t.Inos, x.Ino)
-	case *meta.Unlink:
-		name(x.Parent, x.Name)
-	case *meta.Rmdir:
-		name(x.Parent, x.Name)
-	case *meta.Rename:
-		name(x.OldParent, x.OldName)
-		name(x.NewParent, x.NewName)
-	case *meta.SetAttr:
-		t.Inos = append(t.Inos, x.Ino)
-	case *meta.Write:
-		t.Inos = append(t.Inos, x.Ino)
-	case *meta.Fallocate:
-		t.Inos = append(t.Inos, x.Ino)
-	case *meta.SetXattr:
-		t.Inos = append(t.Inos, x.Ino)
-	case *meta.RemoveXattr:
-		t.Inos = append(t.Inos, x.Ino)
 	}
 	if x, ok := op.(*meta.Rename); ok && err == nil {
 		t.Left, err = d.left(v, x)
 	}
 	t.sort()
 	return t, err
+}
+
+// DeclaredBy returns the part of Touches that is known without the state: it lacks the
+// inodes that the names refer to, and Left. Its lists are in the order of the
+// operation's description and may contain duplicates.
+func DeclaredBy(op meta.Op) Touched {
+	if op == nil || op.Kind().IsRead() {
+		return Touched{}
+	}
+	desc := meta.Describe(op)
+	t := Touched{Inos: desc.Inodes}
+	for _, n := range desc.Names {
+		t.Names = append(t.Names, NameKey(n))
+		t.Dirs = append(t.Dirs, n.Dir)
+	}
+	return t
 }
 
 func (t *Touched) sort() {

@@ -36,6 +36,7 @@ func TestTouchesCoversEveryChange(t *testing.T) {
 			kinds: map[string]int{}, drives: map[meta.SessionID]meta.DriveID{}, lastLog: map[meta.SessionID]uint64{},
 			inos: []meta.Ino{meta.RootIno},
 		}
+		w.w.apply(Item{Internal: &RaiseVersion{Version: meta.MaxClusterVersion}})
 		s := w.w.session(1, meta.Capability{Path: "/"})
 		for step := range 3000 {
 			if n := len(w.inos); n > 8 { // few, so that operations meet
@@ -68,9 +69,10 @@ func TestTouchesCoversEveryChange(t *testing.T) {
 			}
 		}
 	}
-	for k := meta.KindMake; k <= meta.KindWrite; k++ {
-		if done[reflect.TypeOf(meta.NewOp(k)).String()] == 0 {
-			t.Errorf("no %T changed anything", meta.NewOp(k))
+	for k := meta.KindMake; !k.IsRead(); k++ {
+		op := meta.NewOp(k)
+		if op != nil && k != meta.KindLateAck && done[reflect.TypeOf(op).String()] == 0 {
+			t.Errorf("no %T changed anything: add it to writer.op", op)
 		}
 	}
 }
