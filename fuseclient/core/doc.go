@@ -21,6 +21,10 @@
 // the servers execute it while the request waits. Data is published when the
 // servers have committed extents that refer to it.
 //
+// An inode is pinned while the servers must keep it for this session, even if
+// it is unlinked. A new epoch invalidates all directory entries in the kernel
+// at once (FUSE_NOTIFY_INC_EPOCH).
+//
 // Labels such as C4 and P2 name the rules in the architecture and consistency
 // pages of the manual.
 //
@@ -56,8 +60,17 @@
 //     The leader applies the log up to that record and then lets the other
 //     mount proceed.
 //
-// Other modes take the same steps and leave more of the lease
-// (leaseAfterRecall). Three cases complete the picture:
+// The other modes take the same steps, but leave more of the lease
+// (leaseAfterRecall) and invalidate less (Client.recallInvals):
+//
+//   - RecallQuery only flushes. The lease stays.
+//   - RecallDowngrade flushes and leaves a read lease.
+//   - RecallAttr leaves a read lease and drops the cached attributes.
+//   - RecallNames does the same for a directory, and drops the listed entries.
+//   - RecallDrain leaves a read lease on a directory, which the client releases
+//     once the kernel's cache timeouts have expired.
+//
+// Races and failures are handled as follows:
 //
 //   - A reply that was already in flight must not grant the lease again.
 //     leases.applyGrants ignores it by its operation id (node.releasedAfter).
