@@ -3,23 +3,16 @@
 package clients
 
 import (
-	"flag"
 	"fmt"
 	"net"
 	"net/http"
 	"os/exec"
-	"path/filepath"
 	"testing"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"agentdrive/bench/cluster"
-)
-
-var (
-	consoleShots     = flag.String("console.screenshots", "", "absolute directory for screenshots of the console")
-	consoleSandboxes = flag.Int("console.sandboxes", 60, "sandboxes in the console's list; more than 50")
 )
 
 // serveProvider is a model provider at siteIP:8000 whose answers contain markup.
@@ -40,38 +33,11 @@ func serveProvider(t *testing.T, c *cluster.Cluster) {
 	}))
 }
 
-// TestConsole uses the console in Chromium. Its script also acts as the operator, with
-// the command line and a mount.
+// TestConsole uses every page of the console, on a cluster of three nodes.
 func TestConsole(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
-	chromium, err := exec.LookPath("chromium")
-	if err != nil {
-		t.Fatalf("%v; `make test-long` installs it", err)
-	}
-	examples, err := filepath.Abs("../../docs/examples")
-	if err != nil {
-		t.Fatal(err)
-	}
-	bin, err := cluster.Build(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := cluster.New(t, cluster.Options{Bin: bin, Nodes: 3, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
-	images(t, bin, c.Data)
+	c := consoleCluster(t, 3)
 	serveProvider(t, c)
-	c.Up()
-	c.WaitFor("healthy")
-	c.Do("drive", "create", "work")
-	mount := c.Mount("work", "work")
-	program := withScript(javascriptWith(t, "testdata/browser"), "console.mjs")
-	if out, err := exec.Command("cp", "testdata/js/cases.mjs", filepath.Dir(program[1])).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	browse := func(t *testing.T) {
-		cases(t, c, append(program, filepath.Base(t.Name()), chromium, bin, mount, examples, fmt.Sprint(*consoleSandboxes), *consoleShots))
-	}
+	mount, browse := startConsole(t, c)
 	for _, part := range []string{"storage", "sandbox", "agent", "function", "job", "story"} {
 		t.Run(part, browse)
 	}

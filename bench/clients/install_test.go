@@ -9,11 +9,11 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/testing/testnet"
 )
 
@@ -34,9 +34,16 @@ func cache(t testing.TB) string {
 	return dir
 }
 
-// installing has a mutex for each file of pins: tests that run together share
-// what is installed.
-var installing sync.Map
+// lock waits for exclusive use of a directory of the cache, which tests in several
+// processes share.
+func lock(t testing.TB, dir string) *lockfile.Lock {
+	t.Helper()
+	l, err := lockfile.Wait(t.Context(), dir+".lock")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
 
 // installed returns a directory of the cache into which make has installed what
 // the file pins. A directory that make did not finish is made anew.
@@ -46,10 +53,8 @@ func installed(t *testing.T, pins string, steps func(dir string) [][]string) str
 	if err != nil {
 		t.Fatal(err)
 	}
-	turn, _ := installing.LoadOrStore(pins, new(sync.Mutex))
-	turn.(*sync.Mutex).Lock()
-	defer turn.(*sync.Mutex).Unlock()
 	dir := filepath.Join(cache(t), fmt.Sprintf("%s-%.6x", filepath.Base(filepath.Dir(pins)), sha256.Sum256(text)))
+	defer lock(t, dir).Close()
 	whole := filepath.Join(dir, "whole")
 	if _, err := os.Stat(whole); err == nil {
 		return dir
@@ -111,7 +116,7 @@ func pythonWith(t *testing.T, source string) []string {
 	const fits = "3.11 amd64" // what the hashes are of
 	r := cluster.Exec(context.Background(), t.TempDir(), installLimit, nil, "python3", "-c", "import sys; print('%d.%d' % sys.version_info[:2])")
 	if is := strings.TrimSpace(r.Stdout) + " " + runtime.GOARCH; is != fits {
-		t.Skipf("the pinned packages are for Python %s, this is %s", fits, is)
+		t.Fatalf("the pinned packages are for Python %s, but python3 in PATH is %s", fits, is)
 	}
 	dir := installed(t, source+"/requirements.txt", func(dir string) [][]string {
 		env := filepath.Join(dir, "env")
@@ -134,6 +139,7 @@ func images(t testing.TB, bin, data string) {
 	t.Helper()
 	need(t, "mmdebstrap", "runc")
 	kept := filepath.Join(cache(t), "data")
+	defer lock(t, kept).Close()
 	r := cluster.Exec(context.Background(), t.TempDir(), installLimit, nil, testnet.Installer(bin, "image", "build-base", "--data", kept)...)
 	if r.Code != 0 {
 		t.Fatalf("no images for sandboxes: %v", r)
@@ -141,7 +147,10 @@ func images(t testing.TB, bin, data string) {
 	if err := os.MkdirAll(data, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	r = cluster.Exec(context.Background(), t.TempDir(), installLimit, nil, "cp", "-a", "--reflink=auto", filepath.Join(kept, "images"), data)
+	// The blobs are large and never change, so they are linked where that is possible.
+	const copyImages = `tar -c --exclude 'images/blobs/*' images | tar -xC "$0"
+		ln images/blobs/* "$0/images/blobs" || cp images/blobs/* "$0/images/blobs"`
+	r = cluster.Exec(context.Background(), kept, installLimit, nil, "sh", "-ec", copyImages, data)
 	if r.Code != 0 {
 		t.Fatal(r)
 	}

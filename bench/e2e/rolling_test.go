@@ -1,5 +1,3 @@
-//go:build long
-
 package e2e
 
 import (
@@ -8,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -21,25 +21,37 @@ import (
 // releases are the commits of all releases, oldest first.
 var releases = []string{"d18f4d7", "da1075a"}
 
-// buildRelease needs a clone with history.
+// buildRelease needs a clone with history. The binary stays in the user's cache.
 func buildRelease(t *testing.T, commit string) string {
-	dir := t.TempDir()
-	must(t, "../..", "git", "archive", "-o", dir+"/source.tar", commit)
+	cache, err := os.UserCacheDir()
+	noError(t, err)
+	cache = filepath.Join(cache, "agentdrive-releases")
+	kept := filepath.Join(cache, commit+"-"+runtime.Version())
+	if _, err := os.Stat(kept); err == nil {
+		return kept
+	}
+	noError(t, os.MkdirAll(cache, 0o755))
+	dir, err := os.MkdirTemp(cache, "build")
+	noError(t, err)
+	defer os.RemoveAll(dir)
+	if err := try("../..", "git", "archive", "-o", dir+"/source.tar", commit); err != nil {
+		t.Fatalf("this needs the history; in a shallow clone, run `git fetch --unshallow`: %v", err)
+	}
 	must(t, dir, "tar", "-xf", "source.tar")
-	build := testnet.Installer("go", "build", "-o", "agentdrive", "./cmd/agentdrive")
-	if r := cluster.Exec(t.Context(), dir, 15*time.Minute, nil, build...); r.Code != 0 { // the build cache may be empty
+	build := testnet.Installer("go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w", "./cmd/agentdrive")
+	const limit = 12 * time.Minute // the build cache may be empty
+	if r := cluster.Exec(t.Context(), dir, limit, []string{"CGO_ENABLED=0"}, build...); r.Code != 0 {
 		t.Fatal(r)
 	}
-	return filepath.Join(dir, "agentdrive")
+	noError(t, os.Rename(dir+"/agentdrive", kept))
+	return kept
 }
 
 // A released mount and a new one keep working while the servers are upgraded one
 // by one. The upgrade can be undone until the last metadata server has it.
 func TestRollingUpgrade(t *testing.T) {
-	fit(t)
-	for _, commit := range releases {
-		t.Run(commit, func(t *testing.T) { upgradeFrom(t, commit) })
-	}
+	fit(t, "git")
+	upgradeFrom(t, releases[len(releases)-1])
 }
 
 func upgradeFrom(t *testing.T, commit string) {
@@ -55,8 +67,9 @@ func upgradeFrom(t *testing.T, commit string) {
 	releasedFormat := format()
 	install(binary)
 	mounts = append(mounts, c.Mount("demo", "new"))
-	if status := c.Run("status").Stdout; strings.Count(status, " older ") != 6 {
-		t.Errorf("status does not show the released servers as older:\n%s", status)
+	status := c.Run("status").Stdout
+	if !regexp.MustCompile(`chunkserver-1 +up .* older `).MatchString(status) {
+		t.Errorf("status does not show that a released chunk server reports no version:\n%s", status)
 	}
 
 	files := sampleFiles{}

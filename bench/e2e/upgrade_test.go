@@ -249,7 +249,7 @@ func (f *fixture) verifyTokensAndDrives(c *cluster.Cluster) {
 }
 
 // reloadTooOld puts a stand-in for the first release's daemon, which knows no restart,
-// in front of the only mount. TestRollingUpgrade has the real one.
+// in front of the only mount. A long test has the real one.
 func reloadTooOld(t *testing.T, c *cluster.Cluster, dir string) {
 	sockets, _ := filepath.Glob(c.Data + "/mounts/*.sock")
 	if len(sockets) != 1 {

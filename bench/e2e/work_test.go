@@ -3,7 +3,6 @@ package e2e
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -23,12 +22,8 @@ type work struct {
 func works(t *testing.T, dir, repo string) (all []*work, enough chan struct{}) {
 	t.Helper()
 	enough = make(chan struct{})
-	all = append(all, gitWork(dir, repo), sqliteWork(filepath.Join(dir, "db")))
-	if _, err := exec.LookPath("fio"); err == nil {
-		all = append(all, fioWork(filepath.Join(dir, "fio")))
-	} else {
-		t.Logf("without fio: %v", err)
-	}
+	fit(t, "git", "sqlite3", "fio")
+	all = []*work{gitWork(dir, repo), sqliteWork(filepath.Join(dir, "db")), fioWork(filepath.Join(dir, "fio"))}
 	for _, w := range all {
 		w.err = make(chan error, 1)
 		go func() { w.err <- w.run(enough) }()

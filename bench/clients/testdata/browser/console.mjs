@@ -1,4 +1,4 @@
-// The cases of TestConsole.
+// The cases of TestConsole and TestConsoleShort.
 
 import { spawn } from "node:child_process";
 import { randomBytes } from "node:crypto";
@@ -30,7 +30,7 @@ const storage = [
     await shot("login");
     await logIn();
     await see("Healthy");
-    await see("6 of 6 up");
+    await see(part === "short" ? "2 of 2 up" : "6 of 6 up");
     await page.reload();
     await see("Healthy");
   }],
@@ -445,8 +445,12 @@ const sandboxes = [
   }],
 ];
 
+const named = (wanted) => [...storage, ...compute].find(([name]) => name === wanted);
+const plot = ["plot", () => page.waitForSelector(".plot canvas")];
+const short = [named("login"), plot, ...["empty-pages", "hostile-names", "drive-life", "volume-life", "sandbox", "keys-and-roles"].map(named)];
+
 // Each case of compute is a part of its own, because builds are slow.
-const cases = { storage, story, directory, sandboxes }[part] ?? [start, compute.find(([name]) => name === part)];
+const cases = { short, storage, story, directory, sandboxes }[part] ?? [start, named(part)];
 const done = await run(cases.map(checked), 300_000);
 await browser.close();
 process.stdout.write(JSON.stringify({ done }) + "\n");
