@@ -15,6 +15,7 @@ import (
 	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
+	"agentdrive/internal/testing/testnet"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
@@ -23,7 +24,10 @@ import (
 
 var binary string // built once, by TestMain
 
-func TestMain(m *testing.M) { os.Exit(run(m)) }
+func TestMain(m *testing.M) {
+	testnet.Isolate()
+	os.Exit(run(m))
+}
 
 func run(m *testing.M) int {
 	if why := cluster.Unfit(); why != "" {

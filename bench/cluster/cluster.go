@@ -24,6 +24,8 @@ const (
 	waitLimit  = "60s"
 	eventLimit = 60 * time.Second
 	lookEvery  = 50 * time.Millisecond
+
+	longestPause = 250 * time.Millisecond // between two looks
 )
 
 // Options says what Start starts.
@@ -261,11 +263,12 @@ func (c *Cluster) mountpoint(name string) string { return filepath.Join(c.Root, 
 func (c *Cluster) Eventually(what string, cond func() bool) {
 	c.t.Helper()
 	deadline := time.Now().Add(eventLimit)
-	for !cond() {
+	// Most conditions run a command, which would keep a processor busy through a long wait.
+	for pause := lookEvery; !cond(); pause = min(pause*5/4, longestPause) {
 		if time.Now().After(deadline) {
 			c.t.Fatalf("no %s after %v", what, eventLimit)
 		}
-		time.Sleep(lookEvery)
+		time.Sleep(pause)
 	}
 }
 

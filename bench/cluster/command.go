@@ -20,10 +20,18 @@ const commandLimit = 90 * time.Second
 // buildLimit bounds a deployment, which unpacks and repacks a whole image.
 const buildLimit = 10 * time.Minute
 
+// builtVariable names a binary that is up to date. scripts/test sets it, so that
+// the binary is linked once and not by each process of tests.
+const builtVariable = "CLUSTER_TEST_BINARY"
+
 // Build compiles the binary into dir, with more flags of `go build`, and
 // returns its path.
 func Build(dir string, flags ...string) (string, error) {
 	bin := filepath.Join(dir, "agentdrive")
+	built := os.Getenv(builtVariable)
+	if built != "" && len(flags) == 0 && os.Link(built, bin) == nil {
+		return bin, nil
+	}
 	build := exec.Command("go", append(append([]string{"build", "-o", bin}, flags...), "agentdrive/cmd/agentdrive")...)
 	if !slices.Contains(flags, "-race") { // as it ships, and as `make build` has cached it
 		build.Env = append(os.Environ(), "CGO_ENABLED=0")

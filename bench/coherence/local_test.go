@@ -6,10 +6,13 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"agentdrive/internal/testing/testnet"
 )
 
 func TestMain(m *testing.M) {
 	WorkerMain()
+	testnet.Isolate()
 	flag.Parse()
 	os.Exit(run(m))
 }

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"agentdrive/internal/testing/testnet"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -33,6 +35,7 @@ func TestMain(m *testing.M) {
 	case "child":
 		os.Exit(child())
 	}
+	testnet.Isolate()
 	code := m.Run()
 	if real.cleaner != nil {
 		if err := real.finish(); err != nil {

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"agentdrive/bench/cluster"
 	"agentdrive/fuseclient"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
@@ -84,12 +85,8 @@ func (p *program) start() error {
 	if os.Getenv("POSIX_KEEP") != "" {
 		fmt.Fprintln(os.Stderr, "data and logs are kept in", p.dir)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
-	defer cancel()
-	build := exec.CommandContext(ctx, "go", "build", "-o", filepath.Join(p.dir, "agentdrive"), "agentdrive/cmd/agentdrive")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := build.CombinedOutput(); err != nil {
-		return fmt.Errorf("go build: %w\n%s", err, out)
+	if _, err := cluster.Build(p.dir); err != nil {
+		return err
 	}
 	_, err = p.run("up", "--detach")
 	return err

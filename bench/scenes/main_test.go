@@ -78,7 +78,7 @@ func play(t *testing.T, n int, programs ...string) *scene {
 	t.Helper()
 	for _, p := range programs {
 		if _, err := exec.LookPath(p); err != nil {
-			t.Skip(err)
+			t.Fatalf("%v; `make test` installs it", err)
 		}
 	}
 	return start(t, cluster.Options{Nodes: n})

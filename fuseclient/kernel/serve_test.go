@@ -328,7 +328,7 @@ func TestForgetBalance(t *testing.T) {
 
 func TestHelperMount(t *testing.T) {
 	if _, err := exec.LookPath("fusermount3"); err != nil {
-		t.Skip("fusermount3" + " is not installed")
+		t.Fatalf("%v; `make test` installs it", err)
 	}
 	fs := newMemFS()
 	m := mount(t, fs, func(c *Config) { c.Helper, c.Source = true, `odd,na\me` })

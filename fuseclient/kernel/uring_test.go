@@ -13,18 +13,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mountOverRings enables FUSE over io_uring on the host for as long as mounting takes.
+// mountOverRings needs a parameter that would affect all mounts of the host, so it
+// leaves setting it to scripts/test-io-uring.
 func mountOverRings(t *testing.T, fs Backend) *Mount {
 	t.Helper()
-	const parameter = "/sys/module/fuse/parameters/enable_uring"
-	before, err := os.ReadFile(parameter)
-	if err == nil {
-		err = os.WriteFile(parameter, []byte("Y"), 0)
+	enabled, _ := os.ReadFile("/sys/module/fuse/parameters/enable_uring")
+	if !bytes.HasPrefix(enabled, []byte("Y")) {
+		t.Skip("FUSE over io_uring is not enabled; run scripts/test-io-uring")
 	}
-	if err != nil {
-		t.Skipf("FUSE over io_uring cannot be enabled here: %v", err)
-	}
-	defer func() { must(t, os.WriteFile(parameter, before, 0)) }()
 	m := mount(t, fs, nil)
 	if !m.conn.dev.UsesRings() {
 		t.Fatal("the mount does not use io_uring")

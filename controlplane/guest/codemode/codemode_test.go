@@ -83,8 +83,11 @@ func TestCredentials(t *testing.T) {
 }
 
 func TestScripts(t *testing.T) {
-	if _, err := exec.LookPath("node"); err != nil || os.Getuid() != 0 {
-		t.Skip("needs root and node")
+	if os.Getuid() != 0 {
+		t.Skip("needs root")
+	}
+	if _, err := exec.LookPath("node"); err != nil {
+		t.Fatalf("%v; `make test` installs it", err)
 	}
 	base, other := pets(t), httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("a script reached another server") }))
 	defer other.Close()

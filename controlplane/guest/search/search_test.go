@@ -53,13 +53,11 @@ func fixture(t *testing.T) string {
 // engines are all implementations: each must pass the same tests.
 func engines(t *testing.T) map[string]Engine {
 	t.Helper()
-	out := map[string]Engine{"walker": Walker{}}
-	if program, err := exec.LookPath("rg"); err == nil {
-		out["ripgrep"] = Ripgrep{program, children.New()}
-	} else {
-		t.Log("ripgrep is not installed: only the walker is tested; scripts/install rg")
+	program, err := exec.LookPath("rg")
+	if err != nil {
+		t.Fatalf("%v; `make test` installs it", err)
 	}
-	return out
+	return map[string]Engine{"walker": Walker{}, "ripgrep": Ripgrep{program, children.New()}}
 }
 
 func TestContent(t *testing.T) {

@@ -57,7 +57,7 @@ func newHost(t *testing.T) *host {
 	}
 	for _, program := range []string{"runc", "busybox"} {
 		if _, err := exec.LookPath(program); err != nil {
-			t.Skipf("%s is missing: scripts/install runc busybox", program)
+			t.Fatalf("%s is missing: scripts/install runc busybox", program)
 		}
 	}
 	dir := t.TempDir()

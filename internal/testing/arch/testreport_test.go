@@ -65,3 +65,28 @@ func TestReportShowsCrashes(t *testing.T) {
 		}
 	}
 }
+
+func TestUnlistedSkipFails(t *testing.T) {
+	const log = "=== RUN   TestA\n=== RUN   TestA/sub\n    a_test.go:1: needs root\n--- PASS: TestA (0.00s)\n" +
+		"    --- SKIP: TestA/sub (0.00s)\nok  \tm/a/b\t1s\n=== RUN   TestA\n--- PASS: TestA (0.00s)\nok  \tm/c\t1s\n"
+	for list, allowed := range map[string]bool{
+		"a/b TestA/sub a reason":   true,
+		"":                         false,
+		"a/b TestA/sub":            false,
+		"a/b TestA a reason":       false,
+		"c TestA/sub a reason":     false,
+		"# a/b TestA/sub a reason": false,
+	} {
+		file := filepath.Join(t.TempDir(), "skips")
+		if err := os.WriteFile(file, []byte(list+"\n"), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		report := exec.Command("../../../scripts/test-report", "skips", file)
+		report.Stdin = strings.NewReader(log)
+		out, err := report.CombinedOutput()
+		named := strings.Contains(string(out), "a/b TestA/sub    a_test.go:1: needs root")
+		if (err == nil) != allowed || named == allowed {
+			t.Errorf("with the list %q: %v\n%s", list, err, out)
+		}
+	}
+}

@@ -28,6 +28,13 @@ func Isolate() {
 	os.Exit(1)
 }
 
+// Isolated reports whether this process is in a namespace that Isolate has created.
+func Isolated() bool {
+	host, hostErr := os.Stat(os.Getenv(hostVariable))
+	own, ownErr := os.Stat("/proc/self/ns/net")
+	return hostErr == nil && ownErr == nil && !os.SameFile(host, own)
+}
+
 // reexec returns only on failure. A namespace belongs to a thread; exec makes
 // that thread the whole process.
 func reexec() error {
