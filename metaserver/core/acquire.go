@@ -6,173 +6,172 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// An Acquire asks for leases before a local operation. It takes the gates of
-// what it wants for writing, so that it is never answered between the recalls
-// and the end of somebody else's mutation; then the state tells which of the
-// inodes are directories. It waits for holders of files, and of directories that
-// they do not use: what cannot be had soon is refused, and the operation goes to
-// the servers.
+// A client sends Acquire to get the leases for executing an operation locally. The request
+// latches the inodes that it wants for writing, so that it is never answered between another
+// mutation's recalls and its application. It then reads their attributes, and recalls the
+// leases on files and on directories that other sessions are not using. A lease that cannot
+// be had soon is refused, and the client sends its operation to the leader instead.
 
-// acquire begins a confirmed Acquire.
-func (s *Server) acquire(r *read) {
-	if !s.alive(r) {
-		return
-	}
-	se := r.stream.session
-	d := se.drive
-	if d.undeclared > 0 && !s.breaks.noReclaimWait {
-		s.park(d, func() { s.acquire(r) })
-		return
-	}
-	if r.after > se.LastLogSeq && r.after <= se.received {
-		s.afterLog(se, r.after, func() { s.acquire(r) })
-		return
-	}
-	s.stats.Acquires++
-	wants := r.op.(*meta.Acquire).Wants
-	if se.Subtree() != 0 && !se.holdsAll(wants) {
-		s.issueRead(r) // the answer leaves out what it may not reach: see wantsProven
-		return
-	}
-	s.enterWants(r, wants)
+// maxAcquireExecutions bounds how often an Acquire is executed before it is answered with
+// the leases that are available.
+const maxAcquireExecutions = 4
+
+// acquireRequest is an Acquire in progress.
+type acquireRequest struct {
+	*request
+	wants   []meta.Grant
+	refused bool // it will be answered without any grant
 }
 
-// wantsProven goes on with the Acquire of a bound session, at the gates of what it
-// may reach.
-func (s *Server) wantsProven(r *read, res *meta.AcquireResult) {
-	r.rounds = 0
-	var in []meta.Grant
-	for i, w := range r.op.(*meta.Acquire).Wants {
-		if i < len(res.Attrs) && res.Attrs[i].Ino == w.Ino {
-			in = append(in, w)
-		}
-	}
-	s.enterWants(r, in)
+// acquirer answers Acquire requests.
+type acquirer struct {
+	*env
+	recalls *recaller
+	reads   *reader
 }
 
-// enterWants takes the gates of wants, then looks.
-func (s *Server) enterWants(r *read, wants []meta.Grant) {
-	se := r.stream.session
-	for _, w := range wants {
-		r.refuse = r.refuse || se.owing[w.Ino] > 0
-	}
-	if r.refuse {
-		s.issueRead(r)
-		return
-	}
-	p := &pending{drive: se.drive, se: se}
-	for _, w := range wants {
-		if w.Kind == meta.LeaseWrite {
-			p.keys = append(p.keys, lockKey{gateKey{ino: w.Ino}, gateAlone})
+// prepare returns the function that starts an Acquire once leadership is confirmed.
+func (ac *acquirer) prepare(r *request, op *meta.Acquire) (start func()) {
+	a := &acquireRequest{request: r, wants: op.Wants}
+	r.onResult = func(o meta.Outcome) {
+		if res, ok := o.Result.(*meta.AcquireResult); ok && r.se.drive.usesLeases {
+			ac.onAttributes(a, res)
+		} else {
+			ac.reads.onResult(r, o)
 		}
 	}
-	p.keys = sortKeys(p.keys)
-	p.inside = func() {
-		se.acquiring = slices.DeleteFunc(se.acquiring, func(x *read) bool { return x == r })
-		if !s.alive(r) {
-			s.dropRead(r)
+	return func() { ac.startAcquire(a) }
+}
+
+func (ac *acquirer) startAcquire(a *acquireRequest) {
+	se, d := a.se, a.se.drive
+	switch {
+	case a.stream.closed:
+	case !d.usesLeases:
+		ac.reads.execute(a.request)
+	case d.reclaims.awaitsAny():
+		d.reclaims.wait(func() { ac.startAcquire(a) })
+	case a.awaitsOwnLog():
+		se.afterLogApplied(a.afterSeq, func() { ac.startAcquire(a) })
+	default:
+		ac.stats.Acquires++
+		// An inode that the session has a lease on is known to be in its subtree.
+		unleased := func(w meta.Grant) bool { return !se.hasLease(w.Ino) }
+		if se.confined() && slices.ContainsFunc(a.wants, unleased) {
+			ac.reads.execute(a.request) // continues in finishSubtreeCheck
 			return
 		}
-		s.issueRead(r)
-	}
-	r.gates = p
-	se.acquiring = append(se.acquiring, r)
-	s.lock(p)
-}
-
-// refuseWaiting answers the Acquires of a session that wait at gates and want
-// an inode about which the session owes an ack now: the ack may have to wait
-// for pages that are locked until the Acquire is answered.
-func (s *Server) refuseWaiting(se *session, ino meta.Ino) {
-	var out []*read
-	se.acquiring = slices.DeleteFunc(se.acquiring, func(r *read) bool {
-		for _, w := range r.op.(*meta.Acquire).Wants {
-			if w.Ino == ino {
-				out = append(out, r)
-				return true
-			}
-		}
-		return false
-	})
-	for _, r := range out {
-		r.refuse = true
-		s.leave(r.gates)
-		r.gates = nil
-		if s.alive(r) {
-			s.issueRead(r)
-		}
+		ac.latchAndExecute(a, a.wants)
 	}
 }
 
-// acquireRounds bounds how often an Acquire looks again before it is answered
-// with what it has.
-const acquireRounds = 4
+// finishSubtreeCheck continues with the inodes that are in the session's subtree. The state
+// returns no attributes for the others.
+func (ac *acquirer) finishSubtreeCheck(a *acquireRequest, res *meta.AcquireResult) {
+	a.executions = 0
+	var inside []meta.Grant
+	for i, w := range a.wants {
+		if i < len(res.Attrs) && res.Attrs[i].Ino == w.Ino {
+			inside = append(inside, w)
+		}
+	}
+	ac.latchAndExecute(a, inside)
+}
 
-// acquireRead decides what to recall, or answers.
-func (s *Server) acquireRead(r *read, res *meta.AcquireResult) {
-	if r.gates == nil && !r.refuse {
-		s.wantsProven(r, res)
+// latchAndExecute latches the inodes that are wanted for writing, and reads the attributes.
+// It never waits for an inode that is being recalled from the session: see refuseAcquires.
+func (ac *acquirer) latchAndExecute(a *acquireRequest, wants []meta.Grant) {
+	se := a.se
+	var specs []latchSpec
+	for _, w := range wants {
+		a.refused = a.refused || se.recalls.isRevoking(w.Ino)
+		if w.Kind == meta.LeaseWrite {
+			specs = append(specs, latchSpec{latchKey{ino: w.Ino}, latchExclusive})
+		}
+	}
+	if a.refused {
+		ac.reads.execute(a.request)
 		return
 	}
-	wants := r.op.(*meta.Acquire).Wants
-	for len(res.Attrs) < len(wants) {
+	waiting := &waitingAcquire{wants: a.wants, refuse: func() { ac.refuseWaiting(a) }}
+	se.recalls.acquires = append(se.recalls.acquires, waiting)
+	a.latches = &latchSet{owner: se, specs: sortLatches(specs), onAcquired: func() {
+		se.recalls.acquires = slices.DeleteFunc(se.recalls.acquires, func(x *waitingAcquire) bool {
+			return x == waiting
+		})
+		if !a.abandoned() {
+			ac.reads.execute(a.request)
+		}
+	}}
+	se.drive.latches.acquire(a.latches)
+}
+
+// refuseWaiting stops an Acquire's wait for latches, and has it answered without grants.
+func (ac *acquirer) refuseWaiting(a *acquireRequest) {
+	a.se.drive.latches.cancel(a.latches)
+	a.refused, a.latches = true, nil
+	if !a.stream.closed {
+		ac.reads.execute(a.request)
+	}
+}
+
+// onAttributes recalls the leases that are in the way, or answers the Acquire.
+func (ac *acquirer) onAttributes(a *acquireRequest, res *meta.AcquireResult) {
+	if a.latches == nil && !a.refused {
+		ac.finishSubtreeCheck(a, res)
+		return
+	}
+	for len(res.Attrs) < len(a.wants) {
 		res.Attrs = append(res.Attrs, meta.Attr{})
 	}
-	if !r.refuse && r.rounds < acquireRounds && s.mayGrant(r.stream.session) {
-		if asks := s.acquireRecalls(r, res); len(asks) > 0 {
-			s.flushFirst(r, asks)
+	mayGrant := !a.refused && a.se.mayGetLeases()
+	if mayGrant && a.executions < maxAcquireExecutions {
+		if targets := ac.planAcquireRecalls(a, res); len(targets) > 0 {
+			ac.reads.recallAndExecute(a.request, targets)
 			return
 		}
-		if s.acquireChanged(r, wants) {
-			s.issueRead(r)
+		if a.attributesAreStale() {
+			ac.reads.execute(a.request)
 			return
 		}
 	}
-	se := r.stream.session
-	g := granting{s: s, se: se}
-	if s.mayGrant(se) && !r.refuse {
-		for i, w := range wants {
-			s.acquireGrant(&g, r, w, &res.Attrs[i])
+	g := grantBuilder{se: a.se, asOf: a.token}
+	if mayGrant {
+		for i, w := range a.wants {
+			a.grantWanted(&g, w, &res.Attrs[i])
 		}
 	}
-	s.stats.Refused += uint64(len(wants) - len(g.list))
-	s.dropRead(r)
-	s.answer(r, meta.Outcome{Result: res}, g.list)
+	ac.stats.Refused += uint64(len(a.wants) - len(g.grants))
+	a.releaseLatches()
+	ac.reads.answer(a.request, meta.Outcome{Result: res}, g.grants)
 }
 
-// acquireRecalls lists what others must give up for the wants of r; nothing
-// when one of them is refused anyway.
-func (s *Server) acquireRecalls(r *read, res *meta.AcquireResult) []ask {
-	se := r.stream.session
-	d := se.drive
-	var asks []ask
+// planAcquireRecalls returns the leases that other sessions must give up. If any wanted write
+// lease will be refused anyway, it returns none: the operation cannot be local.
+func (ac *acquirer) planAcquireRecalls(a *acquireRequest, res *meta.AcquireResult) []recallTarget {
+	se, d := a.se, a.se.drive
+	var targets []recallTarget
 	refused := false
-	for i, w := range r.op.(*meta.Acquire).Wants {
-		a := &res.Attrs[i]
-		if a.Ino == 0 || a.Ino != w.Ino {
+	for i, w := range a.wants {
+		switch attr := &res.Attrs[i]; {
+		case attr.Ino == 0 || attr.Ino != w.Ino:
 			refused = refused || w.Kind == meta.LeaseWrite
-			continue
-		}
-		n := d.nodes[w.Ino]
-		foreign := d.foreign(w.Ino, se)
-		switch {
-		case w.Kind == meta.LeaseRead && foreign == meta.LeaseWrite:
-			if s.needsFlush(r, w.Ino) {
-				asks = append(asks, s.askFlush(r, w.Ino, true))
-			}
 		case w.Kind != meta.LeaseWrite:
-		case !se.local() || s.shared(d, w.Ino):
+			if w.Kind == meta.LeaseRead && a.needsFlush(w.Ino) {
+				targets = append(targets, d.flushTarget(w.Ino, true))
+			}
+		case !se.mayGetWriteLease(w.Ino):
 			refused = true
-		case foreign == meta.LeaseNone || s.breaks.grantDespiteOther:
-		case a.IsDir() && !s.unused(d, w.Ino, se):
+		case se.isOnlyUser(w.Ino):
+		case attr.IsDir() && !d.contention.unusedByOthers(w.Ino, se):
 			refused = true
-			if s.promotes(d, w.Ino, se) {
-				s.drain(n, se)
+			if d.contention.shouldPromote(w.Ino, se) {
+				ac.recalls.drain(w.Ino, se)
 			}
 		default:
-			for j := range n.holders {
-				if h := &n.holders[j]; h.se != se {
-					asks = append(asks, ask{se: h.se, ino: w.Ino, mode: meta.RecallRelease})
+			for _, l := range d.leases.on(w.Ino) {
+				if l.holder != se {
+					targets = append(targets, recallTarget{holder: l.holder, ino: w.Ino, mode: meta.RecallRelease})
 				}
 			}
 		}
@@ -180,64 +179,27 @@ func (s *Server) acquireRecalls(r *read, res *meta.AcquireResult) []ask {
 	if refused {
 		return nil
 	}
-	return asks
+	return targets
 }
 
-// drain asks the other holders of a directory to give it up without hurry.
-func (s *Server) drain(n *node, se *session) {
-	var asks []ask
-	for i := range n.holders {
-		if h := &n.holders[i]; h.se != se && !h.draining {
-			h.draining = true
-			asks = append(asks, ask{se: h.se, ino: n.ino, mode: meta.RecallDrain})
-		}
-	}
-	s.recall(&wait{then: func() {}}, asks)
+func (a *acquireRequest) attributesAreStale() bool {
+	return a.se.log.lastRemoval >= a.token ||
+		slices.ContainsFunc(a.wants, func(w meta.Grant) bool { return a.se.mayHaveChanged(w.Ino, a.token) })
 }
 
-// acquireChanged reports whether attributes in the answer may be out of date.
-func (s *Server) acquireChanged(r *read, wants []meta.Grant) bool {
-	d := r.stream.session.drive
-	if r.stream.session.logRemoved >= r.token {
-		return true
+// grantWanted grants one wanted lease, or a weaker one, or none.
+func (a *acquireRequest) grantWanted(g *grantBuilder, w meta.Grant, attr *meta.Attr) {
+	se, d, key := a.se, a.se.drive, latchKey{ino: w.Ino}
+	if w.Kind == meta.LeaseNone || attr.Ino == 0 || se.isUnleasedOrphan(attr) {
+		return
 	}
-	for _, w := range wants {
-		if d.changes.since(gateKey{ino: w.Ino}, true, r.token) {
-			return true
-		}
-	}
-	return false
-}
-
-// acquireGrant grants one want, or as much of it as can be had.
-func (s *Server) acquireGrant(g *granting, r *read, w meta.Grant, a *meta.Attr) {
-	d, k := g.se.drive, gateKey{ino: w.Ino}
-	if a.Ino == 0 || dying(g.se, a) || (d.changes.since(k, true, r.token) || g.se.logRemoved >= r.token) && !s.breaks.staleGrant {
+	latchedByOthers := w.Kind == meta.LeaseRead && d.latches.isLatched(key) && !a.latches.holds(key)
+	if (latchedByOthers || se.mayHaveChanged(w.Ino, a.token)) && !d.breaks.staleGrant {
 		return
 	}
 	kind := meta.LeaseRead
-	switch {
-	case w.Kind == meta.LeaseNone:
-		return
-	case w.Kind == meta.LeaseRead:
-		if !s.breaks.staleGrant && d.gated(k, true) && !r.gates.holdsKey(k) {
-			return
-		}
-	case g.se.local() && !s.shared(d, w.Ino) && (d.foreign(w.Ino, g.se) == meta.LeaseNone || s.breaks.grantDespiteOther):
+	if w.Kind != meta.LeaseRead && se.mayGetWriteLease(w.Ino) && se.isOnlyUser(w.Ino) {
 		kind = meta.LeaseWrite
 	}
-	if a.IsDir() {
-		g.dir(w.Ino, kind)
-	} else {
-		g.inode(w.Ino, kind)
-	}
-}
-
-func (p *pending) holdsKey(k gateKey) bool {
-	for i := range p.keys[:p.next] {
-		if p.keys[i].gateKey == k {
-			return true
-		}
-	}
-	return false
+	g.grantByType(attr, kind)
 }

@@ -8,7 +8,7 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// reconnect begins a new stream; what was on its way is lost.
+// reconnect opens a new stream. Frames in flight are lost.
 func (a *actor) reconnect() {
 	if a.opening {
 		a.reopen()
@@ -42,7 +42,7 @@ func (a *actor) welcome(f *meta.Welcome) {
 		claims[ino] = k
 	}
 	for _, rec := range a.log {
-		set := namedIn(rec.Op)
+		set := state.DeclaredBy(rec.Op)
 		for _, ino := range append(set.Dirs, set.Inos...) {
 			claims[ino] = meta.LeaseWrite
 		}
@@ -84,7 +84,8 @@ func (c *chaos) lateRead(ef Read) {
 	c.queue = append(c.queue, answered{ReadDone{Token: ef.Token, Outcome: o}})
 }
 
-// answered is an effect that was carried out and has not been heard of.
+// answered is an effect that has been carried out, and whose answer has not been
+// delivered.
 type answered struct{ ev Event }
 
 func (answered) effect() {}
@@ -93,8 +94,8 @@ var pointers = regexp.MustCompile(`0x[0-9a-f]+`)
 
 func stripPointers(s string) string { return pointers.ReplaceAllString(s, "0x") }
 
-// localWrite notes a write whose record is the last one of the log: begun and
-// over at once, but gone if the record is lost.
+// localWrite records a write whose record is the last in the log. It completes at once,
+// but is undone if the record is lost.
 func (a *actor) localWrite(key string, val uint64) {
 	i := a.wrote(key, a.c.tick, val)
 	a.over(key, i)
@@ -108,7 +109,7 @@ func (a *actor) born(ino meta.Ino) {
 	}
 }
 
-// exists looks whether some file still has a name.
+// exists checks whether some file still has a name.
 func (a *actor) exists() {
 	var known []meta.Ino
 	for ino := range a.mtime {
@@ -125,7 +126,7 @@ func (a *actor) exists() {
 	a.saw(aliveKey(ino), a.c.tick, 1)
 }
 
-// unlink takes a name away.
+// unlink removes a name.
 func (a *actor) unlink(d meta.Ino, n string) {
 	k := slotKey(d, n)
 	op := &meta.Unlink{Parent: d, Name: n}
@@ -171,7 +172,7 @@ func (a *actor) unlink(d meta.Ino, n string) {
 	})
 }
 
-// die ends the client without a word; another takes its place.
+// die crashes the client, and replaces it with a new one.
 func (a *actor) die() {
 	if a.opening || !a.ready {
 		return
@@ -205,8 +206,7 @@ func (a *actor) reopen() {
 	a.ready = false
 }
 
-// renew prolongs the session; recalls that wait for the client count as being
-// worked on.
+// renew extends the session, and reports progress on all pending recalls.
 func (a *actor) renew() {
 	f := &meta.Renew{}
 	for _, r := range a.recalls {

@@ -9,8 +9,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// actor is a client that keeps the rules, as small as it can be: registers are
-// mtimes of files and the inodes behind some names.
+// actor is a minimal client that follows the protocol. Its registers are the mtimes of
+// files and the inodes that some names refer to.
 type actor struct {
 	c       *chaos
 	id      int
@@ -23,7 +23,7 @@ type actor struct {
 	lease   map[meta.Ino]meta.LeaseKind
 	mtime   map[meta.Ino]uint64
 	names   map[string]meta.Ino // by slotKey; 0: absent
-	busy    map[string]int      // own mutations under way, by register
+	busy    map[string]int      // own mutations in flight, by register
 	gaveUp  map[meta.Ino]meta.OpID
 	recalls []*meta.Recall
 
@@ -41,7 +41,7 @@ type actor struct {
 	cached, local int
 }
 
-// work is an operation under way.
+// work is an operation in flight.
 type work struct {
 	frame *meta.OpFrame
 	start int
@@ -123,7 +123,7 @@ func (a *actor) append(op meta.Op) {
 	a.log = append(a.log, meta.LogRecord{Now: int64(a.c.unique), Op: op})
 }
 
-// call sends an operation behind the log.
+// call sends the session's log, and then an operation.
 func (a *actor) call(op meta.Op, done func(*meta.Reply, func(meta.Ino) bool)) {
 	a.sendLog()
 	a.lastOp++
@@ -150,7 +150,7 @@ func (a *actor) reply(f *meta.Reply) {
 	})
 }
 
-// rights tells what may be done locally: less while a recall waits.
+// rights returns the lease that local operations may use, which is weaker during a recall.
 func (a *actor) rights(ino meta.Ino) meta.LeaseKind {
 	kind := a.lease[ino]
 	for _, r := range a.recalls {
@@ -214,7 +214,7 @@ func (a *actor) over(key string, i int) {
 	a.c.trace("client %d has written %s = %d", a.id, key, a.c.reg(key).writes[i].val)
 }
 
-// learn takes an mtime from an answer; what is known stays.
+// learn caches an mtime from a reply, unless one is cached already.
 func (a *actor) learn(ino meta.Ino, granted bool, val uint64) uint64 {
 	if known, ok := a.mtime[ino]; ok {
 		return known
@@ -368,7 +368,7 @@ func (a *actor) replace(d meta.Ino, n string) {
 	})
 }
 
-// forget drops what is known under a lease that is kept as kind.
+// forget lowers a lease to kind, and drops the cached data if no lease is left.
 func (a *actor) forget(ino meta.Ino, kind meta.LeaseKind) {
 	a.gaveUp[ino] = a.lastOp
 	a.lease[ino] = min(a.lease[ino], kind)
@@ -416,7 +416,7 @@ func (a *actor) answerRecall() {
 	a.send(ack)
 }
 
-// release gives something up unasked.
+// release gives up a lease without a recall.
 func (a *actor) release() {
 	if !a.ready || a.opening || len(a.recalls) > 0 {
 		return

@@ -1,14 +1,21 @@
-// Package core is the leader's protocol logic for one metadata group: a step
-// machine without goroutines, clocks or I/O.
+// Package core is the leader's protocol logic for one metadata group. It is a
+// deterministic state machine without goroutines, clocks or I/O.
 //
-// An adapter feeds it events (streams and frames of clients, results of
-// proposals, reads and leadership confirmations, time) through Server.Step and
-// carries out the effects in order. The core decides who may speak for which
-// session, what goes into the log and when an answer may leave: mutations
-// after they are applied, reads and renewals after a leadership confirmation
-// begun after they arrived (rule S3). It also keeps what is leader memory by
-// design: leases with their gates and recalls (rules S1, S2, S4, S7), pins of
-// inodes (rule S6) and the lives of sessions (rule S5). See DESIGN.md.
+// An adapter passes events to Server.Step (frames from clients, results of proposals,
+// reads and leadership confirmations, and the time), and carries out the returned effects
+// in order. The core decides what is proposed to Raft and when a reply is sent: for a
+// mutation after it has been applied, and for a read or renewal after a leadership
+// confirmation that began after it arrived (rule S3).
+//
+// The core also holds the state that is deliberately not replicated: leases with their
+// latches and recalls (rules S1, S2, S4 and S7), file locks, pins of inodes (rule S6) and
+// the deadlines of sessions (rule S5).
+//
+// "The state" is the replicated state machine of package state. A session's "log" is the
+// sequence of operations that its client executed locally; the Raft log is always called
+// so. The rules are listed in docs/architecture.md (S) and docs/design/protocol.md (M).
+// DESIGN.md describes the components. To follow a lease recall, read mutations.go and then
+// recalls.go.
 package core
 
 import (
@@ -19,13 +26,13 @@ import (
 // Time is monotonic nanoseconds since an arbitrary start.
 type Time int64
 
-// StreamID names a client's stream; never reused in the life of a process.
+// StreamID identifies a client's stream. A process never reuses one.
 type StreamID uint64
 
 // Token pairs an effect with the event that answers it.
 type Token uint64
 
-// Event is what the adapter tells the core.
+// Event is an input from the adapter.
 type Event interface{ event() }
 
 // StreamOpened announces a client's stream.
@@ -36,18 +43,18 @@ type StreamOpened struct {
 	RefreshesMaps bool // see meta.HeaderRefreshesMaps
 }
 
-// StreamFrame is a frame received.
+// StreamFrame delivers a frame from a client.
 type StreamFrame struct {
 	Stream StreamID
 	Frame  meta.Frame
 }
 
-// StreamClosed says that a stream broke. It frees nothing: the kernel behind
-// it lives on.
+// StreamClosed reports that a stream broke. Its session keeps all leases, because the
+// client's kernel may still be using them.
 type StreamClosed struct{ Stream StreamID }
 
-// BecameLeader starts a reign: the barrier of the term is applied, and
-// sessions and orphans are read from the state at or behind it.
+// BecameLeader starts a leader term. The term's first entry has been applied, and the
+// sessions and orphans were read from the state after that.
 type BecameLeader struct {
 	Term     uint64
 	Sessions []state.Session
@@ -59,29 +66,28 @@ type Orphan struct {
 	Drive    meta.DriveID
 	Ino      meta.Ino
 	Resolved bool
-	Pins     []meta.SessionID // of a resolved one, ascending
-	Dir      meta.Ino         // where its last name was; 0: not known
+	Pins     []meta.SessionID // the sessions that pin a resolved orphan, ascending
+	Dir      meta.Ino         // the directory of its last name, or 0 if unknown
 	Name     string
-	Above    []meta.Ino // subtrees in which that was
+	Above    []meta.Ino // the roots of the subtrees that contained that name
 }
 
-// LostLeadership ends the reign, or tells a follower who leads.
+// LostLeadership ends the leader term, or tells a follower who the leader is.
 type LostLeadership struct {
 	Leader  uint32 // 0 = unknown
 	Address string
 }
 
-// Confirmed answers Confirm: the server still led after the call, and
-// everything committed before it is applied.
+// Confirmed answers Confirm. Without Err, the server was still the leader after the
+// request, and everything committed before the request has been applied.
 type Confirmed struct {
 	Round uint64
 	Err   error
 }
 
-// Applied answers Propose. With Err the outcome is unknown or the entry was
-// not appended; the clients send again. An entry that entered the log in
-// another term than that of its reign is refused by every replica, so its
-// answer no longer matters.
+// Applied answers Propose. With Err, the entry was not appended or its outcome is unknown,
+// and the clients send their operations again. Every replica refuses an entry that was
+// appended in a later term than the one that proposed it, so its answer no longer matters.
 type Applied struct {
 	Token    Token
 	Outcomes []meta.Outcome
@@ -94,8 +100,8 @@ type ReadDone struct {
 	Outcome meta.Outcome
 }
 
-// SessionRead answers ReadSession, all from one view. Groups are the locality
-// groups that the session may number its inodes from.
+// SessionRead answers ReadSession, from one view of the state. Groups are the locality
+// groups from which the session may number its inodes.
 type SessionRead struct {
 	Token   Token
 	Result  *meta.SessionResult
@@ -104,24 +110,24 @@ type SessionRead struct {
 	Err     error
 }
 
-// Touched answers ReadTouched. errs.Access and errs.Stale: the operation names
-// what its session may not reach. With another Err nothing could be read; executing
-// the operation will meet the same obstacle.
+// Touched answers ReadTouched. errs.Access and errs.Stale mean that the operation refers
+// to an inode outside its session's subtree. Any other Err means that the state could not
+// be read; executing the operation will then fail too.
 type Touched struct {
 	Token Token
 	Set   TouchSet
 	Err   error
 }
 
-// Proven answers Prove, with a place for each inode.
+// Proven answers Prove, with the place of each inode.
 type Proven struct {
 	Token  Token
 	Places []state.Place
 	Err    error
 }
 
-// OrphansFound answers FindOrphans with orphans nobody has resolved, read
-// after the effect was issued.
+// OrphansFound answers FindOrphans with the unresolved orphans, read after the effect was
+// issued.
 type OrphansFound struct{ Orphans []Orphan }
 
 // Submit asks for an internal operation on behalf of the adapter or an
@@ -131,7 +137,7 @@ type Submit struct {
 	Op    state.Internal
 }
 
-// Tick tells the time when nothing else happens; see Timer.
+// Tick advances the time when there is no other event; see Timer.
 type Tick struct{}
 
 func (StreamOpened) event()   {}
@@ -149,7 +155,7 @@ func (OrphansFound) event()   {}
 func (Submit) event()         {}
 func (Tick) event()           {}
 
-// Effect is what the core asks of the adapter.
+// Effect is an action for the adapter to carry out.
 type Effect interface{ effect() }
 
 // Send sends a frame to a client. Frames of a stream arrive in order or the
@@ -159,17 +165,17 @@ type Send struct {
 	Frame  meta.Frame
 }
 
-// CloseStream ends a stream after what was sent before.
+// CloseStream ends a stream after the frames that were sent before.
 type CloseStream struct{ Stream StreamID }
 
-// Propose appends an entry to the log; the adapter stamps its time. Entries
-// are appended in the order of the effects. Answer: Applied, in log order.
+// Propose appends an entry to the Raft log; the adapter sets its time. Entries are
+// appended in the order of the effects. Answer: Applied, in log order.
 type Propose struct {
 	Token Token
 	Entry *state.Entry
 }
 
-// Confirm asks for a leadership confirmation begun now. Answer: Confirmed.
+// Confirm asks for a leadership confirmation that begins now. Answer: Confirmed.
 type Confirm struct{ Round uint64 }
 
 // Read executes a read at the applied state. Answer: ReadDone.
@@ -178,7 +184,7 @@ type Read struct {
 	Drive meta.DriveID
 	Op    meta.Op
 
-	Subtree meta.Ino // to which the session is bound; 0 = the whole drive
+	Subtree meta.Ino // the root of the session's subtree, or 0 for the whole drive
 }
 
 // ReadTouched finds out what a mutation would change at the applied state.
@@ -200,8 +206,8 @@ type ReadSession struct {
 	Nonce   [16]byte
 }
 
-// Prove asks where inodes lie that a session bound to a subtree claims, at the
-// applied state. Inos ascend; they may be 100,000s. Answer: Proven.
+// Prove asks the applied state whether the inodes that a session claims are in its
+// subtree. Inos ascend, and may number in the hundreds of thousands. Answer: Proven.
 type Prove struct {
 	Token   Token
 	Drive   meta.DriveID
@@ -222,11 +228,10 @@ type Submitted struct {
 // Timer asks for a Tick at or soon after At; a later Timer replaces it.
 type Timer struct{ At Time }
 
-// HandedOver says how long a recall took, from sending it until its answer
-// counted. For metrics.
+// HandedOver reports how long a recall took from sending to completion, for metrics.
 type HandedOver struct{ Took Time }
 
-// Notice is for people: logged at level info.
+// Notice is a message for the server's log, at level info.
 type Notice struct {
 	Text    string
 	Session meta.SessionID
@@ -246,17 +251,17 @@ func (Timer) effect()       {}
 func (HandedOver) effect()  {}
 func (Notice) effect()      {}
 
-// Config of a server core. Zero values take the defaults named.
+// Config configures a Server. Zero values select the defaults.
 type Config struct {
-	TTL         Time // life of a session after a renewal; default 15 s
+	TTL         Time // lifetime of a session after a renewal; default 15 s
 	MaxInFlight int  // entries proposed and not applied; default 8
-	Reclaim     int  // keys per background step; default 512
+	Reclaim     int  // keys for each step of garbage collection; default 512
 
-	// MaxLeases is how many leases a session keeps before the leader asks for
-	// the oldest ones back; default 2 Mi, twice what a client keeps by itself.
+	// MaxLeases is how many leases a session may hold before the leader recalls the
+	// oldest. The default is 2 Mi, twice the limit that clients apply themselves.
 	MaxLeases int
 
-	// Break switches one rule off, for tests that must notice: see breaks.go.
-	// Empty in production.
+	// Break disables one rule, for tests that must notice: see Breaks. It is empty in
+	// production.
 	Break string
 }

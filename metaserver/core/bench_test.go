@@ -7,8 +7,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// BenchmarkMutation is what a mutation costs the core alone: without leases,
-// with one session that takes them, and beside another that holds some.
+// BenchmarkMutation measures a mutation in the core alone: without leases, with one
+// session that takes them, and beside another holder.
 func BenchmarkMutation(b *testing.B) {
 	for _, c := range []struct {
 		name   string
@@ -43,7 +43,7 @@ func BenchmarkMutation(b *testing.B) {
 	}
 }
 
-// BenchmarkListing is the granting of a page of a listing.
+// BenchmarkListing measures granting the leases for one page of a listing.
 func BenchmarkListing(b *testing.B) {
 	w := newWorld(b, "")
 	w.open(1)

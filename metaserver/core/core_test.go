@@ -10,7 +10,7 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// script drives a core by hand and writes down what it does.
+// script drives a core step by step and records its effects.
 type script struct {
 	t    *testing.T
 	s    *Server
@@ -36,7 +36,7 @@ func (sc *script) step(ev Event) []Effect {
 // until lets time pass, with a Tick whenever the core expects one.
 func (sc *script) until(now Time) []Effect {
 	for sc.now < now {
-		sc.now = min(now, sc.now+sc.s.beat())
+		sc.now = min(now, sc.now+sc.s.tickInterval())
 		sc.step(Tick{})
 	}
 	return sc.last
@@ -123,7 +123,7 @@ func (sc *script) confirm() {
 
 func done(r meta.Result) meta.Outcome { return meta.Outcome{Result: r} }
 
-// lead starts a reign without sessions and gets the first chores done.
+// lead starts a term without sessions and finishes the initial background work.
 func (sc *script) lead(ev BecameLeader) {
 	sc.t.Helper()
 	sc.step(ev)
@@ -165,7 +165,7 @@ func TestReadsWaitForAConfirmationBegunAfterThem(t *testing.T) {
 	sc.want("Confirm")
 	first := sc.last
 	sc.step(StreamFrame{1, &meta.OpFrame{ID: 2, Op: &meta.GetAttr{Ino: 1}}})
-	sc.want() // the round under way began before this read
+	sc.want() // the round in flight began before this read
 	sc.last = first
 	sc.confirm()
 	sc.want("Confirm", "Read")
@@ -232,8 +232,8 @@ func TestNewLeaderGivesEverySessionItsLife(t *testing.T) {
 	sc.want("Notice", "propose CloseSession")
 }
 
-// An orphan is resolved only when old reads have ended and every session has
-// declared its pins.
+// An orphan is resolved only when older reads have ended and every session has reclaimed
+// its pins.
 func TestOrphanWaitsForReadsAndReclaims(t *testing.T) {
 	sc := newScript(t)
 	sc.lead(BecameLeader{Sessions: []state.Session{{ID: 20, Epoch: 1, Drive: 1}}})
@@ -277,7 +277,7 @@ func TestOrphanWaitsForReadsAndReclaims(t *testing.T) {
 	sc.want("propose UnpinOrphans")
 }
 
-// A pin given back while its orphan is being resolved is taken off afterwards.
+// A pin that is released while its orphan is being resolved is removed afterwards.
 func TestUnpinDuringResolve(t *testing.T) {
 	sc := newScript(t)
 	sc.lead(BecameLeader{})
@@ -295,7 +295,7 @@ func TestUnpinDuringResolve(t *testing.T) {
 	sc.want("propose UnpinOrphans, Reclaim")
 }
 
-func TestUnknownFateSendsClientsAway(t *testing.T) {
+func TestUnknownOutcomeRedirectsClients(t *testing.T) {
 	sc := newScript(t)
 	sc.lead(BecameLeader{})
 	sc.open(1, 10)
@@ -325,7 +325,7 @@ func TestProtocolErrors(t *testing.T) {
 					sc.apply(done(&meta.SessionResult{Session: 1, Epoch: 1}))
 				}
 			}
-			if len(frames) > 1 { // a client takes that for the end of its session: so it is
+			if len(frames) > 1 { // the client assumes that its session has ended, so it must
 				sc.want("Notice", "evict 1: invalid", "close 1", "propose CloseSession")
 				return
 			}
@@ -334,7 +334,7 @@ func TestProtocolErrors(t *testing.T) {
 	}
 }
 
-func TestLateEventsOfAnEarlierReign(t *testing.T) {
+func TestLateEventsOfAnEarlierTerm(t *testing.T) {
 	sc := newScript(t)
 	sc.lead(BecameLeader{})
 	sc.open(1, 10)

@@ -6,213 +6,216 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// A drive under a quota gives its sessions room in advance, so that they work
-// locally. What they were promised is kept free by every operation that the
-// servers execute; one that fails for it alone is put off until the sessions
-// have given back what they do not need. So the limit is exact, and reached.
+// To write locally on a drive with a quota, a session needs credit: bytes and files of the
+// quota that are reserved for it in advance. Synchronous operations may not use reserved
+// quota. One that fails only for that reason is retried after the sessions have returned
+// their unused credit. So the quota is never exceeded, and can still be used up completely.
 
-// Bounds of the room given to a session: less than the least is not worth the
-// trouble of getting it back.
+// Bounds on the credit for one request. Less than the minimum is not worth recalling later.
 const (
-	leastBytes, mostBytes = 1 << 20, 1 << 30
-	leastFiles, mostFiles = 64, 1 << 16
+	minCreditBytes, maxCreditBytes = 1 << 20, 1 << 30
+	minCreditFiles, maxCreditFiles = 64, 1 << 16
 )
 
-// promises is the room that sessions of a drive were given.
-type promises struct {
-	sum   meta.Room
-	owing int  // sessions that worked without a limit and have not told what they hold
-	tight Time // nothing is given until then
-	reign int  // counts limits set
+// sessionCredit is one session's entry in the creditLedger.
+type sessionCredit struct {
+	amount  meta.Room
+	unknown bool // the session must report its credit before the amount can be trusted
 }
 
-// promised is a session's part of it.
-type promised struct {
-	room  meta.Room
-	owing bool
+// creditLedger sums the credit of a drive's sessions.
+type creditLedger struct {
+	total        meta.Room
+	unknown      int  // sessions whose credit is unknown
+	pausedUntil  Time // no credit is given before
+	quotaVersion int  // increases whenever a limit is set
 }
 
-// credit is a Credit on its way: the drive's limits are read first, then its
-// room is measured and locality groups are taken in the log.
-type credit struct {
-	se     *session
-	stream *stream
-	want   meta.Room
-	limits int // promises.reign when they were read
-	answer meta.Credited
-}
-
-// onCredit gives a session means to work locally.
-func (s *Server) onCredit(st *stream, se *session, f *meta.Credit) {
-	if !se.Leases {
-		s.evict(st, protocolError("credit requested by a session without leases"))
-		return
-	}
-	se.promise(f.Held)
-	if f.Groups == 0 && f.Bytes == 0 && f.Files == 0 {
-		return
-	}
-	c := &credit{se: se, stream: st, limits: se.drive.promises.reign, answer: meta.Credited{Groups: min(f.Groups, tree.MaxGroups)}}
-	if !se.local() {
-		c.answer.Groups = 0
-	} else {
-		c.want = meta.Room{Bytes: min(f.Bytes, mostBytes), Files: min(f.Files, mostFiles)}
-	}
-	tok := s.openToken()
-	s.reads[tok] = &read{stream: st, credit: c}
-	s.emit(Read{Token: tok, Drive: se.Drive, Op: &meta.StatFS{}})
-}
-
-// promise notes what a session may add to its drive.
-func (se *session) promise(room meta.Room) {
+// set records how much a session may add to the drive beyond the applied state.
+func (l *creditLedger) set(se *session, amount meta.Room) {
 	if se.ended {
 		return
 	}
-	p := &se.drive.promises
-	p.sum.Bytes += room.Bytes - se.promised.room.Bytes
-	p.sum.Files += room.Files - se.promised.room.Files
-	if se.promised.owing {
-		p.owing--
+	l.total.Bytes += amount.Bytes - se.credit.amount.Bytes
+	l.total.Files += amount.Files - se.credit.amount.Files
+	if se.credit.unknown {
+		l.unknown--
 	}
-	se.promised = promised{room: room}
+	se.credit = sessionCredit{amount: amount}
 }
 
-// reserved is what an operation of the servers must leave free.
-func (p *promises) reserved() meta.Room {
-	if p.owing > 0 {
+// add changes a session's credit. The fields of delta wrap around to subtract.
+func (l *creditLedger) add(se *session, delta meta.Room) {
+	old := se.credit.amount
+	l.set(se, meta.Room{Bytes: old.Bytes + delta.Bytes, Files: old.Files + delta.Files})
+}
+
+// markUnknown distrusts a session's credit until its next Credit frame.
+func (l *creditLedger) markUnknown(se *session) {
+	if !se.credit.unknown {
+		se.credit.unknown = true
+		l.unknown++
+	}
+}
+
+// reserved returns the quota that synchronous operations must leave free. That is all of it
+// while any session's credit is unknown.
+func (l *creditLedger) reserved() meta.Room {
+	if l.unknown > 0 {
 		return meta.Room{Bytes: 1 << 62, Files: 1 << 62}
 	}
-	return p.sum
+	return l.total
 }
 
-// reserve stamps an item that enters the log with what is promised then.
-func (s *Server) reserve(q *queued) {
-	if m, ok := q.item.Internal.(*state.Measure); ok && q.credit != nil {
-		m.Reserved = q.credit.se.drive.promises.reserved()
-		if s.heard(q.credit) { // kept free by what comes behind, until it is known how much is given
-			q.credit.se.promiseMore(q.credit.want)
-		}
+// creditRequest is a Credit frame in progress. It reads the drive's limits, measures the free
+// quota with a Raft entry, and allocates locality groups with another.
+type creditRequest struct {
+	se           *session
+	stream       *stream
+	want         meta.Room
+	quotaVersion int // when the limits were read
+	reply        meta.Credited
+}
+
+// abandoned reports whether the client can no longer get the reply. It then reports its
+// credit on its next stream.
+func (r *creditRequest) abandoned() bool { return r.stream.closed || r.se.ended }
+
+// creditor gives sessions the quota and the inode numbers that they need to work locally.
+type creditor struct {
+	*env
+	proposals   *proposer
+	stateReader *stateReader
+	sessions    *sessionTable
+	streams     *streamTable
+}
+
+func (c *creditor) onCredit(st *stream, f *meta.Credit) {
+	se, ledger := st.session, &st.session.drive.credit
+	if !se.Leases {
+		c.streams.evict(st, protocolError("credit requested by a session without leases"))
 		return
 	}
-	if se := s.sessions[q.item.Session]; se != nil && q.item.Op != nil {
-		q.item.Reserved = se.drive.promises.reserved()
+	ledger.set(se, f.Held)
+	if f.Groups == 0 && f.Bytes == 0 && f.Files == 0 {
+		return
 	}
+	r := &creditRequest{se: se, stream: st, quotaVersion: ledger.quotaVersion}
+	if se.mayWriteLocally() {
+		r.reply.Groups = min(f.Groups, tree.MaxGroups)
+		r.want = meta.Room{Bytes: min(f.Bytes, maxCreditBytes), Files: min(f.Files, maxCreditFiles)}
+	}
+	// This read needs no leadership confirmation: quota and groups come from Raft entries.
+	c.stateReader.read(se.Drive, 0, &meta.StatFS{}, func(o meta.Outcome) { c.onLimits(r, o) })
 }
 
-// heard reports whether the client can still get the answer. If not, it declares
-// what it holds on its next stream.
-func (s *Server) heard(c *credit) bool { return s.streams[c.stream.id] == c.stream && !c.se.ended }
-
-func (se *session) promiseMore(by meta.Room) {
-	room := se.promised.room
-	se.promise(meta.Room{Bytes: room.Bytes + by.Bytes, Files: room.Files + by.Files})
-}
-
-// creditRead goes on with the drive's limits. They need no confirmation:
-// credit is only a promise to try, and room and groups come from the log.
-func (s *Server) creditRead(c *credit, o *meta.Outcome) {
+func (c *creditor) onLimits(r *creditRequest, o meta.Outcome) {
+	if r.abandoned() || r.se.closing {
+		return
+	}
 	if fs, ok := o.Result.(*meta.StatFSResult); ok {
-		c.answer.Unlimited = fs.MaxBytes == 0 && fs.MaxFiles == 0
+		r.reply.Unlimited = fs.MaxBytes == 0 && fs.MaxFiles == 0
 	}
-	if !s.heard(c) || c.se.closing {
+	if r.reply.Unlimited {
+		r.se.drive.credit.set(r.se, meta.Room{})
+	} else if r.want != (meta.Room{}) {
+		c.proposals.add(proposal{credit: r, item: state.Item{Internal: &state.Measure{Drive: r.se.Drive}}})
 		return
 	}
-	if c.answer.Unlimited {
-		c.se.promise(meta.Room{})
-	}
-	if !c.answer.Unlimited && c.want != (meta.Room{}) {
-		s.enqueue(queued{credit: c, item: state.Item{Internal: &state.Measure{Drive: c.se.Drive}}})
-		return
-	}
-	s.creditGroups(c)
+	c.allocateGroups(r)
 }
 
-// measured decides how much of the room that is left a session gets: at most
-// half of it.
-func (s *Server) measured(c *credit, o *meta.Outcome) {
-	if !s.heard(c) {
-		return
-	}
-	left, ok := o.Result.(*meta.StatFSResult)
-	d := c.se.drive
-	give := meta.Room{}
-	if ok && d.promises.tight <= s.now && !d.undeclaredRoom() {
-		if n := min(c.want.Bytes, left.Bytes/2); n >= leastBytes {
-			give.Bytes = n
+// stampReserved writes the currently reserved quota into an item that is being proposed.
+func (c *creditor) stampReserved(p *proposal) {
+	if m, ok := p.item.Internal.(*state.Measure); ok && p.credit != nil {
+		ledger := &p.credit.se.drive.credit
+		m.Reserved = ledger.reserved()
+		if !p.credit.abandoned() {
+			// Later items must leave the whole request free until the result is known.
+			ledger.add(p.credit.se, p.credit.want)
 		}
-		if n := min(c.want.Files, left.Files/2); n >= leastFiles {
-			give.Files = n
-		}
-	}
-	// Since the room was measured nobody has promised the same again.
-	c.se.promiseMore(meta.Room{Bytes: give.Bytes - c.want.Bytes, Files: give.Files - c.want.Files})
-	c.answer.Bytes, c.answer.Files = give.Bytes, give.Files
-	s.creditGroups(c)
-}
-
-// undeclaredRoom reports whether sessions may hold room that this leader does
-// not know of.
-func (d *drive) undeclaredRoom() bool { return d.undeclared > 0 || d.promises.owing > 0 }
-
-func (s *Server) creditGroups(c *credit) {
-	if c.answer.Groups == 0 {
-		s.credited(c)
 		return
 	}
-	s.enqueue(queued{credit: c, item: state.Item{Internal: &state.AllocGroups{Session: c.se.ID, N: c.answer.Groups}}})
+	if se := c.sessions.byID[p.item.Session]; se != nil && p.item.Op != nil {
+		p.item.Reserved = se.drive.credit.reserved()
+	}
 }
 
-// groupsApplied takes the groups that the log gave.
-func (s *Server) groupsApplied(c *credit, o *meta.Outcome) {
+// measured gives a session at most half of the quota that was free.
+func (c *creditor) measured(r *creditRequest, o meta.Outcome) {
+	if r.abandoned() {
+		return
+	}
+	d := r.se.drive
+	free, ok := o.Result.(*meta.StatFSResult)
+	allCreditKnown := d.reclaims.missing == 0 && d.credit.unknown == 0
+	if ok && allCreditKnown && d.credit.pausedUntil <= c.now {
+		if n := min(r.want.Bytes, free.Bytes/2); n >= minCreditBytes {
+			r.reply.Bytes = n
+		}
+		if n := min(r.want.Files, free.Files/2); n >= minCreditFiles {
+			r.reply.Files = n
+		}
+	}
+	// stampReserved added the whole request, so no other session has been given this quota.
+	d.credit.add(r.se, meta.Room{Bytes: r.reply.Bytes - r.want.Bytes, Files: r.reply.Files - r.want.Files})
+	c.allocateGroups(r)
+}
+
+func (c *creditor) allocateGroups(r *creditRequest) {
+	if r.reply.Groups == 0 {
+		c.sendCredit(r)
+		return
+	}
+	op := &state.AllocGroups{Session: r.se.ID, N: r.reply.Groups}
+	c.proposals.add(proposal{credit: r, item: state.Item{Internal: op}})
+}
+
+func (c *creditor) groupsAllocated(r *creditRequest, o meta.Outcome) {
 	first, err := state.FirstGroup(o.Result)
 	if o.Err != nil || err != nil {
-		c.answer.Groups = 0
+		r.reply.Groups = 0
 	} else {
-		c.se.addGroups(state.GroupRun{First: first, Last: first + uint64(c.answer.Groups) - 1})
+		r.se.addGroups(state.GroupRun{First: first, Last: first + uint64(r.reply.Groups) - 1})
 	}
-	c.answer.FirstGroup = first
-	s.credited(c)
+	r.reply.FirstGroup = first
+	c.sendCredit(r)
 }
 
-func (s *Server) credited(c *credit) {
-	if !s.heard(c) {
+func (c *creditor) sendCredit(r *creditRequest) {
+	if r.abandoned() {
 		return
 	}
-	if c.limits != c.se.drive.promises.reign {
-		c.answer.Unlimited = false // a limit was set meanwhile
+	if r.quotaVersion != r.se.drive.credit.quotaVersion {
+		r.reply.Unlimited = false // a limit was set meanwhile
 	}
-	s.emit(Send{c.stream.id, &c.answer})
+	c.send(r.stream, &r.reply)
 }
 
-// quotaSet takes back what was given without limits.
-func (s *Server) quotaSet(op *state.SetQuota) {
-	d := s.drives[op.Drive]
-	if d == nil || !(op.SetBytes && op.MaxBytes > 0 || op.SetFiles && op.MaxFiles > 0) {
+// quotaSet recalls all credit when a limit is set, because sessions may have had unlimited
+// credit until then.
+func (c *creditor) quotaSet(op *state.SetQuota) {
+	d := c.sessions.drives[op.Drive]
+	limited := op.SetBytes && op.MaxBytes > 0 || op.SetFiles && op.MaxFiles > 0
+	if d == nil || !limited {
 		return
 	}
-	d.promises.reign++
+	d.credit.quotaVersion++
 	for _, se := range d.sessions {
-		if se.Leases && se.local() {
-			se.oweRoom()
+		if se.Leases && se.mayWriteLocally() {
+			d.credit.markUnknown(se)
 		}
 	}
-	s.wantRoom(d)
+	c.recallCredit(d)
 }
 
-// oweRoom takes what a session holds for unknown until its next Credit.
-func (se *session) oweRoom() {
-	if !se.promised.owing {
-		se.promised.owing = true
-		se.drive.promises.owing++
-	}
-}
-
-// wantRoom asks all sessions for the room that they do not need.
-func (s *Server) wantRoom(d *drive) {
-	d.promises.tight = s.now + s.within()
+// recallCredit asks the sessions of a drive to return their unused credit, and gives out none
+// for a moment.
+func (c *creditor) recallCredit(d *drive) {
+	d.credit.pausedUntil = c.now + c.responseGrace()
 	for _, se := range d.sessions {
-		if (se.promised.owing || se.promised.room != meta.Room{}) && se.stream != nil && se.reclaimed {
-			s.emit(Send{se.stream.id, &meta.Credited{Return: true}})
+		if se.credit != (sessionCredit{}) && se.stream != nil && se.reclaimed {
+			c.send(se.stream, &meta.Credited{Return: true})
 		}
 	}
 }

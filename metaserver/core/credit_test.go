@@ -8,7 +8,7 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// A quota ends what was given without limits.
+// Setting a quota recalls unlimited credit.
 func TestQuotaEndsUnlimitedCredit(t *testing.T) {
 	w, _, _ := two(t, "")
 	groupOf(w, 1)
@@ -23,15 +23,16 @@ func TestQuotaEndsUnlimitedCredit(t *testing.T) {
 	}
 }
 
-// Under a quota a session gets room in advance; who needs it has it back first.
-func TestRoomInAdvance(t *testing.T) {
+// Under a quota a session gets credit in advance, which is recalled when another needs it.
+func TestCreditInAdvance(t *testing.T) {
 	w, _, f := two(t, "")
 	w.step(Submit{Token: 1, Op: &state.SetQuota{Drive: 1, SetFiles: true, MaxFiles: 1003, SetBytes: true, MaxBytes: 100 << 20}})
 	w.run()
 	grow := func(n int) *meta.Write {
 		return &meta.Write{Ino: f, Append: true, Extents: []meta.Extent{{Len: uint32(n), Kind: meta.ExtentInline, Inline: make([]byte, n)}}}
 	}
-	// Both worked without a limit: nothing grows before they have told what they hold.
+	// Both had unlimited credit, so the drive may not grow until they have reported
+	// theirs.
 	wantReturn := func(st StreamID) {
 		t.Helper()
 		if c := take[*meta.Credited](w, st); !c.Return {
@@ -60,19 +61,19 @@ func TestRoomInAdvance(t *testing.T) {
 		}
 	}
 	credited(1, 0, 0) // just now there was not enough
-	w.later(w.s.within())
+	w.later(w.s.responseGrace())
 	w.renew(1, 2)
 	credited(1, (100<<20-1)/2, 500)
 	credited(2, 25<<20, 250)
-	// What is promised is kept free, and comes back.
+	// Credit stays reserved until it is returned.
 	w.frame(2, &meta.Credit{Held: meta.Room{Bytes: 1 << 20, Files: 1}})
-	if got, want := w.s.drives[1].promises.sum, (meta.Room{Bytes: (100<<20-1)/2 + 1<<20, Files: 501}); got != want {
+	if got, want := w.s.sessions.drives[1].credit.total, (meta.Room{Bytes: (100<<20-1)/2 + 1<<20, Files: 501}); got != want {
 		t.Fatalf("%+v is promised, want %+v", got, want)
 	}
 	w.step(StreamClosed{2})
 	w.resume(2, 12)
 	w.frame(1, &meta.Close{})
-	if got := w.s.drives[1].promises; got.sum != (meta.Room{}) || got.owing != 0 {
+	if got := w.s.sessions.drives[1].credit; got.total != (meta.Room{}) || got.unknown != 0 {
 		t.Fatalf("%+v is promised to nobody", got)
 	}
 }

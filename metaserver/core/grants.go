@@ -1,69 +1,59 @@
 package core
 
 import (
-	"cmp"
+	"maps"
 	"slices"
 
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
-// grantsOfRead decides which inodes of an answer the session may believe: the
-// answer is as of some moment since r.token, so nothing of it may have changed
-// since then, or be about to change.
-func (s *Server) grantsOfRead(r *read, o *meta.Outcome) []meta.Grant {
-	se := r.stream.session
-	if !s.mayGrant(se) {
-		return nil
-	}
-	g := granting{s: s, se: se}
-	switch op := r.op.(type) {
-	case *meta.Lookup:
-		if o.Err != nil && !isAbsence(o) {
-			return nil
-		}
-		if s.cleanName(se, op.Parent, op.Name, r.token) {
-			g.dir(op.Parent, meta.LeaseRead)
-		} else {
-			g.refused()
-		}
-		g.children(o, se.drive.kindOf(op.Parent, se), r.token)
-	case *meta.ReadDir:
-		if o.Err != nil {
-			return nil
-		}
-		if s.cleanInode(se, op.Dir, r.token) {
-			g.dir(op.Dir, meta.LeaseRead)
-		} else {
-			g.refused()
-		}
-		g.children(o, se.drive.kindOf(op.Dir, se), r.token)
-	case *meta.ListDir:
-		if o.Err == nil {
-			g.listing(op, o, r.token)
-		}
-	default:
-		ino, _ := subject(r.op)
-		if ino == 0 || o.Err != nil && !isAbsence(o) {
-			return nil
-		}
-		if s.cleanInode(se, ino, r.token) && !dying(se, attrIn(o)) {
-			g.inode(ino, meta.LeaseRead)
-		} else {
-			g.refused()
-		}
-	}
-	return g.list
+// Leases are granted with replies. A reply lists the inodes whose data in it the client may
+// cache, and the client uses the rest of the reply only once. An inode is granted only if
+// the reply is still current for it: the inode has not changed since it was read, no
+// mutation has latched it, and no other session holds its write lease.
+
+// mayGetLeases reports whether the session may be granted any lease now.
+func (se *session) mayGetLeases() bool {
+	d := se.drive
+	return se.Leases && se.reclaimed && !se.closing && se.grantBlocks == 0 &&
+		(d.reclaims.missing == 0 || d.breaks.grantBeforeReclaims)
 }
 
-// dying reports whether an inode has no name and the session no lease on it. It
-// lives for those who had it when its last name went; a session that opened since
-// is not among them, and would not be told of its end.
-func dying(se *session, a *meta.Attr) bool {
-	return a != nil && a.Ino != 0 && a.Nlink == 0 && se.leases[a.Ino] == nil
+// mayGetWriteLease reports whether the session's mode and the inode's contention allow a
+// write lease.
+func (se *session) mayGetWriteLease(ino meta.Ino) bool {
+	return se.mayWriteLocally() && !se.drive.contention.deniesWriteLease(ino)
 }
 
-// attrIn gives the attributes in an answer about one inode, or nil.
-func attrIn(o *meta.Outcome) *meta.Attr {
+// isOnlyUser reports whether no other session has a lease on an inode (rule S7).
+func (se *session) isOnlyUser(ino meta.Ino) bool {
+	return se.drive.leases.kindOfOthers(ino, se) == meta.LeaseNone || se.drive.breaks.grantDespiteOther
+}
+
+// bestLease returns the strongest lease that the session can get without a recall.
+func (se *session) bestLease(ino meta.Ino) meta.LeaseKind {
+	if se.mayGetWriteLease(ino) && se.isOnlyUser(ino) && se.drive.latches.allowsWriteLease(ino, se) {
+		return meta.LeaseWrite
+	}
+	return meta.LeaseRead
+}
+
+// isUnleasedOrphan reports whether an inode has no name and the session has no lease on it.
+// Such an inode is not granted. It exists only for the sessions that had it when it lost its
+// last name, and any other would not be told when it is deleted.
+func (se *session) isUnleasedOrphan(a *meta.Attr) bool {
+	return a != nil && a.Ino != 0 && a.Nlink == 0 && !se.hasLease(a.Ino)
+}
+
+// isCacheable reports whether an outcome is a result, or says that a name or extended
+// attribute does not exist.
+func isCacheable(o *meta.Outcome) bool {
+	return o.Err == nil || o.Err.Kind == errs.NotExist || o.Err.Kind == errs.NoAttr
+}
+
+// inodeAttr returns the attributes in a result about one inode, or nil.
+func inodeAttr(o *meta.Outcome) *meta.Attr {
 	switch res := o.Result.(type) {
 	case *meta.AttrResult:
 		return &res.Attr
@@ -73,224 +63,202 @@ func attrIn(o *meta.Outcome) *meta.Attr {
 	return nil
 }
 
-// grantsOfMutation decides the same for the reply to a mutation: its outcome
-// is of this moment, its own gates are open again, and later changes hold
-// theirs.
-func (s *Server) grantsOfMutation(se *session, op meta.Op, o *meta.Outcome) []meta.Grant {
-	if o.Err != nil || !s.mayGrant(se) {
+// grantsOfRead grants the leases for the reply to a read that was issued with the token.
+func grantsOfRead(se *session, op meta.Op, o *meta.Outcome, token Token) []meta.Grant {
+	if !se.mayGetLeases() || !isCacheable(o) {
 		return nil
 	}
-	now := s.lastToken + 1
-	g := granting{s: s, se: se}
-	name := func(dir meta.Ino, name string) {
-		if s.cleanName(se, dir, name, now) {
-			g.dir(dir, s.bestOf(se, dir))
-		}
-	}
-	inode := func(ino meta.Ino) {
-		// An unnamed file has no link either, but its maker pins it.
-		if s.cleanInode(se, ino, now) && (op.Kind() == meta.KindMake || !dying(se, attrIn(o))) {
-			g.inode(ino, s.bestOf(se, ino))
-		}
-	}
+	g := grantBuilder{se: se, asOf: token}
 	switch op := op.(type) {
-	case *meta.Make:
-		name(op.Parent, op.Name)
-		inode(o.Result.(*meta.EntryResult).Attr.Ino)
-	case *meta.Link:
-		name(op.Parent, op.Name)
-		inode(op.Ino)
-	case *meta.Unlink:
-		name(op.Parent, op.Name)
-		// With other names it may be out of a bound session's reach now.
-		if a := &o.Result.(*meta.AttrResult).Attr; a.Nlink > 0 && se.Subtree() == 0 {
-			inode(a.Ino)
+	case *meta.Lookup:
+		g.grantDirIf(g.nameIsCurrent(op.Parent, op.Name), op.Parent, meta.LeaseRead)
+		g.grantEntries(o, se.leaseKind(op.Parent))
+	case *meta.ReadDir:
+		if o.Err == nil {
+			g.grantDirIf(g.inodeIsCurrent(op.Dir), op.Dir, meta.LeaseRead)
+			g.grantEntries(o, se.leaseKind(op.Dir))
 		}
-	case *meta.Rmdir:
-		name(op.Parent, op.Name)
-	case *meta.Rename:
-		name(op.OldParent, op.OldName)
-		if op.NewParent != op.OldParent {
-			name(op.NewParent, op.NewName)
+	case *meta.ListDir:
+		if o.Err == nil {
+			g.grantListing(op, o)
 		}
-		inode(o.Result.(*meta.AttrResult).Attr.Ino)
-	case *meta.SetAttr:
-		inode(op.Ino)
-	case *meta.Write:
-		inode(op.Ino)
-	case *meta.Fallocate:
-		inode(op.Ino)
+	default:
+		switch ino, _ := readSubject(op); {
+		case ino == 0:
+		case g.inodeIsCurrent(ino) && !se.isUnleasedOrphan(inodeAttr(o)):
+			g.grant(ino, meta.LeaseRead)
+		default:
+			g.countRefusal()
+		}
 	}
-	return g.list
+	return g.grants
 }
 
-// outdatedBy adds to the grants of a mutation's reply what it changed besides:
-// inodes on which its session holds a lease and that the session may not know
-// to be touched, since it did not name them. LeaseNone there says only that:
-// what is believed of the inode is over.
-func (s *Server) outdatedBy(p *pending, o *meta.Outcome, list []meta.Grant) []meta.Grant {
-	if o.Err != nil {
-		return list
-	}
-	for _, ino := range p.set.Inos {
-		if p.drive.kindOf(ino, p.se) == meta.LeaseNone {
-			continue
-		}
-		if !slices.ContainsFunc(list, func(g meta.Grant) bool { return g.Ino == ino }) {
-			list = append(list, meta.Grant{Ino: ino, Kind: meta.LeaseNone})
-		}
-	}
-	return list
-}
-
-// outdatedByRecord is outdatedBy for a recorded reply. What a rename replaced
-// is not known any more: it may be anything.
-func (s *Server) outdatedByRecord(se *session, op meta.Op, o *meta.Outcome) []meta.Grant {
-	if o.Err != nil || len(se.leases) == 0 {
+// grantsOfMutation grants the leases for the reply to a mutation that has just succeeded:
+// on the directories of its names, and on the inode whose attributes it returns. Its own
+// latches have been released, so any latch belongs to a later change.
+func grantsOfMutation(se *session, op meta.Op, o *meta.Outcome) []meta.Grant {
+	if !se.mayGetLeases() {
 		return nil
 	}
-	var list []meta.Grant
-	switch op.(type) {
-	case *meta.Unlink, *meta.Rmdir:
-		if res, ok := o.Result.(*meta.AttrResult); ok && se.leases[res.Attr.Ino] != nil {
-			list = append(list, meta.Grant{Ino: res.Attr.Ino})
-		}
-	case *meta.Rename:
-		for ino := range se.leases {
-			list = append(list, meta.Grant{Ino: ino})
-		}
-		slices.SortFunc(list, func(a, b meta.Grant) int { return cmp.Compare(a.Ino, b.Ino) })
-	}
-	return list
-}
-
-// bestOf is Write where nobody else holds anything (rule S7), else Read.
-func (s *Server) bestOf(se *session, ino meta.Ino) meta.LeaseKind {
-	d := se.drive
-	if !se.local() || s.shared(d, ino) {
-		return meta.LeaseRead
-	}
-	if d.foreign(ino, se) == meta.LeaseNone || s.breaks.grantDespiteOther {
-		if g := d.gates[gateKey{ino: ino}]; g == nil || g.session == se && g.count[gateAlone] == 0 {
-			return meta.LeaseWrite
+	g := grantBuilder{se: se, asOf: se.drive.tokens.last + 1}
+	names := meta.Describe(op).Names
+	for i, n := range names {
+		if (i == 0 || n.Dir != names[i-1].Dir) && g.nameIsCurrent(n.Dir, n.Name) {
+			g.grantDir(n.Dir, se.bestLease(n.Dir))
 		}
 	}
-	return meta.LeaseRead
-}
-
-// isAbsence reports whether an error says that a name or attribute is not
-// there, which may be believed like a value.
-func isAbsence(o *meta.Outcome) bool { return absences[o.Err.Kind] }
-
-// mayGrant reports whether a session may be granted anything now.
-func (s *Server) mayGrant(se *session) bool {
-	return se.Leases && se.reclaimed && !se.closing && se.barred == 0 && (se.drive.undeclared == 0 || s.breaks.grantUndeclared)
-}
-
-// cleanName reports whether a name is as it was read under token t, and stays
-// so for the moment.
-func (s *Server) cleanName(se *session, dir meta.Ino, name string, t Token) bool {
-	if s.breaks.staleGrant {
-		return true
+	var attr *meta.Attr
+	switch res := o.Result.(type) {
+	case *meta.EntryResult: // even a new file without a name, which its creator pins
+		attr = &res.Attr
+	case *meta.AttrResult:
+		// A file that keeps other names may be outside the session's subtree now.
+		lost := removesOneName(op) && (res.Attr.Nlink == 0 || se.confined())
+		if !lost && !se.isUnleasedOrphan(&res.Attr) {
+			attr = &res.Attr
+		}
 	}
-	d, k, kd := se.drive, gateKey{dir, name}, gateKey{ino: dir}
-	return !d.gated(k, true) && !d.gated(kd, false) && !d.changes.since(k, true, t) && !d.changes.since(kd, false, t)
-}
-
-// cleanInode is cleanName for an inode with everything in it.
-func (s *Server) cleanInode(se *session, ino meta.Ino, t Token) bool {
-	if s.breaks.staleGrant {
-		return true
+	if attr != nil && g.inodeIsCurrent(attr.Ino) {
+		g.grant(attr.Ino, se.bestLease(attr.Ino))
 	}
-	d, k := se.drive, gateKey{ino: ino}
-	return !d.gated(k, true) && !d.changes.since(k, true, t) && se.logRemoved < t
+	return g.grants
 }
 
-// granting collects the grants of one reply.
-type granting struct {
-	s    *Server
-	se   *session
-	list []meta.Grant
+// removesOneName reports whether an operation returns the inode whose name it removes.
+func removesOneName(op meta.Op) bool {
+	return op.Kind() == meta.KindUnlink || op.Kind() == meta.KindRmdir
 }
 
-func (g *granting) refused() { g.s.stats.Grants[meta.LeaseNone]++ }
+// appendInvalidations adds the changed inodes on which the session has a lease, and which
+// the reply does not grant. The client may not know that they changed, because it referred
+// to them only by name. Their kind is LeaseNone, which here means that the client must drop
+// its cached data but keeps the lease.
+func appendInvalidations(grants []meta.Grant, se *session, changed []meta.Ino) []meta.Grant {
+	for _, ino := range changed {
+		if se.hasLease(ino) && !slices.ContainsFunc(grants, func(g meta.Grant) bool { return g.Ino == ino }) {
+			grants = append(grants, meta.Grant{Ino: ino, Kind: meta.LeaseNone})
+		}
+	}
+	return grants
+}
 
-// dir grants a directory, unless it is contended (rule S4).
-func (g *granting) dir(ino meta.Ino, kind meta.LeaseKind) {
-	if g.s.contended(g.se.drive, ino) {
-		g.refused()
+// invalidationsOfRecordedReply is appendInvalidations for a repeated mutation, whose TouchSet
+// is no longer known. A rename may have replaced any inode.
+func invalidationsOfRecordedReply(se *session, op meta.Op, o *meta.Outcome) (grants []meta.Grant) {
+	if res, ok := o.Result.(*meta.AttrResult); ok && removesOneName(op) {
+		return appendInvalidations(nil, se, []meta.Ino{res.Attr.Ino})
+	}
+	if meta.Describe(op).Access == meta.RemovesNames {
+		for _, ino := range slices.Sorted(maps.Keys(se.leases.inodes)) {
+			grants = append(grants, meta.Grant{Ino: ino, Kind: meta.LeaseNone})
+		}
+	}
+	return grants
+}
+
+// grantBuilder grants the leases of one reply and collects them.
+type grantBuilder struct {
+	se     *session
+	asOf   Token // the reply reflects the state at some time after this token was issued
+	grants []meta.Grant
+}
+
+// nameIsCurrent reports whether a name has not changed since it was read, and is not about to.
+func (g *grantBuilder) nameIsCurrent(dir meta.Ino, name string) bool {
+	d := g.se.drive
+	latched := d.latches.isLatched(latchKey{dir, name}) || d.latches.isLatchedItself(dir)
+	return !latched && !d.changes.nameChangedSince(dir, name, g.asOf) || d.breaks.staleGrant
+}
+
+// inodeIsCurrent is nameIsCurrent for an inode, including all entries of a directory.
+func (g *grantBuilder) inodeIsCurrent(ino meta.Ino) bool {
+	d := g.se.drive
+	return !d.latches.isLatched(latchKey{ino: ino}) && !g.se.mayHaveChanged(ino, g.asOf) || d.breaks.staleGrant
+}
+
+// mayHaveChanged reports whether the attributes that a read of the session returned for an
+// inode may be stale.
+func (se *session) mayHaveChanged(ino meta.Ino, read Token) bool {
+	return se.drive.changes.changedSince(latchKey{ino: ino}, read) || se.log.lastRemoval >= read
+}
+
+func (g *grantBuilder) countRefusal() { g.se.drive.stats.Grants[meta.LeaseNone]++ }
+
+// grant gives the session a lease of the given kind, or a weaker one if other holders
+// require that, or none. It repeats a stronger lease that the session already has.
+func (g *grantBuilder) grant(ino meta.Ino, kind meta.LeaseKind) {
+	se, d := g.se, g.se.drive
+	if se.recalls.isRevoking(ino) {
+		g.countRefusal() // the grant could cross the Ack (rule M1)
 		return
 	}
-	g.inode(ino, kind)
-}
-
-// listing grants a ListDir. Write leases are granted only on request, so that a
-// session that looks ahead does not lock other readers out.
-func (g *granting) listing(op *meta.ListDir, o *meta.Outcome, t Token) {
-	kind := meta.LeaseRead
-	if op.Write {
-		kind = g.s.bestOf(g.se, op.Dir)
-	}
-	if g.s.cleanInode(g.se, op.Dir, t) {
-		g.dir(op.Dir, kind)
-	} else {
-		g.refused()
-	}
-	if op.Speculative && len(g.list) == 0 {
-		return // the entries are of no use without their names
-	}
-	if !op.Speculative {
-		kind = g.se.drive.kindOf(op.Dir, g.se)
-	}
-	g.children(o, kind, t)
-}
-
-// children grants the inodes that an answer gives by name; who holds the
-// directory for writing gets the same on those that nobody else has.
-func (g *granting) children(o *meta.Outcome, dir meta.LeaseKind, t Token) {
-	children(o, func(a *meta.Attr) {
-		if !g.s.cleanInode(g.se, a.Ino, t) {
-			g.refused()
+	if l := se.lease(ino); l != nil {
+		if l.draining || l.logKind < l.kind {
+			g.countRefusal() // the lease is being given up
 			return
 		}
-		kind := meta.LeaseRead
-		if dir == meta.LeaseWrite {
-			kind = g.s.bestOf(g.se, a.Ino)
-		}
-		if a.IsDir() {
-			g.dir(a.Ino, kind)
-		} else {
-			g.inode(a.Ino, kind)
+		kind = max(kind, l.kind)
+	}
+	switch others := d.leases.kindOfOthers(ino, se); {
+	case others == meta.LeaseWrite:
+		g.countRefusal()
+		return
+	case others == meta.LeaseRead && !d.breaks.grantDespiteOther:
+		kind = meta.LeaseRead
+	}
+	d.leases.raise(se, ino, kind)
+	d.stats.Grants[kind]++
+	g.grants = append(g.grants, meta.Grant{Ino: ino, Kind: kind})
+}
+
+// grantDir is grant for a directory, which gets no lease while it is contended (rule S4).
+func (g *grantBuilder) grantDir(dir meta.Ino, kind meta.LeaseKind) { g.grantDirIf(true, dir, kind) }
+
+func (g *grantBuilder) grantDirIf(current bool, dir meta.Ino, kind meta.LeaseKind) {
+	if !current || g.se.drive.contention.deniesLeases(dir) {
+		g.countRefusal()
+		return
+	}
+	g.grant(dir, kind)
+}
+
+// grantByType calls grantDir or grant.
+func (g *grantBuilder) grantByType(a *meta.Attr, kind meta.LeaseKind) {
+	if a.IsDir() {
+		g.grantDir(a.Ino, kind)
+	} else {
+		g.grant(a.Ino, kind)
+	}
+}
+
+// grantEntries grants the entries of a lookup or listing. With a write lease on the
+// directory, the session also gets write leases on the entries that no other session holds.
+func (g *grantBuilder) grantEntries(o *meta.Outcome, dirLease meta.LeaseKind) {
+	forEachEntry(o, func(a *meta.Attr) {
+		switch {
+		case !g.inodeIsCurrent(a.Ino):
+			g.countRefusal()
+		case dirLease == meta.LeaseWrite:
+			g.grantByType(a, g.se.bestLease(a.Ino))
+		default:
+			g.grantByType(a, meta.LeaseRead)
 		}
 	})
 }
 
-// inode grants what is possible up to kind, and repeats what is held.
-func (g *granting) inode(ino meta.Ino, kind meta.LeaseKind) {
-	se, d := g.se, g.se.drive
-	if se.owing[ino] > 0 {
-		g.refused() // M1: the recall comes first
-		return
+// grantListing grants a ListDir. A speculative one gets write leases only on request, so
+// that prefetching does not lock other readers out.
+func (g *grantBuilder) grantListing(op *meta.ListDir, o *meta.Outcome) {
+	kind := meta.LeaseRead
+	if op.Write {
+		kind = g.se.bestLease(op.Dir)
 	}
-	if n := d.nodes[ino]; n != nil {
-		if h := n.find(se); h != nil {
-			if h.draining || h.may < h.kind {
-				g.refused() // on its way back
-				return
-			}
-			kind = max(kind, h.kind)
-		}
+	g.grantDirIf(g.inodeIsCurrent(op.Dir), op.Dir, kind)
+	if !op.Speculative {
+		kind = g.se.leaseKind(op.Dir)
+	} else if len(g.grants) == 0 {
+		return // the client cannot use the entries without caching their names
 	}
-	switch d.foreign(ino, se) {
-	case meta.LeaseWrite:
-		g.refused()
-		return
-	case meta.LeaseRead:
-		if kind == meta.LeaseWrite && !g.s.breaks.grantDespiteOther {
-			kind = meta.LeaseRead
-		}
-	}
-	g.s.hold(se, ino, kind)
-	g.s.stats.Grants[kind]++
-	g.list = append(g.list, meta.Grant{Ino: ino, Kind: kind})
+	g.grantEntries(o, kind)
 }

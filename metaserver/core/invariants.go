@@ -2,129 +2,134 @@ package core
 
 import (
 	"fmt"
-	"sort"
+	"maps"
+	"slices"
 
 	"agentdrive/metaserver/meta"
 )
 
-// CheckInvariants looks for what must never be between two steps; nil when all
-// is well. For tests and simulators: it costs as much as there are leases.
+// CheckInvariants returns an error if the state between two steps is inconsistent. It is for
+// tests and simulators: its cost is proportional to the number of leases.
 func (s *Server) CheckInvariants() error {
-	for _, id := range s.order {
-		if err := s.sessions[id].check(); err != nil {
-			return err
+	for _, se := range s.sessions.all {
+		if err := se.checkLeases(); err != nil {
+			return fmt.Errorf("session %d: %w", se.ID, err)
+		}
+		if err := se.checkRecalls(); err != nil {
+			return fmt.Errorf("session %d: %w", se.ID, err)
 		}
 	}
-	ids := make([]meta.DriveID, 0, len(s.drives))
-	for id := range s.drives {
-		ids = append(ids, id)
-	}
-	sort.Slice(ids, func(i, j int) bool { return ids[i] < ids[j] })
-	for _, id := range ids {
-		if err := s.drives[id].check(); err != nil {
-			return fmt.Errorf("drive %d: %w", id, err)
+	for _, id := range slices.Sorted(maps.Keys(s.sessions.drives)) {
+		d := s.sessions.drives[id]
+		for _, err := range []error{d.leases.check(), d.checkCounters(), d.latches.check()} {
+			if err != nil {
+				return fmt.Errorf("drive %d: %w", id, err)
+			}
 		}
 	}
 	if len(s.ready) > 0 {
-		return fmt.Errorf("%d pieces of work are ready and not done", len(s.ready))
+		return fmt.Errorf("%d continuations are ready and have not run", len(s.ready))
 	}
 	return nil
 }
 
-func (se *session) check() error {
+func (se *session) checkLeases() error {
 	writes := 0
-	for ino, n := range se.leases {
-		h := n.find(se)
-		switch {
-		case h == nil:
-			return fmt.Errorf("session %d has inode %d among its leases, not among its holders", se.ID, ino)
-		case h.kind == meta.LeaseNone || h.may > h.kind:
-			return fmt.Errorf("session %d holds inode %d as %d and may log as %d", se.ID, ino, h.kind, h.may)
-		case h.kind == meta.LeaseWrite:
+	for ino := range se.leases.inodes {
+		switch l := se.lease(ino); {
+		case l == nil:
+			return fmt.Errorf("inode %d is in its index, but has no lease of it", ino)
+		case l.kind == meta.LeaseNone || l.logKind > l.kind:
+			return fmt.Errorf("its lease on inode %d has kind %d, and %d for its log", ino, l.kind, l.logKind)
+		case l.kind == meta.LeaseWrite && !se.mayWriteLocally():
+			return fmt.Errorf("it is %v and has a write lease on inode %d", se.Mode, ino)
+		case l.kind == meta.LeaseWrite:
 			writes++
 		}
-		if h.kind == meta.LeaseWrite && !se.local() {
-			return fmt.Errorf("%v session %d holds inode %d for writing", se.Mode, se.ID, ino)
-		}
+	}
+	if writes != se.leases.writes {
+		return fmt.Errorf("it has %d write leases, and counts %d", writes, se.leases.writes)
 	}
 	aged := 0
-	for _, x := range se.ages.list {
-		if se.leaseOf(x) != nil {
+	for _, x := range se.leases.ages.list {
+		if se.findAged(x) != nil {
 			aged++
 		}
 	}
-	if aged != len(se.leases) {
-		return fmt.Errorf("session %d holds %d leases, %d of them have an age", se.ID, len(se.leases), aged)
-	}
-	if writes != se.writes {
-		return fmt.Errorf("session %d holds %d inodes for writing, counted %d", se.ID, writes, se.writes)
-	}
-	owing := map[meta.Ino]int{}
-	for _, r := range se.recalls {
-		for _, it := range r.items {
-			if lowers(it.mode) {
-				owing[it.ino]++
-			}
-		}
-		if r.acked && r.seq <= se.LastLogSeq {
-			return fmt.Errorf("session %d: recall %d was answered and is not over", se.ID, r.id)
-		}
-	}
-	for ino, n := range se.owing {
-		if owing[ino] != n {
-			return fmt.Errorf("session %d owes %d answers about inode %d, counted %d", se.ID, owing[ino], ino, n)
-		}
-	}
-	if len(owing) != len(se.owing) {
-		return fmt.Errorf("session %d owes answers about %d inodes, counted %d", se.ID, len(owing), len(se.owing))
+	if aged != len(se.leases.inodes) {
+		return fmt.Errorf("it has %d leases, of which %d are listed by age", len(se.leases.inodes), aged)
 	}
 	return nil
 }
 
-func (d *drive) check() error {
-	for ino, n := range d.nodes {
-		if len(n.holders) == 0 {
-			return fmt.Errorf("inode %d is kept without a holder", ino)
+func (se *session) checkRecalls() error {
+	revoking := map[meta.Ino]int{}
+	for _, r := range se.recalls.pending {
+		for _, it := range r.items {
+			if revokes(it.mode) {
+				revoking[it.ino]++
+			}
 		}
-		for i := range n.holders {
-			h := &n.holders[i]
-			if h.kind == meta.LeaseWrite && len(n.holders) > 1 {
-				return fmt.Errorf("session %d holds inode %d for writing beside %d others", h.se.ID, ino, len(n.holders)-1)
-			}
-			if h.se.ended || h.se.leases[ino] != n {
-				return fmt.Errorf("session %d holds inode %d and does not know", h.se.ID, ino)
-			}
-			if i > 0 && n.holders[i-1].se.ID >= h.se.ID {
-				return fmt.Errorf("holders of inode %d are out of order", ino)
+		if r.acked && r.ackedSeq <= se.LastLogSeq {
+			return fmt.Errorf("recall %d is acknowledged and applied, but has not completed", r.id)
+		}
+	}
+	if !maps.Equal(revoking, se.recalls.revoking) {
+		return fmt.Errorf("its recalls revoke %v, and it counts %v", revoking, se.recalls.revoking)
+	}
+	return nil
+}
+
+func (t *leaseTable) check() error {
+	for ino, n := range t.inodes {
+		if len(n.leases) == 0 {
+			return fmt.Errorf("inode %d is in the lease table without a lease", ino)
+		}
+		for i, l := range n.leases {
+			switch se := l.holder; {
+			case l.kind == meta.LeaseWrite && len(n.leases) > 1:
+				return fmt.Errorf("session %d holds inode %d for writing beside %d others", se.ID, ino, len(n.leases)-1)
+			case se.ended || se.leases.inodes[ino] != n:
+				return fmt.Errorf("the lease on inode %d is not in the index of session %d", ino, se.ID)
+			case i > 0 && n.leases[i-1].holder.ID >= se.ID:
+				return fmt.Errorf("the leases on inode %d are out of order", ino)
 			}
 		}
 	}
-	holding, writing, undeclared := 0, 0, 0
+	return nil
+}
+
+func (d *drive) checkCounters() error {
+	holders, writers, missing := 0, 0, 0
 	for _, se := range d.sessions {
-		if len(se.leases) > 0 {
-			holding++
+		if len(se.leases.inodes) > 0 {
+			holders++
 		}
-		if se.writes > 0 {
-			writing++
+		if se.leases.writes > 0 {
+			writers++
 		}
-		if !se.declared {
-			undeclared++
-		}
-	}
-	if holding != d.holding || writing != d.writing || undeclared != d.undeclared {
-		return fmt.Errorf("%d sessions hold leases, %d for writing, %d undeclared; counted %d, %d, %d",
-			holding, writing, undeclared, d.holding, d.writing, d.undeclared)
-	}
-	for k, g := range d.gates {
-		if !g.busy() {
-			return fmt.Errorf("the gate of inode %d, name %q stands open and is kept (%d wait)", k.ino, k.name, len(g.queue))
-		}
-		if g.count[gateAlone] > 1 || g.count[gateAlone] == 1 && g.count[gateShared]+g.count[gateOwn] > 0 {
-			return fmt.Errorf("the gate of inode %d, name %q is held alone by several", k.ino, k.name)
+		if !se.leasesKnown {
+			missing++
 		}
 	}
-	if d.undeclared == 0 && len(d.parked) > 0 {
-		return fmt.Errorf("%d operations wait for declarations that are all there", len(d.parked))
+	if holders != d.leases.holders || writers != d.leases.writers || missing != d.reclaims.missing {
+		return fmt.Errorf("%d sessions hold leases, %d write leases, and %d must reclaim; the counters say %d, %d and %d",
+			holders, writers, missing, d.leases.holders, d.leases.writers, d.reclaims.missing)
+	}
+	if missing == 0 && len(d.reclaims.waiting) > 0 {
+		return fmt.Errorf("%d operations wait although all sessions have reclaimed", len(d.reclaims.waiting))
+	}
+	return nil
+}
+
+func (t *latchTable) check() error {
+	for key, l := range t.byKey {
+		if !l.isHeld() {
+			return fmt.Errorf("latch %v is not held, and has %d waiters", key, len(l.queue))
+		}
+		if l.count[latchExclusive] > 0 && l.count != [3]int{latchExclusive: 1} {
+			return fmt.Errorf("exclusive latch %v is held more than once", key)
+		}
 	}
 	return nil
 }

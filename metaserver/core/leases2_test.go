@@ -11,7 +11,7 @@ import (
 
 func show64(ino meta.Ino) string { return fmt.Sprint(uint64(ino)) }
 
-// groupOf takes a locality group for a session and gives its first inode.
+// groupOf allocates a locality group for a session and returns its first inode.
 func groupOf(w *world, st StreamID) meta.Ino {
 	w.t.Helper()
 	w.frame(st, &meta.Credit{Groups: 1})
@@ -36,8 +36,8 @@ func (w *world) renew(streams ...StreamID) {
 	}
 }
 
-// An answer read before a change is not to be believed, whatever the order in
-// which the leader hears of both.
+// A result that was read before a change is not granted, in whichever order the leader
+// learns of the two.
 func TestGrantsOfOldAnswers(t *testing.T) {
 	change := func(w *world, f meta.Ino) { w.call(9, 11, &meta.SetAttr{Ino: f, Set: meta.SetMode, Mode: 0o600}) }
 	for _, brk := range []string{"", "G-stale-grant"} {
@@ -62,22 +62,22 @@ func TestGrantsOfOldAnswers(t *testing.T) {
 		if granted := len(r.Grants) > 0; granted != (brk != "") {
 			t.Fatalf("break %q: grants %s", brk, grants(r))
 		}
-		if brk == "" && len(w.s.driveOf(1).changes.keys) == 0 {
+		if brk == "" && len(w.s.sessions.drive(1).changes.stamps) == 0 {
 			t.Fatal("the change was not noted")
 		}
-		if brk == "" { // what nobody can have missed is forgotten
+		if brk == "" { // stamps are dropped when no read needs them
 			w.hold = nil
 			change2 := w.call(1, 2, &meta.SetAttr{Ino: f, Set: meta.SetMode, Mode: 0o601})
 			wantGrants(t, change2, show64(f)+"w")
-			if n := len(w.s.driveOf(1).changes.keys); n != 0 {
+			if n := len(w.s.sessions.drive(1).changes.stamps); n != 0 {
 				t.Fatalf("%d changes are kept with no read under way", n)
 			}
 		}
 	}
 }
 
-// A mutation between its recalls and its end: nothing about it is granted.
-func TestNoGrantAtGates(t *testing.T) {
+// Nothing that a mutation touches is granted between its recalls and its application.
+func TestNoGrantWhileLatched(t *testing.T) {
 	w, _, f := two(t, "")
 	w.hold = holdPropose
 	w.op(1, 1, &meta.Unlink{Parent: 1, Name: "f"})
@@ -89,7 +89,7 @@ func TestNoGrantAtGates(t *testing.T) {
 	w.op(2, 6, wantWrite(1))
 	w.nothing(2) // behind the mutation
 	w.release()
-	wantGrants(t, take[*meta.Reply](w, 1), "") // session 2 is at its gate already
+	wantGrants(t, take[*meta.Reply](w, 1), "") // session 2 holds its latch already
 	wantGrants(t, take[*meta.Reply](w, 2), "1w")
 }
 
@@ -128,7 +128,7 @@ func TestSameNameWaits(t *testing.T) {
 	w.hold = holdPropose
 	w.op(1, 1, mk("x"))
 	w.op(2, 1, mk("x"))
-	if n := len(w.s.driveOf(1).gates[gateKey{1, "x"}].queue); n != 1 {
+	if n := len(w.s.sessions.drive(1).latches.byKey[latchKey{1, "x"}].queue); n != 1 {
 		t.Fatalf("%d wait at the gate", n)
 	}
 	w.release()
@@ -140,8 +140,8 @@ func TestSameNameWaits(t *testing.T) {
 	}
 }
 
-// Reads meet what others hold for writing: Query first, Downgrade when
-// somebody looks again soon, at once for content and what a name leads to.
+// A read recalls another session's write lease: by Query at first, and by Downgrade on a
+// second read soon after, for content, and for the result of a lookup.
 func TestReadsAskTheHolder(t *testing.T) {
 	for _, brk := range []string{"", "R-no-query"} {
 		w, d, f := two(t, brk)
@@ -158,7 +158,7 @@ func TestReadsAskTheHolder(t *testing.T) {
 		w.frame(2, &meta.Ack{Recall: rec.ID, LogSeq: 1})
 		w.nothing(1)
 		take[*meta.LogAck](w, 2)
-		rec = w.wantRecall(2, show64(first)+" downgrade") // what is behind the name is held, too
+		rec = w.wantRecall(2, show64(first)+" downgrade") // the entry's inode is held too
 		w.frame(2, &meta.Ack{Recall: rec.ID, LogSeq: 1})
 		r := take[*meta.Reply](w, 1)
 		wantGrants(t, r, show64(first)+"r")
@@ -182,14 +182,14 @@ func TestReadsAskTheHolder(t *testing.T) {
 	}
 }
 
-// Queries are not shared: the holder may have gone on since it answered.
+// Queries are not shared, because the holder may have written since it answered.
 func TestEveryReadHasItsQuery(t *testing.T) {
 	w, d, _ := two(t, "")
 	w.busy(2, d)
 	w.call(2, 1, wantWrite(d))
 	w.op(1, 1, &meta.ReadDir{Dir: d, Limit: 5})
 	w.wantRecall(2, show64(d)+" query")
-	w.later(w.s.lookAgain() + 1)
+	w.later(w.s.rereadWindow() + 1)
 	w.call(2, 2, mkdirIn(d, "more"))
 	w.op(1, 2, &meta.ReadDir{Dir: d, Limit: 5})
 	rec := w.wantRecall(2, show64(d)+" query")
@@ -200,20 +200,20 @@ func TestEveryReadHasItsQuery(t *testing.T) {
 	w.nothing(1)
 }
 
-// Who holds the directory for writing gets its children like that.
+// The holder of a write lease on a directory gets write leases on its entries.
 func TestChildrenOfAHeldDirectory(t *testing.T) {
 	w, _, f := two(t, "")
 	w.call(1, 1, wantWrite(1))
 	wantGrants(t, w.call(1, 2, &meta.Lookup{Parent: 1, Name: "f"}), "1w "+show64(f)+"w")
-	// The other asks; both keep what they may.
+	// The other session asks. Both keep the leases that are compatible.
 	w.op(2, 2, &meta.GetAttr{Ino: f})
 	rec := w.wantRecall(1, show64(f)+" query")
 	w.frame(1, &meta.Ack{Recall: rec.ID})
 	wantGrants(t, take[*meta.Reply](w, 2), "")
 }
 
-// An Acquire of a file waits for the others; one that also wants a directory
-// of others is refused at once.
+// An Acquire of a file waits for its holders. One that also wants a directory in use is
+// refused at once.
 func TestAcquire(t *testing.T) {
 	w, d, f := two(t, "")
 	w.busy(2, d)
@@ -236,15 +236,15 @@ func TestAcquire(t *testing.T) {
 	rec = w.wantRecall(1, show64(f)+" release")
 	w.frame(1, &meta.Ack{Recall: rec.ID})
 	wantGrants(t, take[*meta.Reply](w, 2), show64(f)+"w")
-	// Reading leases are had beside others.
+	// Read leases can be shared.
 	w.op(1, 4, &meta.Acquire{Wants: []meta.Grant{{Ino: f, Kind: meta.LeaseRead}}})
 	rec = w.wantRecall(2, show64(f)+" downgrade")
 	w.frame(2, &meta.Ack{Recall: rec.ID})
 	wantGrants(t, take[*meta.Reply](w, 1), show64(f)+"r")
 }
 
-// Who may not change everything holds nothing for writing: asked for, by its own
-// changes, or claimed; and has no log.
+// A session that is not read-write gets no write lease, whether by Acquire, mutation or
+// claim, and has no log.
 func TestOnlyReadWriteSessionsHoldForWriting(t *testing.T) {
 	for _, mode := range []meta.MountMode{meta.AppendOnly, meta.ReadOnly} {
 		w, d, f := two(t, "")
@@ -268,7 +268,7 @@ func TestOnlyReadWriteSessionsHoldForWriting(t *testing.T) {
 	}
 }
 
-// M1: a lease on its way back is not given again.
+// M1: a lease that is being recalled is not granted again.
 func TestNoGrantWhileOwing(t *testing.T) {
 	w, d, _ := two(t, "")
 	w.busy(2, d)
@@ -286,7 +286,7 @@ func TestNoGrantWhileOwing(t *testing.T) {
 	wantGrants(t, w.call(2, 4, &meta.Lookup{Parent: d, Name: "y"}), "")
 }
 
-// A holder that does not answer is ended, though it renews; one that makes
+// A holder that does not acknowledge is evicted even if it renews. One that reports
 // progress is not.
 func TestSilentHoldersEnd(t *testing.T) {
 	for _, progress := range []bool{false, true} {
@@ -301,11 +301,11 @@ func TestSilentHoldersEnd(t *testing.T) {
 			if progress {
 				renew.Progress = []uint64{rec.ID}
 			}
-			if w.s.sessions[w.ids[2]] != nil {
+			if w.s.sessions.byID[w.ids[2]] != nil {
 				w.frame(2, renew)
 			}
 		}
-		if ended := w.s.sessions[w.ids[2]] == nil; ended == progress {
+		if ended := w.s.sessions.byID[w.ids[2]] == nil; ended == progress {
 			t.Fatalf("progress %v: ended %v", progress, ended)
 		}
 		if !progress {
@@ -331,12 +331,12 @@ func TestLogNeedsWrite(t *testing.T) {
 	}
 	w.frame(1, &meta.Log{First: 3, Records: []meta.LogRecord{record(&meta.SetAttr{Ino: f, Set: meta.SetMode})}})
 	take[*meta.Evicted](w, 1)
-	if w.s.sessions[w.ids[1]] != nil {
+	if w.s.sessions.byID[w.ids[1]] != nil {
 		t.Fatal("the session lives on")
 	}
 }
 
-// S6: what a log brings is pinned before anybody can remove it.
+// S6: an inode that a log creates is pinned before any session can remove it.
 func TestS6LogPins(t *testing.T) {
 	for _, brk := range []string{"", "S6-log-no-pin"} {
 		w, d, _ := two(t, brk)
@@ -353,7 +353,7 @@ func TestS6LogPins(t *testing.T) {
 	}
 }
 
-// S5: a new leader waits until it knows what everybody holds.
+// S5: a new leader waits until it knows all leases.
 func TestS5NewLeaderWaits(t *testing.T) {
 	for _, brk := range []string{"", "S5-no-wait"} {
 		w, d, f := two(t, brk)
@@ -392,7 +392,7 @@ func TestS5NewLeaderWaits(t *testing.T) {
 	}
 }
 
-// S5: nothing is granted before everybody has declared: it may be claimed.
+// S5: nothing is granted before all sessions have reclaimed, because one might claim it.
 func TestS5NoGrantBeforeDeclarations(t *testing.T) {
 	for _, brk := range []string{"", "S5-grant"} {
 		w, d, _ := two(t, brk)
@@ -408,7 +408,7 @@ func TestS5NoGrantBeforeDeclarations(t *testing.T) {
 		}
 		w.op(11, 61, mkdirIn(d, "x"))
 		w.nothing(11)
-		w.later(17e9) // the reader's life is over, and that of nobody else
+		w.later(17e9) // only the reader's session expires
 	}
 }
 
@@ -425,7 +425,7 @@ func TestConflictingClaimEnds(t *testing.T) {
 	}
 }
 
-// A session that comes back holds what it says, and gets its recalls again.
+// A resumed session holds what it claims, and gets its pending recalls again.
 func TestResumeAtTheSameLeader(t *testing.T) {
 	w, d, f := two(t, "")
 	w.call(2, 1, wantWrite(d, f))
@@ -446,7 +446,7 @@ func TestResumeAtTheSameLeader(t *testing.T) {
 	take[*meta.Reply](w, 1)
 }
 
-// The reply to a repeated operation is a record: it may be old.
+// A repeated operation gets its recorded reply, which may be stale.
 func TestNoGrantOnRecordedReplies(t *testing.T) {
 	w, _, _ := two(t, "")
 	r := w.call(1, 1, mk("x"))
@@ -458,7 +458,7 @@ func TestNoGrantOnRecordedReplies(t *testing.T) {
 	wantGrants(t, w.call(11, 1, mk("x")), "")
 }
 
-// The end of a session frees what it held and what waited for it.
+// The end of a session releases its leases and wakes the operations that waited for it.
 func TestEndOfASession(t *testing.T) {
 	w, d, f := two(t, "")
 	w.call(2, 1, wantWrite(d, f))
@@ -467,8 +467,8 @@ func TestEndOfASession(t *testing.T) {
 	w.op(2, 2, mkdirIn(1, "mine"))
 	w.frame(2, &meta.Close{})
 	wantGrants(t, take[*meta.Reply](w, 1), show64(f)+"w")
-	if n := len(w.s.driveOf(1).gates); n != 0 {
-		t.Fatalf("%d gates are held", n)
+	if n := len(w.s.sessions.drive(1).latches.byKey); n != 0 {
+		t.Fatalf("%d latches are held", n)
 	}
 	if st := w.s.Stats(); st.Holders != 1 || st.Pending != 0 {
 		t.Fatalf("stats %+v", st)
@@ -484,8 +484,8 @@ func TestAckOfUnknownLogRecords(t *testing.T) {
 	take[*meta.Evicted](w, 2)
 }
 
-// What the session's own log has changed since a read was issued is not
-// granted either.
+// An inode that the session's own log changed after the read was issued is not granted
+// either.
 func TestOwnLogMakesAnswersOld(t *testing.T) {
 	for name, op := range map[string]func(d, f meta.Ino) meta.Op{
 		"attributes": func(d, f meta.Ino) meta.Op { return &meta.SetAttr{Ino: f, Set: meta.SetMode, Mode: 0o600} },
@@ -512,7 +512,7 @@ func TestOwnLogMakesAnswersOld(t *testing.T) {
 	}
 }
 
-// The ack of an old stream does not stand for that of the new one.
+// An Ack on an old stream does not count for the recall on the new one.
 func TestAckOfAnOldStreamDoesNotCount(t *testing.T) {
 	w, d, _ := two(t, "")
 	first := groupOf(w, 2)
@@ -540,7 +540,7 @@ func TestAckOfAnOldStreamDoesNotCount(t *testing.T) {
 		}
 	}
 	w.run()
-	if w.s.sessions[w.ids[2]].LastLogSeq != 1 || w.s.Lease(w.ids[2], d) != meta.LeaseWrite {
+	if w.s.sessions.byID[w.ids[2]].LastLogSeq != 1 || w.s.Lease(w.ids[2], d) != meta.LeaseWrite {
 		t.Fatal("the first ack counted")
 	}
 	w.release()
@@ -549,7 +549,7 @@ func TestAckOfAnOldStreamDoesNotCount(t *testing.T) {
 	}
 }
 
-// The requester is not recalled: the reply tells what else it changed.
+// The requester's leases are not recalled. The reply lists the other inodes that changed.
 func TestReplyTellsWhatElseChanged(t *testing.T) {
 	w, _, f := two(t, "")
 	g := made(t, w.call(9, 40, mk("g")))
@@ -569,14 +569,14 @@ func TestReplyTellsWhatElseChanged(t *testing.T) {
 	wantGrants(t, take[*meta.Reply](w, 1), "1r "+show64(g)+"-")
 }
 
-// A Drain is forgotten with its stream: else the session would never be granted
-// the directory again.
+// A Drain ends with its stream. Otherwise the session would never be granted the directory
+// again.
 func TestDrainEndsWithItsStream(t *testing.T) {
 	for _, acked := range []bool{false, true} {
 		w, d, _ := two(t, "")
 		w.call(2, 1, &meta.ReadDir{Dir: d, Limit: 4})
-		se := w.s.sessions[w.ids[1]]
-		w.s.drain(w.s.driveOf(1).nodes[d], se)
+		se := w.s.sessions.byID[w.ids[1]]
+		w.s.recalls.drain(d, se)
 		for _, ef := range w.s.Step(w.now, Tick{}) {
 			if snd, ok := ef.(Send); ok {
 				w.sent[snd.Stream] = append(w.sent[snd.Stream], snd.Frame)
@@ -584,7 +584,7 @@ func TestDrainEndsWithItsStream(t *testing.T) {
 		}
 		w.s.effects = nil
 		if acked {
-			w.frame(2, &meta.Ack{Recall: w.s.sessions[w.ids[2]].lastRecall})
+			w.frame(2, &meta.Ack{Recall: w.s.sessions.byID[w.ids[2]].recalls.lastID})
 		}
 		w.step(StreamClosed{2})
 		w.resume(2, 12, meta.Grant{Ino: d, Kind: meta.LeaseRead})

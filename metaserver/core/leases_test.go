@@ -7,8 +7,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// three makes a world with a directory d and a file f in the root, and two
-// sessions on streams 1 and 2. Nobody holds anything.
+// two creates a world with a directory d and a file f in the root, and two sessions
+// without leases on streams 1 and 2.
 func two(t *testing.T, brk string) (w *world, d, f meta.Ino) {
 	w = newWorld(t, brk)
 	w.open(9, func(o *meta.Open) { o.Leases = false })
@@ -20,8 +20,7 @@ func two(t *testing.T, brk string) (w *world, d, f meta.Ino) {
 	return w, d, f
 }
 
-// busy makes a session work in a directory, so that others get a glance of it only,
-// and give its leases back.
+// busy has a session change a directory, so that it is not idle, and release its leases.
 func (w *world) busy(st StreamID, dir meta.Ino) {
 	w.t.Helper()
 	w.busyAs++
@@ -63,7 +62,7 @@ func TestGrantsOfReads(t *testing.T) {
 	want(w.call(1, 6, &meta.StatFS{}))
 }
 
-func TestMutationGrantsWriteWhereNobodyElseHolds(t *testing.T) {
+func TestMutationGrantsWriteWithoutOtherHolders(t *testing.T) {
 	w, _, _ := two(t, "")
 	r := w.call(1, 1, mk("x"))
 	x := made(t, r)
@@ -101,7 +100,7 @@ func TestS1WaitsForAcks(t *testing.T) {
 	}
 }
 
-// S1: an ack counts when the log that it names is executed.
+// S1: an Ack takes effect when the log records before it have been applied.
 func TestS1AckWaitsForTheLog(t *testing.T) {
 	w, d, _ := two(t, "")
 	r := w.call(2, 1, wantWrite(d))
@@ -116,9 +115,9 @@ func TestS1AckWaitsForTheLog(t *testing.T) {
 	if w.s.Lease(w.ids[2], d) != meta.LeaseWrite {
 		t.Fatal("the lease is gone before the log is executed")
 	}
-	// Its log has no right any more.
+	// Its log may no longer use the lease.
 	w.step(StreamFrame{2, &meta.Log{First: 2, Records: []meta.LogRecord{{Now: 6, Op: logMake(d, "late", first+1)}}}})
-	if !w.s.sessions[w.ids[2]].closing {
+	if !w.s.sessions.byID[w.ids[2]].closing {
 		t.Fatal("a record behind the ack was taken")
 	}
 	w.release()
@@ -126,7 +125,7 @@ func TestS1AckWaitsForTheLog(t *testing.T) {
 	take[*meta.Reply](w, 1)
 }
 
-// S1: what a name stands for is looked at again when it may have changed.
+// S1: a name is looked up again if it may have changed.
 func TestS1LooksAgain(t *testing.T) {
 	for _, brk := range []string{"", "S1-no-recheck"} {
 		w, d, _ := two(t, brk)
@@ -146,7 +145,7 @@ func TestS1LooksAgain(t *testing.T) {
 			}
 			continue
 		}
-		// The victim is held by session 2 since its log brought it.
+		// Session 2 holds the unlinked file, because its log created it.
 		rec = w.wantRecall(2, show64(d)+" names x; "+show64(first)+" release")
 		w.nothing(1)
 		w.frame(2, &meta.Ack{Recall: rec.ID, LogSeq: 1})
@@ -156,7 +155,7 @@ func TestS1LooksAgain(t *testing.T) {
 	}
 }
 
-// S2: who owes an ack is answered at once, and may not believe it.
+// S2: a holder whose Ack is awaited is answered at once, without a grant.
 func TestS2AnswersWhoOwesAnAck(t *testing.T) {
 	for _, brk := range []string{"", "S2-queue"} {
 		w, _, f := two(t, brk)
@@ -169,12 +168,12 @@ func TestS2AnswersWhoOwesAnAck(t *testing.T) {
 			continue
 		}
 		wantGrants(t, take[*meta.Reply](w, 2), "")
-		// Its names are not touched: that part may be believed.
+		// Its names are not affected, so they may be cached.
 		wantGrants(t, w.call(2, 3, &meta.Lookup{Parent: 1, Name: "f"}), "1r")
 	}
 }
 
-// S3: grants and answers leave behind a confirmation begun after the request.
+// S3: replies and grants wait for a confirmation that began after the request.
 func TestS3Confirms(t *testing.T) {
 	for _, brk := range []string{"", "S3-no-confirm"} {
 		w, d, f := two(t, brk)
@@ -217,16 +216,16 @@ func TestS4Contention(t *testing.T) {
 		w.call(1, 5, &meta.GetAttr{Ino: 1})
 		wantGrants(t, w.call(1, 2, wantWrite(1)), "")
 		w.renew(1, 2)
-		w.later(w.s.contendedFor() / 3)
+		w.later(w.s.contentionPenalty() / 3)
 		w.renew(1, 2)
-		w.later(w.s.contendedFor() / 3)
+		w.later(w.s.contentionPenalty() / 3)
 		w.renew(1, 2)
-		w.later(w.s.contendedFor() / 3)
+		w.later(w.s.contentionPenalty() / 3)
 		wantGrants(t, w.call(2, 3, &meta.Lookup{Parent: 1, Name: "none"}), "1r")
 	}
 }
 
-// S4: nobody gets Write on a file that sessions take from each other.
+// S4: no write lease is granted on a file that sessions keep taking from each other.
 func TestS4SharedFile(t *testing.T) {
 	for _, brk := range []string{"", "S4-grant-contended"} {
 		w, _, f := two(t, brk)
@@ -247,13 +246,13 @@ func TestS4SharedFile(t *testing.T) {
 			take1(2, 1)
 			continue
 		}
-		// The fourth recall makes it shared; the one who asked gets Read.
+		// The fourth recall makes it contended, so the requester gets a read lease.
 		w.op(1, 90, wantWrite(f))
 		rec := w.wantRecall(2, show64(f)+" release")
 		w.frame(2, &meta.Ack{Recall: rec.ID})
 		wantGrants(t, take[*meta.Reply](w, 1), show64(f)+"r")
 		wantGrants(t, w.call(2, 91, wantWrite(f)), show64(f)+"r")
-		// A write passes the servers and takes the readers' leases.
+		// A write is synchronous now, and recalls the readers' leases.
 		w.op(2, 92, &meta.SetAttr{Ino: f, Set: meta.SetSize, Size: 1})
 		rec = w.wantRecall(1, show64(f)+" release")
 		w.frame(1, &meta.Ack{Recall: rec.ID})
@@ -261,7 +260,7 @@ func TestS4SharedFile(t *testing.T) {
 	}
 }
 
-// S7: Write beside another's lease is given to nobody.
+// S7: no write lease is granted beside another session's lease.
 func TestS7NoWriteBesideOthers(t *testing.T) {
 	for _, brk := range []string{"", "S7-grant-despite-holder"} {
 		w, d, _ := two(t, brk)
@@ -276,38 +275,38 @@ func TestS7NoWriteBesideOthers(t *testing.T) {
 	}
 }
 
-// S7: who has a directory for itself long enough gets it.
+// S7: a session that is the only user of a directory for long enough gets its write lease.
 func TestS7Promotion(t *testing.T) {
 	w, d, _ := two(t, "")
 	w.call(2, 1, &meta.ReadDir{Dir: d, Limit: 4})
-	for i := range meta.OpID(promoteAfter) {
-		w.later(w.s.promoteQuiet() / promoteAfter)
+	for i := range meta.OpID(promoteAfterChanges) {
+		w.later(w.s.promotionQuiet() / promoteAfterChanges)
 		w.op(1, 10+i, mkdirIn(d, string(rune('a'+i))))
 		rec := take[*meta.Recall](w, 2)
 		w.frame(2, &meta.Ack{Recall: rec.ID})
 		take[*meta.Reply](w, 1)
 	}
-	w.later(w.s.promoteQuiet())
+	w.later(w.s.promotionQuiet())
 	wantGrants(t, w.call(1, 30, wantWrite(d)), show64(d)+"r")
 	rec := w.wantRecall(2, show64(d)+" drain")
 	w.frame(2, &meta.Ack{Recall: rec.ID})
 	wantGrants(t, w.call(2, 31, &meta.Lookup{Parent: d, Name: "none"}), "")
-	w.later(w.s.promoteQuiet())
+	w.later(w.s.promotionQuiet())
 	wantGrants(t, w.call(1, 32, wantWrite(d)), show64(d)+"r")
 	w.nothing(2) // asked once
 	w.frame(2, &meta.Release{Leases: []meta.Grant{{Ino: d}}})
 	wantGrants(t, w.call(1, 33, wantWrite(d)), show64(d)+"w")
 }
 
-// A directory in which nobody works goes over whole: who looks at it may keep what
-// is in it, and who wants to change it has it after one recall.
+// An idle directory is handed over whole: a reader may cache its entries, and a writer
+// gets it after one recall.
 func TestIdleDirectory(t *testing.T) {
 	w, d, _ := two(t, "")
 	first := groupOf(w, 2)
 	w.call(2, 1, wantWrite(d))
 	w.frame(2, &meta.Log{First: 1, Records: []meta.LogRecord{record(logMake(d, "x", first)), record(logMake(d, "y", first+1))}})
 	take[*meta.LogAck](w, 2)
-	w.later(w.s.within() + 1)
+	w.later(w.s.contentionWindow() + 1)
 	w.renew(1, 2)
 	w.op(1, 1, &meta.ReadDir{Dir: d, Limit: 9, Plus: true})
 	rec := w.wantRecall(2, show64(d)+" downgrade")
@@ -321,6 +320,6 @@ func TestIdleDirectory(t *testing.T) {
 	rec = w.wantRecall(2, show64(d)+" release; "+show64(first)+" release; "+show64(first+1)+" release")
 	w.frame(2, &meta.Ack{Recall: rec.ID, LogSeq: 2})
 	wantGrants(t, take[*meta.Reply](w, 1), show64(d)+"w "+show64(first)+"w "+show64(first+1)+"w")
-	// Who comes back meets a directory at work.
+	// The first session returns to a busy directory.
 	wantGrants(t, w.call(1, 3, &meta.Lookup{Parent: d, Name: "none"}), show64(d)+"w")
 }

@@ -6,221 +6,259 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Locks are leader memory, as leases: sessions declare theirs to a new leader,
-// and lose them when they end. They meet no gates. Who holds Write may be left
-// to decide about the locks of the inode; it tells what became of them before
-// it answers a recall, and anybody else's request waits for that.
+// File locks (flock and fcntl) exist only in the leader's memory, like leases. Sessions
+// reclaim them from a new leader and lose them when they end. They take no latches.
+//
+// The holder of a write lease may be allowed to manage the inode's locks locally
+// (lease.managesLocks). It reports them before it acknowledges a recall, so a lock request
+// from another session first downgrades that lease.
 
-// fileLocks are the locks of a drive.
+// lockRequest is a SetLock or GetLock in progress.
+type lockRequest struct {
+	*request
+	lock meta.FileLock
+
+	recalled     bool         // a GetLock has had the holder report its locks
+	awaitsHolder bool         // a SetLock is counted in fileLocks.awaitingHolder
+	ticket       locks.Ticket // of a SetLock that is queued in the table, or 0
+	cancelled    bool
+	noGrant      bool // the reply must not grant a lease
+}
+
+// fileLocks are the locks of one drive.
 type fileLocks struct {
-	table *locks.Table
-	waits map[locks.Ticket]*read // blocked requests; look-up only
-	due   map[meta.Ino]int       // requests that wait for a holder who decides; look-up only
+	table  *locks.Table
+	queued map[locks.Ticket]*lockRequest
+
+	// awaitingHolder counts the SetLock requests that wait for a recall, by inode. No session
+	// may take over the locks of such an inode, or these requests could starve.
+	awaitingHolder map[meta.Ino]int
 }
 
-// lockOp is the part of a read that is a SetLock.
-type lockOp struct {
-	ticket    locks.Ticket // 0: not blocked
-	cancelled bool
-	due       bool // counted in fileLocks.due
+func newFileLocks() fileLocks {
+	return fileLocks{table: locks.New(), queued: map[locks.Ticket]*lockRequest{}, awaitingHolder: map[meta.Ino]int{}}
 }
 
-func (d *drive) lockTable() *fileLocks {
-	if d.locks == nil {
-		d.locks = &fileLocks{table: locks.New(), waits: map[locks.Ticket]*read{}, due: map[meta.Ino]int{}}
+func (f *fileLocks) beginHolderWait(r *lockRequest) {
+	if !r.awaitsHolder {
+		r.awaitsHolder = true
+		f.awaitingHolder[r.lock.Ino]++
 	}
-	return d.locks
 }
 
-// lockAsked notes a SetLock that arrived, so that it can be cancelled.
-func (s *Server) lockAsked(st *stream, f *meta.OpFrame) *read {
-	r := &read{stream: st, id: f.ID, op: f.Op, lock: &lockOp{}}
-	if st.lockOps == nil {
-		st.lockOps = map[meta.OpID]*read{}
+func (f *fileLocks) endHolderWait(r *lockRequest) {
+	if !r.awaitsHolder {
+		return
 	}
-	st.lockOps[f.ID] = r
-	return r
+	r.awaitsHolder = false
+	f.awaitingHolder[r.lock.Ino]--
+	if f.awaitingHolder[r.lock.Ino] == 0 {
+		delete(f.awaitingHolder, r.lock.Ino)
+	}
 }
 
-// lockConfirmed carries out a SetLock or GetLock.
-func (s *Server) lockConfirmed(r *read) {
-	if _, set := r.op.(*meta.SetLock); !s.alive(r) || set && r.stream.lockOps[r.id] != r {
-		return // nobody waits for it, or it was answered when it was cancelled
-	}
-	se := r.stream.session
-	d := se.drive
-	if d.undeclared > 0 && !s.breaks.noReclaimWait {
-		s.park(d, func() { s.lockConfirmed(r) })
-		return
-	}
-	if s.checkLock(r) {
-		return
-	}
-	t := d.lockTable()
-	if op, ok := r.op.(*meta.GetLock); ok {
-		if r.rounds == 0 && s.recallLocks(r, op.Lock.Ino) {
-			r.rounds++
-			return
-		}
-		l, found := t.table.Get(se.ID, op.Lock)
-		if !found {
-			l = meta.FileLock{Ino: op.Lock.Ino, Flock: op.Lock.Flock, Kind: meta.Unlocked, End: meta.LockEOF}
-		}
-		s.answer(r, meta.Outcome{Result: &meta.LockResult{Lock: l}}, nil)
-		return
-	}
-	if r.lock.cancelled {
-		s.lockAnswer(r, interrupted())
-		return
-	}
-	op := r.op.(*meta.SetLock)
-	if op.Lock.Kind != meta.Unlocked && s.recallLocks(r, op.Lock.Ino) {
-		t.wait(r)
-		return
-	}
-	t.waited(r)
-	res := t.table.Set(se.ID, op.Lock, op.Wait)
-	switch res.Verdict {
-	case locks.Granted:
-		s.lockAnswer(r, nil)
-	case locks.Conflict:
-		s.lockAnswer(r, errs.E("lock.set", errs.WouldBlock, "", nil))
-	case locks.Deadlock:
-		s.lockAnswer(r, errs.E("lock.set", errs.Deadlock, "", nil))
-	case locks.Queued:
-		r.lock.ticket = res.Ticket
-		t.waits[res.Ticket] = r
-		s.stats.LockWaits++
-	}
-	s.lockWoken(d, res.Woken)
-}
-
-// recallLocks asks another session that may decide about the locks of an inode
-// by itself to tell them, and goes on with r when it has.
-func (s *Server) recallLocks(r *read, ino meta.Ino) bool {
-	se := r.stream.session
-	n := se.drive.nodes[ino]
-	if n == nil {
+// dequeue removes a request from the table's queue, and reports whether it was in it.
+func (f *fileLocks) dequeue(r *lockRequest) bool {
+	if r.ticket == 0 || !f.table.Cancel(r.ticket) {
 		return false
 	}
-	for i := range n.holders {
-		h := &n.holders[i]
-		if h.se == se || h.kind != meta.LeaseWrite || !h.locks {
+	delete(f.queued, r.ticket)
+	return true
+}
+
+// dropRequests forgets the blocked requests of a closed stream. The client repeats them.
+func (f *fileLocks) dropRequests(st *stream) {
+	for _, r := range st.setLocks { // the order does not matter: this wakes no other request
+		f.endHolderWait(r)
+		f.dequeue(r)
+	}
+	st.setLocks = nil
+}
+
+// lockServer answers SetLock and GetLock requests.
+type lockServer struct {
+	*env
+	confirmer *confirmer
+	recalls   *recaller
+	reads     *reader
+}
+
+// prepare returns the function that starts a lock request once leadership is confirmed. A
+// SetLock can be cancelled from now on.
+func (ls *lockServer) prepare(req *request) (start func()) {
+	r := &lockRequest{request: req}
+	switch op := req.op.(type) {
+	case *meta.GetLock:
+		r.lock = op.Lock
+	case *meta.SetLock:
+		r.lock = op.Lock
+		if r.stream.setLocks == nil {
+			r.stream.setLocks = map[meta.OpID]*lockRequest{}
+		}
+		r.stream.setLocks[r.id] = r
+	}
+	req.onResult = func(o meta.Outcome) { ls.finishSubtreeCheck(r, o) }
+	return func() { ls.startLock(r) }
+}
+
+// startLock begins or restarts a confirmed request.
+func (ls *lockServer) startLock(r *lockRequest) {
+	set, isSet := r.op.(*meta.SetLock)
+	switch d := r.se.drive; {
+	case r.stream.closed:
+	case isSet && r.stream.setLocks[r.id] != r: // it was answered when it was cancelled
+	case d.reclaims.awaitsAny():
+		d.reclaims.wait(func() { ls.startLock(r) })
+	case r.needsSubtreeCheck():
+		ls.reads.execute(r.request) // the only time that a lock request reads the state
+	case isSet:
+		ls.setLock(r, set.Wait)
+	default:
+		ls.getLock(r)
+	}
+}
+
+func (ls *lockServer) finishSubtreeCheck(r *lockRequest, o meta.Outcome) {
+	if o.Err != nil {
+		if r.op.Kind() != meta.KindSetLock || r.lock.Kind != meta.Unlocked {
+			ls.answer(r, o.Err)
+			return
+		}
+		r.noGrant = true // a session may unlock a file that has left its subtree
+	}
+	r.inSubtree = true
+	ls.startLock(r)
+}
+
+func (ls *lockServer) getLock(r *lockRequest) {
+	if !r.recalled && ls.recallLocks(r) {
+		r.recalled = true
+		return
+	}
+	conflict, found := r.se.drive.locks.table.Get(r.se.ID, r.lock)
+	if !found {
+		conflict = meta.FileLock{Ino: r.lock.Ino, Flock: r.lock.Flock, Kind: meta.Unlocked, End: meta.LockEOF}
+	}
+	ls.reads.answer(r.request, meta.Outcome{Result: &meta.LockResult{Lock: conflict}}, nil)
+}
+
+func (ls *lockServer) setLock(r *lockRequest, wait bool) {
+	if r.cancelled {
+		ls.answer(r, lockError(errs.Interrupted))
+		return
+	}
+	f := &r.se.drive.locks
+	// An unlock needs no recall, because it concerns only the session's own locks.
+	if r.lock.Kind != meta.Unlocked && ls.recallLocks(r) {
+		f.beginHolderWait(r)
+		return
+	}
+	f.endHolderWait(r)
+	res := f.table.Set(r.se.ID, r.lock, wait)
+	switch res.Verdict {
+	case locks.Granted:
+		ls.answer(r, nil)
+	case locks.Conflict:
+		ls.answer(r, lockError(errs.WouldBlock))
+	case locks.Deadlock:
+		ls.answer(r, lockError(errs.Deadlock))
+	case locks.Queued:
+		r.ticket = res.Ticket
+		f.queued[res.Ticket] = r
+		ls.stats.LockWaits++
+	}
+	ls.answerWoken(f, res.Woken)
+}
+
+// recallLocks reports whether another session manages the inode's locks. If so, it downgrades
+// that session's lease and restarts the request afterwards.
+func (ls *lockServer) recallLocks(r *lockRequest) bool {
+	for _, l := range r.se.drive.leases.on(r.lock.Ino) {
+		if l.holder == r.se || l.kind != meta.LeaseWrite || !l.managesLocks {
 			continue
 		}
-		// Leadership is confirmed again: it may take long. And what the holder
-		// told before its ack is confirmed before.
-		r.wait = wait{then: func() { s.confirm(confirmable{stream: r.stream, lock: r}) }}
-		s.recall(&r.wait, []ask{{se: h.se, ino: ino, mode: meta.RecallDowngrade}})
+		// The recall may take long, so leadership is confirmed again. That also orders this
+		// request after the SetLock requests with which the holder reports its locks.
+		target := recallTarget{holder: l.holder, ino: r.lock.Ino, mode: meta.RecallDowngrade}
+		ls.recalls.recall([]recallTarget{target}, func() {
+			ls.confirmer.beforeReply(func() { ls.startLock(r) })
+		})
 		return true
 	}
 	return false
 }
 
-// wait notes that r waits for a holder who decides: nobody is left to decide
-// about the inode before r had its turn.
-func (t *fileLocks) wait(r *read) {
-	if !r.lock.due {
-		r.lock.due = true
-		t.due[r.op.(*meta.SetLock).Lock.Ino]++
-	}
-}
+func lockError(kind errs.Kind) error { return errs.E("lock.set", kind, "", nil) }
 
-func (t *fileLocks) waited(r *read) {
-	if !r.lock.due {
-		return
-	}
-	r.lock.due = false
-	ino := r.op.(*meta.SetLock).Lock.Ino
-	if t.due[ino]--; t.due[ino] == 0 {
-		delete(t.due, ino)
-	}
-}
-
-// grantLocks leaves it to a session to decide about the locks of an inode, with
-// Write on it, if nobody else has anything to do with the inode or its locks.
-func (s *Server) grantLocks(se *session, ino meta.Ino) []meta.Grant {
-	d := se.drive
-	if !s.mayGrant(se) || s.bestOf(se, ino) != meta.LeaseWrite || d.locks.due[ino] > 0 || d.locks.table.Foreign(ino, se.ID) {
-		return nil
-	}
-	g := granting{s: s, se: se}
-	g.inode(ino, meta.LeaseWrite)
-	if len(g.list) > 0 {
-		d.nodes[ino].find(se).locks = true
-	}
-	return g.list
-}
-
-func interrupted() error { return errs.E("lock.set", errs.Interrupted, "", nil) }
-
-func (s *Server) lockAnswer(r *read, err error) {
-	delete(r.stream.lockOps, r.id)
-	if !s.alive(r) {
-		return // the client asks again, and finds the lock set
+// answer replies that a lock request has failed, or with a nil error that the lock is set.
+func (ls *lockServer) answer(r *lockRequest, err error) {
+	delete(r.stream.setLocks, r.id)
+	if r.stream.closed {
+		return // the client repeats the request, and finds the lock set
 	}
 	if err != nil {
-		s.answer(r, meta.Failed(err), nil)
+		ls.reads.answer(r.request, meta.Failed(err), nil)
 		return
 	}
 	var grants []meta.Grant
-	if !r.refuse {
-		grants = s.grantLocks(r.stream.session, r.op.(*meta.SetLock).Lock.Ino)
+	if !r.noGrant {
+		grants = r.se.delegateLocks(r.lock.Ino)
 	}
-	s.answer(r, meta.Outcome{Result: &meta.EmptyResult{}}, grants)
+	ls.reads.answer(r.request, meta.Outcome{Result: &meta.EmptyResult{}}, grants)
 }
 
-// lockWoken answers requests whose locks came.
-func (s *Server) lockWoken(d *drive, woken []locks.Ticket) {
-	for _, k := range woken {
-		if r := d.locks.waits[k]; r != nil {
-			delete(d.locks.waits, k)
-			s.lockAnswer(r, nil)
+// delegateLocks grants the session a write lease that lets it manage the inode's locks,
+// unless another session has a lease on the inode, or holds or wants one of its locks.
+func (se *session) delegateLocks(ino meta.Ino) []meta.Grant {
+	f := &se.drive.locks
+	if !se.mayGetLeases() || se.bestLease(ino) != meta.LeaseWrite ||
+		f.awaitingHolder[ino] > 0 || f.table.Foreign(ino, se.ID) {
+		return nil
+	}
+	g := grantBuilder{se: se}
+	g.grant(ino, meta.LeaseWrite)
+	if len(g.grants) > 0 {
+		se.lease(ino).managesLocks = true
+	}
+	return g.grants
+}
+
+// answerWoken answers the queued requests that have got their locks.
+func (ls *lockServer) answerWoken(f *fileLocks, woken []locks.Ticket) {
+	for _, ticket := range woken {
+		if r := f.queued[ticket]; r != nil {
+			delete(f.queued, ticket)
+			ls.answer(r, nil)
 		}
 	}
 }
 
-// onCancelOp ends a blocked SetLock.
-func (s *Server) onCancelOp(st *stream, se *session, f *meta.CancelOp) {
-	r := st.lockOps[f.ID]
+// onCancelOp interrupts a SetLock. One that is still waiting for its confirmation is
+// answered by setLock.
+func (ls *lockServer) onCancelOp(st *stream, cancel *meta.CancelOp) {
+	r := st.setLocks[cancel.ID]
 	if r == nil {
-		return // answered, or no lock
+		return // already answered, or not a SetLock
 	}
-	t := se.drive.lockTable()
-	r.lock.cancelled = true
-	if r.lock.due {
-		t.waited(r) // whoever decides may take long
-		s.lockAnswer(r, interrupted())
-		return
-	}
-	if r.lock.ticket == 0 {
-		return // answered when it is confirmed
-	}
-	if t.table.Cancel(r.lock.ticket) {
-		delete(t.waits, r.lock.ticket)
-		s.lockAnswer(r, interrupted())
+	r.cancelled = true
+	f := &r.se.drive.locks
+	if r.awaitsHolder || f.dequeue(r) {
+		f.endHolderWait(r)
+		ls.answer(r, lockError(errs.Interrupted))
 	}
 }
 
-// dropLockWaits forgets blocked requests of a stream that broke: the client
-// makes them again on another.
-func (s *Server) dropLockWaits(st *stream) {
-	if st.session == nil || st.session.drive.locks == nil {
-		return
-	}
-	t := st.session.drive.locks
-	for _, r := range st.lockOps { // order does not matter: nobody is woken
-		t.waited(r)
-		if r.lock.ticket != 0 && t.table.Cancel(r.lock.ticket) {
-			delete(t.waits, r.lock.ticket)
-		}
-	}
-	st.lockOps = nil
+// installLocks replaces a session's locks with the claimed ones. It returns false if one of
+// them conflicts with a lock of another session.
+func (ls *lockServer) installLocks(se *session, claims []meta.FileLock) bool {
+	f := &se.drive.locks
+	woken, ok := f.table.Declare(se.ID, claims)
+	ls.answerWoken(f, woken)
+	return ok
 }
 
-// dropLocks takes an ended session's locks away.
-func (s *Server) dropLocks(se *session) {
-	if t := se.drive.locks; t != nil {
-		s.lockWoken(se.drive, t.table.DropSession(se.ID))
-	}
+// dropSession releases the locks of a session that has ended.
+func (ls *lockServer) dropSession(se *session) {
+	f := &se.drive.locks
+	ls.answerWoken(f, f.table.DropSession(se.ID))
 }

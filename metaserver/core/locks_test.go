@@ -30,19 +30,19 @@ func wantLock(t *testing.T, r *meta.Reply, kind errs.Kind) {
 	}
 }
 
-// ackLocks answers the recall of a session that was left to decide about locks.
+// ackLocks acknowledges the recall of a session that manages locks locally.
 func (w *world) ackLocks(st StreamID) {
 	w.t.Helper()
 	w.frame(st, &meta.Ack{Recall: w.wantRecall(st, "7 downgrade").ID})
 }
 
-// Who is alone with an inode decides about its locks, until somebody else asks.
+// The only user of an inode manages its locks, until another session asks.
 func TestLocksAreLeftToTheHolder(t *testing.T) {
 	w, _, _ := two(t, "")
 	wantGrants(t, w.call(1, 1, lockOf(1, false)), "7w")
 	w.op(2, 1, lockOf(1, true))
 	w.nothing(2)
-	// The holder locks again, before it has heard of it: nothing is left to it now.
+	// The holder locks again before it sees the recall. The locks are not delegated again.
 	wantGrants(t, w.call(1, 2, &meta.SetLock{Lock: posixLock(2, meta.LockExcl, 10, 19)}), "")
 	w.ackLocks(1)
 	w.nothing(2) // the lock told before the ack counts
@@ -53,7 +53,7 @@ func TestLocksAreLeftToTheHolder(t *testing.T) {
 	w.frame(1, &meta.Release{Leases: []meta.Grant{{Ino: 7}}})
 	wantGrants(t, w.call(2, 3, lockOf(1, false)), "7w")
 
-	// Somebody asks who holds it.
+	// Another session asks who holds the lock.
 	w.op(1, 5, &meta.GetLock{Lock: posixLock(1, meta.LockExcl, 5, 5)})
 	w.nothing(1)
 	w.ackLocks(2)
@@ -63,7 +63,7 @@ func TestLocksAreLeftToTheHolder(t *testing.T) {
 	w.frame(2, &meta.Release{Leases: []meta.Grant{{Ino: 7}}})
 	wantGrants(t, w.call(2, 4, lockOf(1, false)), "7w")
 
-	// Whoever waits for the holder can give up; the answer comes once.
+	// A request that waits for the holder can be cancelled, and is answered once.
 	w.op(1, 6, lockOf(1, true))
 	w.frame(1, &meta.CancelOp{ID: 6})
 	wantLock(t, take[*meta.Reply](w, 1), errs.Interrupted)
@@ -78,7 +78,7 @@ func TestLocksAreLeftToTheHolder(t *testing.T) {
 	wantLock(t, take[*meta.Reply](w, 1), 0)
 }
 
-// A writer that does not decide about locks is not asked about them.
+// A writer that does not manage the locks is not recalled for them.
 func TestLocksBesideAWriter(t *testing.T) {
 	w, _, f := two(t, "")
 	at := func(kind meta.LockKind) *meta.SetLock {
@@ -146,8 +146,8 @@ func TestLockCancelledEarly(t *testing.T) {
 	wantLock(t, w.call(2, 1, lockOf(1, false)), 0)
 }
 
-// Blocked requests die with their stream; what a client declares is what it
-// holds, and nobody slips in between.
+// Blocked requests end with their stream. A client holds the locks that it reclaims, and
+// no other request gets in between.
 func TestLocksOfAResumedSession(t *testing.T) {
 	w, _, _ := two(t, "")
 	wantLock(t, w.call(1, 1, &meta.SetLock{Lock: posixLock(1, meta.LockExcl, 0, 20)}), 0)
@@ -159,7 +159,7 @@ func TestLocksOfAResumedSession(t *testing.T) {
 	w.nothing(12)
 	w.step(StreamClosed{1})
 	w.step(StreamOpened{Stream: 11})
-	se := w.s.sessions[w.ids[1]]
+	se := w.s.sessions.byID[w.ids[1]]
 	w.frame(11, &meta.Resume{Session: se.ID, Epoch: se.Epoch, Nonce: se.Nonce})
 	take[*meta.Welcome](w, 11)
 	w.frame(11, &meta.Reclaim{Locks: []meta.FileLock{posixLock(1, meta.LockExcl, 0, 12)}, Last: true})
@@ -167,12 +167,12 @@ func TestLocksOfAResumedSession(t *testing.T) {
 		t.Fatalf("%+v", r)
 	}
 	w.nothing(12)
-	// A new leader hears the same, before it gives a lock to anybody.
+	// A new leader gets the same claims before it grants any lock.
 	w.step(LostLeadership{})
 	w.sent = map[StreamID][]meta.Frame{}
 	w.lead()
 	w.step(StreamOpened{Stream: 22})
-	se = w.s.sessions[w.ids[2]]
+	se = w.s.sessions.byID[w.ids[2]]
 	w.frame(22, &meta.Resume{Session: se.ID, Epoch: se.Epoch, Nonce: se.Nonce})
 	take[*meta.Welcome](w, 22)
 	w.frame(22, &meta.Reclaim{Locks: []meta.FileLock{posixLock(2, meta.LockExcl, 15, 20)}, Last: true})
@@ -180,7 +180,7 @@ func TestLocksOfAResumedSession(t *testing.T) {
 	w.nothing(22)
 	w.ids[21] = w.ids[1]
 	w.step(StreamOpened{Stream: 21})
-	se = w.s.sessions[w.ids[1]]
+	se = w.s.sessions.byID[w.ids[1]]
 	w.frame(21, &meta.Resume{Session: se.ID, Epoch: se.Epoch, Nonce: se.Nonce})
 	take[*meta.Welcome](w, 21)
 	w.frame(21, &meta.Reclaim{Locks: []meta.FileLock{posixLock(1, meta.LockExcl, 0, 12)}, Last: true})

@@ -7,7 +7,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Records behind ones that the leader lost are no fault of their session.
+// A session is not evicted for records that follow a batch which the leader lost.
 func TestLogBehindALostEntry(t *testing.T) {
 	w, d, _ := two(t, "")
 	first := groupOf(w, 1)

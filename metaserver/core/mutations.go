@@ -1,6 +1,7 @@
 package core
 
 import (
+	"maps"
 	"slices"
 
 	"agentdrive/internal/errs"
@@ -8,322 +9,371 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// pending is an operation that passes gates: a mutation on its way into the
-// log, or an Acquire.
-type pending struct {
-	drive  *drive
-	se     *session
-	item   state.Item // a mutation
-	set    TouchSet   // of it
-	inside func()     // all gates are held
-	told   []told     // recalls made since the gates are held
-	barred []*session // see bar
-	keys   []lockKey  // in order
-	next   int        // how many of them are held
-	after  uint64     // log record that must be executed before a look
-	wait   wait       // for recalls
+// A synchronous mutation may be proposed only when no other session caches anything that it
+// changes (rule S1). It goes through these steps:
+//
+//  1. start finds out what it touches, from its description or by reading the state.
+//  2. It latches those names and inodes, so that no new leases are granted on them.
+//  3. recallAndPropose recalls the other sessions' leases and waits.
+//  4. If the names may refer to other inodes by now, it reads the state again and repeats
+//     these steps. Otherwise it is proposed.
+//  5. opApplied releases the latches and sends the reply.
 
-	// lookedAt is the token of the read that found set; 0: the operation
-	// itself names all it touches. With onlyProven it does, too: the read only
-	// found that it lies in the session's subtree.
-	lookedAt   Token
-	onlyProven bool
+// mutation is a change of the namespace between its arrival and its application.
+type mutation struct {
+	se       *session
+	intent   state.Intent // without Op, it creates the subtree of a new session
+	item     state.Item   // set if there is an Op
+	afterSeq uint64       // it builds on the session's log up to this record
+	propose  func()       // proposes it, after the recalls
 
-	opener *stream // of an OpenSession that makes its subtree; item is that
-	makes  int     // as in queued
+	touched TouchSet
+	latches latchSet
+
+	// readToken is the token of the last ReadTouched, or 0 if there was none. With
+	// subtreeCheckOnly, that read only confirmed that the operation stays in the session's
+	// subtree, and touched comes from the description.
+	readToken        Token
+	subtreeCheckOnly bool
+
+	// recalled lists the recalls since the latches were taken. Some modes leave the holder a
+	// read lease, which would otherwise be recalled again and again.
+	recalled []recalledKey
+	// blocked are the sessions that a rename moves a directory away from: see blockGrants.
+	blocked []*session
 }
 
-// told is a recall that leaves the holder a lease, so that it is not repeated.
-type told struct {
-	se  *session
-	key gateKey
+type recalledKey struct {
+	holder *session
+	key    latchKey
 }
 
-func (p *pending) hasTold(se *session, k gateKey) bool {
-	for _, t := range p.told {
-		if t.se == se && t.key == k {
-			return true
-		}
+// release frees everything that the mutation holds. changed says whether it may have been
+// applied.
+func (m *mutation) release(changed bool) {
+	m.releaseLatches(changed)
+	m.se.drive.tokens.endRead(m.readToken)
+	m.readToken = 0
+}
+
+// releaseLatches is release, but the last ReadTouched stays usable.
+func (m *mutation) releaseLatches(changed bool) {
+	d := m.se.drive
+	d.latches.release(&m.latches, changed)
+	for _, se := range m.blocked {
+		se.grantBlocks--
+		d.changes.recordAll() // reads in flight may have seen inodes that are outside now
 	}
-	return false
+	m.blocked, m.recalled = nil, nil
 }
 
-// mutate takes an operation through its gates into the log (rule S1).
-func (s *Server) mutate(se *session, item state.Item) {
-	p := &pending{drive: se.drive, se: se, item: item, after: min(item.After, se.received)}
-	p.inside = func() { s.gated(p) }
-	s.enter(p)
-}
-
-// enter begins, or begins again with no gate held.
-func (s *Server) enter(p *pending) {
-	if p.se.ended {
-		s.abandon(p)
-		return
-	}
-	if s.needsState(p) || p.se.Subtree() != 0 {
-		s.look(p)
-		return
-	}
-	p.set = namedIn(p.item.Op)
-	p.keys = gateKeys(&p.set)
-	s.lock(p)
-}
-
-// needsLook reports whether the state must tell what p touches: the inodes
-// behind names that go, and the one behind a name that may exist, if anybody
-// else has something on it.
-func (s *Server) needsLook(p *pending) bool {
-	if p.opener != nil {
+// needsLookup reports whether the mutation touches inodes that only the state can name:
+// those that lose a name, and the existing file that a Make may open. A Make does not change
+// that file, so it matters only if another session may have unflushed changes to it.
+func (m *mutation) needsLookup() bool {
+	if m.intent.Op == nil {
 		return true
 	}
-	switch op := p.item.Op.(type) {
-	case *meta.Unlink, *meta.Rmdir, *meta.Rename:
+	if create, ok := m.intent.Op.(*meta.Make); ok {
+		return !create.Excl && m.se.drive.leases.hasOtherHolders(m.se)
+	}
+	return meta.Describe(m.intent.Op).Access == meta.RemovesNames
+}
+
+// needsTouchSet is needsLookup, but is also true while unknown leases may exist.
+func (m *mutation) needsTouchSet() bool { return m.needsLookup() || m.se.drive.reclaims.awaitsAny() }
+
+// touchSetIsStale reports whether the state must be read, or read again, before the
+// mutation can rely on touched.
+func (m *mutation) touchSetIsStale() bool {
+	if (m.readToken == 0 || m.subtreeCheckOnly) && m.needsLookup() {
 		return true
-	case *meta.Make:
-		return !op.Excl && p.drive.othersHold(p.se)
 	}
-	return false
+	d := m.se.drive
+	if m.readToken == 0 || d.breaks.noRecheck {
+		return false
+	}
+	nameChanged := func(n state.NameKey) bool { return d.changes.nameChangedSince(n.Dir, n.Name, m.readToken) }
+	// An inode that has changed may have left the subtree. nameChanged covers the directories.
+	mayHaveMoved := func(ino meta.Ino) bool { return d.changes.changedItselfSince(ino, m.readToken) }
+	return d.changes.all >= m.readToken || slices.ContainsFunc(m.touched.Names, nameChanged) ||
+		m.se.confined() && slices.ContainsFunc(m.touched.Inos, mayHaveMoved)
 }
 
-// needsState is needsLook, and whether others may hold what nobody knows of yet.
-func (s *Server) needsState(p *pending) bool {
-	return s.needsLook(p) || p.drive.undeclared > 0 && !s.breaks.noReclaimWait
-}
-
-// look reads what p touches, once the session's own log has gone as far as
-// the operation builds on it. A mere proof does not wait for that: see outside.
-func (s *Server) look(p *pending) {
-	after := p.after
-	if p.onlyProven = p.se.Subtree() != 0 && !s.needsState(p); p.onlyProven {
-		after = 0
+// mustAwaitReclaims reports whether the mutation must wait until all sessions have
+// reclaimed their leases (rule S5). It need not if its own session has write leases on
+// everything that it touches, because then no other session can hold them.
+func (m *mutation) mustAwaitReclaims(set *TouchSet) bool {
+	if !m.se.drive.reclaims.awaitsAny() {
+		return false
 	}
-	s.afterLog(p.se, after, func() {
-		if p.se.ended {
-			s.abandon(p)
-			return
-		}
-		s.closeToken(p.lookedAt)
-		p.lookedAt = s.openToken()
-		s.looks[p.lookedAt] = p
-		s.stats.Looks++
-		s.emit(ReadTouched{p.lookedAt, p.intent()})
+	if len(set.Left) > 0 {
+		return true // all leases of the subtree sessions must be known, to recall them
+	}
+	inos := slices.Concat(set.Dirs, set.Inos)
+	return len(inos) == 0 || slices.ContainsFunc(inos, func(ino meta.Ino) bool {
+		return m.se.leaseKind(ino) != meta.LeaseWrite
 	})
 }
 
-// intent says what the state is asked about.
-func (p *pending) intent() state.Intent {
-	if p.opener != nil {
-		return state.Intent{Drive: p.drive.id, Path: p.item.Internal.(*state.OpenSession).Open.Capability.Path}
-	}
-	return state.Intent{Drive: p.drive.id, Subtree: p.se.Subtree(), Op: p.item.Op}
-}
-
-func (s *Server) onTouched(ev Touched) {
-	p := s.looks[ev.Token]
-	if p == nil {
-		return // of an earlier reign
-	}
-	delete(s.looks, ev.Token)
-	if p.se.ended {
-		s.abandon(p)
+// blockGrants stops grants to the sessions from whose subtree a rename removes a directory.
+// They must hold no lease below that directory when the rename is applied.
+func (m *mutation) blockGrants() {
+	if len(m.touched.Left) == 0 {
 		return
 	}
-	if p.se.Subtree() != 0 && (errs.Is(ev.Err, errs.Access) || errs.Is(ev.Err, errs.Stale)) {
-		s.outside(p)
-		return
-	}
-	set := ev.Set
-	if ev.Err != nil || p.onlyProven {
-		set = namedIn(p.item.Op)
-	}
-	if s.mustWait(p, &set) {
-		s.unlock(p, false)
-		p.told = nil
-		s.park(p.drive, func() { s.enter(p) })
-		return
-	}
-	p.set = set
-	keys := gateKeys(&set)
-	if p.next > 0 && p.next == len(p.keys) && covers(p.keys, keys) {
-		p.inside()
-		return
-	}
-	// Other keys than those held: from the beginning, but for what was read.
-	at := p.lookedAt
-	p.lookedAt = 0
-	s.unlock(p, false)
-	p.lookedAt = at
-	p.told = nil
-	p.keys = keys
-	s.lock(p)
-}
-
-// covers reports whether all of the keys want are among those held, as strong.
-func covers(held, want []lockKey) bool {
-	i := 0
-	for _, w := range want {
-		for i < len(held) && held[i].less(w.gateKey) {
-			i++
-		}
-		if i == len(held) || held[i].gateKey != w.gateKey || held[i].mode < w.mode {
-			return false
+	for _, se := range m.se.drive.sessions {
+		if se != m.se && slices.Contains(m.touched.Left, se.Subtree()) && !slices.Contains(m.blocked, se) {
+			m.blocked = append(m.blocked, se)
+			se.grantBlocks++
 		}
 	}
-	return true
 }
 
-// gated goes on with all gates held: what is touched is certain, others are
-// recalled, then it is proposed. It is run again whenever that took time.
-func (s *Server) gated(p *pending) {
-	if p.se.ended {
-		s.abandon(p)
-		return
-	}
-	if (p.lookedAt == 0 || p.onlyProven) && s.needsLook(p) || p.lookedAt != 0 && s.outdated(p) && !s.breaks.noRecheck {
-		s.look(p)
-		return
-	}
-	asks := s.planRecalls(p)
-	if len(asks) > 0 {
-		p.wait = wait{then: func() { s.gated(p) }}
-		if s.breaks.noWait {
-			p.wait.then = func() {}
-		}
-		s.recall(&p.wait, asks)
-		if !s.breaks.noWait {
-			return
-		}
-	}
-	if p.opener != nil {
-		s.proposeOpen(p)
-		return
-	}
-	for _, dir := range p.set.Dirs {
-		s.noteChange(p.drive, dir, p.se)
-	}
-	s.enqueue(queued{replies: true, item: p.item, gated: p})
-}
-
-// outdated reports whether something that p's set depends on has changed since
-// it was read.
-func (s *Server) outdated(p *pending) bool {
-	c := &p.drive.changes
-	for _, n := range p.set.Names {
-		if c.since(gateKey{n.Dir, n.Name}, true, p.lookedAt) || c.since(gateKey{ino: n.Dir}, false, p.lookedAt) {
-			return true
-		}
-	}
-	return c.wiped >= p.lookedAt || p.se.Subtree() != 0 && p.movedSince()
-}
-
-// abandon ends an operation whose session has ended.
-func (s *Server) abandon(p *pending) {
-	s.unlock(p, false)
-	s.closeToken(p.lookedAt)
-}
-
-// planRecalls lists what other sessions must give up before p changes it. The
-// requester's own leases change with its reply (it forgets by itself).
-func (s *Server) planRecalls(p *pending) []ask {
-	d := p.drive
-	s.bar(p)
-	if !d.othersHold(p.se) {
+// planRecalls returns the leases of other sessions that still conflict with the mutation.
+// Its own session needs no recall: the client drops its cache before it sends the operation.
+func (m *mutation) planRecalls() []recallTarget {
+	d := m.se.drive
+	if !d.leases.hasOtherHolders(m.se) {
 		return nil
 	}
-	asks := s.leaving(p)
-	tell := func(ino meta.Ino, k gateKey, mode meta.RecallMode, names []string) {
-		n := d.nodes[ino]
-		if n == nil {
-			return
+	var targets []recallTarget
+	// Finding the leases below a moved directory would need a walk. Such renames are rare,
+	// so the blocked sessions give up all their leases.
+	for _, se := range m.blocked {
+		for _, ino := range slices.Sorted(maps.Keys(se.leases.inodes)) {
+			targets = append(targets, recallTarget{holder: se, ino: ino, mode: meta.RecallRelease})
 		}
-		for i := range n.holders {
-			h := &n.holders[i]
-			if h.se == p.se || slices.Contains(p.barred, h.se) || h.kind != meta.LeaseWrite && p.hasTold(h.se, k) {
+	}
+	add := func(key latchKey, mode meta.RecallMode, names []string) {
+		for _, l := range d.leases.on(key.ino) {
+			done := l.kind != meta.LeaseWrite && slices.Contains(m.recalled, recalledKey{l.holder, key})
+			if l.holder == m.se || done || slices.Contains(m.blocked, l.holder) {
 				continue
 			}
-			p.told = append(p.told, told{h.se, k})
-			asks = append(asks, ask{se: h.se, ino: ino, mode: mode, names: names})
+			m.recalled = append(m.recalled, recalledKey{l.holder, key})
+			targets = append(targets, recallTarget{holder: l.holder, ino: key.ino, mode: mode, names: names})
 		}
 	}
-	named := map[meta.Ino]bool{} // look-up only
-	for _, n := range p.set.Names {
-		named[n.Dir] = true
-		tell(n.Dir, gateKey{n.Dir, n.Name}, meta.RecallNames, []string{n.Name})
+	for _, n := range m.touched.Names {
+		add(latchKey{n.Dir, n.Name}, meta.RecallNames, []string{n.Name})
 	}
-	for _, dir := range p.set.Dirs {
-		if !named[dir] {
-			tell(dir, gateKey{ino: dir}, meta.RecallAttr, nil)
+	for _, dir := range m.touched.Dirs {
+		if !slices.ContainsFunc(m.touched.Names, func(n state.NameKey) bool { return n.Dir == dir }) {
+			add(latchKey{ino: dir}, meta.RecallAttr, nil)
 		}
 	}
 	mode := meta.RecallRelease
-	if keepsContent(p.item.Op) {
-		mode = meta.RecallAttr
+	if meta.Describe(m.intent.Op).Access == meta.ChangesAttributes {
+		mode = meta.RecallAttr // the holder may keep the content
 	}
-	for _, ino := range p.set.Inos {
-		tell(ino, gateKey{ino: ino}, mode, nil)
+	for _, ino := range m.touched.Inos {
+		add(latchKey{ino: ino}, mode, nil)
 	}
-	return asks
+	return targets
 }
 
-// keepsContent reports whether an operation changes nothing but attributes of
-// the inodes it touches.
-func keepsContent(op meta.Op) bool {
-	switch op := op.(type) {
-	case *meta.SetAttr:
-		return op.Set&meta.SetSize == 0
-	case *meta.SetXattr, *meta.RemoveXattr, *meta.Link:
-		return true
-	}
-	return false
+// mutator takes synchronous mutations from their arrival to their reply.
+type mutator struct {
+	*env
+	proposals *proposer
+	sessions  *sessionTable
+	watchers  *watchers
+	streams   *streamTable
+	collector *garbageCollector
+	credits   *creditor
+	quota     *quotaRetrier
+	recalls   *recaller
+
+	awaitingTouchSet map[Token]*mutation
 }
 
-// namedIn gives what an operation touches as far as it says so itself.
-func namedIn(op meta.Op) TouchSet {
-	name := func(dir meta.Ino, name string) TouchSet {
-		return TouchSet{Names: []state.NameKey{{Dir: dir, Name: name}}, Dirs: []meta.Ino{dir}}
+func (mu *mutator) onMutation(st *stream, f *meta.OpFrame) {
+	se := st.session
+	if se.ops.inFlight[f.ID] || st.answered[f.ID] {
+		return // repeated after a reconnection; the first one gets the reply
 	}
-	switch op := op.(type) {
-	case *meta.Make:
-		return name(op.Parent, op.Name)
-	case *meta.Link:
-		set := name(op.Parent, op.Name)
-		set.Inos = []meta.Ino{op.Ino}
-		return set
-	case *meta.Unlink:
-		return name(op.Parent, op.Name)
-	case *meta.Rmdir:
-		return name(op.Parent, op.Name)
-	case *meta.Rename:
-		return TouchSet{
-			Names: []state.NameKey{{Dir: op.OldParent, Name: op.OldName}, {Dir: op.NewParent, Name: op.NewName}},
-			Dirs:  []meta.Ino{op.OldParent, op.NewParent},
+	if len(se.ops.inFlight) >= meta.OpWindow {
+		mu.streams.evict(st, protocolError("more operations in flight than the window allows"))
+		return
+	}
+	item := state.Item{Session: se.ID, Epoch: se.Epoch, ID: f.ID, After: f.After, Op: f.Op}
+	if itemSize(&item) > maxItemSize {
+		mu.streams.evict(st, itemTooLarge())
+		return
+	}
+	item.Acked, se.ops.acked = se.ops.acked, nil
+	se.ops.inFlight[f.ID] = true
+	// A repetition changes nothing, because the state answers it with the recorded reply.
+	if !se.drive.usesLeases || se.ops.executed[f.ID] {
+		mu.proposals.add(proposal{item: item})
+		return
+	}
+	m := &mutation{
+		se: se, item: item, afterSeq: min(f.After, se.log.received),
+		intent: state.Intent{Drive: se.Drive, Subtree: se.Subtree(), Op: f.Op},
+	}
+	m.propose = func() {
+		for _, dir := range m.touched.Dirs {
+			se.drive.contention.recordDirChange(dir, se)
 		}
-	case *meta.SetAttr:
-		return TouchSet{Inos: []meta.Ino{op.Ino}}
-	case *meta.SetXattr:
-		return TouchSet{Inos: []meta.Ino{op.Ino}}
-	case *meta.RemoveXattr:
-		return TouchSet{Inos: []meta.Ino{op.Ino}}
-	case *meta.Write:
-		return TouchSet{Inos: []meta.Ino{op.Ino}}
-	case *meta.Fallocate:
-		return TouchSet{Inos: []meta.Ino{op.Ino}}
+		mu.proposals.add(proposal{item: m.item, mutation: m})
 	}
-	return TouchSet{}
+	mu.start(m)
 }
 
-// opDone opens the gates of an operation whose entry was applied, or never will
-// be.
-func (s *Server) opDone(q *queued) {
-	if p := q.gated; p != nil {
-		s.unlock(p, true)
+// start begins or restarts a mutation that holds no latches.
+func (mu *mutator) start(m *mutation) {
+	switch {
+	case m.se.ended:
+		m.release(false)
+	case m.needsTouchSet() || m.se.confined():
+		mu.readTouchSet(m)
+	default:
+		m.touched = state.DeclaredBy(m.intent.Op)
+		mu.takeLatches(m, latchesFor(&m.touched))
 	}
 }
 
-// executedOnce notes a mutation that was applied, until it is acknowledged.
-func (se *session) executedOnce(id meta.OpID, o *meta.Outcome) {
-	if o.Err == nil || o.Err.Kind != errs.Again {
-		se.executed[id] = true
+func (mu *mutator) takeLatches(m *mutation, specs []latchSpec) {
+	m.latches = latchSet{owner: m.se, specs: specs, onAcquired: func() { mu.recallAndPropose(m) }}
+	m.se.drive.latches.acquire(&m.latches)
+}
+
+// readTouchSet asks the state what the mutation touches, once the log records that it
+// builds on are applied. A mere subtree check does not wait for those: see refuseOutside.
+func (mu *mutator) readTouchSet(m *mutation) {
+	m.subtreeCheckOnly = m.se.confined() && !m.needsTouchSet()
+	seq := m.afterSeq
+	if m.subtreeCheckOnly {
+		seq = 0
+	}
+	m.se.afterLogApplied(seq, func() {
+		if m.se.ended {
+			m.release(false)
+			return
+		}
+		mu.tokens.endRead(m.readToken)
+		m.readToken = mu.tokens.beginRead()
+		mu.awaitingTouchSet[m.readToken] = m
+		mu.stats.Looks++
+		mu.emit(ReadTouched{m.readToken, m.intent})
+	})
+}
+
+func (mu *mutator) onTouched(ev Touched) {
+	m := mu.awaitingTouchSet[ev.Token]
+	if m == nil {
+		return // from an earlier term
+	}
+	delete(mu.awaitingTouchSet, ev.Token)
+	if m.se.ended {
+		m.release(false)
+		return
+	}
+	if m.se.confined() && (errs.Is(ev.Err, errs.Access) || errs.Is(ev.Err, errs.Stale)) {
+		mu.refuseOutside(m)
+		return
+	}
+	set := ev.Set
+	if ev.Err != nil || m.subtreeCheckOnly {
+		set = state.DeclaredBy(m.intent.Op)
+	}
+	if m.mustAwaitReclaims(&set) {
+		m.release(false)
+		m.se.drive.reclaims.wait(func() { mu.start(m) })
+		return
+	}
+	m.touched = set
+	specs := latchesFor(&set)
+	if m.latches.covers(specs) {
+		mu.recallAndPropose(m)
+		return
+	}
+	// Adding latches could violate the locking order, so all are taken again.
+	m.releaseLatches(false)
+	mu.takeLatches(m, specs)
+}
+
+// refuseOutside ends a mutation that refers to an inode outside its session's subtree,
+// without any recall. The refusal goes through the Raft log, like every outcome.
+func (mu *mutator) refuseOutside(m *mutation) {
+	m.release(false)
+	if m.afterSeq > m.se.LastLogSeq { // the session's own log may still create the inode
+		m.se.afterLogApplied(m.afterSeq, func() { mu.start(m) })
+		return
+	}
+	m.item.Outside = true
+	mu.proposals.add(proposal{item: m.item})
+}
+
+// recallAndPropose runs with all latches held. It runs again after each wait, until the
+// TouchSet is current and no conflicting lease is left.
+func (mu *mutator) recallAndPropose(m *mutation) {
+	if m.se.ended {
+		m.release(false)
+		return
+	}
+	if m.touchSetIsStale() {
+		mu.readTouchSet(m)
+		return
+	}
+	m.blockGrants()
+	switch targets := m.planRecalls(); {
+	case len(targets) == 0:
+		m.propose()
+	case mu.breaks.noWait:
+		mu.recalls.recallWithoutWaiting(targets)
+		m.propose()
+	default:
+		mu.recalls.recall(targets, func() { mu.recallAndPropose(m) })
 	}
 }
+
+// opApplied releases the latches of an applied mutation and sends its reply.
+func (mu *mutator) opApplied(p *proposal, o meta.Outcome) {
+	id, op := p.item.ID, p.item.Op
+	mu.collector.deferAfter(op)
+	p.releaseLatches()
+	se := mu.sessions.byID[p.item.Session]
+	if se == nil {
+		return
+	}
+	delete(se.ops.inFlight, id)
+	repeated := se.ops.executed[id]
+	if failedWith(&o, errs.Again) {
+		// It was not executed. The client retries until garbage collection has freed
+		// space, or other sessions have returned their credit.
+		mu.collector.expedite()
+		if p.item.Reserved != (meta.Room{}) {
+			mu.credits.recallCredit(se.drive)
+		}
+	} else {
+		se.ops.executed[id] = true
+	}
+	if failedWith(&o, errs.Expired) {
+		return // the session's end precedes it in the Raft log; endSession tells the client
+	}
+	if e, ok := o.Result.(*meta.EntryResult); ok {
+		se.pins.addReply(id, e.Attr.Ino)
+	}
+	if o.Err == nil {
+		mu.watchers.announce(se, op, false)
+	}
+	o = mu.quota.retryIfDeletesPending(se, op, o)
+	if se.stream == nil {
+		return
+	}
+	se.stream.answered[id] = true
+	var grants []meta.Grant
+	switch {
+	case o.Err != nil:
+	case repeated: // a recorded reply may be stale, so it grants nothing
+		grants = invalidationsOfRecordedReply(se, op, &o)
+	case p.mutation != nil:
+		grants = appendInvalidations(grantsOfMutation(se, op, &o), se, p.mutation.touched.Inos)
+	}
+	mu.sendReply(se.stream, id, o, grants)
+}
+
+func failedWith(o *meta.Outcome, kind errs.Kind) bool { return o.Err != nil && o.Err.Kind == kind }

@@ -2,210 +2,226 @@ package core
 
 import (
 	"slices"
-	"sort"
 
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
 
-// Orphans in two steps (a variation of rule S6, docs/design/decisions): apply leaves
-// an inode without a name as an unresolved orphan; the leader, who alone knows
-// the pins, then stamps them into a second entry. So no operation has to read
-// the state before it is proposed, and unlinks need not wait for each other.
+// An orphan is an inode without a name. It is deleted when no session pins it (rule S6).
 //
-// An orphan is resolved when nobody can gain a pin on it any more, and every
-// pin is known: every read that began before it was found has ended, and every
-// session of its drive has declared its pins to this leader.
+// Only the leader knows the pins, so this takes two Raft entries. Applying the unlink leaves
+// an unresolved orphan. The leader later resolves it, by proposing the list of sessions that
+// pin it. This way an unlink does not have to collect pins before it is proposed, and unlinks
+// do not wait for each other.
+//
+// An orphan can be resolved when its pins are known and can no longer grow: every read that
+// began before it was found has ended, and every session of its drive has reclaimed its pins.
 
-type orphanKey struct {
+// maxResolveBatch bounds the orphans in one ResolveOrphans.
+const maxResolveBatch = 256
+
+// inodeKey identifies an inode within the group.
+type inodeKey struct {
 	drive meta.DriveID
 	ino   meta.Ino
 }
 
-type orphanage struct {
-	pins     map[orphanKey][]meta.SessionID // resolved ones, ascending
-	names    map[orphanKey]lastName         // of those in pins, found or being resolved
-	linger   []lingering                    // in order of time, about
-	found    []foundOrphan                  // unresolved, in order of discovery
-	known    map[orphanKey]bool             // in found or being resolved
-	look     bool                           // an operation may have made one
-	looking  bool                           // FindOrphans is under way
-	resolves int                            // ResolveOrphans under way
+type unresolvedOrphan struct {
+	inodeKey
+	barrier Token // reads with lower tokens may still pin it
 }
 
-type foundOrphan struct {
-	orphanKey
-	barrier Token // reads with older tokens may still bring pins
+// orphanTracker resolves orphans, and removes their pins from the state as they are released.
+type orphanTracker struct {
+	*env
+	proposals   *proposer
+	stateReader *stateReader
+	sessions    *sessionTable
+
+	scanNeeded   bool // an operation may have made an orphan
+	scanInFlight bool
+	unresolved   []unresolvedOrphan // in order of discovery
+	discovered   map[inodeKey]bool  // unresolved, or being resolved
+
+	pins      map[inodeKey][]meta.SessionID // of resolved orphans, ascending
+	lastNames map[inodeKey]lastName         // of all orphans in discovered and pins
+	notices   []unlinkNotice                // roughly in order of time
 }
 
-// resolveBatch bounds the orphans of one ResolveOrphans.
-const resolveBatch = 256
-
-func newOrphanage() orphanage {
-	return orphanage{pins: map[orphanKey][]meta.SessionID{}, names: map[orphanKey]lastName{}, known: map[orphanKey]bool{}, look: true}
-}
-
-// add takes a resolved orphan found in the state at the beginning of a reign;
-// unresolved ones are found by the first look.
-func (o *orphanage) add(or Orphan) {
-	if or.Resolved && len(or.Pins) > 0 {
-		k := orphanKey{or.Drive, or.Ino}
-		o.pins[k], o.names[k] = or.Pins, lastNameOf(&or)
+func newOrphanTracker(e *env, proposals *proposer, reader *stateReader, sessions *sessionTable) *orphanTracker {
+	return &orphanTracker{
+		env: e, proposals: proposals, stateReader: reader, sessions: sessions, scanNeeded: true,
+		discovered: map[inodeKey]bool{}, pins: map[inodeKey][]meta.SessionID{}, lastNames: map[inodeKey]lastName{},
 	}
 }
 
-// unpin takes a session off an orphan and reports whether it was on it.
-func (o *orphanage) unpin(k orphanKey, id meta.SessionID) bool {
-	list, ok := o.pins[k]
-	if !ok {
-		return false
-	}
-	i := sort.Search(len(list), func(i int) bool { return list[i] >= id })
-	if i == len(list) || list[i] != id {
-		return false
-	}
-	if list = append(list[:i:i], list[i+1:]...); len(list) == 0 {
-		delete(o.pins, k)
-		delete(o.names, k)
-	} else {
-		o.pins[k] = list
-	}
-	return true
-}
-
-// sessionEnded takes an ended session off all orphans; the entry that ended it
-// did the same to the state.
-func (o *orphanage) sessionEnded(id meta.SessionID) {
-	for k := range o.pins { // order does not matter: each step is independent
-		o.unpin(k, id)
-	}
-}
-
-func (o *orphanage) resolveFailed(op *state.ResolveOrphans) {
-	o.resolves--
-	for _, or := range op.Orphans {
-		delete(o.known, orphanKey{op.Drive, or.Ino})
-	}
-	o.look = true
-}
-
-func (s *Server) orphansFound(list []Orphan) {
-	s.orphans.looking = false
-	for _, o := range list {
-		k := orphanKey{o.Drive, o.Ino}
-		if !s.orphans.known[k] {
-			s.orphans.known[k] = true
-			s.orphans.names[k] = lastNameOf(&o)
-			s.orphans.found = append(s.orphans.found, foundOrphan{k, s.lastToken + 1})
+// inherit adds the resolved orphans that a new leader finds in the state. The first scan
+// finds the unresolved ones.
+func (t *orphanTracker) inherit(orphans []Orphan) {
+	for _, o := range orphans {
+		if o.Resolved && len(o.Pins) > 0 {
+			key := inodeKey{o.Drive, o.Ino}
+			t.pins[key], t.lastNames[key] = o.Pins, lastNameOf(&o)
 		}
 	}
 }
 
-// resolveOrphans looks for new orphans and resolves those that are ripe.
-func (s *Server) resolveOrphans() {
-	o := &s.orphans
-	if o.look && !o.looking {
-		o.look, o.looking = false, true
-		s.emit(FindOrphans{})
+func (t *orphanTracker) onFound(orphans []Orphan) {
+	t.scanInFlight = false
+	for _, o := range orphans {
+		if key := (inodeKey{o.Drive, o.Ino}); !t.discovered[key] {
+			t.discovered[key] = true
+			t.lastNames[key] = lastNameOf(&o)
+			t.unresolved = append(t.unresolved, unresolvedOrphan{key, t.tokens.last + 1})
+		}
 	}
-	if len(o.found) == 0 {
+}
+
+// resolveOrphans starts a scan for new orphans if one is needed, and proposes the pins of
+// those that can be resolved.
+func (t *orphanTracker) resolveOrphans() {
+	if t.scanNeeded && !t.scanInFlight {
+		t.scanNeeded, t.scanInFlight = false, true
+		t.emit(FindOrphans{})
+	}
+	if len(t.unresolved) == 0 {
 		return
 	}
-	oldest := s.lastToken + 1
-	for t := range s.reads { // a minimum: order does not matter
-		oldest = min(oldest, t)
-	}
-	var rest []foundOrphan
+	oldestRead := t.stateReader.oldestInFlight()
+	var later []unresolvedOrphan
 	batches := map[meta.DriveID]*state.ResolveOrphans{}
-	var drives []meta.DriveID
-	for _, f := range o.found {
-		b := batches[f.drive]
-		if f.barrier > oldest || !s.allReclaimed(f.drive) || (b != nil && len(b.Orphans) >= resolveBatch) {
-			rest = append(rest, f)
+	for _, o := range t.unresolved {
+		batch := batches[o.drive]
+		if o.barrier > oldestRead || !t.allPinsKnown(o.drive) || batch != nil && len(batch.Orphans) >= maxResolveBatch {
+			later = append(later, o)
 			continue
 		}
-		if b == nil {
-			b = &state.ResolveOrphans{Drive: f.drive}
-			batches[f.drive] = b
-			drives = append(drives, f.drive)
+		if batch == nil {
+			batch = &state.ResolveOrphans{Drive: o.drive}
+			batches[o.drive] = batch
+			t.proposals.addInternal(batch) // it is not proposed before the end of the step
 		}
-		b.Orphans = append(b.Orphans, state.OrphanPins{Ino: f.ino, Pins: s.pinning(f.drive, f.ino)})
+		batch.Orphans = append(batch.Orphans, state.OrphanPins{Ino: o.ino, Pins: t.pinningSessions(o.inodeKey)})
 	}
-	o.found = rest
-	for _, d := range drives {
-		o.resolves++
-		s.enqueue(queued{item: state.Item{Internal: batches[d]}})
-	}
+	t.unresolved = later
 }
 
-func (s *Server) allReclaimed(d meta.DriveID) bool {
-	for _, id := range s.order {
-		if se := s.sessions[id]; se.Drive == d && !se.reclaimed {
-			return false
-		}
+func (t *orphanTracker) sessionsOf(drive meta.DriveID) sessionList {
+	if d := t.sessions.drives[drive]; d != nil {
+		return d.sessions
 	}
-	return true
+	return nil
 }
 
-// pinning lists the sessions that pin an inode, ascending.
-func (s *Server) pinning(d meta.DriveID, ino meta.Ino) []meta.SessionID {
-	var list []meta.SessionID
-	for _, id := range s.order {
-		if se := s.sessions[id]; se.Drive == d && se.holds(ino) {
-			list = append(list, id)
-		}
-	}
-	return list
+func (t *orphanTracker) allPinsKnown(drive meta.DriveID) bool {
+	return !slices.ContainsFunc(t.sessionsOf(drive), func(se *session) bool { return !se.reclaimed })
 }
 
-// orphansResolved remembers who pins what, and gives back pins that ended
-// while the entry was under way.
-func (s *Server) orphansResolved(op *state.ResolveOrphans) {
-	s.orphans.resolves--
-	s.garbage = true
+// pinningSessions returns the sessions that pin an inode, ascending.
+func (t *orphanTracker) pinningSessions(key inodeKey) (ids []meta.SessionID) {
+	for _, se := range t.sessionsOf(key.drive) {
+		if se.pins.has(key.ino) {
+			ids = append(ids, se.ID)
+		}
+	}
+	return ids
+}
+
+// orphansResolved records the pins that are now in the state, and removes those that were
+// released while the entry was in flight.
+func (t *orphanTracker) orphansResolved(op *state.ResolveOrphans) {
 	for _, o := range op.Orphans {
-		k := orphanKey{op.Drive, o.Ino}
-		delete(s.orphans.known, k)
-		var still []meta.SessionID
+		key := inodeKey{op.Drive, o.Ino}
+		delete(t.discovered, key)
+		var pinning []meta.SessionID
 		for _, id := range o.Pins {
-			se := s.sessions[id]
-			switch {
-			case se == nil: // its end takes the pin off
-			case se.reclaimed && !se.holds(o.Ino):
-				s.proposeUnpin(id, []meta.Ino{o.Ino})
+			switch se := t.sessions.byID[id]; {
+			case se == nil: // the end of the session removes its pins from the state
+			case se.reclaimed && !se.pins.has(o.Ino):
+				t.proposeUnpin(id, []meta.Ino{o.Ino})
 			default:
-				still = append(still, id)
+				pinning = append(pinning, id)
 			}
 		}
-		if len(still) == 0 {
-			delete(s.orphans.names, k)
+		if len(pinning) == 0 {
+			delete(t.lastNames, key)
 			continue
 		}
-		s.orphans.pins[k] = still
-		s.lingers(k)
+		t.pins[key] = pinning
+		t.scheduleNotice(key)
 	}
 }
 
-// unpinUndeclared gives back pins that the state holds for a session and that
-// it did not declare. Of the others it may not have heard.
-func (s *Server) unpinUndeclared(se *session) {
-	var gone, kept []meta.Ino
-	for k, list := range s.orphans.pins {
-		switch _, pins := slices.BinarySearch(list, se.ID); {
-		case !pins:
-		case se.holds(k.ino):
-			kept = append(kept, k.ino)
-		default:
-			gone = append(gone, k.ino)
+// resolveFailed lets the next scan find the orphans again.
+func (t *orphanTracker) resolveFailed(op *state.ResolveOrphans) {
+	for _, o := range op.Orphans {
+		delete(t.discovered, inodeKey{op.Drive, o.Ino})
+	}
+	t.scanNeeded = true
+}
+
+func (t *orphanTracker) onUnpin(se *session, f *meta.Unpin) {
+	var unpinned []meta.Ino
+	for _, pin := range f.Pins {
+		if se.pins.remove(pin) && t.unpin(inodeKey{se.Drive, pin.Ino}, se.ID) {
+			unpinned = append(unpinned, pin.Ino)
 		}
 	}
-	slices.Sort(gone)
-	slices.Sort(kept)
-	for _, ino := range kept {
-		s.lingers(orphanKey{se.Drive, ino})
+	t.proposeUnpin(se.ID, unpinned)
+}
+
+// unpin removes a session from the pins of a resolved orphan, and reports whether it was
+// among them. The caller must then remove it from the state too.
+func (t *orphanTracker) unpin(key inodeKey, id meta.SessionID) bool {
+	ids := t.pins[key]
+	i, found := slices.BinarySearch(ids, id)
+	if found && len(ids) == 1 {
+		delete(t.pins, key)
+		delete(t.lastNames, key)
+	} else if found {
+		t.pins[key] = slices.Concat(ids[:i], ids[i+1:]) // a copy: the list may belong to an event
 	}
-	for _, ino := range gone {
-		s.orphans.unpin(orphanKey{se.Drive, ino}, se.ID)
+	return found
+}
+
+func (t *orphanTracker) proposeUnpin(id meta.SessionID, inos []meta.Ino) {
+	if len(inos) > 0 {
+		t.proposals.addInternal(&state.UnpinOrphans{Session: id, Inos: inos})
 	}
-	s.proposeUnpin(se.ID, gone)
+}
+
+// unpinInFlight reports whether an UnpinOrphans for the drive has not been applied yet.
+func (t *orphanTracker) unpinInFlight(drive meta.DriveID) bool {
+	return slices.ContainsFunc(t.proposals.unfinished(), func(p proposal) bool {
+		op, ok := p.item.Internal.(*state.UnpinOrphans)
+		return ok && t.sessions.byID[op.Session] != nil && t.sessions.byID[op.Session].Drive == drive
+	})
+}
+
+// dropSession removes the pins of an ended session. Its CloseSession did so in the state.
+func (t *orphanTracker) dropSession(id meta.SessionID) {
+	for key := range t.pins { // the order does not matter
+		t.unpin(key, id)
+	}
+}
+
+// reconcilePins removes the pins that the state has for a session and that it has not
+// reclaimed. For the others it repeats the unlink notice, which the client may have missed.
+func (t *orphanTracker) reconcilePins(se *session) {
+	var stored, unpinned []meta.Ino
+	for key, ids := range t.pins {
+		if _, found := slices.BinarySearch(ids, se.ID); found {
+			stored = append(stored, key.ino)
+		}
+	}
+	slices.Sort(stored)
+	for _, ino := range stored {
+		if se.pins.has(ino) {
+			t.scheduleNotice(inodeKey{se.Drive, ino})
+			continue
+		}
+		t.unpin(inodeKey{se.Drive, ino}, se.ID)
+		unpinned = append(unpinned, ino)
+	}
+	t.proposeUnpin(se.ID, unpinned)
 }

@@ -17,7 +17,7 @@ var (
 	boundFlag = flag.Bool("lease-bound", false, "with sessions bound to a subtree")
 )
 
-// span is when something was begun and was over; end 0: it is not.
+// span is the start and end of an access. An end of 0 means that it has not ended.
 type span struct{ start, end int }
 
 // access is one read or write of a register.
@@ -32,7 +32,7 @@ type access struct {
 // but for 0.
 type register struct{ writes, reads []access }
 
-// never is the end of a write that may have been lost, or is under way.
+// never is the end of a write that is in flight, or may have been lost.
 const never = 1 << 60
 
 // check looks for a read of a value that was overwritten before the read began,
@@ -190,7 +190,7 @@ func (c *chaos) run(steps int) {
 			a.release()
 		}
 	}
-	for range 4000 { // nothing new: all must come to its end
+	for range 4000 { // start nothing new, so that everything finishes
 		c.tick++
 		c.effect()
 		for _, a := range c.clients {
@@ -211,7 +211,7 @@ func (c *chaos) run(steps int) {
 // pass lets time pass, with a Tick whenever the core expects one.
 func (c *chaos) pass(d Time) {
 	for end := c.now + d; c.now < end; {
-		c.now = min(end, c.now+c.s.beat())
+		c.now = min(end, c.now+c.s.tickInterval())
 		c.step(Tick{})
 	}
 }
@@ -259,7 +259,7 @@ func (c *chaos) verdict() error {
 			return fmt.Errorf("client %d waits for %d answers, and has %d log records", a.id, len(a.ops), len(a.log))
 		}
 	}
-	for _, n := range c.notices { // who is slow may be ended, but nobody for what it claims or logs
+	for _, n := range c.notices { // a slow client may be evicted, but none for its claims or log
 		if strings.Contains(n, "claims") || strings.Contains(n, "log") {
 			return errors.New(n)
 		}
@@ -301,7 +301,7 @@ func TestRandomLeases(t *testing.T) {
 	t.Logf("%d reads were answered from leases, %d writes were local", reads, local)
 }
 
-// Every rule that guards coherence is missed when it is broken.
+// The test fails when any rule that guards coherence is broken.
 func TestRandomLeasesNoticeBrokenRules(t *testing.T) {
 	for _, brk := range []string{"S1-no-wait", "S1-no-recheck", "S5-no-wait", "S7-grant-despite-holder", "G-stale-grant", "R-no-query"} {
 		t.Run(brk, func(t *testing.T) {
@@ -318,7 +318,7 @@ func TestRandomLeasesNoticeBrokenRules(t *testing.T) {
 	}
 }
 
-// Two runs of one seed say the same, frame by frame.
+// Two runs of one seed produce the same frames.
 func TestRandomLeasesAreDeterministic(t *testing.T) {
 	record := func() (lines []string) {
 		c := newChaos(t, 7, "", true)

@@ -1,302 +1,298 @@
 package core
 
-import (
-	"agentdrive/metaserver/meta"
-)
+import "agentdrive/metaserver/meta"
 
-// read is a read on its way: confirmed, then executed, perhaps more than once.
-type read struct {
-	stream *stream
-	id     meta.OpID
-	op     meta.Op
-	after  uint64 // log record of the session that it must see
-	resume *meta.Resume
-	credit *credit
-	then   func(meta.Result) // see readFor
+// A read is executed on the applied state, after a leadership confirmation. That state lacks
+// the changes which other sessions still buffer under write leases. So a read first has the
+// holder of its subject flush, then the holders of the entries that it finds, and is
+// executed again until its result depends on no unflushed inode (rule M3).
 
-	token  Token             // of its execution
-	asked  map[meta.Ino]bool // inodes whose holders of Write were asked since it arrived; look-up only
-	rounds int               // executions so far
-	wait   wait
-	gates  *pending // of an Acquire
-	refuse bool     // an Acquire or SetLock that is answered without grants
-	lock   *lockOp  // of a SetLock
-	proven bool     // the state has proven what a bound session names: see boundary.go
+// lowerDirAfter is the number of executions after which a read also downgrades the write
+// lease of its directory. Otherwise the holder could keep adding entries, and the read would
+// never finish.
+const lowerDirAfter = 3
+
+// rereadWindow is how soon a second read of an inode downgrades its writer: 2 s.
+func (e *env) rereadWindow() Time { return e.cfg.TTL * 2 / 15 }
+
+// request is an operation that is answered without a Raft entry: a read, an Acquire or a
+// lock operation.
+type request struct {
+	stream   *stream
+	se       *session
+	id       meta.OpID
+	op       meta.Op
+	afterSeq uint64             // it must see the session's own log up to this record
+	onResult func(meta.Outcome) // receives the outcome of each execution
+
+	token      Token             // of the latest execution
+	executions int               // for bounding retries
+	flushed    map[meta.Ino]bool // inodes whose writers were asked to flush since it arrived
+	inSubtree  bool              // the state has confirmed that a confined session may access it
+	latches    *latchSet         // of an Acquire
 }
 
-// speculative reports whether the read must not disturb other sessions. Its client
-// uses only what the reply grants, so nobody is asked to flush (M3 does not apply).
-func (r *read) speculative() bool {
+func (r *request) releaseLatches() {
+	if r.latches != nil {
+		r.se.drive.latches.release(r.latches, false)
+	}
+}
+
+// abandoned reports whether the request's stream is closed, and if so releases its latches.
+// The client repeats the request on its next stream.
+func (r *request) abandoned() bool {
+	if r.stream.closed {
+		r.releaseLatches()
+	}
+	return r.stream.closed
+}
+
+// awaitsOwnLog reports whether the request builds on log records that are being committed.
+func (r *request) awaitsOwnLog() bool {
+	return r.afterSeq > r.se.LastLogSeq && r.afterSeq <= r.se.log.received
+}
+
+// needsSubtreeCheck reports whether the request must be executed once, to check its inodes,
+// before it may cause a recall.
+func (r *request) needsSubtreeCheck() bool { return r.se.confined() && !r.inSubtree }
+
+// isSpeculative reports whether the read must not disturb other sessions. Its client uses
+// only what the reply grants, so no holder has to flush and rule M3 does not apply.
+func (r *request) isSpeculative() bool {
 	list, ok := r.op.(*meta.ListDir)
 	return ok && list.Speculative
 }
 
-// subject gives the inode that an operation asks about first; 0: none.
-func subject(op meta.Op) (ino meta.Ino, dir bool) {
-	switch op := op.(type) {
-	case *meta.Lookup:
-		return op.Parent, true
-	case *meta.ReadDir:
-		return op.Dir, true
-	case *meta.ListDir:
-		return op.Dir, true
-	case *meta.GetAttr:
-		return op.Ino, false
-	case *meta.Readlink:
-		return op.Ino, false
-	case *meta.GetXattr:
-		return op.Ino, false
-	case *meta.ListXattr:
-		return op.Ino, false
-	case *meta.ReadMap:
-		return op.Ino, false
+// readSubject returns the inode that a read is about, or 0 if it ignores leases.
+func readSubject(op meta.Op) (ino meta.Ino, readsEntries bool) {
+	desc := meta.Describe(op)
+	if desc.Access != meta.ReadsInode && desc.Access != meta.ReadsEntries {
+		return 0, false
 	}
-	return 0, false
+	return desc.Inodes[0], desc.Access == meta.ReadsEntries
 }
 
-// alive reports whether anybody waits for a read.
-func (s *Server) alive(r *read) bool {
-	return s.streams[r.stream.id] == r.stream && r.stream.session != nil
+// needsFlush reports whether another session may buffer changes to an inode that the request
+// must see. That is never so for an inode on which the requester has a lease itself. In
+// particular, a holder whose Ack is awaited is answered at once (rule S2).
+func (r *request) needsFlush(ino meta.Ino) bool {
+	d := r.se.drive
+	return d.leases.hasOtherWriters(r.se) && !r.flushed[ino] && !d.breaks.noQuery &&
+		d.leases.kindOfOthers(ino, r.se) == meta.LeaseWrite
 }
 
-// startRead begins a confirmed read: what others hold for writing of its
-// subject is asked for first.
-func (s *Server) startRead(r *read) {
-	if !s.alive(r) {
-		s.dropRead(r)
-		return
+// flushTarget returns the recall that makes the writer of an inode flush. The writer keeps
+// its lease (Query), unless the caller wants a downgrade or the inode was read recently.
+func (d *drive) flushTarget(ino meta.Ino, downgrade bool) recallTarget {
+	n := d.leases.inodes[ino]
+	t := recallTarget{ino: ino, mode: meta.RecallQuery}
+	if downgrade || n.lastFlush != 0 && d.now-n.lastFlush <= d.rereadWindow() {
+		t.mode = meta.RecallDowngrade
 	}
-	se := r.stream.session
-	d := se.drive
-	if !d.leased {
-		s.issueRead(r)
-		return
-	}
-	if r.after > se.LastLogSeq && r.after <= se.received {
-		s.afterLog(se, r.after, func() { s.startRead(r) })
-		return
-	}
-	ino, _ := subject(r.op)
-	if s.undeclaredWriters(d) && (ino == 0 || d.kindOf(ino, se) != meta.LeaseWrite) {
-		s.park(d, func() { s.startRead(r) })
-		return
-	}
-	if s.breaks.queueReads && s.queueRead(r, ino) {
-		return
-	}
-	if se.Subtree() != 0 && !r.proven || !s.askSubject(r) {
-		s.issueRead(r)
-	}
-}
-
-// askSubject asks who holds the subject of a read for writing, and reports whether
-// somebody does.
-func (s *Server) askSubject(r *read) bool {
-	if r.speculative() {
-		return false
-	}
-	d := r.stream.session.drive
-	ino, dir := subject(r.op)
-	if dir {
-		s.noteLook(d, ino, r.stream.session)
-	}
-	if ino == 0 || !s.needsFlush(r, ino) {
-		return false
-	}
-	_, content := r.op.(*meta.ReadMap)
-	s.flushFirst(r, []ask{s.askFlush(r, ino, content || dir && s.idle(d, ino))})
-	return true
-}
-
-// needsFlush reports whether another session may hold changes of an inode that
-// the read must see. A session that holds anything on the inode, as one whose
-// ack somebody waits for, is answered from the state as it is (rule S2): nobody
-// else holds it for writing then.
-func (s *Server) needsFlush(r *read, ino meta.Ino) bool {
-	se := r.stream.session
-	return se.drive.othersWrite(se) && !r.asked[ino] && !s.breaks.noQuery &&
-		se.drive.foreign(ino, se) == meta.LeaseWrite
-}
-
-// askFlush makes the holder of Write tell what it has: by Query the first
-// time, by Downgrade when somebody looks again soon or wants content.
-func (s *Server) askFlush(r *read, ino meta.Ino, lower bool) ask {
-	n := r.stream.session.drive.nodes[ino]
-	mode := meta.RecallQuery
-	if lower || n.looked != 0 && s.now-n.looked <= s.lookAgain() {
-		mode = meta.RecallDowngrade
-	}
-	n.looked = max(s.now, 1)
-	for i := range n.holders {
-		if h := &n.holders[i]; h.kind == meta.LeaseWrite {
-			return ask{se: h.se, ino: ino, mode: mode}
+	n.lastFlush = max(d.now, 1)
+	for _, l := range n.leases {
+		if l.kind == meta.LeaseWrite {
+			t.holder = l.holder
+			break
 		}
 	}
-	return ask{}
+	return t
 }
 
-// flushFirst executes a read again when the holders have answered. Leadership
-// is confirmed again: that may have taken long.
-func (s *Server) flushFirst(r *read, asks []ask) {
-	if r.asked == nil {
-		r.asked = map[meta.Ino]bool{}
-	}
-	for _, a := range asks {
-		r.asked[a.ino] = true
-	}
-	s.stats.ReadRepeats++
-	r.wait = wait{then: func() {
-		if !s.alive(r) {
-			s.dropRead(r)
-			return
-		}
-		s.confirm(confirmable{stream: r.stream, again: r})
-	}}
-	s.recall(&r.wait, asks)
-}
-
-func (s *Server) issueRead(r *read) {
-	r.rounds++
-	r.token = s.openToken()
-	s.reads[r.token] = r
-	s.emit(Read{r.token, r.stream.session.Drive, r.op, r.stream.session.Subtree()})
-}
-
-// dropRead forgets a read that nobody waits for.
-func (s *Server) dropRead(r *read) {
-	if r.gates != nil {
-		s.unlock(r.gates, false)
-	}
-}
-
-func (s *Server) onReadDone(ev ReadDone) {
-	r := s.reads[ev.Token]
-	if r == nil {
-		return // of an earlier reign
-	}
-	delete(s.reads, ev.Token)
-	defer s.closeToken(ev.Token)
-	if !s.alive(r) {
-		s.dropRead(r) // the client asks again on its new stream
-		return
-	}
-	if r.then != nil {
-		r.then(ev.Outcome.Result)
-		return
-	}
-	if r.credit != nil {
-		s.creditRead(r.credit, &ev.Outcome)
-		return
-	}
-	if s.lockChecked(r, &ev.Outcome) {
-		return
-	}
-	se := r.stream.session
-	d := se.drive
-	if !d.leased {
-		s.answer(r, ev.Outcome, nil)
-		return
-	}
-	if res, ok := ev.Outcome.Result.(*meta.AcquireResult); ok {
-		s.acquireRead(r, res)
-		return
-	}
-	if s.undeclaredWriters(d) && !s.ownsAnswer(r, &ev.Outcome) {
-		s.park(d, func() { s.startRead(r) })
-		return
-	}
-	if s.subjectProven(r, &ev.Outcome) {
-		return
-	}
-	if r.speculative() {
-		s.answer(r, ev.Outcome, s.grantsOfRead(r, &ev.Outcome))
-		return
-	}
-	if asks := s.flushesOf(r, &ev.Outcome); len(asks) > 0 {
-		s.flushFirst(r, asks)
-		return
-	}
-	if s.overtaken(r, &ev.Outcome) {
-		s.issueRead(r)
-		return
-	}
-	s.answer(r, ev.Outcome, s.grantsOfRead(r, &ev.Outcome))
-}
-
-// overtaken reports whether an answer tells of an inode that another session
-// held for writing when the state was read, and does not hold so any more: its
-// last changes came into the state behind the answer (M3). What a session held that
-// has ended is not known any more, so it may be any.
-func (s *Server) overtaken(r *read, o *meta.Outcome) (old bool) {
-	c := &r.stream.session.drive.changes
-	children(o, func(a *meta.Attr) {
-		old = old || !r.asked[a.Ino] && !s.breaks.noQuery && max(c.wiped, c.keys[gateKey{ino: a.Ino}].flushed) >= r.token
-	})
-	return old
-}
-
-// flushesOf lists what others hold for writing of the inodes that an answer
-// tells about (M3). From the third time on the directory is lowered, so that
-// nothing new appears in it without passing the servers: it comes to an end.
-func (s *Server) flushesOf(r *read, o *meta.Outcome) []ask {
-	se := r.stream.session
-	if !se.drive.othersWrite(se) {
+// entriesToFlush returns the recalls for the entries of a result that other sessions hold for
+// writing (rule M3).
+func (r *request) entriesToFlush(o *meta.Outcome) []recallTarget {
+	d := r.se.drive
+	if !d.leases.hasOtherWriters(r.se) {
 		return nil
 	}
-	var asks []ask
-	dir, ok := subject(r.op)
-	// Whoever looks up one name asks for its inode next, unless he may believe what
-	// he is told of it: a glance would be followed by a second recall.
-	_, lower := r.op.(*meta.Lookup)
-	lower = lower || ok && s.idle(se.drive, dir)
-	children(o, func(a *meta.Attr) {
-		if s.needsFlush(r, a.Ino) {
-			asks = append(asks, s.askFlush(r, a.Ino, lower))
+	dir, readsEntries := readSubject(r.op)
+	// A client that looks up a name asks for the inode next, unless it may cache the reply.
+	// After a Query that would take a second recall.
+	downgrade := r.op.Kind() == meta.KindLookup || readsEntries && d.contention.isIdle(dir)
+	var targets []recallTarget
+	forEachEntry(o, func(a *meta.Attr) {
+		if r.needsFlush(a.Ino) {
+			targets = append(targets, d.flushTarget(a.Ino, downgrade))
 		}
 	})
-	if len(asks) == 0 || r.rounds < 3 {
-		return asks
+	if len(targets) > 0 && r.executions >= lowerDirAfter && readsEntries &&
+		d.leases.kindOfOthers(dir, r.se) == meta.LeaseWrite {
+		targets = append(targets, d.flushTarget(dir, true))
 	}
-	if ok && se.drive.foreign(dir, se) == meta.LeaseWrite {
-		asks = append(asks, s.askFlush(r, dir, true))
-	}
-	return asks
+	return targets
 }
 
-// children calls fn for each inode whose attributes an answer gives by name.
-func children(o *meta.Outcome, fn func(*meta.Attr)) {
-	switch res := o.Result.(type) {
-	case *meta.EntryResult:
-		fn(&res.Attr)
-	case *meta.DirResult:
-		if res.Plus {
-			for i := range res.Entries {
-				fn(&res.Entries[i].Attr)
-			}
+// missedFlush reports whether a result has an entry whose write lease ended while the state
+// was being read. The result may then lack the writer's last changes (rule M3).
+func (r *request) missedFlush(o *meta.Outcome) (missed bool) {
+	d := r.se.drive
+	forEachEntry(o, func(a *meta.Attr) {
+		missed = missed || !r.flushed[a.Ino] && d.changes.writeLeaseEndedSince(a.Ino, r.token)
+	})
+	return missed && !d.breaks.noQuery
+}
+
+// ownsResult reports whether the session has write leases on everything in a result, so
+// that no other session can have changed it.
+func (r *request) ownsResult(o *meta.Outcome) bool {
+	ino, _ := readSubject(r.op)
+	owns := ino != 0 && r.se.leaseKind(ino) == meta.LeaseWrite
+	forEachEntry(o, func(a *meta.Attr) { owns = owns && r.se.leaseKind(a.Ino) == meta.LeaseWrite })
+	return owns
+}
+
+// reader answers reads, and executes the state reads of the other requests.
+type reader struct {
+	*env
+	confirmer   *confirmer
+	stateReader *stateReader
+	recalls     *recaller
+}
+
+// prepare returns the function that starts a read once leadership is confirmed.
+func (rd *reader) prepare(r *request) (start func()) {
+	r.onResult = func(o meta.Outcome) { rd.onResult(r, o) }
+	return func() { rd.startRead(r) }
+}
+
+// startRead begins or restarts a confirmed read.
+func (rd *reader) startRead(r *request) {
+	if r.abandoned() {
+		return
+	}
+	d := r.se.drive
+	ino, _ := readSubject(r.op)
+	switch {
+	case !d.usesLeases:
+		rd.execute(r)
+	case r.awaitsOwnLog():
+		r.se.afterLogApplied(r.afterSeq, func() { rd.startRead(r) })
+	case d.reclaims.awaitsWriters() && (ino == 0 || r.se.leaseKind(ino) != meta.LeaseWrite):
+		d.reclaims.wait(func() { rd.startRead(r) })
+	case rd.breaks.queueReads && d.latches.isLatched(latchKey{ino: ino}):
+		rd.queueBehindLatch(r, ino)
+	case r.needsSubtreeCheck():
+		rd.execute(r)
+	default:
+		if !rd.flushSubject(r) {
+			rd.execute(r)
 		}
-	case *meta.ListResult:
-		children(&meta.Outcome{Result: &res.Page}, fn)
 	}
 }
 
-// answer sends the outcome of a read.
-func (s *Server) answer(r *read, o meta.Outcome, grants []meta.Grant) {
-	r.stream.asked--
-	s.reply(r.stream, r.id, o, grants)
+// execute reads the state and passes the outcome to r.onResult.
+func (rd *reader) execute(r *request) {
+	r.executions++
+	r.token = rd.stateReader.read(r.se.Drive, r.se.Subtree(), r.op, func(o meta.Outcome) {
+		if !r.abandoned() {
+			r.onResult(o)
+		}
+	})
 }
 
-// queueRead is what S2 forbids, for the test that breaks it.
-func (s *Server) queueRead(r *read, ino meta.Ino) bool {
-	if !r.stream.session.drive.gated(gateKey{ino: ino}, true) {
+// flushSubject asks the writer of a read's subject to flush, and reports whether there is one.
+func (rd *reader) flushSubject(r *request) bool {
+	if r.isSpeculative() {
 		return false
 	}
-	p := &pending{drive: r.stream.session.drive, se: r.stream.session, keys: []lockKey{{gateKey{ino: ino}, gateAlone}}}
-	p.inside = func() {
-		s.unlock(p, false)
-		if s.alive(r) {
-			s.issueRead(r)
+	d := r.se.drive
+	ino, readsEntries := readSubject(r.op)
+	if readsEntries {
+		d.contention.recordDirRead(ino, r.se)
+	}
+	if ino == 0 || !r.needsFlush(ino) {
+		return false
+	}
+	downgrade := r.op.Kind() == meta.KindReadMap || readsEntries && d.contention.isIdle(ino)
+	rd.recallAndExecute(r, []recallTarget{d.flushTarget(ino, downgrade)})
+	return true
+}
+
+// recallAndExecute executes a request after the recalls have completed. They may take long,
+// so leadership is confirmed again first.
+func (rd *reader) recallAndExecute(r *request, targets []recallTarget) {
+	if r.flushed == nil {
+		r.flushed = map[meta.Ino]bool{}
+	}
+	for _, t := range targets {
+		r.flushed[t.ino] = true
+	}
+	rd.stats.ReadRepeats++
+	rd.recalls.recall(targets, func() {
+		if r.abandoned() {
+			return
+		}
+		rd.confirmer.beforeReply(func() {
+			if !r.abandoned() {
+				rd.execute(r)
+			}
+		})
+	})
+}
+
+// onResult answers a read, unless it has to be executed again.
+func (rd *reader) onResult(r *request, o meta.Outcome) {
+	d := r.se.drive
+	if !d.usesLeases {
+		rd.answer(r, o, nil)
+		return
+	}
+	if d.reclaims.awaitsWriters() && !r.ownsResult(&o) {
+		d.reclaims.wait(func() { rd.startRead(r) })
+		return
+	}
+	if r.needsSubtreeCheck() && !rd.finishSubtreeCheck(r, o) {
+		return
+	}
+	if !r.isSpeculative() {
+		if targets := r.entriesToFlush(&o); len(targets) > 0 {
+			rd.recallAndExecute(r, targets)
+			return
+		}
+		if r.missedFlush(&o) {
+			rd.execute(r)
+			return
 		}
 	}
-	s.lock(p)
-	return true
+	rd.answer(r, o, grantsOfRead(r.se, r.op, &o, r.token))
+}
+
+// finishSubtreeCheck handles the first execution of a confined session's read, after which
+// the writer of its subject may be asked to flush. It reports whether the outcome is usable.
+// If not, the read has been refused or will be executed again.
+func (rd *reader) finishSubtreeCheck(r *request, o meta.Outcome) bool {
+	if !isCacheable(&o) {
+		rd.answer(r, o, nil)
+		return false
+	}
+	r.inSubtree = true
+	if !rd.flushSubject(r) {
+		ino, _ := readSubject(r.op)
+		if !r.se.drive.changes.writeLeaseEndedSince(ino, r.token) {
+			return true
+		}
+		rd.execute(r)
+	}
+	r.executions = 0
+	return false
+}
+
+// answer sends the reply to a request.
+func (rd *reader) answer(r *request, o meta.Outcome, grants []meta.Grant) {
+	r.stream.unanswered--
+	rd.sendReply(r.stream, r.id, o, grants)
+}
+
+// queueBehindLatch violates rule S2, for the tests that must notice.
+func (rd *reader) queueBehindLatch(r *request, ino meta.Ino) {
+	table := &r.se.drive.latches
+	set := &latchSet{owner: r.se, specs: []latchSpec{{latchKey{ino: ino}, latchExclusive}}}
+	set.onAcquired = func() {
+		table.release(set, false)
+		if !r.stream.closed {
+			rd.execute(r)
+		}
+	}
+	table.acquire(set)
 }

@@ -1,178 +1,74 @@
 package core
 
 import (
-	"sort"
+	"cmp"
+	"slices"
 
 	"agentdrive/metaserver/meta"
 )
 
-// ask is one thing wanted of a holder.
-type ask struct {
-	se    *session
-	ino   meta.Ino
-	mode  meta.RecallMode
-	names []string
+// A recall asks the holder of a lease to flush its changes, and usually to give up some or
+// all of the lease, because another session needs the inode. It has four steps:
+//
+//  1. recaller.recall sends one Recall frame to each holder. From now on the holder gets no
+//     new grant on an inode whose lease is being revoked (rule M1).
+//  2. The holder sends its buffered changes as log records, invalidates its caches, and
+//     sends an Ack with the sequence number of its last record.
+//  3. recaller.onAck refuses further records under the old lease, and waits until the
+//     records up to that number have been applied.
+//  4. recaller.completeRecall lowers the lease and wakes the operations that waited.
+//
+// A holder that neither acknowledges nor reports progress for one TTL is evicted
+// (sessionTable.closeOverdue), and the end of its session wakes the waiters instead. If its
+// stream breaks, the recall is sent again after it has reconnected (recaller.resend).
+
+// recallTarget is a lease to recall, and how.
+type recallTarget struct {
+	holder *session
+	ino    meta.Ino
+	mode   meta.RecallMode
+	names  []string // for meta.RecallNames
 
 	background bool // no other session wants the inode, so this is not contention
 }
 
-// recall is one Recall frame and what waits for its answer.
+// recall is one Recall frame that has not completed.
 type recall struct {
-	id       uint64 // 0: not sent on the session's stream
+	id       uint64 // 0 until it has been sent on the holder's current stream
 	items    []*recallItem
-	began    Time
-	deadline Time // without answer or progress the session ends
-	acked    bool // not effective before the log has been executed up to seq
-	seq      uint64
-	over     bool
-	less     []meta.Grant
+	started  Time
+	deadline Time // for an Ack or a report of progress
+
+	acked     bool
+	ackedSeq  uint64       // the Ack takes effect when the holder's log is applied up to here
+	released  []meta.Grant // leases that the holder gave up beyond what was asked
+	completed bool
 }
 
+// recallItem is one lease in a recall, with the operations that wait for it.
 type recallItem struct {
-	ask
-	waits []*wait
+	recallTarget
+	waiters []*waiter
 }
 
-// leaves gives the most that a mode leaves to the holder.
-func leaves(m meta.RecallMode) meta.LeaseKind {
-	switch m {
+// leaseAfter returns the strongest lease that a holder keeps when it acknowledges a mode.
+func leaseAfter(mode meta.RecallMode) meta.LeaseKind {
+	switch mode {
 	case meta.RecallQuery, meta.RecallDrain:
-		return meta.LeaseWrite // nothing by the answer itself
+		return meta.LeaseWrite // the Ack itself gives up nothing
 	case meta.RecallRelease:
 		return meta.LeaseNone
 	}
 	return meta.LeaseRead
 }
 
-// lowers reports whether the answer to a mode takes something from the holder.
-func lowers(m meta.RecallMode) bool { return m != meta.RecallQuery && m != meta.RecallDrain }
+// revokes reports whether a mode takes anything from the holder: its lease, or cached data.
+func revokes(mode meta.RecallMode) bool { return leaseAfter(mode) < meta.LeaseWrite }
 
-// owesLess takes an item off those that stand in the way of grants.
-func (se *session) owesLess(it *recallItem) {
-	if !lowers(it.mode) {
-		return
-	}
-	if se.owing[it.ino]--; se.owing[it.ino] == 0 {
-		delete(se.owing, it.ino)
-	}
-}
-
-// recall asks holders for leases, one frame for each, and lets w wait for the
-// answers. Later recalls of a session do not wait for earlier ones.
-func (s *Server) recall(w *wait, asks []ask) {
-	sort.SliceStable(asks, func(i, j int) bool {
-		a, b := &asks[i], &asks[j]
-		if a.se != b.se {
-			return a.se.ID < b.se.ID
-		}
-		return a.ino < b.ino
-	})
-	for len(asks) > 0 {
-		n := 1
-		for n < len(asks) && asks[n].se == asks[0].se {
-			n++
-		}
-		s.recallOf(w, asks[0].se, asks[:n])
-		asks = asks[n:]
-	}
-}
-
-func (s *Server) recallOf(w *wait, se *session, asks []ask) {
-	r := &recall{began: s.now, deadline: s.now + s.cfg.TTL}
-	for _, a := range asks {
-		if it := se.joinable(&a); it != nil {
-			it.waits = append(it.waits, w)
-			w.left++
-			continue
-		}
-		if n := len(r.items); n > 0 && a.mode == meta.RecallNames && r.items[n-1].ino == a.ino && r.items[n-1].mode == a.mode {
-			r.items[n-1].names = append(r.items[n-1].names[:len(r.items[n-1].names):len(r.items[n-1].names)], a.names...)
-			continue
-		}
-		r.items = append(r.items, &recallItem{ask: a, waits: []*wait{w}})
-		if lowers(a.mode) {
-			se.owing[a.ino]++
-			s.refuseWaiting(se, a.ino)
-		}
-		w.left++
-		s.stats.Recalls[a.mode]++
-		if lowers(a.mode) && !a.background && se.drive.kindOf(a.ino, se) == meta.LeaseWrite {
-			s.noteWriteRecalled(se.drive, a.ino)
-		}
-	}
-	if len(r.items) > 0 {
-		se.recalls = append(se.recalls, r)
-		s.dueBy(r.deadline)
-		s.sendRecall(se, r)
-	}
-}
-
-// joinable finds a recall without an effect that does what a asks for. A Query
-// is never shared: what the holder did between it and now is not in its answer.
-// Behind a recall that lowers the lease nothing can have been done.
-func (se *session) joinable(a *ask) *recallItem {
-	switch a.mode {
-	case meta.RecallQuery, meta.RecallDowngrade, meta.RecallRelease:
-	default:
-		return nil
-	}
-	if se.owing[a.ino] == 0 {
-		return nil
-	}
-	for _, r := range se.recalls {
-		for _, it := range r.items {
-			if it.ino == a.ino && lowers(it.mode) && leaves(it.mode) <= leaves(a.mode) {
-				return it
-			}
-		}
-	}
-	return nil
-}
-
-func (s *Server) sendRecall(se *session, r *recall) {
-	if se.stream == nil || !se.reclaimed {
-		return // sent when the session is back and has told what it holds
-	}
-	se.lastRecall++
-	r.id = se.lastRecall
-	f := &meta.Recall{ID: r.id}
-	for _, it := range r.items {
-		f.Items = append(f.Items, meta.RecallItem{Ino: it.ino, Mode: it.mode, Names: it.names})
-	}
-	s.emit(Send{se.stream.id, f})
-}
-
-// onAck takes a holder's answer. Its log may not use any more what it gave up;
-// for others the answer counts when the log has been executed so far.
-func (s *Server) onAck(st *stream, se *session, f *meta.Ack) {
-	var r *recall
-	for _, x := range se.recalls {
-		if x.id == f.Recall && !x.acked && x.id != 0 {
-			r = x
-		}
-	}
-	if r == nil || se.closing {
-		return // of an old stream; or its end answers for all, and its log is taken no more
-	}
-	if f.LogSeq > se.received {
-		s.evict(st, protocolError("acknowledgement refers to log records that were never received"))
-		return
-	}
-	r.acked, r.seq, r.less = true, f.LogSeq, f.Less
-	for _, it := range r.items {
-		if n := se.drive.nodes[it.ino]; n != nil {
-			if h := n.find(se); h != nil {
-				h.may = min(h.may, r.kept(it))
-			}
-		}
-	}
-	s.afterLog(se, f.LogSeq, func() { s.recallOver(se, r) })
-}
-
-// kept gives what a holder keeps at most by its answer.
-func (r *recall) kept(it *recallItem) meta.LeaseKind {
-	kind := leaves(it.mode)
-	for _, g := range r.less {
+// keptLease returns the strongest lease that the holder keeps according to its Ack.
+func (r *recall) keptLease(it *recallItem) meta.LeaseKind {
+	kind := leaseAfter(it.mode)
+	for _, g := range r.released {
 		if g.Ino == it.ino {
 			kind = min(kind, g.Kind)
 		}
@@ -180,85 +76,294 @@ func (r *recall) kept(it *recallItem) meta.LeaseKind {
 	return kind
 }
 
-// recallOver makes an answer count.
-func (s *Server) recallOver(se *session, r *recall) {
-	if se.ended || !r.acked || r.over || r.seq > se.LastLogSeq {
-		return // sent again meanwhile, and perhaps answered again
-	}
-	r.over = true
-	for i, x := range se.recalls {
-		if x == r {
-			se.recalls = append(se.recalls[:i], se.recalls[i+1:]...)
-			break
+// sessionRecalls are the recalls that one holder has not completed.
+type sessionRecalls struct {
+	pending  []*recall // oldest first
+	lastID   uint64
+	revoking map[meta.Ino]int // the pending items that revoke something, by inode
+
+	// acquires are the holder's own Acquire requests that wait for latches.
+	acquires []*waitingAcquire
+}
+
+// waitingAcquire lets a recall cancel an Acquire: see refuseAcquires.
+type waitingAcquire struct {
+	wants  []meta.Grant
+	refuse func()
+}
+
+// isRevoking reports whether a pending recall takes something on this inode from the holder.
+func (s *sessionRecalls) isRevoking(ino meta.Ino) bool { return s.revoking[ino] > 0 }
+
+// ackDeadline returns the earliest deadline of an unacknowledged recall, or 0.
+func (s *sessionRecalls) ackDeadline() (deadline Time) {
+	for _, r := range s.pending {
+		if !r.acked {
+			deadline = earliest(deadline, r.deadline)
 		}
 	}
+	return deadline
+}
+
+// findCovering returns a pending item that makes a new recall of the target unnecessary.
+// Only an item that revokes the write lease can, because the holder cannot change the inode
+// after it. A pending Query cannot: the holder may have written since it answered that.
+func (s *sessionRecalls) findCovering(t *recallTarget) *recallItem {
+	shareable := t.mode == meta.RecallQuery || t.mode == meta.RecallDowngrade || t.mode == meta.RecallRelease
+	if !shareable || !s.isRevoking(t.ino) {
+		return nil
+	}
+	for _, r := range s.pending {
+		for _, it := range r.items {
+			if it.ino == t.ino && revokes(it.mode) && leaseAfter(it.mode) <= leaseAfter(t.mode) {
+				return it
+			}
+		}
+	}
+	return nil
+}
+
+// refuseAcquires refuses the holder's waiting Acquires of an inode that is being recalled.
+// Otherwise they could deadlock: the Ack may wait for kernel pages that stay locked until the
+// Acquire is answered, and the Acquire for a latch that is held until the Ack arrives.
+func (s *sessionRecalls) refuseAcquires(ino meta.Ino) {
+	var refused []*waitingAcquire
+	s.acquires = slices.DeleteFunc(s.acquires, func(a *waitingAcquire) bool {
+		wanted := slices.ContainsFunc(a.wants, func(w meta.Grant) bool { return w.Ino == ino })
+		if wanted {
+			refused = append(refused, a)
+		}
+		return wanted
+	})
+	for _, a := range refused {
+		a.refuse()
+	}
+}
+
+// finishItem allows grants on the item's inode again, and wakes its waiters.
+func (s *sessionRecalls) finishItem(it *recallItem, ready *readyQueue) {
+	if revokes(it.mode) {
+		s.revoking[it.ino]--
+		if s.revoking[it.ino] == 0 {
+			delete(s.revoking, it.ino)
+		}
+	}
+	for _, w := range it.waiters {
+		w.done(ready)
+	}
+	it.waiters = nil
+}
+
+// abandon finishes all recalls of a session that has ended.
+func (s *sessionRecalls) abandon(ready *readyQueue) {
+	for _, r := range s.pending {
+		for _, it := range r.items {
+			s.finishItem(it, ready)
+		}
+	}
+	s.pending = nil
+}
+
+// recaller takes leases back from their holders.
+type recaller struct {
+	*env
+	sessions *sessionTable
+	streams  *streamTable
+}
+
+// recall sends one frame to each holder among the targets. When all have completed, then
+// runs at the end of that step; it never runs if there are no targets. A holder's recalls
+// are independent: a later one does not wait for an earlier one.
+func (rc *recaller) recall(targets []recallTarget, then func()) {
+	slices.SortStableFunc(targets, func(a, b recallTarget) int {
+		return cmp.Or(cmp.Compare(a.holder.ID, b.holder.ID), cmp.Compare(a.ino, b.ino))
+	})
+	w := &waiter{then: then}
+	for len(targets) > 0 {
+		n := 1
+		for n < len(targets) && targets[n].holder == targets[0].holder {
+			n++
+		}
+		rc.recallFrom(targets[0].holder, targets[:n], w)
+		targets = targets[n:]
+	}
+}
+
+// recallWithoutWaiting is recall for callers that do not need the result.
+func (rc *recaller) recallWithoutWaiting(targets []recallTarget) { rc.recall(targets, func() {}) }
+
+func (rc *recaller) recallFrom(holder *session, targets []recallTarget, w *waiter) {
+	r := &recall{started: rc.now, deadline: rc.now + rc.cfg.TTL}
+	for _, t := range targets {
+		if r.mergeNames(&t) {
+			continue
+		}
+		it := holder.recalls.findCovering(&t)
+		if it == nil {
+			it = rc.addItem(r, t)
+		}
+		it.waiters = append(it.waiters, w)
+		w.pending++
+	}
+	if len(r.items) > 0 {
+		holder.recalls.pending = append(holder.recalls.pending, r)
+		rc.sessions.watchDeadline(r.deadline)
+		rc.sendRecall(holder, r)
+	}
+}
+
+// mergeNames adds a target to the last item if both recall names of the same directory.
+func (r *recall) mergeNames(t *recallTarget) bool {
+	if t.mode != meta.RecallNames || len(r.items) == 0 {
+		return false
+	}
+	last := r.items[len(r.items)-1]
+	if last.ino != t.ino || last.mode != t.mode {
+		return false
+	}
+	last.names = slices.Concat(last.names, t.names)
+	return true
+}
+
+func (rc *recaller) addItem(r *recall, t recallTarget) *recallItem {
+	it := &recallItem{recallTarget: t}
+	r.items = append(r.items, it)
+	rc.stats.Recalls[t.mode]++
+	if revokes(t.mode) {
+		t.holder.recalls.revoking[t.ino]++
+		t.holder.recalls.refuseAcquires(t.ino)
+		if !t.background && t.holder.leaseKind(t.ino) == meta.LeaseWrite {
+			t.holder.drive.contention.recordWriteRecall(t.ino)
+		}
+	}
+	return it
+}
+
+func (rc *recaller) sendRecall(holder *session, r *recall) {
+	if holder.stream == nil || !holder.reclaimed {
+		return // resend sends it when the holder has reconnected and reclaimed its leases
+	}
+	holder.recalls.lastID++
+	r.id = holder.recalls.lastID
+	f := &meta.Recall{ID: r.id}
 	for _, it := range r.items {
-		s.lower(se, it.ino, r.kept(it))
-		se.owesLess(it)
-		s.itemOver(it)
+		f.Items = append(f.Items, meta.RecallItem{Ino: it.ino, Mode: it.mode, Names: it.names})
 	}
-	s.emit(HandedOver{s.now - r.began})
-	s.stats.RecallsDone++
-	s.stats.RecallTime += s.now - r.began
-	s.stats.RecallLongest = max(s.stats.RecallLongest, s.now-r.began)
+	rc.send(holder.stream, f)
 }
 
-func (s *Server) itemOver(it *recallItem) {
-	for _, w := range it.waits {
-		s.done(w)
+// onProgress extends the deadlines of recalls for which the holder is still flushing.
+func (rc *recaller) onProgress(holder *session, ids []uint64) {
+	for _, r := range holder.recalls.pending {
+		if slices.Contains(ids, r.id) {
+			r.deadline = rc.now + rc.cfg.TTL
+		}
 	}
-	it.waits = nil
 }
 
-// repeatRecalls sends again what a session that came back still owes, by what
-// it has declared to hold.
-func (s *Server) repeatRecalls(se *session) {
-	old := se.recalls
-	se.recalls = nil
+// onAck handles a holder's acknowledgement. Its later log records may not use the recalled
+// leases. Other sessions must still respect them until its earlier records are applied,
+// because only then does the state contain the holder's changes.
+func (rc *recaller) onAck(st *stream, f *meta.Ack) {
+	holder := st.session
+	i := slices.IndexFunc(holder.recalls.pending, func(r *recall) bool {
+		return r.id == f.Recall && r.id != 0 && !r.acked
+	})
+	if i < 0 {
+		return // the recall was sent on an earlier stream
+	}
+	if holder.closing {
+		return // its log is no longer accepted; the end of the session finishes the recall
+	}
+	if f.LogSeq > holder.log.received {
+		rc.streams.evict(st, protocolError("acknowledgement refers to log records that were never received"))
+		return
+	}
+	r := holder.recalls.pending[i]
+	r.acked, r.ackedSeq, r.released = true, f.LogSeq, f.Less
+	for _, it := range r.items {
+		holder.restrictLog(it.ino, r.keptLease(it))
+	}
+	holder.afterLogApplied(f.LogSeq, func() { rc.completeRecall(holder, r) })
+}
+
+// completeRecall lowers the leases of an acknowledged recall and wakes its waiters.
+func (rc *recaller) completeRecall(holder *session, r *recall) {
+	if holder.ended || !r.acked || r.completed || r.ackedSeq > holder.LastLogSeq {
+		return // the recall was sent again meanwhile, and only its new Ack counts
+	}
+	r.completed = true
+	holder.recalls.pending = slices.DeleteFunc(holder.recalls.pending, func(x *recall) bool { return x == r })
+	for _, it := range r.items {
+		holder.drive.leases.lower(holder, it.ino, r.keptLease(it))
+		holder.recalls.finishItem(it, &rc.ready)
+	}
+	took := rc.now - r.started
+	rc.emit(HandedOver{took})
+	rc.stats.RecallsDone++
+	rc.stats.RecallTime += took
+	rc.stats.RecallLongest = max(rc.stats.RecallLongest, took)
+}
+
+// resend sends the pending recalls of a holder that has reconnected, with new ids. Items
+// are finished without a frame if the holder has not reclaimed what they would take.
+func (rc *recaller) resend(holder *session) {
+	old := holder.recalls.pending
+	holder.recalls.pending = nil
 	for _, r := range old {
 		r.acked, r.id = false, 0
-		r.deadline = s.now + s.cfg.TTL // it could not answer before
-		var open []*recallItem
+		r.deadline = rc.now + rc.cfg.TTL // the holder could not answer while it was disconnected
+		var needed []*recallItem
 		for _, it := range r.items {
-			kind := se.drive.kindOf(it.ino, se)
-			if kind == meta.LeaseNone || it.mode == meta.RecallDowngrade && kind <= meta.LeaseRead ||
-				it.mode == meta.RecallQuery && kind < meta.LeaseWrite {
-				se.owesLess(it)
-				s.itemOver(it)
+			l := holder.lease(it.ino)
+			onlyForWriters := it.mode == meta.RecallQuery || it.mode == meta.RecallDowngrade
+			if l == nil || onlyForWriters && l.kind != meta.LeaseWrite {
+				holder.recalls.finishItem(it, &rc.ready)
 				continue
 			}
 			if it.mode == meta.RecallDrain {
-				se.leases[it.ino].find(se).draining = true
+				l.draining = true
 			}
-			open = append(open, it)
+			needed = append(needed, it)
 		}
-		r.items = open
-		if len(open) > 0 {
-			se.recalls = append(se.recalls, r)
-			s.sendRecall(se, r)
+		r.items = needed
+		if len(needed) > 0 {
+			holder.recalls.pending = append(holder.recalls.pending, r)
+			rc.sendRecall(holder, r)
 		}
 	}
 }
 
-// progressed prolongs recalls whose flush moves.
-func (s *Server) progressed(se *session, ids []uint64) {
-	for _, r := range se.recalls {
-		for _, id := range ids {
-			if r.id == id {
-				r.deadline = s.now + s.cfg.TTL
-			}
+// drain asks all holders of a directory but se to release it when convenient.
+func (rc *recaller) drain(dir meta.Ino, se *session) {
+	var targets []recallTarget
+	leases := se.drive.leases.on(dir)
+	for i := range leases {
+		if l := &leases[i]; l.holder != se && !l.draining {
+			l.draining = true
+			targets = append(targets, recallTarget{holder: l.holder, ino: dir, mode: meta.RecallDrain})
 		}
 	}
+	rc.recallWithoutWaiting(targets)
 }
 
-// recallsDue gives the first moment at which the session is overdue with an
-// answer, or 0.
-func (se *session) recallsDue() Time {
-	var at Time
-	for _, r := range se.recalls {
-		if !r.acked && (at == 0 || r.deadline < at) {
-			at = r.deadline
-		}
+// onRelease handles leases that a holder gives up without a recall. As with an Ack, they
+// are lowered when its earlier log records have been applied.
+func (rc *recaller) onRelease(st *stream, f *meta.Release) {
+	holder := st.session
+	if holder.closing {
+		return
 	}
-	return at
+	if f.LogSeq > holder.log.received {
+		rc.streams.evict(st, protocolError("lease released after log records that were never received"))
+		return
+	}
+	for _, g := range f.Leases {
+		holder.restrictLog(g.Ino, g.Kind)
+	}
+	holder.afterLogApplied(f.LogSeq, func() {
+		for _, g := range f.Leases {
+			holder.drive.leases.lower(holder, g.Ino, g.Kind)
+		}
+	})
 }

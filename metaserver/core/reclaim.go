@@ -2,138 +2,255 @@ package core
 
 import (
 	"fmt"
+	"slices"
 
-	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 )
 
-// absences are the errors that may be believed like a value.
-var absences = map[errs.Kind]bool{errs.NotExist: true, errs.NoAttr: true}
+// Leases, locks, pins and credit exist only in the leader's memory. After every Resume, the
+// client therefore claims all that it holds in Reclaim frames. A new leader rebuilds its
+// tables from these claims, and must wait for them before it serves the drive (rule S5).
 
-// owesDeclaration notes a session found at the start of a reign: until it has
-// told what it holds, its drive waits (rule S5).
-func (s *Server) owesDeclaration(se *session) {
+// reclaimBarrier delays the work on a drive until the sessions from earlier terms have
+// reclaimed their leases or ended.
+type reclaimBarrier struct {
+	*env
+	missing        int // sessions whose leases are unknown
+	missingWriters int // those of them that may hold write leases
+	waiting        []func()
+}
+
+// expect registers a session that a new leader has found in the state.
+func (b *reclaimBarrier) expect(se *session) {
 	if !se.Leases {
 		return
 	}
-	se.declared = false
-	se.drive.undeclared++
-	if se.local() {
-		se.drive.writers++
+	se.leasesKnown = false
+	b.missing++
+	if se.mayWriteLocally() {
+		b.missingWriters++
 	}
 }
 
-// nowDeclared notes that a session has told what it holds, or has ended.
-func (s *Server) nowDeclared(se *session) {
-	if se.declared {
+// arrive notes that a session has reclaimed its leases or ended, and retries all waiting work.
+func (b *reclaimBarrier) arrive(se *session) {
+	if se.leasesKnown {
 		return
 	}
-	se.declared = true
-	d := se.drive
-	d.undeclared--
-	if se.local() {
-		d.writers--
+	se.leasesKnown = true
+	b.missing--
+	if se.mayWriteLocally() {
+		b.missingWriters--
 	}
-	s.unpark(d)
+	for _, retry := range b.waiting {
+		b.ready.push(retry)
+	}
+	b.waiting = nil
 }
 
-// undeclaredWriters reports whether state that this leader does not know of
-// may be in somebody's log.
-func (s *Server) undeclaredWriters(d *drive) bool { return d.writers > 0 && !s.breaks.noReclaimWait }
+// awaitsAny reports whether leases may exist that this leader does not know.
+func (b *reclaimBarrier) awaitsAny() bool { return b.missing > 0 && !b.breaks.noReclaimWait }
 
-// park lets work wait until sessions have declared what they hold.
-func (s *Server) park(d *drive, then func()) {
-	d.parked = append(d.parked, &wait{left: 1, then: then})
+// awaitsWriters reports whether clients may buffer changes that this leader does not know.
+func (b *reclaimBarrier) awaitsWriters() bool { return b.missingWriters > 0 && !b.breaks.noReclaimWait }
+
+// wait runs retry after the next session has arrived.
+func (b *reclaimBarrier) wait(retry func()) { b.waiting = append(b.waiting, retry) }
+
+// sessionClaims collects the claims of a session until its last Reclaim frame.
+type sessionClaims struct {
+	leases []meta.Grant
+	locks  []meta.FileLock
 }
 
-// unpark lets all that is parked try again.
-func (s *Server) unpark(d *drive) {
-	list := d.parked
-	d.parked = nil
-	for _, w := range list {
-		s.done(w)
-	}
+// claimCheck is a Prove in flight. A confined session is trusted only with the claims that
+// this leader granted itself. For the others, the state must first confirm that the inodes
+// are in its subtree.
+type claimCheck struct {
+	stream   *stream
+	last     *meta.Reclaim
+	inos     []meta.Ino   // ascending
+	deferred []meta.Frame // arrived on the stream meanwhile
 }
 
-// mustWait reports whether p must wait for declarations: unless its session
-// holds all that it touches for writing, so that nobody else can hold it.
-func (s *Server) mustWait(p *pending, set *TouchSet) bool {
-	if p.drive.undeclared == 0 || s.breaks.noReclaimWait {
-		return false
+// reclaimer handles Reclaim frames.
+type reclaimer struct {
+	*env
+	sessions  *sessionTable
+	streams   *streamTable
+	orphans   *orphanTracker
+	replyAcks *replyAcks
+	recalls   *recaller
+	locks     *lockServer
+
+	checks map[Token]*claimCheck
+}
+
+func (rc *reclaimer) onReclaim(st *stream, f *meta.Reclaim) {
+	se := st.session
+	for _, p := range f.Pins {
+		se.pins.counts[p.Ino] += p.Count
 	}
-	if len(set.Left) > 0 {
-		return true // what bound sessions hold below must be known, to take it back
+	se.claims.leases = append(se.claims.leases, f.Leases...)
+	se.claims.locks = append(se.claims.locks, f.Locks...)
+	if !f.Last || se.closing {
+		return
 	}
-	for _, list := range [][]meta.Ino{set.Dirs, set.Inos} {
-		for _, ino := range list {
-			if p.drive.kindOf(ino, p.se) != meta.LeaseWrite {
-				return true
-			}
+	inos := se.unverifiedClaims()
+	if len(inos) == 0 {
+		rc.finishReclaim(st, f)
+		return
+	}
+	token := rc.tokens.beginRead()
+	st.claimCheck = &claimCheck{stream: st, last: f, inos: inos}
+	rc.checks[token] = st.claimCheck
+	rc.emit(Prove{token, se.Drive, se.Subtree(), inos})
+}
+
+// unverifiedClaims returns, ascending, the inodes on which a confined session claims a lease
+// or lock, and has neither according to this leader.
+func (se *session) unverifiedClaims() []meta.Ino {
+	if !se.confined() {
+		return nil
+	}
+	var inos []meta.Ino
+	for _, g := range se.claims.leases {
+		if g.Kind > meta.LeaseNone && !se.hasLease(g.Ino) {
+			inos = append(inos, g.Ino)
 		}
 	}
-	return len(set.Dirs)+len(set.Inos) == 0
-}
-
-// ownsAnswer reports whether a session holds all that an answer tells about
-// for writing.
-func (s *Server) ownsAnswer(r *read, o *meta.Outcome) bool {
-	se := r.stream.session
-	ino, _ := subject(r.op)
-	owns := ino != 0 && se.drive.kindOf(ino, se) == meta.LeaseWrite
-	children(o, func(a *meta.Attr) {
-		owns = owns && se.drive.kindOf(a.Ino, se) == meta.LeaseWrite
-	})
-	return owns
-}
-
-// claim takes the leases that a session has declared in all its Reclaim
-// frames: they are what it holds. It reports whether they can be.
-func (s *Server) claim(se *session) bool {
-	claims := se.claims
-	se.claims = nil
-	if len(claims) > 0 {
-		se.Leases, se.drive.leased = true, true
+	for _, l := range se.claims.locks {
+		if !se.hasLease(l.Ino) && len(se.drive.locks.table.OwnedOn(l.Ino, se.ID)) == 0 {
+			inos = append(inos, l.Ino)
+		}
 	}
-	held := map[meta.Ino]meta.LeaseKind{} // look-up only
-	for i := range claims {
-		g := &claims[i]
-		foreign := se.drive.foreign(g.Ino, se)
-		if foreign == meta.LeaseWrite && g.Kind > meta.LeaseNone || foreign > meta.LeaseNone && g.Kind == meta.LeaseWrite {
-			if se.declared {
-				// An ack of the old stream counted that the client did not see
-				// counted: what it has is what is known here.
-				g.Kind = se.drive.kindOf(g.Ino, se)
-				continue
-			}
-			s.stats.Evictions++
-			s.endSoon(se, fmt.Sprintf("session evicted: it claims inode %d, which another session holds", g.Ino))
+	slices.Sort(inos)
+	return slices.Compact(inos)
+}
+
+// onProven accepts the claims that are in the session's subtree, and returns the frames that
+// waited for the check.
+func (rc *reclaimer) onProven(ev Proven) deferredFrames {
+	check := rc.checks[ev.Token]
+	if check == nil {
+		return deferredFrames{} // from an earlier term
+	}
+	delete(rc.checks, ev.Token)
+	defer rc.tokens.endRead(ev.Token)
+	st, se := check.stream, check.stream.session
+	if st.closed {
+		return deferredFrames{} // the client reclaims again on its next stream
+	}
+	st.claimCheck = nil
+	if ev.Err != nil || len(ev.Places) != len(check.inos) {
+		text := fmt.Sprintf("cannot verify a session's reclaimed leases; it must reconnect: %v", ev.Err)
+		rc.emit(Notice{Text: text, Session: se.ID})
+		rc.streams.close(st)
+		return deferredFrames{}
+	}
+	rejected := se.dropUnprovenClaims(check.inos, ev)
+	rc.finishReclaim(st, check.last)
+	if se.reclaimed {
+		rc.recalls.recallWithoutWaiting(rejected)
+	}
+	return deferredFrames{st, check.deferred}
+}
+
+// dropUnprovenClaims removes the claims that the check did not confirm, and returns recalls
+// for the leases among them. The session is not evicted, because a correct client can hold
+// such a lease: on a file whose last name in the subtree it removed itself.
+func (se *session) dropUnprovenClaims(checked []meta.Ino, ev Proven) (rejected []recallTarget) {
+	// locate also reports whether the session is known to own the inode.
+	locate := func(ino meta.Ino) (place state.Place, owned bool) {
+		i, found := slices.BinarySearch(checked, ino)
+		if !found {
+			// This leader granted it, but an earlier release may have taken effect since.
+			return state.Inside, se.hasLease(ino)
+		}
+		createdInLog := ev.Places[i] == state.Nowhere && se.mayCreateInode(ino)
+		return ev.Places[i], createdInLog
+	}
+	se.claims.leases = slices.DeleteFunc(se.claims.leases, func(g meta.Grant) bool {
+		place, owned := locate(g.Ino)
+		// Only a leader that does not know the session's leases yet accepts others. While it
+		// waits for them, an inode can change only under another session's write lease.
+		inherited := place == state.Inside && !se.leasesKnown && !se.drive.changes.stampedSince(g.Ino, ev.Token)
+		if owned || inherited {
 			return false
 		}
-		if !se.local() {
+		if g.Kind > meta.LeaseNone {
+			rejected = append(rejected, recallTarget{holder: se, ino: g.Ino, mode: meta.RecallRelease})
+		}
+		return true
+	})
+	se.claims.locks = slices.DeleteFunc(se.claims.locks, func(l meta.FileLock) bool {
+		place, owned := locate(l.Ino)
+		return !owned && place != state.Inside
+	})
+	return rejected
+}
+
+// finishReclaim installs all claims of a session, or evicts it if they conflict with those
+// of another session. last is its final Reclaim frame.
+func (rc *reclaimer) finishReclaim(st *stream, last *meta.Reclaim) {
+	se := st.session
+	if se.closing {
+		return
+	}
+	claims := se.claims
+	se.claims = sessionClaims{}
+	if ino, ok := se.installLeases(claims.leases); !ok {
+		rc.sessions.evict(se, fmt.Sprintf("it claims inode %d, which another session holds", ino))
+		return
+	}
+	if !rc.locks.installLocks(se, claims.locks) {
+		rc.sessions.evict(se, "it claims a lock which another session holds")
+		return
+	}
+	se.drive.credit.set(se, last.Held)
+	rc.replyAcks.receive(st, se.ops.unwanted(last.Open))
+	se.ops.recorded = nil
+	se.reclaimed = true
+	rc.orphans.reconcilePins(se)
+	rc.recalls.resend(se)
+	se.drive.reclaims.arrive(se)
+}
+
+// installLeases replaces the session's leases with the claimed ones. If a new leader finds a
+// claim in conflict with another session's lease, it returns that inode and installs nothing.
+func (se *session) installLeases(claims []meta.Grant) (conflict meta.Ino, ok bool) {
+	table := &se.drive.leases
+	if len(claims) > 0 {
+		se.Leases, se.drive.usesLeases = true, true
+	}
+	claimed := map[meta.Ino]meta.LeaseKind{}
+	for i := range claims {
+		g := &claims[i]
+		others := table.kindOfOthers(g.Ino, se)
+		if min(others, g.Kind) > meta.LeaseNone && max(others, g.Kind) == meta.LeaseWrite {
+			if !se.leasesKnown {
+				return g.Ino, false
+			}
+			// An Ack on the old stream took effect without the client knowing. The
+			// leader's table is right.
+			g.Kind = se.leaseKind(g.Ino)
+			continue
+		}
+		if !se.mayWriteLocally() {
 			g.Kind = min(g.Kind, meta.LeaseRead)
 		}
-		held[g.Ino] = max(held[g.Ino], g.Kind)
+		claimed[g.Ino] = max(claimed[g.Ino], g.Kind)
 	}
-	var less []meta.Grant
-	for ino, n := range se.leases { // order does not matter: each step is independent
-		n.find(se).draining = false // a Drain of the old stream is void; repeatRecalls sends it again if it is owed
-		if se.drive.kindOf(ino, se) > held[ino] {
-			less = append(less, meta.Grant{Ino: ino, Kind: held[ino]})
-		}
-	}
-	for _, g := range less {
-		s.lower(se, g.Ino, g.Kind)
+	for ino := range se.leases.inodes { // the order does not matter
+		se.lease(ino).draining = false // a Drain ends with its stream; resend repeats a pending one
+		table.lower(se, ino, claimed[ino])
 	}
 	for _, g := range claims {
 		if g.Kind > meta.LeaseNone {
-			s.hold(se, g.Ino, g.Kind)
-			se.leases[g.Ino].find(se).locks = g.Kind == meta.LeaseWrite // what the last leader allowed is not known
+			// The previous leader may have delegated the locks along with a write lease.
+			table.raise(se, g.Ino, g.Kind).managesLocks = g.Kind == meta.LeaseWrite
 		}
 	}
-	if !s.claimLocks(se) {
-		s.stats.Evictions++
-		s.endSoon(se, "session evicted: it claims a lock which another session holds")
-		return false
-	}
-	return true
+	return 0, true
 }

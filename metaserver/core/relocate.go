@@ -6,8 +6,8 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// Relocated reports that compaction has moved data of these files, so that extent
-// maps kept under their leases name blocks that will be deleted.
+// Relocated reports that compaction has moved data of these files. Extent maps that clients
+// cache for them name blocks that will be deleted.
 type Relocated struct {
 	Drive meta.DriveID
 	Files []meta.Ino
@@ -15,52 +15,57 @@ type Relocated struct {
 
 func (Relocated) event() {}
 
-// DriveOf returns the drive of a session, or 0 if this server does not know it.
-func (s *Server) DriveOf(id meta.SessionID) meta.DriveID {
-	if se := s.sessions[id]; se != nil {
-		return se.Drive
-	}
-	return 0
+// relocator coordinates compaction with the leases on the affected files.
+type relocator struct {
+	*env
+	proposals *proposer
+	sessions  *sessionTable
+	recalls   *recaller
 }
 
-// submitRelocate proposes a relocation behind the logs of the files' writers. A
-// block that files share is published by the record of the first one; were it freed
-// now, the records of the others would be refused. The answer to a query about one
-// of the files follows all those records, and the writer keeps its lease.
-func (s *Server) submitRelocate(token Token, op *state.Relocate) {
-	if d := s.drives[op.Drive]; d != nil && d.undeclared > 0 {
-		s.emit(Submitted{token, meta.Failed(errs.E("group.relocate", errs.Again, "sessions have not declared their leases to this leader", nil))})
+// submit proposes a relocation after the writers of its files have flushed their logs. A block
+// that several files share is published by the first file's record. If it were freed now, the
+// records of the other files would be refused. A Query for one of the files is acknowledged
+// after all those records, and lets the writer keep its lease.
+func (r *relocator) submit(token Token, op *state.Relocate) {
+	if d := r.sessions.drives[op.Drive]; d != nil && d.reclaims.missing > 0 {
+		err := errs.E("group.relocate", errs.Again, "sessions have not declared their leases to this leader", nil)
+		r.emit(Submitted{token, meta.Failed(err)})
 		return
 	}
-	propose := func() { s.enqueue(queued{item: state.Item{Internal: op}, submit: token}) }
-	asks := s.askHolders(op.Drive, op.Files(), meta.RecallQuery, func(h *holder) bool { return h.kind == meta.LeaseWrite })
-	if len(asks) == 0 {
+	propose := func() { r.proposals.add(proposal{item: state.Item{Internal: op}, submit: token}) }
+	writers := r.targets(op.Drive, op.Files(), meta.RecallQuery, func(l lease) bool { return l.kind == meta.LeaseWrite })
+	if len(writers) == 0 {
 		propose()
 		return
 	}
-	s.recall(&wait{then: propose}, asks)
+	r.recalls.recall(writers, propose)
 }
 
-// onRelocated takes the leases, and with them the maps, from clients that would
-// wait for a deleted block while one of its chunk servers is down.
-func (s *Server) onRelocated(ev Relocated) {
-	s.recall(&wait{then: func() {}}, s.askHolders(ev.Drive, ev.Files, meta.RecallRelease, func(h *holder) bool {
-		return h.se.stream == nil || !h.se.stream.refreshesMaps
+// onRelocated recalls the leases, and with them the extent maps, of clients that do not
+// refresh their maps. Those would wait for a deleted block while one of its chunk servers is
+// down.
+func (r *relocator) onRelocated(ev Relocated) {
+	r.recalls.recallWithoutWaiting(r.targets(ev.Drive, ev.Files, meta.RecallRelease, func(l lease) bool {
+		return l.holder.stream == nil || !l.holder.stream.refreshesMaps
 	}))
 }
 
-func (s *Server) askHolders(id meta.DriveID, files []meta.Ino, mode meta.RecallMode, want func(*holder) bool) (asks []ask) {
-	d := s.drives[id]
+// targets returns a recall for each matching lease on the files.
+func (r *relocator) targets(
+	id meta.DriveID, files []meta.Ino, mode meta.RecallMode, match func(lease) bool,
+) []recallTarget {
+	d := r.sessions.drives[id]
 	if d == nil {
 		return nil
 	}
+	var targets []recallTarget
 	for _, ino := range files {
-		n := d.nodes[ino]
-		for i := 0; n != nil && i < len(n.holders); i++ {
-			if h := &n.holders[i]; want(h) {
-				asks = append(asks, ask{se: h.se, ino: ino, mode: mode, background: true})
+		for _, l := range d.leases.on(ino) {
+			if match(l) {
+				targets = append(targets, recallTarget{holder: l.holder, ino: ino, mode: mode, background: true})
 			}
 		}
 	}
-	return asks
+	return targets
 }

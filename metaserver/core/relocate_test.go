@@ -34,7 +34,7 @@ func TestRelocationWaitsForTheWritersLog(t *testing.T) {
 
 func TestRelocationRecallsMapsOfOlderClientsOnly(t *testing.T) {
 	w, _, f := two(t, "")
-	w.s.streams[2].refreshesMaps = true
+	w.s.streams.byID[2].refreshesMaps = true
 	w.call(1, 1, &meta.GetAttr{Ino: f})
 	w.call(2, 1, &meta.GetAttr{Ino: f})
 	w.step(Relocated{Drive: 1, Files: []meta.Ino{f}})

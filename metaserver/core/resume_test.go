@@ -8,12 +8,10 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// What the simulator (bench/sim) found in the course of a session's
-// resumption, step by step.
+// These tests replay faults in Resume that the simulator (bench/sim) found.
 
-// reign makes a core lead term 1 with session 7, which has not declared
-// anything.
-func reign(t *testing.T) *script {
+// newTerm returns the leader of term 1 with session 7, which has not reclaimed yet.
+func newTerm(t *testing.T) *script {
 	sc := newScript(t)
 	sc.lead(BecameLeader{Term: 1, Sessions: []state.Session{{ID: 7, Epoch: 1, Drive: 1}}})
 	return sc
@@ -37,7 +35,7 @@ func create() meta.Op { return &meta.Make{Parent: 1, Name: "x", Mode: meta.ModeR
 func entryOf(ino meta.Ino) meta.Outcome { return done(&meta.EntryResult{Attr: meta.Attr{Ino: ino}}) }
 
 func TestReclaimMayComeBeforeWelcome(t *testing.T) {
-	sc := reign(t)
+	sc := newTerm(t)
 	sc.step(StreamOpened{Stream: 1})
 	sc.step(StreamFrame{1, &meta.Resume{Session: 7, Epoch: 1}})
 	asked := sc.last
@@ -50,20 +48,20 @@ func TestReclaimMayComeBeforeWelcome(t *testing.T) {
 	if pins := sc.s.Pins(7); len(pins) != 1 || pins[0] != (meta.Pin{Ino: 9, Count: 2}) {
 		t.Errorf("pins %v", pins)
 	}
-	if !sc.s.sessions[7].reclaimed {
+	if !sc.s.sessions.byID[7].reclaimed {
 		t.Error("the session still owes its declaration")
 	}
 }
 
-// An inode whose creator has not heard of it yet is not ended.
+// An inode is not deleted before its creator has received the reply.
 func TestUnacknowledgedReplyPins(t *testing.T) {
-	sc := reign(t)
+	sc := newTerm(t)
 	sc.resume(1)
 	sc.step(StreamFrame{1, &meta.OpFrame{ID: 1, Op: create()}})
 	proposed := sc.last
 	sc.step(StreamClosed{Stream: 1})
 	sc.last = proposed
-	sc.apply(entryOf(9)) // nobody is there to be told
+	sc.apply(entryOf(9)) // the client is disconnected
 	sc.want()
 	sc.step(OrphansFound{Orphans: []Orphan{{Drive: 1, Ino: 9}}})
 	sc.want("propose ResolveOrphans")
@@ -73,9 +71,9 @@ func TestUnacknowledgedReplyPins(t *testing.T) {
 	}
 }
 
-// The same when another leader executed it: the state tells.
+// The same holds if another leader executed it: the recorded reply pins it.
 func TestRecordedReplyPins(t *testing.T) {
-	sc := reign(t)
+	sc := newTerm(t)
 	sc.step(OrphansFound{Orphans: []Orphan{{Drive: 1, Ino: 9}}})
 	sc.want() // the session has not declared anything
 	sc.step(StreamOpened{Stream: 1})
@@ -92,9 +90,9 @@ func TestRecordedReplyPins(t *testing.T) {
 		t.Fatalf("pins %v", pins)
 	}
 	sc.apply()
-	// Operation 3 is not open any more: its reply is acknowledged, in the log
-	// with the next mutation. Operation 4 is asked for again, answered, told to
-	// be known; then the inode is held by the entry reply alone.
+	// Operation 3 is no longer open, so its reply is acknowledged with the next mutation.
+	// Operation 4 is repeated, answered and acknowledged. After that, only the pin from
+	// the sent reply keeps the inode.
 	sc.step(StreamFrame{1, &meta.OpFrame{ID: 4, Op: create()}})
 	p := sc.last[0].(Propose)
 	for _, e := range sc.last {
@@ -113,7 +111,7 @@ func TestRecordedReplyPins(t *testing.T) {
 }
 
 func TestAcknowledgementsOnReadsReachTheLog(t *testing.T) {
-	sc := reign(t)
+	sc := newTerm(t)
 	sc.resume(1)
 	sc.step(StreamFrame{1, &meta.OpFrame{ID: 2, Acked: []meta.OpID{1}, Op: &meta.GetAttr{Ino: 1}}})
 	sc.confirm()
@@ -125,7 +123,7 @@ func TestAcknowledgementsOnReadsReachTheLog(t *testing.T) {
 // A reply may overtake the repetition of its operation: it is sent once on a
 // stream, since its pin is counted once.
 func TestRepetitionAfterTheReply(t *testing.T) {
-	sc := reign(t)
+	sc := newTerm(t)
 	sc.resume(1)
 	sc.step(StreamFrame{1, &meta.OpFrame{ID: 1, Op: create()}})
 	sc.apply(entryOf(9))
@@ -137,9 +135,9 @@ func TestRepetitionAfterTheReply(t *testing.T) {
 	}
 }
 
-// A session hears of its end when the end is in the log, not before.
+// A client is told of the end of its session only when that is committed.
 func TestEndIsToldWhenItIsCertain(t *testing.T) {
-	sc := reign(t)
+	sc := newTerm(t)
 	sc.until(110)
 	sc.want("Notice", "propose CloseSession")
 	proposed := sc.last
@@ -153,10 +151,10 @@ func TestEndIsToldWhenItIsCertain(t *testing.T) {
 	sc.want("evict 1: expired", "close 1", "propose Reclaim")
 }
 
-// The end of a session whose entry came to nothing is proposed again: its
-// client may go on renewing while it waits.
+// A CloseSession whose proposal failed is proposed again, because the client may keep
+// renewing meanwhile.
 func TestLostEndIsProposedAgain(t *testing.T) {
-	sc := reign(t)
+	sc := newTerm(t)
 	sc.resume(1)
 	sc.step(StreamFrame{1, &meta.Close{}})
 	sc.want("propose CloseSession")
@@ -168,18 +166,17 @@ func TestLostEndIsProposedAgain(t *testing.T) {
 	sc.want("propose CloseSession")
 }
 
-// Open again, after the answer was lost with a leader: nothing is pinned, and
-// the client declares nothing.
+// An Open that is repeated at a new leader has nothing to reclaim.
 func TestOpenAgainOwesNoDeclaration(t *testing.T) {
-	sc := reign(t)
+	sc := newTerm(t)
 	sc.open(1, 7)
 	sc.step(OrphansFound{Orphans: []Orphan{{Drive: 1, Ino: 9}}})
 	sc.want("propose ResolveOrphans")
 }
 
-// A client that comes back does not declare what the rest of its log brings: the
-// servers count that when they meet the log again. They may be executing it just then.
-func TestPinsOfALogUnderWay(t *testing.T) {
+// A resuming client does not reclaim the pins of inodes that its unapplied records create.
+// The leader counts those itself, even while it is applying the records.
+func TestPinsOfALogInFlight(t *testing.T) {
 	w, _, _ := two(t, "")
 	ino := groupOf(w, 1)
 	w.call(1, 1, wantWrite(1))

@@ -1,40 +1,59 @@
 package core
 
-// A leader counts only time in which it could have heard of its clients: one
-// that was stopped (a paused process, a host without a free CPU) finds every
-// deadline passed at once when it goes on, while the renewals still wait in its
-// sockets. So it wakes up once a beat, and what it is late by is taken out of
-// its time: to all deadlines the standstill did not happen. A client counts
-// real time, so it never believes that its session lives longer.
+// All durations are fractions of the TTL. The comments give them for the default of 15 s.
 
-// beat is the longest time between Ticks of a leader, and what a Tick may be
-// late without being taken for a standstill: 1 s of 15 s.
-func (s *Server) beat() Time { return s.cfg.TTL / 15 }
+// sessionLife is how long a session lasts after a renewal: 16.5 s. The margin lets the
+// client's leases expire first even if its clock is slow.
+func (e *env) sessionLife() Time { return e.cfg.TTL + e.cfg.TTL/10 }
 
-// pass moves the core's time on to now, less what the core stood still.
-func (s *Server) pass(now Time) {
-	t := now - s.lost
-	if s.timerSet != 0 && t > s.timerSet+s.beat() {
-		awake := max(s.now, s.timerSet)
-		s.stats.Standstills++
-		s.lost += t - awake
-		t = awake
-	}
-	s.now = max(s.now, t)
+// tickInterval is the longest time between two Ticks of a leader that has sessions, and
+// also how late a Tick may be before it counts as a process pause: 1 s.
+func (e *env) tickInterval() Time { return e.cfg.TTL / 15 }
+
+// responseGrace is how long work waits for an optional response of another client: 2 s.
+func (e *env) responseGrace() Time { return e.cfg.TTL * 2 / 15 }
+
+// timer maintains env.now and requests Ticks.
+//
+// A leader counts only the time in which it could have heard from its clients. After a
+// pause (a stopped process, or a host without a free CPU) every deadline would have passed
+// at once, while the renewals are still in the socket buffers. So the leader ticks at a
+// fixed interval, and subtracts the delay of a late Tick from its clock. This is safe
+// because clients count real time, so their leases expire no later than they do here.
+type timer struct {
+	*env
+	paused   Time // total length of all pauses: the adapter's clock minus env.now
+	nextTick Time // the requested Tick, in env.now's time; 0 if there is none
 }
 
-// setTimer asks for the Tick at which something is due, within a beat while
-// anything will be. A Tick that comes earlier will do.
-func (s *Server) setTimer() {
-	next := s.due
-	if r := s.remains.due; next == 0 || r != 0 && r < next {
-		next = r
+// advance moves env.now to the adapter's time, minus all pauses.
+func (t *timer) advance(adapterNow Time) {
+	now := adapterNow - t.paused
+	if t.nextTick != 0 && now > t.nextTick+t.tickInterval() {
+		pauseStart := max(t.now, t.nextTick)
+		t.stats.Standstills++
+		t.paused += now - pauseStart
+		now = pauseStart
 	}
-	if next == 0 {
+	t.now = max(t.now, now)
+}
+
+// schedule requests a Tick at the deadline or after tickInterval, whichever is first,
+// unless an earlier one has been requested. A deadline of 0 needs no Tick.
+func (t *timer) schedule(deadline Time) {
+	if deadline == 0 {
 		return
 	}
-	if at := min(next, s.now+s.beat()); s.timerSet == 0 || at < s.timerSet {
-		s.timerSet = at
-		s.emit(Timer{at + s.lost})
+	if at := min(deadline, t.now+t.tickInterval()); t.nextTick == 0 || at < t.nextTick {
+		t.nextTick = at
+		t.emit(Timer{at + t.paused})
 	}
+}
+
+// earliest returns the earlier of two deadlines, where 0 means no deadline.
+func earliest(a, b Time) Time {
+	if a == 0 || b != 0 && b < a {
+		return b
+	}
+	return a
 }

@@ -6,8 +6,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// A server that was stopped finds all deadlines passed at once when it goes
-// on; whatever it then hears of first, no session pays for it.
+// After a pause all deadlines seem to have passed. No session expires for that, whichever
+// event comes first.
 func TestStandstillEndsNobody(t *testing.T) {
 	for name, first := range map[string]func(w *world){
 		"tick":   func(w *world) { w.step(Tick{}) },
@@ -16,7 +16,7 @@ func TestStandstillEndsNobody(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w, _, f := two(t, "")
-			before := len(w.s.sessions)
+			before := len(w.s.sessions.all)
 			w.call(2, 1, &meta.GetAttr{Ino: f})
 			w.op(1, 1, &meta.SetAttr{Ino: f, Set: meta.SetSize, Size: 9})
 			rec := w.wantRecall(2, show64(f)+" release")
@@ -25,7 +25,7 @@ func TestStandstillEndsNobody(t *testing.T) {
 			first(w)
 			w.run()
 			w.later(5e9)
-			if n := len(w.s.sessions); n != before {
+			if n := len(w.s.sessions.all); n != before {
 				t.Fatalf("%d sessions are left of %d", n, before)
 			}
 			if st := w.s.Stats(); st.Standstills != 1 {
@@ -35,22 +35,22 @@ func TestStandstillEndsNobody(t *testing.T) {
 			if name != "stream" {
 				take[*meta.Reply](w, 1)
 			}
-			// Time counts again: who says nothing still ends.
+			// Time counts again, so a silent session still expires.
 			w.later(17e9)
-			if len(w.s.sessions) != 0 {
-				t.Fatalf("%d silent sessions are left", len(w.s.sessions))
+			if len(w.s.sessions.all) != 0 {
+				t.Fatalf("%d silent sessions are left", len(w.s.sessions.all))
 			}
 		})
 	}
 }
 
-// A leader without work asks for one Tick a beat, not for one with each event.
-func TestOneTickABeat(t *testing.T) {
+// An idle leader requests one Tick for each tickInterval, not one for each event.
+func TestOneTickPerInterval(t *testing.T) {
 	w := newWorld(t, "")
 	w.open(1)
 	timers := 0
 	for range 10 {
-		w.now += w.s.beat() / 10
+		w.now += w.s.tickInterval() / 10
 		for _, ef := range w.s.Step(w.now, StreamFrame{1, &meta.Unpin{}}) {
 			if _, ok := ef.(Timer); ok {
 				timers++

@@ -1,200 +1,210 @@
 package core
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
 	"agentdrive/metaserver/meta"
 )
 
-// Sessions that have a file open without a lease watch its size, and all sessions hear
-// of renames of the directories that they pin (see meta.Watch). Both are read from the
-// state after the change is applied. No lease is recalled, so writers keep buffering.
+// Some system calls use the kernel's cached size or path without asking the filesystem, so
+// those must be pushed to the client (see meta.Watch). A session watches the size of each file
+// that it has open without a lease, and hears of renames of the directories that it pins. Both
+// are read from the state after the change is applied. No lease is recalled, so writers keep
+// buffering.
 
-// sizeWatch is one stream's watch of one file. It has one notice under way at a time;
-// changes meanwhile share the next.
+// sizeWatch is one stream's watch of one file. It has at most one notice in flight, and all
+// changes in the meantime share the next.
 type sizeWatch struct {
 	stream *stream
-	ino    meta.Ino
-	notice uint64  // under way; 0: none
-	due    Time    // after which nobody waits for it
-	stale  bool    // the file changed after it was begun
-	waits  []*wait // for it
-	next   []*wait // for the one after it
+	key    inodeKey
+
+	noticeID    uint64    // of the notice in flight, or 0
+	deadline    Time      // writers stop waiting for that notice then
+	changed     bool      // the file has changed since that notice was begun
+	writers     []*waiter // wait for that notice
+	nextWriters []*waiter // wait for the next one
 }
 
-func (s *Server) onWatch(st *stream, se *session, f *meta.Watch) {
+// watchers sends size and rename notices.
+type watchers struct {
+	*env
+	stateReader *stateReader
+
+	byInode map[inodeKey][]*sizeWatch
+	awaited map[*sizeWatch]bool // the watches for which writers wait
+}
+
+func newWatchers(e *env, reader *stateReader) *watchers {
+	return &watchers{env: e, stateReader: reader, byInode: map[inodeKey][]*sizeWatch{}, awaited: map[*sizeWatch]bool{}}
+}
+
+func (ws *watchers) onWatch(st *stream, f *meta.Watch) {
 	if st.watches == nil {
 		st.watches = map[meta.Ino]*sizeWatch{}
 	}
 	for _, ino := range f.Files {
 		switch w := st.watches[ino]; {
 		case f.Off && w != nil:
-			s.unwatch(w)
-		case !f.Off && w == nil && len(st.watches) < s.cfg.MaxLeases:
-			w = &sizeWatch{stream: st, ino: ino}
+			ws.unwatch(w)
+		case !f.Off && w == nil && len(st.watches) < ws.cfg.MaxLeases:
+			w = &sizeWatch{stream: st, key: inodeKey{st.session.Drive, ino}}
 			st.watches[ino] = w
-			se.drive.watches[ino] = append(se.drive.watches[ino], w)
-			s.sendSize(w)
+			ws.byInode[w.key] = append(ws.byInode[w.key], w)
+			ws.sendSize(w)
 		}
 	}
 }
 
-func (s *Server) unwatch(w *sizeWatch) {
-	delete(w.stream.watches, w.ino)
-	all := w.stream.session.drive.watches
-	all[w.ino] = slices.DeleteFunc(all[w.ino], func(x *sizeWatch) bool { return x == w })
-	if len(all[w.ino]) == 0 {
-		delete(all, w.ino)
+func (ws *watchers) unwatch(w *sizeWatch) {
+	delete(w.stream.watches, w.key.ino)
+	ws.byInode[w.key] = slices.DeleteFunc(ws.byInode[w.key], func(x *sizeWatch) bool { return x == w })
+	if len(ws.byInode[w.key]) == 0 {
+		delete(ws.byInode, w.key)
 	}
-	s.releaseWriters(w)
+	ws.wakeWriters(w)
 }
 
-// dropWatches ends the watches of a stream that closes.
-func (s *Server) dropWatches(st *stream) {
+// dropWatches ends the watches of a stream that is closing.
+func (ws *watchers) dropWatches(st *stream) {
 	for _, ino := range slices.Sorted(maps.Keys(st.watches)) {
-		s.unwatch(st.watches[ino])
+		ws.unwatch(st.watches[ino])
 	}
 }
 
-func (s *Server) releaseWriters(w *sizeWatch) {
-	for _, x := range slices.Concat(w.waits, w.next) {
-		s.done(x)
+func (ws *watchers) wakeWriters(w *sizeWatch) {
+	for _, writer := range slices.Concat(w.writers, w.nextWriters) {
+		writer.done(&ws.ready)
 	}
-	w.waits, w.next = nil, nil
-	delete(s.awaited, w)
+	w.writers, w.nextWriters = nil, nil
+	delete(ws.awaited, w)
 }
 
-// readFor reads the state for the core itself, within the reach of a stream's session.
-// then is not called if the stream ends first.
-func (s *Server) readFor(st *stream, op meta.Op, then func(meta.Result)) Token {
-	tok := s.openToken()
-	s.reads[tok] = &read{stream: st, then: then}
-	s.emit(Read{tok, st.session.Drive, op, st.session.Subtree()})
-	return tok
+// readFor reads the state within the subtree of a stream's session. It does not call then if
+// the stream is closed meanwhile.
+func (ws *watchers) readFor(st *stream, op meta.Op, then func(meta.Result)) Token {
+	return ws.stateReader.read(st.session.Drive, st.session.Subtree(), op, func(o meta.Outcome) {
+		if !st.closed {
+			then(o.Result)
+		}
+	})
 }
 
 // sendSize begins a notice.
-func (s *Server) sendSize(w *sizeWatch) {
+func (ws *watchers) sendSize(w *sizeWatch) {
 	st := w.stream
-	w.due, w.stale = s.now+s.within(), false
-	w.notice = uint64(s.readFor(st, &meta.GetAttr{Ino: w.ino}, func(res meta.Result) {
+	w.deadline, w.changed = ws.now+ws.responseGrace(), false
+	w.noticeID = uint64(ws.readFor(st, &meta.GetAttr{Ino: w.key.ino}, func(res meta.Result) {
 		switch a, ok := res.(*meta.AttrResult); {
-		case st.watches[w.ino] != w:
+		case st.watches[w.key.ino] != w: // the watch has ended
 		case ok:
-			s.emit(Send{st.id, &meta.SizeChanged{ID: w.notice, Attr: a.Attr}})
-		default: // gone, or out of reach
-			s.unwatch(w)
+			ws.send(st, &meta.SizeChanged{ID: w.noticeID, Attr: a.Attr})
+		default: // the file is deleted, or outside the subtree
+			ws.unwatch(w)
 		}
 	}))
 }
 
-func (s *Server) onSizeSeen(st *stream, f *meta.SizeSeen) {
+func (ws *watchers) onSizeSeen(st *stream, f *meta.SizeSeen) {
 	w := st.watches[f.Ino]
-	if w == nil || w.notice != f.ID {
+	if w == nil || w.noticeID != f.ID {
 		return
 	}
-	next := w.next
-	w.notice, w.next = 0, nil
-	s.releaseWriters(w)
-	w.waits = next
+	next := w.nextWriters
+	w.noticeID, w.nextWriters = 0, nil
+	ws.wakeWriters(w)
+	w.writers = next
 	if len(next) > 0 {
-		s.awaited[w] = true
+		ws.awaited[w] = true
 	}
-	if w.stale {
-		s.sendSize(w)
+	if w.changed {
+		ws.sendSize(w)
 	}
 }
 
-// endOverdueNotices lets writers go on without a watcher that does not answer. A leader
-// steps at each beat at least, so there is no timer.
-func (s *Server) endOverdueNotices() {
+// expireNotices lets writers continue without the watchers that do not answer. It needs no
+// timer, because a leader steps at least once in each tickInterval.
+func (ws *watchers) expireNotices() {
 	var late []*sizeWatch
-	for w := range s.awaited {
-		if w.due <= s.now {
+	for w := range ws.awaited {
+		if w.deadline <= ws.now {
 			late = append(late, w)
 		}
 	}
-	slices.SortFunc(late, func(a, b *sizeWatch) int { return int(a.notice - b.notice) })
+	slices.SortFunc(late, func(a, b *sizeWatch) int { return cmp.Compare(a.noticeID, b.noticeID) })
 	for _, w := range late {
-		s.releaseWriters(w)
+		ws.wakeWriters(w)
 	}
 }
 
-// announce follows an applied operation, before its session hears of it. logged: the
-// session holds the inodes for writing, so its own kernel is right.
-func (s *Server) announce(se *session, op meta.Op, logged bool) {
+// announce notifies the watchers of an applied operation. It must be called before the reply
+// is sent, so that Announcing precedes it. A session is not notified of its own logged
+// operations: it holds the write lease, so its kernel is up to date.
+func (ws *watchers) announce(se *session, op meta.Op, logged bool) {
 	if r, ok := op.(*meta.Rename); ok {
-		s.announceMove(se, r.OldParent, r.NewParent, r.NewName)
+		ws.announceMove(se, r.OldParent, r.NewParent, r.NewName)
 		if r.Flags&meta.RenameExchange != 0 {
-			s.announceMove(se, r.NewParent, r.OldParent, r.OldName)
+			ws.announceMove(se, r.NewParent, r.OldParent, r.OldName)
 		}
 		return
 	}
-	if len(se.drive.watches) == 0 {
+	if len(ws.byInode) == 0 {
 		return
 	}
-	all := &wait{}
-	for _, w := range se.drive.watches[resizedBy(op)] {
-		if !logged || w.stream.session != se {
-			s.sizeChanged(w, all)
+	desc := meta.Describe(op)
+	if desc.Access != meta.ChangesContent {
+		return
+	}
+	writer := &waiter{}
+	for _, ino := range desc.Inodes {
+		for _, w := range ws.byInode[inodeKey{se.Drive, ino}] {
+			if !logged || w.stream.session != se {
+				ws.sizeChanged(w, writer)
+			}
 		}
 	}
-	if all.left == 0 {
+	if writer.pending == 0 {
 		return
 	}
-	st, id := se.stream, uint64(s.token())
-	tell := func(done bool) {
+	st, id := se.stream, uint64(ws.tokens.next())
+	tellWriter := func(done bool) {
 		if st != nil && st.watches != nil && st == se.stream {
-			s.emit(Send{st.id, &meta.Announcing{ID: id, Done: done}})
+			ws.send(st, &meta.Announcing{ID: id, Done: done})
 		}
 	}
-	tell(false)
-	all.then = func() { tell(true) }
+	tellWriter(false)
+	writer.then = func() { tellWriter(true) }
 }
 
-// resizedBy returns the file whose size an operation may change, or 0.
-func resizedBy(op meta.Op) meta.Ino {
-	switch op := op.(type) {
-	case *meta.Write:
-		return op.Ino
-	case *meta.Fallocate:
-		return op.Ino
-	case *meta.SetAttr:
-		if op.Set&meta.SetSize != 0 {
-			return op.Ino
-		}
+// sizeChanged notifies a watcher. The writer waits for it, unless it is already overdue.
+func (ws *watchers) sizeChanged(w *sizeWatch, writer *waiter) {
+	waiting := &w.writers
+	if w.noticeID == 0 {
+		ws.sendSize(w)
+	} else {
+		w.changed = true
+		waiting = &w.nextWriters
 	}
-	return 0
-}
-
-// sizeChanged has a watcher notified, and lets writer wait for that unless the watcher is
-// overdue already.
-func (s *Server) sizeChanged(w *sizeWatch, writer *wait) {
-	list := &w.next
-	if w.stale = w.notice != 0; !w.stale {
-		s.sendSize(w)
-		list = &w.waits
-	}
-	if s.now < w.due {
-		*list = append(*list, writer)
-		writer.left++
-		s.awaited[w] = true
+	if ws.now < w.deadline {
+		*waiting = append(*waiting, writer)
+		writer.pending++
+		ws.awaited[w] = true
 	}
 }
 
-// announceMove tells the sessions that pin what was moved out of the directory from, if
-// it is a directory. Log records do not name it, so it is looked up at its new place; if
-// it has moved on, that is announced too.
-func (s *Server) announceMove(mover *session, from, to meta.Ino, name string) {
+// announceMove notifies the sessions that pin a directory which a rename has moved. A log
+// record does not name the moved inode, so it is looked up under its new name. If it has been
+// moved again since, that rename is announced too.
+func (ws *watchers) announceMove(mover *session, from, to meta.Ino, name string) {
 	for _, se := range mover.drive.sessions {
 		st := se.stream
-		if se == mover || st == nil || st.watches == nil || se.Root != from && !se.holds(from) {
+		if se == mover || st == nil || st.watches == nil || se.Root != from && !se.pins.has(from) {
 			continue
 		}
-		s.readFor(st, &meta.Lookup{Parent: to, Name: name}, func(res meta.Result) {
-			if e, ok := res.(*meta.EntryResult); ok && e.Attr.IsDir() && se.holds(e.Attr.Ino) {
-				s.emit(Send{st.id, &meta.Moved{Dir: e.Attr.Ino}})
+		ws.readFor(st, &meta.Lookup{Parent: to, Name: name}, func(res meta.Result) {
+			if e, ok := res.(*meta.EntryResult); ok && e.Attr.IsDir() && se.pins.has(e.Attr.Ino) {
+				ws.send(st, &meta.Moved{Dir: e.Attr.Ino})
 			}
 		})
 	}

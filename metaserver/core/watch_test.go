@@ -43,7 +43,7 @@ func TestSizeWatch(t *testing.T) {
 	take[*meta.Reply](w, 1)
 	late := notice(20)
 	for range 2 {
-		w.later(w.s.beat())
+		w.later(w.s.tickInterval())
 	}
 	announcing(true)
 	grow(3, 30)
@@ -53,7 +53,7 @@ func TestSizeWatch(t *testing.T) {
 	notice(30)
 
 	w.step(StreamClosed{2})
-	if n := len(w.s.drives[1].watches) + len(w.s.awaited); n != 0 {
+	if n := len(w.s.watchers.byInode) + len(w.s.watchers.awaited); n != 0 {
 		t.Errorf("%d watches are left", n)
 	}
 }

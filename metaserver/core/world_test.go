@@ -10,9 +10,9 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// world runs a core over the real state machine, without a network: frames go
-// in by hand and what is sent is collected. Effects wait in a queue, so that a
-// test can hold some of them back.
+// world runs a core over the real state machine, without a network. Tests pass frames in
+// and inspect those that are sent. Effects wait in a queue, so that a test can hold some
+// back.
 type world struct {
 	t       testing.TB
 	s       *Server
@@ -42,7 +42,7 @@ func newWorld(t testing.TB, brk string) *world {
 	return w
 }
 
-// lead starts a reign over the state as it is.
+// lead starts a new term over the current state.
 func (w *world) lead() {
 	w.term++
 	w.queue = nil
@@ -143,7 +143,7 @@ func (w *world) do(ef Effect) {
 	}
 }
 
-// release lets go what was held back.
+// release carries out the effects that were held back.
 func (w *world) release() {
 	w.t.Helper()
 	w.hold = nil
@@ -172,7 +172,7 @@ func (w *world) open(st StreamID, change ...func(*meta.Open)) {
 // resume brings the session of stream old back on a new one.
 func (w *world) resume(old, st StreamID, claims ...meta.Grant) {
 	w.t.Helper()
-	se := w.s.sessions[w.ids[old]]
+	se := w.s.sessions.byID[w.ids[old]]
 	w.step(StreamOpened{Stream: st})
 	w.frame(st, &meta.Resume{Session: se.ID, Epoch: se.Epoch, Nonce: se.Nonce})
 	take[*meta.Welcome](w, st)
@@ -291,7 +291,7 @@ func showEvent(ev Event) string {
 func (w *world) later(d Time) {
 	w.t.Helper()
 	for end := w.now + d; w.now < end; {
-		w.now = min(end, w.now+w.s.beat())
+		w.now = min(end, w.now+w.s.tickInterval())
 		w.step(Tick{})
 		w.run()
 	}
@@ -313,7 +313,7 @@ func wantWrite(inos ...meta.Ino) *meta.Acquire {
 	return a
 }
 
-// made gives the inode of a Make's reply.
+// made returns the inode in a Make's reply.
 func made(t testing.TB, r *meta.Reply) meta.Ino {
 	t.Helper()
 	e, ok := r.Outcome.Result.(*meta.EntryResult)

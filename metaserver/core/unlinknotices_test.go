@@ -29,8 +29,8 @@ func (w *world) orphaned() {
 	w.run()
 }
 
-// A session that still pins an inode a moment after its last name went hears of that
-// name, and again when it comes back; who let go in time does not.
+// A session that still pins an inode a moment after its unlink is sent its last name, and
+// again after a Resume. One that unpinned it in time is not.
 func TestNameless(t *testing.T) {
 	w, d, _ := two(t, "")
 	f := made(t, w.call(9, 3, fileIn(d, "x")))
@@ -43,31 +43,31 @@ func TestNameless(t *testing.T) {
 	w.orphaned()
 	w.nothing(2)
 	w.frame(1, &meta.Unpin{Pins: []meta.Pin{{Ino: f, Count: 1}}})
-	w.later(w.s.beat())
+	w.later(w.s.tickInterval())
 	want := []meta.LastName{{Ino: f, Dir: d, Name: "x"}}
 	if got := take[*meta.Nameless](w, 2).Inos; !reflect.DeepEqual(got, want) {
 		t.Errorf("told %+v, want %+v", got, want)
 	}
 	w.nothing(1)
-	w.later(10 * w.s.beat())
+	w.later(10 * w.s.tickInterval())
 	w.nothing(2)
 
-	se := w.s.sessions[w.ids[2]]
+	se := w.s.sessions.byID[w.ids[2]]
 	w.step(StreamClosed{2})
 	w.step(StreamOpened{Stream: 3})
 	w.frame(3, &meta.Resume{Session: se.ID, Epoch: se.Epoch, Nonce: se.Nonce})
 	w.frame(3, &meta.Reclaim{Pins: []meta.Pin{{Ino: f, Count: 1}}, Last: true})
-	w.later(w.s.beat())
+	w.later(w.s.tickInterval())
 	if got := take[*meta.Nameless](w, 3).Inos; !reflect.DeepEqual(got, want) {
 		t.Errorf("told after the resumption %+v, want %+v", got, want)
 	}
 	w.frame(3, &meta.Unpin{Pins: []meta.Pin{{Ino: f, Count: 1}}})
-	if o := &w.s.orphans; len(o.pins)+len(o.names)+len(o.linger) != 0 {
+	if o := w.s.orphans; len(o.pins)+len(o.lastNames)+len(o.notices) != 0 {
 		t.Errorf("something is kept of an inode that is gone: %+v", o)
 	}
 }
 
-// Names outside of its subtree are not told to a session.
+// A session is not sent names outside its subtree.
 func TestNamelessOutside(t *testing.T) {
 	root := &session{}
 	bound := &session{}
@@ -77,10 +77,10 @@ func TestNamelessOutside(t *testing.T) {
 		root, bound bool
 	}{
 		{lastName{}, false, false},
-		{lastName{dir: 9, above: []meta.Ino{9, 8}}, true, false},
-		{lastName{dir: 9, above: []meta.Ino{9, 7}}, true, true},
+		{lastName{dir: 9, name: "f", subtrees: []meta.Ino{9, 8}}, true, false},
+		{lastName{dir: 9, name: "f", subtrees: []meta.Ino{9, 7}}, true, true},
 	} {
-		if a, b := root.knew(&c.last), bound.knew(&c.last); a != c.root || b != c.bound {
+		if a, b := c.last.visibleTo(root), c.last.visibleTo(bound); a != c.root || b != c.bound {
 			t.Errorf("%+v: told %v, %v", c.last, a, b)
 		}
 	}

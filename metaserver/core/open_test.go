@@ -8,7 +8,7 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// opening asks for a session on a subtree that may have to be made.
+// opening opens a session on a subtree that may have to be created.
 func (w *world) opening(st StreamID, path string) {
 	w.t.Helper()
 	w.nonce++
@@ -16,8 +16,8 @@ func (w *world) opening(st StreamID, path string) {
 	w.frame(st, &meta.Open{Nonce: [16]byte{w.nonce}, Capability: meta.Capability{Drive: 1, Path: path}, CreatePath: true, Leases: true})
 }
 
-// Making the directories of a subtree is a change like others: who holds the place
-// hears of the name, and nobody else is asked.
+// Creating a subtree is a mutation: the name is recalled from the parent's holders, and
+// nothing else is.
 func TestOpenMakesItsSubtree(t *testing.T) {
 	w, d, f := two(t, "")
 	first := groupOf(w, 1)
@@ -31,7 +31,7 @@ func TestOpenMakesItsSubtree(t *testing.T) {
 	other := w.wantRecall(1, "1 names elsewhere")
 	w.frame(1, &meta.Ack{Recall: other.ID})
 	take[*meta.Reply](w, 2)
-	// The holder had made the directory already, and is asked for that.
+	// The holder had already created the directory, which is recalled next.
 	made := &meta.Make{Ino: first, Parent: d, Name: "sub", Mode: meta.ModeDir | 0o755, Excl: true}
 	w.frame(1, &meta.Log{First: 1, Records: []meta.LogRecord{record(made)}})
 	take[*meta.LogAck](w, 1)
@@ -39,10 +39,10 @@ func TestOpenMakesItsSubtree(t *testing.T) {
 	rec = w.wantRecall(1, show64(first)+" names deep")
 	w.frame(1, &meta.Ack{Recall: rec.ID, LogSeq: 1})
 	take[*meta.Welcome](w, 3)
-	if n := len(w.s.driveOf(1).gates); n != 0 {
-		t.Fatalf("%d gates are held", n)
+	if n := len(w.s.sessions.drive(1).latches.byKey); n != 0 {
+		t.Fatalf("%d latches are held", n)
 	}
-	// The second time nobody is disturbed.
+	// The second Open causes no recall.
 	w.opening(4, "/d/sub/deep")
 	take[*meta.Welcome](w, 4)
 	w.nothing(1)
@@ -51,7 +51,7 @@ func TestOpenMakesItsSubtree(t *testing.T) {
 	take[*meta.Evicted](w, 5)
 }
 
-// The place may change, or the client go, while holders are asked.
+// The path may change, or the client disconnect, during the recalls.
 func TestOpenIsOvertaken(t *testing.T) {
 	w, d, _ := two(t, "")
 	w.call(1, 1, &meta.ReadDir{Dir: d, Limit: 1})
@@ -60,7 +60,7 @@ func TestOpenIsOvertaken(t *testing.T) {
 	w.hold = nil
 	w.run()
 	rec := w.wantRecall(1, show64(d)+" names sub")
-	w.opening(4, "/d/sub/deep") // behind it, at the gate of the name
+	w.opening(4, "/d/sub/deep") // behind it, waits for the latch of the name
 	w.opening(5, "/d/sub")
 	w.opening(6, "/d/sub")
 	w.nothing(4)
@@ -73,13 +73,13 @@ func TestOpenIsOvertaken(t *testing.T) {
 	if third := take[*meta.Welcome](w, 6); third.Root.Ino != first.Root.Ino {
 		t.Error("the same path leads to two directories")
 	}
-	if n := len(w.s.driveOf(1).gates); n != 0 || len(w.s.driveOf(1).sessions) != 6 {
-		t.Errorf("%d gates are held, %d sessions are open", n, len(w.s.driveOf(1).sessions))
+	if n := len(w.s.sessions.drive(1).latches.byKey); n != 0 || len(w.s.sessions.drive(1).sessions) != 6 {
+		t.Errorf("%d latches are held, %d sessions are open", n, len(w.s.sessions.drive(1).sessions))
 	}
 }
 
-// A log, which passes no gates, moves the directory in which the name was missing:
-// now it is another name, and its holders are asked.
+// A log, which takes no latches, moves the directory in which the name was missing. Now
+// another name is missing, and that is recalled.
 func TestOpenFindsAnotherNameMissing(t *testing.T) {
 	w, d, _ := two(t, "")
 	w.call(1, 1, wantWrite(1))
@@ -98,8 +98,8 @@ func TestOpenFindsAnotherNameMissing(t *testing.T) {
 	}
 }
 
-// An Acquire that waits at a gate is answered when its session owes an ack:
-// the ack may depend on the answer.
+// An Acquire that waits for a latch is refused when its session is sent a recall, because
+// the Ack may depend on the reply.
 func TestAcquireIsRefusedWhenItsSessionOwes(t *testing.T) {
 	w, _, f := two(t, "")
 	g := made(t, w.call(9, 20, mk("g")))
@@ -108,7 +108,7 @@ func TestAcquireIsRefusedWhenItsSessionOwes(t *testing.T) {
 	w.call(3, 1, &meta.GetAttr{Ino: g})
 	w.op(1, 1, &meta.SetAttr{Ino: g, Set: meta.SetSize, Size: 1})
 	rec3 := w.wantRecall(3, show64(g)+" release")
-	w.op(2, 2, wantWrite(f, g)) // has the gate of f, waits for that of g
+	w.op(2, 2, wantWrite(f, g)) // has the latch of f, waits for that of g
 	w.nothing(2)
 	w.op(1, 2, &meta.ReadMap{Ino: f, Len: 1, Limit: 1})
 	rec := w.wantRecall(2, show64(f)+" downgrade")
@@ -117,18 +117,18 @@ func TestAcquireIsRefusedWhenItsSessionOwes(t *testing.T) {
 	wantGrants(t, take[*meta.Reply](w, 1), show64(f)+"r")
 	w.frame(3, &meta.Ack{Recall: rec3.ID})
 	take[*meta.Reply](w, 1)
-	if n := len(w.s.driveOf(1).gates); n != 0 {
-		t.Fatalf("%d gates are held", n)
+	if n := len(w.s.sessions.drive(1).latches.byKey); n != 0 {
+		t.Fatalf("%d latches are held", n)
 	}
 }
 
-// The same when it owes the ack already.
+// The same holds if the recall is already pending.
 func TestOwingSessionIsRefused(t *testing.T) {
 	w, _, f := two(t, "")
 	w.open(3)
 	w.call(2, 1, &meta.GetAttr{Ino: f})
 	w.call(3, 1, &meta.GetAttr{Ino: f})
-	w.op(1, 1, wantWrite(f)) // recalls both, holds the gate
+	w.op(1, 1, wantWrite(f)) // recalls both, holds the latch
 	rec2, rec3 := w.wantRecall(2, show64(f)+" release"), w.wantRecall(3, show64(f)+" release")
 	w.op(9, 30, &meta.SetAttr{Ino: f, Set: meta.SetMode, Mode: 0o600}) // next
 	w.frame(2, &meta.Ack{Recall: rec2.ID})
@@ -145,7 +145,7 @@ func TestOwingSessionIsRefused(t *testing.T) {
 	wantGrants(t, take[*meta.Reply](w, 2), show64(f)+"w")
 }
 
-// A drive that was deleted is no path that could be made.
+// A deleted drive is not treated as a path that could be created.
 func TestOpenOfADeletedDrive(t *testing.T) {
 	w, _, _ := two(t, "")
 	w.apply(&state.Entry{Term: 1, Items: []state.Item{{Internal: &state.DropDrive{Drive: 1, Force: true}}}})

@@ -9,15 +9,15 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// prison is a world in which session 1 has the whole drive, and session 2 /alpha.
-type prison struct {
+// subtreeWorld is a world in which session 1 has the whole drive, and session 2 /alpha.
+type subtreeWorld struct {
 	*world
 	alpha, own   meta.Ino // the subtree and a file in it
-	beta, secret meta.Ino // what lies beside
+	beta, secret meta.Ino // a directory and a file outside
 }
 
-func newPrison(t *testing.T) *prison {
-	p := &prison{world: newWorld(t, "")}
+func newSubtreeWorld(t *testing.T) *subtreeWorld {
+	p := &subtreeWorld{world: newWorld(t, "")}
 	p.open(9, func(o *meta.Open) { o.Leases = false })
 	p.alpha = made(t, p.call(9, 1, mkdirIn(1, "alpha")))
 	p.beta = made(t, p.call(9, 2, mkdirIn(1, "beta")))
@@ -29,14 +29,14 @@ func newPrison(t *testing.T) *prison {
 	return p
 }
 
-// enter opens a session that is bound to /alpha.
-func (p *prison) enter(st StreamID) {
+// enter opens a session that is confined to /alpha.
+func (p *subtreeWorld) enter(st StreamID) {
 	p.t.Helper()
 	p.world.open(st, func(o *meta.Open) { o.Capability.Path = "/alpha" })
 }
 
-// elect has another leader begin, who knows nothing. All streams are gone.
-func (p *prison) elect() {
+// elect starts the term of a new leader, and closes all streams.
+func (p *subtreeWorld) elect() {
 	p.t.Helper()
 	for st := range p.ids {
 		p.s.Step(p.now, StreamClosed{st})
@@ -58,17 +58,17 @@ func claim(kind meta.LeaseKind, inos ...meta.Ino) (list []meta.Grant) {
 }
 
 // holds fails unless a session has a lease.
-func (p *prison) holds(st StreamID, ino meta.Ino, want meta.LeaseKind) {
+func (p *subtreeWorld) holds(st StreamID, ino meta.Ino, want meta.LeaseKind) {
 	p.t.Helper()
 	if got := p.s.Lease(p.ids[st], ino); got != want {
 		p.t.Errorf("session %d holds inode %d as %d, not %d", st, ino, got, want)
 	}
 }
 
-// Who holds an inode does not hear of those who name it and may not reach it, nor
-// does he wait for them.
-func TestNobodyIsAskedForWhatLiesOutside(t *testing.T) {
-	p := newPrison(t)
+// An operation on an inode outside the subtree neither recalls its leases nor delays its
+// holder.
+func TestNoRecallOutsideTheSubtree(t *testing.T) {
+	p := newSubtreeWorld(t)
 	lock := meta.FileLock{Ino: p.secret, Kind: meta.LockExcl, End: meta.LockEOF}
 	for i, op := range []meta.Op{
 		&meta.GetAttr{Ino: p.secret}, &meta.Lookup{Parent: p.beta, Name: "secret"}, &meta.Lookup{Parent: p.beta, Name: "none"},
@@ -90,13 +90,13 @@ func TestNobodyIsAskedForWhatLiesOutside(t *testing.T) {
 		id := meta.OpID(10 + i)
 		p.call(1, id, wantWrite(p.beta, p.secret))
 		p.holds(1, p.secret, meta.LeaseWrite)
-		looked := p.s.driveOf(1).history.of[p.beta]
+		looked := p.s.sessions.drive(1).contention.inodes[p.beta]
 		r := p.call(2, id, op)
 		p.nothing(1)
 		if err := r.Outcome.Err; err == nil && op.Kind() != meta.KindAcquire || err != nil && err.Kind != errs.Access {
 			t.Errorf("%T: %+v", op, r.Outcome)
 		}
-		if x := p.s.driveOf(1).history.of[p.beta]; x != looked || x != nil && x.asker == p.ids[2] {
+		if x := p.s.sessions.drive(1).contention.inodes[p.beta]; x != looked || x != nil && x.lastReader == p.ids[2] {
 			t.Errorf("%T counts as a look at the directory: %+v", op, x)
 		}
 		for _, g := range r.Grants {
@@ -105,21 +105,20 @@ func TestNobodyIsAskedForWhatLiesOutside(t *testing.T) {
 			}
 		}
 	}
-	if n := len(p.s.driveOf(1).gates); n != 0 {
-		t.Errorf("%d gates are held", n)
+	if n := len(p.s.sessions.drive(1).latches.byKey); n != 0 {
+		t.Errorf("%d latches are held", n)
 	}
 }
 
-// While an operation waits for something inside, what it names outside is not kept
-// from others.
-func TestNoGateOutside(t *testing.T) {
-	for name, op := range map[string]func(p *prison) meta.Op{
-		"rename": func(p *prison) meta.Op {
+// While an operation waits for an inode inside the subtree, it latches none outside.
+func TestNoLatchOutside(t *testing.T) {
+	for name, op := range map[string]func(p *subtreeWorld) meta.Op{
+		"rename": func(p *subtreeWorld) meta.Op {
 			return &meta.Rename{OldParent: 1, OldName: "x", NewParent: p.alpha, NewName: "own"}
 		},
-		"acquire": func(p *prison) meta.Op { return wantWrite(1, p.own) },
+		"acquire": func(p *subtreeWorld) meta.Op { return wantWrite(1, p.own) },
 	} {
-		p := newPrison(t)
+		p := newSubtreeWorld(t)
 		p.enter(3) // accomplices: one does not answer what the other asks
 		p.enter(4)
 		p.call(3, 1, wantWrite(p.own))
@@ -132,11 +131,11 @@ func TestNoGateOutside(t *testing.T) {
 	}
 }
 
-// What a move takes out of reach while an operation waits is not asked for any more
-// when it goes on.
-func TestProofsGrowOld(t *testing.T) {
+// An inode that is moved out of the subtree while an operation waits is not recalled
+// afterwards.
+func TestSubtreeCheckGoesStale(t *testing.T) {
 	for _, move := range []string{"dir", "f"} {
-		p := newPrison(t)
+		p := newSubtreeWorld(t)
 		dir := made(t, p.call(9, 10, mkdirIn(p.alpha, "dir")))
 		f := made(t, p.call(9, 11, fileIn(dir, "f")))
 		p.later(3e9)
@@ -144,7 +143,7 @@ func TestProofsGrowOld(t *testing.T) {
 		from := map[string]meta.Ino{"dir": p.alpha, "f": dir}[move]
 		p.op(9, 12, &meta.Rename{OldParent: from, OldName: move, NewParent: p.beta, NewName: move})
 		p.op(9, 13, &meta.SetAttr{Ino: f, Set: meta.SetMode, Mode: 0o600})
-		p.op(2, 1, &meta.SetAttr{Ino: f, Set: meta.SetMode, Mode: 0o644}) // at the gate of f
+		p.op(2, 1, &meta.SetAttr{Ino: f, Set: meta.SetMode, Mode: 0o644}) // waits for the latch of f
 		p.nothing(2)
 		looks := p.s.stats.Looks
 		p.release()
@@ -157,9 +156,10 @@ func TestProofsGrowOld(t *testing.T) {
 	}
 }
 
-// A refusal stands, even if what was named comes into reach before it is in the log.
+// A refusal stands even if the inode is moved into the subtree before the refusal is
+// applied.
 func TestRefusalStands(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	p.hold = holdPropose
 	p.op(9, 10, &meta.Rename{OldParent: p.beta, OldName: "secret", NewParent: p.alpha, NewName: "mine"})
 	p.op(2, 1, &meta.SetAttr{Ino: p.secret, Set: meta.SetMode, Mode: 0o777})
@@ -172,9 +172,9 @@ func TestRefusalStands(t *testing.T) {
 	}
 }
 
-// An operation may name what the session's own log is about to bring.
+// An operation may refer to an inode that the session's own log is about to create.
 func TestOperationsBehindTheLog(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	first := groupOf(p.world, 2)
 	p.call(2, 1, wantWrite(p.alpha))
 	p.hold = holdPropose
@@ -186,31 +186,31 @@ func TestOperationsBehindTheLog(t *testing.T) {
 	}
 }
 
-// A look that only proved something does not tell what a name stands for, if
-// somebody has taken an interest in it since.
-func TestProofIsNoLook(t *testing.T) {
-	p := newPrison(t)
+// After a mere subtree check, the name must still be looked up if another session has
+// taken a lease since.
+func TestSubtreeCheckIsNoLookup(t *testing.T) {
+	p := newSubtreeWorld(t)
 	p.world.open(3)
 	p.hold = func(ef Effect) bool {
 		r, _ := ef.(Read)
 		a, ok := r.Op.(*meta.Acquire)
 		return ok && a.Wants[0].Ino == p.alpha
 	}
-	p.op(3, 1, wantWrite(p.alpha)) // has the gate of the directory
+	p.op(3, 1, wantWrite(p.alpha)) // has the latch of the directory
 	p.op(2, 1, &meta.Make{Parent: p.alpha, Name: "own", Mode: meta.ModeRegular})
 	p.call(1, 1, wantWrite(p.own))
 	p.release()
 	p.wantRecall(1, show64(p.own)+" release")
 }
 
-// At the same leader a session holds what it was given, whatever it says.
-func TestLiesAtTheSameLeader(t *testing.T) {
-	p := newPrison(t)
+// A leader that knows a session accepts only the claims that it granted.
+func TestFalseClaimsAtTheSameLeader(t *testing.T) {
+	p := newSubtreeWorld(t)
 	first := groupOf(p.world, 2)
 	p.call(2, 1, &meta.GetAttr{Ino: p.own})
 	p.step(StreamClosed{2})
 	p.step(StreamOpened{Stream: 12})
-	se := p.s.sessions[p.ids[2]]
+	se := p.s.sessions.byID[p.ids[2]]
 	p.frame(12, &meta.Resume{Session: se.ID, Epoch: se.Epoch, Nonce: se.Nonce})
 	p.ids[12] = se.ID
 	p.frame(12, &meta.Reclaim{
@@ -223,20 +223,20 @@ func TestLiesAtTheSameLeader(t *testing.T) {
 	p.holds(12, p.alpha, meta.LeaseNone) // it may, and did not
 	p.holds(12, p.own, meta.LeaseRead)
 	p.holds(12, first, meta.LeaseWrite) // its log will bring it
-	if n := p.s.driveOf(1).locks.table.Len(); n != 1 {
+	if n := p.s.sessions.drive(1).locks.table.Len(); n != 1 {
 		t.Errorf("files with locks: %d, not the new one alone", n)
 	}
 	p.wantRecall(12, fmt.Sprintf("%d release; %d release; %d release", p.alpha, p.beta, p.secret))
-	// Nobody waits for the answer.
+	// Nothing waits for the Ack.
 	if r := p.call(1, 1, &meta.Rename{OldParent: p.beta, OldName: "secret", NewParent: p.beta, NewName: "x"}); r.Outcome.Err != nil {
 		t.Error(r.Outcome.Err)
 	}
 }
 
-// A new leader knows nothing: the state tells whose claims may be, and a lie does
-// not end the session that has the inode.
-func TestLiesToANewLeader(t *testing.T) {
-	p := newPrison(t)
+// A new leader checks claims against the state. A false claim does not evict the real
+// holder.
+func TestFalseClaimsAtANewLeader(t *testing.T) {
+	p := newSubtreeWorld(t)
 	honest := groupOf(p.world, 1)
 	own := groupOf(p.world, 2)
 	p.elect()
@@ -255,10 +255,10 @@ func TestLiesToANewLeader(t *testing.T) {
 	}
 }
 
-// What a session gave up on its old stream is over when its log has been executed,
-// also while its claims are looked at.
+// A release on the old stream takes effect when the log is applied, even during the check
+// of the claims.
 func TestClaimOvertakenByTheLog(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	first := groupOf(p.world, 2)
 	p.call(2, 1, wantWrite(p.own))
 	p.op(9, 10, &meta.Rename{OldParent: p.alpha, OldName: "own", NewParent: p.beta, NewName: "own"})
@@ -278,9 +278,10 @@ func TestClaimOvertakenByTheLog(t *testing.T) {
 	p.holds(12, first, meta.LeaseWrite)
 }
 
-// The same at a new leader, if another session that has declared itself moved it.
+// The same holds at a new leader, if another session has reclaimed its leases and moved
+// the inode.
 func TestClaimOvertakenByAMove(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	p.elect()
 	p.resume(1, 11, claim(meta.LeaseWrite, p.own, p.alpha, p.beta)...)
 	p.hold = func(ef Effect) bool { _, ok := ef.(Prove); return ok }
@@ -298,9 +299,9 @@ func TestClaimOvertakenByAMove(t *testing.T) {
 	p.holds(12, p.own, meta.LeaseNone)
 }
 
-// What comes behind the claims waits until they are proven.
+// Frames after the claims wait until those are checked.
 func TestFramesBehindClaims(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	own := groupOf(p.world, 2)
 	p.elect()
 	p.hold = func(ef Effect) bool { _, ok := ef.(Prove); return ok }
@@ -311,7 +312,7 @@ func TestFramesBehindClaims(t *testing.T) {
 	p.nothing(12)
 	p.resume(1, 11)
 	p.op(11, 1, &meta.GetAttr{Ino: p.beta})
-	p.nothing(11) // nobody knows yet what session 2 has
+	p.nothing(11) // session 2's leases are still unknown
 	p.release()
 	if a := take[*meta.LogAck](p.world, 12); a.Refused || a.Seq != 1 {
 		t.Errorf("%+v", a)
@@ -323,10 +324,10 @@ func TestFramesBehindClaims(t *testing.T) {
 	take[*meta.Reply](p.world, 11)
 }
 
-// A stream that breaks while claims are looked at, or a state that cannot be read:
-// the session declares itself again.
+// If the stream breaks during the check, or the state cannot be read, the session reclaims
+// again.
 func TestProofsThatFail(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	p.elect()
 	p.hold = func(ef Effect) bool { _, ok := ef.(Prove); return ok }
 	p.resume(2, 12, claim(meta.LeaseWrite, p.own)...)
@@ -338,7 +339,7 @@ func TestProofsThatFail(t *testing.T) {
 	tok := p.queue[0].(Prove).Token
 	p.queue = nil
 	p.step(Proven{Token: tok, Err: errs.E("store", errs.IO, "", nil)})
-	if p.s.streams[13] != nil || p.s.sessions[p.ids[2]].declared {
+	if p.s.streams.byID[13] != nil || p.s.sessions.byID[p.ids[2]].leasesKnown {
 		t.Fatal("the session counts as declared")
 	}
 	p.hold = nil
@@ -346,11 +347,11 @@ func TestProofsThatFail(t *testing.T) {
 	p.holds(2, p.own, meta.LeaseWrite)
 }
 
-// A client that keeps the rules may hold something on a file that left its reach by
-// its own hand. It is asked to forget it, and lives on; its lock there is over with
-// the leader that gave it.
+// A correct client may hold a lease on a file that it removed from its subtree itself. The
+// lease is recalled and the session survives. Its lock on the file ends with the leader
+// that granted it.
 func TestHonestClaimsOutside(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	p.call(9, 10, &meta.Link{Ino: p.own, Parent: p.beta, Name: "own"})
 	p.later(3e9)
 	p.call(2, 1, &meta.GetAttr{Ino: p.own})
@@ -359,7 +360,7 @@ func TestHonestClaimsOutside(t *testing.T) {
 	wantGrants(t, p.call(2, 3, &meta.Unlink{Parent: p.alpha, Name: "own"}), fmt.Sprintf("%dw %d-", p.alpha, p.own))
 	p.holds(2, p.own, meta.LeaseWrite)
 	p.elect()
-	se := p.s.sessions[p.ids[2]]
+	se := p.s.sessions.byID[p.ids[2]]
 	p.step(StreamOpened{Stream: 12})
 	p.frame(12, &meta.Resume{Session: se.ID, Epoch: se.Epoch, Nonce: se.Nonce})
 	p.frame(12, &meta.Reclaim{Leases: claim(meta.LeaseWrite, p.own), Locks: []meta.FileLock{lock}, Last: true})
@@ -375,10 +376,10 @@ func TestHonestClaimsOutside(t *testing.T) {
 	}
 }
 
-// A rename that takes a directory out of a subtree waits for those who may hold
-// something below it, even if its session has the directories for itself.
+// A rename that moves a directory out of a subtree waits for all sessions to reclaim, even
+// if its own session has write leases on both directories.
 func TestLeavingWaitsForDeclarations(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	dir := made(t, p.call(9, 10, mkdirIn(p.alpha, "dir")))
 	f := made(t, p.call(9, 11, fileIn(dir, "f")))
 	p.elect()
@@ -393,9 +394,9 @@ func TestLeavingWaitsForDeclarations(t *testing.T) {
 	p.holds(12, f, meta.LeaseNone)
 }
 
-// The numbers that somebody else was given are not to be taken by a log.
+// A log may not use another session's inode numbers.
 func TestLogTakesNumbersOfOthers(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	first := groupOf(p.world, 1)
 	p.call(1, 1, wantWrite(p.beta))
 	p.call(2, 1, wantWrite(p.alpha))
@@ -409,9 +410,9 @@ func TestLogTakesNumbersOfOthers(t *testing.T) {
 	}
 }
 
-// The lock of a file that left the subtree can be given back.
+// A file that has left the subtree can still be unlocked.
 func TestUnlockOutside(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	lock := meta.FileLock{Ino: p.own, Owner: 1, Kind: meta.LockExcl, End: meta.LockEOF}
 	p.call(9, 10, &meta.GetAttr{Ino: p.own})
 	p.call(2, 1, &meta.SetLock{Lock: lock})
@@ -426,9 +427,9 @@ func TestUnlockOutside(t *testing.T) {
 	wantLock(t, p.call(1, 2, &meta.SetLock{Lock: lock}), 0)
 }
 
-// A bound session that asks who has a lock hears of those who decide by themselves.
+// A confined session's GetLock sees the locks that another holder manages locally.
 func TestGetLockInASubtree(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	lock := meta.FileLock{Ino: p.own, Owner: 1, Kind: meta.LockExcl, End: meta.LockEOF}
 	wantGrants(t, p.call(1, 1, &meta.SetLock{Lock: lock}), show64(p.own)+"w")
 	p.op(2, 1, &meta.GetLock{Lock: lock})
@@ -437,10 +438,9 @@ func TestGetLockInASubtree(t *testing.T) {
 	take[*meta.Reply](p.world, 2)
 }
 
-// The first execution of a read, which proves its subject, may be older than what
-// somebody gave back meanwhile.
+// A read's subtree check may have missed a write lease that ended meanwhile.
 func TestProvingReadIsOld(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	p.call(1, 1, wantWrite(p.own))
 	p.hold = holdReads
 	p.op(2, 1, &meta.GetAttr{Ino: p.own})
@@ -459,13 +459,13 @@ func TestProvingReadIsOld(t *testing.T) {
 	}
 }
 
-// A session that comes back, renews and never says what it holds does not keep a
-// new leader waiting.
+// A session that resumes and renews, but never reclaims, does not block a new leader
+// forever.
 func TestSilenceIsNoDeclaration(t *testing.T) {
-	p := newPrison(t)
+	p := newSubtreeWorld(t)
 	p.elect()
 	p.resume(1, 11)
-	se := p.s.sessions[p.ids[2]]
+	se := p.s.sessions.byID[p.ids[2]]
 	p.step(StreamOpened{Stream: 12})
 	p.frame(12, &meta.Resume{Session: se.ID, Epoch: se.Epoch, Nonce: se.Nonce})
 	take[*meta.Welcome](p.world, 12)

@@ -7,8 +7,7 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// readByHand carries out the one read that is asked for, and returns its answer
-// without delivering it.
+// readByHand executes the one pending read, and returns its answer without delivering it.
 func (w *world) readByHand() ReadDone {
 	w.t.Helper()
 	w.hold = holdReads
@@ -28,8 +27,8 @@ func (w *world) readByHand() ReadDone {
 	return ReadDone{}
 }
 
-// M3: a look at a name whose inode another session held for writing when the
-// state was read, and gave up before the answer was there, is repeated.
+// M3: a lookup is repeated if another session's write lease on the inode ended between
+// reading the state and handling the result.
 func TestAnswerOvertakenByAFlush(t *testing.T) {
 	for name, end := range map[string]func(w *world, f meta.Ino){
 		"given back":    func(w *world, f meta.Ino) { w.frame(1, &meta.Release{LogSeq: 1, Leases: []meta.Grant{{Ino: f}}}) },

@@ -7,8 +7,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// TestTooManyLeases: of a session that holds more than it may the oldest Read
-// leases are asked back; Write leases stay.
+// A session over the limit has its oldest read leases recalled. Write leases stay.
 func TestTooManyLeases(t *testing.T) {
 	w, dir, own := two(t, "")
 	w.s.cfg.MaxLeases = 3
@@ -29,10 +28,10 @@ func TestTooManyLeases(t *testing.T) {
 	look(3) // one recall at a time
 	w.nothing(1)
 	w.frame(1, &meta.Ack{Recall: r.ID})
-	w.later(w.s.beat())
+	w.later(w.s.tickInterval())
 	r = w.wantRecall(1, fmt.Sprintf("%d release", files[1]))
 	w.frame(1, &meta.Ack{Recall: r.ID})
-	w.later(w.s.beat())
+	w.later(w.s.tickInterval())
 	w.nothing(1)
 	if w.s.Lease(w.ids[1], own) != meta.LeaseWrite || w.s.Lease(w.ids[1], files[2]) != meta.LeaseRead {
 		t.Error("more went than was asked for")
@@ -42,14 +41,14 @@ func TestTooManyLeases(t *testing.T) {
 	}
 }
 
-// TestAgesAreForgotten: leases that come and go leave nothing behind.
+// Released leases do not accumulate in leaseAges.
 func TestAgesAreForgotten(t *testing.T) {
 	w, _, f := two(t, "")
-	for i := range meta.OpID(3 * crowdedBatch) {
+	for i := range meta.OpID(3 * leaseLimitBatch) {
 		w.call(1, 1+i, &meta.GetAttr{Ino: f})
 		w.frame(1, &meta.Release{Leases: []meta.Grant{{Ino: f}}})
 	}
-	if n := len(w.s.sessions[w.ids[1]].ages.list); n > 2*crowdedBatch {
+	if n := len(w.s.sessions.byID[w.ids[1]].leases.ages.list); n > 2*leaseLimitBatch {
 		t.Errorf("%d ages of no lease", n)
 	}
 }
