@@ -1,20 +1,20 @@
-// Package locks keeps advisory file locks: those of fcntl(2), on byte ranges
-// and owned by a process, and those of flock(2), on whole files and owned by an
-// open file. The two kinds never meet, as on Linux.
+// Package locks implements advisory file locks. fcntl(2) locks cover byte ranges and
+// belong to a process. flock(2) locks cover whole files and belong to an open file. As on
+// Linux, the two kinds never conflict with each other.
 //
-// A Table is a pure data structure for step machines: no goroutine, clock or
-// I/O, and nothing depends on the order of a Go map. The leader of a metadata
-// group keeps one for its sessions; a client that holds a file exclusively
-// keeps one of its own and decides locally.
+// A Table is a deterministic data structure without goroutines, clocks or I/O. The leader
+// of a metadata group keeps one for each drive. A client keeps its own for the files whose
+// locks the leader has delegated to it.
 package locks
 
 import (
+	"cmp"
 	"slices"
 
 	"agentdrive/metaserver/meta"
 )
 
-// Owner is who holds or wants a lock: a lock owner of one session's kernel.
+// Owner identifies who holds or wants a lock: a lock owner in one session's kernel.
 type Owner struct {
 	Session meta.SessionID
 	Flock   bool
@@ -23,30 +23,30 @@ type Owner struct {
 
 func ownerOf(s meta.SessionID, l *meta.FileLock) Owner { return Owner{s, l.Flock, l.Owner} }
 
-// Ticket names a blocked request; never reused in the life of a table.
+// Ticket identifies a blocked request. A table never reuses one.
 type Ticket uint64
 
-// Verdict says what became of a Set.
+// Verdict is the outcome of a Set.
 type Verdict uint8
 
 // The verdicts.
 const (
 	Granted  Verdict = iota // the lock is set, or the range is unlocked
-	Conflict                // somebody else's lock is in the way; see Blocker
-	Queued                  // it waits: see Ticket
-	Deadlock                // waiting would close a circle of waiters
+	Conflict                // another owner's lock conflicts; see Blocker
+	Queued                  // the request waits; see Ticket
+	Deadlock                // waiting would close a cycle of waiters
 )
 
-// Result of a Set.
+// Result is the result of a Set.
 type Result struct {
 	Verdict Verdict
-	Blocker meta.FileLock // Conflict: a lock that stands in the way
+	Blocker meta.FileLock // Conflict: a conflicting lock
 	Ticket  Ticket        // Queued
-	Woken   []Ticket      // waiters that got their locks by this, in order
+	Woken   []Ticket      // blocked requests that were granted as a result, in order
 }
 
-// held is a lock in the table.
-type held struct {
+// heldLock is a granted lock.
+type heldLock struct {
 	owner      Owner
 	kind       meta.LockKind
 	start, end uint64
@@ -60,37 +60,38 @@ type waiter struct {
 	lock    meta.FileLock
 }
 
-// file holds the locks of one inode: held ones by kind of lock and start,
-// waiters in order of arrival.
-type file struct {
-	posix, flock []held
+// fileLocks are the locks of one inode. Granted locks are sorted by start, and waiters are
+// in order of arrival.
+type fileLocks struct {
+	posix, flock []heldLock
 	waiters      []waiter
 }
 
 // Table holds the locks of one drive, or of one client. The zero value is not
 // usable; see New. Not safe for concurrent use.
 type Table struct {
-	files map[meta.Ino]*file // look-up only; iterated through order
-	order []meta.Ino         // ascending
-	last  Ticket
-	waits map[Owner]wait // fcntl owners that wait, for deadlock detection
-	where map[Ticket]meta.Ino
+	files      map[meta.Ino]*fileLocks // iterate through order, for determinism
+	order      []meta.Ino              // the keys of files, ascending
+	lastTicket Ticket
+	waits      map[Owner]waitRef // fcntl owners that wait, for deadlock detection
+	inodeOf    map[Ticket]meta.Ino
 }
 
-type wait struct {
+// waitRef locates a blocked request.
+type waitRef struct {
 	ino    meta.Ino
 	ticket Ticket
 }
 
-// New makes an empty table.
+// New returns an empty table.
 func New() *Table {
-	return &Table{files: map[meta.Ino]*file{}, waits: map[Owner]wait{}, where: map[Ticket]meta.Ino{}}
+	return &Table{files: map[meta.Ino]*fileLocks{}, waits: map[Owner]waitRef{}, inodeOf: map[Ticket]meta.Ino{}}
 }
 
-func (t *Table) file(ino meta.Ino) *file {
+func (t *Table) getOrCreate(ino meta.Ino) *fileLocks {
 	f := t.files[ino]
 	if f == nil {
-		f = &file{}
+		f = &fileLocks{}
 		t.files[ino] = f
 		i, _ := slices.BinarySearch(t.order, ino)
 		t.order = slices.Insert(t.order, i, ino)
@@ -98,8 +99,8 @@ func (t *Table) file(ino meta.Ino) *file {
 	return f
 }
 
-// tidy forgets an inode without locks and waiters.
-func (t *Table) tidy(ino meta.Ino) {
+// removeIfEmpty forgets an inode that has neither locks nor waiters.
+func (t *Table) removeIfEmpty(ino meta.Ino) {
 	f := t.files[ino]
 	if f == nil || len(f.posix)+len(f.flock)+len(f.waiters) > 0 {
 		return
@@ -110,15 +111,15 @@ func (t *Table) tidy(ino meta.Ino) {
 	}
 }
 
-func (f *file) list(flock bool) *[]held {
+func (f *fileLocks) list(flock bool) *[]heldLock {
 	if flock {
 		return &f.flock
 	}
 	return &f.posix
 }
 
-// blocker finds a lock of another owner that l conflicts with.
-func (f *file) blocker(o Owner, l *meta.FileLock) *held {
+// findConflict returns a lock of another owner that conflicts with l, or nil.
+func (f *fileLocks) findConflict(o Owner, l *meta.FileLock) *heldLock {
 	if l.Kind == meta.Unlocked {
 		return nil
 	}
@@ -132,72 +133,69 @@ func (f *file) blocker(o Owner, l *meta.FileLock) *held {
 	return nil
 }
 
-func (h *held) lock(ino meta.Ino) meta.FileLock {
+func (h *heldLock) toFileLock(ino meta.Ino) meta.FileLock {
 	return meta.FileLock{Ino: ino, Flock: h.owner.Flock, Owner: h.owner.ID, Kind: h.kind, Start: h.start, End: h.end, PID: h.pid}
 }
 
-// Get returns a lock of somebody else that stands in the way of l.
+// Get returns a lock of another owner that conflicts with l.
 func (t *Table) Get(s meta.SessionID, l meta.FileLock) (meta.FileLock, bool) {
-	l = normal(l)
+	l = normalize(l)
 	f := t.files[l.Ino]
 	if f == nil {
 		return meta.FileLock{}, false
 	}
-	if h := f.blocker(ownerOf(s, &l), &l); h != nil {
-		return h.lock(l.Ino), true
+	if h := f.findConflict(ownerOf(s, &l), &l); h != nil {
+		return h.toFileLock(l.Ino), true
 	}
 	return meta.FileLock{}, false
 }
 
-// Set sets, changes or (Kind Unlocked) removes a lock of session s. With wait a
-// conflict queues the request. A queued request for the same owner is not
-// joined: each blocked call waits on its own.
+// Set sets, changes or (with Kind Unlocked) removes a lock of session s. With wait, a
+// conflict queues the request. Requests of the same owner are queued separately.
 //
-// flock(2) converts a lock by giving the old one up first (as Linux does): a
-// conversion that must wait, or fails, leaves the owner without a lock.
+// As on Linux, flock(2) converts a lock by releasing the old one first. So a conversion
+// that waits or fails leaves the owner without a lock.
 func (t *Table) Set(s meta.SessionID, l meta.FileLock, wait bool) Result {
-	l = normal(l)
+	l = normalize(l)
 	o := ownerOf(s, &l)
-	f := t.file(l.Ino)
-	defer t.tidy(l.Ino)
+	f := t.getOrCreate(l.Ino)
+	defer t.removeIfEmpty(l.Ino)
 	var res Result
-	if l.Flock && l.Kind != meta.Unlocked && f.converts(o, l.Kind) {
+	if l.Flock && l.Kind != meta.Unlocked && f.isConversion(o, l.Kind) {
 		f.set(o, &meta.FileLock{Flock: true, Kind: meta.Unlocked, End: meta.LockEOF})
-		res.Woken = t.wake(l.Ino, f)
+		res.Woken = t.grantWaiters(l.Ino, f)
 	}
-	h := f.blocker(o, &l)
+	h := f.findConflict(o, &l)
 	switch {
 	case h == nil:
 		f.set(o, &l)
-		res.Woken = append(res.Woken, t.wake(l.Ino, f)...)
+		res.Woken = append(res.Woken, t.grantWaiters(l.Ino, f)...)
 	case !wait:
-		res.Verdict, res.Blocker = Conflict, h.lock(l.Ino)
-	case !l.Flock && t.circle(o, l.Ino, &l):
+		res.Verdict, res.Blocker = Conflict, h.toFileLock(l.Ino)
+	case !l.Flock && t.wouldDeadlock(o, l.Ino, &l):
 		res.Verdict = Deadlock
 	default:
-		t.last++
-		res.Verdict, res.Ticket = Queued, t.last
-		f.waiters = append(f.waiters, waiter{t.last, s, l})
-		t.where[t.last] = l.Ino
+		t.lastTicket++
+		res.Verdict, res.Ticket = Queued, t.lastTicket
+		f.waiters = append(f.waiters, waiter{t.lastTicket, s, l})
+		t.inodeOf[t.lastTicket] = l.Ino
 		if !l.Flock {
-			t.waits[o] = waitOf(l.Ino, t.last)
+			t.waits[o] = waitRef{l.Ino, t.lastTicket}
 		}
 	}
 	return res
 }
 
-func waitOf(ino meta.Ino, k Ticket) wait { return wait{ino, k} }
-
-// normal makes a flock cover the whole file.
-func normal(l meta.FileLock) meta.FileLock {
+// normalize extends a flock to the whole file.
+func normalize(l meta.FileLock) meta.FileLock {
 	if l.Flock {
 		l.Start, l.End = 0, meta.LockEOF
 	}
 	return l
 }
 
-// converts reports whether o holds a flock of another kind.
-func (f *file) converts(o Owner, k meta.LockKind) bool {
+// isConversion reports whether o holds a flock of another kind than k.
+func (f *fileLocks) isConversion(o Owner, k meta.LockKind) bool {
 	for i := range f.flock {
 		if f.flock[i].owner == o {
 			return f.flock[i].kind != k
@@ -206,22 +204,22 @@ func (f *file) converts(o Owner, k meta.LockKind) bool {
 	return false
 }
 
-// set makes the range of o what l says: own locks in it are cut, and equal
-// neighbours are joined.
-func (f *file) set(o Owner, l *meta.FileLock) {
+// set applies l to the locks of o. It cuts o's locks that overlap the range, and merges
+// adjacent ones of the same kind.
+func (f *fileLocks) set(o Owner, l *meta.FileLock) {
 	p := f.list(l.Flock)
-	n := held{owner: o, kind: l.Kind, start: l.Start, end: l.End, pid: l.PID}
-	out := make([]held, 0, len(*p)+2)
+	n := heldLock{owner: o, kind: l.Kind, start: l.Start, end: l.End, pid: l.PID}
+	out := make([]heldLock, 0, len(*p)+2)
 	for _, h := range *p {
 		if h.owner != o {
 			out = append(out, h)
 			continue
 		}
-		touches := (h.start <= n.end || h.start == n.end+1) && (n.start <= h.end || n.start == h.end+1)
+		adjoins := (h.start <= n.end || h.start == n.end+1) && (n.start <= h.end || n.start == h.end+1)
 		switch {
-		case !touches:
+		case !adjoins:
 			out = append(out, h)
-		case h.kind == n.kind: // neighbours and overlaps become one
+		case h.kind == n.kind: // merge adjacent and overlapping locks
 			n.start, n.end = min(n.start, h.start), max(n.end, h.end)
 		default:
 			if h.start < n.start {
@@ -239,64 +237,51 @@ func (f *file) set(o Owner, l *meta.FileLock) {
 	if n.kind != meta.Unlocked {
 		out = append(out, n)
 	}
-	slices.SortFunc(out, func(a, b held) int {
-		switch {
-		case a.start != b.start:
-			return cmp(a.start, b.start)
-		case a.owner.Session != b.owner.Session:
-			return cmp(uint64(a.owner.Session), uint64(b.owner.Session))
-		}
-		return cmp(a.owner.ID, b.owner.ID)
+	slices.SortFunc(out, func(a, b heldLock) int {
+		return cmp.Or(
+			cmp.Compare(a.start, b.start),
+			cmp.Compare(a.owner.Session, b.owner.Session),
+			cmp.Compare(a.owner.ID, b.owner.ID),
+		)
 	})
 	*p = out
 }
 
-func cmp(a, b uint64) int {
-	if a < b {
-		return -1
-	}
-	if a > b {
-		return 1
-	}
-	return 0
-}
-
-// wake grants what waiters of an inode can have now, in order of arrival. A
-// waiter that still conflicts does not hold up those behind it.
-func (t *Table) wake(ino meta.Ino, f *file) []Ticket {
+// grantWaiters grants the requests on an inode that no longer conflict, in order of
+// arrival. A request that still conflicts does not block later ones.
+func (t *Table) grantWaiters(ino meta.Ino, f *fileLocks) []Ticket {
 	var woken []Ticket
 	for again := true; again; {
 		again = false
 		for i := range f.waiters {
 			w := f.waiters[i]
 			o := ownerOf(w.session, &w.lock)
-			if f.blocker(o, &w.lock) != nil {
+			if f.findConflict(o, &w.lock) != nil {
 				continue
 			}
 			f.waiters = slices.Delete(f.waiters, i, i+1)
-			t.unwait(w)
+			t.unindexWaiter(w)
 			f.set(o, &w.lock)
 			woken = append(woken, w.ticket)
-			again = true // a downgrade may have let earlier ones in
+			again = true // a downgrade may unblock earlier waiters
 			break
 		}
 	}
 	return woken
 }
 
-func (t *Table) unwait(w waiter) {
-	delete(t.where, w.ticket)
+func (t *Table) unindexWaiter(w waiter) {
+	delete(t.inodeOf, w.ticket)
 	o := ownerOf(w.session, &w.lock)
 	if t.waits[o].ticket == w.ticket {
 		delete(t.waits, o)
 	}
 }
 
-// circle reports whether o, waiting for l, would wait for itself: through
-// owners that hold what is waited for and wait themselves. A process may hold
-// several waits through its threads; the newest counts, as an approximation
-// that never reports a circle that is none.
-func (t *Table) circle(o Owner, ino meta.Ino, l *meta.FileLock) bool {
+// wouldDeadlock reports whether o, by waiting for l, would close a cycle of owners that
+// wait for each other's locks. A process can wait in several threads, and only its latest
+// wait is considered. So a deadlock may be missed, but none is reported wrongly.
+func (t *Table) wouldDeadlock(o Owner, ino meta.Ino, l *meta.FileLock) bool {
 	seen := map[Owner]bool{}
 	var blocked func(who Owner, ino meta.Ino, l *meta.FileLock) bool
 	blocked = func(who Owner, ino meta.Ino, l *meta.FileLock) bool {
@@ -320,7 +305,7 @@ func (t *Table) circle(o Owner, ino meta.Ino, l *meta.FileLock) bool {
 			if !waiting {
 				continue
 			}
-			if x := t.waiter(w); x != nil && blocked(h.owner, w.ino, &x.lock) {
+			if x := t.findWaiter(w); x != nil && blocked(h.owner, w.ino, &x.lock) {
 				return true
 			}
 		}
@@ -329,7 +314,7 @@ func (t *Table) circle(o Owner, ino meta.Ino, l *meta.FileLock) bool {
 	return blocked(o, ino, l)
 }
 
-func (t *Table) waiter(w wait) *waiter {
+func (t *Table) findWaiter(w waitRef) *waiter {
 	f := t.files[w.ino]
 	if f == nil {
 		return nil
@@ -342,11 +327,11 @@ func (t *Table) waiter(w wait) *waiter {
 	return nil
 }
 
-// Cancel takes a blocked request back. It reports false if it is not blocked:
-// it was granted, or its owner is gone. A waiter never holds up others, so
-// nobody is woken.
+// Cancel withdraws a blocked request. It returns false if the request is no longer
+// blocked, because it was granted or its session was dropped. Waiters do not block each
+// other, so this grants no other request.
 func (t *Table) Cancel(k Ticket) bool {
-	ino, ok := t.where[k]
+	ino, ok := t.inodeOf[k]
 	if !ok {
 		return false
 	}
@@ -355,16 +340,16 @@ func (t *Table) Cancel(k Ticket) bool {
 		if f.waiters[i].ticket == k {
 			w := f.waiters[i]
 			f.waiters = slices.Delete(f.waiters, i, i+1)
-			t.unwait(w)
+			t.unindexWaiter(w)
 			break
 		}
 	}
-	t.tidy(ino)
+	t.removeIfEmpty(ino)
 	return true
 }
 
-// DropSession takes all locks and blocked requests of a session away and
-// returns the requests of others that got their locks by this, in order.
+// DropSession removes all locks and blocked requests of a session. It returns the requests
+// of other sessions that were granted as a result, in order.
 func (t *Table) DropSession(s meta.SessionID) []Ticket {
 	return t.drop(slices.Clone(t.order), func(x meta.SessionID) bool { return x == s })
 }
@@ -383,22 +368,22 @@ func (t *Table) drop(inos []meta.Ino, gone func(meta.SessionID) bool) []Ticket {
 		}
 		f.waiters = slices.DeleteFunc(f.waiters, func(w waiter) bool {
 			if gone(w.session) {
-				t.unwait(w)
+				t.unindexWaiter(w)
 				return true
 			}
 			return false
 		})
-		mine := func(h held) bool { return gone(h.owner.Session) }
+		mine := func(h heldLock) bool { return gone(h.owner.Session) }
 		f.posix = slices.DeleteFunc(f.posix, mine)
 		f.flock = slices.DeleteFunc(f.flock, mine)
-		woken = append(woken, t.wake(ino, f)...)
-		t.tidy(ino)
+		woken = append(woken, t.grantWaiters(ino, f)...)
+		t.removeIfEmpty(ino)
 	}
 	return woken
 }
 
-// Owned lists the locks that a session holds, by inode and start: what it
-// declares to a new leader, or with a lease.
+// Owned returns the locks that a session holds, by inode and start. A client reports them
+// to a new leader, or when it gives up a lease.
 func (t *Table) Owned(s meta.SessionID) []meta.FileLock { return t.owned(s, t.order) }
 
 // OwnedOn is Owned for one inode.
@@ -413,10 +398,10 @@ func (t *Table) owned(s meta.SessionID, inos []meta.Ino) []meta.FileLock {
 		if f == nil {
 			continue
 		}
-		for _, list := range [][]held{f.posix, f.flock} {
+		for _, list := range [][]heldLock{f.posix, f.flock} {
 			for i := range list {
 				if list[i].owner.Session == s {
-					out = append(out, list[i].lock(ino))
+					out = append(out, list[i].toFileLock(ino))
 				}
 			}
 		}
@@ -424,12 +409,11 @@ func (t *Table) owned(s meta.SessionID, inos []meta.Ino) []meta.FileLock {
 	return out
 }
 
-// Declare makes the locks of a session exactly those that it declares to hold,
-// and returns the requests that got their locks by what it does not hold any
-// more. It reports false if another session's lock is in the way: one of the
-// two cannot be true, and the session must end.
+// Declare replaces the locks of a session with those that it claims, and returns the
+// requests that were granted as a result. ok is false if a claim conflicts with another
+// session's lock. One of the two must then be wrong, and the caller must end the session.
 func (t *Table) Declare(s meta.SessionID, claims []meta.FileLock) (woken []Ticket, ok bool) {
-	mine := func(h held) bool { return h.owner.Session == s }
+	mine := func(h heldLock) bool { return h.owner.Session == s }
 	inos := slices.Clone(t.order)
 	for _, ino := range inos {
 		f := t.files[ino]
@@ -442,36 +426,35 @@ func (t *Table) Declare(s meta.SessionID, claims []meta.FileLock) (woken []Ticke
 	}
 	for _, ino := range inos {
 		if f := t.files[ino]; f != nil {
-			woken = append(woken, t.wake(ino, f)...)
-			t.tidy(ino)
+			woken = append(woken, t.grantWaiters(ino, f)...)
+			t.removeIfEmpty(ino)
 		}
 	}
 	return woken, ok
 }
 
-// Restore sets a lock that a session declares to hold. It reports false, and
-// changes nothing, if another session's lock is in the way: one of the two
-// cannot be true.
+// Restore sets a lock that a session claims to hold. If it conflicts with another owner's
+// lock, Restore changes nothing and returns false.
 func (t *Table) Restore(s meta.SessionID, l meta.FileLock) bool {
-	l = normal(l)
-	f := t.file(l.Ino)
-	defer t.tidy(l.Ino)
+	l = normalize(l)
+	f := t.getOrCreate(l.Ino)
+	defer t.removeIfEmpty(l.Ino)
 	o := ownerOf(s, &l)
-	if f.blocker(o, &l) != nil {
+	if f.findConflict(o, &l) != nil {
 		return false
 	}
 	f.set(o, &l)
 	return true
 }
 
-// Foreign reports whether sessions other than s hold or wait for locks on the
-// inode: then s must not decide about them on its own.
+// Foreign reports whether any session but s holds or waits for a lock on the inode. If so,
+// s must not manage the inode's locks locally.
 func (t *Table) Foreign(ino meta.Ino, s meta.SessionID) bool {
 	f := t.files[ino]
 	if f == nil {
 		return false
 	}
-	other := func(h held) bool { return h.owner.Session != s }
+	other := func(h heldLock) bool { return h.owner.Session != s }
 	return slices.ContainsFunc(f.posix, other) || slices.ContainsFunc(f.flock, other) ||
 		slices.ContainsFunc(f.waiters, func(w waiter) bool { return w.session != s })
 }

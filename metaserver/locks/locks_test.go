@@ -63,7 +63,7 @@ func TestConflictWaitWake(t *testing.T) {
 	if a.Verdict != Queued || b.Verdict != Queued || !tb.Foreign(5, 1) {
 		t.Fatalf("%+v %+v", a, b)
 	}
-	// flock and fcntl never meet.
+	// flock and fcntl locks never conflict.
 	if r := tb.Set(4, flockOf(5, 1, meta.LockExcl), false); r.Verdict != Granted {
 		t.Fatalf("%+v", r)
 	}
@@ -135,8 +135,8 @@ func TestRestore(t *testing.T) {
 	}
 }
 
-// What a session declares replaces what was known of it, also where one of its
-// owners has taken another's place.
+// A session's claims replace its known locks, even where one of its owners has taken over
+// from another.
 func TestDeclare(t *testing.T) {
 	tb := New()
 	tb.Set(1, lock(5, 1, meta.LockExcl, 0, 9), false)

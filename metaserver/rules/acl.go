@@ -63,15 +63,15 @@ func ParseACL(value []byte) (ACL, error) {
 // Minimal reports whether the mode says everything that the ACL does.
 func (a ACL) Minimal() bool { return len(a) <= aclHeader+3*aclEntry }
 
-// mirrors returns the offsets of the permissions that mirror the mode. The last
+// modeOffsets returns the offsets of the permissions that mirror the mode. The last
 // but one entry is the mask, or the owning group if there is no mask.
-func (a ACL) mirrors() [3]int {
+func (a ACL) modeOffsets() [3]int {
 	return [3]int{aclHeader + 2, len(a) - 2*aclEntry + 2, len(a) - aclEntry + 2}
 }
 
 // Perm returns the permission bits that the ACL implies.
 func (a ACL) Perm() (perm uint32) {
-	for _, at := range a.mirrors() {
+	for _, at := range a.modeOffsets() {
 		perm = perm<<3 | uint32(a[at])
 	}
 	return perm
@@ -80,13 +80,13 @@ func (a ACL) Perm() (perm uint32) {
 // WithMode returns a copy whose owner, mask and other entries are those of mode.
 func (a ACL) WithMode(mode uint32) ACL {
 	out := append(ACL(nil), a...)
-	for i, at := range a.mirrors() {
+	for i, at := range a.modeOffsets() {
 		out[at] = byte(mode >> (6 - 3*i) & 7)
 	}
 	return out
 }
 
-// CheckACLWrite decides on setting the named ACL of an inode; nil removes it.
+// CheckACLWrite checks whether cred may set the named ACL of an inode; nil removes it.
 func CheckACLWrite(cred meta.Cred, a *meta.Attr, name string, acl ACL) error {
 	switch {
 	case a.Mode&meta.ModeType == meta.ModeSymlink:

@@ -13,8 +13,8 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// mirror is what a client with every lease knows: attributes and names. It
-// executes operations with the rules alone.
+// mirror is the cache of a client that holds every lease. It executes operations with the
+// rules alone.
 type mirror struct {
 	attrs  map[meta.Ino]*meta.Attr
 	names  map[meta.Ino]map[string]meta.Ino
@@ -50,7 +50,7 @@ func (m *mirror) dir(ino meta.Ino) (*meta.Attr, error) {
 	return a, err
 }
 
-// victim finds a name that is to be taken away.
+// victim finds a name to remove.
 func (m *mirror) victim(parent meta.Ino, name string) (dir, n *meta.Attr, err error) {
 	if err := rules.CheckName(name); err != nil {
 		return nil, nil, err
@@ -248,7 +248,7 @@ func (m *mirror) xattr(cred meta.Cred, ino meta.Ino, name string, set bool, now 
 	return ino, nil
 }
 
-// draw makes up operations on few names and inodes, so that they meet.
+// draw generates operations on few names and inodes, so that they interact.
 type draw struct {
 	*rand.Rand
 	inos []meta.Ino // that were made

@@ -10,9 +10,8 @@ import (
 const setKnown = meta.SetMode | meta.SetUID | meta.SetGID | meta.SetSize | meta.SetAtime |
 	meta.SetMtime | meta.SetAtimeNow | meta.SetMtimeNow | meta.KillPriv
 
-// CheckSetAttr applies the rules of ownership and size. Whether the caller may
-// write the file, or is in the group it gives the file to, only its kernel
-// knows.
+// CheckSetAttr checks the rules for ownership and size. The caller's kernel checks write
+// permission and membership of the new group, which only it knows.
 func CheckSetAttr(a *meta.Attr, x *meta.SetAttr) error {
 	if x.Set&^setKnown != 0 {
 		return fail("rules.setattr", errs.Invalid, "unknown bits %#x", x.Set&^setKnown)
@@ -39,9 +38,8 @@ func CheckSetAttr(a *meta.Attr, x *meta.SetAttr) error {
 	return nil
 }
 
-// SetAttr executes x on a: CheckSetAttr, and if it passes all effects on the
-// attributes but Bytes. A new size counts as a change of content even when it
-// is the old one.
+// SetAttr calls CheckSetAttr and, if that passes, applies x to all attributes of a except
+// Bytes. Setting the size counts as a change of content even if the size stays the same.
 func (s Stamp) SetAttr(a *meta.Attr, x *meta.SetAttr) error {
 	if err := CheckSetAttr(a, x); err != nil {
 		return err
@@ -79,8 +77,8 @@ func (s Stamp) SetAttr(a *meta.Attr, x *meta.SetAttr) error {
 	return nil
 }
 
-// setOwner is chown(2). It takes setuid and setgid from everything but
-// directories, whoever calls.
+// setOwner implements chown(2). It clears setuid and setgid on everything but directories,
+// even for root.
 func setOwner(x *meta.SetAttr, a *meta.Attr) {
 	if x.Set&(meta.SetUID|meta.SetGID) == 0 {
 		return
@@ -96,9 +94,9 @@ func setOwner(x *meta.SetAttr, a *meta.Attr) {
 	}
 }
 
-// dropPrivileges clears setuid and setgid as a write by someone else does.
-// Setgid without group execution stays for members of the group, as far as
-// the credentials tell.
+// dropPrivileges clears setuid and setgid, as an unprivileged write does. Setgid without
+// group execute permission is kept if the caller is root or has the file's group as its
+// primary group.
 func dropPrivileges(cred meta.Cred, a *meta.Attr) {
 	a.Mode &^= meta.ModeSetuid
 	if a.Mode&0o010 != 0 || (cred.UID != 0 && cred.GID != a.GID) {
@@ -106,8 +104,7 @@ func dropPrivileges(cred meta.Cred, a *meta.Attr) {
 	}
 }
 
-// CheckWrite refuses to write what is not a regular file: errs.IsDir,
-// errs.Invalid.
+// CheckWrite fails with errs.IsDir or errs.Invalid unless a is a regular file.
 func CheckWrite(a *meta.Attr) error {
 	if a.IsDir() {
 		return fail("rules.write", errs.IsDir, "inode %d is a directory", a.Ino)
@@ -118,9 +115,8 @@ func CheckWrite(a *meta.Attr) error {
 	return nil
 }
 
-// Wrote is what a write by cred that ends at byte end changes, but for Bytes.
-// killPriv: clear setuid and setgid, as every write by another user than root
-// does anyway.
+// Wrote updates the attributes, except Bytes, for a write by cred that ends at offset end.
+// killPriv clears setuid and setgid, which a write by any user but root does anyway.
 func (s Stamp) Wrote(a *meta.Attr, cred meta.Cred, end uint64, killPriv bool) {
 	a.Size = max(a.Size, end)
 	if killPriv || cred.UID != 0 {
@@ -129,8 +125,8 @@ func (s Stamp) Wrote(a *meta.Attr, cred meta.Cred, end uint64, killPriv bool) {
 	s.Modify(a)
 }
 
-// CheckXattrName refuses names and namespaces that an inode cannot have:
-// errs.Range, errs.Invalid, errs.Unsupported. Reads check it after the inode.
+// CheckXattrName fails with errs.Range, errs.Invalid or errs.Unsupported for an invalid
+// name or namespace. Reads call it after they have found the inode.
 func CheckXattrName(name string) error {
 	if name == "" || len(name) > meta.MaxName {
 		return fail("rules.xattr", errs.Range, "attribute name of %d bytes", len(name))
@@ -149,8 +145,7 @@ func CheckXattrName(name string) error {
 	return fail("rules.xattr", errs.Unsupported, "attribute namespace of %q", name)
 }
 
-// CheckXattrWrite applies the rules of the namespaces to a change of an
-// attribute of a.
+// CheckXattrWrite checks whether cred may change the named extended attribute of a.
 func CheckXattrWrite(cred meta.Cred, a *meta.Attr, name string) error {
 	if err := CheckXattrName(name); err != nil {
 		return err
@@ -171,8 +166,8 @@ func CheckXattrWrite(cred meta.Cred, a *meta.Attr, name string) error {
 	return nil
 }
 
-// Xattred is what a change of extended attributes changes; left: there are
-// some now.
+// Xattred updates a after a change of its extended attributes. left says whether it still
+// has any.
 func (s Stamp) Xattred(a *meta.Attr, left bool) {
 	a.Xattrs = left
 	s.Touch(a)

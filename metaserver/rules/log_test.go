@@ -10,10 +10,9 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// TestLogMakesWhatTheRulesPredict is a client at work: it executes operations
-// with the rules alone, on inode numbers of its own, and sends those that
-// succeeded through its log, many to an entry. The servers execute each with
-// the client's time, whatever the entry's is, and have the same attributes.
+// TestLogMakesWhatTheRulesPredict acts as a client. It executes operations with the rules
+// alone, using its own inode numbers, and logs those that succeed. The servers apply each
+// record with the client's time, not the entry's, and must get the same attributes.
 func TestLogMakesWhatTheRulesPredict(t *testing.T) {
 	for seed := range uint64(20) {
 		logged(t, seed, 120)

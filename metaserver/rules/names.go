@@ -12,8 +12,8 @@ func fail(op string, kind errs.Kind, format string, args ...any) error {
 	return errs.E(op, kind, fmt.Sprintf(format, args...), nil)
 }
 
-// Later is the time to stamp over old: now, or one nanosecond after old if now
-// is not later.
+// Later returns the timestamp that follows old: now, or old plus one nanosecond if now is
+// not later.
 func Later(old, now int64) int64 {
 	if old == math.MaxInt64 || old < now {
 		return max(old, now)
@@ -21,7 +21,7 @@ func Later(old, now int64) int64 {
 	return old + 1
 }
 
-// CheckName refuses what cannot be a name: errs.Invalid, errs.NameTooLong.
+// CheckName fails with errs.Invalid or errs.NameTooLong for an invalid file name.
 func CheckName(name string) error {
 	if len(name) > meta.MaxName {
 		return fail("rules.name", errs.NameTooLong, "name of %d bytes, the limit is %d", len(name), meta.MaxName)
@@ -37,7 +37,7 @@ func CheckName(name string) error {
 	return nil
 }
 
-// CheckDir refuses what is not a directory: errs.NotDir.
+// CheckDir fails with errs.NotDir unless a is a directory.
 func CheckDir(a *meta.Attr) error {
 	if !a.IsDir() {
 		return fail("rules.dir", errs.NotDir, "inode %d is not a directory", a.Ino)
@@ -45,7 +45,8 @@ func CheckDir(a *meta.Attr) error {
 	return nil
 }
 
-// CheckLive refuses new names in a directory that was removed: errs.NotExist.
+// CheckLive fails with errs.NotExist if dir has been removed, and so cannot get new
+// entries.
 func CheckLive(dir *meta.Attr) error {
 	if dir.Nlink == 0 {
 		return fail("rules.dir", errs.NotExist, "directory %d was removed", dir.Ino)
@@ -53,15 +54,15 @@ func CheckLive(dir *meta.Attr) error {
 	return nil
 }
 
-// CheckMake validates what the caller of Make controls and gives the full mode
-// of the new inode, before inheritance.
+// CheckMake validates the arguments of a Make, and returns the mode of the new inode
+// before it inherits anything from its directory.
 func CheckMake(x *meta.Make) (mode uint32, err error) {
 	if err := CheckName(x.Name); err != nil {
 		return 0, err
 	}
 	mode = x.Mode & (meta.ModeType | meta.ModePerm)
 	switch mode & meta.ModeType {
-	case 0: // mknod(2) means a regular file
+	case 0: // in mknod(2), no type means a regular file
 		return mode | meta.ModeRegular, nil
 	case meta.ModeSymlink:
 		return meta.ModeSymlink | 0o777, checkTarget(x.Target)
@@ -88,10 +89,10 @@ func checkTarget(target string) error {
 	return nil
 }
 
-// Existing decides on a Make of the given mode whose name an inode has, of
-// which the type bits are typ. nil: that inode is the result. Otherwise
-// errs.IsDir or errs.Exist. A Make with a number of its own (x.Ino) wants a new
-// inode, whatever Excl says: its client has already answered that it made one.
+// Existing handles a Make of the given mode whose name already refers to an inode of type
+// typ. It returns nil if that inode is the result, and otherwise errs.IsDir or errs.Exist.
+// A Make that chose its own inode number (x.Ino) is always exclusive, because its client
+// has already reported that it created the file.
 func Existing(x *meta.Make, mode, typ uint32) error {
 	if !x.Excl && x.Ino == 0 && mode&meta.ModeType == meta.ModeRegular {
 		switch typ & meta.ModeType {
@@ -104,9 +105,9 @@ func Existing(x *meta.Make, mode, typ uint32) error {
 	return fail("rules.make", errs.Exist, "%q exists", x.Name)
 }
 
-// Born gives the attributes of the inode ino that x makes in dir; mode is that
-// of CheckMake. A child of a setgid directory has its group, and a directory
-// there is setgid too.
+// Born returns the attributes of the new inode ino that x creates in dir. mode is the
+// result of CheckMake. In a setgid directory, the inode gets the directory's group, and a
+// subdirectory is setgid too.
 func Born(dir *meta.Attr, x *meta.Make, mode uint32, ino meta.Ino, now int64) meta.Attr {
 	gid := x.Cred.GID
 	if dir.Mode&meta.ModeSetgid != 0 {
@@ -115,7 +116,7 @@ func Born(dir *meta.Attr, x *meta.Make, mode uint32, ino meta.Ino, now int64) me
 		case mode&meta.ModeType == meta.ModeDir:
 			mode |= meta.ModeSetgid
 		case mode&(meta.ModeSetgid|0o010) == meta.ModeSetgid|0o010 && x.Cred.UID != 0 && x.Cred.GID != gid:
-			mode &^= meta.ModeSetgid // no program of a group that the caller is not in
+			mode &^= meta.ModeSetgid // the caller may not create a setgid program for another group
 		}
 	}
 	a := meta.Attr{
@@ -133,7 +134,7 @@ func Born(dir *meta.Attr, x *meta.Make, mode uint32, ino meta.Ino, now int64) me
 	return a
 }
 
-// Made is what the birth of child changes in its directory.
+// Made updates dir after child was created in it.
 func (s Stamp) Made(dir, child *meta.Attr) {
 	if child.IsDir() {
 		dir.Nlink++
@@ -142,7 +143,7 @@ func (s Stamp) Made(dir, child *meta.Attr) {
 	s.Modify(dir)
 }
 
-// CheckLink decides on a Link of n in dir; taken: the name exists.
+// CheckLink checks a Link of n into dir. taken says whether the name exists.
 func CheckLink(x *meta.Link, dir, n *meta.Attr, taken bool) error {
 	switch {
 	case taken:
@@ -157,7 +158,7 @@ func CheckLink(x *meta.Link, dir, n *meta.Attr, taken bool) error {
 	return CheckLive(dir)
 }
 
-// Linked is what a further name of n in dir changes.
+// Linked updates dir and n after a new link to n was added to dir.
 func (s Stamp) Linked(dir, n *meta.Attr) {
 	n.Nlink++
 	s.Touch(n)
@@ -165,8 +166,8 @@ func (s Stamp) Linked(dir, n *meta.Attr) {
 	s.Modify(dir)
 }
 
-// checkSticky is the rule of directories with the sticky bit: only the owner
-// of the entry, the owner of the directory and root may take a name away.
+// checkSticky enforces the sticky bit: only root and the owners of the entry and of the
+// directory may remove a name.
 func checkSticky(cred meta.Cred, dir, n *meta.Attr) error {
 	if dir.Mode&meta.ModeSticky == 0 || cred.UID == 0 || cred.UID == dir.UID || cred.UID == n.UID {
 		return nil
@@ -174,7 +175,7 @@ func checkSticky(cred meta.Cred, dir, n *meta.Attr) error {
 	return fail("rules.sticky", errs.Permission, "directory %d is sticky", dir.Ino)
 }
 
-// CheckUnlink decides on an Unlink of n's name in dir.
+// CheckUnlink checks an Unlink of n from dir.
 func CheckUnlink(x *meta.Unlink, dir, n *meta.Attr) error {
 	if err := checkSticky(x.Cred, dir, n); err != nil {
 		return err
@@ -185,7 +186,7 @@ func CheckUnlink(x *meta.Unlink, dir, n *meta.Attr) error {
 	return nil
 }
 
-// CheckRmdir decides on a Rmdir of n in dir.
+// CheckRmdir checks a Rmdir of n from dir.
 func CheckRmdir(x *meta.Rmdir, dir, n *meta.Attr) error {
 	if err := checkSticky(x.Cred, dir, n); err != nil {
 		return err
@@ -199,15 +200,15 @@ func CheckRmdir(x *meta.Rmdir, dir, n *meta.Attr) error {
 	return nil
 }
 
-// Unlinked is what the removal of a name of n from dir changes, by Unlink or
-// Rmdir. Nlink 0: it was the last name.
+// Unlinked updates dir and n after an Unlink or Rmdir. If that removed the last name,
+// n.Nlink becomes 0.
 func (s Stamp) Unlinked(dir, n *meta.Attr) {
-	s.dropped(dir, n)
+	s.removeEntry(dir, n)
 	s.Modify(dir)
 }
 
-// dropped is Unlinked without the times of dir.
-func (s Stamp) dropped(dir, n *meta.Attr) {
+// removeEntry is Unlinked, but leaves the times of dir unchanged.
+func (s Stamp) removeEntry(dir, n *meta.Attr) {
 	s.Touch(n)
 	if n.IsDir() {
 		dir.Nlink--

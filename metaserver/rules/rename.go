@@ -13,8 +13,8 @@ func CheckRename(x *meta.Rename) error {
 	return CheckName(x.NewName)
 }
 
-// CheckNew decides by the flags on the new name of a Rename in directory to;
-// taken: the name exists.
+// CheckNew checks the new name of a Rename, in directory to, against its flags. taken says
+// whether that name exists.
 func CheckNew(x *meta.Rename, to *meta.Attr, taken bool) error {
 	switch {
 	case taken && x.Flags&meta.RenameNoReplace != 0:
@@ -27,24 +27,22 @@ func CheckNew(x *meta.Rename, to *meta.Attr, taken bool) error {
 	return CheckLive(to)
 }
 
-// Move is a Rename with the attributes of all that it concerns. The caller has
-// made sure that no directory becomes its own descendant: errs.Invalid if the
-// moved one would, or with RenameExchange the other one; errs.NotEmpty if what
-// is replaced holds, at any depth, the directory From. Within one directory
-// neither can be.
+// Move is a Rename with the attributes of all inodes involved. The caller must have ruled
+// out directory loops, which cannot occur within one directory: errs.Invalid if the moved
+// directory, or with RenameExchange the other one, would become its own descendant, and
+// errs.NotEmpty if the replaced directory is an ancestor of From.
 type Move struct {
 	Op       *meta.Rename
-	From, To *meta.Attr // directories; the same pointer if they are one
-	Moved    *meta.Attr // what has the old name
-	Over     *meta.Attr // what has the new name, or nil
+	From, To *meta.Attr // the directories; one pointer if they are the same
+	Moved    *meta.Attr // the inode that has the old name
+	Over     *meta.Attr // the inode that has the new name, or nil
 }
 
-// Nothing reports a rename between two names of one inode: it succeeds and
+// Nothing reports whether both names refer to the same inode. Such a rename succeeds and
 // changes nothing.
 func (m *Move) Nothing() bool { return m.Over != nil && m.Over.Ino == m.Moved.Ino }
 
-// Check applies the rules of removal to both names. Not to be called when
-// Nothing holds.
+// Check checks that both names may be removed. It must not be called if Nothing is true.
 func (m *Move) Check() error {
 	if err := checkSticky(m.Op.Cred, m.From, m.Moved); err != nil {
 		return err
@@ -55,7 +53,7 @@ func (m *Move) Check() error {
 	if err := checkSticky(m.Op.Cred, m.To, m.Over); err != nil {
 		return err
 	}
-	if m.exchange() {
+	if m.isExchange() {
 		return nil
 	}
 	switch {
@@ -69,29 +67,30 @@ func (m *Move) Check() error {
 	return nil
 }
 
-func (m *Move) exchange() bool { return m.Op.Flags&meta.RenameExchange != 0 }
+func (m *Move) isExchange() bool { return m.Op.Flags&meta.RenameExchange != 0 }
 
-// Renamed changes the attributes. What is replaced loses a name: Nlink 0, the
-// last one.
+// Renamed updates the attributes after a rename. A replaced inode loses a name; if that
+// was its last, its Nlink becomes 0.
 func (s Stamp) Renamed(m *Move) {
-	if m.exchange() {
-		s.went(m.Over, m.To, m.From)
+	if m.isExchange() {
+		s.moveEntry(m.Over, m.To, m.From)
 	} else {
 		if m.Over != nil {
-			s.dropped(m.To, m.Over)
+			s.removeEntry(m.To, m.Over)
 		}
 		m.From.Size--
 		m.To.Size++
 	}
-	s.went(m.Moved, m.From, m.To)
+	s.moveEntry(m.Moved, m.From, m.To)
 	s.Modify(m.From)
 	if m.To != m.From {
 		s.Modify(m.To)
 	}
 }
 
-// went books that a name of n went from one directory to another.
-func (s Stamp) went(n, from, to *meta.Attr) {
+// moveEntry updates the ctime of n, and the link counts of the directories, for a moved
+// entry.
+func (s Stamp) moveEntry(n, from, to *meta.Attr) {
 	s.Touch(n)
 	if n.IsDir() {
 		from.Nlink--
