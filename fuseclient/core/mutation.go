@@ -33,32 +33,14 @@ func (ic *inodeCache) touchedBy(body meta.Op, inos []meta.Ino) (t touched) {
 			t.inos = append(t.inos, b)
 		}
 	}
-	switch o := body.(type) {
-	case *meta.Make:
-		if !o.Unnamed() {
-			name(o.Parent, o.Name)
-		}
-	case *meta.Link:
-		name(o.Parent, o.Name)
-		t.inos = append(t.inos, o.Ino)
-	case *meta.Unlink:
-		name(o.Parent, o.Name)
-	case *meta.Rmdir:
-		name(o.Parent, o.Name)
-	case *meta.Rename:
-		name(o.OldParent, o.OldName)
-		name(o.NewParent, o.NewName)
-	case *meta.SetAttr:
-		t.inos = append(t.inos, o.Ino)
-	case *meta.SetXattr:
-		t.inos = append(t.inos, o.Ino)
-	case *meta.RemoveXattr:
-		t.inos = append(t.inos, o.Ino)
-	case *meta.Write:
-		t.inos = append(t.inos, o.Ino)
-	case *meta.Fallocate:
-		t.inos = append(t.inos, o.Ino)
+	if create, ok := body.(*meta.Make); ok && create.Unnamed() {
+		return t
 	}
+	desc := meta.Describe(body)
+	for _, n := range desc.Names {
+		name(n.Dir, n.Name)
+	}
+	t.inos = append(t.inos, desc.Inodes...)
 	return t
 }
 
@@ -132,13 +114,7 @@ func (ic *inodeCache) selfRecall(o *op, t *touched) (items []Inval) {
 }
 
 func changesContent(body meta.Op) bool {
-	switch o := body.(type) {
-	case *meta.Write, *meta.Fallocate:
-		return true
-	case *meta.SetAttr:
-		return o.Set&meta.SetSize != 0
-	}
-	return false
+	return meta.Describe(body).Access == meta.ChangesContent
 }
 
 // unblock undoes the blocking by selfRecall, once the mutation has finished or

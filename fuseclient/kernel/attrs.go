@@ -221,26 +221,19 @@ func changedInodes(op any, a *core.Answer) (parents [2]meta.Ino, object meta.Ino
 	switch op := op.(type) {
 	case core.WriteFile:
 		object = op.Ino
-	case *meta.Fallocate:
-		object = op.Ino
-	case *meta.SetAttr:
-		object = op.Ino
-	case *meta.SetXattr:
-		object = op.Ino
-	case *meta.RemoveXattr:
-		object = op.Ino
-	case *meta.Make:
-		parents[0] = op.Parent
-	case *meta.Link:
-		parents[0] = op.Parent
-	case *meta.Unlink:
-		parents[0] = op.Parent
-	case *meta.Rmdir:
-		parents[0] = op.Parent
 	case *meta.Rename:
 		parents = [2]meta.Ino{op.OldParent, op.NewParent}
 		if r, ok := a.Result.(*meta.AttrResult); ok {
 			object = r.Attr.Ino
+		}
+	case meta.Op:
+		if op.Kind().IsRead() {
+			break
+		}
+		if desc := meta.Describe(op); len(desc.Names) > 0 {
+			parents[0] = desc.Names[0].Dir
+		} else if len(desc.Inodes) > 0 {
+			object = desc.Inodes[0]
 		}
 	}
 	return parents, object
