@@ -36,9 +36,10 @@ func (ac *acquirer) prepare(r *request, op *meta.Acquire) (start func()) {
 	r.onResult = func(o meta.Outcome) {
 		if res, ok := o.Result.(*meta.AcquireResult); ok && r.se.drive.usesLeases {
 			ac.onAttributes(a, res)
-		} else {
-			ac.reads.onResult(r, o)
+			return
 		}
+		r.releaseLatches()
+		ac.reads.answer(r, o, nil)
 	}
 	return func() { ac.startAcquire(a) }
 }
