@@ -30,7 +30,18 @@ func (w *world) namespace(v kv.View) map[string]string {
 // that one changes was announced, but for inodes that it makes.
 func TestTouchesCoversEveryChange(t *testing.T) {
 	done := map[string]int{}
-	for seed := range uint64(6) {
+	// untested returns a kind of mutation that has not changed anything yet.
+	untested := func() meta.Op {
+		for k := meta.KindMake; !k.IsRead(); k++ {
+			op := meta.NewOp(k)
+			if op != nil && k != meta.KindLateAck && done[reflect.TypeOf(op).String()] == 0 {
+				return op
+			}
+		}
+		return nil
+	}
+	// Some kinds rarely succeed, so a change of writer.op may need more seeds.
+	for seed := uint64(0); seed < 6 || seed < 60 && untested() != nil; seed++ {
 		w := &writer{
 			t: t, r: rand.New(rand.NewPCG(seed, 3)), w: newWorld(t, 1), sum: sha256.New(),
 			kinds: map[string]int{}, drives: map[meta.SessionID]meta.DriveID{}, lastLog: map[meta.SessionID]uint64{},
@@ -69,11 +80,8 @@ func TestTouchesCoversEveryChange(t *testing.T) {
 			}
 		}
 	}
-	for k := meta.KindMake; !k.IsRead(); k++ {
-		op := meta.NewOp(k)
-		if op != nil && k != meta.KindLateAck && done[reflect.TypeOf(op).String()] == 0 {
-			t.Errorf("no %T changed anything: add it to writer.op", op)
-		}
+	if op := untested(); op != nil {
+		t.Errorf("no %T changed anything: add it to writer.op", op)
 	}
 }
 
