@@ -74,6 +74,6 @@ func TestCreditInAdvance(t *testing.T) {
 	w.resume(2, 12)
 	w.frame(1, &meta.Close{})
 	if got := w.s.sessions.drives[1].credit; got.total != (meta.Room{}) || got.unknown != 0 {
-		t.Fatalf("%+v is promised to nobody", got)
+		t.Fatalf("%+v is reserved for no session", got)
 	}
 }

@@ -34,7 +34,7 @@ func TestTooManyLeases(t *testing.T) {
 	w.later(w.s.tickInterval())
 	w.nothing(1)
 	if w.s.Lease(w.ids[1], own) != meta.LeaseWrite || w.s.Lease(w.ids[1], files[2]) != meta.LeaseRead {
-		t.Error("more went than was asked for")
+		t.Error("more leases ended than were recalled")
 	}
 	if n := w.s.Stats().Crowded; n != 2 {
 		t.Errorf("%d leases were asked back", n)

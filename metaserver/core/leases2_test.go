@@ -70,7 +70,7 @@ func TestGrantsOfOldAnswers(t *testing.T) {
 			change2 := w.call(1, 2, &meta.SetAttr{Ino: f, Set: meta.SetMode, Mode: 0o601})
 			wantGrants(t, change2, show64(f)+"w")
 			if n := len(w.s.sessions.drive(1).changes.stamps); n != 0 {
-				t.Fatalf("%d changes are kept with no read under way", n)
+				t.Fatalf("%d changes are kept with no read in flight", n)
 			}
 		}
 	}
@@ -129,7 +129,7 @@ func TestSameNameWaits(t *testing.T) {
 	w.op(1, 1, mk("x"))
 	w.op(2, 1, mk("x"))
 	if n := len(w.s.sessions.drive(1).latches.byKey[latchKey{1, "x"}].queue); n != 1 {
-		t.Fatalf("%d wait at the gate", n)
+		t.Fatalf("%d wait for the latch", n)
 	}
 	w.release()
 	if r := take[*meta.Reply](w, 1); r.Outcome.Err != nil {

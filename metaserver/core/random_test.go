@@ -48,7 +48,7 @@ func (r *register) check() error {
 	}
 	for i := range r.reads {
 		x := &r.reads[i]
-		err := fmt.Errorf("client %d read %d at %v, which nobody had written", x.who, x.val, x.span)
+		err := fmt.Errorf("client %d read %d at %v, which no client had written", x.who, x.val, x.span)
 		for _, w := range by[x.val] {
 			if w.start > x.end {
 				continue
@@ -313,7 +313,7 @@ func TestRandomLeasesNoticeBrokenRules(t *testing.T) {
 					return
 				}
 			}
-			t.Fatal("nobody noticed")
+			t.Fatal("no seed failed")
 		})
 	}
 }

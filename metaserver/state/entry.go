@@ -18,7 +18,7 @@ const oldestEntry = 2
 // stamp. The leader puts everything into it that is not a function of the
 // state: time, and who pins an orphan.
 //
-// Term is the reign for which the leader decided all that. An entry appended in
+// Term is the Raft term in which the leader built the entry. An entry appended in
 // another one is refused: what its proposer knew of pins, and which operations
 // it had seen answered, may be out of date.
 type Entry struct {
