@@ -10,8 +10,8 @@
 // Timers run on Go's monotonic clock: after a suspend they fire late. Code
 // that a timer wakes therefore looks at Mono again before it trusts anything.
 //
-// Code that decides takes a Clock; Real is for the adapters and main, Fake
-// for tests.
+// Code that decides takes a Clock; Real is for the adapters and main, and
+// package fakeclock for tests.
 package clock
 
 import "time"

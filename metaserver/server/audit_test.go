@@ -6,8 +6,10 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -26,7 +28,7 @@ func TestAuditCoversEveryPage(t *testing.T) {
 		}
 		se.do(write)
 	}
-	if err := newAuditor(w.srv, w.srv.hosts[1]).pass(w.ctx); err != nil {
+	if err := maintenance.NewAuditor(w.env(1).Env).Pass(w.ctx); err != nil {
 		t.Fatal(err)
 	}
 	if g := w.group(); g.Repair.Blocks != files*blocksEach || !slices.Equal(g.RepairTargets, []chunk.ServerID{2}) {
@@ -40,13 +42,14 @@ func TestAuditCoversEveryPage(t *testing.T) {
 func TestAuditFindsLatePublication(t *testing.T) {
 	w := newWorld(t)
 	se := w.open(w.drive("demo"))
-	a := newAuditor(w.srv, w.srv.hosts[1])
-	if err := a.pass(w.ctx); err != nil {
+	env := w.env(1)
+	a := maintenance.NewAuditor(env.Env)
+	if err := a.Pass(w.ctx); err != nil {
 		t.Fatal(err)
 	}
 	w.lose(se.publish(se.file("f"), chunk.BlockID{1}, 1, 2, 3).ID, 2)
-	a.due -= int64(auditFollowUp)
-	if err := a.pass(w.ctx); err != nil {
+	env.skip(time.Minute)
+	if err := a.Pass(w.ctx); err != nil {
 		t.Fatal(err)
 	}
 	if r := w.group().Repair; r.Blocks != 1 {

@@ -8,6 +8,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -23,7 +24,7 @@ func (w *world) want(what string, id chunk.BlockID, servers string) {
 // counts gives the closed sessions and freed blocks that are not done with.
 func (w *world) counts() (closed, freed int) {
 	w.t.Helper()
-	err := w.chores.withView(func(v kv.View) error {
+	err := w.chores.Read(func(v kv.View) error {
 		c, err := state.Closed(v, 0, 1000)
 		if err != nil {
 			return err
@@ -143,7 +144,7 @@ func TestFreedBlockOfNoEpoch(t *testing.T) {
 func TestDeletionKnowsTheNewestServers(t *testing.T) {
 	w := newWorld(t)
 	se := w.open(w.drive("demo"))
-	w.chores.view = meta.MapReply{}
+	w.chores.Map = meta.MapReply{}
 	ino := se.file("f")
 	nb := se.publish(ino, chunk.BlockID{1}, 1, 2, 3)
 	se.put(chunk.BlockID{2}, 3)
@@ -198,7 +199,7 @@ func TestAnAbsentServerHoldsUpNothing(t *testing.T) {
 	d := w.drive("demo")
 	w.down(2, true)
 	var last chunk.BlockID
-	for i := range byte(sweepBatch + 2) {
+	for i := range byte(maintenance.SweepBatch + 2) {
 		se := w.open(d)
 		last = chunk.BlockID{i + 1}
 		se.put(last, 1, 2)

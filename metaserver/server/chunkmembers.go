@@ -8,6 +8,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -23,8 +24,7 @@ func (s *Server) membershipView(ctx context.Context) (*maintainer, error) {
 		return nil, errNotUpgraded
 	}
 	m := newMaintainer(s, s.hosts[0])
-	m.up = map[chunk.ServerID]error{}
-	return m, m.refreshMap(ctx, false)
+	return m, m.RefreshMap(ctx, false)
 }
 
 var errNotUpgraded = errs.E("", errs.Version, "changing servers needs cluster version 2", nil).WithHint("upgrade and start all metadata servers")
@@ -36,7 +36,7 @@ func (m *maintainer) setState(ctx context.Context, ref meta.ServerRef, to meta.S
 			return err
 		}
 	}
-	_, err := m.h.submit(ctx, &state.SetServerState{Server: ref, From: m.view.StateOf(ref), To: to})
+	_, err := m.h.submit(ctx, &state.SetServerState{Server: ref, From: m.Map.StateOf(ref), To: to})
 	return err
 }
 
@@ -49,7 +49,7 @@ func (s *Server) drain(ctx context.Context, q *meta.DrainCall) (*meta.Empty, err
 	if !q.Cancel {
 		return &meta.Empty{}, m.setState(ctx, ref, meta.ServerDraining)
 	}
-	if m.view.StateOf(ref) != meta.ServerDraining {
+	if m.Map.StateOf(ref) != meta.ServerDraining {
 		return nil, errs.E("", errs.Refused, ref.String()+" is not being drained", nil).WithHint("see `agentdrive server list`")
 	}
 	return &meta.Empty{}, m.setState(ctx, ref, meta.ServerActive)
@@ -69,12 +69,12 @@ func (s *Server) remove(ctx context.Context, q *meta.RemoveCall) (*meta.Empty, e
 }
 
 func (m *maintainer) removeChunkServer(ctx context.Context, ref meta.ServerRef, force bool) error {
-	id, current := chunk.ServerID(ref.ID), m.view.StateOf(ref)
+	id, current := chunk.ServerID(ref.ID), m.Map.StateOf(ref)
 	switch {
 	case current == meta.ServerRemoved:
 		return nil
 	case force:
-		if _, up := m.probe(ctx)[id]; up {
+		if _, up := m.Probe(ctx)[id]; up {
 			return errs.E("", errs.Refused, ref.String()+" is running, so its blocks can be moved", nil).WithHint("remove it without --force")
 		}
 		return m.setState(ctx, ref, meta.ServerRemoved)
@@ -86,13 +86,13 @@ func (m *maintainer) removeChunkServer(ctx context.Context, ref meta.ServerRef, 
 	}
 	var left uint64
 	var blocked string
-	for _, h := range m.s.hosts[1 : m.view.Groups+1] {
+	for _, h := range m.s.hosts[1 : m.Map.Groups+1] {
 		var g meta.GroupReply
 		if err := m.s.callGroup(ctx, h.id, meta.CallGroup, &meta.GroupCall{Group: h.id, Audit: true, Paged: true}, &g); err != nil {
 			return err
 		}
 		r := g.Rebalance
-		if r == nil || r.Epoch < m.view.Epoch() || r.Leaving[id] == 0 && !r.Settled {
+		if r == nil || r.Epoch < m.Map.Epoch() || r.Leaving[id] == 0 && !r.Settled {
 			return errs.E("", errs.Again, "waiting for mounts to learn of the change", nil)
 		}
 		left += r.Leaving[id]
@@ -120,22 +120,34 @@ func (s *Server) setPolicy(ctx context.Context, q *meta.PolicyCall) (*meta.Empty
 // at another address.
 func (s *Server) checkUnique(ctx context.Context, q *meta.RegisterCall) error {
 	m := newMaintainer(s, s.hosts[0])
-	m.up = map[chunk.ServerID]error{}
-	if err := m.refreshMap(ctx, false); err != nil {
+	if err := m.RefreshMap(ctx, false); err != nil {
 		return nil // the cluster is forming
 	}
-	i := slices.IndexFunc(m.view.ChunkServers, func(c meta.ServerInfo) bool { return c.ID == q.Server.ID && c.Address != q.Server.Address })
+	i := slices.IndexFunc(m.Map.ChunkServers, func(c meta.ServerInfo) bool { return c.ID == q.Server.ID && c.Address != q.Server.Address })
 	if i < 0 {
 		return nil
 	}
 	var other chunk.Health
-	err := m.ask(ctx, q.Server.ID, func(ctx context.Context, c *chunkclient.Client) (err error) {
-		other, err = c.Health(ctx, m.grant(chunk.RightRead))
+	err := m.Ask(ctx, q.Server.ID, func(ctx context.Context, c *chunkclient.Client) (err error) {
+		other, err = c.Health(ctx, m.Grant(chunk.RightRead))
 		return err
 	})
 	if err != nil || other.Server != q.Server.ID || other.Incarnation == q.Incarnation {
 		return nil // it has moved
 	}
-	return errs.E("server.register", errs.Exist, fmt.Sprintf("%s is already running at %s", meta.ChunkRef(q.Server.ID), m.view.ChunkServers[i].Address), nil).
+	return errs.E("server.register", errs.Exist, fmt.Sprintf("%s is already running at %s", meta.ChunkRef(q.Server.ID), m.Map.ChunkServers[i].Address), nil).
 		WithHint("give this server another --id and an empty --data directory, or stop the other one")
+}
+
+func (s *Server) acceptRollback(ctx context.Context, q *meta.GroupCall) (*meta.AcceptRollbackReply, error) {
+	var rollback state.SetRollback
+	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
+		rollback, err = state.Rollback(v)
+		return err
+	})
+	if err != nil || !rollback.Pending() {
+		return &meta.AcceptRollbackReply{}, err
+	}
+	_, err = s.inGroup(ctx, q.Group, &state.SetRollback{Epoch: max(rollback.Epoch, rollback.Witnessed.Epoch) + 1})
+	return &meta.AcceptRollbackReply{Accepted: true}, err
 }

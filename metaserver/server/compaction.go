@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/internal/kv"
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/internal/compactor"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -17,7 +17,7 @@ const compactionInterval = 10 * time.Second
 func (s *Server) startCompactors() error {
 	for _, h := range s.hosts[1:] {
 		c, err := compactor.New(compactor.Config{
-			ID: h.id, Group: compactionGroup{newMaintainer(s, h)}, Writes: &h.writes, Stores: s.chunks,
+			ID: h.id, Group: compactionGroup{maintenanceGroup{h}, s.newWorker(h)}, Writes: &h.writes, Stores: s.chunks,
 			Interval: s.cfg.CompactionInterval, FreeGrace: s.cfg.FreeGrace,
 			Clock: s.cfg.Clock, Log: s.cfg.Log, Metrics: s.cfg.Metrics,
 		})
@@ -36,7 +36,9 @@ func (h *host) trackWrites(e *state.Entry) {
 		note := func(op meta.Op) {
 			if w, ok := op.(*meta.Write); ok {
 				h.writes.Note(h.core.DriveOf(it.Session), w)
-				h.noteEpochs(w.Blocks)
+				for _, b := range w.Blocks {
+					h.epochs.Note(b.Epoch)
+				}
 			}
 		}
 		note(it.Op)
@@ -47,36 +49,30 @@ func (h *host) trackWrites(e *state.Entry) {
 }
 
 // compactionGroup implements compactor.Group.
-type compactionGroup struct{ m *maintainer }
-
-func (g compactionGroup) Leading() (uint64, bool) {
-	term, ok := g.m.h.group.IsLeading()
-	return term, ok && g.m.h.clusterVersion() >= meta.ClusterV2
+type compactionGroup struct {
+	maintenanceGroup
+	m *maintenance.Worker
 }
 
-func (g compactionGroup) View(fn func(kv.View, uint64) error) error {
-	v, err := g.m.h.group.View()
-	if err != nil {
-		return err
-	}
-	defer v.Release()
-	return fn(v, v.Applied().Index)
+func (g compactionGroup) Leading() (uint64, bool) {
+	term, ok := g.h.group.IsLeading()
+	return term, ok && g.h.clusterVersion() >= meta.ClusterV2
 }
 
 func (g compactionGroup) Submit(ctx context.Context, op state.Internal) error {
-	h := g.m.h
+	h := g.h
 	_, err := h.submit(ctx, op)
 	// Also after an error, since the entry may still commit. The delay covers maps
 	// that were read before the entry and whose leases are granted after it.
 	if r, ok := op.(*state.Relocate); ok {
-		h.clock.AfterFunc(g.m.s.cfg.FreeGrace/30, func() { h.mail.put(core.Relocated{Drive: r.Drive, Files: r.Files()}) })
+		h.clock.AfterFunc(g.m.FreeGrace/30, func() { h.mail.put(core.Relocated{Drive: r.Drive, Files: r.Files()}) })
 	}
 	return err
 }
 
 func (g compactionGroup) Cluster(ctx context.Context) (meta.MapReply, chunk.Grant, error) {
-	err := g.m.refreshMap(ctx, false)
-	return g.m.view, g.m.grant(chunk.RightRead | chunk.RightWrite), err
+	err := g.m.RefreshMap(ctx, false)
+	return g.m.Map, g.m.Grant(chunk.RightRead | chunk.RightWrite), err
 }
 
-func (g compactionGroup) FreeBytes() uint64 { return g.m.h.space.free.Load() }
+func (g compactionGroup) FreeBytes() uint64 { return g.h.space.free.Load() }

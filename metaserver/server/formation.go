@@ -22,7 +22,7 @@ import (
 
 // formationRecord reads this server's copy of group 0.
 func (s *Server) formationRecord() (record state.SetFormation, err error) {
-	err = newMaintainer(s, s.hosts[0]).withView(func(v kv.View) error {
+	err = s.hosts[0].withView(func(v kv.View) error {
 		record, err = state.Formation(v)
 		return err
 	})
@@ -191,7 +191,7 @@ func (s *Server) sampleBlocks(ctx context.Context, address string) []chunk.Info 
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(ctx, callTimeout/2)
 	defer cancel()
-	sample, _ := c.List(ctx, newMaintainer(s, s.hosts[0]).grant(chunk.RightRead), nil, chunk.BlockID{}, chunk.MaxPerCall)
+	sample, _ := c.List(ctx, s.newWorker(s.hosts[0]).Grant(chunk.RightRead), nil, chunk.BlockID{}, chunk.MaxPerCall)
 	return sample
 }
 
@@ -200,7 +200,7 @@ func (s *Server) knowsAny(server chunk.ServerID, blocks []chunk.Info) bool {
 	return slices.ContainsFunc(blocks, func(b chunk.Info) (known bool) {
 		h, err := s.host(b.Owner.Group)
 		if err == nil && h.id != 0 {
-			err = newMaintainer(s, h).withView(func(v kv.View) (err error) {
+			err = h.withView(func(v kv.View) (err error) {
 				known, err = tree.PieceKnown(v, server, b.ID)
 				return err
 			})

@@ -185,7 +185,7 @@ func (s *Server) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.RevokeRe
 func (m *maintainer) endOutlived(ctx context.Context) error {
 	var list []meta.SessionID
 	now := m.s.cfg.Clock.Now().Unix()
-	err := m.withView(func(v kv.View) (err error) {
+	err := m.Read(func(v kv.View) (err error) {
 		list, err = state.Outlived(v, now)
 		return err
 	})

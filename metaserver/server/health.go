@@ -10,6 +10,7 @@ import (
 	"agentdrive/internal/disk"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/obs"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 	"agentdrive/replication/consensus"
@@ -70,10 +71,10 @@ func (s *Server) registerHealthMetrics(reg *obs.Registry) {
 	for _, h := range s.hosts {
 		group := obs.Label{Key: "group", Value: strconv.Itoa(int(h.id))}
 		registerRaftMetrics(reg, h.group, group)
-		if a := s.auditors[h.id]; a != nil {
-			registerRepairMetrics(reg, h.group, a, group)
-			registerRebalanceMetrics(reg, s.rebalancers[h.id], group)
-			registerTierMetrics(reg, s.tierers[h.id], group)
+		if loops := s.loops[h.id]; loops != nil {
+			registerRepairMetrics(reg, h, loops.Auditor, group)
+			registerRebalanceMetrics(reg, loops.Rebalancer, group)
+			registerTierMetrics(reg, loops.Tierer, group)
 		}
 	}
 }
@@ -98,15 +99,15 @@ func (known followerMetrics) register(reg *obs.Registry, h *host, self uint32) {
 	}
 }
 
-func registerRebalanceMetrics(reg *obs.Registry, r *rebalancer, group obs.Label) {
+func registerRebalanceMetrics(reg *obs.Registry, r *maintenance.Rebalancer, group obs.Label) {
 	reg.GaugeFunc("agentdrive_rebalance_backlog_bytes", "Size of the blocks waiting to be moved to other chunk servers; 0 except on the leader",
-		func() float64 { return float64(r.progress().Bytes) }, group)
+		func() float64 { return float64(r.Progress().Bytes) }, group)
 }
 
-func registerTierMetrics(reg *obs.Registry, t *tierer, group obs.Label) {
+func registerTierMetrics(reg *obs.Registry, t *maintenance.Tierer, group obs.Label) {
 	sum := func(field func(meta.TierUse) uint64) func() float64 {
 		return func() (total float64) {
-			for _, use := range t.report() {
+			for _, use := range t.Report() {
 				total += float64(field(use))
 			}
 			return total
@@ -136,7 +137,8 @@ func registerFollowerMetrics(reg *obs.Registry, g *consensus.Group, id uint32, g
 		func() float64 { return oneIf(!health().Reachable) }, group, follower)
 }
 
-func registerRepairMetrics(reg *obs.Registry, g *consensus.Group, a *auditor, group obs.Label) {
+func registerRepairMetrics(reg *obs.Registry, h *host, a *maintenance.Auditor, group obs.Label) {
+	g := h.group
 	backlog := func() (copies, bytes float64) {
 		v, err := g.View()
 		if err != nil {
@@ -153,12 +155,12 @@ func registerRepairMetrics(reg *obs.Registry, g *consensus.Group, a *auditor, gr
 	reg.GaugeFunc("agentdrive_repair_backlog_bytes", "Size of the block copies waiting for repair", func() float64 { _, size := backlog(); return size }, group)
 	incidents := func() meta.GroupReply {
 		r := meta.GroupReply{Objects: &meta.ObjectReport{}}
-		_ = a.m.withView(func(v kv.View) error { return fillIncidents(&r, v) }) // the gauges above show NaN then
+		_ = h.withView(func(v kv.View) error { return fillIncidents(&r, v) }) // the gauges above show NaN then
 		return r
 	}
 	reg.GaugeFunc("agentdrive_repair_lost_blocks", "Blocks without an intact copy or a readable S3 object at the last audit; 0 except on the leader",
 		func() float64 {
-			return oneIf(g.Health().Leading) * (float64(a.current().Lost) + float64(incidents().Objects.Lost))
+			return oneIf(g.Health().Leading) * (float64(a.Current().Lost) + float64(incidents().Objects.Lost))
 		}, group)
 	reg.GaugeFunc("agentdrive_meta_rolled_back", "1 if the group's metadata is older than the data on the chunk servers",
 		func() float64 { return oneIf(incidents().RolledBack) }, group)

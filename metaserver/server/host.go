@@ -12,6 +12,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/internal/compactor"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
@@ -32,13 +33,12 @@ type host struct {
 	places places // for the feeds of drives
 	guard  guard
 	writes compactor.Tracker
+	epochs maintenance.EpochTracker
 
 	histories histories
 
 	upgraded atomic.Bool // the group is at meta.MaxClusterVersion
 	confined atomic.Bool // see blocksConfined
-	// oldestEpochWritten is set by noteEpochs, and reset by the rebalancer.
-	oldestEpochWritten atomic.Uint64
 
 	core     *core.Server // owned by run
 	mail     *mailbox[core.Event]

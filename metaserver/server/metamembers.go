@@ -26,7 +26,7 @@ func (s *Server) metaServers() (list []meta.ServerInfo) {
 }
 
 func (s *Server) isRemoved(id uint32) (removed bool, err error) {
-	err = newMaintainer(s, s.hosts[0]).withView(func(v kv.View) error {
+	err = s.hosts[0].withView(func(v kv.View) error {
 		current, err := state.StateOf(v, meta.ServerRef{Role: meta.MetaServer, ID: id})
 		removed = current == meta.ServerRemoved
 		return err
@@ -68,15 +68,15 @@ func (s *Server) transfer(ctx context.Context, q *meta.TransferCall) (*meta.Empt
 }
 
 func (m *maintainer) removeMetaServer(ctx context.Context, ref meta.ServerRef) error {
-	member := slices.ContainsFunc(m.view.MetaServers, func(s meta.ServerInfo) bool { return uint32(s.ID) == ref.ID })
-	switch removed := m.view.StateOf(ref) == meta.ServerRemoved; {
+	member := slices.ContainsFunc(m.Map.MetaServers, func(s meta.ServerInfo) bool { return uint32(s.ID) == ref.ID })
+	switch removed := m.Map.StateOf(ref) == meta.ServerRemoved; {
 	case removed && !member:
 		return nil
 	case !member:
 		return errs.E("", errs.NotExist, "there is no "+ref.String(), nil).WithHint("see `agentdrive server list`")
 	case !removed:
-		for _, s := range m.view.MetaServers {
-			if other := (meta.ServerRef{Role: meta.MetaServer, ID: uint32(s.ID)}); m.view.StateOf(other) == meta.ServerRemoved {
+		for _, s := range m.Map.MetaServers {
+			if other := (meta.ServerRef{Role: meta.MetaServer, ID: uint32(s.ID)}); m.Map.StateOf(other) == meta.ServerRemoved {
 				return errs.E("", errs.Again, other.String()+" is being removed first", nil)
 			}
 		}
@@ -100,11 +100,11 @@ func (m *maintainer) dropRemoved(ctx context.Context) error {
 		} else if !removed {
 			continue
 		}
-		if err := m.refreshMap(ctx, false); err != nil {
+		if err := m.RefreshMap(ctx, false); err != nil {
 			return err
 		}
 		// A leader that is leaving hands over first: it loses sight of the other groups.
-		for id := uint32(1); m.h.id == 0 && member.ID != m.s.cfg.ID && id <= uint32(m.view.Groups); id++ {
+		for id := uint32(1); m.h.id == 0 && member.ID != m.s.cfg.ID && id <= uint32(m.Map.Groups); id++ {
 			var g meta.GroupReply
 			err := m.s.callGroup(ctx, id, meta.CallGroup, &meta.GroupCall{Group: id, Paged: true}, &g)
 			if err != nil || slices.Contains(g.Voters, member.ID) || slices.Contains(g.Learners, member.ID) {

@@ -15,6 +15,7 @@ import (
 	"agentdrive/internal/formation"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/fsck"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -54,8 +55,8 @@ func TestChunkServersOfAnotherFormationAreRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, other := range []formation.ID{earlier, {}} {
-		w.chores.view.Formation = other
-		if c.Delete(w.ctx, w.chores.grant(chunk.RightDelete), []chunk.BlockID{block.ID}) == nil || w.has(block.ID) != "123" {
+		w.chores.Map.Formation = other
+		if c.Delete(w.ctx, w.chores.Grant(chunk.RightDelete), []chunk.BlockID{block.ID}) == nil || w.has(block.ID) != "123" {
 			t.Errorf("%s deleted a block", other.Describe())
 		}
 	}
@@ -66,19 +67,24 @@ func TestOutdatedMetadataDeletesNothing(t *testing.T) {
 	w.settle()
 	c, err := w.srv.chunks.Client(1)
 	w.must(err)
-	w.must(w.srv.hosts[1].startRun(w.ctx))
-	lineage, applied, err := w.srv.hosts[1].lineage()
-	w.must(err)
+	w.must(maintenance.NewAuditor(w.env(1).Env).Pass(w.ctx)) // commits the run of this term
+	var lineage state.Lineage
+	var applied uint64
+	w.must(w.chores.Group.View(func(v kv.View, index uint64) (err error) {
+		applied = index
+		lineage, err = state.ReadLineage(v)
+		return err
+	}))
 	// Another history, no longer than this one, has announced itself and has written.
 	at := lineage.Position(applied + 1)
 	at.Run++
-	_, err = c.Report(w.ctx, w.chores.grant(chunk.RightRead), at, nil)
+	_, err = c.Report(w.ctx, w.chores.Grant(chunk.RightRead), at, nil)
 	w.must(err)
 	unknown := chunk.BlockID{0xee}
 	w.se.put(unknown, 1)
 	w.call(1, meta.CallEndSession, &meta.EndSessionCall{Group: 1, Session: w.se.welcome.Session}, &meta.Empty{})
 
-	w.chores = newMaintainer(w.chores.s, w.chores.h)
+	w.restartChores()
 	w.settle()
 	if w.has(unknown) != "1" || !w.group().RolledBack {
 		t.Fatalf("the block is on %q, and the group says %+v", w.has(unknown), w.group())
@@ -92,7 +98,7 @@ func TestOutdatedMetadataDeletesNothing(t *testing.T) {
 			t.Errorf("accepted: %v, want %v", reply.Accepted, want)
 		}
 	}
-	w.chores = newMaintainer(w.chores.s, w.chores.h)
+	w.restartChores()
 	w.settle()
 	if w.has(unknown) != "" || w.group().RolledBack {
 		t.Errorf("after accepting, the block is on %q, and the group says %+v", w.has(unknown), w.group())
@@ -107,10 +113,10 @@ func TestOnlyTheOwnerChangesABucket(t *testing.T) {
 	}
 	for why, dispossess := range map[string]func(*cold){
 		"the cluster formed at": func(w *cold) { putToken(w, formation.New(time.Now())) },
-		"another copy":          func(w *cold) { putToken(w, w.chores.view.Formation) },
+		"another copy":          func(w *cold) { putToken(w, w.chores.Map.Formation) },
 		"directories are copies": func(w *cold) {
 			var claim state.ClaimBucket
-			w.must(w.chores.withView(func(v kv.View) (err error) {
+			w.must(w.chores.Read(func(v kv.View) (err error) {
 				claim, err = state.BucketClaim(v, testBucket)
 				return err
 			}))
@@ -131,7 +137,7 @@ func TestOnlyTheOwnerChangesABucket(t *testing.T) {
 			w.settle()
 			w.fsck(true, "unchecked")
 			w.wantStored(3, n+1)
-			if other := w.collector.owners()[testBucket].Other; !strings.Contains(other, why) {
+			if other := w.collector.Owners()[testBucket].Other; !strings.Contains(other, why) {
 				t.Errorf("the report says %q", other)
 			}
 			wantError(t, w.trySet(meta.TiersCall{Bucket: new(testBucket)}), errs.Mismatch, why)
@@ -159,13 +165,13 @@ func TestBucketsOfEarlierReleases(t *testing.T) {
 	wantError(t, w.trySet(meta.TiersCall{Bucket: new(testBucket)}), errs.Mismatch, "objects of another cluster")
 
 	// A group that already uses the bucket becomes its owner, unless it is a copy.
-	w.tierer.m.s.directory.Copied = true
+	w.srv.directory.Copied = true
 	policy := meta.TierPolicy{Bucket: testBucket, ColdAfter: time.Nanosecond}
 	_, err := w.srv.hosts[1].submit(w.ctx, &state.SetTiers{Drive: w.demo.ID, Policy: policy})
 	w.must(err)
 	w.settle()
 	w.wantStored(3*len(w.blocks), 1)
-	w.tierer.m.s.directory.Copied = false
+	w.srv.directory.Copied = false
 	w.convert()
 	w.settle()
 	w.se.free(w.files[0], w.blocks[0])
@@ -194,12 +200,12 @@ func TestDeniedDeletesDoNotPileUpTokens(t *testing.T) {
 		w.convert()
 	}
 	tokens, _ := w.objects.List(w.ctx, testOwnerDir, "", 10)
-	if owner := w.collector.owners()[testBucket]; len(tokens) != 2 || !strings.Contains(owner.Failure, "denied") {
+	if owner := w.collector.Owners()[testBucket]; len(tokens) != 2 || !strings.Contains(owner.Failure, "denied") {
 		t.Errorf("tokens %q, and the report says %+v", tokens, owner)
 	}
 	w.objects.change(func() { w.objects.keeps = false })
 	w.convert()
-	if owner, known := w.collector.owners()[testBucket]; !known || owner != (meta.BucketOwner{}) {
+	if owner, known := w.collector.Owners()[testBucket]; !known || owner != (meta.BucketOwner{}) {
 		t.Errorf("afterwards: %+v", owner)
 	}
 }
@@ -209,15 +215,16 @@ func TestRestartedLeaderWaitsBeforeItDeletes(t *testing.T) {
 	w.set(erasure.Scheme{}, testBucket)
 	w.settle()
 	before, _ := w.objects.List(w.ctx, testOwnerDir, "", 10)
-	w.collector = newObjectCollector(w.tierer)
-	w.collector.renewFrom = w.clock.Mono() + 1
+	w.tEnv.FreeGrace = freeGrace // from which a new collector computes its delay
+	w.collector = maintenance.NewObjectCollector(w.tierer)
+	w.tEnv.FreeGrace = -time.Second
 	w.se.free(w.files[0], w.blocks[0])
 	w.settle()
 	w.wantStored(0, len(w.blocks))
 	if after, _ := w.objects.List(w.ctx, testOwnerDir, "", 10); !slices.Equal(before, after) {
 		t.Errorf("tokens %q became %q", before, after)
 	}
-	w.collector.renewFrom = 0
+	w.tEnv.skip(2 * freeGrace)
 	w.settle()
 	w.wantStored(0, len(w.blocks)-1)
 }
@@ -234,15 +241,16 @@ func TestLostObjectsAreReported(t *testing.T) {
 		delete(w.objects.byName, missing)
 		w.objects.byName[garbled][0] ^= 1
 	})
-	a := newAuditor(w.srv, w.srv.hosts[1])
+	env := w.env(1)
+	a := maintenance.NewAuditor(env.Env)
 	wantLost := func(want int) {
 		t.Helper()
-		a.objects.recheckDue = 0
-		w.must(a.pass(w.ctx))
-		w.must(a.objects.pass(w.ctx))
+		env.skip(30 * time.Second) // listed objects are read again
+		w.must(a.Pass(w.ctx))
+		w.must(a.Objects.Pass(w.ctx))
 		var group meta.GroupReply
 		w.call(1, meta.CallGroup, &meta.GroupCall{Group: 1, Audit: true}, &group)
-		if group.Objects.Lost != want || !a.objects.audited() {
+		if group.Objects.Lost != want || !a.Objects.Audited() {
 			t.Fatalf("%+v, want %d lost", group.Objects, want)
 		}
 	}

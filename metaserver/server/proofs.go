@@ -12,6 +12,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -136,7 +137,7 @@ func (m *maintainer) confineBlocks(ctx context.Context) error {
 		return nil
 	}
 	err := m.checkSlices(ctx)
-	if away(err) || errs.Is(err, errs.Unsupported) {
+	if maintenance.Away(err) || errs.Is(err, errs.Unsupported) {
 		return nil
 	}
 	if err == nil {
@@ -149,12 +150,12 @@ func (m *maintainer) confineBlocks(ctx context.Context) error {
 }
 
 func (m *maintainer) checkSlices(ctx context.Context) error {
-	if err := m.refreshMap(ctx, true); err != nil {
+	if err := m.RefreshMap(ctx, true); err != nil {
 		return err
 	}
 	check := func(ctx context.Context, c *chunkclient.Client) error { return c.CheckSlices(ctx) }
-	for _, s := range m.view.ChunkServers {
-		if err := m.ask(ctx, s.ID, check); err != nil {
+	for _, s := range m.Map.ChunkServers {
+		if err := m.Ask(ctx, s.ID, check); err != nil {
 			return err
 		}
 	}

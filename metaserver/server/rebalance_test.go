@@ -12,25 +12,26 @@ import (
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
 
 // moving is a world with blocks on its first three chunk servers. The test does
-// the passes of its rebalancer and of its liveness check.
+// the passes of its rebalancer.
 type moving struct {
 	*world
-	se       *session
-	r        *rebalancer
-	liveness *liveness
-	files    []meta.Ino
-	blocks   []meta.NewBlock
+	se     *session
+	r      *maintenance.Rebalancer
+	rEnv   *testEnv
+	files  []meta.Ino
+	blocks []meta.NewBlock
 }
 
 func newMoving(t *testing.T) *moving {
 	w := &moving{world: newWorld(t)}
 	w.se = w.open(w.drive("demo"))
-	w.r, w.liveness = newRebalancer(w.srv, w.srv.hosts[1]), &liveness{m: newMaintainer(w.srv, w.srv.hosts[0])}
+	w.addRebalancer()
 	for i := range 24 {
 		w.files = append(w.files, w.se.file(fmt.Sprint(i)))
 		w.blocks = append(w.blocks, w.se.publish(w.files[i], chunk.BlockID{7: byte(i + 1)}, 1, 2, 3))
@@ -38,18 +39,33 @@ func newMoving(t *testing.T) *moving {
 	return w
 }
 
+func (w *moving) addRebalancer() {
+	w.rEnv = w.env(1)
+	w.r = maintenance.NewRebalancer(w.rEnv.Env)
+}
+
+// worker returns a worker of group 1 with the current map.
+func (w *world) worker() *maintenance.Worker {
+	w.t.Helper()
+	m := w.srv.newWorker(w.srv.hosts[1])
+	if err := m.RefreshMap(w.ctx, false); err != nil {
+		w.t.Fatal(err)
+	}
+	return m
+}
+
 // step makes a pass that counts and moves, whatever its timers say.
 func (w *moving) step() meta.RebalanceReport {
 	w.t.Helper()
-	w.r.due = 0
-	if err := w.r.pass(w.ctx); err != nil {
+	w.r.Recount()
+	if err := w.r.Pass(w.ctx); err != nil {
 		w.t.Fatal(err)
 	}
-	err := w.chores.withView(func(v kv.View) error { return tree.CheckBlocks(v, func(problem string) { w.t.Error(problem) }) })
+	err := w.chores.Read(func(v kv.View) error { return tree.CheckBlocks(v, func(problem string) { w.t.Error(problem) }) })
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return w.r.report
+	return *w.r.Progress()
 }
 
 func (w *moving) balance() {
@@ -61,15 +77,11 @@ func (w *moving) balance() {
 // deleteSurplus deletes surplus copies as if their grace period were over.
 func (w *moving) deleteSurplus() {
 	w.t.Helper()
-	r := *w.r.m
-	r.s = &Server{cfg: w.srv.cfg, chunks: w.srv.chunks}
-	r.s.cfg.FreeGrace = -time.Second
-	r.up = map[chunk.ServerID]error{}
-	late := &rebalancer{m: &r, token: w.r.token, surplusAfter: map[chunk.ServerID]chunk.BlockID{}}
-	if err := late.deleteSurplus(w.ctx); err != nil {
+	w.rEnv.FreeGrace = -time.Second
+	defer func() { w.rEnv.FreeGrace = freeGrace }()
+	if err := w.r.Pass(w.ctx); err != nil {
 		w.t.Fatal(err)
 	}
-	w.r.token = late.token
 }
 
 // storedOn lists the servers that have a block.
@@ -90,7 +102,7 @@ func (w *moving) storedOn(id chunk.BlockID) (servers []chunk.ServerID) {
 // wantPlaced checks that every block is on its servers of the newest epoch only.
 func (w *moving) wantPlaced() {
 	w.t.Helper()
-	view := &w.r.m.view
+	view := &w.worker().Map
 	for _, b := range w.blocks {
 		want := slices.Sorted(slices.Values(view.Members(b.PG, view.Epoch())))
 		if got := w.storedOn(b.ID); !slices.Equal(got, want) {
@@ -132,7 +144,8 @@ func TestSurplusCopyOutlivesItsReplacements(t *testing.T) {
 	w.startChunk(4)
 	w.balance()
 	_, b := w.bound(4)
-	members := w.r.m.view.Members(b.PG, w.r.m.view.Epoch())
+	view := w.worker().Map
+	members := view.Members(b.PG, view.Epoch())
 	for _, s := range members {
 		w.lose(b.ID, s)
 	}
@@ -140,7 +153,7 @@ func TestSurplusCopyOutlivesItsReplacements(t *testing.T) {
 	if got := w.storedOn(b.ID); len(got) != 1 {
 		t.Fatalf("the block is on %v, want its surplus copy alone", got)
 	}
-	if err := newAuditor(w.srv, w.srv.hosts[1]).pass(w.ctx); err != nil {
+	if err := maintenance.NewAuditor(w.env(1).Env).Pass(w.ctx); err != nil {
 		t.Fatal(err)
 	}
 	w.passUntil("repair from the surplus copy", func() bool { return w.group().Repair.Blocks == 0 })
@@ -151,11 +164,11 @@ func TestSurplusCopyOutlivesItsReplacements(t *testing.T) {
 func TestDelayedDeletionIsFenced(t *testing.T) {
 	w := newMoving(t)
 	w.step()
-	delayed := w.r.grant(chunk.RightDelete)
+	delayed := w.r.Grant(chunk.RightDelete)
 	w.startChunk(4)
 	w.balance()
 	_, b := w.bound(4)
-	err := w.r.m.ask(w.ctx, 4, func(ctx context.Context, c *chunkclient.Client) error {
+	err := w.worker().Ask(w.ctx, 4, func(ctx context.Context, c *chunkclient.Client) error {
 		return c.Delete(ctx, delayed, []chunk.BlockID{b.ID})
 	})
 	if !errs.Is(err, errs.Stale) || !slices.Contains(w.storedOn(b.ID), 4) {
@@ -168,17 +181,10 @@ func TestBlockFreedWhileMoving(t *testing.T) {
 	w.step()
 	w.startChunk(4)
 	i, b := w.bound(4)
-	var page []misplaced
-	if err := w.r.m.refreshMap(w.ctx, false); err != nil {
-		t.Fatal(err)
-	}
-	if err := w.r.m.scanMisplaced(w.ctx, func(p []misplaced) error { page = p; return nil }); err != nil {
-		t.Fatal(err)
-	}
-	w.se.free(w.files[i], b)
-	w.r.servers, w.r.report.Epoch = w.r.m.probe(w.ctx), w.r.m.view.Epoch()
-	if err := w.r.move(w.ctx, page); err != nil {
-		t.Fatal(err)
+	w.rEnv.beforeMove = func() { w.se.free(w.files[i], b) }
+	w.step()
+	if !slices.Contains(w.storedOn(b.ID), 4) {
+		t.Fatal("the block was not copied")
 	}
 	w.deleteSurplus()
 	if slices.Contains(w.storedOn(b.ID), 4) {
@@ -188,9 +194,11 @@ func TestBlockFreedWhileMoving(t *testing.T) {
 
 func TestServerThatStaysDownIsReplaced(t *testing.T) {
 	w := newMoving(t)
+	env := w.env(0)
+	liveness := maintenance.NewLiveness(env.Env)
 	check := func(want meta.ServerState) bool {
 		t.Helper()
-		if err := w.liveness.pass(w.ctx); err != nil {
+		if err := liveness.Pass(w.ctx); err != nil {
 			t.Fatal(err)
 		}
 		m, err := w.mc.Map(w.ctx)
@@ -204,7 +212,7 @@ func TestServerThatStaysDownIsReplaced(t *testing.T) {
 	if !check(meta.ServerActive) {
 		t.Fatal("a server is out as soon as it is down")
 	}
-	w.liveness.downSince[2] -= int64(meta.DefaultDownAfter)
+	env.skip(meta.DefaultDownAfter)
 	w.down(3, true)
 	if !check(meta.ServerActive) {
 		t.Fatal("a server is out although the others cannot hold three copies")
@@ -233,18 +241,11 @@ func TestEndangeredBlocksMoveFirst(t *testing.T) {
 	last := w.se.publish(w.se.file("last"), chunk.BlockID{0xff}, 1)
 	w.startChunk(4)
 	w.call(0, meta.CallDrain, &meta.DrainCall{Server: 2}, &meta.Empty{})
-	w.r.token.Term, _ = w.r.m.h.group.IsLeading()
-	w.r.m.up = map[chunk.ServerID]error{}
-	if err := w.r.m.refreshMap(w.ctx, false); err != nil {
-		t.Fatal(err)
-	}
 	// A change of the map ends the pass after its first batch.
-	w.call(0, meta.CallSetPolicy, &meta.PolicyCall{DownAfter: time.Hour}, &meta.Empty{})
-	if err := w.r.rebalance(w.ctx, false); err != nil {
-		t.Fatal(err)
-	}
-	if got := w.storedOn(last.ID); !slices.Contains(got, 4) || w.r.report.Blocks != uint64(len(w.blocks)) {
-		t.Errorf("the block with one copy is on %v, and %d blocks are left", got, w.r.report.Blocks)
+	w.rEnv.beforeMove = func() { w.call(0, meta.CallSetPolicy, &meta.PolicyCall{DownAfter: time.Hour}, &meta.Empty{}) }
+	left := w.step().Blocks
+	if got := w.storedOn(last.ID); !slices.Contains(got, 4) || left != uint64(len(w.blocks)) {
+		t.Errorf("the block with one copy is on %v, and %d blocks are left", got, left)
 	}
 }
 
@@ -276,9 +277,9 @@ func TestRemovalKeepsTheLastCopy(t *testing.T) {
 	if err := w.remove(3, true); err != nil {
 		t.Fatal(err)
 	}
-	a := newAuditor(w.srv, w.srv.hosts[1])
-	if err := a.pass(w.ctx); err != nil || a.report.Load().Lost != 1 {
-		t.Errorf("audit %+v, %v; want one lost block", a.report.Load(), err)
+	a := maintenance.NewAuditor(w.env(1).Env)
+	if err := a.Pass(w.ctx); err != nil || a.Current().Lost != 1 {
+		t.Errorf("audit %+v, %v; want one lost block", a.Current(), err)
 	}
 	call := &meta.RegisterCall{Cluster: w.srv.clusterHex(), Server: meta.ServerInfo{ID: 3, Address: "c3:1"}}
 	if err := w.mc.Leader(w.ctx, 0, meta.CallRegister, call, new(meta.MapReply)); !errs.Is(err, errs.Refused) {
@@ -296,11 +297,12 @@ func TestWriteUnderOldEpochIsMoved(t *testing.T) {
 	late.ID[0] = 0xff
 	w.se.put(late.ID, 1, 2, 3)
 	w.se.write(w.se.file("late"), late)
-	if err := w.r.pass(w.ctx); err != nil {
+	if err := w.r.Pass(w.ctx); err != nil {
 		t.Fatal(err)
 	}
-	if w.r.due > w.clock.Mono()+int64(rebalanceRetry) {
-		t.Fatal("no count is due")
+	w.rEnv.skip(2 * time.Second)
+	if err := w.r.Pass(w.ctx); err != nil || !slices.Contains(w.storedOn(late.ID), 4) {
+		t.Fatalf("the block is on %v: %v", w.storedOn(late.ID), err)
 	}
 	w.balance()
 	if !slices.Contains(w.storedOn(late.ID), 4) {

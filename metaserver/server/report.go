@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -53,15 +54,8 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 	r := &meta.GroupReply{Group: q.Group, Drives: []meta.DriveUse{}, Sessions: []meta.SessionInfo{}}
 	// The audit report is read before the state, so that the repair list has
 	// everything that the audit found.
-	if a := s.auditors[q.Group]; a != nil && q.Audit {
-		r.Audit = a.current()
-		a.wake.fire()
-		if a.m.h.clusterVersion() >= meta.ClusterV3 {
-			r.Objects = &meta.ObjectReport{Audited: a.objects.audited(), Owners: s.collectors[q.Group].owners()}
-			a.objects.wake.fire()
-		}
-		r.Rebalance = s.rebalancers[q.Group].progress()
-		s.rebalancers[q.Group].wake.fire()
+	if loops := s.loops[q.Group]; loops != nil && q.Audit {
+		loops.Report(r)
 	}
 	if q.Group == 0 {
 		r.Refused = s.refusals.all()
@@ -80,7 +74,7 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 		if err := fillGroup(r, v, q); err != nil || q.Group == 0 {
 			return err
 		}
-		return s.tierers[q.Group].describe(v, r.Drives)
+		return s.loops[q.Group].Tierer.Describe(v, r.Drives)
 	})
 	if err != nil || !q.Paged {
 		return r, err
@@ -104,7 +98,7 @@ func fillIncidents(r *meta.GroupReply, v kv.View) error {
 	}
 	r.RolledBack = rollback.Pending()
 	if n := len(lost.Blocks); r.Objects != nil && n > 0 {
-		r.Objects.Lost, r.Objects.More, r.Objects.Cause = n, n == maxLostObjects, lost.Cause
+		r.Objects.Lost, r.Objects.More, r.Objects.Cause = n, n == maintenance.MaxLostObjects, lost.Cause
 	}
 	return errors.Join(restoreErr, rollbackErr, lostErr)
 }

@@ -28,6 +28,7 @@ import (
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
@@ -119,10 +120,7 @@ type Server struct {
 	stop    context.CancelFunc
 	chores  sync.WaitGroup
 
-	auditors    map[uint32]*auditor // by drive group
-	rebalancers map[uint32]*rebalancer
-	tierers     map[uint32]*tierer
-	collectors  map[uint32]*objectCollector
+	loops map[uint32]*maintenance.Loops // by drive group
 
 	formationStored atomic.Bool
 	refusals        refusals

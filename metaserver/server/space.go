@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 )
 
@@ -34,24 +35,24 @@ func (m *maintainer) measure(ctx context.Context) error {
 		return nil
 	}
 	var sum uint64
-	for _, c := range m.view.ChunkServers {
-		if m.view.StateOf(meta.ChunkRef(c.ID)) != meta.ServerActive {
+	for _, c := range m.Map.ChunkServers {
+		if m.Map.StateOf(meta.ChunkRef(c.ID)) != meta.ServerActive {
 			continue
 		}
-		err := m.ask(ctx, c.ID, func(ctx context.Context, cc *chunkclient.Client) error {
+		err := m.Ask(ctx, c.ID, func(ctx context.Context, cc *chunkclient.Client) error {
 			st, err := cc.Status(ctx)
 			if err == nil && !st.ReadOnly {
 				sum += st.Free
 			}
 			return err
 		})
-		if err != nil && !away(err) {
+		if err != nil && !maintenance.Away(err) {
 			return err
 		}
 	}
-	if len(m.view.ChunkServers) > 0 {
+	if len(m.Map.ChunkServers) > 0 {
 		// A full cluster says 1: 0 means that nobody knows.
-		m.h.space.free.Store(max(sum/uint64(max(m.view.Copies, 1)), 1))
+		m.h.space.free.Store(max(sum/uint64(max(m.Map.Copies, 1)), 1))
 	}
 	return nil
 }

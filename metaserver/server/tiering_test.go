@@ -16,6 +16,7 @@ import (
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -110,8 +111,9 @@ var (
 // loops see no grace period, and convert blocks of any age.
 type cold struct {
 	*moving
-	tierer    *tierer
-	collector *objectCollector
+	tierer    *maintenance.Tierer
+	tEnv      *testEnv // of tierer and collector
+	collector *maintenance.ObjectCollector
 	demo      meta.DriveInfo
 	content   [][]byte
 }
@@ -123,11 +125,12 @@ func newCold(t *testing.T) *cold {
 	}
 	w.demo = w.drive("demo")
 	w.se = w.open(w.demo)
-	hasty := &Server{cfg: w.srv.cfg, chunks: w.srv.chunks, hosts: w.srv.hosts, peers: w.srv.peers, ctx: w.srv.ctx, directory: w.srv.directory}
-	hasty.cfg.FreeGrace = -time.Second
-	w.r, w.chores = newRebalancer(w.srv, w.srv.hosts[1]), newMaintainer(hasty, w.srv.hosts[1])
-	w.tierer = newTierer(hasty, w.srv.hosts[1])
-	w.collector = newObjectCollector(w.tierer)
+	w.addRebalancer()
+	w.restartChores()
+	w.tEnv = w.env(1)
+	w.tEnv.FreeGrace = -time.Second
+	w.tierer = maintenance.NewTierer(w.tEnv.Env)
+	w.collector = maintenance.NewObjectCollector(w.tierer)
 	random := rand.NewChaCha8([32]byte{})
 	for i, size := range []int{1, 5, 4097, chunk.SumStride, 4 * chunk.SumStride, 700_001} {
 		data := make([]byte, size)
@@ -135,6 +138,11 @@ func newCold(t *testing.T) *cold {
 		w.add(chunk.BlockID{7: byte(i + 1)}, data)
 	}
 	return w
+}
+
+func (w *cold) restartChores() {
+	w.chores = newMaintainer(w.srv, w.srv.hosts[1])
+	w.chores.FreeGrace = -time.Second
 }
 
 func (w *cold) add(id chunk.BlockID, data []byte) {
@@ -176,11 +184,11 @@ func (w *cold) set(scheme erasure.Scheme, bucket string) meta.TierUse {
 
 func (w *cold) convert() (use meta.TierUse) {
 	w.t.Helper()
-	w.tierer.notBefore, w.tierer.index, w.tierer.after = 0, 0, chunk.BlockID{}
-	w.must(w.tierer.pass(w.ctx))
-	w.collector.buckets = nil
-	w.must(w.collector.pass(w.ctx))
-	for _, use = range w.tierer.use {
+	w.tierer.Recount()
+	w.must(w.tierer.Pass(w.ctx))
+	w.collector.Recheck()
+	w.must(w.collector.Pass(w.ctx))
+	for _, use = range w.tierer.Report() {
 	}
 	return use
 }
@@ -195,7 +203,7 @@ func (w *cold) settle() {
 }
 
 func (w *cold) record(i int) (rec tree.BlockRec) {
-	w.must(w.chores.withView(func(v kv.View) (err error) {
+	w.must(w.chores.Read(func(v kv.View) (err error) {
 		rec, _, err = tree.Block(v, w.blocks[i].ID)
 		return err
 	}))
@@ -338,13 +346,14 @@ func TestDegradedReadsAndShardRepair(t *testing.T) {
 	layout := w.record(5).Cold
 	w.stores[layout.Servers[0]].Rot(layout.PieceID(w.blocks[5].ID, 0), 0)
 	w.wantReadable(2)
-	a := newAuditor(w.srv, w.srv.hosts[1])
-	w.must(a.pass(w.ctx))
-	if got := w.group().Repair.Blocks; got < 6 || a.report.Load().Lost != 0 {
-		t.Fatalf("%d shards are listed for repair: %+v", got, a.report.Load())
+	env := w.env(1)
+	a := maintenance.NewAuditor(env.Env)
+	w.must(a.Pass(w.ctx))
+	if got := w.group().Repair.Blocks; got < 6 || a.Current().Lost != 0 {
+		t.Fatalf("%d shards are listed for repair: %+v", got, a.Current())
 	}
 	w.passUntil("the repair of shards", func() bool { return w.group().Repair.Blocks == 0 })
-	w.fsck(true, slices.Repeat([]string{"bad-copy"}, 1-a.report.Load().Damaged[layout.Servers[0]])...)
+	w.fsck(true, slices.Repeat([]string{"bad-copy"}, 1-a.Current().Damaged[layout.Servers[0]])...)
 	w.loseShard(4, 5)
 	w.fsck(true, "bad-copy")
 	w.fsck(false)
@@ -356,9 +365,9 @@ func TestDegradedReadsAndShardRepair(t *testing.T) {
 		t.Errorf("with three shards lost: %v", err)
 	}
 	w.fsck(false, "damaged-file demo /5")
-	a.due = 0
-	if a.pass(w.ctx) != nil || a.report.Load().Lost != 1 {
-		t.Errorf("audit: %+v", a.report.Load())
+	env.skip(time.Hour)
+	if a.Pass(w.ctx) != nil || a.Current().Lost != 1 {
+		t.Errorf("audit: %+v", a.Current())
 	}
 }
 
@@ -377,7 +386,7 @@ func TestShardsFollowMembership(t *testing.T) {
 	}
 	w.settle()
 	for i := range w.blocks {
-		if rec := w.record(i); rec.Cold.ShardOn(2) >= 0 || rec.Cold.ShardOn(3) >= 0 || slices.Contains(w.r.m.view.Members(rec.PG, rec.Epoch), 3) {
+		if rec := w.record(i); rec.Cold.ShardOn(2) >= 0 || rec.Cold.ShardOn(3) >= 0 || slices.Contains(w.worker().Map.Members(rec.PG, rec.Epoch), 3) {
 			t.Errorf("block %d: %+v in epoch %d", i, rec.Cold.Servers, rec.Epoch)
 		}
 	}
@@ -435,7 +444,7 @@ func TestS3Failures(t *testing.T) {
 	w.objects.change(func() { w.objects.down = true })
 	w.add(chunk.BlockID{0xff}, []byte("written during the outage"))
 	if _, err := w.read(1, grant, 0, 0, 1); !errs.Is(err, errs.Unavailable) || !strings.Contains(w.convert().Blocked, "no chunk server reaches") {
-		t.Errorf("during an outage: %v, %+v", err, w.tierer.use)
+		t.Errorf("during an outage: %v, %+v", err, w.tierer.Report())
 	}
 	w.fsck(false, "unchecked")
 	var kept map[string][]byte
@@ -481,19 +490,22 @@ func TestColdBlocksKeepTheirAccessRules(t *testing.T) {
 // The pieces are deleted whether the leader fails before its commit, or the block is freed.
 func TestInterruptedConversionLeaksNothing(t *testing.T) {
 	w := newCold(t)
-	w.must(w.tierer.findServers(w.ctx))
-	w.tierer.bucketUsers = map[string][]chunk.ServerID{}
+	view := w.worker().Map
 	submit := func(op *state.ConvertBlocks) {
 		_, err := w.srv.hosts[1].submit(w.ctx, op)
 		w.must(err)
 	}
 	begin := func(i int) tree.Conversions {
-		plan, worker, _ := w.tierer.plan(w.ctx, candidate{w.blocks[i].ID, w.record(i), meta.Form{Scheme: fourTwo}})
+		rec := w.record(i)
+		plan := tree.Conversion{
+			ID: w.blocks[i].ID, From: rec.Epoch, Epoch: view.Epoch(), Copies: view.Members(rec.PG, rec.Epoch),
+			Layout: chunk.Layout{Tag: 7, Scheme: fourTwo, Servers: view.ShardServers(rec.PG, fourTwo)},
+		}
 		submit(&state.ConvertBlocks{Next: tree.Conversions{List: []tree.Conversion{plan}}})
-		c, err := w.srv.chunks.Client(worker)
+		c, err := w.srv.chunks.Client(plan.Copies[0])
 		w.must(err)
-		plan.Layout, err = c.Convert(w.ctx, w.chores.grant(chunk.RightRead|chunk.RightWrite),
-			w.tierer.m.view.ColdBlock(1, plan.ID, w.blocks[i].Len, plan.Layout))
+		plan.Layout, err = c.Convert(w.ctx, w.chores.Grant(chunk.RightRead|chunk.RightWrite),
+			view.ColdBlock(1, plan.ID, w.blocks[i].Len, plan.Layout))
 		w.must(err)
 		return tree.Conversions{List: []tree.Conversion{plan}}
 	}
@@ -553,8 +565,8 @@ func TestSlowDeletionsMakeProgress(t *testing.T) {
 				return nil
 			}
 		})
-		w.collector.buckets = nil
-		if err := w.collector.pass(w.ctx); err != nil && !strings.Contains(err.Error(), "timed out") {
+		w.collector.Recheck()
+		if err := w.collector.Pass(w.ctx); err != nil && !strings.Contains(err.Error(), "timed out") {
 			t.Fatal(err)
 		}
 	}

@@ -4,15 +4,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
-	"time"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/s3"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -40,19 +38,19 @@ func (s *Server) setTiers(ctx context.Context, q *meta.TiersCall) (*meta.Empty, 
 	if policy, err = changePolicy(policy, q); err != nil {
 		return nil, err
 	}
-	if err := m.refreshMap(ctx, true); err != nil {
+	if err := m.RefreshMap(ctx, true); err != nil {
 		return nil, err
 	}
 	if q.Erasure != nil && policy.Erasure.Valid() {
-		if err := carries(&m.view, policy.Erasure); err != nil {
+		if err := maintenance.CheckScheme(&m.Map, policy.Erasure); err != nil {
 			return nil, err
 		}
-		if err := m.checkServers(ctx, ""); err != nil {
+		if err := m.CheckServers(ctx, ""); err != nil {
 			return nil, err
 		}
 	}
 	if q.Bucket != nil && policy.Bucket != "" {
-		if err := m.checkServers(ctx, policy.Bucket); err != nil {
+		if err := m.CheckServers(ctx, policy.Bucket); err != nil {
 			return nil, err
 		}
 		if err := s.acquireBucket(ctx, &meta.BucketCall{Group: q.Group, Bucket: policy.Bucket}); err != nil {
@@ -60,21 +58,6 @@ func (s *Server) setTiers(ctx context.Context, q *meta.TiersCall) (*meta.Empty, 
 		}
 	}
 	return s.inGroup(ctx, q.Group, &state.SetTiers{Drive: q.Drive, Policy: policy})
-}
-
-// acquireBucket fails if another cluster owns the group's objects in a bucket.
-func (s *Server) acquireBucket(ctx context.Context, q *meta.BucketCall) error {
-	_, err := s.bucketCall(ctx, q, func(c *objectCollector, via *relays, bucket string) error {
-		inUse, err := c.tierer.bucketsInUse()
-		if err != nil {
-			return err
-		}
-		if slices.Contains(inUse, bucket) {
-			return c.owner.check(ctx, via, bucket, false)
-		}
-		return c.owner.checkNew(ctx, via, bucket)
-	})
-	return err
 }
 
 func changePolicy(p meta.TierPolicy, q *meta.TiersCall) (_ meta.TierPolicy, err error) {
@@ -112,113 +95,28 @@ func changePolicy(p meta.TierPolicy, q *meta.TiersCall) (_ meta.TierPolicy, err 
 	return p, err
 }
 
-// carries fails unless the active chunk servers can hold a scheme's shards.
-func carries(view *meta.MapReply, scheme erasure.Scheme) error {
-	for pg := range view.PGs {
-		if n := len(view.ShardServers(pg, scheme)); n < scheme.Shards() {
-			return errs.E("", errs.Refused, tooFewServers(scheme, n), nil).WithHint("add chunk servers, or choose a scheme with fewer data shards")
-		}
-	}
-	return nil
-}
-
-func tooFewServers(scheme erasure.Scheme, usable int) string {
-	return fmt.Sprintf("erasure coding %v needs %d active chunk servers, at most %d in one zone, rack or host, but only %d qualify",
-		scheme, scheme.Shards(), scheme.Parity, usable)
-}
-
 // checkSchemesWithout refuses to drain a server that a drive's erasure scheme needs.
 func (m *maintainer) checkSchemesWithout(id chunk.ServerID) error {
-	if m.view.Epoch() == 0 || m.view.StateOf(meta.ChunkRef(id)) != meta.ServerActive {
+	if m.Map.Epoch() == 0 || m.Map.StateOf(meta.ChunkRef(id)) != meta.ServerActive {
 		return nil
 	}
-	active := m.view.Placements[m.view.Epoch()-1].Servers
+	active := m.Map.Placements[m.Map.Epoch()-1].Servers
 	others := slices.DeleteFunc(slices.Clone(active), func(s meta.ServerInfo) bool { return s.ID == id })
-	after := &meta.MapReply{PGs: m.view.PGs, Placements: []meta.PlacementInfo{{Servers: others}}}
+	after := &meta.MapReply{PGs: m.Map.PGs, Placements: []meta.PlacementInfo{{Servers: others}}}
 	checked := map[erasure.Scheme]bool{{}: true}
 	for _, h := range m.s.hosts[1:] {
-		drives, err := newMaintainer(m.s, h).tieredDrives()
+		drives, err := m.s.newWorker(h).TieredDrives()
 		if err != nil {
 			return err
 		}
 		for _, d := range drives {
 			if scheme := d.Policy.Erasure; !checked[scheme] && len(others) < len(active) {
-				if err := carries(after, scheme); err != nil {
+				if err := maintenance.CheckScheme(after, scheme); err != nil {
 					return errs.E("", errs.Refused, fmt.Sprintf("drive %q needs %s", d.Name, meta.ChunkRef(id)), err).
 						WithHint("add another chunk server first, or change the drive's --erasure")
 				}
 				checked[scheme] = true
 			}
-		}
-	}
-	return nil
-}
-
-func (m *maintainer) tieredDrives() (drives map[meta.LayerID]state.TieredDrive, err error) {
-	err = m.withView(func(v kv.View) (err error) {
-		drives, err = state.TieredDrives(v)
-		return err
-	})
-	return drives, err
-}
-
-// call is ask for concurrent use, with its own timeout.
-func (m *maintainer) call(ctx context.Context, id chunk.ServerID, timeout time.Duration, fn func(context.Context, *chunkclient.Client) error) error {
-	c, err := m.s.chunks.Client(id)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	return fn(ctx, c)
-}
-
-// checkBucket asks chunk servers at once whether they can read a bucket.
-func (m *maintainer) checkBucket(ctx context.Context, servers []chunk.ServerID, bucket string) []error {
-	results := make([]error, len(servers))
-	var wg sync.WaitGroup
-	for i, id := range servers {
-		wg.Go(func() {
-			results[i] = m.call(ctx, id, callTimeout/2, func(ctx context.Context, c *chunkclient.Client) error {
-				return c.CheckBucket(ctx, m.grant(chunk.RightRead), bucket)
-			})
-		})
-	}
-	wg.Wait()
-	return results
-}
-
-// checkServers makes sure that all chunk servers in use can serve cold blocks, also
-// from the bucket if there is one. Its errors are never errs.Unavailable, which the
-// caller would retry.
-func (m *maintainer) checkServers(ctx context.Context, bucket string) error {
-	var servers []chunk.ServerID
-	for _, s := range m.view.ChunkServers {
-		if m.view.StateOf(meta.ChunkRef(s.ID)) != meta.ServerOut {
-			servers = append(servers, s.ID)
-		}
-	}
-	for i, err := range m.checkBucket(ctx, servers, "") {
-		if errs.Is(err, errs.Unsupported) {
-			return errs.E("", errs.Version, meta.ChunkRef(servers[i]).String()+" is too old for cold blocks", nil).WithHint("upgrade all chunk servers first")
-		} else if err != nil {
-			return errs.E("", errs.Refused, meta.ChunkRef(servers[i]).String()+" does not answer", err).WithHint("start it first")
-		}
-	}
-	if bucket == "" || len(servers) == 0 {
-		return nil
-	}
-	results := []error{m.call(ctx, servers[0], callTimeout/2, func(ctx context.Context, c *chunkclient.Client) error {
-		return c.PrepareBucket(ctx, m.grant(chunk.RightWrite), bucket)
-	})}
-	if results[0] == nil {
-		results = m.checkBucket(ctx, servers, bucket)
-	}
-	for i, err := range results {
-		if err != nil {
-			return errs.E("", errs.Refused, fmt.Sprintf("%s cannot use %s", meta.ChunkRef(servers[i]), bucket), err).
-				WithHint("create the bucket, and start every chunk server with the same AWS_ACCESS_KEY_ID, " +
-					"AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL")
 		}
 	}
 	return nil

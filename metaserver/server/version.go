@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -63,7 +64,7 @@ func (s *Server) raiseVersion(ctx context.Context, h *host) error {
 	}
 	for _, p := range peers {
 		var hello meta.HelloReply
-		if err := s.callAt(probe, p.Address, meta.CallHello, []byte("{}"), &hello); away(err) {
+		if err := s.callAt(probe, p.Address, meta.CallHello, []byte("{}"), &hello); maintenance.Away(err) {
 			return nil
 		} else if err != nil {
 			return err

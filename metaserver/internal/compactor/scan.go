@@ -115,26 +115,19 @@ func (c *Compactor) survey(ctx context.Context) error {
 		return err
 	}
 	live, dead := map[meta.LayerID]uint64{}, map[meta.LayerID]uint64{}
-	var after chunk.BlockID
-	for n := scanPage; n == scanPage; {
-		n = 0
-		err := c.cfg.Group.View(func(v kv.View, _ uint64) error {
-			return tree.ScanBlocks(v, after, func(id chunk.BlockID, rec tree.BlockRec) bool {
-				if rec.State == tree.BlockLive {
-					used := min(rec.Live, uint64(rec.Len))
-					live[rec.Layer] += used
-					dead[rec.Layer] += uint64(rec.Len) - used
-				}
-				after, n = id, n+1
-				return n < scanPage
-			})
-		})
-		if err == nil {
-			err = c.yield(ctx)
+	read := func(fn func(kv.View) error) error {
+		return c.cfg.Group.View(func(v kv.View, _ uint64) error { return fn(v) })
+	}
+	err = tree.WalkLiveBlocks(read, chunk.BlockID{}, scanPage, func(page []tree.LiveBlock) error {
+		for _, b := range page {
+			used := min(b.Rec.Live, uint64(b.Rec.Len))
+			live[b.Rec.Layer] += used
+			dead[b.Rec.Layer] += uint64(b.Rec.Len) - used
 		}
-		if err != nil {
-			return err
-		}
+		return c.yield(ctx)
+	})
+	if err != nil {
+		return err
 	}
 	var total uint64
 	for _, d := range c.drives {

@@ -1,4 +1,4 @@
-package server
+package maintenance
 
 import (
 	"context"
@@ -25,7 +25,7 @@ type rebuild struct {
 }
 
 // rebuildShards sets the result of each rebuild. It starts none after callTimeout.
-func (m *maintainer) rebuildShards(ctx context.Context, grant chunk.Grant, list []rebuild) {
+func (m *Worker) rebuildShards(ctx context.Context, grant chunk.Grant, list []rebuild) {
 	starting, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	var g errgroup.Group
@@ -46,9 +46,9 @@ func (m *maintainer) rebuildShards(ctx context.Context, grant chunk.Grant, list 
 
 // repairShards rebuilds the shards among the items that a server lacks, and returns
 // the other items.
-func (m *maintainer) repairShards(ctx context.Context, target chunk.ServerID, due []tree.RepairItem) (copies []tree.RepairItem, err error) {
+func (m *Worker) repairShards(ctx context.Context, target chunk.ServerID, due []tree.RepairItem) (copies []tree.RepairItem, err error) {
 	var list []rebuild
-	err = m.withView(func(v kv.View) error {
+	err = m.Read(func(v kv.View) error {
 		for _, it := range due {
 			rec, _, err := tree.Block(v, it.Block)
 			if err != nil {
@@ -57,15 +57,15 @@ func (m *maintainer) repairShards(ctx context.Context, target chunk.ServerID, du
 			if rec.Cold == nil {
 				copies = append(copies, it)
 			} else if i := rec.Cold.ShardOn(target); i >= 0 {
-				list = append(list, rebuild{block: m.view.ColdBlock(m.h.id, it.Block, rec.Len, *rec.Cold), shard: i, target: target})
+				list = append(list, rebuild{block: m.Map.ColdBlock(m.ID, it.Block, rec.Len, *rec.Cold), shard: i, target: target})
 			}
 		}
 		return nil
 	})
-	if err != nil || len(list) == 0 || m.ask(ctx, target, func(context.Context, *chunkclient.Client) error { return nil }) != nil {
+	if err != nil || len(list) == 0 || m.Ask(ctx, target, func(context.Context, *chunkclient.Client) error { return nil }) != nil {
 		return copies, err
 	}
-	m.rebuildShards(ctx, m.grant(chunk.RightRead|chunk.RightWrite), list)
+	m.rebuildShards(ctx, m.Grant(chunk.RightRead|chunk.RightWrite), list)
 	done := &state.CopiesDone{}
 	for _, r := range list {
 		if r.err != nil {
@@ -75,7 +75,7 @@ func (m *maintainer) repairShards(ctx context.Context, target chunk.ServerID, du
 		}
 	}
 	if len(done.Copies) > 0 {
-		if _, err := m.h.submit(ctx, done); err != nil {
+		if err := m.Group.Submit(ctx, done); err != nil {
 			return copies, err
 		}
 		m.progressed = true
@@ -96,9 +96,9 @@ type shardGroup struct {
 	scheme erasure.Scheme
 }
 
-func (m *maintainer) newColdPlanner() (*coldPlanner, error) {
-	drives, err := m.tieredDrives()
-	return &coldPlanner{&m.view, drives, m.s.cfg.Clock.Now(), map[shardGroup][]chunk.ServerID{}}, err
+func (m *Worker) newColdPlanner() (*coldPlanner, error) {
+	drives, err := m.TieredDrives()
+	return &coldPlanner{&m.Map, drives, m.Clock.Now(), map[shardGroup][]chunk.ServerID{}}, err
 }
 
 // thaws reports whether a cold block is to get plain copies again.
@@ -120,7 +120,7 @@ func (p *coldPlanner) shardServers(rec *tree.BlockRec) []chunk.ServerID {
 func (p *coldPlanner) plan(id chunk.BlockID, rec *tree.BlockRec, relays []chunk.ServerID) (b misplaced, needed bool) {
 	b = misplaced{BlockMove: tree.BlockMove{ID: id, From: rec.Epoch, Cold: true, Tag: rec.Cold.Tag}, length: rec.Len, layout: rec.Cold}
 	for _, piece := range rec.Pieces(id, p.view) {
-		b.holders++
+		b.replicas++
 		if !slices.Contains(rec.Missing, piece.Server) {
 			b.copies = append(b.copies, piece.Server)
 		}
@@ -148,14 +148,14 @@ func (p *coldPlanner) plan(id chunk.BlockID, rec *tree.BlockRec, relays []chunk.
 }
 
 // moveShards has the new servers of cold blocks rebuild their shards.
-func (r *rebalancer) moveShards(ctx context.Context, blocks []misplaced, copied map[meta.BlockCopy]bool) {
+func (r *Rebalancer) moveShards(ctx context.Context, blocks []misplaced, copied map[meta.BlockCopy]bool) {
 	var list []rebuild
 	for _, b := range blocks {
 		for i, shard := range b.Shards {
-			list = append(list, rebuild{block: r.m.view.ColdBlock(r.m.h.id, b.ID, b.length, *b.layout), shard: int(shard), target: b.Added[i]})
+			list = append(list, rebuild{block: r.m.Map.ColdBlock(r.m.ID, b.ID, b.length, *b.layout), shard: int(shard), target: b.Added[i]})
 		}
 	}
-	r.m.rebuildShards(ctx, r.grant(chunk.RightRead|chunk.RightWrite), list)
+	r.m.rebuildShards(ctx, r.Grant(chunk.RightRead|chunk.RightWrite), list)
 	for _, x := range list {
 		copied[meta.BlockCopy{ID: x.block.ID, Server: x.target}] = x.err == nil
 		if x.err != nil {

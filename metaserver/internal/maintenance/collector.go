@@ -1,4 +1,4 @@
-package server
+package maintenance
 
 import (
 	"context"
@@ -20,12 +20,12 @@ import (
 // deleteBatch is small, because some services delete one object for each request.
 const deleteBatch = 64
 
-// objectCollector keeps up a group's ownership of its buckets, and deletes the
+// ObjectCollector keeps up a group's ownership of its buckets, and deletes the
 // discarded objects in those that it owns.
-type objectCollector struct {
-	m      *maintainer
+type ObjectCollector struct {
+	m      *Worker
 	owner  *bucketOwner
-	tierer *tierer
+	tierer *Tierer
 	// renewFrom is the monotonic time from which this process replaces tokens. A
 	// running original does so first, and so locks out a copy that has just started.
 	renewFrom int64
@@ -43,34 +43,33 @@ type ownership struct {
 	due     int64 // monotonic time of the next check
 }
 
-func newObjectCollector(t *tierer) *objectCollector {
-	cfg := &t.m.s.cfg
-	return &objectCollector{
-		m: newMaintainer(t.m.s, t.m.h), owner: t.owner, tierer: t,
-		renewFrom: cfg.Clock.Mono() + int64(cfg.FreeGrace)*3/2,
+// NewObjectCollector returns a collector for the buckets that t writes to.
+func NewObjectCollector(t *Tierer) *ObjectCollector {
+	return &ObjectCollector{
+		m: NewWorker(t.m.Env), owner: t.owner, tierer: t,
+		renewFrom: t.m.Clock.Mono() + int64(t.m.FreeGrace)*3/2,
 	}
 }
 
 // currentLocked returns the results of this leader term.
-func (c *objectCollector) currentLocked() map[string]ownership {
-	if term, _ := c.m.h.group.IsLeading(); term != c.term || c.buckets == nil {
+func (c *ObjectCollector) currentLocked() map[string]ownership {
+	if term, _ := c.m.Group.IsLeading(); term != c.term || c.buckets == nil {
 		c.term, c.buckets = term, map[string]ownership{}
 	}
 	return c.buckets
 }
 
-func (c *objectCollector) current() map[string]ownership {
+func (c *ObjectCollector) current() map[string]ownership {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return maps.Clone(c.currentLocked())
 }
 
 // record stores the result of a check, and schedules the next.
-func (c *objectCollector) record(bucket string, err error, renewed bool) {
-	cfg := &c.m.s.cfg
-	o := ownership{err: err, renewed: renewed && err == nil, due: cfg.Clock.Mono() + int64(cfg.FreeGrace)}
+func (c *ObjectCollector) record(bucket string, err error, renewed bool) {
+	o := ownership{err: err, renewed: renewed && err == nil, due: c.m.Clock.Mono() + int64(c.m.FreeGrace)}
 	if err != nil && !errs.Is(err, errs.Mismatch) {
-		o.due = cfg.Clock.Mono() + int64(rebalanceRetry)
+		o.due = c.m.Clock.Mono() + int64(rebalanceRetry)
 	} else if !renewed {
 		o.due = min(o.due, c.renewFrom)
 	}
@@ -79,8 +78,8 @@ func (c *objectCollector) record(bucket string, err error, renewed bool) {
 	c.currentLocked()[bucket] = o
 }
 
-// owners reports the buckets that have been checked.
-func (c *objectCollector) owners() map[string]meta.BucketOwner {
+// Owners reports the buckets that have been checked.
+func (c *ObjectCollector) Owners() map[string]meta.BucketOwner {
 	owners := map[string]meta.BucketOwner{}
 	for bucket, o := range c.current() {
 		if o.err == nil {
@@ -94,7 +93,8 @@ func (c *objectCollector) owners() map[string]meta.BucketOwner {
 	return owners
 }
 
-func (c *objectCollector) pass(ctx context.Context) error {
+// Pass checks the buckets that are due, and deletes a page of discarded objects.
+func (c *ObjectCollector) Pass(ctx context.Context) error {
 	discarded, err := c.nextDiscarded()
 	if err != nil {
 		return err
@@ -103,10 +103,10 @@ func (c *objectCollector) pass(ctx context.Context) error {
 	if buckets = slices.AppendSeq(buckets, maps.Keys(discarded)); err != nil || len(buckets) == 0 {
 		return err
 	}
-	if err := c.m.refreshMap(ctx, false); err != nil {
+	if err := c.m.RefreshMap(ctx, false); err != nil {
 		return err
 	}
-	via, clock := &relays{m: c.m}, c.m.s.cfg.Clock
+	via, clock := &relays{m: c.m}, c.m.Clock
 	var failed []error
 	for _, bucket := range slices.Compact(slices.Sorted(slices.Values(buckets))) {
 		if last := c.current()[bucket]; clock.Mono() >= last.due {
@@ -114,7 +114,7 @@ func (c *objectCollector) pass(ctx context.Context) error {
 			err := c.owner.check(ctx, via, bucket, renew)
 			c.record(bucket, err, renew)
 			if err != nil && (last.err == nil || errs.KindOf(last.err) != errs.KindOf(err)) {
-				c.m.s.cfg.Log.Warn("not deleting objects", "group", c.m.h.id, "bucket", bucket, "err", err, "hint", errs.HintOf(err))
+				c.m.Log.Warn("not deleting objects", "group", c.m.ID, "bucket", bucket, "err", err, "hint", errs.HintOf(err))
 			}
 		}
 		if ids := discarded[bucket]; len(ids) > 0 && c.current()[bucket].renewed {
@@ -129,9 +129,9 @@ func (c *objectCollector) pass(ctx context.Context) error {
 }
 
 // nextDiscarded returns the objects of the next page whose grace period is over.
-func (c *objectCollector) nextDiscarded() (byBucket map[string][]chunk.BlockID, err error) {
+func (c *ObjectCollector) nextDiscarded() (byBucket map[string][]chunk.BlockID, err error) {
 	var page []tree.DiscardedObject
-	err = c.m.withView(func(v kv.View) (err error) {
+	err = c.m.Read(func(v kv.View) (err error) {
 		page, err = tree.DiscardedObjects(v, c.after, chunk.MaxPerCall)
 		return err
 	})
@@ -139,10 +139,9 @@ func (c *objectCollector) nextDiscarded() (byBucket map[string][]chunk.BlockID, 
 	if len(page) == chunk.MaxPerCall {
 		c.after = page[len(page)-1].ID
 	}
-	cfg := &c.m.s.cfg
 	byBucket = map[string][]chunk.BlockID{}
 	for _, o := range page {
-		if o.Since < cfg.Clock.Now().Add(-cfg.FreeGrace).UnixNano() {
+		if o.Since < c.m.Clock.Now().Add(-c.m.FreeGrace).UnixNano() {
 			byBucket[o.Bucket] = append(byBucket[o.Bucket], o.ID)
 		}
 	}
@@ -150,7 +149,7 @@ func (c *objectCollector) nextDiscarded() (byBucket map[string][]chunk.BlockID, 
 }
 
 // mayDelete fails unless this leader has renewed the ownership and still has it.
-func (c *objectCollector) mayDelete(ctx context.Context, via *relays, bucket string) error {
+func (c *ObjectCollector) mayDelete(ctx context.Context, via *relays, bucket string) error {
 	if err := c.owner.check(ctx, via, bucket, false); err != nil {
 		return err
 	}
@@ -162,8 +161,8 @@ func (c *objectCollector) mayDelete(ctx context.Context, via *relays, bucket str
 }
 
 // delete commits each batch, and stops in time for the next renewal.
-func (c *objectCollector) delete(ctx context.Context, via *relays, bucket string, ids []chunk.BlockID) error {
-	clock := c.m.s.cfg.Clock
+func (c *ObjectCollector) delete(ctx context.Context, via *relays, bucket string, ids []chunk.BlockID) error {
+	clock := c.m.Clock
 	start := clock.Mono()
 	for batch := range slices.Chunk(ids, deleteBatch) {
 		if time.Duration(clock.Mono()-start) > callTimeout {
@@ -176,14 +175,48 @@ func (c *objectCollector) delete(ctx context.Context, via *relays, bucket string
 			if err := c.m.mayDelete(ctx, id, client); err != nil {
 				return err
 			}
-			return client.DeleteObjects(ctx, c.m.grant(chunk.RightDelete), bucket, batch)
+			return client.DeleteObjects(ctx, c.m.Grant(chunk.RightDelete), bucket, batch)
 		})
 		if err == nil {
-			_, err = c.m.h.submit(ctx, &state.ForgetObjects{IDs: batch})
+			err = c.m.Group.Submit(ctx, &state.ForgetObjects{IDs: batch})
 		}
 		if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// Acquire fails if another cluster owns the group's objects in a bucket, and claims it
+// otherwise. Like the following calls, it uses the caller's worker.
+func (c *ObjectCollector) Acquire(ctx context.Context, m *Worker, bucket string) error {
+	inUse, err := c.tierer.bucketsInUse()
+	if err != nil {
+		return err
+	}
+	if slices.Contains(inUse, bucket) {
+		return c.owner.check(ctx, &relays{m: m}, bucket, false)
+	}
+	return c.owner.checkNew(ctx, &relays{m: m}, bucket)
+}
+
+// TakeOver makes this cluster the owner of a bucket, whichever cluster owned it.
+func (c *ObjectCollector) TakeOver(ctx context.Context, m *Worker, bucket string) error {
+	err := c.owner.takeOver(ctx, &relays{m: m}, bucket)
+	if err == nil {
+		c.record(bucket, nil, true)
+	}
+	return err
+}
+
+// CheckOwner fails unless objects in a bucket may be deleted now.
+func (c *ObjectCollector) CheckOwner(ctx context.Context, m *Worker, bucket string) error {
+	return c.mayDelete(ctx, &relays{m: m}, bucket)
+}
+
+// Recheck makes the next pass check every bucket, as after an election.
+func (c *ObjectCollector) Recheck() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.buckets = nil
 }

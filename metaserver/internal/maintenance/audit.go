@@ -1,4 +1,4 @@
-package server
+package maintenance
 
 import (
 	"cmp"
@@ -27,12 +27,12 @@ const (
 	auditInterval = time.Hour
 )
 
-// auditor compares the block table of one group with the chunk servers, and puts
+// Auditor compares the block table of one group with the chunk servers, and puts
 // missing and damaged copies on the repair list. It keeps nothing on disk: a new
 // leader audits again.
-type auditor struct {
-	m       *maintainer // its own, so that a long repair does not delay an audit
-	objects *objectAuditor
+type Auditor struct {
+	m       *Worker // its own, so that a long repair does not delay an audit
+	Objects *ObjectAuditor
 	wake    trigger
 	report  atomic.Pointer[auditReport]
 
@@ -54,15 +54,16 @@ type auditScope struct {
 	restored bool
 }
 
-func newAuditor(s *Server, h *host) *auditor {
-	a := &auditor{m: newMaintainer(s, h), objects: newObjectAuditor(s, h), wake: newTrigger(), noted: map[chunk.ServerID][]chunk.BlockID{}}
+// NewAuditor returns an Auditor with an empty report.
+func NewAuditor(env *Env) *Auditor {
+	a := &Auditor{m: NewWorker(env), Objects: newObjectAuditor(env), wake: newTrigger(), noted: map[chunk.ServerID][]chunk.BlockID{}}
 	a.report.Store(&auditReport{})
 	return a
 }
 
-func (a *auditor) scope() (scope auditScope, err error) {
-	scope.term, _ = a.m.h.group.IsLeading()
-	err = a.m.withView(func(v kv.View) error {
+func (a *Auditor) scope() (scope auditScope, err error) {
+	scope.term, _ = a.m.Group.IsLeading()
+	err = a.m.Read(func(v kv.View) error {
 		restore, err := state.ReadRestoreProgress(v)
 		scope.restored = restore.Done
 		return err
@@ -70,8 +71,8 @@ func (a *auditor) scope() (scope auditScope, err error) {
 	return scope, err
 }
 
-// current returns the last report, or an empty one if that is outdated.
-func (a *auditor) current() *meta.AuditReport {
+// Current returns the last report, or an empty one if that is outdated.
+func (a *Auditor) Current() *meta.AuditReport {
 	report := a.report.Load()
 	if scope, err := a.scope(); err != nil || scope != report.scope {
 		return &meta.AuditReport{}
@@ -79,25 +80,24 @@ func (a *auditor) current() *meta.AuditReport {
 	return &report.AuditReport
 }
 
-// pass lists the damage that chunk servers report, and audits all blocks if a
+// Pass lists the damage that chunk servers report, and audits all blocks if a
 // server has restarted or stopped, or an audit is due.
-func (a *auditor) pass(ctx context.Context) error {
-	a.m.up = map[chunk.ServerID]error{}
+func (a *Auditor) Pass(ctx context.Context) error {
 	scope, err := a.scope()
-	if err = cmp.Or(err, a.m.refreshMap(ctx, false)); err != nil {
+	if err = cmp.Or(err, a.m.BeginPass(ctx, false)); err != nil {
 		return err
 	}
-	report := auditReport{*a.current(), scope}
+	report := auditReport{*a.Current(), scope}
 	defer a.report.Store(&report)
 	report.Damaged = map[chunk.ServerID]int{}
 	reachable, counts := map[chunk.ServerID]uint64{}, map[chunk.ServerID]uint64{}
-	now := a.m.s.cfg.Clock.Mono()
-	changed := a.m.view.Version != a.mapVersion // a server may have been removed
+	now := a.m.Clock.Mono()
+	changed := a.m.Map.Version != a.mapVersion // a server may have been removed
 	var failed []error
-	for _, server := range a.m.view.ChunkServers {
+	for _, server := range a.m.Map.ChunkServers {
 		health, blocks, err := a.poll(ctx, server.ID)
 		if err != nil {
-			if !away(err) {
+			if !Away(err) {
 				failed = append(failed, err)
 			}
 			continue
@@ -123,7 +123,7 @@ func (a *auditor) pass(ctx context.Context) error {
 		return errors.Join(append(failed, err)...)
 	}
 	report.Incarnations, report.Blocks, report.Lost, report.Waiting = reachable, counts, lost, waiting
-	a.mapVersion = a.m.view.Version
+	a.mapVersion = a.m.Map.Version
 	a.due = now + int64(auditInterval)
 	if changed || lost > 0 || waiting > 0 {
 		a.due = now + int64(auditFollowUp)
@@ -133,15 +133,15 @@ func (a *auditor) pass(ctx context.Context) error {
 
 // poll exchanges reports with a chunk server. A server of the first release has no
 // health to report; the number of its blocks is returned instead.
-func (a *auditor) poll(ctx context.Context, id chunk.ServerID) (h chunk.Health, blocks uint64, err error) {
-	err = a.m.ask(ctx, id, func(ctx context.Context, c *chunkclient.Client) error {
+func (a *Auditor) poll(ctx context.Context, id chunk.ServerID) (h chunk.Health, blocks uint64, err error) {
+	err = a.m.Ask(ctx, id, func(ctx context.Context, c *chunkclient.Client) error {
 		report, err := a.m.announce(ctx, id, c, a.noted[id])
 		if err != nil {
 			return err
 		}
 		a.noted[id] = report.FailedReads
-		a.objects.suspect(report.FailedReads)
-		if h, err = c.Health(ctx, a.m.grant(chunk.RightRead)); !errs.Is(err, errs.Unsupported) {
+		a.Objects.suspect(report.FailedReads)
+		if h, err = c.Health(ctx, a.m.Grant(chunk.RightRead)); !errs.Is(err, errs.Unsupported) {
 			return err
 		}
 		status, err := c.Status(ctx)
@@ -153,15 +153,15 @@ func (a *auditor) poll(ctx context.Context, id chunk.ServerID) (h chunk.Health, 
 
 // listDamaged puts a server's damaged copies on the repair list. It returns how
 // many of them belong to this group, and whether a block lost its last copy.
-func (a *auditor) listDamaged(ctx context.Context, server chunk.ServerID, ids []chunk.BlockID) (live int, lastCopy bool, err error) {
+func (a *Auditor) listDamaged(ctx context.Context, server chunk.ServerID, ids []chunk.BlockID) (live int, lastCopy bool, err error) {
 	var unlisted []meta.BlockCopy
-	err = a.m.withView(func(v kv.View) error {
+	err = a.m.Read(func(v kv.View) error {
 		for _, piece := range ids {
 			id, rec, _, err := tree.BlockOfPiece(v, piece)
 			if err != nil {
 				return err
 			}
-			pieces := rec.Pieces(id, &a.m.view)
+			pieces := rec.Pieces(id, &a.m.Map)
 			if rec.State != tree.BlockLive || !slices.Contains(pieces, meta.BlockCopy{ID: piece, Server: server}) {
 				continue
 			}
@@ -184,40 +184,32 @@ type auditPage struct {
 	expected map[chunk.ServerID][]chunk.BlockID // copies that are not on the repair list
 	spare    map[chunk.BlockID]int              // how many of them each live block can lose
 	blockOf  map[chunk.BlockID]chunk.BlockID    // of a copy or shard
-	last     chunk.BlockID
-	more     bool
 }
 
-func (a *auditor) readPage(after chunk.BlockID) (auditPage, error) {
+func (a *Auditor) newPage(blocks []tree.LiveBlock) auditPage {
 	p := auditPage{expected: map[chunk.ServerID][]chunk.BlockID{}, spare: map[chunk.BlockID]int{}, blockOf: map[chunk.BlockID]chunk.BlockID{}}
-	err := a.m.withView(func(v kv.View) error {
-		return tree.ScanBlocks(v, after, func(id chunk.BlockID, rec tree.BlockRec) bool {
-			// The block may be newer than our copy of the cluster map.
-			if rec.State != tree.BlockLive || rec.Epoch == 0 || rec.Epoch > a.m.view.Epoch() {
-				return true
+	for _, b := range blocks {
+		// The block may be newer than our copy of the cluster map.
+		if b.Rec.Epoch == 0 || b.Rec.Epoch > a.m.Map.Epoch() {
+			continue
+		}
+		p.spare[b.ID] = -b.Rec.PiecesNeeded()
+		for _, piece := range b.Rec.Pieces(b.ID, &a.m.Map) {
+			if !slices.Contains(b.Rec.Missing, piece.Server) {
+				p.expected[piece.Server] = append(p.expected[piece.Server], piece.ID)
+				p.blockOf[piece.ID] = b.ID
+				p.spare[b.ID]++
 			}
-			p.spare[id] = -rec.PiecesNeeded()
-			for _, piece := range rec.Pieces(id, &a.m.view) {
-				if !slices.Contains(rec.Missing, piece.Server) {
-					p.expected[piece.Server] = append(p.expected[piece.Server], piece.ID)
-					p.blockOf[piece.ID] = id
-					p.spare[id]++
-				}
-			}
-			p.last, p.more = id, len(p.spare) == chunk.MaxPerCall
-			return !p.more
-		})
-	})
-	return p, err
+		}
+	}
+	return p
 }
 
 // auditBlocks checks that the reachable servers have every copy that they should. It
 // counts the blocks that are lost, and those that cannot be read without other servers.
-func (a *auditor) auditBlocks(ctx context.Context, reachable map[chunk.ServerID]uint64) (lost, waiting uint64, err error) {
-	for page := (auditPage{more: true}); page.more; {
-		if page, err = a.readPage(page.last); err != nil {
-			return 0, 0, err
-		}
+func (a *Auditor) auditBlocks(ctx context.Context, reachable map[chunk.ServerID]uint64) (lost, waiting uint64, err error) {
+	err = a.m.walkBlocks(ctx, chunk.BlockID{}, chunk.MaxPerCall, func(blocks []tree.LiveBlock) error {
+		page := a.newPage(blocks)
 		unreachable := map[chunk.BlockID]int{}
 		for server, pieces := range page.expected {
 			if _, ok := reachable[server]; !ok {
@@ -228,14 +220,14 @@ func (a *auditor) auditBlocks(ctx context.Context, reachable map[chunk.ServerID]
 			}
 			missing, err := a.m.findMissing(ctx, server, pieces)
 			if err != nil {
-				return 0, 0, err
+				return err
 			}
 			for i := range missing {
 				missing[i].ID = page.blockOf[missing[i].ID]
 				page.spare[missing[i].ID]--
 			}
 			if err := a.listForRepair(ctx, missing, "missing"); err != nil {
-				return 0, 0, err
+				return err
 			}
 		}
 		for id, n := range page.spare {
@@ -245,38 +237,22 @@ func (a *auditor) auditBlocks(ctx context.Context, reachable map[chunk.ServerID]
 				waiting++
 			}
 		}
-	}
-	return lost, waiting, nil
-}
-
-func (m *maintainer) findMissing(ctx context.Context, server chunk.ServerID, ids []chunk.BlockID) (missing []meta.BlockCopy, err error) {
-	if len(ids) == 0 {
-		return nil, nil
-	}
-	err = m.ask(ctx, server, func(ctx context.Context, c *chunkclient.Client) error {
-		has, err := c.Has(ctx, m.grant(chunk.RightRead|chunk.RightWrite), ids)
-		for i, stored := range has {
-			if !stored {
-				missing = append(missing, meta.BlockCopy{ID: ids[i], Server: server})
-			}
-		}
-		return err
+		return nil
 	})
-	return missing, err
+	return lost, waiting, err
 }
 
 // listForRepair commits copies of one server to the repair list.
-func (a *auditor) listForRepair(ctx context.Context, copies []meta.BlockCopy, cause string) error {
+func (a *Auditor) listForRepair(ctx context.Context, copies []meta.BlockCopy, cause string) error {
 	if len(copies) == 0 {
 		return nil
 	}
-	h, server := a.m.h, copies[0].Server
-	if h.clusterVersion() < meta.ClusterV2 {
+	server := copies[0].Server
+	if a.m.Group.ClusterVersion() < meta.ClusterV2 {
 		return errs.E("block.audit", errs.Version,
 			fmt.Sprintf("%d %s blocks on chunk server %d cannot be repaired until all metadata servers are upgraded",
 				len(copies), cause, server), nil)
 	}
-	h.log.Warn("scheduling repair of block copies", "group", h.id, "chunkserver", server, "cause", cause, "copies", len(copies))
-	_, err := h.submit(ctx, &state.CopiesLost{Copies: copies})
-	return err
+	a.m.Log.Warn("scheduling repair of block copies", "group", a.m.ID, "chunkserver", server, "cause", cause, "copies", len(copies))
+	return a.m.Group.Submit(ctx, &state.CopiesLost{Copies: copies})
 }

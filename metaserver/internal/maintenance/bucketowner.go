@@ -1,4 +1,4 @@
-package server
+package maintenance
 
 import (
 	"context"
@@ -12,7 +12,6 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/formation"
 	"agentdrive/internal/kv"
-	"agentdrive/internal/s3"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -29,8 +28,8 @@ const keptTokens = 8
 // owner replaces its token periodically, which locks out the copies made before. A copy
 // made while the cluster was stopped has the latest token, but is told by its directories.
 type bucketOwner struct {
-	h  *host
-	mu sync.Mutex // held across a whole check or renewal
+	group Group
+	mu    sync.Mutex // held across a whole check or renewal
 }
 
 func notOwner(bucket, why string) error {
@@ -45,17 +44,17 @@ type bucketState struct {
 }
 
 func (o *bucketOwner) read(ctx context.Context, via *relays, bucket string) (b bucketState, err error) {
-	if via.m.view.Formation.IsZero() || o.h.clusterVersion() < meta.ClusterV3 {
+	if via.m.Map.Formation.IsZero() || o.group.ClusterVersion() < meta.ClusterV3 {
 		return b, errs.E("", errs.Version, "the S3 tier needs cluster version 3", nil).WithHint("upgrade and start all metadata servers")
 	}
 	if b.tokens, err = via.owners(ctx, bucket, "", nil); err != nil {
 		return b, err
 	}
 	// A deposed leader would take the token of its successor for a stranger's.
-	if err := o.h.confirm(ctx); err != nil {
+	if err := o.group.Confirm(ctx, 0); err != nil {
 		return b, err
 	}
-	err = via.m.withView(func(v kv.View) (err error) {
+	err = via.m.Read(func(v kv.View) (err error) {
 		b.claim, err = state.BucketClaim(v, bucket)
 		return err
 	})
@@ -82,7 +81,7 @@ func (b bucketState) checkTokens(own formation.ID) error {
 func (o *bucketOwner) verify(ctx context.Context, via *relays, bucket string) (bucketState, error) {
 	b, err := o.read(ctx, via, bucket)
 	if err == nil {
-		err = b.checkTokens(via.m.view.Formation)
+		err = b.checkTokens(via.m.Map.Formation)
 	}
 	original := func(d meta.Directory) bool {
 		if len(b.claim.Tokens) == 0 { // an earlier release has left no claim
@@ -90,7 +89,7 @@ func (o *bucketOwner) verify(ctx context.Context, via *relays, bucket string) (b
 		}
 		return slices.Contains(b.claim.Directories, d.ID)
 	}
-	if s := via.m.s; err != nil || original(s.directory) || slices.ContainsFunc(s.directories(ctx), original) {
+	if c := via.m.Cluster; err != nil || original(c.Directory()) || slices.ContainsFunc(c.Directories(ctx), original) {
 		return b, err
 	}
 	if len(b.claim.Tokens) == 0 {
@@ -103,7 +102,7 @@ func (o *bucketOwner) verify(ctx context.Context, via *relays, bucket string) (b
 
 // replaceToken commits a new token, and puts it in place of those of b.
 func (o *bucketOwner) replaceToken(ctx context.Context, via *relays, b bucketState) (err error) {
-	own := via.m.view.Formation
+	own := via.m.Map.Formation
 	token := own.String() + "-" + rand.Text()
 	old := len(b.claim.Tokens) - keptTokens
 	kept := []string{}
@@ -113,10 +112,10 @@ func (o *bucketOwner) replaceToken(ctx context.Context, via *relays, b bucketSta
 		}
 	}
 	b.claim.Tokens, b.claim.Directories = append(kept, token), nil
-	for _, d := range via.m.s.directories(ctx) {
+	for _, d := range via.m.Cluster.Directories(ctx) {
 		b.claim.Directories = append(b.claim.Directories, d.ID)
 	}
-	if _, err := o.h.submit(ctx, &b.claim); err != nil {
+	if err := o.group.Submit(ctx, &b.claim); err != nil {
 		return err
 	}
 	// Of two copies that do this at once, at least one sees the other's token.
@@ -170,49 +169,4 @@ func (o *bucketOwner) takeOver(ctx context.Context, via *relays, bucket string) 
 		return err
 	}
 	return o.replaceToken(ctx, via, b)
-}
-
-// bucketCall runs a call about a bucket on the leader of a drive group. Its errors are
-// errs.Unavailable only if another leader may do better, because the caller retries them.
-func (s *Server) bucketCall(ctx context.Context, q *meta.BucketCall, fn func(*objectCollector, *relays, string) error) (*meta.Empty, error) {
-	bucket, err := s.checkBucketCall(ctx, q)
-	if err != nil {
-		return nil, err
-	}
-	m := newMaintainer(s, s.hosts[q.Group])
-	if err := m.refreshMap(ctx, true); err != nil {
-		return nil, err
-	}
-	err = fn(s.collectors[q.Group], &relays{m: m}, bucket)
-	if errs.Is(err, errs.Unavailable) {
-		err = errs.E("", errs.Refused, "cannot use "+bucket, err).
-			WithHint("check the location, the S3 service and the chunk servers' AWS variables")
-	}
-	return &meta.Empty{}, err
-}
-
-func (s *Server) checkBucketCall(ctx context.Context, q *meta.BucketCall) (bucket string, err error) {
-	if bucket, err = s3.CleanLocation(q.Bucket); err == nil && q.Group == 0 {
-		err = errs.E("", errs.Invalid, "group 0 has no objects", nil)
-	}
-	if err != nil {
-		return "", err
-	}
-	return bucket, s.leading(ctx, q.Group, func(*host, kv.View) error { return nil })
-}
-
-func (s *Server) claimBucket(ctx context.Context, q *meta.BucketCall) (*meta.Empty, error) {
-	return s.bucketCall(ctx, q, func(c *objectCollector, via *relays, bucket string) error {
-		err := c.owner.takeOver(ctx, via, bucket)
-		if err == nil {
-			c.record(bucket, nil, true)
-		}
-		return err
-	})
-}
-
-func (s *Server) checkOwner(ctx context.Context, q *meta.BucketCall) (*meta.Empty, error) {
-	return s.bucketCall(ctx, q, func(c *objectCollector, via *relays, bucket string) error {
-		return c.mayDelete(ctx, via, bucket)
-	})
 }

@@ -1,4 +1,4 @@
-package server
+package maintenance
 
 import (
 	"bytes"
@@ -16,14 +16,14 @@ import (
 )
 
 // deleteSurplus deletes a page of the copies that moves have left on each server.
-func (r *rebalancer) deleteSurplus(ctx context.Context) error {
+func (r *Rebalancer) deleteSurplus(ctx context.Context) error {
 	var all []error
-	for _, s := range r.m.view.ChunkServers {
-		if err := r.deleteSurplusOn(ctx, s.ID, false); !away(err) {
+	for _, s := range r.m.Map.ChunkServers {
+		if err := r.deleteSurplusOn(ctx, s.ID, false); !Away(err) {
 			all = append(all, err)
 		}
 	}
-	for _, s := range r.m.view.Inactive {
+	for _, s := range r.m.Map.Inactive {
 		if s.Role == meta.ChunkServer && s.State == meta.ServerRemoved {
 			all = append(all, r.deleteSurplusOn(ctx, chunk.ServerID(s.ID), true))
 		}
@@ -31,14 +31,14 @@ func (r *rebalancer) deleteSurplus(ctx context.Context) error {
 	return errors.Join(all...)
 }
 
-func (r *rebalancer) deleteSurplusOn(ctx context.Context, server chunk.ServerID, removed bool) error {
-	ids, holders, err := r.surplusPage(server, removed)
+func (r *Rebalancer) deleteSurplusOn(ctx context.Context, server chunk.ServerID, removed bool) error {
+	ids, replicas, err := r.surplusPage(server, removed)
 	if err != nil || len(ids) == 0 {
 		return err
 	}
 	if !removed {
 		// A surplus copy goes only when the block's servers have it right now.
-		for holder, expected := range holders {
+		for holder, expected := range replicas {
 			missing, err := r.m.findMissing(ctx, holder, slices.Compact(slices.SortedFunc(maps.Values(expected), compareIDs)))
 			ids = slices.DeleteFunc(ids, func(id chunk.BlockID) bool {
 				piece, ok := expected[id]
@@ -49,7 +49,7 @@ func (r *rebalancer) deleteSurplusOn(ctx context.Context, server chunk.ServerID,
 			return nil
 		}
 		err := r.m.askToDelete(ctx, server, func(ctx context.Context, c *chunkclient.Client) error {
-			return c.Delete(ctx, r.grant(chunk.RightDelete), ids)
+			return c.Delete(ctx, r.Grant(chunk.RightDelete), ids)
 		})
 		if err != nil {
 			return err
@@ -59,7 +59,7 @@ func (r *rebalancer) deleteSurplusOn(ctx context.Context, server chunk.ServerID,
 	for _, id := range ids {
 		op.Copies = append(op.Copies, meta.BlockCopy{ID: id, Server: server})
 	}
-	_, err = r.m.h.submit(ctx, op)
+	err = r.m.Group.Submit(ctx, op)
 	r.m.progressed = err == nil
 	return err
 }
@@ -71,15 +71,15 @@ type replacements map[chunk.BlockID]chunk.BlockID
 
 // surplusPage returns the next surplus copies on a server that may be deleted, and
 // for each of them the piece of its block that each other server should have.
-func (r *rebalancer) surplusPage(server chunk.ServerID, removed bool) (ids []chunk.BlockID, holders map[chunk.ServerID]replacements, err error) {
-	view, cfg := &r.m.view, &r.m.s.cfg
-	before := cfg.Clock.Now().Add(-cfg.FreeGrace).UnixNano() // readers may hold the old location
-	holders = map[chunk.ServerID]replacements{}
+func (r *Rebalancer) surplusPage(server chunk.ServerID, removed bool) (ids []chunk.BlockID, replicas map[chunk.ServerID]replacements, err error) {
+	view := &r.m.Map
+	before := r.m.Clock.Now().Add(-r.m.FreeGrace).UnixNano() // readers may hold the old location
+	replicas = map[chunk.ServerID]replacements{}
 	cold, err := r.m.newColdPlanner()
 	if err != nil {
 		return nil, nil, err
 	}
-	err = r.m.withView(func(v kv.View) error {
+	err = r.m.Read(func(v kv.View) error {
 		page, err := tree.SurplusList(v, server, r.surplusAfter[server], chunk.MaxPerCall)
 		if err != nil {
 			return err
@@ -113,15 +113,15 @@ func (r *rebalancer) surplusPage(server chunk.ServerID, removed bool) (ids []chu
 					continue
 				}
 				for _, p := range pieces {
-					if holders[p.Server] == nil {
-						holders[p.Server] = replacements{}
+					if replicas[p.Server] == nil {
+						replicas[p.Server] = replacements{}
 					}
-					holders[p.Server][c.Block] = p.ID
+					replicas[p.Server][c.Block] = p.ID
 				}
 			}
 			ids = append(ids, c.Block)
 		}
 		return nil
 	})
-	return ids, holders, err
+	return ids, replicas, err
 }

@@ -1,4 +1,4 @@
-package server
+package maintenance
 
 import (
 	"context"
@@ -12,14 +12,14 @@ import (
 // relays reaches buckets through chunk servers, which alone have the credentials. It
 // is used for one pass.
 type relays struct {
-	m       *maintainer
+	m       *Worker
 	servers map[chunk.ServerID]chunk.Status // that answer; nil until they are needed
 }
 
 // call tries the chunk servers in turn, until one succeeds or finds an object damaged.
 func (r *relays) call(ctx context.Context, fn func(context.Context, chunk.ServerID, *chunkclient.Client) error) error {
 	if r.servers == nil {
-		r.servers = r.m.probe(ctx)
+		r.servers = r.m.Probe(ctx)
 	}
 	failure := error(errNoRelay)
 	for id := range r.servers {
@@ -40,7 +40,7 @@ var errNoRelay = errs.E("", errs.Unavailable, "no chunk server answers", nil)
 
 func (r *relays) owners(ctx context.Context, bucket, add string, remove []string) (tokens []string, err error) {
 	err = r.call(ctx, func(ctx context.Context, _ chunk.ServerID, c *chunkclient.Client) error {
-		tokens, err = c.Owners(ctx, r.m.grant(chunk.RightRead|chunk.RightWrite), bucket, add, remove)
+		tokens, err = c.Owners(ctx, r.m.Grant(chunk.RightRead|chunk.RightWrite), bucket, add, remove)
 		return err
 	})
 	return tokens, err
@@ -48,8 +48,8 @@ func (r *relays) owners(ctx context.Context, bucket, add string, remove []string
 
 func (r *relays) listObjects(ctx context.Context, bucket string, after chunk.BlockID) (page []chunk.Info, err error) {
 	err = r.call(ctx, func(ctx context.Context, _ chunk.ServerID, c *chunkclient.Client) error {
-		if err = c.CheckBucket(ctx, r.m.grant(chunk.RightRead), bucket); err == nil {
-			page, err = c.ListObjects(ctx, r.m.grant(chunk.RightRead), bucket, after)
+		if err = c.CheckBucket(ctx, r.m.Grant(chunk.RightRead), bucket); err == nil {
+			page, err = c.ListObjects(ctx, r.m.Grant(chunk.RightRead), bucket, after)
 		}
 		return err
 	})

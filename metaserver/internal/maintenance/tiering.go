@@ -1,4 +1,4 @@
-package server
+package maintenance
 
 import (
 	"context"
@@ -24,7 +24,7 @@ import (
 const (
 	convertBatch = 128
 	convertBytes = 32 << 20
-	// convertTimeout is below freeGrace, so that the pieces of a failed conversion
+	// convertTimeout is below the default FreeGrace, so that the pieces of a failed conversion
 	// are not written after their deletion.
 	convertTimeout = 20 * time.Second
 	// parallelPieces bounds the conversions, or rebuilds of shards, in flight.
@@ -32,10 +32,10 @@ const (
 	maxTierRetry   = 30 * time.Second
 )
 
-// tierer converts the old blocks of one group to shards or S3 objects, as their
+// Tierer converts the old blocks of one group to shards or S3 objects, as their
 // drives' policies ask. The way back to copies is the rebalancer's.
-type tierer struct {
-	m         *maintainer
+type Tierer struct {
+	m         *Worker
 	owner     *bucketOwner
 	published atomic.Pointer[tierReport]
 
@@ -55,8 +55,9 @@ type tierer struct {
 	ownerErrs   map[string]error                // why a bucket must not be written
 }
 
-func newTierer(s *Server, h *host) *tierer {
-	return &tierer{m: newMaintainer(s, h), owner: &bucketOwner{h: h}}
+// NewTierer returns a Tierer that has not counted yet.
+func NewTierer(env *Env) *Tierer {
+	return &Tierer{m: NewWorker(env), owner: &bucketOwner{group: env.Group}}
 }
 
 type tierReport struct {
@@ -64,11 +65,11 @@ type tierReport struct {
 	use  map[meta.LayerID]meta.TierUse
 }
 
-func (t *tierer) publish() { t.published.Store(&tierReport{t.term, maps.Clone(t.use)}) }
+func (t *Tierer) publish() { t.published.Store(&tierReport{t.term, maps.Clone(t.use)}) }
 
-// report returns the counts of the current leader term.
-func (t *tierer) report() map[meta.LayerID]meta.TierUse {
-	if term, ok := t.m.h.group.IsLeading(); ok {
+// Report returns the counts of the current leader term.
+func (t *Tierer) Report() map[meta.LayerID]meta.TierUse {
+	if term, ok := t.m.Group.IsLeading(); ok {
 		if p := t.published.Load(); p != nil && p.term == term {
 			return p.use
 		}
@@ -76,10 +77,10 @@ func (t *tierer) report() map[meta.LayerID]meta.TierUse {
 	return nil
 }
 
-// describe adds the policies and counts to a list of drives.
-func (t *tierer) describe(v kv.View, list []meta.DriveUse) error {
+// Describe adds the policies and counts to a list of drives.
+func (t *Tierer) Describe(v kv.View, list []meta.DriveUse) error {
 	drives, err := state.TieredDrives(v)
-	byID, report := map[meta.DriveID]*meta.TierUse{}, t.report()
+	byID, report := map[meta.DriveID]*meta.TierUse{}, t.Report()
 	for layer, d := range drives {
 		use := report[layer]
 		use.Counted, use.Policy = use.Counted && use.Policy == d.Policy, d.Policy
@@ -91,20 +92,26 @@ func (t *tierer) describe(v kv.View, list []meta.DriveUse) error {
 	return err
 }
 
-func (t *tierer) pass(ctx context.Context) error {
-	if term, _ := t.m.h.group.IsLeading(); term != t.term {
+// Recount makes the next pass start over even if nothing has changed.
+func (t *Tierer) Recount() { t.notBefore, t.index, t.after = 0, 0, chunk.BlockID{} }
+
+// Pass counts and converts blocks if the state has changed or some have become old enough.
+func (t *Tierer) Pass(ctx context.Context) error {
+	if term, _ := t.m.Group.IsLeading(); term != t.term {
 		t.term, t.use, t.index, t.notBefore = term, nil, 0, 0
 	}
-	v, err := t.m.h.group.View()
-	if err != nil {
+	var index uint64
+	var drives map[meta.LayerID]state.TieredDrive
+	var pending tree.Conversions
+	err := t.m.Group.View(func(v kv.View, applied uint64) (err error) {
+		index = applied
+		if drives, err = state.TieredDrives(v); err == nil {
+			pending, err = tree.PendingConversions(v)
+		}
 		return err
-	}
-	index := v.Applied().Index
-	drives, err := state.TieredDrives(v)
-	pending, pendingErr := tree.PendingConversions(v)
-	v.Release()
-	if err = errors.Join(err, pendingErr); err == nil && len(pending.List) > 0 {
-		_, err = t.m.h.submit(ctx, &state.ConvertBlocks{}) // abandoned by an earlier pass or leader
+	})
+	if err == nil && len(pending.List) > 0 {
+		err = t.m.Group.Submit(ctx, &state.ConvertBlocks{}) // abandoned by an earlier pass or leader
 	}
 	if err != nil {
 		return err
@@ -114,7 +121,7 @@ func (t *tierer) pass(ctx context.Context) error {
 	}
 	t.drives, t.servers, t.bucketUsers = drives, nil, map[string][]chunk.ServerID{}
 	t.ownerErrs = map[string]error{}
-	clock := t.m.s.cfg.Clock
+	clock := t.m.Clock
 	if clock.Mono() >= t.notBefore && (index != t.index || clock.Now().UnixNano() >= t.ripe) {
 		if err = t.countAndConvert(ctx); err == nil {
 			t.index = index
@@ -132,28 +139,20 @@ type candidate struct {
 
 // scanTiered calls fn for each page of the live blocks of some drives, with their
 // target forms. No view is open during the call.
-func (m *maintainer) scanTiered(ctx context.Context, drives map[meta.LayerID]state.TieredDrive, after chunk.BlockID, fn func([]candidate) error) error {
-	for read := scanPage; read == scanPage && len(drives) > 0 && ctx.Err() == nil; {
-		var page []candidate
-		read = 0
-		now := m.s.cfg.Clock.Now()
-		err := m.withView(func(v kv.View) error {
-			return tree.ScanBlocks(v, after, func(id chunk.BlockID, rec tree.BlockRec) bool {
-				if d, ok := drives[rec.Layer]; ok && rec.State == tree.BlockLive {
-					page = append(page, candidate{id, rec, targetForm(d.Policy, &rec, now)})
-				}
-				after, read = id, read+1
-				return read < scanPage
-			})
-		})
-		if err == nil {
-			err = fn(page)
-		}
-		if err != nil {
-			return err
-		}
+func (m *Worker) scanTiered(ctx context.Context, drives map[meta.LayerID]state.TieredDrive, after chunk.BlockID, fn func([]candidate) error) error {
+	if len(drives) == 0 {
+		return ctx.Err()
 	}
-	return ctx.Err()
+	return m.walkBlocks(ctx, after, scanPage, func(blocks []tree.LiveBlock) error {
+		var page []candidate
+		now := m.Clock.Now()
+		for _, b := range blocks {
+			if d, ok := drives[b.Rec.Layer]; ok {
+				page = append(page, candidate{b.ID, b.Rec, targetForm(d.Policy, &b.Rec, now)})
+			}
+		}
+		return fn(page)
+	})
 }
 
 func targetForm(p meta.TierPolicy, rec *tree.BlockRec, now time.Time) meta.Form {
@@ -175,8 +174,8 @@ func bytesIn(use *meta.TierUse, form meta.Form) *uint64 {
 }
 
 // count sums up the drives' blocks, and reports whether any are to be converted.
-func (t *tierer) count(ctx context.Context) (due bool, err error) {
-	counts, now := map[meta.LayerID]meta.TierUse{}, t.m.s.cfg.Clock.Now()
+func (t *Tierer) count(ctx context.Context) (due bool, err error) {
+	counts, now := map[meta.LayerID]meta.TierUse{}, t.m.Clock.Now()
 	for layer, d := range t.drives {
 		counts[layer] = meta.TierUse{Policy: d.Policy, Counted: true}
 	}
@@ -189,7 +188,7 @@ func (t *tierer) count(ctx context.Context) (due bool, err error) {
 				use.Pending, ripe = use.Pending+uint64(c.rec.Len), 0
 				use.Blocked = t.use[c.rec.Layer].Blocked
 				if c.to == (meta.Form{}) {
-					t.m.h.oldestEpochWritten.Store(0) // makes the rebalancer count
+					t.m.Epochs.Note(0) // makes the rebalancer count
 				} else {
 					due = true
 				}
@@ -210,8 +209,8 @@ func (t *tierer) count(ctx context.Context) (due bool, err error) {
 	return due, err
 }
 
-func (t *tierer) countAndConvert(ctx context.Context) error {
-	clock := t.m.s.cfg.Clock
+func (t *Tierer) countAndConvert(ctx context.Context) error {
+	clock := t.m.Clock
 	start := clock.Mono()
 	due, err := t.count(ctx)
 	rest := countShare * (clock.Mono() - start)
@@ -239,7 +238,7 @@ func (t *tierer) countAndConvert(ctx context.Context) error {
 			done, err := t.convert(ctx, page[:n])
 			t.after, page, converted = page[n-1].id, page[n:], converted+done
 			if took := clock.Mono() - start; err == nil && done > 0 && took > 0 {
-				err = t.m.s.pause(ctx, time.Duration(took)) // half of the time is the applications'
+				err = t.m.sleep(ctx, time.Duration(took)) // half of the time is the applications'
 			}
 			if err != nil {
 				return err
@@ -264,19 +263,19 @@ func (t *tierer) countAndConvert(ctx context.Context) error {
 }
 
 // findServers refreshes the map and probes the chunk servers, once in a pass.
-func (t *tierer) findServers(ctx context.Context) error {
+func (t *Tierer) findServers(ctx context.Context) error {
 	if t.servers != nil {
 		return nil
 	}
-	err := t.m.refreshMap(ctx, false)
+	err := t.m.RefreshMap(ctx, false)
 	if err == nil {
-		t.servers = t.m.probe(ctx)
+		t.servers = t.m.Probe(ctx)
 	}
 	return err
 }
 
 // usersOf lists the servers that answer, and reach the bucket if there is one.
-func (t *tierer) usersOf(ctx context.Context, bucket string) []chunk.ServerID {
+func (t *Tierer) usersOf(ctx context.Context, bucket string) []chunk.ServerID {
 	users, known := t.bucketUsers[bucket]
 	if !known {
 		servers := slices.Collect(maps.Keys(t.servers))
@@ -292,7 +291,7 @@ func (t *tierer) usersOf(ctx context.Context, bucket string) []chunk.ServerID {
 
 // checkOwner keeps blocks out of another cluster's bucket, where they would count as
 // leaked. It asks once in a pass.
-func (t *tierer) checkOwner(ctx context.Context, bucket string) error {
+func (t *Tierer) checkOwner(ctx context.Context, bucket string) error {
 	err, known := t.ownerErrs[bucket]
 	if !known && bucket != "" {
 		err = t.owner.check(ctx, &relays{m: t.m, servers: t.servers}, bucket, false)
@@ -301,15 +300,15 @@ func (t *tierer) checkOwner(ctx context.Context, bucket string) error {
 	return err
 }
 
-func (t *tierer) block(layer meta.LayerID, why string) {
+func (t *Tierer) block(layer meta.LayerID, why string) {
 	use := t.use[layer]
 	use.Blocked = why
 	t.use[layer] = use
 }
 
 // plan chooses a block's layout and the server that converts it, or says why not.
-func (t *tierer) plan(ctx context.Context, c candidate) (plan tree.Conversion, worker chunk.ServerID, blocked string) {
-	view := &t.m.view
+func (t *Tierer) plan(ctx context.Context, c candidate) (plan tree.Conversion, worker chunk.ServerID, blocked string) {
+	view := &t.m.Map
 	plan = tree.Conversion{
 		ID: c.id, From: c.rec.Epoch, Epoch: view.Epoch(), Layout: chunk.Layout{
 			Tag: rand.Uint32N(1 << 24), Scheme: c.to.Scheme, Bucket: c.to.Bucket,
@@ -348,7 +347,7 @@ func (t *tierer) plan(ctx context.Context, c candidate) (plan tree.Conversion, w
 
 // convert records its intent, has the pieces written, and commits the blocks for
 // which that worked. It returns their number, and errRecount if all attempts failed.
-func (t *tierer) convert(ctx context.Context, batch []candidate) (int, error) {
+func (t *Tierer) convert(ctx context.Context, batch []candidate) (int, error) {
 	type job struct {
 		candidate
 		worker chunk.ServerID
@@ -366,7 +365,7 @@ func (t *tierer) convert(ctx context.Context, batch []candidate) (int, error) {
 	if len(jobs) == 0 {
 		return 0, nil
 	}
-	if _, err := t.m.h.submit(ctx, &state.ConvertBlocks{Next: plans}); err != nil {
+	if err := t.m.Group.Submit(ctx, &state.ConvertBlocks{Next: plans}); err != nil {
 		return 0, err
 	}
 	results := slices.Clone(plans.List)
@@ -379,7 +378,7 @@ func (t *tierer) convert(ctx context.Context, batch []candidate) (int, error) {
 			j, layout := &jobs[i], &results[i].Layout
 			if j.err = starting.Err(); j.err == nil {
 				j.err = t.m.call(ctx, j.worker, convertTimeout, func(ctx context.Context, c *chunkclient.Client) (err error) {
-					*layout, err = c.Convert(ctx, t.m.grant(chunk.RightRead|chunk.RightWrite), t.m.view.ColdBlock(t.m.h.id, j.id, j.rec.Len, *layout))
+					*layout, err = c.Convert(ctx, t.m.Grant(chunk.RightRead|chunk.RightWrite), t.m.Map.ColdBlock(t.m.ID, j.id, j.rec.Len, *layout))
 					return err
 				})
 			}
@@ -387,8 +386,8 @@ func (t *tierer) convert(ctx context.Context, batch []candidate) (int, error) {
 		})
 	}
 	if err := g.Wait(); err != nil {
-		t.m.s.cfg.Log.Warn("cannot convert some cold blocks; will retry", "group", t.m.h.id, "err", err)
-		t.servers, t.bucketUsers = t.m.probe(ctx), map[string][]chunk.ServerID{}
+		t.m.Log.Warn("cannot convert some cold blocks; will retry", "group", t.m.ID, "err", err)
+		t.servers, t.bucketUsers = t.m.Probe(ctx), map[string][]chunk.ServerID{}
 	}
 	op := &state.ConvertBlocks{}
 	for i, j := range jobs {
@@ -403,21 +402,21 @@ func (t *tierer) convert(ctx context.Context, batch []candidate) (int, error) {
 		*bytesIn(&use, j.to) += length
 		t.use[j.rec.Layer] = use
 	}
-	if _, err := t.m.h.submit(ctx, op); err != nil {
+	if err := t.m.Group.Submit(ctx, op); err != nil {
 		return 0, err
 	}
 	t.publish()
-	t.m.h.noteEpochs([]meta.NewBlock{{Epoch: t.m.view.Epoch()}})
+	t.m.Epochs.Note(t.m.Map.Epoch())
 	if len(op.Done.List) == 0 {
 		return 0, errRecount
 	}
-	return len(op.Done.List), t.m.refreshMap(ctx, false)
+	return len(op.Done.List), t.m.RefreshMap(ctx, false)
 }
 
 // bucketsInUse lists the buckets that hold blocks or are to receive some.
-func (t *tierer) bucketsInUse() (buckets []string, err error) {
-	drives, err := t.m.tieredDrives()
-	counts := t.report()
+func (t *Tierer) bucketsInUse() (buckets []string, err error) {
+	drives, err := t.m.TieredDrives()
+	counts := t.Report()
 	for layer, d := range drives {
 		buckets = append(buckets, counts[layer].Buckets...)
 		if d.Policy.Bucket != "" {

@@ -1,4 +1,4 @@
-package server
+package maintenance
 
 import (
 	"context"
@@ -29,11 +29,11 @@ const (
 	maxClockSkew = time.Minute
 )
 
-// rebalancer moves the blocks of one group to their servers in the newest placement
+// Rebalancer moves the blocks of one group to their servers in the newest placement
 // epoch: it has the new servers pull a block, commits the move, and later deletes
 // the surplus copies. It keeps nothing on disk: a new leader counts again.
-type rebalancer struct {
-	m         *maintainer
+type Rebalancer struct {
+	m         *Worker
 	wake      trigger
 	published atomic.Pointer[termReport]
 
@@ -50,22 +50,23 @@ type termReport struct {
 	report meta.RebalanceReport
 }
 
-func newRebalancer(s *Server, h *host) *rebalancer {
-	r := &rebalancer{m: newMaintainer(s, h), wake: newTrigger(), surplusAfter: map[chunk.ServerID]chunk.BlockID{}}
+// NewRebalancer returns a Rebalancer with an empty report.
+func NewRebalancer(env *Env) *Rebalancer {
+	r := &Rebalancer{m: NewWorker(env), wake: newTrigger(), surplusAfter: map[chunk.ServerID]chunk.BlockID{}}
 	r.publish()
 	return r
 }
 
-func (r *rebalancer) publish() {
+func (r *Rebalancer) publish() {
 	report := r.report
 	report.Leaving = maps.Clone(report.Leaving)
 	r.published.Store(&termReport{r.token.Term, report})
 }
 
-// progress returns the report of the current leader term, which is empty before
+// Progress returns the report of the current leader term, which is empty before
 // its first count.
-func (r *rebalancer) progress() *meta.RebalanceReport {
-	if term, ok := r.m.h.group.IsLeading(); ok {
+func (r *Rebalancer) Progress() *meta.RebalanceReport {
+	if term, ok := r.m.Group.IsLeading(); ok {
 		if p := r.published.Load(); p.term == term {
 			return &p.report
 		}
@@ -73,33 +74,36 @@ func (r *rebalancer) progress() *meta.RebalanceReport {
 	return &meta.RebalanceReport{}
 }
 
-// grant returns a grant that supersedes all earlier ones of this group.
-func (r *rebalancer) grant(rights uint8) chunk.Grant {
+// Grant returns a grant that supersedes all earlier ones of this group.
+func (r *Rebalancer) Grant(rights uint8) chunk.Grant {
 	r.token.Sequence++
-	g := r.m.grant(rights)
+	g := r.m.Grant(rights)
 	g.Fence(r.token)
-	g.Sign(r.m.s.cfg.Key)
+	g.Sign(r.m.Key)
 	return g
 }
 
 // settleTime is how long it takes until every mount has fetched a new map, and has
 // published or lost what it wrote under the old one.
-func (r *rebalancer) settleTime() time.Duration { return r.m.s.cfg.TTL + 2*metaclient.MapInterval }
+func (r *Rebalancer) settleTime() time.Duration { return r.m.SessionTTL + 2*metaclient.MapInterval }
 
-func (r *rebalancer) pass(ctx context.Context) error {
-	if term, _ := r.m.h.group.IsLeading(); term != r.token.Term {
+// Recount makes the next pass count the blocks even if nothing has changed.
+func (r *Rebalancer) Recount() { r.due = 0 }
+
+// Pass moves misplaced blocks if a count is due, and deletes surplus copies.
+func (r *Rebalancer) Pass(ctx context.Context) error {
+	if term, _ := r.m.Group.IsLeading(); term != r.token.Term {
 		r.token.Term, r.report = term, meta.RebalanceReport{}
 	}
-	r.m.up = map[chunk.ServerID]error{}
-	if err := r.m.refreshMap(ctx, false); err != nil {
+	if err := r.m.BeginPass(ctx, false); err != nil {
 		return err
 	}
-	view, now := &r.m.view, r.m.s.cfg.Clock.Mono()
+	view, now := &r.m.Map, r.m.Clock.Mono()
 	if view.Epoch() != r.report.Epoch {
 		r.epochSince = now
 	}
 	settled := now-r.epochSince > int64(r.settleTime())
-	if oldest := r.m.h.oldestEpochWritten.Swap(math.MaxUint64); oldest < view.Epoch() {
+	if oldest := r.m.Epochs.take(); oldest < view.Epoch() {
 		r.due = min(r.due, now+int64(rebalanceRetry)) // once the write has been applied
 	}
 	var err error
@@ -110,8 +114,8 @@ func (r *rebalancer) pass(ctx context.Context) error {
 }
 
 // rebalance counts the misplaced blocks and moves some, the most endangered first.
-func (r *rebalancer) rebalance(ctx context.Context, settled bool) error {
-	clock, view := r.m.s.cfg.Clock, &r.m.view
+func (r *Rebalancer) rebalance(ctx context.Context, settled bool) error {
+	clock, view := r.m.Clock, &r.m.Map
 	start := clock.Mono()
 	r.servers = nil
 	report := meta.RebalanceReport{
@@ -122,7 +126,7 @@ func (r *rebalancer) rebalance(ctx context.Context, settled bool) error {
 	ranks := map[int]bool{}
 	err := r.m.scanMisplaced(ctx, func(page []misplaced) error {
 		if r.servers == nil {
-			r.servers = r.m.probe(ctx)
+			r.servers = r.m.Probe(ctx)
 		}
 		for _, b := range page {
 			b.count(&report, view, 1)
@@ -144,7 +148,7 @@ func (r *rebalancer) rebalance(ctx context.Context, settled bool) error {
 	r.publish()
 	rest := countShare * (clock.Mono() - start)
 	r.due = clock.Mono() + max(rest, int64(rebalanceRetry))
-	if r.m.h.clusterVersion() < meta.ClusterV2 {
+	if r.m.Group.ClusterVersion() < meta.ClusterV2 {
 		r.report.Blocked = "not all metaservers have been upgraded"
 		return nil
 	}
@@ -165,20 +169,20 @@ var errRecount = errors.New("the blocks must be counted again")
 
 // rank is the number of readable copies of a block. For a cold block that lacks
 // shards, it is the number of copies that would tolerate as many failures.
-func (r *rebalancer) rank(b misplaced) int {
+func (r *Rebalancer) rank(b misplaced) int {
 	readable := len(r.sources(b))
 	switch {
 	case !b.Cold:
 		return readable
 	case readable == len(b.layout.Servers):
-		return r.m.view.Copies
+		return r.m.Map.Copies
 	}
-	return min(readable-int(b.layout.Scheme.Data)+1, r.m.view.Copies-1)
+	return min(readable-int(b.layout.Scheme.Data)+1, r.m.Map.Copies-1)
 }
 
 // moveRank moves the blocks of one rank.
-func (r *rebalancer) moveRank(ctx context.Context, copies int, deadline int64) error {
-	clock := r.m.s.cfg.Clock
+func (r *Rebalancer) moveRank(ctx context.Context, copies int, deadline int64) error {
+	clock := r.m.Clock
 	return r.m.scanMisplaced(ctx, func(page []misplaced) error {
 		page = slices.DeleteFunc(page, func(b misplaced) bool { return r.rank(b) != copies || !r.targetsReady(b) })
 		for len(page) > 0 {
@@ -192,8 +196,8 @@ func (r *rebalancer) moveRank(ctx context.Context, copies int, deadline int64) e
 			}
 			page = page[n:]
 			// Blocks that are not in danger leave half of the time to applications.
-			if took := clock.Mono() - start; copies >= r.m.view.Copies && took > 0 {
-				if err := r.m.s.pause(ctx, time.Duration(took)); err != nil {
+			if took := clock.Mono() - start; copies >= r.m.Map.Copies && took > 0 {
+				if err := r.m.sleep(ctx, time.Duration(took)); err != nil {
 					return err
 				}
 			}
@@ -201,7 +205,7 @@ func (r *rebalancer) moveRank(ctx context.Context, copies int, deadline int64) e
 				r.report.BytesPerSecond = uint64(float64(moved) / took.Seconds())
 			}
 			r.publish()
-			if m, err := r.m.s.clusterMap(ctx, &meta.MapCall{}); err != nil {
+			if m, err := r.m.Cluster.Map(ctx, false); err != nil {
 				return err
 			} else if m.Version != r.report.MapVersion || clock.Mono() > deadline {
 				return errRecount
@@ -212,12 +216,12 @@ func (r *rebalancer) moveRank(ctx context.Context, copies int, deadline int64) e
 }
 
 // sources lists the servers that answer and have a copy of a block.
-func (r *rebalancer) sources(b misplaced) []chunk.ServerID {
+func (r *Rebalancer) sources(b misplaced) []chunk.ServerID {
 	return slices.DeleteFunc(slices.Clone(b.copies), func(id chunk.ServerID) bool { _, up := r.servers[id]; return !up })
 }
 
 // targetsReady reports whether a block's new servers can take it, and records why not.
-func (r *rebalancer) targetsReady(b misplaced) bool {
+func (r *Rebalancer) targetsReady(b misplaced) bool {
 	if b.stuck != "" {
 		r.report.Blocked = b.stuck
 	}
@@ -234,13 +238,13 @@ func (r *rebalancer) targetsReady(b misplaced) bool {
 }
 
 // move copies blocks to their new servers, and commits those that reached all.
-func (r *rebalancer) move(ctx context.Context, blocks []misplaced) error {
+func (r *Rebalancer) move(ctx context.Context, blocks []misplaced) error {
 	copied := r.copyBlocks(ctx, blocks)
 	r.moveShards(ctx, blocks, copied)
 	blocks = slices.DeleteFunc(slices.Clone(blocks), func(b misplaced) bool {
 		return slices.ContainsFunc(b.Added, func(id chunk.ServerID) bool { return !copied[meta.BlockCopy{ID: b.ID, Server: id}] })
 	})
-	if term, _ := r.m.h.group.IsLeading(); term != r.token.Term {
+	if term, _ := r.m.Group.IsLeading(); term != r.token.Term {
 		return errRecount // another leader may have deleted the copies
 	}
 	if len(blocks) == 0 {
@@ -250,12 +254,12 @@ func (r *rebalancer) move(ctx context.Context, blocks []misplaced) error {
 	for _, b := range blocks {
 		op.Moves = append(op.Moves, b.BlockMove)
 	}
-	if _, err := r.m.h.submit(ctx, op); err != nil {
+	if err := r.m.Group.Submit(ctx, op); err != nil {
 		return err
 	}
 	for _, b := range blocks {
 		if b.stuck == "" {
-			b.count(&r.report, &r.m.view, -1)
+			b.count(&r.report, &r.m.Map, -1)
 		}
 	}
 	return nil
@@ -263,10 +267,10 @@ func (r *rebalancer) move(ctx context.Context, blocks []misplaced) error {
 
 // copyBlocks has the new servers of blocks pull them, from one source after the
 // other. The last source is the new server itself, which may have kept a copy.
-func (r *rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[meta.BlockCopy]bool {
+func (r *Rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[meta.BlockCopy]bool {
 	type route struct{ from, to chunk.ServerID }
 	copied, failures := map[meta.BlockCopy]bool{}, map[meta.BlockCopy]string{}
-	for attempt := 0; attempt <= r.m.view.Copies; attempt++ {
+	for attempt := 0; attempt <= r.m.Map.Copies; attempt++ {
 		pulls := map[route][]chunk.BlockID{}
 		for _, b := range blocks {
 			sources := r.sources(b)
@@ -283,8 +287,8 @@ func (r *rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[met
 		}
 		for route, ids := range pulls {
 			var results []chunk.PullResult
-			err := r.m.ask(ctx, route.to, func(ctx context.Context, c *chunkclient.Client) (err error) {
-				results, err = c.Pull(ctx, r.grant(chunk.RightRead|chunk.RightWrite), r.m.s.chunks.Addr(route.from), ids)
+			err := r.m.Ask(ctx, route.to, func(ctx context.Context, c *chunkclient.Client) (err error) {
+				results, err = c.Pull(ctx, r.Grant(chunk.RightRead|chunk.RightWrite), r.m.Chunks.Addr(route.from), ids)
 				return err
 			})
 			for i, id := range ids {

@@ -1,4 +1,4 @@
-package server
+package maintenance
 
 import (
 	"context"
@@ -18,16 +18,17 @@ import (
 )
 
 const (
-	// maxLostObjects bounds the record of lost objects, and the reads that fill it.
-	maxLostObjects  = 256
+	// MaxLostObjects bounds the record of lost objects, and the reads that fill it.
+	MaxLostObjects  = 256
+	maxCause        = 512 // bytes of an error message
 	recheckInterval = 30 * time.Second
 )
 
-// objectAuditor keeps the list of a group's blocks whose S3 objects cannot be read. It
+// ObjectAuditor keeps the list of a group's blocks whose S3 objects cannot be read. It
 // reads the objects that a listing lacks and those that a chunk server failed to read.
 // A block leaves the list when it is freed or can be read again.
-type objectAuditor struct {
-	m    *maintainer
+type ObjectAuditor struct {
+	m    *Worker
 	wake trigger
 
 	listDue, recheckDue int64 // monotonic time
@@ -38,12 +39,12 @@ type objectAuditor struct {
 	suspects map[chunk.BlockID]bool
 }
 
-func newObjectAuditor(s *Server, h *host) *objectAuditor {
-	return &objectAuditor{m: newMaintainer(s, h), wake: newTrigger(), suspects: map[chunk.BlockID]bool{}}
+func newObjectAuditor(env *Env) *ObjectAuditor {
+	return &ObjectAuditor{m: NewWorker(env), wake: newTrigger(), suspects: map[chunk.BlockID]bool{}}
 }
 
 // suspect has the next pass read the objects of some blocks.
-func (a *objectAuditor) suspect(ids []chunk.BlockID) {
+func (a *ObjectAuditor) suspect(ids []chunk.BlockID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, id := range ids {
@@ -53,29 +54,30 @@ func (a *objectAuditor) suspect(ids []chunk.BlockID) {
 	}
 }
 
-// audited reports whether the stored list has everything that is known in this term.
-func (a *objectAuditor) audited() bool {
-	term, leading := a.m.h.group.IsLeading()
+// Audited reports whether the stored list has everything that is known in this term.
+func (a *ObjectAuditor) Audited() bool {
+	term, leading := a.m.Group.IsLeading()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return leading && a.listed == term && len(a.suspects) == 0
 }
 
-func (a *objectAuditor) pass(ctx context.Context) error {
-	if a.m.h.clusterVersion() < meta.ClusterV3 {
+// Pass reads the suspect objects, lists the buckets if that is due, and commits any change.
+func (a *ObjectAuditor) Pass(ctx context.Context) error {
+	if a.m.Group.ClusterVersion() < meta.ClusterV3 {
 		return nil
 	}
-	if err := a.m.refreshMap(ctx, false); err != nil {
+	if err := a.m.RefreshMap(ctx, false); err != nil {
 		return err
 	}
-	term, _ := a.m.h.group.IsLeading()
+	term, _ := a.m.Group.IsLeading()
 	a.mu.Lock()
 	suspects := slices.Collect(maps.Keys(a.suspects))
-	list := a.listed != term || a.m.s.cfg.Clock.Mono() >= a.listDue
+	list := a.listed != term || a.m.Clock.Mono() >= a.listDue
 	a.mu.Unlock()
 
 	var stored state.SetLostObjects
-	err := a.m.withView(func(v kv.View) (err error) {
+	err := a.m.Read(func(v kv.View) (err error) {
 		stored, err = state.LostObjects(v)
 		return err
 	})
@@ -87,7 +89,7 @@ func (a *objectAuditor) pass(ctx context.Context) error {
 		return err
 	}
 	// A full list may have left some out.
-	list = list || len(stored.Blocks) == maxLostObjects && !round.full()
+	list = list || len(stored.Blocks) == MaxLostObjects && !round.full()
 	for i := 0; i < len(suspects) && err == nil; i++ {
 		err = round.add(ctx, suspects[i])
 	}
@@ -95,8 +97,8 @@ func (a *objectAuditor) pass(ctx context.Context) error {
 		err = round.listBuckets(ctx)
 	}
 	if !slices.Equal(round.lost.Blocks, stored.Blocks) {
-		a.m.s.cfg.Log.Warn("the set of unreadable S3 objects has changed", "group", a.m.h.id, "objects", len(round.lost.Blocks), "cause", round.lost.Cause)
-		if _, err := a.m.h.submit(ctx, &round.lost); err != nil {
+		a.m.Log.Warn("the set of unreadable S3 objects has changed", "group", a.m.ID, "objects", len(round.lost.Blocks), "cause", round.lost.Cause)
+		if err := a.m.Group.Submit(ctx, &round.lost); err != nil {
 			return err
 		}
 	}
@@ -106,7 +108,7 @@ func (a *objectAuditor) pass(ctx context.Context) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if list {
-		a.listed, a.listDue = term, a.m.s.cfg.Clock.Mono()+int64(auditInterval)
+		a.listed, a.listDue = term, a.m.Clock.Mono()+int64(auditInterval)
 	}
 	for _, id := range suspects {
 		delete(a.suspects, id)
@@ -116,8 +118,8 @@ func (a *objectAuditor) pass(ctx context.Context) error {
 
 // recheck drops the blocks that have left S3. Now and then it also reads listed objects,
 // up to the first that is still lost.
-func (a *objectAuditor) recheck(ctx context.Context, r *objectRound) error {
-	now, ids := a.m.s.cfg.Clock.Mono(), r.lost.Blocks
+func (a *ObjectAuditor) recheck(ctx context.Context, r *objectRound) error {
+	now, ids := a.m.Clock.Mono(), r.lost.Blocks
 	read := now >= a.recheckDue && len(ids) > 0
 	if read {
 		a.recheckDue, a.rechecks = now+int64(recheckInterval), a.rechecks+1
@@ -146,14 +148,14 @@ type objectRound struct {
 	lost state.SetLostObjects
 }
 
-func (r *objectRound) full() bool { return len(r.lost.Blocks) >= maxLostObjects }
+func (r *objectRound) full() bool { return len(r.lost.Blocks) >= MaxLostObjects }
 
 func liveInS3(rec *tree.BlockRec) bool {
 	return rec.State == tree.BlockLive && rec.Cold != nil && rec.Cold.InS3()
 }
 
 func (r *objectRound) record(id chunk.BlockID) (rec tree.BlockRec, inS3 bool, err error) {
-	err = r.via.m.withView(func(v kv.View) (err error) {
+	err = r.via.m.Read(func(v kv.View) (err error) {
 		rec, _, err = tree.Block(v, id)
 		return err
 	})
@@ -162,7 +164,7 @@ func (r *objectRound) record(id chunk.BlockID) (rec tree.BlockRec, inS3 bool, er
 
 func (r *objectRound) read(ctx context.Context, id chunk.BlockID, rec tree.BlockRec) error {
 	return r.via.call(ctx, func(ctx context.Context, _ chunk.ServerID, c *chunkclient.Client) error {
-		_, err := chunk.Get(ctx, c, r.via.m.grant(chunk.RightRead), id, 0, rec.Len)
+		_, err := chunk.Get(ctx, c, r.via.m.Grant(chunk.RightRead), id, 0, rec.Len)
 		return err
 	})
 }
@@ -181,14 +183,14 @@ func (r *objectRound) add(ctx context.Context, id chunk.BlockID) error {
 		// Such as a denial for this object's encryption key. The second read tells
 		// that from an outage that has just ended.
 		err := r.via.call(ctx, func(ctx context.Context, _ chunk.ServerID, c *chunkclient.Client) error {
-			return c.CheckBucket(ctx, r.via.m.grant(chunk.RightRead), rec.Cold.Bucket)
+			return c.CheckBucket(ctx, r.via.m.Grant(chunk.RightRead), rec.Cold.Bucket)
 		})
 		if err != nil || r.read(ctx, id, rec) == nil {
 			return err
 		}
 	}
 	cause := failure.Error()
-	r.lost.Blocks, r.lost.Cause = append(r.lost.Blocks, id), strings.ToValidUTF8(cause[:min(len(cause), 2*maxText)], "")
+	r.lost.Blocks, r.lost.Cause = append(r.lost.Blocks, id), strings.ToValidUTF8(cause[:min(len(cause), maxCause)], "")
 	return nil
 }
 
@@ -217,7 +219,7 @@ func (l *listing) has(ctx context.Context, via *relays, bucket string, id chunk.
 
 // listBuckets compares the block table with the buckets. Both have the same order.
 func (r *objectRound) listBuckets(ctx context.Context) error {
-	drives, err := r.via.m.tieredDrives()
+	drives, err := r.via.m.TieredDrives()
 	if err != nil {
 		return err
 	}

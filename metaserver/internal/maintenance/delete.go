@@ -1,0 +1,194 @@
+package maintenance
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
+)
+
+const (
+	freeBatch = chunk.MaxPerCall
+	// SweepBatch is the number of closed sessions that one pass sweeps.
+	SweepBatch = 16
+)
+
+// Deleter deletes freed blocks, and the blocks that closed sessions never published.
+// Each pass continues where the last one stopped, so that work which waits for a chunk
+// server does not hold up the rest.
+type Deleter struct {
+	m      *Worker
+	freed  tree.FreedKey  // where the deletion of freed blocks continues
+	closed meta.SessionID // where the sweep continues
+}
+
+// NewDeleter returns a Deleter that works through m.
+func NewDeleter(m *Worker) *Deleter { return &Deleter{m: m} }
+
+// Garbage is the work of one pass.
+type Garbage struct {
+	freed  []tree.FreedBlock
+	closed []state.Session
+}
+
+// Empty reports whether there is nothing to delete.
+func (g Garbage) Empty() bool { return len(g.freed) == 0 && len(g.closed) == 0 }
+
+// Next lists the next freed blocks and closed sessions. Both are final: no entry makes
+// a freed block live or opens a closed session, so a leader that was deposed and does
+// not know it yet deletes nothing that is needed.
+//
+// The worker's map must be fetched fresh between Next and Delete. An older map might lack
+// the newest chunk server, whose blocks would be forgotten instead of deleted.
+func (d *Deleter) Next() (g Garbage, err error) {
+	before := d.m.Cluster.OldestHold(d.m.Clock.Now()).Add(-d.m.FreeGrace).UnixNano()
+	err = d.m.Read(func(v kv.View) (err error) {
+		if g.freed, err = tree.FreedBlocks(v, d.freed, before, freeBatch); err != nil {
+			return err
+		}
+		g.closed, err = state.Closed(v, d.closed, SweepBatch)
+		return err
+	})
+	d.freed, d.closed = tree.FreedKey{}, 0 // begin again, unless there is more
+	if len(g.freed) == freeBatch {
+		d.freed = g.freed[len(g.freed)-1].Key
+	}
+	if len(g.closed) == SweepBatch {
+		d.closed = g.closed[len(g.closed)-1].ID
+	}
+	return g, err
+}
+
+// Delete deletes the result of Next.
+func (d *Deleter) Delete(ctx context.Context, g Garbage) error {
+	return errors.Join(d.m.deleteFreed(ctx, g.freed), d.m.sweep(ctx, g.closed))
+}
+
+// replicas lists the servers that may have copies of a freed block: its
+// members, or everyone if its epoch is none that ever was, as a faulty client
+// may have claimed.
+func (m *Worker) replicas(f *tree.FreedBlock) []chunk.ServerID {
+	ids := m.Map.Holders(f.PG, f.Epoch)
+	if len(ids) == 0 {
+		for _, s := range m.Map.ChunkServers {
+			ids = append(ids, s.ID)
+		}
+	}
+	return ids
+}
+
+// deleteFreed deletes blocks that nothing refers to, some time after their
+// last extent went, and forgets those that every member has deleted.
+func (m *Worker) deleteFreed(ctx context.Context, list []tree.FreedBlock) error {
+	by := map[chunk.ServerID][]chunk.BlockID{}
+	for i := range list {
+		for _, id := range m.replicas(&list[i]) {
+			by[id] = append(by[id], list[i].Key.Block)
+		}
+	}
+	failed := map[chunk.ServerID]bool{}
+	var all []error
+	for id, ids := range by { // the order does not matter
+		err := m.askToDelete(ctx, id, func(ctx context.Context, c *chunkclient.Client) error {
+			return c.Delete(ctx, m.Grant(chunk.RightDelete), ids)
+		})
+		if err != nil {
+			failed[id] = true
+			if !Away(err) {
+				all = append(all, err)
+			}
+		}
+	}
+	done := &state.ForgetFreed{}
+	for i := range list {
+		if !slices.ContainsFunc(m.replicas(&list[i]), func(id chunk.ServerID) bool { return failed[id] }) {
+			done.Keys = append(done.Keys, list[i].Key)
+		}
+	}
+	if len(done.Keys) > 0 {
+		err := m.Group.Submit(ctx, done)
+		m.progressed = m.progressed || err == nil && len(list) == freeBatch
+		all = append(all, err)
+	}
+	return errors.Join(all...)
+}
+
+// sweep deletes blocks that closed sessions wrote and never published. That a
+// session is closed is in the applied state, so nothing of it can be published
+// any more: what has no record then never will.
+func (m *Worker) sweep(ctx context.Context, closed []state.Session) error {
+	var all []error
+	for i := range closed {
+		all = append(all, m.sweepSession(ctx, &closed[i]))
+	}
+	return errors.Join(all...)
+}
+
+func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
+	all := true
+	for _, srv := range m.Map.ChunkServers {
+		var done bool
+		err := m.Read(func(v kv.View) (err error) {
+			done, err = state.IsSwept(v, se.ID, srv.ID)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		if done {
+			continue
+		}
+		err = m.askToDelete(ctx, srv.ID, func(ctx context.Context, c *chunkclient.Client) error { return m.sweepAt(ctx, se, c) })
+		if Away(err) {
+			all = false // later
+			continue
+		}
+		if err == nil {
+			err = m.Group.Submit(ctx, &state.Swept{Session: se.ID, Server: srv.ID})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if !all {
+		return nil
+	}
+	return m.Group.Submit(ctx, &state.Swept{Session: se.ID})
+}
+
+// sweepAt goes through what one server has of a session.
+func (m *Worker) sweepAt(ctx context.Context, se *state.Session, st chunk.Store) error {
+	owner := chunk.Owner{Group: m.ID, Drive: uint64(se.Drive), Session: uint64(se.ID), Epoch: se.Epoch}
+	for after := (chunk.BlockID{}); ; {
+		page, err := st.List(ctx, m.Grant(chunk.RightRead), &owner, after, chunk.MaxPerCall)
+		if err != nil {
+			return err
+		}
+		var dead []chunk.BlockID
+		err = m.Read(func(v kv.View) error {
+			for _, b := range page {
+				after = b.ID
+				ok, err := tree.BlockExists(v, b.ID)
+				if err != nil {
+					return err
+				}
+				if !ok {
+					dead = append(dead, b.ID)
+				}
+			}
+			return nil
+		})
+		if err == nil && len(dead) > 0 {
+			err = st.Delete(ctx, m.Grant(chunk.RightDelete), dead)
+		}
+		if err != nil || len(page) < chunk.MaxPerCall {
+			return err
+		}
+	}
+}

@@ -1,0 +1,75 @@
+package server
+
+import (
+	"context"
+	"time"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/maintenance"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// maintenanceEnv connects package maintenance to one group.
+func (s *Server) maintenanceEnv(h *host) *maintenance.Env {
+	return &maintenance.Env{
+		ID: h.id, Group: maintenanceGroup{h}, Cluster: maintenanceCluster{s}, Chunks: s.chunks, Epochs: &h.epochs,
+		ClusterID: s.cfg.Cluster, Key: s.cfg.Key, SessionTTL: s.cfg.TTL, FreeGrace: s.cfg.FreeGrace,
+		Clock: s.cfg.Clock, Log: s.cfg.Log,
+	}
+}
+
+func (s *Server) newWorker(h *host) *maintenance.Worker {
+	return maintenance.NewWorker(s.maintenanceEnv(h))
+}
+
+// withView calls fn with the group's applied state.
+func (h *host) withView(fn func(kv.View) error) error {
+	return maintenanceGroup{h}.View(func(v kv.View, _ uint64) error { return fn(v) })
+}
+
+// maintenanceGroup implements maintenance.Group.
+type maintenanceGroup struct{ h *host }
+
+func (g maintenanceGroup) IsLeading() (uint64, bool) { return g.h.group.IsLeading() }
+
+func (g maintenanceGroup) View(fn func(kv.View, uint64) error) error {
+	v, err := g.h.group.View()
+	if err != nil {
+		return err
+	}
+	defer v.Release()
+	return fn(v, v.Applied().Index)
+}
+
+func (g maintenanceGroup) Submit(ctx context.Context, op state.Internal) error {
+	_, err := g.h.submit(ctx, op)
+	return err
+}
+
+func (g maintenanceGroup) Confirm(ctx context.Context, term uint64) error {
+	return g.h.confirmTerm(ctx, term)
+}
+
+func (g maintenanceGroup) ClusterVersion() meta.ClusterVersion { return g.h.clusterVersion() }
+
+// maintenanceCluster implements maintenance.Cluster.
+type maintenanceCluster struct{ s *Server }
+
+func (c maintenanceCluster) Map(ctx context.Context, fresh bool) (*meta.MapReply, error) {
+	if !fresh {
+		return c.s.clusterMap(ctx, &meta.MapCall{})
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	reply := new(meta.MapReply)
+	return reply, c.s.callGroup(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, reply)
+}
+
+func (c maintenanceCluster) Directory() meta.Directory { return c.s.directory }
+
+func (c maintenanceCluster) Directories(ctx context.Context) []meta.Directory {
+	return c.s.directories(ctx)
+}
+
+func (c maintenanceCluster) OldestHold(now time.Time) time.Time { return c.s.holds.horizon(now) }
