@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -157,9 +158,7 @@ func (s *sessionRecord) end(ctx context.Context, network func(proxy string) (rpc
 	}
 	defer mc.Close()
 	for !s.close(ctx, mc) {
-		select {
-		case <-time.After(50 * time.Millisecond):
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			return ctx.Err()
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 )
 
@@ -19,10 +20,7 @@ func (c *Client) ReachChunkServers(ctx context.Context, timeout time.Duration) e
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-time.After(250 * time.Millisecond):
-		case <-ctx.Done():
-		}
+		_ = retry.Sleep(ctx, 250*time.Millisecond)
 		if ctx.Err() != nil || time.Until(deadline) < time.Second {
 			return errs.E("mount", errs.Unavailable, "the metadata servers answer, but no chunk server is reachable", err).
 				WithHint("check `agentdrive status`; behind NAT or in a virtual machine, mount with --proxy, or start the chunk servers with --advertise")

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
@@ -58,10 +59,5 @@ func awaitReserve(ctx context.Context, began time.Time) bool {
 	if time.Since(began) > reservePatience {
 		return false
 	}
-	select {
-	case <-time.After(reserveRetry):
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return retry.Sleep(ctx, reserveRetry) == nil
 }

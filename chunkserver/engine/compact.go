@@ -9,6 +9,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 // moveBytes bounds the blocks that compaction has in memory at a time.
@@ -252,14 +253,10 @@ func (s *Store) pace(ctx context.Context, n int64) error {
 	if s.cfg.manual || n == 0 {
 		return nil
 	}
-	t := time.NewTimer(time.Duration(float64(n) / float64(s.cfg.CompactRate) * float64(time.Second)))
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
+	if retry.Sleep(ctx, time.Duration(float64(n)/float64(s.cfg.CompactRate)*float64(time.Second))) != nil {
 		return chunk.Ended("engine.compact", ctx)
 	}
+	return nil
 }
 
 // free makes a segment without needed records durably free. Until its header

@@ -7,11 +7,13 @@ import (
 	"path"
 	"slices"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 // isMount tells whether something is mounted on a directory. No server is asked: that
@@ -22,8 +24,8 @@ func isMount(dir string) bool {
 	return err == nil && st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 }
 
-// longestLook is how long awaitMounts relies on the kernel, in ms.
-const longestLook = 1000
+// mountPoll is how long awaitMounts relies on the kernel to report a change.
+var mountPoll = retry.Backoff{Min: time.Millisecond, Max: time.Second}
 
 // awaitMounts returns when something is mounted at all paths.
 func awaitMounts(ctx context.Context, paths []string) error {
@@ -34,18 +36,18 @@ func awaitMounts(ctx context.Context, paths []string) error {
 	defer table.Close()
 	// The kernel tells of a mount a moment before it can be seen: after news it is looked
 	// for again soon.
-	pause := 1
+	polls := 0
 	for slices.ContainsFunc(paths, func(p string) bool { return !isMount(p) }) {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		news, err := unix.Poll([]unix.PollFd{{Fd: int32(table.Fd()), Events: unix.POLLPRI}}, pause)
+		news, err := unix.Poll([]unix.PollFd{{Fd: int32(table.Fd()), Events: unix.POLLPRI}}, int(mountPoll.Delay(polls).Milliseconds()))
 		if err != nil && !errors.Is(err, unix.EINTR) {
 			return errs.E("guest.mounts", errs.IO, "poll", err)
 		}
-		pause = min(2*pause, longestLook)
+		polls++
 		if news > 0 {
-			pause = 1
+			polls = 0
 		}
 	}
 	return nil

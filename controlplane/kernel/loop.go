@@ -10,6 +10,7 @@ import (
 
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 // Pauses after errors: they double from the first to the last.
@@ -106,7 +107,8 @@ func (l *Loop[S, T]) stop() {
 
 // watch learns of changes until ctx ends.
 func (l *Loop[S, T]) watch(ctx context.Context) {
-	since, listed, pause := uint64(0), false, firstPause
+	backoff := retry.Backoff{Min: firstPause, Max: lastPause / 12}
+	since, listed, failures := uint64(0), false, 0
 	for ctx.Err() == nil {
 		now, err := since, error(nil)
 		if listed {
@@ -116,13 +118,14 @@ func (l *Loop[S, T]) watch(ctx context.Context) {
 		}
 		switch {
 		case err == nil:
-			since, listed, pause = now, true, firstPause
+			since, listed, failures = now, true, 0
 		case errs.Is(err, errs.Range):
 			listed = false
 		case ctx.Err() == nil:
+			pause := backoff.Delay(failures)
 			l.Log.Warn("cannot watch resources; will retry", "kind", l.Resources.kind, "pause", pause, "error", err)
 			l.sleep(ctx, pause)
-			pause = min(2*pause, lastPause/12)
+			failures++
 		}
 	}
 }
@@ -316,7 +319,7 @@ func (l *Loop[S, T]) finish(key string, it *item, end outcome) {
 		l.settle(key, it)
 		return
 	}
-	pause := min(firstPause<<min(it.errors, 16), lastPause)
+	pause := retry.Backoff{Min: firstPause, Max: lastPause}.Delay(it.errors)
 	it.errors++
 	if it.seen > it.ran && it.wants != it.asked {
 		l.settle(key, it)

@@ -15,6 +15,7 @@ import (
 
 	"agentdrive/controlplane/kernel"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 const (
@@ -107,14 +108,6 @@ func (e *Election) follow() (Leader, context.Context) {
 	return e.leader, e.current
 }
 
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
-}
-
 // Campaign follows the leader until this replica is elected or ctx ends. Call
 // Term.Hold next.
 func (e *Election) Campaign(ctx context.Context) (*Term, error) {
@@ -147,12 +140,12 @@ func (e *Election) Campaign(ctx context.Context) (*Term, error) {
 				return &Term{Number: next.Term, election: e, lost: make(chan struct{})}, nil
 			} else if !errs.Is(err, errs.Again) && !errs.Is(err, errs.Exist) && ctx.Err() == nil {
 				e.Log.Warn("cannot become the control plane's leader; will retry", "err", err)
-				sleep(ctx, time.Second)
+				_ = retry.Sleep(ctx, time.Second)
 			}
 		default:
 			e.observe(l)
 		}
-		if !sleep(ctx, poll) {
+		if retry.Sleep(ctx, poll) != nil {
 			return nil, errs.E("replica.campaign", errs.Canceled, "", ctx.Err())
 		}
 	}

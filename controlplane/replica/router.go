@@ -13,6 +13,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/relay"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 )
@@ -92,7 +93,7 @@ func (r *Router) dialLeader(ctx context.Context, _, _ string) (net.Conn, error) 
 				return leaderConn{conn, context.AfterFunc(current, func() { conn.Close() })}, nil
 			}
 		}
-		if !sleep(ctx, 50*time.Millisecond) {
+		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			err := errs.E("", errs.NotLeader, "the control plane's leader on "+l.Host+" does not answer", nil)
 			if l.Site != r.election.Self.Site {
 				err = err.WithHint("start it; if that host and its sandboxes are gone for good, restart this control plane with --take-over")
@@ -139,7 +140,7 @@ func (r *Router) public(listener string) http.Handler {
 
 // elected waits until the replica has learned who leads.
 func (r *Router) elected(ctx context.Context) bool {
-	for r.election.Leader().Term == 0 && sleep(ctx, 10*time.Millisecond) {
+	for r.election.Leader().Term == 0 && retry.Sleep(ctx, 10*time.Millisecond) == nil {
 	}
 	return r.election.Leader().Member == r.election.Self
 }

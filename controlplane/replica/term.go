@@ -8,6 +8,7 @@ import (
 
 	"agentdrive/controlplane/kernel"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 // Term is the leadership of this replica.
@@ -60,9 +61,9 @@ func (t *Term) Hold(ctx context.Context) error {
 		}
 		if err != nil && ctx.Err() == nil {
 			e.Log.Warn("cannot renew the leader term; will retry", "err", err)
-			sleep(ctx, DefaultTTL/6)
+			_ = retry.Sleep(ctx, DefaultTTL/6)
 		} else {
-			sleep(ctx, e.TTL/6)
+			_ = retry.Sleep(ctx, e.TTL/6)
 		}
 	}
 	return nil

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"agentdrive/internal/obs"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/meta"
 )
@@ -69,10 +70,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		defer srv.Close()
 		for ctx.Err() == nil {
 			s.refresh(ctx)
-			select {
-			case <-time.After(mapLife):
-			case <-ctx.Done():
-			}
+			_ = retry.Sleep(ctx, mapLife)
 		}
 	})
 	if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {

@@ -16,6 +16,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/formation"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/trust"
 )
 
@@ -219,11 +220,11 @@ func (m *Mux) Close() error {
 
 // serve accepts from one listener. Running out of descriptors is waited out.
 func (m *Mux) serve(lis net.Listener) error {
-	var wait time.Duration
+	failures := 0
 	for {
 		conn, err := lis.Accept()
 		if err == nil {
-			wait = 0
+			failures = 0
 			m.admit(conn)
 			continue
 		}
@@ -236,7 +237,8 @@ func (m *Mux) serve(lis net.Listener) error {
 		if !errors.As(err, &temp) || !temp.Temporary() {
 			return errs.E("rpc.accept", errs.Unavailable, lis.Addr().String(), err)
 		}
-		wait = min(max(2*wait, 5*time.Millisecond), time.Second)
+		wait := retry.Backoff{Min: 5 * time.Millisecond, Max: time.Second}.Delay(failures)
+		failures++
 		m.cfg.Log.Warn("cannot accept a connection, will retry", "listener", lis.Addr().String(), "wait", wait, "err", err)
 		timer := time.NewTimer(wait)
 		select {

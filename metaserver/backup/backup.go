@@ -20,6 +20,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -219,7 +220,7 @@ func (b *blockCopier) read(ctx context.Context, id chunk.BlockID, rec tree.Block
 	err := b.reader.Read(ctx, grant, b.cluster.Map().Holders(rec.PG, rec.Epoch), id, 0, data)
 	for err != nil && b.cluster.RefreshMap(ctx) == nil {
 		err = b.reader.Read(ctx, grant, b.cluster.ChunkServers(), id, 0, data)
-		if !errs.Is(err, errs.Unavailable) || snapshot.Sleep(ctx, time.Second) != nil {
+		if !errs.Is(err, errs.Unavailable) || retry.Sleep(ctx, time.Second) != nil {
 			break
 		}
 	}

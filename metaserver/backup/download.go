@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/internal/snapshot"
+	"agentdrive/internal/retry"
 )
 
 const downloadAttempts = 5 // in a row that bring no data
@@ -62,7 +62,7 @@ func (d *download) Read(p []byte) (int, error) {
 			return 0, errs.E("", errs.Unavailable, fmt.Sprintf("%s: the download keeps failing at byte %d", d.name, d.offset), err).
 				WithHint("check the connection to S3, and run the command again")
 		}
-		if err := snapshot.Sleep(d.ctx, time.Duration(attempt-1)*d.pause); err != nil {
+		if err := retry.Sleep(d.ctx, time.Duration(attempt-1)*d.pause); err != nil {
 			return 0, err
 		}
 	}

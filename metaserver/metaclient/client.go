@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/rpcerr"
 	"agentdrive/internal/trust"
@@ -281,7 +282,7 @@ func (c *Client) Leader(ctx context.Context, group uint32, method string, call, 
 		default:
 			return err
 		}
-		if waitErr := sleep(ctx, retryPause); waitErr != nil {
+		if waitErr := retry.Sleep(ctx, retryPause); waitErr != nil {
 			return errs.E("metaclient.call", errs.Unavailable, fmt.Sprintf("no leader of group %d answers", group), err).
 				WithHint("see what is wrong with: agentdrive status")
 		}
@@ -398,15 +399,4 @@ func Cluster(hexID string) (id [16]byte, err error) {
 	}
 	copy(id[:], b)
 	return id, nil
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

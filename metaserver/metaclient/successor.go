@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
@@ -41,7 +42,7 @@ func (s *Stream) watch(ctx context.Context) {
 		r, err := s.client.leader(ctx, s.addr, meta.LeaderCall{Group: s.group})
 		switch {
 		case err != nil:
-			if sleep(ctx, watchPause) != nil {
+			if retry.Sleep(ctx, watchPause) != nil {
 				return
 			}
 		case r.Address != "" && !r.Here: // another one leads already
@@ -74,7 +75,7 @@ func (s *Stream) watchFrom(ctx context.Context, ask string, now meta.LeaderReply
 		r, err := s.client.leader(ctx, ask, meta.LeaderCall{Group: s.group, After: now.Term})
 		switch {
 		case err != nil:
-			if sleep(ctx, watchPause) != nil {
+			if retry.Sleep(ctx, watchPause) != nil {
 				return
 			}
 			ask = s.client.beside(ask, s.addr, now.Address)

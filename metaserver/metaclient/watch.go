@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
@@ -15,7 +16,7 @@ const MapInterval = 5 * time.Second
 // that is not nil, with a context that ends at Close.
 func (c *Client) WatchMap(fn func(context.Context, *meta.MapReply)) {
 	c.watchers.Go(func() {
-		for sleep(c.ctx, MapInterval) == nil {
+		for retry.Sleep(c.ctx, MapInterval) == nil {
 			ctx, cancel := context.WithTimeout(c.ctx, MapInterval)
 			if m, err := c.Map(ctx); err == nil && fn != nil {
 				fn(ctx, m)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/retry"
 )
 
 // tracker remembers how members did lately. Safe for concurrent use.
@@ -17,11 +18,11 @@ type tracker struct {
 }
 
 type member struct {
-	backoff time.Duration // 0: the last call went well
-	retryAt time.Time     // no probe before
-	probing bool          // a probe is under way
-	calls   int           // under way
-	bytes   int64         // under way
+	failures int       // in a row; 0: the last call went well
+	retryAt  time.Time // no probe before
+	probing  bool      // a probe is under way
+	calls    int       // under way
+	bytes    int64     // under way
 
 	// Latency of good answers, as TCP estimates round trips.
 	mean, dev time.Duration
@@ -52,7 +53,7 @@ func (t *tracker) begin(id chunk.ServerID, n, limit int64) (ok bool, again time.
 	switch {
 	case m.calls > 0 && m.bytes+n > limit:
 		return false, time.Time{}
-	case m.backoff == 0:
+	case m.failures == 0:
 	case m.probing:
 		return false, time.Time{}
 	case time.Now().Before(m.retryAt):
@@ -84,7 +85,7 @@ func (t *tracker) end(id chunk.ServerID, n int64, o outcome) {
 	m.probing = false
 	switch o {
 	case well:
-		m.backoff = 0
+		m.failures = 0
 	case failed:
 		t.mark(m)
 	}
@@ -96,11 +97,11 @@ func (t *tracker) end(id chunk.ServerID, n int64, o outcome) {
 // do not lengthen the back-off. Caller holds mu.
 func (t *tracker) mark(m *member) {
 	now := time.Now()
-	if m.backoff > 0 && now.Before(m.retryAt) {
+	if m.failures > 0 && now.Before(m.retryAt) {
 		return
 	}
-	m.backoff = min(max(2*m.backoff, t.probeMin), t.probeMax)
-	m.retryAt = now.Add(m.backoff)
+	m.retryAt = now.Add(retry.Backoff{Min: t.probeMin, Max: t.probeMax}.Delay(m.failures))
+	m.failures++
 }
 
 // watch returns a channel that is closed at the next end of a call.
@@ -150,5 +151,5 @@ func (t *tracker) load(id chunk.ServerID) (putOff bool, calls int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.get(id)
-	return m.backoff > 0 && time.Now().Before(m.retryAt), m.calls
+	return m.failures > 0 && time.Now().Before(m.retryAt), m.calls
 }

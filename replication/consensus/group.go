@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/replication/store"
 )
 
@@ -96,15 +97,8 @@ func (g *Group) run() {
 	}()
 }
 
-// sleep waits for d and reports whether the group still runs.
-func (g *Group) sleep(d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-g.ctx.Done():
-		return false
-	}
-}
+// sleep waits for d, and returns false if the group has been closed.
+func (g *Group) sleep(d time.Duration) bool { return retry.Sleep(g.ctx, d) == nil }
 
 // reload changes the library's configuration.
 func (g *Group) reload(change func(*raft.ReloadableConfig)) {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/retry"
 )
 
 // A volume that is attached while the cluster is full writes to a small reserve. To keep
@@ -67,9 +68,7 @@ func (d *daemon) restrict() {
 // awaitSpace undoes restrict when the cluster has space.
 func (d *daemon) awaitSpace(ctx context.Context) {
 	for d.disk.InReserve() && !d.disk.LeaveReserve(ctx) {
-		select {
-		case <-time.After(spaceInterval):
-		case <-ctx.Done():
+		if retry.Sleep(ctx, spaceInterval) != nil {
 			return
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
@@ -202,10 +203,7 @@ func (a *App) awaitRemoval(ctx context.Context, c Cluster, call meta.RemoveCall)
 			noted = time.Now()
 			a.note("%s: %v", call.Server, progress)
 		}
-		select {
-		case <-time.After(2 * lookEvery):
-		case <-ctx.Done():
-		}
+		_ = retry.Sleep(ctx, 2*lookEvery)
 	}
 	return errs.E("", errs.Timeout, call.Server.String()+" has not been removed yet", progress).
 		WithHint("the work goes on in the background; run this command again to finish")

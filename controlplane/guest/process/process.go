@@ -11,6 +11,7 @@ import (
 
 	"agentdrive/controlplane/guest/children"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 // Pauses before a failed process is started again: they double, so that a
@@ -205,7 +206,8 @@ func (p *Process) readLocked(outputs []*output) {
 // wanted.
 func (p *Process) supervise(r *run) {
 	code := startFailed
-	for pause := firstPause; ; pause = min(2*pause, maxPause) {
+	backoff := retry.Backoff{Min: firstPause, Max: maxPause}
+	for restarts := 0; ; restarts++ {
 		if r != nil {
 			code = p.reap(r)
 			if p.over() {
@@ -213,7 +215,7 @@ func (p *Process) supervise(r *run) {
 			}
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(backoff.Delay(restarts)):
 		case <-p.unwanted:
 			p.finish(code)
 			return

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 // Pauses between attempts to make a mount again.
@@ -23,7 +24,8 @@ const (
 func (d *Drives) Run(ctx context.Context) {
 	// lost are sandboxes whose mounts ended with a daemon that died.
 	lost := map[string]bool{}
-	for pause := firstPause; ctx.Err() == nil; {
+	backoff := retry.Backoff{Min: firstPause, Max: lastPause}
+	for failures := 0; ctx.Err() == nil; {
 		err := d.cfg.Mounter.Start(ctx)
 		daemon := d.daemonPID()
 		if err == nil {
@@ -31,17 +33,17 @@ func (d *Drives) Run(ctx context.Context) {
 		}
 		if err != nil {
 			d.cfg.Log.Warn("failed to mount some drives; will retry", "err", err)
-			wait(ctx, pause)
-			pause = min(2*pause, lastPause)
+			_ = backoff.Sleep(ctx, failures)
+			failures++
 			continue
 		}
-		pause = firstPause
+		failures = 0
 		stopped, err := d.watch(ctx, daemon)
 		switch {
 		case ctx.Err() != nil:
 		case err != nil:
 			d.cfg.Log.Warn("cannot monitor the mount daemon", "err", err)
-			wait(ctx, pause)
+			_ = retry.Sleep(ctx, firstPause)
 		case stopped:
 			d.awaitUse(ctx)
 		default:
@@ -70,7 +72,7 @@ func (d *Drives) watch(ctx context.Context, daemon int) (stopped bool, err error
 	replaced := false
 	checker.Go(func() {
 		defer cancel()
-		for ; watching.Err() == nil; wait(watching, replacedCheckInterval) {
+		for ; watching.Err() == nil; retry.Sleep(watching, replacedCheckInterval) {
 			if pid := d.daemonPID(); pid != 0 && pid != daemon {
 				replaced = true
 				return
@@ -84,15 +86,6 @@ func (d *Drives) watch(ctx context.Context, daemon int) (stopped bool, err error
 		return false, nil
 	}
 	return stopped, err
-}
-
-func wait(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }
 
 // awaitUse returns when the daemon was started again by somebody who mounts: one

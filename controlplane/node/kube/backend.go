@@ -20,6 +20,7 @@ import (
 	"agentdrive/controlplane/node/podinit"
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/trust"
 	"agentdrive/volumes"
 )
@@ -119,7 +120,7 @@ func (b *Backend) Run(ctx context.Context) {
 	work.Go(func() { b.pods.follow(ctx, b.version, b.Log) })
 	work.Go(func() { b.catalog.share(ctx, b.Settings.Images, b.Log) })
 	var busy sync.Map
-	for ok := true; ok; ok = sleep(ctx, superviseEvery) {
+	for ok := true; ok; ok = retry.Sleep(ctx, superviseEvery) == nil {
 		byNode, known := map[string][]*pod{}, map[string]bool{}
 		for _, p := range b.pods.all() {
 			known[p.uid] = true
@@ -171,7 +172,7 @@ func (b *Backend) supervise(ctx context.Context, ip string, pods []*pod) {
 	}
 	if err := each(func(p *pod) error { return restore(ctx, p.id) }); err != nil {
 		b.Log.Warn("failed to mount some drives; will retry", "node", pods[0].node, "err", err)
-		sleep(ctx, 5*time.Second)
+		_ = retry.Sleep(ctx, 5*time.Second)
 		return
 	}
 	b.mu.Lock()

@@ -16,6 +16,7 @@ import (
 	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/node/image"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 const keptTags = 5 // of each built image, besides latest and those in use
@@ -106,7 +107,7 @@ func (c *catalog) share(ctx context.Context, wanted map[string]string, log *slog
 			return
 		}
 		log.Warn("cannot resolve the shared images; will retry", "err", err)
-		sleep(ctx, 10*time.Second)
+		_ = retry.Sleep(ctx, 10*time.Second)
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 const (
@@ -217,7 +218,7 @@ func (p *pods) follow(ctx context.Context, version string, log *slog.Logger) {
 		}
 		if err != nil && ctx.Err() == nil {
 			log.Warn("cannot watch pods; will retry", "err", err)
-			sleep(ctx, time.Second)
+			_ = retry.Sleep(ctx, time.Second)
 		}
 	}
 }
@@ -244,14 +245,6 @@ func (p *pods) watch(ctx context.Context, version string) (string, error) {
 			p.update(func() { delete(p.byID, changed.Labels[idLabel]) })
 		}
 	}
-	sleep(ctx, 100*time.Millisecond) // a refused connection also looks like an empty watch
+	_ = retry.Sleep(ctx, 100*time.Millisecond) // a refused connection also looks like an empty watch
 	return version, nil
-}
-
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
 }

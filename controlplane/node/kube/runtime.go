@@ -15,6 +15,7 @@ import (
 	"agentdrive/controlplane/node/podinit"
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 const (
@@ -88,7 +89,7 @@ func (r podRuntime) boot(ctx context.Context, p *pod, s node.Spec, img stored) (
 		if now, _ := r.pods.cached(p.id); now != nil && now.ended != "" {
 			return errs.E("", errs.Unavailable, "its pod did not start: "+now.ended, nil)
 		}
-		if errs.Is(err, errs.NotLeader) || !sleep(ctx, 50*time.Millisecond) {
+		if errs.Is(err, errs.NotLeader) || retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			return errs.E("", errs.Unavailable, "the control plane cannot reach its pod", err)
 		}
 	}
@@ -149,7 +150,7 @@ func (r podRuntime) awaitAPI(ctx context.Context, p *pod) error {
 		} else if now.ended != "" {
 			return cmp.Or(node.Refusal(now.ended), error(errs.E("", errs.Unavailable, now.ended, nil)))
 		}
-		if sleep(ctx, 100*time.Millisecond) {
+		if retry.Sleep(ctx, 100*time.Millisecond) == nil {
 			err = nil
 		}
 	}

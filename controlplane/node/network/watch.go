@@ -10,6 +10,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/retry"
 )
 
 // recheckInterval bounds the time between checks when no notification arrives.
@@ -24,10 +26,7 @@ func (n *Network) Watch(ctx context.Context, log *slog.Logger) {
 			return
 		}
 		log.Error("cannot maintain the sandbox firewall; will retry", "err", err)
-		select {
-		case <-ctx.Done():
-		case <-time.After(time.Second):
-		}
+		_ = retry.Sleep(ctx, time.Second)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"agentdrive/internal/clock"
+	"agentdrive/internal/retry"
 )
 
 const (
@@ -42,11 +43,11 @@ func (t *throttle) sleep(ctx context.Context, d time.Duration) error {
 
 // backoff is a pause that doubles with each failure.
 type backoff struct {
-	intervals int64
-	until     int64 // monotonic time
+	failures int
+	until    int64 // monotonic time
 }
 
 func (b *backoff) extend(now int64, interval time.Duration, limit int64) {
-	b.intervals = min(max(2*b.intervals, 1), limit)
-	b.until = now + b.intervals*int64(interval)
+	b.until = now + int64(retry.Backoff{Min: interval, Max: time.Duration(limit) * interval}.Delay(b.failures))
+	b.failures++
 }

@@ -16,6 +16,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -47,7 +48,7 @@ type Tierer struct {
 	// past index or the wall clock past ripe.
 	notBefore, ripe int64
 	index           uint64
-	retry           time.Duration // pause after a pass that converted nothing
+	idlePasses      int // in a row that converted nothing
 
 	servers     map[chunk.ServerID]chunk.Status // that answer
 	bucketUsers map[string][]chunk.ServerID     // those of them that reach a bucket
@@ -117,7 +118,7 @@ func (t *Tierer) Pass(ctx context.Context) error {
 		return err
 	}
 	if !maps.EqualFunc(drives, t.drives, func(a, b state.TieredDrive) bool { return a.Policy == b.Policy }) {
-		t.notBefore, t.retry = 0, 0
+		t.notBefore, t.idlePasses = 0, 0
 	}
 	t.drives, t.servers, t.bucketUsers = drives, nil, map[string][]chunk.ServerID{}
 	t.ownerErrs = map[string]error{}
@@ -254,10 +255,11 @@ func (t *Tierer) countAndConvert(ctx context.Context) error {
 		t.after = chunk.BlockID{}
 	}
 	if converted > 0 {
-		t.retry = 0
+		t.idlePasses = 0
 	} else {
-		t.retry = min(max(2*t.retry, rebalanceRetry), maxTierRetry)
-		t.notBefore = max(t.notBefore, clock.Mono()+int64(t.retry))
+		delay := retry.Backoff{Min: rebalanceRetry, Max: maxTierRetry}.Delay(t.idlePasses)
+		t.idlePasses++
+		t.notBefore = max(t.notBefore, clock.Mono()+int64(delay))
 	}
 	return err
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
@@ -44,7 +45,7 @@ func Take(ctx context.Context, c *Cluster) (*Snapshot, error) {
 	s.startHold(ctx)
 	for attempt := 1; ; attempt++ {
 		err = s.fetch(ctx, attempt <= exactAttempts)
-		if !errs.Is(err, errs.Again) || attempt == maxAttempts || Sleep(ctx, 100*time.Millisecond) != nil {
+		if !errs.Is(err, errs.Again) || attempt == maxAttempts || retry.Sleep(ctx, 100*time.Millisecond) != nil {
 			break
 		}
 	}
@@ -77,7 +78,7 @@ func (s *Snapshot) startHold(ctx context.Context) {
 	ctx, s.stop = context.WithCancel(ctx)
 	s.renew(ctx, false)
 	s.renewal.Go(func() {
-		for Sleep(ctx, renewInterval) == nil {
+		for retry.Sleep(ctx, renewInterval) == nil {
 			s.renew(ctx, false)
 		}
 	})
@@ -87,15 +88,6 @@ func (s *Snapshot) releaseHold() {
 	s.stop()
 	s.renewal.Wait()
 	s.renew(context.Background(), true)
-}
-
-// Sleep waits for d, or until ctx ends.
-func Sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err()
 }
 
 // renew sends the hold to every metadata server, since any may become a leader.

@@ -12,6 +12,7 @@ import (
 
 	"agentdrive/controlplane/kernel"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
@@ -106,7 +107,7 @@ func (w *driveWatch) start(ctx context.Context) (stop func()) {
 					logged = text
 					w.svc.logOf(w.job.UID).Add(fmt.Sprintf("agentdrive: cannot watch drive %s; will retry: %v", w.drive, err))
 				}
-				sleep(ctx, feedRetry)
+				_ = retry.Sleep(ctx, feedRetry)
 			}
 			if restored {
 				err = w.step(ctx)

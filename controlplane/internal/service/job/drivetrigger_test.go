@@ -12,6 +12,7 @@ import (
 	"agentdrive/controlplane/kernel"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/manifest"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
@@ -30,7 +31,7 @@ func (d *feed) Find(_ context.Context, _, name string) (meta.DriveInfo, error) {
 }
 
 func (d *feed) Feed(ctx context.Context, call meta.FeedCall) (meta.FeedReply, error) {
-	if call.Cursor != 0 && !sleep(ctx, 300*time.Millisecond) {
+	if call.Cursor != 0 && retry.Sleep(ctx, 300*time.Millisecond) != nil {
 		return meta.FeedReply{}, ctx.Err()
 	}
 	d.mu.Lock()

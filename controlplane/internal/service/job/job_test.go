@@ -17,6 +17,7 @@ import (
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 // host runs commands that succeed after ten seconds.
@@ -53,7 +54,7 @@ func (h *host) Stop(ctx context.Context, id string, _ time.Duration) error {
 	err := h.flushErr
 	h.flushErr = nil
 	h.mu.Unlock()
-	sleep(ctx, time.Second)
+	_ = retry.Sleep(ctx, time.Second)
 	return cmp.Or(err, ctx.Err())
 }
 

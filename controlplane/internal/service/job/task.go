@@ -12,6 +12,7 @@ import (
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 const (
@@ -29,15 +30,6 @@ type supervisor struct {
 	taskState
 }
 
-// sleep reports whether ctx is still live after d.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
-}
-
 func (t *supervisor) log(line string) {
 	e := &t.run.execution
 	t.run.svc.logOf(e.Workspace).Add(fmt.Sprintf("[%s/%d] %s", e.Name, t.index, line))
@@ -45,13 +37,14 @@ func (t *supervisor) log(line string) {
 
 // retry repeats a step until it succeeds. It returns false on shutdown.
 func (t *supervisor) retry(ctx context.Context, what string, step func() error) bool {
-	for pause := time.Second; ctx.Err() == nil; pause = min(2*pause, 30*time.Second) {
+	backoff := retry.Backoff{Min: time.Second, Max: 30 * time.Second}
+	for failures := 0; ctx.Err() == nil; failures++ {
 		err := step()
 		if err == nil {
 			return true
 		}
 		t.log(fmt.Sprintf("agentdrive: cannot %s; will retry: %v", what, err))
-		sleep(ctx, pause)
+		_ = backoff.Sleep(ctx, failures)
 	}
 	return false
 }
@@ -86,7 +79,7 @@ func (t *supervisor) supervise(ctx context.Context) {
 			t.attempt(ctx)
 		}
 	}
-	for !finished(t.Phase) && sleep(t.run.wanted, time.Duration(t.Retries)*time.Second) {
+	for !finished(t.Phase) && retry.Sleep(t.run.wanted, time.Duration(t.Retries)*time.Second) == nil {
 		select {
 		case slots <- struct{}{}:
 			t.attempt(ctx)
@@ -183,7 +176,7 @@ func (t *supervisor) watch(ctx context.Context, adopted bool) (outcome, message 
 			exited = output.Done()
 		}
 		if status.Exited && output != nil {
-			sleep(output, logTimeout)
+			_ = retry.Sleep(output, logTimeout)
 		}
 		// An instance that does not answer may be running its command, so it gets longer.
 		abandoned := err == nil && time.Since(begun) > adoptTimeout || time.Since(begun) > 4*adoptTimeout
@@ -226,7 +219,7 @@ func (t *supervisor) collectLogs(ctx context.Context) context.Context {
 	id := t.Instance
 	t.run.svc.workers.Go(func() {
 		defer done()
-		for t.run.svc.Runner.Logs(ctx, id, t.log) != nil && sleep(ctx, time.Second) {
+		for t.run.svc.Runner.Logs(ctx, id, t.log) != nil && retry.Sleep(ctx, time.Second) == nil {
 		}
 	})
 	return ctx

@@ -12,6 +12,7 @@ import (
 	"agentdrive/controlplane/internal/call"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 const (
@@ -83,9 +84,7 @@ func (s *Service) Reserve(ctx context.Context, workspace, place string, policies
 				Message: fmt.Sprintf("%s has reached the token limit of policy %s until %s", place, strings.Join(names, ", "), v.reset.Format(time.RFC3339)),
 			}
 		}
-		select {
-		case <-time.After(min(5*time.Millisecond+time.Since(start)/4, 250*time.Millisecond)):
-		case <-ctx.Done():
+		if retry.Sleep(ctx, min(5*time.Millisecond+time.Since(start)/4, 250*time.Millisecond)) != nil {
 			return nil, canceled
 		}
 	}
@@ -201,10 +200,8 @@ func (s *Service) commit(a *account, batch []*entry) ([]verdict, error) {
 // Run removes the ledgers whose windows have all ended, once an hour.
 func (s *Service) Run(ctx context.Context) {
 	for {
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, time.Hour) != nil {
 			return
-		case <-time.After(time.Hour):
 		}
 		// What fails is left to the next pass.
 		for page, _ := s.Records.List(ctx, ledgerPrefix, "", 0); len(page) > 0; page, _ = s.Records.List(ctx, ledgerPrefix, page[len(page)-1].Key, 0) {

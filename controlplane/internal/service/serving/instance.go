@@ -11,6 +11,7 @@ import (
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 const (
@@ -41,15 +42,6 @@ func (in *instance) drain(timeout time.Duration) {
 	in.retire()
 }
 
-// sleep reports whether ctx is still live after d.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
-}
-
 // supervise takes an instance from its start to its removal.
 func (p *pool) supervise(in *instance) {
 	ctx, cancel := context.WithCancel(p.ctx)
@@ -67,7 +59,7 @@ func (p *pool) supervise(in *instance) {
 	}
 	if err != nil && in.retired.Err() == nil {
 		if !in.ready { // only this goroutine writes it
-			sleep(output, time.Second) // the last lines explain the failure
+			_ = retry.Sleep(output, time.Second) // the last lines explain the failure
 		}
 		p.log.Add(fmt.Sprintf("agentdrive: revision %s: %v", in.rev.ID, err))
 		p.mu.Lock()
@@ -78,17 +70,18 @@ func (p *pool) supervise(in *instance) {
 		p.notify()
 		p.mu.Unlock()
 	}
-	for !p.drained(in) && sleep(ctx, shortPoll) {
+	for !p.drained(in) && retry.Sleep(ctx, shortPoll) == nil {
 	}
 	// An instance outlives the control plane. Only p.ctx is certain to end before in.retired.
-	for pause := time.Second; p.ctx.Err() == nil; pause = min(2*pause, time.Minute) {
+	backoff := retry.Backoff{Min: time.Second, Max: time.Minute}
+	for failures := 0; p.ctx.Err() == nil; failures++ {
 		if err = p.svc.Runner.Stop(ctx, in.ID, stopGrace); err == nil {
 			break
 		}
 		p.log.Add("agentdrive: cannot stop an instance; will retry: " + err.Error())
-		sleep(ctx, pause)
+		_ = backoff.Sleep(ctx, failures)
 	}
-	sleep(output, time.Second)
+	_ = retry.Sleep(output, time.Second)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.instances = slices.DeleteFunc(p.instances, func(other *instance) bool { return other == in })
@@ -185,10 +178,11 @@ func (p *pool) markReady(in *instance) {
 
 // collectLogs returns when the command has exited or the instance is gone.
 func (p *pool) collectLogs(ctx context.Context, in *instance) {
-	for pause, exited := shortPoll, false; ; pause = min(2*pause, time.Second) {
+	backoff := retry.Backoff{Min: shortPoll, Max: time.Second}
+	for polls, exited := 0, false; ; polls++ {
 		logErr := p.svc.Runner.Logs(ctx, in.ID, p.log.Add) // fails until the command has started
 		status, err := p.svc.Runner.Status(ctx, in.ID)
-		if exited || status.Exited && logErr == nil || status.Absent || errs.Is(err, errs.NotExist) || !sleep(ctx, pause) {
+		if exited || status.Exited && logErr == nil || status.Absent || errs.Is(err, errs.NotExist) || backoff.Sleep(ctx, polls) != nil {
 			return
 		}
 		exited = status.Exited

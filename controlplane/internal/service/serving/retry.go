@@ -6,6 +6,8 @@ import (
 	"maps"
 	"net/http"
 	"time"
+
+	"agentdrive/internal/retry"
 )
 
 const (
@@ -30,7 +32,7 @@ func withRetries(retries int, w http.ResponseWriter, r *http.Request, send func(
 			return send(w, attempt)
 		}
 		filter := &failureFilter{client: w, header: http.Header{}}
-		if err := send(filter, attempt); err != nil || !filter.failed || !sleep(r.Context(), retryPause) {
+		if err := send(filter, attempt); err != nil || !filter.failed || retry.Sleep(r.Context(), retryPause) != nil {
 			return err
 		}
 	}

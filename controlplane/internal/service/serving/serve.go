@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 const (
@@ -24,7 +25,7 @@ func (s *Service) awaitPool(ctx context.Context, workspace, name string) (*pool,
 		if _, err := s.resources.Get(ctx, workspace, name); err != nil {
 			return nil, err
 		}
-		if !sleep(ctx, rolloutPoll) {
+		if retry.Sleep(ctx, rolloutPoll) != nil {
 			return nil, errs.E("", errs.Unavailable, s.Kind+" "+name+" is not ready", ctx.Err())
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 // fakeBackend takes a second to start, stop or respond. An instance responds with
@@ -42,7 +43,7 @@ func (b *fakeBackend) Start(ctx context.Context, s workload.Spec) error {
 		b.t.Error("two instances have the volume")
 	}
 	b.mu.Unlock()
-	sleep(ctx, time.Second)
+	_ = retry.Sleep(ctx, time.Second)
 	return ctx.Err()
 }
 
@@ -74,7 +75,7 @@ func (b *fakeBackend) Stop(ctx context.Context, id string, _ time.Duration) erro
 	b.mu.Lock()
 	delete(b.running, id)
 	b.mu.Unlock()
-	sleep(ctx, time.Second)
+	_ = retry.Sleep(ctx, time.Second)
 	return ctx.Err()
 }
 
