@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/internal/fusemount"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -89,7 +90,7 @@ func (s selfAccess) anyDir(t caller) (fd int, err error) {
 		}
 	}
 	table, listErr := os.ReadFile(t.path("mountinfo"))
-	for _, m := range fusemount.ParseMountinfo(table) {
+	for _, m := range procfs.ParseMountinfo(string(table)) {
 		if m.Device != s.dev {
 			continue
 		}

@@ -9,6 +9,7 @@ import (
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/daemon/shmstore"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/fusetransport"
@@ -238,7 +239,7 @@ func (m *Mount) adoptNestedMounts() {
 
 // Remount replaces the mount of a dead daemon at cfg.Dir. It returns nil if there is none.
 func Remount(b Backend, cfg Config) (*Mount, error) {
-	e, ok, err := fusemount.Top(cfg.Dir)
+	e, ok, err := procfs.MountAt(cfg.Dir)
 	if !ok || err != nil || e.Type != "fuse."+fusemount.Subtype {
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/internal/fusemount"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 )
 
@@ -56,7 +57,7 @@ func (m *Mount) hasEnded() bool {
 
 // isMounted reports whether the file system is on top of its directory.
 func (m *Mount) isMounted() (bool, error) {
-	e, ok, err := fusemount.Top(m.cfg.Dir)
+	e, ok, err := procfs.MountAt(m.cfg.Dir)
 	if m.dev == "" { // not looked up yet: mounted a moment ago
 		return ok && strings.HasPrefix(e.Type, "fuse"), err
 	}

@@ -7,10 +7,13 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/daemon/procfs"
 )
 
 const freezeTimeout = 200 * time.Millisecond // requests wait meanwhile
@@ -101,15 +104,14 @@ func mayHoldLock(group string, rec record) (bool, error) {
 
 // hasOpenDriveFile reads only /proc, so it sends no request to a drive.
 func hasOpenDriveFile(group string, initPID int) (bool, error) {
-	mounts, err := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", initPID))
+	mounts, err := procfs.MountsOf(strconv.Itoa(initPID))
 	if err != nil {
 		return false, err
 	}
 	var onDrive [][]byte
-	for line := range strings.Lines(string(mounts)) {
-		id, _, _ := strings.Cut(line, " ")
-		if strings.Contains(line, " - fuse") {
-			onDrive = append(onDrive, []byte("mnt_id:\t"+id+"\n"))
+	for _, m := range mounts {
+		if strings.HasPrefix(m.Type, "fuse") {
+			onDrive = append(onDrive, fmt.Appendf(nil, "mnt_id:\t%d\n", m.ID))
 		}
 	}
 	procs, err := os.ReadFile(filepath.Join(group, "cgroup.procs"))

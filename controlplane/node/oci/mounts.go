@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 )
 
@@ -85,23 +86,14 @@ var system = []string{"/proc", "/sys", "/dev", "/usr", "/lib", "/lib64", "/bin",
 // forget detaches copies of the host's mounts that nobody here needs. Drives and
 // volumes above all: a copy would keep one alive that the host has unmounted.
 func forget(needs []string) error {
-	table, err := os.ReadFile("/proc/thread-self/mountinfo")
+	table, err := procfs.MountsOf("thread-self")
 	if err != nil {
 		return err
 	}
-	lines := strings.Split(strings.TrimSpace(string(table)), "\n")
-	slices.Reverse(lines) // what is mounted on top goes first
-	for _, line := range lines {
-		fields := strings.Fields(line)
-		if len(fields) < 5 {
-			continue
-		}
-		point, err := strconv.Unquote(`"` + strings.ReplaceAll(fields[4], `"`, `\"`) + `"`) // \040 is a space
-		if err != nil {
-			return fmt.Errorf("mount point %s: %w", fields[4], err)
-		}
-		_, after, _ := strings.Cut(line, " - ")
-		storage := strings.HasPrefix(after, "fuse") || strings.HasPrefix(after, "ext4 /dev/loop") && !slices.Contains(system, point)
+	for _, m := range slices.Backward(table) { // what is mounted on top goes first
+		point := m.Dir
+		volume := m.Type == "ext4" && strings.HasPrefix(m.Source, "/dev/loop") && !slices.Contains(system, point)
+		storage := strings.HasPrefix(m.Type, "fuse") || volume
 		needed := point == "/" ||
 			slices.ContainsFunc(system, func(dir string) bool { return under(point, dir) }) && !storage ||
 			slices.ContainsFunc(needs, func(path string) bool { return under(path, point) })

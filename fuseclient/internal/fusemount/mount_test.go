@@ -1,7 +1,6 @@
 package fusemount
 
 import (
-	"reflect"
 	"testing"
 
 	"agentdrive/internal/errs"
@@ -28,25 +27,4 @@ func TestUserAllowOther(t *testing.T) {
 			t.Errorf("%q", conf)
 		}
 	}
-}
-
-func TestMountinfo(t *testing.T) {
-	got := ParseMountinfo([]byte("22 1 0:21 / /proc rw - proc proc rw\n" +
-		`36 35 0:57 / /a\040b\134\101\9 rw,noatime shared:7 master:1 - fuse.agentdrive agentdrive rw,user_id=0` + "\nbroken - line\n"))
-	want := []Entry{{"0:21", "/proc", "proc"}, {"0:57", `/a b\A\9`, "fuse.agentdrive"}}
-	if !reflect.DeepEqual(got, want) {
-		t.Errorf("%q", got)
-	}
-}
-
-func FuzzMountinfo(f *testing.F) {
-	f.Add([]byte(`36 35 0:57 / /a\040b rw - fuse.agentdrive x rw`))
-	f.Add([]byte(`\0 \ \777 - `))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		for _, e := range ParseMountinfo(b) {
-			if e.Device == "" || e.Dir == "" || e.Type == "" {
-				t.Errorf("%q gives %+v", b, e)
-			}
-		}
-	})
 }

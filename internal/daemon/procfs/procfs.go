@@ -28,7 +28,7 @@ func Mounts() ([]Mount, error) {
 	return MountsOf("self")
 }
 
-// MountsOf lists the mounts that a process sees; pid may be "self".
+// MountsOf lists the mounts that a process sees; pid may be "self" or "thread-self".
 func MountsOf(pid string) ([]Mount, error) {
 	b, err := os.ReadFile("/proc/" + pid + "/mountinfo")
 	if err != nil {
@@ -43,8 +43,8 @@ func ParseMountinfo(text string) []Mount {
 	var out []Mount
 	for _, line := range strings.Split(text, "\n") {
 		before, after, ok := strings.Cut(line, " - ")
-		left, right := strings.Fields(before), strings.Fields(after)
-		if !ok || len(left) < 6 || len(right) < 2 {
+		left, right := strings.Split(before, " "), strings.Split(after, " ") // the source may be empty
+		if !ok || len(left) < 6 || len(right) < 2 || left[4] == "" || right[0] == "" {
 			continue
 		}
 		id, err := strconv.ParseUint(left[0], 10, 64)

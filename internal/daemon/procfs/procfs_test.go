@@ -14,6 +14,7 @@ func TestParseMountinfo(t *testing.T) {
 	const text = `23 28 0:21 / /proc rw,nosuid shared:13 - proc proc rw
 90 28 0:55 / /mnt/a\040b\134c rw,nosuid,nodev - fuse.agentdrive agentdrive:demo rw,user_id=0
 91 28 0:56 /sub /x rw master:1 shared:2 propagate_from:3 - ext4 /dev/sda1 rw
+93 28 0:57 / /y\101\9 rw - tmpfs  rw
 broken line
 92 28 - ext4
 `
@@ -22,6 +23,7 @@ broken line
 		{ID: 23, Device: "0:21", Root: "/", Dir: "/proc", Type: "proc", Source: "proc"},
 		{ID: 90, Device: "0:55", Root: "/", Dir: `/mnt/a b\c`, Type: "fuse.agentdrive", Source: "agentdrive:demo"},
 		{ID: 91, Device: "0:56", Root: "/sub", Dir: "/x", Type: "ext4", Source: "/dev/sda1"},
+		{ID: 93, Device: "0:57", Root: "/", Dir: `/yA\9`, Type: "tmpfs"},
 	}
 	if len(got) != len(want) {
 		t.Fatalf("%+v", got)
@@ -38,7 +40,7 @@ func FuzzParseMountinfo(f *testing.F) {
 	f.Add(`a b c d \9 e - f \777`)
 	f.Fuzz(func(t *testing.T, text string) {
 		for _, m := range procfs.ParseMountinfo(text) {
-			if m.Dir == "" || m.Type == "" || m.Source == "" {
+			if m.Dir == "" || m.Type == "" {
 				t.Fatalf("%+v from %q", m, text)
 			}
 		}
