@@ -45,7 +45,7 @@ type sessionFile struct {
 	record sessionRecord
 }
 
-// create makes a file, or takes over the one that a holder has kept locked.
+// create makes a file, or takes over the one that a keeper has kept locked.
 func (s SessionFiles) create(held *keeper.Scope, record sessionRecord) (*sessionFile, error) {
 	if s.Dir == "" {
 		return nil, nil

@@ -55,10 +55,10 @@ func (c *clusterMap) update(m *meta.MapReply, servers *members.Registry) error {
 	return servers.Set(addrs)
 }
 
-// holders lists the servers to read a block from. Those known to lack it come
+// replicas lists the servers to read a block from. Those known to lack it come
 // last, because they may have been repaired since. With moved, or if all of its
 // servers have been removed, those of later placement epochs follow.
-func holders(m *meta.MapReply, b *meta.BlockRef, moved bool) []chunk.ServerID {
+func replicas(m *meta.MapReply, b *meta.BlockRef, moved bool) []chunk.ServerID {
 	var have, lack []chunk.ServerID
 	for _, id := range m.Holders(b.PG, b.Epoch) {
 		if slices.Contains(b.Missing, id) {

@@ -278,7 +278,7 @@ func (d *dataPath) fetcher(grants *grants, b *meta.BlockRef, maybeDeleted, maybe
 		}
 		g.Proof = b.Proof
 		fetch := func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
-			from := holders(d.currentMap(), b, maybeMoved)
+			from := replicas(d.currentMap(), b, maybeMoved)
 			if len(from) == 0 {
 				// Written under an epoch newer than our map, which is fetched again.
 				return errs.E("mount.read", errs.Unavailable, fmt.Sprintf("the cluster map does not know placement epoch %d of block %s", b.Epoch, id), nil)

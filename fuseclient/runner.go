@@ -36,7 +36,7 @@ type runner struct {
 
 	history     metaclient.History
 	sessionFile *sessionFile
-	journal     *journal.Journal         // nil without a holder; used under mu
+	journal     *journal.Journal         // nil without a keeper; used under mu
 	takeover    atomic.Pointer[takeover] // nil unless one is in progress
 
 	version atomic.Uint32 // a cluster version known to be committed; a later map may lag

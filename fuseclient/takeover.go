@@ -13,7 +13,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Names of what the holder keeps for a client.
+// Names of what the keeper keeps for a client.
 const (
 	heldClient  = "client"
 	heldJournal = "journal"

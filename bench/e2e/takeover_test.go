@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/bench/cluster"
-	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon"
 	"agentdrive/internal/daemon/lockfile"
 )
 
@@ -258,7 +258,7 @@ func TestTakeover(t *testing.T) {
 	t.Run("an upgrade that fails", func(t *testing.T) {
 		broken := t.TempDir() + "/broken"
 		noError(t, os.WriteFile(broken, []byte("#!/bin/sh\nexit 1\n"), 0o755))
-		err := keeper.RequestRestart(t.Context(), strings.TrimSuffix(lock, "lock")+"sock", lock, broken)
+		err := daemon.FilesAt(strings.TrimSuffix(lock, "lock")).Restart(t.Context(), broken)
 		if err == nil || !strings.Contains(err.Error(), "previous program is serving") {
 			t.Errorf("got %v", err)
 		}

@@ -3,7 +3,6 @@ package mountd
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log"
 	"os"
@@ -14,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon"
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
 )
@@ -28,17 +27,17 @@ const (
 	disconnectWait = 5 * time.Second
 )
 
-// heldDaemon is the holder's scope for the daemon's lock.
+// heldDaemon is the keeper's scope for the daemon's lock.
 const heldDaemon = "daemon"
 
 type umountArgs struct {
 	Mode Mode `json:"mode"`
 }
 
-// daemon serves one mount.
+// server serves one mount.
 //
 // Lock order: turn, then mu.
-type daemon struct {
+type server struct {
 	reg Registry
 	cfg Config
 	fs  Filesystem
@@ -65,21 +64,21 @@ type daemon struct {
 func Serve(ctx context.Context, r Registry, c Config, serve ServeFunc, ready func()) error {
 	lctx, cancel := context.WithTimeout(ctx, lockWait)
 	defer cancel()
-	lock, err := c.Holder.Scope(heldDaemon).Lock(func() (*lockfile.Lock, error) { return lockfile.Wait(lctx, r.file(Key(c.Dir), ".lock")) })
+	process, err := daemon.Lock(c.Keeper, heldDaemon, func() (*lockfile.Lock, error) { return lockfile.Wait(lctx, r.file(Key(c.Dir), ".lock")) })
 	if err != nil {
 		return errs.E("mount", errs.Locked, c.Dir+" is served by another process", err)
 	}
-	defer func() { lock.Close() }()                                       // lock is replaced by a lazy unmount
-	key := strings.TrimSuffix(filepath.Base(lock.File().Name()), ".lock") // the previous daemon may have moved aside
+	defer process.Unlock()
+	key := strings.TrimSuffix(filepath.Base(process.LockPath()), ".lock") // the previous daemon may have moved aside
 	started := time.Now().UTC().Truncate(time.Second)
-	if previous, err := r.load(key); err == nil && c.Holder.Inherited() {
+	if previous, err := r.load(key); err == nil && c.Keeper.Inherited() {
 		started, c.Detached = previous.Started, previous.Detached
 	}
 	fs, err := serve(ctx, c)
 	if err != nil {
 		return err
 	}
-	d := &daemon{
+	d := &server{
 		reg: r, cfg: c, fs: fs, log: log.New(c.Log, "mount: ", log.LstdFlags|log.Lmsgprefix),
 		disconnected: make(chan struct{}), ended: make(chan struct{}), detached: make(chan struct{}, 1),
 		rec: Record{
@@ -89,9 +88,14 @@ func Serve(ctx context.Context, r Registry, c Config, serve ServeFunc, ready fun
 		},
 		gone: c.Detached,
 	}
-	control, err := d.appear(key)
-	if err != nil && c.Holder.Inherited() {
-		return err // the holder tries again
+	err = process.Listen(r.files(key).Socket, daemon.Service{Handle: d.handle, Restart: d.restart})
+	if err == nil {
+		if err = d.storeRecord(key); err != nil {
+			process.StopListening()
+		}
+	}
+	if err != nil && c.Keeper.Inherited() {
+		return err // the keeper tries again
 	} else if err != nil {
 		// Nobody has used the mount yet: nothing is lost.
 		_ = unmount(c.Dir, unix.MNT_DETACH)
@@ -99,7 +103,7 @@ func Serve(ctx context.Context, r Registry, c Config, serve ServeFunc, ready fun
 		return err
 	}
 	go d.finish()
-	c.Holder.Ready()
+	process.Ready()
 	ready()
 	for done := ctx.Done(); ; {
 		select {
@@ -108,7 +112,7 @@ func Serve(ctx context.Context, r Registry, c Config, serve ServeFunc, ready fun
 			go d.stop()
 			continue
 		case <-d.detached:
-			if lock, control, key, err = d.moveAside(lock, control, key); err != nil {
+			if key, err = d.moveAside(process, key); err != nil {
 				d.log.Print(err)
 			}
 			continue
@@ -116,52 +120,39 @@ func Serve(ctx context.Context, r Registry, c Config, serve ServeFunc, ready fun
 		}
 		break
 	}
-	control.Close()
+	process.StopListening()
 	if err := r.remove(key); err != nil {
 		d.log.Print(err)
 	}
 	return d.stopped
 }
 
-// appear writes the record and opens the control socket of key.
-func (d *daemon) appear(key string) (*ctl.Server, error) {
-	control, err := ctl.Listen(d.reg.file(key, ".sock"), d.handle)
-	if err != nil {
-		return nil, err
-	}
+// storeRecord enters the mount in the registry.
+func (d *server) storeRecord(key string) error {
 	d.mu.Lock()
 	rec := d.rec
 	d.mu.Unlock()
-	if err := d.reg.store(key, rec); err != nil && d.cfg.Holder.Inherited() {
+	err := d.reg.store(key, rec)
+	if err != nil && d.cfg.Keeper.Inherited() {
 		d.log.Printf("cannot update the registry: %v", err) // a full disk must not end the mount
-	} else if err != nil {
-		control.Close()
-		return nil, err
+		return nil
 	}
-	return control, nil
+	return err
 }
 
-// moveAside goes on under another key, so that the directory is free for a
-// new mount. On failure the old key stays in use.
-func (d *daemon) moveAside(lock *lockfile.Lock, control *ctl.Server, key string) (*lockfile.Lock, *ctl.Server, string, error) {
-	aside := fmt.Sprintf("%s-%d", key, os.Getpid())
-	newLock, err := lockfile.Try(d.reg.file(aside, ".lock"))
-	if err != nil {
-		return lock, control, key, err
-	}
-	newControl, err := d.appear(aside)
-	if err != nil {
-		newLock.Close()
-		return lock, control, key, err
-	}
-	control.Close()
-	err = errors.Join(d.cfg.Holder.Scope(heldDaemon).KeepLock(newLock), d.reg.remove(key))
-	lock.Close()
-	return newLock, newControl, aside, err
+// moveAside continues under another key, so that the directory is free for a
+// new mount. It returns the key in use, which after a failure may be the old one.
+func (d *server) moveAside(process *daemon.Process, key string) (string, error) {
+	old, aside := key, fmt.Sprintf("%s-%d", key, os.Getpid())
+	err := process.Move(d.reg.files(aside), func() error { return d.storeRecord(aside) }, func() error {
+		key = aside
+		return d.reg.remove(old)
+	})
+	return key, err
 }
 
 // finish waits for the end of the connection and closes the filesystem.
-func (d *daemon) finish() {
+func (d *server) finish() {
 	err := d.fs.Wait()
 	close(d.disconnected)
 	d.mu.Lock()
@@ -191,7 +182,7 @@ func (d *daemon) finish() {
 // takeAway removes a mount whose connection was cut by somebody else: without
 // a daemon it would answer ENOTCONN only. Holding the directory's lock, we know
 // that a mount of ours there is this one.
-func (d *daemon) takeAway() {
+func (d *server) takeAway() {
 	ours, err := mountedHere(d.cfg.Dir)
 	if err == nil && ours {
 		err = unmount(d.cfg.Dir, unix.MNT_DETACH)
@@ -202,7 +193,7 @@ func (d *daemon) takeAway() {
 }
 
 // stop is mode Stop on behalf of a signal.
-func (d *daemon) stop() {
+func (d *server) stop() {
 	ctx, cancel := context.WithTimeout(context.Background(), stopFlush)
 	defer cancel()
 	if _, err := d.umount(ctx, Stop); err != nil {
@@ -210,7 +201,7 @@ func (d *daemon) stop() {
 	}
 }
 
-func (d *daemon) handle(ctx context.Context, op string, args json.RawMessage) (any, error) {
+func (d *server) handle(ctx context.Context, op string, args json.RawMessage) (any, error) {
 	switch op {
 	case "status":
 		return d.status(), nil
@@ -222,14 +213,12 @@ func (d *daemon) handle(ctx context.Context, op string, args json.RawMessage) (a
 		return nil, d.quiesce(ctx, args)
 	case "resume":
 		return nil, d.fs.Resume(ctx)
-	case "restart":
-		return nil, d.restart(ctx, args)
 	case "stats":
 		return Metrics(d.fs.Stats()), nil
 	case "umount":
-		var a umountArgs
-		if err := json.Unmarshal(args, &a); err != nil {
-			return nil, errs.E("mount", errs.Invalid, "umount", err)
+		a, err := daemon.Args[umountArgs](op, args)
+		if err != nil {
+			return nil, err
 		}
 		out, err := d.umount(ctx, a.Mode)
 		out.Lost = d.fs.Health().Lost
@@ -240,7 +229,7 @@ func (d *daemon) handle(ctx context.Context, op string, args json.RawMessage) (a
 
 // sync makes everything durable. Like syncfs(2), it also fails once for changes
 // that were lost since the previous call.
-func (d *daemon) sync(ctx context.Context) error {
+func (d *server) sync(ctx context.Context) error {
 	err := d.fs.Sync(ctx)
 	lost := d.fs.Health().Lost
 	d.mu.Lock()
@@ -256,7 +245,7 @@ func lostError(op, text string) error {
 	return errs.E(op, errs.IO, text, nil).WithHint("files written at that time may be short or missing; see the mount's log and write them again")
 }
 
-func (d *daemon) status() Status {
+func (d *server) status() Status {
 	st := Status{Health: d.fs.Health()}
 	d.mu.Lock()
 	st.Record = d.rec
@@ -267,7 +256,7 @@ func (d *daemon) status() Status {
 	return st
 }
 
-func (d *daemon) umount(ctx context.Context, mode Mode) (Outcome, error) {
+func (d *server) umount(ctx context.Context, mode Mode) (Outcome, error) {
 	d.turn.Lock()
 	defer d.turn.Unlock()
 	d.mu.Lock()
@@ -307,7 +296,7 @@ func (d *daemon) umount(ctx context.Context, mode Mode) (Outcome, error) {
 }
 
 // plain unmounts a flushed mount; if it is busy, the mode decides.
-func (d *daemon) plain(out *Outcome, mode Mode) error {
+func (d *server) plain(out *Outcome, mode Mode) error {
 	d.set(func() { d.gone = true })
 	used, err := unmountUnused(d.cfg.Dir)
 	if err == nil || errs.Is(err, errs.NotExist) {
@@ -337,7 +326,7 @@ func (d *daemon) plain(out *Outcome, mode Mode) error {
 // awaitDisconnect follows an unmount. A bind mount, or a mount namespace that was
 // copied with the mount in it, keeps the connection open. The daemon then goes on
 // as after a lazy unmount, unless it is being stopped.
-func (d *daemon) awaitDisconnect(out *Outcome, mode Mode) error {
+func (d *server) awaitDisconnect(out *Outcome, mode Mode) error {
 	select {
 	case <-d.disconnected:
 		return nil
@@ -354,7 +343,7 @@ func (d *daemon) awaitDisconnect(out *Outcome, mode Mode) error {
 }
 
 // force throws buffered data away and unmounts whoever is inside.
-func (d *daemon) force(out *Outcome, detached bool) error {
+func (d *server) force(out *Outcome, detached bool) error {
 	h := d.fs.Health()
 	out.DiscardedBytes, out.DiscardedFiles = h.DirtyBytes, h.DirtyFiles
 	d.set(func() { d.gone, d.discard = true, true })
@@ -369,7 +358,7 @@ func (d *daemon) force(out *Outcome, detached bool) error {
 }
 
 // endDetached ends a mount that is detached already.
-func (d *daemon) endDetached(mode Mode) error {
+func (d *server) endDetached(mode Mode) error {
 	if mode != Stop {
 		return errs.E("umount", errs.Busy, "detached, and files are still open", nil)
 	}
@@ -377,12 +366,12 @@ func (d *daemon) endDetached(mode Mode) error {
 }
 
 // cutOff ends the connection below the open files.
-func (d *daemon) cutOff() error {
+func (d *server) cutOff() error {
 	d.set(func() { d.cut = true })
 	return d.fs.Close()
 }
 
-func (d *daemon) set(change func()) {
+func (d *server) set(change func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	change()

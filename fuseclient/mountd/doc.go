@@ -22,7 +22,7 @@
 //	sync           everything published is durable
 //	quiesce {force} no session, operations wait
 //	resume         a new session
-//	restart PATH   see keeper.RequestRestart
+//	restart PATH   see daemon.Files.Restart
 //	stats          -> list of Metric
 //	umount {mode}  -> Outcome, sent when it is done
 //
@@ -33,7 +33,7 @@
 //
 // # Failures
 //
-//	daemon killed          its holder starts another, which takes over
+//	daemon killed          its keeper starts another, which takes over
 //	both killed            the mount answers ENOTCONN; umount and mount clean
 //	                       it up and say so
 //	servers away           a flush waits until its context ends: errs.Timeout,
@@ -76,7 +76,7 @@ type Config struct {
 	LogLevel   string       // debug, info, warn or error
 	LogFormat  string       // text or json
 	Metrics    string       // address for GET /metrics, "" = none
-	Holder     *keeper.Link // nil in the foreground
+	Keeper     *keeper.Link // nil in the foreground
 	Detached   bool         // the previous daemon was serving it after a lazy unmount
 }
 

@@ -24,7 +24,7 @@ func (r Registry) Resume(ctx context.Context, dir string) error {
 	return r.call(ctx, dir, "resume", nil, nil)
 }
 
-func (d *daemon) quiesce(ctx context.Context, args json.RawMessage) error {
+func (d *server) quiesce(ctx context.Context, args json.RawMessage) error {
 	var a quiesceArgs
 	if err := json.Unmarshal(args, &a); err != nil {
 		return errs.E("mount", errs.Invalid, "quiesce", err)

@@ -2,27 +2,24 @@ package mountd
 
 import (
 	"context"
-	"encoding/json"
 
-	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/fusetransport"
 )
 
-// HeldMount is the holder's scope for what a ServeFunc keeps.
+// HeldMount is the keeper's scope for what a ServeFunc keeps.
 const HeldMount = "mount"
 
 // Restart replaces the daemon of the mount on dir by one that runs program.
 func (r Registry) Restart(ctx context.Context, dir, program string) error {
-	return keeper.RequestRestart(ctx, r.file(Key(dir), ".sock"), r.file(Key(dir), ".lock"), program)
+	return r.files(Key(dir)).Restart(ctx, program)
 }
 
-func (d *daemon) restart(ctx context.Context, args json.RawMessage) error {
-	var program string
-	if err := json.Unmarshal(args, &program); err != nil {
-		return errs.E("restart", errs.Invalid, "", err)
-	}
-	if d.cfg.Holder != nil && !fusetransport.Kept(d.cfg.Holder.Scope(HeldMount)) {
+func (r Registry) files(key string) daemon.Files { return daemon.FilesAt(r.file(key, ".")) }
+
+func (d *server) restart(ctx context.Context, replace func() error) error {
+	if d.cfg.Keeper != nil && !fusetransport.Kept(d.cfg.Keeper.Scope(HeldMount)) {
 		return errs.E("restart", errs.Unsupported, "open files would fail, because the mount uses io_uring or this kernel is older than Linux 6.9", nil).
 			WithHint("unmount it and mount it again")
 	}
@@ -31,13 +28,13 @@ func (d *daemon) restart(ctx context.Context, args json.RawMessage) error {
 	if err := d.fs.Flush(ctx); err != nil { // less is at stake if the new program fails
 		return err
 	}
-	return d.cfg.Holder.Restart(program)
+	return replace()
 }
 
 // aliveFor is alive before an unmount. Mode Force first ends a takeover that waits.
 func (r Registry) aliveFor(ctx context.Context, key string, mode Mode) (bool, error) {
 	if mode == Force {
-		if err := keeper.Abandon(ctx, r.file(key, ".sock"), r.file(key, ".lock")); err != nil {
+		if err := r.files(key).Abandon(ctx); err != nil {
 			return false, err
 		}
 	}

@@ -5,9 +5,9 @@ import (
 	"path/filepath"
 	"time"
 
+	"agentdrive/internal/daemon"
 	"agentdrive/internal/daemon/background"
 	"agentdrive/internal/daemon/ctl"
-	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
@@ -20,6 +20,8 @@ type Client struct {
 	// started when a mount is asked for and none runs.
 	Daemon background.Spec
 }
+
+func files(dir string) daemon.Files { return daemon.FilesAt(filepath.Clean(dir) + "/") }
 
 func file(dir, name string) string { return filepath.Join(dir, name) }
 
@@ -50,7 +52,7 @@ func (c *Client) Ensure(ctx context.Context, r Request) (existed bool, err error
 
 // PID returns the daemon's process ID, or 0 if none is running.
 func (c *Client) PID() int {
-	pid, _, _ := lockfile.Held(file(c.Dir, "lock"))
+	pid, _, _ := lockfile.Held(files(c.Dir).Lock)
 	return pid
 }
 
@@ -126,7 +128,7 @@ func (c *Client) Watch(ctx context.Context) (stopped bool, err error) {
 // could not flush, and nothing was stopped. discard gives such writes up.
 func (c *Client) Stop(ctx context.Context, discard bool) error {
 	if discard {
-		if err := keeper.Abandon(ctx, file(c.Dir, "sock"), file(c.Dir, "lock")); err != nil {
+		if err := files(c.Dir).Abandon(ctx); err != nil {
 			return err
 		}
 	}
@@ -138,7 +140,7 @@ func (c *Client) Stop(ctx context.Context, discard bool) error {
 			return err
 		}
 	}
-	l, err := lockfile.Wait(ctx, file(c.Dir, "lock"))
+	l, err := lockfile.Wait(ctx, files(c.Dir).Lock)
 	if err != nil {
 		return err
 	}
@@ -151,7 +153,7 @@ func (c *Client) Restart(ctx context.Context, program string) (bool, error) {
 	if runs, err := c.Runs(ctx); err != nil || !runs {
 		return false, err
 	}
-	return true, keeper.RequestRestart(ctx, file(c.Dir, "sock"), file(c.Dir, "lock"), program)
+	return true, files(c.Dir).Restart(ctx, program)
 }
 
 // lookEvery is the pause between looks at a daemon that begins or ends.
@@ -161,7 +163,7 @@ const lookEvery = 5 * time.Millisecond
 // or to end.
 func (c *Client) Runs(ctx context.Context) (bool, error) {
 	for {
-		_, held, err := lockfile.Held(file(c.Dir, "lock"))
+		_, held, err := lockfile.Held(files(c.Dir).Lock)
 		if err != nil || !held {
 			return false, err
 		}
@@ -197,5 +199,5 @@ func (c *Client) Start(ctx context.Context) error {
 }
 
 func (c *Client) call(ctx context.Context, op string, args, result any) error {
-	return ctl.Call(ctx, file(c.Dir, "sock"), op, args, result)
+	return ctl.Call(ctx, files(c.Dir).Socket, op, args, result)
 }

@@ -13,7 +13,7 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
-	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon"
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
@@ -44,10 +44,10 @@ type Config struct {
 // abortWait bounds the wait for mounts to end once their data is given up.
 const abortWait = 30 * time.Second
 
-// daemon holds the mounts of a host.
+// server holds the mounts of a host.
 //
 // Lock order: turn of a sandbox, then mu.
-type daemon struct {
+type server struct {
 	cfg    Config
 	link   *fuseclient.Link
 	meter  *fuseclient.Meter // of all mounts together
@@ -73,11 +73,11 @@ type box struct {
 // Serve runs the daemon until ctx ends or it is told to stop. ready is called
 // once it answers. errs.Locked: another one runs.
 func Serve(ctx context.Context, cfg Config, ready func()) error {
-	lock, err := cfg.Holder.Scope("daemon").Lock(func() (*lockfile.Lock, error) { return lockfile.Try(file(cfg.Dir, "lock")) })
+	process, err := daemon.Lock(cfg.Holder, "daemon", func() (*lockfile.Lock, error) { return lockfile.Try(files(cfg.Dir).Lock) })
 	if err != nil {
 		return err
 	}
-	defer lock.Close()
+	defer process.Unlock()
 	link, err := fuseclient.NewLink(fuseclient.LinkConfig{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Disk: cfg.Disk, Log: cfg.Log})
 	if err != nil {
 		return err
@@ -85,7 +85,7 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	if cfg.Metrics == nil {
 		cfg.Metrics = obs.NewRegistry()
 	}
-	d := &daemon{
+	d := &server{
 		cfg: cfg, link: link, meter: fuseclient.NewMeter(cfg.Metrics), ended: make(chan struct{}),
 		boxes: map[string]*box{}, serving: map[string]bool{},
 	}
@@ -106,11 +106,10 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 			cfg.Log.Warn("cannot connect to the servers before the first mount", "err", err)
 		}
 	}()
-	control, err := ctl.Listen(file(cfg.Dir, "sock"), d.handle)
-	if err != nil {
+	if err := process.Listen(files(cfg.Dir).Socket, daemon.Service{Handle: d.handle, Restart: d.restart}); err != nil {
 		return errors.Join(err, link.Close())
 	}
-	cfg.Holder.Ready()
+	process.Ready()
 	ready()
 	select {
 	case <-d.ended:
@@ -129,32 +128,24 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	}
 	d.giveUp()
 	<-warm
-	return errors.Join(control.Close(), link.Close())
+	return errors.Join(process.StopListening(), link.Close())
 }
 
-func (d *daemon) handle(ctx context.Context, op string, args json.RawMessage) (any, error) {
+func (d *server) handle(ctx context.Context, op string, args json.RawMessage) (any, error) {
 	switch op {
 	case "mount":
-		r, err := decode[Request](args)
+		r, err := daemon.Args[Request](op, args)
 		if err != nil {
 			return nil, err
 		}
 		return d.mount(ctx, r)
 	case "unmount", "block", "release":
-		p, err := decode[place](args)
+		p, err := daemon.Args[place](op, args)
 		if err != nil {
 			return nil, err
 		}
 		do := map[string]func(context.Context, place) error{"unmount": d.unmount, "block": d.block, "release": d.release}[op]
 		return nil, do(ctx, p)
-	case "ping":
-		return nil, nil
-	case "restart":
-		program, err := decode[string](args)
-		if err != nil {
-			return nil, err
-		}
-		return nil, d.restart(ctx, program)
 	case "list":
 		return d.list(), nil
 	case "metrics":
@@ -166,7 +157,7 @@ func (d *daemon) handle(ctx context.Context, op string, args json.RawMessage) (a
 		}
 		return true, nil
 	case "stop":
-		s, err := decode[stop](args)
+		s, err := daemon.Args[stop](op, args)
 		if err != nil {
 			return nil, err
 		}
@@ -175,14 +166,7 @@ func (d *daemon) handle(ctx context.Context, op string, args json.RawMessage) (a
 	return nil, errs.E("mounter", errs.Unsupported, "control operation "+op, nil)
 }
 
-func decode[T any](args json.RawMessage) (v T, err error) {
-	if err := json.Unmarshal(args, &v); err != nil {
-		return v, errs.E("mounter", errs.Invalid, "arguments", err)
-	}
-	return v, nil
-}
-
-func (d *daemon) list() []Status {
+func (d *server) list() []Status {
 	d.mu.Lock()
 	var all []*mount
 	leaving := map[*mount]bool{}
@@ -217,7 +201,7 @@ func (d *daemon) list() []Status {
 
 // stop flushes everything, then cuts all connections and ends the daemon. The
 // mounts stay where they are: what is written there fails.
-func (d *daemon) stop(ctx context.Context, discard bool) error {
+func (d *server) stop(ctx context.Context, discard bool) error {
 	d.mu.Lock()
 	d.stopping = true // no more mounts
 	var all []*mount

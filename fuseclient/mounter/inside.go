@@ -25,7 +25,7 @@ type stand struct {
 }
 
 // space opens what the first process of a sandbox sees.
-func (d *daemon) space(pid int) (*nsmount.Space, error) {
+func (d *server) space(pid int) (*nsmount.Space, error) {
 	in := nsmount.Inside{Served: d.serves, Helper: d.cfg.Helper}
 	if d.cfg.Inside || !kernel.MapsIDs() {
 		in.Helper = nil // the drives belong to the sandbox's users, and nobody else may enter
@@ -41,7 +41,7 @@ type placing struct {
 }
 
 // place mounts a tree.
-func (d *daemon) place(ctx context.Context, b *box, space *nsmount.Space, t placing, p nsmount.Place) error {
+func (d *server) place(ctx context.Context, b *box, space *nsmount.Space, t placing, p nsmount.Place) error {
 	var s *stand
 	p.Hold = func(ctx context.Context, spot nsmount.Spot) (err error) {
 		s, err = d.hold(ctx, b, t, spot)
@@ -66,7 +66,7 @@ func (d *daemon) place(ctx context.Context, b *box, space *nsmount.Space, t plac
 // cover has those places inside m, which stands nowhere yet, answer with errors at
 // which other drives are to be mounted next. Else a process that waits for one of them
 // would write to the folder beneath.
-func (d *daemon) cover(ctx context.Context, b *box, space *nsmount.Space, m *mount, places []string) error {
+func (d *server) cover(ctx context.Context, b *box, space *nsmount.Space, m *mount, places []string) error {
 	covered := ""
 	for _, at := range slices.Sorted(slices.Values(places)) {
 		path, ok := strings.CutPrefix(at, m.At+"/")
@@ -91,7 +91,7 @@ func (d *daemon) cover(ctx context.Context, b *box, space *nsmount.Space, m *mou
 	return nil
 }
 
-func (d *daemon) hold(ctx context.Context, b *box, t placing, p nsmount.Spot) (*stand, error) {
+func (d *server) hold(ctx context.Context, b *box, t placing, p nsmount.Spot) (*stand, error) {
 	d.mu.Lock()
 	var outer *mount
 	for _, o := range b.mounts {
@@ -124,7 +124,7 @@ func (s *stand) release(ctx context.Context) {
 
 // free ends the stand of a place, if it is that of m; nil: of whatever was there. See
 // release for ctx.
-func (d *daemon) free(ctx context.Context, b *box, at string, m *mount) {
+func (d *server) free(ctx context.Context, b *box, at string, m *mount) {
 	d.mu.Lock()
 	s := b.stands[at]
 	if s != nil && (m == nil || s.m == m) {
@@ -137,7 +137,7 @@ func (d *daemon) free(ctx context.Context, b *box, at string, m *mount) {
 }
 
 // vacant fails if something is mounted inside m: it would be gone with it.
-func (d *daemon) vacant(ctx context.Context, b *box, space *nsmount.Space, m *mount) error {
+func (d *server) vacant(ctx context.Context, b *box, space *nsmount.Space, m *mount) error {
 	d.mu.Lock()
 	var inner []string
 	for at, s := range b.stands {
@@ -162,7 +162,7 @@ func (d *daemon) vacant(ctx context.Context, b *box, space *nsmount.Space, m *mo
 }
 
 // inward lists the mounts of a sandbox, those inside others before these.
-func (d *daemon) inward(b *box) []*mount {
+func (d *server) inward(b *box) []*mount {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	depth := map[*mount]int{}

@@ -11,7 +11,7 @@
 //	sock    control socket (package ctl)
 //
 // It keeps nothing on disk: what should be mounted is known to those who ask.
-// If it dies, its holder process starts another that takes the mounts over. Where
+// If it dies, its keeper process starts another that takes the mounts over. Where
 // that is impossible they stay in the sandboxes and answer ENOTCONN, so nothing
 // is written to the folders beneath; a Mount at the same place then takes the
 // place of the dead one, and nobody sees the folder in between.

@@ -34,13 +34,13 @@ type mount struct {
 
 func (m *Mount) label() string { return m.Sandbox + ":" + m.At }
 
-func (d *daemon) serves(device string) bool {
+func (d *server) serves(device string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.serving[device]
 }
 
-func (d *daemon) boxLocked(sandbox string) *box {
+func (d *server) boxLocked(sandbox string) *box {
 	b := d.boxes[sandbox]
 	if b == nil {
 		b = &box{turn: make(chan struct{}, 1), mounts: map[string]*mount{}, stands: map[string]*stand{}}
@@ -51,7 +51,7 @@ func (d *daemon) boxLocked(sandbox string) *box {
 }
 
 // take waits for the turn to change a sandbox's mounts; done gives it back.
-func (d *daemon) take(ctx context.Context, sandbox string) (b *box, done func(), err error) {
+func (d *server) take(ctx context.Context, sandbox string) (b *box, done func(), err error) {
 	d.mu.Lock()
 	b = d.boxLocked(sandbox)
 	d.mu.Unlock()
@@ -63,7 +63,7 @@ func (d *daemon) take(ctx context.Context, sandbox string) (b *box, done func(),
 	}
 }
 
-func (d *daemon) mount(ctx context.Context, r Request) (existed bool, err error) {
+func (d *server) mount(ctx context.Context, r Request) (existed bool, err error) {
 	const op = "drive.mount"
 	if r.Token == "" {
 		// The daemon holds the cluster's key; what a sandbox may do must not
@@ -126,7 +126,7 @@ func (d *daemon) mount(ctx context.Context, r Request) (existed bool, err error)
 }
 
 // open opens the session and the tree that shows it.
-func (d *daemon) open(ctx context.Context, r Request, space *nsmount.Space) (_ *mount, err error) {
+func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *mount, err error) {
 	m := &mount{Mount: r.Mount, space: space.ID(), over: make(chan struct{}), held: d.cfg.Holder.Scope(mountScope + rand.Text())}
 	defer func() {
 		if err != nil {
@@ -143,14 +143,14 @@ func (d *daemon) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 	return m, nil
 }
 
-func (d *daemon) clientConfig(m *mount, token string) fuseclient.Config {
+func (d *server) clientConfig(m *mount, token string) fuseclient.Config {
 	return fuseclient.Config{
 		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, Dir: m.label(), Meter: d.meter,
 		Log: d.cfg.Log.With("sandbox", m.Sandbox), Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")}, Holder: m.held,
 	}
 }
 
-func (d *daemon) kernelConfig(m *mount) kernel.Config {
+func (d *server) kernelConfig(m *mount) kernel.Config {
 	return kernel.Config{
 		Dir: m.label(), Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
 		RootUID: m.UID, RootGID: m.GID, Logger: d.cfg.Log.With("sandbox", m.Sandbox), Metrics: d.cfg.Metrics,
@@ -206,13 +206,13 @@ func ended() context.Context {
 }
 
 // at returns the mount at a path that is still served.
-func (d *daemon) at(b *box, path string) *mount {
+func (d *server) at(b *box, path string) *mount {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return b.mounts[path]
 }
 
-func (d *daemon) add(b *box, m *mount) error {
+func (d *server) add(b *box, m *mount) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.stopping {
@@ -229,7 +229,7 @@ func (d *daemon) add(b *box, m *mount) error {
 }
 
 // leave notes that a mount is at its place no longer.
-func (d *daemon) leave(b *box, m *mount) {
+func (d *server) leave(b *box, m *mount) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if b.mounts[m.At] == m {
@@ -258,7 +258,7 @@ func (m *mount) flush(ctx context.Context) error {
 
 // finish waits for the end of a connection, publishes what is left, however
 // long the servers are away, and forgets the mount.
-func (d *daemon) finish(b *box, m *mount) {
+func (d *server) finish(b *box, m *mount) {
 	m.tree.Wait()
 	d.leave(b, m) // the sandbox has ended, or has taken it away itself
 	d.free(ended(), b, m.At, m)
@@ -278,7 +278,7 @@ func (d *daemon) finish(b *box, m *mount) {
 	close(m.over)
 }
 
-func (d *daemon) unmount(ctx context.Context, p place) (err error) {
+func (d *server) unmount(ctx context.Context, p place) (err error) {
 	b, done, err := d.take(ctx, p.Sandbox)
 	if err != nil {
 		return err
@@ -288,7 +288,7 @@ func (d *daemon) unmount(ctx context.Context, p place) (err error) {
 }
 
 // takeAway unmounts with the sandbox's turn.
-func (d *daemon) takeAway(ctx context.Context, b *box, p place) error {
+func (d *server) takeAway(ctx context.Context, b *box, p place) error {
 	m := d.at(b, p.At)
 	if m == nil {
 		return d.detach(ctx, b, nil, p)
@@ -309,7 +309,7 @@ func (d *daemon) takeAway(ctx context.Context, b *box, p place) error {
 
 // detach takes away what stands at a place: m, and what dead daemons left. m is nil
 // where this daemon has mounted nothing.
-func (d *daemon) detach(ctx context.Context, b *box, m *mount, p place) (err error) {
+func (d *server) detach(ctx context.Context, b *box, m *mount, p place) (err error) {
 	space, err := d.space(p.PID)
 	if err != nil {
 		return err
@@ -333,7 +333,7 @@ func (d *daemon) detach(ctx context.Context, b *box, m *mount, p place) (err err
 }
 
 // block lets a place where nothing is mounted answer with errors.
-func (d *daemon) block(ctx context.Context, p place) (err error) {
+func (d *server) block(ctx context.Context, p place) (err error) {
 	b, done, err := d.take(ctx, p.Sandbox)
 	if err != nil {
 		return err
@@ -355,7 +355,7 @@ func (d *daemon) block(ctx context.Context, p place) (err error) {
 }
 
 // bury takes away what dead daemons left at a path.
-func (d *daemon) bury(ctx context.Context, space *nsmount.Space, path string, must bool) error {
+func (d *server) bury(ctx context.Context, space *nsmount.Space, path string, must bool) error {
 	for ; ; must = false {
 		found, err := space.Look(ctx, path)
 		if err != nil {
@@ -375,7 +375,7 @@ func (d *daemon) bury(ctx context.Context, space *nsmount.Space, path string, mu
 
 // release takes all mounts of a sandbox away that is about to end, or waits for
 // their end if it has ended.
-func (d *daemon) release(ctx context.Context, p place) error {
+func (d *server) release(ctx context.Context, p place) error {
 	b, done, err := d.take(ctx, p.Sandbox)
 	if err != nil {
 		return err
@@ -409,7 +409,7 @@ func (d *daemon) release(ctx context.Context, p place) error {
 }
 
 // await returns when no session of a sandbox is left, and forgets it.
-func (d *daemon) await(ctx context.Context, b *box, sandbox string) error {
+func (d *server) await(ctx context.Context, b *box, sandbox string) error {
 	for {
 		d.mu.Lock()
 		var m *mount

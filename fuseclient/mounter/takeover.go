@@ -11,7 +11,7 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// Each mount has a scope of its own in the holder, with a savedMount.
+// Each mount has a scope of its own in the keeper, with a savedMount.
 const (
 	mountScope = "mount-"
 	heldMount  = "mount"
@@ -23,7 +23,7 @@ type savedMount struct {
 	Leaving bool
 }
 
-func (d *daemon) save(m *mount, leaving bool) {
+func (d *server) save(m *mount, leaving bool) {
 	if err := keeper.Save(m.held, heldMount, savedMount{m.Mount, m.space, leaving}); err != nil {
 		d.cfg.Log.Error("cannot record a mount for the next daemon", "mount", m.label(), "err", err)
 	}
@@ -31,7 +31,7 @@ func (d *daemon) save(m *mount, leaving bool) {
 
 // takeOver continues the mounts of the previous daemon. After an error the process
 // must exit, and leave them to the next one.
-func (d *daemon) takeOver(ctx context.Context) error {
+func (d *server) takeOver(ctx context.Context) error {
 	var all []*mount
 	leaving := map[*mount]bool{}
 	for _, name := range d.cfg.Holder.Scopes() {
@@ -85,7 +85,7 @@ func (d *daemon) takeOver(ctx context.Context) error {
 // resume serves a mount again. If its connection is gone, m.tree stays nil and its
 // buffered writes are stored in the background. So it does if its state is damaged:
 // that must not take the other mounts down.
-func (d *daemon) resume(ctx context.Context, m *mount) (err error) {
+func (d *server) resume(ctx context.Context, m *mount) (err error) {
 	m.client, err = fuseclient.Open(ctx, d.clientConfig(m, ""))
 	if err == nil && kernel.CanTakeOver(m.held) {
 		m.tree, err = kernel.TakeOver(m.client, d.kernelConfig(m))
@@ -107,7 +107,7 @@ func (d *daemon) resume(ctx context.Context, m *mount) (err error) {
 }
 
 // restart refuses to disconnect the mounts.
-func (d *daemon) restart(ctx context.Context, program string) error {
+func (d *server) restart(ctx context.Context, replace func() error) error {
 	d.mu.Lock()
 	var all []*mount
 	for _, b := range d.boxes {
@@ -126,5 +126,5 @@ func (d *daemon) restart(ctx context.Context, program string) error {
 	if err != nil {
 		return err
 	}
-	return d.cfg.Holder.Restart(program)
+	return replace()
 }

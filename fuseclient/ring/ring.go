@@ -1,5 +1,5 @@
 // Package ring keeps the log of a mount in memory that outlives its process: a
-// memfd. Whoever holds the descriptor, a holder process or the next daemon, can
+// memfd. Whoever holds the descriptor, a keeper process or the next daemon, can
 // read what was answered to the kernel and not yet made durable by the servers.
 //
 // A record is appended before its reply is written, or before its operation is
@@ -175,7 +175,7 @@ func (r *Ring) Close() error {
 	return nil
 }
 
-// FD is the descriptor to hand to a holder; it stays the ring's.
+// FD is the descriptor to hand to a keeper; it stays the ring's.
 func (r *Ring) FD() int { return r.fd }
 
 func (r *Ring) word(at int) *uint64 { return (*uint64)(unsafe.Pointer(&r.mem[at])) }

@@ -14,14 +14,14 @@ import (
 // CapResend is FUSE_HAS_RESEND (Linux 6.9), a flag of the kernel's INIT request.
 const CapResend = 1 << 39
 
-// Names of the descriptors that a holder keeps. It needs both: closing either would
+// Names of the descriptors that a keeper keeps. It needs both: closing either would
 // abort the requests that were read from it.
 const (
 	heldDevice = "fuse"
 	heldClone  = "fuse-clone"
 )
 
-// Keep gives the connection to a holder, until Sever or Close. It must not use io_uring.
+// Keep gives the connection to a keeper, until Sever or Close. It must not use io_uring.
 func (c *Conn) Keep(held *keeper.Scope) error {
 	c.held = held
 	if c.dev.poll >= 0 {
@@ -37,7 +37,7 @@ func (c *Conn) Keep(held *keeper.Scope) error {
 func TakeOver(held *keeper.Scope, cfg Config) (*Conn, error) {
 	fd, err := held.FD(heldDevice)
 	if fd < 0 {
-		return nil, errs.E("fuse.takeover", errs.NotExist, "the holder has no connection", err)
+		return nil, errs.E("fuse.takeover", errs.NotExist, "the keeper has no connection", err)
 	}
 	spin := cfg.Spin
 	if !cfg.Sparing {
@@ -56,7 +56,7 @@ func TakeOver(held *keeper.Scope, cfg Config) (*Conn, error) {
 }
 
 // Resend makes the kernel deliver all unanswered requests again, with the top bit of
-// their number set. From then on, Sever and Close also end the holder's copy.
+// their number set. From then on, Sever and Close also end the keeper's copy.
 func (c *Conn) Resend(held *keeper.Scope) error {
 	const notifyResend = 7
 	var msg [16]byte
@@ -69,5 +69,5 @@ func (c *Conn) Resend(held *keeper.Scope) error {
 	return nil
 }
 
-// Kept reports whether a holder has a connection.
+// Kept reports whether a keeper has a connection.
 func Kept(held *keeper.Scope) bool { return held.Has(heldDevice) }

@@ -21,8 +21,8 @@ import (
 func (s *Server) register(gs grpc.ServiceRegistrar) {
 	ec := errorCodec("client")
 	rpc.RegisterFrames(gs, ec, s.serveStream)
-	rpc.RegisterUnary(gs, ec, peerService, forHolders(map[string]rpc.UnaryHandler{callTerm: s.answerTerm, callReport: s.answerReport}))
-	admin := forHolders(map[string]rpc.UnaryHandler{
+	rpc.RegisterUnary(gs, ec, peerService, requireClusterKey(map[string]rpc.UnaryHandler{callTerm: s.answerTerm, callReport: s.answerReport}))
+	admin := requireClusterKey(map[string]rpc.UnaryHandler{
 		meta.CallRegister:   handle(s.registerChunk),
 		meta.CallDrives:     handle(s.drives),
 		meta.CallFindDrive:  handle(s.findDrive),

@@ -127,8 +127,8 @@ func (h *host) retoken(id meta.SessionID, token string) error {
 	return err
 }
 
-// forHolders keeps calls for those who hold the cluster's key.
-func forHolders(methods map[string]rpc.UnaryHandler) map[string]rpc.UnaryHandler {
+// requireClusterKey refuses the calls unless the caller has the cluster key.
+func requireClusterKey(methods map[string]rpc.UnaryHandler) map[string]rpc.UnaryHandler {
 	for name, h := range methods {
 		methods[name] = func(ctx context.Context, req []byte) ([]byte, error) {
 			if !rpc.HoldsKey(ctx) {

@@ -73,7 +73,7 @@ func (hs *holds) horizon(now time.Time) time.Time {
 }
 
 func (s *Server) snapshotCalls() map[string]rpc.UnaryHandler {
-	return forHolders(map[string]rpc.UnaryHandler{
+	return requireClusterKey(map[string]rpc.UnaryHandler{
 		snapshot.CallHold:   handle(s.holdBlocks),
 		snapshot.CallOpen:   handle(s.openSnapshot),
 		snapshot.CallRead:   handle(s.readSnapshot),

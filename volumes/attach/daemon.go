@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon"
 	"agentdrive/internal/daemon/ioflusher"
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/daemon/lockfile"
@@ -22,9 +22,8 @@ import (
 
 // Operations of the control socket.
 const (
-	opCheck   = "check"   // result: detaching, or nothing
-	opRestart = "restart" // see keeper.RequestRestart
-	opDetach  = "detach"  // result: the "unclean" of Host.Detach
+	opCheck  = "check"  // result: detaching, or nothing
+	opDetach = "detach" // result: the "unclean" of Host.Detach
 )
 
 const detaching = "detaching"
@@ -43,11 +42,11 @@ type frontend interface {
 	stop(stopOptions) error
 }
 
-// daemon serves one attachment.
-type daemon struct {
+// server serves one attachment.
+type server struct {
 	disk   *volumes.Disk
 	log    *slog.Logger
-	holder *keeper.Link
+	keeper *keeper.Link
 
 	stopping atomic.Bool // a detach is under way, or done
 
@@ -66,17 +65,17 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	}
 	held := h.Holder.Scope("volume")
 	_, delegated := h.Catalog.Holder()
-	lock, err := held.Lock(func() (*lockfile.Lock, error) { return h.lock(ctx, r.Ref, r.Steal && !delegated) })
+	process, err := daemon.Lock(h.Holder, "volume", func() (*lockfile.Lock, error) { return h.lock(ctx, r.Ref, r.Steal && !delegated) })
 	if err != nil {
 		return err
 	}
-	defer lock.Close()
+	defer process.Unlock()
 	if r.Socket == "" && !ioflusher.Active() {
 		log.Warn("the daemon is not an I/O flusher, which needs CAP_SYS_RESOURCE and Linux 5.6; " +
 			"the volume may stall when memory is short")
 	}
 	if h.Holder.Inherited() {
-		return h.takeOver(ctx, r, log)
+		return h.takeOver(ctx, process, r, log)
 	}
 	a, err := h.begin(ctx, r)
 	if err != nil {
@@ -92,7 +91,7 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	defer func() { err = cmp.Or(err, h.finish(serving, r.Ref)) }()
-	d := &daemon{log: log, holder: h.Holder, detached: make(chan struct{})}
+	d := &server{log: log, keeper: h.Holder, detached: make(chan struct{})}
 	if d.disk, err = h.open(ctx, a); err != nil {
 		return err
 	}
@@ -109,11 +108,10 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 		return err
 	}
 	d.restrict()
-	control, err := ctl.Listen(h.file(r.Ref, ".sock"), d.handle)
-	if err != nil {
+	if err := process.Listen(h.files(r.Ref).Socket, daemon.Service{Handle: d.handle, Restart: d.restart}); err != nil {
 		return err
 	}
-	defer control.Close()
+	defer process.StopListening()
 	health := h.newHealthReporter(d, a)
 	if err := health.report(ctx); err != nil {
 		log.Warn("cannot record the volume's health; will retry", "err", err)
@@ -121,7 +119,7 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	go health.run(serving)
 	go d.awaitSpace(serving)
 	go d.followSize(serving)
-	h.Holder.Ready()
+	process.Ready()
 	ready(a)
 	return d.wait(ctx)
 }
@@ -206,7 +204,7 @@ func (a Attachment) openOptions() volumes.OpenOptions {
 	return o
 }
 
-func (d *daemon) wait(ctx context.Context) error {
+func (d *server) wait(ctx context.Context) error {
 	select {
 	case <-d.detached:
 	case <-ctx.Done():
@@ -219,7 +217,7 @@ func (d *daemon) wait(ctx context.Context) error {
 	return d.closeErr
 }
 
-func (d *daemon) handle(_ context.Context, op string, args json.RawMessage) (any, error) {
+func (d *server) handle(_ context.Context, op string, args json.RawMessage) (any, error) {
 	switch op {
 	case opCheck:
 		if err := d.disk.Err(); err != nil {
@@ -229,8 +227,6 @@ func (d *daemon) handle(_ context.Context, op string, args json.RawMessage) (any
 			return detaching, nil
 		}
 		return nil, nil
-	case opRestart:
-		return nil, d.restart(args)
 	case opDetach:
 		o := stopOptions{IgnoreCopies: true} // as earlier programs expect, which send none
 		if len(args) > 0 {
@@ -250,7 +246,7 @@ func (d *daemon) handle(_ context.Context, op string, args json.RawMessage) (any
 }
 
 // detach has no deadline: this process has the only copy of unflushed writes.
-func (d *daemon) detach(o stopOptions) error {
+func (d *server) detach(o stopOptions) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.frontend == nil {
@@ -271,7 +267,7 @@ func (d *daemon) detach(o stopOptions) error {
 }
 
 // followSize applies each resize until ctx ends or the volume is no longer ours.
-func (d *daemon) followSize(ctx context.Context) {
+func (d *server) followSize(ctx context.Context) {
 	for {
 		err := d.disk.AwaitGrowth(ctx)
 		if err == nil {
@@ -286,7 +282,7 @@ func (d *daemon) followSize(ctx context.Context) {
 	}
 }
 
-func (d *daemon) grow(ctx context.Context) error {
+func (d *server) grow(ctx context.Context) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.frontend == nil {

@@ -53,7 +53,7 @@ func (e *ext4) acceptNewData() error {
 }
 
 // restrict applies refuseNewData to a volume that uses the reserve.
-func (d *daemon) restrict() {
+func (d *server) restrict() {
 	if !d.disk.InReserve() {
 		return
 	}
@@ -66,7 +66,7 @@ func (d *daemon) restrict() {
 }
 
 // awaitSpace undoes restrict when the cluster has space.
-func (d *daemon) awaitSpace(ctx context.Context) {
+func (d *server) awaitSpace(ctx context.Context) {
 	for d.disk.InReserve() && !d.disk.LeaveReserve(ctx) {
 		if retry.Sleep(ctx, spaceInterval) != nil {
 			return

@@ -82,15 +82,15 @@ func errorCount(device string) string {
 
 // healthReporter keeps the health in a volume's record up to date, for other hosts.
 type healthReporter struct {
-	*daemon
+	*server
 	host       *Host
 	attachment Attachment
 	errors     string // the errorCount after mounting
 	failure    string // the last that was logged
 }
 
-func (h *Host) newHealthReporter(d *daemon, a Attachment) *healthReporter {
-	r := &healthReporter{daemon: d, host: h, attachment: a, errors: errorCount(a.Device)}
+func (h *Host) newHealthReporter(d *server, a Attachment) *healthReporter {
+	r := &healthReporter{server: d, host: h, attachment: a, errors: errorCount(a.Device)}
 	held := h.Holder.Scope("volume")
 	if first, _ := keeper.Load[string](held, heldErrors); first != nil {
 		r.errors = *first

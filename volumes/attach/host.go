@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"agentdrive/internal/atomicfile"
+	"agentdrive/internal/daemon"
 	"agentdrive/internal/daemon/background"
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/daemon/keeper"
@@ -55,7 +56,7 @@ type Attachment struct {
 	Device string       `json:"device,omitempty"` // the loop device
 	Pid    int          `json:"pid"`              // of the daemon; 0 if it has died
 	Token  meta.TokenID `json:"token"`
-	// Group is the process group of the daemon and its holder, or 0 in the foreground.
+	// Group is the process group of the daemon and its keeper, or 0 in the foreground.
 	Group int `json:"group,omitempty"`
 }
 
@@ -160,7 +161,7 @@ func (h *Host) Check(ctx context.Context, ref volumes.Ref) error {
 	return h.call(ctx, ref, opCheck, nil, nil)
 }
 
-// call waits for the next daemon if the holder is replacing one.
+// call waits for the next daemon if the keeper is replacing one.
 func (h *Host) call(ctx context.Context, ref volumes.Ref, op string, args *stopOptions, result *string) error {
 	for deadline := time.Now().Add(forceTimeout); ; time.Sleep(10 * time.Millisecond) {
 		err := ctl.Call(ctx, h.file(ref, ".sock"), op, args, &result)
@@ -175,8 +176,10 @@ func (h *Host) call(ctx context.Context, ref volumes.Ref, op string, args *stopO
 
 // Restart replaces a volume's daemon by one that runs program. The volume stays in use.
 func (h *Host) Restart(ctx context.Context, ref volumes.Ref, program string) error {
-	return keeper.RequestRestart(ctx, h.file(ref, ".sock"), h.file(ref, ".lock"), program)
+	return h.files(ref).Restart(ctx, program)
 }
+
+func (h *Host) files(ref volumes.Ref) daemon.Files { return daemon.FilesAt(h.file(ref, ".")) }
 
 // DetachMode says what Detach does if a volume cannot be detached cleanly.
 type DetachMode uint8

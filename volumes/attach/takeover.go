@@ -3,12 +3,11 @@ package attach
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"log/slog"
 	"os"
 
-	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/fusetransport"
 	"agentdrive/volumes/internal/diskfile"
@@ -16,17 +15,17 @@ import (
 
 // takeOver is Serve for a daemon that replaces a dead one. Until it is ready, an error
 // leaves everything in place for the next attempt.
-func (h *Host) takeOver(ctx context.Context, r Request, log *slog.Logger) error {
+func (h *Host) takeOver(ctx context.Context, process *daemon.Process, r Request, log *slog.Logger) error {
 	a, err := h.Get(r.Ref)
 	if errs.Is(err, errs.NotExist) { // it died after detaching
-		h.Holder.Ready()
+		process.Ready()
 		return nil
 	} else if err != nil {
 		return err
 	}
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	d := &daemon{log: log, holder: h.Holder, detached: make(chan struct{})}
+	d := &server{log: log, keeper: h.Holder, detached: make(chan struct{})}
 	if d.disk, err = h.open(ctx, a); err != nil {
 		return err
 	}
@@ -40,7 +39,7 @@ func (h *Host) takeOver(ctx context.Context, r Request, log *slog.Logger) error 
 	}
 	if d.frontend == nil {
 		// As after a power cut, but with all writes that were acknowledged.
-		h.Holder.Ready()
+		process.Ready()
 		err := errs.E("volume", errs.IO, "the device failed with its daemon, because this kernel is older than Linux 6.9", nil)
 		return errors.Join(err.WithHint("detach the volume and attach it again"), d.disk.Flush(ctx))
 	}
@@ -48,11 +47,10 @@ func (h *Host) takeOver(ctx context.Context, r Request, log *slog.Logger) error 
 	if err := h.save(a); err != nil {
 		log.Warn("cannot record the new daemon", "err", err)
 	}
-	control, err := ctl.Listen(h.file(r.Ref, ".sock"), d.handle)
-	if err != nil {
+	if err := process.Listen(h.files(r.Ref).Socket, daemon.Service{Handle: d.handle, Restart: d.restart}); err != nil {
 		return err
 	}
-	defer control.Close()
+	defer process.StopListening()
 	go h.newHealthReporter(d, a).run(serving)
 	go d.awaitSpace(serving)
 	go func() {
@@ -61,13 +59,13 @@ func (h *Host) takeOver(ctx context.Context, r Request, log *slog.Logger) error 
 		}
 		d.followSize(serving)
 	}()
-	h.Holder.Ready()
+	process.Ready()
 	err = d.wait(ctx)
 	return cmp.Or(err, h.finish(serving, r.Ref))
 }
 
 // takeOverLoop returns nil if the loop device has lost its file.
-func (h *Host) takeOverLoop(ctx context.Context, d *daemon, a Attachment) (f frontend, err error) {
+func (h *Host) takeOverLoop(ctx context.Context, d *server, a Attachment) (f frontend, err error) {
 	l := &loop{image: h.file(a.Ref, ".img"), device: a.Device, held: h.Holder.Scope("volume")}
 	if l.file, err = diskfile.TakeOver(ctx, d.disk, l.held, d.log); l.file == nil {
 		return nil, err
@@ -79,23 +77,19 @@ func (h *Host) takeOverLoop(ctx context.Context, d *daemon, a Attachment) (f fro
 }
 
 // finishResize repeats a resize that the previous daemon may have begun.
-func (d *daemon) finishResize(ctx context.Context) error {
+func (d *server) finishResize(ctx context.Context) error {
 	if d.disk.Size() == d.disk.Volume().Status.Holder.Size {
 		return nil
 	}
 	return d.grow(ctx)
 }
 
-func (d *daemon) restart(args json.RawMessage) error {
-	var program string
-	if err := json.Unmarshal(args, &program); err != nil {
-		return errs.E("restart", errs.Invalid, "", err)
-	}
+func (d *server) restart(_ context.Context, replace func() error) error {
 	d.mu.Lock() // not during a resize or a detach
 	defer d.mu.Unlock()
-	if _, nbd := d.frontend.(*export); d.holder != nil && !nbd && !fusetransport.Kept(d.holder.Scope("volume")) {
+	if _, nbd := d.frontend.(*export); d.keeper != nil && !nbd && !fusetransport.Kept(d.keeper.Scope("volume")) {
 		return errs.E("restart", errs.Unsupported, "the device would fail, because this kernel is older than Linux 6.9", nil).
 			WithHint("detach the volume and attach it again")
 	}
-	return d.holder.Restart(program)
+	return replace()
 }

@@ -54,7 +54,7 @@ func (a *App) run(ctx context.Context, args []string) error {
 		return runGuest(ctx, a, nil) // every sandbox would pay for building the command tree
 	}
 	if len(args) > 0 && args[0] == keeper.Command {
-		return a.runHolder(args[1:])
+		return a.runKeeper(args[1:])
 	}
 	a.args = args
 	if len(args) == 1 && args[0] == podInitName {

@@ -46,7 +46,7 @@ func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 	if c.Servers, c.Proxy, err = route(in); err != nil {
 		return d, c, err
 	}
-	if err := mayMount(in, &c); err != nil && !keeper.Inherited() { // the holder has the token
+	if err := mayMount(in, &c); err != nil && !keeper.Inherited() { // the keeper has the token
 		return d, c, err
 	}
 	if c.Inotify && c.Mode == meta.ReadOnly {
@@ -122,10 +122,10 @@ func runMount(ctx context.Context, a *App, in *Input) error {
 	notify := background.NewNotifier(in.number("ready-fd"))
 	d, c, err := mountConfig(in, a)
 	if err == nil && in.number("ready-fd") != 0 {
-		c.Holder, err = a.attachHolder(ctx)
+		c.Keeper, err = a.attachKeeper(ctx)
 	}
 	if err == nil {
-		defer c.Holder.Close()
+		defer c.Keeper.Close()
 		r := mountd.Registry(d.Mounts())
 		switch {
 		case in.number("ready-fd") != 0: // the starter has prepared the directory

@@ -34,10 +34,10 @@ func runMounter(ctx context.Context, a *App, in *Input) error {
 		c.Key, err = clusterKey(in)
 	}
 	if err == nil && in.number("ready-fd") != 0 {
-		c.Holder, err = a.attachHolder(ctx)
+		c.Keeper, err = a.attachKeeper(ctx)
 	}
 	if err == nil {
-		defer c.Holder.Close()
+		defer c.Keeper.Close()
 		err = a.ServeMounter(ctx, c, notify.Ready)
 	}
 	if err != nil {

@@ -12,17 +12,17 @@ import (
 	"agentdrive/internal/errs"
 )
 
-func (a *App) holderLog() *slog.Logger {
-	return slog.New(slog.NewTextHandler(a.Stderr, nil)).With("component", "holder")
+func (a *App) keeperLog() *slog.Logger {
+	return slog.New(slog.NewTextHandler(a.Stderr, nil)).With("component", "keeper")
 }
 
-// attachHolder makes this daemon's work survive it.
-func (a *App) attachHolder(ctx context.Context) (*keeper.Link, error) {
-	return keeper.Attach(ctx, a.args, a.holderLog())
+// attachKeeper makes this daemon's work survive it.
+func (a *App) attachKeeper(ctx context.Context) (*keeper.Link, error) {
+	return keeper.Attach(ctx, a.args, a.keeperLog())
 }
 
-// runHolder ignores signals: it ends with its daemon.
-func (a *App) runHolder(args []string) error { return keeper.Run(args, a.holderLog()) }
+// runKeeper ignores signals: it ends with its daemon.
+func (a *App) runKeeper(args []string) error { return keeper.Run(args, a.keeperLog()) }
 
 func reloadCommand() *Command {
 	return &Command{

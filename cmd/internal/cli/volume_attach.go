@@ -167,7 +167,7 @@ func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
 	err := json.Unmarshal([]byte(in.Args[0]), &r)
 	var held *keeper.Link
 	if err == nil {
-		held, err = a.attachHolder(ctx)
+		held, err = a.attachKeeper(ctx)
 	}
 	if err == nil {
 		defer held.Close()

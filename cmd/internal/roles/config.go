@@ -47,7 +47,7 @@ type MounterConfig struct {
 	CacheSize int64  // bytes; 0 disables it
 	Log       io.Writer
 	LogLevel  string
-	Holder    *keeper.Link
+	Keeper    *keeper.Link
 }
 
 // NodeAgent says how to run the agent of a Kubernetes node.

@@ -38,7 +38,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 		Meter: fuseclient.NewMeter(reg), Sessions: fuseclient.SessionFiles{Dir: c.SessionDir, Proxy: c.Proxy},
 		Servers: servers, Network: network, Token: c.Token, Key: c.Key, Drive: c.Drive, Path: c.Path,
 		CreatePath: c.Mode != meta.ReadOnly, Mode: c.Mode, Strict: c.Strict, Dir: c.Dir, AllowOther: c.AllowOther, Log: log,
-		Disk: fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg}, Holder: c.Holder.Scope(mountd.HeldMount),
+		Disk: fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg}, Holder: c.Keeper.Scope(mountd.HeldMount),
 	})
 	done()
 	if err != nil {
@@ -47,7 +47,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	cfg := kernel.Config{
 		Dir: c.Dir, Root: client.Root().Ino, Source: "agentdrive:" + c.Drive,
 		Mode: c.Mode, AllowOther: c.AllowOther, Logger: log, Metrics: reg, Locks: true, ACL: c.ACL, Spin: kernel.DefaultSpin, IOUring: true,
-		Holder: c.Holder.Scope(mountd.HeldMount),
+		Holder: c.Keeper.Scope(mountd.HeldMount),
 	}
 	if uid := os.Geteuid(); uid != 0 { // else a new drive, which is root's, would be closed to him
 		cfg.RootUID, cfg.RootGID = uint32(uid), uint32(os.Getegid())
@@ -122,7 +122,7 @@ func takeOver(ctx context.Context, c mountd.Config, client *fuseclient.Client, c
 			return m, err
 		}
 	}
-	c.Holder.Ready() // it needs no further attempt
+	c.Keeper.Ready() // it needs no further attempt
 	return nil, errors.Join(errs.E("mount", errs.Expired, c.Dir+" is no longer mounted", nil), client.Close(ctx))
 }
 
@@ -149,7 +149,7 @@ func (r Runner) Mounter(ctx context.Context, c MounterConfig, ready func()) erro
 	return mounter.Serve(ctx, mounter.Config{
 		Dir: c.Dir, Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log, Metrics: reg,
 		Disk:   fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg},
-		Helper: []string{MountHelper}, Holder: c.Holder,
+		Helper: []string{MountHelper}, Holder: c.Keeper,
 	}, ready)
 }
 

@@ -1,12 +1,13 @@
 // Package keeper lets a daemon's work survive the daemon. A second, idle process,
-// the holder, keeps copies of the daemon's descriptors: FUSE connections, locks and
-// shared memory. When the daemon dies, the holder starts the same command line again
-// and hands them over. When the holder dies, the daemon starts another.
+// the keeper, keeps copies of the daemon's descriptors: FUSE connections, locks and
+// shared memory. When the daemon dies, the keeper starts the same command line again
+// and hands them over. When the keeper dies, the daemon starts another.
 //
 // Both are in one process group; killing that ends the work.
 package keeper
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"io"
@@ -25,7 +26,8 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// Command is the program's hidden command that calls Run.
+// Command is the program's hidden command that calls Run. Daemons of
+// earlier releases start it by this name.
 const Command = "holder"
 
 // Link is the daemon's end. It is safe for concurrent use. A nil Link keeps nothing;
@@ -37,16 +39,22 @@ type Link struct {
 	sentinel  descriptor
 
 	mu     sync.Mutex // guards the fields below; held while sending
-	socket *os.File   // nil without a holder
+	socket *os.File   // nil without a keeper
 	items  map[string]item
 	ready  bool
 	closed bool
 }
 
-// Inherited reports whether a holder started this process.
+// Inherited reports whether a keeper started this process.
 func Inherited() bool { return os.Getenv(socketEnv) != "" }
 
-// Attach receives the previous daemon's items, or starts a holder if there was none.
+// Started reports whether a keeper started the process pid.
+func Started(pid int) bool {
+	env, _ := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid)) // empty if it has died
+	return bytes.Contains(env, []byte(socketEnv+"="))
+}
+
+// Attach receives the previous daemon's items, or starts a keeper if there was none.
 // args is the daemon's command line without the program's name. Once ctx ends, which
 // means that the daemon was told to stop, it is no longer restarted.
 func Attach(ctx context.Context, args []string, log *slog.Logger) (*Link, error) {
@@ -57,10 +65,10 @@ func Attach(ctx context.Context, args []string, log *slog.Logger) (*Link, error)
 	if l.inherited {
 		err = l.inherit()
 	} else {
-		err = l.startHolder()
+		err = l.startKeeper()
 	}
 	if err != nil {
-		return nil, errs.E("holder", errs.Other, "", err)
+		return nil, errs.E("keeper", errs.Other, "", err)
 	}
 	context.AfterFunc(ctx, func() {
 		l.mu.Lock()
@@ -73,7 +81,7 @@ func Attach(ctx context.Context, args []string, log *slog.Logger) (*Link, error)
 func (l *Link) inherit() error {
 	os.Unsetenv(socketEnv) // not for our children
 	unix.CloseOnExec(socketFD)
-	socket := os.NewFile(socketFD, "holder")
+	socket := os.NewFile(socketFD, "keeper")
 	for {
 		m, fd, err := receive(socket, 0)
 		if err != nil {
@@ -87,7 +95,7 @@ func (l *Link) inherit() error {
 	}
 }
 
-func (l *Link) startHolder() error {
+func (l *Link) startKeeper() error {
 	exe, err := os.Executable()
 	if err == nil {
 		_, err = os.Stat(exe)
@@ -117,9 +125,9 @@ func (l *Link) connect(socket *os.File) {
 	go l.watch(socket)
 }
 
-// watch replaces the holder when it dies.
+// watch replaces the keeper when it dies.
 func (l *Link) watch(socket *os.File) {
-	_, _ = io.Copy(io.Discard, socket) // the holder sends nothing more
+	_, _ = io.Copy(io.Discard, socket) // the keeper sends nothing more
 	time.Sleep(restartPause)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -128,9 +136,9 @@ func (l *Link) watch(socket *os.File) {
 	if l.closed {
 		return
 	}
-	l.log.Warn("the holder process died; starting another")
-	if err := l.startHolder(); err != nil {
-		l.log.Error("cannot start a holder; a crash of this daemon will disconnect its users", "err", err)
+	l.log.Warn("the keeper process died; starting another")
+	if err := l.startKeeper(); err != nil {
+		l.log.Error("cannot start a keeper; a crash of this daemon will disconnect its users", "err", err)
 	}
 }
 
@@ -164,8 +172,8 @@ func (l *Link) sendLocked(m message, fd descriptor) {
 		return
 	}
 	if err := send(l.socket, m, fd); err != nil {
-		// A holder with incomplete state is worse than a new one.
-		l.log.Warn("cannot reach the holder process", "err", err)
+		// A keeper with incomplete state is worse than a new one.
+		l.log.Warn("cannot reach the keeper process", "err", err)
 		_ = send(l.socket, message{Op: opDisarm}, 0)
 		_ = unix.Shutdown(int(l.socket.Fd()), unix.SHUT_RDWR)
 		l.socket = nil
@@ -186,8 +194,8 @@ func (l *Link) Ready() {
 	l.sendLocked(message{Op: opReady}, 0)
 }
 
-// Restart ends this process at once, and has the holder start the program exe in its
-// place. If that fails, the holder starts its own program.
+// Restart ends this process at once, and has the keeper start the program exe in its
+// place. If that fails, the keeper starts its own program.
 func (l *Link) Restart(exe string) error {
 	if l != nil {
 		l.mu.Lock()
@@ -198,11 +206,11 @@ func (l *Link) Restart(exe string) error {
 			return unix.Kill(os.Getpid(), unix.SIGKILL)
 		}
 	}
-	return errs.E("restart", errs.Unsupported, fmt.Sprintf("daemon %d has no holder process", os.Getpid()), nil).
+	return errs.E("restart", errs.Unsupported, fmt.Sprintf("daemon %d has no keeper process", os.Getpid()), nil).
 		WithHint("it runs in the foreground; stop it and start it again")
 }
 
-// Close ends the holder, unless this daemon failed to take over: then the holder tries again.
+// Close ends the keeper, unless this daemon failed to take over: then the keeper tries again.
 func (l *Link) Close() {
 	if l == nil {
 		return

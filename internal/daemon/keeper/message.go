@@ -12,13 +12,13 @@ import (
 )
 
 // The two processes exchange JSON messages over a SOCK_SEQPACKET pair, each with at
-// most one descriptor. A holder may serve a later version of the program, so existing
+// most one descriptor. A keeper may serve a later version of the program, so existing
 // operations must keep their meaning.
 const (
 	opHello   = "hello"   // Pid, and the sentinel
 	opKeep    = "keep"    // Name, and Data or a descriptor; in both directions
 	opDrop    = "drop"    // Name is a prefix
-	opReady   = "ready"   // from the holder: all items were sent
+	opReady   = "ready"   // from the keeper: all items were sent
 	opDisarm  = "disarm"  // do not restart the daemon
 	opProgram = "program" // Name is the program of the next daemon
 )
@@ -65,7 +65,7 @@ func start(cmd *exec.Cmd) (*os.File, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("socketpair", err)
 	}
-	ours, theirs := os.NewFile(uintptr(pair[0]), "holder"), os.NewFile(uintptr(pair[1]), "holder")
+	ours, theirs := os.NewFile(uintptr(pair[0]), "keeper"), os.NewFile(uintptr(pair[1]), "keeper")
 	defer theirs.Close()
 	null, err := os.OpenFile(os.DevNull, os.O_WRONLY, 0)
 	if err == nil {

@@ -10,11 +10,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/daemon/shmstore"
 )
 
-// Scope is what the holder keeps for one user, such as a mount. A nil Scope keeps nothing.
+// Scope is what the keeper keeps for one user, such as a mount. A nil Scope keeps nothing.
 type Scope struct {
 	link   *Link
 	prefix string
@@ -121,25 +120,6 @@ func (s *Scope) Store(name string, version uint64, log *slog.Logger) (*shmstore.
 	}
 	return store, nil
 }
-
-// Lock returns the kept lock, or else calls acquire and keeps the result. The lock is
-// then never free between two daemons.
-func (s *Scope) Lock(acquire func() (*lockfile.Lock, error)) (*lockfile.Lock, error) {
-	file, err := s.File("lock")
-	if err != nil {
-		return nil, err
-	} else if file != nil {
-		return lockfile.Adopt(file)
-	}
-	lock, err := acquire()
-	if err == nil {
-		err = s.KeepLock(lock)
-	}
-	return lock, err
-}
-
-// KeepLock replaces the kept lock.
-func (s *Scope) KeepLock(lock *lockfile.Lock) error { return s.KeepFD("lock", int(lock.File().Fd())) }
 
 // Drop closes the items whose names begin with prefix; "" means all.
 func (s *Scope) Drop(prefix string) {

@@ -17,14 +17,14 @@ import (
 )
 
 const (
-	// maxFailures is how many daemons in a row may fail before the holder gives up.
-	maxFailures = 5
+	// MaxFailures is how many daemons in a row may fail before the keeper gives up.
+	MaxFailures = 5
 	// stableAfter is how long a daemon must run for its crash not to count as a failure.
 	stableAfter = 10 * time.Second
 )
 
-// holder is the state of the holder process.
-type holder struct {
+// process is the state of the keeper process.
+type process struct {
 	args    []string
 	log     *slog.Logger
 	program string
@@ -34,27 +34,27 @@ type holder struct {
 // daemon is one run of the daemon.
 type daemon struct {
 	socket   *os.File
-	cmd      *exec.Cmd // nil for the one that started this holder
+	cmd      *exec.Cmd // nil for the one that started this keeper
 	pid      int
 	sentinel descriptor
 	ready    bool
 	disarmed bool
 }
 
-// Run is the holder process of the daemon with the command line args. It returns when
+// Run is the keeper process of the daemon with the command line args. It returns when
 // the daemon has ended for good.
 func Run(args []string, log *slog.Logger) error {
 	unix.CloseOnExec(socketFD)
 	if kind, err := unix.GetsockoptInt(socketFD, unix.SOL_SOCKET, unix.SO_TYPE); err != nil || kind != unix.SOCK_SEQPACKET {
 		return errs.E(Command, errs.Usage, "this command is started by daemons only", err)
 	}
-	h := &holder{args: args, log: log, items: map[string]item{}}
+	h := &process{args: args, log: log, items: map[string]item{}}
 	h.program, _ = os.Executable() // after an error the first start fails, and selfExe is used
 	d := &daemon{socket: os.NewFile(socketFD, "daemon")}
 	if err := h.serve(d); err != nil || d.disarmed || !d.ready {
 		return err
 	}
-	for failures := 0; failures < maxFailures; {
+	for failures := 0; failures < MaxFailures; {
 		log.Warn("the daemon died; starting another", "pid", d.pid)
 		began := time.Now()
 		next, err := h.startDaemon()
@@ -74,10 +74,10 @@ func Run(args []string, log *slog.Logger) error {
 		}
 		time.Sleep(restartPause)
 	}
-	return errs.E(Command, errs.Other, fmt.Sprintf("%d daemons in a row failed; giving up", maxFailures), nil)
+	return errs.E(Command, errs.Other, fmt.Sprintf("%d daemons in a row failed; giving up", MaxFailures), nil)
 }
 
-func (h *holder) startDaemon() (*daemon, error) {
+func (h *process) startDaemon() (*daemon, error) {
 	cmd := exec.Command(h.program, h.args...)
 	cmd.Env = append(os.Environ(), socketEnv+"=1")
 	socket, err := start(cmd)
@@ -96,7 +96,7 @@ func (h *holder) startDaemon() (*daemon, error) {
 }
 
 // serve applies a daemon's messages until it can no longer act.
-func (h *holder) serve(d *daemon) error {
+func (h *process) serve(d *daemon) error {
 	defer func() { d.sentinel.close(); d.socket.Close() }()
 	for dead := false; ; {
 		m, fd, err := receive(d.socket, unix.MSG_DONTWAIT)
@@ -127,7 +127,7 @@ func (d *daemon) poll() (killed bool) {
 	return err == nil && fds[1].Revents != 0
 }
 
-func (h *holder) apply(d *daemon, m message, fd descriptor) {
+func (h *process) apply(d *daemon, m message, fd descriptor) {
 	switch m.Op {
 	case opHello:
 		d.pid, d.sentinel = m.Pid, fd

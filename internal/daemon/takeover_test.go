@@ -1,4 +1,4 @@
-package keeper
+package daemon
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
 )
@@ -25,10 +26,10 @@ import (
 func TestMain(m *testing.M) {
 	var err error
 	switch args := os.Args[1:]; {
-	case len(args) > 0 && args[0] == Command:
+	case len(args) > 0 && args[0] == keeper.Command:
 		err = os.WriteFile("keeper.pid", fmt.Append(nil, os.Getpid()), 0o600)
 		if err == nil {
-			err = Run(args[1:], slog.Default())
+			err = keeper.Run(args[1:], slog.Default())
 		}
 	case len(args) > 0 && args[0] == "daemon":
 		err = runDaemon()
@@ -41,7 +42,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// report is the daemon's answer to a ping.
+// report is the daemon's answer to the operation "report".
 type report struct {
 	Pid    int
 	Starts int // counted in a kept value
@@ -53,13 +54,13 @@ func runDaemon() error {
 	fmt.Println("daemon started")
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	link, err := Attach(ctx, os.Args[1:], slog.Default())
+	link, err := keeper.Attach(ctx, os.Args[1:], slog.Default())
 	if err != nil {
 		return err
 	}
 	defer link.Close()
 	scope := link.Scope("kept")
-	lock, err := scope.Lock(func() (*lockfile.Lock, error) { return lockfile.Try("lock") })
+	process, err := Lock(link, "kept", func() (*lockfile.Lock, error) { return lockfile.Try("lock") })
 	if err != nil {
 		return err
 	}
@@ -69,37 +70,33 @@ func runDaemon() error {
 	if _, err := os.Stat("hang"); err == nil {
 		<-ctx.Done()
 	}
-	starts, err := Load[int](scope, "starts")
+	starts, err := keeper.Load[int](scope, "starts")
 	if err != nil {
 		return err
 	}
 	if starts == nil {
 		starts = new(0)
-		if err := Save(link.Scope("dropped"), "value", 1); err != nil {
+		if err := keeper.Save(link.Scope("dropped"), "value", 1); err != nil {
 			return err
 		}
 		link.Scope("dropped").Drop("")
 	}
-	if err := Save(scope, "starts", *starts+1); err != nil {
+	if err := keeper.Save(scope, "starts", *starts+1); err != nil {
 		return err
 	}
-	link.Ready()
-	server, err := ctl.Listen("socket", func(_ context.Context, op string, args json.RawMessage) (any, error) {
-		if op != "restart" {
+	process.Ready()
+	err = process.Listen("socket", Service{
+		Handle: func(context.Context, string, json.RawMessage) (any, error) {
 			return report{os.Getpid(), *starts + 1, link.Scopes()}, nil
-		}
-		var program string
-		if err := json.Unmarshal(args, &program); err != nil {
-			return nil, err
-		}
-		return nil, link.Restart(program)
+		},
+		Restart: func(_ context.Context, replace func() error) error { return replace() },
 	})
 	if err != nil {
 		return err
 	}
 	<-ctx.Done()
-	server.Close()
-	return lock.Close()
+	process.StopListening()
+	return process.Unlock()
 }
 
 // service is a daemon with its keeper and its successors.
@@ -166,7 +163,7 @@ func (s *service) eventually(what string, done func() bool) {
 func (s *service) daemonAfter(old int) (r report) {
 	s.Helper()
 	s.eventually("a daemon", func() bool {
-		return ctl.Call(s.Context(), s.path("socket"), "ping", nil, &r) == nil && r.Pid != old
+		return ctl.Call(s.Context(), s.path("socket"), "report", nil, &r) == nil && r.Pid != old
 	})
 	return r
 }
@@ -205,16 +202,18 @@ func (s *service) wantEnd(starts int) (out string) {
 	return out
 }
 
+func (s *service) files() Files { return Files{Lock: s.path("lock"), Socket: s.path("socket")} }
+
 func (s *service) restart(program string) error {
 	ctx, cancel := context.WithTimeout(s.Context(), patience)
 	defer cancel()
-	return RequestRestart(ctx, s.path("socket"), s.path("lock"), program)
+	return s.files().Restart(ctx, program)
 }
 
 func TestKillsAreNoFailures(t *testing.T) {
 	s := startService(t)
 	d := s.daemonAfter(0)
-	for starts := 2; starts <= maxFailures+2; starts++ {
+	for starts := 2; starts <= keeper.MaxFailures+2; starts++ {
 		s.check(syscall.Kill(d.Pid, syscall.SIGKILL))
 		if _, held := s.locked(); !held {
 			t.Fatal("the lock was free between two daemons")
@@ -225,7 +224,7 @@ func TestKillsAreNoFailures(t *testing.T) {
 		}
 	}
 	s.check(syscall.Kill(d.Pid, syscall.SIGTERM))
-	s.wantEnd(maxFailures + 2)
+	s.wantEnd(keeper.MaxFailures + 2)
 }
 
 func TestNewKeeperGetsEverything(t *testing.T) {
@@ -249,7 +248,7 @@ func TestGivesUpAfterFailuresInARow(t *testing.T) {
 	d := s.daemonAfter(0)
 	s.create("fail")
 	s.check(syscall.Kill(d.Pid, syscall.SIGKILL))
-	if out := s.wantEnd(1 + maxFailures); !strings.Contains(out, "giving up") {
+	if out := s.wantEnd(1 + keeper.MaxFailures); !strings.Contains(out, "giving up") {
 		t.Errorf("the log does not say why:\n%s", out)
 	}
 }
@@ -279,7 +278,7 @@ func TestRestartFallsBackToThePreviousProgram(t *testing.T) {
 func TestAbandonEndsOnlyAStuckTakeover(t *testing.T) {
 	s := startService(t)
 	d := s.daemonAfter(0)
-	s.check(Abandon(t.Context(), s.path("socket"), s.path("lock")))
+	s.check(s.files().Abandon(t.Context()))
 	if s.daemonAfter(0).Pid != d.Pid {
 		t.Fatal("a serving daemon was ended")
 	}
@@ -289,12 +288,12 @@ func TestAbandonEndsOnlyAStuckTakeover(t *testing.T) {
 		pid, _ := s.locked()
 		return pid != 0 && pid != d.Pid
 	})
-	s.check(Abandon(t.Context(), s.path("socket"), s.path("lock")))
+	s.check(s.files().Abandon(t.Context()))
 	s.wantEnd(2)
 }
 
 func TestRestartNeedsAKeeper(t *testing.T) {
-	for _, link := range []*Link{nil, {}} {
+	for _, link := range []*keeper.Link{nil, {}} {
 		if err := link.Restart("program"); !errs.Is(err, errs.Unsupported) || errs.HintOf(err) == "" {
 			t.Errorf("got %v", err)
 		}
