@@ -1,5 +1,5 @@
 // Package obs makes the state of a process visible: structured logs and
-// metrics. It depends on nothing outside the standard library.
+// metrics. The Prometheus client library writes the exposition format.
 //
 // Metrics live in a Registry that main makes and hands down; each package
 // registers its instruments once, by constant names, when it is constructed.

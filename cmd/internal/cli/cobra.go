@@ -82,11 +82,8 @@ func addCommand(parent *cobra.Command, path []string, leaf *cobra.Command) *cobr
 	}
 	named := func(c *cobra.Command) bool { return c.Name() == path[0] }
 	if !slices.ContainsFunc(parent.Commands(), named) {
-		plural := path[0] + "s"
-		if strings.HasSuffix(path[0], "x") {
-			plural = path[0] + "es"
-		}
-		parent.AddCommand(&cobra.Command{Use: path[0], Aliases: []string{plural}, Short: "Manage " + plural})
+		g := groups[path[0]]
+		parent.AddCommand(&cobra.Command{Use: path[0], Aliases: g.aliases, Short: g.summary})
 	}
 	group := parent.Commands()[slices.IndexFunc(parent.Commands(), named)]
 	addCommand(group, path[1:], leaf)

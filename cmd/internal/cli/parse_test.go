@@ -139,6 +139,12 @@ func TestTable(t *testing.T) {
 			t.Errorf("%s: no summary, no Run, or twice", c.Name)
 		}
 		names[c.Name] = true
+		words := strings.Fields(c.Name)
+		for _, word := range words[:len(words)-1] {
+			if groups[word].summary == "" {
+				t.Errorf("%s: %q is not described in groups", c.Name, word)
+			}
+		}
 		seen := map[string]bool{}
 		for _, f := range c.allFlags() {
 			if seen[f.Name] || f.Short != "" && seen[f.Short] {
