@@ -46,8 +46,8 @@ For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL fo
 func restoreCommand() *Command {
 	return &Command{
 		Name: "restore", Run: runRestore, Summary: "restore a backup into a new cluster",
-		Help: `The new cluster must be running, without a control plane, and must never have been used.` +
-			`It can have a different number of servers. An interrupted restore resumes when you run it again.`,
+		Help: `The new cluster must be running, without a control plane, and must never have been used.
+It can have a different number of servers. An interrupted restore resumes when you run it again.`,
 		Args: []Arg{{Name: "SRC", Help: locationHelp}},
 		Flags: maintenanceFlags(
 			Flag{Name: "backup", Type: Text, Value: "ID", Help: "backup to use (default: the newest complete one)"},

@@ -23,16 +23,16 @@ func imageCommands() []*Command {
 		{
 			Name: "image build-base", Run: runImageBuildBase, Summary: "build the base images",
 			Help: `Builds blaxel/base-image, blaxel/py-app and blaxel/node from Debian packages, so no container
-registry is needed.` +
-				`With names, builds those images instead; blaxel/nextjs also needs an npm registry. ` +
+registry is needed.
+With names, builds those images instead; blaxel/nextjs also needs an npm registry. ` +
 				`Requires root and mmdebstrap. Existing images are kept; to rebuild one, remove it first with "image rm".`,
 			Args:  []Arg{{Name: "NAME", Optional: true, Many: true, Help: "blaxel/jupyter-server or blaxel/nextjs"}},
 			Flags: []Flag{dataFlag},
 		},
 		{
 			Name: "image import", Run: runImageImport, Summary: "import an OCI image",
-			Help: `Accepts an OCI layout, as a directory or tar archive, or the output of "docker save".` +
-				`Replaces an image of the same name; running sandboxes keep the old one.`,
+			Help: `Accepts an OCI layout, as a directory or tar archive, or the output of "docker save".
+Replaces an image of the same name; running sandboxes keep the old one.`,
 			Args: []Arg{{Name: "NAME", Help: "image name, such as my-app or my-app:v2"}, {Name: "SOURCE", Help: "directory or tar"}}, Flags: []Flag{dataFlag},
 			Examples: []Example{{"docker save my-app | gzip >my-app.tar.gz && agentdrive image import my-app my-app.tar.gz", ""}},
 		},

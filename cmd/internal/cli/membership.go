@@ -54,8 +54,8 @@ func membershipCommands() []*Command {
 	}, {
 		Name: "server drain", Run: runServerDrain, Summary: "move all blocks off a chunk server",
 		Help: `Returns at once. The server receives no new blocks and serves reads until its blocks have been
-moved;` +
-			`"agentdrive status" shows the progress.`,
+moved;
+"agentdrive status" shows the progress.`,
 		Args:     []Arg{{Name: "SERVER", Help: "a chunk server, such as chunkserver-2"}},
 		Flags:    flags(Flag{Name: "cancel", NoEnv: true, Help: "stop draining, and move the server's share of the blocks back"}, wait),
 		Examples: []Example{{"agentdrive server drain chunkserver-2", ""}},
@@ -132,7 +132,7 @@ func runServerList(ctx context.Context, a *App, in *Input) error {
 	}
 	w.Flush()
 	if st.Rebalance.Blocks > 0 {
-		fmt.Fprintf(&b, "\n%v\n", st.Rebalance)
+		fmt.Fprintf(&b, "\n%s\n", rebalanceText(st.Rebalance))
 	}
 	return a.print(b.String())
 }

@@ -56,8 +56,7 @@ func edgeFlags() []Flag {
 		{Name: "telemetry-size", Type: Text, Value: "SIZE", Help: "disk space for traces, log records and request metrics (default: 256MiB)"},
 		{
 			Name: "standby-after", Type: Text, Value: "TIME",
-			Help: `freeze sandboxes after this time without requests, or "off" (default: 15s if "up" creates the
-cluster, otherwise off)`,
+			Help: `freeze sandboxes after this time without requests, or "off" (default: 15s if "up" creates the cluster, otherwise off)`,
 		},
 	}
 }

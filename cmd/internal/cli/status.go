@@ -225,7 +225,7 @@ func (a *App) printStatus(st *admin.Status) error {
 		fmt.Fprintf(&b, "  repair list: %d copies, %s\n", st.Repair.Blocks, size(st.Repair.Bytes))
 	}
 	if st.Rebalance.Blocks > 0 {
-		fmt.Fprintf(&b, "  rebalancing: %v\n", st.Rebalance)
+		fmt.Fprintf(&b, "  rebalancing: %s\n", rebalanceText(st.Rebalance))
 	}
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
 	fmt.Fprint(w, "\nSERVER\tSTATE\tPID\tADDRESS\tVERSION\tLEADS\n")
