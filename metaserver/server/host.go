@@ -50,7 +50,7 @@ type host struct {
 	metrics  *metrics     // owned by run; nil: nothing is measured
 	timer    clock.Timer  // owned by run
 	lastNow  int64        // newest stamp given; owned by run
-	term     uint64       // of the core's newest reign; owned by run
+	term     uint64       // of the core's newest term; owned by run
 	now      []core.Event // what the core is to hear next; owned by run
 
 	credited map[core.StreamID]bool // streams that may hold credit; owned by run
@@ -158,7 +158,7 @@ func (h *host) do(ef core.Effect) {
 	case core.Send:
 		switch f := ef.Frame.(type) {
 		case *meta.NotLeader:
-			// The core hears of its own reign only; Raft knows who leads now.
+			// The core hears of its own term only; Raft knows who leads now.
 			f.Leader, f.Address = h.group.Leader()
 		case *meta.Welcome:
 			f.Now = h.wall()
@@ -190,7 +190,7 @@ func (h *host) do(ef core.Effect) {
 			h.now = append(h.now, core.Confirmed{Round: ef.Round})
 			return
 		}
-		h.spawn(func() { h.mail.put(core.Confirmed{Round: ef.Round, Err: h.confirmReign(term)}) })
+		h.spawn(func() { h.mail.put(core.Confirmed{Round: ef.Round, Err: h.confirmCoreTerm(term)}) })
 	case core.Read:
 		read := func() core.Event { return core.ReadDone{Token: ef.Token, Outcome: h.read(ef)} }
 		if k := ef.Op.Kind(); k == meta.KindReadDir || k == meta.KindListDir || k == meta.KindPathOf { // these may take long
@@ -283,12 +283,12 @@ func (h *host) confirmTerm(ctx context.Context, want uint64) error {
 	return h.group.WaitApplied(ctx, index)
 }
 
-// confirmReign confirms that this server leads in the term of the core's reign.
-// After a reign lost and won again, the core may not have heard yet that its
+// confirmCoreTerm confirms that this server leads in the core's term.
+// After leadership is lost and won again, the core may not have heard yet that its
 // own is over: sessions may have ended in between that it believes alive. The
 // core tries a failed confirmation again at once, so that a failure waits: no
 // majority may answer for as long as a lease of Raft, without any delay.
-func (h *host) confirmReign(term uint64) error {
+func (h *host) confirmCoreTerm(term uint64) error {
 	err := h.confirmTerm(h.ctx, term)
 	if err != nil {
 		t := time.NewTimer(confirmPause)
