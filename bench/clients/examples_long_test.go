@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
@@ -104,29 +103,20 @@ func TestExamples(t *testing.T) {
 	})
 }
 
-// installGVisor puts runsc on PATH.
-func installGVisor(t *testing.T) {
-	script, err := filepath.Abs("../../scripts/build-gvisor")
-	if err != nil {
-		t.Fatal(err)
-	}
-	kept := filepath.Join(cache(t), "gvisor")
-	if _, err := os.Stat(filepath.Join(kept, "runsc")); err != nil {
-		if r := cluster.Exec(t.Context(), t.TempDir(), 30*time.Minute, nil, testnet.Installer(script, kept)...); r.Code != 0 {
-			t.Fatal(r)
+// needGVisor skips unless the host has these programs. No package has a version that works.
+func needGVisor(t *testing.T, programs ...string) {
+	for _, program := range programs {
+		if _, err := exec.LookPath(program); err != nil {
+			t.Skipf("%v; install a release of gVisor", err)
 		}
 	}
-	public := filepath.Join(os.TempDir(), fmt.Sprint("agentdrive-gvisor-", os.Getpid())) // sandboxes cannot enter the cache
-	t.Cleanup(func() { os.RemoveAll(public) })
-	copyTo(t, public, kept)
-	t.Setenv("PATH", public+":"+os.Getenv("PATH"))
 }
 
 func TestGVisor(t *testing.T) {
 	if why := cluster.Unfit(); why != "" {
 		t.Skip(why)
 	}
-	installGVisor(t)
+	needGVisor(t, "runsc")
 	e := newEdge(t, "--sandbox-runtime", "runsc")
 	e.offerNewProgram()
 	t.Run("kernel", func(t *testing.T) {

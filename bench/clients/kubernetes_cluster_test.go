@@ -51,7 +51,7 @@ func must(t testing.TB, err error) {
 }
 
 func (k *kube) env() []string {
-	path := []string{k.tools + "/kubernetes-env/bin", k.tools + "/containerd-root/usr/bin", os.Getenv("PATH"), "/usr/sbin"}
+	path := []string{k.tools + "/kubernetes-env/bin", k.tools + "/containerd-debian/usr/bin", os.Getenv("PATH"), "/usr/sbin"}
 	return []string{"PATH=" + strings.Join(path, ":"), "KUBECONFIG=" + k.dir + "/kubeconfig", "HOME=" + k.dir}
 }
 
@@ -108,7 +108,7 @@ func (k *kube) start(t *testing.T) {
 	token := rand.Text()
 	cmd := exec.Command("unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", script)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = k.dir, out, out
-	cmd.Env = append(k.env(), "TOKEN="+token, "CGROUP=agentdrive-test-"+rand.Text()[:8], "CNI="+k.tools+"/containerd-root/usr/lib/cni")
+	cmd.Env = append(k.env(), "TOKEN="+token, "CGROUP=agentdrive-test-"+rand.Text()[:8], "CNI="+k.tools+"/containerd-debian/usr/lib/cni")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	runtime.LockOSThread() // the signal comes when this thread ends
 	must(t, cmd.Start())
@@ -116,11 +116,22 @@ func (k *kube) start(t *testing.T) {
 
 	busybox, err := exec.LookPath("busybox")
 	must(t, err)
-	pushProgram(t, "pause:1", busybox, "sh", "-c", "trap exit TERM; sleep 2147483647 & wait")
+	pushPause := func(ref string) { pushProgram(t, ref, busybox, "sh", "-c", "trap exit TERM; sleep 2147483647 & wait") }
+	pushPause("pause:1")
 	k.until(t, `kubectl wait --for=condition=Ready node/node1 node/node2 --timeout=10s && kubectl get serviceaccount default`)
 	api := k.connect(t, token)
 	api.serveDNS(t)
-	go api.attach(t.Context(), k.dir)
+	sidecars := newSidecars(t, api, k.dir)
+	go sidecars.repeat(sidecars.attach)
+	for program, standIn := range map[string]func(){"csi-provisioner": sidecars.provision, "csi-resizer": sidecars.resize} {
+		if installed, err := exec.LookPath(program); err == nil {
+			pushProgram(t, program+":1", installed)
+			continue
+		}
+		t.Logf("%s is not installed, so the test does its work", program)
+		pushPause(program + ":1")
+		go sidecars.repeat(standIn)
+	}
 	for _, port := range []string{"7400", "7401"} {
 		api.forward(t, port)
 	}

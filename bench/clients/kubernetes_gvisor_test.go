@@ -10,6 +10,7 @@ import (
 
 // gvisorPods switches the installation to gVisor, while a sandbox under runc keeps running.
 func gvisorPods(t *testing.T, k *kube, c *cluster.Cluster, image string) {
+	needGVisor(t, "runsc", "containerd-shim-runsc-v1")
 	upgrade := func(flags string) {
 		k.sh(t, helmInstall+flags+`; kubectl -n storage rollout status deployment/ad-controlplane --timeout=3m`, image)
 		k.leader(t)

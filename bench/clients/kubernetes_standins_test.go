@@ -3,11 +3,9 @@
 package clients
 
 import (
-	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -19,14 +17,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/container-storage-interface/spec/lib/go/csi"
 	"golang.org/x/net/dns/dnsmessage"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 )
 
-// kubeAPI stands in for the parts of a cluster that the test cannot install: the
-// name server, a load balancer and csi-attacher.
+// kubeAPI stands in for parts of a cluster that the test cannot install: the name
+// server and a load balancer.
 type kubeAPI struct {
 	client http.Client
 	token  string
@@ -47,25 +42,22 @@ func (k *kube) connect(t *testing.T, token string) kubeAPI {
 
 // object has the fields that are read, of all kinds.
 type object struct {
-	Metadata struct{ Name, DeletionTimestamp string }
-	Spec     struct {
-		ClusterIP, NodeName, VolumeMode string
-		Source                          struct{ PersistentVolumeName string }
-		CSI                             struct{ VolumeHandle string }
-	}
-	Status struct {
-		PodIP    string
-		Attached bool
-	}
-	Items []object
+	Spec   struct{ ClusterIP string }
+	Status struct{ PodIP string }
 }
 
-// call gets an object, or patches it.
-func (a kubeAPI) call(path, patch string) (o object, err error) {
-	req, _ := http.NewRequest(http.MethodGet, "https://10.99.0.1:6443"+path, strings.NewReader(patch))
+// get returns the zero object if it fails.
+func (a kubeAPI) get(path string) (o object) {
+	a.call(http.MethodGet, path, "", &o)
+	return o
+}
+
+// call decodes the reply into result, which may be nil.
+func (a kubeAPI) call(method, path, body string, result any) error {
+	req, _ := http.NewRequest(method, "https://10.99.0.1:6443"+path, strings.NewReader(body))
 	req.Header.Set("Authorization", "Bearer "+a.token)
-	if patch != "" {
-		req.Method = http.MethodPatch
+	req.Header.Set("Content-Type", "application/json")
+	if method == http.MethodPatch {
 		req.Header.Set("Content-Type", "application/merge-patch+json")
 	}
 	if a.user != "" {
@@ -73,14 +65,17 @@ func (a kubeAPI) call(path, patch string) (o object, err error) {
 	}
 	res, err := a.client.Do(req)
 	if err != nil {
-		return o, err
+		return err
 	}
 	defer res.Body.Close()
-	if res.StatusCode != http.StatusOK {
-		return o, errors.New(res.Status)
+	reply, err := io.ReadAll(res.Body)
+	if res.StatusCode >= http.StatusMultipleChoices {
+		return fmt.Errorf("%s %s: %s", method, path, reply)
 	}
-	err = json.NewDecoder(res.Body).Decode(&o)
-	return o, err
+	if err != nil || result == nil {
+		return err
+	}
+	return json.Unmarshal(reply, result)
 }
 
 // resolve knows services and the pods of StatefulSets. It returns "" for other names.
@@ -88,9 +83,9 @@ func (a kubeAPI) resolve(host string) string {
 	var o object
 	switch name, ok := strings.CutSuffix(host, ".storage.svc.cluster.local."); {
 	case ok && strings.Count(name, ".") == 0:
-		o, _ = a.call("/api/v1/namespaces/storage/services/"+name, "")
+		o = a.get("/api/v1/namespaces/storage/services/" + name)
 	case ok && strings.Count(name, ".") == 1:
-		o, _ = a.call("/api/v1/namespaces/storage/pods/"+strings.Split(name, ".")[0], "")
+		o = a.get("/api/v1/namespaces/storage/pods/" + strings.Split(name, ".")[0])
 	}
 	return o.Spec.ClusterIP + o.Status.PodIP
 }
@@ -148,46 +143,4 @@ func (a kubeAPI) forward(t *testing.T, port string) {
 			}()
 		}
 	}()
-}
-
-// attach does the work of csi-attacher, with its service account, until ctx ends.
-func (a kubeAPI) attach(ctx context.Context, dir string) {
-	a.user = "system:serviceaccount:storage:ad-csi"
-	conn, _ := grpc.NewClient("passthrough:///csi", grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(func(context.Context, string) (net.Conn, error) {
-			found, _ := filepath.Glob(dir + "/node1/lib/kubelet/pods/*/volumes/kubernetes.io~empty-dir/socket")
-			f, err := os.Open(strings.Join(found, "")) // the path is too long for a socket address
-			if err != nil {
-				return nil, err
-			}
-			defer f.Close()
-			return net.Dial("unix", fmt.Sprintf("/proc/self/fd/%d/csi.sock", f.Fd()))
-		}))
-	defer conn.Close()
-	const attachments = "/apis/storage.k8s.io/v1/volumeattachments/"
-	for driver := csi.NewControllerClient(conn); ctx.Err() == nil; time.Sleep(time.Second) {
-		list, _ := a.call(attachments, "")
-		for _, o := range list.Items {
-			if o.Status.Attached && o.Metadata.DeletionTimestamp == "" {
-				continue
-			}
-			pv, _ := a.call("/api/v1/persistentvolumes/"+o.Spec.Source.PersistentVolumeName, "")
-			id, node, path := pv.Spec.CSI.VolumeHandle, "node:"+o.Spec.NodeName, attachments+o.Metadata.Name
-			if o.Metadata.DeletionTimestamp != "" {
-				if _, err := driver.ControllerUnpublishVolume(ctx, &csi.ControllerUnpublishVolumeRequest{VolumeId: id, NodeId: node}); err == nil {
-					a.call(path, `{"metadata": {"finalizers": null}}`)
-				}
-				continue
-			}
-			_, err := driver.ControllerPublishVolume(ctx, &csi.ControllerPublishVolumeRequest{VolumeId: id,
-				NodeId: node, VolumeCapability: &csi.VolumeCapability{
-					AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{}},
-					AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER},
-				}})
-			if err == nil {
-				a.call(path, `{"metadata": {"finalizers": ["test/attacher"]}}`)
-				a.call(path+"/status", `{"status": {"attached": true}}`)
-			}
-		}
-	}
 }

@@ -28,18 +28,14 @@ const helmInstall = `helm upgrade --install ad ../../scripts/chart -n storage --
 func TestKubernetes(t *testing.T) {
 	tools, err := filepath.Abs("../../bin/tools")
 	must(t, err)
-	need(t, tools+"/kubernetes-env/bin/kubelet", tools+"/containerd-root/usr/bin/containerd", tools+"/csi-provisioner")
+	need(t, tools+"/kubernetes-env/bin/kubelet", tools+"/containerd-debian/usr/bin/containerd")
 	bin, err := cluster.Build(t.TempDir(), "-ldflags=-s -w")
 	must(t, err)
 	k := &kube{dir: cmp.Or(*kubeDir, t.TempDir()), tools: tools}
 	if *kubeDir == "" {
-		installGVisor(t)
 		k.start(t)
 		defer k.hold(t)
 		k.prepare(t, bin)
-	}
-	for _, program := range []string{"csi-provisioner", "csi-resizer"} {
-		pushProgram(t, program+":1", filepath.Join(k.tools, program))
 	}
 	archive, image := filepath.Join(t.TempDir(), "image.tar"), "agentdrive:"+k.sh(t, `sha256sum "$1" | head -c 12`, bin)
 	if k.try(`curl -sf "$1"`, testRegistry+"/v2/"+strings.Replace(image, ":", "/manifests/", 1)).Code != 0 {

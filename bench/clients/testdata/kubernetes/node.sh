@@ -39,24 +39,22 @@ cat >cni/10-bridge.conflist <<EOF
  "ipam": {"type": "host-local", "subnet": "10.244.$n.0/24"}}]}
 EOF
 cat >containerd.toml <<EOF
-version = 3
-disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.nri.v1.nri"]
-[plugins."io.containerd.cri.v1.images"]
-pinned_images.sandbox = "10.99.0.1:5000/pause:1"
+version = 2
+disabled_plugins = ["io.containerd.internal.v1.opt"]
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "10.99.0.1:5000/pause:1"
 registry.config_path = "$PWD/registries"
-use_local_image_pull = true
-[plugins."io.containerd.cri.v1.runtime"]
 restrict_oom_score_adj = true
 disable_apparmor = true
 disable_hugetlb_controller = true
-cni = {bin_dirs = ["$CNI"], conf_dir = "$PWD/cni"}
-[plugins."io.containerd.cri.v1.runtime".containerd.runtimes]
+cni = {bin_dir = "$CNI", conf_dir = "$PWD/cni"}
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes]
 runc.runtime_type = "io.containerd.runc.v2"
 second.runtime_type = "io.containerd.runc.v2"
 runsc = {runtime_type = "io.containerd.runsc.v1", options = {TypeUrl = "io.containerd.runsc.v1.options", ConfigPath = "$PWD/runsc.toml"}}
 EOF
 mkdir -p registries/10.99.0.1:5000
-echo 'server = "http://10.99.0.1:5000"' >registries/10.99.0.1:5000/hosts.toml
+printf '%s\n' 'server = "http://10.99.0.1:5000"' '[host."http://10.99.0.1:5000"]' >registries/10.99.0.1:5000/hosts.toml
 cat >runsc.toml <<EOF
 [runsc_config]
 overlay2 = "none"
