@@ -20,11 +20,11 @@ import (
 	"agentdrive/metaserver/metaclient"
 )
 
-// SessionFiles keeps a file for each session, locked by the process that serves it.
-// A file without a lock belongs to a process that has died. Ending its session spares
-// other mounts the wait for it to expire.
+// SessionFiles keeps a file for each session, locked by the process that serves
+// it. An unlocked file belongs to a process that has died. Ending its session
+// spares other mounts the wait for it to expire.
 type SessionFiles struct {
-	Dir   string // "": keep none
+	Dir   string // "" disables the files
 	Proxy string // through which this process reaches the servers, if any
 }
 
@@ -45,13 +45,14 @@ type sessionFile struct {
 	record sessionRecord
 }
 
-// create makes a file, or takes over the one that a keeper has kept locked.
-func (s SessionFiles) create(held *keeper.Scope, record sessionRecord) (*sessionFile, error) {
+// create makes a session file, or takes over the one that the keeper has kept
+// locked.
+func (s SessionFiles) create(scope *keeper.Scope, record sessionRecord) (*sessionFile, error) {
 	if s.Dir == "" {
 		return nil, nil
 	}
 	record.Proxy = s.Proxy
-	if f, err := held.File(heldSession); err != nil {
+	if f, err := scope.File(keptSession); err != nil {
 		return nil, err
 	} else if f != nil {
 		return &sessionFile{file: f, record: record}, nil
@@ -66,7 +67,7 @@ func (s SessionFiles) create(held *keeper.Scope, record sessionRecord) (*session
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	return &sessionFile{file: f, record: record}, held.KeepFD(heldSession, int(f.Fd()))
+	return &sessionFile{file: f, record: record}, scope.KeepFD(keptSession, int(f.Fd()))
 }
 
 // save records a session, unless a later one is recorded.
@@ -95,7 +96,7 @@ func (f *sessionFile) close(ended bool) {
 	f.file.Close()
 }
 
-// saveSessionLocked follows a Welcome.
+// saveSessionLocked records the session after a Welcome.
 func (r *runner) saveSessionLocked(w *meta.Welcome) {
 	if r.sessionFile == nil {
 		return
@@ -108,8 +109,9 @@ func (r *runner) saveSessionLocked(w *meta.Welcome) {
 	})
 }
 
-// abandonedLife is how long a session's file is worth another attempt.
-const abandonedLife = time.Minute
+// abandonedRetryAge is the age up to which a file is kept for another attempt
+// to end its session.
+const abandonedRetryAge = time.Minute
 
 // EndAbandoned ends the sessions of dead processes that have files in dir, and returns
 // their number. It gives up when ctx ends: sessions also expire by themselves.
@@ -141,7 +143,7 @@ func endAbandoned(ctx context.Context, name string, network func(proxy string) (
 	if err = json.NewDecoder(f).Decode(&record); err == nil { // fails if its creator has yet to lock it
 		err = record.end(ctx, network)
 	}
-	if info, statErr := f.Stat(); err == nil || statErr == nil && time.Since(info.ModTime()) > abandonedLife {
+	if info, statErr := f.Stat(); err == nil || statErr == nil && time.Since(info.ModTime()) > abandonedRetryAge {
 		os.Remove(name)
 	}
 	return err == nil

@@ -10,17 +10,17 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// A session that only appends adds files and data, has nothing that the servers do
-// not have, and learns with each change whether it was allowed.
+// An append-only session can add files and data. It buffers nothing, so each
+// change is allowed or refused at once.
 func TestAppendOnly(t *testing.T) {
 	c := newCluster(t, 1, 1)
 	c.createDrive("d", 1)
 	all := c.open("all", "d", "/")
 	old := create(t, all, all.Root().Ino, "old")
-	do[*meta.AttrResult](t, all, core.WriteFile{Ino: old.Ino, Data: []byte("hello")}) // not told to the servers yet
+	do[*meta.AttrResult](t, all, core.WriteFile{Ino: old.Ino, Data: []byte("hello")}) // still buffered
 	a := c.openWith("a", "d", func(cfg *fuseclient.Config) { cfg.Mode = meta.AppendOnly })
 	do[*meta.EntryResult](t, a, &meta.Lookup{Parent: a.Root().Ino, Name: "old"})
-	most := strings.Repeat("0123456789", meta.MaxInline/10) // as much as needs no chunk server
+	most := strings.Repeat("0123456789", meta.MaxInline/10) // small enough to be inline
 	for _, w := range []core.WriteFile{
 		{Off: 5, Data: []byte(" world")},
 		{Off: 0, Data: []byte(", all"), Append: true},

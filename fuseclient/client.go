@@ -29,17 +29,18 @@ import (
 type Config struct {
 	Servers []string // metadata servers
 	Network rpc.Network
-	// Link is shared with other sessions of this process; Servers, Network, Key,
-	// Cache and Disk are then the link's. nil: the session has its own.
+	// Link is shared with other sessions of this process, and then replaces
+	// Servers, Network, Key, Cache and Disk. If it is nil, the session gets its
+	// own.
 	Link *Link
 
-	// Token (package capability) says what may be mounted. Instead of it the
-	// cluster's Key will do: the client then makes a token for itself.
+	// Token (package capability) says what may be mounted. With the cluster's
+	// Key instead, the client signs a token for itself.
 	Token string
 	Key   *trust.Key
 
 	Drive      string // its name; with a Token only for messages
-	Path       string // subtree; "" is that of the token, "/" the whole drive
+	Path       string // subtree; "" is the token's, "/" the whole drive
 	CreatePath bool   // make the subtree when it is missing
 	Mode       meta.MountMode
 	Strict     bool   // changes are durable before they are answered
@@ -48,28 +49,29 @@ type Config struct {
 	Cache      int64 // bytes of block data in memory; default 256 MiB, negative for none
 	Disk       DiskCache
 	MaxDirty   int    // bytes buffered before writes wait; default 256 MiB
-	Meter      *Meter // counts what the session does; nil: nobody does
+	Meter      *Meter // the session's metrics; may be nil
 	NoRing     bool   // ignored
 	Sessions   SessionFiles
 	Log        *slog.Logger
 	Clock      clock.Clock
-	// Holder keeps the session for the next daemon, or has that of the previous one:
-	// see Client.Inherited. It may be nil. The caller drops it after Close.
+	// Holder is the session's scope at the keeper, which keeps the session for
+	// the next daemon and may have the previous daemon's: see Client.Inherited.
+	// It may be nil. The caller drops it after Close.
 	Holder *keeper.Scope
 }
 
 // Client is a session with a drive. It implements kernel.Backend.
 type Client struct {
-	run   *runner
-	link  *Link // its own; nil if it is shared
-	root  meta.Attr
-	sess  meta.SessionID
-	admit *admit // guarded by the runner's mu
+	run  *runner
+	link *Link // nil if the link is shared
+	root meta.Attr
+	sess meta.SessionID
+	auth *credentials // guarded by the runner's mu
 
 	path string
 	mode meta.MountMode
 
-	held       *keeper.Scope
+	scope      *keeper.Scope
 	generation uint64 // how many daemons had the session before
 }
 
@@ -87,13 +89,13 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	if link != nil {
 		cfg.Key = link.cfg.Key
 	}
-	previous, err := keeper.Load[savedClient](cfg.Holder, heldClient)
+	previous, err := keeper.Load[savedClient](cfg.Holder, keptClient)
 	if err != nil {
 		return nil, err
 	} else if previous != nil {
 		cfg.Token = previous.Token
 	}
-	a, err := admission(&cfg)
+	a, err := parseCredentials(&cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -115,23 +117,23 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	return c, nil
 }
 
-func open(ctx context.Context, cfg Config, link *Link, a *admit, previous *savedClient) (*Client, error) {
-	if err := a.ask(ctx, &cfg, link.client); err != nil {
+func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous *savedClient) (*Client, error) {
+	if err := a.ensureToken(ctx, &cfg, link.client); err != nil {
 		return nil, err
 	}
-	data, err := link.path(ctx)
+	data, err := link.getDataPath(ctx)
 	if err != nil {
 		return nil, err
 	}
 	capa := meta.Capability{Drive: a.claims.Drive, Path: cfg.Path, Mode: cfg.Mode, Token: []byte(a.token)}
 	r := &runner{
-		log: cfg.Log.With("drive", cfg.Drive), clock: cfg.Clock, client: link.client, data: data, grants: newGrants(cfg.Clock), meter: cfg.Meter,
+		log: cfg.Log.With("drive", cfg.Drive), clock: cfg.Clock, client: link.client, data: data, grants: newBlockGrants(cfg.Clock), meter: cfg.Meter,
 		group: a.claims.Group, id: data.cluster,
 		waiting: map[core.ReqID]waiter{}, changed: make(chan struct{}),
 	}
 	r.ctx, r.stop = context.WithCancel(context.Background())
-	r.ahead.spawn = r.spawn
-	r.ahead.load = func(ctx context.Context, p *core.Piece) error { return data.prefetch(ctx, r.grants, p) }
+	r.prefetcher.spawn = r.spawn
+	r.prefetcher.load = func(ctx context.Context, p *core.Piece) error { return data.prefetch(ctx, r.grants, p) }
 	host, err := os.Hostname()
 	if err != nil {
 		host = "unknown"
@@ -153,7 +155,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *admit, previous *saved
 		},
 	})
 	cfg.Meter.add(r)
-	c := &Client{run: r, admit: a, path: cfg.Path, mode: cfg.Mode, held: cfg.Holder}
+	c := &Client{run: r, auth: a, path: cfg.Path, mode: cfg.Mode, scope: cfg.Holder}
 	if previous != nil {
 		c.root, c.sess, c.generation = previous.Root, contents.Inherit.Session.Session, previous.Generation+1
 		r.takeover.Store(&takeover{contents: contents, flushed: make(chan struct{}), pending: map[requestKey]inheritedRequest{}})
@@ -166,7 +168,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *admit, previous *saved
 		return nil, err
 	}
 	c.root, c.sess = w.Root, w.Session
-	if !w.Root.IsDir() { // the kernel would show a mount on which everything fails
+	if !w.Root.IsDir() { // the mount would succeed, and every call on it would fail
 		err := errs.E("mount.open", errs.NotDir, fmt.Sprintf("%s of drive %s is not a directory", cfg.Path, cfg.Drive), nil).
 			WithHint("name a directory; symbolic links are not followed there")
 		return nil, errors.Join(err, c.Close(ctx))
@@ -187,7 +189,7 @@ func (c *Client) Root() meta.Attr { return c.root }
 // Session is the id of the first session.
 func (c *Client) Session() meta.SessionID { return c.sess }
 
-// State is what status shows of the session.
+// State returns the session's state and a description, for status.
 func (c *Client) State() (core.State, string) {
 	c.run.mu.Lock()
 	defer c.run.mu.Unlock()
@@ -198,14 +200,14 @@ func (c *Client) State() (core.State, string) {
 	return c.run.state.State, text
 }
 
-// Stats describes the session and what it has done. It scans the table of
-// known inodes: not for every operation.
+// Stats returns the session's statistics. It scans the inode table, so it is
+// too slow to call for every operation.
 func (c *Client) Stats() core.Stats {
 	return c.run.stats()
 }
 
-// Unpublished tells how many files have data that the servers do not have yet,
-// and how many bytes that is.
+// Unpublished returns how many files have data that the servers do not have
+// yet, and how many bytes that is.
 func (c *Client) Unpublished() (files, bytes int) {
 	s := c.run.stats()
 	return s.UnpublishedFiles, s.UnpublishedBytes
@@ -225,7 +227,7 @@ func (c *Client) Attach(n kernel.Notifier) { c.run.attach(n) }
 // Do implements kernel.Backend.
 func (c *Client) Do(call *kernel.Call, op any) core.Answer { return c.run.do(call, op) }
 
-// Exec runs an operation that no kernel asked for.
+// Exec runs an operation that does not come from the kernel.
 func (c *Client) Exec(op any) (any, error) {
 	a := c.run.do(nil, op)
 	return a.Result, a.Err
@@ -233,7 +235,7 @@ func (c *Client) Exec(op any) (any, error) {
 
 // ReadData implements kernel.Backend.
 func (c *Client) ReadData(call *kernel.Call, plan *core.FilePlan, dst []byte) (int, error) {
-	return c.run.data.fill(c.run.ctx, call, c.run.grants, plan, dst)
+	return c.run.data.readPlan(c.run.ctx, call, c.run.grants, plan, dst)
 }
 
 // Forget implements kernel.Backend.
@@ -252,13 +254,13 @@ func (c *Client) OpenWriteOnly(ino meta.Ino) (keep bool) {
 // CloseFile implements kernel.Backend.
 func (c *Client) CloseFile(ino meta.Ino) { c.run.step(core.CloseFile{Ino: ino}) }
 
-// Sync publishes everything buffered; nil means durable.
+// Sync publishes all buffered changes and returns nil once they are durable.
 func (c *Client) Sync(ctx context.Context) error {
 	return c.run.do(kernel.NewCall(ctx.Done(), 0), core.SyncAll{}).Err
 }
 
-// Close publishes everything and ends the session. If ctx ends before, what
-// was not published is lost and the error says so.
+// Close publishes all buffered changes and ends the session. If ctx ends first,
+// unpublished changes are lost and the error says so.
 func (c *Client) Close(ctx context.Context) error {
 	err := c.run.do(kernel.NewCall(ctx.Done(), 0), core.Shutdown{}).Err
 	c.run.close()

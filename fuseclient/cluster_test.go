@@ -23,7 +23,7 @@ import (
 // clusterID is the cluster of these tests.
 var clusterID = [16]byte{1, 2, 3}
 
-// testCluster is metadata servers in this process, on a network in memory.
+// testCluster runs metadata servers in this process, on an in-memory network.
 type testCluster struct {
 	t          testing.TB
 	net        *memnet.Net
@@ -36,7 +36,7 @@ type testCluster struct {
 	clock      jumpClock
 	maxVersion meta.ClusterVersion
 
-	compactEvery time.Duration // also shortens the life of freed blocks
+	compactEvery time.Duration // also shortens the retention of freed blocks
 }
 
 type node struct {
@@ -107,7 +107,7 @@ func (c *testCluster) start(i int) {
 	c.nodes[i] = nd
 }
 
-// stop ends a server in order.
+// stop shuts a server down cleanly.
 func (c *testCluster) stop(i int) {
 	c.t.Helper()
 	nd := c.nodes[i]
@@ -241,8 +241,8 @@ func TestTwoSessionsSeeOneDrive(t *testing.T) {
 	do[*meta.EntryResult](t, a, &meta.Lookup{Parent: d.Attr.Ino, Name: "inside"})
 }
 
-// Three drive groups on three servers: the loss of one group's leader stops
-// nobody for long, and every operation is executed once.
+// With three drive groups on three servers, losing one group's leader blocks no
+// client for long, and every operation is executed once.
 func TestThreeGroupsLoseALeader(t *testing.T) {
 	c := newCluster(t, 3, 3)
 	var clients []*fuseclient.Client

@@ -30,7 +30,8 @@ func (c *clusterMap) current() (*meta.MapReply, context.Context) {
 	return c.view, c.epoch
 }
 
-// update takes in a map, and gives servers its addresses.
+// update installs a newer map, and passes the chunk servers' addresses to
+// servers.
 func (c *clusterMap) update(m *meta.MapReply, servers *members.Registry) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -21,7 +21,8 @@ import (
 	"agentdrive/replication/members"
 )
 
-// mapRetry is the pause between attempts to find a place for a block.
+// mapRetry is the pause between attempts that wait for chunk servers or a newer
+// cluster map.
 const mapRetry = 200 * time.Millisecond
 
 // dataPath reads and writes blocks on the chunk servers.
@@ -43,11 +44,11 @@ type dataPath struct {
 }
 
 // lateAcks are the copies of one block that became durable after the quorum.
-// They are held back until the core knows of the quorum.
+// They are held back until the core has been sent BlockStored.
 type lateAcks struct {
-	pending int // reports still to come; known once stored
+	pending int // reports still to come; set by deliverLateAcks
 	early   []blockio.Late
-	deliver func(chunk.ServerID) // nil until stored
+	deliver func(chunk.ServerID) // nil until deliverLateAcks
 }
 
 func (d *dataPath) currentMap() *meta.MapReply {
@@ -64,13 +65,14 @@ func (d *dataPath) refresh(ctx context.Context) error {
 	return d.maps.update(m, d.servers)
 }
 
-// put stores a block on a write quorum. The caller then calls stored. A write
-// that is stuck starts over when the cluster's chunk servers change.
-func (d *dataPath) put(ctx context.Context, grants *grants, ef core.PutBlock) (blockio.Ack, error) {
+// put stores a block on a write quorum. The caller must then call
+// deliverLateAcks. A stuck write starts over when the cluster's chunk servers
+// change.
+func (d *dataPath) put(ctx context.Context, grants *blockGrants, ef core.PutBlock) (blockio.Ack, error) {
 	b := chunk.Block{ID: ef.ID, Owner: ef.Owner, Sums: chunk.Sums(ef.Data), Data: ef.Data}
 	for began := time.Now(); ; {
 		b.Reserve = d.useReserve.Load()
-		p, epoch, err := d.place(ctx, ef.ID)
+		p, epoch, err := d.awaitPlacement(ctx, ef.ID)
 		if err != nil {
 			return blockio.Ack{}, err
 		}
@@ -96,9 +98,9 @@ func (d *dataPath) put(ctx context.Context, grants *grants, ef core.PutBlock) (b
 	}
 }
 
-// stored says that late copies of a block may be reported now, and how many
-// reports are to come.
-func (d *dataPath) stored(id chunk.BlockID, pending int, deliver func(chunk.ServerID)) {
+// deliverLateAcks starts to pass a block's late copies to deliver. pending is
+// the number of reports to expect.
+func (d *dataPath) deliverLateAcks(id chunk.BlockID, pending int, deliver func(chunk.ServerID)) {
 	d.mu.Lock()
 	l := d.late[id]
 	if l == nil {
@@ -118,14 +120,15 @@ func (d *dataPath) stored(id chunk.BlockID, pending int, deliver func(chunk.Serv
 	}
 }
 
-// place finds the members for a block, and waits while too few servers have
-// joined. The context is that of clusterMap.current.
-func (d *dataPath) place(ctx context.Context, id chunk.BlockID) (blockio.Placement, context.Context, error) {
+// awaitPlacement chooses the replicas for a block, and waits while too few
+// chunk servers have joined. It also returns the context from
+// clusterMap.current.
+func (d *dataPath) awaitPlacement(ctx context.Context, id chunk.BlockID) (blockio.Placement, context.Context, error) {
 	for first := true; ; first = false {
-		m, lasts := d.maps.current()
+		m, epochCtx := d.maps.current()
 		pg, epoch, to, err := m.Place(id)
 		if err == nil {
-			return blockio.Placement{PG: pg, Epoch: epoch, Members: to, Quorum: m.Quorum, MinCopies: m.MinCopies}, lasts, nil
+			return blockio.Placement{PG: pg, Epoch: epoch, Members: to, Quorum: m.Quorum, MinCopies: m.MinCopies}, epochCtx, nil
 		}
 		if first {
 			d.log.Warn("writes wait for chunk servers", "err", err)
@@ -181,13 +184,14 @@ func untilClosed(ctx context.Context, cancel <-chan struct{}) (context.Context, 
 	return ctx, stop
 }
 
-// fill assembles a read. It gives up when ctx ends or the call is cancelled.
-func (d *dataPath) fill(ctx context.Context, call *kernel.Call, grants *grants, plan *core.FilePlan, dst []byte) (int, error) {
+// readPlan assembles the bytes of a read. It gives up when ctx ends or the call
+// is cancelled.
+func (d *dataPath) readPlan(ctx context.Context, call *kernel.Call, grants *blockGrants, plan *core.FilePlan, dst []byte) (int, error) {
 	total := 0
 	for i := range plan.Pieces {
 		total += int(plan.Pieces[i].Len)
 	}
-	if total > len(dst) { // told before anything writes into dst
+	if total > len(dst) { // checked before anything is written to dst
 		return 0, errs.E("mount.read", errs.Corrupt, "plan is longer than the request", nil)
 	}
 	var wg sync.WaitGroup
@@ -233,10 +237,10 @@ func (d *dataPath) fill(ctx context.Context, call *kernel.Call, grants *grants, 
 	return n, nil
 }
 
-// readBlock reads a range of a block, and waits while no server that has it
-// answers: a read is late rather than wrong. A block from a cached map is not
-// waited for if the servers that do answer have deleted it.
-func (d *dataPath) readBlock(ctx context.Context, grants *grants, p *core.Piece, cached bool, dst []byte) error {
+// readBlock reads a range of a block. It waits, instead of failing, while no
+// replica answers. A block from a cached map is not waited for if the replicas
+// that do answer have deleted it.
+func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.Piece, cached bool, dst []byte) error {
 	fetch := d.fetcher(grants, p.Block, cached, false)
 	for first := true; ; first = false {
 		err := d.cache.Read(ctx, p.Block.ID, p.Block.Len, p.BlockOff, dst, fetch)
@@ -264,13 +268,13 @@ func (d *dataPath) readBlock(ctx context.Context, grants *grants, p *core.Piece,
 }
 
 // prefetch loads a range of a block into the cache. It makes one attempt.
-func (d *dataPath) prefetch(ctx context.Context, grants *grants, p *core.Piece) error {
+func (d *dataPath) prefetch(ctx context.Context, grants *blockGrants, p *core.Piece) error {
 	return d.cache.Load(ctx, p.Block.ID, p.Block.Len, p.BlockOff, p.Len, d.fetcher(grants, p.Block, true, false))
 }
 
 // fetcher returns the function that reads a block from the disk cache or the chunk
 // servers. Either needs a valid grant, and reaches only blocks of the grant's drive.
-func (d *dataPath) fetcher(grants *grants, b *meta.BlockRef, maybeDeleted, maybeMoved bool) cache.Fetch {
+func (d *dataPath) fetcher(grants *blockGrants, b *meta.BlockRef, maybeDeleted, maybeMoved bool) cache.Fetch {
 	return func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
 		g, err := grants.current(ctx)
 		if err != nil {

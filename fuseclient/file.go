@@ -27,11 +27,11 @@ const (
 type File struct {
 	client *Client
 	ino    meta.Ino
-	// changing admits one change at a time, like the kernel's inode lock. While a
+	// changeLock admits one change at a time, like the kernel's inode lock. While a
 	// change is in flight to the servers the core sends later ones there too, so
 	// overlapping writers would never get back to the buffer.
-	changing *semaphore.Weighted
-	copier   blockbuf.Copier
+	changeLock *semaphore.Weighted
+	copier     blockbuf.Copier
 }
 
 // RootFile opens a file in the session's root directory, creating it if needed.
@@ -50,7 +50,7 @@ func (c *Client) RootFile(ctx context.Context, name string) (*File, error) {
 // File opens a regular file that this session has looked up.
 func (c *Client) File(ino meta.Ino) *File {
 	c.OpenFile(ino)
-	return &File{client: c, ino: ino, changing: semaphore.NewWeighted(1)}
+	return &File{client: c, ino: ino, changeLock: semaphore.NewWeighted(1)}
 }
 
 func callOf(ctx context.Context) *kernel.Call { return kernel.NewCall(ctx.Done(), 0) }
@@ -106,10 +106,10 @@ func (f *File) readPiece(ctx context.Context, p []byte, off uint64) (int, error)
 
 // Write buffers a copy of p at offset off.
 func (f *File) Write(ctx context.Context, p []byte, off uint64) error {
-	if err := f.changing.Acquire(ctx, 1); err != nil {
+	if err := f.changeLock.Acquire(ctx, 1); err != nil {
 		return err
 	}
-	defer f.changing.Release(1)
+	defer f.changeLock.Release(1)
 	for len(p) > 0 {
 		n := min(len(p), filePiece, int(blockbuf.Size-off%blockbuf.Size))
 		if err := f.client.run.do(callOf(ctx), core.WriteFile{Ino: f.ino, Off: off, Data: f.copier.Copy(uint64(f.ino), off, p[:n])}).Err; err != nil {
@@ -125,10 +125,10 @@ func (f *File) PunchHole(ctx context.Context, off, length uint64) error {
 	if length == 0 {
 		return nil
 	}
-	if err := f.changing.Acquire(ctx, 1); err != nil {
+	if err := f.changeLock.Acquire(ctx, 1); err != nil {
 		return err
 	}
-	defer f.changing.Release(1)
+	defer f.changeLock.Release(1)
 	return f.client.run.do(callOf(ctx), &meta.Fallocate{Ino: f.ino, Off: off, Len: length, Punch: true, KeepSize: true}).Err
 }
 

@@ -10,9 +10,9 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// grants keeps the session's grant for blocks: the newest that the metadata
-// servers sent. Safe for concurrent use.
-type grants struct {
+// blockGrants keeps the newest block grant that the metadata servers sent for
+// the session. Safe for concurrent use.
+type blockGrants struct {
 	clock clock.Clock
 
 	mu    sync.Mutex // guards the fields below; leaf
@@ -21,10 +21,13 @@ type grants struct {
 	fresh chan struct{} // closed and replaced when a grant comes
 }
 
-func newGrants(c clock.Clock) *grants { return &grants{clock: c, fresh: make(chan struct{})} }
+func newBlockGrants(c clock.Clock) *blockGrants {
+	return &blockGrants{clock: c, fresh: make(chan struct{})}
+}
 
-// put takes a grant sent at now, by the servers' wall clock, Unix ns.
-func (g *grants) put(grant chunk.Grant, now int64) {
+// put installs a grant that was sent at now (the servers' clock, in Unix
+// nanoseconds).
+func (g *blockGrants) put(grant chunk.Grant, now int64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.grant = grant
@@ -33,9 +36,9 @@ func (g *grants) put(grant chunk.Grant, now int64) {
 	g.fresh = make(chan struct{})
 }
 
-// current gives the grant. When it has expired, since no metadata server answers,
-// it waits for the next.
-func (g *grants) current(ctx context.Context) (chunk.Grant, error) {
+// current returns the grant. If it has expired because no metadata server
+// answers, current waits for the next one.
+func (g *blockGrants) current(ctx context.Context) (chunk.Grant, error) {
 	for {
 		g.mu.Lock()
 		grant, good, fresh := g.grant, g.clock.Mono() < g.until-int64(time.Second), g.fresh

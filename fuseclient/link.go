@@ -21,11 +21,11 @@ import (
 	"agentdrive/replication/members"
 )
 
-// LinkConfig says to whom a Link leads.
+// LinkConfig configures a Link.
 type LinkConfig struct {
 	Servers []string // metadata servers
 	Network rpc.Network
-	Key     *trust.Key        // the cluster's; nil: its sessions have tokens
+	Key     *trust.Key        // the cluster's key; nil if the sessions have tokens
 	Server  ed25519.PublicKey // identity of the cluster; default: the Key's
 	Cache   int64             // bytes of block data in memory; default 256 MiB
 	Disk    DiskCache
@@ -57,15 +57,15 @@ func (c DiskCache) open(log *slog.Logger) (*diskcache.Cache, error) {
 	return disk, err
 }
 
-// Link is what the sessions of a process may share: connections to the servers,
-// the cluster map, and the cache of blocks, which never change and are known by
-// their ids alone. Safe for concurrent use.
+// Link holds the state that the sessions of a process can share: connections to
+// the servers, the cluster map and the block cache. Blocks are immutable and
+// identified by their ids alone. Safe for concurrent use.
 type Link struct {
 	cfg    LinkConfig
 	client *metaclient.Client
 	closed atomic.Bool
 	disk   *diskcache.Cache // or nil
-	turn   chan struct{}    // holds one: who takes it may look at and make data
+	lock   chan struct{}    // a cancellable mutex that guards data; receive to lock
 	data   *dataPath        // nil until the cluster map is known
 }
 
@@ -88,19 +88,20 @@ func NewLink(cfg LinkConfig) (*Link, error) {
 	if err != nil {
 		return nil, errors.Join(err, mc.Close())
 	}
-	l := &Link{cfg: cfg, client: mc, disk: disk, turn: make(chan struct{}, 1)}
-	l.turn <- struct{}{}
+	l := &Link{cfg: cfg, client: mc, disk: disk, lock: make(chan struct{}, 1)}
+	l.lock <- struct{}{}
 	return l, nil
 }
 
-// path returns the way to the chunk servers. It waits for the cluster map.
-func (l *Link) path(ctx context.Context) (*dataPath, error) {
+// getDataPath returns the link's dataPath. The first call waits for the cluster
+// map.
+func (l *Link) getDataPath(ctx context.Context) (*dataPath, error) {
 	select {
-	case <-l.turn:
+	case <-l.lock:
 	case <-ctx.Done():
 		return nil, errs.E("mount.link", errs.Timeout, "the cluster map", ctx.Err())
 	}
-	defer func() { l.turn <- struct{}{} }()
+	defer func() { l.lock <- struct{}{} }()
 	if l.data != nil {
 		return l.data, nil
 	}
@@ -116,7 +117,7 @@ func (l *Link) path(ctx context.Context) (*dataPath, error) {
 // Warm connects to the servers ahead of the first session: to the leaders of
 // all groups, and to the chunk servers.
 func (l *Link) Warm(ctx context.Context) error {
-	data, err := l.path(ctx)
+	data, err := l.getDataPath(ctx)
 	if err != nil {
 		return err
 	}
@@ -153,7 +154,7 @@ func (l *Link) Close() error {
 	if l.closed.Swap(true) {
 		return nil
 	}
-	<-l.turn // for good
+	<-l.lock // never unlocked
 	var err error
 	if l.data != nil {
 		err = l.data.close()

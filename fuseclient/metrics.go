@@ -9,36 +9,36 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Meter shows what sessions do, all that have it together. Safe for concurrent
-// use; a nil Meter shows nothing.
+// Meter exports the combined metrics of the sessions that share it. Safe for
+// concurrent use. A nil Meter does nothing.
 type Meter struct {
-	handOver, batch *obs.Histogram
+	recallTime, batch *obs.Histogram
 
-	mu       sync.Mutex // guards the fields below; above the runners' locks
+	mu       sync.Mutex // guards the fields below; taken before the runners' locks
 	sessions map[*runner]bool
 	ended    core.Stats // counters of sessions that are closed
 	at       time.Time
 	last     core.Stats
 }
 
-// statsAge is how old a Meter's numbers may be: one look serves all metrics of a
-// snapshot. It is less than any program takes to run, so that numbers from before and
-// after one tell what that one did.
+// statsAge is how long a Meter reuses its sums, so that one scan serves all
+// metrics of a snapshot. It is shorter than any program takes to run, so
+// snapshots from before and after a program show what it did.
 const statsAge = 5 * time.Millisecond
 
 // NewMeter registers the metrics of sessions.
 func NewMeter(reg *obs.Registry) *Meter {
 	m := &Meter{
-		sessions: map[*runner]bool{},
-		handOver: reg.Histogram("agentdrive_client_hand_over_seconds", "Time from receiving a lease recall to acknowledging it", obs.LatencyBounds()),
+		sessions:   map[*runner]bool{},
+		recallTime: reg.Histogram("agentdrive_client_hand_over_seconds", "Time from receiving a lease recall to acknowledging it", obs.LatencyBounds()),
 		batch: reg.Histogram("agentdrive_client_log_batch_records",
 			"Delegated operations sent to the servers in one frame", []float64{1, 2, 4, 8, 16, 32, 64, 128, 256, 512}),
 	}
 	counter := func(name, help string, read func(*core.Stats) uint64) {
-		reg.CounterFunc(name, help, func() float64 { return float64(read(m.look())) })
+		reg.CounterFunc(name, help, func() float64 { return float64(read(m.currentStats())) })
 	}
 	gauge := func(name, help string, read func(*core.Stats) int, labels ...obs.Label) {
-		reg.GaugeFunc(name, help, func() float64 { return float64(read(m.look())) }, labels...)
+		reg.GaugeFunc(name, help, func() float64 { return float64(read(m.currentStats())) }, labels...)
 	}
 	counter("agentdrive_client_local_total", "Requests served without contacting a server", func(s *core.Stats) uint64 { return s.Local })
 	counter("agentdrive_client_waits_total", "Server round trips that requests waited for", func(s *core.Stats) uint64 { return s.Waits })
@@ -49,7 +49,8 @@ func NewMeter(reg *obs.Registry) *Meter {
 	gauge("agentdrive_client_leases", "Leases held", func(s *core.Stats) int { return s.ReadLeases }, obs.Label{Key: "kind", Value: "read"})
 	gauge("agentdrive_client_leases", "Leases held", func(s *core.Stats) int { return s.WriteLeases }, obs.Label{Key: "kind", Value: "write"})
 	gauge("agentdrive_client_nodes", "Inodes in the client cache", func(s *core.Stats) int { return s.Nodes })
-	gauge("agentdrive_client_pins", "Inodes pinned on the servers by a kernel reference, a lease or buffered writes", func(s *core.Stats) int { return s.Pins })
+	gauge("agentdrive_client_pins", "Inodes pinned on the servers by a kernel reference, a lease or buffered writes",
+		func(s *core.Stats) int { return s.Pins })
 	gauge("agentdrive_client_referenced", "Inodes that the kernel references", func(s *core.Stats) int { return s.Referenced })
 	gauge("agentdrive_client_log_records", "Delegated operations that are not durable yet", func(s *core.Stats) int { return s.LogRecords })
 	gauge("agentdrive_client_log_bytes", "Size of delegated operations that are not durable yet", func(s *core.Stats) int { return s.LogBytes })
@@ -59,8 +60,8 @@ func NewMeter(reg *obs.Registry) *Meter {
 	return m
 }
 
-// look sums the sessions up, unless it just did.
-func (m *Meter) look() *core.Stats {
+// currentStats returns the sum over all sessions, at most statsAge old.
+func (m *Meter) currentStats() *core.Stats {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if time.Since(m.at) > statsAge {
@@ -83,7 +84,7 @@ func (m *Meter) add(r *runner) {
 	m.sessions[r] = true
 }
 
-// remove forgets a session, but not what it has counted.
+// remove forgets a session but keeps its counters.
 func (m *Meter) remove(r *runner) {
 	if m == nil {
 		return
@@ -97,13 +98,13 @@ func (m *Meter) remove(r *runner) {
 	}
 }
 
-func (m *Meter) handedOver(took core.Time) {
+func (m *Meter) observeRecall(took core.Time) {
 	if m != nil {
-		m.handOver.ObserveDuration(time.Duration(took))
+		m.recallTime.ObserveDuration(time.Duration(took))
 	}
 }
 
-func (m *Meter) sent(f *meta.Log) {
+func (m *Meter) observeLogFrame(f *meta.Log) {
 	if m != nil {
 		m.batch.Observe(float64(len(f.Records)))
 	}

@@ -150,7 +150,7 @@ func TestOutageOutlastsEveryTTL(t *testing.T) {
 	}
 }
 
-// The chunk server finds a grant expired that the client believes valid.
+// The chunk server finds a grant expired that the client considers valid.
 func TestGrantExpiredOnlyAtTheChunkServer(t *testing.T) {
 	c := newCluster(t, 1, 1)
 	c.createDrive("demo", 0)

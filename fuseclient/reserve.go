@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	// reservePatience is how long a write waits when even the reserve is full. What
+	// reserveTimeout is how long a write waits when even the reserve is full. What
 	// was deleted before it is freed within that time.
-	reservePatience = time.Minute
-	reserveRetry    = time.Second
+	reserveTimeout = time.Minute
+	reserveRetry   = time.Second
 )
 
 // UseReserve lets the blocks of all sessions on the client's link take the space that
@@ -56,7 +56,7 @@ func (c *Client) ClusterFull(ctx context.Context) (bool, error) {
 
 // awaitReserve pauses a write that began at the given time, and reports whether to retry it.
 func awaitReserve(ctx context.Context, began time.Time) bool {
-	if time.Since(began) > reservePatience {
+	if time.Since(began) > reserveTimeout {
 		return false
 	}
 	return retry.Sleep(ctx, reserveRetry) == nil

@@ -17,22 +17,22 @@ import (
 	"agentdrive/metaserver/metaclient"
 )
 
-// runner carries out the effects of the client core. Whoever brings an event
-// steps the core under the runner's lock; no effect blocks there: sends go
-// through a queue, everything else through goroutines.
+// runner carries out the effects of the client core. The goroutine that has an
+// event steps the core under the runner's lock. No effect blocks there: frames
+// go through a queue, and all other work runs on goroutines.
 type runner struct {
-	log    *slog.Logger
-	clock  clock.Clock
-	client *metaclient.Client
-	data   *dataPath
-	grants *grants
-	ahead  blockPrefetcher
-	meter  *Meter
-	group  uint32
-	id     [16]byte // cluster
-	ctx    context.Context
-	stop   context.CancelFunc
-	wg     sync.WaitGroup
+	log        *slog.Logger
+	clock      clock.Clock
+	client     *metaclient.Client
+	data       *dataPath
+	grants     *blockGrants
+	prefetcher blockPrefetcher
+	meter      *Meter
+	group      uint32
+	id         [16]byte // cluster
+	ctx        context.Context
+	stop       context.CancelFunc
+	wg         sync.WaitGroup
 
 	history     metaclient.History
 	sessionFile *sessionFile
@@ -41,7 +41,7 @@ type runner struct {
 
 	version atomic.Uint32 // a cluster version known to be committed; a later map may lag
 
-	mu      sync.Mutex // guards the fields below and every Step; above the locks of stream queues
+	mu      sync.Mutex // guards the fields below and every Step
 	core    *core.Client
 	lastReq core.ReqID
 	waiting map[core.ReqID]waiter
@@ -53,25 +53,25 @@ type runner struct {
 	changed chan struct{} // closed and replaced when state or welcome changes
 	ended   bool
 
-	coreVersion meta.ClusterVersion // as told to the core
+	coreVersion meta.ClusterVersion // last version passed to the core
 	refreshing  bool                // the cluster map is being fetched for its version
 }
 
 // stream is the newest stream the core asked for.
 type stream struct {
-	number uint64
-	cancel context.CancelFunc
-	ready  sync.Cond // on the runner's mu: out or closed changed
-	out    [][]byte  // encoded frames; guarded by the runner's mu
-	tells  bool      // some of out tell of own operations
-	closed bool
+	number     uint64
+	cancel     context.CancelFunc
+	ready      sync.Cond // on the runner's mu: out or closed changed
+	out        [][]byte  // encoded frames; guarded by the runner's mu
+	hasChanges bool      // out contains a Log or Ack frame
+	closed     bool
 }
 
-// waiter is a request at the core.
+// waiter is a request that the core has not answered yet.
 type waiter struct {
-	call   *kernel.Call
-	answer chan core.Answer // holds one
-	writes meta.Ino         // of a WriteFile
+	call     *kernel.Call
+	answer   chan core.Answer // capacity 1
+	writeIno meta.Ino         // of a WriteFile
 
 	request *journal.Request // nil if the journal needs no record of it
 }
@@ -102,7 +102,7 @@ func (r *runner) execute(call *kernel.Call, op any) core.Answer {
 	id := r.lastReq
 	w := waiter{call: call, answer: ch}
 	if op, ok := op.(core.WriteFile); ok {
-		w.writes = op.Ino
+		w.writeIno = op.Ino
 	}
 	if r.journal != nil {
 		if w.request = journal.NewRequest(call.Unique(), op); w.request != nil {
@@ -130,15 +130,15 @@ func (r *runner) await(call *kernel.Call, id core.ReqID, ch <-chan core.Answer) 
 	return <-ch
 }
 
-// attach tells where invalidations go from now on.
+// attach sets the Notifier for invalidations.
 func (r *runner) attach(n kernel.Notifier) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.kernel = n
 }
 
-// openFile tells the core of a handle and reports whether the kernel's pages
-// of the file are good.
+// openFile reports a new handle to the core, and returns whether the kernel may
+// keep the file's cached pages.
 func (r *runner) openFile(ino meta.Ino, opened core.Event) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -154,14 +154,14 @@ func (r *runner) step(ev core.Event) {
 
 func (r *runner) stepLocked(ev core.Event) {
 	if r.ended {
-		return // what it would start could no longer be waited for
+		return // close could no longer wait for the goroutines that it would start
 	}
 	if f, ok := ev.(core.FrameIn); ok && r.stream != nil && r.stream.number == f.Stream {
 		switch f := f.Frame.(type) {
 		case *meta.Welcome:
 			r.welcome = f
 			r.saveSessionLocked(f)
-			r.changedLocked()
+			r.broadcastChangeLocked()
 			r.grants.put(f.Grant, f.Now)
 			r.trackVersionLocked()
 		case *meta.Renewed:
@@ -174,11 +174,11 @@ func (r *runner) stepLocked(ev core.Event) {
 		r.journal.Step(r.core.Session(), effects, func(id core.ReqID) *journal.Request { return r.waiting[id].request })
 	}
 	for _, ef := range effects {
-		r.doLocked(ef)
+		r.applyEffectLocked(ef)
 	}
 }
 
-func (r *runner) doLocked(ef core.Effect) {
+func (r *runner) applyEffectLocked(ef core.Effect) {
 	switch ef := ef.(type) {
 	case core.Answer:
 		r.answerLocked(ef)
@@ -187,7 +187,7 @@ func (r *runner) doLocked(ef core.Effect) {
 		if r.kernel != nil {
 			r.kernel.Invalidate(ef.Items, done)
 		} else {
-			r.spawn(done) // no kernel believes anything yet
+			r.spawn(done) // without a kernel there is nothing to invalidate
 		}
 	case core.Resize:
 		done := func() { r.step(core.Resized{Token: ef.Token, Ino: ef.Attr.Ino}) }
@@ -201,19 +201,19 @@ func (r *runner) doLocked(ef core.Effect) {
 			u.Moved(ef.Dir)
 		}
 	case core.HandedOver:
-		r.meter.handedOver(ef.Took)
+		r.meter.observeRecall(ef.Took)
 	case core.Send:
 		r.sendLocked(ef)
 	case core.Connect:
 		r.connectLocked(ef)
 	case core.Disconnect:
 		if st := r.stream; st != nil && st.number == ef.Stream {
-			r.abandonLocked()
+			r.closeStreamLocked()
 		}
 	case core.PutBlock:
 		r.spawn(func() { r.putBlock(ef) })
 	case core.Prefetch:
-		r.ahead.add(r.ctx, ef.Pieces)
+		r.prefetcher.add(r.ctx, ef.Pieces)
 	case core.Timer:
 		if r.timer != nil {
 			r.timer.Stop()
@@ -233,24 +233,24 @@ func (r *runner) sendLocked(ef core.Send) {
 	frame := meta.EncodeFrame(nil, ef.Frame)
 	switch f := ef.Frame.(type) {
 	case *meta.Log:
-		st.tells = true
-		r.meter.sent(f)
+		st.hasChanges = true
+		r.meter.observeLogFrame(f)
 	case *meta.Ack:
-		st.tells = true
+		st.hasChanges = true
 	}
 	st.out = append(st.out, frame)
 	st.ready.Signal()
 }
 
-// answerLocked hands an answer over. Its place among the invalidations is
-// noted first: see kernel.Call.
+// answerLocked delivers an answer. It first records the answer's order relative
+// to invalidations: see kernel.Call.
 func (r *runner) answerLocked(a core.Answer) {
 	w, ok := r.waiting[a.ID]
 	if !ok {
 		return
 	}
 	delete(r.waiting, a.ID)
-	w.call.Answered(&a, r.core.KeepPages(w.writes))
+	w.call.Answered(&a, r.core.KeepPages(w.writeIno))
 	w.answer <- a
 }
 
@@ -263,10 +263,10 @@ func (r *runner) noticeLocked(n core.Notice) {
 		r.log.Info(n.Text, "state", string(n.State))
 	}
 	r.state = n
-	r.changedLocked()
+	r.broadcastChangeLocked()
 }
 
-func (r *runner) changedLocked() {
+func (r *runner) broadcastChangeLocked() {
 	close(r.changed)
 	r.changed = make(chan struct{})
 }
@@ -279,7 +279,7 @@ func (r *runner) spawn(fn func()) {
 	}()
 }
 
-func (r *runner) abandonLocked() {
+func (r *runner) closeStreamLocked() {
 	if st := r.stream; st != nil {
 		st.closed = true
 		st.cancel()
@@ -290,7 +290,7 @@ func (r *runner) abandonLocked() {
 
 // connectLocked opens the stream that the core asks for.
 func (r *runner) connectLocked(ef core.Connect) {
-	r.abandonLocked()
+	r.closeStreamLocked()
 	ctx, cancel := context.WithCancel(r.ctx)
 	st := &stream{number: ef.Stream, cancel: cancel}
 	st.ready.L = &r.mu
@@ -345,12 +345,13 @@ func (r *runner) sendLoop(st *stream, s *metaclient.Stream) {
 		for len(st.out) == 0 && !st.closed {
 			st.ready.Wait()
 		}
-		out, closed, tells := st.out, st.closed, st.tells
-		st.out, st.tells = nil, false
+		out, closed, hasChanges := st.out, st.closed, st.hasChanges
+		st.out, st.hasChanges = nil, false
 		var written <-chan struct{}
-		if tells && r.kernel != nil {
-			// Others must not see what our kernel still hides from the
-			// processes beside us. These replies wait for nothing.
+		if hasChanges && r.kernel != nil {
+			// Other mounts must not see a change before the processes on this
+			// host can. The replies that this waits for are already answered,
+			// so it cannot deadlock.
 			written = r.kernel.Barrier()
 		}
 		r.mu.Unlock()
@@ -374,11 +375,12 @@ func (r *runner) sendLoop(st *stream, s *metaclient.Stream) {
 	}
 }
 
-// putBlock stores a block; it goes on trying while servers are merely away.
+// putBlock stores a block. It keeps retrying while chunk servers are only
+// unreachable.
 func (r *runner) putBlock(ef core.PutBlock) {
 	ack, err := r.data.put(r.ctx, r.grants, ef)
 	if err != nil {
-		r.data.stored(ef.ID, 0, nil)
+		r.data.deliverLateAcks(ef.ID, 0, nil)
 		r.step(core.BlockFailed{Token: ef.Token, Err: err})
 		return
 	}
@@ -386,7 +388,7 @@ func (r *runner) putBlock(ef core.PutBlock) {
 		Token: ef.Token, PG: ack.PG, Epoch: ack.Epoch,
 		Acked: ack.Acked, Missing: append(append([]chunk.ServerID(nil), ack.Pending...), ack.Failed...),
 	})
-	r.data.stored(ef.ID, len(ack.Pending), func(server chunk.ServerID) {
+	r.data.deliverLateAcks(ef.ID, len(ack.Pending), func(server chunk.ServerID) {
 		r.step(core.BlockLate{Token: ef.Token, Server: server})
 	})
 }
@@ -402,7 +404,7 @@ func (r *runner) close() {
 	r.mu.Lock()
 	r.ended = true
 	r.stop()
-	r.abandonLocked()
+	r.closeStreamLocked()
 	if r.timer != nil {
 		r.timer.Stop()
 	}
@@ -420,7 +422,7 @@ func (r *runner) close() {
 	}
 }
 
-// awaitWelcome waits for the session to open, or to be refused for good.
+// awaitWelcome waits until the session is open or permanently refused.
 func (r *runner) awaitWelcome(ctx context.Context) (*meta.Welcome, error) {
 	for {
 		r.mu.Lock()

@@ -10,8 +10,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// TestStrict: a strict session never has anything that the servers do not have,
-// and believes what it read all the same.
+// A strict session buffers no changes, but still caches what it reads.
 func TestStrict(t *testing.T) {
 	c := newCluster(t, 1, 1)
 	c.createDrive("d", 1)

@@ -13,11 +13,11 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Names of what the keeper keeps for a client.
+// Names of the items that the keeper stores for a client.
 const (
-	heldClient  = "client"
-	heldJournal = "journal"
-	heldSession = "session"
+	keptClient  = "client"
+	keptJournal = "journal"
+	keptSession = "session"
 )
 
 // resendWait is how long answers are kept for requests that the kernel may deliver again.
@@ -30,10 +30,10 @@ type savedClient struct {
 	Generation uint64
 }
 
-// HeldToken returns the token of the session that a previous daemon has left in a
-// Config.Holder, or "".
-func HeldToken(held *keeper.Scope) (string, error) {
-	previous, err := keeper.Load[savedClient](held, heldClient)
+// HeldToken returns the token of the session that a previous daemon left at the
+// keeper (Config.Holder), or "".
+func HeldToken(scope *keeper.Scope) (string, error) {
+	previous, err := keeper.Load[savedClient](scope, keptClient)
 	if previous == nil {
 		return "", err
 	}
@@ -63,7 +63,7 @@ type inheritedRequest struct {
 
 // openJournal returns what a previous client left, if anything.
 func (r *runner) openJournal(scope *keeper.Scope) (*journal.Contents, error) {
-	store, err := scope.Store(heldJournal, journal.Version, r.log)
+	store, err := scope.Store(keptJournal, journal.Version, r.log)
 	if store == nil {
 		return nil, err
 	}
@@ -75,9 +75,10 @@ func (r *runner) openJournal(scope *keeper.Scope) (*journal.Contents, error) {
 	return contents, nil
 }
 
-// save follows Open and, under the runner's lock, a change of the token.
+// save stores the savedClient at the keeper. It is called after Open and, under
+// the runner's lock, when the token changes.
 func (c *Client) save() error {
-	return keeper.Save(c.held, heldClient, savedClient{Token: c.admit.token, Root: c.root, Generation: c.generation})
+	return keeper.Save(c.scope, keptClient, savedClient{Token: c.auth.token, Root: c.root, Generation: c.generation})
 }
 
 // Inherited reports whether Open found a previous daemon's session in Config.Holder.
@@ -108,7 +109,7 @@ func (c *Client) TakeOver(inodes []core.KernelInode) {
 		r.lastReq++
 		p := inheritedRequest{r.lastReq, request, make(chan core.Answer, 1)}
 		r.waiting[p.id] = waiter{answer: p.answer, request: request}
-		key := requestKey{unique: ^uint64(p.id)} // nobody asks for it
+		key := requestKey{unique: ^uint64(p.id)} // matches no request
 		if request != nil {
 			key = requestKey{request.Unique, request.Kind}
 		}
@@ -123,7 +124,8 @@ func (c *Client) TakeOver(inodes []core.KernelInode) {
 	r.spawn(func() { r.finishTakeover(t) })
 }
 
-// finishTakeover lets operations go on, and later drops the answers that nobody asked for.
+// finishTakeover unblocks operations once the inherited changes are durable,
+// and later drops the answers that were never claimed.
 func (r *runner) finishTakeover(t *takeover) {
 	r.execute(nil, core.SyncAll{}) // a loss is reported to the files' users, and by Lost
 	close(t.flushed)
@@ -149,8 +151,8 @@ func (r *runner) finishTakeover(t *takeover) {
 	}
 }
 
-// awaitTakeover precedes an operation. done says that a is its answer: the previous
-// daemon has executed it, or the caller has given up.
+// awaitTakeover is called before an operation. If done is set, a is its answer:
+// the previous daemon has executed it, or the caller has given up.
 func (r *runner) awaitTakeover(t *takeover, call *kernel.Call, op any) (a core.Answer, done bool) {
 	select {
 	case <-t.flushed:
@@ -175,7 +177,7 @@ func (r *runner) awaitTakeover(t *takeover, call *kernel.Call, op any) (a core.A
 	}
 	call.Blocks()
 	a = r.await(call, p.id, p.answer)
-	a.Cache = core.Cache{} // invalidations may have passed it
+	a.Cache = core.Cache{} // invalidations may have overtaken it
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	call.WhenWritten(func() { r.journal.Forget(p.request) })

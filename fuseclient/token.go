@@ -12,16 +12,16 @@ import (
 	"agentdrive/metaserver/metaclient"
 )
 
-// admit is what lets a client in: a token and what it says.
-type admit struct {
+// credentials are a client's token and its claims.
+type credentials struct {
 	token  string
 	claims capability.Claims
 	server ed25519.PublicKey // the cluster that signed it
 }
 
-// admission reads the token of a configuration, and takes over what it says of
-// the mount. With a key and no token, ask makes one.
-func admission(cfg *Config) (*admit, error) {
+// parseCredentials parses the token of a configuration, and defaults cfg.Path
+// to the token's. With a key and no token, ensureToken signs one later.
+func parseCredentials(cfg *Config) (*credentials, error) {
 	switch {
 	case cfg.Token != "":
 		k, server, err := capability.Parse(cfg.Token)
@@ -31,7 +31,7 @@ func admission(cfg *Config) (*admit, error) {
 		if cfg.Path == "" {
 			cfg.Path = k.Path
 		}
-		return &admit{cfg.Token, k, server}, nil
+		return &credentials{cfg.Token, k, server}, nil
 	case cfg.Key == nil:
 		return nil, errs.E("mount.open", errs.Refused, "neither a token nor the cluster's key", nil).
 			WithHint("mount with --token-file, or with --key")
@@ -39,12 +39,12 @@ func admission(cfg *Config) (*admit, error) {
 	if cfg.Path == "" {
 		cfg.Path = "/"
 	}
-	return &admit{server: cfg.Key.Public()}, nil
+	return &credentials{server: cfg.Key.Public()}, nil
 }
 
-// ask makes a token for a client that holds the cluster's key. It lasts as long
-// as the mount.
-func (a *admit) ask(ctx context.Context, cfg *Config, mc *metaclient.Client) (err error) {
+// ensureToken signs a token for a client that has the cluster's key. It is
+// valid as long as the mount.
+func (a *credentials) ensureToken(ctx context.Context, cfg *Config, mc *metaclient.Client) (err error) {
 	if a.token != "" {
 		return nil
 	}
@@ -57,16 +57,16 @@ func (a *admit) ask(ctx context.Context, cfg *Config, mc *metaclient.Client) (er
 	return err
 }
 
-// Over reports whether the servers let the session in no more: its token has
-// expired or was revoked. Nothing can be published then, and nothing waits for it.
+// Over reports whether the servers refuse the session because its token has
+// expired or was revoked. Nothing can be published then, and no call waits.
 func (c *Client) Over() bool {
 	state, _ := c.State()
 	return state == core.StateEnded
 }
 
-// SetToken gives the session a fresh token before the old one expires: else the
-// servers end the session then. It must allow what is mounted: errs.Refused.
-// The servers hear of it with the next renewal, at once.
+// SetToken replaces the session's token, and sends it to the servers at once.
+// It must be called before the old token expires, or the servers end the
+// session. It fails with errs.Refused if the token does not cover the mount.
 func (c *Client) SetToken(token string) error {
 	k, server, err := capability.Parse(token)
 	if err != nil {
@@ -74,12 +74,12 @@ func (c *Client) SetToken(token string) error {
 	}
 	c.run.mu.Lock()
 	defer c.run.mu.Unlock()
-	old := c.admit
+	old := c.auth
 	if !server.Equal(old.server) || k.Drive != old.claims.Drive || !k.Covers(c.path) || c.mode < k.Mode {
 		return errs.E("mount.token", errs.Refused, fmt.Sprintf("the token does not cover the mounted path %s", c.path), nil).
 			WithHint("ask for one with the drive, path and mode of the mount")
 	}
-	c.admit = &admit{token, k, server}
+	c.auth = &credentials{token, k, server}
 	c.run.stepLocked(core.SetToken{Token: []byte(token)})
 	return c.save()
 }

@@ -17,7 +17,7 @@ const versionProbe = 2 * time.Second
 // the last one that matters to the core, each call also fetches the cluster map in
 // the background.
 func (r *runner) trackVersionLocked() {
-	r.tellVersionLocked()
+	r.passVersionLocked()
 	if r.coreVersion >= meta.ClusterV3 || r.refreshing {
 		return
 	}
@@ -31,11 +31,11 @@ func (r *runner) trackVersionLocked() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.refreshing = false
-		r.tellVersionLocked()
+		r.passVersionLocked()
 	})
 }
 
-func (r *runner) tellVersionLocked() {
+func (r *runner) passVersionLocked() {
 	if have := r.data.currentMap().ClusterVersion; have > r.coreVersion {
 		r.coreVersion = have
 		r.stepLocked(core.ClusterVersion{Version: have})
@@ -43,7 +43,7 @@ func (r *runner) tellVersionLocked() {
 }
 
 // requireVersion fails with errs.Unsupported if the cluster has not committed a
-// version. An outage is no answer: it waits for the servers until cancel closes.
+// version. During an outage it waits for the servers until cancel is closed.
 func (r *runner) requireVersion(cancel <-chan struct{}, want meta.ClusterVersion) error {
 	if meta.ClusterVersion(r.version.Load()) >= want {
 		return nil

@@ -12,8 +12,8 @@ import (
 	"agentdrive/fuseclient/nsmount/nstest"
 )
 
-// BenchmarkMount mounts into one running sandbox again and again, and tells how
-// long the first mount of the host took and what each takes of the daemon.
+// BenchmarkMount repeatedly mounts into one running sandbox. It reports how
+// long the host's first mount took, and the daemon's resources for each mount.
 func BenchmarkMount(b *testing.B) {
 	box := nstest.Start(b)
 	c := newCluster(b)
@@ -21,7 +21,7 @@ func BenchmarkMount(b *testing.B) {
 	if err := d.Start(within(b)); err != nil {
 		b.Fatal(err)
 	}
-	time.Sleep(200 * time.Millisecond) // a host has that long before its first sandbox asks
+	time.Sleep(200 * time.Millisecond) // a host has at least this long before its first mount
 	begin := time.Now()
 	mustMount(b, d, c.request(box, "s", "demo", "/", "/mnt/first"))
 	first := time.Since(begin)

@@ -25,9 +25,10 @@ func files(dir string) daemon.Files { return daemon.FilesAt(filepath.Clean(dir) 
 
 func file(dir, name string) string { return filepath.Join(dir, name) }
 
-// Mount returns when the drive is usable at its place. The same Mount again is
-// no error; errs.Exist: something else is there; errs.NotExist: no such drive,
-// or the sandbox does not run.
+// Mount returns when the drive is usable at its mount point. Repeating the same
+// Mount is not an error. It fails with errs.Exist if something else is mounted
+// there, and with errs.NotExist if there is no such drive or the sandbox is not
+// running.
 func (c *Client) Mount(ctx context.Context, r Request) error {
 	_, err := c.Ensure(ctx, r)
 	return err
@@ -56,33 +57,34 @@ func (c *Client) PID() int {
 	return pid
 }
 
-// Unmount publishes what was written and takes the mount away, also while files
-// are open. errs.NotExist; errs.Timeout if the servers are away: it stays then.
+// Unmount publishes the buffered writes and detaches the mount, even if files
+// are open. It fails with errs.NotExist if there is none, and with
+// errs.Timeout, leaving the mount in place, if the servers are unreachable.
 func (c *Client) Unmount(ctx context.Context, sandbox string, pid int, at string) error {
 	if err := c.Start(ctx); err != nil {
-		return err // needed for the mounts of a dead one, too
+		return err // a daemon is also needed to remove a dead daemon's mounts
 	}
-	return c.call(ctx, "unmount", place{sandbox, pid, at}, nil)
+	return c.call(ctx, "unmount", mountRef{sandbox, pid, at}, nil)
 }
 
-// Block has a place where a drive should be, and cannot, answer with errors, as
-// the mount of a dead daemon does: otherwise the folder beneath would take what
-// is written for the drive. What is mounted there stays. Mount takes its place,
-// Unmount takes it away.
+// Block puts a placeholder that fails every call, like a dead daemon's mount,
+// where a drive should be but cannot be mounted. Otherwise writes meant for the
+// drive would go to the folder underneath. An existing mount is left alone.
+// Mount replaces the placeholder, and Unmount removes it.
 func (c *Client) Block(ctx context.Context, sandbox string, pid int, at string) error {
 	if err := c.Start(ctx); err != nil {
 		return err
 	}
-	return c.call(ctx, "block", place{sandbox, pid, at}, nil)
+	return c.call(ctx, "block", mountRef{sandbox, pid, at}, nil)
 }
 
-// Release is Unmount for all mounts of a sandbox. If its process has ended
-// (pid 0: it surely has) it waits until the last write is published.
+// Release is Unmount for all mounts of a sandbox. If the sandbox's process has
+// ended, which pid 0 asserts, it waits until the last write is published.
 func (c *Client) Release(ctx context.Context, sandbox string, pid int) error {
 	if runs, err := c.Runs(ctx); err != nil || !runs {
-		return err // then it has no mounts that could be saved
+		return err // without a daemon there are no writes to save
 	}
-	return c.call(ctx, "release", place{Sandbox: sandbox, PID: pid}, nil)
+	return c.call(ctx, "release", mountRef{Sandbox: sandbox, PID: pid}, nil)
 }
 
 // List describes all mounts of the host, by sandbox and path. Without a daemon
@@ -96,8 +98,8 @@ func (c *Client) List(ctx context.Context) ([]Status, error) {
 	return all, err
 }
 
-// Metrics are the numbers of the daemon, of all its mounts together. Without a
-// daemon there are none.
+// Metrics returns the combined metrics of the daemon's mounts. Without a daemon
+// there are none.
 func (c *Client) Metrics(ctx context.Context) ([]obs.Sample, error) {
 	if runs, err := c.Runs(ctx); err != nil || !runs {
 		return nil, err
@@ -107,8 +109,8 @@ func (c *Client) Metrics(ctx context.Context) ([]obs.Sample, error) {
 	return all, err
 }
 
-// Watch returns when the daemon has ended, at once if none runs. stopped: it was
-// told to, else it died.
+// Watch returns when the daemon has ended, or at once if none is running.
+// stopped is true if it was asked to stop, and false if it died.
 func (c *Client) Watch(ctx context.Context) (stopped bool, err error) {
 	if runs, err := c.Runs(ctx); err != nil || !runs {
 		return false, err
@@ -124,8 +126,9 @@ func (c *Client) Watch(ctx context.Context) (stopped bool, err error) {
 }
 
 // Stop flushes all mounts and ends the daemon. The mounts stay in their
-// sandboxes and answer with errors, until they are made again. errs.Timeout: it
-// could not flush, and nothing was stopped. discard gives such writes up.
+// sandboxes and fail every call until they are mounted again. If it cannot
+// flush, it fails with errs.Timeout and stops nothing, unless discard allows it
+// to drop those writes.
 func (c *Client) Stop(ctx context.Context, discard bool) error {
 	if discard {
 		if err := files(c.Dir).Abandon(ctx); err != nil {
@@ -135,7 +138,7 @@ func (c *Client) Stop(ctx context.Context, discard bool) error {
 	if runs, err := c.Runs(ctx); err != nil || !runs {
 		return err
 	}
-	if err := c.call(ctx, "stop", stop{discard}, nil); err != nil {
+	if err := c.call(ctx, "stop", stopRequest{discard}, nil); err != nil {
 		if runs, rerr := c.Runs(ctx); runs || rerr != nil {
 			return err
 		}
@@ -156,11 +159,12 @@ func (c *Client) Restart(ctx context.Context, program string) (bool, error) {
 	return true, files(c.Dir).Restart(ctx, program)
 }
 
-// lookEvery is the pause between looks at a daemon that begins or ends.
-const lookEvery = 5 * time.Millisecond
+// pollInterval is the pause between checks of a daemon that is starting or
+// exiting.
+const pollInterval = 5 * time.Millisecond
 
-// Runs tells whether the daemon lives. It waits for one that is about to begin
-// or to end.
+// Runs reports whether the daemon is running. It waits for one that is starting
+// or exiting.
 func (c *Client) Runs(ctx context.Context) (bool, error) {
 	for {
 		_, held, err := lockfile.Held(files(c.Dir).Lock)
@@ -171,7 +175,7 @@ func (c *Client) Runs(ctx context.Context) (bool, error) {
 		if !errs.Is(err, errs.Unavailable) {
 			return err == nil, err
 		}
-		t := time.NewTimer(lookEvery)
+		t := time.NewTimer(pollInterval)
 		select {
 		case <-t.C:
 		case <-ctx.Done():
@@ -192,7 +196,7 @@ func (c *Client) Start(ctx context.Context) error {
 	}
 	defer l.Close()
 	if runs, err := c.Runs(ctx); err != nil || runs {
-		return err // somebody was faster
+		return err // another process started it first
 	}
 	_, err = background.Start(ctx, c.Daemon)
 	return err

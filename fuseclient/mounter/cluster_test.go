@@ -128,8 +128,8 @@ func (c *cluster) revoke(drive string, id meta.TokenID) {
 	}
 }
 
-// token signs a permission to mount a drive. One for "none" names no drive
-// that exists.
+// token signs a token for a drive. The token for "none" names a drive that does
+// not exist.
 func (c *cluster) token(drive string, id meta.TokenID) string {
 	return c.tokenFor(drive, id, meta.ReadWrite)
 }
@@ -174,7 +174,7 @@ func (c *cluster) startMeta() {
 		ID: 1, Cluster: clusterID, Key: chunktest.Key, Dir: filepath.Join(c.dir, "meta"), Addr: addr, Peers: []consensus.Peer{{ID: 1, Addr: addr}},
 		Groups: 1, Policy: metaserver.Policy{Copies: 1, Quorum: 1, MinCopies: 1},
 		Network: rpc.TCP{}, Mux: mux, Version: "test", Log: c.log,
-		TTL: 3 * time.Second, // a killed daemon holds others up for so long
+		TTL: 3 * time.Second, // how long a killed daemon's session blocks others
 	}, gs)
 	if err != nil {
 		c.t.Fatal(err)
@@ -198,8 +198,8 @@ func (c *cluster) startChunks() {
 	servertest.Serve(c.t, rpc.TCP{}, c.addr("chunk"), memstore.New(clusterID), chunkserver.Config{Cluster: clusterID, Key: chunktest.Key})
 }
 
-// daemon returns the way to a mount daemon that does not run yet. It is gone
-// when the test ends.
+// daemon returns a client of a mount daemon that is not running yet. The daemon
+// is stopped when the test ends.
 func (c *cluster) daemon(way string) *mounter.Client {
 	c.t.Helper()
 	dir := filepath.Join(c.dir, "mounter-"+way)

@@ -31,43 +31,43 @@ type Config struct {
 	Disk    fuseclient.DiskCache
 	Log     *slog.Logger
 	Metrics *obs.Registry // nil: one of its own
-	// Helper is the command line of this program, after its name, that calls
-	// nsmount.Help. Without one nothing is mounted inside another mount.
+	// Helper is the arguments with which this program calls nsmount.Help.
+	// Without them, nothing can be mounted inside another mount.
 	Helper []string
-	// Inside makes file systems within the sandboxes' user namespaces even
-	// where the kernel could map the ids of mounts: as before Linux 6.12.
+	// Inside creates file systems within the sandboxes' user namespaces, as
+	// before Linux 6.12, even if the kernel supports id-mapped FUSE mounts.
 	Inside bool
-	// Holder keeps the mounts for the next daemon, and has those of the previous one. It may be nil.
+	// Holder is the link to the keeper, which keeps the mounts for the next
+	// daemon and may have the previous daemon's. It may be nil.
 	Holder *keeper.Link
 }
 
-// abortWait bounds the wait for mounts to end once their data is given up.
+// abortWait bounds the wait for mounts to end once their buffered writes are
+// discarded.
 const abortWait = 30 * time.Second
 
-// server holds the mounts of a host.
-//
-// Lock order: turn of a sandbox, then mu.
+// server serves the mounts of a host. A sandbox's lock is taken before mu.
 type server struct {
-	cfg    Config
-	link   *fuseclient.Link
-	meter  *fuseclient.Meter // of all mounts together
-	life   context.Context   // ends when what is unpublished is given up
-	giveUp context.CancelFunc
-	ended  chan struct{} // closed to end the daemon
-	end    sync.Once
+	cfg           Config
+	link          *fuseclient.Link
+	meter         *fuseclient.Meter // of all mounts together
+	flushCtx      context.Context   // ends when unpublished writes are discarded
+	discardWrites context.CancelFunc
+	ended         chan struct{} // closed to end the daemon
+	end           sync.Once
 
-	mu       sync.Mutex // guards the fields below; leaf
-	boxes    map[string]*box
-	serving  map[string]bool // devices, "major:minor"
-	stopping bool
+	mu        sync.Mutex // guards the fields below; leaf
+	sandboxes map[string]*sandboxMounts
+	serving   map[string]bool // devices, "major:minor"
+	stopping  bool
 }
 
-// box is the mounts of one sandbox.
-type box struct {
-	turn    chan struct{} // holds one; who takes it may change the mounts
+// sandboxMounts holds the mounts of one sandbox.
+type sandboxMounts struct {
+	lock    chan struct{} // a cancellable mutex for changing the mounts; receive to lock
 	mounts  map[string]*mount
-	leaving []*mount          // taken away or cut off, and not over
-	stands  map[string]*stand // places inside other mounts, by path
+	leaving []*mount                // detached or aborted, but their sessions are still open
+	nested  map[string]*nestedPoint // mount points inside other mounts, by path
 }
 
 // Serve runs the daemon until ctx ends or it is told to stop. ready is called
@@ -87,22 +87,22 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	}
 	d := &server{
 		cfg: cfg, link: link, meter: fuseclient.NewMeter(cfg.Metrics), ended: make(chan struct{}),
-		boxes: map[string]*box{}, serving: map[string]bool{},
+		sandboxes: map[string]*sandboxMounts{}, serving: map[string]bool{},
 	}
-	d.life, d.giveUp = context.WithCancel(context.Background())
-	defer d.giveUp()
+	d.flushCtx, d.discardWrites = context.WithCancel(context.Background())
+	defer d.discardWrites()
 	if err := d.takeOver(ctx); err != nil {
 		return errors.Join(err, link.Close())
 	}
 	warm := make(chan struct{})
 	go func() {
 		defer close(warm)
-		ctx, cancel := context.WithTimeout(d.life, abortWait)
+		ctx, cancel := context.WithTimeout(d.flushCtx, abortWait)
 		defer cancel()
 		if n := fuseclient.EndAbandoned(ctx, file(cfg.Dir, "sessions"), func(string) (rpc.Network, error) { return cfg.Network, nil }); n > 0 {
 			cfg.Log.Info("ended the sessions of a previous daemon", "sessions", n)
 		}
-		if err := link.Warm(d.life); err != nil && d.life.Err() == nil {
+		if err := link.Warm(d.flushCtx); err != nil && d.flushCtx.Err() == nil {
 			cfg.Log.Warn("cannot connect to the servers before the first mount", "err", err)
 		}
 	}()
@@ -117,7 +117,7 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 		// No deadline: this process has the only copy of buffered writes. A stop
 		// request that discards them ends the wait.
 		cfg.Log.Info("flushing all mounts before exiting")
-		if err := d.stop(d.life, false); err != nil {
+		if err := d.stop(d.flushCtx, false); err != nil {
 			cfg.Log.Error("buffered writes were lost", "err", err)
 			abort, cancel := context.WithTimeout(context.Background(), abortWait)
 			defer cancel()
@@ -126,7 +126,7 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 			}
 		}
 	}
-	d.giveUp()
+	d.discardWrites()
 	<-warm
 	return errors.Join(process.StopListening(), link.Close())
 }
@@ -140,11 +140,11 @@ func (d *server) handle(ctx context.Context, op string, args json.RawMessage) (a
 		}
 		return d.mount(ctx, r)
 	case "unmount", "block", "release":
-		p, err := daemon.Args[place](op, args)
+		p, err := daemon.Args[mountRef](op, args)
 		if err != nil {
 			return nil, err
 		}
-		do := map[string]func(context.Context, place) error{"unmount": d.unmount, "block": d.block, "release": d.release}[op]
+		do := map[string]func(context.Context, mountRef) error{"unmount": d.unmount, "block": d.block, "release": d.release}[op]
 		return nil, do(ctx, p)
 	case "list":
 		return d.list(), nil
@@ -152,12 +152,12 @@ func (d *server) handle(ctx context.Context, op string, args json.RawMessage) (a
 		return d.cfg.Metrics.Snapshot(), nil
 	case "watch":
 		select {
-		case <-ctx.Done(): // the asker has gone, or the daemon ends at a signal
+		case <-ctx.Done(): // the caller has gone, or a signal ends the daemon
 		case <-d.ended:
 		}
 		return true, nil
 	case "stop":
-		s, err := daemon.Args[stop](op, args)
+		s, err := daemon.Args[stopRequest](op, args)
 		if err != nil {
 			return nil, err
 		}
@@ -170,7 +170,7 @@ func (d *server) list() []Status {
 	d.mu.Lock()
 	var all []*mount
 	leaving := map[*mount]bool{}
-	for _, b := range d.boxes {
+	for _, b := range d.sandboxes {
 		for _, m := range b.mounts {
 			all = append(all, m)
 		}
@@ -199,13 +199,13 @@ func (d *server) list() []Status {
 	return out
 }
 
-// stop flushes everything, then cuts all connections and ends the daemon. The
-// mounts stay where they are: what is written there fails.
+// stop flushes all mounts, aborts their connections and ends the daemon. The
+// mounts stay attached, and calls on them fail.
 func (d *server) stop(ctx context.Context, discard bool) error {
 	d.mu.Lock()
 	d.stopping = true // no more mounts
 	var all []*mount
-	for _, b := range d.boxes {
+	for _, b := range d.sandboxes {
 		all = append(all, b.leaving...)
 		for _, m := range b.mounts {
 			all = append(all, m)
@@ -213,19 +213,19 @@ func (d *server) stop(ctx context.Context, discard bool) error {
 	}
 	d.mu.Unlock()
 	if discard {
-		d.giveUp()
-	} else if err := each(all, func(m *mount) error { return m.flush(ctx) }); err != nil {
+		d.discardWrites()
+	} else if err := forEachMount(all, func(m *mount) error { return m.flush(ctx) }); err != nil {
 		d.mu.Lock()
 		d.stopping = false
 		d.mu.Unlock()
 		return err
 	}
-	err := each(all, func(m *mount) error {
+	err := forEachMount(all, func(m *mount) error {
 		if err := m.tree.Abort(); err != nil {
 			return err
 		}
 		select {
-		case <-m.over:
+		case <-m.closed:
 			return nil
 		case <-ctx.Done():
 			return errs.E("mounter.stop", errs.Timeout, "the end of "+m.label(), ctx.Err())
@@ -237,8 +237,8 @@ func (d *server) stop(ctx context.Context, discard bool) error {
 	return err
 }
 
-// each does fn for all at once and joins the errors.
-func each(all []*mount, fn func(*mount) error) error {
+// forEachMount calls fn for all mounts concurrently and joins the errors.
+func forEachMount(all []*mount, fn func(*mount) error) error {
 	failed := make([]error, len(all))
 	var wg sync.WaitGroup
 	for i, m := range all {
@@ -252,8 +252,8 @@ func each(all []*mount, fn func(*mount) error) error {
 	return errors.Join(failed...)
 }
 
-// unflushed explains why a mount stays.
-func unflushed(err error) error {
+// flushError explains an error from a flush that did not finish in time.
+func flushError(err error) error {
 	if err == nil || !errs.Is(err, errs.Interrupted) && !errs.Is(err, errs.Timeout) {
 		return err
 	}

@@ -1,20 +1,20 @@
-// Package mounter is the one mount daemon of a host, and the way to it.
+// Package mounter is the mount daemon of a host and its client.
 //
-// The daemon holds the FUSE connections of all sandboxes, one session with the
-// servers for each mount; the sessions share connections, the cluster map and
-// the cache of blocks. It lives apart from whoever asks it to mount, so that
-// their end ends no mount. It is started when first needed and found again
-// through its directory:
+// The daemon serves the FUSE connections of all sandboxes, with one session for
+// each mount. The sessions share connections, the cluster map and the block
+// cache. The daemon is a separate process, so its mounts outlive the programs
+// that asked for them. It is started when first needed, and found again through
+// its directory:
 //
-//	lock    flock of the daemon, for its life; its file stays
-//	start   flock of whoever starts one; its file stays
+//	lock    flock held by the running daemon; the file is never removed
+//	start   flock held while a daemon is started; the file is never removed
 //	sock    control socket (package ctl)
 //
-// It keeps nothing on disk: what should be mounted is known to those who ask.
-// If it dies, its keeper process starts another that takes the mounts over. Where
-// that is impossible they stay in the sandboxes and answer ENOTCONN, so nothing
-// is written to the folders beneath; a Mount at the same place then takes the
-// place of the dead one, and nobody sees the folder in between.
+// The daemon does not record on disk what should be mounted; its callers know
+// that. If it dies, its keeper process starts another, which takes the mounts
+// over. Where that is impossible, the mounts stay in the sandboxes and answer
+// ENOTCONN, so nothing is written to the folders underneath. A Mount at the same
+// path then replaces the dead mount without exposing the folder.
 package mounter
 
 import "agentdrive/metaserver/meta"
@@ -26,7 +26,7 @@ type Mount struct {
 	Drive   string         `json:"drive"`
 	Path    string         `json:"path"` // subtree; "/" is the whole drive
 	Mode    meta.MountMode `json:"mode"`
-	// UID and GID are shown as owners of what belongs to root on the drive.
+	// UID and GID are shown as the owner of files that root owns on the drive.
 	UID uint32 `json:"uid"`
 	GID uint32 `json:"gid"`
 }
@@ -36,16 +36,17 @@ type Request struct {
 	Mount
 	PID   int    `json:"pid"`   // the sandbox's first process
 	Token string `json:"token"` // capability for the servers
-	// Inside are paths below At at which drives will be mounted next. If this mount takes
-	// the place of a dead one they answer with errors until then, as before.
+	// Inside lists paths below At where drives will be mounted next. If this
+	// mount replaces a dead one, those paths keep failing every call until
+	// then.
 	Inside []string `json:"inside,omitempty"`
 }
 
 // States of a mount.
 const (
 	Mounted  = "mounted"
-	Waiting  = "waiting"  // servers are away, operations wait
-	Detached = "detached" // taken away, and files are still open
+	Waiting  = "waiting"  // the servers are unreachable, and operations wait
+	Detached = "detached" // unmounted, but files are still open
 )
 
 // Status is a Mount as the daemon sees it.
@@ -58,14 +59,14 @@ type Status struct {
 	DirtyBytes int64  `json:"dirty_bytes"` // written, not yet published
 }
 
-// place names a sandbox, or a mount in it.
-type place struct {
+// mountRef names a sandbox, or a mount in it.
+type mountRef struct {
 	Sandbox string `json:"sandbox"`
 	PID     int    `json:"pid"`
 	At      string `json:"at,omitempty"`
 }
 
-// stop ends the daemon.
-type stop struct {
-	Discard bool `json:"discard"` // what cannot be flushed
+// stopRequest asks the daemon to exit.
+type stopRequest struct {
+	Discard bool `json:"discard"` // drop the writes that cannot be flushed
 }

@@ -38,8 +38,8 @@ func mustMount(t testing.TB, d *mounter.Client, r mounter.Request) {
 	}
 }
 
-// Two sandboxes see one drive, each the part it mounted; what one wrote before
-// it was deleted is there for the other.
+// Two sandboxes each see their subtree of one drive. The writes of one are
+// still there for the other after the first is deleted.
 func TestTwoSandboxes(t *testing.T) {
 	for _, way := range []string{"idmap", "inside"} {
 		t.Run(way, func(t *testing.T) {
@@ -84,8 +84,8 @@ func TestTwoSandboxes(t *testing.T) {
 	}
 }
 
-// Who reads a subtree may mount it before anybody has written there, unless the
-// permission is for reading only.
+// A reader may mount a subtree that does not exist yet, unless its token is
+// read-only.
 func TestReadingMakesItsSubtree(t *testing.T) {
 	box := nstest.Start(t)
 	c := newCluster(t)
@@ -103,7 +103,8 @@ func TestReadingMakesItsSubtree(t *testing.T) {
 	}
 }
 
-// What is no directory is not mounted, and leaves nothing behind.
+// A path that is not a directory is not mounted, and the attempt leaves nothing
+// behind.
 func TestOnlyDirectories(t *testing.T) {
 	box := nstest.Start(t)
 	c := newCluster(t)
@@ -186,8 +187,9 @@ func TestMountAgain(t *testing.T) {
 	}
 }
 
-// A mount whose permission was taken away answers with errors, until there is a
-// new one; nobody sees the folder beneath in between. Without any there is no mount.
+// A mount whose token is revoked fails every call until it is mounted with a
+// new one, and the folder underneath is never exposed. A mount without a token
+// is refused.
 func TestPermissionEnds(t *testing.T) {
 	box := nstest.Start(t)
 	c := newCluster(t)
@@ -208,7 +210,7 @@ func TestPermissionEnds(t *testing.T) {
 	if got := box.Must("cat /mnt/data/f; grep -c ' /mnt/data ' /proc/self/mounts"); got != "kept\n1" {
 		t.Errorf("mounted again: %q", got)
 	}
-	// The same mount once more brings a fresh token.
+	// Repeating the mount installs a fresh token.
 	r.Token = c.token("demo", meta.TokenID{9})
 	mustMount(t, d, r)
 	box.Must("touch /mnt/data/g && sync /mnt/data/g") // follows the token on the session's stream
@@ -216,8 +218,8 @@ func TestPermissionEnds(t *testing.T) {
 	box.Must("until ! ls /mnt/data 2>/dev/null; do sleep 0.01; done")
 }
 
-// A place where a drive should be and cannot answers with errors, until there is
-// one, or nobody wants it any more.
+// A blocked path fails every call until a drive is mounted there or the path is
+// unmounted.
 func TestBlock(t *testing.T) {
 	box := nstest.Start(t)
 	c := newCluster(t)
@@ -248,7 +250,7 @@ func TestBlock(t *testing.T) {
 	box.Must("touch /mnt/other/f")
 }
 
-// A drive is taken away while a process writes to it; nothing written is lost.
+// Unmounting a drive while a process writes to it loses no write.
 func TestUnmountWhileBusy(t *testing.T) {
 	box := nstest.Start(t)
 	c := newCluster(t)
@@ -284,8 +286,7 @@ func kill(t *testing.T, d *mounter.Client) {
 	}
 }
 
-// A killed daemon leaves mounts that answer with errors; they are made again in
-// their places.
+// A killed daemon's mounts fail every call, and can be replaced in place.
 func TestDaemonDies(t *testing.T) {
 	box := nstest.Start(t)
 	c := newCluster(t)
@@ -324,8 +325,8 @@ func TestDaemonDies(t *testing.T) {
 	}
 }
 
-// While the servers are away neither an unmount nor the end of the daemon loses
-// what was written.
+// While the servers are unreachable, neither an unmount nor stopping the daemon
+// loses buffered writes.
 func TestServersAway(t *testing.T) {
 	box := nstest.Start(t)
 	c := newCluster(t)

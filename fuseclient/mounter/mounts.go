@@ -26,10 +26,10 @@ type mount struct {
 	space  uint64 // mount namespace
 	client *fuseclient.Client
 	tree   *kernel.Detached
-	over   chan struct{} // closed when the session has ended
-	held   *keeper.Scope
+	closed chan struct{} // closed when the session has ended
+	scope  *keeper.Scope
 
-	lossReported bool // guarded by the sandbox's turn
+	lossReported bool // guarded by the sandbox's lock
 }
 
 func (m *Mount) label() string { return m.Sandbox + ":" + m.At }
@@ -40,24 +40,24 @@ func (d *server) serves(device string) bool {
 	return d.serving[device]
 }
 
-func (d *server) boxLocked(sandbox string) *box {
-	b := d.boxes[sandbox]
+func (d *server) sandboxLocked(sandbox string) *sandboxMounts {
+	b := d.sandboxes[sandbox]
 	if b == nil {
-		b = &box{turn: make(chan struct{}, 1), mounts: map[string]*mount{}, stands: map[string]*stand{}}
-		b.turn <- struct{}{}
-		d.boxes[sandbox] = b
+		b = &sandboxMounts{lock: make(chan struct{}, 1), mounts: map[string]*mount{}, nested: map[string]*nestedPoint{}}
+		b.lock <- struct{}{}
+		d.sandboxes[sandbox] = b
 	}
 	return b
 }
 
-// take waits for the turn to change a sandbox's mounts; done gives it back.
-func (d *server) take(ctx context.Context, sandbox string) (b *box, done func(), err error) {
+// lockSandbox waits for the lock that guards changes to a sandbox's mounts.
+func (d *server) lockSandbox(ctx context.Context, sandbox string) (b *sandboxMounts, unlock func(), err error) {
 	d.mu.Lock()
-	b = d.boxLocked(sandbox)
+	b = d.sandboxLocked(sandbox)
 	d.mu.Unlock()
 	select {
-	case <-b.turn:
-		return b, func() { b.turn <- struct{}{} }, nil
+	case <-b.lock:
+		return b, func() { b.lock <- struct{}{} }, nil
 	case <-ctx.Done():
 		return nil, nil, errs.E("mounter", errs.Timeout, "another change of the mounts of sandbox "+sandbox, ctx.Err())
 	}
@@ -66,16 +66,16 @@ func (d *server) take(ctx context.Context, sandbox string) (b *box, done func(),
 func (d *server) mount(ctx context.Context, r Request) (existed bool, err error) {
 	const op = "drive.mount"
 	if r.Token == "" {
-		// The daemon holds the cluster's key; what a sandbox may do must not
-		// follow from that.
+		// The daemon has the cluster's key, but a sandbox's rights must not
+		// come from that.
 		return false, errs.E(op, errs.Access, "a mount in a sandbox needs a token", nil)
 	}
-	b, done, err := d.take(ctx, r.Sandbox)
+	b, unlock, err := d.lockSandbox(ctx, r.Sandbox)
 	if err != nil {
 		return false, err
 	}
-	defer done()
-	space, err := d.space(r.PID)
+	defer unlock()
+	space, err := d.openNamespace(r.PID)
 	if err != nil {
 		return false, err
 	}
@@ -84,13 +84,13 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 	if err != nil {
 		return false, err
 	}
-	// The sandbox may have taken it away itself a moment ago: what stands there
-	// tells.
-	instead := ""
-	if m := d.at(b, r.At); m != nil && found != nil && found.Device == m.tree.Device() {
+	// The sandbox may have just unmounted it itself, so check what is really
+	// mounted.
+	replaces := ""
+	if m := d.mountAt(b, r.At); m != nil && found != nil && found.Device == m.tree.Device() {
 		switch {
-		case m.client.Over(): // its permission ended; there is a new one
-			instead = found.Device
+		case m.client.Over(): // its token has expired or was revoked, and this request brings a new one
+			replaces = found.Device
 		case m.Mount == r.Mount:
 			return true, m.client.SetToken(r.Token)
 		default:
@@ -100,7 +100,7 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 		if found.Type != fsType || d.serves(found.Device) {
 			return false, errs.E(op, errs.Exist, r.At+" is the mount point of a "+found.Type+" filesystem", nil)
 		}
-		instead = found.Device // of a daemon that died
+		replaces = found.Device // a dead daemon's mount
 	}
 	m, err := d.open(ctx, r, space)
 	if err != nil {
@@ -109,28 +109,28 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 	if err := d.add(b, m); err != nil {
 		return false, errors.Join(err, m.discard())
 	}
-	go d.finish(b, m)
-	if instead != "" {
-		// In a sandbox that has just started nobody waits for errors to end: its
-		// programs wait until something is mounted at all places.
-		err = d.cover(ctx, b, space, m, r.Inside)
+	go d.closeWhenUnmounted(b, m)
+	if replaces != "" {
+		// This is needed only when a mount is replaced. The programs of a new
+		// sandbox wait until all its paths are mounted.
+		err = d.blockInnerPaths(ctx, b, space, m, r.Inside)
 	}
 	if err == nil {
-		err = d.place(ctx, b, space, placing{m, m.tree.Tree(), r.At}, nsmount.Place{Path: r.At, Instead: instead})
+		err = d.attach(ctx, b, space, attachment{m, m.tree.Tree(), r.At}, nsmount.Place{Path: r.At, Instead: replaces})
 	}
 	if err != nil {
-		d.leave(b, m)
+		d.markLeaving(b, m)
 		return false, errors.Join(err, m.tree.Abort(), m.tree.Drop())
 	}
 	return false, m.tree.Drop()
 }
 
-// open opens the session and the tree that shows it.
+// open opens the session and creates its detached mount.
 func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *mount, err error) {
-	m := &mount{Mount: r.Mount, space: space.ID(), over: make(chan struct{}), held: d.cfg.Holder.Scope(mountScope + rand.Text())}
+	m := &mount{Mount: r.Mount, space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text())}
 	defer func() {
 		if err != nil {
-			m.held.Drop("")
+			m.scope.Drop("")
 		}
 	}()
 	if m.client, err = openOrMake(ctx, d.clientConfig(m, r.Token)); err != nil {
@@ -146,7 +146,7 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 func (d *server) clientConfig(m *mount, token string) fuseclient.Config {
 	return fuseclient.Config{
 		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, Dir: m.label(), Meter: d.meter,
-		Log: d.cfg.Log.With("sandbox", m.Sandbox), Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")}, Holder: m.held,
+		Log: d.cfg.Log.With("sandbox", m.Sandbox), Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")}, Holder: m.scope,
 	}
 }
 
@@ -154,13 +154,13 @@ func (d *server) kernelConfig(m *mount) kernel.Config {
 	return kernel.Config{
 		Dir: m.label(), Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
 		RootUID: m.UID, RootGID: m.GID, Logger: d.cfg.Log.With("sandbox", m.Sandbox), Metrics: d.cfg.Metrics,
-		Locks: true, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.held,
+		Locks: true, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
 	}
 }
 
-// openOrMake opens a session whose subtree is made when it is missing. Who wants to
-// read there may come before who writes; a session for reading makes nothing, so
-// one for writing does it first, if the token allows that.
+// openOrMake opens a session and creates its subtree if that is missing. A
+// reader may mount before the writer does. A read-only session cannot create
+// anything, so a writable one does it first, if the token allows that.
 func openOrMake(ctx context.Context, cfg fuseclient.Config) (*fuseclient.Client, error) {
 	cfg.CreatePath = cfg.Mode != meta.ReadOnly
 	client, missing := fuseclient.Open(ctx, cfg)
@@ -183,36 +183,36 @@ func openOrMake(ctx context.Context, cfg fuseclient.Config) (*fuseclient.Client,
 	return fuseclient.Open(ctx, cfg)
 }
 
-// discard ends a mount that nobody has used.
+// discard ends a mount that was never used.
 func (m *mount) discard() error {
-	defer m.held.Drop("")
+	defer m.scope.Drop("")
 	return errors.Join(m.tree.Abort(), m.tree.Drop(), closeUnused(m.client))
 }
 
 // closeUnused ends a session that has nothing to publish, without waiting for
 // the servers.
 func closeUnused(c *fuseclient.Client) error {
-	if err := c.Close(ended()); err != nil && !errs.Is(err, errs.Interrupted) {
+	if err := c.Close(canceledContext()); err != nil && !errs.Is(err, errs.Interrupted) {
 		return err
 	}
 	return nil
 }
 
-// ended is for what shall not wait.
-func ended() context.Context {
+// canceledContext returns a context for calls that must not wait.
+func canceledContext() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	return ctx
 }
 
-// at returns the mount at a path that is still served.
-func (d *server) at(b *box, path string) *mount {
+// mountAt returns the served mount at a path, or nil.
+func (d *server) mountAt(b *sandboxMounts, path string) *mount {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return b.mounts[path]
 }
 
-func (d *server) add(b *box, m *mount) error {
+func (d *server) add(b *sandboxMounts, m *mount) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.stopping {
@@ -228,8 +228,8 @@ func (d *server) add(b *box, m *mount) error {
 	return nil
 }
 
-// leave notes that a mount is at its place no longer.
-func (d *server) leave(b *box, m *mount) {
+// markLeaving records that a mount is no longer attached at its path.
+func (d *server) markLeaving(b *sandboxMounts, m *mount) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if b.mounts[m.At] == m {
@@ -239,12 +239,12 @@ func (d *server) leave(b *box, m *mount) {
 	}
 }
 
-// flush publishes what was written. A mount whose connection has ended does it
-// by itself: see finish.
+// flush publishes the buffered writes. For a mount whose connection has ended,
+// closeWhenUnmounted does that.
 func (m *mount) flush(ctx context.Context) error {
 	err := m.client.Sync(ctx)
 	if m.client.Over() {
-		return nil // by its token; what it had is lost, and was told
+		return nil // its token has ended; the loss of its writes has been reported
 	}
 	if errs.Is(err, errs.Expired) {
 		select {
@@ -253,19 +253,19 @@ func (m *mount) flush(ctx context.Context) error {
 		default:
 		}
 	}
-	return unflushed(err)
+	return flushError(err)
 }
 
-// finish waits for the end of a connection, publishes what is left, however
-// long the servers are away, and forgets the mount.
-func (d *server) finish(b *box, m *mount) {
+// closeWhenUnmounted waits for a connection to end, publishes the remaining
+// writes however long the servers are unreachable, and forgets the mount.
+func (d *server) closeWhenUnmounted(b *sandboxMounts, m *mount) {
 	m.tree.Wait()
-	d.leave(b, m) // the sandbox has ended, or has taken it away itself
-	d.free(ended(), b, m.At, m)
+	d.markLeaving(b, m) // the sandbox has ended, or has unmounted it itself
+	d.releaseNested(canceledContext(), b, m.At, m)
 	d.mu.Lock()
 	delete(d.serving, m.tree.Device())
 	d.mu.Unlock()
-	if err := m.client.Close(d.life); err != nil {
+	if err := m.client.Close(d.flushCtx); err != nil {
 		files, bytes := m.client.Unpublished()
 		d.cfg.Log.Error("session did not close cleanly", "mount", m.label(), "lost_files", files, "lost_bytes", bytes, "err", err)
 	} else if err := m.client.Lost(); err != nil {
@@ -274,22 +274,22 @@ func (d *server) finish(b *box, m *mount) {
 	d.mu.Lock()
 	b.leaving = slices.DeleteFunc(b.leaving, func(o *mount) bool { return o == m })
 	d.mu.Unlock()
-	m.held.Drop("")
-	close(m.over)
+	m.scope.Drop("")
+	close(m.closed)
 }
 
-func (d *server) unmount(ctx context.Context, p place) (err error) {
-	b, done, err := d.take(ctx, p.Sandbox)
+func (d *server) unmount(ctx context.Context, p mountRef) (err error) {
+	b, unlock, err := d.lockSandbox(ctx, p.Sandbox)
 	if err != nil {
 		return err
 	}
-	defer done()
-	return d.takeAway(ctx, b, p)
+	defer unlock()
+	return d.flushAndDetach(ctx, b, p)
 }
 
-// takeAway unmounts with the sandbox's turn.
-func (d *server) takeAway(ctx context.Context, b *box, p place) error {
-	m := d.at(b, p.At)
+// flushAndDetach unmounts a path. The caller holds the sandbox's lock.
+func (d *server) flushAndDetach(ctx context.Context, b *sandboxMounts, p mountRef) error {
+	m := d.mountAt(b, p.At)
 	if m == nil {
 		return d.detach(ctx, b, nil, p)
 	}
@@ -303,43 +303,44 @@ func (d *server) takeAway(ctx context.Context, b *box, p place) error {
 	if err := d.detach(ctx, b, m, p); err != nil {
 		return err
 	}
-	// What was written between the flush and the end of the way in.
+	// Flush the writes that arrived between the first flush and the detach.
 	return m.flush(ctx)
 }
 
-// detach takes away what stands at a place: m, and what dead daemons left. m is nil
-// where this daemon has mounted nothing.
-func (d *server) detach(ctx context.Context, b *box, m *mount, p place) (err error) {
-	space, err := d.space(p.PID)
+// detach unmounts m and any dead daemon's mounts at a path. m is nil if this
+// daemon has mounted nothing there.
+func (d *server) detach(ctx context.Context, b *sandboxMounts, m *mount, p mountRef) (err error) {
+	space, err := d.openNamespace(p.PID)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, space.Close()) }()
-	must := m == nil || m.space != space.ID()
-	if !must {
-		if err := d.vacant(ctx, b, space, m); err != nil {
+	mustExist := m == nil || m.space != space.ID()
+	if !mustExist {
+		if err := d.checkNoNestedMounts(ctx, b, space, m); err != nil {
 			return err
 		}
 		if err := space.Detach(ctx, p.At, m.tree.Device()); err != nil {
 			return err
 		}
-		d.leave(b, m)
+		d.markLeaving(b, m)
 	}
-	if err := d.bury(ctx, space, p.At, must); err != nil {
+	if err := d.detachDeadMounts(ctx, space, p.At, mustExist); err != nil {
 		return err
 	}
-	d.free(ctx, b, p.At, nil)
+	d.releaseNested(ctx, b, p.At, nil)
 	return nil
 }
 
-// block lets a place where nothing is mounted answer with errors.
-func (d *server) block(ctx context.Context, p place) (err error) {
-	b, done, err := d.take(ctx, p.Sandbox)
+// block puts a placeholder that fails every call on a path where nothing is
+// mounted.
+func (d *server) block(ctx context.Context, p mountRef) (err error) {
+	b, unlock, err := d.lockSandbox(ctx, p.Sandbox)
 	if err != nil {
 		return err
 	}
-	defer done()
-	space, err := d.space(p.PID)
+	defer unlock()
+	space, err := d.openNamespace(p.PID)
 	if err != nil {
 		return err
 	}
@@ -351,18 +352,18 @@ func (d *server) block(ctx context.Context, p place) (err error) {
 	if err != nil {
 		return err
 	}
-	return errors.Join(d.place(ctx, b, space, placing{tree: tree, at: p.At}, nsmount.Place{Path: p.At}), unix.Close(tree))
+	return errors.Join(d.attach(ctx, b, space, attachment{tree: tree, at: p.At}, nsmount.Place{Path: p.At}), unix.Close(tree))
 }
 
-// bury takes away what dead daemons left at a path.
-func (d *server) bury(ctx context.Context, space *nsmount.Space, path string, must bool) error {
-	for ; ; must = false {
+// detachDeadMounts unmounts the mounts that dead daemons left at a path.
+func (d *server) detachDeadMounts(ctx context.Context, space *nsmount.Space, path string, mustExist bool) error {
+	for ; ; mustExist = false {
 		found, err := space.Look(ctx, path)
 		if err != nil {
 			return err
 		}
 		if found == nil || found.Type != fsType || d.serves(found.Device) {
-			if must {
+			if mustExist {
 				return errs.E("drive.unmount", errs.NotExist, "no drive is mounted at "+path, nil)
 			}
 			return nil
@@ -373,17 +374,17 @@ func (d *server) bury(ctx context.Context, space *nsmount.Space, path string, mu
 	}
 }
 
-// release takes all mounts of a sandbox away that is about to end, or waits for
-// their end if it has ended.
-func (d *server) release(ctx context.Context, p place) error {
-	b, done, err := d.take(ctx, p.Sandbox)
+// release unmounts all mounts of a sandbox that is about to end. If the sandbox
+// has ended, it waits for their sessions to close.
+func (d *server) release(ctx context.Context, p mountRef) error {
+	b, unlock, err := d.lockSandbox(ctx, p.Sandbox)
 	if err != nil {
 		return err
 	}
-	defer done()
-	space, err := d.space(p.PID)
+	defer unlock()
+	space, err := d.openNamespace(p.PID)
 	if errs.Is(err, errs.NotExist) {
-		return d.await(ctx, b, p.Sandbox)
+		return d.awaitSessionsClosed(ctx, b, p.Sandbox)
 	}
 	if err != nil {
 		return err
@@ -392,14 +393,15 @@ func (d *server) release(ctx context.Context, p place) error {
 		return err
 	}
 	var failed []error
-	for _, m := range d.inward(b) {
+	for _, m := range d.innermostFirst(b) {
 		if err := m.flush(ctx); err != nil {
 			failed = append(failed, err)
 			continue
 		}
-		if err := d.detach(ctx, b, m, place{p.Sandbox, p.PID, m.At}); err != nil {
-			// Programs can hide a mount, by moving a directory above it. That must not
-			// keep the sandbox alive: its end is that of the mount.
+		if err := d.detach(ctx, b, m, mountRef{p.Sandbox, p.PID, m.At}); err != nil {
+			// A program can hide a mount by moving a directory above it. That
+			// must not keep the sandbox alive, and the mount ends with the
+			// sandbox anyway.
 			d.cfg.Log.Warn("a drive stays mounted until its sandbox ends", "mount", m.label(), "err", err)
 			continue
 		}
@@ -408,8 +410,9 @@ func (d *server) release(ctx context.Context, p place) error {
 	return errors.Join(failed...)
 }
 
-// await returns when no session of a sandbox is left, and forgets it.
-func (d *server) await(ctx context.Context, b *box, sandbox string) error {
+// awaitSessionsClosed returns when a sandbox has no session left, and forgets
+// the sandbox.
+func (d *server) awaitSessionsClosed(ctx context.Context, b *sandboxMounts, sandbox string) error {
 	for {
 		d.mu.Lock()
 		var m *mount
@@ -420,15 +423,15 @@ func (d *server) await(ctx context.Context, b *box, sandbox string) error {
 			m = b.leaving[0]
 		}
 		if m == nil {
-			delete(d.boxes, sandbox)
+			delete(d.sandboxes, sandbox)
 			d.mu.Unlock()
 			return nil
 		}
 		d.mu.Unlock()
 		select {
-		case <-m.over:
+		case <-m.closed:
 		case <-ctx.Done():
-			return unflushed(errs.E("drive.release", errs.Timeout, m.label(), ctx.Err()))
+			return flushError(errs.E("drive.release", errs.Timeout, m.label(), ctx.Err()))
 		}
 	}
 }

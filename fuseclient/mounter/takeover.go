@@ -11,10 +11,10 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// Each mount has a scope of its own in the keeper, with a savedMount.
+// Each mount has its own scope at the keeper, with a savedMount.
 const (
 	mountScope = "mount-"
-	heldMount  = "mount"
+	keptMount  = "mount"
 )
 
 type savedMount struct {
@@ -24,7 +24,7 @@ type savedMount struct {
 }
 
 func (d *server) save(m *mount, leaving bool) {
-	if err := keeper.Save(m.held, heldMount, savedMount{m.Mount, m.space, leaving}); err != nil {
+	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving}); err != nil {
 		d.cfg.Log.Error("cannot record a mount for the next daemon", "mount", m.label(), "err", err)
 	}
 }
@@ -38,18 +38,18 @@ func (d *server) takeOver(ctx context.Context) error {
 		if !strings.HasPrefix(name, mountScope) {
 			continue
 		}
-		held := d.cfg.Holder.Scope(name)
-		s, err := keeper.Load[savedMount](held, heldMount)
+		scope := d.cfg.Holder.Scope(name)
+		s, err := keeper.Load[savedMount](scope, keptMount)
 		if err != nil {
 			return err
 		} else if s == nil { // it was being set up, and never used
-			held.Drop("")
+			scope.Drop("")
 			continue
 		}
-		m := &mount{Mount: s.Mount, space: s.Space, over: make(chan struct{}), held: held}
+		m := &mount{Mount: s.Mount, space: s.Space, closed: make(chan struct{}), scope: scope}
 		all, leaving[m] = append(all, m), s.Leaving
 	}
-	if err := each(all, func(m *mount) error { return d.resume(ctx, m) }); err != nil {
+	if err := forEachMount(all, func(m *mount) error { return d.resume(ctx, m) }); err != nil {
 		return err
 	}
 	d.mu.Lock()
@@ -58,7 +58,7 @@ func (d *server) takeOver(ctx context.Context) error {
 		if m.tree == nil {
 			continue
 		}
-		b := d.boxLocked(m.Sandbox)
+		b := d.sandboxLocked(m.Sandbox)
 		if leaving[m] {
 			b.leaving = append(b.leaving, m)
 		} else {
@@ -70,54 +70,54 @@ func (d *server) takeOver(ctx context.Context) error {
 		if m.tree == nil {
 			continue
 		}
-		b := d.boxes[m.Sandbox]
+		b := d.sandboxes[m.Sandbox]
 		for _, h := range m.tree.InheritedHolds() {
-			if old := b.stands[h.Label()]; old != nil { // it was being replaced
+			if old := b.nested[h.Label()]; old != nil { // it was being replaced
 				go old.hold.Release()
 			}
-			b.stands[h.Label()] = &stand{outer: m, hold: h, m: b.mounts[h.Label()]}
+			b.nested[h.Label()] = &nestedPoint{outer: m, hold: h, m: b.mounts[h.Label()]}
 		}
-		go d.finish(b, m)
+		go d.closeWhenUnmounted(b, m)
 	}
 	return nil
 }
 
-// resume serves a mount again. If its connection is gone, m.tree stays nil and its
-// buffered writes are stored in the background. So it does if its state is damaged:
-// that must not take the other mounts down.
+// resume serves a mount again. If its connection is gone, m.tree stays nil and
+// its buffered writes are stored in the background. m.tree also stays nil if
+// its saved state is damaged, which must not take the other mounts down.
 func (d *server) resume(ctx context.Context, m *mount) (err error) {
 	m.client, err = fuseclient.Open(ctx, d.clientConfig(m, ""))
-	if err == nil && kernel.CanTakeOver(m.held) {
+	if err == nil && kernel.CanTakeOver(m.scope) {
 		m.tree, err = kernel.TakeOver(m.client, d.kernelConfig(m))
 	} else if err == nil {
 		m.client.TakeOver(nil)
 		go func() {
-			if err := errors.Join(m.client.Close(d.life), m.client.Lost()); err != nil {
+			if err := errors.Join(m.client.Close(d.flushCtx), m.client.Lost()); err != nil {
 				d.cfg.Log.Error("buffered writes of the previous daemon were lost", "mount", m.label(), "err", err)
 			}
-			m.held.Drop("")
+			m.scope.Drop("")
 		}()
 	}
 	if errs.Is(err, errs.Corrupt) {
 		d.cfg.Log.Error("cannot take over a mount; its buffered writes are lost", "mount", m.label(), "err", err)
-		m.held.Drop("")
+		m.scope.Drop("")
 		return nil
 	}
 	return err
 }
 
-// restart refuses to disconnect the mounts.
+// restart replaces the daemon, unless that would disconnect the mounts.
 func (d *server) restart(ctx context.Context, replace func() error) error {
 	d.mu.Lock()
 	var all []*mount
-	for _, b := range d.boxes {
+	for _, b := range d.sandboxes {
 		for _, m := range b.mounts {
 			all = append(all, m)
 		}
 	}
 	d.mu.Unlock()
-	err := each(all, func(m *mount) error {
-		if m.held != nil && !kernel.CanTakeOver(m.held) {
+	err := forEachMount(all, func(m *mount) error {
+		if m.scope != nil && !kernel.CanTakeOver(m.scope) {
 			return errs.E("restart", errs.Unsupported, "open files would fail, because this kernel is older than Linux 6.9", nil).
 				WithHint("use `agentdrive down` and `agentdrive up`")
 		}

@@ -10,9 +10,9 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Drives are mounted inside drives, as deep as one likes, also a drive in itself.
-// Each takes what is written below its path, and the outer one cannot be taken away
-// before the inner.
+// Drives can be nested to any depth, even a drive inside itself. Each receives
+// the writes below its path, and the outer one cannot be unmounted before the
+// inner.
 func TestInside(t *testing.T) {
 	box := nstest.Start(t)
 	c := newCluster(t)
@@ -49,8 +49,8 @@ func TestInside(t *testing.T) {
 	}
 }
 
-// What another sandbox does to the directories on the way takes no drive away, and
-// nothing that is written there lands in the drive beneath.
+// Another sandbox's changes to the directories on the path do not detach a
+// nested drive, and no write to it reaches the outer drive.
 func TestInsideStays(t *testing.T) {
 	box, other := nstest.Start(t), nstest.Start(t)
 	c := newCluster(t)
@@ -79,8 +79,7 @@ func TestInsideStays(t *testing.T) {
 	}
 }
 
-// Where the mount point is missing in a drive that is mounted for reading only, the
-// error says so.
+// A missing mount point in a read-only drive gives an error that says so.
 func TestInsideReadOnly(t *testing.T) {
 	box := nstest.Start(t)
 	c := newCluster(t)
@@ -98,8 +97,8 @@ func TestInsideReadOnly(t *testing.T) {
 	box.Must("touch /mnt/read/there/f; ! touch /mnt/read/f 2>/dev/null")
 }
 
-// A file system that belongs to the sandbox's users lets nobody of the host in: there
-// a drive is refused, and the error says what to do.
+// A file system that is created inside the sandbox's user namespace admits no
+// process of the host. Nesting a drive in it is refused with a hint.
 func TestInsideOldKernel(t *testing.T) {
 	box := nstest.Start(t)
 	c := newCluster(t)
@@ -108,15 +107,14 @@ func TestInsideOldKernel(t *testing.T) {
 	if err := d.Mount(within(t), c.request(box, "s", "other", "/", "/mnt/work/data")); !errs.Is(err, errs.Invalid) || errs.HintOf(err) == "" {
 		t.Errorf("%v (%s)", err, errs.HintOf(err))
 	}
-	mustMount(t, d, c.request(box, "s", "demo", "/", "/mnt/work")) // it is seen to be there
+	mustMount(t, d, c.request(box, "s", "demo", "/", "/mnt/work")) // the existing mount is detected
 	if err := d.Unmount(within(t), "s", box.PID(), "/mnt/work"); err != nil {
 		t.Error(err)
 	}
 }
 
-// A daemon that died leaves drives inside drives that answer with errors; they are made
-// again from the outermost. A place inside that cannot have its drive answers with
-// errors, too, and stays.
+// A dead daemon's nested mounts fail every call, and are mounted again from the
+// outermost. An inner path whose drive cannot be mounted keeps failing too.
 func TestInsideAfterDeath(t *testing.T) {
 	box := nstest.Start(t)
 	c := newCluster(t)
@@ -158,8 +156,8 @@ func TestInsideAfterDeath(t *testing.T) {
 	box.Must("cat /mnt/work/data/f")
 }
 
-// While the servers are away nothing can be mounted inside a drive. The daemon says so
-// after a time, serves others, and can be killed.
+// While the servers are unreachable, nothing can be mounted inside a drive. The
+// daemon reports a timeout, serves other requests, and can be killed.
 func TestInsideServersAway(t *testing.T) {
 	box := nstest.Start(t)
 	c := newCluster(t)
@@ -168,7 +166,7 @@ func TestInsideServersAway(t *testing.T) {
 	mustMount(t, d, outer)
 	inner := c.request(box, "s", "other", "/", "/mnt/work/a/data")
 	c.stop()
-	// The mount answers by itself until its leases end.
+	// The mount answers from its cache until its leases expire.
 	box.Must("until timeout 0.1 stat /mnt/work/none >/dev/null 2>&1; [ $? = 124 ]; do sleep 0.05; done")
 	short, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
