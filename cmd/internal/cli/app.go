@@ -64,7 +64,7 @@ func (a *App) run(ctx context.Context, args []string) error {
 	if c == nil {
 		return err
 	}
-	a.json = in.bool("json")
+	a.json = in.json
 	if c.Daemon {
 		if stop, err := obs.ServeProfiles(); err != nil {
 			a.note("agentdrive: warning: profiling is unavailable: %v", err)
@@ -77,23 +77,18 @@ func (a *App) run(ctx context.Context, args []string) error {
 
 // wantsJSON finds out how to report errors before the command line is parsed.
 func wantsJSON(args, env []string) bool {
-	f := Flag{Name: "json", Type: Bool}
-	want := false
-	for _, kv := range env {
-		if v, ok := strings.CutPrefix(kv, f.Env()+"="); ok {
-			n, err := normalize(f, "", v)
-			want = err == nil && n == "true"
-		}
-	}
+	text := lookupEnv(env, new(Input).jsonFlag().Env())
 	for _, arg := range args {
 		if arg == "--" {
 			break
 		}
-		if v, ok := strings.CutPrefix(arg, "--json"); ok {
-			n, err := normalize(f, "", strings.TrimPrefix(v, "="))
-			want = v == "" || err == nil && n == "true"
+		if v, ok := strings.CutPrefix(arg, "--json"); ok && v == "" {
+			text = "true"
+		} else if ok {
+			text = strings.TrimPrefix(v, "=")
 		}
 	}
+	want, _, _ := parseBool("", text) // false if invalid, which the parser reports
 	return want
 }
 
@@ -128,7 +123,7 @@ func (a *App) note(format string, args ...any) {
 
 // dataDir is the absolute path of --data, free of symlinks if it exists.
 func dataDir(in *Input) (cluster.Dir, error) {
-	abs, err := filepath.Abs(in.text("data"))
+	abs, err := filepath.Abs(in.data)
 	if err != nil {
 		return "", errs.E("", errs.Usage, "--data", err)
 	}
@@ -141,7 +136,7 @@ func dataDir(in *Input) (cluster.Dir, error) {
 // servers are the metaservers' addresses: those of --servers, or of the local
 // cluster.
 func servers(in *Input) ([]string, error) {
-	if list := in.addrs("servers"); list != nil {
+	if list := in.servers; list != nil {
 		return list, nil
 	}
 	d, err := dataDir(in)
@@ -158,10 +153,10 @@ func servers(in *Input) ([]string, error) {
 // clusterKey is that of --key, or of the local cluster; nil for a remote one
 // whose key is not given.
 func clusterKey(in *Input) (*trust.Key, error) {
-	if file := in.text("key"); file != "" {
+	if file := in.key; file != "" {
 		return trust.Load(file)
 	}
-	if in.addrs("servers") != nil {
+	if in.servers != nil {
 		return nil, nil
 	}
 	d, err := dataDir(in)
@@ -211,9 +206,9 @@ func (a *App) explain(in *Input, err error) error {
 		return err
 	}
 	hint := "see `agentdrive status`"
-	if in.values["proxy"] != "" {
+	if in.proxy != "" {
 		hint = "check the log of `agentdrive proxy` on the host"
-	} else if in.addrs("servers") == nil {
+	} else if in.servers == nil {
 		hint = "start the cluster with `agentdrive up`, or check `agentdrive logs`"
 	}
 	return errs.E("", errs.Other, "", err).WithHint(hint)

@@ -18,24 +18,36 @@ import (
 
 const locationHelp = "a directory, or s3://BUCKET/PREFIX"
 
+type restoreOptions struct {
+	backup                            string
+	listOnly, verifyOnly, skipDamaged bool
+
+	backupGiven, listOnlyGiven, verifyOnlyGiven, skipDamagedGiven bool
+}
+
+type backupOptions struct {
+	verify bool
+}
+
 // maintenanceFlags returns a command's own flags and those for reaching the cluster.
-func maintenanceFlags(own ...Flag) []Flag {
+func (in *Input) maintenanceFlags(own ...Flag) []Flag {
 	for i := range own {
 		own[i].NoEnv = true
 	}
-	return append(own, dataFlag, serversFlag, keyFlag, timeoutFlag("each request to a server"))
+	return append(own, in.dataFlag(), in.serversFlag(), in.keyFlag(), in.timeoutFlag("each request to a server"))
 }
 
-func backupCommand() *Command {
+func backupCommand(in *Input) *Command {
+	o := new(backupOptions)
 	return &Command{
-		Name: "backup", Run: runBackup, Summary: "back up a running cluster",
+		Name: "backup", Run: o.runBackup, Summary: "back up a running cluster",
 		Help: `Copies all drives, volumes and API records, each as of one moment, while the cluster stays in
 use. Blocks that DEST already has are not copied again. The backup is not encrypted, and does not contain the
 cluster key.
 
 For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL for a service other than Amazon's.`,
 		Args:  []Arg{{Name: "DEST", Help: locationHelp}},
-		Flags: maintenanceFlags(Flag{Name: "verify", Help: "also read the blocks that DEST already has, and replace damaged ones"}),
+		Flags: in.maintenanceFlags(Flag{Name: "verify", To: boolVar(&o.verify), Help: "also read the blocks that DEST already has, and replace damaged ones"}),
 		Examples: []Example{
 			{Line: "agentdrive backup /srv/backup"},
 			{Line: "agentdrive backup s3://backups/agentdrive"},
@@ -43,17 +55,24 @@ For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL fo
 	}
 }
 
-func restoreCommand() *Command {
+func restoreCommand(in *Input) *Command {
+	o := new(restoreOptions)
 	return &Command{
-		Name: "restore", Run: runRestore, Summary: "restore a backup into a new cluster",
+		Name: "restore", Run: o.runRestore, Summary: "restore a backup into a new cluster",
 		Help: `The new cluster must be running, without a control plane, and must never have been used.
 It can have a different number of servers. An interrupted restore resumes when you run it again.`,
 		Args: []Arg{{Name: "SRC", Help: locationHelp}},
-		Flags: maintenanceFlags(
-			Flag{Name: "backup", Type: Text, Value: "ID", Help: "backup to use (default: the newest complete one)"},
-			Flag{Name: "list", Help: "list the backups instead of restoring"},
-			Flag{Name: "verify-only", Help: "read the backup and check all checksums instead of restoring"},
-			Flag{Name: "skip-damaged", Help: `go on if blocks in the backup are damaged; "agentdrive fsck" then names the affected files`}),
+		Flags: in.maintenanceFlags(
+			Flag{Name: "backup", To: stringVar(&o.backup), Given: &o.backupGiven, Value: "ID", Help: "backup to use (default: the newest complete one)"},
+			Flag{Name: "list", To: boolVar(&o.listOnly), Given: &o.listOnlyGiven, Help: "list the backups instead of restoring"},
+			Flag{
+				Name: "verify-only", To: boolVar(&o.verifyOnly), Given: &o.verifyOnlyGiven,
+				Help: "read the backup and check all checksums instead of restoring",
+			},
+			Flag{
+				Name: "skip-damaged", To: boolVar(&o.skipDamaged), Given: &o.skipDamagedGiven,
+				Help: `go on if blocks in the backup are damaged; "agentdrive fsck" then names the affected files`,
+			}),
 		Examples: []Example{
 			{"agentdrive restore /srv/backup --data new", `after "agentdrive up --detach --no-controlplane --data new"`},
 			{Line: "agentdrive restore s3://backups/agentdrive --verify-only"},
@@ -62,7 +81,7 @@ It can have a different number of servers. An interrupted restore resumes when y
 }
 
 func maintenanceConfig(in *Input) (cfg backup.Cluster, err error) {
-	cfg.Network, cfg.Timeout = rpc.TCP{}, in.duration("timeout")
+	cfg.Network, cfg.Timeout = rpc.TCP{}, in.timeout
 	if cfg.Servers, err = servers(in); err == nil {
 		cfg.Key, err = clusterKey(in)
 	}
@@ -80,7 +99,7 @@ func (a *App) byteProgress(verb string) func(bytes uint64) {
 	}
 }
 
-func runBackup(ctx context.Context, a *App, in *Input) error {
+func (o *backupOptions) runBackup(ctx context.Context, a *App, in *Input) error {
 	cfg, err := maintenanceConfig(in)
 	if err != nil {
 		return err
@@ -90,7 +109,7 @@ func runBackup(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	repository.Progress = a.byteProgress("backed up")
-	r, err := repository.Backup(ctx, cfg, in.bool("verify"))
+	r, err := repository.Backup(ctx, cfg, o.verify)
 	if err != nil {
 		return a.explain(in, err)
 	}
@@ -104,24 +123,29 @@ func runBackup(ctx context.Context, a *App, in *Input) error {
 	return a.result(r, "backup %s is complete: %s in blocks, %s copied", r.ID, humanize.IBytes(r.Bytes), humanize.IBytes(r.CopiedBytes))
 }
 
-func runRestore(ctx context.Context, a *App, in *Input) error {
-	for _, pair := range [][2]string{{"list", "verify-only"}, {"list", "backup"}, {"list", "skip-damaged"}, {"verify-only", "skip-damaged"}} {
-		if in.given[pair[0]] && in.given[pair[1]] {
-			return usage("--%s cannot be combined with --%s", pair[0], pair[1])
-		}
+func (o *restoreOptions) runRestore(ctx context.Context, a *App, in *Input) error {
+	switch {
+	case o.listOnlyGiven && o.verifyOnlyGiven:
+		return usage("--list cannot be combined with --verify-only")
+	case o.listOnlyGiven && o.backupGiven:
+		return usage("--list cannot be combined with --backup")
+	case o.listOnlyGiven && o.skipDamagedGiven:
+		return usage("--list cannot be combined with --skip-damaged")
+	case o.verifyOnlyGiven && o.skipDamagedGiven:
+		return usage("--verify-only cannot be combined with --skip-damaged")
 	}
 	repository, err := backup.Open(ctx, in.Args[0])
 	if err != nil {
 		return err
 	}
-	if in.bool("list") {
+	if o.listOnly {
 		return a.listBackups(ctx, repository)
 	}
-	m, err := repository.Find(ctx, in.text("backup"))
+	m, err := repository.Find(ctx, o.backup)
 	if err != nil {
 		return err
 	}
-	if in.bool("verify-only") {
+	if o.verifyOnly {
 		repository.Progress = a.byteProgress("verified")
 		if err := repository.Verify(ctx, m); err != nil {
 			return err
@@ -136,7 +160,7 @@ func runRestore(ctx context.Context, a *App, in *Input) error {
 	sameKey := cfg.Key != nil && hex.EncodeToString(cfg.Key.Public()) == m.PublicKey
 	a.note("restoring backup %s", m.ID)
 	repository.Progress = a.byteProgress("restored")
-	skipped, err := repository.Restore(ctx, m, cfg, in.bool("skip-damaged"))
+	skipped, err := repository.Restore(ctx, m, cfg, o.skipDamaged)
 	if err != nil {
 		return a.explain(in, err)
 	}

@@ -18,33 +18,56 @@ import (
 	"agentdrive/bench/memfs"
 )
 
-func benchCommands() []*Command {
+type benchOptions struct {
+	dir, peer, remount                     pairs
+	targets, workloads, tree, growthMounts string
+	growthFiles, scratch, html             string
+	runs, files                            int
+	size                                   *uint64
+	duration                               time.Duration
+	quick                                  bool
+
+	workloadsGiven, runsGiven, filesGiven, durationGiven bool
+	treeGiven                                            bool
+}
+
+func benchCommands(in *Input) []*Command {
+	o := new(benchOptions)
 	flags := []Flag{
-		{Name: "dir", Type: Pairs, Value: "NAME=PATH", Help: "measure an existing directory (repeatable)"},
-		{Name: "peer", Type: Pairs, Value: "NAME=PATH", Help: "the same directory through a second mount, for the two-mount workloads"},
-		{Name: "remount", Type: Pairs, Value: "NAME=COMMAND", Help: "shell command that unmounts and mounts a directory, for the fresh-mount results"},
+		{Name: "dir", To: pairsVar(&o.dir, "NAME=PATH"), Value: "NAME=PATH", Help: "measure an existing directory (repeatable)"},
+		{Name: "peer", To: pairsVar(&o.peer, "NAME=PATH"), Value: "NAME=PATH", Help: "the same directory through a second mount, for the two-mount workloads"},
 		{
-			Name: "targets", Type: Text, Value: "LIST",
+			Name: "remount", To: pairsVar(&o.remount, "NAME=COMMAND"), Value: "NAME=COMMAND",
+			Help: "shell command that unmounts and mounts a directory, for the fresh-mount results",
+		},
+		{
+			Name: "targets", To: stringVar(&o.targets), Value: "LIST",
 			Help: "targets to set up, from " + strings.Join(harness.TargetNames(),
 				", ") + " (default without --dir: drive,volume,limit,ext4)",
 		},
-		{Name: "workloads", Type: Text, Value: "LIST", Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all)"},
-		{Name: "runs", Type: Number, Value: "N", Default: "3", Help: "runs of each workload"},
-		{Name: "files", Type: Number, Value: "N", Default: "2000", Help: "number of files in the metadata workload and the generated source tree"},
-		{Name: "size", Type: Size, Value: "SIZE", Help: "size of fio's file (default: 128MiB)"},
-		{Name: "duration", Type: Duration, Value: "TIME", Default: "1s", Help: "length of each time-based measurement"},
-		{Name: "tree", Type: Text, Value: "DIR", Help: "use this source tree instead of a generated one"},
-		{Name: "quick", Help: "change the defaults to --runs 1 --files 300 --size 32MiB --duration 300ms"},
-		{Name: "growth-mounts", Type: Text, Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of mounts"},
-		{Name: "growth-files", Type: Text, Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of files"},
-		{Name: "scratch", Type: Text, Value: "DIR", Help: "where to put disk images and other temporary files (default: $TMPDIR or /tmp)"},
-		{Name: "html", Type: Text, Value: "FILE", Help: "also write a report with charts"},
+		{
+			Name: "workloads", To: stringVar(&o.workloads), Given: &o.workloadsGiven, Value: "LIST",
+			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all)",
+		},
+		{Name: "runs", To: intVar(&o.runs), Given: &o.runsGiven, Value: "N", Default: "3", Help: "runs of each workload"},
+		{
+			Name: "files", To: intVar(&o.files), Given: &o.filesGiven, Value: "N", Default: "2000",
+			Help: "number of files in the metadata workload and the generated source tree",
+		},
+		{Name: "size", To: sizeVar(&o.size), Value: "SIZE", Help: "size of fio's file (default: 128MiB)"},
+		{Name: "duration", To: durationVar(&o.duration), Given: &o.durationGiven, Value: "TIME", Default: "1s", Help: "length of each time-based measurement"},
+		{Name: "tree", To: stringVar(&o.tree), Given: &o.treeGiven, Value: "DIR", Help: "use this source tree instead of a generated one"},
+		{Name: "quick", To: boolVar(&o.quick), Help: "change the defaults to --runs 1 --files 300 --size 32MiB --duration 300ms"},
+		{Name: "growth-mounts", To: stringVar(&o.growthMounts), Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of mounts"},
+		{Name: "growth-files", To: stringVar(&o.growthFiles), Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of files"},
+		{Name: "scratch", To: stringVar(&o.scratch), Value: "DIR", Help: "where to put disk images and other temporary files (default: $TMPDIR or /tmp)"},
+		{Name: "html", To: stringVar(&o.html), Value: "FILE", Help: "also write a report with charts"},
 	}
 	for i := range flags {
 		flags[i].NoEnv = true
 	}
 	return []*Command{{
-		Name: "bench", Run: runBench, Flags: flags, Summary: "compare the speed of filesystems",
+		Name: "bench", Run: o.runBench, Flags: flags, Summary: "compare the speed of filesystems",
 		Help: `Runs fio, metadata operations and developer tools on several filesystems in turn, and prints the
 medians as Markdown tables.
 
@@ -64,15 +87,15 @@ removes them afterwards. This requires root. Existing clusters are not touched.`
 	}}
 }
 
-func runBench(ctx context.Context, a *App, in *Input) error {
-	cfg, err := benchConfig(in)
+func (o *benchOptions) runBench(ctx context.Context, a *App, in *Input) error {
+	cfg, err := o.benchConfig()
 	if err != nil {
 		return err
 	}
 	if cfg.Program, err = os.Executable(); err != nil {
 		return err
 	}
-	page := in.text("html")
+	page := o.html
 	if info, err := os.Stat(page); page != "" && (err == nil && info.IsDir() || unix.Access(filepath.Dir(page), unix.W_OK) != nil) {
 		return usage("cannot write the report to %q", page).WithHint("give --html a file in a writable directory")
 	}
@@ -96,29 +119,34 @@ func commaList(value string) []string {
 	return strings.Fields(strings.ReplaceAll(strings.ToLower(value), ",", " "))
 }
 
-func benchConfig(in *Input) (cfg harness.Config, err error) {
-	if !in.given["size"] {
-		in.values["size"] = strconv.Itoa(128 << 20)
-	}
-	for name, value := range map[string]string{"runs": "1", "files": "300", "size": strconv.Itoa(32 << 20), "duration": "300ms"} {
-		if in.bool("quick") && !in.given[name] {
-			in.values[name] = value
+func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
+	size := uint64(128 << 20)
+	if o.quick {
+		size = 32 << 20
+		if !o.runsGiven {
+			o.runs = 1
+		}
+		if !o.filesGiven {
+			o.files = 300
+		}
+		if !o.durationGiven {
+			o.duration = 300 * time.Millisecond
 		}
 	}
 	cfg = harness.Config{
-		Scratch: in.text("scratch"), Tree: in.text("tree"),
-		Targets: commaList(in.text("targets")), Workloads: commaList(in.text("workloads")),
-		Runs: in.number("runs"), Files: in.number("files"), FileSize: *in.limit("size"), Duration: in.duration("duration"),
+		Scratch: o.scratch, Tree: o.tree,
+		Targets: commaList(o.targets), Workloads: commaList(o.workloads),
+		Runs: o.runs, Files: o.files, FileSize: *cmp.Or(o.size, &size), Duration: o.duration,
 	}
 	var dirsErr, mountsErr, filesErr error
-	cfg.Dirs, dirsErr = benchDirs(in)
-	cfg.GrowthMounts, mountsErr = countList(in, "growth-mounts")
-	cfg.GrowthFiles, filesErr = countList(in, "growth-files")
+	cfg.Dirs, dirsErr = o.benchDirs()
+	cfg.GrowthMounts, mountsErr = countList("growth-mounts", o.growthMounts)
+	cfg.GrowthFiles, filesErr = countList("growth-files", o.growthFiles)
 	defaults := []string{"drive", "volume", "limit", "ext4"}
 	if len(cfg.GrowthMounts)+len(cfg.GrowthFiles) > 0 {
 		defaults = defaults[:1]
-		for _, name := range []string{"workloads", "files", "size", "tree"} {
-			if in.given[name] {
+		for name, given := range map[string]bool{"workloads": o.workloadsGiven, "files": o.filesGiven, "size": o.size != nil, "tree": o.treeGiven} {
+			if given {
 				return cfg, usage("--%s does not apply to a growth measurement", name).WithHint("run the workloads with a separate command")
 			}
 		}
@@ -130,14 +158,12 @@ func benchConfig(in *Input) (cfg harness.Config, err error) {
 }
 
 // benchDirs returns the directories in the order of the command line.
-func benchDirs(in *Input) (dirs []harness.Dir, err error) {
-	for pair := range strings.SplitSeq(in.text("dir"), pairEnd) {
-		if name, path, ok := strings.Cut(pair, "="); ok {
-			dirs = append(dirs, harness.Dir{Name: name, Path: path, Peer: in.pairs("peer")[name], Remount: in.pairs("remount")[name]})
-		}
+func (o *benchOptions) benchDirs() (dirs []harness.Dir, err error) {
+	for _, d := range o.dir {
+		dirs = append(dirs, harness.Dir{Name: d.name, Path: d.value, Peer: o.peer.asMap()[d.name], Remount: o.remount.asMap()[d.name]})
 	}
-	for _, flag := range []string{"peer", "remount"} {
-		for name := range in.pairs(flag) {
+	for flag, values := range map[string]pairs{"peer": o.peer, "remount": o.remount} {
+		for name := range values.asMap() {
 			if !slices.ContainsFunc(dirs, func(d harness.Dir) bool { return d.Name == name }) {
 				return nil, usage("--%s names %q, but no --dir does", flag, name).WithHint("add --dir " + name + "=PATH")
 			}
@@ -147,8 +173,8 @@ func benchDirs(in *Input) (dirs []harness.Dir, err error) {
 }
 
 // countList reads positive numbers such as "16,100k,1M".
-func countList(in *Input, flag string) (counts []int, err error) {
-	for _, word := range commaList(in.text(flag)) {
+func countList(flag, text string) (counts []int, err error) {
+	for _, word := range commaList(text) {
 		n, err := strconv.Atoi(strings.NewReplacer("k", "000", "m", "000000").Replace(word))
 		if err != nil || n < 1 || strings.ContainsAny(word[:len(word)-1], "km") {
 			return nil, usage("--%s has %q, but must list positive numbers", flag, word).WithHint("for example: 16,100k,1M")

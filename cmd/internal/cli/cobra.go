@@ -29,7 +29,7 @@ type invocation struct {
 // parse finds the command that args name and its input. The command is nil if
 // the request was for help or completion and has been answered.
 func (a *App) parse(args []string) (*Command, *Input, error) {
-	inv := invocation{env: a.Env}
+	inv := invocation{env: a.Env, input: new(Input)}
 	root := inv.root()
 	root.Version = a.Version
 	root.SetOut(a.Stdout)
@@ -50,7 +50,7 @@ func (a *App) parse(args []string) (*Command, *Input, error) {
 }
 
 // Tree returns the command tree, for generating man pages and completions.
-func Tree() *cobra.Command { return new(invocation).root() }
+func Tree() *cobra.Command { return (&invocation{input: new(Input)}).root() }
 
 // root builds the cobra tree from the command table.
 func (inv *invocation) root() *cobra.Command {
@@ -63,7 +63,7 @@ func (inv *invocation) root() *cobra.Command {
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.SetFlagErrorFunc(flagError)
 	requireSubcommand(root)
-	for _, section := range sections() {
+	for _, section := range buildSections(inv.input) {
 		root.AddGroup(&cobra.Group{ID: section.title, Title: section.title + ":"})
 		for _, c := range section.commands {
 			addCommand(root, strings.Fields(c.Name), inv.leaf(c)).GroupID = section.title
@@ -102,7 +102,7 @@ func (inv *invocation) addHelp(root *cobra.Command) {
 	})
 	root.InitDefaultHelpCmd()
 	help, _, _ := root.Find([]string{"help"}) // just added
-	addFlag(help, jsonFlag)
+	addFlag(help, new(Input).jsonFlag())
 	help.RunE = func(_ *cobra.Command, args []string) error {
 		cmd, rest, err := root.Find(strings.Fields(strings.Join(args, " ")))
 		if err != nil || len(rest) > 0 {
@@ -135,19 +135,19 @@ func requireSubcommand(cmd *cobra.Command) {
 		return usage("no command given").WithHint("start with `agentdrive up`, or see `agentdrive help`")
 	}
 	// Flags may precede the subcommand, so cobra must know which take no value.
-	addFlag(cmd, helpFlag)
+	addFlag(cmd, helpFlag())
 	for _, c := range Commands() {
 		for _, f := range c.Flags {
 			addSwitch(cmd, f)
 		}
 	}
-	addSwitch(cmd, jsonFlag)
+	addSwitch(cmd, new(Input).jsonFlag())
 }
 
 // addSwitch adds f to a group of commands, hidden, if it takes no value.
 func addSwitch(cmd *cobra.Command, f Flag) {
-	if f.Type == Bool && cmd.Flags().Lookup(f.Name) == nil {
-		f.Hidden = true
+	if f.To.Type == Bool && cmd.Flags().Lookup(f.Name) == nil {
+		f.Hidden, f.To = true, boolVar(new(bool))
 		if cmd.Flags().ShorthandLookup(f.Short) != nil {
 			f.Short = ""
 		}
@@ -164,18 +164,17 @@ func (inv *invocation) leaf(c *Command) *cobra.Command {
 		ValidArgsFunction: c.completeArg,
 	}
 	cmd.Flags().SortFlags = false
-	given := map[string]*flagValue{}
-	for _, f := range c.allFlags() {
-		given[f.Name] = addFlag(cmd, f)
+	var flags []*flagValue
+	for _, f := range slices.Concat(c.Flags, []Flag{inv.input.jsonFlag(), helpFlag()}) {
+		flags = append(flags, addFlag(cmd, f))
 	}
-	cmd.RunE = func(_ *cobra.Command, args []string) (err error) {
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		env := inv.env
 		if c.Hidden { // runs inside sandboxes, whose environment belongs to the user
 			env = nil
 		}
-		inv.command = c
-		inv.input, err = c.input(args, given, env)
-		return err
+		inv.command, inv.input.Args, inv.input.flags = c, args, flags
+		return c.completeInput(inv.input, env)
 	}
 	return cmd
 }
@@ -188,48 +187,28 @@ func (c *Command) completeArg(_ *cobra.Command, args []string, _ string) ([]stri
 	return nil, cobra.ShellCompDirectiveNoFileComp
 }
 
-// flagValue collects every occurrence of a flag; Command.input validates them.
-type flagValue struct {
-	flag   Flag
-	values []string
-}
-
-// Set implements pflag.Value.
-func (v *flagValue) Set(text string) error {
-	v.values = append(v.values, text)
-	return nil
-}
-
-// String implements pflag.Value.
-func (v *flagValue) String() string { return strings.Join(v.values, ",") }
-
-// Type implements pflag.Value. Help shows it as the placeholder.
-func (v *flagValue) Type() string {
-	if v.flag.Type == Bool {
-		return "bool"
-	}
-	return v.flag.Value
-}
-
 func addFlag(cmd *cobra.Command, f Flag) *flagValue {
-	value := &flagValue{flag: f}
-	if f.Name == helpFlag.Name { // read by cobra
+	value := &flagValue{Flag: f}
+	if f.Name == helpFlag().Name { // read by cobra
 		cmd.Flags().BoolP(f.Name, f.Short, false, f.Help)
 		return value
 	}
 	added := cmd.Flags().VarPF(value, f.Name, f.Short, f.explain())
 	added.Hidden = f.Hidden
-	switch f.Type {
+	switch f.To.Type {
 	case Bool:
 		added.NoOptDefVal = "true"
 	case Choice:
 		// Fails only for an unknown or repeated flag.
-		_ = cmd.RegisterFlagCompletionFunc(f.Name, cobra.FixedCompletions(f.Choices, cobra.ShellCompDirectiveNoFileComp))
+		_ = cmd.RegisterFlagCompletionFunc(f.Name, cobra.FixedCompletions(f.To.Choices, cobra.ShellCompDirectiveNoFileComp))
 	}
 	return value
 }
 
 func flagError(cmd *cobra.Command, err error) error {
+	if invalid, ok := errors.AsType[*errs.Error](err); ok { // from a Value
+		return invalid
+	}
 	hint := "see `" + cmd.CommandPath() + " --help`"
 	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
 		var names []string

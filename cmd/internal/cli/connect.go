@@ -17,7 +17,7 @@ import (
 	"agentdrive/internal/errs"
 )
 
-func runSandboxConnect(ctx context.Context, a *App, in *Input) error {
+func (o *sandboxOptions) runSandboxConnect(ctx context.Context, a *App, in *Input) error {
 	fd := int(os.Stdin.Fd())
 	if a.json || !term.IsTerminal(fd) {
 		return usage("sandbox connect needs a terminal and has no JSON output; use `agentdrive sandbox exec` in scripts")
@@ -34,10 +34,10 @@ func runSandboxConnect(ctx context.Context, a *App, in *Input) error {
 	signal.Notify(resized, syscall.SIGWINCH)
 	defer signal.Stop(resized)
 	cols, rows, _ := term.GetSize(fd) // 0 if unknown
-	session := cmp.Or(in.text("session"), strings.ToLower(rand.Text()[:8]))
+	session := cmp.Or(o.session, strings.ToLower(rand.Text()[:8]))
 	t, err := c.OpenTerminal(ctx, in.Args[0], url.Values{
 		"cols": {strconv.Itoa(cmp.Or(cols, 80))}, "rows": {strconv.Itoa(cmp.Or(rows, 24))},
-		"sessionId": {session}, "workingDir": {in.text("dir")}, "shell": {in.text("shell")},
+		"sessionId": {session}, "workingDir": {o.dir}, "shell": {o.shell},
 	})
 	if err != nil {
 		return err

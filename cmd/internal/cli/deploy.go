@@ -9,11 +9,19 @@ import (
 	"agentdrive/cmd/internal/plane"
 )
 
-func deployCommand() *Command {
-	timeout := timeoutFlag("the deployment")
+type deployOptions struct {
+	envFile, apiURL     string
+	dryRun, showSecrets bool
+
+	apiURLGiven bool
+}
+
+func deployCommand(in *Input) *Command {
+	o := new(deployOptions)
+	timeout := in.timeoutFlag("the deployment")
 	timeout.Default = "30m"
 	return &Command{
-		Name: "deploy", Run: runDeploy, Summary: "deploy an agent, function, job, sandbox or volume template",
+		Name: "deploy", Run: o.runDeploy, Summary: "deploy an agent, function, job, sandbox or volume template",
 		Help: `Creates or updates what DIR/blaxel.toml describes and waits until it is ready. Unless it names
 an image, one is built from the directory.
 
@@ -21,37 +29,37 @@ Changing a sandbox's image, memory, environment or volumes recreates it. Only it
 keep their files.`,
 		Args: []Arg{{Name: "DIR", Optional: true, Help: "project directory (default: the current one)"}},
 		Flags: []Flag{
-			{Name: "env-file", Short: "e", Type: Text, Value: "FILE", NoEnv: true, Help: "file of secret variables (default: DIR/.env)"},
-			{Name: "dry-run", NoEnv: true, Help: "check the files and print what would be deployed"},
-			{Name: "show-secrets", NoEnv: true, Help: "with --dry-run, print the values of secrets"},
+			{Name: "env-file", Short: "e", To: stringVar(&o.envFile), Value: "FILE", NoEnv: true, Help: "file of secret variables (default: DIR/.env)"},
+			{Name: "dry-run", To: boolVar(&o.dryRun), NoEnv: true, Help: "check the files and print what would be deployed"},
+			{Name: "show-secrets", To: boolVar(&o.showSecrets), NoEnv: true, Help: "with --dry-run, print the values of secrets"},
 			{
-				Name: "api-url", Type: Text, Value: "URL", NoEnv: true,
+				Name: "api-url", To: stringVar(&o.apiURL), Given: &o.apiURLGiven, Value: "URL", NoEnv: true,
 				Help: "deploy to this control plane with the key in $BL_API_KEY, instead of to the local one",
 			},
-			dataFlag, timeout,
+			in.dataFlag(), timeout,
 		},
 		Examples: []Example{{Line: "agentdrive deploy ./web --env-file .env.prod"}},
 	}
 }
 
-func runDeploy(ctx context.Context, a *App, in *Input) error {
-	if in.bool("show-secrets") && !in.bool("dry-run") {
+func (o *deployOptions) runDeploy(ctx context.Context, a *App, in *Input) error {
+	if o.showSecrets && !o.dryRun {
 		return usage("--show-secrets needs --dry-run")
 	}
-	o := deploy.Options{Dir: ".", EnvFile: in.text("env-file"), Environ: map[string]string{}, Note: func(line string) { a.note("%s", line) }}
+	project := deploy.Options{Dir: ".", EnvFile: o.envFile, Environ: map[string]string{}, Note: func(line string) { a.note("%s", line) }}
 	if len(in.Args) > 0 {
-		o.Dir = in.Args[0]
+		project.Dir = in.Args[0]
 	}
 	for _, pair := range a.Env {
 		name, value, _ := strings.Cut(pair, "=")
-		o.Environ[name] = value
+		project.Environ[name] = value
 	}
-	p, err := deploy.Load(o)
+	p, err := deploy.Load(project)
 	if err != nil {
 		return err
 	}
-	if in.bool("dry-run") {
-		if !in.bool("show-secrets") {
+	if o.dryRun {
+		if !o.showSecrets {
 			p.MaskSecrets()
 		}
 		text, err := json.MarshalIndent(p, "", "  ")
@@ -70,17 +78,17 @@ func runDeploy(ctx context.Context, a *App, in *Input) error {
 		}
 		return a.result(r, "%s %s deployed at %s", r.Type, r.Name, r.URL)
 	}
-	if !in.given["api-url"] {
+	if !o.apiURLGiven {
 		return a.withPlane(ctx, in, send)
 	}
 	remote := &plane.Client{
-		API: strings.TrimSuffix(strings.TrimRight(in.text("api-url"), "/"), "/v0") + "/v0",
-		Key: strings.TrimSpace(o.Environ["BL_API_KEY"]), Workspace: o.Environ["BL_WORKSPACE"],
+		API: strings.TrimSuffix(strings.TrimRight(o.apiURL, "/"), "/v0") + "/v0",
+		Key: strings.TrimSpace(project.Environ["BL_API_KEY"]), Workspace: project.Environ["BL_WORKSPACE"],
 	}
 	if !strings.HasPrefix(remote.API, "http") || remote.Key == "" {
 		return usage("--api-url needs a URL such as https://api.example.org/v0, and an API key in BL_API_KEY")
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	return send(ctx, remote)
 }

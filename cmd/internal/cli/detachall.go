@@ -10,28 +10,33 @@ import (
 	"agentdrive/internal/errs"
 )
 
-func detachAllCommand() *Command {
+type detachAllOptions struct {
+	force bool
+}
+
+func detachAllCommand(in *Input) *Command {
+	o := new(detachAllOptions)
 	return &Command{
-		Name: "detach-all", Run: runDetachAll, Summary: "flush and detach everything on this host before it shuts down",
+		Name: "detach-all", Run: o.runDetachAll, Summary: "flush and detach everything on this host before it shuts down",
 		Help: `Stops the sandboxes of a data directory, then flushes and detaches its volumes and mounts, also
 those that are in use. One that cannot be flushed does not hold up the others. Servers keep running, and the
 control plane starts no sandboxes until it is restarted.
 
 The systemd unit agentdrive-detach@.service runs it at shutdown.`,
-		Flags: []Flag{dataFlag, timeoutFlag("each of the four steps"),
-			{Name: "force", NoEnv: true, Help: "after the timeout, discard the writes that could not be flushed"}},
+		Flags: []Flag{in.dataFlag(), in.timeoutFlag("each of the four steps"),
+			{Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "after the timeout, discard the writes that could not be flushed"}},
 	}
 }
 
-func runDetachAll(ctx context.Context, a *App, in *Input) error {
+func (o *detachAllOptions) runDetachAll(ctx context.Context, a *App, in *Input) error {
 	d, err := dataDir(in)
 	if err != nil {
 		return err
 	}
-	err = a.detachAll(ctx, d, in.duration("timeout"), false)
-	if err != nil && in.bool("force") {
+	err = a.detachAll(ctx, d, in.timeout, false)
+	if err != nil && o.force {
 		a.note("%v", err)
-		err = a.detachAll(ctx, d, in.duration("timeout"), true)
+		err = a.detachAll(ctx, d, in.timeout, true)
 	}
 	if err != nil {
 		return errs.E("detach-all", errs.Other, "not everything was detached", err).

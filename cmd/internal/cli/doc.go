@@ -13,6 +13,9 @@
 // output, and an error is {"error", "kind", "hint"} on standard error. Keys
 // are added, never renamed. Exit codes are in one table, exit.go.
 //
+// Each flag is bound to a typed variable (values.go): a field of Input if many commands
+// share it, and otherwise of the command's options struct.
+//
 // The commands are shells: they check, call a small interface (Cluster,
 // cluster.RunFunc, mountd.ServeFunc) and print. Package main supplies what
 // stands behind the interfaces.

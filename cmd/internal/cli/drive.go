@@ -4,25 +4,35 @@ import (
 	"context"
 	"fmt"
 	"text/tabwriter"
+	"time"
 
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
-func runDriveCreate(ctx context.Context, a *App, in *Input) error {
+type driveOptions struct {
+	erasure, tier        string
+	coldAfter, tierAfter time.Duration
+	ifNotExists, force   bool
+	maxBytes, maxFiles   *uint64
+
+	erasureGiven, coldAfterGiven, tierGiven, tierAfterGiven bool
+}
+
+func (o *driveOptions) runDriveCreate(ctx context.Context, a *App, in *Input) error {
 	if err := meta.CheckDriveName(in.Args[0]); err != nil {
 		return errs.E("", errs.KindOf(err), fmt.Sprintf("invalid drive name %.70q", in.Args[0]), nil).WithHint(errs.HintOf(err))
 	}
 	if meta.IsHiddenDrive(in.Args[0]) {
 		return errs.E("", errs.Invalid, "drive names of this form are reserved for volumes", nil).WithHint("choose another name")
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	return a.withCluster(in, func(c Cluster) error {
 		d, err := c.CreateDrive(ctx, in.Args[0])
 		created := err == nil
-		if errs.Is(err, errs.Exist) && in.bool("if-not-exists") {
+		if errs.Is(err, errs.Exist) && o.ifNotExists {
 			d, err = c.Drive(ctx, in.Args[0])
 		}
 		if err != nil {
@@ -40,7 +50,7 @@ func runDriveCreate(ctx context.Context, a *App, in *Input) error {
 }
 
 func runDriveList(ctx context.Context, a *App, in *Input) error {
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	return a.withCluster(in, func(c Cluster) error {
 		drives, err := c.Drives(ctx)
@@ -55,7 +65,7 @@ func runDriveList(ctx context.Context, a *App, in *Input) error {
 }
 
 func runDriveGet(ctx context.Context, a *App, in *Input) error {
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	return a.withCluster(in, func(c Cluster) error {
 		d, err := c.Drive(ctx, in.Args[0])
@@ -69,16 +79,16 @@ func runDriveGet(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
-func runDriveSet(ctx context.Context, a *App, in *Input) error {
-	q := admin.Quota{MaxBytes: in.limit("max-bytes"), MaxFiles: in.limit("max-files")}
-	tiers, err := tiersCall(in)
+func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error {
+	q := admin.Quota{MaxBytes: o.maxBytes, MaxFiles: o.maxFiles}
+	tiers, err := o.tiersCall()
 	if err != nil {
 		return err
 	}
 	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) {
 		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --erasure or --tier").WithHint(seeHelp(find("drive set")))
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	return a.withCluster(in, func(c Cluster) (err error) {
 		var d admin.Drive
@@ -97,11 +107,11 @@ func runDriveSet(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
-func runDriveDelete(ctx context.Context, a *App, in *Input) error {
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+func (o *driveOptions) runDriveDelete(ctx context.Context, a *App, in *Input) error {
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	return a.withCluster(in, func(c Cluster) error {
-		if err := c.DeleteDrive(ctx, in.Args[0], in.bool("force")); err != nil {
+		if err := c.DeleteDrive(ctx, in.Args[0], o.force); err != nil {
 			return err
 		}
 		return a.result(map[string]string{"deleted": in.Args[0]}, "drive %s deleted", in.Args[0])

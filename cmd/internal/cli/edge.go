@@ -17,10 +17,10 @@ import (
 )
 
 // readTLSFlags also makes the file names absolute, because they are saved.
-func readTLSFlags(in *Input, c *plane.Config) (err error) {
+func (o *platformOptions) readTLSFlags(c *plane.Config) (err error) {
 	given := 0
-	for _, flag := range []string{"api-tls", "gateway-tls", "tls-cert", "tls-key"} {
-		if in.text(flag) != "" {
+	for _, value := range []string{o.apiTLS, o.gatewayTLS, o.tlsCert, o.tlsKey} {
+		if value != "" {
 			given++
 		}
 	}
@@ -29,20 +29,20 @@ func readTLSFlags(in *Input, c *plane.Config) (err error) {
 	} else if given < 4 {
 		return usage("TLS needs all of --api-tls, --gateway-tls, --tls-cert and --tls-key")
 	}
-	for flag, file := range map[string]*string{"tls-cert": &c.TLSCert, "tls-key": &c.TLSKey} {
-		if *file, err = filepath.Abs(in.text(flag)); err != nil {
+	for _, file := range []*string{&o.tlsCert, &o.tlsKey} {
+		if *file, err = filepath.Abs(*file); err != nil {
 			return err
 		}
-		in.values[flag] = *file
 	}
+	c.TLSCert, c.TLSKey = o.tlsCert, o.tlsKey
 	_, err = plane.TLSConfig(c.TLSCert, c.TLSKey, nil)
 	return err
 }
 
 var domainForm = regexp.MustCompile(`^([a-z0-9-]{1,63}\.)*[a-z][a-z0-9-]{0,62}$`)
 
-func readPreviewDomains(in *Input, c *plane.Config) error {
-	for text := range strings.SplitSeq(in.text("preview-domains"), ",") {
+func (o *platformOptions) readPreviewDomains(c *plane.Config) error {
+	for text := range strings.SplitSeq(o.previewDomains, ",") {
 		domain := strings.TrimPrefix(strings.TrimSuffix(strings.ToLower(strings.TrimSpace(text)), "."), "*.")
 		if !domainForm.MatchString(domain) {
 			return usage("--preview-domains: %.80q is not a domain; use a form like preview.example.org", text)
@@ -57,8 +57,8 @@ func readPreviewDomains(in *Input, c *plane.Config) error {
 	return nil
 }
 
-func readStandby(in *Input, c *plane.Config) (err error) {
-	if text := in.text("standby-after"); text != "" && !strings.EqualFold(text, "off") {
+func (o *platformOptions) readStandby(c *plane.Config) (err error) {
+	if text := o.standbyAfter; text != "" && !strings.EqualFold(text, "off") {
 		if c.StandbyAfter, err = units.ParseDuration(text); err != nil {
 			return usage(`--standby-after: %v; use a time such as 15s, or "off"`, err)
 		}
@@ -68,14 +68,14 @@ func readStandby(in *Input, c *plane.Config) (err error) {
 
 // defaultStandby enables standby for a new cluster only: the users of an existing
 // one may rely on background processes that keep running.
-func defaultStandby(in *Input, d cluster.Dir) {
-	if _, err := cluster.Load(d); errs.Is(err, errs.NotExist) && in.text("standby-after") == "" {
-		in.values["standby-after"] = "15s"
+func (o *platformOptions) defaultStandby(d cluster.Dir) {
+	if _, err := cluster.Load(d); errs.Is(err, errs.NotExist) && o.standbyAfter == "" {
+		o.standbyAfter = "15s"
 	}
 }
 
-func readRuntime(in *Input, c *plane.Config) error {
-	switch name := strings.ToLower(strings.TrimSpace(in.text("sandbox-runtime"))); name {
+func (o *platformOptions) readRuntime(c *plane.Config) error {
+	switch name := strings.ToLower(strings.TrimSpace(o.sandboxRuntime)); name {
 	case "runc":
 	case "runsc", "gvisor":
 		c.GVisor = true
@@ -88,8 +88,8 @@ func readRuntime(in *Input, c *plane.Config) error {
 	return nil
 }
 
-func readLocations(in *Input, c *plane.Config) error {
-	c.RegionLocations = in.text("region-locations")
+func (o *platformOptions) readLocations(c *plane.Config) error {
+	c.RegionLocations = o.regionLocations
 	regions, err := region.Parse(c.Regions)
 	if err == nil {
 		_, err = regions.WithLocations(c.RegionLocations)
@@ -97,8 +97,8 @@ func readLocations(in *Input, c *plane.Config) error {
 	return err
 }
 
-func readTelemetrySize(in *Input, c *plane.Config) error {
-	if text := in.text("telemetry-size"); text != "" {
+func (o *platformOptions) readTelemetrySize(c *plane.Config) error {
+	if text := o.telemetrySize; text != "" {
 		size, err := units.ParseSize(text)
 		if err != nil || size < 16<<20 || size > 16<<30 {
 			return usage("--telemetry-size: %.40q is not a size from 16MiB to 16GiB", text)
@@ -111,8 +111,8 @@ func readTelemetrySize(in *Input, c *plane.Config) error {
 const maxAddresses = 256
 
 // readAddresses reads a list of IPv4 addresses and ranges.
-func readAddresses(in *Input, flag string, to *[]netip.Addr) error {
-	for text := range strings.FieldsSeq(strings.ReplaceAll(in.text(flag), ",", " ")) {
+func readAddresses(flag, list string, to *[]netip.Addr) error {
+	for text := range strings.FieldsSeq(strings.ReplaceAll(list, ",", " ")) {
 		if !strings.Contains(text, "/") {
 			text += "/32"
 		}

@@ -15,7 +15,7 @@ type exited int
 
 func (e exited) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
 
-func runSandboxExec(ctx context.Context, a *App, in *Input) error {
+func (o *sandboxOptions) runSandboxExec(ctx context.Context, a *App, in *Input) error {
 	d, err := dataDir(in)
 	if err != nil {
 		return err
@@ -25,10 +25,10 @@ func runSandboxExec(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	cmd := plane.Command{
-		Line: shellLine(in.Args[1:]), Dir: in.text("dir"), Stdout: a.Stdout, Stderr: a.Stderr,
+		Line: shellLine(in.Args[1:]), Dir: o.dir, Stdout: a.Stdout, Stderr: a.Stderr,
 		Warn: func(message string) { fmt.Fprintln(a.Stderr, "agentdrive: warning:", message) },
 	}
-	if !in.bool("no-stdin") {
+	if !o.noStdin {
 		cmd.Stdin = a.Stdin
 	}
 	var stdout, stderr capture

@@ -12,18 +12,26 @@ import (
 	"agentdrive/metaserver/fsck"
 )
 
-func fsckCommand() *Command {
+type fsckOptions struct {
+	quick, repair, allowMassDelete bool
+}
+
+func fsckCommand(in *Input) *Command {
+	o := new(fsckOptions)
 	return &Command{
-		Name: "fsck", Run: runFsck, Summary: "check a running cluster for damage",
+		Name: "fsck", Run: o.runFsck, Summary: "check a running cluster for damage",
 		Help: `Checks the metadata of all drives and volumes, reads every copy of every block, and looks for
 leaked blocks. Prints a line for each finding, with the path of each damaged file, and exits with 1 if a problem
 remains.
 
 With --json, each finding is a line of JSON, and the last line is the summary.`,
-		Flags: maintenanceFlags(
-			Flag{Name: "quick", Help: "check that copies exist, without reading them"},
-			Flag{Name: "repair", Help: "after printing the plan, replace bad copies and delete leaked blocks"},
-			Flag{Name: "allow-mass-delete", NoEnv: true, Help: "with --repair, delete leaked blocks even if they are more than 5% of the stored data"}),
+		Flags: in.maintenanceFlags(
+			Flag{Name: "quick", To: boolVar(&o.quick), Help: "check that copies exist, without reading them"},
+			Flag{Name: "repair", To: boolVar(&o.repair), Help: "after printing the plan, replace bad copies and delete leaked blocks"},
+			Flag{
+				Name: "allow-mass-delete", To: boolVar(&o.allowMassDelete), NoEnv: true,
+				Help: "with --repair, delete leaked blocks even if they are more than 5% of the stored data",
+			}),
 		Examples: []Example{{"agentdrive fsck", "check, and show what --repair would do"}, {Line: "agentdrive fsck --repair"}},
 	}
 }
@@ -45,8 +53,8 @@ func findingText(f fsck.Finding) string {
 	return text
 }
 
-func runFsck(ctx context.Context, a *App, in *Input) error {
-	if in.bool("allow-mass-delete") && !in.bool("repair") {
+func (o *fsckOptions) runFsck(ctx context.Context, a *App, in *Input) error {
+	if o.allowMassDelete && !o.repair {
 		return usage("--allow-mass-delete goes with --repair").WithHint("add --repair")
 	}
 	cfg, err := maintenanceConfig(in)
@@ -56,7 +64,7 @@ func runFsck(ctx context.Context, a *App, in *Input) error {
 	var printErr error
 	damaged := false
 	s, err := fsck.Run(ctx, cfg, fsck.Options{
-		Quick: in.bool("quick"), Repair: in.bool("repair"), AllowMassDelete: in.bool("allow-mass-delete"),
+		Quick: o.quick, Repair: o.repair, AllowMassDelete: o.allowMassDelete,
 		Progress: a.byteProgress("checked"),
 		Found: func(f fsck.Finding) {
 			damaged = damaged || f.Kind == fsck.DamagedFile || f.Kind == fsck.Metadata

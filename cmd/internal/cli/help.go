@@ -51,7 +51,7 @@ func (f Flag) spell() string {
 	if f.Short != "" {
 		s = "-" + f.Short + ", " + s
 	}
-	if f.Type != Bool {
+	if f.To.Type != Bool {
 		s += " " + f.Value
 	}
 	return s
@@ -60,8 +60,8 @@ func (f Flag) spell() string {
 // explain is the flag's help with its default, choices and variable.
 func (f Flag) explain() string {
 	s := f.Help
-	if len(f.Choices) > 0 {
-		s += ": " + strings.Join(f.Choices, ", ")
+	if len(f.To.Choices) > 0 {
+		s += ": " + strings.Join(f.To.Choices, ", ")
 	}
 	var notes []string
 	if f.Default != "" {
@@ -147,7 +147,8 @@ func Markdown() string {
 	var b strings.Builder
 	b.WriteString("# Command line\n\nGenerated from the command table by `make generate`; do not edit.\n\n")
 	b.WriteString("Flags may come before or after arguments, as `--name value` or `--name=value`. " +
-		"Every command takes `--json`. With it, errors are `{\"error\", \"kind\", \"hint\"}` on standard error. Unknown commands, flags and `AGENTDRIVE_` variables are errors.\n\n")
+		"Every command takes `--json`. With it, errors are `{\"error\", \"kind\", \"hint\"}` on standard error. " +
+		"Unknown commands, flags and `AGENTDRIVE_` variables are errors.\n\n")
 	b.WriteString("`agentdrive help COMMAND` shows help, and `agentdrive completion SHELL` prints a completion script for bash, zsh, fish or powershell.\n\n" +
 		valueFormats)
 	visible := slices.DeleteFunc(Commands(), func(c *Command) bool { return c.Hidden })

@@ -18,7 +18,12 @@ import (
 	"agentdrive/internal/errs"
 )
 
-func imageCommands() []*Command {
+type imageOptions struct {
+	as, username string
+}
+
+func imageCommands(in *Input) []*Command {
+	o := new(imageOptions)
 	return []*Command{
 		{
 			Name: "image build-base", Run: runImageBuildBase, Summary: "build the base images",
@@ -27,24 +32,27 @@ registry is needed.
 With names, builds those images instead; blaxel/nextjs also needs an npm registry. ` +
 				`Requires root and mmdebstrap. Existing images are kept; to rebuild one, remove it first with "image rm".`,
 			Args:  []Arg{{Name: "NAME", Optional: true, Many: true, Help: "blaxel/jupyter-server or blaxel/nextjs"}},
-			Flags: []Flag{dataFlag},
+			Flags: []Flag{in.dataFlag()},
 		},
 		{
 			Name: "image import", Run: runImageImport, Summary: "import an OCI image",
 			Help: `Accepts an OCI layout, as a directory or tar archive, or the output of "docker save".
 Replaces an image of the same name; running sandboxes keep the old one.`,
-			Args: []Arg{{Name: "NAME", Help: "image name, such as my-app or my-app:v2"}, {Name: "SOURCE", Help: "directory or tar"}}, Flags: []Flag{dataFlag},
+			Args: []Arg{
+				{Name: "NAME", Help: "image name, such as my-app or my-app:v2"},
+				{Name: "SOURCE", Help: "directory or tar"},
+			}, Flags: []Flag{in.dataFlag()},
 			Examples: []Example{{"docker save my-app | gzip >my-app.tar.gz && agentdrive image import my-app my-app.tar.gz", ""}},
 		},
 		{
-			Name: "image pull", Run: runImagePull, Summary: "pull an image from a registry",
+			Name: "image pull", Run: o.runImagePull, Summary: "pull an image from a registry",
 			Help: `Makes the image available to all workspaces. Without --username, uses the credentials saved by
 "docker login" or "buildah login".`,
 			Args: []Arg{{Name: "IMAGE", Help: "[REGISTRY/]NAME[:TAG][@DIGEST]"}},
 			Flags: []Flag{
-				dataFlag,
-				{Name: "as", Type: Text, Value: "NAME", NoEnv: true, Help: "local name (default: IMAGE without its digest)"},
-				{Name: "username", Type: Text, Value: "USER", NoEnv: true, Help: "log in as this user, with the password from standard input"},
+				in.dataFlag(),
+				{Name: "as", To: stringVar(&o.as), Value: "NAME", NoEnv: true, Help: "local name (default: IMAGE without its digest)"},
+				{Name: "username", To: stringVar(&o.username), Value: "USER", NoEnv: true, Help: "log in as this user, with the password from standard input"},
 			},
 			Examples: []Example{{"agentdrive image pull registry.example.org/team/app:v2 --as app --username ci <password.txt", ""}},
 		},
@@ -52,14 +60,14 @@ Replaces an image of the same name; running sandboxes keep the old one.`,
 			Name: "image push", Run: runImagePush, Summary: "push an image to a registry",
 			Help: `Uses the credentials saved by "docker login" or "buildah login". A Kubernetes cluster takes its
 images from a registry.`,
-			Args: []Arg{{Name: "NAME", Help: "name of the image"}, {Name: "DESTINATION", Help: "REGISTRY/NAME[:TAG]"}}, Flags: []Flag{dataFlag},
+			Args: []Arg{{Name: "NAME", Help: "name of the image"}, {Name: "DESTINATION", Help: "REGISTRY/NAME[:TAG]"}}, Flags: []Flag{in.dataFlag()},
 			Examples: []Example{{"agentdrive image push blaxel/base-image registry.example.org/agentdrive/base:1", ""}},
 		},
-		{Name: "image list", Run: runImageList, Summary: "list images", Flags: []Flag{dataFlag}},
+		{Name: "image list", Run: runImageList, Summary: "list images", Flags: []Flag{in.dataFlag()}},
 		{
 			Name: "image rm", Run: runImageRemove, Summary: "remove an image",
 			Help: "Its disk space is freed once no sandbox uses it.",
-			Args: []Arg{{Name: "NAME", Help: "name of the image"}}, Flags: []Flag{dataFlag},
+			Args: []Arg{{Name: "NAME", Help: "name of the image"}}, Flags: []Flag{in.dataFlag()},
 		},
 	}
 }
@@ -147,7 +155,7 @@ type login struct{ authn.Basic }
 
 func (l *login) Resolve(authn.Resource) (authn.Authenticator, error) { return &l.Basic, nil }
 
-func runImagePull(ctx context.Context, a *App, in *Input) error {
+func (o *imageOptions) runImagePull(ctx context.Context, a *App, in *Input) error {
 	d, err := dataDir(in)
 	if err != nil {
 		return err
@@ -161,7 +169,7 @@ func runImagePull(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	from := image.Registries{Transport: settings.Transport(), Keychain: authn.DefaultKeychain}
-	if user := in.text("username"); user != "" {
+	if user := o.username; user != "" {
 		a.note("reading the password from standard input")
 		password, err := io.ReadAll(io.LimitReader(a.Stdin, 64<<10))
 		if err != nil {
@@ -170,7 +178,7 @@ func runImagePull(ctx context.Context, a *App, in *Input) error {
 		from.Keychain = &login{authn.Basic{Username: user, Password: strings.TrimRight(string(password), "\r\n")}}
 	}
 	name, _, _ := strings.Cut(in.Args[0], "@")
-	i, err := s.Pull(ctx, cmp.Or(in.text("as"), name), in.Args[0], from, func(line string) { a.note("%s", line) })
+	i, err := s.Pull(ctx, cmp.Or(o.as, name), in.Args[0], from, func(line string) { a.note("%s", line) })
 	if err != nil {
 		return err
 	}
@@ -182,7 +190,7 @@ func runImagePush(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return err
 	}
-	settings, err := builder.LoadSettings(in.text("data"))
+	settings, err := builder.LoadSettings(in.data)
 	if err != nil {
 		return err
 	}

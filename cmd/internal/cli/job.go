@@ -18,23 +18,29 @@ import (
 // jobKind shares list, get, logs and delete with agents.
 const jobKind = servedKind("job")
 
-func jobCommands() []*Command {
-	name, flags := Arg{Name: "NAME", Help: "job name"}, []Flag{dataFlag, timeoutFlag("the control plane")}
-	timeout := timeoutFlag("the execution")
+type jobOptions struct {
+	body, dataDir string
+	detach        bool
+}
+
+func jobCommands(in *Input) []*Command {
+	o := new(jobOptions)
+	name, flags := Arg{Name: "NAME", Help: "job name"}, []Flag{in.dataFlag(), in.timeoutFlag("the control plane")}
+	timeout := in.timeoutFlag("the execution")
 	timeout.Default = "1h"
-	shared := slices.DeleteFunc(jobKind.commands(), func(c *Command) bool {
+	shared := slices.DeleteFunc(jobKind.commands(in), func(c *Command) bool {
 		return !slices.Contains([]string{"job list", "job get", "job logs", "job delete"}, c.Name)
 	})
 	return append(shared, []*Command{
 		{Name: "job executions", Run: listExecutions, Args: []Arg{name}, Flags: flags, Summary: "list the job's executions, newest first"},
 		{Name: "job cancel", Run: cancelExecution, Args: []Arg{name, {Name: "EXECUTION", Help: "execution ID"}}, Flags: flags, Summary: "cancel an execution"},
 		{
-			Name: "run job", Run: runJob, Args: []Arg{name}, Summary: "start an execution of a deployed job",
+			Name: "run job", Run: o.runJob, Args: []Arg{name}, Summary: "start an execution of a deployed job",
 			Help: "Waits for the execution, and fails unless every task succeeds. Unlike in other commands, --data is the request body.",
 			Flags: []Flag{
-				{Name: "data", Short: "d", Type: Text, Value: "JSON", NoEnv: true, Help: `request body, such as {"tasks": [{"n": 1}]}`},
-				{Name: "detach", NoEnv: true, Help: "print the execution's ID without waiting"},
-				{Name: "data-dir", Type: Text, Value: "DIR", NoEnv: true, Help: "data directory (default: $AGENTDRIVE_DATA, or ./data)"},
+				{Name: "data", Short: "d", To: stringVar(&o.body), Value: "JSON", NoEnv: true, Help: `request body, such as {"tasks": [{"n": 1}]}`},
+				{Name: "detach", To: boolVar(&o.detach), NoEnv: true, Help: "print the execution's ID without waiting"},
+				{Name: "data-dir", To: stringVar(&o.dataDir), Value: "DIR", NoEnv: true, Help: "data directory (default: $AGENTDRIVE_DATA, or ./data)"},
 				timeout,
 			},
 		},
@@ -79,19 +85,18 @@ func cancelExecution(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
-func runJob(ctx context.Context, a *App, in *Input) error {
-	body, err := a.requestBody(in)
-	if err != nil {
+func (o *jobOptions) runJob(ctx context.Context, a *App, in *Input) error {
+	if err := a.checkRequest(in, o.body, o.dataDir); err != nil {
 		return err
 	}
 	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
 		var created struct {
 			ID string `json:"executionId"`
 		}
-		if err := c.Call(ctx, http.MethodPost, jobKind.path(in)+"/executions", json.RawMessage(cmp.Or(body, "{}")), &created); err != nil {
+		if err := c.Call(ctx, http.MethodPost, jobKind.path(in)+"/executions", json.RawMessage(cmp.Or(o.body, "{}")), &created); err != nil {
 			return err
 		}
-		if in.bool("detach") {
+		if o.detach {
 			return a.result(created, "%s", created.ID)
 		}
 		a.note("started execution %s", created.ID)

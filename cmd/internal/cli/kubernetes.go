@@ -20,64 +20,76 @@ import (
 	"agentdrive/volumes/csi"
 )
 
-var launcherFlag = Flag{Name: "launcher", Help: `have "agentdrive launcher" with the same --data start the mount daemons, so that they outlive this container`}
+type nodeOptions struct {
+	launcher                         bool
+	endpoint, node, register, listen string
+	settings                         string
+}
 
-func kubernetesCommands() []*Command {
+func kubernetesCommands(in *Input) []*Command {
+	o := new(nodeOptions)
+	launcher := Flag{
+		Name: "launcher", To: boolVar(&o.launcher),
+		Help: `have "agentdrive launcher" with the same --data start the mount daemons, so that they outlive this container`,
+	}
 	return []*Command{
 		{
-			Name: "csi", Run: runCSI, Daemon: true, Summary: "run the CSI driver",
+			Name: "csi", Run: o.runCSI, Daemon: true, Summary: "run the CSI driver",
 			Help: "Serves the identity, controller and node services of the driver " +
 				csi.Name + ". Mounts keep working while it restarts. The Helm chart runs it.",
 			Flags: []Flag{
-				{Name: "endpoint", Type: Text, Value: "unix://PATH", Help: "socket to listen on"},
-				{Name: "node", Type: Text, Value: "NAME", Help: "name of this node (default: the host name)"},
-				{Name: "register", Type: Text, Value: "DIR", Help: "register with the kubelet whose plugins_registry directory this is"},
-				launcherFlag, dataFlag, serversFlag, keyFlag, logLevelFlag,
+				{Name: "endpoint", To: stringVar(&o.endpoint), Value: "unix://PATH", Help: "socket to listen on"},
+				{Name: "node", To: stringVar(&o.node), Value: "NAME", Help: "name of this node (default: the host name)"},
+				{Name: "register", To: stringVar(&o.register), Value: "DIR", Help: "register with the kubelet whose plugins_registry directory this is"},
+				launcher, in.dataFlag(), in.serversFlag(), in.keyFlag(), in.logLevelFlag(),
 			},
 			Examples: []Example{{Line: "agentdrive csi --endpoint unix:///run/csi.sock"}},
 		},
 		{
-			Name: "node-agent", Run: runNodeAgent, Daemon: true, Summary: "mount drives and volumes into the workloads of a Kubernetes node",
+			Name: "node-agent", Run: o.runNodeAgent, Daemon: true, Summary: "mount drives and volumes into the workloads of a Kubernetes node",
 			Help: "Needs the node's PID namespace. Mounts keep working while it restarts. The Helm chart runs it.",
 			Flags: []Flag{
-				{Name: "listen", Type: Address, Value: "HOST:PORT", Default: ":7404", Help: "address for the control plane, which must prove the cluster key"},
-				{Name: "settings", Type: Text, Value: "DIR", NoEnv: true, Help: "directory of builds.json (default: --data)"},
-				launcherFlag, dataFlag, serversFlag, keyFlag, logLevelFlag,
+				{
+					Name: "listen", To: addressVar(&o.listen), Value: "HOST:PORT", Default: ":7404",
+					Help: "address for the control plane, which must prove the cluster key",
+				},
+				{Name: "settings", To: stringVar(&o.settings), Value: "DIR", NoEnv: true, Help: "directory of builds.json (default: --data)"},
+				launcher, in.dataFlag(), in.serversFlag(), in.keyFlag(), in.logLevelFlag(),
 			},
 		},
 		{Name: podInitName, Hidden: true, Run: runPodInit, Summary: "serve the API of the pod that this runs in"},
 		{
 			Name: "launcher", Run: runLauncher, Daemon: true, Summary: "start a node's mount daemons on behalf of other containers",
 			Help:  "A container's processes end with it. This command gives the daemons of drives and volumes a container that is rarely restarted.",
-			Flags: []Flag{dataFlag},
+			Flags: []Flag{in.dataFlag()},
 		},
 	}
 }
 
 // kubernetesSettings refuses the flags that only a single host would honor.
-func kubernetesSettings(in *Input, c plane.Config) (*kube.Settings, error) {
+func (o *controlplaneOptions) kubernetesSettings(c plane.Config) (*kube.Settings, error) {
 	switch {
-	case in.text("kubernetes") == "":
+	case o.kubernetes == "":
 		return nil, nil
-	case in.text("peer-listen") == "":
+	case o.peerListen == "":
 		return nil, usage("--kubernetes needs --peer-listen")
 	case c.GVisor || c.StandbyAfter != 0 || len(c.EgressAddresses) > 0:
 		return nil, usage("--sandbox-runtime, --standby-after and --egress-addresses do not work with --kubernetes")
 	}
-	settings, err := kube.LoadSettings(in.text("kubernetes"))
+	settings, err := kube.LoadSettings(o.kubernetes)
 	return &settings, err
 }
 
-func runNodeAgent(ctx context.Context, a *App, in *Input) error {
+func (o *nodeOptions) runNodeAgent(ctx context.Context, a *App, in *Input) error {
 	d, err := dataDir(in)
 	if err != nil {
 		return err
 	}
-	c := roles.NodeAgent{Data: d, Listen: in.text("listen"), Launcher: launcherOf(in, d.Run()), Settings: cmp.Or(in.text("settings"), string(d))}
-	if c.KeyFile, err = filepath.Abs(cmp.Or(in.text("key"), d.KeyFile())); err != nil {
+	c := roles.NodeAgent{Data: d, Listen: o.listen, Launcher: o.launcherOf(d.Run()), Settings: cmp.Or(o.settings, string(d))}
+	if c.KeyFile, err = filepath.Abs(cmp.Or(in.key, d.KeyFile())); err != nil {
 		return err
 	}
-	if c.Log, err = obs.NewLogger(a.Stderr, logFormat(a), in.text("log-level")); err != nil {
+	if c.Log, err = obs.NewLogger(a.Stderr, logFormat(a), in.logLevel); err != nil {
 		return err
 	}
 	if c.Cluster, err = catalogConfig(in); err != nil {
@@ -88,8 +100,8 @@ func runNodeAgent(ctx context.Context, a *App, in *Input) error {
 
 const launcherSocket = "launcher.sock"
 
-func launcherOf(in *Input, dir string) string {
-	if !in.bool("launcher") {
+func (o *nodeOptions) launcherOf(dir string) string {
+	if !o.launcher {
 		return ""
 	}
 	return filepath.Join(dir, launcherSocket)
@@ -108,8 +120,8 @@ func runLauncher(ctx context.Context, _ *App, in *Input) error {
 	return background.ServeLauncher(ctx, filepath.Join(d.Run(), launcherSocket))
 }
 
-func runCSI(ctx context.Context, a *App, in *Input) (err error) {
-	socket, ok := strings.CutPrefix(in.text("endpoint"), "unix:")
+func (o *nodeOptions) runCSI(ctx context.Context, a *App, in *Input) (err error) {
+	socket, ok := strings.CutPrefix(o.endpoint, "unix:")
 	if !ok || !filepath.IsAbs(socket) {
 		return usage("--endpoint must name a Unix socket").WithHint("for example: --endpoint unix:///run/csi.sock")
 	}
@@ -118,8 +130,8 @@ func runCSI(ctx context.Context, a *App, in *Input) (err error) {
 		return err
 	}
 	host, _ := os.Hostname()
-	c := csi.Config{Node: cmp.Or(in.text("node"), host), Dir: filepath.Join(string(d), "csi"), Launcher: launcherOf(in, d.Run()), Version: a.Version}
-	if c.Log, err = obs.NewLogger(a.Stderr, logFormat(a), in.text("log-level")); err != nil {
+	c := csi.Config{Node: cmp.Or(o.node, host), Dir: filepath.Join(string(d), "csi"), Launcher: o.launcherOf(d.Run()), Version: a.Version}
+	if c.Log, err = obs.NewLogger(a.Stderr, logFormat(a), in.logLevel); err != nil {
 		return err
 	}
 	cfg, err := catalogConfig(in)
@@ -147,13 +159,13 @@ func runCSI(ctx context.Context, a *App, in *Input) (err error) {
 	if err != nil {
 		return err
 	}
-	if dir := in.text("register"); dir != "" {
+	if dir := o.register; dir != "" {
 		stop, registerErr := csi.Register(dir, filepath.Clean(socket), c.Log)
 		if registerErr != nil {
 			return registerErr
 		}
 		defer func() { err = errors.Join(err, stop()) }()
 	}
-	c.Log.Info("CSI driver started", "endpoint", in.text("endpoint"), "node", c.Node)
+	c.Log.Info("CSI driver started", "endpoint", o.endpoint, "node", c.Node)
 	return csi.Serve(ctx, l, c)
 }

@@ -32,6 +32,14 @@ type Membership interface {
 	AcceptRollback(ctx context.Context) (groups int, err error)
 }
 
+type membershipOptions struct {
+	cancel, force bool
+	copies        int
+	downAfter     time.Duration
+
+	copiesGiven, downAfterGiven bool
+}
+
 // rebalanceText describes the progress in one line.
 func rebalanceText(r admin.Rebalance) string {
 	text := fmt.Sprintf("%d blocks (%s) left to move", r.Blocks, size(r.Bytes))
@@ -44,23 +52,26 @@ func rebalanceText(r admin.Rebalance) string {
 	return text
 }
 
-func membershipCommands() []*Command {
-	flags := func(more ...Flag) []Flag { return append([]Flag{dataFlag, serversFlag, keyFlag}, more...) }
-	wait := timeoutFlag("the servers")
+func membershipCommands(in *Input) []*Command {
+	o := new(membershipOptions)
+	flags := func(more ...Flag) []Flag {
+		return append([]Flag{in.dataFlag(), in.serversFlag(), in.keyFlag()}, more...)
+	}
+	wait := in.timeoutFlag("the servers")
 	return []*Command{{
 		Name: "server list", Run: runServerList, Summary: "list the servers of the cluster",
 		Help:  "MEMBERSHIP is active, draining or out (down for too long) for a chunk server, and active, joining or leaving for a metadata server.",
 		Flags: flags(),
 	}, {
-		Name: "server drain", Run: runServerDrain, Summary: "move all blocks off a chunk server",
+		Name: "server drain", Run: o.runServerDrain, Summary: "move all blocks off a chunk server",
 		Help: `Returns at once. The server receives no new blocks and serves reads until its blocks have been
 moved;
 "agentdrive status" shows the progress.`,
 		Args:     []Arg{{Name: "SERVER", Help: "a chunk server, such as chunkserver-2"}},
-		Flags:    flags(Flag{Name: "cancel", NoEnv: true, Help: "stop draining, and move the server's share of the blocks back"}, wait),
+		Flags:    flags(Flag{Name: "cancel", To: boolVar(&o.cancel), NoEnv: true, Help: "stop draining, and move the server's share of the blocks back"}, wait),
 		Examples: []Example{{"agentdrive server drain chunkserver-2", ""}},
 	}, {
-		Name: "server remove", Run: runServerRemove, Summary: "remove a server from the cluster for good",
+		Name: "server remove", Run: o.runServerRemove, Summary: "remove a server from the cluster for good",
 		Help: `Drains a chunk server and waits until all its blocks are on other servers. Takes a metadata
 server out of every Raft group. This also works for a server that is down. A running server then exits, and its
 ID cannot be used again.
@@ -69,8 +80,11 @@ A removal that would leave fewer chunk servers than copies, or a Raft group with
 refused. If the command is interrupted, draining goes on; run it again to finish.`,
 		Args: []Arg{{Name: "SERVER", Help: "a server, such as chunkserver-2 or metaserver-1"}},
 		Flags: flags(
-			Flag{Name: "force", NoEnv: true, Help: "remove a chunk server that is down without waiting; blocks that have no other copy are lost"},
-			Flag{Name: "timeout", Type: Duration, Value: "TIME", Default: "24h", Help: "how long to wait for the removal"}),
+			Flag{
+				Name: "force", To: boolVar(&o.force), NoEnv: true,
+				Help: "remove a chunk server that is down without waiting; blocks that have no other copy are lost",
+			},
+			Flag{Name: "timeout", To: durationVar(&in.timeout), Value: "TIME", Default: "24h", Help: "how long to wait for the removal"}),
 		Examples: []Example{{"agentdrive server remove chunkserver-2", ""}},
 	}, {
 		Name: "server lead", Run: runServerLead, Summary: "make a metadata server the leader of every group",
@@ -79,11 +93,14 @@ refused. If the command is interrupted, draining goes on; run it again to finish
 		Flags:    flags(wait),
 		Examples: []Example{{"agentdrive server lead metaserver-2", ""}},
 	}, {
-		Name: "cluster set", Run: runClusterSet, Summary: "change the replication settings of the cluster",
+		Name: "cluster set", Run: o.runClusterSet, Summary: "change the replication settings of the cluster",
 		Flags: flags(
-			Flag{Name: "copies", Type: Number, Value: "N", NoEnv: true, Help: "copies of each block, existing ones included; can only be raised from 1 to 3"},
 			Flag{
-				Name: "down-after", Type: Duration, Value: "TIME", NoEnv: true,
+				Name: "copies", To: intVar(&o.copies), Given: &o.copiesGiven, Value: "N", NoEnv: true,
+				Help: "copies of each block, existing ones included; can only be raised from 1 to 3",
+			},
+			Flag{
+				Name: "down-after", To: durationVar(&o.downAfter), Given: &o.downAfterGiven, Value: "TIME", NoEnv: true,
 				Help: "how long a chunk server may be down before its blocks are copied elsewhere (initially 10m)",
 			}, wait),
 		Examples: []Example{{"agentdrive cluster set --copies 3", "after adding two chunk servers to a single one"}},
@@ -143,7 +160,7 @@ func (a *App) withServer(ctx context.Context, in *Input, only meta.Role, done st
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	if err := a.withCluster(in, func(c Cluster) error { return f(ctx, c, ref) }); err != nil {
 		return err
@@ -151,13 +168,13 @@ func (a *App) withServer(ctx context.Context, in *Input, only meta.Role, done st
 	return a.result(map[string]string{"server": ref.String(), "state": done}, "%s is %s", ref, done)
 }
 
-func runServerDrain(ctx context.Context, a *App, in *Input) error {
+func (o *membershipOptions) runServerDrain(ctx context.Context, a *App, in *Input) error {
 	done := meta.ServerDraining
-	if in.bool("cancel") {
+	if o.cancel {
 		done = meta.ServerActive
 	}
 	return a.withServer(ctx, in, meta.ChunkServer, string(done), func(ctx context.Context, c Cluster, ref meta.ServerRef) error {
-		return c.Drain(ctx, meta.DrainCall{Server: chunk.ServerID(ref.ID), Cancel: in.bool("cancel")})
+		return c.Drain(ctx, meta.DrainCall{Server: chunk.ServerID(ref.ID), Cancel: o.cancel})
 	})
 }
 
@@ -167,22 +184,22 @@ func runServerLead(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
-func runServerRemove(ctx context.Context, a *App, in *Input) error {
+func (o *membershipOptions) runServerRemove(ctx context.Context, a *App, in *Input) error {
 	return a.withServer(ctx, in, "", string(meta.ServerRemoved), func(ctx context.Context, c Cluster, ref meta.ServerRef) error {
-		if in.bool("force") && ref.Role != meta.ChunkServer {
+		if o.force && ref.Role != meta.ChunkServer {
 			return usage("--force applies to chunk servers only").WithHint("a metadata server that is down is removed without it")
 		}
 		if startedByUp(in, ref) {
 			return errs.E("", errs.Refused, ref.String()+" is run by `agentdrive up`, which would start it again", nil).
 				WithHint("only servers that were started with their own command can be removed; a chunk server can still be drained")
 		}
-		return a.awaitRemoval(ctx, c, meta.RemoveCall{Server: ref, Force: in.bool("force")})
+		return a.awaitRemoval(ctx, c, meta.RemoveCall{Server: ref, Force: o.force})
 	})
 }
 
 func startedByUp(in *Input, ref meta.ServerRef) bool {
 	d, err := dataDir(in)
-	if err != nil || in.addrs("servers") != nil {
+	if err != nil || in.servers != nil {
 		return false
 	}
 	config, err := cluster.Load(d)
@@ -209,17 +226,17 @@ func (a *App) awaitRemoval(ctx context.Context, c Cluster, call meta.RemoveCall)
 		WithHint("the work goes on in the background; run this command again to finish")
 }
 
-func runClusterSet(ctx context.Context, a *App, in *Input) error {
-	call := meta.PolicyCall{Copies: in.number("copies"), DownAfter: in.duration("down-after")}
+func (o *membershipOptions) runClusterSet(ctx context.Context, a *App, in *Input) error {
+	call := meta.PolicyCall{Copies: o.copies, DownAfter: o.downAfter}
 	switch {
-	case in.given["copies"] && call.Copies != 1 && call.Copies != 3:
+	case o.copiesGiven && call.Copies != 1 && call.Copies != 3:
 		return usage("--copies is %d, but must be 3 or 1", call.Copies)
-	case in.given["down-after"] && call.DownAfter < time.Second:
+	case o.downAfterGiven && call.DownAfter < time.Second:
 		return usage("--down-after is %v, but must be at least 1s", call.DownAfter)
 	case call == meta.PolicyCall{}:
 		return usage("`agentdrive cluster set` needs --copies or --down-after").WithHint(seeHelp(find("cluster set")))
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	if err := a.withCluster(in, func(c Cluster) error { return c.SetPolicy(ctx, call) }); err != nil {
 		return err

@@ -45,16 +45,25 @@ type apiResource struct {
 	}
 }
 
-func textFlag(name, value, help string) Flag {
-	return Flag{Name: name, Type: Text, Value: value, NoEnv: true, Help: help}
+type modelOptions struct {
+	flavors, locations, per, fallbacks       string
+	policies, model, connection, integration string
+	step, output, input, total               int
+	config, secret                           pairs
+
+	fallbacksGiven, policiesGiven bool
 }
 
-func numberFlag(name, help string) Flag {
-	return Flag{Name: name, Type: Number, Value: "N", NoEnv: true, Help: help}
+func textFlag(p *string, name, value, help string) Flag {
+	return Flag{Name: name, To: stringVar(p), Value: value, NoEnv: true, Help: help}
 }
 
-func planeFlags(more ...Flag) []Flag {
-	return slices.Concat(more, []Flag{dataFlag, timeoutFlag("the control plane")})
+func numberFlag(p *int, name, help string) Flag {
+	return Flag{Name: name, To: intVar(p), Value: "N", NoEnv: true, Help: help}
+}
+
+func (in *Input) planeFlags(more ...Flag) []Flag {
+	return slices.Concat(more, []Flag{in.dataFlag(), in.timeoutFlag("the control plane")})
 }
 
 // words reads a list that is separated by commas. It is not nil.
@@ -62,24 +71,29 @@ func words(text string) []string {
 	return append([]string{}, strings.Fields(strings.ReplaceAll(text, ",", " "))...)
 }
 
-func modelCommands() []*Command {
+func modelCommands(in *Input) []*Command {
+	o := new(modelOptions)
 	connections := apiKind{
-		name: "connection", plural: "connections", path: "/integrations/connections", spec: connectionSpec,
+		name: "connection", plural: "connections", path: "/integrations/connections", spec: o.connectionSpec,
 		help: "A secret whose value is - is read from standard input, which keeps it out of the process list. " +
 			"In an update, --config and --secret each replace all earlier values.",
 		flags: []Flag{
-			textFlag("integration", "NAME", "the outside service, such as openai, anthropic, github or otlp"),
-			{Name: "config", Type: Pairs, Value: "KEY=VALUE", NoEnv: true, Help: "a setting, such as endpoint=URL; can be repeated"},
-			{Name: "secret", Type: Pairs, Value: "KEY=VALUE", NoEnv: true, Help: "a secret, such as apiKey=-; can be repeated"},
+			textFlag(&o.integration, "integration", "NAME", "the outside service, such as openai, anthropic, github or otlp"),
+			{Name: "config", To: pairsVar(&o.config, "KEY=VALUE"), Value: "KEY=VALUE", NoEnv: true, Help: "a setting, such as endpoint=URL; can be repeated"},
+			{Name: "secret", To: pairsVar(&o.secret, "KEY=VALUE"), Value: "KEY=VALUE", NoEnv: true, Help: "a secret, such as apiKey=-; can be repeated"},
 		},
 		columns: "INTEGRATION\tENDPOINT",
 		row:     func(r apiResource) []string { return []string{r.Spec.Integration, r.Spec.Config["endpoint"]} },
 	}
 	models := apiKind{
-		name: "model", plural: "models", path: "/models", spec: modelSpec, help: "An update changes only what its flags name.",
+		name: "model", plural: "models", path: "/models", spec: o.modelSpec, help: "An update changes only what its flags name.",
 		flags: []Flag{
-			textFlag("connection", "NAME", "connection to the provider"), textFlag("model", "ID", "the provider's name for the model"),
-			textFlag("policies", "NAME,...", "policies to attach"), textFlag("fallbacks", "NAME,...", "models to try when the provider fails"),
+			textFlag(&o.connection, "connection", "NAME", "connection to the provider"), textFlag(&o.model, "model", "ID", "the provider's name for the model"),
+			{Name: "policies", To: stringVar(&o.policies), Given: &o.policiesGiven, Value: "NAME,...", NoEnv: true, Help: "policies to attach"},
+			{
+				Name: "fallbacks", To: stringVar(&o.fallbacks), Given: &o.fallbacksGiven, Value: "NAME,...", NoEnv: true,
+				Help: "models to try when the provider fails",
+			},
 		},
 		columns: "STATUS\tCONNECTION\tPROVIDER'S NAME\tPOLICIES\tFALLBACKS",
 		row: func(r apiResource) []string {
@@ -91,43 +105,44 @@ func modelCommands() []*Command {
 		},
 	}
 	policies := apiKind{
-		name: "policy", plural: "policies", path: "/policies", spec: policySpec,
+		name: "policy", plural: "policies", path: "/policies", spec: o.policySpec,
 		help: "A policy limits tokens, locations or flavors. An update replaces all of its rules.",
 		flags: []Flag{
-			numberFlag("total", "limit of input and output tokens"),
-			numberFlag("input", "limit of input tokens"), numberFlag("output", "limit of output tokens"),
-			textFlag("per", "UNIT", "unit of the window: minute, hour, day or month"), numberFlag("step", "units per window (default: 1)"),
-			textFlag("locations", "TYPE:NAME,...", "allowed places, such as continent:eu,country:us,location:lab"),
-			textFlag("flavors", "TYPE:NAME,...", "allowed processors, such as cpu:x86"),
+			numberFlag(&o.total, "total", "limit of input and output tokens"),
+			numberFlag(&o.input, "input", "limit of input tokens"), numberFlag(&o.output, "output", "limit of output tokens"),
+			textFlag(&o.per, "per", "UNIT", "unit of the window: minute, hour, day or month"), numberFlag(&o.step, "step", "units per window (default: 1)"),
+			textFlag(&o.locations, "locations", "TYPE:NAME,...", "allowed places, such as continent:eu,country:us,location:lab"),
+			textFlag(&o.flavors, "flavors", "TYPE:NAME,...", "allowed processors, such as cpu:x86"),
 		},
 		columns: "TYPE\tALLOWS", row: policyRow,
 	}
 	counts := &Command{
-		Name: "policy usage", Run: runPolicyUsage, Args: []Arg{{Name: "NAME", Help: "policy name"}}, Flags: planeFlags(),
+		Name: "policy usage", Run: runPolicyUsage, Args: []Arg{{Name: "NAME", Help: "policy name"}}, Flags: in.planeFlags(),
 		Summary: "show what a policy is attached to, with token counts",
 	}
-	return slices.Concat(connections.commands(), models.commands(), []*Command{servedKind("model").runCommand()}, policies.commands(), []*Command{counts})
+	return slices.Concat(connections.commands(in), models.commands(in),
+		[]*Command{servedKind("model").runCommand(in)}, policies.commands(in), []*Command{counts})
 }
 
-func (k apiKind) commands() []*Command {
+func (k apiKind) commands(in *Input) []*Command {
 	name := []Arg{{Name: "NAME", Help: k.name + " name"}}
 	return []*Command{
 		{
 			Name: k.name + " create", Run: k.write(http.MethodPost, "created"), Args: name,
-			Flags: planeFlags(k.flags...), Summary: "create a " + k.name, Help: k.help,
+			Flags: in.planeFlags(k.flags...), Summary: "create a " + k.name, Help: k.help,
 		},
 		{
 			Name: k.name + " update", Run: k.write(http.MethodPut, "updated"), Args: name,
-			Flags: planeFlags(k.flags...), Summary: "change a " + k.name, Help: k.help,
+			Flags: in.planeFlags(k.flags...), Summary: "change a " + k.name, Help: k.help,
 		},
-		{Name: k.name + " list", Run: k.list, Flags: planeFlags(), Summary: "list " + k.plural},
-		{Name: k.name + " get", Run: k.get, Args: name, Flags: planeFlags(), Summary: "show a " + k.name},
-		{Name: k.name + " delete", Run: k.delete, Args: name, Flags: planeFlags(), Summary: "delete a " + k.name},
+		{Name: k.name + " list", Run: k.list, Flags: in.planeFlags(), Summary: "list " + k.plural},
+		{Name: k.name + " get", Run: k.get, Args: name, Flags: in.planeFlags(), Summary: "show a " + k.name},
+		{Name: k.name + " delete", Run: k.delete, Args: name, Flags: in.planeFlags(), Summary: "delete a " + k.name},
 	}
 }
 
-func connectionSpec(a *App, in *Input) (map[string]any, error) {
-	spec, secrets := map[string]any{"integration": in.text("integration")}, in.pairs("secret")
+func (o *modelOptions) connectionSpec(a *App, in *Input) (map[string]any, error) {
+	spec, secrets := map[string]any{"integration": o.integration}, o.secret.asMap()
 	for key, value := range secrets {
 		if value != "-" {
 			continue
@@ -140,7 +155,7 @@ func connectionSpec(a *App, in *Input) (map[string]any, error) {
 			return nil, errs.E("", errs.Usage, "standard input has no value for the secret "+key, err).WithHint("only one secret can be -")
 		}
 	}
-	for part, values := range map[string]map[string]string{"config": in.pairs("config"), "secret": secrets} {
+	for part, values := range map[string]map[string]string{"config": o.config.asMap(), "secret": secrets} {
 		if len(values) > 0 {
 			spec[part] = values
 		}
@@ -148,23 +163,25 @@ func connectionSpec(a *App, in *Input) (map[string]any, error) {
 	return spec, nil
 }
 
-func modelSpec(_ *App, in *Input) (map[string]any, error) {
-	spec := map[string]any{"integrationConnections": words(in.text("connection")), "runtime": map[string]string{"model": in.text("model")}}
-	for _, list := range []string{"policies", "fallbacks"} {
-		if in.given[list] {
-			spec[list] = words(in.text(list))
-		}
+func (o *modelOptions) modelSpec(_ *App, in *Input) (map[string]any, error) {
+	spec := map[string]any{"integrationConnections": words(o.connection), "runtime": map[string]string{"model": o.model}}
+	if o.policiesGiven {
+		spec["policies"] = words(o.policies)
+	}
+	if o.fallbacksGiven {
+		spec["fallbacks"] = words(o.fallbacks)
 	}
 	return spec, nil
 }
 
-func policySpec(_ *App, in *Input) (map[string]any, error) {
+func (o *modelOptions) policySpec(_ *App, in *Input) (map[string]any, error) {
 	spec := map[string]any{"type": "maxToken", "maxTokens": map[string]any{
-		"granularity": in.text("per"), "step": in.number("step"), "input": in.number("input"), "output": in.number("output"), "total": in.number("total"),
+		"granularity": o.per, "step": o.step, "input": o.input, "output": o.output, "total": o.total,
 	}}
-	for _, kind := range []string{"location", "flavor"} {
+	for _, rule := range [][2]string{{"location", o.locations}, {"flavor", o.flavors}} {
+		kind := rule[0]
 		var list []map[string]string
-		for _, word := range words(in.text(kind + "s")) {
+		for _, word := range words(rule[1]) {
 			class, name, _ := strings.Cut(word, ":")
 			list = append(list, map[string]string{"type": class, "name": name})
 			spec["type"], spec[kind+"s"] = kind, list
@@ -195,7 +212,7 @@ func (a *App) callAPI(ctx context.Context, in *Input, method, path string, body 
 	return reply, err
 }
 
-func (k apiKind) write(method, done string) func(context.Context, *App, *Input) error {
+func (k apiKind) write(method, done string) runFunc {
 	return func(ctx context.Context, a *App, in *Input) error {
 		spec, err := k.spec(a, in)
 		if err != nil {

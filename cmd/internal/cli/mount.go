@@ -20,12 +20,23 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
+type umountOptions struct {
+	lazy, force bool
+}
+
+type mountOptions struct {
+	cacheSize                                *uint64
+	path, metrics                            string
+	readOnly, appendOnly, strict, allowOther bool
+	acl, inotify, foreground                 bool
+}
+
 // mountConfig reads the mount's description from the command line.
-func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
+func (o *mountOptions) mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 	c := mountd.Config{
-		Drive: in.Args[0], Path: in.text("path"), Mode: modeOf(in), AllowOther: in.bool("allow-other"), Strict: in.bool("strict"),
-		ACL: in.bool("acl"), Inotify: in.bool("inotify"),
-		Log: a.Stderr, LogLevel: in.text("log-level"), LogFormat: logFormat(a), Metrics: in.text("metrics"),
+		Drive: in.Args[0], Path: o.path, Mode: modeOf(o.readOnly, o.appendOnly), AllowOther: o.allowOther, Strict: o.strict,
+		ACL: o.acl, Inotify: o.inotify,
+		Log: a.Stderr, LogLevel: in.logLevel, LogFormat: logFormat(a), Metrics: o.metrics,
 	}
 	if !strings.HasPrefix(c.Path, "/") || slices.Contains(strings.Split(c.Path, "/"), "..") {
 		return "", c, usage("--path is %q, but must begin with / and must not contain ..", c.Path)
@@ -35,7 +46,7 @@ func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 	if err != nil {
 		return d, c, err
 	}
-	c.CacheFile, c.CacheSize, c.SessionDir = d.BlockCache(), cacheSize(in), sessionDir(mountd.Registry(d.Mounts()))
+	c.CacheFile, c.CacheSize, c.SessionDir = d.BlockCache(), cacheBytes(o.cacheSize), sessionDir(mountd.Registry(d.Mounts()))
 	if c.Dir, err = mountd.Canonical(in.Args[1]); err != nil {
 		return d, c, err
 	}
@@ -58,17 +69,14 @@ func mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 // sessionDir holds the session files of a registry's mounts.
 func sessionDir(r mountd.Registry) string { return filepath.Join(string(r), "sessions") }
 
-var cacheSizeFlag = Flag{
-	Name: "cache-size", Type: Size, Value: "SIZE", Default: "0",
-	Help: "size of the block cache on disk, shared by all mounts with the same data directory; 0 disables it",
+func cacheSizeFlag(p **uint64) Flag {
+	return Flag{
+		Name: "cache-size", To: sizeVar(p), Value: "SIZE", Default: "0",
+		Help: "size of the block cache on disk, shared by all mounts with the same data directory; 0 disables it",
+	}
 }
 
-func cacheSize(in *Input) int64 {
-	if size := in.limit("cache-size"); size != nil {
-		return int64(min(*size, math.MaxInt64))
-	}
-	return 0
-}
+func cacheBytes(size *uint64) int64 { return int64(min(*size, math.MaxInt64)) }
 
 // mayMount finds the token or the key that allows a mount. A token says by itself
 // what it is for.
@@ -76,7 +84,7 @@ func mayMount(in *Input, c *mountd.Config) (err error) {
 	if c.Token, err = readToken(in); err != nil {
 		return err
 	}
-	if c.Token == "" && c.Proxy != "" && in.text("key") == "" {
+	if c.Token == "" && c.Proxy != "" && in.key == "" {
 		return usage("--proxy needs --token-file").WithHint("create a token on the host with `agentdrive token create`")
 	}
 	if c.Token == "" {
@@ -95,11 +103,11 @@ func mayMount(in *Input, c *mountd.Config) (err error) {
 }
 
 // modeOf reads --read-only and --append-only; of both the stricter counts.
-func modeOf(in *Input) meta.MountMode {
+func modeOf(readOnly, appendOnly bool) meta.MountMode {
 	switch {
-	case in.bool("read-only"):
+	case readOnly:
 		return meta.ReadOnly
-	case in.bool("append-only"):
+	case appendOnly:
 		return meta.AppendOnly
 	}
 	return meta.ReadWrite
@@ -118,19 +126,19 @@ type mounted struct {
 	Already bool `json:"already"`
 }
 
-func runMount(ctx context.Context, a *App, in *Input) error {
-	notify := background.NewNotifier(in.number("ready-fd"))
-	d, c, err := mountConfig(in, a)
-	if err == nil && in.number("ready-fd") != 0 {
+func (o *mountOptions) runMount(ctx context.Context, a *App, in *Input) error {
+	notify := background.NewNotifier(in.readyFD)
+	d, c, err := o.mountConfig(in, a)
+	if err == nil && in.readyFD != 0 {
 		c.Keeper, err = a.attachKeeper(ctx)
 	}
 	if err == nil {
 		defer c.Keeper.Close()
 		r := mountd.Registry(d.Mounts())
 		switch {
-		case in.number("ready-fd") != 0: // the starter has prepared the directory
+		case in.readyFD != 0: // the starter has prepared the directory
 			err = mountd.Serve(ctx, r, c, a.Serve, notify.Ready)
-		case in.bool("foreground"):
+		case o.foreground:
 			err = a.mountHere(ctx, r, c)
 		default:
 			return a.mountBehind(ctx, in, d, c)
@@ -156,7 +164,7 @@ func (a *App) mountHere(ctx context.Context, r mountd.Registry, c mountd.Config)
 
 // mountBehind starts a daemon that serves the mount.
 func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mountd.Config) error {
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	args := []string{
 		"mount", "--foreground", "--ready-fd", strconv.Itoa(background.ReadyFD), "--json=false",
@@ -170,11 +178,11 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 	}
 	if c.Proxy != "" {
 		args = append(args, "--proxy", c.Proxy)
-	} else if in.addrs("servers") != nil {
+	} else if in.servers != nil {
 		args = append(args, "--proxy=", "--servers", strings.Join(c.Servers, ","))
 	}
-	for _, name := range []string{"key", "token-file"} {
-		if file := in.text(name); file != "" {
+	for _, flag := range [][2]string{{"key", in.key}, {"token-file", in.tokenFile}} {
+		if name, file := flag[0], flag[1]; file != "" {
 			abs, err := filepath.Abs(file) // the daemon works elsewhere
 			if err != nil {
 				return usage("--%s: %v", name, err)
@@ -202,22 +210,22 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 	return a.result(out, "drive %s is mounted on %s", c.Drive, c.Dir)
 }
 
-func runUmount(ctx context.Context, a *App, in *Input) error {
-	if in.bool("lazy") && in.bool("force") {
+func (o *umountOptions) runUmount(ctx context.Context, a *App, in *Input) error {
+	if o.lazy && o.force {
 		return usage("--lazy and --force are mutually exclusive")
 	}
 	mode := mountd.Plain
 	switch {
-	case in.bool("lazy"):
+	case o.lazy:
 		mode = mountd.Lazy
-	case in.bool("force"):
+	case o.force:
 		mode = mountd.Force
 	}
 	r, dir, err := mountPoint(in)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	out, err := r.Umount(ctx, dir, mode)
 	if err != nil {
@@ -259,7 +267,7 @@ func runSync(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	if err := r.Sync(ctx, dir); err != nil {
 		return err

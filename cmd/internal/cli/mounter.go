@@ -12,28 +12,33 @@ import (
 	"agentdrive/internal/errs"
 )
 
-func mounterCommand() *Command {
+type mounterOptions struct {
+	cacheSize *uint64
+}
+
+func mounterCommand(in *Input) *Command {
+	o := new(mounterOptions)
 	return &Command{
-		Name: "mounter", Run: runMounter, Daemon: true, Summary: "serve the drives that are mounted in this host's sandboxes",
+		Name: "mounter", Run: o.runMounter, Daemon: true, Summary: "serve the drives that are mounted in this host's sandboxes",
 		Help:  `Started automatically when a sandbox mounts a drive, and stopped by "agentdrive down".`,
-		Flags: []Flag{dataFlag, serversFlag, keyFlag, cacheSizeFlag, logLevelFlag, readyFlag},
+		Flags: []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), cacheSizeFlag(&o.cacheSize), in.logLevelFlag(), in.readyFlag()},
 	}
 }
 
-func runMounter(ctx context.Context, a *App, in *Input) error {
-	notify := background.NewNotifier(in.number("ready-fd"))
+func (o *mounterOptions) runMounter(ctx context.Context, a *App, in *Input) error {
+	notify := background.NewNotifier(in.readyFD)
 	d, err := dataDir(in)
 	if err == nil {
 		err = d.Make()
 	}
-	c := roles.MounterConfig{Dir: d.Mounter(), CacheFile: d.BlockCache(), CacheSize: cacheSize(in), Log: a.Stderr, LogLevel: in.text("log-level")}
+	c := roles.MounterConfig{Dir: d.Mounter(), CacheFile: d.BlockCache(), CacheSize: cacheBytes(o.cacheSize), Log: a.Stderr, LogLevel: in.logLevel}
 	if err == nil {
 		c.Servers, err = servers(in)
 	}
 	if err == nil {
 		c.Key, err = clusterKey(in)
 	}
-	if err == nil && in.number("ready-fd") != 0 {
+	if err == nil && in.readyFD != 0 {
 		c.Keeper, err = a.attachKeeper(ctx)
 	}
 	if err == nil {

@@ -68,7 +68,7 @@ func (a *App) mountHelper(ctx context.Context, args []string) error {
 	} else if flags.NArg() != 2 {
 		return usage("expected a drive and a directory").WithHint(synopsis)
 	}
-	set, noexec, err := mountOptions(strings.Join(*options, ","), *sloppy)
+	set, noexec, err := translateMountOptions(strings.Join(*options, ","), *sloppy)
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (a *App) mountHelper(ctx context.Context, args []string) error {
 	} else if hasPath {
 		set["path"] = "/" + path
 	}
-	if set["data"] == "" && !slices.ContainsFunc(a.Env, func(kv string) bool { return strings.HasPrefix(kv, dataFlag.Env()+"=") }) {
+	if set["data"] == "" && !slices.ContainsFunc(a.Env, func(kv string) bool { return strings.HasPrefix(kv, dataVariable+"=") }) {
 		set["data"] = localData
 		if set["servers"]+set["proxy"] != "" {
 			set["data"] = clientData
@@ -113,8 +113,8 @@ var passiveOptions = []string{
 	"noatime", "nodiratime", "relatime", "default_permissions",
 }
 
-// mountOptions translates the options of mount(8) into flags of the mount command.
-func mountOptions(text string, sloppy bool) (set map[string]string, noexec bool, err error) {
+// translateMountOptions translates the options of mount(8) into flags of the mount command.
+func translateMountOptions(text string, sloppy bool) (set map[string]string, noexec bool, err error) {
 	set = map[string]string{}
 	if os.Geteuid() == 0 {
 		set["allow-other"] = "true" // as on any other filesystem in fstab
@@ -130,7 +130,7 @@ func mountOptions(text string, sloppy bool) (set map[string]string, noexec bool,
 		}
 		previous = name
 		flagName := strings.ReplaceAll(name, "_", "-")
-		i := slices.IndexFunc(mountCommand().Flags, func(f Flag) bool { return f.Name == flagName && !f.Hidden && f.Name != "foreground" })
+		i := slices.IndexFunc(find("mount").Flags, func(f Flag) bool { return f.Name == flagName && !f.Hidden && f.Name != "foreground" })
 		switch {
 		case slices.Contains(passiveOptions, name), strings.HasPrefix(name, "x-"), name == "comment":
 		case name == "ro":
@@ -146,7 +146,7 @@ func mountOptions(text string, sloppy bool) (set map[string]string, noexec bool,
 			return nil, false, usage("option %s is not supported: drives are always mounted nosuid and nodev", name)
 		case i >= 0 && hasValue:
 			set[flagName] = strings.Trim(value, `"`)
-		case i >= 0 && mountCommand().Flags[i].Type == Bool:
+		case i >= 0 && find("mount").Flags[i].To.Type == Bool:
 			set[flagName] = "true"
 		case i >= 0:
 			return nil, false, usage("option %s needs a value", name)

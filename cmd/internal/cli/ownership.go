@@ -6,8 +6,8 @@ import (
 	"agentdrive/internal/s3"
 )
 
-func ownershipCommands() []*Command {
-	flags := []Flag{dataFlag, serversFlag, keyFlag, timeoutFlag("the servers")}
+func ownershipCommands(in *Input) []*Command {
+	flags := []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), in.timeoutFlag("the servers")}
 	return []*Command{{
 		Name: "cluster claim", Run: runClusterClaim, Summary: "make this cluster the owner of its objects in an S3 tier",
 		Help: `A copy of a cluster can read the original's objects, but neither adds nor deletes any. Run this
@@ -35,7 +35,7 @@ func runClusterClaim(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	if err := a.withCluster(in, func(c Cluster) error { return c.ClaimBucket(ctx, bucket) }); err != nil {
 		return err
@@ -44,7 +44,7 @@ func runClusterClaim(ctx context.Context, a *App, in *Input) error {
 }
 
 func runAcceptRollback(ctx context.Context, a *App, in *Input) error {
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	var groups int
 	err := a.withCluster(in, func(c Cluster) (err error) {

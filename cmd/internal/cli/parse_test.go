@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -27,7 +28,7 @@ func TestParse(t *testing.T) {
 			t.Errorf("%s: %v", tc.args, err)
 			continue
 		}
-		got := fmt.Sprintf("%v path=%s ro=%v timeout=%v", in.Args, in.text("path"), in.bool("read-only"), in.duration("timeout"))
+		got := fmt.Sprintf("%v path=%s ro=%v timeout=%v", in.Args, flagText(in, "path"), flagText(in, "read-only") == "true", in.timeout)
 		if got != tc.want {
 			t.Errorf("%s: %s, want %s", tc.args, got, tc.want)
 		}
@@ -134,7 +135,11 @@ func TestHelp(t *testing.T) {
 func TestTable(t *testing.T) {
 	types := map[string]Type{}
 	names := map[string]bool{}
-	for _, c := range Commands() {
+	var commands []*Command // a new table, whose variables may be set
+	for _, s := range buildSections(new(Input)) {
+		commands = append(commands, s.commands...)
+	}
+	for _, c := range commands {
 		if c.Summary == "" || c.Run == nil || names[c.Name] {
 			t.Errorf("%s: no summary, no Run, or twice", c.Name)
 		}
@@ -151,18 +156,18 @@ func TestTable(t *testing.T) {
 				t.Errorf("%s: --%s twice", c.Name, f.Name)
 			}
 			seen[f.Name], seen[f.Short] = true, f.Short != ""
-			if (f.Type != Bool) != (f.Value != "") || (f.Type == Choice) != (len(f.Choices) > 0) || f.Help == "" != f.Hidden {
+			if (f.To.Type != Bool) != (f.Value != "") || (f.To.Type == Choice) != (len(f.To.Choices) > 0) || f.Help == "" != f.Hidden || f.To.set == nil {
 				t.Errorf("%s: --%s: placeholder, choices or help do not fit its type", c.Name, f.Name)
 			}
 			// Flags before the verb are skipped by name, see requireSubcommand.
 			valued, before := types[f.Name]
-			if before && (valued == Bool) != (f.Type == Bool) {
+			if before && (valued == Bool) != (f.To.Type == Bool) {
 				t.Errorf("%s: --%s takes a value here but not elsewhere", c.Name, f.Name)
 			}
-			types[f.Name] = f.Type
+			types[f.Name] = f.To.Type
 			if f.Default != "" {
-				if v, err := normalize(f, f.Name, f.Default); err != nil || v != f.Default {
-					t.Errorf("%s: default of --%s: %q, %v", c.Name, f.Name, v, err)
+				if err := f.To.set(f.Name, f.Default); err != nil || f.To.text() != f.Default {
+					t.Errorf("%s: default of --%s: %q, %v", c.Name, f.Name, f.To.text(), err)
 				}
 			}
 		}
@@ -231,11 +236,11 @@ func FuzzParse(f *testing.F) {
 
 func TestUnitsInFlags(t *testing.T) {
 	for text, want := range map[string]int{"512": 512, "2G": 2048, "1.5gi": 1536, "1GB": 954} {
-		if _, in, err := parseOnly([]string{"sandbox", "create", "--memory", text}, nil); err != nil || in.number("memory") != want {
+		if _, in, err := parseOnly([]string{"sandbox", "create", "--memory", text}, nil); err != nil || flagText(in, "memory") != strconv.Itoa(want) {
 			t.Errorf("--memory %s: %v, %v", text, in, err)
 		}
 	}
-	if _, in, err := parseOnly(strings.Fields("token create d --expires 7d"), nil); err != nil || in.duration("expires") != 168*time.Hour {
-		t.Errorf("--expires 7d: %v, %v", in, err)
+	if _, in, err := parseOnly(strings.Fields("token create d --timeout 7d"), nil); err != nil || in.timeout != 168*time.Hour {
+		t.Errorf("--timeout 7d: %v, %v", in, err)
 	}
 }

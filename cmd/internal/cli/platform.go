@@ -21,9 +21,29 @@ import (
 	"agentdrive/internal/errs"
 )
 
+type controlplaneOptions struct {
+	platformOptions
+	peerListen, kubernetes                   string
+	takeOver                                 bool
+	apiFD, gatewayFD, apiTLSFD, gatewayTLSFD int
+}
+
+// platformOptions are shared by up and controlplane.
+type platformOptions struct {
+	api, gateway, gatewayURL   string
+	apiTLS, gatewayTLS         string
+	tlsCert, tlsKey            string
+	regions, regionLocations   string
+	egressAddresses, publicIPs string
+	previewDomains             string
+	maxLifetime, standbyAfter  string
+	sandboxRuntime             string
+	telemetrySize              string
+	noNetAdmin                 bool
+}
+
 // listenOn opens the listener that a flag names.
-func listenOn(in *Input, flag string) (*net.TCPListener, error) {
-	addr := in.text(flag)
+func listenOn(flag, addr string) (*net.TCPListener, error) {
 	l, err := net.Listen("tcp", addr)
 	if err == nil {
 		return l.(*net.TCPListener), nil
@@ -37,8 +57,8 @@ func listenOn(in *Input, flag string) (*net.TCPListener, error) {
 
 // platformConfig reads and checks the flags of the control plane that are no
 // listeners.
-func platformConfig(in *Input) (c plane.Config, err error) {
-	c.Regions, c.GatewayURL = in.text("regions"), strings.TrimRight(in.text("gateway-url"), "/")
+func (o *platformOptions) platformConfig(in *Input) (c plane.Config, err error) {
+	c.Regions, c.GatewayURL = o.regions, strings.TrimRight(o.gatewayURL, "/")
 	if _, err := region.Parse(c.Regions); err != nil {
 		return c, err
 	}
@@ -48,25 +68,25 @@ func platformConfig(in *Input) (c plane.Config, err error) {
 			return c, usage("--gateway-url %s is not a valid URL; use a form like https://run.example.org", c.GatewayURL)
 		}
 	}
-	c.MaxLifetime, c.NoNetAdmin = in.text("max-lifetime"), in.bool("no-net-admin")
+	c.MaxLifetime, c.NoNetAdmin = o.maxLifetime, o.noNetAdmin
 	if _, err := sandboxes.Lifetime(c.MaxLifetime); err != nil {
 		return c, usage("--max-lifetime: %v", err)
 	}
-	_, err = builder.LoadSettings(in.text("data"))
-	err = cmp.Or(err, readTLSFlags(in, &c), readPreviewDomains(in, &c), readStandby(in, &c),
-		readRuntime(in, &c), readLocations(in, &c), readTelemetrySize(in, &c),
-		readAddresses(in, "egress-addresses", &c.EgressAddresses), readAddresses(in, "public-ips", &c.PublicIPs))
+	_, err = builder.LoadSettings(in.data)
+	err = cmp.Or(err, o.readTLSFlags(&c), o.readPreviewDomains(&c), o.readStandby(&c),
+		o.readRuntime(&c), o.readLocations(&c), o.readTelemetrySize(&c),
+		readAddresses("egress-addresses", o.egressAddresses, &c.EgressAddresses), readAddresses("public-ips", o.publicIPs, &c.PublicIPs))
 	return c, err
 }
 
 // platformArgs hands the same flags on to another process.
-func platformArgs(in *Input) []string {
+func (o *platformOptions) platformArgs() []string {
 	args := []string{
-		"--regions", in.text("regions"), "--gateway-url", in.text("gateway-url"), "--max-lifetime", in.text("max-lifetime"),
-		fmt.Sprintf("--no-net-admin=%t", in.bool("no-net-admin")),
+		"--regions", o.regions, "--gateway-url", o.gatewayURL, "--max-lifetime", o.maxLifetime,
+		fmt.Sprintf("--no-net-admin=%t", o.noNetAdmin),
 	}
-	for _, f := range edgeFlags() {
-		if value := in.text(f.Name); value != "" {
+	for _, f := range o.edgeFlags() {
+		if value := f.To.text(); value != "" {
 			args = append(args, "--"+f.Name, value)
 		}
 	}
@@ -76,7 +96,7 @@ func platformArgs(in *Input) []string {
 // accompany adds the control plane to a supervisor. Its listeners are the
 // supervisor's, so that requests wait while it is started again; done closes
 // them.
-func (a *App) accompany(in *Input, d cluster.Dir, s *cluster.Supervisor) (done func(), err error) {
+func (a *App) accompany(in *Input, o *platformOptions, d cluster.Dir, s *cluster.Supervisor) (done func(), err error) {
 	var open []interface{ Close() error }
 	closeAll := func() {
 		for _, f := range open {
@@ -90,11 +110,14 @@ func (a *App) accompany(in *Input, d cluster.Dir, s *cluster.Supervisor) (done f
 	}()
 	var files []*os.File
 	var addrs, fds []string
-	for _, flag := range []string{"api", "gateway", "api-tls", "gateway-tls"} {
-		if strings.HasSuffix(flag, "-tls") && in.text(flag) == "" {
+	for _, port := range []struct{ flag, addr string }{
+		{"api", o.api}, {"gateway", o.gateway}, {"api-tls", o.apiTLS}, {"gateway-tls", o.gatewayTLS},
+	} {
+		flag := port.flag
+		if port.addr == "" { // TLS is optional
 			continue
 		}
-		l, err := listenOn(in, flag)
+		l, err := listenOn(flag, port.addr)
 		if err != nil {
 			return nil, err
 		}
@@ -111,7 +134,7 @@ func (a *App) accompany(in *Input, d cluster.Dir, s *cluster.Supervisor) (done f
 	if _, err := p.Key(); err != nil {
 		return nil, err
 	}
-	c, err := platformConfig(in)
+	c, err := o.platformConfig(in)
 	if err != nil {
 		return nil, err
 	}
@@ -122,8 +145,8 @@ func (a *App) accompany(in *Input, d cluster.Dir, s *cluster.Supervisor) (done f
 	s.Accompany(cluster.Beside{Name: "controlplane", Files: files, Args: append([]string{
 		"controlplane", "--data", string(d), "--servers", strings.Join(s.Config().Metaservers(), ","), "--key", d.KeyFile(),
 		"--api", addrs[0], "--gateway", addrs[1],
-		"--log-level", in.text("log-level"), "--json=false", "--parent-fd", strconv.Itoa(cluster.ParentFD),
-	}, append(fds, platformArgs(in)...)...)})
+		"--log-level", in.logLevel, "--json=false", "--parent-fd", strconv.Itoa(cluster.ParentFD),
+	}, append(fds, o.platformArgs()...)...)})
 	return closeAll, nil
 }
 
@@ -136,9 +159,9 @@ func reachable(addr string) string {
 	return addr
 }
 
-func runControlplane(ctx context.Context, a *App, in *Input) error {
-	cluster.WatchParent(in.number("parent-fd"), func() { os.Exit(abandonedExit) })
-	config, err := platformConfig(in)
+func (o *controlplaneOptions) runControlplane(ctx context.Context, a *App, in *Input) error {
+	cluster.WatchParent(in.parentFD, func() { os.Exit(abandonedExit) })
+	config, err := o.platformConfig(in)
 	if err != nil {
 		return err
 	}
@@ -150,43 +173,44 @@ func runControlplane(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return err
 	}
-	c := roles.ControlPlane{Data: d, Dir: plane.In(d), Servers: list, LogLevel: in.text("log-level"), LogFormat: logFormat(a), Log: a.Stderr}
-	c.KeyFile = cmp.Or(in.text("key"), d.KeyFile())
+	c := roles.ControlPlane{Data: d, Dir: plane.In(d), Servers: list, LogLevel: in.logLevel, LogFormat: logFormat(a), Log: a.Stderr}
+	c.KeyFile = cmp.Or(in.key, d.KeyFile())
 	if c.Key, err = clusterKey(in); err != nil {
 		return err
 	}
-	if c.API, err = inherit(in, "api"); err != nil {
+	if c.API, err = inherit("api", o.api, o.apiFD); err != nil {
 		return err
 	}
-	if c.Gateway, err = inherit(in, "gateway"); err != nil {
+	if c.Gateway, err = inherit("gateway", o.gateway, o.gatewayFD); err != nil {
 		c.API.Close()
 		return err
 	}
-	for flag, l := range map[string]*net.Listener{"api-tls": &c.APITLS, "gateway-tls": &c.GatewayTLS} {
-		if in.text(flag) != "" {
-			if *l, err = inherit(in, flag); err != nil {
-				return err
-			}
+	if o.apiTLS != "" { // and so is gatewayTLS
+		if c.APITLS, err = inherit("api-tls", o.apiTLS, o.apiTLSFD); err != nil {
+			return err
 		}
-	}
-	if addr := in.text("peer-listen"); cluster.Wildcard(addr) {
-		return usage("--peer-listen is %s, but must be an address that other replicas can dial", addr)
-	} else if addr != "" {
-		if c.Peer, err = listenOn(in, "peer-listen"); err != nil {
+		if c.GatewayTLS, err = inherit("gateway-tls", o.gatewayTLS, o.gatewayTLSFD); err != nil {
 			return err
 		}
 	}
-	if c.Kubernetes, err = kubernetesSettings(in, config); err != nil {
+	if addr := o.peerListen; cluster.Wildcard(addr) {
+		return usage("--peer-listen is %s, but must be an address that other replicas can dial", addr)
+	} else if addr != "" {
+		if c.Peer, err = listenOn("peer-listen", addr); err != nil {
+			return err
+		}
+	}
+	if c.Kubernetes, err = o.kubernetesSettings(config); err != nil {
 		return err
 	}
-	c.TakeOver = in.bool("take-over") || in.number("parent-fd") != 0 // `up` owns its cluster
+	c.TakeOver = o.takeOver || in.parentFD != 0 // `up` owns its cluster
 	// What it starts must not keep its descriptors: they are locks and ports.
 	if err := background.SealDescriptors(); err != nil {
 		return err
 	}
 	c.Config = config
 	c.Config.API, c.Config.Gateway = reachable(c.API.Addr().String()), reachable(c.Gateway.Addr().String())
-	if in.number("parent-fd") == 0 { // otherwise `up` has written it
+	if in.parentFD == 0 { // otherwise `up` has written it
 		if err := c.Dir.Store(c.Config); err != nil {
 			return err
 		}
@@ -195,10 +219,9 @@ func runControlplane(ctx context.Context, a *App, in *Input) error {
 }
 
 // inherit takes over a listener of the supervisor, or opens one.
-func inherit(in *Input, flag string) (net.Listener, error) {
-	fd := in.number(flag + "-fd")
+func inherit(flag, addr string, fd int) (net.Listener, error) {
 	if fd == 0 {
-		return listenOn(in, flag)
+		return listenOn(flag, addr)
 	}
 	f := os.NewFile(uintptr(fd), flag)
 	defer f.Close()

@@ -1,67 +1,82 @@
 package cli
 
 import (
+	"slices"
+
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/region"
 )
 
-// Flags of the control plane.
-var (
-	apiFlag     = Flag{Name: "api", Type: Address, Value: "HOST:PORT", Default: plane.DefaultAPI, Help: "listen address of the REST API"}
-	gatewayFlag = Flag{Name: "gateway", Type: Address, Value: "HOST:PORT", Default: plane.DefaultGateway, Help: "listen address of the sandbox gateway"}
-	// gatewayURLFlag is for a proxy that ends TLS.
-	gatewayURLFlag = Flag{
-		Name: "gateway-url", Type: Text, Value: "URL",
-		Help: "public URL of the gateway if it is behind a proxy, such as https://run.example.org",
+func regionFlag(p *string) Flag {
+	return Flag{Name: "region", To: stringVar(p), Value: "NAME", NoEnv: true, Help: "region (default: the first configured region)"}
+}
+
+// apiFlags are shared by up and controlplane, and saved by up.
+func (o *platformOptions) apiFlags() []Flag {
+	return []Flag{
+		{Name: "api", To: addressVar(&o.api), Value: "HOST:PORT", Default: plane.DefaultAPI, Help: "listen address of the REST API"},
+		{
+			Name: "gateway", To: addressVar(&o.gateway), Value: "HOST:PORT", Default: plane.DefaultGateway,
+			Help: "listen address of the sandbox gateway",
+		},
+		{
+			Name: "gateway-url", To: stringVar(&o.gatewayURL), Value: "URL",
+			Help: "public URL of the gateway if it is behind a proxy, such as https://run.example.org",
+		},
+		{
+			Name: "max-lifetime", To: stringVar(&o.maxLifetime), Value: "TIME",
+			Help: "maximum sandbox lifetime, such as 7d; also applies to existing sandboxes (default: unlimited)",
+		},
+		{
+			Name: "no-net-admin", To: boolVar(&o.noNetAdmin),
+			Help: "reject sandboxes that request iptables or tun (extraArgs), which expose more of the host kernel",
+		},
+		{
+			Name: "regions", To: stringVar(&o.regions), Value: "NAME[=ALIAS...],...", Default: region.DefaultWithAliases,
+			Help: "region names and their aliases; the first is the default region",
+		},
 	}
-	netAdminFlag = Flag{Name: "no-net-admin", Help: "reject sandboxes that request iptables or tun (extraArgs), which expose more of the host kernel"}
-	lifetimeFlag = Flag{
-		Name: "max-lifetime", Type: Text, Value: "TIME",
-		Help: "maximum sandbox lifetime, such as 7d; also applies to existing sandboxes (default: unlimited)",
-	}
-	regionFlag  = Flag{Name: "region", Type: Text, Value: "NAME", NoEnv: true, Help: "region (default: the first configured region)"}
-	regionsFlag = Flag{
-		Name: "regions", Type: Text, Value: "NAME[=ALIAS...],...", Default: region.DefaultWithAliases,
-		Help: "region names and their aliases; the first is the default region",
-	}
-)
+}
 
 // edgeFlags are shared by up and controlplane, and saved by up.
-func edgeFlags() []Flag {
+func (o *platformOptions) edgeFlags() []Flag {
 	return []Flag{
-		{Name: "api-tls", Type: Address, Value: "HOST:PORT", Help: "also serve the REST API over TLS at this address"},
-		{Name: "gateway-tls", Type: Address, Value: "HOST:PORT", Help: "also serve the gateway and previews over TLS at this address"},
-		{Name: "tls-cert", Type: Text, Value: "FILE", Help: "PEM certificate chain for --api-tls and --gateway-tls; reloaded when it changes"},
-		{Name: "tls-key", Type: Text, Value: "FILE", Help: "PEM private key of --tls-cert"},
+		{Name: "api-tls", To: addressVar(&o.apiTLS), Value: "HOST:PORT", Help: "also serve the REST API over TLS at this address"},
+		{Name: "gateway-tls", To: addressVar(&o.gatewayTLS), Value: "HOST:PORT", Help: "also serve the gateway and previews over TLS at this address"},
+		{Name: "tls-cert", To: stringVar(&o.tlsCert), Value: "FILE", Help: "PEM certificate chain for --api-tls and --gateway-tls; reloaded when it changes"},
+		{Name: "tls-key", To: stringVar(&o.tlsKey), Value: "FILE", Help: "PEM private key of --tls-cert"},
 		{
-			Name: "preview-domains", Type: Text, Value: "DOMAIN,...", Default: "preview.localhost",
+			Name: "preview-domains", To: stringVar(&o.previewDomains), Value: "DOMAIN,...", Default: "preview.localhost",
 			Help: "domains whose subdomains resolve to the gateway and serve previews; the first is the default",
 		},
 		{
-			Name: "egress-addresses", Type: Text, Value: "IP,...",
+			Name: "egress-addresses", To: stringVar(&o.egressAddresses), Value: "IP,...",
 			Help: "IPv4 addresses or CIDR ranges of this host that workspaces can reserve for outbound traffic; at most 256",
 		},
 		{
-			Name: "public-ips", Type: Text, Value: "IP,...",
+			Name: "public-ips", To: stringVar(&o.publicIPs), Value: "IP,...",
 			Help: "IPv4 addresses that the API reports for other outbound traffic (default: this host's public addresses)",
 		},
 		{
-			Name: "sandbox-runtime", Type: Text, Value: "NAME", Default: "runc",
+			Name: "sandbox-runtime", To: stringVar(&o.sandboxRuntime), Value: "NAME", Default: "runc",
 			Help: `runtime of new sandboxes, agents, functions and tasks: "runc", or "runsc" for gVisor`,
 		},
 		{
-			Name: "region-locations", Type: Text, Value: "REGION=CONTINENT/COUNTRY,...",
+			Name: "region-locations", To: stringVar(&o.regionLocations), Value: "REGION=CONTINENT/COUNTRY,...",
 			Help: "where the regions are, for location policies, such as local=eu/de",
 		},
-		{Name: "telemetry-size", Type: Text, Value: "SIZE", Help: "disk space for traces, log records and request metrics (default: 256MiB)"},
 		{
-			Name: "standby-after", Type: Text, Value: "TIME",
+			Name: "telemetry-size", To: stringVar(&o.telemetrySize), Value: "SIZE",
+			Help: "disk space for traces, log records and request metrics (default: 256MiB)",
+		},
+		{
+			Name: "standby-after", To: stringVar(&o.standbyAfter), Value: "TIME",
 			Help: `freeze sandboxes after this time without requests, or "off" (default: 15s if "up" creates the cluster, otherwise off)`,
 		},
 	}
 }
 
-func envCommand() *Command {
+func envCommand(in *Input) *Command {
 	return &Command{
 		Name: "env", Run: runEnv, Summary: "print environment variables for the SDKs",
 		Help: `Prints shell exports with the local control plane's URLs, workspace, development API key and
@@ -70,65 +85,82 @@ default" before mounting drives with bl.
 
 The Python SDK has no URL setting, so a directory is added to PYTHONPATH with a startup hook that sets the SDK's
 URLs from these variables.`,
-		Flags:    []Flag{dataFlag},
+		Flags:    []Flag{in.dataFlag()},
 		Examples: []Example{{`eval "$(agentdrive env)"`, "configure the current shell"}},
 	}
 }
 
-func controlplaneCommand() *Command {
+func controlplaneCommand(in *Input) *Command {
+	o := new(controlplaneOptions)
 	return &Command{
-		Name: "controlplane", Run: runControlplane, Daemon: true, Summary: "run the control plane and this host's sandbox agent",
+		Name: "controlplane", Run: o.runControlplane, Daemon: true, Summary: "run the control plane and this host's sandbox agent",
 		Help: `"agentdrive up" starts this automatically. In a multi-host cluster, run it on the sandbox host
 and pass the metadata servers as --servers. Its state is stored in the cluster, and sandboxes and mounts keep
 running while it restarts.
 
 The first control plane of a cluster becomes its leader and runs all sandboxes. Further ones forward their
 requests to the leader's --peer-listen address.`,
-		Flags: append([]Flag{
-			dataFlag, serversFlag, keyFlag, apiFlag, gatewayFlag, gatewayURLFlag, lifetimeFlag, netAdminFlag, regionsFlag, logLevelFlag, parentFlag,
-			{Name: "peer-listen", Type: Address, Value: "HOST:PORT", Help: "address at which other replicas reach this one, over TLS with the cluster key"},
+		Flags: slices.Concat([]Flag{in.dataFlag(), in.serversFlag(), in.keyFlag()}, o.apiFlags(), []Flag{
+			in.logLevelFlag(), in.parentFlag(),
 			{
-				Name: "kubernetes", Type: Text, Value: "FILE",
+				Name: "peer-listen", To: addressVar(&o.peerListen), Value: "HOST:PORT",
+				Help: "address at which other replicas reach this one, over TLS with the cluster key",
+			},
+			{
+				Name: "kubernetes", To: stringVar(&o.kubernetes), Value: "FILE",
 				Help: "run workloads as pods, with the settings that the Helm chart writes; any replica can then become the leader",
 			},
-			{Name: "take-over", NoEnv: true, Help: "become the leader and start all sandboxes again here; for when the leader's host is gone for good"},
-			{Name: "api-fd", Type: Number, Value: "FD", Hidden: true},
-			{Name: "gateway-fd", Type: Number, Value: "FD", Hidden: true},
-			{Name: "api-tls-fd", Type: Number, Value: "FD", Hidden: true},
-			{Name: "gateway-tls-fd", Type: Number, Value: "FD", Hidden: true},
-		}, edgeFlags()...),
+			{
+				Name: "take-over", To: boolVar(&o.takeOver), NoEnv: true,
+				Help: "become the leader and start all sandboxes again here; for when the leader's host is gone for good",
+			},
+			{Name: "api-fd", To: intVar(&o.apiFD), Value: "FD", Hidden: true},
+			{Name: "gateway-fd", To: intVar(&o.gatewayFD), Value: "FD", Hidden: true},
+			{Name: "api-tls-fd", To: intVar(&o.apiTLSFD), Value: "FD", Hidden: true},
+			{Name: "gateway-tls-fd", To: intVar(&o.gatewayTLSFD), Value: "FD", Hidden: true},
+		}, o.edgeFlags()),
 		Examples: []Example{{"agentdrive controlplane --servers ms1:7001,ms2:7001,ms3:7001 --data /srv/ad", ""}},
 	}
 }
 
-func sandboxCommands() []*Command {
+func sandboxCommands(in *Input) []*Command {
+	o := new(sandboxOptions)
 	name := []Arg{{Name: "NAME", Help: "name of the sandbox"}}
-	timeout := timeoutFlag("the control plane")
+	timeout := in.timeoutFlag("the control plane")
 	return []*Command{
 		{
-			Name: "sandbox create", Run: runSandboxCreate, Summary: "create a sandbox and wait until it is ready",
+			Name: "sandbox create", Run: o.runSandboxCreate, Summary: "create a sandbox and wait until it is ready",
 			Args: []Arg{{Name: "NAME", Optional: true, Help: "name of the sandbox (default: generated)"}},
 			Flags: []Flag{
-				dataFlag,
-				{Name: "image", Type: Text, Value: "NAME", NoEnv: true, Help: "image to run (default: blaxel/base-image:latest)"},
+				in.dataFlag(),
+				{Name: "image", To: stringVar(&o.image), Value: "NAME", NoEnv: true, Help: "image to run (default: blaxel/base-image:latest)"},
 				{
-					Name: "memory", Type: Mebibytes, Value: "SIZE", NoEnv: true,
+					Name: "memory", To: mebibytesVar(&o.memory), Value: "SIZE", NoEnv: true,
 					Help: "memory limit, such as 2G, or a number of MiB; files outside drives can use half of it (default: 4G)",
 				},
 				{
-					Name: "storage", Type: Mebibytes, Value: "SIZE", NoEnv: true,
+					Name: "storage", To: mebibytesVar(&o.storage), Value: "SIZE", NoEnv: true,
 					Help: "keep the sandbox's own files on a volume of this size, so that they survive a restart of the host (default: in memory)",
 				},
-				{Name: "env", Short: "e", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "set an environment variable (repeatable)"},
-				{Name: "label", Short: "l", Type: Pairs, Value: "NAME=VALUE", NoEnv: true, Help: "set a label for drive permissions to match (repeatable)"},
 				{
-					Name: "drive", Short: "d", Type: Pairs, Value: "DRIVE[/PATH]=DIR", NoEnv: true,
+					Name: "env", Short: "e", To: pairsVar(&o.env, "NAME=VALUE"), Value: "NAME=VALUE",
+					NoEnv: true, Help: "set an environment variable (repeatable)",
+				},
+				{
+					Name: "label", Short: "l", To: pairsVar(&o.label, "NAME=VALUE"), Value: "NAME=VALUE",
+					NoEnv: true, Help: "set a label for drive permissions to match (repeatable)",
+				},
+				{
+					Name: "drive", Short: "d", To: pairsVar(&o.drive, "DRIVE[/PATH]=DIR"), Value: "DRIVE[/PATH]=DIR", NoEnv: true,
 					Help: "mount a drive or subtree at DIR in the sandbox (repeatable)",
 				},
-				{Name: "volume", Type: Pairs, Value: "NAME=DIR[:ro]", NoEnv: true, Help: "attach a volume at DIR in the sandbox (repeatable)"},
-				regionFlag,
-				{Name: "ttl", Type: Text, Value: "TIME", NoEnv: true, Help: "terminate the sandbox after this time, such as 30m, 24h or 2w"},
-				{Name: "if-not-exists", NoEnv: true, Help: "succeed if the sandbox already exists"},
+				{
+					Name: "volume", To: pairsVar(&o.volume, "NAME=DIR[:ro]"), Value: "NAME=DIR[:ro]",
+					NoEnv: true, Help: "attach a volume at DIR in the sandbox (repeatable)",
+				},
+				regionFlag(&o.region),
+				{Name: "ttl", To: stringVar(&o.ttl), Value: "TIME", NoEnv: true, Help: "terminate the sandbox after this time, such as 30m, 24h or 2w"},
+				{Name: "if-not-exists", To: boolVar(&o.ifNotExists), NoEnv: true, Help: "succeed if the sandbox already exists"},
 				timeout,
 			},
 			Examples: []Example{
@@ -136,9 +168,9 @@ func sandboxCommands() []*Command {
 				{"agentdrive sandbox create s1 --drive demo=/mnt/demo --if-not-exists", "with the whole drive demo"},
 			},
 		},
-		{Name: "sandbox list", Run: runSandboxList, Summary: "list sandboxes", Flags: []Flag{dataFlag, timeout}},
+		{Name: "sandbox list", Run: runSandboxList, Summary: "list sandboxes", Flags: []Flag{in.dataFlag(), timeout}},
 		{
-			Name: "sandbox exec", Run: runSandboxExec, Summary: "run a command in a sandbox",
+			Name: "sandbox exec", Run: o.runSandboxExec, Summary: "run a command in a sandbox",
 			Help: `Streams the command's output byte for byte and exits with its exit code. A single argument is
 run by the shell; several are a program and its arguments. If the connection is lost, the command keeps running.
 
@@ -149,27 +181,27 @@ With --json, up to 128 MiB of each stream is returned in the result. Output that
 as stdoutBase64 or stderrBase64.`,
 			Args: append(name[:1:1], Arg{Name: "COMMAND", Many: true, Help: "the command; put -- before it if it has flags"}),
 			Flags: []Flag{
-				dataFlag, {
-					Name: "dir", Type: Text, Value: "DIR", NoEnv: true, Help: "working directory",
-				}, {Name: "no-stdin", NoEnv: true, Help: "do not read standard input, as with ssh -n"},
+				in.dataFlag(), {
+					Name: "dir", To: stringVar(&o.dir), Value: "DIR", NoEnv: true, Help: "working directory",
+				}, {Name: "no-stdin", To: boolVar(&o.noStdin), NoEnv: true, Help: "do not read standard input, as with ssh -n"},
 			},
 			Examples: []Example{{"agentdrive sandbox exec s1 -- ls -l /", ""}, {"agentdrive sandbox exec s1 'echo $HOME | wc -c'", ""}},
 		},
 		{
-			Name: "sandbox connect", Run: runSandboxConnect, Summary: "open an interactive shell in a sandbox", Args: name,
+			Name: "sandbox connect", Run: o.runSandboxConnect, Summary: "open an interactive shell in a sandbox", Args: name,
 			Help: `Exits with the shell's exit code. If the connection is lost, the shell keeps running for 10
 minutes, and --session reconnects to it.`,
 			Flags: []Flag{
-				dataFlag,
-				{Name: "dir", Type: Text, Value: "DIR", NoEnv: true, Help: "working directory"},
-				{Name: "shell", Type: Text, Value: "PROGRAM", NoEnv: true, Help: "shell to run (default: the sandbox's $SHELL, bash or sh)"},
-				{Name: "session", Type: Text, Value: "ID", NoEnv: true, Help: "join this terminal session, or start it (default: a new one)"},
+				in.dataFlag(),
+				{Name: "dir", To: stringVar(&o.dir), Value: "DIR", NoEnv: true, Help: "working directory"},
+				{Name: "shell", To: stringVar(&o.shell), Value: "PROGRAM", NoEnv: true, Help: "shell to run (default: the sandbox's $SHELL, bash or sh)"},
+				{Name: "session", To: stringVar(&o.session), Value: "ID", NoEnv: true, Help: "join this terminal session, or start it (default: a new one)"},
 			},
 			Examples: []Example{{"agentdrive sandbox connect s1", ""}},
 		},
 		{
 			Name: "sandbox delete", Run: runSandboxDelete, Summary: "delete a sandbox and all its data", Args: name,
-			Help: `Its drives and persistent volumes are flushed first and keep their data.`, Flags: []Flag{dataFlag, timeout},
+			Help: `Its drives and persistent volumes are flushed first and keep their data.`, Flags: []Flag{in.dataFlag(), timeout},
 		},
 	}
 }

@@ -9,17 +9,15 @@ import (
 	"agentdrive/metaserver/capability"
 )
 
-var (
-	tokenFileFlag = Flag{Name: "token-file", Type: Text, Value: "FILE", Help: `authenticate with a token from "token create" instead of the cluster key`}
-	proxyFlag     = Flag{
-		Name: "proxy", Type: Text, Value: "ADDRESS",
-		Help: `reach the cluster through "agentdrive proxy" at HOST:PORT, unix:PATH or vsock:CID:PORT`,
-	}
-)
+type proxyOptions struct {
+	listen, metrics string
+	maxConnections  int
+}
 
-func proxyCommand() *Command {
+func proxyCommand(in *Input) *Command {
+	o := new(proxyOptions)
 	return &Command{
-		Name: "proxy", Run: runProxy, Daemon: true, Summary: "let virtual machines reach the cluster through one address",
+		Name: "proxy", Run: o.runProxy, Daemon: true, Summary: "let virtual machines reach the cluster through one address",
 		Help: `Runs until SIGTERM. A guest mounts with --proxy and a token. The proxy connects it to the
 cluster's current servers and to nothing else. Traffic is encrypted between the guest and each server, which
 checks the token; the proxy cannot read it and adds no rights.
@@ -27,11 +25,11 @@ checks the token; the proxy cannot read it and adds no rights.
 The proxy needs the cluster key, or any token of the cluster, only to recognize the servers. It keeps no state:
 mounts reconnect after a restart. Access to a Unix socket is limited to the proxy's user and group.`,
 		Flags: []Flag{
-			{Name: "listen", Type: Text, Value: "ADDRESS", Help: "HOST:PORT, unix:PATH or vsock:PORT"},
-			dataFlag, serversFlag, keyFlag, tokenFileFlag,
-			{Name: "max-connections", Type: Number, Value: "N", Default: "16384", Help: "connections to serve at once; further ones wait"},
-			{Name: "metrics", Type: Address, Value: "HOST:PORT", NoEnv: true, Help: "serve Prometheus metrics at this address"},
-			logLevelFlag,
+			{Name: "listen", To: stringVar(&o.listen), Value: "ADDRESS", Help: "HOST:PORT, unix:PATH or vsock:PORT"},
+			in.dataFlag(), in.serversFlag(), in.keyFlag(), in.tokenFileFlag(),
+			{Name: "max-connections", To: intVar(&o.maxConnections), Value: "N", Default: "16384", Help: "connections to serve at once; further ones wait"},
+			{Name: "metrics", To: addressVar(&o.metrics), Value: "HOST:PORT", NoEnv: true, Help: "serve Prometheus metrics at this address"},
+			in.logLevelFlag(),
 		},
 		Examples: []Example{
 			{"agentdrive proxy --listen vsock:7000", "for the guests of this host"},
@@ -40,10 +38,10 @@ mounts reconnect after a restart. Access to a Unix socket is limited to the prox
 	}
 }
 
-func runProxy(ctx context.Context, a *App, in *Input) (err error) {
+func (o *proxyOptions) runProxy(ctx context.Context, a *App, in *Input) (err error) {
 	c := roles.ProxyConfig{
-		Listen: in.text("listen"), MaxConnections: in.number("max-connections"), Metrics: in.text("metrics"),
-		Log: a.Stderr, LogLevel: in.text("log-level"), LogFormat: logFormat(a),
+		Listen: o.listen, MaxConnections: o.maxConnections, Metrics: o.metrics,
+		Log: a.Stderr, LogLevel: in.logLevel, LogFormat: logFormat(a),
 	}
 	if c.Listen == "" {
 		return usage("a proxy needs --listen").WithHint("for example --listen vsock:7000, unix:/run/agentdrive.sock or 10.0.0.1:7000")
@@ -82,11 +80,11 @@ func clusterIdentity(in *Input) (ed25519.PublicKey, error) {
 // route returns the metaservers, or the proxy that takes their place. A flag
 // overrides the other's environment variable.
 func route(in *Input) (list []string, via string, err error) {
-	via = in.text("proxy")
+	via = in.proxy
 	switch {
-	case via != "" && in.given["proxy"] && in.given["servers"]:
+	case via != "" && in.proxyGiven && in.serversGiven:
 		return nil, "", usage("--proxy and --servers are mutually exclusive").WithHint("the proxy knows the servers")
-	case via != "" && !in.given["servers"]:
+	case via != "" && !in.serversGiven:
 		_, err = proxy.NewNetwork(via)
 		return nil, via, err
 	}

@@ -12,25 +12,30 @@ import (
 
 var mountPointsArg = []Arg{{Name: "DIR", Optional: true, Many: true, Help: "mount points (default: all on this machine)"}}
 
-func quiesceCommand() *Command {
+type quiesceOptions struct {
+	force bool
+}
+
+func quiesceCommand(in *Input) *Command {
+	o := new(quiesceOptions)
 	return &Command{
-		Name: "quiesce", Run: runQuiesce, Args: mountPointsArg, Summary: "prepare mounts for a pause or snapshot of this machine",
+		Name: "quiesce", Run: o.runQuiesce, Args: mountPointsArg, Summary: "prepare mounts for a pause or snapshot of this machine",
 		Help: `Run it inside a virtual machine. It makes all writes durable, ends the mounts' sessions, and
 makes further operations wait for "agentdrive resume". The machine can then be paused for any time, or restored
 any number of times, without loss and without delaying other mounts. Open files stay open.
 
 File locks and deleted files that are still open cannot outlive a session, so the command fails if there are
 any. If it fails for one mount, all keep running.`,
-		Flags:    []Flag{{Name: "force", NoEnv: true, Help: "give up file locks and deleted open files"}, timeoutFlag("the flush")},
+		Flags:    []Flag{{Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "give up file locks and deleted open files"}, in.timeoutFlag("the flush")},
 		Examples: []Example{{"agentdrive quiesce", "before the pause"}, {"agentdrive resume", "after it"}},
 	}
 }
 
-func resumeCommand() *Command {
+func resumeCommand(in *Input) *Command {
 	return &Command{
 		Name: "resume", Run: runResume, Args: mountPointsArg, Summary: "continue mounts after quiesce",
 		Help:  "Returns when each mount has a new session. Mounts that are not quiesced are left as they are.",
-		Flags: []Flag{timeoutFlag("the servers")},
+		Flags: []Flag{in.timeoutFlag("the servers")},
 	}
 }
 
@@ -53,15 +58,15 @@ func mountPoints(in *Input) (dirs []string, err error) {
 	return dirs, nil
 }
 
-func runQuiesce(ctx context.Context, a *App, in *Input) error {
+func (o *quiesceOptions) runQuiesce(ctx context.Context, a *App, in *Input) error {
 	dirs, err := mountPoints(in)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	for i, dir := range dirs {
-		if err := systemMounts.Locate(dir).Quiesce(ctx, dir, in.bool("force")); err != nil {
+		if err := systemMounts.Locate(dir).Quiesce(ctx, dir, o.force); err != nil {
 			undo, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 			defer cancel()
 			_ = resumeAll(undo, dirs[:i+1]) // they reconnect by themselves
@@ -76,7 +81,7 @@ func runResume(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	if err := resumeAll(ctx, dirs); err != nil {
 		return err

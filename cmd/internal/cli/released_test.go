@@ -18,6 +18,11 @@ func parseOnly(args, env []string) (*Command, *Input, error) {
 	return (&App{Env: env, Stdout: io.Discard, Stderr: io.Discard}).parse(args)
 }
 
+// flagText returns the value of a flag in its canonical form.
+func flagText(in *Input, name string) string {
+	return in.flags[slices.IndexFunc(in.flags, func(f *flagValue) bool { return f.Name == name })].String()
+}
+
 var recordRelease = flag.String("record", "", "record the command line under this release name")
 
 // Every command, flag, shorthand, variable and default of each release still works.
@@ -59,8 +64,8 @@ func describeCommandLine(release string) string {
 			}
 		}
 		fmt.Fprintf(&out, "command|%s|%d|%d\n", c.Name, least, most)
-		for _, f := range append(slices.Clone(c.Flags), jsonFlag) {
-			values := cmp.Or(samples[f.Type], strings.Join(f.Choices, " "))
+		for _, f := range append(slices.Clone(c.Flags), new(Input).jsonFlag()) {
+			values := cmp.Or(samples[f.To.Type], strings.Join(f.To.Choices, " "))
 			fmt.Fprintf(&out, "flag|%s|%s|%s|%s|%s|%s\n", c.Name, f.Name, f.Short, f.Env(), f.Default, values)
 		}
 	}
@@ -100,24 +105,25 @@ func checkReleasedCommands(t *testing.T, file string, checked map[string]bool) {
 				t.Errorf("%s has lost --%s", f[1], f[2])
 				continue
 			}
-			key := fmt.Sprint(f[2:], c.Hidden, c.allFlags()[i])
+			now := c.allFlags()[i]
+			key := fmt.Sprint(f[2:], c.Hidden, now.Short, now.Env(), now.Default, now.To.Type, now.To.Choices)
 			if checked[key] {
 				continue
 			}
 			checked[key] = true
-			checkReleasedFlag(t, line, Flag{Name: f[2], Short: f[3], Default: f[5], Choices: strings.Fields(f[6])}, f[4])
+			checkReleasedFlag(t, line, Flag{Name: f[2], Short: f[3], Default: f[5], To: Value{Choices: strings.Fields(f[6])}}, f[4])
 		}
 	}
 }
 
-// checkReleasedFlag sets f to each of f.Choices in every way that the release accepted.
+// checkReleasedFlag sets f to each of f.To.Choices in every way that the release accepted.
 func checkReleasedFlag(t *testing.T, line []string, f Flag, variable string) {
 	value := func(args []string, env ...string) string {
 		_, in, err := parseOnly(args, env)
 		if in == nil {
 			t.Fatalf("%v %v: %v", env, args, err)
 		}
-		return in.values[f.Name]
+		return flagText(in, f.Name)
 	}
 	got := value(line)
 	if f.Name == "regions" && !strings.Contains(f.Default, "=") { // the default region may gain aliases
@@ -126,7 +132,7 @@ func checkReleasedFlag(t *testing.T, line []string, f Flag, variable string) {
 	if got != f.Default {
 		t.Errorf("%v: the default of --%s is %q, was %q", line, f.Name, got, f.Default)
 	}
-	samples := f.Choices
+	samples := f.To.Choices
 	if len(samples) == 0 {
 		samples = []string{"yes"}
 	}
@@ -134,7 +140,7 @@ func checkReleasedFlag(t *testing.T, line []string, f Flag, variable string) {
 		want := value(slices.Concat(line, []string{"--" + f.Name + "=" + sample}))
 		for _, name := range []string{"--" + f.Name, "-" + f.Short} {
 			flag := []string{name}
-			if len(f.Choices) > 0 {
+			if len(f.To.Choices) > 0 {
 				flag = append(flag, sample)
 			}
 			if name != "-" && (want == "" || value(slices.Concat(line, flag)) != want || value(slices.Concat(flag, line)) != want) {

@@ -24,7 +24,7 @@ func (a *App) attachKeeper(ctx context.Context) (*keeper.Link, error) {
 // runKeeper ignores signals: it ends with its daemon.
 func (a *App) runKeeper(args []string) error { return keeper.Run(args, a.keeperLog()) }
 
-func reloadCommand() *Command {
+func reloadCommand(in *Input) *Command {
 	return &Command{
 		Name: "reload", Run: runReload, Summary: "restart the daemons of mounts and volumes with this binary",
 		Help: `Use it after an upgrade. It covers the mounts, the drives in sandboxes and the attached volumes
@@ -32,7 +32,7 @@ of one data directory. Applications pause for a moment, and keep their open file
 directories.
 
 It needs Linux 6.9. A daemon is left running, and reported, if its users would be disconnected.`,
-		Flags: []Flag{dataFlag, timeoutFlag("each daemon")},
+		Flags: []Flag{in.dataFlag(), in.timeoutFlag("each daemon")},
 	}
 }
 
@@ -61,7 +61,7 @@ func runReload(ctx context.Context, a *App, in *Input) error {
 	reloaded := []string{}
 	var failed error
 	reload := func(name string, restart func(context.Context) (bool, error)) {
-		ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+		ctx, cancel := context.WithTimeout(ctx, in.timeout)
 		defer cancel()
 		runs, err := restart(ctx)
 		if errs.Is(err, errs.Unsupported) && errs.HintOf(err) == "" {

@@ -51,6 +51,14 @@ type sandboxInfo struct {
 	URL    string            `json:"url"`
 }
 
+type sandboxOptions struct {
+	region, image, ttl, dir   string
+	shell, session            string
+	memory, storage           int
+	env, label, drive, volume pairs
+	ifNotExists, noStdin      bool
+}
+
 func (s *sandbox) info() sandboxInfo {
 	labels := s.Metadata.Labels
 	if labels == nil {
@@ -69,27 +77,27 @@ func (a *App) withPlane(ctx context.Context, in *Input, f func(context.Context, 
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	return f(ctx, c)
 }
 
-func runSandboxCreate(ctx context.Context, a *App, in *Input) error {
+func (o *sandboxOptions) runSandboxCreate(ctx context.Context, a *App, in *Input) error {
 	var want, got sandbox
 	if len(in.Args) > 0 {
 		want.Metadata.Name = in.Args[0]
 	}
-	want.Metadata.Labels = in.pairs("label")
+	want.Metadata.Labels = o.label.asMap()
 	r := &want.Spec.Runtime
-	r.Image, r.Memory, r.TTL = in.text("image"), in.number("memory"), in.text("ttl")
-	r.StorageMB = in.number("storage")
-	for name, value := range in.pairs("env") {
+	r.Image, r.Memory, r.TTL = o.image, o.memory, o.ttl
+	r.StorageMB = o.storage
+	for name, value := range o.env.asMap() {
 		r.Envs = append(r.Envs, variable{name, value})
 	}
-	want.Spec.Region, want.Spec.Volumes = in.text("region"), volumeMounts(in)
-	mounts := driveMounts(in)
+	want.Spec.Region, want.Spec.Volumes = o.region, o.volumeMounts()
+	mounts := o.driveMounts()
 	path := "/sandboxes"
-	if in.bool("if-not-exists") {
+	if o.ifNotExists {
 		path += "?createIfNotExist=true"
 	}
 	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
@@ -118,27 +126,21 @@ type volumeMount struct {
 }
 
 // volumeMounts reads --volume.
-func volumeMounts(in *Input) (out []volumeMount) {
-	for pair := range strings.SplitSeq(in.text("volume"), pairEnd) {
-		if name, dir, ok := strings.Cut(pair, "="); ok {
-			dir, readOnly := strings.CutSuffix(strings.TrimSuffix(dir, ":rw"), ":ro")
-			out = append(out, volumeMount{name, path.Clean(dir), readOnly})
-		}
+func (o *sandboxOptions) volumeMounts() (out []volumeMount) {
+	for _, v := range o.volume {
+		dir, readOnly := strings.CutSuffix(strings.TrimSuffix(v.value, ":rw"), ":ro")
+		out = append(out, volumeMount{v.name, path.Clean(dir), readOnly})
 	}
 	return out
 }
 
 // driveMounts reads --drive. Directories come before what is below them, so
 // that no mount hides another.
-func driveMounts(in *Input) []plane.DriveMount {
+func (o *sandboxOptions) driveMounts() []plane.DriveMount {
 	var out []plane.DriveMount
-	for pair := range strings.SplitSeq(in.text("drive"), pairEnd) { // one drive may be mounted twice
-		source, dir, ok := strings.Cut(pair, "=")
-		if !ok {
-			continue
-		}
-		drive, subtree, _ := strings.Cut(source, "/")
-		out = append(out, plane.DriveMount{Drive: drive, Path: "/" + subtree, Dir: dir})
+	for _, d := range o.drive { // one drive may be mounted twice
+		drive, subtree, _ := strings.Cut(d.name, "/")
+		out = append(out, plane.DriveMount{Drive: drive, Path: "/" + subtree, Dir: d.value})
 	}
 	clean := func(m plane.DriveMount) string { return path.Clean("/" + m.Dir) }
 	slices.SortFunc(out, func(x, y plane.DriveMount) int { return strings.Compare(clean(x), clean(y)) })

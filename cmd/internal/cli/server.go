@@ -14,17 +14,25 @@ import (
 // abandonedExit is the exit code of a server whose supervisor was killed.
 const abandonedExit = ExitFailed
 
-func runMetaserver(ctx context.Context, a *App, in *Input) error {
-	c, err := serverConfig(a, in, cluster.Metaserver)
+type serverOptions struct {
+	listen, advertise, cluster, peers string
+	zone, rack                        string
+	id, copies, groups                int
+	join                              bool
+	metaservers                       []string
+}
+
+func (o *serverOptions) runMetaserver(ctx context.Context, a *App, in *Input) error {
+	c, err := o.serverConfig(a, in, cluster.Metaserver)
 	if err != nil {
 		return err
 	}
-	if c.Join = in.bool("join"); !c.Join {
-		c.Peers, err = metaPeers(in.text("peers"), c.ID, c.Address())
-	} else if in.text("peers") == "" {
+	if c.Join = o.join; !c.Join {
+		c.Peers, err = metaPeers(o.peers, c.ID, c.Address())
+	} else if o.peers == "" {
 		err = usage("--join needs --peers, the addresses of the cluster's metadata servers").WithHint("for example --peers ms1:7001,ms2:7001")
 	} else {
-		c.Peers, err = parseServerList("--peers", in.text("peers"))
+		c.Peers, err = parseServerList("--peers", o.peers)
 	}
 	if err != nil {
 		return err
@@ -34,22 +42,22 @@ func runMetaserver(ctx context.Context, a *App, in *Input) error {
 			return usage("--advertise is %s, but --peers lists this server as %s", c.Advertise, p.Address).WithHint("use the advertised addresses in --peers")
 		}
 	}
-	if c.Copies = in.number("copies"); c.Copies != 1 && c.Copies != 3 {
+	if c.Copies = o.copies; c.Copies != 1 && c.Copies != 3 {
 		return usage("--copies is %d, but must be 3 or 1", c.Copies)
 	}
-	if c.Groups = in.number("groups"); c.Groups < 1 || c.Groups > cluster.MaxGroups {
+	if c.Groups = o.groups; c.Groups < 1 || c.Groups > cluster.MaxGroups {
 		return usage("--groups is %d, but must be from 1 to %d", c.Groups, cluster.MaxGroups)
 	}
 	return a.serve(ctx, in, c)
 }
 
-func runChunkserver(ctx context.Context, a *App, in *Input) error {
-	c, err := serverConfig(a, in, cluster.Chunkserver)
+func (o *serverOptions) runChunkserver(ctx context.Context, a *App, in *Input) error {
+	c, err := o.serverConfig(a, in, cluster.Chunkserver)
 	if err != nil {
 		return err
 	}
-	c.Rack, c.Zone = in.text("rack"), in.text("zone")
-	for _, addr := range in.addrs("peers") {
+	c.Rack, c.Zone = o.rack, o.zone
+	for _, addr := range o.metaservers {
 		c.Peers = append(c.Peers, cluster.Peer{Address: addr})
 	}
 	if len(c.Peers) == 0 {
@@ -60,16 +68,16 @@ func runChunkserver(ctx context.Context, a *App, in *Input) error {
 
 // serve runs a server until ctx ends or its supervisor does.
 func (a *App) serve(ctx context.Context, in *Input, c cluster.ServerConfig) error {
-	cluster.WatchParent(in.number("parent-fd"), func() { os.Exit(abandonedExit) })
+	cluster.WatchParent(in.parentFD, func() { os.Exit(abandonedExit) })
 	return a.Deps.Run(ctx, c)
 }
 
-func serverConfig(a *App, in *Input, role string) (cluster.ServerConfig, error) {
+func (o *serverOptions) serverConfig(a *App, in *Input, role string) (cluster.ServerConfig, error) {
 	c := cluster.ServerConfig{
-		Role: role, Listen: in.text("listen"), Advertise: in.text("advertise"), KeyFile: in.text("key"), Copies: 3, Log: a.Stderr,
-		LogLevel: in.text("log-level"), LogFormat: logFormat(a),
+		Role: role, Listen: o.listen, Advertise: o.advertise, KeyFile: in.key, Copies: 3, Log: a.Stderr,
+		LogLevel: in.logLevel, LogFormat: logFormat(a),
 	}
-	id := in.number("id")
+	id := o.id
 	switch {
 	case c.Listen == "":
 		return c, usage("a server needs --listen, an address that the other servers can reach").WithHint("for example --listen " + role[:4] + "1:7001")
@@ -81,7 +89,7 @@ func serverConfig(a *App, in *Input, role string) (cluster.ServerConfig, error) 
 		return c, usage("--id is %d, but must be at most %d", id, uint32(math.MaxUint32))
 	}
 	c.ID = uint32(id)
-	if v := in.text("cluster"); v != "" {
+	if v := o.cluster; v != "" {
 		b, err := hex.DecodeString(v)
 		if err != nil || len(b) != len(c.Cluster) {
 			return c, usage("--cluster is %q, but must be %d bytes in hex", v, len(c.Cluster))
@@ -89,7 +97,7 @@ func serverConfig(a *App, in *Input, role string) (cluster.ServerConfig, error) 
 		copy(c.Cluster[:], b)
 	}
 	var err error
-	if c.Data, err = filepath.Abs(in.text("data")); err != nil {
+	if c.Data, err = filepath.Abs(in.data); err != nil {
 		return c, usage("--data: %v", err)
 	}
 	return c, nil

@@ -17,39 +17,46 @@ import (
 // servedKind is "agent" or "function"; both have the same commands.
 type servedKind string
 
-func (k servedKind) commands() []*Command {
-	kind := string(k)
+type servingOptions struct {
+	dataDir, method, path, body string
+	lines                       int
+}
+
+func (k servedKind) commands(in *Input) []*Command {
+	o, kind := new(servingOptions), string(k)
 	name := []Arg{{Name: "NAME", Help: kind + " name"}}
-	flags := []Flag{dataFlag, timeoutFlag("the control plane")}
+	flags := []Flag{in.dataFlag(), in.timeoutFlag("the control plane")}
 	return []*Command{
 		{Name: kind + " list", Run: k.list, Flags: flags, Summary: "list " + kind + "s"},
 		{Name: kind + " get", Run: k.get, Args: name, Flags: flags, Summary: "show the " + kind + "'s status, settings and events"},
 		{
-			Name: kind + " logs", Run: k.logs, Args: name, Summary: "print the " + kind + "'s output and latest build log",
-			Flags: append([]Flag{{Name: "lines", Short: "n", Type: Number, Value: "N", Default: "1000", NoEnv: true, Help: "number of lines"}}, flags...),
+			Name: kind + " logs", Run: k.logs(o), Args: name, Summary: "print the " + kind + "'s output and latest build log",
+			Flags: append([]Flag{{
+				Name: "lines", Short: "n", To: intVar(&o.lines), Value: "N", Default: "1000", NoEnv: true, Help: "number of lines",
+			}}, flags...),
 		},
 		{Name: kind + " delete", Run: k.delete, Args: name, Flags: flags, Summary: "delete the " + kind + " and its logs"},
-		k.runCommand(),
+		k.runCommand(in),
 	}
 }
 
 // runCommand also serves models.
-func (k servedKind) runCommand() *Command {
-	kind := string(k)
+func (k servedKind) runCommand(in *Input) *Command {
+	o, kind := new(servingOptions), string(k)
 	name := []Arg{{Name: "NAME", Help: kind + " name"}}
-	timeout := timeoutFlag("the response")
+	timeout := in.timeoutFlag("the response")
 	timeout.Default = "15m"
 	return &Command{
-		Name: "run " + kind, Run: k.run, Args: name, Summary: "send a request to a deployed " + kind,
+		Name: "run " + kind, Run: k.run(o), Args: name, Summary: "send a request to a deployed " + kind,
 		Help: "Prints the response body as it arrives, and fails unless the status is 2xx. Unlike in other commands, --data is the request body.",
 		Flags: []Flag{
-			{Name: "data", Short: "d", Type: Text, Value: "JSON", NoEnv: true, Help: "request body"},
+			{Name: "data", Short: "d", To: stringVar(&o.body), Value: "JSON", NoEnv: true, Help: "request body"},
 			{
-				Name: "path", Type: Text, Value: "PATH",
+				Name: "path", To: stringVar(&o.path), Value: "PATH",
 				Default: map[servedKind]string{"agent": "/", "function": "/mcp", "model": "/"}[k], NoEnv: true, Help: "request path",
 			},
-			{Name: "method", Type: Text, Value: "METHOD", Default: http.MethodPost, NoEnv: true, Help: "HTTP method"},
-			{Name: "data-dir", Type: Text, Value: "DIR", NoEnv: true, Help: "data directory (default: $AGENTDRIVE_DATA, or ./data)"},
+			{Name: "method", To: stringVar(&o.method), Value: "METHOD", Default: http.MethodPost, NoEnv: true, Help: "HTTP method"},
+			{Name: "data-dir", To: stringVar(&o.dataDir), Value: "DIR", NoEnv: true, Help: "data directory (default: $AGENTDRIVE_DATA, or ./data)"},
 			timeout,
 		},
 	}
@@ -88,49 +95,47 @@ func (k servedKind) delete(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
-func (k servedKind) logs(ctx context.Context, a *App, in *Input) error {
-	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
-		var pages map[string]struct {
-			Logs []struct {
-				Timestamp string `json:"timestamp"`
-				Message   string `json:"message"`
-			} `json:"logs"`
-		}
-		query := url.Values{"resourceType": {k.plural()}, "workloadIds": in.Args, "limit": {strconv.Itoa(in.number("lines"))}}
-		if err := c.Call(ctx, http.MethodGet, "/observability/logs?"+query.Encode(), nil, &pages); err != nil {
+func (k servedKind) logs(o *servingOptions) runFunc {
+	return func(ctx context.Context, a *App, in *Input) error {
+		return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+			var pages map[string]struct {
+				Logs []struct {
+					Timestamp string `json:"timestamp"`
+					Message   string `json:"message"`
+				} `json:"logs"`
+			}
+			query := url.Values{"resourceType": {k.plural()}, "workloadIds": in.Args, "limit": {strconv.Itoa(o.lines)}}
+			if err := c.Call(ctx, http.MethodGet, "/observability/logs?"+query.Encode(), nil, &pages); err != nil {
+				return err
+			}
+			page := pages[in.Args[0]]
+			slices.Reverse(page.Logs)
+			var lines []string
+			for _, line := range page.Logs {
+				lines = append(lines, fmt.Sprintf("%.19sZ %s", line.Timestamp, line.Message))
+			}
+			return a.result(page, "%s", strings.Join(lines, "\n"))
+		})
+	}
+}
+
+// checkRequest is for the commands whose --data is the request body. It also finds their
+// data directory.
+func (a *App) checkRequest(in *Input, body, dataDir string) error {
+	if body != "" && !json.Valid([]byte(body)) {
+		return usage("--data is not valid JSON").WithHint("name the data directory with --data-dir")
+	}
+	in.data = cmp.Or(dataDir, lookupEnv(a.Env, dataVariable), defaultData)
+	return nil
+}
+
+func (k servedKind) run(o *servingOptions) runFunc {
+	return func(ctx context.Context, a *App, in *Input) error {
+		if err := a.checkRequest(in, o.body, o.dataDir); err != nil {
 			return err
 		}
-		page := pages[in.Args[0]]
-		slices.Reverse(page.Logs)
-		var lines []string
-		for _, line := range page.Logs {
-			lines = append(lines, fmt.Sprintf("%.19sZ %s", line.Timestamp, line.Message))
-		}
-		return a.result(page, "%s", strings.Join(lines, "\n"))
-	})
-}
-
-// requestBody returns --data, and puts the data directory in its place.
-func (a *App) requestBody(in *Input) (string, error) {
-	body, dir := in.text("data"), dataFlag.Default
-	if body != "" && !json.Valid([]byte(body)) {
-		return "", usage("--data is not valid JSON").WithHint("name the data directory with --data-dir")
+		return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+			return c.Invoke(ctx, strings.ToUpper(o.method), k.path(in)+"/"+strings.TrimPrefix(o.path, "/"), o.body, a.Stdout)
+		})
 	}
-	for _, pair := range a.Env {
-		if value, ok := strings.CutPrefix(pair, dataFlag.Env()+"="); ok {
-			dir = cmp.Or(value, dir)
-		}
-	}
-	in.values[dataFlag.Name] = cmp.Or(in.text("data-dir"), dir)
-	return body, nil
-}
-
-func (k servedKind) run(ctx context.Context, a *App, in *Input) error {
-	body, err := a.requestBody(in)
-	if err != nil {
-		return err
-	}
-	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
-		return c.Invoke(ctx, strings.ToUpper(in.text("method")), k.path(in)+"/"+strings.TrimPrefix(in.text("path"), "/"), body, a.Stdout)
-	})
 }

@@ -19,17 +19,22 @@ import (
 // Defaults are omitted, so that a later version can change them.
 type settings map[string]string
 
-func rememberedFlags() []Flag {
-	names := []string{"api", "gateway", "gateway-url", "max-lifetime", "no-net-admin", "regions", "no-controlplane", "no-respawn", "log-level"}
-	return append(slices.DeleteFunc(upCommand().Flags, func(f Flag) bool { return !slices.Contains(names, f.Name) }), edgeFlags()...)
+// rememberedFlags returns those among the flags of `up`.
+func rememberedFlags(in *Input) []*flagValue {
+	names := []string{"no-controlplane", "no-respawn", "log-level"}
+	var platform platformOptions
+	for _, f := range slices.Concat(platform.apiFlags(), platform.edgeFlags()) {
+		names = append(names, f.Name)
+	}
+	return slices.DeleteFunc(slices.Clone(in.flags), func(f *flagValue) bool { return !slices.Contains(names, f.Name) })
 }
 
 func settingsFile(d cluster.Dir) string { return filepath.Join(string(d), "settings.json") }
 
 func settingsOf(in *Input) settings {
 	s := settings{}
-	for _, f := range rememberedFlags() {
-		if v := in.text(f.Name); v != f.Default && (f.Type != Bool || in.bool(f.Name)) {
+	for _, f := range rememberedFlags(in) {
+		if v := f.String(); v != f.Default && (f.To.Type != Bool || v == "true") {
 			s[f.Name] = v
 		}
 	}
@@ -67,9 +72,9 @@ func (a *App) restoreSettings(in *Input, d cluster.Dir) error {
 		return err
 	}
 	var restored []string
-	for _, f := range rememberedFlags() {
-		if v, ok := saved[f.Name]; ok && !in.given[f.Name] && !in.fromEnv[f.Name] {
-			if in.values[f.Name], err = normalize(f, f.Name+" in "+settingsFile(d), v); err != nil {
+	for _, f := range rememberedFlags(in) {
+		if v, ok := saved[f.Name]; ok && f.count == 0 && !f.fromEnv {
+			if err := f.To.set(f.Name+" in "+settingsFile(d), v); err != nil {
 				return err
 			}
 			restored = append(restored, "--"+f.Name+"="+v)
@@ -83,12 +88,12 @@ func (a *App) restoreSettings(in *Input, d cluster.Dir) error {
 
 // checkRunningSettings fails if a flag differs from what the running cluster uses.
 // A differing environment variable is only a warning: it may be meant for other commands.
-func (a *App) checkRunningSettings(in *Input, d cluster.Dir) error {
+func (a *App) checkRunningSettings(in *Input, o *upOptions, d cluster.Dir) error {
 	config, err := cluster.Load(d)
 	if err != nil {
 		return err
 	}
-	if want, have := in.number("groups"), max(config.Groups, 1); want != 0 && want != have {
+	if want, have := o.groups, max(config.Groups, 1); want != 0 && want != have {
 		return errs.E("up", errs.Refused, "the cluster is already running with --groups "+strconv.Itoa(have), nil).
 			WithHint("the number of groups is fixed at creation; use another --data directory for a new cluster")
 	}
@@ -97,10 +102,10 @@ func (a *App) checkRunningSettings(in *Input, d cluster.Dir) error {
 		return err
 	}
 	wanted := settingsOf(in)
-	for _, f := range rememberedFlags() {
+	for _, f := range rememberedFlags(in) {
 		switch {
 		case wanted[f.Name] == running[f.Name]:
-		case running != nil && in.given[f.Name]:
+		case running != nil && f.count > 0:
 			return errs.E("up", errs.Refused, fmt.Sprintf("cannot change --%s while the cluster is running", f.Name), nil).
 				WithHint("run `agentdrive down`, then repeat this command; sandboxes lose their files outside drives")
 		default:

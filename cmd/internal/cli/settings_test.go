@@ -60,7 +60,7 @@ func TestCredentialFilesWithBOM(t *testing.T) {
 	if _, err := trust.Load(file); err != nil {
 		t.Error(err)
 	}
-	in := &Input{values: map[string]string{"token-file": file}}
+	in := &Input{tokenFile: file}
 	if token, err := readToken(in); token != secret || err != nil {
 		t.Errorf("%q, %v", token, err)
 	}

@@ -14,9 +14,14 @@ import (
 	"agentdrive/internal/errs"
 )
 
-func statsCommand() *Command {
+type statsOptions struct {
+	all bool
+}
+
+func statsCommand(in *Input) *Command {
+	o := new(statsOptions)
 	return &Command{
-		Name: "stats", Run: runStats, Summary: "show a mount's request, lease and latency metrics",
+		Name: "stats", Run: o.runStats, Summary: "show a mount's request, lease and latency metrics",
 		Help: `Counters start at mount time. Zero values are hidden unless --all is given. Histograms show the
 count, median and 99th percentile.
 
@@ -25,9 +30,9 @@ its own port. The API port serves /metrics (control plane) and /metrics/mounts (
 administrator's key (Authorization: Bearer KEY). See docs/reference/metrics.md.`,
 		Args: []Arg{{Name: "DIR", Optional: true, Help: "the mount point (default: totals for all sandbox mounts on this host)"}},
 		Flags: []Flag{
-			dataFlag,
-			{Name: "all", NoEnv: true, Help: "include zero values and Go runtime metrics"},
-			timeoutFlag("the mount daemon"),
+			in.dataFlag(),
+			{Name: "all", To: boolVar(&o.all), NoEnv: true, Help: "include zero values and Go runtime metrics"},
+			in.timeoutFlag("the mount daemon"),
 		},
 		Examples: []Example{
 			{"agentdrive stats /mnt/demo", ""},
@@ -44,8 +49,8 @@ type stats struct {
 	Metrics []mountd.Metric `json:"metrics"`
 }
 
-func runStats(ctx context.Context, a *App, in *Input) error {
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+func (o *statsOptions) runStats(ctx context.Context, a *App, in *Input) error {
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	dir, list, err := statsOf(ctx, in)
 	if err != nil {
@@ -64,7 +69,7 @@ func runStats(ctx context.Context, a *App, in *Input) error {
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "METRIC\tVALUE\t")
 	for _, m := range list {
-		if (m.Value == 0 && m.Count == 0 || !strings.HasPrefix(m.Name, "agentdrive_")) && !in.bool("all") {
+		if (m.Value == 0 && m.Count == 0 || !strings.HasPrefix(m.Name, "agentdrive_")) && !o.all {
 			continue
 		}
 		fmt.Fprintf(w, "%s\t%s\t\n", metricName(&m), metricValue(&m))

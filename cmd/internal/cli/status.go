@@ -24,11 +24,18 @@ const (
 	lookEvery   = 200 * time.Millisecond // while waiting for a state
 )
 
-func runStatus(ctx context.Context, a *App, in *Input) error {
-	if in.bool("wait") {
-		return a.waitStatus(ctx, in)
+type statusOptions struct {
+	wait  bool
+	state string
+
+	stateGiven bool
+}
+
+func (o *statusOptions) runStatus(ctx context.Context, a *App, in *Input) error {
+	if o.wait {
+		return a.waitStatus(ctx, in, o)
 	}
-	if in.given["for"] || in.given["timeout"] {
+	if o.stateGiven || in.timeoutGiven {
 		return usage("--for and --timeout go with --wait").WithHint("add --wait")
 	}
 	st, err := a.look(ctx, in)
@@ -45,12 +52,12 @@ func runStatus(ctx context.Context, a *App, in *Input) error {
 }
 
 // waitStatus looks until the wanted state is there.
-func (a *App) waitStatus(ctx context.Context, in *Input) error {
-	wctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+func (a *App) waitStatus(ctx context.Context, in *Input, o *statusOptions) error {
+	wctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
-	want := in.text("for")
+	want := o.state
 	// An upgrade waits between its steps, when some servers are too old to confirm their health.
-	upgrading := !in.given["for"]
+	upgrading := !o.stateGiven
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
 	var last *admin.Status
@@ -72,7 +79,7 @@ func (a *App) waitStatus(ctx context.Context, in *Input) error {
 			continue
 		case <-wctx.Done():
 		}
-		msg := fmt.Sprintf("not %s after %v", want, in.duration("timeout"))
+		msg := fmt.Sprintf("not %s after %v", want, in.timeout)
 		if ctx.Err() != nil {
 			return errs.E("status", errs.Interrupted, "", ctx.Err())
 		}
@@ -115,7 +122,7 @@ func (a *App) look(ctx context.Context, in *Input) (*admin.Status, error) {
 	if err != nil && !errs.Is(err, errs.Unavailable) && !errs.Is(err, errs.Timeout) {
 		return nil, err
 	}
-	if in.addrs("servers") == nil {
+	if in.servers == nil {
 		config, cerr := cluster.Load(d)
 		if cerr != nil {
 			return nil, cerr

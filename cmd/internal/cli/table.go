@@ -18,7 +18,7 @@ type Arg struct {
 // Example is a command line and what it does.
 type Example struct{ Line, Does string }
 
-// Command is one verb.
+// Command is one command.
 type Command struct {
 	Name     string // "mount", "drive create"
 	Summary  string // one line, no full stop
@@ -28,30 +28,14 @@ type Command struct {
 	Examples []Example
 	Hidden   bool
 	Daemon   bool // long-running: serves pprof
-	Run      func(ctx context.Context, a *App, in *Input) error
+	Run      runFunc
 }
 
+type runFunc func(ctx context.Context, a *App, in *Input) error
+
+// allFlags describes the flags of c, with those that every command has.
 func (c *Command) allFlags() []Flag {
-	return append(c.Flags[:len(c.Flags):len(c.Flags)], jsonFlag, helpFlag)
-}
-
-// Flags that several verbs share.
-var (
-	jsonFlag     = Flag{Name: "json", Help: "print the result as JSON, and errors as JSON on standard error"}
-	helpFlag     = Flag{Name: "help", Short: "h", NoEnv: true, Help: "show help"}
-	dataFlag     = Flag{Name: "data", Type: Text, Value: "DIR", Default: "./data", Help: "data directory of the local cluster and mounts"}
-	serversFlag  = Flag{Name: "servers", Type: Addrs, Value: "HOST:PORT,...", Help: "metadata servers of a remote cluster"}
-	keyFlag      = Flag{Name: "key", Type: Text, Value: "FILE", Help: "cluster key file (default: the local cluster's key)"}
-	logLevelFlag = Flag{
-		Name: "log-level", Type: Choice, Value: "LEVEL", Default: "info",
-		Choices: []string{"debug", "info", "warn", "error"}, Help: "minimum log level",
-	}
-	readyFlag  = Flag{Name: "ready-fd", Type: Number, Value: "FD", Hidden: true}
-	parentFlag = Flag{Name: "parent-fd", Type: Number, Value: "FD", Hidden: true}
-)
-
-func timeoutFlag(what string) Flag {
-	return Flag{Name: "timeout", Type: Duration, Value: "TIME", Default: "60s", Help: "how long to wait for " + what}
+	return slices.Concat(c.Flags, []Flag{new(Input).jsonFlag(), helpFlag()})
 }
 
 func find(name string) *Command {
@@ -69,43 +53,43 @@ type section struct {
 	commands []*Command
 }
 
-// table caches buildSections, which one command line needs many times.
+// table caches a command table whose flags are only described, never parsed.
 var table struct {
 	once     sync.Once
 	sections []section
 }
 
 func sections() []section {
-	table.once.Do(func() { table.sections = buildSections() })
+	table.once.Do(func() { table.sections = buildSections(new(Input)) })
 	return table.sections
 }
 
 // buildSections is the command table. A name of two words, such as "drive create",
-// makes a subcommand.
-func buildSections() []section {
+// makes a subcommand. The flags are bound to in and to new options structs.
+func buildSections(in *Input) []section {
 	return []section{
-		{"Cluster", []*Command{upCommand(), downCommand(), statusCommand(), logsCommand(), doctorCommand(), versionCommand()}},
-		{"Storage", slices.Concat(driveCommands(), tokenCommands(), volumeCommands(), volumeTemplateCommands())},
+		{"Cluster", []*Command{upCommand(in), downCommand(in), statusCommand(in), logsCommand(in), doctorCommand(in), versionCommand()}},
+		{"Storage", slices.Concat(driveCommands(in), tokenCommands(in), volumeCommands(in), volumeTemplateCommands(in))},
 		{
 			"Mounts", []*Command{
-				mountCommand(), umountCommand(), syncCommand(), quiesceCommand(), resumeCommand(),
-				reloadCommand(), detachAllCommand(), watchCommand(), statsCommand(),
+				mountCommand(in), umountCommand(in), syncCommand(in), quiesceCommand(in), resumeCommand(in),
+				reloadCommand(in), detachAllCommand(in), watchCommand(in), statsCommand(in),
 			},
 		},
-		{"Sandboxes", slices.Concat(sandboxCommands(), imageCommands(), []*Command{deployCommand(), envCommand()})},
-		{"Agents and functions", slices.Concat(servedKind("agent").commands(), servedKind("function").commands())},
-		{"Jobs", jobCommands()},
-		{"Models and policies", modelCommands()},
-		{"Observability", telemetryCommands()},
-		{"Backups and checks", []*Command{backupCommand(), restoreCommand(), fsckCommand()}},
-		{"Benchmarks", benchCommands()},
-		{"Membership", append(membershipCommands(), ownershipCommands()...)},
+		{"Sandboxes", slices.Concat(sandboxCommands(in), imageCommands(in), []*Command{deployCommand(in), envCommand(in)})},
+		{"Agents and functions", slices.Concat(servedKind("agent").commands(in), servedKind("function").commands(in))},
+		{"Jobs", jobCommands(in)},
+		{"Models and policies", modelCommands(in)},
+		{"Observability", telemetryCommands(in)},
+		{"Backups and checks", []*Command{backupCommand(in), restoreCommand(in), fsckCommand(in)}},
+		{"Benchmarks", benchCommands(in)},
+		{"Membership", append(membershipCommands(in), ownershipCommands(in)...)},
 		{"Servers", []*Command{
-			keyCommand(), metaserverCommand(), chunkserverCommand(), proxyCommand(), controlplaneCommand(),
-			mounterCommand(), mountHelperCommand(), guestCommand(), mcpBridgeCommand(),
+			keyCommand(in), metaserverCommand(in), chunkserverCommand(in), proxyCommand(in), controlplaneCommand(in),
+			mounterCommand(in), mountHelperCommand(), guestCommand(), mcpBridgeCommand(),
 			codeModeCommand(), confineCommand(),
 		}},
-		{"Kubernetes", kubernetesCommands()},
+		{"Kubernetes", kubernetesCommands(in)},
 	}
 }
 
@@ -118,9 +102,10 @@ func Commands() []*Command {
 	return all
 }
 
-func upCommand() *Command {
+func upCommand(in *Input) *Command {
+	o := new(upOptions)
 	return &Command{
-		Name: "up", Run: runUp, Daemon: true, Summary: "start a cluster on this machine",
+		Name: "up", Run: o.runUp, Daemon: true, Summary: "start a cluster on this machine",
 		Help: `Starts the cluster in the data directory, creating it on first use, and prints "ready" once it
 is serving. Runs until SIGTERM or Ctrl-C, or in the background with --detach.
 
@@ -135,16 +120,19 @@ not.
 Settings are saved in the data directory and reused until you pass another value, such as
 --no-controlplane=false. They cannot change while the cluster is running. The number of nodes is fixed at
 creation. The servers exit when "up" does, even on kill -9, and the next "up" resumes from the same data.`,
-		Flags: append([]Flag{
-			dataFlag,
-			{Name: "nodes", Type: Number, Value: "N", Help: "number of nodes: 1, or 3 to 9 (default: 1 for a new cluster)"},
-			{Name: "groups", Type: Number, Value: "N", Help: "number of Raft groups to spread drives over; fixed at creation (default: 1 for a new cluster)"},
-			{Name: "detach", NoEnv: true, Help: "run in the background, return when ready"},
-			{Name: "no-respawn", Help: "do not restart servers that exit"},
-			apiFlag, gatewayFlag, gatewayURLFlag, lifetimeFlag, netAdminFlag, regionsFlag,
-			{Name: "no-controlplane", Help: "run storage only, without the API or sandboxes"},
-			timeoutFlag("the cluster to start"), logLevelFlag, readyFlag,
-		}, edgeFlags()...),
+		Flags: slices.Concat([]Flag{
+			in.dataFlag(),
+			{Name: "nodes", To: intVar(&o.nodes), Value: "N", Help: "number of nodes: 1, or 3 to 9 (default: 1 for a new cluster)"},
+			{
+				Name: "groups", To: intVar(&o.groups), Value: "N",
+				Help: "number of Raft groups to spread drives over; fixed at creation (default: 1 for a new cluster)",
+			},
+			{Name: "detach", To: boolVar(&o.detach), NoEnv: true, Help: "run in the background, return when ready"},
+			{Name: "no-respawn", To: boolVar(&o.noRespawn), Help: "do not restart servers that exit"},
+		}, o.apiFlags(), []Flag{
+			{Name: "no-controlplane", To: boolVar(&o.noControlplane), Help: "run storage only, without the API or sandboxes"},
+			in.timeoutFlag("the cluster to start"), in.logLevelFlag(), in.readyFlag(),
+		}, o.edgeFlags()),
 		Examples: []Example{
 			{"agentdrive up", "one process, one copy, in ./data"},
 			{"agentdrive up --nodes 3 --detach", "three nodes, in the background"},
@@ -152,9 +140,10 @@ creation. The servers exit when "up" does, even on kill -9, and the next "up" re
 	}
 }
 
-func downCommand() *Command {
+func downCommand(in *Input) *Command {
+	o := new(downOptions)
 	return &Command{
-		Name: "down", Run: runDown, Summary: "stop the cluster on this machine and its mounts",
+		Name: "down", Run: o.runDown, Summary: "stop the cluster on this machine and its mounts",
 		Help: `Stops all sandboxes, flushes and unmounts the data directory's mounts, then stops the servers.
 Processes that still have files open on a mount are listed and disconnected after the flush. Succeeds if nothing
 is running.
@@ -163,8 +152,8 @@ Volumes are detached. Data on drives and volumes is kept. Sandboxes lose their p
 drives: the next "up" recreates them from their images and remounts their drives. Host mounts must be mounted
 again.`,
 		Flags: []Flag{
-			dataFlag, timeoutFlag("servers to stop before killing them"), {
-				Name: "force", NoEnv: true, Help: "discard buffered writes that cannot be flushed, and report the amount",
+			in.dataFlag(), in.timeoutFlag("servers to stop before killing them"), {
+				Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "discard buffered writes that cannot be flushed, and report the amount",
 			},
 		},
 		Examples: []Example{
@@ -173,9 +162,10 @@ again.`,
 	}
 }
 
-func statusCommand() *Command {
+func statusCommand(in *Input) *Command {
+	o := new(statusOptions)
 	return &Command{
-		Name: "status", Run: runStatus, Summary: "show cluster health, servers, drives and mounts",
+		Name: "status", Run: o.runStatus, Summary: "show cluster health, servers, drives and mounts",
 		Help: `A cluster is healthy when every server, Raft group, block, S3 object and volume has been
 confirmed good; whatever cannot be checked is listed as a problem. It is serving when enough servers are up to
 accept reads and writes.
@@ -184,13 +174,13 @@ Exits with 0 if healthy, 7 if degraded and 5 if no server responds. With --wait,
 reached and 5 on timeout. Without --for, the wait also ends when the only problem is that some servers are too
 old to be checked, as between the steps of an upgrade.`,
 		Flags: []Flag{
-			dataFlag, serversFlag, keyFlag,
-			{Name: "wait", NoEnv: true, Help: "wait until the cluster reaches the state given by --for"},
+			in.dataFlag(), in.serversFlag(), in.keyFlag(),
+			{Name: "wait", To: boolVar(&o.wait), NoEnv: true, Help: "wait until the cluster reaches the state given by --for"},
 			{
-				Name: "for", Type: Choice, Value: "STATE", Default: "healthy", Choices: []string{"healthy", "serving", "balanced"},
+				Name: "for", To: choiceVar(&o.state, "healthy", "serving", "balanced"), Given: &o.stateGiven, Value: "STATE", Default: "healthy",
 				NoEnv: true, Help: "state to wait for; balanced is healthy with no blocks left to move or convert",
 			},
-			timeoutFlag("the state requested with --wait"),
+			in.timeoutFlag("the state requested with --wait"),
 		},
 		Examples: []Example{
 			{"agentdrive status", ""},
@@ -200,14 +190,15 @@ old to be checked, as between the steps of an upgrade.`,
 	}
 }
 
-func logsCommand() *Command {
+func logsCommand(in *Input) *Command {
+	o := new(logsOptions)
 	return &Command{
-		Name: "logs", Run: runLogs, Summary: "show the logs of local servers and mounts",
+		Name: "logs", Run: o.runLogs, Summary: "show the logs of local servers and mounts",
 		Args: []Arg{{Name: "ROLE", Optional: true, Help: "a role (metaserver, chunkserver, controlplane, up, mount) or one server, such as metaserver-2"}},
 		Flags: []Flag{
-			dataFlag,
-			{Name: "follow", Short: "f", NoEnv: true, Help: "keep printing new lines"},
-			{Name: "lines", Short: "n", Type: Number, Value: "N", Default: "20", NoEnv: true, Help: "number of recent lines to show from each log"},
+			in.dataFlag(),
+			{Name: "follow", To: boolVar(&o.follow), Short: "f", NoEnv: true, Help: "keep printing new lines"},
+			{Name: "lines", Short: "n", To: intVar(&o.lines), Value: "N", Default: "20", NoEnv: true, Help: "number of recent lines to show from each log"},
 		},
 		Examples: []Example{
 			{"agentdrive logs chunkserver -f", "watch all chunkservers"},
@@ -216,20 +207,25 @@ func logsCommand() *Command {
 	}
 }
 
-func driveCommands() []*Command {
+func driveCommands(in *Input) []*Command {
+	o := new(driveOptions)
 	name := []Arg{{Name: "NAME", Help: "name of the drive"}}
-	timeout := timeoutFlag("the servers")
+	timeout := in.timeoutFlag("the servers")
 	return []*Command{
 		{
-			Name: "drive create", Run: runDriveCreate, Summary: "create a drive", Args: name,
-			Help:     "A drive is an independent filesystem. Many clients can mount it, or a subtree of it, at the same time.",
-			Flags:    []Flag{dataFlag, serversFlag, keyFlag, {Name: "if-not-exists", NoEnv: true, Help: "succeed if the drive already exists"}, timeout},
+			Name: "drive create", Run: o.runDriveCreate, Summary: "create a drive", Args: name,
+			Help: "A drive is an independent filesystem. Many clients can mount it, or a subtree of it, at the same time.",
+			Flags: []Flag{
+				in.dataFlag(), in.serversFlag(), in.keyFlag(), {
+					Name: "if-not-exists", To: boolVar(&o.ifNotExists), NoEnv: true, Help: "succeed if the drive already exists",
+				}, timeout,
+			},
 			Examples: []Example{{"agentdrive drive create demo", ""}},
 		},
-		{Name: "drive list", Run: runDriveList, Summary: "list all drives", Flags: []Flag{dataFlag, serversFlag, keyFlag, timeout}},
-		{Name: "drive get", Run: runDriveGet, Summary: "show one drive", Args: name, Flags: []Flag{dataFlag, serversFlag, keyFlag, timeout}},
+		{Name: "drive list", Run: runDriveList, Summary: "list all drives", Flags: []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), timeout}},
+		{Name: "drive get", Run: runDriveGet, Summary: "show one drive", Args: name, Flags: []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), timeout}},
 		{
-			Name: "drive set", Run: runDriveSet, Summary: "set a drive's quotas and its policy for cold blocks", Args: name,
+			Name: "drive set", Run: o.runDriveSet, Summary: "set a drive's quotas and its policy for cold blocks", Args: name,
 			Help: `Operations that would exceed a quota fail with EDQUOT ("disk quota exceeded"), and df reports
 the quota as the filesystem size. The file quota counts inodes of all types, including deleted files that are
 still open. Holes in sparse files do not count toward the byte quota.
@@ -239,14 +235,14 @@ A quota below current usage stops growth but deletes nothing. Settings that you 
 With --erasure or --tier, blocks are converted in the background once they are old enough. The chunk servers
 reach S3 with their own AWS environment variables.`,
 			Flags: append([]Flag{
-				dataFlag, serversFlag, keyFlag,
+				in.dataFlag(), in.serversFlag(), in.keyFlag(),
 				{
-					Name: "max-bytes", Type: Size, Value: "SIZE", NoEnv: true,
+					Name: "max-bytes", To: sizeVar(&o.maxBytes), Value: "SIZE", NoEnv: true,
 					Help: "byte quota, such as 500M, 1.5G or 2TB (K = KiB = 1024, KB = 1000); 0 or none for no limit",
 				},
-				{Name: "max-files", Type: Count, Value: "N", NoEnv: true, Help: "file quota; 0 or none for no limit"},
+				{Name: "max-files", To: countVar(&o.maxFiles), Value: "N", NoEnv: true, Help: "file quota; 0 or none for no limit"},
 				timeout,
-			}, tierFlags()...),
+			}, o.tierFlags()...),
 			Examples: []Example{
 				{"agentdrive drive set demo --max-bytes 10GiB --max-files 1000000", ""},
 				{"agentdrive drive set demo --max-bytes none", "remove the byte quota"},
@@ -255,18 +251,23 @@ reach S3 with their own AWS environment variables.`,
 			},
 		},
 		{
-			Name: "drive delete", Run: runDriveDelete, Summary: "delete a drive and everything in it", Args: name,
-			Help:  "Fails if the drive is mounted anywhere. With --force it is deleted anyway, and its mounts return errors.",
-			Flags: []Flag{dataFlag, serversFlag, keyFlag, {Name: "force", NoEnv: true, Help: "delete the drive even if it is mounted"}, timeout},
+			Name: "drive delete", Run: o.runDriveDelete, Summary: "delete a drive and everything in it", Args: name,
+			Help: "Fails if the drive is mounted anywhere. With --force it is deleted anyway, and its mounts return errors.",
+			Flags: []Flag{
+				in.dataFlag(), in.serversFlag(), in.keyFlag(), {
+					Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "delete the drive even if it is mounted",
+				}, timeout,
+			},
 		},
 	}
 }
 
 const appendOnlyHelp = "allow only creating files and directories and appending to files"
 
-func mountCommand() *Command {
+func mountCommand(in *Input) *Command {
+	o := new(mountOptions)
 	return &Command{
-		Name: "mount", Run: runMount, Daemon: true, Summary: "mount a drive, or a subtree of it",
+		Name: "mount", Run: o.runMount, Daemon: true, Summary: "mount a drive, or a subtree of it",
 		Help: `Starts a background daemon and returns once the drive is mounted. DIR must be empty and is
 created if missing. Repeating an identical mount succeeds and changes nothing.
 
@@ -276,22 +277,22 @@ The mount must reach the metadata servers and the chunk servers, directly or thr
 chunk server answers within 10 s.`,
 		Args: []Arg{{Name: "DRIVE", Help: "name of the drive"}, {Name: "DIR", Help: "empty or new directory"}},
 		Flags: []Flag{
-			dataFlag, serversFlag, keyFlag,
-			{Name: "path", Type: Text, Value: "/SUB", Default: "/", NoEnv: true, Help: "subtree to mount"},
-			tokenFileFlag, proxyFlag,
-			{Name: "read-only", Help: "allow reading only"},
-			{Name: "append-only", Help: appendOnlyHelp},
+			in.dataFlag(), in.serversFlag(), in.keyFlag(),
+			{Name: "path", To: stringVar(&o.path), Value: "/SUB", Default: "/", NoEnv: true, Help: "subtree to mount"},
+			in.tokenFileFlag(), in.proxyFlag(),
+			{Name: "read-only", To: boolVar(&o.readOnly), Help: "allow reading only"},
+			{Name: "append-only", To: boolVar(&o.appendOnly), Help: appendOnlyHelp},
 			{
-				Name: "strict",
+				Name: "strict", To: boolVar(&o.strict),
 				Help: "make every change durable before acknowledging it; " +
 					"otherwise a crash of this host can lose recent writes that were not fsynced",
 			},
-			{Name: "allow-other", Help: "allow access by other users, subject to file permissions"},
-			{Name: "acl", Help: "store and enforce POSIX ACLs; access by users other than a file's owner becomes slower"},
-			{Name: "inotify", Help: "raise inotify events for changes by other mounts"},
-			{Name: "foreground", NoEnv: true, Help: "serve in this process until unmounted or SIGTERM"},
-			{Name: "metrics", Type: Address, Value: "HOST:PORT", NoEnv: true, Help: "serve Prometheus metrics at this address"},
-			cacheSizeFlag, timeoutFlag("the mount"), logLevelFlag, readyFlag,
+			{Name: "allow-other", To: boolVar(&o.allowOther), Help: "allow access by other users, subject to file permissions"},
+			{Name: "acl", To: boolVar(&o.acl), Help: "store and enforce POSIX ACLs; access by users other than a file's owner becomes slower"},
+			{Name: "inotify", To: boolVar(&o.inotify), Help: "raise inotify events for changes by other mounts"},
+			{Name: "foreground", To: boolVar(&o.foreground), NoEnv: true, Help: "serve in this process until unmounted or SIGTERM"},
+			{Name: "metrics", To: addressVar(&o.metrics), Value: "HOST:PORT", NoEnv: true, Help: "serve Prometheus metrics at this address"},
+			cacheSizeFlag(&o.cacheSize), in.timeoutFlag("the mount"), in.logLevelFlag(), in.readyFlag(),
 		},
 		Examples: []Example{
 			{"agentdrive mount demo /mnt/demo", "the whole drive"},
@@ -301,9 +302,10 @@ chunk server answers within 10 s.`,
 	}
 }
 
-func umountCommand() *Command {
+func umountCommand(in *Input) *Command {
+	o := new(umountOptions)
 	return &Command{
-		Name: "umount", Run: runUmount, Summary: "flush and unmount",
+		Name: "umount", Run: o.runUmount, Summary: "flush and unmount",
 		Help: `Flushes buffered writes to the servers, then unmounts. If files are open, it fails and lists the
 processes that use them. --lazy detaches the mount now and keeps serving open files until they are closed.
 --force disconnects them without flushing and reports how much was discarded.
@@ -311,41 +313,45 @@ processes that use them. --lazy detaches the mount now and keeps serving open fi
 Also cleans up a mount whose daemon has died.`,
 		Args: []Arg{{Name: "DIR", Help: "the mount point"}},
 		Flags: []Flag{
-			dataFlag,
-			{Name: "lazy", NoEnv: true, Help: "detach a busy mount"},
-			{Name: "force", NoEnv: true, Help: "discard buffered writes and disconnect open files"},
-			timeoutFlag("the flush"),
+			in.dataFlag(),
+			{Name: "lazy", To: boolVar(&o.lazy), NoEnv: true, Help: "detach a busy mount"},
+			{Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "discard buffered writes and disconnect open files"},
+			in.timeoutFlag("the flush"),
 		},
 		Examples: []Example{{"agentdrive umount /mnt/demo", ""}},
 	}
 }
 
-func syncCommand() *Command {
+func syncCommand(in *Input) *Command {
 	return &Command{
 		Name: "sync", Run: runSync, Summary: "make everything written on a mount durable",
 		Help: "The kernel does not forward sync(2) or syncfs(2) to this filesystem, so use this command instead. " +
 			"When it returns, all earlier writes on the mount are on stable storage on a majority of servers.",
 		Args:     []Arg{{Name: "DIR", Help: "a mount point, or a directory in it"}},
-		Flags:    []Flag{dataFlag, timeoutFlag("the flush")},
+		Flags:    []Flag{in.dataFlag(), in.timeoutFlag("the flush")},
 		Examples: []Example{{"agentdrive sync /mnt/demo", ""}},
 	}
 }
 
-func serverFlags() []Flag {
+func (o *serverOptions) serverFlags(in *Input) []Flag {
 	return []Flag{
-		dataFlag,
-		{Name: "listen", Type: Address, Value: "HOST:PORT", Help: "address to listen on"},
-		{Name: "advertise", Type: Address, Value: "HOST:PORT", Help: "address at which clients and other servers reach this one, if it is not --listen"},
-		{Name: "id", Type: Number, Value: "N", Help: "permanent server ID, from 1, unique within the role"},
-		{Name: "key", Type: Text, Value: "FILE", Help: "cluster key file, the same on all servers (default: the copy saved in the data directory)"},
-		{Name: "cluster", Type: Text, Value: "ID", Help: "expected cluster ID, in hex (default: from the data directory or the peers)"},
-		logLevelFlag, parentFlag,
+		in.dataFlag(),
+		{Name: "listen", To: addressVar(&o.listen), Value: "HOST:PORT", Help: "address to listen on"},
+		{
+			Name: "advertise", To: addressVar(&o.advertise), Value: "HOST:PORT",
+			Help: "address at which clients and other servers reach this one, if it is not --listen",
+		},
+		{Name: "id", To: intVar(&o.id), Value: "N", Help: "permanent server ID, from 1, unique within the role"},
+		{Name: "key", To: stringVar(&in.key), Value: "FILE", Help: "cluster key file, the same on all servers (default: the copy saved in the data directory)"},
+		{Name: "cluster", To: stringVar(&o.cluster), Value: "ID", Help: "expected cluster ID, in hex (default: from the data directory or the peers)"},
+		in.logLevelFlag(), in.parentFlag(),
 	}
 }
 
-func metaserverCommand() *Command {
+func metaserverCommand(in *Input) *Command {
+	o := new(serverOptions)
 	return &Command{
-		Name: "metaserver", Run: runMetaserver, Daemon: true, Summary: "run a metadata server",
+		Name: "metaserver", Run: o.runMetaserver, Daemon: true, Summary: "run a metadata server",
 		Help: `Runs until SIGTERM. Give every metadata server the same --peers list, including itself; the list
 forms the cluster on first start. Three servers tolerate one failure, and five tolerate two. To add a server to
 a running cluster, start it with --join, a new --id and an empty directory; it votes once it has caught up.
@@ -353,14 +359,14 @@ a running cluster, start it with --join, a new --id and an empty directory; it v
 All servers share a key file, created by "agentdrive key", which authenticates them and encrypts traffic between
 hosts (TLS).`,
 		Flags: append([]Flag{
-			{Name: "peers", Type: Text, Value: "ID=HOST:PORT,...", Help: "all metadata servers; a list without IDs is numbered from 1 in order"},
-			{Name: "join", Help: "join the running cluster of the servers in --peers instead of forming one"},
-			{Name: "copies", Type: Number, Value: "N", Default: "3", Help: "copies of each block in a new cluster: 3 or 1"},
+			{Name: "peers", To: stringVar(&o.peers), Value: "ID=HOST:PORT,...", Help: "all metadata servers; a list without IDs is numbered from 1 in order"},
+			{Name: "join", To: boolVar(&o.join), Help: "join the running cluster of the servers in --peers instead of forming one"},
+			{Name: "copies", To: intVar(&o.copies), Value: "N", Default: "3", Help: "copies of each block in a new cluster: 3 or 1"},
 			{
-				Name: "groups", Type: Number, Value: "N", Default: "1",
+				Name: "groups", To: intVar(&o.groups), Value: "N", Default: "1",
 				Help: "number of Raft groups to spread drives over; to add groups, restart each server with a higher number",
 			},
-		}, serverFlags()...),
+		}, o.serverFlags(in)...),
 		Examples: []Example{{
 			"agentdrive metaserver --data /srv/ad/meta --listen ms1:7001 --id 1 " +
 				"--peers 1=ms1:7001,2=ms2:7001,3=ms3:7001 --key /etc/agentdrive.key",
@@ -369,16 +375,17 @@ hosts (TLS).`,
 	}
 }
 
-func chunkserverCommand() *Command {
+func chunkserverCommand(in *Input) *Command {
+	o := new(serverOptions)
 	return &Command{
-		Name: "chunkserver", Run: runChunkserver, Daemon: true, Summary: "run a chunk server",
+		Name: "chunkserver", Run: o.runChunkserver, Daemon: true, Summary: "run a chunk server",
 		Help: "Joins the cluster of the metadata servers in --peers and runs until SIGTERM. " +
 			"A new server receives its share of the existing blocks. The copies of a block are spread over zones, then racks, then hosts.",
 		Flags: append([]Flag{
-			{Name: "peers", Type: Addrs, Value: "HOST:PORT,...", Help: "metadata servers, as HOST:PORT or ID=HOST:PORT"},
-			{Name: "zone", Type: Text, Value: "NAME", Help: "the zone that this server is in"},
-			{Name: "rack", Type: Text, Value: "NAME", Help: "the rack that this server is in, unique across zones"},
-		}, serverFlags()...),
+			{Name: "peers", To: addressesVar(&o.metaservers), Value: "HOST:PORT,...", Help: "metadata servers, as HOST:PORT or ID=HOST:PORT"},
+			{Name: "zone", To: stringVar(&o.zone), Value: "NAME", Help: "the zone that this server is in"},
+			{Name: "rack", To: stringVar(&o.rack), Value: "NAME", Help: "the rack that this server is in, unique across zones"},
+		}, o.serverFlags(in)...),
 		Examples: []Example{{
 			"agentdrive chunkserver --data /srv/ad/chunk --listen cs1:7002 --id " +
 				"1 --peers ms1:7001,ms2:7001,ms3:7001 --key /etc/agentdrive.key",
@@ -387,11 +394,11 @@ func chunkserverCommand() *Command {
 	}
 }
 
-func doctorCommand() *Command {
+func doctorCommand(in *Input) *Command {
 	return &Command{
 		Name: "doctor", Run: runDoctor, Summary: "check that this host meets the requirements",
 		Help:  "Checks the kernel, FUSE, disk space and the data directory, and suggests a fix for each problem. Exits with 0 unless a requirement is not met.",
-		Flags: []Flag{dataFlag},
+		Flags: []Flag{in.dataFlag()},
 	}
 }
 

@@ -4,29 +4,37 @@ import (
 	"context"
 	"fmt"
 	"net/url"
+	"strconv"
 	"strings"
 	"time"
 )
 
-func telemetryCommands() []*Command {
+type telemetryOptions struct {
+	workload string
+	since    time.Duration
+	limit    int
+}
+
+func telemetryCommands(in *Input) []*Command {
+	o := new(telemetryOptions)
 	filter := []Flag{
-		textFlag("workload", "KIND[/NAME]", "only these workloads, such as models or agents/writer"),
-		{Name: "since", Type: Duration, Value: "TIME", Default: "1h", NoEnv: true, Help: "how far to look back"},
+		textFlag(&o.workload, "workload", "KIND[/NAME]", "only these workloads, such as models or agents/writer"),
+		{Name: "since", To: durationVar(&o.since), Value: "TIME", Default: "1h", NoEnv: true, Help: "how far to look back"},
 	}
-	limit := Flag{Name: "limit", Type: Number, Value: "N", Default: "20", NoEnv: true, Help: "number of traces"}
+	limit := Flag{Name: "limit", To: intVar(&o.limit), Value: "N", Default: "20", NoEnv: true, Help: "number of traces"}
 	return []*Command{
-		{Name: "usage", Run: runUsage, Flags: planeFlags(filter...), Summary: "show requests, latency and tokens for each workload"},
-		{Name: "trace list", Run: runTraceList, Flags: planeFlags(append(filter, limit)...), Summary: "list recent traces"},
+		{Name: "usage", Run: o.runUsage, Flags: in.planeFlags(filter...), Summary: "show requests, latency and tokens for each workload"},
+		{Name: "trace list", Run: o.runTraceList, Flags: in.planeFlags(append(filter, limit)...), Summary: "list recent traces"},
 		{
 			Name: "trace get", Run: runTraceGet, Args: []Arg{{Name: "ID", Help: "trace ID"}},
-			Flags: planeFlags(), Summary: "show the spans and log records of a trace",
+			Flags: in.planeFlags(), Summary: "show the spans and log records of a trace",
 		},
 	}
 }
 
-func telemetryFilter(in *Input) string {
-	kind, name, _ := strings.Cut(in.text("workload"), "/")
-	return url.Values{"resourceType": {kind}, "workloadId": {name}, "start": {time.Now().Add(-in.duration("since")).UTC().Format(time.RFC3339)}}.Encode()
+func (o *telemetryOptions) telemetryFilter() string {
+	kind, name, _ := strings.Cut(o.workload, "/")
+	return url.Values{"resourceType": {kind}, "workloadId": {name}, "start": {time.Now().Add(-o.since).UTC().Format(time.RFC3339)}}.Encode()
 }
 
 type workloadName struct{ ResourceType, WorkloadID string }
@@ -35,7 +43,7 @@ func (w workloadName) place() string { return w.ResourceType + "/" + w.WorkloadI
 
 func formatMs(ms float64) string { return fmt.Sprintf("%.1fms", ms) }
 
-func runUsage(ctx context.Context, a *App, in *Input) error {
+func (o *telemetryOptions) runUsage(ctx context.Context, a *App, in *Input) error {
 	type metrics struct {
 		Workloads []struct {
 			workloadName
@@ -43,7 +51,7 @@ func runUsage(ctx context.Context, a *App, in *Input) error {
 			LatencyMs                                   struct{ P50, P90, P99 float64 }
 		}
 	}
-	return showReport(ctx, a, in, "/observability/metrics?"+telemetryFilter(in), func(m metrics) string {
+	return showReport(ctx, a, in, "/observability/metrics?"+o.telemetryFilter(), func(m metrics) string {
 		var rows [][]string
 		for _, w := range m.Workloads {
 			l := w.LatencyMs
@@ -54,14 +62,14 @@ func runUsage(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
-func runTraceList(ctx context.Context, a *App, in *Input) error {
+func (o *telemetryOptions) runTraceList(ctx context.Context, a *App, in *Input) error {
 	type trace struct {
 		TraceID, StartTime, Name             string
 		DurationMs                           float64
 		SpanCount, InputTokens, OutputTokens int64
 		Error                                bool
 	}
-	return showReport(ctx, a, in, "/observability/traces?limit="+in.text("limit")+"&"+telemetryFilter(in), func(list []trace) string {
+	return showReport(ctx, a, in, "/observability/traces?limit="+strconv.Itoa(o.limit)+"&"+o.telemetryFilter(), func(list []trace) string {
 		var rows [][]string
 		for _, t := range list {
 			rows = append(rows,

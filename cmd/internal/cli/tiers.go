@@ -53,46 +53,55 @@ func printTiers(w io.Writer, drives []admin.Drive) {
 	}
 }
 
-func tierFlags() []Flag {
+func (o *driveOptions) tierFlags() []Flag {
 	return []Flag{
-		{Name: "erasure", Type: Text, Value: "DATA+PARITY", NoEnv: true, Help: "erasure code cold blocks, such as 4+2; none turns them back into copies"},
-		{Name: "cold-after", Type: Duration, Value: "TIME", NoEnv: true, Help: "age at which a block is cold (initially 1h)"},
-		{Name: "tier", Type: Text, Value: "s3://BUCKET/PREFIX", NoEnv: true, Help: "move cold blocks to S3; none brings them back"},
 		{
-			Name: "tier-after", Type: Duration, Value: "TIME", NoEnv: true,
+			Name: "erasure", To: stringVar(&o.erasure), Given: &o.erasureGiven, Value: "DATA+PARITY",
+			NoEnv: true, Help: "erasure code cold blocks, such as 4+2; none turns them back into copies",
+		},
+		{
+			Name: "cold-after", To: durationVar(&o.coldAfter), Given: &o.coldAfterGiven,
+			Value: "TIME", NoEnv: true, Help: "age at which a block is cold (initially 1h)",
+		},
+		{
+			Name: "tier", To: stringVar(&o.tier), Given: &o.tierGiven, Value: "s3://BUCKET/PREFIX",
+			NoEnv: true, Help: "move cold blocks to S3; none brings them back",
+		},
+		{
+			Name: "tier-after", To: durationVar(&o.tierAfter), Given: &o.tierAfterGiven, Value: "TIME", NoEnv: true,
 			Help: "age at which a block moves to S3 (initially 7d with erasure coding, otherwise --cold-after)",
 		},
 	}
 }
 
 // tiersCall reads tierFlags.
-func tiersCall(in *Input) (call meta.TiersCall, err error) {
-	none := func(flag string) bool {
-		text := strings.ToLower(strings.TrimSpace(in.text(flag)))
+func (o *driveOptions) tiersCall() (call meta.TiersCall, err error) {
+	none := func(text string) bool {
+		text = strings.ToLower(strings.TrimSpace(text))
 		return text == "none" || text == "off"
 	}
-	if in.given["erasure"] {
+	if o.erasureGiven {
 		call.Erasure = new(erasure.Scheme)
-		if !none("erasure") {
-			if *call.Erasure, err = erasure.Parse(in.text("erasure")); err != nil {
+		if !none(o.erasure) {
+			if *call.Erasure, err = erasure.Parse(o.erasure); err != nil {
 				return call, err
 			}
 		}
 	}
-	if in.given["tier"] {
+	if o.tierGiven {
 		call.Bucket = new(string)
-		if !none("tier") {
-			if *call.Bucket, err = s3.CleanLocation(in.text("tier")); err != nil {
+		if !none(o.tier) {
+			if *call.Bucket, err = s3.CleanLocation(o.tier); err != nil {
 				return call, err
 			}
 		}
 	}
 	// Ages are known to the second, and 0 would stand for the default.
-	if in.given["cold-after"] {
-		call.ColdAfter = new(max(in.duration("cold-after"), time.Second))
+	if o.coldAfterGiven {
+		call.ColdAfter = new(max(o.coldAfter, time.Second))
 	}
-	if in.given["tier-after"] {
-		call.TierAfter = new(max(in.duration("tier-after"), time.Second))
+	if o.tierAfterGiven {
+		call.TierAfter = new(max(o.tierAfter, time.Second))
 	}
 	return call, nil
 }

@@ -15,30 +15,46 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-func keyCommand() *Command {
+type tokenOptions struct {
+	path, id, labels     string
+	readOnly, appendOnly bool
+	expires              time.Duration
+}
+
+type keyOptions struct {
+	replaces string
+
+	replacesGiven bool
+}
+
+func keyCommand(in *Input) *Command {
+	o := new(keyOptions)
 	return &Command{
-		Name: "key", Run: runKey, Summary: "generate the key file for a new multi-host cluster, or to rotate a key",
+		Name: "key", Run: o.runKey, Summary: "generate the key file for a new multi-host cluster, or to rotate a key",
 		Help: `Copy the file to every server and to the hosts from which you administer the cluster. Keep it
 secret: it grants full access to all data. "agentdrive up" generates its own key.
 
 To rotate a cluster's key, create the new one with --replaces, unmount everything, stop all servers and start
 them with the new file. The old key and all its tokens then stop working.`,
-		Flags: []Flag{{Name: "replaces", Type: Text, Value: "FILE", NoEnv: true, Help: "the current key file of the cluster whose key is to be rotated"}},
-		Args:  []Arg{{Name: "FILE", Help: "file to create; it must not exist"}},
+		Flags: []Flag{{
+			Name: "replaces", To: stringVar(&o.replaces), Given: &o.replacesGiven, Value: "FILE",
+			NoEnv: true, Help: "the current key file of the cluster whose key is to be rotated",
+		}},
+		Args: []Arg{{Name: "FILE", Help: "file to create; it must not exist"}},
 		Examples: []Example{
 			{"agentdrive key /etc/agentdrive.key", "then start the servers with --key /etc/agentdrive.key"},
 		},
 	}
 }
 
-func runKey(_ context.Context, a *App, in *Input) error {
+func (o *keyOptions) runKey(_ context.Context, a *App, in *Input) error {
 	file, err := filepath.Abs(in.Args[0])
 	if err != nil {
 		return usage("FILE: %v", err)
 	}
 	key := trust.New()
-	if in.given["replaces"] {
-		old, err := trust.Load(in.text("replaces"))
+	if o.replacesGiven {
+		old, err := trust.Load(o.replaces)
 		if err != nil {
 			return err
 		}
@@ -50,21 +66,22 @@ func runKey(_ context.Context, a *App, in *Input) error {
 	return a.result(map[string]string{"key": file}, "wrote a new cluster key to %s; copy it to the cluster's hosts and keep it secret", file)
 }
 
-func tokenCommands() []*Command {
+func tokenCommands(in *Input) []*Command {
+	o := new(tokenOptions)
 	drive := []Arg{{Name: "DRIVE", Help: "name of the drive"}}
-	timeout := timeoutFlag("the servers")
+	timeout := in.timeoutFlag("the servers")
 	return []*Command{
 		{
-			Name: "token create", Run: runTokenCreate, Summary: "create a token for mounting a drive or subtree", Args: drive,
+			Name: "token create", Run: o.runTokenCreate, Summary: "create a token for mounting a drive or subtree", Args: drive,
 			Help: "Prints a token that allows mounting one subtree of one drive until it expires or is revoked. " +
 				"It grants no other access. A mount stops working when its token expires.",
 			Flags: []Flag{
-				dataFlag, serversFlag, keyFlag,
-				{Name: "path", Type: Text, Value: "/SUB", Default: "/", NoEnv: true, Help: "subtree that the token grants access to"},
-				{Name: "read-only", NoEnv: true, Help: "allow reading only"},
-				{Name: "append-only", NoEnv: true, Help: appendOnlyHelp},
-				{Name: "expires", Type: Duration, Value: "TIME", NoEnv: true, Help: "token lifetime, such as 24h or 7d (default: unlimited)"},
-				{Name: "labels", Type: Text, Value: "NAME=VALUE,...", NoEnv: true, Help: "labels for revoking the token later"},
+				in.dataFlag(), in.serversFlag(), in.keyFlag(),
+				{Name: "path", To: stringVar(&o.path), Value: "/SUB", Default: "/", NoEnv: true, Help: "subtree that the token grants access to"},
+				{Name: "read-only", To: boolVar(&o.readOnly), NoEnv: true, Help: "allow reading only"},
+				{Name: "append-only", To: boolVar(&o.appendOnly), NoEnv: true, Help: appendOnlyHelp},
+				{Name: "expires", To: durationVar(&o.expires), Value: "TIME", NoEnv: true, Help: "token lifetime, such as 24h or 7d (default: unlimited)"},
+				{Name: "labels", To: stringVar(&o.labels), Value: "NAME=VALUE,...", NoEnv: true, Help: "labels for revoking the token later"},
 				timeout,
 			},
 			Examples: []Example{
@@ -73,12 +90,12 @@ func tokenCommands() []*Command {
 			},
 		},
 		{
-			Name: "token revoke", Run: runTokenRevoke, Summary: "revoke tokens and disconnect their mounts", Args: drive,
+			Name: "token revoke", Run: o.runTokenRevoke, Summary: "revoke tokens and disconnect their mounts", Args: drive,
 			Help: "Processes with files open on those mounts get errors immediately. Tokens created later are not affected, even if they have the same labels.",
 			Flags: []Flag{
-				dataFlag, serversFlag, keyFlag,
-				{Name: "id", Type: Text, Value: "ID", NoEnv: true, Help: `revoke the token with this ID, as shown by "token create --json"`},
-				{Name: "labels", Type: Text, Value: "NAME=VALUE,...", NoEnv: true, Help: "revoke tokens that have all of these labels"},
+				in.dataFlag(), in.serversFlag(), in.keyFlag(),
+				{Name: "id", To: stringVar(&o.id), Value: "ID", NoEnv: true, Help: `revoke the token with this ID, as shown by "token create --json"`},
+				{Name: "labels", To: stringVar(&o.labels), Value: "NAME=VALUE,...", NoEnv: true, Help: "revoke tokens that have all of these labels"},
 				timeout,
 			},
 			Examples: []Example{{"agentdrive token revoke demo --labels agent=7", ""}},
@@ -86,9 +103,9 @@ func tokenCommands() []*Command {
 	}
 }
 
-// labels reads NAME=VALUE,...
-func labels(in *Input) (map[string]string, error) {
-	text := in.text("labels")
+// parseLabels reads NAME=VALUE,...
+func (o *tokenOptions) parseLabels() (map[string]string, error) {
+	text := o.labels
 	if text == "" {
 		return nil, nil
 	}
@@ -103,13 +120,13 @@ func labels(in *Input) (map[string]string, error) {
 	return out, nil
 }
 
-func runTokenCreate(ctx context.Context, a *App, in *Input) error {
-	k := capability.Claims{Path: path.Clean(in.text("path")), Mode: modeOf(in)}
-	if d := in.duration("expires"); d != 0 {
+func (o *tokenOptions) runTokenCreate(ctx context.Context, a *App, in *Input) error {
+	k := capability.Claims{Path: path.Clean(o.path), Mode: modeOf(o.readOnly, o.appendOnly)}
+	if d := o.expires; d != 0 {
 		k.Expires = time.Now().Add(d).Unix()
 	}
 	var err error
-	if k.Labels, err = labels(in); err != nil {
+	if k.Labels, err = o.parseLabels(); err != nil {
 		return err
 	}
 	key, err := clusterKey(in)
@@ -119,7 +136,7 @@ func runTokenCreate(ctx context.Context, a *App, in *Input) error {
 	if key == nil {
 		return usage("creating a token requires the cluster key").WithHint("pass the key file with --key")
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	return a.withCluster(in, func(c Cluster) error {
 		d, err := c.Drive(ctx, in.Args[0])
@@ -142,19 +159,19 @@ func (a *App) tellToken(key *trust.Key, k capability.Claims) error {
 	return a.result(map[string]any{"token": token, "id": k.ID.String(), "expires": k.Expires}, "%s", token)
 }
 
-func runTokenRevoke(ctx context.Context, a *App, in *Input) error {
+func (o *tokenOptions) runTokenRevoke(ctx context.Context, a *App, in *Input) error {
 	var which meta.Tokens
 	var err error
-	if which.Labels, err = labels(in); err != nil {
+	if which.Labels, err = o.parseLabels(); err != nil {
 		return err
 	}
-	if err := which.ID.UnmarshalText([]byte(in.text("id"))); err != nil {
+	if err := which.ID.UnmarshalText([]byte(o.id)); err != nil {
 		return usage("--id: %v", err)
 	}
 	if which.ID == (meta.TokenID{}) && len(which.Labels) == 0 {
 		return usage("`agentdrive token revoke` needs --id or --labels").WithHint(seeHelp(find("token revoke")))
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	return a.withCluster(in, func(c Cluster) error {
 		n, err := c.Revoke(ctx, in.Args[0], which)
@@ -167,7 +184,7 @@ func runTokenRevoke(ctx context.Context, a *App, in *Input) error {
 
 // readToken reads the file of --token-file, if there is one.
 func readToken(in *Input) (string, error) {
-	file := in.text("token-file")
+	file := in.tokenFile
 	if file == "" {
 		return "", nil
 	}

@@ -27,6 +27,21 @@ import (
 // a server is ready all the same.
 const settle = 10 * time.Second
 
+type logsOptions struct {
+	follow bool
+	lines  int
+}
+
+type downOptions struct {
+	force bool
+}
+
+type upOptions struct {
+	platformOptions
+	nodes, groups                     int
+	detach, noRespawn, noControlplane bool
+}
+
 func checkNodes(n int) error {
 	switch {
 	case n == 2:
@@ -37,12 +52,12 @@ func checkNodes(n int) error {
 	return nil
 }
 
-func runUp(ctx context.Context, a *App, in *Input) error {
-	nodes := in.number("nodes")
+func (o *upOptions) runUp(ctx context.Context, a *App, in *Input) error {
+	nodes := o.nodes
 	if err := checkNodes(nodes); err != nil {
 		return err
 	}
-	if n := in.number("groups"); n > cluster.MaxGroups {
+	if n := o.groups; n > cluster.MaxGroups {
 		return usage("--groups %d is too many, the limit is %d", n, cluster.MaxGroups)
 	}
 	d, err := dataDir(in)
@@ -52,15 +67,15 @@ func runUp(ctx context.Context, a *App, in *Input) error {
 	if err := a.restoreSettings(in, d); err != nil {
 		return err
 	}
-	defaultStandby(in, d)
-	if _, err := platformConfig(in); err != nil {
+	o.defaultStandby(d)
+	if _, err := o.platformConfig(in); err != nil {
 		return err
 	}
-	notify := background.NewNotifier(in.number("ready-fd"))
-	if in.bool("detach") {
-		return a.detach(ctx, in, d, nodes)
+	notify := background.NewNotifier(in.readyFD)
+	if o.detach {
+		return a.detach(ctx, in, o, d, nodes)
 	}
-	err = a.supervise(ctx, in, d, notify)
+	err = a.supervise(ctx, in, o, d, notify)
 	if err != nil {
 		notify.Fail(err)
 	}
@@ -68,14 +83,14 @@ func runUp(ctx context.Context, a *App, in *Input) error {
 }
 
 // supervise runs the cluster in this process.
-func (a *App) supervise(ctx context.Context, in *Input, d cluster.Dir, notify *background.Notifier) error {
+func (a *App) supervise(ctx context.Context, in *Input, o *upOptions, d cluster.Dir, notify *background.Notifier) error {
 	s, err := cluster.Open(ctx, cluster.Options{
-		Data: string(d), Nodes: in.number("nodes"), Groups: in.number("groups"), NoRespawn: in.bool("no-respawn"),
-		ReadyTimeout: in.duration("timeout"), LogLevel: in.text("log-level"),
+		Data: string(d), Nodes: o.nodes, Groups: o.groups, NoRespawn: o.noRespawn,
+		ReadyTimeout: in.timeout, LogLevel: in.logLevel,
 		Run: a.Deps.Run, Args: serverArgs, Hope: hope, Log: a.Stderr,
 		Up: func(ctx context.Context, c cluster.Config) error {
 			err := a.awaitServing(ctx, d, c)
-			if err == nil && !in.bool("no-controlplane") {
+			if err == nil && !o.noControlplane {
 				err = plane.In(d).Await(ctx)
 			}
 			return err
@@ -84,11 +99,11 @@ func (a *App) supervise(ctx context.Context, in *Input, d cluster.Dir, notify *b
 	if err != nil {
 		return err
 	}
-	if in.bool("no-controlplane") {
+	if o.noControlplane {
 		err = plane.In(d).Forget()
 	} else {
 		var done func()
-		if done, err = a.accompany(in, d, s); err == nil {
+		if done, err = a.accompany(in, &o.platformOptions, d, s); err == nil {
 			defer done()
 		}
 	}
@@ -150,32 +165,32 @@ func (a *App) connectLocal(d cluster.Dir, c cluster.Config) (Cluster, error) {
 }
 
 // detach starts the supervisor in the background, unless it runs already.
-func (a *App) detach(ctx context.Context, in *Input, d cluster.Dir, nodes int) error {
+func (a *App) detach(ctx context.Context, in *Input, o *upOptions, d cluster.Dir, nodes int) error {
 	if err := d.Make(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout")+settle)
+	ctx, cancel := context.WithTimeout(ctx, in.timeout+settle)
 	defer cancel()
 	if _, held, err := lockfile.Held(d.Lock()); err != nil {
 		return err
 	} else if held {
 		if st, err := cluster.Ask(ctx, d); err == nil {
-			return a.runningAlready(ctx, in, d, nodes, st)
+			return a.runningAlready(ctx, in, o, d, nodes, st)
 		}
 	}
 	args := []string{
 		"up", "--data", string(d), "--detach=false", "--json=false", "--ready-fd", strconv.Itoa(background.ReadyFD),
-		"--timeout", in.text("timeout"), "--log-level", in.text("log-level"),
-		"--no-respawn=" + strconv.FormatBool(in.bool("no-respawn")),
+		"--timeout", in.timeout.String(), "--log-level", in.logLevel,
+		"--no-respawn=" + strconv.FormatBool(o.noRespawn),
 	}
 	if nodes > 0 {
 		args = append(args, "--nodes", strconv.Itoa(nodes))
 	}
-	if groups := in.number("groups"); groups > 0 {
+	if groups := o.groups; groups > 0 {
 		args = append(args, "--groups", strconv.Itoa(groups))
 	}
-	args = append(args, "--api", in.text("api"), "--gateway", in.text("gateway"), "--no-controlplane="+strconv.FormatBool(in.bool("no-controlplane")))
-	args = append(args, platformArgs(in)...)
+	args = append(args, "--api", o.api, "--gateway", o.gateway, "--no-controlplane="+strconv.FormatBool(o.noControlplane))
+	args = append(args, o.platformArgs()...)
 	progress := a.progress(d, "starting")
 	pid, err := background.Start(ctx, background.Spec{Args: args, Log: d.LogOf("up")})
 	progress()
@@ -192,7 +207,7 @@ func (a *App) detach(ctx context.Context, in *Input, d cluster.Dir, nodes int) e
 	return a.sayReady(d, c.Nodes, pid)
 }
 
-func (a *App) runningAlready(ctx context.Context, in *Input, d cluster.Dir, nodes int, st cluster.State) error {
+func (a *App) runningAlready(ctx context.Context, in *Input, o *upOptions, d cluster.Dir, nodes int, st cluster.State) error {
 	if nodes != 0 && nodes != st.Nodes {
 		return errs.E("up", errs.Refused, fmt.Sprintf("the cluster is already running with --nodes %d", st.Nodes), nil).
 			WithHint("the number of nodes is fixed at creation; use another --data directory for a new cluster")
@@ -201,7 +216,7 @@ func (a *App) runningAlready(ctx context.Context, in *Input, d cluster.Dir, node
 	if err := cluster.WaitReady(ctx, d); err != nil {
 		return err
 	}
-	if err := a.checkRunningSettings(in, d); err != nil {
+	if err := a.checkRunningSettings(in, o, d); err != nil {
 		return err
 	}
 	return a.sayReady(d, st.Nodes, st.Pid)
@@ -306,18 +321,18 @@ type stopped struct {
 	Data    cluster.Dir               `json:"data"`
 }
 
-func runDown(ctx context.Context, a *App, in *Input) error {
+func (o *downOptions) runDown(ctx context.Context, a *App, in *Input) error {
 	d, err := dataDir(in)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	mode := mountd.Stop
-	if in.bool("force") {
+	if o.force {
 		mode = mountd.Force
 	}
-	patience := in.duration("timeout")
+	patience := in.timeout
 	if mode == mountd.Force {
 		patience /= 3 // leaves time to do it without their writes
 	}
@@ -329,7 +344,7 @@ func runDown(ctx context.Context, a *App, in *Input) error {
 		return errors.Join(errs.E("down", errs.Other, "cannot stop the sandboxes; the cluster was left running", left).
 			WithHint("if servers are down, start them with `agentdrive up`, or discard unflushed writes with `agentdrive down --force`"), a.resume(d))
 	}
-	if err := a.detachVolumes(ctx, d, in.bool("force")); err != nil {
+	if err := a.detachVolumes(ctx, d, o.force); err != nil {
 		return errors.Join(err, a.resume(d))
 	}
 	mounts, err := mountd.Registry(d.Mounts()).StopAll(ctx, mode)
@@ -343,7 +358,7 @@ func runDown(ctx context.Context, a *App, in *Input) error {
 		}
 		return errors.Join(err, a.resume(d))
 	}
-	if err := stopMounter(ctx, d, in.bool("force")); err != nil {
+	if err := stopMounter(ctx, d, o.force); err != nil {
 		return errors.Join(err, a.resume(d))
 	}
 	if left != nil { // nothing holds them any more
@@ -394,7 +409,7 @@ func (a *App) resume(d cluster.Dir) error {
 	return nil
 }
 
-func runLogs(ctx context.Context, a *App, in *Input) error {
+func (o *logsOptions) runLogs(ctx context.Context, a *App, in *Input) error {
 	d, err := dataDir(in)
 	if err != nil {
 		return err
@@ -408,7 +423,7 @@ func runLogs(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	last := ""
-	r := cluster.LogReader{Lines: in.number("lines"), Emit: func(file, line string) error {
+	r := cluster.LogReader{Lines: o.lines, Emit: func(file, line string) error {
 		name := strings.TrimSuffix(filepath.Base(file), ".log")
 		if a.json {
 			return a.result(map[string]string{"log": name, "line": line}, "")
@@ -421,5 +436,5 @@ func runLogs(ctx context.Context, a *App, in *Input) error {
 		}
 		return a.print(line + "\n")
 	}}
-	return r.Print(ctx, files, in.bool("follow"))
+	return r.Print(ctx, files, o.follow)
 }

@@ -32,6 +32,14 @@ type Volume struct {
 	volumes.Condition
 }
 
+type volumeOptions struct {
+	region, template, nbd       string
+	size                        *uint64
+	readOnly, steal, raw, force bool
+	keyless                     bool
+	label                       pairs
+}
+
 func describeVolumes(ctx context.Context, in *Input, c *volumes.Catalog, all ...*volumes.Volume) ([]Volume, error) {
 	used, err := c.Usage(ctx)
 	if err != nil {
@@ -55,11 +63,11 @@ func describeVolumes(ctx context.Context, in *Input, c *volumes.Catalog, all ...
 }
 
 func volumeRef(in *Input) volumes.Ref {
-	return volumes.Ref{Workspace: in.text("workspace"), Name: in.Args[0]}
+	return volumes.Ref{Workspace: in.workspace, Name: in.Args[0]}
 }
 
-func volumeSize(in *Input) (uint64, error) {
-	if n := in.limit("size"); n != nil && *n != 0 {
+func (o *volumeOptions) volumeSize() (uint64, error) {
+	if n := o.size; n != nil && *n != 0 {
 		return *n, nil
 	}
 	return 0, usage("--size is required").WithHint("for example: --size 10GiB")
@@ -84,26 +92,26 @@ func (a *App) withCatalog(ctx context.Context, in *Input, f func(context.Context
 		return err
 	}
 	defer c.Close()
-	ctx, cancel := context.WithTimeout(ctx, in.duration("timeout"))
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	return a.explain(in, f(ctx, c))
 }
 
-func runVolumeCreate(ctx context.Context, a *App, in *Input) error {
+func (o *volumeOptions) runVolumeCreate(ctx context.Context, a *App, in *Input) error {
 	d, err := dataDir(in)
 	if err != nil {
 		return err
 	}
-	spec := volumes.Spec{Template: in.text("template")}
-	if spec.Size, err = volumeSize(in); err != nil && spec.Template == "" {
+	spec := volumes.Spec{Template: o.template}
+	if spec.Size, err = o.volumeSize(); err != nil && spec.Template == "" {
 		return err
 	}
-	if spec.Region, err = volumeRegion(in, d); err != nil {
+	if spec.Region, err = o.volumeRegion(d); err != nil {
 		return err
 	}
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
 		builder := template.Builder{Catalog: c, Dir: roles.TemplateScratch(d)}
-		v, err := builder.CreateVolume(ctx, volumeRef(in), volumes.Meta{Labels: in.pairs("label")}, spec)
+		v, err := builder.CreateVolume(ctx, volumeRef(in), volumes.Meta{Labels: o.label.asMap()}, spec)
 		if err != nil {
 			return err
 		}
@@ -113,7 +121,7 @@ func runVolumeCreate(ctx context.Context, a *App, in *Input) error {
 
 func runVolumeList(ctx context.Context, a *App, in *Input) error {
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
-		all, err := c.List(ctx, in.text("workspace"))
+		all, err := c.List(ctx, in.workspace)
 		if err != nil {
 			return err
 		}
@@ -138,8 +146,8 @@ func runVolumeGet(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
-func runVolumeResize(ctx context.Context, a *App, in *Input) error {
-	bytes, err := volumeSize(in)
+func (o *volumeOptions) runVolumeResize(ctx context.Context, a *App, in *Input) error {
+	bytes, err := o.volumeSize()
 	if err != nil {
 		return err
 	}
@@ -164,9 +172,9 @@ func runVolumeResize(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
-func runVolumeDelete(ctx context.Context, a *App, in *Input) error {
+func (o *volumeOptions) runVolumeDelete(ctx context.Context, a *App, in *Input) error {
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
-		v, err := c.Delete(ctx, volumeRef(in), in.bool("force"))
+		v, err := c.Delete(ctx, volumeRef(in), o.force)
 		if err != nil {
 			return err
 		}

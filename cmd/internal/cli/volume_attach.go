@@ -35,19 +35,19 @@ func volumeHost(in *Input, c *volumes.Catalog) (*attach.Host, error) {
 	if err := d.Make(); err != nil {
 		return nil, err
 	}
-	return roles.VolumeHost(d, c, list, cmp.Or(in.text("key"), d.KeyFile()))
+	return roles.VolumeHost(d, c, list, cmp.Or(in.key, d.KeyFile()))
 }
 
-func attachRequest(in *Input) attach.Request {
-	return attach.Request{Ref: volumeRef(in), ReadOnly: in.bool("read-only"), Steal: in.bool("steal")}
+func (o *volumeOptions) attachRequest(in *Input) attach.Request {
+	return attach.Request{Ref: volumeRef(in), ReadOnly: o.readOnly, Steal: o.steal}
 }
 
-func runVolumeAttach(ctx context.Context, a *App, in *Input) (err error) {
-	if in.bool("raw") == (len(in.Args) == 2) {
+func (o *volumeOptions) runVolumeAttach(ctx context.Context, a *App, in *Input) (err error) {
+	if o.raw == (len(in.Args) == 2) {
 		return usage("give either a directory or --raw").WithHint(seeHelp(find("volume attach")))
 	}
-	r := attachRequest(in)
-	if !in.bool("raw") {
+	r := o.attachRequest(in)
+	if !o.raw {
 		if r.Dir, err = mountd.Canonical(in.Args[1]); err != nil {
 			return err
 		}
@@ -71,14 +71,14 @@ func runVolumeAttach(ctx context.Context, a *App, in *Input) (err error) {
 	})
 }
 
-func runVolumeDetach(ctx context.Context, a *App, in *Input) error {
+func (o *volumeOptions) runVolumeDetach(ctx context.Context, a *App, in *Input) error {
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
 		h, err := volumeHost(in, c)
 		if err != nil {
 			return err
 		}
 		ref, mode := volumeRef(in), attach.Clean
-		if in.bool("force") {
+		if o.force {
 			mode = attach.Force
 		} else if held, err := h.Get(ref); err == nil && held.Tenant != "" {
 			return errs.E("", errs.Busy, "volume "+ref.Name+" is in use by "+held.Tenant, nil).WithHint("delete that workload, or use --force")
@@ -137,13 +137,13 @@ func (a *App) detachVolumes(ctx context.Context, d cluster.Dir, force bool) erro
 	return nil
 }
 
-func runVolumeServe(ctx context.Context, a *App, in *Input) (err error) {
+func (o *volumeOptions) runVolumeServe(ctx context.Context, a *App, in *Input) (err error) {
 	const maxSocketPath = 107
-	path, ok := strings.CutPrefix(in.text("nbd"), "unix:")
+	path, ok := strings.CutPrefix(o.nbd, "unix:")
 	if !ok || path == "" {
 		return usage("--nbd must name a Unix socket").WithHint("for example: --nbd unix:/run/disk.sock")
 	}
-	r := attachRequest(in)
+	r := o.attachRequest(in)
 	if r.Socket, err = filepath.Abs(path); err != nil {
 		return err
 	} else if len(r.Socket) > maxSocketPath {
@@ -151,7 +151,7 @@ func runVolumeServe(ctx context.Context, a *App, in *Input) (err error) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	startup := time.AfterFunc(in.duration("timeout"), cancel)
+	startup := time.AfterFunc(in.timeout, cancel)
 	return a.serveVolume(ctx, in, r, nil, false, func(attach.Attachment) {
 		startup.Stop()
 		uri := "nbd+unix:///?socket=" + strings.NewReplacer("%2F", "/", "+", "%20").Replace(url.QueryEscape(r.Socket))
@@ -161,8 +161,8 @@ func runVolumeServe(ctx context.Context, a *App, in *Input) (err error) {
 	})
 }
 
-func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
-	notify := background.NewNotifier(in.number("ready-fd"))
+func (o *volumeOptions) runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
+	notify := background.NewNotifier(in.readyFD)
 	var r attach.Request
 	err := json.Unmarshal([]byte(in.Args[0]), &r)
 	var held *keeper.Link
@@ -171,7 +171,7 @@ func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
 	}
 	if err == nil {
 		defer held.Close()
-		err = a.serveVolume(ctx, in, r, held, in.bool("keyless"), func(attach.Attachment) { notify.Ready() })
+		err = a.serveVolume(ctx, in, r, held, o.keyless, func(attach.Attachment) { notify.Ready() })
 	}
 	if err != nil {
 		notify.Fail(err)
@@ -181,7 +181,7 @@ func runVolumeDaemon(ctx context.Context, a *App, in *Input) error {
 
 func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, held *keeper.Link, keyless bool,
 	ready func(attach.Attachment)) error {
-	log, err := obs.NewLogger(a.Stderr, logFormat(a), in.text("log-level"))
+	log, err := obs.NewLogger(a.Stderr, logFormat(a), in.logLevel)
 	if err != nil {
 		return err
 	}

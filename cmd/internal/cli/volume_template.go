@@ -20,32 +20,40 @@ import (
 	"agentdrive/volumes/template"
 )
 
-func volumeTemplateCommands() []*Command {
+type templateOptions struct {
+	defaultSize *uint64
+}
+
+func volumeTemplateCommands(in *Input) []*Command {
+	o := new(templateOptions)
 	versioned := Arg{Name: "NAME", Help: "template name, or NAME:VERSION"}
 	return []*Command{
 		{
-			Name: "volume template push", Run: runTemplatePush, Summary: "upload a version of a volume template",
+			Name: "volume template push", Run: o.runTemplatePush, Summary: "upload a version of a volume template",
 			Help: "Creates the template if needed. Versions are numbered unless you name them. From a directory, " +
 				"blaxel.toml, .env files and whatever .blaxelignore lists are left out. Raise --timeout for a large template.",
-			Args:     []Arg{versioned, {Name: "SOURCE", Help: "directory, or tar archive (plain or gzipped)"}},
-			Flags:    volumeFlags(Flag{Name: "default-size", Type: Size, Value: "SIZE", NoEnv: true, Help: "size of volumes that are created without --size"}),
+			Args: []Arg{versioned, {Name: "SOURCE", Help: "directory, or tar archive (plain or gzipped)"}},
+			Flags: in.volumeFlags(Flag{
+				Name: "default-size", To: sizeVar(&o.defaultSize), Value: "SIZE",
+				NoEnv: true, Help: "size of volumes that are created without --size",
+			}),
 			Examples: []Example{{Line: "agentdrive volume template push seed ./files --default-size 1GiB"}},
 		},
-		{Name: "volume template list", Run: runTemplateList, Summary: "list volume templates and their versions", Flags: volumeFlags()},
+		{Name: "volume template list", Run: runTemplateList, Summary: "list volume templates and their versions", Flags: in.volumeFlags()},
 		{
 			Name: "volume template get", Run: runTemplateGet, Args: []Arg{{Name: "NAME", Help: "template name"}},
-			Summary: "show a template's versions", Flags: volumeFlags(),
+			Summary: "show a template's versions", Flags: in.volumeFlags(),
 		},
 		{
 			Name: "volume template delete", Run: runTemplateDelete, Args: []Arg{versioned}, Summary: "delete a template or one version",
-			Help: "Volumes that were created from it keep their files.", Flags: volumeFlags(),
+			Help: "Volumes that were created from it keep their files.", Flags: in.volumeFlags(),
 		},
 	}
 }
 
 // volumeRegion validates --region against the control plane's configuration.
-func volumeRegion(in *Input, d cluster.Dir) (string, error) {
-	if in.text("region") == "" {
+func (o *volumeOptions) volumeRegion(d cluster.Dir) (string, error) {
+	if o.region == "" {
 		return "", nil
 	}
 	config, err := plane.In(d).Load()
@@ -56,10 +64,10 @@ func volumeRegion(in *Input, d cluster.Dir) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return regions.Choose(in.text("region"))
+	return regions.Choose(o.region)
 }
 
-func runTemplatePush(ctx context.Context, a *App, in *Input) error {
+func (o *templateOptions) runTemplatePush(ctx context.Context, a *App, in *Input) error {
 	d, err := dataDir(in)
 	if err != nil {
 		return err
@@ -73,7 +81,7 @@ func runTemplatePush(ctx context.Context, a *App, in *Input) error {
 	ref.Name, version, _ = strings.Cut(ref.Name, ":")
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
 		t, err := template.Builder{Catalog: c, Dir: roles.TemplateScratch(d)}.Upload(ctx, ref, version, source, func(t *volumes.Template) {
-			t.DefaultSize = *cmp.Or(in.limit("default-size"), &t.DefaultSize)
+			t.DefaultSize = *cmp.Or(o.defaultSize, &t.DefaultSize)
 		})
 		if err != nil {
 			return err
@@ -91,7 +99,7 @@ func openTemplateSource(path string) (io.ReadCloser, error) {
 
 func runTemplateList(ctx context.Context, a *App, in *Input) error {
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
-		all, err := c.Templates().List(ctx, in.text("workspace"))
+		all, err := c.Templates().List(ctx, in.workspace)
 		if err != nil {
 			return err
 		}
@@ -115,7 +123,7 @@ func runTemplateGet(ctx context.Context, a *App, in *Input) error {
 
 func runTemplateDelete(ctx context.Context, a *App, in *Input) error {
 	name, version, oneVersion := strings.Cut(in.Args[0], ":")
-	ref := volumes.Ref{Workspace: in.text("workspace"), Name: name}
+	ref := volumes.Ref{Workspace: in.workspace, Name: name}
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) (err error) {
 		if oneVersion {
 			err = c.Templates().DeleteVersion(ctx, ref, version)

@@ -12,9 +12,14 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-func watchCommand() *Command {
+type watchOptions struct {
+	noRecursive bool
+}
+
+func watchCommand(in *Input) *Command {
+	o := new(watchOptions)
 	return &Command{
-		Name: "watch", Run: runWatch, Summary: "print the changes that any mount makes in a drive",
+		Name: "watch", Run: o.runWatch, Summary: "print the changes that any mount makes in a drive",
 		Help: `Prints one line for each change until it is interrupted: CREATE, WRITE, CHMOD, REMOVE or RENAME,
 and the path within the drive. A rename is RENAME with the old path, then CREATE with the new one. Paths with
 control characters are quoted. Changes appear when they reach the servers, normally within 0.5 s.
@@ -26,16 +31,16 @@ behind and skipped some: scan the files again.`,
 			{Name: "PATH", Optional: true, Help: "directory in the drive (default: its root, or the token's subtree)"},
 		},
 		Flags: []Flag{
-			dataFlag, serversFlag, keyFlag, tokenFileFlag, proxyFlag,
-			{Name: "no-recursive", NoEnv: true, Help: "leave out changes in subdirectories"},
-			timeoutFlag("the servers at the start"),
+			in.dataFlag(), in.serversFlag(), in.keyFlag(), in.tokenFileFlag(), in.proxyFlag(),
+			{Name: "no-recursive", To: boolVar(&o.noRecursive), NoEnv: true, Help: "leave out changes in subdirectories"},
+			in.timeoutFlag("the servers at the start"),
 		},
 		Examples: []Example{{"agentdrive watch demo /src", ""}, {`agentdrive watch demo --json | jq -r 'select(.op == "WRITE").path'`, ""}},
 	}
 }
 
-func runWatch(ctx context.Context, a *App, in *Input) (err error) {
-	c := roles.WatchConfig{Config: mountd.Config{Drive: in.Args[0], Path: "/"}, Recursive: !in.bool("no-recursive"), Timeout: in.duration("timeout")}
+func (o *watchOptions) runWatch(ctx context.Context, a *App, in *Input) (err error) {
+	c := roles.WatchConfig{Config: mountd.Config{Drive: in.Args[0], Path: "/"}, Recursive: !o.noRecursive, Timeout: in.timeout}
 	if len(in.Args) == 2 {
 		c.Path = path.Join("/", in.Args[1])
 	}
