@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"os"
+	"os/signal"
 	"strings"
 	"testing"
 
@@ -59,6 +61,10 @@ func (c terminalClient) expect(input, want string) {
 }
 
 func TestTerminal(t *testing.T) {
+	// A background job starts with SIGINT ignored, and the shell would inherit that. The
+	// program handles the signal, which resets it for children.
+	_, stop := signal.NotifyContext(t.Context(), os.Interrupt)
+	defer stop()
 	t.Setenv("LANG", "")
 	s := newSandbox(t)
 	s.file("sub/x", "")

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
@@ -47,6 +48,8 @@ const (
 	minRetryPause = 50 * time.Microsecond
 	maxRetryPause = 10 * time.Millisecond
 )
+
+var retryBackoff = retry.Backoff{Min: minRetryPause, Max: maxRetryPause}
 
 // goNotify runs f on a goroutine that may write to the device. If the
 // connection has ended, it runs nothing and returns false.
@@ -240,7 +243,8 @@ func (c *conn) invalEntries(names []core.Inval, nextEpoch <-chan struct{}, job *
 func (c *conn) invalInode(ino meta.Ino, pages *span) {
 	node := c.node(ino)
 	msg := invalInodeMessage(node, pages)
-	for pause := minRetryPause; !c.notify(msg) && c.nodes.lookups(node) > 0; pause = min(2*pause, maxRetryPause) {
+	for failures := 0; !c.notify(msg) && c.nodes.lookups(node) > 0; failures++ {
+		pause := retryBackoff.Delay(failures)
 		if pause == maxRetryPause {
 			c.dropUnknown(node)
 		}

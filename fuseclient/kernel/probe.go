@@ -29,11 +29,11 @@ func (c *conn) forceRevalidate(call *Call, a *meta.Attr) error {
 	var applied bool
 	var err error
 	attempt := func() { applied, err = c.probe(caller(call.thread), a) }
-	for pause := minRetryPause; c.runResize(call, a.Ino, attempt); pause = min(2*pause, maxRetryPause) {
+	for failures := 0; c.runResize(call, a.Ino, attempt); failures++ {
 		if applied || err != nil {
 			return err
 		}
-		if !c.awaitProbeRetry(call, a.Ino, pause) {
+		if !c.awaitProbeRetry(call, a.Ino, retryBackoff.Delay(failures)) {
 			break
 		}
 	}

@@ -1,8 +1,10 @@
 package cli
 
 import (
+	"strings"
 	"testing"
 
+	"agentdrive/cmd/internal/admin"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -27,5 +29,16 @@ func TestParseServerRef(t *testing.T) {
 		if c.want == "" && !errs.Is(err, errs.Usage) || c.want != "" && (err != nil || ref.String() != c.want) {
 			t.Errorf("%q: %v, %v; want %q", c.name, ref, err, c.want)
 		}
+	}
+}
+
+func TestStatusShowsRebalancing(t *testing.T) {
+	var out strings.Builder
+	st := admin.Status{Healthy: true, Rebalance: admin.Rebalance{Blocks: 3, Bytes: 2048, SecondsLeft: 90}}
+	if err := (&App{Stdout: &out}).printStatus(&st); err != nil {
+		t.Fatal(err)
+	}
+	if want := "rebalancing: 3 blocks (2.0 KiB) left to move, about 1m30s\n"; !strings.Contains(out.String(), want) {
+		t.Errorf("status lacks %q:\n%s", want, &out)
 	}
 }
