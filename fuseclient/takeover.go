@@ -177,7 +177,7 @@ func (r *runner) awaitTakeover(t *takeover, call *kernel.Call, op any) (a core.A
 	}
 	call.Blocks()
 	a = r.await(call, p.id, p.answer)
-	a.Cache = core.Cache{} // invalidations may have overtaken it
+	a.Cache = core.Cache{} // an invalidation may have superseded it
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	call.WhenWritten(func() { r.journal.Forget(p.request) })

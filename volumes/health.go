@@ -94,7 +94,7 @@ func sessionsByDrive(ctx context.Context, mc *metaclient.Client) (map[string]met
 	return sessions, nil
 }
 
-// condition believes a good report only while the holder renews its session.
+// condition trusts a good report only while the holder renews its session.
 func (h *Holder) condition(hasSession bool, now time.Time) Condition {
 	switch {
 	case h.Health == healthFailed:

@@ -39,7 +39,7 @@ func TestClients(t *testing.T) {
 		"javascript": func(t *testing.T, c *cluster.Cluster) { cases(t, c, javascript(t)) },
 		"python":     func(t *testing.T, c *cluster.Cluster) { cases(t, c, python(t)) },
 		"bl":         commandLine,
-		"verbs":      verbs,
+		"commands":   commands,
 		"escape":     escape,
 		"drive":      escapeDrive,
 		"inside":     fromInside,
@@ -72,7 +72,7 @@ func TestClients(t *testing.T) {
 	t.Run("volume-recovery", func(t *testing.T) { volumeRecovery(t, c) })
 }
 
-// do runs a verb that must succeed, and returns what it printed.
+// do runs a command that must succeed, and returns what it printed.
 func do(t testing.TB, c *cluster.Cluster, args ...string) string {
 	t.Helper()
 	r := c.Run(args...)
@@ -82,7 +82,7 @@ func do(t testing.TB, c *cluster.Cluster, args ...string) string {
 	return r.Stdout
 }
 
-// read runs a verb with --json and reads what it printed.
+// read runs a command with --json and reads what it printed.
 func read[T any](t testing.TB, c *cluster.Cluster, args ...string) T {
 	t.Helper()
 	var out T

@@ -53,7 +53,7 @@ func nested(t *testing.T, c *cluster.Cluster) {
 	if len(history.Events) == 0 || strings.Contains(fmt.Sprint(history.Events), "writes are lost") {
 		t.Errorf("events after a takeover, which loses nothing: %v", history.Events)
 	}
-	for what, pid := range map[string]int{"mount daemon and its holder": -group, "agent": st.Node.Pid} {
+	for what, pid := range map[string]int{"mount daemon and its keeper": -group, "agent": st.Node.Pid} {
 		if pid == 0 {
 			t.Fatalf("no %s: %+v", what, st)
 		}

@@ -88,7 +88,7 @@ func New(t testing.TB, o Options) *Cluster {
 // Bin is the binary that runs it.
 func (c *Cluster) Bin() string { return c.o.Bin }
 
-// Run runs a verb of the binary on this cluster.
+// Run runs a command of the binary on this cluster.
 func (c *Cluster) Run(args ...string) Result {
 	return c.exec(append([]string{c.o.Bin}, args...)...)
 }
@@ -106,7 +106,7 @@ func (c *Cluster) exec(args ...string) Result {
 	return Exec(context.Background(), c.Root, limit, env, args...)
 }
 
-// Do runs a verb that must succeed, and returns what it printed.
+// Do runs a command that must succeed, and returns what it printed.
 func (c *Cluster) Do(args ...string) string {
 	c.t.Helper()
 	r := c.Run(args...)
@@ -191,7 +191,7 @@ func (c *Cluster) commandLine(s Server) []string {
 	return args
 }
 
-// Spawn starts a verb of the binary that stays, with its output in
+// Spawn starts a command of the binary that stays, with its output in
 // Root/NAME.log, and does not wait for it. It returns its pid.
 func (c *Cluster) Spawn(name string, args ...string) int {
 	c.t.Helper()
@@ -208,8 +208,8 @@ func (c *Cluster) spawn(name string, args ...string) int {
 	return p.cmd.Process.Pid
 }
 
-// KillWithHolder kills the daemon of a mount or volume together with its holder process,
-// as the end of their host would, and waits until both are gone.
+// KillWithHolder kills the daemon of a mount or volume together with its keeper, as the
+// end of their host would, and waits until both are gone.
 func (c *Cluster) KillWithHolder(pid int) {
 	c.t.Helper()
 	group, err := syscall.Getpgid(pid)

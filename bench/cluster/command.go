@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// commandLimit bounds every command; the verbs' own --timeout is shorter.
+// commandLimit bounds every command; the commands' own --timeout is shorter.
 const commandLimit = 90 * time.Second
 
 // buildLimit bounds a deployment, which unpacks and repacks a whole image.

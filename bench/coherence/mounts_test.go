@@ -119,8 +119,8 @@ func TestLeaderKilled(t *testing.T) {
 	})
 }
 
-// The metadata leader stands still for some seconds: another takes over, and
-// the old one returns believing it still leads.
+// The metadata leader is paused for some seconds. Another takes over, and the old one
+// resumes without knowing that it was deposed.
 func TestLeaderPaused(t *testing.T) {
 	fit(t)
 	c := demo(t, 3)
@@ -132,8 +132,8 @@ func TestLeaderPaused(t *testing.T) {
 	})
 }
 
-// A mount's daemon stands still for less than its session's life: the others
-// wait for it, nothing is lost or stale.
+// A mount's daemon is paused for less than the session TTL. The others wait for it, and
+// nothing is lost or stale.
 func TestMountPaused(t *testing.T) {
 	fit(t)
 	c := demo(t, 1)

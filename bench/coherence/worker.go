@@ -83,7 +83,7 @@ type worker struct {
 	arena
 	rng     *rand.Rand
 	calls   []Call
-	current atomic.Pointer[Call] // under way
+	current atomic.Pointer[Call] // the call in progress
 	serial  int                  // of what is written
 
 	held     []held // files of the names part that are open

@@ -12,7 +12,7 @@ import (
 	"agentdrive/bench/cluster"
 )
 
-// What scripts rely on: exit codes, errors as JSON, verbs that may be run
+// What scripts rely on: exit codes, errors as JSON, commands that may be run
 // twice. On the embedded default, one process.
 func TestCommandLine(t *testing.T) {
 	fit(t)

@@ -51,9 +51,9 @@ func TestClientCrash(t *testing.T) {
 	}
 	// Die at different depths: in bursts, and while the log drains.
 	for i, v := range victims {
-		c.Eventually("work under way", func() bool { return v.done.Load() > uint64(150*(i+1)) || v.failed.Load() != nil })
+		c.Eventually("work in progress", func() bool { return v.done.Load() > uint64(150*(i+1)) || v.failed.Load() != nil })
 		v.killed = time.Now()
-		if err := syscall.Kill(-v.pid, syscall.SIGKILL); err != nil { // with its holder
+		if err := syscall.Kill(-v.pid, syscall.SIGKILL); err != nil { // with its keeper
 			t.Fatal(err)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"agentdrive/bench/cluster"
 )
 
-// fault checks how a verb run with --json failed. Any kind will do if kind is
+// fault checks how a command run with --json failed. Any kind will do if kind is
 // empty.
 func fault(t *testing.T, r cluster.Result, code int, kind string) cluster.Fault {
 	t.Helper()

@@ -30,7 +30,7 @@ func TestKill(t *testing.T) {
 		{name: "follower", kill: kill((*cluster.Cluster).Follower)},
 		{name: "chunkserver", noRespawn: true, kill: kill(chunkserver)},
 		{name: "all", serves: true, kill: func(c *cluster.Cluster) { c.KillAll(); c.Up() }},
-		{name: "standstill", serves: true, kill: standstill},
+		{name: "paused", serves: true, kill: pauseServers},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			if testing.Short() && !tt.short {
@@ -70,14 +70,14 @@ func TestKill(t *testing.T) {
 	}
 }
 
-// standstill stops all servers for longer than the life of a session: 15 s, by
-// the servers' count a tenth more.
-func standstill(c *cluster.Cluster) {
+// pauseServers stops all servers for longer than the session TTL, which is 15 s plus
+// the servers' margin of 10%.
+func pauseServers(c *cluster.Cluster) {
 	servers := c.Status().Servers
 	for _, s := range servers {
 		c.Signal(s, syscall.SIGSTOP)
 	}
-	time.Sleep(20 * time.Second) // the fault's length: longer than a session's life
+	time.Sleep(20 * time.Second) // the fault must outlast the session TTL
 	for _, s := range servers {
 		c.Signal(s, syscall.SIGCONT)
 	}

@@ -13,8 +13,8 @@ import (
 	"agentdrive/bench/cluster"
 )
 
-// A drive's limits as programs meet them: statfs, EDQUOT from create, and from
-// write, fsync or close; room again after a deletion.
+// A drive's quota as programs see it: in statfs, and as EDQUOT from create, write,
+// fsync or close. A deletion frees quota again.
 func TestQuota(t *testing.T) {
 	fit(t)
 	c := start(t, 1)
@@ -78,8 +78,8 @@ func TestQuota(t *testing.T) {
 	}
 }
 
-// Two mounts fill a drive to the last file: each works locally with room given in
-// advance, and together they reach the limit and never pass it.
+// Two mounts fill a drive to the last file. Each works locally with credit, and
+// together they reach the limit but never exceed it.
 func TestQuotaOfTwoMounts(t *testing.T) {
 	fit(t)
 	c := start(t, 1)
@@ -116,7 +116,7 @@ func TestQuotaOfTwoMounts(t *testing.T) {
 	}
 }
 
-// What another mount has just deleted makes room, unless it is still open.
+// A file that another mount has just deleted frees its quota, unless it is still open.
 func TestQuotaAfterDeleteElsewhere(t *testing.T) {
 	fit(t)
 	c := start(t, 1)

@@ -45,9 +45,9 @@ func lockOf(t *testing.T, pid int) string {
 	return ""
 }
 
-func holderOf(c *cluster.Cluster, daemon int) (found int) {
+func keeperOf(c *cluster.Cluster, daemon int) (found int) {
 	group, _ := syscall.Getpgid(daemon)
-	c.Eventually("a holder process", func() bool {
+	c.Eventually("a keeper process", func() bool {
 		for _, pid := range cluster.Processes(c.Root) {
 			line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 			if g, _ := syscall.Getpgid(pid); g == group && bytes.Contains(line, []byte("\x00holder\x00")) {
@@ -246,11 +246,11 @@ func TestTakeover(t *testing.T) {
 		must(t, b, "sh", "-c", "echo new >dir/file && rm dir/removed && touch dir/added")
 		must(t, a, "sh", "-c", "grep new dir/file && ! stat dir/removed && stat dir/added")
 	})
-	t.Run("the holder is replaced", func(t *testing.T) {
-		old := holderOf(c, pid)
+	t.Run("the keeper is replaced", func(t *testing.T) {
+		old := keeperOf(c, pid)
 		noError(t, syscall.Kill(old, syscall.SIGKILL))
 		c.Gone(old)
-		holderOf(c, pid)
+		keeperOf(c, pid)
 		c.Do("reload") // which the daemon answers only after it has given everything to the new one
 		pid = daemonOf(c, lock, pid)
 		must(t, a, "grep", "new", "dir/file")
@@ -278,7 +278,7 @@ func TestTakeover(t *testing.T) {
 		file, err := os.Create(a + "/lazy")
 		noError(t, err)
 		c.Do("umount", "--lazy", a)
-		keeper := holderOf(c, pid)
+		keeper := keeperOf(c, pid)
 		c.Eventually("the daemon moves aside", func() bool { _, held, _ := lockfile.Held(lock); return !held })
 		lock = lockOf(t, pid)
 		kill()

@@ -12,7 +12,8 @@ import (
 	"agentdrive/volumes"
 )
 
-// A volume that has filled its cluster says so, and after a new attach it can make room.
+// A volume that has filled its cluster says so, and after a new attach it can free
+// space.
 func TestVolumeFillsCluster(t *testing.T) {
 	fit(t, "mkfs.ext4")
 	small, image := t.TempDir(), filepath.Join(t.TempDir(), "image")

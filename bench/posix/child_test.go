@@ -61,12 +61,12 @@ func child() int {
 		if len(f) == 0 {
 			continue
 		}
-		verb, ok := verbs[f[0]]
+		command, ok := commands[f[0]]
 		if !ok {
-			fmt.Fprintln(os.Stderr, "no verb", f[0])
+			fmt.Fprintln(os.Stderr, "no command", f[0])
 			return 2
 		}
-		out, err := verb(f[1:])
+		out, err := command(f[1:])
 		if err != nil {
 			out = err.Error()
 		}
@@ -79,8 +79,8 @@ func child() int {
 	return 0
 }
 
-// verbs are the calls of a script. A verb panics on a line that lacks words.
-var verbs = map[string]func(w []string) (string, error){
+// commands are the calls of a script. A command panics on a line that lacks words.
+var commands = map[string]func(w []string) (string, error){
 	"create": func(w []string) (string, error) {
 		return "", open(w[1], unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY, octal(w[0]), nil)
 	},

@@ -98,8 +98,8 @@ func (s *scene) still() (on func()) {
 	}
 }
 
-// A client stands still for less than its session's life, with data that it
-// had not flushed: the other waits for it, and sees that data.
+// A client with unflushed data is paused for less than the session TTL. The other waits
+// for it, and sees that data.
 func TestStandsStill(t *testing.T) {
 	s := play(t, 1)
 	s.must("write", func() error { return write(s.b+"/file", version(0)) })
@@ -120,9 +120,10 @@ func TestStandsStill(t *testing.T) {
 	}
 }
 
-// A client stands still beyond its session's life. The other sees the file as
-// it had been flushed, and goes on writing. Back again, the client shows what
-// is true, its late writes do nothing, and whoever holds the file is told.
+// A client is paused for longer than the session TTL. The other sees the file as it was
+// last flushed, and continues to write. When the first resumes it shows the current
+// content, its late writes have no effect, and a process that has the file open gets an
+// error.
 func TestSleepsBeyondSession(t *testing.T) {
 	s := play(t, 1)
 	s.lapses = true

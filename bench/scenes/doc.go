@@ -1,9 +1,9 @@
 // Package scenes plays what goes wrong between two mounts of shared
 // filesystems, on real mounts with real programs: one test for each scene.
 //
-// What a mount shows after another's call has returned must be true at once;
-// no test waits for it. Each test logs the longest wait of each kind of step; one
-// of a few calls fails near a session's life, unless a session has to end.
+// Once a call on one mount has returned, the other must show its effect at once; no
+// test waits for that. Each test logs the longest wait of each kind of step. A step of
+// a few calls fails if it takes half the session TTL, unless a session has to expire.
 //
 //	go test ./bench/scenes -v                                # every scene
 //	go test ./bench/scenes -v -run LeaderFails -failures 10  # time without service

@@ -123,7 +123,7 @@ func (h *hand) ok(o order) string {
 	return text
 }
 
-// hold is the life of a hand.
+// hold is the main loop of a hand.
 func hold() {
 	var file *os.File
 	in, out := bufio.NewReader(os.Stdin), json.NewEncoder(os.Stdout)

@@ -50,7 +50,7 @@ func TestLeaderFails(t *testing.T) {
 		slices.Sort(gaps)
 		median, longest := gaps[len(gaps)/2], gaps[len(gaps)-1]
 		table = append(table, fmt.Sprintf("| %s | %d | %.2f s | %.2f s |", how.name, *failures, median.Seconds(), longest.Seconds()))
-		if longest > nearLife {
+		if longest > stepLimit {
 			t.Errorf("leader %s: %v without service", how.name, longest)
 		}
 	}

@@ -25,9 +25,9 @@ const (
 	workLimit = 100 * time.Second // of one program, with fileLimit for each of many files
 	fileLimit = 5 * time.Millisecond
 
-	// nearLife is far more than any step of a few calls takes, and half of
+	// stepLimit is far more than any step of a few calls takes, and half of
 	// what one takes that waits for the end of somebody's session.
-	nearLife = 8 * time.Second
+	stepLimit = 8 * time.Second
 )
 
 var (
@@ -109,12 +109,12 @@ func (s *scene) bulk(step string, do func() error) error {
 	return err
 }
 
-// timed is bulk for a step of a few calls: it fails the test near a session's
-// life.
+// timed is bulk for a step of a few calls. It fails the test if the step takes longer
+// than stepLimit.
 func (s *scene) timed(step string, do func() error) error {
 	begin := time.Now()
 	err := s.bulk(step, do)
-	if d := time.Since(begin); d > nearLife && !s.lapses {
+	if d := time.Since(begin); d > stepLimit && !s.lapses {
 		s.Errorf("%s took %v", step, d)
 	}
 	return err

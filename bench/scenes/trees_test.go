@@ -97,7 +97,7 @@ func TestUntarCutOff(t *testing.T) {
 		for _, m := range all {
 			s.Signal(m, syscall.SIGSTOP)
 		}
-		time.Sleep(4 * time.Second) // the length of the cut, below a session's life
+		time.Sleep(4 * time.Second) // the partition is shorter than the session TTL
 		for _, m := range all {
 			s.Signal(m, syscall.SIGCONT)
 		}

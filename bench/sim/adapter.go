@@ -30,7 +30,7 @@ type adapter struct {
 	files     map[meta.Ino]*filePages        // look-up only
 	changed   map[meta.Ino]uint64            // by own changes of names: seq of the answer; look-up only
 	setting   map[meta.Ino]int               // own SETATTRs open; look-up only
-	invals    int                            // invalidations under way
+	invals    int                            // invalidations in flight
 	applying  []*reply                       // written, and not applied by the kernel
 	listings  []*reply                       // of them, of READDIRPLUS
 	out       []outFrame                     // to the servers
@@ -293,7 +293,7 @@ func (ad *adapter) write(r *reply) {
 		return
 	}
 	ad.age(r)
-	ad.censor(r)
+	ad.zeroStaleTimeouts(r)
 	ad.distrust(r)
 	ad.count(r.a.Result)
 	for i, u := range ad.unwritten {
@@ -352,11 +352,11 @@ func (ad *adapter) age(r *reply) {
 	}
 }
 
-// censor takes away lifetimes that an invalidation or an own change has
-// overtaken, and those of attributes beside pages that are to go. While an own
-// SETATTR is open no attributes live: Linux drops its reply when others came
-// meanwhile, and would believe those.
-func (ad *adapter) censor(r *reply) {
+// zeroStaleTimeouts zeroes the cache timeouts that an invalidation or a change by this
+// mount has superseded, and those of attributes whose pages are about to be dropped. No
+// attributes may be cached while this mount has a SETATTR in flight: Linux discards its
+// reply if other replies arrived meanwhile, and would keep theirs.
+func (ad *adapter) zeroStaleTimeouts(r *reply) {
 	one := func(dir meta.Ino, name string, ino meta.Ino, c *client_core.Cache) {
 		_, own := r.x.op.(*meta.SetAttr)
 		if ad.pagesPending(ino) && ad.rule() != EarlyAttr || ad.changed[ino] > r.seq ||

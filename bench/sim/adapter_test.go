@@ -34,9 +34,9 @@ func TestEpochBesideListing(t *testing.T) {
 		dir := k.refs[meta.RootIno]
 		e := meta.DirEntry{Name: "f0", Attr: meta.Attr{Ino: 9, Mode: meta.ModeRegular, Nlink: 1}}
 		x := &call{op: &meta.ReadDir{Dir: meta.RootIno, Plus: true}}
-		life := client_core.Cache{Entry: long}
-		x.done = func(client_core.Answer) { k.linkPlus(x, dir, &e, life) }
-		k.ad.answered(x, client_core.Answer{Result: &meta.DirResult{Plus: true, Entries: []meta.DirEntry{e}}, Lives: []client_core.Cache{life}})
+		timeout := client_core.Cache{Entry: long}
+		x.done = func(client_core.Answer) { k.linkPlus(x, dir, &e, timeout) }
+		k.ad.answered(x, client_core.Answer{Result: &meta.DirResult{Plus: true, Entries: []meta.DirEntry{e}}, Lives: []client_core.Cache{timeout}})
 		k.ad.invalidate(client_core.Invalidate{Token: 1 << 40, Items: []client_core.Inval{{Epoch: true}}})
 		return func() bool { return k.epoch == 1 && k.cached(dentry{meta.RootIno, "f0"}) != nil }
 	}
@@ -78,8 +78,8 @@ func TestFullLifetimes(t *testing.T) {
 	scene := func(w *world) func() bool {
 		k := w.clients[0].kernel
 		root := k.refs[meta.RootIno]
-		life := 100 * ms
-		end := w.now + life + 1*ms // in which the kernel applies a reply
+		timeout := 100 * ms
+		end := w.now + timeout + 1*ms // in which the kernel applies a reply
 		x := &call{op: &meta.GetAttr{Ino: meta.RootIno}, version: k.version}
 		late := false
 		x.done = func(a client_core.Answer) {
@@ -88,7 +88,7 @@ func TestFullLifetimes(t *testing.T) {
 		}
 		k.ad.answered(x, client_core.Answer{
 			Result: &meta.AttrResult{Attr: meta.Attr{Ino: meta.RootIno, Mode: meta.ModeDir | 0o755, Nlink: 2}},
-			Cache:  client_core.Cache{Attr: client_core.Time(life)},
+			Cache:  client_core.Cache{Attr: client_core.Time(timeout)},
 		})
 		return func() bool { return late }
 	}

@@ -47,10 +47,10 @@ type hold struct {
 	got     stamp // 0: not answered
 	until   stamp // not certain from here on; 0: certain
 	gone    stamp // certainly given back; 0: not
-	fades   int64 // an ended session's: believed by servers until then
+	fades   int64 // when the servers stop honoring a lock of an ended session
 }
 
-// lockCall is a SetLock under way.
+// lockCall is a SetLock in flight.
 type lockCall struct {
 	owner lockOwner
 	op    *meta.SetLock
@@ -104,7 +104,7 @@ func (v *advisory) answered(c *lockCall, session meta.SessionID, err error) {
 		for _, h := range c.wants {
 			h.got, h.session = now, session
 			h.until = 0
-			if session == 0 || v.doubtful(h) || v.beside(c) {
+			if session == 0 || v.mayBeStale(h) || v.beside(c) {
 				h.until = now
 			}
 			if session != 0 && !v.w.oracle.live(session) { // the answer comes late: see ended
@@ -140,7 +140,7 @@ func (v *advisory) beside(c *lockCall) bool {
 	})
 }
 
-func (v *advisory) doubtful(h *hold) bool { return h.owner.k.dead || h.owner.k.c.doubtful(v.w.now) }
+func (v *advisory) mayBeStale(h *hold) bool { return h.owner.k.dead || h.owner.k.c.mayBeStale(v.w.now) }
 
 // exclusive checks that a lock held certainly from now on meets no other.
 func (v *advisory) exclusive(ino meta.Ino, h *hold) {
@@ -148,7 +148,7 @@ func (v *advisory) exclusive(ino meta.Ino, h *hold) {
 		return
 	}
 	for _, x := range v.holds[ino] {
-		if x.owner != h.owner && x.owner.flock == h.owner.flock && x.unit == h.unit && x.until == 0 && (x.excl || h.excl) && !v.doubtful(x) {
+		if x.owner != h.owner && x.owner.flock == h.owner.flock && x.unit == h.unit && x.until == 0 && (x.excl || h.excl) && !v.mayBeStale(x) {
 			v.w.fail("%v and %v both hold unit %d of inode %d", h, x, h.unit, ino)
 			return
 		}
@@ -257,7 +257,7 @@ func (k *kernel) getLock(h *handle, o lockOwner, l meta.FileLock) {
 		}
 		for _, x := range v.holds[l.Ino] {
 			if x.owner != o && x.meets(&l) && (x.excl || l.Kind == meta.LockExcl) && x.until == 0 && x.got < c.asked &&
-				!v.doubtful(x) && !k.c.doubtful(v.w.now) {
+				!v.mayBeStale(x) && !k.c.mayBeStale(v.w.now) {
 				v.w.fail("%s is told that nothing is in the way of %+v, but %v is", k.c.name, l, x)
 				return
 			}

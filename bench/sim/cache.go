@@ -9,8 +9,8 @@ import (
 	client_core "agentdrive/fuseclient/core"
 )
 
-// dent is a cached name. It may be out of the cache (not hashed) while a
-// lookup that revalidates it is under way.
+// dent is a cached name. It may be out of the cache (not hashed) while a lookup that
+// revalidates it is in flight.
 type dent struct {
 	key   dentry
 	ino   meta.Ino // 0: the name stands for nothing
@@ -21,7 +21,7 @@ type dent struct {
 // page is the content of one unit of a file.
 type page []byte
 
-// cached returns what the kernel believes of a name, or nil.
+// cached returns the kernel's cached entry for a name, or nil.
 func (k *kernel) cached(key dentry) *dent {
 	d := k.dents[key]
 	if d == nil || d.epoch != k.epoch || d.until <= k.c.w.now {
@@ -31,8 +31,8 @@ func (k *kernel) cached(key dentry) *dent {
 }
 
 // enter caches a name.
-func (k *kernel) enter(key dentry, ino meta.Ino, life client_core.Time, epoch uint64) {
-	k.dents[key] = &dent{key: key, ino: ino, until: k.c.w.now + int64(life), epoch: epoch}
+func (k *kernel) enter(key dentry, ino meta.Ino, timeout client_core.Time, epoch uint64) {
+	k.dents[key] = &dent{key: key, ino: ino, until: k.c.w.now + int64(timeout), epoch: epoch}
 }
 
 // drop takes a name out of the cache.
@@ -172,7 +172,7 @@ func (k *kernel) takes(ino meta.Ino, version uint64) bool {
 // fill takes attributes into the cache. version is that of the moment when the
 // request was sent; what has changed since is newer. 0: without that check. An
 // inode that the kernel has just met has nothing newer.
-func (k *kernel) fill(attr *meta.Attr, life client_core.Time, version uint64) *ref {
+func (k *kernel) fill(attr *meta.Attr, timeout client_core.Time, version uint64) *ref {
 	r := k.refs[attr.Ino]
 	if !k.takes(attr.Ino, version) {
 		if !k.c.w.leases {
@@ -184,7 +184,7 @@ func (k *kernel) fill(attr *meta.Attr, life client_core.Time, version uint64) *r
 	}
 	k.version++
 	r.version = k.version
-	r.until = k.c.w.now + int64(life)
+	r.until = k.c.w.now + int64(timeout)
 	old := r.attr
 	r.attr = *attr
 	if old.Ino != 0 && isFile(r) && (old.Size != attr.Size || old.Mtime != attr.Mtime) { // AUTO_INVAL_DATA

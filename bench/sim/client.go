@@ -49,19 +49,19 @@ type client struct {
 	tries    int    // nodes asked, in turn
 	blocks   uint64 // ids given out
 
-	session meta.SessionID
-	epoch   uint64
-	state   client_core.State
-	lost    int     // sessions lost
-	losses  []int64 // when
-	doubts  []doubt
-	sentAt  map[uint64]int64 // of renewals; look-up only
-	helloAt int64
-	valid   int64 // the session lives until then, if nobody ends it
-	goodbye bool  // the end of the session was asked for
-	inside  bool  // something is mounted inside: see mountsInside
-	lives   int   // daemons so far
-	points  int   // effects carried out by all of them
+	session      meta.SessionID
+	epoch        uint64
+	state        client_core.State
+	lost         int     // sessions lost
+	losses       []int64 // when
+	staleWindows []staleWindow
+	sentAt       map[uint64]int64 // of renewals; look-up only
+	helloAt      int64
+	valid        int64 // when the session expires, unless it is ended earlier
+	goodbye      bool  // the end of the session was asked for
+	inside       bool  // something is mounted inside: see mountsInside
+	incarnations int   // daemons so far
+	points       int   // effects carried out by all of them
 }
 
 func newClient(w *world, id int) *client {
@@ -72,7 +72,7 @@ func newClient(w *world, id int) *client {
 
 // boot starts a daemon and mounts.
 func (c *client) boot() {
-	c.lives++
+	c.incarnations++
 	c.state, c.timer, c.goodbye, c.valid = "", c.timer+1, false, 0
 	c.sentAt = map[uint64]int64{}
 	cfg := clientConfig(c.rng)
@@ -96,9 +96,9 @@ func (c *client) boot() {
 
 // later is after, void when the daemon dies.
 func (c *client) later(d int64, fn func()) {
-	life := c.lives
+	incarnation := c.incarnations
 	c.w.after(d, func() {
-		if c.lives == life && !c.kernel.dead {
+		if c.incarnations == incarnation && !c.kernel.dead {
 			fn()
 		}
 	})
@@ -199,7 +199,7 @@ func (c *client) step(ev client_core.Event) {
 // whether the daemon died of it.
 func (c *client) struck() bool {
 	x := &c.w.plan.Strike
-	if c.id != x.Client || c.points != x.Point || c.lives > 1 {
+	if c.id != x.Client || c.points != x.Point || c.incarnations > 1 {
 		return false
 	}
 	if x.Kind == Kill {
@@ -267,9 +267,9 @@ func (c *client) do(ef client_core.Effect) {
 	}
 }
 
-// doubt is a time in which a client believes in a session that somebody ended
-// before its time: nothing can tell it at once.
-type doubt struct{ from, to int64 }
+// staleWindow is a period in which a client still uses a session that was ended early,
+// because it cannot be told at once.
+type staleWindow struct{ from, to int64 }
 
 // ended tells that the log has ended the client's session.
 func (c *client) ended(id meta.SessionID) {
@@ -279,13 +279,13 @@ func (c *client) ended(id meta.SessionID) {
 	c.w.data.ended(c)
 	if c.w.now < c.valid {
 		c.w.note("%s: its session is ended before its time", c.name)
-		c.doubts = append(c.doubts, doubt{c.w.now, c.valid + lossGrace})
+		c.staleWindows = append(c.staleWindows, staleWindow{c.w.now, c.valid + lossGrace})
 	}
 }
 
-// doubtful reports whether a client could not know at a moment.
-func (c *client) doubtful(at int64) bool {
-	for _, d := range c.doubts {
+// mayBeStale reports whether a moment is in one of the client's stale windows.
+func (c *client) mayBeStale(at int64) bool {
+	for _, d := range c.staleWindows {
 		if at >= d.from && at <= d.to {
 			return true
 		}
@@ -293,14 +293,15 @@ func (c *client) doubtful(at int64) bool {
 	return false
 }
 
-// learned ends the doubt. Without INC_EPOCH a kernel goes on believing names of a
-// directory that a request has locked, until their lifetimes end with the session's.
+// learned ends the stale windows. Without INC_EPOCH, the kernel keeps the entries of a
+// directory that a request has locked until their timeouts expire, which is no later
+// than the session would have.
 func (c *client) learned() {
 	if !c.incEpoch || c.inside {
 		return
 	}
-	for i := range c.doubts {
-		c.doubts[i].to = min(c.doubts[i].to, c.w.now+lossGrace)
+	for i := range c.staleWindows {
+		c.staleWindows[i].to = min(c.staleWindows[i].to, c.w.now+lossGrace)
 	}
 }
 
@@ -335,7 +336,7 @@ func (c *client) received(f meta.Frame) {
 	case *meta.Welcome:
 		c.session, c.epoch = f.Session, f.Epoch
 		c.w.history.clients[f.Session] = c
-		c.w.history.lives[f.Session] = life{c.kernel, c.lost}
+		c.w.history.incarnations[f.Session] = incarnation{c.kernel, c.lost}
 		c.valid = c.helloAt + int64(serverTTL)
 	case *meta.Renewed:
 		c.valid = max(c.valid, c.sentAt[f.Seq]+int64(serverTTL))

@@ -92,9 +92,9 @@ func TestClientDiesAnywhere(t *testing.T) {
 	}
 }
 
-// TestClientSleepsAnywhere: a client that stood still beyond its session's life
-// serves nothing old, its late operations are refused, and the applications
-// whose files or directories lost something get an error.
+// TestClientSleepsAnywhere: a client that was paused for longer than the session TTL
+// serves nothing stale, its late operations are refused, and the applications whose
+// files or directories lost something get an error.
 func TestClientSleepsAnywhere(t *testing.T) {
 	if sum := strikeAll(t, 60, PauseClient, 3*s); sum.Stats.Evictions == 0 || !raceEnabled && (sum.Lost == 0 || sum.Told == 0) {
 		t.Errorf("nothing was at risk: %+v", sum)

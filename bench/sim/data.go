@@ -228,7 +228,7 @@ func (d *dataOracle) newer(x *dataWrite, c *client, ino meta.Ino, inv stamp, u u
 
 // check verifies n units read at off.
 func (d *dataOracle) check(c *client, ino meta.Ino, inv stamp, off, n uint32, data []byte) {
-	if c.doubtful(d.w.now) {
+	if c.mayBeStale(d.w.now) {
 		return
 	}
 	if len(data)%unit != 0 || len(data) > int(n*unit) {
@@ -252,7 +252,7 @@ func (d *dataOracle) check(c *client, ino meta.Ino, inv stamp, off, n uint32, da
 // checkSize verifies that a size is not below the end of a write that had to be
 // seen and that no truncation may have undone.
 func (d *dataOracle) checkSize(c *client, ino meta.Ino, inv stamp, size uint64) {
-	if c.doubtful(d.w.now) {
+	if c.mayBeStale(d.w.now) {
 		return
 	}
 	for _, x := range d.files[ino] {

@@ -18,21 +18,21 @@ import (
 // was seen must have been the value at some moment between the beginning and
 // the end of the look: linearizability of every key by itself.
 type history struct {
-	w        *world
-	keys     map[histKey]*versions
-	order    []histKey // of keys with looks
-	looks    map[histKey][]look
-	byOp     map[meta.Op]*mutation
-	all      []*mutation
-	open     map[string][]*mutation // without a place in the log, by shape
-	clients  map[meta.SessionID]*client
-	lives    map[meta.SessionID]life
-	seen     int // looks judged
-	cached   int // of them, answered by a kernel's cache
-	pages    int // units of content read
-	loads    int // of them, through mappings
-	lost     int // operations that were answered with success and lost
-	toldLoss int // errors that told of a loss
+	w            *world
+	keys         map[histKey]*versions
+	order        []histKey // of keys with looks
+	looks        map[histKey][]look
+	byOp         map[meta.Op]*mutation
+	all          []*mutation
+	open         map[string][]*mutation // without a place in the log, by shape
+	clients      map[meta.SessionID]*client
+	incarnations map[meta.SessionID]incarnation
+	seen         int // looks judged
+	cached       int // of them, answered by a kernel's cache
+	pages        int // units of content read
+	loads        int // of them, through mappings
+	lost         int // operations that were answered with success and lost
+	toldLoss     int // errors that told of a loss
 }
 
 // histKey is something to look at: a name, the attributes of an inode, or an
@@ -97,7 +97,7 @@ type look struct {
 func newHistory(w *world) *history {
 	return &history{
 		w: w, keys: map[histKey]*versions{}, looks: map[histKey][]look{}, byOp: map[meta.Op]*mutation{},
-		open: map[string][]*mutation{}, clients: map[meta.SessionID]*client{}, lives: map[meta.SessionID]life{},
+		open: map[string][]*mutation{}, clients: map[meta.SessionID]*client{}, incarnations: map[meta.SessionID]incarnation{},
 	}
 }
 
@@ -248,7 +248,7 @@ func (h *history) record(s meta.SessionID, op meta.Op) *mutation {
 		return nil
 	}
 	for _, m := range h.open[shape(c, op)] {
-		l := h.lives[s]
+		l := h.incarnations[s]
 		if m.refused || m.k != l.k || m.told && m.lost != l.lost {
 			continue // done in another session, and lost with it
 		}
@@ -284,8 +284,8 @@ type change struct {
 
 type changes []change
 
-// life is a client's time in one session.
-type life struct {
+// incarnation is a client's time in one session.
+type incarnation struct {
 	k    *kernel
 	lost int
 }
@@ -308,7 +308,7 @@ func (h *history) judge() {
 // placed checks that every success is in the log, unless its session ended;
 // and that what was lost is a suffix (P2).
 func (h *history) placed() {
-	first := map[life]*mutation{} // lost, by the session; look-up only
+	first := map[incarnation]*mutation{} // lost, by the session; look-up only
 	for _, m := range h.all {
 		if !m.ok || m.index != 0 {
 			continue
@@ -318,18 +318,18 @@ func (h *history) placed() {
 			return
 		}
 		h.lost++
-		id := life{m.k, m.lost}
+		id := incarnation{m.k, m.lost}
 		if f := first[id]; f == nil || m.resp < f.resp {
 			first[id] = m
 		}
 		h.toldIn(m)
 	}
 	for _, m := range h.all {
-		if f := first[life{m.k, m.lost}]; f != nil && m.index != 0 && m.inv > f.resp {
+		if f := first[incarnation{m.k, m.lost}]; f != nil && m.index != 0 && m.inv > f.resp {
 			h.w.fail("%s lost %T %+v and kept %T %+v, which came later (P2)", m.k.c.name, f.op, f.op, m.op, m.op)
 			return
 		}
-		if f := first[life{m.k, m.lost}]; f != nil && m.ok && m.index == 0 && m.decided > f.decided+atRisk {
+		if f := first[incarnation{m.k, m.lost}]; f != nil && m.ok && m.index == 0 && m.decided > f.decided+atRisk {
 			h.w.fail("%s lost %T %+v, and %T %+v of %d ms after it (P2)", m.k.c.name, f.op, f.op, m.op, m.op, (m.decided-f.decided)/ms)
 			return
 		}
@@ -386,8 +386,8 @@ func (h *history) phantom(l *look) bool {
 	return false
 }
 
-// lossGrace is how long a kernel may believe in what was lost after its client
-// has learned of it.
+// lossGrace is how long a kernel may still cache lost changes after its client has
+// learned of the loss.
 const lossGrace = 200 * ms
 
 // point is where an operation stands in the sequence of a key.
@@ -448,7 +448,7 @@ func (h *history) judgeKey(key histKey) {
 			}
 		} else {
 			inv = x.look.inv
-			if h.phantom(x.look) || x.look.k.c.doubtful(x.look.at) {
+			if h.phantom(x.look) || x.look.k.c.mayBeStale(x.look.at) {
 				continue
 			}
 			if place = v.find(x.look, floor(inv), begun); place < 0 {

@@ -2,10 +2,10 @@ package sim
 
 import "math/rand/v2"
 
-// hotPlan fills a plan with bursts in which one client changes what the others
-// believe (names), or all of them fight for two files (content): most of what
-// can go wrong between a kernel's caches and its client needs several requests
-// about one thing within a few milliseconds.
+// hotPlan fills a plan with bursts in which one client changes what the others have
+// cached (names), or all of them contend for two files (content). Most faults between a
+// kernel's caches and its client need several requests for one object within a few
+// milliseconds.
 func hotPlan(p *Plan, rng *rand.Rand) {
 	p.Clients = 2 + rng.IntN(2)
 	content := rng.IntN(2) == 0

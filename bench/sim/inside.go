@@ -9,7 +9,7 @@ import (
 // mountsInside has something mounted inside some clients' mounts now and then: an
 // epoch would take it away. The adapter tells the core before and after.
 func (c *client) mountsInside() {
-	rng := c.w.rand(fmt.Sprintf("inside %d.%d", c.id, c.lives))
+	rng := c.w.rand(fmt.Sprintf("inside %d.%d", c.id, c.incarnations))
 	if !c.incEpoch || !c.w.leases || rng.IntN(4) > 0 {
 		return
 	}

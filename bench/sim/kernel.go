@@ -21,7 +21,7 @@ type kernel struct {
 	handles []*handle
 	calls   map[client_core.ReqID]*call
 	pending []*call // the same, in order
-	apps    int     // system calls under way
+	apps    int     // system calls in progress
 	last    client_core.ReqID
 	dents   map[dentry]*dent // cached names
 	looking map[dentry][]func()
@@ -45,11 +45,11 @@ type ref struct {
 	mode    uint32
 	lookups uint64
 	session meta.SessionID // that gave the newest reference
-	busy    int            // calls under way and handles that name it
+	busy    int            // calls in progress and handles that name it
 	lock    rwlock
 
 	attr    meta.Attr
-	until   int64  // the attributes are believed so long
+	until   int64  // when the cached attributes expire
 	version uint64 // when they changed last
 	pages   map[uint32]page
 	locked  map[uint32]int // pages that an open READ or WRITE holds
@@ -65,7 +65,7 @@ type handle struct {
 	closing bool
 }
 
-// call is an upcall: a request under way.
+// call is an upcall: a request in flight.
 type call struct {
 	id       client_core.ReqID
 	op       any

@@ -15,7 +15,7 @@ import (
 // maps is the part of a ref that has to do with mappings.
 type maps struct {
 	dirty   map[uint32]bool
-	writing map[uint32]bool // pages whose WRITE is under way
+	writing map[uint32]bool // pages whose WRITE is in flight
 	settled []func()        // wait for those
 	frozen  int             // own SETATTRs of the size: no WRITE leaves meanwhile
 	doomed  map[uint32]bool // pages to be forgotten once they are written
@@ -216,8 +216,8 @@ func (k *kernel) purge(r *ref, off, end uint32, fn func()) {
 	})
 }
 
-// freeze keeps WRITEs of dirty pages back, for an own SETATTR of the size, and
-// waits for those under way.
+// freeze keeps WRITEs of dirty pages back, for an own SETATTR of the size, and waits
+// for those in flight.
 func (k *kernel) freeze(r *ref, fn func()) {
 	r.maps.frozen++
 	var wait func()

@@ -188,8 +188,8 @@ func (k *kernel) rename(from, to *ref, op *meta.Rename) {
 	}, from, to)
 }
 
-// renameLocked sends the rename. The cached name moves, with what is left of
-// its life.
+// renameLocked sends the rename. The cached entry moves and keeps its remaining
+// timeout.
 func (a *app) renameLocked(from, to, r, over *ref, op *meta.Rename) {
 	k := a.k
 	src, dst := dentry{op.OldParent, op.OldName}, dentry{op.NewParent, op.NewName}
@@ -277,7 +277,7 @@ func (a *app) page(dir *ref, op *meta.ReadDir, all bool) {
 				a.listed(x, dir, op.Cookie, res)
 				for i := range res.Entries {
 					if res.Plus {
-						k.linkPlus(x, dir, &res.Entries[i], lifeAt(ans.Lives, i))
+						k.linkPlus(x, dir, &res.Entries[i], timeoutAt(ans.Lives, i))
 					}
 				}
 			}
@@ -293,7 +293,7 @@ func (a *app) page(dir *ref, op *meta.ReadDir, all bool) {
 	})
 }
 
-func lifeAt(list []client_core.Cache, i int) client_core.Cache {
+func timeoutAt(list []client_core.Cache, i int) client_core.Cache {
 	if i < len(list) {
 		return list[i]
 	}

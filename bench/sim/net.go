@@ -10,10 +10,9 @@ import (
 	client_core "agentdrive/fuseclient/core"
 )
 
-// network carries streams between clients and nodes. A stream delivers in
-// order or breaks; when it breaks, whatever is under way is lost in both
-// directions. A partition holds messages back until it heals, as retransmission
-// does.
+// network carries streams between clients and nodes. A stream delivers in order or
+// breaks; when it breaks, whatever is in flight is lost in both directions. A partition
+// holds messages back until it heals, as retransmission does.
 type network struct {
 	w       *world
 	conns   []*conn // alive, by number
@@ -25,13 +24,13 @@ func newNetwork(w *world) *network { return &network{w: w, blocked: map[[2]int]b
 
 // conn is one stream.
 type conn struct {
-	id     uint64
-	client *client
-	node   *node
-	life   int    // of the node
-	stream uint64 // the client's number
-	server core.StreamID
-	rng    *rand.Rand
+	id          uint64
+	client      *client
+	node        *node
+	incarnation int    // of the node
+	stream      uint64 // the client's number
+	server      core.StreamID
+	rng         *rand.Rand
 
 	clientOpen, serverOpen bool
 	toServer, toClient     lane
@@ -58,7 +57,7 @@ func (n *network) dial(c *client, stream uint64, to *node) {
 			return
 		}
 		n.lastID++
-		k := &conn{id: n.lastID, client: c, node: to, life: to.life, stream: stream, rng: c.rng, clientOpen: true, serverOpen: true}
+		k := &conn{id: n.lastID, client: c, node: to, incarnation: to.incarnation, stream: stream, rng: c.rng, clientOpen: true, serverOpen: true}
 		n.conns = append(n.conns, k)
 		c.conn = k
 		to.accept(k)
@@ -95,7 +94,7 @@ func (n *network) fromClient(k *conn, body []byte) {
 		return
 	}
 	n.move(k, &k.toServer, func() {
-		if !k.serverOpen || k.node.life != k.life {
+		if !k.serverOpen || k.node.incarnation != k.incarnation {
 			return
 		}
 		if f := n.decode(body); f != nil {
@@ -155,7 +154,7 @@ func (n *network) clientGone(k *conn, err error) {
 
 // serverGone tells the node that a stream ended.
 func (n *network) serverGone(k *conn) {
-	if k.serverOpen && k.node.life == k.life {
+	if k.serverOpen && k.node.incarnation == k.incarnation {
 		k.serverOpen = false
 		k.node.post(core.StreamClosed{Stream: k.server})
 	}
@@ -174,7 +173,7 @@ func (n *network) forget(k *conn) {
 	}
 }
 
-// breakConn loses everything under way; both ends learn of it in their time.
+// breakConn loses everything in flight; both ends learn of it in their time.
 func (n *network) breakConn(k *conn) {
 	k.toClient.held, k.toServer.held = nil, nil
 	client, server := k.clientOpen, k.serverOpen
@@ -185,9 +184,9 @@ func (n *network) breakConn(k *conn) {
 			k.client.post(client_core.StreamDown{Stream: k.stream, Err: errs.E("stream", errs.Unavailable, "broken", nil)})
 		})
 	}
-	if server && k.node.life == k.life {
+	if server && k.node.incarnation == k.incarnation {
 		n.w.after(span(k.rng, 0, 50*ms), func() {
-			if k.node.life == k.life {
+			if k.node.incarnation == k.incarnation {
 				k.node.post(core.StreamClosed{Stream: k.server})
 			}
 		})

@@ -26,25 +26,25 @@ type node struct {
 	name string
 	rng  *rand.Rand
 
-	up       bool
-	life     int // grows with each crash: what belongs to an older one is void
-	isolated bool
-	paused   bool
-	deaf     bool         // does not hear that it is deposed
-	inbox    []core.Event // while paused
-	core     *core.Server
-	conns    map[core.StreamID]*conn // look-up only
-	lastConn core.StreamID
-	timer    uint64 // generation
-	submits  int    // of administrators, without an answer
+	up          bool
+	incarnation int // grows with each crash; events of an older one are dropped
+	isolated    bool
+	paused      bool
+	deaf        bool         // does not hear that it is deposed
+	inbox       []core.Event // while paused
+	core        *core.Server
+	conns       map[core.StreamID]*conn // look-up only
+	lastConn    core.StreamID
+	timer       uint64 // generation
+	submits     int    // of administrators, without an answer
 
 	machine    state.Machine
 	mem        *kv.Mem
 	applied    uint64
 	applying   bool
 	waiters    []waiter
-	reign      *reign // in which the replica takes itself for the leader
-	coreReign  *reign // in which the core does: it hears later
+	leaderTerm *leaderTerm // in which the replica considers itself the leader
+	coreTerm   *leaderTerm // in which the core does: it hears later
 	lastNow    int64
 	clockError int64
 }
@@ -84,9 +84,9 @@ func (n *node) post(ev core.Event) {
 	}
 	switch ev := ev.(type) {
 	case core.BecameLeader:
-		n.coreReign = n.w.raft.reigns[ev.Term]
+		n.coreTerm = n.w.raft.leaderTerms[ev.Term]
 	case core.LostLeadership:
-		n.coreReign = nil
+		n.coreTerm = nil
 	}
 	for _, ef := range n.core.Step(core.Time(n.w.now), ev) {
 		n.do(ef)
@@ -123,13 +123,13 @@ func (n *node) do(ef core.Effect) {
 			w.net.closeFromServer(k)
 		}
 	case core.Propose:
-		g := n.coreReign
+		g := n.coreTerm
 		if g == nil {
-			w.fail("%s proposes without a reign", n.name)
+			w.fail("%s proposes without a term", n.name)
 			return
 		}
-		if n.reign != nil {
-			g = n.reign // the log knows nothing of what the core believes
+		if n.leaderTerm != nil {
+			g = n.leaderTerm // the log uses the replica's term, not the core's
 		}
 		w.raft.propose(g, ef.Token, ef.Entry)
 	case core.Confirm:
@@ -202,7 +202,7 @@ func (n *node) work() int64 {
 
 // knows tells the leader of the moment, as far as the replica has heard.
 func (n *node) knows() (id uint32, name string) {
-	if g := n.w.raft.reign; g != nil && !n.isolated && (g.node == n) == (n.reign == g) {
+	if g := n.w.raft.leaderTerm; g != nil && !n.isolated && (g.node == n) == (n.leaderTerm == g) {
 		return uint32(g.node.id + 1), g.node.name
 	}
 	return 0, ""
@@ -210,9 +210,9 @@ func (n *node) knows() (id uint32, name string) {
 
 // later is after, void when the process dies.
 func (n *node) later(d int64, fn func()) {
-	life := n.life
+	incarnation := n.incarnation
 	n.w.after(d, func() {
-		if n.life == life {
+		if n.incarnation == incarnation {
 			fn()
 		}
 	})
@@ -225,7 +225,7 @@ func (n *node) confirm(round uint64) {
 		n.later(1*ms, func() { n.post(core.Confirmed{Round: round}) })
 		return
 	}
-	g, noted := n.coreReign, uint64(len(n.w.raft.log))
+	g, noted := n.coreTerm, uint64(len(n.w.raft.log))
 	n.later(span(n.rng, 500*us, 15*ms), func() {
 		if g == nil || g.over || !n.w.raft.leads(n) {
 			n.later(span(n.rng, 5*ms, 60*ms), func() {
@@ -295,8 +295,8 @@ func (n *node) applyNext() {
 	if want := n.w.oracle.outcomes[n.applied-1]; !bytes.Equal(list, want) {
 		n.w.fail("%s applies entry %d with another outcome than the witness", n.name, n.applied)
 	}
-	if n.reign != nil {
-		n.reign.applied(n.applied, list)
+	if n.leaderTerm != nil {
+		n.leaderTerm.applied(n.applied, list)
 	}
 	var rest []waiter
 	ready := n.waiters
@@ -327,13 +327,13 @@ func (n *node) catchUp(index uint64, fn func()) {
 	n.whenApplied(index, func() { n.later(span(n.rng, 0, 20*ms), fn) })
 }
 
-// becomeLeader starts the core's reign with the state at the barrier.
-func (n *node) becomeLeader(g *reign) {
-	if old := n.reign; old != nil && !old.told {
+// becomeLeader starts the core's term with the state at the barrier.
+func (n *node) becomeLeader(g *leaderTerm) {
+	if old := n.leaderTerm; old != nil && !old.told {
 		n.deaf = false
 		n.learnDeposed(old)
 	}
-	n.reign = g
+	n.leaderTerm = g
 	v := n.mem.View()
 	sessions, err := state.Sessions(v)
 	if err != nil {
@@ -343,10 +343,10 @@ func (n *node) becomeLeader(g *reign) {
 	n.post(core.BecameLeader{Term: g.term, Sessions: sessions, Orphans: n.orphans(true)})
 }
 
-// learnDeposed ends the core's reign: the proposals without an answer have
-// none, before or after the core hears that it lost.
-func (n *node) learnDeposed(g *reign) {
-	if g.told || n.deaf && n.life == g.life {
+// learnDeposed ends the core's term. Pending proposals get an unknown outcome, before
+// or after the core hears that it lost the leadership.
+func (n *node) learnDeposed(g *leaderTerm) {
+	if g.told || n.deaf && n.incarnation == g.incarnation {
 		return
 	}
 	g.told = true
@@ -356,14 +356,14 @@ func (n *node) learnDeposed(g *reign) {
 		}
 		g.waiting = nil
 	}
-	if n.reign != g || n.life != g.life {
+	if n.leaderTerm != g || n.incarnation != g.incarnation {
 		return
 	}
 	before := n.rng.IntN(2) == 0
 	if before {
 		lost()
 	}
-	n.reign = nil
+	n.leaderTerm = nil
 	ev := core.LostLeadership{}
 	ev.Leader, ev.Address = n.knows()
 	n.w.note("%s learns that term %d is over", n.name, g.term)
@@ -376,7 +376,7 @@ func (n *node) learnDeposed(g *reign) {
 // hear ends deafness.
 func (n *node) hear() {
 	n.deaf = false
-	if g := n.reign; g != nil && g.over {
+	if g := n.leaderTerm; g != nil && g.over {
 		n.learnDeposed(g)
 	}
 }
@@ -396,9 +396,9 @@ func (n *node) crash() {
 	n.w.note("crash %s", n.name)
 	n.w.oracle.stats.Crashes++
 	n.up, n.applying, n.paused, n.deaf = false, false, false, false
-	n.life++
+	n.incarnation++
 	n.submits = 0
-	n.inbox, n.waiters, n.reign, n.coreReign = nil, nil, nil, nil
+	n.inbox, n.waiters, n.leaderTerm, n.coreTerm = nil, nil, nil, nil
 	for _, k := range append([]*conn(nil), n.w.net.conns...) {
 		if k.node == n {
 			n.w.net.breakConn(k)

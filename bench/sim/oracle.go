@@ -166,7 +166,7 @@ func (o *oracle) mutation(index uint64, now int64, it *state.Item, got meta.Outc
 	}
 	m := o.w.history.byOp[sent.op]
 	if m != nil {
-		m.lost = o.w.history.lives[it.Session].lost
+		m.lost = o.w.history.incarnations[it.Session].lost
 	}
 	o.w.history.committed(index, m, o.fs.changes)
 	switch x := it.Op.(type) {
@@ -191,7 +191,7 @@ func (o *oracle) delegated(index uint64, it *state.Item, got meta.Outcome) {
 		return
 	}
 	if got.Err != nil && got.Err.Kind == errs.Invalid && it.First > o.logged[it.Session]+1 {
-		return // what came before was lost with a reign; the client sends all of it again
+		return // earlier items were lost in a leader change; the client resends them all
 	}
 	if got.Err != nil {
 		o.w.fail("entry %d: the log of session %d is refused: %s", index, it.Session, outcomeText(got))

@@ -101,7 +101,7 @@ func (ad *adapter) leaves(r *reply) {
 	}
 }
 
-// distrust drops the pages of a READ that an invalidation has overtaken.
+// distrust drops the pages of a READ that raced with an invalidation.
 func (ad *adapter) distrust(r *reply) {
 	op, ok := r.x.op.(client_core.ReadFile)
 	if !ok || r.drop != nil || r.a.Err != nil || ad.lastOrder < r.seq || ad.rule() == KeepPages {

@@ -123,7 +123,7 @@ var mixes = [...][Crash]int{
 	// Content.
 	{Lookup: 4, Create: 3, Truncate: 3, Rename: 1, GetAttr: 2, Open: 6, Write: 22, WriteSync: 3, Append: 6, Read: 16,
 		Fsync: 6, Close: 5, SyncAll: 1, Forget: 1, Cancel: 2},
-	// What kernels believe of names and attributes.
+	// The kernels' caches of names and attributes.
 	{Lookup: 16, Create: 8, Mkdir: 2, Unlink: 7, Rmdir: 1, Rename: 8, Link: 2, Chmod: 8, GetAttr: 14, ReadDir: 12, Forget: 4, Cancel: 1},
 	// What they keep of content.
 	{Create: 2, Truncate: 5, Chmod: 2, GetAttr: 8, Open: 4, Write: 16, Append: 2, Read: 30, Fsync: 2, Close: 1},
@@ -172,7 +172,7 @@ func fillPlan(p *Plan, rng *rand.Rand, mix [Crash]int) {
 			A: rng.Uint32(), B: rng.Uint32(), C: rng.Uint32(),
 		})
 	}
-	// Requests come in bursts, so that many are under way at once.
+	// Requests come in bursts, so that many are in flight at once.
 	for i := range p.Steps {
 		if rng.IntN(3) > 0 {
 			p.Steps[i].At -= p.Steps[i].At % (400 * ms)
@@ -201,7 +201,7 @@ func newFault(rng *rand.Rand, clients int) Step {
 		x.D = span(rng, 100*ms, 2500*ms)
 	case PauseClient:
 		if rng.IntN(2) == 0 {
-			x.D = span(rng, 1600*ms, 2500*ms) // beyond the session's life
+			x.D = span(rng, 1600*ms, 2500*ms) // longer than the session TTL
 		}
 	case Partition:
 		if rng.IntN(3) == 0 {

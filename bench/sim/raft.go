@@ -11,20 +11,19 @@ import (
 
 const nodeCount = 3
 
-// raft is a model of the replicated log: what Raft promises, and every
-// liberty that it takes. Committed entries stay. Entries that were proposed
-// and not committed when the leader changes survive or vanish, as a suffix;
-// their proposer hears only that the outcome is unknown. A deposed leader goes
-// on believing for a while.
+// raft is a model of the replicated log that keeps Raft's guarantees and does
+// everything else that Raft permits. Committed entries stay. When the leader changes, a
+// suffix of the uncommitted entries is lost, and their proposer hears only that the
+// outcome is unknown. A deposed leader continues to act as leader for a while.
 type raft struct {
-	w       *world
-	rng     *rand.Rand
-	log     []entry // committed, index i+1
-	term    uint64
-	reign   *reign // of the true leader, nil while there is none
-	pending []*proposal
-	kick    uint64            // generation of the commit event
-	reigns  map[uint64]*reign // by term; look-up only
+	w           *world
+	rng         *rand.Rand
+	log         []entry // committed, index i+1
+	term        uint64
+	leaderTerm  *leaderTerm // of the true leader, nil while there is none
+	pending     []*proposal
+	kick        uint64                 // generation of the commit event
+	leaderTerms map[uint64]*leaderTerm // by term; look-up only
 
 	refuse int // proposals to lose though the leader stays
 }
@@ -35,29 +34,29 @@ type entry struct {
 	cmd  []byte
 }
 
-// reign is a node's time as leader. It ends for the others before the node
-// learns of it.
-type reign struct {
-	node    *node
-	life    int
-	term    uint64
-	over    bool        // another term has begun
-	told    bool        // the core knows that it is over
-	waiting []*proposal // without an answer to the core
+// leaderTerm is a node's time as leader. It ends for the others before the node learns
+// of it.
+type leaderTerm struct {
+	node        *node
+	incarnation int
+	term        uint64
+	over        bool        // another term has begun
+	told        bool        // the core knows that it is over
+	waiting     []*proposal // without an answer to the core
 }
 
 type proposal struct {
-	reign  *reign
-	token  core.Token
-	cmd    []byte
-	due    int64 // not committed before
-	sent   bool  // left the leader's machine: may survive it
-	index  uint64
-	closed bool // the core has its answer
+	leaderTerm *leaderTerm
+	token      core.Token
+	cmd        []byte
+	due        int64 // not committed before
+	sent       bool  // left the leader's machine: may survive it
+	index      uint64
+	closed     bool // the core has its answer
 }
 
 func newRaft(w *world) *raft {
-	r := &raft{w: w, rng: w.rand("raft"), reigns: map[uint64]*reign{}}
+	r := &raft{w: w, rng: w.rand("raft"), leaderTerms: map[uint64]*leaderTerm{}}
 	first := state.EncodeEntry(nil, &state.Entry{Now: 1, Items: []state.Item{
 		{Internal: &state.InitDrive{Drive: theDrive, Name: "demo"}},
 		{Internal: &state.SetQuota{Drive: theDrive, SetBytes: true, MaxBytes: w.plan.Bytes, SetFiles: true, MaxFiles: w.plan.Files}},
@@ -83,12 +82,12 @@ func (r *raft) reachable(n *node) bool {
 
 // leads reports whether n is the true leader and can prove it.
 func (r *raft) leads(n *node) bool {
-	return r.reign != nil && r.reign.node == n && r.reign.life == n.life && r.reachable(n)
+	return r.leaderTerm != nil && r.leaderTerm.node == n && r.leaderTerm.incarnation == n.incarnation && r.reachable(n)
 }
 
 // watch elects a leader when there is none, again and again.
 func (r *raft) watch() {
-	if r.reign == nil || !r.leads(r.reign.node) {
+	if r.leaderTerm == nil || !r.leads(r.leaderTerm.node) {
 		var fit []*node
 		for _, n := range r.w.nodes {
 			if r.reachable(n) {
@@ -102,8 +101,8 @@ func (r *raft) watch() {
 	r.w.after(span(r.rng, 100*ms, 300*ms), r.watch)
 }
 
-// elect begins the reign of n. A random prefix of what the old leader had sent
-// out survives.
+// elect makes n the leader of a new term. A random prefix of what the old leader had
+// sent out survives.
 func (r *raft) elect(n *node) {
 	if !r.reachable(n) {
 		return
@@ -111,11 +110,11 @@ func (r *raft) elect(n *node) {
 	r.w.oracle.stats.Elections++
 	r.depose()
 	r.term++
-	g := &reign{node: n, life: n.life, term: r.term}
-	r.reign, r.reigns[r.term] = g, g
+	g := &leaderTerm{node: n, incarnation: n.incarnation, term: r.term}
+	r.leaderTerm, r.leaderTerms[r.term] = g, g
 	r.w.note("elect %s term %d, log %d", n.name, r.term, len(r.log))
 	n.catchUp(uint64(len(r.log)), func() {
-		if g.over || n.life != g.life || n.reign == g {
+		if g.over || n.incarnation != g.incarnation || n.leaderTerm == g {
 			return
 		}
 		n.becomeLeader(g)
@@ -123,8 +122,8 @@ func (r *raft) elect(n *node) {
 }
 
 func (r *raft) depose() {
-	g := r.reign
-	r.reign = nil
+	g := r.leaderTerm
+	r.leaderTerm = nil
 	sent := 0
 	for sent < len(r.pending) && r.pending[sent].sent {
 		sent++
@@ -142,7 +141,7 @@ func (r *raft) depose() {
 }
 
 // propose appends an entry to the log of the leader that n takes itself for.
-func (r *raft) propose(g *reign, tok core.Token, e *state.Entry) {
+func (r *raft) propose(g *leaderTerm, tok core.Token, e *state.Entry) {
 	n := g.node
 	// Each leader's clock is off by its own error; a leader never goes back,
 	// a successor may.
@@ -151,7 +150,7 @@ func (r *raft) propose(g *reign, tok core.Token, e *state.Entry) {
 	if r.w.rule == ProposeAcrossTerms {
 		e.Term = 0
 	}
-	p := &proposal{reign: g, token: tok, cmd: state.EncodeEntry(nil, e)}
+	p := &proposal{leaderTerm: g, token: tok, cmd: state.EncodeEntry(nil, e)}
 	if r.refuse > 0 && !g.over || g.told {
 		r.refuse = max(r.refuse-1, 0)
 		r.w.note("lose a proposal of %s", n.name)
@@ -176,7 +175,7 @@ func unknown() error {
 func (r *raft) advance() {
 	r.kick++
 	gen := r.kick
-	for len(r.pending) > 0 && r.leads(r.pending[0].reign.node) {
+	for len(r.pending) > 0 && r.leads(r.pending[0].leaderTerm.node) {
 		p := r.pending[0]
 		if p.due > r.w.now {
 			r.w.at(p.due, func() {
@@ -197,10 +196,10 @@ func (r *raft) commit(p *proposal) {
 		p.answerEarly()
 		return
 	}
-	r.log = append(r.log, entry{p.reign.term, p.cmd})
+	r.log = append(r.log, entry{p.leaderTerm.term, p.cmd})
 	p.index = uint64(len(r.log))
-	r.w.note("commit %d by %s", p.index, p.reign.node.name)
-	r.w.oracle.committed(p.index, p.reign.term, p.cmd)
+	r.w.note("commit %d by %s", p.index, p.leaderTerm.node.name)
+	r.w.oracle.committed(p.index, p.leaderTerm.term, p.cmd)
 	for _, n := range r.w.nodes {
 		n.wake()
 	}
@@ -212,8 +211,8 @@ func (p *proposal) answer(ev core.Applied) {
 		return
 	}
 	p.closed = true
-	if p.reign.node.life == p.reign.life {
-		p.reign.node.post(ev)
+	if p.leaderTerm.node.incarnation == p.leaderTerm.incarnation {
+		p.leaderTerm.node.post(ev)
 	}
 }
 
@@ -222,12 +221,12 @@ func (p *proposal) lost() { p.answer(core.Applied{Token: p.token, Err: unknown()
 // answerEarly serves the rule LoseCommitted: the client hears of a success
 // that the log does not have.
 func (p *proposal) answerEarly() {
-	out := p.reign.node.w.oracle.pretend(p.reign.term, p.cmd)
+	out := p.leaderTerm.node.w.oracle.pretend(p.leaderTerm.term, p.cmd)
 	p.answer(core.Applied{Token: p.token, Outcomes: out})
 }
 
 // applied answers the proposer of an entry that its node has applied.
-func (g *reign) applied(index uint64, list []byte) {
+func (g *leaderTerm) applied(index uint64, list []byte) {
 	for i, p := range g.waiting {
 		if p.index != index {
 			continue

@@ -24,8 +24,8 @@ const (
 	LeadBeforeBarrier
 	// LoseCommitted: now and then a success is told that the log lacks.
 	LoseCommitted
-	// ProposeAcrossTerms: what the core asks for in an old reign enters the
-	// log in a newer one of the same node, and is executed.
+	// ProposeAcrossTerms: a proposal that the core made in an old term enters the log
+	// in a later term of the same node, and is executed.
 	ProposeAcrossTerms
 	// ForgetReplies: apply does not record outcomes.
 	ForgetReplies
@@ -47,12 +47,12 @@ const (
 	HideLoss
 	// ReorderStreams: messages of a stream overtake each other.
 	ReorderStreams
-	// LieLifetimes: the adapter lets the kernel believe everything for a second,
-	// leased or not.
+	// LieLifetimes: the adapter lets the kernel cache everything for a second, leased
+	// or not.
 	LieLifetimes
 	// FullLifetimes: a reply's lifetimes count from when it is written (C1).
 	FullLifetimes
-	// NoBarrier: invalidations do not wait for replies under way (C4).
+	// NoBarrier: invalidations do not wait for replies in flight (C4).
 	NoBarrier
 	// NoRetry: an inode that the kernel does not know yet is not invalidated (C4).
 	NoRetry
@@ -237,17 +237,17 @@ func (r Rule) answer(c *client, op any, a client_core.Answer) client_core.Answer
 	return a
 }
 
-// lifetimes changes how long the kernel may believe an answer.
+// lifetimes changes how long the kernel may cache an answer.
 func (r Rule) lifetimes(_ *client, _ *call, a client_core.Answer) (client_core.Cache, []client_core.Cache) {
 	if r != LieLifetimes {
 		return a.Cache, append([]client_core.Cache(nil), a.Lives...)
 	}
 	long := client_core.Cache{Entry: client_core.Time(s), Attr: client_core.Time(s)}
-	var lives []client_core.Cache
+	var timeouts []client_core.Cache
 	if d, ok := a.Result.(*meta.DirResult); ok {
 		for range d.Entries {
-			lives = append(lives, long)
+			timeouts = append(timeouts, long)
 		}
 	}
-	return long, lives
+	return long, timeouts
 }

@@ -19,7 +19,7 @@ const patience = 40 * s
 func (w *world) script() {
 	w.raft.watch()
 	for _, n := range w.nodes {
-		n.chores()
+		n.maintain()
 	}
 	for _, x := range w.plan.Steps {
 		w.at(x.At, func() { w.step(x) })
@@ -108,7 +108,7 @@ func (w *world) connected() bool {
 		if c.kernel.closing {
 			continue
 		}
-		if c.state != client_core.StateReady || w.raft.reign == nil || c.conn == nil || c.conn.node != w.raft.reign.node {
+		if c.state != client_core.StateReady || w.raft.leaderTerm == nil || c.conn == nil || c.conn.node != w.raft.leaderTerm.node {
 			return false
 		}
 	}
@@ -172,10 +172,10 @@ func (w *world) step(x Step) {
 	}
 }
 
-// split lets the leader reign on over a part of the clients, while the other
-// nodes elect another.
+// split lets the leader continue to serve some of the clients, while the other nodes
+// elect another.
 func (w *world) split(x Step) {
-	g := w.raft.reign
+	g := w.raft.leaderTerm
 	if g == nil || !g.node.up {
 		return
 	}
@@ -194,9 +194,9 @@ func (w *world) split(x Step) {
 	})
 }
 
-// relapse lets the core of the leader sleep through another node's reign.
+// relapse lets the core of the leader sleep through another node's term.
 func (w *world) relapse(x Step) {
-	g := w.raft.reign
+	g := w.raft.leaderTerm
 	if g == nil || !g.node.up {
 		return
 	}
@@ -236,8 +236,8 @@ func (w *world) heal() {
 
 // endSession ends a client's session at the server.
 func (w *world) endSession(c *client) {
-	g := w.raft.reign
-	if g == nil || c.session == 0 || g.node.coreReign != g {
+	g := w.raft.leaderTerm
+	if g == nil || c.session == 0 || g.node.coreTerm != g {
 		return
 	}
 	g.node.submit(&state.CloseSession{Session: c.session})
@@ -294,7 +294,7 @@ func (w *world) readEverything() {
 // checkPins compares the pins of the leader, of the clients and of their
 // kernels.
 func (w *world) checkPins(none bool) {
-	g := w.raft.reign
+	g := w.raft.leaderTerm
 	if g == nil || w.failure != nil {
 		return
 	}
@@ -369,7 +369,7 @@ func (w *world) shutdown() {
 	}
 }
 
-// checkEnd checks that nothing is under way and all replicas agree.
+// checkEnd checks that nothing is in progress and all replicas agree.
 func (w *world) checkEnd() {
 	if w.failure != nil {
 		return

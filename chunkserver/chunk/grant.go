@@ -61,7 +61,7 @@ func (g *Grant) signed() []byte {
 // Sign makes the grant valid in the cluster with this key.
 func (g *Grant) Sign(key *trust.Key) { g.Signature = key.Code(purposeGrant, g.signed()) }
 
-// CheckSigned tells whether a holder of the key made the grant; kind
+// CheckSigned checks that the grant was signed with the key. Its error has kind
 // errs.Refused.
 func (g *Grant) CheckSigned(op string, key *trust.Key) error {
 	if key.Checks(purposeGrant, g.signed(), g.Signature) {

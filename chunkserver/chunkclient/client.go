@@ -30,7 +30,7 @@ type Dialer func(ctx context.Context, addr string) (net.Conn, error)
 type Config struct {
 	Addr  string // as in package rpc
 	Dial  Dialer
-	Conns int // connections for block data at most, one for each call under way; default 32
+	Conns int // connections for block data at most, one for each call in flight; default 32
 }
 
 // Client is a chunk server seen from elsewhere. Safe for concurrent use.
@@ -72,8 +72,8 @@ func Dial(cfg Config) (*Client, error) {
 // Addr is the address of the server.
 func (c *Client) Addr() string { return c.addr }
 
-// Close ends the connections; calls under way fail with errs.Unavailable. A
-// second call does nothing.
+// Close ends the connections; calls in flight fail with errs.Unavailable. A second call
+// does nothing.
 func (c *Client) Close() error {
 	var err error
 	c.closeOnce.Do(func() {

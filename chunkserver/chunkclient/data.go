@@ -21,7 +21,7 @@ import (
 type lanes struct {
 	addr  string
 	dial  Dialer
-	slots chan struct{}   // holds one for each call under way
+	slots chan struct{}   // holds one for each call in flight
 	ctx   context.Context // ends with the client
 	stop  context.CancelFunc
 

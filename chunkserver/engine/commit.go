@@ -161,8 +161,8 @@ func sameBlock(a, b *chunk.Block) bool {
 	return len(a.Data) == len(b.Data) && slices.Equal(a.Sums, b.Sums)
 }
 
-// reserve makes sure that the batch has a segment with room, taking a new one
-// for an empty batch.
+// reserve makes sure that the batch has a segment with enough free space, taking a new
+// one for an empty batch.
 func (b *batch) reserve(size int64, entries int, c claim) (full bool, err error) {
 	s := b.s
 	if b.seg == nil {
@@ -171,7 +171,7 @@ func (b *batch) reserve(size int64, entries int, c claim) (full bool, err error)
 				return false, err
 			}
 		}
-		if s.active == nil || !s.active.room(alignUp(s.active.end, page), size, len(s.active.entries)+entries) {
+		if s.active == nil || !s.active.fits(alignUp(s.active.end, page), size, len(s.active.entries)+entries) {
 			if err := s.roll(c); err != nil {
 				return false, err
 			}
@@ -183,7 +183,7 @@ func (b *batch) reserve(size int64, entries int, c claim) (full bool, err error)
 	} else if err := s.allows(c, b.end+size); err != nil {
 		return false, err
 	}
-	fits := b.seg.room(b.end, size, len(b.seg.entries)+len(b.entries)+entries)
+	fits := b.seg.fits(b.end, size, len(b.seg.entries)+len(b.entries)+entries)
 	if !fits && b.end == dataStart {
 		return false, errs.E("segment.append", errs.Invalid, fmt.Sprintf("record of %d bytes does not fit into a segment of %d", size, b.seg.size), nil)
 	}

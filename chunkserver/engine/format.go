@@ -168,9 +168,9 @@ func (f *footer) Wire(c *wire.Coder) {
 	wire.List(c, &f.entries, func(c *wire.Coder, e *entry) { e.wire(c) })
 }
 
-// footerRoom is the space, in bytes, that the footer body and the trailer of
+// footerSpace is the space, in bytes, that the footer body and the trailer of
 // n entries need at most.
-func footerRoom(n int) int64 { return alignUp(16+footerEntryMax*int64(n), page) + page }
+func footerSpace(n int) int64 { return alignUp(16+footerEntryMax*int64(n), page) + page }
 
 // decodeFooter reads a footer body and checks it against the segment: entries
 // lie inside the data, in ascending order.

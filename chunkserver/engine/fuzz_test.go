@@ -115,8 +115,8 @@ func FuzzIdentity(f *testing.F) {
 	})
 }
 
-// An entry takes no more room than the segment keeps for it.
-func TestFooterRoom(t *testing.T) {
+// An entry takes no more space than the segment reserves for it.
+func TestFooterSpace(t *testing.T) {
 	const big = 1<<64 - 1
 	e := entry{kind: kindBlock, off: 1<<32 - 1, length: chunk.MaxBlock, owner: chunk.Owner{Group: 1<<32 - 1, Drive: big, Session: big, Epoch: big}}
 	for _, n := range []int{0, 1, 1000} {
@@ -124,8 +124,8 @@ func TestFooterRoom(t *testing.T) {
 		for i := range f.entries {
 			f.entries[i] = e
 		}
-		if got := int64(len(wire.Marshal(nil, formatVersion, &f))); alignUp(got, page)+page > footerRoom(n) {
-			t.Errorf("%d entries take %d bytes, room is %d", n, got, footerRoom(n))
+		if got := int64(len(wire.Marshal(nil, formatVersion, &f))); alignUp(got, page)+page > footerSpace(n) {
+			t.Errorf("%d entries take %d bytes, room is %d", n, got, footerSpace(n))
 		}
 	}
 }

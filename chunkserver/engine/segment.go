@@ -82,14 +82,14 @@ func newNonce() (uint64, error) {
 	return binary.BigEndian.Uint64(b[:]), nil
 }
 
-// room tells whether records of size bytes with n footer entries fit behind
-// offset end.
-func (g *segment) room(end, size int64, n int) bool {
-	return alignUp(end+size, page)+footerRoom(n) <= g.size
+// fits reports whether records of size bytes with n footer entries fit after offset
+// end.
+func (g *segment) fits(end, size int64, n int) bool {
+	return alignUp(end+size, page)+footerSpace(n) <= g.size
 }
 
 // maxRecord is the largest record that an empty segment of size bytes takes.
-func maxRecord(size int64) int64 { return size - dataStart - footerRoom(1) - page }
+func maxRecord(size int64) int64 { return size - dataStart - footerSpace(1) - page }
 
 // seal writes footer and trailer and syncs. All records must be synced.
 func (g *segment) seal() error {

@@ -23,8 +23,8 @@ type Locator func(ctx context.Context, group uint32, id chunk.BlockID) (*chunk.C
 const (
 	locateTimeout   = 5 * time.Second
 	coldReadTimeout = 20 * time.Second
-	// layoutLife is how long a layout is cached. An outdated one costs a second attempt.
-	layoutLife = 10 * time.Second
+	// layoutTTL is how long a layout is cached. An outdated one costs a second attempt.
+	layoutTTL  = 10 * time.Second
 	maxLayouts = 4096
 )
 
@@ -43,7 +43,7 @@ type layouts struct {
 func (l *layouts) get(key layoutKey) *chunk.ColdBlock {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if time.Since(l.since) > layoutLife {
+	if time.Since(l.since) > layoutTTL {
 		return nil
 	}
 	return l.byKey[key]
@@ -52,7 +52,7 @@ func (l *layouts) get(key layoutKey) *chunk.ColdBlock {
 func (l *layouts) put(key layoutKey, b *chunk.ColdBlock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if time.Since(l.since) > layoutLife || len(l.byKey) >= maxLayouts {
+	if time.Since(l.since) > layoutTTL || len(l.byKey) >= maxLayouts {
 		l.byKey, l.since = map[layoutKey]*chunk.ColdBlock{}, time.Now()
 	}
 	l.byKey[key] = b
@@ -96,7 +96,7 @@ func (s *Server) readCold(ctx context.Context, b *chunk.ColdBlock, off int, dst 
 	to := min(chunk.Strides(uint32(off+len(dst)))*chunk.SumStride, int(b.Len))
 	data := dst
 	if to-from != len(dst) {
-		var aligned room
+		var aligned requestMemory
 		defer aligned.free()
 		data = aligned.take(to - from)
 	}
@@ -126,7 +126,7 @@ func verify(b *chunk.ColdBlock, from int, data []byte) error {
 }
 
 // readWhole reads a block from the store or, if it is cold, from its pieces.
-func (s *Server) readWhole(ctx context.Context, g *chunk.Grant, id chunk.BlockID, to *room) (owner chunk.Owner, data []byte, err error) {
+func (s *Server) readWhole(ctx context.Context, g *chunk.Grant, id chunk.BlockID, to *requestMemory) (owner chunk.Owner, data []byte, err error) {
 	info, err := find(ctx, s.store, g, id)
 	if err == nil && info == nil {
 		err = errs.E("chunk.fetch", errs.NotExist, "block "+id.String(), nil)
@@ -164,7 +164,7 @@ func (s *Server) convert(ctx context.Context, req *chunkrpc.ColdRequest) (wire.M
 		return nil, err
 	}
 	defer release()
-	var memory room
+	var memory requestMemory
 	defer memory.free()
 	b := &req.Block
 	owner, data, err := s.readWhole(ctx, &req.Grant, b.ID, &memory)

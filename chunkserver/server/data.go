@@ -73,21 +73,21 @@ func (s *Server) answer(conn net.Conn, in *bufio.Reader) error {
 	if err != nil {
 		return err
 	}
-	var room room
-	defer room.free()
+	var memory requestMemory
+	defer memory.free()
 	var reply wire.Message
 	var payload []byte
 	switch kind {
 	case chunkrpc.Put, chunkrpc.PutReserve:
-		block := room.take(n)
+		block := memory.take(n)
 		if _, err := io.ReadFull(in, block); err != nil {
 			return err
 		}
 		reply, err = s.put(s.ctx, head, block, kind == chunkrpc.PutReserve)
 	case chunkrpc.Get:
-		reply, payload, err = s.get(s.ctx, head, &room)
+		reply, payload, err = s.get(s.ctx, head, &memory)
 	case chunkrpc.Fetch:
-		reply, payload, err = s.fetch(s.ctx, head, &room)
+		reply, payload, err = s.fetch(s.ctx, head, &memory)
 	default:
 		return errs.E("chunk.frame", errs.Corrupt, fmt.Sprintf("request of kind %d", kind), nil)
 	}
@@ -108,15 +108,15 @@ var rooms = [...]struct {
 	pool sync.Pool // of *[]byte
 }{{size: 256 << 10}, {size: 1 << 20}, {size: chunk.MaxBlock}}
 
-// room is the memory of one request.
-type room struct {
+// requestMemory holds the buffer of one request.
+type requestMemory struct {
 	pool *sync.Pool
 	buf  *[]byte
 }
 
 // take returns n bytes, at most chunk.MaxBlock. They hold anything: what is not
 // written must not be sent.
-func (r *room) take(n int) []byte {
+func (r *requestMemory) take(n int) []byte {
 	for i := range rooms {
 		if c := &rooms[i]; n <= c.size {
 			r.pool = &c.pool
@@ -130,7 +130,7 @@ func (r *room) take(n int) []byte {
 	panic(fmt.Sprintf("chunkserver: room for %d bytes", n))
 }
 
-func (r *room) free() {
+func (r *requestMemory) free() {
 	if r.buf != nil {
 		r.pool.Put(r.buf)
 		r.buf = nil
@@ -162,7 +162,7 @@ func (s *Server) put(ctx context.Context, head, payload []byte, reserve bool) (w
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-func (s *Server) get(ctx context.Context, head []byte, to *room) (wire.Message, []byte, error) {
+func (s *Server) get(ctx context.Context, head []byte, to *requestMemory) (wire.Message, []byte, error) {
 	const op = "chunk.get"
 	var req chunkrpc.GetRequest
 	if err := chunkrpc.Decode(head, &req); err != nil {
@@ -182,7 +182,7 @@ func (s *Server) get(ctx context.Context, head []byte, to *room) (wire.Message, 
 	return &chunkrpc.GetReply{Sum: crc32.Checksum(data, castagnoli)}, data, nil
 }
 
-func (s *Server) fetch(ctx context.Context, head []byte, to *room) (wire.Message, []byte, error) {
+func (s *Server) fetch(ctx context.Context, head []byte, to *requestMemory) (wire.Message, []byte, error) {
 	const op = "chunk.fetch"
 	var req chunkrpc.FetchRequest
 	if err := chunkrpc.Decode(head, &req); err != nil {

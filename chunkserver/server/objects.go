@@ -72,7 +72,7 @@ func (s *Server) writeObject(ctx context.Context, b *chunk.ColdBlock, data []byt
 	if err := s.cfg.Objects.Put(ctx, s.objectName(b), data); err != nil {
 		return err
 	}
-	var memory room
+	var memory requestMemory
 	defer memory.free()
 	stored := memory.take(len(data))
 	if err := s.cfg.Objects.Read(ctx, s.objectName(b), 0, stored); err != nil {

@@ -111,8 +111,8 @@ func find(ctx context.Context, s chunk.Store, g *chunk.Grant, id chunk.BlockID) 
 // maxPeers bounds the clients kept: addresses come from callers.
 const maxPeers = 1024
 
-// peer returns the client for an address, made on first use. Beyond maxPeers
-// another one goes; pulls under way from it fail and are asked for again.
+// peer returns the client for an address, made on first use. Beyond maxPeers another
+// one goes; pulls in flight from it fail and are asked for again.
 func (s *Server) peer(op, addr string) (*chunkclient.Client, error) {
 	if s.cfg.Dial == nil {
 		return nil, errs.E(op, errs.Unsupported, "this server cannot connect to other servers", nil)

@@ -10,9 +10,9 @@ import (
 	"agentdrive/internal/wire"
 )
 
-// failedReadLife bounds how long a failed read waits for a leader, which may be too
+// failedReadTTL bounds how long a failed read waits for a leader, which may be too
 // old to ask.
-const failedReadLife = 10 * time.Minute
+const failedReadTTL = 10 * time.Minute
 
 // failedReads remembers S3 objects that failed to read, until their group's leader
 // has noted them.
@@ -40,7 +40,7 @@ func (f *failedReads) list(group uint32, noted []chunk.BlockID) (ids []chunk.Blo
 		delete(f.since, layoutKey{group, id})
 	}
 	for key, since := range f.since {
-		if time.Since(since) > failedReadLife {
+		if time.Since(since) > failedReadTTL {
 			delete(f.since, key)
 		} else if group == 0 || key.group == group {
 			ids = append(ids, key.id)

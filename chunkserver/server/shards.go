@@ -216,7 +216,7 @@ func (s *Server) rebuildShard(ctx context.Context, req *chunkrpc.ColdRequest) (w
 	if err := s.fences.run(op, &req.Grant, func() error { return nil }); err != nil {
 		return nil, err
 	}
-	var memory room
+	var memory requestMemory
 	defer memory.free()
 	size := b.Layout.Scheme.ShardSize(int(b.Len))
 	buf := memory.take(int(b.Len))

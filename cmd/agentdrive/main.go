@@ -1,5 +1,5 @@
-// Command agentdrive is Agent Drive: servers, mounts and operator's verbs in
-// one binary. The verbs, their flags and the exit codes are described in
+// Command agentdrive is Agent Drive: servers, mounts and admin commands in
+// one binary. The commands, their flags and the exit codes are described in
 // docs/reference/cli.md and by `agentdrive help`.
 package main
 

@@ -20,7 +20,7 @@ const (
 	maxLimit     = 200
 	maxText      = 200    // characters of q
 	arrayLimit   = 10_000 // of clients that know no pages: they could not go on
-	cursorLife   = 24 * time.Hour
+	cursorTTL    = 24 * time.Hour
 )
 
 // meta is what comes beside the elements of a page.
@@ -127,7 +127,7 @@ func listOf(workspace string, query url.Values) string {
 }
 
 func writeCursor(at kernel.Position, list string, now time.Time) (string, error) {
-	text, err := json.Marshal(cursor{At: at, List: list, Until: now.Add(cursorLife).Unix()})
+	text, err := json.Marshal(cursor{At: at, List: list, Until: now.Add(cursorTTL).Unix()})
 	return base64.RawURLEncoding.EncodeToString(text), err
 }
 

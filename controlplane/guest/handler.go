@@ -26,7 +26,7 @@ type Config struct {
 	// Listener is a socket that the host has opened already, instead of Socket;
 	// Run closes it.
 	Listener net.Listener
-	Doors    []Door       // ways out of the sandbox that Run opens
+	Doors    []Door       // forwarding listeners that Run opens
 	Listen   string       // TCP address inside the sandbox, usually ":8080"; "" is none
 	Dir      string       // base of relative paths; "" is the current directory
 	Shell    string       // runs commands with -c; "" is $SHELL or, failing that, sh

@@ -10,9 +10,9 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// believed is how long an answer about a credential is used again: so long may
-// one work that another process has ended.
-const believed = 5 * time.Second
+// answerTTL is how long the result of checking a credential is cached. A credential
+// that another process has revoked may work for this long.
+const answerTTL = 5 * time.Second
 
 // maxRecent bounds the answers that are kept.
 const maxRecent = 4096
@@ -48,7 +48,7 @@ func (r *recent) add(key [2]string, who Principal, age uint64) {
 	if len(r.list) >= maxRecent {
 		clear(r.list)
 	}
-	r.list[key] = answer{who, time.Now().Add(believed)}
+	r.list[key] = answer{who, time.Now().Add(answerTTL)}
 }
 
 // forget is called after something was taken away from somebody.
@@ -111,7 +111,7 @@ func (d *Directory) bearerOf(ctx context.Context, credential string) (bearer, er
 	if err != nil {
 		return bearer{}, err
 	}
-	a, err := d.holder(ctx, k.Spec.Account, k.Spec.Holder)
+	a, err := d.accountOf(ctx, k.Spec.Account, k.Spec.Holder)
 	return bearer{account: a, workspace: k.Spec.Workspace, bound: k.Spec.Bound}, err
 }
 
@@ -126,7 +126,7 @@ func (d *Directory) bearerOfToken(ctx context.Context, token string) (bearer, er
 // bearerBy finds who has a token with these claims, if he exists still.
 func (d *Directory) bearerBy(ctx context.Context, c *claims) (bearer, error) {
 	if c.Kind != Workload {
-		a, err := d.holder(ctx, c.Subject, c.Holder)
+		a, err := d.accountOf(ctx, c.Subject, c.Holder)
 		return bearer{account: a, workspace: c.Workspace, bound: c.Bound}, err
 	}
 	if d.Workloads == nil {

@@ -12,7 +12,7 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// DeviceLife is how long a person may take to let a device in.
+// DeviceLife is how long a person may take to approve a device.
 const DeviceLife = 10 * time.Minute
 
 // maxDevices bounds the devices that wait: anybody may ask.
@@ -98,7 +98,7 @@ func (d *Directory) LoginDevice(ctx context.Context, issuer, secret string) (Tok
 	if r.Spec.Account == "" {
 		return Tokens{}, ErrWaiting
 	}
-	a, err := d.holder(ctx, r.Spec.Account, r.Spec.Holder)
+	a, err := d.accountOf(ctx, r.Spec.Account, r.Spec.Holder)
 	if err != nil {
 		return Tokens{}, err
 	}

@@ -35,8 +35,8 @@ type Key struct {
 	Account string    `json:"account"` // id
 	Holder  string    `json:"holder"`  // UID of the account: a later one of the same id has not this key
 	Expires time.Time `json:"expires,omitzero"`
-	// Workspace is where it was made, and that of requests that name none. Bound:
-	// it is good nowhere else, because somebody else than the holder may have it.
+	// Workspace is where the key was made, and the default of its requests. A Bound key
+	// is valid only there, because somebody other than the account's owner may have it.
 	Workspace string `json:"workspace"`
 	Bound     bool   `json:"bound,omitempty"`
 }
@@ -282,14 +282,14 @@ func (d *Directory) Describe(ctx context.Context, id, name, description string) 
 	})
 }
 
-// CreateKey makes an API key of an account for by, in whose workspace it belongs,
-// and returns its text: nobody can see it again. It is good in other workspaces
-// only if the holder makes it. A zero life never ends.
-func (d *Directory) CreateKey(ctx context.Context, a *AccountRecord, by Principal, name string, life time.Duration) (*KeyRecord, string, error) {
+// CreateKey makes an API key of an account for by, in by's workspace, and returns its
+// text, which cannot be read again. The key is valid in other workspaces only if the
+// account itself makes it. With a zero ttl it never expires.
+func (d *Directory) CreateKey(ctx context.Context, a *AccountRecord, by Principal, name string, ttl time.Duration) (*KeyRecord, string, error) {
 	text := newSecret("adk_")
 	k := Key{Name: name, Account: a.Name, Holder: a.UID, Workspace: by.Workspace, Bound: by.Bound || by.ID != a.Name}
-	if life > 0 {
-		k.Expires = time.Now().Add(life).UTC()
+	if ttl > 0 {
+		k.Expires = time.Now().Add(ttl).UTC()
 	}
 	if err := d.keep(ctx, text, k); err != nil {
 		return nil, "", err

@@ -13,7 +13,7 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// Lives of tokens.
+// Lifetimes of tokens.
 const (
 	AccessLife  = 2 * time.Hour
 	RefreshLife = 30 * 24 * time.Hour
@@ -50,10 +50,10 @@ func refused(err error) error {
 	return errs.E("identity.token", errs.Refused, "invalid or expired credentials", err)
 }
 
-func (d *Directory) sign(c claims, issuer string, life time.Duration) (string, error) {
+func (d *Directory) sign(c claims, issuer string, ttl time.Duration) (string, error) {
 	now := time.Now()
 	c.Issuer, c.ID = issuer, kernel.NewUID()
-	c.IssuedAt, c.ExpiresAt = jwt.NewNumericDate(now), jwt.NewNumericDate(now.Add(life))
+	c.IssuedAt, c.ExpiresAt = jwt.NewNumericDate(now), jwt.NewNumericDate(now.Add(ttl))
 	t := jwt.NewWithClaims(jwt.SigningMethodEdDSA, c)
 	t.Header["kid"] = d.keyID
 	text, err := t.SignedString(d.signer)
@@ -135,8 +135,8 @@ func (d *Directory) renew(ctx context.Context, c *claims, issuer string) (Tokens
 	return d.issue(b, issuer)
 }
 
-// holder returns the account that got a credential, if it exists still.
-func (d *Directory) holder(ctx context.Context, id, uid string) (*AccountRecord, error) {
+// accountOf returns the account that a credential was issued to, if it still exists.
+func (d *Directory) accountOf(ctx context.Context, id, uid string) (*AccountRecord, error) {
 	a, err := d.accounts.Get(ctx, everywhere, id)
 	if errs.Is(err, errs.NotExist) || err == nil && a.UID != uid {
 		return nil, refused(err)
@@ -144,22 +144,22 @@ func (d *Directory) holder(ctx context.Context, id, uid string) (*AccountRecord,
 	return a, err
 }
 
-// WorkloadToken gives a workload an identity, as long as Workloads finds it and
-// life is not over. The token is the secret, and ID the name, of an OAuth client as
-// well.
-func (d *Directory) WorkloadToken(w WorkloadIdentity, issuer string, life time.Duration) (string, error) {
+// WorkloadToken gives a workload an identity, which is valid until ttl has passed or
+// Workloads no longer finds the workload. The token also serves as the secret of an
+// OAuth client, with ID as its name.
+func (d *Directory) WorkloadToken(w WorkloadIdentity, issuer string, ttl time.Duration) (string, error) {
 	return d.sign(claims{
 		RegisteredClaims: jwt.RegisteredClaims{Subject: w.ID}, Use: useAccess, Bound: true,
 		Kind: Workload, Name: w.Name, Workspace: w.Workspace, Place: w.Place, Labels: w.Labels,
-	}, issuer, life)
+	}, issuer, ttl)
 }
 
 // DriveToken names one drive, for whoever checks it with PublicKeys. It opens
 // nothing here.
-func (d *Directory) DriveToken(workspace, drive, issuer string, life time.Duration) (string, error) {
+func (d *Directory) DriveToken(workspace, drive, issuer string, ttl time.Duration) (string, error) {
 	return d.sign(claims{
 		RegisteredClaims: jwt.RegisteredClaims{Subject: drive}, Use: useDrive, Kind: Workload, Name: drive, Workspace: workspace, Bound: true,
-	}, issuer, life)
+	}, issuer, ttl)
 }
 
 // PublicKey is a key that checks tokens, as a JSON Web Key.

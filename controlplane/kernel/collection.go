@@ -202,7 +202,7 @@ func (c *Collection[S, T]) Save(ctx context.Context, r *Resource[S, T]) error {
 		if now.UID != r.UID {
 			return errs.E(c.kind+".save", errs.NotExist, r.Name+" was replaced", nil)
 		}
-		r.overtaken = r.overtaken || now.Revision != r.Revision
+		r.superseded = r.superseded || now.Revision != r.Revision
 		now.Status, now.Phase, now.Observed = r.Status, r.Phase, r.Generation
 		now.Events = mergeEvents(now.Events, r.Events)
 		return nil

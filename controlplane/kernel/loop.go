@@ -299,7 +299,7 @@ func (l *Loop[S, T]) reconcile(ctx context.Context, key string) outcome {
 	if end.err == nil {
 		end.err = err
 	}
-	if !r.overtaken {
+	if !r.superseded {
 		end.known = r.Revision
 	}
 	return end

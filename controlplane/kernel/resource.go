@@ -31,8 +31,8 @@ type Resource[S, T any] struct {
 
 	// Revision is that of the record that was read.
 	Revision uint64 `json:"-"`
-	// overtaken: somebody else changed the record since this one was read.
-	overtaken bool
+	// superseded is set if somebody else changed the record since it was read.
+	superseded bool
 }
 
 // Meta is what users attach to a resource and what is kept about it.

@@ -10,7 +10,7 @@ import (
 	"agentdrive/controlplane/node"
 )
 
-// forever is the life of a sandbox's credential, which ends with the sandbox.
+// forever is the TTL of a sandbox's credential, which ends with the sandbox.
 const forever = 100 * 365 * 24 * time.Hour
 
 // environment tells programs in a sandbox who they are and where the platform is,

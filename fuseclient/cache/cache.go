@@ -49,7 +49,7 @@ type page struct {
 	data []byte
 }
 
-// flight is a fetch under way.
+// flight is a fetch in flight.
 type flight struct {
 	done chan struct{} // closed when data and err are set
 	data []byte

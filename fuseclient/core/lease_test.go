@@ -409,7 +409,7 @@ func TestNegativeEntryWithoutEpoch(t *testing.T) {
 func TestBlockedEntryExpiresWithoutEpoch(t *testing.T) {
 	h := withLeases(t, func(c *Config) { c.IncEpoch = false })
 	h.lookup(2, "b", regular(11, 5, 1), writeGrants(2, 11))
-	life := h.answer(h.request(&meta.Lookup{Parent: 2, Name: "b"})).Cache.Entry
+	timeout := h.answer(h.request(&meta.Lookup{Parent: 2, Name: "b"})).Cache.Entry
 	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{
 		{Ino: 2, Mode: meta.RecallNames, Names: []string{"b"}}, {Ino: 11, Mode: meta.RecallRelease}}})
 	for _, v := range take[Invalidate](h) {
@@ -420,7 +420,7 @@ func TestBlockedEntryExpiresWithoutEpoch(t *testing.T) {
 	if len(frames[*meta.Ack](h)) > 0 {
 		t.Fatal("ack while the kernel caches the entry")
 	}
-	h.advance(life)
+	h.advance(timeout)
 	one(h, frames[*meta.Ack](h), "acks")
 }
 

@@ -167,7 +167,7 @@ func (s *Space) enter(w *walk, name string, make bool) (step, error) {
 // mkdir makes a directory in the last one. The calling thread is to end.
 func (s *Space) mkdir(w *walk, name string) error {
 	above := w.top()
-	if s.helps { // the kernel may believe an owner of before
+	if s.helps { // the kernel may have cached a previous owner
 		var st unix.Stat_t
 		if err := unix.Fstatat(above.fd, "", &st, unix.AT_EMPTY_PATH); err != nil {
 			return errs.E("nsmount.mkdir", errs.IO, above.name, err)

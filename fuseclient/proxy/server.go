@@ -31,7 +31,7 @@ const (
 	dialTimeout    = 3 * time.Second
 	mapTimeout     = 2 * time.Second
 	mapPause       = time.Second     // between fetches that clients cause
-	mapLife        = 5 * time.Second // then the map is fetched again in the background
+	mapTTL         = 5 * time.Second // then the map is fetched again in the background
 	tlsHandshake   = 0x16            // first byte of a TLS connection
 )
 
@@ -70,7 +70,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		defer srv.Close()
 		for ctx.Err() == nil {
 			s.refresh(ctx)
-			_ = retry.Sleep(ctx, mapLife)
+			_ = retry.Sleep(ctx, mapTTL)
 		}
 	})
 	if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {

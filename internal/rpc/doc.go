@@ -18,7 +18,7 @@
 // is listened on, dialed, kept in the cluster map and printed.
 //
 // A server that listens on a loopback address may have a unix socket beside it
-// (ListenNear); Dial of the address takes that.
+// (ListenLocal); Dial of the address takes that.
 //
 // # Errors
 //

@@ -25,9 +25,9 @@ type MuxConfig struct {
 	Network Network   // dials other servers; required
 	Cluster ClusterID // connections of other clusters are refused; required
 	Server  uint32    // this server's id, told to those it dials
-	// Key is the cluster's. With it, Raft is spoken only with those who hold it,
-	// and nothing but GET unencrypted with other hosts. Without it nobody is asked
-	// and nobody is taken for a holder: for tests.
+	// Key is the cluster key. If it is set, only peers with the key may speak Raft, and
+	// other hosts may send only GET requests unencrypted. If it is nil, which is for
+	// tests, no peer is asked for the key and none counts as having it.
 	Key *trust.Key
 
 	// Advertise is the address by which other servers know this one. Default:

@@ -41,13 +41,13 @@ func (s Secured) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	near := inHost(conn.RemoteAddr())
-	if near && s.Key == nil {
+	local := inHost(conn.RemoteAddr())
+	if local && s.Key == nil {
 		return conn, nil
 	}
 	stop := context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) }) // fails only when conn is closed
 	secured := conn
-	if near {
+	if local {
 		err = greet(conn, s.Key)
 	} else {
 		secured, err = s.encrypt(ctx, conn)
@@ -160,7 +160,7 @@ func signedBy(cert *x509.Certificate, identity ed25519.PublicKey) bool {
 	return cert.CheckSignatureFrom(issuer) == nil
 }
 
-// A holder of the key that connects inside a host says first, on the plain
+// A peer with the cluster key that connects within a host first sends this on the plain
 // connection:
 //
 //	dialer    magic AD 4B 45 59 | version, 1 | 16 random bytes

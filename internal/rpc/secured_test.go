@@ -134,13 +134,13 @@ func TestSecuredRefusals(t *testing.T) {
 	if n, err := conn.Read(make([]byte, 1)); n != 0 || err == nil {
 		t.Error("a server answers another host without TLS")
 	}
-	near, nm := secureServer(t, rpc.TCP{}, key)
+	local, nm := secureServer(t, rpc.TCP{}, key)
 	m.Raft(1)
 	nm.Raft(1)
 	for name, tt := range map[string]struct {
 		net  rpc.Network
 		addr string
-	}{"near": {rpc.TCP{}, near}, "far": {rpc.Secured{Network: far{rpc.TCP{}}, Server: key.Public()}, addr}} {
+	}{"near": {rpc.TCP{}, local}, "far": {rpc.Secured{Network: far{rpc.TCP{}}, Server: key.Public()}, addr}} {
 		lis, err := rpc.TCP{}.Listen("127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)

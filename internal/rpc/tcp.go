@@ -85,8 +85,8 @@ func (t TCP) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if name := nearName(address); name != "" && network == "tcp" {
-		if conn, err := dialNear(ctx, name); err == nil {
+	if name := localName(address); name != "" && network == "tcp" {
+		if conn, err := dialLocal(ctx, name); err == nil {
 			return conn, nil
 		}
 	}

@@ -5,7 +5,7 @@
 //
 //   - an Ed25519 key, the cluster's identity. It signs capability tokens, which
 //     anybody can check who knows its public half, and the certificates of TLS;
-//   - codes (HMAC-SHA256) that only holders of the secret can make and check,
+//   - codes (HMAC-SHA256) that only peers with the secret can make and check,
 //     for what servers tell each other through clients.
 //
 // Each use names its purpose, so that what was signed for one is worth nothing
@@ -99,8 +99,8 @@ func signed(purpose string, message []byte) []byte {
 // CodeSize is the length of a code, bytes.
 const CodeSize = 16
 
-// Code proves to other holders of the secret that a holder made the message
-// for this purpose.
+// Code proves to other peers with the secret that one of them made the message for this
+// purpose.
 func (k *Key) Code(purpose string, message []byte) []byte {
 	h := hmac.New(sha256.New, k.codes)
 	h.Write([]byte(purpose))

@@ -46,11 +46,11 @@ var coders = sync.Pool{New: func() any { return new(pooled) }}
 // pooled is a Coder with a buffer of its own for encoding.
 type pooled struct {
 	Coder
-	room []byte
+	scratch []byte
 }
 
-// maxRoom bounds the buffer that is kept: a batch of a client's log fits.
-const maxRoom = 1 << 20
+// maxScratch bounds the buffer that is kept: a batch of a client's log fits.
+const maxScratch = 1 << 20
 
 // done gives p back; nothing of the record stays reachable through it.
 func (p *pooled) done() {
@@ -67,9 +67,9 @@ func Marshal(dst []byte, version uint8, m Message) []byte {
 	if cap(dst) > 0 {
 		return p.marshal(dst, version, m)
 	}
-	b := p.marshal(p.room[:0], version, m)
-	if cap(b) <= maxRoom {
-		p.room = b[:0]
+	b := p.marshal(p.scratch[:0], version, m)
+	if cap(b) <= maxScratch {
+		p.scratch = b[:0]
 	}
 	return append([]byte(nil), b...)
 }

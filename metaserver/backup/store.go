@@ -32,8 +32,9 @@ type objectInfo struct {
 	expires  time.Time // zero: never
 }
 
-// expiresSoon reports whether more than half of the object's life is over. Replacing
-// such objects lets each backup last that long, without copying everything every time.
+// expiresSoon reports whether more than half of the object's lifetime is over.
+// Replacing such objects lets each backup last that long, without copying everything
+// every time.
 func (o objectInfo) expiresSoon(now time.Time) bool {
 	return !o.expires.IsZero() && o.expires.Sub(now) < now.Sub(o.written)
 }

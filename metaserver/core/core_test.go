@@ -222,7 +222,7 @@ func TestSilentSessionsEnd(t *testing.T) {
 	sc.want("evict 1: expired", "close 1", "propose Reclaim")
 }
 
-func TestNewLeaderGivesEverySessionItsLife(t *testing.T) {
+func TestNewLeaderGivesEverySessionAFullTTL(t *testing.T) {
 	sc := newScript(t)
 	sc.now = 1000
 	sc.lead(BecameLeader{Sessions: []state.Session{{ID: 10, Epoch: 1, Drive: 1}}})

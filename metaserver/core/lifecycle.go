@@ -204,7 +204,7 @@ func (l *sessionLifecycle) welcome(st *stream, se *session, res *meta.SessionRes
 		l.streams.close(old)
 	}
 	se.stream, st.session = st, se
-	se.deadline = l.now + l.sessionLife()
+	se.deadline = l.now + l.sessionLifetime()
 	l.send(st, &meta.Welcome{
 		Session: se.ID, Epoch: se.Epoch, Root: res.Root, LastLogSeq: res.LastLogSeq,
 		TTLMillis: uint32(l.cfg.TTL / 1e6), Resumed: resumed, Grant: se.blockGrant(),
@@ -224,7 +224,7 @@ func (l *sessionLifecycle) onRenew(st *stream, f *meta.Renew) {
 			return
 		}
 		st.unanswered--
-		st.session.deadline = l.now + l.sessionLife()
+		st.session.deadline = l.now + l.sessionLifetime()
 		l.replyAcks.flush(st.session)
 		l.send(st, &meta.Renewed{Seq: f.Seq, Grant: st.session.blockGrant()})
 	})

@@ -29,16 +29,16 @@ func (w *world) readByHand() ReadDone {
 
 // M3: a lookup is repeated if another session's write lease on the inode ended between
 // reading the state and handling the result.
-func TestAnswerOvertakenByAFlush(t *testing.T) {
+func TestAnswerRacesWithAFlush(t *testing.T) {
 	for name, end := range map[string]func(w *world, f meta.Ino){
 		"given back":    func(w *world, f meta.Ino) { w.frame(1, &meta.Release{LogSeq: 1, Leases: []meta.Grant{{Ino: f}}}) },
 		"session ended": func(w *world, _ meta.Ino) { w.frame(1, &meta.Close{}) },
 	} {
-		t.Run(name, func(t *testing.T) { testOvertaken(t, end) })
+		t.Run(name, func(t *testing.T) { testRaceWithFlush(t, end) })
 	}
 }
 
-func testOvertaken(t *testing.T, end func(w *world, f meta.Ino)) {
+func testRaceWithFlush(t *testing.T, end func(w *world, f meta.Ino)) {
 	for _, brk := range []string{"", "R-no-query"} {
 		w, _, f := two(t, brk)
 		w.call(1, 1, wantWrite(f))

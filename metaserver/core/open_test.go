@@ -52,7 +52,7 @@ func TestOpenMakesItsSubtree(t *testing.T) {
 }
 
 // The path may change, or the client disconnect, during the recalls.
-func TestOpenIsOvertaken(t *testing.T) {
+func TestOpenIsSuperseded(t *testing.T) {
 	w, d, _ := two(t, "")
 	w.call(1, 1, &meta.ReadDir{Dir: d, Limit: 1})
 	w.hold = holdPropose

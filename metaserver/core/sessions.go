@@ -75,7 +75,7 @@ func (t *sessionTable) forgetDriveIfUnused(id meta.DriveID) {
 // inherit adds the sessions that a new leader finds in the state. Each gets a full
 // lifetime, because the previous leader may have renewed it just before.
 func (t *sessionTable) inherit(records []state.Session) {
-	t.reclaimDeadline = t.now + 2*t.sessionLife()
+	t.reclaimDeadline = t.now + 2*t.sessionLifetime()
 	for _, record := range records {
 		se := t.add(record)
 		se.drive.reclaims.expect(se)
@@ -84,7 +84,7 @@ func (t *sessionTable) inherit(records []state.Session) {
 
 func (t *sessionTable) add(record state.Session) *session {
 	d := t.drive(record.Drive)
-	se := newSession(record, d, t.now+t.sessionLife())
+	se := newSession(record, d, t.now+t.sessionLifetime())
 	t.byID[se.ID] = se
 	t.all.insert(se)
 	d.sessions.insert(se)

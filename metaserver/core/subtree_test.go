@@ -257,7 +257,7 @@ func TestFalseClaimsAtANewLeader(t *testing.T) {
 
 // A release on the old stream takes effect when the log is applied, even during the check
 // of the claims.
-func TestClaimOvertakenByTheLog(t *testing.T) {
+func TestClaimRacesWithTheLog(t *testing.T) {
 	p := newSubtreeWorld(t)
 	first := groupOf(p.world, 2)
 	p.call(2, 1, wantWrite(p.own))
@@ -280,7 +280,7 @@ func TestClaimOvertakenByTheLog(t *testing.T) {
 
 // The same holds at a new leader, if another session has reclaimed its leases and moved
 // the inode.
-func TestClaimOvertakenByAMove(t *testing.T) {
+func TestClaimRacesWithAMove(t *testing.T) {
 	p := newSubtreeWorld(t)
 	p.elect()
 	p.resume(1, 11, claim(meta.LeaseWrite, p.own, p.alpha, p.beta)...)

@@ -2,9 +2,9 @@ package core
 
 // All durations are fractions of the TTL. The comments give them for the default of 15 s.
 
-// sessionLife is how long a session lasts after a renewal: 16.5 s. The margin lets the
+// sessionLifetime is how long a session lasts after a renewal: 16.5 s. The margin lets the
 // client's leases expire first even if its clock is slow.
-func (e *env) sessionLife() Time { return e.cfg.TTL + e.cfg.TTL/10 }
+func (e *env) sessionLifetime() Time { return e.cfg.TTL + e.cfg.TTL/10 }
 
 // tickInterval is the longest time between two Ticks of a leader that has sessions, and
 // also how late a Tick may be before it counts as a process pause: 1 s.

@@ -29,7 +29,7 @@ func TestStandstillEndsNobody(t *testing.T) {
 				t.Fatalf("%d sessions are left of %d", n, before)
 			}
 			if st := w.s.Stats(); st.Standstills != 1 {
-				t.Errorf("%d standstills were counted", st.Standstills)
+				t.Errorf("%d pauses were counted", st.Standstills)
 			}
 			w.frame(2, &meta.Ack{Recall: rec.ID})
 			if name != "stream" {

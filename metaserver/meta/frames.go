@@ -198,8 +198,8 @@ func (x *Open) Wire(c *wire.Coder) {
 	c.Bool(&x.Leases)
 }
 
-// Resume continues a session on a new stream. The server answers Welcome or
-// Evicted. It forgets what it believed to be pinned: Reclaim frames follow.
+// Resume continues a session on a new stream. The server answers Welcome or Evicted. It
+// discards the session's pins, which the Reclaim frames that follow declare again.
 type Resume struct {
 	Session SessionID
 	Epoch   uint64
@@ -341,7 +341,7 @@ type Welcome struct {
 	Epoch      uint64
 	Root       Attr
 	LastLogSeq uint64
-	TTLMillis  uint32 // life of the session after a renewal
+	TTLMillis  uint32 // lifetime of the session after a renewal
 	Resumed    bool
 	Now        int64       // the server's wall clock, Unix nanoseconds
 	Grant      chunk.Grant // for the session's blocks, until the next one

@@ -13,11 +13,11 @@ const (
 	LeaseWrite LeaseKind = 2 // exclusive: change it locally, tell the servers through the log
 )
 
-// Grant gives a session a lease on an inode. In a Reply it also says that what
-// the answer tells about the inode (of a directory: the names in the answer,
-// too) may be cached; an answer is used once for inodes that it does not grant.
-// LeaseNone, in the Reply to a mutation, takes nothing away: the mutation changed
-// the inode, so what the session believed of it before is over.
+// Grant gives a session a lease on an inode. In a Reply it also allows the session to
+// cache what the reply says about the inode, including a directory's names. What a
+// reply says about inodes without a grant is used only once. LeaseNone in the Reply to
+// a mutation revokes no lease: it means that the mutation changed the inode, so the
+// session's cached copy is stale.
 type Grant struct {
 	Ino  Ino
 	Kind LeaseKind
@@ -255,11 +255,11 @@ func (x *Release) Wire(c *wire.Coder) {
 	wireGrants(c, &x.Leases)
 }
 
-// Credit asks for means to work locally: locality groups for inode numbers,
-// and room under the drive's quota. Held tells what the session may still add to
-// the drive by what it was given before, including what it has not brought to
-// the servers: they keep that much free, and what they give for this Credit. One
-// that wants nothing only tells, and has no answer.
+// Credit asks for what a session needs to work locally: locality groups for inode
+// numbers, and part of the drive's quota. Held is what the session may still add to the
+// drive from earlier credit, including changes that it has not sent yet. The servers
+// reserve that amount, plus what they grant for this request. A Credit that asks for
+// nothing only reports Held, and has no answer.
 type Credit struct {
 	Groups uint32
 	Bytes  uint64
@@ -290,14 +290,14 @@ func (x *Credit) Wire(c *wire.Coder) {
 	x.Held.Wire(c)
 }
 
-// Credited gives a session fresh locality groups [FirstGroup, FirstGroup +
-// Groups), which nobody else will ever get, and raises its room for bytes and
-// files by the amounts given. Unlimited: the drive has no quota, and the
-// amounts mean nothing.
+// Credited gives a session fresh locality groups [FirstGroup, FirstGroup + Groups),
+// which no other session will ever get, and raises its credit of bytes and files by the
+// amounts given. If Unlimited is set, the drive has no quota and the amounts are
+// ignored.
 //
-// Return is no answer: the drive is full but for what sessions were promised.
-// The client gives its room back, brings to the servers what it used of it, and
-// then says so with a Credit.
+// Return marks a frame that is not an answer: the drive is full except for the credit
+// of sessions. The client gives up its credit, sends the changes that used it, and then
+// confirms with a Credit.
 type Credited struct {
 	FirstGroup uint64
 	Groups     uint32
@@ -345,9 +345,9 @@ func (x *LogRecord) Wire(c *wire.Coder) {
 	WireOp(c, &x.Op)
 }
 
-// Nameless lists inodes that lost their last name, though not by the session that
-// it goes to, whose kernel still references them. It asks for no answer: what the
-// kernel lets go of is unpinned as ever.
+// Nameless lists inodes that another session has unlinked, and that the recipient's
+// kernel still references. It has no answer. Inodes that the kernel forgets are
+// unpinned as usual.
 type Nameless struct{ Inos []LastName }
 
 // LastName is the last name that an inode had.

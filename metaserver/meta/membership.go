@@ -69,7 +69,8 @@ func (m *MapReply) StateOf(ref ServerRef) ServerState {
 	return ServerActive
 }
 
-// Holders is Members without the servers that have been removed.
+// Holders returns the replicas of a placement group: Members without the servers
+// that have been removed.
 func (m *MapReply) Holders(pg uint32, epoch uint64) []chunk.ServerID {
 	return slices.DeleteFunc(m.Members(pg, epoch), func(id chunk.ServerID) bool { return m.StateOf(ChunkRef(id)) == ServerRemoved })
 }
@@ -116,7 +117,8 @@ type TransferCall struct{ Group, To uint32 }
 type RebalanceReport struct {
 	MapVersion, Epoch uint64 // that the counts refer to
 	Blocks, Bytes     uint64 // left to move
-	// Underreplicated blocks have fewer holders than the cluster keeps copies.
+	// Underreplicated blocks have fewer replicas than the cluster is configured to
+	// keep.
 	Underreplicated uint64
 	// Leaving counts the blocks that each inactive server still holds.
 	Leaving map[chunk.ServerID]uint64 `json:",omitempty"`

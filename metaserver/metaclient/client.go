@@ -48,10 +48,10 @@ type Client struct {
 	mu      sync.Mutex // guards the fields below; leaf
 	servers []string
 	conns   map[string]*grpc.ClientConn
-	leaders map[uint32]string    // presumed, by group
-	terms   map[uint32]reign     // newest known, by group
-	turn    int                  // whom to ask next when nobody is presumed
-	failed  map[string]time.Time // when an address last did not answer
+	leaders map[uint32]string     // presumed, by group
+	terms   map[uint32]leaderTerm // newest known, by group
+	turn    int                   // whom to ask next when nobody is presumed
+	failed  map[string]time.Time  // when an address last did not answer
 
 	answered map[string]time.Time // when an address last said hello
 	last     *meta.MapReply
@@ -71,7 +71,7 @@ func New(cfg Config) (*Client, error) {
 		ctx: ctx, stop: stop,
 		network: network, servers: append([]string(nil), cfg.Servers...),
 		conns: map[string]*grpc.ClientConn{}, leaders: map[uint32]string{},
-		terms: map[uint32]reign{}, failed: map[string]time.Time{}, answered: map[string]time.Time{},
+		terms: map[uint32]leaderTerm{}, failed: map[string]time.Time{}, answered: map[string]time.Time{},
 	}, nil
 }
 
@@ -173,8 +173,8 @@ func (c *Client) unanswered(group uint32, asked string) {
 	c.learn(group, asked, "")
 }
 
-// believed returns a hint unless its server just did not answer.
-func (c *Client) believed(hint string) string {
+// usableHint returns the hint, or "" if its server has just failed to answer.
+func (c *Client) usableHint(hint string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if time.Since(c.failed[hint]) <= distrust {

@@ -217,13 +217,13 @@ func TestLateFailure(t *testing.T) {
 		t.Errorf("presumed leader %q", got)
 	}
 	c.unanswered(0, "b:1")
-	if got := c.believed("b:1"); got != "" {
-		t.Errorf("a hint to %q is believed right after it failed", got)
+	if got := c.usableHint("b:1"); got != "" {
+		t.Errorf("a hint to %q is used right after it failed", got)
 	}
 }
 
-// A call that is still under way when the client closes opens no connection
-// that nobody closes.
+// A call that is still in flight when the client closes opens no connection that nobody
+// closes.
 func TestClosed(t *testing.T) {
 	f := newFakes(t)
 	f.serve("a", &fake{lead: leads})

@@ -49,7 +49,7 @@ type History = history.Sender
 func (c *Client) OpenStreamOf(ctx context.Context, h *History, cluster [16]byte, group uint32, hint string) (*Stream, error) {
 	addr := c.elected(ctx, group)
 	if addr == "" {
-		addr = c.believed(hint)
+		addr = c.usableHint(hint)
 	}
 	if addr == "" {
 		addr = c.presumed(group)

@@ -26,8 +26,8 @@ const (
 	electionWait = 2 * time.Second
 )
 
-// reign is the time of a leader, with the address by which the client knows it.
-type reign struct {
+// leaderTerm is a leader's term, with the address by which the client knows the leader.
+type leaderTerm struct {
 	term uint64
 	addr string
 }
@@ -52,7 +52,7 @@ func (s *Stream) watch(ctx context.Context) {
 			now = *r
 		}
 	}
-	s.client.reigns(s.group, reign{now.Term, s.addr})
+	s.client.noteLeader(s.group, leaderTerm{now.Term, s.addr})
 	// Two are asked: of one alone the connection may be dead, unnoticed.
 	first := s.client.beside(s.addr, s.addr, now.Address)
 	second := s.client.beside(first, s.addr, now.Address)
@@ -82,7 +82,7 @@ func (s *Stream) watchFrom(ctx context.Context, ask string, now meta.LeaderReply
 		case r.Address == "": // nothing new
 		case r.Address == now.Address:
 			now = *r
-			s.client.reigns(s.group, reign{r.Term, s.addr})
+			s.client.noteLeader(s.group, leaderTerm{r.Term, s.addr})
 		default:
 			s.leave(r.Address)
 			return
@@ -112,8 +112,8 @@ func (c *Client) beside(last string, names ...string) string {
 	return ""
 }
 
-// reigns notes who leads a group.
-func (c *Client) reigns(group uint32, r reign) {
+// noteLeader records who leads a group.
+func (c *Client) noteLeader(group uint32, r leaderTerm) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if r.term >= c.terms[group].term {
@@ -136,22 +136,22 @@ func (c *Client) elected(ctx context.Context, group uint32) string {
 	}
 	ctx, cancel := context.WithTimeout(ctx, electionWait)
 	defer cancel() // those still asked stop
-	answers := make(chan reign, len(servers))
+	answers := make(chan leaderTerm, len(servers))
 	for _, a := range servers {
 		go func() { answers <- c.after(ctx, group, last, a) }()
 	}
 	for range servers {
 		if r := <-answers; r.term > 0 {
-			c.reigns(group, r)
+			c.noteLeader(group, r)
 			return r.addr
 		}
 	}
 	return ""
 }
 
-// after asks one server for the leader after last, or for last itself if it is
-// that. The zero reign: it does not know.
-func (c *Client) after(ctx context.Context, group uint32, last reign, addr string) reign {
+// after asks one server for the leader that succeeded last, or for last itself if that
+// still leads. It returns the zero leaderTerm if the server does not know.
+func (c *Client) after(ctx context.Context, group uint32, last leaderTerm, addr string) leaderTerm {
 	call := meta.LeaderCall{Group: group, After: last.term}
 	if addr == last.addr {
 		call.After--
@@ -159,11 +159,11 @@ func (c *Client) after(ctx context.Context, group uint32, last reign, addr strin
 	r, err := c.leader(ctx, addr, call)
 	switch {
 	case err != nil || r.Address == "":
-		return reign{}
+		return leaderTerm{}
 	case r.Here:
-		return reign{r.Term, addr}
+		return leaderTerm{r.Term, addr}
 	case r.Term > last.term:
-		return reign{r.Term, r.Address}
+		return leaderTerm{r.Term, r.Address}
 	}
-	return reign{}
+	return leaderTerm{}
 }

@@ -12,7 +12,7 @@ import (
 // A client leaves a leader that says nothing as soon as another server tells that
 // there is a new one; not for what it says of earlier terms, nor because servers
 // know each other by other addresses than the client.
-func TestStreamEndsWithTheReign(t *testing.T) {
+func TestStreamEndsWithTheTerm(t *testing.T) {
 	f := newFakes(t)
 	told := make(chan meta.LeaderReply)
 	a := &fake{lead: leads, elected: func(context.Context, *meta.LeaderCall) (*meta.LeaderReply, error) {
@@ -105,7 +105,7 @@ func TestTheLeaderLeadsStill(t *testing.T) {
 	f.serve("a", leader)
 	f.serve("b", follower)
 	c := f.client("a:1", "b:1")
-	c.reigns(1, reign{3, "a:1"})
+	c.noteLeader(1, leaderTerm{3, "a:1"})
 	if got := c.elected(f.ctx, 1); got != "a:1" {
 		t.Errorf("goes to %q", got)
 	}

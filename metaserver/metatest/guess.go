@@ -5,9 +5,8 @@ import (
 	"strings"
 )
 
-// guess is what the generator believes to exist, so that most operations meet
-// something. It knows nothing of permissions and is wrong here and there,
-// which is wanted.
+// guess is the generator's estimate of what exists, so that most operations find their
+// target. It ignores permissions and is sometimes wrong, on purpose.
 type guess struct {
 	name string
 	dir  bool

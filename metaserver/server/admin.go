@@ -266,9 +266,9 @@ func (s *Server) findDrive(ctx context.Context, q *meta.DriveCall) (*meta.DriveI
 	return &info, err
 }
 
-// createDrive records the name in group 0 and makes the root in the drive's
-// group. A crash between the two leaves a drive without a root: creating it
-// again, or the chore that looks for such drives, completes it.
+// createDrive records the name in group 0 and makes the root in the drive's group. A
+// crash between the two leaves a drive without a root. Creating it again completes it,
+// and so does background maintenance.
 func (s *Server) createDrive(ctx context.Context, q *meta.DriveCall) (*meta.DriveInfo, error) {
 	if err := state.CheckDriveName(q.Name); err != nil {
 		return nil, err
@@ -308,9 +308,9 @@ func (s *Server) initDriveIn(ctx context.Context, d meta.DriveInfo) error {
 	return s.callGroup(ctx, d.Group, meta.CallInitDrive, &meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name}, &meta.Empty{})
 }
 
-// deleteDrive marks the drive in group 0, drops it in its group, and forgets
-// it. Interrupted, it is completed by deleting again or by a chore; refused by
-// the group, the mark is taken off.
+// deleteDrive marks the drive in group 0, drops it in its group, and forgets it. If it
+// is interrupted, another deletion or background maintenance completes it. If the group
+// refuses, the mark is removed.
 func (s *Server) deleteDrive(ctx context.Context, q *meta.DriveCall) (*meta.Empty, error) {
 	if len(q.Name) > state.MaxDriveName {
 		return nil, errs.E("drive.delete", errs.NotExist, fmt.Sprintf("no drive has a name of %d bytes", len(q.Name)), nil)

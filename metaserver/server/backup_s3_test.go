@@ -20,9 +20,9 @@ import (
 
 // lifecycleBucket is an S3 service on loopback whose objects age and can be archived.
 type lifecycleBucket struct {
-	mu      sync.Mutex
-	life    time.Duration // 0: objects do not expire
-	objects map[string]*agingObject
+	mu       sync.Mutex
+	lifetime time.Duration // 0: objects do not expire
+	objects  map[string]*agingObject
 }
 
 type agingObject struct {
@@ -79,8 +79,8 @@ func (b *lifecycleBucket) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		b.objects[key] = &agingObject{data: signedChunks(r.Body), written: time.Now()}
 	}
 	o := b.objects[key]
-	if o != nil && b.life > 0 {
-		date := o.written.Add(b.life).UTC().Format(http.TimeFormat)
+	if o != nil && b.lifetime > 0 {
+		date := o.written.Add(b.lifetime).UTC().Format(http.TimeFormat)
 		w.Header().Set("X-Amz-Expiration", `expiry-date="`+date+`", rule-id="tidy"`)
 	}
 	switch {
@@ -148,7 +148,7 @@ func TestBackupReplacesExpiringBlocks(t *testing.T) {
 	w := newWorld(t)
 	w.publishBlocks(3)
 	r, bucket := openLifecycleBucket(w)
-	bucket.life = 30 * day
+	bucket.lifetime = 30 * day
 	daysLeft := func(result *backup.Result) time.Duration { return result.Expires.Sub(result.Time).Round(day) / day }
 	if first := w.backup(r, false); daysLeft(first) != 30 {
 		t.Errorf("%+v", first)

@@ -73,7 +73,7 @@ func TestBackupHoldsFreedBlocks(t *testing.T) {
 			se.free(ino, block)
 		}
 		w.clock.Advance(2 * freeGrace)
-		w.pass(w.chores)
+		w.pass(w.maintainer)
 		if w.has(last) != "123" {
 			t.Error("a block was deleted under a running backup")
 		}

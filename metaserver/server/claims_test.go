@@ -24,8 +24,8 @@ func (se *session) back(nonce byte, claims *meta.Reclaim) *frames {
 	return fs
 }
 
-// undisturbed fails if a holder was asked for anything before now: what the server
-// sends it is in order.
+// undisturbed fails if the lease holder has been asked for anything so far. It relies
+// on the server sending frames in order.
 func (fs *frames) undisturbed(what string) {
 	fs.w.t.Helper()
 	fs.send(&meta.Renew{})
@@ -74,7 +74,7 @@ func TestClaimsOutside(t *testing.T) {
 				w.reelect()
 			}
 			liar := in.back(nonce, lie)
-			rec := take[*meta.Recall](liar) // in case it believes itself
+			rec := take[*meta.Recall](liar) // in case it acts on its false claim
 			if len(rec.Items) == 0 || rec.Items[0].Mode != meta.RecallRelease {
 				t.Errorf("asked for %+v", rec.Items)
 			}

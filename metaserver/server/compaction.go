@@ -24,7 +24,7 @@ func (s *Server) startCompactors() error {
 		if err != nil {
 			return err
 		}
-		s.chores.Go(func() { c.Run(s.ctx) })
+		s.background.Go(func() { c.Run(s.ctx) })
 	}
 	return nil
 }

@@ -10,7 +10,8 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// guardedFeed serves the feed to holders of the key, and of a token for the subtree.
+// guardedFeed serves the feed to peers with the cluster key, or with a token for the
+// subtree.
 func (s *Server) guardedFeed(ctx context.Context, q *meta.FeedCall) (*meta.FeedReply, error) {
 	if rpc.HoldsKey(ctx) {
 		return s.feed(ctx, q)

@@ -68,7 +68,7 @@ func (s *Server) storeFormation() error {
 // It can have a leader only over a connection that was made before it knew its own.
 func (s *Server) watchFormation() {
 	for confirmed := false; ; {
-		wait := chorePause
+		wait := maintenancePause
 		if s.cfg.Mux.Formation().IsZero() {
 			wait = retryPause // it cannot be elected until it has the others' formation
 		}

@@ -53,7 +53,7 @@ func TestFsck(t *testing.T) {
 	// A mount that writes after its session was swept leaks the block.
 	ended := w.open(drive)
 	w.call(1, meta.CallEndSession, &meta.EndSessionCall{Group: 1, Session: ended.welcome.Session}, &meta.Empty{})
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	ended.put(leaked, 3)
 	w.lose(missing, 2)
 	w.stores[3].Rot(rotten, 0)

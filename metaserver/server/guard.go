@@ -23,15 +23,15 @@ type guard struct {
 	cluster [16]byte
 }
 
-// grantLife is how long a session's grant for blocks is good. It is renewed with
-// the session, every few seconds; the rest is room for clocks that differ. For so
-// long an ended session may go on reading blocks that it knew.
-const grantLife = 60 * time.Second
+// grantTTL is how long a session's block grant is valid. It is renewed with the session
+// every few seconds; the rest is a margin for clock skew. An ended session can read the
+// blocks that it knew for this long.
+const grantTTL = 60 * time.Second
 
 // sign makes a session's grant valid. now is Unix nanoseconds.
 func (h *host) sign(g *chunk.Grant, now int64) {
 	g.Cluster, g.Owner.Group = h.guard.cluster, h.id
-	g.Expires = now/1e9 + int64(grantLife/time.Second)
+	g.Expires = now/1e9 + int64(grantTTL/time.Second)
 	if g.Root != 0 && h.blocksConfined() {
 		g.Rights |= chunk.SlicesOnly
 	}

@@ -92,7 +92,7 @@ func (se *session) ended() {
 }
 
 // A token opens what it says, and nothing else.
-func TestTokensAtTheDoor(t *testing.T) {
+func TestTokensAreCheckedOnOpen(t *testing.T) {
 	w := newWorld(t)
 	d, other := w.drive("demo"), w.drive("other")
 	whole := w.signed(testKey, w.claims(d, nil))
@@ -204,7 +204,7 @@ func TestAppendOnlyLiar(t *testing.T) {
 	all := w.open(d)
 	f, id := all.file("f"), chunk.BlockID{1}
 	nb := all.publish(f, id, 1, 2) // server 3 lacks it
-	w.pass(w.chores)               // learns of the chunk servers
+	w.pass(w.maintainer)           // learns of the chunk servers
 	liar, frame := w.knock(d, meta.Capability{Drive: d.ID, Path: "/", Mode: meta.AppendOnly,
 		Token: w.signed(testKey, w.claims(d, func(k *capability.Claims) { k.Mode = meta.AppendOnly }))})
 	if liar.welcome == nil {
@@ -241,7 +241,7 @@ func TestAppendOnlyLiar(t *testing.T) {
 	}
 	liar.do(&meta.LateAck{Copies: []meta.BlockCopy{{ID: id, Server: 3}}})
 	if m := all.do(&meta.ReadMap{Ino: f, Len: 9}).(*meta.MapResult); len(m.Blocks) != 1 || len(m.Blocks[0].Missing) != 1 {
-		t.Errorf("the lie was believed: %+v", m.Blocks)
+		t.Errorf("the false report was accepted: %+v", m.Blocks)
 	}
 	w.passUntil("repair", func() bool {
 		return len(all.do(&meta.ReadMap{Ino: f, Len: 9}).(*meta.MapResult).Blocks[0].Missing) == 0
@@ -271,7 +271,7 @@ func TestProofsOfBlocks(t *testing.T) {
 	inside, outside := chunk.BlockID{1}, chunk.BlockID{2}
 	ino := file(all, in.welcome.Root.Ino, inside)
 	file(all, all.welcome.Root.Ino, outside)
-	w.pass(w.chores) // learns of the chunk servers
+	w.pass(w.maintainer) // learns of the chunk servers
 	m := in.do(&meta.ReadMap{Ino: ino, Len: 100}).(*meta.MapResult)
 	g := in.welcome.Grant
 	get := func(g chunk.Grant, id chunk.BlockID) error {

@@ -32,19 +32,19 @@ var testKey = trust.New()
 
 const metaAddr = "m1:1"
 
-// world is a metadata server and three chunk servers in this process, on a
-// network in memory. Its clock starts now and stands, so that the server's own chores sleep:
-// the test does their passes.
+// world is a metadata server and three chunk servers in this process, on an in-memory
+// network. Its clock is stopped at the current time, so the server's own maintenance
+// loops sleep and the test runs their passes.
 type world struct {
-	t      *testing.T
-	ctx    context.Context
-	net    *memnet.Net
-	clock  *fakeclock.Fake
-	srv    *Server
-	mc     *metaclient.Client
-	stores map[chunk.ServerID]*memstore.Store
-	chores *maintainer // of group 1
-	lastID byte
+	t          *testing.T
+	ctx        context.Context
+	net        *memnet.Net
+	clock      *fakeclock.Fake
+	srv        *Server
+	mc         *metaclient.Client
+	stores     map[chunk.ServerID]*memstore.Store
+	maintainer *maintainer // of group 1
+	lastID     byte
 
 	objects memObjects
 }
@@ -79,7 +79,7 @@ func newWorld(t *testing.T) *world {
 	for id := chunk.ServerID(1); id <= 3; id++ {
 		w.startChunk(id)
 	}
-	w.chores = newMaintainer(w.srv, w.srv.hosts[1])
+	w.maintainer = newMaintainer(w.srv, w.srv.hosts[1])
 	return w
 }
 
@@ -172,7 +172,7 @@ func (w *world) passUntil(what string, done func() bool) {
 		if w.ctx.Err() != nil {
 			w.t.Fatalf("%s: never happened", what)
 		}
-		w.pass(w.chores)
+		w.pass(w.maintainer)
 	}
 }
 

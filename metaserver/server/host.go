@@ -40,18 +40,18 @@ type host struct {
 	upgraded atomic.Bool // the group is at meta.MaxClusterVersion
 	confined atomic.Bool // see blocksConfined
 
-	core     *core.Server // owned by run
-	mail     *mailbox[core.Event]
-	proposed *mailbox[proposal]
-	readGate chan struct{} // a slot for each read under way
-	ctx      context.Context
-	stop     context.CancelFunc
-	wg       sync.WaitGroup
-	metrics  *metrics     // owned by run; nil: nothing is measured
-	timer    clock.Timer  // owned by run
-	lastNow  int64        // newest stamp given; owned by run
-	term     uint64       // of the core's newest term; owned by run
-	now      []core.Event // what the core is to hear next; owned by run
+	core      *core.Server // owned by run
+	mail      *mailbox[core.Event]
+	proposed  *mailbox[proposal]
+	readSlots chan struct{} // a slot for each read in flight
+	ctx       context.Context
+	stop      context.CancelFunc
+	wg        sync.WaitGroup
+	metrics   *metrics     // owned by run; nil: nothing is measured
+	timer     clock.Timer  // owned by run
+	lastNow   int64        // newest stamp given; owned by run
+	term      uint64       // of the core's newest term; owned by run
+	now       []core.Event // what the core is to hear next; owned by run
 
 	credited map[core.StreamID]bool // streams that may hold credit; owned by run
 
@@ -75,11 +75,11 @@ func newHost(id uint32, g *consensus.Group, cfg *Config) *host {
 		id: id, group: g, log: cfg.Log, clock: cfg.Clock, guard: guard{cfg.Key, cfg.Cluster},
 		core: core.New(core.Config{TTL: core.Time(cfg.TTL)}), metrics: newMetrics(cfg.Metrics, id),
 		mail: newMailbox[core.Event](), proposed: newMailbox[proposal](),
-		readGate: make(chan struct{}, readers),
-		streams:  map[core.StreamID]*clientStream{},
-		calls:    map[core.Token]chan meta.Outcome{},
-		credited: map[core.StreamID]bool{},
-		orphaned: map[meta.DriveID]uint64{},
+		readSlots: make(chan struct{}, readers),
+		streams:   map[core.StreamID]*clientStream{},
+		calls:     map[core.Token]chan meta.Outcome{},
+		credited:  map[core.StreamID]bool{},
+		orphaned:  map[meta.DriveID]uint64{},
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	h.spawn(h.run)
@@ -133,7 +133,7 @@ func (h *host) run() {
 				delete(h.credited, e.Stream)
 			case batchEnd:
 				ev = e.StreamFrame
-				<-e.room
+				<-e.slots
 			}
 			h.step(ev)
 		}
@@ -283,11 +283,12 @@ func (h *host) confirmTerm(ctx context.Context, want uint64) error {
 	return h.group.WaitApplied(ctx, index)
 }
 
-// confirmCoreTerm confirms that this server leads in the core's term.
-// After leadership is lost and won again, the core may not have heard yet that its
-// own is over: sessions may have ended in between that it believes alive. The
-// core tries a failed confirmation again at once, so that a failure waits: no
-// majority may answer for as long as a lease of Raft, without any delay.
+// confirmCoreTerm confirms that this server leads in the core's term. After leadership
+// is lost and won again, the core may not have heard yet that its term is over, and may
+// still have sessions that ended in between. The core retries a failed confirmation at
+// once, so this function waits before it reports a failure. Otherwise the two would
+// spin: without a majority, confirmations may fail immediately for the length of a Raft
+// lease.
 func (h *host) confirmCoreTerm(term uint64) error {
 	err := h.confirmTerm(h.ctx, term)
 	if err != nil {
@@ -318,8 +319,8 @@ func (h *host) readNow(fn func() core.Event) {
 func (h *host) spawnRead(fn func() core.Event) {
 	h.spawn(func() {
 		select {
-		case h.readGate <- struct{}{}:
-			defer func() { <-h.readGate }()
+		case h.readSlots <- struct{}{}:
+			defer func() { <-h.readSlots }()
 			h.mail.put(fn())
 		case <-h.ctx.Done():
 		}

@@ -122,7 +122,7 @@ func (m *maintainer) dropRemoved(ctx context.Context) error {
 func (s *Server) watchRemoval() {
 	self := meta.ServerRef{Role: meta.MetaServer, ID: s.cfg.ID}
 	isSelf := func(info meta.ServerInfo) bool { return uint32(info.ID) == s.cfg.ID }
-	for s.pause(s.ctx, chorePause) == nil {
+	for s.pause(s.ctx, maintenancePause) == nil {
 		if leader, _ := s.hosts[0].group.Leader(); leader != 0 {
 			continue
 		}

@@ -14,7 +14,7 @@ import (
 type metrics struct {
 	handOver *obs.Histogram
 	counters []counted
-	holders  *obs.Gauge
+	leases   *obs.Gauge
 	pending  *obs.Gauge
 	sessions *obs.Gauge
 
@@ -38,7 +38,7 @@ func newMetrics(r *obs.Registry, group uint32) *metrics {
 	g := obs.Label{Key: "group", Value: strconv.FormatUint(uint64(group), 10)}
 	m := &metrics{
 		handOver: r.Histogram("agentdrive_meta_handover_seconds", "Time from sending a lease recall until it completes", obs.LatencyBounds(), g),
-		holders:  r.Gauge("agentdrive_meta_leases", "Leases held by sessions", g),
+		leases:   r.Gauge("agentdrive_meta_leases", "Leases held by sessions", g),
 		pending:  r.Gauge("agentdrive_meta_recalls_pending", "Lease recalls that have not completed", g),
 		sessions: r.Gauge("agentdrive_meta_sessions", "Open sessions", g),
 	}
@@ -80,7 +80,7 @@ func (m *metrics) publish(c *core.Server, now int64) {
 	for i := range m.counters {
 		m.counters[i].to.Add(m.counters[i].read(&st) - m.counters[i].read(&m.last))
 	}
-	m.holders.Set(int64(st.Holders))
+	m.leases.Set(int64(st.Holders))
 	m.pending.Set(int64(st.Pending))
 	m.sessions.Set(int64(st.Sessions))
 	m.last, m.at = st, now

@@ -49,14 +49,14 @@ func TestChunkServersOfAnotherFormationAreRefused(t *testing.T) {
 	w.register(2, chunkHost(2))
 
 	// Other metadata may know the address of a server that never joined it.
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	c, err := w.srv.chunks.Client(1)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, other := range []formation.ID{earlier, {}} {
-		w.chores.Map.Formation = other
-		if c.Delete(w.ctx, w.chores.Grant(chunk.RightDelete), []chunk.BlockID{block.ID}) == nil || w.has(block.ID) != "123" {
+		w.maintainer.Map.Formation = other
+		if c.Delete(w.ctx, w.maintainer.Grant(chunk.RightDelete), []chunk.BlockID{block.ID}) == nil || w.has(block.ID) != "123" {
 			t.Errorf("%s deleted a block", other.Describe())
 		}
 	}
@@ -70,7 +70,7 @@ func TestOutdatedMetadataDeletesNothing(t *testing.T) {
 	w.must(maintenance.NewAuditor(w.env(1).Env).Pass(w.ctx)) // commits the run of this term
 	var lineage state.Lineage
 	var applied uint64
-	w.must(w.chores.Group.View(func(v kv.View, index uint64) (err error) {
+	w.must(w.maintainer.Group.View(func(v kv.View, index uint64) (err error) {
 		applied = index
 		lineage, err = state.ReadLineage(v)
 		return err
@@ -78,13 +78,13 @@ func TestOutdatedMetadataDeletesNothing(t *testing.T) {
 	// Another history, no longer than this one, has announced itself and has written.
 	at := lineage.Position(applied + 1)
 	at.Run++
-	_, err = c.Report(w.ctx, w.chores.Grant(chunk.RightRead), at, nil)
+	_, err = c.Report(w.ctx, w.maintainer.Grant(chunk.RightRead), at, nil)
 	w.must(err)
 	unknown := chunk.BlockID{0xee}
 	w.se.put(unknown, 1)
 	w.call(1, meta.CallEndSession, &meta.EndSessionCall{Group: 1, Session: w.se.welcome.Session}, &meta.Empty{})
 
-	w.restartChores()
+	w.restartMaintainer()
 	w.settle()
 	if w.has(unknown) != "1" || !w.group().RolledBack {
 		t.Fatalf("the block is on %q, and the group says %+v", w.has(unknown), w.group())
@@ -98,7 +98,7 @@ func TestOutdatedMetadataDeletesNothing(t *testing.T) {
 			t.Errorf("accepted: %v, want %v", reply.Accepted, want)
 		}
 	}
-	w.restartChores()
+	w.restartMaintainer()
 	w.settle()
 	if w.has(unknown) != "" || w.group().RolledBack {
 		t.Errorf("after accepting, the block is on %q, and the group says %+v", w.has(unknown), w.group())
@@ -113,10 +113,10 @@ func TestOnlyTheOwnerChangesABucket(t *testing.T) {
 	}
 	for why, dispossess := range map[string]func(*cold){
 		"the cluster formed at": func(w *cold) { putToken(w, formation.New(time.Now())) },
-		"another copy":          func(w *cold) { putToken(w, w.chores.Map.Formation) },
+		"another copy":          func(w *cold) { putToken(w, w.maintainer.Map.Formation) },
 		"directories are copies": func(w *cold) {
 			var claim state.ClaimBucket
-			w.must(w.chores.Read(func(v kv.View) (err error) {
+			w.must(w.maintainer.Read(func(v kv.View) (err error) {
 				claim, err = state.BucketClaim(v, testBucket)
 				return err
 			}))

@@ -70,7 +70,7 @@ func newPeers(n rpc.Network) *peers {
 func (p *peers) conn(addr string) (*grpc.ClientConn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.closed { // a call that is still under way must not leave a connection behind
+	if p.closed { // a call that is still in flight must not leave a connection behind
 		return nil, errs.E("peer.dial", errs.Unavailable, "the server is shutting down", nil)
 	}
 	if cc := p.conns[addr]; cc != nil {

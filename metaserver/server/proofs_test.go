@@ -188,7 +188,7 @@ func TestSubtreeWritesNameOnlyItsOwnBlocks(t *testing.T) {
 func TestSwitchToSlices(t *testing.T) {
 	w := newSharedBlock(t)
 	w.down(w.block.Acked[1], true)
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	old := mapOf(w.early, w.a).Blocks[0]
 	if _, err := w.get(w.early.welcome.Grant, old, 100, 10); err != nil || old.ID != w.block.ID {
 		t.Fatalf("with a chunk server of unknown version: block %v, %v", old.ID, err)

@@ -18,13 +18,13 @@ func TestQuotaAndSpace(t *testing.T) {
 	if st := statfs(); st.FreeBytes != meta.MaxSize || st.MaxBytes != 0 || st.MaxFiles != 0 {
 		t.Errorf("before anything is known: %+v", st)
 	}
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	if st := statfs(); st.FreeBytes != memstore.Capacity {
 		t.Errorf("three servers with three copies: %+v", st)
 	}
 	w.down(3, true)
 	for range spacePasses {
-		w.pass(w.chores)
+		w.pass(w.maintainer)
 	}
 	if st := statfs(); st.FreeBytes != memstore.Capacity/3*2 {
 		t.Errorf("two servers with three copies: %+v", st)

@@ -61,7 +61,7 @@ func (w *moving) step() meta.RebalanceReport {
 	if err := w.r.Pass(w.ctx); err != nil {
 		w.t.Fatal(err)
 	}
-	err := w.chores.Read(func(v kv.View) error { return tree.CheckBlocks(v, func(problem string) { w.t.Error(problem) }) })
+	err := w.maintainer.Read(func(v kv.View) error { return tree.CheckBlocks(v, func(problem string) { w.t.Error(problem) }) })
 	if err != nil {
 		w.t.Fatal(err)
 	}

@@ -10,9 +10,9 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// watchLimit is how long WatchRecords waits before it answers that nothing has
-// changed. So long may changes be missed that another leader makes while this
-// server is cut off and believes that it leads.
+// watchLimit is how long WatchRecords waits before it answers that nothing has changed.
+// It bounds how long a watcher misses another leader's changes while this server is cut
+// off and unaware that it was deposed.
 const watchLimit = 5 * time.Second
 
 func (s *Server) records(ctx context.Context, q *meta.RecordsCall) (*meta.RecordsReply, error) {

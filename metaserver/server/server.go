@@ -1,11 +1,10 @@
 // Package server runs metadata groups: it connects the pure core of each with
 // Raft, the store, the network and the clock.
 //
-// A Server is one process's part in the cluster: a replica of every group.
-// Clients speak to the leader of their drive's group over a stream of frames
-// (streams.go); administrators and chunk servers use the calls in admin.go;
-// servers ask each other for their terms (peers.go). Leaders do the chores of
-// chores.go and repair.go.
+// A Server is one process's part in the cluster: a replica of every group. Clients
+// speak to the leader of their drive's group over a stream of frames (streams.go);
+// administrators and chunk servers use the calls in admin.go; servers ask each other
+// for their terms (peers.go). Leaders run background maintenance (background.go).
 package server
 
 import (
@@ -69,7 +68,7 @@ type Config struct {
 	Version string
 	Log     *slog.Logger
 	Clock   clock.Clock      // default clock.Real
-	TTL     time.Duration    // life of a session; default 15 s
+	TTL     time.Duration    // session lifetime; default 15 s
 	Tuning  consensus.Tuning // of Raft
 	Metrics *obs.Registry    // nil: nothing is measured
 
@@ -110,15 +109,15 @@ func (c *Config) setDefaults() {
 
 // Server is one process's metadata service.
 type Server struct {
-	cfg     Config
-	hosts   []*host // by group id: 0 is the cluster group
-	peers   *peers
-	reserve *disk.Reserve
-	holds   holds
-	chunks  *members.Registry
-	ctx     context.Context
-	stop    context.CancelFunc
-	chores  sync.WaitGroup
+	cfg        Config
+	hosts      []*host // by group id: 0 is the cluster group
+	peers      *peers
+	reserve    *disk.Reserve
+	holds      holds
+	chunks     *members.Registry
+	ctx        context.Context
+	stop       context.CancelFunc
+	background sync.WaitGroup
 
 	loops map[uint32]*maintenance.Loops // by drive group
 
@@ -172,8 +171,8 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 	}
 	s.formationStored.Store(!known.IsZero())
 	s.register(gs)
-	s.chores.Go(s.watchSpace)
-	s.startChores()
+	s.background.Go(s.watchSpace)
+	s.startMaintenance()
 	if err := s.startCompactors(); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
@@ -217,7 +216,7 @@ func (s *Server) close() error {
 		all = append(all, h.group.Shutdown())
 		h.close()
 	}
-	s.chores.Wait()
+	s.background.Wait()
 	if s.chunks != nil {
 		all = append(all, s.chunks.Close())
 	}
@@ -231,9 +230,9 @@ func (s *Server) Failed() <-chan struct{} {
 	failed := make(chan struct{})
 	var once sync.Once
 	for _, h := range s.hosts {
-		s.chores.Add(1)
+		s.background.Add(1)
 		go func() {
-			defer s.chores.Done()
+			defer s.background.Done()
 			select {
 			case <-h.group.Failed():
 				once.Do(func() { close(failed) })

@@ -155,7 +155,7 @@ func (f *floodStream) Context() context.Context { return f.ctx }
 // it is lost.
 func TestReceiveWaitsForTheCore(t *testing.T) {
 	h := &host{mail: newMailbox[core.Event](), ctx: context.Background()}
-	st := &clientStream{id: 1, room: make(chan struct{}, maxUnstepped)}
+	st := &clientStream{id: 1, slots: make(chan struct{}, maxUnstepped)}
 	var stepped atomic.Int64 // messages
 	fs := &floodStream{ctx: context.Background(), limit: 50, full: make(chan struct{})}
 	fs.check = func(call int64) {
@@ -176,7 +176,7 @@ func TestReceiveWaitsForTheCore(t *testing.T) {
 			frames++
 			if e, ok := ev.(batchEnd); ok {
 				stepped.Add(1)
-				<-e.room
+				<-e.slots
 			}
 		}
 	}
@@ -188,7 +188,7 @@ func TestReceiveWaitsForTheCore(t *testing.T) {
 	}
 }
 
-// One that waits for room ends with its stream and with the server.
+// A receiver that waits for a slot ends with its stream and with the server.
 func TestReceiveEndsWhileItWaits(t *testing.T) {
 	for _, which := range []string{"stream", "server"} {
 		hctx, hstop := context.WithCancel(context.Background())
@@ -196,7 +196,7 @@ func TestReceiveEndsWhileItWaits(t *testing.T) {
 		h := &host{mail: newMailbox[core.Event](), ctx: hctx}
 		fs := &floodStream{ctx: sctx, limit: 50, full: make(chan struct{}), check: func(int64) {}}
 		done := make(chan error, 1)
-		go func() { done <- h.receive(fs, &clientStream{id: 1, room: make(chan struct{}, maxUnstepped)}) }()
+		go func() { done <- h.receive(fs, &clientStream{id: 1, slots: make(chan struct{}, maxUnstepped)}) }()
 		<-fs.full
 		if which == "stream" {
 			sstop()

@@ -17,9 +17,9 @@ const spacePasses = 10
 // there was none yet. Safe for concurrent use.
 type space struct{ free atomic.Uint64 }
 
-// fill completes the answer to a StatFS. Before the first measurement the
-// space is said to be more than can be: programs that look for room before
-// they begin must not be turned away by a leader that is new.
+// fill completes the answer to a StatFS. Until the first measurement it reports more
+// space than can exist, so that a new leader does not turn away programs that check the
+// free space before they begin.
 func (s *space) fill(res meta.Result) {
 	if st, ok := res.(*meta.StatFSResult); ok {
 		if st.FreeBytes = s.free.Load(); st.FreeBytes == 0 {

@@ -28,9 +28,9 @@ type clientStream struct {
 	queued  atomic.Int64  // bytes in out and being sent
 	session atomic.Uint64 // its id, once it was welcomed
 
-	// room has a place for each message received that the core has not
-	// stepped: a client that sends faster than that is not read from.
-	room chan struct{}
+	// slots has an element for each received message that the core has not stepped.
+	// When it is full, the server stops reading from the client.
+	slots chan struct{}
 }
 
 // maxUnstepped bounds the messages of one stream that wait for the core.
@@ -39,7 +39,7 @@ const maxUnstepped = 4
 // batchEnd is the last frame of a message: its place becomes free.
 type batchEnd struct {
 	core.StreamFrame
-	room <-chan struct{}
+	slots <-chan struct{}
 }
 
 // send queues a frame. It reports false when the client is too far behind; the
@@ -80,7 +80,7 @@ func (h *host) stream(id core.StreamID) *clientStream {
 func (h *host) serve(fs rpc.FrameStream) error {
 	h.mu.Lock()
 	h.last++
-	st := &clientStream{id: core.StreamID(h.last), peer: fs.Peer(), out: newMailbox[[]byte](), room: make(chan struct{}, maxUnstepped)}
+	st := &clientStream{id: core.StreamID(h.last), peer: fs.Peer(), out: newMailbox[[]byte](), slots: make(chan struct{}, maxUnstepped)}
 	h.streams[st.id] = st
 	h.mu.Unlock()
 	refreshes := len(metadata.ValueFromIncomingContext(fs.Context(), meta.HeaderRefreshesMaps)) > 0
@@ -140,7 +140,7 @@ func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
 			return nil
 		}
 		select {
-		case st.room <- struct{}{}:
+		case st.slots <- struct{}{}:
 		case <-fs.Context().Done():
 			return fs.Context().Err()
 		case <-h.ctx.Done():
@@ -150,7 +150,7 @@ func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
 		for _, f := range frames[:last] {
 			h.mail.put(core.StreamFrame{Stream: st.id, Frame: f})
 		}
-		h.mail.put(batchEnd{core.StreamFrame{Stream: st.id, Frame: frames[last]}, st.room})
+		h.mail.put(batchEnd{core.StreamFrame{Stream: st.id, Frame: frames[last]}, st.slots})
 	}
 }
 

@@ -126,7 +126,7 @@ func newCold(t *testing.T) *cold {
 	w.demo = w.drive("demo")
 	w.se = w.open(w.demo)
 	w.addRebalancer()
-	w.restartChores()
+	w.restartMaintainer()
 	w.tEnv = w.env(1)
 	w.tEnv.FreeGrace = -time.Second
 	w.tierer = maintenance.NewTierer(w.tEnv.Env)
@@ -140,9 +140,9 @@ func newCold(t *testing.T) *cold {
 	return w
 }
 
-func (w *cold) restartChores() {
-	w.chores = newMaintainer(w.srv, w.srv.hosts[1])
-	w.chores.FreeGrace = -time.Second
+func (w *cold) restartMaintainer() {
+	w.maintainer = newMaintainer(w.srv, w.srv.hosts[1])
+	w.maintainer.FreeGrace = -time.Second
 }
 
 func (w *cold) add(id chunk.BlockID, data []byte) {
@@ -197,13 +197,13 @@ func (w *cold) convert() (use meta.TierUse) {
 func (w *cold) settle() {
 	w.t.Helper()
 	w.balance()
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	w.deleteSurplus()
 	w.convert()
 }
 
 func (w *cold) record(i int) (rec tree.BlockRec) {
-	w.must(w.chores.Read(func(v kv.View) (err error) {
+	w.must(w.maintainer.Read(func(v kv.View) (err error) {
 		rec, _, err = tree.Block(v, w.blocks[i].ID)
 		return err
 	}))
@@ -504,7 +504,7 @@ func TestInterruptedConversionLeaksNothing(t *testing.T) {
 		submit(&state.ConvertBlocks{Next: tree.Conversions{List: []tree.Conversion{plan}}})
 		c, err := w.srv.chunks.Client(plan.Copies[0])
 		w.must(err)
-		plan.Layout, err = c.Convert(w.ctx, w.chores.Grant(chunk.RightRead|chunk.RightWrite),
+		plan.Layout, err = c.Convert(w.ctx, w.maintainer.Grant(chunk.RightRead|chunk.RightWrite),
 			view.ColdBlock(1, plan.ID, w.blocks[i].Len, plan.Layout))
 		w.must(err)
 		return tree.Conversions{List: []tree.Conversion{plan}}
@@ -550,7 +550,7 @@ func TestSlowDeletionsMakeProgress(t *testing.T) {
 	for _, file := range w.files {
 		w.se.do(&meta.SetAttr{Ino: file, Set: meta.SetSize})
 	}
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	for range 2 {
 		budget := perPass
 		w.objects.change(func() {

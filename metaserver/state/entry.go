@@ -36,9 +36,9 @@ type Item struct {
 	After uint64
 	Acked []meta.OpID
 	Op    meta.Op
-	// Reserved is what the leader has promised to sessions and is not in the
-	// state yet: room under the drive's quota that Op must leave. If there is any,
-	// Op is not refused for the quota, but put off (errs.Again).
+	// Reserved is the credit that the leader has given to sessions and that the state
+	// does not show yet. Op must leave that much of the drive's quota free. If it is
+	// not zero, an Op over the quota is postponed (errs.Again) instead of refused.
 	Reserved Reserved
 	// Outside says that Op names inodes beyond the subtree of its session. Nobody was
 	// asked for leases on them, so it is refused whatever the state says by now.

@@ -8,7 +8,8 @@ import (
 
 // The operations of this file need meta.ClusterV3. Their result is *meta.EmptyResult.
 
-// keptRuns bounds Lineage.Runs. A position before the first of them is believed.
+// keptRuns bounds Lineage.Runs. A position before the first of them is accepted
+// unchecked.
 const keptRuns = 256
 
 // Lineage tells a drive group's history from the others that began with a copy of it.

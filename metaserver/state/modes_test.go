@@ -99,7 +99,7 @@ func TestModes(t *testing.T) {
 	}
 }
 
-// Only who may change everything is believed that copies came late.
+// Only a session that may change everything is trusted to report late copies.
 func TestLateAckByMode(t *testing.T) {
 	for mode := meta.ReadWrite; mode <= meta.ReadOnly; mode++ {
 		w := newWorld(t, 1)

@@ -71,19 +71,19 @@ func measure(tx kv.Tx, op *Measure) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	room := d.room(op.Reserved)
+	left := d.available(op.Reserved)
 	return &meta.StatFSResult{
-		Bytes: room.Bytes - min(room.Bytes, bytes), Files: room.Files - min(room.Files, files),
+		Bytes: left.Bytes - min(left.Bytes, bytes), Files: left.Files - min(left.Files, files),
 		MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles,
 	}, nil
 }
 
-// room is what the drive may take while others have a claim on res.
-func (x *DriveState) room(res Reserved) tree.Room {
-	return tree.Room{Bytes: room(x.MaxBytes, res.Bytes), Files: room(x.MaxFiles, res.Files)}
+// available returns the drive's quota less the credit in res.
+func (x *DriveState) available(res Reserved) tree.Room {
+	return tree.Room{Bytes: unreserved(x.MaxBytes, res.Bytes), Files: unreserved(x.MaxFiles, res.Files)}
 }
 
-func room(limit, reserved uint64) uint64 {
+func unreserved(limit, reserved uint64) uint64 {
 	if limit == 0 {
 		return math.MaxUint64
 	}

@@ -149,7 +149,7 @@ func TestQuotaOfBytes(t *testing.T) {
 
 // What the leader promised to sessions is not there for an operation of the
 // servers, which is put off until it was given back.
-func TestQuotaLeavesRoomForCredit(t *testing.T) {
+func TestQuotaReservesCredit(t *testing.T) {
 	q := newQuotaWorld(t, 100, 10)
 	a := q.file("a")
 	wantKind(t, q.try(inline(a, 0, strings.Repeat("x", 41)), Reserved{Bytes: 60}), errs.Again)
@@ -213,8 +213,8 @@ func (q *quotaWorld) scattered(ino meta.Ino, n int) {
 	}
 }
 
-// Bytes that wait for the queue count; a full drive waits for them rather than
-// refusing what a user made room for.
+// Bytes that await garbage collection count against the quota. A full drive waits for
+// them, rather than refusing a write that a user has freed space for.
 func TestQuotaWaitsForTrims(t *testing.T) {
 	const n = 3000
 	q := newQuotaWorld(t, n, 0)

@@ -325,7 +325,7 @@ func (m *Machine) applyOp(tx kv.Tx, st tree.Stamp, it *Item) meta.Outcome {
 		if it.Outside { // and what it names has come inside since the leader looked
 			return nil, outside(referencedInodes(meta.Describe(it.Op))[0])
 		}
-		return in.ApplyWithin(tx, st, it.Op, d.room(it.Reserved))
+		return in.ApplyWithin(tx, st, it.Op, d.available(it.Reserved))
 	})
 	if errs.Is(err, errs.Quota) && it.Reserved != (Reserved{}) {
 		err = errs.E("session.op", errs.Again, "the drive is full but for what sessions were promised", err)

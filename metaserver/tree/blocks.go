@@ -11,7 +11,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// BlockState tells where a block is in its life.
+// BlockState is the stage of a block's lifecycle.
 type BlockState uint8
 
 // States of a block.

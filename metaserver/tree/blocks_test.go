@@ -74,9 +74,9 @@ func TestWriteRefused(t *testing.T) {
 	w.check()
 }
 
-// TestBlockLife: published with a missing copy, listed, acknowledged late,
+// TestBlockLifecycle: published with a missing copy, listed, acknowledged late,
 // overwritten bit by bit, freed, forgotten.
-func TestBlockLife(t *testing.T) {
+func TestBlockLifecycle(t *testing.T) {
 	w := newWorld(t)
 	f := w.make(meta.RootIno, "f", file).Ino
 	id := chunk.BlockID{7}
@@ -154,8 +154,8 @@ func TestInlineMerge(t *testing.T) {
 	w.check()
 }
 
-// TestPunch overwrites more extents than one operation may cut, with records
-// that end where old ones end, and works the debt off one byte at a time.
+// TestPunch overwrites more extents than one operation may cut, with records that end
+// where old ones end, and collects the garbage one byte at a time.
 func TestPunch(t *testing.T) {
 	w := newWorld(t)
 	w.space.cut = 2

@@ -173,7 +173,7 @@ func (c *checker) inodes(refs *cursor) error {
 		if n.XattrKeys != n.keys {
 			c.problem(n.Ino, "inode %d: %d attribute records, want %d", n.Ino, n.XattrKeys, n.keys)
 		}
-		if n.Trim.To != 0 && !c.has(c.debtKey(debtTrim, uint64(n.Ino))) {
+		if n.Trim.To != 0 && !c.has(c.gcKey(gcTrim, uint64(n.Ino))) {
 			c.problem(n.Ino, "inode %d: its trim is not queued", n.Ino)
 		}
 		return nil
@@ -231,7 +231,7 @@ func (c *checker) dangling(ref []byte) error {
 	case refOrphan:
 		c.problem(ino, "orphan %d does not exist", ino)
 	case refXattr:
-		if !c.has(c.debtKey(debtXattrs, uint64(ino))) {
+		if !c.has(c.gcKey(gcXattrs, uint64(ino))) {
 			c.problem(ino, "attribute of inode %d, which does not exist", ino)
 		}
 	}

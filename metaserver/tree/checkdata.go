@@ -70,7 +70,7 @@ func (c *checker) extents(refs *cursor) error {
 			if err := refs.advance(content, withoutExtents, take); err != nil {
 				return err
 			}
-			if current == nil && !c.has(c.debtKey(debtContent, id)) {
+			if current == nil && !c.has(c.gcKey(gcContent, id)) {
 				c.problem(0, "content %d belongs to nobody", id)
 			}
 		}

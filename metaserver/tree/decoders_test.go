@@ -14,7 +14,7 @@ func FuzzDecoders(f *testing.F) {
 		new(DiscardedObject),
 		new(count),
 		new(counters),
-		new(debt),
+		new(gcTask),
 		new(entry),
 		new(extent),
 		new(freed),

@@ -15,13 +15,13 @@
 //
 // # Bounded work
 //
-// No operation touches a number of keys that grows with the size of a file or
-// a directory. What cannot be done at once is written down under Q| and worked
-// off by ReclaimStep, a bounded step at a time. An operation that would need a
-// second such debt on the same file is refused with errs.Again; the server
+// No operation touches a number of keys that grows with the size of a file or a
+// directory. Work that cannot be done at once is queued under Q| as a garbage
+// collection task, which ReclaimStep carries out in bounded steps. An operation that
+// would need a second such task on the same file is refused with errs.Again; the server
 // runs ReclaimStep and repeats it.
 //
-// # Inode lives
+// # Inode lifecycle
 //
 // An inode that loses its last name becomes an orphan (O|). The server names
 // the sessions that still pin it (ResolveOrphan); with the last pin it dies:

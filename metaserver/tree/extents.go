@@ -115,7 +115,7 @@ func (u *unit) dropContent(n *node) error {
 			return err
 		}
 	} else {
-		u.owe(debtContent, n.Content, debt{})
+		u.enqueueGC(gcContent, n.Content, gcTask{})
 		u.resize(n, 0, n.Bytes)
 		n.Content, n.Extents = 0, 0
 	}
@@ -173,7 +173,7 @@ func (u *unit) mark(n *node, t trim) error {
 	}
 	n.Trim = t
 	n.dirty = true
-	u.owe(debtTrim, uint64(n.Ino), debt{Next: t.From})
+	u.enqueueGC(gcTrim, uint64(n.Ino), gcTask{Next: t.From})
 	return nil
 }
 

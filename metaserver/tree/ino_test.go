@@ -26,7 +26,7 @@ func TestChosenNumbers(t *testing.T) {
 	w.do(mk(own(first+1, 1<<meta.SlotBits-1), "f", file))
 	w.refuse(errs.Exist, mk(own(first, 5), "again", file))
 	w.refuse(errs.Exist, mk(own(first, 6), "f", file))
-	// The client believes that it made a new file: never another one.
+	// The client assumes that it made a new file, so it must never get an existing one.
 	w.refuse(errs.Exist, &meta.Make{Ino: own(first, 6), Parent: d.Ino, Name: "f", Mode: file})
 	w.refuse(errs.Invalid, mk(own(first+2, 0), "x", file))
 	w.refuse(errs.Invalid, mk(7, "x", file))

@@ -19,7 +19,7 @@ const (
 	prefixOrphan     = 'O' // layer, ino -> orphan
 	prefixUnresolved = 'W' // layer, since, ino -> empty: orphans whose pins are not known
 	prefixPin        = 'P' // session, layer, ino -> empty: orphans of a session
-	prefixQueue      = 'Q' // layer, kind, id -> debt
+	prefixQueue      = 'Q' // layer, kind, id -> gcTask
 	prefixCounter    = 'N' // layer -> counters
 	prefixBlock      = 'B' // block -> BlockRec
 	prefixRepair     = 'X' // server, block -> repair
@@ -41,7 +41,7 @@ const (
 	// and the lower-case letters.
 )
 
-// key builds a key from a prefix and integers, with room for a name.
+// key builds a key from a prefix and integers, with spare capacity for a name.
 func key(prefix byte, ints ...uint64) []byte {
 	k := make([]byte, 1, 1+8*len(ints)+32)
 	k[0] = prefix
@@ -105,22 +105,22 @@ func (s Space) pinKey(session meta.SessionID, ino meta.Ino) []byte {
 	return key(prefixPin, uint64(session), uint64(s.Layer), uint64(ino))
 }
 
-// Kinds of debts, in the order in which they are paid.
+// Kinds of garbage collection tasks, in the order in which they run.
 const (
-	debtDrop    = 1 // the whole layer
-	debtSession = 2 // pins of a session that ended
-	debtTrim    = 3 // dead extents inside a living file
-	debtContent = 4 // all extents under a content id
-	debtXattrs  = 5 // records A| of a dead inode
+	gcDrop    = 1 // the whole layer
+	gcSession = 2 // pins of a session that ended
+	gcTrim    = 3 // dead extents inside a living file
+	gcContent = 4 // all extents under a content id
+	gcXattrs  = 5 // records A| of a dead inode
 )
 
-func (s Space) debtKey(kind uint8, id uint64) []byte {
+func (s Space) gcKey(kind uint8, id uint64) []byte {
 	k := append(key(prefixQueue, uint64(s.Layer)), kind)
 	return binary.BigEndian.AppendUint64(k, id)
 }
 
-// splitDebtKey is the inverse of debtKey.
-func splitDebtKey(k []byte) (kind uint8, id uint64, ok bool) {
+// splitGCKey is the inverse of gcKey.
+func splitGCKey(k []byte) (kind uint8, id uint64, ok bool) {
 	if len(k) != 1+8+1+8 {
 		return 0, 0, false
 	}

@@ -55,13 +55,13 @@ func (s Space) readDir(v kv.View, x *meta.ReadDir) (meta.Result, error) {
 
 // fillAttrs puts attributes to the entries of a page.
 func (s Space) fillAttrs(v kv.View, dir *inode, res *meta.DirResult) error {
-	near, err := s.siblings(v, dir, res)
+	siblings, err := s.siblings(v, dir, res)
 	if err != nil {
 		return err
 	}
 	for i := range res.Entries {
 		e := &res.Entries[i]
-		if attr, ok := near[e.Attr.Ino]; ok {
+		if attr, ok := siblings[e.Attr.Ino]; ok {
 			e.Attr = attr
 			continue
 		}

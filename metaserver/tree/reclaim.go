@@ -16,7 +16,7 @@ func (s Space) Drop(tx kv.Tx, st Stamp) error {
 	}
 	u.count.Dropped, u.count.Bytes, u.count.Files = true, 0, 0
 	u.dirty = true
-	u.owe(debtDrop, 0, debt{})
+	u.enqueueGC(gcDrop, 0, gcTask{})
 	u.del(u.inodeKey(meta.RootIno))
 	u.commit()
 	return nil
@@ -38,7 +38,7 @@ func Queued(v kv.View, from meta.LayerID) (layer meta.LayerID, ok bool, err erro
 func (s Space) ReclaimStep(tx kv.Tx, st Stamp, budget int) (done bool, err error) {
 	for budget > 0 {
 		var k []byte
-		var d debt
+		var d gcTask
 		var failed error
 		lo := key(prefixQueue, uint64(s.Layer))
 		err := tx.Scan(lo, keysEnd(lo), func(key, val []byte) bool {
@@ -52,11 +52,11 @@ func (s Space) ReclaimStep(tx kv.Tx, st Stamp, budget int) (done bool, err error
 		if err != nil || k == nil {
 			return k == nil, err
 		}
-		kind, id, ok := splitDebtKey(k)
+		kind, id, ok := splitGCKey(k)
 		if !ok {
 			return false, fail("tree.reclaim", errs.Corrupt, "queue key %q", k)
 		}
-		r := &reclaim{unit: &unit{Space: s, tx: tx, st: st}, key: k, id: id, debt: d, budget: budget}
+		r := &reclaim{unit: &unit{Space: s, tx: tx, st: st}, key: k, id: id, task: d, budget: budget}
 		if _, err := get(tx, s.counterKey(), &r.count); err != nil {
 			return false, err
 		}
@@ -70,34 +70,34 @@ func (s Space) ReclaimStep(tx kv.Tx, st Stamp, budget int) (done bool, err error
 	return !more || layer != s.Layer, err
 }
 
-// reclaim is one step on one debt.
+// reclaim is one step of one garbage collection task.
 type reclaim struct {
 	*unit
 	key    []byte
 	id     uint64
-	debt   debt
+	task   gcTask
 	budget int // keys that may still be touched
 }
 
 func (r *reclaim) step(kind uint8) error {
 	switch kind {
-	case debtDrop:
+	case gcDrop:
 		return r.dropLayer()
-	case debtSession:
+	case gcSession:
 		return r.unpinSession()
-	case debtTrim:
+	case gcTrim:
 		return r.trim()
-	case debtContent:
+	case gcContent:
 		lo := key(prefixExtent, uint64(r.Layer), r.id)
-		return r.paid(r.wipeExtents(lo, keysEnd(lo)))
-	case debtXattrs:
-		return r.paid(r.wipe(r.xattrKey(meta.Ino(r.id), "")))
+		return r.finish(r.wipeExtents(lo, keysEnd(lo)))
+	case gcXattrs:
+		return r.finish(r.wipe(r.xattrKey(meta.Ino(r.id), "")))
 	}
 	return fail("tree.reclaim", errs.Corrupt, "debt of kind %d", kind)
 }
 
-// paid removes the debt once its work is done.
-func (r *reclaim) paid(done bool, err error) error {
+// finish removes the task once its work is done.
+func (r *reclaim) finish(done bool, err error) error {
 	if done && err == nil {
 		r.del(r.key)
 	}
@@ -177,12 +177,12 @@ func (r *reclaim) unpinSession() error {
 func (r *reclaim) trim() error {
 	n, err := r.load(meta.Ino(r.id))
 	if errs.Is(err, errs.Stale) || (err == nil && n.Trim.To == 0) {
-		return r.paid(true, nil) // the file died or was emptied meanwhile
+		return r.finish(true, nil) // the file died or was emptied meanwhile
 	}
 	if err != nil {
 		return err
 	}
-	next, over := r.debt.Next, false
+	next, over := r.task.Next, false
 	found, more, err := r.collect(r.tx, &n.inode, next, max(1, r.budget/3), func(e *extent) bool {
 		over = !n.Trim.covers(e) && e.Off >= n.Trim.To
 		return !over
@@ -203,11 +203,11 @@ func (r *reclaim) trim() error {
 	}
 	n.dirty = true
 	if more {
-		r.set(r.key, encode(&debt{Next: next}))
+		r.set(r.key, encode(&gcTask{Next: next}))
 		return nil
 	}
 	n.Trim = trim{}
-	return r.paid(true, nil)
+	return r.finish(true, nil)
 }
 
 // dropLayer deletes everything of a layer: content first, so that blocks are
@@ -225,14 +225,14 @@ func (r *reclaim) dropLayer() error {
 			return err
 		}
 	}
-	// The debt for the layer itself is the first in its queue: the others are
-	// part of what was just deleted.
+	// The task for the layer itself is the first in its queue. The other tasks were
+	// among the keys just deleted.
 	done, err := r.wipe(key(prefixQueue, uint64(r.Layer)))
 	if err != nil {
 		return err
 	}
 	if !done {
-		r.set(r.key, encode(&r.debt))
+		r.set(r.key, encode(&r.task))
 		return nil
 	}
 	r.del(r.counterKey())

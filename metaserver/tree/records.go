@@ -294,10 +294,10 @@ func (x *orphan) Wire(c *wire.Coder) {
 	}
 }
 
-// debt is the record of work that waits in the queue.
-type debt struct {
-	Next uint64 // debtTrim: where the next step begins
+// gcTask is a queued piece of garbage collection.
+type gcTask struct {
+	Next uint64 // gcTrim: where the next step begins
 }
 
 // Wire codes the cursor.
-func (x *debt) Wire(c *wire.Coder) { c.U64(&x.Next) }
+func (x *gcTask) Wire(c *wire.Coder) { c.U64(&x.Next) }

@@ -119,7 +119,7 @@ func (u *unit) die(n *node) error {
 		}
 	}
 	if n.XattrKeys > 0 {
-		u.owe(debtXattrs, uint64(n.Ino), debt{})
+		u.enqueueGC(gcXattrs, uint64(n.Ino), gcTask{})
 	}
 	u.del(u.orphanKey(n.Ino))
 	u.resize(n, 0, n.Bytes)
@@ -253,7 +253,7 @@ func (s Space) UnpinOrphans(tx kv.Tx, st Stamp, session meta.SessionID, inos []m
 			return err
 		}
 		if more {
-			tx.Set(s.debtKey(debtSession, uint64(session)), encode(&debt{}))
+			tx.Set(s.gcKey(gcSession, uint64(session)), encode(&gcTask{}))
 		}
 	}
 	for _, ino := range inos {

@@ -93,11 +93,11 @@ func (s Space) Apply(tx kv.Tx, st Stamp, op meta.Op) (meta.Result, error) {
 	return s.ApplyWithin(tx, st, op, Unlimited)
 }
 
-// ApplyWithin is Apply under a quota: errs.Quota when the drive would grow, and
-// be larger than room. What does not grow it is never refused. errs.Again: the
-// drive is full, but bytes wait for the queue that count no longer, or it is
-// not known yet whether anybody still uses a file without a name.
-func (s Space) ApplyWithin(tx kv.Tx, st Stamp, op meta.Op, room Room) (meta.Result, error) {
+// ApplyWithin is Apply under a quota. It returns errs.Quota if the drive would grow
+// beyond quota; an operation that does not grow it is never refused. It returns
+// errs.Again if the drive is full but space may soon be freed: bytes await garbage
+// collection, or it is not known yet whether an unlinked file is still in use.
+func (s Space) ApplyWithin(tx kv.Tx, st Stamp, op meta.Op, quota Room) (meta.Result, error) {
 	u := &unit{Space: s, tx: tx, st: st}
 	if err := u.loadCounters(); err != nil {
 		return nil, err
@@ -108,7 +108,7 @@ func (s Space) ApplyWithin(tx kv.Tx, st Stamp, op meta.Op, room Room) (meta.Resu
 	}
 	res, err := u.run(op)
 	if err == nil {
-		err = u.checkRoom(before, room)
+		err = u.checkQuota(before, quota)
 	}
 	if err != nil {
 		return nil, err

@@ -88,8 +88,8 @@ func (u *unit) loadEntry(e entry) (*node, error) {
 func (u *unit) set(k, val []byte) { u.edits = append(u.edits, edit{k, val}) }
 func (u *unit) del(k []byte)      { u.edits = append(u.edits, edit{k, nil}) }
 
-// owe puts a debt into the queue.
-func (u *unit) owe(kind uint8, id uint64, d debt) { u.set(u.debtKey(kind, id), encode(&d)) }
+// enqueueGC adds a garbage collection task to the queue.
+func (u *unit) enqueueGC(kind uint8, id uint64, d gcTask) { u.set(u.gcKey(kind, id), encode(&d)) }
 
 // commit writes everything down, in an order that depends on the operation
 // alone.

@@ -62,7 +62,7 @@ type answer struct {
 	took   time.Duration
 }
 
-// get is one Read under way; it belongs to its goroutine.
+// get is one Read in flight; it belongs to its goroutine.
 type get struct {
 	r       *Reader
 	ctx     context.Context
@@ -169,7 +169,7 @@ func (u *get) settle() {
 	}
 }
 
-// order sorts members: usable ones, near ones, idle ones first.
+// order sorts members: usable ones first, then by proximity, then by load.
 func (r *Reader) order(members []chunk.ServerID) []chunk.ServerID {
 	type rank struct {
 		id       chunk.ServerID

@@ -102,7 +102,7 @@ func TestHedge(t *testing.T) {
 				}
 				synctest.Wait()
 				if _, calls := r.members.load(1); calls != 0 {
-					t.Errorf("%d calls still under way", calls)
+					t.Errorf("%d calls still in flight", calls)
 				}
 			})
 		})

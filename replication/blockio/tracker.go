@@ -20,9 +20,9 @@ type tracker struct {
 type member struct {
 	failures int       // in a row; 0: the last call went well
 	retryAt  time.Time // no probe before
-	probing  bool      // a probe is under way
-	calls    int       // under way
-	bytes    int64     // under way
+	probing  bool      // a probe is in flight
+	calls    int       // in flight
+	bytes    int64     // in flight
 
 	// Latency of good answers, as TCP estimates round trips.
 	mean, dev time.Duration
@@ -43,9 +43,9 @@ func (t *tracker) get(id chunk.ServerID) *member {
 	return m
 }
 
-// begin admits a call that holds n bytes, unless the member is down and no
-// probe is due, or has more than limit bytes under way. A refused caller learns
-// when to ask again; zero means when changed is closed.
+// begin admits a call that holds n bytes, unless the member is down and no probe is
+// due, or has more than limit bytes in flight. A refused caller learns when to ask
+// again; zero means when changed is closed.
 func (t *tracker) begin(id chunk.ServerID, n, limit int64) (ok bool, again time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -131,7 +131,7 @@ func (t *tracker) answered(id chunk.ServerID, took time.Duration) {
 	m.mean += (took - m.mean) / 8
 }
 
-// late puts off a member that another one overtook.
+// late backs off from a member that answered more slowly than another.
 func (t *tracker) late(id chunk.ServerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -42,8 +42,8 @@ type Ack struct {
 	PG      uint32
 	Epoch   uint64
 	Acked   []chunk.ServerID // durable there
-	Pending []chunk.ServerID // under way; Late will tell
-	Failed  []chunk.ServerID // down, full or refusing: no copy, nothing under way
+	Pending []chunk.ServerID // in flight; Late will tell
+	Failed  []chunk.ServerID // down, full or refusing: no copy, nothing in flight
 }
 
 // Late is the outcome of a copy that Put did not wait for.
@@ -71,7 +71,7 @@ type WriterConfig struct {
 	Stores     Stores
 	OnLate     func(Late)    // called from the writer's goroutines; must not block; may be nil
 	OnWaiting  func(Waiting) // called by Put, at once and whenever a pause between probes passes; must not block; may be nil
-	MaxPending int64         // bytes under way to one member; more is not sent to it; default 64 MiB
+	MaxPending int64         // bytes in flight to one member; more is not sent to it; default 64 MiB
 	SendLimit  time.Duration // a send that takes longer counts as failed; default 30 s
 	ProbeMin   time.Duration // first pause before a failed member is tried again; default 100 ms
 	ProbeMax   time.Duration // longest such pause; default 5 s
@@ -109,8 +109,8 @@ func setDefault[T ~int64](p *T, d T) {
 	}
 }
 
-// Close cancels what is under way and waits for it; late outcomes are still
-// reported. Later Puts answer errs.Unavailable.
+// Close cancels what is in flight and waits for it; late outcomes are still reported.
+// Later Puts answer errs.Unavailable.
 func (w *Writer) Close() error {
 	w.mu.Lock()
 	w.closed = true
@@ -120,14 +120,14 @@ func (w *Writer) Close() error {
 	return nil
 }
 
-// put is one Put under way; it belongs to its goroutine.
+// put is one Put in flight; it belongs to its goroutine.
 type put struct {
 	w       *Writer
 	g       chunk.Grant
 	renew   GrantSource // nil: g is never replaced
 	p       Placement
 	b       chunk.Block
-	results chan result // as many as members can be under way
+	results chan result // as many as members can be in flight
 	ctx     context.Context
 	cancel  context.CancelFunc
 
@@ -176,7 +176,7 @@ func (w *Writer) put(ctx context.Context, g chunk.Grant, renew GrantSource, p Pl
 		w.mu.Unlock()
 		return Ack{}, errs.E(op, errs.Unavailable, "the writer is closed", nil)
 	}
-	w.wg.Add(1) // until nothing of this block is under way
+	w.wg.Add(1) // until nothing of this block is in flight
 	w.mu.Unlock()
 	u := &put{w: w, g: g, renew: renew, p: p, b: b, results: make(chan result, len(p.Members)), refused: map[chunk.ServerID]error{}}
 	u.ctx, u.cancel = context.WithCancel(w.ctx)
@@ -231,8 +231,8 @@ func (u *put) run(ctx context.Context) error {
 	}
 }
 
-// needed is changed while more members are wanted than are under way, else
-// nothing to wait for.
+// needed is changed while more members are wanted than are in flight, else nothing to
+// wait for.
 func (u *put) needed(changed <-chan struct{}) <-chan struct{} {
 	if len(u.acked)+len(u.pending) >= u.p.need() {
 		return nil
@@ -368,7 +368,7 @@ func (u *put) ack() Ack {
 	return a
 }
 
-// drain waits for what is under way and reports it.
+// drain waits for what is in flight and reports it.
 func (u *put) drain(report bool) {
 	defer u.w.wg.Done()
 	defer u.cancel()

@@ -207,7 +207,7 @@ func TestHungIsBounded(t *testing.T) {
 			}
 		}
 		if n := c.node(1).called(); n != 5 {
-			t.Errorf("%d blocks under way to the hung member, want 5", n)
+			t.Errorf("%d blocks in flight to the hung member, want 5", n)
 		}
 	})
 }
@@ -255,7 +255,7 @@ func TestPutInvalid(t *testing.T) {
 	})
 }
 
-// Close ends what is under way; one-copy drives need one member.
+// Close ends what is in flight; one-copy drives need one member.
 func TestClose(t *testing.T) {
 	writing(t, WriterConfig{}, func(t *testing.T, w *Writer, c cluster, r *record) {
 		c.node(1).set(func(n *node) { n.hung = true })

@@ -8,9 +8,9 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// confirmer makes rounds of asking the voters for their term. At most one
-// round is under way; requests that arrive meanwhile share the next one, for
-// an answer must have been given after the request arrived.
+// confirmer makes rounds of asking the voters for their term. At most one round is in
+// flight; requests that arrive meanwhile share the next one, for an answer must have
+// been given after the request arrived.
 type confirmer struct {
 	g *Group
 
@@ -93,8 +93,8 @@ func (c *confirmer) startLocked() {
 	}()
 }
 
-// close refuses new rounds and waits for those under way, which the end of
-// the group cuts short.
+// close refuses new rounds and waits for those in flight, which the end of the group
+// cuts short.
 func (c *confirmer) close() {
 	c.mu.Lock()
 	c.closed = true

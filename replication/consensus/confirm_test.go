@@ -87,8 +87,8 @@ func TestMajorityHas(t *testing.T) {
 	}
 }
 
-// TestConfirmRounds: requests during a round share the next one, never the
-// one under way.
+// TestConfirmRounds: requests during a round share the next one, never the one in
+// flight.
 func TestConfirmRounds(t *testing.T) {
 	c := newCluster(t)
 	l := c.leader(1, 2, 3)
@@ -115,7 +115,7 @@ func TestConfirmRounds(t *testing.T) {
 	}
 	for _, r := range shared {
 		if r == first {
-			t.Fatal("a request joined the round under way")
+			t.Fatal("a request joined the round in flight")
 		}
 		if r != shared[0] {
 			t.Fatal("waiting requests do not share a round")

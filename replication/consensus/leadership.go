@@ -111,8 +111,8 @@ func (l *leadership) unreachable() map[uint32]string {
 // must read. It is closed by Shutdown.
 func (g *Group) Leadership() <-chan Leadership { return g.lead.out }
 
-// IsLeading tells whether this server believes that it leads and has applied
-// everything before. Only Confirm knows whether the belief is true now.
+// IsLeading reports whether this server considers itself the leader and has applied all
+// earlier entries. Only Confirm can tell whether it still is the leader.
 func (g *Group) IsLeading() (term uint64, ok bool) {
 	g.lead.mu.Lock()
 	term = g.lead.term

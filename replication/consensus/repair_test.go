@@ -126,7 +126,7 @@ func TestInterruptedRotation(t *testing.T) {
 		defer vfs.mu.Unlock()
 		return len(vfs.state.Segments)
 	}
-	for segments() == len(before.Segments) { // the next append waits for a rotation under way
+	for segments() == len(before.Segments) { // the next append waits for a rotation in progress
 		last++
 		if err := l.StoreLog(&raft.Log{Index: last, Term: 1, Data: make([]byte, 1000)}); err != nil {
 			t.Fatal(err)

@@ -176,9 +176,8 @@ func (s *snapStore) openData(m *snapMeta) (*os.File, error) {
 	return f, nil
 }
 
-// spool writes the state of now to a nameless file: Raft must know the size
-// before it sends, and the view must not stay open while a slow follower
-// reads.
+// spool writes the current state to an unlinked file. Raft must know the size before it
+// sends, and the view must not stay open while a slow follower reads.
 func (s *snapStore) spool() (*raft.SnapshotMeta, io.ReadCloser, error) {
 	v, err := s.state.View()
 	if err != nil {
@@ -248,7 +247,7 @@ func (s *snapStore) publish(m *snapMeta) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.meta != nil && m.Data == "" && m.Index < s.meta.Index {
-		// A marker of our own, overtaken by one that a leader sent.
+		// A marker of our own, superseded by one that a leader sent.
 		return errs.E("consensus.snapshot", errs.Stale, fmt.Sprintf("marker at %d is older than the snapshot at %d", m.Index, s.meta.Index), nil)
 	}
 	return s.replaceLocked(m)

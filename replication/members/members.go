@@ -28,8 +28,8 @@ func New(dial chunkclient.Dialer) *Registry {
 	return &Registry{dial: dial, addrs: map[chunk.ServerID]string{}, clients: map[chunk.ServerID]*chunkclient.Client{}}
 }
 
-// Set replaces the addresses. Clients of servers that moved or went are
-// closed; calls under way on them fail with errs.Unavailable.
+// Set replaces the addresses. Clients of servers that moved or went are closed; calls
+// in flight on them fail with errs.Unavailable.
 func (r *Registry) Set(addrs map[chunk.ServerID]string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

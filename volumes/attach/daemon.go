@@ -48,7 +48,7 @@ type server struct {
 	log    *slog.Logger
 	keeper *keeper.Link
 
-	stopping atomic.Bool // a detach is under way, or done
+	stopping atomic.Bool // a detach is in progress or done
 
 	mu           sync.Mutex // serializes growing and detaching; held across I/O
 	frontend     frontend   // nil once detached

@@ -11,7 +11,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Deps is what the verbs stand on; main supplies it.
+// Deps holds the dependencies of the commands; main supplies it.
 type Deps struct {
 	Version string
 	// Connect returns a client of the cluster whose metaservers listen on

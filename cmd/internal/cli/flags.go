@@ -106,7 +106,7 @@ func (c *Command) completeInput(in *Input, env []string) error {
 	return cmp.Or(c.checkArgs(in.Args), checkEnv(env))
 }
 
-// checkEnv refuses variables with our prefix that no verb knows.
+// checkEnv refuses variables with our prefix that no command knows.
 func checkEnv(env []string) error {
 	var known []string
 	for _, c := range Commands() {

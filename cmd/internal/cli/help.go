@@ -79,12 +79,12 @@ func (f Flag) explain() string {
 // environment lists the variables and the flags they stand for.
 func environment() string {
 	flags := map[string]Flag{}
-	verbs := map[string][]string{}
+	usedBy := map[string][]string{}
 	for _, c := range Commands() {
 		for _, f := range c.allFlags() {
 			if f.Env() != "" {
 				flags[f.Env()] = f
-				verbs[f.Env()] = append(verbs[f.Env()], c.Name)
+				usedBy[f.Env()] = append(usedBy[f.Env()], c.Name)
 			}
 		}
 	}
@@ -97,8 +97,8 @@ func environment() string {
 	b.WriteString("Each variable sets a flag. The command line takes precedence.\n\n")
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
 	for _, name := range names {
-		who := strings.Join(verbs[name], ", ")
-		if len(verbs[name]) == len(Commands()) {
+		who := strings.Join(usedBy[name], ", ")
+		if len(usedBy[name]) == len(Commands()) {
 			who = "all commands"
 		}
 		fmt.Fprintf(w, "  %s\t%s\t%s\n", name, flags[name].spell(), who)

@@ -72,7 +72,7 @@ images from a registry.`,
 	}
 }
 
-// imageInfo is an image in the output of the verbs.
+// imageInfo is an image in the output of the commands.
 type imageInfo struct {
 	Name    string    `json:"name"`
 	Digest  string    `json:"digest"`

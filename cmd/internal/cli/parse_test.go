@@ -159,7 +159,7 @@ func TestTable(t *testing.T) {
 			if (f.To.Type != Bool) != (f.Value != "") || (f.To.Type == Choice) != (len(f.To.Choices) > 0) || f.Help == "" != f.Hidden || f.To.set == nil {
 				t.Errorf("%s: --%s: placeholder, choices or help do not fit its type", c.Name, f.Name)
 			}
-			// Flags before the verb are skipped by name, see requireSubcommand.
+			// Flags before the command are skipped by name, see requireSubcommand.
 			valued, before := types[f.Name]
 			if before && (valued == Bool) != (f.To.Type == Bool) {
 				t.Errorf("%s: --%s takes a value here but not elsewhere", c.Name, f.Name)
@@ -218,7 +218,7 @@ func TestDistance(t *testing.T) {
 }
 
 // No command line makes the parser panic, and what it accepts has as many
-// arguments as the verb takes.
+// arguments as the command takes.
 func FuzzParse(f *testing.F) {
 	for _, s := range []string{"up --nodes 3", "mount a b --path=/x", "drive create --", "-h", "--json=", "logs -n -f", "x -- --"} {
 		f.Add(s)

@@ -14,7 +14,7 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// sandbox is what the verbs read and write of the API's sandboxes.
+// sandbox is what the commands read and write of the API's sandboxes.
 type sandbox struct {
 	Metadata struct {
 		Name      string            `json:"name,omitempty"`
@@ -41,7 +41,7 @@ type variable struct {
 	Value string `json:"value"`
 }
 
-// sandboxInfo is a sandbox in the output of the verbs.
+// sandboxInfo is a sandbox in the output of the commands.
 type sandboxInfo struct {
 	Name   string            `json:"name"`
 	Status string            `json:"status"`

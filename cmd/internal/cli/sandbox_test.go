@@ -25,7 +25,7 @@ func platformOf(t *testing.T, h http.HandlerFunc) string {
 	return data
 }
 
-func TestSandboxVerbs(t *testing.T) {
+func TestSandboxCommands(t *testing.T) {
 	const one = `{"metadata":{"name":"s1","url":"http://x"},"spec":{"runtime":{"image":"i","memory":512}},"status":"DEPLOYED"}`
 	var seen []string
 	data := platformOf(t, func(w http.ResponseWriter, r *http.Request) {

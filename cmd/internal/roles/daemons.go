@@ -31,7 +31,7 @@ func MounterWithKey(d cluster.Dir, servers []string, keyFile string) *mounter.Cl
 	}}
 }
 
-// MountHelper is the verb of the process that the mount daemon sends into drives
+// MountHelper is the command of the process that the mount daemon sends into drives
 // which it serves itself.
 const MountHelper = "mount-helper"
 

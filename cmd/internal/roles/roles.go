@@ -182,10 +182,10 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	defer func() { err = errors.Join(err, store.Close()) }()
 	registerStore(reg, store)
 	listeners := []net.Listener{ln}
-	if near, err := network.ListenNear(ln.Addr().String()); err != nil {
+	if local, err := network.ListenLocal(ln.Addr().String()); err != nil {
 		log.Warn("cannot listen on a Unix socket; local mounts will use TCP", "err", err)
-	} else if near != nil {
-		listeners = append(listeners, near)
+	} else if local != nil {
+		listeners = append(listeners, local)
 	}
 	mux, err := rpc.NewMux(rpc.MuxConfig{Network: network, Key: key, Cluster: c.Cluster, Server: c.ID, Log: log}, listeners...)
 	if err != nil {

@@ -1,5 +1,5 @@
 ----------------------------- MODULE LeaseServer ----------------------------
-(* The server core: gates, recalls, reads, grants, the log. *)
+(* The server core: latches, recalls, reads, grants, the log. *)
 EXTENDS LeaseClient
 
 AtLeader(s) == conn[s] = lead /\ s \in alive
@@ -77,7 +77,7 @@ Touch(u, os) == [t \in Session |-> [y \in Slots |->
    IF u[t][y].st = "conf" /\ conn[t] = lead
    THEN [u[t][y] EXCEPT !.tch = [o \in O |-> @[o] \/ o \in os]] ELSE u[t][y]]]
 
-(* The kind that a reply to s may grant on o: what the leader believes (view). *)
+(* The kind that a reply to s may grant on o: according to the leader's view. *)
 Grantable(v, s, o) ==
   IF \/ \E t \in Session \ {s} : t \in v.alive /\ v.lease[t][o] = 2
      \/ OK("GrantOwed") /\ v.owed[s][o] # "no"

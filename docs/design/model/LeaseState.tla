@@ -29,7 +29,7 @@ VARIABLES
   lead,    \* term of the leader: 0, then 1
   declared,\* sessions that the leader knows leases of (Reclaim), S5
   alive,   \* sessions not ended
-  snap,    \* what the deposed leader believes
+  snap,    \* the deposed leader's view
   conn,    \* term of the leader that the session's stream leads to
   held, know, pend, rec, trust, poisoned, \* client core
   up,      \* upcalls: two slots a session, "d" holds the directory lock, "f" works on the file

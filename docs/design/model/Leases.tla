@@ -28,7 +28,7 @@ AskAgain(s, t, x) ==
 
 (* A stream breaks and the session resumes, at the same leader or at the new
    one: frames under way are lost, requests are sent again under their ids, the
-   server believes what Reclaim declares. Recalls of the old stream are void. *)
+   server accepts what Reclaim declares. Recalls of the old stream are void. *)
 resume(s) ==
   /\ s \in alive
   /\ conn[s] < lead \/ bud.brk > 0
@@ -151,7 +151,7 @@ Exclusive == \A s, t \in Session : \A o \in O : s # t =>
 \* A record of a live session is never refused.
 LogAccepted == \A s \in Session : s \in alive /\ s \in declared /\ conn[s] = lead /\ pend[s] # <<>> =>
   \A o \in Head(pend[s]) : lease[s][o] = 2
-\* The Write holder knows the truth: the state and its own log behind it.
+\* The Write holder knows the current value: the state and its own log behind it.
 LocalTruth == \A s \in Session, o \in O :
   s \in alive /\ trust[s] /\ held[s][o] = 2 /\ know[s][o] > 0 /\ rec[s][o] \in {"no", "down"} /\ ~Mutating(s, o)
     => know[s][o] = ver[o] + CountPend(s, o)

@@ -38,11 +38,11 @@ func (r *Rebalancer) deleteSurplusOn(ctx context.Context, server chunk.ServerID,
 	}
 	if !removed {
 		// A surplus copy goes only when the block's servers have it right now.
-		for holder, expected := range replicas {
-			missing, err := r.m.findMissing(ctx, holder, slices.Compact(slices.SortedFunc(maps.Values(expected), compareIDs)))
+		for replica, expected := range replicas {
+			missing, err := r.m.findMissing(ctx, replica, slices.Compact(slices.SortedFunc(maps.Values(expected), compareIDs)))
 			ids = slices.DeleteFunc(ids, func(id chunk.BlockID) bool {
 				piece, ok := expected[id]
-				return ok && (err != nil || slices.Contains(missing, meta.BlockCopy{ID: piece, Server: holder}))
+				return ok && (err != nil || slices.Contains(missing, meta.BlockCopy{ID: piece, Server: replica}))
 			})
 		}
 		if len(ids) == 0 {

@@ -83,12 +83,12 @@ func Away(err error) bool { return errs.Is(err, errs.Unavailable) || errs.Is(err
 func (m *Worker) Grant(rights uint8) chunk.Grant {
 	g := chunk.Grant{Cluster: m.ClusterID, Owner: chunk.Owner{Group: m.ID}, Rights: rights}
 	g.SetFormation(m.Map.Formation)
-	g.Expires = m.Clock.Now().Add(serverGrantLife).Unix()
+	g.Expires = m.Clock.Now().Add(serverGrantTTL).Unix()
 	g.Sign(m.Key)
 	return g
 }
 
-const serverGrantLife = 10 * time.Minute
+const serverGrantTTL = 10 * time.Minute
 
 // call is ask for concurrent use, with its own timeout.
 func (m *Worker) call(ctx context.Context, id chunk.ServerID, timeout time.Duration, fn func(context.Context, *chunkclient.Client) error) error {

@@ -37,7 +37,7 @@ type Service struct {
 
 // Issuer signs tokens that name a drive; identity.Directory does.
 type Issuer interface {
-	DriveToken(workspace, drive, issuer string, life time.Duration) (string, error)
+	DriveToken(workspace, drive, issuer string, ttl time.Duration) (string, error)
 	PublicKeys() []identity.PublicKey
 }
 

@@ -18,7 +18,7 @@ import (
 const (
 	maxPreviews = 100 // of a sandbox
 	maxTokens   = 1000
-	tokenLife   = 24 * time.Hour // unless the request names an expiry
+	tokenTTL    = 24 * time.Hour // unless the request names an expiry
 )
 
 // Preview is the public form of a preview.
@@ -46,7 +46,7 @@ type PreviewToken struct {
 	Spec     PreviewTokenSpec `json:"spec"`
 }
 
-// PreviewTokenSpec holds the value and the life of a token.
+// PreviewTokenSpec holds the value and the expiry of a token.
 type PreviewTokenSpec struct {
 	ExpiresAt string `json:"expiresAt,omitempty" doc:"The default is in 24 hours"`
 	Token     string `json:"token,omitempty" readOnly:"true"`
@@ -226,7 +226,7 @@ func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {
 
 func (s *Service) createToken(ctx context.Context, req *api.Request) (_ any, err error) {
 	in, id := req.Body.(*PreviewToken), kernel.NewUID()
-	t := token{ID: id, Name: cmp.Or(in.Metadata.Name, "token-"+id), Expires: time.Now().Add(tokenLife).UTC()}
+	t := token{ID: id, Name: cmp.Or(in.Metadata.Name, "token-"+id), Expires: time.Now().Add(tokenTTL).UTC()}
 	if in.Spec.ExpiresAt != "" {
 		if t.Expires, err = parseFuture("spec.expiresAt", in.Spec.ExpiresAt); err != nil {
 			return nil, err

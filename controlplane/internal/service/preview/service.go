@@ -119,7 +119,7 @@ func (s *Service) remove(ctx context.Context, r *resource) error {
 	return err
 }
 
-// derive returns a secret that only holders of the key can compute.
+// derive returns a secret that can be computed only with the key.
 func (s *Service) derive(bytes int, parts ...string) string {
 	mac := hmac.New(sha256.New, s.Key)
 	mac.Write([]byte("preview/" + strings.Join(parts, "/")))

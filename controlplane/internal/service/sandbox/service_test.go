@@ -327,7 +327,7 @@ func TestOverdueIsNotShownRunning(t *testing.T) {
 	}
 }
 
-func TestLongestLife(t *testing.T) {
+func TestLongestLifetime(t *testing.T) {
 	p := newPlane(t, newHost())
 	p.Longest = time.Hour // nothing is there yet
 	for ttl, want := range map[string]int{"": 3600, "2h": 3600, "30m": 1800} {

@@ -233,8 +233,8 @@ var (
 	notInName = regexp.MustCompile(`[^a-z0-9]+`)
 )
 
-// identify names a resource's workload. A workload cannot speak for another; a
-// holder of an API key can.
+// identify names a resource's workload. A workload cannot speak for another, but a
+// caller with an API key can.
 func (b *batch) identify(r *resourcepb.Resource) (*resourcepb.Resource, string) {
 	claimed := attributeMap(r.GetAttributes())
 	place := claimed["workload.type"] + "/" + claimed["workload.id"]

@@ -184,7 +184,7 @@ func renderKey(k *identity.KeyRecord, a *identity.AccountRecord) APIKey {
 func (s *Service) createKey(of owner) func(context.Context, *api.Request) (any, error) {
 	return func(ctx context.Context, r *api.Request) (any, error) {
 		in := r.Body.(*APIKey)
-		life, err := readLife(in.ExpiresIn)
+		ttl, err := readTTL(in.ExpiresIn)
 		if err != nil {
 			return nil, err
 		}
@@ -195,7 +195,7 @@ func (s *Service) createKey(of owner) func(context.Context, *api.Request) (any, 
 		if err != nil {
 			return nil, err
 		}
-		k, text, err := s.Directory.CreateKey(ctx, a, r.Principal, in.Name, life)
+		k, text, err := s.Directory.CreateKey(ctx, a, r.Principal, in.Name, ttl)
 		if err != nil {
 			return nil, err
 		}
@@ -218,14 +218,14 @@ func (s *Service) deleteKey(of owner) func(context.Context, *api.Request) (any, 
 	}
 }
 
-// readLife reads a duration such as 30d; "" is 0, for ever.
-func readLife(text string) (time.Duration, error) {
+// readTTL reads a duration such as 30d; "" is 0, for ever.
+func readTTL(text string) (time.Duration, error) {
 	if text == "" {
 		return 0, nil
 	}
-	life, err := units.ParseDuration(text)
+	ttl, err := units.ParseDuration(text)
 	if err != nil {
 		return 0, errs.E("key", errs.Invalid, "expires_in: "+err.Error(), nil)
 	}
-	return life, nil
+	return ttl, nil
 }

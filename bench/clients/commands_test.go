@@ -10,8 +10,8 @@ import (
 	"agentdrive/bench/cluster"
 )
 
-// verbs uses sandboxes as scripts do, by the command line of this project.
-func verbs(t *testing.T, c *cluster.Cluster) {
+// commands uses sandboxes as scripts do, by the command line of this project.
+func commands(t *testing.T, c *cluster.Cluster) {
 	type named struct{ Name, Status string }
 	has := func(list []named, name string) bool {
 		return slices.ContainsFunc(list, func(n named) bool { return n.Name == name })
@@ -24,24 +24,24 @@ func verbs(t *testing.T, c *cluster.Cluster) {
 		}
 	}
 
-	do(t, c, "drive", "create", "verbs")
-	create := []string{"sandbox", "create", "verbs", "--memory", "512", "--env", "WHO=me", "--drive", "verbs=/mnt/all", "--drive", "verbs/sub=/mnt/sub"}
+	do(t, c, "drive", "create", "cmdline")
+	create := []string{"sandbox", "create", "cmdline", "--memory", "512", "--env", "WHO=me", "--drive", "cmdline=/mnt/all", "--drive", "cmdline/sub=/mnt/sub"}
 	do(t, c, create...)
 	if r := c.Run(create...); r.Code == 0 {
 		t.Errorf("a second one of that name: %v", r)
 	}
 	do(t, c, append(create, "--if-not-exists")...)
 	sandboxes := func() []named { return read[struct{ Sandboxes []named }](t, c, "sandbox", "list").Sandboxes }
-	if list := sandboxes(); !slices.Contains(list, named{"verbs", "DEPLOYED"}) {
+	if list := sandboxes(); !slices.Contains(list, named{"cmdline", "DEPLOYED"}) {
 		t.Errorf("sandboxes: %v", list)
 	}
 
-	r := c.Run("sandbox", "exec", "verbs", "--dir", "/mnt/sub", "--", "sh", "-c", `echo "$WHO" >f; cat /mnt/all/sub/f; echo bad >&2; exit 3`)
+	r := c.Run("sandbox", "exec", "cmdline", "--dir", "/mnt/sub", "--", "sh", "-c", `echo "$WHO" >f; cat /mnt/all/sub/f; echo bad >&2; exit 3`)
 	if r.Code != 3 || r.Stdout != "me\n" || r.Stderr != "bad\n" {
 		t.Error(r)
 	}
 
-	const roundTrip = `head -c 12M /dev/urandom >in && "$0" sandbox exec verbs --data "$1" cat <in | cmp - in`
+	const roundTrip = `head -c 12M /dev/urandom >in && "$0" sandbox exec cmdline --data "$1" cat <in | cmp - in`
 	if r := cluster.Exec(t.Context(), t.TempDir(), casesLimit, nil, "sh", "-c", roundTrip, c.Bin(), c.Data); r.Code != 0 {
 		t.Error(r)
 	}
@@ -50,19 +50,19 @@ func verbs(t *testing.T, c *cluster.Cluster) {
 	if st.ControlPlane.State != "up" || st.ControlPlane.Pid == 0 || st.Node.State != "up" {
 		t.Errorf("control plane %+v, node %+v", st.ControlPlane, st.Node)
 	}
-	i := slices.IndexFunc(st.Sandboxes, func(s cluster.Sandbox) bool { return s.Name == "verbs" })
+	i := slices.IndexFunc(st.Sandboxes, func(s cluster.Sandbox) bool { return s.Name == "cmdline" })
 	if i < 0 {
 		t.Fatalf("status lists no such sandbox: %+v", st.Sandboxes)
 	}
-	want := cluster.Sandbox{Name: "verbs", State: "running", Isolation: "container", Drives: []cluster.SandboxDrive{
-		{Drive: "verbs", Path: "/", Mount: "/mnt/all", Mode: "rw"}, {Drive: "verbs", Path: "/sub", Mount: "/mnt/sub", Mode: "rw"},
+	want := cluster.Sandbox{Name: "cmdline", State: "running", Isolation: "container", Drives: []cluster.SandboxDrive{
+		{Drive: "cmdline", Path: "/", Mount: "/mnt/all", Mode: "rw"}, {Drive: "cmdline", Path: "/sub", Mount: "/mnt/sub", Mode: "rw"},
 	}}
 	if got := st.Sandboxes[i]; !reflect.DeepEqual(got, want) {
 		t.Errorf("status has %+v, not %+v", got, want)
 	}
 
-	do(t, c, "sandbox", "delete", "verbs")
-	if list := sandboxes(); has(list, "verbs") {
+	do(t, c, "sandbox", "delete", "cmdline")
+	if list := sandboxes(); has(list, "cmdline") {
 		t.Errorf("still there: %v", list)
 	}
 }

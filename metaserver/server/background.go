@@ -14,12 +14,12 @@ import (
 	"agentdrive/replication/members"
 )
 
-// Pauses of the chores. They decide how soon background work is done, never
-// what is true.
+// Pauses of background maintenance. They affect how soon work is done, never
+// correctness.
 const (
-	retryPause = 100 * time.Millisecond
-	chorePause = time.Second
-	placements = 1024 // placement groups of a new cluster
+	retryPause       = 100 * time.Millisecond
+	maintenancePause = time.Second
+	placements       = 1024 // placement groups of a new cluster
 )
 
 const (
@@ -30,27 +30,27 @@ const (
 	freeGrace = 30 * time.Second
 )
 
-// startChores runs the work of leaders: each group's loop does something only
+// startMaintenance runs the work of leaders: each group's loop does something only
 // while this server leads the group.
-func (s *Server) startChores() {
+func (s *Server) startMaintenance() {
 	s.chunks = members.New(rpc.Secured{Network: s.cfg.Network, Server: s.cfg.Key.Public()}.Dial)
 	s.loops = map[uint32]*maintenance.Loops{}
 	for _, h := range s.hosts[1:] {
 		s.loops[h.id] = maintenance.NewLoops(s.maintenanceEnv(h))
 	}
 	for _, loops := range s.loops {
-		s.chores.Go(func() { loops.Run(s.ctx) })
+		s.background.Go(func() { loops.Run(s.ctx) })
 	}
-	s.chores.Go(func() { maintenance.NewLiveness(s.maintenanceEnv(s.hosts[0])).Run(s.ctx) })
-	s.chores.Go(s.watchRemoval)
-	s.chores.Go(s.watchFormation)
+	s.background.Go(func() { maintenance.NewLiveness(s.maintenanceEnv(s.hosts[0])).Run(s.ctx) })
+	s.background.Go(s.watchRemoval)
+	s.background.Go(s.watchFormation)
 	s.registerHealthMetrics(s.cfg.Metrics)
 	for _, h := range s.hosts {
 		followers := followerMetrics{}
 		followers.register(s.cfg.Metrics, h, s.cfg.ID)
-		s.chores.Add(1)
+		s.background.Add(1)
 		go func() {
-			defer s.chores.Done()
+			defer s.background.Done()
 			m := newMaintainer(s, h)
 			for s.pause(s.ctx, m.NextPause()) == nil {
 				// A replica that was rebuilt learns the version from the log.
@@ -105,7 +105,7 @@ func newMaintainer(s *Server, h *host) *maintainer {
 
 func (m *maintainer) pass(ctx context.Context) error {
 	if m.h.id == 0 {
-		return m.clusterChores(ctx)
+		return m.maintainCluster(ctx)
 	}
 	garbage, err := m.deleter.Next() // before the map is fetched
 	if err != nil {
@@ -120,9 +120,9 @@ func (m *maintainer) pass(ctx context.Context) error {
 	return errors.Join(m.confineBlocks(ctx), m.repairer.Repair(ctx), m.deleter.Delete(ctx, garbage), m.measure(ctx))
 }
 
-// clusterChores gives a new cluster its record, and completes creations and
+// maintainCluster gives a new cluster its record, and completes creations and
 // deletions of drives that a crash interrupted.
-func (m *maintainer) clusterChores(ctx context.Context) error {
+func (m *maintainer) maintainCluster(ctx context.Context) error {
 	v, err := m.h.group.View()
 	if err != nil {
 		return err

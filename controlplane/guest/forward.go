@@ -11,7 +11,7 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// Door leads programs in the sandbox to something outside.
+// Door is a listener in the sandbox that forwards connections to an outside address.
 type Door struct {
 	Listen string // TCP address in the sandbox
 	Socket string // where connections to it are passed on

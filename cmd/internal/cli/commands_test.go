@@ -25,7 +25,7 @@ func withMemory(m *memory) Deps {
 	return d
 }
 
-func TestDriveVerbs(t *testing.T) {
+func TestDriveCommands(t *testing.T) {
 	m := &memory{drives: map[string]admin.Drive{}, busy: "demo"}
 	for _, step := range []struct {
 		args string

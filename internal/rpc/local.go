@@ -10,14 +10,14 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// nearBuffer is what a unix socket holds on its way, bytes: the larger, the less
-// often its two ends wait for each other. The kernel may allow less.
-const nearBuffer = 1 << 20
+// localBuffer is the send buffer of a Unix socket, in bytes. The larger it is, the less
+// often the two ends wait for each other. The kernel may allow less.
+const localBuffer = 1 << 20
 
-// nearName is the name of the unix socket beside the TCP socket at an address, ""
+// localName is the name of the unix socket beside the TCP socket at an address, ""
 // if other hosts can reach that. Names are those of the network namespace, as
 // ports are, and end with their socket.
-func nearName(address string) string {
+func localName(address string) string {
 	host, port, err := net.SplitHostPort(address)
 	if ip := net.ParseIP(host); err == nil && ip.IsLoopback() {
 		return "@agentdrive/" + net.JoinHostPort(ip.String(), port)
@@ -25,11 +25,11 @@ func nearName(address string) string {
 	return ""
 }
 
-// ListenNear listens on a unix socket beside the TCP listener at addr. Dial takes
-// the way through it, on which bytes cost less than half. nil without an error:
-// other hosts can reach addr, and there is none.
-func (t TCP) ListenNear(addr string) (net.Listener, error) {
-	name := nearName(addr)
+// ListenLocal listens on a unix socket beside the TCP listener at addr. Dial prefers
+// that socket, which costs less than half as much for each byte. If other hosts can
+// reach addr there is no such socket, and ListenLocal returns nil without an error.
+func (t TCP) ListenLocal(addr string) (net.Listener, error) {
+	name := localName(addr)
 	if name == "" {
 		return nil, nil
 	}
@@ -37,27 +37,27 @@ func (t TCP) ListenNear(addr string) (net.Listener, error) {
 	if err != nil {
 		return nil, listenError(name, err)
 	}
-	return nearListener{lis}, nil
+	return localListener{lis}, nil
 }
 
-type nearListener struct{ *net.UnixListener }
+type localListener struct{ *net.UnixListener }
 
 // Accept implements net.Listener.
-func (l nearListener) Accept() (net.Conn, error) {
+func (l localListener) Accept() (net.Conn, error) {
 	conn, err := l.AcceptUnix()
 	if err != nil {
 		return nil, err
 	}
-	if err := conn.SetWriteBuffer(nearBuffer); err != nil {
+	if err := conn.SetWriteBuffer(localBuffer); err != nil {
 		conn.Close() // the reason is err
 		return nil, err
 	}
 	return conn, nil
 }
 
-// dialNear connects to the unix socket beside a TCP address. An error means that
+// dialLocal connects to the unix socket beside a TCP address. An error means that
 // there is none, or not one of somebody whom we trust.
-func dialNear(ctx context.Context, name string) (net.Conn, error) {
+func dialLocal(ctx context.Context, name string) (net.Conn, error) {
 	var d net.Dialer
 	c, err := d.DialContext(ctx, "unix", name)
 	if err != nil {
@@ -65,7 +65,7 @@ func dialNear(ctx context.Context, name string) (net.Conn, error) {
 	}
 	conn := c.(*net.UnixConn)
 	if err = listenerTrusted(conn); err == nil {
-		err = conn.SetWriteBuffer(nearBuffer)
+		err = conn.SetWriteBuffer(localBuffer)
 	}
 	if err != nil {
 		conn.Close() // the reason is err

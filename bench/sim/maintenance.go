@@ -12,12 +12,12 @@ import (
 // session may live unrenewed.
 const freeGrace = 2 * int64(serverTTL)
 
-// chores is what a leader's adapter does besides: it deletes blocks that ended
-// sessions left unpublished, and blocks that are freed. A leader that was
-// deposed without noticing goes on with what it knows.
-func (n *node) chores() {
-	n.w.after(span(n.rng, 200*ms, 500*ms), n.chores)
-	if !n.up || n.paused || n.coreReign == nil {
+// maintain models a leader's background maintenance. It deletes freed blocks, and
+// blocks that ended sessions left unpublished. A leader that was deposed without
+// noticing continues from its stale state.
+func (n *node) maintain() {
+	n.w.after(span(n.rng, 200*ms, 500*ms), n.maintain)
+	if !n.up || n.paused || n.coreTerm == nil {
 		return
 	}
 	v := n.mem.View()

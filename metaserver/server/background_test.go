@@ -24,7 +24,7 @@ func (w *world) want(what string, id chunk.BlockID, servers string) {
 // counts gives the closed sessions and freed blocks that are not done with.
 func (w *world) counts() (closed, freed int) {
 	w.t.Helper()
-	err := w.chores.Read(func(v kv.View) error {
+	err := w.maintainer.Read(func(v kv.View) error {
 		c, err := state.Closed(v, 0, 1000)
 		if err != nil {
 			return err
@@ -48,9 +48,9 @@ func TestRepairBringsMissingCopies(t *testing.T) {
 	if r := w.group().Repair; r.Blocks != 1 {
 		t.Fatalf("repair list %+v", r)
 	}
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	w.want("a late third write reports itself", id, "12")
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	w.want("second pass", id, "123")
 	if r := w.group().Repair; r.Blocks != 0 || r.Bytes != 0 {
 		t.Errorf("repair list %+v", r)
@@ -67,8 +67,8 @@ func TestRepairTriesEverySource(t *testing.T) {
 		se.publish(se.file(id.String()), id, 1, 2)
 		w.lose(id, 1+chunk.ServerID(i%2))
 	}
-	w.pass(w.chores)
-	w.pass(w.chores)
+	w.pass(w.maintainer)
+	w.pass(w.maintainer)
 	for i := byte(1); i <= 8; i++ {
 		if got := w.has(chunk.BlockID{i}); !strings.HasSuffix(got, "3") {
 			t.Errorf("block %d is on %q", i, got)
@@ -78,8 +78,8 @@ func TestRepairTriesEverySource(t *testing.T) {
 	for i := byte(11); i <= 18; i++ {
 		se.publish(se.file(chunk.BlockID{i}.String()), chunk.BlockID{i}, 1, 2)
 	}
-	w.pass(w.chores)
-	w.pass(w.chores)
+	w.pass(w.maintainer)
+	w.pass(w.maintainer)
 	for i := byte(11); i <= 18; i++ {
 		w.want("one source is away", chunk.BlockID{i}, "123")
 	}
@@ -92,7 +92,7 @@ func TestRepairWaitsForTheTarget(t *testing.T) {
 	w.down(3, true)
 	se.publish(se.file("f"), id, 1, 2)
 	for range 3 {
-		w.pass(w.chores)
+		w.pass(w.maintainer)
 	}
 	w.want("target away", id, "12")
 	w.down(3, false)
@@ -106,12 +106,12 @@ func TestFreedBlocksAreDeletedAfterGrace(t *testing.T) {
 	nb := se.publish(ino, chunk.BlockID{1}, 1, 2, 3)
 	kept := se.publish(se.file("g"), chunk.BlockID{2}, 1, 2, 3)
 	se.free(ino, nb)
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	w.want("within grace", nb.ID, "123")
 
 	w.clock.SetWall(w.clock.Now().Add(freeGrace + time.Second))
 	w.down(2, true)
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	w.want("one member away", nb.ID, "2")
 	if _, freed := w.counts(); freed != 1 {
 		t.Errorf("%d freed blocks known, want 1: a copy is left", freed)
@@ -135,7 +135,7 @@ func TestFreedBlockOfNoEpoch(t *testing.T) {
 	se.write(ino, nb)
 	se.free(ino, nb)
 	w.clock.SetWall(w.clock.Now().Add(freeGrace + time.Second))
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	w.want("after grace", id, "")
 }
 
@@ -144,7 +144,7 @@ func TestFreedBlockOfNoEpoch(t *testing.T) {
 func TestDeletionKnowsTheNewestServers(t *testing.T) {
 	w := newWorld(t)
 	se := w.open(w.drive("demo"))
-	w.chores.Map = meta.MapReply{}
+	w.maintainer.Map = meta.MapReply{}
 	ino := se.file("f")
 	nb := se.publish(ino, chunk.BlockID{1}, 1, 2, 3)
 	se.put(chunk.BlockID{2}, 3)
@@ -152,7 +152,7 @@ func TestDeletionKnowsTheNewestServers(t *testing.T) {
 	se.send(&meta.Close{})
 	recv[*meta.Evicted](se)
 	w.clock.SetWall(w.clock.Now().Add(freeGrace + time.Second))
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	w.want("freed", nb.ID, "")
 	w.want("unpublished", chunk.BlockID{2}, "")
 	if closed, freed := w.counts(); closed != 0 || freed != 0 {
@@ -167,7 +167,7 @@ func TestSweepOfADeadSession(t *testing.T) {
 	published := dead.publish(dead.file("f"), chunk.BlockID{1}, 1, 2, 3)
 	dead.put(chunk.BlockID{2}, 1, 2)
 	alive.put(chunk.BlockID{3}, 1, 2)
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	w.want("the session lives", chunk.BlockID{2}, "12")
 	if s := w.group().Sessions; len(s) != 2 {
 		t.Fatalf("%d sessions listed", len(s))
@@ -178,7 +178,7 @@ func TestSweepOfADeadSession(t *testing.T) {
 		t.Errorf("sessions listed: %+v", s)
 	}
 	w.down(2, true)
-	w.pass(w.chores)
+	w.pass(w.maintainer)
 	w.want("one server away", chunk.BlockID{2}, "2")
 	if closed, _ := w.counts(); closed != 1 {
 		t.Errorf("%d closed sessions known, want 1: a server is not swept", closed)
@@ -206,8 +206,8 @@ func TestAnAbsentServerHoldsUpNothing(t *testing.T) {
 		se.send(&meta.Close{})
 		recv[*meta.Evicted](se)
 	}
-	w.pass(w.chores)
-	w.pass(w.chores)
+	w.pass(w.maintainer)
+	w.pass(w.maintainer)
 	w.want("behind the first batch", last, "2")
 }
 

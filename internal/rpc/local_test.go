@@ -10,14 +10,14 @@ import (
 )
 
 // Inside a host connections take the unix socket while there is one.
-func TestNear(t *testing.T) {
+func TestLocalSocket(t *testing.T) {
 	lis, err := rpc.TCP{}.Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer lis.Close()
 	addr := lis.Addr().String()
-	near, err := rpc.TCP{}.ListenNear(addr)
+	local, err := rpc.TCP{}.ListenLocal(addr)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +39,7 @@ func TestNear(t *testing.T) {
 		}
 	}
 	go echo(lis)
-	go echo(near)
+	go echo(local)
 	way := func(want string) {
 		t.Helper()
 		conn := dial(t, rpc.TCP{}, addr)
@@ -55,11 +55,11 @@ func TestNear(t *testing.T) {
 		}
 	}
 	way("unix")
-	if err := near.Close(); err != nil {
+	if err := local.Close(); err != nil {
 		t.Fatal(err)
 	}
 	way("tcp")
-	if near, err := (rpc.TCP{}).ListenNear("192.0.2.1:1"); near != nil || err != nil {
-		t.Errorf("beside an address of the network: %v, %v", near, err)
+	if local, err := (rpc.TCP{}).ListenLocal("192.0.2.1:1"); local != nil || err != nil {
+		t.Errorf("beside an address of the network: %v, %v", local, err)
 	}
 }
