@@ -25,8 +25,8 @@
 // it is unlinked. A new epoch invalidates all directory entries in the kernel
 // at once (FUSE_NOTIFY_INC_EPOCH).
 //
-// Labels such as C4 and P2 name the rules in the architecture and consistency
-// pages of the manual.
+// Labels such as C4 and P2 name the rules in docs/design/architecture.md and
+// docs/reference/consistency.md.
 //
 // # Lease recall
 //

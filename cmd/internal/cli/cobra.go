@@ -206,9 +206,6 @@ func addFlag(cmd *cobra.Command, f Flag) *flagValue {
 }
 
 func flagError(cmd *cobra.Command, err error) error {
-	if invalid, ok := errors.AsType[*errs.Error](err); ok { // from a Value
-		return invalid
-	}
 	hint := "see `" + cmd.CommandPath() + " --help`"
 	if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
 		var names []string

@@ -36,14 +36,15 @@ func (f Flag) Env() string {
 // flagValue is a flag in one command line. It implements pflag.Value.
 type flagValue struct {
 	Flag
-	count   int // occurrences on the command line
+	given   []string // on the command line
 	fromEnv bool
 }
 
-// Set implements pflag.Value.
+// Set implements pflag.Value. It leaves the parsing to complete, so that a bad value
+// does not get in the way of help and completion.
 func (v *flagValue) Set(text string) error {
-	v.count++
-	return v.To.set("--"+v.Name, text)
+	v.given = append(v.given, text)
+	return nil
 }
 
 // String implements pflag.Value.
@@ -57,23 +58,22 @@ func (v *flagValue) Type() string {
 	return v.Value
 }
 
-// complete runs after parsing. If the flag was not given, it takes the flag's variable
-// from env ("K=V"), or else its default.
-func (v *flagValue) complete(env []string) error {
+// complete sets the variable from the default, from env ("K=V") and from the command
+// line. The last of these wins.
+func (v *flagValue) complete(env []string) (err error) {
 	if v.Given != nil {
-		*v.Given = v.count > 0
-	}
-	if v.count > 0 {
-		return nil
+		*v.Given = len(v.given) > 0
 	}
 	if text := lookupEnv(env, v.Env()); text != "" {
 		v.fromEnv = true
-		return v.To.set(v.Env(), text)
+		err = v.To.set(v.Env(), text)
+	} else if v.Default != "" {
+		err = v.To.set("--"+v.Name, v.Default)
 	}
-	if v.Default != "" {
-		return v.To.set("--"+v.Name, v.Default)
+	for _, text := range v.given {
+		err = cmp.Or(err, v.To.set("--"+v.Name, text))
 	}
-	return nil
+	return err
 }
 
 // lookupEnv returns the last value of a variable that is not empty.
@@ -96,7 +96,7 @@ func seeHelp(c *Command) string { return "see `agentdrive " + c.Name + " --help`
 // completeInput fills in the flags that were not given, and checks the command line.
 func (c *Command) completeInput(in *Input, env []string) error {
 	for _, f := range in.flags {
-		if f.count > 1 && f.To.Type != Pairs {
+		if len(f.given) > 1 && f.To.Type != Pairs {
 			return usage("--%s is given twice", f.Name).WithHint(seeHelp(c))
 		}
 		if err := f.complete(env); err != nil {

@@ -68,6 +68,7 @@ func TestUsageErrors(t *testing.T) {
 		{"status --json=maybe", "", []string{"true or false"}},
 		{"version", "AGENTDRIVE_SERVRES=x", []string{"AGENTDRIVE_SERVRES", "did you mean `AGENTDRIVE_SERVERS`"}},
 		{"up", "AGENTDRIVE_NODES=many", []string{"AGENTDRIVE_NODES", "a number"}},
+		{"up --nodes 1", "AGENTDRIVE_NODES=many", []string{"AGENTDRIVE_NODES"}},
 		{"mount demo /m --path sub", "", []string{"must begin with /"}},
 		{"mount demo /m --path /a/../b", "", []string{".."}},
 		{"umount /m --lazy --force", "", []string{"mutually exclusive"}},
@@ -123,6 +124,7 @@ func TestHelp(t *testing.T) {
 	for args, want := range map[string]string{
 		"--help": "Storage:", "help": "Storage:", "help drive": "delete", "help mount": "--read-only",
 		"completion bash": "__start_agentdrive", "__complete drive cr": "create", "__complete status --for s": "serving", "drives list -h": "drive list",
+		"up --timeout bad --help": "--nodes", "__complete mount --timeout $T --log-level d": "debug",
 		"help environment": "AGENTDRIVE_DATA", "help drive create": "--if-not-exists",
 	} {
 		if r := runApp(fakeDeps(), nil, strings.Fields(args)...); r.code != ExitDone || !strings.Contains(r.out, want) {

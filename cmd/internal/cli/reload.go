@@ -13,7 +13,7 @@ import (
 )
 
 func (a *App) keeperLog() *slog.Logger {
-	return slog.New(slog.NewTextHandler(a.Stderr, nil)).With("component", "keeper")
+	return slog.New(slog.NewTextHandler(a.Stderr, nil)).With("component", keeper.Command)
 }
 
 // attachKeeper makes this daemon's work survive it.

@@ -73,7 +73,7 @@ func (a *App) restoreSettings(in *Input, d cluster.Dir) error {
 	}
 	var restored []string
 	for _, f := range rememberedFlags(in) {
-		if v, ok := saved[f.Name]; ok && f.count == 0 && !f.fromEnv {
+		if v, ok := saved[f.Name]; ok && len(f.given) == 0 && !f.fromEnv {
 			if err := f.To.set(f.Name+" in "+settingsFile(d), v); err != nil {
 				return err
 			}
@@ -105,7 +105,7 @@ func (a *App) checkRunningSettings(in *Input, o *upOptions, d cluster.Dir) error
 	for _, f := range rememberedFlags(in) {
 		switch {
 		case wanted[f.Name] == running[f.Name]:
-		case running != nil && f.count > 0:
+		case running != nil && len(f.given) > 0:
 			return errs.E("up", errs.Refused, fmt.Sprintf("cannot change --%s while the cluster is running", f.Name), nil).
 				WithHint("run `agentdrive down`, then repeat this command; sandboxes lose their files outside drives")
 		default:

@@ -16,7 +16,7 @@ var (
 	link        = regexp.MustCompile(`\]\(([^):]+)\)`)
 	heading     = regexp.MustCompile(`(?m)^#+ (.*)`)
 	notInAnchor = regexp.MustCompile(`[^a-z0-9 _-]`)
-	citedPage   = regexp.MustCompile(`\bdocs/(guide|operations|reference|design)/[a-z0-9/-]+\.md`)
+	citedPage   = regexp.MustCompile(`\bdocs/[\w/-]+\.md`)
 )
 
 func trackedFiles(t *testing.T, patterns ...string) []string {
