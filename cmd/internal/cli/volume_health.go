@@ -92,7 +92,9 @@ func addVolumes(ctx context.Context, st *admin.Status, d cluster.Dir) error {
 	}
 	st.Volumes = []admin.AttachedVolume{}
 	for _, h := range held {
-		st.Volumes = append(st.Volumes, admin.AttachedVolume{h.Ref, h.Holder.Name, h.Holder.Host, h.Condition})
+		st.Volumes = append(st.Volumes, admin.AttachedVolume{
+			Ref: h.Ref, AttachedTo: h.Holder.Name, Host: h.Holder.Host, Condition: h.Condition,
+		})
 		if h.State == volumes.Failed || h.State == volumes.Unknown {
 			problems = append(problems, volumeProblem(h))
 			markMount(st, h)
