@@ -386,7 +386,8 @@ func (m *Mem) Lock(name string) (disk.File, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.locks[key] {
-		return nil, errs.E("disk.lock", errs.Locked, name+" is in use by another process", nil).WithHint("stop the process that uses the directory")
+		msg := fmt.Sprintf("%s is in use by process %d", name, os.Getpid())
+		return nil, errs.E("disk.lock", errs.Locked, msg, nil).WithHint("stop the process that uses the directory")
 	}
 	dir, base, err := m.parent(OpLock, name)
 	if err != nil {
