@@ -47,7 +47,7 @@ var records = []struct {
 			&orphan{}, &orphan{true, []meta.SessionID{1, 500}, []meta.Ino{3, 1 << 40}, 7, 9, "name"},
 		},
 	},
-	{"debt", func() wire.Message { return &gcTask{} }, []wire.Message{&gcTask{77777}}},
+	{"gcTask", func() wire.Message { return &gcTask{} }, []wire.Message{&gcTask{77777}}},
 	{"BlockRec", func() wire.Message { return &BlockRec{} }, []wire.Message{
 		&BlockRec{1, 2, 3, 4, 5, BlockLive, []chunk.ServerID{1, 2}, 0, nil, 0}, &BlockRec{Len: 1, State: BlockFreed}}},
 	{"repair", func() wire.Message { return &repair{} }, []wire.Message{&repair{1, 2, 3}}},
