@@ -36,6 +36,7 @@ var workloads = []workload{
 	{name: "npm", run: npm, programs: []string{"tar", "npm"}, prepare: (*sources).makeNPMPackage},
 	{name: "pip", run: pip, programs: []string{"tar", "pip3"}, prepare: (*sources).makeWheel},
 	{name: "handover", run: handOver, twoMounts: true},
+	{name: "sharing", run: sharing, twoMounts: true},
 	{name: "contention", run: contention, twoMounts: true},
 }
 
