@@ -313,14 +313,16 @@ func (p *Process) Kill() error { return p.end(Killed, syscall.SIGKILL) }
 
 func (p *Process) end(verdict Status, sig syscall.Signal) error {
 	p.mu.Lock()
-	if p.info.Status == Running {
+	wasRunning := p.info.Status == Running
+	if wasRunning {
 		if p.verdict == "" {
 			close(p.unwanted)
 		}
 		p.verdict = verdict
 	}
 	p.mu.Unlock()
-	if !p.signal(sig) && p.over() {
+	// Between two restarts there is nothing to signal, and the verdict alone ends it.
+	if !p.signal(sig) && !wasRunning && p.over() {
 		return errs.E("process.end", errs.NotExist, fmt.Sprintf("process '%s' is not running", p.Info().Name), nil)
 	}
 	return nil
