@@ -3,9 +3,12 @@ package kernel
 import (
 	"bytes"
 	"fmt"
+	"io"
 	"os"
 	"strconv"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // caller is the thread that made an open request, as /proc shows it. The thread
@@ -31,7 +34,7 @@ func parseSystemCall(text string) (s systemCall, ok bool) {
 func (t caller) systemCall() (systemCall, bool) {
 	// The request can arrive before the thread has gone to sleep on it.
 	for start := time.Now(); time.Since(start) < applyTime; nanosleep(fastPoll) {
-		text, err := os.ReadFile(t.path("syscall"))
+		text, err := t.readFile("syscall")
 		if err != nil {
 			break
 		}
@@ -61,7 +64,7 @@ func (t caller) awaitProgress(deadline time.Time) bool {
 
 // processorTime is how long the thread has run; 0 if the kernel does not say.
 func (t caller) processorTime() time.Duration {
-	text, _ := os.ReadFile(t.path("schedstat"))
+	text, _ := t.readFile("schedstat")
 	first, _, _ := bytes.Cut(text, []byte(" "))
 	ns, _ := strconv.ParseInt(string(first), 10, 64)
 	return time.Duration(ns)
@@ -71,4 +74,17 @@ func (t caller) processorTime() time.Duration {
 func (t caller) busy() bool {
 	state := threadState(strconv.FormatUint(uint64(t), 10))
 	return state == 'R' || state == 'D'
+}
+
+// readFile reads one of the thread's files in /proc. It may run on an isolated thread,
+// so it avoids os.Open, which under `go test` writes to a log whose descriptor is closed there.
+func (t caller) readFile(name string) ([]byte, error) {
+	path := t.path(name)
+	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, &os.PathError{Op: "open", Path: path, Err: err}
+	}
+	file := os.NewFile(uintptr(fd), path)
+	defer file.Close()
+	return io.ReadAll(file)
 }

@@ -89,7 +89,7 @@ func (s selfAccess) anyDir(t caller) (fd int, err error) {
 			return fd, nil
 		}
 	}
-	table, listErr := os.ReadFile(t.path("mountinfo"))
+	table, listErr := t.readFile("mountinfo")
 	for _, m := range procfs.ParseMountinfo(string(table)) {
 		if m.Device != s.dev {
 			continue
