@@ -34,7 +34,7 @@ func parseSystemCall(text string) (s systemCall, ok bool) {
 func (t caller) systemCall() (systemCall, bool) {
 	// The request can arrive before the thread has gone to sleep on it.
 	for start := time.Now(); time.Since(start) < applyTime; nanosleep(fastPoll) {
-		text, err := t.readFile("syscall")
+		text, err := readProcFile(t.path("syscall"))
 		if err != nil {
 			break
 		}
@@ -64,7 +64,7 @@ func (t caller) awaitProgress(deadline time.Time) bool {
 
 // processorTime is how long the thread has run; 0 if the kernel does not say.
 func (t caller) processorTime() time.Duration {
-	text, _ := t.readFile("schedstat")
+	text, _ := readProcFile(t.path("schedstat"))
 	first, _, _ := bytes.Cut(text, []byte(" "))
 	ns, _ := strconv.ParseInt(string(first), 10, 64)
 	return time.Duration(ns)
@@ -76,10 +76,9 @@ func (t caller) busy() bool {
 	return state == 'R' || state == 'D'
 }
 
-// readFile reads one of the thread's files in /proc. It may run on an isolated thread,
-// so it avoids os.Open, which under `go test` writes to a log whose descriptor is closed there.
-func (t caller) readFile(name string) ([]byte, error) {
-	path := t.path(name)
+// readProcFile is os.ReadFile for code that may run on an isolated thread. Under
+// `go test`, os.Open writes to a log whose descriptor is closed there.
+func readProcFile(path string) ([]byte, error) {
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: path, Err: err}

@@ -89,7 +89,7 @@ func (s selfAccess) anyDir(t caller) (fd int, err error) {
 			return fd, nil
 		}
 	}
-	table, listErr := t.readFile("mountinfo")
+	table, listErr := readProcFile(t.path("mountinfo"))
 	for _, m := range procfs.ParseMountinfo(string(table)) {
 		if m.Device != s.dev {
 			continue

@@ -159,7 +159,7 @@ func isRunnable(tid uint32) bool {
 
 // threadState is the letter of a thread's state, 0 if it cannot be seen.
 func threadState(tid string) byte {
-	stat, err := os.ReadFile("/proc/" + tid + "/stat")
+	stat, err := readProcFile("/proc/" + tid + "/stat")
 	if err != nil {
 		return 0
 	}
