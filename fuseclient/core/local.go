@@ -221,22 +221,17 @@ func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 }
 
 // acquireFor requests the leases that a plan lacks. If one is refused, or was
-// refused recently, the mutation goes to the servers instead. A shared inode
-// gets another try, since its refusal may only have crossed a recall.
+// refused recently, the mutation goes to the servers instead.
 func (c *Client) acquireFor(r *request, p *plan, fn func(error)) {
 	for _, w := range p.wants {
-		if !c.leases.mayRequest(w.Ino) {
+		if n := c.leases.nodeOf(w.Ino); n != nil && (n.readExtra().refusedUntil > c.now || n.mutating > 0) {
 			c.mutateAtServer(r, p.body)
 			return
 		}
 	}
-	// Without epochs, the Ack could wait for the directory lock that this request holds.
-	if c.cfg.IncEpoch && c.slicer.awaitAck(p.wants, func() { fn(nil) }) {
-		return
-	}
 	c.leases.acquireWithExtra(r, p.wants, p.extra, func(err error) {
 		for _, w := range p.wants {
-			if !c.leases.holds(w) && c.ses.phase != phaseEnded && c.slicer.find(w.Ino) == nil {
+			if !c.leases.holds(w) && c.ses.phase != phaseEnded {
 				c.mutateAtServer(r, p.body)
 				return
 			}
@@ -246,11 +241,7 @@ func (c *Client) acquireFor(r *request, p *plan, fn func(error)) {
 }
 
 // resolveName looks a name up at the servers to fill the cache.
-func (c *Client) resolveName(r *request, lookup *meta.Lookup, fn func()) {
-	var body meta.Op = lookup
-	if c.cache.listsAtOnce(c.leases.nodeOf(lookup.Parent)) {
-		body = &meta.ReadDir{Dir: lookup.Parent, Limit: namesPerPage}
-	}
+func (c *Client) resolveName(r *request, body *meta.Lookup, fn func()) {
 	o := &op{body: body, afterSeq: c.seqBeforeRead(body), awaited: true}
 	o.done = func(res meta.Result, err error) {
 		c.cache.recent.update(body, res, err)

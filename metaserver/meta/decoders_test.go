@@ -83,7 +83,6 @@ func FuzzDecoders(f *testing.F) {
 		new(SizeSeen),
 		new(StatFS),
 		new(StatFSResult),
-		new(TimeSlices),
 		new(Unlink),
 		new(Unpin),
 		new(Watch),
