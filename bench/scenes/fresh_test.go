@@ -45,7 +45,8 @@ func TestFreshMountFlatDirectory(t *testing.T) {
 	s.Do("umount", s.a)
 	s.onFreshMount("stat", limit, statAll)
 	s.onFreshMount("read", limit, each(func(path string) error { return shows(path, filepath.Base(path)) }))
-	s.onFreshMount("unlink", limit, each(os.Remove))
+	s.onFreshMount("rename", limit, each(func(path string) error { return os.Rename(path, path+".new") }))
+	s.onFreshMount("unlink", limit, each(func(path string) error { return os.Remove(path + ".new") }))
 	if list, err := names(s.Mount("demo", "b") + "/work"); err != nil || list != "" {
 		t.Errorf("left over: %s, %v", brief(list), err)
 	}

@@ -91,6 +91,9 @@ func (c *client) boot() {
 	c.mountsInside()
 	// Some clients do not watch, and some do not prefetch either.
 	version := []meta.ClusterVersion{meta.ClusterV1, meta.ClusterV2, meta.ClusterV2, meta.ClusterV3}[cfg.MaxPuts-1]
+	if c.w.plan.sliced() {
+		version = meta.ClusterV3
+	}
 	c.later(span(c.rng, 0, 50*ms), func() { c.post(client_core.ClusterVersion{Version: version}) })
 }
 

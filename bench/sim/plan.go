@@ -132,6 +132,12 @@ var mixes = [...][Crash]int{
 // planTime is when the last step comes at the latest.
 const planTime = 6 * s
 
+// firstSliced is the first of the seeds in which every client uses time slices. In the
+// others most clients are of earlier releases.
+const firstSliced = uint64(1) << 31
+
+func (p *Plan) sliced() bool { return p.Seed >= firstSliced && p.Seed < focused }
+
 // NewPlan makes the plan of a seed.
 func NewPlan(seed uint64) *Plan {
 	rng := rand.New(rand.NewPCG(seed, 0x73696d))
@@ -140,7 +146,7 @@ func NewPlan(seed uint64) *Plan {
 		focusPlan(p, rng)
 		return p
 	}
-	if seed%5 == 2 {
+	if seed%5 == 2 || p.sliced() && seed%2 == 0 {
 		p.Leases = true
 		hotPlan(p, rng)
 		return p

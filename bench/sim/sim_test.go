@@ -165,6 +165,27 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
+// TestTimeSlices runs plans in which all clients postpone recalls (rules S9 and C10).
+func TestTimeSlices(t *testing.T) {
+	plan := func(i int) *Plan { return NewPlan(firstSliced + *firstFlag + uint64(i)) }
+	postponed, failed := 0, 0
+	for i, res := range runAll(seedsUsual()/4, NoRule, plan) {
+		postponed += res.Stats.Postponed
+		if res.Failure == nil {
+			continue
+		}
+		if failed++; failed > 2 {
+			t.Errorf("seed %d: %v", plan(i).Seed, res.Failure)
+		} else {
+			report(t, plan(i), NoRule, res.Failure)
+		}
+	}
+	t.Logf("%d recalls were postponed", postponed)
+	if postponed == 0 {
+		t.Error("no recall was postponed")
+	}
+}
+
 // TestSameSeedSameTrace: a seed replays exactly.
 func TestSameSeedSameTrace(t *testing.T) {
 	for seed := uint64(1); seed <= 20; seed++ {

@@ -122,6 +122,7 @@ type Stats struct {
 	Records                    int // of delegated logs
 	Recalls                    int // frames
 	Crowded                    int // leases asked back from sessions that had too many
+	Postponed                  int // recalls that waited for the end of a time slice
 	Prefetches, ListedMaps     int // speculative listings; extent maps that came with listings
 }
 
@@ -165,6 +166,9 @@ func (w *world) result() Result {
 	r.Stats = w.oracle.stats
 	for _, n := range w.nodes {
 		r.Stats.Crowded += int(n.core.Stats().Crowded)
+	}
+	for _, c := range w.clients {
+		r.Stats.Postponed += int(c.core.Stats().Postponed)
 	}
 	r.Looks, r.Cached = w.history.seen, w.history.cached
 	r.Points, r.Lost, r.Told = w.points, w.history.lost, w.history.toldLoss

@@ -35,6 +35,12 @@ func (lt *leases) holds(want meta.Grant) bool {
 	return n != nil && n.attrValid && lt.usableLease(n) >= want.Kind
 }
 
+// mayRequest reports whether a write lease is worth asking for.
+func (lt *leases) mayRequest(ino meta.Ino) bool {
+	n := lt.nodeOf(ino)
+	return n == nil || n.readExtra().refusedUntil <= lt.c.now && n.mutating == 0
+}
+
 // acquire requests leases and calls fn once the reply has been applied, or at
 // once if all are held. A refusal is not an error: fn must check with
 // usableLeaseOf. If r is not nil and is cancelled, fn is not called.
@@ -51,8 +57,7 @@ func (lt *leases) acquire(r *request, wants []meta.Grant, fn func(err error)) {
 		return
 	}
 	for _, w := range wants {
-		if n := lt.nodeOf(w.Ino); n != nil &&
-			(n.readExtra().refusedUntil > lt.c.now || n.mutating > 0) && w.Kind == meta.LeaseWrite {
+		if w.Kind == meta.LeaseWrite && !lt.mayRequest(w.Ino) {
 			fn(nil)
 			return
 		}
@@ -131,7 +136,7 @@ func (lt *leases) onAcquireReply(o *op, res meta.Result, err error) {
 		if err == nil && ok && n != nil && i < len(r.Attrs) && r.Attrs[i].Ino == w.Ino {
 			lt.c.cache.cacheAttr(o, n, &r.Attrs[i])
 		}
-		if w.Kind == meta.LeaseWrite && !lt.holds(w) && err == nil {
+		if w.Kind == meta.LeaseWrite && !lt.holds(w) && err == nil && !lt.c.slicer.crossedRecall(o, w.Ino) {
 			lt.ensureNode(w.Ino).editExtra().refusedUntil = lt.c.now + refusalBackoff
 		}
 		x, waiting := lt.acq.byIno.Get(w.Ino)

@@ -55,6 +55,7 @@ type Client struct {
 	locks    fileLocks
 	inval    invalidator
 	watch    watcher
+	slicer   timeSlicer
 
 	shutdown    *request // the Shutdown in progress
 	shutdownErr error    // first data loss during the Shutdown
@@ -80,7 +81,7 @@ func New(cfg Config) *Client {
 	cfg.Strict = cfg.Strict || cfg.Open.Capability.Mode == meta.AppendOnly // only the servers can enforce append-only
 	c := &Client{cfg: cfg}
 	c.ses.c, c.ops.c, c.log.c, c.leases.c, c.pins.c, c.credit.c = c, c, c, c, c, c
-	c.cache.c, c.prefetch.c, c.inval.c, c.watch.c = c, c, c, c
+	c.cache.c, c.prefetch.c, c.inval.c, c.watch.c, c.slicer.c = c, c, c, c, c
 	c.reads = readPlanner{c: c, maps: extentmap.New(mapCacheBytes, c.log.durable)}
 	c.wb = newWriteBack(c)
 	c.locks = fileLocks{c: c, table: locks.New()}
@@ -118,6 +119,10 @@ func (c *Client) Step(now Time, ev Event) []Effect {
 	c.wb.startUploads()
 	c.pins.flushUnpins(false)
 	c.sendPending()
+	for c.slicer.retryBlocked() {
+		c.wb.startUploads()
+		c.sendPending()
+	}
 	c.advanceShutdown()
 	c.ses.updateAwaiting()
 	c.setTimer()
@@ -128,6 +133,7 @@ func (c *Client) Step(now Time, ev Event) []Effect {
 // sendPending sends everything that is ready. The log goes first, because
 // operations and recall acknowledgements refer to its sequence numbers.
 func (c *Client) sendPending() {
+	c.slicer.declare()
 	c.inval.advance()
 	c.inval.retryPurges()
 	c.inval.finishNestedMounts()
@@ -177,6 +183,7 @@ func (c *Client) handleEvent(ev Event) {
 	case ClusterVersion:
 		c.prefetch.enabled = ev.Version >= meta.ClusterV2
 		c.watch.enable(ev.Version >= meta.ClusterV3)
+		c.slicer.enabled = ev.Version >= meta.ClusterV3
 	case Tick:
 		if now := c.now; now >= c.timerAt {
 			c.timerAt = 0
@@ -194,6 +201,7 @@ func (c *Client) send(f meta.Frame) { c.emit(Send{Stream: c.ses.stream, Frame: f
 // a late or missing Tick delays work but never loses it.
 func (c *Client) runTimers() {
 	c.ses.runTimers()
+	c.slicer.runTimers()
 	c.leases.runTimers()
 	c.ops.runTimers()
 	c.wb.flushLateCopies()
@@ -210,6 +218,7 @@ func (c *Client) setTimer() {
 	}
 	c.ses.timers(want)
 	if c.ses.phase != phaseEnded {
+		c.slicer.timers(want)
 		c.leases.timers(want)
 		c.inval.timers(want)
 		c.log.timers(want)
@@ -268,6 +277,7 @@ type Stats struct {
 	LogRecords  int    // local operations that are not durable yet
 	LogBytes    int
 	Recalls     uint64 // received
+	Postponed   uint64 // recalls that waited for the end of a time slice
 	Lost        uint64 // operations and files whose changes were lost with their session
 }
 
@@ -289,11 +299,12 @@ func (s *Stats) Add(o Stats) {
 	s.LogRecords += o.LogRecords
 	s.LogBytes += o.LogBytes
 	s.Recalls += o.Recalls
+	s.Postponed += o.Postponed
 	s.Lost += o.Lost
 }
 
 // leaseStats are the counters of Stats that only grow.
-type leaseStats struct{ Local, Waits, Recalls, Lost uint64 }
+type leaseStats struct{ Local, Waits, Recalls, Postponed, Lost uint64 }
 
 // Stats returns the client's current statistics.
 func (c *Client) Stats() Stats {
@@ -302,6 +313,7 @@ func (c *Client) Stats() Stats {
 		Dirty: c.wb.buf.total, Files: c.wb.files.Len(), Pins: c.pins.table.Len(),
 	}
 	s.Local, s.Waits, s.Recalls, s.Lost = c.stats.Local, c.stats.Waits, c.stats.Recalls, c.stats.Lost
+	s.Postponed = c.stats.Postponed
 	s.LogRecords, s.LogBytes = len(c.log.recs), c.log.bytes
 	c.pins.table.Scan(func(_ meta.Ino, p pin) bool {
 		if p.kernel > 0 {

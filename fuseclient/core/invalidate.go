@@ -368,9 +368,10 @@ func (iv *invalidator) issueEntryTimeout(p *node, e *entry) Time {
 // mayCacheEntries reports whether the kernel may cache entries of directory p.
 // Without epochs that needs a write lease: a read lease can be recalled while
 // one of this mount's requests holds the directory's lock, and the entries
-// could not be invalidated then (C5).
+// could not be invalidated then (C5). Nor are they cached while the lease keeps
+// moving, so that a recall has nothing to invalidate.
 func (iv *invalidator) mayCacheEntries(p *node) bool {
-	return !p.draining && p.recalls == 0 && iv.c.leases.canRead(p) &&
+	return !p.draining && p.recalls == 0 && iv.c.leases.canRead(p) && !iv.c.slicer.isBusy(p.ino) &&
 		(!iv.perEntryOnly() || iv.c.leases.usableLease(p) == meta.LeaseWrite)
 }
 

@@ -229,6 +229,7 @@ func (lt *leases) applyGrants(o *op, grants []meta.Grant) {
 		lt.touchNode(n)
 		if g.Kind > n.lease {
 			n.lease = g.Kind
+			lt.c.slicer.noteGrant(g.Ino)
 			if g.Kind == meta.LeaseWrite {
 				if n.extra != nil {
 					n.extra.refusedUntil = 0
@@ -251,6 +252,28 @@ func (lt *leases) grantedNode(o *op, ino meta.Ino) *node {
 		}
 	}
 	return nil
+}
+
+// ownsDirOf reports whether an operation reads the entries of a directory whose
+// write lease the client holds.
+func (lt *leases) ownsDirOf(body meta.Op) bool {
+	switch o := body.(type) {
+	case *meta.Lookup:
+		return lt.usableLeaseOf(o.Parent) == meta.LeaseWrite
+	case *meta.ReadDir:
+		return lt.usableLeaseOf(o.Dir) == meta.LeaseWrite
+	}
+	return false
+}
+
+// grantedDir is grantedNode for the directory whose entries o reads. The servers
+// grant nothing while a recall is postponed. But if the client has held the write
+// lease since it sent o, no other session can have changed the entries.
+func (lt *leases) grantedDir(o *op, dir meta.Ino) *node {
+	if n := lt.nodeOf(dir); o.ownsDir && n != nil && o.id > n.releasedAfter && lt.usableLease(n) == meta.LeaseWrite {
+		return n
+	}
+	return lt.grantedNode(o, dir)
 }
 
 // wallNow estimates the servers' wall clock, Unix nanoseconds.
@@ -357,7 +380,7 @@ func (lt *leases) onSessionLost(err *errs.Error) (lost lostLog) {
 	for i := range lt.c.ops.delayed {
 		lt.c.ops.delayed[i].op.afterSeq = 0
 	}
-	lt.c.ops.inFlight.Scan(func(_ meta.OpID, o *op) bool { o.afterSeq = 0; return true })
+	lt.c.ops.inFlight.Scan(func(_ meta.OpID, o *op) bool { o.afterSeq, o.ownsDir = 0, false; return true })
 	lt.c.credit = credit{c: lt.c}
 	if len(items) > 0 {
 		lt.c.inval.purgeUnleased(items)

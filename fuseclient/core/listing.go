@@ -22,11 +22,20 @@ func (ic *inodeCache) listBeforeLookup(r *request, o *meta.Lookup) bool {
 		return false
 	}
 	d := ic.ensureDir(n)
-	if d.misses++; d.listedTo == listedAll || d.misses < 2 || uint64(d.misses)*namesPerMiss < n.attr.Size {
+	d.misses++
+	worthwhile := d.misses >= 2 && uint64(d.misses)*namesPerMiss >= n.attr.Size || ic.listsAtOnce(n)
+	if d.listedTo == listedAll || !worthwhile {
 		return false
 	}
 	ic.listNextPage(r, o, d.listedTo)
 	return true
+}
+
+// listsAtOnce reports whether the first miss in a directory should list it. The
+// cache is empty at the start of each time slice, so more misses will follow, and
+// a later listing would have to wait for the log.
+func (ic *inodeCache) listsAtOnce(n *node) bool {
+	return ic.c.slicer.isBusy(n.ino) && n.attr.Size <= namesPerPage && ic.ensureDir(n).listedTo == 0 && n.dir.misses >= 0
 }
 
 // listNextPage fetches the next page, and answers the Lookup once the cache

@@ -221,17 +221,22 @@ func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 }
 
 // acquireFor requests the leases that a plan lacks. If one is refused, or was
-// refused recently, the mutation goes to the servers instead.
+// refused recently, the mutation goes to the servers instead. A shared inode
+// gets another try, since its refusal may only have crossed a recall.
 func (c *Client) acquireFor(r *request, p *plan, fn func(error)) {
 	for _, w := range p.wants {
-		if n := c.leases.nodeOf(w.Ino); n != nil && (n.readExtra().refusedUntil > c.now || n.mutating > 0) {
+		if !c.leases.mayRequest(w.Ino) {
 			c.mutateAtServer(r, p.body)
 			return
 		}
 	}
+	// Without epochs, the Ack could wait for the directory lock that this request holds.
+	if c.cfg.IncEpoch && c.slicer.awaitAck(p.wants, func() { fn(nil) }) {
+		return
+	}
 	c.leases.acquireWithExtra(r, p.wants, p.extra, func(err error) {
 		for _, w := range p.wants {
-			if !c.leases.holds(w) && c.ses.phase != phaseEnded {
+			if !c.leases.holds(w) && c.ses.phase != phaseEnded && c.slicer.find(w.Ino) == nil {
 				c.mutateAtServer(r, p.body)
 				return
 			}
@@ -241,7 +246,11 @@ func (c *Client) acquireFor(r *request, p *plan, fn func(error)) {
 }
 
 // resolveName looks a name up at the servers to fill the cache.
-func (c *Client) resolveName(r *request, body *meta.Lookup, fn func()) {
+func (c *Client) resolveName(r *request, lookup *meta.Lookup, fn func()) {
+	var body meta.Op = lookup
+	if c.cache.listsAtOnce(c.leases.nodeOf(lookup.Parent)) {
+		body = &meta.ReadDir{Dir: lookup.Parent, Limit: namesPerPage}
+	}
 	o := &op{body: body, afterSeq: c.seqBeforeRead(body), awaited: true}
 	o.done = func(res meta.Result, err error) {
 		c.cache.recent.update(body, res, err)

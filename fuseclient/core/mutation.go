@@ -363,7 +363,7 @@ func (ic *inodeCache) cacheAttr(o *op, n *node, a *meta.Attr) {
 func (ic *inodeCache) cacheReadResult(o *op, res meta.Result, err error) {
 	switch b := o.body.(type) {
 	case *meta.Lookup:
-		n := ic.c.leases.grantedNode(o, b.Parent)
+		n := ic.c.leases.grantedDir(o, b.Parent)
 		if n != nil && o.id <= n.readExtra().namesChangedAfter {
 			n = nil
 		}
@@ -406,7 +406,7 @@ func (ic *inodeCache) cacheReadResult(o *op, res meta.Result, err error) {
 }
 
 func (ic *inodeCache) cacheDirPage(o *op, b *meta.ReadDir, d *meta.DirResult) {
-	if n := ic.c.leases.grantedNode(o, b.Dir); n != nil && o.id > n.readExtra().namesChangedAfter {
+	if n := ic.c.leases.grantedDir(o, b.Dir); n != nil && o.id > n.readExtra().namesChangedAfter {
 		to := uint64(listedAll)
 		if !d.EOF {
 			to = b.Cookie

@@ -15,6 +15,7 @@ type op struct {
 	dropped  bool         // withdrawn before it was sent
 	canceled bool         // a cancelled SetLock; CancelOp is sent after it
 	awaited  bool         // a request waits for the reply; for Stats.Waits
+	ownsDir  bool         // it reads entries, and the directory was write-leased when it was sent
 	req      ReqID        // the request that a mutation carries out, or 0
 	afterSeq uint64       // the server must apply the log up to here first
 	touched  *touched     // the cached state that a synchronous mutation blocks
@@ -144,6 +145,7 @@ func shift[T any](q *[]T) T {
 func (oq *ops) start(o *op) {
 	oq.lastID++
 	o.id = oq.lastID
+	o.ownsDir = oq.c.leases.ownsDirOf(o.body)
 	oq.inFlight.Set(o.id, o)
 	if !o.read {
 		oq.mutationsInFlight++

@@ -190,7 +190,11 @@ func (c *Client) planRename(p *plan, o *meta.Rename) {
 	if o.NewParent != o.OldParent {
 		to = p.needWriteLease(c, o.NewParent)
 	}
+	wanted := len(p.wants)
 	p.needWriteLeaseByName(c, o.OldParent, o.OldName)
+	if len(p.wants) > wanted {
+		p.extra = c.prefetch.siblingLeases(c.leases.nodeOf(o.OldParent), o.OldName)
+	}
 	p.needWriteLeaseByName(c, o.NewParent, o.NewName)
 	if len(p.wants) > 0 || from == nil || to == nil {
 		return

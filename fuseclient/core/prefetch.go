@@ -152,6 +152,9 @@ func (p *prefetcher) onMiss(dir *node) {
 	if h.listings > 0 {
 		need = max(need, missesAgain) << min(h.listings-1, 16)
 	}
+	if h.contended && h.listings == 1 && p.modeFor(dir).covers(listWrite) && p.c.leases.canMutate(dir) {
+		need = 1 // the application is changing most files, and needs their leases anyway
+	}
 	if h.misses++; h.misses < need || p.debt >= maxDebt {
 		return
 	}
@@ -220,8 +223,8 @@ func (p *prefetcher) forwardReadDir(r *request, o *meta.ReadDir) bool {
 // noteFileRead notes a read at the start of a file.
 func (p *prefetcher) noteFileRead(ino meta.Ino) { p.noteAccess(&p.access.reads, ino) }
 
-// noteMutation notes removals and attribute changes of inodes that this session did
-// not create.
+// noteMutation notes removals, renames and attribute changes of inodes that this
+// session did not create.
 func (p *prefetcher) noteMutation(body meta.Op) {
 	var ino meta.Ino
 	switch o := body.(type) {
@@ -229,6 +232,8 @@ func (p *prefetcher) noteMutation(body meta.Op) {
 		ino = p.c.cache.lastKnownIno(nameKey{o.Parent, o.Name})
 	case *meta.Rmdir:
 		ino = p.c.cache.lastKnownIno(nameKey{o.Parent, o.Name})
+	case *meta.Rename:
+		ino = p.c.cache.lastKnownIno(nameKey{o.OldParent, o.OldName})
 	case *meta.SetAttr:
 		ino = o.Ino
 	}
@@ -440,7 +445,7 @@ func (p *prefetcher) useMapsAndSubdirs(o *op, dir meta.Ino, list *meta.ListResul
 }
 
 // siblingLeases returns more files of a directory to acquire together with one that is
-// being removed. The batch grows with the number of files removed so far.
+// being removed or renamed. The batch grows with the number of such files so far.
 func (p *prefetcher) siblingLeases(dir *node, name string) (list []meta.Grant) {
 	c, from, limit := p.c, dir.dir.get(name), p.access.leaseBatch()
 	if from == nil || limit == 0 {

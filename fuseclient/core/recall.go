@@ -181,13 +181,12 @@ func (c *Client) ackRecall(rc *recall) {
 			}
 			continue
 		}
-		was := n.lease
+		if it.remaining < n.lease {
+			n.releasedAfter = c.ops.lastID // first, because it keeps the node in the table
+		}
 		c.applyRecallItem(n, it)
 		if n.lease < leaseAfterRecall(it.Mode, meta.LeaseWrite) && ackReportsLease(it.Mode) {
 			lowered = append(lowered, meta.Grant{Ino: it.Ino, Kind: n.lease})
-		}
-		if n.lease < was {
-			n.releasedAfter = c.ops.lastID
 		}
 		c.leases.removeIfUnused(n)
 	}
@@ -202,6 +201,7 @@ func (c *Client) ackRecall(rc *recall) {
 // because other sessions cannot proceed without the Ack. The leader repeats the
 // recalls that it still needs on the next stream.
 func (c *Client) abandonRecalls() {
+	c.slicer.streamDown()
 	old := c.leases.recalls
 	c.leases.recalls = nil
 	for _, rc := range old {

@@ -18,7 +18,7 @@ type request struct {
 	canceled       bool         // cancelled, but its outcome is still reported if it arrives
 
 	lock       *lockWait // set for a SetLock that is blocked locally
-	leaseTries int       // leases that a ReadFile has requested so far
+	leaseTries int       // leases that a ReadFile or WriteFile has requested so far
 
 	args       any        // Request.Op
 	lockedDirs []meta.Ino // directories whose kernel lock it holds
@@ -39,6 +39,7 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, ti
 		return
 	}
 	r.done = true
+	c.slicer.noteUse(r)
 	r.op, r.write = nil, nil
 	if r.deferred {
 		return
@@ -132,14 +133,12 @@ func (c *Client) handleRequest(ev Request) {
 	if c.holdBack(r) {
 		return
 	}
+	c.slicer.noteUse(r)
 	switch o := ev.Op.(type) {
 	case *meta.Lookup, *meta.GetAttr, *meta.Readlink, *meta.ReadDir, *meta.GetXattr, *meta.ListXattr, *meta.StatFS:
-		local := c.cache.readLocal(r, o.(meta.Op))
-		if c.prefetch.observe(r, o.(meta.Op)) || local {
-			break
-		}
-		if l, ok := o.(*meta.Lookup); !ok || !c.cache.listBeforeLookup(r, l) {
-			c.callServer(r, o.(meta.Op))
+		read := func() { c.readMetadata(r, o.(meta.Op)) }
+		if !c.slicer.acquireBeforeRead(r, o.(meta.Op), read) {
+			read()
 		}
 	case *meta.PathOf:
 		c.watch.pathOf(r, o)
@@ -175,6 +174,17 @@ func (c *Client) handleRequest(ev Request) {
 		c.shutdown = r
 	default:
 		c.answer(r, nil, errs.E("request", errs.Invalid, "not an operation of a client", nil))
+	}
+}
+
+// readMetadata answers a read from the cache, from a listing or from the servers.
+func (c *Client) readMetadata(r *request, body meta.Op) {
+	local := c.cache.readLocal(r, body)
+	if c.prefetch.observe(r, body) || local {
+		return
+	}
+	if l, ok := body.(*meta.Lookup); !ok || !c.cache.listBeforeLookup(r, l) {
+		c.callServer(r, body)
 	}
 }
 

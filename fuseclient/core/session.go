@@ -151,7 +151,7 @@ func (c *Client) handleFrame(ev FrameIn) {
 	case *meta.LogAck:
 		c.log.onAck(f)
 	case *meta.Recall:
-		c.onRecall(f)
+		c.slicer.onRecall(f)
 	case *meta.Credited:
 		c.credit.onCredited(f)
 	case *meta.Nameless:
@@ -199,6 +199,7 @@ func (ses *session) onWelcome(w *meta.Welcome) {
 	if ses.closeSent {
 		ses.c.send(&meta.Close{})
 	}
+	ses.c.slicer.declare()
 	ses.c.log.sendReady() // first, because operations refer to log records
 	ses.c.ops.resend()
 	ses.c.credit.onWelcome()

@@ -85,13 +85,27 @@ func (wb *writeBack) dispatchWrite(r *request) {
 		wb.deferWrite(r)
 		return
 	}
-	wb.c.leases.acquire(r, []meta.Grant{{Ino: w.Ino, Kind: meta.LeaseWrite}}, func(err error) {
+	wants := []meta.Grant{{Ino: w.Ino, Kind: meta.LeaseWrite}}
+	retry := func() {
+		r.leaseTries++
+		if !r.done {
+			wb.dispatchWrite(r)
+		}
+	}
+	// A recall may wait for any write but an append: see blocksInvalidation.
+	mayRetry := w.Append && r.leaseTries < maxLocalTries
+	if mayRetry && wb.c.slicer.awaitAck(wants, retry) {
+		return
+	}
+	wb.c.leases.acquire(r, wants, func(err error) {
 		switch {
 		case r.done:
 		case err != nil:
 			wb.c.answer(r, nil, err)
 		case wb.canBuffer(w):
 			wb.bufferOrWait(r)
+		case mayRetry && wb.c.slicer.find(w.Ino) != nil && wb.c.leases.mayRequest(w.Ino):
+			retry()
 		default:
 			wb.writeAtServer(r)
 		}

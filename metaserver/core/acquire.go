@@ -21,6 +21,7 @@ type acquireRequest struct {
 	*request
 	wants   []meta.Grant
 	refused bool // it will be answered without any grant
+	yielded bool // it has waited for the reads that were ahead of it
 }
 
 // acquirer answers Acquire requests.
@@ -96,10 +97,23 @@ func (ac *acquirer) latchAndExecute(a *acquireRequest, wants []meta.Grant) {
 	}
 	waiting := &waitingAcquire{wants: a.wants, refuse: func() { ac.refuseWaiting(a) }}
 	se.recalls.acquires = append(se.recalls.acquires, waiting)
-	a.latches = &latchSet{owner: se, specs: sortLatches(specs), onAcquired: func() {
+	stopWaiting := func() {
 		se.recalls.acquires = slices.DeleteFunc(se.recalls.acquires, func(x *waitingAcquire) bool {
 			return x == waiting
 		})
+	}
+	if read := se.drive.downgrades.find(se, specs); read != nil && !a.yielded {
+		a.yielded = true
+		read.afterAnswer(func() {
+			stopWaiting()
+			if !a.refused && !a.abandoned() {
+				ac.latchAndExecute(a, wants)
+			}
+		})
+		return
+	}
+	a.latches = &latchSet{owner: se, specs: sortLatches(specs), onAcquired: func() {
+		stopWaiting()
 		if !a.abandoned() {
 			ac.reads.execute(a.request)
 		}
@@ -107,9 +121,11 @@ func (ac *acquirer) latchAndExecute(a *acquireRequest, wants []meta.Grant) {
 	se.drive.latches.acquire(a.latches)
 }
 
-// refuseWaiting stops an Acquire's wait for latches, and has it answered without grants.
+// refuseWaiting stops an Acquire's wait for latches or reads, and has it answered without grants.
 func (ac *acquirer) refuseWaiting(a *acquireRequest) {
-	a.se.drive.latches.cancel(a.latches)
+	if a.latches != nil {
+		a.se.drive.latches.cancel(a.latches)
+	}
 	a.refused, a.latches = true, nil
 	if !a.stream.closed {
 		ac.reads.execute(a.request)
@@ -164,12 +180,15 @@ func (ac *acquirer) planAcquireRecalls(a *acquireRequest, res *meta.AcquireResul
 		case !se.mayGetWriteLease(w.Ino):
 			refused = true
 		case se.isOnlyUser(w.Ino):
-		case attr.IsDir() && !d.contention.unusedByOthers(w.Ino, se):
+		case attr.IsDir() && !d.contention.unusedByOthers(w.Ino, se) && !d.allShareDirectory(w.Ino, se):
 			refused = true
 			if d.contention.shouldPromote(w.Ino, se) {
 				ac.recalls.drain(w.Ino, se)
 			}
 		default:
+			if se.usesTimeSlices() {
+				d.contention.recordWriter(attr, se)
+			}
 			for _, l := range d.leases.on(w.Ino) {
 				if l.holder != se {
 					targets = append(targets, recallTarget{holder: l.holder, ino: w.Ino, mode: meta.RecallRelease})
@@ -181,6 +200,17 @@ func (ac *acquirer) planAcquireRecalls(a *acquireRequest, res *meta.AcquireResul
 		return nil
 	}
 	return targets
+}
+
+// allShareDirectory reports whether se and all lease holders of a directory can take turns
+// at it (rule S9).
+func (d *drive) allShareDirectory(dir meta.Ino, se *session) bool {
+	for _, l := range d.leases.on(dir) {
+		if !l.holder.sharesDirectories() {
+			return false
+		}
+	}
+	return se.sharesDirectories()
 }
 
 func (a *acquireRequest) attributesAreStale() bool {

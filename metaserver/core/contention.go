@@ -1,14 +1,23 @@
 package core
 
-import "agentdrive/metaserver/meta"
+import (
+	"slices"
+
+	"agentdrive/metaserver/meta"
+)
 
 // A lease that keeps moving between sessions costs more than it saves. So inodes that
 // several sessions use at once get fewer leases for a while (rule S4), and a directory that
-// only one session uses again is handed over to it (rule S7).
+// only one session uses again is handed over to it (rule S7). Sessions that use time slices
+// get much work done between two recalls, so a few of them do not count (rule S9).
 
 const (
 	promoteAfterChanges = 8 // consecutive changes of a directory by one session
 	maxWriteRecalls     = 4 // recalls of an inode's write lease within contentionWindow
+
+	// maxSlicingWriters is how many sessions may take turns at writing one inode. More of
+	// them would wait too long for each other.
+	maxSlicingWriters = 3
 )
 
 // contentionWindow is how close the changes of two sessions must be to conflict: 2 s.
@@ -20,6 +29,9 @@ func (e *env) contentionPenalty() Time { return e.cfg.TTL * 2 }
 // promotionQuiet is how long no other session must have used a directory before one session
 // may take it over: 1 s.
 func (e *env) promotionQuiet() Time { return e.cfg.TTL / 15 }
+
+// writerWindow is how long a session counts as a writer after it asked for the lease: 250 ms.
+func (e *env) writerWindow() Time { return e.cfg.TTL / 60 }
 
 // contention tracks the recent use of a drive's inodes.
 type contention struct {
@@ -34,15 +46,23 @@ type inodeActivity struct {
 	updated Time
 
 	// For a directory.
-	lastWriter    meta.SessionID // the last session that changed its entries
-	changes       int            // consecutive changes by that session
-	lastChange    Time
-	lastOtherUse  Time           // by any session but lastWriter
-	lastReader    meta.SessionID // the last such session that read it
-	noLeasesUntil Time
+	lastWriter       meta.SessionID // the last session that changed its entries
+	changes          int            // consecutive changes by that session
+	lastChange       Time
+	lastWriterShares bool           // see session.sharesDirectories
+	lastOtherUse     Time           // by any session but lastWriter
+	lastReader       meta.SessionID // the last such session that read it
+	noLeasesUntil    Time
 
 	writeRecalls      [maxWriteRecalls]Time // the latest recalls of a write lease, oldest first
 	noWriteLeaseUntil Time
+
+	writers []recentWriter // that took the write lease from another session, oldest first
+}
+
+type recentWriter struct {
+	session meta.SessionID
+	at      Time
 }
 
 // activity returns the record of an inode for an update, creating it if necessary.
@@ -84,12 +104,13 @@ func (c *contention) recordDirChange(dir meta.Ino, se *session) {
 	}
 	a := c.activity(dir)
 	if a.changes > 0 && a.lastWriter != se.ID {
-		if c.now-a.lastChange <= c.contentionWindow() {
+		bothShare := a.lastWriterShares && se.sharesDirectories()
+		if c.now-a.lastChange <= c.contentionWindow() && !bothShare {
 			c.penalize(&a.noLeasesUntil)
 		}
 		a.changes, a.lastOtherUse = 0, c.now
 	}
-	a.lastWriter, a.lastChange = se.ID, c.now
+	a.lastWriter, a.lastChange, a.lastWriterShares = se.ID, c.now, se.sharesDirectories()
 	a.changes++
 }
 
@@ -107,6 +128,39 @@ func (c *contention) recordWriteRecall(ino meta.Ino) {
 	a.writeRecalls[maxWriteRecalls-1] = c.now
 	if c.now-a.writeRecalls[0] <= c.contentionWindow() {
 		c.penalize(&a.noWriteLeaseUntil)
+	}
+}
+
+// recordWriter notes that a session recalls an inode in order to write it.
+func (c *contention) recordWriter(attr *meta.Attr, se *session) {
+	a := c.activity(attr.Ino)
+	a.writers = slices.DeleteFunc(a.writers, func(w recentWriter) bool {
+		return w.session == se.ID || c.now-w.at > c.writerWindow()
+	})
+	a.writers = append(a.writers, recentWriter{se.ID, c.now})
+	switch {
+	case len(a.writers) <= maxSlicingWriters:
+	case attr.IsDir():
+		c.penalize(&a.noLeasesUntil)
+	default:
+		c.penalize(&a.noWriteLeaseUntil)
+	}
+}
+
+// recordContentRead notes that a session reads a file which another one holds for writing.
+// The reader needs a lease, and gets none while two writers hand theirs to each other.
+func (c *contention) recordContentRead(ino meta.Ino, se *session) {
+	a, others := c.inodes[ino], 0
+	if a == nil {
+		return
+	}
+	for _, w := range a.writers {
+		if w.session != se.ID && c.now-w.at <= c.writerWindow() {
+			others++
+		}
+	}
+	if others > 1 {
+		c.penalize(&c.activity(ino).noWriteLeaseUntil)
 	}
 }
 

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"slices"
 	"testing"
 
 	"agentdrive/metaserver/meta"
@@ -45,5 +46,18 @@ func TestRequestedListingWaitsForWriters(t *testing.T) {
 	w.frame(2, &meta.Ack{Recall: rec.ID})
 	if r := take[*meta.Reply](w, 1); len(r.Grants) != 3 {
 		t.Errorf("grants %s", grants(r))
+	}
+}
+
+// A listing for writing takes the files of the session's own directory with one recall.
+func TestListingTakesOverFiles(t *testing.T) {
+	w, _, f := two(t, "")
+	wantGrants(t, w.call(2, 1, wantWrite(f)), show64(f)+"w")
+	wantGrants(t, w.call(1, 1, wantWrite(1)), "1w")
+	w.op(1, 2, &meta.ListDir{Dir: 1, Limit: 10, Write: true})
+	recall := w.wantRecall(2, show64(f)+" release")
+	w.frame(2, &meta.Ack{Recall: recall.ID})
+	if reply := take[*meta.Reply](w, 1); !slices.Contains(reply.Grants, meta.Grant{Ino: f, Kind: meta.LeaseWrite}) {
+		t.Fatalf("grants %s", grants(reply))
 	}
 }

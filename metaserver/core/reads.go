@@ -30,6 +30,8 @@ type request struct {
 	flushed    map[meta.Ino]bool // inodes whose writers were asked to flush since it arrived
 	inSubtree  bool              // the state has confirmed that a confined session may access it
 	latches    *latchSet         // of an Acquire
+
+	downgradingRead
 }
 
 func (r *request) releaseLatches() {
@@ -43,6 +45,7 @@ func (r *request) releaseLatches() {
 func (r *request) abandoned() bool {
 	if r.stream.closed {
 		r.releaseLatches()
+		r.se.drive.downgrades.remove(r)
 	}
 	return r.stream.closed
 }
@@ -61,6 +64,13 @@ func (r *request) needsSubtreeCheck() bool { return r.se.confined() && !r.inSubt
 func (r *request) isSpeculative() bool {
 	list, ok := r.op.(*meta.ListDir)
 	return ok && list.Speculative
+}
+
+// takesOverFiles reports whether the read is a listing for a client that is changing most
+// files of a directory which it holds. A mere flush would cost each file a second recall.
+func (r *request) takesOverFiles() bool {
+	list, ok := r.op.(*meta.ListDir)
+	return ok && list.Write && r.se.leaseKind(list.Dir) == meta.LeaseWrite
 }
 
 // readSubject returns the inode that a read is about, or 0 if it ignores leases.
@@ -112,9 +122,14 @@ func (r *request) entriesToFlush(o *meta.Outcome) []recallTarget {
 	downgrade := r.op.Kind() == meta.KindLookup || readsEntries && d.contention.isIdle(dir)
 	var targets []recallTarget
 	forEachEntry(o, func(a *meta.Attr) {
-		if r.needsFlush(a.Ino) {
-			targets = append(targets, d.flushTarget(a.Ino, downgrade))
+		if !r.needsFlush(a.Ino) {
+			return
 		}
+		target := d.flushTarget(a.Ino, downgrade)
+		if r.takesOverFiles() && !a.IsDir() {
+			target.mode = meta.RecallRelease
+		}
+		targets = append(targets, target)
 	})
 	if len(targets) > 0 && r.executions >= lowerDirAfter && readsEntries &&
 		d.leases.kindOfOthers(dir, r.se) == meta.LeaseWrite {
@@ -204,6 +219,9 @@ func (rd *reader) flushSubject(r *request) bool {
 	if ino == 0 || !r.needsFlush(ino) {
 		return false
 	}
+	if r.op.Kind() == meta.KindReadMap {
+		d.contention.recordContentRead(ino, r.se)
+	}
 	downgrade := r.op.Kind() == meta.KindReadMap || readsEntries && d.contention.isIdle(ino)
 	rd.recallAndExecute(r, []recallTarget{d.flushTarget(ino, downgrade)})
 	return true
@@ -219,6 +237,9 @@ func (rd *reader) recallAndExecute(r *request, targets []recallTarget) {
 		r.flushed[t.ino] = true
 	}
 	rd.stats.ReadRepeats++
+	if r.latches == nil {
+		r.se.drive.downgrades.add(r, targets)
+	}
 	rd.recalls.recall(targets, func() {
 		if r.abandoned() {
 			return
@@ -281,6 +302,7 @@ func (rd *reader) finishSubtreeCheck(r *request, o meta.Outcome) bool {
 // answer sends the reply to a request.
 func (rd *reader) answer(r *request, o meta.Outcome, grants []meta.Grant) {
 	r.stream.unanswered--
+	r.se.drive.downgrades.remove(r)
 	rd.sendReply(r.stream, r.id, o, grants)
 }
 

@@ -232,7 +232,7 @@ func (rc *recaller) addItem(r *recall, t recallTarget) *recallItem {
 	if revokes(t.mode) {
 		t.holder.recalls.revoking[t.ino]++
 		t.holder.recalls.refuseAcquires(t.ino)
-		if !t.background && t.holder.leaseKind(t.ino) == meta.LeaseWrite {
+		if !t.background && !t.holder.usesTimeSlices() && t.holder.leaseKind(t.ino) == meta.LeaseWrite {
 			t.holder.drive.contention.recordWriteRecall(t.ino)
 		}
 	}

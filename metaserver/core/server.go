@@ -263,6 +263,8 @@ func (s *Server) onSessionFrame(st *stream, f meta.Frame) {
 		s.orphans.onUnpin(st.session, f)
 	case *meta.Watch:
 		s.watchers.onWatch(st, f)
+	case *meta.TimeSlices:
+		st.timeSlices = f
 	case *meta.SizeSeen:
 		s.watchers.onSizeSeen(st, f)
 	case *meta.Close:

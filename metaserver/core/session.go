@@ -61,6 +61,14 @@ func newSession(record state.Session, d *drive, deadline Time) *session {
 // session may not: only the servers know which data already exists.
 func (se *session) mayWriteLocally() bool { return se.Mode == meta.ReadWrite }
 
+// usesTimeSlices reports whether the client shares busy leases by time slices (rule S9).
+func (se *session) usesTimeSlices() bool { return se.stream != nil && se.stream.timeSlices != nil }
+
+// sharesDirectories reports whether it also does so with the leases of directories.
+func (se *session) sharesDirectories() bool {
+	return se.usesTimeSlices() && se.stream.timeSlices.Directories
+}
+
 // confined reports whether the session is restricted to a subtree. The state enforces that
 // when it reads or applies an operation. In addition, the core lets such a session cause
 // no recall and no wait for an inode until the state has confirmed that the inode is inside.

@@ -19,6 +19,7 @@ type drive struct {
 	latches    latchTable
 	leases     leaseTable
 	contention contention
+	downgrades downgradeTable
 	reclaims   reclaimBarrier
 	credit     creditLedger
 	locks      fileLocks
@@ -58,6 +59,7 @@ func (t *sessionTable) drive(id meta.DriveID) *drive {
 	d.leases = leaseTable{
 		env: t.env, changes: &d.changes, overLimit: &t.overLeaseLimit, inodes: map[meta.Ino]*leasedInode{},
 	}
+	d.downgrades = downgradeTable{}
 	d.contention = contention{env: t.env, inodes: map[meta.Ino]*inodeActivity{}}
 	d.reclaims = reclaimBarrier{env: t.env}
 	d.locks = newFileLocks()

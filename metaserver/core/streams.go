@@ -38,6 +38,7 @@ type stream struct {
 	claimCheck *claimCheck                // while set, all frames of the stream wait
 	setLocks   map[meta.OpID]*lockRequest // unanswered SetLock requests
 	watches    map[meta.Ino]*sizeWatch    // nil until the client has sent a Watch
+	timeSlices *meta.TimeSlices           // nil unless the client has sent one
 }
 
 // deferredFrames are frames of a stream that had to wait, and can be handled now.

@@ -83,6 +83,7 @@ func FuzzDecoders(f *testing.F) {
 		new(SizeSeen),
 		new(StatFS),
 		new(StatFSResult),
+		new(TimeSlices),
 		new(Unlink),
 		new(Unpin),
 		new(Watch),

@@ -33,6 +33,7 @@ const (
 	FrameCancelOp   FrameKind = 13
 	FrameWatch      FrameKind = 14 // ClusterV3
 	FrameSizeSeen   FrameKind = 15 // ClusterV3
+	FrameTimeSlices FrameKind = 16 // ClusterV3
 )
 
 // Server to client.
@@ -105,6 +106,8 @@ func newFrame(k FrameKind) Frame {
 		return new(LogAck)
 	case FrameWatch:
 		return new(Watch)
+	case FrameTimeSlices:
+		return new(TimeSlices)
 	case FrameSizeSeen:
 		return new(SizeSeen)
 	case FrameSizeChanged:

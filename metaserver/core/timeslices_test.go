@@ -1,0 +1,123 @@
+package core
+
+import (
+	"fmt"
+	"testing"
+
+	"agentdrive/metaserver/meta"
+)
+
+// useTimeSlices announces time slices on the streams.
+func (w *world) useTimeSlices(directories bool, streams ...StreamID) {
+	for _, st := range streams {
+		w.frame(st, &meta.TimeSlices{Directories: directories})
+	}
+}
+
+// takeOver has a session acquire a write lease that another one holds, and returns the reply.
+func (w *world) takeOver(to, from StreamID, id meta.OpID, ino meta.Ino) *meta.Reply {
+	w.t.Helper()
+	w.op(to, id, wantWrite(ino))
+	recall := w.wantRecall(from, show64(ino)+" release")
+	w.frame(from, &meta.Ack{Recall: recall.ID})
+	return take[*meta.Reply](w, to)
+}
+
+// S9: the lease of a file or directory moves back and forth without becoming contended.
+func TestS9LeaseKeepsMoving(t *testing.T) {
+	w, d, f := two(t, "")
+	w.useTimeSlices(true, 1, 2)
+	id := meta.OpID(0)
+	for _, ino := range []meta.Ino{f, d} {
+		id++
+		wantGrants(t, w.call(1, id, wantWrite(ino)), show64(ino)+"w")
+		holder := StreamID(1)
+		for range 3 * maxWriteRecalls {
+			id += 2
+			if ino == d {
+				entry := made(t, w.call(holder, id-1, mkdirIn(d, fmt.Sprint(id))))
+				w.frame(holder, &meta.Release{Leases: []meta.Grant{{Ino: entry}}})
+			}
+			wantGrants(t, w.takeOver(3-holder, holder, id, ino), show64(ino)+"w")
+			holder = 3 - holder
+		}
+	}
+}
+
+// S9: a busy directory is not taken from, or for, a session that cannot share directories.
+func TestS9DirectoryNeedsBothSessions(t *testing.T) {
+	for _, shares := range []StreamID{1, 2} {
+		w, d, _ := two(t, "")
+		w.useTimeSlices(false, 1, 2)
+		w.useTimeSlices(true, shares)
+		w.busy(2, d)
+		w.call(2, 1, &meta.ReadDir{Dir: d, Limit: 4})
+		wantGrants(t, w.call(1, 1, wantWrite(d)), show64(d)+"r")
+		w.nothing(2)
+	}
+}
+
+// S9: one writer too many makes a file contended.
+func TestS9TooManyWriters(t *testing.T) {
+	w, _, f := two(t, "")
+	last := StreamID(maxSlicingWriters + 2)
+	for st := StreamID(3); st <= last; st++ {
+		w.open(st)
+	}
+	w.useTimeSlices(true, 1)
+	wantGrants(t, w.call(1, 1, wantWrite(f)), show64(f)+"w")
+	for st := StreamID(2); st <= last; st++ {
+		w.useTimeSlices(true, st)
+		want := "w"
+		if st == last {
+			want = "r"
+		}
+		wantGrants(t, w.takeOver(st, st-1, 1, f), show64(f)+want)
+	}
+}
+
+// S9: a writer that asks again right after a Downgrade does not get ahead of the reader.
+func TestS9ReaderGetsItsTurn(t *testing.T) {
+	w, _, f := two(t, "")
+	w.useTimeSlices(true, 1, 2)
+	wantGrants(t, w.call(1, 1, wantWrite(f)), show64(f)+"w")
+	w.op(2, 1, &meta.ReadMap{Ino: f, Len: 10})
+	recall := w.wantRecall(1, show64(f)+" downgrade")
+	w.hold = holdReads
+	w.frame(1, &meta.Ack{Recall: recall.ID})
+	w.op(1, 2, wantWrite(f))
+	w.release()
+	wantGrants(t, take[*meta.Reply](w, 2), show64(f)+"r")
+	recall = w.wantRecall(2, show64(f)+" release")
+	w.frame(2, &meta.Ack{Recall: recall.ID})
+	wantGrants(t, take[*meta.Reply](w, 1), show64(f)+"w")
+}
+
+// S9: a writer does not wait for a read that is stuck at another session.
+func TestS9WriterDoesNotWaitForThirdSession(t *testing.T) {
+	w, d, f := two(t, "")
+	w.open(3)
+	w.useTimeSlices(true, 1, 2, 3)
+	wantGrants(t, w.call(1, 1, wantWrite(f)), show64(f)+"w")
+	wantGrants(t, w.call(3, 1, wantWrite(d)), show64(d)+"w")
+	w.op(2, 1, &meta.ReadDir{Dir: 1, Limit: 10, Plus: true})
+	w.wantRecall(3, show64(d)+" downgrade") // never acknowledged
+	recall := w.wantRecall(1, show64(f)+" downgrade")
+	w.frame(1, &meta.Ack{Recall: recall.ID})
+	wantGrants(t, w.call(1, 2, wantWrite(f)), show64(f)+"w")
+}
+
+// S9: two writers that take turns do not keep a reader from getting a lease.
+func TestS9ReaderBesideTwoWriters(t *testing.T) {
+	w, _, f := two(t, "")
+	w.open(3)
+	w.useTimeSlices(true, 1, 2, 3)
+	wantGrants(t, w.call(1, 1, wantWrite(f)), show64(f)+"w")
+	wantGrants(t, w.takeOver(2, 1, 1, f), show64(f)+"w")
+	wantGrants(t, w.takeOver(1, 2, 2, f), show64(f)+"w")
+	w.op(3, 1, &meta.ReadMap{Ino: f, Len: 10})
+	recall := w.wantRecall(1, show64(f)+" downgrade")
+	w.frame(1, &meta.Ack{Recall: recall.ID})
+	wantGrants(t, take[*meta.Reply](w, 3), show64(f)+"r")
+	wantGrants(t, w.call(2, 2, wantWrite(f)), show64(f)+"r")
+}
