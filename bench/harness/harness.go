@@ -30,8 +30,9 @@ type Config struct {
 	Scratch string // parent of the temporary directory; "" for the system's
 
 	Dirs      []Dir
-	Targets   []string // built-in targets; see TargetNames
-	Workloads []string // see WorkloadNames; empty for all
+	MorePeers map[string][]string // by the name of a Dir: mounts of it besides Path and Peer
+	Targets   []string            // built-in targets; see TargetNames
+	Workloads []string            // see WorkloadNames; empty for all
 	Runs      int
 
 	Files    int           // size of the metadata workloads and of the generated tree
@@ -46,6 +47,14 @@ type Config struct {
 }
 
 func (c *Config) growth() bool { return len(c.GrowthMounts)+len(c.GrowthFiles) > 0 }
+
+// peersOf returns the mounts of d besides its Path.
+func (c *Config) peersOf(d Dir) []string {
+	if d.Peer == "" {
+		return c.MorePeers[d.Name]
+	}
+	return append([]string{d.Peer}, c.MorePeers[d.Name]...)
+}
 
 func usage(hint, format string, args ...any) error {
 	return errs.E("", errs.Usage, fmt.Sprintf(format, args...), nil).WithHint(hint)
@@ -152,7 +161,7 @@ func (r *runner) compare(ctx context.Context, selected []workload, targets []*ta
 				if ctx.Err() != nil {
 					return ctx.Err()
 				}
-				if w.twoMounts && target.peer == "" || w.durable && target.volatile || failed[target] {
+				if w.peers > len(target.peers) || w.durable && target.volatile || failed[target] {
 					continue
 				}
 				r.cfg.Progress(fmt.Sprintf("[%d/%d] %s, run %d of %d, on %s", i+1, len(selected), w.name, run+1, r.cfg.Runs, target.name))

@@ -1,129 +1,210 @@
 package harness
 
 import (
+	"bytes"
 	"cmp"
-	"errors"
 	"fmt"
-	"io"
 	"os"
+	"slices"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
-// pollPause is how often a reader that is not in a tight loop looks for changes.
-const pollPause = 10 * time.Millisecond
+const (
+	// pollPause is how often a reader that is not in a tight loop looks for changes.
+	pollPause = 10 * time.Millisecond
+	// recordSize is the length of a record in a log.
+	recordSize = 100
+)
 
-// sharing measures writers alone, and while another mount uses the same files.
-func sharing(t *trial) {
-	t.do(t.command("mkdir", "log", "save", "link", "churn"))
-	sharedLog(t)
-	save := func(dir string) func(int) error {
-		return func(int) error {
-			return cmp.Or(os.WriteFile(dir+"/tmp", page, 0o644), os.Rename(dir+"/tmp", dir+"/file"))
-		}
+// step is one round of a loop.
+type step = func(i int) error
+
+// role prepares the loop of one mount. dir is the shared directory as that mount sees it.
+type role func(t *sharingTrial, c *caller, dir string, mount int) step
+
+// sharingTrial is a trial of the sharing workloads.
+type sharingTrial struct {
+	*trial
+	directories int          // how many it has used
+	open        []descriptor // to be closed after the current measurement
+	ratesAlone  map[string]Sample
+}
+
+// sharing measures writers alone, and while the trial's other mounts use the same files.
+func sharing(base *trial) {
+	t := &sharingTrial{trial: base, ratesAlone: map[string]Sample{}}
+	t.besideReaders("append 100 bytes", appendRecords, followLog)
+	t.besideReaders("save by rename", saveByRename, readSavedFile)
+	t.besideReaders("replace a symlink", replaceSymlink, readSymlink)
+	t.allWriters("create + rename + unlink", "in one directory", churnNames)
+	t.allWriters("append 100 bytes", "to one file", appendRecords)
+	if len(t.mounts) == 2 {
+		removeFreshFiles(t)
 	}
-	t.do(func() error { return save(t.path("save"))(0) })
-	t.beside("save by rename", save(t.path("save")), func(int) error {
-		data, err := os.ReadFile(t.peer + "/save/file")
-		if err == nil && len(data) != len(page) {
-			err = fmt.Errorf("read %d bytes of a saved file, want %d", len(data), len(page))
+}
+
+// openLog opens the log until the end of the current measurement.
+func (t *sharingTrial) openLog(c *caller, dir string, flags int) (log descriptor) {
+	t.do(func() (err error) {
+		if log, err = c.open(dir+"/log", flags); err == nil {
+			t.open = append(t.open, log)
 		}
 		return err
 	})
-	relink := func(i int) error {
-		return cmp.Or(os.Symlink(fmt.Sprint(i), t.path("link/tmp")), os.Rename(t.path("link/tmp"), t.path("link/current")))
-	}
-	t.do(func() error { return relink(0) })
-	t.beside("replace a symlink", relink, func(int) error {
-		_, err := os.Readlink(t.peer + "/link/current")
+	return log
+}
+
+func appendRecords(t *sharingTrial, c *caller, dir string, _ int) step {
+	log := t.openLog(c, dir, unix.O_WRONLY|unix.O_CREAT|unix.O_APPEND)
+	return func(int) error { return log.write(page[:recordSize]) }
+}
+
+func followLog(t *sharingTrial, c *caller, dir string, _ int) step {
+	log := t.openLog(c, dir, unix.O_RDONLY)
+	return func(int) error {
+		_, err := log.read()
 		return err
-	})
-	sharedDirectory(t)
-	removeFreshFiles(t)
+	}
+}
+
+func saveByRename(t *sharingTrial, c *caller, dir string, _ int) step {
+	save := func(int) error { return cmp.Or(c.writeFile(dir+"/tmp", page), c.rename(dir+"/tmp", dir+"/file")) }
+	t.do(t.repeat(1, save))
+	return save
+}
+
+func readSavedFile(_ *sharingTrial, c *caller, dir string, _ int) step {
+	return func(int) error {
+		data, err := c.readFile(dir + "/file")
+		if err == nil && !bytes.Equal(data, page) {
+			return fmt.Errorf("read %d bytes that are not the saved file", len(data))
+		}
+		return err
+	}
+}
+
+func replaceSymlink(t *sharingTrial, c *caller, dir string, _ int) step {
+	replace := func(i int) error {
+		return cmp.Or(c.symlink(fmt.Sprint(i), dir+"/tmp"), c.rename(dir+"/tmp", dir+"/current"))
+	}
+	t.do(t.repeat(1, replace))
+	return replace
+}
+
+func readSymlink(_ *sharingTrial, c *caller, dir string, _ int) step {
+	return func(int) error { return c.readlink(dir + "/current") }
+}
+
+func churnNames(_ *sharingTrial, c *caller, dir string, mount int) step {
+	return func(i int) error {
+		file := fmt.Sprint(dir, "/", mount, "-", i)
+		return cmp.Or(c.writeFile(file, nil), c.rename(file, file+".new"), c.unlink(file+".new"))
+	}
+}
+
+// outcome is the result of mounts that ran at the same time.
+type outcome struct {
+	total   Sample // the rate of all mounts together
+	rounds  []int  // by mount
+	callers []*caller
+}
+
+// rate returns the rate of a mount that made the given number of rounds.
+func (o outcome) rate(rounds int) Sample {
+	s, all := o.total, 0
+	for _, n := range o.rounds {
+		all += n
+	}
+	s.Value *= float64(rounds) / float64(all)
+	return s
+}
+
+// play runs each role on a mount of its own. They share a new directory, so
+// that no measurement inherits the state of an earlier one.
+func (t *sharingTrial) play(roles ...role) outcome {
+	t.directories++
+	dir := fmt.Sprint("/", t.directories)
+	t.do(func() error { return os.Mkdir(t.dir+dir, 0o755) })
+	o := outcome{callers: newCallers(len(roles))}
+	var loops []step
+	for i, prepare := range roles {
+		loops = append(loops, prepare(t, o.callers[i], t.mounts[i]+dir, i))
+		o.callers[i].calls = nil
+	}
+	o.rounds, o.total = t.concurrently(loops...)
+	for _, d := range t.open {
+		t.err = cmp.Or(t.err, d.close())
+	}
+	t.open = nil
+	return o
+}
+
+// alone returns the rate of a writer without other mounts. It measures each writer once.
+func (t *sharingTrial) alone(name string, writer role) Sample {
+	if _, ok := t.ratesAlone[name]; !ok {
+		t.ratesAlone[name] = t.play(writer).total
+		t.record(ops(t.prefix()+name+", alone"), t.ratesAlone[name])
+	}
+	return t.ratesAlone[name]
+}
+
+// prefix distinguishes the rows of more than two mounts.
+func (t *sharingTrial) prefix() string {
+	if len(t.mounts) == 2 {
+		return ""
+	}
+	return fmt.Sprint(len(t.mounts), " mounts: ")
 }
 
 // recordShared records a rate, and its ratio to the rate alone in the same trial.
-func (t *trial) recordShared(name string, s, alone Sample) {
+func (t *sharingTrial) recordShared(name string, s, alone Sample) {
 	t.record(ops(name), s)
 	s.Value /= alone.Value
 	t.record(Metric{Name: name + ", of the rate alone", Unit: "ratio"}, s)
 }
 
-// beside measures write alone, beside a reader that pauses, and beside one that does not.
-func (t *trial) beside(name string, write, read func(int) error) {
-	_, alone := t.concurrently(write)
-	t.record(ops(name+", alone"), alone)
-	for _, reader := range []struct {
-		name  string
-		pause time.Duration
-	}{{"polled every 10 ms", pollPause}, {"polled without pause", 0}} {
-		var reads latencies
-		counts, s := t.concurrently(write, func(i int) error {
-			time.Sleep(reader.pause)
-			return reads.time(func() error { return read(i) })
-		})
-		t.percentile(name+", "+reader.name+": slowest read", 100, reads, s)
-		s.Value *= float64(counts[0]) / float64(counts[0]+counts[1])
-		t.recordShared(name+", "+reader.name, s, alone)
-	}
-}
-
-func sharedLog(t *trial) {
-	t.do(func() error {
-		log, err := os.OpenFile(t.path("log/log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
-		if err != nil {
-			return err
-		}
-		defer log.Close()
-		follower, err := os.Open(t.peer + "/log/log")
-		if err != nil {
-			return err
-		}
-		defer follower.Close()
-		buffer := make([]byte, 1<<20)
-		t.beside("append 100 bytes", func(int) error {
-			_, err := log.Write(page[:100])
-			return err
-		}, func(i int) error {
-			var err error
-			if i == 0 { // it follows from the end
-				_, err = follower.Seek(0, io.SeekEnd)
-			} else if _, err = follower.Read(buffer); errors.Is(err, io.EOF) {
-				err = nil
-			}
-			return err
-		})
-		return t.err
-	})
-}
-
-func sharedDirectory(t *trial) {
-	const name = "create + rename + unlink"
-	var calls [2]latencies
-	churn := func(mount int, dir string) func(int) error {
+// besideReaders measures a writer beside readers that pause, and beside readers that do not.
+func (t *sharingTrial) besideReaders(name string, writer, reader role) {
+	alone := t.alone(name, writer)
+	pausing := func(t *sharingTrial, c *caller, dir string, mount int) step {
+		read := reader(t, c, dir, mount)
 		return func(i int) error {
-			file := fmt.Sprint(dir, "/churn/", mount, "-", i)
-			return calls[mount].time(func() error {
-				return cmp.Or(os.WriteFile(file, nil, 0o644), os.Rename(file, file+".new"), os.Remove(file+".new"))
-			})
+			time.Sleep(pollPause)
+			return read(i)
 		}
 	}
-	_, alone := t.concurrently(churn(0, t.dir))
-	t.record(ops(name+", alone"), alone)
-	counts, s := t.concurrently(churn(0, t.dir), churn(1, t.peer))
-	t.percentile(name+", two mounts in one directory: slowest round", 100, append(calls[0], calls[1]...), s)
-	s.Value *= float64(min(counts[0], counts[1])) / float64(counts[0]+counts[1])
-	t.recordShared(name+", the slower of two mounts in one directory", s, alone)
+	measure := func(name string, reader role) {
+		o := t.play(append([]role{writer}, slices.Repeat([]role{reader}, len(t.mounts)-1)...)...)
+		t.recordShared(name, o.rate(o.rounds[0]), alone)
+		t.record(ops(name+": slowest reader"), o.rate(slices.Min(o.rounds[1:])))
+		t.recordCalls(name+": writer's calls", o.total, o.callers[0])
+		t.recordCalls(name+": readers' calls", o.total, o.callers[1:]...)
+	}
+	measure(t.prefix()+name+", polled every 10 ms", pausing)
+	measure(t.prefix()+name+", polled without pause", reader)
 }
 
-func removeFreshFiles(t *trial) {
+// allWriters measures the same writer on every mount.
+func (t *sharingTrial) allWriters(name, where string, writer role) {
+	alone := t.alone(name, writer)
+	o := t.play(slices.Repeat([]role{writer}, len(t.mounts))...)
+	name = t.prefix() + name + " " + where
+	t.recordShared(name+", all mounts together", o.total, alone)
+	t.recordShared(name+", slowest mount", o.rate(slices.Min(o.rounds)), alone)
+	t.recordCalls(name+": calls", o.total, o.callers...)
+}
+
+func removeFreshFiles(t *sharingTrial) {
 	remove := func(mount string) Sample {
 		t.do(t.command("mkdir", "fresh"))
-		t.do(t.repeat(t.cfg.Files, func(i int) error { return os.WriteFile(fmt.Sprint(t.path("fresh/"), "/", i), nil, 0o644) }))
+		t.do(t.repeat(t.cfg.Files, func(i int) error { return os.WriteFile(fmt.Sprint(t.dir, "/fresh/", i), nil, 0o644) }))
 		s := t.observe(t.command("rm", "-rf", mount+"/fresh"))
 		s.Value = float64(t.cfg.Files) / s.Value
 		return s
 	}
 	alone := remove(t.dir)
 	t.record(ops("remove own new files"), alone)
-	t.recordShared("remove another mount's new files", remove(t.peer), alone)
+	t.recordShared("remove another mount's new files", remove(t.mounts[1]), alone)
 }

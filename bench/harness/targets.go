@@ -28,7 +28,7 @@ func TargetNames() []string {
 // target is a filesystem under measurement.
 type target struct {
 	name, dir   string
-	peer        string       // second mount, if there is one
+	peers       []string     // further mounts; those of a built-in drive are mounted on demand
 	cluster     *cluster     // of a built-in drive
 	remount     func() error // nil if the caches cannot be emptied
 	caveat      string       // how remount falls short of a fresh mount
@@ -85,7 +85,7 @@ func (e *environment) close() error {
 
 func (e *environment) setUp(ctx context.Context) (targets []*target, err error) {
 	for _, d := range e.cfg.Dirs {
-		t, err := dirTarget(d)
+		t, err := dirTarget(d, e.cfg.peersOf(d))
 		if err != nil {
 			return nil, err
 		}
@@ -112,16 +112,17 @@ func (e *environment) setUp(ctx context.Context) (targets []*target, err error) 
 	return targets, nil
 }
 
-func dirTarget(d Dir) (t *target, err error) {
+func dirTarget(d Dir, peers []string) (t *target, err error) {
 	t = &target{name: d.Name}
 	if t.dir, err = existingDir(d.Path); err != nil {
 		return nil, err
 	}
 	t.processMark = t.dir
-	if d.Peer != "" {
-		if t.peer, err = existingDir(d.Peer); err != nil {
+	for _, peer := range peers {
+		if peer, err = existingDir(peer); err != nil {
 			return nil, err
 		}
+		t.peers = append(t.peers, peer)
 	}
 	const dropCaches = "/proc/sys/vm/drop_caches"
 	canDrop := unix.Access(dropCaches, unix.W_OK) == nil
@@ -246,7 +247,10 @@ func (e *environment) setUpDrive(t *target) error {
 	if err := c.run("drive", "create", "bench"); err != nil {
 		return err
 	}
-	t.cluster, t.peer = c, t.dir+"-peer"
+	t.cluster = c
+	for i := range manyPeers {
+		t.peers = append(t.peers, fmt.Sprint(t.dir, "-peer", i))
+	}
 	t.remount = c.reattach([]string{"umount", t.dir}, []string{"mount", "bench", t.dir})
 	return c.mount(t.dir)
 }

@@ -16,8 +16,8 @@ type trial struct {
 	target *target
 	table  *Table
 	column string
-	dir    string // empty at the start
-	peer   string // dir through the second mount
+	dir    string   // empty at the start
+	mounts []string // dir through each mount that the workload uses
 	err    error
 }
 
@@ -31,13 +31,14 @@ func (t *trial) run(w workload) (err error) {
 			err = cmp.Or(err, os.RemoveAll(t.dir), t.target.flush())
 		}
 	}()
-	if w.twoMounts {
-		t.peer = filepath.Join(t.target.peer, filepath.Base(t.dir))
+	t.mounts = []string{t.dir}
+	for _, peer := range t.target.peers[:w.peers] {
+		t.mounts = append(t.mounts, filepath.Join(peer, filepath.Base(t.dir)))
 		if c := t.target.cluster; c != nil {
-			if err := c.mount(t.target.peer); err != nil {
+			if err := c.mount(peer); err != nil {
 				return err
 			}
-			defer func() { err = cmp.Or(err, c.unmount(t.target.peer)) }()
+			defer func() { err = cmp.Or(err, c.unmount(peer)) }()
 		}
 	}
 	w.run(t)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -55,7 +56,7 @@ func handOver(t *trial) {
 	}
 	findEntry := func(path, word string) error { return stat(path + "/" + word) }
 
-	mounts := [2]string{t.dir, t.peer}
+	mounts := t.mounts
 	for _, kind := range []struct {
 		name         string
 		hot          bool
@@ -89,6 +90,8 @@ func handOver(t *trial) {
 // It returns how often each ran, and a sample of their total rate.
 func (t *trial) concurrently(loops ...func(i int) error) (counts []int, s Sample) {
 	counts = make([]int, len(loops))
+	// Otherwise a loop whose call has returned would wait for the Go scheduler, and that would count as latency.
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(runtime.NumCPU() + len(loops)))
 	var total atomic.Int64
 	s = t.observe(func() error {
 		g, ctx := errgroup.WithContext(t.ctx)
@@ -119,7 +122,7 @@ func contention(t *trial) {
 		}
 	}
 	t.do(t.command("mkdir", "shared", "log", "other"))
-	_, s := t.concurrently(churn(t.dir+"/shared/a"), churn(t.peer+"/shared/b"))
+	_, s := t.concurrently(churn(t.dir+"/shared/a"), churn(t.mounts[1]+"/shared/b"))
 	t.record(ops("create + rename + unlink, two mounts in one directory"), s)
 
 	t.do(func() error {
@@ -134,7 +137,7 @@ func contention(t *trial) {
 				return err
 			},
 			func(i int) error {
-				return other.time(func() error { return writeSynced(fmt.Sprint(t.peer, "/other/", i)) })
+				return other.time(func() error { return writeSynced(fmt.Sprint(t.mounts[1], "/other/", i)) })
 			})
 		s.Value *= float64(counts[0]) / float64(counts[0]+counts[1])
 		t.record(ops("16-byte O_APPEND writes"), s)

@@ -19,13 +19,15 @@ import (
 
 // workload is a sequence of measurements that share their files.
 type workload struct {
-	name      string
-	run       func(*trial)
-	programs  []string
-	prepare   func(*sources, context.Context) error
-	twoMounts bool
-	durable   bool // meaningless without a working fsync
+	name     string
+	run      func(*trial)
+	programs []string
+	prepare  func(*sources, context.Context) error
+	peers    int  // how many mounts it needs besides the first
+	durable  bool // meaningless without a working fsync
 }
+
+const manyPeers = 15
 
 var workloads = []workload{
 	{name: "fio", run: fioJobs, programs: []string{"fio"}},
@@ -35,9 +37,10 @@ var workloads = []workload{
 	{name: "sqlite", run: sqlite, programs: []string{"sqlite3"}, durable: true},
 	{name: "npm", run: npm, programs: []string{"tar", "npm"}, prepare: (*sources).makeNPMPackage},
 	{name: "pip", run: pip, programs: []string{"tar", "pip3"}, prepare: (*sources).makeWheel},
-	{name: "handover", run: handOver, twoMounts: true},
-	{name: "sharing", run: sharing, twoMounts: true},
-	{name: "contention", run: contention, twoMounts: true},
+	{name: "handover", run: handOver, peers: 1},
+	{name: "sharing", run: sharing, peers: 1},
+	{name: "sharing16", run: sharing, peers: manyPeers},
+	{name: "contention", run: contention, peers: 1},
 }
 
 // WorkloadNames lists the workloads in the order in which they run.
@@ -50,15 +53,25 @@ func WorkloadNames() (names []string) {
 
 // selectWorkloads returns the chosen workloads, after checking that they can run.
 func selectWorkloads(cfg *Config) (selected []workload, err error) {
-	hasPeer := slices.ContainsFunc(cfg.Dirs, func(d Dir) bool { return d.Peer != "" }) ||
-		slices.Contains(cfg.Targets, "drive") || slices.Contains(cfg.Targets, "drive3")
+	peers := 0
+	for _, d := range cfg.Dirs {
+		peers = max(peers, len(cfg.peersOf(d)))
+	}
+	if slices.Contains(cfg.Targets, "drive") || slices.Contains(cfg.Targets, "drive3") {
+		peers = manyPeers
+	}
 	for _, w := range workloads {
 		named := slices.Contains(cfg.Workloads, w.name)
 		if cfg.growth() || len(cfg.Workloads) > 0 && !named {
 			continue
 		}
-		if named && w.twoMounts && !hasPeer {
-			return nil, usage("add --peer NAME=PATH or --targets drive", "workload %s needs two mounts of one filesystem", w.name)
+		if named && w.peers > peers {
+			count := "two"
+			if w.peers > 1 {
+				count = fmt.Sprint(w.peers + 1)
+			}
+			return nil, usage("add --peer NAME=PATH for each further mount, or --targets drive",
+				"workload %s needs %s mounts of one filesystem", w.name, count)
 		}
 		for _, program := range w.programs {
 			if _, err := exec.LookPath(program); err != nil {
