@@ -5,7 +5,11 @@ import (
 	"embed"
 	"encoding/json"
 	"fmt"
+	"math/rand/v2"
+	"os"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
 //go:embed fio/*.fio
@@ -15,14 +19,49 @@ func fioJobs(t *trial) {
 	t.fio("seq-write", Metric{Name: "sequential write + fsync", Unit: "MiB/s", durable: true})
 	if t.remount() {
 		t.fio("seq-read", Metric{Name: "fresh mount: sequential read", Unit: "MiB/s"})
-		t.remount()
-		t.fio("rand-read", ops("fresh mount: 4 KiB random read"))
+		t.coldRandomReads()
 	}
 	t.fio("rand-read-direct", ops("4 KiB random read, direct, depth 16"))
 	if !t.target.volatile {
 		t.fio("rand-write-fsync", durableOps("4 KiB random write + fsync"))
 		t.fio("rand-write-direct", durableOps("4 KiB random write, direct, depth 16"))
 	}
+}
+
+const (
+	// coldRegion is the least distance between cold reads on one mount. A drive caches
+	// data in pages of this size, so no read profits from another.
+	coldRegion = 256 << 10
+	coldPasses = 4
+)
+
+// coldRandomReads reads 4 KiB of each region of fio's file, in random order. Each pass has a
+// fresh mount and its own place in the regions. A fio job would soon read cached neighbors.
+func (t *trial) coldRandomReads() {
+	regions := int(t.cfg.FileSize / coldRegion)
+	var total Sample
+	for pass := range int64(coldPasses) {
+		t.remount()
+		s := t.observe(func() error { return t.readRegions(regions, pass*coldRegion/coldPasses) })
+		total = Sample{Value: total.Value + s.Value, CPU: total.CPU + s.CPU, Memory: s.Memory}
+	}
+	t.record(ops("fresh mount: 4 KiB random read"), perSecond(coldPasses*regions, total))
+}
+
+func (t *trial) readRegions(regions int, offset int64) error {
+	f, err := os.Open(t.path("data"))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if err := unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM); err != nil {
+		return err
+	}
+	order, buffer := rand.Perm(regions), make([]byte, len(page))
+	return t.repeat(regions, func(i int) error {
+		_, err := f.ReadAt(buffer, int64(order[i])*coldRegion+offset)
+		return err
+	})()
 }
 
 // fio runs one job file and records the rate that fio reports.

@@ -35,13 +35,17 @@ type Config struct {
 	Workloads []string            // see WorkloadNames; empty for all
 	Runs      int
 
-	Files    int           // size of the metadata workloads and of the generated tree
-	FileSize uint64        // size of fio's file
-	Duration time.Duration // length of each time-based measurement
-	Tree     string        // source tree to use instead of the generated one
+	Files     int           // size of the metadata workloads and of the generated tree
+	TreeFiles int           // size of the tree workload's generated tree; 0 for Files
+	FileSize  uint64        // size of fio's file
+	Duration  time.Duration // length of each time-based measurement
+	Tree      string        // source tree to use instead of the generated one
 
 	// If either list is set, the run measures growth instead of the workloads.
 	GrowthMounts, GrowthFiles []int
+
+	// Sandboxes measures the scenes instead, on the platform that BL_API_URL names.
+	Sandboxes bool
 
 	Progress func(message string)
 }
@@ -63,6 +67,10 @@ func usage(hint, format string, args ...any) error {
 func (c *Config) validate() error {
 	if c.Runs < 1 || c.Files < 10 || c.FileSize < 1<<20 || c.Duration < 10*time.Millisecond {
 		return usage("use at least --runs 1, --files 10, --size 1MiB and --duration 10ms", "the benchmark is too small")
+	}
+	if c.Sandboxes && (c.growth() || len(c.Dirs)+len(c.Targets)+len(c.Workloads) > 0 || c.Tree != "") {
+		return usage("run the other measurements with a separate command",
+			"--sandboxes takes no directories, targets, workloads, tree or growth")
 	}
 	for _, name := range c.Workloads {
 		if !slices.Contains(WorkloadNames(), name) {
@@ -100,6 +108,9 @@ func Run(ctx context.Context, cfg Config) (report *Report, err error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+	if cfg.Sandboxes {
+		return runScenes(ctx, &cfg)
+	}
 	selected, err := selectWorkloads(&cfg)
 	if err != nil {
 		return nil, err
@@ -109,12 +120,7 @@ func Run(ctx context.Context, cfg Config) (report *Report, err error) {
 		return nil, err
 	}
 	defer func() {
-		if ctx.Err() != nil {
-			err = errs.E("", errs.Canceled, "interrupted", nil)
-		}
-		if err != nil && report != nil {
-			report.note("This run is incomplete: " + err.Error())
-		}
+		err = report.conclude(ctx, err)
 		cfg.Progress("cleaning up")
 		err = errors.Join(err, env.close())
 	}()
@@ -126,8 +132,19 @@ func Run(ctx context.Context, cfg Config) (report *Report, err error) {
 	if cfg.growth() {
 		return r.report, r.measureGrowth(ctx, targets[0])
 	}
-	r.sources = &sources{dir: filepath.Join(env.dir, "sources"), cfg: &cfg}
+	r.sources = &sources{dir: filepath.Join(env.dir, "sources"), cfg: &cfg, files: cfg.Files}
 	return r.report, r.compare(ctx, selected, targets)
+}
+
+// conclude returns the error that ended a run, and notes it in the report if there is one.
+func (r *Report) conclude(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		err = errs.E("", errs.Canceled, "interrupted", nil)
+	}
+	if err != nil && r != nil {
+		r.note("This run is incomplete: " + err.Error())
+	}
+	return err
 }
 
 // runner collects the measurements of one run into a report.

@@ -2,6 +2,7 @@ package harness
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -65,6 +66,30 @@ func TestFailingTargetDoesNotStopTheOthers(t *testing.T) {
 	}
 }
 
+func TestSharingOnSixteenMounts(t *testing.T) {
+	dir := t.TempDir()
+	cfg := smallConfig(t, Dir{Name: "a", Path: dir, Peer: dir})
+	cfg.MorePeers = map[string][]string{"a": slices.Repeat([]string{dir}, 14)}
+	cfg.Workloads, cfg.Runs = []string{"sharing", "sharing16"}, 1
+	report, err := Run(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	values := map[string]float64{}
+	for _, row := range report.Tables[0].Rows {
+		values[row.Name] = row.Results["a"].Median.Value
+	}
+	const appends = "16 mounts: append 100 bytes to one file"
+	slowest, all := values[appends+", slowest mount"], values[appends+", all mounts together"]
+	if slowest <= 0 || slowest > all/15 {
+		t.Errorf("the slowest of 16 mounts has the rate %v, and all have %v", slowest, all)
+	}
+	const calls = "save by rename, polled every 10 ms: readers' calls"
+	if p99, worst := values[calls+", p99"], values[calls+", slowest"]; p99 <= 0 || p99 > worst {
+		t.Errorf("p99 is %v, and the maximum %v", p99, worst)
+	}
+}
+
 func TestBadSettings(t *testing.T) {
 	for want, change := range map[string]func(*Config){
 		"unknown workload": func(c *Config) { c.Workloads = []string{"gti"} },
@@ -73,6 +98,8 @@ func TestBadSettings(t *testing.T) {
 		"too small":        func(c *Config) { c.Runs = 0 },
 		"two mounts":       func(c *Config) { c.Workloads = []string{"handover"} },
 		"not a directory":  func(c *Config) { c.Dirs[0].Path += "/missing" },
+		"no directories":   func(c *Config) { c.Sandboxes = true },
+		"16 mounts":        func(c *Config) { c.Dirs[0].Peer, c.Workloads = c.Dirs[0].Path, []string{"sharing16"} },
 		"built-in drive":   func(c *Config) { c.GrowthMounts = []int{2} },
 	} {
 		cfg := smallConfig(t, Dir{Name: "a", Path: t.TempDir()})

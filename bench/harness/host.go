@@ -2,6 +2,7 @@ package harness
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"io/fs"
@@ -12,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
@@ -59,6 +61,21 @@ func cpuSeconds() (float64, error) {
 	stat, err := proc.Stat()
 	c := stat.CPUTotal
 	return c.User + c.Nice + c.System + c.IRQ + c.SoftIRQ, err
+}
+
+// awaitIdle waits, for at most limit, until the machine uses less than a quarter of
+// one CPU. The previous target may still be freeing what its workload has removed.
+func awaitIdle(ctx context.Context, limit time.Duration) error {
+	const interval = 100 * time.Millisecond
+	for ; limit >= interval && ctx.Err() == nil; limit -= interval {
+		before, beforeErr := cpuSeconds()
+		time.Sleep(interval)
+		after, afterErr := cpuSeconds()
+		if err := cmp.Or(beforeErr, afterErr); err != nil || after-before < interval.Seconds()/4 {
+			return err
+		}
+	}
+	return ctx.Err()
 }
 
 // residentMiB sums the memory of the other processes that have the path mark,

@@ -60,8 +60,12 @@ type Sample struct {
 
 func newReport(cfg *Config) *Report {
 	settings := fmt.Sprintf("runs: %d, duration: %v", cfg.Runs, cfg.Duration)
-	if !cfg.growth() {
-		settings += fmt.Sprintf(", files: %d, fio size: %d MiB, tree: %s", cfg.Files, cfg.FileSize>>20, cmp.Or(cfg.Tree, "generated"))
+	switch {
+	case cfg.Sandboxes:
+		settings = fmt.Sprintf("runs: %d, files: %d, size: %d MiB", cfg.Runs, cfg.Files, cfg.FileSize>>20)
+	case !cfg.growth():
+		tree := cmp.Or(cfg.Tree, fmt.Sprintf("generated, %d files", cmp.Or(cfg.TreeFiles, cfg.Files)))
+		settings += fmt.Sprintf(", files: %d, fio size: %d MiB, tree: %s", cfg.Files, cfg.FileSize>>20, tree)
 	}
 	return &Report{Version: cfg.Version, Started: time.Now().UTC().Truncate(time.Second), Machine: describeMachine(), Settings: settings}
 }

@@ -39,10 +39,10 @@ func sharing(base *trial) {
 	t.besideReaders("save by rename", saveByRename, readSavedFile)
 	t.besideReaders("replace a symlink", replaceSymlink, readSymlink)
 	t.allWriters("create + rename + unlink", "in one directory", churnNames)
-	t.allWriters("append 100 bytes", "to one file", appendRecords)
 	if len(t.mounts) == 2 {
 		removeFreshFiles(t)
 	}
+	t.checkLog(t.allWriters("append 100 bytes", "to one file", appendRecords))
 }
 
 // openLog opens the log until the end of the current measurement.
@@ -59,6 +59,17 @@ func (t *sharingTrial) openLog(c *caller, dir string, flags int) (log descriptor
 func appendRecords(t *sharingTrial, c *caller, dir string, _ int) step {
 	log := t.openLog(c, dir, unix.O_WRONLY|unix.O_CREAT|unix.O_APPEND)
 	return func(int) error { return log.write(page[:recordSize]) }
+}
+
+// checkLog fails the trial if records that all mounts appended have overwritten each other.
+func (t *sharingTrial) checkLog(o outcome) {
+	t.do(func() error {
+		info, err := os.Stat(o.dir + "/log")
+		if err == nil && info.Size() != int64(o.allRounds())*recordSize {
+			return fmt.Errorf("the log has %d bytes after %d appends of %d", info.Size(), o.allRounds(), recordSize)
+		}
+		return err
+	})
 }
 
 func followLog(t *sharingTrial, c *caller, dir string, _ int) step {
@@ -106,18 +117,23 @@ func churnNames(_ *sharingTrial, c *caller, dir string, mount int) step {
 
 // outcome is the result of mounts that ran at the same time.
 type outcome struct {
+	dir     string
 	total   Sample // the rate of all mounts together
 	rounds  []int  // by mount
 	callers []*caller
 }
 
-// rate returns the rate of a mount that made the given number of rounds.
-func (o outcome) rate(rounds int) Sample {
-	s, all := o.total, 0
+func (o outcome) allRounds() (all int) {
 	for _, n := range o.rounds {
 		all += n
 	}
-	s.Value *= float64(rounds) / float64(all)
+	return all
+}
+
+// rate returns the rate of a mount that made the given number of rounds.
+func (o outcome) rate(rounds int) Sample {
+	s := o.total
+	s.Value *= float64(rounds) / float64(o.allRounds())
 	return s
 }
 
@@ -127,7 +143,7 @@ func (t *sharingTrial) play(roles ...role) outcome {
 	t.directories++
 	dir := fmt.Sprint("/", t.directories)
 	t.do(func() error { return os.Mkdir(t.dir+dir, 0o755) })
-	o := outcome{callers: newCallers(len(roles))}
+	o := outcome{dir: t.dir + dir, callers: newCallers(len(roles))}
 	var loops []step
 	for i, prepare := range roles {
 		loops = append(loops, prepare(t, o.callers[i], t.mounts[i]+dir, i))
@@ -187,22 +203,21 @@ func (t *sharingTrial) besideReaders(name string, writer, reader role) {
 }
 
 // allWriters measures the same writer on every mount.
-func (t *sharingTrial) allWriters(name, where string, writer role) {
+func (t *sharingTrial) allWriters(name, where string, writer role) outcome {
 	alone := t.alone(name, writer)
 	o := t.play(slices.Repeat([]role{writer}, len(t.mounts))...)
 	name = t.prefix() + name + " " + where
 	t.recordShared(name+", all mounts together", o.total, alone)
 	t.recordShared(name+", slowest mount", o.rate(slices.Min(o.rounds)), alone)
 	t.recordCalls(name+": calls", o.total, o.callers...)
+	return o
 }
 
 func removeFreshFiles(t *sharingTrial) {
 	remove := func(mount string) Sample {
 		t.do(t.command("mkdir", "fresh"))
 		t.do(t.repeat(t.cfg.Files, func(i int) error { return os.WriteFile(fmt.Sprint(t.dir, "/fresh/", i), nil, 0o644) }))
-		s := t.observe(t.command("rm", "-rf", mount+"/fresh"))
-		s.Value = float64(t.cfg.Files) / s.Value
-		return s
+		return perSecond(t.cfg.Files, t.observe(t.command("rm", "-rf", mount+"/fresh")))
 	}
 	alone := remove(t.dir)
 	t.record(ops("remove own new files"), alone)

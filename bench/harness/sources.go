@@ -23,9 +23,20 @@ const (
 // sources builds the inputs of the workloads, all from one source tree, so that
 // no workload needs a network.
 type sources struct {
-	dir string
-	cfg *Config
+	dir   string
+	cfg   *Config
+	files int // in the generated tree
 }
+
+// large returns the sources of the tree workload, whose tree has a size of its own.
+func (s *sources) large() *sources {
+	if s.cfg.Tree != "" || s.cfg.TreeFiles == 0 {
+		return s
+	}
+	return &sources{dir: s.path("large"), cfg: s.cfg, files: s.cfg.TreeFiles}
+}
+
+func (s *sources) makeLargeArchive(ctx context.Context) error { return s.large().makeArchive(ctx) }
 
 func (s *sources) path(name string) string { return filepath.Join(s.dir, name) }
 
@@ -50,14 +61,14 @@ func (s *sources) makeArchive(ctx context.Context) error {
 		return s.run(ctx, []string{"tar", "-cf", archiveName, "--exclude=.git", "-C", s.cfg.Tree, "."},
 			[]string{"tar", "-xf", archiveName, "-C", treeName})
 	}
-	if err := generateTree(ctx, s.path(treeName), s.cfg.Files); err != nil {
+	if err := generateTree(ctx, s.path(treeName), s.files); err != nil {
 		return err
 	}
 	return s.run(ctx, []string{"tar", "-cf", archiveName, "-C", treeName, "."})
 }
 
 // generateTree writes the same text files on every call: nine to a directory,
-// with log-normal sizes around a median of 3 KiB, as in a typical source tree.
+// with log-normal sizes around a median of 1,800 bytes, as in the source of Go.
 func generateTree(ctx context.Context, root string, files int) error {
 	random := rand.New(rand.NewPCG(1, 2))
 	dirs := []string{root}
@@ -69,7 +80,7 @@ func generateTree(ctx context.Context, root string, files int) error {
 			}
 		}
 		var text []byte
-		for size := min(3072*math.Exp(1.5*random.NormFloat64()), 1<<20); len(text) < int(size); {
+		for size := min(1800*math.Exp(1.9*random.NormFloat64()), 3<<20); len(text) < int(size); {
 			text = fmt.Appendf(text, "value%d = compute(input%d, %d)\n", random.IntN(100), random.IntN(100), random.IntN(10000))
 		}
 		if err := os.WriteFile(fmt.Sprintf("%s/file%d.txt", dirs[len(dirs)-1], i), text, 0o644); err != nil {

@@ -38,6 +38,9 @@ type target struct {
 }
 
 func (t *target) flush() error {
+	if t.dir == "" { // it is inside sandboxes
+		return nil
+	}
 	if t.cluster != nil {
 		return t.cluster.run("sync", t.dir)
 	}

@@ -41,6 +41,7 @@ func (t *trial) run(w workload) (err error) {
 			defer func() { err = cmp.Or(err, c.unmount(peer)) }()
 		}
 	}
+	t.do(func() error { return awaitIdle(t.ctx, t.cfg.Duration) })
 	w.run(t)
 	return t.err
 }
@@ -116,15 +117,36 @@ func (t *trial) observe(step func() error) (s Sample) {
 
 // elapsed records how long step takes.
 func (t *trial) elapsed(name string, step func() error) {
-	t.record(Metric{Name: name, Unit: "s", LowerIsBetter: true}, t.observe(step))
+	t.record(seconds(name), t.observe(step))
+}
+
+// repeatedly runs a step that changes nothing for a quarter of the configured
+// duration, because once may be too short to time. It returns the mean of the runs.
+func (t *trial) repeatedly(step func() error) Sample {
+	runs := 0.0
+	s := t.observe(func() error {
+		for end := time.Now().Add(t.cfg.Duration / 4); runs == 0 || time.Now().Before(end); runs++ {
+			if err := step(); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	s.Value, s.CPU = s.Value/runs, s.CPU/runs
+	return s
 }
 
 // rate records the rate of a step that performs n operations.
 func (t *trial) rate(m Metric, n int, step func() error) {
-	s := t.observe(step)
-	s.Value = float64(n) / s.Value
-	t.record(m, s)
+	t.record(m, perSecond(n, t.observe(step)))
 }
 
+// perSecond converts the duration of n operations into their rate.
+func perSecond(n int, s Sample) Sample {
+	s.Value = float64(n) / s.Value
+	return s
+}
+
+func seconds(name string) Metric    { return Metric{Name: name, Unit: "s", LowerIsBetter: true} }
 func ops(name string) Metric        { return Metric{Name: name, Unit: "ops/s"} }
 func durableOps(name string) Metric { return Metric{Name: name, Unit: "ops/s", durable: true} }

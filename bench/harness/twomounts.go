@@ -66,7 +66,7 @@ func handOver(t *trial) {
 		{"hot file", true, overwrite, read}, {"hot directory", true, addEntry, findEntry},
 	} {
 		var looks, changes latencies
-		s := t.observe(t.repeat(t.cfg.Files/10*2, func(turn int) error {
+		s := t.observe(t.repeat(max(t.cfg.Files/20, 1)*2, func(turn int) error {
 			name, word := "/"+kind.name, fmt.Sprintf("%08d", turn)
 			if !kind.hot {
 				name += fmt.Sprint(turn / 2)

@@ -32,7 +32,7 @@ const manyPeers = 15
 var workloads = []workload{
 	{name: "fio", run: fioJobs, programs: []string{"fio"}},
 	{name: "metadata", run: metadata},
-	{name: "tree", run: sourceTree, programs: []string{"tar", "grep", "find"}, prepare: (*sources).makeArchive},
+	{name: "tree", run: sourceTree, programs: []string{"tar", "grep", "find"}, prepare: (*sources).makeLargeArchive},
 	{name: "git", run: git, programs: []string{"tar", "git"}, prepare: (*sources).makeRepository},
 	{name: "sqlite", run: sqlite, programs: []string{"sqlite3"}, durable: true},
 	{name: "npm", run: npm, programs: []string{"tar", "npm"}, prepare: (*sources).makeNPMPackage},
@@ -121,13 +121,14 @@ func metadata(t *trial) {
 		return err
 	}))
 	t.do(statAll) // a read makes the kernel ask for the access time again
-	t.rate(ops("stat, warm"), n, statAll)
-	t.rate(ops("stat of a missing name"), n, t.repeat(n, func(int) error {
+	t.record(ops("stat, warm"), perSecond(n, t.repeatedly(statAll)))
+	statMissing := t.repeat(n, func(int) error {
 		if err := stat(t.path("missing")); !errors.Is(err, fs.ErrNotExist) {
 			return cmp.Or(err, fs.ErrExist)
 		}
 		return nil
-	}))
+	})
+	t.record(ops("stat of a missing name"), perSecond(n, t.repeatedly(statMissing)))
 	t.rate(ops("create + write 4 KiB, 4 threads"), n/4*4, func() error {
 		var g errgroup.Group
 		for thread := range 4 {
@@ -135,13 +136,23 @@ func metadata(t *trial) {
 		}
 		return g.Wait()
 	})
-	t.rate(ops("rename"), n/4, t.repeat(n/4, func(i int) error { return os.Rename(file("0", i), file("0", i)+".new") }))
+	renameAll := func(from, to string) Sample {
+		rename := func(i int) error { return os.Rename(file("flat", i)+from, file("flat", i)+to) }
+		return perSecond(n, t.observe(t.repeat(n, rename)))
+	}
+	ownRenames := renameAll("", ".new")
+	t.record(ops("rename"), ownRenames)
 	t.rate(durableOps("create + write 4 KiB + fsync"), synced, t.repeat(synced, func(i int) error { return writeSynced(file("synced", i)) }))
 	t.rate(durableOps("write + fsync + rename"), synced, t.repeat(synced, func(i int) error {
 		return cmp.Or(writeSynced(t.path("synced/tmp")), os.Rename(t.path("synced/tmp"), file("synced", i)))
 	}))
 	t.do(t.command("rm", "-r", "synced", "0", "1", "2", "3"))
 	if t.remount() {
+		s := renameAll(".new", "")
+		t.record(ops("fresh mount: rename"), s)
+		s.Value /= ownRenames.Value
+		t.record(Metric{Name: "fresh mount: rename, of renaming own files", Unit: "ratio"}, s)
+		t.remount()
 		t.rate(ops("fresh mount: stat by name"), n, statAll)
 		t.remount()
 		order := rand.New(rand.NewPCG(1, 1)).Perm(n)
@@ -159,10 +170,12 @@ func sourceTree(t *trial) {
 		return err
 	}
 	t.do(t.command("mkdir", "tree"))
-	t.elapsed("untar", t.command("tar", "-xf", t.sources.path(archiveName), "-C", "tree"))
+	t.elapsed("untar", t.command("tar", "-xf", t.sources.large().path(archiveName), "-C", "tree"))
 	t.do(grep)
-	t.elapsed("grep -r, warm", grep)
-	t.elapsed("find, warm", t.command("find", "tree", "-newermt", "2100-01-01"))
+	t.record(seconds("grep -r, warm"), t.repeatedly(grep))
+	find := t.command("find", "tree", "-newermt", "2100-01-01")
+	t.do(find) // as in metadata, the reads have made the kernel drop the attributes
+	t.record(seconds("find, warm"), t.repeatedly(find))
 	t.elapsed("cp -r", t.command("cp", "-r", "tree", "copy"))
 	t.elapsed("rm -rf of own files", t.command("rm", "-rf", "copy"))
 	if t.remount() {
@@ -184,7 +197,7 @@ func git(t *trial) {
 	// git rereads every file that is not older than the index, by whole seconds.
 	t.do(t.command("sleep", "1"))
 	t.do(status)
-	t.elapsed("git status, warm", status)
+	t.record(seconds("git status, warm"), t.repeatedly(status))
 	if t.remount() {
 		t.elapsed("fresh mount: git status", status)
 	}

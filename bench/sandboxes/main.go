@@ -22,6 +22,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"agentdrive/bench/internal/platform"
 )
 
 const cleanLimit = 5 * time.Minute
@@ -48,12 +50,12 @@ func main() {
 }
 
 func run(ctx context.Context, p plan) (err error) {
-	c, err := fromEnvironment()
+	c, err := platform.FromEnvironment()
 	if err != nil {
 		return err
 	}
 	name := fmt.Sprintf("bench-%d", os.Getpid())
-	if err := c.call(ctx, "POST", c.api+"/drives", map[string]any{"metadata": map[string]any{"name": name}, "spec": struct{}{}}, nil); err != nil {
+	if err := c.CreateDrive(ctx, name); err != nil {
 		return err
 	}
 	names := make([]string, p.n)
@@ -64,22 +66,17 @@ func run(ctx context.Context, p plan) (err error) {
 	return measure(ctx, c, p, name, names)
 }
 
-func measure(ctx context.Context, c client, p plan, drive string, names []string) error {
+func measure(ctx context.Context, c platform.Client, p plan, drive string, names []string) error {
 	before, err := available()
 	if err != nil {
 		return err
 	}
 	urls := make([]string, p.n)
 	err = timed("create", names, func(i int, took func(time.Duration)) error {
-		var answer struct{ Metadata struct{ URL string } }
-		in := map[string]any{
-			"metadata": map[string]any{"name": names[i]},
-			"spec":     map[string]any{"runtime": map[string]any{"image": p.image, "memory": p.memory}},
-		}
 		begin := time.Now()
-		err := c.call(ctx, "POST", c.api+"/sandboxes", in, &answer)
+		url, err := c.CreateSandbox(ctx, names[i], p.image, p.memory)
 		took(time.Since(begin))
-		urls[i] = answer.Metadata.URL
+		urls[i] = url
 		return err
 	})
 	if err != nil {
@@ -87,7 +84,7 @@ func measure(ctx context.Context, c client, p plan, drive string, names []string
 	}
 	err = timed("mount", names, func(i int, took func(time.Duration)) error {
 		begin := time.Now()
-		err := c.call(ctx, "POST", urls[i]+"/drives/mount", map[string]any{"driveName": drive, "mountPath": "/mnt/drive"}, nil)
+		err := c.Mount(ctx, urls[i], drive, "/mnt/drive")
 		took(time.Since(begin))
 		return err
 	})
@@ -109,20 +106,13 @@ func measure(ctx context.Context, c client, p plan, drive string, names []string
 }
 
 // commands runs a command n times in the sandbox at url; each must succeed.
-func commands(ctx context.Context, c client, url, command string, n int, took func(time.Duration)) error {
+func commands(ctx context.Context, c platform.Client, url, command string, n int, took func(time.Duration)) error {
 	for range n {
-		var done struct {
-			ExitCode int
-			Logs     string
-		}
 		begin := time.Now()
-		if err := c.call(ctx, "POST", url+"/process", map[string]any{"command": command, "waitForCompletion": true}, &done); err != nil {
-			return err
+		if err := c.Run(ctx, url, command); err != nil {
+			return fmt.Errorf("%s: %w", command, err)
 		}
 		took(time.Since(begin))
-		if done.ExitCode != 0 {
-			return fmt.Errorf("%s: exit code %d: %s", command, done.ExitCode, done.Logs)
-		}
 	}
 	return nil
 }
@@ -162,23 +152,16 @@ func timed(what string, names []string, act func(i int, took func(time.Duration)
 }
 
 // clean removes the sandboxes and the drive; what was never made is no error.
-func clean(c client, drive string, names []string) error {
+func clean(c platform.Client, drive string, names []string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), cleanLimit)
 	defer cancel()
-	remove := func(url string) error {
-		err := c.call(ctx, "DELETE", url, nil, nil)
-		if err != nil && strings.Contains(err.Error(), ": 404 ") {
-			return nil
-		}
-		return err
-	}
 	err := timed("delete", names, func(i int, took func(time.Duration)) error {
 		begin := time.Now()
-		err := remove(c.api + "/sandboxes/" + names[i])
+		err := c.Delete(ctx, "/sandboxes/"+names[i])
 		took(time.Since(begin))
 		return err
 	})
-	return errors.Join(err, remove(c.api+"/drives/"+drive))
+	return errors.Join(err, c.Delete(ctx, "/drives/"+drive))
 }
 
 // available returns the host's memory that programs can have, in KiB.

@@ -25,7 +25,7 @@ type benchOptions struct {
 	runs, files                            int
 	size                                   *uint64
 	duration                               time.Duration
-	quick                                  bool
+	quick, sandboxes                       bool
 
 	workloadsGiven, runsGiven, filesGiven, durationGiven bool
 	treeGiven                                            bool
@@ -35,7 +35,7 @@ func benchCommands(in *Input) []*Command {
 	o := new(benchOptions)
 	flags := []Flag{
 		{Name: "dir", To: pairsVar(&o.dir, "NAME=PATH"), Value: "NAME=PATH", Help: "measure an existing directory (repeatable)"},
-		{Name: "peer", To: pairsVar(&o.peer, "NAME=PATH"), Value: "NAME=PATH", Help: "the same directory through a second mount, for the two-mount workloads"},
+		{Name: "peer", To: pairsVar(&o.peer, "NAME=PATH"), Value: "NAME=PATH", Help: "the same directory through another mount, for the workloads with 2 or 16 mounts (repeatable)"},
 		{
 			Name: "remount", To: pairsVar(&o.remount, "NAME=COMMAND"), Value: "NAME=COMMAND",
 			Help: "shell command that unmounts and mounts a directory, for the fresh-mount results",
@@ -51,15 +51,16 @@ func benchCommands(in *Input) []*Command {
 		},
 		{Name: "runs", To: intVar(&o.runs), Given: &o.runsGiven, Value: "N", Default: "3", Help: "runs of each workload"},
 		{
-			Name: "files", To: intVar(&o.files), Given: &o.filesGiven, Value: "N", Default: "2000",
-			Help: "number of files in the metadata workload and the generated source tree",
+			Name: "files", To: intVar(&o.files), Given: &o.filesGiven, Value: "N", Default: "4000",
+			Help: "number of files in the metadata workload and the generated source tree; unless it is given, the tree workload has 11500",
 		},
-		{Name: "size", To: sizeVar(&o.size), Value: "SIZE", Help: "size of fio's file (default: 128MiB)"},
-		{Name: "duration", To: durationVar(&o.duration), Given: &o.durationGiven, Value: "TIME", Default: "1s", Help: "length of each time-based measurement"},
+		{Name: "size", To: sizeVar(&o.size), Value: "SIZE", Help: "size of fio's file (default: 512MiB)"},
+		{Name: "duration", To: durationVar(&o.duration), Given: &o.durationGiven, Value: "TIME", Default: "2s", Help: "length of each time-based measurement"},
 		{Name: "tree", To: stringVar(&o.tree), Given: &o.treeGiven, Value: "DIR", Help: "use this source tree instead of a generated one"},
 		{Name: "quick", To: boolVar(&o.quick), Help: "change the defaults to --runs 1 --files 300 --size 32MiB --duration 300ms"},
 		{Name: "growth-mounts", To: stringVar(&o.growthMounts), Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of mounts"},
 		{Name: "growth-files", To: stringVar(&o.growthFiles), Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of files"},
+		{Name: "sandboxes", To: boolVar(&o.sandboxes), Help: "instead of the workloads, measure sandboxes that share a drive, on the platform of \"agentdrive env\""},
 		{Name: "scratch", To: stringVar(&o.scratch), Value: "DIR", Help: "where to put disk images and other temporary files (default: $TMPDIR or /tmp)"},
 		{Name: "html", To: stringVar(&o.html), Value: "FILE", Help: "also write a report with charts"},
 	}
@@ -72,7 +73,7 @@ func benchCommands(in *Input) []*Command {
 medians as Markdown tables.
 
 Without --dir, it sets up a drive, a volume, a journaled ext4 and an in-memory FUSE filesystem (the limit), and
-removes them afterwards. This requires root. Existing clusters are not touched.`,
+removes them afterwards. This requires root. Existing clusters are not touched, except by --sandboxes.`,
 		Examples: []Example{
 			{Line: "agentdrive bench --html report.html"},
 			{"agentdrive bench --dir drive=/mnt/work --dir local=/var/tmp --workloads git,sqlite", "compare two existing directories"},
@@ -120,7 +121,7 @@ func commaList(value string) []string {
 }
 
 func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
-	size := uint64(128 << 20)
+	size := uint64(512 << 20)
 	if o.quick {
 		size = 32 << 20
 		if !o.runsGiven {
@@ -136,8 +137,12 @@ func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
 	cfg = harness.Config{
 		Scratch: o.scratch, Tree: o.tree,
 		Targets: commaList(o.targets), Workloads: commaList(o.workloads),
-		Runs: o.runs, Files: o.files, FileSize: *cmp.Or(o.size, &size), Duration: o.duration,
+		Runs: o.runs, Files: o.files, FileSize: *cmp.Or(o.size, &size), Duration: o.duration, Sandboxes: o.sandboxes,
 	}
+	if !o.quick && !o.filesGiven {
+		cfg.TreeFiles = 11500 // as in the source of Go
+	}
+	cfg.MorePeers = o.morePeers()
 	var dirsErr, mountsErr, filesErr error
 	cfg.Dirs, dirsErr = o.benchDirs()
 	cfg.GrowthMounts, mountsErr = countList("growth-mounts", o.growthMounts)
@@ -151,7 +156,7 @@ func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
 			}
 		}
 	}
-	if len(cfg.Dirs)+len(cfg.Targets) == 0 {
+	if len(cfg.Dirs)+len(cfg.Targets) == 0 && !cfg.Sandboxes {
 		cfg.Targets = defaults
 	}
 	return cfg, cmp.Or(dirsErr, mountsErr, filesErr)
@@ -170,6 +175,18 @@ func (o *benchOptions) benchDirs() (dirs []harness.Dir, err error) {
 		}
 	}
 	return dirs, nil
+}
+
+// morePeers returns each directory's peers except the last, which is its Dir.Peer.
+func (o *benchOptions) morePeers() map[string][]string {
+	peers := map[string][]string{}
+	for _, p := range o.peer {
+		peers[p.name] = append(peers[p.name], p.value)
+	}
+	for name, paths := range peers {
+		peers[name] = paths[:len(paths)-1]
+	}
+	return peers
 }
 
 // countList reads positive numbers such as "16,100k,1M".
