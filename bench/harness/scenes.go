@@ -39,7 +39,7 @@ var scenes = []scene{
 	}},
 	{"git", 8, []sceneRow{
 		{"add a git worktree", []string{"register", "checkout"}},
-		{"edit, commit and status, 10 times", []string{"commit"}},
+		{"edit, commit and status, 5 times", []string{"commit"}},
 	}},
 	{"dataset", 16, []sceneRow{
 		{"read a dataset's shards", []string{"shards"}},
@@ -113,7 +113,7 @@ func (f *fleet) create(ctx context.Context, n int) error {
 	}
 	f.urls = make([]string, n)
 	// A sandbox's own files count as its memory.
-	memory := 1024 + int(f.cfg.FileSize>>20)/4 + f.cfg.Files/100
+	memory := 1024 + int(f.cfg.FileSize>>20)/2 + f.cfg.Files/100
 	return each(n, func(i int) (err error) {
 		f.urls[i], err = f.client.CreateSandbox(ctx, f.sandboxName(i), "blaxel/base-image:latest", memory)
 		return err

@@ -1,7 +1,7 @@
 # The dataset in STORE has eight shards and many samples of 16 KiB. Reading computes their checksums.
 fill() {
 	mkdir "$STORE/shards" "$STORE/samples"
-	head -c $((BYTES / 4)) /dev/urandom | split -b $((BYTES / 32)) - "$STORE/shards/"
+	head -c $((BYTES / 2)) /dev/urandom | split -b $((BYTES / 16)) - "$STORE/shards/"
 	head -c $((FILES / 4 * 16384)) /dev/urandom | split -a 5 -b 16384 - "$STORE/samples/"
 	for part in shards samples; do
 		(cd "$STORE/$part" && cksum -- *) >"$STORE/$part.sums"

@@ -2,7 +2,7 @@
 export GIT_AUTHOR_NAME=bench GIT_AUTHOR_EMAIL=bench@localhost GIT_COMMITTER_NAME=bench GIT_COMMITTER_EMAIL=bench@localhost
 repository=$STORE/repository.git
 worktree=$STORE/worktree$ME
-commits=10
+commits=5
 
 fill() {
 	files source $((FILES / 8 + 10))

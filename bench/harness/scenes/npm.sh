@@ -1,6 +1,6 @@
 # Packages of ten files come from a registry on the sandbox's own loopback address,
 # which is the same in all sandboxes. Only npm's cache is in STORE.
-packages=$(seq -f 'p%g' 1 $(((FILES + 99) / 100)))
+packages=$(seq -f 'p%g' 1 $(((FILES + 299) / 300)))
 
 registry='
 const fs = require("fs"), crypto = require("crypto");

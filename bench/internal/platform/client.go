@@ -4,6 +4,7 @@ package platform
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"strings"
+	"time"
 )
 
 // Client speaks to the platform that `agentdrive env` names.
@@ -102,8 +104,17 @@ func (c Client) Run(ctx context.Context, url, command string) error {
 		Status, Logs string
 		ExitCode     int
 	}
-	in := map[string]any{"command": command, "waitForCompletion": true}
-	if err := c.call(ctx, http.MethodPost, url+"/process", in, &done); err != nil {
+	name := strings.ToLower(rand.Text())
+	in := map[string]any{"name": name, "command": command, "waitForCompletion": true}
+	err := c.call(ctx, http.MethodPost, url+"/process", in, &done)
+	if err != nil && strings.Contains(err.Error(), "is still running") { // the sandbox waits for a minute only
+		err, done.Status = nil, "running"
+	}
+	for err == nil && done.Status == "running" {
+		time.Sleep(100 * time.Millisecond)
+		err = c.call(ctx, http.MethodGet, url+"/process/"+name, nil, &done)
+	}
+	if err != nil {
 		return err
 	}
 	if done.Status != "completed" || done.ExitCode != 0 {

@@ -51,10 +51,10 @@ func benchCommands(in *Input) []*Command {
 		},
 		{Name: "runs", To: intVar(&o.runs), Given: &o.runsGiven, Value: "N", Default: "3", Help: "runs of each workload"},
 		{
-			Name: "files", To: intVar(&o.files), Given: &o.filesGiven, Value: "N", Default: "4000",
+			Name: "files", To: intVar(&o.files), Given: &o.filesGiven, Value: "N", Default: "3000",
 			Help: "number of files in the metadata workload and the generated source tree; unless it is given, the tree workload has 11500",
 		},
-		{Name: "size", To: sizeVar(&o.size), Value: "SIZE", Help: "size of fio's file (default: 512MiB)"},
+		{Name: "size", To: sizeVar(&o.size), Value: "SIZE", Help: "size of fio's file (default: 256MiB)"},
 		{Name: "duration", To: durationVar(&o.duration), Given: &o.durationGiven, Value: "TIME", Default: "2s", Help: "length of each time-based measurement"},
 		{Name: "tree", To: stringVar(&o.tree), Given: &o.treeGiven, Value: "DIR", Help: "use this source tree instead of a generated one"},
 		{Name: "quick", To: boolVar(&o.quick), Help: "change the defaults to --runs 1 --files 300 --size 32MiB --duration 300ms"},
@@ -121,7 +121,7 @@ func commaList(value string) []string {
 }
 
 func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
-	size := uint64(512 << 20)
+	size := uint64(256 << 20)
 	if o.quick {
 		size = 32 << 20
 		if !o.runsGiven {
