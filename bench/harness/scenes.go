@@ -33,17 +33,17 @@ type sceneRow struct {
 }
 
 var scenes = []scene{
-	{"npm", 8, []sceneRow{
-		{"npm install, empty cache", []string{"download"}},
-		{"npm install, from the cache", []string{"reuse"}},
+	{"dataset", 16, []sceneRow{
+		{"read a dataset's shards", []string{"shards"}},
+		{"read a dataset's small files", []string{"samples"}},
 	}},
 	{"git", 8, []sceneRow{
 		{"add a git worktree", []string{"register", "checkout"}},
 		{"edit, commit and status, 5 times", []string{"commit"}},
 	}},
-	{"dataset", 16, []sceneRow{
-		{"read a dataset's shards", []string{"shards"}},
-		{"read a dataset's small files", []string{"samples"}},
+	{"npm", 8, []sceneRow{
+		{"npm install, empty cache", []string{"download"}},
+		{"npm install, from the cache", []string{"reuse"}},
 	}},
 }
 
