@@ -27,6 +27,7 @@ kernelInvalInode(s, own) ==
   /\ IF kern[s].known
      THEN /\ up[s]["f"].k = "read" => own = "f"                   \* its folio is locked
           /\ ~OK("C6") => (up[s]["f"].k = "mutF" => own = "f")   \* C6 skips that range
+          /\ ~OK("AwaitOverwrite") => up[s]["f"].st # "wait"     \* only an append waits for an Ack
           /\ kern' = [kern EXCEPT ![s].ka = 0]
           /\ up' = [up EXCEPT ![s] = [x \in Slots |-> IF @[x] = NoUp THEN NoUp ELSE [@[x] EXCEPT !.avo = TRUE]]]
      ELSE /\ OK("C4") => up[s]["d"].st # "wr"                     \* repeat

@@ -13,9 +13,13 @@ InOrder(s, r) == \A o \in O : relMsg[s][o] => r.pre[o]
 
 Holders(s, o, kind) == {t \in alive \ {s} : lease[t][o] >= kind}
 
+(* S9: an Acquire waits for the read that downgraded its session. *)
+Yields(s, k) == \E t \in Session, y \in Slots, o \in Objs(k) : AtLeader(t) /\ <<s, o>> \in up[t][y].downgraded
+
 gateEnter(s, x) ==
   LET r == up[s][x] IN
-  /\ r.k \in Mutations /\ r.st \in {"net", "acq"}
+  /\ r.k \notin Reads /\ r.st \in {"net", "acq"}
+  /\ r.st = "acq" => ~Yields(s, r.k)
   /\ AtLeader(s) /\ Reclaimed(s, r.k) /\ InOrder(s, r)
   /\ pend[s] = <<>>                         \* after=
   /\ IF r.cm
@@ -117,7 +121,7 @@ answerAcquire(s, x) ==
      /\ acked' = [o \in O |-> IF o \in Objs(r.k) THEN {} ELSE acked[o]]
      /\ SetUp(s, x, [r EXCEPT !.st = "acqr"])
      /\ s2c' = [s2c EXCEPT ![s] = Append(@, [t |-> "reply", x |-> x, g |-> g,
-           v |-> [o \in O |-> IF g[o] > 0 THEN ver[o] ELSE 0]])]
+           v |-> [o \in O |-> IF g[o] > 0 /\ r.k # "take" THEN ver[o] ELSE 0]])]
      /\ UNCHANGED <<ver, owed, lead, declared, alive, snap, client, ackMsg, relMsg, kern, done, bud>>
 
 (* Who owes an ack on what it wants is refused: the ack may wait for the upcall. *)
@@ -138,7 +142,8 @@ query(s, x, t, o) ==
         /\ UNCHANGED owed
      \/ /\ owed' = [owed EXCEPT ![t][o] = "down"]
         /\ s2c' = [s2c EXCEPT ![t] = Append(@, [t |-> "recall", o |-> o, m |-> "down"])]
-        /\ UNCHANGED up
+        /\ \/ UNCHANGED up      \* as when the read also waits for a third session
+           \/ Slices /\ up' = [up EXCEPT ![s][x].downgraded = @ \cup {<<t, o>>}]
   /\ UNCHANGED <<ver, lease, gate, acked, lead, declared, alive, snap, client, ackMsg, relMsg, kern, done, bud>>
 
 (* S3: the state is read under a leadership confirmed after the request came. *)
@@ -171,7 +176,7 @@ answerRead(s, x) ==
         /\ IF here THEN lease' = [lease EXCEPT ![s] = [o \in O |-> Max(@[o], g[o])]] /\ UNCHANGED snap
            ELSE snap' = [snap EXCEPT !.lease[s] = [o \in O |-> Max(@[o], g[o])]] /\ UNCHANGED lease
         /\ s2c' = [s2c EXCEPT ![s] = Append(@, [t |-> "reply", x |-> x, v |-> r.v, g |-> g])]
-     /\ SetUp(s, x, [r EXCEPT !.st = "rep"])
+     /\ SetUp(s, x, [r EXCEPT !.st = "rep", !.downgraded = {}])
      /\ UNCHANGED <<ver, gate, acked, owed, lead, declared, alive, client, ackMsg, relMsg, kern, done, bud>>
 
 (* One record of the log: taken while its session holds Write, gates or not. *)

@@ -11,10 +11,13 @@ EXTENDS Naturals, Sequences, FiniteSets, TLC
 CONSTANTS
   Session,      \* the mounts
   Starts,       \* leases at the start, a set of names: see StartLease
-  Warm,         \* kernel caches at the start: "cold", "known" (inode only), "hot"
+  Warm,         \* kernel caches at the start: "cold", "known" (inode only), "hot";
+                \* "empty" is cold, and the client core has no entries of D either
   MaxLook, MaxRead, MaxGetattr, MaxMutD, MaxMutF, MaxMutU,   \* upcalls in one behaviour
   MaxElect, MaxExpire, MaxBreak, MaxRelease, MaxForget, \* faults and events
   MaxLog,       \* unacknowledged log records of one session
+  Slices,       \* mounts use time slices (S9, C10)
+  MaxTake,      \* Acquires of D that do not hold the kernel's directory lock
   IncEpoch,     \* kernel has INC_EPOCH (>= 6.16)
   EvictCtr,     \* kernel distrusts replies older than the eviction of an inode
   Timeouts,     \* kernel timeouts may run out (FALSE: waiting for one counts as a deadlock)
@@ -57,20 +60,30 @@ NoGate == <<"none">>
 Reads == {"look", "read", "getattr"}
 Mutations == {"mutD", "mutU", "mutF"}
 Objs(k) == CASE k \in {"look", "mutU"} -> O
-             [] k = "mutD" -> {"D"}
+             [] k \in {"mutD", "take"} -> {"D"}
              [] k \in {"read", "getattr", "mutF"} -> {"F"}
              [] OTHER -> {}
 SlotOf(k) == IF k \in {"look", "mutD", "mutU"} THEN "d" ELSE "f"
 NoUp == [k |-> "-", st |-> "-", lb |-> Z, v |-> Z, c |-> No, old |-> No,
          pre |-> No, tch |-> No, q |-> [D |-> "no", F |-> "no"],
-         ke |-> FALSE, avo |-> FALSE, cm |-> FALSE]
+         ke |-> FALSE, avo |-> FALSE, cm |-> FALSE,
+         own |-> FALSE, retried |-> FALSE, downgraded |-> {}]
 (* st of an upcall: acq, acqg: Acquire sent, in the gates; acqn: the same, but it
    waits for nobody; acqr: its reply under way; self: the client recalls itself
    (D4); net: sent; conf: read from the state under a confirmed leadership; gate:
    in its gates; prop: proposed; rep: reply under way; ans: the core has its
-   answer; wr: written to the kernel, which has yet to apply it. *)
+   answer; wr: written to the kernel, which has yet to apply it; wait: held back
+   until the Ack of a recall (C10).
+   own: a lookup whose session has held Write on D since it was sent.
+   downgraded: the <<session, object>> whose Acquire waits for this read (S9). *)
 AtServer == {"acq", "acqg", "acqn", "acqr", "net", "conf", "gate", "prop", "rep"}
-Unanswered == AtServer \cup {"self"}
+Unanswered == AtServer \cup {"self", "wait"}
+
+(* A postponed recall has no effect on the client until it starts (C10). *)
+Postponed == [inv |-> "postInv", rel |-> "postRel", down |-> "postDown"]
+IsPostponed(s, o) == rec[s][o] \in {"postInv", "postRel", "postDown"}
+Started(s, o) == IF IsPostponed(s, o) THEN "no" ELSE rec[s][o]
+Usable(s, o, kind) == trust[s] /\ held[s][o] >= kind /\ Started(s, o) = "no"
 
 Other(x) == IF x = "d" THEN "f" ELSE "d"
 SetUp(s, x, r) == up' = [up EXCEPT ![s][x] = r]
@@ -83,10 +96,10 @@ Mutating(s, o) == \E x \in Slots : /\ up[s][x].k \in Mutations
                                    /\ o \in Objs(up[s][x].k)
 SelfBlocked(s, o) == OK("D4") /\ Mutating(s, o)
 CanAnswer(s, o) == /\ trust[s] /\ held[s][o] >= 1 /\ know[s][o] > 0
-                   /\ rec[s][o] \in {"no", "down"} /\ ~SelfBlocked(s, o)
+                   /\ Started(s, o) \in {"no", "down"} /\ ~SelfBlocked(s, o)
 CanMutate(s, k) == /\ trust[s] /\ Len(pend[s]) < MaxLog
                    /\ \A o \in Objs(k) : /\ held[s][o] = 2 /\ know[s][o] > 0
-                                         /\ rec[s][o] = "no" /\ ~Mutating(s, o)
+                                         /\ Started(s, o) = "no" /\ ~Mutating(s, o)
 
 -----------------------------------------------------------------------------
 (* Start states. Leases are there already, so that few operations go far. *)
@@ -105,10 +118,10 @@ Init == \E n \in StartSet, warm \in Warm :
   /\ ver = [D |-> 1, F |-> 1]
   /\ lease = [s \in Session |-> StartLease(n, s)]
   /\ held = lease
-  /\ know = [s \in Session |-> [o \in O |-> Min(lease[s][o], 1)]]
+  /\ know = [s \in Session |-> [o \in O |-> IF warm = "empty" /\ o = "D" THEN 0 ELSE Min(lease[s][o], 1)]]
   /\ kern = [s \in Session |-> [kd |-> IF warm = "hot" /\ (IncEpoch \/ lease[s].D = 2) THEN Min(lease[s].D, 1) ELSE 0,
                                 ka |-> IF warm = "hot" THEN Min(lease[s].F, 1) ELSE 0,
-                                known |-> warm # "cold"]]
+                                known |-> warm \notin {"cold", "empty"}]]
   /\ gate = [o \in O |-> NoGate] /\ acked = [o \in O |-> {}]
   /\ owed = [s \in Session |-> [o \in O |-> "no"]]
   /\ lead = 0 /\ declared = Session /\ alive = Session /\ snap = <<>>
@@ -121,5 +134,5 @@ Init == \E n \in StartSet, warm \in Warm :
   /\ done = ver
   /\ bud = [look |-> MaxLook, read |-> MaxRead, getattr |-> MaxGetattr, mutD |-> MaxMutD, mutF |-> MaxMutF,
             mutU |-> MaxMutU, elect |-> MaxElect, expire |-> MaxExpire, brk |-> MaxBreak,
-            rel |-> MaxRelease, forget |-> MaxForget, log |-> 0]
+            rel |-> MaxRelease, forget |-> MaxForget, take |-> MaxTake, log |-> 0]
 =============================================================================

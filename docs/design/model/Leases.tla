@@ -36,7 +36,8 @@ resume(s) ==
   /\ LET moved == conn[s] < lead
          again(r) ==
            CASE r.st \in {"net", "conf", "rep"} \/ (moved /\ r.st \in {"gate", "prop"}) ->
-                  [r EXCEPT !.st = "net", !.pre = No, !.tch = No, !.q = NoUp.q, !.v = IF r.cm THEN @ ELSE Z]
+                  [r EXCEPT !.st = "net", !.pre = No, !.tch = No, !.q = NoUp.q, !.downgraded = {},
+                            !.v = IF r.cm THEN @ ELSE Z]
              [] r.st \in {"acq", "acqr"} \/ (moved /\ r.st \in {"acqg", "acqn"}) -> [r EXCEPT !.st = "acq", !.pre = No]
              [] OTHER -> [r EXCEPT !.pre = No]
      IN up' = [t \in Session |-> [x \in Slots |->
@@ -44,7 +45,7 @@ resume(s) ==
   /\ conn' = [conn EXCEPT ![s] = lead]
   /\ s2c' = [s2c EXCEPT ![s] = <<>>]
   /\ ackMsg' = [ackMsg EXCEPT ![s] = No] /\ relMsg' = [relMsg EXCEPT ![s] = No]
-  /\ rec' = [rec EXCEPT ![s] = [o \in O |-> "no"]]
+  /\ rec' = [rec EXCEPT ![s] = [o \in O |-> IF ~OK("SliceStream") /\ IsPostponed(s, o) THEN @[o] ELSE "no"]]
   /\ owed' = [owed EXCEPT ![s] = [o \in O |-> "no"]]
   /\ lease' = [lease EXCEPT ![s] = [o \in O |->       \* reclaimLeases, onReclaim
         IF ~OK("ReclaimOwed") /\ rec[s][o] # "no" THEN After(held[s][o], o, "inv") ELSE held[s][o]]]
@@ -99,9 +100,9 @@ evictSession(s) ==
 -----------------------------------------------------------------------------
 (* For readable traces. *)
 Short(r) == IF r = NoUp THEN "-" ELSE [k |-> r.k, st |-> r.st, v |-> r.v, f |->
-   {z \in {"cD", "cF", "oldD", "oldF", "ke", "avo", "cm"} :
+   {z \in {"cD", "cF", "oldD", "oldF", "ke", "avo", "cm", "own"} :
       CASE z = "cD" -> r.c.D [] z = "cF" -> r.c.F [] z = "oldD" -> r.old.D [] z = "oldF" -> r.old.F
-        [] z = "ke" -> r.ke [] z = "avo" -> r.avo [] z = "cm" -> r.cm}]
+        [] z = "ke" -> r.ke [] z = "avo" -> r.avo [] z = "cm" -> r.cm [] z = "own" -> r.own}]
 View == [ver |-> ver, done |-> done, gate |-> gate, lead |-> <<lead, conn, declared, alive, snap>>,
   s |-> [s \in Session |-> [lease |-> lease[s], held |-> held[s], know |-> know[s], pend |-> pend[s],
      rec |-> <<rec[s], owed[s], ackMsg[s], relMsg[s]>>, kern |-> kern[s], trust |-> trust[s], s2c |-> s2c[s],
@@ -115,13 +116,14 @@ quiet == Quiet /\ UNCHANGED vars
 Kernel(s) == \/ \E x \in Slots : kernelApplyReply(s, x)
              \/ kernelForget(s) \/ kernelTimeout(s)
              \/ \E k \in Reads : kernelLookup(s, k)
-             \/ \E k \in Mutations, st \in {"acq", "self"} : kernelMutation(s, k, st)
+             \/ \E k \in Mutations, st \in {"acq", "self", "wait"} : kernelMutation(s, k, st)
+             \/ acquireBeforeRead(s)
 Client(s) == \/ \E k \in Reads : localRead(s, k)
              \/ \E k \in Mutations : localOp(s, k)
-             \/ onReply(s) \/ onRecall(s) \/ onQuery(s)
-             \/ \E x \in Slots : \/ answerUpcall(s, x) \/ selfRecall(s, x) \/ onGrant(s, x)
+             \/ onReply(s) \/ onRecall(s) \/ postponeRecall(s) \/ onQuery(s)
+             \/ \E x \in Slots : \/ answerUpcall(s, x) \/ selfRecall(s, x) \/ onGrant(s, x) \/ retryBlocked(s, x)
                                  \/ \E o \in O : selfForget(s, x, o) \/ selfInval(s, x, o)
-             \/ \E o \in O : invalidate(s, o) \/ ackRecall(s, o) \/ releaseLease(s, o)
+             \/ \E o \in O : endSlice(s, o) \/ invalidate(s, o) \/ ackRecall(s, o) \/ releaseLease(s, o)
 Server(s) == \/ onLog(s)
              \/ \E o \in O : onAck(s, o) \/ onRelease(s, o)
              \/ \E x \in Slots : \/ gateEnter(s, x) \/ recall(s, x) \/ propose(s, x) \/ opApplied(s, x)
@@ -153,7 +155,7 @@ LogAccepted == \A s \in Session : s \in alive /\ s \in declared /\ conn[s] = lea
   \A o \in Head(pend[s]) : lease[s][o] = 2
 \* The Write holder knows the current value: the state and its own log behind it.
 LocalTruth == \A s \in Session, o \in O :
-  s \in alive /\ trust[s] /\ held[s][o] = 2 /\ know[s][o] > 0 /\ rec[s][o] \in {"no", "down"} /\ ~Mutating(s, o)
+  s \in alive /\ trust[s] /\ held[s][o] = 2 /\ know[s][o] > 0 /\ Started(s, o) \in {"no", "down"} /\ ~Mutating(s, o)
     => know[s][o] = ver[o] + CountPend(s, o)
 \* What an application saw is in the state or in the log of a live session.
 NothingLost == \A o \in O : \/ done[o] <= ver[o]
