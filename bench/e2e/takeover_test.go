@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -123,6 +124,29 @@ func (w *takeoverWork) appends(path, other string, flags int) {
 	})
 }
 
+// workDir checks that getcwd would succeed in a process whose working directory nobody else uses.
+func (w *takeoverWork) workDir(dir string) {
+	idle := exec.Command("sleep", "infinity")
+	idle.Dir = dir
+	noError(w.t, idle.Start())
+	stop := sync.OnceFunc(func() {
+		idle.Process.Kill()
+		idle.Wait()
+	})
+	w.t.Cleanup(stop)
+	w.repeat("getcwd", func(int) error {
+		time.Sleep(100 * time.Microsecond)
+		path, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", idle.Process.Pid))
+		if err == nil && path != dir {
+			err = fmt.Errorf("the working directory is %q", path)
+		}
+		return err
+	}, func(int) error {
+		stop()
+		return nil
+	})
+}
+
 // TestDaemonKills kills the daemons of a mount and a volume at random moments, and
 // replaces them as an upgrade does. No application may notice.
 func TestDaemonKills(t *testing.T) {
@@ -132,7 +156,7 @@ func TestDaemonKills(t *testing.T) {
 	volume := newVolume(t, c, "disk", "128M")
 	pids := []int{pidOf(t, c, a), volume.attach(volume.dir).Pid}
 	locks, session := []string{lockOf(t, pids[0]), lockOf(t, pids[1])}, sessionOf(c, a)
-	must(t, a, "sh", "-c", "mkdir own shared fio && git init -q git && sqlite3 db 'create table t(mount)'")
+	must(t, a, "sh", "-c", "mkdir own shared fio idle && git init -q git && sqlite3 db 'create table t(mount)'")
 	held, err := os.Create(a + "/held")
 	noError(t, err)
 	defer held.Close()
@@ -158,6 +182,7 @@ func TestDaemonKills(t *testing.T) {
 	}
 	w.appends(a+"/own/log", b+"/own/log", 0)
 	w.appends(a+"/own/synced", b+"/own/synced", os.O_SYNC)
+	w.workDir(a + "/idle")
 	w.repeat("git", func(n int) error {
 		return try(a+"/git", "sh", "-c", fmt.Sprintf("date +%%N >f%d && git add . && git -c user.name=a -c user.email=a@example.com commit -qm x", n%20))
 	}, func(n int) error {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -129,8 +130,9 @@ func (c *conn) refreshWorkDir(w *workDir, moved map[meta.Ino]bool) {
 
 func (c *conn) lookUpNewPath(w *workDir, moved map[meta.Ino]bool) error {
 	var ancestors []meta.Ino
-	err := w.withMountRoot(func(_ int, climbed []meta.Ino) error {
-		ancestors = climbed
+	var current string
+	err := w.withMountRoot(func(_ int, climbed []meta.Ino, path string) error {
+		ancestors, current = climbed, path
 		return nil
 	})
 	if err != nil || len(ancestors) < 2 {
@@ -146,13 +148,17 @@ func (c *conn) lookUpNewPath(w *workDir, moved map[meta.Ino]bool) error {
 	if !ok {
 		return nil // it was removed or left the mount, or the servers are too old to say
 	}
-	return w.withMountRoot(func(fd int, _ []meta.Ino) error { return descend(fd, path.Names, w.ino) })
+	if strings.Join(path.Names, "/") == current {
+		return nil // after an epoch, a lookup would make getcwd fail until it is answered
+	}
+	return w.withMountRoot(func(fd int, _ []meta.Ino, _ string) error { return descend(fd, path.Names, w.ino) })
 }
 
 // withMountRoot calls fn, on an isolated thread, with the root of the
-// directory's mount and the inodes from the directory up to that root. It does
-// nothing if all the processes have left the directory.
-func (w *workDir) withMountRoot(fn func(top int, ancestors []meta.Ino) error) error {
+// directory's mount, the inodes from the directory up to that root, and the
+// kernel's path of the directory below it. It does nothing if all the processes
+// have left the directory.
+func (w *workDir) withMountRoot(fn func(top int, ancestors []meta.Ino, path string) error) error {
 	return runIsolated(func() error {
 		for _, user := range w.users {
 			fd, err := unix.Open(user.path("cwd"), dirPath, 0)
@@ -163,15 +169,23 @@ func (w *workDir) withMountRoot(fn func(top int, ancestors []meta.Ino) error) er
 				closeFD(fd)
 				continue
 			}
+			path := kernelPath(fd)
 			top, ancestors, err := climbToRoot(fd)
 			defer closeFD(top)
 			if err != nil {
 				return err
 			}
-			return fn(top, ancestors)
+			return fn(top, ancestors, strings.TrimPrefix(strings.TrimPrefix(path, kernelPath(top)), "/"))
 		}
 		return nil
 	})
+}
+
+// kernelPath returns the kernel's cached path of an isolated thread's descriptor,
+// or "" if it cannot be read. It ends in " (deleted)" if the entry was dropped.
+func kernelPath(fd int) string {
+	path, _ := os.Readlink("/proc/thread-self/fd/" + strconv.Itoa(fd))
+	return path
 }
 
 // dirPath opens a directory without a request.

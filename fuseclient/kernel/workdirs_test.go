@@ -37,3 +37,29 @@ func TestSandboxFollowsRename(t *testing.T) {
 		return box.Must("readlink /proc/self/cwd") == "/mnt/drive/new/src"
 	})
 }
+
+// After an epoch, a lookup of a working directory makes getcwd fail until it is
+// answered. So the daemon must not look up one whose path is right.
+func TestUnmovedWorkDirIsLeftAlone(t *testing.T) {
+	if !HasIncEpoch() {
+		t.Skip("needs Linux 6.16")
+	}
+	box, fs := nstest.Start(t), newMemFS()
+	d := intoSandbox(t, box, pathFS{fs, []string{"old", "src"}}, false, nil)
+	box.Must("mkdir -p /mnt/drive/old/src && cd /mnt/drive/old/src")
+	lookups := func() int {
+		fs.mu.Lock()
+		defer fs.mu.Unlock()
+		return fs.counts["lookup src"]
+	}
+	before := lookups()
+	d.conn.newEpoch()
+	dirs := workDirs(d.conn.self.dev)
+	if len(dirs) != 1 {
+		t.Fatalf("found %d working directories, want one", len(dirs))
+	}
+	must(t, d.conn.lookUpNewPath(dirs[0], map[meta.Ino]bool{0: true}))
+	if n := lookups() - before; n != 0 {
+		t.Errorf("looked it up %d times", n)
+	}
+}
