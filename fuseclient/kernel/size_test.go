@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -277,4 +278,34 @@ func TestDirectReadDuringStuckDrop(t *testing.T) {
 	s.m.conn.sequencer.finishDrops([]*pageDrop{never.drop})
 	must(t, unix.Close(fd))
 	s.end()
+}
+
+// The experiment behind an exception in docs/reference/consistency.md: these calls report the
+// end of a file without any request, even though its attributes and pages are invalidated.
+func TestTransfersEndWithoutRequest(t *testing.T) {
+	s := newFixture(t, nil)
+	ino, fd := s.cachedFile("f", "old")
+	s.file("out", "")
+	out := s.open("out", os.O_WRONLY)
+	var pipe [2]int
+	must(t, unix.Pipe2(pipe[:], unix.O_CLOEXEC))
+	defer closeFD(pipe[0])
+	defer closeFD(pipe[1])
+	<-s.fs.invalidate(s.change(ino, "old and new"), core.Inval{Ino: ino})
+	requests := func() int { return s.count(fmt.Sprint("getattr ", ino)) + s.count("read") }
+	before := requests()
+	for name, transfer := range map[string]func(off *int64) (int, error){
+		"sendfile":        func(off *int64) (int, error) { return unix.Sendfile(pipe[1], fd, off, pageSize) },
+		"copy_file_range": func(off *int64) (int, error) { return unix.CopyFileRange(fd, off, out, nil, pageSize, 0) },
+		"splice": func(off *int64) (int, error) {
+			n, err := unix.Splice(fd, off, pipe[1], nil, pageSize, 0)
+			return int(n), err
+		},
+	} {
+		off := int64(len("old"))
+		if n, err := transfer(&off); n != 0 || err != nil || requests() != before {
+			t.Errorf("%s: %d bytes after %d requests, error %v", name, n, requests()-before, err)
+		}
+	}
+	s.wantContent(fd, "old and new")
 }
