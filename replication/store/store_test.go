@@ -333,3 +333,41 @@ func TestDamagedFilesAreRefused(t *testing.T) {
 		}
 	})
 }
+
+// A key that is set and deleted in one commit needs a tombstone only if half of
+// an earlier attempt at that commit may be on disk.
+func TestShortLivedKeyLeavesNoTombstone(t *testing.T) {
+	wantTombstones(t, nil, 1)
+	wantTombstones(t, []split{{index: 2, prev: 1}}, 2)
+}
+
+func wantTombstones(t *testing.T, torn []split, want int64) {
+	s := open(t, t.TempDir())
+	commit1(t, s, 1, "old", "x")
+	s.mu.Lock()
+	s.splits = torn
+	s.mu.Unlock()
+	tx, err := s.Begin()
+	if err != nil {
+		t.Fatal(err)
+	}
+	tx.Set([]byte("new"), []byte("y"))
+	tx.Delete([]byte("new"))
+	tx.Delete([]byte("old"))
+	if err := tx.Commit(2, 1); err != nil {
+		t.Fatal(err)
+	}
+	if n := s.deleted.Load(); n != want {
+		t.Errorf("wrote %d tombstones, want %d", n, want)
+	}
+	v, err := s.View()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer v.Release()
+	for _, key := range []string{"old", "new"} {
+		if _, ok, err := v.Get([]byte(key)); ok || err != nil {
+			t.Errorf("%s exists: %v, error: %v", key, ok, err)
+		}
+	}
+}

@@ -274,10 +274,20 @@ func (t *Tx) check(index uint64) error {
 func (t *Tx) write(at Applied, sum uint64) error {
 	c := newCommit(t.view.g, at.Index)
 	defer func() { c.discard() }()
+	s := t.view.s
+	s.mu.Lock()
+	maybeTorn := len(s.splits) > 0 // half a commit may be on disk, with keys that the view lacks
+	s.mu.Unlock()
 	var err error
 	t.Each(func(key, val []byte, deleted bool) bool {
 		if deleted {
-			t.view.s.deleted.Add(1)
+			// A key that came and went within this commit needs no tombstone. Those of
+			// temporary files would slow down every scan of their directory.
+			var existed bool
+			if _, existed, err = t.GetBase(key); err != nil || !existed && !maybeTorn {
+				return err == nil
+			}
+			s.deleted.Add(1)
 		}
 		err = c.put(userKey(key), val, deleted)
 		return err == nil
