@@ -229,7 +229,7 @@ func (lt *leases) applyGrants(o *op, grants []meta.Grant) {
 		lt.touchNode(n)
 		if g.Kind > n.lease {
 			n.lease = g.Kind
-			lt.c.slicer.noteGrant(g.Ino)
+			lt.c.slicer.noteGrant(g.Ino, g.Kind)
 			if g.Kind == meta.LeaseWrite {
 				if n.extra != nil {
 					n.extra.refusedUntil = 0
@@ -261,6 +261,8 @@ func (lt *leases) ownsDirOf(body meta.Op) bool {
 	case *meta.Lookup:
 		return lt.usableLeaseOf(o.Parent) == meta.LeaseWrite
 	case *meta.ReadDir:
+		return lt.usableLeaseOf(o.Dir) == meta.LeaseWrite
+	case *meta.ListDir:
 		return lt.usableLeaseOf(o.Dir) == meta.LeaseWrite
 	}
 	return false

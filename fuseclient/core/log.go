@@ -66,7 +66,7 @@ func (lg *opLog) append(r *record) {
 	lg.bytes += r.bytes
 	lg.unsent += r.bytes
 	if lg.flushAt == 0 {
-		lg.flushAt = lg.c.now + logDelay
+		lg.flushAt = lg.c.now + lg.batchDelay()
 	}
 	for _, ino := range r.inos {
 		n := lg.c.leases.ensureNode(ino)
@@ -147,7 +147,24 @@ func (lg *opLog) sendReady() {
 	if lg.sent >= lg.last {
 		lg.flushAt = 0
 	} else {
-		lg.flushAt = lg.c.now + logDelay
+		lg.flushAt = lg.c.now + lg.batchDelay()
+	}
+}
+
+// batchDelay returns how long records are batched. While a recall is postponed
+// the servers apply them as they come, so that few are left when it starts.
+func (lg *opLog) batchDelay() Time {
+	if len(lg.c.slicer.postponed) > 0 {
+		return sliceLogDelay
+	}
+	return logDelay
+}
+
+// shortenBatch applies a batchDelay that has just become shorter to the unsent
+// records.
+func (lg *opLog) shortenBatch() {
+	if lg.sent < lg.last {
+		lg.flushAt = min(lg.flushAt, lg.recs[lg.sent-lg.acked].appendedAt+lg.batchDelay())
 	}
 }
 

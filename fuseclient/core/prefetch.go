@@ -8,6 +8,7 @@ import (
 
 const (
 	prefetchPage    = 1024      // entries per ListDir
+	takeoverPage    = 256       // entries of the first page that recalls write leases; doubles each time
 	prefetchFlight  = 8         // listings in flight for a walk
 	prefetchDir     = 2048      // entries of the largest directory that a walk lists ahead
 	prefetchMaps    = 4096      // entries of the largest directory whose maps are fetched
@@ -49,6 +50,7 @@ type dirHistory struct {
 	listings  int
 	misses    int  // since the last listing
 	contended bool // the last listing was denied leases on most files
+	takenOver bool // see takeOver
 }
 
 // listing is a ListDir in flight.
@@ -221,32 +223,36 @@ func (p *prefetcher) forwardReadDir(r *request, o *meta.ReadDir) bool {
 }
 
 // noteFileRead notes a read at the start of a file.
-func (p *prefetcher) noteFileRead(ino meta.Ino) { p.noteAccess(&p.access.reads, ino) }
+func (p *prefetcher) noteFileRead(ino meta.Ino) { p.noteAccess(&p.access.reads, ino, 0) }
 
 // noteMutation notes removals, renames and attribute changes of inodes that this
 // session did not create.
 func (p *prefetcher) noteMutation(body meta.Op) {
-	var ino meta.Ino
+	var dir, ino meta.Ino
 	switch o := body.(type) {
 	case *meta.Unlink:
-		ino = p.c.cache.lastKnownIno(nameKey{o.Parent, o.Name})
+		dir, ino = o.Parent, p.c.cache.lastKnownIno(nameKey{o.Parent, o.Name})
 	case *meta.Rmdir:
 		ino = p.c.cache.lastKnownIno(nameKey{o.Parent, o.Name})
 	case *meta.Rename:
-		ino = p.c.cache.lastKnownIno(nameKey{o.OldParent, o.OldName})
+		dir, ino = o.OldParent, p.c.cache.lastKnownIno(nameKey{o.OldParent, o.OldName})
 	case *meta.SetAttr:
 		ino = o.Ino
 	}
 	if n := p.c.leases.nodeOf(ino); n != nil && n.createSeq == 0 {
-		p.noteAccess(&p.access.changes, ino)
+		p.noteAccess(&p.access.changes, ino, dir)
 	}
 }
 
-func (p *prefetcher) noteAccess(t *trend, ino meta.Ino) {
+// noteAccess notes the use of a file. If that removes a name, from is its directory.
+func (p *prefetcher) noteAccess(t *trend, ino, from meta.Ino) {
 	p.payDebt(1)
 	ready := p.ready()
 	wasActive := t.active()
 	t.hit(ino)
+	if ready && t.active() {
+		p.takeOver(p.c.leases.nodeOf(from))
+	}
 	if !ready || wasActive || !t.active() {
 		return
 	}
@@ -284,8 +290,7 @@ func (p *prefetcher) advance() {
 // listIfNeeded lists a directory speculatively, unless that has been tried or the cache
 // has everything.
 func (p *prefetcher) listIfNeeded(dir *node) {
-	if _, listing := p.inFlight.Get(dir.ino); listing || !dir.attrValid ||
-		dir.attr.Size > prefetchMaps || p.debt >= maxDebt {
+	if !p.mayList(dir) {
 		return
 	}
 	mode := p.modeFor(dir)
@@ -293,6 +298,25 @@ func (p *prefetcher) listIfNeeded(dir *node) {
 		return
 	}
 	p.startListing(dir, true)
+}
+
+func (p *prefetcher) mayList(dir *node) bool {
+	_, listing := p.inFlight.Get(dir.ino)
+	return !listing && dir.attrValid && dir.attr.Size <= prefetchMaps && p.debt < maxDebt
+}
+
+// takeOver lists a directory in which the application is changing most files, and
+// recalls their leases from other mounts. Small ones are left to siblingLeases.
+func (p *prefetcher) takeOver(dir *node) {
+	if !p.c.leases.canMutate(dir) || dir.attr.Size <= takeoverPage/4 || !p.mayList(dir) {
+		return
+	}
+	if h, mode := p.historyOf(dir.ino), p.modeFor(dir); !h.takenOver && mode.covers(listWrite) {
+		h.takenOver = true
+		if !p.fullyCached(dir, mode) {
+			p.startListing(dir, false)
+		}
+	}
 }
 
 // fullyCached reports whether a listing in this mode would bring nothing new.
@@ -347,8 +371,12 @@ func (p *prefetcher) startListing(dir *node, speculative bool) {
 	h.listings++
 	p.debt += int(dir.attr.Size)
 	h.misses, h.contended = 0, false
+	limit := uint32(prefetchPage)
+	if !speculative && mode.covers(listWrite) {
+		limit = takeoverPage // the application works on one page while the next is recalled
+	}
 	p.requestPage(meta.ListDir{
-		Dir: dir.ino, Limit: prefetchPage, Maps: mode.covers(listMaps), Write: mode.covers(listWrite),
+		Dir: dir.ino, Limit: limit, Maps: mode.covers(listMaps), Write: mode.covers(listWrite),
 		Speculative: speculative,
 	})
 }
@@ -379,9 +407,9 @@ func (p *prefetcher) onPageReply(l *listing, res meta.Result) {
 		page := &list.Page
 		p.cachePage(l, page)
 		p.useMapsAndSubdirs(l.op, ino, list)
-		if n := len(page.Entries); !page.EOF && n > 0 && c.leases.grantedNode(l.op, ino) != nil && c.shutdown == nil {
+		if n := len(page.Entries); !page.EOF && n > 0 && c.leases.grantedDir(l.op, ino) != nil && c.shutdown == nil {
 			next := *l.body
-			next.Cookie = page.Entries[n-1].Cookie
+			next.Cookie, next.Limit = page.Entries[n-1].Cookie, min(2*next.Limit, prefetchPage)
 			p.requestPage(next)
 		}
 	}

@@ -93,6 +93,35 @@ func TestListedMapDoesNotHideOwnWrite(t *testing.T) {
 	h.wantData(h.wantResult(id).(*FilePlan), pattern(7, 100), nil)
 }
 
+// A mount that keeps removing another's files recalls the rest, and uses each page
+// although its own removals have changed the directory meanwhile.
+func TestRemovalsTakeOverTheDirectory(t *testing.T) {
+	h := withLeases(t)
+	h.step(ClusterVersion{meta.ClusterV2})
+	dir := dirAttr(1)
+	dir.Size = 2 * takeoverPage
+	h.hold(meta.LeaseWrite, dir)
+	const removed = trendThreshold / trendStep
+	for i := range removed {
+		ino := meta.Ino(100 + i)
+		h.lookup(1, fmt.Sprint("old", i), regular(ino, 0, 1), []meta.Grant{{Ino: ino, Kind: meta.LeaseWrite}})
+		h.c.cache.ensureDir(h.c.leases.nodeOf(1)).misses = -listBackoff
+		h.c.prefetch.historyOf(1).misses = 0
+		h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: fmt.Sprint("old", i)}))
+	}
+	first := one(h, sentOps(h), "operations")
+	if list, ok := first.Op.(*meta.ListDir); !ok || list.Speculative || !list.Write || list.Limit != takeoverPage {
+		t.Fatalf("sent %+v", first.Op)
+	}
+	page := filesPage(1)
+	page.Page.EOF = false
+	h.replyWithGrants(first.ID, page, []meta.Grant{{Ino: 10, Kind: meta.LeaseWrite}})
+	if next := one(h, sentOps(h), "operations").Op.(*meta.ListDir); next.Limit != 2*takeoverPage {
+		t.Errorf("the next page is %+v", next)
+	}
+	h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: "f0"}))
+}
+
 func TestNoListDirBeforeClusterV2(t *testing.T) {
 	h := withLeases(t)
 	h.step(ClusterVersion{meta.ClusterV1})

@@ -244,9 +244,10 @@ func (rp *readPlanner) retryWithLease(rd *pendingRead) bool {
 	}
 	r.leaseTries++
 	rp.releaseFile(rd.file)
-	rp.c.leases.acquire(r, []meta.Grant{{Ino: rd.args.Ino, Kind: meta.LeaseRead}}, func(error) {
-		rp.planRead(r, rd.args)
-	})
+	again := func() { rp.planRead(r, rd.args) }
+	if !rp.c.slicer.pauseRead(rd.args.Ino, again) {
+		rp.c.leases.acquire(r, []meta.Grant{{Ino: rd.args.Ino, Kind: meta.LeaseRead}}, func(error) { again() })
+	}
 	return true
 }
 

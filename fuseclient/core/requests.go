@@ -25,6 +25,9 @@ type request struct {
 
 	local bool // see Answer
 	held  bool // held back by a Quiesce
+
+	waited      bool // it was not answered in the step in which it arrived
+	readsShared bool // it reads a shared inode, and is counted in timeSlicer.openReads
 }
 
 // answer completes a request. Only the first answer counts, so an outcome that
@@ -39,7 +42,8 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, ti
 		return
 	}
 	r.done = true
-	c.slicer.noteUse(r)
+	plan, _ := result.(*FilePlan)
+	c.slicer.noteAnswer(r, plan)
 	r.op, r.write = nil, nil
 	if r.deferred {
 		return
@@ -117,6 +121,7 @@ func (c *Client) handleRequest(ev Request) {
 			c.stats.Local++
 			return
 		}
+		r.waited = true
 		c.lockDirs(r)
 	}()
 	if _, reused := c.reqs.Set(ev.ID, r); reused {
@@ -133,7 +138,7 @@ func (c *Client) handleRequest(ev Request) {
 	if c.holdBack(r) {
 		return
 	}
-	c.slicer.noteUse(r)
+	c.slicer.noteRequest(r)
 	switch o := ev.Op.(type) {
 	case *meta.Lookup, *meta.GetAttr, *meta.Readlink, *meta.ReadDir, *meta.GetXattr, *meta.ListXattr, *meta.StatFS:
 		read := func() { c.readMetadata(r, o.(meta.Op)) }

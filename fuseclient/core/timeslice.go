@@ -14,20 +14,14 @@ import (
 // servers, a postponed recall is a slow network: nothing is promised before the Ack.
 
 const (
-	// The time slices begin when the lease is granted.
-	writeSlice = Time(20e6)
-	readSlice  = Time(4e6)
-	// sliceIdle ends a time slice early, when the inode has not been used for this long.
-	sliceIdle = Time(2e6)
+	// sliceLogDelay replaces logDelay while a recall is postponed.
+	sliceLogDelay = Time(6e6)
+	// retryPause is how long a read waits before it tries again to get a lease.
+	retryPause = Time(3e6)
 	// sharedWindow is how long an inode counts as shared after a recall.
 	sharedWindow = Time(500e6)
 	// writerWindow is how long after a change the mount expects to make another.
 	writerWindow = Time(100e6)
-
-	// After maxUnusedSlices in a row, the next skippedSlices recalls start at once. Mounts
-	// that strictly take turns would otherwise wait sliceIdle for each other every time.
-	maxUnusedSlices = 2
-	skippedSlices   = 16
 
 	// maxSlicedItems is what one operation needs. Larger recalls are batches for prefetching.
 	maxSlicedItems  = 4
@@ -44,16 +38,7 @@ type timeSlicer struct {
 	lastRecall Time
 	postponed  []postponedRecall // oldest first
 	blocked    []blockedOperation
-}
-
-// sharedInode is the recent use of an inode that has been recalled. It outlives the lease.
-type sharedInode struct {
-	recalledAt Time
-	repeated   bool // the last two recalls were within sharedWindow
-	grantedAt  Time
-	usedAt     Time
-	changedAt  Time // the last request to change it
-	unused     int  // time slices in a row in which it was not used, plus the skipped ones
+	openReads  int // unanswered requests that read a shared inode
 }
 
 type postponedRecall struct {
@@ -61,9 +46,10 @@ type postponedRecall struct {
 	since Time
 }
 
-// blockedOperation needs a write lease that is being recalled, and waits for the Ack.
+// blockedOperation needs a lease that it cannot get yet.
 type blockedOperation struct {
-	ino   meta.Ino
+	ino   meta.Ino // it waits for the Ack of this inode's recall,
+	until Time     // or until this time
 	retry func()
 }
 
@@ -97,17 +83,46 @@ func (ts *timeSlicer) isBusy(ino meta.Ino) bool {
 	return s != nil && s.repeated
 }
 
-// noteUse is called when a request arrives, and when it is answered.
-func (ts *timeSlicer) noteUse(r *request) {
+// noteRequest is called when a request arrives.
+func (ts *timeSlicer) noteRequest(r *request) {
+	ts.noteUse(r, func(_ *sharedInode, changes bool) {
+		if !changes && !r.readsShared {
+			r.readsShared = true
+			ts.openReads++
+		}
+	})
+}
+
+// noteAnswer is called when a request is answered, with its plan if it is a ReadFile.
+func (ts *timeSlicer) noteAnswer(r *request, plan *FilePlan) {
+	if r.readsShared {
+		ts.openReads--
+	}
+	read, _ := r.args.(ReadFile)
+	ts.noteUse(r, func(s *sharedInode, changes bool) {
+		switch {
+		case plan != nil && read.Off+uint64(read.Len) < plan.Attr.Size:
+			s.extendRead(ts.c.now + fetchIdle)
+		case plan == nil && r.waited:
+			s.extendRead(ts.c.now + resumeIdle)
+			s.extendWrite(ts.c.now)
+		}
+		s.hasChanged = s.hasChanged || changes
+	})
+}
+
+// noteUse records the use of a request's shared inodes, and calls visit for each.
+func (ts *timeSlicer) noteUse(r *request, visit func(s *sharedInode, changes bool)) {
 	if ts.shared.Len() == 0 {
 		return
 	}
 	note := func(ino meta.Ino, changes bool) {
 		if s := ts.find(ino); s != nil {
-			s.usedAt = ts.c.now
+			s.usedAt, s.idleAt = ts.c.now, ts.c.now+sliceIdle
 			if changes {
 				s.changedAt = ts.c.now
 			}
+			visit(s, changes)
 		}
 	}
 	switch o := r.args.(type) {
@@ -127,9 +142,9 @@ func (ts *timeSlicer) noteUse(r *request) {
 }
 
 // noteGrant starts a time slice.
-func (ts *timeSlicer) noteGrant(ino meta.Ino) {
+func (ts *timeSlicer) noteGrant(ino meta.Ino, kind meta.LeaseKind) {
 	if s := ts.find(ino); s != nil {
-		s.grantedAt, s.usedAt = ts.c.now, ts.c.now
+		s.startSlice(ts.c.now, kind)
 	}
 }
 
@@ -138,12 +153,14 @@ func (ts *timeSlicer) onRecall(f *meta.Recall) {
 	for _, it := range f.Items {
 		ts.endSlice(it.Ino) // the recalls of one inode stay in order
 	}
-	if ts.sliceEnd(f) > ts.c.now {
+	p := postponedRecall{f, ts.c.now}
+	if ts.sliceEnd(p) > ts.c.now {
 		ts.c.stats.Postponed++
-		ts.postponed = append(ts.postponed, postponedRecall{f, ts.c.now})
+		ts.postponed = append(ts.postponed, p)
+		ts.c.log.shortenBatch()
 		return
 	}
-	ts.start(postponedRecall{f, ts.c.now})
+	ts.start(p)
 }
 
 // mayPostpone reports whether a recall is a Release or Downgrade for a single operation.
@@ -154,22 +171,15 @@ func (ts *timeSlicer) mayPostpone(f *meta.Recall) bool {
 }
 
 // sliceEnd returns when a recall must start unless its inodes are used again, or 0.
-func (ts *timeSlicer) sliceEnd(f *meta.Recall) (end Time) {
-	if !ts.mayPostpone(f) {
+func (ts *timeSlicer) sliceEnd(p postponedRecall) (end Time) {
+	if !ts.mayPostpone(p.frame) {
 		return 0
 	}
-	for _, it := range f.Items {
-		s := ts.find(it.Ino)
-		_, hasOpenRequest := ts.c.leases.lockedDirs.Get(it.Ino)
-		switch lease := ts.c.leases.usableLeaseOf(it.Ino); {
-		case s == nil:
-		case lease == meta.LeaseWrite && hasOpenRequest:
-			end = max(end, s.grantedAt+writeSlice)
-		case s.unused >= maxUnusedSlices:
-		case lease == meta.LeaseWrite:
-			end = max(end, min(s.grantedAt+writeSlice, s.usedAt+sliceIdle))
-		case lease == meta.LeaseRead:
-			end = max(end, min(s.grantedAt+readSlice, s.usedAt+sliceIdle))
+	for _, it := range p.frame.Items {
+		if s := ts.find(it.Ino); s != nil {
+			lease := ts.c.leases.usableLeaseOf(it.Ino)
+			waiting := lease == meta.LeaseWrite && ts.c.inval.isDirLocked(it.Ino) || lease == meta.LeaseRead && ts.openReads > 0
+			end = max(end, s.sliceEnd(lease, waiting, p.since))
 		}
 	}
 	return end
@@ -186,31 +196,23 @@ func (ts *timeSlicer) start(p postponedRecall) {
 
 // noteRecall marks an inode as shared. The recall has been waiting since the given time.
 func (ts *timeSlicer) noteRecall(ino meta.Ino, since Time) {
-	now, s := ts.c.now, ts.find(ino)
-	switch {
-	case s == nil:
-		if ts.shared.Len() >= maxSharedInodes {
-			ts.shared.Clear()
-		}
-		s = &sharedInode{changedAt: -writerWindow}
-		ts.shared.Set(ino, s)
-	case s.usedAt > since:
-		s.repeated, s.unused = true, 0
-	case s.unused >= maxUnusedSlices:
-		s.repeated, s.unused = true, (s.unused+1)%(maxUnusedSlices+skippedSlices)
-	case now > since:
-		s.repeated, s.unused = true, s.unused+1
-	default:
-		s.repeated = true
+	ts.lastRecall = ts.c.now
+	if s := ts.find(ino); s != nil {
+		s.endSlice(ts.c.now, since)
+		return
 	}
-	s.recalledAt, ts.lastRecall = now, now
+	if ts.shared.Len() >= maxSharedInodes {
+		ts.shared.Clear()
+	}
+	n := ts.c.leases.nodeOf(ino)
+	ts.shared.Set(ino, newSharedInode(ts.c.now, n != nil && (n.dir != nil || n.attr.IsDir())))
 }
 
 // startIf starts the postponed recalls that match.
-func (ts *timeSlicer) startIf(match func(*meta.Recall) bool) {
+func (ts *timeSlicer) startIf(match func(postponedRecall) bool) {
 	for i := 0; i < len(ts.postponed); {
 		p := ts.postponed[i]
-		if !match(p.frame) {
+		if !match(p) {
 			i++
 			continue
 		}
@@ -221,13 +223,13 @@ func (ts *timeSlicer) startIf(match func(*meta.Recall) bool) {
 
 // endSlice starts the postponed recall of an inode, if there is one.
 func (ts *timeSlicer) endSlice(ino meta.Ino) {
-	ts.startIf(func(f *meta.Recall) bool {
-		return slices.ContainsFunc(f.Items, func(it meta.RecallItem) bool { return it.Ino == ino })
+	ts.startIf(func(p postponedRecall) bool {
+		return slices.ContainsFunc(p.frame.Items, func(it meta.RecallItem) bool { return it.Ino == ino })
 	})
 }
 
 func (ts *timeSlicer) runTimers() {
-	ts.startIf(func(f *meta.Recall) bool { return ts.sliceEnd(f) <= ts.c.now })
+	ts.startIf(func(p postponedRecall) bool { return ts.sliceEnd(p) <= ts.c.now })
 	if ts.shared.Len() > 0 && ts.c.now-ts.lastRecall >= sharedWindow {
 		ts.shared.Clear()
 	}
@@ -235,7 +237,12 @@ func (ts *timeSlicer) runTimers() {
 
 func (ts *timeSlicer) timers(want func(Time)) {
 	for _, p := range ts.postponed {
-		want(max(ts.sliceEnd(p.frame), ts.c.now+1))
+		want(max(ts.sliceEnd(p), ts.c.now+1))
+	}
+	for _, b := range ts.blocked {
+		if b.until != 0 {
+			want(max(b.until, ts.c.now+1))
+		}
 	}
 }
 
@@ -248,19 +255,30 @@ func (ts *timeSlicer) awaitAck(wants []meta.Grant, retry func()) bool {
 	for _, w := range wants {
 		if s := ts.find(w.Ino); s != nil && ts.c.leases.hasPendingRecall(w.Ino) {
 			s.unused = 0
-			ts.blocked = append(ts.blocked, blockedOperation{w.Ino, retry})
+			ts.blocked = append(ts.blocked, blockedOperation{ino: w.Ino, retry: retry})
 			return true
 		}
 	}
 	return false
 }
 
-// retryBlocked continues the operations whose recalls have ended, and reports whether
+// pauseRead holds back a read that got no lease on a shared inode. A writer is then waiting
+// for the other readers, and repeating the read at once would only slow them down. It
+// reports whether retry will be called.
+func (ts *timeSlicer) pauseRead(ino meta.Ino, retry func()) bool {
+	if ts.find(ino) == nil {
+		return false
+	}
+	ts.blocked = append(ts.blocked, blockedOperation{until: ts.c.now + retryPause, retry: retry})
+	return true
+}
+
+// retryBlocked continues the operations whose waits have ended, and reports whether
 // there were any.
 func (ts *timeSlicer) retryBlocked() bool {
 	var due []blockedOperation
 	ts.blocked = slices.DeleteFunc(ts.blocked, func(b blockedOperation) bool {
-		if ts.c.leases.hasPendingRecall(b.ino) {
+		if ts.c.leases.hasPendingRecall(b.ino) || b.until > ts.c.now {
 			return false
 		}
 		due = append(due, b)

@@ -88,7 +88,7 @@ func TestTimeSlicesAreAnnounced(t *testing.T) {
 // C10: a busy holder keeps working locally, but only until its time slice ends.
 func TestBusyHolderPostponesRecall(t *testing.T) {
 	h := sharing(t, meta.ClusterV3)
-	end := h.now + writeSlice
+	end := h.now + dirSlice
 	h.recallDir(2, meta.RecallRelease)
 	for h.now < end {
 		h.wantNoRecallStarted()
@@ -105,6 +105,7 @@ func TestBusyHolderPostponesRecall(t *testing.T) {
 func TestIdleHolderEndsItsTimeSlice(t *testing.T) {
 	h := sharing(t, meta.ClusterV3)
 	h.recallDir(2, meta.RecallRelease)
+	h.wantResult(h.request(&meta.GetAttr{Ino: sharedDir}))
 	h.advance(sliceIdle - 1)
 	h.wantNoRecallStarted()
 	h.advance(1)
@@ -128,7 +129,7 @@ func TestUnusedTimeSlicesAreSkipped(t *testing.T) {
 	for i := range uint64(maxUnusedSlices) {
 		h.recallDir(2+i, meta.RecallRelease)
 		h.wantNoRecallStarted()
-		h.advance(sliceIdle)
+		h.advance(resumeIdle)
 		h.wantAck()
 		h.ownDir(sharedDir)
 	}
@@ -141,7 +142,7 @@ func TestPostponedRecallEndsWithItsStream(t *testing.T) {
 	h := sharing(t, meta.ClusterV3)
 	h.recallDir(2, meta.RecallRelease)
 	h.streamDown()
-	h.advance(writeSlice)
+	h.advance(dirSlice)
 	h.wantNoRecallStarted()
 }
 
@@ -163,5 +164,128 @@ func TestRepliesUnderOwnWriteLease(t *testing.T) {
 		if cached := len(sentOps(h)) == 0; cached == lost {
 			t.Errorf("lease lost meanwhile: %v, reply cached: %v", lost, cached)
 		}
+	}
+}
+
+// The servers apply most of a time slice's log before it ends.
+func TestLogIsSentDuringTimeSlice(t *testing.T) {
+	h := sharing(t, meta.ClusterV3)
+	start := h.now
+	h.wantResult(h.request(createIn(sharedDir, "first")))
+	h.recallDir(2, meta.RecallRelease)
+	for h.now-start < sliceLogDelay {
+		if records := h.records(); len(records) > 0 {
+			t.Fatalf("sent %d records after %d ns", len(records), h.now-start)
+		}
+		h.advance(sliceIdle / 2)
+		h.wantResult(h.request(&meta.GetAttr{Ino: sharedDir}))
+	}
+	h.wantNoRecallStarted()
+	h.record()
+}
+
+// A mount that has waited long for its turn takes a shorter one.
+func TestTimeSliceShrinksAfterLongWait(t *testing.T) {
+	h := sharing(t, meta.ClusterV3)
+	h.recallDir(2, meta.RecallRelease)
+	h.advance(resumeIdle)
+	h.wantAck()
+	id := h.request(&meta.SetAttr{Ino: sharedDir})
+	acquire := h.op()
+	h.advance(2 * turnWait)
+	h.replyWithGrants(acquire.ID, &meta.AcquireResult{Attrs: []meta.Attr{dirAttr(sharedDir)}},
+		[]meta.Grant{{Ino: sharedDir, Kind: meta.LeaseWrite}})
+	h.wantResult(id)
+	end := h.now + dirSlice/2
+	h.recallDir(3, meta.RecallRelease)
+	for h.now < end {
+		h.wantNoRecallStarted()
+		h.wantResult(h.request(&meta.GetAttr{Ino: sharedDir}))
+		h.advance(sliceIdle / 2)
+	}
+	h.wantAck()
+}
+
+// A slow reply does not use up the time slice before the first change.
+func TestTimeSliceOutlastsSlowListing(t *testing.T) {
+	h := sharing(t, meta.ClusterV3)
+	h.recallDir(2, meta.RecallRelease)
+	h.advance(resumeIdle)
+	h.wantAck()
+	h.hold(meta.LeaseWrite, dirAttr(sharedDir))
+	id := h.request(createIn(sharedDir, "first"))
+	listing := h.op()
+	h.recallDir(3, meta.RecallRelease)
+	h.advance(dirSlice + sliceIdle)
+	h.reply(listing.ID, &meta.DirResult{EOF: true})
+	h.wantResult(id)
+	for end := h.now + minWriteSlice; h.now < end; h.advance(sliceIdle / 2) {
+		h.wantNoRecallStarted()
+		h.wantResult(h.request(createIn(sharedDir, fmt.Sprint(h.now))))
+	}
+	h.wantAck()
+}
+
+const sharedFile = meta.Ino(7)
+
+// following returns a client that has lost the read lease on sharedFile once.
+func following(t *testing.T) (*harness, *meta.MapResult) {
+	h := withLeases(t)
+	h.step(ClusterVersion{meta.ClusterV3})
+	content := mapOf(regular(sharedFile, 100, 3), pattern(0, 100))
+	h.hold(meta.LeaseRead, content.Attr)
+	h.recallFile(1)
+	h.wantAck()
+	return h, content
+}
+
+func (h *harness) recallFile(id uint64) {
+	h.frame(&meta.Recall{ID: id, Items: []meta.RecallItem{{Ino: sharedFile, Mode: meta.RecallRelease}}})
+}
+
+// A reader keeps its lease for all the requests of one system call, within a limit.
+func TestReaderFinishesItsCall(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		length uint32
+		wait   Time // for the map
+		keeps  Time // after the answer
+	}{
+		{"to the end of the file", 100, readSlice / 2, sliceIdle},
+		{"a part of the file", 50, readSlice / 2, fetchIdle},
+		{"after a slow reply", 50, maxReadSlice - 1, 1},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			h, content := following(t)
+			h.hold(meta.LeaseRead, content.Attr)
+			h.recallFile(2)
+			id := h.request(ReadFile{Ino: sharedFile, Len: c.length})
+			readMap := h.op()
+			h.advance(c.wait)
+			h.reply(readMap.ID, content)
+			if !h.wantResult(id).(*FilePlan).Keep {
+				t.Fatal("the read has lost its lease")
+			}
+			h.advance(c.keeps - 1)
+			h.wantNoRecallStarted()
+			h.advance(1)
+			h.wantAck()
+		})
+	}
+}
+
+// A read that gets no lease on a shared file tries again after a pause.
+func TestReadPausesWithoutLease(t *testing.T) {
+	h, content := following(t)
+	id := h.request(ReadFile{Ino: sharedFile, Len: 100})
+	h.reply(h.op().ID, content)
+	h.advance(retryPause - 1)
+	if ops := sentOps(h); len(ops) > 0 {
+		t.Fatalf("sent %+v during the pause", ops[0].Op)
+	}
+	h.advance(1)
+	h.replyWithGrants(h.op().ID, content, readGrants(sharedFile))
+	if !h.wantResult(id).(*FilePlan).Keep {
+		t.Error("the read has no lease")
 	}
 }

@@ -214,8 +214,7 @@ func (d *drive) allShareDirectory(dir meta.Ino, se *session) bool {
 }
 
 func (a *acquireRequest) attributesAreStale() bool {
-	return a.se.log.lastRemoval >= a.token ||
-		slices.ContainsFunc(a.wants, func(w meta.Grant) bool { return a.se.mayHaveChanged(w.Ino, a.token) })
+	return slices.ContainsFunc(a.wants, func(w meta.Grant) bool { return a.se.mayHaveChanged(w.Ino, a.token) })
 }
 
 // grantWanted grants one wanted lease, or a weaker one, or none.

@@ -17,7 +17,7 @@ const (
 
 	// maxSlicingWriters is how many sessions may take turns at writing one inode. More of
 	// them would wait too long for each other.
-	maxSlicingWriters = 3
+	maxSlicingWriters = 4
 )
 
 // contentionWindow is how close the changes of two sessions must be to conflict: 2 s.
@@ -25,6 +25,10 @@ func (e *env) contentionWindow() Time { return e.cfg.TTL * 2 / 15 }
 
 // contentionPenalty is how long leases are withheld after a conflict: 30 s.
 func (e *env) contentionPenalty() Time { return e.cfg.TTL * 2 }
+
+// crowdPenalty replaces contentionPenalty for sessions that use time slices, because it costs
+// them little to try again: 2 s.
+func (e *env) crowdPenalty() Time { return e.contentionWindow() }
 
 // promotionQuiet is how long no other session must have used a directory before one session
 // may take it over: 1 s.
@@ -106,7 +110,7 @@ func (c *contention) recordDirChange(dir meta.Ino, se *session) {
 	if a.changes > 0 && a.lastWriter != se.ID {
 		bothShare := a.lastWriterShares && se.sharesDirectories()
 		if c.now-a.lastChange <= c.contentionWindow() && !bothShare {
-			c.penalize(&a.noLeasesUntil)
+			c.penalize(&a.noLeasesUntil, c.contentionPenalty())
 		}
 		a.changes, a.lastOtherUse = 0, c.now
 	}
@@ -127,7 +131,7 @@ func (c *contention) recordWriteRecall(ino meta.Ino) {
 	copy(a.writeRecalls[:], a.writeRecalls[1:])
 	a.writeRecalls[maxWriteRecalls-1] = c.now
 	if c.now-a.writeRecalls[0] <= c.contentionWindow() {
-		c.penalize(&a.noWriteLeaseUntil)
+		c.penalize(&a.noWriteLeaseUntil, c.contentionPenalty())
 	}
 }
 
@@ -141,9 +145,9 @@ func (c *contention) recordWriter(attr *meta.Attr, se *session) {
 	switch {
 	case len(a.writers) <= maxSlicingWriters:
 	case attr.IsDir():
-		c.penalize(&a.noLeasesUntil)
+		c.penalize(&a.noLeasesUntil, c.crowdPenalty())
 	default:
-		c.penalize(&a.noWriteLeaseUntil)
+		c.penalize(&a.noWriteLeaseUntil, c.crowdPenalty())
 	}
 }
 
@@ -160,15 +164,15 @@ func (c *contention) recordContentRead(ino meta.Ino, se *session) {
 		}
 	}
 	if others > 1 {
-		c.penalize(&c.activity(ino).noWriteLeaseUntil)
+		c.penalize(&c.activity(ino).noWriteLeaseUntil, c.crowdPenalty())
 	}
 }
 
-func (c *contention) penalize(until *Time) {
+func (c *contention) penalize(until *Time, duration Time) {
 	if *until <= c.now {
 		c.stats.Contended++
 	}
-	*until = c.now + c.contentionPenalty()
+	*until = max(*until, c.now+duration)
 }
 
 // isIdle reports whether the entries of a directory have not changed lately. A reader of an

@@ -180,7 +180,8 @@ func (g *grantBuilder) inodeIsCurrent(ino meta.Ino) bool {
 // mayHaveChanged reports whether the attributes that a read of the session returned for an
 // inode may be stale.
 func (se *session) mayHaveChanged(ino meta.Ino, read Token) bool {
-	return se.drive.changes.changedSince(latchKey{ino: ino}, read) || se.log.lastRemoval >= read
+	return se.drive.changes.changedSince(latchKey{ino: ino}, read) ||
+		se.log.lastRemoval >= read && se.leaseKind(ino) == meta.LeaseWrite
 }
 
 func (g *grantBuilder) countRefusal() { g.se.drive.stats.Grants[meta.LeaseNone]++ }

@@ -61,3 +61,18 @@ func TestListingTakesOverFiles(t *testing.T) {
 		t.Fatalf("grants %s", grants(reply))
 	}
 }
+
+// A removal in the session's log concerns only inodes on which it has the write lease.
+func TestOwnRemovalDuringListing(t *testing.T) {
+	w, d, f := two(t, "")
+	w.call(1, 1, wantWrite(1))
+	w.call(1, 2, wantWrite(f))
+	w.hold = holdReads
+	w.op(1, 3, &meta.ListDir{Dir: 1, Limit: 10, Write: true})
+	stale := w.readByHand()
+	w.hold = nil
+	w.frame(1, &meta.Log{First: 1, Records: []meta.LogRecord{{Now: 1, Op: &meta.Unlink{Parent: 1, Name: "f"}}}})
+	take[*meta.LogAck](w, 1)
+	w.step(stale)
+	wantGrants(t, take[*meta.Reply](w, 1), show64(d)+"w")
+}

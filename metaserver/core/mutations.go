@@ -152,7 +152,12 @@ func (m *mutation) planRecalls() []recallTarget {
 				continue
 			}
 			m.recalled = append(m.recalled, recalledKey{l.holder, key})
-			targets = append(targets, recallTarget{holder: l.holder, ino: key.ino, mode: mode, names: names})
+			target := recallTarget{holder: l.holder, ino: key.ino, mode: mode, names: names}
+			if l.holder.sharesDirectories() && d.contention.deniesLeases(key.ino) {
+				// Otherwise every change of a crowded directory would ask each holder again.
+				target.mode, target.names = meta.RecallRelease, nil
+			}
+			targets = append(targets, target)
 		}
 	}
 	for _, n := range m.touched.Names {

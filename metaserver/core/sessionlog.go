@@ -22,7 +22,8 @@ type sessionLog struct {
 	waiters  []logWaiter
 
 	// lastRemoval is the changeLog stamp of the last record that removed a name. Records do
-	// not say which inode lost it, so older reads of this session are stale for all inodes.
+	// not say which inode lost it, so older reads of this session are stale for all inodes
+	// on which it has the write lease.
 	lastRemoval Token
 }
 

@@ -121,3 +121,26 @@ func TestS9ReaderBesideTwoWriters(t *testing.T) {
 	wantGrants(t, take[*meta.Reply](w, 3), show64(f)+"r")
 	wantGrants(t, w.call(2, 2, wantWrite(f)), show64(f)+"r")
 }
+
+// S9: the readers of a crowded directory give up their leases at its next change, so that
+// later changes need no recall. It is leased again soon.
+func TestS9CrowdedDirectory(t *testing.T) {
+	w, d, _ := two(t, "")
+	w.useTimeSlices(true, 1, 2)
+	wantGrants(t, w.call(2, 1, &meta.GetAttr{Ino: d}), show64(d)+"r")
+	contention := &w.s.sessions.byID[w.ids[1]].drive.contention
+	for id := range meta.SessionID(maxSlicingWriters + 1) {
+		writer := &session{}
+		writer.ID = id
+		contention.recordWriter(&meta.Attr{Ino: d, Mode: meta.ModeDir}, writer)
+	}
+	w.op(1, 1, mkdirIn(d, "a"))
+	recall := w.wantRecall(2, show64(d)+" release")
+	w.frame(2, &meta.Ack{Recall: recall.ID})
+	made(t, take[*meta.Reply](w, 1))
+	wantGrants(t, w.call(2, 2, &meta.Lookup{Parent: d, Name: "none"}), "")
+	made(t, w.call(1, 2, mkdirIn(d, "b")))
+	w.nothing(2)
+	w.later(w.s.crowdPenalty())
+	wantGrants(t, w.call(2, 3, &meta.Lookup{Parent: d, Name: "none"}), show64(d)+"r")
+}
