@@ -123,6 +123,7 @@ func (c *Client) Step(now Time, ev Event) []Effect {
 		c.wb.startUploads()
 		c.sendPending()
 	}
+	c.wb.startUploads() // sending may have closed the open block
 	c.advanceShutdown()
 	c.ses.updateAwaiting()
 	c.setTimer()
@@ -227,6 +228,7 @@ func (c *Client) setTimer() {
 		if e := c.wb.buf.aged.Front(); e != nil {
 			want(e.Value.(*file).dirtySince + c.cfg.DirtyAge)
 		}
+		want(c.wb.open.closeAt)
 		if len(c.ops.delayed) > 0 {
 			want(c.ops.delayed[0].at)
 		}

@@ -141,7 +141,7 @@ func (c *Client) setAttrLocal(r *request, o *meta.SetAttr, n *node) {
 	if o.Set&meta.SetSize != 0 {
 		c.wb.beforeTruncate(o.Ino, o.Size)
 	} else {
-		c.wb.logBufferedData(o.Ino)
+		c.wb.logIntoOpenBlock(o.Ino)
 	}
 	now := c.leases.nextTimestamp(n)
 	if err := stampAt(now).SetAttr(&n.attr, o); err != nil {

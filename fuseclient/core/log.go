@@ -60,6 +60,7 @@ type logWaiter struct {
 
 // append assigns the next sequence number to a record and adds it to the log.
 func (lg *opLog) append(r *record) {
+	lg.c.wb.closeBlockBefore(r)
 	lg.last++
 	r.seq, r.appendedAt, r.bytes = lg.last, lg.c.now, recordBytes(r.op)
 	lg.recs = append(lg.recs, r)
@@ -363,9 +364,11 @@ func recordBytes(op meta.Op) int {
 }
 
 // lastSeq returns the last log record that changes the inode and is not durable
-// yet, or 0.
+// yet, or 0. Whatever is ordered after that record also follows all records of
+// the blocks that the inode shares.
 func (lg *opLog) lastSeq(ino meta.Ino) uint64 {
 	if n := lg.c.leases.nodeOf(ino); n != nil && n.lastSeq > lg.acked {
+		lg.c.wb.closeBlockThrough(n.lastSeq)
 		return n.lastSeq
 	}
 	return 0

@@ -88,12 +88,17 @@ func (wb *writeBack) publishChunk(f *file, off uint64) {
 }
 
 func (wb *writeBack) publishSegments(f *file, segs []*segment, before, inline int) {
-	for _, p := range wb.makeParts(f, segs, before, inline) {
+	wb.uploadEach(wb.makeParts(f, segs, before, inline))
+	wb.advance(f)
+}
+
+// uploadEach stores the blocks of parts that share none.
+func (wb *writeBack) uploadEach(parts []*part) {
+	for _, p := range parts {
 		if p.upload != nil {
 			wb.uploadParts(p.upload)
 		}
 	}
-	wb.advance(f)
 }
 
 // makeParts turns segments that were removed from f.dirty into parts. before is

@@ -1,17 +1,35 @@
 package core
 
-// packer collects the data of small files that are published at the same time
-// into shared blocks.
+// packer collects the data of small files into a shared block.
 type packer struct {
-	parts []*part
+	block *upload // nil while it is empty
 	bytes int
-	files []*file
+}
+
+// add moves a part from its own block to the shared one.
+func (k *packer) add(p *part) {
+	if k.block == nil {
+		k.block = p.upload
+	} else {
+		k.block.parts = append(k.block.parts, p)
+		p.upload = k.block
+	}
+	for i := range p.spans {
+		p.spans[i].blockOff += uint32(k.bytes)
+	}
+	k.bytes += p.bytes
+}
+
+// mayShare reports whether a part is small enough for a shared block.
+func (wb *writeBack) mayShare(p *part) bool {
+	return p.upload != nil && p.bytes <= wb.c.cfg.BlockSize/4
 }
 
 // publishAged starts to publish the data that is older than DirtyAge. If there
 // is any, it includes data of half that age, so that more files share a block.
 func (wb *writeBack) publishAged() {
 	var k packer
+	var files []*file
 	age := wb.c.cfg.DirtyAge
 	for e := wb.buf.aged.Front(); e != nil; e = wb.buf.aged.Front() {
 		f := e.Value.(*file)
@@ -25,10 +43,11 @@ func (wb *writeBack) publishAged() {
 		default:
 			age = wb.c.cfg.DirtyAge / 2
 			wb.publishShared(f, &k)
+			files = append(files, f)
 		}
 	}
 	wb.uploadShared(&k)
-	for _, f := range k.files {
+	for _, f := range files {
 		wb.advance(f)
 	}
 }
@@ -45,40 +64,32 @@ func (wb *writeBack) publishShared(f *file, k *packer) {
 			blocks = append(blocks, p)
 		}
 	}
-	if free && len(blocks) == 1 && blocks[0].bytes <= wb.c.cfg.BlockSize/4 {
-		if k.bytes+blocks[0].bytes > wb.c.cfg.BlockSize {
-			wb.uploadShared(k)
-		}
-		k.parts = append(k.parts, blocks[0])
-		k.bytes += blocks[0].bytes
-	} else {
-		for _, p := range blocks {
-			wb.uploadParts(p.upload)
-		}
+	if !free || len(blocks) != 1 || !wb.mayShare(blocks[0]) {
+		wb.uploadEach(blocks)
+		return
 	}
-	k.files = append(k.files, f)
+	if k.bytes+blocks[0].bytes > wb.c.cfg.BlockSize {
+		wb.uploadShared(k)
+	}
+	k.add(blocks[0])
 }
 
 // uploadShared stores the collected parts as one block.
 func (wb *writeBack) uploadShared(k *packer) {
-	if len(k.parts) == 0 {
+	b := k.block
+	if b == nil {
 		return
 	}
-	b := k.parts[0].upload
-	if len(k.parts) > 1 {
-		b = &upload{parts: k.parts, data: make([]byte, 0, k.bytes)}
-		for _, p := range k.parts {
-			base := len(b.data)
-			b.data = append(b.data, p.upload.data...)
+	if len(b.parts) > 1 {
+		b.data = make([]byte, k.bytes)
+		for _, p := range b.parts {
 			for i := range p.spans {
 				s := &p.spans[i]
-				s.blockOff += uint32(base)
-				end := int(s.blockOff) + len(s.data)
+				end := int(s.blockOff) + copy(b.data[s.blockOff:], s.data)
 				s.data = b.data[s.blockOff:end:end]
 			}
-			p.upload = b
 		}
 	}
 	wb.uploadParts(b)
-	k.parts, k.bytes = nil, 0
+	*k = packer{}
 }

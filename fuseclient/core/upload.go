@@ -38,6 +38,7 @@ func (wb *writeBack) enqueueUpload(p *upload) { wb.uploads.queue = append(wb.upl
 // startUploads starts queued uploads, up to MaxPuts. Blocks are owned by a
 // session, so they wait while there is none.
 func (wb *writeBack) startUploads() {
+	wb.closeBlockIfDue()
 	q := &wb.uploads
 	for len(q.queue) > 0 && q.running < wb.c.cfg.MaxPuts && wb.c.ses.id != 0 && wb.c.ses.phase != phaseEnded {
 		p := shift(&q.queue)
@@ -124,6 +125,7 @@ func (wb *writeBack) abandonUpload(p *upload) {
 
 // abandonAllUploads gives up all blocks, because their session has ended.
 func (wb *writeBack) abandonAllUploads() {
+	wb.open = openBlock{}
 	wb.uploads.queue = nil
 	wb.uploads.running = 0
 	clear(wb.uploads.byToken)

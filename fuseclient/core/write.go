@@ -15,6 +15,7 @@ type writeBack struct {
 	files   btree.Map[meta.Ino, *file]
 	buf     buffers
 	uploads uploadQueue
+	open    openBlock
 	late    lateCopies
 	losses  losses
 }
