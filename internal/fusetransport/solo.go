@@ -16,6 +16,10 @@ const (
 // worker then serves it alone and polls between requests, which saves waking a
 // thread each time. Guarded by readers.mu.
 type solo struct {
+	// anyThread counts the requests of all threads as those of one. With two
+	// processors, a second worker could only take the callers' processor.
+	anyThread bool
+
 	thread   uint32
 	streak   int
 	requests uint64
@@ -32,7 +36,7 @@ func (s *solo) note(thread uint32, quick bool) {
 	switch {
 	case !quick:
 		s.streak = 0
-	case thread != 0 && thread != s.thread:
+	case thread != 0 && thread != s.thread && !s.anyThread:
 		s.thread, s.streak = thread, 0
 	case thread != 0 && !s.active():
 		s.streak++

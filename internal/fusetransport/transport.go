@@ -6,6 +6,7 @@ package fusetransport
 import (
 	"errors"
 	"log/slog"
+	"runtime"
 	"sync"
 	"syscall"
 	"time"
@@ -78,6 +79,7 @@ func New(fd int, cfg Config) (*Conn, error) {
 	}
 	c := &Conn{cfg: cfg, dev: dev}
 	c.readers = readers{dev: dev, buffers: buffersFor(cfg.MaxWrite), log: cfg.Log, maxIdle: cfg.IdleReaders, workers: &c.workers}
+	c.readers.solo.anyThread = runtime.GOMAXPROCS(0) == 2
 	return c, nil
 }
 
