@@ -229,7 +229,8 @@ func (b *batch) publish() {
 		s.apply(b.seg, e)
 	}
 	s.mu.Unlock()
-	if len(b.dels) > 0 {
+	needsNext := b.end >= b.seg.size/8 && s.justRolled.Swap(false)
+	if needsNext || len(b.dels) > 0 {
 		s.wakeMaintenance()
 	}
 }
@@ -249,6 +250,7 @@ func (s *Store) roll(c claim) error {
 		return s.fail(err) // its header may be half written
 	}
 	s.active = next
+	s.justRolled.Store(true)
 	s.mu.Lock()
 	s.segs[next.num] = next
 	s.mu.Unlock()
