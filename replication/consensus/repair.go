@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -111,10 +112,7 @@ func (m *tailRepair) repair(dir string, seg *types.SegmentInfo) (t segTail, err 
 	if t, err = scanChecked(segment.FileName(*seg), data); err != nil {
 		return t, err
 	}
-	end := len(data)
-	for end > t.end && data[end-1] == 0 {
-		end--
-	}
+	end := t.end + len(trimZeros(data[t.end:]))
 	if end > t.end {
 		m.log.Info("clearing an append that a crash tore", "file", segment.FileName(*seg), "from", t.end, "to", end)
 		clear(data[t.end:end])
@@ -122,6 +120,15 @@ func (m *tailRepair) repair(dir string, seg *types.SegmentInfo) (t segTail, err 
 	// The last append may be in the page cache only, and Raft acknowledges what
 	// it finds. A sync alone is not enough: a failed one marks the pages clean.
 	return t, writeSynced(f, data[t.lastAppend:end], int64(t.lastAppend))
+}
+
+// trimZeros cuts off trailing zeros, which are most of a new segment.
+func trimZeros(data []byte) []byte {
+	zeros := make([]byte, 4096)
+	for bytes.HasSuffix(data, zeros) {
+		data = data[:len(data)-len(zeros)]
+	}
+	return bytes.TrimRight(data, "\x00")
 }
 
 // index gives a segment that was sealed by a cut of its tail the index that
