@@ -21,6 +21,7 @@ var environmentHelp = sync.OnceValue(environment)
 // invocation is the outcome of parsing a command line.
 type invocation struct {
 	env     []string
+	words   []string // of the command line; nil: describe every command
 	command *Command // nil if cobra answered by itself, with help or completions
 	input   *Input
 	helpErr error // cobra's help hook cannot return an error
@@ -29,7 +30,7 @@ type invocation struct {
 // parse finds the command that args name and its input. The command is nil if
 // the request was for help or completion and has been answered.
 func (a *App) parse(args []string) (*Command, *Input, error) {
-	inv := invocation{env: a.Env, input: new(Input)}
+	inv := invocation{env: a.Env, words: strings.Fields(strings.Join(args, " ")), input: new(Input)}
 	root := inv.root()
 	root.Version = a.Version
 	root.SetOut(a.Stdout)
@@ -69,9 +70,19 @@ func (inv *invocation) root() *cobra.Command {
 			addCommand(root, strings.Fields(c.Name), inv.leaf(c)).GroupID = section.title
 		}
 	}
-	root.AddCommand(&cobra.Command{Use: "environment", Short: "Environment variables", Long: environmentHelp()})
+	topic := &cobra.Command{Use: "environment", Short: "Environment variables"}
+	if inv.needs(topic) {
+		topic.Long = environmentHelp()
+	}
+	root.AddCommand(topic)
 	inv.addHelp(root)
 	return root
+}
+
+// needs reports whether cmd needs its flags and its help text. Building those of all
+// commands would take a quarter of a short run.
+func (inv *invocation) needs(cmd *cobra.Command) bool {
+	return inv.words == nil || slices.Contains(inv.words, cmd.Name())
 }
 
 // addCommand adds leaf at a path of names, and returns the child of parent on it.
@@ -136,17 +147,27 @@ func requireSubcommand(cmd *cobra.Command) {
 	}
 	// Flags may precede the subcommand, so cobra must know which take no value.
 	addFlag(cmd, helpFlag())
-	for _, c := range Commands() {
-		for _, f := range c.Flags {
-			addSwitch(cmd, f)
-		}
+	for _, f := range switches() {
+		addSwitch(cmd, f)
 	}
 	addSwitch(cmd, new(Input).jsonFlag())
 }
 
-// addSwitch adds f to a group of commands, hidden, if it takes no value.
+// switches lists the flags of all commands that take no value.
+var switches = sync.OnceValue(func() (all []Flag) {
+	for _, c := range Commands() {
+		for _, f := range c.Flags {
+			if f.To.Type == Bool {
+				all = append(all, f)
+			}
+		}
+	}
+	return all
+})
+
+// addSwitch adds f to a group of commands, hidden.
 func addSwitch(cmd *cobra.Command, f Flag) {
-	if f.To.Type == Bool && cmd.Flags().Lookup(f.Name) == nil {
+	if cmd.Flags().Lookup(f.Name) == nil {
 		f.Hidden, f.To = true, boolVar(new(bool))
 		if cmd.Flags().ShorthandLookup(f.Short) != nil {
 			f.Short = ""
@@ -159,14 +180,16 @@ func addSwitch(cmd *cobra.Command, f Flag) {
 func (inv *invocation) leaf(c *Command) *cobra.Command {
 	parent := "agentdrive " + c.Name[:strings.LastIndex(c.Name, " ")+1]
 	cmd := &cobra.Command{
-		Use: strings.TrimPrefix(c.usageLine(), parent), Short: c.title(), Long: c.description(),
-		Example: c.examples("  "), Hidden: c.Hidden, DisableFlagsInUseLine: true,
-		ValidArgsFunction: c.completeArg,
+		Use: strings.TrimPrefix(c.usageLine(), parent), Short: c.title(),
+		Hidden: c.Hidden, DisableFlagsInUseLine: true, ValidArgsFunction: c.completeArg,
 	}
-	cmd.Flags().SortFlags = false
 	var flags []*flagValue
-	for _, f := range slices.Concat(c.Flags, []Flag{inv.input.jsonFlag(), helpFlag()}) {
-		flags = append(flags, addFlag(cmd, f))
+	if inv.needs(cmd) {
+		cmd.Long, cmd.Example = c.description(), c.examples("  ")
+		cmd.Flags().SortFlags = false
+		for _, f := range slices.Concat(c.Flags, []Flag{inv.input.jsonFlag(), helpFlag()}) {
+			flags = append(flags, addFlag(cmd, f))
+		}
 	}
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		env := inv.env
