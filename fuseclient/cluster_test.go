@@ -98,6 +98,7 @@ func (c *testCluster) start(i int) {
 		Groups: c.groups, Policy: server.Policy{Copies: c.copies, Quorum: 1, MinCopies: 1},
 		Network: host, Mux: nd.mux, Version: "test", MaxClusterVersion: c.maxVersion, Clock: &c.clock, Log: log,
 		CompactionInterval: c.compactEvery, FreeGrace: 3 * c.compactEvery,
+		Tuning: consensus.Tuning{SegmentSize: 1 << 20, MemTable: 4 << 20}, // quick to open
 	}, nd.gs)
 	if err != nil {
 		c.t.Fatal(err)

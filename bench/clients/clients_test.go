@@ -103,7 +103,11 @@ type told struct {
 // cases runs a program in an empty directory, with nothing but what `agentdrive
 // env` prints, and makes subtests of what it tells.
 func cases(t *testing.T, c *cluster.Cluster, program []string) {
-	env := []string{"AGENTDRIVE_DATA=" + c.Data, "HOME=" + t.TempDir()} // nobody's ~/.blaxel
+	env := []string{
+		"AGENTDRIVE_DATA=" + c.Data,
+		"HOME=" + t.TempDir(),      // nobody's ~/.blaxel
+		"PYTHONDONTWRITEBYTECODE=", // compiling the client takes seconds
+	}
 	args := append([]string{"sh", "-c", `eval "$("$0" env)" && exec "$@"`, c.Bin()}, program...)
 	r := cluster.Exec(context.Background(), t.TempDir(), casesLimit, env, args...)
 	done := false

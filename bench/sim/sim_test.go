@@ -15,6 +15,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+
+	"agentdrive/internal/testing/testsize"
 )
 
 var (
@@ -35,8 +37,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// seedsUsual is how many seeds a test runs: what CI, which runs these tests
-// without the race detector, has time for.
+// seedsUsual is how many seeds a test runs.
 func seedsUsual() int {
 	switch {
 	case *countFlag > 0:
@@ -44,7 +45,7 @@ func seedsUsual() int {
 	case raceEnabled:
 		return 40
 	}
-	return 2500
+	return testsize.Of(500, 2500)
 }
 
 // runAll runs plans made by their numbers, on all processors. Each is a world of

@@ -268,9 +268,12 @@ func TestCrash(t *testing.T) {
 		return c.seen.Load()
 	}
 	const perSeed = 40
+	var total int64
 	for i := range *crashRuns {
 		seed := *crashSeed + uint64(i/perSeed)
-		total := count(seed)
+		if i%perSeed == 0 {
+			total = count(seed)
+		}
 		crashOnce(t, seed, 1+total*int64(i%perSeed)/perSeed)
 	}
 }

@@ -34,6 +34,7 @@ func metaserver(t *testing.T, net *memnet.Net, dir string) (stop func()) {
 	gs := grpc.NewServer(rpc.ServerOptions()...)
 	srv, err := server.Open(server.Config{
 		ID: 1, Cluster: cluster, Key: chunktest.Key, Dir: dir, Addr: addr, Peers: []consensus.Peer{{ID: 1, Addr: addr}}, Network: host, Mux: mux, Log: log,
+		Tuning: consensus.Tuning{SegmentSize: 1 << 20, MemTable: 4 << 20}, // quick to open
 	}, gs)
 	if err != nil {
 		t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/meta"
 )
 
@@ -384,7 +385,7 @@ func runSeed(t testing.TB, seed int64, turns int, leases bool) uint64 {
 }
 
 func TestRandom(t *testing.T) {
-	seeds := int64(2500)
+	seeds := int64(testsize.Of(500, 2500))
 	if testing.Short() || raceEnabled {
 		seeds = 200
 	}

@@ -174,7 +174,8 @@ func (c *cluster) startMeta() {
 		ID: 1, Cluster: clusterID, Key: chunktest.Key, Dir: filepath.Join(c.dir, "meta"), Addr: addr, Peers: []consensus.Peer{{ID: 1, Addr: addr}},
 		Groups: 1, Policy: metaserver.Policy{Copies: 1, Quorum: 1, MinCopies: 1},
 		Network: rpc.TCP{}, Mux: mux, Version: "test", Log: c.log,
-		TTL: 3 * time.Second, // how long a killed daemon's session blocks others
+		TTL:    3 * time.Second,                                           // how long a killed daemon's session blocks others
+		Tuning: consensus.Tuning{SegmentSize: 1 << 20, MemTable: 4 << 20}, // quick to open
 	}, gs)
 	if err != nil {
 		c.t.Fatal(err)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/meta"
 )
 
@@ -279,7 +280,7 @@ func TestRandomLeases(t *testing.T) {
 		t.Log(c.verdict())
 		return
 	}
-	seeds := uint64(150)
+	seeds := uint64(testsize.Of(50, 150))
 	if testing.Short() {
 		seeds = 10
 	}

@@ -98,6 +98,7 @@ func (w *world) startMeta() {
 	w.srv, err = Open(Config{
 		ID: 1, Cluster: testCluster, Key: testKey, Dir: w.t.TempDir(), Addr: metaAddr, Peers: []consensus.Peer{{ID: 1, Addr: metaAddr}},
 		Network: host, Mux: mux, Version: "test", Log: log, Clock: w.clock,
+		Tuning: consensus.Tuning{SegmentSize: 1 << 20, MemTable: 4 << 20}, // quick to open
 	}, gs)
 	if err != nil {
 		w.t.Fatal(err)

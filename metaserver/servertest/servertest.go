@@ -38,6 +38,7 @@ func Serve(t testing.TB, network rpc.Network, addr string, cluster [16]byte, key
 		ID: 1, Cluster: cluster, Key: key, Dir: t.TempDir(), Addr: addr, Peers: []consensus.Peer{{ID: 1, Addr: addr}},
 		Groups: 1, Policy: server.Policy{Copies: 1, Quorum: 1, MinCopies: 1},
 		Network: network, Mux: mux, Version: "test", Log: log,
+		Tuning: consensus.Tuning{SegmentSize: 1 << 20, MemTable: 4 << 20}, // quick to open
 	}, services)
 	if err != nil {
 		t.Fatal(err)

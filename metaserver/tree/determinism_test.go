@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/testsize"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metatest"
@@ -24,7 +25,7 @@ func detSeeds() uint64 {
 	if raceBuild {
 		return 25
 	}
-	return 400
+	return uint64(testsize.Of(100, 400))
 }
 
 const detLength = 450
@@ -138,4 +139,4 @@ func TestDeterminism(t *testing.T) {
 
 // minMutations is how many mutations the log must hold at least. Operations
 // whose path leads nowhere never reach the log.
-const minMutations = 100_000
+var minMutations = testsize.Of(25_000, 100_000)

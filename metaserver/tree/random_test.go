@@ -7,6 +7,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metatest"
 	"agentdrive/metaserver/model"
@@ -178,7 +179,7 @@ func TestRandom(t *testing.T) {
 		}
 		return
 	}
-	seeds := uint64(150)
+	seeds := uint64(testsize.Of(48, 150))
 	if testing.Short() || raceBuild {
 		seeds = 24
 	}
