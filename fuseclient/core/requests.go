@@ -26,6 +26,7 @@ type request struct {
 	local bool // see Answer
 	held  bool // held back by a Quiesce
 
+	arrivedAt   Time
 	waited      bool // it was not answered in the step in which it arrived
 	readsShared bool // it reads a shared inode, and is counted in timeSlicer.openReads
 }
@@ -115,7 +116,7 @@ func (c *Client) unlockDirs(r *request) {
 }
 
 func (c *Client) handleRequest(ev Request) {
-	r := &request{id: ev.ID, args: ev.Op}
+	r := &request{id: ev.ID, args: ev.Op, arrivedAt: c.now}
 	defer func() {
 		if r.done {
 			c.stats.Local++

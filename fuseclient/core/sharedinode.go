@@ -16,6 +16,8 @@ const (
 	// requests, and should not wait for the writer more than once.
 	readSlice    = Time(4e6)
 	maxReadSlice = Time(16e6)
+	// maxSlack is added to it at most, when replies are slow because many mounts read at once.
+	maxSlack = Time(8e6)
 	// sliceIdle ends a time slice early, when the inode has not been used for this long.
 	sliceIdle = Time(2e6)
 	// resumeIdle replaces it while a caller that has waited wakes up.
@@ -43,6 +45,7 @@ type sharedInode struct {
 	readSliceEnd  Time
 	writeSliceEnd Time
 	writeSlice    Time // the current length
+	slack         Time // added to the time slice for reading
 	fullSlice     Time // fileSlice or dirSlice
 	hasChanged    bool // a change has been answered since the grant
 }
@@ -73,6 +76,11 @@ func (s *sharedInode) extendRead(until Time) {
 	s.idleAt, s.readSliceEnd = until, min(until, s.grantedAt+maxReadSlice)
 }
 
+// noteLatency records how long the servers took to answer a read under the lease.
+func (s *sharedInode) noteLatency(d Time) {
+	s.slack = min(max(3*(d-sliceIdle), s.slack*3/4), maxSlack)
+}
+
 // extendWrite leaves time for the first changes after a wait for the servers.
 func (s *sharedInode) extendWrite(now Time) {
 	if !s.hasChanged {
@@ -87,7 +95,7 @@ func (s *sharedInode) sliceEnd(lease meta.LeaseKind, waiting bool, since Time) T
 	case lease == meta.LeaseNone:
 		return 0
 	case waiting && lease == meta.LeaseRead:
-		return s.grantedAt + maxReadSlice
+		return s.grantedAt + maxReadSlice + s.slack
 	case waiting && !s.hasChanged:
 		return s.grantedAt + maxWriteSlice
 	case waiting:
@@ -95,7 +103,7 @@ func (s *sharedInode) sliceEnd(lease meta.LeaseKind, waiting bool, since Time) T
 	case s.unused >= maxUnusedSlices && s.usedAt <= since:
 		return 0
 	case lease == meta.LeaseRead:
-		return min(s.readSliceEnd, s.idleAt)
+		return min(s.readSliceEnd, s.idleAt) + s.slack
 	}
 	return min(s.writeSliceEnd, s.idleAt)
 }

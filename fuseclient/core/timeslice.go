@@ -100,6 +100,9 @@ func (ts *timeSlicer) noteAnswer(r *request, plan *FilePlan) {
 	}
 	read, _ := r.args.(ReadFile)
 	ts.noteUse(r, func(s *sharedInode, changes bool) {
+		if r.waited && r.readsShared && r.arrivedAt >= s.grantedAt && s.grantedAt > s.recalledAt {
+			s.noteLatency(ts.c.now - r.arrivedAt)
+		}
 		switch {
 		case plan != nil && read.Off+uint64(read.Len) < plan.Attr.Size:
 			s.extendRead(ts.c.now + fetchIdle)

@@ -253,7 +253,7 @@ func TestReaderFinishesItsCall(t *testing.T) {
 	}{
 		{"to the end of the file", 100, readSlice / 2, sliceIdle},
 		{"a part of the file", 50, readSlice / 2, fetchIdle},
-		{"after a slow reply", 50, maxReadSlice - 1, 1},
+		{"after a slow reply", 50, maxReadSlice - 1, 1 + maxSlack},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h, content := following(t)
