@@ -100,7 +100,7 @@ func (ts *timeSlicer) noteAnswer(r *request, plan *FilePlan) {
 	}
 	read, _ := r.args.(ReadFile)
 	ts.noteUse(r, func(s *sharedInode, changes bool) {
-		if r.waited && r.readsShared && r.arrivedAt >= s.grantedAt && s.grantedAt > s.recalledAt {
+		if r.waited && r.readsShared && r.arrivedAt >= s.grantedAt && s.grantedAt >= s.recalledAt {
 			s.noteLatency(ts.c.now - r.arrivedAt)
 		}
 		switch {
