@@ -76,6 +76,9 @@ func (c *client) boot() {
 	c.state, c.timer, c.goodbye, c.valid = "", c.timer+1, false, 0
 	c.sentAt = map[uint64]int64{}
 	cfg := clientConfig(c.rng)
+	if c.w.plan.isArchive() {
+		cfg.BlockSize, cfg.MaxDirty = archiveBlock, 2*archiveBlock
+	}
 	cfg.Open = meta.Open{
 		Capability: meta.Capability{Drive: theDrive, Path: "/"},
 		Client:     meta.ClientInfo{Host: c.name},

@@ -8,6 +8,10 @@ import "math/rand/v2"
 // milliseconds.
 func hotPlan(p *Plan, rng *rand.Rand) {
 	p.Clients = 2 + rng.IntN(2)
+	crowd := p.sliced() && p.Seed%8 == 0 // too many writers to take turns (rule S9)
+	if crowd {
+		p.Clients = 6
+	}
 	content := rng.IntN(2) == 0
 	add := func(at int64, k Kind, client int, a, b, c uint32) {
 		p.Steps = append(p.Steps, Step{At: at, Kind: k, Client: client, A: a, B: b, C: c})
@@ -32,6 +36,9 @@ func hotPlan(p *Plan, rng *rand.Rand) {
 		if content && rng.IntN(3) == 0 { // so long that nobody may keep the file for itself
 			n, width = 40, 500*ms
 		}
+		if crowd {
+			n, width = 30, 100*ms
+		}
 		for range n {
 			c := rng.IntN(p.Clients)
 			t := at + span(rng, 0, width)
@@ -39,7 +46,7 @@ func hotPlan(p *Plan, rng *rand.Rand) {
 			switch {
 			case content:
 				k = pickKind(rng, hotContent)
-			case c == writer && rng.IntN(3) > 0:
+			case (c == writer || crowd) && rng.IntN(3) > 0:
 				k = pickKind(rng, hotNames)
 			}
 			add(t, k, c, rng.Uint32N(2), rng.Uint32N(3), rng.Uint32()&^2|rng.Uint32N(3)<<8)

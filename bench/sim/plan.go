@@ -146,6 +146,11 @@ func NewPlan(seed uint64) *Plan {
 		focusPlan(p, rng)
 		return p
 	}
+	if p.isArchive() {
+		p.Leases = true
+		archivePlan(p, rng)
+		return p
+	}
 	if seed%5 == 2 || p.sliced() && seed%2 == 0 {
 		p.Leases = true
 		hotPlan(p, rng)
