@@ -16,9 +16,10 @@ const listedAll = ^uint64(0)
 // leases cover, and updates them from replies and mutations. The cached state
 // is stored in the nodes of the lease table.
 type inodeCache struct {
-	c      *Client
-	recent recentNames
-	statFS statFSCache
+	c        *Client
+	recent   recentNames
+	removals removals
+	statFS   statFSCache
 }
 
 // entry is the cached state of one name in a directory. The fields are laid out

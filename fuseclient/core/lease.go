@@ -228,7 +228,7 @@ func (lt *leases) applyGrants(o *op, grants []meta.Grant) {
 		}
 		lt.touchNode(n)
 		if g.Kind > n.lease {
-			n.lease = g.Kind
+			n.lease, n.grantedAt = g.Kind, lt.c.now
 			lt.c.slicer.noteGrant(g.Ino, g.Kind)
 			if g.Kind == meta.LeaseWrite {
 				if n.extra != nil {

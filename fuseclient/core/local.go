@@ -213,6 +213,8 @@ func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 		c.resolveName(r, p.lookup, func() { c.tryLocal(r, body, try+2) })
 	case p.err != nil:
 		c.answer(r, nil, p.err)
+	case c.cache.mayBeRemoved(body):
+		c.mutateAtServer(r, body)
 	case !c.log.mayAppend():
 		c.log.stall(r, func() { c.tryLocal(r, body, try) })
 	default:

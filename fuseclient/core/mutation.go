@@ -95,6 +95,7 @@ func (ic *inodeCache) selfRecall(o *op, t *touched) (items []Inval) {
 			e.valid = false
 		}
 	}
+	ic.removals.begin(o.body, ic.c.now)
 	content := changesContent(o.body)
 	for _, ino := range t.inos {
 		n := ic.c.leases.ensureNode(ino)
@@ -125,6 +126,7 @@ func (ic *inodeCache) unblock(o *op) {
 		return
 	}
 	o.touched = nil
+	ic.removals.end(o.body)
 	for _, k := range t.names {
 		if n := ic.c.leases.nodeOf(k.parent); n != nil && n.dir != nil {
 			if e := n.dir.get(k.name); e != nil {

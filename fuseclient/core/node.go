@@ -37,6 +37,7 @@ type node struct {
 	grantedBy     meta.OpID // the last listing that granted a lease on the inode
 	releasedAfter meta.OpID // grants in replies up to this id are void: the lease was given up since
 
+	grantedAt  Time // when the lease was last raised
 	lastUsed   Time
 	lruTime    Time  // lastUsed, or later to postpone the next idle check
 	prev, next *node // links in leases.lru
