@@ -4,6 +4,7 @@ import (
 	"errors"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -143,15 +144,36 @@ func (c *conn) lookUpNewPath(w *workDir, moved map[meta.Ino]bool) error {
 	if !concerned || slices.ContainsFunc(below, func(ino meta.Ino) bool { return moved[ino] && c.holds.holdsDir(ino) }) {
 		return nil
 	}
-	a := c.backend.Do(NewCall(c.ended, 0), &meta.PathOf{Top: top, Dir: w.ino})
-	path, ok := a.Result.(*meta.NamesResult)
+	names, ok := c.pathOf(top, w.ino)
 	if !ok {
 		return nil // it was removed or left the mount, or the servers are too old to say
 	}
-	if strings.Join(path.Names, "/") == current {
+	if c.isCurrentPath(top, below, current) {
 		return nil // after an epoch, a lookup would make getcwd fail until it is answered
 	}
-	return w.withMountRoot(func(fd int, _ []meta.Ino, _ string) error { return descend(fd, path.Names, w.ino) })
+	return w.withMountRoot(func(fd int, _ []meta.Ino, _ string) error { return descend(fd, names, w.ino) })
+}
+
+// pathOf asks the servers for the names that lead from top to dir.
+func (c *conn) pathOf(top, dir meta.Ino) (names []string, ok bool) {
+	a := c.backend.Do(NewCall(c.ended, 0), &meta.PathOf{Top: top, Dir: dir})
+	path, ok := a.Result.(*meta.NamesResult)
+	if !ok {
+		return nil, false
+	}
+	return path.Names, true
+}
+
+// isCurrentPath reports whether the servers have dirs, a directory and its
+// ancestors below top, where the kernel's path has them.
+func (c *conn) isCurrentPath(top meta.Ino, dirs []meta.Ino, path string) bool {
+	for _, dir := range dirs {
+		if names, ok := c.pathOf(top, dir); !ok || strings.Join(names, "/") != path {
+			return false
+		}
+		path = filepath.Dir(path)
+	}
+	return true
 }
 
 // withMountRoot calls fn, on an isolated thread, with the root of the

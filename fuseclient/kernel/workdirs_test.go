@@ -1,6 +1,8 @@
 package kernel
 
 import (
+	"strconv"
+	"sync"
 	"testing"
 
 	"agentdrive/fuseclient/core"
@@ -8,15 +10,24 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// pathFS answers every PathOf with one path.
+// pathFS answers PathOf with the paths that a test has set.
 type pathFS struct {
 	*memFS
-	names []string
+	paths *sync.Map // names by inode
+}
+
+// setPath gives the servers' path of the directory that the sandbox sees at local.
+func (fs pathFS) setPath(t *testing.T, box *nstest.Sandbox, local string, names ...string) {
+	ino, err := strconv.ParseUint(box.Must("stat -c %i "+local), 10, 64)
+	must(t, err)
+	fs.paths.Store(meta.Ino(ino), names)
 }
 
 func (fs pathFS) Do(call *Call, op any) core.Answer {
-	if _, ok := op.(*meta.PathOf); ok {
-		return core.Answer{Result: &meta.NamesResult{Names: fs.names}}
+	if o, ok := op.(*meta.PathOf); ok {
+		path, _ := fs.paths.Load(o.Dir)
+		names, _ := path.([]string)
+		return core.Answer{Result: &meta.NamesResult{Names: names}}
 	}
 	return fs.memFS.Do(call, op)
 }
@@ -27,9 +38,10 @@ func TestSandboxFollowsRename(t *testing.T) {
 	if !kernelAtLeast(6, 12) {
 		t.Skip("needs id-mapped FUSE mounts")
 	}
-	box, fs := nstest.Start(t), newMemFS()
-	d := intoSandbox(t, box, pathFS{fs, []string{"new", "src"}}, false, nil)
+	box, fs := nstest.Start(t), pathFS{newMemFS(), new(sync.Map)}
+	d := intoSandbox(t, box, fs, false, nil)
 	box.Must("mkdir -p /mnt/drive/old/src && cd /mnt/drive/old/src")
+	fs.setPath(t, box, ".", "new", "src")
 	r, err := fs.execRemote(&meta.Rename{OldParent: meta.RootIno, OldName: "old", NewParent: meta.RootIno, NewName: "new"})
 	must(t, err)
 	d.conn.Moved(r.(*meta.AttrResult).Attr.Ino)
@@ -44,9 +56,11 @@ func TestUnmovedWorkDirIsLeftAlone(t *testing.T) {
 	if !HasIncEpoch() {
 		t.Skip("needs Linux 6.16")
 	}
-	box, fs := nstest.Start(t), newMemFS()
-	d := intoSandbox(t, box, pathFS{fs, []string{"old", "src"}}, false, nil)
+	box, fs := nstest.Start(t), pathFS{newMemFS(), new(sync.Map)}
+	d := intoSandbox(t, box, fs, false, nil)
 	box.Must("mkdir -p /mnt/drive/old/src && cd /mnt/drive/old/src")
+	fs.setPath(t, box, ".", "old", "src")
+	fs.setPath(t, box, "..", "old")
 	lookups := func() int {
 		fs.mu.Lock()
 		defer fs.mu.Unlock()
@@ -61,5 +75,12 @@ func TestUnmovedWorkDirIsLeftAlone(t *testing.T) {
 	must(t, d.conn.lookUpNewPath(dirs[0], map[meta.Ino]bool{0: true}))
 	if n := lookups() - before; n != 0 {
 		t.Errorf("looked it up %d times", n)
+	}
+
+	// The same path is not enough: another directory has taken the parent's name.
+	fs.setPath(t, box, "..", "elsewhere")
+	must(t, d.conn.lookUpNewPath(dirs[0], map[meta.Ino]bool{0: true}))
+	if lookups() == before {
+		t.Error("did not look it up below a replaced parent")
 	}
 }
