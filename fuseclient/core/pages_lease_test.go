@@ -44,3 +44,29 @@ func TestPagesWantALease(t *testing.T) {
 		t.Fatal("kept without a lease")
 	}
 }
+
+// Pages that are read during a recall are invalidated again before its Ack.
+func TestPagesReadDuringRecallAreInvalidated(t *testing.T) {
+	h := withCredit(t)
+	content := mapOf(regular(sharedFile, 100, 3), pattern(0, 100))
+	h.readVia(sharedFile, content, readGrants(sharedFile)...)
+	h.recallFile(1)
+	first := one(h, take[Invalidate](h), "invalidations")
+	h.wantResult(h.request(ReadFile{Ino: sharedFile, Len: 4096}))
+	h.step(Invalidated{Token: first.Token})
+	second := one(h, take[Invalidate](h), "invalidations")
+	if want := (Inval{Ino: sharedFile, Len: 4096}); len(second.Items) != 1 || second.Items[0] != want {
+		t.Fatalf("invalidates %+v, want %+v", second.Items, want)
+	}
+	if acks := frames[*meta.Ack](h); len(acks) > 0 {
+		t.Fatal("the Ack precedes the invalidation")
+	}
+	// The next fault waits, so that it does not delay the Ack again.
+	h.request(ReadFile{Ino: sharedFile, Len: 4096})
+	h.step(Invalidated{Token: second.Token})
+	h.wantAck()
+	h.advance(retryPause)
+	if op := h.op().Op; op.Kind() != meta.KindReadMap {
+		t.Errorf("sent %+v, want a ReadMap", op)
+	}
+}

@@ -60,6 +60,10 @@ func (rp *readPlanner) readFile(r *request, o ReadFile) {
 		rp.c.leases.acquire(r, []meta.Grant{{Ino: o.Ino, Kind: meta.LeaseWrite}}, func(error) { rp.planRead(r, o) })
 		return
 	}
+	if rp.c.delaysRecall(o) { // the Ack usually leaves during the pause
+		rp.c.slicer.pause(func() { rp.planRead(r, o) })
+		return
+	}
 	rp.planRead(r, o)
 }
 
@@ -236,7 +240,7 @@ const maxLeaseTries = 16
 // requesting one. Until C6 drops such pages, a mapping could load stale bytes
 // from them after another mount's write has returned. No retry is needed during
 // a recall: nothing changes before the Ack, which waits for the pages to be
-// invalidated.
+// invalidated (see notePagesRead).
 func (rp *readPlanner) retryWithLease(rd *pendingRead) bool {
 	r := rd.req
 	if rp.c.cfg.NoLeases || rd.args.Direct || r.leaseTries >= maxLeaseTries || rp.c.leases.hasPendingRecall(rd.file.ino) {
@@ -245,9 +249,14 @@ func (rp *readPlanner) retryWithLease(rd *pendingRead) bool {
 	r.leaseTries++
 	rp.releaseFile(rd.file)
 	again := func() { rp.planRead(r, rd.args) }
-	if !rp.c.slicer.pauseRead(rd.args.Ino, again) {
-		rp.c.leases.acquire(r, []meta.Grant{{Ino: rd.args.Ino, Kind: meta.LeaseRead}}, func(error) { again() })
-	}
+	rp.c.leases.acquire(r, []meta.Grant{{Ino: rd.args.Ino, Kind: meta.LeaseRead}}, func(error) {
+		if rp.c.slicer.find(rd.args.Ino) == nil || rp.c.leases.usableLeaseOf(rd.args.Ino) > meta.LeaseNone {
+			again()
+			return
+		}
+		// A writer is waiting for the other readers, which more requests would slow down.
+		rp.c.slicer.pause(again)
+	})
 	return true
 }
 

@@ -17,6 +17,9 @@ type recall struct {
 	pendingLocks     int // unanswered SetLocks that hand local locks to the servers
 	start            Time
 	reportedProgress uint64 // leases.progress at the last Renew
+
+	pagesRead []Inval // see notePagesRead
+	repeats   int     // invalidations of such pages so far
 }
 
 type recallItem struct {
@@ -152,6 +155,7 @@ func (c *Client) ackFlushedRecalls() {
 	kept := l.recalls[:0]
 	var done []*recall
 	for _, rc := range l.recalls {
+		c.invalidatePagesRead(rc)
 		if rc.invalidated {
 			c.flushForRecall(rc, false)
 		}

@@ -45,6 +45,9 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, ti
 	r.done = true
 	plan, _ := result.(*FilePlan)
 	c.slicer.noteAnswer(r, plan)
+	if read, ok := r.args.(ReadFile); ok && plan != nil {
+		c.notePagesRead(read)
+	}
 	r.op, r.write = nil, nil
 	if r.deferred {
 		return

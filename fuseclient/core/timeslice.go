@@ -16,7 +16,7 @@ import (
 const (
 	// sliceLogDelay replaces logDelay while a recall is postponed.
 	sliceLogDelay = Time(6e6)
-	// retryPause is how long a read waits before it tries again to get a lease.
+	// retryPause is how long a read waits for a lease to move.
 	retryPause = Time(3e6)
 	// sharedWindow is how long an inode counts as shared after a recall.
 	sharedWindow = Time(500e6)
@@ -265,15 +265,9 @@ func (ts *timeSlicer) awaitAck(wants []meta.Grant, retry func()) bool {
 	return false
 }
 
-// pauseRead holds back a read that got no lease on a shared inode. A writer is then waiting
-// for the other readers, and repeating the read at once would only slow them down. It
-// reports whether retry will be called.
-func (ts *timeSlicer) pauseRead(ino meta.Ino, retry func()) bool {
-	if ts.find(ino) == nil {
-		return false
-	}
+// pause calls retry after retryPause.
+func (ts *timeSlicer) pause(retry func()) {
 	ts.blocked = append(ts.blocked, blockedOperation{until: ts.c.now + retryPause, retry: retry})
-	return true
 }
 
 // retryBlocked continues the operations whose waits have ended, and reports whether

@@ -279,6 +279,7 @@ func TestReadPausesWithoutLease(t *testing.T) {
 	h, content := following(t)
 	id := h.request(ReadFile{Ino: sharedFile, Len: 100})
 	h.reply(h.op().ID, content)
+	h.reply(h.op().ID, &meta.AcquireResult{Attrs: []meta.Attr{content.Attr}})
 	h.advance(retryPause - 1)
 	if ops := sentOps(h); len(ops) > 0 {
 		t.Fatalf("sent %+v during the pause", ops[0].Op)

@@ -87,7 +87,9 @@ func (ac *acquirer) latchAndExecute(a *acquireRequest, wants []meta.Grant) {
 	var specs []latchSpec
 	for _, w := range wants {
 		a.refused = a.refused || se.recalls.isRevoking(w.Ino)
-		if w.Kind == meta.LeaseWrite {
+		// Synchronous writes keep a contended file latched, so a reader has to queue with them.
+		queues := se.usesTimeSlices() && se.drive.contention.deniesWriteLease(w.Ino)
+		if w.Kind == meta.LeaseWrite || queues {
 			specs = append(specs, latchSpec{latchKey{ino: w.Ino}, latchExclusive})
 		}
 	}

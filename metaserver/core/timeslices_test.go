@@ -120,6 +120,17 @@ func TestS9ReaderBesideTwoWriters(t *testing.T) {
 	w.frame(1, &meta.Ack{Recall: recall.ID})
 	wantGrants(t, take[*meta.Reply](w, 3), show64(f)+"r")
 	wantGrants(t, w.call(2, 2, wantWrite(f)), show64(f)+"r")
+
+	// The writes are synchronous now. A reader without a lease waits for its turn among them.
+	w.open(4)
+	w.useTimeSlices(true, 4)
+	w.op(1, 3, &meta.SetAttr{Ino: f, Set: meta.SetSize})
+	w.op(4, 1, &meta.Acquire{Wants: []meta.Grant{{Ino: f, Kind: meta.LeaseRead}}})
+	w.nothing(4)
+	for _, st := range []StreamID{2, 3} {
+		w.frame(st, &meta.Ack{Recall: w.wantRecall(st, show64(f)+" release").ID})
+	}
+	wantGrants(t, take[*meta.Reply](w, 4), show64(f)+"r")
 }
 
 // S9: the readers of a crowded directory give up their leases at its next change, so that
