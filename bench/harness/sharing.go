@@ -219,7 +219,16 @@ func removeFreshFiles(t *sharingTrial) {
 		t.do(t.repeat(t.cfg.Files, func(i int) error { return os.WriteFile(fmt.Sprint(t.dir, "/fresh/", i), nil, 0o644) }))
 		return perSecond(t.cfg.Files, t.observe(t.command("rm", "-rf", mount+"/fresh")))
 	}
-	alone := remove(t.dir)
+	// One removal takes a fraction of a second, so the median of several is used.
+	var own, others [5]Sample
+	for i := range own {
+		own[i], others[i] = remove(t.dir), remove(t.mounts[1])
+	}
+	median := func(samples []Sample) Sample {
+		slices.SortFunc(samples, func(a, b Sample) int { return cmp.Compare(a.Value, b.Value) })
+		return samples[len(samples)/2]
+	}
+	alone := median(own[:])
 	t.record(ops("remove own new files"), alone)
-	t.recordShared("remove another mount's new files", remove(t.mounts[1]), alone)
+	t.recordShared("remove another mount's new files", median(others[:]), alone)
 }
