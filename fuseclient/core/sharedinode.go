@@ -5,23 +5,24 @@ import "agentdrive/metaserver/meta"
 const (
 	// A time slice begins when the lease is granted. A writer's shrinks if the mount has
 	// waited more than turnWait for its turn, because then the others do too.
-	fileSlice     = Time(22e6)
-	dirSlice      = Time(16e6) // shorter, because a call may wait to read it and again to change it
+	fileSlice     = Time(28e6)
+	dirSlice      = Time(20e6) // shorter, because a call may wait to read it and again to change it
 	minWriteSlice = Time(8e6)
-	turnWait      = Time(32e6)
+	turnWait      = Time(40e6)
 	// maxWriteSlice applies while the first change of a time slice waits for the servers.
 	// Otherwise a slow reply would leave no time for it.
 	maxWriteSlice = 2 * dirSlice
 	// A reader's is extended while it waits for the servers. One system call makes several
 	// requests, and should not wait for the writer more than once.
-	readSlice    = Time(4e6)
-	maxReadSlice = Time(16e6)
+	readSlice     = Time(4e6)
+	maxReadSlice  = Time(16e6)
+	maxExtensions = 4 // as many requests as open(2) and a read need
 	// maxSlack is added to it at most, when replies are slow because many mounts read at once.
 	maxSlack = Time(8e6)
 	// sliceIdle ends a time slice early, when the inode has not been used for this long.
 	sliceIdle = Time(2e6)
 	// resumeIdle replaces it while a caller that has waited wakes up.
-	resumeIdle = Time(4e6)
+	resumeIdle = Time(3e6)
 	// fetchIdle replaces it while a caller fetches a file's blocks, and may want more.
 	fetchIdle = Time(12e6)
 
@@ -47,6 +48,7 @@ type sharedInode struct {
 	writeSlice    Time // the current length
 	slack         Time // added to the time slice for reading
 	fullSlice     Time // fileSlice or dirSlice
+	extensions    int  // of the time slice for reading
 	hasChanged    bool // a change has been answered since the grant
 }
 
@@ -67,18 +69,22 @@ func (s *sharedInode) startSlice(now Time, kind meta.LeaseKind) {
 	default:
 		s.writeSlice = min(s.writeSlice+s.fullSlice/16, s.fullSlice)
 	}
-	s.grantedAt, s.usedAt, s.hasChanged = now, now, false
+	s.grantedAt, s.usedAt, s.hasChanged, s.extensions = now, now, false, 0
 	s.idleAt, s.readSliceEnd, s.writeSliceEnd = now+resumeIdle, now+readSlice, now+s.writeSlice
 }
 
 // extendRead waits until the given time for the next request of a system call.
 func (s *sharedInode) extendRead(until Time) {
-	s.idleAt, s.readSliceEnd = until, min(until, s.grantedAt+maxReadSlice)
+	s.idleAt = until
+	if s.extensions < maxExtensions {
+		s.extensions++
+		s.readSliceEnd = min(until, s.grantedAt+maxReadSlice)
+	}
 }
 
 // noteLatency records how long the servers took to answer a read under the lease.
 func (s *sharedInode) noteLatency(d Time) {
-	s.slack = min(max(3*(d-sliceIdle), s.slack*3/4), maxSlack)
+	s.slack = (3*s.slack + min(max(3*(d-sliceIdle), 0), maxSlack)) / 4
 }
 
 // extendWrite leaves time for the first changes after a wait for the servers.
@@ -94,8 +100,10 @@ func (s *sharedInode) sliceEnd(lease meta.LeaseKind, waiting bool, since Time) T
 	switch {
 	case lease == meta.LeaseNone:
 		return 0
-	case waiting && lease == meta.LeaseRead:
+	case waiting && lease == meta.LeaseRead && s.extensions < maxExtensions:
 		return s.grantedAt + maxReadSlice + s.slack
+	case waiting && lease == meta.LeaseRead:
+		return s.readSliceEnd + s.slack
 	case waiting && !s.hasChanged:
 		return s.grantedAt + maxWriteSlice
 	case waiting:

@@ -15,7 +15,7 @@ import (
 
 const (
 	// sliceLogDelay replaces logDelay while a recall is postponed.
-	sliceLogDelay = Time(6e6)
+	sliceLogDelay = Time(8e6)
 	// retryPause is how long a read waits for a lease to move.
 	retryPause = Time(3e6)
 	// sharedWindow is how long an inode counts as shared after a recall.

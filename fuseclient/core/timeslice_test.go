@@ -251,9 +251,9 @@ func TestReaderFinishesItsCall(t *testing.T) {
 		wait   Time // for the map
 		keeps  Time // after the answer
 	}{
-		{"to the end of the file", 100, readSlice / 2, sliceIdle},
+		{"to the end of the file", 100, readSlice / 4, sliceIdle},
 		{"a part of the file", 50, readSlice / 2, fetchIdle},
-		{"after a slow reply", 50, maxReadSlice - 1, 1 + maxSlack},
+		{"after a slow reply", 50, maxReadSlice - 1, 1 + maxSlack/4},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h, content := following(t)
