@@ -39,7 +39,7 @@ var knownSeeds = map[string]uint64{
 	"lie-lifetimes":           4294967296,
 	"no-barrier":              4294967296,
 	"no-retry":                4294967370,
-	"keep-pages":              47,
+	"keep-pages":              2889,
 	"early-attr":              1522,
 	"wait-for-own-write":      12,
 	"attr-beside-change":      4294967333,
