@@ -229,8 +229,7 @@ func (b *batch) publish() {
 		s.apply(b.seg, e)
 	}
 	s.mu.Unlock()
-	needsNext := b.end >= b.seg.size/8 && s.justRolled.Swap(false)
-	if needsNext || len(b.dels) > 0 {
+	if len(b.dels) > 0 {
 		s.wakeMaintenance()
 	}
 }
@@ -250,7 +249,6 @@ func (s *Store) roll(c claim) error {
 		return s.fail(err) // its header may be half written
 	}
 	s.active = next
-	s.justRolled.Store(true)
 	s.mu.Lock()
 	s.segs[next.num] = next
 	s.mu.Unlock()

@@ -18,7 +18,7 @@
 //
 // A segment file is written full of zeros and synced before its first use, so
 // that appends change no file metadata and one fdatasync is one disk write.
-// Spares, and new files while large blocks stream in, are only allocated instead.
+// While large blocks stream in, new files are only allocated instead.
 // It goes free -> data (active, later sealed) -> free -> ... ; each passage to
 // data draws a new random nonce, which every record and trailer carries, so
 // nothing of an older life can be taken for a record. Exactly one segment is

@@ -119,7 +119,7 @@ func (s *Store) takeFree(c claim) (*segment, error) {
 	if g := s.popFree(); g != nil { // filled while we waited
 		return g, nil
 	}
-	g, err := s.create(false)
+	g, err := s.create()
 	if errs.Is(err, errs.NoSpace) {
 		return nil, errors.Join(s.errNoSpace(), err)
 	}
@@ -154,7 +154,7 @@ const fillStep = 1 << 20
 // create makes a free segment: zeros on stable storage first, so that the
 // header never promises space that is not there. A failure leaves no file.
 // Caller holds fillMu.
-func (s *Store) create(spare bool) (g *segment, err error) {
+func (s *Store) create() (g *segment, err error) {
 	num := s.nextNum
 	s.nextNum++ // a failed attempt may leave its file
 	name := path.Join(s.cfg.Dir, segmentName(num))
@@ -168,7 +168,7 @@ func (s *Store) create(spare bool) (g *segment, err error) {
 			err = errors.Join(err, f.Close(), s.cfg.FS.Remove(name))
 		}
 	}()
-	if err := s.fill(g, spare); err != nil {
+	if err := s.fill(g); err != nil {
 		return nil, err
 	}
 	if err := f.Sync(); err != nil {
@@ -181,10 +181,9 @@ func (s *Store) create(spare bool) (g *segment, err error) {
 }
 
 // fill gives a new segment its space. Written zeros make the sync of a small append
-// faster, but double the disk traffic of a stream of large blocks. A spare stays at
-// the bottom of the pool, and may never be used.
-func (s *Store) fill(g *segment, spare bool) error {
-	if (spare || s.streaming.Load()) && disk.Allocate(g.file, g.size) == nil {
+// faster, but double the disk traffic of a stream of large blocks.
+func (s *Store) fill(g *segment) error {
+	if s.streaming.Load() && disk.Allocate(g.file, g.size) == nil {
 		return nil
 	}
 	zeros := make([]byte, min(fillStep, g.size))
@@ -202,13 +201,9 @@ func (s *Store) refill() error {
 	s.fillMu.Lock()
 	defer s.fillMu.Unlock()
 	n, free, err := s.space()
-	want := int64(spareSegments + 1)
-	if s.justRolled.Load() {
-		want = spareSegments
-	}
-	for ; err == nil && free < min(want, n); free++ {
+	for ; err == nil && free <= spareSegments && free < n; free++ {
 		var g *segment
-		if g, err = s.create(free < spareSegments); err == nil {
+		if g, err = s.create(); err == nil {
 			s.giveFree(g)
 		}
 	}

@@ -209,15 +209,3 @@ func TestCompactsMostlyLiveSegments(t *testing.T) {
 		}
 	}
 }
-
-// The next segment is prepared only when the active one has begun to fill.
-func TestNextSegmentIsPreparedLate(t *testing.T) {
-	s := mustOpen(t, smallConfig(fakedisk.NewMem()))
-	for i, step := range []struct{ bytes, free int }{{100, spareSegments}, {minSegment / 8, spareSegments + 1}} {
-		chunktest.MustPut(t, s, chunktest.Block(uint64(i), step.bytes))
-		maintainAll(t, s)
-		if len(s.pool) != step.free {
-			t.Errorf("%d free segments after a put of %d bytes, want %d", len(s.pool), step.bytes, step.free)
-		}
-	}
-}

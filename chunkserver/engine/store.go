@@ -26,9 +26,6 @@ type Store struct {
 	nextNum uint32     // guarded by fillMu
 
 	streaming atomic.Bool // the last sealed segment held large records
-	// justRolled is set while less than an eighth of the active segment is used. The
-	// next one is not prepared yet, so that a store with little data writes little.
-	justRolled atomic.Bool
 
 	scrubMu sync.Mutex // rank 2
 	cursor  scrubCursor
