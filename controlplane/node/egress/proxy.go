@@ -123,10 +123,11 @@ func (p *Proxy) Remove(id string) {
 
 func (p *Proxy) remove(id string) {
 	if g := p.gates[id]; g != nil {
-		g.cancel()
+		// Close waits until the port is free only if it is the first, so cancel comes after it.
 		for _, l := range g.listeners {
 			l.Close()
 		}
+		g.cancel()
 		delete(p.gates, id)
 	}
 }
