@@ -135,7 +135,7 @@ func (w *takeoverWork) workDir(dir string) {
 	})
 	w.t.Cleanup(stop)
 	w.repeat("getcwd", func(int) error {
-		time.Sleep(100 * time.Microsecond)
+		time.Sleep(100 * time.Microsecond) // paces the samples; there is nothing to wait for
 		path, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", idle.Process.Pid))
 		if err == nil && path != dir {
 			err = fmt.Errorf("the working directory is %q", path)
