@@ -5,12 +5,14 @@ package e2e
 import "testing"
 
 func TestBenchAllWorkloads(t *testing.T) {
-	fit(t, "mkfs.ext4", "fio", "git", "sqlite3", "npm", "pip3")
+	fit(t, "mkfs.ext4", "fio", "git", "sqlite3", "pgbench", "npm", "pip3")
 	rows := runBench(t, "--files", "50", "--size", "4MiB")
-	for _, name := range []string{"fresh mount: sequential read", "fresh mount: git status", "npm install", "pip install"} {
+	for _, name := range []string{"fresh mount: sequential read", "4 KiB random read, direct, depth 16",
+		"fresh mount: git status", "npm install", "pip install"} {
 		checkMeasured(t, rows, name, "drive", "volume", "limit", "ext4")
 	}
 	checkMeasured(t, rows, "SQLite commits", "drive", "volume", "ext4")
+	checkMeasured(t, rows, "pgbench, 4 clients", "drive", "volume", "ext4")
 	checkMeasured(t, rows, "16-byte O_APPEND writes", "drive")
 }
 

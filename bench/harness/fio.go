@@ -20,6 +20,7 @@ func fioJobs(t *trial) {
 	if t.remount() {
 		t.fio("seq-read", Metric{Name: "fresh mount: sequential read", Unit: "MiB/s"})
 		t.coldRandomReads()
+		t.remount() // direct I/O bypasses only the kernel's cache, not that of a daemon
 	}
 	t.fio("rand-read-direct", ops("4 KiB random read, direct, depth 16"))
 	if !t.target.volatile {

@@ -111,7 +111,8 @@ func Run(ctx context.Context, cfg Config) (report *Report, err error) {
 	if cfg.Sandboxes {
 		return runScenes(ctx, &cfg)
 	}
-	selected, err := selectWorkloads(&cfg)
+	r := &runner{cfg: &cfg, report: newReport(&cfg)}
+	selected, err := selectWorkloads(&cfg, r.report)
 	if err != nil {
 		return nil, err
 	}
@@ -128,7 +129,6 @@ func Run(ctx context.Context, cfg Config) (report *Report, err error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &runner{cfg: &cfg, report: newReport(&cfg)}
 	if cfg.growth() {
 		return r.report, r.measureGrowth(ctx, targets[0])
 	}

@@ -254,8 +254,9 @@ func (e *environment) setUpDrive(t *target) error {
 	for i := range manyPeers {
 		t.peers = append(t.peers, fmt.Sprint(t.dir, "-peer", i))
 	}
-	t.remount = c.reattach([]string{"umount", t.dir}, []string{"mount", "bench", t.dir})
-	return c.mount(t.dir)
+	mount := []string{"mount", "bench", t.dir, "--allow-other"} // for PostgreSQL
+	t.remount = c.reattach([]string{"umount", t.dir}, mount)
+	return c.run(mount...)
 }
 
 func (e *environment) setUpVolume(t *target) error {

@@ -22,6 +22,8 @@ type workload struct {
 	name     string
 	run      func(*trial)
 	programs []string
+	// optional finds the programs of a workload that is left out without them, unless it is named.
+	optional func() (dir string, err error)
 	prepare  func(*sources, context.Context) error
 	peers    int  // how many mounts it needs besides the first
 	durable  bool // meaningless without a working fsync
@@ -35,6 +37,7 @@ var workloads = []workload{
 	{name: "tree", run: sourceTree, programs: []string{"tar", "grep", "find"}, prepare: (*sources).makeLargeArchive},
 	{name: "git", run: git, programs: []string{"tar", "git"}, prepare: (*sources).makeRepository},
 	{name: "sqlite", run: sqlite, programs: []string{"sqlite3"}, durable: true},
+	{name: "pgbench", run: pgbench, optional: findPostgres, durable: true},
 	{name: "npm", run: npm, programs: []string{"tar", "npm"}, prepare: (*sources).makeNPMPackage},
 	{name: "pip", run: pip, programs: []string{"tar", "pip3"}, prepare: (*sources).makeWheel},
 	{name: "handover", run: handOver, peers: 1},
@@ -51,8 +54,9 @@ func WorkloadNames() (names []string) {
 	return names
 }
 
-// selectWorkloads returns the chosen workloads, after checking that they can run.
-func selectWorkloads(cfg *Config) (selected []workload, err error) {
+// selectWorkloads returns the chosen workloads, after checking that they can run. It notes in
+// the report which ones it leaves out.
+func selectWorkloads(cfg *Config, report *Report) (selected []workload, err error) {
 	peers := 0
 	for _, d := range cfg.Dirs {
 		peers = max(peers, len(cfg.peersOf(d)))
@@ -73,10 +77,18 @@ func selectWorkloads(cfg *Config) (selected []workload, err error) {
 			return nil, usage("add --peer NAME=PATH for each further mount, or --targets drive",
 				"workload %s needs %s mounts of one filesystem", w.name, count)
 		}
+		const install = "install it, or choose other workloads with --workloads"
+		if w.optional != nil {
+			if _, err := w.optional(); err != nil && named {
+				return nil, errs.E("", errs.NotExist, "", err).WithHint(install)
+			} else if err != nil {
+				report.note("Not measured: " + err.Error() + ".")
+				continue
+			}
+		}
 		for _, program := range w.programs {
 			if _, err := exec.LookPath(program); err != nil {
-				return nil, errs.E("", errs.NotExist, fmt.Sprintf("workload %s needs %s", w.name, program), nil).
-					WithHint("install it, or choose other workloads with --workloads")
+				return nil, errs.E("", errs.NotExist, fmt.Sprintf("workload %s needs %s", w.name, program), nil).WithHint(install)
 			}
 		}
 		selected = append(selected, w)
