@@ -24,6 +24,8 @@ const (
 	Fetch              // FetchRequest -> FetchReply and the whole block
 	// PutReserve is Put with chunk.Block.Reserve. An older server closes the connection.
 	PutReserve
+	// Append is Put for a block of a write log. An older server closes the connection.
+	Append
 )
 
 // A frame begins with

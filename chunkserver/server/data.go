@@ -78,12 +78,12 @@ func (s *Server) answer(conn net.Conn, in *bufio.Reader) error {
 	var reply wire.Message
 	var payload []byte
 	switch kind {
-	case chunkrpc.Put, chunkrpc.PutReserve:
+	case chunkrpc.Put, chunkrpc.PutReserve, chunkrpc.Append:
 		block := memory.take(n)
 		if _, err := io.ReadFull(in, block); err != nil {
 			return err
 		}
-		reply, err = s.put(s.ctx, head, block, kind == chunkrpc.PutReserve)
+		reply, err = s.put(s.ctx, head, block, kind)
 	case chunkrpc.Get:
 		reply, payload, err = s.get(s.ctx, head, &memory)
 	case chunkrpc.Fetch:
@@ -137,7 +137,7 @@ func (r *requestMemory) free() {
 	}
 }
 
-func (s *Server) put(ctx context.Context, head, payload []byte, reserve bool) (wire.Message, error) {
+func (s *Server) put(ctx context.Context, head, payload []byte, kind chunkrpc.Kind) (wire.Message, error) {
 	const op = "chunk.put"
 	var req chunkrpc.PutRequest
 	if err := chunkrpc.Decode(head, &req); err != nil {
@@ -152,8 +152,12 @@ func (s *Server) put(ctx context.Context, head, payload []byte, reserve bool) (w
 	if req.ID.IsAlias() {
 		return nil, errs.E(op, errs.Invalid, fmt.Sprintf("id %s is reserved for a slice of a block", req.ID), nil)
 	}
-	b := chunk.Block{ID: req.ID, Owner: req.Owner, Sums: req.Sums, Data: payload, Reserve: reserve}
-	if err := s.store.Put(ctx, req.Grant, b); err != nil { // which checks the block
+	b := chunk.Block{ID: req.ID, Owner: req.Owner, Sums: req.Sums, Data: payload, Reserve: kind == chunkrpc.PutReserve}
+	store := s.store.Put
+	if kind == chunkrpc.Append {
+		store = s.appendRecord
+	}
+	if err := store(ctx, req.Grant, b); err != nil { // which checks the block
 		return nil, err
 	}
 	s.cfg.Transferred(req.Grant.Owner.Drive, "write", len(payload))

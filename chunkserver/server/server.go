@@ -57,6 +57,7 @@ type Server struct {
 	fences  fences
 	witness *witness
 
+	logLocks    logLocks
 	layouts     layouts
 	suspects    suspects
 	failedReads failedReads
