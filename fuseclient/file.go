@@ -55,7 +55,7 @@ func (c *Client) File(ino meta.Ino) *File {
 
 func callOf(ctx context.Context) *kernel.Call { return kernel.NewCall(ctx.Done(), 0) }
 
-func resultOf[T *meta.EntryResult | *meta.AttrResult | *core.FilePlan](a core.Answer) (T, error) {
+func resultOf[T *meta.EntryResult | *meta.AttrResult | *core.FilePlan | *core.SeekResult](a core.Answer) (T, error) {
 	result, ok := a.Result.(T)
 	if a.Err == nil && !ok {
 		return nil, errs.E("file", errs.Corrupt, fmt.Sprintf("unexpected result %T", a.Result), nil)
@@ -131,6 +131,24 @@ func (f *File) PunchHole(ctx context.Context, off, length uint64) error {
 	defer f.changeLock.Release(1)
 	return f.client.run.do(callOf(ctx), &meta.Fallocate{Ino: f.ino, Off: off, Len: length, Punch: true, KeepSize: true}).Err
 }
+
+// Find returns the offset of the first data from off on, or with hole that of the first
+// hole, or end if there is none before it. Everything after the end of the file is a hole.
+func (f *File) Find(ctx context.Context, off, end uint64, hole bool) (uint64, error) {
+	r, err := resultOf[*core.SeekResult](f.client.run.do(callOf(ctx), core.SeekFile{Ino: f.ino, Off: off, Hole: hole, Stop: end}))
+	switch {
+	case err != nil:
+		return 0, err
+	case r.Found:
+		return min(r.Off, end), nil
+	case hole:
+		return off, nil
+	}
+	return end, nil
+}
+
+// Ino returns the file's inode number.
+func (f *File) Ino() meta.Ino { return f.ino }
 
 // Sync returns once all earlier changes are durable.
 func (f *File) Sync(ctx context.Context) error {

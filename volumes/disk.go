@@ -1,15 +1,16 @@
 package volumes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"sync/atomic"
 
 	"agentdrive/fuseclient"
-	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/volumes/internal/writeback"
 )
 
 // Device is a block device with a volatile write cache. Safe for concurrent use.
@@ -32,8 +33,9 @@ type Disk struct {
 	opened  *Volume
 	client  *fuseclient.Client
 	file    *fuseclient.File
+	data    *writeback.File // all I/O goes through it
 	size    atomic.Uint64
-	keeper  *keeper.Scope
+	kept    *keptVolume
 
 	inReserve      atomic.Bool
 	ioError        atomic.Pointer[error]  // the first
@@ -50,13 +52,14 @@ func (d *Disk) Size() uint64 { return d.size.Load() }
 
 // Err returns why the disk has failed for good, or nil.
 func (d *Disk) Err() error {
-	if d.client.Over() {
+	lost := d.data.Lost()
+	switch {
+	case lost == nil:
+		return nil
+	case d.client.Over():
 		return errs.E("volume", errs.IO, "", errFenced(d.opened.Ref))
 	}
-	if lost := d.client.Lost(); lost != nil {
-		return errs.E("volume", errs.IO, "writes were lost, so all I/O fails until the volume is detached and attached again", lost)
-	}
-	return nil
+	return errs.E("volume", errs.IO, "writes were lost, so all I/O fails until the volume is detached and attached again", lost)
 }
 
 // checked runs I/O on a range. A failure that occurs meanwhile fails the I/O too.
@@ -81,26 +84,31 @@ func (d *Disk) checked(ctx context.Context, off, length uint64, io func() error)
 
 // Read implements Device.
 func (d *Disk) Read(ctx context.Context, p []byte, off uint64) error {
-	return d.checked(ctx, off, uint64(len(p)), func() error {
-		n, err := d.file.Read(ctx, p, off)
-		clear(p[n:]) // the file ends at the last byte written
-		return err
-	})
+	return d.checked(ctx, off, uint64(len(p)), func() error { return d.data.Read(ctx, p, off) })
 }
 
 // Write implements Device.
 func (d *Disk) Write(ctx context.Context, p []byte, off uint64) error {
-	return d.checked(ctx, off, uint64(len(p)), func() error { return d.file.Write(ctx, p, off) })
+	return d.checked(ctx, off, uint64(len(p)), func() error { return d.data.Write(ctx, p, off) })
 }
 
 // Discard implements Device.
 func (d *Disk) Discard(ctx context.Context, off, length uint64) error {
-	return d.checked(ctx, off, length, func() error { return d.file.PunchHole(ctx, off, length) })
+	return d.checked(ctx, off, length, func() error { return d.data.Discard(ctx, off, length) })
 }
 
 // Flush implements Device.
 func (d *Disk) Flush(ctx context.Context) error {
-	return d.checked(ctx, 0, 0, func() error { return d.file.Sync(ctx) })
+	return d.checked(ctx, 0, 0, func() error { return d.data.Flush(ctx) })
+}
+
+// Extent returns the length, up to limit, of the data or the hole that starts at off.
+func (d *Disk) Extent(ctx context.Context, off, limit uint64) (length uint64, hole bool, err error) {
+	err = d.checked(ctx, off, limit, func() error {
+		length, hole, err = d.data.Extent(ctx, off, limit)
+		return err
+	})
+	return length, hole, err
 }
 
 // Blank reports whether nothing was ever written to the volume.
@@ -132,7 +140,7 @@ func (d *Disk) setSize(size uint64) error {
 	d.size.Store(size)
 	kept := Volume{Ref: d.opened.Ref, UID: d.opened.UID, Status: d.opened.Status}
 	kept.Spec.Size = size
-	return keeper.Save(d.keeper, heldVolume, kept)
+	return d.kept.save(kept)
 }
 
 // ReportResize records that the holder has acted on the disk's size, and how that
@@ -160,10 +168,6 @@ func (d *Disk) report(ctx context.Context, r meta.VolumeReport) error {
 // Close flushes the disk and releases the volume. After an error, writes since the
 // last Flush may be lost. If ctx ends first, the volume keeps its holder.
 func (d *Disk) Close(ctx context.Context) error {
-	err := d.Flush(ctx)
-	closeErr := d.client.Close(ctx)
-	if err == nil {
-		err = closeErr
-	}
+	err := cmp.Or(d.Flush(ctx), d.data.Close(ctx), d.client.Close(ctx))
 	return errors.Join(err, d.catalog.Release(ctx, d.opened.Ref, d.opened.Status.Holder.Token))
 }

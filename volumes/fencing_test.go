@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunk/memstore"
 	chunkserver "agentdrive/chunkserver/server"
 	chunktest "agentdrive/chunkserver/servertest"
@@ -28,21 +29,39 @@ type fixture struct {
 	key   *trust.Key
 	admin *Catalog
 	ref   Ref
+
+	stores map[chunk.ServerID]chunk.Store
 }
+
+var clusterID = [16]byte{1}
+
+func chunkHost(id chunk.ServerID) string { return fmt.Sprint("chunk", id) }
 
 func newFixture(t *testing.T) *fixture {
 	t.Parallel()
-	id := [16]byte{1}
-	f := &fixture{T: t, net: memnet.New(), key: trust.New(), ref: Ref{Workspace: "w", Name: "disk"}}
-	servertest.Serve(t, f.net.Host("meta"), "meta:1", id, f.key)
-	chunktest.Serve(t, f.net.Host("chunk"), "chunk:1", memstore.New(id), chunkserver.Config{Cluster: id, Key: f.key})
-	f.admin = f.catalog("admin", Config{Key: f.key})
-	join := &meta.RegisterCall{
-		Cluster: hex.EncodeToString(id[:]),
-		Server:  meta.ServerInfo{ID: 1, Address: "chunk:1", Host: "chunk"},
-	}
-	f.check(f.admin.meta.Leader(t.Context(), 0, meta.CallRegister, join, new(meta.MapReply)))
+	f := startCluster(t, 1)
 	f.create()
+	return f
+}
+
+// startCluster does not create the volume.
+func startCluster(t *testing.T, chunkServers chunk.ServerID) *fixture {
+	f := &fixture{
+		T: t, net: memnet.New(), key: trust.New(), ref: Ref{Workspace: "w", Name: "disk"},
+		stores: map[chunk.ServerID]chunk.Store{},
+	}
+	servertest.Serve(t, f.net.Host("meta"), "meta:1", clusterID, f.key)
+	f.admin = f.catalog("admin", Config{Key: f.key})
+	for id := chunk.ServerID(1); id <= chunkServers; id++ {
+		host := chunkHost(id)
+		f.stores[id] = memstore.New(clusterID)
+		chunktest.Serve(t, f.net.Host(host), host+":1", f.stores[id], chunkserver.Config{Cluster: clusterID, Key: f.key})
+		join := &meta.RegisterCall{
+			Cluster: hex.EncodeToString(clusterID[:]),
+			Server:  meta.ServerInfo{ID: id, Address: host + ":1", Host: host},
+		}
+		f.check(f.admin.meta.Leader(t.Context(), 0, meta.CallRegister, join, new(meta.MapReply)))
+	}
 	return f
 }
 

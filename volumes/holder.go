@@ -1,9 +1,11 @@
 package volumes
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
+	"log/slog"
 	"os"
 	"time"
 
@@ -11,16 +13,17 @@ import (
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/volumes/internal/writeback"
 )
 
-// dirtyBytes bounds the write cache of a disk. There is no read cache: the
-// filesystem or virtual machine on the disk has its own.
-const dirtyBytes = 64 << 20
-
+// Bounds of a disk's caches. That for reads is small, because the filesystem or virtual
+// machine on the disk has its own.
 const (
-	dataFile   = "data"
-	heldVolume = "volume" // in OpenOptions.Keeper
+	dirtyBytes = 64 << 20
+	cacheBytes = 32 << 20
 )
+
+const dataFile = "data"
 
 // Access says what a holder will do with a volume.
 type Access uint8
@@ -63,16 +66,17 @@ func (c *Catalog) Open(ctx context.Context, ref Ref, o OpenOptions) (*Disk, erro
 	if o.Token == (meta.TokenID{}) {
 		o.Token = NewToken()
 	}
-	if opened, err := keeper.Load[Volume](o.Keeper, heldVolume); err != nil {
+	kept := &keptVolume{scope: o.Keeper}
+	if opened, err := kept.load(); err != nil {
 		return nil, err
 	} else if opened != nil {
-		return c.openDisk(ctx, opened, o.Keeper) // if it was fenced meanwhile, its I/O fails
+		return c.openDisk(ctx, opened, kept) // if it was fenced meanwhile, its I/O fails
 	}
 	v, err := c.acquire(ctx, ref, o, "")
 	if err != nil {
 		return nil, err
 	}
-	d, err := c.openDisk(ctx, v, o.Keeper)
+	d, err := c.openDisk(ctx, v, kept)
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 		defer cancel()
@@ -142,28 +146,38 @@ func (c *Catalog) drive(ctx context.Context, v *Volume) (d meta.DriveInfo, err e
 	return d, err
 }
 
-func (c *Catalog) openDisk(ctx context.Context, v *Volume, keeper *keeper.Scope) (*Disk, error) {
+func (c *Catalog) openDisk(ctx context.Context, v *Volume, kept *keptVolume) (*Disk, error) {
 	token, err := c.holderToken(ctx, v)
 	if err != nil {
 		return nil, err
 	}
 	client, err := fuseclient.Open(ctx, fuseclient.Config{
 		Servers: c.cfg.Servers, Network: c.cfg.Network, Token: token, Drive: v.driveName(), Dir: "volume:" + v.Name,
-		MaxDirty: dirtyBytes, Cache: -1, Log: c.cfg.Log, Holder: keeper,
+		MaxDirty: dirtyBytes, Cache: cacheBytes, Log: c.cfg.Log, Holder: kept.scope,
 	})
 	if err != nil {
 		return nil, err
 	}
-	d := &Disk{catalog: c, opened: v, client: client, keeper: keeper}
+	d := &Disk{catalog: c, opened: v, client: client, kept: kept}
 	if client.Inherited() {
-		d.setReserve(keeper.Has(heldReserve))
+		d.setReserve(kept.scope.Has(heldReserve))
 		client.TakeOver(nil)
 	}
 	d.file, err = client.RootFile(ctx, dataFile)
 	if fenced := client.Inherited() && client.Over(); err != nil && !fenced {
 		return nil, errors.Join(err, client.Close(ctx))
 	}
-	return d, d.setSize(v.Spec.Size)
+	if err := d.setSize(v.Spec.Size); err != nil {
+		return nil, errors.Join(err, client.Close(ctx))
+	}
+	d.data, err = writeback.Open(writeback.Config{
+		Client: client, File: d.file, Log: cmp.Or(c.cfg.Log, slog.Default()),
+		Keeper: kept.scope, Keeping: kept.excludeOlderDaemons, InReserve: d.InReserve,
+	})
+	if err != nil {
+		return nil, errors.Join(err, client.Close(ctx))
+	}
+	return d, nil
 }
 
 // Release fences the holder that has the token and frees the volume. It does

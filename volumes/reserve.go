@@ -48,8 +48,8 @@ func (d *Disk) setReserve(use bool) {
 	d.inReserve.Store(use)
 	d.client.UseReserve(use)
 	if use {
-		_ = keeper.Save(d.keeper, heldReserve, true) // a bool can be encoded
+		_ = keeper.Save(d.kept.scope, heldReserve, true) // a bool can be encoded
 	} else {
-		d.keeper.Drop(heldReserve)
+		d.kept.scope.Drop(heldReserve)
 	}
 }

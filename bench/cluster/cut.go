@@ -3,6 +3,7 @@ package cluster
 import (
 	"encoding/binary"
 	"fmt"
+	"net/netip"
 	"os"
 	"slices"
 	"strconv"
@@ -66,10 +67,21 @@ func (c *Cluster) MountApart(drive, name string, flags ...string) string {
 	return dir
 }
 
+// RunApart is Run for a command whose daemon can be Cut off.
+func (c *Cluster) RunApart(name string, args ...string) Result {
+	return c.exec(c.apart(name, append([]string{c.o.Bin}, args...))...)
+}
+
 // Cut drops every packet from and to a process, which is a metaserver of a
 // cluster with Options.Apart or the daemon of MountApart, until heal. Nobody
 // is told: connections stay and are silent.
 func (c *Cluster) Cut(pid int) (heal func()) {
+	c.t.Helper()
+	return c.CutExcept(pid)
+}
+
+// CutExcept is Cut, but keeps the connections to some servers.
+func (c *Cluster) CutExcept(pid int, reachable ...Server) (heal func()) {
 	c.t.Helper()
 	gid, err := groupOf(pid)
 	if err != nil {
@@ -79,7 +91,7 @@ func (c *Cluster) Cut(pid int) (heal func()) {
 		c.t.Fatalf("process %d has no group of its own", pid)
 	}
 	table := &nftables.Table{Family: nftables.TableFamilyINet, Name: fmt.Sprint(tablePrefix, gid)}
-	if err := dropGroup(table, gid); err != nil {
+	if err := dropGroup(table, gid, reachable); err != nil {
 		c.t.Fatalf("nftables: %v", err)
 	}
 	healed := false
@@ -102,7 +114,7 @@ func (c *Cluster) Cut(pid int) (heal func()) {
 // mark those of the other direction are known. (Connections that the kernel has
 // lost track of, after an earlier cut, bear no mark: what comes in on them gets
 // no answer.)
-func dropGroup(table *nftables.Table, gid uint32) error {
+func dropGroup(table *nftables.Table, gid uint32, reachable []Server) error {
 	conn, err := nftables.New()
 	if err != nil {
 		return err
@@ -121,6 +133,17 @@ func dropGroup(table *nftables.Table, gid uint32) error {
 	is := &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: id}
 	drop := &expr.Verdict{Kind: expr.VerdictDrop}
 	out, in := chain("out", nftables.ChainHookOutput), chain("in", nftables.ChainHookInput)
+	for _, s := range reachable {
+		address, err := netip.ParseAddrPort(s.Address)
+		if err != nil {
+			return err
+		}
+		conn.AddRule(&nftables.Rule{Table: table, Chain: out, Exprs: []expr.Any{
+			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}, // the destination port
+			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binary.BigEndian.AppendUint16(nil, address.Port())},
+			&expr.Verdict{Kind: expr.VerdictAccept},
+		}})
+	}
 	for _, r := range []struct {
 		chain *nftables.Chain
 		exprs []expr.Any

@@ -81,7 +81,7 @@ func TestChaos(t *testing.T) {
 	c.run([]chaosFault{
 		{"kill", c.kill}, {"kill", c.kill}, {"pause", c.pause}, {"partition", c.partition}, {"partition", c.partition},
 		{"outage", c.outage}, {"empty disk", c.emptyDisk}, {"full disk", c.fullDisk}, {"flipped bit", c.flipBit},
-		{"replace", c.replace}, {"S3 outage", s3Outage},
+		{"replace", c.replace}, {"S3 outage", s3Outage}, {"crashed volume", c.crashVolume}, {"stolen volume", c.stealVolume},
 		{"empty metadata", c.emptyMetadata}, {"swapped directories", c.swappedDirectories}, {"outdated directory", c.outdatedDirectory},
 		{"second cluster", func() { c.secondCluster(tier) }}, {"half-finished upgrade", func() { c.halfUpgraded(released) }},
 	}, *chaosDuration)

@@ -43,6 +43,7 @@ type chaos struct {
 	t       *testing.T
 	random  *rand.Rand
 	members map[string][]int // ids by role
+	volumes chaosVolumes
 	lastID  int
 	flipped int           // files with a damaged piece
 	scale   time.Duration // of the faults' durations
@@ -51,7 +52,7 @@ type chaos struct {
 }
 
 func newChaos(t *testing.T, seed uint64, scale time.Duration, newDisk func(dir string)) *chaos {
-	fit(t, "fio", "git", "sqlite3")
+	fit(t, "fio", "git", "sqlite3", "mkfs.ext4")
 	lo, err := netlink.LinkByName("lo")
 	address, parseErr := netlink.ParseAddr(chaosHost + "/32")
 	if err = errors.Join(err, parseErr); err == nil {
@@ -241,6 +242,7 @@ func (c *chaos) run(faults []chaosFault, duration time.Duration) {
 	for _, name := range []string{"idle", "a", "b"} {
 		c.c.Mount("demo", name, c.admin()...)
 	}
+	stopVolumes := c.workOnVolumes()
 	stopFiles, stopPrograms := keepBusy(t, c.mount("a"), c.mount("b")), c.work()
 	c.c.Eventually("erasure-coded blocks", func() bool { return c.tiers().Erasure > 0 })
 	for i, start := 0, time.Now(); (i < len(faults) || time.Since(start) < duration) && !t.Failed(); i++ {
@@ -252,6 +254,7 @@ func (c *chaos) run(faults []chaosFault, duration time.Duration) {
 		c.slowly("status", "--wait", "--timeout", "3m")
 	}
 	stopPrograms()
+	stopVolumes()
 	written := stopFiles()
 	t.Logf("%d synced files; bytes in each form: %+v", written, c.tiers())
 	fresh := c.c.Mount("demo", "fresh", c.admin()...)
@@ -273,5 +276,8 @@ func (c *chaos) run(faults []chaosFault, duration time.Duration) {
 
 func TestChaosShort(t *testing.T) {
 	c := newChaos(t, 1, 400*time.Millisecond, func(string) {})
-	c.run([]chaosFault{{"kill", c.kill}, {"partition", c.partition}, {"empty disk", c.emptyDisk}, {"flipped bit", c.flipBit}}, 0)
+	c.run([]chaosFault{
+		{"kill", c.kill}, {"partition", c.partition}, {"empty disk", c.emptyDisk}, {"flipped bit", c.flipBit},
+		{"crashed volume", c.crashVolume}, {"stolen volume", c.stealVolume},
+	}, 0)
 }

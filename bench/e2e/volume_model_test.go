@@ -12,6 +12,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"agentdrive/bench/cluster"
 	"agentdrive/internal/errs"
@@ -57,10 +58,11 @@ func (r referenceDevice) check(first int, data []byte, crashed bool) error {
 	return nil
 }
 
-// pausableNetwork holds back everything that a client sends while it is locked.
+// pausableNetwork holds back everything that a client sends to some servers while it is locked.
 type pausableNetwork struct {
 	rpc.TCP
-	pause sync.RWMutex
+	servers []string
+	pause   sync.RWMutex
 }
 
 type pausableConn struct {
@@ -70,8 +72,8 @@ type pausableConn struct {
 
 func (n *pausableNetwork) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	conn, err := n.TCP.Dial(ctx, addr)
-	if err != nil {
-		return nil, err
+	if err != nil || !slices.Contains(n.servers, addr) {
+		return conn, err
 	}
 	return pausableConn{conn, &n.pause}, nil
 }
@@ -101,20 +103,28 @@ type volumeModel struct {
 	cfg       volumes.Config
 	ref       volumes.Ref
 	reference referenceDevice
+	catalog   *volumes.Catalog
 	disk      *volumes.Disk
 	network   *pausableNetwork
 }
 
+func newVolumeModel(t *testing.T, name string) *volumeModel {
+	m := &volumeModel{t: t, ref: volumes.Ref{Workspace: "default", Name: name}}
+	m.reference = make(referenceDevice, volumes.MinSize/sectorSize)
+	m.reference.write(0, len(m.reference), 0)
+	return m
+}
+
 // open makes a new holder, with connections of its own.
 func (m *volumeModel) open(steal bool) {
-	m.network = new(pausableNetwork)
+	m.network = &pausableNetwork{servers: m.cfg.Servers}
 	m.cfg.Network = m.network
 	catalog, err := volumes.NewCatalog(m.cfg)
 	check(m.t, err)
 	m.t.Cleanup(func() { catalog.Close() })
+	m.catalog = catalog
 	m.disk, err = catalog.Open(m.t.Context(), m.ref, volumes.OpenOptions{Holder: "model", Steal: steal})
 	check(m.t, err)
-	m.compare(0, len(m.reference), steal)
 }
 
 func (m *volumeModel) compare(first, count int, crashed bool) {
@@ -123,21 +133,58 @@ func (m *volumeModel) compare(first, count int, crashed bool) {
 	check(m.t, m.reference.check(first, data, crashed))
 }
 
-// steal cuts the holder off, which is all that the servers see of a crash. It comes
-// back after the takeover, with its cached writes and a new one.
+// steal cuts the holder off from the metadata servers, which is all that they see of a crash.
+// It tries to flush a new write through the chunk servers, and again when it is back.
 func (m *volumeModel) steal() {
 	ctx, old, network := m.t.Context(), m.disk, m.network
+	flushed := make(chan bool, 1)
 	func() {
 		network.pause.Lock()
 		defer network.pause.Unlock()
 		m.open(true)
+		brief, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
+		defer cancel()
+		// The calls may wait for a paused connection beyond their context.
+		go func() {
+			flushed <- old.Write(brief, bytes.Repeat([]byte{0xff}, 4096), 0) == nil && old.Flush(brief) == nil
+		}()
+		m.compare(0, len(m.reference), true)
+		<-brief.Done()
 	}()
-	if old.Write(ctx, bytes.Repeat([]byte{0xff}, 64<<10), 0) == nil && old.Flush(ctx) == nil {
+	if <-flushed || old.Write(ctx, bytes.Repeat([]byte{0xff}, 64<<10), 0) == nil && old.Flush(ctx) == nil {
 		m.t.Fatal("a fenced holder flushed a write")
 	}
 	if old.Close(ctx) == nil {
 		m.t.Fatal("a fenced holder closed without an error")
 	}
+}
+
+// stealBusy steals the volume from a holder that flushes through its write log.
+func (m *volumeModel) stealBusy(random *rand.Rand) {
+	deadline := time.Now().Add(time.Minute)
+	for logged := 0; logged < 3; {
+		m.write(random, random.IntN(len(m.reference)-8), 8)
+		m.flush()
+		logs, err := m.catalog.WriteLogs(m.t.Context())
+		check(m.t, err)
+		if _, open := logs[m.disk.Volume().UID]; open {
+			logged++
+		} else if time.Now().After(deadline) {
+			m.t.Fatal("the holder opens no write log")
+		}
+	}
+	m.steal()
+}
+
+func (m *volumeModel) write(random *rand.Rand, first, count int) {
+	value := byte(1 + random.IntN(200))
+	check(m.t, m.disk.Write(m.t.Context(), bytes.Repeat([]byte{value}, count*sectorSize), uint64(first*sectorSize)))
+	m.reference.write(first, count, value)
+}
+
+func (m *volumeModel) flush() {
+	check(m.t, m.disk.Flush(m.t.Context()))
+	m.reference.flush()
 }
 
 func (m *volumeModel) step(random *rand.Rand) {
@@ -146,28 +193,32 @@ func (m *volumeModel) step(random *rand.Rand) {
 	count := min(1+random.IntN(1<<random.IntN(14)), len(m.reference)-first)
 	switch n := random.IntN(100); {
 	case n < 50:
-		value := byte(1 + random.IntN(200))
-		check(m.t, m.disk.Write(ctx, bytes.Repeat([]byte{value}, count*sectorSize), uint64(first*sectorSize)))
-		m.reference.write(first, count, value)
+		m.write(random, first, count)
 	case n < 62:
 		check(m.t, m.disk.Discard(ctx, uint64(first*sectorSize), uint64(count*sectorSize)))
 		m.reference.write(first, count, 0)
-	case n < 74:
-		check(m.t, m.disk.Flush(ctx))
-		m.reference.flush()
+	case n < 80:
+		m.flush()
 	case n < 96:
 		m.compare(first, count, false)
-	case n < 99:
+	case n < 98:
 		m.steal()
+	case n < 99:
+		m.stealBusy(random)
 	default:
 		m.reopen()
 	}
 }
 
-func (m *volumeModel) reopen() {
+func (m *volumeModel) close() {
 	check(m.t, m.disk.Close(m.t.Context()))
 	m.reference.flush()
+}
+
+func (m *volumeModel) reopen() {
+	m.close()
 	m.open(false)
+	m.compare(0, len(m.reference), false)
 }
 
 func TestVolumeMatchesReference(t *testing.T) {
@@ -177,16 +228,15 @@ func TestVolumeMatchesReference(t *testing.T) {
 		name := fmt.Sprint("seed-", seed)
 		c.Do("volume", "create", name, "--size", "8MiB")
 		t.Run(name, func(t *testing.T) {
-			m := &volumeModel{t: t, cfg: catalogConfig(t, c), ref: volumes.Ref{Workspace: "default", Name: name}}
-			m.reference = make(referenceDevice, volumes.MinSize/sectorSize)
-			m.reference.write(0, len(m.reference), 0)
+			m := newVolumeModel(t, name)
+			m.cfg = catalogConfig(t, c)
 			m.open(false)
 			random := rand.New(rand.NewPCG(seed, 0))
 			for range 300 {
 				m.step(random)
 			}
 			m.reopen()
-			check(t, m.disk.Close(t.Context()))
+			m.close()
 		})
 	}
 }

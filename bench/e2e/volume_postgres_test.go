@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/volumes/attach"
 )
 
 // postgres is a database server whose data is on a volume.
@@ -50,7 +52,8 @@ func (p postgres) number(query string) int {
 func (p postgres) transactions() int { return p.number("select count(*) from pgbench_history") }
 
 // pgbench runs through kill -9 of the leader and of a chunk server, and is then
-// stopped by kill -9 of the volume's daemon.
+// stopped by kill -9 of the volume's daemon. The next holder loses the volume to a steal,
+// of which it does not learn.
 func TestPostgresOnVolumeSurvivesKills(t *testing.T) {
 	fit(t)
 	installed, err := filepath.Glob("/usr/lib/postgresql/*/bin")
@@ -68,38 +71,68 @@ func TestPostgresOnVolumeSurvivesKills(t *testing.T) {
 	t.Cleanup(func() { try(p.home, p.command("pg_ctl", "stop", "-m", "immediate")...) })
 	p.do("pgbench", "--initialize", "--scale", "2")
 
-	ended := make(chan cluster.Result, 1)
-	go func() {
-		ended <- cluster.Exec(context.Background(), p.home, workLimit, nil, p.command("pgbench", "--client", "4", "--time", "600")...)
-	}()
-	progress := func() {
-		goal := p.transactions() + 1000
-		c.Eventually("more transactions", func() bool { return p.transactions() > goal })
-	}
-	progress()
-	c.Kill(c.Leader())
-	progress()
-	c.Kill(c.Server(cluster.Chunk, 2))
-	progress()
-	c.KillWithHolder(daemon)
-	result := <-ended
-	_, summary, _ := strings.Cut(result.Stdout, "actually processed:")
-	var committed int
-	if _, err := fmt.Sscan(summary, &committed); err != nil || committed < 2900 {
-		t.Fatal(result)
-	}
+	committed := p.benchUntil(c, func(progress func()) {
+		restartLeader := c.Kill(c.Leader())
+		progress()
+		restartChunkServer := c.Kill(c.Server(cluster.Chunk, 2))
+		progress()
+		c.KillWithHolder(daemon)
+		restartLeader()
+		restartChunkServer()
+	})
 	c.Gone(server)
-
 	v.attach(v.dir) // replays the journal
 	v.do("detach")
 	v.fsck()
-	v.attach(v.dir)
+
+	victim := v.elsewhere()
+	var attached attach.Attachment
+	r := c.RunApart("victim", append([]string{"volume", "attach", v.name, victim.dir, "--json"}, victim.flags...)...)
+	check(t, json.Unmarshal([]byte(r.Stdout), &attached))
+	p.data = victim.dir + "/data"
+	server = p.start()
+	p.expect(committed)
+	committed = p.benchUntil(c, func(func()) {
+		c.CutExcept(attached.Pid, c.Status().ByRole(cluster.Chunk)...)
+		v.attach(v.dir, "--steal")
+		c.KillWithHolder(attached.Pid)
+	})
+	c.Gone(server)
+	p.data = v.dir + "/data"
 	p.start()
-	if stored := p.transactions(); stored < committed {
-		t.Errorf("%d transactions were committed, %d are stored", committed, stored)
+	p.expect(committed)
+}
+
+// benchUntil runs pgbench until the faults end it, and returns how many transactions the
+// database has acknowledged in its life.
+func (p postgres) benchUntil(c *cluster.Cluster, faults func(progress func())) int {
+	before, ended := p.transactions(), make(chan cluster.Result, 1)
+	go func() {
+		command := p.command("pgbench", "--no-vacuum", "--client", "4", "--time", "600")
+		ended <- cluster.Exec(context.Background(), p.home, workLimit, nil, command...)
+	}()
+	progress := func() {
+		goal := p.transactions() + 2000
+		c.Eventually("more transactions", func() bool { return p.transactions() > goal })
+	}
+	progress()
+	faults(progress)
+	result := <-ended
+	_, summary, _ := strings.Cut(result.Stdout, "actually processed:")
+	var committed int
+	if _, err := fmt.Sscan(summary, &committed); err != nil || committed < 1900 {
+		p.t.Fatal(result)
+	}
+	return before + committed
+}
+
+func (p postgres) expect(committed int) {
+	stored := p.transactions()
+	p.t.Logf("%d transactions were committed, %d are stored", committed, stored)
+	if stored < committed {
+		p.t.Error("transactions are lost")
 	}
 	if off := p.number("select (select sum(abalance) from pgbench_accounts) - (select sum(delta) from pgbench_history)"); off != 0 {
-		t.Errorf("the accounts differ from the history by %d", off)
+		p.t.Errorf("the accounts differ from the history by %d", off)
 	}
-	t.Logf("%d transactions committed, %d stored", committed, p.transactions())
 }

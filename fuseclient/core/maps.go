@@ -38,6 +38,26 @@ func (rp *readPlanner) dropMap(ino meta.Ino) {
 	rp.maps.Drop(ino)
 }
 
+// keepsMap reports whether a synchronous mutation updates the cached map when it is done,
+// instead of dropping it. That is so for a hole in a file that nobody else can change.
+func (rp *readPlanner) keepsMap(op meta.Op) bool {
+	x, ok := op.(*meta.Fallocate)
+	return ok && x.Punch && rp.c.leases.usableLeaseOf(x.Ino) == meta.LeaseWrite
+}
+
+// punchMap brings a cached map up to date after one step of a Fallocate.
+func (rp *readPlanner) punchMap(x *meta.Fallocate, done *meta.AttrResult) {
+	m := rp.maps.Get(x.Ino)
+	f, open := rp.c.wb.files.Get(x.Ino)
+	// A part whose acknowledgement comes later would cover the hole again.
+	if m == nil || !open || len(f.parts) > 0 || !rp.keepsMap(x) {
+		rp.dropMap(x.Ino)
+		return
+	}
+	f.mapDrops++ // maps in flight may be older
+	rp.maps.Overwrite(m, extentmap.Range{Off: x.Off, End: min(done.Off, x.Off+x.Len)})
+}
+
 // truncateMap truncates a cached map to size.
 func (rp *readPlanner) truncateMap(ino meta.Ino, size uint64) {
 	if m := rp.maps.Get(ino); m != nil {

@@ -107,7 +107,7 @@ func (ic *inodeCache) selfRecall(o *op, t *touched) (items []Inval) {
 			items = ic.c.inval.invalAttr(items, n)
 			n.attrValid = false
 		}
-		if content {
+		if content && !ic.c.reads.keepsMap(o.body) {
 			ic.c.reads.dropMap(ino)
 		}
 	}

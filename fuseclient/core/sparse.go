@@ -25,11 +25,12 @@ func (c *Client) fallocate(r *request, x *meta.Fallocate) {
 			c.inval.invalidate([]Inval{{Ino: x.Ino}}, nil)
 		}
 		if err != nil {
+			c.reads.dropMap(x.Ino)
 			c.answer(r, nil, err)
 			return
 		}
 		c.wb.raiseMinMapVersion(a.Attr)
-		c.reads.dropMap(x.Ino)
+		c.reads.punchMap(x, a)
 		if end := x.Off + x.Len; a.Off < end {
 			rest := *x
 			rest.Off, rest.Len = a.Off, end-a.Off
@@ -61,6 +62,8 @@ type SeekFile struct {
 	Ino  meta.Ino
 	Off  uint64
 	Hole bool
+	// Stop, unless 0, lets the search end at any offset from there on, as if it had found a match.
+	Stop uint64
 }
 
 // SeekResult answers SeekFile.
@@ -97,7 +100,7 @@ func (c *Client) seekFrom(r *request, s SeekFile, pos uint64, limit uint32) {
 			return
 		}
 		size, at := m.Attr.Size, s.search(m, pos)
-		if at >= m.Covered && at < size {
+		if at >= m.Covered && at < size && (s.Stop == 0 || at < s.Stop) {
 			c.seekFrom(r, s, at, min(16*limit, mapLimit))
 			return
 		}

@@ -101,7 +101,7 @@ func Run(ctx context.Context, cfg Cluster, o Options) (_ Summary, err error) {
 		return Summary{}, err
 	}
 	defer c.cluster.Close()
-	snap, err := snapshot.Take(ctx, c.cluster)
+	snap, err := snapshot.TakeForCheck(ctx, c.cluster)
 	if err != nil {
 		return Summary{}, err
 	}
@@ -208,6 +208,14 @@ func (g *groupChecker) checkDrive(d state.DriveState) error {
 	}
 	if d.MaxFiles > 0 && files > d.MaxFiles {
 		g.report(Finding{Kind: OverQuota, Drive: d.Name, Detail: fmt.Sprintf("%d files, the quota is %d", files, d.MaxFiles)})
+	}
+	log, err := state.OpenWriteLog(g.view, d.ID)
+	if err != nil {
+		return err
+	}
+	if log.IsOpen() {
+		g.report(Finding{Kind: Unchecked, Drive: d.Name, Detail: fmt.Sprintf(
+			"the volume's last flushed writes are only in its write log, on chunk servers %v; see `agentdrive status`", log.Members)})
 	}
 	findings := g.newFileFindings(d, Metadata)
 	var failed error

@@ -97,6 +97,19 @@ func (p *problems) addGroup(v *View, g GroupView) {
 		p.addCopies(v, g.Reply)
 		p.addMisplaced(v, g.Reply)
 		p.addObjects(v, g.Reply)
+		p.addWriteLogs(g.Reply)
+	}
+}
+
+// addWriteLogs reports flushed writes that no holder will move into blocks. The log of a
+// live holder is folded within a second, and its members are checked as chunk servers.
+func (p *problems) addWriteLogs(g *meta.GroupReply) {
+	for _, log := range g.WriteLogs {
+		if log.Failure != "" {
+			p.add(log.Failure, meta.WriteLogRemedy)
+		} else if log.Ended {
+			p.add(fmt.Sprintf("group %d is recovering the write log of a volume", g.Group), waitForRaft)
+		}
 	}
 }
 

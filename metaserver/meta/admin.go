@@ -234,6 +234,8 @@ type GroupReply struct {
 	RolledBack bool          `json:",omitempty"` // chunk servers have seen a later state
 	// Refused has the chunk servers that this leader of group 0 has not let join.
 	Refused map[chunk.ServerID]Refusal `json:",omitempty"`
+
+	WriteLogs []WriteLogInfo `json:",omitempty"`
 }
 
 // AuditReport is what a leader knows from comparing its group's block table with

@@ -48,7 +48,8 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallClaimBucket:    handle(s.claimBucket),
 		meta.CallCheckOwner:     handle(s.checkOwner),
 
-		meta.CallPrepareVersion: handle(s.prepareVersion),
+		meta.CallPrepareVersion:  handle(s.prepareVersion),
+		meta.CallDiscardWriteLog: handle(s.discardWriteLog),
 
 		meta.CallRecords:      handle(s.records),
 		meta.CallPutRecord:    handle(s.putRecord),
@@ -62,6 +63,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	admin[meta.CallLeader] = handle(s.leader)
 	admin[meta.CallFeed] = handle(s.guardedFeed)
 	admin[meta.CallHeldVolume] = handle(s.heldVolume)
+	admin[meta.CallWriteLog] = handle(s.updateWriteLog)
 	rpc.RegisterUnary(gs, ec, meta.AdminService, s.forOwnFormation(admin))
 }
 

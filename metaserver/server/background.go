@@ -37,6 +37,7 @@ func (s *Server) startMaintenance() {
 	s.loops = map[uint32]*maintenance.Loops{}
 	for _, h := range s.hosts[1:] {
 		s.loops[h.id] = maintenance.NewLoops(s.maintenanceEnv(h))
+		h.writeLogs = s.loops[h.id].WriteLogs
 	}
 	for _, loops := range s.loops {
 		s.background.Go(func() { loops.Run(s.ctx) })

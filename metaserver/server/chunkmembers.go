@@ -95,6 +95,9 @@ func (m *maintainer) removeChunkServer(ctx context.Context, ref meta.ServerRef, 
 		if r == nil || r.Epoch < m.Map.Epoch() || r.Leaving[id] == 0 && !r.Settled {
 			return errs.E("", errs.Again, "waiting for mounts to learn of the change", nil)
 		}
+		if slices.ContainsFunc(g.WriteLogs, func(l meta.WriteLogInfo) bool { return slices.Contains(l.Members, id) }) {
+			return errs.E("", errs.Again, "waiting for the write log of a volume to leave the server", nil)
+		}
 		left += r.Leaving[id]
 		if r.Leaving[id] > 0 && r.Blocked != "" {
 			blocked = "; " + r.Blocked

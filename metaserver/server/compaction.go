@@ -41,6 +41,11 @@ func (h *host) trackWrites(e *state.Entry) {
 				}
 			}
 		}
+		if replay, ok := it.Internal.(*state.ReplayWriteLog); ok {
+			if w, ok := replay.Op.(*meta.Write); ok {
+				h.writes.Note(replay.Drive, w)
+			}
+		}
 		note(it.Op)
 		for j := range it.Records {
 			note(it.Records[j].Op)

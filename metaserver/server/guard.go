@@ -178,6 +178,7 @@ func (s *Server) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.RevokeRe
 	if err != nil {
 		return nil, err
 	}
+	_ = s.hosts[q.Group].awaitRecovery(q.Drive) // if it takes longer, the next session waits for it
 	return &meta.RevokeReply{Sessions: len(list)}, nil
 }
 

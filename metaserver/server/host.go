@@ -36,6 +36,7 @@ type host struct {
 	epochs maintenance.EpochTracker
 
 	histories histories
+	writeLogs *maintenance.WriteLogs // nil in group 0
 
 	upgraded atomic.Bool // the group is at meta.MaxClusterVersion
 	confined atomic.Bool // see blocksConfined

@@ -60,7 +60,7 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 	if q.Group == 0 {
 		r.Refused = s.refusals.all()
 	}
-	err := s.leading(ctx, q.Group, func(h *host, v kv.View) error {
+	err := s.leading(ctx, q.Group, func(h *host, v kv.View) (err error) {
 		if err := fillIncidents(r, v); err != nil {
 			return err
 		}
@@ -72,6 +72,9 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 			}
 		}
 		if err := fillGroup(r, v, q); err != nil || q.Group == 0 {
+			return err
+		}
+		if r.WriteLogs, err = h.writeLogs.Describe(v); err != nil {
 			return err
 		}
 		return s.loops[q.Group].Tierer.Describe(v, r.Drives)

@@ -120,6 +120,8 @@ type Server struct {
 	background sync.WaitGroup
 
 	loops map[uint32]*maintenance.Loops // by drive group
+	// logsClosedUntil is the monotonic time until which a snapshot keeps write logs closed.
+	logsClosedUntil atomic.Int64
 
 	formationStored atomic.Bool
 	refusals        refusals

@@ -16,6 +16,7 @@ import (
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
+	"agentdrive/replication/store"
 )
 
 const snapshotPiece = 1 << 20
@@ -95,12 +96,12 @@ func (s *Server) holdBlocks(_ context.Context, q *snapshot.HoldCall) (*meta.Empt
 
 // openSnapshot starts to export a linearizable view of a group. It replaces the
 // hold's earlier export of that group.
-func (s *Server) openSnapshot(ctx context.Context, q *snapshot.Ref) (*snapshot.OpenReply, error) {
+func (s *Server) openSnapshot(ctx context.Context, q *snapshot.OpenCall) (*snapshot.OpenReply, error) {
 	now := s.cfg.Clock.Now()
 	if err := s.leading(ctx, q.Group, func(_ *host, v kv.View) error { return state.CheckNotRestoring(v) }); err != nil {
 		return nil, err
 	}
-	v, err := s.hosts[q.Group].group.View()
+	v, err := s.viewToExport(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -129,6 +130,13 @@ func (s *Server) openSnapshot(ctx context.Context, q *snapshot.Ref) (*snapshot.O
 	}
 	h.exports[q.Group] = r
 	return reply, nil
+}
+
+func (s *Server) viewToExport(ctx context.Context, q *snapshot.OpenCall) (*store.View, error) {
+	if q.Group == 0 || q.KeepLogs {
+		return s.hosts[q.Group].group.View()
+	}
+	return s.viewWithoutWriteLogs(ctx, s.hosts[q.Group])
 }
 
 func (s *Server) readSnapshot(_ context.Context, q *snapshot.Ref) (*snapshot.ReadReply, error) {

@@ -135,6 +135,11 @@ func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
 		if err = h.admit(st, frames); err == nil {
 			err = history.received(b, frames[0], h.group.IsLeading)
 		}
+		if open, ok := frames[0].(*meta.Open); ok && err == nil {
+			if err = h.awaitRecovery(open.Capability.Drive); err != nil && !errs.Is(err, errs.Corrupt) {
+				return err // clients of every release try again on another stream
+			}
+		}
 		if err != nil {
 			st.send(&meta.Evicted{Err: asError(err)})
 			return nil

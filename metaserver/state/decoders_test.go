@@ -68,6 +68,8 @@ func FuzzDecoders(f *testing.F) {
 		new(SetLostObjects),
 		new(StartRun),
 		new(Lineage),
+		new(WriteLog),
+		new(ReplayWriteLog),
 		new(Swept),
 		new(UnpinOrphans),
 	)

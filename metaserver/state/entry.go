@@ -189,6 +189,8 @@ const (
 	kindClaimBucket    uint8 = 182
 	kindSetLostObjects uint8 = 183
 	kindStartRun       uint8 = 184
+	kindWriteLog       uint8 = 185
+	kindReplayWriteLog uint8 = 186
 )
 
 func newInternal(k uint8) Internal {
@@ -263,6 +265,10 @@ func newInternal(k uint8) Internal {
 		return new(SetLostObjects)
 	case kindStartRun:
 		return new(StartRun)
+	case kindWriteLog:
+		return new(WriteLog)
+	case kindReplayWriteLog:
+		return new(ReplayWriteLog)
 	case kindInitCluster:
 		return new(InitCluster)
 	case kindPutServer:

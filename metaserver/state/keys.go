@@ -27,6 +27,7 @@ const (
 	spaceDrive        = 'V'             // V drive              -> DriveState
 	spaceTiers        = 'y'             // y drive              -> SetTiers
 	spaceClaim        = 'o'             // o bucket             -> ClaimBucket
+	spaceWriteLog     = 'w'             // w drive session      -> WriteLog
 	spaceCounter      = 'k'             // k name               -> number
 	spaceServer       = 'M'             // M server             -> Server (group 0)
 	spaceServerState  = 'x'             // x role server        -> SetServerState (group 0)

@@ -155,6 +155,10 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (
 	case *SetLostObjects:
 		store(tx, keyLostObjects(), op)
 		return &meta.EmptyResult{}, nil
+	case *WriteLog:
+		return &meta.EmptyResult{}, advanceWriteLog(tx, op)
+	case *ReplayWriteLog:
+		return m.replayWriteLog(tx, st, op)
 	case *Swept:
 		return &meta.EmptyResult{}, swept(tx, op)
 	case *AckReplies:
@@ -286,6 +290,9 @@ func (m *Machine) dropDrive(tx kv.Tx, st tree.Stamp, op *DropDrive) error {
 		return err
 	}
 	if err := dropTiers(tx, d.ID); err != nil {
+		return err
+	}
+	if err := wipe(tx, keyWriteLogs(d.ID)); err != nil {
 		return err
 	}
 	d.Dropped = true

@@ -120,6 +120,9 @@ func (m *Machine) openSession(tx kv.Tx, st tree.Stamp, pos int, op *OpenSession)
 	if known {
 		return m.sessionResult(tx, d, meta.SessionID(n.n))
 	}
+	if err := checkNoWriteLog(tx, d.ID); err != nil {
+		return nil, err
+	}
 	root, err := sessionRoot(tx, st, m.space(&d), op)
 	if errs.Is(err, errs.Again) {
 		return nil, err
@@ -294,7 +297,7 @@ func swept(tx kv.Tx, op *Swept) error {
 	}
 	tx.Delete(keyClosed(op.Session))
 	tx.Delete(keyNonce(s.Nonce))
-	return nil
+	return wipe(tx, keyWriteLog(s.Drive, s.ID))
 }
 
 // applyOp executes a synchronous operation exactly once.
@@ -382,13 +385,18 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 func (m *Machine) executeLogged(tx kv.Tx, index uint64, s *Session, rec *meta.LogRecord) error {
 	st := tree.Stamp{Index: index, Now: rec.Now}
 	_, err := m.execute(tx, s, rec.Op, func(_ *DriveState, in tree.Space) (meta.Result, error) {
-		res, err := in.Apply(tx, st, rec.Op)
-		if errs.Is(err, errs.Again) || errs.Is(err, errs.TooBig) {
-			res, err = in.Unbounded().Apply(tx, st, rec.Op)
-		}
-		return res, err
+		return applyAcknowledged(tx, st, in, rec.Op)
 	})
 	return err
+}
+
+// applyAcknowledged executes an operation at once, however much work that is.
+func applyAcknowledged(tx kv.Tx, st tree.Stamp, in tree.Space, op meta.Op) (meta.Result, error) {
+	res, err := in.Apply(tx, st, op)
+	if errs.Is(err, errs.Again) || errs.Is(err, errs.TooBig) {
+		return in.Unbounded().Apply(tx, st, op)
+	}
+	return res, err
 }
 
 // onDead reports whether an operation failed because the inode that it changes

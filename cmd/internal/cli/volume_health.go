@@ -58,8 +58,14 @@ func thisHost() string {
 // volumeConditions returns the condition of each volume.
 func volumeConditions(ctx context.Context, in *Input, c *volumes.Catalog, all []*volumes.Volume) ([]volumes.Condition, error) {
 	conditions := slices.Repeat([]volumes.Condition{{State: volumes.Detached}}, len(all))
-	if !slices.ContainsFunc(all, func(v *volumes.Volume) bool { return v.Status.Holder != nil }) {
-		return conditions, nil
+	logs, err := c.WriteLogs(ctx)
+	for i, v := range all {
+		if failure := logs[v.UID].Failure; failure != "" {
+			conditions[i] = volumes.Condition{State: volumes.Failed, Why: failure}
+		}
+	}
+	if err != nil || !slices.ContainsFunc(all, func(v *volumes.Volume) bool { return v.Status.Holder != nil }) {
+		return conditions, err
 	}
 	d, err := dataDir(in)
 	if err != nil {
@@ -71,11 +77,22 @@ func volumeConditions(ctx context.Context, in *Input, c *volumes.Catalog, all []
 	}
 	for i, v := range all {
 		holds := func(h volumes.Holding) bool { return v.Status.Holder != nil && h.Holder.Token == v.Status.Holder.Token }
-		if j := slices.IndexFunc(held, holds); j >= 0 {
+		if j := slices.IndexFunc(held, holds); j >= 0 && conditions[i].State != volumes.Failed {
 			conditions[i] = held[j].Condition
 		}
 	}
 	return conditions, err
+}
+
+func runVolumeDiscardLog(ctx context.Context, a *App, in *Input) error {
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		ref := volumeRef(in)
+		if err := c.DiscardWriteLog(ctx, ref); err != nil {
+			return err
+		}
+		return a.result(map[string]string{"discarded": ref.Name},
+			"the write log of volume %s is discarded; check its filesystem before you use it", ref.Name)
+	})
 }
 
 // addVolumes adds the attached volumes to a status, and a problem for each that is not

@@ -150,7 +150,7 @@ var (
 		"metaserver/core", "metaserver/tree", "metaserver/rules", "metaserver/locks", "fuseclient/core",
 		"fuseclient/internal/extentmap", "replication/writelog",
 	}
-	impure    = []string{"time", "sync", "os", "net", "math/rand", "crypto/rand", "io/ioutil", "log", "runtime", "syscall", "golang.org/x/sys", "context"}
+	impure = []string{"time", "sync", "os", "net", "math/rand", "crypto/rand", "io/ioutil", "log", "runtime", "syscall", "golang.org/x/sys", "context"}
 )
 
 func TestPureCores(t *testing.T) {

@@ -131,6 +131,14 @@ func (m *Worker) sweep(ctx context.Context, closed []state.Session) error {
 }
 
 func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
+	var log state.WriteLogState
+	err := m.Read(func(v kv.View) (err error) {
+		log, err = state.OpenWriteLog(v, se.Drive)
+		return err
+	})
+	if err != nil || log.Session == se.ID { // its recovery needs the records
+		return err
+	}
 	all := true
 	for _, srv := range m.Map.ChunkServers {
 		var done bool
@@ -170,25 +178,30 @@ func (m *Worker) sweepAt(ctx context.Context, se *state.Session, st chunk.Store)
 		if err != nil {
 			return err
 		}
-		var dead []chunk.BlockID
-		err = m.Read(func(v kv.View) error {
-			for _, b := range page {
-				after = b.ID
-				ok, err := tree.BlockExists(v, b.ID)
-				if err != nil {
-					return err
-				}
-				if !ok {
-					dead = append(dead, b.ID)
-				}
-			}
-			return nil
-		})
-		if err == nil && len(dead) > 0 {
-			err = st.Delete(ctx, m.Grant(chunk.RightDelete), dead)
-		}
-		if err != nil || len(page) < chunk.MaxPerCall {
+		if err := m.deleteUnpublished(ctx, st, page); err != nil || len(page) < chunk.MaxPerCall {
 			return err
 		}
+		after = page[len(page)-1].ID
 	}
+}
+
+// deleteUnpublished deletes those of a server's blocks that have no record.
+func (m *Worker) deleteUnpublished(ctx context.Context, st chunk.Store, blocks []chunk.Info) error {
+	var dead []chunk.BlockID
+	err := m.Read(func(v kv.View) error {
+		for _, b := range blocks {
+			ok, err := tree.BlockExists(v, b.ID)
+			if err != nil {
+				return err
+			}
+			if !ok {
+				dead = append(dead, b.ID)
+			}
+		}
+		return nil
+	})
+	if err != nil || len(dead) == 0 {
+		return err
+	}
+	return st.Delete(ctx, m.Grant(chunk.RightDelete), dead)
 }

@@ -64,6 +64,8 @@ type Env struct {
 	Cluster Cluster
 	Chunks  *members.Registry
 	Epochs  *EpochTracker
+	// Execute is Group.Submit for an operation whose result matters.
+	Execute func(context.Context, state.Internal) (meta.Result, error)
 
 	ClusterID  [16]byte
 	Key        *trust.Key

@@ -19,12 +19,13 @@ type Loops struct {
 	Rebalancer *Rebalancer
 	Tierer     *Tierer
 	Collector  *ObjectCollector
+	WriteLogs  *WriteLogs
 }
 
 // NewLoops returns the tasks, which have not started.
 func NewLoops(env *Env) *Loops {
 	tierer := NewTierer(env)
-	return &Loops{NewAuditor(env), NewRebalancer(env), tierer, NewObjectCollector(tierer)}
+	return &Loops{NewAuditor(env), NewRebalancer(env), tierer, NewObjectCollector(tierer), NewWriteLogs(env)}
 }
 
 // Run runs the tasks until ctx ends.
@@ -36,6 +37,7 @@ func (l *Loops) Run(ctx context.Context) {
 	wg.Go(func() { r.m.runWhileLeading(ctx, "rebalancing", r.wake, r.Pass) })
 	wg.Go(func() { l.Tierer.m.runWhileLeading(ctx, "tiering", nil, l.Tierer.Pass) })
 	wg.Go(func() { l.Collector.m.runWhileLeading(ctx, "deleting objects", nil, l.Collector.Pass) })
+	wg.Go(func() { l.WriteLogs.m.runWhileLeading(ctx, "trimming write logs", l.WriteLogs.wake, l.WriteLogs.Pass) })
 	wg.Wait()
 }
 

@@ -14,7 +14,7 @@ import (
 // Calls of meta.AdminService. Only CallImport changes replicated state.
 const (
 	CallHold   = "HoldBlocks"    // HoldCall -> meta.Empty; any server
-	CallOpen   = "OpenSnapshot"  // Ref -> OpenReply; leader of the group
+	CallOpen   = "OpenSnapshot"  // OpenCall -> OpenReply; leader of the group
 	CallRead   = "ReadSnapshot"  // Ref -> ReadReply; the server that opened it
 	CallBlocks = "InspectBlocks" // BlocksCall -> BlocksReply; leader of the group
 	CallImport = "Import"        // ImportCall -> state.RestoreProgress; leader of the group
@@ -35,6 +35,13 @@ type HoldCall struct {
 type Ref struct {
 	Hold  string
 	Group uint32
+}
+
+// OpenCall asks for a snapshot. The server first has the write logs of volumes closed, so
+// that the snapshot has every flushed write. errs.Busy: one cannot be recovered.
+type OpenCall struct {
+	Ref
+	KeepLogs bool `json:",omitempty"` // do not wait for that
 }
 
 // OpenReply describes a snapshot that is ready to be read.

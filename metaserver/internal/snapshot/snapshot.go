@@ -21,6 +21,8 @@ const (
 	// After that it accepts changed API records, but never a changed list of drives.
 	exactAttempts = 10
 	maxAttempts   = 50
+	// logPatience outlasts the session of a volume's dead holder.
+	logPatience = 25 * time.Second
 )
 
 // Snapshot is a copy of every group's state in temporary files.
@@ -33,10 +35,17 @@ type Snapshot struct {
 	started time.Time
 	stop    context.CancelFunc
 	renewal sync.WaitGroup
+
+	keepLogs bool // see OpenCall
 }
 
 // Take copies the cluster's metadata. Until Close, its blocks are not deleted.
-func Take(ctx context.Context, c *Cluster) (*Snapshot, error) {
+func Take(ctx context.Context, c *Cluster) (*Snapshot, error) { return take(ctx, c, false) }
+
+// TakeForCheck is Take, but accepts open write logs if they cannot be closed.
+func TakeForCheck(ctx context.Context, c *Cluster) (*Snapshot, error) { return take(ctx, c, true) }
+
+func take(ctx context.Context, c *Cluster, acceptLogs bool) (*Snapshot, error) {
 	files, err := NewFiles()
 	if err != nil {
 		return nil, err
@@ -45,7 +54,11 @@ func Take(ctx context.Context, c *Cluster) (*Snapshot, error) {
 	s.startHold(ctx)
 	for attempt := 1; ; attempt++ {
 		err = s.fetch(ctx, attempt <= exactAttempts)
-		if !errs.Is(err, errs.Again) || attempt == maxAttempts || retry.Sleep(ctx, 100*time.Millisecond) != nil {
+		if acceptLogs && !s.keepLogs && (errs.Is(err, errs.Busy) || err != nil && time.Since(s.started) > logPatience) {
+			s.keepLogs = true
+			continue
+		}
+		if !errs.Is(err, errs.Again) || attempt >= maxAttempts || retry.Sleep(ctx, 100*time.Millisecond) != nil {
 			break
 		}
 	}
@@ -64,7 +77,7 @@ func Export(ctx context.Context, c *Cluster, group uint32, w io.Writer) error {
 	s.startHold(ctx)
 	defer s.releaseHold()
 	var opened OpenReply
-	if err := c.Call(ctx, group, CallOpen, &Ref{s.hold, group}, &opened); err != nil {
+	if err := c.Call(ctx, group, CallOpen, &OpenCall{Ref: Ref{s.hold, group}, KeepLogs: true}, &opened); err != nil {
 		return err
 	}
 	return s.read(ctx, Ref{s.hold, group}, opened.Address, func(piece []byte) error {
@@ -110,7 +123,7 @@ func (s *Snapshot) fetch(ctx context.Context, exact bool) error {
 	opened := make([]OpenReply, s.Groups+1)
 	for i := range opened {
 		ref := Ref{s.hold, uint32(i) % s.Groups}
-		if err := s.cluster.Call(ctx, ref.Group, CallOpen, &ref, &opened[i]); err != nil {
+		if err := s.cluster.Call(ctx, ref.Group, CallOpen, &OpenCall{ref, s.keepLogs}, &opened[i]); err != nil {
 			return err
 		}
 	}

@@ -1,0 +1,46 @@
+package meta
+
+import "agentdrive/chunkserver/chunk"
+
+// Calls about the write log of a volume. They go to the leader of its drive's group, and
+// need ClusterV3.
+const (
+	// CallWriteLog (WriteLogCall -> WriteLogReply) needs no key, and may be repeated.
+	// errs.Expired: the session has ended.
+	CallWriteLog = "WriteLog"
+	// CallDiscardWriteLog (GroupDriveCall -> Empty) gives up a log that cannot be recovered.
+	CallDiscardWriteLog = "DiscardWriteLog"
+)
+
+// WriteLogCall is an update by the session that writes the log.
+type WriteLogCall struct {
+	Group   uint32
+	Session Resume
+	// Folded says that the file has all changes up to this record. The start of a later
+	// log closes the current one.
+	Folded chunk.LogPosition `json:",omitempty"`
+	// Open is the file for which to open the log that starts at Folded.
+	Open Ino `json:",omitempty"`
+	// Abandon ends the session instead, so that the leader recovers the log.
+	Abandon bool `json:",omitempty"`
+}
+
+// WriteLogReply describes the session's log.
+type WriteLogReply struct {
+	ID      chunk.LogID
+	Members []chunk.ServerID `json:",omitempty"` // none if it is closed
+	// Close says why the log was not opened, or should be closed.
+	Close string `json:",omitempty"`
+}
+
+// WriteLogInfo describes an open log.
+type WriteLogInfo struct {
+	Drive   string
+	Members []chunk.ServerID
+	Ended   bool   `json:",omitempty"` // its session has ended, so it has to be recovered
+	Failure string `json:",omitempty"` // of the last attempt to recover it
+}
+
+// WriteLogRemedy is the advice for a log whose recovery fails.
+const WriteLogRemedy = "start those chunk servers on their original disks, with free space; if the disks are lost, " +
+	"`agentdrive volume discard-log` gives up the volume's last flushed writes"

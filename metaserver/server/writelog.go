@@ -1,0 +1,172 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/maintenance"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/replication/store"
+)
+
+const (
+	// recoveryWait is how long a call waits for a write log to be recovered. It is below
+	// the time for which a client waits for Welcome.
+	recoveryWait = 800 * time.Millisecond
+	// closeWait is how long a call waits for holders to close their logs, and how long it
+	// keeps them from opening others.
+	closeWait = 2 * time.Second
+	logPoll   = 10 * time.Millisecond
+)
+
+// updateWriteLog serves meta.CallWriteLog.
+func (s *Server) updateWriteLog(ctx context.Context, q *meta.WriteLogCall) (*meta.WriteLogReply, error) {
+	log, err := s.writeLogOf(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	h, reply := s.hosts[q.Group], &meta.WriteLogReply{ID: log.ID}
+	if q.Abandon {
+		_, err := h.submit(ctx, &state.CloseSession{Session: log.Session})
+		return reply, err
+	}
+	w := s.newWorker(h)
+	if err := w.RefreshMap(ctx, false); err != nil {
+		return nil, err
+	}
+	log.Folded, log.Ino = q.Folded, q.Open
+	if s.cfg.Clock.Mono() < s.logsClosedUntil.Load() {
+		reply.Close = "a backup or a check is starting"
+	} else if q.Open != 0 {
+		if log.Members, err = w.StartLog(ctx, log); err != nil {
+			reply.Close = err.Error()
+		}
+	}
+	if _, err := h.submit(ctx, &log); err != nil { // also a refusal, which a delayed call must not undo
+		return nil, err
+	}
+	open, err := h.openWriteLog(log.Drive)
+	if open.Session == log.Session {
+		reply.Members = open.Members
+	}
+	if len(reply.Members) > 0 && !maintenance.LogIsPlaced(&w.Map, &open.WriteLog) {
+		reply.Close = "the chunk servers have changed"
+	}
+	return reply, err
+}
+
+// writeLogOf checks that the caller's session may have a write log.
+func (s *Server) writeLogOf(ctx context.Context, q *meta.WriteLogCall) (log state.WriteLog, _ error) {
+	const op = "writelog.update"
+	if q.Folded.NextLog() == 0 || q.Open != 0 && (q.Folded == 0 || q.Folded.Record() != 0) {
+		return log, errs.E(op, errs.Invalid, fmt.Sprintf("position %v", q.Folded), nil)
+	}
+	err := s.leading(ctx, q.Group, func(h *host, v kv.View) error {
+		if h.clusterVersion() < meta.ClusterV3 {
+			return errs.E(op, errs.Unsupported, "write logs need cluster version 3", nil)
+		}
+		h.guard.bind(&q.Session.Nonce)
+		session, _, err := state.ResumeInfo(v, q.Session.Session, q.Session.Epoch, q.Session.Nonce)
+		if err != nil {
+			return err
+		}
+		d, err := state.LoadDrive(v, session.Drive)
+		if err == nil && (!meta.IsHiddenDrive(d.Name) || session.Mode != meta.ReadWrite || session.Subtree() != 0) {
+			return errs.E(op, errs.Refused, "only the holder of a volume has a write log", nil)
+		}
+		log = state.NewWriteLog(&session)
+		return err
+	})
+	return log, err
+}
+
+func (h *host) openWriteLog(drive meta.DriveID) (log state.WriteLogState, err error) {
+	err = h.withView(func(v kv.View) error {
+		log, err = state.OpenWriteLog(v, drive)
+		return err
+	})
+	return log, err
+}
+
+// awaitRecovery waits a moment until a drive has no write log that needs recovery.
+// errs.Corrupt: waiting longer will not help.
+func (h *host) awaitRecovery(drive meta.DriveID) error {
+	if _, leading := h.group.IsLeading(); !leading {
+		return nil
+	}
+	for waited := time.Duration(0); ; waited += logPoll {
+		log, err := h.openWriteLog(drive)
+		switch {
+		case err != nil || !log.NeedsRecovery():
+			return err
+		case waited == 0:
+			h.writeLogs.Wake()
+		case waited >= recoveryWait:
+			if err := h.writeLogs.Failure(log.Session); err != nil {
+				return err
+			}
+			return errs.E("", errs.Unavailable, "the write log of the volume is being recovered", nil)
+		}
+		time.Sleep(logPoll)
+	}
+}
+
+// viewWithoutWriteLogs returns a view in which the files of volumes have all flushed
+// writes. It has their holders close their logs. errs.Again: they need more time.
+func (s *Server) viewWithoutWriteLogs(ctx context.Context, h *host) (*store.View, error) {
+	for waited := time.Duration(0); ; waited += retryPause {
+		s.logsClosedUntil.Store(s.cfg.Clock.Mono() + int64(closeWait))
+		v, err := h.group.View()
+		if err != nil {
+			return nil, err
+		}
+		open, err := h.writeLogs.Describe(v)
+		if err == nil && len(open) == 0 {
+			return v, nil
+		}
+		v.Release()
+		if err == nil {
+			err = s.pause(ctx, retryPause)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if waited >= closeWait {
+			return nil, errLogsOpen(open)
+		}
+	}
+}
+
+func errLogsOpen(open []meta.WriteLogInfo) error {
+	const hint = "follow `agentdrive status`, and try again"
+	if i := slices.IndexFunc(open, func(l meta.WriteLogInfo) bool { return l.Failure != "" }); i >= 0 {
+		return errs.E("", errs.Busy, open[i].Failure, nil).WithHint(hint)
+	}
+	return errs.E("", errs.Again, fmt.Sprintf("%d volumes have not closed their write logs", len(open)), nil).WithHint(hint)
+}
+
+// discardWriteLog serves meta.CallDiscardWriteLog.
+func (s *Server) discardWriteLog(ctx context.Context, q *meta.GroupDriveCall) (*meta.Empty, error) {
+	if err := s.leading(ctx, q.Group, func(*host, kv.View) error { return nil }); err != nil {
+		return nil, err
+	}
+	h := s.hosts[q.Group]
+	failure := h.awaitRecovery(q.Drive)
+	log, err := h.openWriteLog(q.Drive)
+	switch {
+	case err != nil:
+		return nil, err
+	case failure == nil || !log.NeedsRecovery():
+		return nil, errs.E("", errs.Refused, "the volume has no write log that needs recovery", nil).
+			WithHint("there is nothing to discard; if its holder is gone, attach it with --steal")
+	case h.writeLogs.Failure(log.Session) == nil:
+		return nil, errs.E("", errs.Busy, "the write log of the volume is being recovered", nil).WithHint("wait for that")
+	}
+	s.cfg.Log.Warn("discarding a write log at an operator's request", "group", q.Group, "drive", uint64(q.Drive), "err", failure)
+	return s.inGroup(ctx, q.Group, &state.ReplayWriteLog{Drive: log.Drive, Session: log.Session})
+}

@@ -1,0 +1,102 @@
+package writeback
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/replication/writelog"
+)
+
+// Flush makes all completed changes durable. Concurrent flushes share one record.
+func (f *File) Flush(ctx context.Context) error {
+	f.mu.Lock()
+	change := f.writer.LastChange()
+	f.mu.Unlock()
+	if err := f.flushLock.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer f.flushLock.Release(1)
+	if f.flushToLog(ctx, change) {
+		return nil
+	}
+	return f.fold(ctx, (*writelog.Writer).BeginFlush)
+}
+
+// flushToLog reports whether it has made a change durable.
+func (f *File) flushToLog(ctx context.Context, change uint64) bool {
+	f.mu.Lock()
+	if f.writer.IsDurable(change) {
+		f.mu.Unlock()
+		return true
+	}
+	if f.writer.FitsRecord() && f.demand.note(time.Now()) && f.writer.Phase() == writelog.Closed {
+		f.wakeBackground()
+	}
+	record, ok := f.writer.BeginAppend()
+	session, id := f.ref.Session, f.id
+	f.mu.Unlock()
+	if !ok {
+		return false
+	}
+	err := f.cfg.Client.AppendWriteLog(ctx, session, id, record)
+	if err != nil && ctx.Err() == nil {
+		f.cfg.Log.Warn("cannot append to the write log; flushing through the metadata servers", "err", err)
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.writer.EndAppend(err == nil)
+	return err == nil
+}
+
+// fold carries out the writelog.Fold that begin returns.
+func (f *File) fold(ctx context.Context, begin func(*writelog.Writer) writelog.Fold) error {
+	if err := f.foldLock.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer f.foldLock.Release(1)
+	if err := f.Lost(); err != nil {
+		return err
+	}
+	f.mu.Lock()
+	fold, session := begin(&f.writer), f.ref.Session
+	f.mu.Unlock()
+	// A sync reports a loss only once, and the log may then have the only copy.
+	if err := cmp.Or(f.cache.sync(ctx), f.Lost()); err != nil {
+		return err
+	}
+	var reply meta.WriteLogReply
+	var err error
+	if fold.Position != 0 {
+		reply, err = f.cfg.Client.UpdateWriteLog(ctx, session, meta.WriteLogCall{Folded: fold.Position})
+	}
+	if errs.Is(err, errs.Expired) && f.cfg.Client.CurrentSession() != session {
+		err = f.Lost() // nil if the log had nothing to replay
+	}
+	if err != nil {
+		return err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.writer.EndFold(fold)
+	if fold.Closes() {
+		f.setRefLocked(logRef{Start: fold.Position})
+	} else if reply.Close != "" {
+		f.writer.Close()
+	}
+	return nil
+}
+
+// closeLog is a flush that leaves nothing in the log.
+func (f *File) closeLog(ctx context.Context) error {
+	if err := f.flushLock.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer f.flushLock.Release(1)
+	return f.fold(ctx, func(w *writelog.Writer) writelog.Fold {
+		w.Close()
+		return w.BeginFlush()
+	})
+}
