@@ -24,17 +24,33 @@ type batch struct {
 	dels    map[chunk.BlockID]bool     // by this batch, not put again
 }
 
-// committer is the only goroutine that appends. Concurrent requests pile up
-// while it syncs and share the next sync.
+// committer appends the queued requests. They pile up during a sync, and share the next.
 func (s *Store) committer() {
-	for {
-		reqs := s.queue.takeAll()
-		if reqs == nil {
-			return
-		}
-		for len(reqs) > 0 {
-			reqs = s.commit(reqs)
-		}
+	for open := true; open; {
+		_, open = <-s.queue.wake
+		s.commitMu.Lock()
+		s.commitAll(s.queue.takeAll())
+		s.commitMu.Unlock()
+	}
+}
+
+// commitIfIdle commits a request on the caller's goroutine, if no other is waiting or in
+// progress. That spares a lone writer two wake-ups.
+func (s *Store) commitIfIdle(r *request) bool {
+	if !s.commitMu.TryLock() {
+		return false
+	}
+	defer s.commitMu.Unlock()
+	if !s.queue.isIdle() {
+		return false
+	}
+	s.commitAll([]*request{r})
+	return true
+}
+
+func (s *Store) commitAll(reqs []*request) {
+	for len(reqs) > 0 {
+		reqs = s.commit(reqs)
 	}
 }
 

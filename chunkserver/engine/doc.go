@@ -57,6 +57,7 @@
 //
 // # Locks, in order
 //
+//	commitMu the active segment; held during I/O
 //	fillMu   creation of segment files; held during I/O
 //	scrubMu  the scrub cursor; held during I/O
 //	queue.mu the request queue

@@ -62,18 +62,20 @@ func (q *queue) push(r *request) bool {
 	return true
 }
 
-// takeAll waits for requests; closed and empty gives nil.
+// takeAll empties the queue.
 func (q *queue) takeAll() []*request {
-	for {
-		q.mu.Lock()
-		list, closed := q.list, q.closed
-		q.list = nil
-		q.mu.Unlock()
-		if len(list) > 0 || closed {
-			return list
-		}
-		<-q.wake
-	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	list := q.list
+	q.list = nil
+	return list
+}
+
+// isIdle reports whether the queue is open and empty.
+func (q *queue) isIdle() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return !q.closed && len(q.list) == 0
 }
 
 func (q *queue) close() {
@@ -95,7 +97,7 @@ func (q *queue) isClosed() bool {
 // the request is withdrawn if the committer has not yet begun; else its
 // outcome, some disk writes away, is the answer: the caller's data are in use.
 func (s *Store) submit(ctx context.Context, op string, r *request) error {
-	if !s.queue.push(r) {
+	if !s.commitIfIdle(r) && !s.queue.push(r) {
 		return errClosed(op)
 	}
 	select {

@@ -33,10 +33,11 @@ type Store struct {
 
 	queue queue // rank 3 inside
 
-	// Belongs to the committer goroutine.
-	active  *segment // nil until the first record
-	nextSeq uint64
-	outBuf  []byte // of the last batch, used again
+	// commitMu makes its holder the committer, which owns the next three fields.
+	commitMu sync.Mutex // rank 0
+	active   *segment   // nil until the first record
+	nextSeq  uint64
+	outBuf   []byte // of the last batch, used again
 
 	mu      sync.RWMutex // rank 4, never held during I/O; guards everything below
 	index   *btree.BTreeG[item]

@@ -105,6 +105,7 @@ func writeAndApply(t *testing.T) string {
 	for w.ops < logOps+logOps/10 {
 		w.entry()
 	}
+	w.recoverWriteLog()
 	w.requireAllKinds()
 	if w.done < w.ops/10 {
 		t.Errorf("only %d of %d operations did anything", w.done, w.ops)

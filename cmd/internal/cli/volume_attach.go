@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net/url"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"time"
@@ -179,12 +180,17 @@ func (o *volumeOptions) runVolumeDaemon(ctx context.Context, a *App, in *Input) 
 	return err
 }
 
+// volumeHeadroom is untouched memory that the garbage collector counts as live. A daemon has
+// a small heap, and would otherwise collect after every few MiB that are written.
+const volumeHeadroom = 32 << 20
+
 func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, held *keeper.Link, keyless bool,
 	ready func(attach.Attachment)) error {
 	log, err := obs.NewLogger(a.Stderr, logFormat(a), in.logLevel)
 	if err != nil {
 		return err
 	}
+	defer runtime.KeepAlive(make([]byte, volumeHeadroom))
 	log = log.With("workspace", r.Workspace, "volume", r.Name)
 	h, err := volumeHost(in, nil)
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -20,8 +21,9 @@ import (
 )
 
 const (
-	maxWrite = 1 << 20
-	heldInit = "init" // the kernel's first request
+	maxWrite      = 1 << 20
+	maxQuickWrite = 128 << 10
+	heldInit      = "init" // the kernel's first request
 )
 
 // Opcodes, and offsets in requests.
@@ -50,7 +52,7 @@ type File struct {
 }
 
 func transportConfig(log *slog.Logger) fusetransport.Config {
-	return fusetransport.Config{MaxWrite: maxWrite, IdleReaders: 2, Log: log}
+	return fusetransport.Config{MaxWrite: maxWrite, IdleReaders: 2, Spin: 50 * time.Microsecond, Log: log}
 }
 
 // Mount creates the file path and mounts the device on it. I/O is canceled when
@@ -166,8 +168,11 @@ func (f *File) Ended(error) { f.conn.Stop() }
 // Nodes implements fusetransport.Handler.
 func (f *File) Nodes() []uint64 { return []uint64{fuse.FUSE_ROOT_ID} }
 
-// Origin implements fusetransport.Job.
-func (r *request) Origin() (thread uint32, quick bool) { return 0, false }
+// Origin implements fusetransport.Job. The loop device counts as one thread. It sends small
+// writes and flushes one after another, so one worker serves them best; reads overlap.
+func (r *request) Origin() (thread uint32, quick bool) {
+	return 1, native.Uint32(r.msg[opcodeAt:]) != opRead && len(r.msg) <= maxQuickWrite
+}
 
 // Run implements fusetransport.Job.
 func (r *request) Run() {
