@@ -44,10 +44,10 @@ func (d *memoryDevice) Flush(context.Context) error {
 }
 
 // conversation is what a client sends to make one request. It writes ones.
-func conversation(r request) []byte {
+func conversation(r request, options ...[]byte) []byte {
 	b := bytes.NewBuffer(be.AppendUint32(nil, flagFixedNewstyle))
-	binary.Write(b, be, optionHeader{optionMagic, optGo, 6})
-	b.Write(make([]byte, 6))
+	b.Write(bytes.Join(options, nil))
+	b.Write(option(optGo, make([]byte, 6)))
 	r.Magic = requestMagic
 	binary.Write(b, be, r)
 	if r.Command == cmdWrite {
@@ -91,6 +91,9 @@ func TestRequests(t *testing.T) {
 func FuzzConnection(f *testing.F) {
 	for _, tt := range requests {
 		f.Add(conversation(tt.request), tt.readOnly)
+	}
+	for _, tt := range structuredRequests {
+		f.Add(tt.in, true)
 	}
 	f.Fuzz(func(t *testing.T, in []byte, readOnly bool) {
 		before := [testSize]byte{2}

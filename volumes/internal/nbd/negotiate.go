@@ -23,9 +23,14 @@ const (
 	optInfo       = 6
 	optGo         = 7
 
+	optStructuredReplies = 8
+	optListContexts      = 9
+	optSetContexts       = 10
+
 	repAck         = 1
 	repServer      = 2
 	repInfo        = 3
+	repContext     = 4
 	repUnsupported = 1<<31 + 1
 	repInvalid     = 1<<31 + 3
 	repUnknown     = 1<<31 + 6
@@ -78,10 +83,7 @@ func (c *connection) negotiate() error {
 }
 
 func (c *connection) answerOption(option uint32, data []byte, clientFlags uint32) (selected bool, err error) {
-	reply := func(kind uint32, body []byte) []byte {
-		b := be.AppendUint32(be.AppendUint32(be.AppendUint64(nil, optionReplyMagic), option), kind)
-		return append(be.AppendUint32(b, uint32(len(body))), body...)
-	}
+	reply := func(kind uint32, body []byte) []byte { return optionReply(option, kind, body) }
 	switch option {
 	case optExportName:
 		if !c.hasName(data) {
@@ -95,13 +97,22 @@ func (c *connection) answerOption(option uint32, data []byte, clientFlags uint32
 		return false, errors.Join(io.EOF, c.send(reply(repAck, nil)))
 	case optList:
 		return false, c.send(reply(repServer, append(be.AppendUint32(nil, uint32(len(c.Name))), c.Name...)), reply(repAck, nil))
-	case optInfo, optGo:
-		// The name with its length, then a count of requests that we need not read.
-		if len(data) < 6 || be.Uint32(data) > uint32(len(data)-6) {
+	case optStructuredReplies:
+		if len(data) > 0 {
 			return false, c.send(reply(repInvalid, nil))
 		}
-		if !c.hasName(data[4:][:be.Uint32(data)]) {
-			return false, c.send(reply(repUnknown, []byte("this socket exports only "+c.Name)))
+		c.structured = true
+		return false, c.send(reply(repAck, nil))
+	case optListContexts, optSetContexts:
+		return false, c.send(c.answerContexts(option, data))
+	case optInfo, optGo:
+		// The name with its length, then a count of requests that we need not read.
+		name, rest, ok := cutString(data)
+		if !ok || len(rest) < 2 {
+			return false, c.send(reply(repInvalid, nil))
+		}
+		if !c.hasName(name) {
+			return false, c.send(c.unknownExport(option))
 		}
 		sizes := be.AppendUint16(nil, infoBlockSize)
 		for _, size := range []uint32{1, 4096, maxPayload} { // minimum, preferred, maximum
@@ -110,6 +121,24 @@ func (c *connection) answerOption(option uint32, data []byte, clientFlags uint32
 		return option == optGo, c.send(reply(repInfo, c.describe(be.AppendUint16(nil, infoExport))), reply(repInfo, sizes), reply(repAck, nil))
 	}
 	return false, c.send(reply(repUnsupported, nil))
+}
+
+func optionReply(option, kind uint32, body []byte) []byte {
+	b := be.AppendUint32(be.AppendUint32(be.AppendUint64(nil, optionReplyMagic), option), kind)
+	return append(be.AppendUint32(b, uint32(len(body))), body...)
+}
+
+// cutString splits off a string that follows its length.
+func cutString(data []byte) (text, rest []byte, ok bool) {
+	if len(data) < 4 || be.Uint32(data) > uint32(len(data)-4) {
+		return nil, nil, false
+	}
+	end := 4 + be.Uint32(data)
+	return data[4:end], data[end:], true
+}
+
+func (e *Export) unknownExport(option uint32) []byte {
+	return optionReply(option, repUnknown, []byte("this socket exports only "+e.Name))
 }
 
 func (e *Export) hasName(name []byte) bool { return len(name) == 0 || string(name) == e.Name }

@@ -1,5 +1,6 @@
 // Package nbd serves one device by the Network Block Device protocol: fixed
-// newstyle negotiation and simple replies, with flush, FUA, trim and write zeroes.
+// newstyle negotiation, simple and structured replies, flush, FUA, trim, write zeroes
+// and block status.
 // All connections share the device's cache, so a flush on one covers them all.
 package nbd
 
@@ -63,6 +64,9 @@ type connection struct {
 	*Export
 	in     *bufio.Reader
 	memory *semaphore.Weighted
+
+	structured bool         // the client asked for structured replies
+	sparse     SparseDevice // set if the client selected base:allocation
 
 	outMu sync.Mutex // keeps replies whole; leaf
 	out   io.Writer

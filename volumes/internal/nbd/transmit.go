@@ -12,7 +12,6 @@ import (
 
 const (
 	requestMagic = 0x25609513
-	replyMagic   = 0x67446698
 
 	cmdRead        = 0
 	cmdWrite       = 1
@@ -20,11 +19,13 @@ const (
 	cmdFlush       = 3
 	cmdTrim        = 4
 	cmdWriteZeroes = 6
+	cmdBlockStatus = 7
 
 	cmdFlagFUA = 1 << 0
 	// cmdFlagNoHole asks to keep a range allocated so that writing it cannot run
 	// out of space. Every write takes new space here, so it changes nothing.
-	cmdFlagNoHole = 1 << 1
+	cmdFlagNoHole    = 1 << 1
+	cmdFlagOneExtent = 1 << 3
 
 	errPermission = 1
 	errIO         = 5
@@ -69,14 +70,12 @@ func (c *connection) transmit(ctx context.Context) error {
 		}
 		running.Go(func() {
 			defer c.memory.Release(max(payload, minWeight))
+			var result []byte
 			if code == 0 {
-				code = c.execute(ctx, r, data)
-			}
-			if code != 0 || r.Command != cmdRead {
-				data = nil
+				result, code = c.execute(ctx, r, data)
 			}
 			// A broken connection also fails the next read, which reports it.
-			_ = c.send(be.AppendUint64(be.AppendUint32(be.AppendUint32(nil, replyMagic), code), r.Cookie), data)
+			_ = c.reply(r, code, result)
 		})
 	}
 }
@@ -86,39 +85,47 @@ func (c *connection) validate(r request) uint32 {
 	size := c.Device.Size()
 	outside := r.Offset > size || uint64(r.Length) > size-r.Offset
 	writes := r.Command == cmdWrite || r.Command == cmdWriteZeroes
+	flags := uint16(cmdFlagFUA | cmdFlagNoHole)
+	if r.Command == cmdBlockStatus {
+		flags |= cmdFlagOneExtent
+	}
 	switch {
+	case r.Command == cmdBlockStatus && (c.sparse == nil || r.Length == 0):
+		return errInvalid
 	case c.ReadOnly && (writes || r.Command == cmdTrim):
 		return errPermission
 	case outside && writes:
 		return errNoSpace
-	case outside, r.Flags&^(cmdFlagFUA|cmdFlagNoHole) != 0, r.Command == cmdRead && r.Length > maxPayload:
+	case outside, r.Flags&^flags != 0, r.Command == cmdRead && r.Length > maxPayload:
 		return errInvalid
 	}
 	return 0
 }
 
-func (c *connection) execute(ctx context.Context, r request, data []byte) uint32 {
+func (c *connection) execute(ctx context.Context, r request, data []byte) (result []byte, code uint32) {
 	var err error
 	switch r.Command {
 	case cmdRead:
-		err = c.Device.Read(ctx, data, r.Offset)
+		result, err = data, c.Device.Read(ctx, data, r.Offset)
+	case cmdBlockStatus:
+		result, err = c.blockStatus(ctx, r)
 	case cmdWrite:
 		err = c.Device.Write(ctx, data, r.Offset)
 	case cmdTrim, cmdWriteZeroes:
 		err = c.Device.Discard(ctx, r.Offset, uint64(r.Length))
 	case cmdFlush:
 	default:
-		return errInvalid
+		return nil, errInvalid
 	}
 	if err == nil && (r.Command == cmdFlush || r.Flags&cmdFlagFUA != 0) {
 		err = c.Device.Flush(ctx)
 	}
 	if err == nil {
-		return 0
+		return result, 0
 	}
 	c.Log.Error("volume I/O failed", "command", r.Command, "offset", r.Offset, "err", err)
 	if errs.Is(err, errs.NoSpace) {
-		return errNoSpace
+		return nil, errNoSpace
 	}
-	return errIO
+	return nil, errIO
 }
