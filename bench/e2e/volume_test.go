@@ -75,8 +75,7 @@ func (v *testVolume) used() uint64 {
 // fsck checks the filesystem of a detached volume.
 func (v *testVolume) fsck() {
 	v.t.Helper()
-	must(v.t, "/", "e2fsck", "-fn", v.attach("--raw", "--read-only").Device)
-	v.do("detach")
+	v.examine("e2fsck", "-fn")
 }
 
 func (v *testVolume) store(name, text string) {
@@ -101,6 +100,7 @@ func TestVolumes(t *testing.T) {
 		{"lifecycle", volumeLifecycle}, {"space", volumeSpace}, {"crash", volumeCrash}, {"steal", volumeSteal},
 		{"crash-in-mkfs", volumeCrashInMkfs}, {"unmounted", volumeUnmounted}, {"held", volumeHeld},
 		{"credential", volumeCredential}, {"health", volumeHealth},
+		{"read-only", volumeReadOnly}, {"own-filesystem", volumeOwnFilesystem},
 		{"raw", volumeRaw}, {"nbd", volumeNBD}, {"down", volumeDown},
 	} {
 		t.Run(tt.name, func(t *testing.T) { tt.run(t, newVolume(t, c, tt.name, "64MiB")) })

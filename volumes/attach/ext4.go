@@ -2,11 +2,7 @@ package attach
 
 import (
 	"context"
-	"errors"
 	"os"
-	"os/exec"
-
-	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
@@ -48,91 +44,59 @@ func prepareMountPoint(dir string) error {
 // start creates or enlarges the filesystem if needed, and mounts it.
 func (e *ext4) start(ctx context.Context) error {
 	status := e.disk.Volume().Status
-	if status.FilesystemSize == 0 {
-		if err := e.format(ctx, status.RawWritten); err != nil {
-			return err
-		}
-	}
-	tooSmall := status.FilesystemSize != 0 && status.FilesystemSize < e.disk.Size() && !e.readOnly
-	if tooSmall && !canResizeOnline() {
-		if err := e.growOffline(ctx); err != nil {
-			return err
-		}
-		tooSmall = false
-	}
-	if err := e.mount(); err != nil {
-		return errs.E("", errs.IO, "cannot mount the volume as ext4", err).WithHint("attach it with --raw --read-only to examine it")
-	}
-	if tooSmall { // the files stay usable if this fails
-		return e.disk.ReportResize(ctx, e.fillDevice(ctx))
-	}
-	return nil
-}
-
-// format never overwrites what a user wrote to the raw device.
-func (e *ext4) format(ctx context.Context, rawWritten bool) error {
 	blank, err := e.disk.Blank(ctx)
-	if err != nil || !blank && rawWritten {
+	if err != nil {
 		return err
 	}
+	// What a user wrote to the raw device is never formatted.
+	unformatted := status.FilesystemSize == 0 && (blank || !status.RawWritten)
+	tooSmall, err := e.tooSmall(ctx)
+	switch {
+	case err != nil:
+		return err
+	case e.readOnly:
+		return e.startReadOnly(ctx, unformatted, tooSmall)
+	case tooSmall:
+		return e.growAndMount(ctx)
+	case unformatted:
+		if err := e.format(ctx, blank); err != nil {
+			return err
+		}
+	}
+	return e.firstMount()
+}
+
+func (e *ext4) format(ctx context.Context, blank bool) error {
 	if !blank { // an earlier attempt was interrupted
 		if err := e.disk.Discard(ctx, 0, e.disk.Size()); err != nil {
 			return err
 		}
 	}
-	if _, err := run("mkfs.ext4", append(MkfsOptions(), e.device)...); err != nil {
+	if err := e.mkfs(); err != nil {
 		return err
 	}
 	return e.disk.CommitFilesystem(ctx)
 }
 
-func (e *ext4) mount() error {
-	options := "nosuid,nodev,discard,errors=remount-ro"
-	if e.readOnly {
-		options += ",ro"
-	}
-	_, err := run("mount", "-t", "ext4", "-o", options, e.device, e.dir)
+func (e *ext4) mkfs() error {
+	_, err := run("mkfs.ext4", append(MkfsOptions(), e.device)...)
 	return err
 }
 
-// canResizeOnline reports whether we have the capability that Linux requires for
-// resizing a mounted ext4 filesystem. Containers often lack it.
-func canResizeOnline() bool {
-	var sets [2]unix.CapUserData
-	err := unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0])
-	return err == nil && sets[0].Effective&(1<<unix.CAP_SYS_RESOURCE) != 0
+func (e *ext4) firstMount() error {
+	if err := e.mount(); err != nil {
+		return errs.E("", errs.IO, "cannot mount the volume as ext4", err).WithHint("attach it with --raw --read-only to examine it")
+	}
+	return nil
 }
 
-func (e *ext4) grow(ctx context.Context) error {
-	switch err := e.loop.grow(ctx); {
-	case err != nil:
-		return err
-	case e.readOnly:
-		return errors.New("the filesystem is mounted read-only; it grows at the next read-write attach")
-	case !canResizeOnline():
-		return errors.New("growing a mounted filesystem needs CAP_SYS_RESOURCE on its host; it grows at the next attach")
+func (e *ext4) mount() error {
+	options := "nosuid,nodev,errors=remount-ro"
+	if e.readOnly {
+		options += ",ro"
+	} else {
+		options += ",discard"
 	}
-	return e.fillDevice(ctx)
-}
-
-func (e *ext4) growOffline(ctx context.Context) error {
-	const errorsCorrected = 1
-	if _, err := run("e2fsck", "-f", "-p", e.device); err != nil {
-		if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != errorsCorrected {
-			return errs.E("", errs.IO, "", err).WithHint("attach the volume with --read-only to copy its files, or with --raw to run e2fsck")
-		}
-	}
-	return e.fillDevice(ctx)
-}
-
-func (e *ext4) fillDevice(ctx context.Context) error {
-	if _, err := run("resize2fs", e.device); err != nil {
-		return err
-	}
-	if mountedAt(e.device, e.dir) {
-		if _, err := run("sync", "--file-system", e.dir); err != nil {
-			return err
-		}
-	}
-	return e.disk.CommitFilesystem(ctx)
+	_, err := run("mount", "-t", "ext4", "-o", options, e.device, e.dir)
+	return err
 }

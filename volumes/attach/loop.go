@@ -18,6 +18,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/volumes"
 	"agentdrive/volumes/internal/diskfile"
+	"agentdrive/volumes/internal/overlay"
 )
 
 // run runs a system program and returns its output.
@@ -43,23 +44,28 @@ func run(program string, args ...string) (string, error) {
 
 // loop is the frontend for a raw block device.
 type loop struct {
-	file   *diskfile.File
-	image  string // where file is mounted
-	device string
-	held   *keeper.Scope
+	file    *diskfile.File
+	image   string // where file is mounted
+	device  string
+	held    *keeper.Scope
+	overlay *overlay.Device // of a read-only mount
 }
 
 // startLoop sets up a loop device, and the filesystem on it if r asks for one. After
 // an error the caller calls removeLoop.
 func startLoop(ctx context.Context, disk *volumes.Disk, r Request, l *loop, log *slog.Logger) (f frontend, device string, err error) {
-	if l.file, err = diskfile.Mount(ctx, l.image, disk, l.held, log); err != nil {
+	backing, err := l.backing(disk, r)
+	if err != nil {
+		return nil, "", err
+	}
+	if l.file, err = diskfile.Mount(ctx, l.image, backing, l.held, log); err != nil {
 		return nil, "", err
 	}
 	if err := l.loadSize(); err != nil {
 		return nil, "", err
 	}
 	args := []string{"--find", "--show", "--direct-io=on", l.image}
-	if r.ReadOnly && r.Dir == "" { // a read-only mount still has to replay the journal
+	if r.ReadOnly && l.overlay == nil {
 		args = append(args, "--read-only")
 	}
 	if l.device, err = run("losetup", args...); err != nil || r.Dir == "" {
@@ -98,7 +104,7 @@ func (l *loop) stop(stopOptions) error {
 	if !l.attached() {
 		return nil
 	}
-	if _, err := run("sync", l.device); err != nil {
+	if _, err := run("sync", l.device); err != nil && l.overlay == nil { // an overlay has nothing to lose
 		return err
 	}
 	if _, err := run("losetup", "--detach", l.device); err != nil {

@@ -67,7 +67,14 @@ func (h *Host) takeOver(ctx context.Context, process *daemon.Process, r Request,
 // takeOverLoop returns nil if the loop device has lost its file.
 func (h *Host) takeOverLoop(ctx context.Context, d *server, a Attachment) (f frontend, err error) {
 	l := &loop{image: h.file(a.Ref, ".img"), device: a.Device, held: h.Holder.Scope("volume")}
-	if l.file, err = diskfile.TakeOver(ctx, d.disk, l.held, d.log); l.file == nil {
+	backing, err := l.backing(d.disk, a.Request)
+	if err == nil && l.overlay != nil {
+		err = l.overlay.Seal() // it is new if the previous daemon was of an earlier release
+	}
+	if err != nil {
+		return nil, err
+	}
+	if l.file, err = diskfile.TakeOver(ctx, backing, l.held, d.log); l.file == nil {
 		return nil, err
 	}
 	if a.Dir == "" {

@@ -68,8 +68,17 @@ func (o *volumeOptions) runVolumeAttach(ctx context.Context, a *App, in *Input) 
 		if r.Dir == "" {
 			return a.result(attached, "%s", attached.Device)
 		}
+		a.noteResizeError(ctx, c, r.Ref)
 		return a.result(attached, "volume %s is mounted on %s", r.Name, r.Dir)
 	})
+}
+
+// noteResizeError says why a mounted filesystem has not grown.
+func (a *App) noteResizeError(ctx context.Context, c *volumes.Catalog, ref volumes.Ref) {
+	v, err := c.Get(ctx, ref)
+	if err == nil && v.Status.Holder != nil && v.Status.Holder.ResizeError != "" {
+		a.note("the filesystem of %s is smaller than the volume: %s", ref.Name, v.Status.Holder.ResizeError)
+	}
 }
 
 func (o *volumeOptions) runVolumeDetach(ctx context.Context, a *App, in *Input) error {

@@ -1,0 +1,33 @@
+package attach
+
+import (
+	"context"
+	"encoding/binary"
+
+	"agentdrive/volumes"
+)
+
+// filesystemSize returns the size in the device's ext4 superblock, or 0 if it has none.
+func filesystemSize(ctx context.Context, d volumes.Device) (uint64, error) {
+	const (
+		superblockAt, superblockSize = 1024, 1024
+
+		blocksLowAt    = 0x04
+		logBlockSizeAt = 0x18
+		magicAt        = 0x38
+		incompatibleAt = 0x60
+		blocksHighAt   = 0x150
+
+		magic        = 0xef53
+		feature64Bit = 0x80
+	)
+	le, super := binary.LittleEndian, make([]byte, superblockSize)
+	if err := d.Read(ctx, super, superblockAt); err != nil || le.Uint16(super[magicAt:]) != magic {
+		return 0, err
+	}
+	blocks := uint64(le.Uint32(super[blocksLowAt:]))
+	if le.Uint32(super[incompatibleAt:])&feature64Bit != 0 {
+		blocks |= uint64(le.Uint32(super[blocksHighAt:])) << 32
+	}
+	return blocks * 1024 << le.Uint32(super[logBlockSizeAt:]), nil
+}
