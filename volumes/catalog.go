@@ -216,24 +216,3 @@ func (c *Catalog) remove(ctx context.Context, v *Volume) error {
 	}
 	return err
 }
-
-// Usage returns the bytes stored in each volume, by UID.
-func (c *Catalog) Usage(ctx context.Context) (map[string]uint64, error) {
-	m, err := c.meta.Map(ctx)
-	if err != nil {
-		return nil, err
-	}
-	used := map[string]uint64{}
-	for group := 1; group <= m.Groups; group++ {
-		r, err := c.meta.Group(ctx, meta.GroupCall{Group: uint32(group)})
-		if err != nil {
-			return nil, err
-		}
-		for _, d := range r.Drives {
-			if uid, ok := strings.CutPrefix(d.Name, meta.HiddenDrive("")); ok {
-				used[uid] = d.Bytes
-			}
-		}
-	}
-	return used, nil
-}

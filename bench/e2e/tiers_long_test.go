@@ -149,3 +149,12 @@ func TestColdBlocksAreCompacted(t *testing.T) {
 	must(t, local, "cmp", "file", g.c.Mount("demo", "b", g.admin()...)+"/file")
 	g.do("fsck")
 }
+
+func TestVolumeInS3(t *testing.T) {
+	fit(t, "qemu-io")
+	startMinIO(t)
+	c := cluster.Start(t, cluster.Options{Bin: binary})
+	if tiers := checkVolumeTiers(t, c, "--tier", "s3://backups/volumes"); tiers != (tierBytes{S3: 2 << 20}) {
+		t.Errorf("%+v", tiers)
+	}
+}

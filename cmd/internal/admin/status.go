@@ -36,6 +36,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		if g.Reply != nil {
 			st.Repair.Blocks += g.Reply.Repair.Blocks
 			st.Repair.Bytes += g.Reply.Repair.Bytes
+			st.VolumesConverting = st.VolumesConverting || slices.ContainsFunc(g.Reply.Drives, isConvertingVolume)
 		}
 	}
 	return st, nil

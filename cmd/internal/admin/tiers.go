@@ -61,3 +61,7 @@ func NewTiers(use *meta.TierUse) *Tiers {
 
 // Settled reports whether all blocks are stored as the policy asks.
 func (t *Tiers) Settled() bool { return t == nil || t.Counted && t.PendingBytes == 0 }
+
+func isConvertingVolume(d meta.DriveUse) bool {
+	return meta.IsHiddenDrive(d.Name) && !NewTiers(d.Tiers).Settled()
+}

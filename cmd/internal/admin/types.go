@@ -38,6 +38,8 @@ type Status struct {
 	// Holdings is what the servers know of Volumes, and HoldingsErr why that is missing.
 	Holdings    []volumes.Holding `json:"-"`
 	HoldingsErr error             `json:"-"`
+	// VolumesConverting is set while a volume has blocks that are not stored as its policy asks.
+	VolumesConverting bool `json:"-"`
 
 	plane.State
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"text/tabwriter"
-	"time"
 
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/internal/errs"
@@ -12,12 +11,9 @@ import (
 )
 
 type driveOptions struct {
-	erasure, tier        string
-	coldAfter, tierAfter time.Duration
-	ifNotExists, force   bool
-	maxBytes, maxFiles   *uint64
-
-	erasureGiven, coldAfterGiven, tierGiven, tierAfterGiven bool
+	tierOptions
+	ifNotExists, force bool
+	maxBytes, maxFiles *uint64
 }
 
 func (o *driveOptions) runDriveCreate(ctx context.Context, a *App, in *Input) error {
@@ -124,7 +120,7 @@ func (a *App) printDrives(drives []admin.Drive) error {
 	for _, d := range drives {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%d\n", d.Name, outOf(d.Files, d.MaxFiles, count), outOf(d.Bytes, d.MaxBytes, size), d.Group)
 	}
-	printTiers(w, drives)
+	printTiers(w, "DRIVE", drives)
 	if err := w.Flush(); err != nil {
 		return errs.E("", errs.IO, "standard output", err)
 	}

@@ -101,7 +101,7 @@ func reached(st *admin.Status, want string) bool {
 	if want == "serving" {
 		return st.Serving
 	}
-	converting := slices.ContainsFunc(st.Drives, func(d admin.Drive) bool { return !d.Tiers.Settled() })
+	converting := st.VolumesConverting || slices.ContainsFunc(st.Drives, func(d admin.Drive) bool { return !d.Tiers.Settled() })
 	return st.Healthy && (want != "balanced" || st.Rebalance.Blocks == 0 && !converting)
 }
 
@@ -246,7 +246,7 @@ func (a *App) printStatus(st *admin.Status) error {
 		for _, d := range st.Drives {
 			fmt.Fprintf(w, "%s\t%d\t%s\t%d\n", d.Name, d.Files, size(d.Bytes), d.Group)
 		}
-		printTiers(w, st.Drives)
+		printTiers(w, "DRIVE", st.Drives)
 		w.Flush()
 	}
 	if len(st.Mounts) > 0 {

@@ -35,8 +35,8 @@ func age(seconds uint64) string {
 }
 
 // printTiers writes a table of the drives that have Tiers, if there are any.
-func printTiers(w io.Writer, drives []admin.Drive) {
-	header := "\nDRIVE\tREPLICATED\tERASURE\tS3\tPENDING\tPOLICY\n"
+func printTiers(w io.Writer, heading string, drives []admin.Drive) {
+	header := "\n" + heading + "\tREPLICATED\tERASURE\tS3\tPENDING\tPOLICY\n"
 	for _, d := range drives {
 		if t := d.Tiers; t != nil {
 			sizes := "-\t-\t-\t-"
@@ -53,7 +53,15 @@ func printTiers(w io.Writer, drives []admin.Drive) {
 	}
 }
 
-func (o *driveOptions) tierFlags() []Flag {
+// tierOptions are the flags of a policy for cold blocks.
+type tierOptions struct {
+	erasure, tier        string
+	coldAfter, tierAfter time.Duration
+
+	erasureGiven, coldAfterGiven, tierGiven, tierAfterGiven bool
+}
+
+func (o *tierOptions) tierFlags() []Flag {
 	return []Flag{
 		{
 			Name: "erasure", To: stringVar(&o.erasure), Given: &o.erasureGiven, Value: "DATA+PARITY",
@@ -75,7 +83,7 @@ func (o *driveOptions) tierFlags() []Flag {
 }
 
 // tiersCall reads tierFlags.
-func (o *driveOptions) tiersCall() (call meta.TiersCall, err error) {
+func (o *tierOptions) tiersCall() (call meta.TiersCall, err error) {
 	none := func(text string) bool {
 		text = strings.ToLower(strings.TrimSpace(text))
 		return text == "none" || text == "off"

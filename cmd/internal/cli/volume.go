@@ -9,6 +9,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/roles"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
@@ -29,10 +30,12 @@ type Volume struct {
 	Host       string            `json:"host,omitempty"`
 	RawWritten bool              `json:"raw_written"`
 	Created    time.Time         `json:"created"`
+	Tiers      *admin.Tiers      `json:"tiers,omitempty"`
 	volumes.Condition
 }
 
 type volumeOptions struct {
+	tierOptions
 	region, template, nbd       string
 	size                        *uint64
 	readOnly, steal, raw, force bool
@@ -41,7 +44,7 @@ type volumeOptions struct {
 }
 
 func describeVolumes(ctx context.Context, in *Input, c *volumes.Catalog, all ...*volumes.Volume) ([]Volume, error) {
-	used, err := c.Usage(ctx)
+	used, err := c.Storage(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -52,8 +55,9 @@ func describeVolumes(ctx context.Context, in *Input, c *volumes.Catalog, all ...
 	out := make([]Volume, len(all))
 	for i, v := range all {
 		out[i] = Volume{
-			Ref: v.Ref, Size: v.Spec.Size, Used: used[v.UID], Status: v.Phase, Region: v.Spec.Region, Template: v.Spec.Template,
+			Ref: v.Ref, Size: v.Spec.Size, Used: used[v.UID].Bytes, Status: v.Phase, Region: v.Spec.Region, Template: v.Spec.Template,
 			Labels: v.Meta.Labels, RawWritten: v.Status.RawWritten, Created: v.Meta.CreatedAt, Condition: conditions[i],
+			Tiers: admin.NewTiers(used[v.UID].Tiers),
 		}
 		if h := v.Status.Holder; h != nil {
 			out[i].AttachedTo, out[i].Host = h.Name, h.Host
@@ -196,6 +200,7 @@ func (a *App) printVolume(ctx context.Context, in *Input, c *volumes.Catalog, v 
 func (a *App) printVolumeTable(all []Volume) error {
 	w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "VOLUME\tSIZE\tUSED\tSTATUS\tATTACHED TO")
+	var drives []admin.Drive
 	for _, v := range all {
 		holder := "-"
 		if v.AttachedTo != "" {
@@ -206,6 +211,8 @@ func (a *App) printVolumeTable(all []Volume) error {
 			status, holder = strings.ToUpper(string(v.State)), holder+" ("+v.Why+")"
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", v.Name, size(v.Size), size(v.Used), status, holder)
+		drives = append(drives, admin.Drive{Name: v.Name, Tiers: v.Tiers})
 	}
+	printTiers(w, "VOLUME", drives)
 	return w.Flush()
 }

@@ -40,6 +40,16 @@ func volumeCommands(in *Input) []*Command {
 			Examples: []Example{{Line: "agentdrive volume resize db --size 20GiB"}},
 		},
 		{
+			Name: "volume set", Run: o.runVolumeSet, Args: name, Summary: "set a volume's policy for cold blocks",
+			Help: "Blocks are converted in the background once they are old enough, also while the volume is attached. " +
+				"Settings that you omit are unchanged. The chunk servers reach S3 with their own AWS environment variables.",
+			Flags: in.volumeFlags(o.tierFlags()...),
+			Examples: []Example{
+				{"agentdrive volume set db --erasure 4+2 --cold-after 1h", "store 1.5 bytes per byte instead of 3"},
+				{Line: "agentdrive volume set db --tier s3://archive/volumes --tier-after 30d"},
+			},
+		},
+		{
 			Name: "volume delete", Run: o.runVolumeDelete, Args: name, Summary: "delete a volume and its data",
 			Flags: in.volumeFlags(Flag{Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "delete it even if it is attached"}),
 		},
