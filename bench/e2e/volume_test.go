@@ -91,7 +91,7 @@ func (v *testVolume) expect(name, text string) {
 }
 
 func TestVolumes(t *testing.T) {
-	fit(t, "mkfs.ext4", "nbdcopy", "qemu-io", "qemu-img")
+	fit(t, "mkfs.ext4", "nbdcopy", "qemu-io", "qemu-img", "setfattr", "setfacl")
 	c := cluster.Start(t, cluster.Options{Bin: binary})
 	for _, tt := range []struct {
 		name string
@@ -100,7 +100,7 @@ func TestVolumes(t *testing.T) {
 		{"lifecycle", volumeLifecycle}, {"space", volumeSpace}, {"crash", volumeCrash}, {"steal", volumeSteal},
 		{"crash-in-mkfs", volumeCrashInMkfs}, {"unmounted", volumeUnmounted}, {"held", volumeHeld},
 		{"credential", volumeCredential}, {"health", volumeHealth},
-		{"read-only", volumeReadOnly}, {"own-filesystem", volumeOwnFilesystem},
+		{"read-only", volumeReadOnly}, {"own-filesystem", volumeOwnFilesystem}, {"template", volumeTemplate},
 		{"raw", volumeRaw}, {"nbd", volumeNBD}, {"down", volumeDown},
 	} {
 		t.Run(tt.name, func(t *testing.T) { tt.run(t, newVolume(t, c, tt.name, "64MiB")) })

@@ -80,3 +80,45 @@ func TestZip(t *testing.T) {
 		t.Errorf("truncated: %v", err)
 	}
 }
+
+// Holes take no room in the archive, and have a limit of their own.
+func TestSparseFile(t *testing.T) {
+	const size = 8 << 20
+	path := filepath.Join(t.TempDir(), "file")
+	if err := errors.Join(os.WriteFile(path, []byte("data"), 0o600), os.Truncate(path, size)); err != nil {
+		t.Fatal(err)
+	}
+	info, _ := os.Lstat(path)
+	var out bytes.Buffer
+	w := NewWriter(&out)
+	if err := errors.Join(w.Add(path, "file", info), w.Close()); err != nil || out.Len() > size/2 {
+		t.Fatalf("an archive of %d bytes: %v", out.Len(), err)
+	}
+	for limits, fits := range map[Limits]bool{
+		{Bytes: blockSize, Holes: size, Entries: 1}:     true,
+		{Bytes: 1, Holes: size, Entries: 1}:             false,
+		{Bytes: blockSize, Holes: size / 2, Entries: 1}: false,
+	} {
+		err := ExtractTar(t.Context(), t.TempDir(), bytes.NewReader(out.Bytes()), limits)
+		if fits && err != nil || !fits && !errs.Is(err, errs.TooBig) {
+			t.Errorf("%+v: %v", limits, err)
+		}
+	}
+}
+
+func TestAttributesDoNotFollowLinks(t *testing.T) {
+	outside := t.TempDir()
+	before, _ := os.Stat(outside)
+	xattrs := map[string]string{xattrRecord + "user.a": "b"}
+	lost, err := RestoreTar(t.Context(), t.TempDir(), tarOf(t,
+		tar.Header{Name: "d/", PAXRecords: xattrs},
+		tar.Header{Name: "d", Typeflag: tar.TypeSymlink, Linkname: outside, PAXRecords: xattrs}), small)
+	if err != nil || lost != 1 { // a link cannot have user.*
+		t.Fatal(lost, err)
+	}
+	after, _ := os.Stat(outside)
+	records, _ := xattrRecords(outside)
+	if after.Mode() != before.Mode() || !after.ModTime().Equal(before.ModTime()) || records[xattrRecord+"user.a"] != "" {
+		t.Errorf("the link's target was changed: %v, %v", fs.FormatFileInfo(after), records)
+	}
+}

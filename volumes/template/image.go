@@ -23,12 +23,15 @@ const bytesPerInode = 16 << 10
 
 var imageFull = regexp.MustCompile(`Could not allocate|too big for a|[Nn]ot enough space|requested number of inodes`)
 
-// makeImage builds an ext4 filesystem in which root owns the files of tree.
+// makeImage builds an ext4 filesystem in which root owns the files of tree, which is "" for none.
 func makeImage(ctx context.Context, image *os.File, tree string, size uint64, v volumes.TemplateVersion) error {
-	if err := image.Truncate(int64(size)); err != nil {
+	if err := errors.Join(image.Truncate(0), image.Truncate(int64(size))); err != nil {
 		return err
 	}
-	args := append(attach.MkfsOptions(), "-d", tree)
+	args := append(attach.MkfsOptions(), "-I", "256") // smaller inodes have no nanoseconds
+	if tree != "" {
+		args = append(args, "-d", tree)
+	}
 	if usual := size / bytesPerInode; v.Entries > usual/2 {
 		args = append(args, "-N", strconv.FormatUint(v.Entries+usual, 10))
 	}
@@ -53,12 +56,16 @@ func makeImage(ctx context.Context, image *os.File, tree string, size uint64, v 
 	case cmd.Process == nil:
 		return errs.E("", errs.Unsupported, "cannot run mkfs.ext4", err).WithHint("install e2fsprogs; without root, user namespaces must be enabled")
 	case imageFull.Match(out):
-		enough := (v.ContentSize+v.Entries*(5<<10))*5/4>>20 + 32
-		return errs.E("", errs.Invalid, fmt.Sprintf("the template's files do not fit in %d MiB", size>>20), nil).
-			WithHint(fmt.Sprintf("use a size of %d MiB or more", enough))
+		return errDoesNotFit(size, v)
 	default:
 		return errs.E("mkfs.ext4", errs.IO, strings.Join(strings.Fields(string(out)), " "), err)
 	}
+}
+
+func errDoesNotFit(size uint64, v volumes.TemplateVersion) error {
+	enough := (v.ContentSize+v.Entries*(5<<10))*5/4>>20 + 32
+	return errs.E("", errs.Invalid, fmt.Sprintf("the template's files do not fit in %d MiB", size>>20), nil).
+		WithHint(fmt.Sprintf("use a size of %d MiB or more", enough))
 }
 
 // copyImage writes all but the holes of an image to a blank device.

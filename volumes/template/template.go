@@ -1,8 +1,9 @@
 // Package template validates template archives and creates volumes from them.
 //
-// Users supply files, never a filesystem: an archive is extracted to a scratch
-// directory, mkfs.ext4 builds a sparse image of it, and the image's data is copied
-// to the new volume. Nothing is mounted.
+// Users supply files, never a filesystem: mkfs.ext4 makes an empty, sparse image, the
+// archive is extracted into a private mount of it, and the image's data is copied to the
+// new volume. A process that may not mount has mkfs.ext4 copy the files from a scratch
+// directory, which keeps less and takes quadratic time in the size of a directory.
 package template
 
 import (
@@ -20,16 +21,20 @@ import (
 	"agentdrive/volumes"
 )
 
-// Limits of one version. MaxBytes applies to the archive and to its files.
+// Limits of one version. MaxBytes applies to the archive and to the data in its files.
 const (
 	MaxBytes   = 8 << 30
 	MaxEntries = 1_000_000
 )
 
+var limits = archive.Limits{Bytes: MaxBytes, Holes: 56 << 30, Entries: MaxEntries + 1} // and the top directory
+
 // Builder uploads and instantiates templates. Safe for concurrent use.
 type Builder struct {
 	Catalog *volumes.Catalog
 	Dir     string // for scratch files; may be shared between processes
+	// Warn, if set, is told what a new volume lacks of its template.
+	Warn func(message string)
 }
 
 // Upload adds a tar archive, plain or gzipped, as a version of a template, which it
@@ -97,10 +102,14 @@ func (b Builder) fill(ctx context.Context, d *volumes.Disk, v volumes.TemplateVe
 		return err
 	}
 	defer s.close()
-	if err := b.Catalog.Templates().ReadArchive(ctx, v, func(in io.Reader) error { return s.extract(ctx, in) }); err != nil {
+	err = b.Catalog.Templates().ReadArchive(ctx, v, func(in io.Reader) error {
+		lost, err := s.buildImage(ctx, in, d.Size(), v)
+		if err == nil && lost != "" && b.Warn != nil {
+			b.Warn(lost)
+		}
 		return err
-	}
-	if err := makeImage(ctx, s.file, s.tree, d.Size(), v); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	if err := copyImage(ctx, d, s.file); err != nil {
@@ -113,5 +122,5 @@ func (s *scratch) extract(ctx context.Context, in io.Reader) error {
 	if err := os.Mkdir(s.tree, 0o755); err != nil {
 		return err
 	}
-	return archive.ExtractTar(ctx, s.tree, in, archive.Limits{Bytes: MaxBytes, Entries: MaxEntries})
+	return archive.ExtractTar(ctx, s.tree, in, limits)
 }

@@ -1,12 +1,12 @@
 package deploy
 
 import (
-	"archive/tar"
 	"archive/zip"
 	"bufio"
 	"bytes"
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -17,6 +17,7 @@ import (
 	"github.com/moby/patternmatcher"
 	"github.com/moby/patternmatcher/ignorefile"
 
+	"agentdrive/internal/archive"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/manifest"
 )
@@ -26,15 +27,18 @@ const ignoreFile = ".blaxelignore"
 // Tar streams a directory as a volume template, without the file at the path secret.
 func Tar(dir, secret string) io.ReadCloser {
 	return stream(func(out io.Writer) error {
-		w := tar.NewWriter(out)
-		err := walk(dir, secret, []string{manifest.FileName}, func(name, target string, info fs.FileInfo) (io.Writer, error) {
-			h, err := tar.FileInfoHeader(info, target)
-			if err != nil {
-				return nil, err
-			}
-			h.Name = name
-			return w, w.WriteHeader(h)
-		})
+		w := archive.NewWriter(out)
+		top, err := os.Stat(dir)
+		if err != nil {
+			return err
+		}
+		if err := w.Add(dir+"/.", ".", top); err != nil {
+			return err
+		}
+		err = walk(dir, secret, []string{manifest.FileName}, w.Add)
+		if errors.Is(err, archive.ErrDevice) {
+			return fmt.Errorf("%w; list it in %s", err, ignoreFile)
+		}
 		return cmp.Or(err, w.Close())
 	})
 }
@@ -44,7 +48,7 @@ func zipSource(dir, secret string) io.ReadCloser {
 	ignored := []string{"!.env.build", ".git", ".blaxel", "**/node_modules", "**/.venv", "**/__pycache__"}
 	return stream(func(out io.Writer) error {
 		w := zip.NewWriter(out)
-		err := walk(dir, secret, ignored, func(name, target string, info fs.FileInfo) (io.Writer, error) {
+		add := func(name, target string, info fs.FileInfo) (io.Writer, error) {
 			h := &zip.FileHeader{Name: name, Method: zip.Deflate, Modified: info.ModTime()}
 			h.SetMode(info.Mode())
 			content, err := w.CreateHeader(h)
@@ -52,7 +56,8 @@ func zipSource(dir, secret string) io.ReadCloser {
 				_, err = io.WriteString(content, target)
 			}
 			return content, err
-		})
+		}
+		err := walk(dir, secret, ignored, func(path, name string, info fs.FileInfo) error { return addEntry(path, name, info, add) })
 		return cmp.Or(err, w.Close())
 	})
 }
@@ -72,14 +77,14 @@ func stream(write func(io.Writer) error) io.ReadCloser {
 }
 
 // spool copies and closes an archive. The temporary file has no name.
-func spool(archive io.ReadCloser) (*os.File, error) {
-	defer archive.Close()
+func spool(in io.ReadCloser) (*os.File, error) {
+	defer in.Close()
 	f, err := os.CreateTemp("", "agentdrive-deploy-")
 	if err != nil {
 		return nil, err
 	}
 	if err = os.Remove(f.Name()); err == nil {
-		_, err = io.Copy(f, archive)
+		_, err = io.Copy(f, in)
 	}
 	if err != nil {
 		f.Close()
@@ -91,13 +96,18 @@ func spool(archive io.ReadCloser) (*os.File, error) {
 // addFunc starts an archive entry. target is that of a symbolic link.
 type addFunc func(name, target string, info fs.FileInfo) (content io.Writer, err error)
 
-func walk(dir, secret string, ignored []string, add addFunc) error {
+func walk(dir, secret string, ignored []string, visit func(path, name string, info fs.FileInfo) error) error {
 	matcher, err := readIgnoreFile(dir, ignored)
 	if err != nil {
 		return errs.E(ignoreFile, errs.Invalid, "", err)
 	}
 	secretInfo, _ := os.Stat(secret) // nil matches no file
-	return fs.WalkDir(os.DirFS(dir), ".", func(name string, entry fs.DirEntry, err error) error {
+	// An fs.FS would refuse names that are not UTF-8. The slash follows a link to the directory.
+	return filepath.WalkDir(dir+"/", func(path string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		name, err := filepath.Rel(dir, path)
 		if err != nil || name == "." {
 			return err
 		}
@@ -110,7 +120,7 @@ func walk(dir, secret string, ignored []string, add addFunc) error {
 		if err != nil || os.SameFile(info, secretInfo) {
 			return err
 		}
-		return addEntry(filepath.Join(dir, name), name, info, add)
+		return visit(path, name, info)
 	})
 }
 
