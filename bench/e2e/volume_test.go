@@ -261,6 +261,11 @@ func volumeNBD(t *testing.T, v *testVolume) {
 	for _, target := range []string{"image", uri} {
 		must(t, root, "qemu-io", "-f", "raw", "-d", "unmap", "-c", "discard 4M 16M", "-c", "write -z 1000 70000", "-c", "write -f -P 9 40M 12345", target)
 	}
+	var data int // the first line is the total of data, the second that of holes
+	totals := must(t, root, "nbdinfo", "--map", "--totals", uri)
+	if _, err := fmt.Sscan(totals, &data); err != nil || data < 7<<20 || data > 9<<20 {
+		t.Errorf("8 MiB are stored, but the export reports:\n%s", totals)
+	}
 	if used := v.used(); used > 9<<20 {
 		t.Errorf("%d bytes used after the discard", used)
 	}

@@ -16,6 +16,8 @@ import (
 	"agentdrive/volumes/internal/nbd"
 )
 
+var _ nbd.SparseDevice = (*volumes.Disk)(nil)
+
 // export is the frontend for NBD clients.
 type export struct {
 	cancel context.CancelFunc

@@ -33,8 +33,8 @@ var limits = archive.Limits{Bytes: MaxBytes, Holes: 56 << 30, Entries: MaxEntrie
 type Builder struct {
 	Catalog *volumes.Catalog
 	Dir     string // for scratch files; may be shared between processes
-	// Warn, if set, is told what a new volume lacks of its template.
-	Warn func(message string)
+	// Warnings, if set, gets a line about what a new volume lacks of its template.
+	Warnings io.Writer
 }
 
 // Upload adds a tar archive, plain or gzipped, as a version of a template, which it
@@ -104,8 +104,8 @@ func (b Builder) fill(ctx context.Context, d *volumes.Disk, v volumes.TemplateVe
 	defer s.close()
 	err = b.Catalog.Templates().ReadArchive(ctx, v, func(in io.Reader) error {
 		lost, err := s.buildImage(ctx, in, d.Size(), v)
-		if err == nil && lost != "" && b.Warn != nil {
-			b.Warn(lost)
+		if err == nil && lost != "" && b.Warnings != nil {
+			fmt.Fprintln(b.Warnings, lost)
 		}
 		return err
 	})
