@@ -114,7 +114,10 @@ func (o *volumeOptions) runVolumeCreate(ctx context.Context, a *App, in *Input) 
 		return err
 	}
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
-		builder := template.Builder{Catalog: c, Dir: roles.TemplateScratch(d), Warnings: a.Stderr}
+		builder := template.Builder{Catalog: c, Dir: roles.TemplateScratch(d)}
+		if !a.json {
+			builder.Warnings = a.Stderr
+		}
 		v, err := builder.CreateVolume(ctx, volumeRef(in), volumes.Meta{Labels: o.label.asMap()}, spec)
 		if err != nil {
 			return err
