@@ -223,6 +223,9 @@ func (b *batch) finish() {
 		err = b.out.flush(page)
 		b.s.outBuf = b.out.buf
 		if err == nil {
+			err = b.seg.zeroAhead(b.start, b.out.off)
+		}
+		if err == nil {
 			err = b.seg.file.Sync()
 		}
 		if err != nil {
@@ -282,7 +285,6 @@ func (s *Store) sealActive() error {
 		return s.fail(err)
 	}
 	s.active = nil
-	s.streaming.Store(g.end >= int64(len(g.entries))*streamingRecord)
 	g.entries = nil // the footer has them
 	s.mu.Lock()
 	g.sealed = true

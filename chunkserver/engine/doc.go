@@ -16,9 +16,8 @@
 //	...    footer body: the index of the records, at a multiple of 4096
 //	-4096  trailer: where the footer is, its checksum, the end of the data
 //
-// A segment file is written full of zeros and synced before its first use, so
-// that appends change no file metadata and one fdatasync is one disk write.
-// While large blocks stream in, new files are only allocated instead.
+// A segment file is allocated before its first use. Small appends write zeros
+// ahead, so that most change no file metadata and their fdatasync is one disk write.
 // It goes free -> data (active, later sealed) -> free -> ... ; each passage to
 // data draws a new random nonce, which every record and trailer carries, so
 // nothing of an older life can be taken for a record. Exactly one segment is

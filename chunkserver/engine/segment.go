@@ -38,6 +38,8 @@ type segment struct {
 	// changes. entries is dropped when a good footer holds it.
 	end     int64 // offset after the last record
 	entries []entry
+	// initialized is how far the file is known to have been written, in this use or an earlier one.
+	initialized int64
 }
 
 func segmentName(num uint32) string { return fmt.Sprintf("seg-%08d", num) }
@@ -48,6 +50,46 @@ func parseSegmentName(name string) (num uint32, ok bool) {
 		return 0, false
 	}
 	return num, num > 0 && segmentName(num) == name
+}
+
+const (
+	smallBatch     = 128 << 10
+	zeroAheadBytes = 1 << 20
+)
+
+// zeros is short, because the kernel caches a long write in large folios, and those
+// make each later write of one page slow.
+var zeros [32 << 10]byte
+
+func (g *segment) writeZeros(from, to int64) error {
+	for ; from < to; from += int64(len(zeros)) {
+		if _, err := g.file.WriteAt(zeros[:min(int64(len(zeros)), to-from)], from); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// allocate gives a new segment its space.
+func (g *segment) allocate() error {
+	if disk.Allocate(g.file, g.size) == nil {
+		return nil
+	}
+	return g.writeZeros(0, g.size)
+}
+
+// zeroAhead follows the write of a batch. The first write to allocated space changes the
+// file's metadata, which makes its sync several times as slow. So a small batch that pays
+// for that also writes zeros where the next ones will go.
+func (g *segment) zeroAhead(start, end int64) error {
+	if end <= g.initialized {
+		return nil
+	}
+	g.initialized = end
+	if end-start <= smallBatch {
+		g.initialized = min(end+zeroAheadBytes, g.size)
+	}
+	return g.writeZeros(end, g.initialized)
 }
 
 // writeHeader writes both copies of the header and syncs.

@@ -145,13 +145,7 @@ func (s *Store) giveFree(g *segment) {
 	s.pool = append(s.pool, g)
 }
 
-// streamingRecord is the average record size from which a store is streaming.
-const streamingRecord = 256 << 10
-
-// fillStep is the length of one write of zeros.
-const fillStep = 1 << 20
-
-// create makes a free segment: zeros on stable storage first, so that the
+// create makes a free segment: its space on stable storage first, so that the
 // header never promises space that is not there. A failure leaves no file.
 // Caller holds fillMu.
 func (s *Store) create() (g *segment, err error) {
@@ -168,7 +162,7 @@ func (s *Store) create() (g *segment, err error) {
 			err = errors.Join(err, f.Close(), s.cfg.FS.Remove(name))
 		}
 	}()
-	if err := s.fill(g); err != nil {
+	if err := g.allocate(); err != nil {
 		return nil, err
 	}
 	if err := f.Sync(); err != nil {
@@ -178,21 +172,6 @@ func (s *Store) create() (g *segment, err error) {
 		return nil, err
 	}
 	return g, s.cfg.FS.SyncDir(s.cfg.Dir)
-}
-
-// fill gives a new segment its space. Written zeros make the sync of a small append
-// faster, but double the disk traffic of a stream of large blocks.
-func (s *Store) fill(g *segment) error {
-	if s.streaming.Load() && disk.Allocate(g.file, g.size) == nil {
-		return nil
-	}
-	zeros := make([]byte, min(fillStep, g.size))
-	for off := int64(0); off < g.size; off += fillStep {
-		if _, err := g.file.WriteAt(zeros[:min(fillStep, g.size-off)], off); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // refill creates free segments ahead of need, and gives back those that

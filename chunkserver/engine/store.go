@@ -6,7 +6,6 @@ import (
 	"path"
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"github.com/tidwall/btree"
 
@@ -24,8 +23,6 @@ type Store struct {
 
 	fillMu  sync.Mutex // rank 1: creation and removal of segment files
 	nextNum uint32     // guarded by fillMu
-
-	streaming atomic.Bool // the last sealed segment held large records
 
 	scrubMu sync.Mutex // rank 2
 	cursor  scrubCursor
