@@ -29,6 +29,7 @@ func (p LogPosition) NextLog() LogPosition { return (p>>32 + 1) << 32 }
 // IsMarker reports whether p is the start of a log, or the seal.
 func (p LogPosition) IsMarker() bool { return p.Record() == 0 || p == LogSeal }
 
+// String renders the position as LOG.RECORD.
 func (p LogPosition) String() string { return fmt.Sprintf("%d.%d", uint64(p)>>32, p.Record()) }
 
 // Block returns the id of the record at p.
