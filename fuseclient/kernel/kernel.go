@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"log/slog"
 	"path/filepath"
-	"runtime"
 	"time"
 
 	"agentdrive/fuseclient/core"
@@ -12,6 +11,7 @@ import (
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/procs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -61,7 +61,7 @@ type Config struct {
 	ReadAhead     int // bytes read ahead of a sequential reader; default 1 MiB; needs root to exceed 128 KiB
 	MaxBackground int // asynchronous requests of the kernel; default 128
 	MaxRunning    int // concurrent requests at the Backend; more are queued; default 1024
-	IdleReaders   int // most goroutines waiting in read(2); default GOMAXPROCS, at least 2
+	IdleReaders   int // most goroutines waiting in read(2); default one for each processor, at least 2
 	// Sparing is for processes with hundreds of mounts: an idle mount holds
 	// neither a thread nor a buffer. Each request costs one more system call.
 	Sparing bool
@@ -130,7 +130,7 @@ func (c Config) withDefaults() (Config, error) {
 		{&c.ReadAhead, 1 << 20, 64 << 20, "ReadAhead"},
 		{&c.MaxBackground, 128, 1<<16 - 1, "MaxBackground"},
 		{&c.MaxRunning, 1024, 1 << 20, "MaxRunning"},
-		{&c.IdleReaders, max(2, runtime.GOMAXPROCS(0)), 1 << 10, "IdleReaders"},
+		{&c.IdleReaders, max(2, procs.Available()), 1 << 10, "IdleReaders"},
 	} {
 		if *p.v == 0 {
 			*p.v = p.def

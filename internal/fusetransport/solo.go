@@ -1,9 +1,10 @@
 package fusetransport
 
 import (
-	"runtime"
 	"sync/atomic"
 	"time"
+
+	"agentdrive/internal/procs"
 )
 
 const (
@@ -101,7 +102,7 @@ func (g *spinGate) enter() bool {
 	return true
 }
 
-var maxSpinners = runtime.GOMAXPROCS(0) / 2
+var maxSpinners = procs.Available() / 2
 
 func (g *spinGate) leave(found bool) {
 	spinners.Add(-1)

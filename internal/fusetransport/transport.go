@@ -6,7 +6,6 @@ package fusetransport
 import (
 	"errors"
 	"log/slog"
-	"runtime"
 	"sync"
 	"syscall"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/procs"
 )
 
 // Handler serves the messages of a connection. It is called concurrently.
@@ -79,7 +79,7 @@ func New(fd int, cfg Config) (*Conn, error) {
 	}
 	c := &Conn{cfg: cfg, dev: dev}
 	c.readers = readers{dev: dev, buffers: buffersFor(cfg.MaxWrite), log: cfg.Log, maxIdle: cfg.IdleReaders, workers: &c.workers}
-	c.readers.solo.anyThread = runtime.GOMAXPROCS(0) == 2
+	c.readers.solo.anyThread = procs.Available() == 2
 	return c, nil
 }
 

@@ -17,6 +17,7 @@ import (
 	"agentdrive/fuseclient/proxy"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/procs"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/meta"
 )
@@ -61,6 +62,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	if err != nil {
 		return nil, err
 	}
+	procs.AddSpare()
 	f := &filesystem{client: client, mount: m, metrics: reg, stopMetrics: func() {}, headroom: paceCollector()}
 	var following context.Context
 	following, f.stopEvents = context.WithCancel(context.Background())
@@ -144,6 +146,7 @@ func (r Runner) Mounter(ctx context.Context, c MounterConfig, ready func()) erro
 	if err != nil {
 		return err
 	}
+	procs.AddSpare()
 	defer runtime.KeepAlive(paceCollector())
 	reg := r.registry("mounter")
 	return mounter.Serve(ctx, mounter.Config{

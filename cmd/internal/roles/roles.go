@@ -21,6 +21,7 @@ import (
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/procs"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/metaclient"
 	metaserver "agentdrive/metaserver/server"
@@ -71,6 +72,7 @@ func policy(copies int) metaserver.Policy {
 }
 
 func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slog.Logger) (err error) {
+	procs.AddSpare()
 	joinState, err := claimMetaDir(ctx, &c, log)
 	if err != nil {
 		return err
