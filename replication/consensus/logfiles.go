@@ -120,8 +120,12 @@ func (v *logFiles) fill(name string, size uint64) (err error) {
 		if _, err := f.WriteAt(zeros[:min(size-off, uint64(len(zeros)))], int64(off)); err != nil {
 			return err
 		}
+		// One sync of the whole file would hold up the syncs of the log.
+		if err := f.Sync(); err != nil {
+			return err
+		}
 	}
-	return f.Sync()
+	return nil
 }
 
 // Close waits for what is being prepared; the file is left for the next start,
