@@ -27,8 +27,8 @@ type deferredCleanup struct {
 	extents bool // content may have been added to the queue
 }
 
-// cleanupDelay is how long deferredCleanup waits: 50 ms.
-func (e *env) cleanupDelay() Time { return max(1, e.cfg.TTL/300) }
+// cleanupDelay is how long deferredCleanup waits: 200 ms.
+func (e *env) cleanupDelay() Time { return max(1, e.cfg.TTL/75) }
 
 // deferAfter notes the garbage that an applied operation may have left.
 func (c *garbageCollector) deferAfter(op meta.Op) {
@@ -65,6 +65,7 @@ func (c *garbageCollector) schedule() { c.needed = true }
 // expedite is schedule for a client that waits. It also ends the delay of deferred cleanup.
 func (c *garbageCollector) expedite() {
 	c.schedule()
+	c.orphans.expedite()
 	c.deferred.due = min(c.deferred.due, c.now)
 }
 

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"math"
 	"slices"
 
 	"agentdrive/metaserver/meta"
@@ -16,9 +17,14 @@ import (
 //
 // An orphan can be resolved when its pins are known and can no longer grow: every read that
 // began before it was found has ended, and every session of its drive has reclaimed its pins.
+//
+// Every read waits for the entries that were committed before it. So the work on orphans is
+// proposed in small steps, one at a time and between reads, unless it is overdue.
 
-// maxResolveBatch bounds the orphans in one ResolveOrphans.
-const maxResolveBatch = 256
+const (
+	orphansPerStep  = 32
+	maxResolveBatch = 256 // orphans in one ResolveOrphans when the work is overdue
+)
 
 // inodeKey identifies an inode within the group.
 type inodeKey struct {
@@ -42,6 +48,11 @@ type orphanTracker struct {
 	scanInFlight bool
 	unresolved   []unresolvedOrphan // in order of discovery
 	discovered   map[inodeKey]bool  // unresolved, or being resolved
+
+	unpins      []state.UnpinOrphans // not proposed yet
+	inFlight    int                  // ResolveOrphans and UnpinOrphans that have not been applied
+	deadline    Time                 // for unresolved and unpins; 0 if both are empty
+	pausedUntil Time
 
 	pins      map[inodeKey][]meta.SessionID // of resolved orphans, ascending
 	lastNames map[inodeKey]lastName         // of all orphans in discovered and pins
@@ -73,33 +84,90 @@ func (t *orphanTracker) onFound(orphans []Orphan) {
 			t.discovered[key] = true
 			t.lastNames[key] = lastNameOf(&o)
 			t.unresolved = append(t.unresolved, unresolvedOrphan{key, t.tokens.last + 1})
+			if o.Name == "" {
+				t.expedite() // a file from O_TMPFILE can get a name, which outdates the scan
+			}
 		}
 	}
 }
 
-// resolveOrphans starts a scan for new orphans if one is needed, and proposes the pins of
-// those that can be resolved.
-func (t *orphanTracker) resolveOrphans() {
-	if t.scanNeeded && !t.scanInFlight {
+// yield pauses the work for 5 ms, because a client is waiting and more reads usually follow.
+func (t *orphanTracker) yield() { t.pausedUntil = t.now + t.cfg.TTL/3000 }
+
+// pauseEnd returns when the waiting work continues, or 0 if it is not paused. Work that has
+// used up half of its time no longer yields.
+func (t *orphanTracker) pauseEnd() Time {
+	if end := min(t.pausedUntil, t.deadline-t.tickInterval()); end > t.now {
+		return end
+	}
+	return 0
+}
+
+// expedite makes the waiting work overdue.
+func (t *orphanTracker) expedite() { t.deadline = -1 }
+
+// advance proposes the next step of the work, and scans for new orphans when it is done.
+func (t *orphanTracker) advance() {
+	if t.deadline == 0 {
+		t.deadline = t.now + 2*t.tickInterval()
+	}
+	overdue := t.now >= t.deadline
+	switch {
+	case overdue:
+		t.proposeUnpins(math.MaxInt)
+		t.proposeResolves(maxResolveBatch)
+	case t.inFlight == 0 && t.pauseEnd() == 0:
+		t.proposeResolves(orphansPerStep - t.proposeUnpins(orphansPerStep))
+	}
+	done := len(t.unresolved) == 0 && len(t.unpins) == 0
+	if done {
+		t.deadline = 0
+	}
+	if t.scanNeeded && !t.scanInFlight && (done || overdue) {
 		t.scanNeeded, t.scanInFlight = false, true
 		t.emit(FindOrphans{})
 	}
-	if len(t.unresolved) == 0 {
+}
+
+func (t *orphanTracker) propose(op state.Internal) {
+	t.inFlight++
+	t.proposals.addInternal(op)
+}
+
+// proposeUnpins proposes up to limit of the queued unpins, and returns their number.
+func (t *orphanTracker) proposeUnpins(limit int) (proposed int) {
+	for len(t.unpins) > 0 && proposed < limit {
+		next := &t.unpins[0]
+		n := min(len(next.Inos), limit-proposed)
+		t.propose(&state.UnpinOrphans{Session: next.Session, Inos: next.Inos[:n:n]})
+		proposed += n
+		next.Inos = next.Inos[n:]
+		if len(next.Inos) == 0 {
+			t.unpins = t.unpins[1:]
+		}
+	}
+	return proposed
+}
+
+// proposeResolves proposes the pins of the orphans that can be resolved, up to limit for
+// each drive.
+func (t *orphanTracker) proposeResolves(limit int) {
+	if len(t.unresolved) == 0 || limit == 0 {
 		return
 	}
 	oldestRead := t.stateReader.oldestInFlight()
-	var later []unresolvedOrphan
+	later := t.unresolved[:0]
 	batches := map[meta.DriveID]*state.ResolveOrphans{}
 	for _, o := range t.unresolved {
 		batch := batches[o.drive]
-		if o.barrier > oldestRead || !t.allPinsKnown(o.drive) || batch != nil && len(batch.Orphans) >= maxResolveBatch {
+		if batch != nil && len(batch.Orphans) >= limit || o.barrier > oldestRead || !t.allPinsKnown(o.drive) {
 			later = append(later, o)
 			continue
 		}
 		if batch == nil {
 			batch = &state.ResolveOrphans{Drive: o.drive}
 			batches[o.drive] = batch
-			t.proposals.addInternal(batch) // it is not proposed before the end of the step
+			t.propose(batch) // it is not proposed before the end of the step
 		}
 		batch.Orphans = append(batch.Orphans, state.OrphanPins{Ino: o.ino, Pins: t.pinningSessions(o.inodeKey)})
 	}
@@ -130,6 +198,7 @@ func (t *orphanTracker) pinningSessions(key inodeKey) (ids []meta.SessionID) {
 // orphansResolved records the pins that are now in the state, and removes those that were
 // released while the entry was in flight.
 func (t *orphanTracker) orphansResolved(op *state.ResolveOrphans) {
+	t.inFlight--
 	for _, o := range op.Orphans {
 		key := inodeKey{op.Drive, o.Ino}
 		delete(t.discovered, key)
@@ -138,7 +207,7 @@ func (t *orphanTracker) orphansResolved(op *state.ResolveOrphans) {
 			switch se := t.sessions.byID[id]; {
 			case se == nil: // the end of the session removes its pins from the state
 			case se.reclaimed && !se.pins.has(o.Ino):
-				t.proposeUnpin(id, []meta.Ino{o.Ino})
+				t.queueUnpin(id, []meta.Ino{o.Ino})
 			default:
 				pinning = append(pinning, id)
 			}
@@ -154,6 +223,7 @@ func (t *orphanTracker) orphansResolved(op *state.ResolveOrphans) {
 
 // resolveFailed lets the next scan find the orphans again.
 func (t *orphanTracker) resolveFailed(op *state.ResolveOrphans) {
+	t.inFlight--
 	for _, o := range op.Orphans {
 		delete(t.discovered, inodeKey{op.Drive, o.Ino})
 	}
@@ -167,7 +237,7 @@ func (t *orphanTracker) onUnpin(se *session, f *meta.Unpin) {
 			unpinned = append(unpinned, pin.Ino)
 		}
 	}
-	t.proposeUnpin(se.ID, unpinned)
+	t.queueUnpin(se.ID, unpinned)
 }
 
 // unpin removes a session from the pins of a resolved orphan, and reports whether it was
@@ -184,14 +254,18 @@ func (t *orphanTracker) unpin(key inodeKey, id meta.SessionID) bool {
 	return found
 }
 
-func (t *orphanTracker) proposeUnpin(id meta.SessionID, inos []meta.Ino) {
+func (t *orphanTracker) queueUnpin(id meta.SessionID, inos []meta.Ino) {
 	if len(inos) > 0 {
-		t.proposals.addInternal(&state.UnpinOrphans{Session: id, Inos: inos})
+		t.unpins = append(t.unpins, state.UnpinOrphans{Session: id, Inos: inos})
 	}
 }
 
-// unpinInFlight reports whether an UnpinOrphans for the drive has not been applied yet.
-func (t *orphanTracker) unpinInFlight(drive meta.DriveID) bool {
+func (t *orphanTracker) unpinApplied() { t.inFlight-- }
+
+// flushUnpins proposes all queued unpins, and reports whether any for the drive has not been
+// applied yet.
+func (t *orphanTracker) flushUnpins(drive meta.DriveID) bool {
+	t.proposeUnpins(math.MaxInt)
 	return slices.ContainsFunc(t.proposals.unfinished(), func(p proposal) bool {
 		op, ok := p.item.Internal.(*state.UnpinOrphans)
 		return ok && t.sessions.byID[op.Session] != nil && t.sessions.byID[op.Session].Drive == drive
@@ -223,5 +297,5 @@ func (t *orphanTracker) reconcilePins(se *session) {
 		t.unpin(inodeKey{se.Drive, ino}, se.ID)
 		unpinned = append(unpinned, ino)
 	}
-	t.proposeUnpin(se.ID, unpinned)
+	t.queueUnpin(se.ID, unpinned)
 }

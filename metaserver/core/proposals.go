@@ -94,6 +94,17 @@ func (p *proposer) finish(ev Applied) ([]proposal, error) {
 	return batch, ev.Err
 }
 
+// hasClientItems reports whether an operation or a log of a session has not been applied yet.
+func (p *proposer) hasClientItems() bool {
+	fromClient := func(x proposal) bool { return x.item.Internal == nil }
+	for _, batch := range p.inFlight { // the order does not matter
+		if slices.ContainsFunc(batch, fromClient) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(p.queue, fromClient)
+}
+
 // unfinished returns the items in flight and the queued ones, in log order.
 func (p *proposer) unfinished() []proposal {
 	var all []proposal

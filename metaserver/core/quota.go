@@ -48,7 +48,7 @@ func retryKey(op meta.Op) latchKey {
 func (q *quotaRetrier) retryMaySucceed(se *session, key latchKey) bool {
 	maps.DeleteFunc(se.overQuota, func(_ latchKey, first Time) bool { return q.now-first > 2*q.cfg.TTL })
 	orphans := q.orphans.pinnedOn(se.Drive)
-	freeing := q.orphans.notifyNow(orphans) || q.orphans.unpinInFlight(se.Drive)
+	freeing := q.orphans.notifyNow(orphans) || q.orphans.flushUnpins(se.Drive)
 	if first, repeated := se.overQuota[key]; repeated {
 		return freeing && q.now-first < 2*q.responseGrace()
 	}

@@ -72,7 +72,7 @@ func (a *replyAcks) receive(st *stream, ids []meta.OpID) {
 			unpinned = append(unpinned, ino)
 		}
 	}
-	a.orphans.proposeUnpin(se.ID, unpinned)
+	a.orphans.queueUnpin(se.ID, unpinned)
 	se.ops.acked = append(se.ops.acked, ids...)
 	if len(se.ops.acked) >= meta.OpWindow/4 {
 		a.flush(se)

@@ -122,13 +122,21 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 		s.recalls.enforceLeaseLimit()
 		s.ready.run()
 		s.collector.startDeferred()
-		s.orphans.resolveOrphans()
+		if s.clientsAreWaiting() {
+			s.orphans.yield()
+		}
+		s.orphans.advance()
 		s.orphans.sendUnlinkNotices()
 		s.collector.proposeStep()
 		s.proposals.flush(s.term, s.credits.stampReserved)
-		s.timer.schedule(earliest(s.sessions.nextDeadline, s.collector.deferred.due))
+		s.timer.schedule(earliest(s.sessions.nextDeadline, earliest(s.collector.deferred.due, s.orphans.pauseEnd())))
 	}
 	return s.effects
+}
+
+// clientsAreWaiting reports whether a read or a commit for a client is in progress.
+func (s *Server) clientsAreWaiting() bool {
+	return len(s.confirmer.current) > 0 || s.tokens.anyReads() || s.proposals.hasClientItems()
 }
 
 func (s *Server) dispatch(ev Event) {
@@ -349,6 +357,7 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 		s.orphans.orphansResolved(op)
 	case *state.UnpinOrphans:
 		s.collector.schedule()
+		s.orphans.unpinApplied()
 	}
 	if p.submit != 0 {
 		s.emit(Submitted{p.submit, o})

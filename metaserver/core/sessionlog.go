@@ -212,9 +212,7 @@ func (lr *logReceiver) logApplied(p *proposal, o meta.Outcome) {
 	} else if res, ok := o.Result.(*meta.SessionResult); ok {
 		ack.Seq = res.LastLogSeq
 		se.recordLogChanges(records)
-		for _, record := range records {
-			lr.watchers.announce(se, record.Op, true)
-		}
+		lr.watchers.announceLog(se, records)
 		se.logAppliedTo(res.LastLogSeq)
 	}
 	if se.stream != nil {

@@ -25,6 +25,7 @@ func (w *world) orphaned() {
 			found = append(found, Orphan{Drive: d.ID, Ino: o.Ino, Resolved: o.Resolved, Pins: o.Pins, Dir: o.Dir, Name: o.Name, Above: o.Above})
 		}
 	}
+	w.later(w.s.cleanupDelay())
 	w.step(OrphansFound{found})
 	w.run()
 }

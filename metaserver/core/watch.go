@@ -177,6 +177,21 @@ func (ws *watchers) announce(se *session, op meta.Op, logged bool) {
 	writer.then = func() { tellWriter(true) }
 }
 
+// announceLog is announce for a batch of records. A repeated rename is announced once, because
+// each lookup would see the state after the whole batch.
+func (ws *watchers) announceLog(se *session, records []meta.LogRecord) {
+	var last *meta.Rename
+	for _, record := range records {
+		if r, ok := record.Op.(*meta.Rename); ok {
+			if last != nil && r.Flags == 0 && r.OldParent == last.OldParent && r.NewParent == last.NewParent && r.NewName == last.NewName {
+				continue
+			}
+			last = r
+		}
+		ws.announce(se, record.Op, true)
+	}
+}
+
 // sizeChanged notifies a watcher. The writer waits for it, unless it is already overdue.
 func (ws *watchers) sizeChanged(w *sizeWatch, writer *waiter) {
 	waiting := &w.writers
