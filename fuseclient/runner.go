@@ -250,6 +250,10 @@ func (r *runner) answerLocked(a core.Answer) {
 		return
 	}
 	delete(r.waiting, a.ID)
+	if a.ReportRead && w.call != nil {
+		finished := core.ReadFinished{Ino: a.Result.(*core.FilePlan).Attr.Ino}
+		w.call.WhenWritten(func() { r.step(finished) })
+	}
 	w.call.Answered(&a, r.core.KeepPages(w.writeIno))
 	w.answer <- a
 }

@@ -255,6 +255,10 @@ func (c *client) do(ef client_core.Effect) {
 		w.blocks.put(c, ef)
 	case client_core.Answer:
 		c.kernel.answered(ef)
+		if ef.ReportRead {
+			finished := client_core.ReadFinished{Ino: ef.Result.(*client_core.FilePlan).Attr.Ino}
+			w.after(2*ms, func() { c.post(finished) })
+		}
 	case client_core.Timer:
 		c.timer++
 		gen := c.timer

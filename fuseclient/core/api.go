@@ -95,6 +95,12 @@ type OpenFile struct{ Ino meta.Ino }
 // CloseFile reports that a handle counted by OpenFile was closed.
 type CloseFile struct{ Ino meta.Ino }
 
+// ReadFinished reports that the kernel has the data of a plan with Answer.ReportRead, or that
+// the read has failed. It only shortens a time slice.
+type ReadFinished struct{ Ino meta.Ino }
+
+func (ReadFinished) event() {}
+
 // StreamUp says that a stream to the presumed leader is open.
 type StreamUp struct{ Stream uint64 }
 
@@ -212,6 +218,8 @@ type Answer struct {
 	// Local is set for a namespace change that was executed locally and reaches
 	// the servers through the log.
 	Local bool
+	// ReportRead asks for a ReadFinished event. Result is a *FilePlan then.
+	ReportRead bool
 }
 
 // Cache holds the timeouts for which the kernel may cache an answer, in

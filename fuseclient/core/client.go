@@ -161,6 +161,8 @@ func (c *Client) handleEvent(ev Event) {
 		c.watch.onResized(ev)
 	case CloseFile:
 		c.wb.closeFile(ev.Ino)
+	case ReadFinished:
+		c.slicer.onReadFinished(ev.Ino)
 	case StreamUp:
 		c.ses.streamUp(ev.Stream)
 	case StreamDown:

@@ -8,7 +8,7 @@ import (
 
 const (
 	prefetchPage    = 1024      // entries per ListDir
-	takeoverPage    = 256       // entries of the first page that recalls write leases; doubles each time
+	takeoverMin     = 64        // entries of the largest directory that is not taken over
 	prefetchFlight  = 8         // listings in flight for a walk
 	prefetchDir     = 2048      // entries of the largest directory that a walk lists ahead
 	prefetchMaps    = 4096      // entries of the largest directory whose maps are fetched
@@ -51,6 +51,9 @@ type dirHistory struct {
 	misses    int  // since the last listing
 	contended bool // the last listing was denied leases on most files
 	takenOver bool // see takeOver
+
+	parent   meta.Ino // to acquire when the directory is half empty, or 0
+	halfSize uint64
 }
 
 // listing is a ListDir in flight.
@@ -308,14 +311,21 @@ func (p *prefetcher) mayList(dir *node) bool {
 // takeOver lists a directory in which the application is changing most files, and
 // recalls their leases from other mounts. Small ones are left to siblingLeases.
 func (p *prefetcher) takeOver(dir *node) {
-	if !p.c.leases.canMutate(dir) || dir.attr.Size <= takeoverPage/4 || !p.mayList(dir) {
+	if !p.c.leases.canMutate(dir) || dir.attr.Size <= takeoverMin || !p.mayList(dir) {
 		return
 	}
-	if h, mode := p.historyOf(dir.ino), p.modeFor(dir); !h.takenOver && mode.covers(listWrite) {
+	h, mode := p.historyOf(dir.ino), p.modeFor(dir)
+	if !h.takenOver && mode.covers(listWrite) {
 		h.takenOver = true
 		if !p.fullyCached(dir, mode) {
+			h.parent, h.halfSize = p.c.cache.recent.parentOf(dir.ino), dir.attr.Size/2
 			p.startListing(dir, false)
 		}
+	}
+	// An rmdir is likely to follow. Its Acquire would wait until the removals are applied.
+	if h.parent != 0 && dir.attr.Size < h.halfSize {
+		p.c.leases.acquire(nil, []meta.Grant{{Ino: h.parent, Kind: meta.LeaseWrite}}, func(error) {})
+		h.parent = 0
 	}
 }
 
@@ -367,16 +377,15 @@ func (p *prefetcher) appendLeased(list []walkDir, ino meta.Ino) []walkDir {
 // startListing starts to list a whole directory.
 func (p *prefetcher) startListing(dir *node, speculative bool) {
 	mode, h := p.modeFor(dir), p.historyOf(dir.ino)
+	if h.takenOver && !speculative && mode.covers(listWrite) {
+		mode &^= listMaps // the files are being removed or renamed
+	}
 	h.mode |= mode
 	h.listings++
 	p.debt += int(dir.attr.Size)
 	h.misses, h.contended = 0, false
-	limit := uint32(prefetchPage)
-	if !speculative && mode.covers(listWrite) {
-		limit = takeoverPage // the application works on one page while the next is recalled
-	}
 	p.requestPage(meta.ListDir{
-		Dir: dir.ino, Limit: limit, Maps: mode.covers(listMaps), Write: mode.covers(listWrite),
+		Dir: dir.ino, Limit: prefetchPage, Maps: mode.covers(listMaps), Write: mode.covers(listWrite),
 		Speculative: speculative,
 	})
 }
@@ -409,7 +418,7 @@ func (p *prefetcher) onPageReply(l *listing, res meta.Result) {
 		p.useMapsAndSubdirs(l.op, ino, list)
 		if n := len(page.Entries); !page.EOF && n > 0 && c.leases.grantedDir(l.op, ino) != nil && c.shutdown == nil {
 			next := *l.body
-			next.Cookie, next.Limit = page.Entries[n-1].Cookie, min(2*next.Limit, prefetchPage)
+			next.Cookie = page.Entries[n-1].Cookie
 			p.requestPage(next)
 		}
 	}

@@ -99,7 +99,9 @@ func TestRemovalsTakeOverTheDirectory(t *testing.T) {
 	h := withLeases(t)
 	h.step(ClusterVersion{meta.ClusterV2})
 	dir := dirAttr(1)
-	dir.Size = 2 * takeoverPage
+	dir.Size = 8 * takeoverMin
+	const parent = meta.Ino(5)
+	h.c.cache.recent.set(parent, "dir", 1)
 	h.hold(meta.LeaseWrite, dir)
 	const removed = trendThreshold / trendStep
 	for i := range removed {
@@ -110,16 +112,22 @@ func TestRemovalsTakeOverTheDirectory(t *testing.T) {
 		h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: fmt.Sprint("old", i)}))
 	}
 	first := one(h, sentOps(h), "operations")
-	if list, ok := first.Op.(*meta.ListDir); !ok || list.Speculative || !list.Write || list.Limit != takeoverPage {
+	if list, ok := first.Op.(*meta.ListDir); !ok || list.Speculative || !list.Write || list.Limit != prefetchPage {
 		t.Fatalf("sent %+v", first.Op)
 	}
 	page := filesPage(1)
 	page.Page.EOF = false
 	h.replyWithGrants(first.ID, page, []meta.Grant{{Ino: 10, Kind: meta.LeaseWrite}})
-	if next := one(h, sentOps(h), "operations").Op.(*meta.ListDir); next.Limit != 2*takeoverPage {
+	second := one(h, sentOps(h), "operations")
+	if next := second.Op.(*meta.ListDir); next.Speculative || !next.Write {
 		t.Errorf("the next page is %+v", next)
 	}
+	h.reply(second.ID, filesPage(0))
+	h.c.leases.nodeOf(1).attr.Size /= 4
 	h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: "f0"}))
+	if a, ok := one(h, sentOps(h), "operations").Op.(*meta.Acquire); !ok || a.Wants[0].Ino != parent {
+		t.Errorf("sent %+v, want an Acquire of the parent for rmdir", a)
+	}
 }
 
 func TestNoListDirBeforeClusterV2(t *testing.T) {

@@ -127,6 +127,7 @@ func (lt *leases) releaseQueued() {
 		}
 		lt.releaseQueue = lt.releaseQueue[k:]
 		lt.release(list)
+		lt.c.pins.flushUnpins(true) // an orphan without pins is deleted in one step instead of two
 	}
 	if len(lt.releaseQueue) == 0 {
 		lt.releaseQueue = nil

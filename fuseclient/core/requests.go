@@ -43,10 +43,11 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, ti
 		return
 	}
 	r.done = true
-	plan, _ := result.(*FilePlan)
-	c.slicer.noteAnswer(r, plan)
-	if read, ok := r.args.(ReadFile); ok && plan != nil {
+	c.slicer.noteAnswer(r)
+	reportRead := false
+	if read, ok := r.args.(ReadFile); ok && err == nil {
 		c.notePagesRead(read)
+		reportRead = c.slicer.noteFetch(read.Ino)
 	}
 	r.op, r.write = nil, nil
 	if r.deferred {
@@ -56,7 +57,7 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, ti
 	if err != nil {
 		result = nil
 	}
-	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: timeouts, Local: r.local})
+	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: timeouts, Local: r.local, ReportRead: reportRead})
 	c.unlockDirs(r)
 }
 

@@ -38,7 +38,7 @@ type timeSlicer struct {
 	lastRecall Time
 	postponed  []postponedRecall // oldest first
 	blocked    []blockedOperation
-	openReads  int // unanswered requests that read a shared inode
+	openReads  int // unanswered requests that read a shared inode under its lease
 }
 
 type postponedRecall struct {
@@ -85,33 +85,47 @@ func (ts *timeSlicer) isBusy(ino meta.Ino) bool {
 
 // noteRequest is called when a request arrives.
 func (ts *timeSlicer) noteRequest(r *request) {
-	ts.noteUse(r, func(_ *sharedInode, changes bool) {
-		if !changes && !r.readsShared {
+	ts.noteUse(r, func(s *sharedInode, changes bool) {
+		// A read without a lease waits for another mount, which may be waiting for this one.
+		if !changes && !r.readsShared && s.grantedAt >= s.recalledAt {
 			r.readsShared = true
 			ts.openReads++
 		}
 	})
 }
 
-// noteAnswer is called when a request is answered, with its plan if it is a ReadFile.
-func (ts *timeSlicer) noteAnswer(r *request, plan *FilePlan) {
+// noteAnswer is called when a request is answered.
+func (ts *timeSlicer) noteAnswer(r *request) {
 	if r.readsShared {
 		ts.openReads--
 	}
-	read, _ := r.args.(ReadFile)
 	ts.noteUse(r, func(s *sharedInode, changes bool) {
 		if r.waited && r.readsShared && r.arrivedAt >= s.grantedAt && s.grantedAt >= s.recalledAt {
 			s.noteLatency(ts.c.now - r.arrivedAt)
 		}
-		switch {
-		case plan != nil && read.Off+uint64(read.Len) < plan.Attr.Size:
-			s.extendRead(ts.c.now + fetchIdle)
-		case plan == nil && r.waited:
-			s.extendRead(ts.c.now + resumeIdle)
-			s.extendWrite(ts.c.now)
+		if r.waited {
+			s.resume(ts.c.now)
 		}
+		s.answers++
 		s.hasChanged = s.hasChanged || changes
 	})
+}
+
+// noteFetch is called when the adapter gets a plan to read a file. It reports whether the time
+// slice waits for the data.
+func (ts *timeSlicer) noteFetch(ino meta.Ino) bool {
+	s := ts.find(ino)
+	if s != nil {
+		s.fetches++
+	}
+	return s != nil
+}
+
+func (ts *timeSlicer) onReadFinished(ino meta.Ino) {
+	if s := ts.find(ino); s != nil && s.fetches > 0 {
+		s.fetches--
+		s.resume(ts.c.now)
+	}
 }
 
 // noteUse records the use of a request's shared inodes, and calls visit for each.
@@ -155,6 +169,9 @@ func (ts *timeSlicer) noteGrant(ino meta.Ino, kind meta.LeaseKind) {
 func (ts *timeSlicer) onRecall(f *meta.Recall) {
 	for _, it := range f.Items {
 		ts.endSlice(it.Ino) // the recalls of one inode stay in order
+		if ts.mayPostpone(f) {
+			ts.shareIfJustEntered(it.Ino)
+		}
 	}
 	p := postponedRecall{f, ts.c.now}
 	if ts.sliceEnd(p) > ts.c.now {
@@ -164,6 +181,16 @@ func (ts *timeSlicer) onRecall(f *meta.Recall) {
 		return
 	}
 	ts.start(p)
+}
+
+// shareIfJustEntered gives the reader of a directory a time slice even at the first recall, if
+// the path walk that got the lease may still need it.
+func (ts *timeSlicer) shareIfJustEntered(ino meta.Ino) {
+	n := ts.c.leases.nodeOf(ino)
+	if n != nil && n.attr.IsDir() && n.lease == meta.LeaseRead && ts.c.now-n.grantedAt < resumeIdle && ts.find(ino) == nil {
+		ts.noteRecall(ino, ts.c.now)
+		ts.noteGrant(ino, meta.LeaseRead)
+	}
 }
 
 // mayPostpone reports whether a recall is a Release or Downgrade for a single operation.
@@ -181,7 +208,7 @@ func (ts *timeSlicer) sliceEnd(p postponedRecall) (end Time) {
 	for _, it := range p.frame.Items {
 		if s := ts.find(it.Ino); s != nil {
 			lease := ts.c.leases.usableLeaseOf(it.Ino)
-			waiting := lease == meta.LeaseWrite && ts.c.inval.isDirLocked(it.Ino) || lease == meta.LeaseRead && ts.openReads > 0
+			waiting := s.isDir && ts.c.inval.isDirLocked(it.Ino) || lease == meta.LeaseRead && ts.openReads > 0
 			end = max(end, s.sliceEnd(lease, waiting, p.since))
 		}
 	}
@@ -241,6 +268,9 @@ func (ts *timeSlicer) runTimers() {
 func (ts *timeSlicer) timers(want func(Time)) {
 	for _, p := range ts.postponed {
 		want(max(ts.sliceEnd(p), ts.c.now+1))
+		if ts.c.timerAt > ts.c.now {
+			want(ts.c.timerAt) // each request moves the end, and an early Tick costs less than a new timer
+		}
 	}
 	for _, b := range ts.blocked {
 		if b.until != 0 {

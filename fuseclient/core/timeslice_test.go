@@ -8,10 +8,13 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-const sharedDir = meta.Ino(1)
+const (
+	sharedDir  = meta.Ino(1)
+	firstSlice = dirSlice/2 + dirSlice/8
+)
 
 // sharing returns a client that has lost the write lease on sharedDir once, and has just
-// got it back.
+// got it back, for a time slice of firstSlice.
 func sharing(t *testing.T, version meta.ClusterVersion) *harness {
 	h := withLeases(t)
 	h.step(ClusterVersion{version})
@@ -88,7 +91,7 @@ func TestTimeSlicesAreAnnounced(t *testing.T) {
 // C10: a busy holder keeps working locally, but only until its time slice ends.
 func TestBusyHolderPostponesRecall(t *testing.T) {
 	h := sharing(t, meta.ClusterV3)
-	end := h.now + dirSlice
+	end := h.now + firstSlice
 	h.recallDir(2, meta.RecallRelease)
 	for h.now < end {
 		h.wantNoRecallStarted()
@@ -100,6 +103,22 @@ func TestBusyHolderPostponesRecall(t *testing.T) {
 	if op := one(h, h.wantAck(), "operations"); op.Op.Kind() != meta.KindAcquire {
 		t.Fatalf("sent %+v, want an Acquire", op.Op)
 	}
+}
+
+// A writer that was busy in its last time slice does not lose the next one by waking up late.
+func TestBusyWriterMayWakeUpLate(t *testing.T) {
+	h := sharing(t, meta.ClusterV3)
+	for range 5 * requestsPerCall {
+		h.wantResult(h.request(&meta.SetAttr{Ino: sharedDir}))
+	}
+	h.recallDir(2, meta.RecallRelease)
+	h.wantSliceEnd(sliceIdle)
+	id := h.request(&meta.GetAttr{Ino: sharedDir})
+	h.replyWithGrants(h.op().ID, &meta.AcquireResult{Attrs: []meta.Attr{dirAttr(sharedDir)}},
+		[]meta.Grant{{Ino: sharedDir, Kind: meta.LeaseWrite}})
+	h.wantResult(id)
+	h.recallDir(3, meta.RecallRelease)
+	h.wantSliceEnd(minWriteSlice)
 }
 
 func TestIdleHolderEndsItsTimeSlice(t *testing.T) {
@@ -196,7 +215,7 @@ func TestTimeSliceShrinksAfterLongWait(t *testing.T) {
 	h.replyWithGrants(acquire.ID, &meta.AcquireResult{Attrs: []meta.Attr{dirAttr(sharedDir)}},
 		[]meta.Grant{{Ino: sharedDir, Kind: meta.LeaseWrite}})
 	h.wantResult(id)
-	end := h.now + dirSlice/2
+	end := h.now + minWriteSlice
 	h.recallDir(3, meta.RecallRelease)
 	for h.now < end {
 		h.wantNoRecallStarted()
@@ -243,35 +262,59 @@ func (h *harness) recallFile(id uint64) {
 	h.frame(&meta.Recall{ID: id, Items: []meta.RecallItem{{Ino: sharedFile, Mode: meta.RecallRelease}}})
 }
 
-// A reader keeps its lease for all the requests of one system call, within a limit.
+// wantSliceEnd expects that the postponed recall starts after exactly d.
+func (h *harness) wantSliceEnd(d Time) {
+	h.t.Helper()
+	h.advance(d - 1)
+	h.wantNoRecallStarted()
+	h.advance(1)
+	h.wantAck()
+}
+
+// A reader keeps its lease until its caller has the data, within a limit.
 func TestReaderFinishesItsCall(t *testing.T) {
-	for _, c := range []struct {
-		name   string
-		length uint32
-		wait   Time // for the map
-		keeps  Time // after the answer
-	}{
-		{"to the end of the file", 100, readSlice / 4, sliceIdle},
-		{"a part of the file", 50, readSlice / 2, fetchIdle},
-		{"after a slow reply", 50, maxReadSlice - 1, 1 + maxSlack/4},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			h, content := following(t)
-			h.hold(meta.LeaseRead, content.Attr)
-			h.recallFile(2)
-			id := h.request(ReadFile{Ino: sharedFile, Len: c.length})
-			readMap := h.op()
-			h.advance(c.wait)
-			h.reply(readMap.ID, content)
-			if !h.wantResult(id).(*FilePlan).Keep {
-				t.Fatal("the read has lost its lease")
-			}
-			h.advance(c.keeps - 1)
-			h.wantNoRecallStarted()
-			h.advance(1)
-			h.wantAck()
-		})
+	for _, finishes := range []bool{true, false} {
+		h, content := following(t)
+		h.hold(meta.LeaseRead, content.Attr)
+		h.recallFile(2)
+		h.request(ReadFile{Ino: sharedFile, Len: 100})
+		h.reply(h.op().ID, content)
+		if a := one(h, take[Answer](h), "answers"); !a.ReportRead || !a.Result.(*FilePlan).Keep {
+			t.Fatalf("answered %+v, want a read under the lease whose end is reported", a)
+		}
+		h.advance(maxReadSlice / 2)
+		if finishes {
+			h.step(ReadFinished{sharedFile})
+			h.wantSliceEnd(resumeIdle)
+		} else {
+			h.wantSliceEnd(maxReadSlice / 2)
+		}
 	}
+}
+
+// A reader that has had the time for one system call does not keep the writer waiting.
+func TestBusyReaderGetsShortTimeSlice(t *testing.T) {
+	h, content := following(t)
+	h.hold(meta.LeaseRead, content.Attr)
+	h.recallFile(2)
+	for range requestsPerCall {
+		h.wantNoRecallStarted()
+		h.wantResult(h.request(&meta.GetAttr{Ino: sharedFile}))
+		h.advance(readSlice / requestsPerCall)
+	}
+	h.wantAck()
+}
+
+// A reader does not keep a file while it waits for a directory, whose holder may need that file.
+func TestReaderWithoutLeaseEndsItsTimeSlices(t *testing.T) {
+	h, content := following(t)
+	h.hold(meta.LeaseRead, dirAttr(sharedDir))
+	h.recallDir(2, meta.RecallRelease)
+	h.wantSliceEnd(resumeIdle) // although it is the first recall
+	h.hold(meta.LeaseRead, content.Attr)
+	h.request(&meta.GetAttr{Ino: sharedDir})
+	h.recallFile(3)
+	h.wantSliceEnd(resumeIdle)
 }
 
 // A read that gets no lease on a shared file tries again after a pause.
