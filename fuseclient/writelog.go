@@ -3,7 +3,6 @@ package fuseclient
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
@@ -57,8 +56,6 @@ func (c *Client) UpdateWriteLog(ctx context.Context, session meta.SessionID, cal
 
 // AppendWriteLog makes one attempt to store a record on all members of a session's log.
 func (c *Client) AppendWriteLog(ctx context.Context, session meta.SessionID, log chunk.LogID, a writelog.Append) error {
-	ctx, cancel := context.WithTimeout(ctx, appendTimeout)
-	defer cancel()
 	grant, err := c.run.grants.current(ctx)
 	if err != nil {
 		return err
@@ -67,19 +64,16 @@ func (c *Client) AppendWriteLog(ctx context.Context, session meta.SessionID, log
 		return errSessionEnded
 	}
 	record := chunk.Block{ID: log.Block(a.Position), Owner: grant.Owner, Sums: chunk.Sums(a.Record), Data: a.Record}
-	failures := make([]error, len(a.Members))
-	store := func(i int) {
-		server, err := c.run.data.servers.Client(a.Members[i])
-		if err == nil {
-			err = server.Append(ctx, grant, record)
+	deadline := time.Now().Add(appendTimeout)
+	var started []func() error
+	for _, id := range a.Members {
+		server, unknown := c.run.data.servers.Client(id)
+		if err = errors.Join(err, unknown); err == nil {
+			started = append(started, server.StartAppend(deadline, grant, record))
 		}
-		failures[i] = err
 	}
-	var others sync.WaitGroup
-	for i := 1; i < len(a.Members); i++ {
-		others.Go(func() { store(i) })
+	for _, finish := range started {
+		err = errors.Join(err, finish())
 	}
-	store(0)
-	others.Wait()
-	return errors.Join(failures...)
+	return err
 }

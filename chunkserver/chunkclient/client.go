@@ -20,6 +20,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/rpcerr"
+	"agentdrive/internal/spin"
 	"agentdrive/internal/wire"
 )
 
@@ -39,7 +40,8 @@ type Client struct {
 	small *grpc.ClientConn // for calls without block data
 	data  *lanes
 
-	closeOnce sync.Once
+	appendGate spin.Gate
+	closeOnce  sync.Once
 }
 
 var _ chunk.Store = (*Client)(nil)

@@ -67,21 +67,26 @@ func (l *lanes) drop() {
 	l.idle = nil
 }
 
+// takeIdle returns an idle connection, or nil.
+func (l *lanes) takeIdle() (x *lane) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if n := len(l.idle); n > 0 {
+		x, l.idle = l.idle[n-1], l.idle[:n-1]
+	}
+	return x
+}
+
 // take returns an idle connection, or makes one.
 func (l *lanes) take(ctx context.Context) (*lane, error) {
-	l.mu.Lock()
-	if n := len(l.idle); n > 0 {
-		x := l.idle[n-1]
-		l.idle = l.idle[:n-1]
-		l.mu.Unlock()
+	if x := l.takeIdle(); x != nil {
 		return x, nil
 	}
-	l.mu.Unlock()
 	conn, err := l.dial(ctx, l.addr)
 	if err != nil {
 		return nil, err
 	}
-	return &lane{conn: conn, in: bufio.NewReaderSize(conn, 4096)}, nil
+	return &lane{conn: conn, in: bufio.NewReaderSize(conn, chunkrpc.ReadBuffer)}, nil
 }
 
 // give makes a connection idle.
@@ -154,39 +159,47 @@ func (l *lanes) exchange(ctx context.Context, x *lane, c *call) (began bool, err
 		}
 		l.give(x)
 	}()
-	start := ""
-	if !x.used {
-		start = rpc.DataStart
-	}
-	if err := chunkrpc.WriteFrame(x.conn, start, c.kind, chunkrpc.Encode(c.req), c.payload); err != nil {
+	if err := x.send(c); err != nil {
 		return false, err
 	}
 	if _, err := x.in.Peek(1); err != nil {
 		return false, err
 	}
+	whole, err = l.receive(x, c)
+	return true, err
+}
+
+func (x *lane) send(c *call) error {
+	start := ""
+	if !x.used {
+		start = rpc.DataStart
+	}
+	return chunkrpc.WriteFrame(x.conn, start, c.kind, chunkrpc.Encode(c.req), c.payload)
+}
+
+// receive takes a reply. Unless it has read the whole of it, the connection is of no more use.
+func (l *lanes) receive(x *lane, c *call) (whole bool, err error) {
 	said, header, n, err := chunkrpc.ReadFrame(x.in)
 	switch {
 	case err != nil:
-		return true, err
+		return false, err
 	case said == chunkrpc.Failed && n == 0:
-		whole = true
 		return true, l.refusal(c.op, header)
 	case said != chunkrpc.Done:
-		return true, errs.E(c.op, errs.Corrupt, fmt.Sprintf("%s: a reply of kind %d", l.addr, said), nil)
+		return false, errs.E(c.op, errs.Corrupt, fmt.Sprintf("%s: a reply of kind %d", l.addr, said), nil)
 	}
 	if err := chunkrpc.Decode(header, c.reply); err != nil {
-		return true, errs.E(c.op, errs.Other, l.addr, err)
+		return false, errs.E(c.op, errs.Other, l.addr, err)
 	}
 	if c.dst == nil {
 		c.dst = make([]byte, n)
 	}
 	if n != len(c.dst) {
-		return true, errs.E(c.op, errs.Corrupt, fmt.Sprintf("%s: %d of %d bytes arrived", l.addr, n, len(c.dst)), nil)
+		return false, errs.E(c.op, errs.Corrupt, fmt.Sprintf("%s: %d of %d bytes arrived", l.addr, n, len(c.dst)), nil)
 	}
 	if _, err := io.ReadFull(x.in, c.dst); err != nil {
-		return true, err
+		return false, err
 	}
-	whole = true
 	return true, nil
 }
 

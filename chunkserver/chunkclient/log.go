@@ -2,16 +2,81 @@ package chunkclient
 
 import (
 	"context"
+	"crypto/tls"
+	"net"
+	"syscall"
+	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkrpc"
 )
 
+const (
+	// smallRecord fits a socket's buffer, so sending it does not wait for the server.
+	smallRecord = 64 << 10
+	// pollLimit covers a sync on a fast disk.
+	pollLimit = 400 * time.Microsecond
+)
+
+func appendCall(g chunk.Grant, b chunk.Block) *call {
+	req := chunkrpc.PutRequest{Grant: g, ID: b.ID, Owner: b.Owner, Sums: b.Sums}
+	return &call{op: "chunk.append", kind: chunkrpc.Append, req: &req, payload: b.Data, reply: &chunkrpc.Empty{}, dst: []byte{}}
+}
+
 // Append is Put for a block of a write log; see chunk.CheckAppend. Only a server's grant
 // stores markers. A server that is too old for write logs is errs.Unavailable.
 func (c *Client) Append(ctx context.Context, g chunk.Grant, b chunk.Block) error {
-	req := chunkrpc.PutRequest{Grant: g, ID: b.ID, Owner: b.Owner, Sums: b.Sums}
-	return c.data.do(ctx, &call{
-		op: "chunk.append", kind: chunkrpc.Append, req: &req, payload: b.Data, reply: &chunkrpc.Empty{}, dst: []byte{},
-	})
+	return c.data.do(ctx, appendCall(g, b))
+}
+
+// StartAppend begins an Append, and returns the function that finishes it. Usually it needs
+// no goroutine, so a caller can reach several servers at once without a wake-up.
+func (c *Client) StartAppend(deadline time.Time, g chunk.Grant, b chunk.Block) (finish func() error) {
+	ordinary := func() error {
+		ctx, cancel := context.WithDeadline(context.Background(), deadline)
+		defer cancel()
+		return c.Append(ctx, g, b)
+	}
+	var x *lane
+	if len(b.Data) <= smallRecord {
+		x = c.data.takeIdle()
+	}
+	if x == nil {
+		done := make(chan error, 1)
+		go func() { done <- ordinary() }()
+		return func() error { return <-done }
+	}
+	request := appendCall(g, b)
+	err := x.conn.SetDeadline(deadline)
+	if err == nil {
+		err = x.send(request)
+	}
+	return func() error {
+		whole := false
+		if err == nil {
+			c.pollForReply(x.conn)
+			whole, err = c.data.receive(x, request)
+		}
+		if whole && x.conn.SetDeadline(time.Time{}) == nil {
+			c.data.give(x)
+			return err
+		}
+		x.conn.Close() // the server may have closed it while it was idle
+		return ordinary()
+	}
+}
+
+// pollForReply may wait briefly without sleeping, because a wake-up adds to a volume's flush.
+func (c *Client) pollForReply(conn net.Conn) {
+	if secured, ok := conn.(*tls.Conn); ok {
+		conn = secured.NetConn()
+	}
+	socket, ok := conn.(syscall.Conn)
+	if !ok {
+		return
+	}
+	// The caller's read reports a closed connection.
+	if raw, err := socket.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { c.appendGate.AwaitReadable(int(fd), pollLimit) })
+	}
 }

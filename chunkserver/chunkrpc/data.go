@@ -33,6 +33,9 @@ const (
 //	kind, u8 | length of the header, u32 big endian | length of the payload, u32
 const frameStart = 9
 
+// ReadBuffer lets one system call read a frame with a few pages.
+const ReadBuffer = 16 << 10
+
 // maxHeader bounds headers: the largest is that of Put, with 64 checksums.
 const maxHeader = 16 << 10
 

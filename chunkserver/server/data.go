@@ -58,7 +58,7 @@ func (s *Server) ServeData(lis net.Listener) error {
 
 // talk answers the requests of a connection until it ends, or one is malformed.
 func (s *Server) talk(conn net.Conn) {
-	in := bufio.NewReaderSize(conn, 4096)
+	in := bufio.NewReaderSize(conn, chunkrpc.ReadBuffer)
 	for s.answer(conn, in) == nil {
 	}
 }

@@ -285,6 +285,9 @@ func (f *file) partsForNextWrite(ready bool) int {
 // Write must not cover a byte twice. Parts of one group never overlap.
 func (f *file) overlaps(n int, p *part) bool {
 	for _, q := range f.parts[f.loggedParts : f.loggedParts+n] {
+		if len(p.spans) == 0 || q.end() <= p.spans[0].off { // the spans of a part ascend
+			continue
+		}
 		for _, a := range q.spans {
 			for _, b := range p.spans {
 				if a.off < b.end() && b.off < a.end() {

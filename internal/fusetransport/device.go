@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/spin"
 )
 
 const devicePath = "/dev/fuse"
@@ -27,11 +28,12 @@ const fuseDevIocClone = 0x8004e500
 // A sparing device has one descriptor, which does not block: readers wait for a
 // request without a thread and without a buffer.
 type device struct {
-	fd   int // blocking
-	poll int // non-blocking clone, or -1
-	spin time.Duration
-	gate spinGate
-	stop int // descriptor that ends await, or -1
+	fd    int // blocking
+	poll  int // non-blocking clone, or -1
+	spin  time.Duration
+	gate  spin.Gate
+	yield bool // see Config.Yield
+	stop  int  // descriptor that ends await, or -1
 
 	file *os.File        // owner of fd, if sparing
 	raw  syscall.RawConn // of file
@@ -145,10 +147,14 @@ func again(err error) bool {
 
 // pollRead is read that tries for at most d.spin, and returns 0 when nothing came.
 func (d *device) pollRead(buf []byte) (n, from int, err error) {
-	if !d.gate.enter() {
+	if d.yield {
+		d.gate.AwaitReadable(d.fd, d.spin)
+		return 0, 0, nil // the caller's next read finds the request, or waits
+	}
+	if !d.gate.Enter() {
 		return 0, 0, nil
 	}
-	defer func() { d.gate.leave(n > 0) }()
+	defer func() { d.gate.Leave(n > 0) }()
 	from = d.poll
 	if d.raw != nil {
 		from = d.fd

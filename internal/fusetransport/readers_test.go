@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/spin"
 )
 
 // gatedHandler echoes messages. Those that begin with 'b' block, without saying so,
@@ -87,7 +89,7 @@ func TestReadersGrowAndShrink(t *testing.T) {
 		expect('b')
 	}
 	until("few readers are left, with no timer and no polling", sleep, func() bool {
-		return p.idle >= 1 && p.idle <= maxIdle && !p.solo.armed && spinners.Load() == 0
+		return p.idle >= 1 && p.idle <= maxIdle && !p.solo.armed && spin.Active() == 0
 	})
 	c.Stop()
 	if err := unix.Close(pair[1]); err != nil { // wakes the readers

@@ -1,16 +1,12 @@
 package fusetransport
 
 import (
-	"sync/atomic"
 	"time"
-
-	"agentdrive/internal/procs"
 )
 
 const (
 	soloAfter    = 16               // consecutive requests of one thread
 	soloWatchdog = time.Millisecond // a request that runs for two such periods gets a second reader
-	maxSpinSkips = 64
 )
 
 // solo recognises a single thread that sends one quick request after another. One
@@ -79,38 +75,4 @@ func (p *readers) blocking() {
 	defer p.mu.Unlock()
 	p.solo.streak = 0
 	p.ensureReaderLocked()
-}
-
-// spinners counts the readers of this process that are polling.
-var spinners atomic.Int32
-
-// spinGate rations polling: at most half of the processors poll, and a device on
-// which nothing arrived in time skips more and more turns.
-type spinGate struct {
-	skip, backoff atomic.Int32
-}
-
-func (g *spinGate) enter() bool {
-	if g.skip.Load() > 0 {
-		g.skip.Add(-1)
-		return false
-	}
-	if int(spinners.Add(1)) > maxSpinners {
-		spinners.Add(-1)
-		return false
-	}
-	return true
-}
-
-var maxSpinners = procs.Available() / 2
-
-func (g *spinGate) leave(found bool) {
-	spinners.Add(-1)
-	if found {
-		g.backoff.Store(0)
-		return
-	}
-	n := g.backoff.Load()
-	g.skip.Store(n)
-	g.backoff.Store(min(2*n+1, maxSpinSkips))
 }

@@ -54,6 +54,7 @@ type Config struct {
 	IdleReaders int           // goroutines that wait on the device, at most
 	Sparing     bool          // an idle connection holds no thread and no buffer
 	Spin        time.Duration // how long a reader polls for a lone busy thread
+	Yield       bool          // it yields the processor meanwhile, for requests that pass through kernel threads
 	Log         *slog.Logger
 }
 
@@ -77,6 +78,7 @@ func New(fd int, cfg Config) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
+	dev.yield = cfg.Yield
 	c := &Conn{cfg: cfg, dev: dev}
 	c.readers = readers{dev: dev, buffers: buffersFor(cfg.MaxWrite), log: cfg.Log, maxIdle: cfg.IdleReaders, workers: &c.workers}
 	c.readers.solo.anyThread = procs.Available() == 2

@@ -97,6 +97,9 @@ func (e *ext4) mount() error {
 	} else {
 		options += ",discard"
 	}
+	if !e.disk.Volume().Status.RawWritten { // unused inode tables are holes already
+		options += ",noinit_itable"
+	}
 	_, err := run("mount", "-t", "ext4", "-o", options, e.device, e.dir)
 	return err
 }
