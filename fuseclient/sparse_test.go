@@ -1,6 +1,7 @@
 package fuseclient_test
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -51,6 +52,25 @@ func TestPunchHoleAcrossAnUpgrade(t *testing.T) {
 	}
 	if _, err := c.open("s", "demo", "/sub").Exec(punch); !errs.Is(err, errs.Access) {
 		t.Errorf("punch outside of the subtree: %v", err)
+	}
+}
+
+func TestPunchKeepsTheRestOfTheMap(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	c.createDrive("demo", 0)
+	a := c.open("a", "demo", "/")
+	ino := create(t, a, a.Root().Ino, "f").Ino
+	awaitFallocate(t, a, ino)
+	f, ctx, got := a.File(ino), t.Context(), make([]byte, 6)
+	err := errors.Join(f.Write(ctx, []byte("abcdef"), 0), f.Sync(ctx))
+	_, readErr := f.Read(ctx, got, 0)
+	if err := errors.Join(err, readErr, f.PunchHole(ctx, 2, 2)); err != nil {
+		t.Fatal(err)
+	}
+	before := a.Stats().Waits
+	_, err = f.Read(ctx, got, 0)
+	if waits := a.Stats().Waits - before; err != nil || string(got) != "ab\x00\x00ef" || waits > 0 {
+		t.Errorf("read %q after %d round trips: %v", got, waits, err)
 	}
 }
 
