@@ -72,17 +72,29 @@ func Holdings(ctx context.Context, mc *metaclient.Client) ([]Holding, error) {
 	return held, nil
 }
 
-func sessionsByDrive(ctx context.Context, mc *metaclient.Client) (map[string]meta.SessionID, error) {
+// driveGroups returns the leader's report on each group of drives.
+func driveGroups(ctx context.Context, mc *metaclient.Client) (groups []*meta.GroupReply, _ error) {
 	m, err := mc.Map(ctx)
 	if err != nil {
 		return nil, err
 	}
-	sessions := map[string]meta.SessionID{}
 	for group := 1; group <= m.Groups; group++ {
 		r, err := mc.Group(ctx, meta.GroupCall{Group: uint32(group)})
 		if err != nil {
 			return nil, err
 		}
+		groups = append(groups, r)
+	}
+	return groups, nil
+}
+
+func sessionsByDrive(ctx context.Context, mc *metaclient.Client) (map[string]meta.SessionID, error) {
+	groups, err := driveGroups(ctx, mc)
+	if err != nil {
+		return nil, err
+	}
+	sessions := map[string]meta.SessionID{}
+	for _, r := range groups {
 		names := map[meta.DriveID]string{}
 		for _, d := range r.Drives {
 			names[d.ID] = d.Name

@@ -172,7 +172,7 @@ func (c *Catalog) openDisk(ctx context.Context, v *Volume, kept *keptVolume) (*D
 	}
 	d.data, err = writeback.Open(writeback.Config{
 		Client: client, File: d.file, Log: cmp.Or(c.cfg.Log, slog.Default()),
-		Keeper: kept.scope, Keeping: kept.excludeOlderDaemons, InReserve: d.InReserve,
+		Keeper: kept.scope, Keeping: d.ExcludeOlderDaemons, InReserve: d.InReserve,
 	})
 	if err != nil {
 		return nil, errors.Join(err, client.Close(ctx))

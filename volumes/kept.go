@@ -10,8 +10,8 @@ const heldVolume = "volume" // in OpenOptions.Keeper
 
 // keptVolume is the copy of a volume's record that the next daemon starts from.
 //
-// A daemon of release da1075a would ignore a write log and buffered discards, and so corrupt
-// the volume. Once there are any, the record is kept inside an array, which it cannot read.
+// A daemon of release da1075a would ignore a write log, buffered discards and an overlay.
+// Once there are any, the record is kept inside an array, which it cannot read.
 type keptVolume struct {
 	scope *keeper.Scope
 
@@ -39,12 +39,14 @@ func (k *keptVolume) save(v Volume) error {
 	return keeper.Save(k.scope, heldVolume, v)
 }
 
-// excludeOlderDaemons must follow a save.
-func (k *keptVolume) excludeOlderDaemons() {
+// ExcludeOlderDaemons keeps a daemon of release da1075a from taking over the disk.
+func (d *Disk) ExcludeOlderDaemons() {
+	k := d.kept
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if !k.wrapped {
 		k.wrapped = true
+		k.scope.UpgradeKeeper()
 		_ = keeper.Save(k.scope, heldVolume, [1]Volume{k.volume}) // it has been encoded before
 	}
 }

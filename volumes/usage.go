@@ -22,16 +22,12 @@ func (c *Catalog) Usage(ctx context.Context) (map[string]uint64, error) {
 
 // Storage returns how much each volume stores and in which tiers, by UID.
 func (c *Catalog) Storage(ctx context.Context) (map[string]meta.DriveUse, error) {
-	m, err := c.meta.Map(ctx)
+	groups, err := driveGroups(ctx, c.meta)
 	if err != nil {
 		return nil, err
 	}
 	used := map[string]meta.DriveUse{}
-	for group := 1; group <= m.Groups; group++ {
-		r, err := c.meta.Group(ctx, meta.GroupCall{Group: uint32(group)})
-		if err != nil {
-			return nil, err
-		}
+	for _, r := range groups {
 		for _, d := range r.Drives {
 			if uid, ok := strings.CutPrefix(d.Name, meta.HiddenDrive("")); ok {
 				used[uid] = d

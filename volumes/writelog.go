@@ -9,16 +9,12 @@ import (
 
 // WriteLogs returns the write logs that are open, by the UID of their volume.
 func (c *Catalog) WriteLogs(ctx context.Context) (map[string]meta.WriteLogInfo, error) {
-	m, err := c.meta.Map(ctx)
+	groups, err := driveGroups(ctx, c.meta)
 	if err != nil {
 		return nil, err
 	}
 	logs := map[string]meta.WriteLogInfo{}
-	for group := 1; group <= m.Groups; group++ {
-		r, err := c.meta.Group(ctx, meta.GroupCall{Group: uint32(group)})
-		if err != nil {
-			return nil, err
-		}
+	for _, r := range groups {
 		for _, log := range r.WriteLogs {
 			logs[strings.TrimPrefix(log.Drive, meta.HiddenDrive(""))] = log
 		}
@@ -27,8 +23,9 @@ func (c *Catalog) WriteLogs(ctx context.Context) (map[string]meta.WriteLogInfo, 
 }
 
 // DiscardWriteLog gives up the flushed writes in a log that the servers fail to recover,
-// so that the volume can be attached again. It returns errs.Refused if there is no such log.
-func (c *Catalog) DiscardWriteLog(ctx context.Context, ref Ref) error {
+// so that the volume can be attached again. It returns errs.Refused if there is no such log
+// or, without force, if a chunk server that may have it does not answer.
+func (c *Catalog) DiscardWriteLog(ctx context.Context, ref Ref, force bool) error {
 	v, err := c.Get(ctx, ref)
 	if err != nil {
 		return err
@@ -37,6 +34,6 @@ func (c *Catalog) DiscardWriteLog(ctx context.Context, ref Ref) error {
 	if err != nil {
 		return err
 	}
-	call := &meta.GroupDriveCall{Group: drive.Group, Drive: drive.ID}
+	call := &meta.GroupDriveCall{Group: drive.Group, Drive: drive.ID, Force: force}
 	return c.meta.Leader(ctx, drive.Group, meta.CallDiscardWriteLog, call, &meta.Empty{})
 }

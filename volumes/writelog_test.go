@@ -14,6 +14,7 @@ import (
 	"agentdrive/metaserver/backup"
 	"agentdrive/metaserver/fsck"
 	"agentdrive/metaserver/meta"
+	"agentdrive/replication/writelog"
 )
 
 // newReplicatedFixture has three copies.
@@ -83,7 +84,7 @@ func (f *fixture) logOnly(d *Disk, fill byte) []chunk.ServerID {
 	return f.log().Members
 }
 
-var allRights = chunk.Grant{Cluster: clusterID, Rights: chunk.RightRead | chunk.RightDelete}
+var allRights = chunk.Grant{Cluster: clusterID, Rights: chunk.RightRead | chunk.RightWrite | chunk.RightDelete}
 
 // markers counts the blocks that start or seal a log.
 func (f *fixture) markers(server chunk.ServerID) (count int) {
@@ -180,6 +181,7 @@ func TestRecoveryWaitsForAServer(t *testing.T) {
 	f.stopServer(1)
 	f.check(f.admin.Release(t.Context(), f.ref, old.Volume().Status.Holder.Token))
 	f.eventually("failed recovery", func() bool { return f.log().Failure != "" })
+	f.wantError(f.admin.DiscardWriteLog(t.Context(), f.ref, false), errs.Refused, "may still have the write log")
 	f.net.RefuseDials(chunkHost(1), false)
 	f.wantContent(f.open(OpenOptions{Holder: "b"}), 'a')
 	f.eventually("sweep of the log", func() bool { return f.markers(1) == 0 })
@@ -189,7 +191,7 @@ func TestLostLogNeedsAnOperator(t *testing.T) {
 	f := newFixture(t)
 	old := f.open(OpenOptions{Holder: "a"})
 	f.logOnly(old, 'a')
-	f.wantError(f.admin.DiscardWriteLog(t.Context(), f.ref), errs.Refused, "no write log that needs recovery")
+	f.wantError(f.admin.DiscardWriteLog(t.Context(), f.ref, true), errs.Refused, "still has its session")
 	f.emptyServer(1)
 	const failure = `cannot recover the write log of volume "disk"`
 	_, err := f.tryOpen(f.admin, OpenOptions{Holder: "b", Steal: true})
@@ -202,8 +204,28 @@ func TestLostLogNeedsAnOperator(t *testing.T) {
 	_, err = repository.Backup(t.Context(), f.maintenanceConfig(), false)
 	f.wantError(err, errs.Busy, failure)
 
-	f.check(f.admin.DiscardWriteLog(t.Context(), f.ref))
+	f.check(f.admin.DiscardWriteLog(t.Context(), f.ref, false))
 	f.check(f.store(f.open(OpenOptions{Holder: "b"}), 'b'))
+}
+
+func TestDiscardKeepsTheRecordsBeforeAGap(t *testing.T) {
+	f := newFixture(t)
+	old := f.open(OpenOptions{Holder: "a"})
+	f.logOnly(old, 'a')
+	var last chunk.Info
+	for _, b := range f.blocks(1) {
+		if _, position := b.ID.InLog(); position < 1<<44 { // not a random id
+			last = b
+		}
+	}
+	log, position := last.ID.InLog()
+	data := writelog.EmptyRecord()
+	beyond := chunk.Block{ID: log.Block(position + 2), Owner: last.Owner, Data: data, Sums: chunk.Sums(data)}
+	f.check(f.stores[1].Put(t.Context(), allRights, beyond))
+	_, err := f.tryOpen(f.admin, OpenOptions{Holder: "b", Steal: true})
+	f.wantError(err, errs.Corrupt, fmt.Sprintf("record %v is missing", position+1))
+	f.check(f.admin.DiscardWriteLog(t.Context(), f.ref, false))
+	f.wantContent(f.open(OpenOptions{Holder: "b"}), 'a')
 }
 
 func TestBackupHasLoggedFlushes(t *testing.T) {

@@ -73,17 +73,7 @@ func (c *chaos) crashVolume() {
 	check(c.t, syscall.Kill(c.volumes.daemon, syscall.SIGKILL))
 	c.volumes.round.Lock()
 	defer c.volumes.round.Unlock()
-	var last string
-	for range 10 {
-		last = fmt.Sprint(c.random.Uint64())
-		v.store("last", last)
-	}
-	for _, pid := range cluster.Processes(c.c.Root) {
-		if g, _ := syscall.Getpgid(pid); g == group {
-			c.c.KillWithHolder(pid)
-			break
-		}
-	}
+	last := v.crashAfterFlush(group)
 	c.volumes.daemon = v.attach(v.dir).Pid
 	v.expect("last", last)
 }

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/testing/testnet"
 )
 
@@ -63,6 +64,12 @@ func upgradeFrom(t *testing.T, commit string) {
 	c.Do("drive", "create", "demo")
 	mounts := []string{c.Mount("demo", "released")}
 	subtree := startSubtreeReader(t, c, mounts[0])
+	var volume *testVolume
+	var volumeDaemon int
+	if commit != releases[0] {
+		volume = newVolume(t, c, "db", "64MiB")
+		volumeDaemon = volume.attach(volume.dir).Pid
+	}
 	format := func() string { return read(t, c.Data+"/metaserver-1/FORMAT") }
 	releasedFormat := format()
 	install(binary)
@@ -115,6 +122,10 @@ func upgradeFrom(t *testing.T, commit string) {
 		c.Do("umount", dir)
 	}
 
+	if volume != nil {
+		upgradeVolume(volume, volumeDaemon, func() { install(released) })
+	}
+
 	restart := c.Kill(c.Server(cluster.Meta, 1))
 	install(released)
 	restart()
@@ -122,6 +133,31 @@ func upgradeFrom(t *testing.T, commit string) {
 		log, _ := os.ReadFile(c.Root + "/metaserver-1-again.log")
 		return strings.Contains(string(log), "upgrade this program")
 	})
+}
+
+// upgradeVolume reloads a released daemon, which must not come back while a write log may be
+// open. It can attach the volume again after a crash.
+func upgradeVolume(v *testVolume, daemon int, downgrade func()) {
+	c := v.c
+	v.store("before", "released")
+	releasedKeeper := keeperOf(c, daemon)
+	group, err := syscall.Getpgid(daemon)
+	noError(v.t, err)
+	c.Do("reload")
+	c.Eventually("a keeper of the new program", func() bool {
+		v.store("busy", "x")
+		return !procfs.Runs(releasedKeeper)
+	})
+	v.store("busy", "x")
+	downgrade()
+	if r := c.Run("reload"); r.Code == 0 {
+		v.t.Errorf("a released daemon took over: %v", r)
+	}
+	last := v.crashAfterFlush(group)
+	v.attach(v.dir)
+	v.expect("before", "released")
+	v.expect("last", last)
+	v.do("detach")
 }
 
 // logged reports whether a restarted metadata server has logged text.

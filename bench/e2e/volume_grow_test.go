@@ -26,7 +26,13 @@ func volumeOwnFilesystem(t *testing.T, v *testVolume) {
 	format("")
 	attach("read-only", "--read-only")
 	attach("")
-	// The record now says that a filesystem fills the volume. This one needs a manual repair.
-	format(`printf 'mkdir lost\nunlink lost\nssv state 3\n' | debugfs -w -f - "$0"`)
-	attach("smaller than the volume")
+	// The record now says that a filesystem fills the volume.
+	format(`echo data | dd of="$0" bs=1M seek=40`)
+	attach("has data behind it")
+	// This one needs a manual repair. Only growing it offline shows that.
+	format(`blkdiscard -f -o 16M "$0"; printf 'mkdir lost\nunlink lost\nssv state 3\n' | debugfs -w -f - "$0"`)
+	r := v.run("attach", v.dir)
+	if checked := strings.Contains(r.Stderr, "e2fsck"); checked == (r.Code == 0) || r.Stderr == "" {
+		t.Errorf("a damaged filesystem: %v", r)
+	}
 }

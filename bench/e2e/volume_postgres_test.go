@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 
 	"agentdrive/bench/cluster"
@@ -66,21 +67,24 @@ func TestPostgresOnVolumeSurvivesKills(t *testing.T) {
 	p := postgres{t: t, bin: installed[0], home: c.Root + "/pg", data: v.dir + "/data"}
 	check(t, os.Chmod(filepath.Dir(c.Root), 0o755))
 	must(t, "/", "install", "-d", "-o", "postgres", p.home, p.data)
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(must(t, p.home, "tail", "log"))
+		}
+	})
 	p.do("initdb", "--data-checksums")
 	server := p.start()
 	t.Cleanup(func() { try(p.home, p.command("pg_ctl", "stop", "-m", "immediate")...) })
 	p.do("pgbench", "--initialize", "--scale", "2")
 
 	committed := p.benchUntil(c, func(progress func()) {
-		restartLeader := c.Kill(c.Leader())
+		c.Kill(c.Leader())
 		progress()
-		restartChunkServer := c.Kill(c.Server(cluster.Chunk, 2))
+		c.Kill(c.Server(cluster.Chunk, 2))
 		progress()
 		c.KillWithHolder(daemon)
-		restartLeader()
-		restartChunkServer()
 	})
-	c.Gone(server)
+	awaitReaped(c, server)
 	v.attach(v.dir) // replays the journal
 	v.do("detach")
 	v.fsck()
@@ -97,10 +101,15 @@ func TestPostgresOnVolumeSurvivesKills(t *testing.T) {
 		v.attach(v.dir, "--steal")
 		c.KillWithHolder(attached.Pid)
 	})
-	c.Gone(server)
+	awaitReaped(c, server)
 	p.data = v.dir + "/data"
 	p.start()
 	p.expect(committed)
+}
+
+// awaitReaped also waits for the end of a zombie, which PostgreSQL takes for a running server.
+func awaitReaped(c *cluster.Cluster, pid int) {
+	c.Eventually("end of the database server", func() bool { return syscall.Kill(pid, 0) != nil })
 }
 
 // benchUntil runs pgbench until the faults end it, and returns how many transactions the

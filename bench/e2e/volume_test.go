@@ -8,6 +8,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"agentdrive/bench/cluster"
 	"agentdrive/internal/errs"
@@ -81,6 +82,23 @@ func (v *testVolume) fsck() {
 func (v *testVolume) store(name, text string) {
 	write(v.t, v.dir+"/"+name, text)
 	must(v.t, v.dir, "sync", name, ".")
+}
+
+// crashAfterFlush kills the process group of a busy volume's daemon, and returns what it has
+// just stored in the file "last".
+func (v *testVolume) crashAfterFlush(group int) (last string) {
+	for range 10 {
+		last = time.Now().String()
+		v.store("last", last)
+	}
+	for _, pid := range cluster.Processes(v.c.Root) {
+		if g, _ := syscall.Getpgid(pid); g == group {
+			v.c.KillWithHolder(pid)
+			return last
+		}
+	}
+	v.t.Fatal("the volume has no daemon")
+	return ""
 }
 
 func (v *testVolume) expect(name, text string) {

@@ -26,6 +26,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Metadata server {{ $labels.follower }} is behind its leader. Check its disk and network."
+      - alert: AgentDriveWriteLogUnrecovered
+        expr: agentdrive_write_logs_unrecovered > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A volume cannot be attached, and backups fail. Run agentdrive status."
       - alert: AgentDriveReplicasDiffer
         expr: agentdrive_raft_digest_mismatches > 0
         labels: {severity: critical}

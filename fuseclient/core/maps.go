@@ -42,7 +42,11 @@ func (rp *readPlanner) dropMap(ino meta.Ino) {
 // instead of dropping it. That is so for a hole in a file that nobody else can change.
 func (rp *readPlanner) keepsMap(op meta.Op) bool {
 	x, ok := op.(*meta.Fallocate)
-	return ok && x.Punch && rp.c.leases.usableLeaseOf(x.Ino) == meta.LeaseWrite
+	if !ok || !x.Punch {
+		return false
+	}
+	n := rp.c.leases.nodeOf(x.Ino)
+	return n != nil && n.lease == meta.LeaseWrite
 }
 
 // punchMap brings a cached map up to date after one step of a Fallocate.

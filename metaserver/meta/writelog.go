@@ -9,6 +9,7 @@ const (
 	// errs.Expired: the session has ended.
 	CallWriteLog = "WriteLog"
 	// CallDiscardWriteLog (GroupDriveCall -> Empty) gives up a log that cannot be recovered.
+	// While one of its members does not answer, that needs Force.
 	CallDiscardWriteLog = "DiscardWriteLog"
 )
 
@@ -42,5 +43,5 @@ type WriteLogInfo struct {
 }
 
 // WriteLogRemedy is the advice for a log whose recovery fails.
-const WriteLogRemedy = "start those chunk servers on their original disks, with free space; if the disks are lost, " +
+const WriteLogRemedy = "start those chunk servers on their original disks, with free space; if the log is lost or damaged, " +
 	"`agentdrive volume discard-log` gives up the volume's last flushed writes"

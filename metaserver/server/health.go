@@ -75,6 +75,8 @@ func (s *Server) registerHealthMetrics(reg *obs.Registry) {
 			registerRepairMetrics(reg, h, loops.Auditor, group)
 			registerRebalanceMetrics(reg, loops.Rebalancer, group)
 			registerTierMetrics(reg, loops.Tierer, group)
+			reg.GaugeFunc("agentdrive_write_logs_unrecovered", "Write logs of volumes whose recovery has failed; 0 except on the leader",
+				func() float64 { return float64(loops.WriteLogs.Failures()) }, group)
 		}
 	}
 }

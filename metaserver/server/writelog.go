@@ -152,21 +152,23 @@ func errLogsOpen(open []meta.WriteLogInfo) error {
 
 // discardWriteLog serves meta.CallDiscardWriteLog.
 func (s *Server) discardWriteLog(ctx context.Context, q *meta.GroupDriveCall) (*meta.Empty, error) {
-	if err := s.leading(ctx, q.Group, func(*host, kv.View) error { return nil }); err != nil {
-		return nil, err
-	}
-	h := s.hosts[q.Group]
-	failure := h.awaitRecovery(q.Drive)
-	log, err := h.openWriteLog(q.Drive)
+	var log state.WriteLogState
+	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
+		log, err = state.OpenWriteLog(v, q.Drive)
+		return err
+	})
 	switch {
 	case err != nil:
 		return nil, err
-	case failure == nil || !log.NeedsRecovery():
-		return nil, errs.E("", errs.Refused, "the volume has no write log that needs recovery", nil).
-			WithHint("there is nothing to discard; if its holder is gone, attach it with --steal")
-	case h.writeLogs.Failure(log.Session) == nil:
-		return nil, errs.E("", errs.Busy, "the write log of the volume is being recovered", nil).WithHint("wait for that")
+	case !log.IsOpen():
+		return nil, errs.E("", errs.Refused, "the volume has no write log", nil).WithHint("there is nothing to discard")
+	case !log.Ended:
+		return nil, errs.E("", errs.Refused, "the holder of the volume still has its session", nil).
+			WithHint("if it has crashed, detach the volume or wait 20 s; then see `agentdrive volume list`")
 	}
-	s.cfg.Log.Warn("discarding a write log at an operator's request", "group", q.Group, "drive", uint64(q.Drive), "err", failure)
-	return s.inGroup(ctx, q.Group, &state.ReplayWriteLog{Drive: log.Drive, Session: log.Session})
+	w := s.newWorker(s.hosts[q.Group])
+	if err := w.RefreshMap(ctx, false); err != nil {
+		return nil, err
+	}
+	return &meta.Empty{}, w.SalvageLog(ctx, &log.WriteLog, q.Force)
 }

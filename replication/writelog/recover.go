@@ -14,14 +14,15 @@ import (
 // after they were sealed, in any order.
 //
 // A flush returns only when every member has its record. So one sealed member that still
-// has the log knows all flushes, and prevents further ones. errs.Corrupt: there is none.
+// has the log knows all flushes, and prevents further ones. errs.Corrupt: there is none, and
+// the result is the last record before the gap.
 func (d Descriptor) End(held []chunk.LogPosition) (chunk.LogPosition, error) {
 	next := d.Folded
 	for _, p := range slices.Sorted(slices.Values(held)) {
 		if p == next {
 			next++
 		} else if p > next && p < d.Folded.NextLog() {
-			return 0, errs.E("", errs.Corrupt, fmt.Sprintf("record %v is missing", next), nil)
+			return next - 1, errs.E("", errs.Corrupt, fmt.Sprintf("record %v is missing", next), nil)
 		}
 	}
 	if next == d.Folded {

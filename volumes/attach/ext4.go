@@ -21,6 +21,7 @@ type ext4 struct {
 	disk     *volumes.Disk
 	dir      string
 	readOnly bool
+	zeroed   bool // unused inode tables are known to be holes
 
 	usualReserved string // see refuseNewData
 }
@@ -44,6 +45,7 @@ func prepareMountPoint(dir string) error {
 // start creates or enlarges the filesystem if needed, and mounts it.
 func (e *ext4) start(ctx context.Context) error {
 	status := e.disk.Volume().Status
+	e.zeroed = !status.RawWritten
 	blank, err := e.disk.Blank(ctx)
 	if err != nil {
 		return err
@@ -97,7 +99,7 @@ func (e *ext4) mount() error {
 	} else {
 		options += ",discard"
 	}
-	if !e.disk.Volume().Status.RawWritten { // unused inode tables are holes already
+	if e.zeroed {
 		options += ",noinit_itable"
 	}
 	_, err := run("mount", "-t", "ext4", "-o", options, e.device, e.dir)

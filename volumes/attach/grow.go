@@ -3,6 +3,7 @@ package attach
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os/exec"
 
 	"golang.org/x/sys/unix"
@@ -31,22 +32,50 @@ func (e *ext4) tooSmall(ctx context.Context) (bool, error) {
 
 // growAndMount records why the filesystem did not grow, if its files are still usable.
 func (e *ext4) growAndMount(ctx context.Context) error {
-	var failure error
-	online := canResizeOnline()
-	if !online {
+	failure, online := e.checkTail(ctx), canResizeOnline()
+	if failure == nil && !online {
 		failure = e.growOffline(ctx)
 	}
 	// Our own filesystem is then damaged. That of a user may just have features that the tools refuse.
-	if failure != nil && !e.disk.Volume().Status.RawWritten {
+	if failure != nil && (!e.disk.Volume().Status.RawWritten || exitCode(failure) == errorsLeft) {
 		return failure
 	}
 	if err := e.firstMount(); err != nil {
 		return err
 	}
-	if online {
+	if failure == nil && online {
 		failure = e.fillDevice(ctx)
 	}
 	return e.disk.ReportResize(ctx, failure)
+}
+
+// checkTail refuses to grow a user's filesystem over data that lies behind it.
+func (e *ext4) checkTail(ctx context.Context) error {
+	status := e.disk.Volume().Status
+	size, err := filesystemSize(ctx, e.disk)
+	if err != nil || !status.RawWritten || size == status.FilesystemSize {
+		return err
+	}
+	tail := e.disk.Size() - size
+	length, hole, err := e.disk.Extent(ctx, size, tail)
+	if err != nil || hole && length == tail {
+		return err
+	}
+	return fmt.Errorf("the volume has data behind it; to give that up, attach with --raw and run `blkdiscard -f -o %d DEVICE`", size)
+}
+
+// Exit codes of e2fsck.
+const (
+	errorsCorrected = 1
+	errorsLeft      = 4
+)
+
+// exitCode returns -1 for an error that has none.
+func exitCode(err error) int {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		return exit.ExitCode()
+	}
+	return -1
 }
 
 // canResizeOnline reports whether we have the capability that Linux requires for
@@ -70,11 +99,8 @@ func (e *ext4) grow(ctx context.Context) error {
 }
 
 func (e *ext4) growOffline(ctx context.Context) error {
-	const errorsCorrected = 1
-	if _, err := run("e2fsck", "-f", "-p", e.device); err != nil {
-		if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != errorsCorrected {
-			return errs.E("", errs.IO, "", err).WithHint("attach the volume with --read-only to copy its files, or with --raw to run e2fsck")
-		}
+	if _, err := run("e2fsck", "-f", "-p", e.device); err != nil && exitCode(err) != errorsCorrected {
+		return errs.E("", errs.IO, "", err).WithHint("attach the volume with --read-only to copy its files, or with --raw to run e2fsck")
 	}
 	return e.fillDevice(ctx)
 }

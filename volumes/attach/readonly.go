@@ -13,6 +13,7 @@ func (l *loop) backing(disk *volumes.Disk, r Request) (_ volumes.Device, err err
 	if !r.ReadOnly || r.Dir == "" {
 		return disk, nil
 	}
+	disk.ExcludeOlderDaemons()
 	l.overlay, err = overlay.Open(disk, l.held)
 	return l.overlay, err
 }

@@ -19,6 +19,7 @@ import (
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/procs"
 	"agentdrive/internal/rpc"
 	"agentdrive/volumes"
 	"agentdrive/volumes/attach"
@@ -54,7 +55,8 @@ func (o *volumeOptions) runVolumeAttach(ctx context.Context, a *App, in *Input) 
 		}
 	}
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
-		if _, err := c.Get(ctx, r.Ref); err != nil {
+		v, err := c.Get(ctx, r.Ref)
+		if err != nil {
 			return err
 		}
 		h, err := volumeHost(in, c)
@@ -63,7 +65,7 @@ func (o *volumeOptions) runVolumeAttach(ctx context.Context, a *App, in *Input) 
 		}
 		attached, err := h.Attach(ctx, r)
 		if err != nil {
-			return err
+			return cmp.Or(writeLogFailure(ctx, c, v), err)
 		}
 		if r.Dir == "" {
 			return a.result(attached, "%s", attached.Device)
@@ -98,7 +100,8 @@ func (o *volumeOptions) runVolumeDetach(ctx context.Context, a *App, in *Input) 
 		case err != nil:
 			return err
 		case unclean != "" && mode == attach.Clean:
-			return errs.E("", errs.IO, uncleanDetach(ref, unclean), nil).WithHint("flushed data is intact; ext4 recovers at the next attach")
+			return errs.E("", errs.IO, uncleanDetach(ref, unclean), nil).
+				WithHint("ext4 recovers its flushed data at the next attach, unless `agentdrive volume list` shows a failure")
 		case unclean != "":
 			a.note("%s", uncleanDetach(ref, unclean))
 		}
@@ -199,6 +202,7 @@ func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, held
 	if err != nil {
 		return err
 	}
+	procs.AddSpare()
 	defer runtime.KeepAlive(make([]byte, volumeHeadroom))
 	log = log.With("workspace", r.Workspace, "volume", r.Name)
 	h, err := volumeHost(in, nil)

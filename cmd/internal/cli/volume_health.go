@@ -11,7 +11,9 @@ import (
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/roles"
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/health"
+	"agentdrive/metaserver/meta"
 	"agentdrive/volumes"
 )
 
@@ -84,14 +86,24 @@ func volumeConditions(ctx context.Context, in *Input, c *volumes.Catalog, all []
 	return conditions, err
 }
 
-func runVolumeDiscardLog(ctx context.Context, a *App, in *Input) error {
+// writeLogFailure explains a failed attach, whose context may have ended, or returns nil.
+func writeLogFailure(ctx context.Context, c *volumes.Catalog, v *volumes.Volume) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), inspectLimit)
+	defer cancel()
+	if logs, err := c.WriteLogs(ctx); err == nil && logs[v.UID].Failure != "" {
+		return errs.E("", errs.IO, logs[v.UID].Failure, nil).WithHint(meta.WriteLogRemedy)
+	}
+	return nil
+}
+
+func (o *volumeOptions) runVolumeDiscardLog(ctx context.Context, a *App, in *Input) error {
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
 		ref := volumeRef(in)
-		if err := c.DiscardWriteLog(ctx, ref); err != nil {
+		if err := c.DiscardWriteLog(ctx, ref, o.force); err != nil {
 			return err
 		}
 		return a.result(map[string]string{"discarded": ref.Name},
-			"the write log of volume %s is discarded; check its filesystem before you use it", ref.Name)
+			"what could not be read of the write log of %s is discarded; check its filesystem before you use it", ref.Name)
 	})
 }
 

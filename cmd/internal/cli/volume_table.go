@@ -72,11 +72,11 @@ A volume that has been attached with --raw for writing can no longer be mounted 
 			Flags: in.volumeFlags(Flag{Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "detach even if the volume is in use or cannot be flushed"}),
 		},
 		{
-			Name: "volume discard-log", Run: runVolumeDiscardLog, Args: name, Summary: "give up a write log that cannot be recovered",
-			Help: `A volume whose holder has crashed can be attached once the cluster has replayed its write log. If all
-chunk servers of that log are lost, this command gives up the writes in it, usually those of the last second.
-They had been flushed, so filesystems and databases on the volume may be damaged.`,
-			Flags: in.volumeFlags(),
+			Name: "volume discard-log", Run: o.runVolumeDiscardLog, Args: name, Summary: "give up a write log that cannot be recovered",
+			Help: `A volume whose holder has crashed can be attached once the cluster has replayed its write log. If that
+log is lost or damaged, this command replays it as far as possible and gives up the rest, usually less than a
+second of writes. They had been flushed, so filesystems and databases on the volume may be damaged.`,
+			Flags: in.volumeFlags(Flag{Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "also if a chunk server of the log does not answer"}),
 		},
 		{
 			Name: "volume serve", Run: o.runVolumeServe, Args: name, Daemon: true, Summary: "serve a volume to a virtual machine over NBD",

@@ -132,6 +132,9 @@ func (l *Link) watch(socket *os.File) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	socket.Close()
+	if l.socket != nil && l.socket != socket { // see UpgradeKeeper
+		return
+	}
 	l.socket = nil
 	if l.closed {
 		return
@@ -140,6 +143,25 @@ func (l *Link) watch(socket *os.File) {
 	if err := l.startKeeper(); err != nil {
 		l.log.Error("cannot start a keeper; a crash of this daemon will disconnect its users", "err", err)
 	}
+}
+
+// UpgradeKeeper replaces a keeper that runs another program than this daemon. A keeper falls
+// back to its own program, so call this before keeping items that an older one cannot use.
+func (s *Scope) UpgradeKeeper() {
+	if s == nil || !s.link.inherited {
+		return
+	}
+	own, _ := os.Stat(selfExe) // after an error they count as different
+	parent, _ := os.Stat(fmt.Sprintf("/proc/%d/exe", os.Getppid()))
+	l := s.link
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.socket == nil || os.SameFile(own, parent) {
+		return
+	}
+	l.sendLocked(message{Op: opDisarm}, 0)
+	l.socket = nil
+	_ = l.startKeeper() // after an error, watch tries again
 }
 
 // newSentinel returns a pidfd of an idle thread, or 0 before Linux 6.9. It reports

@@ -25,6 +25,22 @@ func (m *Worker) recoverLog(ctx context.Context, log *state.WriteLog) error {
 	if err != nil {
 		return err
 	}
+	return m.replayAndClose(ctx, log, changes)
+}
+
+// SalvageLog is a recovery that gives up the records from the first lost one on. With
+// force, a record also counts as lost if a member that may have it does not answer.
+func (m *Worker) SalvageLog(ctx context.Context, log *state.WriteLog, force bool) error {
+	changes, err := m.sealAndRead(ctx, log)
+	if err != nil && !errs.Is(err, errs.Corrupt) && !force || ctx.Err() != nil {
+		return errs.E("", errs.Refused, fmt.Sprintf("chunk servers %v may still have the write log: %v", log.Members, err), nil).
+			WithHint("start them; if their disks are lost, add --force")
+	}
+	m.Log.Warn("giving up the rest of a write log at an operator's request", "group", m.ID, "drive", uint64(log.Drive), "err", err)
+	return m.replayAndClose(ctx, log, changes)
+}
+
+func (m *Worker) replayAndClose(ctx context.Context, log *state.WriteLog, changes []writelog.Change) error {
 	for _, op := range replayOps(log.Ino, writelog.Flatten(changes)) {
 		if err := m.replay(ctx, log, op); err != nil {
 			return err
@@ -44,7 +60,7 @@ type logRecords struct {
 }
 
 // sealAndRead returns the changes that have not been folded. One member is enough, but
-// it asks all, in case one has a damaged record.
+// it asks all, in case one has a damaged record. With an error, it returns those before the failure.
 func (m *Worker) sealAndRead(ctx context.Context, log *state.WriteLog) (changes []writelog.Change, _ error) {
 	records := logRecords{byPosition: map[chunk.LogPosition][]byte{}}
 	var unanswered error
@@ -54,18 +70,18 @@ func (m *Worker) sealAndRead(ctx context.Context, log *state.WriteLog) (changes 
 		}
 	}
 	end, err := log.End(slices.Collect(maps.Keys(records.byPosition)))
-	if err != nil {
-		return nil, cmp.Or(unanswered, err)
-	}
 	for p := log.Folded + 1; p <= end; p++ {
 		if records.byPosition[p] == nil {
-			return nil, cmp.Or(unanswered, error(errs.E("", errs.Corrupt, fmt.Sprintf("record %v is damaged", p), nil)))
+			return changes, cmp.Or(unanswered, error(errs.E("", errs.Corrupt, fmt.Sprintf("record %v is damaged", p), nil)))
 		}
 		more, err := writelog.Decode(records.byPosition[p])
 		if err != nil {
-			return nil, err
+			return changes, err
 		}
 		changes = append(changes, more...)
+	}
+	if err != nil {
+		return changes, cmp.Or(unanswered, err)
 	}
 	return changes, nil
 }

@@ -49,6 +49,16 @@ func (w *WriteLogs) Failure(session meta.SessionID) error {
 	return w.failures[session]
 }
 
+// Failures counts the logs that this server, as the leader, has failed to recover.
+func (w *WriteLogs) Failures() int {
+	if _, leading := w.m.Group.IsLeading(); !leading {
+		return 0
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.failures)
+}
+
 // Describe lists the open logs.
 func (w *WriteLogs) Describe(v kv.View) (open []meta.WriteLogInfo, _ error) {
 	logs, err := state.WriteLogs(v)
@@ -76,10 +86,10 @@ func (w *WriteLogs) Pass(ctx context.Context) error {
 		logs, err = state.WriteLogs(v)
 		return err
 	})
-	if err != nil || len(logs) == 0 {
-		return err
+	if err == nil && len(logs) > 0 {
+		err = w.m.BeginPass(ctx, false)
 	}
-	if err := w.m.BeginPass(ctx, false); err != nil {
+	if err != nil {
 		return err
 	}
 	w.recoverAll(ctx, logs)
@@ -93,7 +103,7 @@ func (w *WriteLogs) recoverAll(ctx context.Context, logs []state.WriteLogState) 
 			continue
 		}
 		err := w.m.recoverLog(ctx, &log.WriteLog)
-		if err == nil || errs.Is(err, errs.NotLeader) || ctx.Err() != nil {
+		if err == nil || errs.Is(err, errs.Stale) || errs.Is(err, errs.NotLeader) || ctx.Err() != nil {
 			continue
 		}
 		what := fmt.Sprintf("cannot recover the write log of volume %.60q from chunk servers %v", w.volumeName(log.Session), log.Members)
