@@ -36,6 +36,13 @@ func (g *blockGrants) put(grant chunk.Grant, now int64) {
 	g.fresh = make(chan struct{})
 }
 
+// latest returns the grant, even if it has expired.
+func (g *blockGrants) latest() chunk.Grant {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.grant
+}
+
 // current returns the grant. If it has expired because no metadata server
 // answers, current waits for the next one.
 func (g *blockGrants) current(ctx context.Context) (chunk.Grant, error) {

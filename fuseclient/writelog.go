@@ -54,26 +54,26 @@ func (c *Client) UpdateWriteLog(ctx context.Context, session meta.SessionID, cal
 	}
 }
 
-// AppendWriteLog makes one attempt to store a record on all members of a session's log.
-func (c *Client) AppendWriteLog(ctx context.Context, session meta.SessionID, log chunk.LogID, a writelog.Append) error {
-	grant, err := c.run.grants.current(ctx)
-	if err != nil {
-		return err
-	}
+// StartAppend begins one attempt to store a record on all members of a session's log. The
+// caller must call finish, which reports the result.
+func (c *Client) StartAppend(session meta.SessionID, log chunk.LogID, a writelog.Append) (finish func() error) {
+	var err error
+	grant := c.run.grants.latest() // if it has expired, the servers refuse it
 	if grant.Owner.Session != uint64(session) {
-		return errSessionEnded
+		err = errSessionEnded
 	}
 	record := chunk.Block{ID: log.Block(a.Position), Owner: grant.Owner, Sums: chunk.Sums(a.Record), Data: a.Record}
-	deadline := time.Now().Add(appendTimeout)
 	var started []func() error
 	for _, id := range a.Members {
 		server, unknown := c.run.data.servers.Client(id)
 		if err = errors.Join(err, unknown); err == nil {
-			started = append(started, server.StartAppend(deadline, grant, record))
+			started = append(started, server.StartAppend(appendTimeout, grant, record))
 		}
 	}
-	for _, finish := range started {
-		err = errors.Join(err, finish())
+	return func() error {
+		for _, finish := range started {
+			err = errors.Join(err, finish())
+		}
+		return err
 	}
-	return err
 }

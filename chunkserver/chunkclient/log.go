@@ -31,7 +31,8 @@ func (c *Client) Append(ctx context.Context, g chunk.Grant, b chunk.Block) error
 
 // StartAppend begins an Append, and returns the function that finishes it. Usually it needs
 // no goroutine, so a caller can reach several servers at once without a wake-up.
-func (c *Client) StartAppend(deadline time.Time, g chunk.Grant, b chunk.Block) (finish func() error) {
+func (c *Client) StartAppend(timeout time.Duration, g chunk.Grant, b chunk.Block) (finish func() error) {
+	deadline := time.Now().Add(timeout)
 	ordinary := func() error {
 		ctx, cancel := context.WithDeadline(context.Background(), deadline)
 		defer cancel()
@@ -47,12 +48,16 @@ func (c *Client) StartAppend(deadline time.Time, g chunk.Grant, b chunk.Block) (
 		return func() error { return <-done }
 	}
 	request := appendCall(g, b)
-	err := x.conn.SetDeadline(deadline)
+	err := x.conn.SetWriteDeadline(deadline)
 	if err == nil {
 		err = x.send(request)
 	}
 	return func() error {
 		whole := false
+		deadline = time.Now().Add(timeout) // the caller may come much later
+		if err == nil {
+			err = x.conn.SetReadDeadline(deadline)
+		}
 		if err == nil {
 			c.pollForReply(x.conn)
 			whole, err = c.data.receive(x, request)

@@ -81,8 +81,11 @@ func (w *Writer) LastChange() uint64 { return w.changes }
 // IsDurable reports whether a change and all before it survive a crash.
 func (w *Writer) IsDurable(change uint64) bool { return change <= w.durable }
 
-// FitsRecord reports whether one record can make all changes durable.
-func (w *Writer) FitsRecord() bool { return !w.overflow && len(w.pending) > 0 && w.base == w.durable }
+// Overflowed reports whether the changes since the last flush are too large for a record.
+func (w *Writer) Overflowed() bool { return w.overflow }
+
+// fitsRecord reports whether one record can make all changes durable.
+func (w *Writer) fitsRecord() bool { return !w.overflow && len(w.pending) > 0 && w.base == w.durable }
 
 // Append is a record to store on all members.
 type Append struct {
@@ -93,7 +96,7 @@ type Append struct {
 
 // BeginAppend starts a flush through the log, if that is possible.
 func (w *Writer) BeginAppend() (Append, bool) {
-	if w.phase != Open || !w.FitsRecord() || w.ackedBytes-w.foldedBytes+len(w.pending) > w.Limits.Unfolded {
+	if w.phase != Open || !w.fitsRecord() || w.ackedBytes-w.foldedBytes+len(w.pending) > w.Limits.Unfolded {
 		return Append{}, false
 	}
 	w.sent, w.base = w.acked+1, w.changes

@@ -54,6 +54,7 @@ type File struct {
 	// These are held across I/O, and taken in this order.
 	flushLock *semaphore.Weighted
 	foldLock  *semaphore.Weighted
+	appending func() error // finishes the record in flight; guarded by flushLock
 
 	wake       chan struct{} // of the background work
 	stop       context.CancelFunc
@@ -64,6 +65,7 @@ type File struct {
 	ref      logRef
 	id       chunk.LogID
 	demand   demand
+	pattern  pattern
 	replayed bool // the session ended before its log was folded
 }
 
@@ -135,7 +137,9 @@ func (f *File) Read(ctx context.Context, p []byte, off uint64) error {
 
 // Write buffers a copy of p.
 func (f *File) Write(ctx context.Context, p []byte, off uint64) error {
-	return f.apply(ctx, writelog.Change{Off: off, Len: uint64(len(p)), Data: p})
+	err := f.apply(ctx, writelog.Change{Off: off, Len: uint64(len(p)), Data: p})
+	f.flushEarly()
+	return err
 }
 
 // Discard makes a range read as zeros, and frees it soon.

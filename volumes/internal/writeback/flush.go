@@ -14,41 +14,71 @@ import (
 func (f *File) Flush(ctx context.Context) error {
 	f.mu.Lock()
 	change := f.writer.LastChange()
+	small := f.pattern.noteFlush(change) && !f.writer.Overflowed()
+	if small && f.demand.note(time.Now()) && f.writer.Phase() == writelog.Closed {
+		f.wakeBackground()
+	}
 	f.mu.Unlock()
 	if err := f.flushLock.Acquire(ctx, 1); err != nil {
 		return err
 	}
 	defer f.flushLock.Release(1)
-	if f.flushToLog(ctx, change) {
+	f.finishAppend()
+	if !f.isDurable(change) {
+		f.startAppend()
+		f.finishAppend()
+	}
+	if f.isDurable(change) {
 		return nil
 	}
 	return f.fold(ctx, (*writelog.Writer).BeginFlush)
 }
 
-// flushToLog reports whether it has made a change durable.
-func (f *File) flushToLog(ctx context.Context, change uint64) bool {
+func (f *File) isDurable(change uint64) bool {
 	f.mu.Lock()
-	if f.writer.IsDurable(change) {
-		f.mu.Unlock()
-		return true
+	defer f.mu.Unlock()
+	return f.writer.IsDurable(change)
+}
+
+// flushEarly starts the flush that is expected to follow a write, so that the servers work
+// while the kernel completes the write and sends the flush.
+func (f *File) flushEarly() {
+	f.mu.Lock()
+	expected := f.pattern.expectsFlush(f.writer.LastChange())
+	f.mu.Unlock()
+	if !expected || !f.flushLock.TryAcquire(1) {
+		return
 	}
-	if f.writer.FitsRecord() && f.demand.note(time.Now()) && f.writer.Phase() == writelog.Closed {
-		f.wakeBackground()
+	defer f.flushLock.Release(1)
+	if f.appending == nil {
+		f.startAppend()
 	}
+}
+
+// startAppend sends the pending changes, if the log takes them. The caller holds flushLock.
+func (f *File) startAppend() {
+	f.mu.Lock()
 	record, ok := f.writer.BeginAppend()
 	session, id := f.ref.Session, f.id
 	f.mu.Unlock()
-	if !ok {
-		return false
+	if ok {
+		f.appending = f.cfg.Client.StartAppend(session, id, record)
 	}
-	err := f.cfg.Client.AppendWriteLog(ctx, session, id, record)
-	if err != nil && ctx.Err() == nil {
+}
+
+// finishAppend waits for the record in flight, if there is one. The caller holds flushLock.
+func (f *File) finishAppend() {
+	if f.appending == nil {
+		return
+	}
+	err := f.appending()
+	f.appending = nil
+	if err != nil {
 		f.cfg.Log.Warn("cannot append to the write log; flushing through the metadata servers", "err", err)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.writer.EndAppend(err == nil)
-	return err == nil
 }
 
 // fold carries out the writelog.Fold that begin returns.
@@ -95,6 +125,7 @@ func (f *File) closeLog(ctx context.Context) error {
 		return err
 	}
 	defer f.flushLock.Release(1)
+	f.finishAppend()
 	return f.fold(ctx, func(w *writelog.Writer) writelog.Fold {
 		w.Close()
 		return w.BeginFlush()
