@@ -93,7 +93,7 @@ func (s *Store) candidate() *segment {
 	var best *segment
 	least, wasteful := int64(0), s.wasteful()
 	for _, g := range s.segs {
-		if !g.sealed || g.keep || g.damaged && g.live > 0 {
+		if !g.sealed || g.keep || g.damaged && g.live > 0 || s.cfg.shortLived && g.live > g.size/16 {
 			continue
 		}
 		cost := g.live

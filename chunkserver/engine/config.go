@@ -26,6 +26,8 @@ type Config struct {
 	// manual leaves out the maintenance goroutine: tests call maintain, so
 	// that a seed gives one sequence of disk calls.
 	manual bool
+	// shortLived says that most blocks will soon be deleted, so that moving them is a waste.
+	shortLived bool
 }
 
 const (

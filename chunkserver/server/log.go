@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
 )
 
 // logLocks order the appends to a write log with its seal. A lock is held across the
@@ -24,16 +25,33 @@ func (s *Server) appendRecord(ctx context.Context, g chunk.Grant, b chunk.Block)
 			return err
 		}
 	}
+	logs, err := s.logStore(ctx, position)
+	if err != nil {
+		return err
+	}
 	b.Reserve = position == chunk.LogSeal // a full server must not hold up a recovery
 	lock := s.logLocks.of(log)
 	lock.Lock()
 	defer lock.Unlock()
-	has, err := s.store.Has(ctx, g, []chunk.BlockID{log.Block(chunk.LogSeal), log.Block(position - 1)})
+	has, err := logs.Has(ctx, g, []chunk.BlockID{log.Block(chunk.LogSeal), log.Block(position - 1)})
 	if err != nil {
 		return err
 	}
 	if err := chunk.CheckAppend(position, has[0], has[1]); err != nil {
 		return err
 	}
-	return s.store.Put(ctx, g, b)
+	return logs.Put(ctx, g, b)
+}
+
+// logStore returns the store for a record. A full server starts no log, which could not be folded.
+func (s *Server) logStore(ctx context.Context, position chunk.LogPosition) (chunk.Store, error) {
+	if position.Record() == 0 {
+		if status, err := s.store.Status(ctx); err != nil || status.ReadOnly {
+			return nil, errs.E("chunk.append", errs.NoSpace, "the server takes no blocks", err)
+		}
+	}
+	if separate, ok := s.store.(interface{ Logs() (chunk.Store, error) }); ok {
+		return separate.Logs()
+	}
+	return s.store, nil
 }

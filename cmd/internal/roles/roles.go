@@ -182,6 +182,11 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 		return errors.Join(err, ln.Close())
 	}
 	defer func() { err = errors.Join(err, store.Close()) }()
+	withLogs, err := engine.OpenLogs(store)
+	if err != nil {
+		return errors.Join(err, ln.Close())
+	}
+	defer func() { err = errors.Join(err, withLogs.CloseLogs()) }()
 	registerStore(reg, store)
 	listeners := []net.Listener{ln}
 	if local, err := network.ListenLocal(ln.Addr().String()); err != nil {
@@ -196,7 +201,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 		}
 		return err
 	}
-	srv, err := chunkserver.New(store, chunkserver.Config{
+	srv, err := chunkserver.New(withLogs, chunkserver.Config{
 		ID: chunk.ServerID(c.ID), Cluster: c.Cluster, Key: key, Locate: locator(mc), Dial: rpc.Secured{Network: network, Server: key.Public()}.Dial,
 		Transferred: newDriveTraffic(reg).add, Dir: c.Data, Version: r.Version, Log: log,
 	})

@@ -159,8 +159,12 @@ func (w *WriteLogs) trimAll(ctx context.Context, logs []state.WriteLogState) (fa
 func (m *Worker) trimLog(ctx context.Context, c *chunkclient.Client, log *state.WriteLog) error {
 	folded, err := m.listLog(ctx, c, log, 1, log.Folded)
 	for page := range slices.Chunk(folded, chunk.MaxPerCall) {
+		var ids []chunk.BlockID
+		for _, record := range page {
+			ids = append(ids, record.ID)
+		}
 		if err == nil {
-			err = m.deleteUnpublished(ctx, c, page)
+			err = c.Delete(ctx, m.Grant(chunk.RightDelete), ids)
 		}
 	}
 	return err
