@@ -7,6 +7,7 @@
 //	STORE         identity: cluster, server, format version
 //	SCRUB         optional JSON: position of the scrub, damaged blocks
 //	seg-00000001  segment files of Config.SegmentBytes, numbered from 1
+//	write-logs/   optional: a second store, see WithLogs
 //
 // # Segment
 //

@@ -178,30 +178,25 @@ func (m *Worker) sweepAt(ctx context.Context, se *state.Session, st chunk.Store)
 		if err != nil {
 			return err
 		}
-		if err := m.deleteUnpublished(ctx, st, page); err != nil || len(page) < chunk.MaxPerCall {
+		var dead []chunk.BlockID
+		err = m.Read(func(v kv.View) error {
+			for _, b := range page {
+				after = b.ID
+				ok, err := tree.BlockExists(v, b.ID)
+				if err != nil {
+					return err
+				}
+				if !ok {
+					dead = append(dead, b.ID)
+				}
+			}
+			return nil
+		})
+		if err == nil && len(dead) > 0 {
+			err = st.Delete(ctx, m.Grant(chunk.RightDelete), dead)
+		}
+		if err != nil || len(page) < chunk.MaxPerCall {
 			return err
 		}
-		after = page[len(page)-1].ID
 	}
-}
-
-// deleteUnpublished deletes those of a server's blocks that have no record.
-func (m *Worker) deleteUnpublished(ctx context.Context, st chunk.Store, blocks []chunk.Info) error {
-	var dead []chunk.BlockID
-	err := m.Read(func(v kv.View) error {
-		for _, b := range blocks {
-			ok, err := tree.BlockExists(v, b.ID)
-			if err != nil {
-				return err
-			}
-			if !ok {
-				dead = append(dead, b.ID)
-			}
-		}
-		return nil
-	})
-	if err != nil || len(dead) == 0 {
-		return err
-	}
-	return st.Delete(ctx, m.Grant(chunk.RightDelete), dead)
 }

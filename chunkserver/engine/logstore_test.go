@@ -1,0 +1,54 @@
+package engine
+
+import (
+	"math/rand/v2"
+	"testing"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunktest"
+	"agentdrive/internal/disk"
+	"agentdrive/internal/testing/fakedisk"
+)
+
+func openWithLogs(t *testing.T, fs disk.FS) *WithLogs {
+	s, err := OpenLogs(mustOpen(t, smallConfig(fs)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { s.CloseLogs() })
+	return s
+}
+
+func TestRecordsAndBlocksSurviveAPowerCut(t *testing.T) {
+	fs, ctx, grant := fakedisk.NewMem(), t.Context(), chunktest.Grant()
+	s := openWithLogs(t, fs)
+	logs, err := s.Logs()
+	if err != nil {
+		t.Fatal(err)
+	}
+	stored := map[chunk.BlockID]chunk.Block{}
+	for seed := range uint64(20) {
+		b := chunktest.Block(seed+1, 5000)
+		chunktest.MustPut(t, []chunk.Store{s, logs}[seed%2], b)
+		stored[b.ID] = b
+	}
+
+	s = openWithLogs(t, fs.CrashClone(rand.New(rand.NewPCG(1, 0))))
+	var ids []chunk.BlockID
+	for after := (chunk.BlockID{}); len(ids) < len(stored); {
+		page, err := s.List(ctx, grant, nil, after, 4)
+		if err != nil || len(page) != 4 {
+			t.Fatalf("a page of %d after %d blocks: %v", len(page), len(ids), err)
+		}
+		for _, b := range page {
+			chunktest.WantBlock(t, s, stored[b.ID])
+			ids, after = append(ids, b.ID), b.ID
+		}
+	}
+	if err := s.Delete(ctx, grant, ids); err != nil {
+		t.Fatal(err)
+	}
+	if left, err := s.List(ctx, grant, nil, chunk.BlockID{}, 4); err != nil || len(left) > 0 {
+		t.Errorf("%d blocks are left: %v", len(left), err)
+	}
+}
