@@ -58,7 +58,7 @@ func (r referenceDevice) check(first int, data []byte, crashed bool) error {
 	return nil
 }
 
-// pausableNetwork holds back everything that a client sends to some servers while it is locked.
+// pausableNetwork holds back everything between a client and some servers while it is locked.
 type pausableNetwork struct {
 	rpc.TCP
 	servers []string
@@ -76,6 +76,13 @@ func (n *pausableNetwork) Dial(ctx context.Context, addr string) (net.Conn, erro
 		return conn, err
 	}
 	return pausableConn{conn, &n.pause}, nil
+}
+
+func (c pausableConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.pause.RLock()
+	defer c.pause.RUnlock()
+	return n, err
 }
 
 func (c pausableConn) Write(p []byte) (int, error) {

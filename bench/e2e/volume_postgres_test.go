@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"agentdrive/bench/cluster"
 	"agentdrive/volumes/attach"
@@ -98,6 +99,7 @@ func TestPostgresOnVolumeSurvivesKills(t *testing.T) {
 	p.expect(committed)
 	committed = p.benchUntil(c, func(func()) {
 		c.CutExcept(attached.Pid, c.Status().ByRole(cluster.Chunk)...)
+		time.Sleep(400 * time.Millisecond) // the cut stops incoming packets only after the next fold has sent one
 		v.attach(v.dir, "--steal")
 		c.KillWithHolder(attached.Pid)
 	})

@@ -129,6 +129,8 @@ type RegisterCall struct {
 	Incarnation uint64 `json:",omitempty"`
 	// Formation is the one that the caller has joined before, if any.
 	Formation formation.ID `json:",omitzero"`
+	// StartedEmpty says that the caller had no blocks when it started, and has not joined since.
+	StartedEmpty bool `json:",omitempty"`
 }
 
 // DriveCall names a drive.

@@ -14,6 +14,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/formation"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -168,11 +169,11 @@ func (s *Server) checkJoin(ctx context.Context, q *meta.RegisterCall) error {
 	}
 	member := view.HasChunkServer(q.Server.ID)
 	var sample []chunk.Info
-	if q.Formation.IsZero() && (!member || !record.ID.IsZero() && !record.Adopted) {
+	if q.Formation.IsZero() && (!member || !record.ID.IsZero() && !record.Adopted && !q.StartedEmpty) {
 		sample = s.sampleBlocks(ctx, q.Server.Address)
 	}
 	err = view.CheckJoin(q.Server.ID, q.Formation, uint64(len(sample)))
-	if err == nil && member && len(sample) > 0 && !s.knowsAny(q.Server.ID, sample) {
+	if err == nil && member && len(sample) > 0 && !s.comesToKnowAny(ctx, q.Server, sample) {
 		text := fmt.Sprintf("%s stores blocks, but %s knows none of them", meta.ChunkRef(q.Server.ID), record.ID.Describe())
 		err = errs.E("", errs.Mismatch, text, nil).WithHint(formation.HintEmptyMetadata)
 	}
@@ -193,6 +194,20 @@ func (s *Server) sampleBlocks(ctx context.Context, address string) []chunk.Info 
 	defer cancel()
 	sample, _ := c.List(ctx, s.newWorker(s.hosts[0]).Grant(chunk.RightRead), nil, chunk.BlockID{}, chunk.MaxPerCall)
 	return sample
+}
+
+// comesToKnowAny is knowsAny with patience. Mounts write to a member with a new disk as soon
+// as it listens, and publish those blocks a moment later.
+func (s *Server) comesToKnowAny(ctx context.Context, server meta.ServerInfo, sample []chunk.Info) bool {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout/2)
+	defer cancel()
+	for !s.knowsAny(server.ID, sample) {
+		if retry.Sleep(ctx, retryPause) != nil {
+			return false
+		}
+		sample = s.sampleBlocks(ctx, server.Address)
+	}
+	return true
 }
 
 // knowsAny reports whether this server's replicas have a record of one of the blocks.

@@ -45,6 +45,9 @@ func TestChunkServersOfAnotherFormationAreRefused(t *testing.T) {
 	w.lose(block.ID, 2)
 	call := &meta.RegisterCall{Cluster: hex.EncodeToString(testCluster[:]), Server: meta.ServerInfo{ID: 2, Address: "c2:1"}}
 	wantError(t, w.mc.Leader(w.ctx, 0, meta.CallRegister, call, new(meta.MapReply)), errs.Mismatch, "knows none of them")
+	// On a new disk, such a block has just been written and is not published yet.
+	call.StartedEmpty, call.Server.Host = true, chunkHost(2)
+	w.call(0, meta.CallRegister, call, new(meta.MapReply))
 	se.put(block.ID, 2)
 	w.register(2, chunkHost(2))
 

@@ -24,6 +24,8 @@ type chunkMember struct {
 	server *chunkserver.Server
 	store  *engine.Store
 	log    *slog.Logger
+
+	startedEmpty bool // see meta.RegisterCall
 }
 
 // run joins the cluster, as long as that takes. It returns when ctx ends or the server
@@ -35,6 +37,7 @@ func (m *chunkMember) run(ctx context.Context) error {
 		cancel()
 		switch {
 		case err == nil:
+			m.startedEmpty = false
 			m.log.Info("joined the cluster")
 			select {
 			case err = <-m.watch(version):
@@ -59,10 +62,11 @@ func (m *chunkMember) register(ctx context.Context) (version uint64, err error) 
 	}
 	c := &m.config
 	call := &meta.RegisterCall{
-		Cluster:     hexID(c.Cluster),
-		Server:      meta.ServerInfo{ID: chunk.ServerID(c.ID), Address: c.Address(), Host: host, Rack: c.Rack, Zone: c.Zone},
-		Incarnation: m.store.Incarnation(),
-		Formation:   m.server.Formation(),
+		Cluster:      hexID(c.Cluster),
+		Server:       meta.ServerInfo{ID: chunk.ServerID(c.ID), Address: c.Address(), Host: host, Rack: c.Rack, Zone: c.Zone},
+		Incarnation:  m.store.Incarnation(),
+		Formation:    m.server.Formation(),
+		StartedEmpty: m.startedEmpty,
 	}
 	if err := m.checkOldCluster(ctx, call); err != nil {
 		return 0, err

@@ -187,6 +187,8 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 		return errors.Join(err, ln.Close())
 	}
 	defer func() { err = errors.Join(err, withLogs.CloseLogs()) }()
+	initial, err := store.Status(ctx) // before anybody can write
+	startedEmpty := err == nil && initial.Blocks == 0
 	registerStore(reg, store)
 	listeners := []net.Listener{ln}
 	if local, err := network.ListenLocal(ln.Addr().String()); err != nil {
@@ -221,7 +223,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 		log.Warn("other hosts cannot dial a wildcard address; set --advertise", "address", c.Address())
 	}
 
-	member := &chunkMember{config: c, mc: mc, server: srv, store: store, log: log}
+	member := &chunkMember{config: c, mc: mc, server: srv, store: store, log: log, startedEmpty: startedEmpty}
 	joined := make(chan error, 1)
 	jctx, cancel := context.WithCancel(ctx)
 	var background sync.WaitGroup
