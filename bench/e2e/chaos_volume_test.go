@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/volumes"
 )
@@ -83,7 +84,7 @@ func (c *chaos) stealVolume() {
 	key, err := trust.Load(c.key)
 	check(c.t, err)
 	m, random := c.volumes.model, rand.New(rand.NewPCG(c.random.Uint64(), 0))
-	m.cfg = volumes.Config{Servers: strings.Split(c.peerList(), ","), Key: key, Log: slog.New(slog.DiscardHandler)}
+	m.connect(volumes.Config{Network: rpc.TCP{}, Servers: strings.Split(c.peerList(), ","), Key: key, Log: slog.New(slog.DiscardHandler)})
 	m.open(false)
 	for range 3 {
 		m.stealBusy(random)

@@ -110,7 +110,7 @@ type volumeModel struct {
 	cfg       volumes.Config
 	ref       volumes.Ref
 	reference referenceDevice
-	catalog   *volumes.Catalog
+	admin     *volumes.Catalog // is never cut off
 	disk      *volumes.Disk
 	network   *pausableNetwork
 }
@@ -122,6 +122,15 @@ func newVolumeModel(t *testing.T, name string) *volumeModel {
 	return m
 }
 
+func (m *volumeModel) connect(cfg volumes.Config) {
+	admin, err := volumes.NewCatalog(cfg)
+	check(m.t, err)
+	m.t.Cleanup(func() { admin.Close() })
+	m.cfg, m.admin = cfg, admin
+	_, err = admin.Get(m.t.Context(), m.ref) // finds the leader
+	check(m.t, err)
+}
+
 // open makes a new holder, with connections of its own.
 func (m *volumeModel) open(steal bool) {
 	m.network = &pausableNetwork{servers: m.cfg.Servers}
@@ -129,7 +138,6 @@ func (m *volumeModel) open(steal bool) {
 	catalog, err := volumes.NewCatalog(m.cfg)
 	check(m.t, err)
 	m.t.Cleanup(func() { catalog.Close() })
-	m.catalog = catalog
 	m.disk, err = catalog.Open(m.t.Context(), m.ref, volumes.OpenOptions{Holder: "model", Steal: steal})
 	check(m.t, err)
 }
@@ -141,28 +149,41 @@ func (m *volumeModel) compare(first, count int, crashed bool) {
 }
 
 // steal cuts the holder off from the metadata servers, which is all that they see of a crash.
-// It tries to flush a new write through the chunk servers, and again when it is back.
+// It goes on flushing through the chunk servers, and tries again when it is back.
 func (m *volumeModel) steal() {
 	ctx, old, network := m.t.Context(), m.disk, m.network
-	flushed := make(chan bool, 1)
 	func() {
 		network.pause.Lock()
 		defer network.pause.Unlock()
+		check(m.t, m.admin.Release(ctx, m.ref, old.Volume().Status.Holder.Token))
+		m.flushWhileCutOff()
 		m.open(true)
-		brief, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
-		defer cancel()
-		// The calls may wait for a paused connection beyond their context.
-		go func() {
-			flushed <- old.Write(brief, bytes.Repeat([]byte{0xff}, 4096), 0) == nil && old.Flush(brief) == nil
-		}()
 		m.compare(0, len(m.reference), true)
-		<-brief.Done()
 	}()
-	if <-flushed || old.Write(ctx, bytes.Repeat([]byte{0xff}, 64<<10), 0) == nil && old.Flush(ctx) == nil {
+	if old.Write(ctx, bytes.Repeat([]byte{0xff}, 64<<10), 0) == nil && old.Flush(ctx) == nil {
 		m.t.Fatal("a fenced holder flushed a write")
 	}
 	if old.Close(ctx) == nil {
 		m.t.Fatal("a fenced holder closed without an error")
+	}
+}
+
+// flushWhileCutOff succeeds only if the holder's log has not been sealed yet.
+func (m *volumeModel) flushWhileCutOff() {
+	ctx, cancel := context.WithTimeout(m.t.Context(), 100*time.Millisecond)
+	defer cancel()
+	disk, value, flushed := m.disk, m.reference[0][0]^0xff, make(chan bool, 1)
+	m.reference.write(0, 1, value)
+	// The calls may wait for a paused connection beyond their context.
+	go func() {
+		flushed <- disk.Write(ctx, bytes.Repeat([]byte{value}, sectorSize), 0) == nil && disk.Flush(ctx) == nil
+	}()
+	select {
+	case ok := <-flushed:
+		if ok {
+			m.reference.flush()
+		}
+	case <-ctx.Done():
 	}
 }
 
@@ -172,7 +193,7 @@ func (m *volumeModel) stealBusy(random *rand.Rand) {
 	for logged := 0; logged < 3; {
 		m.write(random, random.IntN(len(m.reference)-8), 8)
 		m.flush()
-		logs, err := m.catalog.WriteLogs(m.t.Context())
+		logs, err := m.admin.WriteLogs(m.t.Context())
 		check(m.t, err)
 		if _, open := logs[m.disk.Volume().UID]; open {
 			logged++
@@ -236,7 +257,7 @@ func TestVolumeMatchesReference(t *testing.T) {
 		c.Do("volume", "create", name, "--size", "8MiB")
 		t.Run(name, func(t *testing.T) {
 			m := newVolumeModel(t, name)
-			m.cfg = catalogConfig(t, c)
+			m.connect(catalogConfig(t, c))
 			m.open(false)
 			random := rand.New(rand.NewPCG(seed, 0))
 			for range 300 {
