@@ -86,14 +86,12 @@ func (f *fixture) logOnly(d *Disk, fill byte) []chunk.ServerID {
 
 var allRights = chunk.Grant{Cluster: clusterID, Rights: chunk.RightRead | chunk.RightWrite | chunk.RightDelete}
 
-// markers counts the blocks that start or seal a log.
-func (f *fixture) markers(server chunk.ServerID) (count int) {
-	for _, b := range f.blocks(server) {
-		if _, position := b.ID.InLog(); position.IsMarker() {
-			count++
-		}
-	}
-	return count
+// records lists the blocks of write logs, whose ids do not look random.
+func (f *fixture) records(server chunk.ServerID) []chunk.Info {
+	return slices.DeleteFunc(f.blocks(server), func(b chunk.Info) bool {
+		_, position := b.ID.InLog()
+		return position >= 1<<40 && position != chunk.LogSeal
+	})
 }
 
 func (f *fixture) blocks(server chunk.ServerID) []chunk.Info {
@@ -159,8 +157,8 @@ func TestLogLeavesAFailedServerAndIsDeleted(t *testing.T) {
 	f.stopServer(failed)
 	f.eventually("log on other servers", func() bool { return !slices.Contains(f.awaitLog(d), failed) })
 	f.net.RefuseDials(chunkHost(failed), false)
-	f.eventually("deletion of the idle log", func() bool { // the file has only inline data
-		return len(f.blocks(1))+len(f.blocks(2))+len(f.blocks(3)) == 0
+	f.eventually("deletion of the idle log", func() bool {
+		return len(f.records(1))+len(f.records(2))+len(f.records(3)) == 0
 	})
 }
 
@@ -184,7 +182,7 @@ func TestRecoveryWaitsForAServer(t *testing.T) {
 	f.wantError(f.admin.DiscardWriteLog(t.Context(), f.ref, false), errs.Refused, "may still have the write log")
 	f.net.RefuseDials(chunkHost(1), false)
 	f.wantContent(f.open(OpenOptions{Holder: "b"}), 'a')
-	f.eventually("sweep of the log", func() bool { return f.markers(1) == 0 })
+	f.eventually("sweep of the log", func() bool { return len(f.records(1)) == 0 })
 }
 
 func TestLostLogNeedsAnOperator(t *testing.T) {
@@ -212,12 +210,8 @@ func TestDiscardKeepsTheRecordsBeforeAGap(t *testing.T) {
 	f := newFixture(t)
 	old := f.open(OpenOptions{Holder: "a"})
 	f.logOnly(old, 'a')
-	var last chunk.Info
-	for _, b := range f.blocks(1) {
-		if _, position := b.ID.InLog(); position < 1<<44 { // not a random id
-			last = b
-		}
-	}
+	records := f.records(1)
+	last := records[len(records)-1]
 	log, position := last.ID.InLog()
 	data := writelog.EmptyRecord()
 	beyond := chunk.Block{ID: log.Block(position + 2), Owner: last.Owner, Data: data, Sums: chunk.Sums(data)}
