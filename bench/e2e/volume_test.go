@@ -176,9 +176,7 @@ func volumeSpace(t *testing.T, v *testVolume) {
 		t.Fatal(resize)
 	}
 	v.store("large", string(large))
-	if used := v.used(); used < 80<<20 {
-		t.Errorf("%d bytes used with 80 MiB stored", used)
-	}
+	v.c.Eventually("80 MiB in use", func() bool { return v.used() >= 80<<20 }) // the write log does not count
 	must(t, v.dir, "sh", "-c", "rm large && sync -f .")
 	v.c.Eventually("space freed by discard", func() bool { return v.used() < 16<<20 })
 	v.do("detach")
