@@ -240,7 +240,8 @@ func TestRemovedElsewhere(t *testing.T) {
 	s.must("create on both", func() error { // so that names are leased to nobody
 		return errors.Join(os.Mkdir(s.a+"/d", 0o755), write(s.a+"/d/a", ""), write(s.b+"/d/b", ""), write(s.a+"/d/c", ""))
 	})
-	before := s.Status().Drives[0].Files
+	const before = 5 // the root, d and its files
+	s.Eventually("commit of the first files", func() bool { return s.Status().Drives[0].Files == before })
 	for i := range files {
 		name := fmt.Sprintf("/d/%d", i)
 		s.must("create", func() error { return write(s.a+name, "x") })
