@@ -79,7 +79,8 @@ func TestFullDisk(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i := range 3 {
+	const victims = 10
+	for i := range victims {
 		write(t, fmt.Sprint(m, "/victim", i), "x")
 	}
 	untilFull := func(name string, piece int) []byte {
@@ -134,19 +135,33 @@ func TestFullDisk(t *testing.T) {
 	remove("/victim1")
 
 	// It takes the released reserve too: operations wait until space returns.
-	undoRest := fillDisk(t, small, 0)
+	// Servers that have just started free temporary files, so it may take several fillers and removals.
+	undos, victim := []func(){undo}, 1
 	done := make(chan error, 1)
-	go func() { done <- errors.Join(try("/", "rm", m+"/victim2"), try("/", "sync", m)) }()
-	statusSays("its disk is full")
-	undoRest()
-	undo()
+	done <- nil
+	c.Eventually("status says: its disk is full", func() bool {
+		undos = append(undos, fillDisk(t, small, 0))
+		select {
+		case err := <-done:
+			if victim++; err != nil || victim == victims {
+				t.Fatalf("after %d removals on a full disk: %v", victim, err)
+			}
+			name := fmt.Sprint(m, "/victim", victim)
+			go func() { done <- errors.Join(try("/", "rm", name), try("/", "sync", m)) }()
+		default:
+		}
+		return strings.Contains(c.Run("status").Stdout, "its disk is full")
+	})
+	for _, undo := range undos {
+		undo()
+	}
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
 	writable()
 	c.WaitFor("healthy")
 	fresh := c.Mount("demo", "c")
-	if left, _ := filepath.Glob(fresh + "/victim*"); len(left) > 0 || !bytes.Equal([]byte(read(t, fresh+"/kept")), kept) {
+	if left, _ := filepath.Glob(fresh + "/victim*"); len(left) != victims-victim-1 || !bytes.Equal([]byte(read(t, fresh+"/kept")), kept) {
 		t.Errorf("the first file has changed, or removed files are back: %v", left)
 	}
 
