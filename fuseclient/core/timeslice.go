@@ -124,6 +124,7 @@ func (ts *timeSlicer) noteFetch(ino meta.Ino) bool {
 func (ts *timeSlicer) onReadFinished(ino meta.Ino) {
 	if s := ts.find(ino); s != nil && s.fetches > 0 {
 		s.fetches--
+		s.usedAt = ts.c.now
 		s.resume(ts.c.now)
 	}
 }
@@ -208,11 +209,17 @@ func (ts *timeSlicer) sliceEnd(p postponedRecall) (end Time) {
 	for _, it := range p.frame.Items {
 		if s := ts.find(it.Ino); s != nil {
 			lease := ts.c.leases.usableLeaseOf(it.Ino)
-			waiting := s.isDir && ts.c.inval.isDirLocked(it.Ino) || lease == meta.LeaseRead && ts.openReads > 0
+			waiting := s.isDir && ts.c.inval.isDirLocked(it.Ino) || lease == meta.LeaseRead && ts.isReading(it.Ino)
 			end = max(end, s.sliceEnd(lease, waiting, p.since))
 		}
 	}
 	return end
+}
+
+// isReading reports whether a request is open that a read lease on the inode may help to finish.
+func (ts *timeSlicer) isReading(ino meta.Ino) bool {
+	f, ok := ts.c.wb.files.Get(ino)
+	return ts.openReads > 0 || ok && f.reads > 0
 }
 
 func (ts *timeSlicer) start(p postponedRecall) {

@@ -292,6 +292,23 @@ func TestReaderFinishesItsCall(t *testing.T) {
 	}
 }
 
+// A read that began without the lease keeps it too, until its map arrives.
+func TestReaderKeepsLeaseForEarlierRead(t *testing.T) {
+	h, content := following(t)
+	h.advance(1)
+	id := h.request(ReadFile{Ino: sharedFile, Len: 100})
+	h.reply(h.op().ID, content)
+	h.replyWithGrants(h.op().ID, &meta.AcquireResult{Attrs: []meta.Attr{content.Attr}}, readGrants(sharedFile))
+	readMap := h.op()
+	h.recallFile(2)
+	h.advance(maxReadSlice / 2)
+	h.wantNoRecallStarted()
+	h.reply(readMap.ID, content)
+	if !h.wantResult(id).(*FilePlan).Keep {
+		t.Error("the read has no lease")
+	}
+}
+
 // A reader that has had the time for one system call does not keep the writer waiting.
 func TestBusyReaderGetsShortTimeSlice(t *testing.T) {
 	h, content := following(t)

@@ -104,9 +104,9 @@ func (ac *acquirer) latchAndExecute(a *acquireRequest, wants []meta.Grant) {
 			return x == waiting
 		})
 	}
-	if read := se.drive.downgrades.find(se, specs); read != nil && !a.yielded {
+	if reads := se.drive.downgrades.find(se, specs); len(reads) > 0 && !a.yielded {
 		a.yielded = true
-		read.afterAnswer(func() {
+		afterAnswers(reads, func() {
 			stopWaiting()
 			if !a.refused && !a.abandoned() {
 				ac.latchAndExecute(a, wants)

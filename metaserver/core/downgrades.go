@@ -7,12 +7,12 @@ import (
 )
 
 // A writer that uses time slices asks for its lease again as soon as it has given it up. If
-// it got the lease before the read that caused the recall was answered, the reader would get
-// no lease, and need another recall for its next call. So the writer's Acquire waits for that
-// read, unless the read also waits for a third session, which may be dead.
+// it got the lease before the reads that caused the recall were answered, the readers would get
+// no lease, and need another recall for their next calls. So the writer's Acquire waits for each
+// such read, unless the read also waits for a third session, which may be dead.
 
-// downgradeTable has, for each inode, the unanswered read that last downgraded its writer.
-type downgradeTable map[meta.Ino]*request
+// downgradeTable has, for each inode, the unanswered reads that have downgraded its writer.
+type downgradeTable map[meta.Ino][]*request
 
 // downgradingRead is the part of a request that the downgradeTable maintains.
 type downgradingRead struct {
@@ -33,27 +33,30 @@ func (t downgradeTable) add(r *request, targets []recallTarget) {
 		return
 	}
 	for _, target := range targets {
-		if target.mode == meta.RecallDowngrade {
-			t[target.ino] = r
+		if target.mode == meta.RecallDowngrade && !slices.Contains(t[target.ino], r) {
+			t[target.ino] = append(t[target.ino], r)
 			r.downgraded = append(r.downgraded, target.ino)
 		}
 	}
 }
 
-// find returns a read that has downgraded the session's lease on one of the inodes, or nil.
-func (t downgradeTable) find(se *session, specs []latchSpec) *request {
+// find returns the reads that have downgraded the session's leases on the inodes.
+func (t downgradeTable) find(se *session, specs []latchSpec) (reads []*request) {
 	for _, spec := range specs {
-		if r := t[spec.ino]; r != nil && r.writer == se {
-			return r
+		for _, r := range t[spec.ino] {
+			if r.writer == se {
+				reads = append(reads, r)
+			}
 		}
 	}
-	return nil
+	return reads
 }
 
 // remove ends the waits for a read.
 func (t downgradeTable) remove(r *request) {
 	for _, ino := range r.downgraded {
-		if t[ino] == r {
+		t[ino] = slices.DeleteFunc(t[ino], func(x *request) bool { return x == r })
+		if len(t[ino]) == 0 {
 			delete(t, ino)
 		}
 	}
@@ -63,5 +66,14 @@ func (t downgradeTable) remove(r *request) {
 	r.downgraded, r.waiters = nil, nil
 }
 
-// afterAnswer runs fn when a read that is in the table leaves it.
-func (r *downgradingRead) afterAnswer(fn func()) { r.waiters = append(r.waiters, fn) }
+// afterAnswers runs fn when all the reads, which are in the table, have left it.
+func afterAnswers(reads []*request, fn func()) {
+	remaining := len(reads)
+	for _, r := range reads {
+		r.waiters = append(r.waiters, func() {
+			if remaining--; remaining == 0 {
+				fn()
+			}
+		})
+	}
+}

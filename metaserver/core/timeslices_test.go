@@ -93,6 +93,26 @@ func TestS9ReaderGetsItsTurn(t *testing.T) {
 	wantGrants(t, take[*meta.Reply](w, 1), show64(f)+"w")
 }
 
+// S9: nor of any of several readers, in whichever order their reads finish.
+func TestS9AllReadersGetTheirTurn(t *testing.T) {
+	w, _, f := two(t, "")
+	w.open(3)
+	w.useTimeSlices(true, 1, 2, 3)
+	wantGrants(t, w.call(1, 1, wantWrite(f)), show64(f)+"w")
+	w.op(2, 1, &meta.ReadMap{Ino: f, Len: 10})
+	recall := w.wantRecall(1, show64(f)+" downgrade")
+	w.op(3, 1, &meta.GetAttr{Ino: f})
+	w.hold = func(ef Effect) bool {
+		read, ok := ef.(Read)
+		return ok && read.Op.Kind() == meta.KindReadMap
+	}
+	w.frame(1, &meta.Ack{Recall: recall.ID})
+	wantGrants(t, take[*meta.Reply](w, 3), show64(f)+"r")
+	w.op(1, 2, wantWrite(f))
+	w.release()
+	wantGrants(t, take[*meta.Reply](w, 2), show64(f)+"r")
+}
+
 // S9: a writer does not wait for a read that is stuck at another session.
 func TestS9WriterDoesNotWaitForThirdSession(t *testing.T) {
 	w, d, f := two(t, "")
