@@ -186,4 +186,7 @@ func TestSleepsBeyondSession(t *testing.T) {
 	})
 	s.must("write after waking up", func() error { return write(s.b+"/file", version(3)) })
 	s.must("read elsewhere", func() error { return shows(s.a+"/file", version(3)) })
+	if mounts := s.Status().Mounts; len(mounts) != 2 {
+		t.Errorf("status lists %+v, want each of the two mounts once", mounts)
+	}
 }

@@ -182,7 +182,7 @@ func (d *server) list() []Status {
 	d.mu.Unlock()
 	out := []Status{}
 	for _, m := range all {
-		s := Status{Mount: m.Mount, State: Mounted, Daemon: os.Getpid(), Session: uint64(m.client.Session())}
+		s := Status{Mount: m.Mount, State: Mounted, Daemon: os.Getpid(), Session: uint64(m.client.CurrentSession())}
 		if state, why := m.client.State(); state != core.StateReady {
 			s.State, s.Why = Waiting, why
 		}
