@@ -153,7 +153,11 @@ func dirTarget(d Dir, peers []string) (t *target, err error) {
 // that the host does not cache the image.
 func (e *environment) mountExt4(dir string) (remount func() error, err error) {
 	image := dir + ".img"
-	if err := run("mkfs.ext4", "-q", "-J", "size=128", "-E", "lazy_itable_init=0,lazy_journal_init=0", image, "64G"); err != nil {
+	if err := run("mkfs.ext4", "-q", "-O", "^has_journal", "-E", "lazy_itable_init=0", image, "64G"); err != nil {
+		return nil, err
+	}
+	// The journal is written out. As a hole in the image, it would be slow until it first wraps.
+	if err := run("env", "UNIX_IO_NOZEROOUT=1", "tune2fs", "-J", "size=128", image); err != nil {
 		return nil, err
 	}
 	mount := func() error {

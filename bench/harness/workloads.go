@@ -216,7 +216,7 @@ func git(t *trial) {
 }
 
 func sqlite(t *trial) {
-	n := t.cfg.Files / 5
+	n := t.cfg.Files / 2
 	script := "PRAGMA journal_mode=DELETE; PRAGMA synchronous=FULL; CREATE TABLE t(a TEXT);\n" +
 		strings.Repeat("INSERT INTO t VALUES('a short row');\n", n)
 	t.do(func() error { return os.WriteFile(t.path("script.sql"), []byte(script), 0o644) })
