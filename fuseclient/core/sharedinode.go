@@ -3,13 +3,13 @@ package core
 import "agentdrive/metaserver/meta"
 
 const (
-	// A time slice begins when the lease is granted. A writer's shrinks if the mount has
-	// waited more than turnWait for its turn, because then the others do too. It starts at half
-	// its length, because the first call of another mount needs several leases.
+	// A time slice begins when the lease is granted. A writer's shrinks if it and the wait for
+	// the next one exceed maxRound. That sum is the same for all writers, so their slices converge.
+	// It starts at half its length, because the first call of another mount needs several leases.
 	fileSlice     = Time(26e6)
 	dirSlice      = Time(18e6) // shorter, because a call may wait to read it and again to change it
 	minWriteSlice = Time(8e6)
-	turnWait      = Time(40e6)
+	maxRound      = Time(48e6)
 	// maxWriteSlice applies while the first change of a time slice waits for the servers.
 	// Otherwise a slow reply would leave no time for it.
 	maxWriteSlice = 2 * dirSlice
@@ -63,12 +63,10 @@ func newSharedInode(now Time, isDir bool) *sharedInode {
 
 // startSlice is called when a lease is granted.
 func (s *sharedInode) startSlice(now Time, kind meta.LeaseKind) {
-	switch waited := now - s.usedAt; {
-	case kind != meta.LeaseWrite:
-	case waited > turnWait:
-		s.writeSlice = max(s.writeSlice*turnWait/waited, minWriteSlice)
-	default:
-		s.writeSlice = min(s.writeSlice+s.fullSlice/8, s.fullSlice)
+	if kind == meta.LeaseWrite {
+		round := max(s.writeSlice+now-s.usedAt, maxRound)
+		next := (s.writeSlice + s.fullSlice/8) * maxRound / round
+		s.writeSlice = min(max(next, minWriteSlice), s.fullSlice)
 	}
 	s.busyWriter = kind == meta.LeaseWrite && s.hasChanged && s.answers > 4*requestsPerCall
 	s.grantedAt, s.usedAt, s.hasChanged, s.answers, s.fetches = now, now, false, 0, 0

@@ -211,7 +211,7 @@ func TestTimeSliceShrinksAfterLongWait(t *testing.T) {
 	h.wantAck()
 	id := h.request(&meta.SetAttr{Ino: sharedDir})
 	acquire := h.op()
-	h.advance(2 * turnWait)
+	h.advance(2 * maxRound)
 	h.replyWithGrants(acquire.ID, &meta.AcquireResult{Attrs: []meta.Attr{dirAttr(sharedDir)}},
 		[]meta.Grant{{Ino: sharedDir, Kind: meta.LeaseWrite}})
 	h.wantResult(id)
@@ -223,6 +223,25 @@ func TestTimeSliceShrinksAfterLongWait(t *testing.T) {
 		h.advance(sliceIdle / 2)
 	}
 	h.wantAck()
+}
+
+// Writers that start with unequal time slices end up with equal ones, however slowly the lease moves.
+func TestTimeSlicesConverge(t *testing.T) {
+	for handOver := Time(1e6); handOver < 30e6; handOver += 1e6 {
+		writers := []*sharedInode{newSharedInode(0, false), newSharedInode(0, false)}
+		writers[0].writeSlice, writers[1].writeSlice = fileSlice, minWriteSlice
+		var now Time
+		var held [2]Time
+		for turn := range 200 {
+			w := writers[turn%2]
+			w.startSlice(now+handOver, meta.LeaseWrite)
+			now, w.usedAt = w.writeSliceEnd, w.writeSliceEnd
+			held[turn%2] += w.writeSlice
+		}
+		if 2*max(held[0], held[1]) > 3*min(held[0], held[1]) {
+			t.Errorf("with hand-overs of %d ms, the writers had %d and %d ms", handOver/1e6, held[0]/1e6, held[1]/1e6)
+		}
+	}
 }
 
 // A slow reply does not use up the time slice before the first change.
