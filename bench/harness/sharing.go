@@ -140,6 +140,7 @@ func (o outcome) rate(rounds int) Sample {
 // play runs each role on a mount of its own. They share a new directory, so
 // that no measurement inherits the state of an earlier one.
 func (t *sharingTrial) play(roles ...role) outcome {
+	t.settle()
 	t.directories++
 	dir := fmt.Sprint("/", t.directories)
 	t.do(func() error { return os.Mkdir(t.dir+dir, 0o755) })
@@ -215,6 +216,7 @@ func (t *sharingTrial) allWriters(name, where string, writer role) outcome {
 
 func removeFreshFiles(t *sharingTrial) {
 	remove := func(mount string) Sample {
+		t.settle()
 		t.do(t.command("mkdir", "fresh"))
 		t.do(t.repeat(t.cfg.Files, func(i int) error { return os.WriteFile(fmt.Sprint(t.dir, "/fresh/", i), nil, 0o644) }))
 		return perSecond(t.cfg.Files, t.observe(t.command("rm", "-rf", mount+"/fresh")))

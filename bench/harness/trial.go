@@ -41,10 +41,13 @@ func (t *trial) run(w workload) (err error) {
 			defer func() { err = cmp.Or(err, c.unmount(peer)) }()
 		}
 	}
-	t.do(func() error { return awaitIdle(t.ctx, t.cfg.Duration) })
+	t.settle()
 	w.run(t)
 	return t.err
 }
+
+// settle lets the clean-up after earlier work finish.
+func (t *trial) settle() { t.do(func() error { return awaitIdle(t.ctx, t.cfg.Duration) }) }
 
 func (t *trial) path(name string) string { return filepath.Join(t.dir, name) }
 
