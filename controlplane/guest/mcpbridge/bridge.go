@@ -3,9 +3,11 @@
 package mcpbridge
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"os/exec"
@@ -19,12 +21,18 @@ import (
 const upstreamVersion = "2025-11-25"
 
 // Run starts the server and returns when it exits or ctx ends. It calls listen
-// only after the handshake, so an open port means that the server works.
+// only after the handshake, so an open port means that the server works. Output
+// other than MCP messages goes to server.Stderr, which must allow concurrent writes.
 func Run(ctx context.Context, server *exec.Cmd, listen func() (net.Listener, error)) error {
-	client := mcp.NewClient(&mcp.Implementation{Name: "agentdrive", Version: "1"}, &mcp.ClientOptions{Capabilities: &mcp.ClientCapabilities{}})
-	upstream, err := client.Connect(ctx, &mcp.CommandTransport{Command: server}, &mcp.ClientSessionOptions{ProtocolVersion: upstreamVersion})
+	transport, stop, err := start(server)
 	if err != nil {
-		return fmt.Errorf("the MCP handshake failed: %w; the server must write only MCP messages to stdout, and its logs to stderr", err)
+		return err
+	}
+	defer stop()
+	client := mcp.NewClient(&mcp.Implementation{Name: "agentdrive", Version: "1"}, &mcp.ClientOptions{Capabilities: &mcp.ClientCapabilities{}})
+	upstream, err := client.Connect(ctx, transport, &mcp.ClientSessionOptions{ProtocolVersion: upstreamVersion})
+	if err != nil {
+		return fmt.Errorf("the MCP handshake failed: %w; the server must speak MCP on stdin and stdout", err)
 	}
 	defer upstream.Close()
 	l, err := listen()
@@ -42,6 +50,40 @@ func Run(ctx context.Context, server *exec.Cmd, listen func() (net.Listener, err
 	case <-ctx.Done():
 		return nil
 	}
+}
+
+// exitWait is how long the server has to exit once its stdin is closed.
+const exitWait = 5 * time.Second
+
+// start runs the server. Reading from the transport fails with its exit status.
+func start(server *exec.Cmd) (_ mcp.Transport, stop func(), err error) {
+	stdin, err := server.StdinPipe()
+	if err != nil {
+		return nil, nil, err
+	}
+	stdout, err := server.StdoutPipe()
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := server.Start(); err != nil {
+		return nil, nil, err
+	}
+	messages, filtered := io.Pipe()
+	exited := make(chan struct{})
+	go func() {
+		defer close(exited)
+		filterOutput(stdout, filtered, cmp.Or(server.Stderr, io.Discard))
+		defer time.AfterFunc(exitWait, func() { _ = server.Process.Kill() }).Stop() // it may have only closed stdout
+		filtered.CloseWithError(server.Wait())
+	}()
+	return &mcp.IOTransport{Reader: messages, Writer: stdin, MaxLineLength: -1}, func() {
+		_, _ = stdin.Close(), messages.Close() // the session may have closed them
+		select {
+		case <-exited:
+		case <-time.After(exitWait):
+			_ = server.Process.Kill()
+		}
+	}, nil
 }
 
 func handler(upstream *mcp.ClientSession) http.Handler {

@@ -25,11 +25,16 @@ func TestMain(m *testing.M) {
 		m.Run()
 		return
 	}
+	fmt.Println("Starting up")
 	s := mcp.NewServer(&mcp.Implementation{Name: "upper", Version: "1"}, nil)
 	mcp.AddTool(s, &mcp.Tool{Name: "upper"}, func(_ context.Context, _ *mcp.CallToolRequest, in word) (*mcp.CallToolResult, word, error) {
 		if in.Text == "exit" {
 			os.Exit(3)
 		}
+		if in.Text == "large" {
+			fmt.Printf("%s\n", strings.Repeat("x", maxMessage+1))
+		}
+		fmt.Print("working on ", in.Text, "\n...")
 		return nil, word{strings.ToUpper(in.Text)}, nil
 	})
 	s.AddResource(&mcp.Resource{Name: "note", URI: "note:1"}, func(context.Context, *mcp.ReadResourceRequest) (*mcp.ReadResourceResult, error) {
@@ -67,6 +72,9 @@ func TestClientsShareOneServer(t *testing.T) {
 			t.Errorf("version %q: unknown tool: %v", version, err)
 		}
 	}
+	if _, err := sessions[0].CallTool(t.Context(), &mcp.CallToolParams{Name: "upper", Arguments: word{"large"}}); err != nil {
+		t.Errorf("after a long stray line: %v", err)
+	}
 	var calls sync.WaitGroup
 	for i := range 20 {
 		calls.Go(func() {
@@ -87,7 +95,31 @@ func TestClientsShareOneServer(t *testing.T) {
 
 func TestBrokenServerNeverListens(t *testing.T) {
 	err := Run(t.Context(), exec.Command("echo", "Starting up"), func() (net.Listener, error) { return nil, errors.New("listened") })
-	if !strings.Contains(fmt.Sprint(err), "only MCP messages to stdout") {
+	if !strings.Contains(fmt.Sprint(err), "must speak MCP") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestOnlyMessagesReachTheSession(t *testing.T) {
+	const (
+		reply    = `{"jsonrpc":"2.0","id":1,"result":{}}` + "\n"
+		indented = "{\n  \"jsonrpc\": \"2.0\",\n  \"id\": 1,\n  \"result\": {\n  }\n}\n"
+		refused  = `{"jsonrpc":"2.0","id":7,"error":{"code":-32603,"message":"the result exceeds 16 MiB; return less, or write it to a drive"}}` + "\n"
+		dropped  = "dropped a line of more than 16 MiB on stdout\n"
+	)
+	large := `{"id":8,"text":"` + strings.Repeat("x", 17<<20) + `}","more":{"id":9}}`
+	for _, c := range []struct{ stdout, messages, log string }{
+		{"text\r\n\n42\n{\"id\":1}\n{\n", "", "text\n42\n{\"id\":1}\n{\n"},
+		{`{"id":1} 50%`, "", "{\"id\":1} 50%\n"},
+		{indented, indented, ""},
+		{`{"jsonrpc": "2.0", "id": 7, "result": ` + large + "}\n", refused, dropped},
+		{`...{"result":` + large + `,"jsonrpc":"2.0","id":7}` + "\n", refused, dropped},
+		{`{"jsonrpc":"2.0","id":7,"method":"ping","params":` + large + "}\n", "", dropped},
+	} {
+		var messages, log strings.Builder
+		filterOutput(strings.NewReader(c.stdout+reply), &messages, &log)
+		if messages.String() != c.messages+reply || log.String() != c.log {
+			t.Errorf("%.60q: messages %.300q, log %.300q", c.stdout, &messages, &log)
+		}
 	}
 }

@@ -1,0 +1,106 @@
+package mcpbridge
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+
+	"github.com/modelcontextprotocol/go-sdk/jsonrpc"
+)
+
+const (
+	maxMessage = 16 << 20
+	// edge is how much of each end of an oversized message is searched for its ID.
+	edge = 4 << 10
+)
+
+// filterOutput copies the server's messages to messages, and its other output to
+// log. An oversized response becomes an error response. The SDK would end the
+// session, which all clients share, at either.
+func filterOutput(stdout io.Reader, messages, log io.Writer) {
+	lines := bufio.NewReaderSize(stdout, 64<<10)
+	for {
+		line, err := readLine(lines)
+		var text, message []byte
+		if len(line) > maxMessage {
+			text, message = fmt.Appendf(nil, "dropped a line of more than %d MiB on stdout", maxMessage>>20), oversizedError(line)
+		} else {
+			text, message = splitMessage(bytes.TrimRight(line, " \t\r\n"))
+		}
+		if len(text) > 0 {
+			fmt.Fprintf(log, "%s\n", text)
+		}
+		if message != nil {
+			_, _ = messages.Write(append(message, '\n')) // after the session, the log is still wanted
+		}
+		if err != nil {
+			return
+		}
+	}
+}
+
+// readLine returns a line, or all lines of an indented JSON object. Beyond
+// maxMessage it keeps only the end.
+func readLine(r *bufio.Reader) (line []byte, err error) {
+	for indented := false; ; {
+		part, err := r.ReadSlice('\n')
+		indented = indented || line == nil && string(bytes.TrimRight(part, "\r\n")) == "{"
+		if line = append(line, part...); len(line) > maxMessage+edge {
+			line = slices.Delete(line, maxMessage, len(line)-edge)
+		}
+		if err == bufio.ErrBufferFull {
+			continue
+		}
+		if err != nil || !indented || part[0] == '}' {
+			return line, err
+		}
+		if next, _ := r.Peek(1); !bytes.ContainsAny(next, " \t}") {
+			return line, nil
+		}
+	}
+}
+
+var messageStart = regexp.MustCompile(`\{\s*"(?:jsonrpc|id|result|error|method|params)"`)
+
+// splitMessage finds the message that ends a line, if any. Text precedes it if the
+// server printed something without a newline.
+func splitMessage(line []byte) (text, message []byte) {
+	if isMessage(line) {
+		return nil, line
+	}
+	const maxCandidates = 16
+	for _, at := range messageStart.FindAllIndex(line, maxCandidates) {
+		if isMessage(line[at[0]:]) {
+			return line[:at[0]], line[at[0]:]
+		}
+	}
+	return line, nil
+}
+
+func isMessage(text []byte) bool {
+	_, err := jsonrpc.DecodeMessage(text)
+	return err == nil && json.Valid(text) // DecodeMessage ignores what follows the value
+}
+
+// oversizedError returns the error that replaces a response, or nil if line is none.
+// A response has one nested object, and its ID comes before or after that.
+func oversizedError(line []byte) []byte {
+	before := bytes.SplitN(line[:edge], []byte("{"), 3)
+	after := bytes.Split(line[len(line)-edge:], []byte("}"))
+	if len(before) < 3 || len(after) < 3 {
+		return nil
+	}
+	outline, _ := jsonrpc.DecodeMessage(fmt.Appendf(nil, "{%s{}%s}", before[1], after[len(after)-2]))
+	response, ok := outline.(*jsonrpc.Response)
+	if !ok {
+		return nil
+	}
+	message, _ := jsonrpc.EncodeMessage(&jsonrpc.Response{ID: response.ID, Error: &jsonrpc.Error{ // it always encodes
+		Code: jsonrpc.CodeInternalError, Message: fmt.Sprintf("the result exceeds %d MiB; return less, or write it to a drive", maxMessage>>20),
+	}})
+	return message
+}
