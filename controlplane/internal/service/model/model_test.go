@@ -90,6 +90,8 @@ var responses = map[string]string{
 		`"usage":{"input_tokens":2,"cache_creation_input_tokens":4,"cache_read_input_tokens":6,"output_tokens":7}}`,
 	"anthropic stream": events(`{"message":{"usage":{"input_tokens":12,"output_tokens":1}}}`,
 		`{"delta":{"text":"hi"}}`, `{"delta":{},"usage":{"output_tokens":7}}`),
+	"anthropic compaction": `{"usage":{"input_tokens":2,"output_tokens":3,"iterations":[` +
+		`{"type":"compaction","input_tokens":4,"cache_read_input_tokens":6,"output_tokens":4},{"type":"message","input_tokens":2,"output_tokens":3}]}}`,
 	"xai reasoning": `{"usage":{"prompt_tokens":12,"completion_tokens":2,"total_tokens":19}}`,
 	"groq stream":   events(`{"choices":[{}],"x_groq":{"usage":{"prompt_tokens":12,"completion_tokens":7}}}`),
 	"gemini array": `[{"usageMetadata":{"promptTokenCount":12,"totalTokenCount":12}}, ` +
@@ -176,5 +178,34 @@ func TestRequestsNameTheConfiguredModel(t *testing.T) {
 	if got := encoded(t, "openai", "/v1/audio/transcriptions", w.FormDataContentType(), form.String()); strings.Contains(got,
 		"costly") || !strings.Contains(got, "\r\nM\r\n") || !strings.Contains(got, "sound") {
 		t.Errorf("form: %s", got)
+	}
+}
+
+func TestEstimatedCharges(t *testing.T) {
+	const queued = `{"status":"queued","usage":null}`
+	photo := strings.Repeat(`aB3+\/xy`, 50_000)
+	for _, c := range []struct {
+		request, response string
+		input, output     int64 // the input may have 50 more, for the JSON around it
+	}{
+		{`{"background": true,"max_output_tokens":900}`, queued, 0, 900},
+		{`{"background":true}`, queued, 0, backgroundOutput},
+		{`{"background":true}`, responses["openai"], 12, 7},
+		{`{"background":false}`, "", 0, 0},
+		{`{"input":[{"image_url":"data:image/png;base64,PHOTO"},{"source":{"data": "PHOTO=="}}]}`, "", 2 * mediaTokens, 0},
+		{`{"input":[{"text":"PHOTO"}]}`, "", 100_000, 0},
+		{`{"input":"decode \"PHOTO\""}`, "", 100_000, 0},
+		{`{"input":[{"data":"PHOTO and words"}]}`, "", 100_000, 0},
+	} {
+		w := httptest.NewRecorder()
+		r, err := readRequest(w, httptest.NewRequest(http.MethodPost, "/v1/responses", strings.NewReader(strings.ReplaceAll(c.request, "PHOTO", photo))))
+		if err != nil {
+			t.Fatal(err)
+		}
+		x := exchange{request: r, call: &call.Call{}}
+		x.respond(w, &response{Response: &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(c.response))}})
+		if got := x.call.Tokens; got.Input < c.input || got.Input > c.input+50 || got.Output != c.output || r.reservation().Input > 2*c.input+50 {
+			t.Errorf("%s: charged %+v, reserved %+v", c.request, got, r.reservation())
+		}
 	}
 }

@@ -178,13 +178,27 @@ func (x *exchange) attempt(m *resource) (*response, error) {
 			fmt.Sprintf("%s /%.100s is not an inference request; an administrator can allow it with config.%s on the connection",
 				x.Method, x.op.path, allPaths), nil)
 	}
+	if other := x.otherAdvisor(u.model); other != "" && u.connection.Config[allPaths] != "true" {
+		return nil, errs.E("", errs.Access,
+			fmt.Sprintf("the advisor tool names the model %.100q instead of %s; an administrator can allow it with config.%s on the connection",
+				other, u.model, allPaths), nil)
+	}
 	res, err := x.send(x.request, u, time.Duration(cmp.Or(m.Spec.Timeout, defaultTimeout))*time.Second)
 	if err == nil {
 		res.name = m.Name
 	} else if x.Context().Err() != nil && x.inference() { // the provider may have read the prompt
 		x.call.Tokens.Input = x.textSize() / bytesPerToken
+		x.chargeBackground()
 	}
 	return res, err
+}
+
+// chargeBackground counts all that a background response may generate, because the
+// gateway will not see its usage.
+func (x *exchange) chargeBackground() {
+	if x.background() {
+		x.call.Tokens.Output = max(x.call.Tokens.Output, x.reservation().Output)
+	}
 }
 
 // send waits for the response's header for at most timeout.
@@ -254,6 +268,7 @@ func (x *exchange) respond(w http.ResponseWriter, res *response) {
 		var estimated bool
 		if x.call.Tokens, estimated = m.total(x.textSize(), err == nil); estimated {
 			x.call.Set("agentdrive.usage.estimated", "true")
+			x.chargeBackground()
 		}
 	} else if x.Method == http.MethodPost && !x.free() {
 		x.call.Tokens = m.reported

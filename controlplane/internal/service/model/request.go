@@ -21,7 +21,11 @@ const (
 	maxRequest = 32 << 20
 	// defaultOutput is reserved for a request that does not limit its output.
 	defaultOutput = 4096
-	maxCount      = 1 << 30 // keeps sums of untrusted numbers from overflowing
+	// backgroundOutput replaces it for a background response, which is meant for long work.
+	backgroundOutput = 32768
+	// mediaTokens is the estimate for an image, recording or document, whatever its size.
+	mediaTokens = 1600
+	maxCount    = 1 << 30 // keeps sums of untrusted numbers from overflowing
 )
 
 // operation is a request's path, split into an optional API version and the rest.
@@ -115,6 +119,9 @@ func (r *request) reservation() call.Tokens {
 	_ = json.Unmarshal(r.fields["generationConfig"], &gemini) // usually absent
 	limit := max(number(r.fields["max_tokens"]), number(r.fields["max_completion_tokens"]),
 		number(r.fields["max_output_tokens"]), number(gemini.MaxOutputTokens))
+	if r.background() {
+		limit = cmp.Or(limit, backgroundOutput)
+	}
 	t := call.Tokens{Input: r.textSize()/3 + 1, Output: min(cmp.Or(limit, defaultOutput)*max(number(r.fields["n"]), 1), maxCount)}
 	if strings.Contains(strings.ToLower(r.op.path), "embed") {
 		t.Output = 0
@@ -122,12 +129,51 @@ func (r *request) reservation() call.Tokens {
 	return t
 }
 
-// textSize leaves out uploads, whose size says little about their tokens.
+// background reports whether the provider goes on generating after the request has ended.
+func (r *request) background() bool {
+	return r.op.path == "responses" && string(r.fields["background"]) == "true"
+}
+
+// otherAdvisor returns a model other than model that Anthropic's advisor tool would consult, or "".
+func (r *request) otherAdvisor(model string) string {
+	var tools []struct{ Type, Model string }
+	_ = json.Unmarshal(r.fields["tools"], &tools) // the provider checks their form
+	for _, tool := range tools {
+		if strings.HasPrefix(tool.Type, "advisor") && tool.Model != "" && tool.Model != model {
+			return tool.Model
+		}
+	}
+	return ""
+}
+
+// textSize is the size of the request as text. The size of a file says little about its
+// tokens, so uploads are left out and a base64 string counts as at most mediaTokens.
 func (r *request) textSize() int64 {
 	if r.boundary != "" {
 		return 0
 	}
-	return int64(len(r.body))
+	size := len(r.body)
+	var key, colon []byte // the two parts before this one
+	for part := range bytes.SplitSeq(r.body, []byte(`"`)) {
+		if excess := len(part) - mediaTokens*bytesPerToken; excess > 0 && !slices.Contains(textFields, string(key)) && isBase64(part) {
+			size -= excess
+		}
+		key, colon = colon, part
+	}
+	return int64(size)
+}
+
+// textFields are read as text even if they hold base64.
+var textFields = []string{"content", "text", "input", "inputs", "prompt", "system", "instructions", "output"}
+
+var dataURL = regexp.MustCompile(`^data:[^,]{0,200};base64,`)
+
+// isBase64 takes the text between two quotes in JSON. Some encoders escape / and +. A
+// backslash at the end means that the quotes are inside a longer string.
+func isBase64(text []byte) bool {
+	const alphabet = `ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/-_=\`
+	text = text[len(dataURL.Find(text)):]
+	return len(bytes.TrimLeft(text, alphabet)) == 0 && !bytes.HasSuffix(text, []byte(`\`))
 }
 
 // encode returns the body for one upstream, naming its model whatever the client

@@ -23,6 +23,8 @@ type usage struct {
 	Output     float64 `json:"output_tokens"`
 	CacheWrite float64 `json:"cache_creation_input_tokens"`
 	CacheRead  float64 `json:"cache_read_input_tokens"`
+	// Anthropic lists every step here. The counts above leave out compaction and advisors.
+	Iterations []usage `json:"iterations"`
 	// Gemini.
 	PromptCount    float64 `json:"promptTokenCount"`
 	CandidateCount float64 `json:"candidatesTokenCount"`
@@ -45,6 +47,11 @@ func (u *usage) tokens() call.Tokens {
 	if input+output == 0 { // rerankers report only a total
 		input = total
 	}
+	var steps call.Tokens
+	for _, step := range u.Iterations {
+		steps = steps.Plus(step.tokens())
+	}
+	input, output = max(input, steps.Input), max(output, steps.Output)
 	// xAI and Gemini count reasoning only in the total.
 	return call.Tokens{Input: input, Output: max(output, total-input)}
 }
