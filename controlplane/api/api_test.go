@@ -125,7 +125,7 @@ func TestRequests(t *testing.T) {
 		{"unknown version", "GET", "/v0/toys", "", []string{"Blaxel-Version", "2020-01-01"}, 400, `"error":"invalid_api_version"`},
 		{"missing field", "POST", "/v0/toys", ``, nil, 400, `name`},
 		{
-			"rules", "POST", "/v0/toys", `{"name":"BIGCAR","color":"green","parts":[{"size":0}]}`, nil, 400,
+			"rules", "POST", "/v0/toys", `{"name":"BIGCAR","color":"green","parts":[{"size":-1}]}`, nil, 400,
 			`color: expected value to be one of \"red, blue\"; name: expected length <= 5; name: ` +
 				`expected string to be lower-case letters; parts[0].size: expected number >= 1`,
 		},

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/url"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -27,7 +28,8 @@ type bodyChecks struct {
 }
 
 // read returns a pointer to the type of the body.
-func (c bodyChecks) read(r *http.Request) (any, error) {
+func (c bodyChecks) read(req *Request) (any, error) {
+	r := req.HTTP
 	text, err := io.ReadAll(http.MaxBytesReader(nil, r.Body, maxBody))
 	var large *http.MaxBytesError
 	switch {
@@ -40,6 +42,7 @@ func (c bodyChecks) read(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	req.sent = text
 	value = c.clean(c.schema, value)
 	if c.strict {
 		if err := c.rejectUnknownFields(c.schema, "", value); err != nil {
@@ -83,7 +86,8 @@ func parse(contentType string, text []byte) (any, error) {
 }
 
 // clean drops what clients send back though it is not theirs to say: read-only
-// fields, and nulls, which mean the same as nothing.
+// fields, and the nulls and zero values that mean "not set". It corrects the letter
+// case of enumerations.
 func (c bodyChecks) clean(s *huma.Schema, value any) any {
 	for s != nil && s.Ref != "" {
 		s = c.registry.SchemaFromRef(s.Ref)
@@ -96,13 +100,17 @@ func (c bodyChecks) clean(s *huma.Schema, value any) any {
 		values, _ := s.AdditionalProperties.(*huma.Schema)
 		for k, v := range value {
 			field := s.Properties[k]
-			if v == nil || field != nil && field.ReadOnly {
+			if v == nil || field != nil && (field.ReadOnly || meansUnset(field, v) && !slices.Contains(s.Required, k)) {
 				delete(value, k)
 			} else if field != nil {
 				value[k] = c.clean(field, v)
 			} else {
 				value[k] = c.clean(values, v)
 			}
+		}
+	case string:
+		if s != nil {
+			return enumSpelling(s, value)
 		}
 	case []any:
 		if s != nil {

@@ -6,6 +6,7 @@ package api
 
 import (
 	"context"
+	"encoding/json"
 	"net/http"
 	"net/url"
 
@@ -86,6 +87,8 @@ type Request struct {
 	Header    http.Header   // of the answer
 	Base      string        // scheme and host under which the client reached us
 	HTTP      *http.Request // as it came; its body is consumed
+
+	sent json.RawMessage
 }
 
 // List is a part of a list, ready to be answered.

@@ -265,7 +265,7 @@ func (e *endpoint) read(req *Request) error {
 		return nil
 	}
 	var err error
-	req.Body, err = e.checks.read(req.HTTP)
+	req.Body, err = e.checks.read(req)
 	return err
 }
 

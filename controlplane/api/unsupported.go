@@ -102,7 +102,7 @@ var missingFields = []string{
 	"spec.repository", "spec.integrationConnections", "spec.revision.stickySessionTtl", "spec.runtime.ports", "spec.runtime.timeout",
 	"spec.fallbackPreviewId", "spec.subjectAlternativeNames", "spec.githubRunner", "spec.revision", "spec.runtime.diskPercent",
 	"spec.runtime.dockerConfig", "spec.sandbox", "spec.flavors", "spec.runtime.endpointName", "spec.maxTokens.ratioInputOverOutput",
-	"groupMappings", "hipaaInfo",
+	"groupMappings", "hipaaInfo", "runtime.sandbox",
 }
 
 // rejectUnknownFields fails for a field of a decoded JSON value that the
@@ -134,15 +134,30 @@ func (c bodyChecks) rejectUnknownFields(s *huma.Schema, parent string, value any
 				if err := c.rejectUnknownFields(s.Properties[known[i]], field+".", value[name]); err != nil {
 					return err
 				}
-			case isEmpty(value[name]), slices.Contains(informationalFields, field):
+			case asksNothing(field, value[name]), repeatsSpec(value, known, name):
 			case !slices.Contains(missingFields, field):
 				return invalid(fmt.Sprintf("unknown field %.120q; %s", field, strictjson.Suggest(name, known)))
-			case value[name] != false && value[name] != 0.0:
+			default:
 				return NotImplemented(field, "remove this field")
 			}
 		}
 	}
 	return nil
+}
+
+// asksNothing reports whether a field that the endpoint lacks can be ignored. False and 0
+// count only for fields of the protocol: a misspelled "enabled": false must be refused.
+func asksNothing(field string, value any) bool {
+	if isEmpty(value) || slices.Contains(informationalFields, field) || slices.Contains(missingFields, field) && IsZero(value) {
+		return true
+	}
+	fields, isObject := value.(map[string]any)
+	for name, v := range fields {
+		if !asksNothing(fmt.Sprintf("%.120s.%s", field, name), v) {
+			return false
+		}
+	}
+	return isObject
 }
 
 func isEmpty(value any) bool {

@@ -83,6 +83,8 @@ func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (d
 	}
 	if upload.Requested(req) { // see withSourceTriggers
 		in.Spec.Triggers = slices.DeleteFunc(in.Spec.Triggers, func(t JobTrigger) bool { return t.is(driveTrigger) && t.Configuration.Drive == "" })
+	} else if deploy.PrintedByCLI(req) {
+		in.Spec.restoreUnprinted(active(r))
 	}
 	if d.Template, err = s.parseTemplate(r, in.Spec); err == nil {
 		err = s.checkWatchedDrives(ctx, r.Workspace, d.Template.Triggers)
@@ -237,7 +239,7 @@ func (s *Service) render(req *api.Request, r *resource) Job {
 		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta), Status: status(r), Events: object.Events(r.Events),
 		Spec: JobSpec{
 			Enabled: new(!r.Spec.Disabled), Region: r.Spec.Region, Volumes: workload.RenderVolumes(t.Volumes),
-			Drives: t.Drives, Triggers: t.Triggers, Policies: r.Spec.Policies,
+			Drives: t.Drives, Triggers: renderTriggers(t.Triggers), Policies: r.Spec.Policies,
 			Runtime: JobRuntime{
 				Image: t.Image, Memory: t.Memory, Timeout: t.Timeout, MaxRetries: t.MaxRetries,
 				MaxConcurrentTasks: t.Concurrency, Generation: "mk3",

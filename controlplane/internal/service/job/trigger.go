@@ -44,7 +44,7 @@ func (t JobTrigger) enabled(r *resource) bool {
 func checkTriggers(triggers []JobTrigger) error {
 	for _, t := range triggers {
 		switch c := t.Configuration; {
-		case t.is(driveTrigger) && (c.Drive == "" || c.Schedule != "" || c.Tasks != nil):
+		case t.is(driveTrigger) && (c.Drive == "" || c.Schedule != "" || len(c.Tasks) > 0):
 			return invalid("a drive trigger needs configuration.drive, and takes neither schedule nor tasks")
 		case t.is(driveTrigger):
 		case !t.is(cronTrigger):

@@ -167,6 +167,7 @@ func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 		}},
 		Status: publicStatus(r), Events: object.Events(r.Events),
 	}
+	out.Spec.Enabled = new(true) // bl sends a missing one back as false
 	if len(r.Spec.Policies) > 0 || r.Spec.Retention != "" {
 		out.Spec.Lifecycle = &Lifecycle{ExpirationPolicies: r.Spec.Policies, TerminatedRetention: r.Spec.Retention}
 	}

@@ -175,8 +175,10 @@ func status(r *resource) string {
 func (s *Service) render(req *api.Request, r *resource) Deployment {
 	route := current(r)
 	rev := r.Spec.revision(route.Active)
+	meta := r.Meta
+	meta.Labels = rev.Labels
 	out := Deployment{
-		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta), Status: status(r), Events: object.Events(r.Events),
+		Metadata: object.MetadataOf(r.Workspace, r.Name, meta), Status: status(r), Events: object.Events(r.Events),
 		Spec: DeploymentSpec{
 			Enabled: new(!r.Spec.Disabled), Public: &route.Public, Region: r.Spec.Region, Volumes: workload.RenderVolumes(rev.Volumes), Drives: rev.Drives,
 			Runtime:  DeploymentRuntime{Image: rev.Image, Memory: rev.Memory, MinScale: &rev.MinScale, MaxScale: &rev.MaxScale, Generation: "mk3"},
@@ -185,7 +187,6 @@ func (s *Service) render(req *api.Request, r *resource) Deployment {
 		},
 	}
 	out.Metadata.URL = s.Gateway(req.Base) + "/" + r.Workspace + "/" + s.identity(r).Place()
-	out.Metadata.Labels = rev.Labels
 	if s.Kind == "function" {
 		out.Spec.Runtime.Transport = "http-stream"
 	}

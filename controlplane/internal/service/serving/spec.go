@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/internal/deploy"
 	"agentdrive/controlplane/internal/upload"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
@@ -97,7 +98,7 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 		rev.ID, rev.CreatedAt, rev.CreatedBy = kernel.NewUID()[:8], time.Now().UTC(), r.Meta.UpdatedBy
 		r.Spec.Revisions = append(r.Spec.Revisions, rev)
 	}
-	if route, err = nextRouting(route, in.Spec.Revision, rev.ID); err != nil {
+	if route, err = nextRouting(route, revisionConfig(req), rev.ID); err != nil {
 		return err
 	}
 	route.Public = *cmp.Or(in.Spec.Public, &route.Public)
@@ -197,14 +198,26 @@ func (s *Service) setEnvs(workspace string, rev *revision, envs []manifest.Varia
 	return nil
 }
 
+// revisionConfig returns spec.revision. A traffic of 0 asks for a canary without traffic,
+// unless the client fills in zero values.
+func revisionConfig(req *api.Request) RevisionConfig {
+	in := req.Body.(*Deployment).Spec.Revision
+	filled := deploy.PrintedByCLI(req) || string(req.Sent("spec.revision.canaryPercent")) == "0"
+	if filled && in.Traffic != nil && *in.Traffic == 0 {
+		in.Traffic = nil
+	}
+	return in
+}
+
 // nextRouting applies spec.revision. created is the ID of the request's new revision, or "".
 func nextRouting(route routing, in RevisionConfig, created string) (routing, error) {
-	partial := in.Traffic != nil && *in.Traffic < 100
+	possible := created != "" && route.Active != ""
+	partial := in.Traffic != nil && *in.Traffic < 100 && (*in.Traffic > 0 || possible)
 	switch {
-	case partial && (created == "" || route.Active == ""):
+	case partial && !possible:
 		return route, invalid("spec.revision.traffic needs a new revision and an active one; otherwise use canary and canaryPercent")
-	case created != "" && route.Active != "" && (in.Active != "" && in.Active != route.Active || in.Canary != "" && in.Canary != route.Canary):
-		return route, invalid("this request both creates a revision and selects another in spec.revision; do one at a time")
+	case possible && (in.Active != "" && in.Active != route.Active || in.Canary != "" && in.Canary != route.Canary):
+		return route, invalid("this request both creates a revision and selects another in spec.revision; remove spec.revision, or do one at a time")
 	case partial:
 		route.Canary, route.Percent = created, *in.Traffic
 	case created != "":

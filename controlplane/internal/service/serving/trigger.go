@@ -153,7 +153,10 @@ func (s *Service) callbackSecret(workspace string, c TriggerConfig) (string, err
 }
 
 func renderTriggers(req *api.Request, d desired) []Trigger {
-	list := d.triggers()
+	list := slices.Clone(d.triggers())
+	for i, t := range list {
+		list[i].Enabled = new(!t.disabled()) // bl sends a missing one back as false
+	}
 	if d.Trigger.Configuration.CallbackSecret == "" {
 		return list
 	}
