@@ -11,10 +11,12 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/cache"
 	"agentdrive/fuseclient/internal/diskcache"
+	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
+	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	"agentdrive/replication/blockio"
@@ -91,6 +93,17 @@ func NewLink(cfg LinkConfig) (*Link, error) {
 	l := &Link{cfg: cfg, client: mc, disk: disk, lock: make(chan struct{}, 1)}
 	l.lock <- struct{}{}
 	return l, nil
+}
+
+// Feed returns the changes below a path of the drive that token is for.
+func (l *Link) Feed(token, path string) kernel.Feed {
+	return func(ctx context.Context) (func(context.Context) ([]meta.Change, error), error) {
+		claims, _, err := capability.Parse(token)
+		if err != nil {
+			return nil, err
+		}
+		return l.client.FollowCall(ctx, meta.FeedCall{Group: claims.Group, Drive: claims.Drive, Path: path, Recursive: true, Token: token})
+	}
 }
 
 // getDataPath returns the link's dataPath. The first call waits for the cluster

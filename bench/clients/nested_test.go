@@ -23,6 +23,7 @@ func nested(t *testing.T, c *cluster.Cluster) {
 		do(t, c, "drive", "create", name)
 	}
 	do(t, c, "sandbox", "create", "nest", "--memory", "512", "--drive", "nest-b="+inner, "--drive", "nest-a="+outer)
+	wantReload := startWatcher(t, c)
 	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	var box resource
 	b.ask("GET", b.env["BL_API_URL"]+"/sandboxes/nest", "", &box)
@@ -48,6 +49,7 @@ func nested(t *testing.T, c *cluster.Cluster) {
 	if got := do(t, c, "sandbox", "exec", "nest", look); got != want {
 		t.Fatalf("after a new daemon took over: %q", got)
 	}
+	wantReload()
 	var history struct{ Events []struct{ Message string } }
 	b.ask("GET", b.env["BL_API_URL"]+"/sandboxes/nest", "", &history)
 	if len(history.Events) == 0 || strings.Contains(fmt.Sprint(history.Events), "writes are lost") {
@@ -103,5 +105,26 @@ func survivesMountDaemon(t *testing.T, c *cluster.Cluster, daemon int, dir strin
 	do(t, c, "sandbox", "exec", "nest", "touch /continue")
 	if r := <-result; r.Code != 0 || r.Stdout != dir+"\nbefore\nafter\n" {
 		t.Errorf("after the daemon was replaced: %v", r)
+	}
+}
+
+// startWatcher runs a file watcher in one sandbox. check edits the file in another, until
+// the watcher has noticed.
+func startWatcher(t *testing.T, c *cluster.Cluster) (check func()) {
+	do(t, c, "drive", "create", "site")
+	if strings.Contains(c.Run("sandbox", "exec", "nest", "dmesg").Stdout, "gVisor") {
+		refuses(t, c, "gVisor", "sandbox", "create", "watcher", "--memory", "256", "--drive", "site=/site", "--inotify")
+		return func() { do(t, c, "sandbox", "delete", "watcher") }
+	}
+	do(t, c, "sandbox", "create", "watcher", "--memory", "256", "--drive", "site=/site", "--inotify", "--acl")
+	do(t, c, "sandbox", "create", "editor", "--memory", "256", "--drive", "site=/site")
+	do(t, c, "sandbox", "exec", "watcher", `setsid node -e 'fs.watch("/site", (_, name) => console.log(name))' </dev/null >/events 2>&1 &`)
+	return func() {
+		c.Eventually("an event for another sandbox's edit", func() bool {
+			do(t, c, "sandbox", "exec", "editor", "echo edit >>/site/page.js")
+			return strings.Contains(do(t, c, "sandbox", "exec", "watcher", "cat /events"), "page.js")
+		})
+		do(t, c, "sandbox", "delete", "watcher")
+		do(t, c, "sandbox", "delete", "editor")
 	}
 }

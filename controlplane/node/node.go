@@ -145,6 +145,8 @@ type DriveMount struct {
 	// UID and GID own, inside the sandbox, what belongs to root on the drive;
 	// nil: 0.
 	UID, GID *uint32
+	// ACL enables POSIX ACLs, and Inotify events for the changes of other mounts.
+	ACL, Inotify bool `json:",omitempty"`
 }
 
 // Drives mounts drives into running sandboxes.

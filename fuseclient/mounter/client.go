@@ -3,6 +3,7 @@ package mounter
 import (
 	"context"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"agentdrive/internal/daemon"
@@ -41,6 +42,9 @@ func (c *Client) Ensure(ctx context.Context, r Request) (existed bool, err error
 			return false, err
 		}
 		err := c.call(ctx, "mount", r, &existed)
+		if err == nil && (r.ACL || r.Inotify) {
+			return existed, c.checkOptions(ctx, r, existed)
+		}
 		if err == nil || again {
 			return existed, err
 		}
@@ -49,6 +53,18 @@ func (c *Client) Ensure(ctx context.Context, r Request) (existed bool, err error
 		}
 		// It died meanwhile.
 	}
+}
+
+// checkOptions undoes a new mount if the daemon is too old to know its options.
+func (c *Client) checkOptions(ctx context.Context, r Request, existed bool) error {
+	all, err := c.List(ctx)
+	if err != nil || slices.ContainsFunc(all, func(s Status) bool { return s.Mount == r.Mount }) {
+		return err
+	}
+	if !existed {
+		err = c.Unmount(ctx, r.Sandbox, r.PID, r.At)
+	}
+	return errs.E("drive.mount", errs.Version, "this host's mount daemon is too old for acl and inotify", err).WithHint("restart it with the new version")
 }
 
 // PID returns the daemon's process ID, or 0 if none is running.

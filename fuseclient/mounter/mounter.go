@@ -29,6 +29,9 @@ type Mount struct {
 	// UID and GID are shown as the owner of files that root owns on the drive.
 	UID uint32 `json:"uid"`
 	GID uint32 `json:"gid"`
+	// ACL enables POSIX ACLs, and Inotify events for the changes of other mounts.
+	ACL     bool `json:"acl,omitempty"`
+	Inotify bool `json:"inotify,omitempty"`
 }
 
 // Request asks for a Mount.

@@ -28,6 +28,7 @@ type mount struct {
 	tree   *kernel.Detached
 	closed chan struct{} // closed when the session has ended
 	scope  *keeper.Scope
+	events *eventSource // nil without Inotify
 
 	lossReported bool // guarded by the sandbox's lock
 }
@@ -110,7 +111,8 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 		return false, errors.Join(err, m.discard())
 	}
 	go d.closeWhenUnmounted(b, m)
-	if replaces != "" {
+	err = d.followChanges(m)
+	if err == nil && replaces != "" {
 		// This is needed only when a mount is replaced. The programs of a new
 		// sandbox wait until all its paths are mounted.
 		err = d.blockInnerPaths(ctx, b, space, m, r.Inside)
@@ -128,6 +130,9 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 // open opens the session and creates its detached mount.
 func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *mount, err error) {
 	m := &mount{Mount: r.Mount, space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text())}
+	if r.Inotify {
+		m.events = &eventSource{r.PID, r.Token}
+	}
 	defer func() {
 		if err != nil {
 			m.scope.Drop("")
@@ -143,6 +148,19 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 	return m, nil
 }
 
+// eventSource is what a daemon needs to raise inotify events on a mount.
+type eventSource struct {
+	PID   int // of the sandbox's first process
+	Token string
+}
+
+func (d *server) followChanges(m *mount) error {
+	if m.events == nil {
+		return nil
+	}
+	return m.tree.FollowChanges(d.flushCtx, fmt.Sprintf("/proc/%d/root", m.events.PID), m.At, d.link.Feed(m.events.Token, m.Path))
+}
+
 func (d *server) clientConfig(m *mount, token string) fuseclient.Config {
 	return fuseclient.Config{
 		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, Dir: m.label(), Meter: d.meter,
@@ -154,7 +172,7 @@ func (d *server) kernelConfig(m *mount) kernel.Config {
 	return kernel.Config{
 		Dir: m.label(), Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
 		RootUID: m.UID, RootGID: m.GID, Logger: d.cfg.Log.With("sandbox", m.Sandbox), Metrics: d.cfg.Metrics,
-		Locks: true, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
+		Locks: true, ACL: m.ACL, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
 	}
 }
 

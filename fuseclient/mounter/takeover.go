@@ -21,10 +21,11 @@ type savedMount struct {
 	Mount   Mount
 	Space   uint64
 	Leaving bool
+	Events  *eventSource
 }
 
 func (d *server) save(m *mount, leaving bool) {
-	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving}); err != nil {
+	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.events}); err != nil {
 		d.cfg.Log.Error("cannot record a mount for the next daemon", "mount", m.label(), "err", err)
 	}
 }
@@ -46,7 +47,7 @@ func (d *server) takeOver(ctx context.Context) error {
 			scope.Drop("")
 			continue
 		}
-		m := &mount{Mount: s.Mount, space: s.Space, closed: make(chan struct{}), scope: scope}
+		m := &mount{Mount: s.Mount, space: s.Space, closed: make(chan struct{}), scope: scope, events: s.Events}
 		all, leaving[m] = append(all, m), s.Leaving
 	}
 	if err := forEachMount(all, func(m *mount) error { return d.resume(ctx, m) }); err != nil {
@@ -78,6 +79,7 @@ func (d *server) takeOver(ctx context.Context) error {
 			b.nested[h.Label()] = &nestedPoint{outer: m, hold: h, m: b.mounts[h.Label()]}
 		}
 		go d.closeWhenUnmounted(b, m)
+		go d.followChanges(m) // logs and retries its failures
 	}
 	return nil
 }

@@ -39,6 +39,7 @@ var appliesTo = map[string]string{
 	"triggers.configuration.callbackUrl": servers, "triggers.configuration.retry": servers, "triggers.configuration.timeout": servers,
 	"triggers.configuration.path": servers, "triggers.configuration.authenticationType": servers,
 	"drives.name": programs, "drives.mountPath": programs, "drives.drivePath": programs, "drives.readOnly": programs,
+	"drives.acl": programs, "drives.inotify": programs,
 
 	"runtime.timeout": Job, "runtime.maxRetries": Job, "runtime.maxConcurrentTasks": Job,
 	"triggers.configuration.schedule": Job, "triggers.configuration.tasks": Job,

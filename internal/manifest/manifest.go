@@ -124,6 +124,8 @@ type Drive struct {
 	MountPath string `json:"mountPath"`
 	DrivePath string `json:"drivePath,omitempty"`
 	ReadOnly  bool   `json:"readOnly,omitempty"`
+	ACL       bool   `json:"acl,omitempty"`
+	Inotify   bool   `json:"inotify,omitempty"`
 }
 
 // Valid reports whether d has a name and an absolute mount path.

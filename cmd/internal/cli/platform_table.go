@@ -154,6 +154,8 @@ func sandboxCommands(in *Input) []*Command {
 					Name: "drive", Short: "d", To: pairsVar(&o.drive, "DRIVE[/PATH]=DIR"), Value: "DRIVE[/PATH]=DIR", NoEnv: true,
 					Help: "mount a drive or subtree at DIR in the sandbox (repeatable)",
 				},
+				{Name: "acl", To: boolVar(&o.acl), NoEnv: true, Help: "store and enforce POSIX ACLs on these drives"},
+				{Name: "inotify", To: boolVar(&o.inotify), NoEnv: true, Help: "raise inotify events when other mounts change these drives"},
 				{
 					Name: "volume", To: pairsVar(&o.volume, "NAME=DIR[:ro]"), Value: "NAME=DIR[:ro]",
 					NoEnv: true, Help: "attach a volume at DIR in the sandbox (repeatable)",

@@ -57,6 +57,7 @@ type sandboxOptions struct {
 	memory, storage           int
 	env, label, drive, volume pairs
 	ifNotExists, noStdin      bool
+	acl, inotify              bool
 }
 
 func (s *sandbox) info() sandboxInfo {
@@ -96,6 +97,9 @@ func (o *sandboxOptions) runSandboxCreate(ctx context.Context, a *App, in *Input
 	}
 	want.Spec.Region, want.Spec.Volumes = o.region, o.volumeMounts()
 	mounts := o.driveMounts()
+	if len(mounts) == 0 && (o.acl || o.inotify) {
+		return usage("--acl and --inotify need --drive")
+	}
 	path := "/sandboxes"
 	if o.ifNotExists {
 		path += "?createIfNotExist=true"
@@ -140,7 +144,7 @@ func (o *sandboxOptions) driveMounts() []plane.DriveMount {
 	var out []plane.DriveMount
 	for _, d := range o.drive { // one drive may be mounted twice
 		drive, subtree, _ := strings.Cut(d.name, "/")
-		out = append(out, plane.DriveMount{Drive: drive, Path: "/" + subtree, Dir: d.value})
+		out = append(out, plane.DriveMount{Drive: drive, Path: "/" + subtree, Dir: d.value, ACL: o.acl, Inotify: o.inotify})
 	}
 	clean := func(m plane.DriveMount) string { return path.Clean("/" + m.Dir) }
 	slices.SortFunc(out, func(x, y plane.DriveMount) int { return strings.Compare(clean(x), clean(y)) })

@@ -67,7 +67,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	var following context.Context
 	following, f.stopEvents = context.WithCancel(context.Background())
 	if c.Inotify {
-		if err := raiseEvents(following, c, m, log); err != nil && client.Inherited() {
+		if err := raiseEvents(following, c, m); err != nil && client.Inherited() {
 			log.Error("cannot raise inotify events", "err", err)
 		} else if err != nil {
 			return nil, errors.Join(err, f.Close())

@@ -30,7 +30,9 @@ func (h *Host) Start(ctx context.Context, s Spec) error {
 	}
 	parentsFirst := func(a, b manifest.Drive) int { return strings.Compare(a.MountPath, b.MountPath) }
 	for _, d := range slices.SortedFunc(slices.Values(s.Drives), parentsFirst) {
-		body, err := json.Marshal(map[string]any{"driveName": d.Name, "mountPath": d.MountPath, "drivePath": d.DrivePath, "readOnly": d.ReadOnly})
+		body, err := json.Marshal(map[string]any{
+			"driveName": d.Name, "mountPath": d.MountPath, "drivePath": d.DrivePath, "readOnly": d.ReadOnly, "acl": d.ACL, "inotify": d.Inotify,
+		})
 		if err == nil {
 			err = h.call(ctx, s.ID, http.MethodPost, "/drives/mount", body, &response{})
 		}

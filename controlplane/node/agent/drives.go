@@ -38,6 +38,8 @@ type mountRequest struct {
 	ReadOnly  bool   `json:"readOnly"`
 	UIDMap    string `json:"uidMap"`
 	GIDMap    string `json:"gidMap"`
+	ACL       bool   `json:"acl,omitempty"`
+	Inotify   bool   `json:"inotify,omitempty"`
 }
 
 // mountReply echoes the request.
@@ -87,6 +89,12 @@ func (a *Agent) postMount(id string, w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		fail(w, http.StatusBadRequest, err.Error())
 		return
+	}
+	if finder, ok := a.runtime.(node.Finder); ok && (m.ACL || m.Inotify) {
+		if st, _ := finder.Find(id); st.Isolation == node.IsolationGVisor { // Mount reports an unknown sandbox
+			fail(w, http.StatusBadRequest, "acl and inotify do not work under gVisor, which has its own kernel; mount without them")
+			return
+		}
 	}
 	// Clients do not ask again: it is done even if they go away.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), mountLimit)
@@ -143,7 +151,7 @@ func (q *mountRequest) mount() (m node.DriveMount, err error) {
 			return m, bad("%s %q must not contain a zero byte", name, p)
 		}
 	}
-	m = node.DriveMount{Drive: q.DriveName, DrivePath: path.Clean(q.DrivePath), MountPath: path.Clean(q.MountPath)}
+	m = node.DriveMount{Drive: q.DriveName, DrivePath: path.Clean(q.DrivePath), MountPath: path.Clean(q.MountPath), ACL: q.ACL, Inotify: q.Inotify}
 	if q.ReadOnly {
 		m.Mode = meta.ReadOnly
 	}
@@ -244,7 +252,7 @@ func (a *Agent) getMounts(id string, w http.ResponseWriter, r *http.Request) {
 	for _, m := range all {
 		out.Mounts = append(out.Mounts, mountRequest{
 			DriveName: m.Drive, MountPath: m.MountPath, DrivePath: m.DrivePath, ReadOnly: m.Mode == meta.ReadOnly,
-			UIDMap: formatOwnerID(m.UID), GIDMap: formatOwnerID(m.GID),
+			UIDMap: formatOwnerID(m.UID), GIDMap: formatOwnerID(m.GID), ACL: m.ACL, Inotify: m.Inotify,
 		})
 	}
 	reply(w, http.StatusOK, out)

@@ -1,0 +1,54 @@
+package mounter_test
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/fuseclient/nsmount/nstest"
+)
+
+func TestACLAndInotify(t *testing.T) {
+	a, b := nstest.Start(t), nstest.Start(t)
+	c := newCluster(t)
+	d := c.daemon("idmap")
+	r := c.request(a, "a", "demo", "/src", "/mnt/src")
+	r.ACL, r.Inotify = true, true
+	if err := c.daemon("inside").Mount(within(t), r); !strings.Contains(fmt.Sprint(err), "Linux 6.12") {
+		t.Errorf("without id-mapped mounts: %v", err)
+	}
+	mustMount(t, d, r)
+	mustMount(t, d, c.request(b, "b", "demo", "/", "/mnt/all"))
+
+	fd, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
+	if err != nil {
+		t.Fatal(err)
+	}
+	events := os.NewFile(uintptr(fd), "inotify")
+	defer events.Close()
+	if _, err := unix.InotifyAddWatch(fd, fmt.Sprintf("/proc/%d/root/mnt/src", a.PID()), unix.IN_MODIFY); err != nil {
+		t.Fatal(err)
+	}
+	b.Must("echo new >/mnt/all/src/page.js")
+	_ = events.SetDeadline(time.Now().Add(time.Minute)) // bounds a failure
+	for event := make([]byte, 4096); !strings.Contains(string(event), "page.js"); {
+		if _, err := events.Read(event); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	if got := a.Must("setfacl -d -m u:1234:r /mnt/src; touch /mnt/src/f; getfacl -pn /mnt/src/f"); !strings.Contains(got, "user:1234:r--") {
+		t.Errorf("the inherited ACL: %s", got)
+	}
+	if _, code := b.Run("setfacl -m u:1234:r /mnt/all/src/page.js"); code == 0 {
+		t.Error("a mount without the option has set an ACL")
+	}
+	a.End()
+	if err := d.Release(within(t), "a", a.PID()); err != nil {
+		t.Errorf("the mount outlives its sandbox: %v", err)
+	}
+}
