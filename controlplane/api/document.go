@@ -47,6 +47,10 @@ func document(version string, s *schemas, endpoints []*endpoint) ([]byte, error)
 				"default":                   {Description: "Error", Content: jsonOf(failed)},
 			},
 		}
+		if _, empty := e.Reply.(NoContent); empty {
+			delete(op.Responses, strconv.Itoa(http.StatusOK))
+			op.Responses[strconv.Itoa(http.StatusNoContent)] = &huma.Response{Description: "Done"}
+		}
 		if e.Access != Public {
 			op.Security = []map[string][]string{{"bearer": {}}, {"header": {}}}
 		}

@@ -44,6 +44,9 @@ type Route struct {
 // HTML is a Reply that is a page for a browser.
 type HTML string
 
+// NoContent is a Reply with status 204 and no body.
+type NoContent struct{}
+
 // Access says who may use a route.
 type Access int
 

@@ -130,6 +130,10 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *endpoint, para
 		p := problemOf(err)
 		status = p.Status
 		p.write(w)
+	} else if _, empty := e.Reply.(NoContent); empty {
+		status = http.StatusNoContent
+		w.Header().Del("Content-Type")
+		w.WriteHeader(status)
 	} else {
 		write(w, status, answer)
 	}

@@ -15,7 +15,9 @@ type ConsoleStorage = console.Storage
 func (p *Platform) consoleService() api.Service {
 	return &console.Service{
 		Storage: p.Console, OperatorWorkspace: p.Workspace, Version: p.Version, FindDrive: p.drives.Find,
-		ReadToken: func(d meta.DriveInfo) (string, error) { return p.Tokens.Issue(d, "/", meta.ReadOnly, "console") },
+		Token: func(d meta.DriveInfo, mode meta.MountMode) (string, error) {
+			return p.Tokens.Issue(d, "/", mode, "console")
+		},
 		Workloads: func(ctx context.Context, workspace string) (map[string]console.Workload, error) {
 			running, err := workloads{p}.Running(ctx, workspace)
 			byID := map[string]console.Workload{}

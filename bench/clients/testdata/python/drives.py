@@ -1,4 +1,5 @@
-from blaxel.core import SandboxInstance
+from blaxel.core import SandboxInstance, client
+from blaxel.core.client.api.drives import delete_drive_folder
 from blaxel.core.drive import DriveInstance
 from cases import equal, refused, until
 
@@ -65,6 +66,17 @@ def drives(one):
         why = await refused(one["blue"].drives.mount("py-ruled", "/mnt/ruled"), "a mount that no rule allows")
         assert any(w in why for w in ("timeout", "denied", "Permission")), why
 
+    async def delete_folder():
+        fill = "mkdir -p old/a/b; seq -f old/a/%g 600 | xargs touch; ln -s ../projects old/link; chmod 0 old/a/b"
+        equal(await shell(one["red"], f"cd /mnt/data; {fill}"), "0", "filling")
+        refusals = ["/", "", "old/../projects", "kept.txt", "old/link", "old/link/alpha"]
+        for path, status in [(p, 400) for p in refusals] + [("old/", 204), ("/old", 204), ("/no/such", 204)]:
+            reply = await delete_drive_folder.asyncio_detailed("py-work", client=client, path=path)
+            equal(reply.status_code, status, f"{path} {reply.content}")
+        equal((await delete_drive_folder.asyncio_detailed("none", client=client, path="a")).status_code, 404, "no drive")
+        left = await shell(one["red"], "cd /mnt/data; echo * projects/*/*")
+        equal(left, "0 kept.txt projects projects/alpha/plan.txt", "what is left")
+
     async def unmount():
         await one["red"].drives.unmount("/mnt/data")
         assert "/mnt/data" not in [m.mount_path for m in await one["red"].drives.list()]
@@ -106,6 +118,7 @@ def drives(one):
         ("drive/list", list_all),
         ("drive/read-only", read_only),
         ("drive/permissions", permissions),
+        ("drive/delete-folder", delete_folder),
         ("drive/unmount", unmount),
         ("drive/full-example", full_example),
         ("drive/outlives-sandbox", outlives),

@@ -140,7 +140,7 @@ func (s *Service) listFiles(ctx context.Context, req *api.Request) (any, error) 
 }
 
 // describeAll omits the names that were removed since they were listed.
-func (r reader) describeAll(ctx context.Context, dir meta.Ino, names []string) ([]Entry, error) {
+func (r driveSession) describeAll(ctx context.Context, dir meta.Ino, names []string) ([]Entry, error) {
 	entries := make([]Entry, len(names))
 	var lookups errgroup.Group
 	lookups.SetLimit(16)
@@ -156,7 +156,7 @@ func (r reader) describeAll(ctx context.Context, dir meta.Ino, names []string) (
 	return slices.DeleteFunc(entries, func(e Entry) bool { return e.Name == "" }), err
 }
 
-func (r reader) describe(ctx context.Context, dir meta.Ino, name string) (Entry, error) {
+func (r driveSession) describe(ctx context.Context, dir meta.Ino, name string) (Entry, error) {
 	a, err := r.lookup(ctx, dir, name)
 	if err != nil {
 		return Entry{}, err

@@ -33,8 +33,8 @@ type Service struct {
 	OperatorWorkspace string
 	Version           string
 	FindDrive         func(ctx context.Context, workspace, name string) (meta.DriveInfo, error)
-	// ReadToken returns a read-only capability for a whole drive.
-	ReadToken func(meta.DriveInfo) (string, error)
+	// Token returns a capability for a whole drive.
+	Token func(meta.DriveInfo, meta.MountMode) (string, error)
 	// Workloads returns the running workloads of a workspace by instance ID.
 	Workloads func(ctx context.Context, workspace string) (map[string]Workload, error)
 
@@ -84,7 +84,10 @@ func (s *Service) Routes() []api.Route {
 		}
 		routes = append(routes, r)
 	}
-	return routes
+	return append(routes, api.Route{
+		Method: http.MethodDelete, Path: "/drives/{driveName}/folders", ID: "DeleteDriveFolder",
+		Doc: "Delete a directory and its contents. It is not atomic, and safe to repeat.", Reply: api.NoContent{}, Do: s.deleteFolder, Query: []api.Param{path},
+	})
 }
 
 func (s *Service) isOperator(p identity.Principal) bool {

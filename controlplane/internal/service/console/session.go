@@ -18,45 +18,50 @@ import (
 // browserSession is the mount point that the file browser's sessions report.
 const browserSession = "(console)"
 
-// reader is a read-only session that lasts for one request, so that an open
-// browser tab holds no leases.
-type reader struct{ *fuseclient.Client }
+// driveSession lasts for one request, so that an open browser tab holds no leases.
+type driveSession struct{ *fuseclient.Client }
 
-// openPath resolves the request's path. The caller closes the reader unless there is an error.
-func (s *Service) openPath(ctx context.Context, req *api.Request) (reader, meta.Attr, error) {
-	name := req.Query.Get("path")
+// openDrive also returns the request's clean path. The caller closes the session unless
+// there is an error.
+func (s *Service) openDrive(ctx context.Context, req *api.Request, mode meta.MountMode) (r driveSession, name string, err error) {
+	name = req.Query.Get("path")
 	if len(name) > meta.MaxPath || strings.Contains(name, "\x00") {
-		return reader{}, meta.Attr{}, errs.E("", errs.Invalid, "path must have at most 4096 bytes and no NUL", nil)
+		return r, "", errs.E("", errs.Invalid, "path must have at most 4096 bytes and no NUL", nil)
 	}
 	d, err := s.FindDrive(ctx, req.Workspace, req.Path["driveName"])
 	if err != nil {
-		return reader{}, meta.Attr{}, err
+		return r, "", err
 	}
-	token, err := s.ReadToken(d)
+	token, err := s.Token(d, mode)
 	if err != nil {
-		return reader{}, meta.Attr{}, err
+		return r, "", err
 	}
-	client, err := fuseclient.Open(ctx, fuseclient.Config{
-		Link: s.Storage.Link, Token: token, Drive: d.Name, Mode: meta.ReadOnly, Dir: browserSession, NoRing: true, Log: slog.New(slog.DiscardHandler),
+	r.Client, err = fuseclient.Open(ctx, fuseclient.Config{
+		Link: s.Storage.Link, Token: token, Drive: d.Name, Mode: mode, Dir: browserSession, NoRing: true, Log: slog.New(slog.DiscardHandler),
 	})
+	return r, path.Clean("/" + name), err
+}
+
+// openPath is openDrive for reading, and resolves the path.
+func (s *Service) openPath(ctx context.Context, req *api.Request) (driveSession, meta.Attr, error) {
+	r, name, err := s.openDrive(ctx, req, meta.ReadOnly)
 	if err != nil {
-		return reader{}, meta.Attr{}, err
+		return r, meta.Attr{}, err
 	}
-	r := reader{client}
-	attr, err := r.resolve(ctx, path.Clean("/"+name))
+	attr, err := r.resolve(ctx, name)
 	if err != nil {
 		r.close()
 	}
 	return r, attr, err
 }
 
-func (r reader) close() {
+func (r driveSession) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	_ = r.Close(ctx) // nothing was written, and the session expires otherwise
+	_ = r.Close(ctx) // writers sync first, and the session expires otherwise
 }
 
-func (r reader) resolve(ctx context.Context, name string) (attr meta.Attr, err error) {
+func (r driveSession) resolve(ctx context.Context, name string) (attr meta.Attr, err error) {
 	attr = r.Root()
 	for part := range strings.FieldsFuncSeq(name, func(c rune) bool { return c == '/' }) {
 		if !attr.IsDir() {
@@ -71,7 +76,7 @@ func (r reader) resolve(ctx context.Context, name string) (attr meta.Attr, err e
 	return attr, nil
 }
 
-func (r reader) lookup(ctx context.Context, dir meta.Ino, name string) (meta.Attr, error) {
+func (r driveSession) lookup(ctx context.Context, dir meta.Ino, name string) (meta.Attr, error) {
 	entry, err := call[*meta.EntryResult](ctx, r, &meta.Lookup{Parent: dir, Name: name})
 	if err != nil {
 		return meta.Attr{}, err
@@ -79,7 +84,7 @@ func (r reader) lookup(ctx context.Context, dir meta.Ino, name string) (meta.Att
 	return entry.Attr, nil
 }
 
-func call[T meta.Result](ctx context.Context, r reader, op meta.Op) (T, error) {
+func call[T meta.Result](ctx context.Context, r driveSession, op meta.Op) (T, error) {
 	answer := r.Do(kernel.NewCall(ctx.Done(), 0), op)
 	result, ok := answer.Result.(T)
 	switch {
