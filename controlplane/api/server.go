@@ -227,7 +227,7 @@ func (s *Server) identify(req *Request, access Access) error {
 	if err != nil {
 		return err
 	}
-	if access != Workload && who.Role == identity.RoleWorkload {
+	if access != Workload && who.Role == identity.RoleWorkload && !(access == Deployed && identity.IsDeployed(who.Place)) {
 		return errs.E("", errs.Access, "a program in "+who.Place+" needs an API key for this operation: set BL_API_KEY in its environment", nil)
 	}
 	if access == Admin && who.Role != identity.RoleAdmin {

@@ -98,8 +98,10 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		r = withBearer(r, service.KeyHeaders())
 	}
 	who, err := g.Who.Authenticate(r, parts[0])
-	if err == nil && who.Role == identity.RoleWorkload && who.Place != parts[1]+"/"+parts[2] && !(isService && service.Admits(who.Place)) {
-		err = errs.E("", errs.Access, who.Place+" needs an API key to reach other workloads: set BL_API_KEY in its environment", nil)
+	target := parts[1] + "/" + parts[2]
+	admitted := who.Place == target || identity.IsDeployed(who.Place) && identity.IsDeployed(target) || isService && service.Admits(who.Place)
+	if err == nil && who.Role == identity.RoleWorkload && !admitted {
+		err = errs.E("", errs.Access, who.Place+" needs an API key to reach "+target+": set BL_API_KEY in its environment", nil)
 	}
 	rest := "/"
 	if len(parts) == 4 {

@@ -92,6 +92,13 @@ func Credential(r *http.Request) string {
 	return r.URL.Query().Get("token")
 }
 
+// IsDeployed reports whether the workload at place is an agent, function or job. Those
+// may call others with their own identity. Sandboxes run untrusted code, and may not.
+func IsDeployed(place string) bool {
+	kind, _, _ := strings.Cut(place, "/")
+	return kind == "agents" || kind == "functions" || kind == "jobs"
+}
+
 // bearer is what a credential says about who has it.
 type bearer struct {
 	account   *AccountRecord // nil: a workload

@@ -273,13 +273,7 @@ func TestWorkloadsCallModelsUnderTheirOwnPolicies(t *testing.T) {
 		if kind != "sandbox" {
 			s.want(`200 "policies":["p"]`, "POST", "/"+kind+"s", `{"metadata":{"name":"a"},"spec":{"policies":["p"],"runtime":{"image":"blaxel/base-image"}}}`)
 		}
-		id := workload.Identity{ID: kind, Workspace: "w", Kind: kind, Name: "a"}
-		s.must(s.p.runner.Records.Create(t.Context(), &kernel.Resource[workload.Spec, struct{}]{
-			Workspace: "all", Name: id.ID, Spec: workload.Spec{Identity: id},
-		}))
-		var err error
-		s.key, err = s.config.Directory.WorkloadToken(identity.WorkloadIdentity{ID: id.ID, Workspace: "w", Place: id.Place(), Name: "a"}, "", time.Hour)
-		s.must(err)
+		id := s.actAs(kind)
 		if kind == "sandbox" {
 			s.want("403 needs an API key", "POST", "/w/models/m", "{}")
 			continue
@@ -311,4 +305,46 @@ func TestPlacement(t *testing.T) {
 	}
 	s.want(`200 "usage":{"agents":1,"functions":1,"jobs":1,"models":0}`, "GET", "/policies/eu", "")
 	s.want("409 detach the policy", "PUT", "/policies/eu", policy, "eu", `{"type":"location","locations":[{"type":"country","name":"us"}]}`)
+}
+
+// actAs sends further requests with the identity of a new instance of workload a.
+func (s *modelSite) actAs(kind string) workload.Identity {
+	id := workload.Identity{ID: kind, Workspace: "w", Kind: kind, Name: "a"}
+	s.must(s.p.runner.Records.Create(s.Context(), &kernel.Resource[workload.Spec, struct{}]{
+		Workspace: "all", Name: id.ID, Spec: workload.Spec{Identity: id},
+	}))
+	var err error
+	s.key, err = s.config.Directory.WorkloadToken(identity.WorkloadIdentity{ID: id.ID, Workspace: "w", Place: id.Place(), Name: "a"}, "", time.Hour)
+	s.must(err)
+	return id
+}
+
+func TestWorkloadsCallEachOther(t *testing.T) {
+	s := newModelSite(t)
+	for _, path := range []string{"/agents", "/functions", "/jobs"} {
+		s.want("200", "POST", path, `{"metadata":{"name":"b"},"spec":{"runtime":{"image":"blaxel/base-image"}}}`)
+	}
+	for _, kind := range []string{"agent", "function", "job", "sandbox"} {
+		s.actAs(kind)
+		for request, want := range map[string]string{
+			"GET /agents/b": "200", "GET /functions/b": "200", "GET /jobs/b/executions": "200", "POST /w/jobs/b/executions": "200",
+			"POST /w/agents/none": "404 WORKLOAD_NOT_FOUND", "POST /w/functions/none/mcp": "404 WORKLOAD_NOT_FOUND",
+			"POST /w/sandboxes/b/process": "403", "PUT /agents/b": "403", "DELETE /jobs/b": "403", "GET /agents/b?workspace=other": "403",
+		} {
+			if kind == "sandbox" {
+				want = "403"
+			}
+			method, path, _ := strings.Cut(request, " ")
+			s.want(want, method, path, "{}")
+		}
+		s.want("403 API key", "POST", "/jobs/b/executions", `{"env":{"A":"1"}}`)
+	}
+}
+
+func TestAdvisorIsTheConfiguredModel(t *testing.T) {
+	s := newModelSite(t)
+	s.model("m", "small", "")
+	const body = `{"tools":[{"type":"advisor_20260301","model":%q}]}`
+	s.want("200", "POST", "/w/models/m/v1/messages", body, "small")
+	s.want("403 allPaths", "POST", "/w/models/m/v1/messages", body, "large")
 }

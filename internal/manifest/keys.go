@@ -48,11 +48,11 @@ var appliesTo = map[string]string{
 	"directory": VolumeTemplate, "defaultSize": VolumeTemplate, "description": VolumeTemplate,
 
 	"policies": programs, "integrationConnections": Function,
-	// An agent can call any model of its workspace; bl uses this list only for templates.
-	"models": Agent,
+	// An agent can call any of these in its workspace, so the lists need no action.
+	"models": Agent, "functions": Agent, "agents": Agent,
 
-	"functions": noType, "agents": noType, "protocol": noType,
-	"memory": noType, "port": noType, "build.slim": noType,
+	"protocol": noType,
+	"memory":   noType, "port": noType, "build.slim": noType,
 	"triggers.timeout": noType,
 	"function":         noType, "agent": noType, "job": noType, "skipRoot": noType, "githubRunner": noType,
 	"runtime.diskPercent": noType, "runtime.type": noType, "runtime.extraArgs": noType,

@@ -51,13 +51,15 @@ func (s *Service) executionRoutes() []api.Route {
 	return []api.Route{
 		{
 			Method: http.MethodPost, Path: all, ID: "CreateJobExecution", Doc: "Start an execution.",
-			Body: ExecutionRequest{}, Reply: ExecutionRequest{}, Do: s.createExecution,
+			Body: ExecutionRequest{}, Reply: ExecutionRequest{}, Do: s.createExecution, Access: api.Deployed,
 		},
 		{Method: http.MethodGet, Path: all, ID: "ListJobExecutions", Doc: "List executions without their tasks.",
-			Reply: JobExecution{}, Paged: api.Pages, Do: s.listExecutions,
+			Reply: JobExecution{}, Paged: api.Pages, Do: s.listExecutions, Access: api.Deployed,
 			Query: []api.Param{{Name: "offset", Doc: "Only 0; use cursor"}}},
-		{Method: http.MethodGet, Path: one, ID: "GetJobExecution", Doc: "Get an execution and its tasks.", Reply: JobExecution{}, Do: s.getExecution},
-		{Method: http.MethodDelete, Path: one, ID: "DeleteJobExecution", Doc: "Cancel an execution.", Reply: JobExecution{}, Do: s.cancelExecution},
+		{Method: http.MethodGet, Path: one, ID: "GetJobExecution", Doc: "Get an execution and its tasks.",
+			Reply: JobExecution{}, Do: s.getExecution, Access: api.Deployed},
+		{Method: http.MethodDelete, Path: one, ID: "DeleteJobExecution", Doc: "Cancel an execution.",
+			Reply: JobExecution{}, Do: s.cancelExecution, Access: api.Deployed},
 		{Method: http.MethodGet, Path: "/job-inputs/{job}/{id}", ID: "GetJobInputs",
 			Doc: "Get the arguments of an unfinished execution.", Access: api.Public, Reply: ExecutionInputs{}, Do: s.inputs,
 			Query: []api.Param{{Name: "key", Doc: "The execution's secret"}, {Name: "task", Doc: "The caller's index"}}},
@@ -145,7 +147,12 @@ func (s *Service) submit(ctx context.Context, workspace, name string, in Executi
 }
 
 func (s *Service) createExecution(ctx context.Context, req *api.Request) (any, error) {
-	e, err := s.submit(ctx, req.Workspace, req.Path["name"], *req.Body.(*ExecutionRequest))
+	in := req.Body.(*ExecutionRequest)
+	// Variables such as NODE_OPTIONS would run the caller's code with the job's secrets.
+	if caller := req.Principal.Place; caller != "" && len(in.Env) > 0 {
+		return nil, errs.E("", errs.Access, caller+" needs an API key to set env: pass the values in tasks, or set BL_API_KEY in its environment", nil)
+	}
+	e, err := s.submit(ctx, req.Workspace, req.Path["name"], *in)
 	if err != nil {
 		return nil, err
 	}

@@ -63,7 +63,7 @@ func (s *Service) Routes() []api.Route {
 	return append(s.executionRoutes(), []api.Route{
 		{Method: http.MethodGet, Path: "/jobs", ID: "ListJobs", Doc: "List jobs.", Reply: Job{}, Paged: api.Pages, Do: s.list},
 		{Method: http.MethodPost, Path: "/jobs", ID: "CreateJob", Doc: "Deploy a job.", Body: Job{}, Reply: Job{}, Do: s.create, Query: uploads},
-		{Method: http.MethodGet, Path: one, ID: "GetJob", Doc: "Get a job.", Reply: Job{}, Do: s.get,
+		{Method: http.MethodGet, Path: one, ID: "GetJob", Doc: "Get a job.", Reply: Job{}, Do: s.get, Access: api.Deployed,
 			Query: []api.Param{{Name: "show_secrets", Enum: []string{"false"}, Doc: "Secrets are never returned"}}},
 		{
 			Method: http.MethodPut, Path: one, ID: "UpdateJob", Doc: "Replace the spec for future executions.",

@@ -8,9 +8,9 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"strings"
 	"time"
 
+	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/call"
 	"agentdrive/controlplane/internal/outbound"
 	"agentdrive/internal/errs"
@@ -32,7 +32,7 @@ var forwardedHeaders = []string{
 func (s *Service) KeyHeaders() []string { return []string{"X-Api-Key", "Api-Key", "X-Goog-Api-Key"} }
 
 // Admits implements gateway.ServiceBackend. Sandboxes run untrusted code, so they need an API key.
-func (s *Service) Admits(place string) bool { return !strings.HasPrefix(place, "sandboxes/") }
+func (s *Service) Admits(place string) bool { return identity.IsDeployed(place) }
 
 // exchange is one request with its attempts.
 type exchange struct {

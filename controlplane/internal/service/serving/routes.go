@@ -32,7 +32,8 @@ func (s *Service) Routes() []api.Route {
 			Body: Deployment{}, Reply: Deployment{}, Do: s.create, Query: uploads,
 		},
 		{Method: http.MethodGet, Path: one, ID: "Get" + title, Doc: "Get the status and the active revision.", Reply: Deployment{}, Do: s.get,
-			Query: []api.Param{{Name: "show_secrets", Enum: []string{"true", "false"}, Doc: "true is refused: secrets are never returned"}}},
+			Access: api.Deployed,
+			Query:  []api.Param{{Name: "show_secrets", Enum: []string{"true", "false"}, Doc: "true is refused: secrets are never returned"}}},
 		{
 			Method: http.MethodPut, Path: one, ID: "Update" + title,
 			Doc:  "Deploy a new revision, or move traffic between revisions.",
