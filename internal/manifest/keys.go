@@ -27,6 +27,7 @@ const (
 var appliesTo = map[string]string{
 	"type": everyType, "name": everyType, "workspace": everyType,
 	"entrypoint.dev": everyType, // only for local development
+	"function":       everyType, "agent": everyType, "job": everyType, "skipRoot": everyType,
 
 	"region": workloads, "image": workloads, "env": workloads, "entrypoint.prod": workloads, "build.args": workloads,
 	"runtime.image": workloads, "runtime.memory": workloads, "runtime.ttl": Sandbox, "runtime.expires": Sandbox,
@@ -53,8 +54,8 @@ var appliesTo = map[string]string{
 
 	"protocol": noType,
 	"memory":   noType, "port": noType, "build.slim": noType,
-	"triggers.timeout": noType,
-	"function":         noType, "agent": noType, "job": noType, "skipRoot": noType, "githubRunner": noType,
+	"triggers.timeout":    noType,
+	"githubRunner":        noType,
 	"runtime.diskPercent": noType, "runtime.type": noType, "runtime.extraArgs": noType,
 }
 
@@ -202,6 +203,30 @@ func (m *Manifest) Check() error {
 		}
 	}
 	return nil
+}
+
+// Members lists the other projects to deploy. Agents come last, because they call the others.
+func (m *Manifest) Members() (list []Member, err error) {
+	tables := map[string]map[string]Member{Function: m.Function, Job: m.Job, Agent: m.Agent}
+	for _, kind := range []string{Function, Job, Agent} {
+		for _, name := range slices.Sorted(maps.Keys(tables[kind])) {
+			member := tables[kind][name]
+			member.Type, member.Key = kind, kind+"."+name
+			if path.Clean(member.Path) == "." || path.IsAbs(member.Path) {
+				return nil, m.Errorf(member.Key, "needs the relative path of another directory, such as path = %q", name)
+			}
+			for _, k := range m.keys {
+				if !k.table && k.within(member.Key) && !slices.ContainsFunc([]string{member.Key + ".path", member.Key + ".port", member.Key + ".type"}, k.within) {
+					return nil, k.invalid("move it to " + path.Join(member.Path, FileName))
+				}
+			}
+			list = append(list, member)
+		}
+	}
+	if m.SkipRoot && len(list) == 0 {
+		return nil, m.Errorf("skipRoot", "leaves nothing to deploy; add a table such as [agent.NAME] with a path")
+	}
+	return list, nil
 }
 
 func (m *Manifest) isNestedVariable(k key) bool {

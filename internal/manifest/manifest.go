@@ -60,9 +60,19 @@ type Manifest struct {
 	Directory, Description string
 	DefaultSize            Scalar
 
+	Agent, Function, Job map[string]Member
+	SkipRoot             bool
+
 	// Warnings name the unknown keys.
 	Warnings []string `toml:"-"`
 	keys     []key
+}
+
+// Member is a table such as [agent.NAME], which refers to another project. Its port
+// is only for local development.
+type Member struct {
+	Path      string
+	Type, Key string `toml:"-"` // set by Members
 }
 
 // Port is an element of [[runtime.ports]].

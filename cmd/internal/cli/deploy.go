@@ -54,29 +54,40 @@ func (o *deployOptions) runDeploy(ctx context.Context, a *App, in *Input) error 
 		name, value, _ := strings.Cut(pair, "=")
 		project.Environ[name] = value
 	}
-	p, err := deploy.Load(project)
+	all, err := deploy.Load(project)
 	if err != nil {
 		return err
 	}
 	if o.dryRun {
-		if !o.showSecrets {
-			p.MaskSecrets()
+		for _, p := range all {
+			if !o.showSecrets {
+				p.MaskSecrets()
+			}
 		}
-		text, err := json.MarshalIndent(p, "", "  ")
+		text, err := json.MarshalIndent(oneOrAll(all), "", "  ")
 		if err != nil {
 			return err
 		}
-		return a.result(p, "%s", text)
+		return a.result(oneOrAll(all), "%s", text)
 	}
 	send := func(ctx context.Context, c *plane.Client) error {
-		r, err := p.Deploy(ctx, *c)
-		if err != nil {
-			return err
+		var results []deploy.Result
+		var lines []string
+		for _, p := range all {
+			r, err := p.Deploy(ctx, *c)
+			if err != nil {
+				if len(all) > 1 {
+					a.note("%s", strings.Join(append(lines, "stopped at "+p.Type+" "+p.Name), "\n"))
+				}
+				return err
+			}
+			line := r.Type + " " + r.Name + " deployed at " + r.URL
+			if r.Version != "" {
+				line = "volume template " + r.Name + ":" + r.Version + " deployed"
+			}
+			results, lines = append(results, r), append(lines, line)
 		}
-		if r.Version != "" {
-			return a.result(r, "volume template %s:%s deployed", r.Name, r.Version)
-		}
-		return a.result(r, "%s %s deployed at %s", r.Type, r.Name, r.URL)
+		return a.result(oneOrAll(results), "%s", strings.Join(lines, "\n"))
 	}
 	if !o.apiURLGiven {
 		return a.withPlane(ctx, in, send)
@@ -91,4 +102,12 @@ func (o *deployOptions) runDeploy(ctx context.Context, a *App, in *Input) error 
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	return send(ctx, remote)
+}
+
+// oneOrAll is the JSON form of a deployment: an array only for several resources.
+func oneOrAll[T any](list []T) any {
+	if len(list) == 1 {
+		return list[0]
+	}
+	return list
 }

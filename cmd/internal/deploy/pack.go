@@ -44,8 +44,8 @@ func Tar(dir, secret string) io.ReadCloser {
 }
 
 // zipSource streams a directory as the source of a build.
-func zipSource(dir, secret string) io.ReadCloser {
-	ignored := []string{"!.env.build", ".git", ".blaxel", "**/node_modules", "**/.venv", "**/__pycache__"}
+func zipSource(dir, secret string, ignored ...string) io.ReadCloser {
+	ignored = append([]string{"!.env.build", ".git", ".blaxel", "**/node_modules", "**/.venv", "**/__pycache__"}, ignored...)
 	return stream(func(out io.Writer) error {
 		w := zip.NewWriter(out)
 		add := func(name, target string, info fs.FileInfo) (io.Writer, error) {

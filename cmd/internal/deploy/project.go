@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -40,13 +41,14 @@ type Project struct {
 	image   string              // "" builds source
 	vars    []manifest.Variable // shared with the spec
 	envFile string
+	ignored []string // patterns of the secrets of other projects below source
 	note    func(string)
 }
 
 var notInName = regexp.MustCompile(`[^a-z0-9]+`)
 
-// Load reads a project without contacting the API.
-func Load(o Options) (*Project, error) {
+// Load reads the projects that a manifest lists, and then its own, without contacting the API.
+func Load(o Options) (all []*Project, err error) {
 	dir, err := filepath.Abs(o.Dir)
 	if err != nil {
 		return nil, err
@@ -54,31 +56,95 @@ func Load(o Options) (*Project, error) {
 	if filepath.Base(dir) == manifest.FileName {
 		dir = filepath.Dir(dir)
 	}
+	root, err := readSource(dir, o.EnvFile, o.Note)
+	if err != nil {
+		return nil, err
+	}
+	members, err := root.Members()
+	if err != nil {
+		return nil, err
+	}
+	for _, member := range members {
+		p, err := root.loadMember(member, o)
+		if err != nil {
+			return nil, root.Errorf(member.Key, "in %s: %v", member.Path, err)
+		}
+		all = append(all, p)
+	}
+	if !root.SkipRoot {
+		p, err := root.load(o)
+		if err != nil {
+			return nil, err
+		}
+		for _, member := range members {
+			p.ignored = append(p.ignored, filepath.Join(member.Path, ".env"), filepath.Join(member.Path, ".env.*"))
+		}
+		all = append(all, p)
+	}
+	for i, p := range all {
+		for _, other := range all[:i] {
+			if p.Type == other.Type && p.Name == other.Name && p.Workspace == other.Workspace {
+				return nil, errs.E("", errs.Invalid, other.source+" and "+p.source+" are both "+p.Type+" "+p.Name+"; give one another name", nil)
+			}
+		}
+	}
+	return all, nil
+}
+
+// source is the configuration in one directory.
+type source struct {
+	*manifest.Manifest
+	dir, envFile string
+	secrets      map[string]string
+}
+
+func readSource(dir, envFile string, note func(string)) (*source, error) {
 	text, err := readConfig(filepath.Join(dir, manifest.FileName))
 	if err != nil {
 		return nil, errs.E("", errs.Invalid, "", err).WithHint("name a directory that has a " + manifest.FileName)
 	}
-	m, err := manifest.Parse(text)
-	if err != nil {
+	s := &source{dir: dir, envFile: cmp.Or(envFile, filepath.Join(dir, ".env"))}
+	if s.Manifest, err = manifest.Parse(text); err != nil {
 		return nil, err
 	}
-	for _, w := range m.Warnings {
-		o.Note("warning: " + w)
+	for _, w := range s.Warnings {
+		note("warning: " + w)
 	}
-	p := &Project{Type: m.Type, source: dir, envFile: cmp.Or(o.EnvFile, filepath.Join(dir, ".env")), note: o.Note}
-	if text, err = readConfig(p.envFile); err != nil && (o.EnvFile != "" || !errors.Is(err, fs.ErrNotExist)) {
+	if text, err = readConfig(s.envFile); err != nil && (envFile != "" || !errors.Is(err, fs.ErrNotExist)) {
 		return nil, errs.E("", errs.Invalid, "", err).WithHint("name the file of secrets with --env-file")
 	}
-	secrets, err := manifest.ParseEnv(cmp.Or(o.EnvFile, ".env"), text)
+	s.secrets, err = manifest.ParseEnv(cmp.Or(envFile, ".env"), text)
+	return s, err
+}
+
+// loadMember passes on the secrets of s, as bl does.
+func (s *source) loadMember(member manifest.Member, o Options) (*Project, error) {
+	own, err := readSource(filepath.Join(s.dir, member.Path), "", func(line string) { o.Note(member.Path + ": " + line) })
 	if err != nil {
 		return nil, err
 	}
-	vars, err := m.Resolve(secrets, o.Environ)
+	if own.Type = cmp.Or(own.Type, member.Type); own.Type != member.Type {
+		return nil, own.Errorf("type", "must be %q, as in the table that lists this project", member.Type)
+	}
+	if nested, err := own.Members(); err != nil {
+		return nil, err
+	} else if len(nested) > 0 {
+		o.Note(member.Path + ": warning: the projects that it lists are deployed only if the first " + manifest.FileName + " lists them too")
+	}
+	maps.Copy(own.secrets, s.secrets)
+	own.Workspace, own.envFile = cmp.Or(own.Workspace, s.Workspace), s.envFile
+	return own.load(o)
+}
+
+func (s *source) load(o Options) (*Project, error) {
+	m := s.Manifest
+	p := &Project{Type: m.Type, source: s.dir, envFile: s.envFile, note: o.Note}
+	vars, err := m.Resolve(s.secrets, o.Environ)
 	if err := cmp.Or(err, m.Check()); err != nil {
 		return nil, err
 	}
 	p.Workspace = m.Workspace
-	p.Name = cmp.Or(m.Name, strings.Trim(notInName.ReplaceAllString(strings.ToLower(filepath.Base(dir)), "-"), "-"))
+	p.Name = cmp.Or(m.Name, strings.Trim(notInName.ReplaceAllString(strings.ToLower(filepath.Base(s.dir)), "-"), "-"))
 	if err := object.CheckName(m.Type, p.Name); err != nil {
 		return nil, m.Errorf("name", "%v", err)
 	}

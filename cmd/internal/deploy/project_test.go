@@ -1,0 +1,44 @@
+package deploy
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"testing"
+	"testing/fstest"
+)
+
+func TestSeveralResources(t *testing.T) {
+	const members = "[agent.a]\npath = 'helper'\nport = 1339\n[function.f]\npath = './tools'\n"
+	for root, want := range map[string]string{
+		"type = 'agent'\nname = 'main'\n" + members:   "function search [{A root true} {B own true}]; agent helper [{A root true}]; agent main [",
+		"skipRoot = true\n" + members:                 "agent helper [{A root true}]; <nil>",
+		"type = 'agent'\nname = 'helper'\n" + members: "both agent helper",
+		members + "memory = 1":                        "move it to tools/blaxel.toml",
+		"skipRoot = true":                             "nothing to deploy",
+		"[job.j]":                                     "job.j: needs the relative path",
+		"[job.j]\npath = 'none'":                      "job.j: in none",
+		"[job.j]\npath = 'tools'":                     `must be "job"`,
+	} {
+		dir := t.TempDir()
+		if err := os.CopyFS(dir, fstest.MapFS{
+			"blaxel.toml": {Data: []byte(root)}, ".env": {Data: []byte("A=root")}, "helper/blaxel.toml": {},
+			"tools/blaxel.toml": {Data: []byte("type = 'function'\nname = 'search'")}, "tools/.env": {Data: []byte("A=own\nB=own")},
+		}); err != nil {
+			t.Fatal(err)
+		}
+		all, err := Load(Options{Dir: dir, Note: func(line string) { t.Error(line) }})
+		got := ""
+		for _, p := range all {
+			got += fmt.Sprintf("%s %s %v; ", p.Type, p.Name, p.vars)
+			if archive, err := io.ReadAll(zipSource(p.source, p.envFile, p.ignored...)); err != nil || bytes.Contains(archive, []byte(".env")) {
+				t.Errorf("the source of %s has secrets: %v", p.Name, err)
+			}
+		}
+		if got += fmt.Sprint(err); !strings.Contains(got, want) {
+			t.Errorf("%q: got %s, want %s", root, got, want)
+		}
+	}
+}
