@@ -41,6 +41,13 @@ type TriggerBackend interface {
 	PublicPath(ctx context.Context, workspace, name, path string) bool
 }
 
+// AliasBackend is a Backend whose workloads may also answer other paths of their workspace.
+type AliasBackend interface {
+	// Alias returns the workload for an escaped path below the workspace, or "". The
+	// request is served as if that path followed the workload's own URL.
+	Alias(ctx context.Context, workspace, path string) (name string, err error)
+}
+
 // ServiceBackend is a Backend that stands in for an outside API. It takes a
 // credential in the headers that the clients of such APIs use.
 type ServiceBackend interface {
@@ -71,7 +78,11 @@ type Gateway struct {
 
 // ServeHTTP implements http.Handler.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	parts := strings.SplitN(strings.TrimPrefix(r.URL.EscapedPath(), "/"), "/", 4)
+	parts, err := g.split(r)
+	if err != nil {
+		g.Fail(w, err)
+		return
+	}
 	if len(parts) < 3 || parts[0] == "" || parts[2] == "" {
 		refuse(w, routeNotFound, "paths are /WORKSPACE/KIND/NAME/...")
 		return
@@ -148,6 +159,20 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	} else {
 		serve(w, inner)
 	}
+}
+
+// split returns the workspace, kind, name and rest of r's path, as far as it has them.
+func (g *Gateway) split(r *http.Request) ([]string, error) {
+	whole := strings.TrimPrefix(r.URL.EscapedPath(), "/")
+	workspace, path, _ := strings.Cut(whole, "/")
+	for kind, backend := range g.Backends {
+		if aliases, ok := backend.(AliasBackend); ok && path != "" {
+			if name, err := aliases.Alias(r.Context(), workspace, path); name != "" || err != nil {
+				return []string{workspace, kind, name, path}, err
+			}
+		}
+	}
+	return strings.SplitN(whole, "/", 4), nil
 }
 
 // withBearer takes the credential from one of the headers, unless r has another.

@@ -348,3 +348,23 @@ func TestAdvisorIsTheConfiguredModel(t *testing.T) {
 	s.want("200", "POST", "/w/models/m/v1/messages", body, "small")
 	s.want("403 allPaths", "POST", "/w/models/m/v1/messages", body, "large")
 }
+
+func TestTriggerPathsBelowTheWorkspace(t *testing.T) {
+	s := newModelSite(t)
+	const body = `{"metadata":{"name":%q},"spec":{"runtime":{"image":"blaxel/base-image"},"triggers":[{"type":"http","configuration":{"path":%q}}]}}`
+	want := func(path, want string) {
+		t.Helper()
+		if got, err := s.p.served[1].Alias(t.Context(), "w", path); got != want || err != nil {
+			t.Errorf("%s leads to %q, want %q: %v", path, got, want, err)
+		}
+	}
+	s.want(`200 "path":"webhook"`, "POST", "/agents", body, "a", "/webhook")
+	s.want(`200 "path":"webhook"`, "PUT", "/agents/a", body, "a", "webhook")
+	s.want("400 overlaps one of agent a", "POST", "/functions", body, "f", "webhook/f")
+	s.want("400 belongs to other", "POST", "/agents", body, "b", "agents/a/b")
+	s.want("404 ROUTE_NOT_FOUND", "POST", "/w/webhooks", "")
+	s.want("200", "POST", "/functions", body, "my-mcp-server", "functions/my-mcp")
+	want("functions/my-mcp/mcp", "my-mcp-server")
+	s.want("200", "POST", "/functions", body, "my-mcp", "/")
+	want("functions/my-mcp/mcp", "")
+}

@@ -67,7 +67,7 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 		}
 	}
 	if in.Spec.Triggers != nil || fromSource {
-		if err := s.applyTriggers(r, in.Spec.Triggers); err != nil {
+		if err := s.applyTriggers(ctx, r, in.Spec.Triggers); err != nil {
 			return err
 		}
 	}

@@ -2,6 +2,7 @@ package serving
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"fmt"
 	"net/url"
@@ -32,7 +33,7 @@ type Trigger struct {
 
 // TriggerConfig holds the settings of a Trigger.
 type TriggerConfig struct {
-	Path               string `json:"path,omitempty" maxLength:"256" doc:"KINDs/NAME, which / also means, or a path below it"`
+	Path               string `json:"path,omitempty" maxLength:"256" doc:"Below the workspace; / means KINDs/NAME"`
 	AuthenticationType string `json:"authenticationType,omitempty" doc:"public accepts requests to the path without a credential"`
 	Retry              int    `json:"retry,omitempty" minimum:"0" maximum:"10" doc:"Further attempts after a 5xx status or a timeout"`
 	Timeout            int    `json:"timeout,omitempty" minimum:"0" maximum:"900" doc:"Seconds per asynchronous attempt; the default is 900"`
@@ -87,17 +88,24 @@ func admitsAnonymous(r *resource, triggerPath string) bool {
 
 // applyTriggers stores the triggers, with an encrypted callback secret. It writes a
 // newly generated secret to in, for the response.
-func (s *Service) applyTriggers(r *resource, in []Trigger) error {
+func (s *Service) applyTriggers(ctx context.Context, r *resource, in []Trigger) error {
 	if len(in) > maxTriggers {
 		return invalid("%d triggers exceed the limit of %d", len(in), maxTriggers)
 	}
 	stored := r.Spec.Trigger.Configuration.CallbackSecret
-	r.Spec.Trigger, r.Spec.Endpoints = Trigger{}, nil
+	r.Spec.Trigger, r.Spec.Endpoints, r.Spec.Aliases = Trigger{}, nil, nil
+	place := s.identity(r).Place()
 	for i, t := range in {
-		if err := t.normalize(s.identity(r).Place()); err != nil {
+		if err := t.normalize(place); err != nil {
 			return err
 		}
 		c := &t.Configuration
+		if c.Path != "" && !within(c.Path, place) {
+			if err := s.checkAlias(ctx, r, c.Path); err != nil {
+				return err
+			}
+			r.Spec.Aliases, c.Path = append(r.Spec.Aliases, c.Path), place+"/"+c.Path
+		}
 		if slices.ContainsFunc(r.Spec.triggers(), func(other Trigger) bool { return other.Configuration.Path == c.Path && c.Path != "" }) {
 			return invalid("two triggers have the path %s", c.Path)
 		}
@@ -136,8 +144,8 @@ func (t *Trigger) normalize(place string) error {
 	switch {
 	case t.Type != syncTrigger && t.Type != asyncTrigger:
 		return api.NotImplemented(fmt.Sprintf("triggers of type %.40q", t.Type), "use http or http-async; jobs have cron triggers")
-	case c.Path != "" && (!strings.HasPrefix(c.Path+"/", place+"/") || (&url.URL{Path: c.Path}).EscapedPath() != c.Path):
-		return invalid("the trigger path %.80q must be %s or below it, such as %s/hook, without characters that need escaping", c.Path, place, place)
+	case (&url.URL{Path: c.Path}).EscapedPath() != c.Path:
+		return invalid("the trigger path %.80q has characters that need escaping; use one such as %s/hook", c.Path, place)
 	case !slices.Contains([]string{"", "private", "blaxel", "public"}, c.AuthenticationType):
 		return invalid("a trigger's authenticationType must be public or private")
 	case c.AuthenticationType == "public" && c.Path == "":
@@ -156,6 +164,9 @@ func renderTriggers(req *api.Request, d desired) []Trigger {
 	list := slices.Clone(d.triggers())
 	for i, t := range list {
 		list[i].Enabled = new(!t.disabled()) // bl sends a missing one back as false
+		if alias := strings.TrimPrefix(t.prefix(), "/"); slices.Contains(d.Aliases, alias) {
+			list[i].Configuration.Path = alias
+		}
 	}
 	if d.Trigger.Configuration.CallbackSecret == "" {
 		return list

@@ -15,6 +15,7 @@ func TestHTTPTriggers(t *testing.T) {
 	const triggers = `[
 		{"type": "http", "configuration": {"path": "/agents/a/hook/", "authenticationType": "Public"}},
 		{"type": "http", "configuration": {"path": "agents/a/hook/admin"}},
+		{"type": "http", "configuration": {"path": "/webhook", "authenticationType": "public"}},
 		{"type": "http", "enabled": false, "configuration": {"path": "agents/a/off"}},
 		{"type": "http-async", "configuration": {"path": "agents/a/later", "authenticationType": "public"}}]`
 	scenario(t, `{"runtime": {"image": "v1"}}`, func(f *fixture) {
@@ -29,7 +30,7 @@ func TestHTTPTriggers(t *testing.T) {
 		f.put("%s", shown)
 		f.after(10*time.Second, deployed, 1)
 		for path, want := range map[string]string{
-			"/hook/path": "/path", "/later": "success", "/off": "disabled",
+			"/hook/path": "/path", "/later": "success", "/off": "disabled", "/webhook/path": "/path",
 			"/": "private", "/hooks": "private", "/hook%2Fpath": "private", "/hook/admin/path": "private",
 		} {
 			w := httptest.NewRecorder()
@@ -40,8 +41,8 @@ func TestHTTPTriggers(t *testing.T) {
 		}
 		for trigger, want := range map[string]string{
 			`{"type": "cron"}`: "not implemented",
-			`{"type": "http", "configuration": {"path": "agents/ab"}}`:           "agents/a/hook",
-			`{"type": "http", "configuration": {"path": "agents/a/../b"}}`:       "agents/a/hook",
+			`{"type": "http", "configuration": {"path": "sandboxes/b"}}`:         "agents/a/hook",
+			`{"type": "http", "configuration": {"path": "agents/a/.."}}`:         "agents/a/hook",
 			`{"type": "http", "configuration": {"authenticationType": "open"}}`:  "public or private",
 			`{"type": "http"}, {"type": "http", "configuration": {"path": "/"}}`: "two triggers",
 		} {

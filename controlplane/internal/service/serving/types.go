@@ -128,6 +128,7 @@ type desired struct {
 	Policies  []string   `json:"policies,omitempty"`
 	Trigger   Trigger    `json:"trigger,omitzero"`    // of type http-async
 	Endpoints []Trigger  `json:"endpoints,omitempty"` // of type http
+	Aliases   []string   `json:"aliases,omitempty"`   // trigger paths outside the resource's own
 	Revisions []revision `json:"revisions"`           // oldest first
 	Routing   routing    `json:"routing"`
 	Rollout   int        `json:"rollout"`           // counts updates

@@ -1,0 +1,72 @@
+package serving
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"agentdrive/controlplane/kernel"
+	"agentdrive/internal/errs"
+)
+
+// A trigger's path may lie outside its resource's own, as "webhook" does. Such an alias is
+// stored as the trigger KINDs/NAME/webhook, to which the gateway passes its requests.
+
+// within reports whether path is dir or below it.
+func within(path, dir string) bool { return strings.HasPrefix(path+"/", dir+"/") }
+
+// mayAlias excludes the paths of other kinds of workloads.
+func (s *Service) mayAlias(path string) bool {
+	first, rest, _ := strings.Cut(path, "/")
+	return first == s.Kind+"s" && rest != "" || !slices.Contains([]string{"agents", "functions", "jobs", "models", "sandboxes", "applications"}, first)
+}
+
+// ownsPath reports whether path is that of an existing resource, which goes before any alias.
+func (s *Service) ownsPath(ctx context.Context, workspace, path string) (bool, error) {
+	rest, ok := strings.CutPrefix(path, s.Kind+"s/")
+	name, _, _ := strings.Cut(rest, "/")
+	if !ok || s.pool(workspace, name) != nil {
+		return ok, nil
+	}
+	_, err := s.resources.Get(ctx, workspace, name)
+	if errs.Is(err, errs.NotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// Alias implements gateway.AliasBackend.
+func (s *Service) Alias(ctx context.Context, workspace, path string) (name string, err error) {
+	if owned, err := s.ownsPath(ctx, workspace, path); owned || err != nil || workspace == "" || !s.mayAlias(path) {
+		return "", err
+	}
+	err = s.resources.Each(ctx, workspace, func(r *resource) error {
+		if slices.ContainsFunc(r.Spec.Aliases, func(alias string) bool { return within(path, alias) }) {
+			name = r.Name
+		}
+		return nil
+	})
+	return name, err
+}
+
+// checkAlias refuses a path that another agent or function answers.
+func (s *Service) checkAlias(ctx context.Context, r *resource, alias string) error {
+	place := s.identity(r).Place()
+	if owned, err := s.ownsPath(ctx, r.Workspace, alias); err != nil {
+		return err
+	} else if owned || !s.mayAlias(alias) {
+		return invalid("the trigger path %.80q belongs to other workloads; choose another, such as %s/hook", alias, place)
+	}
+	for _, kind := range []string{"agent", "function"} {
+		err := kernel.NewCollection[desired, observed](s.Records, kind).Each(ctx, r.Workspace, func(other *resource) error {
+			if other.UID != r.UID && slices.ContainsFunc(other.Spec.Aliases, func(a string) bool { return within(a, alias) || within(alias, a) }) {
+				return invalid("the trigger path %.80q overlaps one of %s %s; choose another, such as %s/hook", alias, kind, other.Name, place)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
