@@ -98,7 +98,6 @@ var informationalFields = []string{
 var missingFields = []string{
 	"spec.policies", "spec.triggers", "spec.public",
 	"spec.triggers.configuration.path", "spec.triggers.configuration.authenticationType",
-	"spec.triggers.configuration.schedule", "spec.triggers.configuration.tasks",
 	"spec.repository", "spec.integrationConnections", "spec.revision.stickySessionTtl", "spec.runtime.ports", "spec.runtime.timeout",
 	"spec.fallbackPreviewId", "spec.subjectAlternativeNames", "spec.githubRunner", "spec.revision", "spec.runtime.diskPercent",
 	"spec.runtime.dockerConfig", "spec.sandbox", "spec.flavors", "spec.runtime.endpointName", "spec.maxTokens.ratioInputOverOutput",

@@ -18,6 +18,7 @@ const (
 	everyType = "*"
 	noType    = "-"
 	servers   = Agent + " " + Function
+	scheduled = Agent + " " + Job
 	programs  = servers + " " + Job
 	workloads = Sandbox + " " + programs
 )
@@ -43,7 +44,7 @@ var appliesTo = map[string]string{
 	"drives.acl": programs, "drives.inotify": programs,
 
 	"runtime.timeout": Job, "runtime.maxRetries": Job, "runtime.maxConcurrentTasks": Job,
-	"triggers.configuration.schedule": Job, "triggers.configuration.tasks": Job,
+	"triggers.configuration.schedule": scheduled, "triggers.configuration.tasks": scheduled,
 	"triggers.configuration.drive": Job, "triggers.configuration.drivePath": Job,
 
 	"directory": VolumeTemplate, "defaultSize": VolumeTemplate, "description": VolumeTemplate,

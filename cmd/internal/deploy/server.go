@@ -44,6 +44,9 @@ type trigger struct {
 		Timeout            int    `json:"timeout"` // seconds
 		CallbackURL        string `json:"callbackUrl,omitempty"`
 		CallbackSecret     string `json:"callbackSecret,omitempty"`
+
+		Schedule string           `json:"schedule,omitempty"`
+		Tasks    []map[string]any `json:"tasks,omitempty"`
 	} `json:"configuration"`
 }
 
@@ -68,6 +71,7 @@ func (p *Project) loadServer(m *manifest.Manifest) error {
 		c := &t.Configuration
 		c.Retry, c.Timeout, c.CallbackURL = in.Configuration.Retry, int(math.Ceil(d.Seconds())), in.Configuration.CallbackURL
 		c.Path, c.AuthenticationType = in.Configuration.Path, in.Configuration.AuthenticationType
+		c.Schedule, c.Tasks = in.Configuration.Schedule, in.Configuration.Tasks
 		p.Server.Triggers = append(p.Server.Triggers, t)
 	}
 	return err

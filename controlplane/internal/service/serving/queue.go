@@ -102,26 +102,33 @@ func (q *queue) accept(workspace, name, trigger string, w http.ResponseWriter, r
 		return invalid("the request body is incomplete")
 	}
 	id := kernel.NewUID()
-	req.Header.Set(requestIDHeader, id)
 	req.Header.Del("Accept-Encoding") // the callback carries the response as text
-	encoded, err := json.Marshal(payload{req.Method, req.URL.RequestURI(), trigger, req.Header, body})
-	if err != nil || len(body) > maxAsyncBody || len(encoded) > maxAsyncEncoded {
-		return invalid("an asynchronous request is limited to a 64 KiB body and 12 KiB of headers; put larger input on a drive")
-	}
-	r := &queued{Workspace: owner.UID, Name: id, Spec: asyncRequest{workspace, name, t.Configuration, q.vault.Encrypt(workspace, id, string(encoded))}}
-	if q.pending.add(r) > maxQueued {
-		err = errs.E("", errs.Busy, fmt.Sprintf("%s %s has %d unfinished asynchronous requests", q.Kind, name, maxQueued), nil)
-	} else {
-		err = q.requests.Create(req.Context(), r)
-	}
-	if err != nil {
-		q.pending.remove(r)
+	if err := q.add(req.Context(), owner, id, t.Configuration, payload{req.Method, req.URL.RequestURI(), trigger, req.Header, body}); err != nil {
 		return err
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set(requestIDHeader, id)
 	fmt.Fprintln(w, `{"success":true}`)
 	return nil
+}
+
+// add stores a request. It returns errs.Busy if the queue is full, and errs.Exist if it has that ID.
+func (q *queue) add(ctx context.Context, owner *resource, id string, c TriggerConfig, in payload) error {
+	in.Header.Set(requestIDHeader, id)
+	encoded, err := json.Marshal(in)
+	if err != nil || len(in.Body) > maxAsyncBody || len(encoded) > maxAsyncEncoded {
+		return invalid("an asynchronous request is limited to a 64 KiB body and 12 KiB of headers; put larger input on a drive")
+	}
+	r := &queued{Workspace: owner.UID, Name: id, Spec: asyncRequest{owner.Workspace, owner.Name, c, q.vault.Encrypt(owner.Workspace, id, string(encoded))}}
+	if q.pending.add(r) > maxQueued {
+		err = errs.E("", errs.Busy, fmt.Sprintf("%s %s has %d unfinished asynchronous requests", q.Kind, owner.Name, maxQueued), nil)
+	} else {
+		err = q.requests.Create(ctx, r)
+	}
+	if err != nil {
+		q.pending.remove(r)
+	}
+	return err
 }
 
 // Reconcile makes one attempt at a request or its callback.

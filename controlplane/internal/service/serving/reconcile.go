@@ -32,6 +32,9 @@ func (s reconciler) Reconcile(ctx context.Context, r *resource) (next time.Time,
 		s.mu.Unlock()
 	}
 	settled, failure := p.update(r)
+	if err := s.fireCron(ctx, p, r); err != nil {
+		return next, err
+	}
 	switch {
 	case r.Deleted != nil && settled:
 		s.mu.Lock()

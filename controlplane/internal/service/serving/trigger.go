@@ -22,7 +22,7 @@ const (
 	maxTriggers  = 16
 )
 
-// Trigger is an endpoint below the URL of an agent or function. The one of type
+// Trigger is an endpoint of an agent or function, or a schedule. The one of type
 // http-async also configures requests with ?async=true.
 type Trigger struct {
 	ID            string        `json:"id,omitempty" maxLength:"64"`
@@ -39,6 +39,9 @@ type TriggerConfig struct {
 	Timeout            int    `json:"timeout,omitempty" minimum:"0" maximum:"900" doc:"Seconds per asynchronous attempt; the default is 900"`
 	CallbackURL        string `json:"callbackUrl,omitempty" maxLength:"2048"`
 	CallbackSecret     string `json:"callbackSecret,omitempty" readOnly:"true" doc:"Shown only by the request that creates it"`
+
+	Schedule string           `json:"schedule,omitempty" maxLength:"256" doc:"cron: five fields, in UTC"`
+	Tasks    []map[string]any `json:"tasks,omitempty" doc:"cron: the body of each request"`
 }
 
 func (t Trigger) disabled() bool { return t.Enabled != nil && !*t.Enabled }
@@ -109,8 +112,8 @@ func (s *Service) applyTriggers(ctx context.Context, r *resource, in []Trigger) 
 		if slices.ContainsFunc(r.Spec.triggers(), func(other Trigger) bool { return other.Configuration.Path == c.Path && c.Path != "" }) {
 			return invalid("two triggers have the path %s", c.Path)
 		}
-		if t.Type == syncTrigger {
-			t.ID = cmp.Or(t.ID, fmt.Sprint("http-", i))
+		if t.Type != asyncTrigger {
+			t.ID = cmp.Or(t.ID, fmt.Sprint(t.Type, "-", i))
 			r.Spec.Endpoints = append(r.Spec.Endpoints, t)
 			continue
 		}
@@ -142,8 +145,12 @@ func (t *Trigger) normalize(place string) error {
 		c.Path = cmp.Or(path.Clean("/" + c.Path)[1:], place)
 	}
 	switch {
+	case t.Type == cronTrigger:
+		return c.checkCron(place)
 	case t.Type != syncTrigger && t.Type != asyncTrigger:
-		return api.NotImplemented(fmt.Sprintf("triggers of type %.40q", t.Type), "use http or http-async; jobs have cron triggers")
+		return api.NotImplemented(fmt.Sprintf("triggers of type %.40q", t.Type), "use http, http-async or cron")
+	case c.Schedule != "" || len(c.Tasks) > 0:
+		return invalid("schedule and tasks apply only to a trigger of type %s", cronTrigger)
 	case (&url.URL{Path: c.Path}).EscapedPath() != c.Path:
 		return invalid("the trigger path %.80q has characters that need escaping; use one such as %s/hook", c.Path, place)
 	case !slices.Contains([]string{"", "private", "blaxel", "public"}, c.AuthenticationType):

@@ -40,7 +40,10 @@ func TestHTTPTriggers(t *testing.T) {
 			}
 		}
 		for trigger, want := range map[string]string{
-			`{"type": "cron"}`: "not implemented",
+			`{"type": "queue"}`: "not implemented",
+			`{"type": "cron"}`:  "needs configuration.schedule",
+			`{"type": "cron", "configuration": {"schedule": "hourly"}}`:          "five cron fields",
+			`{"type": "http", "configuration": {"schedule": "* * * * *"}}`:       "only to a trigger of type cron",
 			`{"type": "http", "configuration": {"path": "sandboxes/b"}}`:         "agents/a/hook",
 			`{"type": "http", "configuration": {"path": "agents/a/.."}}`:         "agents/a/hook",
 			`{"type": "http", "configuration": {"authenticationType": "open"}}`:  "public or private",
@@ -68,4 +71,33 @@ func TestRetries(t *testing.T) {
 			t.Errorf("%d retries: %s, %v; want %s", retries, got, err, want)
 		}
 	}
+}
+
+func TestCronTriggers(t *testing.T) {
+	const spec = `{"runtime": {"image": "v1"}, "triggers": [
+		{"type": "Cron", "configuration": {"schedule": "*/10 * * * *", "tasks": [{"n": 1}, {"n": 2}]}},
+		{"type": "cron", "enabled": false, "configuration": {"schedule": "* * * * *"}}]}`
+	scenario(t, spec, func(f *fixture) {
+		want := func(after time.Duration, requests int) {
+			f.t.Helper()
+			time.Sleep(after)
+			log, err := f.Logs(f.t.Context(), "w", "a")
+			if got := strings.Count(fmt.Sprint(log), "attempt 1: status 200"); got != requests || err != nil {
+				f.t.Errorf("%d requests, want %d: %v, %v", got, requests, log, err)
+			}
+		}
+		want(9*time.Minute, 0)
+		want(2*time.Minute, 2)
+		f.restart()
+		want(time.Minute, 2)
+		f.stop()
+		time.Sleep(time.Hour)
+		f.restart()
+		want(time.Minute, 4)
+		f.put(`{"enabled": false}`)
+		want(10*time.Minute, 4)
+		f.put(`{"enabled": true}`)
+		want(time.Minute, 4)
+		want(10*time.Minute, 6)
+	})
 }

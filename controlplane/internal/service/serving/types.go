@@ -127,7 +127,7 @@ type desired struct {
 	Disabled  bool       `json:"disabled,omitempty"`
 	Policies  []string   `json:"policies,omitempty"`
 	Trigger   Trigger    `json:"trigger,omitzero"`    // of type http-async
-	Endpoints []Trigger  `json:"endpoints,omitempty"` // of type http
+	Endpoints []Trigger  `json:"endpoints,omitempty"` // of types http and cron
 	Aliases   []string   `json:"aliases,omitempty"`   // trigger paths outside the resource's own
 	Revisions []revision `json:"revisions"`           // oldest first
 	Routing   routing    `json:"routing"`
@@ -149,6 +149,8 @@ type observed struct {
 	Routing  routing `json:"routing"` // in effect
 	Previous string  `json:"previous,omitempty"`
 	Rollout  int     `json:"rollout"` // the last one that succeeded or failed
+	// Scheduled is the time up to which cron triggers have fired; zero while none is active.
+	Scheduled time.Time `json:"scheduled,omitzero"`
 }
 
 type resource = kernel.Resource[desired, observed]
