@@ -28,8 +28,8 @@ func NotImplemented(feature, advice string) *Problem {
 // for requests that match no route.
 var missingRoutes = map[string]string{
 	"agents": "agents", "applications": "applications", "functions": "functions",
-	"jobs/*/revisions": "job revisions", "jobs/*/executions/*/tasks": "pages of tasks",
-	"models/*/revisions": "model revisions", "integrations/connections/*/endpointConfigurations": "Hugging Face Inference Endpoints", "templates": "templates",
+	"jobs/*/executions/*/tasks": "pages of tasks",
+	"models/*/revisions":        "model revisions", "integrations/connections/*/endpointConfigurations": "Hugging Face Inference Endpoints", "templates": "templates",
 	"customdomains/*/share": "sharing of custom domains", "vpcs": "private networks",
 	"sandbox/hub": "sandbox hub", "observability": "observability",
 	"images": "image management", "pending-image-shares": "image sharing",

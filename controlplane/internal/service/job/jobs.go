@@ -43,6 +43,8 @@ type JobSpec struct {
 	Drives   []manifest.Drive `json:"drives,omitempty"`
 	Triggers []JobTrigger     `json:"triggers,omitempty" maxItems:"16"`
 	Policies []string         `json:"policies,omitempty" maxItems:"16" doc:"An update that omits them keeps them"`
+
+	Revision JobRevisionConfig `json:"revision,omitempty"`
 }
 
 // JobRuntime describes the tasks.
@@ -70,13 +72,17 @@ func (s *Service) Routes() []api.Route {
 			Body: Job{}, Reply: Job{}, Do: s.update, Query: uploads,
 		},
 		{Method: http.MethodDelete, Path: one, ID: "DeleteJob", Doc: "Delete a job, its executions and its logs.", Reply: Job{}, Do: s.delete},
+		{
+			Method: http.MethodGet, Path: one + "/revisions", ID: "ListJobRevisions",
+			Doc: "List revisions, newest first.", Reply: JobRevision{}, Paged: api.BareArray, Do: s.listRevisions,
+		},
 	}...)
 }
 
 // prepare validates the request against r, and only then starts its build, if any.
 func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (d desired, err error) {
 	in := req.Body.(*Job)
-	d.Disabled = in.Spec.Enabled != nil && !*in.Spec.Enabled
+	d.Disabled = in.Spec.Enabled != nil && !*in.Spec.Enabled || in.Spec.Enabled == nil && in.Spec.Revision.Active != "" && r.Spec.Disabled
 	d.Region, d.Policies, err = s.place(ctx, r, in.Spec)
 	if err := cmp.Or(err, in.Metadata.Check()); err != nil {
 		return d, err
@@ -87,13 +93,17 @@ func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (d
 		in.Spec.restoreUnprinted(active(r))
 	}
 	if d.Template, err = s.parseTemplate(r, in.Spec); err == nil {
+		d.Template, err = s.selectRevision(ctx, req, r, d.Template)
+	}
+	if err == nil {
 		err = s.checkWatchedDrives(ctx, r.Workspace, d.Template.Triggers)
 	}
-	switch image := cmp.Or(in.Spec.Runtime.Image, active(r).Image); {
+	switch image := d.Template.Image; {
 	case err != nil:
 	case r.Deleted != nil:
 		err = errs.E("", errs.Busy, "job "+r.Name+" is being deleted; try again", nil)
 	case upload.Requested(req):
+		d.Template.Image = ""
 		d.BuildID, err = s.Builds.Begin(ctx, req, target(r))
 	case image == "":
 		err = invalid("set spec.runtime.image, or upload source code with ?upload=true")
@@ -106,7 +116,7 @@ func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (d
 func (s *Service) parseTemplate(r *resource, in JobSpec) (t template, err error) {
 	rt := in.Runtime
 	t = template{
-		Memory: cmp.Or(rt.Memory, defaultMemory), Timeout: cmp.Or(rt.Timeout, defaultTimeout),
+		Image: cmp.Or(rt.Image, active(r).Image), Memory: cmp.Or(rt.Memory, defaultMemory), Timeout: cmp.Or(rt.Timeout, defaultTimeout),
 		MaxRetries: rt.MaxRetries, Concurrency: rt.MaxConcurrentTasks, Drives: in.Drives, Triggers: in.Triggers,
 	}
 	if t.Envs, err = s.seal(r.Workspace, rt.Envs, active(r).Envs); err != nil {

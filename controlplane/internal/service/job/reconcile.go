@@ -32,7 +32,7 @@ func (s jobReconciler) Reconcile(ctx context.Context, r *resource) (next time.Ti
 	if r.Status.Applied != r.Generation {
 		next, err = time.Now().Add(reconcilePoll), errors.Join(err, s.rollOut(ctx, r))
 	}
-	return next, errors.Join(err, s.syncWatches(ctx, r))
+	return next, errors.Join(err, s.recordRevision(ctx, r), s.syncWatches(ctx, r))
 }
 
 func (s jobReconciler) rollOut(ctx context.Context, r *resource) error {
@@ -84,7 +84,7 @@ func (s jobReconciler) remove(ctx context.Context, r *resource) (next time.Time,
 	if err != nil || !next.IsZero() {
 		return next, err
 	}
-	err = errors.Join(s.Builds.Forget(ctx, target(r)), os.RemoveAll(s.logOf(r.UID).Dir))
+	err = errors.Join(s.pruneRevisions(ctx, r, nil), s.Builds.Forget(ctx, target(r)), os.RemoveAll(s.logOf(r.UID).Dir))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.logs, r.UID)

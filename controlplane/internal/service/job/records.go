@@ -54,6 +54,8 @@ type observed struct {
 	Active    template  `json:"active"`
 	Applied   uint64    `json:"applied"`   // the last generation that deployed or failed
 	Scheduled time.Time `json:"scheduled"` // triggers have fired up to here
+	// Revisions are the IDs of those that are kept, in the order in which they were last deployed.
+	Revisions []string `json:"revisions,omitempty"`
 }
 
 // active is the template of new executions. It has no image before the first build.

@@ -56,6 +56,7 @@ type Service struct {
 	executions *kernel.Collection[batch, progress]         // keyed by job UID, not workspace
 	tasks      *kernel.Collection[struct{}, taskState]     // keyed by execution UID; absent until started
 	positions  *kernel.Collection[meta.FeedCall, struct{}] // keyed by job UID
+	revisions  *kernel.Collection[template, struct{}]      // keyed by job UID
 	slots      chan struct{}
 	workers    sync.WaitGroup
 	admission  sync.Mutex // orders new executions and the deletion of their job
@@ -75,6 +76,7 @@ func New(c Config) *Service {
 		executions: kernel.NewCollection[batch, progress](c.Records, "execution"),
 		tasks:      kernel.NewCollection[struct{}, taskState](c.Records, "task"),
 		positions:  kernel.NewCollection[meta.FeedCall, struct{}](c.Records, "job-feed"),
+		revisions:  kernel.NewCollection[template, struct{}](c.Records, "job-revision"),
 		watches:    map[string]map[string]func(){},
 		slots:      make(chan struct{}, maxRunningTasks), runs: map[string]*run{}, logs: map[string]*workload.Log{},
 	}
@@ -117,10 +119,17 @@ func (s *Service) Logs(ctx context.Context, workspace, name string) ([]workload.
 	return s.logOf(r.UID).Lines()
 }
 
-// Images lists the images of a workspace's jobs and unfinished executions.
+// Images lists the images of a workspace's jobs, their revisions and unfinished executions.
 func (s *Service) Images(ctx context.Context, workspace string) (images []string, err error) {
 	err = s.jobs.Each(ctx, workspace, func(r *resource) error {
 		images = append(images, active(r).Image)
+		err := s.revisions.Each(ctx, r.UID, func(rev *revision) error {
+			images = append(images, rev.Spec.Image)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
 		return s.executions.Each(ctx, r.UID, func(e *execution) error {
 			if !finished(e.Phase) {
 				images = append(images, e.Spec.Template.Image)
