@@ -16,6 +16,8 @@ import (
 const (
 	logsDir    = "write-logs"
 	logSegment = 16 << 20
+	// logRotation is how many segments a busy log fills until its first records are deleted.
+	logRotation = 4
 )
 
 // WithLogs adds a second store, for the records of write logs, and presents both as one.

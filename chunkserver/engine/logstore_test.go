@@ -52,3 +52,29 @@ func TestRecordsAndBlocksSurviveAPowerCut(t *testing.T) {
 		t.Errorf("%d blocks are left: %v", len(left), err)
 	}
 }
+
+// A store whose blocks are deleted at once goes on using the same few segments.
+func TestInitializedSegmentsAreReused(t *testing.T) {
+	s := mustOpen(t, smallConfig(fakedisk.NewMem()))
+	used := map[*segment]bool{}
+	for seed := range uint64(100) {
+		b := chunktest.Block(seed+1, int(s.cfg.SegmentBytes/4))
+		chunktest.MustPut(t, s, b)
+		used[s.active] = true
+		err := s.Delete(t.Context(), chunktest.Grant(), []chunk.BlockID{b.ID})
+		for again := true; again && err == nil; {
+			again, err = s.maintain(t.Context())
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		fresh, err := s.create() // as refill does during a burst
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.giveFree(fresh)
+	}
+	if len(used) > 3 {
+		t.Errorf("wrote to %d segments", len(used))
+	}
+}

@@ -1,10 +1,12 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
 	"path"
+	"slices"
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
@@ -111,12 +113,12 @@ func (s *Store) takeFree(c claim) (*segment, error) {
 	if c == forReserve && n <= spareSegments {
 		s.setLow(true) // a spare is not for ordinary puts
 	}
-	if g := s.popFree(); g != nil { // without waiting for a segment being filled
+	if g := s.popFree(slices.MaxFunc); g != nil { // without waiting for a segment being filled
 		return g, nil
 	}
 	s.fillMu.Lock()
 	defer s.fillMu.Unlock()
-	if g := s.popFree(); g != nil { // filled while we waited
+	if g := s.popFree(slices.MaxFunc); g != nil { // filled while we waited
 		return g, nil
 	}
 	g, err := s.create()
@@ -126,16 +128,18 @@ func (s *Store) takeFree(c claim) (*segment, error) {
 	return g, err
 }
 
-// popFree takes a free segment, or returns nil.
-func (s *Store) popFree() *segment {
+// popFree takes the most or the least initialized free segment, or returns nil. Appends to
+// initialized space are faster: see zeroAhead.
+func (s *Store) popFree(pick func([]*segment, func(a, b *segment) int) *segment) *segment {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := len(s.pool) - 1
-	if k < 0 {
+	if len(s.pool) == 0 {
 		return nil
 	}
-	g := s.pool[k]
-	s.pool = s.pool[:k]
+	g := pick(s.pool, func(a, b *segment) int {
+		return cmp.Or(cmp.Compare(a.initialized, b.initialized), cmp.Compare(a.num, b.num))
+	})
+	s.pool = slices.DeleteFunc(s.pool, func(other *segment) bool { return other == g })
 	return g
 }
 
@@ -186,7 +190,11 @@ func (s *Store) refill() error {
 			s.giveFree(g)
 		}
 	}
-	for ; err == nil && free > 2*spareSegments+1; free-- {
+	keep := int64(2*spareSegments + 1)
+	if s.cfg.shortLived {
+		keep += logRotation
+	}
+	for ; err == nil && free > keep; free-- {
 		err = s.shrink()
 	}
 	return err
@@ -194,7 +202,7 @@ func (s *Store) refill() error {
 
 // shrink removes one free segment. Caller holds fillMu.
 func (s *Store) shrink() error {
-	g := s.popFree()
+	g := s.popFree(slices.MinFunc)
 	if g == nil {
 		return nil
 	}
