@@ -25,8 +25,9 @@ type lanes struct {
 	ctx   context.Context // ends with the client
 	stop  context.CancelFunc
 
-	mu   sync.Mutex // guards idle; leaf
-	idle []*lane    // the one used last comes last, and is taken first
+	mu      sync.Mutex // guards the fields below; leaf
+	idle    []*lane    // the one used last comes last, and is taken first
+	appends *lane      // idle too, and only for StartAppend
 }
 
 // lane is one connection; it belongs to its call, or to nobody while idle.
@@ -64,7 +65,10 @@ func (l *lanes) drop() {
 	for _, x := range l.idle {
 		x.conn.Close() // nothing is on its way; a broken one may say that it is
 	}
-	l.idle = nil
+	if l.appends != nil {
+		l.appends.conn.Close()
+	}
+	l.idle, l.appends = nil, nil
 }
 
 // takeIdle returns an idle connection, or nil.

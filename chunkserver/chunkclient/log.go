@@ -9,13 +9,14 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkrpc"
+	"agentdrive/chunkserver/internal/blocking"
 )
 
 const (
 	// smallRecord fits a socket's buffer, so sending it does not wait for the server.
 	smallRecord = 64 << 10
 	// pollLimit covers a sync on a fast disk.
-	pollLimit = 400 * time.Microsecond
+	pollLimit = time.Millisecond
 )
 
 func appendCall(g chunk.Grant, b chunk.Block) *call {
@@ -40,7 +41,7 @@ func (c *Client) StartAppend(timeout time.Duration, g chunk.Grant, b chunk.Block
 	}
 	var x *lane
 	if len(b.Data) <= smallRecord {
-		x = c.data.takeIdle()
+		x = c.data.takeForAppend()
 	}
 	if x == nil {
 		done := make(chan error, 1)
@@ -63,12 +64,38 @@ func (c *Client) StartAppend(timeout time.Duration, g chunk.Grant, b chunk.Block
 			whole, err = c.data.receive(x, request)
 		}
 		if whole && x.conn.SetDeadline(time.Time{}) == nil {
-			c.data.give(x)
+			c.data.keepForAppends(x)
 			return err
 		}
 		x.conn.Close() // the server may have closed it while it was idle
 		return ordinary()
 	}
+}
+
+// takeForAppend returns the connection that is kept for appends, or an idle one that takes
+// its place, or nil.
+func (l *lanes) takeForAppend() (x *lane) {
+	l.mu.Lock()
+	x, l.appends = l.appends, nil
+	l.mu.Unlock()
+	if x != nil {
+		return x
+	}
+	if x = l.takeIdle(); x != nil {
+		x.conn = blocking.Convert(x.conn)
+		x.in.Reset(x.conn)
+	}
+	return x
+}
+
+func (l *lanes) keepForAppends(x *lane) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.ctx.Err() != nil || l.appends != nil {
+		x.conn.Close() // as drop does
+		return
+	}
+	l.appends = x
 }
 
 // pollForReply may wait briefly without sleeping, because a wake-up adds to a volume's flush.

@@ -8,6 +8,7 @@ import (
 	"net"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/internal/blocking"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/wire"
 )
@@ -52,6 +53,10 @@ func WriteFrame(conn net.Conn, prefix string, kind Kind, header, payload []byte)
 		return err
 	}
 	out := net.Buffers{b, payload}
+	if vectored, ok := conn.(*blocking.Conn); ok {
+		_, err := vectored.WriteBuffers(out)
+		return err
+	}
 	_, err := out.WriteTo(conn)
 	return err
 }

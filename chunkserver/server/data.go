@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkrpc"
+	"agentdrive/chunkserver/internal/blocking"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc/rpcerr"
 	"agentdrive/internal/wire"
@@ -47,31 +48,50 @@ func (s *Server) ServeData(lis net.Listener) error {
 		s.mu.Unlock()
 		go func() {
 			defer s.talks.Done()
-			s.talk(conn)
+			c := &dataConn{conn: conn, in: bufio.NewReaderSize(conn, chunkrpc.ReadBuffer), idleTime: idleTime}
+			s.talk(c)
 			s.mu.Lock()
-			delete(s.conns, conn)
+			delete(s.conns, c.conn)
+			if _, dedicated := c.conn.(*blocking.Conn); dedicated {
+				s.dedicated--
+			}
 			s.mu.Unlock()
-			conn.Close() // the peer has gone, or will call again
+			c.conn.Close() // the peer has gone, or will call again
 		}()
 	}
 }
 
+// dataConn is the state of a data connection.
+type dataConn struct {
+	conn     net.Conn
+	in       *bufio.Reader
+	idleTime time.Duration
+	appends  int // the latest requests that were all appends
+}
+
 // talk answers the requests of a connection until it ends, or one is malformed.
-func (s *Server) talk(conn net.Conn) {
-	in := bufio.NewReaderSize(conn, chunkrpc.ReadBuffer)
-	for s.answer(conn, in) == nil {
+func (s *Server) talk(c *dataConn) {
+	for s.answer(c) == nil {
+		if c.appends == busyAppends {
+			c.appends = 0
+			s.dedicateThread(c)
+		}
 	}
 }
 
 // answer takes one request and writes its reply. An error is that of the
 // connection, which is of no more use.
-func (s *Server) answer(conn net.Conn, in *bufio.Reader) error {
-	if err := conn.SetReadDeadline(time.Now().Add(idleTime)); err != nil {
+func (s *Server) answer(c *dataConn) error {
+	conn, in := c.conn, c.in
+	if err := conn.SetReadDeadline(time.Now().Add(c.idleTime)); err != nil {
 		return err
 	}
 	kind, head, n, err := chunkrpc.ReadFrame(in)
 	if err != nil {
 		return err
+	}
+	if c.appends++; kind != chunkrpc.Append {
+		c.appends = 0
 	}
 	var memory requestMemory
 	defer memory.free()

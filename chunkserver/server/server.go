@@ -66,10 +66,11 @@ type Server struct {
 	stop  context.CancelFunc
 	talks sync.WaitGroup // data connections and savePositions; Add under mu while not closed
 
-	mu     sync.Mutex // guards the fields below; leaf
-	peers  map[string]*chunkclient.Client
-	conns  map[net.Conn]bool // data connections
-	closed bool
+	mu        sync.Mutex // guards the fields below; leaf
+	peers     map[string]*chunkclient.Client
+	conns     map[net.Conn]bool // data connections
+	dedicated int               // those of conns that have a thread of their own
+	closed    bool
 }
 
 // New makes a server. The store stays the caller's.

@@ -176,6 +176,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 		return err
 	}
 	reg := r.registry(c.Role)
+	procs.AddSpare()
 	fs := disk.Observed(disk.OS{}, diskObserver(reg))
 	store, err := engine.Open(engine.Config{FS: fs, Reserve: chunkReserve(c.Data), Dir: c.Data, Cluster: c.Cluster, Server: chunk.ServerID(c.ID), Log: log})
 	if err != nil {
