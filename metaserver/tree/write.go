@@ -138,7 +138,11 @@ func (u *unit) overwrite(n *node, exts []extent) (change, error) {
 		}
 		if !more {
 			budget -= len(found)
-			old = unite(old, found)
+			for _, e := range found { // both ascend
+				if len(old) == 0 || e.end() > old[len(old)-1].end() {
+					old = append(old, e)
+				}
+			}
 			continue
 		}
 		if marked != nil {
@@ -262,16 +266,16 @@ func merge(dead trim, old, exts []extent, drop *[]extent) []extent {
 			*drop = append(*drop, *o)
 			continue
 		}
-		parts := []extent{*o}
-		for j := range exts {
-			if last := &parts[len(parts)-1]; exts[j].Off < last.end() && exts[j].end() > last.Off {
-				parts = append(parts[:len(parts)-1], last.without(exts[j].Off, exts[j].end())...)
+		parts, near := []extent{*o}, adjoining(o, exts)
+		for _, e := range near {
+			if last := &parts[len(parts)-1]; e.Off < last.end() && e.end() > last.Off {
+				parts = append(parts[:len(parts)-1], last.without(e.Off, e.end())...)
 				if len(parts) == 0 {
 					break
 				}
 			}
 		}
-		if len(parts) == 1 && parts[0].Len == o.Len && !touches(o, exts) {
+		if len(parts) == 1 && parts[0].Len == o.Len && !touches(o, near) {
 			continue
 		}
 		*drop = append(*drop, *o)
@@ -280,6 +284,13 @@ func merge(dead trim, old, exts []extent, drop *[]extent) []extent {
 	list = append(list, exts...)
 	slices.SortFunc(list, func(a, b extent) int { return cmp.Compare(a.Off, b.Off) })
 	return join(list)
+}
+
+// adjoining returns those of the ascending exts that overlap o or lie next to it.
+func adjoining(o *extent, exts []extent) []extent {
+	from, _ := slices.BinarySearchFunc(exts, o.Off, func(e extent, off uint64) int { return cmp.Compare(e.end(), off) })
+	to, _ := slices.BinarySearchFunc(exts, o.end()+1, func(e extent, off uint64) int { return cmp.Compare(e.Off, off) })
+	return exts[from:to]
 }
 
 // touches reports whether o may become one record with a new neighbour.
