@@ -14,7 +14,8 @@ import (
 const (
 	maxSkips = 64
 	// preempted is a delay after yielding which shows that other work needs the processor.
-	preempted = time.Millisecond
+	preempted      = time.Millisecond
+	preemptedSkips = 4
 )
 
 // spinners counts the goroutines of this process that are polling.
@@ -74,7 +75,7 @@ func (g *Gate) AwaitReadable(fd int, limit time.Duration) (readable bool) {
 	}
 	g.Leave(readable)
 	if waited > limit+preempted {
-		g.skip.Store(maxSkips)
+		g.skip.Store(max(g.skip.Load(), preemptedSkips))
 	}
 	return readable
 }

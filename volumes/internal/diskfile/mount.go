@@ -52,7 +52,7 @@ type File struct {
 }
 
 func transportConfig(log *slog.Logger) fusetransport.Config {
-	return fusetransport.Config{MaxWrite: maxWrite, IdleReaders: 2, Spin: 150 * time.Microsecond, Yield: true, Log: log}
+	return fusetransport.Config{MaxWrite: maxWrite, IdleReaders: 2, Spin: 400 * time.Microsecond, Yield: true, Log: log}
 }
 
 // Mount creates the file path and mounts the device on it. I/O is canceled when

@@ -60,13 +60,13 @@ type File struct {
 	stop       context.CancelFunc
 	background sync.WaitGroup
 
-	mu       sync.Mutex // guards the fields below
-	writer   writelog.Writer
-	ref      logRef
-	id       chunk.LogID
-	demand   demand
-	pattern  pattern
-	replayed bool // the session ended before its log was folded
+	mu        sync.Mutex // guards the fields below
+	writer    writelog.Writer
+	ref       logRef
+	id        chunk.LogID
+	demand    demand
+	predictor flushPredictor
+	replayed  bool // the session ended before its log was folded
 }
 
 // Open continues with the state of a previous daemon, if the client does.
@@ -166,6 +166,7 @@ func (f *File) apply(ctx context.Context, c writelog.Change) error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		f.writer.Add(c)
+		f.predictor.noteChange(c)
 	})
 }
 

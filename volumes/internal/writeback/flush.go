@@ -14,7 +14,7 @@ import (
 func (f *File) Flush(ctx context.Context) error {
 	f.mu.Lock()
 	change := f.writer.LastChange()
-	small := f.pattern.noteFlush(change) && !f.writer.Overflowed()
+	small := f.predictor.noteFlush() && !f.writer.Overflowed()
 	if small && f.demand.note(time.Now()) && f.writer.Phase() == writelog.Closed {
 		f.wakeBackground()
 	}
@@ -44,7 +44,7 @@ func (f *File) isDurable(change uint64) bool {
 // while the kernel completes the write and sends the flush.
 func (f *File) flushEarly() {
 	f.mu.Lock()
-	expected := f.pattern.expectsFlush(f.writer.LastChange())
+	expected := f.predictor.expectsFlush()
 	f.mu.Unlock()
 	if !expected || !f.flushLock.TryAcquire(1) {
 		return
