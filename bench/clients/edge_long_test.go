@@ -157,6 +157,16 @@ func (e edge) egress(t *testing.T) {
 		reach(step[1])
 	}
 	e.Do("sandbox", "delete", "fenced")
+
+	// A sandbox that started without rules gets a route, and keeps its files and variables.
+	e.api.ask("POST", e.api.env["BL_API_URL"]+"/sandboxes",
+		`{"metadata": {"name": "fenced"}, "spec": {"runtime": {"image": "blaxel/node", "memory": 512, "envs": [{"name": "PIP_CERT", "value": "mine"}]}}}`, nil)
+	wantOutput(t, e.Cluster, "fenced", `echo kept >/tmp/f; basename $SSL_CERT_FILE`, "ca.pem") // of builds.json
+	e.api.ask("PUT", e.api.env["BL_API_URL"]+"/sandboxes/fenced",
+		`{"spec": {"network": {"proxy": {"routing": [{"destinations": ["api.test"], "headers": {"Key": "late"}}]}}}}`, nil)
+	reach("echo[late] echo[] echo[]")
+	wantOutput(t, e.Cluster, "fenced", `cat /tmp/f; echo $PIP_CERT`, "kept mine")
+	e.Do("sandbox", "delete", "fenced")
 }
 
 func (e edge) tls(t *testing.T) {

@@ -97,6 +97,7 @@ func (c bodyChecks) clean(s *huma.Schema, value any) any {
 		if s == nil || s.Type != huma.TypeObject {
 			return value // any JSON
 		}
+		dropSpecCopies(s, value)
 		values, _ := s.AdditionalProperties.(*huma.Schema)
 		for k, v := range value {
 			field := s.Properties[k]

@@ -2,7 +2,6 @@ package api
 
 import (
 	"encoding/json"
-	"slices"
 	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
@@ -59,9 +58,13 @@ func enumSpelling(s *huma.Schema, text string) string {
 	return text
 }
 
-// repeatsSpec reports whether the spec of an object also has the field name. Programs
+// dropSpecCopies removes the unknown fields of an object that its spec has too. Programs
 // copy the old spec's fields to the top level beside the new spec.
-func repeatsSpec(object map[string]any, known []string, name string) bool {
+func dropSpecCopies(s *huma.Schema, object map[string]any) {
 	spec, _ := object["spec"].(map[string]any)
-	return slices.Contains(known, "spec") && spec[name] != nil
+	for name := range spec {
+		if s.Properties["spec"] != nil && s.Properties[name] == nil {
+			delete(object, name)
+		}
+	}
 }

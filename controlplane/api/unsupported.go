@@ -98,6 +98,7 @@ var informationalFields = []string{
 var missingFields = []string{
 	"spec.policies", "spec.triggers", "spec.public",
 	"spec.triggers.configuration.path", "spec.triggers.configuration.authenticationType",
+	"spec.triggers.configuration.retry", "spec.triggers.configuration.timeout", "spec.triggers.configuration.callbackUrl",
 	"spec.repository", "spec.integrationConnections", "spec.revision.stickySessionTtl", "spec.runtime.ports", "spec.runtime.timeout",
 	"spec.fallbackPreviewId", "spec.subjectAlternativeNames", "spec.githubRunner", "spec.revision", "spec.runtime.diskPercent",
 	"spec.runtime.dockerConfig", "spec.sandbox", "spec.flavors", "spec.runtime.endpointName", "spec.maxTokens.ratioInputOverOutput",
@@ -133,7 +134,7 @@ func (c bodyChecks) rejectUnknownFields(s *huma.Schema, parent string, value any
 				if err := c.rejectUnknownFields(s.Properties[known[i]], field+".", value[name]); err != nil {
 					return err
 				}
-			case asksNothing(field, value[name]), repeatsSpec(value, known, name):
+			case asksNothing(field, value[name]):
 			case !slices.Contains(missingFields, field):
 				return invalid(fmt.Sprintf("unknown field %.120q; %s", field, strictjson.Suggest(name, known)))
 			default:

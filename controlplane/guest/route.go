@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"strings"
 
+	"agentdrive/controlplane/internal/proxytrust"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
@@ -34,6 +35,7 @@ func (h *Handler) table() []route {
 		{"GET", "/entrypoint", h.entrypointStatus},
 		{"GET", "/entrypoint/output", h.entrypointOutput},
 		{"POST", node.MountedPath, h.noteMounted},
+		{"POST", proxytrust.Path, h.trustProxy},
 
 		{"GET", "/filesystem-multipart", h.listUploads},
 		{"POST", "/filesystem-multipart/initiate/*", h.initiateUpload},

@@ -122,6 +122,19 @@ export const sandboxes = (one) => [
     await SandboxInstance.updateLifecycle("js-brief", { expirationPolicies: [policy] });
     equal((await SandboxInstance.get("js-brief")).spec.lifecycle.expirationPolicies, [policy], "policies");
   }],
+  ["network/update", async () => {
+    const network = { allowedDomains: ["a.test"], proxy: { routing: [{ destinations: ["a.test"], headers: { A: "1" } }] } };
+    const sandbox = await SandboxInstance.updateNetwork("js-brief", { network });
+    const trust = await sandbox.process.exec({ command: 'test -s "$SSL_CERT_FILE"', waitForCompletion: true });
+    equal(trust.exitCode, 0, "the test for the proxy's certificate");
+    const others = { updateLifecycle: null, updateMetadata: { labels: { a: "b" } }, updateTtl: null };
+    const calls = Object.getOwnPropertyNames(SandboxInstance).filter((name) => name.startsWith("update") && name !== "updateNetwork");
+    equal(calls.sort(), Object.keys(others), "the other update calls");
+    for (const call of calls) {
+      equal((await SandboxInstance[call]("js-brief", others[call])).spec.network, network, `the rules after ${call}`);
+    }
+    assert(!(await SandboxInstance.updateNetwork("js-brief", {})).spec.network, "the rules were not cleared");
+  }],
   ["expiration/happens", async () => {
     await SandboxInstance.updateTtl("js-brief", "1s");
     await gone("js-brief");

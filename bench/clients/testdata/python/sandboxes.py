@@ -3,12 +3,13 @@ import os
 from datetime import datetime, timedelta, timezone
 
 import httpx
-from blaxel.core import SandboxInstance
+from blaxel.core import SandboxInstance, SyncSandboxInstance
 
 # The documentation imports the first two from blaxel.core and has strings and
 # dicts in their place; this version of the client fails on all of that.
 from blaxel.core.client.models import ExpirationPolicy, SandboxLifecycle
 from blaxel.core.client.models import ExpirationPolicyAction, ExpirationPolicyType
+from blaxel.core.sandbox.types import SandboxUpdateMetadata, SandboxUpdateNetwork
 from cases import equal, until
 
 REGION = "us-pdx-1"  # as the documentation has it; here it is an alias
@@ -105,6 +106,20 @@ def sandboxes(one):
         policies = (await SandboxInstance.get("py-brief")).spec.lifecycle.expiration_policies
         equal([p.to_dict() for p in policies], [policy], "policies")
 
+    async def update_network(client):
+        async def rules_after(call, value):
+            result = getattr(client, call)("py-brief", value)
+            sandbox = await result if asyncio.iscoroutine(result) else result
+            return sandbox.spec.to_dict().get("network")
+
+        network = {"allowedDomains": ["a.test"], "proxy": {"routing": [{"destinations": ["a.test"], "headers": {"A": "1"}}]}}
+        calls = {"update_network": SandboxUpdateNetwork(network=network), "update_lifecycle": None, "update_ttl": None,
+                 "update_metadata": SandboxUpdateMetadata(labels={"a": "b"})}
+        equal([name for name in dir(client) if name.startswith("update")], sorted(calls), "the update calls")
+        for call, value in calls.items():
+            equal(await rules_after(call, value), network, f"the rules after {call}")
+        equal(await rules_after("update_network", SandboxUpdateNetwork()), None, "the cleared rules")
+
     async def happens():
         await SandboxInstance.update_ttl("py-brief", "1s")
         await gone("py-brief")
@@ -118,6 +133,8 @@ def sandboxes(one):
         ("expiration/create", create),
         ("expiration/update-ttl", update_ttl),
         ("expiration/update-lifecycle", update_lifecycle),
+        ("network/update", lambda: update_network(SandboxInstance)),
+        ("network/update-sync", lambda: update_network(SyncSandboxInstance)),
         ("expiration/happens", happens),
         ("expiration/date-comes", lambda: gone("py-dated")),
     ]

@@ -158,6 +158,9 @@ func (s *Service) followBuild(ctx context.Context, r *resource) (changed bool, e
 			next := *d.Next
 			next.Image, next.Build, next.Deployment = build.Image, now.Spec.Build+1, deployment{BuildID: d.BuildID}
 			next.StorageMiB = cmp.Or(build.StorageMiB, next.StorageMiB) // bl does not send it
+			if next.Network.Version != now.Spec.Network.Version {
+				next.Network.ChangedAfter = now.Meta.UpdatedAt
+			}
 			now.Spec = next
 		case deploy.Failed:
 			now.Spec.Deployment.Next = nil

@@ -3,6 +3,7 @@ package sandbox
 import (
 	"maps"
 	"slices"
+	"strings"
 )
 
 // ExtraArgs switches features of a sandbox's kernel on: each is "enabled" or
@@ -40,6 +41,9 @@ func (x ExtraArgs) check() error {
 // applyExtra takes the features of a new sandbox, and refuses to change those of one
 // that exists. What a request leaves out stays.
 func (s *Stored) applyExtra(x ExtraArgs) error {
+	for name, value := range x {
+		x[name] = strings.ToLower(value)
+	}
 	if err := x.check(); err != nil {
 		return err
 	}

@@ -3,19 +3,21 @@ package sandbox
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"net/netip"
-	"path"
-	"reflect"
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/net/http/httpguts"
 	"golang.org/x/net/idna"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/internal/proxytrust"
+	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/manifest"
 )
@@ -56,7 +58,9 @@ type networkState struct {
 	Rules *network `json:"rules,omitempty"`
 	// Version counts the changes of Rules.
 	Version int `json:"version,omitempty"`
-	// TrustsProxy means that the sandbox's environment names the proxy's certificate.
+	// ChangedAfter is the last Meta.UpdatedAt at which the sandbox had other rules.
+	ChangedAfter time.Time `json:"changedAfter,omitzero"`
+	// TrustsProxy means that the environment names the proxy's certificate even without routes.
 	TrustsProxy bool `json:"trustsProxy,omitempty"`
 	// Gateway is the egress gateway, and Source its address for this sandbox.
 	Gateway string     `json:"gateway,omitempty"`
@@ -64,6 +68,8 @@ type networkState struct {
 }
 
 func (n networkState) inUse() bool { return n.Rules != nil || n.Gateway != "" }
+
+func (n networkState) hasRoutes() bool { return len(n.Rules.proxy().Routing) > 0 }
 
 func (n *network) proxy() proxyConfig {
 	if n == nil || n.Proxy == nil {
@@ -88,20 +94,18 @@ func (s *Service) applyNetwork(r *resource, in any, creating bool) error {
 	state.TrustsProxy = state.TrustsProxy || creating && next.Proxy != nil
 	_, enforced := s.Agent.(node.EgressSetter)
 	switch {
-	case empty(in), reflect.DeepEqual(next, &network{}):
+	case sameRules(next, nil):
 		next = nil
 	case !enforced || s.Secrets == nil:
 		return api.NotImplemented("network rules", "remove spec.network")
-	case len(next.proxy().Routing) > 0 && !state.TrustsProxy:
-		return invalid("routes need the proxy's certificate, which a sandbox gets only at creation; create it with spec.network.proxy, which may be empty")
 	}
-	for i := range next.proxy().Routing {
-		if err := s.sealRoute(r, &next.Proxy.Routing[i]); err != nil {
+	for i, route := range next.proxy().Routing {
+		if err := s.sealRoute(r, &next.Proxy.Routing[i], state.secretsOf(i, route.Destinations)); err != nil {
 			return invalid("spec.network.proxy.routing[%d]: %s", i, api.PublicText(err))
 		}
 	}
-	if !reflect.DeepEqual(state.Rules, next) {
-		state.Rules = next
+	if !sameRules(state.Rules, next) {
+		state.Rules, state.ChangedAfter = next, r.Meta.UpdatedAt
 		state.Version++
 	}
 	return nil
@@ -126,7 +130,7 @@ func parseNetwork(in any) (*network, error) {
 		return nil, invalid("spec.network: %.300v; expected allowedDomains, forbiddenDomains, proxy {routing, bypass} and egress {gateway}", err)
 	}
 	switch {
-	case !empty(parsed.Firewall):
+	case !api.IsZero(parsed.Firewall):
 		return nil, api.NotImplemented("firewall rulesets", "remove spec.network.firewall; domain lists are always enforced")
 	case parsed.Subnet != "":
 		return nil, api.NotImplemented("private networks", "remove spec.network.subnet")
@@ -176,9 +180,22 @@ var (
 	secretName  = regexp.MustCompile(`^[A-Za-z0-9_.-]+$`)
 )
 
+// secretsOf returns the secrets of the stored route with these destinations. Among
+// several, it prefers the one at the same position.
+func (n networkState) secretsOf(position int, destinations []string) (secrets map[string]string) {
+	for i, old := range n.Rules.proxy().Routing {
+		if (secrets == nil || i == position) && slices.Equal(old.Destinations, destinations) {
+			if secrets = old.Secrets; i == position {
+				break
+			}
+		}
+	}
+	return secrets
+}
+
 // sealRoute validates a route and encrypts its secrets. Clients never get those
 // back, so a route that has none keeps those stored for the same destinations.
-func (s *Service) sealRoute(r *resource, route *proxyRoute) error {
+func (s *Service) sealRoute(r *resource, route *proxyRoute, stored map[string]string) error {
 	if len(route.Destinations) == 0 {
 		return invalid("destinations is empty")
 	}
@@ -192,17 +209,16 @@ func (s *Service) sealRoute(r *resource, route *proxyRoute) error {
 		}
 		route.Secrets[name] = sealed.Value
 	}
-	for _, old := range r.Spec.Network.Rules.proxy().Routing {
-		if route.Secrets == nil && slices.Equal(old.Destinations, route.Destinations) {
-			route.Secrets = old.Secrets
-		}
+	used := placeholder.FindAllStringSubmatch(fmt.Sprint(route.Headers, route.Body), -1)
+	if route.Secrets == nil || len(route.Secrets) == 0 && len(used) > 0 {
+		route.Secrets = stored
 	}
 	for name, value := range route.Headers {
 		if !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) {
 			return invalid("header %.60q or its value has an invalid character", name)
 		}
 	}
-	for _, match := range placeholder.FindAllStringSubmatch(fmt.Sprint(route.Headers, route.Body), -1) {
+	for _, match := range used {
 		if route.Secrets[match[1]] == "" {
 			return invalid("secret %.40q is not among this route's secrets", match[1])
 		}
@@ -253,14 +269,18 @@ func (s *Service) egress(r *resource) (_ *node.Egress, err error) {
 }
 
 // syncNetwork applies changed rules, and restores them after a restart.
-func (s *Service) syncNetwork(r *resource) error {
+func (s *Service) syncNetwork(ctx context.Context, r *resource) error {
 	agent, ok := s.Agent.(node.EgressSetter)
-	if !ok || !r.Spec.Network.inUse() && r.Status.Network == r.Spec.Network.Version && r.Status.NetworkError == "" {
+	pending := r.Status.Network != r.Spec.Network.Version || r.Status.NetworkError != ""
+	if !ok || !r.Spec.Network.inUse() && !pending {
 		return nil
 	}
 	rules, err := s.egress(r)
 	if err == nil {
 		err = agent.SetEgress(instance(r, r.Status.Instance), rules)
+	}
+	if err == nil && pending && r.Spec.Network.hasRoutes() && !r.Spec.Network.TrustsProxy {
+		err = s.trustProxy(ctx, r)
 	}
 	r.Status.Network, r.Status.NetworkError = r.Spec.Network.Version, ""
 	if err != nil {
@@ -269,9 +289,11 @@ func (s *Service) syncNetwork(r *resource) error {
 	return err
 }
 
-func proxyTrust() (env []node.Env) {
-	for _, name := range []string{"SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "PIP_CERT", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO", "NODE_EXTRA_CA_CERTS"} {
-		env = append(env, node.Env{Name: name, Value: path.Join(node.InsideDir, node.EgressCAFile)})
+// trustProxy names the proxy's certificate in a sandbox that may have started without routes.
+func (s *Service) trustProxy(ctx context.Context, r *resource) error {
+	var in proxytrust.Request
+	for _, e := range r.Spec.Envs {
+		in.Keep = append(in.Keep, e.Name)
 	}
-	return env
+	return (&workload.Host{Agent: s.Agent}).TrustProxy(ctx, instance(r, r.Status.Instance), in)
 }

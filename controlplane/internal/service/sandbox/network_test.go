@@ -35,9 +35,6 @@ func TestNetworkRules(t *testing.T) {
 	}
 	const rules = `{"allowedDomains": [" API.test. "], "proxy": {"allowedDomains": ["*.bücher.test"],
 		"routing": [{"destinations": ["api.test"], "headers": {"A": "{{SECRET:k}}"}, "secrets": {"k": "hunter"}}]}}`
-	if err := apply(rules, false); !strings.Contains(fmt.Sprint(err), "only at creation") {
-		t.Errorf("routes for a sandbox without the certificate: %v", err)
-	}
 	if err := apply(rules, true); err != nil {
 		t.Fatal(err)
 	}

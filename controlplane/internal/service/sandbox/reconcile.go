@@ -7,6 +7,7 @@ import (
 	"maps"
 	"time"
 
+	"agentdrive/controlplane/internal/proxytrust"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
@@ -143,7 +144,7 @@ func (s *Service) run(ctx context.Context, r *resource) error {
 		return err
 	}
 	if why == "" {
-		err := s.syncNetwork(r)
+		err := s.syncNetwork(ctx, r)
 		s.live.add(r)
 		r.Phase = Deployed
 		return err
@@ -273,8 +274,8 @@ func (s *Service) nodeSpec(r *resource, n int) (node.Spec, error) {
 	if spec.Egress, err = s.egress(r); err != nil {
 		return spec, err
 	}
-	if r.Spec.Network.TrustsProxy {
-		spec.Env = append(spec.Env, proxyTrust()...)
+	if r.Spec.Network.TrustsProxy || r.Spec.Network.hasRoutes() {
+		spec.Env = append(spec.Env, proxytrust.Env()...)
 	}
 	for _, e := range r.Spec.Envs {
 		spec.Env = append(spec.Env, node.Env{Name: e.Name, Value: e.Value})

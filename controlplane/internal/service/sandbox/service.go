@@ -371,7 +371,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 			return err
 		}
 		before := r.Spec
-		if err := cmp.Or(r.Spec.apply(&in.Spec, s.Regions), s.applyNetwork(r, in.Spec.Network, false)); err != nil || r.Spec.Build == before.Build {
+		if err := cmp.Or(r.Spec.apply(&in.Spec, s.Regions), s.updateNetwork(r, req)); err != nil || r.Spec.Build == before.Build {
 			return err
 		}
 		return s.checkVolumes(ctx, r)

@@ -90,24 +90,6 @@ func (in *Spec) supported() error {
 	return nil
 }
 
-// empty tells whether a JSON value says nothing.
-func empty(v any) bool {
-	switch v := v.(type) {
-	case nil:
-		return true
-	case map[string]any:
-		for _, x := range v {
-			if !empty(x) {
-				return false
-			}
-		}
-		return true
-	case []any:
-		return len(v) == 0
-	}
-	return false
-}
-
 // unmask puts the values of secrets back that clients got masked and send as
 // they got them.
 func unmask(envs, stored []Env) []Env {

@@ -84,7 +84,7 @@ type Spec struct {
 	Runtime   *Runtime   `json:"runtime,omitempty"`
 	Lifecycle *Lifecycle `json:"lifecycle,omitempty"`
 	Volumes   []any      `json:"volumes,omitempty" doc:"Up to 16 of {name, mountPath, readOnly}; add type: ephemeral and sizeMb for a scratch volume"`
-	Network   any        `json:"network,omitempty" doc:"allowedDomains, forbiddenDomains, proxy {routing, bypass} and egress {gateway}; an update that omits it keeps the rules"`
+	Network   any        `json:"network,omitempty" doc:"allowedDomains, forbiddenDomains, proxy {routing, bypass} and egress {gateway}; {} clears the rules; an update that omits it keeps them, unless it sends back the whole sandbox"`
 	VPC       string     `json:"vpc,omitempty"`
 }
 
