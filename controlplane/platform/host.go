@@ -13,7 +13,7 @@ import (
 func (p *Platform) Resume() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.stop != nil || p.base.Err() != nil {
+	if p.stop != nil || p.base == nil || p.base.Err() != nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(p.base)

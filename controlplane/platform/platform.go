@@ -204,6 +204,7 @@ func (p *Platform) Handlers() (restAPI, gateway http.Handler) {
 func (p *Platform) Run(ctx context.Context, on Listeners) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	defer p.mirrorLogs(ctx)()
 	p.mu.Lock()
 	p.base = ctx
 	p.mu.Unlock()

@@ -26,7 +26,8 @@ import (
 // servingHost is a host whose workloads listen at once, and that records network rules.
 type servingHost struct {
 	host
-	rules sync.Map // sandbox name to *node.Egress
+	rules   sync.Map // sandbox name to *node.Egress
+	printed sync.Map // IDs of instances whose one line of output was read
 }
 
 func (h *servingHost) Start(ctx context.Context, s node.Spec) (node.State, error) {
@@ -41,8 +42,11 @@ func (h *servingHost) SetEgress(id string, rules *node.Egress) error {
 	return nil
 }
 
-func (h *servingHost) ServeSandbox(_ string, w http.ResponseWriter, r *http.Request) {
+func (h *servingHost) ServeSandbox(id string, w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path == "/entrypoint/output" {
+		if _, again := h.printed.LoadOrStore(id, true); !again {
+			fmt.Fprintln(w, "stdout:hello")
+		}
 		<-r.Context().Done()
 		return
 	}
@@ -52,8 +56,9 @@ func (h *servingHost) ServeSandbox(_ string, w http.ResponseWriter, r *http.Requ
 // fullSite is a running control plane with every kind of resource.
 type fullSite struct {
 	*testing.T
-	p    *Platform
-	host *servingHost
+	p      *Platform
+	host   *servingHost
+	resign func()
 }
 
 func newFullSite(t *testing.T) fullSite {
@@ -71,20 +76,31 @@ func newFullSite(t *testing.T) fullSite {
 	s.must(err)
 	t.Cleanup(func() { catalog.Close() })
 	drives := &cluster{drives: map[string]meta.DriveInfo{}}
-	s.p, err = New(Config{
+	s.lead(Config{
 		Records: records, Directory: directory, Drives: drives, Tokens: drives, Volumes: catalog, Workspace: "w", Regions: regions,
-		Log: slog.New(slog.DiscardHandler), SecretKey: "k", WorkloadLogs: t.TempDir(), PreviewDomains: []string{"preview.localhost"},
+		Log: slog.New(slog.DiscardHandler), SecretKey: "k", PreviewDomains: []string{"preview.localhost"},
 		GatewayURL: "http://gateway.localhost",
 		Feed: func(ctx context.Context, call meta.FeedCall) (meta.FeedReply, error) {
 			time.Sleep(10 * time.Millisecond)
 			return meta.FeedReply{}, ctx.Err()
 		},
-	}, func(Host) (node.Agent, error) { return s.host, nil })
-	s.must(err)
-	ended := make(chan error, 1)
-	go func() { ended <- s.p.Run(t.Context(), Listeners{}) }()
-	t.Cleanup(func() { s.must(<-ended) })
+	})
 	return s
+}
+
+// lead starts a leader with empty directories.
+func (s *fullSite) lead(c Config) {
+	c.WorkloadLogs = s.TempDir()
+	p, err := New(c, func(Host) (node.Agent, error) { return replicaHost{s.host, s.TempDir()}, nil })
+	s.must(err)
+	ctx, cancel := context.WithCancel(s.Context())
+	ended := make(chan error, 1)
+	go func() { ended <- p.Run(ctx, Listeners{}) }()
+	s.p, s.resign = p, sync.OnceFunc(func() {
+		cancel()
+		s.must(<-ended)
+	})
+	s.Cleanup(s.resign)
 }
 
 func (s fullSite) must(err error) {
@@ -95,7 +111,7 @@ func (s fullSite) must(err error) {
 }
 
 func (s fullSite) run(name string, test func(fullSite)) {
-	s.Run(name, func(t *testing.T) { test(fullSite{t, s.p, s.host}) })
+	s.Run(name, func(t *testing.T) { test(fullSite{t, s.p, s.host, s.resign}) })
 }
 
 // document is a decoded JSON object.

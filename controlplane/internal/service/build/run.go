@@ -59,6 +59,8 @@ func (s runner) Reconcile(ctx context.Context, r *resource) (next time.Time, err
 		failure = errors.New("no source code arrived before the upload URL expired; deploy again")
 	case s.cfg.Builder == nil:
 		failure = errors.New("this host can no longer build images")
+	case s.lacksSource(r):
+		failure = errors.New("the control plane's leader changed during the build; deploy again")
 	case r.Status.Attempts >= maxAttempts:
 		failure = fmt.Errorf("the server restarted %d times during the build; deploy again", maxAttempts)
 	case !s.slots.acquire(r.UID, r.Workspace, s.cfg.Concurrency):
@@ -79,6 +81,12 @@ func (s runner) Reconcile(ctx context.Context, r *resource) (next time.Time, err
 		r.Status.Failure = fmt.Sprintf("%.1000s", strings.ToValidUTF8(failure.Error(), "?"))
 	}
 	return time.Now(), nil // the source is removed once the result is stored
+}
+
+// lacksSource reports whether the source code went to another leader's disk.
+func (s runner) lacksSource(r *resource) bool {
+	_, err := os.Stat(s.sourcePath(r))
+	return errors.Is(err, os.ErrNotExist)
 }
 
 func (s runner) build(ctx context.Context, r *resource) error {
