@@ -47,6 +47,9 @@ type Spec struct {
 	StdioMCP bool
 	// Egress is in force before the first process starts; nil: no rules. It has secrets.
 	Egress *Egress `json:"-"`
+	// Grace is the time between SIGTERM and SIGKILL when something other than the control
+	// plane ends the workload, such as the eviction of its pod.
+	Grace time.Duration `json:",omitempty"`
 }
 
 // Where programs in a sandbox find the platform. The server in the sandbox listens

@@ -32,7 +32,7 @@ func NewClient(attempts int) (*minio.Client, error) {
 	keys := credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}})
 	if value, err := keys.GetWithContext(nil); err != nil || value.AccessKeyID == "" {
 		return nil, errs.E("", errs.Usage, "no S3 credentials", err).
-			WithHint("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or put them in ~/.aws/credentials")
+			WithHint("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or put them in ~/.aws/credentials (for a service, in $AWS_SHARED_CREDENTIALS_FILE)")
 	}
 	return minio.New(endpoint.Host, &minio.Options{
 		Creds: keys, Secure: endpoint.Scheme == "https", MaxRetries: attempts,

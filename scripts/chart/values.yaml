@@ -25,6 +25,10 @@ chunkserver:
   resources: {requests: {cpu: 250m, memory: 512Mi}}
   nodeSelector: {}
   tolerations: []
+  # For an S3 tier: sources of AWS_ variables, such as [{secretRef: {name: s3}}].
+  envFrom: []
+  # A Secret whose entry "credentials" is an AWS credentials file. Renewing it needs no restart.
+  credentialsSecret: ""
 
 # Keeps the servers of one kind on different nodes. Turn it off only for trials.
 spreadServers: true
@@ -34,6 +38,7 @@ controlplane:
   serviceType: ClusterIP
   regions: ""   # as in `agentdrive controlplane --regions`
   extraArgs: [] # such as --gateway-url and --preview-domains
+  envFrom: []   # as for chunkserver, to run `agentdrive backup` to S3 in these pods
   resources: {requests: {cpu: 250m, memory: 256Mi}}
   nodeSelector: {}
 
@@ -41,6 +46,8 @@ node:
   data: /var/lib/agentdrive
   kubelet: /var/lib/kubelet
   port: 7404
+  priorityClass: system-node-critical
+  priorityQuota: true # a ResourceQuota for that class, which GKE requires
   tolerations: [{operator: Exists}]
   # Of the pod that serves all mounts of a node. It has no limit on purpose.
   mounterResources: {requests: {cpu: 100m, memory: 256Mi}}
@@ -70,7 +77,9 @@ workloads:
   userNamespaces: false
   allowNetAdmin: false
   requestPercent: 25
-  # Workloads reach all addresses but these, and DNS at any address. 168.63.129.16 is Azure's host endpoint.
+  podAnnotations: {karpenter.sh/do-not-disrupt: "true"} # an evicted sandbox loses its files
+  nameServers: [] # the nodes' name servers as CIDRs; empty opens port 53 of every address
+  # Workloads reach all addresses but these. Their own node may be exempt. 168.63.129.16 is Azure's host endpoint.
   deniedNetworks: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, 169.254.0.0/16, 168.63.129.16/32]
   extraEgress: [] # further egress rules of the NetworkPolicy
 

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -136,6 +137,7 @@ func TestChart(t *testing.T) {
 		},
 		"all options": {
 			"metaserver.replicas=5,metaserver.storageClass=fast,pullSecret=pull,existingSecret=mine," +
+				"chunkserver.credentialsSecret=mine,workloads.podAnnotations.number=1,node.priorityClass=," +
 				"controlplane.regions=lab,controlplane.extraArgs={--gateway-url=https://run.invalid}," +
 				"workloads.registry=registry.invalid/built,workloads.runtimeClass=sandboxed,workloads.gvisor=true," +
 				"workloads.tolerations[0].operator=Exists,workloads.extraEgress[0].ports[0].port=443",
@@ -232,6 +234,12 @@ func checkGeneratedFiles(t *testing.T, r release) {
 		t.Fatal(err)
 	}
 	named[*corev1.Namespace](t, r, settings.Namespace)
+	if len(settings.Images) > 0 || settings.ImageDaemonSet != "" {
+		named[*appsv1.DaemonSet](t, r, settings.ImageDaemonSet)
+	}
+	if settings.PodAnnotations["karpenter.sh/do-not-disrupt"] != "true" {
+		t.Errorf("workloads have the annotations %v", settings.PodAnnotations)
+	}
 	for _, secret := range objectsOf[*corev1.Secret](r) {
 		if _, err := trust.Load(file(secret.Data["cluster.key"])); err != nil {
 			t.Error(err)
@@ -242,7 +250,8 @@ func checkGeneratedFiles(t *testing.T, r release) {
 // The control plane, and nothing else, may manage and reach the pods of workloads.
 func checkWorkloadAccess(t *testing.T, r release, controlPlane corev1.PodTemplateSpec) {
 	rules := named[*rbacv1.Role](t, r, "controlplane").Rules
-	if len(rules) != 1 || strings.Join(append(rules[0].Resources, rules[0].Verbs...), " ") != "pods create delete get list watch" {
+	if len(rules) != 2 || strings.Join(append(rules[0].Resources, rules[0].Verbs...), " ") != "pods create delete get list watch" ||
+		fmt.Sprint(rules[1].Resources, rules[1].ResourceNames, rules[1].Verbs) != "[daemonsets] [images] [patch]" {
 		t.Errorf("the control plane may %v", rules)
 	}
 	subjects := named[*rbacv1.RoleBinding](t, r, "controlplane").Subjects
@@ -270,6 +279,28 @@ func TestChartRefusesBadValues(t *testing.T) {
 	} {
 		if _, stderr, err := helm(t, values, "template", "ad"); err == nil || !strings.Contains(stderr, want) {
 			t.Errorf("%s: %v, %s", values, err, stderr)
+		}
+	}
+}
+
+func TestChartOnManagedClusters(t *testing.T) {
+	r := renderChart(t, "chunkserver.envFrom[0].secretRef.name=s3,chunkserver.credentialsSecret=mine,workloads.nameServers={192.0.2.53/32}")
+	admitted := named[*corev1.ResourceQuota](t, r, "ad-node").Spec.ScopeSelector.MatchExpressions[0].Values
+	for owner, pod := range r.pods(t) {
+		if want := owner == "ad-node" || owner == "ad-mounter"; slices.Contains(admitted, pod.Spec.PriorityClassName) != want {
+			t.Errorf("%s has the priority class %q, and the quota covers %v", owner, pod.Spec.PriorityClassName, admitted)
+		}
+		c := pod.Spec.Containers[0]
+		hasFile := slices.ContainsFunc(c.VolumeMounts, func(m corev1.VolumeMount) bool { // a subPath would not be renewed
+			return m.SubPath == "" && slices.Contains(c.Env, corev1.EnvVar{Name: "AWS_SHARED_CREDENTIALS_FILE", Value: m.MountPath + "/credentials"})
+		})
+		if want := owner == "ad-chunkserver"; hasFile != want || (len(c.EnvFrom) == 1) != want {
+			t.Errorf("%s: credentials file %v, variables from %v", owner, hasFile, c.EnvFrom)
+		}
+	}
+	for _, rule := range named[*networkingv1.NetworkPolicy](t, r, "workloads").Spec.Egress {
+		if len(rule.To) == 0 {
+			t.Errorf("workloads reach %v at every address", rule.Ports)
 		}
 	}
 }

@@ -43,11 +43,14 @@ type Spec struct {
 	StdioMCP  bool               `json:"stdioMcp,omitempty"` // as in node.Spec
 }
 
+// StopGrace is the time between SIGTERM and SIGKILL for agents, functions and job tasks.
+const StopGrace = 10 * time.Second
+
 // NodeSpec translates s for the agent of a host.
 func (s Spec) NodeSpec() node.Spec {
 	spec := node.Spec{
 		ID: s.ID, Workspace: s.Workspace, Name: s.Name, Region: s.Region, Labels: s.Labels, Holder: s.Holder(),
-		Image: s.Image, MemoryMiB: s.MemoryMiB, Env: s.Env, Volumes: s.Volumes, StdioMCP: s.StdioMCP,
+		Image: s.Image, MemoryMiB: s.MemoryMiB, Env: s.Env, Volumes: s.Volumes, StdioMCP: s.StdioMCP, Grace: StopGrace,
 	}
 	for _, d := range s.Drives {
 		spec.Mounts = append(spec.Mounts, d.MountPath)

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"testing"
 
+	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -38,6 +39,7 @@ type apiServer struct {
 	oldest  int        // watches from an earlier version have expired
 	changed chan struct{}
 	refusal *apierrors.StatusError // of new pods
+	images  appsv1.DaemonSet       // as last applied
 }
 
 type podEvent struct {
@@ -57,6 +59,7 @@ func newAPIServer(t *testing.T) *apiServer {
 	for pattern, answer := range map[string]func(*http.Request) (runtime.Object, *apierrors.StatusError){
 		"GET " + path: s.list, "POST " + path: s.create,
 		"GET " + path + "/{name}": s.get, "DELETE " + path + "/{name}": s.delete,
+		"PATCH /apis/apps/v1/namespaces/" + testNamespace + "/daemonsets/images": s.applyImages,
 	} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
@@ -140,15 +143,26 @@ func (s *apiServer) delete(r *http.Request) (runtime.Object, *apierrors.StatusEr
 	p := s.pods[r.PathValue("name")].DeepCopy()
 	var options metav1.DeleteOptions
 	s.decode(r, &options)
-	if options.GracePeriodSeconds != nil {
-		s.t.Errorf("pod %s is deleted with a grace period of its own, which may not wait for the kubelet", p.Name)
+	if g := options.GracePeriodSeconds; g == nil || *g != 1 {
+		s.t.Errorf("pod %s must be deleted with a grace period of 1 s: 0 does not wait for the kubelet, and its own has passed", p.Name)
 	}
+	p.DeletionGracePeriodSeconds = options.GracePeriodSeconds
 	if c := options.Preconditions; c != nil && c.UID != nil && *c.UID != p.UID {
 		return nil, apierrors.NewConflict(podsResource, p.Name, io.EOF)
 	}
 	p.DeletionTimestamp = new(metav1.Now())
 	s.publish(watch.Modified, p)
 	return p, nil
+}
+
+func (s *apiServer) applyImages(r *http.Request) (runtime.Object, *apierrors.StatusError) {
+	decoder := json.NewDecoder(r.Body)
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&s.images); err != nil || s.images.Kind != "DaemonSet" ||
+		r.Header.Get("Content-Type") != string(types.ApplyPatchType) || r.FormValue("fieldManager") == "" {
+		s.t.Errorf("%s is no server-side apply: %v", r.URL, err)
+	}
+	return &s.images, nil
 }
 
 func (s *apiServer) watch(w http.ResponseWriter, r *http.Request) {

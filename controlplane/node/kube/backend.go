@@ -118,7 +118,7 @@ func (b *Backend) Run(ctx context.Context) {
 	var work sync.WaitGroup
 	defer work.Wait()
 	work.Go(func() { b.pods.follow(ctx, b.version, b.Log) })
-	work.Go(func() { b.catalog.share(ctx, b.Settings.Images, b.Log) })
+	work.Go(func() { b.catalog.share(ctx, b.Settings.Images, b.prePull, b.Log) })
 	var busy sync.Map
 	for ok := true; ok; ok = retry.Sleep(ctx, superviseEvery) == nil {
 		byNode, known := map[string][]*pod{}, map[string]bool{}

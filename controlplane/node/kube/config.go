@@ -46,7 +46,10 @@ type Settings struct {
 	Tolerations    []corev1.Toleration `json:"tolerations"`
 	UserNamespaces bool                `json:"userNamespaces"`
 	// RequestPercent is the share of its limits that a pod requests.
-	RequestPercent int64 `json:"requestPercent"`
+	RequestPercent int64             `json:"requestPercent"`
+	PodAnnotations map[string]string `json:"podAnnotations"`
+	// ImageDaemonSet, in Namespace, keeps the shared images on the nodes; "" is none.
+	ImageDaemonSet string `json:"imageDaemonSet"`
 }
 
 // LoadSettings reads and checks a settings file.

@@ -98,15 +98,16 @@ func (c *catalog) Images(ctx context.Context) (images []node.Image, err error) {
 }
 
 // share makes the shared images those of the settings, however long it takes.
-func (c *catalog) share(ctx context.Context, wanted map[string]string, log *slog.Logger) {
+func (c *catalog) share(ctx context.Context, wanted map[string]string, prePull func(context.Context) error, log *slog.Logger) {
 	attempted := sync.OnceFunc(func() { close(c.ready) })
 	for {
 		err := c.shareOnce(ctx, wanted)
 		attempted()
+		err = errors.Join(err, prePull(ctx))
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		log.Warn("cannot resolve the shared images; will retry", "err", err)
+		log.Warn("cannot resolve or pre-pull the shared images; will retry", "err", err)
 		_ = retry.Sleep(ctx, 10*time.Second)
 	}
 }

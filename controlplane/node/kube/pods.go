@@ -31,6 +31,8 @@ const (
 	gvisorLabel = "agentdrive/gvisor"
 	// watchSeconds bounds how long a broken watch can go unnoticed.
 	watchSeconds = 120
+	// minGraceSeconds is the shortest grace period that waits for the kubelet.
+	minGraceSeconds int64 = 1
 )
 
 // pod is what we keep of a Pod.
@@ -43,6 +45,7 @@ type pod struct {
 	waiting        string // why it does not run yet
 	stuck          bool   // waiting is a failure
 	gvisor         bool
+	graceEnds      time.Time // an evicted pod counts as running until then
 }
 
 func summarize(p *corev1.Pod) *pod {
@@ -73,6 +76,9 @@ func summarize(p *corev1.Pod) *pod {
 		s.ended = cmp.Or(p.Status.Message, s.ended, "its pod has ended")
 	} else if p.DeletionTimestamp != nil {
 		s.ended = "its pod was deleted or evicted"
+		if grace := p.DeletionGracePeriodSeconds; s.container != "" && grace != nil && *grace > minGraceSeconds {
+			s.graceEnds = p.DeletionTimestamp.Time
+		}
 	}
 	return s
 }
@@ -134,9 +140,9 @@ func (p *pods) create(ctx context.Context, spec *corev1.Pod) (*pod, error) {
 	return summarize(&created), nil
 }
 
-// delete never hits a later pod of the same name.
+// delete never hits a later pod of the same name. The workload has had its grace period.
 func (p *pods) delete(ctx context.Context, old *pod) error {
-	options := &metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: new(types.UID(old.uid))}}
+	options := &metav1.DeleteOptions{GracePeriodSeconds: new(minGraceSeconds), Preconditions: &metav1.Preconditions{UID: new(types.UID(old.uid))}}
 	err := p.request("DELETE").Name(podPrefix + old.id).Body(options).Do(ctx).Error()
 	if apierrors.IsNotFound(err) || apierrors.IsConflict(err) {
 		return nil

@@ -52,7 +52,7 @@ func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
 	spec := corev1.PodSpec{
 		Hostname: strings.ToLower(s.Name), RestartPolicy: corev1.RestartPolicyNever, DNSPolicy: corev1.DNSDefault,
 		AutomountServiceAccountToken: new(false), EnableServiceLinks: new(false),
-		TerminationGracePeriodSeconds: new(int64(1)), // a grace period has passed before the deletion; 0 would not wait for the kubelet
+		TerminationGracePeriodSeconds: new(max(minGraceSeconds, int64(s.Grace.Seconds()))),
 		NodeSelector:                  map[string]string{}, Tolerations: b.Tolerations,
 	}
 	hostPath := func(name, from, to string, kind corev1.HostPathType) {
@@ -87,7 +87,7 @@ func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
 	}
 	spec.Containers = []corev1.Container{c}
 	kind, _, _ := strings.Cut(s.Holder, ":")
-	return &corev1.Pod{Spec: spec, ObjectMeta: metav1.ObjectMeta{Name: podPrefix + s.ID, Labels: map[string]string{
+	return &corev1.Pod{Spec: spec, ObjectMeta: metav1.ObjectMeta{Name: podPrefix + s.ID, Annotations: b.PodAnnotations, Labels: map[string]string{
 		idLabel: s.ID, "agentdrive/workspace": s.Workspace, "agentdrive/kind": kind, "agentdrive/name": s.Name,
 		gvisorLabel: strconv.FormatBool(b.GVisor),
 	}}}

@@ -99,7 +99,8 @@ func (r podRuntime) boot(ctx context.Context, p *pod, s node.Spec, img stored) (
 				{Name: "PATH", Value: "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}, {Name: "HOME", Value: "/root"},
 				{Name: "HOSTNAME", Value: s.Name}, {Name: "PYTHONPATH", Value: path.Join(node.InsideDir, node.PythonDir)},
 			}, r.Env, img.Env, s.Env),
-			Work: node.Work{Command: img.Command, User: img.User, Mounts: s.Mounts, StdioMCP: s.StdioMCP, GVisor: p.gvisor},
+			Work:  node.Work{Command: img.Command, User: img.User, Mounts: s.Mounts, StdioMCP: s.StdioMCP, GVisor: p.gvisor},
+			Grace: s.Grace,
 		}
 		if boot.API, err = resolve(ctx, r.API); err == nil {
 			boot.Gateway, err = resolve(ctx, r.Gateway)
@@ -199,7 +200,7 @@ func (b *Backend) state(p *pod) node.State {
 	}
 	_, starting := b.starting.Load(p.id)
 	switch booted, known := b.bootOf(p); {
-	case p.ended != "":
+	case p.ended != "" && time.Now().After(p.graceEnds):
 		st.Phase, st.Reason = node.Failed, p.ended
 	case booted:
 	case starting:

@@ -66,6 +66,8 @@ type Boot struct {
 	Work node.Work
 	// API and Gateway are the control plane's addresses on the pod network.
 	API, Gateway string
+	// Grace is as in node.Spec.
+	Grace time.Duration `json:",omitempty"`
 }
 
 func secret(cluster *trust.Key, id string) []byte {

@@ -3,7 +3,9 @@
 {{- $host := print $name "." (include "domain" .) }}
 {{- $settings := pick .Values.workloads "images" "registry" "runtimeClass" "gvisor" "regionLabel" "nodeSelector" "tolerations" "userNamespaces" "requestPercent" }}
 {{- $settings = merge $settings (dict "namespace" (include "workloads" .) "api" (print $host ":7400") "gateway" (print $host ":7401")
-  "agentPort" .Values.node.port "agentData" .Values.node.data "pullSecret" .Values.pullSecret) }}
+  "agentPort" .Values.node.port "agentData" .Values.node.data "pullSecret" .Values.pullSecret "podAnnotations" dict) }}
+{{- range $key, $value := .Values.workloads.podAnnotations }}{{ $_ := set $settings.podAnnotations $key (toString $value) }}{{ end }}
+{{- if .Values.workloads.images }}{{ $_ := set $settings "imageDaemonSet" "images" }}{{ end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -51,6 +53,8 @@ spec:
             - {name: AGENTDRIVE_DATA, value: /data}
             - {name: DOCKER_CONFIG, value: /etc/agentdrive/registry}
             - {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: TMPDIR, value: /data} # for backup and fsck; the root is read-only
+          envFrom: {{ toJson .Values.controlplane.envFrom }}
           args:
             - controlplane
             - --api=:7400

@@ -1,5 +1,6 @@
 {{- with .Values.workloads.images }}
 # Keeps the shared images on the nodes: a first pull can outlast the start of a sandbox.
+# The control plane adds a container for each digest that it has pinned.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: images, namespace: {{ include "workloads" $ }}}

@@ -4,7 +4,7 @@ hostPID: true
 hostNetwork: true
 dnsPolicy: ClusterFirstWithHostNet
 automountServiceAccountToken: false
-priorityClassName: system-node-critical
+priorityClassName: {{ .Values.node.priorityClass | default "" | quote }}
 nodeSelector: {kubernetes.io/os: linux}
 tolerations: {{ toJson .Values.node.tolerations }}
 volumes:

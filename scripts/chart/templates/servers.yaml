@@ -58,6 +58,10 @@ spec:
         - name: {{ $role }}
           {{- include "container" $ | nindent 10 }}
             - {name: ID, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
+            {{- if $values.credentialsSecret }}
+            - {name: AWS_SHARED_CREDENTIALS_FILE, value: /etc/agentdrive/s3/credentials}
+            {{- end }}
+          envFrom: {{ toJson $values.envFrom }}
           args:
             - {{ $role }}
             - --data=/data/server
@@ -80,7 +84,13 @@ spec:
           volumeMounts:
             {{- include "keyMount" $ | nindent 12 }}
             - {name: data, mountPath: /data}
+            {{- if $values.credentialsSecret }}
+            - {name: s3, mountPath: /etc/agentdrive/s3, readOnly: true}
+            {{- end }}
       volumes: {{- include "keyVolume" $ | nindent 8 }}
+        {{- with $values.credentialsSecret }}
+        - {name: s3, secret: {secretName: {{ quote . }}, defaultMode: 0400, items: [{key: credentials, path: credentials}]}}
+        {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -12,6 +12,7 @@ kind: Role
 metadata: {name: controlplane, namespace: {{ $namespace }}}
 rules:
   - {apiGroups: [""], resources: [pods], verbs: [create, delete, get, list, watch]}
+  - {apiGroups: [apps], resources: [daemonsets], resourceNames: [images], verbs: [patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -35,6 +36,12 @@ spec:
     - to: *controlplane
       ports: [{port: 7400}, {port: 7401}]
     - ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+      {{- with .Values.workloads.nameServers }}
+      to:
+        {{- range . }}
+        - ipBlock: {cidr: {{ quote . }}}
+        {{- end }}
+      {{- end }}
     - to: [{ipBlock: {cidr: 0.0.0.0/0, except: {{ toJson .Values.workloads.deniedNetworks }}}}]
     {{- range .Values.workloads.extraEgress }}
     - {{ toJson . }}

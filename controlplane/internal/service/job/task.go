@@ -18,7 +18,7 @@ import (
 const (
 	startTimeout = 2 * time.Minute
 	adoptTimeout = 5 * time.Second // for the command of an instance whose start was interrupted
-	stopGrace    = 10 * time.Second
+	stopGrace    = workload.StopGrace
 	logTimeout   = 5 * time.Second
 	shortPoll    = 20 * time.Millisecond
 )

@@ -266,6 +266,7 @@ func (s *Service) nodeSpec(r *resource, n int) (node.Spec, error) {
 		Identity: workload.Identity{ID: instance(r, n), Workspace: r.Workspace, Kind: "sandbox", Name: r.Name, Region: r.Spec.Region, Labels: r.Meta.Labels},
 		Image:    r.Spec.Image, MemoryMiB: r.Spec.Memory, Env: env, Volumes: r.Spec.mounts(),
 	}.NodeSpec()
+	spec.Grace = time.Duration(r.Spec.GraceSeconds) * time.Second
 	spec.Tun = r.Spec.Extra.enabled(extraTun)
 	spec.NetAdmin = spec.Tun || r.Spec.Extra.enabled(extraIptables)
 	if r.Status.Instance > 0 && r.Status.Instance != n {

@@ -16,7 +16,7 @@ import (
 
 const (
 	startTimeout = time.Minute
-	stopGrace    = 10 * time.Second
+	stopGrace    = workload.StopGrace
 	healthPoll   = 5 * time.Second
 	shortPoll    = 10 * time.Millisecond
 )
