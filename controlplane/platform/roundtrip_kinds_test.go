@@ -17,10 +17,11 @@ const (
 	sampleRuntime = `"image": "blaxel/base-image", "memory?": 512,
 		"envs?": [{"name": "A", "value?": "a", "secret?": true}, {"name": "B", "value": "b"}]`
 	sampleVolumes = `"volumes?": [{"name": "tmp", "mountPath": "/scratch", "type": "~ephemeral", "sizeMb": 1024}]`
-	sampleDrives  = `"drives?": [{"name": "shared", "mountPath": "/shared", "readOnly?": true}]`
+	sampleDrives  = `"drives?": [{"name": "shared", "mountPath": "/shared", "readOnly?": true, "acl?": true, "inotify?": true}]`
 	sampleServing = sampleVolumes + `,` + sampleDrives + `, "enabled?": false, "public?": true, "policies?": ["shared"],
 		"triggers?": [
 			{"type": "~http", "id?": "t", "enabled?": false, "configuration?": {"authenticationType?": "~public|private", "retry?": 2}},
+			{"type": "~http", "configuration": {"path": "/hooks/NAME"}},
 			{"type": "~http-async", "configuration?": {"timeout?": 60, "callbackUrl?": "https://callback.test/"}}]`
 
 	zeroDeployment = `"revision": {"active": "", "canary": "", "canaryPercent": 0, "stickySessionTtl": 0, "traffic": 0},
@@ -42,6 +43,9 @@ var resourceKinds = []resourceKind{
 			"proxy": {"allowedDomains": [], "forbiddenDomains": [], "bypass": [], "routing": [{"body": {}, "headers": {}, "secrets": {}}]}}}}`},
 	{"/agents", `{` + sampleMetadata + `, "spec": {` + sampleServing + `, "runtime": {` + sampleRuntime + `, "minScale?": 1, "maxScale?": 3}}}`,
 		`{"spec": {` + zeroDeployment + `, "repository": {"type": "", "url": ""}}}`},
+	{"/agents", `{` + sampleMetadata + `, "spec": {"runtime": {` + sampleRuntime + `},
+		"triggers": [{"type": "~cron", "enabled?": false, "configuration": {"schedule": "0 0 1 1 *"}}]}}`,
+		`{"spec": {` + zeroDeployment + `}}`},
 	{"/functions", `{` + sampleMetadata + `, "spec": {` + sampleServing + `, "runtime": {` + sampleRuntime + `, "transport?": "~stdio|http-stream"}}}`,
 		`{"spec": {` + zeroDeployment + `, "runtime": {"ports": []}}}`},
 	{"/jobs", `{` + sampleMetadata + `, "spec": {` + sampleVolumes + `,` + sampleDrives + `, "enabled?": false, "policies?": ["shared"],

@@ -35,7 +35,8 @@ func draw(rng *rand.Rand, sample any) any {
 	case string:
 		text, enum := strings.CutPrefix(sample, "~")
 		choices := strings.Split(text, "|")
-		if text = choices[rng.IntN(len(choices))]; enum {
+		text = choices[rng.IntN(len(choices))]
+		if enum {
 			return []string{text, strings.ToLower(text), strings.ToUpper(text)}[rng.IntN(3)]
 		}
 		return text

@@ -7,6 +7,7 @@
 package logmirror
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"hash/crc32"
@@ -112,9 +113,7 @@ func (m *Mirror) save(ctx context.Context, pause time.Duration) (err error) {
 	}
 	// Backward, so that a rotated log is stored as "previous" before "current" is replaced.
 	for _, name := range slices.Backward(slices.Sorted(maps.Keys(m.stored))) {
-		if failure := m.saveFile(ctx, name, pause); err == nil {
-			err = failure
-		}
+		err = cmp.Or(err, m.saveFile(ctx, name, pause))
 	}
 	return err
 }

@@ -185,7 +185,8 @@ var (
 func (n networkState) secretsOf(position int, destinations []string) (secrets map[string]string) {
 	for i, old := range n.Rules.proxy().Routing {
 		if (secrets == nil || i == position) && slices.Equal(old.Destinations, destinations) {
-			if secrets = old.Secrets; i == position {
+			secrets = old.Secrets
+			if i == position {
 				break
 			}
 		}
