@@ -143,7 +143,8 @@ func TestFullDisk(t *testing.T) {
 		undos = append(undos, fillDisk(t, small, 0))
 		select {
 		case err := <-done:
-			if victim++; err != nil || victim == victims {
+			victim++
+			if err != nil || victim == victims {
 				t.Fatalf("after %d removals on a full disk: %v", victim, err)
 			}
 			name := fmt.Sprint(m, "/victim", victim)

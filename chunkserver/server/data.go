@@ -90,7 +90,8 @@ func (s *Server) answer(c *dataConn) error {
 	if err != nil {
 		return err
 	}
-	if c.appends++; kind != chunkrpc.Append {
+	c.appends++
+	if kind != chunkrpc.Append {
 		c.appends = 0
 	}
 	var memory requestMemory
