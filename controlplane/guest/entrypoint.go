@@ -21,7 +21,7 @@ type entrypointState struct {
 
 func (h *Handler) entrypointStatus(c *call) error {
 	status := node.CommandStatus{Absent: h.entry.attempted.Load()}
-	if port, unset := strconv.Atoi(os.Getenv("PORT")); unset == nil { // only servers need this, and the kernel scans all of the host's sockets
+	if port, unset := strconv.Atoi(os.Getenv("PORT")); unset == nil { // only servers need this
 		open, err := h.listening(c.r.Context(), port)
 		if err != nil {
 			return err

@@ -1,5 +1,5 @@
 // Package sockets tells which ports the processes of a sandbox listen on, from
-// the tables in /proc.
+// sock_diag and the tables in /proc.
 package sockets
 
 import (
@@ -32,6 +32,9 @@ type Socket struct {
 // Listening returns the TCP ports that somebody in this network namespace
 // listens on.
 func Listening() (map[int]bool, error) {
+	if ports, err := listeningByDiag(); err == nil { // gVisor and some kernels lack it
+		return ports, nil
+	}
 	all, err := table("/proc/self/net")
 	if err != nil {
 		return nil, err

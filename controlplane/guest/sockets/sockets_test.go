@@ -69,3 +69,16 @@ func TestOf(t *testing.T) {
 		t.Errorf("a missing process: %v", err)
 	}
 }
+
+func TestListeningByDiag(t *testing.T) {
+	for _, address := range []string{"127.0.0.1:0", ":0"} { // the second is IPv6 where that exists
+		l, err := net.Listen("tcp", address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer l.Close()
+		if open, err := listeningByDiag(); err != nil || !open[l.Addr().(*net.TCPAddr).Port] {
+			t.Errorf("%v is not in %v: %v", l.Addr(), open, err)
+		}
+	}
+}
