@@ -64,6 +64,31 @@ func TestBuildDetectedProjects(t *testing.T) {
 	}
 }
 
+func TestBuildWithoutShell(t *testing.T) {
+	s := newBuildSite(t, `"disk": "256MiB"`)
+	s.start()
+	const base = "FROM scratch\nCOPY --from=tiny /bin/busybox /\n"
+	s.Do("deploy", projectDir(t, map[string]string{
+		"Dockerfile": base + `ENTRYPOINT ["/busybox", "echo", "no $shell"]`, "blaxel.toml": "type = 'job'\nname = 'bare'",
+	}))
+	s.api.ask("POST", s.api.env["BL_API_URL"]+"/jobs/bare/executions", `{"tasks": [{}]}`, nil)
+	s.await(s.api, "/observability/logs?resourceType=jobs&workloadIds=bare&taskId=task0", "no $shell")
+
+	s.Do("deploy", projectDir(t, map[string]string{
+		"Dockerfile": base + "COPY index.html /www/", "index.html": "served",
+		"blaxel.toml": "type = 'agent'\nname = 'bare'\nentrypoint.prod = '/busybox httpd -f -p 1338 -h /www'",
+	}))
+	if got := s.Do("run", "agent", "bare", "--method", "GET"); !strings.Contains(got, "served") {
+		t.Errorf("the agent responded %q", got)
+	}
+
+	s.deploy(map[string]string{"Dockerfile": base}, "app deployed")
+	if r := s.Run("sandbox", "exec", "app", "true"); r.Code == 0 || !strings.Contains(r.Stderr, "no /bin/sh") {
+		t.Error(r)
+	}
+	s.deploy(map[string]string{"Dockerfile": base + "CMD /busybox echo $HOME"}, "no /bin/sh")
+}
+
 func TestBuildLimits(t *testing.T) {
 	s := newBuildSite(t, `"disk": "64MiB", "memory": "256MiB", "timeout": "10s"`)
 	s.start()

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -29,7 +30,7 @@ type Config struct {
 	Doors    []Door       // forwarding listeners that Run opens
 	Listen   string       // TCP address inside the sandbox, usually ":8080"; "" is none
 	Dir      string       // base of relative paths; "" is the current directory
-	Shell    string       // runs commands with -c; "" is $SHELL or, failing that, sh
+	Shell    string       // runs commands with -c; "" is $SHELL or, failing that, sh, if the image has it
 	Version  string       // told by /health
 	Work     node.Work    // what Run starts beside the API
 	Refusals io.Writer    // where Run tells the host that it cannot start (node.Refuse); may be nil
@@ -61,10 +62,6 @@ func (c Config) withDefaults() (Config, error) {
 			c.Shell = shell
 		}
 	}
-	if c.Shell == "" {
-		return c, errs.E("guest", errs.NotExist, "this image has no /bin/sh", nil).
-			WithHint("commands need a shell: use an image that has one")
-	}
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
@@ -95,6 +92,7 @@ type Handler struct {
 	announced *announcedMounts
 	edits     pastEdits
 	upgrading sync.Mutex
+	upToDate  atomic.Bool // an upgrade found nothing to replace
 	terminals terminal.Sessions
 	mcp       func() http.Handler
 	ports     http.Handler // the proxy to servers in the sandbox

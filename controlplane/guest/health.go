@@ -36,7 +36,11 @@ func (h *Handler) health(c *call) error {
 		version = "dev"
 	}
 	upgrade := map[string]any{"status": "idle", "step": "none", "version": version}
-	if h.cfg.Handover != nil {
+	upgrades := h.cfg.Handover.upgrades()
+	if h.upToDate.Load() { // clients wait until the count is positive
+		upgrades = max(upgrades, 1)
+	}
+	if upgrades > 0 {
 		upgrade["status"], upgrade["step"] = "completed", "completed"
 	}
 	up := time.Since(h.started)
@@ -45,7 +49,7 @@ func (h *Handler) health(c *call) error {
 		"status": "ok", "version": version, "gitCommit": commit, "buildTime": built,
 		"goVersion": runtime.Version(), "os": runtime.GOOS, "arch": runtime.GOARCH,
 		"uptime": up.Round(time.Second).String(), "uptimeSeconds": up.Seconds(), "startedAt": h.started.UTC().Format(time.RFC3339),
-		"upgradeCount": h.cfg.Handover.upgrades(), "lastUpgrade": upgrade,
+		"upgradeCount": upgrades, "lastUpgrade": upgrade,
 		"keepAliveProcesses": kept.Processes, "keptUntil": kept.Until,
 	}
 	if h.uid != nil {

@@ -104,6 +104,12 @@ func (h *Handler) startCommand() error {
 	if err != nil {
 		return err
 	}
+	// [entrypoint] in blaxel.toml always names the shell, but plain words do not need it.
+	if h.cfg.Shell == "" && len(c) == 3 && c[0] == "/bin/sh" && c[1] == "-c" {
+		if c = strings.Fields(c[2]); slices.ContainsFunc(c, func(word string) bool { return !plain.MatchString(word) }) {
+			return process.ErrNoShell
+		}
+	}
 	if h.cfg.Work.StdioMCP {
 		c = slices.Concat(h.cfg.MCPBridge, c)
 	}
@@ -111,7 +117,7 @@ func (h *Handler) startCommand() error {
 	for i, word := range c {
 		words[i] = quote(word)
 	}
-	_, err = h.processes.Start(process.Spec{Name: entrypoint, Command: strings.Join(words, " "), Dir: h.cfg.Dir, User: user})
+	_, err = h.processes.Start(process.Spec{Name: entrypoint, Command: strings.Join(words, " "), Args: c, Dir: h.cfg.Dir, User: user})
 	return err
 }
 

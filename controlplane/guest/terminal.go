@@ -14,6 +14,7 @@ import (
 	"github.com/coder/websocket/wsjson"
 
 	"agentdrive/controlplane/guest/internal/terminal"
+	"agentdrive/controlplane/guest/process"
 	"agentdrive/internal/errs"
 )
 
@@ -38,6 +39,9 @@ func (h *Handler) terminalShell(q query) (*exec.Cmd, error) {
 	path, err := exec.LookPath(name)
 	if err != nil && q.Get("shell") != "" {
 		return nil, errs.E("terminal", errs.Invalid, fmt.Sprintf("the sandbox has no shell %.80q", name), nil)
+	}
+	if path == "" && h.cfg.Shell == "" {
+		return nil, process.ErrNoShell
 	}
 	shell := h.user.Command(cmp.Or(path, h.cfg.Shell))
 	shell.Dir, shell.Env = h.local(q.Get("workingDir")), append(shell.Env, "TERM=xterm-256color")

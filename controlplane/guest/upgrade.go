@@ -66,6 +66,7 @@ func (h *Handler) upgrade(c *call) error {
 		return errs.E("upgrade", errs.Unsupported, "the host offers no program to upgrade to", err)
 	}
 	if self, err := os.Stat("/proc/self/exe"); err == nil && os.SameFile(self, next) {
+		h.upToDate.Store(true)
 		return c.reply(map[string]string{"message": "The sandbox API is up to date"})
 	}
 	if !h.entry.attempted.Load() || !h.upgrading.TryLock() {

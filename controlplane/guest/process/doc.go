@@ -28,6 +28,7 @@ const (
 type Spec struct {
 	Name        string            // unique among running processes; made up when empty
 	Command     string            // given to the shell
+	Args        []string          `json:",omitempty"` // the words of Command, which run directly if there is no shell
 	Dir         string            // absolute working directory
 	Env         map[string]string // over the environment of this program
 	User        *User             // nil is that of this program

@@ -24,6 +24,10 @@ const (
 // DefaultLogLimit is how much output of each stream of a process is kept.
 const DefaultLogLimit = 4 << 20
 
+// ErrNoShell refuses what needs a shell in an image that has none.
+var ErrNoShell error = errs.E("process.start", errs.Invalid, "this image has no /bin/sh", nil).
+	WithHint("commands and terminals need a shell: use an image that has one")
+
 // Manager runs processes and finds them again. Safe for concurrent use.
 type Manager struct {
 	children *children.Set
@@ -48,6 +52,9 @@ func NewManager(set *children.Set, shell string, logLimit int) *Manager {
 func (m *Manager) Start(spec Spec) (*Process, error) {
 	if spec.Command == "" {
 		return nil, errs.E("process.start", errs.Invalid, "the command is empty", nil)
+	}
+	if m.shell == "" && len(spec.Args) == 0 {
+		return nil, ErrNoShell
 	}
 	if spec.Name == "" {
 		spec.Name = "proc-" + strings.ToLower(rand.Text()[:8])

@@ -102,10 +102,16 @@ func (p *Process) watch(r *run) {
 	go p.supervise(r)
 }
 
-// launch starts the shell once.
+// launch starts the command once.
 func (p *Process) launch() (*run, error) {
 	spec := p.Info().Spec
-	cmd := spec.User.Command(p.manager.shell, "-c", spec.Command)
+	args := spec.Args
+	if p.manager.shell != "" {
+		args = []string{p.manager.shell, "-c", spec.Command}
+	} else if len(args) == 0 { // the shell was removed before an upgrade
+		return nil, ErrNoShell
+	}
+	cmd := spec.User.Command(args[0], args[1:]...)
 	cmd.Dir = spec.Dir
 	for k, v := range spec.Env {
 		cmd.Env = append(cmd.Env, k+"="+v) // the last one counts
