@@ -8,6 +8,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/service/build"
 	"agentdrive/controlplane/internal/service/image"
+	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
@@ -25,6 +26,11 @@ func (p *Platform) imageServices() []api.Service {
 	}
 	builds := build.New(cfg, p.Records, &p.uploads)
 	p.builds, p.sandboxes.Builds = builds, builds
+	// A sandbox's output belongs to its processes, so one that was not built has an empty log.
+	builds.RuntimeLogs["sandbox"] = func(ctx context.Context, workspace, name string) ([]workload.LogLine, error) {
+		_, err := p.sandboxes.UID(ctx, workspace, name)
+		return nil, err
+	}
 	p.loops = append(p.loops, func(ctx context.Context) { builds.Run(ctx, p.Log) })
 	if cfg.Builder != nil {
 		cfg.Builder = imageGuard{cfg.Builder, p}

@@ -71,9 +71,13 @@ type result struct {
 
 type resource = kernel.Resource[request, result]
 
-// minBuilding is how long a successful build shows BUILDING at least. bl polls
-// every 3 s and ignores DEPLOYED unless it has seen BUILDING.
-const minBuilding = 4 * time.Second
+// A successful build shows BUILDING for a minimum time, so that clients that poll see it.
+// bl ignores DEPLOYED unless it has. It polls 4 s after the upload and then every 3 s,
+// plus the time that its requests take.
+const (
+	minBuilding      = 4 * time.Second
+	minBuildingForBL = 9 * time.Second
+)
 
 // New returns the service. Builds run while Run does.
 func New(cfg Config, records kernel.Records, uploads *upload.Server) *Service {
@@ -92,15 +96,19 @@ func (s *Service) logPath(r *resource) string    { return filepath.Join(s.dir(r)
 
 // Begin implements deploy.Builds.
 func (s *Service) Begin(ctx context.Context, req *api.Request, t deploy.Target) (string, error) {
+	shown := minBuilding
+	if req.HTTP != nil && strings.HasPrefix(strings.ToLower(req.HTTP.UserAgent()), "blaxel/") {
+		shown = minBuildingForBL
+	}
 	return s.begin(ctx, t, func(r *resource) error {
-		s.uploads.Issue(req, maxUpload, func(ctx context.Context, body io.Reader) error { return s.receive(ctx, r, body) })
+		s.uploads.Issue(req, maxUpload, func(ctx context.Context, body io.Reader) error { return s.receive(ctx, r, body, shown) })
 		return nil
 	})
 }
 
 // BeginWith implements deploy.Builds.
 func (s *Service) BeginWith(ctx context.Context, t deploy.Target, source []byte) (string, error) {
-	return s.begin(ctx, t, func(r *resource) error { return s.receive(ctx, r, bytes.NewReader(source)) })
+	return s.begin(ctx, t, func(r *resource) error { return s.receive(ctx, r, bytes.NewReader(source), minBuilding) })
 }
 
 func (s *Service) begin(ctx context.Context, t deploy.Target, supply func(*resource) error) (string, error) {
@@ -136,8 +144,8 @@ func (s *Service) begin(ctx context.Context, t deploy.Target, supply func(*resou
 	}
 }
 
-// receive stores the source durably and queues the build.
-func (s *Service) receive(ctx context.Context, r *resource, body io.Reader) error {
+// receive stores the source durably and queues the build, which shows BUILDING for at least shown.
+func (s *Service) receive(ctx context.Context, r *resource, body io.Reader, shown time.Duration) error {
 	canceled := errs.E("", errs.Stale, "this deployment was deleted, has expired or was replaced by a newer one", nil)
 	err := saveSource(s.sourcePath(r), body)
 	if err == nil {
@@ -145,7 +153,7 @@ func (s *Service) receive(ctx context.Context, r *resource, body io.Reader) erro
 			if now.Spec.ID != r.Spec.ID || now.Deleted != nil || statusOf(now).Phase == deploy.Failed {
 				return canceled
 			}
-			now.Spec.Uploaded, now.Spec.Visible = true, time.Now().Add(minBuilding)
+			now.Spec.Uploaded, now.Spec.Visible = true, time.Now().Add(shown)
 			return nil
 		})
 	}

@@ -52,6 +52,9 @@ func TestScheduling(t *testing.T) {
 		target := func(name string) deploy.Target { return deploy.Target{Workspace: name[:1], Kind: "job", Name: name} }
 		begin := func(name string) (put func(source string) int) {
 			req := &api.Request{Header: http.Header{}}
+			if name == "bl" {
+				req.HTTP = &http.Request{Header: http.Header{"User-Agent": {"blaxel/cli/golang/0.1.108"}}}
+			}
 			if _, err := s.Begin(t.Context(), req, target(name)); err != nil {
 				t.Fatal(err)
 			}
@@ -87,6 +90,11 @@ func TestScheduling(t *testing.T) {
 		}
 		after(3*time.Second, map[string]string{"a1": "BUILDING"})
 		after(2*time.Second, map[string]string{"a1": "BUILT"})
+
+		names = append(names, "bl")
+		begin("bl")("0s")
+		after(8*time.Second, map[string]string{"bl": "BUILDING"}) // its second poll, a second late
+		after(2*time.Second, map[string]string{"bl": "BUILT"})
 
 		begin("a1")("1h")
 		begin("b1")
