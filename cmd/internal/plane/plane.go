@@ -170,7 +170,7 @@ func (d Dir) Inside() (string, error) {
 type Variable struct{ Name, Value string }
 
 // Environment lists what the public clients read. pythonPath is the present
-// PYTHONPATH, which is kept.
+// PYTHONPATH, which is kept except for the shims of other clusters.
 func (d Dir) Environment(pythonPath string) ([]Variable, error) {
 	c, err := d.Load()
 	if err != nil {
@@ -190,13 +190,14 @@ func (d Dir) Environment(pythonPath string) ([]Variable, error) {
 	}
 	paths := []string{python}
 	for _, p := range filepath.SplitList(pythonPath) {
-		if p != python && p != "" {
+		if p != python && p != "" && !hasShim(p) {
 			paths = append(paths, p)
 		}
 	}
 	return []Variable{
 		{"BL_API_URL", "http://" + c.API + "/v0"},
 		{"BL_RUN_URL", "http://" + c.Gateway},
+		{"BL_APP_URL", "http://" + c.API},
 		{"BL_WORKSPACE", Workspace},
 		{"BL_API_KEY", key},
 		{"BL_REGION", regions.Default()},
@@ -206,4 +207,10 @@ func (d Dir) Environment(pythonPath string) ([]Variable, error) {
 		{"BL_DISABLE_H2", "1"},
 		{"PYTHONPATH", strings.Join(paths, string(filepath.ListSeparator))},
 	}, nil
+}
+
+// hasShim reports whether dir holds our sitecustomize.py, of any release.
+func hasShim(dir string) bool {
+	text, err := os.ReadFile(filepath.Join(dir, "sitecustomize.py"))
+	return err == nil && strings.Contains(string(text), "Written by `agentdrive env`")
 }

@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 
@@ -30,7 +32,7 @@ func TestEnvironment(t *testing.T) {
 	}
 	for name, want := range map[string]string{
 		"BL_API_URL": "http://127.0.0.1:1/v0", "BL_RUN_URL": "http://127.0.0.1:2", "BL_REGION": "local", "BL_DRIVE_REGION": "local",
-		"BL_WORKSPACE": "default", "BL_DISABLE_H2": "1", "PYTHONPATH": d.join("python") + ":/mine",
+		"BL_APP_URL": "http://127.0.0.1:1", "BL_WORKSPACE": "default", "BL_DISABLE_H2": "1", "PYTHONPATH": d.join("python") + ":/mine",
 	} {
 		if got[name] != want {
 			t.Errorf("%s is %q, not %q", name, got[name], want)
@@ -49,6 +51,29 @@ func TestEnvironment(t *testing.T) {
 	fi, err := os.Stat(d.join("key"))
 	if err != nil || fi.Mode().Perm() != 0o600 {
 		t.Errorf("the key: %v %v", fi.Mode(), err)
+	}
+}
+
+func TestShimsOfTwoClusters(t *testing.T) {
+	own := t.TempDir()
+	if err := os.WriteFile(own+"/sitecustomize.py", []byte("print('own')"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	all := own
+	for range 2 {
+		d := In(cluster.Dir(t.TempDir()))
+		if err := d.Store(Config{API: "127.0.0.1:1", Gateway: "127.0.0.1:2", Regions: "local"}); err != nil {
+			t.Fatal(err)
+		}
+		if env, err := d.Environment(all); err != nil || !slices.Contains(env, Variable{"PYTHONPATH", d.join("python") + ":" + own}) {
+			t.Errorf("after %s: %v, %v", all, env, err)
+		}
+		all = d.join("python") + ":" + all
+	}
+	python := exec.Command("python3", "-c", "")
+	python.Env = append(os.Environ(), "PYTHONPATH="+all)
+	if out, err := python.CombinedOutput(); err != nil || string(out) != "own\n" {
+		t.Errorf("with both shims: %q, %v", out, err)
 	}
 }
 

@@ -45,6 +45,14 @@ const storage = [
       await see(text);
     }
   }],
+  ["link-of-bl", async () => {
+    await api("POST", "/workspaces", { name: "linked" });
+    for (const workspace of ["linked", "default"]) {
+      await page.goto(`${process.env.BL_APP_URL}/${workspace}/global-agentic-network/agent/missing`);
+      await see("agent missing not found");
+      equal(await page.$eval(".account select", (select) => select.value), workspace, "workspace");
+    }
+  }],
   ["hostile-names", async () => {
     const names = [markup, "a b+c%2F&d=#?\"'", "line\nbreak", "gpj.\u202eexe", "日本語", "x".repeat(255), Buffer.from([0x62, 0xff, 0xfe]), "__proto__"];
     const shown = [markup, names[1], "line\\nbreak", "gpj.\\u202eexe", "日本語", names[5], "b\ufffd\ufffd", "__proto__"];
@@ -447,7 +455,7 @@ const sandboxes = [
 
 const named = (wanted) => [...storage, ...compute].find(([name]) => name === wanted);
 const plot = ["plot", () => page.waitForSelector(".plot canvas")];
-const short = [named("login"), plot, ...["empty-pages", "hostile-names", "drive-life", "volume-life", "sandbox", "keys-and-roles"].map(named)];
+const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "drive-life", "volume-life", "sandbox", "keys-and-roles"].map(named)];
 
 // Each case of compute is a part of its own, because builds are slow.
 const cases = { short, storage, story, directory, sandboxes }[part] ?? [start, named(part)];

@@ -55,7 +55,9 @@ class _Finder(importlib.abc.MetaPathFinder):
 def _run_next():
     """Run the sitecustomize that this one hides, if there is one."""
     here = os.path.dirname(os.path.abspath(__file__))
-    others = [p for p in sys.path if os.path.abspath(p or ".") != here]
+    # Only later entries, so that two copies of this file do not run each other.
+    paths = list(dict.fromkeys(os.path.abspath(p or ".") for p in sys.path))
+    others = paths[paths.index(here) + 1 :] if here in paths else paths
     spec = importlib.machinery.PathFinder.find_spec("sitecustomize", others)
     if spec is not None and spec.loader is not None:
         spec.loader.exec_module(importlib.util.module_from_spec(spec))

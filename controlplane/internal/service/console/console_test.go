@@ -213,3 +213,14 @@ func TestRelayKeepsWorkloadsOutOfTheOrigin(t *testing.T) {
 		t.Errorf("a WebSocket: %d", res.Code)
 	}
 }
+
+func TestLinksOfBL(t *testing.T) {
+	for link, want := range map[string]string{
+		"agent/a": "agents/a", "job/j/": "jobs/j", "sandbox/s": "sandboxes/s", "sandboxes": "sandboxes", "volume-template/t": "volumes",
+	} {
+		res := get(Site{API: http.NotFoundHandler()}, "/team/global-agentic-network/"+link)
+		if got := res.Header().Get("Location"); got != "/console/?workspace=team#/"+want {
+			t.Errorf("%s: %d %q", link, res.Code, got)
+		}
+	}
+}

@@ -58,9 +58,27 @@ func (s Site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		serveFile(w, r, web)
 	case p+"/" == prefix, p == "/" && strings.Contains(r.Header.Get("Accept"), "text/html"):
 		http.Redirect(w, r, prefix, http.StatusFound)
+	case blaxelLink.MatchString(p) && !strings.HasPrefix(p, "/v0/"):
+		http.Redirect(w, r, pageOfLink(p), http.StatusFound)
 	default:
 		s.API.ServeHTTP(w, r)
 	}
+}
+
+// blaxelLink matches the links that bl prints: the workspace, the kind and an optional name.
+var blaxelLink = regexp.MustCompile(`^/([\w-]+)/global-agentic-network/([\w-]+)(/[\w.-]+)?/?$`)
+
+// pageOfLink returns the console's address for a blaxelLink.
+func pageOfLink(link string) string {
+	m := blaxelLink.FindStringSubmatch(link)
+	workspace, page := m[1], strings.TrimSuffix(m[2], "s")+"s"+m[3]
+	switch m[2] {
+	case "sandbox":
+		page = "sandboxes" + m[3]
+	case "volume-template", "volumetemplate", "vt":
+		page = "volumes"
+	}
+	return prefix + "?workspace=" + workspace + "#/" + page
 }
 
 // frontPage explains the absence of the libraries, which only `make build` adds.

@@ -113,10 +113,20 @@ function Shell(account) {
     </div>`;
 }
 
+// currentLogin first switches to the workspace that a link names in its query.
+function currentLogin() {
+  const workspace = new URLSearchParams(location.search).get("workspace");
+  if (workspace && login.current) {
+    login.save({ ...login.current, workspace });
+    history.replaceState(null, "", location.pathname + location.hash);
+  }
+  return login.current;
+}
+
 function App() {
   const [notice, setNotice] = useState();
-  const [current, setCurrent] = useState(login.current);
-  const update = () => setCurrent(login.current);
+  const [current, setCurrent] = useState(currentLogin);
+  const update = () => setCurrent(currentLogin());
   const logOut = (why) => {
     login.clear();
     document.querySelector("dialog")?.close();
