@@ -109,8 +109,8 @@ func newBuildSite(t *testing.T, limits string) *buildSite {
 	s.Cluster = cluster.New(t, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
 	s.write(s.Data, map[string]string{
 		"ca.pem": string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: mirror.Certificate().Raw})),
-		"builds.json": fmt.Sprintf(`{%s, "ca_file": "ca.pem", "pip_index": %q, "npm_registry": %q, "allow": [%q, %q, %q]}`,
-			limits, s.mirror+"/pip", s.mirror+"/npm", s.registry, gate, mirror.Listener.Addr()),
+		"builds.json": fmt.Sprintf(`{%s, "ca_file": "ca.pem", "pip_index": %q, "npm_registry": %q, "conda_channel": %q, "allow": [%q, %q, %q]}`,
+			limits, s.mirror+"/pip", s.mirror+"/npm", s.mirror+"/conda", s.registry, gate, mirror.Listener.Addr()),
 	})
 	return s
 }
@@ -284,6 +284,7 @@ func TestBuilds(t *testing.T) {
 		}
 	}
 	s.Do("sandbox", "create", "copy", "--image", "app")
+	s.await(s.api, strings.Replace(appLogs, "=app", "=copy", 1), `"logs":[]`) // it was not built
 
 	// A build survives kill -9 of the control plane.
 	s.upload(s.api, cached+"RUN echo waiting; wget -O /passed "+s.gate)

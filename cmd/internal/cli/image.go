@@ -28,7 +28,7 @@ func imageCommands(in *Input) []*Command {
 		{
 			Name: "image build-base", Run: runImageBuildBase, Summary: "build the base images",
 			Help: `Builds blaxel/base-image, blaxel/py-app and blaxel/node from Debian packages, so no container
-registry is needed.
+registry is needed. Node.js 22 comes from conda-forge; if that or PyPI is unavailable, Debian's older one is used.
 With names, builds those images instead; blaxel/nextjs also needs an npm registry. ` +
 				`Requires root and mmdebstrap. Existing images are kept; to rebuild one, remove it first with "image rm".`,
 			Args:  []Arg{{Name: "NAME", Optional: true, Many: true, Help: "blaxel/jupyter-server or blaxel/nextjs"}},
@@ -113,9 +113,6 @@ func runImageBuildBase(ctx context.Context, a *App, in *Input) error {
 }
 
 func buildImages(ctx context.Context, s *image.Store, in *Input, progress image.Progress) (made []node.Image, err error) {
-	if len(in.Args) == 0 {
-		return s.BuildBase(ctx, progress)
-	}
 	d, err := dataDir(in)
 	if err != nil {
 		return nil, err
@@ -124,8 +121,12 @@ func buildImages(ctx context.Context, s *image.Store, in *Input, progress image.
 	if err != nil {
 		return nil, err
 	}
+	mirrors := image.Mirrors{Env: settings.Env, CABundle: settings.CABundle()}
+	if len(in.Args) == 0 {
+		return s.BuildBaseFrom(ctx, mirrors, progress)
+	}
 	for _, name := range in.Args {
-		img, err := s.BuildTemplate(ctx, name, image.Mirrors{Env: settings.Env, CABundle: settings.CABundle()}, progress)
+		img, err := s.BuildTemplate(ctx, name, mirrors, progress)
 		if err != nil {
 			return nil, err
 		}

@@ -20,6 +20,7 @@ import (
 
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/image"
+	"agentdrive/controlplane/node/internal/toolchain"
 	"agentdrive/controlplane/node/oci"
 	"agentdrive/internal/errs"
 )
@@ -95,6 +96,9 @@ func (b *Builder) toolbox(disk string) oci.ToolboxConfig {
 	}
 	for name, text := range b.Settings.files {
 		files[path.Join("/etc/platform", name)] = text
+	}
+	for name, text := range toolchain.Scripts() {
+		files[path.Join("/etc/platform", toolchainDir(), name)] = text
 	}
 	return oci.ToolboxConfig{Programs: []string{"buildah", "mkfs.erofs", "sh"}, Files: files, Disk: disk, MemoryMiB: int(b.Settings.memory >> 20)}
 }

@@ -65,6 +65,39 @@ func TestDetect(t *testing.T) {
 	}
 }
 
+func TestDetectTools(t *testing.T) {
+	const dependent = "project.dependencies = ['a']\n"
+	for want, files := range map[string]map[string]string{
+		`COPY pyproject.toml uv.lock.*install_uv.*COPY \. \.$`: {"pyproject.toml": dependent, "uv.lock": "", "requirements.txt": "a"},
+		`"-r","requirements.txt"`:                              {"pyproject.toml": "", "uv.lock": "", "requirements.txt": "a"},
+		`COPY \. \..*"install_uv"`:                             {"pyproject.toml": dependent + "tool.uv.sources.a = {path = 'a'}", "uv.lock": ""},
+		`"uv==0.9.1".*install_uv_project`:                      {"pyproject.toml": "tool.uv = {package = true, required-version = '0.9.1'}", "uv.lock": ""},
+		`"\^3.9".*install_poetry`:                              {"pyproject.toml": "tool.poetry.dependencies = {python = '^3.9', a = {}}", "poetry.lock": ""},
+		`"use_python",">=3","3.12"]`:                           {"pyproject.toml": "project.requires-python = '>=3'", ".python-version": "# a\r\ncpython-3.12 \r\n3.9"},
+		`"use_node",">=20".*CMD \["npm","run","prod"`:          {"package.json": `{"engines": {"node": ">=20"}, "scripts": {"start": "a", "prod": "b"}}`},
+		`"pnpm@8"`:                      {"package.json": `{"engines": []}`, "pnpm-lock.yaml": "lockfileVersion: '6.0'" + strings.Repeat("\n", maxConfigFile)},
+		`"pnpm@9.1.0"`:                  {"package.json": `{"packageManager": "pnpm@9.1.0+sha1.a"}`, "pnpm-lock.yaml": "", "package-lock.json": ""},
+		`npm ci`:                        {"package.json": `{"packageManager": "yarn@1.22.22"}`, "package-lock.json": ""},
+		`COPY \. \..*install_pnpm`:      {"package.json": "{}", "pnpm-lock.yaml": "", "pnpm-workspace.yaml": "packages: [a]"},
+		`install_yarn_classic`:          {"package.json": "{}", "yarn.lock": "# yarn lockfile v1"},
+		`cli-dist@4`:                    {"package.json": "{}", "yarn.lock": "__metadata:"},
+		`bun.lockb.*"bun","run","a.ts"`: {"package.json": `{"main": "a.ts"}`, "bun.lockb": ""},
+		`use npm, pnpm, yarn or bun`:    {"package.json": `{"packageManager": "deno@2"}`},
+	} {
+		root := fstest.MapFS{}
+		for name, text := range files {
+			root[name] = &fstest.MapFile{Data: []byte(text)}
+		}
+		got, err := generateDockerfile(&sourceFiles{root: root}, false)
+		if err != nil {
+			got = err.Error()
+		}
+		if !regexp.MustCompile("(?s)" + want).MatchString(got) {
+			t.Errorf("got %q, want %s", got, want)
+		}
+	}
+}
+
 func TestInvalidSettings(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"pip_indx": "x"}`: "pip_index", `{"go_proxy": "mirror"}`: "URL", `{"allow": ["mirror"]}`: "IP:PORT",

@@ -6,9 +6,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/google/go-containerregistry/pkg/authn"
@@ -103,6 +105,26 @@ func (f *sourceFiles) first(names ...string) string {
 		}
 	}
 	return ""
+}
+
+// existing returns those of names that exist.
+func (f *sourceFiles) existing(names ...string) []string {
+	return slices.DeleteFunc(names, func(name string) bool { return f.first(name) == "" })
+}
+
+// head returns the start of a file of any size, or "" if it is absent.
+func (f *sourceFiles) head(name string) string {
+	if f.err != nil || f.first(name) == "" {
+		return ""
+	}
+	var file fs.File
+	if file, f.err = f.root.Open(name); f.err != nil {
+		return ""
+	}
+	defer file.Close()
+	var data []byte
+	data, f.err = io.ReadAll(io.LimitReader(file, 4096))
+	return string(data)
 }
 
 // text returns a file without BOM and carriage returns, or "" if it is absent.

@@ -38,16 +38,17 @@ type Settings struct {
 }
 
 type settingsFile struct {
-	PipIndex    string   `json:"pip_index"`
-	NPMRegistry string   `json:"npm_registry"`
-	GoProxy     string   `json:"go_proxy"`
-	AptProxy    string   `json:"apt_proxy"`
-	CAFile      string   `json:"ca_file"`
-	Allow       []string `json:"allow"`
-	Concurrency int      `json:"concurrency"`
-	Timeout     string   `json:"timeout"`
-	Memory      string   `json:"memory"`
-	Disk        string   `json:"disk"`
+	PipIndex     string   `json:"pip_index"`
+	NPMRegistry  string   `json:"npm_registry"`
+	CondaChannel string   `json:"conda_channel"`
+	GoProxy      string   `json:"go_proxy"`
+	AptProxy     string   `json:"apt_proxy"`
+	CAFile       string   `json:"ca_file"`
+	Allow        []string `json:"allow"`
+	Concurrency  int      `json:"concurrency"`
+	Timeout      string   `json:"timeout"`
+	Memory       string   `json:"memory"`
+	Disk         string   `json:"disk"`
 }
 
 const (
@@ -133,7 +134,7 @@ func (s *Settings) setCA(file string) error {
 }
 
 func (s *Settings) setMirrors(f settingsFile) error {
-	for _, mirror := range []string{f.PipIndex, f.NPMRegistry, f.GoProxy, f.AptProxy} {
+	for _, mirror := range []string{f.PipIndex, f.NPMRegistry, f.CondaChannel, f.GoProxy, f.AptProxy} {
 		if mirror == "" {
 			continue
 		}
@@ -147,6 +148,7 @@ func (s *Settings) setMirrors(f settingsFile) error {
 	}
 	s.setEnv(f.PipIndex, "PIP_INDEX_URL", "UV_DEFAULT_INDEX")
 	s.setEnv(f.NPMRegistry, "NPM_CONFIG_REGISTRY")
+	s.setEnv(f.CondaChannel, "CONDA_CHANNELS")
 	s.setEnv(f.GoProxy, "GOPROXY")
 	if f.AptProxy != "" {
 		s.files[aptName] += fmt.Sprintf("Acquire::http::Proxy %q;\n", f.AptProxy)

@@ -35,8 +35,14 @@ var recipes = []recipe{
 			"ca-certificates", "curl", "git", "procps", "ripgrep", "python3", "python3-pip", "python3-venv",
 		},
 	},
-	{refs: []string{"blaxel/base-image:latest", "blaxel/node:latest"}, packages: []string{"nodejs", "npm"}},
+	{refs: []string{"blaxel/base-image:latest", "blaxel/node:latest"}, hook: installNode},
 }
+
+// installNode prefers conda-forge's Node.js, because Debian's is past its end of life.
+// A host that reaches only Debian's archive still gets images.
+const installNode = setupHook + `python3 /tmp/interpreter.py default-node >&2 || { ` +
+	`echo "I: warning: PyPI or conda-forge is unavailable, so the image gets the older Node.js of Debian; ` +
+	`set pip_index and conda_channel in builds.json" >&2; chroot "$1" apt-get install --yes --no-install-recommends nodejs npm; }`
 
 // pip lets pip install into the system's own Python: the sandbox is the
 // environment.
@@ -47,6 +53,11 @@ var pip = []node.Env{{Name: "PIP_BREAK_SYSTEM_PACKAGES", Value: "1"}}
 // are there already are left as they are; remove one to have it made anew.
 // progress may be nil.
 func (s *Store) BuildBase(ctx context.Context, progress Progress) ([]node.Image, error) {
+	return s.BuildBaseFrom(ctx, Mirrors{}, progress)
+}
+
+// BuildBaseFrom is BuildBase with mirrors for the download of Node.js.
+func (s *Store) BuildBaseFrom(ctx context.Context, mirrors Mirrors, progress Progress) ([]node.Image, error) {
 	var out []node.Image
 	last := -1 // of the recipes that lack
 	lacking := make([][]string, len(recipes))
@@ -73,7 +84,7 @@ func (s *Store) BuildBase(ctx context.Context, progress Progress) ([]node.Image,
 		return nil, errs.E("image.base", errs.IO, "", err)
 	}
 	defer os.RemoveAll(work)
-	if err := debootstrap(ctx, work, recipes[:last+1], progress); err != nil {
+	if err := debootstrap(ctx, work, recipes[:last+1], mirrors, progress); err != nil {
 		return nil, err
 	}
 	for i, refs := range lacking {
@@ -129,7 +140,7 @@ var unneeded = []string{
 
 // debootstrap installs the packages of all recipes, one recipe after the other,
 // and archives the root after each that has names.
-func debootstrap(ctx context.Context, work string, all []recipe, progress Progress) error {
+func debootstrap(ctx context.Context, work string, all []recipe, mirrors Mirrors, progress Progress) error {
 	if os.Geteuid() != 0 {
 		return errs.E("image.base", errs.Permission, "building images requires root", nil)
 	}
@@ -140,6 +151,9 @@ func debootstrap(ctx context.Context, work string, all []recipe, progress Progre
 	suite, sources, err := hostSources("/etc")
 	if err != nil {
 		return err
+	}
+	if err := mirrors.writeSetup(work); err != nil {
+		return errs.E("image.base", errs.IO, "", err)
 	}
 	args := []string{"--variant=minbase", "--format=null", "--include=" + strings.Join(all[0].packages, ",")}
 	for _, o := range unneeded {
@@ -153,7 +167,7 @@ func debootstrap(ctx context.Context, work string, all []recipe, progress Progre
 		args = append(args, "--aptopt="+o)
 	}
 	for i, r := range all {
-		if i > 0 {
+		if i > 0 && len(r.packages) > 0 {
 			args = append(args, `--customize-hook=chroot "$1" apt-get install --yes --no-install-recommends `+strings.Join(r.packages, " "))
 		}
 		if r.hook != "" {
@@ -199,7 +213,7 @@ func follow(cmd *exec.Cmd, progress Progress) error {
 	var last []string
 	lines := bufio.NewScanner(out)
 	for lines.Scan() {
-		if note, ok := strings.CutPrefix(lines.Text(), "I: "); ok {
+		if note, ok := strings.CutPrefix(lines.Text(), "I: "); ok && !strings.HasPrefix(note, "running --customize-hook") {
 			say(progress, note)
 		}
 		last = append(last, lines.Text())

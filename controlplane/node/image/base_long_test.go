@@ -3,11 +3,12 @@
 package image
 
 import (
+	"strings"
 	"testing"
 	"time"
 )
 
-// TestBuildBase takes minutes on a busy machine and needs Debian's archive.
+// TestBuildBase takes minutes on a busy machine and needs Debian's archive, PyPI and conda-forge.
 func TestBuildBase(t *testing.T) {
 	s, err := Open(t.TempDir())
 	if err != nil {
@@ -15,7 +16,12 @@ func TestBuildBase(t *testing.T) {
 	}
 	begin := time.Now()
 	for range 2 { // the second time there is nothing to do
-		images, err := s.BuildBase(t.Context(), func(line string) { t.Log(time.Since(begin).Round(time.Second), line) })
+		images, err := s.BuildBase(t.Context(), func(line string) {
+			t.Log(time.Since(begin).Round(time.Second), line)
+			if strings.Contains(line, "older Node.js") {
+				t.Error("the image lacks a supported Node.js")
+			}
+		})
 		if err != nil {
 			t.Fatal(err)
 		}

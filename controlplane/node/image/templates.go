@@ -4,7 +4,6 @@ import (
 	"context"
 	"embed"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path"
@@ -44,12 +43,6 @@ var templates = map[string]template{
 	},
 }
 
-// Mirrors says how a template's setup reaches package registries.
-type Mirrors struct {
-	Env      []node.Env
-	CABundle string // PEM
-}
-
 // BuildTemplate makes blaxel/jupyter-server or blaxel/nextjs, unless it exists.
 func (s *Store) BuildTemplate(ctx context.Context, ref string, mirrors Mirrors, progress Progress) (node.Image, error) {
 	ref, err := Canonical(ref)
@@ -70,12 +63,12 @@ func (s *Store) BuildTemplate(ctx context.Context, ref string, mirrors Mirrors, 
 	for i := range steps {
 		steps[i].refs = nil
 	}
-	last := &steps[len(steps)-1]
-	last.refs = []string{ref}
-	if last.hook, err = t.prepare(work, strings.TrimSuffix(path.Base(ref), ":latest"), mirrors); err != nil {
+	last := recipe{refs: []string{ref}}
+	if last.hook, err = t.prepare(work, strings.TrimSuffix(path.Base(ref), ":latest")); err != nil {
 		return node.Image{}, errs.E("image.base", errs.IO, "", err)
 	}
-	if err := debootstrap(ctx, work, steps, progress); err != nil {
+	steps = append(steps, last)
+	if err := debootstrap(ctx, work, steps, mirrors, progress); err != nil {
 		return node.Image{}, err
 	}
 	t.image.Env = slices.Concat(pip, t.image.Env)
@@ -86,22 +79,14 @@ func (s *Store) BuildTemplate(ctx context.Context, ref string, mirrors Mirrors, 
 	return made[0], nil
 }
 
-// prepare writes the template's files to work, and returns the hook that installs
-// them. What it puts into /tmp is not archived.
-func (t template) prepare(work, name string, mirrors Mirrors) (hook string, err error) {
+// prepare writes the template's files to work, and returns the hook that installs them.
+func (t template) prepare(work, name string) (hook string, err error) {
 	files, err := fs.Sub(templateFiles, "templates/"+name)
 	if err != nil {
 		return "", err
 	}
-	script := "export PATH=/usr/bin:/bin HOME=/tmp NODE_EXTRA_CA_CERTS=/tmp/ca.pem\n"
-	for _, e := range mirrors.Env {
-		if e.Name == "NPM_CONFIG_REGISTRY" {
-			script += fmt.Sprintf("export %s='%s'\n", e.Name, strings.ReplaceAll(e.Value, "'", "%27"))
-		}
-	}
 	root := filepath.Join(work, "files")
-	err = errors.Join(os.CopyFS(root, files), os.Mkdir(filepath.Join(work, "tmp"), 0o700),
-		os.WriteFile(filepath.Join(work, "tmp/ca.pem"), []byte(mirrors.CABundle), 0o600),
-		os.WriteFile(filepath.Join(work, "tmp/setup"), []byte(script+t.setup), 0o600))
-	return `umask 022 && cp -r --no-preserve=mode "$AGENTDRIVE_OUT"/files/* "$AGENTDRIVE_OUT/tmp" "$1" && chroot "$1" env -i /bin/sh -e /tmp/setup`, err
+	err = errors.Join(os.CopyFS(root, files), os.Mkdir(filepath.Join(root, "tmp"), 0o700),
+		os.WriteFile(filepath.Join(root, "tmp/setup"), []byte(t.setup), 0o600))
+	return `umask 022 && cp -r --no-preserve=mode "$AGENTDRIVE_OUT"/files/* "$1" && ` + setupHook + "sh -e /tmp/setup", err
 }
