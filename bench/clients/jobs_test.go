@@ -77,6 +77,7 @@ triggers = [{type = "cron", enabled = false, configuration = {schedule = "0 0 * 
 	}
 	t.Run("drive-trigger", func(t *testing.T) { driveTrigger(t, c) })
 	t.Run("stdio-function", func(t *testing.T) { stdioFunction(t, c) })
+	t.Run("sample-settings", func(t *testing.T) { sampleSettings(t, c) })
 	t.Run("streaming-agent", func(t *testing.T) { streamingAgent(t, c) })
 	do(t, c, "job", "delete", "script")
 }

@@ -45,6 +45,7 @@ var appliesTo = map[string]string{
 
 	"runtime.timeout": Job, "runtime.maxRetries": Job, "runtime.maxConcurrentTasks": Job,
 	"triggers.configuration.schedule": scheduled, "triggers.configuration.tasks": scheduled,
+	"triggers.schedule": scheduled, "triggers.timeout": servers,
 	"triggers.configuration.drive": Job, "triggers.configuration.drivePath": Job,
 
 	"directory": VolumeTemplate, "defaultSize": VolumeTemplate, "description": VolumeTemplate,
@@ -55,7 +56,6 @@ var appliesTo = map[string]string{
 
 	"protocol": noType,
 	"memory":   noType, "port": noType, "build.slim": noType,
-	"triggers.timeout":    noType,
 	"githubRunner":        noType,
 	"runtime.diskPercent": noType, "runtime.type": noType, "runtime.extraArgs": noType,
 }

@@ -3,8 +3,10 @@ package manifest
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"regexp"
 	"strconv"
 	"strings"
@@ -93,8 +95,12 @@ type Volume struct {
 
 // Trigger is an element of [[triggers]].
 type Trigger struct {
-	ID, Type      string
-	Enabled       *bool
+	ID, Type string
+	Enabled  *bool
+	// Parse moves these two to Configuration. bl's sample has them here.
+	Schedule string
+	Timeout  Scalar
+
 	Configuration struct {
 		Schedule    string
 		Tasks       []map[string]any
@@ -105,6 +111,53 @@ type Trigger struct {
 		Path, AuthenticationType string
 		Drive, DrivePath         string
 	}
+}
+
+// normalize returns false if a setting has two values.
+func (t *Trigger) normalize() bool {
+	c := &t.Configuration
+	t.Type, c.Schedule, c.Timeout = TriggerType(t.Type), cmp.Or(c.Schedule, t.Schedule), cmp.Or(c.Timeout, t.Timeout)
+	return cmp.Or(t.Schedule, c.Schedule) == c.Schedule && cmp.Or(t.Timeout, c.Timeout) == c.Timeout
+}
+
+// TriggerType replaces "schedule" by its synonym "cron".
+func TriggerType(name string) string {
+	if strings.EqualFold(name, "schedule") {
+		return "cron"
+	}
+	return name
+}
+
+// TimeoutSeconds reads the timeout of a trigger: seconds, or a duration such as "5m".
+func (m *Manifest) TimeoutSeconds(t Trigger) (int, error) {
+	text := cmp.Or(t.Configuration.Timeout.text, "0")
+	if n, err := strconv.Atoi(strings.TrimSuffix(text, "s")); err == nil && n >= 0 {
+		return n, nil
+	}
+	d, err := units.ParseDuration(text)
+	if err != nil {
+		return 0, m.Errorf("triggers.configuration.timeout", "%v", err)
+	}
+	return int(math.Ceil(d.Seconds())), nil
+}
+
+// Timing holds the trigger settings that bl does not send if they stand outside
+// triggers.configuration.
+type Timing struct {
+	Schedules    []string `json:"schedules,omitempty"`    // of the cron triggers, in order
+	AsyncTimeout int      `json:"asyncTimeout,omitempty"` // seconds
+}
+
+// Timing collects those settings.
+func (m *Manifest) Timing() (timing Timing, err error) {
+	for _, t := range m.Triggers {
+		if strings.EqualFold(t.Type, "cron") {
+			timing.Schedules = append(timing.Schedules, t.Configuration.Schedule)
+		} else if strings.EqualFold(t.Type, "http-async") {
+			timing.AsyncTimeout, err = m.TimeoutSeconds(t)
+		}
+	}
+	return timing, err
 }
 
 // DriveTrigger is the type of a trigger that starts a job when a drive changes.
@@ -166,6 +219,11 @@ func Parse(data []byte) (*Manifest, error) {
 	}
 	if m.Type = strings.ToLower(m.Type); m.Type == "volumetemplate" || m.Type == "vt" {
 		m.Type = VolumeTemplate
+	}
+	for i := range m.Triggers {
+		if !m.Triggers[i].normalize() {
+			return nil, m.find("triggers", i).invalid("schedule or timeout differs from that in triggers.configuration; remove one of them")
+		}
 	}
 	m.warnUnknownKeys()
 	return m, nil

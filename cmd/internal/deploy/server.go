@@ -2,12 +2,9 @@ package deploy
 
 import (
 	"cmp"
-	"math"
-	"strconv"
 	"strings"
 
 	"agentdrive/internal/manifest"
-	"agentdrive/internal/units"
 )
 
 const defaultServerMemoryMiB = 2048
@@ -60,16 +57,13 @@ func (p *Project) loadServer(m *manifest.Manifest) error {
 	r.Image, r.Memory, r.Envs = p.image, cmp.Or(memory, defaultServerMemoryMiB), p.vars
 	r.MinScale, r.MaxScale, r.Transport = m.Runtime.MinScale, m.Runtime.MaxScale, strings.ToLower(m.Runtime.Transport)
 	for _, in := range m.Triggers {
-		t, timeout := trigger{ID: in.ID, Type: in.Type, Enabled: in.Enabled}, cmp.Or(in.Configuration.Timeout.String(), "0")
-		if _, err := strconv.Atoi(timeout); err == nil {
-			timeout += "s"
-		}
-		d, err := units.ParseDuration(timeout)
-		if err != nil && timeout != "0s" {
-			return m.Errorf("triggers.configuration.timeout", "%v", err)
+		t := trigger{ID: in.ID, Type: in.Type, Enabled: in.Enabled}
+		timeout, err := m.TimeoutSeconds(in)
+		if err != nil {
+			return err
 		}
 		c := &t.Configuration
-		c.Retry, c.Timeout, c.CallbackURL = in.Configuration.Retry, int(math.Ceil(d.Seconds())), in.Configuration.CallbackURL
+		c.Retry, c.Timeout, c.CallbackURL = in.Configuration.Retry, timeout, in.Configuration.CallbackURL
 		c.Path, c.AuthenticationType = in.Configuration.Path, in.Configuration.AuthenticationType
 		c.Schedule, c.Tasks = in.Configuration.Schedule, in.Configuration.Tasks
 		p.Server.Triggers = append(p.Server.Triggers, t)

@@ -35,6 +35,7 @@ type Status struct {
 	MaxConcurrentTasks int                    // likewise
 	StorageMiB         int                    // likewise
 	WatchedPaths       []manifest.WatchedPath // likewise
+	Timing             manifest.Timing        // likewise
 }
 
 // Builds is the build service. A target has one build at a time.

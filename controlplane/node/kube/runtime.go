@@ -37,7 +37,7 @@ func (r podRuntime) check(s node.Spec) error {
 	case s.NetAdmin && (r.NoNetAdmin || r.GVisor):
 		return unsupported("network administration is disabled in this cluster; do not enable iptables or tun")
 	case slices.ContainsFunc(s.Volumes, func(m node.VolumeMount) bool { return m.MountPath == "/" }):
-		return unsupported("storageMb is not available on Kubernetes; attach a volume instead")
+		return unsupported("storageMb is not available on Kubernetes, nor is a volume at /; attach a volume at another path")
 	}
 	return nil
 }

@@ -36,11 +36,18 @@ func (r *result) readManifest(source string) error {
 	if stored, err := json.Marshal(m.WatchedPaths()); err != nil || len(stored) > 2<<10 {
 		return errors.New("the drive triggers exceed 2 KiB")
 	}
+	timing, err := m.Timing()
+	if err != nil {
+		return err
+	}
+	if stored, err := json.Marshal(timing); err != nil || len(stored) > 4<<10 {
+		return errors.New("the schedules exceed 4 KiB")
+	}
 	storage, err := m.MiB("runtime.storageMb", m.Runtime.StorageMB)
 	if err != nil {
 		return err
 	}
-	r.WatchedPaths, r.StorageMiB = m.WatchedPaths(), int(storage)
+	r.WatchedPaths, r.StorageMiB, r.Timing = m.WatchedPaths(), int(storage), timing
 	r.Drives, r.MaxConcurrentTasks = m.Drives, m.Runtime.MaxConcurrentTasks
 	return nil
 }

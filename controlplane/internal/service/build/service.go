@@ -67,6 +67,7 @@ type result struct {
 	MaxConcurrentTasks int                    `json:"maxConcurrentTasks,omitempty"`
 	StorageMiB         int                    `json:"storageMiB,omitempty"`
 	WatchedPaths       []manifest.WatchedPath `json:"watchedPaths,omitempty"`
+	Timing             manifest.Timing        `json:"timing,omitzero"`
 }
 
 type resource = kernel.Resource[request, result]
@@ -206,7 +207,7 @@ func statusOf(r *resource) deploy.Status {
 		status.Phase, status.Reason = deploy.Failed, r.Status.Failure
 	case done && time.Now().After(r.Spec.Visible):
 		status.Phase, status.Image, status.Drives = deploy.Built, imageName(r), r.Status.Drives
-		status.StorageMiB = r.Status.StorageMiB
+		status.StorageMiB, status.Timing = r.Status.StorageMiB, r.Status.Timing
 		status.MaxConcurrentTasks, status.WatchedPaths = r.Status.MaxConcurrentTasks, r.Status.WatchedPaths
 	case r.Spec.Uploaded:
 		status.Phase = deploy.Building

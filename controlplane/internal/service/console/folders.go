@@ -75,7 +75,8 @@ func (r driveSession) removeTree(ctx context.Context, dir meta.Ino, rmdir *meta.
 		var unlinks errgroup.Group
 		unlinks.SetLimit(32)
 		for _, e := range page.Entries {
-			if cookie = e.Cookie; !e.Attr.IsDir() {
+			cookie = e.Cookie
+			if !e.Attr.IsDir() {
 				unlinks.Go(func() error { return remove(&meta.Unlink{Parent: dir, Name: e.Name}) })
 			}
 		}

@@ -115,8 +115,8 @@ func TestDriveTriggerValidation(t *testing.T) {
 		fromSource := withSourceTriggers(nil, []manifest.WatchedPath{{Drive: "typo"}})
 		for want, err := range map[string]error{
 			"create it first":           f.checkWatchedDrives(f.t.Context(), "w", fromSource),
-			"needs configuration.drive": checkTriggers([]JobTrigger{{Type: "drive"}}),
-			`of type "drive"`:           checkTriggers([]JobTrigger{{Type: "cron", Configuration: JobTriggerConfig{Drive: "in"}}}),
+			"needs configuration.drive": checkTriggers([]JobTrigger{{Type: "drive"}}, true),
+			`of type "drive"`:           checkTriggers([]JobTrigger{{Type: "cron", Configuration: JobTriggerConfig{Drive: "in"}}}, true),
 		} {
 			if !strings.Contains(fmt.Sprint(err), want) {
 				f.t.Errorf("got %v, want %q", err, want)

@@ -92,7 +92,7 @@ func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (d
 	} else if deploy.PrintedByCLI(req) {
 		in.Spec.restoreUnprinted(active(r))
 	}
-	if d.Template, err = s.parseTemplate(r, in.Spec); err == nil {
+	if d.Template, err = s.parseTemplate(r, in.Spec, upload.Requested(req)); err == nil {
 		d.Template, err = s.selectRevision(ctx, req, r, d.Template)
 	}
 	if err == nil {
@@ -103,7 +103,6 @@ func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (d
 	case r.Deleted != nil:
 		err = errs.E("", errs.Busy, "job "+r.Name+" is being deleted; try again", nil)
 	case upload.Requested(req):
-		d.Template.Image = ""
 		d.BuildID, err = s.Builds.Begin(ctx, req, target(r))
 	case image == "":
 		err = invalid("set spec.runtime.image, or upload source code with ?upload=true")
@@ -113,17 +112,32 @@ func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (d
 	return d, err
 }
 
-func (s *Service) parseTemplate(r *resource, in JobSpec) (t template, err error) {
+func (s *Service) parseTemplate(r *resource, in JobSpec, fromSource bool) (t template, err error) {
 	rt := in.Runtime
 	t = template{
 		Image: cmp.Or(rt.Image, active(r).Image), Memory: cmp.Or(rt.Memory, defaultMemory), Timeout: cmp.Or(rt.Timeout, defaultTimeout),
 		MaxRetries: rt.MaxRetries, Concurrency: rt.MaxConcurrentTasks, Drives: in.Drives, Triggers: in.Triggers,
 	}
+	if fromSource {
+		t.Image = ""
+	}
+	for i, trigger := range t.Triggers {
+		t.Triggers[i].Type = manifest.TriggerType(trigger.Type)
+	}
 	if t.Envs, err = s.seal(r.Workspace, rt.Envs, active(r).Envs); err != nil {
 		return t, err
 	}
 	t.Volumes, err = workload.ParseVolumes(in.Volumes)
-	return t, cmp.Or(err, t.check(), node.CheckVolumes(r.Workspace, t.Volumes))
+	return t, cmp.Or(err, t.check(), checkVolumes(r.Workspace, t.Volumes))
+}
+
+// checkVolumes allows one writable volume at /, which holds a task's own files.
+func checkVolumes(workspace string, mounts []node.VolumeMount) error {
+	mounts = slices.Clone(mounts)
+	if i := slices.IndexFunc(mounts, func(m node.VolumeMount) bool { return m.MountPath == "/" && !m.ReadOnly }); i >= 0 {
+		mounts[i].MountPath = "/" + node.RootVolume // the other rules apply to it
+	}
+	return node.CheckVolumes(workspace, mounts)
 }
 
 func (t template) check() error {
@@ -135,7 +149,7 @@ func (t template) check() error {
 	case t.Concurrency < 0:
 		return invalid("maxConcurrentTasks must not be negative")
 	}
-	return cmp.Or(checkSize("variables, mounts and triggers", t, maxTemplateBytes), checkTriggers(t.Triggers))
+	return cmp.Or(checkSize("variables, mounts and triggers", t, maxTemplateBytes), checkTriggers(t.Triggers, t.Image != ""))
 }
 
 func checkSize(what string, value any, limit int) error {

@@ -54,7 +54,7 @@ func (s jobReconciler) rollOut(ctx context.Context, r *resource) error {
 			if len(t.Drives) == 0 {
 				t.Drives = build.Drives
 			}
-			t.Triggers = withSourceTriggers(t.Triggers, build.WatchedPaths)
+			t.Triggers = withSourceTriggers(withSourceSchedules(t.Triggers, build.Timing.Schedules), build.WatchedPaths)
 			missing := s.checkWatchedDrives(ctx, r.Workspace, t.Triggers)
 			if missing != nil && !errs.Is(missing, errs.Invalid) {
 				return missing

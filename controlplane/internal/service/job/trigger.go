@@ -41,7 +41,8 @@ func (t JobTrigger) enabled(r *resource) bool {
 	return r.Deleted == nil && !r.Spec.Disabled && r.Phase != "DEACTIVATED" && (t.Enabled == nil || *t.Enabled)
 }
 
-func checkTriggers(triggers []JobTrigger) error {
+// checkTriggers lets a schedule be missing if the source, which may have it, is not built yet.
+func checkTriggers(triggers []JobTrigger, built bool) error {
 	for _, t := range triggers {
 		switch c := t.Configuration; {
 		case t.is(driveTrigger) && (c.Drive == "" || c.Schedule != "" || len(c.Tasks) > 0):
@@ -51,6 +52,7 @@ func checkTriggers(triggers []JobTrigger) error {
 			return api.NotImplemented(fmt.Sprintf("job triggers of type %.40q", t.Type), "use cron or drive")
 		case c.Drive != "" || c.DrivePath != "":
 			return invalid(`drive and drivePath need a trigger of type "drive"`)
+		case c.Schedule == "" && !built:
 		default:
 			_, err := crontab.Parse(c.Schedule)
 			if err := cmp.Or(err, checkInputs(c.Tasks)); err != nil {
@@ -73,6 +75,17 @@ func withSourceTriggers(sent []JobTrigger, source []manifest.WatchedPath) []JobT
 		})
 	}
 	return sent
+}
+
+// withSourceSchedules fills in the schedules that bl did not send.
+func withSourceSchedules(sent []JobTrigger, source []string) []JobTrigger {
+	list := slices.Clone(sent)
+	for i, t := range list {
+		if t.is(cronTrigger) && len(source) > 0 {
+			list[i].Configuration.Schedule, source = cmp.Or(t.Configuration.Schedule, source[0]), source[1:]
+		}
+	}
+	return list
 }
 
 // fireTriggers starts one execution for each cron trigger that has come due, however

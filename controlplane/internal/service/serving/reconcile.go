@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -83,11 +84,16 @@ func (s reconciler) followBuild(ctx context.Context, r *resource) error {
 		r.Phase = build.Phase
 	case checkDrives(build.Drives) != nil:
 		finishRollout(r, checkDrives(build.Drives))
+	case build.Timing.AsyncTimeout > asyncSeconds:
+		finishRollout(r, fmt.Errorf("a trigger's timeout can be at most %d seconds", asyncSeconds))
 	default:
 		_, err := s.resources.Update(ctx, r.Workspace, r.Name, func(now *resource) error {
 			if now.Spec.BuildID == build.ID {
 				rev := &now.Spec.Revisions[len(now.Spec.Revisions)-1]
 				rev.Image, now.Spec.BuildID = build.Image, ""
+				if t := &now.Spec.Trigger; t.Type != "" {
+					t.Configuration.Timeout = cmp.Or(t.Configuration.Timeout, build.Timing.AsyncTimeout)
+				}
 				if len(rev.Drives) == 0 {
 					rev.Drives = build.Drives
 				}

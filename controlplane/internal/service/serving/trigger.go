@@ -140,7 +140,7 @@ func (s *Service) applyTriggers(ctx context.Context, r *resource, in []Trigger) 
 // normalize validates a trigger of the resource whose path is place.
 func (t *Trigger) normalize(place string) error {
 	c := &t.Configuration
-	t.Type, c.AuthenticationType = strings.ToLower(t.Type), strings.ToLower(c.AuthenticationType)
+	t.Type, c.AuthenticationType = manifest.TriggerType(strings.ToLower(t.Type)), strings.ToLower(c.AuthenticationType)
 	if c.Path != "" || t.Type == syncTrigger {
 		c.Path = cmp.Or(path.Clean("/" + c.Path)[1:], place)
 	}

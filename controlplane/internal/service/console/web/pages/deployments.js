@@ -46,7 +46,7 @@ const Overview = ({ of: d, of: { spec, spec: { runtime } } }) => html`
   <${Details} of=${d} facts=${{
     URL: code(d.metadata.url), Access: spec.public ? "Public" : "Private", Image: code(runtime.image), Memory: runtime.memory && mebibytes(runtime.memory),
     Instances: `${runtime.minScale} to ${spec.volumes?.some((v) => v.type !== "ephemeral") ? 1 : runtime.maxScale || 10}`, Variables: chips(runtime.envs?.map((e) => e.name)),
-    Triggers: chips(spec.triggers?.map((t) => `${t.type} ${t.configuration?.path ?? ""}`)), ...storageFacts(spec),
+    Triggers: chips(spec.triggers?.map((t) => `${t.type} ${t.configuration?.path ?? t.configuration?.schedule ?? ""}`)), ...storageFacts(spec),
     Policies: links("policies", spec.policies),
   }} />
   <${Events} of=${d} />`;
