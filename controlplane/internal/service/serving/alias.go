@@ -13,7 +13,10 @@ import (
 // stored as the trigger KINDs/NAME/webhook, to which the gateway passes its requests.
 
 // within reports whether path is dir or below it.
-func within(path, dir string) bool { return strings.HasPrefix(path+"/", dir+"/") }
+func within(path, dir string) bool {
+	rest, ok := strings.CutPrefix(path, dir)
+	return ok && (rest == "" || rest[0] == '/')
+}
 
 // mayAlias excludes the paths of other kinds of workloads.
 func (s *Service) mayAlias(path string) bool {
@@ -40,13 +43,13 @@ func (s *Service) Alias(ctx context.Context, workspace, path string) (name strin
 	if owned, err := s.ownsPath(ctx, workspace, path); owned || err != nil || workspace == "" || !s.mayAlias(path) {
 		return "", err
 	}
-	err = s.resources.Each(ctx, workspace, func(r *resource) error {
-		if slices.ContainsFunc(r.Spec.Aliases, func(alias string) bool { return within(path, alias) }) {
-			name = r.Name
+	routes, err := s.aliasRoutes(ctx, workspace)
+	for _, route := range routes {
+		if within(path, route.path) {
+			return route.name, nil
 		}
-		return nil
-	})
-	return name, err
+	}
+	return "", err
 }
 
 // checkAlias refuses a path that another agent or function answers.

@@ -80,6 +80,7 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	if r.Spec.BuildID, err = s.prepare(ctx, req, r); err != nil {
 		return nil, err
 	}
+	defer s.aliases.stale.Store(true)
 	if err := s.resources.Create(ctx, r); err != nil {
 		return nil, err
 	}
@@ -98,6 +99,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	defer s.aliases.stale.Store(true)
 	r, err = s.resources.Update(ctx, r.Workspace, r.Name, func(r *resource) error {
 		err := s.apply(ctx, req, r)
 		r.Spec.BuildID = buildID
@@ -131,6 +133,7 @@ func (s *Service) list(ctx context.Context, req *api.Request) (any, error) {
 
 func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {
 	r, err := s.resources.MarkDeleted(ctx, req.Workspace, req.Path["name"])
+	s.aliases.stale.Store(true)
 	if err != nil {
 		return nil, err
 	}

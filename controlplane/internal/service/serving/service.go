@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"sync"
 
+	"golang.org/x/sync/semaphore"
+
 	"agentdrive/controlplane/internal/deploy"
 	"agentdrive/controlplane/internal/secrets"
 	"agentdrive/controlplane/internal/workload"
@@ -49,6 +51,7 @@ type Service struct {
 	resources   *kernel.Collection[desired, observed]
 	vault       secrets.Vault
 	queue       *queue
+	aliases     aliasCache
 	supervisors sync.WaitGroup
 
 	mu    sync.RWMutex
@@ -61,6 +64,7 @@ type poolKey struct{ workspace, name string }
 func New(c Config) (*Service, error) {
 	v, err := secrets.New(c.SecretKey)
 	s := &Service{Config: c, vault: v, resources: kernel.NewCollection[desired, observed](c.Records, c.Kind), pools: map[poolKey]*pool{}}
+	s.aliases.lock = semaphore.NewWeighted(1)
 	s.queue = &queue{
 		Service: s, requests: kernel.NewCollection[asyncRequest, asyncProgress](c.Records, c.Kind+"-request"),
 		callbacks: callbackTransport(c.AllowCallbacks),
