@@ -11,7 +11,7 @@ import (
 // mirrorLogs takes over the logs of the last leader, and keeps them for the next until
 // stop is called. The loops must start after it and end before stop.
 func (p *Platform) mirrorLogs(ctx context.Context) (stop func()) {
-	if p.WorkloadLogs == "" {
+	if !p.MirrorLogs || p.WorkloadLogs == "" {
 		return func() {}
 	}
 	m := &logmirror.Mirror{

@@ -69,3 +69,11 @@ func TestLogsSurviveAChangeOfLeader(t *testing.T) {
 		}
 	}
 }
+
+func TestLogsStayLocalByDefault(t *testing.T) {
+	s := newModelSite(t)
+	s.p.mirrorLogs(t.Context())()
+	if stored, err := s.p.Records.List(t.Context(), "log", "", 0); len(stored) > 0 || err != nil {
+		t.Errorf("stored %d records: %v", len(stored), err)
+	}
+}

@@ -53,6 +53,8 @@ type Config struct {
 	// SecretKey encrypts the variables of agents and functions, and WorkloadLogs is
 	// the directory for their output. They are disabled unless both are set.
 	SecretKey, WorkloadLogs string
+	// MirrorLogs copies logs to Records, for a next leader that has another disk.
+	MirrorLogs bool
 	// AllowCallbacks lists local and private addresses that the callbacks of
 	// asynchronous requests, and requests to model providers and collectors, may reach.
 	AllowCallbacks []netip.AddrPort

@@ -79,7 +79,7 @@ func newFullSite(t *testing.T) fullSite {
 	s.lead(Config{
 		Records: records, Directory: directory, Drives: drives, Tokens: drives, Volumes: catalog, Workspace: "w", Regions: regions,
 		Log: slog.New(slog.DiscardHandler), SecretKey: "k", PreviewDomains: []string{"preview.localhost"},
-		GatewayURL: "http://gateway.localhost",
+		GatewayURL: "http://gateway.localhost", MirrorLogs: true,
 		Feed: func(ctx context.Context, call meta.FeedCall) (meta.FeedReply, error) {
 			time.Sleep(10 * time.Millisecond)
 			return meta.FeedReply{}, ctx.Err()

@@ -116,7 +116,7 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 		SecretKey: string(c.Key.StorageKey()), WorkloadLogs: filepath.Join(string(c.Dir), "workload-logs"),
 		Mounts: Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),
 		RootCAs: settings.Transport().TLSClientConfig.RootCAs, TelemetryDir: filepath.Join(string(c.Dir), "telemetry"), TelemetryLimit: c.Config.TelemetryBytes,
-		EgressAddresses: c.Config.EgressAddresses, PublicIPs: c.Config.PublicIPs,
+		EgressAddresses: c.Config.EgressAddresses, PublicIPs: c.Config.PublicIPs, MirrorLogs: c.Kubernetes != nil,
 		PreviewDomains: c.Config.PreviewDomains, GatewayTLS: addressOf(c.GatewayTLS), Console: console, SandboxWorkers: workers,
 		Feed: func(ctx context.Context, call meta.FeedCall) (reply meta.FeedReply, err error) {
 			err = mc.Leader(ctx, call.Group, meta.CallFeed, &call, &reply)

@@ -42,12 +42,14 @@ type Mirror struct {
 	IDFile  string            // identifies this disk; it must be lost together with the logs
 	Log     *slog.Logger
 
+	budget int64            // 0 means totalBytes
 	stored map[string]*file // by SOURCE/PATH; nil until the records have been listed
 }
 
 // file describes the stored copy of a file.
 type file struct {
 	size     int64
+	share    int
 	modified time.Time
 	sums     map[int]uint32 // by segment; 0 if a write may or may not have happened
 }
@@ -95,7 +97,7 @@ func (m *Mirror) track(name string) *file {
 	return m.stored[name]
 }
 
-// save makes the records equal to the files, with a pause for each byte that it stores.
+// save makes the records equal to the ends of the files, with a pause for each byte that it stores.
 func (m *Mirror) save(ctx context.Context, pause time.Duration) (err error) {
 	if m.stored == nil {
 		m.stored = map[string]*file{}
@@ -108,42 +110,45 @@ func (m *Mirror) save(ctx context.Context, pause time.Duration) (err error) {
 			return err
 		}
 	}
-	for _, name := range m.localNames() {
+	shares := m.shares()
+	for name := range shares {
 		m.track(name)
 	}
 	// Backward, so that a rotated log is stored as "previous" before "current" is replaced.
 	for _, name := range slices.Backward(slices.Sorted(maps.Keys(m.stored))) {
-		err = cmp.Or(err, m.saveFile(ctx, name, pause))
+		err = cmp.Or(err, m.saveFile(ctx, name, shares[name], pause))
 	}
 	return err
 }
 
-func (m *Mirror) saveFile(ctx context.Context, name string, pause time.Duration) error {
+func (m *Mirror) saveFile(ctx context.Context, name string, share int, pause time.Duration) error {
 	f := m.stored[name]
 	info, err := os.Stat(m.localPath(name))
-	if errors.Is(err, fs.ErrNotExist) {
-		if err = m.store(ctx, name, nil, pause); err == nil {
+	if share == 0 || errors.Is(err, fs.ErrNotExist) {
+		if err = m.store(ctx, name, nil, 0, pause); err == nil {
 			delete(m.stored, name)
 		}
 		return err
 	}
-	if err != nil || info.Size() == f.size && info.ModTime().Equal(f.modified) {
+	if err != nil || share == f.share && info.Size() == f.size && info.ModTime().Equal(f.modified) {
 		return err
 	}
 	content, err := os.ReadFile(m.localPath(name))
 	if err == nil {
-		err = m.store(ctx, name, content, pause)
+		err = m.store(ctx, name, content, share, pause)
 	}
 	if err == nil {
-		f.size, f.modified = info.Size(), info.ModTime()
+		f.share, f.size, f.modified = share, info.Size(), info.ModTime()
 	}
 	return err
 }
 
-func (m *Mirror) store(ctx context.Context, name string, content []byte, pause time.Duration) error {
+func (m *Mirror) store(ctx context.Context, name string, content []byte, share int, pause time.Duration) error {
 	sums, segments := m.stored[name].sums, slices.Collect(slices.Chunk(content, segmentBytes))
+	m.stored[name].share = 0 // until the copy is complete
+	first := len(segments) - share
 	for number := range sums {
-		if number < len(segments) {
+		if first <= number && number < len(segments) {
 			continue
 		}
 		sums[number] = 0
@@ -154,7 +159,7 @@ func (m *Mirror) store(ctx context.Context, name string, content []byte, pause t
 	}
 	for number, data := range segments {
 		sum := crc32.ChecksumIEEE(data)
-		if sum != 0 && sums[number] == sum {
+		if number < first || sum != 0 && sums[number] == sum {
 			continue
 		}
 		value := compress(data)

@@ -113,3 +113,26 @@ func TestRunStoresOnlyWhatChanged(t *testing.T) {
 		}
 	})
 }
+
+func TestLogsShareTheBudget(t *testing.T) {
+	m := elect(t, kernel.NewMemory(), t.TempDir())
+	m.budget = 6 * segmentBytes
+	for i := range 8 {
+		name := m.localPath(fmt.Sprintf("s/%d.log", i))
+		check(t, os.WriteFile(name, []byte(strings.Repeat("line\n", segmentBytes-9)+"last\n"), 0o600))
+		check(t, os.Chtimes(name, time.Time{}, time.Unix(int64(i+1), 0)))
+		check(t, m.save(t.Context(), 0))
+		restored, total := contents(t, elect(t, m.Records, t.TempDir())), int64(0)
+		for _, text := range restored {
+			total += int64(len(text))
+		}
+		if total > m.budget || total < m.budget/2 {
+			t.Errorf("%d logs: restored %d bytes with a budget of %d", i+1, total, m.budget)
+		}
+		for recent := max(i-5, 0); recent <= i; recent++ {
+			if text := restored[fmt.Sprintf("s/%d.log", recent)]; !strings.HasPrefix(text, "line\n") || !strings.HasSuffix(text, "last\n") {
+				t.Errorf("%d logs: log %d is torn or lacks its end", i+1, recent)
+			}
+		}
+	}
+}

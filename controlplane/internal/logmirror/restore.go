@@ -56,10 +56,13 @@ func (m *Mirror) replaceFiles(ctx context.Context) error {
 		whole := content[:bytes.LastIndexByte(content, '\n')+1] // a torn line would spoil the next
 		return errors.Join(os.MkdirAll(filepath.Dir(target), 0o700), os.WriteFile(target, whole, 0o600))
 	}
-	err := m.eachSegment(ctx, func(name string, _ int, data []byte) (err error) {
+	err := m.eachSegment(ctx, func(name string, number int, data []byte) (err error) {
 		if next := m.localPath(name); next != target {
 			err = flush()
 			target, content = next, content[:0]
+			if number > 0 { // the start of its first line may be missing
+				_, data, _ = bytes.Cut(data, []byte("\n"))
+			}
 		}
 		content = append(content, data...)
 		return err
