@@ -77,7 +77,7 @@ fuzz: ## every fuzz function for FUZZTIME each
 
 bench: build ## compare a drive, a volume, the FUSE limit and ext4 (flags in BENCH)
 	@scripts/install fusermount3 mkfs.ext4 fio git sqlite3 pgbench npm pip3
-	bin/agentdrive bench --html bin/bench.html $(BENCH)
+	bin/agentdrive bench --duration 2s --html bin/bench.html $(BENCH)
 
 generate: ## docs/reference/cli.md from the command table, docs/reference/metrics.md from the source
 	$(GO) generate ./...

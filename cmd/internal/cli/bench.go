@@ -55,7 +55,7 @@ func benchCommands(in *Input) []*Command {
 			Help: "number of files in the metadata workload and the generated source tree; unless it is given, the tree workload has 11500",
 		},
 		{Name: "size", To: sizeVar(&o.size), Value: "SIZE", Help: "size of fio's file (default: 256MiB)"},
-		{Name: "duration", To: durationVar(&o.duration), Given: &o.durationGiven, Value: "TIME", Default: "2s", Help: "length of each time-based measurement"},
+		{Name: "duration", To: durationVar(&o.duration), Given: &o.durationGiven, Value: "TIME", Default: "1s", Help: "length of each time-based measurement"},
 		{Name: "tree", To: stringVar(&o.tree), Given: &o.treeGiven, Value: "DIR", Help: "use this source tree instead of a generated one"},
 		{Name: "quick", To: boolVar(&o.quick), Help: "change the defaults to --runs 1 --files 300 --size 32MiB --duration 300ms"},
 		{Name: "growth-mounts", To: stringVar(&o.growthMounts), Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of mounts"},
