@@ -76,12 +76,13 @@ func Load(o Options) (all []*Project, err error) {
 		if err != nil {
 			return nil, err
 		}
-		for _, member := range members {
-			p.ignored = append(p.ignored, filepath.Join(member.Path, ".env"), filepath.Join(member.Path, ".env.*"))
-		}
 		all = append(all, p)
 	}
 	for i, p := range all {
+		p.ignoreSecretsIn(dir)
+		for _, member := range members {
+			p.ignoreSecretsIn(filepath.Join(dir, member.Path))
+		}
 		for _, other := range all[:i] {
 			if p.Type == other.Type && p.Name == other.Name && p.Workspace == other.Workspace {
 				return nil, errs.E("", errs.Invalid, other.source+" and "+p.source+" are both "+p.Type+" "+p.Name+"; give one another name", nil)
@@ -89,6 +90,13 @@ func Load(o Options) (all []*Project, err error) {
 		}
 	}
 	return all, nil
+}
+
+// ignoreSecretsIn keeps the secrets of another project out of the upload, if it lies inside this one.
+func (p *Project) ignoreSecretsIn(dir string) {
+	if below, err := filepath.Rel(p.source, dir); err == nil && below != "." && filepath.IsLocal(below) {
+		p.ignored = append(p.ignored, filepath.Join(below, ".env"), filepath.Join(below, ".env.*"))
+	}
 }
 
 // source is the configuration in one directory.

@@ -13,20 +13,25 @@ import (
 func TestSeveralResources(t *testing.T) {
 	const members = "[agent.a]\npath = 'helper'\nport = 1339\n[function.f]\npath = './tools'\n"
 	for root, want := range map[string]string{
-		"type = 'agent'\nname = 'main'\n" + members:   "function search [{A root true} {B own true}]; agent helper [{A root true}]; agent main [",
-		"skipRoot = true\n" + members:                 "agent helper [{A root true}]; <nil>",
-		"type = 'agent'\nname = 'helper'\n" + members: "both agent helper",
-		members + "memory = 1":                        "move it to tools/blaxel.toml",
-		"skipRoot = true":                             "nothing to deploy",
-		"[job.j]":                                     "job.j: needs the relative path",
-		"[job.j]\npath = 'none'":                      "job.j: in none",
-		"[job.j]\npath = 'tools'":                     `must be "job"`,
+		"type = 'agent'\nname = 'main'\n" + members:                                 "function search [{A root true} {B own true}]; agent helper [{A root true}]; agent main [",
+		"skipRoot = true\n" + members:                                               "agent helper [{A root true}]; <nil>",
+		"type = 'agent'\nname = 'helper'\n" + members:                               "both agent helper",
+		members + "memory = 1":                                                      "move it to tools/blaxel.toml",
+		"skipRoot = true\n[job.j]\npath = 'helper'\n[job.k]\npath = 'helper/inner'": "job inner [{A root true} {B own true}]",
+		"skipRoot = true":                                                           "nothing to deploy",
+		"[job.j]":                                                                   "job.j: needs the relative path",
+		"[job.j]\npath = 'none'":                                                    "job.j: in none",
+		"[job.j]\npath = 'tools'":                                                   `must be "job"`,
 	} {
 		dir := t.TempDir()
-		if err := os.CopyFS(dir, fstest.MapFS{
+		files := fstest.MapFS{
 			"blaxel.toml": {Data: []byte(root)}, ".env": {Data: []byte("A=root")}, "helper/blaxel.toml": {},
 			"tools/blaxel.toml": {Data: []byte("type = 'function'\nname = 'search'")}, "tools/.env": {Data: []byte("A=own\nB=own")},
-		}); err != nil {
+		}
+		if strings.Contains(root, "helper/inner") {
+			files["helper/inner/blaxel.toml"], files["helper/inner/.env"] = files["helper/blaxel.toml"], files["tools/.env"]
+		}
+		if err := os.CopyFS(dir, files); err != nil {
 			t.Fatal(err)
 		}
 		all, err := Load(Options{Dir: dir, Note: func(line string) { t.Error(line) }})
