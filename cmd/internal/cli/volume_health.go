@@ -22,7 +22,8 @@ const inspectLimit = 3 * time.Second
 
 // inspectVolumes improves the conditions of the volumes that are attached through d,
 // and adds those that failed there and have another holder by now.
-func inspectVolumes(ctx context.Context, d cluster.Dir, held []volumes.Holding) ([]volumes.Holding, error) {
+// It also updates the PIDs in mounts, since a session names the daemon that opened it, not its successor.
+func inspectVolumes(ctx context.Context, d cluster.Dir, held []volumes.Holding, mounts []admin.Mount) ([]volumes.Holding, error) {
 	h, err := roles.VolumeHost(d, nil, nil, d.KeyFile())
 	if err != nil {
 		return nil, err
@@ -44,6 +45,9 @@ func inspectVolumes(ctx context.Context, d cluster.Dir, held []volumes.Holding) 
 		switch {
 		case j >= 0:
 			held[j].Condition = held[j].Combine(found[i])
+			if m := mountOf(mounts, held[j]); m != nil && a.Pid != 0 {
+				m.Pid = a.Pid
+			}
 		case a.Pid != 0 && found[i].State == volumes.Failed:
 			fenced := volumes.Holder{Name: a.Holder(), Host: thisHost()}
 			held = append(held, volumes.Holding{Ref: a.Ref, Holder: fenced, Condition: found[i]})
@@ -75,7 +79,7 @@ func volumeConditions(ctx context.Context, in *Input, c *volumes.Catalog, all []
 	}
 	held, err := c.Holdings(ctx)
 	if err == nil {
-		held, err = inspectVolumes(ctx, d, held)
+		held, err = inspectVolumes(ctx, d, held, nil)
 	}
 	for i, v := range all {
 		holds := func(h volumes.Holding) bool { return v.Status.Holder != nil && h.Holder.Token == v.Status.Holder.Token }
@@ -110,7 +114,7 @@ func (o *volumeOptions) runVolumeDiscardLog(ctx context.Context, a *App, in *Inp
 // addVolumes adds the attached volumes to a status, and a problem for each that is not
 // confirmed to work.
 func addVolumes(ctx context.Context, st *admin.Status, d cluster.Dir) error {
-	held, err := inspectVolumes(ctx, d, st.Holdings)
+	held, err := inspectVolumes(ctx, d, st.Holdings, st.Mounts)
 	if err != nil {
 		return err
 	}
@@ -126,7 +130,9 @@ func addVolumes(ctx context.Context, st *admin.Status, d cluster.Dir) error {
 		})
 		if h.State == volumes.Failed || h.State == volumes.Unknown {
 			problems = append(problems, volumeProblem(h))
-			markMount(st, h)
+			if m := mountOf(st.Mounts, h); m != nil {
+				m.State = string(h.State)
+			}
 		}
 	}
 	for _, p := range problems {
@@ -135,13 +141,14 @@ func addVolumes(ctx context.Context, st *admin.Status, d cluster.Dir) error {
 	return nil
 }
 
-// markMount gives the volume's session, which is listed as a mount, the volume's state.
-func markMount(st *admin.Status, h volumes.Holding) {
-	for i, m := range st.Mounts {
+// mountOf returns the volume's session, which is listed as a mount, or nil.
+func mountOf(mounts []admin.Mount, h volumes.Holding) *admin.Mount {
+	for i, m := range mounts {
 		if h.Session != 0 && m.Session == uint64(h.Session) && m.Dir == "volume:"+h.Name {
-			st.Mounts[i].State = string(h.State)
+			return &mounts[i]
 		}
 	}
+	return nil
 }
 
 func volumeProblem(h volumes.Holding) health.Problem {
