@@ -1,12 +1,14 @@
 package guest
 
 import (
+	"context"
 	"maps"
 	"os"
 	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"agentdrive/controlplane/guest/process"
 	"agentdrive/controlplane/node"
@@ -15,7 +17,8 @@ import (
 // entrypointState is what the host needs to supervise the image's command.
 type entrypointState struct {
 	attempted atomic.Bool
-	reading   sync.Mutex // held while output is sent; guards sent
+	dismiss   atomic.Pointer[context.CancelFunc] // ends the latest request for output
+	reading   sync.Mutex                         // held while output is sent; guards sent
 	sent      process.Cursor
 }
 
@@ -36,21 +39,42 @@ func (h *Handler) entrypointStatus(c *call) error {
 }
 
 // entrypointOutput continues where its last call ended, so that a restarted
-// control plane stores no line twice.
+// control plane stores no line twice. It ends an earlier call, whose leader may have
+// vanished without closing the connection.
 func (h *Handler) entrypointOutput(c *call) error {
 	p, err := h.processes.Find(entrypoint)
 	if err != nil {
 		return err
 	}
+	ctx, dismiss := context.WithCancel(c.r.Context())
+	defer dismiss()
+	if earlier := h.entry.dismiss.Swap(&dismiss); earlier != nil {
+		(*earlier)()
+	}
 	h.entry.reading.Lock()
 	defer h.entry.reading.Unlock()
 	out := &lines{stream: newStream(c)}
+	defer out.interruptOn(ctx)()
 	// Errors mean that the host has disconnected.
-	_ = followFrom(c.r.Context(), p, &h.entry.sent, out, h.cfg.Keepalive)
+	_ = followFrom(ctx, p, &h.entry.sent, out, h.cfg.Keepalive)
 	for s, rest := range out.rest {
 		if len(rest) > 0 {
 			_ = out.end(process.Stream(s))
 		}
 	}
 	return nil
+}
+
+// interruptOn fails writes once ctx ends. Call stop before the handler returns.
+func (s *stream) interruptOn(ctx context.Context) (stop func()) {
+	interrupted := make(chan struct{})
+	cancel := context.AfterFunc(ctx, func() {
+		defer close(interrupted)
+		_ = s.ctl.SetWriteDeadline(time.Now()) // the connection may be closed
+	})
+	return func() {
+		if !cancel() {
+			<-interrupted
+		}
+	}
 }

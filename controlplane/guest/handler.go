@@ -1,7 +1,6 @@
 package guest
 
 import (
-	"context"
 	"io"
 	"log/slog"
 	"net"
@@ -9,7 +8,6 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"agentdrive/controlplane/guest/children"
@@ -121,23 +119,4 @@ func NewHandler(cfg Config) (*Handler, error) {
 	h.terminals.Children, h.mcp = h.children, sync.OnceValue(h.newMCP)
 	h.routes, h.announced = h.table(), newAnnouncedMounts(cfg.Work.Mounts)
 	return h, nil
-}
-
-// Close asks all processes to end, and kills those that still run when ctx
-// ends or Config.Grace is over.
-func (h *Handler) Close(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, h.cfg.Grace)
-	defer cancel()
-	h.monitors.close()
-	h.terminals.Close()
-	h.processes.Signal(syscall.SIGTERM)
-	for _, p := range h.processes.List() {
-		_ = p.Stop() // so that it is not started again; an error: it has ended
-		select {
-		case <-p.Ended():
-		case <-ctx.Done():
-			_ = p.Kill()
-		}
-	}
-	h.processes.Signal(syscall.SIGKILL) // what they left in the background
 }

@@ -66,6 +66,9 @@ func Run(ctx context.Context, cfg Config) error {
 		err = errs.E("guest.serve", errs.IO, "", err)
 	}
 	h.Close(context.Background())
+	lastOutput, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond)
+	defer cancel()
+	_ = server.Shutdown(lastOutput) // Close ends the other streams
 	if closeErr := server.Close(); err == nil && closeErr != nil {
 		err = errs.E("guest.close", errs.IO, "", closeErr)
 	}

@@ -1,0 +1,32 @@
+package guest
+
+import (
+	"bufio"
+	"io"
+	"os"
+	"strings"
+	"testing"
+)
+
+// A leader whose host is lost leaves its request open, and reads no more.
+func TestNextLeaderTakesOverTheOutput(t *testing.T) {
+	for name, output := range map[string]string{"idle": "true", "blocked": "yes $(printf %01000d 0) | head -n 30000"} {
+		t.Run(name, func(t *testing.T) {
+			s := newSandbox(t)
+			const await = "await() { until test -e $1; do sleep 0.01; done; }; "
+			command := await + "echo first; await lost; " + output + "; touch written; until test -e end; do echo later; sleep 0.02; done"
+			s.ask("POST", "/process", `{"name": "entrypoint", "command": "`+command+`"}`, new(struct{}))
+			if line, err := bufio.NewReader(s.request("GET", "/entrypoint/output", "").Body).ReadString('\n'); line != "stdout:first\n" {
+				t.Fatal(line, err)
+			}
+			s.file("lost", "")
+			until(t, "the output is written", func() bool { _, err := os.Stat(s.dir + "/written"); return err == nil })
+
+			next := s.request("GET", "/entrypoint/output", "")
+			s.file("end", "")
+			if text, err := io.ReadAll(next.Body); err != nil || len(text) == 0 || strings.Contains(string(text), "first") {
+				t.Errorf("the next leader reads %.100q: %v", text, err)
+			}
+		})
+	}
+}
