@@ -2,18 +2,36 @@ package platform
 
 import (
 	"context"
+	"net/http"
 	"path/filepath"
 	"sync"
 
 	"agentdrive/controlplane/internal/logmirror"
 )
 
+func (p *Platform) mirrorsLogs() bool { return p.MirrorLogs && p.WorkloadLogs != "" }
+
+// afterLogs holds requests while a new leader restores the logs, which would seem empty.
+func (p *Platform) afterLogs(next http.Handler) http.Handler {
+	if !p.mirrorsLogs() {
+		return next
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		select {
+		case <-p.logsRestored:
+			next.ServeHTTP(w, r)
+		case <-r.Context().Done():
+		}
+	})
+}
+
 // mirrorLogs takes over the logs of the last leader, and keeps them for the next until
 // stop is called. The loops must start after it and end before stop.
 func (p *Platform) mirrorLogs(ctx context.Context) (stop func()) {
-	if !p.MirrorLogs || p.WorkloadLogs == "" {
+	if !p.mirrorsLogs() {
 		return func() {}
 	}
+	defer close(p.logsRestored)
 	m := &logmirror.Mirror{
 		Records: p.Records, IDFile: filepath.Join(p.WorkloadLogs, "disk-id"), Log: p.Log,
 		Sources: map[string]logmirror.Source{"workload": {Dir: p.WorkloadLogs, Pattern: "*/*"}},

@@ -49,23 +49,24 @@ func TestLogsSurviveAChangeOfLeader(t *testing.T) {
 			}
 		}
 	}
-	logs := func() (all string) {
+	logs := func(awaited string) (all string) {
 		for _, kind := range []string{"agents", "jobs", "sandboxes"} {
 			read := func() string {
 				return s.try("GET", "/observability/logs?workloadIds=a&search=hello&resourceType="+kind, "").Body.String()
 			}
-			await("hello", read)
+			await(awaited, read)
 			all += read()
 		}
 		return all
 	}
-	want := logs()
+	want := logs("hello")
 	for range 2 {
 		s.resign()
 		s.lead(s.p.Config)
+		first := logs("")
 		await("leader changed", func() string { return fmt.Sprint(s.p.builds.Status(t.Context(), built)) })
-		if got := logs(); got != want {
-			t.Fatalf("got %s, want %s", got, want)
+		if later := logs(""); first != want || later != want {
+			t.Fatalf("got %s, then %s, want %s", first, later, want)
 		}
 	}
 }

@@ -92,20 +92,21 @@ type Config struct {
 // Platform is the control plane of one process.
 type Platform struct {
 	Config
-	drives    *drive.Service
-	sandboxes *sandbox.Service
-	api       *api.Server
-	uploads   upload.Server
-	run       *gateway.Gateway
-	front     http.Handler // of the gateway's listeners
-	agent     node.Agent
-	runner    *workload.Runner
-	builds    *build.Service
-	served    []*serving.Service
-	vault     secrets.Vault // set with served
-	jobs      *job.Service
-	telemetry *telemetry.Service
-	loops     []func(context.Context)
+	drives       *drive.Service
+	sandboxes    *sandbox.Service
+	api          *api.Server
+	uploads      upload.Server
+	run          *gateway.Gateway
+	front        http.Handler // of the gateway's listeners
+	agent        node.Agent
+	runner       *workload.Runner
+	builds       *build.Service
+	served       []*serving.Service
+	vault        secrets.Vault // set with served
+	jobs         *job.Service
+	telemetry    *telemetry.Service
+	loops        []func(context.Context)
+	logsRestored chan struct{} // closed by Run
 
 	mu   sync.Mutex // guards what follows; held while loops end
 	base context.Context
@@ -121,7 +122,7 @@ type Host interface {
 
 // New makes a control plane that runs sandboxes with agent.
 func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
-	p := &Platform{Config: c}
+	p := &Platform{Config: c, logsRestored: make(chan struct{})}
 	p.drives = &drive.Service{
 		Drives:  kernel.NewCollection[drive.Stored, drive.State](c.Records, "drive"),
 		Cluster: c.Drives, Tokens: c.Tokens, Issuer: c.Directory, Regions: c.Regions, Workspace: c.Workspace, Workloads: workloads{p},
@@ -198,7 +199,7 @@ type Listeners struct{ API, Gateway []net.Listener }
 // Handlers returns the REST API and the run plane, for a caller that has its own
 // listeners. They need Run.
 func (p *Platform) Handlers() (restAPI, gateway http.Handler) {
-	return p.withConsole(p.uploads.Wrap(p.withOTLP(p.withJobURLs(p.api)))), p.front
+	return p.afterLogs(p.withConsole(p.uploads.Wrap(p.withOTLP(p.withJobURLs(p.api))))), p.front
 }
 
 // Run reconciles, and serves the REST API and the run plane, until ctx ends or a

@@ -140,7 +140,7 @@ func (s fullSite) encode(d document) string {
 func (s fullSite) try(method, path, body string) *httptest.ResponseRecorder {
 	req, w := httptest.NewRequestWithContext(s.Context(), method, "/v0"+path, strings.NewReader(body)), httptest.NewRecorder()
 	req.Header.Set("Authorization", "Bearer "+key)
-	s.p.api.ServeHTTP(w, req)
+	s.p.afterLogs(s.p.api).ServeHTTP(w, req)
 	return w
 }
 
