@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
 )
 
 // Door is a listener in the sandbox that forwards connections to an outside address.
@@ -47,11 +48,11 @@ func (d Door) open(ctx context.Context) error {
 // client sees its connection end, as with any server that is being restarted.
 func (d Door) pass(in *net.TCPConn) {
 	defer in.Close()
-	network, address := "unix", d.Socket
+	dialer, network, address := new(net.Dialer), "unix", d.Socket
 	if d.Address != "" {
-		network, address = "tcp", d.Address
+		dialer, network, address = rpc.PeerDialer(), "tcp", d.Address
 	}
-	c, err := net.Dial(network, address)
+	c, err := dialer.Dial(network, address)
 	if err != nil {
 		return
 	}

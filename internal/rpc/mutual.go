@@ -47,10 +47,14 @@ func setPeerTimeout(_, _ string, raw syscall.RawConn) error {
 	return errors.Join(err, failed)
 }
 
+// PeerDialer makes TCP connections that fail a minute after their peer has vanished.
+func PeerDialer() *net.Dialer {
+	return &net.Dialer{Timeout: 30 * time.Second, KeepAliveConfig: keepAlive(), Control: setPeerTimeout}
+}
+
 // DialMutual connects to a listener of ListenMutual whose key has the identity server.
 func DialMutual(ctx context.Context, addr string, key *trust.Key, server ed25519.PublicKey) (net.Conn, error) {
-	dialer := net.Dialer{KeepAliveConfig: keepAlive(), Control: setPeerTimeout}
-	conn, err := dialer.DialContext(ctx, "tcp", addr)
+	conn, err := PeerDialer().DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return nil, errs.E("rpc.dial", errs.Unavailable, "", err)
 	}

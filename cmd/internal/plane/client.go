@@ -9,6 +9,7 @@ import (
 	"net/url"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
 )
 
 // Client speaks to a control plane and to what it runs, as any client of the
@@ -90,6 +91,13 @@ func (c *Client) open(ctx context.Context, method, url string, in any, accept st
 	return c.send(ctx, method, url, body, "application/json", accept)
 }
 
+// httpClient is the default one, except that it gives up on a replica whose host is lost.
+var httpClient = func() *http.Client {
+	transport := http.DefaultTransport.(*http.Transport).Clone()
+	transport.DialContext = rpc.PeerDialer().DialContext
+	return &http.Client{Transport: transport}
+}()
+
 // send is open for a body that is already encoded.
 func (c *Client) send(ctx context.Context, method, url string, body io.Reader, contentType, accept string) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, url, body)
@@ -102,7 +110,7 @@ func (c *Client) send(ctx context.Context, method, url string, body io.Reader, c
 	} {
 		req.Header.Set(name, value)
 	}
-	res, err := http.DefaultClient.Do(req)
+	res, err := httpClient.Do(req)
 	if err != nil {
 		kind := errs.Unavailable
 		if ctx.Err() != nil {

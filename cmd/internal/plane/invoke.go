@@ -20,7 +20,7 @@ func (c *Client) Invoke(ctx context.Context, method, path, body string, out io.W
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("X-Blaxel-Authorization", "Bearer "+c.Key)
 	// Following a workload's redirect would send the key wherever it points.
-	res, err := http.DefaultTransport.RoundTrip(req)
+	res, err := httpClient.Transport.RoundTrip(req)
 	if err != nil {
 		return errs.E("gateway", errs.Unavailable, "no response", err).WithHint("check `agentdrive status`, or raise --timeout")
 	}
