@@ -12,7 +12,7 @@ MNT      ?= ./mnt
 
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 make gcc rg runc busybox mmdebstrap \
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium
-KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity iptables openssl
+KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity iptables openssl minio
 
 .PHONY: all build console package image up down check test test-quick test-long test-vm test-kubernetes chaos fuzz bench generate clean help
 
@@ -56,12 +56,12 @@ test-quick: console ## unit tests in short mode, without the race detector or wh
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: console ## the tests that are too slow for `make test`
-	@scripts/install $(TEST_PROGRAMS) pgbench pip3 minio actionlint qemu-system-x86_64 guest-kernel $(KUBERNETES_PROGRAMS)
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3 actionlint qemu-system-x86_64 guest-kernel $(KUBERNETES_PROGRAMS)
 	@scripts/test-long
 
-test-vm: ## mounts in a QEMU guest with Debian's kernel: proxy, NBD, pause, snapshots
-	@scripts/install fusermount3 busybox mkfs.ext4 qemu-system-x86_64 guest-kernel
-	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -timeout 30m -run '^TestVirtualMachine$$' ./bench/e2e
+test-vm: ## QEMU guests with Debian's kernel: proxy, NBD, pause, snapshots; sandboxes under cgroup v2
+	@scripts/install fusermount3 busybox mkfs.ext4 mkfs.erofs runc qemu-system-x86_64 guest-kernel
+	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -p 1 -timeout 30m -run '^Test(VirtualMachine|CgroupV2)$$' ./bench/e2e ./controlplane/node/oci
 
 test-kubernetes: ## the CSI driver and the Helm chart, in a real cluster of two nodes
 	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS)

@@ -102,6 +102,9 @@ func (h *host) open() {
 	h.Runtime = r
 }
 
+// insideVariable names a build of testdata/inside, for a machine without Go.
+const insideVariable = "OCI_TEST_INSIDE"
+
 // sharedDir holds what all tests start from, made by the first that needs it.
 var sharedDir string
 
@@ -134,6 +137,9 @@ func shared(t *testing.T) (inside string, images *image.Store) {
 		return inside, images
 	}
 	build := exec.Command("go", "build", "-o", inside, "./testdata/inside")
+	if built := os.Getenv(insideVariable); built != "" {
+		build = exec.Command("cp", built, inside)
+	}
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
