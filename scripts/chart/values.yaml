@@ -79,8 +79,10 @@ workloads:
   requestPercent: 25
   podAnnotations: {karpenter.sh/do-not-disrupt: "true"} # an evicted sandbox loses its files
   nameServers: [] # the nodes' name servers as CIDRs; empty opens port 53 of every address
-  # Workloads reach all addresses but these. Their own node may be exempt. 168.63.129.16 is Azure's host endpoint.
+  # Workloads reach all addresses but these. 168.63.129.16 is Azure's host endpoint.
   deniedNetworks: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, 169.254.0.0/16, 168.63.129.16/32]
   extraEgress: [] # further egress rules of the NetworkPolicy
+  blockNode: true # a firewall in each pod blocks its own node, which a NetworkPolicy may exempt
+  openNodePorts: [] # exceptions besides DNS, such as the port of a monitoring agent
 
 grafanaDashboard: true

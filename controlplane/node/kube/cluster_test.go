@@ -48,11 +48,13 @@ type cluster struct {
 	api    *apiServer
 	config Config
 	agent  *ctl.Server
+	conns  sync.Map // to the APIs of pods: net.Conn -> http.ConnState
 
-	mu     sync.Mutex
-	term   uint64
-	calls  []string // of the agent, other than for its status, and boots
-	status podhost.Status
+	mu      sync.Mutex
+	term    uint64
+	calls   []string // of the agent, other than for its status, and boots
+	status  podhost.Status
+	refusal error // of those calls
 }
 
 func check(t *testing.T, err error) {
@@ -116,7 +118,7 @@ func (c *cluster) answerAsAgent(_ context.Context, op string, args json.RawMessa
 		return c.status, nil
 	}
 	c.calls = append(c.calls, op+" "+r.Pod)
-	return nil, nil
+	return nil, c.refusal
 }
 
 // callsFor lists what happened to a pod on its node, in order.
@@ -251,7 +253,11 @@ func (c *cluster) runPod(id string) <-chan *podinit.Boot {
 		c.calls = append(c.calls, "boot "+string(p.UID))
 		c.mu.Unlock()
 		booted <- boot
-		http.Serve(api, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, id) }))
+		server := http.Server{
+			Handler:   http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, id) }),
+			ConnState: func(conn net.Conn, state http.ConnState) { c.conns.Store(conn, state) },
+		}
+		server.Serve(api)
 	}()
 	status := containerIn(corev1.ContainerState{Running: new(corev1.ContainerStateRunning)})
 	status.PodIP = ip

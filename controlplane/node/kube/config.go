@@ -50,6 +50,9 @@ type Settings struct {
 	PodAnnotations map[string]string `json:"podAnnotations"`
 	// ImageDaemonSet, in Namespace, keeps the shared images on the nodes; "" is none.
 	ImageDaemonSet string `json:"imageDaemonSet"`
+	// BlockNode keeps workloads from the ports of their node, other than DNS and OpenNodePorts.
+	BlockNode     bool     `json:"blockNode"`
+	OpenNodePorts []uint16 `json:"openNodePorts"`
 }
 
 // LoadSettings reads and checks a settings file.

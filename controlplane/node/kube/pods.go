@@ -90,6 +90,7 @@ type pods struct {
 
 	mu      sync.Mutex
 	byID    map[string]*pod
+	conns   map[*podConn]struct{}
 	changed chan struct{}
 }
 
@@ -103,7 +104,7 @@ func newPods(config *rest.Config, namespace string) (*pods, error) {
 	config.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
 	config.ContentType = runtime.ContentTypeProtobuf
 	client, err := rest.RESTClientFor(config)
-	return &pods{client: client, namespace: namespace, changed: make(chan struct{})}, err
+	return &pods{client: client, namespace: namespace, conns: map[*podConn]struct{}{}, changed: make(chan struct{})}, err
 }
 
 func (p *pods) request(verb string) *rest.Request {
@@ -166,6 +167,9 @@ func (p *pods) update(change func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	change()
+	for c := range p.conns {
+		c.closeIfOrphaned()
+	}
 	close(p.changed)
 	p.changed = make(chan struct{})
 }

@@ -3,6 +3,7 @@ package kube
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net"
 	"net/http"
@@ -73,24 +74,27 @@ func (r podRuntime) Start(ctx context.Context, s node.Spec) (node.State, error) 
 	case p.ended != "" || p.container == "":
 		return node.State{}, errs.E("", errs.Unavailable, "its pod did not start: "+cmp.Or(p.ended, p.waiting, "it is pending"), err)
 	}
-	if err := r.boot(ctx, p, s, img); err != nil {
+	weaker, err := r.boot(ctx, p, s, img)
+	if err != nil {
 		return node.State{}, err
 	}
-	return r.state(p), r.awaitAPI(ctx, p)
+	state := r.state(p)
+	state.Weaker = weaker
+	return state, r.awaitAPI(ctx, p)
 }
 
 // boot confirms the term after the pod exists, so the next leader will find the pod.
-func (r podRuntime) boot(ctx context.Context, p *pod, s node.Spec, img stored) (err error) {
+func (r podRuntime) boot(ctx context.Context, p *pod, s node.Spec, img stored) (weaker []string, err error) {
 	var booted bool
 	for { // the process may not listen yet
 		if err = r.callPod(ctx, p, podinit.OpClaim, podinit.Request{}, &booted); err == nil {
 			break
 		}
 		if now, _ := r.pods.cached(p.id); now != nil && now.ended != "" {
-			return errs.E("", errs.Unavailable, "its pod did not start: "+now.ended, nil)
+			return nil, errs.E("", errs.Unavailable, "its pod did not start: "+now.ended, nil)
 		}
 		if errs.Is(err, errs.NotLeader) || retry.Sleep(ctx, 50*time.Millisecond) != nil {
-			return errs.E("", errs.Unavailable, "the control plane cannot reach its pod", err)
+			return nil, errs.E("", errs.Unavailable, "the control plane cannot reach its pod", err)
 		}
 	}
 	if !booted {
@@ -106,6 +110,9 @@ func (r podRuntime) boot(ctx context.Context, p *pod, s node.Spec, img stored) (
 			boot.Gateway, err = resolve(ctx, r.Gateway)
 		}
 		if err == nil {
+			weaker, err = r.shield(ctx, p, s)
+		}
+		if err == nil {
 			err = r.attachVolumes(ctx, p, s)
 		}
 		if err == nil {
@@ -116,7 +123,7 @@ func (r podRuntime) boot(ctx context.Context, p *pod, s node.Spec, img stored) (
 		}
 	}
 	r.noteBoot(p, err == nil)
-	return err
+	return weaker, err
 }
 
 // resolve looks a Service up for a pod, which does not use the cluster's DNS.
@@ -246,7 +253,11 @@ func (r podRuntime) Dial(ctx context.Context, id string) (net.Conn, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	return podinit.Dial(ctx, r.Key, id, p.ip, podinit.APIPort)
+	conn, err := podinit.Dial(ctx, r.Key, id, p.ip, podinit.APIPort)
+	if err != nil {
+		return nil, err
+	}
+	return r.pods.bind(conn.(*tls.Conn), p), nil
 }
 
 // Signal implements node.Signaler.

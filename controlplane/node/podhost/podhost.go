@@ -36,6 +36,7 @@ const (
 	OpRelease = "release"
 	OpAttach  = "attach" // mounts Volumes into the pod
 	OpDetach  = "detach" // flushes and releases the volumes of a pod that has ended
+	OpShield  = "shield" // blocks the node's ports, other than OpenPorts, for the pod
 	OpStatus  = "status" // -> Status
 )
 
@@ -47,6 +48,7 @@ type Request struct {
 	GVisor    bool            `json:",omitempty"`
 	Drive     mounter.Request `json:",omitzero"`
 	Volumes   Volumes         `json:",omitzero"`
+	OpenPorts []uint16        `json:",omitempty"`
 }
 
 // Volumes are those of one workload.
@@ -162,6 +164,8 @@ func (a *Agent) answer(ctx context.Context, op string, args json.RawMessage) (_ 
 	switch {
 	case op == OpRelease:
 		return nil, a.Mounter.Release(ctx, d.Sandbox, d.PID)
+	case op == OpShield:
+		return nil, shield(d.PID, r.OpenPorts)
 	case d.PID == 0:
 		return nil, errs.E("", errs.Unsupported, "the node cannot see the workload's first process", nil).
 			WithHint("it has ended, or workloads.gvisor does not match its RuntimeClass; nothing can be mounted into a virtual machine")

@@ -1,7 +1,8 @@
 {{- $name := print .Release.Name "-controlplane" }}
 {{- $self := list . "controlplane" }}
 {{- $host := print $name "." (include "domain" .) }}
-{{- $settings := pick .Values.workloads "images" "registry" "runtimeClass" "gvisor" "regionLabel" "nodeSelector" "tolerations" "userNamespaces" "requestPercent" }}
+{{- $settings := pick .Values.workloads "images" "registry" "runtimeClass" "gvisor" "regionLabel" "nodeSelector" "tolerations" "userNamespaces" "requestPercent"
+  "blockNode" "openNodePorts" }}
 {{- $settings = merge $settings (dict "namespace" (include "workloads" .) "api" (print $host ":7400") "gateway" (print $host ":7401")
   "agentPort" .Values.node.port "agentData" .Values.node.data "pullSecret" .Values.pullSecret "podAnnotations" dict) }}
 {{- range $key, $value := .Values.workloads.podAnnotations }}{{ $_ := set $settings.podAnnotations $key (toString $value) }}{{ end }}

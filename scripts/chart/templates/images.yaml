@@ -5,6 +5,7 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata: {name: images, namespace: {{ include "workloads" $ }}}
 spec:
+  updateStrategy: {rollingUpdate: {maxUnavailable: 100%}} # or nodes pull in turn, and a lost one holds up the rest
   selector:
     matchLabels: {{- include "selector" (list $ "images") | nindent 6 }}
   template:

@@ -1,0 +1,73 @@
+package network
+
+import (
+	"net/netip"
+	"os"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// serviceDevice has the addresses of all Services if kube-proxy uses IPVS.
+const serviceDevice = "kube-ipvs0"
+
+// BlockHost keeps the network namespace of a pod from connecting to the addresses that this
+// host has now, except to DNS and the open ports. The rules are in that namespace, so they
+// end with it and cannot affect the next pod with its address.
+func BlockHost(pod *os.File, open []uint16) error {
+	blocked, err := hostNetworks()
+	if err != nil {
+		return err
+	}
+	c, err := nftables.New(nftables.WithNetNSFd(int(pod.Fd())))
+	if err != nil {
+		return err
+	}
+	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: "agentdrive"})
+	c.FlushTable(table)
+	output := c.AddChain(&nftables.Chain{
+		Table: table, Name: "output", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput, Priority: nftables.ChainPriorityFilter,
+	})
+	add := func(kind expr.VerdictKind, match []expr.Any) {
+		c.AddRule(&nftables.Rule{Table: table, Chain: output, Exprs: slices.Concat(match, verdict(kind))})
+	}
+	add(expr.VerdictAccept, replies()) // a network plugin may give the control plane's requests a host address
+	add(expr.VerdictAccept, device(expr.MetaKeyOIFNAME, "lo\x00", true))
+	add(expr.VerdictAccept, transport(unix.IPPROTO_ICMPV6)) // neighbour discovery
+	for _, n := range append([]uint16{53}, open...) {
+		add(expr.VerdictAccept, port(unix.IPPROTO_TCP, n))
+		add(expr.VerdictAccept, port(unix.IPPROTO_UDP, n))
+	}
+	for _, p := range blocked {
+		add(expr.VerdictDrop, destination(p))
+	}
+	return c.Flush()
+}
+
+// hostNetworks returns the destinations by which a pod can reach this host.
+func hostNetworks() ([]netip.Prefix, error) {
+	addresses, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	if err != nil {
+		return nil, err
+	}
+	if services, err := netlink.LinkByName(serviceDevice); err == nil {
+		addresses = slices.DeleteFunc(addresses, func(a netlink.Addr) bool { return a.LinkIndex == services.Attrs().Index })
+	}
+	var all []netip.Prefix
+	for _, shared := range []string{"fe80::/10", "ff00::/8", "224.0.0.0/3"} { // link-local, multicast and broadcast
+		all = append(all, netip.MustParsePrefix(shared))
+	}
+	for _, a := range addresses {
+		for _, raw := range [][]byte{a.IP, a.Broadcast} {
+			ip, ok := netip.AddrFromSlice(raw)
+			ip = ip.Unmap()
+			if ok && !slices.ContainsFunc(all, func(p netip.Prefix) bool { return p.Contains(ip) }) {
+				all = append(all, netip.PrefixFrom(ip, ip.BitLen()))
+			}
+		}
+	}
+	return all, nil
+}

@@ -1,0 +1,68 @@
+package network
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netns"
+)
+
+func TestBlockHost(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	ownHost(t)
+	pod := newNamespace(t)
+	inPod := func(f func() error) error { return within(t, netns.NsHandle(pod.Fd()), f) }
+	setup := exec.Command("sh", "-ec", `
+		address() { $3 ip address add 192.0.2.$2/24 dev $1; $3 ip address add 2001:db8::$2/64 dev $1 nodad; $3 ip link set $1 up; }
+		pod="nsenter --net=/proc/self/fd/3"
+		ip link add pod type veth peer name eth0 netns /proc/self/fd/3
+		address pod 1; address eth0 2 "$pod"; $pod ip link set lo up
+		ip link add kube-ipvs0 type veth; ip address add 192.0.2.3/32 dev kube-ipvs0`)
+	setup.ExtraFiles = []*os.File{pod}
+	if out, err := setup.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	listen := func() error {
+		for _, port := range []int{22, 53, 8126} {
+			for _, network := range []string{"tcp4", "tcp6"} {
+				l, err := net.Listen(network, fmt.Sprint(":", port))
+				if err != nil {
+					return err
+				}
+				t.Cleanup(func() { l.Close() })
+			}
+		}
+		return nil
+	}
+	for _, err := range []error{listen(), inPod(listen), BlockHost(pod, []uint16{22}), BlockHost(pod, []uint16{8126})} {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	dial := func(address string, limit time.Duration) error {
+		conn, err := net.DialTimeout("tcp", address, limit)
+		if err == nil {
+			conn.Close()
+		}
+		return err
+	}
+	for _, open := range []string{"192.0.2.1:53", "192.0.2.1:8126", "[2001:db8::1]:8126", "192.0.2.3:22", "127.0.0.1:22"} {
+		if err := inPod(func() error { return dial(open, time.Minute) }); err != nil {
+			t.Error(err)
+		}
+	}
+	for _, blocked := range []string{"192.0.2.1:22", "[2001:db8::1]:22"} {
+		if inPod(func() error { return dial(blocked, 200*time.Millisecond) }) == nil {
+			t.Error("the pod reaches", blocked)
+		}
+	}
+	if err := dial("192.0.2.2:22", time.Minute); err != nil {
+		t.Error("the host does not reach the pod:", err)
+	}
+}
