@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -101,8 +102,9 @@ type told struct {
 }
 
 // cases runs a program in an empty directory, with nothing but what `agentdrive
-// env` prints, and makes subtests of what it tells.
-func cases(t *testing.T, c *cluster.Cluster, program []string) {
+// env` prints, and makes subtests of what it tells. The cases named in unsupported
+// must fail with status 501.
+func cases(t *testing.T, c *cluster.Cluster, program []string, unsupported ...string) {
 	env := []string{
 		"AGENTDRIVE_DATA=" + c.Data,
 		"HOME=" + t.TempDir(),      // nobody's ~/.blaxel
@@ -122,7 +124,11 @@ func cases(t *testing.T, c *cluster.Cluster, program []string) {
 		}
 		t.Run(said.Case, func(t *testing.T) {
 			t.Logf("%d ms", said.Ms)
-			if said.Error != "" {
+			if slices.Contains(unsupported, said.Case) {
+				if !strings.Contains(said.Error, `"code":501`) && !strings.Contains(said.Error, "status 501") {
+					t.Errorf("want status 501, got %q", said.Error)
+				}
+			} else if said.Error != "" {
 				t.Error(said.Error)
 			}
 		})

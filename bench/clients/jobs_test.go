@@ -48,6 +48,12 @@ func jobRecovery(t *testing.T, c *cluster.Cluster) {
 }
 
 func jobCommands(t *testing.T, c *cluster.Cluster) {
+	scriptJobs(t, c)
+	t.Run("sample-settings", func(t *testing.T) { sampleSettings(t, c) })
+}
+
+// scriptJobs also runs on Kubernetes, which refuses the sample's volume at /.
+func scriptJobs(t *testing.T, c *cluster.Cluster) {
 	do(t, c, "deploy", projectDir(t, map[string]string{
 		"Dockerfile": "FROM blaxel/py-app\nCMD eval \"$SCRIPT\"",
 		"blaxel.toml": `type = "job"
@@ -77,7 +83,6 @@ triggers = [{type = "cron", enabled = false, configuration = {schedule = "0 0 * 
 	}
 	t.Run("drive-trigger", func(t *testing.T) { driveTrigger(t, c) })
 	t.Run("stdio-function", func(t *testing.T) { stdioFunction(t, c) })
-	t.Run("sample-settings", func(t *testing.T) { sampleSettings(t, c) })
 	t.Run("streaming-agent", func(t *testing.T) { streamingAgent(t, c) })
 	do(t, c, "job", "delete", "script")
 }

@@ -51,7 +51,7 @@ func must(t testing.TB, err error) {
 }
 
 func (k *kube) env() []string {
-	path := []string{k.tools + "/kubernetes-env/bin", k.tools + "/containerd-debian/usr/bin", os.Getenv("PATH"), "/usr/sbin"}
+	path := []string{k.tools + "/kubernetes-env/bin", k.tools + "/containerd-debian/usr/bin", os.Getenv("PATH"), "/usr/sbin", k.tools}
 	return []string{"PATH=" + strings.Join(path, ":"), "KUBECONFIG=" + k.dir + "/kubeconfig", "HOME=" + k.dir}
 }
 

@@ -36,6 +36,7 @@ func TestKubernetes(t *testing.T) {
 		k.start(t)
 		defer k.hold(t)
 		k.prepare(t, bin)
+		k.startS3(t)
 	}
 	archive, image := filepath.Join(t.TempDir(), "image.tar"), "agentdrive:"+k.sh(t, `sha256sum "$1" | head -c 12`, bin)
 	if k.try(`curl -sf "$1"`, testRegistry+"/v2/"+strings.Replace(image, ":", "/manifests/", 1)).Code != 0 {
@@ -48,20 +49,28 @@ func TestKubernetes(t *testing.T) {
 	k.sh(t, `kubectl -n storage exec deploy/ad-controlplane -- agentdrive status --wait --timeout 2m`)
 	c := k.client(t, bin)
 
+	t.Run("priority", func(t *testing.T) {
+		k.sh(t, `kubectl -n storage wait resourcequota/ad-node --for=jsonpath='{.status.used.pods}'=4 --timeout=2m`)
+	})
+	t.Run("s3", func(t *testing.T) { s3Credentials(t, k, c) })
 	t.Run("csi-drive", func(t *testing.T) { csiDrive(t, k) })
 	t.Run("csi-volume", func(t *testing.T) { csiVolume(t, k) })
 	t.Run("csi-block", func(t *testing.T) { csiBlock(t, k) })
 	t.Run("pods", func(t *testing.T) { sandboxPods(t, k, c) })
-	t.Run("javascript", func(t *testing.T) { cases(t, c, javascript(t)) })
-	t.Run("python", func(t *testing.T) { cases(t, c, python(t)) })
+	t.Run("own-node", func(t *testing.T) { ownNode(t, c) })
+	t.Run("drain", func(t *testing.T) { drain(t, k, c) })
+	t.Run("javascript", func(t *testing.T) { cases(t, c, javascript(t), "network/update") })
+	t.Run("python", func(t *testing.T) { cases(t, c, python(t), "network/update", "network/update-sync") })
 	t.Run("inside", func(t *testing.T) { fromInside(t, c) })
 	t.Run("agents", func(t *testing.T) { agentsAndFunctions(t, c) })
-	t.Run("jobs", func(t *testing.T) { jobCommands(t, c) })
+	t.Run("jobs", func(t *testing.T) { scriptJobs(t, c) })
 	t.Run("takeover", func(t *testing.T) { takeover(t, k, c) })
+	t.Run("logs", func(t *testing.T) { logsSurvive(t, k, c) })
 	t.Run("gvisor", func(t *testing.T) { gvisorPods(t, k, c, image) })
 	t.Run("add-groups", func(t *testing.T) {
 		k.sh(t, helmInstall+` --set metaserver.groups=2`, image)
 		k.until(t, `"$1" drive create "new-$RANDOM" --json | grep '"group": *2'`, c.Bin())
+		k.wantPrePulled(t, testRegistry+"/pause@sha256:") // Helm has kept the control plane's containers
 	})
 	t.Run("lost-node", func(t *testing.T) { lostNode(t, k, c) })
 }
@@ -219,6 +228,7 @@ func sandboxPods(t *testing.T, k *kube, c *cluster.Cluster) {
 	if spec := k.podOf(t, "near", "{.spec}"); strings.Contains(spec, "not-in-the-pod") {
 		t.Errorf("the pod shows a variable: %s", spec)
 	}
+	k.wantPrePulled(t, k.podOf(t, "near", "{.spec.containers[0].image}"))
 	wantOutput(t, c, "far", "hostname", "far")
 	wantOutput(t, c, "near", "echo $SECRET >/mnt/d/f; sync /mnt/d/f; cat /mnt/d/f", "not-in-the-pod")
 	refuses(t, c, "storageMb is not available", "sandbox", "create", "stored", "--image", "busybox", "--memory", "256", "--storage", "64")
@@ -246,6 +256,14 @@ func (k *kube) leader(t *testing.T) (leader, follower string) {
 	return leader, follower
 }
 
+// replicaPID finds the process of the replica with an address, among those in node1's cgroup.
+func (k *kube) replicaPID(t *testing.T, ip string) string {
+	return k.sh(t, `group=$(basename "$(head -n 1 "$2/cgroups")")
+		for pid in $(grep -lsF "peer-listen=[$1]" /proc/[0-9]*/cmdline | cut -d/ -f3); do
+			if grep -qs "$group" /proc/$pid/cgroup; then echo $pid; exit; fi
+		done; exit 1`, ip, k.dir)
+}
+
 // takeover pauses the leader in the middle of a job, and lets it continue after
 // the other replica has taken over.
 func takeover(t *testing.T, k *kube, c *cluster.Cluster) {
@@ -257,14 +275,12 @@ func takeover(t *testing.T, k *kube, c *cluster.Cluster) {
 	}))
 	uid, key := k.podOf(t, "tally", "{.metadata.uid}"), read[map[string]string](t, c, "env")["BL_API_KEY"]
 	leader, follower := k.leader(t)
-	const signal = `kill -$1 $(grep -lF "peer-listen=[$2]" /proc/[0-9]*/cmdline 2>/dev/null | cut -d/ -f3 | while read -r pid; do
-		grep -qs "$3" /proc/$pid/cgroup && echo $pid; done)`
-	group := k.sh(t, `basename "$(head -n 1 "$1/cgroups")"`, k.dir) // node1's
+	pid := k.replicaPID(t, leader)
 	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	b.ask("POST", "http://"+follower+":7400/v0/jobs/tally/executions", `{"tasks": [{},{},{},{},{},{},{},{},{},{},{},{}]}`, nil)
 	k.until(t, `"$1" sandbox exec tally 'test -e /tally/0'`, c.Bin())
 
-	k.sh(t, signal, "STOP", leader, group)
+	k.sh(t, `kill -STOP "$1"`, pid)
 	start, client := time.Now(), http.Client{Timeout: 500 * time.Millisecond}
 	for req, _ := http.NewRequest(http.MethodGet, "http://"+follower+":7401/default/sandboxes/tally/health", nil); ; time.Sleep(50 * time.Millisecond) {
 		req.Header.Set("Authorization", "Bearer "+key)
@@ -275,7 +291,7 @@ func takeover(t *testing.T, k *kube, c *cluster.Cluster) {
 		}
 	}
 	t.Logf("the follower reached the sandbox %v after the leader was paused", time.Since(start))
-	k.sh(t, signal, "CONT", leader, group)
+	k.sh(t, `kill -CONT "$1"`, pid)
 	if now, _ := k.leader(t); now != follower {
 		t.Errorf("the leader is %s, not %s", now, follower)
 	}
@@ -302,12 +318,14 @@ func lostNode(t *testing.T, k *kube, c *cluster.Cluster) {
 	do(t, c, "sandbox", "create", "moving", "--image", "busybox", "--memory", "256", "--region", "lab", "--volume", "moving=/v", "--drive", "moving=/d")
 	wantOutput(t, c, "moving", "echo volume >/v/f; echo drive >/d/f; sync /v/f /d/f", "")
 
+	lost := time.Now()
 	k.sh(t, `ip link set node2 down; kubectl label node node1 region=lab --overwrite
 		kubectl taint node node2 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute
 		kubectl wait --for=delete pod/old --timeout=4m`)
 	k.pod(t, "new", "node1", "fenced")
 	k.want(t, "new", "echo new | dd of=/data/owner conv=fsync; echo done", "done")
 	k.until(t, `"$1" sandbox exec moving 'echo $(cat /v/f /d/f)' | grep 'volume drive'`, c.Bin())
+	t.Logf("the sandbox answered from node1 %v after node2 was cut off", time.Since(lost))
 
 	k.sh(t, `ip link set node2 up; kubectl taint node node2 node.kubernetes.io/out-of-service-; kubectl label node node1 region=local --overwrite
 		kubectl wait --for=condition=Ready node/node2 --timeout=3m; kubectl delete pod new`)

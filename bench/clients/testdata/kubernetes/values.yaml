@@ -1,8 +1,8 @@
 # The servers stay on node1, so that the test can lose node2.
 spreadServers: false
 metaserver: {groups: 1, storage: 1Gi, nodeSelector: &first {kubernetes.io/hostname: node1}, resources: &small {requests: {cpu: 10m, memory: 64Mi}}}
-chunkserver: {storage: 1Gi, nodeSelector: *first, resources: *small}
-controlplane: {regions: "local=us-was-1=us-pdx-1,lab", nodeSelector: *first, resources: *small}
+chunkserver: {storage: 1Gi, nodeSelector: *first, resources: *small, envFrom: [&s3 {secretRef: {name: s3-endpoint}}], credentialsSecret: s3-file}
+controlplane: {regions: "local=us-was-1=us-pdx-1,lab", nodeSelector: *first, resources: *small, envFrom: [*s3, {secretRef: {name: s3-keys}}]}
 node: {data: /var/lib/kubernetes-test}
 csi:
   replicas: 1
