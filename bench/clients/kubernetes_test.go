@@ -258,7 +258,7 @@ func (k *kube) leader(t *testing.T) (leader, follower string) {
 
 // replicaPID finds the process of the replica with an address, among those in node1's cgroup.
 func (k *kube) replicaPID(t *testing.T, ip string) string {
-	return k.sh(t, `group=$(basename "$(head -n 1 "$2/cgroups")")
+	return k.sh(t, `group=$(basename "$(grep -m 1 -e "-1$" "$2/cgroups")")
 		for pid in $(grep -lsF "peer-listen=[$1]" /proc/[0-9]*/cmdline | cut -d/ -f3); do
 			if grep -qs "$group" /proc/$pid/cgroup; then echo $pid; exit; fi
 		done; exit 1`, ip, k.dir)
