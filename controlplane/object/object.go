@@ -103,28 +103,18 @@ func (m *Metadata) Apply(to *kernel.Meta, by identity.Principal) {
 	to.DisplayName = cmp.Or(m.DisplayName, to.DisplayName)
 	to.ExternalID = cmp.Or(m.ExternalID, to.ExternalID)
 	if m.Labels != nil {
-		labels := maps.Clone(m.Labels)
-		if hidden, ok := to.Labels[uploadLabel]; ok {
-			labels[uploadLabel] = cmp.Or(labels[uploadLabel], hidden)
-		}
-		to.Labels = labels
+		to.Labels = maps.Clone(m.Labels)
 	}
 	who := cmp.Or(by.Name, by.ID)
 	to.CreatedBy = cmp.Or(to.CreatedBy, who)
 	to.UpdatedBy = who
 }
 
-// uploadLabel is set by `bl deploy`. It is stored but not shown: for a file that has it,
-// `bl apply` announces an upload of source code and never sends one.
-const uploadLabel = "x-blaxel-auto-generated"
-
 // MetadataOf is the public form of what is stored.
 func MetadataOf(workspace, name string, m kernel.Meta) Metadata {
-	labels := maps.Clone(m.Labels)
-	delete(labels, uploadLabel)
 	return Metadata{
 		Name: name, Workspace: workspace, DisplayName: cmp.Or(m.DisplayName, name), ExternalID: m.ExternalID,
-		Labels: labels, CreatedAt: Time(m.CreatedAt), UpdatedAt: Time(m.UpdatedAt), CreatedBy: m.CreatedBy, UpdatedBy: m.UpdatedBy,
+		Labels: m.Labels, CreatedAt: Time(m.CreatedAt), UpdatedAt: Time(m.UpdatedAt), CreatedBy: m.CreatedBy, UpdatedBy: m.UpdatedBy,
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net/http"
+	"net/http/httptest"
 	"path"
 	"regexp"
 	"slices"
@@ -168,9 +169,6 @@ func (s fullSite) roundTrip(k resourceKind, create document, zeros any) {
 	made := s.do("POST", k.path, s.encode(create))
 	url := fmt.Sprint(k.path, "/", cmp.Or(child(made, "metadata")["name"], made["name"], made["id"]))
 	want, got := s.observe(url), s.get(url)
-	if strings.Contains(want, "x-blaxel-auto-generated") {
-		s.Errorf("bl apply would announce an upload for %s", want)
-	}
 	repeated := maps.Clone(got)
 	maps.Copy(repeated, child(got, "spec"))
 	filled := []document{fill(got, zeros).(document), s.printed(k, got)}
@@ -219,5 +217,31 @@ func TestSettingsAreNotMistakenForEchoes(t *testing.T) {
 	s.do("PUT", "/agents/a", `{"spec": {"runtime": {"memory": 768}, "revision": {"traffic": 0}}}`)
 	if got := s.get("/agents/a"); child(got, "spec.revision")["canary"] == nil {
 		t.Errorf("want a canary without traffic, got %v", got)
+	}
+}
+
+func TestApplyingPrintedFileAwaitsNoUpload(t *testing.T) {
+	s := newFullSite(t)
+	const bl, label, revision = "blaxel/cli/golang/0.1.108", "x-blaxel-auto-generated", `, "revision": {"stickySessionTtl": 0}`
+	const body = `{"metadata": {"name": "a", "labels": {%q: "true"}}, "spec": {"runtime": {"image": "blaxel/base-image", "memory": %d}%s}}`
+	for url, zeros := range map[string]string{"/sandboxes": `, "vpc": ""`, "/agents": revision, "/functions": revision, "/jobs": revision} {
+		awaitsUpload := func(client, zeros string) bool {
+			req := httptest.NewRequest("PUT", "/v0"+url+"/a?upload=true", strings.NewReader(fmt.Sprintf(body, label, 768, zeros)))
+			req.Header = http.Header{"Authorization": {"Bearer " + key}, "User-Agent": {client}}
+			w := httptest.NewRecorder()
+			s.p.api.ServeHTTP(w, req)
+			return w.Header().Get("X-Blaxel-Upload-Url") != ""
+		}
+		s.do("POST", url, fmt.Sprintf(body, label, 512, ""))
+		s.get(url + "/a")
+		if awaitsUpload(bl, zeros) {
+			t.Errorf("%s: bl apply would never send this upload", url)
+		}
+		if got := s.get(url + "/a"); child(got, "metadata.labels")[label] != "true" || child(got, "spec.runtime")["memory"] != 768.0 {
+			t.Errorf("want the label and the new memory, got %v", got)
+		}
+		if !awaitsUpload(bl, "") || !awaitsUpload("Blaxel/Go 0.25.0", zeros) {
+			t.Errorf("%s: a deployment got no upload URL", url)
+		}
 	}
 }

@@ -30,8 +30,18 @@ const (
 // Param declares ?upload=true on a route.
 var Param = api.Param{Name: "upload", Enum: []string{"true", "false"}, Doc: "Return an upload URL in the " + Header + " header"}
 
-// Requested reports whether the client asked for an upload URL.
-func Requested(req *api.Request) bool { return strings.EqualFold(req.Query.Get(Param.Name), "true") }
+// Requested reports whether the client asked for an upload URL and has something to send.
+func Requested(req *api.Request) bool {
+	return strings.EqualFold(req.Query.Get(Param.Name), "true") && !reapplied(req)
+}
+
+// reapplied reports whether bl is applying the output of `bl get`, which has zero values
+// that `bl deploy` does not send. If that output has the label x-blaxel-auto-generated, bl
+// announces an upload and never sends one.
+func reapplied(req *api.Request) bool {
+	printed := req.Sent("spec.revision.stickySessionTtl") != nil || req.Sent("spec.vpc") != nil
+	return printed && strings.HasPrefix(req.HTTP.UserAgent(), "blaxel/cli/")
+}
 
 // Receiver consumes an upload. Its error goes to the client, which may try again.
 type Receiver func(ctx context.Context, body io.Reader) error

@@ -217,7 +217,7 @@ func nextRouting(route routing, in RevisionConfig, created string) (routing, err
 	case partial && !possible:
 		return route, invalid("spec.revision.traffic needs a new revision and an active one; otherwise use canary and canaryPercent")
 	case possible && (in.Active != "" && in.Active != route.Active || in.Canary != "" && in.Canary != route.Canary):
-		return route, invalid("this request both creates a revision and selects another in spec.revision; remove spec.revision, or do one at a time")
+		return route, invalid("this request both creates a revision and selects another in spec.revision; remove its ID, or do one at a time")
 	case partial:
 		route.Canary, route.Percent = created, *in.Traffic
 	case created != "":
