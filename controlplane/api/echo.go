@@ -59,11 +59,17 @@ func enumSpelling(s *huma.Schema, text string) string {
 }
 
 // dropSpecCopies removes the unknown fields of an object that its spec has too. Programs
-// copy the old spec's fields to the top level beside the new spec.
+// copy the old spec's fields to the top level beside the new spec. A region counts in either place.
 func dropSpecCopies(s *huma.Schema, object map[string]any) {
-	spec, _ := object["spec"].(map[string]any)
+	spec, ok := object["spec"].(map[string]any)
+	if !ok || s.Properties["spec"] == nil {
+		return
+	}
+	if IsZero(spec["region"]) && !IsZero(object["region"]) {
+		spec["region"] = object["region"]
+	}
 	for name := range spec {
-		if s.Properties["spec"] != nil && s.Properties[name] == nil {
+		if s.Properties[name] == nil {
 			delete(object, name)
 		}
 	}

@@ -199,8 +199,11 @@ func TestSettingsAreNotMistakenForEchoes(t *testing.T) {
 	for _, url := range []string{"/sandboxes", "/agents"} {
 		s.do("POST", url, `{"metadata": {"name": "a"}, "spec": {"runtime": {"image": "blaxel/base-image"}}}`)
 		s.get(url + "/a")
+		s.do("PUT", url+"/a", `{"region": "local", "metadata": {"name": "a"}, "spec": {"runtime": {"image": "blaxel/base-image"}}}`)
+		s.get(url + "/a")
 	}
 	for _, c := range [][3]string{
+		{"/sandboxes/a", `{"region": "moon", "spec": {}}`, "moon"},
 		{"/sandboxes/a", `{"spec": {"enabled": false}}`, "disabled sandboxes"},
 		{"/sandboxes/a", `{"network": {"allowedDomains": ["a.test"]}, "spec": {}}`, "unknown field"},
 		{"/sandboxes/a", `{"spec": {"network": {"firewall": {"rulesets": ["r"]}}}}`, "firewall"},
