@@ -6,11 +6,8 @@ import (
 	"crypto/rand"
 	"crypto/subtle"
 	"fmt"
-	"maps"
-	"math"
 	"net/http"
 	"regexp"
-	"slices"
 	"strconv"
 
 	"agentdrive/controlplane/api"
@@ -74,23 +71,11 @@ func checkInputs(inputs []any) error {
 		if _, ok := input.(map[string]any); !ok {
 			return invalid("tasks[%d] must be an object", i)
 		}
-		if hasInexactNumber(input) {
-			return invalid("tasks[%d] has a number of 2^53 or more, which would be rounded; send it as a string", i)
+		if err := api.CheckExactNumbers(fmt.Sprintf("tasks[%d]", i), input); err != nil {
+			return err
 		}
 	}
 	return checkSize("the tasks", inputs, maxInputBytes)
-}
-
-func hasInexactNumber(value any) bool {
-	switch value := value.(type) {
-	case float64:
-		return math.Abs(value) >= 1<<53
-	case []any:
-		return slices.ContainsFunc(value, hasInexactNumber)
-	case map[string]any:
-		return hasInexactNumber(slices.Collect(maps.Values(value)))
-	}
-	return false
 }
 
 func (s *Service) newExecution(r *resource, in ExecutionRequest) (e *execution, err error) {

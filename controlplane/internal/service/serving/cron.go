@@ -31,6 +31,11 @@ func (c TriggerConfig) checkCron(place string) error {
 	case len(c.Tasks) > maxCronTasks || len(tasks) > maxCronBytes:
 		return invalid("a cron trigger can have %d tasks of %d bytes in total; use a job for more", maxCronTasks, maxCronBytes)
 	}
+	for i, task := range c.Tasks {
+		if err := api.CheckExactNumbers(fmt.Sprintf("tasks[%d]", i), task); err != nil {
+			return err
+		}
+	}
 	_, err := crontab.Parse(c.Schedule)
 	return err
 }

@@ -41,7 +41,9 @@ func TestHTTPTriggers(t *testing.T) {
 		}
 		for trigger, want := range map[string]string{
 			`{"type": "queue"}`: "not implemented",
-			`{"type": "cron"}`:  "needs configuration.schedule",
+			`{"type": "cron", "configuration": {"schedule": "* * * * *", "tasks": [{"ids": [9007199254740993]}]}}`: "send it as a string",
+
+			`{"type": "cron"}`: "needs configuration.schedule",
 			`{"type": "cron", "configuration": {"schedule": "hourly"}}`:          "five cron fields",
 			`{"type": "http", "configuration": {"schedule": "* * * * *"}}`:       "only to a trigger of type cron",
 			`{"type": "http", "configuration": {"path": "sandboxes/b"}}`:         "agents/a/hook",
