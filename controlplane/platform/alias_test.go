@@ -3,8 +3,11 @@ package platform
 import (
 	"context"
 	"fmt"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"agentdrive/controlplane/kernel"
 )
@@ -52,4 +55,36 @@ func TestAliasesFollowWritesAtOnce(t *testing.T) {
 	want("w", "new/x", "a")
 	s.do("DELETE", "/agents/a", "")
 	want("w", "new", "")
+}
+
+// slowLists leaves time for other writers after each listing.
+type slowLists struct{ kernel.Records }
+
+func (s slowLists) List(ctx context.Context, prefix, after string, limit int) ([]kernel.Record, error) {
+	defer time.Sleep(5 * time.Millisecond)
+	return s.Records.List(ctx, prefix, after, limit)
+}
+
+func TestOneDeploymentGetsAContestedPath(t *testing.T) {
+	s := newModelSite(t)
+	s.config.Records = slowLists{s.config.Records}
+	s.addReplica()
+	const body = `{"metadata":{"name":%q},"spec":{"runtime":{"image":"blaxel/base-image"},"triggers":[{"type":"http","configuration":{"path":%q}}]}}`
+	var accepted atomic.Int64
+	var requests sync.WaitGroup
+	s.want("200", "POST", "/agents", body, "old", "/")
+	s.want("200", "POST", "/functions", body, "old", "/")
+	for _, r := range [][3]string{{"POST", "/agents", "new"}, {"POST", "/functions", "new"}, {"PUT", "/agents/old", "old"}, {"PUT", "/functions/old", "old"}} {
+		requests.Go(func() {
+			if got := s.send(r[0], r[1], fmt.Sprintf(body, r[2], "hook")); strings.HasPrefix(got, "200") {
+				accepted.Add(1)
+			} else if !strings.Contains(got, "overlaps") {
+				t.Error(got)
+			}
+		})
+	}
+	requests.Wait()
+	if n := accepted.Load(); n != 1 {
+		t.Errorf("%d deployments got the path", n)
+	}
 }

@@ -23,11 +23,12 @@ func (p *Platform) servingServices(reachable map[string]gateway.Backend) (servic
 		return nil, err
 	}
 	standby, _ := p.agent.(node.Standby)
+	paths := new(serving.PathLocks)
 	for _, kind := range []string{"agent", "function"} {
 		s, err := serving.New(serving.Config{
 			Kind: kind, Records: p.Records, Runner: p.runner, Builds: p.builds, Regions: p.Regions, SecretKey: []byte(p.SecretKey),
 			LogDir: p.WorkloadLogs, Log: p.Log, Gateway: p.gatewayURL, CheckVolume: p.sandboxes.CheckVolume, PinImage: p.pinImage,
-			AllowCallbacks: p.AllowCallbacks, Standby: standby,
+			AllowCallbacks: p.AllowCallbacks, Standby: standby, Paths: paths,
 		})
 		if err != nil {
 			return nil, err

@@ -4,7 +4,9 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 
+	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/internal/errs"
 )
@@ -50,6 +52,23 @@ func (s *Service) Alias(ctx context.Context, workspace, path string) (name strin
 		}
 	}
 	return "", err
+}
+
+// PathLocks makes checking and storing trigger paths one step. Only the leader writes, so
+// locks in memory suffice. The zero value is ready to use.
+type PathLocks struct {
+	byWorkspace sync.Map // of *sync.Mutex
+}
+
+// lock waits for the workspace's other deployments that name a path, if req names one.
+func (l *PathLocks) lock(req *api.Request) (unlock func()) {
+	if !slices.ContainsFunc(req.Body.(*Deployment).Spec.Triggers, func(t Trigger) bool { return t.Configuration.Path != "" }) {
+		return func() {}
+	}
+	entry, _ := l.byWorkspace.LoadOrStore(req.Workspace, new(sync.Mutex))
+	mu := entry.(*sync.Mutex)
+	mu.Lock()
+	return mu.Unlock
 }
 
 // checkAlias refuses a path that another agent or function answers.

@@ -67,6 +67,7 @@ func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (b
 }
 
 func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
+	defer s.Paths.lock(req)()
 	r := &resource{Workspace: req.Workspace, Name: req.Body.(*Deployment).Metadata.Name}
 	if err := object.CheckName(s.Kind, r.Name); err != nil {
 		return nil, err
@@ -88,6 +89,7 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 }
 
 func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
+	defer s.Paths.lock(req)()
 	r, err := s.resources.Get(ctx, req.Workspace, req.Path["name"])
 	if err != nil {
 		return nil, err

@@ -3,6 +3,7 @@
 package serving
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net/netip"
@@ -29,6 +30,8 @@ type Config struct {
 	SecretKey []byte // encrypts variables
 	LogDir    string
 	Log       *slog.Logger
+	// Paths is shared by the services of both kinds; nil suits one that runs alone.
+	Paths *PathLocks
 	// Standby freezes idle instances; nil disables that.
 	Standby node.Standby
 	// AllowCallbacks lists local and private addresses that callbacks may reach.
@@ -64,6 +67,7 @@ type poolKey struct{ workspace, name string }
 func New(c Config) (*Service, error) {
 	v, err := secrets.New(c.SecretKey)
 	s := &Service{Config: c, vault: v, resources: kernel.NewCollection[desired, observed](c.Records, c.Kind), pools: map[poolKey]*pool{}}
+	s.Paths = cmp.Or(c.Paths, new(PathLocks))
 	s.aliases.lock = semaphore.NewWeighted(1)
 	s.queue = &queue{
 		Service: s, requests: kernel.NewCollection[asyncRequest, asyncProgress](c.Records, c.Kind+"-request"),
