@@ -105,12 +105,18 @@ func TestOnlyMessagesReachTheSession(t *testing.T) {
 		reply    = `{"jsonrpc":"2.0","id":1,"result":{}}` + "\n"
 		indented = "{\n  \"jsonrpc\": \"2.0\",\n  \"id\": 1,\n  \"result\": {\n  }\n}\n"
 		refused  = `{"jsonrpc":"2.0","id":7,"error":{"code":-32603,"message":"the result exceeds 16 MiB; return less, or write it to a drive"}}` + "\n"
+		withNaN  = `{"jsonrpc": "2.0", "id": 7, "result": {"mean": NaN}}` + "\n"
+		invalid  = `{"jsonrpc":"2.0","id":7,"error":{"code":-32603,"message":"the server's response is not valid JSON-RPC; see the function's log"}}` + "\n"
+		logged   = `got {"jsonrpc":"2.0","id":7,"method":"tools/call","params":{}}` + "\n" + `{"upstream":{"jsonrpc":"2.0","id":7,"result":{}}}` + "\n"
 		dropped  = "dropped a line of more than 16 MiB on stdout\n"
 	)
 	large := `{"id":8,"text":"` + strings.Repeat("x", 17<<20) + `}","more":{"id":9}}`
 	for _, c := range []struct{ stdout, messages, log string }{
 		{"text\r\n\n42\n{\"id\":1}\n{\n", "", "text\n42\n{\"id\":1}\n{\n"},
 		{`{"id":1} 50%`, "", "{\"id\":1} 50%\n"},
+		{withNaN, invalid, withNaN},
+		{logged, "", logged},
+		{strings.TrimSpace(reply) + "done\n", reply, "done\n"},
 		{indented, indented, ""},
 		{`{"jsonrpc": "2.0", "id": 7, "result": ` + large + "}\n", refused, dropped},
 		{`...{"result":` + large + `,"jsonrpc":"2.0","id":7}` + "\n", refused, dropped},

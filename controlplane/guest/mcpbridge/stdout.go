@@ -14,20 +14,21 @@ import (
 
 const (
 	maxMessage = 16 << 20
-	// edge is how much of each end of an oversized message is searched for its ID.
+	// edge is how much of each end of an unreadable message is searched for its ID.
 	edge = 4 << 10
 )
 
 // filterOutput copies the server's messages to messages, and its other output to
-// log. An oversized response becomes an error response. The SDK would end the
-// session, which all clients share, at either.
+// log. An oversized or malformed response becomes an error response. The SDK would end
+// the session, which all clients share, at any of these.
 func filterOutput(stdout io.Reader, messages, log io.Writer) {
 	lines := bufio.NewReaderSize(stdout, 64<<10)
 	for {
 		line, err := readLine(lines)
 		var text, message []byte
 		if len(line) > maxMessage {
-			text, message = fmt.Appendf(nil, "dropped a line of more than %d MiB on stdout", maxMessage>>20), oversizedError(line)
+			text = fmt.Appendf(nil, "dropped a line of more than %d MiB on stdout", maxMessage>>20)
+			message = errorInstead(line, fmt.Sprintf("the result exceeds %d MiB; return less, or write it to a drive", maxMessage>>20))
 		} else {
 			text, message = splitMessage(bytes.TrimRight(line, " \t\r\n"))
 		}
@@ -66,19 +67,36 @@ func readLine(r *bufio.Reader) (line []byte, err error) {
 
 var messageStart = regexp.MustCompile(`\{\s*"(?:jsonrpc|id|result|error|method|params)"`)
 
-// splitMessage finds the message that ends a line, if any. Text precedes it if the
-// server printed something without a newline.
+// continuesJSON matches what follows a value inside another, such as a structured log record.
+var continuesJSON = regexp.MustCompile(`^\s*[,}\]]`)
+
+// splitMessage separates a line's message, if any, from text that the server printed before
+// or after it. Amid text only a response counts: a request there is one of ours, logged.
 func splitMessage(line []byte) (text, message []byte) {
 	if isMessage(line) {
 		return nil, line
 	}
 	const maxCandidates = 16
 	for _, at := range messageStart.FindAllIndex(line, maxCandidates) {
-		if isMessage(line[at[0]:]) {
-			return line[:at[0]], line[at[0]:]
+		var value json.RawMessage
+		if json.NewDecoder(bytes.NewReader(line[at[0]:])).Decode(&value) != nil || decodeResponse(value) == nil {
+			continue
+		}
+		if rest := line[at[0]+len(value):]; !continuesJSON.Match(rest) {
+			return slices.Concat(line[:at[0]], rest), value
 		}
 	}
-	return line, nil
+	if !bytes.HasPrefix(line, []byte("{")) {
+		return line, nil
+	}
+	return line, errorInstead(line, "the server's response is not valid JSON-RPC; see the function's log")
+}
+
+// decodeResponse returns nil for anything but a response.
+func decodeResponse(text []byte) *jsonrpc.Response {
+	message, _ := jsonrpc.DecodeMessage(text)
+	response, _ := message.(*jsonrpc.Response)
+	return response
 }
 
 func isMessage(text []byte) bool {
@@ -86,21 +104,20 @@ func isMessage(text []byte) bool {
 	return err == nil && json.Valid(text) // DecodeMessage ignores what follows the value
 }
 
-// oversizedError returns the error that replaces a response, or nil if line is none.
+// errorInstead returns the error that replaces a response, or nil if line is none.
 // A response has one nested object, and its ID comes before or after that.
-func oversizedError(line []byte) []byte {
-	before := bytes.SplitN(line[:edge], []byte("{"), 3)
-	after := bytes.Split(line[len(line)-edge:], []byte("}"))
+func errorInstead(line []byte, reason string) []byte {
+	before := bytes.SplitN(line[:min(edge, len(line))], []byte("{"), 3)
+	after := bytes.Split(line[max(len(line)-edge, 0):], []byte("}"))
 	if len(before) < 3 || len(after) < 3 {
 		return nil
 	}
-	outline, _ := jsonrpc.DecodeMessage(fmt.Appendf(nil, "{%s{}%s}", before[1], after[len(after)-2]))
-	response, ok := outline.(*jsonrpc.Response)
-	if !ok {
+	response := decodeResponse(fmt.Appendf(nil, "{%s{}%s}", before[1], after[len(after)-2]))
+	if response == nil {
 		return nil
 	}
 	message, _ := jsonrpc.EncodeMessage(&jsonrpc.Response{ID: response.ID, Error: &jsonrpc.Error{ // it always encodes
-		Code: jsonrpc.CodeInternalError, Message: fmt.Sprintf("the result exceeds %d MiB; return less, or write it to a drive", maxMessage>>20),
+		Code: jsonrpc.CodeInternalError, Message: reason,
 	}})
 	return message
 }
