@@ -83,6 +83,7 @@ type Handler struct {
 	processes *process.Manager
 	user      *process.User // runs the API's processes; nil is root
 	uid, gid  *uint32       // of driveOwner
+	drives    driveOptions
 	engine    search.Engine
 	uploads   uploads
 	monitors  monitors
@@ -108,6 +109,9 @@ func NewHandler(cfg Config) (*Handler, error) {
 		return nil, err
 	}
 	h := &Handler{cfg: cfg, started: time.Now(), children: children.New(), ports: newPortProxy(), user: user}
+	if h.drives, err = parseDriveOptions(os.Getenv(driveOptionsVariable)); err != nil {
+		return nil, err
+	}
 	if h.uid, h.gid, err = driveOwner(user); err != nil {
 		return nil, err
 	}

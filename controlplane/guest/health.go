@@ -52,6 +52,9 @@ func (h *Handler) health(c *call) error {
 		"upgradeCount": upgrades, "lastUpgrade": upgrade,
 		"keepAliveProcesses": kept.Processes, "keptUntil": kept.Until,
 	}
+	if h.drives != (driveOptions{}) {
+		answer["driveAcl"], answer["driveInotify"] = h.drives.acl, h.drives.inotify
+	}
 	if h.uid != nil {
 		answer["driveUid"] = *h.uid
 	}

@@ -60,6 +60,26 @@ func driveOwner(u *process.User) (uid, gid *uint32, err error) {
 	return uid, gid, nil
 }
 
+// driveOptionsVariable serves clients whose mount call has no parameters for the options.
+const driveOptionsVariable = "SANDBOX_DRIVE_OPTIONS"
+
+// driveOptions apply to all mounts of a sandbox.
+type driveOptions struct{ acl, inotify bool }
+
+func parseDriveOptions(list string) (o driveOptions, err error) {
+	for name := range strings.FieldsSeq(strings.ReplaceAll(list, ",", " ")) {
+		switch strings.ToLower(name) {
+		case "acl":
+			o.acl = true
+		case "inotify":
+			o.inotify = true
+		default:
+			return o, errs.E("guest", errs.Invalid, fmt.Sprintf("%s has the unknown option %.40q; use acl, inotify or both", driveOptionsVariable, name), nil)
+		}
+	}
+	return o, nil
+}
+
 // Commands that have nothing to do here: a shell without a terminal, which most
 // base images name, and the server whose place this one takes.
 var idle = []string{"sh", "bash", "dash", "ash", "zsh", "sandbox-api"}

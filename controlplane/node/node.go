@@ -217,6 +217,9 @@ type Health struct {
 	// DriveUID and DriveGID are DriveMount.UID and GID where a mount names none.
 	DriveUID *uint32 `json:"driveUid,omitempty"`
 	DriveGID *uint32 `json:"driveGid,omitempty"`
+	// DriveACL and DriveInotify turn those options on for the sandbox's mounts.
+	DriveACL     bool `json:"driveAcl,omitempty"`
+	DriveInotify bool `json:"driveInotify,omitempty"`
 }
 
 // SandboxIDs is how many user and group ids a sandbox has, from 0.

@@ -90,19 +90,21 @@ func (a *Agent) postMount(id string, w http.ResponseWriter, r *http.Request) {
 		fail(w, http.StatusBadRequest, err.Error())
 		return
 	}
+	// Clients do not ask again: it is done even if they go away.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), mountLimit)
+	defer cancel()
+	if err := a.fillDefaults(ctx, id, &m); err != nil {
+		failMount(w, q.MountPath, err)
+		return
+	}
+	q.ACL, q.Inotify = m.ACL, m.Inotify
 	if finder, ok := a.runtime.(node.Finder); ok && (m.ACL || m.Inotify) {
 		if st, _ := finder.Find(id); st.Isolation == node.IsolationGVisor { // Mount reports an unknown sandbox
 			fail(w, http.StatusBadRequest, "acl and inotify do not work under gVisor, which has its own kernel; mount without them")
 			return
 		}
 	}
-	// Clients do not ask again: it is done even if they go away.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), mountLimit)
-	defer cancel()
-	if err = a.fillOwner(ctx, id, &m); err == nil {
-		err = a.drives.Mount(ctx, id, m)
-	}
-	if err == nil {
+	if err = a.drives.Mount(ctx, id, m); err == nil {
 		err = a.announceMounts(ctx, id, m.MountPath)
 	}
 	if err != nil {
@@ -169,11 +171,8 @@ func (q *mountRequest) mount() (m node.DriveMount, err error) {
 	return m, err
 }
 
-// fillOwner asks the sandbox for the ids that a request left out.
-func (a *Agent) fillOwner(ctx context.Context, id string, m *node.DriveMount) error {
-	if m.UID != nil && m.GID != nil {
-		return nil
-	}
+// fillDefaults asks the sandbox for the IDs and options that a request left out.
+func (a *Agent) fillDefaults(ctx context.Context, id string, m *node.DriveMount) error {
 	h, err := a.Health(ctx, id)
 	if err != nil {
 		return err
@@ -184,6 +183,8 @@ func (a *Agent) fillOwner(ctx context.Context, id string, m *node.DriveMount) er
 	if m.GID == nil {
 		m.GID = h.DriveGID
 	}
+	m.ACL = m.ACL || h.DriveACL
+	m.Inotify = m.Inotify || h.DriveInotify && m.Mode != meta.ReadOnly
 	return nil
 }
 

@@ -100,6 +100,10 @@ func newWatching(t *testing.T, watched, query string) *watching {
 	says, in := io.Pipe()
 	w.guest = in
 	server := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/health" {
+			_, _ = io.WriteString(rw, "{}")
+			return
+		}
 		w.asked = r.URL.RawQuery
 		rw.Header().Set(node.WatchedHeader, watched)
 		if err := http.NewResponseController(rw).Flush(); err != nil {

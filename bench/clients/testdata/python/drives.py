@@ -91,6 +91,20 @@ def drives(one):
         equal(await sandbox.fs.read("/mnt/storage/hello.txt"), "written by an agent", "the file")
         equal(len(await sandbox.drives.list()), 1, "mounts")
 
+    async def options():
+        def create(name, value):
+            envs = [{"name": "SANDBOX_DRIVE_OPTIONS", "value": value}]
+            return SandboxInstance.create({"name": name, "memory": 256, "region": REGION, "envs": envs})
+
+        sandbox = await create("py-options", "ACL, inotify")
+        await sandbox.drives.mount("py-storage", "/rw")
+        await sandbox.drives.mount("py-storage", "/ro", read_only=True)
+        got = {m.mount_path: m.additional_properties for m in await sandbox.drives.list()}
+        equal(got, {"/rw": {"acl": True, "inotify": True}, "/ro": {"acl": True}}, "options")
+        await sandbox.delete()
+        why = await refused(create("py-typo", "notify"), "an unknown option")
+        assert "use acl, inotify or both" in why, why
+
     async def outlives():
         await SandboxInstance.delete("py-agent")
         config = {"name": "py-agent", "image": "blaxel/base-image:latest", "memory": 512, "region": REGION}
@@ -121,6 +135,7 @@ def drives(one):
         ("drive/delete-folder", delete_folder),
         ("drive/unmount", unmount),
         ("drive/full-example", full_example),
+        ("drive/options", options),
         ("drive/outlives-sandbox", outlives),
         ("drive/delete", delete),
     ]
