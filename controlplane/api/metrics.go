@@ -10,7 +10,7 @@ import (
 // serveMetrics answers administrators only: everybody who has a sandbox reaches
 // this address, and the numbers are of all workspaces.
 func (s *Server) serveMetrics(w http.ResponseWriter, r *http.Request) {
-	if err := s.identify(&Request{HTTP: r}, Admin); err != nil {
+	if err := s.identify(&Request{HTTP: r}, Route{Access: Admin}); err != nil {
 		problemOf(err).write(w)
 		return
 	}

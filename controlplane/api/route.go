@@ -56,7 +56,7 @@ const (
 	Admin                  // administrators of the workspace
 	Public                 // everybody, without a credential
 	Workload               // like Member, and what runs in the workspace
-	Deployed               // like Member, and its agents, functions and jobs, but not sandboxes
+	Deployed               // like Member, and workloads that may call the one at /KINDs/{name}
 )
 
 // Paging is the form in which a list is answered.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/reach"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 )
@@ -160,7 +161,7 @@ func (s *Server) answer(r *http.Request, h http.Header, e *endpoint, params map[
 	}
 	req := &Request{Path: params, Query: r.URL.Query(), Header: h, Base: base(r), HTTP: r}
 	if e.Access != Public {
-		if err := s.identify(req, e.Access); err != nil {
+		if err := s.identify(req, e.Route); err != nil {
 			return nil, err
 		}
 	}
@@ -218,7 +219,7 @@ func version(v string) (old bool, err error) {
 }
 
 // identify fills in who asks, and for which workspace.
-func (s *Server) identify(req *Request, access Access) error {
+func (s *Server) identify(req *Request, e Route) error {
 	workspace := req.HTTP.Header.Get("X-Blaxel-Workspace")
 	if workspace == "" {
 		workspace = req.Query.Get("workspace")
@@ -227,10 +228,15 @@ func (s *Server) identify(req *Request, access Access) error {
 	if err != nil {
 		return err
 	}
-	if access != Workload && who.Role == identity.RoleWorkload && !(access == Deployed && identity.IsDeployed(who.Place)) {
+	if e.Access == Deployed {
+		kinds, _, _ := strings.Cut(e.Path[1:], "/")
+		if target := kinds + "/" + req.Path["name"]; !who.MayCall(target) {
+			return reach.Refusal(who.Place, target)
+		}
+	} else if e.Access != Workload && who.Role == identity.RoleWorkload {
 		return errs.E("", errs.Access, "a program in "+who.Place+" needs an API key for this operation: set BL_API_KEY in its environment", nil)
 	}
-	if access == Admin && who.Role != identity.RoleAdmin {
+	if e.Access == Admin && who.Role != identity.RoleAdmin {
 		return errs.E("", errs.Access, "only administrators of workspace "+who.Workspace+" may do this", nil)
 	}
 	req.Principal, req.Workspace = who, who.Workspace

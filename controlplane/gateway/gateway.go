@@ -19,6 +19,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/call"
+	"agentdrive/controlplane/internal/reach"
 	"agentdrive/internal/errs"
 )
 
@@ -46,6 +47,12 @@ type AliasBackend interface {
 	// Alias returns the workload for an escaped path below the workspace, or "". The
 	// request is served as if that path followed the workload's own URL.
 	Alias(ctx context.Context, workspace, path string) (name string, err error)
+}
+
+// GuardedBackend is a Backend whose workloads can name others that may call them.
+type GuardedBackend interface {
+	// CheckCaller returns errs.Access unless the workload admits the one at the place caller.
+	CheckCaller(ctx context.Context, workspace, name, caller string) error
 }
 
 // ServiceBackend is a Backend that stands in for an outside API. It takes a
@@ -109,10 +116,11 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		r = withBearer(r, service.KeyHeaders())
 	}
 	who, err := g.Who.Authenticate(r, parts[0])
-	target := parts[1] + "/" + parts[2]
-	admitted := who.Place == target || identity.IsDeployed(who.Place) && identity.IsDeployed(target) || isService && service.Admits(who.Place)
-	if err == nil && who.Role == identity.RoleWorkload && !admitted {
-		err = errs.E("", errs.Access, who.Place+" needs an API key to reach "+target+": set BL_API_KEY in its environment", nil)
+	if target := parts[1] + "/" + parts[2]; err == nil && !who.MayCall(target) && !(isService && service.Admits(who.Place)) {
+		err = reach.Refusal(who.Place, target)
+		if guarded, ok := backend.(GuardedBackend); ok {
+			err = guarded.CheckCaller(r.Context(), parts[0], parts[2], who.Place)
+		}
 	}
 	rest := "/"
 	if len(parts) == 4 {

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"agentdrive/controlplane/internal/reach"
 	"agentdrive/internal/errs"
 )
 
@@ -93,10 +94,16 @@ func Credential(r *http.Request) string {
 }
 
 // IsDeployed reports whether the workload at place is an agent, function or job. Those
-// may call others with their own identity. Sandboxes run untrusted code, and may not.
+// may call others with their own identity. Sandboxes run untrusted code, and need a label.
 func IsDeployed(place string) bool {
 	kind, _, _ := strings.Cut(place, "/")
 	return kind == "agents" || kind == "functions" || kind == "jobs"
+}
+
+// MayCall reports whether p may get and call the workload at place in its workspace. If not,
+// that workload may still admit it.
+func (p Principal) MayCall(place string) bool {
+	return p.Role != RoleWorkload || p.Place == place || IsDeployed(p.Place) && IsDeployed(place) || reach.Calls.Lists(p.Labels, place)
 }
 
 // bearer is what a credential says about who has it.

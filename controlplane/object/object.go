@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/reach"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/internal/errs"
 )
@@ -84,7 +85,7 @@ func (m *Metadata) Check() error {
 	case len(m.Labels) > maxLabels:
 		return invalid("metadata.labels has %d labels; the limit is %d", len(m.Labels), maxLabels)
 	}
-	return CheckLabels("metadata.labels", m.Labels)
+	return cmp.Or(CheckLabels("metadata.labels", m.Labels), reach.Check(m.Labels))
 }
 
 // CheckLabels tells whether labels in a field are within limits.

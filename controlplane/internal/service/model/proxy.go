@@ -31,7 +31,7 @@ var forwardedHeaders = []string{
 // KeyHeaders implements gateway.ServiceBackend.
 func (s *Service) KeyHeaders() []string { return []string{"X-Api-Key", "Api-Key", "X-Goog-Api-Key"} }
 
-// Admits implements gateway.ServiceBackend. Sandboxes run untrusted code, so they need an API key.
+// Admits implements gateway.ServiceBackend. Sandboxes run untrusted code, so they need a key or a label.
 func (s *Service) Admits(place string) bool { return identity.IsDeployed(place) }
 
 // exchange is one request with its attempts.

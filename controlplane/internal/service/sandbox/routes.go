@@ -29,7 +29,7 @@ func (s *Service) Routes() []api.Route {
 			Query: []api.Param{upload.Param, {Name: "createIfNotExist", Enum: boolean, Doc: "true: return the sandbox of that name if there is one"}}},
 		{
 			Method: http.MethodGet, Path: "/sandboxes/{sandboxName}", ID: "GetSandbox",
-			Doc: "Get a sandbox. A program in one gets its own alone.", Access: api.Workload, Reply: Sandbox{}, Do: s.read, Query: secrets,
+			Doc: "Get a sandbox. A workload gets only those that it may call.", Access: api.Workload, Reply: Sandbox{}, Do: s.read, Query: secrets,
 		},
 		{
 			Method: http.MethodGet, Path: "/sandboxes/by-external-id/{externalId}", ID: "GetSandboxByExternalId",

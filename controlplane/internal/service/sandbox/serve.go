@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"agentdrive/controlplane/internal/reach"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
@@ -59,6 +60,15 @@ func (l *live) find(workspace, name string) (answering, bool) {
 	defer l.mu.RUnlock()
 	a, ok := l.names[[2]string{workspace, name}]
 	return a, ok
+}
+
+// CheckCaller implements gateway.GuardedBackend. It does not reveal whether the sandbox exists.
+func (s *Service) CheckCaller(ctx context.Context, workspace, name, caller string) error {
+	r, err := s.get(ctx, workspace, name)
+	if errs.Is(err, errs.NotExist) || err == nil && !reach.Callers.Lists(r.Meta.Labels, caller) {
+		return reach.Refusal(caller, Place(name))
+	}
+	return err
 }
 
 // Tell adds an event to the sandbox that runs by a node.Spec. errs.NotExist.

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"agentdrive/controlplane/api"
-	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/deploy"
 	"agentdrive/controlplane/internal/upload"
 	"agentdrive/controlplane/internal/workload"
@@ -344,8 +343,10 @@ func missing(name string) error {
 func Place(name string) string { return "sandboxes/" + name }
 
 func (s *Service) read(ctx context.Context, req *api.Request) (any, error) {
-	if who := req.Principal; who.Kind == identity.Workload && who.Place != Place(req.Path["sandboxName"]) {
-		return nil, errs.E("", errs.Access, who.Place+" cannot access other sandboxes", nil)
+	if name := req.Path["sandboxName"]; !req.Principal.MayCall(Place(name)) {
+		if err := s.CheckCaller(ctx, req.Workspace, name, req.Principal.Place); err != nil {
+			return nil, err
+		}
 	}
 	r, err := s.get(ctx, req.Workspace, req.Path["sandboxName"])
 	if err != nil {
