@@ -215,6 +215,10 @@ func TestRelayKeepsWorkloadsOutOfTheOrigin(t *testing.T) {
 }
 
 func TestLinksOfBL(t *testing.T) {
+	res := get(Site{API: http.NotFoundHandler()}, "/team/workspace/settings/integrations/openai")
+	if got := res.Header().Get("Location"); got != "/console/?workspace=team#/models" {
+		t.Errorf("a connection: %d %q", res.Code, got)
+	}
 	for link, want := range map[string]string{
 		"agent/a": "agents/a", "job/j/": "jobs/j", "sandbox/s": "sandboxes/s", "sandboxes": "sandboxes", "volume-template/t": "volumes",
 	} {

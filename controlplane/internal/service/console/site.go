@@ -60,6 +60,8 @@ func (s Site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Redirect(w, r, prefix, http.StatusFound)
 	case blaxelLink.MatchString(p) && !strings.HasPrefix(p, "/v0/"):
 		http.Redirect(w, r, pageOfLink(p), http.StatusFound)
+	case connectionLink.MatchString(p):
+		http.Redirect(w, r, connectionLink.ReplaceAllString(p, prefix+"?workspace=$1#/models"), http.StatusFound)
 	default:
 		s.API.ServeHTTP(w, r)
 	}
@@ -67,6 +69,9 @@ func (s Site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // blaxelLink matches the links that bl prints: the workspace, the kind and an optional name.
 var blaxelLink = regexp.MustCompile(`^/([\w-]+)/global-agentic-network/([\w-]+)(/[\w.-]+)?/?$`)
+
+// connectionLink matches the link that `bl apply` prints for a connection that exists.
+var connectionLink = regexp.MustCompile(`^/([\w-]+)/workspace/settings/integrations/[\w.-]*$`)
 
 // pageOfLink returns the console's address for a blaxelLink.
 func pageOfLink(link string) string {
