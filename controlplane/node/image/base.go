@@ -32,7 +32,7 @@ type recipe struct {
 var recipes = []recipe{
 	{
 		refs: []string{"blaxel/py-app:latest"}, packages: []string{
-			"ca-certificates", "curl", "git", "procps", "ripgrep", "python3", "python3-pip", "python3-venv",
+			"ca-certificates", "curl", "git", "procps", "ripgrep", "python3", "python3-pip", "python3-venv", "python-is-python3",
 		},
 	},
 	{refs: []string{"blaxel/base-image:latest", "blaxel/node:latest"}, hook: installNode},
