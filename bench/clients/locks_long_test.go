@@ -79,11 +79,13 @@ func TestBuildLockFiles(t *testing.T) {
 		{"uvindex", "uv.lock", "pip install uv && uv lock", ownIndex},
 		{"poetry", "poetry.lock", "pip install --no-compile poetry && poetry lock", poetry},
 		{"npm", "package-lock.json", "npm install --no-audit", node},
+		{"pnpm7", "pnpm-lock.yaml", "npx --yes pnpm@7 install", node},
 		{"pnpm8", "pnpm-lock.yaml", "npx --yes pnpm@8 install", node},
 		{"pnpm10", "pnpm-lock.yaml", "npx --yes pnpm@10 install", node},
 		{"yarn1", "yarn.lock", "YARN_REGISTRY=$NPM_CONFIG_REGISTRY YARN_DISABLE_SELF_UPDATE_CHECK=true npx --yes yarn@1 install", node},
 		{"yarn4", "yarn.lock", "YARN_NPM_REGISTRY_SERVER=$NPM_CONFIG_REGISTRY YARN_ENABLE_TELEMETRY=0 npx --yes -p @yarnpkg/cli-dist yarn install", node},
 		{"bun", "bun.lock", "npx --yes bun install", node},
+		{"bunb", "bun.lockb", "echo 'install.saveTextLockfile = false' >bunfig.toml && npx --yes bun install", node},
 	} {
 		s.subtest(t, c.name, func(t *testing.T) {
 			word := "word" + c.name

@@ -29,7 +29,7 @@ def download():
         subprocess.run(command.split(), check=True, env=os.environ | {"CONDA_PKGS_DIRS": os.path.abspath("work/packages")})
 
     run("python3 -m pip download --quiet --only-binary=:all: --dest files uv poetry==2.* poetry-plugin-export py-rattler==0.30.*")
-    run("npm pack --silent --pack-destination files pnpm@8 pnpm@10 yarn@1 @yarnpkg/cli-dist@4 bun@1.5.0 @oven/bun-linux-x64@1.5.0")
+    run("npm pack --silent --pack-destination files pnpm@7 pnpm@8 pnpm@10 yarn@1 @yarnpkg/cli-dist@4 bun@1.5.0 @oven/bun-linux-x64@1.5.0")
     run("micromamba create --quiet --yes --prefix ./work/env --channel conda-forge python=3.12 nodejs=24")
     subdirs = defaultdict(lambda: {"packages": {}, "packages.conda": {}})
     for file in Path("work/packages").glob("**/info/repodata_record.json"):
