@@ -26,23 +26,9 @@ type Overlay struct {
 	base  View
 	tree  *btree.BTreeG[entry]
 	bytes int
-	err   error           // first failure of base; later reads fail with it
-	known map[string]read // of base, which does not change
+	err   error     // first failure of base; later reads fail with it
+	known readCache // of base, which does not change
 }
-
-// read is the answer to a Get of the base view.
-type read struct {
-	val []byte
-	ok  bool
-}
-
-// An overlay remembers what the base answered: the operations of one transaction
-// look at the same few small records again and again, and a search in the store
-// costs far more than that.
-const (
-	maxKnown      = 4096 // answers
-	maxKnownBytes = 1024 // of one value
-)
 
 var _ Tx = (*Overlay)(nil)
 
@@ -74,7 +60,7 @@ func (o *Overlay) GetBase(key []byte) ([]byte, bool, error) {
 	if o.err != nil {
 		return nil, false, o.err
 	}
-	if r, ok := o.known[string(key)]; ok {
+	if r, ok := o.known.find(key); ok {
 		return r.val, r.ok, nil
 	}
 	val, ok, err := o.base.Get(key)
@@ -82,11 +68,8 @@ func (o *Overlay) GetBase(key []byte) ([]byte, bool, error) {
 	if err != nil {
 		return nil, false, err
 	}
-	if len(o.known) < maxKnown && len(val) <= maxKnownBytes {
-		if o.known == nil {
-			o.known = map[string]read{}
-		}
-		o.known[string(key)] = read{val, ok}
+	if o.known.admits(val) {
+		o.known.add(key, read{val, ok})
 	}
 	return val, ok, nil
 }
@@ -127,7 +110,7 @@ func (o *Overlay) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 	m := merge{it: o.tree.Iter(), hi: hi, fn: fn}
 	defer m.it.Release()
 	m.valid = m.it.Seek(entry{key: lo})
-	if err := o.base.Scan(lo, hi, m.base); err != nil {
+	if err := o.known.scan(o.base, lo, hi, m.base); err != nil {
 		o.err = err
 		return err
 	}

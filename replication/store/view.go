@@ -20,6 +20,8 @@ type View struct {
 	txn *badger.Txn
 	at  Applied
 	sum uint64 // the digest at that commit
+
+	iterators *iteratorCache // only in a transaction, which has one goroutine
 }
 
 var _ kv.Snapshot = (*View)(nil)
@@ -49,6 +51,7 @@ func (v *View) Release() {
 	if v.txn == nil {
 		panic("store: view released twice")
 	}
+	v.iterators.clear()
 	v.txn.Discard()
 	v.txn = nil
 	s := v.s
@@ -98,12 +101,9 @@ func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 const maxStale = 3
 
 func (v *View) scan(lo, hi []byte, fn func(key, val []byte) bool) error {
-	o := badger.DefaultIteratorOptions
-	o.PrefetchValues = false // values are in the LSM: prefetching is a goroutine per key for nothing
-	o.AllVersions = true     // the newest first, deletions among them
-	o.Prefix = commonPrefix(lo, hi)
-	it := v.txn.NewIterator(o)
-	defer it.Close()
+	prefix := commonPrefix(lo, hi)
+	it := v.iterators.open(v.txn, prefix)
+	defer v.iterators.keep(it, prefix)
 	var last []byte
 	stale := 0
 	for it.Seek(lo); it.Valid(); {
@@ -171,6 +171,7 @@ func (s *Store) Begin() (*Tx, error) {
 		return nil, errs.E("store.begin", errs.Other, "the store has failed", s.failed)
 	}
 	v := s.viewLocked()
+	v.iterators = &iteratorCache{}
 	return &Tx{Overlay: kv.NewOverlay(v), view: v}, nil
 }
 
@@ -202,6 +203,7 @@ func (t *Tx) Commit(index, term uint64) error {
 		return errs.E("store.commit", errs.Invalid, "transaction has ended", nil)
 	}
 	defer t.Discard()
+	t.view.iterators.clear() // it holds memory tables, whose space the write may need
 	s, prev := t.view.s, t.view.at.Index
 	if err := t.check(index); err != nil {
 		return err
