@@ -38,6 +38,7 @@ type Disk struct {
 	kept    *keptVolume
 
 	inReserve      atomic.Bool
+	closed         atomic.Bool            // by Close, while it still held the volume
 	ioError        atomic.Pointer[error]  // the first
 	recordedHealth atomic.Pointer[string] // the Holder.Health of the record; nil if unknown
 }
@@ -56,6 +57,8 @@ func (d *Disk) Err() error {
 	switch {
 	case lost == nil:
 		return nil
+	case d.closed.Load():
+		return errs.E("", errs.IO, "volume "+d.opened.Name+" was detached", nil)
 	case d.client.Over():
 		return errs.E("volume", errs.IO, "", errFenced(d.opened.Ref))
 	}
@@ -168,6 +171,8 @@ func (d *Disk) report(ctx context.Context, r meta.VolumeReport) error {
 // Close flushes the disk and releases the volume. After an error, writes since the
 // last Flush may be lost. If ctx ends first, the volume keeps its holder.
 func (d *Disk) Close(ctx context.Context) error {
-	err := cmp.Or(d.Flush(ctx), d.data.Close(ctx), d.client.Close(ctx))
+	err := cmp.Or(d.Flush(ctx), d.data.Close(ctx))
+	d.closed.Store(d.closed.Load() || d.Err() == nil)
+	err = cmp.Or(err, d.client.Close(ctx))
 	return errors.Join(err, d.catalog.Release(ctx, d.opened.Ref, d.opened.Status.Holder.Token))
 }

@@ -298,3 +298,10 @@ func TestDelegateIsFencedBeforeItOpens(t *testing.T) {
 	f.wantHolder("b")
 	f.check(f.store(d, 'b'))
 }
+
+func TestIOAfterADetachDoesNotReportATakeover(t *testing.T) {
+	f := newFixture(t)
+	disk := f.open(OpenOptions{Holder: "a"})
+	f.check(disk.Close(t.Context()))
+	f.wantError(disk.Write(t.Context(), block('x'), 0), errs.IO, "was detached")
+}

@@ -162,6 +162,7 @@ func packParts(segs []*segment, blockSize, maxInline int) (parts []*part) {
 		}
 	}
 	var inline, block *part
+	runs := map[*part][]run{}
 	for _, r := range all {
 		p := &block
 		if r.n <= maxInline && short <= partInline {
@@ -174,13 +175,12 @@ func packParts(segs []*segment, blockSize, maxInline int) (parts []*part) {
 			}
 			parts = append(parts, *p)
 		}
-		(*p).spans = append((*p).spans, span{off: r.segs[0].off, data: r.join(), blockOff: uint32((*p).bytes)})
+		(*p).spans = append((*p).spans, span{off: r.segs[0].off, blockOff: uint32((*p).bytes)})
+		runs[*p] = append(runs[*p], r)
 		(*p).bytes += r.n
 	}
 	for _, p := range parts {
-		if p.upload != nil {
-			p.buildBlock()
-		}
+		p.assemble(runs[p])
 		p.visible = p.spans
 	}
 	return parts
@@ -204,26 +204,33 @@ func (r run) join() []byte {
 			return whole
 		}
 	}
-	out := make([]byte, 0, r.n)
+	return r.appendTo(make([]byte, 0, r.n))
+}
+
+func (r run) appendTo(out []byte) []byte {
 	for _, s := range r.segs {
 		out = append(out, s.data...)
 	}
 	return out
 }
 
-// buildBlock assembles the content of a part's block.
-func (p *part) buildBlock() {
-	if len(p.spans) == 1 {
+// assemble gives each span the bytes of its run, and builds the part's block if it has one.
+func (p *part) assemble(runs []run) {
+	switch {
+	case p.upload == nil:
+		for i, r := range runs {
+			p.spans[i].data = r.join()
+		}
+	case len(runs) == 1:
+		p.spans[0].data = runs[0].join()
 		p.upload.data = p.spans[0].data
-		return
+	default:
+		p.upload.data = make([]byte, 0, p.bytes)
+		for i, r := range runs {
+			p.upload.data = r.appendTo(p.upload.data)
+			p.spans[i].data = slices.Clip(p.upload.data[p.spans[i].blockOff:])
+		}
 	}
-	buf := make([]byte, 0, p.bytes)
-	for i := range p.spans {
-		s := &p.spans[i]
-		buf = append(buf, s.data...)
-		s.data = buf[s.blockOff : int(s.blockOff)+len(s.data) : int(s.blockOff)+len(s.data)]
-	}
-	p.upload.data = buf
 }
 
 // uploadParts stores a block. Its parts become ready when it is durable.

@@ -25,8 +25,8 @@ const (
 	Closing // it takes no more records, and the next flush closes it
 )
 
-// Writer decides how the flushes of a volume's holder become durable. The caller applies
-// every change to the file's write cache before it calls Add.
+// Writer decides how the flushes of a volume's holder become durable. The caller also applies
+// every change to the file's write cache, and a fold's sync must cover all that were added before it.
 //
 // The caller runs one flush at a time: an append or, failing that, a fold that began with
 // BeginFlush. It also runs one fold at a time, and does not call BeginOpen during one.

@@ -35,7 +35,7 @@ func run(program string, args ...string) (string, error) {
 		out, err := exec.Command(path, args...).CombinedOutput()
 		text := strings.Join(strings.Fields(string(out)), " ")
 		if err != nil {
-			return "", errs.E(program, errs.IO, text, err)
+			return "", errs.E(program, errs.IO, strings.TrimPrefix(text, program+": "), err)
 		}
 		return text, nil
 	}

@@ -34,12 +34,13 @@ func (c *cache) read(ctx context.Context, p []byte, off uint64) error {
 	return err
 }
 
-// apply buffers a change, and calls applied before the next one.
-func (c *cache) apply(ctx context.Context, change writelog.Change, applied func(writelog.Change)) error {
+// apply calls log and then buffers a change, both before the next one.
+func (c *cache) apply(ctx context.Context, change writelog.Change, log func(writelog.Change)) error {
 	if err := c.changeLock.Acquire(ctx, 1); err != nil {
 		return err
 	}
 	defer c.changeLock.Release(1)
+	log(change)
 	update := c.discards.add
 	if change.Data != nil {
 		if err := c.file.Write(ctx, change.Data, change.Off); err != nil {
@@ -50,7 +51,6 @@ func (c *cache) apply(ctx context.Context, change writelog.Change, applied func(
 	c.mu.Lock()
 	update(rangeset.Range{Off: change.Off, End: change.Off + change.Len})
 	c.mu.Unlock()
-	applied(change)
 	return nil
 }
 
@@ -62,9 +62,13 @@ func (c *cache) discardBacklog() int {
 
 // sync makes all earlier changes durable in the file. Calls must not overlap.
 func (c *cache) sync(ctx context.Context) error {
+	if err := c.changeLock.Acquire(ctx, 1); err != nil { // a logged change may not be buffered yet
+		return err
+	}
 	c.mu.Lock()
 	entries, pending := c.discards.startBatch(), c.discards.batch.Len() > 0
 	c.mu.Unlock()
+	c.changeLock.Release(1)
 	for pending {
 		var err error
 		if pending, err = c.punchNext(ctx); err != nil {

@@ -137,9 +137,7 @@ func (f *File) Read(ctx context.Context, p []byte, off uint64) error {
 
 // Write buffers a copy of p.
 func (f *File) Write(ctx context.Context, p []byte, off uint64) error {
-	err := f.apply(ctx, writelog.Change{Off: off, Len: uint64(len(p)), Data: p})
-	f.flushEarly()
-	return err
+	return f.apply(ctx, writelog.Change{Off: off, Len: uint64(len(p)), Data: p})
 }
 
 // Discard makes a range read as zeros, and frees it soon.
@@ -164,9 +162,12 @@ func (f *File) apply(ctx context.Context, c writelog.Change) error {
 	}
 	return f.cache.apply(ctx, c, func(c writelog.Change) {
 		f.mu.Lock()
-		defer f.mu.Unlock()
 		f.writer.Add(c)
 		f.predictor.noteChange(c)
+		f.mu.Unlock()
+		if c.Data != nil {
+			f.flushEarly()
+		}
 	})
 }
 
