@@ -128,7 +128,7 @@ func (rp *readPlanner) readFromServer(r *request, o ReadFile) {
 
 // wantsWholeMap reports whether to request the map from the start of the file.
 func (rp *readPlanner) wantsWholeMap(o ReadFile) bool {
-	if rp.maps.Has(o.Ino) {
+	if rp.maps.Has(o.Ino) || rp.c.slicer.isBusy(o.Ino) {
 		return false
 	}
 	if n := rp.c.leases.nodeOf(o.Ino); n != nil && n.attrValid {

@@ -9,7 +9,7 @@ const (
 	fileSlice     = Time(26e6)
 	dirSlice      = Time(18e6) // shorter, because a call may wait to read it and again to change it
 	minWriteSlice = Time(8e6)
-	maxRound      = Time(48e6)
+	maxRound      = Time(42e6)
 	// maxWriteSlice applies while the first change of a time slice waits for the servers.
 	// Otherwise a slow reply would leave no time for it.
 	maxWriteSlice = 2 * dirSlice
@@ -20,6 +20,9 @@ const (
 	requestsPerCall = 8
 	// maxSlack is added to it at most, when replies are slow because many mounts read at once.
 	maxSlack = Time(8e6)
+	// With more slack than crowdSlack, a caller may wait long for a processor. A file's time slice
+	// then lasts until the next call, because a read whose pages are invalidated starts over.
+	crowdSlack = Time(1e6)
 	// sliceIdle ends a time slice early, when the inode has not been used for this long.
 	sliceIdle = Time(2e6)
 	// resumeIdle replaces it while a caller that has waited wakes up.
@@ -49,8 +52,9 @@ type sharedInode struct {
 	fullSlice     Time // fileSlice or dirSlice
 	answers       int  // since the grant
 	fetches       int  // reads whose data has not reached the kernel
+	nextCall      bool // the kernel has asked for the attributes again, so the call that waited has returned
 	hasChanged    bool // a change has been answered since the grant
-	busyWriter    bool // it made many calls in its last time slice, so the first change is sure to come
+	busyWriter    bool // it made many calls in its last time slice, or one right after it
 }
 
 func newSharedInode(now Time, isDir bool) *sharedInode {
@@ -68,8 +72,9 @@ func (s *sharedInode) startSlice(now Time, kind meta.LeaseKind) {
 		next := (s.writeSlice + s.fullSlice/8) * maxRound / round
 		s.writeSlice = min(max(next, minWriteSlice), s.fullSlice)
 	}
-	s.busyWriter = kind == meta.LeaseWrite && s.hasChanged && s.answers > 4*requestsPerCall
+	s.busyWriter = kind == meta.LeaseWrite && s.hasChanged && (s.answers > 4*requestsPerCall || s.usedAt-s.recalledAt < sliceIdle)
 	s.grantedAt, s.usedAt, s.hasChanged, s.answers, s.fetches = now, now, false, 0, 0
+	s.nextCall = false
 	s.idleAt, s.writeSliceEnd = now+resumeIdle, now+s.writeSlice
 }
 
@@ -93,6 +98,11 @@ func (s *sharedInode) sliceEnd(lease meta.LeaseKind, waiting bool, since Time) T
 	switch {
 	case lease == meta.LeaseNone:
 		return 0
+	case lease == meta.LeaseRead && !s.isDir && s.slack > crowdSlack:
+		if s.nextCall && !waiting && s.fetches == 0 {
+			return 0
+		}
+		return s.grantedAt + maxReadSlice + maxSlack
 	case lease == meta.LeaseRead && s.answers < requestsPerCall:
 		end, slack = s.grantedAt+maxReadSlice, s.slack
 	case lease == meta.LeaseRead:
@@ -105,7 +115,7 @@ func (s *sharedInode) sliceEnd(lease meta.LeaseKind, waiting bool, since Time) T
 	switch {
 	case waiting || s.fetches > 0:
 		return end + slack
-	case s.busyWriter && !s.hasChanged:
+	case s.busyWriter:
 		return min(end, s.usedAt+minWriteSlice) // its caller may be waiting for a processor
 	case s.unused >= maxUnusedSlices && s.usedAt <= since:
 		return 0

@@ -86,6 +86,9 @@ func (ts *timeSlicer) isBusy(ino meta.Ino) bool {
 // noteRequest is called when a request arrives.
 func (ts *timeSlicer) noteRequest(r *request) {
 	ts.noteUse(r, func(s *sharedInode, changes bool) {
+		if _, ok := r.args.(*meta.GetAttr); ok && s.answers > 0 {
+			s.nextCall = true
+		}
 		// A read without a lease waits for another mount, which may be waiting for this one.
 		if !changes && !r.readsShared && s.grantedAt >= s.recalledAt {
 			r.readsShared = true

@@ -369,3 +369,29 @@ func TestReadPausesWithoutLease(t *testing.T) {
 		t.Error("the read has no lease")
 	}
 }
+
+// A caller that gets no processor for a moment must not lose every time slice after one change.
+func TestInterruptedWriterKeepsItsNextTimeSlice(t *testing.T) {
+	for pause, want := range map[Time]Time{sliceIdle / 2: minWriteSlice, 2 * sliceIdle: sliceIdle} {
+		s := newSharedInode(0, true)
+		s.hasChanged, s.answers, s.usedAt = true, 1, pause
+		s.startSlice(dirSlice, meta.LeaseWrite)
+		s.hasChanged, s.idleAt = true, dirSlice+sliceIdle
+		if got := s.sliceEnd(meta.LeaseWrite, false, dirSlice) - dirSlice; got != want {
+			t.Errorf("a writer that came back after %d ns may idle for %d ns, want %d", pause, got, want)
+		}
+	}
+}
+
+// Among many readers, one keeps a file until its next call shows that the last has returned.
+func TestCrowdedReaderKeepsLeaseUntilItsNextCall(t *testing.T) {
+	h, content := following(t)
+	h.c.slicer.find(sharedFile).slack = 2 * crowdSlack
+	h.hold(meta.LeaseRead, content.Attr)
+	h.recallFile(2)
+	h.advance(maxReadSlice)
+	h.wantNoRecallStarted()
+	h.wantResult(h.request(&meta.GetAttr{Ino: sharedFile}))
+	h.advance(1)
+	h.wantAck()
+}

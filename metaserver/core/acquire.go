@@ -146,6 +146,7 @@ func (ac *acquirer) onAttributes(a *acquireRequest, res *meta.AcquireResult) {
 	mayGrant := !a.refused && a.se.mayGetLeases()
 	if mayGrant && a.executions < maxAcquireExecutions {
 		if targets := ac.planAcquireRecalls(a, res); len(targets) > 0 {
+			a.se.drive.latches.admitReaders(a.latches, a.executions == 1 && a.se.usesTimeSlices())
 			ac.reads.recallAndExecute(a.request, targets)
 			return
 		}
@@ -189,7 +190,10 @@ func (ac *acquirer) planAcquireRecalls(a *acquireRequest, res *meta.AcquireResul
 			}
 		default:
 			if se.usesTimeSlices() {
-				d.contention.recordWriter(attr, se)
+				d.contention.recordWriter(attr.Ino, attr.IsDir(), se)
+				for _, waiter := range d.latches.waiters(w.Ino) {
+					d.contention.recordWriter(attr.Ino, attr.IsDir(), waiter.owner)
+				}
 			}
 			for _, l := range d.leases.on(w.Ino) {
 				if l.holder != se {

@@ -136,18 +136,25 @@ func (c *contention) recordWriteRecall(ino meta.Ino) {
 }
 
 // recordWriter notes that a session recalls an inode in order to write it.
-func (c *contention) recordWriter(attr *meta.Attr, se *session) {
-	a := c.activity(attr.Ino)
+func (c *contention) recordWriter(ino meta.Ino, isDir bool, se *session) {
+	a := c.activity(ino)
 	a.writers = slices.DeleteFunc(a.writers, func(w recentWriter) bool {
 		return w.session == se.ID || c.now-w.at > c.writerWindow()
 	})
-	a.writers = append(a.writers, recentWriter{se.ID, c.now})
+	a.writers = append(a.writers[max(0, len(a.writers)-maxSlicingWriters):], recentWriter{se.ID, c.now})
 	switch {
 	case len(a.writers) <= maxSlicingWriters:
-	case attr.IsDir():
+	case isDir:
 		c.penalize(&a.noLeasesUntil, c.crowdPenalty())
 	default:
 		c.penalize(&a.noWriteLeaseUntil, c.crowdPenalty())
+	}
+}
+
+// recordSynchronousChange keeps withholding the leases of an inode while many sessions change it.
+func (c *contention) recordSynchronousChange(ino meta.Ino, se *session) {
+	if c.deniesWriteLease(ino) && se.usesTimeSlices() {
+		c.recordWriter(ino, c.deniesLeases(ino), se)
 	}
 }
 

@@ -85,7 +85,7 @@ func grantsOfRead(se *session, op meta.Op, o *meta.Outcome, token Token) []meta.
 	default:
 		switch ino, _ := readSubject(op); {
 		case ino == 0:
-		case g.inodeIsCurrent(ino) && !se.isUnleasedOrphan(inodeAttr(o)):
+		case (g.inodeIsCurrent(ino) || g.joinsReaders(op, ino)) && !se.isUnleasedOrphan(inodeAttr(o)):
 			g.grant(ino, meta.LeaseRead)
 		default:
 			g.countRefusal()
@@ -175,6 +175,12 @@ func (g *grantBuilder) nameIsCurrent(dir meta.Ino, name string) bool {
 func (g *grantBuilder) inodeIsCurrent(ino meta.Ino) bool {
 	d := g.se.drive
 	return !d.latches.isLatched(latchKey{ino: ino}) && !g.se.mayHaveChanged(ino, g.asOf) || d.breaks.staleGrant
+}
+
+// joinsReaders reports whether a read of content gets a lease although a writer is recalling
+// the others. It cannot finish without one, and would wait for a whole time slice (rule S9).
+func (g *grantBuilder) joinsReaders(op meta.Op, ino meta.Ino) bool {
+	return op.Kind() == meta.KindReadMap && g.se.drive.latches.admitsReaders(ino) && !g.se.mayHaveChanged(ino, g.asOf)
 }
 
 // mayHaveChanged reports whether the attributes that a read of the session returned for an

@@ -97,6 +97,8 @@ type latch struct {
 	count   [3]int      // operations that hold it, by mode
 	session *session    // the session of all of them, or nil if there have been several
 	queue   []*latchSet // first come, first served
+
+	admitsReaders bool // see admitReaders
 }
 
 func (l *latch) isHeld() bool { return l.count != [3]int{} }
@@ -165,6 +167,7 @@ func (t *latchTable) release(s *latchSet, changed bool) {
 		}
 		l := t.byKey[spec.latchKey]
 		l.count[spec.mode]--
+		l.admitsReaders = false
 		t.wakeQueue(spec.latchKey, l)
 	}
 }
@@ -216,4 +219,25 @@ func (t *latchTable) isLatchedItself(ino meta.Ino) bool {
 func (t *latchTable) allowsWriteLease(ino meta.Ino, se *session) bool {
 	l := t.byKey[latchKey{ino: ino}]
 	return l == nil || l.session == se && l.count[latchExclusive] == 0
+}
+
+// admitReaders says whether reads of content get leases on the inodes that an Acquire has
+// latched. The Acquire changes nothing, and checks the holders again before its grant.
+func (t *latchTable) admitReaders(s *latchSet, admit bool) {
+	for _, spec := range s.specs[:s.held] {
+		t.byKey[spec.latchKey].admitsReaders = admit
+	}
+}
+
+func (t *latchTable) admitsReaders(ino meta.Ino) bool {
+	l := t.byKey[latchKey{ino: ino}]
+	return l != nil && l.admitsReaders
+}
+
+// waiters returns the operations that wait for the latch of an inode.
+func (t *latchTable) waiters(ino meta.Ino) []*latchSet {
+	if l := t.byKey[latchKey{ino: ino}]; l != nil {
+		return l.queue
+	}
+	return nil
 }

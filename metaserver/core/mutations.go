@@ -222,6 +222,9 @@ func (mu *mutator) onMutation(st *stream, f *meta.OpFrame) {
 		for _, dir := range m.touched.Dirs {
 			se.drive.contention.recordDirChange(dir, se)
 		}
+		for _, ino := range slices.Concat(m.touched.Dirs, m.touched.Inos) {
+			se.drive.contention.recordSynchronousChange(ino, se)
+		}
 		mu.proposals.add(proposal{item: m.item, mutation: m})
 	}
 	mu.start(m)

@@ -76,6 +76,59 @@ func TestS9TooManyWriters(t *testing.T) {
 	}
 }
 
+// S9: writers count as soon as they wait, and for as long as they write synchronously.
+func TestS9CrowdOfWriters(t *testing.T) {
+	w, _, f := two(t, "")
+	last := StreamID(maxSlicingWriters + 2)
+	for st := StreamID(3); st <= last; st++ {
+		w.open(st)
+	}
+	w.useTimeSlices(true, 1)
+	wantGrants(t, w.call(1, 1, wantWrite(f)), show64(f)+"w")
+	w.hold = holdReads
+	for st := StreamID(2); st <= last; st++ {
+		w.useTimeSlices(true, st)
+		w.op(st, 1, wantWrite(f))
+	}
+	w.release()
+	w.frame(1, &meta.Ack{Recall: w.wantRecall(1, show64(f)+" release").ID})
+	wantGrants(t, take[*meta.Reply](w, 2), show64(f)+"r")
+
+	d := w.s.sessions.byID[w.ids[1]].drive
+	for _, writers := range []StreamID{maxSlicingWriters + 1, maxSlicingWriters + 1, maxSlicingWriters} {
+		w.later(w.s.crowdPenalty() * 3 / 4)
+		if !d.contention.deniesWriteLease(f) {
+			t.Fatal("the write lease is available while the crowd writes")
+		}
+		for st := range writers {
+			d.contention.recordSynchronousChange(f, w.s.sessions.byID[w.ids[st+1]])
+		}
+	}
+	w.later(w.s.crowdPenalty() / 2)
+	if d.contention.deniesWriteLease(f) {
+		t.Fatal("the write lease is withheld after the crowd has gone")
+	}
+}
+
+// S9: a reader that needs content while the other readers finish joins them, but only once.
+func TestS9LateReaderJoins(t *testing.T) {
+	w, _, f := two(t, "")
+	w.open(3)
+	w.useTimeSlices(true, 1, 2, 3)
+	read := &meta.ReadMap{Ino: f, Len: 10}
+	wantGrants(t, w.call(2, 1, read), show64(f)+"r")
+	w.op(1, 1, wantWrite(f))
+	recall := w.wantRecall(2, show64(f)+" release")
+	wantGrants(t, w.call(3, 1, &meta.GetAttr{Ino: f}), "")
+	wantGrants(t, w.call(3, 2, read), show64(f)+"r")
+	w.frame(2, &meta.Ack{Recall: recall.ID})
+	recall = w.wantRecall(3, show64(f)+" release")
+	w.nothing(1)
+	wantGrants(t, w.call(2, 2, read), "")
+	w.frame(3, &meta.Ack{Recall: recall.ID})
+	wantGrants(t, take[*meta.Reply](w, 1), show64(f)+"w")
+}
+
 // S9: a writer that asks again right after a Downgrade does not get ahead of the reader.
 func TestS9ReaderGetsItsTurn(t *testing.T) {
 	w, _, f := two(t, "")
@@ -163,7 +216,7 @@ func TestS9CrowdedDirectory(t *testing.T) {
 	for id := range meta.SessionID(maxSlicingWriters + 1) {
 		writer := &session{}
 		writer.ID = id
-		contention.recordWriter(&meta.Attr{Ino: d, Mode: meta.ModeDir}, writer)
+		contention.recordWriter(d, true, writer)
 	}
 	w.op(1, 1, mkdirIn(d, "a"))
 	recall := w.wantRecall(2, show64(d)+" release")

@@ -161,12 +161,15 @@ confirmRead(s, x) ==
      /\ SetUp(s, x, [r EXCEPT !.st = "conf", !.v = [o \in O |-> IF o \in Objs(r.k) THEN v.ver[o] ELSE 0], !.tch = No])
      /\ UNCHANGED <<server, client, wires, kern, done, bud>>
 
+(* A late reader of the file joins those that an Acquire is still recalling. *)
+admitsReaders(o) == Slices /\ o = "F" /\ up[gate[o][1]][gate[o][2]].st = "acqg"
+
 (* ReadDone: the answer leaves, perhaps from a leader deposed since. *)
 answerRead(s, x) ==
   LET r == up[s][x]
       here == conn[s] = lead
       v == IF here THEN Now ELSE snap
-      top(o) == IF \/ o \notin Objs(r.k) \/ v.gate[o] # NoGate
+      top(o) == IF \/ o \notin Objs(r.k) \/ (v.gate[o] # NoGate /\ ~(here /\ admitsReaders(o)))
                    \/ (OK("Changed") /\ r.tch[o])
                 THEN 0 ELSE Grantable(v, s, o)
   IN /\ r.k \in Reads /\ r.st = "conf"
