@@ -59,7 +59,8 @@ func (c *readCache) scan(v View, lo, hi []byte, fn func(key, val []byte) bool) e
 					c.gaps.Set(end, earlier)
 				}
 			}
-			if start = next; c.admits(val) {
+			start = next
+			if c.admits(val) {
 				c.add(key, read{bytes.Clone(val), true})
 			}
 		}

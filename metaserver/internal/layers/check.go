@@ -1,0 +1,108 @@
+package layers
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"agentdrive/internal/kv"
+)
+
+// EachValue calls fn with every stored value of the keys of one first byte, in heads and undo
+// records of all layers.
+func EachValue(v kv.View, prefix byte, fn func(key, val []byte) error) error {
+	visit := func(key, val []byte) error {
+		if rec := storedRecord(pair{key, val}); rec.name[0] == prefix && len(rec.value) > 0 {
+			return fn(headKey(rec.at.Layer, rec.name), rec.value)
+		}
+		return nil
+	}
+	return cmp.Or(each(v, []byte{prefix}, []byte{prefix + 1}, visit), each(v, []byte{prefixUndo}, []byte{prefixUndo + 1}, visit))
+}
+
+// Check verifies the pins and undo tables of a group. held has a pin for each reference of the caller.
+func Check(v kv.View, held []Point, report func(problem string)) error {
+	all, err := All(v)
+	if err != nil {
+		return err
+	}
+	c := checker{v, report}
+	refs := map[Point]uint64{}
+	for _, p := range held {
+		refs[p]++
+	}
+	for _, l := range all {
+		if l.Merged != 0 && !l.Retired {
+			refs[l.MergeBase()]++
+		}
+		if l.Depth > 0 {
+			refs[l.Base]++
+			err = cmp.Or(err, c.require(fmt.Sprintf("layer %d is not listed as a fork", l.ID), forkKey(l.Base, l.ID)))
+		}
+		newest, pinErr := pinBefore(v, Point{l.ID, Head})
+		err = cmp.Or(err, pinErr)
+		if err == nil && newest != l.Newest {
+			report(fmt.Sprintf("layer %d: newest pin %d, want %d", l.ID, l.Newest, newest))
+		}
+	}
+	return cmp.Or(err, c.pins(refs), c.undoRecords())
+}
+
+type checker struct {
+	store  kv.View
+	report func(problem string)
+}
+
+// require reports the problem unless one of the keys exists.
+func (c checker) require(problem string, keys ...[]byte) error {
+	for _, key := range keys {
+		if _, ok, err := c.store.Get(key); ok || err != nil {
+			return err
+		}
+	}
+	c.report(problem)
+	return nil
+}
+
+func (c checker) pins(refs map[Point]uint64) error {
+	err := each(c.store, []byte{prefixPin}, []byte{prefixPin + 1}, func(key, _ []byte) error {
+		p := Point{layerOf(key), ^pointOf(key).Pin}
+		rec, err := loadPin(c.store, p)
+		if err == nil && rec.Refs != refs[p] {
+			c.report(fmt.Sprintf("pin %d of layer %d: %d references, want %d", p.Pin, p.Layer, rec.Refs, refs[p]))
+		}
+		delete(refs, p)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	order := func(a, b Point) int { return cmp.Or(cmp.Compare(a.Layer, b.Layer), cmp.Compare(a.Pin, b.Pin)) }
+	for _, p := range slices.SortedFunc(maps.Keys(refs), order) {
+		c.report(fmt.Sprintf("pin %d of layer %d is in use, but does not exist", p.Pin, p.Layer))
+	}
+	return nil
+}
+
+func (c checker) undoRecords() error {
+	unindexed := 0
+	var last Point
+	indexErr := each(c.store, []byte{prefixIndex}, []byte{prefixIndex + 1}, func(key, _ []byte) (err error) {
+		p := pointOf(key)
+		if p != last {
+			problem := fmt.Sprintf("layer %d has undo records of the unknown pin %d", p.Layer, p.Pin)
+			last, err = p, c.require(problem, pinKey(p), pointKey(prefixWork, p.Layer, p.Pin))
+		}
+		unindexed--
+		return cmp.Or(err, c.require(fmt.Sprintf("the undo record of %q is missing", key), undoKey(p.Layer, indexedName(key), p.Pin)))
+	})
+	err := cmp.Or(indexErr, each(c.store, []byte{prefixUndo}, []byte{prefixUndo + 1}, func(_, _ []byte) error {
+		unindexed++
+		return nil
+	}))
+	if err == nil && unindexed > 0 {
+		c.report(fmt.Sprintf("%d undo records are not in the index", unindexed))
+	}
+	return err
+}

@@ -1,0 +1,121 @@
+package layers
+
+import (
+	"bytes"
+	"cmp"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+)
+
+// Collect frees up to about budget records of released pins and unused layers, and reports
+// whether none is left.
+func Collect(tx kv.Tx, budget int, book Ledger) (done bool, err error) {
+	c := collector{tx, budget, book}
+	for ; c.budget > 0; c.budget-- {
+		work, err := firstPairs(tx, []byte{prefixWork}, []byte{prefixWork + 1}, 1)
+		if err != nil || len(work) == 0 {
+			return err == nil, err
+		}
+		p := pointOf(work[0].key)
+		l, err := Get(tx, p.Layer)
+		if err != nil {
+			return false, err
+		}
+		var next []byte
+		if p.Pin == Head {
+			next, err = c.removeLayer(l, work[0].val)
+		} else {
+			next, err = c.removePin(l, p.Pin, work[0].val)
+		}
+		if err != nil {
+			return false, err
+		}
+		put(tx, work[0].key, version{next != nil, next})
+	}
+	return false, nil
+}
+
+// collector does the work of Collect. Its methods start at the key from, and return the key
+// at which to continue, or nil at the end. Starting over would pass the store's tombstones.
+type collector struct {
+	tx     kv.Tx
+	budget int
+	book   Ledger
+}
+
+// take returns as many pairs of a range as the budget allows.
+func (c *collector) take(from, lo, hi []byte) (pairs []pair, next []byte, err error) {
+	if bytes.Compare(from, hi) >= 0 {
+		return nil, nil, nil
+	}
+	if bytes.Compare(from, lo) > 0 {
+		lo = from
+	}
+	pairs, err = firstPairs(c.tx, lo, hi, c.budget+1)
+	if len(pairs) > c.budget {
+		pairs, next = pairs[:c.budget], pairs[c.budget].key
+	}
+	c.budget -= len(pairs)
+	return pairs, next, err
+}
+
+// removePin deletes the undo records of a released pin, except those that the pin before it
+// reads. These get that pin's number.
+func (c *collector) removePin(l *Layer, pin Pin, from []byte) ([]byte, error) {
+	older, pinErr := pinBefore(c.tx, Point{l.ID, pin})
+	index, next, err := c.take(from, indexKey(l.ID, pin, nil), indexKey(l.ID, pin+1, nil))
+	if err := cmp.Or(pinErr, err); err != nil {
+		return nil, err
+	}
+	for _, entry := range index {
+		name := indexedName(entry.key)
+		val, _, err := c.tx.Get(undoKey(l.ID, name, pin))
+		saved, superseded := undoVersion(val), true
+		if err == nil && older != 0 { // lower pins are collected first, so none between has records
+			_, superseded, err = c.tx.Get(undoKey(l.ID, name, older))
+		}
+		if err != nil {
+			return nil, err
+		}
+		deleteUndo(c.tx, l.ID, name, pin)
+		if superseded {
+			c.book.add(name, saved, -1)
+		} else {
+			putUndo(c.tx, l.ID, name, older, saved)
+		}
+	}
+	if next == nil {
+		l.Released--
+		l.save(c.tx)
+	}
+	return next, nil
+}
+
+// removeLayer deletes the head of a layer without pins, and the stubs of a root's family.
+func (c *collector) removeLayer(l *Layer, from []byte) ([]byte, error) {
+	for _, prefix := range append([]byte(Versioned), prefixFork) {
+		pairs, next, err := c.take(from, layerKey(prefix, l.ID), layerKey(prefix, l.ID+1))
+		for _, p := range pairs {
+			c.tx.Delete(p.key)
+			c.book.add(p.key, version{true, p.val}, -1)
+			if prefix == prefixFork {
+				c.tx.Delete(layerKey(prefixLayer, meta.LayerID(lastInt(p.key))))
+			}
+		}
+		if err != nil || next != nil {
+			return next, err
+		}
+	}
+	if l.Merged != 0 {
+		(&Layer{ID: l.ID, Root: l.Root, Origin: l.Origin, Retired: true}).save(c.tx)
+		c.tx.Set(forkKey(Point{Layer: l.Root}, l.ID), []byte{})
+	} else {
+		c.tx.Delete(layerKey(prefixLayer, l.ID))
+	}
+	if l.Depth == 0 {
+		return nil, nil
+	}
+	c.tx.Delete(forkKey(l.Base, l.ID))
+	return nil, Release(c.tx, l.Base)
+}

@@ -1,0 +1,11 @@
+package layers
+
+import (
+	"testing"
+
+	"agentdrive/internal/wire/wiretest"
+)
+
+func FuzzDecoders(f *testing.F) {
+	wiretest.Fuzz(f, recordVersion, new(Point), new(Layer), new(pinRecord))
+}

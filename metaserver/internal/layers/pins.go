@@ -1,0 +1,149 @@
+package layers
+
+import (
+	"cmp"
+	"fmt"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+)
+
+// AddPin pins the head of a layer, with one reference. If nothing has changed since the
+// newest pin, it refers to that one. A plain drive becomes the root of a family.
+func AddPin(tx kv.Tx, id meta.LayerID, drive Origin) (Point, error) {
+	l, err := Find(tx, id)
+	if err != nil {
+		return Point{}, err
+	}
+	if l == nil {
+		l = &Layer{ID: id, Root: id, Origin: drive}
+	}
+	if l.Newest != 0 {
+		newest := Point{id, l.Newest}
+		changed, err := ChangedSince(tx, newest)
+		if err != nil {
+			return newest, err
+		}
+		if !changed {
+			return newest, Retain(tx, newest)
+		}
+	}
+	l.Last++
+	l.Newest = l.Last
+	l.save(tx)
+	store(tx, pinKey(Point{id, l.Last}), &pinRecord{1})
+	return Point{id, l.Last}, nil
+}
+
+// ChangedSince reports whether the head of a layer may differ from one of its pins.
+func ChangedSince(v kv.View, p Point) (bool, error) {
+	changes, err := firstPairs(v, indexKey(p.Layer, p.Pin, nil), indexKey(p.Layer, Head, nil), 1)
+	return len(changes) > 0, err
+}
+
+func loadPin(v kv.View, p Point) (rec pinRecord, err error) {
+	ok, err := load(v, pinKey(p), &rec)
+	if !ok && err == nil {
+		err = errs.E("layers", errs.Corrupt, fmt.Sprintf("layer %d has no pin %d", p.Layer, p.Pin), nil)
+	}
+	return rec, err
+}
+
+// Retain adds a reference to a pin.
+func Retain(tx kv.Tx, p Point) error {
+	rec, err := loadPin(tx, p)
+	if err == nil {
+		store(tx, pinKey(p), &pinRecord{rec.Refs + 1})
+	}
+	return err
+}
+
+// Release drops a reference. After the last, Collect frees what only this pin needed.
+func Release(tx kv.Tx, p Point) error {
+	rec, pinErr := loadPin(tx, p)
+	l, err := Get(tx, p.Layer)
+	if err := cmp.Or(pinErr, err); err != nil {
+		return err
+	}
+	if rec.Refs > 1 {
+		store(tx, pinKey(p), &pinRecord{rec.Refs - 1})
+		return nil
+	}
+	tx.Delete(pinKey(p))
+	tx.Set(pointKey(prefixWork, p.Layer, p.Pin), []byte{})
+	l.Released++
+	if l.Newest == p.Pin {
+		l.Newest, err = pinBefore(tx, p)
+	}
+	l.saveOrRemove(tx)
+	return err
+}
+
+// pinBefore returns the newest living pin below p, or 0.
+func pinBefore(v kv.View, p Point) (Pin, error) {
+	older, err := firstPairs(v, pinKey(Point{p.Layer, p.Pin - 1}), layerKey(prefixPin, p.Layer+1), 1)
+	if len(older) == 0 {
+		return 0, err
+	}
+	return ^pointOf(older[0].key).Pin, err
+}
+
+// saveOrRemove saves the record, and queues the removal of a layer that nobody reads any more.
+func (x *Layer) saveOrRemove(tx kv.Tx) {
+	x.save(tx)
+	if x.Retired && x.Newest == 0 {
+		tx.Set(pointKey(prefixWork, x.ID, Head), []byte{})
+	}
+}
+
+// Fork creates an empty layer over a pin, and takes over one reference to that pin.
+func Fork(tx kv.Tx, base Point, id meta.LayerID, drive Origin) error {
+	parent, err := Get(tx, base.Layer)
+	if err != nil {
+		return err
+	}
+	(&Layer{ID: id, Root: parent.Root, Base: base, Depth: parent.Depth + 1, Origin: drive}).save(tx)
+	tx.Set(forkKey(base, id), []byte{})
+	return nil
+}
+
+// Forks lists the layers whose base is id.
+func Forks(v kv.View, id meta.LayerID) (list []*Layer, err error) {
+	err = each(v, pointKey(prefixFork, id, 1), layerKey(prefixFork, id+1), func(key, _ []byte) error {
+		l, err := Get(v, meta.LayerID(lastInt(key)))
+		list = append(list, l)
+		return err
+	})
+	return list, err
+}
+
+// SetMerged makes a pin the MergeBase of its layer, and takes over one reference to it.
+func SetMerged(tx kv.Tx, p Point) error {
+	l, err := Get(tx, p.Layer)
+	if err != nil {
+		return err
+	}
+	previous := l.Merged
+	l.Merged = p.Pin
+	l.save(tx)
+	if previous == 0 {
+		return nil
+	}
+	return Release(tx, Point{l.ID, previous})
+}
+
+// Retire says that the head of a layer will not be used again. Collect removes the layer
+// after its last pin.
+func Retire(tx kv.Tx, id meta.LayerID) error {
+	l, err := Get(tx, id)
+	if err != nil {
+		return err
+	}
+	l.Retired = true
+	l.saveOrRemove(tx)
+	if l.Merged == 0 {
+		return nil
+	}
+	return Release(tx, Point{id, l.Merged})
+}

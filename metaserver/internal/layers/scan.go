@@ -1,0 +1,132 @@
+package layers
+
+import (
+	"bytes"
+
+	"agentdrive/internal/kv"
+)
+
+// A cursor's pages grow, because most scans stop after a record or two.
+const (
+	firstPage = 8
+	maxPage   = 512
+)
+
+// cursor reads the names of a level's head, or of its undo records, in order.
+type cursor struct {
+	lo, hi []byte // the keys not read yet; lo is nil at the end
+	pin    Pin    // Head for the head
+	page   []namedVersion
+	size   int
+}
+
+type namedVersion struct {
+	name []byte
+	version
+}
+
+// peek returns the next name, or nil at the end.
+func (c *cursor) peek(store kv.View) (name []byte, err error) {
+	if len(c.page) == 0 && c.lo != nil {
+		err = c.fill(store)
+	}
+	if len(c.page) > 0 {
+		name = c.page[0].name
+	}
+	return name, err
+}
+
+func (c *cursor) fill(store kv.View) error {
+	lo := c.lo
+	c.lo, c.size = nil, min(max(firstPage, 4*c.size), maxPage)
+	return store.Scan(lo, c.hi, func(key, val []byte) bool {
+		var next namedVersion
+		if c.pin == Head {
+			next = namedVersion{nameOf(key), version{true, bytes.Clone(val)}}
+		} else {
+			name, pin := splitUndoKey(key)
+			if pin < c.pin || len(c.page) > 0 && bytes.Equal(name, c.page[len(c.page)-1].name) {
+				return true
+			}
+			next = namedVersion{bytes.Clone(name), undoVersion(val)}
+		}
+		if len(c.page) == c.size {
+			c.lo = bytes.Clone(key)
+			return false
+		}
+		c.page = append(c.page, next)
+		return true
+	})
+}
+
+// take passes a name if it is the next one.
+func (c *cursor) take(name []byte) (s version, ok bool) {
+	if len(c.page) == 0 || !bytes.Equal(c.page[0].name, name) {
+		return s, false
+	}
+	s, c.page = c.page[0].version, c.page[1:]
+	return s, true
+}
+
+// cursors returns those of the level's head and undo records, for a range of another layer's keys.
+func (l level) cursors(lo, hi []byte) [2]cursor {
+	from := nameOf(lo)
+	head := cursor{lo: headKey(l.ID, from), hi: layerKey(lo[0], l.ID+1), pin: Head}
+	undo := cursor{lo: undoPrefix(l.ID, from), hi: undoPrefix(l.ID, []byte{lo[0] + 1}), pin: l.pin}
+	if bytes.HasPrefix(hi, lo[:layerEnd]) {
+		head.hi, undo.hi = headKey(l.ID, nameOf(hi)), undoPrefix(l.ID, nameOf(hi))
+	}
+	if l.pin == Head {
+		undo.lo = nil
+	}
+	return [2]cursor{head, undo}
+}
+
+// Scan implements kv.View. A versioned range ends with the layer's keys of lo's first byte
+// at the latest. Neither bound may be a key followed by a zero byte.
+func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
+	if !isVersioned(lo) || len(v.chain) == 1 && v.chain[0].pin == Head {
+		return v.Store.Scan(lo, hi, fn)
+	}
+	levels := make([][2]cursor, len(v.chain))
+	for i, l := range v.chain {
+		levels[i] = l.cursors(lo, hi)
+	}
+	key := bytes.Clone(lo[:layerEnd])
+	for {
+		name, err := lowestName(v.Store, levels)
+		if name == nil || err != nil {
+			return err
+		}
+		var visible version
+		for i := range levels {
+			own, _ := levels[i][0].take(name)
+			saved, changed := levels[i][1].take(name)
+			if changed {
+				own = saved
+			}
+			if !visible.present {
+				visible = own
+			}
+		}
+		key = append(key[:layerEnd], name[1:]...)
+		if len(visible.value) > 0 && !fn(key, visible.value) {
+			return nil
+		}
+	}
+}
+
+func lowestName(store kv.View, levels [][2]cursor) (lowest []byte, err error) {
+	for i := range levels {
+		for j := range levels[i] {
+			name, err := levels[i][j].peek(store)
+			if err != nil {
+				return nil, err
+			}
+			if name != nil && (lowest == nil || bytes.Compare(name, lowest) < 0) {
+				lowest = name
+			}
+		}
+	}
+	return lowest, nil
+}

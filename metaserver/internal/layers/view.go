@@ -1,0 +1,189 @@
+package layers
+
+import (
+	"bytes"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+)
+
+// View shows a Point as if its layer held all its records. Keys that are not versioned pass
+// through. A View is valid until a pin is added or released.
+type View struct {
+	Store kv.View
+	chain []level // the layer, then its bases
+}
+
+// level is a layer as of a pin.
+type level struct {
+	*Layer
+	pin Pin
+}
+
+// Open returns the view of a point, or nil for a plain drive.
+func Open(store kv.View, at Point) (*View, error) {
+	l, err := Find(store, at.Layer)
+	if l == nil || err != nil {
+		return nil, err
+	}
+	v := &View{store, []level{{l, at.Pin}}}
+	for range l.Depth {
+		base := l.Base
+		l, err = Get(store, base.Layer)
+		if err != nil {
+			return nil, err
+		}
+		v.chain = append(v.chain, level{l, base.Pin})
+	}
+	return v, nil
+}
+
+// Layer returns the record of the view's layer.
+func (v *View) Layer() *Layer { return v.chain[0].Layer }
+
+// Get implements kv.View.
+func (v *View) Get(key []byte) ([]byte, bool, error) {
+	if !isVersioned(key) {
+		return v.Store.Get(key)
+	}
+	val, err := resolve(v.Store, v.chain, nameOf(key))
+	return val, len(val) > 0, err
+}
+
+// resolve returns the value of a name in the first level that has it.
+func resolve(store kv.View, chain []level, name []byte) ([]byte, error) {
+	for _, l := range chain {
+		if s, err := l.own(store, name); err != nil || s.present {
+			return s.value, err
+		}
+	}
+	return nil, nil
+}
+
+// own returns the layer's own state of a name: the first undo record from the pin on, or the head.
+func (l level) own(store kv.View, name []byte) (version, error) {
+	if s, pin, err := l.undo(store, name); err != nil || pin != 0 {
+		return s, err
+	}
+	return head(store, l.ID, name)
+}
+
+func head(store kv.View, id meta.LayerID, name []byte) (version, error) {
+	val, ok, err := store.Get(headKey(id, name))
+	return version{ok, val}, err
+}
+
+// undo returns the first undo record of a name from the level's pin on. pin is 0 if there is none.
+func (l level) undo(store kv.View, name []byte) (s version, pin Pin, err error) {
+	if l.pin == Head {
+		return s, 0, nil
+	}
+	first := undoKey(l.ID, name, l.pin)
+	if l.pin == l.Newest && l.Released == 0 { // there is no later record, which saves a seek
+		val, ok, err := store.Get(first)
+		if !ok {
+			return s, 0, err
+		}
+		return undoVersion(val), l.pin, err
+	}
+	err = store.Scan(first, undoKey(l.ID, name, Head), func(key, val []byte) bool {
+		s, pin = undoVersion(val), Pin(lastInt(key))
+		return false
+	})
+	return s, pin, err
+}
+
+// Sharing says who else reads the value that the head of a layer shows for a key.
+type Sharing uint8
+
+// Kinds of Sharing.
+const (
+	Private   Sharing = iota
+	Pinned            // it is in the layer's head, and unchanged since a pin
+	Inherited         // it belongs to a base
+)
+
+// SharingOf returns the Sharing of a key that exists. A nil View is a plain drive.
+func (v *View) SharingOf(key []byte) (Sharing, error) {
+	if v == nil {
+		return Private, nil
+	}
+	if _, own, err := v.Store.Get(key); err != nil || !own {
+		return Inherited, err
+	}
+	if l := v.Layer(); l.Newest != 0 {
+		if _, pin, err := (level{l, l.Newest}).undo(v.Store, nameOf(key)); err != nil || pin == 0 {
+			return Pinned, err
+		}
+	}
+	return Private, nil
+}
+
+// Ledger is told of each value that enters (+1) or leaves (-1) the store, with the first
+// byte of its key. A value that moves to an undo record does neither.
+type Ledger func(prefix byte, value []byte, count int)
+
+func (book Ledger) add(name []byte, s version, count int) {
+	if len(s.value) > 0 {
+		book(name[0], s.value, count)
+	}
+}
+
+// Write sets a key of the head, or deletes it if val is nil. tx is the view's Store.
+func (v *View) Write(tx kv.Tx, key, val []byte, book Ledger) error {
+	next := version{val != nil, val}
+	if !isVersioned(key) {
+		put(tx, key, next)
+		return nil
+	}
+	l, name := v.Layer(), nameOf(key)
+	if val == nil {
+		inherited, err := resolve(tx, v.chain[1:], name)
+		if err != nil {
+			return err
+		}
+		next.present = len(inherited) > 0
+	}
+	old, err := head(tx, l.ID, name)
+	if err != nil || old.equal(next) {
+		return err
+	}
+	old.value = bytes.Clone(old.value)
+	put(tx, key, next)
+	book.add(name, next, +1)
+	if l.Newest == 0 {
+		book.add(name, old, -1)
+		return nil
+	}
+	saved, pin, err := level{l, l.Newest}.undo(tx, name)
+	switch {
+	case err != nil:
+		return err
+	case pin == 0:
+		putUndo(tx, l.ID, name, l.Newest, old)
+		return nil
+	case l.Released == 0 && saved.equal(next): // a temporary file leaves no trace
+		deleteUndo(tx, l.ID, name, pin)
+		book.add(name, saved, -1)
+	}
+	book.add(name, old, -1)
+	return nil
+}
+
+func put(tx kv.Tx, key []byte, s version) {
+	if s.present {
+		tx.Set(key, s.value)
+	} else {
+		tx.Delete(key)
+	}
+}
+
+func putUndo(tx kv.Tx, id meta.LayerID, name []byte, pin Pin, s version) {
+	tx.Set(undoKey(id, name, pin), s.encode())
+	tx.Set(indexKey(id, pin, name), []byte{})
+}
+
+func deleteUndo(tx kv.Tx, id meta.LayerID, name []byte, pin Pin) {
+	tx.Delete(undoKey(id, name, pin))
+	tx.Delete(indexKey(id, pin, name))
+}
