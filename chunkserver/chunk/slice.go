@@ -18,6 +18,9 @@ const SlicesOnly uint8 = 8
 type Slice struct {
 	Block    BlockID
 	Off, Len uint32
+	// Writer is the drive that wrote the block, if that is not the reader's. Every session
+	// needs a proof for such a block, which its drive has from a fork or a merge.
+	Writer uint64
 }
 
 const (
@@ -26,11 +29,12 @@ const (
 	purposeAlias = "block slice alias"
 
 	aliasPrefix = "\xffslice"
-	sliceBytes  = len(BlockID{}) + 4 + 4
+	sliceBytes  = len(BlockID{}) + 4 + 4 + 8
 )
 
 func (s Slice) encode() []byte {
-	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(s.Block[:], s.Off), s.Len)
+	b := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(s.Block[:], s.Off), s.Len)
+	return binary.BigEndian.AppendUint64(b, s.Writer)
 }
 
 // Alias returns the id of the slice, which is the same for all sessions and as hard
@@ -60,7 +64,7 @@ func (g *Grant) ProvenSlice(key *trust.Key) (Slice, bool) {
 	code, rest := g.Proof[:trust.CodeSize], g.Proof[trust.CodeSize:]
 	s := Slice{Block: mask(key, code, BlockID(rest))}
 	rest = rest[len(s.Block):]
-	s.Off, s.Len = binary.BigEndian.Uint32(rest), binary.BigEndian.Uint32(rest[4:])
+	s.Off, s.Len, s.Writer = binary.BigEndian.Uint32(rest), binary.BigEndian.Uint32(rest[4:]), binary.BigEndian.Uint64(rest[8:])
 	return s, key.Checks(purposeSlice, append(g.proven(s.Block), s.encode()...), code)
 }
 

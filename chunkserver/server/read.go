@@ -16,11 +16,11 @@ const opGet = "chunk.get"
 // read fills dst with the range that req asks for, if its grant reaches it.
 func (s *Server) read(ctx context.Context, req *chunkrpc.GetRequest, dst []byte) error {
 	g := &req.Grant
-	if g.Root == 0 {
-		return s.readBlock(ctx, req, false, dst)
-	}
 	if slice, ok := g.ProvenSlice(s.cfg.Key); ok {
 		return s.readSlice(ctx, *req, slice, dst)
+	}
+	if g.Root == 0 {
+		return s.readBlock(ctx, req, false, dst)
 	}
 	proven := g.Proves(s.cfg.Key, req.ID)
 	if proven && g.Rights&chunk.SlicesOnly != 0 {
@@ -40,6 +40,9 @@ func (s *Server) readSlice(ctx context.Context, req chunkrpc.GetRequest, slice c
 		return err
 	}
 	req.ID, req.Off = slice.Block, slice.Off+req.Off
+	if slice.Writer != 0 {
+		req.Grant.Owner.Drive = slice.Writer
+	}
 	err := s.readBlock(ctx, &req, true, dst)
 	if err == nil || alias == slice.Block {
 		return err

@@ -123,13 +123,9 @@ func (x *restorer) send(ctx context.Context, group uint32, pairs []state.Pair, d
 
 // importGroup sends a group's pairs in key order, from where the cluster stands.
 func (x *restorer) importGroup(ctx context.Context, group uint32, v kv.View) error {
-	drives, err := state.GroupDrives(v)
+	owners, err := state.BlockOwners(v)
 	if err != nil {
 		return err
-	}
-	owners := map[meta.LayerID]chunk.Owner{}
-	for _, d := range drives {
-		owners[d.Layer] = chunk.Owner{Group: group, Drive: uint64(d.ID)}
 	}
 	progress, err := x.send(ctx, group, nil, false)
 	for err == nil && !progress.Done {
@@ -144,7 +140,8 @@ func (x *restorer) importGroup(ctx context.Context, group uint32, v kv.View) err
 		g, running := errgroup.WithContext(ctx)
 		g.SetLimit(transfers)
 		for _, block := range b.blocks {
-			g.Go(func() error { return x.storeBlock(running, block, owners[block.rec.Layer]) })
+			owner := chunk.Owner{Group: group, Drive: uint64(owners[block.rec.Layer].Writer)}
+			g.Go(func() error { return x.storeBlock(running, block, owner) })
 			x.bytes += uint64(block.rec.Len)
 			x.repository.Progress(x.bytes)
 		}

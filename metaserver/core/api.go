@@ -54,11 +54,12 @@ type StreamFrame struct {
 type StreamClosed struct{ Stream StreamID }
 
 // BecameLeader starts a leader term. The term's first entry has been applied, and the
-// sessions and orphans were read from the state after that.
+// sessions, orphans and merges were read from the state after that.
 type BecameLeader struct {
 	Term     uint64
 	Sessions []state.Session
 	Orphans  []Orphan
+	Merges   []state.Merge
 }
 
 // Orphan is an inode without a name.

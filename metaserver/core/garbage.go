@@ -37,13 +37,19 @@ func (c *garbageCollector) deferAfter(op meta.Op) {
 	switch {
 	case access == meta.RemovesNames, create != nil && create.Unnamed():
 		c.deferred.orphans = true
+		c.startDelay()
 	case op.Kind() == meta.KindFallocate: // it frees its extents itself
-		return
 	case access == meta.ChangesContent, op.Kind() == meta.KindSetAttr:
-		c.deferred.extents = true
-	default:
-		return
+		c.deferExtents()
 	}
+}
+
+func (c *garbageCollector) deferExtents() {
+	c.deferred.extents = true
+	c.startDelay()
+}
+
+func (c *garbageCollector) startDelay() {
 	if c.deferred.due == 0 {
 		c.deferred.due = c.now + c.cleanupDelay()
 	}

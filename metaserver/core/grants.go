@@ -16,14 +16,14 @@ import (
 // mayGetLeases reports whether the session may be granted any lease now.
 func (se *session) mayGetLeases() bool {
 	d := se.drive
-	return se.Leases && se.reclaimed && !se.closing && se.grantBlocks == 0 &&
+	return se.Leases && se.reclaimed && !se.closing && se.grantBlocks == 0 && !d.barrier.withholds(meta.LeaseRead) &&
 		(d.reclaims.missing == 0 || d.breaks.grantBeforeReclaims)
 }
 
-// mayGetWriteLease reports whether the session's mode and the inode's contention allow a
-// write lease.
+// mayGetWriteLease reports whether the session's mode, the inode's contention and the
+// drive's barriers allow a write lease.
 func (se *session) mayGetWriteLease(ino meta.Ino) bool {
-	return se.mayWriteLocally() && !se.drive.contention.deniesWriteLease(ino)
+	return se.mayWriteLocally() && !se.drive.contention.deniesWriteLease(ino) && !se.drive.barrier.withholds(meta.LeaseWrite)
 }
 
 // isOnlyUser reports whether no other session has a lease on an inode (rule S7).

@@ -52,7 +52,17 @@ func (l *sessionLifecycle) onOpen(st *stream, f *meta.Open) {
 		l.streams.evict(st, errs.E("session.open", errs.NameTooLong, "a path or name in the request is too long", nil))
 		return
 	}
-	if !l.greet(st) {
+	if l.greet(st) {
+		l.proposeOpen(st, f)
+	}
+}
+
+func (l *sessionLifecycle) proposeOpen(st *stream, f *meta.Open) {
+	if st.closed {
+		return
+	}
+	if d := l.sessions.drives[f.Capability.Drive]; d != nil && d.barrier.isClosed() {
+		d.barrier.wait(func() { l.proposeOpen(st, f) })
 		return
 	}
 	if f.Leases {

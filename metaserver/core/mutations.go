@@ -210,7 +210,7 @@ func (mu *mutator) onMutation(st *stream, f *meta.OpFrame) {
 	item.Acked, se.ops.acked = se.ops.acked, nil
 	se.ops.inFlight[f.ID] = true
 	// A repetition changes nothing, because the state answers it with the recorded reply.
-	if !se.drive.usesLeases || se.ops.executed[f.ID] {
+	if !se.drive.usesLeases && !se.drive.barrier.isClosed() || se.ops.executed[f.ID] {
 		mu.proposals.add(proposal{item: item})
 		return
 	}
@@ -235,12 +235,19 @@ func (mu *mutator) start(m *mutation) {
 	switch {
 	case m.se.ended:
 		m.release(false)
+	case m.se.drive.barrier.isClosed():
+		m.se.drive.barrier.wait(func() { mu.start(m) })
 	case m.needsTouchSet() || m.se.confined():
 		mu.readTouchSet(m)
 	default:
 		m.touched = state.DeclaredBy(m.intent.Op)
 		mu.takeLatches(m, latchesFor(&m.touched))
 	}
+}
+
+func (mu *mutator) restart(m *mutation) {
+	m.release(false)
+	mu.start(m)
 }
 
 func (mu *mutator) takeLatches(m *mutation, specs []latchSpec) {
@@ -275,8 +282,8 @@ func (mu *mutator) onTouched(ev Touched) {
 		return // from an earlier term
 	}
 	delete(mu.awaitingTouchSet, ev.Token)
-	if m.se.ended {
-		m.release(false)
+	if m.se.ended || m.se.drive.barrier.overlapped(ev.Token) {
+		mu.restart(m)
 		return
 	}
 	if m.se.confined() && (errs.Is(ev.Err, errs.Access) || errs.Is(ev.Err, errs.Stale)) {
@@ -318,8 +325,8 @@ func (mu *mutator) refuseOutside(m *mutation) {
 // recallAndPropose runs with all latches held. It runs again after each wait, until the
 // TouchSet is current and no conflicting lease is left.
 func (mu *mutator) recallAndPropose(m *mutation) {
-	if m.se.ended {
-		m.release(false)
+	if m.se.ended || m.se.drive.barrier.isClosed() {
+		mu.restart(m)
 		return
 	}
 	if m.touchSetIsStale() {

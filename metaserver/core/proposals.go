@@ -42,11 +42,23 @@ type proposer struct {
 	*env
 	queue    []proposal           // not proposed yet
 	inFlight map[Token][]proposal // proposed, not applied yet
+	delayed  []proposal           // submitted, and waiting for recalls
 }
 
 func (p *proposer) add(item proposal) { p.queue = append(p.queue, item) }
 
 func (p *proposer) addInternal(op state.Internal) { p.add(proposal{item: state.Item{Internal: op}}) }
+
+// delay returns the function that queues a submitted operation. If the term ends before it
+// is called, the submitter is told.
+func (p *proposer) delay(token Token, op state.Internal) (propose func()) {
+	item := proposal{item: state.Item{Internal: op}, submit: token}
+	p.delayed = append(p.delayed, item)
+	return func() {
+		p.delayed = slices.DeleteFunc(p.delayed, func(x proposal) bool { return x.submit == token })
+		p.add(item)
+	}
+}
 
 // flush proposes the queued items in as few entries as possible. It calls prepare for each
 // item, in log order, just before the item is proposed.
@@ -105,13 +117,13 @@ func (p *proposer) hasClientItems() bool {
 	return slices.ContainsFunc(p.queue, fromClient)
 }
 
-// unfinished returns the items in flight and the queued ones, in log order.
+// unfinished returns the items in flight, the queued and the delayed ones, in log order.
 func (p *proposer) unfinished() []proposal {
 	var all []proposal
 	for _, token := range slices.Sorted(maps.Keys(p.inFlight)) {
 		all = append(all, p.inFlight[token]...)
 	}
-	return append(all, p.queue...)
+	return slices.Concat(all, p.queue, p.delayed)
 }
 
 // itemSize estimates the encoded size of an item. It may be too low by a few fixed-size
@@ -134,6 +146,8 @@ func itemSize(it *state.Item) int {
 		for i := range op.Blocks {
 			n += 80 + 40*len(op.Blocks[i].Moves)
 		}
+	case *state.StagePatch, *state.Prune:
+		n += len(wire.Marshal(nil, meta.FrameVersion, op))
 	case *state.ReserveBlocks:
 		n += 40 * len(op.Reservation.Blocks)
 	default:

@@ -198,9 +198,18 @@ func (rd *reader) startRead(r *request) {
 
 // execute reads the state and passes the outcome to r.onResult.
 func (rd *reader) execute(r *request) {
+	barrier := &r.se.drive.barrier
+	if barrier.isClosed() {
+		barrier.wait(func() { rd.execute(r) })
+		return
+	}
 	r.executions++
 	r.token = rd.stateReader.read(r.se.Drive, r.se.Subtree(), r.op, func(o meta.Outcome) {
-		if !r.abandoned() {
+		switch {
+		case r.abandoned():
+		case barrier.overlapped(r.token):
+			rd.execute(r)
+		default:
 			r.onResult(o)
 		}
 	})

@@ -33,7 +33,7 @@ func (r *relocator) submit(token Token, op *state.Relocate) {
 		r.emit(Submitted{token, meta.Failed(err)})
 		return
 	}
-	propose := func() { r.proposals.add(proposal{item: state.Item{Internal: op}, submit: token}) }
+	propose := r.proposals.delay(token, op)
 	writers := r.targets(op.Drive, op.Files(), meta.RecallQuery, func(l lease) bool { return l.kind == meta.LeaseWrite })
 	if len(writers) == 0 {
 		propose()

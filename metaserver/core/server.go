@@ -39,6 +39,7 @@ type components struct {
 	mutations   *mutator
 	logs        *logReceiver
 	relocations *relocator
+	barriers    *barrierKeeper
 	reclaims    *reclaimer
 	lifecycle   *sessionLifecycle
 }
@@ -67,6 +68,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	}
 	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector}
 	c.relocations = &relocator{e, c.proposals, c.sessions, c.recalls}
+	c.barriers = &barrierKeeper{e, c.proposals, c.sessions, c.collector, c.recalls}
 	c.reclaims = &reclaimer{
 		env: e, sessions: c.sessions, streams: c.streams, orphans: c.orphans, replyAcks: c.replyAcks,
 		recalls: c.recalls, locks: c.locks, checks: map[Token]*claimCheck{},
@@ -183,6 +185,9 @@ func (s *Server) becomeLeader(ev BecameLeader) {
 	s.leading, s.term = true, ev.Term
 	s.sessions.inherit(ev.Sessions)
 	s.orphans.inherit(ev.Orphans)
+	for _, m := range ev.Merges {
+		s.barriers.close(&m.BeginMerge)
+	}
 	s.collector.schedule()
 }
 
@@ -212,7 +217,7 @@ func (s *Server) onSubmit(ev Submit) {
 		s.relocations.submit(ev.Token, op)
 		return
 	}
-	s.proposals.add(proposal{item: state.Item{Internal: ev.Op}, submit: ev.Token})
+	s.barriers.submit(ev.Token, ev.Op)
 }
 
 // onFrame routes one frame from a client.
@@ -337,6 +342,20 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 	case *state.DropDrive:
 		if o.Err == nil {
 			s.lifecycle.driveDropped(op.Drive)
+		}
+	case *state.DeleteSnapshot:
+		if o.Err == nil {
+			s.lifecycle.driveDropped(op.Reader)
+		}
+	case *state.InitFork:
+		s.collector.deferExtents()
+	case *state.BeginMerge:
+		if o.Err != nil {
+			s.barriers.open(op.Drive, op.ID)
+		}
+	case *state.AdvanceMerge:
+		if o.Err == nil {
+			s.barriers.open(op.Drive, op.ID)
 		}
 	case *state.Reclaim:
 		s.collector.stepApplied(o)

@@ -21,6 +21,7 @@ type drive struct {
 	contention contention
 	downgrades downgradeTable
 	reclaims   reclaimBarrier
+	barrier    driveBarrier
 	credit     creditLedger
 	locks      fileLocks
 }
@@ -69,7 +70,7 @@ func (t *sessionTable) drive(id meta.DriveID) *drive {
 
 // forgetDriveIfUnused discards the state of a drive that has no sessions.
 func (t *sessionTable) forgetDriveIfUnused(id meta.DriveID) {
-	if d := t.drives[id]; d != nil && len(d.sessions) == 0 {
+	if d := t.drives[id]; d != nil && len(d.sessions) == 0 && !d.barrier.isActive() {
 		delete(t.drives, id)
 	}
 }

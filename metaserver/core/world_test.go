@@ -50,7 +50,11 @@ func (w *world) lead() {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	w.step(BecameLeader{Term: w.term, Sessions: list})
+	merges, err := state.Merges(w.db.View())
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.step(BecameLeader{Term: w.term, Sessions: list, Merges: merges})
 	w.run()
 }
 

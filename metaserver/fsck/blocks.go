@@ -191,9 +191,9 @@ func (g *groupChecker) reportLost(lost map[chunk.BlockID]bool) error {
 	if len(lost) == 0 {
 		return nil
 	}
-	for _, d := range g.drives {
-		findings := g.newFileFindings(d, DamagedFile)
-		err := d.Space().FilesUsing(g.view, lost, func(ino meta.Ino, bytes uint64) error {
+	for _, files := range g.trees {
+		findings := g.newFileFindings(files, DamagedFile)
+		err := files.FilesUsing(g.view, lost, func(ino meta.Ino, bytes uint64) error {
 			return findings.add(ino, fmt.Sprintf("%d bytes are in blocks without an intact copy", bytes))
 		})
 		if err := errors.Join(err, findings.flush()); err != nil {

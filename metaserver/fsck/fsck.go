@@ -64,7 +64,7 @@ type Summary struct {
 
 // Options configures a check. The functions are required, and are not called concurrently.
 type Options struct {
-	Quick  bool // check that copies exist, without reading them
+	Quick  bool // check that copies exist, without reading them, and skip the directories of snapshots
 	Repair bool
 	// AllowMassDelete lets Repair delete more than a twentieth of the stored data.
 	AllowMassDelete bool
@@ -156,25 +156,35 @@ type groupChecker struct {
 	*checker
 	id           uint32
 	view         kv.View
-	drives       []state.DriveState
+	trees        []fileTree      // of drives and snapshots
 	buckets      map[string]bool // in use
 	inconsistent bool            // the block table cannot be trusted to tell what is unused
 }
 
-func (g *groupChecker) run(ctx context.Context) (err error) {
-	if g.drives, err = state.GroupDrives(g.view); err != nil {
+// fileTree is a drive, or a snapshot with the name DRIVE@SNAPSHOT.
+type fileTree struct {
+	tree.Space
+	name string
+}
+
+func (g *groupChecker) run(ctx context.Context) error {
+	drives, err := state.GroupDrives(g.view)
+	if err != nil {
 		return err
 	}
-	g.drives = slices.DeleteFunc(g.drives, func(d state.DriveState) bool { return d.Dropped })
-	for _, d := range g.drives {
-		if err := g.checkDrive(d); err != nil {
+	for _, d := range drives {
+		if d.Dropped || d.ID.IsSnapshot() {
+			continue
+		}
+		if err := cmp.Or(g.checkDrive(d), g.checkSnapshots(ctx, d)); err != nil {
 			return fmt.Errorf("drive %s: %w", d.Name, err)
 		}
 	}
-	err = tree.CheckBlocksUsing(g.view, g.sort, func(problem string) {
+	inconsistent := func(problem string) {
 		g.inconsistent = true
 		g.report(Finding{Kind: Metadata, Detail: fmt.Sprintf("group %d: %s", g.id, problem)})
-	})
+	}
+	err = cmp.Or(state.CheckFamilies(g.view, inconsistent), tree.CheckBlocksUsing(g.view, g.sort, inconsistent))
 	if err == nil {
 		err = g.checkCopies(ctx)
 	}
@@ -217,12 +227,35 @@ func (g *groupChecker) checkDrive(d state.DriveState) error {
 		g.report(Finding{Kind: Unchecked, Drive: d.Name, Detail: fmt.Sprintf(
 			"the volume's last flushed writes are only in its write log, on chunk servers %v; see `agentdrive status`", log.Members)})
 	}
-	findings := g.newFileFindings(d, Metadata)
+	head := fileTree{d.Space(), d.Name}
+	g.trees = append(g.trees, head)
+	merge, _, err := state.MergeInto(g.view, d.ID)
+	if err != nil || merge.Committed && merge.Advanced > 0 {
+		g.report(Finding{Kind: Unchecked, Drive: d.Name, Detail: "a merge or rollback was in progress; check again"})
+		return err
+	}
+	return g.checkTree(head)
+}
+
+func (g *groupChecker) checkSnapshots(ctx context.Context, d state.DriveState) error {
+	snapshots, err := state.Snapshots(g.view, d.ID)
+	for i, s := range snapshots {
+		files := fileTree{s.Space(), d.Name + "@" + s.Name}
+		g.trees = append(g.trees, files)
+		if cmp.Or(err, ctx.Err()) == nil && !g.Quick && (i == 0 || s.At != snapshots[i-1].At) {
+			err = g.checkTree(files)
+		}
+	}
+	return cmp.Or(err, ctx.Err())
+}
+
+func (g *groupChecker) checkTree(files fileTree) error {
+	findings := g.newFileFindings(files, Metadata)
 	var failed error
-	err = d.Space().CheckUsing(g.view, g.sort, func(ino meta.Ino, problem string) {
+	err := files.CheckUsing(g.view, g.sort, func(ino meta.Ino, problem string) {
 		g.inconsistent = true
 		if ino == 0 {
-			g.report(Finding{Kind: Metadata, Drive: d.Name, Detail: problem})
+			g.report(Finding{Kind: Metadata, Drive: files.name, Detail: problem})
 		} else if failed == nil {
 			failed = findings.add(ino, problem)
 		}
@@ -234,14 +267,14 @@ func (g *groupChecker) checkDrive(d state.DriveState) error {
 // means reading all directories.
 type fileFindings struct {
 	group   *groupChecker
-	drive   state.DriveState
+	files   fileTree
 	kind    Kind
 	details map[meta.Ino][]string
 	count   uint64
 }
 
-func (g *groupChecker) newFileFindings(d state.DriveState, kind Kind) *fileFindings {
-	return &fileFindings{group: g, drive: d, kind: kind, details: map[meta.Ino][]string{}}
+func (g *groupChecker) newFileFindings(files fileTree, kind Kind) *fileFindings {
+	return &fileFindings{group: g, files: files, kind: kind, details: map[meta.Ino][]string{}}
 }
 
 func (f *fileFindings) add(ino meta.Ino, detail string) error {
@@ -257,9 +290,9 @@ func (f *fileFindings) flush() error {
 		return nil
 	}
 	defer clear(f.details)
-	return f.drive.Space().Paths(f.group.view, slices.Sorted(maps.Keys(f.details)), func(ino meta.Ino, path string) {
+	return f.files.Paths(f.group.view, slices.Sorted(maps.Keys(f.details)), func(ino meta.Ino, path string) {
 		for _, detail := range f.details[ino] {
-			f.group.report(Finding{Kind: f.kind, Drive: f.drive.Name, Path: path, Detail: detail})
+			f.group.report(Finding{Kind: f.kind, Drive: f.files.name, Path: path, Detail: detail})
 		}
 	})
 }

@@ -57,6 +57,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallWatchRecords: handle(s.watchRecords),
 	})
 	maps.Copy(admin, s.snapshotCalls())
+	maps.Copy(admin, s.familyCalls())
 	// Mounts need these, and have tokens only.
 	admin[meta.CallHello] = handle(s.hello)
 	admin[meta.CallMap] = handle(s.clusterMap)
@@ -256,6 +257,9 @@ func driveInfo(d state.Drive) meta.DriveInfo {
 }
 
 func (s *Server) findDrive(ctx context.Context, q *meta.DriveCall) (*meta.DriveInfo, error) {
+	if drive, snapshot, ok := meta.SplitSnapshot(q.Name); ok {
+		return s.findSnapshotDrive(ctx, drive, snapshot)
+	}
 	var info meta.DriveInfo
 	err := s.leading(ctx, 0, func(_ *host, v kv.View) error {
 		d, err := state.FindDrive(v, q.Name)
@@ -306,10 +310,6 @@ func decodeDrive(res any) (state.Drive, error) {
 	return state.DecodeDrive(b.Data)
 }
 
-func (s *Server) initDriveIn(ctx context.Context, d meta.DriveInfo) error {
-	return s.callGroup(ctx, d.Group, meta.CallInitDrive, &meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name}, &meta.Empty{})
-}
-
 // deleteDrive marks the drive in group 0, drops it in its group, and forgets it. If it
 // is interrupted, another deletion or background maintenance completes it. If the group
 // refuses, the mark is removed.
@@ -358,7 +358,17 @@ func (s *Server) initDrive(ctx context.Context, q *meta.GroupDriveCall) (*meta.E
 }
 
 func (s *Server) dropDrive(ctx context.Context, q *meta.GroupDriveCall) (*meta.Empty, error) {
-	return s.inGroup(ctx, q.Group, &state.DropDrive{Drive: q.Drive, Force: q.Force})
+	var drives []meta.DriveID
+	var err error
+	if q.Force { // each in an entry of its own, from which the leader learns whose sessions end
+		drives, err = s.snapshotReaders(ctx, q.Group, q.Drive)
+	}
+	for _, id := range append(drives, q.Drive) {
+		if err == nil {
+			_, err = s.inGroup(ctx, q.Group, &state.DropDrive{Drive: id, Force: q.Force})
+		}
+	}
+	return &meta.Empty{}, err
 }
 
 func (s *Server) endSession(ctx context.Context, q *meta.EndSessionCall) (*meta.Empty, error) {

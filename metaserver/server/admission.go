@@ -52,8 +52,11 @@ func (h *host) encodeAdmitted(e state.Entry) (cmd []byte, refused map[int]error)
 // addsData reports whether an item is refused when space is low. Log records never
 // are: the mount has reported success for them. Withholding credit ends them.
 func addsData(it *state.Item) bool {
-	_, create := it.Internal.(*state.CreateDrive)
-	return create || meta.Describe(it.Op).AddsData
+	switch it.Internal.(type) {
+	case *state.CreateDrive, *state.CreateFork, *state.CreateSnapshot, *state.StagePatch:
+		return true
+	}
+	return meta.Describe(it.Op).AddsData
 }
 
 // executed reports whether an item may be a retry, which must get its recorded reply.

@@ -38,6 +38,9 @@ func (s *Server) startMaintenance() {
 	for _, h := range s.hosts[1:] {
 		s.loops[h.id] = maintenance.NewLoops(s.maintenanceEnv(h))
 		h.writeLogs = s.loops[h.id].WriteLogs
+		s.whileLeading(h, func() error { return s.finishAbandonedMerges(h) })
+		s.whileLeading(h, (&scheduler{s: s, h: h}).pass)
+		s.whileLeading(h, (&pruner{s: s, h: h}).pass)
 	}
 	for _, loops := range s.loops {
 		s.background.Go(func() { loops.Run(s.ctx) })
@@ -68,6 +71,20 @@ func (s *Server) startMaintenance() {
 			}
 		}()
 	}
+}
+
+// whileLeading starts a loop that calls pass after each maintenancePause, if this server leads the group.
+func (s *Server) whileLeading(h *host, pass func() error) {
+	s.background.Go(func() {
+		for s.pause(s.ctx, maintenancePause) == nil {
+			if _, ok := h.group.IsLeading(); !ok {
+				continue
+			}
+			if err := pass(); err != nil && s.ctx.Err() == nil && !errs.Is(err, errs.NotLeader) {
+				s.cfg.Log.Warn("background maintenance failed; will retry", "group", h.id, "err", err)
+			}
+		}
+	})
 }
 
 // pause waits, or tells that ctx ended.

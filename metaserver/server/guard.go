@@ -153,7 +153,7 @@ func asError(err error) *errs.Error {
 const maxLabels = 64 << 10
 
 // revoke refuses tokens from now on, then ends the sessions that have them: in
-// this order none can open in between.
+// this order none can open in between. It covers the drive's snapshots too.
 func (s *Server) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.RevokeReply, error) {
 	size := 0
 	for name, value := range q.Tokens.Labels {
@@ -179,7 +179,17 @@ func (s *Server) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.RevokeRe
 		return nil, err
 	}
 	_ = s.hosts[q.Group].awaitRecovery(q.Drive) // if it takes longer, the next session waits for it
-	return &meta.RevokeReply{Sessions: len(list)}, nil
+	reply := &meta.RevokeReply{Sessions: len(list)}
+	readers, err := s.snapshotReaders(ctx, q.Group, q.Drive)
+	for _, id := range readers {
+		more, err := s.revoke(ctx, &meta.RevokeCall{Group: q.Group, Drive: id, Tokens: q.Tokens, Until: q.Until})
+		if err == nil {
+			reply.Sessions += more.Sessions
+		} else if !errs.Is(err, errs.NotExist) {
+			return nil, err
+		}
+	}
+	return reply, err
 }
 
 // endOutlived ends the sessions whose token has expired.

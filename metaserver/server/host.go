@@ -36,6 +36,7 @@ type host struct {
 	epochs maintenance.EpochTracker
 
 	histories histories
+	merging   sync.Map               // the ids of the merges that this process is running
 	writeLogs *maintenance.WriteLogs // nil in group 0
 
 	upgraded atomic.Bool // the group is at meta.MaxClusterVersion
@@ -410,6 +411,9 @@ func (h *host) watchLeadership() {
 		var err error
 		if ev.Sessions, err = h.sessions(); err == nil {
 			ev.Orphans, err = h.knownOrphans()
+		}
+		if err == nil {
+			ev.Merges, err = h.merges()
 		}
 		if err != nil {
 			h.stopIfUnreadable(err)

@@ -17,21 +17,23 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// proveBlocks lets a session that is bound to a subtree read the extents in a result.
+// proveBlocks lets a session read the extents in a result that its grant does not reach: all if
+// it is bound to a subtree, and otherwise those in blocks that a related drive wrote.
 func (h *host) proveBlocks(v kv.View, ef core.Read, res meta.Result) error {
 	maps := mapsOf(res)
-	if ef.Subtree == 0 || len(maps) == 0 {
-		return nil
+	writers, err := state.ForeignBlocks(v, ef.Drive, maps)
+	if err != nil || len(maps) == 0 || ef.Subtree == 0 && len(writers) == 0 {
+		return err
 	}
 	confined, err := state.BlocksConfined(v)
 	if err != nil {
 		return err
 	}
 	g := chunk.Grant{Owner: chunk.Owner{Group: h.id, Drive: uint64(ef.Drive)}, Root: uint64(ef.Subtree)}
-	if confined {
+	if confined || len(writers) > 0 {
 		all := slicesOf(maps)
 		for _, m := range maps {
-			h.guard.sliceMap(&g, m, all)
+			h.guard.sliceMap(&g, m, all, writers)
 		}
 		return nil
 	}
@@ -87,7 +89,7 @@ func slicesOf(maps []*meta.MapResult) []chunk.Slice {
 
 // sliceMap replaces the blocks of m by the slices in all that hold its extents. A slice
 // that is a whole block keeps its id, and so shares caches with mounts of the whole drive.
-func (g *guard) sliceMap(subtree *chunk.Grant, m *meta.MapResult, all []chunk.Slice) {
+func (g *guard) sliceMap(subtree *chunk.Grant, m *meta.MapResult, all []chunk.Slice, writers map[chunk.BlockID]meta.DriveID) {
 	blocks := make(map[chunk.BlockID]meta.BlockRef, len(m.Blocks))
 	for _, b := range m.Blocks {
 		blocks[b.ID] = b
@@ -101,12 +103,19 @@ func (g *guard) sliceMap(subtree *chunk.Grant, m *meta.MapResult, all []chunk.Sl
 		}
 		start := chunk.Slice{Block: e.Block, Off: e.BlockOff}
 		s := all[sort.Search(len(all), func(j int) bool { return compareSlices(all[j], start) > 0 })-1]
+		s.Writer = uint64(writers[s.Block])
+		needsProof := subtree.Root != 0 || s.Writer != 0
+		if !needsProof {
+			s.Off, s.Len = 0, blocks[s.Block].Len
+		}
 		if _, listed := ids[s]; !listed {
 			ref := blocks[s.Block]
 			if s.Len != ref.Len {
 				ref.ID, ref.Len = s.Alias(g.key), s.Len
 			}
-			ref.Proof = subtree.ProveSlice(g.key, s)
+			if needsProof {
+				ref.Proof = subtree.ProveSlice(g.key, s)
+			}
 			ids[s], m.Blocks = ref.ID, append(m.Blocks, ref)
 		}
 		e.Block, e.BlockOff = ids[s], e.BlockOff-s.Off

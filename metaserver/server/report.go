@@ -19,7 +19,7 @@ const pageBytes = 1 << 20
 
 // firstPage returns the items that fit in pageBytes, at least one, and whether
 // others follow.
-func firstPage[T meta.DriveInfo | meta.DriveUse | meta.SessionInfo](items []T) (page []T, more bool, err error) {
+func firstPage[T meta.DriveInfo | meta.DriveUse | meta.SessionInfo | meta.PathChange](items []T) (page []T, more bool, err error) {
 	size := 0
 	for i := range items {
 		b, err := json.Marshal(items[i])

@@ -114,6 +114,7 @@ type Server struct {
 	peers      *peers
 	reserve    *disk.Reserve
 	holds      holds
+	diffs      pagedDiffs
 	chunks     *members.Registry
 	ctx        context.Context
 	stop       context.CancelFunc

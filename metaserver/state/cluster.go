@@ -275,6 +275,9 @@ func (m *Machine) applyCluster(tx kv.Tx, now int64, op Internal) (meta.Result, e
 			return nil, errs.E("drive.remove", errs.Busy, fmt.Sprintf("drive %q is not being deleted", d.Name), nil)
 		}
 		tx.Delete(keyDriveName(d.Name))
+		if m.version >= meta.ClusterV3 {
+			tx.Delete(keyOrigin(d.Name))
+		}
 		return &meta.EmptyResult{}, nil
 	case *PutRecord:
 		return putRecord(tx, op)

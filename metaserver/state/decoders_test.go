@@ -71,6 +71,18 @@ func FuzzDecoders(f *testing.F) {
 		new(WriteLog),
 		new(ReplayWriteLog),
 		new(Swept),
+		new(Snapshot),
+		new(Merge),
+		new(CreateSnapshot),
+		new(DeleteSnapshot),
+		new(SetSchedule),
+		new(CreateFork),
+		new(InitFork),
+		new(Prune),
+		new(FlushDrive),
+		new(BeginMerge),
+		new(StagePatch),
+		new(AdvanceMerge),
 		new(UnpinOrphans),
 	)
 }

@@ -106,6 +106,7 @@ func writeAndApply(t *testing.T) string {
 		w.entry()
 	}
 	w.recoverWriteLog()
+	w.forkAndRollBack()
 	w.requireAllKinds()
 	if w.done < w.ops/10 {
 		t.Errorf("only %d of %d operations did anything", w.done, w.ops)
@@ -327,4 +328,30 @@ func (w *writer) orphans(d meta.DriveID) (list []OrphanPins) {
 		return err
 	})
 	return list
+}
+
+// forkAndRollBack undoes random entries in a drive that has a fork.
+func (w *writer) forkAndRollBack() {
+	w.open()
+	from := meta.Version{Drive: w.drives[w.session().Session], Snapshot: "s"}
+	w.apply(&SetSchedule{from.Drive, meta.Schedule{Every: 1e9, Keep: 1}})
+	w.apply(&FlushDrive{from.Drive})
+	w.apply(&CreateSnapshot{Drive: from.Drive, Name: from.Snapshot})
+	w.apply(&CreateFork{Name: "fork", Group: 1, From: from})
+	w.apply(&InitFork{Drive: 100, Name: "fork", From: from})
+	for range 20 {
+		w.entry()
+	}
+	w.apply(&BeginMerge{Drive: from.Drive, ID: 1, From: from})
+	w.view(func(v kv.View) error {
+		m, _, err := MergeInto(v, from.Drive)
+		if err == nil {
+			_, err = m.Stage(v, "", 1, func(page *StagePatch) error { w.apply(page); return nil })
+		}
+		return err
+	})
+	w.apply(&AdvanceMerge{from.Drive, 1})
+	w.apply(&DeleteSnapshot{Drive: from.Drive, Name: from.Snapshot, Reader: meta.SnapshotDrive(1, 1)})
+	w.apply(&Prune{Layer: 1})
+	w.apply(&Reclaim{Budget: 100})
 }

@@ -191,6 +191,16 @@ const (
 	kindStartRun       uint8 = 184
 	kindWriteLog       uint8 = 185
 	kindReplayWriteLog uint8 = 186
+	kindCreateSnapshot uint8 = 190
+	kindDeleteSnapshot uint8 = 191
+	kindSetSchedule    uint8 = 192
+	kindCreateFork     uint8 = 193
+	kindInitFork       uint8 = 194
+	kindPrune          uint8 = 195
+	kindFlushDrive     uint8 = 196
+	kindBeginMerge     uint8 = 197
+	kindStagePatch     uint8 = 198
+	kindAdvanceMerge   uint8 = 199
 )
 
 func newInternal(k uint8) Internal {
@@ -284,7 +294,7 @@ func newInternal(k uint8) Internal {
 	case kindRemoveRecord:
 		return new(RemoveRecord)
 	}
-	return nil
+	return newFamilyOp(k)
 }
 
 func wireInternal(c *wire.Coder, p *Internal) {

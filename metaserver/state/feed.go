@@ -180,6 +180,22 @@ func eventOf(op meta.Op, res meta.Result) (e feedEvent, ok bool) {
 	return e, false
 }
 
+// interruptFeed tells the readers of a drive's feed that they have missed changes.
+func interruptFeed(tx kv.Tx, d *DriveState) error {
+	var f feedState
+	ok, err := load(tx, keyFeedState(d.ID), &f)
+	if err != nil || !ok {
+		return err
+	}
+	f.Last++
+	f.Floor = f.Last
+	if f.Last > f.Keep {
+		tx.Delete(keyFeed(d.ID, f.Last-f.Keep))
+	}
+	store(tx, keyFeedState(d.ID), &f)
+	return nil
+}
+
 // dropFeed forgets the feed of a drive that goes.
 func dropFeed(tx kv.Tx, d *DriveState) error {
 	d.Feed = false

@@ -11,8 +11,8 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// Key spaces of this package; metaserver/tree has the others of the same
-// store (its keys.go lists all).
+// Key spaces of this package; the packages tree and layers have the others
+// of the same store.
 const (
 	spaceSession      = 'S'             // S session            -> Session
 	spaceNonce        = 'n'             // n nonce              -> session number
@@ -28,6 +28,11 @@ const (
 	spaceTiers        = 'y'             // y drive              -> SetTiers
 	spaceClaim        = 'o'             // o bucket             -> ClaimBucket
 	spaceWriteLog     = 'w'             // w drive session      -> WriteLog
+	spaceSnapshot     = 's'             // s drive name         -> Snapshot
+	spaceSchedule     = 'l'             // l drive              -> SetSchedule
+	spaceMerge        = 'm'             // m drive              -> Merge
+	spacePatch        = 'q'             // q drive page         -> StagePatch
+	spaceOrigin       = 'a'             // a name               -> CreateFork (group 0)
 	spaceCounter      = 'k'             // k name               -> number
 	spaceServer       = 'M'             // M server             -> Server (group 0)
 	spaceServerState  = 'x'             // x role server        -> SetServerState (group 0)

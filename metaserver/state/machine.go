@@ -98,6 +98,8 @@ func outcome(res meta.Result, err error) meta.Outcome {
 
 func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (meta.Result, error) {
 	switch op := op.(type) {
+	case familyOp:
+		return &meta.EmptyResult{}, op.apply(m, tx, st)
 	case *OpenSession:
 		return m.openSession(tx, st, pos, op)
 	case *CloseSession:
@@ -192,7 +194,7 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (
 type DriveState struct {
 	ID      meta.DriveID
 	Name    string
-	Layer   meta.LayerID // writable top layer
+	Layer   meta.LayerID // for its whole life
 	Dropped bool         // being reclaimed
 	// The quota: what the drive may take, by the sums of StatFS; 0 = no limit.
 	MaxBytes, MaxFiles uint64
@@ -275,6 +277,12 @@ func (m *Machine) dropDrive(tx kv.Tx, st tree.Stamp, op *DropDrive) error {
 		return errs.E("drive.delete", errs.Busy, fmt.Sprintf("drive %q is mounted %d times", d.Name, len(open)), nil).
 			WithHint("unmount it first, or use --force to end its mounts")
 	}
+	if err := checkNotInMerge(tx, d.ID); err != nil {
+		return err
+	}
+	if err := m.dropSnapshots(tx, st, &d); err != nil {
+		return err
+	}
 	for _, s := range open {
 		if err := m.closeSession(tx, st, s); err != nil {
 			return err
@@ -289,7 +297,7 @@ func (m *Machine) dropDrive(tx kv.Tx, st tree.Stamp, op *DropDrive) error {
 	if err := dropFeed(tx, &d); err != nil {
 		return err
 	}
-	if err := dropTiers(tx, d.ID); err != nil {
+	if err := dropTiers(tx, &d); err != nil {
 		return err
 	}
 	if err := wipe(tx, keyWriteLogs(d.ID)); err != nil {
@@ -353,29 +361,6 @@ func (m *Machine) unpinOrphans(tx kv.Tx, st tree.Stamp, op *UnpinOrphans) error 
 		return err
 	}
 	return d.Space().UnpinOrphans(tx, st, s.ID, op.Inos)
-}
-
-// reclaim works off the queues of this group's drives in order of their ids.
-func (m *Machine) reclaim(tx kv.Tx, st tree.Stamp, op *Reclaim) (meta.Result, error) {
-	drives, err := GroupDrives(tx)
-	if err != nil {
-		return nil, err
-	}
-	for i := range drives {
-		d := &drives[i]
-		done, err := d.Space().ReclaimStep(tx, st, int(op.Budget))
-		if err != nil {
-			return nil, err
-		}
-		if !done {
-			return &meta.BytesResult{Data: []byte{0}}, nil
-		}
-		if d.Dropped {
-			tx.Delete(keyDrive(d.ID))
-			return &meta.BytesResult{Data: []byte{0}}, nil
-		}
-	}
-	return &meta.BytesResult{Data: []byte{1}}, nil
 }
 
 // Read executes a read operation on behalf of a session's drive.

@@ -33,6 +33,9 @@ func (x *SetQuota) Wire(c *wire.Coder) {
 
 func setQuota(tx kv.Tx, op *SetQuota) error {
 	d, err := LoadDrive(tx, op.Drive)
+	if err == nil && d.ID.IsSnapshot() {
+		err = errReadOnlySnapshot(&d)
+	}
 	if err != nil {
 		return err
 	}

@@ -48,6 +48,9 @@ func (x *Relocate) Files() []meta.Ino {
 
 func (m *Machine) relocate(tx kv.Tx, st tree.Stamp, op *Relocate) error {
 	d, err := LoadDrive(tx, op.Drive)
+	if err == nil {
+		err = checkNoMergeInFamily(tx, d.Layer)
+	}
 	if err != nil {
 		return err
 	}

@@ -32,11 +32,15 @@ func (*Import) internalKind() uint8 { return kindImport }
 // Wire codes the fields in order.
 func (x *Import) Wire(c *wire.Coder) {
 	c.String(&x.Backup)
-	wire.List(c, &x.Pairs, func(c *wire.Coder, p *Pair) {
+	wirePairs(c, &x.Pairs)
+	c.Bool(&x.Done)
+}
+
+func wirePairs(c *wire.Coder, pairs *[]Pair) {
+	wire.List(c, pairs, func(c *wire.Coder, p *Pair) {
 		c.Bytes(&p.Key)
 		c.Bytes(&p.Value)
 	})
-	c.Bool(&x.Done)
 }
 
 // RestoreProgress says how far a backup has been imported into a group.
@@ -108,16 +112,22 @@ func (m *Machine) importPairs(tx kv.Tx, op *Import) error {
 // Restorable reports whether a key holds users' data, which a restore copies.
 // The other keys describe the old cluster's servers, sessions and pending work.
 func Restorable(group uint32, key []byte) bool {
-	prefixes := [][]byte{prefix(spaceDrive), prefix(spaceFeed), prefix(spaceFeedState), prefix(spaceRevoked), prefix(spaceRevokedEnd), keyLastLayer()}
+	prefixes := [][]byte{
+		prefix(spaceDrive), prefix(spaceFeed), prefix(spaceFeedState), prefix(spaceRevoked), prefix(spaceRevokedEnd), keyLastLayer(),
+		prefix(spaceSnapshot), prefix(spaceSchedule), keyLastSnapshot(),
+	}
 	if group == 0 {
-		prefixes = [][]byte{prefix(spaceDriveName), prefix(spaceRecord), prefix(spaceRecordChange), keyLastDrive(), keyRecordRevision(), keyRecordForgot()}
+		prefixes = [][]byte{
+			prefix(spaceDriveName), prefix(spaceOrigin), prefix(spaceRecord), prefix(spaceRecordChange),
+			keyLastDrive(), keyRecordRevision(), keyRecordForgot(),
+		}
 	} else if tree.Restorable(key) {
 		return true
 	}
 	return slices.ContainsFunc(prefixes, func(p []byte) bool { return bytes.HasPrefix(key, p) })
 }
 
-// Quiesce takes one bounded step towards a drive group without sessions,
+// Quiesce takes one bounded step towards a drive group without merges, sessions,
 // orphans, queued deletions or drives that are not named. It works on a private
 // copy of the state; repeat it until it is done.
 func Quiesce(tx kv.Tx, st tree.Stamp, named map[meta.DriveID]bool) (done bool, err error) {
@@ -125,10 +135,18 @@ func Quiesce(tx kv.Tx, st tree.Stamp, named map[meta.DriveID]bool) (done bool, e
 	version, err := ClusterVersion(tx)
 	sessions, sessionsErr := Sessions(tx)
 	drives, drivesErr := GroupDrives(tx)
-	if err := cmp.Or(err, sessionsErr, drivesErr); err != nil {
+	merges, mergesErr := Merges(tx)
+	if err := cmp.Or(err, sessionsErr, drivesErr, mergesErr); err != nil {
 		return false, err
 	}
 	m := &Machine{version: version}
+	if len(merges) > 0 {
+		err := (&AdvanceMerge{merges[0].Drive, merges[0].ID}).apply(m, tx, st)
+		if errs.Is(err, errs.Again) {
+			return false, nil
+		}
+		return false, err
+	}
 	for _, s := range sessions {
 		if err := m.closeSession(tx, st, s.ID); err != nil {
 			return false, err
@@ -138,7 +156,7 @@ func Quiesce(tx kv.Tx, st tree.Stamp, named map[meta.DriveID]bool) (done bool, e
 		if d.Dropped {
 			continue
 		}
-		if !named[d.ID] {
+		if !named[d.ID] && !d.ID.IsSnapshot() {
 			return false, m.dropDrive(tx, st, &DropDrive{Drive: d.ID})
 		}
 		orphans, err := d.Space().Unresolved(tx, tree.Orphan{}, budget)

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 
@@ -105,6 +106,9 @@ func (m *Machine) openSession(tx kv.Tx, st tree.Stamp, pos int, op *OpenSession)
 	}
 	if d.Dropped {
 		return nil, errs.E("session.open", errs.NotExist, fmt.Sprintf("drive %q was deleted", d.Name), nil)
+	}
+	if d.ID.IsSnapshot() && capa.Mode != meta.ReadOnly {
+		return nil, errReadOnlySnapshot(&d)
 	}
 	if capa.Facts.Expires != 0 && capa.Facts.Expires*1e9 < st.Now {
 		return nil, errs.E("session.open", errs.Refused, "the capability has expired", nil)
@@ -361,6 +365,9 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 	d, err := LoadDrive(tx, s.Drive)
 	if err != nil {
 		return nil, err
+	}
+	if _, merging, err := tx.Get(keyMerge(d.ID)); err != nil || merging {
+		return nil, cmp.Or[error](err, errs.E("session.op", errs.Again, mergeInProgress, nil))
 	}
 	if subtree := s.Subtree(); subtree != 0 {
 		if err := d.checkWithin(tx, subtree, op); err != nil {

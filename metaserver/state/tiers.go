@@ -1,9 +1,14 @@
 package state
 
 import (
+	"cmp"
+	"maps"
+	"slices"
+
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -54,18 +59,56 @@ func keyTiers(d meta.DriveID) []byte { return key64(spaceTiers, uint64(d)) }
 
 func setTiers(tx kv.Tx, op *SetTiers) error {
 	d, err := LoadDrive(tx, op.Drive)
+	if err == nil && d.ID.IsSnapshot() {
+		err = errReadOnlySnapshot(&d)
+	}
 	if err == nil && !d.Dropped {
 		store(tx, keyTiers(d.ID), op)
 	}
 	return err
 }
 
-func dropTiers(tx kv.Tx, d meta.DriveID) error {
-	_, ok, err := tx.Get(keyTiers(d))
+func copyTiers(tx kv.Tx, from, to meta.DriveID) error {
+	var rec SetTiers
+	ok, err := load(tx, keyTiers(from), &rec)
 	if ok {
-		tx.Delete(keyTiers(d))
+		store(tx, keyTiers(to), &SetTiers{to, rec.Policy})
 	}
 	return err
+}
+
+// dropTiers deletes the policy of a deleted drive. That of a layered one stays for the blocks
+// that relatives may keep, until a later call finds its layer gone.
+func dropTiers(tx kv.Tx, d *DriveState) error {
+	_, ok, getErr := tx.Get(keyTiers(d.ID))
+	l, err := layers.Find(tx, d.Layer)
+	if err := cmp.Or(getErr, err); err != nil || !ok {
+		return err
+	}
+	if l == nil {
+		tx.Delete(keyTiers(d.ID))
+		return nil
+	}
+	unused, policiesErr := tierPolicies(tx)
+	owners, err := BlockOwners(tx)
+	if err := cmp.Or(policiesErr, err); err != nil {
+		return err
+	}
+	for _, o := range owners { // the order does not matter
+		delete(unused, o.Writer)
+	}
+	for _, id := range slices.Sorted(maps.Keys(unused)) {
+		tx.Delete(keyTiers(id))
+	}
+	return nil
+}
+
+func tierPolicies(v kv.View) (map[meta.DriveID]meta.TierPolicy, error) {
+	policies := map[meta.DriveID]meta.TierPolicy{}
+	return policies, scanRecords(v, prefix(spaceTiers), func(r *SetTiers) bool {
+		policies[r.Drive] = r.Policy
+		return true
+	})
 }
 
 // TieredDrive is a drive that has, or has had, a tier policy.
@@ -74,20 +117,23 @@ type TieredDrive struct {
 	Policy meta.TierPolicy
 }
 
-// TieredDrives returns such drives of this group by the layer that owns their blocks.
+// TieredDrives returns such drives of this group by the layer that owns their blocks. The blocks
+// of a deleted drive count for their BlockOwner.Keeper, and follow its policy if it has one.
 func TieredDrives(v kv.View) (map[meta.LayerID]TieredDrive, error) {
-	var records []SetTiers
-	err := scanRecords(v, prefix(spaceTiers), func(r *SetTiers) bool {
-		records = append(records, *r)
-		return true
-	})
 	drives := map[meta.LayerID]TieredDrive{}
-	for _, r := range records {
-		d, err := LoadDrive(v, r.Drive)
-		if err != nil {
-			return nil, err
+	policies, err := tierPolicies(v)
+	if err != nil || len(policies) == 0 {
+		return drives, err
+	}
+	owners, err := BlockOwners(v)
+	for layer, o := range owners { // the order does not matter
+		policy, ok := policies[o.Keeper.ID]
+		if !ok {
+			policy, ok = policies[o.Writer]
 		}
-		drives[d.Layer] = TieredDrive{d, r.Policy}
+		if ok && o.Keeper.ID != 0 {
+			drives[layer] = TieredDrive{o.Keeper, policy}
+		}
 	}
 	return drives, err
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/rules"
 )
@@ -19,6 +20,7 @@ func (s Space) Check(v kv.View, report func(problem string)) error {
 // CheckUsing is Check in constant memory, apart from what sort needs. A problem's
 // inode is 0 if it concerns none.
 func (s Space) CheckUsing(v kv.View, sort Sort, report func(ino meta.Ino, problem string)) error {
+	v = s.view(v)
 	c := &checker{Space: s, v: v, report: report, reachable: map[meta.Ino]bool{}}
 	err := sort.join(func(add func([]byte)) error {
 		return cmp.Or(c.entries(add), c.parents(add), c.orphans(add), c.xattrs(add))
@@ -132,6 +134,9 @@ func (c *checker) orphans(add func([]byte)) error {
 		}
 		ino := meta.Ino(keyInt(k, 1))
 		add(key(0, uint64(ino), refOrphan))
+		if sharing, err := layered(c.v).SharingOf(k); err != nil || c.Pin != 0 || sharing == layers.Inherited {
+			return err // it belongs to sessions of another time or drive
+		}
 		if o.Resolved != (len(o.Pins) > 0) {
 			c.problem(ino, "orphan %d: resolved %v with %d pins", ino, o.Resolved, len(o.Pins))
 		}

@@ -8,6 +8,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )
 
@@ -93,7 +94,7 @@ func (c *checker) extent(o *owner, e *extent) error {
 		if err != nil {
 			return err
 		}
-		if !ok || rec.State != BlockLive || rec.Layer != c.Layer || uint64(e.BlockOff)+uint64(e.Len) > uint64(rec.Len) {
+		if !ok || rec.State != BlockLive || !c.inFamily(rec.Layer) || uint64(e.BlockOff)+uint64(e.Len) > uint64(rec.Len) {
 			c.problem(o.ino, "inode %d: extent %d+%d is not within a live block of this drive", o.ino, e.Off, e.Len)
 		}
 	}
@@ -107,6 +108,16 @@ func (c *checker) extent(o *owner, e *extent) error {
 	}
 	o.end = e.end()
 	return nil
+}
+
+func (c *checker) inFamily(id meta.LayerID) bool {
+	own := layered(c.v)
+	if id == c.Layer || own == nil {
+		return id == c.Layer
+	}
+	other, err := layers.Find(c.v, id)
+	c.failed = cmp.Or(c.failed, err)
+	return other != nil && other.Root == own.Layer().Root
 }
 
 // totals checks an owner, if there is one, after all of its extents.
@@ -140,7 +151,7 @@ func blockRef(id chunk.BlockID, prefix byte, value uint32) []byte {
 }
 
 func (c blockChecker) references(add func([]byte)) error {
-	err := scanPrefix(c.v, []byte{prefixExtent}, func(k, val []byte) error {
+	err := layers.EachValue(c.v, prefixExtent, func(k, val []byte) error {
 		e, err := decodeExtent(k, val)
 		if err == nil && e.Kind == meta.ExtentBlock {
 			add(blockRef(e.Block, prefixExtent, e.Len))

@@ -6,6 +6,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )
 
@@ -49,6 +50,7 @@ type Plan struct {
 // PlanCompaction judges the first window that has data in [from, to), by the
 // policy for its number. errs.Again: the file has a trim pending.
 func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf func(window uint64) Policy) (Plan, error) {
+	v = s.view(v)
 	p := Plan{Ino: ino, Next: meta.MaxSize, Blocks: map[chunk.BlockID]BlockRec{}}
 	n, err := s.inode(v, ino)
 	switch {
@@ -73,7 +75,15 @@ func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf
 	}
 	var own []extent
 	var total, inline, mergeable uint64
+	shared := map[uint64]bool{} // by offset. Merging these would only add bytes.
 	for _, e := range found {
+		sharing, err := layered(v).SharingOf(s.extentKey(n.Content, e.end()-1))
+		if err != nil {
+			return p, err
+		}
+		if sharing == layers.Inherited {
+			continue
+		}
 		if e.Kind == meta.ExtentBlock {
 			rec, ok := p.Blocks[e.Block]
 			if !ok {
@@ -82,15 +92,16 @@ func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf
 				}
 				p.Blocks[e.Block] = rec
 			}
-			if rec.Layer != s.Layer {
-				continue // another layer keeps the block, so a copy would only add bytes
+		}
+		if rec := p.Blocks[e.Block]; sharing == layers.Pinned || rec.Live > uint64(rec.Len) {
+			shared[e.Off] = true
+		} else {
+			total += uint64(e.Len)
+			if last := len(own) - 1; last >= 0 && own[last].end() == e.Off && !shared[own[last].Off] {
+				mergeable++
 			}
 		}
-		if len(own) > 0 && own[len(own)-1].end() == e.Off {
-			mergeable++
-		}
 		own = append(own, e)
-		total += uint64(e.Len)
 		inline += uint64(len(e.Inline))
 	}
 	policy := policyOf(window)
@@ -103,7 +114,7 @@ func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf
 		if e.Kind == meta.ExtentBlock {
 			worthwhile = rec.Live*100 < uint64(rec.Len)*policy.LivePercent
 		}
-		if merge || worthwhile {
+		if merge && !shared[e.Off] || worthwhile {
 			p.Extents = append(p.Extents, e.Extent)
 		}
 	}
@@ -111,7 +122,7 @@ func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf
 }
 
 // FilesWithData looks at up to limit inodes, beginning with from, and lists those
-// that have extents. next is where to continue, or 0 at the end.
+// that have extents. next is where to continue, or 0 at the end. It skips inodes that a fork inherits.
 func (s Space) FilesWithData(v kv.View, from meta.Ino, limit int) (files []meta.Ino, next meta.Ino, err error) {
 	var failed error
 	err = v.Scan(s.inodeKey(from), keysEnd(key(prefixInode, uint64(s.Layer))), func(k, val []byte) bool {
@@ -119,6 +130,9 @@ func (s Space) FilesWithData(v kv.View, from meta.Ino, limit int) (files []meta.
 		if limit--; limit < 0 {
 			next = ino
 			return false
+		}
+		if len(val) == 0 { // a tombstone
+			return true
 		}
 		var n inode
 		failed = decode(k, val, &n)

@@ -4,6 +4,7 @@ import (
 	"math"
 	"slices"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
@@ -19,11 +20,21 @@ type change struct {
 // above from, as long as want says true. limit bounds how many it takes; more
 // reports that the bound ended it.
 func (s Space) collect(v kv.View, n *inode, from uint64, limit int, want func(*extent) bool) (list []extent, more bool, err error) {
+	return s.collectUpTo(v, n, from, meta.MaxSize, limit, want)
+}
+
+// collectUpTo is collect for a caller that needs no extent which starts above to. In a fork,
+// the next one may lie behind any number of tombstones.
+func (s Space) collectUpTo(v kv.View, n *inode, from, to uint64, limit int, want func(*extent) bool) (list []extent, more bool, err error) {
 	if n.Content == 0 {
 		return nil, false, nil
 	}
+	end := key(prefixExtent, uint64(s.Layer), n.Content+1)
+	if to < meta.MaxSize && layered(v) != nil {
+		end = s.extentKey(n.Content, to+chunk.MaxBlock)
+	}
 	var failed error
-	err = v.Scan(s.extentKey(n.Content, from), key(prefixExtent, uint64(s.Layer), n.Content+1), func(k, val []byte) bool {
+	err = v.Scan(s.extentKey(n.Content, from), end, func(k, val []byte) bool {
 		var e extent
 		if e, failed = decodeExtent(k, val); failed != nil || !want(&e) {
 			return false
@@ -68,25 +79,22 @@ func (e *extent) part(lo, hi uint64) extent {
 // execute writes a change of n's extents and books blocks and bytes. Dead
 // extents were counted in Bytes while they waited, so every dropped byte is
 // subtracted.
-func (u *unit) execute(n *node, ch change, fresh []newBlock) error {
-	var deltas []delta
+func (u *unit) execute(n *node, ch change, fresh []newBlock) {
+	u.fresh = append(u.fresh, fresh...)
 	var add, sub uint64
 	for i := range ch.put {
 		e := &ch.put[i]
 		add += uint64(e.Len)
 		if e.Kind == meta.ExtentBlock {
-			deltas = append(deltas, delta{e.Block, int64(e.Len)})
+			u.deltas = append(u.deltas, delta{e.Block, int64(e.Len)})
 		}
 	}
 	for i := range ch.drop {
 		e := &ch.drop[i]
 		sub += uint64(e.Len)
 		if e.Kind == meta.ExtentBlock {
-			deltas = append(deltas, delta{e.Block, -int64(e.Len)})
+			u.deltas = append(u.deltas, delta{e.Block, -int64(e.Len)})
 		}
-	}
-	if err := u.bookBlocks(fresh, deltas); err != nil {
-		return err
 	}
 	for i := range ch.drop {
 		u.del(u.extentKey(n.Content, ch.drop[i].end()-1))
@@ -96,7 +104,6 @@ func (u *unit) execute(n *node, ch change, fresh []newBlock) error {
 	}
 	n.Extents += uint64(len(ch.put)) - uint64(len(ch.drop))
 	u.resize(n, add, sub)
-	return nil
 }
 
 // dropDirectly is the largest number of extents that an operation which ends a
@@ -111,9 +118,7 @@ func (u *unit) dropContent(n *node) error {
 		if err != nil {
 			return err
 		}
-		if err := u.execute(n, change{drop: all}, nil); err != nil {
-			return err
-		}
+		u.execute(n, change{drop: all}, nil)
 	} else {
 		u.enqueueGC(gcContent, n.Content, gcTask{})
 		u.resize(n, 0, n.Bytes)
@@ -150,7 +155,8 @@ func (u *unit) cutTail(n *node, size, version uint64) error {
 				ch.put = append(ch.put, tail[i].without(size, meta.MaxSize)...)
 			}
 		}
-		return u.execute(n, ch, nil)
+		u.execute(n, ch, nil)
+		return nil
 	}
 	if tail, err = u.straddler(n, size); err != nil {
 		return err
@@ -162,7 +168,8 @@ func (u *unit) cutTail(n *node, size, version uint64) error {
 		ch.drop = append(ch.drop, tail[i])
 		ch.put = append(ch.put, tail[i].without(size, meta.MaxSize)...)
 	}
-	return u.execute(n, ch, nil)
+	u.execute(n, ch, nil)
+	return nil
 }
 
 // mark notes that a range is dead. A range that contains the one marked

@@ -48,7 +48,7 @@ func (u *unit) fallocate(x *meta.Fallocate) (meta.Result, error) {
 func (u *unit) punchHole(n *node, lo, hi uint64) (reached uint64, err error) {
 	// An extent that ends at lo is included: if it is dead, it has the key that
 	// the remainder of a cut extent needs.
-	found, more, err := u.collect(u.tx, &n.inode, max(lo, 1)-1, max(u.maxCut(), 2), func(e *extent) bool {
+	found, more, err := u.collectUpTo(u.tx, &n.inode, max(lo, 1)-1, hi, max(u.maxCut(), 2), func(e *extent) bool {
 		return e.Off < hi || n.Trim.covers(e)
 	})
 	if err != nil {
@@ -69,5 +69,6 @@ func (u *unit) punchHole(n *node, lo, hi uint64) (reached uint64, err error) {
 	if !more {
 		reached = hi
 	}
-	return reached, u.execute(n, ch, nil)
+	u.execute(n, ch, nil)
+	return reached, nil
 }

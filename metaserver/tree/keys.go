@@ -32,7 +32,7 @@ const (
 
 	// PrefixFeed is reserved for the change feed.
 	PrefixFeed = 'J'
-	// PrefixLayer to PrefixCluster belong to package metaserver/state.
+	// PrefixLayer to PrefixCluster belong to the packages state and layers,
 	PrefixLayer   = 'L'
 	PrefixDrive   = 'V'
 	PrefixSession = 'S'
@@ -79,6 +79,8 @@ func (s Space) entryKey(dir meta.Ino, name string) []byte {
 	return append(key(prefixEntry, uint64(s.Layer), uint64(dir), meta.NameCookie(name)), name...)
 }
 
+func entryName(k []byte) string { return string(k[1+3*8:]) }
+
 // extentKey addresses an extent by its last byte: one forward scan from a
 // position then meets the extent that covers it first, however long it is.
 func (s Space) extentKey(content, last uint64) []byte {
@@ -112,6 +114,7 @@ const (
 	gcTrim    = 3 // dead extents inside a living file
 	gcContent = 4 // all extents under a content id
 	gcXattrs  = 5 // records A| of a dead inode
+	gcInherit = 6 // orphans that a fork has from its base
 )
 
 func (s Space) gcKey(kind uint8, id uint64) []byte {

@@ -65,7 +65,7 @@ const MaxGroups = 1 << 16
 // else will get: no inode is born in them unless a Make chooses its number
 // there.
 func (s Space) AllocGroups(tx kv.Tx, n uint32) (first uint64, err error) {
-	u := &unit{Space: s, tx: tx}
+	u := s.newUnit(tx, Stamp{})
 	if err := u.loadCounters(); err != nil {
 		return 0, err
 	}
@@ -78,8 +78,7 @@ func (s Space) AllocGroups(tx kv.Tx, n uint32) (first uint64, err error) {
 	}
 	u.count.NextGroup += uint64(n)
 	u.dirty = true
-	u.commit()
-	return first, nil
+	return first, u.commit()
 }
 
 // existing answers a Make whose name is taken.

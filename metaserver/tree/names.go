@@ -12,6 +12,7 @@ const maxSiblings = 1 << 20
 // ParentOf returns a directory that holds a name of ino; 0: none does, because
 // it is gone or an orphan.
 func (s Space) ParentOf(v kv.View, ino meta.Ino) (meta.Ino, error) {
+	v = s.view(v)
 	n, err := s.inode(v, ino)
 	if errs.Is(err, errs.Stale) {
 		return 0, nil
@@ -38,6 +39,7 @@ func (n *inode) parent() meta.Ino {
 // Names shows the names in dir with their inodes to fn, in no useful order, until
 // fn returns false, or after a million.
 func (s Space) Names(v kv.View, dir meta.Ino, fn func(name string, ino meta.Ino) bool) error {
+	v = s.view(v)
 	lo := key(prefixEntry, uint64(s.Layer), uint64(dir))
 	seen := 0
 	var failed error
@@ -53,4 +55,40 @@ func (s Space) Names(v kv.View, dir meta.Ino, fn func(name string, ino meta.Ino)
 		err = failed
 	}
 	return err
+}
+
+// nameHintShift leaves 21 bits of a cookie, which take three bytes of an inode's record.
+const nameHintShift = 42
+
+// nameHint narrows the search for an inode's name to a few entries of its directory.
+func nameHint(name string) uint32 { return uint32(meta.NameCookie(name) >> nameHintShift) }
+
+// hintedName returns the name of n in n.Parent, or "" if its hint does not lead there.
+func (s Space) hintedName(v kv.View, n *inode) (name string, err error) {
+	at := func(hint uint32) []byte {
+		return key(prefixEntry, uint64(s.Layer), uint64(n.Parent), uint64(hint)<<nameHintShift)
+	}
+	scanErr := v.Scan(at(n.NameHint), at(n.NameHint+1), func(k, val []byte) bool {
+		var e entry
+		err = decode(k, val, &e)
+		if e.Ino == n.Ino {
+			name = entryName(k)
+		}
+		return name == "" && err == nil
+	})
+	return name, firstError(scanErr, err)
+}
+
+// parents counts the names of n by directory.
+func (s Space) parents(v kv.View, n *inode) (map[meta.Ino]uint32, error) {
+	if n.Parent != 0 {
+		return map[meta.Ino]uint32{n.Parent: 1}, nil
+	}
+	links := map[meta.Ino]uint32{}
+	return links, scanPrefix(v, key(prefixParent, uint64(s.Layer), uint64(n.Ino)), func(k, val []byte) error {
+		var c count
+		err := decode(k, val, &c)
+		links[meta.Ino(keyInt(k, 2))] = c.N
+		return err
+	})
 }

@@ -22,6 +22,7 @@ func scanPrefix(v kv.View, prefix []byte, fn func(k, val []byte) error) error {
 // FilesUsing calls found for each file that has data in one of the blocks, with
 // the number of bytes there.
 func (s Space) FilesUsing(v kv.View, blocks map[chunk.BlockID]bool, found func(ino meta.Ino, bytes uint64) error) error {
+	v = s.view(v)
 	return scanPrefix(v, key(prefixInode, uint64(s.Layer)), func(k, val []byte) error {
 		var n inode
 		if err := decode(k, val, &n); err != nil || n.Content == 0 {
@@ -45,6 +46,7 @@ func (s Space) FilesUsing(v kv.View, blocks map[chunk.BlockID]bool, found func(i
 // Paths calls found with every path of the given inodes, reading all directories
 // once. An inode without a name has the path "<inode N>".
 func (s Space) Paths(v kv.View, inos []meta.Ino, found func(ino meta.Ino, path string)) error {
+	v = s.view(v)
 	named := map[meta.Ino]bool{}
 	for _, ino := range inos {
 		named[ino] = false

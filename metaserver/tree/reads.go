@@ -45,6 +45,7 @@ func (s Space) child(v kv.View, dir meta.Ino, name string) (*inode, error) {
 // NameOf reads which inode a name in dir stands for; ok is false if there is no
 // such name, or no such directory.
 func (s Space) NameOf(v kv.View, dir meta.Ino, name string) (ino meta.Ino, ok bool, err error) {
+	v = s.view(v)
 	e, ok, err := s.entry(v, dir, name)
 	return e.Ino, ok, err
 }
@@ -108,7 +109,7 @@ func (s Space) readMap(v kv.View, x *meta.ReadMap) (meta.Result, error) {
 		return res, nil
 	}
 	living, dead, inline, full := 0, 0, 0, false
-	found, _, err := s.collect(v, n, x.Off, math.MaxInt, func(e *extent) bool {
+	found, _, err := s.collectUpTo(v, n, x.Off, min(hi, max(x.Off, n.Size)), math.MaxInt, func(e *extent) bool {
 		if n.Trim.covers(e) {
 			dead++
 			full = dead > maxDead
@@ -187,6 +188,7 @@ func walk(path string) ([]string, error) {
 // ResolvePath walks the names of a path from the root; empty names are
 // skipped, "." and ".." refused, symbolic links not followed (errs.NotDir).
 func (s Space) ResolvePath(v kv.View, path string) (meta.Attr, error) {
+	v = s.view(v)
 	names, err := walk(path)
 	if err != nil {
 		return meta.Attr{}, err
@@ -227,6 +229,7 @@ func (s Space) Missing(v kv.View, path string) (dir meta.Ino, name string, err e
 // reach walks a path as far as there are directories, and gives the names that are
 // missing.
 func (s Space) reach(v kv.View, path string) (at meta.Attr, missing []string, err error) {
+	v = s.view(v)
 	names, err := walk(path)
 	if err != nil {
 		return at, nil, err

@@ -3,6 +3,7 @@ package tree
 import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )
 
@@ -18,16 +19,15 @@ func (s Space) Drop(tx kv.Tx, st Stamp) error {
 	u.dirty = true
 	u.enqueueGC(gcDrop, 0, gcTask{})
 	u.del(u.inodeKey(meta.RootIno))
-	u.commit()
-	return nil
+	return u.commit()
 }
 
 // Queued gives the first layer with a number of at least from that has work
 // waiting in the queue.
 func Queued(v kv.View, from meta.LayerID) (layer meta.LayerID, ok bool, err error) {
-	err = v.Scan(key(prefixQueue, uint64(from)), []byte{prefixQueue + 1}, func(k, _ []byte) bool {
-		layer, ok = meta.LayerID(keyInt(k, 0)), true
-		return false
+	err = v.Scan(key(prefixQueue, uint64(from)), []byte{prefixQueue + 1}, func(k, val []byte) bool {
+		layer, ok = meta.LayerID(keyInt(k, 0)), len(val) > 0 // not a tombstone
+		return !ok
 	})
 	return layer, ok, err
 }
@@ -41,7 +41,8 @@ func (s Space) ReclaimStep(tx kv.Tx, st Stamp, budget int) (done bool, err error
 		var d gcTask
 		var failed error
 		lo := key(prefixQueue, uint64(s.Layer))
-		err := tx.Scan(lo, keysEnd(lo), func(key, val []byte) bool {
+		u := s.newUnit(tx, st)
+		err := u.tx.Scan(lo, keysEnd(lo), func(key, val []byte) bool {
 			k = append(k, key...)
 			failed = decode(key, val, &d)
 			return false
@@ -56,14 +57,19 @@ func (s Space) ReclaimStep(tx kv.Tx, st Stamp, budget int) (done bool, err error
 		if !ok {
 			return false, fail("tree.reclaim", errs.Corrupt, "queue key %q", k)
 		}
-		r := &reclaim{unit: &unit{Space: s, tx: tx, st: st}, key: k, id: id, task: d, budget: budget}
-		if _, err := get(tx, s.counterKey(), &r.count); err != nil {
+		r := &reclaim{unit: u, key: k, id: id, task: d, budget: budget}
+		if _, err := get(u.tx, s.counterKey(), &r.count); err != nil {
 			return false, err
 		}
 		if err := r.step(kind); err != nil {
 			return false, err
 		}
-		r.commit()
+		if err := r.commit(); err != nil {
+			return false, err
+		}
+		if r.retired {
+			return true, layers.Retire(tx, s.Layer)
+		}
 		budget = r.budget - 1
 	}
 	layer, more, err := Queued(tx, s.Layer)
@@ -77,6 +83,8 @@ type reclaim struct {
 	id     uint64
 	task   gcTask
 	budget int // keys that may still be touched
+
+	retired bool // the rest of the layer is left to package layers
 }
 
 func (r *reclaim) step(kind uint8) error {
@@ -88,8 +96,9 @@ func (r *reclaim) step(kind uint8) error {
 	case gcTrim:
 		return r.trim()
 	case gcContent:
-		lo := key(prefixExtent, uint64(r.Layer), r.id)
-		return r.finish(r.wipeExtents(lo, keysEnd(lo)))
+		return r.wipeContent()
+	case gcInherit:
+		return r.dropInheritedOrphans()
 	case gcXattrs:
 		return r.finish(r.wipe(r.xattrKey(meta.Ino(r.id), "")))
 	}
@@ -118,10 +127,17 @@ func (r *reclaim) wipe(prefix []byte) (done bool, err error) {
 	return done, err
 }
 
+func (r *reclaim) wipeContent() error {
+	done, err := r.wipeExtents(r.extentKey(r.id, r.task.Next), key(prefixExtent, uint64(r.Layer), r.id+1))
+	if !done && err == nil && r.layered != nil { // the next step must not pass these tombstones
+		r.set(r.key, encode(&gcTask{Next: keyInt(r.edits[len(r.edits)-1].key, 2)}))
+	}
+	return r.finish(done, err)
+}
+
 // wipeExtents deletes extents in a range of keys and lets go of their blocks.
 func (r *reclaim) wipeExtents(lo, hi []byte) (done bool, err error) {
 	done = true
-	var deltas []delta
 	var failed error
 	err = r.tx.Scan(lo, hi, func(k, val []byte) bool {
 		if done = r.budget > 0; !done {
@@ -132,24 +148,21 @@ func (r *reclaim) wipeExtents(lo, hi []byte) (done bool, err error) {
 			return false
 		}
 		r.del(append([]byte(nil), k...))
-		r.release(&e, &deltas)
+		r.release(&e)
 		return true
 	})
 	if err == nil {
 		err = failed
 	}
-	if err != nil {
-		return false, err
-	}
-	return done, r.bookBlocks(nil, deltas)
+	return done && err == nil, err
 }
 
 // release notes that e goes and pays for the keys that this touches: the
 // extent, and its block's record, freed record and repair entries.
-func (r *reclaim) release(e *extent, deltas *[]delta) {
+func (r *reclaim) release(e *extent) {
 	r.budget--
 	if e.Kind == meta.ExtentBlock {
-		*deltas = append(*deltas, delta{e.Block, -int64(e.Len)})
+		r.deltas = append(r.deltas, delta{e.Block, -int64(e.Len)})
 		r.budget -= 2
 	}
 }
@@ -162,11 +175,11 @@ func (r *reclaim) unpinSession() error {
 		return err
 	}
 	if !more {
-		r.tx.Delete(r.key)
+		r.del(r.key)
 	}
 	for _, ino := range inos {
 		r.budget -= 4
-		if err := r.unpin(r.tx, r.st, session, ino); err != nil {
+		if err := r.unpin(r.store, r.st, session, ino); err != nil {
 			return err
 		}
 	}
@@ -198,9 +211,7 @@ func (r *reclaim) trim() error {
 			ch.drop = append(ch.drop, found[i])
 		}
 	}
-	if err := r.execute(n, ch, nil); err != nil {
-		return err
-	}
+	r.execute(n, ch, nil)
 	n.dirty = true
 	if more {
 		r.set(r.key, encode(&gcTask{Next: next}))
@@ -213,6 +224,9 @@ func (r *reclaim) trim() error {
 // dropLayer deletes everything of a layer: content first, so that blocks are
 // freed, the counters last.
 func (r *reclaim) dropLayer() error {
+	if r.layered != nil {
+		return r.retireLayer()
+	}
 	lo := key(prefixExtent, uint64(r.Layer))
 	if done, err := r.wipeExtents(lo, keysEnd(lo)); err != nil || !done {
 		return err
@@ -242,7 +256,7 @@ func (r *reclaim) dropLayer() error {
 // dropOrphans deletes orphan records with their pins.
 func (r *reclaim) dropOrphans() (bool, error) {
 	limit := max(1, r.budget/2)
-	list, err := r.Orphans(r.tx, 0, limit)
+	list, err := r.Orphans(r.store, 0, limit)
 	if err != nil {
 		return false, err
 	}
@@ -255,4 +269,34 @@ func (r *reclaim) dropOrphans() (bool, error) {
 		}
 	}
 	return len(list) < limit, nil
+}
+
+// retireLayer is dropLayer for a layer that forks may read. It only ends the orphans and the queue.
+func (r *reclaim) retireLayer() error {
+	done, err := r.dropOrphans()
+	if err != nil || !done {
+		return err
+	}
+	r.budget = max(r.budget, 2) // for this task and another
+	r.retired, err = r.wipe(key(prefixQueue, uint64(r.Layer)))
+	if !r.retired {
+		r.set(r.key, encode(&r.task))
+	}
+	return err
+}
+
+// dropInheritedOrphans deletes the next orphan of a fork's base. No session of the fork has it open.
+func (r *reclaim) dropInheritedOrphans() error {
+	list, err := r.Orphans(r.tx, meta.Ino(r.task.Next), 1)
+	if err != nil || len(list) == 0 {
+		return r.finish(true, err)
+	}
+	ino := list[0].Ino
+	r.budget -= 4
+	r.enqueueGC(gcInherit, 0, gcTask{Next: uint64(ino)})
+	sharing, err := r.layered.SharingOf(r.orphanKey(ino))
+	if err != nil || sharing != layers.Inherited {
+		return err
+	}
+	return r.settle(ino, orphan{Resolved: true})
 }

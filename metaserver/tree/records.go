@@ -23,8 +23,15 @@ const tieredVersion = 5
 // meta.ClusterV3 writes.
 const writerVersion = 6
 
+// snapshotVersion is the version of an inode with NameHint or Written, which only
+// meta.ClusterV3 writes.
+const snapshotVersion = 5
+
 // encode makes the value of a record.
 func encode(m wire.Message) []byte {
+	if n, ok := m.(*inode); ok && (n.NameHint != 0 || n.Written.Serial != 0) {
+		return wire.Marshal(nil, snapshotVersion, m)
+	}
 	if b, ok := m.(*BlockRec); ok && b.Writer != 0 {
 		return wire.Marshal(nil, writerVersion, m)
 	}
@@ -37,8 +44,11 @@ func encode(m wire.Message) []byte {
 // decode reads the value val of key k into m; byte strings in m alias val.
 func decode(k, val []byte, m wire.Message) error {
 	newest := uint8(recordVersion)
-	if _, ok := m.(*BlockRec); ok {
+	switch m.(type) {
+	case *BlockRec:
 		newest = writerVersion
+	case *inode:
+		newest = snapshotVersion
 	}
 	if err := wire.Unmarshal(val, newest, m); err != nil {
 		return errs.E("tree.decode", errs.Other, fmt.Sprintf("record %q", k), err)
@@ -61,6 +71,8 @@ type inode struct {
 	// Parent is the directory that holds the name of a directory or of a file
 	// with one link. 0: several links (see K|) or none. The root is its own.
 	Parent meta.Ino
+	// NameHint is the nameHint of its latest name, or 0. That name may be gone.
+	NameHint uint32
 
 	// Directories: the locality group in which children are born, 0 before the
 	// first, and the next slot in it.
@@ -71,6 +83,7 @@ type inode struct {
 	Content uint64 // key of the extents, 0 = no content yet
 	Extents uint64 // records under Content, dead ones included
 	Trim    trim
+	Written contentStamp // see inode.content
 
 	Target string // symbolic links
 
@@ -127,6 +140,11 @@ func (x *inode) Wire(c *wire.Coder) {
 		c.Fail("inode of mode %o", x.Mode)
 	}
 	x.wireXattrs(c)
+	if c.Version() >= snapshotVersion {
+		c.U32(&x.NameHint)
+		wire.Uint(c, &x.Written.Layer)
+		c.U64(&x.Written.Serial)
+	}
 }
 
 func (x *inode) wireContent(c *wire.Coder) {
@@ -296,7 +314,7 @@ func (x *orphan) Wire(c *wire.Coder) {
 
 // gcTask is a queued piece of garbage collection.
 type gcTask struct {
-	Next uint64 // gcTrim: where the next step begins
+	Next uint64 // where the next step begins
 }
 
 // Wire codes the cursor.

@@ -7,6 +7,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )
 
@@ -117,7 +118,9 @@ func (s Space) Relocate(tx kv.Tx, st Stamp, list []Relocation) error {
 			if err := u.move(list[i].Block, m); err != nil {
 				return err
 			}
-			u.commit()
+			if err := u.commit(); err != nil {
+				return err
+			}
 		}
 	}
 	return Reserve(tx, st, Reservation{})
@@ -140,11 +143,22 @@ func (u *unit) move(to meta.NewBlock, m Move) error {
 	if err != nil {
 		return err
 	}
-	var ch change
+	var ch, pinned change
 	for _, e := range found {
 		// A write gives its extents a newer version, and cutting one keeps the
 		// version: so an old extent still has the bytes that were read.
 		if e.Version > m.Version || e.Off < m.Off {
+			continue
+		}
+		moved := e
+		moved.Kind, moved.Inline, moved.Block, moved.BlockOff = meta.ExtentBlock, nil, to.ID, m.BlockOff+uint32(e.Off-m.Off)
+		switch sharing, err := u.layered.SharingOf(u.extentKey(n.Content, e.end()-1)); {
+		case err != nil:
+			return err
+		case sharing == layers.Inherited:
+			continue
+		case sharing == layers.Pinned:
+			pinned.drop, pinned.put = append(pinned.drop, e), append(pinned.put, moved)
 			continue
 		}
 		ch.drop = append(ch.drop, e)
@@ -153,16 +167,28 @@ func (u *unit) move(to meta.NewBlock, m Move) error {
 			ch.put[last].Version = max(ch.put[last].Version, e.Version)
 			continue
 		}
-		e.Kind, e.Inline, e.Block, e.BlockOff = meta.ExtentBlock, nil, to.ID, m.BlockOff+uint32(e.Off-m.Off)
-		ch.put = append(ch.put, e)
+		ch.put = append(ch.put, moved)
 	}
-	if len(ch.put) == 0 {
+	if len(ch.put)+len(pinned.put) == 0 {
 		return nil
 	}
 	fresh, err := u.publish([]meta.NewBlock{to})
 	if err != nil {
 		return err
 	}
-	changed(n)
-	return u.execute(n, ch, fresh)
+	n.dirty = len(ch.put) > 0
+	u.moveInPlace(n, pinned)
+	u.execute(n, ch, fresh)
+	return nil
+}
+
+// moveInPlace replaces extent records one for one, also for the snapshots and forks that read
+// them. An ordinary write would keep the old copy of the data for those.
+func (u *unit) moveInPlace(n *node, ch change) {
+	for i := range ch.put {
+		val := encode(&ch.put[i])
+		u.store.Set(u.extentKey(n.Content, ch.put[i].end()-1), val)
+		u.stored.add(prefixExtent, val, +1)
+		u.stored.add(prefixExtent, encode(&ch.drop[i]), -1)
+	}
 }

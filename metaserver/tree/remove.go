@@ -144,6 +144,7 @@ func (o *orphan) of(ino meta.Ino) Orphan {
 }
 
 // Orphans lists up to limit orphans with numbers above after, ascending.
+// Those that a fork inherited are left to its queue.
 func (s Space) Orphans(v kv.View, after meta.Ino, limit int) ([]Orphan, error) {
 	var list []Orphan
 	var failed error
@@ -151,6 +152,9 @@ func (s Space) Orphans(v kv.View, after meta.Ino, limit int) ([]Orphan, error) {
 	err := v.Scan(s.orphanKey(after+1), end, func(k, val []byte) bool {
 		if len(list) >= limit {
 			return false
+		}
+		if len(val) == 0 { // the tombstone of an inherited orphan
+			return true
 		}
 		var o orphan
 		if failed = decode(k, val, &o); failed != nil {
@@ -197,7 +201,7 @@ func (s Space) ResolveOrphan(tx kv.Tx, st Stamp, ino meta.Ino, pins []meta.Sessi
 		return err
 	}
 	var o orphan
-	if ok, err := get(tx, s.orphanKey(ino), &o); err != nil || !ok {
+	if ok, err := get(u.tx, s.orphanKey(ino), &o); err != nil || !ok {
 		return err
 	}
 	o.Resolved = true
@@ -211,15 +215,14 @@ func (s Space) ResolveOrphan(tx kv.Tx, st Stamp, ino meta.Ino, pins []meta.Sessi
 	if err := u.settle(ino, o); err != nil {
 		return err
 	}
-	u.commit()
-	return nil
+	return u.commit()
 }
 
 // begin starts a unit for the upkeep of a drive. One that was dropped needs
 // none any more: live is false.
 func (s Space) begin(tx kv.Tx, st Stamp) (u *unit, live bool, err error) {
-	u = &unit{Space: s, tx: tx, st: st}
-	ok, err := get(tx, s.counterKey(), &u.count)
+	u = s.newUnit(tx, st)
+	ok, err := get(u.tx, s.counterKey(), &u.count)
 	return u, ok && !u.count.Dropped, err
 }
 
@@ -243,17 +246,17 @@ const unpinNow = 256
 // of them, many of which go through the queue. Pins it does not hold are
 // ignored.
 func (s Space) UnpinOrphans(tx kv.Tx, st Stamp, session meta.SessionID, inos []meta.Ino) error {
-	if _, live, err := s.begin(tx, st); err != nil || !live {
+	u, live, err := s.begin(tx, st)
+	if err != nil || !live {
 		return err
 	}
 	if inos == nil {
 		var more bool
-		var err error
 		if inos, more, err = s.pinned(tx, session, unpinNow); err != nil {
 			return err
 		}
 		if more {
-			tx.Set(s.gcKey(gcSession, uint64(session)), encode(&gcTask{}))
+			u.enqueueGC(gcSession, uint64(session), gcTask{})
 		}
 	}
 	for _, ino := range inos {
@@ -261,7 +264,7 @@ func (s Space) UnpinOrphans(tx kv.Tx, st Stamp, session meta.SessionID, inos []m
 			return err
 		}
 	}
-	return nil
+	return u.commit()
 }
 
 // pinned lists orphans pinned by session, and tells whether there are more.
@@ -306,8 +309,7 @@ func (s Space) unpin(tx kv.Tx, st Stamp, session meta.SessionID, ino meta.Ino) e
 	if err := u.settle(ino, o); err != nil {
 		return err
 	}
-	u.commit()
-	return nil
+	return u.commit()
 }
 
 func contains(list []meta.SessionID, x meta.SessionID) bool {

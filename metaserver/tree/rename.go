@@ -133,8 +133,8 @@ func (u *unit) replace(m *move) error {
 
 // exchange swaps what the two names stand for.
 func (u *unit) exchange(m *move) error {
-	u.set(u.entryKey(m.from.Ino, m.OldName), encode(&entry{Ino: m.over.Ino, Type: m.over.Mode & meta.ModeType}))
-	u.set(u.entryKey(m.to.Ino, m.NewName), encode(&entry{Ino: m.n.Ino, Type: m.n.Mode & meta.ModeType}))
+	u.addEntry(m.from, m.OldName, m.over)
+	u.addEntry(m.to, m.NewName, m.n)
 	if err := u.moved(m.n, m.from, m.to); err != nil {
 		return err
 	}

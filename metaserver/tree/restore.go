@@ -1,15 +1,16 @@
 package tree
 
 import (
-	"slices"
+	"strings"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/metaserver/internal/layers"
 )
 
 // Restorable reports whether a key holds the files of a drive, rather than
-// orphans, queued work or the state of copies.
+// the state of sessions or copies. Snapshots may have orphans and queued work.
 func Restorable(key []byte) bool {
-	return len(key) > 0 && slices.Contains([]byte{prefixInode, prefixEntry, prefixExtent, prefixXattr, prefixParent, prefixCounter, prefixBlock}, key[0])
+	return len(key) > 0 && (strings.IndexByte(layers.Versioned, key[0]) >= 0 || key[0] == prefixBlock || layers.Owns(key))
 }
 
 // DecodeBlock decodes a pair if it belongs to the block table.

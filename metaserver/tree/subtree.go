@@ -11,6 +11,7 @@ import (
 // Above lists a directory and those above it, the drive's root left out: the
 // roots of all subtrees that it lies in.
 func (s Space) Above(v kv.View, dir meta.Ino) ([]meta.Ino, error) {
+	v = s.view(v)
 	var list []meta.Ino
 	for range maxDepth {
 		if dir == meta.RootIno || dir == 0 {
@@ -73,6 +74,7 @@ const maxParents = 1024
 // directories that hold it does. An orphan lies where its last name was, if the
 // space was Bound then, else nowhere.
 func (s Space) InSubtree(v kv.View, root, ino meta.Ino) (bool, error) {
+	v = s.view(v)
 	if ino == root {
 		return true, nil
 	}
@@ -125,6 +127,7 @@ const (
 // Inodes with numbers close to each other, as those born in one directory have,
 // are read by scans, which takes a tenth of the time.
 func (s Space) Locate(v kv.View, root meta.Ino, inos []meta.Ino) ([]Place, error) {
+	v = s.view(v)
 	p := placing{Space: s, v: v, root: root, known: map[meta.Ino]bool{}}
 	for len(inos) > 0 && p.err == nil {
 		n := 1

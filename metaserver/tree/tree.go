@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/rules"
 )
@@ -15,6 +16,8 @@ import (
 type Space struct {
 	Drive meta.DriveID
 	Layer meta.LayerID
+	// Pin, if not 0, selects a snapshot of the layer. Such a space can only be read.
+	Pin layers.Pin
 
 	// cut replaces maxCut: in tests, so that small files reach the queue, and
 	// for Unbounded. It must be the same on all replicas; usually it is 0.
@@ -98,7 +101,7 @@ func (s Space) Apply(tx kv.Tx, st Stamp, op meta.Op) (meta.Result, error) {
 // errs.Again if the drive is full but space may soon be freed: bytes await garbage
 // collection, or it is not known yet whether an unlinked file is still in use.
 func (s Space) ApplyWithin(tx kv.Tx, st Stamp, op meta.Op, quota Room) (meta.Result, error) {
-	u := &unit{Space: s, tx: tx, st: st}
+	u := s.newUnit(tx, st)
 	if err := u.loadCounters(); err != nil {
 		return nil, err
 	}
@@ -110,10 +113,12 @@ func (s Space) ApplyWithin(tx kv.Tx, st Stamp, op meta.Op, quota Room) (meta.Res
 	if err == nil {
 		err = u.checkQuota(before, quota)
 	}
+	if err == nil {
+		err = u.commit()
+	}
 	if err != nil {
 		return nil, err
 	}
-	u.commit()
 	return res, nil
 }
 
@@ -147,6 +152,7 @@ func (u *unit) run(op meta.Op) (meta.Result, error) {
 // gone. errs.Again: the range of a ReadMap is full of extents that wait for
 // the queue; run ReclaimStep and repeat.
 func (s Space) Read(v kv.View, op meta.Op) (meta.Result, error) {
+	v = s.view(v)
 	switch x := op.(type) {
 	case *meta.Lookup:
 		return s.lookup(v, x)
@@ -185,6 +191,7 @@ func (s Space) Read(v kv.View, op meta.Op) (meta.Result, error) {
 // Stats gives the sum of Attr.Bytes and the number of all inodes, orphans
 // included.
 func (s Space) Stats(v kv.View) (bytes, files uint64, err error) {
+	v = s.view(v)
 	var n counters
 	if _, err := get(v, s.counterKey(), &n); err != nil {
 		return 0, 0, err

@@ -5,6 +5,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/rules"
 )
@@ -15,12 +16,17 @@ import (
 // names and extents are noted by edit and written by commit too.
 type unit struct {
 	Space
-	tx    kv.Tx
-	st    Stamp
-	nodes []*node
-	edits []edit
-	count counters
-	dirty bool // count changed
+	store   kv.Tx
+	tx      kv.View      // the drive's view of store
+	layered *layers.View // the same; nil for a plain drive
+	st      Stamp
+	nodes   []*node
+	edits   []edit
+	fresh   []newBlock
+	deltas  []delta // of the extents that the drive gains and loses
+	stored  ledger  // replaces deltas if the drive is layered
+	count   counters
+	dirty   bool // count changed
 	// replaced are bytes that a Write put over others that wait for the queue:
 	// they count twice until then, but do not grow the drive.
 	replaced uint64
@@ -31,12 +37,18 @@ type unit struct {
 // node is an inode in use by a unit.
 type node struct {
 	inode
-	dirty bool
-	dead  bool
+	dirty         bool
+	dead          bool
+	loadedVersion uint64 // DataVersion before the operation
 }
 
 // edit is a write that waits for commit; val nil deletes.
 type edit struct{ key, val []byte }
+
+func (s Space) newUnit(tx kv.Tx, st Stamp) *unit {
+	v := s.view(tx)
+	return &unit{Space: s, store: tx, tx: v, layered: layered(v), st: st}
+}
 
 func (u *unit) stamp() rules.Stamp { return rules.Stamp{Now: u.st.Now, Version: u.Version} }
 
@@ -62,7 +74,7 @@ func (u *unit) load(ino meta.Ino) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &node{inode: *in}
+	n := &node{inode: *in, loadedVersion: in.DataVersion}
 	u.nodes = append(u.nodes, n)
 	return n, nil
 }
@@ -93,26 +105,36 @@ func (u *unit) enqueueGC(kind uint8, id uint64, d gcTask) { u.set(u.gcKey(kind, 
 
 // commit writes everything down, in an order that depends on the operation
 // alone.
-func (u *unit) commit() {
-	for _, e := range u.edits {
-		if e.val == nil {
-			u.tx.Delete(e.key)
-		} else {
-			u.tx.Set(e.key, e.val)
-		}
-	}
+func (u *unit) commit() error {
 	for _, n := range u.nodes {
 		switch {
 		case n.dead:
-			u.tx.Delete(u.inodeKey(n.Ino))
+			u.del(u.inodeKey(n.Ino))
 		case n.dirty:
-			u.tx.Set(u.inodeKey(n.Ino), encode(&n.inode))
+			u.stampContent(n)
+			u.set(u.inodeKey(n.Ino), encode(&n.inode))
 		}
 	}
 	if u.dirty {
-		u.tx.Set(u.counterKey(), encode(&u.count))
+		u.set(u.counterKey(), encode(&u.count))
 	}
-	u.edits, u.nodes, u.dirty = nil, nil, false
+	if u.layered != nil {
+		if err := u.writeVersioned(); err != nil {
+			return err
+		}
+	}
+	if err := u.bookBlocks(u.fresh, u.deltas); err != nil {
+		return err
+	}
+	for _, e := range u.edits {
+		if e.val == nil {
+			u.store.Delete(e.key)
+		} else {
+			u.store.Set(e.key, e.val)
+		}
+	}
+	u.edits, u.nodes, u.fresh, u.deltas, u.dirty = nil, nil, nil, nil, false
+	return nil
 }
 
 // resize books a change of the allocated bytes of n.
@@ -134,6 +156,9 @@ func changed(nodes ...*node) {
 
 // addEntry names n in dir. The caller has checked that the name is free.
 func (u *unit) addEntry(dir *node, name string, n *node) {
+	if u.Version >= meta.ClusterV3 {
+		n.NameHint = nameHint(name)
+	}
 	u.set(u.entryKey(dir.Ino, name), encode(&entry{Ino: n.Ino, Type: n.Mode & meta.ModeType}))
 }
 

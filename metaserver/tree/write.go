@@ -40,9 +40,7 @@ func (u *unit) write(x *meta.Write) (meta.Result, error) {
 		u.count.NextContent++
 		u.dirty = true
 	}
-	if err := u.execute(n, ch, fresh); err != nil {
-		return nil, err
-	}
+	u.execute(n, ch, fresh)
 	u.stamp().Wrote(&n.Attr, x.Cred, exts[len(exts)-1].end(), x.KillPriv)
 	changed(n)
 	return &meta.AttrResult{Attr: n.Attr, Off: exts[0].Off}, nil
@@ -214,7 +212,7 @@ func firstRun(exts []extent) []extent {
 // around reads the old extents that a run overlaps or touches.
 func (u *unit) around(n *node, run []extent, budget int) ([]extent, bool, error) {
 	lo, hi := run[0].Off, run[len(run)-1].end()
-	return u.collect(u.tx, &n.inode, max(lo, 1)-1, budget, func(e *extent) bool {
+	return u.collectUpTo(u.tx, &n.inode, max(lo, 1)-1, hi, budget, func(e *extent) bool {
 		return e.Off <= hi || n.Trim.covers(e)
 	})
 }

@@ -141,7 +141,7 @@ func (c *Compactor) loadDrives(rescan map[meta.DriveID]bool) error {
 		known := c.drives
 		c.drives = map[meta.DriveID]*drive{}
 		for _, rec := range list {
-			if rec.Dropped {
+			if rec.Dropped || rec.ID.IsSnapshot() {
 				continue
 			}
 			d := known[rec.ID]

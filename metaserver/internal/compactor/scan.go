@@ -7,6 +7,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
 )
 
@@ -107,9 +108,13 @@ func (c *Compactor) survey(ctx context.Context) error {
 		return nil
 	}
 	last := c.surveyed
-	err := c.cfg.Group.View(func(_ kv.View, index uint64) error {
+	var owners map[meta.LayerID]state.BlockOwner
+	err := c.cfg.Group.View(func(v kv.View, index uint64) (err error) {
 		c.surveyed = index
-		return nil
+		if index != last {
+			owners, err = state.BlockOwners(v)
+		}
+		return err
 	})
 	if err != nil || c.surveyed == last {
 		return err
@@ -121,8 +126,9 @@ func (c *Compactor) survey(ctx context.Context) error {
 	err = tree.WalkLiveBlocks(read, chunk.BlockID{}, scanPage, func(page []tree.LiveBlock) error {
 		for _, b := range page {
 			used := min(b.Rec.Live, uint64(b.Rec.Len))
-			live[b.Rec.Layer] += used
-			dead[b.Rec.Layer] += uint64(b.Rec.Len) - used
+			keeper := owners[b.Rec.Layer].Keeper.Layer
+			live[keeper] += used
+			dead[keeper] += uint64(b.Rec.Len) - used
 		}
 		return c.yield(ctx)
 	})

@@ -84,13 +84,26 @@ func (t *Tierer) Describe(v kv.View, list []meta.DriveUse) error {
 	byID, report := map[meta.DriveID]*meta.TierUse{}, t.Report()
 	for layer, d := range drives {
 		use := report[layer]
-		use.Counted, use.Policy = use.Counted && use.Policy == d.Policy, d.Policy
+		use.Counted, use.Policy = use.Counted && use.Policy == d.Policy, drives[d.Layer].Policy
+		if other := byID[d.ID]; other != nil { // it keeps blocks of a deleted relative
+			use = addUse(use, other)
+		}
 		byID[d.ID] = &use
 	}
 	for i := range list {
 		list[i].Tiers = byID[list[i].ID]
 	}
 	return err
+}
+
+func addUse(sum meta.TierUse, more *meta.TierUse) meta.TierUse {
+	sum.Replicated += more.Replicated
+	sum.Erasure += more.Erasure
+	sum.S3 += more.S3
+	sum.Pending += more.Pending
+	sum.Counted, sum.Blocked = sum.Counted && more.Counted, max(sum.Blocked, more.Blocked)
+	sum.Buckets = slices.Compact(slices.Sorted(slices.Values(slices.Concat(sum.Buckets, more.Buckets))))
+	return sum
 }
 
 // Recount makes the next pass start over even if nothing has changed.

@@ -1,0 +1,187 @@
+package core
+
+import (
+	"slices"
+
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// A snapshot must contain every change that has returned on any mount. So the leader stops
+// granting write leases on the drive, and downgrades those that exist. When none is left, no
+// mount buffers anything, and the snapshot is proposed. Writers go on synchronously meanwhile.
+//
+// A merge or rollback may change any inode, so it recalls all leases. It then closes the
+// drive: reads, mutations and new sessions wait until its last entry is applied (rule S8).
+
+// barrierBatch bounds the leases that a barrier recalls at a time.
+const barrierBatch = 8192
+
+// driveBarrier is the state of the barriers on one drive.
+type driveBarrier struct {
+	// withheld counts, by kind, the barriers during which no such lease is granted.
+	withheld  [meta.LeaseWrite + 1]int
+	recalling bool // one of them awaits recalls; the others wait for it
+
+	merge    uint64 // the merge that has closed the drive, or 0
+	openedAt Token  // reads up to this one may have seen a merge half applied
+	waiting  []func()
+}
+
+func (b *driveBarrier) isClosed() bool { return b.merge != 0 }
+
+func (b *driveBarrier) isActive() bool { return b.withholds(meta.LeaseWrite) }
+
+func (b *driveBarrier) withholds(kind meta.LeaseKind) bool {
+	return b.isClosed() || b.withheld[meta.LeaseRead] > 0 || b.withheld[kind] > 0
+}
+
+// overlapped reports whether a merge may have been in progress during a read.
+func (b *driveBarrier) overlapped(read Token) bool { return b.isClosed() || read <= b.openedAt }
+
+// wait runs retry when the drive has opened, or a barrier's recalls are done.
+func (b *driveBarrier) wait(retry func()) { b.waiting = append(b.waiting, retry) }
+
+func (b *driveBarrier) wake(ready *readyQueue) {
+	for _, retry := range b.waiting {
+		ready.push(retry)
+	}
+	b.waiting = nil
+}
+
+// barrier requires that no session holds a lease of at least this kind on the drive.
+type barrier struct {
+	drive meta.DriveID
+	kind  meta.LeaseKind
+}
+
+// barriersFor returns what must hold when an operation is proposed.
+func barriersFor(op state.Internal) []barrier {
+	flush := func(v meta.Version) []barrier {
+		if v.Snapshot != "" {
+			return nil
+		}
+		return []barrier{{v.Drive, meta.LeaseWrite}}
+	}
+	switch op := op.(type) {
+	case *state.CreateSnapshot:
+		return flush(meta.Version{Drive: op.Drive})
+	case *state.FlushDrive:
+		return flush(meta.Version{Drive: op.Drive})
+	case *state.InitFork:
+		return flush(op.From)
+	case *state.BeginMerge:
+		return append(flush(op.From), barrier{op.Drive, meta.LeaseRead})
+	}
+	return nil
+}
+
+// barrierKeeper proposes the operations that need barriers.
+type barrierKeeper struct {
+	*env
+	proposals *proposer
+	sessions  *sessionTable
+	collector *garbageCollector
+	recalls   *recaller
+}
+
+// submit proposes an operation once its barriers hold, which is at once if it has none.
+func (k *barrierKeeper) submit(token Token, op state.Internal) {
+	barriers, propose := barriersFor(op), k.proposals.delay(token, op)
+	for _, b := range barriers {
+		k.sessions.drive(b.drive).barrier.withheld[b.kind]++
+	}
+	k.await(barriers, func() {
+		propose()
+		if begin, ok := op.(*state.BeginMerge); ok {
+			k.close(begin)
+		}
+		for _, b := range barriers {
+			d := k.sessions.drive(b.drive)
+			d.barrier.withheld[b.kind]--
+			k.forget(d)
+		}
+	})
+}
+
+func (k *barrierKeeper) await(barriers []barrier, then func()) {
+	retry := func() { k.await(barriers, then) }
+	for _, b := range barriers {
+		switch d := k.sessions.drive(b.drive); {
+		case d.barrier.isClosed() || d.barrier.recalling:
+			d.barrier.wait(retry)
+		case d.reclaims.awaitsWriters() || b.kind == meta.LeaseRead && d.reclaims.awaitsAny():
+			d.reclaims.wait(retry)
+		case d.leases.writers > 0 || b.kind == meta.LeaseRead && d.leases.holders > 0:
+			// Log records create inodes with write leases, so this may take several rounds.
+			d.barrier.wait(retry)
+			k.recallInBatches(d, d.leasesOfKind(b.kind))
+		default:
+			continue
+		}
+		return
+	}
+	then()
+}
+
+// leasesOfKind returns the recalls that end all leases of at least this kind.
+func (d *drive) leasesOfKind(kind meta.LeaseKind) (targets []recallTarget) {
+	mode := meta.RecallRelease
+	if kind == meta.LeaseWrite {
+		mode = meta.RecallDowngrade
+	}
+	for _, se := range d.sessions {
+		if kind == meta.LeaseWrite && se.leases.writes == 0 {
+			continue
+		}
+		var inos []meta.Ino
+		for ino, n := range se.leases.inodes { // sorted below
+			if n.leaseOf(se).kind >= kind {
+				inos = append(inos, ino)
+			}
+		}
+		slices.Sort(inos)
+		for _, ino := range inos {
+			targets = append(targets, recallTarget{holder: se, ino: ino, mode: mode, background: true})
+		}
+	}
+	return targets
+}
+
+func (k *barrierKeeper) recallInBatches(d *drive, targets []recallTarget) {
+	var batch []recallTarget
+	for ; len(targets) > 0 && len(batch) < barrierBatch; targets = targets[1:] {
+		if t := targets[0]; t.holder.leaseKind(t.ino) > leaseAfter(t.mode) {
+			batch = append(batch, t)
+		}
+	}
+	d.barrier.recalling = len(batch) > 0
+	if d.barrier.recalling {
+		k.recalls.recall(batch, func() { k.recallInBatches(d, targets) })
+	} else {
+		d.barrier.wake(&k.ready)
+	}
+}
+
+func (k *barrierKeeper) close(m *state.BeginMerge) { k.sessions.drive(m.Drive).barrier.merge = m.ID }
+
+// open is called when a merge has ended, or could not begin.
+func (k *barrierKeeper) open(id meta.DriveID, merge uint64) {
+	d := k.sessions.drives[id]
+	if d == nil || d.barrier.merge != merge {
+		return
+	}
+	d.barrier.merge, d.barrier.openedAt = 0, k.tokens.last
+	d.changes.recordAll()
+	d.barrier.wake(&k.ready)
+	k.collector.orphans.scanNeeded = true
+	k.collector.schedule()
+	k.forget(d)
+}
+
+// forget discards the state of a drive that only a barrier has used.
+func (k *barrierKeeper) forget(d *drive) {
+	if !d.usesLeases {
+		k.sessions.forgetDriveIfUnused(d.id)
+	}
+}

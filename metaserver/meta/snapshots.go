@@ -1,0 +1,219 @@
+package meta
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"agentdrive/internal/errs"
+)
+
+// Calls of the service Admin for snapshots and forks. They need ClusterV3, and go to the
+// leader of the drive's group unless they say otherwise.
+const (
+	CallCreateSnapshot = "CreateSnapshot" // SnapshotCall -> SnapshotInfo
+	CallDeleteSnapshot = "DeleteSnapshot" // SnapshotCall -> Empty
+	CallOpenSnapshot   = "OpenSnapshot"   // SnapshotCall -> DriveInfo
+	CallRollbackDrive  = "RollbackDrive"  // SnapshotCall -> MergeReply
+	CallDriveHistory   = "DriveHistory"   // HistoryCall -> DriveHistory
+	CallSetSchedule    = "SetSchedule"    // ScheduleCall -> Empty
+	CallFork           = "Fork"           // ForkCall -> DriveInfo; leader of group 0
+	CallDiff           = "Diff"           // DiffCall -> DiffReply
+	CallMerge          = "Merge"          // MergeCall -> MergeReply
+)
+
+// Limits of snapshots and forks.
+const (
+	MaxSnapshots        = 2000 // of one drive
+	MaxSnapshotNote     = 256  // bytes
+	MaxForkDepth        = 32   // generations below a drive that is not a fork
+	MinSnapshotInterval = time.Second
+	// MaxChangedPaths bounds one diff, merge or rollback, which the leader holds in memory.
+	MaxChangedPaths = 2_000_000
+	// MaxListedConflicts bounds MergeReply.Conflicts.
+	MaxListedConflicts = 500
+)
+
+// SplitSnapshot splits DRIVE@SNAPSHOT. For any other name, ok is false and drive is that name.
+func SplitSnapshot(name string) (drive, snapshot string, ok bool) { return strings.Cut(name, "@") }
+
+// CheckSnapshotName accepts 1 to MaxDriveName letters, digits, hyphens, underscores and
+// dots that start with a letter or digit.
+func CheckSnapshotName(name string) error {
+	const punctuation = "-_."
+	invalid := func(r rune) bool {
+		return !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune(punctuation, r))
+	}
+	if name == "" || len(name) > MaxDriveName || strings.ContainsFunc(name, invalid) || strings.ContainsAny(name[:1], punctuation) {
+		return errs.E("", errs.Invalid, fmt.Sprintf("%.70q cannot name a snapshot", name), nil).
+			WithHint(fmt.Sprintf("use 1 to %d letters, digits, '-', '_' and '.', and start with a letter or digit", MaxDriveName))
+	}
+	return nil
+}
+
+// snapshotDriveBit is below 1<<53, so that ids stay exact in JSON.
+const snapshotDriveBit = 1 << 52
+
+// SnapshotDrive returns the id of the read-only drive through which the nth snapshot of a
+// group is mounted. CallFindDrive returns that drive for DRIVE@SNAPSHOT.
+func SnapshotDrive(group uint32, n uint64) DriveID {
+	return DriveID(snapshotDriveBit | uint64(group)<<40 | n)
+}
+
+// IsSnapshot reports whether the id is from SnapshotDrive. The files of such a drive never change.
+func (id DriveID) IsSnapshot() bool { return id&snapshotDriveBit != 0 }
+
+// SnapshotCall names a snapshot.
+type SnapshotCall struct {
+	Group uint32
+	Drive DriveID
+	Name  string
+
+	Note    string `json:",omitempty"` // CreateSnapshot: kept for the caller
+	Request uint64 `json:",omitempty"` // CreateSnapshot: random, to recognize a repeated call
+	Force   bool   `json:",omitempty"` // DeleteSnapshot: end its mounts
+}
+
+// SnapshotInfo describes a snapshot.
+type SnapshotInfo struct {
+	Name      string
+	Created   int64 // Unix nanoseconds
+	Bytes     uint64
+	Files     uint64
+	Scheduled bool   `json:",omitempty"`
+	Note      string `json:",omitempty"`
+}
+
+// HistoryCall asks for the snapshots and relatives of a drive.
+type HistoryCall struct {
+	Group uint32
+	Drive DriveID
+	// Usage asks for OwnBytes and SharedBytes, which reads the extents that the drive has changed.
+	Usage bool `json:",omitempty"`
+}
+
+// DriveHistory answers HistoryCall.
+type DriveHistory struct {
+	Snapshots []SnapshotInfo // oldest first
+	Ancestors []Ancestor     // the parent first
+	Forks     []string       // the drives that were forked from this one, oldest first
+	Schedule  Schedule
+	// OwnBytes is the file data that no snapshot or other drive uses. SharedBytes is the rest.
+	OwnBytes, SharedBytes uint64
+}
+
+// Ancestor is a drive from which the next generation was forked.
+type Ancestor struct {
+	Drive    string
+	Snapshot string `json:",omitempty"` // empty if the live drive was forked
+	Forked   int64  // Unix nanoseconds
+	Deleted  bool   `json:",omitempty"`
+}
+
+// Schedule takes a snapshot at each interval in which the drive has changed, and keeps the newest.
+type Schedule struct {
+	Every time.Duration // 0 = off
+	Keep  uint32
+}
+
+// DefaultSnapshotKeep is the Keep of a new Schedule.
+const DefaultSnapshotKeep = 24
+
+// ScheduleCall changes a drive's Schedule. A field that is absent stays.
+type ScheduleCall struct {
+	Group uint32
+	Drive DriveID
+	Every *time.Duration `json:",omitempty"`
+	Keep  *uint32        `json:",omitempty"`
+}
+
+// ForkCall creates the drive Name from From, which is DRIVE or DRIVE@SNAPSHOT.
+type ForkCall struct {
+	From, Name string
+	Request    uint64 `json:",omitempty"` // random, to recognize a repeated call
+}
+
+// Version is a drive at a snapshot, or as it is now.
+type Version struct {
+	Drive    DriveID
+	Snapshot string `json:",omitempty"`
+}
+
+// DiffCall compares two versions of a drive or of its relatives.
+type DiffCall struct {
+	Group uint32
+	// From may be zero if To is of a fork. It then means the state at the fork or its last merge.
+	From, To Version
+	Path     string `json:",omitempty"` // only this file or directory tree
+	// Cursor continues a diff. It is valid for a minute, at the same leader; then errs.Stale.
+	Cursor string `json:",omitempty"`
+}
+
+// DiffReply is a page of differences. A directory precedes its entries, which are sorted by name.
+type DiffReply struct {
+	Changes []PathChange
+	Cursor  string `json:",omitempty"` // empty on the last page
+}
+
+// DiffKind says how a path has changed.
+type DiffKind string
+
+// Kinds of changes. Times alone are not a change.
+const (
+	DiffAdded    DiffKind = "added"
+	DiffRemoved  DiffKind = "removed"
+	DiffModified DiffKind = "modified" // type, content, mode, owner or extended attributes
+	DiffRenamed  DiffKind = "renamed"
+)
+
+// PathChange is one difference. Paths are absolute. They are bytes because names need not be UTF-8.
+type PathChange struct {
+	Kind    DiffKind
+	Path    []byte
+	OldPath []byte `json:",omitempty"` // with DiffRenamed
+	// Written says that a file on both sides was written, even if with the same bytes, or
+	// that a link's target or the type differs.
+	Written  bool     `json:",omitempty"`
+	Old, New FileInfo `json:",omitzero"`
+}
+
+// FileInfo is one side of a PathChange. It is zero if the path does not exist there.
+type FileInfo struct {
+	Mode     uint32 // type and permission bits
+	UID, GID uint32 `json:",omitempty"`
+	Size     uint64 `json:",omitempty"` // 0 for a directory
+}
+
+// MergeSide names the side that wins conflicts.
+type MergeSide string
+
+// Sides of a merge.
+const (
+	MergeOurs   MergeSide = "ours"   // the parent
+	MergeTheirs MergeSide = "theirs" // the fork
+)
+
+// MergeCall applies to a fork's parent what the fork has changed since it was made or last merged.
+type MergeCall struct {
+	Group  uint32
+	Drive  DriveID   // the fork
+	Prefer MergeSide `json:",omitempty"` // without it, a conflict stops the merge
+	DryRun bool      `json:",omitempty"`
+}
+
+// MergeReply is the result of a merge or a rollback.
+type MergeReply struct {
+	Target  string // the drive that is changed
+	Applied bool   // false after a dry run, and if conflicts stopped the merge
+
+	Added, Modified, Removed uint64 // paths of the target
+
+	ConflictCount uint64
+	Conflicts     []Conflict `json:",omitempty"` // the first MaxListedConflicts
+}
+
+// Conflict is a path that both sides have changed. For a directory that includes everything in it.
+type Conflict struct {
+	Path         []byte
+	Ours, Theirs DiffKind
+}

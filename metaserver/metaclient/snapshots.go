@@ -1,0 +1,108 @@
+package metaclient
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// findLiveDrive looks up a drive, and refuses DRIVE@SNAPSHOT.
+func (c *Client) findLiveDrive(ctx context.Context, name string) (d meta.DriveInfo, err error) {
+	if drive, _, ok := meta.SplitSnapshot(name); ok {
+		return d, errs.E("", errs.Invalid, fmt.Sprintf("%q is a snapshot", name), nil).WithHint("name the drive alone: " + drive)
+	}
+	err = c.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: name}, &d)
+	return d, err
+}
+
+// CreateSnapshot records the state of a drive, with every write that has returned on any mount.
+func (c *Client) CreateSnapshot(ctx context.Context, drive, name, note string) (s meta.SnapshotInfo, err error) {
+	d, err := c.findLiveDrive(ctx, drive)
+	if err == nil {
+		call := meta.SnapshotCall{Group: d.Group, Drive: d.ID, Name: name, Note: note, Request: rand.Uint64()}
+		err = c.Leader(ctx, d.Group, meta.CallCreateSnapshot, &call, &s)
+	}
+	return s, err
+}
+
+// DeleteSnapshot deletes a snapshot, but not its forks. errs.Busy: it is mounted, and force is not set.
+func (c *Client) DeleteSnapshot(ctx context.Context, drive, name string, force bool) error {
+	d, err := c.findLiveDrive(ctx, drive)
+	if err != nil {
+		return err
+	}
+	call := meta.SnapshotCall{Group: d.Group, Drive: d.ID, Name: name, Force: force}
+	return c.Leader(ctx, d.Group, meta.CallDeleteSnapshot, &call, &meta.Empty{})
+}
+
+// History returns the snapshots and relatives of a drive. For usage, see meta.HistoryCall.
+func (c *Client) History(ctx context.Context, drive string, usage bool) (h meta.DriveHistory, err error) {
+	d, err := c.findLiveDrive(ctx, drive)
+	if err == nil {
+		err = c.Leader(ctx, d.Group, meta.CallDriveHistory, &meta.HistoryCall{Group: d.Group, Drive: d.ID, Usage: usage}, &h)
+	}
+	return h, err
+}
+
+// SetSchedule changes the automatic snapshots of a drive. A nil setting stays.
+func (c *Client) SetSchedule(ctx context.Context, drive string, every *time.Duration, keep *uint32) error {
+	d, err := c.findLiveDrive(ctx, drive)
+	if err != nil {
+		return err
+	}
+	call := meta.ScheduleCall{Group: d.Group, Drive: d.ID, Every: every, Keep: keep}
+	return c.Leader(ctx, d.Group, meta.CallSetSchedule, &call, &meta.Empty{})
+}
+
+// Fork creates a drive with the files, quota and tier policy of from, which is DRIVE or DRIVE@SNAPSHOT.
+func (c *Client) Fork(ctx context.Context, from, name string) (d meta.DriveInfo, err error) {
+	err = c.Leader(ctx, 0, meta.CallFork, &meta.ForkCall{From: from, Name: name, Request: rand.Uint64()}, &d)
+	return d, err
+}
+
+// Rollback returns a drive to a snapshot. Its mounts wait meanwhile.
+func (c *Client) Rollback(ctx context.Context, drive, snapshot string) (r meta.MergeReply, err error) {
+	d, err := c.findLiveDrive(ctx, drive)
+	if err == nil {
+		err = c.Leader(ctx, d.Group, meta.CallRollbackDrive, &meta.SnapshotCall{Group: d.Group, Drive: d.ID, Name: snapshot}, &r)
+	}
+	return r, err
+}
+
+// Merge merges a fork into its parent. Conflicts are not an error: see meta.MergeReply.Applied.
+func (c *Client) Merge(ctx context.Context, fork string, prefer meta.MergeSide, dryRun bool) (r meta.MergeReply, err error) {
+	d, err := c.findLiveDrive(ctx, fork)
+	if err == nil {
+		err = c.Leader(ctx, d.Group, meta.CallMerge, &meta.MergeCall{Group: d.Group, Drive: d.ID, Prefer: prefer, DryRun: dryRun}, &r)
+	}
+	return r, err
+}
+
+// Diff returns a page of the differences below path between two names of the form DRIVE or
+// DRIVE@SNAPSHOT. from, path and cursor may be empty: see meta.DiffCall.
+func (c *Client) Diff(ctx context.Context, from, to, path, cursor string) (r meta.DiffReply, err error) {
+	call := meta.DiffCall{Path: path, Cursor: cursor}
+	if from != "" {
+		call.From, _, err = c.findVersion(ctx, from)
+	}
+	if err == nil {
+		call.To, call.Group, err = c.findVersion(ctx, to)
+	}
+	if err == nil {
+		err = c.Leader(ctx, call.Group, meta.CallDiff, &call, &r)
+	}
+	return r, err
+}
+
+func (c *Client) findVersion(ctx context.Context, name string) (v meta.Version, group uint32, err error) {
+	drive, snapshot, ok := meta.SplitSnapshot(name)
+	if err := meta.CheckSnapshotName(snapshot); ok && err != nil {
+		return v, 0, err
+	}
+	d, err := c.findLiveDrive(ctx, drive)
+	return meta.Version{Drive: d.ID, Snapshot: snapshot}, d.Group, err
+}

@@ -1,0 +1,111 @@
+package server
+
+import (
+	"cmp"
+	"context"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// callInitFork (initForkCall -> Empty; leader of the group) is meta.CallInitDrive for a fork.
+const callInitFork = "InitFork"
+
+type initForkCall struct {
+	Drive meta.DriveInfo
+	From  meta.Version
+}
+
+// fork is createDrive for a fork, which is in its parent's group.
+func (s *Server) fork(ctx context.Context, q *meta.ForkCall) (*meta.DriveInfo, error) {
+	from, snapshot, atSnapshot := meta.SplitSnapshot(q.From)
+	if err := meta.CheckSnapshotName(snapshot); atSnapshot && err != nil {
+		return nil, err
+	}
+	h, err := s.familyHost(0)
+	if err := cmp.Or(meta.CheckDriveName(q.Name), err); err != nil {
+		return nil, err
+	}
+	parent, err := s.findDrive(ctx, &meta.DriveCall{Name: from})
+	if err != nil {
+		return nil, err
+	}
+	op := &state.CreateFork{Name: q.Name, Group: parent.Group, From: meta.Version{Drive: parent.ID, Snapshot: snapshot}, Request: q.Request}
+	if _, err := h.submit(ctx, op); err != nil {
+		return nil, err
+	}
+	d, _, err := s.driveRecord(q.Name)
+	if err != nil {
+		return nil, err
+	}
+	info := driveInfo(d)
+	return &info, s.initDriveIn(ctx, info)
+}
+
+// driveRecord reads a drive and its origin from this server's replica of group 0.
+func (s *Server) driveRecord(name string) (d state.Drive, origin state.CreateFork, err error) {
+	err = s.hosts[0].view(func(v kv.View) (err error) {
+		d, err = state.FindDrive(v, name)
+		if err == nil {
+			origin, err = state.OriginOf(v, name)
+		}
+		return err
+	})
+	return d, origin, err
+}
+
+// initDriveIn completes the creation of a drive or a fork in its group.
+func (s *Server) initDriveIn(ctx context.Context, d meta.DriveInfo) error {
+	now, origin, err := s.driveRecord(d.Name)
+	if errs.Is(err, errs.NotExist) || err == nil && now.ID != d.ID {
+		return nil // it has been deleted since
+	} else if err != nil {
+		return err
+	}
+	call := &meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name}
+	if origin.From.Drive == 0 {
+		return s.callGroup(ctx, d.Group, meta.CallInitDrive, call, &meta.Empty{})
+	}
+	err = s.callGroup(ctx, d.Group, callInitFork, &initForkCall{d, origin.From}, &meta.Empty{})
+	now, _, findErr := s.driveRecord(d.Name)
+	if errs.Is(findErr, errs.NotExist) || findErr == nil && now.ID != d.ID {
+		// A deletion overtook the call. Without a name, the fork would hold its parent's data forever.
+		return cmp.Or(err, s.callGroup(ctx, d.Group, meta.CallDropDrive, call, &meta.Empty{}))
+	}
+	switch errs.KindOf(err) {
+	case errs.NotExist, errs.TooBig, errs.Unsupported, errs.NoSpace: // it was not made
+		_, _ = s.deleteDrive(ctx, &meta.DriveCall{Name: d.Name}) // if this fails, maintenance comes here again
+	}
+	return err
+}
+
+func (s *Server) initFork(ctx context.Context, q *initForkCall) (*meta.Empty, error) {
+	h, err := s.familyHost(q.Drive.Group)
+	if err != nil {
+		return nil, err
+	}
+	err = h.view(func(v kv.View) error {
+		_, err := state.LoadDrive(v, q.Drive.ID)
+		return err
+	})
+	if !errs.Is(err, errs.NotExist) {
+		return &meta.Empty{}, err
+	}
+	if err := s.requireSlices(ctx, h); err != nil {
+		return nil, err
+	}
+	return s.inGroup(ctx, h.id, &state.InitFork{Drive: q.Drive.ID, Name: q.Drive.Name, From: q.From})
+}
+
+// requireSlices checks that the chunk servers accept the proofs with which a fork reads its parent's blocks.
+func (s *Server) requireSlices(ctx context.Context, h *host) error {
+	if h.blocksConfined() {
+		return nil
+	}
+	if err := newMaintainer(s, h).confineBlocks(ctx); err != nil || h.blocksConfined() {
+		return err
+	}
+	return errs.E("", errs.Unsupported, "not all chunk servers are known to support forks", nil).WithHint("upgrade and start all chunk servers")
+}

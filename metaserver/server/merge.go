@@ -1,0 +1,110 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+func (s *Server) rollbackDrive(ctx context.Context, q *meta.SnapshotCall) (*meta.MergeReply, error) {
+	if _, _, err := s.findSnapshot(ctx, q); err != nil {
+		return nil, err
+	}
+	h := s.hosts[q.Group]
+	if err := h.awaitRecovery(q.Drive); err != nil {
+		return nil, err
+	}
+	return s.runMerge(ctx, h, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}}, "")
+}
+
+func (s *Server) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply, error) {
+	if q.Prefer != "" && q.Prefer != meta.MergeOurs && q.Prefer != meta.MergeTheirs {
+		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%.20q is not a side of a merge", q.Prefer), nil).WithHint(`use "ours" or "theirs"`)
+	}
+	var parent state.DriveState
+	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
+		_, parent, err = state.ForkMerge(v, q.Drive)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	fork := meta.Version{Drive: q.Drive}
+	if !q.DryRun {
+		return s.runMerge(ctx, s.hosts[q.Group], state.BeginMerge{Drive: parent.ID, From: fork}, q.Prefer)
+	}
+	var reply meta.MergeReply
+	err = s.readFlushed(ctx, q.Group, []meta.Version{fork, {Drive: parent.ID}}, func(v kv.View) (err error) {
+		reply, err = state.PreviewMerge(v, q.Drive, q.Prefer)
+		return err
+	})
+	return &reply, err
+}
+
+// runMerge takes a merge through the steps that package state describes. If the caller goes
+// away before the commit, the drive stays as it was.
+func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, prefer meta.MergeSide) (*meta.MergeReply, error) {
+	begin.ID = rand.Uint64() | 1
+	h.merging.Store(begin.ID, true)
+	defer h.merging.Delete(begin.ID)
+	var reply meta.MergeReply
+	_, err := h.submit(s.ctx, &begin)
+	if err == nil {
+		err = h.view(func(v kv.View) error {
+			m, _, err := state.MergeInto(v, begin.Drive)
+			if err != nil || m.ID != begin.ID {
+				return cmp.Or(err, h.leadingError())
+			}
+			reply, err = m.Stage(v, prefer, h.clock.Now().UnixNano(), func(page *state.StagePatch) error {
+				if ctx.Err() != nil {
+					return contextError("drive.merge", ctx)
+				}
+				_, err := h.submit(s.ctx, page)
+				return err
+			})
+			return err
+		})
+	}
+	finishErr := s.finishMerge(h, begin)
+	if reply.Applied && errs.Is(finishErr, errs.NotLeader) {
+		return &reply, nil // the next leader finishes it before anything reads the drive
+	}
+	return &reply, cmp.Or(err, finishErr)
+}
+
+// finishMerge applies or discards the staged patch, and so opens the drive.
+func (s *Server) finishMerge(h *host, m state.BeginMerge) error {
+	for {
+		_, err := h.submit(s.ctx, &state.AdvanceMerge{Drive: m.Drive, ID: m.ID})
+		switch {
+		case errs.Is(err, errs.Again):
+		case err == nil || errs.Is(err, errs.NotLeader) || errs.Is(err, errs.Corrupt) || s.pause(s.ctx, retryPause) != nil:
+			return err
+		}
+	}
+}
+
+// finishAbandonedMerges finishes those that an earlier leader began.
+func (s *Server) finishAbandonedMerges(h *host) error {
+	merges, err := h.merges()
+	for _, m := range merges {
+		if _, running := h.merging.Load(m.ID); !running {
+			err = cmp.Or(err, s.finishMerge(h, m.BeginMerge))
+		}
+	}
+	return err
+}
+
+func (h *host) merges() (list []state.Merge, err error) {
+	err = h.view(func(v kv.View) error {
+		list, err = state.Merges(v)
+		return err
+	})
+	return list, err
+}

@@ -1,0 +1,64 @@
+package server
+
+import (
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+const (
+	prunePage = 512 // records
+	// pruneRest is how many times the duration of a search passes before the next.
+	pruneRest = 20
+)
+
+// pruner frees the data of deleted drives that their forks no longer read.
+type pruner struct {
+	s        *Server
+	h        *host
+	searched uint64 // index of the state at the last complete search
+}
+
+func (p *pruner) pass() error {
+	var all []layers.Layer
+	var index uint64
+	began := p.h.clock.Mono()
+	err := maintenanceGroup{p.h}.View(func(v kv.View, applied uint64) (err error) {
+		if applied != p.searched {
+			all, err = layers.All(v)
+		}
+		index = applied
+		return err
+	})
+	for _, l := range all {
+		if err == nil && l.Retired && l.Newest != 0 {
+			err = p.prune(l.ID)
+		}
+		if errs.Is(err, errs.Again) { // the end of that merge will change the index
+			err = nil
+		}
+	}
+	if err != nil {
+		return err
+	}
+	p.searched = index
+	return p.s.pause(p.s.ctx, pruneRest*time.Duration(p.h.clock.Mono()-began))
+}
+
+func (p *pruner) prune(id meta.LayerID) (err error) {
+	for from := []byte{}; from != nil && err == nil && p.s.ctx.Err() == nil; {
+		op := &state.Prune{Layer: id}
+		err = p.h.view(func(v kv.View) (err error) {
+			op.Keys, from, err = layers.FindUnreachable(v, id, from, prunePage)
+			return err
+		})
+		if err == nil && len(op.Keys) > 0 {
+			_, err = p.h.submit(p.s.ctx, op)
+		}
+	}
+	return err
+}

@@ -1,0 +1,220 @@
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// A family is a drive and all that was forked from it. This file reads their relations.
+
+// History answers meta.HistoryCall.
+func History(v kv.View, drive meta.DriveID, usage bool) (h meta.DriveHistory, err error) {
+	d, err := LiveDrive(v, drive)
+	if err != nil {
+		return h, err
+	}
+	snapshots, snapshotsErr := Snapshots(v, drive)
+	for _, s := range snapshots {
+		h.Snapshots = append(h.Snapshots, s.SnapshotInfo)
+	}
+	var scheduleErr, ancestorsErr, forksErr error
+	h.Schedule, scheduleErr = ScheduleOf(v, drive)
+	h.Ancestors, ancestorsErr = ancestors(v, d.Layer)
+	h.Forks, forksErr = forkNames(v, d.Layer)
+	if err := cmp.Or(snapshotsErr, scheduleErr, ancestorsErr, forksErr); err != nil || !usage {
+		return h, err
+	}
+	total, _, statsErr := d.Space().Stats(v)
+	h.OwnBytes, err = d.Space().OwnBytes(v)
+	h.SharedBytes = total - h.OwnBytes
+	return h, cmp.Or(statsErr, err)
+}
+
+func isDeleted(v kv.View, drive meta.DriveID) (bool, error) {
+	var d DriveState
+	ok, err := load(v, keyDrive(drive), &d)
+	return !ok || d.Dropped, err
+}
+
+func ancestors(v kv.View, id meta.LayerID) (list []meta.Ancestor, err error) {
+	l, err := layers.Find(v, id)
+	for err == nil && l != nil && l.Depth > 0 {
+		a := meta.Ancestor{Snapshot: l.Snapshot, Forked: l.Forked}
+		l, err = layers.Get(v, l.Base.Layer)
+		if err == nil {
+			a.Drive = l.Name
+			a.Deleted, err = isDeleted(v, l.Drive)
+			list = append(list, a)
+		}
+	}
+	return list, err
+}
+
+func forkNames(v kv.View, id meta.LayerID) (names []string, err error) {
+	forks, err := layers.Forks(v, id)
+	for i := 0; i < len(forks) && err == nil; i++ {
+		var deleted bool
+		deleted, err = isDeleted(v, forks[i].Drive)
+		if !deleted && !forks[i].Drive.IsSnapshot() {
+			names = append(names, forks[i].Name)
+		}
+	}
+	return names, err
+}
+
+// ForkMerge returns the merge of a fork, as it is now, into its parent.
+func ForkMerge(v kv.View, fork meta.DriveID) (m tree.Merge, parent DriveState, err error) {
+	d, driveErr := LiveDrive(v, fork)
+	l, err := layers.Find(v, d.Layer)
+	if err := cmp.Or(driveErr, err); err != nil {
+		return m, parent, err
+	}
+	if l == nil || l.Depth == 0 {
+		return m, parent, errs.E("", errs.Invalid, fmt.Sprintf("drive %q is not a fork", d.Name), nil).
+			WithHint("name a drive that `agentdrive drive fork` has made")
+	}
+	base, err := layers.Get(v, l.Base.Layer)
+	if err != nil {
+		return m, parent, err
+	}
+	parent, err = LiveDrive(v, base.Drive)
+	if errs.Is(err, errs.NotExist) {
+		err = errs.E("", errs.NotExist, fmt.Sprintf("drive %q, the parent of %q, was deleted", base.Name, d.Name), nil).
+			WithHint("use the fork in its place")
+	}
+	return tree.Merge{Base: spaceAt(l.MergeBase()), Ours: parent.Space(), Theirs: d.Space()}, parent, err
+}
+
+// Diff answers meta.DiffCall with all pages. errs.Unavailable: a merge is changing one side.
+func Diff(v kv.View, q *meta.DiffCall) ([]meta.PathChange, error) {
+	to, err := spaceOf(v, q.To)
+	if err != nil {
+		return nil, err
+	}
+	if q.From == (meta.Version{}) {
+		m, _, err := ForkMerge(v, q.To.Drive)
+		if err != nil {
+			return nil, errs.E("", errs.Other, "", err).WithHint("name both sides of the diff")
+		}
+		return tree.Diff(v, m.Base, to, q.Path)
+	}
+	other, err := LoadDrive(v, q.From.Drive)
+	if err != nil && !errs.Is(err, errs.NotExist) { // it may be in another group
+		return nil, err
+	}
+	fromRoot, fromErr := familyOf(v, other.Layer)
+	toRoot, toErr := familyOf(v, to.Layer)
+	if err := cmp.Or(fromErr, toErr); err != nil || fromRoot != toRoot {
+		return nil, cmp.Or[error](err, errs.E("", errs.Invalid, "the drives are not related by forks", nil).WithHint("mount both, and use diff -r"))
+	}
+	from, err := spaceOf(v, q.From)
+	if err != nil {
+		return nil, err
+	}
+	return tree.Diff(v, from, to, q.Path)
+}
+
+func spaceOf(v kv.View, version meta.Version) (tree.Space, error) {
+	if version.Snapshot != "" {
+		_, s, err := FindSnapshot(v, version.Drive, version.Snapshot)
+		return s.Space(), err
+	}
+	d, err := LiveDrive(v, version.Drive)
+	return d.Space(), cmp.Or(err, CheckNotMerging(v, d.ID))
+}
+
+func familyOf(v kv.View, id meta.LayerID) (root meta.LayerID, err error) {
+	l, err := layers.Find(v, id)
+	if l == nil {
+		return id, err
+	}
+	return l.Root, err
+}
+
+// BlockOwner says to whom the blocks of a layer belong. They may outlive their drive.
+type BlockOwner struct {
+	// Writer is the drive that chunk servers have recorded for them.
+	Writer meta.DriveID
+	// Keeper is that drive or, after its deletion, the oldest living one of the family.
+	Keeper DriveState
+}
+
+// BlockOwners returns the owner for each layer of the group.
+func BlockOwners(v kv.View) (map[meta.LayerID]BlockOwner, error) {
+	drives, drivesErr := GroupDrives(v)
+	all, layersErr := layers.All(v)
+	owners := map[meta.LayerID]BlockOwner{}
+	for _, d := range drives {
+		owners[d.Layer] = BlockOwner{d.ID, d}
+	}
+	living := func(l layers.Layer) bool { return !l.Retired && !owners[l.ID].Keeper.Dropped }
+	oldest := map[meta.LayerID]DriveState{}
+	for _, l := range all {
+		if living(l) && oldest[l.Root].ID == 0 {
+			oldest[l.Root] = owners[l.ID].Keeper
+		}
+	}
+	for _, l := range all {
+		if !living(l) {
+			owners[l.ID] = BlockOwner{l.Drive, oldest[l.Root]}
+		}
+	}
+	return owners, cmp.Or(drivesErr, layersErr)
+}
+
+// ForeignBlocks returns the writer of each block in a drive's maps that a relative wrote.
+func ForeignBlocks(v kv.View, drive meta.DriveID, maps []*meta.MapResult) (map[chunk.BlockID]meta.DriveID, error) {
+	if !slices.ContainsFunc(maps, func(m *meta.MapResult) bool { return len(m.Blocks) > 0 }) {
+		return nil, nil
+	}
+	d, driveErr := LoadDrive(v, drive)
+	l, err := layers.Find(v, d.Layer)
+	if err := cmp.Or(driveErr, err); err != nil || l == nil {
+		return nil, err
+	}
+	writers, seen := map[chunk.BlockID]meta.DriveID{}, map[chunk.BlockID]bool{}
+	for _, m := range maps {
+		for _, b := range m.Blocks {
+			if seen[b.ID] {
+				continue
+			}
+			seen[b.ID] = true
+			rec, _, err := tree.Block(v, b.ID)
+			if err == nil && rec.Layer != l.ID {
+				l, err = layers.Get(v, rec.Layer)
+			}
+			if err != nil {
+				return nil, err
+			}
+			if l.Drive != drive {
+				writers[b.ID] = l.Drive
+			}
+		}
+	}
+	return writers, nil
+}
+
+// CheckFamilies verifies the pins and undo tables of a group against their users.
+func CheckFamilies(v kv.View, report func(problem string)) error {
+	var held []layers.Point
+	merges, mergesErr := Merges(v)
+	for _, m := range merges {
+		held = append(held, m.Source)
+	}
+	err := scanRecords(v, prefix(spaceSnapshot), func(s *Snapshot) bool {
+		held = append(held, s.At)
+		return true
+	})
+	if err := cmp.Or(mergesErr, err); err != nil {
+		return err
+	}
+	return layers.Check(v, held, report)
+}

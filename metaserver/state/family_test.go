@@ -1,0 +1,360 @@
+package state
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+var familySeeds = flag.Int("family.seeds", 4, "histories of TestFamilyHistories")
+
+// Histories of writes, snapshots, forks, rollbacks, merges and deletions agree with a model
+// that copies directories. Garbage collection and compaction run in small steps between them,
+// sessions end abruptly, and merges lose their leader. At the end no block and no record is left.
+func TestFamilyHistories(t *testing.T) {
+	counts := map[string]int{}
+	for seed := range uint64(*familySeeds) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			h := newHistory(t, seed, counts)
+			for step := range 1500 {
+				h.step()
+				if step%150 == 0 {
+					h.verify()
+				}
+			}
+			h.deleteAll()
+		})
+	}
+	for _, event := range []string{"merged", "conflict", "abandoned", "rollback", "rename", "relocation", "pruned", "several pages"} {
+		if counts[event] == 0 {
+			t.Errorf("no history had the event %q", event)
+		}
+	}
+}
+
+type history struct {
+	*world
+	r          *rand.Rand
+	serial     int
+	drives     []*modelDrive
+	blocks     map[chunk.BlockID]string
+	relocation *Relocate
+	counts     map[string]int
+}
+
+type modelDrive struct {
+	id        meta.DriveID
+	session   *meta.SessionResult
+	parent    *modelDrive
+	mergeBase directoryCopy
+	files     directoryCopy
+	snapshots map[string]directoryCopy
+}
+
+func pick[T any](r *rand.Rand, list []T) T { return list[r.IntN(len(list))] }
+
+// newHistory starts with a drive that an earlier release has written.
+func newHistory(t *testing.T, seed uint64, counts map[string]int) *history {
+	h := &history{world: newWorld(t, 1), r: rand.New(rand.NewPCG(seed, 1)), blocks: map[chunk.BlockID]string{}, counts: counts}
+	h.do(&RaiseVersion{Version: meta.ClusterV1 + meta.ClusterVersion(seed%2)})
+	h.do(&InitDrive{Drive: 1, Name: "d1"})
+	d := h.add(&modelDrive{id: 1, files: directoryCopy{"/": {mode: meta.ModeDir | 0o755}}})
+	for range 100 {
+		h.changeFiles(d)
+	}
+	h.do(&RaiseVersion{Version: meta.ClusterV3})
+	return h
+}
+
+func (h *history) must(err error) {
+	h.t.Helper()
+	if err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+func (h *history) problem(text string) { h.t.Fatal(text) }
+
+func (h *history) do(op Internal) meta.Result {
+	h.t.Helper()
+	o := h.internal(op)
+	res, err := o.Unpack()
+	h.must(err)
+	return res
+}
+
+func (h *history) add(d *modelDrive) *modelDrive {
+	d.snapshots, h.drives = map[string]directoryCopy{}, append(h.drives, d)
+	h.mount(d)
+	return d
+}
+
+func (h *history) mount(d *modelDrive) {
+	open := meta.Open{Capability: meta.Capability{Drive: d.id, Path: "/"}}
+	copy(open.Nonce[:], h.text(16))
+	d.session = h.do(&OpenSession{Open: open}).(*meta.SessionResult)
+}
+
+// version picks a snapshot of a drive, or the drive itself.
+func (h *history) version(d *modelDrive) (meta.Version, directoryCopy) {
+	name := pick(h.r, append(slices.Sorted(maps.Keys(d.snapshots)), ""))
+	if name == "" {
+		return meta.Version{Drive: d.id}, d.files
+	}
+	return meta.Version{Drive: d.id, Snapshot: name}, d.snapshots[name]
+}
+
+func (h *history) snapshot(v meta.Version) *Snapshot {
+	_, s, err := FindSnapshot(h.view(), v.Drive, v.Snapshot)
+	h.must(err)
+	return &s
+}
+
+func (h *history) step() {
+	d := pick(h.r, h.drives)
+	version, files := h.version(d)
+	h.serial++
+	name := fmt.Sprint("n", h.serial)
+	switch n := h.r.IntN(200); {
+	case n < 6 && len(d.snapshots) < 4:
+		h.do(&CreateSnapshot{Drive: d.id, Name: name})
+		d.snapshots[name] = d.files.clone()
+	case n < 10 && version.Snapshot != "":
+		h.deleteSnapshot(d, version.Snapshot)
+	case n < 13 && version.Snapshot != "":
+		h.rollback(d, version)
+	case n == 13 && version.Snapshot != "":
+		reader := &modelDrive{id: h.snapshot(version).Reader}
+		h.do(&InitFork{Drive: reader.id, From: version})
+		h.wantFiles(h.space(reader), files)
+	case n < 17 && len(h.drives) < 5:
+		id := meta.DriveID(h.serial)
+		h.do(&InitFork{Drive: id, Name: name, From: version})
+		h.add(&modelDrive{id: id, parent: d, files: files.clone(), mergeBase: files.clone()})
+	case n == 17 && len(h.drives) > 1:
+		h.deleteDrive(d)
+	case n < 18:
+	case n < 24 && slices.Contains(h.drives, d.parent):
+		h.merge(d, pick(h.r, []meta.MergeSide{"", meta.MergeOurs, meta.MergeTheirs}))
+	case n < 28:
+		h.diff(version, files)
+	case n < 60:
+		h.background(d)
+	default:
+		h.changeFiles(d)
+	}
+}
+
+func (h *history) deleteSnapshot(d *modelDrive, name string) {
+	h.do(&DeleteSnapshot{Drive: d.id, Name: name, Reader: h.snapshot(meta.Version{Drive: d.id, Snapshot: name}).Reader})
+	delete(d.snapshots, name)
+}
+
+func (h *history) deleteDrive(d *modelDrive) {
+	h.do(&DropDrive{Drive: d.id, Force: true})
+	h.drives = slices.DeleteFunc(h.drives, func(x *modelDrive) bool { return x == d })
+}
+
+// background does work that may also fall between the entries of a merge.
+func (h *history) background(d *modelDrive) {
+	switch n := h.r.IntN(20); {
+	case n == 0:
+		h.prune()
+	case n == 1:
+		h.do(&CloseSession{Session: d.session.Session})
+		h.mount(d)
+	case n < 5:
+		h.resolveOrphans(d, []meta.SessionID{d.session.Session}[:h.r.IntN(2)])
+	case n < 12 && CheckNotMerging(h.view(), d.id) == nil:
+		h.compact(d)
+	default:
+		h.do(&Reclaim{Budget: pick(h.r, []uint32{1, 7, 300})})
+	}
+}
+
+func (h *history) resolveOrphans(d *modelDrive, pins []meta.SessionID) {
+	orphans, err := h.space(d).Unresolved(h.view(), tree.Orphan{}, 1000)
+	h.must(err)
+	for _, o := range orphans {
+		h.do(&ResolveOrphans{Drive: d.id, Orphans: []OrphanPins{{o.Ino, pins}}})
+	}
+}
+
+func (h *history) prune() {
+	all, err := layers.All(h.view())
+	h.must(err)
+	for _, l := range all {
+		for from := []byte{}; from != nil && l.Retired; {
+			op := &Prune{Layer: l.ID}
+			op.Keys, from, err = layers.FindUnreachable(h.view(), l.ID, from, 50)
+			h.must(err)
+			if len(op.Keys) > 0 && h.internal(op).Err == nil {
+				h.counts["pruned"]++
+			}
+		}
+	}
+}
+
+// runMerge returns nil if the leader was lost before the commit.
+func (h *history) runMerge(target *modelDrive, from meta.Version, prefer meta.MergeSide) *meta.MergeReply {
+	h.do(&BeginMerge{Drive: target.id, ID: 1, From: from})
+	m, _, err := MergeInto(h.view(), target.id)
+	h.must(err)
+	if h.try(target, mkdir("while closed")) {
+		h.t.Fatal("a closed drive was changed")
+	}
+	reply, err := m.Stage(h.view(), prefer, h.now(), func(page *StagePatch) error {
+		if page.Commit && h.r.IntN(8) == 0 {
+			return errs.E("", errs.NotLeader, "", nil)
+		}
+		cut := h.r.IntN(len(page.Records) + 1)
+		h.do(&StagePatch{Drive: page.Drive, ID: page.ID, Records: page.Records[:cut]})
+		page.Records = page.Records[cut:]
+		h.background(pick(h.r, h.drives))
+		h.do(page)
+		if !page.Commit {
+			h.counts["several pages"]++
+		}
+		return nil
+	})
+	for o := h.internal(&AdvanceMerge{target.id, 1}); o.Err != nil; o = h.internal(&AdvanceMerge{target.id, 1}) {
+		wantKind(h.t, o, errs.Again)
+		h.background(pick(h.r, h.drives))
+		h.resolveOrphans(target, nil)
+	}
+	if errs.Is(err, errs.NotLeader) {
+		h.counts["abandoned"]++
+		return nil
+	}
+	h.must(err)
+	return &reply
+}
+
+func (h *history) wantCounts(reply *meta.MergeReply, before, after directoryCopy) {
+	h.t.Helper()
+	n := map[meta.DiffKind]uint64{}
+	for _, kind := range before.diff(after) {
+		n[kind]++
+	}
+	if reply.Added != n[meta.DiffAdded] || reply.Modified != n[meta.DiffModified] || reply.Removed != n[meta.DiffRemoved] {
+		h.t.Fatalf("reply %+v, want the counts %v", reply, n)
+	}
+}
+
+func (h *history) rollback(d *modelDrive, to meta.Version) {
+	reply := h.runMerge(d, to, "")
+	if reply == nil {
+		return
+	}
+	h.counts["rollback"]++
+	h.wantCounts(reply, d.files, d.snapshots[to.Snapshot])
+	d.files = d.snapshots[to.Snapshot].clone() // with its hard links, which later writes test
+	h.wantFiles(h.space(d), d.files)
+	_, want := h.read(h.snapshot(to).Space())
+	if _, got := h.read(h.space(d)); !maps.Equal(got, want) {
+		h.t.Fatalf("times %v after a rollback, want %v", got, want)
+	}
+}
+
+func (h *history) merge(fork *modelDrive, prefer meta.MergeSide) {
+	want, wantConflicts := mergeCopies(fork.mergeBase, fork.parent.files, fork.files, prefer)
+	reply := h.runMerge(fork.parent, meta.Version{Drive: fork.id}, prefer)
+	if reply == nil {
+		return
+	}
+	var conflicts []string
+	for _, c := range reply.Conflicts {
+		conflicts = append(conflicts, string(c.Path))
+		h.counts["conflict"]++
+	}
+	if !slices.Equal(conflicts, wantConflicts) || reply.Applied != (prefer != "" || conflicts == nil) {
+		h.t.Fatalf("conflicts %q, want %q; applied %v", conflicts, wantConflicts, reply.Applied)
+	}
+	h.wantCounts(reply, fork.parent.files, want)
+	if reply.Applied {
+		h.counts["merged"]++
+		fork.parent.files, fork.mergeBase = h.wantFiles(h.space(fork.parent), want), fork.files.clone()
+	}
+}
+
+func (h *history) diff(from meta.Version, old directoryCopy) {
+	to, files := h.version(pick(h.r, h.drives))
+	changes, err := Diff(h.view(), &meta.DiffCall{From: from, To: to})
+	h.must(err)
+	got := map[string]meta.DiffKind{}
+	for _, c := range changes {
+		if c.Kind == meta.DiffRenamed {
+			got[string(c.OldPath)], c.Kind = meta.DiffRemoved, meta.DiffAdded
+			h.counts["rename"]++
+		}
+		got[string(c.Path)] = c.Kind
+	}
+	if want := old.diff(files); !maps.Equal(got, want) {
+		h.t.Fatalf("diff from %v to %v: %v, want %v", from, to, got, want)
+	}
+}
+
+func (h *history) verify() {
+	for _, d := range h.drives {
+		h.wantFiles(h.space(d), d.files)
+		for name, files := range d.snapshots {
+			h.wantFiles(h.snapshot(meta.Version{Drive: d.id, Snapshot: name}).Space(), files)
+		}
+	}
+	h.must(tree.CheckBlocks(h.view(), h.problem))
+	h.must(CheckFamilies(h.view(), h.problem))
+}
+
+func (h *history) collectAll() {
+	for range 10_000 {
+		if h.do(&Reclaim{Budget: 50}).(*meta.BytesResult).Data[0] == 1 {
+			h.prune()
+			h.verify()
+			return
+		}
+	}
+	h.t.Fatal("garbage collection does not end")
+}
+
+// deleteAll first leaves one fork, which must keep no more than it shows, and then nothing.
+func (h *history) deleteAll() {
+	h.serial++
+	last := &modelDrive{id: meta.DriveID(h.serial), files: h.drives[0].files.clone()}
+	h.do(&InitFork{Drive: last.id, From: meta.Version{Drive: h.drives[0].id}})
+	h.add(last)
+	for range 30 {
+		h.changeFiles(last)
+	}
+	h.resolveOrphans(last, nil)
+	for len(h.drives) > 1 {
+		h.deleteDrive(pick(h.r, h.drives[:len(h.drives)-1]))
+		h.collectAll()
+	}
+	stored, shown := 0, 0
+	h.must(layers.EachValue(h.view(), 'E', func(_, _ []byte) error { stored++; return nil }))
+	v, err := layers.Open(h.view(), layers.Point{Layer: h.space(last).Layer, Pin: layers.Head})
+	h.must(err)
+	h.must(v.Scan(append([]byte{'E'}, make([]byte, 8)...), nil, func(_, _ []byte) bool { shown++; return true }))
+	if stored != shown {
+		h.t.Errorf("%d extents are stored for a drive that has %d", stored, shown)
+	}
+	h.deleteDrive(last)
+	h.collectAll()
+	h.must(h.view().Scan(nil, nil, func(key, val []byte) bool {
+		_, block, isBlock, err := tree.DecodeBlock(key, val)
+		h.must(err)
+		if block.State == tree.BlockLive || !isBlock && key[0] != spaceCounter && (Restorable(1, key) || key[0] == spacePatch) {
+			h.t.Errorf("%q is left", key)
+		}
+		return true
+	}))
+}

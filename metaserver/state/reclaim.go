@@ -1,0 +1,59 @@
+package state
+
+import (
+	"cmp"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// reclaim works off the queues of this group's drives in order of their ids, and then
+// frees what deleted snapshots and forks have left.
+func (m *Machine) reclaim(tx kv.Tx, st tree.Stamp, op *Reclaim) (meta.Result, error) {
+	done, err := reclaimDrives(tx, st, int(op.Budget))
+	if done && err == nil {
+		done, err = tree.CollectLayers(tx, st, int(op.Budget))
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case done:
+		return &meta.BytesResult{Data: []byte{1}}, nil
+	}
+	return &meta.BytesResult{Data: []byte{0}}, nil
+}
+
+func reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool, err error) {
+	queued := map[meta.LayerID]bool{}
+	layer, ok, err := tree.Queued(tx, 0)
+	for ok && err == nil {
+		queued[layer] = true
+		layer, ok, err = tree.Queued(tx, layer+1)
+	}
+	if err != nil || len(queued) == 0 {
+		return true, err
+	}
+	drives, err := GroupDrives(tx)
+	for _, d := range drives {
+		if !queued[d.Layer] {
+			continue
+		}
+		_, merging, mergeErr := MergeInto(tx, d.ID)
+		if err := cmp.Or(err, mergeErr); err != nil {
+			return false, err
+		}
+		if merging {
+			continue
+		}
+		done, err := d.Space().ReclaimStep(tx, st, budget)
+		if err != nil || !done {
+			return false, err
+		}
+		if d.Dropped {
+			tx.Delete(keyDrive(d.ID))
+			return false, nil
+		}
+	}
+	return true, err
+}

@@ -1,0 +1,101 @@
+package tree
+
+import (
+	"cmp"
+	"path"
+	"slices"
+	"strings"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+)
+
+// Diff lists the differences at and below a path between two spaces of one family. Its cost
+// depends on the changes between them, not on their size.
+func Diff(v kv.View, from, to Space, below string) ([]meta.PathChange, error) {
+	below = path.Clean("/" + below)
+	names, err := walk(below)
+	if err != nil {
+		return nil, err
+	}
+	root, err := compareAt(from.side(v), to.side(v), names)
+	if root == nil || err != nil {
+		return nil, err
+	}
+	l := changeList{removed: map[fileID]listed{}}
+	l.add(strings.TrimSuffix(below, "/"), root)
+	return l.withRenames(), nil
+}
+
+// fileID identifies a file in a family. Forks give out the same inode numbers independently.
+type fileID struct {
+	ino  meta.Ino
+	born int64
+	kind uint32
+}
+
+func (n *inode) id() fileID { return fileID{n.Ino, n.Btime, n.Mode & meta.ModeType} }
+
+type changeList struct {
+	changes []meta.PathChange
+	added   []listed
+	removed map[fileID]listed
+}
+
+// listed is a file and the position of its change.
+type listed struct {
+	*comparedFile
+	index int
+}
+
+func (l *changeList) add(path string, d *pathDiff) {
+	if d.changesState() {
+		change := meta.PathChange{Kind: kindOf(d.old, d.new), Path: []byte(cmp.Or(path, "/")), Old: d.old.info(), New: d.new.info()}
+		switch change.Kind {
+		case meta.DiffAdded:
+			l.added = append(l.added, listed{d.new, len(l.changes)})
+		case meta.DiffRemoved:
+			l.removed[d.old.id()] = listed{d.old, len(l.changes)}
+		default:
+			change.Written = !sameContent(&d.old.inode, &d.new.inode)
+		}
+		l.changes = append(l.changes, change)
+	}
+	for _, child := range d.children {
+		l.add(path+"/"+child.name, child)
+	}
+}
+
+// withRenames joins the removal and the addition of one file.
+func (l *changeList) withRenames() []meta.PathChange {
+	for _, to := range l.added {
+		if from, ok := l.removed[to.id()]; ok {
+			delete(l.removed, to.id())
+			removal, change := &l.changes[from.index], &l.changes[to.index]
+			change.Kind, change.OldPath, change.Old = meta.DiffRenamed, removal.Path, removal.Old
+			change.Written = !sameContent(&from.inode, &to.inode)
+			removal.Path = nil
+		}
+	}
+	return slices.DeleteFunc(l.changes, func(c meta.PathChange) bool { return c.Path == nil })
+}
+
+func kindOf(old, new *comparedFile) meta.DiffKind {
+	switch {
+	case old == nil:
+		return meta.DiffAdded
+	case new == nil:
+		return meta.DiffRemoved
+	}
+	return meta.DiffModified
+}
+
+func (f *comparedFile) info() (info meta.FileInfo) {
+	if f != nil {
+		info = meta.FileInfo{Mode: f.Mode, UID: f.UID, GID: f.GID}
+		if !f.IsDir() {
+			info.Size = f.Size
+		}
+	}
+	return info
+}

@@ -1,0 +1,135 @@
+package tree
+
+import (
+	"cmp"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+)
+
+// Merge is a three-way merge by path, of whole files. It brings the changes from Base to
+// Theirs into Ours, which is a head. If Base is Ours, that is a rollback to Theirs.
+type Merge struct {
+	Base, Ours, Theirs Space
+	Prefer             meta.MergeSide
+}
+
+// MergePlan is what a Merge will do to Ours. It is valid while its view is.
+type MergePlan struct {
+	// Summary has the counts and conflicts. Without Merge.Prefer the counts leave conflicts out.
+	Summary meta.MergeReply
+
+	base, ours, theirs side
+	prefer             meta.MergeSide
+	replacements       []replacement
+	directories        []directoryUpdate
+	budget             pathBudget
+}
+
+// replacement gives a name in one of our directories to their file, with all that is below it.
+type replacement struct {
+	dir          *comparedFile
+	name         string
+	ours, theirs *comparedFile // either may be nil
+}
+
+// directoryUpdate gives our directory the attributes of theirs.
+type directoryUpdate struct{ ours, theirs *comparedFile }
+
+// Plan decides the merge, and changes nothing.
+func (m Merge) Plan(v kv.View) (*MergePlan, error) {
+	p := &MergePlan{base: m.Base.side(v), ours: m.Ours.side(v), theirs: m.Theirs.side(v), prefer: m.Prefer}
+	changes, err := compareAt(p.base, p.theirs, nil)
+	if changes == nil || err != nil {
+		return p, err
+	}
+	root, err := p.ours.file(meta.RootIno)
+	if err != nil {
+		return nil, err
+	}
+	return p, p.mergeDirectory("", changes, root)
+}
+
+func (p *MergePlan) isRollback() bool { return p.base.Space == p.ours.Space }
+
+// mergeDirectory merges a path that is a directory for us and for them. Ours keeps its inode,
+// so that mounts of it and processes in it go on.
+func (p *MergePlan) mergeDirectory(path string, d *pathDiff, ours *comparedFile) error {
+	modified := d.changesState() && !sameState(ours, d.new) && (sameState(ours, d.old) || p.conflict(path, d, ours))
+	if modified {
+		p.Summary.Modified++
+	}
+	if modified || p.isRollback() {
+		p.directories = append(p.directories, directoryUpdate{ours, d.new})
+	}
+	for _, child := range d.children {
+		if err := p.mergeEntry(path+"/"+child.name, child, ours); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *MergePlan) mergeEntry(path string, d *pathDiff, dir *comparedFile) error {
+	ours, err := p.ours.find(dir, d.name)
+	if err != nil {
+		return err
+	}
+	if ours.isDir() && d.new.isDir() {
+		return p.mergeDirectory(path, d, ours)
+	}
+	take, err := p.takesTheirs(path, d, ours)
+	if !take || err != nil {
+		return err
+	}
+	p.replacements = append(p.replacements, replacement{dir, d.name, ours, d.new})
+	if d.old.isDir() && !p.isRollback() || !sameState(d.old, ours) {
+		d, err = (&comparison{old: p.ours, new: p.theirs}).compare(d.name, ours, d.new)
+	}
+	return cmp.Or(err, p.count(d))
+}
+
+// takesTheirs decides a path that is not a directory on both sides.
+func (p *MergePlan) takesTheirs(path string, d *pathDiff, ours *comparedFile) (bool, error) {
+	switch {
+	case p.isRollback():
+		return true, nil
+	case !d.changesState() && !d.any((*pathDiff).addsOrModifies):
+		// They changed only times or links, or removed files of a directory that we removed.
+		return sameState(ours, d.old), nil
+	case sameState(ours, d.new):
+		return false, nil
+	case !sameState(ours, d.old):
+		return p.conflict(path, d, ours), nil
+	}
+	// If they removed a directory, we may have added to it.
+	below, err := (&comparison{old: p.base, new: p.ours}).compare(d.name, d.old, ours)
+	return !below.any((*pathDiff).addsOrModifies) || p.conflict(path, d, ours), err
+}
+
+// conflict records one, and reports whether their side wins.
+func (p *MergePlan) conflict(path string, d *pathDiff, ours *comparedFile) bool {
+	p.Summary.ConflictCount++
+	if len(p.Summary.Conflicts) < meta.MaxListedConflicts {
+		c := meta.Conflict{Path: []byte(cmp.Or(path, "/")), Ours: kindOf(d.old, ours), Theirs: kindOf(d.old, d.new)}
+		p.Summary.Conflicts = append(p.Summary.Conflicts, c)
+	}
+	return p.prefer == meta.MergeTheirs
+}
+
+// count adds the difference between ours and theirs to the summary.
+func (p *MergePlan) count(d *pathDiff) (err error) {
+	d.any(func(d *pathDiff) bool {
+		switch {
+		case d.old == nil:
+			p.Summary.Added++
+		case d.new == nil:
+			p.Summary.Removed++
+		case d.changesState():
+			p.Summary.Modified++
+		}
+		err = p.budget.spend()
+		return err != nil
+	})
+	return err
+}

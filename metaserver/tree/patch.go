@@ -1,0 +1,243 @@
+package tree
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+)
+
+// A patch is the list of records that carries out a MergePlan. Between planning and the last
+// ApplyPatch nothing else may change the drive's named files, or move the family's data.
+
+// PatchGroups is the number of locality groups that a patch may need for new inodes.
+const PatchGroups = meta.MaxChangedPaths>>meta.SlotBits + 1
+
+// PatchOptions configures MergePlan.Patch.
+type PatchOptions struct {
+	FirstGroup uint64 // of PatchGroups that AllocGroups has set aside
+	Now        int64
+	Quota      Room
+}
+
+// Patch calls emit for each record to write. An empty value deletes. A nil emit only checks the quota.
+//
+// A file keeps its inode if ours still has it. Any other gets a new number, even if it once
+// was ours, because mounts rely on an unlinked inode never coming back. A file that loses its
+// last name becomes an orphan, as after an unlink.
+func (p *MergePlan) Patch(o PatchOptions, emit func(key, val []byte) error) error {
+	b := &patchBuilder{
+		MergePlan: p, now: o.Now, nextIno: meta.Ino(o.FirstGroup << meta.SlotBits),
+		byIno: map[meta.Ino]*patchedInode{}, bySource: map[meta.Ino]*patchedInode{}, entries: map[string][]byte{},
+	}
+	var sums counters
+	_, err := get(p.ours.v, p.ours.counterKey(), &sums)
+	if err == nil {
+		err = b.build()
+	}
+	if err == nil {
+		err = b.checkQuota(sums, o.Quota)
+	}
+	if err != nil || emit == nil {
+		return err
+	}
+	return (&patchWriter{ours: p.ours, theirs: p.theirs, nextContent: sums.NextContent, emit: emit}).write(b.inodes, b.entries)
+}
+
+// patchBuilder works out the names and links of the result.
+type patchBuilder struct {
+	*MergePlan
+	now     int64
+	nextIno meta.Ino
+
+	inodes   []*patchedInode
+	byIno    map[meta.Ino]*patchedInode
+	bySource map[meta.Ino]*patchedInode // by their number
+	entries  map[string][]byte          // by key
+}
+
+// patchedInode is an inode of ours that the patch changes or creates.
+type patchedInode struct {
+	ino    meta.Ino
+	old    *comparedFile // nil if it is new
+	source *comparedFile // their file, whose attributes and content it takes; or nil
+
+	links    map[meta.Ino]uint32 // names by directory
+	lastDir  meta.Ino            // of the name that it gained or lost last
+	lastName string
+
+	entries, subdirs int   // what a directory gains
+	touched          int64 // the new times of a directory, if they are not its source's
+}
+
+// build removes all names before it adds any, so that a renamed file finds its inode free.
+func (b *patchBuilder) build() error {
+	for _, d := range b.directories {
+		n, err := b.edit(d.ours)
+		if err != nil {
+			return err
+		}
+		n.source = d.theirs
+	}
+	for _, r := range b.replacements {
+		dir, err := b.edit(r.dir)
+		if err == nil && r.ours != nil {
+			err = b.remove(dir, r.name, r.ours)
+		}
+		if err != nil {
+			return err
+		}
+		if !b.isRollback() {
+			dir.touched = b.now
+		}
+	}
+	for _, r := range b.replacements {
+		if r.theirs != nil {
+			if err := b.add(b.byIno[r.dir.Ino], r.name, r.theirs); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (b *patchBuilder) edit(ours *comparedFile) (n *patchedInode, err error) {
+	if n := b.byIno[ours.Ino]; n != nil {
+		return n, nil
+	}
+	n = &patchedInode{ino: ours.Ino, old: ours}
+	n.links, err = b.ours.parents(b.ours.v, &ours.inode)
+	b.inodes, b.byIno[n.ino] = append(b.inodes, n), n
+	return n, err
+}
+
+func (b *patchBuilder) remove(dir *patchedInode, name string, ours *comparedFile) error {
+	n, err := b.edit(ours)
+	if err != nil {
+		return err
+	}
+	b.entries[string(b.ours.entryKey(dir.ino, name))] = nil
+	n.relink(dir, name, -1)
+	return b.ours.eachChild(ours, func(name string, child *comparedFile) error { return b.remove(n, name, child) })
+}
+
+func (b *patchBuilder) add(dir *patchedInode, name string, theirs *comparedFile) error {
+	n, err := b.inodeFor(theirs)
+	if err != nil {
+		return err
+	}
+	n.source, b.bySource[theirs.Ino] = theirs, n
+	b.entries[string(b.ours.entryKey(dir.ino, name))] = encode(&entry{Ino: n.ino, Type: theirs.Mode & meta.ModeType})
+	n.relink(dir, name, +1)
+	return b.theirs.eachChild(theirs, func(name string, child *comparedFile) error { return b.add(n, name, child) })
+}
+
+func (s side) eachChild(dir *comparedFile, fn func(name string, child *comparedFile) error) error {
+	if !dir.isDir() {
+		return nil
+	}
+	return s.eachEntry(dir.Ino, func(name string, ino meta.Ino) error {
+		child, err := s.file(ino)
+		if err != nil {
+			return err
+		}
+		return fn(name, child)
+	})
+}
+
+// inodeFor chooses the inode that stands for their file.
+func (b *patchBuilder) inodeFor(theirs *comparedFile) (*patchedInode, error) {
+	if n := b.bySource[theirs.Ino]; n != nil {
+		return n, nil // another hard link
+	}
+	if n := b.byIno[theirs.Ino]; n != nil && n.old.id() == theirs.id() && len(n.links) == 0 && n.old.Target == theirs.Target {
+		return n, nil
+	}
+	if !theirs.IsDir() && theirs.Nlink > 1 {
+		ours, err := b.ours.file(theirs.Ino)
+		if err != nil && !errs.Is(err, errs.Stale) {
+			return nil, err
+		}
+		if sameState(ours, theirs) && ours.id() == theirs.id() && ours.Nlink > 0 {
+			return b.edit(ours)
+		}
+	}
+	n := &patchedInode{ino: b.nextIno, links: map[meta.Ino]uint32{}}
+	b.nextIno++
+	b.inodes = append(b.inodes, n)
+	return n, nil
+}
+
+// relink adds or removes one name.
+func (n *patchedInode) relink(dir *patchedInode, name string, delta int) {
+	n.links[dir.ino] += uint32(delta)
+	if n.links[dir.ino] == 0 {
+		delete(n.links, dir.ino)
+	}
+	n.lastDir, n.lastName = dir.ino, name
+	dir.entries += delta
+	if cmp.Or(n.source, n.old).IsDir() {
+		dir.subdirs += delta
+	}
+}
+
+func (b *patchBuilder) checkQuota(before counters, quota Room) error {
+	after := Room{before.Bytes, before.Files}
+	for _, n := range b.inodes {
+		if n.old != nil {
+			after = Room{after.Bytes - n.old.Bytes, after.Files - 1}
+		}
+		if len(n.links) > 0 {
+			after = Room{after.Bytes + cmp.Or(n.source, n.old).Bytes, after.Files + 1}
+		}
+	}
+	if after.Bytes > max(before.Bytes, quota.Bytes) || after.Files > max(before.Files, quota.Files) {
+		return errs.E("", errs.Quota, fmt.Sprintf("the result has %d bytes in %d files, which exceeds the quota", after.Bytes, after.Files), nil).
+			WithHint("raise it with `agentdrive drive set`")
+	}
+	return nil
+}
+
+// ApplyPatch writes the next records of a patch, and keeps the drive's sums and orphans.
+func (s Space) ApplyPatch(tx kv.Tx, st Stamp, records iter.Seq2[[]byte, []byte]) error {
+	u := s.newUnit(tx, st)
+	if err := u.loadCounters(); err != nil {
+		return err
+	}
+	for k, val := range records {
+		var err error
+		switch {
+		case len(val) == 0:
+			val = nil
+		case k[0] == prefixInode:
+			err = u.countPatchedInode(k, val)
+		case k[0] == prefixOrphan:
+			var o orphan
+			err = decode(k, val, &o)
+			o.Since = st.Index
+			val = encode(&o)
+			u.set(u.unresolvedKey(o.Since, meta.Ino(keyInt(k, 1))), []byte{recordVersion})
+		}
+		if err != nil {
+			return err
+		}
+		u.set(k, val)
+	}
+	return u.commit()
+}
+
+func (u *unit) countPatchedInode(k, val []byte) error {
+	var old, n inode
+	existed, err := get(u.tx, k, &old)
+	if !existed {
+		u.count.Files++
+	}
+	err = cmp.Or(err, decode(k, val, &n))
+	u.count.Bytes += n.Bytes - old.Bytes
+	u.count.NextContent = max(u.count.NextContent, n.Content+1)
+	u.dirty = true
+	return err
+}
