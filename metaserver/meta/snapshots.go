@@ -19,6 +19,7 @@ const (
 	CallSetSchedule    = "SetSchedule"    // ScheduleCall -> Empty
 	CallFork           = "Fork"           // ForkCall -> DriveInfo; leader of group 0
 	CallDiff           = "Diff"           // DiffCall -> DiffReply
+	CallReadFile       = "ReadFile"       // ReadFileCall -> ReadFileReply
 	CallMerge          = "Merge"          // MergeCall -> MergeReply
 )
 
@@ -183,6 +184,21 @@ type FileInfo struct {
 	UID, GID uint32 `json:",omitempty"`
 	Size     uint64 `json:",omitempty"` // 0 for a directory
 }
+
+// MaxReadFile is the size of the largest file that CallReadFile returns.
+const MaxReadFile = 4 << 20
+
+// ReadFileCall asks for one side of a PathChange. It does not wait for mounts to flush.
+type ReadFileCall struct {
+	Group   uint32
+	Version Version
+	// MergeBase selects the state that a DiffCall without From compares the fork with.
+	MergeBase bool `json:",omitempty"`
+	Path      []byte
+}
+
+// ReadFileReply has the content of a file, or the target of a symbolic link.
+type ReadFileReply struct{ Data []byte }
 
 // MergeSide names the side that wins conflicts.
 type MergeSide string

@@ -98,6 +98,16 @@ func (c *Client) Diff(ctx context.Context, from, to, path, cursor string) (r met
 	return r, err
 }
 
+// ReadFile reads a small file of DRIVE or DRIVE@SNAPSHOT: see meta.ReadFileCall.
+func (c *Client) ReadFile(ctx context.Context, name string, mergeBase bool, path []byte) ([]byte, error) {
+	var r meta.ReadFileReply
+	v, group, err := c.findVersion(ctx, name)
+	if err == nil {
+		err = c.Leader(ctx, group, meta.CallReadFile, &meta.ReadFileCall{Group: group, Version: v, MergeBase: mergeBase, Path: path}, &r)
+	}
+	return r.Data, err
+}
+
 func (c *Client) findVersion(ctx context.Context, name string) (v meta.Version, group uint32, err error) {
 	drive, snapshot, ok := meta.SplitSnapshot(name)
 	if err := meta.CheckSnapshotName(snapshot); ok && err != nil {

@@ -23,6 +23,7 @@ func (s *Server) familyCalls() map[string]rpc.UnaryHandler {
 		meta.CallFork:           handle(s.fork),
 		callInitFork:            handle(s.initFork),
 		meta.CallDiff:           handle(s.diff),
+		meta.CallReadFile:       handle(s.readFile),
 		meta.CallMerge:          handle(s.merge),
 		meta.CallRollbackDrive:  handle(s.rollbackDrive),
 	})

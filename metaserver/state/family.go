@@ -93,44 +93,6 @@ func ForkMerge(v kv.View, fork meta.DriveID) (m tree.Merge, parent DriveState, e
 	return tree.Merge{Base: spaceAt(l.MergeBase()), Ours: parent.Space(), Theirs: d.Space()}, parent, err
 }
 
-// Diff answers meta.DiffCall with all pages. errs.Unavailable: a merge is changing one side.
-func Diff(v kv.View, q *meta.DiffCall) ([]meta.PathChange, error) {
-	to, err := spaceOf(v, q.To)
-	if err != nil {
-		return nil, err
-	}
-	if q.From == (meta.Version{}) {
-		m, _, err := ForkMerge(v, q.To.Drive)
-		if err != nil {
-			return nil, errs.E("", errs.Other, "", err).WithHint("name both sides of the diff")
-		}
-		return tree.Diff(v, m.Base, to, q.Path)
-	}
-	other, err := LoadDrive(v, q.From.Drive)
-	if err != nil && !errs.Is(err, errs.NotExist) { // it may be in another group
-		return nil, err
-	}
-	fromRoot, fromErr := familyOf(v, other.Layer)
-	toRoot, toErr := familyOf(v, to.Layer)
-	if err := cmp.Or(fromErr, toErr); err != nil || fromRoot != toRoot {
-		return nil, cmp.Or[error](err, errs.E("", errs.Invalid, "the drives are not related by forks", nil).WithHint("mount both, and use diff -r"))
-	}
-	from, err := spaceOf(v, q.From)
-	if err != nil {
-		return nil, err
-	}
-	return tree.Diff(v, from, to, q.Path)
-}
-
-func spaceOf(v kv.View, version meta.Version) (tree.Space, error) {
-	if version.Snapshot != "" {
-		_, s, err := FindSnapshot(v, version.Drive, version.Snapshot)
-		return s.Space(), err
-	}
-	d, err := LiveDrive(v, version.Drive)
-	return d.Space(), cmp.Or(err, CheckNotMerging(v, d.ID))
-}
-
 func familyOf(v kv.View, id meta.LayerID) (root meta.LayerID, err error) {
 	l, err := layers.Find(v, id)
 	if l == nil {

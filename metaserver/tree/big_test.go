@@ -276,9 +276,9 @@ func TestPagesWrittenAgain(t *testing.T) {
 			}
 		}
 	}
-	again(6, 3*page, page)
-	again(12, 4*page, page, page, page)
-	again(6, 7*page, page)
+	again(7, 3*page, page)
+	again(13, 4*page, page, page, page)
+	again(7, 7*page, page)
 	write(page, 2*page) // covers two: the general way
 	if n := len(extents()); n != pages-1 {
 		t.Errorf("%d extents, want %d", n, pages-1)

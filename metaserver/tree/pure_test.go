@@ -14,9 +14,9 @@ import (
 // allowed are the imports of the package. None knows a clock, a disk or
 // chance.
 var allowed = []string{
-	"agentdrive/chunkserver/chunk", "agentdrive/internal/errs",
+	"agentdrive/chunkserver/chunk", "agentdrive/internal/errs", "agentdrive/metaserver/internal/layers",
 	"agentdrive/internal/kv", "agentdrive/internal/wire", "agentdrive/metaserver/meta", "agentdrive/metaserver/rules",
-	"bytes", "cmp", "crypto/sha256", "encoding/binary", "fmt", "math", "slices", "strings",
+	"bytes", "cmp", "crypto/sha256", "encoding/binary", "fmt", "iter", "maps", "math", "path", "slices", "strings",
 }
 
 // TestPure keeps apply deterministic: no other imports, no goroutines, and no

@@ -120,5 +120,8 @@ func (c *Client) Revoke(ctx context.Context, name string, tokens meta.Tokens) (i
 
 // DeleteDrive implements cli.Cluster.
 func (c *Client) DeleteDrive(ctx context.Context, name string, force bool) error {
+	if drive, snapshot, ok := meta.SplitSnapshot(name); ok {
+		return c.mc.DeleteSnapshot(ctx, drive, snapshot, force)
+	}
 	return c.mc.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: name, Force: force}, &meta.Empty{})
 }

@@ -104,6 +104,11 @@ func mounts(v *health.View) []Mount {
 		if g.Reply == nil {
 			continue
 		}
+		for _, d := range g.Reply.Drives {
+			if d.ID.IsSnapshot() {
+				names[d.ID] = d.Name
+			}
+		}
 		for _, s := range g.Reply.Sessions {
 			m := Mount{
 				Drive: names[s.Drive], Path: s.Path, Dir: s.Client.Dir, Pid: int(s.Client.PID),

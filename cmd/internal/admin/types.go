@@ -85,7 +85,8 @@ type Drive struct {
 	MaxBytes uint64 `json:"max_bytes"`
 	MaxFiles uint64 `json:"max_files"`
 
-	Tiers *Tiers `json:"tiers,omitempty"`
+	Tiers   *Tiers `json:"tiers,omitempty"`
+	*Family        // only for a single drive
 }
 
 // Quota is a change of limits: 0 takes one away, nil leaves it.

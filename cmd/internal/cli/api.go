@@ -9,6 +9,7 @@ import (
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 // Deps holds the dependencies of the commands; main supplies it.
@@ -64,6 +65,11 @@ type Cluster interface {
 	// refuses those tokens from now on. It tells how many mounts ended.
 	// errs.NotExist: there is no such drive.
 	Revoke(ctx context.Context, drive string, tokens meta.Tokens) (int, error)
+	// Family describes the snapshots and relatives of a drive. It returns nil for a
+	// snapshot, and if the servers are too old.
+	Family(ctx context.Context, drive string) (*admin.Family, error)
+	// Metadata returns the client for snapshots, forks and merges.
+	Metadata() *metaclient.Client
 	// Close frees the connections.
 	Close() error
 }

@@ -12,6 +12,7 @@ import (
 
 type driveOptions struct {
 	tierOptions
+	scheduleOptions
 	ifNotExists, force bool
 	maxBytes, maxFiles *uint64
 }
@@ -64,7 +65,7 @@ func runDriveGet(ctx context.Context, a *App, in *Input) error {
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	return a.withCluster(in, func(c Cluster) error {
-		d, err := c.Drive(ctx, in.Args[0])
+		d, err := driveWithFamily(ctx, c, in.Args[0])
 		if err != nil {
 			return err
 		}
@@ -75,14 +76,22 @@ func runDriveGet(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
+func driveWithFamily(ctx context.Context, c Cluster, name string) (admin.Drive, error) {
+	d, err := c.Drive(ctx, name)
+	if err == nil {
+		d.Family, err = c.Family(ctx, name)
+	}
+	return d, err
+}
+
 func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error {
 	q := admin.Quota{MaxBytes: o.maxBytes, MaxFiles: o.maxFiles}
 	tiers, err := o.tiersCall()
 	if err != nil {
 		return err
 	}
-	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) {
-		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --erasure or --tier").WithHint(seeHelp(find("drive set")))
+	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) {
+		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --snapshot-every, --erasure or --tier").WithHint(seeHelp(find("drive set")))
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
@@ -93,11 +102,21 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 			d, err = c.SetTiers(ctx, in.Args[0], tiers)
 			policy = "; cold blocks: " + tierPolicy(d.Tiers)
 		}
+		scheduled := o.scheduleOptions != scheduleOptions{}
+		if err == nil && scheduled {
+			err = o.setSchedule(ctx, c, in.Args[0])
+		}
 		if err == nil && q != (admin.Quota{}) {
 			d, err = c.SetQuota(ctx, in.Args[0], q)
 		}
+		if err == nil && scheduled {
+			d, err = driveWithFamily(ctx, c, in.Args[0])
+		}
 		if err != nil {
 			return err
+		}
+		if d.Family != nil {
+			policy += "; snapshots: " + describeSchedule(d.Family)
 		}
 		return a.result(d, "drive %s: %s in %s files%s", d.Name, outOf(d.Bytes, d.MaxBytes, size), outOf(d.Files, d.MaxFiles, count), policy)
 	})
@@ -110,7 +129,11 @@ func (o *driveOptions) runDriveDelete(ctx context.Context, a *App, in *Input) er
 		if err := c.DeleteDrive(ctx, in.Args[0], o.force); err != nil {
 			return err
 		}
-		return a.result(map[string]string{"deleted": in.Args[0]}, "drive %s deleted", in.Args[0])
+		kind := "drive"
+		if _, _, ok := meta.SplitSnapshot(in.Args[0]); ok {
+			kind = "snapshot"
+		}
+		return a.result(map[string]string{"deleted": in.Args[0]}, "%s %s deleted", kind, in.Args[0])
 	})
 }
 
@@ -121,6 +144,9 @@ func (a *App) printDrives(drives []admin.Drive) error {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%d\n", d.Name, outOf(d.Files, d.MaxFiles, count), outOf(d.Bytes, d.MaxBytes, size), d.Group)
 	}
 	printTiers(w, "DRIVE", drives)
+	for _, d := range drives {
+		printFamily(w, d.Family)
+	}
 	if err := w.Flush(); err != nil {
 		return errs.E("", errs.IO, "standard output", err)
 	}

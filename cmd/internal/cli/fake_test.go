@@ -23,6 +23,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 // The test binary doubles as the program, with servers that only listen.
@@ -111,9 +112,11 @@ func (l listening) Status(context.Context) (admin.Status, error) {
 func (l listening) CreateDrive(context.Context, string) (admin.Drive, error) {
 	return admin.Drive{}, nil
 }
-func (l listening) Drives(context.Context) ([]admin.Drive, error)      { return nil, nil }
-func (l listening) Drive(context.Context, string) (admin.Drive, error) { return admin.Drive{}, nil }
-func (l listening) DeleteDrive(context.Context, string, bool) error    { return nil }
+func (l listening) Drives(context.Context) ([]admin.Drive, error)         { return nil, nil }
+func (l listening) Drive(context.Context, string) (admin.Drive, error)    { return admin.Drive{}, nil }
+func (l listening) Metadata() *metaclient.Client                          { return nil }
+func (l listening) Family(context.Context, string) (*admin.Family, error) { return nil, nil }
+func (l listening) DeleteDrive(context.Context, string, bool) error       { return nil }
 func (l listening) SetQuota(context.Context, string, admin.Quota) (admin.Drive, error) {
 	return admin.Drive{}, nil
 }
@@ -196,6 +199,9 @@ func (m *memory) SetQuota(ctx context.Context, name string, q admin.Quota) (admi
 	m.drives[name] = d
 	return d, nil
 }
+
+func (m *memory) Metadata() *metaclient.Client                          { return nil }
+func (m *memory) Family(context.Context, string) (*admin.Family, error) { return nil, nil }
 
 func (m *memory) DeleteDrive(ctx context.Context, name string, force bool) error {
 	if _, err := m.Drive(ctx, name); err != nil {

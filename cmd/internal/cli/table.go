@@ -69,7 +69,7 @@ func sections() []section {
 func buildSections(in *Input) []section {
 	return []section{
 		{"Cluster", []*Command{upCommand(in), downCommand(in), statusCommand(in), logsCommand(in), doctorCommand(in), versionCommand()}},
-		{"Storage", slices.Concat(driveCommands(in), tokenCommands(in), volumeCommands(in), volumeTemplateCommands(in))},
+		{"Storage", slices.Concat(driveCommands(in), driveSnapshotCommands(in), tokenCommands(in), volumeCommands(in), volumeTemplateCommands(in))},
 		{
 			"Mounts", []*Command{
 				mountCommand(in), umountCommand(in), syncCommand(in), quiesceCommand(in), resumeCommand(in),
@@ -225,7 +225,7 @@ func driveCommands(in *Input) []*Command {
 		{Name: "drive list", Run: runDriveList, Summary: "list all drives", Flags: []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), timeout}},
 		{Name: "drive get", Run: runDriveGet, Summary: "show one drive", Args: name, Flags: []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), timeout}},
 		{
-			Name: "drive set", Run: o.runDriveSet, Summary: "set a drive's quotas and its policy for cold blocks", Args: name,
+			Name: "drive set", Run: o.runDriveSet, Summary: "set a drive's quotas, snapshot schedule and policy for cold blocks", Args: name,
 			Help: `Operations that would exceed a quota fail with EDQUOT ("disk quota exceeded"), and df reports
 the quota as the filesystem size. The file quota counts inodes of all types, including deleted files that are
 still open. Holes in sparse files do not count toward the byte quota.
@@ -242,17 +242,20 @@ reach S3 with their own AWS environment variables.`,
 				},
 				{Name: "max-files", To: countVar(&o.maxFiles), Value: "N", NoEnv: true, Help: "file quota; 0 or none for no limit"},
 				timeout,
-			}, o.tierFlags()...),
+			}, slices.Concat(o.scheduleFlags(), o.tierFlags())...),
 			Examples: []Example{
 				{"agentdrive drive set demo --max-bytes 10GiB --max-files 1000000", ""},
 				{"agentdrive drive set demo --max-bytes none", "remove the byte quota"},
+				{"agentdrive drive set demo --snapshot-every 10m --snapshot-keep 144", ""},
 				{"agentdrive drive set demo --erasure 4+2 --cold-after 1h", "store 1.5 bytes per byte instead of 3"},
 				{"agentdrive drive set demo --tier s3://archive/drives --tier-after 30d", ""},
 			},
 		},
 		{
-			Name: "drive delete", Run: o.runDriveDelete, Summary: "delete a drive and everything in it", Args: name,
-			Help: "Fails if the drive is mounted anywhere. With --force it is deleted anyway, and its mounts return errors.",
+			Name: "drive delete", Run: o.runDriveDelete, Summary: "delete a drive and everything in it, or a snapshot",
+			Args: []Arg{{Name: "NAME", Help: "name of the drive, or DRIVE@SNAPSHOT"}},
+			Help: "A drive's snapshots are deleted with it, but its forks stay. " +
+				"Fails if the drive or a snapshot is mounted anywhere. With --force it is deleted anyway, and its mounts return errors.",
 			Flags: []Flag{
 				in.dataFlag(), in.serversFlag(), in.keyFlag(), {
 					Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "delete the drive even if it is mounted",
@@ -275,7 +278,7 @@ With --path, only that subtree is accessible. It is created if missing, unless t
 
 The mount must reach the metadata servers and the chunk servers, directly or through --proxy. It fails if no
 chunk server answers within 10 s.`,
-		Args: []Arg{{Name: "DRIVE", Help: "name of the drive"}, {Name: "DIR", Help: "empty or new directory"}},
+		Args: []Arg{{Name: "DRIVE", Help: "name of the drive, or DRIVE@SNAPSHOT, which is read-only"}, {Name: "DIR", Help: "empty or new directory"}},
 		Flags: []Flag{
 			in.dataFlag(), in.serversFlag(), in.keyFlag(),
 			{Name: "path", To: stringVar(&o.path), Value: "/SUB", Default: "/", NoEnv: true, Help: "subtree to mount"},

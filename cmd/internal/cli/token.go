@@ -144,6 +144,9 @@ func (o *tokenOptions) runTokenCreate(ctx context.Context, a *App, in *Input) er
 			return err
 		}
 		k.Drive, k.Group = meta.DriveID(d.ID), d.Group
+		if k.Drive.IsSnapshot() {
+			k.Mode = meta.ReadOnly
+		}
 		return a.tellToken(key, k)
 	})
 }

@@ -3,9 +3,6 @@ package cli
 import (
 	"context"
 	"path"
-	"strconv"
-	"strings"
-	"unicode/utf8"
 
 	"agentdrive/cmd/internal/roles"
 	"agentdrive/fuseclient/mountd"
@@ -25,7 +22,7 @@ and the path within the drive. A rename is RENAME with the old path, then CREATE
 control characters are quoted. Changes appear when they reach the servers, normally within 0.5 s.
 
 READY comes first; no later change is missed. OVERFLOW means that the command fell more than 16,384 changes
-behind and skipped some: scan the files again.`,
+behind and skipped some, or that a merge or rollback has changed the drive: scan the files again.`,
 		Args: []Arg{
 			{Name: "DRIVE", Help: "name of the drive"},
 			{Name: "PATH", Optional: true, Help: "directory in the drive (default: its root, or the token's subtree)"},
@@ -55,11 +52,7 @@ func (o *watchOptions) runWatch(ctx context.Context, a *App, in *Input) (err err
 	}
 	err = a.Watch(ctx, c, func(change meta.Change) error {
 		name := path.Join(c.Path, change.Path)
-		shown := name
-		if strings.ContainsFunc(name, func(r rune) bool { return !strconv.IsPrint(r) || r == utf8.RuneError }) {
-			shown = strconv.Quote(name)
-		}
-		return a.result(map[string]string{"op": string(change.Op), "path": name}, "%s %s", change.Op, shown)
+		return a.result(map[string]string{"op": string(change.Op), "path": name}, "%s %s", change.Op, quotePath(name))
 	})
 	if ctx.Err() != nil {
 		return nil

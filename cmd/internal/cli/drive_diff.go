@@ -1,0 +1,151 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"agentdrive/cmd/internal/gitpatch"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+)
+
+type diffOptions struct {
+	path  string
+	patch bool
+}
+
+func driveDiffCommand(in *Input) *Command {
+	o := new(diffOptions)
+	return &Command{
+		Name: "drive diff", Run: withMetadata(o.runDiff), Summary: "list the differences between snapshots and forks",
+		Help: `Each side is DRIVE or DRIVE@SNAPSHOT, and both must stem from the same drive. A snapshot alone is
+compared with its drive. A fork alone shows what it has changed since it was made or last merged.
+
+Paths are marked A (added), D (deleted), M (modified) or R (renamed). A file is modified if it was written, even
+with the same bytes, or if its mode, owner or extended attributes differ. Times are ignored.`,
+		Args: []Arg{{Name: "FROM", Help: "the old side"}, {Name: "TO", Optional: true, Help: "the new side"}},
+		Flags: in.adminFlags(
+			Flag{Name: "path", To: stringVar(&o.path), Value: "/SUB", NoEnv: true, Help: "compare only this file or directory"},
+			Flag{Name: "patch", To: boolVar(&o.patch), NoEnv: true, Help: "show the changed lines of text files up to 4 MiB, as git does"},
+			in.longTimeoutFlag(),
+		),
+		Examples: []Example{
+			{"agentdrive drive diff try-1", "what the fork has changed"},
+			{"agentdrive drive diff work@before-refactor try-1 --path /src --patch", ""},
+		},
+	}
+}
+
+// pathChange is one change in the JSON output.
+type pathChange struct {
+	Change  meta.DiffKind `json:"change"`
+	Path    string        `json:"path"`
+	OldPath string        `json:"old_path,omitempty"`
+	Written bool          `json:"written"`
+	Old     *fileState    `json:"old,omitempty"`
+	New     *fileState    `json:"new,omitempty"`
+	Patch   string        `json:"patch,omitempty"`
+}
+
+type fileState struct {
+	Type string `json:"type"`
+	Mode string `json:"mode"`
+	UID  uint32 `json:"uid"`
+	GID  uint32 `json:"gid"`
+	Size uint64 `json:"size"`
+}
+
+func newFileState(f meta.FileInfo) *fileState {
+	s := &fileState{"special", fmt.Sprintf("%04o", f.Mode&meta.ModePerm), f.UID, f.GID, f.Size}
+	switch f.Mode & meta.ModeType {
+	case 0:
+		return nil
+	case meta.ModeRegular:
+		s.Type = "file"
+	case meta.ModeDir:
+		s.Type = "directory"
+	case meta.ModeSymlink:
+		s.Type = "symlink"
+	}
+	return s
+}
+
+func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
+	from, to := "", args[len(args)-1]
+	if drive, _, isSnapshot := meta.SplitSnapshot(args[0]); len(args) == 2 {
+		from = args[0]
+	} else if isSnapshot {
+		from, to = args[0], drive
+	}
+	// All pages are fetched first, because a cursor would expire while a pager waits.
+	page, err := mc.Diff(ctx, from, to, o.path, "")
+	changes := page.Changes
+	for err == nil && page.Cursor != "" {
+		page, err = mc.Diff(ctx, from, to, o.path, page.Cursor)
+		changes = append(changes, page.Changes...)
+	}
+	list := []pathChange{}
+	for i := 0; i < len(changes) && err == nil; i++ {
+		c := changes[i]
+		out := pathChange{c.Kind, string(c.Path), string(c.OldPath), c.Written, newFileState(c.Old), newFileState(c.New), ""}
+		text := changeLine(c)
+		if o.patch {
+			out.Patch, err = patchOf(ctx, mc, from, to, c)
+			text = out.Patch
+		}
+		if a.json {
+			list = append(list, out)
+		} else if err == nil {
+			err = a.print(text)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return a.result(map[string][]pathChange{"changes": list}, "")
+}
+
+func patchOf(ctx context.Context, mc *metaclient.Client, from, to string, c meta.PathChange) (string, error) {
+	text, err := gitpatch.Format(c, func(path []byte, old bool) ([]byte, error) {
+		if old && from != "" {
+			return mc.ReadFile(ctx, from, false, path)
+		}
+		return mc.ReadFile(ctx, to, old, path)
+	})
+	if errs.Is(err, errs.NotExist) {
+		err = errs.E("", errs.Other, quotePath(string(c.Path))+" was removed during the diff", err).WithHint("take a snapshot, and compare that")
+	}
+	return text, err
+}
+
+func changeLine(c meta.PathChange) string {
+	name := func(path []byte, f meta.FileInfo) string {
+		if f.Mode&meta.ModeType == meta.ModeDir && len(path) > 1 {
+			return quotePath(string(path) + "/")
+		}
+		return quotePath(string(path))
+	}
+	switch {
+	case c.Kind == meta.DiffAdded:
+		return "A " + name(c.Path, c.New) + "\n"
+	case c.Kind == meta.DiffRemoved:
+		return "D " + name(c.Path, c.Old) + "\n"
+	case c.Kind == meta.DiffModified:
+		return "M " + name(c.Path, c.New) + "\n"
+	case c.Written || c.Old != c.New:
+		return "R " + name(c.OldPath, c.Old) + " -> " + name(c.Path, c.New) + " (modified)\n"
+	}
+	return "R " + name(c.OldPath, c.Old) + " -> " + name(c.Path, c.New) + "\n"
+}
+
+// quotePath quotes a path that is not safe to print.
+func quotePath(path string) string {
+	if strings.ContainsFunc(path, func(r rune) bool { return !strconv.IsPrint(r) || r == utf8.RuneError }) {
+		return strconv.Quote(path)
+	}
+	return path
+}

@@ -1,0 +1,224 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"math"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"agentdrive/cmd/internal/admin"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/units"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+)
+
+type driveSnapshotOptions struct {
+	at      string
+	atGiven bool
+}
+
+// adminFlags returns the flags that choose a cluster, followed by more.
+func (in *Input) adminFlags(more ...Flag) []Flag {
+	return append([]Flag{in.dataFlag(), in.serversFlag(), in.keyFlag()}, more...)
+}
+
+// longTimeoutFlag is for commands whose time grows with the number of changed files.
+func (in *Input) longTimeoutFlag() Flag {
+	f := in.timeoutFlag("the servers")
+	f.Default = "30m"
+	return f
+}
+
+func driveSnapshotCommands(in *Input) []*Command {
+	o := new(driveSnapshotOptions)
+	drive, timeout := Arg{Name: "DRIVE", Help: "name of the drive"}, in.timeoutFlag("the servers")
+	at := func(help string) Flag {
+		return Flag{Name: "at", To: stringVar(&o.at), Given: &o.atGiven, Value: "SNAPSHOT", NoEnv: true, Help: help}
+	}
+	return []*Command{
+		{
+			Name: "drive snapshot", Run: withMetadata(runDriveSnapshot), Summary: "take a snapshot of a drive",
+			Help: `The snapshot has every write that has returned on any mount, and copies no data. Mounts keep
+working. Use it as DRIVE@NAME with "mount", "drive diff", "drive fork" and "drive delete".`,
+			Args:  []Arg{drive, {Name: "NAME", Optional: true, Help: "name of the snapshot (default: the time in UTC)"}},
+			Flags: in.adminFlags(timeout), Examples: []Example{{"agentdrive drive snapshot work before-refactor", ""}},
+		},
+		{
+			Name: "drive snapshots", Run: withMetadata(runDriveSnapshots), Summary: "list the snapshots of a drive",
+			Args: []Arg{drive}, Flags: in.adminFlags(timeout),
+		},
+		{
+			Name: "drive fork", Run: withMetadata(o.runFork), Summary: "create a drive that starts as a copy of another",
+			Help: `The fork shares its parent's data until either changes it. It starts with the parent's quotas and
+tier policy, but without its snapshots, schedule or tokens. The parent can be deleted while the fork lives.`,
+			Args:     []Arg{drive, {Name: "NAME", Help: "name of the fork"}},
+			Flags:    in.adminFlags(at("fork this snapshot instead of the present state"), timeout),
+			Examples: []Example{{"agentdrive drive fork work try-1", ""}, {"agentdrive drive fork work old --at before-refactor", ""}},
+		},
+		driveDiffCommand(in), driveMergeCommand(in),
+		{
+			Name: "drive rollback", Run: withMetadata(o.runRollback), Summary: "return a drive to a snapshot",
+			Help: `Discards all changes since the snapshot; take another snapshot first to keep them. Later snapshots
+and forks stay. Mounts wait during the rollback, and then show the restored files.`,
+			Args: []Arg{drive}, Flags: in.adminFlags(at("the snapshot to return to"), in.longTimeoutFlag()),
+			Examples: []Example{{"agentdrive drive rollback work --at before-refactor", ""}},
+		},
+	}
+}
+
+// withMetadata runs a command with a client of the metadata servers, within --timeout.
+func withMetadata(run func(ctx context.Context, a *App, mc *metaclient.Client, args []string) error) runFunc {
+	return func(ctx context.Context, a *App, in *Input) error {
+		for _, arg := range in.Args {
+			if drive, _, _ := meta.SplitSnapshot(arg); meta.IsHiddenDrive(drive) {
+				return usage("drive names of this form are reserved for volumes").WithHint("see `agentdrive volume --help`")
+			}
+		}
+		ctx, cancel := context.WithTimeout(ctx, in.timeout)
+		defer cancel()
+		return a.withCluster(in, func(c Cluster) error { return explainOldServers(run(ctx, a, c.Metadata(), in.Args)) })
+	}
+}
+
+func explainOldServers(err error) error {
+	if errs.Is(err, errs.Unsupported) && errs.HintOf(err) == "" {
+		return errs.E("", errs.Version, "the metadata servers are too old for snapshots", err).WithHint("upgrade them first")
+	}
+	return err
+}
+
+func runDriveSnapshot(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
+	drive, name, named := meta.SplitSnapshot(args[0])
+	if len(args) == 2 {
+		drive, name = args[0], args[1]
+	} else if !named {
+		name = time.Now().UTC().Format("20060102-150405.000")
+	}
+	s, err := mc.CreateSnapshot(ctx, drive, name, "")
+	if err != nil {
+		return err
+	}
+	return a.result(admin.NewSnapshot(s), "snapshot %s@%s created", drive, name)
+}
+
+func runDriveSnapshots(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
+	h, err := mc.History(ctx, args[0], false)
+	if err != nil {
+		return err
+	}
+	snapshots := []admin.Snapshot{}
+	for _, s := range h.Snapshots {
+		snapshots = append(snapshots, admin.NewSnapshot(s))
+	}
+	if a.json {
+		return a.result(map[string][]admin.Snapshot{"snapshots": snapshots}, "")
+	}
+	w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "SNAPSHOT\tCREATED\tFILES\tSIZE")
+	for _, s := range snapshots {
+		fmt.Fprintf(w, "%s\t%s\t%d\t%s\n", s.Name, s.Created.Format(time.RFC3339), s.Files, size(s.Bytes))
+	}
+	return w.Flush()
+}
+
+// version joins a DRIVE argument and --at.
+func (o *driveSnapshotOptions) version(drive string) (string, error) {
+	if !o.atGiven {
+		return drive, nil
+	}
+	if strings.Contains(drive, "@") {
+		return "", usage("give either DRIVE@SNAPSHOT or --at, not both")
+	}
+	return drive + "@" + strings.TrimPrefix(o.at, drive+"@"), nil
+}
+
+func (o *driveSnapshotOptions) runFork(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
+	from, err := o.version(args[0])
+	if err != nil {
+		return err
+	}
+	d, err := mc.Fork(ctx, from, args[1])
+	if err != nil {
+		return err
+	}
+	return a.result(map[string]string{"name": d.Name, "forked_from": from}, "drive %s forked from %s", d.Name, from)
+}
+
+func (o *driveSnapshotOptions) runRollback(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
+	to, err := o.version(args[0])
+	drive, snapshot, ok := meta.SplitSnapshot(to)
+	if err != nil || !ok {
+		return cmp.Or[error](err, usage("`agentdrive drive rollback` needs --at SNAPSHOT").WithHint("list them with: agentdrive drive snapshots "+drive))
+	}
+	reply, err := mc.Rollback(ctx, drive, snapshot)
+	if err != nil {
+		return err
+	}
+	r := newMergeResult(reply)
+	return a.result(r, "drive %s rolled back to %s: %s", drive, snapshot, r.counts())
+}
+
+// scheduleOptions are the flags for automatic snapshots. They are nil if absent.
+type scheduleOptions struct {
+	snapshotEvery *time.Duration
+	snapshotKeep  *uint64
+}
+
+func (o *scheduleOptions) scheduleFlags() []Flag {
+	every := newValue(Duration, &o.snapshotEvery, func(where, text string) (*time.Duration, string, error) {
+		switch strings.ToLower(strings.TrimSpace(text)) {
+		case "0", "0s", "0m", "0h", "none", "off":
+			return new(time.Duration), "none", nil
+		}
+		d, err := units.ParseDuration(text)
+		if err != nil {
+			return nil, "", usage("%s: %v", where, err)
+		}
+		return &d, text, nil
+	})
+	return []Flag{
+		{Name: "snapshot-every", To: every, Value: "TIME", NoEnv: true, Help: "take a snapshot at this interval if the drive has changed; none to stop"},
+		{Name: "snapshot-keep", To: countVar(&o.snapshotKeep), Value: "N", NoEnv: true, Help: "number of scheduled snapshots to keep (initially 24)"},
+	}
+}
+
+func (o *scheduleOptions) setSchedule(ctx context.Context, c Cluster, drive string) error {
+	var keep *uint32
+	if o.snapshotKeep != nil {
+		keep = new(uint32(min(*o.snapshotKeep, math.MaxUint32)))
+	}
+	return explainOldServers(c.Metadata().SetSchedule(ctx, drive, o.snapshotEvery, keep))
+}
+
+func describeSchedule(f *admin.Family) string {
+	if f.SnapshotEverySeconds == 0 {
+		return "no schedule"
+	}
+	return fmt.Sprintf("every %s, keeping %d", age(f.SnapshotEverySeconds), f.SnapshotKeep)
+}
+
+// printFamily writes nothing for a drive without snapshots, schedule or relatives.
+func printFamily(w io.Writer, f *admin.Family) {
+	if f == nil || len(f.Ancestors)+len(f.Forks)+f.Snapshots+int(f.SnapshotKeep) == 0 {
+		return
+	}
+	fmt.Fprintf(w, "\ndata:\t%s own, %s shared\nsnapshots:\t%d, %s\n", size(f.OwnBytes), size(f.SharedBytes), f.Snapshots, describeSchedule(f))
+	for _, a := range f.Ancestors {
+		name := strings.TrimSuffix(a.Drive+"@"+a.Snapshot, "@")
+		if a.Deleted {
+			name += " (deleted)"
+		}
+		fmt.Fprintf(w, "forked from:\t%s at %s\n", name, a.Forked.Format(time.RFC3339))
+	}
+	const shown = 20
+	if n := len(f.Forks); n > shown {
+		fmt.Fprintf(w, "forks:\t%s and %d more\n", strings.Join(f.Forks[:shown], ", "), n-shown)
+	} else if n > 0 {
+		fmt.Fprintf(w, "forks:\t%s\n", strings.Join(f.Forks, ", "))
+	}
+}
