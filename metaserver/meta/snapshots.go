@@ -13,7 +13,7 @@ import (
 const (
 	CallCreateSnapshot = "CreateSnapshot" // SnapshotCall -> SnapshotInfo
 	CallDeleteSnapshot = "DeleteSnapshot" // SnapshotCall -> Empty
-	CallOpenSnapshot   = "OpenSnapshot"   // SnapshotCall -> DriveInfo
+	CallFindSnapshot   = "FindSnapshot"   // SnapshotCall -> DriveInfo
 	CallRollbackDrive  = "RollbackDrive"  // SnapshotCall -> MergeReply
 	CallDriveHistory   = "DriveHistory"   // HistoryCall -> DriveHistory
 	CallSetSchedule    = "SetSchedule"    // ScheduleCall -> Empty

@@ -17,7 +17,7 @@ func (s *Server) familyCalls() map[string]rpc.UnaryHandler {
 	return requireClusterKey(map[string]rpc.UnaryHandler{
 		meta.CallCreateSnapshot: handle(s.createSnapshot),
 		meta.CallDeleteSnapshot: handle(s.deleteSnapshot),
-		meta.CallOpenSnapshot:   handle(s.openSnapshotDrive),
+		meta.CallFindSnapshot:   handle(s.openSnapshotDrive),
 		meta.CallDriveHistory:   handle(s.driveHistory),
 		meta.CallSetSchedule:    handle(s.setSchedule),
 		meta.CallFork:           handle(s.fork),
@@ -103,7 +103,7 @@ func (s *Server) findSnapshotDrive(ctx context.Context, drive, snapshot string) 
 	if err != nil {
 		return nil, err
 	}
-	return d, s.callGroup(ctx, d.Group, meta.CallOpenSnapshot, &meta.SnapshotCall{Group: d.Group, Drive: d.ID, Name: snapshot}, d)
+	return d, s.callGroup(ctx, d.Group, meta.CallFindSnapshot, &meta.SnapshotCall{Group: d.Group, Drive: d.ID, Name: snapshot}, d)
 }
 
 // snapshotReaders lists the read-only drives that exist for the snapshots of a drive.
