@@ -121,6 +121,9 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	if err := a.ensureToken(ctx, &cfg, link.client); err != nil {
 		return nil, err
 	}
+	if a.claims.Drive.IsSnapshot() {
+		cfg.Mode, cfg.CreatePath = meta.ReadOnly, false
+	}
 	data, err := link.getDataPath(ctx)
 	if err != nil {
 		return nil, err
@@ -128,7 +131,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	capa := meta.Capability{Drive: a.claims.Drive, Path: cfg.Path, Mode: cfg.Mode, Token: []byte(a.token)}
 	r := &runner{
 		log: cfg.Log.With("drive", cfg.Drive), clock: cfg.Clock, client: link.client, data: data, grants: newBlockGrants(cfg.Clock), meter: cfg.Meter,
-		group: a.claims.Group, id: data.cluster,
+		group: a.claims.Group, id: data.cluster, snapshot: a.claims.Drive.IsSnapshot(),
 		waiting: map[core.ReqID]waiter{}, changed: make(chan struct{}),
 	}
 	r.ctx, r.stop = context.WithCancel(context.Background())
@@ -185,6 +188,10 @@ func (c *Client) LogFD() int { return -1 }
 
 // Root is the directory at which the session is rooted.
 func (c *Client) Root() meta.Attr { return c.root }
+
+// IsSnapshot reports whether the drive is a snapshot. Its session and its mount
+// are then read-only, whatever their Mode. It implements kernel.SnapshotBackend.
+func (c *Client) IsSnapshot() bool { return c.run.snapshot }
 
 // Session is the id of the first session.
 func (c *Client) Session() meta.SessionID { return c.sess }

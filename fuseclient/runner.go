@@ -30,6 +30,7 @@ type runner struct {
 	meter      *Meter
 	group      uint32
 	id         [16]byte // cluster
+	snapshot   bool
 	ctx        context.Context
 	stop       context.CancelFunc
 	wg         sync.WaitGroup

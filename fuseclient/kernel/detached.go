@@ -34,7 +34,7 @@ type Detached struct {
 // The mount ends when Tree is closed and its last mount point is gone, or by
 // Abort. It needs root.
 func NewDetached(b Backend, cfg Config, u Users) (*Detached, error) {
-	cfg, err := cfg.withDefaults()
+	cfg, err := cfg.forBackend(b).withDefaults()
 	if err != nil {
 		return nil, err
 	}

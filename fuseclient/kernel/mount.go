@@ -40,7 +40,7 @@ type Protocol struct {
 // unmounted. The calling process must not use files below Dir: a page fault or
 // a poll there would wait for the process itself.
 func New(b Backend, cfg Config) (*Mount, error) {
-	cfg, err := cfg.withDefaults()
+	cfg, err := cfg.forBackend(b).withDefaults()
 	if err != nil {
 		return nil, err
 	}

@@ -72,7 +72,7 @@ func (m *Mount) openSaved() error {
 // with the configuration of the previous daemon. Requests that it left
 // unanswered are delivered again.
 func TakeOver(b Successor, cfg Config) (*Detached, error) {
-	cfg, err := cfg.withDefaults()
+	cfg, err := cfg.forBackend(b).withDefaults()
 	if err != nil {
 		return nil, err
 	}
