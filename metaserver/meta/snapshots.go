@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"encoding/json"
 	"fmt"
 	"strings"
 	"time"
@@ -105,6 +106,7 @@ type DriveHistory struct {
 
 // Ancestor is a drive from which the next generation was forked.
 type Ancestor struct {
+	ID       DriveID // the name of a deleted drive may be in use again
 	Drive    string
 	Snapshot string `json:",omitempty"` // empty if the live drive was forked
 	Forked   int64  // Unix nanoseconds
@@ -145,9 +147,23 @@ type DiffCall struct {
 	Group uint32
 	// From may be zero if To is of a fork. It then means the state at the fork or its last merge.
 	From, To Version
-	Path     string `json:",omitempty"` // only this file or directory tree
+	Path     RawPath `json:",omitempty"` // only this file or directory tree
 	// Cursor continues a diff. It is valid for a minute, at the same leader; then errs.Stale.
 	Cursor string `json:",omitempty"`
+}
+
+// RawPath is a path that JSON carries in base64, because names need not be UTF-8.
+type RawPath string
+
+// MarshalJSON implements json.Marshaler.
+func (p RawPath) MarshalJSON() ([]byte, error) { return json.Marshal([]byte(p)) }
+
+// UnmarshalJSON implements json.Unmarshaler.
+func (p *RawPath) UnmarshalJSON(text []byte) error {
+	var raw []byte
+	err := json.Unmarshal(text, &raw)
+	*p = RawPath(raw)
+	return err
 }
 
 // DiffReply is a page of differences. A directory precedes its entries, which are sorted by name.

@@ -85,7 +85,7 @@ func (c *Client) Merge(ctx context.Context, fork string, prefer meta.MergeSide, 
 // Diff returns a page of the differences below path between two names of the form DRIVE or
 // DRIVE@SNAPSHOT. from, path and cursor may be empty: see meta.DiffCall.
 func (c *Client) Diff(ctx context.Context, from, to, path, cursor string) (r meta.DiffReply, err error) {
-	call := meta.DiffCall{Path: path, Cursor: cursor}
+	call := meta.DiffCall{Path: meta.RawPath(path), Cursor: cursor}
 	if from != "" {
 		call.From, _, err = c.findVersion(ctx, from)
 	}

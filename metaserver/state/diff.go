@@ -21,7 +21,7 @@ func Diff(v kv.View, q *meta.DiffCall) ([]meta.PathChange, error) {
 		if err != nil {
 			return nil, errs.E("", errs.Other, "", err).WithHint("name both sides of the diff")
 		}
-		return tree.Diff(v, m.Base, to, q.Path)
+		return tree.Diff(v, m.Base, to, string(q.Path))
 	}
 	other, err := LoadDrive(v, q.From.Drive)
 	if err != nil && !errs.Is(err, errs.NotExist) { // it may be in another group
@@ -36,7 +36,7 @@ func Diff(v kv.View, q *meta.DiffCall) ([]meta.PathChange, error) {
 	if err != nil {
 		return nil, err
 	}
-	return tree.Diff(v, from, to, q.Path)
+	return tree.Diff(v, from, to, string(q.Path))
 }
 
 func spaceOf(v kv.View, version meta.Version) (tree.Space, error) {

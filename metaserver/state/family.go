@@ -50,7 +50,7 @@ func ancestors(v kv.View, id meta.LayerID) (list []meta.Ancestor, err error) {
 		a := meta.Ancestor{Snapshot: l.Snapshot, Forked: l.Forked}
 		l, err = layers.Get(v, l.Base.Layer)
 		if err == nil {
-			a.Drive = l.Name
+			a.ID, a.Drive = l.Drive, l.Name
 			a.Deleted, err = isDeleted(v, l.Drive)
 			list = append(list, a)
 		}
