@@ -3,6 +3,7 @@ package api
 import (
 	"errors"
 	"net/http"
+	"strings"
 
 	"agentdrive/internal/errs"
 )
@@ -63,8 +64,12 @@ func PublicText(err error) string {
 		if !errors.As(cause, &e) {
 			break
 		}
-		if e.Msg != "" {
-			return e.Msg + hint
+		message := e.Msg
+		if e.Op == "metaserver" { // the message is "ADDRESS", or "ADDRESS: answer" if another server has relayed it
+			_, message, _ = strings.Cut(message, ": ")
+		}
+		if message != "" {
+			return message + hint
 		}
 		cause = e.Err
 	}

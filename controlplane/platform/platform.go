@@ -131,6 +131,9 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 			return err
 		},
 	}
+	if servers, ok := c.Drives.(drive.Servers); ok {
+		p.drives.Meta, p.drives.DeletedParents = servers.Client, kernel.NewCollection[drive.Stored, drive.State](c.Records, "deleted-drive")
+	}
 	host, err := agent(forHost{p.drives, p})
 	if err != nil {
 		return nil, err

@@ -130,7 +130,7 @@ func (c *Client) send(method, path string, body []byte, h http.Header) *httptest
 // check compares an answer with the schema that the document has for it.
 func (c *Client) check(method, path string, h http.Header, got *httptest.ResponseRecorder) {
 	c.t.Helper()
-	if method == http.MethodHead || method == http.MethodOptions {
+	if method == http.MethodHead || method == http.MethodOptions || got.Code == http.StatusNoContent {
 		return
 	}
 	if strings.HasPrefix(got.Header().Get("Content-Type"), "text/html") {

@@ -125,10 +125,17 @@ func (q *mountRequest) mount() (m node.DriveMount, err error) {
 	bad := func(format string, args ...any) error {
 		return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
 	}
+	drive, snapshot, isSnapshot := meta.SplitSnapshot(q.DriveName)
+	if isSnapshot {
+		if err := meta.CheckSnapshotName(snapshot); err != nil {
+			return m, bad("driveName: %s", explain(err))
+		}
+		q.ReadOnly = true
+	}
 	switch {
 	case q.DriveName == "":
 		return m, bad("driveName is required")
-	case len(q.DriveName) > maxName || !driveName.MatchString(q.DriveName):
+	case len(drive) > maxName || !driveName.MatchString(drive):
 		return m, bad("driveName %q: at most %d letters, digits, - and _, the first a letter or digit", q.DriveName, maxName)
 	case q.MountPath == "":
 		return m, bad("mountPath is required")

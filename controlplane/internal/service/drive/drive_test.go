@@ -129,14 +129,19 @@ func setup(t *testing.T, w ...Workload) *fixture {
 		Drives: kernel.NewCollection[Stored, State](records, "drive"), Issuer: f.directory,
 		Cluster: f.cluster, Regions: regions, Workspace: "default", Tokens: f.tokens, Workloads: running(w),
 	}
+	reconcile(t, f.Service)
+	return f
+}
+
+// reconcile runs the reconciler until the test ends.
+func reconcile(t *testing.T, s *Service) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		(&kernel.Loop[Stored, State]{Resources: f.Drives, Reconciler: f}).Run(ctx)
+		(&kernel.Loop[Stored, State]{Resources: s.Drives, Reconciler: s}).Run(ctx)
 	}()
 	t.Cleanup(func() { cancel(); <-ended })
-	return f
 }
 
 func (f *fixture) call(do func(context.Context, *api.Request) (any, error), workspace, name string, body *Drive) (Drive, error) {
@@ -418,7 +423,7 @@ func TestDoubleHyphenNamesBelongToOneWorkspace(t *testing.T) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}
-	if err := f.checkNewName(ctx, "my", "data"); !errs.Is(err, errs.Invalid) {
+	if err := f.checkFreeName(ctx, "my", "data"); !errs.Is(err, errs.Invalid) {
 		t.Errorf("creating another workspace's drive: %v", err)
 	}
 }

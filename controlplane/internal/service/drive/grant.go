@@ -1,13 +1,12 @@
 package drive
 
 import (
+	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"reflect"
 
 	"agentdrive/controlplane/node"
-	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -53,7 +52,7 @@ func (s *Service) Grant(ctx context.Context, spec node.Spec, m node.DriveMount) 
 		if err != nil {
 			return node.Grant{}, err
 		}
-		g, err := s.grant(w, r, m)
+		g, err := s.grant(ctx, w, r, m)
 		if err != nil {
 			return g, err
 		}
@@ -75,22 +74,23 @@ func (s *Service) parties(ctx context.Context, spec node.Spec, drive string) (Wo
 	if err != nil {
 		return w, nil, err
 	}
+	drive, _, _ = meta.SplitSnapshot(drive)
 	r, err := s.get(ctx, w.Workspace, drive)
 	return w, r, err
 }
 
-func (s *Service) grant(w Workload, r *resource, m node.DriveMount) (node.Grant, error) {
-	denied := func(format string, args ...any) (node.Grant, error) {
-		return node.Grant{}, errs.E("drive.grant", errs.Access, "permission denied: "+fmt.Sprintf(format, args...), nil)
-	}
-	if !s.Regions.Same(r.Spec.Region, w.Region) {
-		return denied("drive %s is in region %s, but %s %s is in %s", r.Name, r.Spec.Region, w.Type, w.Name, w.Region)
-	}
-	a := decide(r.Spec.Permissions, w.labels())
-	if !a.covers(m.DrivePath) {
-		return denied("%s %s may not use %s of drive %s, where %s", w.Type, w.Name, m.DrivePath, r.Name, describe(r.Spec.Permissions))
+func (s *Service) grant(ctx context.Context, w Workload, r *resource, m node.DriveMount) (node.Grant, error) {
+	a, err := s.accessOf(w, r, access{path: cmp.Or(m.DrivePath, "/"), mode: meta.ReadOnly})
+	if err != nil {
+		return node.Grant{}, err
 	}
 	d := s.info(r)
+	if _, snapshot, ok := meta.SplitSnapshot(m.Drive); ok { // a revocation for the drive covers its snapshots
+		a.mode = meta.ReadOnly
+		if d, err = s.Cluster.Find(ctx, d.Name+"@"+snapshot); err != nil {
+			return node.Grant{}, err
+		}
+	}
 	token, err := s.Tokens.Issue(d, a.path, a.mode, w.ID)
 	if err != nil {
 		return node.Grant{}, err

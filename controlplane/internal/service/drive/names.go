@@ -1,6 +1,7 @@
 package drive
 
 import (
+	"cmp"
 	"context"
 	"regexp"
 	"strings"
@@ -54,8 +55,11 @@ func absent(err error) (bool, error) {
 	return false, err
 }
 
-// checkNewName says why the API cannot create a drive that does not exist.
-func (s *Service) checkNewName(ctx context.Context, workspace, name string) error {
+// checkFreeName says why the API cannot create a drive of this name.
+func (s *Service) checkFreeName(ctx context.Context, workspace, name string) error {
+	if _, err := s.get(ctx, workspace, name); !errs.Is(err, errs.NotExist) {
+		return cmp.Or(err, exists(name))
+	}
 	if err := object.CheckName("drive", name); err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 // Service is the service of drives. Safe for concurrent use; set the fields
@@ -33,6 +34,10 @@ type Service struct {
 	// FindWorkspace returns errs.NotExist for an unknown workspace. Without it, the
 	// default workspace does not show drives with "--" in their name.
 	FindWorkspace func(ctx context.Context, name string) error
+	// Meta serves snapshots and forks; nil turns them off. It needs DeletedParents, which
+	// keeps the records of deleted drives for forks that had not inherited from them yet.
+	Meta           *metaclient.Client
+	DeletedParents *kernel.Collection[Stored, State]
 }
 
 // Issuer signs tokens that name a drive; identity.Directory does.
@@ -57,6 +62,7 @@ type State struct {
 	// Permissions are those by which everybody who has the drive may have it:
 	// tokens that the present ones do not allow are revoked when they get here.
 	Permissions []Permission `json:"permissions,omitempty"`
+	Origin      origin       `json:"origin,omitzero"`
 }
 
 type resource = kernel.Resource[Stored, State]
@@ -86,7 +92,7 @@ func (s *Service) get(ctx context.Context, workspace, name string) (*resource, e
 	switch {
 	case errs.Is(ferr, errs.NotExist):
 		if err == nil {
-			if err := s.Drives.Remove(ctx, r); err != nil {
+			if err := s.forget(ctx, r); err != nil {
 				return nil, err
 			}
 		}
@@ -96,7 +102,7 @@ func (s *Service) get(ctx context.Context, workspace, name string) (*resource, e
 	case err == nil && r.Status.Drive == d.ID:
 		return r, nil
 	case err == nil: // deleted and made again behind our back
-		if err := s.Drives.Remove(ctx, r); err != nil {
+		if err := s.forget(ctx, r); err != nil {
 			return nil, err
 		}
 	}
@@ -112,6 +118,9 @@ func (s *Service) adopt(ctx context.Context, workspace, name string, d meta.Driv
 	r := &resource{Workspace: workspace, Name: name, Phase: deployed}
 	r.Spec.Region = s.Regions.Default()
 	r.Status = State{Drive: d.ID, Group: d.Group}
+	if err := s.inherit(ctx, r); err != nil {
+		return nil, err
+	}
 	err := s.Drives.Create(ctx, r)
 	if errs.Is(err, errs.Exist) { // somebody was faster
 		return s.Drives.Get(ctx, workspace, name)
@@ -119,11 +128,20 @@ func (s *Service) adopt(ctx context.Context, workspace, name string, d meta.Driv
 	return r, err
 }
 
-// build makes the drive that a resource stands for.
+// build makes the drive that a resource stands for. If a fork has taken the name meanwhile,
+// it returns a new resource, so that the fork does not get the permissions of r.
 func (s *Service) build(ctx context.Context, r *resource) (*resource, error) {
 	d, err := s.Cluster.Ensure(ctx, s.ClusterName(r.Workspace, r.Name))
 	if err != nil {
 		return nil, err
+	}
+	if ancestors, err := s.ancestors(ctx, d.Name); err != nil {
+		return nil, err
+	} else if len(ancestors) > 0 {
+		if err := s.Drives.Remove(ctx, r); err != nil {
+			return nil, err
+		}
+		return s.adopt(ctx, r.Workspace, r.Name, d)
 	}
 	r.Status, r.Phase = State{Drive: d.ID, Group: d.Group, Permissions: r.Spec.Permissions}, deployed
 	if err := s.applySize(ctx, r); err != nil {
@@ -182,17 +200,10 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	if err := s.apply(in, r, req); err != nil {
 		return nil, err
 	}
-	_, err := s.get(ctx, req.Workspace, name)
-	if err == nil {
-		return nil, exists(name)
-	}
-	if !errs.Is(err, errs.NotExist) {
+	if err := s.checkFreeName(ctx, req.Workspace, name); err != nil {
 		return nil, err
 	}
-	if err := s.checkNewName(ctx, req.Workspace, name); err != nil {
-		return nil, err
-	}
-	err = s.Drives.Create(ctx, r)
+	err := s.Drives.Create(ctx, r)
 	if errs.Is(err, errs.Exist) {
 		return nil, exists(name)
 	}
@@ -201,6 +212,9 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	}
 	if r, err = s.build(ctx, r); err != nil {
 		return nil, err // the next look at it goes on
+	}
+	if r.Status.Origin.Drive != 0 {
+		return nil, exists(name)
 	}
 	return render(r), nil
 }
@@ -239,6 +253,9 @@ func (s *Service) apply(in *Drive, r *resource, req *api.Request) (err error) {
 func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 	name := req.Path["driveName"]
 	if _, err := s.get(ctx, req.Workspace, name); err != nil {
+		return nil, err
+	}
+	if err := s.sync(ctx, req.Workspace); err != nil { // earlier forks inherit the earlier settings
 		return nil, err
 	}
 	changed, err := s.Drives.Update(ctx, req.Workspace, name, func(r *resource) error {
@@ -285,7 +302,7 @@ func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil && !errs.Is(err, errs.NotExist) {
 		return nil, err
 	}
-	if err := s.Drives.Remove(ctx, r); err != nil {
+	if err := s.forget(ctx, r); err != nil {
 		return nil, err
 	}
 	return Deleted{Message: "Drive deleted successfully", Name: name}, nil

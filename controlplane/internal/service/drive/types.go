@@ -3,6 +3,7 @@ package drive
 import (
 	"context"
 	"net/http"
+	"slices"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
@@ -54,6 +55,13 @@ func render(r *resource) Drive {
 
 // Routes implements api.Service.
 func (s *Service) Routes() []api.Route {
+	if s.Meta == nil {
+		return s.driveRoutes()
+	}
+	return slices.Concat(s.driveRoutes(), s.snapshotRoutes(), s.forkRoutes(), s.diffRoutes())
+}
+
+func (s *Service) driveRoutes() []api.Route {
 	return []api.Route{
 		{Method: http.MethodGet, Path: "/drives", ID: "ListDrives", Access: api.Workload,
 			Doc: "List the drives of the workspace.", Reply: Drive{}, Paged: api.Pages, Do: s.list,

@@ -1,0 +1,194 @@
+package drive
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/object"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// DriveFork asks for a fork, with the field names that Blaxel has for forks of sandboxes.
+type DriveFork struct {
+	TargetName string `json:"targetName" required:"true" doc:"Name of the new drive"`
+	SnapshotID string `json:"snapshotId,omitempty" doc:"Name of a snapshot; the default is the present state"`
+}
+
+// DriveMerge asks for a merge.
+type DriveMerge struct {
+	Prefer string `json:"prefer,omitempty" enum:"ours,theirs" doc:"Who wins conflicts: ours is the parent, theirs the fork"`
+	DryRun bool   `json:"dryRun,omitempty" doc:"Answer as a merge would, but change nothing"`
+}
+
+// MergeResult is the result of a merge or a rollback.
+type MergeResult struct {
+	Target        string          `json:"target" doc:"The drive that is changed"`
+	Applied       bool            `json:"applied"`
+	Added         uint64          `json:"added"`
+	Modified      uint64          `json:"modified"`
+	Removed       uint64          `json:"removed"`
+	ConflictCount uint64          `json:"conflictCount"`
+	Conflicts     []MergeConflict `json:"conflicts,omitempty" doc:"The first 500"`
+}
+
+// MergeConflict is a path that both sides have changed.
+type MergeConflict struct {
+	Path   string `json:"path"`
+	Ours   string `json:"ours" doc:"The kind of the parent's change"`
+	Theirs string `json:"theirs" doc:"The kind of the fork's change"`
+}
+
+// DriveHistory has the snapshots and relatives of a drive.
+type DriveHistory struct {
+	Snapshots   []DriveSnapshot  `json:"snapshots" doc:"Oldest first"`
+	Ancestors   []DriveRelative  `json:"ancestors" doc:"The parent first. The list ends before one of another workspace"`
+	Forks       []DriveRelative  `json:"forks" doc:"Those in this workspace, oldest first"`
+	Schedule    SnapshotSchedule `json:"schedule"`
+	OwnBytes    *uint64          `json:"ownBytes,omitempty" doc:"File data that no snapshot or other drive uses"`
+	SharedBytes *uint64          `json:"sharedBytes,omitempty" doc:"The rest of its file data"`
+}
+
+// DriveRelative is an ancestor or a fork.
+type DriveRelative struct {
+	Name     string `json:"name"`
+	Snapshot string `json:"snapshot,omitempty" doc:"At which the younger drive was forked"`
+	ForkedAt string `json:"forkedAt"`
+	Deleted  bool   `json:"deleted,omitempty"`
+}
+
+func (s *Service) forkRoutes() []api.Route {
+	return []api.Route{
+		{
+			Method: http.MethodPost, Path: "/drives/{driveName}/fork", ID: "ForkDrive", Access: api.Workload,
+			Doc: "Create a drive with the files, region, size and permissions of this one.", Body: DriveFork{}, Reply: Drive{}, Do: s.fork,
+		},
+		{
+			Method: http.MethodPost, Path: "/drives/{driveName}/merge", ID: "MergeDrive", Access: api.Workload,
+			Doc: "Apply the changes of a fork to its parent. Conflicts give status 409.", Body: DriveMerge{}, Reply: MergeResult{}, Do: s.merge,
+		},
+		{
+			Method: http.MethodGet, Path: "/drives/{driveName}/history", ID: "GetDriveHistory", Access: api.Workload,
+			Doc: "Get the snapshots, schedule, ancestors and forks of a drive.", Reply: DriveHistory{}, Do: s.history,
+			Query: []api.Param{{Name: "usage", Doc: "Add ownBytes and sharedBytes, which takes longer", Enum: []string{"true", "false"}}},
+		},
+	}
+}
+
+func (s *Service) fork(ctx context.Context, req *api.Request) (any, error) {
+	in := req.Body.(*DriveFork)
+	parent, err := s.open(ctx, req, writeAll)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.checkFreeName(ctx, req.Workspace, in.TargetName); err != nil {
+		return nil, err
+	}
+	from := s.info(parent).Name
+	if in.SnapshotID != "" {
+		from += "@" + in.SnapshotID
+	}
+	if _, err := s.Meta.Fork(ctx, from, s.ClusterName(req.Workspace, in.TargetName)); err != nil {
+		return nil, err
+	}
+	if _, err := s.get(ctx, req.Workspace, in.TargetName); err != nil { // creates its record
+		return nil, err
+	}
+	r, err := s.Drives.Update(ctx, req.Workspace, in.TargetName, func(r *resource) error {
+		new(object.Metadata).Apply(&r.Meta, req.Principal)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return render(r), nil
+}
+
+func (s *Service) merge(ctx context.Context, req *api.Request) (any, error) {
+	in := req.Body.(*DriveMerge)
+	fork, err := s.open(ctx, req, readAll)
+	if err != nil {
+		return nil, err
+	}
+	parent, err := s.openParent(ctx, req, fork, writeAll)
+	if err != nil {
+		return nil, err
+	}
+	reply, err := s.Meta.Merge(ctx, s.info(fork).Name, meta.MergeSide(in.Prefer), in.DryRun)
+	result := renderMerge(parent.Name, reply)
+	if err != nil || reply.ConflictCount == 0 || in.Prefer != "" {
+		return result, err
+	}
+	return nil, &api.Problem{
+		Status: http.StatusConflict, Code: "MERGE_CONFLICT",
+		Message: fmt.Sprintf("nothing was merged, because %[1]s and %[2]s have changed the same paths; "+
+			`set prefer to "ours" for the version of %[1]s, or to "theirs" for that of %[2]s`, parent.Name, fork.Name),
+		Fields: map[string]any{"conflictCount": result.ConflictCount, "conflicts": result.Conflicts},
+	}
+}
+
+func renderMerge(target string, r meta.MergeReply) MergeResult {
+	out := MergeResult{Target: target, Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed, ConflictCount: r.ConflictCount}
+	for _, c := range r.Conflicts {
+		out.Conflicts = append(out.Conflicts, MergeConflict{string(c.Path), string(c.Ours), string(c.Theirs)})
+	}
+	return out
+}
+
+func (s *Service) history(ctx context.Context, req *api.Request) (any, error) {
+	r, err := s.open(ctx, req, readSome)
+	if err != nil {
+		return nil, err
+	}
+	usage := strings.EqualFold(req.Query.Get("usage"), "true")
+	h, err := s.Meta.History(ctx, s.info(r).Name, usage)
+	if err != nil {
+		return nil, err
+	}
+	out := DriveHistory{Snapshots: renderSnapshots(h.Snapshots...), Forks: []DriveRelative{}, Schedule: renderSchedule(h.Schedule)}
+	if usage {
+		out.OwnBytes, out.SharedBytes = &h.OwnBytes, &h.SharedBytes
+	}
+	out.Ancestors, err = s.visibleAncestors(ctx, req.Workspace, h.Ancestors)
+	if err == nil && len(h.Forks) > 0 {
+		out.Forks, err = s.visibleForks(ctx, r)
+	}
+	return out, err
+}
+
+func (s *Service) visibleAncestors(ctx context.Context, workspace string, all []meta.Ancestor) ([]DriveRelative, error) {
+	list := []DriveRelative{}
+	for _, a := range all {
+		name := strings.TrimPrefix(a.Drive, workspace+between)
+		switch r, err := s.ancestorIn(ctx, workspace, a); {
+		case err == nil:
+			name = r.Name
+		case !errs.Is(err, errs.NotExist):
+			return nil, err
+		case !a.Deleted || strings.Contains(name, between) || s.ClusterName(workspace, name) != a.Drive:
+			return list, nil
+		}
+		list = append(list, DriveRelative{Name: name, Snapshot: a.Snapshot, ForkedAt: timestamp(a.Forked), Deleted: a.Deleted})
+	}
+	return list, nil
+}
+
+func (s *Service) visibleForks(ctx context.Context, parent *resource) ([]DriveRelative, error) {
+	if err := s.sync(ctx, parent.Workspace); err != nil {
+		return nil, err
+	}
+	list := []DriveRelative{}
+	err := s.Drives.Each(ctx, parent.Workspace, func(r *resource) error {
+		if o := r.Status.Origin; o.Drive == parent.Status.Drive {
+			list = append(list, DriveRelative{Name: r.Name, Snapshot: o.Snapshot, ForkedAt: timestamp(o.Forked)})
+		}
+		return nil
+	})
+	slices.SortStableFunc(list, func(a, b DriveRelative) int { return cmp.Compare(a.ForkedAt, b.ForkedAt) })
+	return list, err
+}

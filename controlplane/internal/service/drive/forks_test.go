@@ -1,0 +1,230 @@
+package drive
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+
+	"agentdrive/controlplane/api/apitest"
+	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/kernel"
+	"agentdrive/controlplane/region"
+	"agentdrive/internal/rpc/memnet"
+	"agentdrive/internal/trust"
+	"agentdrive/metaserver/metaclient"
+	"agentdrive/metaserver/servertest"
+)
+
+// family is the service on a real metadata server.
+type family struct {
+	*testing.T
+	*Service
+	caller *apitest.As
+	api    *apitest.Client
+}
+
+func newFamily(t *testing.T, s *Service) family {
+	caller := new(apitest.As)
+	return family{t, s, caller, apitest.New(t, caller, s)}
+}
+
+const ruledSpec = `"spec":{"region":"lab","size":2,"permissions":[` +
+	`{"labels":{"blaxel-name":"writer"},"mode":"read-write","path":"/"},` +
+	`{"labels":{"blaxel-name":"reader"},"mode":"read","path":"/"},` +
+	`{"labels":{"blaxel-name":"subtree"},"mode":"read-write","path":"/sub"}]}`
+
+func TestForks(t *testing.T) {
+	network, key, records := memnet.New(), trust.New(), kernel.NewMemory()
+	servertest.Serve(t, network.Host("meta"), "meta:1", [16]byte{1}, key)
+	client, clientErr := metaclient.New(metaclient.Config{Servers: []string{"meta:1"}, Network: network.Host("plane"), Key: key})
+	regions, err := region.Parse("local,lab")
+	if err := cmp.Or(clientErr, err); err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	var workloads running
+	for _, name := range []string{"writer", "reader", "subtree", "stranger"} {
+		workloads = append(workloads, Workload{ID: name, Workspace: "w", Type: "sandbox", Name: name, Region: "lab"})
+	}
+	s := &Service{
+		Drives: kernel.NewCollection[Stored, State](records, "drive"), DeletedParents: kernel.NewCollection[Stored, State](records, "deleted"),
+		Cluster: Servers{client}, Meta: client, Regions: regions, Workspace: "w", Tokens: &tokens{}, Workloads: workloads,
+	}
+	t.Run("name race", func(t *testing.T) { newFamily(t, s).nameRace() })
+	reconcile(t, s)
+	t.Run("inheritance", func(t *testing.T) { newFamily(t, s).inheritance() })
+	t.Run("permissions", func(t *testing.T) { newFamily(t, s).permissions() })
+	t.Run("workspaces", func(t *testing.T) { newFamily(t, s).workspaces() })
+	t.Run("requests", func(t *testing.T) { newFamily(t, s).requests() })
+}
+
+// ask sends "METHOD PATH [BODY]", with the path below /drives, and expects text in the answer.
+func (f family) ask(who apitest.As, request string, status int, text string) []byte {
+	f.Helper()
+	parts := append(strings.SplitN(request, " ", 3), "")
+	*f.caller = who
+	a := f.api.Do(parts[0], "/v0/drives"+parts[1], parts[2])
+	if a.Status != status || !strings.Contains(string(a.Body), text) {
+		f.Errorf("%s as %s: %d %s; want %d with %s", request, who.Name, a.Status, a.Body, status, text)
+	}
+	return a.Body
+}
+
+func (f family) ok(request, text string) {
+	f.Helper()
+	f.ask(apitest.Admin, request, 200, text)
+}
+
+func (f family) createRuled(name string) {
+	f.ok(fmt.Sprintf(`POST / {"metadata":{"name":%q},%s}`, name, ruledSpec), ruledSpec)
+}
+
+func (f family) must(err error) {
+	f.Helper()
+	if err != nil {
+		f.Fatal(err)
+	}
+}
+
+// forkInCluster does what `agentdrive drive fork` does.
+func (f family) forkInCluster(from, name string) {
+	_, err := f.Meta.Fork(f.Context(), from, name)
+	f.must(err)
+}
+
+// nameRace has a fork take a name between the record of a new drive and its creation.
+func (f family) nameRace() {
+	f.createRuled("race")
+	f.must(f.Drives.Create(f.Context(), &resource{Workspace: "w", Name: "taken"}))
+	f.forkInCluster("race", "taken")
+	f.ok("GET /taken", ruledSpec)
+}
+
+func (f family) inheritance() {
+	for name, beforeFirstLook := range map[string]func(){
+		"kept":    func() {},
+		"opened":  func() { f.ok(`PUT /opened {"metadata":{},"spec":{"permissions":[]}}`, "") },
+		"deleted": func() { f.ok("DELETE /deleted", "") },
+		"dropped": func() { f.must(f.Cluster.Delete(f.Context(), "dropped")) },
+		"reused": func() {
+			f.must(f.Cluster.Delete(f.Context(), "reused"))
+			f.ok(`POST / {"metadata":{"name":"reused"}}`, "")
+		},
+	} {
+		f.createRuled(name)
+		f.ok(fmt.Sprintf(`POST /%s/fork {"targetName":"%[1]s-api"}`, name), ruledSpec)
+		f.forkInCluster(name, name+"-child")
+		f.forkInCluster(name+"-child", name+"-grandchild")
+		f.must(f.Cluster.Delete(f.Context(), name+"-child"))
+		beforeFirstLook()
+		f.ok("GET /"+name+"-grandchild", ruledSpec)
+		f.ok("GET /"+name+"-grandchild/history", `"deleted":true},{"name":"`+name+`"`)
+	}
+	f.ask(apitest.Admin, "POST /reused-api/merge {}", 404, "was deleted")
+	f.ok("DELETE /kept", "")
+	copies := 0
+	f.must(f.DeletedParents.Each(f.Context(), "", func(*resource) error { copies++; return nil }))
+	if copies != 2 {
+		f.Errorf("%d records of deleted drives; only deleted and reused need one", copies)
+	}
+}
+
+func (f family) permissions() {
+	f.createRuled("ruled")
+	f.ok(`POST /ruled/snapshots {"name":"s"}`, "")
+	f.ok(`POST /ruled/fork {"targetName":"open"}`, "")
+	f.ok(`PUT /open {"metadata":{},"spec":{"permissions":[]}}`, "")
+	f.ok(`POST /open/fork {"targetName":"closed"}`, "")
+	f.ok(`PUT /closed {"metadata":{},`+ruledSpec+`}`, "")
+	for _, c := range []struct {
+		request, allowed string
+		status           int
+	}{
+		{"GET /ruled/snapshots", "writer reader subtree", 200},
+		{"GET /ruled/history", "writer reader subtree", 200},
+		{`POST /ruled/snapshots {"name":"t"}`, "writer", 200},
+		{`POST /ruled/fork {"targetName":"mine"}`, "writer", 200},
+		{"POST /ruled/snapshots/s/restore", "writer", 200},
+		{"POST /open/merge {}", "writer", 200},
+		{`POST /open/merge {"dryRun":true}`, "writer", 200},
+		{"POST /closed/merge {}", "writer reader", 200},
+		{"GET /open/diff", "writer reader", 200},
+		{"GET /open/diff?from=ruled@s", "writer reader", 200},
+		{"GET /ruled@s/diff?from=open", "writer reader", 200},
+		{"GET /open/diff?path=sub", "writer reader subtree", 404}, // the drive is empty
+		{"GET /open/diff?path=/sub/..", "writer reader", 200},
+		{"GET /open/diff?path=/subway", "writer reader", 404},
+		{"GET /open/patch?path=/sub/f", "writer reader subtree", 404},
+		{"GET /open/patch?path=/sub/f&oldPath=/f", "writer reader", 404},
+		{"DELETE /ruled/snapshots/s", "", 0},
+		{`PUT /ruled/snapshot-schedule {"every":"1h"}`, "", 0},
+	} {
+		for _, w := range f.Workloads.(running) {
+			status := 403
+			if strings.Contains(c.allowed, w.Name) {
+				status = c.status
+			}
+			f.ask(apitest.As{Kind: identity.Workload, Role: identity.RoleWorkload, ID: w.ID, Name: w.Name, Workspace: "w"}, c.request, status, "")
+		}
+	}
+}
+
+func (f family) workspaces() {
+	team := apitest.Admin
+	team.Workspace = "team"
+	long := strings.Repeat("x", 60) // shortened in the cluster
+	f.ask(team, `POST / {"metadata":{"name":"data"},`+ruledSpec+`}`, 200, "")
+	f.ask(team, `POST /data/fork {"targetName":"`+long+`"}`, 200, ruledSpec)
+	f.ask(team, `POST /`+long+`/fork {"targetName":"leaf"}`, 200, ruledSpec)
+	f.ask(team, "POST /leaf/merge {}", 200, `"target":"`+long+`"`)
+	f.forkInCluster("team--leaf", "exported")
+	var h DriveHistory
+	f.must(json.Unmarshal(f.ask(team, "GET /leaf/history", 200, `"forks":[]`), &h))
+	if len(h.Ancestors) != 2 || h.Ancestors[0].Name != long || h.Ancestors[1].Name != "data" {
+		f.Errorf("ancestors: %+v", h.Ancestors)
+	}
+	f.ok("GET /exported", `"permissions":[{"labels":{"blaxel-workspace":"team"}`)
+	f.ok("GET /exported/history", `"ancestors":[]`)
+	for _, request := range []string{"POST /exported/merge {}", "GET /exported/diff", "GET /exported/diff?from=team--leaf", "GET /data/snapshots"} {
+		f.ask(apitest.Admin, request, 404, "")
+	}
+	f.ask(apitest.Admin, `POST /exported/fork {"targetName":"team--planted"}`, 400, "not a valid")
+}
+
+func (f family) requests() {
+	f.createRuled("d")
+	for _, c := range []struct {
+		request string
+		status  int
+		text    string
+	}{
+		{"GET /d/snapshots", 200, "[]"},
+		{`POST /d/snapshots {"name":"v1.0"}`, 200, `"name":"v1.0"`},
+		{`POST /d/snapshots {"name":"v1.0"}`, 409, "already has"},
+		{`POST /d/snapshots {"name":"a b"}`, 400, "cannot name"},
+		{`POST /d/snapshots {}`, 400, "name"},
+		{`POST /d@v1.0/fork {"targetName":"e"}`, 400, "is a snapshot"},
+		{`POST /d/fork {"targetName":"e","snapshotId":"none"}`, 404, `"message":"drive \"d\" has no snapshot`},
+		{`POST /d/fork {"targetName":"e","snapshotId":"v1.0"}`, 200, `"createdBy":"ann@`},
+		{`POST /d/fork {"targetName":"e"}`, 409, "exists"},
+		{"GET /d/history", 200, `"forks":[{"name":"e","snapshot":"v1.0"`},
+		{"GET /e/history?usage=true", 200, `"ownBytes":0,"sharedBytes":0`},
+		{"GET /d/diff", 400, "from="},
+		{"GET /e/diff?cursor=old", 409, "start the diff again"},
+		{"GET /e/diff?from=d@", 400, "cannot name"},
+		{"GET /e/patch", 400, "path is missing"},
+		{"POST /d/merge {}", 400, "not a fork"},
+		{`POST /e/merge {"prefer":"mine"}`, 400, "theirs"},
+		{`PUT /d/snapshot-schedule {"every":"1h"}`, 200, `{"every":"1h0m0s","keep":24}`},
+		{`PUT /d/snapshot-schedule {"every":"daily"}`, 400, "such as 10m"},
+		{`PUT /d/snapshot-schedule {"every":"1ms"}`, 400, "at least 1s"},
+		{`PUT /d/snapshot-schedule {"every":"0","keep":3}`, 400, "no effect"},
+		{`PUT /d/snapshot-schedule {"every":"0"}`, 200, `{"every":"0s","keep":0}`},
+		{"DELETE /d/snapshots/v1.0", 204, ""},
+		{"POST /d/snapshots/v1.0/restore", 404, "no snapshot"},
+	} {
+		f.ask(apitest.Admin, c.request, c.status, c.text)
+	}
+}

@@ -1,0 +1,129 @@
+package drive
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// origin says where a fork came from.
+type origin struct {
+	Drive    meta.DriveID `json:"drive"`
+	Snapshot string       `json:"snapshot,omitempty"`
+	Forked   int64        `json:"forked"` // Unix nanoseconds
+}
+
+// ancestors lists those of a drive of the cluster, the parent first.
+func (s *Service) ancestors(ctx context.Context, clusterName string) ([]meta.Ancestor, error) {
+	if s.Meta == nil {
+		return nil, nil
+	}
+	h, err := s.Meta.History(ctx, clusterName, false)
+	if errs.Is(err, errs.Unsupported) { // servers of a release without forks
+		return nil, nil
+	}
+	return h.Ancestors, err
+}
+
+// inherit gives the new record of a fork the settings of its nearest ancestor that has a record.
+func (s *Service) inherit(ctx context.Context, r *resource) error {
+	ancestors, err := s.ancestors(ctx, s.ClusterName(r.Workspace, r.Name))
+	if err != nil || len(ancestors) == 0 {
+		return err
+	}
+	r.Status.Origin = origin{ancestors[0].ID, ancestors[0].Snapshot, ancestors[0].Forked}
+	for _, a := range ancestors {
+		from, err := s.recordOf(ctx, a)
+		if errs.Is(err, errs.NotExist) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		r.Spec = from.Spec
+		if from.Workspace != r.Workspace { // labels mean something else here, so admit no workload
+			r.Spec.Permissions = []Permission{{Labels: map[string]string{"blaxel-workspace": from.Workspace}, Mode: modeRead, Path: "/"}}
+		}
+		r.Status.Size, r.Status.Permissions = r.Spec.Size, r.Spec.Permissions // the cluster has copied the quota
+		break
+	}
+	return nil
+}
+
+// recordOf finds the record of an ancestor in any workspace, even after its deletion. errs.NotExist.
+func (s *Service) recordOf(ctx context.Context, a meta.Ancestor) (found *resource, err error) {
+	match := func(r *resource) error {
+		if r.Status.Drive == a.ID {
+			found = r
+		}
+		return nil
+	}
+	if strings.Contains(a.Drive, between) {
+		err = s.Drives.Each(ctx, "", match)
+	} else if r, getErr := s.Drives.Get(ctx, s.Workspace, a.Drive); getErr == nil {
+		err = match(r)
+	} else if !errs.Is(getErr, errs.NotExist) {
+		err = getErr
+	}
+	if found == nil && err == nil {
+		err = s.DeletedParents.Each(ctx, "", match)
+	}
+	if found == nil && err == nil {
+		err = missing(a.Drive)
+	}
+	return found, err
+}
+
+// forget removes the record of a deleted drive. It keeps a copy if a fork has yet to inherit from it.
+func (s *Service) forget(ctx context.Context, r *resource) error {
+	needed, err := s.hasUnseenFork(ctx, r)
+	if needed {
+		err = s.DeletedParents.Create(ctx, &resource{Workspace: r.Workspace, Name: fmt.Sprint(uint64(r.Status.Drive)), Spec: r.Spec, Status: r.Status})
+	}
+	if err != nil && !errs.Is(err, errs.Exist) {
+		return err
+	}
+	return s.Drives.Remove(ctx, r)
+}
+
+// hasUnseenFork reports whether a drive without a record may descend from r.
+func (s *Service) hasUnseenFork(ctx context.Context, r *resource) (bool, error) {
+	hasDefaults := r.Workspace == s.Workspace && r.Spec.Region == s.Regions.Default() && r.Spec.Size == 0 && len(r.Spec.Permissions) == 0
+	if s.Meta == nil || hasDefaults {
+		return false, nil
+	}
+	drives, err := s.Cluster.List(ctx)
+	if err != nil {
+		return false, err
+	}
+	seen := map[meta.DriveID]bool{}
+	err = s.Drives.Each(ctx, "", func(r *resource) error {
+		seen[r.Status.Drive] = true
+		return nil
+	})
+	for _, d := range drives {
+		if err != nil || seen[d.ID] || d.Group != r.Status.Group || meta.IsHiddenDrive(d.Name) {
+			continue
+		}
+		ancestors, err := s.ancestors(ctx, d.Name)
+		if err != nil || slices.ContainsFunc(ancestors, func(a meta.Ancestor) bool { return a.ID == r.Status.Drive }) {
+			return true, nil // after an error, a needless copy is harmless
+		}
+	}
+	return false, err
+}
+
+// ancestorIn returns a living ancestor as a drive of the workspace, or errs.NotExist.
+func (s *Service) ancestorIn(ctx context.Context, workspace string, a meta.Ancestor) (*resource, error) {
+	r, err := s.get(ctx, workspace, strings.TrimPrefix(a.Drive, workspace+between))
+	if errs.Is(err, errs.NotExist) { // its name may have been shortened
+		r, err = s.recordOf(ctx, a)
+	}
+	if err == nil && (a.Deleted || r.Workspace != workspace || r.Status.Drive != a.ID) {
+		err = missing(a.Drive)
+	}
+	return r, err
+}
