@@ -147,6 +147,73 @@ const storage = [
     await submit({ name: "scratch" });
     await see("1–1 of 1");
   }],
+  ["history", async () => {
+    const finish = async (text) => {
+      await submit();
+      await see(text, "dialog");
+      await click("Done");
+      await closed();
+    };
+    const create = async (button, values) => {
+      await click(button);
+      await submit(values);
+      await closed();
+    };
+    await sh("mkdir src; seq 9 >src/list; echo old >src/old; echo gone >src/gone");
+    await open("/drives/work/changes");
+    await see("Nothing to compare with");
+    await click("History");
+    await create("New snapshot", { name: "v1" });
+    await create("Fork: v1", { name: "attempt" });
+    await create("Set schedule", { every: "8760h", keep: "3" });
+    await see(/Every 8760h\s+Keeps 3/);
+    await shot("history");
+    await create("Set schedule", { every: "" });
+    await see(/Schedule\s+Off/);
+
+    await cli("sandbox", "create", "editor", "--memory", "256", "--drive", "attempt/src=/src");
+    await cli("sandbox", "exec", "editor", `cd /src; sed -i s/5/five/ list; mv old new; rm gone; head -c 9 /dev/zero >'a&b #'; echo '${markup}\u202e' >'${markup}'`);
+    await cli("sandbox", "delete", "editor");
+    await sh(`echo ours >'src/${markup}'`);
+    await click("Changes: attempt");
+    await see("/src/old → /src/new");
+    equal(await texts(".change .badge"), ["added", "added", "removed", "modified", "renamed"], "the changes");
+    await page.$$eval(".change summary", (all) => all.forEach((summary) => summary.click()));
+    for (const text of [`+${markup}\\u202e`, "not a UTF-8 text file", "-gone", /-5\n\+five/, "No lines have changed"]) await see(text, ".change");
+    await shot("changes");
+    await click("Merge");
+    await submit();
+    await see(`/src/${markup} added in work, added in attempt`, "dialog");
+    await shot("conflicts");
+    await page.select("dialog select", "Keep the version of work");
+    await finish("In work:");
+    await see("No changes");
+    equal((await sh(`cat src/new 'src/${markup}'`)).stdout, "old\nours\n", "the merged files");
+
+    await click("History");
+    await click("work", "table");
+    await see("work", "h1");
+    await click("History");
+    await page.setViewport({ width: 380, height: 760 });
+    await see("Snapshot v1");
+    await shot("narrow-history");
+    await click("Changes since: v1");
+    await see("/src/gone");
+    await shot("narrow-changes");
+    equal(await page.evaluate("document.documentElement.scrollWidth"), 380, "the width");
+    await page.setViewport({ width: 1280, height: 860 });
+    await fill("[type=search]", "src/list");
+    await until("one change", async () => (await texts(".change code")).join() === "/src/list");
+    await page.select("[name=from]", "attempt");
+    await see("No changes");
+    await click("History");
+    await click("Roll back: v1");
+    await finish("In work:");
+    equal(fs.readdirSync(`${mount}/src`).sort(), ["gone", "list", "old"], "the files after the rollback");
+    await create("Delete snapshot v1");
+    await until("the snapshot is gone", async () => !(await rows()).includes("Snapshot v1"));
+    await cli("drive", "delete", "attempt");
+  }],
   ["volume-life", async () => {
     await click("Volumes");
     await click("New volume");
@@ -455,7 +522,7 @@ const sandboxes = [
 
 const named = (wanted) => [...storage, ...compute].find(([name]) => name === wanted);
 const plot = ["plot", () => page.waitForSelector(".plot canvas")];
-const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "drive-life", "volume-life", "sandbox", "keys-and-roles"].map(named)];
+const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "drive-life", "history", "volume-life", "sandbox", "keys-and-roles"].map(named)];
 
 // Each case of compute is a part of its own, because builds are slow.
 const cases = { short, storage, story, directory, sandboxes }[part] ?? [start, named(part)];

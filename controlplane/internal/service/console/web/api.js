@@ -40,7 +40,7 @@ async function send(url, { as = login.current, headers, ...options }) {
 export async function failure(response) {
   const body = await response.json().catch(() => null);
   const message = body?.message ?? body?.error?.message ?? body?.error ?? `HTTP ${response.status}`;
-  return Object.assign(new Error(String(message)), { status: response.status });
+  return Object.assign(new Error(String(message)), { status: response.status, body });
 }
 
 const encode = (body) => body && { body: JSON.stringify(body) };
@@ -51,7 +51,7 @@ export async function api(route, { body, ...options } = {}) {
   const response = await send(`/v0${route}`, { ...options, ...encode(body), headers: { "Blaxel-Version": "2026-04-28", ...(body && jsonType) } });
   if (response.status === 401 && !options.as) dispatchEvent(new Event("unauthorized"));
   if (!response.ok) throw await failure(response);
-  return response.json();
+  return response.status === 204 ? null : response.json();
 }
 
 const relayed = (route) => path`/console/run/${login.current.workspace}` + route;

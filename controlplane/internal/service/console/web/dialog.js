@@ -44,7 +44,7 @@ function Dialog({ title, text, fields = [], button, danger, submit, show, onClos
       <form class="stack" onSubmit=${onSubmit}>
         <h2>${title}</h2>
         ${result ?? html`${text && html`<p>${text}</p>`}${fields.map((field) => html`<${Field} ...${field} />`)}`}
-        ${error && html`<${Alert}>${error.message}<//>`}
+        ${error && html`<${Alert}>${error.message}<//>${error.details}`}
         <div class="row end">
           <button type="button" disabled=${busy} onClick=${close}>${result ? "Done" : "Close"}</button>
           ${!result && html`<button class=${danger ? "danger solid" : "primary"} aria-busy=${busy}>${button}</button>`}

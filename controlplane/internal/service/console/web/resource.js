@@ -11,6 +11,9 @@ const capital = (text) => text[0].toUpperCase() + text.slice(1);
 
 export const link = (kinds, name) => html`<a class="name" href=${path`#/${kinds}/${name}`}>${name}</a>`;
 
+// driveLink takes NAME or NAME@SNAPSHOT.
+export const driveLink = (name) => html`<a class="name" href=${path`#/drives/${name.split("@")[0]}`}>${name}</a>`;
+
 export const links = (kinds, names) => names?.length > 0 && html`<span class="row">${names.map((name) => link(kinds, name))}</span>`;
 
 // workloadLink takes a singular type, such as sandbox.
@@ -79,6 +82,6 @@ export const Events = ({ of: { events = [] } }) => html`
   <//>`;
 
 export const storageFacts = ({ drives, volumes }) => ({
-  Drives: drives?.length > 0 && drives.map((d) => html`<div>${link("drives", d.name)} at <code>${d.mountPath}</code></div>`),
+  Drives: drives?.length > 0 && drives.map((d) => html`<div>${driveLink(d.name)} at <code>${d.mountPath}</code></div>`),
   Volumes: volumes?.length > 0 && volumes.map((v) => html`<div>${v.name} at <code>${v.mountPath}</code></div>`),
 });

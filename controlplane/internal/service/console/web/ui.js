@@ -21,6 +21,8 @@ const icons = {
   metrics: "M4 20V10M10 20V4M16 20v-7M21 20H3",
   traces: "M3 6h10M7 12h14M11 18h7",
   keys: "M11 13a4 4 0 1 0 0 .01M10 11l9-8M16 6l3 3",
+  snapshot: "M12 8a4 4 0 1 0 .01 0M12 2v6M12 16v6",
+  fork: "M7 2v20M7 17c0-6 11-2 11-9M18 3a2.5 2.5 0 1 0 .01 0",
   directory: "M3 5h6l2 3h10v11H3z",
   file: "M6 3h8l4 4v14H6zM14 3v4h4",
   symlink: "M5 19v-6a4 4 0 0 1 4-4h10M15 5l4 4-4 4",
@@ -89,15 +91,15 @@ export function Pager({ cursors, next, size, shown, total }) {
     </footer>`;
 }
 
-// LongTable pages through rows that are all in memory.
-export function LongTable({ rows, ...table }) {
+// LongTable pages through rows that are all in memory. body may replace the table.
+export function LongTable({ rows, body = Table, ...table }) {
   const size = 50;
   const [wanted, setPage] = useState(0);
   const page = Math.min(wanted, Math.max(0, Math.ceil(rows.length / size) - 1));
   const shown = rows.slice(page * size, (page + 1) * size);
   const cursors = { page, back: () => setPage(page - 1), forward: () => setPage(page + 1) };
   return html`
-    <${Table} rows=${shown} ...${table} />
+    <${body} rows=${shown} ...${table} />
     ${rows.length > size && html`<${Pager} cursors=${cursors} next=${(page + 1) * size < rows.length} size=${size} shown=${shown.length} total=${rows.length} />`}`;
 }
 
@@ -105,9 +107,9 @@ export const Search = ({ value, onInput, label }) =>
   html`<input type="search" placeholder="${label}  ( / )" aria-label=${label} maxlength="200" value=${value} onInput=${(e) => onInput(e.target.value)} />`;
 
 const tones = {
-  good: "deployed running ready healthy up succeeded completed active ok",
-  busy: "deploying building uploading pending deleting cancelling degraded canary draining",
-  bad: "failed down killed error expired not-serving",
+  good: "deployed running ready healthy up succeeded completed active ok added",
+  busy: "deploying building uploading pending deleting cancelling degraded canary draining modified",
+  bad: "failed down killed error expired not-serving removed",
 };
 
 export function Badge({ status }) {

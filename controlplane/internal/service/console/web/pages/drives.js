@@ -5,7 +5,9 @@ import { useQuery } from "../hooks.js";
 import { Throughput } from "../plot.js";
 import { Detail, Details, PagedList, column, workloadLink } from "../resource.js";
 import { Alert, Card, Empty, Loaded, LongTable, Meter, Page, Stat, Stats, Table, Time, code, html, labels } from "../ui.js";
+import { Changes } from "./changes.js";
 import { Files } from "./files.js";
+import { History } from "./history.js";
 
 const quotaField = { name: "size", label: "Quota in GiB", type: "number", min: 1 };
 
@@ -78,11 +80,13 @@ const Settings = ({ drive }) => html`
 export const Drives = ({ name, tab, params }) => name
   ? html`
     <${Detail} kind="drive" kinds="drives" name=${name} tab=${tab}
-      deletion=${{ typed: true, text: "All its files are deleted, and its mounts stop working. This cannot be undone." }}
+      deletion=${{ typed: true, text: "All its files and snapshots are deleted, and its mounts stop working. Its forks stay. This cannot be undone." }}
       actions=${(drive) => html`<button onClick=${() => setQuota(drive)}>Set quota</button>`}
       tabs=${(drive) => ({
         Activity: () => html`<${Activity} name=${name} />`,
         Files: () => html`<${Files} drive=${name} params=${params} />`,
+        History: () => html`<${History} drive=${name} />`,
+        Changes: () => html`<${Changes} drive=${name} params=${params} />`,
         Settings: () => html`<${Settings} drive=${drive} />`,
       })} />`
   : html`

@@ -4,7 +4,7 @@ import { DeleteButton, ask, nameField } from "../dialog.js";
 import { duration, mebibytes, plain } from "../format.js";
 import { useQuery } from "../hooks.js";
 import { Output } from "../logs.js";
-import { Detail, Details, Events, PagedList, column, link, storageFacts } from "../resource.js";
+import { Detail, Details, Events, PagedList, column, driveLink, storageFacts } from "../resource.js";
 import { Terminal } from "../terminal.js";
 import { Alert, Badge, Card, Empty, Loaded, LongTable, Page, Table, Time, chips, code, html } from "../ui.js";
 
@@ -101,7 +101,7 @@ function Mounts({ name }) {
     <${Card} title="Drives" actions=${html`<button onClick=${mount}>Mount a drive</button>`}>
       <${Loaded} query=${useQuery(route, 0, gatewayJSON)}>${({ mounts }) => html`
         <${Table} rows=${mounts ?? []} empty=${html`<${Empty} title="No drives are mounted" />`} columns=${[
-          { title: "Drive", cell: (m) => link("drives", m.driveName) },
+          { title: "Drive", cell: (m) => driveLink(m.driveName) },
           { title: "Mount point", type: "wrap", cell: (m) => code(m.mountPath) },
           { title: "Drive path", type: "wrap minor", cell: (m) => code(m.drivePath) },
           { title: "Mode", cell: (m) => (m.readOnly ? "read-only" : "read-write") },
