@@ -49,6 +49,7 @@ func TestClients(t *testing.T) {
 		"connect":    connect,
 
 		"drive-fields":     driveFields,
+		"drive-forks":      driveForks,
 		"volume-refusals":  volumeRefusals,
 		"volume-race":      volumeRace,
 		"volume-templates": volumeTemplates,

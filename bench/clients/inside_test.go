@@ -26,6 +26,8 @@ echo one >/mnt/log/f
 echo two >>/mnt/log/f
 if rm /mnt/log/f || echo three >/mnt/log/f; then echo 'more than appended'; exit 1; fi
 [ "$(cat /mnt/log/f)" = "$(printf 'one\ntwo')" ]
+expect 200 -d '{"name":"s"}' $BL_API_URL/drives/inside-work/snapshots
+expect 403 -d '{"targetName":"inside-copy"}' $BL_API_URL/drives/inside-log/fork
 expect 403 $BL_API_URL/sandboxes
 expect 403 -d '{}' $BL_API_URL/sandboxes
 expect 403 -X DELETE $BL_API_URL/drives/inside-work

@@ -152,7 +152,11 @@ func sandboxCommands(in *Input) []*Command {
 				},
 				{
 					Name: "drive", Short: "d", To: pairsVar(&o.drive, "DRIVE[/PATH]=DIR"), Value: "DRIVE[/PATH]=DIR", NoEnv: true,
-					Help: "mount a drive or subtree at DIR in the sandbox (repeatable)",
+					Help: "mount a drive or subtree at DIR in the sandbox; DRIVE@SNAPSHOT is read-only (repeatable)",
+				},
+				{
+					Name: "drive-fork", To: pairsVar(&o.driveFork, "DRIVE[/PATH]=DIR"), Value: "DRIVE[/PATH]=DIR", NoEnv: true,
+					Help: "like --drive, but mount a new fork of DRIVE or DRIVE@SNAPSHOT, which is named DRIVE-NAME and outlives the sandbox (repeatable)",
 				},
 				{Name: "acl", To: boolVar(&o.acl), NoEnv: true, Help: "store and enforce POSIX ACLs on these drives"},
 				{Name: "inotify", To: boolVar(&o.inotify), NoEnv: true, Help: "raise inotify events when other mounts change these drives"},
@@ -168,6 +172,7 @@ func sandboxCommands(in *Input) []*Command {
 			Examples: []Example{
 				{"agentdrive sandbox create s1 --memory 512 --label env=dev", ""},
 				{"agentdrive sandbox create s1 --drive demo=/mnt/demo --if-not-exists", "with the whole drive demo"},
+				{"agentdrive sandbox create s1 --drive-fork demo=/work", "with its own copy, the drive demo-s1"},
 			},
 		},
 		{Name: "sandbox list", Run: runSandboxList, Summary: "list sandboxes", Flags: []Flag{in.dataFlag(), timeout}},

@@ -11,6 +11,7 @@ import (
 	"text/tabwriter"
 
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
 )
 
@@ -56,6 +57,7 @@ type sandboxOptions struct {
 	shell, session            string
 	memory, storage           int
 	env, label, drive, volume pairs
+	driveFork                 pairs
 	ifNotExists, noStdin      bool
 	acl, inotify              bool
 }
@@ -84,9 +86,12 @@ func (a *App) withPlane(ctx context.Context, in *Input, f func(context.Context, 
 }
 
 func (o *sandboxOptions) runSandboxCreate(ctx context.Context, a *App, in *Input) error {
-	var want, got sandbox
+	var want sandbox
 	if len(in.Args) > 0 {
 		want.Metadata.Name = in.Args[0]
+	}
+	if want.Metadata.Name == "" && len(o.driveFork) > 0 {
+		want.Metadata.Name = object.NewName("sandbox")
 	}
 	want.Metadata.Labels = o.label.asMap()
 	r := &want.Spec.Runtime
@@ -96,31 +101,62 @@ func (o *sandboxOptions) runSandboxCreate(ctx context.Context, a *App, in *Input
 		r.Envs = append(r.Envs, variable{name, value})
 	}
 	want.Spec.Region, want.Spec.Volumes = o.region, o.volumeMounts()
-	mounts := o.driveMounts()
-	if len(mounts) == 0 && (o.acl || o.inotify) {
-		return usage("--acl and --inotify need --drive")
+	forks, mounts, err := o.driveForks(want.Metadata.Name)
+	if err != nil {
+		return err
 	}
+	mounts = parentsFirst(append(mounts, o.driveMounts(o.drive)...))
+	if len(mounts) == 0 && (o.acl || o.inotify) {
+		return usage("--acl and --inotify need --drive or --drive-fork")
+	}
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) (err error) {
+		var got sandbox
+		if len(forks) > 0 {
+			got, err = o.createWithForks(ctx, c, &want, forks, mounts)
+		} else {
+			got, err = o.createWithMounts(ctx, c, &want, mounts)
+		}
+		if err != nil {
+			return err
+		}
+		for _, f := range forks {
+			a.note("drive %s is this sandbox's fork of %s", f.Name, f.From)
+		}
+		return a.result(struct {
+			sandboxInfo
+			Forks []driveFork `json:"forks,omitempty"`
+		}{got.info(), forks}, "%s", got.Metadata.Name)
+	})
+}
+
+func (o *sandboxOptions) createWithMounts(ctx context.Context, c *plane.Client, want *sandbox, mounts []plane.DriveMount) (sandbox, error) {
+	got, err := o.createSandbox(ctx, c, want)
+	if err != nil {
+		return got, err
+	}
+	for _, m := range mounts {
+		if err := c.Mount(ctx, got.Metadata.Name, m); err != nil {
+			return got, errs.E("sandbox.create", errs.Other, fmt.Sprintf("sandbox %s exists, but mounting drive %s failed", got.Metadata.Name, m.Drive), err)
+		}
+	}
+	return got, nil
+}
+
+func (o *sandboxOptions) createSandbox(ctx context.Context, c *plane.Client, want *sandbox) (got sandbox, err error) {
 	path := "/sandboxes"
 	if o.ifNotExists {
 		path += "?createIfNotExist=true"
 	}
-	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
-		if err := c.Call(ctx, http.MethodPost, path, &want, &got); err != nil {
-			return err
+	if err := c.Call(ctx, http.MethodPost, path, want, &got); err != nil {
+		return got, err
+	}
+	for _, v := range want.Spec.Volumes {
+		if !slices.Contains(got.Spec.Volumes, v) {
+			return got, errs.E("", errs.Exist, fmt.Sprintf("sandbox %s already exists without this mount of volume %s", got.Metadata.Name, v.Name), nil).
+				WithHint("volumes are attached at creation; delete the sandbox first")
 		}
-		for _, v := range want.Spec.Volumes {
-			if !slices.Contains(got.Spec.Volumes, v) {
-				return errs.E("", errs.Exist, fmt.Sprintf("sandbox %s already exists without this mount of volume %s", got.Metadata.Name, v.Name), nil).
-					WithHint("volumes are attached at creation; delete the sandbox first")
-			}
-		}
-		for _, m := range mounts {
-			if err := c.Mount(ctx, got.Metadata.Name, m); err != nil {
-				return errs.E("sandbox.create", errs.Other, fmt.Sprintf("sandbox %s exists, but mounting drive %s failed", got.Metadata.Name, m.Drive), err)
-			}
-		}
-		return a.result(got.info(), "%s", got.Metadata.Name)
-	})
+	}
+	return got, nil
 }
 
 type volumeMount struct {
@@ -138,17 +174,21 @@ func (o *sandboxOptions) volumeMounts() (out []volumeMount) {
 	return out
 }
 
-// driveMounts reads --drive. Directories come before what is below them, so
-// that no mount hides another.
-func (o *sandboxOptions) driveMounts() []plane.DriveMount {
+// driveMounts reads --drive or --drive-fork.
+func (o *sandboxOptions) driveMounts(flag pairs) []plane.DriveMount {
 	var out []plane.DriveMount
-	for _, d := range o.drive { // one drive may be mounted twice
+	for _, d := range flag { // one drive may be mounted twice
 		drive, subtree, _ := strings.Cut(d.name, "/")
 		out = append(out, plane.DriveMount{Drive: drive, Path: "/" + subtree, Dir: d.value, ACL: o.acl, Inotify: o.inotify})
 	}
-	clean := func(m plane.DriveMount) string { return path.Clean("/" + m.Dir) }
-	slices.SortFunc(out, func(x, y plane.DriveMount) int { return strings.Compare(clean(x), clean(y)) })
 	return out
+}
+
+// parentsFirst sorts directories before what is below them, so that no mount hides another.
+func parentsFirst(mounts []plane.DriveMount) []plane.DriveMount {
+	clean := func(m plane.DriveMount) string { return path.Clean("/" + m.Dir) }
+	slices.SortFunc(mounts, func(x, y plane.DriveMount) int { return strings.Compare(clean(x), clean(y)) })
+	return mounts
 }
 
 func runSandboxList(ctx context.Context, a *App, in *Input) error {
