@@ -2,6 +2,7 @@ package drive
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -51,6 +52,7 @@ func TestForks(t *testing.T) {
 	s := &Service{
 		Drives: kernel.NewCollection[Stored, State](records, "drive"), DeletedParents: kernel.NewCollection[Stored, State](records, "deleted"),
 		Cluster: Servers{client}, Meta: client, Regions: regions, Workspace: "w", Tokens: &tokens{}, Workloads: workloads,
+		FindWorkspace: func(context.Context, string) error { return nil },
 	}
 	t.Run("name race", func(t *testing.T) { newFamily(t, s).nameRace() })
 	reconcile(t, s)
@@ -179,6 +181,10 @@ func (f family) workspaces() {
 	f.ask(team, `POST /data/fork {"targetName":"`+long+`"}`, 200, ruledSpec)
 	f.ask(team, `POST /`+long+`/fork {"targetName":"leaf"}`, 200, ruledSpec)
 	f.ask(team, "POST /leaf/merge {}", 200, `"target":"`+long+`"`)
+	interrupted := f.ClusterName("team", long+"y")
+	f.forkInCluster("team--data", interrupted)
+	f.ask(apitest.Admin, "GET /"+interrupted, 404, "")
+	f.ask(team, "GET /"+long+"y", 200, ruledSpec)
 	f.forkInCluster("team--leaf", "exported")
 	var h DriveHistory
 	f.must(json.Unmarshal(f.ask(team, "GET /leaf/history", 200, `"forks":[]`), &h))
@@ -215,6 +221,7 @@ func (f family) requests() {
 		{"GET /e/diff?cursor=old", 409, "start the diff again"},
 		{"GET /e/diff?from=d@", 400, "cannot name"},
 		{"GET /e/patch", 400, "path is missing"},
+		{"POST /e/merge", 200, `"target":"d"`},
 		{"POST /d/merge {}", 400, "not a fork"},
 		{`POST /e/merge {"prefer":"mine"}`, 400, "theirs"},
 		{`PUT /d/snapshot-schedule {"every":"1h"}`, 200, `{"every":"1h0m0s","keep":24}`},

@@ -13,6 +13,8 @@ import (
 
 var clusterNameForm = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
+var shortenedForm = regexp.MustCompile(`--.+--[0-9a-f]{16}$`)
+
 // owns reports whether a workspace may use the cluster's drive for a name of which
 // it has no record. The cluster name "a--b" can mean drive b of workspace a, or a
 // drive of the default workspace that was created on the command line. It belongs to
@@ -39,6 +41,10 @@ func (s *Service) owns(ctx context.Context, workspace, name string) (bool, error
 		return false, nil
 	case prefix != s.Workspace && object.CheckName("drive", rest) == nil:
 		return absent(s.FindWorkspace(ctx, prefix))
+	case shortenedForm.MatchString(name): // a fork exists before its record
+		if ancestors, err := s.ancestors(ctx, name); err != nil || len(ancestors) > 0 {
+			return false, err
+		}
 	}
 	free := true // unless it is a shortened name, which only its record identifies
 	err := s.Drives.Each(ctx, "", func(r *resource) error {
