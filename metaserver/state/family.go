@@ -90,7 +90,11 @@ func ForkMerge(v kv.View, fork meta.DriveID) (m tree.Merge, parent DriveState, e
 		err = errs.E("", errs.NotExist, fmt.Sprintf("drive %q, the parent of %q, was deleted", base.Name, d.Name), nil).
 			WithHint("use the fork in its place")
 	}
-	return tree.Merge{Base: spaceAt(l.MergeBase()), Ours: parent.Space(), Theirs: d.Space()}, parent, err
+	if err != nil {
+		return m, parent, err
+	}
+	since, err := parent.Space().MergeBase(v, l)
+	return tree.Merge{Base: spaceAt(since), Ours: parent.Space(), Theirs: d.Space()}, parent, err
 }
 
 func familyOf(v kv.View, id meta.LayerID) (root meta.LayerID, err error) {

@@ -55,9 +55,12 @@ type modelDrive struct {
 	id        meta.DriveID
 	session   *meta.SessionResult
 	parent    *modelDrive
-	mergeBase directoryCopy
 	files     directoryCopy
 	snapshots map[string]directoryCopy
+
+	origin, lastMerged directoryCopy
+	// merged has the pin of this fork that its parent ("") and each snapshot of that contain.
+	merged map[string]layers.Pin
 }
 
 func pick[T any](r *rand.Rand, list []T) T { return list[r.IntN(len(list))] }
@@ -94,6 +97,7 @@ func (h *history) do(op Internal) meta.Result {
 
 func (h *history) add(d *modelDrive) *modelDrive {
 	d.snapshots, h.drives = map[string]directoryCopy{}, append(h.drives, d)
+	d.merged = map[string]layers.Pin{}
 	h.mount(d)
 	return d
 }
@@ -128,6 +132,7 @@ func (h *history) step() {
 	case n < 6 && len(d.snapshots) < 4:
 		h.do(&CreateSnapshot{Drive: d.id, Name: name})
 		d.snapshots[name] = d.files.clone()
+		h.copyMerges(d, "", name)
 	case n < 10 && version.Snapshot != "":
 		h.deleteSnapshot(d, version.Snapshot)
 	case n < 13 && version.Snapshot != "":
@@ -139,7 +144,7 @@ func (h *history) step() {
 	case n < 17 && len(h.drives) < 5:
 		id := meta.DriveID(h.serial)
 		h.do(&InitFork{Drive: id, Name: name, From: version})
-		h.add(&modelDrive{id: id, parent: d, files: files.clone(), mergeBase: files.clone()})
+		h.add(&modelDrive{id: id, parent: d, files: files.clone(), origin: files.clone()})
 	case n == 17 && len(h.drives) > 1:
 		h.deleteDrive(d)
 	case n < 18:
@@ -256,6 +261,7 @@ func (h *history) rollback(d *modelDrive, to meta.Version) {
 		return
 	}
 	h.counts["rollback"]++
+	h.copyMerges(d, to.Snapshot, "")
 	h.wantCounts(reply, d.files, d.snapshots[to.Snapshot])
 	d.files = d.snapshots[to.Snapshot].clone() // with its hard links, which later writes test
 	h.wantFiles(h.space(d), d.files)
@@ -265,8 +271,26 @@ func (h *history) rollback(d *modelDrive, to meta.Version) {
 	}
 }
 
+func (h *history) copyMerges(parent *modelDrive, from, to string) {
+	for _, d := range h.drives {
+		if d.parent == parent {
+			d.merged[to] = d.merged[from]
+		}
+	}
+}
+
+func (h *history) lastMerge(fork *modelDrive) layers.Pin {
+	l, err := layers.Get(h.view(), h.space(fork).Layer)
+	h.must(err)
+	return l.Merged
+}
+
 func (h *history) merge(fork *modelDrive, prefer meta.MergeSide) {
-	want, wantConflicts := mergeCopies(fork.mergeBase, fork.parent.files, fork.files, prefer)
+	base := fork.origin
+	if pin := fork.merged[""]; pin != 0 && pin == h.lastMerge(fork) {
+		base = fork.lastMerged
+	}
+	want, wantConflicts := mergeCopies(base, fork.parent.files, fork.files, prefer)
 	reply := h.runMerge(fork.parent, meta.Version{Drive: fork.id}, prefer)
 	if reply == nil {
 		return
@@ -282,7 +306,8 @@ func (h *history) merge(fork *modelDrive, prefer meta.MergeSide) {
 	h.wantCounts(reply, fork.parent.files, want)
 	if reply.Applied {
 		h.counts["merged"]++
-		fork.parent.files, fork.mergeBase = h.wantFiles(h.space(fork.parent), want), fork.files.clone()
+		fork.merged[""] = h.lastMerge(fork)
+		fork.parent.files, fork.lastMerged = h.wantFiles(h.space(fork.parent), want), fork.files.clone()
 	}
 }
 

@@ -20,7 +20,7 @@ const (
 	prefixUnresolved = 'W' // layer, since, ino -> empty: orphans whose pins are not known
 	prefixPin        = 'P' // session, layer, ino -> empty: orphans of a session
 	prefixQueue      = 'Q' // layer, kind, id -> gcTask
-	prefixCounter    = 'N' // layer -> counters
+	prefixCounter    = 'N' // layer -> counters; layer, 'm', fork -> the point last merged
 	prefixBlock      = 'B' // block -> BlockRec
 	prefixRepair     = 'X' // server, block -> repair
 	prefixSurplus    = 'Y' // server, block -> surplus

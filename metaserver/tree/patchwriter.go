@@ -37,6 +37,7 @@ func (w *patchWriter) update(k, val []byte) {
 
 // write emits the orphans last, because they may be deleted as soon as they are applied.
 func (w *patchWriter) write(inodes []*patchedInode, entries map[string][]byte) error {
+	w.writeMergeMarks()
 	for i := 0; i < len(inodes) && w.err == nil; i++ {
 		w.writeInode(inodes[i])
 	}

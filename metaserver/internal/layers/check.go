@@ -34,7 +34,7 @@ func Check(v kv.View, held []Point, report func(problem string)) error {
 	}
 	for _, l := range all {
 		if l.Merged != 0 && !l.Retired {
-			refs[l.MergeBase()]++
+			refs[Point{l.ID, l.Merged}]++
 		}
 		if l.Depth > 0 {
 			refs[l.Base]++

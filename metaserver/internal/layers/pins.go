@@ -118,7 +118,7 @@ func Forks(v kv.View, id meta.LayerID) (list []*Layer, err error) {
 	return list, err
 }
 
-// SetMerged makes a pin the MergeBase of its layer, and takes over one reference to it.
+// SetMerged sets Layer.Merged to a pin, and takes over one reference to it.
 func SetMerged(tx kv.Tx, p Point) error {
 	l, err := Get(tx, p.Layer)
 	if err != nil {

@@ -100,14 +100,6 @@ func (x *Layer) Wire(c *wire.Coder) {
 	c.Bool(&x.Retired)
 }
 
-// MergeBase returns the state against which the changes of a fork count.
-func (x *Layer) MergeBase() Point {
-	if x.Merged != 0 {
-		return Point{x.ID, x.Merged}
-	}
-	return x.Base
-}
-
 type pinRecord struct{ Refs uint64 }
 
 // Wire codes the count.
