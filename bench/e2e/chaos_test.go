@@ -30,7 +30,16 @@ var chaosWorkloads = map[string]string{
 		test "$(git rev-list --count HEAD)" = $1; git fsck; git diff --quiet HEAD; sleep 1`,
 	"sqlite": `sqlite3 rows.db "create table if not exists t(n, v); insert into t values($1, randomblob(50000))"
 		test "$(sqlite3 $OTHER/rows.db 'select count(*) from t; pragma quick_check' | xargs)" = "$1 ok"; sleep 0.2`,
+	// It forks the drive under all that load, and then merges into the fork and rolls it back.
+	"forks": `seq $1 50000 >numbers; ad drive snapshot demo s$1; ad drive fork demo@s$1 work$1; rm numbers; cd ..
+		ad drive snapshot work$1 s; ad drive fork work$1 try$1; ad mount work$1 work; ad mount try$1 try
+		seq 50001 90000 >>try/numbers; ad drive merge try$1; seq $1 90000 | cmp - work/numbers
+		ad drive rollback work$1@s; seq $1 50000 | cmp - work/numbers; $PROGRAM umount work; remove work$1; remove demo@s$1
+		seq $1 90000 | cmp - try/numbers; $PROGRAM umount try; remove try$1; sleep 2`,
 }
+
+// chaosFunctions precede each script. A deletion that is repeated after a failover finds nothing (exit code 3).
+const chaosFunctions = `ad() { $PROGRAM "$@" $ADMIN --timeout 5m; }; remove() { ad drive delete $1 || test $? = 3; }; `
 
 // chaosHost is an address in the test's own network namespace. It is not a loopback
 // address, so that servers use TCP and TLS, as between hosts.
@@ -189,9 +198,10 @@ func (c *chaos) work() (stop func()) {
 		wg.Go(func() {
 			round := 1
 			for ; !stopped.Load(); round++ {
-				env := append(slices.Clone(quiet), "OTHER="+c.mount("b"))
+				env := append(slices.Clone(quiet), "OTHER="+c.mount("b"), "PROGRAM="+binary, "AGENTDRIVE_DATA="+c.c.Data,
+					"ADMIN="+strings.Join(c.admin(), " "))
 				if r := cluster.Exec(c.t.Context(), c.mount("a"), 10*time.Minute, env, "sh", "-ec",
-					script, name, fmt.Sprint(round)); r.Code != 0 && c.t.Context().Err() == nil {
+					chaosFunctions+script, name, fmt.Sprint(round)); r.Code != 0 && c.t.Context().Err() == nil {
 					c.t.Errorf("%s: %v", name, r)
 					return
 				} else if r.Code != 0 {

@@ -114,6 +114,7 @@ func upgradeFrom(t *testing.T, commit string) {
 	subtree.step()
 	time.Sleep(6 * time.Second) // sessions renew their grants every 5 s
 	subtree.step()
+	snapshotReleasedMount(t, c, mounts[0])
 	files.verify(t, c)
 	if commit == releases[0] {
 		wantFailure(t, c.Run("reload"), "cannot reload "+mounts[0]+": its daemon is too old to be reloaded")
@@ -218,4 +219,20 @@ func (r *subtreeReader) step() {
 	if _, err := f.ReadAt(got, int64(at)); err != nil || !bytes.Equal(got, r.large[at:][:len(got)]) {
 		r.t.Fatalf("the large file at offset %d: wrong data or %v", at, err)
 	}
+}
+
+// snapshotReleasedMount checks that a released daemon flushes for a snapshot, and follows a merge and a rollback.
+func snapshotReleasedMount(t *testing.T, c *cluster.Cluster, dir string) {
+	write(t, dir+"/unsynced", "old")
+	c.Do("drive", "snapshot", "demo", "s")
+	c.Do("drive", "fork", "demo@s", "fork")
+	fork, text := c.Mount("fork", "fork"), strings.Repeat("new", 100_000)
+	write(t, fork+"/unsynced", text)
+	c.Do("umount", fork)
+	c.Do("drive", "merge", "fork")
+	if read(t, dir+"/unsynced") != text {
+		t.Error("the released mount does not show the merge")
+	}
+	c.Do("drive", "rollback", "demo@s")
+	wantText(t, "the released mount after a rollback", read(t, dir+"/unsynced"), "old")
 }

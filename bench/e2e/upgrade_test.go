@@ -74,6 +74,7 @@ func TestReleasedDataOpens(t *testing.T) {
 			f.verify(c)
 			write(t, c.Mount("by-api", "new")+"/file", strings.Repeat("new data", 10_000))
 			c.Eventually("new directory format", func() bool { return read(t, c.Data+"/metaserver-1/FORMAT") != format })
+			f.verifyFork(c)
 			c.Do("fsck")
 			c.Do("down")
 		}
@@ -178,6 +179,16 @@ func (f *fixture) verify(c *cluster.Cluster) {
 		}
 	}
 	f.get("service-account.key", "drives")
+}
+
+// verifyFork reads a released drive through a fork, which it then empties.
+func (f *fixture) verifyFork(c *cluster.Cluster) {
+	c.Eventually("a fork", func() bool { return c.Run("drive", "fork", "demo", "fork").Code == 0 }) // once all groups are upgraded
+	dir := c.Mount("fork", "fork")
+	f.verifyTree(dir, "tree.txt")
+	must(f.t, dir, "find", ".", "-mindepth", "1", "-delete")
+	c.Do("umount", dir)
+	c.Do("drive", "delete", "fork")
 }
 
 func (f *fixture) verifyTree(dir, listing string) {

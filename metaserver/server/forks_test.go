@@ -1,0 +1,134 @@
+package server
+
+import (
+	"bytes"
+	"testing"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/clock"
+	"agentdrive/internal/erasure"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+func (w *cold) fork(from, name string) meta.DriveInfo {
+	w.t.Helper()
+	d, err := w.mc.Fork(w.ctx, from, name)
+	w.must(err)
+	return d
+}
+
+func (w *cold) snapshot(name string) {
+	w.t.Helper()
+	_, err := w.mc.CreateSnapshot(w.ctx, "demo", name, "")
+	w.must(err)
+}
+
+func TestForkReadsOnlyWhatItInherited(t *testing.T) {
+	w := newSharedBlock(t)
+	fork, sibling := w.open(w.fork("demo", "one")), w.open(w.fork("demo", "two"))
+	g, ref := fork.welcome.Grant, mapOf(fork, w.a).Blocks[0]
+	if got, err := w.get(g, ref, 0, ref.Len); err != nil || !bytes.Equal(got, w.data[100:][:70_000]) {
+		t.Errorf("an inherited file: wrong data or %v", err)
+	}
+	w.wantKind("the rest of its block", errs.Refused, g, meta.BlockRef{ID: w.block.ID}, 0, 100)
+	w.wantKind("another fork's proof", errs.NotExist, sibling.welcome.Grant, ref, 0, 1)
+	for i, writer := range []*session{w.se, sibling} {
+		later := writer.publish(writer.file("later"), chunk.BlockID{1, byte(i)}, 1, 2, 3)
+		w.wantKind("a later block", errs.Refused, g, meta.BlockRef{ID: later.ID, Proof: ref.Proof}, 0, 1)
+		if err := fork.try(naming(w.b, later.ID, 0, 1)); !errs.Is(err, errs.Invalid) {
+			t.Errorf("naming a later block: %v", err)
+		}
+	}
+}
+
+func TestBlocksOfADeletedParentFollowItsFork(t *testing.T) {
+	w := newSharedBlock(t)
+	w.demo = w.fork("demo", "one")
+	w.call(0, meta.CallDelete, &meta.DriveCall{Name: "demo", Force: true}, &meta.Empty{})
+	w.set(erasure.Scheme{}, testBucket)
+	w.settle()
+	if rec := w.record(len(w.blocks) - 1); rec.Cold == nil || !rec.Cold.InS3() {
+		t.Fatalf("the block was not moved: %+v", rec)
+	}
+	fork := w.open(w.demo)
+	if got, err := w.get(fork.welcome.Grant, mapOf(fork, w.b).Blocks[0], 0, 100); err != nil || !bytes.Equal(got, w.data[70_100:][:100]) {
+		t.Errorf("wrong data or %v", err)
+	}
+}
+
+// A fork whose creation was interrupted is completed or removed, but never becomes an empty drive.
+func TestInterruptedFork(t *testing.T) {
+	w := newSharedBlock(t)
+	for name, snapshot := range map[string]string{"completed": "", "removed": "gone"} {
+		_, err := w.srv.hosts[0].submit(w.ctx, &state.CreateFork{Name: name, Group: 1, From: meta.Version{Drive: w.demo.ID, Snapshot: snapshot}})
+		w.must(err)
+	}
+	wantError(t, newMaintainer(w.srv, w.srv.hosts[0]).pass(w.ctx), errs.NotExist, "no snapshot")
+	if diff, err := w.mc.Diff(w.ctx, "demo", "completed", "", ""); err != nil || len(diff.Changes) > 0 {
+		t.Errorf("the completed fork differs: %+v, %v", diff, err)
+	}
+	_, err := w.mc.History(w.ctx, "removed", false)
+	wantError(t, err, errs.NotExist, `no drive "removed"`)
+}
+
+// A rollback that has lost its leader is applied if it was committed, and otherwise discarded.
+func TestAbandonedRollback(t *testing.T) {
+	w := newCold(t)
+	h := w.srv.hosts[1]
+	w.snapshot("s")
+	w.se.file("later")
+	for _, commit := range []bool{false, true} {
+		_, err := h.submit(w.ctx, &state.BeginMerge{Drive: w.demo.ID, ID: 1, From: meta.Version{Drive: w.demo.ID, Snapshot: "s"}})
+		w.must(err)
+		w.must(h.view(func(v kv.View) error {
+			m, _, err := state.MergeInto(v, w.demo.ID)
+			w.must(err)
+			_, err = m.Stage(v, "", 1, func(page *state.StagePatch) error {
+				page.Commit = commit
+				_, err := h.submit(w.ctx, page)
+				return err
+			})
+			return err
+		}))
+		w.must(w.srv.finishAbandonedMerges(h))
+		if err := w.se.try(&meta.Lookup{Parent: meta.RootIno, Name: "later"}); errs.Is(err, errs.NotExist) != commit {
+			t.Errorf("committed %v: %v", commit, err)
+		}
+		w.fsck(false)
+	}
+}
+
+func TestFsckNamesDamagedFilesOfSnapshots(t *testing.T) {
+	w := &cold{moving: &moving{world: newWorld(t)}}
+	se := w.open(w.drive("demo"))
+	file := se.file("f")
+	block := se.publish(file, chunk.BlockID{1}, 1, 2, 3)
+	w.snapshot("s")
+	se.do(&meta.SetAttr{Ino: file, Set: meta.SetSize})
+	for _, server := range block.Acked {
+		w.lose(block.ID, server)
+	}
+	w.fsck(false, "damaged-file demo@s /f")
+}
+
+func TestDiffPages(t *testing.T) {
+	changes := make([]meta.PathChange, 1000)
+	for i := range changes {
+		changes[i] = meta.PathChange{Path: make([]byte, 2000), New: meta.FileInfo{Size: uint64(i)}}
+	}
+	var diffs pagedDiffs
+	page, err := diffs.first(clock.Real{}, meta.DiffCall{Path: "/a"}, changes)
+	if _, err := diffs.next(clock.Real{}, meta.DiffCall{Path: "/b", Cursor: page.Cursor}); !errs.Is(err, errs.Stale) {
+		t.Errorf("the cursor of another diff: %v", err)
+	}
+	var got []meta.PathChange
+	for ; err == nil && page.Cursor != ""; page, err = diffs.next(clock.Real{}, meta.DiffCall{Path: "/a", Cursor: page.Cursor}) {
+		got = append(got, page.Changes...)
+	}
+	if err != nil || len(got) == 0 || len(got)+len(page.Changes) != len(changes) || page.Changes[0].New.Size != uint64(len(got)) || diffs.changes != 0 {
+		t.Errorf("%d changes before the last page, %d kept, %v", len(got), diffs.changes, err)
+	}
+}
