@@ -21,6 +21,9 @@ func (n *node) maintain() {
 		return
 	}
 	v := n.mem.View()
+	if n.w.plan.Barriers {
+		n.raiseBarrier(v)
+	}
 	closed, err := state.Closed(v, 0, 8)
 	if err != nil {
 		n.w.fail("closed sessions: %v", err)

@@ -340,7 +340,7 @@ func (n *node) becomeLeader(g *leaderTerm) {
 		n.w.fail("sessions: %v", err)
 	}
 	n.w.note("%s leads term %d with %d sessions", n.name, g.term, len(sessions))
-	n.post(core.BecameLeader{Term: g.term, Sessions: sessions, Orphans: n.orphans(true)})
+	n.post(core.BecameLeader{Term: g.term, Sessions: sessions, Orphans: n.orphans(true), Merges: n.merges(v)})
 }
 
 // learnDeposed ends the core's term. Pending proposals get an unknown outcome, before

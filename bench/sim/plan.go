@@ -110,6 +110,8 @@ type Plan struct {
 	Files   uint64
 	Steps   []Step // by time
 	Strike  Strike // Point 0: none
+
+	Barriers bool // leaders take snapshots and begin rollbacks (rule S8)
 }
 
 // weights of the requests; a plan chooses one of the mixes.

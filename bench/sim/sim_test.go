@@ -344,3 +344,16 @@ func TestNoFaultNoEviction(t *testing.T) {
 		}
 	}
 }
+
+func TestBarriers(t *testing.T) {
+	plan := func(i int) *Plan {
+		p := NewPlan(*firstFlag + uint64(i))
+		p.Barriers = true
+		return p
+	}
+	for i, res := range runAll(seedsUsual()/5, theRule(t), plan) {
+		if res.Failure != nil {
+			t.Errorf("seed %d: %v", plan(i).Seed, res.Failure)
+		}
+	}
+}

@@ -179,6 +179,17 @@ func (k *barrierKeeper) open(id meta.DriveID, merge uint64) {
 	k.forget(d)
 }
 
+// proposalFailed keeps a drive from staying closed for a merge that the state does not have.
+// AdvanceMerge is harmless for one that has ended or never began, and tells which it is.
+func (k *barrierKeeper) proposalFailed(op state.Internal) {
+	switch op := op.(type) {
+	case *state.BeginMerge:
+		k.proposals.addInternal(&state.AdvanceMerge{Drive: op.Drive, ID: op.ID})
+	case *state.AdvanceMerge:
+		k.proposals.addInternal(op)
+	}
+}
+
 // forget discards the state of a drive that only a barrier has used.
 func (k *barrierKeeper) forget(d *drive) {
 	if !d.usesLeases {

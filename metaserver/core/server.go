@@ -391,6 +391,7 @@ func (s *Server) proposalFailed(p *proposal, err error) {
 	switch {
 	case p.submit != 0:
 		s.emit(Submitted{p.submit, meta.Failed(err)})
+		s.barriers.proposalFailed(p.item.Internal)
 	case p.opener != nil:
 		if !p.opener.closed {
 			s.streams.redirect(p.opener)
@@ -422,7 +423,7 @@ func (s *Server) retryInternal(p *proposal) {
 		s.collector.stepFailed()
 	case *state.ResolveOrphans:
 		s.orphans.resolveFailed(op)
-	case *state.UnpinOrphans, *state.AllocGroups:
+	case *state.UnpinOrphans, *state.AllocGroups, *state.AdvanceMerge:
 		s.proposals.add(*p)
 	case *state.Measure:
 		s.credits.measured(p.credit, meta.Outcome{}) // grants no credit

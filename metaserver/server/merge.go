@@ -72,8 +72,8 @@ func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, 
 		})
 	}
 	finishErr := s.finishMerge(h, begin)
-	if reply.Applied && errs.Is(finishErr, errs.NotLeader) {
-		return &reply, nil // the next leader finishes it before anything reads the drive
+	if reply.Applied && (errs.Is(finishErr, errs.NotLeader) || errs.Is(finishErr, errs.Unavailable)) {
+		return &reply, nil // it is committed, and will be finished before anything reads the drive
 	}
 	return &reply, cmp.Or(err, finishErr)
 }
@@ -82,15 +82,13 @@ func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, 
 func (s *Server) finishMerge(h *host, m state.BeginMerge) error {
 	for {
 		_, err := h.submit(s.ctx, &state.AdvanceMerge{Drive: m.Drive, ID: m.ID})
-		switch {
-		case errs.Is(err, errs.Again):
-		case err == nil || errs.Is(err, errs.NotLeader) || errs.Is(err, errs.Corrupt) || s.pause(s.ctx, retryPause) != nil:
+		if !errs.Is(err, errs.Again) {
 			return err
 		}
 	}
 }
 
-// finishAbandonedMerges finishes those that an earlier leader began.
+// finishAbandonedMerges finishes those that an earlier leader began, or that runMerge has left.
 func (s *Server) finishAbandonedMerges(h *host) error {
 	merges, err := h.merges()
 	for _, m := range merges {
