@@ -333,6 +333,10 @@ func (lt *leases) runTimers() {
 // have ended by then (C3), but the pages of open files have no timeout and must
 // be invalidated.
 func (lt *leases) invalidateExpired() {
+	if lt.c.isSnapshot() {
+		lt.c.inval.purgeUnleased(lt.c.snapshotItems())
+		return
+	}
 	var items []Inval
 	if lt.c.cfg.IncEpoch {
 		items = append(items, Inval{Epoch: true})
@@ -393,6 +397,9 @@ func (lt *leases) onSessionLost(err *errs.Error) (lost lostLog) {
 // allKernelItems returns invalidations for everything that the kernel may have
 // cached.
 func (lt *leases) allKernelItems() (items []Inval) {
+	if lt.c.isSnapshot() {
+		return lt.c.snapshotItems()
+	}
 	if lt.c.cfg.IncEpoch {
 		items = append(items, Inval{Epoch: true})
 	}

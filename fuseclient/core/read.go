@@ -225,7 +225,7 @@ func (rp *readPlanner) onMapReply(rd *pendingRead, o *op, res meta.Result, err e
 		rp.requestMap(rd)
 		return
 	}
-	keep := rd.cacheable && rp.c.leases.mayKeepPages(rp.c.leases.nodeOf(rd.file.ino))
+	keep := rp.c.cachesForever() || rd.cacheable && rp.c.leases.mayKeepPages(rp.c.leases.nodeOf(rd.file.ino))
 	if !keep && attr.Nlink > 0 && rp.retryWithLease(rd) { // an unlinked file gets no new lease
 		return
 	}

@@ -76,6 +76,9 @@ func leaseAfterRecall(mode meta.RecallMode, have meta.LeaseKind) meta.LeaseKind 
 // RecallNames it also blocks the names, so that they are not cached again
 // before the Ack.
 func (c *Client) recallInvals(items []Inval, rc *recall, n *node, it *recallItem) []Inval {
+	if c.isSnapshot() && it.Mode == meta.RecallRelease {
+		return items // the servers only want fewer leases
+	}
 	switch it.Mode {
 	case meta.RecallDowngrade:
 		if n.dir != nil && c.inval.perEntryOnly() {

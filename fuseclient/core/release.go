@@ -77,7 +77,8 @@ func (lt *leases) releasableAt(n *node, overLimit bool) Time {
 		return lt.c.now + idleTimeout
 	case overLimit:
 		return end
-	case n.lease == meta.LeaseWrite && !n.unlinked && n.lastUsed+idleWriteFactor*idleTimeout > lt.c.now:
+	case lt.c.keepsIdleLease(n.ino),
+		n.lease == meta.LeaseWrite && !n.unlinked && n.lastUsed+idleWriteFactor*idleTimeout > lt.c.now:
 		return lt.c.now + idleTimeout // check again after one more period
 	}
 	return max(end, n.lastUsed) + idleTimeout

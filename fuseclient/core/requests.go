@@ -57,6 +57,9 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, ti
 	if err != nil {
 		result = nil
 	}
+	if c.cachesForever() {
+		cache, timeouts = c.snapshotTimeouts(result)
+	}
 	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: timeouts, Local: r.local, ReportRead: reportRead})
 	c.unlockDirs(r)
 }

@@ -186,7 +186,12 @@ func (m *Mount) negotiate(fs *fileSystem, buf []byte) ([]byte, error) {
 			options.ExtraCapabilities |= fuse.CAP_OVER_IO_URING
 		}
 	}
-	m.conn.ps = fuse.NewProtocolServer(fs, options)
+	var served fuse.RawFileSystem = fs
+	if isSnapshot(fs.backend) {
+		served = snapshotFS{fs, m.proto.Flags&fuse.CAP_NO_OPENDIR_SUPPORT != 0}
+		options.EnableSymlinkCaching = true
+	}
+	m.conn.ps = fuse.NewProtocolServer(served, options)
 	out := make([]byte, maxReplySize(h.op, buf))
 	w, st := m.conn.ps.HandleRequest([][]byte{buf}, [][]byte{out})
 	if !st.Ok() || w < outHeaderBytes || uint32At(out, 4) != 0 {

@@ -2,6 +2,7 @@ package kernel
 
 import (
 	"maps"
+	"slices"
 	"sync"
 
 	"agentdrive/internal/daemon/shmstore"
@@ -68,6 +69,13 @@ func (t *nodeTable) apply(id uint64, n *node, f func(*node)) {
 	if newLookups, newFlags := n.savedState(); newLookups != lookups || newFlags != flags {
 		t.saved.node(id, n)
 	}
+}
+
+// ids returns all nodes but the root.
+func (t *nodeTable) ids() []uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Collect(maps.Keys(t.m))
 }
 
 // someFiles returns up to n nodes that are not directories.

@@ -1,0 +1,113 @@
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/bench/cluster"
+)
+
+// mountCounting mounts a drive. Each call of requests returns the FUSE requests since the last, by kind.
+func mountCounting(t *testing.T, c *cluster.Cluster, drive, name string) (dir string, requests func() map[string]int) {
+	free, err := net.Listen("tcp", "127.0.0.1:0")
+	noError(t, err)
+	noError(t, free.Close())
+	addr, seen := free.Addr().String(), map[string]int{}
+	return c.Mount(drive, name, "--metrics", addr), func() map[string]int {
+		_, text := scrape(t, "http://"+addr+"/metrics", "")
+		added := map[string]int{}
+		for line := range strings.Lines(text) {
+			if rest, ok := strings.CutPrefix(line, `agentdrive_fuse_requests_total{op="`); ok {
+				op, value, _ := strings.Cut(strings.TrimSpace(rest), `"} `)
+				n, err := strconv.Atoi(value)
+				noError(t, err)
+				if n != seen[op] {
+					added[op], seen[op] = n-seen[op], n
+				}
+			}
+		}
+		return added
+	}
+}
+
+func TestSnapshotMount(t *testing.T) {
+	fit(t)
+	c := start(t, 1)
+	live, text := c.Mount("demo", "live"), strings.Repeat("line\n", 4000)
+	for i := range 40 {
+		write(t, fmt.Sprintf("%s/d%d/file", live, i), text)
+		noError(t, os.Symlink("file", fmt.Sprintf("%s/d%d/link", live, i)))
+	}
+	must(t, live, "cp", "/bin/true", "true")
+	c.Do("drive", "snapshot", "demo", "s")
+	must(t, live, "sh", "-c", "rm -r d*")
+	dir, requests := mountCounting(t, c, "demo@s", "snapshot")
+	readAll := func(t *testing.T, dir string) {
+		got := must(t, dir, "sh", "-ec", `./true; for d in d*; do test ! -e $d/absent; done; grep -Rh line d*`)
+		if got != strings.Repeat(text, 80) {
+			t.Fatalf("read %d bytes", len(got))
+		}
+	}
+
+	t.Run("warm reads stay in the kernel", func(t *testing.T) {
+		readAll(t, dir)
+		cold := requests()
+		readAll(t, dir)
+		warm := requests()
+		t.Log(cold, warm)
+		if cold["read"] < 40 || cold["open"]+cold["opendir"]+cold["flush"]+cold["release"]+cold["releasedir"] > 3 {
+			t.Errorf("cold: %v", cold)
+		}
+		for op, n := range warm {
+			if n > 2 && op != "statfs" { // the root's attributes expire
+				t.Errorf("warm: %d of %s", n, op)
+			}
+		}
+	})
+	t.Run("read-only", func(t *testing.T) {
+		if err := unix.Access(dir+"/d0/file", unix.W_OK); !errors.Is(err, unix.EROFS) {
+			t.Error(err)
+		}
+	})
+	t.Run("locks", func(t *testing.T) {
+		first, second := openFor(t, dir+"/d0/file", os.O_RDONLY), openFor(t, dir+"/d0/file", os.O_RDONLY)
+		lock := func(f *os.File) error { return unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) }
+		noError(t, lock(first))
+		if err := lock(second); !errors.Is(err, unix.EWOULDBLOCK) {
+			t.Errorf("second lock: %v", err)
+		}
+		noError(t, first.Close())
+		c.Eventually("the lock ends with its file", func() bool { return lock(second) == nil })
+	})
+	endsAccess := func(t *testing.T, dir string, command ...string) {
+		readAll(t, dir)
+		file, parent := openFor(t, dir+"/d1/file", os.O_RDONLY), openFor(t, dir+"/d2", os.O_RDONLY)
+		c.Do(command...)
+		c.Eventually("cached files become unreadable", func() bool {
+			_, readErr := file.ReadAt(make([]byte, 1), 0)
+			_, linkErr := unix.Readlinkat(int(parent.Fd()), "link", make([]byte, 9))
+			_, listErr := os.ReadDir(dir)
+			mapped, _ := mappedText(int(file.Fd()))
+			return readErr != nil && linkErr != nil && listErr != nil && mapped == 0
+		})
+	}
+	t.Run("revocation", func(t *testing.T) {
+		token := t.TempDir() + "/token"
+		noError(t, os.WriteFile(token, []byte(c.Do("token", "create", "demo@s", "--labels", "job=1")), 0o600))
+		endsAccess(t, c.Mount("demo@s", "revoked", "--token-file", token), "token", "revoke", "demo", "--labels", "job=1")
+	})
+	t.Run("takeover and deletion", func(t *testing.T) {
+		pid := pidOf(t, c, dir)
+		lock := lockOf(t, pid)
+		noError(t, unix.Kill(pid, unix.SIGKILL))
+		daemonOf(c, lock, pid)
+		endsAccess(t, dir, "drive", "delete", "demo@s", "--force")
+	})
+}
