@@ -32,21 +32,23 @@ func (f *fileSystem) Fallocate(_ <-chan struct{}, in *fuse.FallocateIn) fuse.Sta
 // observeFallocate tracks a Fallocate. The kernel raises its size to the end of
 // the range, as it does after a write.
 func (c *conn) observeFallocate(call *Call, op *meta.Fallocate, a *core.Answer) {
-	r, ok := a.Result.(*meta.AttrResult)
-	if !ok {
-		return
+	switch r, ok := a.Result.(*meta.AttrResult); {
+	case ok && op.KeepSize:
+		c.nodes.update(c.node(op.Ino), func(n *node) { n.view.ctime = max(n.view.ctime, r.Attr.Ctime) })
+	case ok:
+		c.observeExtension(call, op.Ino, op.Off+op.Len, &r.Attr)
 	}
-	c.nodes.update(c.node(op.Ino), func(n *node) {
+}
+
+// observeExtension tracks a change after which the kernel raises its size to end.
+func (c *conn) observeExtension(call *Call, ino meta.Ino, end uint64, a *meta.Attr) node {
+	return c.nodes.update(c.node(ino), func(n *node) {
 		v := &n.view
-		v.ctime = max(v.ctime, r.Attr.Ctime)
-		if op.KeepSize {
-			return
-		}
-		end, size := op.Off+op.Len, r.Attr.Size
+		v.ctime = max(v.ctime, a.Ctime)
 		if v.cachedReader && max(v.minSize, v.writtenTo) < end {
-			call.raiseTo, v.size = size, max(v.size, size)
+			call.raiseTo, v.size = a.Size, max(v.size, a.Size)
 		}
-		v.noteExtend(call, end, size)
+		v.noteExtend(call, end, a.Size)
 	})
 }
 

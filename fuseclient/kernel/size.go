@@ -38,6 +38,8 @@ func (c *conn) observeData(call *Call, a *core.Answer) {
 		c.observeForced(call, a)
 	case *meta.Fallocate:
 		c.observeFallocate(call, op, a)
+	case *meta.Clone:
+		c.observeClone(call, op, a)
 	case *meta.Link:
 		c.observeForced(call, a)
 	}

@@ -38,7 +38,7 @@ func (c *garbageCollector) deferAfter(op meta.Op) {
 	case access == meta.RemovesNames, create != nil && create.Unnamed():
 		c.deferred.orphans = true
 		c.startDelay()
-	case op.Kind() == meta.KindFallocate: // it frees its extents itself
+	case op.Kind() == meta.KindFallocate, op.Kind() == meta.KindClone: // these free their extents themselves
 	case access == meta.ChangesContent, op.Kind() == meta.KindSetAttr:
 		c.deferExtents()
 	}

@@ -42,6 +42,7 @@ func (x sampleTree) samples() []sample {
 		mutation(&meta.Write{Ino: x.file, Extents: data}, "file release"),
 		mutation(&meta.LateAck{}, ""),
 		mutation(&meta.Fallocate{Ino: x.file, Len: 1}, "file release"),
+		mutation(&meta.Clone{Ino: x.file, Source: x.file}, "file release"),
 
 		read(&meta.Lookup{Parent: x.dir, Name: "file"}, "dir downgrade"),
 		read(&meta.GetAttr{Ino: x.file}, "file query"),
@@ -135,6 +136,26 @@ func TestRecallsOfEveryKind(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestCloneRecallsOnlyWritersOfItsSource(t *testing.T) {
+	for _, kind := range []meta.LeaseKind{meta.LeaseRead, meta.LeaseWrite} {
+		w, x := newSampleWorld(t, kind)
+		w.open(2)
+		w.op(2, 2, &meta.Clone{Ino: made(t, w.call(2, 1, fileIn(meta.RootIno, "copy"))), Source: x.file, Len: 1})
+		if kind == meta.LeaseWrite {
+			w.nothing(2)
+			r := take[*meta.Recall](w, 1)
+			if got := x.describeRecall(r); got != "file attr" {
+				t.Errorf("recalled %q", got)
+			}
+			w.frame(1, &meta.Ack{Recall: r.ID})
+		}
+		w.nothing(1)
+		if r := take[*meta.Reply](w, 2); r.Outcome.Err != nil {
+			t.Error(r.Outcome.Err)
+		}
+	}
 }
 
 func TestConfinementOfEveryKind(t *testing.T) {

@@ -147,7 +147,8 @@ func (m *mutation) planRecalls() []recallTarget {
 	}
 	add := func(key latchKey, mode meta.RecallMode, names []string) {
 		for _, l := range d.leases.on(key.ino) {
-			done := l.kind != meta.LeaseWrite && slices.Contains(m.recalled, recalledKey{l.holder, key})
+			done := l.kind != meta.LeaseWrite &&
+				(meta.OnlyReads(m.intent.Op, key.ino) || slices.Contains(m.recalled, recalledKey{l.holder, key}))
 			if l.holder == m.se || done || slices.Contains(m.blocked, l.holder) {
 				continue
 			}
@@ -168,11 +169,12 @@ func (m *mutation) planRecalls() []recallTarget {
 			add(latchKey{ino: dir}, meta.RecallAttr, nil)
 		}
 	}
-	mode := meta.RecallRelease
-	if meta.Describe(m.intent.Op).Access == meta.ChangesAttributes {
-		mode = meta.RecallAttr // the holder may keep the content
-	}
+	onlyAttrs := meta.Describe(m.intent.Op).Access == meta.ChangesAttributes
 	for _, ino := range m.touched.Inos {
+		mode := meta.RecallRelease
+		if onlyAttrs || meta.OnlyReads(m.intent.Op, ino) {
+			mode = meta.RecallAttr // the holder may keep the content
+		}
 		add(latchKey{ino: ino}, mode, nil)
 	}
 	return targets
@@ -223,7 +225,9 @@ func (mu *mutator) onMutation(st *stream, f *meta.OpFrame) {
 			se.drive.contention.recordDirChange(dir, se)
 		}
 		for _, ino := range slices.Concat(m.touched.Dirs, m.touched.Inos) {
-			se.drive.contention.recordSynchronousChange(ino, se)
+			if !meta.OnlyReads(f.Op, ino) {
+				se.drive.contention.recordSynchronousChange(ino, se)
+			}
 		}
 		mu.proposals.add(proposal{item: m.item, mutation: m})
 	}

@@ -165,6 +165,8 @@ func opSize(op meta.Op) int {
 			n += 48 + len(op.Extents[i].Inline)
 		}
 		return n
+	case *meta.Clone: // counts as the Write that it stands for, to bound the entry's transaction
+		return meta.MaxCloneInline + 128*meta.MaxExtents
 	case *meta.Make:
 		return 64 + len(op.Name) + len(op.Target)
 	case *meta.SetAttr:

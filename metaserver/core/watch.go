@@ -157,11 +157,9 @@ func (ws *watchers) announce(se *session, op meta.Op, logged bool) {
 		return
 	}
 	writer := &waiter{}
-	for _, ino := range desc.Inodes {
-		for _, w := range ws.byInode[inodeKey{se.Drive, ino}] {
-			if !logged || w.stream.session != se {
-				ws.sizeChanged(w, writer)
-			}
+	for _, w := range ws.byInode[inodeKey{se.Drive, desc.Inodes[0]}] {
+		if !logged || w.stream.session != se {
+			ws.sizeChanged(w, writer)
 		}
 	}
 	if writer.pending == 0 {

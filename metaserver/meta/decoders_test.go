@@ -38,6 +38,7 @@ func FuzzDecoders(f *testing.F) {
 		new(Grant),
 		new(Greeting),
 		new(Fallocate),
+		new(Clone),
 		new(LateAck),
 		new(Link),
 		new(LastName),

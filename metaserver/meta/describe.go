@@ -17,7 +17,7 @@ const (
 	ReadsEntries
 	// ChangesAttributes changes attributes of the inodes, but not their content.
 	ChangesAttributes
-	// ChangesContent changes the content or size of the inodes.
+	// ChangesContent changes the content or size of the first inode, and reads any other.
 	ChangesContent
 	// CreatesInode creates an inode under the name, or opens the existing one.
 	CreatesInode

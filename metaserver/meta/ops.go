@@ -22,6 +22,7 @@ const (
 	KindWrite       OpKind = 9
 	KindLateAck     OpKind = 10
 	KindFallocate   OpKind = 11
+	KindClone       OpKind = 12
 
 	KindLookup    OpKind = 64
 	KindGetAttr   OpKind = 65
@@ -81,6 +82,8 @@ func newMutation(k OpKind) mutationOp {
 		return new(LateAck)
 	case KindFallocate:
 		return new(Fallocate)
+	case KindClone:
+		return new(Clone)
 	}
 	return nil
 }

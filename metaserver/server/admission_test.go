@@ -69,6 +69,7 @@ func TestAdmissionOfEveryMutation(t *testing.T) {
 		meta.KindWrite:       {true, true, meta.ClusterV1},
 		meta.KindLateAck:     {false, true, meta.ClusterV1},
 		meta.KindFallocate:   {true, false, meta.ClusterV2},
+		meta.KindClone:       {true, false, meta.ClusterV3},
 	}
 	accepts := func(f meta.Frame, v meta.ClusterVersion) bool {
 		return checkOpVersions([]meta.Frame{f}, func() meta.ClusterVersion { return v }) == nil

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 
 	"agentdrive/chunkserver/chunk"
@@ -30,13 +31,15 @@ func (h *history) ino(d *modelDrive, p string) meta.Ino {
 }
 
 // try reports whether an operation succeeded. Other tests cover which ones must.
-func (h *history) try(d *modelDrive, op meta.Op) bool {
+func (h *history) try(d *modelDrive, op meta.Op) bool { return h.outcome(d, op).Err == nil }
+
+func (h *history) outcome(d *modelDrive, op meta.Op) meta.Outcome {
 	h.serial++
 	o := h.op(d.session, meta.OpID(h.serial), op, meta.OpID(h.serial-1))
 	if o.Err != nil && (o.Err.Kind == errs.Corrupt || o.Err.Kind == errs.Stale) {
 		h.t.Fatalf("%T: %v", op, o.Err)
 	}
-	return o.Err == nil
+	return o
 }
 
 func (h *history) text(n int) string {
@@ -82,6 +85,8 @@ func (h *history) changeFiles(d *modelDrive) {
 		if h.try(d, &meta.SetXattr{Ino: ino, Name: modelXattr, Value: []byte(value)}) {
 			f.xattr = value
 		}
+	case !f.isDir() && n < 14:
+		h.cloneInto(d, f, ino)
 	case !f.isDir():
 		h.changeContent(d, f, ino)
 	}
@@ -110,6 +115,21 @@ func (h *history) changeContent(d *modelDrive, f *copiedFile, ino meta.Ino) {
 		if h.try(d, op) {
 			f.write(off, data, h.serial)
 		}
+	}
+}
+
+// cloneInto copies a range of a file with content, which may be f itself.
+func (h *history) cloneInto(d *modelDrive, f *copiedFile, ino meta.Ino) {
+	sources := slices.DeleteFunc(d.files.paths(), func(p string) bool { return d.files[p].data == "" })
+	if len(sources) == 0 {
+		return
+	}
+	p := pick(h.r, sources)
+	data := d.files[p].data
+	from, to := h.r.IntN(len(data)), h.r.IntN(6000)
+	op := &meta.Clone{Ino: ino, Off: uint64(to), Len: 1 + h.r.Uint64N(9000), Source: h.ino(d, p), SourceOff: uint64(from)}
+	if o := h.outcome(d, op); o.Err == nil {
+		f.write(to, data[from:][:o.Result.(*meta.AttrResult).Off-op.Off], h.serial)
 	}
 }
 

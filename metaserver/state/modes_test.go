@@ -43,6 +43,8 @@ func TestModes(t *testing.T) {
 		"allocate":                  {func(f meta.Ino) meta.Op { return &meta.Fallocate{Ino: f, Len: 99} }, true},
 		"zero behind the end":       {func(f meta.Ino) meta.Op { return &meta.Fallocate{Ino: f, Off: size, Len: 9, Punch: true} }, true},
 		"punch the last byte":       {func(f meta.Ino) meta.Op { return &meta.Fallocate{Ino: f, Off: size - 1, Len: 9, Punch: true} }, false},
+		"clone to the end":          {func(f meta.Ino) meta.Op { return &meta.Clone{Ino: f, Off: size, Len: 2, Source: f} }, true},
+		"clone over the last byte":  {func(f meta.Ino) meta.Op { return &meta.Clone{Ino: f, Off: size - 1, Len: 2, Source: f} }, false},
 		"touch":                     {func(f meta.Ino) meta.Op { return set(f, meta.SetAtimeNow|meta.SetMtimeNow, 0) }, true},
 		"set a time":                {func(f meta.Ino) meta.Op { return set(f, meta.SetMtime, 0) }, false},
 		"set the time of access":    {func(f meta.Ino) meta.Op { return set(f, meta.SetAtime|meta.SetMtimeNow, 0) }, false},
@@ -63,7 +65,7 @@ func TestModes(t *testing.T) {
 		for mode := meta.ReadWrite; mode <= meta.ReadOnly; mode++ {
 			for _, logged := range []bool{false, true} {
 				w := newWorld(t, 1)
-				w.apply(Item{Internal: &RaiseVersion{Version: meta.ClusterV2}})
+				w.apply(Item{Internal: &RaiseVersion{Version: meta.ClusterV3}})
 				all := w.session(1, meta.Capability{Path: "/"})
 				made := w.op(all, 1, &meta.Make{Parent: root, Name: "f", Mode: meta.ModeRegular | 0o644})
 				f := made.Result.(*meta.EntryResult).Attr.Ino

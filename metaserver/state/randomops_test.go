@@ -12,7 +12,7 @@ import (
 func (w *writer) op() meta.Op {
 	r := w.r
 	cred := meta.Cred{UID: uint32(r.IntN(3)), GID: uint32(r.IntN(3))}
-	switch r.IntN(15) {
+	switch r.IntN(16) {
 	case 0, 1, 2, 3:
 		types := []uint32{meta.ModeRegular, meta.ModeRegular, meta.ModeDir, meta.ModeSymlink, meta.ModeFIFO, meta.ModeSocket, meta.ModeChar}
 		m := &meta.Make{Cred: cred, Parent: w.ino(), Name: w.name(), Mode: types[r.IntN(len(types))] | uint32(r.IntN(0o10000)), Excl: r.IntN(2) == 0}
@@ -39,6 +39,8 @@ func (w *writer) op() meta.Op {
 		return &meta.RemoveXattr{Cred: cred, Ino: w.ino(), Name: "user." + w.name()}
 	case 12:
 		return &meta.Fallocate{Cred: cred, Ino: w.ino(), Off: r.Uint64N(1 << 18), Len: r.Uint64N(1 << 16), Punch: r.IntN(2) == 0, KeepSize: r.IntN(2) == 0}
+	case 13:
+		return &meta.Clone{Cred: cred, Ino: w.ino(), Off: r.Uint64N(1 << 18), Len: r.Uint64N(1 << 18), Source: w.ino(), SourceOff: r.Uint64N(1 << 10)}
 	case 11:
 		return &meta.LateAck{Copies: w.copies()}
 	}

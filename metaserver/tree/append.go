@@ -31,6 +31,8 @@ func (u *unit) onlyAdds(op meta.Op) error {
 			return nil
 		}
 		return u.behind(x.Ino, x.Off)
+	case *meta.Clone:
+		return u.behind(x.Ino, x.Off)
 	case *meta.SetAttr:
 		switch x.Set &^ (meta.SetAtimeNow | meta.SetMtimeNow) {
 		case 0:

@@ -144,6 +144,8 @@ func (u *unit) run(op meta.Op) (meta.Result, error) {
 		return u.write(x)
 	case *meta.Fallocate:
 		return u.fallocate(x)
+	case *meta.Clone:
+		return u.clone(x)
 	}
 	return nil, fail("tree.apply", errs.Invalid, "operation %d does not change a namespace", op.Kind())
 }

@@ -35,15 +35,20 @@ func (u *unit) write(x *meta.Write) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	u.ensureContent(n)
+	u.execute(n, ch, fresh)
+	u.stamp().Wrote(&n.Attr, x.Cred, exts[len(exts)-1].end(), x.KillPriv)
+	changed(n)
+	return &meta.AttrResult{Attr: n.Attr, Off: exts[0].Off}, nil
+}
+
+// ensureContent gives n a content id for its extents.
+func (u *unit) ensureContent(n *node) {
 	if n.Content == 0 {
 		n.Content = u.count.NextContent
 		u.count.NextContent++
 		u.dirty = true
 	}
-	u.execute(n, ch, fresh)
-	u.stamp().Wrote(&n.Attr, x.Cred, exts[len(exts)-1].end(), x.KillPriv)
-	changed(n)
-	return &meta.AttrResult{Attr: n.Attr, Off: exts[0].Off}, nil
 }
 
 // place validates the extents of a Write and gives them in order, with
