@@ -68,6 +68,9 @@ const done = await run([
       ["modified", "/sub/f", "-one\n+theirs\n"], ["renamed", "/sub/top", " moved\n+on\n"], ["added", "/z\ufffd", "+x\n"],
     ], "the changes");
     equal((await diff("from=tree@v1.0&path=/sub")).map((c) => c.old?.path), ["/sub/f", null], "old paths within a subtree");
+    await sh("ln -s .. /branch/sub/up");
+    for (const route of ["diff", "patch"]) await api("GET", `/drives/branch/${route}?path=/sub/up/bin`, undefined, 404);
+    await sh("rm /branch/sub/up");
     const { ownBytes, sharedBytes } = await api("GET", "/drives/branch/history?usage=true");
     assert(ownBytes > 500000 && sharedBytes < 100, `${ownBytes} own and ${sharedBytes} shared bytes`);
   }],
