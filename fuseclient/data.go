@@ -273,7 +273,8 @@ func (d *dataPath) prefetch(ctx context.Context, grants *blockGrants, p *core.Pi
 }
 
 // fetcher returns the function that reads a block from the disk cache or the chunk
-// servers. Either needs a valid grant, and reaches only blocks of the grant's drive.
+// servers. Either needs a valid grant, and reaches only blocks of the grant's drive, or of
+// the drive that the block's proof names. So forks share what they inherit.
 func (d *dataPath) fetcher(grants *blockGrants, b *meta.BlockRef, maybeDeleted, maybeMoved bool) cache.Fetch {
 	return func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
 		g, err := grants.current(ctx)
@@ -297,7 +298,7 @@ func (d *dataPath) fetcher(grants *blockGrants, b *meta.BlockRef, maybeDeleted, 
 			return reader.Read(ctx, g, from, id, off, dst)
 		}
 		if d.disk != nil {
-			fetch = d.disk.Through(diskcache.Key{Cluster: d.cluster, Group: g.Owner.Group, Drive: g.Owner.Drive, Block: id}, b.Len, fetch)
+			fetch = d.disk.Through(diskcache.Key{Cluster: d.cluster, Group: g.Owner.Group, Drive: g.ClaimedWriter(), Block: id}, b.Len, fetch)
 		}
 		return fetch(ctx, id, off, dst)
 	}

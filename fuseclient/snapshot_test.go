@@ -1,8 +1,11 @@
 package fuseclient_test
 
 import (
+	"strings"
 	"testing"
+	"time"
 
+	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -24,5 +27,26 @@ func TestSnapshotSessionIsReadOnly(t *testing.T) {
 	}
 	if _, err := snap.Exec(&meta.Unlink{Parent: meta.RootIno, Name: "f"}); !errs.Is(err, errs.ReadOnly) {
 		t.Errorf("unlink: %v", err)
+	}
+}
+
+func TestForksShareTheDiskCache(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	c.createDrive("template", 0)
+	store, text := c.addChunkServer(time.Now), strings.Repeat("x", 100<<10)
+	ino := writeNew(t, c.open("a", "template", "/"), "f", text)
+	disk := fuseclient.DiskCache{Path: t.TempDir() + "/cache", Size: 64 << 20}
+	for _, name := range []string{"first", "second"} {
+		t.Run(name, func(t *testing.T) {
+			if _, err := c.admin().Fork(c.ctx(), "template", name); err != nil {
+				t.Fatal(err)
+			}
+			scoped := &testCluster{t: t, net: c.net, peers: c.peers} // closes the client, which flushes the cache
+			fork := scoped.openWith(name, name, func(cfg *fuseclient.Config) { cfg.Disk = disk })
+			if read(t, fork, ino, 0, 1<<20) != text {
+				t.Error("wrong content")
+			}
+		})
+		store.fault.Store(errs.E("test", errs.Refused, "the read missed the cache", nil))
 	}
 }

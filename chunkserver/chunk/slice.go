@@ -2,6 +2,7 @@ package chunk
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/subtle"
 	"encoding/binary"
 
@@ -66,6 +67,15 @@ func (g *Grant) ProvenSlice(key *trust.Key) (Slice, bool) {
 	rest = rest[len(s.Block):]
 	s.Off, s.Len, s.Writer = binary.BigEndian.Uint32(rest), binary.BigEndian.Uint32(rest[4:]), binary.BigEndian.Uint64(rest[8:])
 	return s, key.Checks(purposeSlice, append(g.proven(s.Block), s.encode()...), code)
+}
+
+// ClaimedWriter returns the drive whose blocks the grant reads: the Writer in its Proof, or
+// else its own. It does not verify the proof, which must come from a metadata server.
+func (g *Grant) ClaimedWriter() uint64 {
+	if len(g.Proof) != trust.CodeSize+sliceBytes {
+		return g.Owner.Drive
+	}
+	return cmp.Or(binary.BigEndian.Uint64(g.Proof[len(g.Proof)-8:]), g.Owner.Drive)
 }
 
 // mask encrypts or decrypts id, with code as a synthetic nonce.

@@ -44,7 +44,7 @@ var le = binary.LittleEndian
 type Key struct {
 	Cluster [16]byte
 	Group   uint32
-	Drive   uint64
+	Drive   uint64 // that wrote the block
 	Block   chunk.BlockID
 	Page    uint32
 }
