@@ -74,7 +74,12 @@ func (c *Catalog) Close() error { return c.meta.Close() }
 // Create makes a volume, or returns errs.Exist. If fill is not nil, it writes the
 // initial content before anyone else can attach the volume. If the caller crashes,
 // the volume stays in PhaseCreating and can only be deleted.
-func (c *Catalog) Create(ctx context.Context, ref Ref, m Meta, spec Spec, fill func(*Disk) error) (v *Volume, err error) {
+func (c *Catalog) Create(ctx context.Context, ref Ref, m Meta, spec Spec, fill func(*Disk) error) (*Volume, error) {
+	return c.create(ctx, ref, m, spec, func(v *Volume) (*Volume, error) { return c.provision(ctx, v, fill) })
+}
+
+// create stores a record in PhaseCreating, and removes the volume unless provision makes it ready.
+func (c *Catalog) create(ctx context.Context, ref Ref, m Meta, spec Spec, provision func(*Volume) (*Volume, error)) (v *Volume, err error) {
 	if err := ref.Check(); err != nil {
 		return nil, err
 	}
@@ -93,7 +98,7 @@ func (c *Catalog) Create(ctx context.Context, ref Ref, m Meta, spec Spec, fill f
 	} else if err != nil {
 		return nil, err
 	}
-	ready, err := c.provision(ctx, v, fill)
+	ready, err := provision(v)
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 		defer cancel()
@@ -127,9 +132,17 @@ func (c *Catalog) provision(ctx context.Context, v *Volume, fill func(*Disk) err
 			return nil, err
 		}
 	}
+	return c.markReady(ctx, v, func(*Volume) {})
+}
+
+// markReady ends a creation, in one step with the last change to the record.
+func (c *Catalog) markReady(ctx context.Context, v *Volume, change func(*Volume)) (*Volume, error) {
 	return c.modify(ctx, v.Ref, func(now *Volume) error {
 		if now.UID != v.UID || now.Phase == PhaseDeleting {
 			return errs.E("", errs.NotExist, "volume "+v.Name+" was deleted during its creation", nil)
+		}
+		if now.Phase == PhaseCreating {
+			change(now)
 		}
 		now.Phase = PhaseReady
 		return nil

@@ -89,6 +89,7 @@ func (c *Catalog) report(ctx context.Context, ref Ref, token meta.TokenID, r met
 		assign(&h.ResizeError, r.ResizeError)
 		assign(&h.Health, r.Health)
 		assign(&h.Failure, r.Failure)
+		assign(&h.FreezeReply, r.FreezeReply)
 		return nil
 	})
 	return err

@@ -119,6 +119,8 @@ func (o *OpenOptions) admit(v *Volume) error {
 	case v.Phase == PhaseCreating && o.creating == "":
 		return errs.E("", errs.Busy, "volume "+v.Name+" is still being created", nil).
 			WithHint("wait; if its creation was interrupted, delete it and create it again")
+	case v.Status.RollingBack != "":
+		return v.errRollingBack()
 	case o.Access == TenantMount && v.Status.RawWritten:
 		return errs.E("", errs.Refused, "volume "+v.Name+" was used as a raw block device and cannot be mounted for a sandbox", nil).
 			WithHint("copy its files to a new volume")

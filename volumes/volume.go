@@ -68,6 +68,8 @@ type Volume struct {
 	Status Status `json:"status"`
 	Phase  string `json:"phase"`
 
+	Ancestors []Ancestor `json:"ancestors,omitempty"` // of a fork, the parent first
+
 	revision uint64
 }
 
@@ -99,6 +101,22 @@ type Status struct {
 	// Linux does not defend itself against crafted filesystems, so such a volume is
 	// never mounted for a sandbox.
 	RawWritten bool `json:"rawWritten,omitempty"`
+	// RollingBack names the snapshot of an unfinished rollback, which admits no holder.
+	RollingBack string `json:"rollingBack,omitempty"`
+}
+
+// Ancestor is a volume from which the next generation was forked. It may have been deleted.
+type Ancestor struct {
+	Ref
+	Snapshot string `json:"snapshot,omitempty"`
+}
+
+// String returns NAME or NAME@SNAPSHOT.
+func (a Ancestor) String() string {
+	if a.Snapshot == "" {
+		return a.Name
+	}
+	return a.Name + "@" + a.Snapshot
 }
 
 // Holder describes the one user of a volume.
@@ -114,6 +132,9 @@ type Holder struct {
 	// Health and Failure are what the holder last said of itself: see Holdings.
 	Health  string `json:"health,omitempty"`
 	Failure string `json:"failure,omitempty"`
+	// FreezeRequest and FreezeReply are the two sides of a freeze. A holder that cannot freeze has no reply.
+	FreezeRequest string `json:"freezeRequest,omitempty"`
+	FreezeReply   string `json:"freezeReply,omitempty"`
 }
 
 // String names the holder in messages.

@@ -25,5 +25,6 @@ type VolumeReport struct {
 	Size           *uint64 `json:",omitempty"`
 	ResizeError    *string `json:",omitempty"`
 	Health         *string `json:",omitempty"`
+	FreezeReply    *string `json:",omitempty"`
 	Failure        *string `json:",omitempty"`
 }

@@ -68,7 +68,7 @@ func (s *Server) createSnapshot(ctx context.Context, q *meta.SnapshotCall) (*met
 	if err := cmp.Or(meta.CheckSnapshotName(q.Name), err); err != nil {
 		return nil, err
 	}
-	if err := h.awaitRecovery(q.Drive); err != nil {
+	if err := s.closeWriteLog(ctx, h, q.Drive); err != nil {
 		return nil, err
 	}
 	if _, err := h.submit(ctx, &state.CreateSnapshot{Drive: q.Drive, Name: q.Name, Note: q.Note, Request: q.Request}); err != nil {

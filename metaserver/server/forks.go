@@ -96,6 +96,11 @@ func (s *Server) initFork(ctx context.Context, q *initForkCall) (*meta.Empty, er
 	if err := s.requireSlices(ctx, h); err != nil {
 		return nil, err
 	}
+	if q.From.Snapshot == "" {
+		if err := s.closeWriteLog(ctx, h, q.From.Drive); err != nil {
+			return nil, err
+		}
+	}
 	return s.inGroup(ctx, h.id, &state.InitFork{Drive: q.Drive.ID, Name: q.Drive.Name, From: q.From})
 }
 

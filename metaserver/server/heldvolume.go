@@ -136,6 +136,7 @@ func editVolume(record []byte, q *meta.HeldVolumeCall) ([]byte, error) {
 		err = errors.Join(
 			setField(holder, "size", r.Size), setField(holder, "resizeError", shortened(r.ResizeError)),
 			setField(holder, "health", shortened(r.Health)), setField(holder, "failure", shortened(r.Failure)),
+			setField(holder, "freezeReply", shortened(r.FreezeReply)),
 			setField(status, "holder", &holder), setField(status, "filesystemSize", r.FilesystemSize))
 	}
 	if err = errors.Join(err, setField(volume, "status", &status)); err != nil {

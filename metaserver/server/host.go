@@ -35,9 +35,10 @@ type host struct {
 	writes compactor.Tracker
 	epochs maintenance.EpochTracker
 
-	histories histories
-	merging   sync.Map               // the ids of the merges that this process is running
-	writeLogs *maintenance.WriteLogs // nil in group 0
+	histories   histories
+	merging     sync.Map               // the ids of the merges that this process is running
+	writeLogs   *maintenance.WriteLogs // nil in group 0
+	closingLogs sync.Map               // the ids of the drives that may have no write log for now
 
 	upgraded atomic.Bool // the group is at meta.MaxClusterVersion
 	confined atomic.Bool // see blocksConfined

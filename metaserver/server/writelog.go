@@ -42,6 +42,8 @@ func (s *Server) updateWriteLog(ctx context.Context, q *meta.WriteLogCall) (*met
 	log.Folded, log.Ino = q.Folded, q.Open
 	if s.cfg.Clock.Mono() < s.logsClosedUntil.Load() {
 		reply.Close = "a backup or a check is starting"
+	} else if _, closing := h.closingLogs.Load(log.Drive); closing {
+		reply.Close = "a snapshot is being taken"
 	} else if q.Open != 0 {
 		if log.Members, err = w.StartLog(ctx, log); err != nil {
 			reply.Close = err.Error()
@@ -114,6 +116,26 @@ func (h *host) awaitRecovery(drive meta.DriveID) error {
 		}
 		time.Sleep(logPoll)
 	}
+}
+
+// closeWriteLog has the holder of a volume close its log, and waits a moment for that.
+// The state machine refuses to pin a drive whose log is open, and the client then calls again.
+func (s *Server) closeWriteLog(ctx context.Context, h *host, drive meta.DriveID) error {
+	for waited := time.Duration(0); waited < closeWait; waited += logPoll {
+		log, err := h.openWriteLog(drive)
+		if err != nil || !log.IsOpen() {
+			return err
+		} else if log.NeedsRecovery() {
+			return h.awaitRecovery(drive)
+		}
+		if _, closing := h.closingLogs.LoadOrStore(drive, true); !closing {
+			time.AfterFunc(closeWait, func() { h.closingLogs.Delete(drive) })
+		}
+		if err := s.pause(ctx, logPoll); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // viewWithoutWriteLogs returns a view in which the files of volumes have all flushed

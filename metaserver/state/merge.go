@@ -119,7 +119,7 @@ func (x *BeginMerge) IsRollback() bool { return x.From.Drive == x.Drive }
 
 func (x *BeginMerge) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
 	d, err := LiveDrive(tx, x.Drive)
-	if err := cmp.Or(err, CheckNotMerging(tx, d.ID), checkNoWriteLog(tx, d.ID)); err != nil {
+	if err := cmp.Or(err, CheckNotMerging(tx, d.ID), checkNoWriteLog(tx, d.ID), checkNoHolder(tx, d.ID, d.Name)); err != nil {
 		return err
 	}
 	m := Merge{BeginMerge: *x}

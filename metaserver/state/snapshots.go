@@ -158,8 +158,8 @@ func (x *CreateSnapshot) isNeeded(v kv.View, d *DriveState, existing []Snapshot)
 // pin returns a reference to the drive's present state.
 func (x *DriveState) pin(tx kv.Tx) (layers.Point, error) {
 	log, err := OpenWriteLog(tx, x.ID)
-	if err == nil && log.NeedsRecovery() {
-		err = errs.E("", errs.Unavailable, "the write log of the volume is being recovered", nil)
+	if err == nil && log.IsOpen() { // the file alone may lack flushed changes
+		err = errs.E("", errs.Unavailable, "the write log of the volume is still open", nil)
 	}
 	if err := cmp.Or(err, CheckNotMerging(tx, x.ID)); err != nil {
 		return layers.Point{}, err

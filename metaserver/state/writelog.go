@@ -166,3 +166,15 @@ func (m *Machine) replayWriteLog(tx kv.Tx, st tree.Stamp, op *ReplayWriteLog) (m
 	}
 	return applyAcknowledged(tx, st, m.space(&d), op.Op)
 }
+
+// checkNoHolder keeps a delayed rollback from changing a volume that has been attached since.
+func checkNoHolder(v kv.View, d meta.DriveID, name string) error {
+	if !meta.IsHiddenDrive(name) {
+		return nil
+	}
+	sessions, err := Sessions(v)
+	if slices.ContainsFunc(sessions, func(s Session) bool { return s.Drive == d }) {
+		return errs.E("", errs.Busy, "the volume is attached", nil)
+	}
+	return err
+}

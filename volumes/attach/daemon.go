@@ -116,6 +116,7 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	if err := health.report(ctx); err != nil {
 		log.Warn("cannot record the volume's health; will retry", "err", err)
 	}
+	d.offerFreezes(serving, r)
 	go health.run(serving)
 	go d.awaitSpace(serving)
 	go d.followSize(serving)

@@ -261,6 +261,7 @@ func (h *Host) cleanUp(ctx context.Context, ref volumes.Ref) error {
 	} else if err != nil {
 		return err
 	}
+	thaw(a.Device, a.Dir)
 	if err := removeLoop(h.file(ref, ".img"), a.Dir); err != nil || h.Catalog == nil {
 		return err
 	}

@@ -52,6 +52,7 @@ func (h *Host) takeOver(ctx context.Context, process *daemon.Process, r Request,
 	}
 	defer process.StopListening()
 	go h.newHealthReporter(d, a).run(serving)
+	go d.offerFreezes(serving, r)
 	go d.awaitSpace(serving)
 	go func() {
 		if err := d.finishResize(serving); err != nil {

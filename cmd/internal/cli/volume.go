@@ -32,11 +32,14 @@ type Volume struct {
 	Created    time.Time         `json:"created"`
 	Tiers      *admin.Tiers      `json:"tiers,omitempty"`
 	volumes.Condition
+
+	Ancestors   []volumes.Ancestor  `json:"ancestors,omitempty"`
+	Consistency volumes.Consistency `json:"consistency,omitempty"` // only from `volume fork`
 }
 
 type volumeOptions struct {
 	tierOptions
-	region, template, nbd       string
+	region, template, nbd, at   string
 	size                        *uint64
 	readOnly, steal, raw, force bool
 	keyless                     bool
@@ -57,7 +60,7 @@ func describeVolumes(ctx context.Context, in *Input, c *volumes.Catalog, all ...
 		out[i] = Volume{
 			Ref: v.Ref, Size: v.Spec.Size, Used: used[v.UID].Bytes, Status: v.Phase, Region: v.Spec.Region, Template: v.Spec.Template,
 			Labels: v.Meta.Labels, RawWritten: v.Status.RawWritten, Created: v.Meta.CreatedAt, Condition: conditions[i],
-			Tiers: admin.NewTiers(used[v.UID].Tiers),
+			Tiers: admin.NewTiers(used[v.UID].Tiers), Ancestors: v.Ancestors,
 		}
 		if h := v.Status.Holder; h != nil {
 			out[i].AttachedTo, out[i].Host = h.Name, h.Host
@@ -181,6 +184,12 @@ func (o *volumeOptions) runVolumeResize(ctx context.Context, a *App, in *Input) 
 
 func (o *volumeOptions) runVolumeDelete(ctx context.Context, a *App, in *Input) error {
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		if name, snapshot, ok := strings.Cut(in.Args[0], "@"); ok {
+			if err := c.DeleteSnapshot(ctx, volumes.Ref{Workspace: in.workspace, Name: name}, snapshot); err != nil {
+				return err
+			}
+			return a.result(map[string]string{"deleted": in.Args[0]}, "snapshot %s deleted", in.Args[0])
+		}
 		v, err := c.Delete(ctx, volumeRef(in), o.force)
 		if err != nil {
 			return err
@@ -197,7 +206,13 @@ func (a *App) printVolume(ctx context.Context, in *Input, c *volumes.Catalog, v 
 	if a.json {
 		return a.result(shown[0], "")
 	}
-	return a.printVolumeTable(shown)
+	err = a.printVolumeTable(shown)
+	child := v.Name
+	for _, parent := range v.Ancestors {
+		fmt.Fprintf(a.Stdout, "%s was forked from %s\n", child, parent)
+		child = parent.Name
+	}
+	return err
 }
 
 func (a *App) printVolumeTable(all []Volume) error {

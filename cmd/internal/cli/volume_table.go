@@ -50,7 +50,28 @@ func volumeCommands(in *Input) []*Command {
 			},
 		},
 		{
+			Name: "volume snapshot", Run: runVolumeSnapshot, Summary: "record the state of a volume",
+			Help: "A mounted filesystem is frozen for the moment, on whichever host it is. " +
+				"The snapshot of a raw or NBD device is as after a power cut. The output says which kind was taken.",
+			Args: []Arg{volumeArg, {Name: "SNAPSHOT", Help: "name of the new snapshot"}}, Flags: in.volumeFlags(),
+			Examples: []Example{{Line: "agentdrive volume snapshot db before-upgrade"}},
+		},
+		{Name: "volume snapshots", Run: runVolumeSnapshots, Args: name, Summary: "list a volume's snapshots", Flags: in.volumeFlags()},
+		{
+			Name: "volume fork", Run: o.runVolumeFork, Summary: "create a volume that shares another's blocks",
+			Args:     []Arg{volumeArg, {Name: "NEW", Help: "name of the new volume"}},
+			Flags:    in.volumeFlags(Flag{Name: "at", To: stringVar(&o.at), Value: "SNAPSHOT", NoEnv: true, Help: "start from a snapshot"}),
+			Examples: []Example{{Line: "agentdrive volume fork db trial --at before-upgrade"}},
+		},
+		{
+			Name: "volume rollback", Run: o.runVolumeRollback, Args: name, Summary: "return a detached volume to a snapshot",
+			Help:     "The volume keeps its size and all its snapshots. If the command is interrupted, repeat it.",
+			Flags:    in.volumeFlags(Flag{Name: "at", To: stringVar(&o.at), Value: "SNAPSHOT", NoEnv: true, Help: "snapshot to return to"}),
+			Examples: []Example{{Line: "agentdrive volume rollback db --at before-upgrade"}},
+		},
+		{
 			Name: "volume delete", Run: o.runVolumeDelete, Args: name, Summary: "delete a volume and its data",
+			Help:  "Its snapshots are deleted too, but not its forks. NAME@SNAPSHOT deletes one snapshot.",
 			Flags: in.volumeFlags(Flag{Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "delete it even if it is attached"}),
 		},
 		{

@@ -131,3 +131,6 @@ func (f *File) closeLog(ctx context.Context) error {
 		return w.BeginFlush()
 	})
 }
+
+// Settle moves all completed changes into the file, where a snapshot sees them.
+func (f *File) Settle(ctx context.Context) error { return f.closeLog(ctx) }

@@ -1,0 +1,93 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"text/tabwriter"
+	"time"
+
+	"agentdrive/metaserver/meta"
+	"agentdrive/volumes"
+)
+
+var consistencyText = map[volumes.Consistency]string{
+	volumes.TakenDetached: "taken while detached",
+	volumes.TakenFrozen:   "taken with the filesystem frozen",
+	volumes.TakenLive:     "as after a power cut: it has all flushed writes",
+}
+
+func runVolumeSnapshot(ctx context.Context, a *App, in *Input) error {
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		s, err := c.Snapshot(ctx, volumeRef(in), in.Args[1])
+		if err != nil {
+			return err
+		}
+		return a.result(s, "snapshot %s@%s created (%s)", in.Args[0], s.Name, consistencyText[s.Consistency])
+	})
+}
+
+func runVolumeSnapshots(ctx context.Context, a *App, in *Input) error {
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		list, err := c.Snapshots(ctx, volumeRef(in))
+		if err != nil {
+			return err
+		}
+		if a.json {
+			return a.result(map[string][]volumes.Snapshot{"snapshots": list}, "")
+		}
+		w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
+		fmt.Fprintln(w, "SNAPSHOT\tCREATED\tSIZE\tUSED\tCONSISTENCY")
+		for _, s := range list {
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", s.Name, s.Created.Format(time.RFC3339), size(s.Size), size(s.Used), s.Consistency)
+		}
+		return w.Flush()
+	})
+}
+
+// volumeAt reads NAME@SNAPSHOT, or NAME and --at.
+func (o *volumeOptions) volumeAt(in *Input) (volumes.Ref, string, error) {
+	name, snapshot, ok := meta.SplitSnapshot(in.Args[0])
+	ref := volumes.Ref{Workspace: in.workspace, Name: name}
+	switch {
+	case !ok:
+		return ref, o.at, nil
+	case o.at != "":
+		return ref, "", usage("name the snapshot with @ or with --at, not both")
+	}
+	return ref, snapshot, meta.CheckSnapshotName(snapshot)
+}
+
+func (o *volumeOptions) runVolumeFork(ctx context.Context, a *App, in *Input) error {
+	from, at, err := o.volumeAt(in)
+	if err != nil {
+		return err
+	}
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		v, kind, err := c.Fork(ctx, from, volumes.Ref{Workspace: in.workspace, Name: in.Args[1]}, volumes.ForkOptions{At: at})
+		if err != nil {
+			return err
+		}
+		shown, err := describeVolumes(ctx, in, c, v)
+		if err != nil {
+			return err
+		}
+		shown[0].Consistency = kind
+		return a.result(shown[0], "volume %s forked from %s (%s)", v.Name, volumes.Ancestor{Ref: from, Snapshot: at}, consistencyText[kind])
+	})
+}
+
+func (o *volumeOptions) runVolumeRollback(ctx context.Context, a *App, in *Input) error {
+	ref, at, err := o.volumeAt(in)
+	if err != nil {
+		return err
+	}
+	if at == "" {
+		return usage("--at is required").WithHint("list the snapshots with `agentdrive volume snapshots " + ref.Name + "`")
+	}
+	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
+		if _, err := c.Rollback(ctx, ref, at); err != nil {
+			return err
+		}
+		return a.result(map[string]string{"volume": ref.Name, "snapshot": at}, "volume %s rolled back to %s", ref.Name, at)
+	})
+}

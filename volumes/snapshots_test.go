@@ -1,0 +1,49 @@
+package volumes
+
+import (
+	"testing"
+
+	"agentdrive/internal/errs"
+)
+
+func TestSnapshotAndForkHaveLoggedFlushes(t *testing.T) {
+	f := newReplicatedFixture(t)
+	ctx, source := t.Context(), f.ref
+	d := f.open(OpenOptions{Holder: "a", Access: RawWrite})
+	f.check(f.store(d, 1))
+	f.awaitLog(d)
+	f.check(d.Discard(ctx, 0, MinSize))
+	f.check(d.Flush(ctx))
+	_, err := f.admin.Snapshot(ctx, source, "empty")
+	f.check(err)
+	f.check(f.store(d, 2))
+	for name, want := range map[string]byte{"empty": 0, "": 2} {
+		f.ref.Name = "fork" + name
+		v, kind, err := f.admin.Fork(ctx, source, f.ref, ForkOptions{At: name})
+		f.check(err)
+		if kind != TakenLive || !v.Status.RawWritten {
+			t.Errorf("got a fork of kind %s with %+v", kind, v.Status)
+		}
+		f.wantContent(f.open(OpenOptions{Holder: f.ref.Name}), want)
+	}
+}
+
+func TestInterruptedRollbackExcludesHolders(t *testing.T) {
+	f := newFixture(t)
+	ctx, d := t.Context(), f.open(OpenOptions{Holder: "a"})
+	f.check(f.store(d, 1))
+	_, err := f.admin.Snapshot(ctx, f.ref, "one")
+	f.check(err)
+	f.check(f.store(d, 2))
+	f.check(d.Close(ctx))
+	_, err = f.admin.beginRollback(ctx, f.ref, "one")
+	f.check(err)
+	_, err = f.tryOpen(f.admin, OpenOptions{Steal: true})
+	f.wantError(err, errs.Busy, "being rolled back")
+	f.wantError(f.admin.DeleteSnapshot(ctx, f.ref, "one"), errs.Busy, "being rolled back")
+	v, err := f.admin.Rollback(ctx, f.ref, "one")
+	f.check(err)
+	f.wantContent(f.open(OpenOptions{Holder: "b"}), 1)
+	_, err = f.admin.meta.Rollback(ctx, v.driveName(), "one") // the first attempt's, delayed
+	f.wantError(err, errs.Busy, "attached")
+}
