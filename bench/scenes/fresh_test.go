@@ -64,6 +64,11 @@ func walkFresh(t *testing.T, source string, limit uint64) {
 		return command(s.a, "sh", "-c", `mkdir work && cp -rL "$0" work/tree`, source)
 	})
 	s.awaitUpgrade()
+	s.mustAll("second copy", func() error { return command(s.a, "cp", "-rL", source, "work/own") })
+	s.Do("drive", "snapshot", "demo") // the mount loses its write leases
+	if n := s.waited(s.a, "rm -rf after a snapshot", func() error { return command(s.a, "rm", "-rf", "work/own") }); n > limit {
+		t.Errorf("removing own files after a snapshot waited for %d replies, at most %d are allowed", n, limit)
+	}
 	s.Do("umount", s.a)
 	s.onFreshMount("grep -r", limit, func(dir string) error {
 		got, err := search(dir + "/tree")

@@ -229,7 +229,7 @@ func (p *prefetcher) forwardReadDir(r *request, o *meta.ReadDir) bool {
 func (p *prefetcher) noteFileRead(ino meta.Ino) { p.noteAccess(&p.access.reads, ino, 0) }
 
 // noteMutation notes removals, renames and attribute changes of inodes that this
-// session did not create.
+// session did not create, or whose write lease it has lost since, as for a snapshot.
 func (p *prefetcher) noteMutation(body meta.Op) {
 	var dir, ino meta.Ino
 	switch o := body.(type) {
@@ -242,7 +242,7 @@ func (p *prefetcher) noteMutation(body meta.Op) {
 	case *meta.SetAttr:
 		ino = o.Ino
 	}
-	if n := p.c.leases.nodeOf(ino); n != nil && n.createSeq == 0 {
+	if n := p.c.leases.nodeOf(ino); n != nil && (n.createSeq == 0 || n.releasedAfter != 0) {
 		p.noteAccess(&p.access.changes, ino, dir)
 	}
 }
