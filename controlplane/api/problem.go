@@ -3,6 +3,7 @@ package api
 import (
 	"errors"
 	"net/http"
+	"regexp"
 	"strings"
 
 	"agentdrive/internal/errs"
@@ -52,6 +53,9 @@ func problemOf(err error) *Problem {
 	return &Problem{Status: status, Message: PublicText(err)}
 }
 
+// serverPrefix starts a message that quotes the error of a metadata server.
+var serverPrefix = regexp.MustCompile(`^(metaserver: \S+: )+`)
+
 // PublicText is what an error says to users: its outermost message and the way
 // out, without the operations that led to it.
 func PublicText(err error) string {
@@ -64,7 +68,7 @@ func PublicText(err error) string {
 		if !errors.As(cause, &e) {
 			break
 		}
-		message := e.Msg
+		message := serverPrefix.ReplaceAllString(e.Msg, "")
 		if e.Op == "metaserver" { // the message is "ADDRESS", or "ADDRESS: answer" if another server has relayed it
 			_, message, _ = strings.Cut(message, ": ")
 		}

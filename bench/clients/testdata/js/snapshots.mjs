@@ -1,6 +1,6 @@
 // Snapshots and forks: the client mounts them, and plain HTTP does what it has no calls for.
 
-import { DriveInstance, SandboxInstance } from "@blaxel/core";
+import { DriveInstance, SandboxInstance, VolumeInstance } from "@blaxel/core";
 import { assert, equal, refused, run, until } from "./cases.mjs";
 import { shell } from "./drives.mjs";
 
@@ -110,7 +110,41 @@ const done = await run([
     await sh("cat /part/f", "one");
     await api("DELETE", "/drives/tree/snapshots/v1.0?force=true", undefined, 204);
   }],
-  ["end", () => box.delete()],
+  ["volume/snapshots", async () => {
+    const attach = async (...names) => {
+      box = await SandboxInstance.create({ name: "forester", memory: 256, volumes: names.map((name) => ({ name, mountPath: `/${name}` })) });
+    };
+    const post = (path, body, status) => api("POST", `/volumes/log/${path}`, body, status);
+    await box.delete();
+    await VolumeInstance.create({ name: "log", size: 16 });
+    await attach("log");
+    await sh("echo one >/log/f");
+    const snapshot = await post("snapshots", { name: "first" });
+    equal([snapshot.size, snapshot.consistency], [16, "frozen"], "the snapshot");
+    equal(await api("GET", "/volumes/log/snapshots"), [snapshot], "the list");
+    await sh("echo two >/log/f");
+    equal((await post("fork", { targetName: "log-now" })).state.consistency, "frozen", "the fork");
+    await post("fork", { targetName: "log-then", snapshotId: "first" });
+    for (const [path, body, status, pattern] of [
+      ["snapshots", { name: "first" }, 409, /^volume "log" already has/],
+      ["snapshots/first/restore", undefined, 409, /attached to sandbox:forester/],
+      ["fork", { targetName: "log-now" }, 409, /exists/],
+      ["fork", { targetName: "Log" }, 400, /not a valid/],
+      ["fork", { targetName: "log-never", snapshotId: "absent" }, 404, /no snapshot/],
+    ]) {
+      const { message } = await post(path, body, status);
+      assert(pattern.test(message), message);
+    }
+    await box.delete();
+    await post("snapshots/first/restore");
+    for (const status of [204, 404]) await api("DELETE", "/volumes/log/snapshots/first", undefined, status);
+    await attach("log", "log-now", "log-then");
+    await sh("cat /log/f /log-now/f /log-then/f", "one\ntwo\none");
+  }],
+  ["end", async () => {
+    await box.delete();
+    for (const name of ["log", "log-now", "log-then"]) await VolumeInstance.delete(name);
+  }],
 ]);
 process.stdout.write(JSON.stringify({ done }) + "\n");
 process.exit(0); // the client keeps connections open

@@ -30,12 +30,13 @@ type Spec struct {
 type State struct {
 	AttachedTo  string `json:"attachedTo,omitempty" doc:"sandbox:NAME, or host:NAME if an operator has attached it"`
 	ResizeError string `json:"resizeError,omitempty" doc:"Why the mounted filesystem is still smaller than spec.size"`
+	Consistency string `json:"consistency,omitempty" enum:"detached,frozen,crash" doc:"Only in the answer to a fork: the state of its source"`
 }
 
 // Routes implements api.Service.
 func (s *Service) Routes() []api.Route {
 	const one = "/volumes/{volumeName}"
-	return []api.Route{
+	return append([]api.Route{
 		{Method: http.MethodGet, Path: "/volumes", ID: "ListVolumes", Doc: "List the volumes of the workspace.", Reply: Volume{}, Paged: api.Pages, Do: s.list,
 			Query: []api.Param{
 				{Name: "externalId", Doc: "Only volumes with this external ID"},
@@ -49,7 +50,7 @@ func (s *Service) Routes() []api.Route {
 		},
 		{Method: http.MethodPut, Path: one, ID: "UpdateVolume", Doc: "Grow a volume or change its metadata.", Body: Volume{}, Reply: Volume{}, Do: s.update},
 		{Method: http.MethodDelete, Path: one, ID: "DeleteVolume", Doc: "Delete a volume that is not attached, with its data.", Reply: Volume{}, Do: s.delete},
-	}
+	}, s.snapshotRoutes()...)
 }
 
 func (s *Service) regionOf(v *volumes.Volume) string {
