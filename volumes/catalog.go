@@ -80,7 +80,7 @@ func (c *Catalog) Create(ctx context.Context, ref Ref, m Meta, spec Spec, fill f
 
 // create stores a record in PhaseCreating, and removes the volume unless provision makes it ready.
 func (c *Catalog) create(ctx context.Context, ref Ref, m Meta, spec Spec, provision func(*Volume) (*Volume, error)) (v *Volume, err error) {
-	if err := ref.Check(); err != nil {
+	if err := (Ref{strings.TrimPrefix(ref.Workspace, HiddenWorkspace("")), ref.Name}).Check(); err != nil {
 		return nil, err
 	}
 	if spec.Size, err = roundSize(spec.Size); err != nil {

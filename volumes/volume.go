@@ -55,6 +55,10 @@ func (r Ref) Check() error {
 	return nil
 }
 
+// HiddenWorkspace returns a workspace for volumes that store something else. Ref.Check
+// refuses its name, so no user has it.
+func HiddenWorkspace(id string) string { return meta.HiddenDrive(id) }
+
 func (r Ref) key() string { return Kind + "/" + r.Workspace + "/" + r.Name }
 
 // Volume is the record of a volume. Its JSON has the layout of a control plane

@@ -76,6 +76,8 @@ func TestCSI(t *testing.T) {
 	a, b := newCSINode(t, c, "a"), newCSINode(t, c, "b")
 	t.Run("drive", func(t *testing.T) { csiDrive(t, a) })
 	t.Run("ownership", func(t *testing.T) { csiOwnership(t, a) })
+	t.Run("drive snapshot", func(t *testing.T) { csiSnapshot(t, a, "drive") })
+	t.Run("volume snapshot", func(t *testing.T) { csiSnapshot(t, a, "volume") })
 	t.Run("fsGroup", func(t *testing.T) { csiFSGroup(t, a) })
 	t.Run("fencing", func(t *testing.T) { csiFencing(t, a, b) })
 	t.Run("host root", func(t *testing.T) { csiBesideHostRoot(t, a) })

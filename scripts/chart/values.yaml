@@ -58,6 +58,7 @@ csi:
   provisioner: registry.k8s.io/sig-storage/csi-provisioner:v5.3.0
   attacher: registry.k8s.io/sig-storage/csi-attacher:v4.9.0
   resizer: registry.k8s.io/sig-storage/csi-resizer:v1.14.0
+  snapshotter: "" # default: csi-snapshotter:v8.3.0 beside the provisioner; only with the snapshot CRDs
 
 workloads:
   namespace: "" # default: RELEASE-workloads

@@ -28,6 +28,8 @@ func (d *driver) ControllerGetCapabilities(context.Context, *spec.ControllerGetC
 	for _, rpc := range []spec.ControllerServiceCapability_RPC_Type{
 		spec.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME, spec.ControllerServiceCapability_RPC_PUBLISH_UNPUBLISH_VOLUME,
 		spec.ControllerServiceCapability_RPC_EXPAND_VOLUME, spec.ControllerServiceCapability_RPC_SINGLE_NODE_MULTI_WRITER,
+		spec.ControllerServiceCapability_RPC_CREATE_DELETE_SNAPSHOT, spec.ControllerServiceCapability_RPC_LIST_SNAPSHOTS,
+		spec.ControllerServiceCapability_RPC_CLONE_VOLUME,
 	} {
 		reply.Capabilities = append(reply.Capabilities, &spec.ControllerServiceCapability{
 			Type: &spec.ControllerServiceCapability_Rpc{Rpc: &spec.ControllerServiceCapability_RPC{Type: rpc}},
@@ -93,8 +95,10 @@ func (d *driver) CreateVolume(ctx context.Context, req *spec.CreateVolumeRequest
 		return nil, missing("name")
 	case len(req.VolumeCapabilities) == 0:
 		return nil, missing("volume_capabilities")
-	case req.VolumeContentSource != nil || len(req.MutableParameters) > 0:
-		return nil, invalid("snapshots, clones and mutable parameters are not supported")
+	case req.VolumeContentSource != nil && sourceID(req) == "":
+		return nil, missing("the ID in volume_content_source")
+	case len(req.MutableParameters) > 0:
+		return nil, invalid("mutable parameters are not supported")
 	}
 	t, err := newTarget(req)
 	if err != nil {
@@ -104,11 +108,11 @@ func (d *driver) CreateVolume(ctx context.Context, req *spec.CreateVolumeRequest
 	if err := cmp.Or(t.check(req.VolumeCapabilities...), err); err != nil {
 		return nil, err
 	}
-	created := &spec.Volume{VolumeId: t.id()}
+	created := &spec.Volume{VolumeId: t.id(), ContentSource: req.VolumeContentSource}
 	if t.drive == "" {
-		size, err = d.createVolume(ctx, t.volume, size)
+		size, err = d.createVolume(ctx, t.volume, size, req)
 	} else {
-		size, err = d.createDrive(ctx, t.drive, size, req.Parameters)
+		size, err = d.createDrive(ctx, t.drive, size, req)
 		if path := req.Parameters["drivePath"]; path != "" {
 			created.VolumeContext = map[string]string{"drivePath": path}
 		}
@@ -121,30 +125,39 @@ func (d *driver) CreateVolume(ctx context.Context, req *spec.CreateVolumeRequest
 }
 
 // createVolume returns the size of the volume, which may have existed.
-func (d *driver) createVolume(ctx context.Context, ref volumes.Ref, size uint64) (uint64, error) {
+func (d *driver) createVolume(ctx context.Context, ref volumes.Ref, size uint64, req *spec.CreateVolumeRequest) (uint64, error) {
 	catalog := d.Volumes.Catalog
 	v, err := catalog.Get(ctx, ref)
 	if err == nil && v.Phase == volumes.PhaseReady {
+		if v.Meta.Labels[sourceLabel] != sourceID(req) {
+			return 0, errOtherSource(target{volume: ref})
+		}
 		return v.Spec.Size, nil
 	} else if err == nil && v.Meta.CreatedBy != Name {
 		return 0, errs.E("", errs.Exist, "someone else is creating or deleting volume "+ref.Name, nil)
 	} else if err == nil { // left by an interrupted call
 		_, err = catalog.DeleteUnused(ctx, v)
 	}
-	if err = ignoreNotExist(err); err == nil {
+	if err = ignoreNotExist(err); err == nil && sourceID(req) != "" {
+		return d.cloneVolume(ctx, target{volume: ref}, size, req)
+	} else if err == nil {
 		_, err = catalog.Create(ctx, ref, volumes.Meta{CreatedBy: Name}, volumes.Spec{Size: size}, nil)
 	}
 	return size, err
 }
 
 // createDrive returns the quota of the drive, which may have existed.
-func (d *driver) createDrive(ctx context.Context, name string, size uint64, parameters map[string]string) (uint64, error) {
+func (d *driver) createDrive(ctx context.Context, name string, size uint64, req *spec.CreateVolumeRequest) (uint64, error) {
+	parameters := req.Parameters
 	files, err := strconv.ParseUint(cmp.Or(parameters["maxFiles"], "0"), 10, 64)
 	if err != nil {
 		return 0, invalid("the parameter maxFiles is %.40q, but must be a number", parameters["maxFiles"])
 	}
 	if _, err := drivePath(parameters); err != nil {
 		return 0, err
+	}
+	if sourceID(req) != "" {
+		return d.cloneDrive(ctx, target{drive: name}, size, files, req)
 	}
 	info, ours, err := d.provisionDrive(ctx, name)
 	if err != nil {

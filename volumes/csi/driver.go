@@ -78,6 +78,10 @@ func (d *driver) intercept(ctx context.Context, req any, info *grpc.UnaryServerI
 	switch r := req.(type) {
 	case *spec.CreateVolumeRequest:
 		key = r.Name
+	case *spec.CreateSnapshotRequest:
+		key = snapshotID(r.Name)
+	case *spec.DeleteSnapshotRequest:
+		key = r.SnapshotId
 	case interface{ GetTargetPath() string }:
 		key = r.GetTargetPath()
 	case interface{ GetNodeId() string }:

@@ -18,7 +18,8 @@ const receiptPrefix = "csi-drive/all/"
 
 // receipt is the record of a drive that CreateVolume made. It is stored before the drive.
 type receipt struct {
-	Drive meta.DriveID `json:"drive"` // never reused, unlike the name; 0 until the drive exists
+	Drive  meta.DriveID `json:"drive"`            // never reused, unlike the name; 0 until the drive exists
+	Source string       `json:"source,omitempty"` // see sourceID
 
 	revision uint64 // 0 if there is no record
 }
@@ -65,7 +66,10 @@ func (d *driver) provisionDrive(ctx context.Context, name string) (info meta.Dri
 	interrupted := r.revision != 0 && r.Drive == 0
 	switch {
 	case errs.Is(err, errs.NotExist):
+		r.Source = ""
 		err = d.saveReceipt(ctx, name, &r, 0)
+	case err == nil && r.Source != "":
+		return info, false, errOtherSource(target{drive: name})
 	case err == nil && !interrupted && r.Drive != info.ID:
 		return info, r.revision == 0 && generatedName.MatchString(name), nil
 	}

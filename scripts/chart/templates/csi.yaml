@@ -1,5 +1,19 @@
 {{- $name := print .Release.Name "-csi" }}
 {{- $self := list . "csi" }}
+{{- $snapshots := .Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1/VolumeSnapshotClass" }}
+{{- $sidecars := dict "provisioner" (list "--feature-gates=Topology=false") "attacher" list "resizer" (list "--handle-volume-inuse-error=false") }}
+{{- $images := deepCopy .Values.csi }}
+{{- if $snapshots }}
+{{- $_ := set $sidecars "snapshotter" list }}
+{{- $_ = set $images "snapshotter" ($images.snapshotter | default (print (dir $images.provisioner) "/csi-snapshotter:v8.3.0")) }}
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata:
+  name: agentdrive
+driver: csi.agentdrive
+deletionPolicy: Delete
+---
+{{- end }}
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
@@ -37,6 +51,11 @@ rules:
   - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes], verbs: [get, list, watch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments], verbs: [get, list, watch, patch]}
   - {apiGroups: [storage.k8s.io], resources: [volumeattachments/status], verbs: [patch]}
+  {{- if $snapshots }}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots, volumesnapshotclasses], verbs: [get, list, watch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, update, patch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [update, patch]}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -81,9 +100,9 @@ spec:
           volumeMounts:
             {{- include "keyMount" . | nindent 12 }}
             - {name: socket, mountPath: /csi}
-        {{- range $sidecar, $args := dict "provisioner" (list "--feature-gates=Topology=false") "attacher" list "resizer" (list "--handle-volume-inuse-error=false") }}
+        {{- range $sidecar, $args := $sidecars }}
         - name: {{ $sidecar }}
-          image: {{ get $.Values.csi $sidecar }}
+          image: {{ get $images $sidecar }}
           args: {{ concat (list "--csi-address=/csi/csi.sock" "--leader-election" "--timeout=60s") $args | toJson }}
           {{- include "unprivileged" $ | nindent 10 }}
           resources: {requests: {cpu: 5m, memory: 32Mi}}

@@ -1,0 +1,50 @@
+package e2e
+
+import (
+	"testing"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+)
+
+// csiSnapshot restores the snapshot of a claim that was in use, and has been deleted since.
+func csiSnapshot(t *testing.T, n *csiNode, kind string) {
+	ctx, ok := t.Context(), wantCode(t, codes.OK)
+	mode := csiMount(csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER)
+	staged, dir := n.data+"-snapshot-staged", n.data+"-snapshot"
+	useAndDelete := func(id string, use func()) {
+		ok(n.NodeStageVolume(ctx, &csi.NodeStageVolumeRequest{VolumeId: id, StagingTargetPath: staged, VolumeCapability: mode}))
+		ok(n.NodePublishVolume(ctx, &csi.NodePublishVolumeRequest{VolumeId: id, StagingTargetPath: staged, TargetPath: dir, VolumeCapability: mode}))
+		use()
+		ok(n.NodeUnpublishVolume(ctx, &csi.NodeUnpublishVolumeRequest{VolumeId: id, TargetPath: dir}))
+		ok(n.NodeUnstageVolume(ctx, &csi.NodeUnstageVolumeRequest{VolumeId: id, StagingTargetPath: staged}))
+		ok(n.DeleteVolume(ctx, &csi.DeleteVolumeRequest{VolumeId: id}))
+	}
+	source, err := n.create(t, "original", kind)
+	noError(t, err)
+	from := new(csi.VolumeContentSource_SnapshotSource)
+	useAndDelete(source.Volume.VolumeId, func() {
+		write(t, dir+"/file", "not synced")
+		taken, err := n.CreateSnapshot(ctx, &csi.CreateSnapshotRequest{Name: kind, SourceVolumeId: source.Volume.VolumeId})
+		noError(t, err)
+		from.SnapshotId = taken.Snapshot.SnapshotId
+		write(t, dir+"/file", "later")
+	})
+	restore := &csi.CreateVolumeRequest{
+		Name: "restored", Parameters: map[string]string{"type": kind}, VolumeCapabilities: []*csi.VolumeCapability{mode},
+		CapacityRange:       &csi.CapacityRange{LimitBytes: 8 << 20},
+		VolumeContentSource: &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Snapshot{Snapshot: from}},
+	}
+	wantCode(t, codes.OutOfRange)(n.CreateVolume(ctx, restore))
+	restore.CapacityRange = &csi.CapacityRange{RequiredBytes: 32 << 20}
+	ok(n.CreateVolume(ctx, restore))
+	ok(n.DeleteSnapshot(ctx, &csi.DeleteSnapshotRequest{SnapshotId: from.SnapshotId}))
+	restored, err := n.CreateVolume(ctx, restore)
+	noError(t, err)
+	wantCode(t, codes.AlreadyExists)(n.create(t, "restored", kind))
+	useAndDelete(restored.Volume.VolumeId, func() {
+		if got := read(t, dir+"/file"); got != "not synced" || restored.Volume.CapacityBytes != 32<<20 {
+			t.Errorf("read %q from %v", got, restored)
+		}
+	})
+}

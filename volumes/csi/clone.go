@@ -1,0 +1,126 @@
+package csi
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	spec "github.com/container-storage-interface/spec/lib/go/csi"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/volumes"
+)
+
+// sourceLabel has the sourceID of a volume.
+const sourceLabel = "csi-source"
+
+// sourceID returns the ID of the snapshot or volume that a request starts from, or "".
+func sourceID(req *spec.CreateVolumeRequest) string {
+	return cmp.Or(req.VolumeContentSource.GetSnapshot().GetSnapshotId(), req.VolumeContentSource.GetVolume().GetVolumeId())
+}
+
+func errOtherSource(t target) error {
+	return errs.E("", errs.Exist, t.id()+" already exists, and was not made from this source", nil)
+}
+
+// capacity returns the size of a volume or the quota of a drive.
+func (d *driver) capacity(ctx context.Context, t target) (uint64, error) {
+	if t.drive != "" {
+		info, err := d.findDrive(ctx, t.drive)
+		if err != nil {
+			return 0, err
+		}
+		return d.quota(ctx, info)
+	}
+	v, err := d.Volumes.Catalog.Get(ctx, t.volume)
+	if err != nil {
+		return 0, err
+	}
+	return v.Spec.Size, nil
+}
+
+func (d *driver) findSource(ctx context.Context, req *spec.CreateVolumeRequest) (target, error) {
+	if req.VolumeContentSource.GetSnapshot() == nil {
+		return d.find(ctx, sourceID(req))
+	}
+	s, err := d.findSnapshot(ctx, sourceID(req))
+	if err != nil {
+		return target{}, err
+	} else if !s.Ready {
+		return target{}, errs.E("", errs.Again, "snapshot "+s.ID+" is being created or deleted", nil)
+	}
+	return s.fork(), nil
+}
+
+// planClone returns what to fork for t, and a size that is at least the source's.
+func (d *driver) planClone(ctx context.Context, t target, size uint64, req *spec.CreateVolumeRequest) (target, uint64, error) {
+	source, err := d.findSource(ctx, req)
+	if err != nil {
+		return source, 0, err
+	}
+	if (source.drive == "") != (t.drive == "") {
+		return source, 0, invalid("drives and volumes cannot be made from each other; use the storage class of the source")
+	}
+	least, err := d.capacity(ctx, source)
+	if size = max(size, least); err == nil && !within(size, req.CapacityRange) {
+		err = errs.E("", errs.Range, fmt.Sprintf("the source has %d bytes", least), nil).WithHint("request at least that capacity")
+	}
+	return source, size, err
+}
+
+func (d *driver) cloneVolume(ctx context.Context, t target, size uint64, req *spec.CreateVolumeRequest) (uint64, error) {
+	source, size, err := d.planClone(ctx, t, size, req)
+	if err != nil {
+		return 0, err
+	}
+	m := volumes.Meta{CreatedBy: Name, Labels: map[string]string{sourceLabel: sourceID(req)}}
+	v, _, err := d.Volumes.Catalog.Fork(ctx, source.volume, t.volume, volumes.ForkOptions{Meta: m, MinSize: size})
+	if err != nil {
+		return 0, err
+	}
+	return v.Spec.Size, nil
+}
+
+// cloneDrive completes the receipt last, because a fork starts with the quota of its source.
+func (d *driver) cloneDrive(ctx context.Context, t target, size, files uint64, req *spec.CreateVolumeRequest) (uint64, error) {
+	r, err := d.loadReceipt(ctx, t.drive)
+	if err != nil {
+		return 0, err
+	}
+	info, err := d.findDrive(ctx, t.drive)
+	switch {
+	case errs.Is(err, errs.NotExist):
+		info, err = d.forkDrive(ctx, t, size, &r, req)
+	case err != nil:
+	case r.Source != sourceID(req) || r.Drive != 0 && r.Drive != info.ID:
+		return 0, errOtherSource(t)
+	case r.Drive == info.ID:
+		return d.quota(ctx, info)
+	}
+	if err != nil {
+		return 0, err
+	}
+	inherited, err := d.quota(ctx, info)
+	size = max(size, inherited)
+	if err == nil {
+		call := &meta.QuotaCall{Group: info.Group, Drive: info.ID, MaxBytes: &size, MaxFiles: &files}
+		err = d.Meta.Leader(ctx, info.Group, meta.CallSetQuota, call, &meta.Empty{})
+	}
+	if err != nil {
+		return 0, err
+	}
+	return size, d.saveReceipt(ctx, t.drive, &r, info.ID)
+}
+
+func (d *driver) forkDrive(ctx context.Context, t target, size uint64, r *receipt, req *spec.CreateVolumeRequest) (meta.DriveInfo, error) {
+	source, _, err := d.planClone(ctx, t, size, req)
+	if err == nil {
+		r.Source = sourceID(req)
+		err = d.saveReceipt(ctx, t.drive, r, 0)
+	}
+	if err != nil {
+		return meta.DriveInfo{}, err
+	}
+	return d.Meta.Fork(ctx, source.drive, t.drive)
+}
