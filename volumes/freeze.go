@@ -90,7 +90,8 @@ func (f *freeze) await(ctx context.Context, done func(*Holder) bool) (last *Hold
 	ctx, cancel := context.WithTimeout(ctx, freezeWait)
 	defer cancel()
 	_, _ = f.catalog.Await(ctx, f.volume.Ref, func(v *Volume) bool { // the caller judges by last
-		if last = v.Status.Holder; !v.heldBy(f.volume.Status.Holder.Token) {
+		last = v.Status.Holder
+		if !v.heldBy(f.volume.Status.Holder.Token) {
 			last = nil
 		}
 		return last == nil || done(last)

@@ -1,6 +1,7 @@
 package volumes
 
 import (
+	"strings"
 	"testing"
 
 	"agentdrive/internal/errs"
@@ -46,4 +47,32 @@ func TestInterruptedRollbackExcludesHolders(t *testing.T) {
 	f.wantContent(f.open(OpenOptions{Holder: "b"}), 1)
 	_, err = f.admin.meta.Rollback(ctx, v.driveName(), "one") // the first attempt's, delayed
 	f.wantError(err, errs.Busy, "attached")
+}
+
+func TestTemplateIsBuiltOnceForEachSize(t *testing.T) {
+	f := newFixture(t)
+	ctx, templates, ref := t.Context(), f.admin.Templates(), Ref{"w", "starter"}
+	_, err := templates.Create(ctx, ref, func(*Template) {})
+	f.check(err)
+	template, err := templates.AddVersion(ctx, ref, TemplateVersion{}, strings.NewReader("archive"))
+	f.check(err)
+	var builds byte
+	image := Image{Version: template.Versions[0], Build: func(d *Disk) (string, error) {
+		builds++
+		return "lossy", f.store(d, builds)
+	}}
+	for i, name := range []string{"a", "b", "larger"} {
+		_, warning, err := templates.Instantiate(ctx, image, Ref{"w", name}, Meta{}, Spec{Size: MinSize << (i / 2)})
+		if err != nil || warning != "lossy" {
+			t.Fatal(warning, err)
+		}
+	}
+	f.check(templates.Delete(ctx, ref))
+	if left, err := f.admin.List(ctx, HiddenWorkspace(image.Version.ID)); len(left) > 0 || err != nil {
+		t.Errorf("images are left: %v, %v", left, err)
+	}
+	for name, build := range map[string]byte{"a": 1, "b": 1, "larger": 2} {
+		f.ref.Name = name
+		f.wantContent(f.open(OpenOptions{Holder: name}), build)
+	}
 }

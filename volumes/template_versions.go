@@ -115,6 +115,9 @@ func (s Templates) removeVersion(ctx context.Context, ref Ref, id string) error 
 	if ignoreNotExist(err) == nil {
 		err = s.catalog.meta.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: meta.HiddenDrive(id), Force: true}, &meta.Empty{})
 	}
+	if ignoreNotExist(err) == nil { // without the archive, no further image can be built
+		err = s.deleteImages(ctx, id, func(*Volume) bool { return true })
+	}
 	if ignoreNotExist(err) == nil {
 		_, err = s.modify(ctx, ref, func(t *Template) error {
 			t.Versions = slices.DeleteFunc(t.Versions, func(v TemplateVersion) bool { return v.ID == id })

@@ -2,7 +2,11 @@ package e2e
 
 import (
 	"strings"
+	"syscall"
 	"testing"
+
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 func (v *testVolume) fork(name string, args ...string) *testVolume {
@@ -46,4 +50,32 @@ func volumeSnapshots(t *testing.T, v *testVolume) {
 		fork.attach(fork.dir)
 		fork.expect("file", want)
 	}
+}
+
+// volumeThaws kills the daemon while it is frozen for a caller that never comes back.
+func volumeThaws(t *testing.T, v *testVolume) {
+	ctx, cfg, a := t.Context(), catalogConfig(t, v.c), v.attach(v.dir)
+	client, err := metaclient.New(metaclient.Config{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key})
+	check(t, err)
+	defer client.Close()
+	record := func() meta.Record {
+		var reply meta.RecordsReply
+		check(t, client.Leader(ctx, 0, meta.CallRecords, &meta.RecordsCall{Prefix: "volume/default/" + v.name}, &reply))
+		return reply.Records[0]
+	}
+	awaitReply := func(text string) {
+		v.c.Eventually("the reply "+text, func() bool { return strings.Contains(string(record().Value), `"freezeReply":"`+text) })
+	}
+	r := record()
+	asked := strings.Replace(string(r.Value), `"freezeReply"`, `"freezeRequest":"freeze x","freezeReply"`, 1)
+	put := &meta.PutRecordCall{Key: r.Key, Value: []byte(asked), Expect: r.Revision, Nonce: 1}
+	check(t, client.Leader(ctx, 0, meta.CallPutRecord, put, new(meta.RecordRevision)))
+	awaitReply("freeze x")
+	check(t, syscall.Kill(a.Pid, syscall.SIGKILL))
+	awaitReply("over x")
+	v.store("file", "thawed")
+	if out := v.do("snapshot", "next"); !strings.Contains(out, "frozen") {
+		t.Error(out)
+	}
+	v.do("detach")
 }

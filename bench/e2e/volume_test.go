@@ -119,7 +119,7 @@ func TestVolumes(t *testing.T) {
 		{"crash-in-mkfs", volumeCrashInMkfs}, {"unmounted", volumeUnmounted}, {"held", volumeHeld},
 		{"credential", volumeCredential}, {"health", volumeHealth},
 		{"read-only", volumeReadOnly}, {"own-filesystem", volumeOwnFilesystem}, {"template", volumeTemplate},
-		{"snapshots", volumeSnapshots},
+		{"snapshots", volumeSnapshots}, {"thaw", volumeThaws},
 		{"raw", volumeRaw}, {"nbd", volumeNBD}, {"down", volumeDown},
 	} {
 		t.Run(tt.name, func(t *testing.T) { tt.run(t, newVolume(t, c, tt.name, "64MiB")) })

@@ -117,3 +117,13 @@ func (m *mountedImage) sync() error {
 	defer dir.Close()
 	return unix.Syncfs(int(dir.Fd()))
 }
+
+// mayMount predicts whether mountImage works for this process.
+func mayMount() bool {
+	fs, err := unix.Fsopen("ext4", unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return false
+	}
+	defer unix.Close(fs)
+	return unix.Access("/dev/loop-control", unix.W_OK) == nil
+}

@@ -1,8 +1,10 @@
 // Package template validates template archives and creates volumes from them.
 //
 // Users supply files, never a filesystem: mkfs.ext4 makes an empty, sparse image, the
-// archive is extracted into a private mount of it, and the image's data is copied to the
-// new volume. A process that may not mount has mkfs.ext4 copy the files from a scratch
+// archive is extracted into a private mount of it, and the image's data is copied to a
+// hidden volume, of which new volumes are forks.
+//
+// A process that may not mount has mkfs.ext4 copy the files from a scratch
 // directory, which keeps less and takes quadratic time in the size of a directory.
 package template
 
@@ -93,29 +95,34 @@ func (b Builder) CreateVolume(ctx context.Context, ref volumes.Ref, m volumes.Me
 	if spec.Size == 0 {
 		return nil, errs.E("", errs.Invalid, "volume template "+name+" has no default size", nil).WithHint("give the volume a size")
 	}
-	return b.Catalog.Create(ctx, ref, m, spec, func(d *volumes.Disk) error { return b.fill(ctx, d, v) })
+	image := volumes.Image{Version: v, Build: func(d *volumes.Disk) (string, error) { return b.fill(ctx, d, v) }}
+	if !mayMount() {
+		image.Variant = "unmounted"
+	}
+	created, lost, err := b.Catalog.Templates().Instantiate(ctx, image, ref, m, spec)
+	if err == nil && lost != "" && b.Warnings != nil {
+		fmt.Fprintln(b.Warnings, lost)
+	}
+	return created, err
 }
 
-func (b Builder) fill(ctx context.Context, d *volumes.Disk, v volumes.TemplateVersion) error {
+func (b Builder) fill(ctx context.Context, d *volumes.Disk, v volumes.TemplateVersion) (lost string, err error) {
 	s, err := b.newScratch(ctx)
 	if err != nil {
-		return err
+		return "", err
 	}
 	defer s.close()
-	err = b.Catalog.Templates().ReadArchive(ctx, v, func(in io.Reader) error {
-		lost, err := s.buildImage(ctx, in, d.Size(), v)
-		if err == nil && lost != "" && b.Warnings != nil {
-			fmt.Fprintln(b.Warnings, lost)
-		}
+	err = b.Catalog.Templates().ReadArchive(ctx, v, func(in io.Reader) (err error) {
+		lost, err = s.buildImage(ctx, in, d.Size(), v)
 		return err
 	})
 	if err != nil {
-		return err
+		return "", err
 	}
 	if err := copyImage(ctx, d, s.file); err != nil {
-		return err
+		return "", err
 	}
-	return d.CommitFilesystem(ctx)
+	return lost, d.CommitFilesystem(ctx)
 }
 
 func (s *scratch) extract(ctx context.Context, in io.Reader) error {

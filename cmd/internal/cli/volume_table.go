@@ -18,7 +18,7 @@ func volumeCommands(in *Input) []*Command {
 	readOnly := Flag{Name: "read-only", To: boolVar(&o.readOnly), Help: "refuse writes"}
 	steal := Flag{Name: "steal", To: boolVar(&o.steal), NoEnv: true, Help: "fence the current holder, which loses its unflushed writes"}
 	name := []Arg{volumeArg}
-	return []*Command{
+	return append([]*Command{
 		{
 			Name: "volume create", Run: o.runVolumeCreate, Args: name, Summary: "create a block volume",
 			Help: "A volume is a replicated block device with one holder at a time. It takes space only for the blocks that are written.",
@@ -48,26 +48,6 @@ func volumeCommands(in *Input) []*Command {
 				{"agentdrive volume set db --erasure 4+2 --cold-after 1h", "store 1.5 bytes per byte instead of 3"},
 				{Line: "agentdrive volume set db --tier s3://archive/volumes --tier-after 30d"},
 			},
-		},
-		{
-			Name: "volume snapshot", Run: runVolumeSnapshot, Summary: "record the state of a volume",
-			Help: "A mounted filesystem is frozen for the moment, on whichever host it is. " +
-				"The snapshot of a raw or NBD device is as after a power cut. The output says which kind was taken.",
-			Args: []Arg{volumeArg, {Name: "SNAPSHOT", Help: "name of the new snapshot"}}, Flags: in.volumeFlags(),
-			Examples: []Example{{Line: "agentdrive volume snapshot db before-upgrade"}},
-		},
-		{Name: "volume snapshots", Run: runVolumeSnapshots, Args: name, Summary: "list a volume's snapshots", Flags: in.volumeFlags()},
-		{
-			Name: "volume fork", Run: o.runVolumeFork, Summary: "create a volume that shares another's blocks",
-			Args:     []Arg{volumeArg, {Name: "NEW", Help: "name of the new volume"}},
-			Flags:    in.volumeFlags(Flag{Name: "at", To: stringVar(&o.at), Value: "SNAPSHOT", NoEnv: true, Help: "start from a snapshot"}),
-			Examples: []Example{{Line: "agentdrive volume fork db trial --at before-upgrade"}},
-		},
-		{
-			Name: "volume rollback", Run: o.runVolumeRollback, Args: name, Summary: "return a detached volume to a snapshot",
-			Help:     "The volume keeps its size and all its snapshots. If the command is interrupted, repeat it.",
-			Flags:    in.volumeFlags(Flag{Name: "at", To: stringVar(&o.at), Value: "SNAPSHOT", NoEnv: true, Help: "snapshot to return to"}),
-			Examples: []Example{{Line: "agentdrive volume rollback db --at before-upgrade"}},
 		},
 		{
 			Name: "volume delete", Run: o.runVolumeDelete, Args: name, Summary: "delete a volume and its data",
@@ -115,6 +95,32 @@ A volume that has been served for writing can no longer be mounted in a sandbox.
 			Args: []Arg{{Name: "REQUEST", Help: "the attach request as JSON"}},
 			Flags: []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), in.logLevelFlag(), in.readyFlag(),
 				{Name: "keyless", To: boolVar(&o.keyless), NoEnv: true, Help: "use the volume's own token instead of the cluster key"}},
+		},
+	}, o.snapshotCommands(in)...)
+}
+
+func (o *volumeOptions) snapshotCommands(in *Input) []*Command {
+	name := []Arg{volumeArg}
+	return []*Command{
+		{
+			Name: "volume snapshot", Run: runVolumeSnapshot, Summary: "record the state of a volume",
+			Help: "A mounted filesystem is frozen for the moment, on whichever host it is. " +
+				"The snapshot of a raw or NBD device is as after a power cut. The output says which kind was taken.",
+			Args: []Arg{volumeArg, {Name: "SNAPSHOT", Help: "name of the new snapshot"}}, Flags: in.volumeFlags(),
+			Examples: []Example{{Line: "agentdrive volume snapshot db before-upgrade"}},
+		},
+		{Name: "volume snapshots", Run: runVolumeSnapshots, Args: name, Summary: "list a volume's snapshots", Flags: in.volumeFlags()},
+		{
+			Name: "volume fork", Run: o.runVolumeFork, Summary: "create a volume that shares another's blocks",
+			Args:     []Arg{volumeArg, {Name: "NEW", Help: "name of the new volume"}},
+			Flags:    in.volumeFlags(Flag{Name: "at", To: stringVar(&o.at), Value: "SNAPSHOT", NoEnv: true, Help: "start from a snapshot"}),
+			Examples: []Example{{Line: "agentdrive volume fork db trial --at before-upgrade"}},
+		},
+		{
+			Name: "volume rollback", Run: o.runVolumeRollback, Args: name, Summary: "return a detached volume to a snapshot",
+			Help:     "The volume keeps its size and all its snapshots. If the command is interrupted, repeat it.",
+			Flags:    in.volumeFlags(Flag{Name: "at", To: stringVar(&o.at), Value: "SNAPSHOT", NoEnv: true, Help: "snapshot to return to"}),
+			Examples: []Example{{Line: "agentdrive volume rollback db --at before-upgrade"}},
 		},
 	}
 }
