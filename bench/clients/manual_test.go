@@ -47,7 +47,7 @@ func TestManual(t *testing.T) {
 		name string
 		want []string
 	}{
-		{"README.md", []string{"\nhello\nhello\n"}},
+		{"README.md", []string{"\nhello\nhello\n", " hello\n+red\n", " hello\n+green\n", " hello\n+blue\n", "\nhello\ngreen\n"}},
 		{"docs/guide/snapshots.md", []string{"\nM /notes\n", "\n+second draft\n", "\nsecond draft\n", "\nfirst draft\n"}},
 		{"docs/guide/volumes.md", []string{"2.0 GiB"}},
 		{"docs/guide/getting-started.md", []string{"\nshared\n", "the sandbox reads: written on", "written in a sandbox\n", "still writable\n"}},
