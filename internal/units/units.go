@@ -87,6 +87,15 @@ func ParseDuration(text string) (time.Duration, error) {
 	return time.Duration(total.Int64()), nil
 }
 
+// ParseInterval is ParseDuration for something that can be turned off, by "0", "none" or "off".
+func ParseInterval(text string) (time.Duration, error) {
+	switch strings.ToLower(strings.TrimSpace(text)) {
+	case "0", "0s", "0m", "0h", "0d", "none", "off":
+		return 0, nil
+	}
+	return ParseDuration(text)
+}
+
 // scale multiplies text that matches decimal by unit, exactly, and rounds up.
 func scale(number string, unit int64) *big.Int {
 	r, _ := new(big.Rat).SetString(number)

@@ -171,11 +171,7 @@ type scheduleOptions struct {
 
 func (o *scheduleOptions) scheduleFlags() []Flag {
 	every := newValue(Duration, &o.snapshotEvery, func(where, text string) (*time.Duration, string, error) {
-		switch strings.ToLower(strings.TrimSpace(text)) {
-		case "0", "0s", "0m", "0h", "none", "off":
-			return new(time.Duration), "none", nil
-		}
-		d, err := units.ParseDuration(text)
+		d, err := units.ParseInterval(text)
 		if err != nil {
 			return nil, "", usage("%s: %v", where, err)
 		}

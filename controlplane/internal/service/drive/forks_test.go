@@ -225,6 +225,8 @@ func (f family) requests() {
 		{"POST /d/merge {}", 400, "not a fork"},
 		{`POST /e/merge {"prefer":"mine"}`, 400, "theirs"},
 		{`PUT /d/snapshot-schedule {"every":"1h"}`, 200, `{"every":"1h0m0s","keep":24}`},
+		{`PUT /d/snapshot-schedule {"every":"1D","keep":0}`, 200, `{"every":"24h0m0s","keep":24}`},
+		{`PUT /d/snapshot-schedule {"every":"24h0m0s"}`, 200, `{"every":"24h0m0s","keep":24}`},
 		{`PUT /d/snapshot-schedule {"every":"daily"}`, 400, "such as 10m"},
 		{`PUT /d/snapshot-schedule {"every":"1ms"}`, 400, "at least 1s"},
 		{`PUT /d/snapshot-schedule {"every":"0","keep":3}`, 400, "no effect"},

@@ -10,6 +10,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
 )
 
@@ -110,11 +111,14 @@ func (s *Service) rollback(ctx context.Context, req *api.Request) (any, error) {
 
 func (s *Service) setSchedule(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*SnapshotSchedule)
-	every, err := time.ParseDuration(in.Every)
+	every, err := units.ParseInterval(in.Every)
 	if err != nil {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("every is %.40q, but must be an interval such as 10m or 24h, or 0", in.Every), nil)
 	}
-	if every == 0 && in.Keep != nil && *in.Keep != 0 {
+	if in.Keep != nil && *in.Keep == 0 {
+		in.Keep = nil
+	}
+	if every == 0 && in.Keep != nil {
 		return nil, errs.E("", errs.Invalid, "keep has no effect when every is 0; leave it out", nil)
 	}
 	r, err := s.open(ctx, req, writeAll)
