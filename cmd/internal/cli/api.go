@@ -44,6 +44,7 @@ type Deps struct {
 // errs.Unavailable or errs.Timeout. Safe for concurrent use.
 type Cluster interface {
 	Membership
+	Snapshots
 	// Status describes the cluster as far as it answers; servers that do not
 	// are listed as StateDown. errs.Unavailable: none answers. Pids and mounts
 	// of this host may be left out.
@@ -65,11 +66,15 @@ type Cluster interface {
 	// refuses those tokens from now on. It tells how many mounts ended.
 	// errs.NotExist: there is no such drive.
 	Revoke(ctx context.Context, drive string, tokens meta.Tokens) (int, error)
+	// Close frees the connections.
+	Close() error
+}
+
+// Snapshots is the part of a Cluster that serves snapshots and forks.
+type Snapshots interface {
 	// Family describes the snapshots and relatives of a drive. It returns nil for a
 	// snapshot, and if the servers are too old.
 	Family(ctx context.Context, drive string) (*admin.Family, error)
 	// Metadata returns the client for snapshots, forks and merges.
 	Metadata() *metaclient.Client
-	// Close frees the connections.
-	Close() error
 }

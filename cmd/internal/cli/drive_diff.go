@@ -76,9 +76,9 @@ func newFileState(f meta.FileInfo) *fileState {
 
 func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
 	from, to := "", args[len(args)-1]
-	if drive, _, isSnapshot := meta.SplitSnapshot(args[0]); len(args) == 2 {
+	if len(args) == 2 {
 		from = args[0]
-	} else if isSnapshot {
+	} else if drive, _, ok := meta.SplitSnapshot(args[0]); ok {
 		from, to = args[0], drive
 	}
 	// All pages are fetched first, because a cursor would expire while a pager waits.
