@@ -162,7 +162,7 @@ func packParts(segs []*segment, blockSize, maxInline int) (parts []*part) {
 		}
 	}
 	var inline, block *part
-	runs := map[*part][]run{}
+	var runs [][]run // of each part
 	for _, r := range all {
 		p := &block
 		if r.n <= maxInline && short <= partInline {
@@ -173,14 +173,15 @@ func packParts(segs []*segment, blockSize, maxInline int) (parts []*part) {
 			if p == &block {
 				(*p).upload = &upload{parts: []*part{*p}}
 			}
-			parts = append(parts, *p)
+			parts, runs = append(parts, *p), append(runs, nil)
 		}
 		(*p).spans = append((*p).spans, span{off: r.segs[0].off, blockOff: uint32((*p).bytes)})
-		runs[*p] = append(runs[*p], r)
+		i := slices.Index(parts, *p)
+		runs[i] = append(runs[i], r)
 		(*p).bytes += r.n
 	}
-	for _, p := range parts {
-		p.assemble(runs[p])
+	for i, p := range parts {
+		p.assemble(runs[i])
 		p.visible = p.spans
 	}
 	return parts
