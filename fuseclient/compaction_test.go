@@ -8,6 +8,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -71,5 +72,37 @@ func TestCompactionUnderAWriter(t *testing.T) {
 	verify("hot", want)
 	if got := planOf(cold).Attr; got != before.Attr {
 		t.Errorf("attributes %+v, were %+v", got, before.Attr)
+	}
+}
+
+func TestCompactionUnderASnapshotReader(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	c.createDrive("demo", 0)
+	store := c.addChunkServer(time.Now)
+	a, ctx, want := c.open("a", "demo", "/"), c.ctx(), bytes.Repeat([]byte("kept"), 8<<10)
+	ino := writeNew(t, a, "f", string(bytes.Repeat(want, 32)))
+	do[*meta.EmptyResult](t, a, core.Fsync{Ino: ino})
+	do[*meta.AttrResult](t, a, &meta.SetAttr{Ino: ino, Set: meta.SetSize, Size: uint64(len(want))})
+	original := do[*core.FilePlan](t, a, core.ReadFile{Ino: ino, Len: 1}).Pieces[0].Block.ID
+	if _, err := c.admin().CreateSnapshot(ctx, "demo", "s", ""); err != nil {
+		t.Fatal(err)
+	}
+	snap := c.open("b", "demo@s", "/")
+	do[*core.FilePlan](t, snap, core.ReadFile{Ino: ino, Len: 1}) // caches the map
+
+	c.stop(0)
+	c.compactEvery = 20 * time.Millisecond
+	c.start(0)
+	waitFor(t, "the deletion of the original block", func() bool {
+		has, err := store.Has(ctx, chunk.Grant{Cluster: clusterID, Rights: chunk.RightRead}, []chunk.BlockID{original})
+		return err == nil && !has[0]
+	})
+	got := make([]byte, len(want))
+	if _, err := snap.ReadData(nil, do[*core.FilePlan](t, snap, core.ReadFile{Ino: ino, Len: 1}), got); !errs.Is(err, errs.NotExist) {
+		t.Fatalf("a mount would not fetch the map again after %v", err)
+	}
+	fresh := do[*core.FilePlan](t, snap, core.ReadFile{Ino: ino, Len: uint32(len(got)), Fresh: true})
+	if _, err := snap.ReadData(nil, fresh, got); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("wrong content: %v", err)
 	}
 }

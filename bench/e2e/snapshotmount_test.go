@@ -59,17 +59,16 @@ func TestSnapshotMount(t *testing.T) {
 	t.Run("warm reads stay in the kernel", func(t *testing.T) {
 		readAll(t, dir)
 		cold := requests()
-		readAll(t, dir)
-		warm := requests()
-		t.Log(cold, warm)
 		if cold["read"] < 40 || cold["open"]+cold["opendir"]+cold["flush"]+cold["release"]+cold["releasedir"] > 3 {
 			t.Errorf("cold: %v", cold)
 		}
-		for op, n := range warm {
-			if n > 2 && op != "statfs" { // the root's attributes expire
-				t.Errorf("warm: %d of %s", n, op)
-			}
-		}
+		// The root's attributes expire, and the kernel may reclaim pages at any time.
+		c.Eventually("a pass without requests", func() bool {
+			readAll(t, dir)
+			warm := requests()
+			delete(warm, "statfs")
+			return len(warm) == 0
+		})
 	})
 	t.Run("read-only", func(t *testing.T) {
 		if err := unix.Access(dir+"/d0/file", unix.W_OK); !errors.Is(err, unix.EROFS) {
