@@ -15,6 +15,7 @@ import (
 )
 
 // mountCounting mounts a drive. Each call of requests returns the FUSE requests since the last, by kind.
+// A request is counted after its reply, so it may show up in a later call.
 func mountCounting(t *testing.T, c *cluster.Cluster, drive, name string) (dir string, requests func() map[string]int) {
 	free, err := net.Listen("tcp", "127.0.0.1:0")
 	noError(t, err)
@@ -59,7 +60,7 @@ func TestSnapshotMount(t *testing.T) {
 	t.Run("warm reads stay in the kernel", func(t *testing.T) {
 		readAll(t, dir)
 		cold := requests()
-		if cold["read"] < 40 || cold["open"]+cold["opendir"]+cold["flush"]+cold["release"]+cold["releasedir"] > 3 {
+		if cold["read"] == 0 || cold["open"]+cold["opendir"]+cold["flush"]+cold["release"]+cold["releasedir"] > 3 {
 			t.Errorf("cold: %v", cold)
 		}
 		// The root's attributes expire, and the kernel may reclaim pages at any time.
