@@ -84,13 +84,9 @@ func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf
 		if sharing == layers.Inherited {
 			continue
 		}
-		if e.Kind == meta.ExtentBlock {
-			rec, ok := p.Blocks[e.Block]
-			if !ok {
-				if rec, _, err = block(v, e.Block); err != nil {
-					return p, err
-				}
-				p.Blocks[e.Block] = rec
+		if _, known := p.Blocks[e.Block]; !known && e.Kind == meta.ExtentBlock {
+			if p.Blocks[e.Block], _, err = block(v, e.Block); err != nil {
+				return p, err
 			}
 		}
 		if rec := p.Blocks[e.Block]; sharing == layers.Pinned || rec.Live > uint64(rec.Len) {

@@ -44,6 +44,7 @@ type volumeOptions struct {
 	readOnly, steal, raw, force bool
 	keyless                     bool
 	label                       pairs
+	atGiven                     bool
 }
 
 func describeVolumes(ctx context.Context, in *Input, c *volumes.Catalog, all ...*volumes.Volume) ([]Volume, error) {

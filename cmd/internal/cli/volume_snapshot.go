@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -49,10 +50,12 @@ func (o *volumeOptions) volumeAt(in *Input) (volumes.Ref, string, error) {
 	name, snapshot, ok := meta.SplitSnapshot(in.Args[0])
 	ref := volumes.Ref{Workspace: in.workspace, Name: name}
 	switch {
-	case !ok:
-		return ref, o.at, nil
-	case o.at != "":
+	case ok && o.atGiven:
 		return ref, "", usage("name the snapshot with @ or with --at, not both")
+	case o.atGiven:
+		snapshot = strings.TrimPrefix(o.at, name+"@")
+	case !ok:
+		return ref, "", nil
 	}
 	return ref, snapshot, meta.CheckSnapshotName(snapshot)
 }

@@ -113,13 +113,13 @@ func (o *volumeOptions) snapshotCommands(in *Input) []*Command {
 		{
 			Name: "volume fork", Run: o.runVolumeFork, Summary: "create a volume that shares another's blocks",
 			Args:     []Arg{volumeArg, {Name: "NEW", Help: "name of the new volume"}},
-			Flags:    in.volumeFlags(Flag{Name: "at", To: stringVar(&o.at), Value: "SNAPSHOT", NoEnv: true, Help: "start from a snapshot"}),
+			Flags:    in.volumeFlags(Flag{Name: "at", To: stringVar(&o.at), Given: &o.atGiven, Value: "SNAPSHOT", NoEnv: true, Help: "start from a snapshot"}),
 			Examples: []Example{{Line: "agentdrive volume fork db trial --at before-upgrade"}},
 		},
 		{
 			Name: "volume rollback", Run: o.runVolumeRollback, Args: name, Summary: "return a detached volume to a snapshot",
 			Help:     "The volume keeps its size and all its snapshots. If the command is interrupted, repeat it.",
-			Flags:    in.volumeFlags(Flag{Name: "at", To: stringVar(&o.at), Value: "SNAPSHOT", NoEnv: true, Help: "snapshot to return to"}),
+			Flags:    in.volumeFlags(Flag{Name: "at", To: stringVar(&o.at), Given: &o.atGiven, Value: "SNAPSHOT", NoEnv: true, Help: "snapshot to return to"}),
 			Examples: []Example{{Line: "agentdrive volume rollback db --at before-upgrade"}},
 		},
 	}
