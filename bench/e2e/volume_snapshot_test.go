@@ -26,6 +26,7 @@ func volumeSnapshots(t *testing.T, v *testVolume) {
 	v.fails("agentdrive volume delete snapshots@one", "snapshot", "one")
 	v.fails("detach it first", "rollback", "--at", "one")
 	v.fails("has no snapshot", "fork", "never", "--at", "two")
+	v.fails("cannot name a snapshot", "fork", "never", "--at=")
 	write(t, v.dir+"/file", "later")
 	live := v.fork("live")
 	v.do("detach")

@@ -149,7 +149,9 @@ func (s *snapshotBench) trees() {
 	s.admin("drive", "snapshot", "after-500", "first")
 	s.admin("drive", "fork", "after-500@first", "fork")
 	s.mounted("after-500", func(dir string) {
-		s.do(s.repeat(499, func(i int) error { return cmp.Or(os.WriteFile(fmt.Sprint(dir, "/", i%50), page, 0o644), s.snapshot("after-500")) }))
+		s.do(s.repeat(499, func(i int) error {
+			return cmp.Or(os.WriteFile(fmt.Sprint(dir, "/", i%50), page, 0o644), s.snapshot("after-500"))
+		}))
 	})
 	for range s.cfg.Runs {
 		for _, s.column = range columns {

@@ -44,11 +44,17 @@ type Deps struct {
 // errs.Unavailable or errs.Timeout. Safe for concurrent use.
 type Cluster interface {
 	Membership
-	Snapshots
+	DriveAdmin
 	// Status describes the cluster as far as it answers; servers that do not
 	// are listed as StateDown. errs.Unavailable: none answers. Pids and mounts
 	// of this host may be left out.
 	Status(ctx context.Context) (admin.Status, error)
+	// Close frees the connections.
+	Close() error
+}
+
+// DriveAdmin is the part of a Cluster that manages drives.
+type DriveAdmin interface {
 	// CreateDrive makes a drive. errs.Exist, errs.NameTooLong, errs.Invalid.
 	CreateDrive(ctx context.Context, name string) (admin.Drive, error)
 	// Drives lists all drives by name.
@@ -66,12 +72,6 @@ type Cluster interface {
 	// refuses those tokens from now on. It tells how many mounts ended.
 	// errs.NotExist: there is no such drive.
 	Revoke(ctx context.Context, drive string, tokens meta.Tokens) (int, error)
-	// Close frees the connections.
-	Close() error
-}
-
-// Snapshots is the part of a Cluster that serves snapshots and forks.
-type Snapshots interface {
 	// Family describes the snapshots and relatives of a drive. It returns nil for a
 	// snapshot, and if the servers are too old.
 	Family(ctx context.Context, drive string) (*admin.Family, error)
