@@ -72,7 +72,7 @@ type SnapshotCall struct {
 	Name  string
 
 	Note    string `json:",omitempty"` // CreateSnapshot: kept for the caller
-	Request uint64 `json:",omitempty"` // CreateSnapshot: random, to recognize a repeated call
+	Request uint64 `json:",omitempty"` // CreateSnapshot, RollbackDrive: random, to recognize a repeated call
 	Force   bool   `json:",omitempty"` // DeleteSnapshot: end its mounts
 }
 
@@ -227,10 +227,11 @@ const (
 
 // MergeCall applies to a fork's parent what the fork has changed since it was made or last merged.
 type MergeCall struct {
-	Group  uint32
-	Drive  DriveID   // the fork
-	Prefer MergeSide `json:",omitempty"` // without it, a conflict stops the merge
-	DryRun bool      `json:",omitempty"`
+	Group   uint32
+	Drive   DriveID   // the fork
+	Prefer  MergeSide `json:",omitempty"` // without it, a conflict stops the merge
+	DryRun  bool      `json:",omitempty"`
+	Request uint64    `json:",omitempty"` // random, to recognize a repeated call
 }
 
 // MergeReply is the result of a merge or a rollback.

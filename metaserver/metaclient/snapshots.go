@@ -68,7 +68,8 @@ func (c *Client) Fork(ctx context.Context, from, name string) (d meta.DriveInfo,
 func (c *Client) Rollback(ctx context.Context, drive, snapshot string) (r meta.MergeReply, err error) {
 	d, err := c.findLiveDrive(ctx, drive)
 	if err == nil {
-		err = c.Leader(ctx, d.Group, meta.CallRollbackDrive, &meta.SnapshotCall{Group: d.Group, Drive: d.ID, Name: snapshot}, &r)
+		call := meta.SnapshotCall{Group: d.Group, Drive: d.ID, Name: snapshot, Request: rand.Uint64()}
+		err = c.Leader(ctx, d.Group, meta.CallRollbackDrive, &call, &r)
 	}
 	return r, err
 }
@@ -77,7 +78,8 @@ func (c *Client) Rollback(ctx context.Context, drive, snapshot string) (r meta.M
 func (c *Client) Merge(ctx context.Context, fork string, prefer meta.MergeSide, dryRun bool) (r meta.MergeReply, err error) {
 	d, err := c.findLiveDrive(ctx, fork)
 	if err == nil {
-		err = c.Leader(ctx, d.Group, meta.CallMerge, &meta.MergeCall{Group: d.Group, Drive: d.ID, Prefer: prefer, DryRun: dryRun}, &r)
+		call := meta.MergeCall{Group: d.Group, Drive: d.ID, Prefer: prefer, DryRun: dryRun, Request: rand.Uint64()}
+		err = c.Leader(ctx, d.Group, meta.CallMerge, &call, &r)
 	}
 	return r, err
 }

@@ -101,6 +101,30 @@ func TestAbandonedRollback(t *testing.T) {
 	}
 }
 
+// A call is repeated when its reply is lost.
+func TestRepeatedRollbackAndMergeApplyOnce(t *testing.T) {
+	w := newCold(t)
+	w.snapshot("s")
+	fork := w.fork("demo", "one")
+	inFork := w.open(fork)
+	for _, attempt := range []string{"first", "second"} {
+		w.se.file("own-" + attempt)
+		inFork.file("fork-" + attempt)
+		var rollback, merge meta.MergeReply
+		w.call(1, meta.CallRollbackDrive, &meta.SnapshotCall{Group: 1, Drive: w.demo.ID, Name: "s", Request: 7}, &rollback)
+		w.call(1, meta.CallMerge, &meta.MergeCall{Group: 1, Drive: fork.ID, Request: 8}, &merge)
+		if !rollback.Applied || rollback.Removed != 1 || !merge.Applied || merge.Added != 1 {
+			t.Errorf("%s attempt: %+v, %+v", attempt, rollback, merge)
+		}
+	}
+	for name, want := range map[string]bool{"own-first": false, "fork-first": true, "own-second": true, "fork-second": false} {
+		if err := w.se.try(&meta.Lookup{Parent: meta.RootIno, Name: name}); (err == nil) != want {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	w.fsck(false)
+}
+
 func TestFsckNamesDamagedFilesOfSnapshots(t *testing.T) {
 	w := &cold{moving: &moving{world: newWorld(t)}}
 	se := w.open(w.drive("demo"))

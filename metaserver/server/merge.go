@@ -20,7 +20,7 @@ func (s *Server) rollbackDrive(ctx context.Context, q *meta.SnapshotCall) (*meta
 	if err := h.awaitRecovery(q.Drive); err != nil {
 		return nil, err
 	}
-	return s.runMerge(ctx, h, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}}, "")
+	return s.runMerge(ctx, h, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}, Request: q.Request}, "")
 }
 
 func (s *Server) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply, error) {
@@ -37,7 +37,7 @@ func (s *Server) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply
 	}
 	fork := meta.Version{Drive: q.Drive}
 	if !q.DryRun {
-		return s.runMerge(ctx, s.hosts[q.Group], state.BeginMerge{Drive: parent.ID, From: fork}, q.Prefer)
+		return s.runMerge(ctx, s.hosts[q.Group], state.BeginMerge{Drive: parent.ID, From: fork, Request: q.Request}, q.Prefer)
 	}
 	var reply meta.MergeReply
 	err = s.readFlushed(ctx, q.Group, []meta.Version{fork, {Drive: parent.ID}}, func(v kv.View) (err error) {

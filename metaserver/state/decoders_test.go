@@ -82,6 +82,7 @@ func FuzzDecoders(f *testing.F) {
 		new(FlushDrive),
 		new(BeginMerge),
 		new(StagePatch),
+		new(MergeReceipt),
 		new(AdvanceMerge),
 		new(UnpinOrphans),
 	)

@@ -31,6 +31,7 @@ const (
 	spaceSnapshot     = 's'             // s drive name         -> Snapshot
 	spaceSchedule     = 'l'             // l drive              -> SetSchedule
 	spaceMerge        = 'm'             // m drive              -> Merge
+	spaceMergeReceipt = 'e'             // e drive              -> MergeReceipt
 	spacePatch        = 'q'             // q drive page         -> StagePatch
 	spaceOrigin       = 'a'             // a name               -> CreateFork (group 0)
 	spaceCounter      = 'k'             // k name               -> number

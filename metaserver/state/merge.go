@@ -100,9 +100,10 @@ func checkNoMergeInFamily(v kv.View, id meta.LayerID) error {
 
 // BeginMerge closes a drive. The leader first recalls all leases on it.
 type BeginMerge struct {
-	Drive meta.DriveID
-	ID    uint64       // random
-	From  meta.Version // a fork of the drive or, for a rollback, a snapshot of it
+	Drive   meta.DriveID
+	ID      uint64       // random
+	From    meta.Version // a fork of the drive or, for a rollback, a snapshot of it
+	Request uint64       // the same for each attempt of a call; see MergeReceipt
 }
 
 func (*BeginMerge) internalKind() uint8 { return kindBeginMerge }
@@ -112,6 +113,7 @@ func (x *BeginMerge) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
 	c.U64(&x.ID)
 	wireVersion(c, &x.From)
+	c.U64(&x.Request)
 }
 
 // IsRollback reports whether From is a snapshot of the drive itself.
@@ -151,6 +153,9 @@ func (x *Merge) Stage(v kv.View, prefer meta.MergeSide, now int64, submit func(*
 	if err != nil {
 		return meta.MergeReply{}, err
 	}
+	if reply, err := x.earlierReply(v, d.Name); err != nil || reply.Applied {
+		return reply, err
+	}
 	merge.Theirs, merge.Prefer = spaceAt(x.Source), prefer
 	plan, err := merge.Plan(v)
 	if err != nil {
@@ -172,7 +177,7 @@ func (x *Merge) Stage(v kv.View, prefer meta.MergeSide, now int64, submit func(*
 		return submit(full)
 	})
 	if err == nil {
-		page.Commit = true
+		page.Commit, page.Receipt = true, x.receipt(plan.Summary)
 		err = submit(page)
 	}
 	plan.Summary.Applied = err == nil
@@ -202,7 +207,8 @@ type StagePatch struct {
 	Drive   meta.DriveID
 	ID      uint64
 	Records []Pair
-	Commit  bool // it is the last page
+	Commit  bool         // it is the last page
+	Receipt MergeReceipt // with Commit
 }
 
 func (*StagePatch) internalKind() uint8 { return kindStagePatch }
@@ -213,6 +219,7 @@ func (x *StagePatch) Wire(c *wire.Coder) {
 	c.U64(&x.ID)
 	wirePairs(c, &x.Records)
 	c.Bool(&x.Commit)
+	x.Receipt.Wire(c)
 }
 
 func (x *StagePatch) all(yield func(key, val []byte) bool) {
@@ -234,6 +241,9 @@ func (x *StagePatch) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
 	store(tx, keyPatch(m.Drive, m.Staged), x)
 	m.Staged++
 	m.Committed = x.Commit
+	if x.Commit {
+		store(tx, keyMergeReceipt(m.From.Drive), &x.Receipt)
+	}
 	store(tx, keyMerge(m.Drive), &m)
 	return nil
 }

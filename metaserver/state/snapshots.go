@@ -220,6 +220,7 @@ func (m *Machine) dropSnapshots(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 		}
 	}
 	tx.Delete(keySchedule(d.ID))
+	tx.Delete(keyMergeReceipt(d.ID))
 	return nil
 }
 
