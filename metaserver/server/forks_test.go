@@ -125,6 +125,27 @@ func TestRepeatedRollbackAndMergeApplyOnce(t *testing.T) {
 	w.fsck(false)
 }
 
+func TestMergeAfterRollbackBetweenMerges(t *testing.T) {
+	w := newCold(t)
+	fork := w.open(w.fork("demo", "one"))
+	merge := func(added, removed uint64) {
+		t.Helper()
+		if r, err := w.mc.Merge(w.ctx, "one", "", false); err != nil || !r.Applied || r.Added != added || r.Removed != removed {
+			t.Fatalf("got %+v, %v; want %d added and %d removed", r, err, added, removed)
+		}
+	}
+	fork.file("x")
+	merge(1, 0)
+	w.snapshot("between")
+	fork.do(&meta.Unlink{Parent: meta.RootIno, Name: "x"})
+	merge(0, 1)
+	w.settle()
+	_, err := w.mc.Rollback(w.ctx, "demo", "between")
+	w.must(err)
+	merge(0, 1)
+	w.fsck(false)
+}
+
 func TestFsckNamesDamagedFilesOfSnapshots(t *testing.T) {
 	w := &cold{moving: &moving{world: newWorld(t)}}
 	se := w.open(w.drive("demo"))

@@ -58,9 +58,9 @@ type modelDrive struct {
 	files     directoryCopy
 	snapshots map[string]directoryCopy
 
-	origin, lastMerged directoryCopy
-	// merged has the pin of this fork that its parent ("") and each snapshot of that contain.
-	merged map[string]layers.Pin
+	origin directoryCopy
+	// merged has the state of this fork that its parent ("") and each snapshot of that contain.
+	merged map[string]directoryCopy
 }
 
 func pick[T any](r *rand.Rand, list []T) T { return list[r.IntN(len(list))] }
@@ -97,7 +97,7 @@ func (h *history) do(op Internal) meta.Result {
 
 func (h *history) add(d *modelDrive) *modelDrive {
 	d.snapshots, h.drives = map[string]directoryCopy{}, append(h.drives, d)
-	d.merged = map[string]layers.Pin{}
+	d.merged = map[string]directoryCopy{}
 	h.mount(d)
 	return d
 }
@@ -279,16 +279,10 @@ func (h *history) copyMerges(parent *modelDrive, from, to string) {
 	}
 }
 
-func (h *history) lastMerge(fork *modelDrive) layers.Pin {
-	l, err := layers.Get(h.view(), h.space(fork).Layer)
-	h.must(err)
-	return l.Merged
-}
-
 func (h *history) merge(fork *modelDrive, prefer meta.MergeSide) {
 	base := fork.origin
-	if pin := fork.merged[""]; pin != 0 && pin == h.lastMerge(fork) {
-		base = fork.lastMerged
+	if merged := fork.merged[""]; merged != nil {
+		base = merged
 	}
 	want, wantConflicts := mergeCopies(base, fork.parent.files, fork.files, prefer)
 	reply := h.runMerge(fork.parent, meta.Version{Drive: fork.id}, prefer)
@@ -306,8 +300,7 @@ func (h *history) merge(fork *modelDrive, prefer meta.MergeSide) {
 	h.wantCounts(reply, fork.parent.files, want)
 	if reply.Applied {
 		h.counts["merged"]++
-		fork.merged[""] = h.lastMerge(fork)
-		fork.parent.files, fork.lastMerged = h.wantFiles(h.space(fork.parent), want), fork.files.clone()
+		fork.parent.files, fork.merged[""] = h.wantFiles(h.space(fork.parent), want), fork.files.clone()
 	}
 }
 

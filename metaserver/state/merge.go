@@ -281,9 +281,28 @@ func (x *AdvanceMerge) apply(_ *Machine, tx kv.Tx, st tree.Stamp) error {
 	}
 	tx.Delete(keyMerge(m.Drive))
 	if m.Committed && !m.IsRollback() {
-		return layers.SetMerged(tx, m.Source)
+		return m.keepSource(tx)
 	}
 	return layers.Release(tx, m.Source)
+}
+
+// keepSource makes the source the base of the fork's next merge. An earlier base stays
+// if a rollback of the parent can return to it.
+func (x *Merge) keepSource(tx kv.Tx) error {
+	fork, forkErr := layers.Get(tx, x.Source.Layer)
+	snapshots, err := Snapshots(tx, x.Drive)
+	if err := cmp.Or(forkErr, err); err != nil {
+		return err
+	}
+	needed := map[layers.Point]bool{}
+	for _, s := range snapshots {
+		base, err := s.Space().MergeBase(tx, fork)
+		if err != nil {
+			return err
+		}
+		needed[base] = true
+	}
+	return layers.AddMerged(tx, x.Source, needed)
 }
 
 func (x *Merge) applyPage(tx kv.Tx, st tree.Stamp) error {

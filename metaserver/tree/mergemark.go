@@ -15,12 +15,12 @@ func (s Space) mergeMarkKey(fork meta.LayerID) []byte {
 	return binary.BigEndian.AppendUint64(append(s.counterKey(), 'm'), uint64(fork))
 }
 
-// MergeBase returns the state against which the changes of one of the drive's forks count: its
-// last merge or, if there was none or the drive has been rolled back before it, its origin.
+// MergeBase returns the state against which the changes of one of the drive's forks count: the
+// last merge that this version of the drive contains or, without one, the fork's origin.
 func (s Space) MergeBase(v kv.View, fork *layers.Layer) (layers.Point, error) {
 	var merged layers.Point
 	ok, err := get(s.view(v), s.mergeMarkKey(fork.ID), &merged)
-	if ok && merged.Pin == fork.Merged {
+	if ok {
 		return merged, err
 	}
 	return fork.Base, err

@@ -195,7 +195,7 @@ func (b *patchBuilder) checkQuota(before counters, quota Room) error {
 		}
 	}
 	if after.Bytes > max(before.Bytes, quota.Bytes) || after.Files > max(before.Files, quota.Files) {
-		return errs.E("", errs.Quota, fmt.Sprintf("the result has %d bytes in %d files, which exceeds the quota", after.Bytes, after.Files), nil).
+		return errs.E("", errs.Quota, fmt.Sprintf("the result has %d bytes in %d files, which exceeds the quota of the parent", after.Bytes, after.Files), nil).
 			WithHint("raise it with `agentdrive drive set`")
 	}
 	return nil

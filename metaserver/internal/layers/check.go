@@ -33,8 +33,10 @@ func Check(v kv.View, held []Point, report func(problem string)) error {
 		refs[p]++
 	}
 	for _, l := range all {
-		if l.Merged != 0 && !l.Retired {
-			refs[Point{l.ID, l.Merged}]++
+		if !l.Retired {
+			for _, pin := range l.Merged {
+				refs[Point{l.ID, pin}]++
+			}
 		}
 		if l.Depth > 0 {
 			refs[l.Base]++

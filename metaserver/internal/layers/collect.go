@@ -107,7 +107,7 @@ func (c *collector) removeLayer(l *Layer, from []byte) ([]byte, error) {
 			return next, err
 		}
 	}
-	if l.Merged != 0 {
+	if len(l.Merged) > 0 {
 		(&Layer{ID: l.ID, Root: l.Root, Origin: l.Origin, Retired: true}).save(c.tx)
 		c.tx.Set(forkKey(Point{Layer: l.Root}, l.ID), []byte{})
 	} else {

@@ -118,19 +118,33 @@ func Forks(v kv.View, id meta.LayerID) (list []*Layer, err error) {
 	return list, err
 }
 
-// SetMerged sets Layer.Merged to a pin, and takes over one reference to it.
-func SetMerged(tx kv.Tx, p Point) error {
+// AddMerged adds a pin to Layer.Merged, and takes over one reference to it. It releases the
+// earlier pins that are not needed.
+func AddMerged(tx kv.Tx, p Point, needed map[Point]bool) error {
 	l, err := Get(tx, p.Layer)
 	if err != nil {
 		return err
 	}
-	previous := l.Merged
-	l.Merged = p.Pin
-	l.save(tx)
-	if previous == 0 {
-		return nil
+	var kept, unused []Pin
+	for _, pin := range l.Merged {
+		if pin != p.Pin && needed[Point{l.ID, pin}] {
+			kept = append(kept, pin)
+		} else {
+			unused = append(unused, pin)
+		}
 	}
-	return Release(tx, Point{l.ID, previous})
+	l.Merged = append(kept, p.Pin)
+	l.save(tx)
+	return releaseAll(tx, l.ID, unused)
+}
+
+func releaseAll(tx kv.Tx, id meta.LayerID, pins []Pin) error {
+	for _, pin := range pins {
+		if err := Release(tx, Point{id, pin}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Retire says that the head of a layer will not be used again. Collect removes the layer
@@ -142,8 +156,5 @@ func Retire(tx kv.Tx, id meta.LayerID) error {
 	}
 	l.Retired = true
 	l.saveOrRemove(tx)
-	if l.Merged == 0 {
-		return nil
-	}
-	return Release(tx, Point{id, l.Merged})
+	return releaseAll(tx, id, l.Merged)
 }

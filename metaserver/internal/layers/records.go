@@ -69,9 +69,9 @@ type Layer struct {
 	Last     Pin    // the highest pin so far
 	Newest   Pin    // the highest that lives, or 0
 	Released uint32 // pins whose undo records await Collect
-	// Merged is the pin of the last merge into the base, or 0. Such a layer leaves its record
-	// as a stub, because blocks of its drive live on.
-	Merged  Pin
+	// Merged has the pins of the merges that the parent or its snapshots contain. Such a layer
+	// leaves its record as a stub, because blocks of its drive live on.
+	Merged  []Pin
 	Retired bool // its drive was deleted, and only forks read it
 }
 
@@ -96,7 +96,7 @@ func (x *Layer) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Last)
 	wire.Uint(c, &x.Newest)
 	c.U32(&x.Released)
-	wire.Uint(c, &x.Merged)
+	wire.List(c, &x.Merged, wire.Uint[Pin])
 	c.Bool(&x.Retired)
 }
 
