@@ -146,6 +146,26 @@ func TestMergeAfterRollbackBetweenMerges(t *testing.T) {
 	w.fsck(false)
 }
 
+// Programs that have the file open must not be left with an unlinked one.
+func TestLaterMergesKeepTheInode(t *testing.T) {
+	w := newCold(t)
+	fork := w.open(w.fork("demo", "one"))
+	merge := func() meta.Attr {
+		_, err := w.mc.Merge(w.ctx, "one", "", false)
+		w.must(err)
+		return w.se.do(&meta.Lookup{Parent: meta.RootIno, Name: "log"}).(*meta.EntryResult).Attr
+	}
+	file := fork.file("log")
+	first := merge()
+	for _, change := range []meta.SetAttr{{Ino: file, Set: meta.SetMtime, Mtime: 5}, {Ino: file, Set: meta.SetSize, Size: 9}} {
+		fork.do(&change)
+		if got := merge(); got.Ino != first.Ino || got.Size != change.Size {
+			t.Errorf("after %+v: %+v, want inode %d", change, got, first.Ino)
+		}
+	}
+	w.fsck(false)
+}
+
 func TestFsckNamesDamagedFilesOfSnapshots(t *testing.T) {
 	w := &cold{moving: &moving{world: newWorld(t)}}
 	se := w.open(w.drive("demo"))

@@ -31,6 +31,12 @@ type replacement struct {
 	dir          *comparedFile
 	name         string
 	ours, theirs *comparedFile // either may be nil
+	base         *comparedFile // nil if they added the name
+}
+
+// isInPlace reports whether they changed a regular file without replacing it, and we did not.
+func (r *replacement) isInPlace() bool {
+	return r.base != nil && r.theirs != nil && r.base.id() == r.theirs.id() && r.theirs.IsRegular() && r.base.IsRegular() && sameState(r.ours, r.base)
 }
 
 // directoryUpdate gives our directory the attributes of theirs.
@@ -82,7 +88,7 @@ func (p *MergePlan) mergeEntry(path string, d *pathDiff, dir *comparedFile) erro
 	if !take || err != nil {
 		return err
 	}
-	p.replacements = append(p.replacements, replacement{dir, d.name, ours, d.new})
+	p.replacements = append(p.replacements, replacement{dir, d.name, ours, d.new, d.old})
 	if d.old.isDir() && !p.isRollback() || !sameState(d.old, ours) {
 		d, err = (&comparison{old: p.ours, new: p.theirs}).compare(d.name, ours, d.new)
 	}

@@ -32,6 +32,7 @@ func (p *MergePlan) Patch(o PatchOptions, emit func(key, val []byte) error) erro
 	b := &patchBuilder{
 		MergePlan: p, now: o.Now, nextIno: meta.Ino(o.FirstGroup << meta.SlotBits),
 		byIno: map[meta.Ino]*patchedInode{}, bySource: map[meta.Ino]*patchedInode{}, entries: map[string][]byte{},
+		inPlace: map[meta.Ino]*patchedInode{},
 	}
 	var sums counters
 	_, err := get(p.ours.v, p.ours.counterKey(), &sums)
@@ -57,6 +58,9 @@ type patchBuilder struct {
 	byIno    map[meta.Ino]*patchedInode
 	bySource map[meta.Ino]*patchedInode // by their number
 	entries  map[string][]byte          // by key
+	// inPlace has, by their number, our copy of each file that they changed in place.
+	// The numbers differ if an earlier merge or rollback made that copy.
+	inPlace map[meta.Ino]*patchedInode
 }
 
 // patchedInode is an inode of ours that the patch changes or creates.
@@ -92,6 +96,9 @@ func (b *patchBuilder) build() error {
 		}
 		if !b.isRollback() {
 			dir.touched = b.now
+		}
+		if r.isInPlace() {
+			b.inPlace[r.theirs.Ino] = b.byIno[r.ours.Ino]
 		}
 	}
 	for _, r := range b.replacements {
@@ -164,6 +171,9 @@ func (b *patchBuilder) inodeFor(theirs *comparedFile) (*patchedInode, error) {
 		if sameState(ours, theirs) && ours.id() == theirs.id() && ours.Nlink > 0 {
 			return b.edit(ours)
 		}
+	}
+	if n := b.inPlace[theirs.Ino]; n != nil && len(n.links) == 0 {
+		return n, nil
 	}
 	n := &patchedInode{ino: b.nextIno, links: map[meta.Ino]uint32{}}
 	b.nextIno++
