@@ -39,7 +39,8 @@ type Config struct {
 	Token string
 	Key   *trust.Key
 
-	Drive      string // its name; with a Token only for messages
+	Drive      string // its name; with a Token only for messages and CheckName
+	CheckName  bool   // refuse a Token that is for another fork or snapshot than Drive
 	Path       string // subtree; "" is the token's, "/" the whole drive
 	CreatePath bool   // make the subtree when it is missing
 	Mode       meta.MountMode
@@ -127,6 +128,13 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	data, err := link.getDataPath(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if cfg.CheckName && cfg.Token != "" && previous == nil {
+		call := &meta.TokenNameCall{Token: cfg.Token, Name: cfg.Drive}
+		// Older servers lack the call, and opening the session explains a bad token.
+		if err := link.client.Leader(ctx, a.claims.Group, meta.CallCheckTokenName, call, &meta.Empty{}); errs.Is(err, errs.Invalid) {
+			return nil, err
+		}
 	}
 	capa := meta.Capability{Drive: a.claims.Drive, Path: cfg.Path, Mode: cfg.Mode, Token: []byte(a.token)}
 	r := &runner{

@@ -98,6 +98,14 @@ func TestSnapshotMount(t *testing.T) {
 			return readErr != nil && linkErr != nil && listErr != nil && mapped == 0
 		})
 	}
+	t.Run("the token of a relative", func(t *testing.T) {
+		c.Do("drive", "fork", "demo", "relative")
+		token := tokenFile(t, c, "/")
+		for _, name := range []string{"demo@s", "relative"} {
+			wantFailure(t, c.Run("mount", name, "m/wrong", "--token-file", token), `the token is for "demo"`)
+		}
+		c.Do("umount", c.Mount("any-name", "alias", "--token-file", token))
+	})
 	t.Run("revocation", func(t *testing.T) {
 		token := t.TempDir() + "/token"
 		noError(t, os.WriteFile(token, []byte(c.Do("token", "create", "demo@s", "--labels", "job=1")), 0o600))

@@ -250,3 +250,10 @@ type Conflict struct {
 	Path         []byte
 	Ours, Theirs DiffKind
 }
+
+// CallCheckTokenName takes a TokenNameCall to the leader of the token's group.
+// errs.Invalid: the name is that of another fork or snapshot than the token's.
+const CallCheckTokenName = "CheckTokenName"
+
+// TokenNameCall has a token, and the name of the drive that its user wants.
+type TokenNameCall struct{ Token, Name string }

@@ -63,6 +63,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	admin[meta.CallMap] = handle(s.clusterMap)
 	admin[meta.CallLeader] = handle(s.leader)
 	admin[meta.CallFeed] = handle(s.guardedFeed)
+	admin[meta.CallCheckTokenName] = handle(s.checkTokenName)
 	admin[meta.CallHeldVolume] = handle(s.heldVolume)
 	admin[meta.CallWriteLog] = handle(s.updateWriteLog)
 	rpc.RegisterUnary(gs, ec, meta.AdminService, s.forOwnFormation(admin))
