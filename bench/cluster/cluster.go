@@ -242,11 +242,15 @@ func (c *Cluster) Gone(pid int) {
 	c.Eventually(fmt.Sprintf("end of process %d", pid), func() bool { return !procfs.Runs(pid) })
 }
 
-// WaitFor waits until the cluster is "healthy" or "serving".
+// WaitFor waits until the cluster is "healthy" or "serving". It returns the status that ended the
+// wait: a later one may differ, because mounts write in the background.
 func (c *Cluster) WaitFor(state string) Status {
 	c.t.Helper()
-	c.Do("status", "--wait", "--for", state, "--timeout", waitLimit)
-	return c.Status()
+	r := c.Run("status", "--wait", "--for", state, "--timeout", waitLimit, "--json")
+	if r.Code != 0 {
+		c.t.Fatal(r)
+	}
+	return c.parseStatus(r)
 }
 
 // Mount mounts a drive on Root/m/name and returns that directory.

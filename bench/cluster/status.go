@@ -101,7 +101,11 @@ const (
 // answer that can be read. A degraded cluster is an answer.
 func (c *Cluster) Status() Status {
 	c.t.Helper()
-	r := c.Run("status", "--json")
+	return c.parseStatus(c.Run("status", "--json"))
+}
+
+func (c *Cluster) parseStatus(r Result) Status {
+	c.t.Helper()
 	var st Status
 	if err := json.Unmarshal([]byte(r.Stdout), &st); err != nil {
 		c.t.Fatalf("status --json: %v\n%v", err, r)
