@@ -73,11 +73,12 @@ func (s *Server) startMaintenance() {
 	}
 }
 
-// whileLeading starts a loop that calls pass after each maintenancePause, if this server leads the group.
+// whileLeading starts a loop that calls pass after each maintenancePause, if this server leads
+// the group and no restore is in progress.
 func (s *Server) whileLeading(h *host, pass func() error) {
 	s.background.Go(func() {
 		for s.pause(s.ctx, maintenancePause) == nil {
-			if _, ok := h.group.IsLeading(); !ok {
+			if _, ok := h.group.IsLeading(); !ok || h.isRestoring() {
 				continue
 			}
 			if err := pass(); err != nil && s.ctx.Err() == nil && !errs.Is(err, errs.NotLeader) {
@@ -86,6 +87,8 @@ func (s *Server) whileLeading(h *host, pass func() error) {
 		}
 	})
 }
+
+func (h *host) isRestoring() bool { return errs.Is(h.view(state.CheckNotRestoring), errs.Busy) }
 
 // pause waits, or tells that ctx ended.
 func (s *Server) pause(ctx context.Context, d time.Duration) error {

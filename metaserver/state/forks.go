@@ -79,7 +79,7 @@ func OriginOf(v kv.View, name string) (origin CreateFork, err error) {
 
 func (x *CreateFork) apply(m *Machine, tx kv.Tx, st tree.Stamp) error {
 	earlier, err := OriginOf(tx, x.Name)
-	if err := cmp.Or(err, CheckNotRestoring(tx)); err != nil || earlier == *x && x.Request != 0 {
+	if err != nil || earlier == *x && x.Request != 0 {
 		return err
 	}
 	_, err = m.createDrive(tx, st.Now, &CreateDrive{Name: x.Name, Group: x.Group})

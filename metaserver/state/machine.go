@@ -99,6 +99,10 @@ func outcome(res meta.Result, err error) meta.Outcome {
 func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (meta.Result, error) {
 	switch op := op.(type) {
 	case familyOp:
+		// Part of a family is missing during a restore, so Prune would free what forks read.
+		if err := CheckNotRestoring(tx); err != nil {
+			return nil, err
+		}
 		return &meta.EmptyResult{}, op.apply(m, tx, st)
 	case *OpenSession:
 		return m.openSession(tx, st, pos, op)

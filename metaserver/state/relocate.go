@@ -51,6 +51,9 @@ func (m *Machine) relocate(tx kv.Tx, st tree.Stamp, op *Relocate) error {
 	if err == nil {
 		err = checkNoMergeInFamily(tx, d.Layer)
 	}
+	if err == nil && m.version >= meta.ClusterV3 { // undo records may be missing
+		err = CheckNotRestoring(tx)
+	}
 	if err != nil {
 		return err
 	}
