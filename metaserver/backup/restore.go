@@ -48,7 +48,7 @@ func (r *Repository) Restore(ctx context.Context, m *Manifest, cfg Cluster, skip
 	if err := r.fetchMetadata(ctx, m, files); err != nil {
 		return 0, err
 	}
-	x := &restorer{repository: r, cluster: cluster, id: m.ID, skipDamaged: skipDamaged}
+	x := &restorer{repository: r, cluster: cluster, id: m.ID, version: m.ClusterVersion, skipDamaged: skipDamaged}
 	// Group 0 begins first, which keeps others from using the cluster, and
 	// finishes last, which makes the drives visible.
 	if progress, err := x.send(ctx, 0, nil, false); err != nil {
@@ -110,14 +110,20 @@ type restorer struct {
 	repository  *Repository
 	cluster     *snapshot.Cluster
 	id          string
+	version     meta.ClusterVersion
 	skipDamaged bool
 	skipped     atomic.Uint64
 	bytes       uint64
 }
 
-func (x *restorer) send(ctx context.Context, group uint32, pairs []state.Pair, done bool) (progress state.RestoreProgress, err error) {
+// send imports pairs. The first call for a group has none, so a group that is too old gets none.
+func (x *restorer) send(ctx context.Context, group uint32, pairs []state.Pair, done bool) (progress snapshot.ImportReply, err error) {
 	call := &snapshot.ImportCall{Group: group, Import: state.Import{Backup: x.id, Pairs: pairs, Done: done}}
 	err = x.cluster.Call(ctx, group, snapshot.CallImport, call, &progress)
+	if have := max(progress.Version, meta.ClusterV2); err == nil && have < x.version {
+		err = errs.E("", errs.Version, fmt.Sprintf("the backup needs cluster version %d, but the cluster has version %d", x.version, have), nil).
+			WithHint("upgrade and start all metadata servers, then run the restore again")
+	}
 	return progress, err
 }
 

@@ -174,3 +174,18 @@ func TestRestoreResumesAfterDamage(t *testing.T) {
 	_, err = r.Restore(w.ctx, m, fresh.admin(), false)
 	wantError(t, err, errs.Exist, "already been restored")
 }
+
+// Servers of an earlier version would drop the records of snapshots and forks.
+func TestRestoreNeedsTheVersionOfItsBackup(t *testing.T) {
+	w, fresh := newWorld(t), newWorld(t)
+	w.drive("demo")
+	r, _ := w.repository()
+	m := &w.backup(r, false).Manifest
+	fresh.srv.cfg.MaxClusterVersion = meta.ClusterV2
+	_, err := r.Restore(w.ctx, m, fresh.admin(), false)
+	wantError(t, err, errs.Version, "but the cluster has version 2")
+	fresh.srv.cfg.MaxClusterVersion = meta.MaxClusterVersion
+	if _, err := r.Restore(w.ctx, m, fresh.admin(), false); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -172,7 +172,7 @@ func (s *Server) inspectBlocks(ctx context.Context, q *snapshot.BlocksCall) (*sn
 	})
 }
 
-func (s *Server) importBackup(ctx context.Context, q *snapshot.ImportCall) (*state.RestoreProgress, error) {
+func (s *Server) importBackup(ctx context.Context, q *snapshot.ImportCall) (*snapshot.ImportReply, error) {
 	err := s.leading(ctx, q.Group, func(h *host, _ kv.View) error {
 		if err := s.raiseVersion(ctx, h); err != nil {
 			return err
@@ -191,9 +191,10 @@ func (s *Server) importBackup(ctx context.Context, q *snapshot.ImportCall) (*sta
 	if err != nil {
 		return nil, err
 	}
-	var progress state.RestoreProgress
-	return &progress, s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
-		progress, err = state.ReadRestoreProgress(v)
+	var reply snapshot.ImportReply
+	return &reply, s.leading(ctx, q.Group, func(h *host, v kv.View) (err error) {
+		reply.Version = h.clusterVersion()
+		reply.RestoreProgress, err = state.ReadRestoreProgress(v)
 		return err
 	})
 }

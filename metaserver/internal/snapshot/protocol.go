@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
 )
@@ -17,7 +18,7 @@ const (
 	CallOpen   = "OpenSnapshot"  // OpenCall -> OpenReply; leader of the group
 	CallRead   = "ReadSnapshot"  // Ref -> ReadReply; the server that opened it
 	CallBlocks = "InspectBlocks" // BlocksCall -> BlocksReply; leader of the group
-	CallImport = "Import"        // ImportCall -> state.RestoreProgress; leader of the group
+	CallImport = "Import"        // ImportCall -> ImportReply; leader of the group
 )
 
 // HoldTTL is how long a hold and its snapshots outlive their last renewal.
@@ -76,4 +77,10 @@ type BlockStatus struct {
 type ImportCall struct {
 	Group uint32
 	state.Import
+}
+
+// ImportReply answers an ImportCall.
+type ImportReply struct {
+	state.RestoreProgress
+	Version meta.ClusterVersion // of the group; 0 from servers that know only meta.ClusterV2
 }
