@@ -11,7 +11,7 @@ import (
 // reclaim works off the queues of this group's drives in order of their ids, and then
 // frees what deleted snapshots and forks have left.
 func (m *Machine) reclaim(tx kv.Tx, st tree.Stamp, op *Reclaim) (meta.Result, error) {
-	done, err := reclaimDrives(tx, st, int(op.Budget))
+	done, err := m.reclaimDrives(tx, st, int(op.Budget))
 	if done && err == nil {
 		done, err = tree.CollectLayers(tx, st, int(op.Budget))
 	}
@@ -24,7 +24,7 @@ func (m *Machine) reclaim(tx kv.Tx, st tree.Stamp, op *Reclaim) (meta.Result, er
 	return &meta.BytesResult{Data: []byte{0}}, nil
 }
 
-func reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool, err error) {
+func (m *Machine) reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool, err error) {
 	queued := map[meta.LayerID]bool{}
 	layer, ok, err := tree.Queued(tx, 0)
 	for ok && err == nil {
@@ -35,6 +35,7 @@ func reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool, err error) {
 		return true, err
 	}
 	drives, err := GroupDrives(tx)
+	left := budget
 	for _, d := range drives {
 		if !queued[d.Layer] {
 			continue
@@ -46,7 +47,10 @@ func reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool, err error) {
 		if merging {
 			continue
 		}
-		done, err := d.Space().ReclaimStep(tx, st, budget)
+		if m.version < meta.ClusterV3 { // each drive had its own budget
+			left = budget
+		}
+		done, err := d.Space().ReclaimWithin(tx, st, &left)
 		if err != nil || !done {
 			return false, err
 		}

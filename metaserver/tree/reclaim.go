@@ -36,7 +36,12 @@ func Queued(v kv.View, from meta.LayerID) (layer meta.LayerID, ok bool, err erro
 // least one item is done, and the last one begun is finished. done: nothing is
 // left in the queue.
 func (s Space) ReclaimStep(tx kv.Tx, st Stamp, budget int) (done bool, err error) {
-	for budget > 0 {
+	return s.ReclaimWithin(tx, st, &budget)
+}
+
+// ReclaimWithin is ReclaimStep for a budget that several drives share. It subtracts what it uses.
+func (s Space) ReclaimWithin(tx kv.Tx, st Stamp, budget *int) (done bool, err error) {
+	for *budget > 0 {
 		var k []byte
 		var d gcTask
 		var failed error
@@ -57,7 +62,7 @@ func (s Space) ReclaimStep(tx kv.Tx, st Stamp, budget int) (done bool, err error
 		if !ok {
 			return false, fail("tree.reclaim", errs.Corrupt, "queue key %q", k)
 		}
-		r := &reclaim{unit: u, key: k, id: id, task: d, budget: budget}
+		r := &reclaim{unit: u, key: k, id: id, task: d, budget: *budget}
 		if _, err := get(u.tx, s.counterKey(), &r.count); err != nil {
 			return false, err
 		}
@@ -67,10 +72,10 @@ func (s Space) ReclaimStep(tx kv.Tx, st Stamp, budget int) (done bool, err error
 		if err := r.commit(); err != nil {
 			return false, err
 		}
+		*budget = r.budget - 1
 		if r.retired {
 			return true, layers.Retire(tx, s.Layer)
 		}
-		budget = r.budget - 1
 	}
 	layer, more, err := Queued(tx, s.Layer)
 	return !more || layer != s.Layer, err

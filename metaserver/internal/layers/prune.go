@@ -11,6 +11,10 @@ import (
 // have replaced or deleted, and those that were written after the last was made. Searching
 // reads the whole layer, so the leader does that outside the Raft log and proposes what it finds.
 
+// maxForkVisits ends a search early. Prune repeats its checks in one Raft entry, and a
+// record may need one for each fork.
+const maxForkVisits = 4096
+
 // FindUnreachable examines up to limit stored records of a retired layer, from the key from on.
 // It returns the keys for Prune, and where to continue, or nil at the end.
 func FindUnreachable(v kv.View, id meta.LayerID, from []byte, limit int) (keys [][]byte, next []byte, err error) {
@@ -28,7 +32,7 @@ func FindUnreachable(v kv.View, id meta.LayerID, from []byte, limit int) (keys [
 			return nil, nil, err
 		}
 		for _, p := range pairs {
-			if limit == 0 {
+			if limit == 0 || r.visits >= maxForkVisits {
 				return keys, p.key, nil
 			}
 			limit--
@@ -87,10 +91,11 @@ type reachability struct {
 	store  kv.View
 	layers map[meta.LayerID]*Layer
 	forks  map[meta.LayerID][]*Layer
+	visits int // of forks, summed over all records
 }
 
 func newReachability(v kv.View) *reachability {
-	return &reachability{v, map[meta.LayerID]*Layer{}, map[meta.LayerID][]*Layer{}}
+	return &reachability{store: v, layers: map[meta.LayerID]*Layer{}, forks: map[meta.LayerID][]*Layer{}}
 }
 
 func (r *reachability) isUnreachable(rec record) (_ bool, err error) {
@@ -118,6 +123,7 @@ func (r *reachability) anyForkReads(l *Layer, name []byte, matches func(level) (
 	}
 	var match, reads bool
 	for i := 0; i < len(forks) && !reads && err == nil; i++ {
+		r.visits++
 		if i == 0 || forks[i].Base != forks[i-1].Base {
 			match, err = matches(level{l, forks[i].Base.Pin})
 		}
