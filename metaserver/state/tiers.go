@@ -78,7 +78,8 @@ func copyTiers(tx kv.Tx, from, to meta.DriveID) error {
 }
 
 // dropTiers deletes the policy of a deleted drive. That of a layered one stays for the blocks
-// that relatives may keep, until a later call finds its layer gone.
+// that relatives may keep, until a later call finds its layer gone. It also stays for the blocks
+// of deleted relatives that it may have made cold.
 func dropTiers(tx kv.Tx, d *DriveState) error {
 	_, ok, getErr := tx.Get(keyTiers(d.ID))
 	l, err := layers.Find(tx, d.Layer)
@@ -94,7 +95,12 @@ func dropTiers(tx kv.Tx, d *DriveState) error {
 	if err := cmp.Or(policiesErr, err); err != nil {
 		return err
 	}
-	for _, o := range owners { // the order does not matter
+	policy := unused[d.ID]
+	for _, layer := range slices.Sorted(maps.Keys(owners)) {
+		o := owners[layer]
+		if _, ok := unused[o.Writer]; !ok && o.Keeper.ID == d.ID { // the next keeper may have no policy
+			store(tx, keyTiers(o.Writer), &SetTiers{o.Writer, policy})
+		}
 		delete(unused, o.Writer)
 	}
 	for _, id := range slices.Sorted(maps.Keys(unused)) {
