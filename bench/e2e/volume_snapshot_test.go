@@ -53,7 +53,8 @@ func volumeSnapshots(t *testing.T, v *testVolume) {
 	}
 }
 
-// volumeThaws kills the daemon while it is frozen for a caller that never comes back.
+// volumeThaws freezes a volume for callers that never come back. It thaws at the time limit,
+// and when its daemon is killed.
 func volumeThaws(t *testing.T, v *testVolume) {
 	ctx, cfg, a := t.Context(), catalogConfig(t, v.c), v.attach(v.dir)
 	client, err := metaclient.New(metaclient.Config{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key})
@@ -67,13 +68,19 @@ func volumeThaws(t *testing.T, v *testVolume) {
 	awaitReply := func(text string) {
 		v.c.Eventually("the reply "+text, func() bool { return strings.Contains(string(record().Value), `"freezeReply":"`+text) })
 	}
-	r := record()
-	asked := strings.Replace(string(r.Value), `"freezeReply"`, `"freezeRequest":"freeze x","freezeReply"`, 1)
-	put := &meta.PutRecordCall{Key: r.Key, Value: []byte(asked), Expect: r.Revision, Nonce: 1}
-	check(t, client.Leader(ctx, 0, meta.CallPutRecord, put, new(meta.RecordRevision)))
+	replace := func(old, text string) {
+		r := record()
+		put := &meta.PutRecordCall{Key: r.Key, Value: []byte(strings.Replace(string(r.Value), old, text, 1)), Expect: r.Revision, Nonce: r.Revision}
+		check(t, client.Leader(ctx, 0, meta.CallPutRecord, put, new(meta.RecordRevision)))
+	}
+	replace(`"freezeReply"`, `"freezeRequest":"freeze x","freezeReply"`)
 	awaitReply("freeze x")
-	check(t, syscall.Kill(a.Pid, syscall.SIGKILL))
 	awaitReply("over x")
+	v.store("file", "thawed in time")
+	replace("freeze x", "freeze y")
+	awaitReply("freeze y")
+	check(t, syscall.Kill(a.Pid, syscall.SIGKILL))
+	awaitReply("over y")
 	v.store("file", "thawed")
 	if out := v.do("snapshot", "next"); !strings.Contains(out, "frozen") {
 		t.Error(out)
