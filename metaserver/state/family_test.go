@@ -263,8 +263,10 @@ func (h *history) rollback(d *modelDrive, to meta.Version) {
 	h.counts["rollback"]++
 	h.copyMerges(d, to.Snapshot, "")
 	h.wantCounts(reply, d.files, d.snapshots[to.Snapshot])
-	d.files = d.snapshots[to.Snapshot].clone() // with its hard links, which later writes test
-	h.wantFiles(h.space(d), d.files)
+	d.files = h.wantFiles(h.space(d), d.snapshots[to.Snapshot])
+	if names := d.files.splitLink(d.snapshots[to.Snapshot]); names != nil {
+		h.t.Fatalf("a rollback has linked %q", names)
+	}
 	_, want := h.read(h.snapshot(to).Space())
 	if _, got := h.read(h.space(d)); !maps.Equal(got, want) {
 		h.t.Fatalf("times %v after a rollback, want %v", got, want)
@@ -300,7 +302,13 @@ func (h *history) merge(fork *modelDrive, prefer meta.MergeSide) {
 	h.wantCounts(reply, fork.parent.files, want)
 	if reply.Applied {
 		h.counts["merged"]++
-		fork.parent.files, fork.merged[""] = h.wantFiles(h.space(fork.parent), want), fork.files.clone()
+		got := h.wantFiles(h.space(fork.parent), want)
+		for _, side := range []directoryCopy{fork.parent.files, fork.files} {
+			if names := side.splitLink(got); names != nil && conflicts == nil && base.splitLink(fork.parent.files) == nil {
+				h.t.Fatalf("a merge has split %q", names)
+			}
+		}
+		fork.parent.files, fork.merged[""] = got, fork.files.clone()
 	}
 }
 

@@ -68,7 +68,9 @@ func (h *history) changeFiles(d *modelDrive) {
 		if n == 0 {
 			made = copiedFile{mode: meta.ModeSymlink | 0o777, data: h.text(5)}
 		}
-		if h.try(d, &meta.Make{Parent: toDir, Name: toName, Mode: made.mode, Target: made.data, Excl: true}) {
+		if o := h.outcome(d, &meta.Make{Parent: toDir, Name: toName, Mode: made.mode, Target: made.data, Excl: true}); o.Err == nil {
+			attr := o.Result.(*meta.EntryResult).Attr
+			made.ino, made.born = attr.Ino, attr.Btime
 			d.files[to] = &made
 		}
 	case n == 5 && h.try(d, &meta.Link{Ino: ino, Parent: toDir, Name: toName}):
@@ -176,7 +178,7 @@ func (h *history) read(s tree.Space) (files directoryCopy, times map[string]int6
 	byIno := map[meta.Ino]*copiedFile{}
 	var visit func(string, meta.Attr)
 	visit = func(p string, a meta.Attr) {
-		f := cmp.Or(byIno[a.Ino], &copiedFile{mode: a.Mode})
+		f := cmp.Or(byIno[a.Ino], &copiedFile{mode: a.Mode, ino: a.Ino, born: a.Btime})
 		files[p], byIno[a.Ino], times[p] = f, f, a.Mtime
 		if a.Xattrs {
 			f.xattr = string(ask(&meta.GetXattr{Ino: a.Ino, Name: modelXattr}).(*meta.BytesResult).Data)
@@ -209,6 +211,9 @@ func (h *history) wantFiles(s tree.Space, want directoryCopy) directoryCopy {
 	}
 	for p, kind := range want.diff(got) {
 		h.t.Fatalf("layer %d, pin %d: %s is %s: %v, want %v", s.Layer, s.Pin, p, kind, got[p], want[p])
+	}
+	if names := want.splitLink(got); names != nil {
+		h.t.Fatalf("layer %d, pin %d: %q are separate files", s.Layer, s.Pin, names)
 	}
 	h.must(s.Check(h.view(), h.problem))
 	return got

@@ -126,6 +126,14 @@ func (d *pathDiff) any(match func(*pathDiff) bool) bool {
 	return d != nil && (match(d) || slices.ContainsFunc(d.children, func(c *pathDiff) bool { return c.any(match) }))
 }
 
+// walk visits the difference, which is at path, and all below it.
+func (d *pathDiff) walk(path string, visit func(string, *pathDiff)) {
+	visit(path, d)
+	for _, child := range d.children {
+		child.walk(path+"/"+child.name, visit)
+	}
+}
+
 func (d *pathDiff) changesState() bool { return !sameState(d.old, d.new) }
 
 func (d *pathDiff) addsOrModifies() bool { return d.new != nil && d.changesState() }

@@ -34,7 +34,9 @@ type fileID struct {
 	kind uint32
 }
 
-func (n *inode) id() fileID { return fileID{n.Ino, n.Btime, n.Mode & meta.ModeType} }
+func (n *inode) id() fileID {
+	return fileID{cmp.Or(n.Original, n.Ino), n.Btime, n.Mode & meta.ModeType}
+}
 
 type changeList struct {
 	changes []meta.PathChange

@@ -24,6 +24,7 @@ type MergePlan struct {
 	replacements       []replacement
 	directories        []directoryUpdate
 	budget             pathBudget
+	linkPlan
 }
 
 // replacement gives a name in one of our directories to their file, with all that is below it.
@@ -44,7 +45,7 @@ type directoryUpdate struct{ ours, theirs *comparedFile }
 
 // Plan decides the merge, and changes nothing.
 func (m Merge) Plan(v kv.View) (*MergePlan, error) {
-	p := &MergePlan{base: m.Base.side(v), ours: m.Ours.side(v), theirs: m.Theirs.side(v), prefer: m.Prefer}
+	p := &MergePlan{base: m.Base.side(v), ours: m.Ours.side(v), theirs: m.Theirs.side(v), prefer: m.Prefer, linkPlan: newLinkPlan()}
 	changes, err := compareAt(p.base, p.theirs, nil)
 	if changes == nil || err != nil {
 		return p, err
@@ -53,7 +54,10 @@ func (m Merge) Plan(v kv.View) (*MergePlan, error) {
 	if err != nil {
 		return nil, err
 	}
-	return p, p.mergeDirectory("", changes, root)
+	if err := p.mergeDirectory("", changes, root); err != nil || p.isRollback() {
+		return p, err
+	}
+	return p, p.matchFiles(changes)
 }
 
 func (p *MergePlan) isRollback() bool { return p.base.Space == p.ours.Space }
@@ -89,23 +93,32 @@ func (p *MergePlan) mergeEntry(path string, d *pathDiff, dir *comparedFile) erro
 		return err
 	}
 	p.replacements = append(p.replacements, replacement{dir, d.name, ours, d.new, d.old})
+	taken := pathDiff{old: ours, new: d.new}
 	if d.old.isDir() && !p.isRollback() || !sameState(d.old, ours) {
 		d, err = (&comparison{old: p.ours, new: p.theirs}).compare(d.name, ours, d.new)
+	}
+	if d != nil {
+		taken.children = d.children
+	}
+	if !p.isRollback() {
+		taken.walk(path, p.take)
 	}
 	return cmp.Or(err, p.count(d))
 }
 
 // takesTheirs decides a path that is not a directory on both sides.
 func (p *MergePlan) takesTheirs(path string, d *pathDiff, ours *comparedFile) (bool, error) {
+	// We made the name a link to another file, which counts even if that looks the same.
+	relinked := ours.isLinked() && !sameFile(ours, d.old) && !sameFile(ours, d.new)
 	switch {
 	case p.isRollback():
 		return true, nil
 	case !d.changesState() && !d.any((*pathDiff).addsOrModifies):
 		// They changed only times or links, or removed files of a directory that we removed.
-		return sameState(ours, d.old), nil
+		return sameState(ours, d.old) && !relinked, nil
 	case sameState(ours, d.new):
-		return false, nil
-	case !sameState(ours, d.old):
+		return d.new.isLinked() && !sameFile(ours, d.new) && (!relinked || p.conflict(path, d, ours)), nil
+	case !sameState(ours, d.old), relinked:
 		return p.conflict(path, d, ours), nil
 	}
 	// If they removed a directory, we may have added to it.
@@ -116,6 +129,9 @@ func (p *MergePlan) takesTheirs(path string, d *pathDiff, ours *comparedFile) (b
 // conflict records one, and reports whether their side wins.
 func (p *MergePlan) conflict(path string, d *pathDiff, ours *comparedFile) bool {
 	p.Summary.ConflictCount++
+	if ours != nil {
+		p.conflicted[ours.Ino] = true
+	}
 	if len(p.Summary.Conflicts) < meta.MaxListedConflicts {
 		c := meta.Conflict{Path: []byte(cmp.Or(path, "/")), Ours: kindOf(d.old, ours), Theirs: kindOf(d.old, d.new)}
 		p.Summary.Conflicts = append(p.Summary.Conflicts, c)

@@ -136,7 +136,10 @@ func (b *patchBuilder) add(dir *patchedInode, name string, theirs *comparedFile)
 	if err != nil {
 		return err
 	}
-	n.source, b.bySource[theirs.Ino] = theirs, n
+	b.bySource[theirs.Ino] = n
+	if !b.counterparts[theirs.Ino].oursWins {
+		n.source = theirs
+	}
 	b.entries[string(b.ours.entryKey(dir.ino, name))] = encode(&entry{Ino: n.ino, Type: theirs.Mode & meta.ModeType})
 	n.relink(dir, name, +1)
 	return b.theirs.eachChild(theirs, func(name string, child *comparedFile) error { return b.add(n, name, child) })
@@ -160,10 +163,14 @@ func (b *patchBuilder) inodeFor(theirs *comparedFile) (*patchedInode, error) {
 	if n := b.bySource[theirs.Ino]; n != nil {
 		return n, nil // another hard link
 	}
-	if n := b.byIno[theirs.Ino]; n != nil && n.old.id() == theirs.id() && len(n.links) == 0 && n.old.Target == theirs.Target {
-		return n, nil
+	if c, ok := b.counterparts[theirs.Ino]; ok {
+		return b.edit(c.ours)
 	}
-	if !theirs.IsDir() && theirs.Nlink > 1 {
+	same := b.byIno[theirs.Ino]
+	if b.isFree(same) && sameFile(same.old, theirs) && same.old.Target == theirs.Target {
+		return same, nil
+	}
+	if theirs.isLinked() && !b.matched[theirs.Ino] && (same == nil || same.source == nil) {
 		ours, err := b.ours.file(theirs.Ino)
 		if err != nil && !errs.Is(err, errs.Stale) {
 			return nil, err
@@ -172,13 +179,18 @@ func (b *patchBuilder) inodeFor(theirs *comparedFile) (*patchedInode, error) {
 			return b.edit(ours)
 		}
 	}
-	if n := b.inPlace[theirs.Ino]; n != nil && len(n.links) == 0 {
+	if n := b.inPlace[theirs.Ino]; b.isFree(n) {
 		return n, nil
 	}
 	n := &patchedInode{ino: b.nextIno, links: map[meta.Ino]uint32{}}
 	b.nextIno++
 	b.inodes = append(b.inodes, n)
 	return n, nil
+}
+
+// isFree reports whether n has lost all names, and is not set aside as a counterpart.
+func (b *patchBuilder) isFree(n *patchedInode) bool {
+	return n != nil && len(n.links) == 0 && !b.matched[n.ino]
 }
 
 // relink adds or removes one name.

@@ -119,6 +119,9 @@ func (w *patchWriter) copyAttributes(n, source *inode) {
 	attr := source.Attr
 	attr.Ino, attr.Bytes, attr.DataVersion = n.Ino, n.Bytes, n.DataVersion
 	n.Attr, n.Target = attr, source.Target
+	if n.Original = source.id().ino; n.Original == n.Ino {
+		n.Original = 0
+	}
 	n.Small, n.XattrSize, n.XattrKeys = source.Small, source.XattrSize, source.XattrKeys
 }
 

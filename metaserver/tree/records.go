@@ -27,8 +27,14 @@ const writerVersion = 6
 // meta.ClusterV3 writes.
 const snapshotVersion = 5
 
+// copyVersion is the version of an inode with Original, which only meta.ClusterV3 writes.
+const copyVersion = 6
+
 // encode makes the value of a record.
 func encode(m wire.Message) []byte {
+	if n, ok := m.(*inode); ok && n.Original != 0 {
+		return wire.Marshal(nil, copyVersion, m)
+	}
 	if n, ok := m.(*inode); ok && (n.NameHint != 0 || n.Written.Serial != 0) {
 		return wire.Marshal(nil, snapshotVersion, m)
 	}
@@ -48,7 +54,7 @@ func decode(k, val []byte, m wire.Message) error {
 	case *BlockRec:
 		newest = writerVersion
 	case *inode:
-		newest = snapshotVersion
+		newest = copyVersion
 	}
 	if err := wire.Unmarshal(val, newest, m); err != nil {
 		return errs.E("tree.decode", errs.Other, fmt.Sprintf("record %q", k), err)
@@ -73,6 +79,8 @@ type inode struct {
 	Parent meta.Ino
 	// NameHint is the nameHint of its latest name, or 0. That name may be gone.
 	NameHint uint32
+	// Original is the first number of a file that a merge or rollback gave another, or 0.
+	Original meta.Ino
 
 	// Directories: the locality group in which children are born, 0 before the
 	// first, and the next slot in it.
@@ -144,6 +152,9 @@ func (x *inode) Wire(c *wire.Coder) {
 		c.U32(&x.NameHint)
 		wire.Uint(c, &x.Written.Layer)
 		c.U64(&x.Written.Serial)
+	}
+	if c.Version() >= copyVersion {
+		wire.Uint(c, &x.Original)
 	}
 }
 
