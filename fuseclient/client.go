@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"sync/atomic"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/core"
@@ -65,7 +66,7 @@ type Config struct {
 type Client struct {
 	run  *runner
 	link *Link // nil if the link is shared
-	root meta.Attr
+	root atomic.Pointer[meta.Attr]
 	sess meta.SessionID
 	auth *credentials // guarded by the runner's mu
 
@@ -167,8 +168,10 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	})
 	cfg.Meter.add(r)
 	c := &Client{run: r, auth: a, path: cfg.Path, mode: cfg.Mode, scope: cfg.Holder}
+	r.onRoot = c.followRootLocked
 	if previous != nil {
-		c.root, c.sess, c.generation = previous.Root, contents.Inherit.Session.Session, previous.Generation+1
+		c.root.Store(&previous.Root)
+		c.sess, c.generation = contents.Inherit.Session.Session, previous.Generation+1
 		r.takeover.Store(&takeover{contents: contents, flushed: make(chan struct{}), pending: map[requestKey]inheritedRequest{}})
 		return c, c.save()
 	}
@@ -178,7 +181,8 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 		r.close()
 		return nil, err
 	}
-	c.root, c.sess = w.Root, w.Session
+	c.root.Store(&w.Root)
+	c.sess = w.Session
 	if !w.Root.IsDir() { // the mount would succeed, and every call on it would fail
 		err := errs.E("mount.open", errs.NotDir, fmt.Sprintf("%s of drive %s is not a directory", cfg.Path, cfg.Drive), nil).
 			WithHint("name a directory; symbolic links are not followed there")
@@ -195,7 +199,21 @@ func newBlockID() chunk.BlockID { return unique.ID() }
 func (c *Client) LogFD() int { return -1 }
 
 // Root is the directory at which the session is rooted.
-func (c *Client) Root() meta.Attr { return c.root }
+func (c *Client) Root() meta.Attr { return *c.root.Load() }
+
+// RootIno implements kernel.RootBackend.
+func (c *Client) RootIno() meta.Ino { return c.root.Load().Ino }
+
+// followRootLocked takes the root of a later session, which has resolved the path again.
+func (c *Client) followRootLocked(root meta.Attr) {
+	if old := c.root.Load(); old == nil || old.Ino == root.Ino || !root.IsDir() {
+		return
+	}
+	c.root.Store(&root)
+	if err := c.save(); err != nil {
+		c.run.log.Warn("cannot record the mount's new root for the next daemon", "err", err)
+	}
+}
 
 // IsSnapshot reports whether the drive is a snapshot. Its session and its mount
 // are then read-only, whatever their Mode. It implements kernel.SnapshotBackend.

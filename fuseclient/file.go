@@ -36,9 +36,9 @@ type File struct {
 
 // RootFile opens a file in the session's root directory, creating it if needed.
 func (c *Client) RootFile(ctx context.Context, name string) (*File, error) {
-	a := c.run.do(callOf(ctx), &meta.Lookup{Parent: c.root.Ino, Name: name})
+	a := c.run.do(callOf(ctx), &meta.Lookup{Parent: c.RootIno(), Name: name})
 	if errs.Is(a.Err, errs.NotExist) {
-		a = c.run.do(callOf(ctx), &meta.Make{Parent: c.root.Ino, Name: name, Mode: meta.ModeRegular | 0o600, Excl: true})
+		a = c.run.do(callOf(ctx), &meta.Make{Parent: c.RootIno(), Name: name, Mode: meta.ModeRegular | 0o600, Excl: true})
 	}
 	entry, err := resultOf[*meta.EntryResult](a)
 	if err != nil {

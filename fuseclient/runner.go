@@ -31,6 +31,7 @@ type runner struct {
 	group      uint32
 	id         [16]byte // cluster
 	snapshot   bool
+	onRoot     func(meta.Attr) // called under mu at each Welcome; may be nil
 	ctx        context.Context
 	stop       context.CancelFunc
 	wg         sync.WaitGroup
@@ -161,6 +162,9 @@ func (r *runner) stepLocked(ev core.Event) {
 		switch f := f.Frame.(type) {
 		case *meta.Welcome:
 			r.welcome = f
+			if r.onRoot != nil {
+				r.onRoot(f.Root)
+			}
 			r.saveSessionLocked(f)
 			r.broadcastChangeLocked()
 			r.grants.put(f.Grant, f.Now)

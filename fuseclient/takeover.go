@@ -76,9 +76,9 @@ func (r *runner) openJournal(scope *keeper.Scope) (*journal.Contents, error) {
 }
 
 // save stores the savedClient at the keeper. It is called after Open and, under
-// the runner's lock, when the token changes.
+// the runner's lock, when the token or the root changes.
 func (c *Client) save() error {
-	return keeper.Save(c.scope, keptClient, savedClient{Token: c.auth.token, Root: c.root, Generation: c.generation})
+	return keeper.Save(c.scope, keptClient, savedClient{Token: c.auth.token, Root: c.Root(), Generation: c.generation})
 }
 
 // Inherited reports whether Open found a previous daemon's session in Config.Holder.
@@ -94,7 +94,7 @@ func (c *Client) TakeOver(inodes []core.KernelInode) {
 		r.journal.DropLocks(t.contents)
 	}
 	in := t.contents.Inherit
-	in.Root, in.Generation, in.Kernel = c.root.Ino, c.generation, inodes
+	in.Root, in.Generation, in.Kernel = c.RootIno(), c.generation, inodes
 	r.mu.Lock()
 	t.mu.Lock()
 	for _, a := range t.contents.Answers {

@@ -106,6 +106,32 @@ func TestSnapshotMount(t *testing.T) {
 		}
 		c.Do("umount", c.Mount("any-name", "alias", "--token-file", token))
 	})
+	t.Run("a rollback restores the root of a subtree mount", func(t *testing.T) {
+		write(t, live+"/pub/file", "kept")
+		sub := c.Mount("demo", "sub", "--token-file", tokenFile(t, c, "/pub"))
+		c.Do("drive", "snapshot", "demo", "pub")
+		check := func() {
+			t.Helper()
+			got := must(t, live, "sh", "-ec", `cat $0/file; touch $0/new; ls $0; rm pub/new`, sub)
+			if got != "keptfile\nnew\n" {
+				t.Fatalf("the mount shows %q", got)
+			}
+		}
+		held, err := os.Open(live + "/pub") // keeps the first root as an orphan
+		noError(t, err)
+		defer held.Close()
+		for _, removal := range []string{"rm -r pub", "rm -r pub", "rm -r pub; mkdir pub", "mv pub old; mkdir pub"} {
+			must(t, live, "sh", "-ec", removal+"; ls $0 $0/file || true", sub)
+			c.Do("drive", "rollback", "demo@pub")
+			check()
+		}
+		pid := pidOf(t, c, sub)
+		lock := lockOf(t, pid)
+		noError(t, unix.Kill(pid, unix.SIGKILL))
+		daemonOf(c, lock, pid)
+		check()
+		c.Do("umount", sub)
+	})
 	t.Run("revocation", func(t *testing.T) {
 		token := t.TempDir() + "/token"
 		noError(t, os.WriteFile(token, []byte(c.Do("token", "create", "demo@s", "--labels", "job=1")), 0o600))

@@ -45,11 +45,11 @@ func (f *fileSystem) cred(h *fuse.InHeader) meta.Cred { return f.conn.ids.cred(h
 // result of another type is a bug in the Backend and gives errs.IO.
 func do[R any](f *fileSystem, h *fuse.InHeader, op any) (R, core.Answer, error) {
 	var zero R
-	call := f.conn.call(h.Unique)
+	call, root := f.conn.call(h.Unique), f.conn.root()
 	call.begin(op)
 	a := f.backend.Do(call, op)
 	if a.Err != nil {
-		return zero, a, a.Err
+		return zero, a, f.conn.staleIfRootChanged(root, a.Err)
 	}
 	r, ok := a.Result.(R)
 	if !ok {
@@ -150,7 +150,7 @@ func (f *fileSystem) doEntry(h *fuse.InHeader, op any, kind answerKind, out *fus
 }
 
 func (f *fileSystem) checkChild(ino meta.Ino) error {
-	if ino == 0 || ino == f.conn.root || ino == rootNode {
+	if ino == 0 || ino == f.conn.root() || ino == rootNode {
 		return errs.E("kernel.entry", errs.IO, "the root appears below itself", nil)
 	}
 	return nil

@@ -151,7 +151,7 @@ func (c *conn) lockAndSyncLoneNames() {
 // holdPath looks up the directories on a path and holds their entries.
 func (h *Hold) holdPath(call *Call, names []string, dir meta.Ino) error {
 	const op = "kernel.hold"
-	at := h.c.root
+	at := h.c.root()
 	for _, name := range names {
 		if a := h.c.holds.find(h.c.node(at), name); a != nil {
 			h.path = append(h.path, h.c.holds.add(entryKey{h.c.node(at), name}, *a))

@@ -56,7 +56,7 @@ type conn struct {
 	dev             *fusetransport.Conn
 	ps              *fuse.ProtocolServer
 	backend         Backend
-	root            meta.Ino
+	fixedRoot       meta.Ino // see root
 	self            selfAccess
 	ids             idMap
 	noDevices       bool // device nodes report device 0
@@ -111,7 +111,7 @@ func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 	c := &conn{
 		dev:          dev,
 		backend:      b,
-		root:         cfg.Root,
+		fixedRoot:    cfg.Root,
 		ids:          idMap{cfg.RootUID, cfg.RootGID},
 		log:          cfg.Logger,
 		maxRunning:   cfg.MaxRunning,
@@ -134,14 +134,14 @@ func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 // ino maps a node id to its inode.
 func (c *conn) ino(node uint64) meta.Ino {
 	if node == rootNode {
-		return c.root
+		return c.root()
 	}
 	return meta.Ino(node)
 }
 
 // node maps an inode to its node id.
 func (c *conn) node(ino meta.Ino) uint64 {
-	if ino == c.root {
+	if ino == c.root() {
 		return rootNode
 	}
 	return uint64(ino)

@@ -71,7 +71,7 @@ func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, 
 			return err
 		})
 	}
-	finishErr := s.finishMerge(h, begin)
+	finishErr := s.finishMerge(h, begin, reply.Applied)
 	if reply.Applied && (errs.Is(finishErr, errs.NotLeader) || errs.Is(finishErr, errs.Unavailable)) {
 		return &reply, nil // it is committed, and will be finished before anything reads the drive
 	}
@@ -79,13 +79,30 @@ func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, 
 }
 
 // finishMerge applies or discards the staged patch, and so opens the drive.
-func (s *Server) finishMerge(h *host, m state.BeginMerge) error {
+func (s *Server) finishMerge(h *host, m state.BeginMerge, committed bool) error {
 	for {
 		_, err := h.submit(s.ctx, &state.AdvanceMerge{Drive: m.Drive, ID: m.ID})
+		if err == nil && committed {
+			return s.reopenSubtrees(h, m.Drive)
+		}
 		if !errs.Is(err, errs.Again) {
 			return err
 		}
 	}
+}
+
+// reopenSubtrees ends the sessions whose directory has come back with a new inode. Their mounts
+// then open new ones at the same path.
+func (s *Server) reopenSubtrees(h *host, drive meta.DriveID) error {
+	var ids []meta.SessionID
+	err := h.view(func(v kv.View) (err error) {
+		ids, err = state.SessionsWithReplacedRoot(v, drive)
+		return err
+	})
+	for i := 0; i < len(ids) && err == nil; i++ {
+		_, err = h.submit(s.ctx, &state.CloseSession{Session: ids[i]})
+	}
+	return err
 }
 
 // finishAbandonedMerges finishes those that an earlier leader began, or that runMerge has left.
@@ -93,7 +110,7 @@ func (s *Server) finishAbandonedMerges(h *host) error {
 	merges, err := h.merges()
 	for _, m := range merges {
 		if _, running := h.merging.Load(m.ID); !running {
-			err = cmp.Or(err, s.finishMerge(h, m.BeginMerge))
+			err = cmp.Or(err, s.finishMerge(h, m.BeginMerge, m.Committed))
 		}
 	}
 	return err

@@ -174,3 +174,27 @@ func (x *DriveState) bind(tx kv.Tx, s *Session, delta int) {
 		store(tx, keyDrive(x.ID), x)
 	}
 }
+
+// SessionsWithReplacedRoot lists the sessions of a drive whose root was removed, and whose path
+// leads to a directory again.
+func SessionsWithReplacedRoot(v kv.View, drive meta.DriveID) (ids []meta.SessionID, err error) {
+	d, err := LoadDrive(v, drive)
+	if err != nil || d.Bound == 0 {
+		return nil, err
+	}
+	sessions, err := Sessions(v)
+	for _, s := range sessions {
+		if s.Drive != drive || s.Subtree() == 0 {
+			continue
+		}
+		if parent, err := d.Space().ParentOf(v, s.Root); err != nil {
+			return nil, err
+		} else if parent != 0 {
+			continue
+		}
+		if root, err := d.Space().ResolvePath(v, s.Path); err == nil && root.IsDir() {
+			ids = append(ids, s.ID)
+		}
+	}
+	return ids, err
+}
