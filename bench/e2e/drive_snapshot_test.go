@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
 
 	"agentdrive/bench/cluster"
 )
@@ -82,6 +83,18 @@ func TestDriveRollback(t *testing.T) {
 		wantFailure(t, c.Run(strings.Fields("drive "+command)...), text)
 	}
 	wantFailure(t, c.Run("drive", "get", "new"), "no drive")
+
+	t.Run("behind a stopped mount", func(t *testing.T) {
+		c.Do("drive", "create", "stopped")
+		dir := c.Mount("stopped", "stopped")
+		pid := pidOf(t, c, dir)
+		write(t, dir+"/late/file", "buffered")
+		noError(t, unix.Kill(pid, unix.SIGSTOP))
+		defer unix.Kill(pid, unix.SIGCONT)
+		for _, command := range []string{"snapshot", "fork"} {
+			wantFailure(t, c.Run("drive", command, "stopped", "late", "--timeout", "1s"), "late may still be created")
+		}
+	})
 }
 
 func TestDriveForkAndMerge(t *testing.T) {

@@ -83,6 +83,7 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 	}
 	// All pages are fetched first, because a cursor would expire while a pager waits.
 	page, err := mc.Diff(ctx, from, to, o.path, "")
+	err = explainTimeout(ctx, mc, to, err, "the diff is not ready")
 	changes := page.Changes
 	for err == nil && page.Cursor != "" {
 		page, err = mc.Diff(ctx, from, to, o.path, page.Cursor)

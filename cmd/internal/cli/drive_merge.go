@@ -75,7 +75,11 @@ func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Clie
 	}
 	reply, err := mc.Merge(ctx, args[0], prefer, o.dryRun)
 	if err != nil {
-		return err
+		outcome := "the merge is applied completely or not at all"
+		if o.dryRun {
+			outcome = "nothing has changed"
+		}
+		return explainTimeout(ctx, mc, args[0], err, outcome)
 	}
 	r := newMergeResult(reply)
 	var lines []string

@@ -92,6 +92,22 @@ func explainOldServers(err error) error {
 	return err
 }
 
+// explainTimeout keeps the servers from being blamed for a call that waits for mounts, if the
+// drive's leader answers another. outcome says what becomes of the call.
+func explainTimeout(ctx context.Context, mc *metaclient.Client, version string, err error, outcome string) error {
+	if timedOut := errs.Is(err, errs.Timeout) || errs.Is(err, errs.Unavailable) && ctx.Err() == context.DeadlineExceeded; !timedOut {
+		return err
+	}
+	probe, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
+	defer cancel()
+	drive, _, _ := meta.SplitSnapshot(version)
+	if _, probeErr := mc.History(probe, drive, false); probeErr != nil {
+		return err
+	}
+	return errs.E("", errs.Timeout, "timed out, although the servers answer; "+outcome, nil).
+		WithHint("a stopped or unreachable mount delays this until its session expires, after about 17 s; allow for that with --timeout")
+}
+
 func runDriveSnapshot(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
 	drive, name, named := meta.SplitSnapshot(args[0])
 	if len(args) == 2 {
@@ -101,7 +117,7 @@ func runDriveSnapshot(ctx context.Context, a *App, mc *metaclient.Client, args [
 	}
 	s, err := mc.CreateSnapshot(ctx, drive, name, "")
 	if err != nil {
-		return err
+		return explainTimeout(ctx, mc, drive, err, "snapshot "+drive+"@"+name+" may still be created")
 	}
 	return a.result(admin.NewSnapshot(s), "snapshot %s@%s created", drive, name)
 }
@@ -144,7 +160,7 @@ func (o *driveSnapshotOptions) runFork(ctx context.Context, a *App, mc *metaclie
 	}
 	d, err := mc.Fork(ctx, from, args[1])
 	if err != nil {
-		return err
+		return explainTimeout(ctx, mc, from, err, "fork "+args[1]+" may still be created")
 	}
 	return a.result(map[string]string{"name": d.Name, "forked_from": from}, "drive %s forked from %s", d.Name, from)
 }
@@ -157,7 +173,7 @@ func (o *driveSnapshotOptions) runRollback(ctx context.Context, a *App, mc *meta
 	}
 	reply, err := mc.Rollback(ctx, drive, snapshot)
 	if err != nil {
-		return err
+		return explainTimeout(ctx, mc, drive, err, "the rollback is applied completely or not at all")
 	}
 	r := newMergeResult(reply)
 	return a.result(r, "drive %s rolled back to %s: %s", drive, snapshot, r.counts())
