@@ -131,9 +131,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 		return nil, err
 	}
 	if cfg.CheckName && cfg.Token != "" && previous == nil {
-		call := &meta.TokenNameCall{Token: cfg.Token, Name: cfg.Drive}
-		// Older servers lack the call, and opening the session explains a bad token.
-		if err := link.client.Leader(ctx, a.claims.Group, meta.CallCheckTokenName, call, &meta.Empty{}); errs.Is(err, errs.Invalid) {
+		if err := link.client.CheckTokenName(ctx, a.claims.Group, cfg.Token, cfg.Drive); err != nil {
 			return nil, err
 		}
 	}

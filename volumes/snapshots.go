@@ -183,7 +183,8 @@ func (c *Catalog) beginRollback(ctx context.Context, ref Ref, snapshot string) (
 				return err
 			}
 			if v.Status.Holder != nil {
-				return v.errAttached().WithHint("detach it first, or fork the snapshot instead")
+				return errs.E("", errs.Busy, fmt.Sprintf("volume %s cannot be rolled back while it is attached to %s", v.Name, v.Status.Holder), nil).
+					WithHint("detach it first, or fork the snapshot instead")
 			}
 		}
 		v.Status.RollingBack = snapshot

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -74,13 +75,20 @@ func TestDriveRollback(t *testing.T) {
 		"fork demo new --at other":         "has no snapshot",
 		"fork demo new --at=":              "cannot name a snapshot",
 		"delete demo@":                     "cannot name a snapshot",
-		"delete demo@before":               "is mounted",
+		"delete demo@before":               "is mounted\n",
+		"snapshot nope":                    "no drive",
+		"fork demo demo":                   "exists",
+		"fork demo a/b":                    "a/b",
 		"merge demo":                       "is not a fork",
 		"diff demo@before --path /nowhere": "neither version",
 		"set demo@before --max-files 1":    "is a snapshot",
 		"set demo --snapshot-keep 3":       "add --snapshot-every",
 	} {
-		wantFailure(t, c.Run(strings.Fields("drive "+command)...), text)
+		r := c.Run(strings.Fields("drive " + command)...)
+		wantFailure(t, r, text)
+		if regexp.MustCompile(`^agentdrive: \S+: `).MatchString(r.Stderr) {
+			t.Errorf("the error names a server or an operation: %v", r)
+		}
 	}
 	wantFailure(t, c.Run("drive", "get", "new"), "no drive")
 
@@ -129,6 +137,7 @@ M /symlink
 		t.Errorf("an unchanged fork:\n%s", got)
 	}
 
+	wantFailure(t, c.Run("drive", "delete", "one"), "is mounted\n")
 	write(t, parent+"/own", "parent")
 	c.Do("drive", "merge", "one")
 	must(t, c.Root, "diff", "-r", "--no-dereference", "--exclude=own", parent, one)
@@ -139,7 +148,7 @@ M /symlink
 	}
 	c.Do("drive", "merge", "two", "--theirs", "--dry-run")
 	c.Do("drive", "set", "demo", "--max-files", "3")
-	wantFailure(t, c.Run("drive", "merge", "two", "--theirs"), "exceeds the quota")
+	wantFailure(t, c.Run("drive", "merge", "two", "--theirs"), `exceeds the quota of drive "demo" (3 files)`)
 	wantText(t, "after three merges that did not apply", describeFiles(t, parent), before)
 	c.Do("drive", "set", "demo", "--max-files", "none")
 	c.Do("drive", "merge", "two", "--theirs")

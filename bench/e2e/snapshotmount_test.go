@@ -98,11 +98,18 @@ func TestSnapshotMount(t *testing.T) {
 			return readErr != nil && linkErr != nil && listErr != nil && mapped == 0
 		})
 	}
+	t.Run("the command says read-only", func(t *testing.T) {
+		again := c.Mount("demo@s", "again")
+		c.Do("umount", again)
+		wantText(t, "the output", c.Do("mount", "demo@s", again), "drive demo@s is mounted on "+again+" (read-only)\n")
+		c.Do("umount", again)
+	})
 	t.Run("the token of a relative", func(t *testing.T) {
 		c.Do("drive", "fork", "demo", "relative")
 		token := tokenFile(t, c, "/")
 		for _, name := range []string{"demo@s", "relative"} {
 			wantFailure(t, c.Run("mount", name, "m/wrong", "--token-file", token), `the token is for "demo"`)
+			wantFailure(t, c.Run("watch", name, "--token-file", token), `agentdrive: the token is for "demo"`)
 		}
 		c.Do("umount", c.Mount("any-name", "alias", "--token-file", token))
 	})

@@ -24,6 +24,7 @@ func volumeSnapshots(t *testing.T, v *testVolume) {
 		t.Error(out)
 	}
 	v.fails("agentdrive volume delete snapshots@one", "snapshot", "one")
+	v.fails("cannot be rolled back while it is attached", "rollback", "--at", "one")
 	v.fails("detach it first", "rollback", "--at", "one")
 	v.fails("has no snapshot", "fork", "never", "--at", "two")
 	v.fails("cannot name a snapshot", "fork", "never", "--at=")

@@ -278,7 +278,11 @@ func (m *Machine) dropDrive(tx kv.Tx, st tree.Stamp, op *DropDrive) error {
 		return err
 	}
 	if len(open) > 0 && !op.Force {
-		return errs.E("drive.delete", errs.Busy, fmt.Sprintf("drive %q is mounted %d times", d.Name, len(open)), nil).
+		text := fmt.Sprintf("drive %q is mounted", d.Name)
+		if len(open) > 1 {
+			text += fmt.Sprintf(" %d times", len(open))
+		}
+		return errs.E("drive.delete", errs.Busy, text, nil).
 			WithHint("unmount it first, or use --force to end its mounts")
 	}
 	if err := checkNotInMerge(tx, d.ID); err != nil {

@@ -216,9 +216,15 @@ func (b *patchBuilder) checkQuota(before counters, quota Room) error {
 			after = Room{after.Bytes + cmp.Or(n.source, n.old).Bytes, after.Files + 1}
 		}
 	}
-	if after.Bytes > max(before.Bytes, quota.Bytes) || after.Files > max(before.Files, quota.Files) {
-		return errs.E("", errs.Quota, fmt.Sprintf("the result has %d bytes in %d files, which exceeds the quota of the parent", after.Bytes, after.Files), nil).
-			WithHint("raise it with `agentdrive drive set`")
+	exceeds := func(unit string, need, limit uint64) error {
+		return errs.E("", errs.Quota, fmt.Sprintf("the result has %d %s, which exceeds the quota of drive %q (%d %[2]s)", need, unit, b.Summary.Target, limit), nil).
+			WithHint(fmt.Sprintf("raise it with `agentdrive drive set %s`", b.Summary.Target))
+	}
+	switch {
+	case after.Bytes > max(before.Bytes, quota.Bytes):
+		return exceeds("bytes", after.Bytes, quota.Bytes)
+	case after.Files > max(before.Files, quota.Files):
+		return exceeds("files", after.Files, quota.Files)
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"regexp"
 
 	"agentdrive/internal/errs"
 )
@@ -86,16 +87,30 @@ type errorJSON struct {
 	Hint  string `json:"hint"`
 }
 
+// errorOrigin matches the metadata servers that an error has passed, and their operations.
+// It works on text, because relaying servers and daemons flatten the chain of causes.
+var errorOrigin = regexp.MustCompile(`(metaserver: \S+:\d+: )+([a-z]+(\.[a-z]+)?: )?|^drive\.name: `)
+
+// errorText leaves out the origin of an error that is about the request, and not about a server.
+func errorText(err error) string {
+	switch errs.KindOf(err) {
+	case errs.NotExist, errs.Exist, errs.NotDir, errs.IsDir, errs.NotEmpty, errs.Invalid, errs.NameTooLong,
+		errs.Quota, errs.ReadOnly, errs.Busy, errs.TooBig, errs.Range:
+		return errorOrigin.ReplaceAllString(err.Error(), "")
+	}
+	return err.Error()
+}
+
 func printError(w io.Writer, err error, asJSON bool) {
 	hint := errs.HintOf(err)
 	if asJSON {
-		b, jerr := json.Marshal(errorJSON{Error: err.Error(), Kind: errs.KindOf(err).String(), Hint: hint})
+		b, jerr := json.Marshal(errorJSON{Error: errorText(err), Kind: errs.KindOf(err).String(), Hint: hint})
 		if jerr == nil {
 			fmt.Fprintln(w, string(b))
 			return
 		}
 	}
-	fmt.Fprintln(w, "agentdrive:", err)
+	fmt.Fprintln(w, "agentdrive:", errorText(err))
 	if hint != "" {
 		fmt.Fprintln(w, "  hint:", hint)
 	}

@@ -159,7 +159,15 @@ func (a *App) mountHere(ctx context.Context, r mountd.Registry, c mountd.Config)
 	if already {
 		return a.result(map[string]any{"already": true, "dir": c.Dir}, "drive %[2]s is already mounted on %[1]s", c.Dir, c.Drive)
 	}
-	return mountd.Serve(ctx, r, c, a.Serve, func() { a.note("drive %s is mounted on %s", c.Drive, c.Dir) })
+	return mountd.Serve(ctx, r, c, a.Serve, func() { a.note("drive %s is mounted on %s%s", c.Drive, c.Dir, snapshotNote(c.Drive)) })
+}
+
+// snapshotNote tells of a mode that the user has not asked for.
+func snapshotNote(drive string) string {
+	if _, _, ok := meta.SplitSnapshot(drive); ok {
+		return " (read-only)"
+	}
+	return ""
 }
 
 // mountBehind starts a daemon that serves the mount.
@@ -207,7 +215,7 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 	if st.Already {
 		return a.result(out, "drive %s is already mounted on %s", c.Drive, c.Dir)
 	}
-	return a.result(out, "drive %s is mounted on %s", c.Drive, c.Dir)
+	return a.result(out, "drive %s is mounted on %s%s", c.Drive, c.Dir, snapshotNote(c.Drive))
 }
 
 func (o *umountOptions) runUmount(ctx context.Context, a *App, in *Input) error {
