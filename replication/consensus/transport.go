@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -169,20 +170,30 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddr
 	if err != nil {
 		return nil, err
 	}
-	return pipeline{p, t.g}, nil
+	return &pipeline{AppendPipeline: p, g: t.g}, nil
 }
 
 // pipeline falls silent on a full disk, as transport.AppendEntries does.
 type pipeline struct {
 	raft.AppendPipeline
 	g *Group
+
+	// Of the last request. The library sends from one goroutine.
+	commitIndex uint64
+	sentAt      time.Time
 }
 
-// AppendEntries implements raft.AppendPipeline.
-func (p pipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
+// AppendEntries implements raft.AppendPipeline. The library repeats the commit index after each
+// CommitTimeout, which is most of an idle cluster's work. Most repetitions are dropped; the rest
+// reveal a broken connection. The library takes its futures from Consumer only.
+func (p *pipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
 	if p.g.cfg.Reserve.Full() {
 		return nil, errDiskFull
 	}
+	if len(req.Entries) == 0 && req.LeaderCommitIndex == p.commitIndex && time.Since(p.sentAt) < p.g.cfg.Tuning.Heartbeat {
+		return nil, nil
+	}
+	p.commitIndex, p.sentAt = req.LeaderCommitIndex, time.Now()
 	return p.AppendPipeline.AppendEntries(req, resp)
 }
 
