@@ -10,6 +10,9 @@ const (
 	dirSlice      = Time(18e6) // shorter, because a call may wait to read it and again to change it
 	minWriteSlice = Time(8e6)
 	maxRound      = Time(42e6)
+	// Readers that keep a writer waiting for more than crowdWait are short of processors, so their
+	// calls vary widely. To leave them a margin, the excess counts twice.
+	crowdWait = Time(10e6)
 	// maxWriteSlice applies while the first change of a time slice waits for the servers.
 	// Otherwise a slow reply would leave no time for it.
 	maxWriteSlice = 2 * dirSlice
@@ -40,6 +43,7 @@ type sharedInode struct {
 	isDir      bool
 	recalledAt Time
 	repeated   bool // the last two recalls were within sharedWindow
+	downgraded bool // the last recall was for readers
 	usedAt     Time
 	changedAt  Time // the last request to change it
 	unused     int  // time slices in a row in which it was not used, plus the skipped ones
@@ -68,7 +72,7 @@ func newSharedInode(now Time, isDir bool) *sharedInode {
 // startSlice is called when a lease is granted.
 func (s *sharedInode) startSlice(now Time, kind meta.LeaseKind) {
 	if kind == meta.LeaseWrite {
-		round := max(s.writeSlice+now-s.usedAt, maxRound)
+		round := max(s.writeSlice+s.weighWait(now-s.usedAt), maxRound)
 		next := (s.writeSlice + s.fullSlice/8) * maxRound / round
 		s.writeSlice = min(max(next, minWriteSlice), s.fullSlice)
 	}
@@ -76,6 +80,14 @@ func (s *sharedInode) startSlice(now Time, kind meta.LeaseKind) {
 	s.grantedAt, s.usedAt, s.hasChanged, s.answers, s.fetches = now, now, false, 0, 0
 	s.nextCall = false
 	s.idleAt, s.writeSliceEnd = now+resumeIdle, now+s.writeSlice
+}
+
+// weighWait returns how much a writer's wait counts toward its round.
+func (s *sharedInode) weighWait(wait Time) Time {
+	if s.downgraded && wait > crowdWait {
+		return 2*wait - crowdWait
+	}
+	return wait
 }
 
 // noteLatency records how long the servers took to answer a read under the lease.

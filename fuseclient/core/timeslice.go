@@ -229,6 +229,7 @@ func (ts *timeSlicer) start(p postponedRecall) {
 	if ts.mayPostpone(p.frame) {
 		for _, it := range p.frame.Items {
 			ts.noteRecall(it.Ino, p.since)
+			ts.find(it.Ino).downgraded = it.Mode == meta.RecallDowngrade
 		}
 	}
 	ts.c.onRecall(p.frame)

@@ -395,3 +395,20 @@ func TestCrowdedReaderKeepsLeaseUntilItsNextCall(t *testing.T) {
 	h.advance(1)
 	h.wantAck()
 }
+
+func TestSlowReadersShortenTheWritersTimeSlice(t *testing.T) {
+	settled := func(readers bool, wait Time) Time {
+		s := newSharedInode(0, false)
+		s.downgraded = readers
+		for range 50 {
+			s.startSlice(s.usedAt+wait, meta.LeaseWrite)
+		}
+		return s.writeSlice
+	}
+	if got := settled(true, crowdWait); got != fileSlice {
+		t.Errorf("%d ns beside quick readers, want %d", got, fileSlice)
+	}
+	if readers, writer := settled(true, 2*crowdWait), settled(false, 2*crowdWait); readers > writer*4/5 {
+		t.Errorf("%d ns beside slow readers, and %d beside a writer", readers, writer)
+	}
+}

@@ -87,6 +87,8 @@ func (ac *acquirer) latchAndExecute(a *acquireRequest, wants []meta.Grant) {
 	var specs []latchSpec
 	for _, w := range wants {
 		a.refused = a.refused || se.recalls.isRevoking(w.Ino)
+		// It would wait for all changes of a crowded directory, and block them, only to be refused.
+		a.refused = a.refused || w.Kind == meta.LeaseWrite && se.sharesDirectories() && se.drive.contention.deniesLeases(w.Ino)
 		// Synchronous writes keep a contended file latched, so a reader has to queue with them.
 		queues := se.usesTimeSlices() && se.drive.contention.deniesWriteLease(w.Ino)
 		if w.Kind == meta.LeaseWrite || queues {
@@ -183,6 +185,7 @@ func (ac *acquirer) planAcquireRecalls(a *acquireRequest, res *meta.AcquireResul
 		case !se.mayGetWriteLease(w.Ino):
 			refused = true
 		case se.isOnlyUser(w.Ino):
+			d.recordWaitingWriters(attr, se) // a crowd may have arrived during the recalls
 		case attr.IsDir() && !d.contention.unusedByOthers(w.Ino, se) && !d.allShareDirectory(w.Ino, se):
 			refused = true
 			if d.contention.shouldPromote(w.Ino, se) {
@@ -191,10 +194,8 @@ func (ac *acquirer) planAcquireRecalls(a *acquireRequest, res *meta.AcquireResul
 		default:
 			if se.usesTimeSlices() {
 				d.contention.recordWriter(attr.Ino, attr.IsDir(), se)
-				for _, waiter := range d.latches.waiters(w.Ino) {
-					d.contention.recordWriter(attr.Ino, attr.IsDir(), waiter.owner)
-				}
 			}
+			d.recordWaitingWriters(attr, se)
 			for _, l := range d.leases.on(w.Ino) {
 				if l.holder != se {
 					targets = append(targets, recallTarget{holder: l.holder, ino: w.Ino, mode: meta.RecallRelease})
@@ -206,6 +207,16 @@ func (ac *acquirer) planAcquireRecalls(a *acquireRequest, res *meta.AcquireResul
 		return nil
 	}
 	return targets
+}
+
+// recordWaitingWriters counts the sessions that queue behind se for an inode (rule S9).
+func (d *drive) recordWaitingWriters(attr *meta.Attr, se *session) {
+	if !se.usesTimeSlices() {
+		return
+	}
+	for _, waiter := range d.latches.waiters(attr.Ino) {
+		d.contention.recordWriter(attr.Ino, attr.IsDir(), waiter.owner)
+	}
 }
 
 // allShareDirectory reports whether se and all lease holders of a directory can take turns

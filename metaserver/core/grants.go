@@ -85,6 +85,8 @@ func grantsOfRead(se *session, op meta.Op, o *meta.Outcome, token Token) []meta.
 	default:
 		switch ino, _ := readSubject(op); {
 		case ino == 0:
+		case se.sharesDirectories() && se.drive.contention.deniesLeases(ino):
+			g.countRefusal() // the next change would have to recall it
 		case (g.inodeIsCurrent(ino) || g.joinsReaders(op, ino)) && !se.isUnleasedOrphan(inodeAttr(o)):
 			g.grant(ino, meta.LeaseRead)
 		default:

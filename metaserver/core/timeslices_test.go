@@ -228,3 +228,27 @@ func TestS9CrowdedDirectory(t *testing.T) {
 	w.later(w.s.crowdPenalty())
 	wantGrants(t, w.call(2, 3, &meta.Lookup{Parent: d, Name: "none"}), show64(d)+"r")
 }
+
+// S9: a crowd that arrives during the first writer's recall does not wait for its time slice.
+// The directory is then not leased by any request, and an Acquire does not wait for its changes.
+func TestS9CrowdArrivesDuringRecall(t *testing.T) {
+	w, d, _ := two(t, "")
+	last := StreamID(maxSlicingWriters + 2)
+	for st := StreamID(3); st <= last; st++ {
+		w.open(st)
+	}
+	w.useTimeSlices(true, 1)
+	wantGrants(t, w.call(1, 1, wantWrite(d)), show64(d)+"w")
+	for st := StreamID(2); st <= last; st++ {
+		w.useTimeSlices(true, st)
+		w.op(st, 1, wantWrite(d))
+	}
+	w.frame(1, &meta.Ack{Recall: w.wantRecall(1, show64(d)+" release").ID})
+	for st := StreamID(2); st <= last; st++ {
+		wantGrants(t, take[*meta.Reply](w, st), "")
+	}
+	wantGrants(t, w.call(2, 2, &meta.GetAttr{Ino: d}), "")
+	w.hold = holdPropose
+	w.op(3, 2, mkdirIn(d, "new"))
+	wantGrants(t, w.call(2, 3, wantWrite(d)), "")
+}
