@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -181,12 +182,14 @@ func (s *snapshotBench) writers() {
 	}
 	for _, pause := range []time.Duration{10 * time.Millisecond, 0} {
 		ctx, stop := context.WithCancel(s.ctx)
-		done := make(chan error)
+		done, start := make(chan error), time.Now()
+		var files atomic.Int64
 		for _, dir := range s.target.peers[:mounts] {
 			go func() {
 				var err error
 				for i := 0; err == nil && ctx.Err() == nil; i++ {
 					err = os.WriteFile(fmt.Sprint(dir, "/", pause, i), page, 0o644)
+					files.Add(1)
 					time.Sleep(pause)
 				}
 				done <- err
@@ -197,6 +200,7 @@ func (s *snapshotBench) writers() {
 			s.column = "without pause"
 		}
 		s.latency("snapshot", 300*time.Millisecond, func() error { return s.snapshot("bench") })
+		s.record(ops("files written meanwhile"), Sample{Value: float64(files.Load()) / time.Since(start).Seconds()})
 		stop()
 		for range mounts {
 			s.err = cmp.Or(s.err, <-done)

@@ -65,6 +65,7 @@ func newNode(w *world, id int) *node {
 
 func (n *node) boot() {
 	cfg := core.Config{TTL: serverTTL, Reclaim: 1 + n.rng.IntN(16), MaxInFlight: 1 + n.rng.IntN(6), Break: n.w.rule.server()}
+	cfg.LogBudget = cfg.Reclaim // as small, so that sessions with time slices get windows
 	if rng := n.w.rand("crowded"); rng.IntN(4) == 0 {
 		cfg.MaxLeases = 2 + rng.IntN(8)
 	}

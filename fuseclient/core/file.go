@@ -112,6 +112,10 @@ func (wb *writeBack) closeFile(ino meta.Ino) {
 	}
 	f.handles--
 	wb.c.watch.update(f)
+	// A small file's Write costs the servers as much as its creation, so it counts against the log's window.
+	if wb.c.log.window > 0 && f.handles == 0 && !f.unlinked && len(f.parts) == 0 && f.dirty.bytes <= wb.c.cfg.BlockSize/4 {
+		wb.logIntoOpenBlock(ino)
+	}
 	wb.removeIfUnused(f)
 }
 

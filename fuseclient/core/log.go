@@ -46,6 +46,7 @@ type opLog struct {
 	unsent  int    // bytes not yet sent on this stream
 	flushAt Time   // when to send the unsent records; 0 if there are none
 	flushTo uint64 // send up to here without delay
+	window  uint64 // see meta.LogWindow
 	waiters []logWaiter
 	stalled []*request // local operations waiting for the log to drain
 	resume  []func()   // continuations of the stalled operations
@@ -109,8 +110,21 @@ func (lg *opLog) durable() uint64 { return lg.acked }
 // mayAppend reports whether a new local operation may start. It bounds the age
 // and size of what a crash can lose.
 func (lg *opLog) mayAppend() bool {
+	if lg.window > 0 && lg.sent-lg.acked >= lg.window {
+		return false
+	}
 	return len(lg.recs) == 0 ||
 		lg.bytes < logMaxBytes && lg.recs[0].appendedAt+logStallAge > lg.c.now && !lg.c.breaksRule("C9-wait-for-log")
+}
+
+func (lg *opLog) setWindow(records uint32) {
+	lg.window = uint64(records)
+	lg.resumeStalled()
+}
+
+// isBatchFull reports whether the unsent records should not wait for more.
+func (lg *opLog) isBatchFull() bool {
+	return lg.unsent >= logFrameBytes || lg.window > 0 && 2*(lg.last-lg.sent) >= lg.window
 }
 
 // stall makes a local operation wait until mayAppend allows it.
@@ -136,7 +150,7 @@ func (lg *opLog) sendReady() {
 	if lg.c.ses.phase != phaseReady || lg.refused || lg.sent >= lg.last {
 		return
 	}
-	if lg.c.now < lg.flushAt && lg.unsent < logFrameBytes && lg.flushTo <= lg.sent {
+	if lg.c.now < lg.flushAt && !lg.isBatchFull() && lg.flushTo <= lg.sent {
 		return
 	}
 	if lg.c.breaksRule("log-reorder") {
@@ -285,7 +299,7 @@ func (lg *opLog) onRefused(a *meta.LogAck) {
 // resumeAt continues the log on a new stream of the same session.
 func (lg *opLog) resumeAt(lastSeq uint64) {
 	lg.onDurable(min(lastSeq, lg.last))
-	lg.sent, lg.unsent = lg.acked, lg.bytes
+	lg.sent, lg.unsent, lg.window = lg.acked, lg.bytes, 0
 	if len(lg.recs) > 0 {
 		lg.flushAt = lg.c.now // at once
 	}

@@ -158,6 +158,8 @@ func (c *Client) handleFrame(ev FrameIn) {
 		c.pins.onNameless(f)
 	case *meta.SizeChanged:
 		c.watch.onSizeChanged(f)
+	case *meta.LogWindow:
+		c.log.setWindow(f.Records)
 	case *meta.Announcing:
 		c.watch.onAnnouncing(f)
 	case *meta.Moved:

@@ -256,6 +256,7 @@ func (Notice) effect()      {}
 type Config struct {
 	TTL         Time // lifetime of a session after a renewal; default 15 s
 	MaxInFlight int  // entries proposed and not applied; default 8
+	LogBudget   int  // log records in flight that busy sessions share; default 384
 	Reclaim     int  // keys for each step of garbage collection; default 512
 
 	// MaxLeases is how many leases a session may hold before the leader recalls the

@@ -163,6 +163,21 @@ func (k *barrierKeeper) recallInBatches(d *drive, targets []recallTarget) {
 	}
 }
 
+// recallCreated downgrades the inodes that records create during a barrier, so that their
+// last changes share a commit with those records.
+func (k *barrierKeeper) recallCreated(se *session, records []meta.LogRecord) {
+	if !se.drive.barrier.recalling {
+		return
+	}
+	var targets []recallTarget
+	for _, r := range records {
+		if create, ok := r.Op.(*meta.Make); ok && se.leaseKind(create.Ino) == meta.LeaseWrite {
+			targets = append(targets, recallTarget{holder: se, ino: create.Ino, mode: meta.RecallDowngrade, background: true})
+		}
+	}
+	k.recalls.recallWithoutWaiting(targets)
+}
+
 func (k *barrierKeeper) close(m *state.BeginMerge) { k.sessions.drive(m.Drive).barrier.merge = m.ID }
 
 // open is called when a merge has ended, or could not begin.

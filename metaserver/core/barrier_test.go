@@ -31,16 +31,20 @@ func TestS8SnapshotWaitsForBufferedChanges(t *testing.T) {
 	born := meta.Ino(group << meta.SlotBits)
 	wantGrants(t, w.call(1, 1, wantWrite(d)), show64(d)+"w")
 	w.submit(&state.CreateSnapshot{Drive: 1, Name: "s"})
+	recalls := []*meta.Recall{w.wantRecall(1, show64(d)+" downgrade")}
 	for i, op := range []meta.Op{
 		&meta.Make{Ino: born, Parent: d, Name: "new", Mode: meta.ModeRegular, Excl: true},
 		&meta.SetAttr{Ino: born, Set: meta.SetSize, Size: 7},
 	} {
-		recall, seq := w.wantRecall(1, show64([]meta.Ino{d, born}[i])+" downgrade"), uint64(i+1)
+		recall, seq := recalls[i], uint64(i+1)
 		wantGrants(t, w.call(2, meta.OpID(seq), &meta.SetAttr{Ino: f}), show64(f)+"r")
 		if len(w.snapshots()) > 0 {
 			t.Fatal("the snapshot did not wait")
 		}
 		w.frame(1, &meta.Log{First: seq, Records: []meta.LogRecord{{Now: 5, Op: op}}})
+		if i == 0 { // without waiting for the commit
+			recalls = append(recalls, w.wantRecall(1, show64(born)+" downgrade"))
+		}
 		take[*meta.LogAck](w, 1)
 		w.frame(1, &meta.Ack{Recall: recall.ID, LogSeq: seq})
 	}

@@ -37,9 +37,9 @@ type components struct {
 	acquires    *acquirer
 	locks       *lockServer
 	mutations   *mutator
+	barriers    *barrierKeeper
 	logs        *logReceiver
 	relocations *relocator
-	barriers    *barrierKeeper
 	reclaims    *reclaimer
 	lifecycle   *sessionLifecycle
 }
@@ -66,9 +66,10 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 		collector: c.collector, credits: c.credits, quota: c.quota, recalls: c.recalls,
 		awaitingTouchSet: map[Token]*mutation{},
 	}
-	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector}
 	c.relocations = &relocator{e, c.proposals, c.sessions, c.recalls}
 	c.barriers = &barrierKeeper{e, c.proposals, c.sessions, c.collector, c.recalls}
+	flow := logFlow{env: e, busyAt: map[meta.SessionID]Time{}}
+	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector, c.barriers, flow}
 	c.reclaims = &reclaimer{
 		env: e, sessions: c.sessions, streams: c.streams, orphans: c.orphans, replyAcks: c.replyAcks,
 		recalls: c.recalls, locks: c.locks, checks: map[Token]*claimCheck{},
@@ -85,6 +86,9 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 func New(cfg Config) *Server {
 	if cfg.TTL == 0 {
 		cfg.TTL = 15e9
+	}
+	if cfg.LogBudget == 0 {
+		cfg.LogBudget = defaultLogBudget
 	}
 	if cfg.MaxInFlight == 0 {
 		cfg.MaxInFlight = 8

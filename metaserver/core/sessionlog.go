@@ -150,6 +150,8 @@ type logReceiver struct {
 	watchers  *watchers
 	streams   *streamTable
 	collector *garbageCollector
+	barriers  *barrierKeeper
+	flow      logFlow
 }
 
 // onLog proposes a batch of records. The session leases and pins the inodes that they create
@@ -188,6 +190,8 @@ func (lr *logReceiver) onLog(st *stream, f *meta.Log) {
 		se.log.received = max(se.log.received, f.First+uint64(n)-1)
 	}
 	lr.proposals.add(proposal{item: item})
+	lr.flow.update(st)
+	lr.barriers.recallCreated(se, f.Records)
 }
 
 // logApplied acknowledges a batch of records, or evicts the session if one was refused.

@@ -39,6 +39,7 @@ type stream struct {
 	setLocks   map[meta.OpID]*lockRequest // unanswered SetLock requests
 	watches    map[meta.Ino]*sizeWatch    // nil until the client has sent a Watch
 	timeSlices *meta.TimeSlices           // nil unless the client has sent one
+	logWindow  uint32                     // of the last LogWindow frame
 }
 
 // deferredFrames are frames of a stream that had to wait, and can be handled now.

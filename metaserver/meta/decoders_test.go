@@ -47,6 +47,7 @@ func FuzzDecoders(f *testing.F) {
 		new(LockResult),
 		new(LogAck),
 		new(LogRecord),
+		new(LogWindow),
 		new(Lookup),
 		new(Make),
 		new(MapResult),

@@ -52,6 +52,7 @@ const (
 	FrameSizeChanged FrameKind = 76 // after a Watch
 	FrameAnnouncing  FrameKind = 77 // after a Watch
 	FrameMoved       FrameKind = 78 // after a Watch
+	FrameLogWindow   FrameKind = 79 // after TimeSlices
 )
 
 // Frame is one message on the client stream.
@@ -108,6 +109,8 @@ func newFrame(k FrameKind) Frame {
 		return new(Watch)
 	case FrameTimeSlices:
 		return new(TimeSlices)
+	case FrameLogWindow:
+		return new(LogWindow)
 	case FrameSizeSeen:
 		return new(SizeSeen)
 	case FrameSizeChanged:

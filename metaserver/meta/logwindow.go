@@ -1,0 +1,16 @@
+package meta
+
+import "agentdrive/internal/wire"
+
+// LogWindow asks a client to delay its local operations while this many of its log records
+// have been sent and not acknowledged. Zero lifts the limit. The frame is only sent after
+// TimeSlices, and holds until the next one or the end of its stream.
+type LogWindow struct {
+	Records uint32
+}
+
+// FrameKind implements Frame.
+func (*LogWindow) FrameKind() FrameKind { return FrameLogWindow }
+
+// Wire codes the limit.
+func (x *LogWindow) Wire(c *wire.Coder) { c.U32(&x.Records) }
