@@ -24,6 +24,7 @@ func fioJobs(t *trial) {
 	}
 	t.fio("rand-read-direct", ops("4 KiB random read, direct, depth 16"))
 	if !t.target.volatile {
+		t.settle()
 		t.fio("rand-write-fsync", durableOps("4 KiB random write + fsync"))
 		t.fio("rand-write-direct", durableOps("4 KiB random write, direct, depth 16"))
 	}

@@ -63,15 +63,15 @@ func cpuSeconds() (float64, error) {
 	return c.User + c.Nice + c.System + c.IRQ + c.SoftIRQ, err
 }
 
-// awaitIdle waits, for at most limit or 2 s, until the machine uses less than a quarter
-// of one CPU. The previous target may still be freeing what its workload has removed.
+// awaitIdle waits, for at most limit, until the machine uses less than a seventh of one CPU.
+// The previous target may still be freeing what its workload has removed.
 func awaitIdle(ctx context.Context, limit time.Duration) error {
-	const interval = 100 * time.Millisecond
-	for limit = min(limit, 2*time.Second); limit >= interval && ctx.Err() == nil; limit -= interval {
+	const interval = 250 * time.Millisecond
+	for ; limit >= interval && ctx.Err() == nil; limit -= interval {
 		before, beforeErr := cpuSeconds()
 		time.Sleep(interval)
 		after, afterErr := cpuSeconds()
-		if err := cmp.Or(beforeErr, afterErr); err != nil || after-before < interval.Seconds()/4 {
+		if err := cmp.Or(beforeErr, afterErr); err != nil || after-before < interval.Seconds()/7 {
 			return err
 		}
 	}

@@ -105,6 +105,7 @@ func (e *environment) setUp(ctx context.Context) (targets []*target, err error) 
 		case "limit":
 			err = e.setUpLimit(t)
 		case "ext4":
+			t.peers = slices.Repeat([]string{t.dir}, manyPeers) // shows how long callers wait for a processor
 			t.remount, err = e.mountExt4(t.dir)
 		}
 		if err = cmp.Or(err, ctx.Err()); err != nil {
