@@ -153,8 +153,8 @@ func (c *Client) handleRequest(ev Request) {
 		if !c.slicer.acquireBeforeRead(r, o.(meta.Op), read) {
 			read()
 		}
-	case *meta.PathOf:
-		c.watch.pathOf(r, o)
+	case *meta.PathOf, *meta.ListSorted:
+		c.callServerV3(r, o.(meta.Op))
 	case *meta.SetLock:
 		c.locks.setLock(r, o)
 	case *meta.GetLock:
@@ -225,6 +225,15 @@ func (c *Client) callServer(r *request, body meta.Op) {
 	o.afterSeq = c.seqBeforeRead(body)
 	c.log.flushTo = max(c.log.flushTo, o.afterSeq)
 	c.ops.submit(o)
+}
+
+// callServerV3 is callServer for an operation that older servers cannot decode.
+func (c *Client) callServerV3(r *request, body meta.Op) {
+	if !c.watch.enabled {
+		c.answer(r, nil, errs.E("request", errs.Unsupported, "the operation needs cluster version 3", nil))
+		return
+	}
+	c.callServer(r, body)
 }
 
 func (c *Client) onServerReply(r *request, o *op, res meta.Result, err error) {

@@ -3,7 +3,6 @@ package core
 import (
 	"slices"
 
-	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -121,14 +120,6 @@ func (w *watcher) onResized(ev Resized) {
 	if w.c.ses.phase == phaseReady {
 		w.c.send(&meta.SizeSeen{ID: ev.Token, Ino: ev.Ino})
 	}
-}
-
-func (w *watcher) pathOf(r *request, o *meta.PathOf) {
-	if !w.enabled {
-		w.c.answer(r, nil, errs.E("request", errs.Unsupported, "the operation needs cluster version 3", nil))
-		return
-	}
-	w.c.callServer(r, o)
 }
 
 func (w *watcher) onAnnouncing(f *meta.Announcing) {

@@ -102,6 +102,17 @@ func (o *Overlay) Each(fn func(key, val []byte, deleted bool) bool) {
 	o.tree.Scan(func(e entry) bool { return fn(e.key, e.val, e.deleted) })
 }
 
+// EachKey calls fn for the key of every buffered write that has the prefix.
+func (o *Overlay) EachKey(prefix []byte, fn func(key []byte)) {
+	o.tree.Ascend(entry{key: prefix}, func(e entry) bool {
+		matches := bytes.HasPrefix(e.key, prefix)
+		if matches {
+			fn(e.key)
+		}
+		return matches
+	})
+}
+
 // Scan implements View.
 func (o *Overlay) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 	if o.err != nil {

@@ -33,7 +33,9 @@ func (ops *sessionOps) unwanted(wanted []meta.OpID) []meta.OpID {
 
 // sendReply answers an operation, and pins the inodes that the reply returns by name.
 func (e *env) sendReply(st *stream, id meta.OpID, o meta.Outcome, grants []meta.Grant) {
-	forEachEntry(&o, func(a *meta.Attr) { st.session.pins.counts[a.Ino]++ })
+	if _, sorted := o.Result.(*meta.SortedResult); !sorted {
+		forEachEntry(&o, func(a *meta.Attr) { st.session.pins.counts[a.Ino]++ })
+	}
 	e.send(st, &meta.Reply{ID: id, Outcome: o, Grants: grants})
 }
 
@@ -47,6 +49,10 @@ func forEachEntry(o *meta.Outcome, fn func(*meta.Attr)) {
 			for i := range res.Entries {
 				fn(&res.Entries[i].Attr)
 			}
+		}
+	case *meta.SortedResult:
+		for i := range res.Entries {
+			fn(&res.Entries[i].Attr)
 		}
 	case *meta.ListResult:
 		forEachEntry(&meta.Outcome{Result: &res.Page}, fn)

@@ -24,19 +24,20 @@ const (
 	KindFallocate   OpKind = 11
 	KindClone       OpKind = 12
 
-	KindLookup    OpKind = 64
-	KindGetAttr   OpKind = 65
-	KindReadlink  OpKind = 66
-	KindReadDir   OpKind = 67
-	KindGetXattr  OpKind = 68
-	KindListXattr OpKind = 69
-	KindStatFS    OpKind = 70
-	KindReadMap   OpKind = 71
-	KindAcquire   OpKind = 72
-	KindSetLock   OpKind = 73
-	KindGetLock   OpKind = 74
-	KindListDir   OpKind = 75
-	KindPathOf    OpKind = 76
+	KindLookup     OpKind = 64
+	KindGetAttr    OpKind = 65
+	KindReadlink   OpKind = 66
+	KindReadDir    OpKind = 67
+	KindGetXattr   OpKind = 68
+	KindListXattr  OpKind = 69
+	KindStatFS     OpKind = 70
+	KindReadMap    OpKind = 71
+	KindAcquire    OpKind = 72
+	KindSetLock    OpKind = 73
+	KindGetLock    OpKind = 74
+	KindListDir    OpKind = 75
+	KindPathOf     OpKind = 76
+	KindListSorted OpKind = 77
 )
 
 // Op is one operation. Mutations are executed exactly once per (session, id);
@@ -114,6 +115,8 @@ func newRead(k OpKind) describedOp {
 		return new(GetLock)
 	case KindListDir:
 		return new(ListDir)
+	case KindListSorted:
+		return new(ListSorted)
 	case KindPathOf:
 		return new(PathOf)
 	}

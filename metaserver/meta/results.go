@@ -23,6 +23,7 @@ const (
 	ResultAcquire ResultKind = 10
 	ResultLock    ResultKind = 11
 	ResultList    ResultKind = 12
+	ResultSorted  ResultKind = 13
 )
 
 // Result answers an operation.
@@ -55,6 +56,8 @@ func newResult(k ResultKind) Result {
 		return new(AcquireResult)
 	case ResultLock:
 		return new(LockResult)
+	case ResultSorted:
+		return new(SortedResult)
 	case ResultList:
 		return new(ListResult)
 	}

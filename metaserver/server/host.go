@@ -47,6 +47,8 @@ type host struct {
 	mail      *mailbox[core.Event]
 	proposed  *mailbox[proposal]
 	readSlots chan struct{} // a slot for each read in flight
+	sortSlots chan struct{} // the same for meta.ListSorted
+	sorted    sortedDirs
 	ctx       context.Context
 	stop      context.CancelFunc
 	wg        sync.WaitGroup
@@ -78,11 +80,11 @@ func newHost(id uint32, g *consensus.Group, cfg *Config) *host {
 		id: id, group: g, log: cfg.Log, clock: cfg.Clock, guard: guard{cfg.Key, cfg.Cluster},
 		core: core.New(core.Config{TTL: core.Time(cfg.TTL)}), metrics: newMetrics(cfg.Metrics, id),
 		mail: newMailbox[core.Event](), proposed: newMailbox[proposal](),
-		readSlots: make(chan struct{}, readers),
-		streams:   map[core.StreamID]*clientStream{},
-		calls:     map[core.Token]chan meta.Outcome{},
-		credited:  map[core.StreamID]bool{},
-		orphaned:  map[meta.DriveID]uint64{},
+		readSlots: make(chan struct{}, readers), sortSlots: make(chan struct{}, sortedReaders),
+		streams:  map[core.StreamID]*clientStream{},
+		calls:    map[core.Token]chan meta.Outcome{},
+		credited: map[core.StreamID]bool{},
+		orphaned: map[meta.DriveID]uint64{},
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	h.spawn(h.run)
@@ -195,12 +197,7 @@ func (h *host) do(ef core.Effect) {
 		}
 		h.spawn(func() { h.mail.put(core.Confirmed{Round: ef.Round, Err: h.confirmCoreTerm(term)}) })
 	case core.Read:
-		read := func() core.Event { return core.ReadDone{Token: ef.Token, Outcome: h.read(ef)} }
-		if k := ef.Op.Kind(); k == meta.KindReadDir || k == meta.KindListDir || k == meta.KindPathOf { // these may take long
-			h.spawnRead(read)
-		} else {
-			h.readNow(read)
-		}
+		h.startRead(ef)
 	case core.ReadTouched:
 		h.readNow(func() core.Event { return h.readTouched(ef) })
 	case core.ReadSession:
@@ -328,6 +325,18 @@ func (h *host) spawnRead(fn func() core.Event) {
 		case <-h.ctx.Done():
 		}
 	})
+}
+
+func (h *host) startRead(ef core.Read) {
+	read := func() core.Event { return core.ReadDone{Token: ef.Token, Outcome: h.read(ef)} }
+	switch op := ef.Op.(type) {
+	case *meta.ListSorted:
+		h.spawn(func() { h.listSorted(ef, op) })
+	case *meta.ReadDir, *meta.ListDir, *meta.PathOf: // these may take long
+		h.spawnRead(read)
+	default:
+		h.readNow(read)
+	}
 }
 
 func (h *host) read(ef core.Read) meta.Outcome {

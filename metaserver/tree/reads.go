@@ -28,6 +28,11 @@ func (s Space) child(v kv.View, dir meta.Ino, name string) (*inode, error) {
 	if _, err := s.dir(v, dir); err != nil {
 		return nil, err
 	}
+	return s.named(v, dir, name)
+}
+
+// named is child for a directory that is known to exist.
+func (s Space) named(v kv.View, dir meta.Ino, name string) (*inode, error) {
 	e, ok, err := s.entry(v, dir, name)
 	if err != nil {
 		return nil, err

@@ -173,6 +173,9 @@ func (g *Group) notLeader(op string) error {
 // Release.
 func (g *Group) View() (*store.View, error) { return g.state.View() }
 
+// Watch is store.Store.Watch on the group's state.
+func (g *Group) Watch(prefix []byte, limit int) *store.Watch { return g.state.Watch(prefix, limit) }
+
 // WaitApplied waits until the state contains entry index, which is one that
 // this server's Confirm or Propose named. Kinds errs.Canceled, errs.Timeout
 // (ctx), errs.Unavailable (group stopped).

@@ -99,6 +99,7 @@ type Store struct {
 	durable uint64         // last answer of Durable; discarding stops here
 	splits  []split        // ascending; those whose end may be missing on disk
 	views   map[uint64]int // open views of gen by index
+	watches []*Watch
 	closed  bool
 	failed  error // a commit failed half-way: the state in memory is unknown
 }

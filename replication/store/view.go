@@ -237,6 +237,9 @@ func (t *Tx) Commit(index, term uint64) error {
 	}
 	s.mu.Lock()
 	s.applied = at
+	for _, w := range s.watches {
+		w.recordLocked(t.Overlay)
+	}
 	s.digests = append(s.digests[max(0, len(s.digests)+1-keptDigests):], Digest{index, sum})
 	s.mu.Unlock()
 	s.garbage.Add(replaced)

@@ -1,0 +1,121 @@
+package tree
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/btree"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/rules"
+)
+
+// sortedXattrBytes of extended attributes end a page.
+const sortedXattrBytes = 1 << 20
+
+// SortedDir has the names of a directory in the order of meta.SortKey. The store has them in
+// the order of their hashes. Not safe for concurrent use.
+type SortedDir struct {
+	space Space
+	dir   meta.Ino
+	keys  btree.Set[string]
+}
+
+// EntryPrefix starts each key that is written when the entries of a directory change.
+func (s Space) EntryPrefix(dir meta.Ino) []byte {
+	return key(prefixEntry, uint64(s.Layer), uint64(dir))
+}
+
+// SortDir reads all names of a directory.
+func (s Space) SortDir(v kv.View, dir meta.Ino) (*SortedDir, error) {
+	v = s.view(v)
+	if _, err := s.dir(v, dir); err != nil {
+		return nil, err
+	}
+	var keys []string
+	var failed error
+	prefix := s.EntryPrefix(dir)
+	err := v.Scan(prefix, keysEnd(prefix), func(k, val []byte) bool {
+		var e entry
+		failed = decode(k, val, &e)
+		keys = append(keys, meta.SortKey(entryName(k), e.Type))
+		return failed == nil
+	})
+	if err := cmp.Or(err, failed); err != nil {
+		return nil, err
+	}
+	slices.Sort(keys)
+	d := &SortedDir{space: s, dir: dir}
+	for _, k := range keys {
+		d.keys.Load(k)
+	}
+	return d, nil
+}
+
+// Update advances to a later view, given the keys with the EntryPrefix that were written since.
+func (d *SortedDir) Update(v kv.View, written []string) error {
+	v = d.space.view(v)
+	for _, k := range written {
+		name := entryName([]byte(k))
+		e, exists, err := d.space.entry(v, d.dir, name)
+		if err != nil {
+			return err
+		}
+		d.keys.Delete(meta.SortKey(name, meta.ModeRegular))
+		d.keys.Delete(meta.SortKey(name, meta.ModeDir))
+		if exists {
+			d.keys.Insert(meta.SortKey(name, e.Type))
+		}
+	}
+	return nil
+}
+
+// Page executes ListSorted on the view of the last update.
+func (d *SortedDir) Page(v kv.View, x *meta.ListSorted) (_ meta.Result, err error) {
+	if x.Xattr != "" {
+		if err := rules.CheckXattrRead(x.Xattr); err != nil {
+			return nil, err
+		}
+	}
+	v = d.space.view(v)
+	limit := int(min(cmp.Or(x.Limit, meta.MaxSortedPage), meta.MaxSortedPage))
+	res, size := &meta.SortedResult{EOF: true}, 0
+	d.keys.Ascend(x.From, func(k string) bool {
+		if len(res.Entries) == limit || size >= sortedXattrBytes {
+			res.EOF = false
+			return false
+		}
+		var e meta.SortedEntry
+		e, err = d.load(v, strings.TrimSuffix(k, "/"), x.Xattr)
+		res.Entries, size = append(res.Entries, e), size+len(e.Xattr)
+		return err == nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return res, nil
+}
+
+func (d *SortedDir) load(v kv.View, name, xattr string) (meta.SortedEntry, error) {
+	n, err := d.space.named(v, d.dir, name)
+	if err != nil {
+		return meta.SortedEntry{}, err
+	}
+	var value []byte
+	if xattr != "" && n.Xattrs {
+		value, _, err = d.space.xattr(v, n, xattr)
+	}
+	return meta.SortedEntry{Name: name, Attr: n.Attr, Xattr: bytes.Clone(value)}, err
+}
+
+// listSorted executes ListSorted, at the cost of the whole directory.
+func (s Space) listSorted(v kv.View, x *meta.ListSorted) (meta.Result, error) {
+	d, err := s.SortDir(v, x.Dir)
+	if err != nil {
+		return nil, err
+	}
+	return d.Page(v, x)
+}
