@@ -217,6 +217,9 @@ func (c *Client) followRootLocked(root meta.Attr) {
 // are then read-only, whatever their Mode. It implements kernel.SnapshotBackend.
 func (c *Client) IsSnapshot() bool { return c.run.snapshot }
 
+// Mode is what the session may do.
+func (c *Client) Mode() meta.MountMode { return c.mode }
+
 // Session is the id of the first session.
 func (c *Client) Session() meta.SessionID { return c.sess }
 
