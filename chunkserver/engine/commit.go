@@ -244,6 +244,7 @@ func (b *batch) publish() {
 	b.seg.entries = append(b.seg.entries, b.entries...)
 	b.seg.end = b.end
 	s.mu.Lock()
+	s.batches++
 	for _, e := range b.entries {
 		s.apply(b.seg, e)
 	}

@@ -29,8 +29,12 @@ func (s *Store) wakeMaintenance() {
 func (s *Store) maintenance(ctx context.Context) {
 	timer := time.NewTimer(retryAfter)
 	defer timer.Stop()
-	for {
+	for idle := false; ; {
 		again, err := s.maintain(ctx)
+		if idle && err == nil {
+			err = s.zeroFreeSegment()
+		}
+		idle = false
 		if err != nil && ctx.Err() == nil {
 			s.cfg.Log.Warn("maintenance", "dir", s.cfg.Dir, "error", err)
 		}
@@ -38,7 +42,7 @@ func (s *Store) maintenance(ctx context.Context) {
 			continue
 		}
 		timer.Reset(retryAfter)
-		wake := s.poke
+		wake, batches := s.poke, s.batchCount()
 		if err != nil {
 			wake = nil
 		}
@@ -46,9 +50,16 @@ func (s *Store) maintenance(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-timer.C:
+			idle = s.batchCount() == batches
 		case <-wake:
 		}
 	}
+}
+
+func (s *Store) batchCount() uint64 {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.batches
 }
 
 // maintain does one round: free segments ahead of need, and one segment

@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"testing"
 
@@ -76,5 +77,30 @@ func TestInitializedSegmentsAreReused(t *testing.T) {
 	}
 	if len(used) > 3 {
 		t.Errorf("wrote to %d segments", len(used))
+	}
+}
+
+func TestZeroedSegmentsTakeRecords(t *testing.T) {
+	fs := fakedisk.NewMem()
+	s := openWithLogs(t, fs)
+	if _, err := s.Logs(); err != nil {
+		t.Fatal(err)
+	}
+	logs, stored := s.logs.Load(), []chunk.Block{}
+	for seed := range uint64(12) {
+		stored = append(stored, chunktest.Block(seed+1, int(s.cfg.SegmentBytes/4)))
+		chunktest.MustPut(t, logs, stored[seed])
+		if err := cmp.Or(logs.refill(), logs.zeroFreeSegment()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, g := range logs.pool {
+		if g.initialized != g.size {
+			t.Errorf("%s is initialized up to %d", g.name, g.initialized)
+		}
+	}
+	s = openWithLogs(t, fs.CrashClone(rand.New(rand.NewPCG(1, 0))))
+	for _, b := range stored {
+		chunktest.WantBlock(t, s, b)
 	}
 }

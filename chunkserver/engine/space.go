@@ -200,6 +200,29 @@ func (s *Store) refill() error {
 	return err
 }
 
+// zeroFreeSegment uses a pause of a log store to initialize a free segment, so that the next
+// appends need not: see zeroAhead.
+func (s *Store) zeroFreeSegment() error {
+	if !s.cfg.shortLived || s.batchCount() == 0 || s.failure() != nil {
+		return nil
+	}
+	s.fillMu.Lock()
+	defer s.fillMu.Unlock()
+	if n, _, err := s.space(); err != nil || n <= spareSegments+1 { // without this segment, puts would be refused
+		return err
+	}
+	g := s.popFree(slices.MinFunc)
+	if g == nil {
+		return nil
+	}
+	defer s.giveFree(g)
+	if g.initialized > 0 {
+		return nil
+	}
+	g.initialized = g.size
+	return cmp.Or(g.writeZeros(dataStart, g.size), g.file.Sync())
+}
+
 // shrink removes one free segment. Caller holds fillMu.
 func (s *Store) shrink() error {
 	g := s.popFree(slices.MinFunc)

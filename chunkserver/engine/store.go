@@ -48,6 +48,7 @@ type Store struct {
 	failed  error // set once the active segment cannot be trusted
 	low     bool  // puts were refused for want of space; asked again each time
 	freeGen uint64
+	batches uint64 // committed since Open
 
 	unreadable map[chunk.BlockID]bool // indexed blocks that failed to read
 
