@@ -1,6 +1,8 @@
 package server
 
 import (
+	"cmp"
+	"slices"
 	"time"
 
 	"agentdrive/internal/errs"
@@ -12,8 +14,11 @@ import (
 
 const (
 	prunePage = 512 // records
+	stubPage  = 128 // stubs
 	// pruneRest is how many times the duration of a search passes before the next.
 	pruneRest = 20
+	// stubRest is the least time between searches for unused stubs, which read the block table.
+	stubRest = 10 * time.Minute
 )
 
 // pruner frees the data of deleted drives that their forks no longer read.
@@ -61,4 +66,20 @@ func (p *pruner) prune(id meta.LayerID) (err error) {
 		}
 	}
 	return err
+}
+
+// dropStubs deletes what merged forks have left, once their blocks are gone.
+func (s *Server) dropStubs(h *host) error {
+	began := h.clock.Mono()
+	unused, err := state.UnusedStubs(func(fn func(kv.View) error) error { return cmp.Or(s.ctx.Err(), h.view(fn)) })
+	if err != nil {
+		return err
+	}
+	rest := max(stubRest, pruneRest*time.Duration(h.clock.Mono()-began))
+	for page := range slices.Chunk(unused, stubPage) {
+		if _, err := h.submit(s.ctx, &state.DropStubs{Layers: page}); err != nil {
+			return err
+		}
+	}
+	return s.pause(s.ctx, rest)
 }

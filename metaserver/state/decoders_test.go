@@ -83,6 +83,8 @@ func FuzzDecoders(f *testing.F) {
 		new(BeginMerge),
 		new(StagePatch),
 		new(MergeReceipt),
+		new(mergeReceipts),
+		new(DropStubs),
 		new(AdvanceMerge),
 		new(UnpinOrphans),
 	)

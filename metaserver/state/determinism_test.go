@@ -353,5 +353,6 @@ func (w *writer) forkAndRollBack() {
 	w.apply(&AdvanceMerge{from.Drive, 1})
 	w.apply(&DeleteSnapshot{Drive: from.Drive, Name: from.Snapshot, Reader: meta.SnapshotDrive(1, 1)})
 	w.apply(&Prune{Layer: 1})
+	w.apply(&DropStubs{Layers: []meta.LayerID{1}})
 	w.apply(&Reclaim{Budget: 100})
 }

@@ -201,6 +201,7 @@ const (
 	kindBeginMerge     uint8 = 197
 	kindStagePatch     uint8 = 198
 	kindAdvanceMerge   uint8 = 199
+	kindDropStubs      uint8 = 200
 )
 
 func newInternal(k uint8) Internal {

@@ -105,12 +105,28 @@ func familyOf(v kv.View, id meta.LayerID) (root meta.LayerID, err error) {
 	return l.Root, err
 }
 
+// hasOlderRelative reports whether a living drive of a layer's family is older than it.
+func hasOlderRelative(v kv.View, l *layers.Layer) (bool, error) {
+	drives, err := GroupDrives(v)
+	for _, d := range drives {
+		if d.Dropped || d.Layer < l.Root || d.Layer >= l.ID {
+			continue
+		}
+		if root, err := familyOf(v, d.Layer); err != nil || root == l.Root {
+			return err == nil, err
+		}
+	}
+	return false, err
+}
+
 // BlockOwner says to whom the blocks of a layer belong. They may outlive their drive.
 type BlockOwner struct {
 	// Writer is the drive that chunk servers have recorded for them.
 	Writer meta.DriveID
 	// Keeper is that drive or, after its deletion, the oldest living one of the family.
 	Keeper DriveState
+
+	root meta.DriveID // the first of the family, if the writer was deleted
 }
 
 // BlockOwners returns the owner for each layer of the group.
@@ -119,7 +135,7 @@ func BlockOwners(v kv.View) (map[meta.LayerID]BlockOwner, error) {
 	all, layersErr := layers.All(v)
 	owners := map[meta.LayerID]BlockOwner{}
 	for _, d := range drives {
-		owners[d.Layer] = BlockOwner{d.ID, d}
+		owners[d.Layer] = BlockOwner{Writer: d.ID, Keeper: d}
 	}
 	living := func(l layers.Layer) bool { return !l.Retired && !owners[l.ID].Keeper.Dropped }
 	oldest := map[meta.LayerID]DriveState{}
@@ -128,9 +144,9 @@ func BlockOwners(v kv.View) (map[meta.LayerID]BlockOwner, error) {
 			oldest[l.Root] = owners[l.ID].Keeper
 		}
 	}
-	for _, l := range all {
+	for _, l := range all { // a root comes before its family
 		if !living(l) {
-			owners[l.ID] = BlockOwner{l.Drive, oldest[l.Root]}
+			owners[l.ID] = BlockOwner{l.Drive, oldest[l.Root], cmp.Or(owners[l.Root].Writer, l.Drive)}
 		}
 	}
 	return owners, cmp.Or(drivesErr, layersErr)

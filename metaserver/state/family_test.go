@@ -10,6 +10,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
@@ -195,6 +196,11 @@ func (h *history) resolveOrphans(d *modelDrive, pins []meta.SessionID) {
 }
 
 func (h *history) prune() {
+	stubs, err := UnusedStubs(func(fn func(kv.View) error) error { return fn(h.view()) })
+	if !errs.Is(err, errs.Busy) { // a restore
+		h.must(err)
+		h.do(&DropStubs{stubs})
+	}
 	all, err := layers.All(h.view())
 	h.must(err)
 	for _, l := range all {

@@ -33,6 +33,8 @@ func newFamilyOp(kind uint8) Internal {
 		return new(InitFork)
 	case kindPrune:
 		return new(Prune)
+	case kindDropStubs:
+		return new(DropStubs)
 	case kindFlushDrive:
 		return new(FlushDrive)
 	case kindBeginMerge:

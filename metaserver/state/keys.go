@@ -31,7 +31,7 @@ const (
 	spaceSnapshot     = 's'             // s drive name         -> Snapshot
 	spaceSchedule     = 'l'             // l drive              -> SetSchedule
 	spaceMerge        = 'm'             // m drive              -> Merge
-	spaceMergeReceipt = 'e'             // e drive              -> MergeReceipt
+	spaceMergeReceipt = 'e'             // e drive              -> mergeReceipts
 	spacePatch        = 'q'             // q drive page         -> StagePatch
 	spaceOrigin       = 'a'             // a name               -> CreateFork (group 0)
 	spaceCounter      = 'k'             // k name               -> number

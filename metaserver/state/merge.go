@@ -238,12 +238,14 @@ func (x *StagePatch) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
 	if !ok || m.ID != x.ID || m.Committed || m.Advanced > 0 {
 		return errs.E("", errs.Unavailable, fmt.Sprintf("merge %x was abandoned after a change of leader", x.ID), nil)
 	}
+	if x.Commit {
+		if err := addReceipt(tx, m.From.Drive, x.Receipt); err != nil {
+			return err
+		}
+	}
 	store(tx, keyPatch(m.Drive, m.Staged), x)
 	m.Staged++
 	m.Committed = x.Commit
-	if x.Commit {
-		store(tx, keyMergeReceipt(m.From.Drive), &x.Receipt)
-	}
 	store(tx, keyMerge(m.Drive), &m)
 	return nil
 }

@@ -13,7 +13,7 @@ import (
 func (m *Machine) reclaim(tx kv.Tx, st tree.Stamp, op *Reclaim) (meta.Result, error) {
 	done, err := m.reclaimDrives(tx, st, int(op.Budget))
 	if done && err == nil {
-		done, err = tree.CollectLayers(tx, st, int(op.Budget))
+		done, err = tree.CollectLayers(tx, st, int(op.Budget), forgetTiers)
 	}
 	switch {
 	case err != nil:

@@ -2,8 +2,6 @@ package state
 
 import (
 	"cmp"
-	"maps"
-	"slices"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
@@ -77,9 +75,11 @@ func copyTiers(tx kv.Tx, from, to meta.DriveID) error {
 	return err
 }
 
-// dropTiers deletes the policy of a deleted drive. That of a layered one stays for the blocks
-// that relatives may keep, until a later call finds its layer gone. It also stays for the blocks
-// of deleted relatives that it may have made cold.
+func forgetTiers(tx kv.Tx, d meta.DriveID) { tx.Delete(keyTiers(d)) }
+
+// dropTiers deletes the policy of a deleted drive. That of a layered one stays as long as its
+// layer's record, for the blocks that relatives keep. A BlockOwner.Keeper may also have made
+// blocks of deleted relatives cold, so it leaves its policy to the family's root, if that has none.
 func dropTiers(tx kv.Tx, d *DriveState) error {
 	_, ok, getErr := tx.Get(keyTiers(d.ID))
 	l, err := layers.Find(tx, d.Layer)
@@ -87,26 +87,20 @@ func dropTiers(tx kv.Tx, d *DriveState) error {
 		return err
 	}
 	if l == nil {
-		tx.Delete(keyTiers(d.ID))
+		forgetTiers(tx, d.ID)
 		return nil
 	}
-	unused, policiesErr := tierPolicies(tx)
-	owners, err := BlockOwners(tx)
-	if err := cmp.Or(policiesErr, err); err != nil {
+	root, err := layers.Get(tx, l.Root)
+	if err != nil {
 		return err
 	}
-	policy := unused[d.ID]
-	for _, layer := range slices.Sorted(maps.Keys(owners)) {
-		o := owners[layer]
-		if _, ok := unused[o.Writer]; !ok && o.Keeper.ID == d.ID { // the next keeper may have no policy
-			store(tx, keyTiers(o.Writer), &SetTiers{o.Writer, policy})
-		}
-		delete(unused, o.Writer)
+	if _, ok, err := tx.Get(keyTiers(root.Drive)); err != nil || ok {
+		return err
 	}
-	for _, id := range slices.Sorted(maps.Keys(unused)) {
-		tx.Delete(keyTiers(id))
+	if older, err := hasOlderRelative(tx, l); err != nil || older {
+		return err
 	}
-	return nil
+	return copyTiers(tx, d.ID, root.Drive)
 }
 
 func tierPolicies(v kv.View) (map[meta.DriveID]meta.TierPolicy, error) {
@@ -125,6 +119,7 @@ type TieredDrive struct {
 
 // TieredDrives returns such drives of this group by the layer that owns their blocks. The blocks
 // of a deleted drive count for their BlockOwner.Keeper, and follow its policy if it has one.
+// Otherwise they follow that of their writer, or else of the family's root.
 func TieredDrives(v kv.View) (map[meta.LayerID]TieredDrive, error) {
 	drives := map[meta.LayerID]TieredDrive{}
 	policies, err := tierPolicies(v)
@@ -136,6 +131,9 @@ func TieredDrives(v kv.View) (map[meta.LayerID]TieredDrive, error) {
 		policy, ok := policies[o.Keeper.ID]
 		if !ok {
 			policy, ok = policies[o.Writer]
+		}
+		if !ok {
+			policy, ok = policies[o.root]
 		}
 		if ok && o.Keeper.ID != 0 {
 			drives[layer] = TieredDrive{o.Keeper, policy}

@@ -111,9 +111,9 @@ func (s Space) InitFork(tx kv.Tx, st Stamp) error {
 }
 
 // CollectLayers is layers.Collect, and frees the blocks that lose their last extent.
-func CollectLayers(tx kv.Tx, st Stamp, budget int) (done bool, err error) {
+func CollectLayers(tx kv.Tx, st Stamp, budget int, forget layers.Forget) (done bool, err error) {
 	var l ledger
-	done, err = layers.Collect(tx, budget, l.add)
+	done, err = layers.Collect(tx, budget, l.add, forget)
 	return done, cmp.Or(err, l.commit(tx, st))
 }
 

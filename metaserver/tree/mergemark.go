@@ -40,3 +40,25 @@ func (w *patchWriter) writeMergeMarks() {
 		return err
 	}))
 }
+
+// retire is layers.Retire, and erases the drive's mark from its parent and the parent's snapshots.
+func (s Space) retire(tx kv.Tx) error {
+	l, err := layers.Get(tx, s.Layer)
+	if err == nil && len(l.Merged) > 0 {
+		err = layers.Erase(tx, Space{Layer: l.Base.Layer}.mergeMarkKey(l.ID))
+	}
+	if err != nil {
+		return err
+	}
+	return layers.Retire(tx, s.Layer)
+}
+
+// isErasedMark reports whether k is the mark of a retired fork. A rollback that was planned
+// earlier must not write it again.
+func (s Space) isErasedMark(v kv.View, k []byte) (bool, error) {
+	if k[0] != prefixCounter || len(k) != len(s.mergeMarkKey(0)) {
+		return false, nil
+	}
+	fork, err := layers.Find(v, meta.LayerID(binary.BigEndian.Uint64(k[len(k)-8:])))
+	return err == nil && (fork == nil || fork.Retired), err
+}

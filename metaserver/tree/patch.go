@@ -236,8 +236,10 @@ func (s Space) ApplyPatch(tx kv.Tx, st Stamp, records iter.Seq2[[]byte, []byte])
 		return err
 	}
 	for k, val := range records {
-		var err error
+		erased, err := s.isErasedMark(tx, k)
 		switch {
+		case erased:
+			continue
 		case len(val) == 0:
 			val = nil
 		case k[0] == prefixInode:

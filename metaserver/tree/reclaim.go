@@ -74,7 +74,7 @@ func (s Space) ReclaimWithin(tx kv.Tx, st Stamp, budget *int) (done bool, err er
 		}
 		*budget = r.budget - 1
 		if r.retired {
-			return true, layers.Retire(tx, s.Layer)
+			return true, s.retire(tx)
 		}
 	}
 	layer, more, err := Queued(tx, s.Layer)

@@ -8,10 +8,13 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
+// Forget is called with the drive of each layer whose record is deleted.
+type Forget func(kv.Tx, meta.DriveID)
+
 // Collect frees up to about budget records of released pins and unused layers, and reports
 // whether none is left.
-func Collect(tx kv.Tx, budget int, book Ledger) (done bool, err error) {
-	c := collector{tx, budget, book}
+func Collect(tx kv.Tx, budget int, book Ledger, forget Forget) (done bool, err error) {
+	c := collector{tx, budget, book, forget}
 	for ; c.budget > 0; c.budget-- {
 		work, err := firstPairs(tx, []byte{prefixWork}, []byte{prefixWork + 1}, 1)
 		if err != nil || len(work) == 0 {
@@ -42,6 +45,7 @@ type collector struct {
 	tx     kv.Tx
 	budget int
 	book   Ledger
+	forget Forget
 }
 
 // take returns as many pairs of a range as the budget allows.
@@ -100,7 +104,7 @@ func (c *collector) removeLayer(l *Layer, from []byte) ([]byte, error) {
 			c.tx.Delete(p.key)
 			c.book.add(p.key, version{true, p.val}, -1)
 			if prefix == prefixFork {
-				c.tx.Delete(layerKey(prefixLayer, meta.LayerID(lastInt(p.key))))
+				err = cmp.Or(err, DropStub(c.tx, meta.LayerID(lastInt(p.key)), c.forget))
 			}
 		}
 		if err != nil || next != nil {
@@ -112,10 +116,44 @@ func (c *collector) removeLayer(l *Layer, from []byte) ([]byte, error) {
 		c.tx.Set(forkKey(Point{Layer: l.Root}, l.ID), []byte{})
 	} else {
 		c.tx.Delete(layerKey(prefixLayer, l.ID))
+		c.forget(c.tx, l.Drive)
 	}
 	if l.Depth == 0 {
 		return nil, nil
 	}
 	c.tx.Delete(forkKey(l.Base, l.ID))
 	return nil, Release(c.tx, l.Base)
+}
+
+// IsStub reports whether only the record of the layer is left: see Layer.Merged.
+func (x *Layer) IsStub() bool { return x.Depth == 0 && x.ID != x.Root }
+
+// DropStub deletes the record of a layer, if it is a stub.
+func DropStub(tx kv.Tx, id meta.LayerID, forget Forget) error {
+	l, err := Find(tx, id)
+	if err == nil && l != nil && l.IsStub() {
+		tx.Delete(layerKey(prefixLayer, id))
+		tx.Delete(forkKey(Point{Layer: l.Root}, id))
+		forget(tx, l.Drive)
+	}
+	return err
+}
+
+// Erase deletes a key from the head and all pins of its layer, as if it had never been written.
+// Its values must not be in a Ledger.
+func Erase(tx kv.Tx, key []byte) error {
+	id, name := layerOf(key), nameOf(key)
+	var pins []Pin
+	err := each(tx, undoKey(id, name, 0), undoKey(id, name, Head), func(key, _ []byte) error {
+		pins = append(pins, Pin(lastInt(key)))
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for _, pin := range pins {
+		deleteUndo(tx, id, name, pin)
+	}
+	tx.Delete(key)
+	return nil
 }
