@@ -135,3 +135,27 @@ func TestDeletingADriveDoesNotReadTheStubs(t *testing.T) {
 		t.Errorf("%d policies are left, %v", len(policies), err)
 	}
 }
+
+// After an election, snapshots and rollbacks wait for each session that has not resumed.
+func TestSessionResumesWithoutItsRoot(t *testing.T) {
+	h := newHistory(t, 1, map[string]int{})
+	d := h.drives[0]
+	h.try(d, mkdir("sub"))
+	op := &OpenSession{}
+	op.Open.Nonce = [16]byte{15: 0xff}
+	op.Open.Capability = meta.Capability{Drive: d.id, Path: "/sub", Mode: meta.ReadWrite}
+	opened := h.do(op).(*meta.SessionResult)
+	if !h.try(d, &meta.Rmdir{Parent: meta.RootIno, Name: "sub"}) {
+		t.Fatal("rmdir failed")
+	}
+	h.resolveOrphans(d, nil)
+	h.collectAll()
+	_, res, err := ResumeInfo(h.view(), opened.Session, opened.Epoch, op.Open.Nonce)
+	if err != nil || res.Root.Ino != opened.Root.Ino {
+		t.Fatalf("resumed with %+v, %v; want the removed root", res, err)
+	}
+	h.try(d, mkdir("sub"))
+	if _, _, err := ResumeInfo(h.view(), opened.Session, opened.Epoch, op.Open.Nonce); err == nil {
+		t.Error("the session resumed although its path is a new directory")
+	}
+}

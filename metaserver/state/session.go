@@ -194,6 +194,14 @@ func ResumeInfo(v kv.View, id meta.SessionID, epoch uint64, nonce [16]byte) (Ses
 		return s, nil, err
 	}
 	res, err := new(Machine).sessionResult(v, d, id)
+	if errs.Is(err, errs.Stale) {
+		// Its root was removed. If the path is a directory again, the session has to expire so
+		// that the mount finds that. Otherwise it goes on: a new one would create the path.
+		if now, pathErr := d.Space().ResolvePath(v, s.Path); pathErr != nil || !now.IsDir() {
+			root := meta.Attr{Ino: s.Root, Mode: meta.ModeDir}
+			return s, &meta.SessionResult{Session: s.ID, Epoch: s.Epoch, Root: root, LastLogSeq: s.LastLogSeq}, nil
+		}
+	}
 	if err != nil {
 		return s, nil, err
 	}
