@@ -42,18 +42,18 @@ func (c *conn) observeGrowth(call *Call, op core.ReadFile, a *core.Answer) {
 
 // raiseDuringRead returns when the kernel has the size. It cannot wait for the
 // raise to finish: after setting the size, that may block on a page which the
-// READ keeps locked.
+// READ keeps locked. Nor can it wait for an earlier resize, for the same reason.
 func (c *conn) raiseDuringRead(ino meta.Ino, size uint64) {
 	var thread atomic.Int64
 	var set atomic.Bool
 	started := c.goNotify(func() {
-		c.runResize(NewCall(c.ended, 0), ino, func() {
-			runtime.LockOSThread()
-			defer runtime.UnlockOSThread()
-			thread.Store(int64(unix.Gettid()))
-			c.raiseSizeThen(ino, size, func() { set.Store(true) })
-			set.Store(true)
-		})
+		c.resizes.join(ino)
+		defer c.resizes.end(ino)
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		thread.Store(int64(unix.Gettid()))
+		c.raiseSizeThen(ino, size, func() { set.Store(true) })
+		set.Store(true)
 	})
 	for start := time.Now(); started && !set.Load() && time.Since(start) < briefWait; nanosleep(fastPoll) {
 		if tid := thread.Load(); tid != 0 && sleepsInKernel(tid) {

@@ -126,7 +126,7 @@ func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 		guards:       dbGuards{files: map[meta.Ino]*dbGuard{}},
 		probeThreads: map[uint32]bool{},
 		probeSlots:   make(chan struct{}, maxProbes),
-		resizes:      resizeTable{m: map[meta.Ino]chan struct{}{}},
+		resizes:      resizeTable{m: map[meta.Ino]resize{}},
 	}
 	return c
 }

@@ -164,36 +164,61 @@ func (c *conn) needsReply(ino meta.Ino, reading bool) bool {
 
 func (c *conn) viewOf(ino meta.Ino) attrView { return c.nodes.get(c.node(ino)).view }
 
-// resizeTable holds the inodes with a raise or probe in progress, each with a
-// channel that is closed when it ends. An inode has one at a time, because each
-// may block a thread.
+// resizeTable holds the inodes with a raise or probe in progress. An inode has
+// one at a time, because each may block a thread; but see join.
 type resizeTable struct {
 	mu sync.Mutex // guards m; a leaf
-	m  map[meta.Ino]chan struct{}
+	m  map[meta.Ino]resize
+}
+
+type resize struct {
+	done    chan struct{} // closed when all members have ended
+	members int
 }
 
 // begin registers a resize, unless the inode has one in progress.
 func (r *resizeTable) begin(ino meta.Ino) (done <-chan struct{}, begun bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if begun = r.m[ino] == nil; begun {
-		r.m[ino] = make(chan struct{})
+	if begun = r.m[ino].members == 0; begun {
+		r.joinLocked(ino)
 	}
-	return r.m[ino], begun
+	return r.m[ino].done, begun
+}
+
+// join registers a raise beside the resize in progress, if there is one.
+func (r *resizeTable) join(ino meta.Ino) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.joinLocked(ino)
+}
+
+func (r *resizeTable) joinLocked(ino meta.Ino) {
+	x := r.m[ino]
+	if x.members == 0 {
+		x.done = make(chan struct{})
+	}
+	x.members++
+	r.m[ino] = x
 }
 
 func (r *resizeTable) end(ino meta.Ino) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	close(r.m[ino])
-	delete(r.m, ino)
+	x := r.m[ino]
+	x.members--
+	r.m[ino] = x
+	if x.members == 0 {
+		close(x.done)
+		delete(r.m, ino)
+	}
 }
 
 // pending returns the channel of the resize in progress, or nil.
 func (r *resizeTable) pending(ino meta.Ino) <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.m[ino]
+	return r.m[ino].done
 }
 
 // await returns when the resize in progress has ended, or has taken so long

@@ -309,3 +309,25 @@ func TestTransfersEndWithoutRequest(t *testing.T) {
 	}
 	s.wantContent(fd, "old and new")
 }
+
+// The resize in progress may be waiting for the page that the fault has locked.
+func TestFaultRaisesSizeBesideAnotherResize(t *testing.T) {
+	s := newFixture(t, nil)
+	ino, fd := s.cachedFile("f", "old")
+	writable, err := unix.Open(s.path("f"), unix.O_RDWR|unix.O_CLOEXEC, 0)
+	must(t, err)
+	mapping, err := unix.Mmap(writable, 0, pageSize, unix.PROT_READ, unix.MAP_SHARED)
+	must(t, err)
+	<-s.fs.invalidate(s.change(ino, "old and new"), core.Inval{Ino: ino})
+	s.m.conn.resizes.join(ino)
+	must(t, os.WriteFile(t.TempDir()+"/copy", mapping[:1], 0o600)) // faults in a system call
+	st, err := statx(fd, unix.AT_STATX_DONT_SYNC)
+	s.m.conn.resizes.end(ino)
+	if err != nil || st.Size != 11 {
+		t.Errorf("the kernel's size is %d, want 11: %v", st.Size, err)
+	}
+	must(t, unix.Munmap(mapping))
+	must(t, unix.Close(writable))
+	must(t, unix.Close(fd))
+	s.end()
+}
