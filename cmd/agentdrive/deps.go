@@ -24,6 +24,7 @@ func deps(version string) cli.Deps {
 		NodeAgent:    runner.NodeAgent,
 		Proxy:        runner.Proxy,
 		Watch:        roles.Watch,
+		WithSession:  roles.WithSession,
 		EndAbandoned: roles.EndAbandoned,
 	}
 }

@@ -93,8 +93,10 @@ func (s *Scope) Open(ino meta.Ino) *fuseclient.File {
 }
 
 // Sync returns once the buffered changes of the whole session are durable.
-// Client.Lost reports those that were lost earlier.
 func (s *Scope) Sync(ctx context.Context) error { return explain(ctx, s.client.Sync(ctx)) }
+
+// Lost returns an error if the session has ever lost a buffered change, which Sync may not see.
+func (s *Scope) Lost() error { return s.client.Lost() }
 
 // explain replaces the error of a call that ctx has interrupted.
 func explain(ctx context.Context, err error) error {

@@ -34,7 +34,8 @@ func WriteFrom(ctx context.Context, f *fuseclient.File, off uint64, r io.Reader)
 		if err := f.Write(ctx, buf[:filled], off+total); err != nil {
 			return total, explain(ctx, err)
 		}
-		if total += uint64(filled); err == io.EOF {
+		total += uint64(filled)
+		if err == io.EOF {
 			return total, nil
 		}
 	}

@@ -126,7 +126,8 @@ func (s *Scope) list(ctx context.Context, dir meta.Ino, plus bool) iter.Seq2[met
 				return
 			}
 			for _, e := range page.Entries {
-				if cookie = e.Cookie; !yield(e, nil) {
+				cookie = e.Cookie
+				if !yield(e, nil) {
 					return
 				}
 			}

@@ -48,7 +48,8 @@ func (r *Reader) current() (*piece, error) {
 			return nil, io.EOF
 		}
 		p := r.pieces[0]
-		if <-p.done; len(p.data) > 0 {
+		<-p.done
+		if len(p.data) > 0 {
 			return p, nil
 		} else if p.err != nil {
 			return nil, explain(r.ctx, p.err)
@@ -94,7 +95,8 @@ func (r *Reader) WriteTo(w io.Writer) (total int64, err error) {
 			return total, err
 		}
 		n, err := w.Write(p.data)
-		if p.data, total = p.data[n:], total+int64(n); err != nil {
+		p.data, total = p.data[n:], total+int64(n)
+		if err != nil {
 			return total, err
 		}
 	}

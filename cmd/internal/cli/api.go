@@ -6,6 +6,7 @@ import (
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/roles"
+	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
@@ -36,6 +37,8 @@ type Deps struct {
 	Proxy func(ctx context.Context, c roles.ProxyConfig) error
 	// Watch reports the changes in a drive until ctx ends or report fails.
 	Watch func(ctx context.Context, c roles.WatchConfig, report func(meta.Change) error) error
+	// WithSession calls use with a session that has no mount.
+	WithSession func(ctx context.Context, c roles.SessionConfig, use func(*fuseclient.Client) error) error
 	// EndAbandoned ends the sessions that dead mount daemons have recorded in dir.
 	EndAbandoned func(ctx context.Context, dir string)
 }

@@ -155,11 +155,19 @@ func requireSubcommand(cmd *cobra.Command) {
 
 // switches lists the flags of all commands that take no value.
 var switches = sync.OnceValue(func() (all []Flag) {
+	takesValue := map[string]bool{}
 	for _, c := range Commands() {
 		for _, f := range c.Flags {
 			if f.To.Type == Bool {
 				all = append(all, f)
+			} else {
+				takesValue[f.Short] = true
 			}
+		}
+	}
+	for i, f := range all {
+		if takesValue[f.Short] { // before the command, -l is --label and not the --long of ls
+			all[i].Short = ""
 		}
 	}
 	return all
@@ -204,7 +212,7 @@ func (inv *invocation) leaf(c *Command) *cobra.Command {
 
 // completeArg offers file names only for arguments that are paths.
 func (c *Command) completeArg(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
-	if len(args) < len(c.Args) && slices.Contains([]string{"DIR", "FILE", "SOURCE"}, c.Args[len(args)].Name) {
+	if len(args) < len(c.Args) && slices.Contains([]string{"DIR", "FILE", "SOURCE", "SRC", "DST"}, c.Args[len(args)].Name) {
 		return nil, cobra.ShellCompDirectiveDefault
 	}
 	return nil, cobra.ShellCompDirectiveNoFileComp

@@ -76,6 +76,7 @@ func buildSections(in *Input) []section {
 				reloadCommand(in), detachAllCommand(in), watchCommand(in), statsCommand(in),
 			},
 		},
+		{"Files", []*Command{lsCommand(in), cpCommand(in)}},
 		{"Sandboxes", slices.Concat(sandboxCommands(in), imageCommands(in), []*Command{deployCommand(in), envCommand(in)})},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(in), servedKind("function").commands(in))},
 		{"Jobs", jobCommands(in)},

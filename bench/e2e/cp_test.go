@@ -1,0 +1,128 @@
+package e2e
+
+import (
+	"path/filepath"
+	"testing"
+)
+
+// copyShell is the start of each script of TestCopy.
+const copyShell = `set -o pipefail
+ad() { "$BIN" "$@"; }
+says() { local out; out=$(ad "${@:2}" 2>&1); [[ $out == *$1* ]]; }
+fails() { local code=0 out; out=$(ad "${@:3}" 2>&1) || code=$?; [[ $code == $1 && $out == *$2* ]]; }
+describe() { find "$1/" -mindepth 1 -printf '%P %y %m %T@ %l' ! -type d -printf ' %s %n\n' -o -printf '\n' | sort; }
+same() { diff -r --no-dereference "$1" "$2"; diff <(describe "$1") <(describe "$2"); }
+`
+
+var copyCases = []struct{ name, script string }{
+	{"round trip", `
+mkdir -p src/{a/b,empty,many}; touch src/zero src/many/{1..200}
+echo one >src/a/f; ln src/a/f src/hard; ln -s ../nowhere src/a/link; echo x >src/$'e\e[2J\n\xff'
+head -c 5000001 /dev/urandom >src/big; head -c 70000 /dev/urandom >src/a/b/medium
+truncate -s 8M src/sparse; echo data >>src/sparse; truncate -s 16M src/sparse
+chmod 751 src/big; chmod 3775 src/empty; touch -d 1969-01-01 src/zero
+both() { says "$1" cp -r src demo:/t/tree; says "$1" cp -r demo:/t/tree out; same src out; }
+both '208 copied'; same src $M/t/tree
+test $(stat -c %b out/sparse) -lt 1000
+both '0 copied (0 B), 208 unchanged'
+ad drive snapshot demo before
+echo two >src/a/f; ln -sf other src/a/link; chmod 600 src/big
+both '4 copied (4 B)'; same src $M/t/tree
+ad cp demo@before:/t/tree/hard new/; test $(<new/hard) = one
+fails 6 read-only cp src/big demo@before:/
+says '"e\\x1b\[2J\\n\\xff"' ls demo:/t/tree
+test "$(ad ls demo:/t/tree/a | xargs)" = 'b/ f link'
+says 'link -> other' ls -l demo:/t/tree/a
+says '"name":"big","type":"file","size":5000001,"mode":"0600"' ls --json demo:/t/tree/big
+test "$(ad ls --json demo:/t/tree/empty)" = '[]'`},
+
+	{"arguments", `
+mkdir -m 700 dir; echo x >dir/f; chmod 4755 dir/f; mkfifo pipe
+fails 2 'with -r' cp dir demo:/args
+fails 2 DRIVE:/PATH cp dir other
+fails 2 DRIVE:/PATH cp demo:/a demo:/b
+fails 2 .. ls demo:/a/../b
+fails 3 missing cp missing demo:/
+fails 3 missing cp demo:/missing .
+fails 3 nodrive ls nodrive:/
+says '"copied":1' cp --json dir/f demo:/args/
+says '"skipped":1' cp --json dir/f demo:/args
+ad cp -r dir demo:/args
+test "$(stat -c %a $M/args $M/args/f | xargs)" = '755 755'
+fails 6 'not a directory' cp -r dir demo:/args/f
+fails 6 'not a directory' cp dir/f demo:/args/f/
+fails 1 'not a regular file' cp demo:/args/f pipe`},
+
+	{"obstacles", `
+mkdir -p src/{sub,dir} out/g outside; echo new | tee src/{sub/f,f,g,ok}; mkfifo src/pipe
+fails 1 'pipe: *4 copied*1 failed' cp -r src demo:/obstacles
+echo old | tee outside/f out/dir; ln -s ../outside out/sub; ln -s ../outside/f out/f
+fails 1 '2 copied*3 failed' cp -r demo:/obstacles out
+test "$(cat outside/* out/{dir,f,ok} | xargs)" = 'old old new new'`},
+
+	{"no space", `
+mkdir src small; echo old >src/f; mount -t tmpfs -o size=1M none small
+ad drive create tight; ad drive set tight --max-bytes 1M
+ad cp -r src tight:/; cp src/f small
+head -c 3M /dev/urandom >src/f
+fails 1 quota cp -r src tight:/
+ad cp -r src demo:/space
+fails 1 'no space' cp -r demo:/space small
+ad cp -r tight:/ out
+test "$(ls -A out) $(ls -A small) $(<out/f) $(<small/f)" = 'f f old old'
+split -b 300K src/f src/part; rm src/f
+fails 1 quota cp -r src tight:/parts
+ad cp -r tight:/parts parts; for f in $(ls -A parts); do cmp parts/$f src/$f; done
+ad drive set tight --max-bytes none
+ad cp -r src tight:/parts; ad cp -r tight:/parts parts; same src parts`},
+
+	// The signal is sent after a quarter of the data. A copy that outruns it must be complete.
+	{"signals", `
+cut() {
+  "$BIN" cp -r "$2" "$3" & set +x
+  while read -r _ n </proc/$!/io && ((n < 8000000)); do :; done
+  set -x; kill -$1 $! || true; wait $! || true
+}
+intact() { test "$(ls $1)" = f; cmp -s $1/f old || cmp $1/f src/f; }
+mkdir src; echo old >old; head -c 32M /dev/urandom >src/f
+for signal in TERM KILL; do
+  mkdir $signal; cp old $signal/f; ad cp old demo:/$signal/f
+  cut $signal src demo:/$signal; ad ls demo:/$signal; intact $M/$signal
+  ad cp -r src demo:/$signal
+  cut $signal demo:/$signal $signal; intact $signal
+  ad cp -r demo:/$signal $signal; cmp src/f $signal/f
+done`},
+
+	{"user with a token and a proxy", `
+ad token create demo --path /user >rw; ad token create demo --path /user --read-only >ro
+mkdir -p src/locked; echo one >src/locked/f; echo x >src/secret
+chmod 0 src/secret; chmod 444 src/locked/f; chmod 555 src/locked src
+touch ad; chown -R 65534 .; mount --bind "$BIN" ad
+unset AGENTDRIVE_DATA; export AGENTDRIVE_PROXY=$PROXY AGENTDRIVE_TOKEN_FILE=rw
+ad() { setpriv --reuid 65534 --regid 65534 --clear-groups ./ad "$@"; }
+fails 1 'secret: permission denied*1 copied' cp -r src demo:/user/tree
+ad cp -r demo:/user/tree out
+chmod 400 src/secret; echo two >src/locked/f
+says '2 copied' cp -r src demo:/user/tree
+says '2 copied' cp -r demo:/user/tree out --token-file ro
+same src out; same src $M/user/tree; test $(stat -c %a out) = 555
+test $(ad ls demo:/) = tree/
+fails 6 subtree ls demo:/username
+fails 6 'needs rw' cp -r src demo:/user --token-file ro`},
+}
+
+// TestCopy runs `agentdrive cp` and `ls`, and compares with a mount at $M.
+func TestCopy(t *testing.T) {
+	fit(t, "unshare", "setpriv")
+	c := start(t, 1)
+	mount, proxy := c.Mount("demo", "a"), freePorts(t, 1)[0]
+	startProxy(c, proxy)
+	for _, tc := range copyCases {
+		t.Run(tc.name, func(t *testing.T) {
+			script := filepath.Join(t.TempDir(), "script")
+			write(t, script, copyShell+tc.script)
+			must(t, t.TempDir(), "unshare", "--mount", "env", "LC_ALL=C", "BIN="+binary, "AGENTDRIVE_DATA="+c.Data, "M="+mount, "PROXY="+proxy,
+				"bash", "-ex", script)
+		})
+	}
+}

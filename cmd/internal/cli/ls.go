@@ -1,0 +1,117 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/direct"
+	"agentdrive/metaserver/meta"
+)
+
+type lsOptions struct{ long bool }
+
+func lsCommand(in *Input) *Command {
+	o := new(lsOptions)
+	return &Command{
+		Name: "ls", Run: o.run, Summary: "list a directory of a drive, without a mount",
+		Help: `Prints all names in order, with a slash after directories. Names with control characters are quoted.
+The size of a directory is its number of entries. Symbolic links are not followed.`,
+		Args: []Arg{{Name: "DRIVE:/PATH", Help: "directory or file; DRIVE may be DRIVE@SNAPSHOT"}},
+		Flags: append(in.drivePathFlags(),
+			Flag{Name: "long", Short: "l", To: boolVar(&o.long), NoEnv: true, Help: "also print mode, owner, size, time and link target"}),
+		Examples: []Example{{"agentdrive ls -l demo:/dataset", ""}, {"agentdrive ls demo:/ --json | jq -r '.[].name'", ""}},
+	}
+}
+
+// listedFile is an element of the answer of `ls`.
+type listedFile struct {
+	Name     string    `json:"name"`
+	Type     string    `json:"type"`
+	Size     uint64    `json:"size"`
+	Mode     string    `json:"mode"`
+	UID      uint32    `json:"uid"`
+	GID      uint32    `json:"gid"`
+	Modified time.Time `json:"modified"`
+	Target   string    `json:"target,omitempty"`
+}
+
+var listedTypes = map[uint32]string{meta.ModeDir: "directory", meta.ModeRegular: "file", meta.ModeSymlink: "symlink"}
+
+func (o *lsOptions) run(ctx context.Context, a *App, in *Input) error {
+	if arg := in.Args[0]; !isDrivePath(arg) && (arg == "" || strings.ContainsAny(arg, "/:")) {
+		return usage("%q is not of the form DRIVE:/PATH", arg)
+	}
+	c, name, err := a.drivePath(in, in.Args[0], meta.ReadOnly)
+	if err != nil {
+		return err
+	}
+	c.Dir = "(ls)"
+	var files []listedFile
+	err = a.WithSession(ctx, c, func(client *fuseclient.Client) (err error) {
+		files, err = listPath(ctx, direct.New(client, meta.Cred{}), name)
+		return err
+	})
+	if err != nil {
+		return a.explain(in, err)
+	}
+	if a.json {
+		return a.result(files, "")
+	}
+	var text strings.Builder
+	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	for _, f := range files {
+		name := quotePath(f.Name)
+		if f.Type == "directory" {
+			name += "/"
+		} else if o.long && f.Target != "" {
+			name += " -> " + quotePath(f.Target)
+		}
+		if o.long {
+			fmt.Fprintf(w, "%s\t%d:%d\t%d\t%s\t", f.Mode, f.UID, f.GID, f.Size, f.Modified.Local().Format(time.DateTime))
+		}
+		fmt.Fprintln(w, name)
+	}
+	return cmp.Or(w.Flush(), a.print(text.String()))
+}
+
+func listPath(ctx context.Context, s *direct.Scope, name string) ([]listedFile, error) {
+	attr, err := s.Resolve(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	if !attr.IsDir() {
+		f, err := describeFile(ctx, s, path.Base(name), attr)
+		return []listedFile{f}, err
+	}
+	files := []listedFile{}
+	for e, err := range s.Entries(ctx, attr.Ino) {
+		if err != nil {
+			return nil, err
+		}
+		f, err := describeFile(ctx, s, e.Name, e.Attr)
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, f)
+	}
+	slices.SortFunc(files, func(a, b listedFile) int { return cmp.Compare(a.Name, b.Name) })
+	return files, nil
+}
+
+func describeFile(ctx context.Context, s *direct.Scope, name string, a meta.Attr) (f listedFile, err error) {
+	f = listedFile{
+		Name: name, Type: cmp.Or(listedTypes[a.Mode&meta.ModeType], "special"), Size: a.Size,
+		Mode: fmt.Sprintf("%04o", a.Mode&meta.ModePerm), UID: a.UID, GID: a.GID, Modified: time.Unix(0, a.Mtime).UTC(),
+	}
+	if a.Mode&meta.ModeType == meta.ModeSymlink {
+		f.Target, err = s.Readlink(ctx, a.Ino)
+	}
+	return f, err
+}

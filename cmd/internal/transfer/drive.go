@@ -1,0 +1,273 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"io"
+	"path"
+	"slices"
+	"time"
+
+	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/direct"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/rules"
+)
+
+// maxInPlace is the size up to which a new file is written under its own name. That needs no
+// round trip, and a draft needs three. Its time is set last, so a part never looks unchanged.
+const maxInPlace = 1 << 20
+
+// Drive is a session as a Filesystem. New files belong to the drive's root user, as do
+// those that a user creates on their own mount.
+type Drive struct{ Client *fuseclient.Client }
+
+func (d Drive) scope() *direct.Scope { return direct.New(d.Client, meta.Cred{}) }
+
+func (d Drive) locate(ctx context.Context, name string) (string, entry, error) {
+	s := d.scope()
+	defer s.Release()
+	attr, err := s.Resolve(ctx, name)
+	if err != nil {
+		return "", entry{}, err
+	}
+	e, err := driveEntry(ctx, s, path.Base(name), attr)
+	return path.Clean(name), e, err
+}
+
+func (d Drive) openDir(ctx context.Context, name string) (directory, error) {
+	s := d.scope()
+	attr, err := s.Resolve(ctx, name)
+	if err != nil {
+		s.Release()
+		return nil, err
+	}
+	return &driveDir{s, attr.Ino, name}, nil
+}
+
+func (d Drive) mkdirAll(ctx context.Context, name string, perm uint32) error {
+	s := d.scope()
+	defer s.Release()
+	_, err := s.MkdirAll(ctx, path.Dir(path.Clean(name)), 0o755)
+	if err == nil {
+		_, err = s.MkdirAll(ctx, name, perm)
+	}
+	return err
+}
+
+func (d Drive) broken() error {
+	if d.Client.Over() {
+		_, why := d.Client.State()
+		return errs.E("", errs.Refused, why, nil)
+	}
+	return d.Client.Lost()
+}
+
+func (d Drive) sync(ctx context.Context) error { return cmp.Or(d.scope().Sync(ctx), d.broken()) }
+
+func driveEntry(ctx context.Context, s *direct.Scope, name string, a meta.Attr) (e entry, err error) {
+	e = entry{name: name, id: fileID{inode: uint64(a.Ino)}, mode: a.Mode, size: a.Size, links: uint64(a.Nlink), mtime: a.Mtime, sparse: a.Bytes < a.Size}
+	if e.kind() == meta.ModeSymlink {
+		e.target, err = s.Readlink(ctx, a.Ino)
+	}
+	return e, err
+}
+
+type driveDir struct {
+	held *direct.Scope
+	ino  meta.Ino
+	path string
+}
+
+func (d *driveDir) close() { d.held.Release() }
+
+func (d *driveDir) list(ctx context.Context) (entries []entry, err error) {
+	for found, err := range d.held.Entries(ctx, d.ino) {
+		if err := cmp.Or(err, rules.CheckName(found.Name)); err != nil {
+			return nil, err
+		}
+		e, err := driveEntry(ctx, d.held, found.Name, found.Attr)
+		if err != nil {
+			return nil, err
+		}
+		entries = append(entries, e)
+	}
+	// Files that were created together share blocks.
+	slices.SortFunc(entries, func(a, b entry) int { return cmp.Compare(a.id.inode, b.id.inode) })
+	return entries, nil
+}
+
+func (d *driveDir) stat(ctx context.Context, name string) (entry, error) {
+	attr, err := d.held.Lookup(ctx, d.ino, name)
+	if err != nil {
+		return entry{}, err
+	}
+	return driveEntry(ctx, d.held, name, attr)
+}
+
+func (d *driveDir) enter(ctx context.Context, name string) (directory, error) {
+	s := d.held.Sub()
+	attr, err := s.Lookup(ctx, d.ino, name)
+	if err != nil {
+		return nil, err
+	}
+	return &driveDir{s, attr.Ino, path.Join(d.path, name)}, nil
+}
+
+func (d *driveDir) open(ctx context.Context, name string) (source, error) {
+	s := d.held.Sub()
+	attr, err := s.Lookup(ctx, d.ino, name)
+	if err != nil {
+		return nil, err
+	}
+	return driveFile{s, s.Open(attr.Ino)}, nil
+}
+
+func (d *driveDir) prepareDir(ctx context.Context, e entry, old *entry) (err error) {
+	if old == nil {
+		_, err = d.held.EnsureDir(ctx, d.ino, e.name, e.perm())
+	}
+	return err
+}
+
+func attrsOf(ino meta.Ino, e entry) *meta.SetAttr {
+	op := &meta.SetAttr{Ino: ino, Set: meta.SetMtime, Mode: e.perm(), Mtime: e.mtime}
+	if e.kind() != meta.ModeSymlink {
+		op.Set |= meta.SetMode
+	}
+	return op
+}
+
+func (d *driveDir) finish(ctx context.Context, e *entry) error {
+	now, err := d.held.Stat(ctx, d.ino)
+	if err != nil || e == nil || now.Mode == e.mode && now.Mtime == e.mtime {
+		return err
+	}
+	return d.held.Do(ctx, attrsOf(d.ino, *e))
+}
+
+func (d *driveDir) setAttrs(ctx context.Context, e entry) error {
+	attr, err := d.held.Lookup(ctx, d.ino, e.name)
+	if err != nil {
+		return err
+	}
+	return d.held.Do(ctx, attrsOf(attr.Ino, e))
+}
+
+func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) error {
+	s := d.held.Sub()
+	defer s.Release()
+	if !replace && !c.sparse && c.size <= maxInPlace {
+		attr, err := s.Make(ctx, meta.Make{Parent: d.ino, Name: c.name, Mode: meta.ModeRegular | c.perm()})
+		if err == nil {
+			return unlinkOnError(ctx, s, d.ino, c.name, fillDriveFile(ctx, s, s.Open(attr.Ino), c))
+		} else if !errs.Is(err, errs.Exist) {
+			return err
+		}
+	}
+	draft, err := s.NewDraft(ctx, d.ino, c.perm())
+	if err == nil {
+		err = fillDriveFile(ctx, s, draft.File, c)
+	}
+	if err == nil {
+		_, err = draft.Commit(ctx, d.ino, c.name, direct.Replace)
+	}
+	return err
+}
+
+func fillDriveFile(ctx context.Context, s *direct.Scope, f *fuseclient.File, c *content) error {
+	err := c.copyTo(ctx, func(off uint64, r io.Reader) error {
+		_, err := direct.WriteFrom(ctx, f, off, r)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	op := attrsOf(f.Ino(), c.entry)
+	if c.sparse {
+		op.Set, op.Size = op.Set|meta.SetSize, c.size
+	}
+	return s.Do(ctx, op)
+}
+
+func (d *driveDir) putSymlink(ctx context.Context, e entry) error {
+	s := d.held.Sub()
+	defer s.Release()
+	return placeOnDrive(ctx, s, d.ino, e.name, func(name string) error {
+		attr, err := s.Make(ctx, meta.Make{Parent: d.ino, Name: name, Mode: meta.ModeSymlink | 0o777, Target: e.target})
+		if err != nil {
+			return err
+		}
+		return s.Do(ctx, attrsOf(attr.Ino, e))
+	})
+}
+
+func (d *driveDir) link(ctx context.Context, from, to string) (bool, error) {
+	s := d.held.Sub()
+	defer s.Release()
+	file, fileErr := s.Resolve(ctx, path.Join(d.path, from))
+	dir, err := s.Resolve(ctx, path.Join(d.path, path.Dir(to)))
+	if err := cmp.Or(fileErr, err); err != nil {
+		return false, err
+	}
+	if old, err := s.Lookup(ctx, dir.Ino, path.Base(to)); err == nil && old.Ino == file.Ino {
+		return false, nil
+	}
+	return true, placeOnDrive(ctx, s, dir.Ino, path.Base(to), func(name string) error {
+		if name != path.Base(to) { // the old file must outlive a loss of the buffered data
+			if err := cmp.Or(s.Sync(ctx), s.Lost()); err != nil {
+				return err
+			}
+		}
+		return s.Do(ctx, &meta.Link{Ino: file.Ino, Parent: dir.Ino, Name: name})
+	})
+}
+
+// placeOnDrive creates name. If that is taken, it creates a temporary name and renames it.
+func placeOnDrive(ctx context.Context, s *direct.Scope, dir meta.Ino, name string, create func(name string) error) error {
+	err := create(name)
+	if !errs.Is(err, errs.Exist) {
+		return err
+	}
+	temp := tempName()
+	if err = create(temp); err == nil {
+		err = s.Do(ctx, &meta.Rename{OldParent: dir, OldName: temp, NewParent: dir, NewName: name})
+	}
+	return unlinkOnError(ctx, s, dir, temp, err)
+}
+
+func tempName() string { return direct.TempPrefix + rand.Text() }
+
+func unlinkOnError(ctx context.Context, s *direct.Scope, dir meta.Ino, name string, err error) error {
+	if err != nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
+		defer cancel()
+		_ = s.Do(ctx, &meta.Unlink{Parent: dir, Name: name}) // err is the one to report
+	}
+	return err
+}
+
+type driveFile struct {
+	held *direct.Scope
+	file *fuseclient.File
+}
+
+func (f driveFile) close() { f.held.Release() }
+
+func (f driveFile) stat(ctx context.Context) (entry, error) {
+	attr, err := f.held.Stat(ctx, f.file.Ino())
+	if err != nil {
+		return entry{}, err
+	}
+	return driveEntry(ctx, f.held, "", attr)
+}
+
+func (f driveFile) find(ctx context.Context, off, end uint64, hole bool) (uint64, error) {
+	return f.file.Find(ctx, off, end, hole)
+}
+
+func (f driveFile) section(ctx context.Context, off, length uint64) io.ReadCloser {
+	return direct.NewReader(ctx, f.file, off, length)
+}
