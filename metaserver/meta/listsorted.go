@@ -13,6 +13,9 @@ type ListSorted struct {
 	From  string // the least key
 	Limit uint32 // 0 means MaxSortedPage
 	Xattr string // an extended attribute to return with each entry; optional
+	// Retained lists the files with XattrRetain that were created in Dir, instead of its entries.
+	// Each page scans the drive's orphans.
+	Retained bool
 }
 
 // SortKey is an entry's name, followed by a slash for a directory. A walk in that order
@@ -37,6 +40,7 @@ func (x *ListSorted) Wire(c *wire.Coder) {
 	c.String(&x.From)
 	c.U32(&x.Limit)
 	c.String(&x.Xattr)
+	c.Bool(&x.Retained)
 }
 
 // SortedEntry is an entry of a SortedResult.

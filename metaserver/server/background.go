@@ -42,6 +42,7 @@ func (s *Server) startMaintenance() {
 		s.whileLeading(h, (&scheduler{s: s, h: h}).pass)
 		s.whileLeading(h, (&pruner{s: s, h: h}).pass)
 		s.whileLeading(h, func() error { return s.dropStubs(h) })
+		s.whileLeading(h, h.expireRetained)
 	}
 	for _, loops := range s.loops {
 		s.background.Go(func() { loops.Run(s.ctx) })

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"agentdrive/internal/kv"
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -80,6 +81,19 @@ func orphansOf(v *store.View, s tree.Space, resolved bool) ([]tree.Orphan, error
 			return all, nil
 		}
 	}
+}
+
+// expireRetained deletes files whose meta.XattrRetain has ended.
+func (h *host) expireRetained() error {
+	var expired []tree.Retention
+	err := h.view(func(v kv.View) (err error) {
+		expired, err = tree.ExpiredRetentions(v, h.clock.Now().UnixNano(), 1)
+		return err
+	})
+	if err == nil && len(expired) > 0 {
+		_, err = h.submit(h.ctx, &state.ExpireRetained{})
+	}
+	return err
 }
 
 // knownOrphans reads the orphans whose pins are known.

@@ -50,7 +50,7 @@ func (c *sortedDirs) list(group *consensus.Group, ef core.Read, op *meta.ListSor
 	if err != nil {
 		return nil, err
 	}
-	if !dir.IsDir() || dir.Size <= meta.MaxSortedPage {
+	if op.Retained || !dir.IsDir() || dir.Size <= meta.MaxSortedPage {
 		return space.Read(v, op)
 	}
 	return c.use(group, space, dir).page(ef, op)

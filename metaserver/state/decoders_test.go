@@ -17,7 +17,7 @@ func FuzzDecoders(f *testing.F) {
 		new(CopiesDone),
 		new(CopiesLost),
 		new(RaiseVersion),
-		new(ConfineBlocks),
+		new(ConfineBlocks), new(ExpireRetained),
 		new(counter),
 		new(CreateDrive),
 		new(Drive),

@@ -97,6 +97,7 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&Import{Backup: "b", Pairs: []Pair{{Key: keyLastLayer()}}}) // refused: the group is in use
 	w.apply(&RaiseVersion{Version: meta.ClusterV3})
 	w.apply(&ConfineBlocks{})
+	w.apply(&ExpireRetained{})
 	w.apply(&SetFormation{ID: [16]byte{1}})
 	w.apply(&StartRun{ID: 1, Term: 1})
 	w.apply(&SetRollback{Witnessed: chunk.Position{Index: 1}})

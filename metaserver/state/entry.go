@@ -202,6 +202,7 @@ const (
 	kindStagePatch     uint8 = 198
 	kindAdvanceMerge   uint8 = 199
 	kindDropStubs      uint8 = 200
+	kindExpireRetained uint8 = 201
 )
 
 func newInternal(k uint8) Internal {
@@ -264,6 +265,8 @@ func newInternal(k uint8) Internal {
 		return new(ConvertBlocks)
 	case kindForgetObjects:
 		return new(ForgetObjects)
+	case kindExpireRetained:
+		return new(ExpireRetained)
 	case kindConfineBlocks:
 		return new(ConfineBlocks)
 	case kindSetFormation:

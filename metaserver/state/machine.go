@@ -147,6 +147,8 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (
 		return &meta.EmptyResult{}, nil
 	case *RaiseVersion:
 		return &meta.EmptyResult{}, raiseVersion(tx, op)
+	case *ExpireRetained:
+		return &meta.EmptyResult{}, m.expireRetained(tx, st)
 	case *ConfineBlocks:
 		return &meta.EmptyResult{}, m.confineBlocks(tx, st)
 	case *SetFormation:
@@ -277,10 +279,20 @@ func (m *Machine) dropDrive(tx kv.Tx, st tree.Stamp, op *DropDrive) error {
 	if err != nil {
 		return err
 	}
-	if len(open) > 0 && !op.Force {
+	mounts := 0
+	for _, id := range open {
+		var s Session
+		if _, err := load(tx, keySession(id), &s); err != nil {
+			return err
+		}
+		if m.version < meta.ClusterV3 || s.Client.Dir != meta.GatewayDir {
+			mounts++
+		}
+	}
+	if mounts > 0 && !op.Force {
 		text := fmt.Sprintf("drive %q is mounted", d.Name)
-		if len(open) > 1 {
-			text += fmt.Sprintf(" %d times", len(open))
+		if mounts > 1 {
+			text += fmt.Sprintf(" %d times", mounts)
 		}
 		return errs.E("drive.delete", errs.Busy, text, nil).
 			WithHint("unmount it first, or use --force to end its mounts")

@@ -209,7 +209,7 @@ func (m *Machine) dropSnapshots(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 		return err
 	}
 	for _, s := range list {
-		if slices.ContainsFunc(sessions, func(se Session) bool { return se.Drive == s.Reader }) {
+		if slices.ContainsFunc(sessions, func(se Session) bool { return se.Drive == s.Reader && se.Client.Dir != meta.GatewayDir }) {
 			return errs.E("drive.delete", errs.Busy, fmt.Sprintf("snapshot %s@%s is mounted", d.Name, s.Name), nil).
 				WithHint("unmount it first, or use --force to end its mounts")
 		}

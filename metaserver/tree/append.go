@@ -17,6 +17,12 @@ func (u *unit) onlyAdds(op meta.Op) error {
 	switch x := op.(type) {
 	case *meta.Make:
 		return nil // changes nothing if the name is taken
+	case *meta.Link:
+		return u.onlyUnnamed(x.Ino)
+	case *meta.SetXattr:
+		return u.onlyUnnamed(x.Ino)
+	case *meta.RemoveXattr:
+		return u.onlyUnnamed(x.Ino)
 	case *meta.Write:
 		if x.Append {
 			return nil
@@ -42,6 +48,15 @@ func (u *unit) onlyAdds(op meta.Op) error {
 		}
 	}
 	return errAppendOnly
+}
+
+// onlyUnnamed checks that a file has never had a name.
+func (u *unit) onlyUnnamed(ino meta.Ino) error {
+	_, ok, err := u.neverNamed(ino)
+	if err == nil && !ok {
+		return errAppendOnly
+	}
+	return err
 }
 
 // behind checks that an offset lies at or behind the end of a file.

@@ -137,7 +137,7 @@ func (c *checker) orphans(add func([]byte)) error {
 		if sharing, err := layered(c.v).SharingOf(k); err != nil || c.Pin != 0 || sharing == layers.Inherited {
 			return err // it belongs to sessions of another time or drive
 		}
-		if o.Resolved != (len(o.Pins) > 0) {
+		if o.Resolved && len(o.Pins) == 0 || !o.Resolved && len(o.of(ino).Pins) > 0 {
 			c.problem(ino, "orphan %d: resolved %v with %d pins", ino, o.Resolved, len(o.Pins))
 		}
 		if listed := c.has(c.unresolvedKey(o.Since, ino)); listed == o.Resolved {

@@ -81,7 +81,7 @@ func (d *SortedDir) Page(v kv.View, x *meta.ListSorted) (_ meta.Result, err erro
 		}
 	}
 	v = d.space.view(v)
-	limit := int(min(cmp.Or(x.Limit, meta.MaxSortedPage), meta.MaxSortedPage))
+	limit := pageLimit(x)
 	res, size := &meta.SortedResult{EOF: true}, 0
 	d.keys.Ascend(x.From, func(k string) bool {
 		if len(res.Entries) == limit || size >= sortedXattrBytes {
@@ -99,6 +99,10 @@ func (d *SortedDir) Page(v kv.View, x *meta.ListSorted) (_ meta.Result, err erro
 	return res, nil
 }
 
+func pageLimit(x *meta.ListSorted) int {
+	return int(min(cmp.Or(x.Limit, meta.MaxSortedPage), meta.MaxSortedPage))
+}
+
 func (d *SortedDir) load(v kv.View, name, xattr string) (meta.SortedEntry, error) {
 	n, err := d.space.named(v, d.dir, name)
 	if err != nil {
@@ -113,6 +117,9 @@ func (d *SortedDir) load(v kv.View, name, xattr string) (meta.SortedEntry, error
 
 // listSorted executes ListSorted, at the cost of the whole directory.
 func (s Space) listSorted(v kv.View, x *meta.ListSorted) (meta.Result, error) {
+	if x.Retained {
+		return s.listRetained(v, x)
+	}
 	d, err := s.SortDir(v, x.Dir)
 	if err != nil {
 		return nil, err

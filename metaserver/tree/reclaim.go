@@ -269,6 +269,9 @@ func (r *reclaim) dropOrphans() (bool, error) {
 		r.budget -= 1 + len(o.Pins)
 		r.del(r.orphanKey(o.Ino))
 		r.del(r.unresolvedKey(o.Since, o.Ino))
+		if o.retention != 0 {
+			r.del(r.pinKey(o.retention, o.Ino))
+		}
 		for _, session := range o.Pins {
 			r.del(r.pinKey(session, o.Ino))
 		}

@@ -1,6 +1,8 @@
 package tree
 
 import (
+	"slices"
+
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
@@ -137,10 +139,16 @@ type Orphan struct {
 	Dir      meta.Ino         // where that name was; 0: not known
 	Name     string
 	Above    []meta.Ino // subtrees in which it was; see Space.Bound
+
+	retention meta.SessionID // the pin of meta.XattrRetain, or 0
 }
 
 func (o *orphan) of(ino meta.Ino) Orphan {
-	return Orphan{ino, o.Resolved, o.Pins, o.Since, o.Dir, o.Name, o.Above}
+	x := Orphan{ino, o.Resolved, o.Pins, o.Since, o.Dir, o.Name, o.Above, 0}
+	if i := slices.IndexFunc(o.Pins, isRetention); i >= 0 {
+		x.Pins, x.retention = slices.Concat(o.Pins[:i], o.Pins[i+1:]), o.Pins[i]
+	}
+	return x
 }
 
 // Orphans lists up to limit orphans with numbers above after, ascending.

@@ -81,7 +81,7 @@ func (u *unit) setXattr(x *meta.SetXattr) (meta.Result, error) {
 	n.XattrSize = total
 	u.stamp().Xattred(&n.Attr, true)
 	changed(n)
-	return &meta.EmptyResult{}, nil
+	return &meta.EmptyResult{}, u.updateRetention(n, x.Name, true)
 }
 
 // takeXattr removes an attribute that exists from where it is.
@@ -134,7 +134,7 @@ func (u *unit) removeXattr(x *meta.RemoveXattr) (meta.Result, error) {
 	n.XattrSize -= was.size()
 	u.stamp().Xattred(&n.Attr, n.XattrSize > 0)
 	changed(n)
-	return &meta.EmptyResult{}, nil
+	return &meta.EmptyResult{}, u.updateRetention(n, x.Name, false)
 }
 
 // getXattr executes GetXattr.
