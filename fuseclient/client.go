@@ -46,6 +46,7 @@ type Config struct {
 	CreatePath bool   // make the subtree when it is missing
 	Mode       meta.MountMode
 	Strict     bool   // changes are durable before they are answered
+	NoLeases   bool   // nothing is cached or buffered, so the session never holds up others
 	Dir        string // mount point, shown by status; used by Mount
 	AllowOther bool
 	Cache      int64 // bytes of block data in memory; default 256 MiB, negative for none
@@ -158,7 +159,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	}
 	r.core = core.New(core.Config{
 		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),
-		Journal: r.journal != nil,
+		Journal: r.journal != nil, NoLeases: cfg.NoLeases,
 		Open: meta.Open{
 			Nonce: newBlockID(), Capability: capa, CreatePath: cfg.CreatePath,
 			Client: meta.ClientInfo{Host: host, PID: uint32(os.Getpid()), Dir: cfg.Dir},

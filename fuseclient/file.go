@@ -120,6 +120,12 @@ func (f *File) Write(ctx context.Context, p []byte, off uint64) error {
 	return nil
 }
 
+// WriteOwned is Write in one request and without a copy: p must never change again. A session
+// without leases stores its blocks in parallel.
+func (f *File) WriteOwned(ctx context.Context, p []byte, off uint64) error {
+	return f.client.run.do(callOf(ctx), core.WriteFile{Ino: f.ino, Off: off, Data: p}).Err
+}
+
 // PunchHole frees a range, which then reads as zeros.
 func (f *File) PunchHole(ctx context.Context, off, length uint64) error {
 	if length == 0 {

@@ -42,6 +42,11 @@ func (r *runner) passVersionLocked() {
 	}
 }
 
+// RequireVersion fails with errs.Unsupported if the cluster has not committed a version.
+func (c *Client) RequireVersion(ctx context.Context, want meta.ClusterVersion) error {
+	return c.run.requireVersion(ctx.Done(), want)
+}
+
 // requireVersion fails with errs.Unsupported if the cluster has not committed a
 // version. During an outage it waits for the servers until cancel is closed.
 func (r *runner) requireVersion(cancel <-chan struct{}, want meta.ClusterVersion) error {

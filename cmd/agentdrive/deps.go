@@ -23,6 +23,7 @@ func deps(version string) cli.Deps {
 		ServeMounter: runner.Mounter,
 		NodeAgent:    runner.NodeAgent,
 		Proxy:        runner.Proxy,
+		S3:           runner.S3,
 		Watch:        roles.Watch,
 		WithSession:  roles.WithSession,
 		EndAbandoned: roles.EndAbandoned,

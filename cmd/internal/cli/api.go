@@ -33,6 +33,8 @@ type Deps struct {
 	ServeMounter func(ctx context.Context, c roles.MounterConfig, ready func()) error
 	// NodeAgent runs the agent of a Kubernetes node until ctx ends.
 	NodeAgent func(ctx context.Context, c roles.NodeAgent) error
+	// S3 runs an S3 endpoint until ctx ends.
+	S3 func(ctx context.Context, c roles.S3Config) error
 	// Proxy runs a proxy until ctx ends.
 	Proxy func(ctx context.Context, c roles.ProxyConfig) error
 	// Watch reports the changes in a drive until ctx ends or report fails.

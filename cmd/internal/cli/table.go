@@ -69,7 +69,8 @@ func sections() []section {
 func buildSections(in *Input) []section {
 	return []section{
 		{"Cluster", []*Command{upCommand(in), downCommand(in), statusCommand(in), logsCommand(in), doctorCommand(in), versionCommand()}},
-		{"Storage", slices.Concat(driveCommands(in), driveSnapshotCommands(in), tokenCommands(in), volumeCommands(in), volumeTemplateCommands(in))},
+		{"Storage", slices.Concat(driveCommands(in), driveSnapshotCommands(in), []*Command{s3KeyCommand(in)},
+			tokenCommands(in), volumeCommands(in), volumeTemplateCommands(in))},
 		{
 			"Mounts", []*Command{
 				mountCommand(in), umountCommand(in), syncCommand(in), quiesceCommand(in), resumeCommand(in),
@@ -86,7 +87,7 @@ func buildSections(in *Input) []section {
 		{"Benchmarks", benchCommands(in)},
 		{"Membership", append(membershipCommands(in), ownershipCommands(in)...)},
 		{"Servers", []*Command{
-			keyCommand(in), metaserverCommand(in), chunkserverCommand(in), proxyCommand(in), controlplaneCommand(in),
+			keyCommand(in), metaserverCommand(in), chunkserverCommand(in), proxyCommand(in), s3Command(in), controlplaneCommand(in),
 			mounterCommand(in), mountHelperCommand(), guestCommand(), mcpBridgeCommand(),
 			codeModeCommand(), confineCommand(),
 		}},

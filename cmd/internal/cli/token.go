@@ -121,6 +121,11 @@ func (o *tokenOptions) parseLabels() (map[string]string, error) {
 }
 
 func (o *tokenOptions) runTokenCreate(ctx context.Context, a *App, in *Input) error {
+	return o.withClaims(ctx, a, in, a.tellToken)
+}
+
+// withClaims calls issue with the cluster key and the claims that the flags ask for.
+func (o *tokenOptions) withClaims(ctx context.Context, a *App, in *Input, issue func(*trust.Key, capability.Claims) error) error {
 	k := capability.Claims{Path: path.Clean(o.path), Mode: modeOf(o.readOnly, o.appendOnly)}
 	if d := o.expires; d != 0 {
 		k.Expires = time.Now().Add(d).Unix()
@@ -147,7 +152,7 @@ func (o *tokenOptions) runTokenCreate(ctx context.Context, a *App, in *Input) er
 		if k.Drive.IsSnapshot() {
 			k.Mode = meta.ReadOnly
 		}
-		return a.tellToken(key, k)
+		return issue(key, k)
 	})
 }
 

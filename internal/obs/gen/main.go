@@ -27,6 +27,7 @@ var roles = []struct{ title, dirs string }{
 	{"Mounts, including those in sandboxes", "fuseclient fuseclient/kernel fuseclient/internal/diskcache"},
 	{"Control plane", "controlplane/api controlplane/internal/service/telemetry"},
 	{"Proxy", "fuseclient/proxy"},
+	{"S3 endpoint", "fuseclient/s3gateway"},
 }
 
 const intro = `# Metrics

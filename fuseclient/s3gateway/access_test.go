@@ -1,0 +1,120 @@
+package s3gateway
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/capability"
+	"agentdrive/metaserver/meta"
+)
+
+func keys(f *fixture) {
+	f.want("", "PUT", "k", "data")
+	reader := f.with(capability.Claims{Mode: meta.ReadOnly})
+	reader.want("data", "GET", "k", "")
+	reader.want("AccessDenied", "PUT", "new", "x")
+	reader.want("AccessDenied", "DELETE", "k", "")
+	f.as(Key{Access: f.key.Access, Secret: reader.key.Secret}).want("SignatureDoesNotMatch", "GET", "k", "")
+	f.as(Key{Access: "other", Secret: "x"}).want("InvalidAccessKeyId", "GET", "k", "")
+	f.with(capability.Claims{Expires: 1}).want("AccessDenied", "GET", "k", "")
+	f.want("AccessDenied", "PUT", "copy", "", "X-Amz-Copy-Source", "files/k")
+
+	adder := f.with(capability.Claims{Mode: meta.AppendOnly, Labels: map[string]string{"job": "7"}})
+	adder.want("", "PUT", "d/new", "x", "X-Amz-Meta-A", "b")
+	id := adder.begin("parts")
+	adder.complete("", "parts", id, adder.part("parts", id, 1, "x"))
+	adder.want("AccessDenied", "PUT", "k", "x")
+	adder.want("AccessDenied", "DELETE", "k", "")
+
+	link, err := reader.client.PresignedGetObject(f.Context(), name, "k", time.Hour, nil)
+	f.ok(err)
+	fetch := func(target string) string {
+		req := f.request("GET", target, "")
+		clear(req.Header)
+		got, _ := f.send(req)
+		return got
+	}
+	equal(f, fetch("k"), "AccessDenied")
+	equal(f, fetch("k?"+link.RawQuery), "data")
+	equal(f, fetch("parts?"+link.RawQuery), "SignatureDoesNotMatch")
+	for _, tokens := range []meta.Tokens{{ID: reader.key.ID}, {Labels: map[string]string{"job": "7"}}} {
+		_, err = f.admin.Revoke(f.Context(), f.drive, tokens, 0)
+		f.ok(err)
+	}
+	equal(f, fetch("k?"+link.RawQuery), "AccessDenied")
+	adder.want("AccessDenied", "GET", "", "")
+	f.want("data", "GET", "k", "")
+}
+
+func subtrees(f *fixture) {
+	f.cfg.MaxSessions = 1
+	f.serve()
+	f.want("", "PUT", "secret", "x")
+	f.with(capability.Claims{Path: "/absent", Mode: meta.ReadOnly}).want("NoSuchBucket", "GET", "", "")
+	dir := f.make(meta.Make{Name: "sub", Mode: meta.ModeDir | 0o755})
+	f.make(meta.Make{Parent: dir, Name: "up", Mode: meta.ModeSymlink, Target: ".."})
+	f.make(meta.Make{Parent: dir, Name: "link", Mode: meta.ModeSymlink, Target: "/secret"})
+	sub := f.with(capability.Claims{Path: "/sub"})
+	for _, key := range []string{"secret", "link", "up/secret"} {
+		sub.want("NoSuchKey", "GET", key, "")
+		sub.want("NoSuchKey", "PUT", "copy", "", "X-Amz-Copy-Source", name+"/"+key)
+		sub.want("", "DELETE", key, "")
+	}
+	sub.want("InvalidArgument", "GET", "../secret", "")
+	sub.want("ObjectParentIsFile", "PUT", "up/secret", "y")
+	sub.want("", "PUT", "link", "y")
+	f.want("x", "GET", "secret", "")
+
+	sub.cfg.MaxSessions = 0
+	sub.serve() // one that keeps the session
+	sub.want("y", "GET", "link", "")
+	f.ok(f.mount.Do(f.Context(), &meta.Rename{OldParent: meta.RootIno, OldName: "sub", NewParent: meta.RootIno, NewName: "old"}))
+	sub.want("NoSuchKey", "GET", "link", "")
+}
+
+// oneAccount has a key and a token for some buckets.
+type oneAccount []Bucket
+
+func (a oneAccount) AccessKey(ctx context.Context, id string) (string, Principal, error) {
+	who, err := a.Bearer(ctx, id)
+	return "secret", who, err
+}
+
+func (a oneAccount) Bearer(_ context.Context, token string) (Principal, error) {
+	if token != "good" {
+		return nil, errs.E("", errs.Refused, "", nil)
+	}
+	return a, nil
+}
+
+func (a oneAccount) Buckets(context.Context) ([]Bucket, error) { return a, nil }
+
+func (a oneAccount) Bucket(_ context.Context, name string) (Bucket, error) {
+	return a[slices.IndexFunc(a, func(b Bucket) bool { return b.Name == name })], nil
+}
+
+func accounts(f *fixture) {
+	f.cfg.Accounts = oneAccount{{Name: "second", Drive: f.createDrive("second"), Path: "/sub"}, {Name: name, Drive: f.drive}}
+	f.serve()
+	f.as(Key{Access: "bad", Secret: "secret"}).want("InvalidAccessKeyId", "GET", "", "")
+	f = f.as(Key{Access: "good", Secret: "secret"})
+	list, err := f.client.ListBuckets(f.Context())
+	f.ok(err)
+	equal(f, list[0].Name+" "+list[1].Name, "demo second")
+	_, err = f.client.PutObject(f.Context(), "second", "k", strings.NewReader("data"), 4, "", "", minio.PutObjectOptions{})
+	f.ok(err)
+	f.do("PUT", "copy", "", "X-Amz-Copy-Source", "second/k")
+	f.want("data", "GET", "copy", "")
+	for token, want := range map[string]string{"good": "", "bad": "AccessDenied"} {
+		got, _ := f.send(f.request("PUT", "bearer", token, "Authorization", "Bearer "+token))
+		equal(f, got, want)
+	}
+	f.want("good", "GET", "bearer", "")
+	f.ok(f.admin.Leader(f.Context(), 0, meta.CallDelete, &meta.DriveCall{Name: "second"}, &meta.Empty{})) // despite the gateway's sessions
+	f.want("NoSuchBucket", "PUT", "copy", "", "X-Amz-Copy-Source", "second/k")
+}

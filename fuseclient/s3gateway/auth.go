@@ -1,0 +1,97 @@
+package s3gateway
+
+import (
+	"fmt"
+	"path"
+	"strings"
+
+	"github.com/gofiber/fiber/v3"
+	"github.com/versity/versitygw/auth"
+	"github.com/versity/versitygw/s3api/middlewares"
+	"github.com/versity/versitygw/s3api/utils"
+	"github.com/versity/versitygw/s3err"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/capability"
+)
+
+const (
+	// owner is shown for every bucket and object.
+	owner         = "agentdrive"
+	defaultRegion = "us-east-1"
+)
+
+// authenticate sets r.key or r.principal. The signature of a streamed body is checked as it is read.
+// The library treats every caller as its root user: authorization is left to openBucket.
+func (r *request) authenticate(c fiber.Ctx, streamed bool) (err error) {
+	region := defaultRegion
+	if token, ok := strings.CutPrefix(c.Get("Authorization"), "Bearer "); ok && r.g.cfg.Accounts != nil {
+		if utils.IsStreamingPayload(c.Get("X-Amz-Content-Sha256")) {
+			return unsupported("A chunked payload with a bearer token")
+		}
+		r.principal, err = r.g.cfg.Accounts.Bearer(r.ctx, token)
+	} else {
+		region, err = r.checkSignature(c, streamed)
+	}
+	utils.ContextKeyRegion.Set(c, region)
+	utils.ContextKeyIsRoot.Set(c, true)
+	utils.ContextKeyAccount.Set(c, auth.Account{Access: owner, Role: auth.RoleAdmin})
+	utils.ContextKeyParsedAcl.Set(c, auth.ACL{Owner: owner})
+	return err
+}
+
+// checkSignature accepts any region, and returns it.
+func (r *request) checkSignature(c fiber.Ctx, streamed bool) (region string, err error) {
+	var signed utils.AuthData
+	presigned := utils.IsPresignedURLAuth(c)
+	switch {
+	case utils.IsPresignedURLAuthV2(c):
+		err = s3err.GetAPIError(s3err.ErrUnsupportedAuthorizationMechanism)
+	case presigned:
+		if scope := strings.Split(c.Query("X-Amz-Credential"), "/"); len(scope) > 2 {
+			region = scope[2]
+		}
+		signed, err = utils.ParsePresignedURIParts(c, region)
+	case c.Get("Authorization") == "":
+		err = denied("The request is not signed. Create a key with `agentdrive drive s3-key`.")
+	default:
+		signed, err = utils.ParseAuthorization(c.Get("Authorization"))
+	}
+	if err != nil {
+		return "", err
+	}
+	user := middlewares.RootUserConfig{Access: signed.Access}
+	if user.Secret, err = r.lookUpKey(signed.Access); err != nil {
+		return "", err
+	}
+	if presigned {
+		return region, middlewares.VerifyPresignedV4Signature(user, nil, region, streamed)(c)
+	}
+	return signed.Region, middlewares.VerifyV4Signature(user, nil, signed.Region, streamed, true, false)(c)
+}
+
+func (r *request) lookUpKey(access string) (secret string, err error) {
+	if IsKey(access) {
+		r.key, err = parseKey(access)
+		return secretOf(r.g.cfg.Key, access), err
+	}
+	if r.g.cfg.Accounts != nil {
+		secret, r.principal, err = r.g.cfg.Accounts.AccessKey(r.ctx, access)
+	}
+	if err == nil && secret == "" || errs.Is(err, errs.Refused) || errs.Is(err, errs.NotExist) {
+		err = s3err.GetInvalidAccessKeyIdErr(access)
+	}
+	return secret, err
+}
+
+// claimsFor returns what the caller may do with a bucket.
+func (r *request) claimsFor(name string) (capability.Claims, error) {
+	if r.key == nil {
+		b, err := r.principal.Bucket(r.ctx, name)
+		return capability.Claims{Drive: b.Drive.ID, Group: b.Drive.Group, Path: path.Clean("/" + b.Path), Mode: b.Mode}, err
+	}
+	if name != r.key.bucket {
+		return capability.Claims{}, denied(fmt.Sprintf("This key is for the bucket %q. Address it in path style.", r.key.bucket))
+	}
+	return r.key.claims, nil
+}

@@ -1,0 +1,120 @@
+package s3gateway
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/versity/versitygw/s3err"
+	"github.com/versity/versitygw/s3response"
+
+	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/direct"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/capability"
+	"agentdrive/metaserver/meta"
+)
+
+// bucket is a subtree of a drive, for the duration of a request.
+type bucket struct {
+	*direct.Scope
+	ctx    context.Context
+	client *fuseclient.Client
+	root   meta.Attr
+}
+
+func (r *request) openBucket(name string) (*bucket, error) {
+	var b *bucket
+	claims, err := r.claimsFor(name)
+	// A renamed directory takes three attempts: to discard the session, to create the path, and to find it.
+	for attempt := 0; attempt < 3 && b == nil && (err == nil || attempt > 0 && errs.Is(err, errs.Stale)); attempt++ {
+		b, err = r.attach(claims)
+	}
+	if isMissing(err) {
+		err = apiError(http.StatusNotFound, "NoSuchBucket", "The drive, or the directory that these credentials are for, does not exist.")
+	}
+	return b, err
+}
+
+// attach takes a session from the pool. It discards one that has ended, or whose directory is no
+// longer at its path, and fails with errs.Stale.
+func (r *request) attach(claims capability.Claims) (*bucket, error) {
+	want, err := r.currentRoot(claims)
+	if err != nil && !isMissing(err) {
+		return nil, err
+	}
+	s, err := r.g.sessions.acquire(r.ctx, claims)
+	if err != nil {
+		return nil, err
+	}
+	b := &bucket{Scope: direct.New(s.client, meta.Cred{}), ctx: r.ctx, client: s.client}
+	if b.root, err = b.Stat(r.ctx, s.client.RootIno()); err != nil || b.root.Ino != want {
+		r.g.sessions.release(s, r.ctx.Err() != nil)
+		return nil, cmp.Or[error](r.ctx.Err(), errs.E("", errs.Stale, "", err))
+	}
+	r.cleanup = append(r.cleanup, func() { r.g.sessions.release(s, true) }, b.Release)
+	return b, nil
+}
+
+// currentRoot resolves the path of claims. Their own session would follow a renamed directory.
+func (r *request) currentRoot(claims capability.Claims) (meta.Ino, error) {
+	if claims.Path == "/" {
+		return meta.RootIno, nil
+	}
+	s, err := r.g.sessions.acquire(r.ctx, capability.Claims{Drive: claims.Drive, Group: claims.Group, Path: "/", Mode: meta.ReadOnly})
+	if err != nil {
+		return 0, err
+	}
+	scope := direct.New(s.client, meta.Cred{})
+	attr, err := scope.Resolve(r.ctx, claims.Path)
+	scope.Release()
+	over := s.client.Over()
+	if r.g.sessions.release(s, !over); over {
+		err = errs.E("", errs.Stale, "", err)
+	}
+	return attr.Ino, err
+}
+
+func (r *request) buckets() ([]Bucket, error) {
+	if r.key == nil {
+		return r.principal.Buckets(r.ctx)
+	}
+	b, err := r.openBucket(r.key.bucket) // it may be revoked
+	if err != nil {
+		return nil, err
+	}
+	return []Bucket{{Name: r.key.bucket, Drive: meta.DriveInfo{Created: b.root.Btime}}}, nil
+}
+
+func (r *request) ListBuckets(_ context.Context, in s3response.ListBucketsInput) (s3response.ListAllMyBucketsResult, error) {
+	out := s3response.ListAllMyBucketsResult{Owner: s3response.CanonicalUser{ID: owner}, Prefix: in.Prefix}
+	all, err := r.buckets()
+	page := &out.Buckets.Bucket
+	for _, b := range slices.SortedFunc(slices.Values(all), func(a, b Bucket) int { return cmp.Compare(a.Name, b.Name) }) {
+		if b.Name <= in.ContinuationToken || !strings.HasPrefix(b.Name, in.Prefix) {
+			continue
+		}
+		if n := len(*page); n > 0 && n == int(in.MaxBuckets) {
+			out.ContinuationToken = (*page)[n-1].Name
+			break
+		}
+		*page = append(*page, s3response.ListAllMyBucketsEntry{Name: b.Name, CreationDate: timeOf(b.Drive.Created)})
+	}
+	return out, err
+}
+
+func (*request) HeadBucket(context.Context, *s3.HeadBucketInput) (*s3.HeadBucketOutput, error) {
+	return &s3.HeadBucketOutput{}, nil
+}
+
+func (*request) GetBucketVersioning(context.Context, string) (s3response.GetBucketVersioningOutput, error) {
+	return s3response.GetBucketVersioningOutput{}, nil
+}
+
+// GetObjectLockConfiguration is called by the library before every write.
+func (*request) GetObjectLockConfiguration(context.Context, string) ([]byte, error) {
+	return nil, s3err.GetAPIError(s3err.ErrObjectLockConfigurationNotFound)
+}

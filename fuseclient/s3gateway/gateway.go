@@ -1,0 +1,93 @@
+// Package s3gateway serves drives as S3 buckets, in path style.
+//
+// The controllers and signature checks of versitygw implement the protocol, and a request is
+// their back end. It works through a session whose token has only the caller's subtree and mode,
+// so the servers enforce both. A gateway keeps no state: see docs/design/decisions/0024-s3-endpoint.md.
+package s3gateway
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+
+	"github.com/valyala/fasthttp"
+	"golang.org/x/sync/semaphore"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/trust"
+	"agentdrive/metaserver/meta"
+)
+
+// Config configures a Gateway.
+type Config struct {
+	Servers     []string // metadata servers
+	Network     rpc.Network
+	Key         *trust.Key
+	Accounts    Accounts      // credentials besides those of NewKey; optional
+	MaxSessions int           // default 256; requests wait while that many are in use
+	Metrics     *obs.Registry // optional
+	Log         *slog.Logger
+}
+
+// Accounts is asked on every request. Its methods fail with errs.Refused or errs.Access for
+// credentials that are not valid.
+type Accounts interface {
+	// AccessKey returns the secret and the owner of a key. The signature has not been checked yet.
+	AccessKey(ctx context.Context, id string) (secret string, owner Principal, err error)
+	// Bearer checks the token of an "Authorization: Bearer" header.
+	Bearer(ctx context.Context, token string) (Principal, error)
+}
+
+// Principal is an authenticated caller.
+type Principal interface {
+	// Buckets lists those that it may use.
+	Buckets(ctx context.Context) ([]Bucket, error)
+	// Bucket fails with errs.NotExist or errs.Access if it may not use the bucket.
+	Bucket(ctx context.Context, name string) (Bucket, error)
+}
+
+// Bucket is a principal's access to a drive.
+type Bucket struct {
+	Name  string
+	Drive meta.DriveInfo
+	Path  string // the directory to which keys are relative; "" is the root
+	Mode  meta.MountMode
+}
+
+const (
+	blockCache = 64 << 20
+	// writeMemory bounds the large buffers of all uploads. Further uploads use small ones.
+	writeMemory = 256 << 20
+)
+
+// Gateway is an http.Handler. Requests must reach it with their original Host and path.
+type Gateway struct {
+	cfg      Config
+	library  fasthttp.RequestHandler
+	sessions *pool
+	buffers  *semaphore.Weighted // bytes of writeMemory
+
+	requests, failures *obs.Counter
+}
+
+// New returns a gateway. It does not contact the servers before the first request.
+func New(cfg Config) (*Gateway, error) {
+	if cfg.Key == nil {
+		return nil, errs.E("", errs.Usage, "the S3 endpoint requires the cluster key", nil).WithHint("pass the key file with --key")
+	}
+	cfg.Log, cfg.Metrics = cmp.Or(cfg.Log, slog.Default()), cmp.Or(cfg.Metrics, obs.NewRegistry())
+	sessions, err := newPool(cfg)
+	if err != nil {
+		return nil, err
+	}
+	return &Gateway{
+		cfg: cfg, library: newLibrary(), sessions: sessions, buffers: semaphore.NewWeighted(writeMemory),
+		requests: cfg.Metrics.Counter("agentdrive_s3_endpoint_requests_total", "Requests to the S3 endpoint"),
+		failures: cfg.Metrics.Counter("agentdrive_s3_endpoint_failures_total", "Requests that failed through a fault of the cluster"),
+	}, nil
+}
+
+// Close ends the sessions. Requests that are still in progress fail.
+func (g *Gateway) Close() error { return g.sessions.close() }

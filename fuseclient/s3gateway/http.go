@@ -1,0 +1,133 @@
+package s3gateway
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/gofiber/fiber/v3"
+	"github.com/valyala/fasthttp"
+	"github.com/versity/versitygw/backend"
+	"github.com/versity/versitygw/s3api/controllers"
+	"github.com/versity/versitygw/s3api/middlewares"
+	"github.com/versity/versitygw/s3err"
+
+	"agentdrive/fuseclient/direct"
+)
+
+const (
+	// stallTimeout ends a transfer whose client makes no progress.
+	stallTimeout = time.Minute
+	maxHeader    = 32 << 10
+)
+
+// request is one S3 request, and the library's back end for it. The methods that the library
+// calls ignore their context, which does not end when the client disconnects.
+type request struct {
+	backend.BackendUnsupported
+	g    *Gateway
+	ctx  context.Context
+	in   *http.Request
+	out  http.ResponseWriter
+	body *rawBody
+
+	key       *driveKey
+	principal Principal // if there is no key
+	bucket    *bucket
+	download  *direct.Reader // the body of the response, or nil
+	cleanup   []func()
+}
+
+type requestKey struct{}
+
+func newLibrary() fasthttp.RequestHandler {
+	app := fiber.New(fiber.Config{Immutable: true, CaseSensitive: true})
+	app.Use(controllers.WrapMiddleware(middlewares.DecodeURL, nil, nil))
+	for _, pattern := range []string{"/:bucket/*", "/*"} {
+		app.All(pattern, func(c fiber.Ctx) error {
+			r := c.Locals(requestKey{}).(*request)
+			return controllers.ProcessController(c, func(c fiber.Ctx) (*controllers.Response, error) {
+				res, err := r.execute(c)
+				return cmp.Or(res, &controllers.Response{}), r.s3Error(err)
+			}, "", &controllers.Services{})
+		})
+	}
+	return app.Handler()
+}
+
+// ServeHTTP translates between net/http and the library's fasthttp, without buffering objects.
+func (g *Gateway) ServeHTTP(w http.ResponseWriter, in *http.Request) {
+	g.requests.Inc()
+	w.Header().Set("Content-Security-Policy", "sandbox")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	r := &request{g: g, ctx: in.Context(), in: in, out: w, body: &rawBody{source: in.Body, conn: http.NewResponseController(w)}}
+	defer func() {
+		for _, f := range slices.Backward(r.cleanup) {
+			f()
+		}
+	}()
+	var call fasthttp.RequestCtx
+	call.Init(new(fasthttp.Request), nil, nil)
+	if err := copyHeader(&call.Request.Header, in); err != nil {
+		call.Error(string(err.XMLBody("", "")), err.StatusCode())
+	} else {
+		call.SetUserValue(requestKey{}, r)
+		g.library(&call)
+	}
+	r.respond(&call.Response)
+}
+
+// copyHeader has fasthttp parse the header, because the library reads metadata from the raw text.
+func copyHeader(to *fasthttp.RequestHeader, in *http.Request) s3err.S3Error {
+	var text bytes.Buffer
+	target := in.RequestURI // exactly as it was signed
+	if !strings.HasPrefix(target, "/") {
+		target = in.URL.RequestURI()
+	}
+	fmt.Fprintf(&text, "%s %s HTTP/1.1\r\nHost: %s\r\n", in.Method, target, in.Host)
+	if in.ContentLength < 0 {
+		text.WriteString("Transfer-Encoding: chunked\r\n")
+	}
+	err := in.Header.Write(&text)
+	if text.WriteString("\r\n"); text.Len() > maxHeader {
+		return s3err.GetRequestHeaderSectionTooLargeErr(maxHeader)
+	}
+	if err != nil || to.Read(bufio.NewReaderSize(&text, text.Len())) != nil {
+		return s3err.GetAPIError(s3err.ErrCannotParseHTTPRequest)
+	}
+	return nil
+}
+
+func (r *request) respond(res *fasthttp.Response) {
+	res.Header.SetNoDefaultContentType(true)
+	for name, value := range res.Header.All() {
+		r.out.Header()[string(name)] = []string{string(value)} // boto3 needs metadata in lower case
+	}
+	if r.download == nil && r.in.Method != http.MethodHead {
+		r.out.Header().Set("Content-Length", strconv.Itoa(len(res.Body())))
+	}
+	r.out.WriteHeader(res.StatusCode())
+	w := timedWriter{r.out}
+	if r.download == nil {
+		_, _ = w.Write(res.Body()) // fails only if the client has left, or the status allows no body
+	} else if _, err := r.download.WriteTo(w); err != nil {
+		r.logFailure(err) // the client sees a body that is shorter than Content-Length
+	}
+}
+
+// timedWriter applies stallTimeout, if the server supports deadlines.
+type timedWriter struct{ out http.ResponseWriter }
+
+func (w timedWriter) Write(p []byte) (int, error) {
+	conn := http.NewResponseController(w.out)
+	_ = conn.SetWriteDeadline(time.Now().Add(stallTimeout))
+	defer conn.SetWriteDeadline(time.Time{})
+	return w.out.Write(p)
+}

@@ -1,0 +1,240 @@
+package s3gateway
+
+import (
+	"cmp"
+	"crypto/md5"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+	"github.com/versity/versitygw/s3err"
+	"golang.org/x/net/http/httpguts"
+
+	"agentdrive/fuseclient/direct"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/rules"
+)
+
+const (
+	// xattrRecord holds a record as JSON.
+	xattrRecord = "trusted.agentdrive.s3"
+	// userXattrs starts the extended attributes that are user metadata.
+	userXattrs = "user."
+	// These bound the metadata in a response. Python's HTTP client accepts 100 headers.
+	maxMetadataBytes, maxMetadataNames = 8 << 10, 80
+	maxKey                             = 1024
+	emptyMD5                           = "d41d8cd98f00b204e9800998ecf8427e"
+)
+
+// storedHeaders are returned as they were sent.
+var storedHeaders = []string{"Cache-Control", "Content-Disposition", "Content-Encoding", "Content-Language", "Content-Type", "Expires"}
+
+// record is what S3 knows about a file or directory beyond its attributes.
+type record struct {
+	Version string            `json:"version,omitempty"` // the versionOf the file that Digest describes
+	Digest  digest            `json:"digest,omitzero"`
+	Headers map[string]string `json:"headers,omitempty"`
+	// Marker is set on a directory that was put as an object, and Implied on one that was created
+	// for the keys below it and goes with the last of them.
+	Marker  bool `json:"marker,omitempty"`
+	Implied bool `json:"implied,omitempty"`
+}
+
+// digest describes content.
+type digest struct {
+	ETag      string                  `json:"etag,omitempty"` // without quotes
+	Algorithm types.ChecksumAlgorithm `json:"algorithm,omitempty"`
+	Type      types.ChecksumType      `json:"type,omitempty"`
+	Checksum  string                  `json:"checksum,omitempty"`
+	Upload    string                  `json:"upload,omitempty"` // the id of the multipart upload that made it
+}
+
+// object is an inode as S3 sees it.
+type object struct {
+	meta.Attr
+	record
+}
+
+// versionOf changes with the content of a file. It includes Mtime because two forks can reach
+// the same DataVersion.
+func versionOf(a meta.Attr) string {
+	return fmt.Sprintf("%x", md5.Sum(fmt.Append(nil, uint64(a.Ino), a.Btime, a.DataVersion, a.Size, a.Mtime)))
+}
+
+// objectOf ignores a record that is malformed, and a digest that is out of date.
+func objectOf(a meta.Attr, xattr []byte) object {
+	o := object{Attr: a}
+	if len(xattr) > 0 && json.Unmarshal(xattr, &o.record) != nil {
+		o.record = record{}
+	}
+	if a.IsDir() {
+		o.Digest = digest{ETag: emptyMD5}
+		return o
+	}
+	version := versionOf(a)
+	if o.Version != version {
+		o.Digest = digest{}
+	}
+	// The suffix tells clients that this is not the MD5 of the content.
+	o.Digest.ETag = cmp.Or(o.Digest.ETag, version+"-1")
+	return o
+}
+
+// isObject is false for links and special files, and for a directory that is only a prefix.
+func (o *object) isObject() bool { return o.IsRegular() || o.IsDir() && (o.Marker || o.Size == 0) }
+
+func (o *object) etag() string { return `"` + o.Digest.ETag + `"` }
+
+func (o *object) length() int64 {
+	if o.IsDir() {
+		return 0
+	}
+	return int64(o.Size)
+}
+
+// timeOf has the precision of HTTP dates.
+func timeOf(nanos int64) time.Time { return time.Unix(0, nanos).UTC().Truncate(time.Second) }
+
+func isDirKey(key string) bool { return strings.HasSuffix(key, "/") }
+
+// splitKey returns the file names in a key.
+func splitKey(key string) ([]string, error) {
+	names := strings.Split(strings.TrimSuffix(key, "/"), "/")
+	for _, name := range names {
+		if len(name) > meta.MaxName {
+			return nil, apiError(http.StatusBadRequest, "KeyTooLongError", "A key is a file path: use at most 255 bytes between slashes.")
+		}
+		if rules.CheckName(name) != nil || strings.HasPrefix(name, direct.TempPrefix) {
+			return nil, invalid(fmt.Sprintf(`A key is a file path, and %q cannot be a file name. Avoid ".", "..", NUL, and leading or double slashes.`, name))
+		}
+	}
+	return names, nil
+}
+
+// descend returns the root and the inodes along a path, as far as they exist.
+func (b *bucket) descend(names []string) ([]meta.Attr, error) {
+	chain := []meta.Attr{b.root}
+	for i, name := range names {
+		attr, err := b.Lookup(b.ctx, chain[i].Ino, name)
+		if err != nil {
+			return chain, err
+		}
+		chain = append(chain, attr)
+	}
+	return chain, nil
+}
+
+func (b *bucket) find(key string) (o object, err error) {
+	names, err := splitKey(key)
+	if err != nil {
+		return o, err
+	}
+	chain, err := b.descend(names)
+	if err == nil {
+		o, err = b.load(chain[len(names)])
+	}
+	if isMissing(err) || err == nil && (!o.isObject() || o.IsDir() != isDirKey(key)) {
+		err = s3err.GetAPIError(s3err.ErrNoSuchKey)
+	}
+	return o, err
+}
+
+func (b *bucket) load(a meta.Attr) (object, error) {
+	value, err := b.xattr(a, xattrRecord)
+	return objectOf(a, value), err
+}
+
+// xattr returns nil for an attribute that is absent.
+func (b *bucket) xattr(a meta.Attr, name string) ([]byte, error) {
+	if !a.Xattrs {
+		return nil, nil
+	}
+	res, err := direct.Call[*meta.BytesResult](b.ctx, b.Scope, &meta.GetXattr{Ino: a.Ino, Name: name})
+	if errs.Is(err, errs.NoAttr) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return res.Data, nil
+}
+
+// metadata returns the user attributes that can be headers, and the number of the others.
+func (b *bucket) metadata(a meta.Attr) (values map[string]string, missing int, err error) {
+	if !a.Xattrs {
+		return nil, 0, nil
+	}
+	list, err := direct.Call[*meta.NamesResult](b.ctx, b.Scope, &meta.ListXattr{Ino: a.Ino})
+	if err != nil {
+		return nil, 0, err
+	}
+	values, room := map[string]string{}, maxMetadataBytes
+	for _, full := range list.Names {
+		name, ok := strings.CutPrefix(full, userXattrs)
+		if !ok {
+			continue
+		}
+		value, err := b.xattr(a, full)
+		if err != nil {
+			return nil, 0, err
+		}
+		size := len(name) + len(value)
+		if size > room || len(values) == maxMetadataNames || !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(string(value)) {
+			missing++
+		} else {
+			values[name], room = string(value), room-size
+		}
+	}
+	return values, missing, nil
+}
+
+// describe stores the record and user metadata of an inode whose content is complete.
+func (b *bucket) describe(ino meta.Ino, rec record, metadata map[string]string) (object, error) {
+	if len(metadata) > maxMetadataNames {
+		return object{}, apiError(http.StatusBadRequest, "MetadataTooLarge", fmt.Sprintf("Use at most %d metadata headers.", maxMetadataNames))
+	}
+	for name, value := range metadata {
+		if err := b.Do(b.ctx, &meta.SetXattr{Ino: ino, Name: userXattrs + name, Value: []byte(value)}); err != nil {
+			return object{}, err
+		}
+	}
+	attr, err := b.Stat(b.ctx, ino)
+	if err != nil {
+		return object{}, err
+	}
+	if attr.IsRegular() {
+		rec.Version = versionOf(attr)
+	}
+	value, err := json.Marshal(rec)
+	if err == nil {
+		err = b.Do(b.ctx, &meta.SetXattr{Ino: ino, Name: xattrRecord, Value: value})
+	}
+	return objectOf(attr, value), err
+}
+
+// headers returns the request's storedHeaders.
+func (r *request) headers() map[string]string {
+	values := map[string]string{}
+	for _, name := range storedHeaders {
+		list := strings.Split(strings.Join(r.in.Header.Values(name), ","), ",")
+		list = slices.DeleteFunc(list, func(s string) bool { return name == "Content-Encoding" && strings.TrimSpace(s) == "aws-chunked" })
+		if value := strings.TrimSpace(strings.Join(list, ",")); value != "" {
+			values[name] = value
+		}
+	}
+	return values
+}
+
+// withQueryMetadata adds the metadata that a presigner has moved to the query.
+func (r *request) withQueryMetadata(metadata map[string]string) map[string]string {
+	for name, values := range r.in.URL.Query() {
+		if name, ok := strings.CutPrefix(strings.ToLower(name), "x-amz-meta-"); ok {
+			metadata[name] = strings.Join(values, ",")
+		}
+	}
+	return metadata
+}
