@@ -80,6 +80,48 @@ const storage = [
       await see(text);
     }
   }],
+  ["change-files", async () => {
+    const name = "a b+%2F&#.html", script = "<script>injected=1</script>", data = randomBytes(5 << 20), dir = `${mount}/inbox`;
+    fs.writeFileSync(name, script);
+    fs.writeFileSync("large", data);
+    await sh("mkdir -p inbox/sub; cd inbox; chown 7:8 .; echo old >large; chmod 700 large; ln -s sub link; touch $'b\\xff'");
+    await open("/drives/work/files?path=inbox");
+    await click("Upload");
+    await (await page.waitForSelector("dialog [type=file]")).uploadFile(name, "large");
+    await submit();
+    await see('"large" already exists');
+    await shot("upload");
+    equal(fs.readFileSync(`${dir}/large`, "utf8"), "old\n");
+    await page.select("dialog select", "Replace");
+    await submit();
+    await closed();
+    assert(fs.readFileSync(`${dir}/large`).equals(data), "the upload differs");
+    equal([fs.statSync(`${dir}/large`).mode & 0o777, fs.statSync(`${dir}/${name}`).uid], [0o700, 7]);
+    await click(name, "table");
+    await see(script, "pre");
+    await click("inbox", ".crumbs");
+
+    await click(`Rename ${name}`);
+    for (const [to, text] of [["large", "already exists"], ["../x", 'no ".."'], ["link/x", "not followed"], ["none/x", "does not exist"]]) {
+      await submit({ to });
+      await see(text, "dialog");
+    }
+    await submit({ to: "/inbox/sub/moved" });
+    await closed();
+    equal(fs.readFileSync(`${dir}/sub/moved`, "utf8"), script);
+    for (const [status, method, route] of [
+      [409, "PUT", "content?path=inbox/sub&replace=true"], [400, "PUT", "content?path=/"], [400, "PUT", "content?path=x&replace=yes"],
+      [409, "DELETE", "files?path=inbox/sub"], [404, "DELETE", "files?path=none"], [400, "POST", "rename?path=inbox&to=inbox/sub/x"],
+    ]) equal([route, await api(method, `/drives/work/${route}`).catch((e) => parseInt(e.message))], [route, status]);
+
+    for (const [i, what] of ["file link", "file b\ufffd", "directory sub"].entries()) {
+      await see(`of ${4 - i}`, ".pager");
+      await click(`Delete ${what}`);
+      await submit();
+      await closed();
+    }
+    equal(fs.readdirSync(dir), ["large"]);
+  }],
   ["download", async () => {
     const data = randomBytes(9 << 20), saved = `${process.cwd()}/data.bin`;
     fs.writeFileSync(`${mount}/data.bin`, data);
@@ -522,7 +564,7 @@ const sandboxes = [
 
 const named = (wanted) => [...storage, ...compute].find(([name]) => name === wanted);
 const plot = ["plot", () => page.waitForSelector(".plot canvas")];
-const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "drive-life", "history", "volume-life", "sandbox", "keys-and-roles"].map(named)];
+const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "change-files", "drive-life", "history", "volume-life", "sandbox", "keys-and-roles"].map(named)];
 
 // Each case of compute is a part of its own, because builds are slow.
 const cases = { short, storage, story, directory, sandboxes }[part] ?? [start, named(part)];

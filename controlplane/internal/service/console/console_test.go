@@ -114,6 +114,15 @@ func TestAccessAndValidation(t *testing.T) {
 	}
 }
 
+func TestWorkloadsCannotChangeFiles(t *testing.T) {
+	client := apitest.New(t, apitest.As{Kind: identity.User, Workspace: "w", Role: identity.RoleWorkload}, &Service{Storage: &Storage{}})
+	for route, method := range map[string]string{"content": "PUT", "rename": "POST", "files": "DELETE", "folders": "DELETE"} {
+		if got := client.Do(method, "/v0/drives/d/"+route+"?path=/a", nil); got.Status != http.StatusForbidden {
+			t.Errorf("%s %s: %d %s", method, route, got.Status, got.Body)
+		}
+	}
+}
+
 func get(h http.Handler, url string, header ...string) *httptest.ResponseRecorder {
 	w, r := httptest.NewRecorder(), httptest.NewRequest("GET", url, nil)
 	for i := 0; i < len(header); i += 2 {

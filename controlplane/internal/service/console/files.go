@@ -123,16 +123,11 @@ func (s *Service) listFiles(ctx context.Context, req *api.Request) (any, error) 
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%.300q is not a directory", req.Query.Get("path")), nil)
 	}
 	selector := pageSelector{filter: strings.ToLower(req.Query.Get("q")), after: string(after), limit: int(limit)}
-	for cookie, done := uint64(0), false; !done; {
-		page, err := call[*meta.DirResult](ctx, r, &meta.ReadDir{Dir: dir.Ino, Cookie: cookie, Limit: 1024})
+	for e, err := range r.Names(ctx, dir.Ino) {
 		if err != nil {
 			return nil, err
 		}
-		for _, e := range page.Entries {
-			selector.add(e.Name, e.Attr.IsDir())
-			cookie = e.Cookie
-		}
-		done = page.EOF
+		selector.add(e.Name, e.Attr.IsDir())
 	}
 	names, next := selector.page()
 	entries, err := r.describeAll(ctx, dir.Ino, names)
@@ -157,7 +152,7 @@ func (r driveSession) describeAll(ctx context.Context, dir meta.Ino, names []str
 }
 
 func (r driveSession) describe(ctx context.Context, dir meta.Ino, name string) (Entry, error) {
-	a, err := r.lookup(ctx, dir, name)
+	a, err := r.Lookup(ctx, dir, name)
 	if err != nil {
 		return Entry{}, err
 	}
@@ -171,11 +166,11 @@ func (r driveSession) describe(ctx context.Context, dir meta.Ino, name string) (
 	case meta.ModeRegular:
 		e.Type = "file"
 	case meta.ModeSymlink:
-		target, err := call[*meta.BytesResult](ctx, r, &meta.Readlink{Ino: a.Ino})
+		target, err := r.Readlink(ctx, a.Ino)
 		if err != nil {
 			return Entry{}, err
 		}
-		e.Type, e.Target = "symlink", string(target.Data)
+		e.Type, e.Target = "symlink", target
 	}
 	return e, nil
 }
@@ -195,15 +190,15 @@ func (s *Service) readFile(ctx context.Context, req *api.Request) (any, error) {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%.300q is not a regular file", req.Query.Get("path")), nil)
 	}
 	data := make([]byte, min(length, before.Size-min(offset, before.Size)))
-	n, err := r.File(before.Ino).Read(ctx, data, offset)
+	n, err := r.Open(before.Ino).Read(ctx, data, offset)
 	if err != nil {
 		return nil, err
 	}
-	after, err := call[*meta.AttrResult](ctx, r, &meta.GetAttr{Ino: before.Ino})
+	after, err := r.Stat(ctx, before.Ino)
 	if err != nil {
 		return nil, err
 	}
 	// A change during the read gives a version that no other part has.
-	version := fmt.Sprintf("%x-%x-%x", before.Ino, before.DataVersion, after.Attr.DataVersion)
+	version := fmt.Sprintf("%x-%x-%x", before.Ino, before.DataVersion, after.DataVersion)
 	return Content{Data: data[:n], Size: before.Size, Version: version}, nil
 }

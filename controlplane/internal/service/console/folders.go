@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"agentdrive/controlplane/api"
-	"agentdrive/fuseclient/kernel"
+	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -50,7 +50,7 @@ func (r driveSession) removeFolder(ctx context.Context, name string) error {
 	parent, err := r.resolve(ctx, path.Dir(name))
 	dir := parent
 	if err == nil && parent.IsDir() {
-		dir, err = r.lookup(ctx, parent.Ino, path.Base(name))
+		dir, err = r.Lookup(ctx, parent.Ino, path.Base(name))
 	}
 	if err != nil {
 		return err
@@ -66,9 +66,9 @@ func (r driveSession) removeTree(ctx context.Context, dir meta.Ino, rmdir *meta.
 	if depth > maxDepth {
 		return errs.E("", errs.Invalid, fmt.Sprintf("directories are nested more than %d deep; use rm -r on a mount", maxDepth), nil)
 	}
-	remove := func(op meta.Op) error { return ignoreMissing(r.Do(kernel.NewCall(ctx.Done(), 0), op).Err) }
+	remove := func(op meta.Op) error { return ignoreMissing(r.Do(ctx, op)) }
 	for cookie, done := uint64(0), false; !done; {
-		page, err := call[*meta.DirResult](ctx, r, &meta.ReadDir{Dir: dir, Cookie: cookie, Limit: 256})
+		page, err := direct.Call[*meta.DirResult](ctx, r.Scope, &meta.ReadDir{Dir: dir, Cookie: cookie, Limit: 256})
 		if err != nil {
 			return ignoreMissing(err)
 		}

@@ -84,6 +84,7 @@ func (s *Service) Routes() []api.Route {
 		}
 		routes = append(routes, r)
 	}
+	routes = append(routes, s.changeRoutes(path)...)
 	return append(routes, api.Route{
 		Method: http.MethodDelete, Path: "/drives/{driveName}/folders", ID: "DeleteDriveFolder",
 		Doc: "Delete a directory and its contents. It is not atomic, and safe to repeat.", Reply: api.NoContent{}, Do: s.deleteFolder, Query: []api.Param{path},

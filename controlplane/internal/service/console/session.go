@@ -2,7 +2,6 @@ package console
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"path"
 	"strings"
@@ -10,7 +9,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/fuseclient"
-	"agentdrive/fuseclient/kernel"
+	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -18,8 +17,14 @@ import (
 // browserSession is the mount point that the file browser's sessions report.
 const browserSession = "(console)"
 
+// uploadBuffer bounds the memory of one upload.
+const uploadBuffer = 32 << 20
+
 // driveSession lasts for one request, so that an open browser tab holds no leases.
-type driveSession struct{ *fuseclient.Client }
+type driveSession struct {
+	*direct.Scope
+	client *fuseclient.Client
+}
 
 // openDrive also returns the request's clean path. The caller closes the session unless
 // there is an error.
@@ -36,9 +41,10 @@ func (s *Service) openDrive(ctx context.Context, req *api.Request, mode meta.Mou
 	if err != nil {
 		return r, "", err
 	}
-	r.Client, err = fuseclient.Open(ctx, fuseclient.Config{
-		Link: s.Storage.Link, Token: token, Drive: d.Name, Mode: mode, Dir: browserSession, NoRing: true, Log: slog.New(slog.DiscardHandler),
+	r.client, err = fuseclient.Open(ctx, fuseclient.Config{
+		Link: s.Storage.Link, Token: token, Drive: d.Name, Mode: mode, Dir: browserSession, MaxDirty: uploadBuffer, Log: slog.New(slog.DiscardHandler),
 	})
+	r.Scope = direct.New(r.client, meta.Cred{})
 	return r, path.Clean("/" + name), err
 }
 
@@ -58,40 +64,15 @@ func (s *Service) openPath(ctx context.Context, req *api.Request) (driveSession,
 func (r driveSession) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	_ = r.Close(ctx) // writers sync first, and the session expires otherwise
+	r.Release()
+	_ = r.client.Close(ctx) // writers sync first, and the session expires otherwise
 }
 
-func (r driveSession) resolve(ctx context.Context, name string) (attr meta.Attr, err error) {
-	attr = r.Root()
-	for part := range strings.FieldsFuncSeq(name, func(c rune) bool { return c == '/' }) {
-		if !attr.IsDir() {
-			return attr, errs.E("", errs.Invalid, fmt.Sprintf("%.300q leads through a file or symbolic link", name), nil)
-		}
-		if attr, err = r.lookup(ctx, attr.Ino, part); errs.Is(err, errs.NotExist) {
-			return attr, errs.E("", errs.NotExist, fmt.Sprintf("%.300q does not exist", name), nil)
-		} else if err != nil {
-			return attr, err
-		}
+// resolve is Resolve with the kinds of errors that have an HTTP status.
+func (r driveSession) resolve(ctx context.Context, name string) (meta.Attr, error) {
+	attr, err := r.Resolve(ctx, name)
+	if errs.Is(err, errs.NotDir) {
+		err = errs.E("", errs.Invalid, "", err)
 	}
-	return attr, nil
-}
-
-func (r driveSession) lookup(ctx context.Context, dir meta.Ino, name string) (meta.Attr, error) {
-	entry, err := call[*meta.EntryResult](ctx, r, &meta.Lookup{Parent: dir, Name: name})
-	if err != nil {
-		return meta.Attr{}, err
-	}
-	return entry.Attr, nil
-}
-
-func call[T meta.Result](ctx context.Context, r driveSession, op meta.Op) (T, error) {
-	answer := r.Do(kernel.NewCall(ctx.Done(), 0), op)
-	result, ok := answer.Result.(T)
-	switch {
-	case ctx.Err() != nil:
-		return result, errs.E("", errs.Timeout, "the drive did not respond in time", ctx.Err()).WithHint("check `agentdrive status`")
-	case answer.Err == nil && !ok:
-		return result, errs.E("console.read", errs.Corrupt, fmt.Sprintf("unexpected result %T", answer.Result), nil)
-	}
-	return result, answer.Err
+	return attr, err
 }

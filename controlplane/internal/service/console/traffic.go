@@ -125,15 +125,15 @@ func scrapeAll(ctx context.Context, servers []meta.ServerInfo) map[string]byDriv
 	return counters
 }
 
-// direct ignores proxy settings.
-var direct = &http.Client{Transport: &http.Transport{IdleConnTimeout: maxSampleGap, DisableCompression: true}}
+// unproxied ignores proxy settings.
+var unproxied = &http.Client{Transport: &http.Transport{IdleConnTimeout: maxSampleGap, DisableCompression: true}}
 
 func scrape(ctx context.Context, address string) (byDrive, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/metrics", nil)
 	if err != nil {
 		return nil, err
 	}
-	res, err := direct.Do(req)
+	res, err := unproxied.Do(req)
 	if err != nil {
 		return nil, err
 	}

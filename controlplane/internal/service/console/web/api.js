@@ -46,9 +46,9 @@ export async function failure(response) {
 const encode = (body) => body && { body: JSON.stringify(body) };
 const jsonType = { "Content-Type": "application/json" };
 
-// api calls a route below /v0.
-export async function api(route, { body, ...options } = {}) {
-  const response = await send(`/v0${route}`, { ...options, ...encode(body), headers: { "Blaxel-Version": "2026-04-28", ...(body && jsonType) } });
+// api calls a route below /v0. It sends body as JSON, or file as it is.
+export async function api(route, { body, file, ...options } = {}) {
+  const response = await send(`/v0${route}`, { ...options, body: file, ...encode(body), headers: { "Blaxel-Version": "2026-04-28", ...(body && jsonType) } });
   if (response.status === 401 && !options.as) dispatchEvent(new Event("unauthorized"));
   if (!response.ok) throw await failure(response);
   return response.status === 204 ? null : response.json();

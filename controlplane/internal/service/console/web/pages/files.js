@@ -2,7 +2,7 @@
 
 import { useState } from "preact/hooks";
 import { api, path, query } from "../api.js";
-import { useSubmit } from "../dialog.js";
+import { DeleteButton, ask, useSubmit } from "../dialog.js";
 import { bytes, plural, visible } from "../format.js";
 import { refresh, useCursors, useDebounced, useQuery } from "../hooks.js";
 import { Alert, Card, Empty, Icon, Loaded, Pager, Search, Table, Time, code, html } from "../ui.js";
@@ -35,6 +35,38 @@ function Name({ drive, parts, entry: { name, escapedName, type, target } }) {
     : html`<span class="entry">${text}${target && html`<bdi class="muted">→ ${visible(target)}</bdi>`}</span>`;
 }
 
+function upload(drive, parts) {
+  let files = [];
+  const stored = new Set(); // a second attempt sends only the rest
+  ask({
+    title: "Upload files", button: "Upload",
+    fields: [
+      { label: "Files", type: "file", multiple: true, required: true, onChange: (e) => (files = [...e.target.files]), hint: 'For directories, use "agentdrive cp -r".' },
+      { label: "If a name exists", name: "existing", options: ["Stop", "Replace"] },
+    ],
+    async submit({ existing }) {
+      for (const file of files.filter((f) => !stored.has(f))) {
+        await api(`${route(drive, "content", [...parts, encodeURIComponent(file.name)])}&replace=${existing === "Replace"}`, { method: "PUT", file });
+        stored.add(file);
+        refresh();
+      }
+    },
+  });
+}
+
+function Actions({ drive, parts, entry: { name, escapedName, type } }) {
+  const at = (kind) => route(drive, kind, [...parts, escapedName]);
+  const rename = () => ask({
+    title: `Rename ${visible(name)}`, button: "Rename",
+    fields: [{ name: "to", label: "New name", value: name, required: true, hint: "A path that starts with / moves it within the drive." }],
+    submit: ({ to }) => to === name || api(`${at("rename")}&to=${[...(to.startsWith("/") ? [] : parts), encodeURIComponent(to)].join("/")}`, { method: "POST" }),
+  });
+  const deletion = type === "directory"
+    ? { kind: "directory", route: at("folders"), text: "Everything in it is deleted too. Snapshots keep their copies." }
+    : { kind: "file", route: at("files"), text: "Snapshots keep their copies." };
+  return html`<button aria-label="Rename ${visible(name)}" onClick=${rename}>Rename</button><${DeleteButton} name=${visible(name)} ...${deletion} />`;
+}
+
 function Directory({ drive, parts }) {
   const [text, setText] = useState("");
   const q = useDebounced(text);
@@ -46,12 +78,14 @@ function Directory({ drive, parts }) {
     { title: "Mode", type: "minor", cell: (e) => code(e.mode) },
     { title: "Owner", type: "minor", cell: (e) => `${e.uid}:${e.gid}` },
     { title: "Modified", type: "minor", cell: (e) => html`<${Time} value=${e.modified} />` },
+    { type: "action several", cell: (entry) => html`<${Actions} drive=${drive} parts=${parts} entry=${entry} />` },
   ];
   return html`
     <${Card} actions=${html`
       <${Breadcrumbs} drive=${drive} parts=${parts} />
       <${Search} label="Filter this directory" value=${text} onInput=${setText} />
-      <button onClick=${refresh}>Refresh</button>`}>
+      <button onClick=${refresh}>Refresh</button>
+      <button disabled=${!listing.data} onClick=${() => upload(drive, parts)}>Upload</button>`}>
       <${Loaded} query=${listing}>${({ entries, total, nextCursor }) => html`
         <${Table} columns=${columns} rows=${entries} id=${(e) => e.escapedName} empty=${html`<${Empty} title=${q ? "Nothing matches" : "This directory is empty"} />`} />
         <${Pager} cursors=${cursors} next=${nextCursor} size=${pageSize} shown=${entries.length} total=${total} />`}
@@ -65,7 +99,7 @@ async function download(drive, parts) {
   do {
     const part = await api(`${route(drive, "content", parts)}&offset=${offset}`);
     first ??= part;
-    if (part.size > maxDownload) throw new Error(`The console downloads up to ${bytes(maxDownload)}. Mount the drive to copy this file.`);
+    if (part.size > maxDownload) throw new Error(`The console downloads up to ${bytes(maxDownload)}. Use "agentdrive cp" for this file.`);
     if (part.version !== first.version) throw new Error("The file changed during the download. Try again.");
     pieces.push(toBytes(atob(part.data)));
     offset += pieces.at(-1).length;
