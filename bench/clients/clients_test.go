@@ -50,6 +50,7 @@ func TestClients(t *testing.T) {
 
 		"drive-fields":     driveFields,
 		"drive-forks":      driveForks,
+		"drive-buckets":    driveBuckets,
 		"volume-refusals":  volumeRefusals,
 		"volume-race":      volumeRace,
 		"volume-templates": volumeTemplates,

@@ -70,12 +70,16 @@ func (d *Directory) Authenticate(r *http.Request, workspace string) (Principal, 
 		return Principal{}, errs.E("identity", errs.Refused, "missing credentials", nil).
 			WithHint("send an API key or a token as Authorization: Bearer KEY")
 	}
+	return d.identifyCached(r.Context(), credential, workspace)
+}
+
+func (d *Directory) identifyCached(ctx context.Context, credential, workspace string) (Principal, error) {
 	key := [2]string{fingerprint(credential), workspace}
 	who, age, ok := d.known.find(key)
 	if ok {
 		return who, nil
 	}
-	who, err := d.identify(r.Context(), credential, workspace)
+	who, err := d.identify(ctx, credential, workspace)
 	if err == nil && who.Kind != Workload { // those end at any moment, and nobody tells
 		d.known.add(key, who, age)
 	}
@@ -159,6 +163,11 @@ func (d *Directory) identify(ctx context.Context, credential, workspace string) 
 	if err != nil {
 		return Principal{}, err
 	}
+	return b.principalIn(workspace)
+}
+
+// principalIn returns who the bearer is in a workspace; "" is the credential's own.
+func (b bearer) principalIn(workspace string) (Principal, error) {
 	if workspace == "" {
 		workspace = b.workspace
 	}

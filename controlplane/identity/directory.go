@@ -39,6 +39,8 @@ type Key struct {
 	// is valid only there, because somebody other than the account's owner may have it.
 	Workspace string `json:"workspace"`
 	Bound     bool   `json:"bound,omitempty"`
+	// Salt is set for service accounts. Their keys are derived from it and the signing key: see SigningSecret.
+	Salt string `json:"salt,omitempty"`
 }
 
 // Workspace is what separates users of one installation from each other.
@@ -288,6 +290,10 @@ func (d *Directory) Describe(ctx context.Context, id, name, description string) 
 func (d *Directory) CreateKey(ctx context.Context, a *AccountRecord, by Principal, name string, ttl time.Duration) (*KeyRecord, string, error) {
 	text := newSecret("adk_")
 	k := Key{Name: name, Account: a.Name, Holder: a.UID, Workspace: by.Workspace, Bound: by.Bound || by.ID != a.Name}
+	if a.Spec.Kind == ServiceAccount {
+		k.Salt = rand.Text()
+		text = d.deriveKey(k.Salt)
+	}
 	if ttl > 0 {
 		k.Expires = time.Now().Add(ttl).UTC()
 	}

@@ -35,10 +35,11 @@ type claims struct {
 	Kind      Kind              `json:"kind"`
 	Name      string            `json:"name"`
 	Workspace string            `json:"workspace"`
-	Holder    string            `json:"holder,omitempty"` // UID of the account
+	Holder    string            `json:"holder,omitempty"` // UID of the account or drive
 	Bound     bool              `json:"bound,omitempty"`  // good in the workspace only
 	Place     string            `json:"place,omitempty"`  // of a workload
 	Labels    map[string]string `json:"labels,omitempty"` // of a workload
+	Actor     *claims           `json:"act,omitempty"`    // who asked for a drive's token
 }
 
 // Tokens are what an account gets for its secret.
@@ -157,9 +158,13 @@ func (d *Directory) WorkloadToken(w WorkloadIdentity, issuer string, ttl time.Du
 // DriveToken names one drive, for whoever checks it with PublicKeys. It opens
 // nothing here.
 func (d *Directory) DriveToken(workspace, drive, issuer string, ttl time.Duration) (string, error) {
-	return d.sign(claims{
+	return d.sign(driveClaims(workspace, drive), issuer, ttl)
+}
+
+func driveClaims(workspace, drive string) claims {
+	return claims{
 		RegisteredClaims: jwt.RegisteredClaims{Subject: drive}, Use: useDrive, Kind: Workload, Name: drive, Workspace: workspace, Bound: true,
-	}, issuer, ttl)
+	}
 }
 
 // PublicKey is a key that checks tokens, as a JSON Web Key.

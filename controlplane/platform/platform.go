@@ -32,6 +32,7 @@ import (
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/region"
+	"agentdrive/fuseclient/s3gateway"
 	"agentdrive/internal/obs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/volumes"
@@ -87,6 +88,8 @@ type Config struct {
 	Mounts func(context.Context) ([]obs.Sample, error)
 	// Console enables the routes for cluster health, drive usage and drive files.
 	Console *ConsoleStorage
+	// S3 starts the endpoint that serves drives as buckets; nil disables it.
+	S3 func(s3gateway.Accounts) (http.Handler, error)
 }
 
 // Platform is the control plane of one process.
@@ -159,8 +162,11 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 		loop(c.Log, p.drives.Drives, p.drives),
 		(&kernel.Loop[sandbox.Stored, sandbox.State]{Resources: p.sandboxes.Resources, Reconciler: p.sandboxes, Workers: c.SandboxWorkers, Log: c.Log}).Run,
 	}
+	workspaces := &workspace.Service{
+		Directory: c.Directory, Regions: c.Regions.Names(), Locate: c.Regions.Location, EgressAvailable: len(c.EgressAddresses) > 0,
+	}
 	services := []api.Service{
-		&workspace.Service{Directory: c.Directory, Regions: c.Regions.Names(), Locate: c.Regions.Location, EgressAvailable: len(c.EgressAddresses) > 0},
+		workspaces,
 		workspace.Features{Flags: map[string]bool{"generation_mk31": c.Volumes != nil}}, // means ephemeral volumes
 		p.drives,
 		p.sandboxes,
@@ -185,6 +191,12 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	}
 	services = append(services, models...)
 	p.front = p.withJobURLs(p.run)
+	if c.S3 != nil {
+		if err := p.serveS3(); err != nil {
+			return nil, err
+		}
+		workspaces.S3Endpoint = p.gatewayURL
+	}
 	services = append(services, p.previewServices()...)
 	p.api, err = api.New(api.Options{Who: c.Directory, Log: c.Log, Metrics: c.Metrics, Mounts: c.Mounts, Version: c.Version}, services...)
 	return p, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"net/http"
 	"os"
 	"path/filepath"
 
@@ -17,6 +18,7 @@ import (
 	"agentdrive/controlplane/platform"
 	"agentdrive/controlplane/region"
 	"agentdrive/controlplane/sandbox"
+	"agentdrive/fuseclient/s3gateway"
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
@@ -102,6 +104,9 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 		return err
 	}
 	defer func() { err = errors.Join(err, console.Link.Close()) }()
+	metrics := r.registry("controlplane")
+	s3 := planeS3{config: s3gateway.Config{Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Metrics: metrics, Log: log}}
+	defer func() { err = errors.Join(err, s3.close()) }()
 	hctx, stop := context.WithCancel(ctx)
 	var h *host
 	workers := 0
@@ -112,7 +117,7 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 		Records: records, Directory: directory, Volumes: catalog, TemplateScratch: TemplateScratch(c.Data),
 		Drives: drive.Servers{Client: mc}, Tokens: signer{c.Key, mc}, Workspace: plane.Workspace, Regions: regions,
 		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL,
-		MaxLifetime: longest, Version: r.Version, Log: log, Metrics: r.registry("controlplane"),
+		MaxLifetime: longest, Version: r.Version, Log: log, Metrics: metrics, S3: s3.start,
 		SecretKey: string(c.Key.StorageKey()), WorkloadLogs: filepath.Join(string(c.Dir), "workload-logs"),
 		Mounts: Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),
 		RootCAs: settings.Transport().TLSClientConfig.RootCAs, TelemetryDir: filepath.Join(string(c.Dir), "telemetry"), TelemetryLimit: c.Config.TelemetryBytes,
@@ -202,4 +207,23 @@ func (c control) state(ctx context.Context) (plane.State, error) {
 		st.Sandboxes = append(st.Sandboxes, s)
 	}
 	return st, nil
+}
+
+// planeS3 owns the control plane's S3 endpoint.
+type planeS3 struct {
+	config  s3gateway.Config
+	gateway *s3gateway.Gateway
+}
+
+func (s *planeS3) start(accounts s3gateway.Accounts) (_ http.Handler, err error) {
+	s.config.Accounts = accounts
+	s.gateway, err = s3gateway.New(s.config)
+	return s.gateway, err
+}
+
+func (s *planeS3) close() error {
+	if s.gateway == nil {
+		return nil
+	}
+	return s.gateway.Close()
 }

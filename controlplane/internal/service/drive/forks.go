@@ -106,7 +106,7 @@ func (s *Service) fork(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return render(r), nil
+	return s.render(req, r), nil
 }
 
 func (s *Service) merge(ctx context.Context, req *api.Request) (any, error) {

@@ -16,7 +16,7 @@ func (s *Service) list(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return api.ListOf(page, render), nil
+	return api.ListOf(page, func(r *resource) Drive { return s.render(req, r) }), nil
 }
 
 // external finds the newest drive with an external id.
@@ -33,5 +33,5 @@ func (s *Service) external(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return render(r), nil
+	return s.render(req, r), nil
 }

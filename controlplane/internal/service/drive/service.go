@@ -38,6 +38,7 @@ type Service struct {
 	// keeps the records of deleted drives for forks that had not inherited from them yet.
 	Meta           *metaclient.Client
 	DeletedParents *kernel.Collection[Stored, State]
+	S3             *S3 // nil if there is no endpoint
 }
 
 // Issuer signs tokens that name a drive; identity.Directory does.
@@ -216,7 +217,7 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	if r.Status.Origin.Drive != 0 {
 		return nil, exists(name)
 	}
-	return render(r), nil
+	return s.render(req, r), nil
 }
 
 func exists(name string) error {
@@ -272,7 +273,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, errs.E("", errs.Other, "the new permissions are saved, but some mounts that they forbid have not been revoked yet", err)
 	}
-	return render(r), nil
+	return s.render(req, r), nil
 }
 
 // revokeLimit bounds how long a change of permissions waits to be in force.

@@ -15,6 +15,7 @@ type Drive struct {
 	Metadata object.Metadata `json:"metadata" required:"true"`
 	Spec     Spec            `json:"spec"`
 	Status   string          `json:"status,omitempty" readOnly:"true"`
+	State    PublicState     `json:"state,omitzero" readOnly:"true"`
 	Events   []object.Event  `json:"events,omitempty" readOnly:"true"`
 }
 
@@ -44,8 +45,9 @@ type Keys struct {
 	Keys []identity.PublicKey `json:"keys"`
 }
 
-func render(r *resource) Drive {
+func (s *Service) render(req *api.Request, r *resource) Drive {
 	return Drive{
+		State:    s.S3.stateOf(req, r),
 		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta),
 		Spec:     Spec{Region: r.Spec.Region, Size: r.Spec.Size, Permissions: r.Spec.Permissions},
 		Status:   deployed,
@@ -88,9 +90,8 @@ func (s *Service) driveRoutes() []api.Route {
 			Doc: "Delete a drive and everything in it, at once.", Reply: Deleted{}, Do: s.delete,
 		},
 		{
-			Method: http.MethodPost, Path: "/drives/{driveName}/access-token", ID: "CreateDriveAccessToken",
-			Doc: "Get a token that names this drive, for two hours. " +
-				"It is for access by S3, which is not there yet: nothing accepts it so far.",
+			Method: http.MethodPost, Path: "/drives/{driveName}/access-token", ID: "CreateDriveAccessToken", Access: api.Workload,
+			Doc:   "Get a bearer token for the drive's S3 bucket. It lasts two hours, and the drive's permissions apply to the caller.",
 			Reply: Access{}, Do: s.access,
 		},
 		{
@@ -105,7 +106,7 @@ func (s *Service) read(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return render(r), nil
+	return s.render(req, r), nil
 }
 
 func (s *Service) access(ctx context.Context, req *api.Request) (any, error) {
@@ -113,7 +114,7 @@ func (s *Service) access(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	token, err := s.Issuer.DriveToken(r.Workspace, r.Name, req.Base, identity.AccessLife)
+	token, err := s.bucketToken(ctx, req, r)
 	return Access{Token: token, Type: "Bearer", Life: int(identity.AccessLife.Seconds())}, err
 }
 

@@ -45,6 +45,7 @@ type Region struct {
 	DrivesAvailable bool   `json:"drivesAvailable"`
 	ProxyAvailable  bool   `json:"proxyAvailable"`
 	EgressAvailable bool   `json:"egressAvailable"`
+	S3Endpoint      string `json:"agentDrivePublicUrl,omitempty"`
 }
 
 func (s *Service) locations(context.Context, *api.Request) (any, error) {
@@ -62,10 +63,14 @@ func (s *Service) locations(context.Context, *api.Request) (any, error) {
 	return list, nil
 }
 
-func (s *Service) configuration(context.Context, *api.Request) (any, error) {
+func (s *Service) configuration(_ context.Context, req *api.Request) (any, error) {
 	c := Configuration{Continents: []Named{}, Countries: []Named{}, PrivateLocations: []Named{}, Regions: []Region{}}
 	for _, name := range s.Regions {
-		c.Regions = append(c.Regions, Region{Name: name, Location: name, DrivesAvailable: true, ProxyAvailable: true, EgressAvailable: s.EgressAvailable})
+		r := Region{Name: name, Location: name, DrivesAvailable: true, ProxyAvailable: true, EgressAvailable: s.EgressAvailable}
+		if s.S3Endpoint != nil {
+			r.S3Endpoint = s.S3Endpoint(req.Base)
+		}
+		c.Regions = append(c.Regions, r)
 	}
 	if len(s.Regions) > 0 {
 		c.DetectedRegion = s.Regions[0]

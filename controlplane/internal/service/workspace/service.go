@@ -22,6 +22,8 @@ type Service struct {
 	Locate func(name string) region.Location
 	// EgressAvailable means that the operator has configured egress addresses.
 	EgressAvailable bool
+	// S3Endpoint returns the URL of the drives' buckets for a request's Base; nil if there is none.
+	S3Endpoint func(base string) string
 }
 
 // Deleted is the answer to a deletion of something that has no form of its own.
