@@ -49,7 +49,9 @@ func (t *trial) run(w workload) (err error) {
 const maxSettle = 15 * time.Second
 
 // settle lets the clean-up after earlier work finish.
-func (t *trial) settle() { t.do(func() error { return awaitIdle(t.ctx, min(8*t.cfg.Duration, maxSettle)) }) }
+func (t *trial) settle() {
+	t.do(func() error { return awaitIdle(t.ctx, min(8*t.cfg.Duration, maxSettle)) })
+}
 
 func (t *trial) path(name string) string { return filepath.Join(t.dir, name) }
 
