@@ -11,7 +11,7 @@ DATA     ?= ./data
 MNT      ?= ./mnt
 
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 make gcc rg runc busybox mmdebstrap \
-	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium
+	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone
 KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity iptables openssl minio
 
 .PHONY: all build console package image up down check test test-quick test-long test-vm test-kubernetes chaos fuzz bench generate clean help

@@ -208,8 +208,8 @@ func (s *snapshotBench) writers() {
 	}
 }
 
-// fill creates a drive with empty files, 1,000 to a directory. It bypasses the kernel, for speed.
-func (s *snapshotBench) fill(drive string, files int) error {
+// fill creates a drive with empty files, perDir to a directory. It bypasses the kernel, for speed.
+func (s *snapshotBench) fill(drive string, files, perDir int) error {
 	s.admin("drive", "create", drive)
 	c, err := fuseclient.Open(s.ctx, fuseclient.Config{
 		Servers: s.config.Servers, Network: s.config.Network, Key: s.config.Key, Drive: drive, Log: slog.New(slog.DiscardHandler),
@@ -227,8 +227,8 @@ func (s *snapshotBench) fill(drive string, files int) error {
 	}
 	var dir meta.Ino
 	for i := 0; i < files && err == nil; i++ {
-		if i%1000 == 0 {
-			dir = create(meta.RootIno, i/1000, meta.ModeDir)
+		if i%perDir == 0 {
+			dir = create(meta.RootIno, i/perDir, meta.ModeDir)
 		}
 		c.Forget(create(dir, i, meta.ModeRegular), 1)
 	}
@@ -239,7 +239,7 @@ func (s *snapshotBench) sizes() {
 	counts := []int{10, 10_000, *largeDrive}
 	s.growthTable("files", counts)
 	for _, n := range counts {
-		s.do(func() error { return s.fill(fmt.Sprint(n), n) })
+		s.do(func() error { return s.fill(fmt.Sprint(n), n, 1000) })
 	}
 	f, err := os.Create(s.target.dir + "/synced")
 	s.err = cmp.Or(s.err, err)

@@ -83,12 +83,15 @@ type payload struct {
 	raw     *rawBody
 	decoded io.Reader
 	left    int64
+	exact   bool // or else left is only a limit
 }
 
 func (p *payload) Read(dst []byte) (int, error) {
 	p.raw.allowance = 2 * decodeStep
 	n, err := p.decoded.Read(dst[:min(len(dst), decodeStep)])
-	if p.left -= int64(n); p.left < 0 || err == io.EOF && p.left > 0 {
+	if p.left -= int64(n); p.left < 0 && !p.exact {
+		return 0, s3err.GetEntityTooLargeErr(maxPut-p.left, maxPut)
+	} else if p.left < 0 || err == io.EOF && p.left > 0 && p.exact {
 		return 0, s3err.GetAPIError(s3err.ErrContentLengthMismatch)
 	}
 	return n, err

@@ -50,10 +50,14 @@ func (d digest) setChecksumHeaders(h http.Header) {
 
 // receive writes the body of an upload to a file, and verifies it.
 func (r *request) receive(f *fuseclient.File, body io.Reader, size int64, a types.ChecksumAlgorithm) (d digest, err error) {
-	if size > maxPut {
-		return d, s3err.GetEntityTooLargeErr(size, maxPut)
-	} else if size < 0 || r.in.ContentLength < 0 && r.in.Header.Get("X-Amz-Decoded-Content-Length") == "" {
+	if size < 0 {
 		return d, s3err.GetAPIError(s3err.ErrMissingContentLength)
+	} else if size > maxPut {
+		return d, s3err.GetEntityTooLargeErr(size, maxPut)
+	}
+	limited := &payload{raw: r.body, decoded: body, left: size, exact: true}
+	if r.in.ContentLength < 0 && r.in.Header.Get("X-Amz-Decoded-Content-Length") == "" && f != nil {
+		size, limited.left, limited.exact = unknownSize, maxPut, false
 	}
 	// The library verifies Content-MD5 and trailers, but not checksum headers.
 	hashed := hashType(a)
@@ -62,7 +66,7 @@ func (r *request) receive(f *fuseclient.File, body io.Reader, size int64, a type
 	if inTrailer {
 		hashed = utils.HashTypeNone
 	}
-	checked, err := utils.NewHashReader(&payload{r.body, body, size}, r.in.Header.Get(checksumHeader(a)), hashed)
+	checked, err := utils.NewHashReader(limited, r.in.Header.Get(checksumHeader(a)), hashed)
 	if err != nil {
 		return d, s3err.GetAPIError(s3err.ErrInvalidChecksumAlgorithm)
 	}

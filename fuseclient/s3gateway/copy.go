@@ -96,7 +96,7 @@ func (r *request) CopyObject(_ context.Context, in s3response.CopyObjectInput) (
 			return out, s3err.GetAPIError(s3err.ErrInvalidCopyDest)
 		}
 		headers = s.Headers
-		if metadata, _, err = s.bucket.metadata(s.Attr); err != nil {
+		if metadata, _, err = s.bucket.metadata(s.object); err != nil {
 			return out, err
 		}
 	}

@@ -54,7 +54,7 @@ func (r *request) GetObject(_ context.Context, in *s3.GetObjectInput) (*s3.GetOb
 	if err != nil {
 		return nil, err
 	}
-	metadata, missing, err := r.bucket.metadata(o.Attr)
+	metadata, missing, err := r.bucket.metadata(o)
 	if err != nil {
 		return nil, err
 	} else if missing > 0 {
@@ -65,6 +65,9 @@ func (r *request) GetObject(_ context.Context, in *s3.GetObjectInput) (*s3.GetOb
 		out.ContentRange = new(fmt.Sprintf("bytes %d-%d/%d", off, off+length-1, o.length()))
 	} else if in.ChecksumMode == types.ChecksumModeEnabled {
 		o.Digest.setChecksumHeaders(header)
+	}
+	if in.PartNumber != nil && o.Digest.Upload != "" {
+		header.Set("X-Amz-Mp-Parts-Count", "1")
 	}
 	header.Set("Accept-Ranges", "bytes")
 	header.Set("Content-Type", cmp.Or(mime.TypeByExtension(path.Ext(*in.Key)), "application/octet-stream"))

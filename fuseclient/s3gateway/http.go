@@ -102,6 +102,9 @@ func copyHeader(to *fasthttp.RequestHeader, in *http.Request) s3err.S3Error {
 	if err != nil || to.Read(bufio.NewReaderSize(&text, text.Len())) != nil {
 		return s3err.GetAPIError(s3err.ErrCannotParseHTTPRequest)
 	}
+	if in.ContentLength < 0 { // the library requires a length; receive ignores this one
+		to.Set("Content-Length", "0")
+	}
 	return nil
 }
 

@@ -97,7 +97,7 @@ func (r *request) complete(in *s3.CompleteMultipartUploadInput) (o object, err e
 	if err != nil {
 		return o, err
 	}
-	metadata, _, err := b.metadata(upload.Attr)
+	metadata, _, err := b.metadata(upload)
 	if err != nil {
 		return o, err
 	}

@@ -34,6 +34,10 @@ const (
 // storedHeaders are returned as they were sent.
 var storedHeaders = []string{"Cache-Control", "Content-Disposition", "Content-Encoding", "Content-Language", "Content-Type", "Expires"}
 
+// contentMetadata is where rclone, s3cmd and mc keep the time and hash of a file. It is not
+// returned once a mount has changed the file, or they would skip the file as unchanged.
+var contentMetadata = []string{"mtime", "md5chksum", "s3cmd-attrs", "mc-attrs"}
+
 // record is what S3 knows about a file or directory beyond its attributes.
 type record struct {
 	Version string            `json:"version,omitempty"` // the versionOf the file that Digest describes
@@ -164,7 +168,8 @@ func (b *bucket) xattr(a meta.Attr, name string) ([]byte, error) {
 }
 
 // metadata returns the user attributes that can be headers, and the number of the others.
-func (b *bucket) metadata(a meta.Attr) (values map[string]string, missing int, err error) {
+func (b *bucket) metadata(o object) (values map[string]string, missing int, err error) {
+	a, edited := o.Attr, o.IsRegular() && o.Version != versionOf(o.Attr)
 	if !a.Xattrs {
 		return nil, 0, nil
 	}
@@ -175,7 +180,7 @@ func (b *bucket) metadata(a meta.Attr) (values map[string]string, missing int, e
 	values, room := map[string]string{}, maxMetadataBytes
 	for _, full := range list.Names {
 		name, ok := strings.CutPrefix(full, userXattrs)
-		if !ok {
+		if !ok || edited && slices.Contains(contentMetadata, name) {
 			continue
 		}
 		value, err := b.xattr(a, full)

@@ -50,6 +50,12 @@ func objects(f *fixture) {
 		equal(f, f.listedETag("a"), `"`+info.ETag+`"`)
 		equal(f, info.ETag == fmt.Sprintf("%x", md5.Sum([]byte(text))), c.size < minPart)
 	}
+	for _, text := range []string{"short", random(smallWrite), random(smallWrite + 1)} {
+		req := f.request("PUT", "k", text)
+		req.ContentLength = unknownSize
+		f.send(signer.SignV4(*req, f.key.Access, f.key.Secret, "", "any"))
+		f.want(text, "GET", "k", "")
+	}
 	etag := f.want("", "PUT", "k", "0123456789", "Content-Type", "text/html").Get("ETag")
 	h := f.want("", "HEAD", "k", "")
 	equal(f, h.Get("ETag")+h.Get("Content-Type")+h.Get("Content-Length"), etag+"text/html10")

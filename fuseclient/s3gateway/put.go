@@ -123,7 +123,7 @@ func (d *destination) putDir(headers, metadata map[string]string) (o object, _ e
 		if o = objectOf(dir, nil); err != nil || d.client.Mode() == meta.AppendOnly && len(metadata) == 0 {
 			return err
 		}
-		old, _, err := d.metadata(dir)
+		old, _, err := d.metadata(o)
 		for name := range old {
 			err = cmp.Or(err, d.removeXattr(dir.Ino, userXattrs+name))
 		}

@@ -1,0 +1,60 @@
+"""Uses boto3 with its defaults. The working directory is a mount of the bucket."""
+
+import hashlib
+import io
+import os
+import unittest
+import urllib.request
+from pathlib import Path
+
+import boto3
+
+s3 = boto3.client("s3", endpoint_url=os.environ["AWS_ENDPOINT_URL"])
+BUCKET = "demo"
+
+
+class Boto3(unittest.TestCase):
+    def test_an_object_is_a_file(self):
+        where = {"Bucket": BUCKET, "Key": "one/é +.txt"}
+        file = Path(where["Key"])
+        self.assertFalse(file.exists())
+        put = s3.put_object(**where, Body=b"first", Metadata={"color": "red"}, IfNoneMatch="*")
+        self.assertEqual(put["ETag"], '"%s"' % hashlib.md5(b"first").hexdigest())
+        self.assertEqual((file.read_bytes(), os.getxattr(file, "user.color")), (b"first", b"red"))
+        self.assertEqual(s3.get_object(**where)["ChecksumCRC32"], put["ChecksumCRC32"])
+        with self.assertRaisesRegex(s3.exceptions.ClientError, "PreconditionFailed"):
+            s3.put_object(**where, Body=b"again", IfNoneMatch="*")
+
+        before = file.stat()
+        file.write_bytes(b"other")
+        os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+        got = s3.get_object(**where, IfNoneMatch=put["ETag"])
+        self.assertEqual((got["Body"].read(), got["Metadata"]), (b"other", {"color": "red"}))
+        self.assertNotIn("ContentEncoding", got)
+
+    def test_multipart(self):
+        data, back = os.urandom(9 << 20), io.BytesIO()
+        s3.upload_fileobj(io.BytesIO(data), BUCKET, "large")
+        s3.copy({"Bucket": BUCKET, "Key": "large"}, BUCKET, "copy")
+        s3.download_fileobj(BUCKET, "copy", back)
+        self.assertTrue(back.getvalue() == Path("large").read_bytes() == data)
+
+    def test_list_and_delete(self):
+        keys = sorted(f"many/{i} %+" for i in range(12))
+        os.mkdir("many")
+        for key in keys:
+            Path(key).touch()
+        for kind in "list_objects", "list_objects_v2":
+            pages = s3.get_paginator(kind).paginate(Bucket=BUCKET, Prefix="many", PaginationConfig={"PageSize": 5})
+            self.assertEqual(list(pages.search("Contents[].Key")), keys)
+        result = s3.delete_objects(Bucket=BUCKET, Delete={"Objects": [{"Key": key} for key in [*keys, "../x"]]})
+        self.assertEqual((len(result["Deleted"]), len(result["Errors"]), os.listdir("many")), (12, 1, []))
+
+    def test_presigned(self):
+        where = {"Bucket": BUCKET, "Key": "presigned"}
+        urllib.request.urlopen(urllib.request.Request(s3.generate_presigned_url("put_object", where), b"<p>", method="PUT"))
+        got = urllib.request.urlopen(s3.generate_presigned_url("get_object", where | {"ResponseContentType": "text/html"}))
+        self.assertEqual((got.read(), got.headers.get_all("Content-Type")), (b"<p>", ["text/html"]))
+
+
+unittest.main()
