@@ -1,6 +1,7 @@
 package s3gateway
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
+	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
@@ -55,7 +57,6 @@ func subtrees(f *fixture) {
 	f.cfg.MaxSessions = 1
 	f.serve()
 	f.want("", "PUT", "secret", "x")
-	f.with(capability.Claims{Path: "/absent", Mode: meta.ReadOnly}).want("NoSuchBucket", "GET", "", "")
 	dir := f.make(meta.Make{Name: "sub", Mode: meta.ModeDir | 0o755})
 	f.make(meta.Make{Parent: dir, Name: "up", Mode: meta.ModeSymlink, Target: ".."})
 	f.make(meta.Make{Parent: dir, Name: "link", Mode: meta.ModeSymlink, Target: "/secret"})
@@ -75,6 +76,45 @@ func subtrees(f *fixture) {
 	sub.want("y", "GET", "link", "")
 	f.ok(f.mount.Do(f.Context(), &meta.Rename{OldParent: meta.RootIno, OldName: "sub", NewParent: meta.RootIno, NewName: "old"}))
 	sub.want("NoSuchKey", "GET", "link", "")
+}
+
+func roots(f *fixture) {
+	inbox := f.with(capability.Claims{Path: "/inbox"})
+	forged := f.as(Key{Access: inbox.key.Access, Secret: "wrong"})
+	forged.want("SignatureDoesNotMatch", "PUT", "k", "x")
+	link, err := forged.client.PresignedPutObject(f.Context(), name, "k", time.Hour)
+	f.ok(err)
+	req := f.request("PUT", "k?"+link.RawQuery, "x")
+	clear(req.Header)
+	got, _ := f.send(req)
+	equal(f, got, "SignatureDoesNotMatch")
+	equal(f, len(inbox.pages("", "", "", 1)), 0)
+	inbox.want("NoSuchKey", "GET", "k", "")
+	inbox.want("NoSuchUpload", "GET", "k?uploadId=1-1", "")
+	equal(f, inbox.countUploads(), 0)
+	equal(f, f.names("/"), "")
+	_, err = f.admin.Revoke(f.Context(), f.drive, meta.Tokens{ID: inbox.key.ID}, 0)
+	f.ok(err)
+	inbox.want("AccessDenied", "GET", "", "")
+
+	f.want("", "PUT", "inbox/k", "x")
+	mount, err := fuseclient.Open(f.Context(), fuseclient.Config{
+		Servers: f.cfg.Servers, Network: f.cfg.Network, Key: f.cfg.Key, Drive: f.drive.Name, Path: "/inbox", Log: f.cfg.Log,
+	})
+	f.ok(err)
+	f.want("", "DELETE", "inbox/k", "")
+	f.ok(mount.Close(f.Context()))
+	equal(f, f.names("/"), "inbox")
+	equal(f, len(f.pages("", "/", "", 1)), 0)
+
+	f.begin("k")
+	_, snapshotErr := f.admin.CreateSnapshot(f.Context(), "roots", "now", "")
+	_, err = f.admin.Fork(f.Context(), "roots", "fork")
+	f.ok(cmp.Or(snapshotErr, err))
+	for drive, want := range map[string]int{"roots": 1, "roots@now": 0, "fork": 0} {
+		f.ok(f.admin.Leader(f.Context(), 0, meta.CallFindDrive, &meta.DriveCall{Name: drive}, &f.drive))
+		equal(f, f.with(capability.Claims{Mode: meta.ReadOnly}).countUploads(), want)
+	}
 }
 
 // oneAccount has a key and a token for some buckets.

@@ -26,28 +26,41 @@ type bucket struct {
 	root   meta.Attr
 }
 
-func (r *request) openBucket(name string) (*bucket, error) {
+// absent reports whether the directory is missing. The bucket is then empty, and has no session.
+func (b *bucket) absent() bool { return b.client == nil }
+
+// openBucket creates a missing directory only for a write.
+func (r *request) openBucket(name string, write bool) (*bucket, error) {
 	var b *bucket
 	claims, err := r.claimsFor(name)
+	if err == nil && write && claims.Mode == meta.ReadOnly {
+		return nil, denied("These credentials are read-only.")
+	}
 	// A renamed directory takes three attempts: to discard the session, to create the path, and to find it.
 	for attempt := 0; attempt < 3 && b == nil && (err == nil || attempt > 0 && errs.Is(err, errs.Stale)); attempt++ {
-		b, err = r.attach(claims)
+		b, err = r.attach(claims, write)
 	}
 	if isMissing(err) {
-		err = apiError(http.StatusNotFound, "NoSuchBucket", "The drive, or the directory that these credentials are for, does not exist.")
+		err = apiError(http.StatusNotFound, "NoSuchBucket", "The drive does not exist, or the path of these credentials is not a directory.")
 	}
 	return b, err
 }
 
 // attach takes a session from the pool. It discards one that has ended, or whose directory is no
 // longer at its path, and fails with errs.Stale.
-func (r *request) attach(claims capability.Claims) (*bucket, error) {
+func (r *request) attach(claims capability.Claims, write bool) (*bucket, error) {
 	want, err := r.currentRoot(claims)
-	if err != nil && !isMissing(err) {
+	if err != nil {
 		return nil, err
 	}
+	absent := want == 0 && !write
+	if absent { // the servers still have to check the token
+		claims.Mode = meta.ReadOnly
+	}
 	s, err := r.g.sessions.acquire(r.ctx, claims)
-	if err != nil {
+	if absent && isMissing(err) {
+		return &bucket{}, nil
+	} else if err != nil {
 		return nil, err
 	}
 	b := &bucket{Scope: direct.New(s.client, meta.Cred{}), ctx: r.ctx, client: s.client}
@@ -59,7 +72,7 @@ func (r *request) attach(claims capability.Claims) (*bucket, error) {
 	return b, nil
 }
 
-// currentRoot resolves the path of claims. Their own session would follow a renamed directory.
+// currentRoot resolves the path of claims, or returns 0. Their own session would follow a renamed directory.
 func (r *request) currentRoot(claims capability.Claims) (meta.Ino, error) {
 	if claims.Path == "/" {
 		return meta.RootIno, nil
@@ -74,6 +87,8 @@ func (r *request) currentRoot(claims capability.Claims) (meta.Ino, error) {
 	over := s.client.Over()
 	if r.g.sessions.release(s, !over); over {
 		err = errs.E("", errs.Stale, "", err)
+	} else if isMissing(err) {
+		return 0, nil
 	}
 	return attr.Ino, err
 }
@@ -82,7 +97,7 @@ func (r *request) buckets() ([]Bucket, error) {
 	if r.key == nil {
 		return r.principal.Buckets(r.ctx)
 	}
-	b, err := r.openBucket(r.key.bucket) // it may be revoked
+	b, err := r.openBucket(r.key.bucket, false) // it may be revoked
 	if err != nil {
 		return nil, err
 	}

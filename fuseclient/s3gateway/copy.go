@@ -18,14 +18,6 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// source is a range of an object that is being copied.
-type source struct {
-	object
-	bucket    *bucket
-	key       string
-	off, size int64
-}
-
 func (r *request) openSource(header, targetBucket string, conditions backend.PreConditions) (*source, error) {
 	// Not backend.ParseCopySource, which takes an escaped "?versionId=" in a key for a version.
 	escaped, version, _ := strings.Cut(header, "?versionId=")
@@ -39,7 +31,7 @@ func (r *request) openSource(header, targetBucket string, conditions backend.Pre
 	name, key, _ := strings.Cut(strings.TrimPrefix(full, "/"), "/")
 	s := &source{bucket: r.bucket, key: key}
 	if name != targetBucket {
-		if s.bucket, err = r.openBucket(name); err != nil {
+		if s.bucket, err = r.openBucket(name, false); err != nil {
 			return nil, err
 		}
 	}
@@ -69,11 +61,11 @@ func (r *request) copyTo(f *fuseclient.File, s *source, a types.ChecksumAlgorith
 		hashed.SetReader(r.read(r.bucket, f.Ino(), 0, s.size)) // unlike the source, it cannot change
 		_, err = io.Copy(io.Discard, hashed)
 	}
-	if err != nil {
-		return d, err
+	grown := false
+	if err == nil && s.size > 0 {
+		grown, err = r.checkUnchanged(s, func() (uint64, error) { return hashOf(r.read(r.bucket, f.Ino(), 0, s.size)) })
 	}
-	now, err := s.bucket.Stat(r.ctx, s.Ino)
-	if s.size == s.length() && versionOf(now) == versionOf(s.Attr) && !strings.Contains(s.Digest.ETag, "-") {
+	if s.size == s.length() && !grown && !strings.Contains(s.Digest.ETag, "-") {
 		d = s.Digest
 	}
 	if a != "" {

@@ -89,13 +89,14 @@ func (b *bucket) remove(key string) error {
 			err = b.prune(chain, names[:last])
 		}
 	}
-	if isMissing(err) || errs.Is(err, errs.NotEmpty) {
+	if isMissing(err) || errs.Is(err, errs.NotEmpty) || errs.Is(err, errs.Busy) {
 		return nil
 	}
 	return err
 }
 
-// prune removes the implied directories at the end of a path that are empty.
+// prune removes the implied directories at the end of a path that are empty. The servers refuse
+// with errs.Busy if one is mounted.
 func (b *bucket) prune(chain []meta.Attr, names []string) error {
 	for i, name := range slices.Backward(names) {
 		dir, err := b.Lookup(b.ctx, chain[i].Ino, name)

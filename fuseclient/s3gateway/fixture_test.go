@@ -65,6 +65,7 @@ func TestEndpoint(t *testing.T) {
 	for drive, test := range map[string]func(*fixture){
 		"objects": objects, "files": files, "bodies": bodies, "refusals": refusals, "races": races, "listings": listings,
 		"directories": directories, "uploads": uploads, "quota": quota, "keys": keys, "subtrees": subtrees, "accounts": accounts,
+		"edits": editsDuringGet, "roots": roots,
 	} {
 		t.Run(drive, func(t *testing.T) {
 			t.Parallel()
@@ -144,6 +145,7 @@ func (f *fixture) send(req *http.Request) (string, http.Header) {
 	f.ok(err)
 	defer res.Body.Close()
 	equal(f, res.Header.Get("Content-Security-Policy")+" "+res.Header.Get("X-Content-Type-Options"), "sandbox nosniff")
+	equal(f, len(res.Header.Values("X-Amz-Request-Id")), 1)
 	body, err := io.ReadAll(res.Body)
 	f.ok(err)
 	var failure struct{ Code string }

@@ -1,9 +1,11 @@
 package s3gateway
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"mime"
 	"net/http"
 	"path"
@@ -15,9 +17,6 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 	"github.com/versity/versitygw/backend"
 	"github.com/versity/versitygw/s3err"
-
-	"agentdrive/fuseclient/direct"
-	"agentdrive/metaserver/meta"
 )
 
 func (r *request) HeadObject(ctx context.Context, in *s3.HeadObjectInput) (*s3.HeadObjectOutput, error) {
@@ -60,6 +59,11 @@ func (r *request) GetObject(_ context.Context, in *s3.GetObjectInput) (*s3.GetOb
 	} else if missing > 0 {
 		header.Set("X-Amz-Missing-Meta", strconv.Itoa(missing))
 	}
+	if r.in.Method == http.MethodGet && length > 0 {
+		if err := r.prepareDownload(&source{object: o, bucket: r.bucket, off: off, size: length}); err != nil {
+			return nil, err
+		}
+	}
 	out := &s3.GetObjectOutput{ContentLength: &length, Metadata: metadata}
 	if partial || in.PartNumber != nil && length > 0 {
 		out.ContentRange = new(fmt.Sprintf("bytes %d-%d/%d", off, off+length-1, o.length()))
@@ -76,16 +80,21 @@ func (r *request) GetObject(_ context.Context, in *s3.GetObjectInput) (*s3.GetOb
 			header.Set(name, value)
 		}
 	}
-	if r.in.Method == http.MethodGet && length > 0 {
-		r.download = r.read(r.bucket, o.Ino, off, length)
-	}
 	return out, nil
 }
 
-func (r *request) read(b *bucket, ino meta.Ino, off, length int64) *direct.Reader {
-	reader := direct.NewReader(r.ctx, b.Open(ino), uint64(off), uint64(length))
-	r.cleanup = append(r.cleanup, func() { reader.Close() })
-	return reader
+// prepareDownload reads a short range at once, so that a failure gets a status that clients retry.
+func (r *request) prepareDownload(s *source) error {
+	if s.size > smallRead {
+		r.download = func(w io.Writer) error { return r.send(w, s) }
+		return nil
+	}
+	var body bytes.Buffer
+	err := r.send(&body, s)
+	if err == nil {
+		r.download = func(w io.Writer) error { _, err := body.WriteTo(w); return err }
+	}
+	return err
 }
 
 func (o *object) check(c backend.PreConditions) error {

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"slices"
 	"strconv"
@@ -18,8 +19,6 @@ import (
 	"github.com/versity/versitygw/s3api/controllers"
 	"github.com/versity/versitygw/s3api/middlewares"
 	"github.com/versity/versitygw/s3err"
-
-	"agentdrive/fuseclient/direct"
 )
 
 const (
@@ -41,7 +40,7 @@ type request struct {
 	key       *driveKey
 	principal Principal // if there is no key
 	bucket    *bucket
-	download  *direct.Reader // the body of the response, or nil
+	download  func(io.Writer) error // writes the body of the response; may be nil
 	cleanup   []func()
 }
 
@@ -111,6 +110,7 @@ func copyHeader(to *fasthttp.RequestHeader, in *http.Request) s3err.S3Error {
 func (r *request) respond(res *fasthttp.Response) {
 	res.Header.SetNoDefaultContentType(true)
 	for name, value := range res.Header.All() {
+		r.out.Header().Del(string(name))                       // the library sets request ids twice, in different case
 		r.out.Header()[string(name)] = []string{string(value)} // boto3 needs metadata in lower case
 	}
 	if r.download == nil && r.in.Method != http.MethodHead {
@@ -120,7 +120,7 @@ func (r *request) respond(res *fasthttp.Response) {
 	w := timedWriter{r.out}
 	if r.download == nil {
 		_, _ = w.Write(res.Body()) // fails only if the client has left, or the status allows no body
-	} else if _, err := r.download.WriteTo(w); err != nil {
+	} else if err := r.download(w); err != nil && err != errChanged {
 		r.logFailure(err) // the client sees a body that is shorter than Content-Length
 	}
 }

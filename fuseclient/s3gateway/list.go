@@ -66,7 +66,7 @@ func (l *listing) admit(key string) bool {
 
 func (l *listing) run() error {
 	base := l.prefix[:strings.LastIndex(l.prefix, "/")+1]
-	if l.limit == 0 {
+	if l.limit == 0 || l.absent() {
 		return nil
 	} else if base == "" {
 		return l.walk("", l.root.Ino)
@@ -90,6 +90,9 @@ func (l *listing) run() error {
 
 // visit adds a file, or a directory and what is below it.
 func (l *listing) visit(key string, o object) error {
+	if o.IsDir() && o.Implied && o.Size == 0 {
+		return nil
+	}
 	if common := commonPrefix(key, l.prefix, l.delimiter); common != "" {
 		if common > l.last && l.admit(common) {
 			l.prefixes = append(l.prefixes, types.CommonPrefix{Prefix: l.encode(common)})

@@ -29,6 +29,9 @@ func (r *request) CreateMultipartUpload(_ context.Context, in s3response.CreateM
 	if _, err := r.destination(*in.Key); err != nil {
 		return out, err
 	}
+	if err := r.bucket.keepRoot(); err != nil {
+		return out, err
+	}
 	draft, err := r.bucket.NewDraft(r.ctx, r.bucket.root.Ino, 0)
 	if err != nil {
 		return out, err

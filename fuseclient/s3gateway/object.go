@@ -90,7 +90,7 @@ func objectOf(a meta.Attr, xattr []byte) object {
 }
 
 // isObject is false for links and special files, and for a directory that is only a prefix.
-func (o *object) isObject() bool { return o.IsRegular() || o.IsDir() && (o.Marker || o.Size == 0) }
+func (o *object) isObject() bool { return o.IsRegular() || o.IsDir() && o.Marker }
 
 func (o *object) etag() string { return `"` + o.Digest.ETag + `"` }
 
@@ -123,6 +123,9 @@ func splitKey(key string) ([]string, error) {
 // descend returns the root and the inodes along a path, as far as they exist.
 func (b *bucket) descend(names []string) ([]meta.Attr, error) {
 	chain := []meta.Attr{b.root}
+	if b.absent() {
+		return chain, errs.E("", errs.NotExist, "", nil)
+	}
 	for i, name := range names {
 		attr, err := b.Lookup(b.ctx, chain[i].Ino, name)
 		if err != nil {

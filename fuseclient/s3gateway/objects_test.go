@@ -8,6 +8,7 @@ import (
 	"hash"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"sync"
@@ -36,7 +37,7 @@ func objects(f *fixture) {
 		{200_000, minio.PutObjectOptions{}},
 		{200_000, minio.PutObjectOptions{Checksum: minio.ChecksumCRC32C}},
 		{200_000, minio.PutObjectOptions{Checksum: minio.ChecksumSHA256, DisableContentSha256: true}},
-		{largeWrite + 1, minio.PutObjectOptions{DisableMultipart: true}},
+		{maxLanes*largeWrite + 1, minio.PutObjectOptions{DisableMultipart: true}},
 		{minPart + 1, minio.PutObjectOptions{PartSize: minPart}},
 		{minPart + 1, minio.PutObjectOptions{PartSize: minPart, Checksum: minio.ChecksumFullObjectCRC32}},
 	} {
@@ -96,6 +97,37 @@ func files(f *fixture) {
 	f.ok(f.mount.Do(ctx, &meta.SetXattr{Ino: attr.Ino, Name: "user.lines", Value: []byte("a\r\nb: c")}))
 	h := f.want("", "HEAD", "k", "")
 	equal(f, h.Get("X-Amz-Meta-Color")+h.Get("X-Amz-Missing-Meta"), "red1")
+}
+
+// interrupted calls edit when the response has begun.
+type interrupted struct {
+	*httptest.ResponseRecorder
+	edit func()
+}
+
+func (w interrupted) Write(p []byte) (int, error) {
+	w.edit()
+	return w.ResponseRecorder.Write(p)
+}
+
+func editsDuringGet(f *fixture) {
+	text := random(smallRead + 1)
+	for _, c := range []struct {
+		offsets []int
+		whole   bool
+	}{{[]int{0}, false}, {[]int{len(text)}, true}, {[]int{0, len(text)}, false}} {
+		f.want("", "PUT", "k", text)
+		attr, err := f.mount.Resolve(f.Context(), "k")
+		f.ok(err)
+		w := interrupted{httptest.NewRecorder(), sync.OnceFunc(func() {
+			for _, off := range c.offsets {
+				f.ok(f.mount.Open(attr.Ino).Write(f.Context(), []byte("a change"), uint64(off)))
+			}
+		})}
+		f.server.Config.Handler.ServeHTTP(w, signer.SignV4(*f.request("GET", "k", ""), f.key.Access, f.key.Secret, "", "any"))
+		equal(f, w.Code, http.StatusOK)
+		equal(f, w.Body.Len() == len(text), c.whole)
+	}
 }
 
 type sha256Hasher struct{ hash.Hash }
@@ -163,6 +195,8 @@ func races(f *fixture) {
 			for range 5 {
 				f.want("", "PUT", fmt.Sprint("a/b/", i), "x")
 				f.want("", "DELETE", fmt.Sprint("a/b/", i), "")
+				list, _ := f.do("GET", "", "")
+				equal(f, strings.Contains(list, "/</Key>") || strings.Contains(list, direct.TempPrefix), false)
 				f.want("", "PUT", "same", random(10_000))
 				text, h := f.do("GET", "same", "")
 				equal(f, h.Get("ETag"), fmt.Sprintf(`"%x"`, md5.Sum([]byte(text))))
@@ -183,7 +217,7 @@ func directories(f *fixture) {
 		f.want("", "DELETE", dir+"/sub/k", "")
 	}
 	equal(f, f.names("/"), "marker mounted")
-	f.want("", "GET", "mounted/", "")
+	equal(f, fmt.Sprint(f.pages("", "", "", 9), f.pages("", "/", "", 9)), "[marker/] [marker/ mounted/]")
 	f.want("", "PUT", "marker/k", "x")
 	for _, key := range []string{"marker/", "marker/k", "mounted/"} {
 		f.want("", "DELETE", key, "")
@@ -198,6 +232,7 @@ func listings(f *fixture) {
 		_, err := f.client.PutObject(f.Context(), name, key, http.NoBody, 0, "", "", minio.PutObjectOptions{})
 		f.ok(err)
 	}
+	f.make(meta.Make{Name: direct.TempPrefix + "x", Mode: meta.ModeRegular})
 	f.make(meta.Make{Name: "a1", Mode: meta.ModeSymlink, Target: "a"})
 	for _, prefix := range []string{"", "a", "a/", "a/b", "a0/", "a1/", "/", "c/"} {
 		for _, delimiter := range []string{"", "/", "-", "b/"} {

@@ -172,7 +172,7 @@ func (p *pool) open(claims capability.Claims) (*fuseclient.Client, error) {
 	defer cancel()
 	client, err := fuseclient.Open(ctx, fuseclient.Config{
 		Link: p.link, Token: token, Drive: fmt.Sprint(claims.Drive), Mode: claims.Mode, CreatePath: claims.Mode != meta.ReadOnly,
-		NoLeases: true, Dir: meta.GatewayDir, Log: slog.New(warningsOnly{p.cfg.Log.Handler()}),
+		NoLeases: true, Dir: meta.GatewayDir, Log: slog.New(errorsOnly{p.cfg.Log.Handler()}),
 	})
 	if err != nil {
 		return nil, err
@@ -183,15 +183,15 @@ func (p *pool) open(claims capability.Claims) (*fuseclient.Client, error) {
 	return client, nil
 }
 
-// warningsOnly omits the start and end of every session from the log.
-type warningsOnly struct{ slog.Handler }
+// errorsOnly omits the start, end and refusal of every session from the log.
+type errorsOnly struct{ slog.Handler }
 
-func (h warningsOnly) Enabled(ctx context.Context, level slog.Level) bool {
-	return level >= slog.LevelWarn && h.Handler.Enabled(ctx, level)
+func (h errorsOnly) Enabled(ctx context.Context, level slog.Level) bool {
+	return level >= slog.LevelError && h.Handler.Enabled(ctx, level)
 }
 
-func (h warningsOnly) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return warningsOnly{h.Handler.WithAttrs(attrs)}
+func (h errorsOnly) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return errorsOnly{h.Handler.WithAttrs(attrs)}
 }
 
 func (p *pool) close() error {

@@ -10,8 +10,6 @@ import (
 	"github.com/gofiber/fiber/v3"
 	"github.com/versity/versitygw/s3api/controllers"
 	"github.com/versity/versitygw/s3api/middlewares"
-
-	"agentdrive/metaserver/meta"
 )
 
 type controller = controllers.S3ApiController
@@ -105,11 +103,8 @@ func (r *request) execute(c fiber.Ctx) (*controllers.Response, error) {
 		}
 	}
 	if route != "GET service" {
-		if r.bucket, err = r.openBucket(c.Params("bucket")); err != nil {
+		if r.bucket, err = r.openBucket(c.Params("bucket"), !isRead(c) && route != "PUT bucket"); err != nil {
 			return nil, err
-		}
-		if !isRead(c) && route != "PUT bucket" && r.bucket.client.Mode() == meta.ReadOnly {
-			return nil, denied("These credentials are read-only.")
 		}
 	}
 	return op.run(controllers.New(r, nil, nil, nil, nil, false, true, "", maxParts), c)

@@ -38,6 +38,15 @@ type part struct {
 	number int
 }
 
+// keepRoot stops the deletes of other credentials from removing the directory that uploads belong to.
+func (b *bucket) keepRoot() error {
+	root, err := b.load(b.root)
+	if err != nil || !root.Implied || b.client.Mode() != meta.ReadWrite {
+		return err
+	}
+	return b.removeXattr(root.Ino, xattrRecord)
+}
+
 func (b *bucket) retain(ino meta.Ino, name string) error {
 	return b.Do(b.ctx, &meta.SetXattr{Ino: ino, Name: meta.XattrRetain, Value: []byte(name)})
 }
@@ -45,7 +54,7 @@ func (b *bucket) retain(ino meta.Ino, name string) error {
 // eachRetained calls visit for the names from prefix+from on that have the prefix, which it
 // removes, until visit returns false.
 func (b *bucket) eachRetained(prefix, from string, visit func(name string, o object) bool) error {
-	for from = prefix + from; ; {
+	for from = prefix + from; !b.absent(); {
 		page, err := direct.Call[*meta.SortedResult](b.ctx, b.Scope, &meta.ListSorted{Dir: b.root.Ino, Retained: true, From: from, Xattr: xattrRecord})
 		if err != nil {
 			return err
@@ -57,14 +66,15 @@ func (b *bucket) eachRetained(prefix, from string, visit func(name string, o obj
 			from = e.Name + "\x00"
 		}
 		if page.EOF {
-			return nil
+			break
 		}
 	}
+	return nil
 }
 
 func (b *bucket) findUpload(key, id string) (object, error) {
 	var created, ino uint64
-	if _, err := fmt.Sscanf(id, uploadIDFormat, &created, &ino); err != nil || ino == 0 {
+	if _, err := fmt.Sscanf(id, uploadIDFormat, &created, &ino); err != nil || ino == 0 || b.absent() {
 		return object{}, s3err.GetNoSuchUploadErr(id)
 	}
 	var name []byte

@@ -30,6 +30,12 @@ func (f *fixture) complete(code, key, id string, parts ...minio.CompletePart) {
 	equal(f, minio.ToErrorResponse(err).Code, code)
 }
 
+func (f *fixture) countUploads() int {
+	list, err := f.client.ListMultipartUploads(f.Context(), name, "", "", "", "", 10)
+	f.ok(err)
+	return len(list.Uploads)
+}
+
 // The first gateway has stopped before the second continues.
 func uploads(f *fixture) {
 	stop, text := f.serve(), random(minPart)
@@ -39,6 +45,8 @@ func uploads(f *fixture) {
 	f.part("d/k", id, 7, "replaced")
 	stop()
 	equal(f, f.names("/")+f.names("/sub"), "sub")
+	_, err := f.admin.Fork(f.Context(), "uploads", "during-upload")
+	f.ok(err)
 	f.serve()
 	f = f.as(f.key)
 	last, unused := f.part("d/k", id, 7, "end"), f.part("d/k", id, 10, "unused")
@@ -51,9 +59,7 @@ func uploads(f *fixture) {
 
 	stranger := f.with(capability.Claims{Path: "/other"})
 	stranger.want("NoSuchUpload", "DELETE", "d/k?uploadId="+id, "")
-	list, err = stranger.client.ListMultipartUploads(f.Context(), name, "", "", "", "", 10)
-	f.ok(err)
-	equal(f, len(list.Uploads), 0)
+	equal(f, stranger.countUploads(), 0)
 	f.complete("NoSuchUpload", "elsewhere", id, first)
 	f.complete("InvalidPart", "d/k", other, first)
 	f.complete("InvalidPartOrder", "d/k", id, last, first)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"io"
-	"net/http"
 
 	"golang.org/x/sync/errgroup"
 
@@ -14,54 +13,92 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// The sizes of one write. Its blocks are stored in parallel, and then published together.
 const (
-	largeWrite = 4 * chunk.MaxBlock
+	// The sizes of one write. Its blocks are stored in parallel, and then published together.
+	largeWrite = 2 * chunk.MaxBlock
 	smallWrite = 1 << 20
+	// maxLanes bounds the writes that one upload has in flight.
+	maxLanes = 4
+
+	unknownSize = -1
 )
 
-const unknownSize = -1
+// lanes returns up to n files to write to, of which f is the first. Without a lease a file has one write in
+// flight, which leaves processor and disk idle in turn. So pieces also go to scratch files, and are
+// cloned from there. That needs spare quota, and the right to write out of order.
+func (b *bucket) lanes(f *fuseclient.File, size, n int64) (chan *fuseclient.File, error) {
+	lanes := make(chan *fuseclient.File, n)
+	lanes <- f
+	if n == 1 || b.client.Mode() != meta.ReadWrite {
+		return lanes, nil
+	}
+	use, err := direct.Call[*meta.StatFSResult](b.ctx, b.Scope, &meta.StatFS{})
+	if err != nil || use.MaxBytes != 0 && use.Bytes+uint64(size)+writeMemory > use.MaxBytes {
+		return lanes, err
+	}
+	for range n - 1 {
+		scratch, err := b.NewDraft(b.ctx, b.root.Ino, 0)
+		if err != nil { // the writes will report a fault that matters
+			break
+		}
+		lanes <- scratch.File
+	}
+	return lanes, nil
+}
 
-// write stores the size bytes of src in a file, and reads the next piece while one is being stored.
+// write stores the size bytes of src in a file, and reads the next piece while others are being stored.
 // It succeeds only if src ends without an error.
 func (r *request) write(f *fuseclient.File, src io.Reader, size int64) error {
-	piece, exact := min(size, largeWrite), size != unknownSize
-	if !exact {
-		size, piece = maxPut, smallWrite
-	} else if r.g.buffers.TryAcquire(min(size, 2*piece)) {
-		defer r.g.buffers.Release(min(size, 2*piece))
-	} else {
-		piece = smallWrite
+	piece, width, exact := int64(smallWrite), int64(1), size != unknownSize
+	if memory := min(size, (maxLanes+1)*largeWrite); !exact {
+		size = maxPut
+	} else if r.g.buffers.TryAcquire(memory) {
+		defer r.g.buffers.Release(memory)
+		if piece = 2 * largeWrite; size > maxLanes*largeWrite { // a usual part is one write
+			piece, width = largeWrite, maxLanes
+		}
 	}
-	var stored errgroup.Group
-	var err error
+	lanes, err := r.bucket.lanes(f, size, width)
+	stored, failed := errgroup.WithContext(r.ctx)
 	for off := int64(0); off < size && err == nil; off += piece {
-		buf, filled := make([]byte, min(piece, size-off)), 0
-		// io.ReadFull would drop an error that comes with the last bytes, as that of a checksum does.
-		for n := 0; filled < len(buf) && err == nil; filled += n {
-			n, err = src.Read(buf[filled:])
+		var buf []byte
+		if buf, err = readPiece(src, min(piece, size-off)); err == io.EOF && exact && off+int64(len(buf)) < size {
+			err = errChanged
 		}
-		if err == io.EOF && exact && off+int64(filled) < size {
-			err = errTruncated
+		if err = cmp.Or(failed.Err(), err); len(buf) == 0 || err != nil && err != io.EOF {
+			break
 		}
-		if failed := cmp.Or(stored.Wait(), err); failed != nil && failed != io.EOF {
-			return failed
-		}
-		if filled < len(buf) { // the block cache would keep all of it
-			buf = bytes.Clone(buf[:filled])
-		}
-		if filled > 0 {
-			stored.Go(func() error { return f.WriteOwned(r.ctx, buf, uint64(off)) })
-		}
+		lane := <-lanes
+		stored.Go(func() error {
+			defer func() { lanes <- lane }()
+			if lane == f {
+				return f.WriteOwned(r.ctx, buf, uint64(off))
+			} else if err := lane.WriteOwned(r.ctx, buf, 0); err != nil {
+				return err
+			}
+			return r.bucket.clone(&meta.Clone{Ino: f.Ino(), Off: uint64(off), Len: uint64(len(buf)), Source: lane.Ino()})
+		})
 	}
-	if err == io.EOF {
-		return stored.Wait()
+	switch err {
+	case nil:
+		_, err = io.Copy(io.Discard, src)
+	case io.EOF:
+		err = nil
 	}
-	_, err = io.Copy(io.Discard, src)
 	return cmp.Or(stored.Wait(), err)
 }
 
-var errTruncated = apiError(http.StatusConflict, "OperationAborted", "The source was truncated during the copy. Try again.")
+// readPiece is like io.ReadFull, but keeps an error that comes with the last bytes, as that of a checksum does.
+func readPiece(src io.Reader, size int64) (_ []byte, err error) {
+	buf, filled := make([]byte, size), 0
+	for n := 0; filled < len(buf) && err == nil; filled += n {
+		n, err = src.Read(buf[filled:])
+	}
+	if filled < len(buf) { // the block cache would keep all of it
+		buf = bytes.Clone(buf[:filled])
+	}
+	return buf, err
+}
 
 // clone executes all of op, and advances it.
 func (b *bucket) clone(op *meta.Clone) error {
@@ -72,7 +109,7 @@ func (b *bucket) clone(op *meta.Clone) error {
 		}
 		n := res.Off - op.Off
 		if n == 0 {
-			return errTruncated
+			return errChanged
 		}
 		op.Off, op.SourceOff, op.Len = op.Off+n, op.SourceOff+n, op.Len-n
 	}

@@ -382,6 +382,11 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 			return nil, err
 		}
 	}
+	if rm, ok := op.(*meta.Rmdir); ok && m.version >= meta.ClusterV3 && s.Client.Dir == meta.GatewayDir {
+		if err := d.checkNotRoot(tx, rm); err != nil {
+			return nil, err
+		}
+	}
 	in := m.space(&d)
 	in.AppendOnly = s.Mode == meta.AppendOnly
 	if in.Writer, err = confinedWriter(tx, s, op); err != nil {

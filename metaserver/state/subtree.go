@@ -167,6 +167,23 @@ func (x *DriveState) isDir(v kv.View, dir meta.Ino, name string) bool {
 	return res.(*meta.EntryResult).Attr.IsDir()
 }
 
+// checkNotRoot fails with errs.Busy if op would remove the root of a session.
+func (x *DriveState) checkNotRoot(v kv.View, op *meta.Rmdir) error {
+	if x.Bound == 0 {
+		return nil
+	}
+	res, err := x.Space().Read(v, &meta.Lookup{Parent: op.Parent, Name: op.Name})
+	if err != nil {
+		return err
+	}
+	dir := res.(*meta.EntryResult).Attr.Ino
+	sessions, err := Sessions(v)
+	if slices.ContainsFunc(sessions, func(s Session) bool { return s.Drive == x.ID && s.Root == dir }) {
+		return errs.E("session.op", errs.Busy, "the directory is mounted", nil)
+	}
+	return err
+}
+
 // bind counts sessions that are bound to a subtree of the drive.
 func (x *DriveState) bind(tx kv.Tx, s *Session, delta int) {
 	if s.Subtree() != 0 {

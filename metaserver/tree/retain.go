@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )
 
@@ -69,7 +70,7 @@ func (s Space) EndRetention(tx kv.Tx, st Stamp, r Retention) error {
 	return s.unpin(tx, st, r.pin, r.ino)
 }
 
-// listRetained executes ListSorted with Retained.
+// listRetained executes ListSorted with Retained. Snapshots and forks do not show the files of their base.
 func (s Space) listRetained(v kv.View, x *meta.ListSorted) (meta.Result, error) {
 	v = s.view(v)
 	orphans, err := s.Orphans(v, 0, math.MaxInt)
@@ -79,7 +80,12 @@ func (s Space) listRetained(v kv.View, x *meta.ListSorted) (meta.Result, error) 
 	res, size := &meta.SortedResult{EOF: true}, 0
 	inodes := map[meta.Ino]*inode{}
 	for _, o := range orphans {
-		if o.Dir != x.Dir || o.retention == 0 {
+		if o.Dir != x.Dir || o.retention == 0 || s.Pin != 0 {
+			continue
+		}
+		if sharing, err := layered(v).SharingOf(s.orphanKey(o.Ino)); err != nil {
+			return nil, err
+		} else if sharing == layers.Inherited {
 			continue
 		}
 		n, err := s.inode(v, o.Ino)
