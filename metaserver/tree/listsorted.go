@@ -8,6 +8,7 @@ import (
 
 	"github.com/tidwall/btree"
 
+	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/rules"
@@ -21,7 +22,7 @@ const sortedXattrBytes = 1 << 20
 type SortedDir struct {
 	space Space
 	dir   meta.Ino
-	keys  btree.Set[string]
+	keys  btree.Map[string, meta.Ino]
 }
 
 // EntryPrefix starts each key that is written when the entries of a directory change.
@@ -35,22 +36,26 @@ func (s Space) SortDir(v kv.View, dir meta.Ino) (*SortedDir, error) {
 	if _, err := s.dir(v, dir); err != nil {
 		return nil, err
 	}
-	var keys []string
+	type item struct {
+		key string
+		ino meta.Ino
+	}
+	var keys []item
 	var failed error
 	prefix := s.EntryPrefix(dir)
 	err := v.Scan(prefix, keysEnd(prefix), func(k, val []byte) bool {
 		var e entry
 		failed = decode(k, val, &e)
-		keys = append(keys, meta.SortKey(entryName(k), e.Type))
+		keys = append(keys, item{meta.SortKey(entryName(k), e.Type), e.Ino})
 		return failed == nil
 	})
 	if err := cmp.Or(err, failed); err != nil {
 		return nil, err
 	}
-	slices.Sort(keys)
+	slices.SortFunc(keys, func(a, b item) int { return strings.Compare(a.key, b.key) })
 	d := &SortedDir{space: s, dir: dir}
 	for _, k := range keys {
-		d.keys.Load(k)
+		d.keys.Load(k.key, k.ino)
 	}
 	return d, nil
 }
@@ -67,7 +72,7 @@ func (d *SortedDir) Update(v kv.View, written []string) error {
 		d.keys.Delete(meta.SortKey(name, meta.ModeRegular))
 		d.keys.Delete(meta.SortKey(name, meta.ModeDir))
 		if exists {
-			d.keys.Insert(meta.SortKey(name, e.Type))
+			d.keys.Set(meta.SortKey(name, e.Type), e.Ino)
 		}
 	}
 	return nil
@@ -83,13 +88,13 @@ func (d *SortedDir) Page(v kv.View, x *meta.ListSorted) (_ meta.Result, err erro
 	v = d.space.view(v)
 	limit := pageLimit(x)
 	res, size := &meta.SortedResult{EOF: true}, 0
-	d.keys.Ascend(x.From, func(k string) bool {
+	d.keys.Ascend(x.From, func(k string, ino meta.Ino) bool {
 		if len(res.Entries) == limit || size >= sortedXattrBytes {
 			res.EOF = false
 			return false
 		}
 		var e meta.SortedEntry
-		e, err = d.load(v, strings.TrimSuffix(k, "/"), x.Xattr)
+		e, err = d.load(v, ino, strings.TrimSuffix(k, "/"), x.Xattr)
 		res.Entries, size = append(res.Entries, e), size+len(e.Xattr)
 		return err == nil
 	})
@@ -103,8 +108,11 @@ func pageLimit(x *meta.ListSorted) int {
 	return int(min(cmp.Or(x.Limit, meta.MaxSortedPage), meta.MaxSortedPage))
 }
 
-func (d *SortedDir) load(v kv.View, name, xattr string) (meta.SortedEntry, error) {
-	n, err := d.space.named(v, d.dir, name)
+func (d *SortedDir) load(v kv.View, ino meta.Ino, name, xattr string) (meta.SortedEntry, error) {
+	n, err := d.space.inode(v, ino)
+	if errs.Is(err, errs.Stale) {
+		err = fail("tree.list", errs.Corrupt, "%q in directory %d names inode %d, which does not exist", name, d.dir, ino)
+	}
 	if err != nil {
 		return meta.SortedEntry{}, err
 	}
