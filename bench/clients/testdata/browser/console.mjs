@@ -102,7 +102,7 @@ const storage = [
     await click("inbox", ".crumbs");
 
     await click(`Rename ${name}`);
-    for (const [to, text] of [["large", "already exists"], ["../x", 'no ".."'], ["link/x", "not followed"], ["none/x", "does not exist"]]) {
+    for (const [to, text] of [["large", "already exists"], ["../x", 'no ".."'], ["link/x", "not followed"], ["none/x", "does not exist"], ["sub/", "end in a file name"]]) {
       await submit({ to });
       await see(text, "dialog");
     }

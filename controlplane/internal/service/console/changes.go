@@ -43,6 +43,9 @@ func (r driveSession) placeOf(ctx context.Context, name string) (p place, err er
 		return p, errs.E("", errs.Invalid, `a path must have at most 4096 bytes and no ".."`, nil)
 	}
 	dir, base := path.Split(name)
+	if base == "" {
+		return p, errs.E("", errs.Invalid, fmt.Sprintf("the path %.300q must end in a file name", name), nil)
+	}
 	if err := rules.CheckName(base); err != nil {
 		return p, err
 	}
@@ -104,6 +107,8 @@ func (s *Service) renameFile(ctx context.Context, req *api.Request) (any, error)
 		err = r.Do(ctx, &meta.Rename{OldParent: from.dir.Ino, OldName: from.name, NewParent: to.dir.Ino, NewName: to.name, Flags: meta.RenameNoReplace})
 		if errs.Is(err, errs.NotExist) {
 			return from.explain(err)
+		} else if errs.Is(err, errs.Invalid) {
+			return errs.E("", errs.Invalid, fmt.Sprintf("cannot move %q into itself", from.name), nil)
 		}
 		return to.explain(err)
 	})
