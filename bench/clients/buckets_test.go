@@ -19,7 +19,7 @@ func fetchObject(t *testing.T, method, url, token string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	req.Header.Set("Authorization", "Bearer "+token)
+	req.Header.Set("Authorization", "bearer "+token) // the scheme has any letter case
 	res, err := http.DefaultClient.Do(req)
 	if err != nil {
 		t.Fatal(err)
@@ -95,6 +95,8 @@ func driveBuckets(t *testing.T, c *cluster.Cluster) {
 		t.Errorf("s3-key names %s, and the API %s", own.Endpoint, endpoint)
 	}
 	put(own.Access, own.Secret, "b", "")
+	do(t, c, "token", "revoke", "bucket", "--id", own.Access)
+	put(own.Access, own.Secret, "b", "AccessDenied")
 
 	permit("")
 	get("/bucket/b", "200 OK b")

@@ -21,11 +21,15 @@ func (p *Platform) serveS3() error {
 	p.drives.S3 = &drive.S3{Endpoint: p.gatewayURL, Directory: p.Directory}
 	next := p.front
 	p.front = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if p.isForS3(r) {
-			endpoint.ServeHTTP(w, r)
-		} else {
+		if !p.isForS3(r) {
 			next.ServeHTTP(w, r)
+			return
 		}
+		if token := identity.Credential(r); token != "" { // the endpoint knows only this form
+			r = r.Clone(r.Context())
+			r.Header.Set("Authorization", "Bearer "+token)
+		}
+		endpoint.ServeHTTP(w, r)
 	})
 	return nil
 }

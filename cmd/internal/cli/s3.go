@@ -90,7 +90,7 @@ func (o *s3KeyOptions) runS3Key(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	return o.withClaims(ctx, a, in, func(clusterKey *trust.Key, claims capability.Claims) error {
-		bucket := strings.ReplaceAll(in.Args[0], "@", ".")
+		bucket := bucketName(in.Args[0])
 		key, err := s3gateway.NewKey(clusterKey, bucket, claims)
 		if err != nil {
 			return err
@@ -129,3 +129,5 @@ func (o *s3KeyOptions) findEndpoint(in *Input) (string, error) {
 	}
 	return "http://" + defaultS3, nil
 }
+
+func bucketName(drive string) string { return strings.ReplaceAll(drive, "@", ".") }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"agentdrive/cmd/internal/cluster"
+	"agentdrive/fuseclient/s3gateway"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
@@ -94,7 +95,7 @@ func tokenCommands(in *Input) []*Command {
 			Help: "Processes with files open on those mounts get errors immediately. Tokens created later are not affected, even if they have the same labels.",
 			Flags: []Flag{
 				in.dataFlag(), in.serversFlag(), in.keyFlag(),
-				{Name: "id", To: stringVar(&o.id), Value: "ID", NoEnv: true, Help: `revoke the token with this ID, as shown by "token create --json"`},
+				{Name: "id", To: stringVar(&o.id), Value: "ID", NoEnv: true, Help: `revoke the token with this ID, as shown by "token create --json", or this S3 access key`},
 				{Name: "labels", To: stringVar(&o.labels), Value: "NAME=VALUE,...", NoEnv: true, Help: "revoke tokens that have all of these labels"},
 				timeout,
 			},
@@ -173,7 +174,14 @@ func (o *tokenOptions) runTokenRevoke(ctx context.Context, a *App, in *Input) er
 	if which.Labels, err = o.parseLabels(); err != nil {
 		return err
 	}
-	if err := which.ID.UnmarshalText([]byte(o.id)); err != nil {
+	if s3gateway.IsKey(o.id) {
+		var bucket string
+		if which.ID, bucket, err = s3gateway.KeyID(o.id); err != nil {
+			return usage("--id: %v", err)
+		} else if bucket != bucketName(in.Args[0]) {
+			return usage("the key is for the bucket %q; name its drive or snapshot", bucket)
+		}
+	} else if err := which.ID.UnmarshalText([]byte(o.id)); err != nil {
 		return usage("--id: %v", err)
 	}
 	if which.ID == (meta.TokenID{}) && len(which.Labels) == 0 {
