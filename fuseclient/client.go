@@ -42,6 +42,7 @@ type Config struct {
 
 	Drive      string // its name; with a Token only for messages and CheckName
 	CheckName  bool   // refuse a Token that is for another fork or snapshot than Drive
+	ExactName  bool   // with CheckName, also one for an unrelated drive
 	Path       string // subtree; "" is the token's, "/" the whole drive
 	CreatePath bool   // make the subtree when it is missing
 	Mode       meta.MountMode
@@ -132,7 +133,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 		return nil, err
 	}
 	if cfg.CheckName && cfg.Token != "" && previous == nil {
-		if err := link.client.CheckTokenName(ctx, a.claims.Group, cfg.Token, cfg.Drive); err != nil {
+		if err := link.client.CheckTokenName(ctx, a.claims.Group, meta.TokenNameCall{Token: cfg.Token, Name: cfg.Drive, Exact: cfg.ExactName}); err != nil {
 			return nil, err
 		}
 	}

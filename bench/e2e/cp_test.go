@@ -51,7 +51,25 @@ ad cp -r dir demo:/args
 test "$(stat -c %a $M/args $M/args/f | xargs)" = '755 755'
 fails 6 'not a directory' cp -r dir demo:/args/f
 fails 6 'not a directory' cp dir/f demo:/args/f/
-fails 1 'not a regular file' cp demo:/args/f pipe`},
+fails 1 'not a regular file' cp demo:/args/f pipe
+ad cp demo:/args/f new/.; cmp dir/f new/f
+ln -s . $M/args/link
+fails 6 'symbolic link' cp dir/f demo:/args/link; test -L $M/args/link
+fails 6 'not a directory' cp -r demo:/args/link/ out
+fails 6 'not a directory' ls demo:/args/f/
+fails 1 'no size' cp /proc/version demo:/args; test ! -e $M/args/version
+touch -d 2300-01-01 late; ad cp late demo:/args; test $M/args/late -nt dir/f`},
+
+	{"owners", `
+mkdir -p src/d $M/home; echo new | tee src/{f,d/g}; ln -s f src/l; touch $M/home/f
+chown 7:8 $M/home; chown 9:10 $M/home/f
+ad cp -r src demo:/home; ad cp src/f demo:/home/x/y/
+cd $M/home; test "$(stat -c %u:%g f d d/g l x x/y x/y/f | uniq | xargs)" = '9:10 7:8'`},
+
+	{"into itself", `
+mkdir -p $M/{up,down}/d; touch $M/{up,down}/{f,d/g}
+fails 1 'into itself*2 copied' cp -r $M/up demo:/up/d/copy
+fails 1 'into itself*2 copied' cp -r demo:/down $M/down/d/copy`},
 
 	{"obstacles", `
 mkdir -p src/{sub,dir} out/g outside; echo new | tee src/{sub/f,f,g,ok}; mkfifo src/pipe
@@ -107,6 +125,8 @@ says '2 copied' cp -r src demo:/user/tree
 says '2 copied' cp -r demo:/user/tree out --token-file ro
 same src out; same src $M/user/tree; test $(stat -c %a out) = 555
 test $(ad ls demo:/) = tree/
+fails 2 'the token is for "demo"' cp -r src other:/user
+fails 3 '"/user/missing"' ls demo:/user/missing
 fails 6 subtree ls demo:/username
 fails 6 'needs rw' cp -r src demo:/user --token-file ro`},
 }

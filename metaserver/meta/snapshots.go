@@ -256,4 +256,7 @@ type Conflict struct {
 const CallCheckTokenName = "CheckTokenName"
 
 // TokenNameCall has a token, and the name of the drive that its user wants.
-type TokenNameCall struct{ Token, Name string }
+type TokenNameCall struct {
+	Token, Name string
+	Exact       bool `json:",omitempty"` // also refuse the names of unrelated drives
+}

@@ -119,10 +119,10 @@ func (c *Client) findVersion(ctx context.Context, name string) (v meta.Version, 
 	return meta.Version{Drive: d.ID, Snapshot: snapshot}, d.Group, err
 }
 
-// CheckTokenName refuses a token of the given group that is for another fork or snapshot than name.
+// CheckTokenName refuses a token of the given group that is for another fork or snapshot than q.Name.
 // It ignores other errors: older servers lack the call, and using a bad token explains what is wrong.
-func (c *Client) CheckTokenName(ctx context.Context, group uint32, token, name string) error {
-	err := c.Leader(ctx, group, meta.CallCheckTokenName, &meta.TokenNameCall{Token: token, Name: name}, &meta.Empty{})
+func (c *Client) CheckTokenName(ctx context.Context, group uint32, q meta.TokenNameCall) error {
+	err := c.Leader(ctx, group, meta.CallCheckTokenName, &q, &meta.Empty{})
 	if errs.Is(err, errs.Invalid) {
 		return err
 	}

@@ -17,6 +17,6 @@ func (s *Server) checkTokenName(ctx context.Context, q *meta.TokenNameCall) (*me
 		return nil, err
 	}
 	return &meta.Empty{}, s.leading(ctx, claims.Group, func(_ *host, v kv.View) error {
-		return state.CheckTokenName(v, claims.Drive, q.Name)
+		return state.CheckTokenName(v, claims.Drive, q.Name, q.Exact)
 	})
 }

@@ -11,13 +11,13 @@ import (
 )
 
 // CheckTokenName returns errs.Invalid if name is not that of a token's drive, but of a snapshot
-// or a relative. Other names pass, because releases let a mount with a token use any name.
-func CheckTokenName(v kv.View, id meta.DriveID, name string) error {
+// or a relative. Other names pass unless exact is set, because releases let a mount with a token use any name.
+func CheckTokenName(v kv.View, id meta.DriveID, name string, exact bool) error {
 	own, err := LoadDrive(v, id)
 	if err != nil || own.Name == name {
 		return err
 	}
-	if _, _, isSnapshot := meta.SplitSnapshot(name); !isSnapshot {
+	if _, _, isSnapshot := meta.SplitSnapshot(name); !isSnapshot && !exact {
 		drives, err := GroupDrives(v)
 		i := slices.IndexFunc(drives, func(d DriveState) bool { return d.Name == name })
 		if err != nil || i < 0 {
@@ -30,5 +30,5 @@ func CheckTokenName(v kv.View, id meta.DriveID, name string) error {
 		}
 	}
 	return errs.E("", errs.Invalid, fmt.Sprintf("the token is for %q, not for %.130q", own.Name, name), nil).
-		WithHint("each fork and snapshot needs its own token from `agentdrive token create`")
+		WithHint("each drive, fork and snapshot needs its own token from `agentdrive token create`")
 }

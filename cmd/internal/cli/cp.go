@@ -65,7 +65,7 @@ func (o *cpOptions) run(ctx context.Context, a *App, in *Input) error {
 	}
 	c.Dir, c.NeedsData = "(cp)", true
 	err = a.WithSession(ctx, c, func(client *fuseclient.Client) error {
-		*side, *arg = transfer.Drive{Client: client}, name
+		*side, *arg = transfer.Drive{Client: client, Subtree: c.Path}, name
 		if a.Terminal && !a.json {
 			defer a.showCopy(ctx, job)()
 		}

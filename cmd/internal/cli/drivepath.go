@@ -25,7 +25,7 @@ func (in *Input) drivePathFlags() []Flag {
 	return []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), in.tokenFileFlag(), in.proxyFlag(), in.timeoutFlag("the servers at the start")}
 }
 
-// drivePath returns the session for DRIVE:/PATH, and the path below that session's root.
+// drivePath returns the session for DRIVE:/PATH, and the clean path.
 func (a *App) drivePath(in *Input, arg string, mode meta.MountMode) (c roles.SessionConfig, name string, err error) {
 	drive, name, _ := strings.Cut(arg, ":")
 	if slices.Contains(strings.Split(name, "/"), "..") {
@@ -53,23 +53,22 @@ func (a *App) drivePath(in *Input, arg string, mode meta.MountMode) (c roles.Ses
 		return c, "", errs.E("", errs.Refused, fmt.Sprintf("the token has the mode %s, but a copy to a drive needs rw", c.Mode), nil).
 			WithHint("create one with `agentdrive token create`, without --read-only or --append-only")
 	}
-	name, err = belowSubtree(c.Path, name)
+	name, err = withinSubtree(c.Path, name)
 	return c, name, err
 }
 
-// belowSubtree keeps a final slash. As for a mount, / stands for the subtree itself.
-func belowSubtree(subtree, name string) (string, error) {
+// withinSubtree keeps a final slash. As for a mount, / stands for the subtree itself.
+func withinSubtree(subtree, name string) (string, error) {
 	clean := path.Join("/", name)
 	if clean == "/" {
-		return clean, nil
+		return subtree, nil
 	}
-	rest, ok := strings.CutPrefix(clean+"/", strings.TrimSuffix(subtree, "/")+"/")
-	if !ok {
+	if !strings.HasPrefix(clean+"/", strings.TrimSuffix(subtree, "/")+"/") {
 		return "", errs.E("", errs.Refused, fmt.Sprintf("%q is outside the token's subtree %q", clean, subtree), nil).
 			WithHint("paths start at the drive's root, as in " + quotePath(path.Join(subtree, clean)))
 	}
-	if !strings.HasSuffix(name, "/") && !strings.HasSuffix(name, "/.") {
-		rest = strings.TrimSuffix(rest, "/")
+	if strings.HasSuffix(name, "/") || strings.HasSuffix(name, "/.") {
+		clean += "/"
 	}
-	return "/" + rest, nil
+	return clean, nil
 }

@@ -10,6 +10,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"agentdrive/cmd/internal/transfer"
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/direct"
 	"agentdrive/metaserver/meta"
@@ -55,7 +56,7 @@ func (o *lsOptions) run(ctx context.Context, a *App, in *Input) error {
 	c.Dir = "(ls)"
 	var files []listedFile
 	err = a.WithSession(ctx, c, func(client *fuseclient.Client) (err error) {
-		files, err = listPath(ctx, direct.New(client, meta.Cred{}), name)
+		files, err = listPath(ctx, transfer.Drive{Client: client, Subtree: c.Path}, name)
 		return err
 	})
 	if err != nil {
@@ -81,8 +82,9 @@ func (o *lsOptions) run(ctx context.Context, a *App, in *Input) error {
 	return cmp.Or(w.Flush(), a.print(text.String()))
 }
 
-func listPath(ctx context.Context, s *direct.Scope, name string) ([]listedFile, error) {
-	attr, err := s.Resolve(ctx, name)
+func listPath(ctx context.Context, d transfer.Drive, name string) ([]listedFile, error) {
+	s := direct.New(d.Client, meta.Cred{})
+	attr, err := d.Resolve(ctx, s, name)
 	if err != nil {
 		return nil, err
 	}

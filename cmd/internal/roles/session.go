@@ -32,7 +32,7 @@ func WithSession(ctx context.Context, c SessionConfig, use func(*fuseclient.Clie
 		go EndAbandoned(ctx, c.SessionDir)
 	}
 	client, err := fuseclient.Open(opening, fuseclient.Config{
-		Servers: servers, Network: network, Token: c.Token, Key: c.Key, Drive: c.Drive, CheckName: true,
+		Servers: servers, Network: network, Token: c.Token, Key: c.Key, Drive: c.Drive, CheckName: true, ExactName: true,
 		Path: c.Path, CreatePath: c.Mode == meta.ReadWrite, Mode: c.Mode, Dir: c.Dir, Log: log,
 		Cache: 64 << 20, MaxDirty: 128 << 20, Sessions: fuseclient.SessionFiles{Dir: c.SessionDir, Proxy: c.Proxy},
 	})

@@ -65,7 +65,7 @@ func openFeed(ctx context.Context, c mountd.Config, recursive bool) (kernel.Feed
 		if c.Token == "" {
 			return mc.Follow(ctx, c.Drive, c.Path, recursive)
 		}
-		if err := mc.CheckTokenName(ctx, claims.Group, c.Token, c.Drive); err != nil {
+		if err := mc.CheckTokenName(ctx, claims.Group, meta.TokenNameCall{Token: c.Token, Name: c.Drive}); err != nil {
 			return nil, err
 		}
 		return mc.FollowCall(ctx, meta.FeedCall{Group: claims.Group, Drive: claims.Drive, Path: c.Path, Recursive: recursive, Token: c.Token})

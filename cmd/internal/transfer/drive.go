@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"fmt"
 	"io"
 	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"agentdrive/fuseclient"
@@ -20,16 +22,36 @@ import (
 // round trip, and a draft needs three. Its time is set last, so a part never looks unchanged.
 const maxInPlace = 1 << 20
 
-// Drive is a session as a Filesystem. New files belong to the drive's root user, as do
-// those that a user creates on their own mount.
-type Drive struct{ Client *fuseclient.Client }
+// Drive is a session as a Filesystem. Its paths start at the drive's root, and must be within Subtree.
+// A new file gets the owner of its directory, and a replacement that of the old file.
+type Drive struct {
+	Client  *fuseclient.Client
+	Subtree string // the session's root
+}
 
 func (d Drive) scope() *direct.Scope { return direct.New(d.Client, meta.Cred{}) }
+
+// asOwnerOf returns a scope whose new files have the owner of a.
+func (d Drive) asOwnerOf(a meta.Attr) *direct.Scope {
+	return direct.New(d.Client, meta.Cred{UID: a.UID, GID: a.GID})
+}
+
+// Resolve finds a path, and has s hold it. A final slash requires a directory.
+func (d Drive) Resolve(ctx context.Context, s *direct.Scope, name string) (meta.Attr, error) {
+	attr, err := s.Resolve(ctx, strings.TrimPrefix(name, d.Subtree))
+	switch {
+	case errs.Is(err, errs.NotExist):
+		err = errs.E("", errs.NotExist, fmt.Sprintf("%q does not exist on the drive", name), nil)
+	case errs.Is(err, errs.NotDir), err == nil && !attr.IsDir() && strings.HasSuffix(name, "/"):
+		err = errs.E("", errs.NotDir, fmt.Sprintf("%q leads through a file or symbolic link, not a directory", name), nil)
+	}
+	return attr, err
+}
 
 func (d Drive) locate(ctx context.Context, name string) (string, entry, error) {
 	s := d.scope()
 	defer s.Release()
-	attr, err := s.Resolve(ctx, name)
+	attr, err := d.Resolve(ctx, s, name)
 	if err != nil {
 		return "", entry{}, err
 	}
@@ -39,22 +61,30 @@ func (d Drive) locate(ctx context.Context, name string) (string, entry, error) {
 
 func (d Drive) openDir(ctx context.Context, name string) (directory, error) {
 	s := d.scope()
-	attr, err := s.Resolve(ctx, name)
+	attr, err := d.Resolve(ctx, s, name)
 	if err != nil {
 		s.Release()
 		return nil, err
 	}
-	return &driveDir{s, attr.Ino, name}, nil
+	return &driveDir{d, s, attr, name}, nil
 }
 
 func (d Drive) mkdirAll(ctx context.Context, name string, perm uint32) error {
 	s := d.scope()
 	defer s.Release()
-	_, err := s.MkdirAll(ctx, path.Dir(path.Clean(name)), 0o755)
-	if err == nil {
-		_, err = s.MkdirAll(ctx, name, perm)
+	name = path.Clean(name)
+	if _, err := d.Resolve(ctx, s, name+"/"); !errs.Is(err, errs.NotExist) || name == path.Clean("/"+d.Subtree) {
+		return err
 	}
-	return err
+	if err := d.mkdirAll(ctx, path.Dir(name), 0o755); err != nil {
+		return err
+	}
+	parent, err := d.openDir(ctx, path.Dir(name))
+	if err != nil {
+		return err
+	}
+	defer parent.close()
+	return parent.prepareDir(ctx, entry{name: path.Base(name), mode: meta.ModeDir | perm}, nil)
 }
 
 func (d Drive) broken() error {
@@ -68,7 +98,10 @@ func (d Drive) broken() error {
 func (d Drive) sync(ctx context.Context) error { return cmp.Or(d.scope().Sync(ctx), d.broken()) }
 
 func driveEntry(ctx context.Context, s *direct.Scope, name string, a meta.Attr) (e entry, err error) {
-	e = entry{name: name, id: fileID{inode: uint64(a.Ino)}, mode: a.Mode, size: a.Size, links: uint64(a.Nlink), mtime: a.Mtime, sparse: a.Bytes < a.Size}
+	e = entry{
+		name: name, id: fileID{inode: uint64(a.Ino)}, mode: a.Mode, size: a.Size, links: uint64(a.Nlink),
+		mtime: a.Mtime, ctime: a.Ctime, sparse: a.Bytes < a.Size,
+	}
 	if e.kind() == meta.ModeSymlink {
 		e.target, err = s.Readlink(ctx, a.Ino)
 	}
@@ -76,15 +109,16 @@ func driveEntry(ctx context.Context, s *direct.Scope, name string, a meta.Attr) 
 }
 
 type driveDir struct {
-	held *direct.Scope
-	ino  meta.Ino
-	path string
+	drive Drive
+	held  *direct.Scope
+	attr  meta.Attr
+	path  string
 }
 
 func (d *driveDir) close() { d.held.Release() }
 
 func (d *driveDir) list(ctx context.Context) (entries []entry, err error) {
-	for found, err := range d.held.Entries(ctx, d.ino) {
+	for found, err := range d.held.Entries(ctx, d.attr.Ino) {
 		if err := cmp.Or(err, rules.CheckName(found.Name)); err != nil {
 			return nil, err
 		}
@@ -100,7 +134,7 @@ func (d *driveDir) list(ctx context.Context) (entries []entry, err error) {
 }
 
 func (d *driveDir) stat(ctx context.Context, name string) (entry, error) {
-	attr, err := d.held.Lookup(ctx, d.ino, name)
+	attr, err := d.held.Lookup(ctx, d.attr.Ino, name)
 	if err != nil {
 		return entry{}, err
 	}
@@ -109,16 +143,16 @@ func (d *driveDir) stat(ctx context.Context, name string) (entry, error) {
 
 func (d *driveDir) enter(ctx context.Context, name string) (directory, error) {
 	s := d.held.Sub()
-	attr, err := s.Lookup(ctx, d.ino, name)
+	attr, err := s.Lookup(ctx, d.attr.Ino, name)
 	if err != nil {
 		return nil, err
 	}
-	return &driveDir{s, attr.Ino, path.Join(d.path, name)}, nil
+	return &driveDir{d.drive, s, attr, path.Join(d.path, name)}, nil
 }
 
 func (d *driveDir) open(ctx context.Context, name string) (source, error) {
 	s := d.held.Sub()
-	attr, err := s.Lookup(ctx, d.ino, name)
+	attr, err := s.Lookup(ctx, d.attr.Ino, name)
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +161,9 @@ func (d *driveDir) open(ctx context.Context, name string) (source, error) {
 
 func (d *driveDir) prepareDir(ctx context.Context, e entry, old *entry) (err error) {
 	if old == nil {
-		_, err = d.held.EnsureDir(ctx, d.ino, e.name, e.perm())
+		s := d.drive.asOwnerOf(d.attr)
+		defer s.Release()
+		_, err = s.EnsureDir(ctx, d.attr.Ino, e.name, e.perm())
 	}
 	return err
 }
@@ -141,15 +177,15 @@ func attrsOf(ino meta.Ino, e entry) *meta.SetAttr {
 }
 
 func (d *driveDir) finish(ctx context.Context, e *entry) error {
-	now, err := d.held.Stat(ctx, d.ino)
+	now, err := d.held.Stat(ctx, d.attr.Ino)
 	if err != nil || e == nil || now.Mode == e.mode && now.Mtime == e.mtime {
 		return err
 	}
-	return d.held.Do(ctx, attrsOf(d.ino, *e))
+	return d.held.Do(ctx, attrsOf(d.attr.Ino, *e))
 }
 
 func (d *driveDir) setAttrs(ctx context.Context, e entry) error {
-	attr, err := d.held.Lookup(ctx, d.ino, e.name)
+	attr, err := d.held.Lookup(ctx, d.attr.Ino, e.name)
 	if err != nil {
 		return err
 	}
@@ -157,22 +193,33 @@ func (d *driveDir) setAttrs(ctx context.Context, e entry) error {
 }
 
 func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) error {
-	s := d.held.Sub()
+	owner := d.attr
+	if replace {
+		probe := d.held.Sub()
+		old, err := probe.Lookup(ctx, d.attr.Ino, c.name)
+		probe.Release() // a held file would keep its space
+		if err == nil {
+			owner = old
+		} else if !errs.Is(err, errs.NotExist) {
+			return err
+		}
+	}
+	s := d.drive.asOwnerOf(owner)
 	defer s.Release()
 	if !replace && !c.sparse && c.size <= maxInPlace {
-		attr, err := s.Make(ctx, meta.Make{Parent: d.ino, Name: c.name, Mode: meta.ModeRegular | c.perm()})
+		attr, err := s.Make(ctx, meta.Make{Parent: d.attr.Ino, Name: c.name, Mode: meta.ModeRegular | c.perm()})
 		if err == nil {
-			return unlinkOnError(ctx, s, d.ino, c.name, fillDriveFile(ctx, s, s.Open(attr.Ino), c))
+			return unlinkOnError(ctx, s, d.attr.Ino, c.name, fillDriveFile(ctx, s, s.Open(attr.Ino), c))
 		} else if !errs.Is(err, errs.Exist) {
 			return err
 		}
 	}
-	draft, err := s.NewDraft(ctx, d.ino, c.perm())
+	draft, err := s.NewDraft(ctx, d.attr.Ino, c.perm())
 	if err == nil {
 		err = fillDriveFile(ctx, s, draft.File, c)
 	}
 	if err == nil {
-		_, err = draft.Commit(ctx, d.ino, c.name, direct.Replace)
+		_, err = draft.Commit(ctx, d.attr.Ino, c.name, direct.Replace)
 	}
 	return err
 }
@@ -193,10 +240,10 @@ func fillDriveFile(ctx context.Context, s *direct.Scope, f *fuseclient.File, c *
 }
 
 func (d *driveDir) putSymlink(ctx context.Context, e entry) error {
-	s := d.held.Sub()
+	s := d.drive.asOwnerOf(d.attr)
 	defer s.Release()
-	return placeOnDrive(ctx, s, d.ino, e.name, func(name string) error {
-		attr, err := s.Make(ctx, meta.Make{Parent: d.ino, Name: name, Mode: meta.ModeSymlink | 0o777, Target: e.target})
+	return placeOnDrive(ctx, s, d.attr.Ino, e.name, func(name string) error {
+		attr, err := s.Make(ctx, meta.Make{Parent: d.attr.Ino, Name: name, Mode: meta.ModeSymlink | 0o777, Target: e.target})
 		if err != nil {
 			return err
 		}
@@ -207,8 +254,8 @@ func (d *driveDir) putSymlink(ctx context.Context, e entry) error {
 func (d *driveDir) link(ctx context.Context, from, to string) (bool, error) {
 	s := d.held.Sub()
 	defer s.Release()
-	file, fileErr := s.Resolve(ctx, path.Join(d.path, from))
-	dir, err := s.Resolve(ctx, path.Join(d.path, path.Dir(to)))
+	file, fileErr := d.drive.Resolve(ctx, s, path.Join(d.path, from))
+	dir, err := d.drive.Resolve(ctx, s, path.Join(d.path, path.Dir(to)))
 	if err := cmp.Or(fileErr, err); err != nil {
 		return false, err
 	}

@@ -104,6 +104,13 @@ func (c *content) copyTo(ctx context.Context, write func(off uint64, r io.Reader
 	if err == nil && !now.sameContent(c.entry) {
 		return errChanged
 	}
+	if err == nil && c.size == 0 {
+		r := c.from.section(ctx, 0, 1)
+		defer r.Close()
+		if n, _ := r.Read(make([]byte, 1)); n > 0 {
+			return errs.E("", errs.Unsupported, "the file has content but no size, as in /proc", nil).WithHint("copy it to a regular file first")
+		}
+	}
 	return err
 }
 

@@ -87,7 +87,8 @@ func localEntry(info fs.FileInfo) entry {
 	st := info.Sys().(*syscall.Stat_t)
 	return entry{
 		name: info.Name(), id: fileID{st.Dev, st.Ino}, mode: st.Mode, size: uint64(st.Size), links: uint64(st.Nlink),
-		mtime: st.Mtim.Nano(), sparse: st.Blocks*512 < st.Size,
+		mtime: int64(info.ModTime().Sub(time.Unix(0, 0))), // saturates, unlike UnixNano
+		ctime: st.Ctim.Nano(), sparse: st.Blocks*512 < st.Size,
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"path"
-	"strings"
 	"sync/atomic"
 
 	"agentdrive/internal/errs"
@@ -60,13 +59,13 @@ type source interface {
 type fileID struct{ device, inode uint64 }
 
 type entry struct {
-	name        string
-	id          fileID
-	mode        uint32 // as in stat(2)
-	size, links uint64
-	mtime       int64 // nanoseconds
-	sparse      bool
-	target      string
+	name         string
+	id           fileID
+	mode         uint32 // as in stat(2)
+	size, links  uint64
+	mtime, ctime int64 // nanoseconds
+	sparse       bool
+	target       string
 }
 
 func (e entry) kind() uint32 { return e.mode & meta.ModeType }
@@ -127,12 +126,16 @@ func (j *Job) Run(ctx context.Context) error {
 	if missing || e.kind() == meta.ModeSymlink {
 		dst = j.Dst
 	}
+	_, last := path.Split(j.Dst)
 	switch {
+	case old.kind() == meta.ModeSymlink:
+		err = errs.E("", errs.NotDir, fmt.Sprintf("%q is a symbolic link to %q", j.Dst, old.target), nil).
+			WithHint("links on a drive are not followed; give the path of the target")
 	case e.isDir() && missing:
 		err = j.copyTree(ctx, src, dst, e, nil)
 	case e.isDir():
 		err = j.copyTree(ctx, src, dst, e, &old)
-	case old.isDir() || strings.HasSuffix(j.Dst, "/"):
+	case old.isDir() || last == "" || last == "." || last == "..":
 		err = j.copySingle(ctx, src, path.Join(dst, path.Base(j.Src)), e)
 	default:
 		err = j.copySingle(ctx, src, dst, e)
@@ -166,7 +169,7 @@ func (j *Job) copySingle(ctx context.Context, src, dst string, e entry) error {
 		err = j.copyFile(ctx, p, path.Base(src), e, old)
 	}
 	if err != nil {
-		return errs.E("", errs.Other, fmt.Sprintf("%q", j.Src), err)
+		return errs.E("", errs.Other, fmt.Sprintf("%q to %q", j.Src, dst), err)
 	}
 	return p.dst.finish(ctx, nil)
 }

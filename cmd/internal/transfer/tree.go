@@ -43,6 +43,7 @@ func (j *Job) openPair(ctx context.Context, src, dst string) (p *pair, err error
 type treeCopy struct {
 	*Job
 	top       *pair
+	topInode  uint64 // of the destination
 	stop      context.CancelCauseFunc
 	tasks     chan func()
 	linked    map[fileID]*firstLink // used only by the walk
@@ -63,6 +64,10 @@ func (j *Job) copyTree(ctx context.Context, src, dst string, e entry, old *entry
 	if err := j.To.mkdirAll(ctx, dst, e.perm()|0o700); err != nil {
 		return err
 	}
+	_, made, err := j.To.locate(ctx, dst)
+	if err != nil {
+		return err
+	}
 	top, err := j.openPair(ctx, src, dst)
 	if err != nil {
 		return err
@@ -80,7 +85,7 @@ func (j *Job) copyTree(ctx context.Context, src, dst string, e entry, old *entry
 	}
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	t := &treeCopy{Job: j, top: top, stop: stop, tasks: make(chan func(), 4*workers), linked: map[fileID]*firstLink{}}
+	t := &treeCopy{Job: j, top: top, topInode: made.id.inode, stop: stop, tasks: make(chan func(), 4*workers), linked: map[fileID]*firstLink{}}
 	var running sync.WaitGroup
 	for range workers {
 		running.Go(func() {
@@ -135,6 +140,9 @@ func (t *treeCopy) descend(ctx context.Context, parent *pair, e entry, old *entr
 	if len(p.path) > meta.MaxPath {
 		return errs.E("", errs.NameTooLong, "the path is too long; is the destination mounted inside the source?", nil)
 	}
+	if t.isDestination(ctx, parent, e) {
+		return errs.E("", errs.Invalid, "this is the destination, seen through a mount; it is not copied into itself", nil)
+	}
 	if p.src, err = parent.src.enter(ctx, e.name); err != nil {
 		return err
 	}
@@ -147,6 +155,18 @@ func (t *treeCopy) descend(ctx context.Context, parent *pair, e entry, old *entr
 	}
 	t.walk(ctx, p)
 	return nil
+}
+
+// isDestination recognizes the top of the copy in the source, by its inode number and change time.
+// The workers may be advancing that time.
+func (t *treeCopy) isDestination(ctx context.Context, parent *pair, e entry) bool {
+	if e.id.inode != t.topInode {
+		return false
+	}
+	_, before, beforeErr := t.To.locate(ctx, t.Dst)
+	e, err := parent.src.stat(ctx, e.name)
+	_, after, afterErr := t.To.locate(ctx, t.Dst)
+	return cmp.Or(beforeErr, err, afterErr) == nil && before.ctime <= e.ctime && e.ctime <= after.ctime
 }
 
 func (t *treeCopy) fileTask(ctx context.Context, p *pair, e entry, old *entry) func() error {
