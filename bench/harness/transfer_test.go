@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"syscall"
 	"testing"
 
@@ -136,12 +137,12 @@ func (s *snapshotBench) listPages() {
 	for _, n := range counts {
 		s.do(func() error { return s.fill(fmt.Sprint(n), n, n) })
 	}
-	for _, n := range counts {
+	for i, n := range slices.Repeat(counts, s.cfg.Runs) {
 		s.column = fmt.Sprint(n)
 		s.withEndpoint(s.column, func(c *minio.Core) {
-			after := 10
+			after := 100 + i
 			page := func() error {
-				after += 3
+				after += 30
 				list, err := c.ListObjectsV2(s.column, "0/", fmt.Sprint("0/", after), "", "/", 1000)
 				if err == nil && len(list.Contents) != 1000 {
 					err = fmt.Errorf("a page of %d keys", len(list.Contents))
@@ -149,7 +150,9 @@ func (s *snapshotBench) listPages() {
 				return err
 			}
 			s.settle()
-			s.elapsed("first page, which sorts the directory", page)
+			if i < len(counts) {
+				s.elapsed("first page, which sorts the directory", page)
+			}
 			s.latency("page of 1,000 keys", 0, page)
 		})
 	}

@@ -3,6 +3,9 @@ package s3gateway
 import (
 	"cmp"
 	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"slices"
 	"strings"
 	"time"
@@ -154,6 +157,12 @@ func accounts(f *fixture) {
 		got, _ := f.send(f.request("PUT", "bearer", token, "Authorization", "Bearer "+token))
 		equal(f, got, want)
 	}
+	slow, w := f.request("PUT", "bearer", "late", "Authorization", "Bearer good", "Content-Length", "4"), httptest.NewRecorder()
+	access := &f.cfg.Accounts.(oneAccount)[1]
+	slow.Body = io.NopCloser(io.TeeReader(slow.Body, interrupted{httptest.NewRecorder(), func() { access.Mode = meta.ReadOnly }}))
+	f.server.Config.Handler.ServeHTTP(w, slow)
+	equal(f, w.Code, http.StatusForbidden)
+	access.Mode = meta.ReadWrite
 	f.want("good", "GET", "bearer", "")
 	f.ok(f.admin.Leader(f.Context(), 0, meta.CallDelete, &meta.DriveCall{Name: "second"}, &meta.Empty{})) // despite the gateway's sessions
 	f.want("NoSuchBucket", "PUT", "copy", "", "X-Amz-Copy-Source", "second/k")

@@ -29,7 +29,11 @@ func (r *request) authenticate(c fiber.Ctx, streamed bool) (err error) {
 		if utils.IsStreamingPayload(c.Get("X-Amz-Content-Sha256")) {
 			return unsupported("A chunked payload with a bearer token")
 		}
-		r.principal, err = r.g.cfg.Accounts.Bearer(r.ctx, token)
+		r.identify = func() (err error) {
+			r.principal, err = r.g.cfg.Accounts.Bearer(r.ctx, token)
+			return err
+		}
+		err = r.identify()
 	} else {
 		region, err = r.checkSignature(c, streamed)
 	}
@@ -60,6 +64,7 @@ func (r *request) checkSignature(c fiber.Ctx, streamed bool) (region string, err
 	if err != nil {
 		return "", err
 	}
+	r.identify = func() error { _, err := r.lookUpKey(signed.Access); return err }
 	user := middlewares.RootUserConfig{Access: signed.Access}
 	if user.Secret, err = r.lookUpKey(signed.Access); err != nil {
 		return "", err
@@ -84,6 +89,18 @@ func (r *request) lookUpKey(access string) (secret string, err error) {
 	return secret, err
 }
 
+// recheck fails if the caller has lost its access to the bucket, as it may during a long upload.
+func (r *request) recheck() error {
+	if err := r.identify(); err != nil {
+		return err
+	}
+	now, err := r.claimsFor(r.bucket.name)
+	if was := r.bucket.claims; err == nil && (now.Drive != was.Drive || now.Path != was.Path || now.Mode > was.Mode) {
+		return denied("The permissions changed during the upload.")
+	}
+	return err
+}
+
 // claimsFor returns what the caller may do with a bucket.
 func (r *request) claimsFor(name string) (capability.Claims, error) {
 	if r.key == nil {
@@ -91,7 +108,8 @@ func (r *request) claimsFor(name string) (capability.Claims, error) {
 		return capability.Claims{Drive: b.Drive.ID, Group: b.Drive.Group, Path: path.Clean("/" + b.Path), Mode: b.Mode}, err
 	}
 	if name != r.key.bucket {
-		return capability.Claims{}, denied(fmt.Sprintf("This key is for the bucket %q. Address it in path style.", r.key.bucket))
+		return capability.Claims{}, denied(fmt.Sprintf("This key is only for the bucket %q, addressed in path style. "+
+			"For another, use `agentdrive drive create` and `agentdrive drive s3-key`.", r.key.bucket))
 	}
 	return r.key.claims, nil
 }

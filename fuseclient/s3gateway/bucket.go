@@ -24,6 +24,8 @@ type bucket struct {
 	ctx    context.Context
 	client *fuseclient.Client
 	root   meta.Attr
+	name   string
+	claims capability.Claims
 }
 
 // absent reports whether the directory is missing. The bucket is then empty, and has no session.
@@ -40,8 +42,11 @@ func (r *request) openBucket(name string, write bool) (*bucket, error) {
 	for attempt := 0; attempt < 3 && b == nil && (err == nil || attempt > 0 && errs.Is(err, errs.Stale)); attempt++ {
 		b, err = r.attach(claims, write)
 	}
-	if isMissing(err) {
-		err = apiError(http.StatusNotFound, "NoSuchBucket", "The drive does not exist, or the path of these credentials is not a directory.")
+	if err == nil {
+		b.name, b.claims = name, claims
+	} else if isMissing(err) {
+		err = apiError(http.StatusNotFound, "NoSuchBucket",
+			"The drive does not exist, or the path of these credentials is not a directory. Create drives with `agentdrive drive create`.")
 	}
 	return b, err
 }
@@ -85,7 +90,8 @@ func (r *request) currentRoot(claims capability.Claims) (meta.Ino, error) {
 	attr, err := scope.Resolve(r.ctx, claims.Path)
 	scope.Release()
 	over := s.client.Over()
-	if r.g.sessions.release(s, !over); over {
+	r.g.sessions.release(s, !over)
+	if over {
 		err = errs.E("", errs.Stale, "", err)
 	} else if isMissing(err) {
 		return 0, nil

@@ -91,7 +91,7 @@ func (r *request) receive(f *fuseclient.File, body io.Reader, size int64, a type
 	if err == nil && a != "" && d.Checksum == "" {
 		err = s3err.GetAPIError(s3err.ErrMalformedTrailer)
 	}
-	return d, err
+	return d, cmp.Or(err, r.recheck())
 }
 
 // combine returns the digest of a multipart object, with the Algorithm and Type of d.

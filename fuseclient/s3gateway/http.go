@@ -38,7 +38,8 @@ type request struct {
 	body *rawBody
 
 	key       *driveKey
-	principal Principal // if there is no key
+	principal Principal    // if there is no key
+	identify  func() error // looks up the credentials again
 	bucket    *bucket
 	download  func(io.Writer) error // writes the body of the response; may be nil
 	cleanup   []func()
@@ -95,7 +96,8 @@ func copyHeader(to *fasthttp.RequestHeader, in *http.Request) s3err.S3Error {
 		text.WriteString("Transfer-Encoding: chunked\r\n")
 	}
 	err := in.Header.Write(&text)
-	if text.WriteString("\r\n"); text.Len() > maxHeader {
+	text.WriteString("\r\n")
+	if text.Len() > maxHeader {
 		return s3err.GetRequestHeaderSectionTooLargeErr(maxHeader)
 	}
 	if err != nil || to.Read(bufio.NewReaderSize(&text, text.Len())) != nil {

@@ -131,7 +131,8 @@ func (l *listing) walk(base string, dir meta.Ino) error {
 		}
 		for _, e := range page.Entries {
 			name := meta.SortKey(e.Name, e.Attr.Mode)
-			if next = name + "\x00"; l.truncated || !strings.HasPrefix(base+name, l.prefix) {
+			next = name + "\x00"
+			if l.truncated || !strings.HasPrefix(base+name, l.prefix) {
 				return nil
 			}
 			if !e.Attr.IsRegular() && !e.Attr.IsDir() || strings.HasPrefix(name, direct.TempPrefix) {

@@ -272,7 +272,8 @@ func (f *fixture) pages(prefix, delimiter, after string, limit int) (all []strin
 		f.ok(cmp.Or(err1, err2))
 		page := merge(v1.Contents, v1.CommonPrefixes)
 		equal(f, fmt.Sprint(merge(v2.Contents, v2.CommonPrefixes), v2.IsTruncated), fmt.Sprint(page, v1.IsTruncated))
-		if all = append(all, page...); !v1.IsTruncated {
+		all = append(all, page...)
+		if !v1.IsTruncated {
 			return all
 		}
 		equal(f, len(page), limit)

@@ -82,7 +82,8 @@ func (p *pool) acquire(ctx context.Context, claims capability.Claims) (*session,
 			return nil, errs.E("", errs.Unavailable, "the endpoint is shutting down", nil)
 		}
 	}
-	if <-s.ready; s.err != nil {
+	<-s.ready
+	if s.err != nil {
 		p.release(s, false)
 		return nil, s.err
 	}
@@ -142,7 +143,8 @@ func (p *pool) release(s *session, reusable bool) {
 // run opens a session, and closes it when it is idle.
 func (p *pool) run(s *session, claims capability.Claims) {
 	s.client, s.err = p.open(claims)
-	if close(s.ready); s.err != nil {
+	close(s.ready)
+	if s.err != nil {
 		return
 	}
 	for unused := false; !unused && p.ctx.Err() == nil; {

@@ -120,7 +120,8 @@ func (d *destination) putDir(headers, metadata map[string]string) (o object, _ e
 		if errs.Is(err, errs.Exist) && d.existing == direct.Replace {
 			dir, err = d.creator.EnsureDir(d.ctx, parent, name, dirMode)
 		}
-		if o = objectOf(dir, nil); err != nil || d.client.Mode() == meta.AppendOnly && len(metadata) == 0 {
+		o = objectOf(dir, nil)
+		if err != nil || d.client.Mode() == meta.AppendOnly && len(metadata) == 0 {
 			return err
 		}
 		old, _, err := d.metadata(o)

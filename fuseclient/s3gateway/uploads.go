@@ -142,7 +142,7 @@ func (b *bucket) discard(parts []part) error {
 func (b *bucket) endUpload(upload object, id string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), stallTimeout)
 	defer cancel()
-	b = &bucket{b.Scope, ctx, b.client, b.root}
+	b = &bucket{Scope: b.Scope, ctx: ctx, client: b.client, root: b.root}
 	if err := b.removeXattr(upload.Ino, meta.XattrRetain); err != nil {
 		return err
 	}

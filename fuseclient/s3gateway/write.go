@@ -50,11 +50,13 @@ func (b *bucket) lanes(f *fuseclient.File, size, n int64) (chan *fuseclient.File
 // It succeeds only if src ends without an error.
 func (r *request) write(f *fuseclient.File, src io.Reader, size int64) error {
 	piece, width, exact := int64(smallWrite), int64(1), size != unknownSize
-	if memory := min(size, (maxLanes+1)*largeWrite); !exact {
+	memory := min(size, (maxLanes+1)*largeWrite)
+	if !exact {
 		size = maxPut
 	} else if r.g.buffers.TryAcquire(memory) {
 		defer r.g.buffers.Release(memory)
-		if piece = 2 * largeWrite; size > maxLanes*largeWrite { // a usual part is one write
+		piece = 2 * largeWrite
+		if size > maxLanes*largeWrite { // a usual part is one write
 			piece, width = largeWrite, maxLanes
 		}
 	}

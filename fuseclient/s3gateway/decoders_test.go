@@ -1,0 +1,10 @@
+package s3gateway
+
+import (
+	"testing"
+
+	"agentdrive/internal/wire/wiretest"
+)
+
+// Every layout of this package; internal/testing/arch checks that none is missing.
+func FuzzDecoders(f *testing.F) { wiretest.Fuzz(f, keyVersion, new(driveKey)) }
