@@ -128,6 +128,9 @@ func (b *bucket) descend(names []string) ([]meta.Attr, error) {
 	}
 	for i, name := range names {
 		attr, err := b.Lookup(b.ctx, chain[i].Ino, name)
+		if errs.Is(err, errs.Stale) { // the directory has just been removed
+			err = errs.E("", errs.NotExist, "", nil)
+		}
 		if err != nil {
 			return chain, err
 		}
