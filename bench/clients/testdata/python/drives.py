@@ -23,7 +23,7 @@ def drives(one):
         )
         equal((drive.name, drive.display_name), ("py-work", "Work of many"), "the drive")
         equal((await DriveInstance.get("py-work")).metadata.labels.to_dict(), labels, "labels")
-        equal(drive.state.s_3_url.rsplit("/", 1)[1], "py-work", "the bucket")
+        equal(drive.drive.state.s_3_url.rsplit("/", 1)[1], "py-work", "the bucket")
 
     async def create_if_not_exists():
         there = await DriveInstance.create_if_not_exists({"name": "py-work", "region": REGION})
