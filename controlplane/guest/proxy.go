@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"agentdrive/controlplane/guest/sockets"
@@ -76,6 +77,11 @@ func newPortProxy() http.Handler {
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			if r.Context().Err() != nil {
 				abortOn(err) // the client is gone
+			}
+			if errors.Is(err, syscall.ECONNRESET) {
+				fail(w, errs.E("port", errs.Unavailable, "the server on port "+r.URL.Port()+" reset the connection", err).
+					WithHint("check its log; if this happens in bursts of requests, raise its listen backlog"))
+				return
 			}
 			fail(w, errs.E("port", errs.Unavailable, "no server is listening on port "+r.URL.Port(), err).
 				WithHint("start one in the sandbox, and wait for it with waitForPorts"))

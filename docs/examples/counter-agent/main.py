@@ -26,4 +26,5 @@ class Handler(BaseHTTPRequestHandler):
 
 
 print(f"starting release {RELEASE}")
+ThreadingHTTPServer.request_queue_size = 1024  # with the default of 5, a burst loses connections
 ThreadingHTTPServer((os.environ["HOST"], int(os.environ["PORT"])), Handler).serve_forever()

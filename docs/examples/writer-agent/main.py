@@ -55,4 +55,5 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body.strip().encode() + b"\n")
 
 
+ThreadingHTTPServer.request_queue_size = 1024  # with the default of 5, a burst loses connections
 ThreadingHTTPServer((os.environ["HOST"], int(os.environ["PORT"])), Handler).serve_forever()
