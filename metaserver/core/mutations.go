@@ -375,6 +375,9 @@ func (mu *mutator) opApplied(p *proposal, o meta.Outcome) {
 	}
 	if e, ok := o.Result.(*meta.EntryResult); ok {
 		se.pins.addReply(id, e.Attr.Ino)
+		if op.Kind() == meta.KindLink && !repeated {
+			mu.collector.orphans.onLinked(inodeKey{se.Drive, e.Attr.Ino})
+		}
 	}
 	if o.Err == nil {
 		mu.watchers.announce(se, op, false)

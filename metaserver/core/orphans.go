@@ -15,8 +15,9 @@ import (
 // pin it. This way an unlink does not have to collect pins before it is proposed, and unlinks
 // do not wait for each other.
 //
-// An orphan can be resolved when its pins are known and can no longer grow: every read that
-// began before it was found has ended, and every session of its drive has reclaimed its pins.
+// An orphan can be resolved when its pins are known and can no longer grow: every read and
+// proposal that began before it was found has ended, and every session of its drive has reclaimed
+// its pins. Proposals count because a scan can find a new file before its creator has the pin.
 //
 // Every read waits for the entries that were committed before it. So the work on orphans is
 // proposed in small steps, one at a time and between reads, unless it is overdue.
@@ -34,7 +35,7 @@ type inodeKey struct {
 
 type unresolvedOrphan struct {
 	inodeKey
-	barrier Token // reads with lower tokens may still pin it
+	barrier Token // reads and proposals with lower tokens may still pin it
 }
 
 // orphanTracker resolves orphans, and removes their pins from the state as they are released.
@@ -46,6 +47,7 @@ type orphanTracker struct {
 
 	scanNeeded   bool // an operation may have made an orphan
 	scanInFlight bool
+	linked       []inodeKey         // got a name while the scan was in flight
 	unresolved   []unresolvedOrphan // in order of discovery
 	discovered   map[inodeKey]bool  // unresolved, or being resolved
 
@@ -80,7 +82,11 @@ func (t *orphanTracker) inherit(orphans []Orphan) {
 func (t *orphanTracker) onFound(orphans []Orphan) {
 	t.scanInFlight = false
 	for _, o := range orphans {
-		if key := (inodeKey{o.Drive, o.Ino}); !t.discovered[key] {
+		key := inodeKey{o.Drive, o.Ino}
+		if o.Name == "" && slices.Contains(t.linked, key) {
+			continue
+		}
+		if !t.discovered[key] {
 			t.discovered[key] = true
 			t.lastNames[key] = lastNameOf(&o)
 			t.unresolved = append(t.unresolved, unresolvedOrphan{key, t.tokens.last + 1})
@@ -88,6 +94,22 @@ func (t *orphanTracker) onFound(orphans []Orphan) {
 				t.expedite() // a file from O_TMPFILE can get a name, which outdates the scan
 			}
 		}
+	}
+	t.linked = nil
+}
+
+// onLinked forgets a file from O_TMPFILE that has got a name, and so can gain pins again.
+func (t *orphanTracker) onLinked(key inodeKey) {
+	if t.scanInFlight {
+		t.linked = append(t.linked, key)
+	}
+	if !t.discovered[key] {
+		return
+	}
+	if i := slices.IndexFunc(t.unresolved, func(o unresolvedOrphan) bool { return o.inodeKey == key }); i >= 0 {
+		t.unresolved = slices.Delete(t.unresolved, i, i+1)
+		delete(t.discovered, key)
+		delete(t.lastNames, key)
 	}
 }
 
@@ -155,12 +177,15 @@ func (t *orphanTracker) proposeResolves(limit int) {
 	if len(t.unresolved) == 0 || limit == 0 {
 		return
 	}
-	oldestRead := t.stateReader.oldestInFlight()
+	oldest := t.stateReader.oldestInFlight()
+	for token := range t.proposals.inFlight { // the order does not matter
+		oldest = min(oldest, token)
+	}
 	later := t.unresolved[:0]
 	batches := map[meta.DriveID]*state.ResolveOrphans{}
 	for _, o := range t.unresolved {
 		batch := batches[o.drive]
-		if batch != nil && len(batch.Orphans) >= limit || o.barrier > oldestRead || !t.allPinsKnown(o.drive) {
+		if batch != nil && len(batch.Orphans) >= limit || o.barrier > oldest || !t.allPinsKnown(o.drive) {
 			later = append(later, o)
 			continue
 		}

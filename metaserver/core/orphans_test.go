@@ -1,6 +1,7 @@
 package core
 
 import (
+	"slices"
 	"testing"
 
 	"agentdrive/metaserver/meta"
@@ -75,4 +76,42 @@ func TestOverdueOrphansAreDeletedAtOnce(t *testing.T) {
 
 func TestUnnamedFilesAreResolvedAtOnce(t *testing.T) {
 	withOrphans(t, "").wantOrphanWork(0, 3*orphansPerStep)
+}
+
+// A scan reads the store, which can be ahead of the outcomes that the core has seen.
+func TestOrphanFoundBeforeItsCreationIsAnswered(t *testing.T) {
+	sc := newScript(t)
+	sc.lead(BecameLeader{})
+	sc.open(1, 10)
+	creation := slices.Clone(sc.step(StreamFrame{1, &meta.OpFrame{ID: 1, Op: &meta.Make{Parent: 1, Mode: meta.ModeRegular | meta.MakeUnnamed}}}))
+	sc.step(OrphansFound{[]Orphan{{Drive: 1, Ino: 7, Dir: 1}}})
+	sc.wantOrphanWork(0, 0)
+	sc.last = creation
+	sc.apply(done(&meta.EntryResult{Attr: meta.Attr{Ino: 7}}))
+	sc.wantOrphanWork(0, 1)
+	sc.apply()
+	if pins := sc.s.orphans.pins[inodeKey{1, 7}]; !slices.Equal(pins, []meta.SessionID{10}) {
+		t.Errorf("pinned by %v", pins)
+	}
+}
+
+func TestLinkOutdatesAScan(t *testing.T) {
+	for _, scanEndsFirst := range []bool{true, false} {
+		sc := newScript(t)
+		sc.lead(BecameLeader{})
+		sc.open(1, 10)
+		sc.s.orphans.scanInFlight = true
+		found := OrphansFound{[]Orphan{{Drive: 1, Ino: 7, Dir: 1}}}
+		link := slices.Clone(sc.step(StreamFrame{1, &meta.OpFrame{ID: 1, Op: &meta.Link{Ino: 7, Parent: 1, Name: "x"}}}))
+		if scanEndsFirst {
+			sc.step(found)
+			sc.wantOrphanWork(0, 0)
+		}
+		sc.last = link
+		sc.apply(done(&meta.EntryResult{Attr: meta.Attr{Ino: 7}}))
+		if !scanEndsFirst {
+			sc.step(found)
+		}
+		sc.wantOrphanWork(0, 0)
+	}
 }
