@@ -50,6 +50,8 @@ type Spec struct {
 	// Grace is the time between SIGTERM and SIGKILL when something other than the control
 	// plane ends the workload, such as the eviction of its pod.
 	Grace time.Duration `json:",omitempty"`
+	// From, unless nil, is the state with which it starts. Only a Saver accepts it.
+	From *Origin `json:"-"`
 }
 
 // Where programs in a sandbox find the platform. The server in the sandbox listens

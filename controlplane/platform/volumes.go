@@ -3,7 +3,9 @@ package platform
 import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/service/volume"
+	"agentdrive/controlplane/internal/statestore"
 	"agentdrive/controlplane/kernel"
+	"agentdrive/controlplane/node"
 	"agentdrive/volumes"
 	"agentdrive/volumes/template"
 )
@@ -21,3 +23,6 @@ func (p *Platform) volumeServices() []api.Service {
 	p.sandboxes.CheckVolume = s.CheckAttach
 	return []api.Service{s, &volume.TemplateService{Templates: p.Volumes.Templates(), Builder: builder, Uploads: &p.uploads}}
 }
+
+// StateStore returns the store for the saved state of a cluster's sandboxes.
+func StateStore(c *volumes.Catalog) node.StateStore { return statestore.Store{Catalog: c} }

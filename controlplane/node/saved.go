@@ -1,0 +1,42 @@
+package node
+
+import (
+	"context"
+	"io"
+)
+
+// Saver is implemented by a Runtime or Agent that can save the state of a sandbox. It
+// also honors Spec.From.
+type Saver interface {
+	// Save pauses a running sandbox, calls paused, writes the sandbox's state to w and
+	// lets it continue, also after an error. The state excludes volumes and drives: paused
+	// captures those.
+	Save(ctx context.Context, id string, w io.Writer, paused func() error) (Saved, error)
+}
+
+// Saved describes what Save wrote.
+type Saved struct {
+	Memory bool   `json:"memory,omitempty"` // with memory and processes, not only files
+	Image  string `json:"image,omitempty"`  // the Digest of the sandbox's image
+}
+
+// Origin is the saved state from which a sandbox starts, possibly that of another sandbox.
+type Origin struct {
+	Saved
+	// Read passes what Save wrote to read.
+	Read func(ctx context.Context, read func(io.Reader) error) error
+	// Drives take the place of the mounts that the agent remembers.
+	Drives []DriveMount
+}
+
+// StateStore keeps one stream of saved state for each owner in the cluster. An owner has
+// the form of Spec.ID. Calls for one owner must not overlap.
+type StateStore interface {
+	// Write deletes the owner's stream and stores a new one durably, or none. It returns
+	// the compressed size.
+	Write(ctx context.Context, owner string, write func(io.Writer) error) (int64, error)
+	// Read returns errs.NotExist unless the owner has a complete stream.
+	Read(ctx context.Context, owner string, read func(io.Reader) error) error
+	// Delete removes all that the owner has, even if that is incomplete or nothing.
+	Delete(ctx context.Context, owner string) error
+}
