@@ -11,7 +11,7 @@ DATA     ?= ./data
 MNT      ?= ./mnt
 
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 make gcc rg runc busybox mmdebstrap \
-	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone
+	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone qemu-system-x86_64 guest-kernel
 KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity iptables openssl minio
 
 .PHONY: all build console package image up down check test test-quick test-long test-vm test-kubernetes chaos fuzz bench generate clean help
@@ -56,7 +56,7 @@ test-quick: console ## unit tests in short mode, without the race detector or wh
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: console ## the tests that are too slow for `make test`
-	@scripts/install $(TEST_PROGRAMS) pgbench pip3 actionlint qemu-system-x86_64 guest-kernel $(KUBERNETES_PROGRAMS)
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3 actionlint $(KUBERNETES_PROGRAMS)
 	@scripts/test-long
 
 test-vm: ## QEMU guests with Debian's kernel: proxy, NBD, pause, snapshots; sandboxes under cgroup v2

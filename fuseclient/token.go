@@ -67,7 +67,13 @@ func (c *Client) Over() bool {
 // SetToken replaces the session's token, and sends it to the servers at once.
 // It must be called before the old token expires, or the servers end the
 // session. It fails with errs.Refused if the token does not cover the mount.
-func (c *Client) SetToken(token string) error {
+func (c *Client) SetToken(token string) error { return c.setToken(token, false) }
+
+// SwitchDrive is SetToken for a quiesced client, and accepts a token for a fork that was
+// made since Quiesce. A fork has the same inode numbers, so open files continue there.
+func (c *Client) SwitchDrive(token string) error { return c.setToken(token, true) }
+
+func (c *Client) setToken(token string, mayBeFork bool) error {
 	k, server, err := capability.Parse(token)
 	if err != nil {
 		return err
@@ -75,11 +81,15 @@ func (c *Client) SetToken(token string) error {
 	c.run.mu.Lock()
 	defer c.run.mu.Unlock()
 	old := c.auth
-	if !server.Equal(old.server) || k.Drive != old.claims.Drive || !k.Covers(c.path) || c.mode < k.Mode {
+	fork := mayBeFork && k.Group == old.claims.Group && c.run.core.Session().Session == 0
+	if !server.Equal(old.server) || k.Drive != old.claims.Drive && !fork || !k.Covers(c.path) || c.mode < k.Mode {
 		return errs.E("mount.token", errs.Refused, fmt.Sprintf("the token does not cover the mounted path %s", c.path), nil).
 			WithHint("ask for one with the drive, path and mode of the mount")
 	}
 	c.auth = &credentials{token, k, server}
+	if fork {
+		c.run.stepLocked(core.SetDrive{Drive: k.Drive})
+	}
 	c.run.stepLocked(core.SetToken{Token: []byte(token)})
 	return c.save()
 }

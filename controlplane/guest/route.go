@@ -35,6 +35,7 @@ func (h *Handler) table() []route {
 		{"GET", "/entrypoint", h.entrypointStatus},
 		{"GET", "/entrypoint/output", h.entrypointOutput},
 		{"POST", node.MountedPath, h.noteMounted},
+		{"POST", node.EnvironmentPath, h.reloadEnvironment},
 		{"POST", proxytrust.Path, h.trustProxy},
 
 		{"GET", "/filesystem-multipart", h.listUploads},

@@ -28,6 +28,8 @@ type Work struct {
 	// GVisor means that the process inherits no socket and cannot see mounts being
 	// made, so the host announces them at MountedPath.
 	GVisor bool `json:",omitempty"`
+	// VM means that the platform is at VMAPI and VMGateway.
+	VM bool `json:",omitempty"`
 }
 
 // MountedPath is the route of the sandbox API that takes a Mounted.

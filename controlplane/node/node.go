@@ -82,6 +82,7 @@ type Isolation string
 const (
 	IsolationContainer Isolation = "container" // user, mount, pid, net namespaces; seccomp; cgroup
 	IsolationGVisor    Isolation = "gvisor"    // a kernel of its own in user space
+	IsolationVM        Isolation = "vm"        // a virtual machine
 )
 
 // Phase is where a sandbox is in its life.
@@ -118,7 +119,7 @@ type State struct {
 // ids 0 to 65535 are a range of the host's of its own: mounts are id-mapped with
 // its user namespace, and mount points are made as its root. All its mounts go
 // with its last process. Under gVisor, State.PID is the file server, for which the
-// same holds.
+// same holds. A virtual machine mounts its drives itself.
 type Runtime interface {
 	// Start makes a sandbox run and returns when its API answers. A second
 	// Start of the same ID returns the state of the first.

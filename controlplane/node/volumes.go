@@ -18,7 +18,8 @@ type VolumeMount struct {
 	// EphemeralMiB, unless 0, asks for a new volume of that size that is deleted
 	// with the workload.
 	EphemeralMiB int `json:"ephemeralMiB,omitempty"`
-	// Source is the volume's mount point on the host. The agent fills it in.
+	// Source is the volume's mount point on the host, or its device for a virtual
+	// machine. The agent fills it in.
 	Source string `json:"-"`
 }
 

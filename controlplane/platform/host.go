@@ -46,13 +46,17 @@ func (p *Platform) Empty(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	end := p.agent.Suspend
+	if agent, ok := p.agent.(node.Shelver); ok {
+		end = agent.Shelve
+	}
 	var work sync.WaitGroup
 	turns, failed := make(chan struct{}, endAtOnce), make([]error, len(list))
 	for i, st := range list {
 		work.Go(func() {
 			turns <- struct{}{}
 			defer func() { <-turns }()
-			failed[i] = p.agent.Suspend(ctx, st.ID)
+			failed[i] = end(ctx, st.ID)
 		})
 	}
 	work.Wait()

@@ -181,6 +181,8 @@ func (c *Client) handleEvent(ev Event) {
 		c.inherit(ev)
 	case Wake:
 		c.quiescence.waking = c.quiescence.on
+	case SetDrive:
+		c.cfg.Open.Capability.Drive = ev.Drive
 	case SetToken:
 		c.ses.setToken(ev.Token)
 	case ClusterVersion:

@@ -19,6 +19,11 @@ type Wake struct{}
 
 func (Wake) event() {}
 
+// SetDrive makes a quiesced client open its next session on a fork of its drive.
+type SetDrive struct{ Drive meta.DriveID }
+
+func (SetDrive) event() {}
+
 // quiescence is the state of a Quiesce.
 type quiescence struct {
 	on     bool

@@ -40,6 +40,7 @@ type Config struct {
 	// Holder is the link to the keeper, which keeps the mounts for the next
 	// daemon and may have the previous daemon's. It may be nil.
 	Holder *keeper.Link
+	Guest  Guest // zero on a host
 }
 
 // abortWait bounds the wait for mounts to end once their buffered writes are
@@ -78,7 +79,9 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 		return err
 	}
 	defer process.Unlock()
-	link, err := fuseclient.NewLink(fuseclient.LinkConfig{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Disk: cfg.Disk, Log: cfg.Log})
+	link, err := fuseclient.NewLink(fuseclient.LinkConfig{
+		Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Disk: cfg.Disk, Log: cfg.Log, Server: cfg.Guest.Cluster, Cache: int64(cfg.Guest.Buffer),
+	})
 	if err != nil {
 		return err
 	}
@@ -97,6 +100,9 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	warm := make(chan struct{})
 	go func() {
 		defer close(warm)
+		if cfg.Guest.Cluster != nil { // it has no predecessor, and Warm needs the key
+			return
+		}
 		ctx, cancel := context.WithTimeout(d.flushCtx, abortWait)
 		defer cancel()
 		if n := fuseclient.EndAbandoned(ctx, file(cfg.Dir, "sessions"), func(string) (rpc.Network, error) { return cfg.Network, nil }); n > 0 {
@@ -146,6 +152,12 @@ func (d *server) handle(ctx context.Context, op string, args json.RawMessage) (a
 		}
 		do := map[string]func(context.Context, mountRef) error{"unmount": d.unmount, "block": d.block, "release": d.release}[op]
 		return nil, do(ctx, p)
+	case "quiesce", "disown", "resume":
+		force, err := daemon.Args[bool](op, args)
+		if err != nil {
+			return nil, err
+		}
+		return nil, d.applyToAll(ctx, op, force)
 	case "list":
 		return d.list(), nil
 	case "metrics":

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -30,7 +31,8 @@ type mount struct {
 	scope  *keeper.Scope
 	events *eventSource // nil without Inotify
 
-	lossReported bool // guarded by the sandbox's lock
+	lossReported bool        // guarded by the sandbox's lock
+	disowned     atomic.Bool // see Client.Disown
 }
 
 func (m *Mount) label() string { return m.Sandbox + ":" + m.At }
@@ -76,6 +78,9 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 		return false, err
 	}
 	defer unlock()
+	if m := d.mountAt(b, r.At); m != nil && m.disowned.Load() {
+		return true, d.claim(ctx, m, r)
+	}
 	space, err := d.openNamespace(r.PID)
 	if err != nil {
 		return false, err
@@ -131,7 +136,7 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *mount, err error) {
 	m := &mount{Mount: r.Mount, space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text())}
 	if r.Inotify {
-		m.events = &eventSource{r.PID, r.Token}
+		m.events = &eventSource{PID: r.PID, Token: r.Token}
 	}
 	defer func() {
 		if err != nil {
@@ -152,18 +157,30 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 type eventSource struct {
 	PID   int // of the sandbox's first process
 	Token string
+
+	stop context.CancelFunc
+}
+
+func (m *mount) stopFollowing() {
+	if m.events != nil && m.events.stop != nil {
+		m.events.stop()
+	}
 }
 
 func (d *server) followChanges(m *mount) error {
 	if m.events == nil {
 		return nil
 	}
-	return m.tree.FollowChanges(d.flushCtx, fmt.Sprintf("/proc/%d/root", m.events.PID), m.At, d.link.Feed(m.events.Token, m.Path))
+	ctx := d.flushCtx
+	if d.cfg.Guest.Cluster != nil {
+		ctx, m.events.stop = context.WithCancel(ctx)
+	}
+	return m.tree.FollowChanges(ctx, fmt.Sprintf("/proc/%d/root", m.events.PID), m.At, d.link.Feed(m.events.Token, m.Path))
 }
 
 func (d *server) clientConfig(m *mount, token string) fuseclient.Config {
 	return fuseclient.Config{
-		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, Dir: m.label(), Meter: d.meter,
+		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, Dir: m.label(), Meter: d.meter, MaxDirty: d.cfg.Guest.Buffer,
 		Log: d.cfg.Log.With("sandbox", m.Sandbox), Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")}, Holder: m.scope,
 	}
 }
@@ -358,6 +375,9 @@ func (d *server) block(ctx context.Context, p mountRef) (err error) {
 		return err
 	}
 	defer unlock()
+	if m := d.mountAt(b, p.At); m != nil && m.disowned.Load() {
+		return m.tree.Abort()
+	}
 	space, err := d.openNamespace(p.PID)
 	if err != nil {
 		return err

@@ -28,7 +28,7 @@ type nestedPoint struct {
 // openNamespace opens the mount namespace of a sandbox's first process.
 func (d *server) openNamespace(pid int) (*nsmount.Space, error) {
 	in := nsmount.Inside{Served: d.serves, Helper: d.cfg.Helper}
-	if d.cfg.Inside || !kernel.MapsIDs() {
+	if d.cfg.Inside || !kernel.MapsIDs() && d.cfg.Guest.Cluster == nil {
 		in.Helper = nil // only the sandbox's users may enter its drives
 	}
 	return nsmount.Open(pid, in)

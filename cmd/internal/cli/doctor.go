@@ -17,13 +17,13 @@ func runVersion(_ context.Context, a *App, _ *Input) error {
 	}, "agentdrive %s (%s, %s/%s)", a.Version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
 
-func runDoctor(ctx context.Context, a *App, in *Input) error {
+func (o *vmOptions) runDoctor(ctx context.Context, a *App, in *Input) error {
 	d, err := dataDir(in)
 	if err != nil {
 		return err
 	}
 	report := doctor.Examine(doctor.ThisHost(string(d)))
-	report.Findings = append(report.Findings, examineData(ctx, d))
+	report.Findings = append(report.Findings, o.examine(ctx, d), examineData(ctx, d))
 	if a.json {
 		err = a.result(report, "")
 	} else {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"net/netip"
 	"net/url"
 	"os/exec"
@@ -11,6 +12,7 @@ import (
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/node/oci"
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/units"
@@ -75,15 +77,23 @@ func (o *platformOptions) defaultStandby(d cluster.Dir) {
 }
 
 func (o *platformOptions) readRuntime(c *plane.Config) error {
+	vm, err := o.vm.read()
+	if err != nil {
+		return err
+	}
 	switch name := strings.ToLower(strings.TrimSpace(o.sandboxRuntime)); name {
 	case "runc":
+	case "vm":
+		c.VM = vm
+		vm.Kernel, err = oci.VMConfig{Kernel: vm.Kernel, Emulated: vm.Emulated}.Check(context.Background())
+		return err
 	case "runsc", "gvisor":
 		c.GVisor = true
 		if _, err := exec.LookPath("runsc"); err != nil {
 			return usage("--sandbox-runtime %s: runsc is not in PATH; install gVisor, or use runc", name)
 		}
 	default:
-		return usage(`--sandbox-runtime: %.40q is not a runtime; use "runc" or "runsc"`, name)
+		return usage(`--sandbox-runtime: %.40q is not a runtime; use "runc", "runsc" or "vm"`, name)
 	}
 	return nil
 }

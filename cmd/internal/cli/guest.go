@@ -51,7 +51,7 @@ func runGuest(ctx context.Context, a *App, _ *Input) error {
 	if err != nil {
 		return err
 	}
-	return guest.Run(ctx, guest.Config{
+	cfg := guest.Config{
 		MCPBridge: []string{self, mcpBridgeCommand().Name, "--"},
 		Listener:  l, Listen: guestPort, Version: a.Version, Work: work, Refusals: a.Stderr,
 		Upgrade: path.Join(node.InsideDir, node.CurrentProgram), Handover: handover,
@@ -59,7 +59,11 @@ func runGuest(ctx context.Context, a *App, _ *Input) error {
 			{Listen: node.InsideAPI, Socket: path.Join(node.InsideDir, node.APISocket)},
 			{Listen: node.InsideGateway, Socket: path.Join(node.InsideDir, node.GatewaySocket)},
 		},
-	})
+	}
+	if work.VM { // it has only the copy of the program that it booted with
+		cfg.Upgrade, cfg.Doors[0].Address, cfg.Doors[1].Address = "", node.VMAPI, node.VMGateway
+	}
+	return guest.Run(ctx, cfg)
 }
 
 func inheritedListener(fd int) (net.Listener, error) {

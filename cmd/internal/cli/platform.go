@@ -39,6 +39,7 @@ type platformOptions struct {
 	maxLifetime, standbyAfter  string
 	sandboxRuntime             string
 	telemetrySize              string
+	vm                         vmOptions
 	noNetAdmin                 bool
 }
 

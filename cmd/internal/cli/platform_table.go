@@ -59,7 +59,16 @@ func (o *platformOptions) edgeFlags() []Flag {
 		},
 		{
 			Name: "sandbox-runtime", To: stringVar(&o.sandboxRuntime), Value: "NAME", Default: "runc",
-			Help: `runtime of new sandboxes, agents, functions and tasks: "runc", or "runsc" for gVisor`,
+			Help: `runtime of new sandboxes, agents, functions and tasks: "runc", "runsc" for gVisor, or "vm" for QEMU`,
+		},
+		o.vm.kernelFlag(),
+		{
+			Name: "vm-accelerator", To: stringVar(&o.vm.accelerator), Value: "NAME", Default: "kvm",
+			Help: `what runs virtual machines: "kvm", or "software" for emulation, which is slow and only for tests`,
+		},
+		{
+			Name: "hibernate-after", To: stringVar(&o.vm.hibernateAfter), Value: "TIME", Default: "10m",
+			Help: `move the memory of a sandbox's virtual machine to the cluster after this time in standby, or "off"`,
 		},
 		{
 			Name: "region-locations", To: stringVar(&o.regionLocations), Value: "REGION=CONTINENT/COUNTRY,...",

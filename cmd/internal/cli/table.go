@@ -400,10 +400,11 @@ func chunkserverCommand(in *Input) *Command {
 }
 
 func doctorCommand(in *Input) *Command {
+	o := new(vmOptions)
 	return &Command{
-		Name: "doctor", Run: runDoctor, Summary: "check that this host meets the requirements",
+		Name: "doctor", Run: o.runDoctor, Summary: "check that this host meets the requirements",
 		Help:  "Checks the kernel, FUSE, disk space and the data directory, and suggests a fix for each problem. Exits with 0 unless a requirement is not met.",
-		Flags: []Flag{in.dataFlag()},
+		Flags: []Flag{in.dataFlag(), o.kernelFlag()},
 	}
 }
 

@@ -52,6 +52,8 @@ type Config struct {
 	PublicIPs []netip.Addr `json:"public_ips,omitempty"`
 	// GVisor starts new sandboxes with runsc.
 	GVisor bool `json:"gvisor,omitempty"`
+	// VM, unless nil, starts them in virtual machines.
+	VM *VM `json:"vm,omitempty"`
 	// PreviewDomains are those of previews' host names; the first is the default.
 	PreviewDomains []string `json:"preview_domains,omitempty"`
 	// TLSCert and TLSKey are the PEM files of the TLS listeners.
@@ -63,6 +65,14 @@ type Config struct {
 	RegionLocations string `json:"region_locations,omitempty"`
 	// TelemetryBytes limits the stored traces, log records and metrics; 0 is the default.
 	TelemetryBytes int64 `json:"telemetry_bytes,omitempty"`
+}
+
+// VM has the settings of virtual machines.
+type VM struct {
+	Kernel   string `json:"kernel"`
+	Emulated bool   `json:"emulated,omitempty"`
+	// HibernateAfter is the time in standby before memory moves to the cluster; 0 is never.
+	HibernateAfter time.Duration `json:"hibernate_after,omitempty"`
 }
 
 // Dir is the control plane's part of a data directory.

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"syscall"
 
@@ -38,6 +39,7 @@ type host struct {
 	local   *agent.Agent     // Agent, unless sandboxes are off
 	network *network.Network // nil: there is none
 	runtime *oci.Runtime
+	mounter *oci.Mounter
 	pods    *kube.Backend // nil unless workloads run on Kubernetes
 	drives  *nodedrives.Drives
 	builds  build.Config
@@ -82,7 +84,7 @@ func openHost(
 	}
 	cfg := oci.Config{
 		Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"},
-		Inside: inside, Env: settings.Env, NoNetAdmin: c.Config.NoNetAdmin, GVisor: c.Config.GVisor,
+		Inside: inside, Env: settings.Env, NoNetAdmin: c.Config.NoNetAdmin, GVisor: c.Config.GVisor, VM: vmConfig(c),
 	}
 	if os.Geteuid() == 0 { // otherwise the runtime says what is missing
 		if cfg.Network, err = network.Open(network.Config{
@@ -113,8 +115,9 @@ func openHost(
 	if err != nil {
 		return nil, errors.Join(err, h.runtime.Close())
 	}
+	h.mounter = &oci.Mounter{Client: MounterWithKey(c.Data, c.Servers, keyFile), Runtime: h.runtime, Servers: c.Servers, Key: c.Key, Log: log}
 	h.drives, err = nodedrives.New(nodedrives.Config{
-		Dir: filepath.Join(c.Data.Sandboxes(), "drives"), Mounter: MounterWithKey(c.Data, c.Servers, keyFile), Sandboxes: h.runtime,
+		Dir: filepath.Join(c.Data.Sandboxes(), "drives"), Mounter: h.mounter, Sandboxes: h.runtime,
 		Granter: granter, Log: log, Event: event,
 	})
 	if err != nil {
@@ -126,9 +129,11 @@ func openHost(
 		h.work.Go(func() { h.network.Watch(watching, log) })
 	}
 	a := agent.New(h.runtime, h.drives, images)
-	a.UseVolumes(&disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: log})
+	a.UseVolumes(&disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: log, Raw: cfg.VM != nil})
 	a.UseStandby(c.Config.StandbyAfter, log)
-	if c.Config.StandbyAfter > 0 && !h.runtime.CanFreeze() {
+	if cfg.VM != nil {
+		a.UseHibernation(c.Config.VM.HibernateAfter)
+	} else if c.Config.StandbyAfter > 0 && !h.runtime.CanFreeze() {
 		log.Warn("standby is unavailable because this host has no cgroup v2; sandboxes keep running")
 	}
 	h.Agent, h.local = a, a
@@ -205,6 +210,7 @@ func (h *host) close() error {
 		return nil
 	}
 	running, err := h.runtime.List(context.Background())
+	running = slices.DeleteFunc(running, func(s node.State) bool { return h.runtime.Hibernation(s.ID) != nil })
 	if err == nil && len(running) == 0 && h.network != nil {
 		err = h.network.Close()
 	}
@@ -282,7 +288,7 @@ func (r Runner) EndSandboxes(ctx context.Context, d cluster.Dir) (err error) {
 	defer func() { err = errors.Join(err, h.close()) }()
 	list, err := h.List(ctx)
 	for _, s := range list {
-		err = errors.Join(err, h.Suspend(ctx, s.ID))
+		err = errors.Join(err, h.Shelve(ctx, s.ID))
 	}
 	return err
 }

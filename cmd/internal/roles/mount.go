@@ -149,11 +149,18 @@ func (r Runner) Mounter(ctx context.Context, c MounterConfig, ready func()) erro
 	procs.AddSpare()
 	defer runtime.KeepAlive(paceCollector())
 	reg := r.registry("mounter")
+	guests, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
 	return mounter.Serve(ctx, mounter.Config{
 		Dir: c.Dir, Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log, Metrics: reg,
 		Disk:   fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg},
 		Helper: []string{MountHelper}, Holder: c.Keeper,
-	}, ready)
+	}, func() {
+		if err := serveGuests(guests, c, log); err != nil {
+			log.Error("virtual machines cannot reach their drives", "err", err)
+		}
+		ready()
+	})
 }
 
 // filesystem is a mount of ours as mountd sees it.

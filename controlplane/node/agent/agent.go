@@ -5,6 +5,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"log/slog"
 
 	"agentdrive/controlplane/node"
 )
@@ -38,6 +39,8 @@ type Agent struct {
 	feeds   Feeds  // nil: watches hear of this sandbox's own writes only
 	mounted signal // told when drives were mounted or unmounted
 	standby *standby
+
+	machines node.Machines // nil if the runtime has none
 }
 
 var _ node.Agent = (*Agent)(nil)
@@ -45,7 +48,10 @@ var _ node.Agent = (*Agent)(nil)
 // New joins the parts.
 func New(r node.Runtime, d Drives, i Images) *Agent {
 	freezer, _ := r.(node.Freezer)
-	return &Agent{runtime: r, drives: d, volumes: noVolumes{}, images: i, proxy: newProxy(r), standby: &standby{freezer: freezer, gates: map[string]*gate{}}}
+	a := &Agent{runtime: r, drives: d, volumes: noVolumes{}, images: i, proxy: newProxy(r), standby: &standby{freezer: freezer, gates: map[string]*gate{}}}
+	a.machines, _ = r.(node.Machines)
+	a.standby.thaw, a.standby.log = a.thaw, slog.Default()
+	return a
 }
 
 // Follow has watches of mounted drives tell what anybody does there. It must be
@@ -99,7 +105,7 @@ func (a *Agent) Suspend(ctx context.Context, id string) error {
 }
 
 func (a *Agent) end(ctx context.Context, id string, unmount, detach func(context.Context, string) error) error {
-	if err := a.standby.disallow(id); err != nil {
+	if err := a.disallowStandby(id); err != nil {
 		return err
 	}
 	if err := unmount(ctx, id); err != nil {
@@ -113,7 +119,7 @@ func (a *Agent) end(ctx context.Context, id string, unmount, detach func(context
 }
 
 func (a *Agent) deleteSandbox(ctx context.Context, id string) error {
-	if err := a.standby.disallow(id); err != nil {
+	if err := a.disallowStandby(id); err != nil {
 		return err
 	}
 	defer a.standby.forget(id)
@@ -124,9 +130,10 @@ func (a *Agent) deleteSandbox(ctx context.Context, id string) error {
 func (a *Agent) List(ctx context.Context) ([]node.State, error) {
 	states, err := a.runtime.List(ctx)
 	for i, st := range states {
-		if st.Phase != node.Running {
+		if st.Phase != node.Running || st.Isolation == node.IsolationVM && st.PID == 0 { // a hibernated one survives its attachments
 			continue
 		}
+		a.growVolumes(ctx, st.ID)
 		if failure := a.volumes.Check(ctx, st.ID); failure != "" {
 			states[i].Phase, states[i].Reason = node.Failed, failure
 		}

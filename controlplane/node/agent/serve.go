@@ -33,6 +33,7 @@ func (a *Agent) ServeSandbox(id string, w http.ResponseWriter, r *http.Request) 
 	} else {
 		defer leave()
 	}
+	a.growVolumes(r.Context(), id)
 	// Paths are decided on as they were escaped: %2F is no separator.
 	if rest, ok := strings.CutPrefix(r.URL.EscapedPath(), drivesPath); ok && (rest == "" || rest[0] == '/') {
 		a.serveDrives(id, rest, w, r)
@@ -103,6 +104,9 @@ const healthLimit = 10 * time.Second
 
 // Health implements node.Agent.
 func (a *Agent) Health(ctx context.Context, id string) (h node.Health, err error) {
+	if saved := a.hibernation(id); saved != nil && !saved.WasAwake {
+		return h, nil // it is idle
+	}
 	leave, err := a.standby.wake(id, false)
 	if err != nil {
 		return h, err

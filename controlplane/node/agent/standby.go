@@ -4,10 +4,12 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/errs"
 )
 
 // standby freezes idle sandboxes. With a zero delay it only thaws those that an
@@ -16,6 +18,9 @@ type standby struct {
 	freezer node.Freezer // nil if the runtime is none
 	delay   time.Duration
 	log     *slog.Logger
+	thaw    func(id string) error
+
+	hibernateAfter time.Duration // 0: never
 
 	mu    sync.Mutex // guards gates; a leaf
 	gates map[string]*gate
@@ -26,7 +31,9 @@ type gate struct {
 	mu       sync.Mutex // held while freezing and thawing
 	active   int
 	lastUsed time.Time
-	frozen   bool
+	frozen   atomic.Bool // read without mu, which is held while memory is saved
+	frozenAt time.Time
+	shelved  bool
 	timer    *time.Timer // nil unless standby is allowed
 }
 
@@ -42,7 +49,8 @@ func (s *standby) gate(id string) *gate {
 	defer s.mu.Unlock()
 	if s.gates[id] == nil && s.freezer != nil {
 		if frozen, err := s.freezer.Frozen(id); err == nil {
-			s.gates[id] = &gate{frozen: frozen, lastUsed: time.Now()}
+			s.gates[id] = &gate{lastUsed: time.Now(), frozenAt: time.Now()}
+			s.gates[id].frozen.Store(frozen)
 		}
 	}
 	return s.gates[id]
@@ -56,14 +64,8 @@ func (s *standby) wake(id string, use bool) (leave func(), err error) {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.frozen {
-		if err := s.freezer.Thaw(id); err != nil {
-			return nil, err
-		}
-		g.frozen = false
-		if g.timer != nil {
-			g.timer.Reset(s.delay)
-		}
+	if err := s.thawLocked(id, g); err != nil {
+		return nil, err
 	}
 	g.active++
 	return func() {
@@ -76,20 +78,39 @@ func (s *standby) wake(id string, use bool) (leave func(), err error) {
 	}, nil
 }
 
-// disallow thaws a sandbox that is about to end, and keeps it thawed.
-func (s *standby) disallow(id string) error {
-	leave, err := s.wake(id, false)
-	if err != nil {
+func (s *standby) thawLocked(id string, g *gate) error {
+	if g.shelved {
+		return errs.E("", errs.Unavailable, "its host is stopping", nil)
+	} else if !g.frozen.Load() {
+		return nil
+	}
+	if err := s.thaw(id); err != nil {
 		return err
 	}
-	defer leave()
-	if g := s.gate(id); g != nil {
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		if g.timer != nil {
-			g.timer.Stop()
-			g.timer = nil
+	g.frozen.Store(false)
+	if g.timer != nil {
+		g.timer.Reset(s.delay)
+	}
+	return nil
+}
+
+// disallowStandby thaws a sandbox that is about to end, and keeps it thawed. A virtual
+// machine ends even if it cannot be thawed, and a hibernated one ends as it is.
+func (a *Agent) disallowStandby(id string) error {
+	g := a.standby.gate(id)
+	if g == nil {
+		return nil
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if a.hibernation(id) == nil {
+		if err := a.standby.thawLocked(id, g); err != nil && !a.isVM(id) {
+			return err
 		}
+	}
+	if g.timer != nil {
+		g.timer.Stop()
+		g.timer = nil
 	}
 	return nil
 }
@@ -103,12 +124,13 @@ func (s *standby) forget(id string) {
 // AllowStandby implements node.Standby.
 func (a *Agent) AllowStandby(id string) {
 	g := a.standby.gate(id)
-	if g == nil || a.standby.delay == 0 {
+	if g == nil {
 		return
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.timer == nil {
+	a.unshelve(id, g)
+	if g.timer == nil && a.standby.delay > 0 {
 		g.timer = time.AfterFunc(a.standby.delay, func() { a.freezeIfIdle(id, g) })
 	}
 }
@@ -116,19 +138,17 @@ func (a *Agent) AllowStandby(id string) {
 // InStandby implements node.Standby.
 func (a *Agent) InStandby(id string) bool {
 	g := a.standby.gate(id)
-	if g == nil {
-		return false
-	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.frozen
+	return g != nil && g.frozen.Load()
 }
 
 // freezeIfIdle runs on the gate's timer, and sets it again unless the sandbox is frozen.
 func (a *Agent) freezeIfIdle(id string, g *gate) {
 	delay := a.standby.delay
 	idle := func() bool {
-		if g.timer == nil || g.frozen {
+		if g.timer == nil {
+			return false
+		} else if g.frozen.Load() {
+			a.hibernateIfDue(id, g)
 			return false
 		}
 		wait := time.Until(g.lastUsed.Add(delay))
@@ -153,11 +173,14 @@ func (a *Agent) freezeIfIdle(id string, g *gate) {
 		return
 	}
 	if err == nil && health.Processes == 0 {
-		if g.frozen, err = a.standby.freezer.Freeze(id); err != nil {
+		frozen, err := a.standby.freezer.Freeze(id)
+		if g.frozen.Store(frozen); err != nil {
 			a.standby.log.Warn("cannot put a sandbox in standby", "sandbox", id, "err", err)
 		}
 	}
-	if !g.frozen {
+	if g.frozenAt = time.Now(); g.frozen.Load() {
+		a.hibernateIfDue(id, g)
+	} else {
 		g.timer.Reset(delay)
 	}
 }
@@ -165,7 +188,7 @@ func (a *Agent) freezeIfIdle(id string, g *gate) {
 // Signal implements node.Signaler. The sandbox stays out of standby afterward.
 func (a *Agent) Signal(id string, sig syscall.Signal) (int, error) {
 	runtime, ok := a.runtime.(node.Signaler)
-	if err := a.standby.disallow(id); err != nil || !ok {
+	if err := a.disallowStandby(id); err != nil || !ok {
 		return 0, err
 	}
 	return runtime.Signal(id, sig)

@@ -3,7 +3,7 @@
 // A volume is mounted at DIR/WORKLOAD-ID/WORKSPACE.NAME. That directory is created
 // before the volume and its attachment and removed after them, so it is all the
 // state needed to clean up after a crash. An attachment belongs to a workload only
-// if it is mounted there.
+// if it is mounted there or, for a raw one, if the link DIR/WORKSPACE.NAME leads there.
 //
 // An ephemeral volume is an ordinary volume in the workspace "tmp-WORKLOAD-ID",
 // which no user is a member of.
@@ -37,6 +37,7 @@ type Manager struct {
 	Dir  string       // absolute, without symlinks
 	Host *attach.Host // Suspend and Check need no Catalog
 	Log  *slog.Logger
+	Raw  bool // attach block devices, for virtual machines
 
 	busy sync.Map // volumes.Ref to a channel that is closed on unlock
 }
@@ -87,45 +88,48 @@ func (m *Manager) Attach(ctx context.Context, s node.Spec) ([]node.VolumeMount, 
 			r.Workspace = EphemeralWorkspace(s.ID)
 		}
 		r.Dir = m.mountPoint(s.ID, r.Ref)
-		err := m.attach(ctx, r, uint64(v.EphemeralMiB)<<20)
+		source, err := m.attach(ctx, r, uint64(v.EphemeralMiB)<<20)
 		if errs.Is(err, errs.NotExist) || errs.Is(err, errs.Refused) {
 			return nil, errs.E("", errs.Invalid, "", err)
 		} else if err != nil {
 			return nil, err
 		}
-		mounts[i].Source = r.Dir
+		mounts[i].Source = source
 	}
 	return mounts, nil
 }
 
-func (m *Manager) attach(ctx context.Context, r attach.Request, ephemeralSize uint64) error {
+func (m *Manager) attach(ctx context.Context, r attach.Request, ephemeralSize uint64) (source string, err error) {
 	if r.Tenant == "" { // the volume would be mounted as if for the operator
-		return errs.E("", errs.Invalid, "a workload with volumes needs a holder name", nil)
+		return "", errs.E("", errs.Invalid, "a workload with volumes needs a holder name", nil)
 	}
 	unlock, err := m.lock(ctx, r.Ref)
 	if err != nil {
-		return err
+		return "", err
 	}
 	defer unlock()
 	switch a, err := m.Host.Get(r.Ref); {
 	case errs.Is(err, errs.NotExist):
 		if err := os.MkdirAll(r.Dir, 0o700); err != nil {
-			return err
+			return "", err
 		}
 	case err != nil:
-		return err
-	case a.Dir != r.Dir && a.Tenant != "": // also if its daemon has died
-		return errs.E("", errs.Busy, "volume "+r.Name+" is already attached to "+a.Tenant, nil)
-	case a.Dir != r.Dir:
-		return errs.E("", errs.Busy, "volume "+r.Name+" is already attached to the host", nil).WithHint("run `agentdrive volume detach`")
+		return "", err
+	case m.place(a) != r.Dir && a.Tenant != "": // also if its daemon has died
+		return "", errs.E("", errs.Busy, "volume "+r.Name+" is already attached to "+a.Tenant, nil)
+	case m.place(a) != r.Dir:
+		return "", errs.E("", errs.Busy, "volume "+r.Name+" is already attached to the host", nil).WithHint("run `agentdrive volume detach`")
 	}
 	if ephemeralSize != 0 {
 		if err := m.ensureEphemeral(ctx, r.Ref, ephemeralSize); err != nil {
-			return err
+			return "", err
 		}
 	}
+	if m.Raw {
+		return m.attachRaw(ctx, r)
+	}
 	_, err = m.Host.Attach(ctx, r)
-	return err
+	return r.Dir, err
 }
 
 func (m *Manager) ensureEphemeral(ctx context.Context, ref volumes.Ref, size uint64) error {
@@ -147,7 +151,7 @@ func (m *Manager) Check(ctx context.Context, id string) (failure string) {
 		switch a, err := m.Host.Get(ref); {
 		case err != nil && !errs.Is(err, errs.NotExist):
 			return err
-		case a.Dir != m.mountPoint(id, ref):
+		case m.place(a) != m.mountPoint(id, ref):
 			failure = "volume " + ref.Name + " was detached"
 		case a.Pid == 0:
 			failure = "the daemon of volume " + ref.Name + " died"
@@ -218,14 +222,16 @@ func (m *Manager) detach(ctx context.Context, host *attach.Host, id string, ref 
 	}
 	defer unlock()
 	a, err := host.Get(ref)
-	if err == nil && a.Dir == m.mountPoint(id, ref) {
+	if err == nil && m.place(a) == m.mountPoint(id, ref) {
 		var unclean string
 		if unclean, err = host.Detach(ctx, ref, attach.EvenIfBusy); unclean != "" {
 			m.Log.Warn("volume was not unmounted cleanly", "workload", id, "volume", ref.Name, "why", unclean)
 		}
 	}
-	if errs.Is(err, errs.NotExist) {
+	if err != nil && !errs.Is(err, errs.NotExist) {
+		return err
+	} else if host.Catalog == nil { // a dead daemon's attachment remains
 		return nil
 	}
-	return err
+	return m.disown(ref, m.mountPoint(id, ref))
 }

@@ -1,6 +1,7 @@
 package oci
 
 import (
+	"context"
 	"fmt"
 	"os"
 
@@ -14,6 +15,23 @@ func (r *Runtime) SetEgress(id string, rules *node.Egress) error {
 	if err != nil {
 		return err
 	}
+	if rec.VM == nil {
+		return r.replaceEgress(rec, rules)
+	}
+	return r.withVM(context.Background(), id, func(rec *record) (err error) {
+		if r.rules.Store(id, rules); rec.VM.HasEgress != (rules != nil) {
+			rec.VM.HasEgress = rules != nil
+			err = r.write(*rec)
+		}
+		if err != nil || rec.VM.Saved {
+			return err
+		}
+		return r.replaceEgress(*rec, rules)
+	})
+}
+
+func (r *Runtime) replaceEgress(rec record, rules *node.Egress) error {
+	id := rec.ID
 	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", rec.PID))
 	if err != nil {
 		return errs.E("sandbox.egress", errs.Unavailable, id+" has ended", err)

@@ -23,10 +23,7 @@ const (
 // addEnvFile gives a sandbox with a large environment its file. dir is a place for
 // it in the sandbox's memory, outside its root.
 func (l *launch) addEnvFile(s *specs.Spec, dir string) error {
-	var text []byte
-	for _, e := range l.environment() {
-		text = append(append(text, strings.Replace(e, "=", "\x00", 1)...), 0)
-	}
+	text := l.envFileText()
 	if len(text) < largeEnv {
 		return nil
 	}
@@ -39,6 +36,14 @@ func (l *launch) addEnvFile(s *specs.Spec, dir string) error {
 	s.Mounts = append(s.Mounts, specs.Mount{Destination: envDir, Type: "bind", Source: dir, Options: []string{"bind", "ro", "nosuid", "nodev", "noexec"}})
 	s.Process.Env = append(s.Process.Env, envVariable+"="+envDir+"/"+envFile)
 	return nil
+}
+
+func (l *launch) envFileText() []byte {
+	var text []byte
+	for _, e := range l.environment() {
+		text = append(append(text, strings.Replace(e, "=", "\x00", 1)...), 0)
+	}
+	return text
 }
 
 // netAdminNote is what State.Weaker says of a sandbox with Spec.NetAdmin.
@@ -55,9 +60,9 @@ func (l *launch) capabilities() []string {
 
 // The device of tunnels.
 const (
-	tunPath  = "/dev/net/tun"
-	tunMajor = 10
-	tunMinor = 200
+	tunPath   = "/dev/net/tun"
+	miscMajor = 10
+	tunMinor  = 200
 )
 
 // addTun gives a sandbox that asked for it the device of tunnels: a node of its own
@@ -66,22 +71,26 @@ func (l *launch) addTun(s *specs.Spec, dir string) error {
 	if !l.spec.Tun {
 		return nil
 	}
+	return addDevice(s, dir, tunPath, tunMinor)
+}
+
+func addDevice(s *specs.Spec, dir, path string, minor uint32) error {
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return err
 	}
 	if err := unix.Mount("devices", dir, "tmpfs", unix.MS_NOSUID|unix.MS_NOEXEC, "mode=0755,size=4k"); err != nil {
 		return err
 	}
-	device := filepath.Join(dir, "tun")
-	if err := unix.Mknod(device, unix.S_IFCHR, int(unix.Mkdev(tunMajor, tunMinor))); err != nil {
+	device := filepath.Join(dir, filepath.Base(path))
+	if err := unix.Mknod(device, unix.S_IFCHR, int(unix.Mkdev(miscMajor, minor))); err != nil {
 		return err
 	}
 	if err := os.Chmod(device, 0o666); err != nil {
 		return err
 	}
-	s.Mounts = append(s.Mounts, specs.Mount{Destination: tunPath, Type: "bind", Source: device, Options: []string{"bind", "nosuid", "noexec"}})
+	s.Mounts = append(s.Mounts, specs.Mount{Destination: path, Type: "bind", Source: device, Options: []string{"bind", "nosuid", "noexec"}})
 	s.Linux.Resources.Devices = append(s.Linux.Resources.Devices, specs.LinuxDeviceCgroup{
-		Allow: true, Type: "c", Major: pointer[int64](tunMajor), Minor: pointer[int64](tunMinor), Access: "rw",
+		Allow: true, Type: "c", Major: pointer[int64](miscMajor), Minor: pointer(int64(minor)), Access: "rw",
 	})
 	return nil
 }

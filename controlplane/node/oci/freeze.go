@@ -2,6 +2,7 @@ package oci
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -47,12 +48,18 @@ func (r *Runtime) Frozen(id string) (bool, error) {
 	if !validID.MatchString(id) {
 		return false, fs.ErrNotExist
 	}
+	if rec, err := r.read(id); err == nil && rec.VM != nil {
+		return rec.VM.Frozen, nil
+	}
 	state, err := os.ReadFile(filepath.Join(unifiedGroup(id), "cgroup.freeze"))
 	return bytes.HasPrefix(state, []byte("1")), err
 }
 
 // Thaw implements node.Freezer.
 func (r *Runtime) Thaw(id string) error {
+	if r.IsVM(id) {
+		return r.withVM(context.Background(), id, r.unpause)
+	}
 	group := unifiedGroup(id)
 	_ = setControl(group, "memory.swap.max", "0") // absent without swap accounting
 	if err := setControl(group, "cgroup.freeze", "0"); !errors.Is(err, fs.ErrNotExist) {
@@ -67,6 +74,9 @@ func (r *Runtime) Freeze(id string) (bool, error) {
 	rec, err := r.read(id)
 	if err != nil {
 		return false, err
+	}
+	if rec.VM != nil {
+		return r.freezeVM(id)
 	}
 	group := unifiedGroup(id)
 	if busy, err := mayHoldLock(group, rec); busy || err != nil {

@@ -58,15 +58,8 @@ func (l *launch) run(ctx context.Context) error {
 			WithHint("the kernel must allow user namespaces")
 	}
 	defer spaces.close()
-	if l.r.cfg.Network != nil {
-		if err := l.r.cfg.Network.Attach(l.slot, spaces.net); err != nil {
-			return err
-		}
-	}
-	if l.spec.Egress != nil {
-		if err := l.r.setEgress(l.spec.ID, l.slot, spaces.net, l.spec.Egress); err != nil {
-			return err
-		}
+	if err := l.connect(spaces); err != nil {
+		return err
 	}
 	root, err := mountRoot(l.lower, spaces.user, l.firstID(), l.spec.MemoryMiB, volumes)
 	if err != nil {
@@ -97,6 +90,21 @@ func (l *launch) run(ctx context.Context) error {
 		return l.runsc(ctx, config, spaces)
 	}
 	return l.runc(ctx, config, spaces)
+}
+
+// connect gives the sandbox its network, with its rules in force.
+func (l *launch) connect(spaces *namespaces) error {
+	if l.r.cfg.Network != nil {
+		if err := l.r.cfg.Network.Attach(l.slot, spaces.net); err != nil {
+			return err
+		}
+	}
+	if l.spec.Egress != nil {
+		if err := l.r.setEgress(l.spec.ID, l.slot, spaces.net, l.spec.Egress); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (l *launch) runc(ctx context.Context, config *specs.Spec, spaces *namespaces) error {
@@ -186,18 +194,7 @@ func (l *launch) writeHostFiles(root string) error {
 	} else if !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	files := map[string]string{
-		"etc/hostname": l.spec.Name + "\n",
-		"etc/hosts":    "127.0.0.1 localhost\n::1 localhost\n127.0.1.1 " + l.spec.Name + "\n",
-	}
-	if l.r.cfg.Network != nil {
-		var servers strings.Builder
-		for _, a := range l.r.cfg.Network.Resolvers() {
-			fmt.Fprintf(&servers, "nameserver %s\n", a)
-		}
-		files["etc/resolv.conf"] = servers.String()
-	}
-	for name, text := range files {
+	for name, text := range l.hostFiles() {
 		if err := dir.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -209,6 +206,21 @@ func (l *launch) writeHostFiles(root string) error {
 		}
 	}
 	return nil
+}
+
+func (l *launch) hostFiles() map[string]string {
+	files := map[string]string{
+		"etc/hostname": l.spec.Name + "\n",
+		"etc/hosts":    "127.0.0.1 localhost\n::1 localhost\n127.0.1.1 " + l.spec.Name + "\n",
+	}
+	if l.r.cfg.Network != nil {
+		var servers strings.Builder
+		for _, a := range l.r.cfg.Network.Resolvers() {
+			fmt.Fprintf(&servers, "nameserver %s\n", a)
+		}
+		files["etc/resolv.conf"] = servers.String()
+	}
+	return files
 }
 
 // namespaces are a sandbox's own, kept by a process that never runs: the kernel

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
 )
 
@@ -20,7 +21,8 @@ type record struct {
 	PID   int
 	Born  string // start time of PID in the kernel's clock: numbers are used again
 	// Gofer is the file server of a gVisor sandbox, whose kernel is PID; otherwise 0.
-	Gofer   int `json:",omitempty"`
+	Gofer   int      `json:",omitempty"`
+	VM      *machine `json:",omitempty"`
 	Weaker  []string
 	Started time.Time
 }
@@ -55,13 +57,16 @@ func (r *Runtime) read(id string) (record, error) {
 }
 
 // write replaces the record at once. It need not survive a power cut: nor does
-// the sandbox.
+// the sandbox, unless that is a virtual machine.
 func (r *Runtime) write(rec record) error {
 	text, err := json.Marshal(rec)
 	if err != nil {
 		return errs.E("sandbox.record", errs.Invalid, "", err)
 	}
 	path := filepath.Join(r.path(rec.ID), "record.json")
+	if rec.VM != nil {
+		return atomicfile.Write(path, text)
+	}
 	if err := os.WriteFile(path+".next", text, 0o600); err != nil {
 		return errs.E("sandbox.record", errs.IO, "", err)
 	}
@@ -77,7 +82,10 @@ func (r *Runtime) state(rec record) node.State {
 	if rec.Gofer != 0 {
 		s.PID, s.Isolation = rec.Gofer, node.IsolationGVisor
 	}
-	if s.Phase == node.Running && born(rec.PID) != rec.Born {
+	if rec.VM != nil {
+		s.Isolation = node.IsolationVM
+	}
+	if s.Phase == node.Running && !rec.hibernated() && born(rec.PID) != rec.Born {
 		s.Phase, s.PID, s.Reason = node.Failed, 0, "its init process exited"
 		if killed := oomKills(rec.ID); killed > 0 {
 			s.Reason += "; processes were killed for lack of memory: " + strconv.Itoa(killed)

@@ -55,6 +55,9 @@ type Config struct {
 	NoNetAdmin bool
 	// GVisor starts sandboxes with runsc. Toolboxes still use runc.
 	GVisor bool
+	// VM, unless nil, starts sandboxes in virtual machines. It needs Inside.
+	VM       *VMConfig
+	Memories Memories // nil: no hibernation
 }
 
 // ListenFD is the descriptor of the API's listening socket in a sandbox.
@@ -70,6 +73,7 @@ type Runtime struct {
 	weaker      []string // about this host
 	lock        *os.File
 	lowers      *lowers
+	rules       sync.Map // virtual machine to its *node.Egress, for Revive
 
 	mu   sync.Mutex
 	busy map[string]chan struct{} // sandboxes being started or deleted; closed at the end; guarded by mu
@@ -118,6 +122,9 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 		return nil, errs.E("sandbox.open", errs.Locked, cfg.Dir+" is in use by another agent", errors.Join(err, r.lock.Close()))
 	}
 	r.lowers, err = newLowers([]string{cfg.Dir, cfg.Program, runc, r.runsc, cfg.Inside})
+	if err == nil && cfg.VM != nil {
+		err = r.writeBootFiles()
+	}
 	if err == nil {
 		err = r.recover(ctx)
 	}
@@ -135,6 +142,11 @@ func (r *Runtime) recover(ctx context.Context) error {
 	}
 	for _, id := range ids {
 		rec, err := r.read(id)
+		if err == nil && rec.hibernated() { // it may have been on its way in or out
+			if err := r.vacate(ctx, id, slotOf(r.path(id))); err != nil {
+				return err
+			}
+		}
 		if err == nil && rec.Phase != node.Starting {
 			continue
 		}
@@ -204,6 +216,9 @@ func (r *Runtime) check(s node.Spec) error {
 		return errs.E("sandbox.start", errs.Unsupported, "network administration is disabled on this host (--no-net-admin); do not enable iptables or tun", nil)
 	case s.NetAdmin && r.cfg.GVisor:
 		return errs.E("sandbox.start", errs.Unsupported, "sandboxes under gVisor cannot administer their network; do not enable iptables or tun", nil)
+	case s.NetAdmin && r.cfg.VM != nil:
+		return errs.E("sandbox.start", errs.Unsupported, "virtual machines lack the kernel modules for iptables and tun; do not enable those", nil)
+	case s.Isolation == node.IsolationVM && r.cfg.VM != nil:
 	case s.Isolation != "" && s.Isolation != node.IsolationContainer && (s.Isolation != node.IsolationGVisor || !r.cfg.GVisor):
 		return errs.E("sandbox.start", errs.Unsupported, "unsupported isolation level "+string(s.Isolation), nil).
 			WithHint("request container, or omit it for the strongest available")
@@ -248,6 +263,9 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	img, file, err := r.useImage(s)
 	if err != nil {
 		return err
+	}
+	if r.cfg.VM != nil {
+		return r.startVM(ctx, s, rec, img, file)
 	}
 	lower, weaker, err := r.lowers.use(s.ID, img.Digest, file)
 	if err != nil {
@@ -303,12 +321,12 @@ func (r *Runtime) Delete(ctx context.Context, id string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+	r.halt(ctx, rec)
 	return r.erase(ctx, id, rec)
 }
 
-// erase ends a sandbox, whole or half made, and takes away all it had. It can be
-// repeated when it fails: the record goes last.
-func (r *Runtime) erase(ctx context.Context, id string, rec record) error {
+// vacate ends a sandbox's processes and frees its network and slot.
+func (r *Runtime) vacate(ctx context.Context, id string, slot int) error {
 	// This is all that `runc delete` does here, without its process and its 100 ms polls.
 	if err := emptyCgroups(ctx, id); err != nil {
 		return err
@@ -319,8 +337,26 @@ func (r *Runtime) erase(ctx context.Context, id string, rec record) error {
 	if r.cfg.Egress != nil {
 		r.cfg.Egress.Remove(id)
 	}
-	if r.cfg.Network != nil && rec.Slot >= 0 {
-		if err := r.cfg.Network.Detach(rec.Slot); err != nil {
+	if r.cfg.Network != nil && slot >= 0 {
+		if err := r.cfg.Network.Detach(slot); err != nil {
+			return err
+		}
+	}
+	return freeSlot(slot, r.path(id))
+}
+
+// erase ends a sandbox, whole or half made, and takes away all it had. It can be
+// repeated when it fails: the record goes last.
+func (r *Runtime) erase(ctx context.Context, id string, rec record) error {
+	if owner, err := os.Readlink(slotPath(rec.Slot)); err == nil && owner != r.path(id) {
+		rec.Slot = -1 // another sandbox has it since a reboot or an earlier attempt
+	}
+	if err := r.vacate(ctx, id, rec.Slot); err != nil {
+		return err
+	}
+	r.rules.Delete(id)
+	if rec.VM != nil && rec.VM.Stored && r.cfg.Memories != nil {
+		if err := r.cfg.Memories.Delete(ctx, id); err != nil {
 			return err
 		}
 	}
@@ -328,9 +364,6 @@ func (r *Runtime) erase(ctx context.Context, id string, rec record) error {
 		return err
 	}
 	if err := r.cfg.Images.Release(id); err != nil {
-		return err
-	}
-	if err := freeSlot(rec.Slot, r.path(id)); err != nil {
 		return err
 	}
 	if err := os.RemoveAll(r.path(id)); err != nil {

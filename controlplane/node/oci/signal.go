@@ -18,6 +18,9 @@ func (r *Runtime) Signal(id string, sig syscall.Signal) (n int, err error) {
 	} else if err != nil {
 		return 0, err
 	}
+	if rec.VM != nil {
+		return r.signalVM(id, sig)
+	}
 	if rec.Gofer != 0 {
 		return r.signalGVisor(rec, sig)
 	}

@@ -1,0 +1,47 @@
+package clients
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
+
+// vmFlags are the flags of `up` for emulated virtual machines.
+func vmFlags(t *testing.T) []string {
+	if why := cluster.Unfit(); why != "" {
+		t.Skip(why)
+	}
+	need(t, "qemu-system-x86_64")
+	pattern, err := filepath.Abs("../../bin/tools/guest-kernel/boot/vmlinuz-*")
+	kernels, _ := filepath.Glob(pattern)
+	if len(kernels) == 0 {
+		t.Fatal("run scripts/install guest-kernel:", pattern, err)
+	}
+	return []string{"--sandbox-runtime", "vm", "--vm-accelerator", "software", "--vm-kernel", kernels[0]}
+}
+
+func newVMCluster(t *testing.T, flags ...string) *cluster.Cluster {
+	flags = append(vmFlags(t), flags...)
+	bin, err := cluster.Build(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := cluster.New(t, cluster.Options{Bin: bin, Platform: append(flags, "--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0")})
+	images(t, bin, c.Data)
+	c.Up()
+	c.WaitFor("healthy")
+	return c
+}
+
+func TestVMBootsAndMounts(t *testing.T) {
+	c := newVMCluster(t, "--standby-after", "off")
+	do(t, c, "drive", "create", "shared")
+	do(t, c, "sandbox", "create", "guest", "--memory", "256", "--drive", "shared=/mnt/shared", "--timeout", "5m")
+	wantOutput(t, c, "guest", "cat /sys/class/dmi/id/sys_vendor; hostname >/mnt/shared/name", "QEMU")
+	do(t, c, "sandbox", "delete", "guest")
+	if got, err := os.ReadFile(filepath.Join(c.Mount("shared", "host"), "name")); string(got) != "guest\n" {
+		t.Errorf("the host reads %q, %v", got, err)
+	}
+}

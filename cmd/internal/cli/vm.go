@@ -1,0 +1,54 @@
+package cli
+
+import (
+	"context"
+	"path/filepath"
+	"strings"
+
+	"agentdrive/cmd/internal/cluster"
+	"agentdrive/cmd/internal/doctor"
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/node/oci"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/units"
+)
+
+// vmOptions apply to --sandbox-runtime vm.
+type vmOptions struct{ kernel, accelerator, hibernateAfter string }
+
+func (o *vmOptions) kernelFlag() Flag {
+	return Flag{
+		Name: "vm-kernel", To: stringVar(&o.kernel), Value: "FILE",
+		Help: "absolute path of boot/vmlinuz-VERSION in an installed or unpacked kernel package, for virtual machines (default: the newest in /boot)",
+	}
+}
+
+func (o *vmOptions) read() (c *plane.VM, err error) {
+	c = &plane.VM{Kernel: o.kernel, Emulated: strings.EqualFold(o.accelerator, "software")}
+	if !c.Emulated && !strings.EqualFold(o.accelerator, "kvm") {
+		return nil, usage(`--vm-accelerator: %.40q is unknown; use "kvm" or "software"`, o.accelerator)
+	}
+	if o.kernel != "" && !filepath.IsAbs(o.kernel) {
+		return nil, usage("--vm-kernel %s: use an absolute path", o.kernel)
+	}
+	if !strings.EqualFold(o.hibernateAfter, "off") {
+		if c.HibernateAfter, err = units.ParseDuration(o.hibernateAfter); err != nil || c.HibernateAfter <= 0 {
+			return nil, usage(`--hibernate-after %.40s: use a time such as 10m, or "off"`, o.hibernateAfter)
+		}
+	}
+	return c, nil
+}
+
+// examine boots a guest if QEMU and a kernel are there.
+func (o *vmOptions) examine(ctx context.Context, d cluster.Dir) doctor.Finding {
+	f, vm := doctor.Finding{Name: "virtual machines", State: doctor.Note}, oci.VMConfig{Kernel: o.kernel}
+	if c, err := plane.In(d).Load(); err == nil && c.VM != nil && o.kernel == "" {
+		f.State, vm.Kernel = doctor.Warn, c.VM.Kernel
+	}
+	if kernel, err := vm.Check(ctx); err != nil {
+		f.Detail, f.Todo = "for --sandbox-runtime vm: "+err.Error(), errs.HintOf(err)
+	} else {
+		f.State, f.Detail = doctor.OK, kernel+" boots under KVM"
+	}
+	return f
+}

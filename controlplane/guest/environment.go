@@ -1,0 +1,28 @@
+package guest
+
+import (
+	"cmp"
+	"encoding/json"
+	"os"
+	"strings"
+
+	"agentdrive/controlplane/node"
+)
+
+// reloadEnvironment gives later processes the identity of a fork. The values come from a
+// file that only root can write, because this process is root and the caller may not be.
+func (h *Handler) reloadEnvironment(c *call) error {
+	var env []string
+	text, err := os.ReadFile(node.EnvironmentFile)
+	if err := cmp.Or(err, json.Unmarshal(text, &env)); err != nil {
+		return refused("guest.environment", err)
+	}
+	os.Clearenv()
+	for _, pair := range env {
+		name, value, _ := strings.Cut(pair, "=")
+		if err := os.Setenv(name, value); err != nil {
+			return err
+		}
+	}
+	return c.reply(struct{}{})
+}

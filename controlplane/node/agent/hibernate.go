@@ -1,0 +1,116 @@
+package agent
+
+import (
+	"context"
+	"time"
+
+	"agentdrive/controlplane/node"
+)
+
+const transferLimit = 10 * time.Minute // for saving or loading a sandbox's memory
+
+// UseHibernation moves the memory of virtual machines to the cluster after delay in
+// standby. It must be called before requests are served.
+func (a *Agent) UseHibernation(delay time.Duration) { a.standby.hibernateAfter = delay }
+
+// hibernation returns nil unless the sandbox is hibernated.
+func (a *Agent) hibernation(id string) *node.Hibernation {
+	if a.machines == nil {
+		return nil
+	}
+	return a.machines.Hibernation(id)
+}
+
+func (a *Agent) isVM(id string) bool { return a.machines != nil && a.machines.IsVM(id) }
+
+// thaw needs the lock of the sandbox's gate.
+func (a *Agent) thaw(id string) error {
+	if h := a.hibernation(id); h != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), transferLimit)
+		defer cancel()
+		volumes, err := a.reattach(ctx, h.Spec)
+		if err == nil {
+			err = a.machines.Revive(ctx, id, volumes)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return a.standby.freezer.Thaw(id)
+}
+
+// reattach loses nothing by replacing a failed attachment: hibernation has flushed it.
+func (a *Agent) reattach(ctx context.Context, s node.Spec) ([]node.VolumeMount, error) {
+	if a.volumes.Check(ctx, s.ID) != "" {
+		if err := a.volumes.Suspend(ctx, s.ID); err != nil {
+			return nil, err
+		}
+	}
+	return a.volumes.Attach(ctx, s)
+}
+
+// hibernateIfDue runs on the timer of a frozen gate, with its lock.
+func (a *Agent) hibernateIfDue(id string, g *gate) {
+	delay := a.standby.hibernateAfter
+	if delay == 0 || !a.isVM(id) {
+		return
+	} else if wait := time.Until(g.frozenAt.Add(delay)); wait > 0 {
+		g.timer.Reset(wait)
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), transferLimit)
+	defer cancel()
+	if _, err := a.machines.Hibernate(ctx, id); err != nil {
+		a.standby.log.Warn("cannot hibernate a sandbox; will retry", "sandbox", id, "err", err)
+		g.timer.Reset(max(delay, time.Minute))
+	}
+}
+
+// Shelve implements node.Shelver. Requests fail until the next AllowStandby.
+func (a *Agent) Shelve(ctx context.Context, id string) error {
+	g := a.standby.gate(id)
+	if g == nil || !a.isVM(id) {
+		return a.Suspend(ctx, id)
+	}
+	g.mu.Lock()
+	saved, err := a.machines.Hibernate(ctx, id)
+	frozen, _ := a.standby.freezer.Frozen(id) // false if it is gone
+	g.frozen.Store(frozen)
+	g.shelved = saved
+	g.mu.Unlock()
+	switch {
+	case err != nil:
+		return err
+	case saved:
+		return a.volumes.Suspend(ctx, id)
+	}
+	return a.Suspend(ctx, id)
+}
+
+// unshelve takes a hibernated sandbox's volumes back before anyone else changes them, and
+// wakes one that was not in standby. It needs the gate's lock.
+func (a *Agent) unshelve(id string, g *gate) {
+	g.shelved = false
+	h := a.hibernation(id)
+	if h == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	_, err := a.reattach(ctx, h.Spec)
+	if err == nil && h.WasAwake {
+		err = a.standby.thawLocked(id, g)
+	}
+	if err != nil {
+		a.standby.log.Warn("cannot take up a hibernated sandbox", "sandbox", id, "err", err)
+	}
+}
+
+func (a *Agent) growVolumes(ctx context.Context, id string) {
+	if a.machines == nil {
+		return
+	}
+	if err := a.machines.GrowVolumes(ctx, id); err != nil {
+		a.standby.log.Warn("cannot grow the volumes of a virtual machine", "sandbox", id, "err", err)
+	}
+}

@@ -1,0 +1,174 @@
+package vminit
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"unsafe"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"agentdrive/controlplane/node"
+	"agentdrive/fuseclient/mounter"
+	"agentdrive/fuseclient/nsmount"
+	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/errs"
+)
+
+// Arguments after Command with which the first process starts its children.
+const (
+	enterStage  = "enter"
+	helperStage = "mount-helper"
+)
+
+// machine is the state of the guest. The host sends one operation at a time.
+type machine struct {
+	boot    Boot
+	server  *os.Process
+	exited  chan struct{} // closed when the server has ended and everything is flushed
+	volumes []volume      // the writable ones
+	drives  mounter.Client
+	adopted bool // the server has yet to read its new environment
+}
+
+// Run powers the machine off when the sandbox server ends.
+func Run(args []string) error {
+	switch _, err := os.Stat(ModulesDir); {
+	case len(args) == 1 && args[0] == helperStage:
+		return nsmount.Help(os.Stdin, os.Stdout)
+	case os.Getpid() != 1 || err != nil:
+		return errs.E(Command, errs.Usage, "this internal command runs only in the virtual machine of a sandbox", nil)
+	case len(args) == 1 && args[0] == enterStage:
+		return enter()
+	}
+	if err := serve(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+	}
+	_ = unix.IoctlSetInt(1, unix.TCSBRK, 1) // waits for the console
+	return unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
+}
+
+func serve() error {
+	if err := cmp.Or(rawConsole(), loadModules(), mountAll(systemMounts), startNetwork()); err != nil {
+		return err
+	}
+	l, err := net.Listen("tcp", Control)
+	if err != nil {
+		return err
+	}
+	m := &machine{exited: make(chan struct{}), drives: mounter.Client{Dir: "/mounter"}}
+	control := ctl.Serve(hostOnly{l}, m.answer)
+	<-m.exited
+	return control.Close()
+}
+
+// hostOnly keeps out the sandbox's own processes, which need not be root.
+type hostOnly struct{ net.Listener }
+
+func (l hostOnly) Accept() (net.Conn, error) {
+	for {
+		conn, err := l.Listener.Accept()
+		if err != nil || conn.RemoteAddr().(*net.TCPAddr).IP.String() == node.VMHost {
+			return conn, err
+		}
+		conn.Close()
+	}
+}
+
+// rawConsole keeps carriage returns out of the output that the host parses.
+func rawConsole() error {
+	t, err := unix.IoctlGetTermios(1, unix.TCGETS)
+	if err != nil {
+		return err
+	}
+	t.Oflag &^= unix.OPOST
+	return unix.IoctlSetTermios(1, unix.TCSETS, t)
+}
+
+func loadModules() error {
+	files, err := filepath.Glob(ModulesDir + "/*")
+	for _, file := range files {
+		code, err := os.ReadFile(file)
+		if err := cmp.Or(err, unix.InitModule(code, ""), os.Remove(file)); err != nil {
+			return fmt.Errorf("load %s: %w", file, err)
+		}
+	}
+	return err
+}
+
+func startNetwork() error {
+	lo, loErr := netlink.LinkByName("lo")
+	eth, ethErr := netlink.LinkByName("eth0")
+	address, err := netlink.ParseAddr(node.VMGuest + "/31")
+	if err := cmp.Or(loErr, ethErr, err); err != nil {
+		return err
+	}
+	return cmp.Or(netlink.LinkSetUp(lo), netlink.AddrAdd(eth, address), netlink.LinkSetUp(eth),
+		netlink.RouteAdd(&netlink.Route{Gw: net.ParseIP(node.VMHost)}),
+		os.WriteFile("/proc/sys/net/ipv4/ping_group_range", []byte("0 65535"), 0),
+		os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0))
+}
+
+func (m *machine) answer(ctx context.Context, op string, args json.RawMessage) (any, error) {
+	var r Request
+	var reply Reply
+	err := json.Unmarshal(args, &r)
+	if err == nil && (op == OpBoot || op == OpAdopt || op == OpThaw) {
+		now := unix.NsecToTimeval(r.Now.UnixNano())
+		err = errors.Join(unix.Settimeofday(&now), reseed(r.Seed))
+	}
+	if err != nil {
+		return nil, err
+	}
+	switch op {
+	case OpPing:
+	case OpBoot:
+		err = m.start(r.Boot)
+	case OpSignal:
+		reply.Processes, err = m.signal(r.Signal)
+	case OpGrow:
+		err = m.eachVolume(volume.grow)
+	case OpMount, OpUnmount, OpBlock:
+		reply.Existed, err = m.changeMount(ctx, op, r.Mount)
+	case OpRelease:
+		err = errors.Join(m.drives.Release(ctx, sandboxID, m.server.Pid), m.eachVolume(volume.sync))
+	case OpFreeze:
+		err = m.freeze(ctx, r.Force)
+	case OpAdopt:
+		err = m.adopt(ctx, r.Boot)
+	case OpThaw:
+		err = m.thaw(ctx)
+	case OpHalt:
+		_ = m.server.Kill() // it may have ended
+		<-m.exited
+	default:
+		err = errs.E(Command, errs.Unsupported, "control operation "+op, nil)
+	}
+	return reply, err
+}
+
+// reseed makes the kernel's next random numbers depend on seed.
+func reseed(seed []byte) error {
+	random, err := os.Open("/dev/urandom")
+	if err != nil {
+		return err
+	}
+	defer random.Close()
+	bits := binary.NativeEndian.AppendUint32(nil, uint32(8*len(seed)))
+	info := append(binary.NativeEndian.AppendUint32(bits, uint32(len(seed))), seed...) // struct rand_pool_info
+	return cmp.Or(ioctl(random, unix.RNDADDENTROPY, unsafe.Pointer(&info[0])), ioctl(random, unix.RNDRESEEDCRNG, nil))
+}
+
+func ioctl(f *os.File, request uintptr, arg unsafe.Pointer) error {
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(arg)); errno != 0 {
+		return errno
+	}
+	return nil
+}

@@ -1,0 +1,42 @@
+package network
+
+import (
+	"cmp"
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// tapMAC is fixed, because a restored guest remembers it.
+var tapMAC = net.HardwareAddr{0x52, 0x54, 0, 0, 0, 1}
+
+// OpenTap makes the calling thread's network namespace the router of a virtual
+// machine. The guest's packets leave with the namespace's address, so the rules
+// of its sandbox apply to them.
+func OpenTap(router netip.Addr) (*os.File, error) {
+	tap := &netlink.Tuntap{
+		LinkAttrs: netlink.LinkAttrs{Name: "tap0"}, Mode: netlink.TUNTAP_MODE_TAP,
+		Flags: unix.IFF_NO_PI | unix.IFF_VNET_HDR, Queues: 1, NonPersist: true,
+	}
+	if err := netlink.LinkAdd(tap); err != nil {
+		return nil, err
+	}
+	var c nftables.Conn
+	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: "guest"})
+	chain := c.AddChain(&nftables.Chain{
+		Table: table, Name: "nat", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource,
+	})
+	c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: append(device(expr.MetaKeyOIFNAME, "eth0", true), &expr.Masq{})})
+	err := cmp.Or(c.Flush(), netlink.LinkSetHardwareAddr(tap, tapMAC), up(&netlink.Handle{}, tap.Name, router),
+		os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0))
+	if err != nil {
+		return nil, errors.Join(err, tap.Fds[0].Close())
+	}
+	return tap.Fds[0], nil
+}

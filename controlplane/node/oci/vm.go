@@ -1,0 +1,172 @@
+package oci
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/internal/qemu"
+	"agentdrive/controlplane/node/internal/vminit"
+	"agentdrive/internal/atomicfile"
+	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/errs"
+)
+
+// VMConfig describes the virtual machines of new sandboxes.
+type VMConfig struct {
+	Kernel   string // boot/vmlinuz-VERSION of a kernel package; "" is the newest in /boot
+	Emulated bool   // do without KVM
+	Cluster  ed25519.PublicKey
+	ProxyDir string // has ProxySocket, and stays the same directory while guests run
+}
+
+// ProxySocket is where guests reach the cluster's servers; see package proxy.
+const ProxySocket = "proxy.sock"
+
+const (
+	controlSocket = "control.sock"
+	monitorSocket = "monitor.sock"
+	guestTimeout  = 30 * time.Second // for an operation in a guest
+
+	emulationNote = "the virtual machine is emulated in software, which is slow and which QEMU does not treat as a security boundary"
+)
+
+// machine is the part of a record that describes a virtual machine.
+type machine struct {
+	Spec      node.Spec // without secrets; outer volumes first
+	Hardware  qemu.Hardware
+	ImageFile string
+	Devices   []device // of Spec.Volumes
+	HasEgress bool
+	Frozen    bool // it needs Thaw
+	Paused    bool // frozen and quiesced, with its processors stopped
+	Adopting  bool // frozen, but takes mounts
+	Saved     bool // hibernated
+	WasAwake  bool // see node.Hibernation
+	Stored    bool // Config.Memories may have something of it
+}
+
+// Check returns the kernel's path, or errs.Unsupported if this host cannot run such machines.
+func (c VMConfig) Check(ctx context.Context) (string, error) {
+	program, programErr := qemu.Find()
+	kernel, err := qemu.FindKernel(c.Kernel)
+	if err = cmp.Or(programErr, err); err == nil {
+		_, err = kernel.Modules(vminit.Modules...)
+	}
+	if err == nil && !c.Emulated {
+		err = qemu.ProbeKVM(ctx, program, kernel)
+	}
+	return kernel.File, err
+}
+
+func (r *Runtime) bootDir() string { return filepath.Join(r.cfg.Dir, "boot") }
+
+// writeBootFiles puts everything that a guest needs of this host into its initramfs,
+// so that its saved memory depends on no file but the image.
+func (r *Runtime) writeBootFiles() error {
+	kernel, err := qemu.FindKernel(r.cfg.VM.Kernel)
+	if err != nil {
+		return err
+	}
+	modules, err := kernel.Modules(vminit.Modules...)
+	if err != nil {
+		return err
+	}
+	var initramfs qemu.Initramfs
+	for i, code := range modules {
+		initramfs.Add(fmt.Sprintf("%s/%02d", vminit.ModulesDir, i), 0o600, code)
+	}
+	inside := os.DirFS(r.cfg.Inside) // has vminit.Program
+	err = fs.WalkDir(inside, ".", func(name string, e fs.DirEntry, err error) error {
+		if err != nil || !e.Type().IsRegular() {
+			return err
+		}
+		data, err := fs.ReadFile(inside, name)
+		initramfs.Add(filepath.Join(node.InsideDir, name), 0o755, data)
+		return err
+	})
+	image, readErr := os.ReadFile(kernel.File)
+	for _, dir := range []string{r.bootDir(), r.cfg.VM.ProxyDir} {
+		err = cmp.Or(err, readErr, os.MkdirAll(dir, 0o700), os.Chmod(dir, 0o755))
+	}
+	for name, data := range map[string][]byte{"kernel": image, "initramfs": initramfs.Bytes()} {
+		name = filepath.Join(r.bootDir(), name)
+		err = cmp.Or(err, atomicfile.Write(name, data), os.Chmod(name, 0o644))
+	}
+	return err
+}
+
+// IsVM reports whether a sandbox exists and is a virtual machine.
+func (r *Runtime) IsVM(id string) bool {
+	rec, err := r.read(id)
+	return err == nil && rec.VM != nil
+}
+
+// withVM gives f a machine for itself. It does nothing for a sandbox that is none.
+func (r *Runtime) withVM(ctx context.Context, id string, f func(*record) error) error {
+	end, err := r.begin(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer end()
+	switch rec, err := r.read(id); {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil || rec.VM == nil:
+		return err
+	default:
+		return f(&rec)
+	}
+}
+
+func (rec *record) alive() bool { return rec.PID != 0 && born(rec.PID) == rec.Born }
+
+// ask runs an operation in a guest.
+func (r *Runtime) ask(ctx context.Context, id, op string, request vminit.Request) (reply vminit.Reply, err error) {
+	ctx, cancel := context.WithTimeout(ctx, guestTimeout)
+	defer cancel()
+	request.Now, request.Seed = time.Now(), make([]byte, 32)
+	rand.Read(request.Seed) // does not fail
+	err = ctl.Call(ctx, filepath.Join(r.path(id), controlSocket), op, request, &reply)
+	return reply, err
+}
+
+// tell is ask for an operation without a result.
+func (r *Runtime) tell(ctx context.Context, id, op string, request vminit.Request) error {
+	_, err := r.ask(ctx, id, op, request)
+	return err
+}
+
+func (r *Runtime) monitor(ctx context.Context, id string, use func(*qemu.Monitor) error) error {
+	dir, err := os.Open(r.path(id)) // the path may be longer than an address can be
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), monitorSocket)})
+	if err != nil {
+		return errs.E("sandbox.monitor", errs.Unavailable, id+" has ended", err)
+	}
+	return qemu.WithMonitor(ctx, conn, use)
+}
+
+func (r *Runtime) signalVM(id string, sig syscall.Signal) (int, error) {
+	var reply vminit.Reply
+	err := r.withVM(context.Background(), id, func(rec *record) (err error) {
+		if rec.alive() && !rec.VM.Frozen {
+			reply, err = r.ask(context.Background(), id, vminit.OpSignal, vminit.Request{Signal: sig})
+		}
+		return err
+	})
+	return reply.Processes, err
+}

@@ -1,0 +1,92 @@
+package oci
+
+import (
+	"cmp"
+	"context"
+	"hash/crc32"
+	"io"
+	"os"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/controlplane/node/internal/qemu"
+	"agentdrive/controlplane/node/internal/vminit"
+)
+
+// device is the block device of a guest's volume.
+type device struct {
+	Path string
+	Size int64 // as the guest knows it
+}
+
+// openDisks opens the image and the volumes. The caller closes them, also after an error.
+func (m *machine) openDisks() ([]*os.File, error) {
+	image, err := os.Open(m.ImageFile)
+	disks := []*os.File{image}
+	m.Devices = nil
+	for _, v := range m.Spec.Volumes {
+		mode := os.O_RDWR
+		if v.ReadOnly {
+			mode = os.O_RDONLY
+		}
+		f, openErr := os.OpenFile(v.Source, mode|unix.O_DIRECT|unix.O_EXCL, 0)
+		disks, m.Devices, err = append(disks, f), append(m.Devices, device{Path: v.Source}), cmp.Or(err, openErr)
+	}
+	return disks, err
+}
+
+func (d device) size() int64 {
+	f, err := os.Open(d.Path)
+	if err != nil {
+		return 0 // the volume has failed, which the agent reports
+	}
+	defer f.Close()
+	size, _ := f.Seek(0, io.SeekEnd)
+	return size
+}
+
+// superblockSum changes whenever ext4 on the device is mounted for writing.
+func (d device) superblockSum() (uint32, error) {
+	f, err := os.Open(d.Path)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	if err := unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED); err != nil {
+		return 0, err
+	}
+	block := make([]byte, 4096)
+	_, err = f.ReadAt(block, 0)
+	return crc32.ChecksumIEEE(block), err
+}
+
+// GrowVolumes implements node.Machines.
+func (r *Runtime) GrowVolumes(ctx context.Context, id string) error {
+	if r.cfg.VM == nil {
+		return nil
+	}
+	due := func(rec *record) bool {
+		return rec.VM != nil && !rec.VM.Frozen && slices.ContainsFunc(rec.VM.Devices, func(d device) bool { return d.size() > d.Size }) && rec.alive()
+	}
+	if rec, _ := r.read(id); !due(&rec) { // the usual case takes no lock
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), guestTimeout)
+	defer cancel()
+	return r.withVM(ctx, id, func(rec *record) error {
+		if !due(rec) {
+			return nil
+		}
+		err := r.monitor(ctx, id, func(m *qemu.Monitor) (err error) {
+			for i := range rec.VM.Devices {
+				d := &rec.VM.Devices[i]
+				if d.Size = d.size(); !rec.VM.Spec.Volumes[i].ReadOnly {
+					err = cmp.Or(err, m.Resize(i+1, d.Size))
+				}
+			}
+			return err
+		})
+		return cmp.Or(err, r.write(*rec), r.tell(ctx, id, vminit.OpGrow, vminit.Request{}))
+	})
+}
