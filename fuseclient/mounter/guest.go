@@ -64,7 +64,8 @@ func (d *server) applyToAll(ctx context.Context, op string, force bool) error {
 // claim continues a disowned mount.
 func (d *server) claim(ctx context.Context, m *mount, r Request) error {
 	same := m.Mount
-	if same.Drive = r.Drive; same != r.Mount {
+	same.Drive = r.Drive
+	if same != r.Mount {
 		return errs.E("drive.mount", errs.Exist, r.At+" was mounted with another path, mode or owner when the memory was saved", nil)
 	}
 	if err := m.client.SwitchDrive(r.Token); err != nil {

@@ -371,10 +371,14 @@ func (o *downOptions) runDown(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	a.note("data directory: %s (choose another with --data)", d)
-	if len(sandboxes) > 0 {
+	saved, _ := os.ReadDir(filepath.Join(d.Sandboxes(), "sandboxes"))
+	if len(saved) > 0 {
+		a.note("sandboxes hibernated: %d; they continue after `agentdrive up`", len(saved))
+	}
+	if len(sandboxes) > len(saved) {
 		a.note("sandboxes stopped: %d; their processes and files outside drives and volumes are gone, "+
 			"and `agentdrive up` recreates them from their images",
-			len(sandboxes))
+			len(sandboxes)-len(saved))
 	}
 	for _, dir := range slices.Sorted(maps.Keys(mounts)) {
 		a.note("unmounted %s; mount it again after `agentdrive up`", dir)

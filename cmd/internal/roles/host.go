@@ -44,6 +44,7 @@ type host struct {
 	drives  *nodedrives.Drives
 	builds  build.Config
 	work    sync.WaitGroup
+	unsaved sync.Map // sandboxes whose last Shelve failed
 
 	stopWatch func() // stops watching the firewall
 }
@@ -85,6 +86,9 @@ func openHost(
 	cfg := oci.Config{
 		Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"},
 		Inside: inside, Env: settings.Env, NoNetAdmin: c.Config.NoNetAdmin, GVisor: c.Config.GVisor, VM: vmConfig(c),
+	}
+	if catalog != nil {
+		cfg.Memories = platform.StateStore(catalog)
 	}
 	if os.Geteuid() == 0 { // otherwise the runtime says what is missing
 		if cfg.Network, err = network.Open(network.Config{

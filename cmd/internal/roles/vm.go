@@ -63,7 +63,8 @@ type primedListener struct {
 }
 
 func (l *primedListener) Accept() (conn net.Conn, err error) {
-	if l.once.Do(func() { conn = l.first }); conn != nil {
+	l.once.Do(func() { conn = l.first })
+	if conn != nil {
 		return conn, nil
 	}
 	return l.Listener.Accept()
@@ -72,8 +73,13 @@ func (l *primedListener) Accept() (conn net.Conn, err error) {
 // Shelve implements node.Shelver. Once `down --force` has stopped the mount daemon, a
 // guest that could not be saved is ended.
 func (h *host) Shelve(ctx context.Context, id string) error {
-	if h.mounter == nil || h.mounter.PID() == 0 && h.runtime.Hibernation(id) == nil {
+	_, failedBefore := h.unsaved.LoadAndDelete(id)
+	if h.mounter == nil || failedBefore && h.mounter.PID() == 0 && h.runtime.Hibernation(id) == nil {
 		return h.Suspend(ctx, id)
 	}
-	return h.local.Shelve(ctx, id)
+	err := h.local.Shelve(ctx, id)
+	if err != nil {
+		h.unsaved.Store(id, true)
+	}
+	return err
 }

@@ -174,11 +174,13 @@ func (a *Agent) freezeIfIdle(id string, g *gate) {
 	}
 	if err == nil && health.Processes == 0 {
 		frozen, err := a.standby.freezer.Freeze(id)
-		if g.frozen.Store(frozen); err != nil {
+		g.frozen.Store(frozen)
+		if err != nil {
 			a.standby.log.Warn("cannot put a sandbox in standby", "sandbox", id, "err", err)
 		}
 	}
-	if g.frozenAt = time.Now(); g.frozen.Load() {
+	g.frozenAt = time.Now()
+	if g.frozen.Load() {
 		a.hibernateIfDue(id, g)
 	} else {
 		g.timer.Reset(delay)

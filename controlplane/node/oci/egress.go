@@ -19,7 +19,8 @@ func (r *Runtime) SetEgress(id string, rules *node.Egress) error {
 		return r.replaceEgress(rec, rules)
 	}
 	return r.withVM(context.Background(), id, func(rec *record) (err error) {
-		if r.rules.Store(id, rules); rec.VM.HasEgress != (rules != nil) {
+		r.rules.Store(id, rules)
+		if rec.VM.HasEgress != (rules != nil) {
 			rec.VM.HasEgress = rules != nil
 			err = r.write(*rec)
 		}

@@ -57,7 +57,7 @@ type Config struct {
 	GVisor bool
 	// VM, unless nil, starts sandboxes in virtual machines. It needs Inside.
 	VM       *VMConfig
-	Memories Memories // nil: no hibernation
+	Memories node.StateStore // of hibernated sandboxes; nil: no hibernation
 }
 
 // ListenFD is the descriptor of the API's listening socket in a sandbox.

@@ -81,7 +81,8 @@ func (r *Runtime) GrowVolumes(ctx context.Context, id string) error {
 		err := r.monitor(ctx, id, func(m *qemu.Monitor) (err error) {
 			for i := range rec.VM.Devices {
 				d := &rec.VM.Devices[i]
-				if d.Size = d.size(); !rec.VM.Spec.Volumes[i].ReadOnly {
+				d.Size = d.size()
+				if !rec.VM.Spec.Volumes[i].ReadOnly {
 					err = cmp.Or(err, m.Resize(i+1, d.Size))
 				}
 			}

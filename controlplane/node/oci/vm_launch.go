@@ -166,7 +166,8 @@ func openSockets(ns *os.File, dir string) (files []*os.File, err error) {
 			return files, err
 		}
 		f, err := l.File()
-		if files = append(files, f); errors.Join(err, l.Close()) != nil {
+		files = append(files, f)
+		if err := errors.Join(err, l.Close()); err != nil {
 			return files, fmt.Errorf("open %s: %w", name, err)
 		}
 	}

@@ -2,13 +2,11 @@ package oci
 
 import (
 	"bufio"
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"io"
-	"net/http"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -17,15 +15,6 @@ import (
 	"agentdrive/controlplane/node/internal/qemu"
 	"agentdrive/internal/errs"
 )
-
-// Memories keeps the memory of hibernated sandboxes.
-type Memories interface {
-	// Put returns when all of data is durable.
-	Put(ctx context.Context, name string, data io.Reader) error
-	Open(ctx context.Context, name string) (io.ReadCloser, error)
-	// Delete accepts an unknown name.
-	Delete(ctx context.Context, name string) error
-}
 
 // memoryHeader is the first line of saved memory, before QEMU's migration stream. The
 // guest has cached its disks, so they must be unchanged when it continues.
@@ -47,19 +36,14 @@ func (m *machine) header() (memoryHeader, error) {
 	return h, nil
 }
 
-// saveMemory passes the memory of a paused guest to store.
-func (r *Runtime) saveMemory(ctx context.Context, rec *record, store func(io.Reader) error) error {
-	header, headerErr := rec.VM.header()
-	line, err := json.Marshal(header)
-	if err := cmp.Or(headerErr, err); err != nil {
+// saveMemory writes the memory of a paused guest.
+func (r *Runtime) saveMemory(ctx context.Context, rec *record, w io.Writer) error {
+	header, err := rec.VM.header()
+	if err := cmp.Or(err, json.NewEncoder(w).Encode(header)); err != nil {
 		return err
 	}
 	limit := 2 * int64(rec.VM.Hardware.MemoryMiB) << 20 // QEMU is not trusted either
-	return r.monitor(ctx, rec.ID, func(m *qemu.Monitor) error {
-		return m.Save(func(state io.Reader) error {
-			return store(io.MultiReader(bytes.NewReader(append(line, '\n')), http.MaxBytesReader(nil, io.NopCloser(state), limit)))
-		})
-	})
+	return r.monitor(ctx, rec.ID, func(m *qemu.Monitor) error { return m.Save(w, limit) })
 }
 
 // loadMemory starts a machine that is paused where saveMemory left it.
@@ -91,7 +75,9 @@ func (l *launch) loadMemory(ctx context.Context, rec *record, memory io.Reader) 
 	}
 	if err = l.r.monitor(ctx, rec.ID, func(m *qemu.Monitor) error { return m.Load(in) }); err != nil && ctx.Err() == nil {
 		awaitExit(rec)
-		return refuse(l.output(), err)
+		if _, unread := io.Copy(io.Discard, in); unread == nil { // otherwise the store is at fault
+			return refuse(l.output(), err)
+		}
 	}
 	return err
 }
@@ -118,7 +104,7 @@ func (r *Runtime) storeMemory(ctx context.Context, rec *record) error {
 	if err := cmp.Or(r.write(*rec), r.pause(ctx, rec, true)); err != nil {
 		return err
 	}
-	if err := r.saveMemory(ctx, rec, func(memory io.Reader) error { return r.cfg.Memories.Put(ctx, rec.ID, memory) }); err != nil {
+	if _, err := r.cfg.Memories.Write(ctx, rec.ID, func(w io.Writer) error { return r.saveMemory(ctx, rec, w) }); err != nil {
 		return errors.Join(err, r.afterSave(rec, rec.VM.WasAwake))
 	}
 	rec.VM.Saved, rec.PID, rec.Born, rec.Slot = true, 0, "", -1
@@ -174,16 +160,12 @@ func (r *Runtime) revive(ctx context.Context, rec *record) error {
 	} else if rec.VM.HasEgress {
 		return errs.E("", errs.Unavailable, "its network rules are not in force yet; try again", nil)
 	}
-	memory, err := r.cfg.Memories.Open(ctx, rec.ID)
-	if err != nil {
-		return err
-	}
-	defer memory.Close()
+	var err error
 	if rec.Slot, err = claimSlot(r.path(rec.ID)); err != nil {
 		return err
 	}
 	l.slot = rec.Slot
-	if err := l.loadMemory(ctx, rec, memory); err != nil {
+	if err := r.cfg.Memories.Read(ctx, rec.ID, func(memory io.Reader) error { return l.loadMemory(ctx, rec, memory) }); err != nil {
 		return err
 	}
 	rec.VM.Saved = false // durably before it runs, so that it never continues twice from one state

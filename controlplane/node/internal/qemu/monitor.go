@@ -45,7 +45,8 @@ func (m *Monitor) call(command, arguments string, rights []byte) (*result, error
 			Return *result
 			Error  *struct{ Desc string }
 		}
-		if err = json.Unmarshal(m.lines.Bytes(), &message); message.Error != nil {
+		err = json.Unmarshal(m.lines.Bytes(), &message)
+		if message.Error != nil {
 			return nil, fmt.Errorf("QEMU %s: %s", command, message.Error.Desc)
 		} else if message.Return != nil {
 			return message.Return, err
@@ -70,19 +71,19 @@ func (m *Monitor) Resize(disk int, size int64) error {
 	return m.run("block_resize", fmt.Sprintf(`{"node-name":"disk%d","size":%d}`, disk, size))
 }
 
-// Save passes the memory and device state of a paused guest to store, whose reader
-// ends with io.EOF only if that is complete.
-func (m *Monitor) Save(store func(io.Reader) error) error {
+// Save writes the memory and device state of a paused guest, unless it exceeds limit bytes.
+func (m *Monitor) Save(w io.Writer, limit int64) error {
 	if err := m.run("migrate-set-parameters", `{"max-bandwidth":100000000000}`); err != nil {
 		return err
 	}
-	return m.migrate("migrate", func(stream *os.File) error { return store(io.MultiReader(stream, verdict{m})) })
+	return m.migrate("migrate", func(stream *os.File) error {
+		n, err := io.Copy(w, io.LimitReader(stream, limit))
+		if n == limit {
+			return fmt.Errorf("QEMU's state exceeds %d bytes", limit)
+		}
+		return err
+	})
 }
-
-// verdict is an empty reader that fails if the migration does.
-type verdict struct{ m *Monitor }
-
-func (v verdict) Read([]byte) (int, error) { return 0, cmp.Or(v.m.awaitMigration(), io.EOF) }
 
 // Load reads what Save wrote. QEMU prints the reason and exits if it cannot use it.
 func (m *Monitor) Load(state io.Reader) error {
