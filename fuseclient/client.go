@@ -143,6 +143,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 		group: a.claims.Group, id: data.cluster, snapshot: a.claims.Drive.IsSnapshot(),
 		waiting: map[core.ReqID]waiter{}, changed: make(chan struct{}),
 	}
+	_, r.untrusted = a.claims.Labels[meta.LabelUntrusted]
 	r.ctx, r.stop = context.WithCancel(context.Background())
 	r.prefetcher.spawn = r.spawn
 	r.prefetcher.load = func(ctx context.Context, p *core.Piece) error { return data.prefetch(ctx, r.grants, p) }
@@ -159,7 +160,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 		r.log.Warn("cannot create the session's file; after a crash, other mounts will wait for it to expire", "err", err)
 	}
 	r.core = core.New(core.Config{
-		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),
+		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, NewBlockID: newBlockID, Strict: cfg.Strict || r.untrusted, IncEpoch: kernel.HasIncEpoch(),
 		Journal: r.journal != nil, NoLeases: cfg.NoLeases,
 		Open: meta.Open{
 			Nonce: newBlockID(), Capability: capa, CreatePath: cfg.CreatePath,

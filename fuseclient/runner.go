@@ -31,6 +31,7 @@ type runner struct {
 	group      uint32
 	id         [16]byte // cluster
 	snapshot   bool
+	untrusted  bool            // the token has meta.LabelUntrusted
 	onRoot     func(meta.Attr) // called under mu at each Welcome; may be nil
 	ctx        context.Context
 	stop       context.CancelFunc
@@ -387,14 +388,24 @@ func (r *runner) sendLoop(st *stream, s *metaclient.Stream) {
 // putBlock stores a block. It keeps retrying while chunk servers are only
 // unreachable.
 func (r *runner) putBlock(ef core.PutBlock) {
-	ack, err := r.data.put(r.ctx, r.grants, ef)
+	grants := r.grants.current
+	if r.untrusted {
+		salt := ef.ID
+		ef.ID = chunk.ContentID(ef.Owner, salt, ef.Data)
+		grants = func(ctx context.Context) (chunk.Grant, error) {
+			g, err := r.grants.current(ctx)
+			g.Proof = salt[:]
+			return g, err
+		}
+	}
+	ack, err := r.data.put(r.ctx, grants, ef)
 	if err != nil {
 		r.data.deliverLateAcks(ef.ID, 0, nil)
 		r.step(core.BlockFailed{Token: ef.Token, Err: err})
 		return
 	}
 	r.step(core.BlockStored{
-		Token: ef.Token, PG: ack.PG, Epoch: ack.Epoch,
+		Token: ef.Token, ID: ef.ID, PG: ack.PG, Epoch: ack.Epoch,
 		Acked: ack.Acked, Missing: append(append([]chunk.ServerID(nil), ack.Pending...), ack.Failed...),
 	})
 	r.data.deliverLateAcks(ef.ID, len(ack.Pending), func(server chunk.ServerID) {

@@ -83,6 +83,9 @@ func (c *client) boot() {
 		Capability: meta.Capability{Drive: theDrive, Path: "/"},
 		Client:     meta.ClientInfo{Host: c.name},
 	}
+	if c.w.plan.Untrusted && c.rng.IntN(3) > 0 {
+		cfg.Strict, cfg.Open.Capability.Facts.Labels = true, map[string]string{meta.LabelUntrusted: "true"}
+	}
 	cfg.NewBlockID = c.newBlockID
 	cfg.NoLeases = !c.w.leases
 	c.incEpoch = c.rng.IntN(4) > 0

@@ -102,6 +102,8 @@ type Strike struct {
 
 // Plan is all that decides a run.
 type Plan struct {
+	Untrusted bool // most mounts have an untrusted token
+
 	Seed    uint64
 	Clients int
 	Leases  bool   // the clients ask for leases

@@ -114,6 +114,22 @@ func tail(text string, n int, f *Failure) string {
 	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }
 
+// TestUntrusted mixes ordinary mounts with correct ones whose tokens are untrusted.
+func TestUntrusted(t *testing.T) {
+	plan := func(i int) *Plan {
+		p := NewPlan([]uint64{0, firstSliced, focused}[i%3] + *firstFlag + uint64(i/3))
+		p.Untrusted = true
+		return p
+	}
+	rule := theRule(t)
+	for i, res := range runAll(seedsUsual()/5, rule, plan) {
+		if res.Failure != nil {
+			report(t, plan(i), rule, res.Failure)
+			t.Fatal("to replay it, run TestUntrusted with the same flags: TestSeeds has no untrusted mounts")
+		}
+	}
+}
+
 // TestSeeds runs the cores through the usual seeds, or through the one asked
 // for.
 func TestSeeds(t *testing.T) {

@@ -31,7 +31,7 @@ type Grant struct {
 	Rights    uint8
 	Expires   int64  // Unix seconds, 0 = no expiry
 	Signature []byte // code of the fields above
-	Proof     []byte // that the block asked for lies in the subtree: see ProveSlice
+	Proof     []byte // that the block asked for lies in the subtree: see ProveSlice; in a Put, see ContentIDsOnly
 }
 
 // Wire codes the fields in order.

@@ -174,6 +174,9 @@ func (s *Server) put(ctx context.Context, head, payload []byte, kind chunkrpc.Ki
 		return nil, errs.E(op, errs.Invalid, fmt.Sprintf("id %s is reserved for a slice of a block", req.ID), nil)
 	}
 	b := chunk.Block{ID: req.ID, Owner: req.Owner, Sums: req.Sums, Data: payload, Reserve: kind == chunkrpc.PutReserve}
+	if err := req.Grant.CheckID(op, &b); err != nil {
+		return nil, err
+	}
 	store := s.store.Put
 	if kind == chunkrpc.Append {
 		store = s.appendRecord

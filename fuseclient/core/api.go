@@ -120,6 +120,7 @@ type FrameIn struct {
 // BlockStored answers PutBlock when the write quorum is durable.
 type BlockStored struct {
 	Token uint64
+	ID    chunk.BlockID // replaces PutBlock.ID, unless it is zero
 	PG    uint32
 	Epoch uint64
 	Acked []chunk.ServerID

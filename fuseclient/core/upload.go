@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"slices"
 
 	"agentdrive/chunkserver/chunk"
@@ -77,7 +78,7 @@ func (wb *writeBack) onBlockStored(ev BlockStored) {
 	if p == nil {
 		return
 	}
-	p.block.PG, p.block.Epoch = ev.PG, ev.Epoch
+	p.block.ID, p.block.PG, p.block.Epoch = cmp.Or(ev.ID, p.block.ID), ev.PG, ev.Epoch
 	p.block.Acked, p.block.Missing = slices.Clone(ev.Acked), slices.Clone(ev.Missing)
 	if len(ev.Missing) == 0 || p.done == nil {
 		delete(wb.uploads.byToken, ev.Token)

@@ -33,6 +33,9 @@ type creditLedger struct {
 
 // set records how much a session may add to the drive beyond the applied state.
 func (l *creditLedger) set(se *session, amount meta.Room) {
+	if se.untrusted {
+		amount = meta.Room{} // it is given none
+	}
 	if se.ended {
 		return
 	}

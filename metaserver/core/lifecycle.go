@@ -90,6 +90,7 @@ func (l *sessionLifecycle) openApplied(p *proposal, o meta.Outcome) deferredFram
 		se = l.sessions.add(state.Session{
 			ID: res.Session, Epoch: res.Epoch, Nonce: open.Nonce, Client: open.Client, Leases: open.Leases,
 			Drive: open.Capability.Drive, Root: res.Root.Ino, Path: open.Capability.Path, Mode: open.Capability.Mode,
+			Token: open.Capability.Facts,
 		})
 	}
 	// A client that sends Open has never used the session, even if an earlier leader opened

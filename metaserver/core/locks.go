@@ -249,10 +249,10 @@ func (ls *lockServer) onCancelOp(st *stream, cancel *meta.CancelOp) {
 }
 
 // installLocks replaces a session's locks with the claimed ones. It returns false if one of
-// them conflicts with a lock of another session.
-func (ls *lockServer) installLocks(se *session, claims []meta.FileLock) bool {
+// them conflicts with a lock of another session that it may not overlap.
+func (ls *lockServer) installLocks(se *session, claims []meta.FileLock, mayOverlap func(meta.SessionID) bool) bool {
 	f := &se.drive.locks
-	woken, ok := f.table.Declare(se.ID, claims)
+	woken, ok := f.table.DeclareBeside(se.ID, claims, mayOverlap)
 	ls.answerWoken(f, woken)
 	return ok
 }

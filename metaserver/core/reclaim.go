@@ -198,13 +198,18 @@ func (rc *reclaimer) finishReclaim(st *stream, last *meta.Reclaim) {
 	if se.closing {
 		return
 	}
+	rc.sessions.settleUntrustedClaims(se)
 	claims := se.claims
 	se.claims = sessionClaims{}
 	if ino, ok := se.installLeases(claims.leases); !ok {
 		rc.sessions.evict(se, fmt.Sprintf("it claims inode %d, which another session holds", ino))
 		return
 	}
-	if !rc.locks.installLocks(se, claims.locks) {
+	mayOverlap := func(other meta.SessionID) bool {
+		holder := rc.sessions.byID[other]
+		return se.untrusted || holder != nil && holder.untrusted
+	}
+	if !rc.locks.installLocks(se, claims.locks, mayOverlap) {
 		rc.sessions.evict(se, "it claims a lock which another session holds")
 		return
 	}

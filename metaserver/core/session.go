@@ -17,6 +17,8 @@ type session struct {
 	stream   *stream // nil while the client is disconnected
 	deadline Time    // the session expires unless it is renewed before
 
+	untrusted bool // see untrusted.go
+
 	closing     bool      // a CloseSession has been queued
 	ended       bool      // that has been applied
 	lateStreams []*stream // tried to resume the session while it was closing
@@ -47,7 +49,7 @@ type session struct {
 
 func newSession(record state.Session, d *drive, deadline Time) *session {
 	return &session{
-		Session: record, drive: d, deadline: deadline, leasesKnown: true,
+		Session: record, drive: d, deadline: deadline, leasesKnown: true, untrusted: record.Token.Untrusted(),
 		leases:    sessionLeases{inodes: map[meta.Ino]*leasedInode{}},
 		recalls:   sessionRecalls{revoking: map[meta.Ino]int{}},
 		log:       sessionLog{received: record.LastLogSeq},
@@ -59,7 +61,7 @@ func newSession(record state.Session, d *drive, deadline Time) *session {
 
 // mayWriteLocally reports whether the session may hold write leases. An append-only
 // session may not: only the servers know which data already exists.
-func (se *session) mayWriteLocally() bool { return se.Mode == meta.ReadWrite }
+func (se *session) mayWriteLocally() bool { return se.Mode == meta.ReadWrite && !se.untrusted }
 
 // usesTimeSlices reports whether the client shares busy leases by time slices (rule S9).
 func (se *session) usesTimeSlices() bool { return se.stream != nil && se.stream.timeSlices != nil }
@@ -114,6 +116,9 @@ func (se *session) blockGrant() chunk.Grant {
 	}
 	if se.Mode != meta.ReadOnly {
 		g.Rights |= chunk.RightWrite
+	}
+	if se.untrusted {
+		g.Rights |= chunk.ContentIDsOnly
 	}
 	return g
 }

@@ -84,7 +84,7 @@ func (se *session) restrictLog(ino meta.Ino, kind meta.LeaseKind) {
 // admitRecord checks that the session has write leases on everything that a record declares,
 // and gives it the write lease on an inode that the record creates. If the record is not
 // allowed, it returns the offending inode.
-func (se *session) admitRecord(op meta.Op) (denied meta.Ino, ok bool) {
+func (lr *logReceiver) admitRecord(se *session, op meta.Op) (denied meta.Ino, ok bool) {
 	desc := meta.Describe(op)
 	if !desc.Delegable {
 		return meta.RootIno, false
@@ -109,8 +109,14 @@ func (se *session) admitRecord(op meta.Op) (denied meta.Ino, ok bool) {
 	}
 	if create, ok := op.(*meta.Make); ok {
 		ino := create.Ino
-		if ino == 0 || !se.mayCreateInode(ino) || d.leases.kindOfOthers(ino, se) != meta.LeaseNone {
+		if ino == 0 || !se.mayCreateInode(ino) {
 			return ino, false
+		}
+		if d.leases.kindOfOthers(ino, se) != meta.LeaseNone {
+			lr.sessions.evictUntrustedHolders(se, ino)
+			if d.leases.kindOfOthers(ino, se) != meta.LeaseNone {
+				return ino, false
+			}
 		}
 		d.leases.raise(se, ino, meta.LeaseWrite).managesLocks = true // no other session knows the inode
 	}
@@ -163,7 +169,7 @@ func (lr *logReceiver) onLog(st *stream, f *meta.Log) {
 	case itemSize(&item) > maxItemSize:
 		lr.streams.evict(st, itemTooLarge())
 		return
-	case !se.Leases || !se.reclaimed:
+	case !se.Leases || !se.reclaimed || se.untrusted:
 		lr.streams.evict(st, protocolError("received a log from a session that holds no leases"))
 		return
 	case se.closing:
@@ -177,7 +183,7 @@ func (lr *logReceiver) onLog(st *stream, f *meta.Log) {
 		if seq <= se.LastLogSeq {
 			continue // sent again, and already applied
 		}
-		if ino, ok := se.admitRecord(record.Op); !ok {
+		if ino, ok := lr.admitRecord(se, record.Op); !ok {
 			lr.sessions.evict(se, fmt.Sprintf("log record %d changes inode %d without the right to", seq, ino))
 			return
 		}

@@ -120,13 +120,18 @@ func (f *fileLocks) list(flock bool) *[]heldLock {
 
 // findConflict returns a lock of another owner that conflicts with l, or nil.
 func (f *fileLocks) findConflict(o Owner, l *meta.FileLock) *heldLock {
+	return f.findConflictExcept(o, l, nil)
+}
+
+func (f *fileLocks) findConflictExcept(o Owner, l *meta.FileLock, ignore func(meta.SessionID) bool) *heldLock {
 	if l.Kind == meta.Unlocked {
 		return nil
 	}
 	list := *f.list(l.Flock)
 	for i := range list {
 		h := &list[i]
-		if h.owner != o && h.start <= l.End && l.Start <= h.end && (h.kind == meta.LockExcl || l.Kind == meta.LockExcl) {
+		if h.owner != o && h.start <= l.End && l.Start <= h.end && (h.kind == meta.LockExcl || l.Kind == meta.LockExcl) &&
+			(ignore == nil || !ignore(h.owner.Session)) {
 			return h
 		}
 	}
@@ -413,6 +418,12 @@ func (t *Table) owned(s meta.SessionID, inos []meta.Ino) []meta.FileLock {
 // requests that were granted as a result. ok is false if a claim conflicts with another
 // session's lock. One of the two must then be wrong, and the caller must end the session.
 func (t *Table) Declare(s meta.SessionID, claims []meta.FileLock) (woken []Ticket, ok bool) {
+	return t.DeclareBeside(s, claims, nil)
+}
+
+// DeclareBeside is Declare, except that claims may overlap the locks of the sessions that
+// mayOverlap selects. Both locks then exclude all others.
+func (t *Table) DeclareBeside(s meta.SessionID, claims []meta.FileLock, mayOverlap func(meta.SessionID) bool) (woken []Ticket, ok bool) {
 	mine := func(h heldLock) bool { return h.owner.Session == s }
 	inos := slices.Clone(t.order)
 	for _, ino := range inos {
@@ -422,7 +433,7 @@ func (t *Table) Declare(s meta.SessionID, claims []meta.FileLock) (woken []Ticke
 	}
 	ok = true
 	for _, l := range claims {
-		ok = t.Restore(s, l) && ok
+		ok = t.restore(s, l, mayOverlap) && ok
 	}
 	for _, ino := range inos {
 		if f := t.files[ino]; f != nil {
@@ -435,12 +446,14 @@ func (t *Table) Declare(s meta.SessionID, claims []meta.FileLock) (woken []Ticke
 
 // Restore sets a lock that a session claims to hold. If it conflicts with another owner's
 // lock, Restore changes nothing and returns false.
-func (t *Table) Restore(s meta.SessionID, l meta.FileLock) bool {
+func (t *Table) Restore(s meta.SessionID, l meta.FileLock) bool { return t.restore(s, l, nil) }
+
+func (t *Table) restore(s meta.SessionID, l meta.FileLock, mayOverlap func(meta.SessionID) bool) bool {
 	l = normalize(l)
 	f := t.getOrCreate(l.Ino)
 	defer t.removeIfEmpty(l.Ino)
 	o := ownerOf(s, &l)
-	if f.findConflict(o, &l) != nil {
+	if f.findConflictExcept(o, &l, mayOverlap) != nil {
 		return false
 	}
 	f.set(o, &l)

@@ -47,6 +47,16 @@ func (x *TokenFacts) Wire(c *wire.Coder) {
 	WireLabels(c, &x.Labels)
 }
 
+// LabelUntrusted, with any value, marks a token whose bearer may run a modified client.
+// It needs ClusterV3.
+const LabelUntrusted = "agentdrive/untrusted"
+
+// Untrusted reports whether the token has LabelUntrusted.
+func (x *TokenFacts) Untrusted() bool {
+	_, marked := x.Labels[LabelUntrusted]
+	return marked
+}
+
 // Has reports whether the token carries all of labels.
 func (x *TokenFacts) Has(labels map[string]string) bool {
 	for name, value := range labels {

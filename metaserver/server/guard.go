@@ -123,7 +123,12 @@ func (h *host) retoken(id meta.SessionID, token string) error {
 	if err != nil {
 		return err
 	}
-	_, err = h.submit(h.ctx, &state.Retoken{Session: id, Token: factsOf(&k)})
+	facts := factsOf(&k)
+	if facts.Untrusted() != s.Token.Untrusted() {
+		return errs.E("session.token", errs.Refused, "only one of the two tokens has the label "+meta.LabelUntrusted, nil).
+			WithHint("mount again with the new token")
+	}
+	_, err = h.submit(h.ctx, &state.Retoken{Session: id, Token: facts})
 	return err
 }
 

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/core"
@@ -39,6 +40,9 @@ type host struct {
 	merging     sync.Map               // the ids of the merges that this process is running
 	writeLogs   *maintenance.WriteLogs // nil in group 0
 	closingLogs sync.Map               // the ids of the drives that may have no write log for now
+
+	cluster    maintenance.Cluster
+	placements atomic.Pointer[meta.MapReply] // see mapWithEpoch
 
 	upgraded atomic.Bool // the group is at meta.MaxClusterVersion
 	confined atomic.Bool // see blocksConfined
@@ -75,9 +79,9 @@ type proposal struct {
 	refused map[int]error // items left out of the entry, by position
 }
 
-func newHost(id uint32, g *consensus.Group, cfg *Config) *host {
+func newHost(id uint32, g *consensus.Group, cfg *Config, cluster maintenance.Cluster) *host {
 	h := &host{
-		id: id, group: g, log: cfg.Log, clock: cfg.Clock, guard: guard{cfg.Key, cfg.Cluster},
+		id: id, group: g, log: cfg.Log, clock: cfg.Clock, guard: guard{cfg.Key, cfg.Cluster}, cluster: cluster,
 		core: core.New(core.Config{TTL: core.Time(cfg.TTL)}), metrics: newMetrics(cfg.Metrics, id),
 		mail: newMailbox[core.Event](), proposed: newMailbox[proposal](),
 		readSlots: make(chan struct{}, readers), sortSlots: make(chan struct{}, sortedReaders),
@@ -177,6 +181,7 @@ func (h *host) do(ef core.Effect) {
 		if st := h.stream(ef.Stream); st != nil {
 			if w, ok := ef.Frame.(*meta.Welcome); ok {
 				st.session.Store(uint64(w.Session))
+				st.trusted.Store(w.Grant.Rights&chunk.ContentIDsOnly == 0)
 			}
 			if !st.send(ef.Frame) {
 				h.log.Warn("closing the stream of a client that does not read", "group", h.id, "peer", st.peer)

@@ -202,7 +202,7 @@ func (s *Server) openGroup(id uint32) (*host, error) {
 		// would keep the group registered.
 		return nil, errs.E("metaserver.open", errs.Other, fmt.Sprintf("group %d", id), errors.Join(err, stream.Close()))
 	}
-	return newHost(id, g, &s.cfg), nil
+	return newHost(id, g, &s.cfg, maintenanceCluster{s}), nil
 }
 
 // Close stops the groups. Clients find another server. Calling it again

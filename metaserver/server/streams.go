@@ -27,6 +27,7 @@ type clientStream struct {
 
 	queued  atomic.Int64  // bytes in out and being sent
 	session atomic.Uint64 // its id, once it was welcomed
+	trusted atomic.Bool   // it was welcomed, and its token lacks meta.LabelUntrusted
 
 	// slots has an element for each received message that the core has not stepped.
 	// When it is full, the server stops reading from the client.
@@ -132,7 +133,12 @@ func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
 		if len(frames) == 0 {
 			continue
 		}
-		if err = h.admit(st, frames); err == nil {
+		if err = h.admit(st, frames); err == nil && !st.trusted.Load() {
+			if err = h.checkUntrusted(fs.Context(), frames); errs.Is(err, errs.Unavailable) {
+				return err
+			}
+		}
+		if err == nil {
 			err = history.received(b, frames[0], h.group.IsLeading)
 		}
 		if open, ok := frames[0].(*meta.Open); ok && err == nil {
