@@ -63,3 +63,13 @@ func TestNameOfAHeldInode(t *testing.T) {
 		h.wantErr(id, errs.NotExist)
 	})
 }
+
+func TestLookupInUnleasedDirectoryFollowsTheLog(t *testing.T) {
+	h := withLeases(t)
+	h.ownDir(1, entryOf("a", 10))
+	h.wantResult(h.request(&meta.SetAttr{Ino: 10, Set: meta.SetMode, Mode: 0o600}))
+	h.request(&meta.Lookup{Parent: 2, Name: "link to a"})
+	if after := h.op().After; after != 1 {
+		t.Errorf("the lookup follows record %d, so it can miss the chmod", after)
+	}
+}

@@ -118,12 +118,10 @@ func (c *Client) seqBeforeRead(body meta.Op) uint64 {
 		after := c.log.lastSeq(o.Parent)
 		if n := c.leases.nodeOf(o.Parent); n != nil {
 			if ino, _, known := n.dir.find(o.Name); known && ino != 0 {
-				after = max(after, c.wb.lastChangeSeq(ino))
-			} else {
-				after = c.log.last
+				return max(after, c.wb.lastChangeSeq(ino))
 			}
 		}
-		return after
+		return c.log.last // the name may refer to any inode
 	case *meta.GetAttr:
 		return c.wb.lastChangeSeq(o.Ino)
 	case *meta.Readlink:
