@@ -25,15 +25,16 @@ type inodeCache struct {
 // entry is the cached state of one name in a directory. The fields are laid out
 // to fit 64 bytes.
 type entry struct {
-	cookie   uint64
-	name     string
-	ino      meta.Ino // 0 for a negative entry; kept while invalid, as the kernel may reference it
-	typ      uint32   // type bits
-	valid    bool     // if false, the name may have changed and must be looked up
-	mutating int32    // this client's unanswered synchronous mutations of the name
-	recalls  int32    // unacknowledged recalls of the name
-	until    Time     // when the kernel's cached entry expires
-	epoch    uint32   // epoch in which that timeout was issued
+	cookie     uint64
+	name       string
+	ino        meta.Ino // 0 for a negative entry; kept while invalid, as the kernel may reference it
+	typ        uint32   // type bits
+	valid      bool     // if false, the name may have changed and must be looked up
+	mutating   int32    // this client's unanswered synchronous mutations of the name
+	recalls    int32    // unacknowledged recalls of the name
+	until      Time     // when the kernel's cached entry expires
+	epoch      uint32   // epoch in which that timeout was issued
+	invalToken uint32   // low bits of the last Invalidate before that
 }
 
 // directory caches the entries of one directory, in cookie order. A name that

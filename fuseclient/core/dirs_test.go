@@ -73,3 +73,16 @@ func TestLookupInUnleasedDirectoryFollowsTheLog(t *testing.T) {
 		t.Errorf("the lookup follows record %d, so it can miss the chmod", after)
 	}
 }
+
+func TestEntryIssuedDuringAnInvalidationIsRecalled(t *testing.T) {
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), nil)
+	h.frame(&meta.Nameless{Inos: []meta.LastName{{Ino: 10, Dir: 1, Name: "a"}}})
+	earlier := one(h, take[Invalidate](h), "invalidations")
+	h.lookup(1, "a", regular(11, 5, 1), readGrants(1, 11))
+	h.step(Invalidated{Token: earlier.Token})
+	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: 1, Mode: meta.RecallNames, Names: []string{"a"}}}})
+	if got := h.completeInval(); len(got) != 1 || got[0] != (Inval{Dir: 1, Name: "a"}) {
+		t.Errorf("invalidated %+v", got)
+	}
+}

@@ -183,7 +183,7 @@ func (iv *invalidator) finishInval(v *invalidation) {
 		}
 		if it.Dir != 0 {
 			if n := iv.c.leases.nodeOf(it.Dir); n != nil {
-				if e := n.dir.get(it.Name); e != nil {
+				if e := n.dir.get(it.Name); e != nil && (e.until <= iv.c.now || v.follows(e)) {
 					e.until = 0
 					n.dir.removeIfRedundant(e)
 				}
@@ -193,6 +193,11 @@ func (iv *invalidator) finishInval(v *invalidation) {
 	for _, fn := range v.callbacks {
 		fn()
 	}
+}
+
+// follows reports whether v was emitted after the entry's last timeout was issued.
+func (v *invalidation) follows(e *entry) bool {
+	return v.token != 0 && int32(uint32(v.token)-e.invalToken) > 0
 }
 
 // advance completes invalidations whose items have expired, and emits those
@@ -362,6 +367,7 @@ func (iv *invalidator) issueEntryTimeout(p *node, e *entry) Time {
 	timeout := iv.c.leases.cacheTimeout()
 	p.dir.until = max(p.dir.until, iv.c.now+timeout)
 	e.until, e.epoch = max(e.until, iv.c.now+timeout), iv.epochs.current
+	e.invalToken = uint32(iv.c.leases.lastInvalToken)
 	return timeout
 }
 

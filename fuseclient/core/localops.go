@@ -111,6 +111,7 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 	to.dir.set(m.Op.NewName, moved.ino, moved.attr.Mode)
 	if e := to.dir.get(m.Op.NewName); e != nil {
 		e.until, e.epoch = until, gen
+		e.invalToken = uint32(c.leases.lastInvalToken)
 		to.dir.until = max(to.dir.until, until)
 		c.journalNames(to, true)
 	}

@@ -221,6 +221,7 @@ func (ic *inodeCache) moveEntryTimeouts(o *meta.Rename) (apply func()) {
 			d := ic.ensureDir(ic.c.leases.ensureNode(dir))
 			e := d.ensureEntry(name)
 			e.until, e.epoch = max(e.until, src.until), src.epoch
+			e.invalToken = uint32(ic.c.leases.lastInvalToken)
 			d.until = max(d.until, e.until)
 			items = append(items, Inval{Dir: dir, Name: name})
 		}
