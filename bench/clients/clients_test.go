@@ -50,6 +50,8 @@ func TestClients(t *testing.T) {
 
 		"drive-fields":     driveFields,
 		"drive-forks":      driveForks,
+		"sandbox-files":    savedFiles,
+		"sandbox-storage":  savedStorage,
 		"drive-buckets":    driveBuckets,
 		"volume-refusals":  volumeRefusals,
 		"volume-race":      volumeRace,

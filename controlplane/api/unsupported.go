@@ -33,9 +33,8 @@ var missingRoutes = map[string]string{
 	"customdomains/*/share": "sharing of custom domains", "vpcs": "private networks",
 	"sandbox/hub": "sandbox hub", "observability": "observability",
 	"images": "image management", "pending-image-shares": "image sharing",
-	"schedules": "workspace-wide lists of schedules", "schedule-executions": "workspace-wide lists of schedules", "snapshots": "snapshots",
-	"sandboxes/*/snapshots": "snapshots", "sandboxes/*/fork": "sandbox forks", "sandboxes/*/previews": "previews",
-	"sandboxes/*/archive": "sandbox archives", "sandboxes/*/unarchive": "sandbox archives",
+	"schedules": "workspace-wide lists of schedules", "schedule-executions": "workspace-wide lists of schedules",
+	"sandboxes/*/previews": "previews",
 }
 
 // missingFeature returns the unimplemented feature that a URL path belongs to, or "".

@@ -12,12 +12,33 @@ type Saver interface {
 	// lets it continue, also after an error. The state excludes volumes and drives: paused
 	// captures those.
 	Save(ctx context.Context, id string, w io.Writer, paused func() error) (Saved, error)
+	// CheckSaved says why no sandbox can start here from such a state.
+	CheckSaved(s Saved) error
+}
+
+// SavingAgent is implemented by an Agent that supports snapshots of sandboxes.
+type SavingAgent interface {
+	Saver
+	// DriveMounts lists the drives in a sandbox.
+	DriveMounts(ctx context.Context, id string) ([]DriveMount, error)
+	// RetainImage keeps an image on the host until ReleaseImage.
+	RetainImage(digest, owner string) error
+	ReleaseImage(owner string) error
+}
+
+// ImageRetainer is a store of images that can keep one by its digest.
+type ImageRetainer interface {
+	// Retain returns the image's file, which stays until Release. errs.NotExist.
+	Retain(digest, user string) (string, error)
+	Release(user string) error
 }
 
 // Saved describes what Save wrote.
 type Saved struct {
 	Memory bool   `json:"memory,omitempty"` // with memory and processes, not only files
 	Image  string `json:"image,omitempty"`  // the Digest of the sandbox's image
+	// Config describes that image, whose name may stand for another one by now.
+	Config Image `json:"config"`
 }
 
 // Origin is the saved state from which a sandbox starts, possibly that of another sandbox.
@@ -25,7 +46,7 @@ type Origin struct {
 	Saved
 	// Read passes what Save wrote to read.
 	Read func(ctx context.Context, read func(io.Reader) error) error
-	// Drives take the place of the mounts that the agent remembers.
+	// Drives are mounted in it.
 	Drives []DriveMount
 }
 

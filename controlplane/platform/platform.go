@@ -175,6 +175,7 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	}
 	services = append(services, p.imageServices()...)
 	services = append(services, p.volumeServices()...)
+	services = append(services, p.snapshotService())
 	reachable := map[string]gateway.Backend{"sandboxes": p.sandboxes}
 	served, err := p.servingServices(reachable)
 	if err != nil {

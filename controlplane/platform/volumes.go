@@ -2,6 +2,7 @@ package platform
 
 import (
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/internal/service/sandbox"
 	"agentdrive/controlplane/internal/service/volume"
 	"agentdrive/controlplane/internal/statestore"
 	"agentdrive/controlplane/kernel"
@@ -22,6 +23,13 @@ func (p *Platform) volumeServices() []api.Service {
 	}
 	p.sandboxes.CheckVolume = s.CheckAttach
 	return []api.Service{s, &volume.TemplateService{Templates: p.Volumes.Templates(), Builder: builder, Uploads: &p.uploads}}
+}
+
+// snapshotService returns the API for snapshots, forks and archives of sandboxes.
+func (p *Platform) snapshotService() api.Service {
+	s := sandbox.NewSnapshots(p.sandboxes, p.Records, p.Volumes, p.drives.Versions())
+	p.loops = append(p.loops, loop(p.Log, s.Records, s))
+	return s
 }
 
 // StateStore returns the store for the saved state of a cluster's sandboxes.

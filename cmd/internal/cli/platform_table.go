@@ -217,7 +217,8 @@ minutes, and --session reconnects to it.`,
 		},
 		{
 			Name: "sandbox delete", Run: runSandboxDelete, Summary: "delete a sandbox and all its data", Args: name,
-			Help: `Its drives and persistent volumes are flushed first and keep their data.`, Flags: []Flag{in.dataFlag(), timeout},
+			Help:  `Its drives and persistent volumes are flushed first and keep their data. Its snapshots stay; NAME@SNAPSHOT deletes one.`,
+			Flags: []Flag{in.dataFlag(), timeout},
 		},
 	}
 }

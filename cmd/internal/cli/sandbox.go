@@ -234,6 +234,9 @@ func (a *App) listWorkloads(ctx context.Context, in *Input, kind, plural string)
 }
 
 func runSandboxDelete(ctx context.Context, a *App, in *Input) error {
+	if strings.Contains(in.Args[0], "@") {
+		return deleteSandboxSnapshot(ctx, a, in)
+	}
 	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
 		if err := c.Call(ctx, http.MethodDelete, "/sandboxes/"+url.PathEscape(in.Args[0]), nil, nil); err != nil {
 			return err

@@ -78,7 +78,7 @@ func buildSections(in *Input) []section {
 			},
 		},
 		{"Files", []*Command{lsCommand(in), cpCommand(in)}},
-		{"Sandboxes", slices.Concat(sandboxCommands(in), imageCommands(in), []*Command{deployCommand(in), envCommand(in)})},
+		{"Sandboxes", slices.Concat(sandboxCommands(in), sandboxSnapshotCommands(in), imageCommands(in), []*Command{deployCommand(in), envCommand(in)})},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(in), servedKind("function").commands(in))},
 		{"Jobs", jobCommands(in)},
 		{"Models and policies", modelCommands(in)},

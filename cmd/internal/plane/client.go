@@ -119,7 +119,7 @@ func (c *Client) send(ctx context.Context, method, url string, body io.Reader, c
 		return nil, errs.E("controlplane", kind, "no response", err).
 			WithHint("start it with `agentdrive up`, or check `agentdrive logs controlplane`")
 	}
-	if res.StatusCode == http.StatusOK {
+	if res.StatusCode == http.StatusOK || res.StatusCode == http.StatusNoContent {
 		return res, nil
 	}
 	defer res.Body.Close()

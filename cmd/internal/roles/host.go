@@ -35,6 +35,7 @@ import (
 // agent, and why.
 type host struct {
 	node.Agent
+	node.SavingAgent
 	off     string
 	local   *agent.Agent     // Agent, unless sandboxes are off
 	network *network.Network // nil: there is none
@@ -109,6 +110,7 @@ func openHost(
 	h.runtime, err = oci.New(ctx, cfg)
 	if errs.Is(err, errs.Unsupported) {
 		log.Warn("sandboxes are unavailable on this host", "why", err)
+		h.SavingAgent = agent.New(nil, nil, images) // refuses to save, but releases images
 		h.Agent, h.off = platform.Off{Why: err.Error(), Hint: errs.HintOf(err)}, err.Error()
 		return h, nil
 	}
@@ -140,7 +142,7 @@ func openHost(
 	} else if c.Config.StandbyAfter > 0 && !h.runtime.CanFreeze() {
 		log.Warn("standby is unavailable because this host has no cgroup v2; sandboxes keep running")
 	}
-	h.Agent, h.local = a, a
+	h.Agent, h.SavingAgent, h.local = a, a, a
 	h.builds.Builder = &builder.Builder{Dir: filepath.Join(c.Data.Images(), "cache"), Images: images, Runtime: h.runtime, Settings: settings}
 	return h, nil
 }

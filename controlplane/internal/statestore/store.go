@@ -1,8 +1,7 @@
 // Package statestore keeps the saved state of sandboxes in the cluster.
 //
 // Each owner has a hidden workspace of volumes. One holds a compressed stream, the others
-// are forks of a sandbox's volumes. Copies are forks too, so owners are independent and the
-// cluster frees a block with its last user.
+// are forks of a sandbox's volumes. The cluster frees a block with its last user.
 package statestore
 
 import (
@@ -55,9 +54,25 @@ func (s Store) Write(ctx context.Context, owner string, write func(io.Writer) er
 }
 
 // Read implements node.StateStore.
-func (s Store) Read(ctx context.Context, owner string, read func(io.Reader) error) (err error) {
+func (s Store) Read(ctx context.Context, owner string, read func(io.Reader) error) error {
+	return s.read(ctx, owner, streamVolume, read)
+}
+
+// ReadShared is Read for concurrent readers, each with a name of its own.
+func (s Store) ReadShared(ctx context.Context, owner, reader string, read func(io.Reader) error) error {
+	fork := Ref(owner, "reader-"+reader)
+	if err := s.remove(ctx, fork); err != nil {
+		return err
+	}
+	if _, _, err := s.Catalog.Fork(ctx, Ref(owner, streamVolume), fork, volumes.ForkOptions{}); err != nil {
+		return err
+	}
+	return cmp.Or(s.read(ctx, owner, fork.Name, read), s.remove(ctx, fork))
+}
+
+func (s Store) read(ctx context.Context, owner, volume string, read func(io.Reader) error) (err error) {
 	// A holder can only be a reader that crashed.
-	d, err := s.Catalog.Open(ctx, Ref(owner, streamVolume), volumes.OpenOptions{Holder: "a starting sandbox", Steal: true})
+	d, err := s.Catalog.Open(ctx, Ref(owner, volume), volumes.OpenOptions{Holder: "a starting sandbox", Steal: true})
 	if errs.Is(err, errs.NotExist) || errs.Is(err, errs.Busy) {
 		return errs.E("", errs.NotExist, "the saved state of "+owner+" is missing or incomplete", nil)
 	} else if err != nil {

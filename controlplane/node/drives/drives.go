@@ -119,6 +119,11 @@ func newBox(r record) *box {
 // keeps what should be mounted in it: see Restore.
 func (d *Drives) Admit(s node.Spec) error {
 	r := record{Version: recordVersion, Sandbox: identity{s.ID, s.Workspace, s.Name, s.Labels}}
+	if s.From != nil {
+		for _, m := range s.From.Drives {
+			r = r.with(wanted{DriveMount: m})
+		}
+	}
 	d.mu.Lock()
 	_, known := d.boxes[s.ID]
 	if !known {
@@ -339,6 +344,11 @@ func (d *Drives) Mounts(_ context.Context, sandbox string) ([]node.DriveMount, e
 // to start.
 func (d *Drives) Expected(ctx context.Context, s node.Spec) ([]string, error) {
 	var paths []string
+	if s.From != nil {
+		for _, m := range s.From.Drives {
+			paths = append(paths, m.MountPath)
+		}
+	}
 	for _, id := range []string{s.ID, s.Replaces} {
 		b, done, err := d.take(ctx, id)
 		if errs.Is(err, errs.NotExist) {

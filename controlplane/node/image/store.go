@@ -155,12 +155,31 @@ func (s *Store) Use(ref, user string) (node.Image, string, error) {
 	return img, path, nil
 }
 
-// Release ends what Use began; an unknown user is no error.
+// Retain is Use for an image that may have lost its name.
+func (s *Store) Retain(digest, user string) (string, error) {
+	unlock, err := s.lock()
+	if err != nil {
+		return "", err
+	}
+	defer unlock()
+	if _, err := os.Stat(s.blobPath(digest)); err != nil {
+		return "", errs.E("image.retain", errs.NotExist, "the sandbox's image "+digest+" is not on this host", err).WithHint("import that image again")
+	}
+	return s.blobPath(digest), atomicfile.Write(filepath.Join(s.dir, "users", user), []byte(digest))
+}
+
+// Release ends what Use or Retain began; an unknown user is no error.
 func (s *Store) Release(user string) error {
+	unlock, err := s.lock()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	digest, _ := os.ReadFile(filepath.Join(s.dir, "users", user)) // Remove reports what matters
 	if err := os.Remove(filepath.Join(s.dir, "users", user)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return errs.E("image.release", errs.IO, "", err)
 	}
-	return nil
+	return s.drop(string(digest))
 }
 
 // Remove takes a reference away, and the image when it was the last one.
@@ -201,7 +220,7 @@ func (s *Store) remove(ref string, keepAliases bool) error {
 		}
 		if user != "" {
 			return errs.E("image.remove", errs.Busy, img.Reference+" is used by sandbox "+user, nil).
-				WithHint("delete the sandboxes that use it first")
+				WithHint("delete the sandboxes and snapshots that use it first")
 		}
 	}
 	if err := os.Remove(s.refPath(img.Reference)); err != nil {
@@ -311,8 +330,7 @@ func syncDir(dir string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// drop removes the file of an image without references. Sandboxes that run from
-// it keep its content: an open file outlives its name.
+// drop removes the file of an image without references and users.
 func (s *Store) drop(digest string) error {
 	if digest == "" {
 		return nil
@@ -323,6 +341,9 @@ func (s *Store) drop(digest string) error {
 	}
 	if slices.ContainsFunc(images, func(i node.Image) bool { return i.Digest == digest }) {
 		return nil
+	}
+	if user, err := s.user(digest); user != "" || err != nil {
+		return err
 	}
 	if err := os.Remove(s.blobPath(digest)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return errs.E("image.drop", errs.IO, "", err)

@@ -34,6 +34,7 @@ type launch struct {
 	log   *os.File // output of the OCI runtime and the first process
 	pid   int      // of the first process
 	born  string
+	upper upperHandle
 }
 
 func (l *launch) firstID() int { return firstID + l.slot*idsEach }
@@ -61,7 +62,9 @@ func (l *launch) run(ctx context.Context) error {
 	if err := l.connect(spaces); err != nil {
 		return err
 	}
-	root, err := mountRoot(l.lower, spaces.user, l.firstID(), l.spec.MemoryMiB, volumes)
+	root, err := mountRoot(l.lower, spaces.user, l.firstID(), l.spec.MemoryMiB, volumes, func(upper string) error {
+		return l.fillUpper(ctx, upper)
+	})
 	if err != nil {
 		return errs.E("sandbox.start", errs.IO, "", err)
 	}

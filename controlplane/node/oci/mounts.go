@@ -249,8 +249,8 @@ func attachLoop(image *os.File, flags uint32) (*os.File, error) {
 // mountRoot puts a sandbox's root together below stage, in the thread's own
 // mount namespace: memory for what is written, the image under it with its ids
 // moved into the sandbox's range. A volume at / takes the place of the memory. It
-// returns the root.
-func mountRoot(lower string, userns *os.File, firstID, memoryMiB int, volumes volumeTrees) (string, error) {
+// returns the root. fill prepares the upper layer.
+func mountRoot(lower string, userns *os.File, firstID, memoryMiB int, volumes volumeTrees, fill func(upper string) error) (string, error) {
 	base := filepath.Join(stage, "sandbox")
 	if err := os.Mkdir(base, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
 		return "", err
@@ -270,6 +270,9 @@ func mountRoot(lower string, userns *os.File, firstID, memoryMiB int, volumes vo
 	}
 	upper, work := at("own/upper"), at("own/work")
 	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755), os.Chown(upper, firstID, firstID)); err != nil {
+		return "", err
+	}
+	if err := fill(upper); err != nil {
 		return "", err
 	}
 	tree, err := unix.OpenTree(unix.AT_FDCWD, lower, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)

@@ -25,6 +25,9 @@ type record struct {
 	VM      *machine `json:",omitempty"`
 	Weaker  []string
 	Started time.Time
+
+	Image node.Image  `json:",omitzero"`
+	Upper upperHandle `json:",omitzero"`
 }
 
 func (r *Runtime) path(id string) string { return filepath.Join(r.cfg.Dir, "sandboxes", id) }

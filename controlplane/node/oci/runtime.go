@@ -148,6 +148,9 @@ func (r *Runtime) recover(ctx context.Context) error {
 			}
 		}
 		if err == nil && rec.Phase != node.Starting {
+			if err := r.endPause(id); err != nil {
+				return err
+			}
 			continue
 		}
 		if err != nil {
@@ -286,6 +289,7 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 		rec.Weaker = append(rec.Weaker, netAdminNote)
 	}
 	rec.Gofer = l.gofer
+	rec.Image, rec.Upper = img, l.upper
 	if l.gvisor {
 		rec.Weaker = append(rec.Weaker, gvisorNote)
 	}
@@ -298,6 +302,9 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 
 // useImage resolves the image of s among those that its workspace may use.
 func (r *Runtime) useImage(s node.Spec) (node.Image, string, error) {
+	if s.From != nil {
+		return r.useSavedImage(s)
+	}
 	for _, ref := range node.ImageCandidates(s.Workspace, s.Image) {
 		if img, file, err := r.cfg.Images.Use(ref, s.ID); !errs.Is(err, errs.NotExist) {
 			return img, file, err

@@ -29,6 +29,9 @@ func buildTarget(r *resource) deploy.Target {
 // publicStatus shows an unfinished or failed deployment instead of the state of
 // the instance, which keeps running meanwhile.
 func publicStatus(r *resource) string {
+	if status := archiveStatus(r); status != "" {
+		return status
+	}
 	switch phase := r.Spec.Deployment.Phase; {
 	case phase == "" || r.Deleted != nil || r.Phase == Terminated:
 	case phase != deploy.Built:
@@ -90,6 +93,9 @@ func (s *Service) updateFromSource(ctx context.Context, req *api.Request, in *Sa
 	if next.Deleted != nil || next.Phase == Terminated {
 		return nil, missing(name)
 	}
+	if err := checkReplaceable(next); err != nil {
+		return nil, err
+	}
 	if err := cmp.Or(next.Spec.apply(&in.Spec, s.Regions), s.applyNetwork(next, in.Spec.Network, false), s.checkVolumes(ctx, next)); err != nil {
 		return nil, err
 	}
@@ -103,7 +109,7 @@ func (s *Service) updateFromSource(ctx context.Context, req *api.Request, in *Sa
 		}
 		in.Metadata.Apply(&r.Meta, req.Principal)
 		r.Spec.Deployment = d
-		return nil
+		return checkReplaceable(r)
 	})
 	if err != nil {
 		return nil, err

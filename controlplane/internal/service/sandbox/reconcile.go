@@ -26,7 +26,7 @@ func (s *Service) Reconcile(ctx context.Context, r *resource) (next time.Time, e
 		if s.draining(r) {
 			return time.Now().Add(drainPoll), nil
 		}
-		return time.Time{}, errors.Join(s.stop(ctx, r, s.Agent.Delete), s.forgetBuild(ctx, r), s.removeDependents(ctx, r))
+		return time.Time{}, errors.Join(s.erase(ctx, r), s.forgetBuild(ctx, r), s.removeDependents(ctx, r))
 	}
 	now := time.Now()
 	if r.Phase == Terminated {
@@ -109,7 +109,7 @@ func (s *Service) terminate(ctx context.Context, r *resource, e end) (time.Time,
 	if s.draining(r) {
 		return time.Now().Add(drainPoll), nil
 	}
-	if err := errors.Join(s.stop(ctx, r, s.Agent.Delete), s.forgetBuild(ctx, r), s.removeDependents(ctx, r)); err != nil {
+	if err := errors.Join(s.erase(ctx, r), s.forgetBuild(ctx, r), s.removeDependents(ctx, r)); err != nil {
 		return time.Time{}, err
 	}
 	r.Phase, r.Status.Ended = Terminated, time.Now().UTC()
@@ -134,10 +134,27 @@ func (s *Service) stop(ctx context.Context, r *resource, end func(context.Contex
 	return nil
 }
 
+// erase deletes r's instances, and the saved state that only r needs.
+func (s *Service) erase(ctx context.Context, r *resource) error {
+	if err := s.stop(ctx, r, s.Agent.Delete); err != nil || !awaitsRestore(r) {
+		return err
+	}
+	if err := s.snapshots.discardStorage(ctx, r); err != nil {
+		return err
+	}
+	return s.snapshots.releaseOrigin(ctx, r)
+}
+
 // run brings r to run as it shall.
 func (s *Service) run(ctx context.Context, r *resource) error {
 	if awaitsFirstImage(r) {
 		return nil
+	}
+	if r.Spec.Archive.active() {
+		return s.snapshots.reconcileArchive(ctx, r)
+	}
+	if awaitsRestore(r) {
+		return s.snapshots.startRestored(ctx, r)
 	}
 	why, again, err := s.lacks(ctx, r)
 	if err != nil {
@@ -218,17 +235,22 @@ func (s *Service) start(ctx context.Context, r *resource, n int) error {
 	default:
 		return err
 	}
+	markStarted(r, n, st)
+	s.live.add(r)
+	return nil
+}
+
+// markStarted notes that the nth instance of r answers.
+func markStarted(r *resource, n int, st node.State) {
 	r.Status = State{
 		Instance: n, Build: r.Spec.Build, Started: time.Now().UTC(), LastUsed: r.Status.LastUsed,
-		Isolation: st.Isolation, Labels: r.Status.Labels, Network: r.Spec.Network.Version,
+		Isolation: st.Isolation, Labels: r.Status.Labels, Network: r.Spec.Network.Version, Restored: r.Status.Restored,
 	}
 	r.Phase = Deployed
 	for _, w := range st.Weaker {
 		r.Note(kernel.Event{Type: "isolation", Message: w})
 	}
 	r.Note(kernel.Event{Type: "deployment", Status: Deployed, Message: "running"})
-	s.live.add(r)
-	return nil
 }
 
 // unwanted calls stop when r is deleted, unless ctx ends before.

@@ -20,7 +20,7 @@ func (s *Service) Routes() []api.Route {
 				{Name: "externalId", Doc: "Only sandboxes with this external id"},
 				{
 					Name: "status", Doc: "Only sandboxes with one of these statuses", Many: true, Enum: []string{
-						deploy.Uploading, deploy.Building, Deploying, Deployed, Failed, Terminated, Deleting,
+						deploy.Uploading, deploy.Building, Deploying, Deployed, Failed, Terminated, Deleting, Archiving, Archived, Unarchiving,
 					},
 				},
 			}},

@@ -124,7 +124,7 @@ func (s *Service) await(ctx context.Context, workspace, name string) error {
 	defer cancel()
 	go s.live.wait(ctx, workspace, name, cancel)
 	r, err := s.Resources.Wait(ctx, workspace, name, func(r *resource) bool {
-		return r.Deleted != nil || r.Phase == Failed || r.Phase == Terminated
+		return r.Deleted != nil || r.Phase == Failed || r.Phase == Terminated || archiveStatus(r) == Archived
 	})
 	_, ok := s.live.find(workspace, name)
 	switch {
@@ -134,6 +134,8 @@ func (s *Service) await(ctx context.Context, workspace, name string) error {
 		return missing(name)
 	case err != nil:
 		return errs.E("", errs.Unavailable, "sandbox "+name+" is not ready", err)
+	case archiveStatus(r) == Archived:
+		return errs.E("", errs.Unavailable, "sandbox "+name+" is archived; unarchive it first", nil)
 	case r.Phase == Failed:
 		return errs.E("", errs.Unavailable, "sandbox "+name+" has failed: "+r.Status.Reason, nil)
 	}

@@ -60,6 +60,8 @@ type Service struct {
 	uses  uses
 	look  workload.StateCache
 	live  *live
+
+	snapshots *Snapshots // set by NewSnapshots
 }
 
 // New returns the service; a kernel.Loop must run for its resources.
@@ -90,6 +92,9 @@ func (s *Service) lastUsed(r *resource) time.Time {
 }
 
 func (s *Service) idleSince(r *resource) time.Time {
+	if r.Spec.Archive.active() { // an archive is meant to lie unused
+		return time.Now()
+	}
 	if last := s.lastUsed(r); last.After(s.began) {
 		return last
 	}
@@ -174,17 +179,23 @@ func (s *Service) fill(ctx context.Context, in *Sandbox, r *resource, req *api.R
 	if err := s.assignSource(ctx, r); err != nil {
 		return err
 	}
-	now := time.Now()
-	if e, err := r.Spec.ending(now, now); err != nil {
+	if err := r.Spec.checkUnexpired(); err != nil {
 		return err
-	} else if !e.at.IsZero() && !now.Before(e.at) {
-		return invalid("the sandbox would expire immediately: %s", e.why)
 	}
 	in.Metadata.Apply(&r.Meta, req.Principal)
 	if err := s.checkVolumes(ctx, r); err != nil || upload.Requested(req) {
 		return err
 	}
 	return s.checkImage(ctx, r.Workspace, r.Spec.Image)
+}
+
+func (s *Stored) checkUnexpired() error {
+	now := time.Now()
+	e, err := s.ending(now, now)
+	if err == nil && !e.at.IsZero() && !now.Before(e.at) {
+		return invalid("the sandbox would expire immediately: %s", e.why)
+	}
+	return err
 }
 
 // checkImage refuses an image that the node does not have, before anything is
@@ -246,7 +257,7 @@ func (s *Service) ready(ctx context.Context, r *resource, reuse bool) (*resource
 	now, err := s.Resources.Wait(ctx, r.Workspace, r.Name, func(now *resource) bool {
 		done := now.Status.Build >= r.Spec.Build && maps.Equal(now.Status.Labels, now.Meta.Labels) &&
 			(now.Phase != Deployed || now.Status.Network >= r.Spec.Network.Version)
-		return now.UID != r.UID || now.Deleted != nil || now.Phase == Terminated || now.Phase != Deploying && done
+		return now.UID != r.UID || now.Deleted != nil || now.Phase == Terminated || archiveStatus(now) == Archived || now.Phase != Deploying && done
 	})
 	switch {
 	case errs.Is(err, errs.NotExist), err == nil && (now.UID != r.UID || now.Deleted != nil):
@@ -254,7 +265,7 @@ func (s *Service) ready(ctx context.Context, r *resource, reuse bool) (*resource
 			return nil, nil
 		}
 		return nil, &api.Problem{Status: http.StatusConflict, Code: "SANDBOX_DELETED", Message: "sandbox " + r.Name + " was deleted during the request"}
-	case err == nil && reuse && now.Phase != Deployed:
+	case err == nil && reuse && now.Phase != Deployed && now.Phase != Archived:
 		return nil, nil
 	}
 	return now, err
@@ -371,11 +382,11 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 		if err := supersedeDeployment(r); err != nil {
 			return err
 		}
-		before := r.Spec
+		before, irreplaceable := r.Spec, checkReplaceable(r)
 		if err := cmp.Or(r.Spec.apply(&in.Spec, s.Regions), s.updateNetwork(r, req)); err != nil || r.Spec.Build == before.Build {
 			return err
 		}
-		return s.checkVolumes(ctx, r)
+		return cmp.Or(irreplaceable, s.checkVolumes(ctx, r))
 	})
 	if errs.Is(err, errs.NotExist) {
 		return nil, missing(name)
@@ -439,7 +450,7 @@ func (s *Service) Find(ctx context.Context, spec node.Spec) (Running, error) {
 // mayRun describes the instances of r that may run.
 func mayRun(r *resource) []Running {
 	var list []Running
-	if r.Status.Instance > 0 && r.Phase != Failed && r.Phase != Terminated {
+	if r.Status.Instance > 0 && r.Phase != Failed && r.Phase != Terminated && r.Phase != Archived {
 		list = append(list, running(r, r.Status.Instance))
 	}
 	if r.Phase == Deploying {

@@ -147,7 +147,7 @@ func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 			Image: r.Spec.Image, Memory: r.Spec.Memory, Envs: slices.Clone(r.Spec.Envs), Ports: r.Spec.Ports,
 			TTL: r.Spec.TTL, Expires: r.Spec.Expires, ExtraArgs: r.Spec.Extra, Generation: generation,
 		}},
-		Status: publicStatus(r), Events: object.Events(r.Events),
+		Status: publicStatus(r), Events: object.Events(r.Events), Archive: r.Spec.Archive.public(),
 	}
 	out.Spec.Enabled = new(true) // bl sends a missing one back as false
 	if len(r.Spec.Policies) > 0 || r.Spec.Retention != "" {
@@ -173,6 +173,9 @@ func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 		out.State = "STANDBY"
 	} else if r.Phase == Deployed {
 		out.State = "RUNNING"
+	}
+	if r.Spec.Archive.active() {
+		used = s.idleSince(r)
 	}
 	if e, err := s.ending(r, used); err == nil && !e.at.IsZero() && r.Phase != Terminated {
 		seconds := int(max(0, time.Until(e.at)).Round(time.Second).Seconds())

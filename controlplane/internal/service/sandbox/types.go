@@ -16,6 +16,10 @@ const (
 	Failed     = "FAILED"
 	Terminated = "TERMINATED" // a policy ended it
 	Deleting   = "DELETING"
+
+	Archiving   = "ARCHIVING"
+	Archived    = "ARCHIVED"
+	Unarchiving = "UNARCHIVING"
 )
 
 // Stored is what users want of a sandbox. Everything in it was checked.
@@ -38,6 +42,9 @@ type Stored struct {
 	// Deployment is zero unless the sandbox was deployed from source code.
 	Deployment deployment   `json:"deployment,omitzero"`
 	Network    networkState `json:"network,omitzero"`
+	// From is the snapshot of the last fork, restore or archive.
+	From    origin       `json:"from,omitzero"`
+	Archive archiveState `json:"archive,omitzero"`
 	// Build counts the changes that need the sandbox to be made anew.
 	Build int `json:"build"`
 }
@@ -48,6 +55,8 @@ type State struct {
 	// made anew gets the next. 0: none yet.
 	Instance int `json:"instance"`
 	Build    int `json:"build"` // Stored.Build of that instance
+	// Restored is the last origin.Build whose instance has started.
+	Restored int `json:"restored,omitempty"`
 	// Started is when that instance answered.
 	Started   time.Time      `json:"started,omitzero"`
 	Isolation node.Isolation `json:"isolation,omitempty"`
@@ -74,6 +83,7 @@ type Sandbox struct {
 	State      string          `json:"state,omitempty" readOnly:"true" doc:"RUNNING or STANDBY while it is deployed"`
 	LastUsedAt string          `json:"lastUsedAt,omitempty" readOnly:"true"`
 	ExpiresIn  *int            `json:"expiresIn,omitempty" readOnly:"true" doc:"Seconds until a policy ends it"`
+	Archive    *SandboxArchive `json:"archive,omitempty" readOnly:"true"`
 	Events     []object.Event  `json:"events,omitempty" readOnly:"true"`
 }
 

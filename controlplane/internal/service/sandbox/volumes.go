@@ -32,11 +32,11 @@ func (s *Service) checkVolumes(ctx context.Context, r *resource) error {
 }
 
 // VolumeUser returns the holder name of the sandbox that uses a volume, or "". A
-// sandbox keeps its volumes while it restarts, although they are detached then.
+// sandbox keeps its volumes while it restarts or is archived, although they are detached then.
 func (s *Service) VolumeUser(ctx context.Context, workspace, volume string) (holder string, err error) {
 	matches := func(m node.VolumeMount) bool { return m.Name == volume && m.EphemeralMiB == 0 }
 	err = s.Resources.Each(ctx, workspace, func(r *resource) error {
-		if r.Status.Instance > 0 && len(mayRun(r)) > 0 && slices.ContainsFunc(r.Spec.Volumes, matches) {
+		if r.Status.Instance > 0 && (len(mayRun(r)) > 0 || r.Phase == Archived) && slices.ContainsFunc(r.Spec.Volumes, matches) {
 			holder = holderName(r)
 		}
 		return nil

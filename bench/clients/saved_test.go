@@ -1,0 +1,79 @@
+package clients
+
+import (
+	"strings"
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
+
+const (
+	makeOddFiles = `set -e; mkdir /odd; cd /odd
+rm /etc/issue /etc/issue.net; rm -r /etc/apt; mkdir /etc/apt; touch /etc/apt/new; mv /etc/default /odd/moved
+echo data >a; ln a hard; ln -s /etc/shadow soft; ln -s absent dangling; chown 1234:65535 a; chmod 6751 a; touch -d 2001-02-03 a
+printf x >"$(printf 'line\nbreak\377')"; mkdir -m 0 closed; head -c 1000000 /dev/urandom >random
+truncate -s 500G sparse; echo end >>sparse; truncate -s +1G sparse`
+	describeOddFiles = `set -e; cd /odd; find . /etc/apt -printf '%p %y %m %U:%G %T@ %l\n' -type f -printf '%p %n %s\n' | sort
+ls /etc; cksum random hard moved/*; dd if=sparse bs=4 skip=125G count=1 status=none`
+)
+
+// savedFiles forks unusual files twice over, from a root in memory and from one on a volume.
+func savedFiles(t *testing.T, c *cluster.Cluster) {
+	for _, root := range [][]string{nil, {"--storage", "64M"}} {
+		do(t, c, append([]string{"sandbox", "create", "odd", "--memory", "256"}, root...)...)
+		do(t, c, "sandbox", "exec", "odd", makeOddFiles)
+		want := do(t, c, "sandbox", "exec", "odd", describeOddFiles)
+		if said := do(t, c, "sandbox", "fork", "odd", "odd-fork"); !strings.Contains(said, "no processes") {
+			t.Errorf("the fork says %q", said)
+		}
+		do(t, c, "sandbox", "delete", "odd")
+		do(t, c, "sandbox", "archive", "odd-fork")
+		refuses(t, c, "unarchive it", "sandbox", "exec", "odd-fork", "true")
+		do(t, c, "sandbox", "unarchive", "odd-fork")
+		if got := do(t, c, "sandbox", "exec", "odd-fork", describeOddFiles); got != want {
+			t.Errorf("%v: got\n%s\nwant\n%s", root, got, want)
+		}
+		do(t, c, "sandbox", "delete", "odd-fork")
+	}
+}
+
+// savedStorage checks that a sandbox's root, volume and drive are saved at one instant, with unflushed writes.
+func savedStorage(t *testing.T, c *cluster.Cluster) {
+	const (
+		writer = `(while echo >&3 && echo >&4 && echo >&5; do sleep 0.001; done) 3>/n 4>/v/n 5>/d/n >/dev/null 2>&1 & until [ -s /d/n ]; do sleep 0.01; done`
+		count  = `stat -c %s /n /v/n /d/n | xargs`
+		inStep = `set -- $(` + count + `); [ $1 -ge $2 -a $2 -ge $3 -a $3 -ge $(($1-1)) -a $3 -gt 0 ] && echo yes || echo $*`
+	)
+	do(t, c, "drive", "create", "notes")
+	do(t, c, "volume", "create", "state", "--size", "16M")
+	do(t, c, "sandbox", "create", "origin", "--memory", "256", "--drive", "notes=/d", "--volume", "state=/v")
+	do(t, c, "sandbox", "exec", "origin", writer)
+	do(t, c, "sandbox", "snapshot", "origin", "all", "--drives")
+	do(t, c, "sandbox", "snapshot", "origin", "plain")
+	do(t, c, "sandbox", "fork", "origin@all", "twin")
+	wantOutput(t, c, "twin", inStep, "yes")
+	then := strings.TrimSpace(do(t, c, "sandbox", "exec", "twin", count+"; echo more >>/v/n; echo more >>/d/n"))
+	do(t, c, "sandbox", "delete", "twin")
+	do(t, c, "sandbox", "restore", "origin", "--at", "all")
+	wantOutput(t, c, "origin", count+"; touch /d/shared", then)
+
+	refuses(t, c, "state-twin already exists", "sandbox", "fork", "origin", "twin")
+	do(t, c, "volume", "delete", "state-twin")
+	refuses(t, c, "notes-twin already exists", "sandbox", "fork", "origin", "twin", "--drives")
+	refuses(t, c, "another name", "sandbox", "fork", "origin", strings.Repeat("x", 49))
+	refuses(t, c, "without drives", "sandbox", "fork", "origin@plain", "twin", "--drives")
+	do(t, c, "sandbox", "archive", "origin")
+	refuses(t, c, "sandbox:origin", "sandbox", "create", "thief", "--volume", "state=/v")
+	refuses(t, c, "unarchive it", "sandbox", "restore", "origin@all")
+	do(t, c, "sandbox", "delete", "origin")
+	do(t, c, "volume", "delete", "state")
+
+	do(t, c, "sandbox", "fork", "origin@plain", "twin")
+	do(t, c, "sandbox", "delete", "origin@plain")
+	wantOutput(t, c, "twin", "ls /v/n /d/shared", "/d/shared /v/n")
+	do(t, c, "sandbox", "delete", "twin")
+	do(t, c, "drive", "delete", "notes", "--force")
+	refuses(t, c, "needs drive notes", "sandbox", "fork", "origin@all", "late")
+	do(t, c, "sandbox", "delete", "origin@all")
+	do(t, c, "volume", "delete", "state-twin")
+}

@@ -1,0 +1,266 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/object"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
+	"agentdrive/metaserver/meta"
+)
+
+type sandboxSnapshotOptions struct {
+	at              string
+	atGiven, drives bool
+	env             pairs
+}
+
+// savedSandbox is what the replies to snapshots, forks and restores have in common.
+type savedSandbox struct {
+	Name           string   `json:"name"`
+	IncludesMemory bool     `json:"includesMemory"`
+	Volumes        []string `json:"volumes,omitempty"`
+	Drives         []string `json:"drives,omitempty"`
+}
+
+type sandboxSnapshot struct {
+	savedSandbox
+	ID        string `json:"id"`
+	Sandbox   string `json:"sandboxName"`
+	CreatedAt string `json:"createdAt"`
+	Status    string `json:"status"`
+	Size      uint64 `json:"size"`
+}
+
+func (s savedSandbox) contents() string {
+	text := "files, no processes"
+	if s.IncludesMemory {
+		text = "files and processes"
+	}
+	if len(s.Volumes) > 0 {
+		text += "; volumes: " + strings.Join(s.Volumes, ", ")
+	}
+	if len(s.Drives) > 0 {
+		text += "; drives: " + strings.Join(s.Drives, ", ")
+	}
+	return text
+}
+
+func sandboxSnapshotCommands(in *Input) []*Command {
+	o := new(sandboxSnapshotOptions)
+	name := Arg{Name: "NAME", Help: "name of the sandbox"}
+	flags := func(more ...Flag) []Flag { return append(more, in.dataFlag(), in.timeoutFlag("the control plane")) }
+	at := Flag{Name: "at", To: stringVar(&o.at), Given: &o.atGiven, Value: "SNAPSHOT", NoEnv: true, Help: "name or ID of a snapshot"}
+	drives := Flag{Name: "drives", To: boolVar(&o.drives), NoEnv: true, Help: "include the mounted drives (default: they stay shared)"}
+	env := Flag{Name: "env", Short: "e", To: pairsVar(&o.env, "NAME=VALUE"), Value: "NAME=VALUE", NoEnv: true, Help: "set an environment variable (repeatable)"}
+	return []*Command{
+		{
+			Name: "sandbox snapshot", Run: o.runSnapshot, Summary: "save the state of a sandbox and its volumes",
+			Help: "The sandbox pauses meanwhile. Only a virtual machine's snapshot includes memory and processes.",
+			Args: []Arg{name, {Name: "SNAPSHOT", Optional: true, Help: "name of the new snapshot (default: its ID)"}}, Flags: flags(drives),
+			Examples: []Example{{Line: "agentdrive sandbox snapshot s1 installed"}},
+		},
+		{
+			Name: "sandbox snapshots", Run: runSandboxSnapshots, Summary: "list snapshots of sandboxes", Flags: flags(),
+			Args: []Arg{{Name: "NAME", Optional: true, Help: "only those of this sandbox, which may have been deleted"}},
+		},
+		{
+			Name: "sandbox fork", Run: o.runFork, Summary: "create a sandbox with the state of another",
+			Help: "Forks of volumes and drives are named SOURCE-NEW. A snapshot can be forked after its sandbox was deleted.",
+			Args: []Arg{name, {Name: "NEW", Help: "name of the new sandbox"}}, Flags: flags(at, drives, env),
+			Examples: []Example{{Line: "agentdrive sandbox fork s1 s2 --drives"}, {Line: "agentdrive sandbox fork s1@installed s3"}},
+		},
+		{
+			Name: "sandbox restore", Run: o.runRestore, Summary: "return a sandbox and its volumes to a snapshot", Args: []Arg{name}, Flags: flags(at),
+			Help:     "Later changes are lost, also on drives if the snapshot includes them. Later snapshots stay.",
+			Examples: []Example{{Line: "agentdrive sandbox restore s1 --at installed"}},
+		},
+		{Name: "sandbox archive", Run: archiveStep("archive", "ARCHIVED"), Summary: "save a sandbox in the cluster and stop it", Args: []Arg{name}, Flags: flags()},
+		{Name: "sandbox unarchive", Run: archiveStep("unarchive", "DEPLOYED"), Summary: "start an archived sandbox", Args: []Arg{name}, Flags: flags()},
+	}
+}
+
+// sandboxAt reads NAME@SNAPSHOT, or NAME and --at.
+func (o *sandboxSnapshotOptions) sandboxAt(in *Input) (name, snapshot string, err error) {
+	ref, snapshot, err := (&volumeOptions{at: o.at, atGiven: o.atGiven}).volumeAt(in)
+	return ref.Name, snapshot, cmp.Or(err, object.CheckName("sandbox", ref.Name))
+}
+
+func (o *sandboxSnapshotOptions) runSnapshot(ctx context.Context, a *App, in *Input) error {
+	want := struct {
+		Name   string `json:"name"`
+		Drives bool   `json:"includeDrives"`
+	}{strings.Join(in.Args[1:], ""), o.drives}
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+		var got sandboxSnapshot
+		if err := c.Call(ctx, http.MethodPost, "/sandboxes/"+url.PathEscape(in.Args[0])+"/snapshots", want, &got); err != nil {
+			return err
+		}
+		return a.result(got, "snapshot %s@%s created (%s)", got.Sandbox, got.Name, got.contents())
+	})
+}
+
+// listSandboxSnapshots returns those of all sandboxes that had the name, or with "" all, oldest first.
+func listSandboxSnapshots(ctx context.Context, c *plane.Client, name string) ([]sandboxSnapshot, error) {
+	all := []sandboxSnapshot{}
+	for cursor := ""; ; {
+		var page struct {
+			Data []sandboxSnapshot
+			Meta struct{ NextCursor string }
+		}
+		err := c.Call(ctx, http.MethodGet, "/snapshots?limit=200&sort=createdAt:asc&cursor="+url.QueryEscape(cursor), nil, &page)
+		for _, s := range page.Data {
+			if name == "" || s.Sandbox == name {
+				all = append(all, s)
+			}
+		}
+		if cursor = page.Meta.NextCursor; cursor == "" || err != nil {
+			return all, err
+		}
+	}
+}
+
+// sandboxSnapshotPath finds a snapshot in the API, even if its sandbox was deleted.
+func sandboxSnapshotPath(ctx context.Context, c *plane.Client, name, snapshot string) (string, error) {
+	all, err := listSandboxSnapshots(ctx, c, name)
+	var ids []string
+	for _, s := range all {
+		if s.ID == snapshot || s.Name == snapshot {
+			ids = append(ids, s.ID)
+		}
+	}
+	switch hint := "list them with `agentdrive sandbox snapshots`"; {
+	case err != nil:
+		return "", err
+	case len(ids) == 0:
+		return "", errs.E("", errs.NotExist, fmt.Sprintf("sandbox %s has no snapshot %s", name, snapshot), nil).WithHint(hint)
+	case len(ids) > 1:
+		return "", usage("several sandboxes named %s had a snapshot %s; use its ID", name, snapshot).WithHint(hint)
+	}
+	return "/snapshots/" + ids[0], nil
+}
+
+func runSandboxSnapshots(ctx context.Context, a *App, in *Input) error {
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+		name := strings.Join(in.Args, "")
+		all, err := listSandboxSnapshots(ctx, c, name)
+		if err == nil && len(all) == 0 && name != "" {
+			err = c.Call(ctx, http.MethodGet, "/sandboxes/"+url.PathEscape(name), nil, nil)
+		}
+		if err != nil {
+			return err
+		}
+		if a.json {
+			return a.result(map[string][]sandboxSnapshot{"snapshots": all}, "")
+		}
+		w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
+		fmt.Fprintln(w, "SNAPSHOT\tID\tSTATUS\tCREATED\tSIZE\tCONTENTS")
+		for _, s := range all {
+			fmt.Fprintf(w, "%s@%s\t%s\t%s\t%s\t%s\t%s\n", s.Sandbox, s.Name, s.ID, s.Status, s.CreatedAt, size(s.Size), s.contents())
+		}
+		return w.Flush()
+	})
+}
+
+func deleteSandboxSnapshot(ctx context.Context, a *App, in *Input) error {
+	name, snapshot, _ := meta.SplitSnapshot(in.Args[0])
+	if err := cmp.Or(object.CheckName("sandbox", name), meta.CheckSnapshotName(snapshot)); err != nil {
+		return err
+	}
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+		path, err := sandboxSnapshotPath(ctx, c, name, snapshot)
+		if err == nil {
+			err = c.Call(ctx, http.MethodDelete, path, nil, nil)
+		}
+		if err != nil {
+			return err
+		}
+		return a.result(map[string]string{"deleted": in.Args[0]}, "snapshot %s deleted", in.Args[0])
+	})
+}
+
+func (o *sandboxSnapshotOptions) runFork(ctx context.Context, a *App, in *Input) error {
+	name, snapshot, err := o.sandboxAt(in)
+	if err != nil {
+		return err
+	}
+	want := struct {
+		Target string     `json:"targetName"`
+		Drives bool       `json:"includeDrives"`
+		Envs   []variable `json:"envs,omitempty"`
+	}{Target: in.Args[1], Drives: o.drives}
+	for name, value := range o.env.asMap() {
+		want.Envs = append(want.Envs, variable{name, value})
+	}
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) (err error) {
+		path := "/sandboxes/" + name
+		if snapshot != "" {
+			if path, err = sandboxSnapshotPath(ctx, c, name, snapshot); err != nil {
+				return err
+			}
+		}
+		var got savedSandbox
+		if err := c.Call(ctx, http.MethodPost, path+"/fork", want, &got); err != nil {
+			return err
+		}
+		return a.result(got, "sandbox %s forked from %s (%s)", got.Name, in.Args[0], got.contents())
+	})
+}
+
+func (o *sandboxSnapshotOptions) runRestore(ctx context.Context, a *App, in *Input) error {
+	name, snapshot, err := o.sandboxAt(in)
+	if err != nil {
+		return err
+	}
+	if snapshot == "" {
+		return usage("--at is required").WithHint("list the snapshots with `agentdrive sandbox snapshots " + name + "`")
+	}
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+		var got savedSandbox
+		if err := c.Call(ctx, http.MethodPost, "/sandboxes/"+name+"/snapshots/"+snapshot+"/restore", nil, &got); err != nil {
+			return err
+		}
+		return a.result(got, "sandbox %s restored to %s (%s)", name, snapshot, got.contents())
+	})
+}
+
+// archiveStep returns the command that posts to a route and waits for a status.
+func archiveStep(route, status string) func(context.Context, *App, *Input) error {
+	return func(ctx context.Context, a *App, in *Input) error {
+		return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+			var got struct {
+				sandbox
+				Archive *savedSandbox
+				Events  []object.Event
+			}
+			path := "/sandboxes/" + url.PathEscape(in.Args[0])
+			err := c.Call(ctx, http.MethodPost, path+"/"+route, nil, &got)
+			for err == nil && strings.HasSuffix(got.Status, "ARCHIVING") {
+				_ = retry.Sleep(ctx, time.Second) // the call reports the end of ctx
+				got.Archive = nil
+				err = c.Call(ctx, http.MethodGet, path, nil, &got)
+			}
+			switch {
+			case err != nil:
+				return err
+			case got.Status != status:
+				why := "sandbox " + in.Args[0] + " is " + got.Status
+				if n := len(got.Events); n > 0 {
+					why += ": " + got.Events[n-1].Message
+				}
+				return errs.E("", errs.Other, why, nil)
+			case got.Archive != nil:
+				return a.result(got.info(), "sandbox %s archived (%s)", in.Args[0], got.Archive.contents())
+			}
+			return a.result(got.info(), "sandbox %s unarchived", in.Args[0])
+		})
+	}
+}

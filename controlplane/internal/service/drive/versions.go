@@ -1,0 +1,81 @@
+package drive
+
+import (
+	"context"
+
+	"agentdrive/internal/errs"
+)
+
+// Versions offers snapshots and forks to other services, which act for a member of the workspace.
+type Versions struct{ s *Service }
+
+// Versions returns those of the service's drives.
+func (s *Service) Versions() Versions { return Versions{s} }
+
+// Snapshot takes a snapshot of a drive.
+func (v Versions) Snapshot(ctx context.Context, workspace, drive, snapshot string) error {
+	d, err := v.s.Find(ctx, workspace, drive)
+	if err == nil {
+		_, err = v.s.Meta.CreateSnapshot(ctx, d.Name, snapshot, "")
+	}
+	return err
+}
+
+// CheckSnapshot returns errs.NotExist unless the drive has the snapshot.
+func (v Versions) CheckSnapshot(ctx context.Context, workspace, drive, snapshot string) error {
+	d, err := v.s.Find(ctx, workspace, drive)
+	if err == nil {
+		_, err = v.s.Cluster.Find(ctx, d.Name+"@"+snapshot)
+	}
+	return err
+}
+
+// DeleteSnapshot deletes a snapshot and ends its mounts.
+func (v Versions) DeleteSnapshot(ctx context.Context, workspace, drive, snapshot string) error {
+	d, err := v.s.Find(ctx, workspace, drive)
+	if err == nil {
+		err = v.s.Meta.DeleteSnapshot(ctx, d.Name, snapshot, true)
+	}
+	return err
+}
+
+// Rollback returns a drive to a snapshot.
+func (v Versions) Rollback(ctx context.Context, workspace, drive, snapshot string) error {
+	d, err := v.s.Find(ctx, workspace, drive)
+	if err == nil {
+		_, err = v.s.Meta.Rollback(ctx, d.Name, snapshot)
+	}
+	return err
+}
+
+// CheckFreeName says why no drive of this name can be created.
+func (v Versions) CheckFreeName(ctx context.Context, workspace, name string) error {
+	return v.s.checkFreeName(ctx, workspace, name)
+}
+
+// Fork creates target from a snapshot, with the drive's permissions.
+func (v Versions) Fork(ctx context.Context, workspace, drive, snapshot, target string) error {
+	d, err := v.s.Find(ctx, workspace, drive)
+	if err == nil {
+		err = v.CheckFreeName(ctx, workspace, target)
+	}
+	if err == nil {
+		_, err = v.s.Meta.Fork(ctx, d.Name+"@"+snapshot, v.s.ClusterName(workspace, target))
+	}
+	if err == nil {
+		_, err = v.s.get(ctx, workspace, target) // creates its record
+	}
+	return err
+}
+
+// DeleteFork deletes a drive only if it was forked at a snapshot of this name.
+func (v Versions) DeleteFork(ctx context.Context, workspace, fork, snapshot string) error {
+	r, err := v.s.get(ctx, workspace, fork)
+	if err != nil || r.Status.Origin.Snapshot != snapshot {
+		return err
+	}
+	if err := v.s.Cluster.Delete(ctx, v.s.info(r).Name); err != nil && !errs.Is(err, errs.NotExist) {
+		return err
+	}
+	return v.s.forget(ctx, r)
+}

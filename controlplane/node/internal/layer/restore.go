@@ -1,0 +1,117 @@
+package layer
+
+import (
+	"cmp"
+	"context"
+	"encoding/gob"
+	"fmt"
+	"io"
+	"os"
+	"path"
+
+	"golang.org/x/sys/unix"
+)
+
+type restorer struct {
+	in      *gob.Decoder
+	root    *os.Root
+	firstID uint32
+	buffer  []byte
+}
+
+// Restore fills an empty directory with what Write has saved.
+func Restore(ctx context.Context, in io.Reader, dir string, firstID uint32) error {
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	r := restorer{in: gob.NewDecoder(in), root: root, firstID: firstID}
+	var top entry
+	if err := r.in.Decode(&top); err != nil {
+		return err
+	}
+	return cmp.Or(r.fillDirectory(ctx, dir, "."), r.setAttributes(dir, top))
+}
+
+func (r *restorer) fillDirectory(ctx context.Context, file, name string) error {
+	dir, err := openNoFollow(file)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	for {
+		var e entry
+		if err := cmp.Or(ctx.Err(), r.in.Decode(&e)); err != nil || e.Name == "" {
+			return err
+		}
+		if e.Name != path.Base(e.Name) {
+			return fmt.Errorf("invalid file name %q", e.Name)
+		}
+		if err := r.create(ctx, in(dir, e.Name), path.Join(name, e.Name), e); err != nil {
+			return err
+		}
+	}
+}
+
+// create fails if the file exists, so it never writes through a link.
+func (r *restorer) create(ctx context.Context, file, name string, e entry) (err error) {
+	if e.LinkTo != "" {
+		return r.root.Link(e.LinkTo, name)
+	}
+	switch e.Mode & unix.S_IFMT {
+	case unix.S_IFDIR:
+		if err = unix.Mkdir(file, 0o700); err == nil {
+			if err := r.fillDirectory(ctx, file, name); err != nil {
+				return err
+			}
+		}
+	case unix.S_IFREG:
+		err = r.createFile(file, e.Size)
+	case unix.S_IFLNK:
+		err = unix.Symlink(e.Target, file)
+	default:
+		err = unix.Mknod(file, e.Mode, int(e.Device))
+	}
+	if err == nil {
+		err = r.setAttributes(file, e)
+	}
+	if err != nil {
+		return fmt.Errorf("restore /%s: %w", name, err)
+	}
+	return nil
+}
+
+func (r *restorer) createFile(file string, size int64) error {
+	f, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	for err == nil {
+		p := piece{Data: r.buffer[:0]}
+		if err = r.in.Decode(&p); err != nil || len(p.Data) == 0 {
+			break
+		}
+		r.buffer = p.Data
+		_, err = f.WriteAt(p.Data, p.Offset)
+	}
+	return cmp.Or(err, f.Truncate(size), f.Close())
+}
+
+// setAttributes sets the owner first, because that clears set-id bits and capabilities.
+func (r *restorer) setAttributes(file string, e entry) error {
+	e.mapIDs(func(id uint32) uint32 {
+		if id >= hostRoot {
+			return 0
+		}
+		return r.firstID + id
+	})
+	err := unix.Lchown(file, int(e.UID), int(e.GID))
+	if e.Mode&unix.S_IFMT != unix.S_IFLNK {
+		err = cmp.Or(err, unix.Chmod(file, e.Mode&^unix.S_IFMT))
+	}
+	for name, value := range e.Xattrs {
+		err = cmp.Or(err, unix.Lsetxattr(file, name, value, 0))
+	}
+	return cmp.Or(err, unix.UtimesNanoAt(unix.AT_FDCWD, file, []unix.Timespec{e.Atime, e.Mtime}, unix.AT_SYMLINK_NOFOLLOW))
+}

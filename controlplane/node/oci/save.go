@@ -1,0 +1,153 @@
+package oci
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/internal/layer"
+	"agentdrive/internal/errs"
+)
+
+const pauseTimeout = 15 * time.Second
+
+var _ node.Saver = (*Runtime)(nil)
+
+// upperHandle locates the upper layer of a sandbox's root, to which no path leads once it runs.
+type upperHandle struct {
+	OnVolume bool // it is saved with the other volumes
+	Device   uint64
+	Type     int32
+	Bytes    []byte // see name_to_handle_at(2)
+}
+
+// Save implements node.Saver.
+func (r *Runtime) Save(ctx context.Context, id string, w io.Writer, paused func() error) (node.Saved, error) {
+	end, err := r.begin(ctx, id)
+	if err != nil {
+		return node.Saved{}, err
+	}
+	defer end()
+	rec, err := r.read(id)
+	if err != nil || r.state(rec).Phase != node.Running {
+		return node.Saved{}, errs.E("sandbox.save", errs.Busy, "the sandbox is not running", err)
+	}
+	saved := node.Saved{Image: rec.Image.Digest, Config: rec.Image}
+	return saved, r.saveFiles(ctx, rec, w, paused)
+}
+
+// CheckSaved implements node.Saver.
+func (r *Runtime) CheckSaved(s node.Saved) error {
+	if s.Memory {
+		return errs.E("", errs.Unsupported, "the saved state is that of a virtual machine", nil).WithHint("start with --sandbox-runtime vm")
+	}
+	return nil
+}
+
+func (r *Runtime) saveFiles(ctx context.Context, rec record, w io.Writer, paused func() error) (err error) {
+	if !r.CanFreeze() {
+		return errs.E("sandbox.save", errs.Unsupported, "this host cannot pause a sandbox to save it, because it has no cgroup v2", nil)
+	}
+	defer func() { err = cmp.Or(err, r.endPause(rec.ID)) }()
+	if err := r.beginPause(ctx, rec.ID); err != nil {
+		return err
+	}
+	if err := paused(); err != nil || rec.Upper.OnVolume {
+		return err
+	}
+	upper, err := rec.Upper.open(rec.PID)
+	if err != nil {
+		return err
+	}
+	defer upper.Close()
+	return layer.Write(ctx, w, fmt.Sprint("/proc/self/fd/", upper.Fd()), uint32(firstID+rec.Slot*idsEach))
+}
+
+// pauseMarker tells the next process that a sandbox is frozen for Save, not in standby.
+func (r *Runtime) pauseMarker(id string) string { return filepath.Join(r.path(id), "saving") }
+
+func (r *Runtime) beginPause(ctx context.Context, id string) error {
+	if err := os.WriteFile(r.pauseMarker(id), nil, 0o600); err != nil {
+		return err
+	}
+	if err := setControl(unifiedGroup(id), "cgroup.freeze", "1"); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
+	defer cancel()
+	for !awaitFrozen(unifiedGroup(id)) {
+		if ctx.Err() != nil {
+			return errs.E("sandbox.save", errs.Busy, "the sandbox cannot be paused while a process waits for a drive or a volume", nil).WithHint("try again")
+		}
+	}
+	return nil
+}
+
+func (r *Runtime) endPause(id string) error {
+	if !exists(r.pauseMarker(id)) {
+		return nil
+	}
+	if err := r.Thaw(id); err != nil {
+		return err
+	}
+	return os.Remove(r.pauseMarker(id))
+}
+
+// open needs any open file of the same tmpfs, and takes the log of the first process.
+func (h upperHandle) open(pid int) (*os.File, error) {
+	links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid)) // the pattern is valid
+	for _, link := range links {
+		var stat unix.Stat_t
+		if target, _ := os.Readlink(link); filepath.Base(target) != "log" || unix.Stat(link, &stat) != nil || stat.Dev != h.Device {
+			continue
+		}
+		log, err := os.Open(link)
+		if err != nil {
+			return nil, err
+		}
+		fd, err := unix.OpenByHandleAt(int(log.Fd()), unix.NewFileHandle(h.Type, h.Bytes), unix.O_DIRECTORY|unix.O_CLOEXEC)
+		log.Close()
+		if err != nil {
+			return nil, errs.E("sandbox.save", errs.Unsupported, "this host cannot read a sandbox's files: open_by_handle_at: "+err.Error(), nil)
+		}
+		return os.NewFile(uintptr(fd), "upper"), nil
+	}
+	return nil, errs.E("sandbox.save", errs.Unsupported, "the sandbox's files cannot be read, probably because an older release started it", nil).
+		WithHint("create it again")
+}
+
+func (r *Runtime) useSavedImage(s node.Spec) (node.Image, string, error) {
+	images, ok := r.cfg.Images.(node.ImageRetainer)
+	if !ok {
+		return node.Image{}, "", errs.E("sandbox.start", errs.Unsupported, "this host keeps no images for saved sandboxes", nil)
+	}
+	if err := r.CheckSaved(s.From.Saved); err != nil {
+		return node.Image{}, "", err
+	}
+	file, err := images.Retain(s.From.Image, s.ID)
+	return s.From.Config, file, err
+}
+
+// fillUpper notes where the upper layer is, and restores saved files into it.
+func (l *launch) fillUpper(ctx context.Context, dir string) error {
+	if slices.ContainsFunc(l.spec.Volumes, func(v node.VolumeMount) bool { return v.MountPath == "/" }) {
+		l.upper.OnVolume = true
+		return nil
+	}
+	var stat unix.Stat_t
+	if h, _, err := unix.NameToHandleAt(unix.AT_FDCWD, dir, 0); err == nil && unix.Stat(dir, &stat) == nil { // otherwise only Save fails
+		l.upper = upperHandle{Device: stat.Dev, Type: h.Type(), Bytes: h.Bytes()}
+	}
+	if l.spec.From == nil {
+		return nil
+	}
+	return l.spec.From.Read(ctx, func(r io.Reader) error { return layer.Restore(ctx, r, dir, uint32(l.firstID())) })
+}
