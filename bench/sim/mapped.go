@@ -84,7 +84,8 @@ func (k *kernel) store(h *handle, u uint32) {
 		a.end()
 	}
 	a.fault(h, u, 0, func(p page) {
-		if p == nil || r.pages[u] == nil || r.isWriting(u, u+1) {
+		// A read can leave pages beyond the cached size. A store there raises SIGBUS.
+		if p == nil || r.pages[u] == nil || r.isWriting(u, u+1) || uint64(u)*unit >= r.attr.Size {
 			end()
 			return
 		}
