@@ -86,3 +86,15 @@ func TestEntryIssuedDuringAnInvalidationIsRecalled(t *testing.T) {
 		t.Errorf("invalidated %+v", got)
 	}
 }
+
+func TestStrictMutationsAcquireNothing(t *testing.T) {
+	h := withLeases(t)
+	h.c.cfg.Strict = true
+	h.request(&meta.Make{Parent: 1, Name: "a", Mode: meta.ModeRegular})
+	for _, inval := range take[Invalidate](h) {
+		h.step(Invalidated{Token: inval.Token})
+	}
+	if op := h.op().Op; op.Kind() != meta.KindMake {
+		t.Errorf("sent %T", op)
+	}
+}

@@ -196,7 +196,7 @@ func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 	if r.done {
 		return
 	}
-	if c.cfg.NoLeases || c.cfg.Open.Capability.Mode != meta.ReadWrite || try >= maxLocalTries || !c.ses.leasesValid() {
+	if c.cfg.NoLeases || c.cfg.Strict || c.cfg.Open.Capability.Mode != meta.ReadWrite || try >= maxLocalTries || !c.ses.leasesValid() {
 		c.mutateAtServer(r, body)
 		return
 	}
