@@ -132,6 +132,8 @@ func TestGVisor(t *testing.T) {
 	}
 	e.api.t = t
 	t.Run("javascript", func(t *testing.T) { cases(t, e.Cluster, withScript(javascript(t), "gvisor.mjs")) })
+	t.Run("sandbox-files", func(t *testing.T) { savedFiles(t, e.Cluster) })
+	t.Run("sandbox-storage", func(t *testing.T) { savedStorage(t, e.Cluster) })
 	t.Run("agents", func(t *testing.T) { agentsAndFunctions(t, e.Cluster) })
 	t.Run("jobs", func(t *testing.T) { jobCommands(t, e.Cluster) })
 	t.Run("nested", func(t *testing.T) { nested(t, e.Cluster) })

@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"errors"
 	"io"
 	"time"
 
@@ -50,7 +51,15 @@ func (s Store) Write(ctx context.Context, owner string, write func(io.Writer) er
 		size, _ = out.Seek(0, io.SeekCurrent) // cannot fail
 		return d.Write(ctx, binary.BigEndian.AppendUint64(nil, uint64(size)), 0)
 	})
+	if ranOutOfSpace(err) { // the disk's own error is about a volume
+		return 0, errs.E("", errs.NoSpace, "the cluster has no space for the sandbox's state", err)
+	}
 	return size, err
+}
+
+func ranOutOfSpace(err error) bool {
+	e, ok := errors.AsType[*errs.Error](err)
+	return ok && (e.Kind == errs.NoSpace || ranOutOfSpace(e.Err))
 }
 
 // Read implements node.StateStore.

@@ -245,3 +245,33 @@ func TestRemove(t *testing.T) {
 		t.Errorf("removed again: %v", err)
 	}
 }
+
+func TestReplacedImageGoesWithItsLastUser(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	s, err := Open(t.TempDir())
+	must(err)
+	add := func(content string) {
+		file := filepath.Join(s.dir, "tmp", "new")
+		must(os.WriteFile(file, []byte(content), 0o600))
+		_, err := s.Add("app", &v1.ConfigFile{}, file)
+		must(err)
+	}
+	add("old")
+	old, _, err := s.Use("app", "sandbox")
+	must(err)
+	add("new")
+	for _, users := range [][2]string{{"sandbox", "snapshot"}, {"snapshot", "fork"}} {
+		_, err = s.Retain(old.Digest, users[1])
+		must(err)
+		must(s.Release(users[0]))
+	}
+	must(s.Release("fork"))
+	if _, err := s.Retain(old.Digest, "late"); !errs.Is(err, errs.NotExist) {
+		t.Errorf("the unused image is still there: %v", err)
+	}
+}

@@ -15,6 +15,7 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
+	"agentdrive/volumes"
 )
 
 // host is a node.Agent whose sandboxes are entries in a map.
@@ -139,6 +140,7 @@ type plane struct {
 	stop    func()
 	// relabeled counts calls of Config.Relabeled.
 	relabeled int
+	catalog   *volumes.Catalog // of snapshots
 }
 
 func newPlane(t *testing.T, h *host) *plane {
@@ -148,7 +150,7 @@ func newPlane(t *testing.T, h *host) *plane {
 	return p
 }
 
-func (p *plane) start(h *host) {
+func (p *plane) start(h node.Agent) {
 	regions, err := region.Parse("local=us-was-1,lab")
 	if err != nil {
 		p.t.Fatal(err)
@@ -166,17 +168,18 @@ func (p *plane) start(h *host) {
 		},
 	})
 	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan struct{})
+	snapshots := NewSnapshots(p.Service, p.records, p.catalog, nil)
 	loop := &kernel.Loop[Stored, State]{Resources: p.Resources, Reconciler: p.Service}
-	go func() {
-		defer close(ended)
-		loop.Run(ctx)
-	}()
-	p.stop = func() { cancel(); <-ended }
+	var loops sync.WaitGroup
+	loops.Go(func() { loop.Run(ctx) })
+	loops.Go(func() {
+		(&kernel.Loop[snapshotSpec, struct{}]{Resources: snapshots.Records, Reconciler: snapshots}).Run(ctx)
+	})
+	p.stop = func() { cancel(); loops.Wait() }
 }
 
 // restart ends the process and begins another on the same records.
-func (p *plane) restart(h *host) {
+func (p *plane) restart(h node.Agent) {
 	p.stop()
 	p.start(h)
 }

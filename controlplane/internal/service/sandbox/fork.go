@@ -104,6 +104,7 @@ func (s *Snapshots) describeFork(ctx context.Context, req *api.Request, snap *sn
 	(&object.Metadata{Labels: snap.Meta.Labels}).Apply(&r.Meta, req.Principal)
 	spec := &r.Spec
 	spec.startFrom(snap)
+	spec.IsFork = true
 	overridden := func(old Env) bool {
 		return slices.ContainsFunc(in.Envs, func(e Env) bool { return e.Name == old.Name })
 	}
@@ -114,7 +115,7 @@ func (s *Snapshots) describeFork(ctx context.Context, req *api.Request, snap *sn
 	spec.Volumes = slices.Clone(spec.Volumes)
 	for i, m := range spec.Volumes {
 		if m.EphemeralMiB == 0 {
-			spec.Volumes[i].Name = forkName(m.Name, r.Name)
+			spec.Volumes[i].Name = snap.Spec.forkName(m.Name, r.Name)
 		}
 	}
 	return r, cmp.Or(spec.check(), spec.checkUnexpired(), s.checkForkNames(ctx, r, snap), s.sandboxes.assignSource(ctx, r))
@@ -138,7 +139,7 @@ func (s *Snapshots) checkForkNames(ctx context.Context, r *resource, snap *snaps
 		err = cmp.Or(err, object.CheckName("volume", m.Name), ignoreNotExist(found))
 	}
 	for _, drive := range snap.Spec.drives() {
-		err = cmp.Or(err, s.drives.CheckFreeName(ctx, r.Workspace, forkName(drive, r.Name)))
+		err = cmp.Or(err, s.drives.CheckFreeName(ctx, r.Workspace, snap.Spec.forkName(drive, r.Name)))
 	}
 	if errs.Is(err, errs.Exist) || errs.Is(err, errs.Invalid) {
 		return errs.E("", errs.KindOf(err), api.PublicText(err), nil).WithHint("the fork's volumes and drives are named after it, so give it another name")
@@ -158,7 +159,7 @@ func (s *Snapshots) createFork(ctx context.Context, r *resource, snap *snapshot)
 	}
 	for _, names := range [][]string{out.Volumes, out.Drives} {
 		for i := range names {
-			names[i] = forkName(names[i], r.Name)
+			names[i] = snap.Spec.forkName(names[i], r.Name)
 		}
 	}
 	return out, nil

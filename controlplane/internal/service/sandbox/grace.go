@@ -17,7 +17,7 @@ const (
 // period, and reports whether to wait for them. It does not block a reconcile worker.
 func (s *Service) draining(r *resource) bool {
 	agent, ok := s.Agent.(node.Signaler)
-	if !ok || r.Spec.GraceSeconds == 0 || r.Status.Instance == 0 {
+	if !ok || r.Spec.GraceSeconds == 0 || r.Status.Instance == 0 || r.Phase == Archived {
 		return false
 	}
 	var sig syscall.Signal

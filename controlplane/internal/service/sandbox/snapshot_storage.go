@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"agentdrive/controlplane/internal/statestore"
 	"agentdrive/controlplane/node"
@@ -56,8 +57,15 @@ func volumeRef(workspace, instance string, m node.VolumeMount) volumes.Ref {
 	return volumes.Ref{Workspace: workspace, Name: m.Name}
 }
 
-// forkName is the name of a sandbox's fork of a drive or volume.
-func forkName(source, sandbox string) string { return source + "-" + sandbox }
+// forkName is the name of a sandbox's fork of a drive or volume. The fork of a fork
+// replaces the suffix where that is unambiguous, so that names do not grow with each generation.
+func (s *snapshotSpec) forkName(name, sandbox string) string {
+	stem, all := strings.TrimSuffix(name, "-"+s.Source), s.contents()
+	if s.Sandbox.IsFork && !slices.Contains(all.Volumes, stem) && !slices.Contains(all.Drives, stem) {
+		name = stem
+	}
+	return name + "-" + sandbox
+}
 
 // forkCreator marks the volumes that were made for r.
 func forkCreator(r *resource) string { return holderName(r) + ":" + r.UID }
@@ -147,7 +155,7 @@ func (s *Snapshots) prepareStorage(ctx context.Context, r *resource, snap *snaps
 	drives, mounts := snap.Spec.drives(), slices.Clone(snap.Spec.Mounts)
 	for _, drive := range drives {
 		if isFork {
-			err = s.drives.Fork(ctx, r.Workspace, drive, snap.Spec.tag(), forkName(drive, r.Name))
+			err = s.drives.Fork(ctx, r.Workspace, drive, snap.Spec.tag(), snap.Spec.forkName(drive, r.Name))
 		} else {
 			err = s.drives.Rollback(ctx, r.Workspace, drive, snap.Spec.tag())
 		}
@@ -157,7 +165,7 @@ func (s *Snapshots) prepareStorage(ctx context.Context, r *resource, snap *snaps
 	}
 	for i, m := range mounts {
 		if isFork && slices.Contains(drives, m.Drive) {
-			mounts[i].Drive = forkName(m.Drive, r.Name)
+			mounts[i].Drive = snap.Spec.forkName(m.Drive, r.Name)
 		}
 	}
 	return mounts, nil
@@ -181,7 +189,7 @@ func (s *Snapshots) discardStorage(ctx context.Context, r *resource) error {
 	}
 	if isFork {
 		for _, drive := range snap.Spec.drives() {
-			err = cmp.Or(err, ignoreNotExist(s.drives.DeleteFork(ctx, r.Workspace, forkName(drive, r.Name), snap.Spec.tag())))
+			err = cmp.Or(err, ignoreNotExist(s.drives.DeleteFork(ctx, r.Workspace, snap.Spec.forkName(drive, r.Name), snap.Spec.tag())))
 		}
 	}
 	return err

@@ -45,6 +45,7 @@ type Stored struct {
 	// From is the snapshot of the last fork, restore or archive.
 	From    origin       `json:"from,omitzero"`
 	Archive archiveState `json:"archive,omitzero"`
+	IsFork  bool         `json:"isFork,omitempty"`
 	// Build counts the changes that need the sandbox to be made anew.
 	Build int `json:"build"`
 }
