@@ -1,0 +1,230 @@
+//go:build long
+
+package clients
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"agentdrive/bench/cluster"
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/platform"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/trust"
+	"agentdrive/volumes"
+)
+
+func TestVMEgress(t *testing.T) {
+	newEdge(t, append(vmFlags(t), "--hibernate-after", "2s")...).egress(t)
+}
+
+func TestVMAgents(t *testing.T) { agentsAndFunctions(t, newVMCluster(t)) }
+
+func TestVMJobs(t *testing.T) { jobCommands(t, newVMCluster(t)) }
+
+// vmHost looks at the virtual machines of a cluster from outside.
+type vmHost struct {
+	*cluster.Cluster
+	t *testing.T
+}
+
+func (h vmHost) must(err error) {
+	h.t.Helper()
+	if err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+func (h vmHost) ids() (ids []string) {
+	entries, err := os.ReadDir(filepath.Join(h.Data, "sandboxes", "sandboxes"))
+	h.must(err)
+	for _, e := range entries {
+		ids = append(ids, e.Name())
+	}
+	return ids
+}
+
+// processes returns /proc/PID/status of each process in the cgroup of a sandbox.
+func (h vmHost) processes() (all []string) {
+	for _, id := range h.ids() {
+		for _, root := range []string{"/sys/fs/cgroup", "/sys/fs/cgroup/pids"} {
+			pids, _ := os.ReadFile(filepath.Join(root, "agentdrive", id, "cgroup.procs"))
+			for pid := range strings.FieldsSeq(string(pids)) {
+				status, _ := os.ReadFile("/proc/" + pid + "/status")
+				all = append(all, string(status))
+			}
+		}
+	}
+	return all
+}
+
+func (h vmHost) awaitHibernation() {
+	h.Eventually("all machines to hibernate", func() bool { return len(h.processes()) == 0 })
+}
+
+func (h vmHost) memories() node.StateStore {
+	key, err := trust.Load(filepath.Join(h.Data, "cluster.key"))
+	h.must(err)
+	catalog, err := volumes.NewCatalog(volumes.Config{Servers: []string{h.Leader().Address}, Network: rpc.TCP{}, Key: key})
+	h.must(err)
+	h.t.Cleanup(func() { catalog.Close() })
+	return platform.StateStore(catalog)
+}
+
+func TestVMSharesDrives(t *testing.T) {
+	c := newVMCluster(t, "--standby-after", "2s", "--hibernate-after", "off")
+	h := vmHost{c, t}
+	c.Do("drive", "create", "shared")
+	c.Do("drive", "create", "inner")
+	c.Do("sandbox", "create", "one", "--memory", "256", "--drive", "shared/a/b=/work", "--drive", "inner=/work/inner", "--inotify")
+	c.Do("sandbox", "create", "two", "--memory", "128", "--drive", "shared/a/b=/work")
+	if n := strings.Count(strings.Join(h.processes(), ""), "Name:\tqemu"); n != 2 {
+		t.Errorf("%d QEMUs are in the sandboxes' cgroups", n)
+	}
+	for _, status := range h.processes() {
+		if strings.Contains(status, "Uid:\t0\t") || !strings.Contains(status, "CapBnd:\t0000000000000000") || !strings.Contains(status, "Seccomp:\t2") {
+			t.Errorf("not confined:\n%s", status)
+		}
+	}
+
+	const appendLines = `touch /work/$HOSTNAME; until test -e /work/one -a -e /work/two; do sleep 0.1; done; for i in $(seq 100); do echo $HOSTNAME$i >>/work/log; done`
+	other := make(chan cluster.Result, 1)
+	go func() { other <- c.Run("sandbox", "exec", "one", appendLines) }()
+	c.Do("sandbox", "exec", "two", appendLines)
+	if r := <-other; r.Code != 0 {
+		t.Fatal(r)
+	}
+	wantOutput(t, c, "one", "sort -u /work/log | wc -l; mountpoint /work/inner", "200 /work/inner is a mountpoint")
+
+	// The holder of a lock stays awake while the other enters standby.
+	c.Do("sandbox", "exec", "one", "exec 3</work/log; flock 3; (until test -e /unlock; do date >/work/tick; sleep 0.2; done) >/dev/null 2>&1 &")
+	wantOutput(t, c, "two", "flock -n /work/log true || echo locked", "locked")
+	api := bl{t: t, env: read[map[string]string](t, c, "env")}
+	c.Eventually("standby", func() bool {
+		var box struct{ State string }
+		api.ask("GET", api.env["BL_API_URL"]+"/sandboxes/two", "", &box)
+		return box.State == "STANDBY"
+	})
+	wantOutput(t, c, "two", "flock -n /work/log true || echo locked", "locked")
+
+	// Drives do not depend on the control plane.
+	tick, plane := c.Mount("shared", "host")+"/a/b/tick", c.Status().ControlPlane.Pid
+	h.must(syscall.Kill(plane, syscall.SIGKILL))
+	c.Gone(plane)
+	h.must(os.Remove(tick))
+	c.Eventually("a write of the guest", func() bool { _, err := os.Stat(tick); return err == nil })
+	c.Do("sandbox", "exec", "one", "touch /unlock")
+	c.Do("sandbox", "exec", "two", "flock /work/log true")
+
+	// The token of a read-only mount cannot create its path.
+	api.ask("POST", api.env["BL_RUN_URL"]+"/default/sandboxes/two/drives/mount", `{"driveName":"shared","drivePath":"/new","mountPath":"/ro","readOnly":true}`, nil)
+	wantOutput(t, c, "two", "touch /ro/x 2>&1 | grep -c Read-only", "1")
+	refuses(t, c, "nosuchuser", "sandbox", "create", "bad", "--memory", "128", "--env", "BL_SANDBOX_USER=nosuchuser")
+}
+
+func TestVMKeepsMemoryThatItCannotLoad(t *testing.T) {
+	c := newVMCluster(t, "--standby-after", "1s", "--hibernate-after", "1s")
+	h := vmHost{c, t}
+	c.Do("volume", "create", "disk", "--size", "64MiB")
+	c.Do("sandbox", "create", "box", "--memory", "128", "--volume", "disk=/data")
+	c.Do("sandbox", "exec", "box", "echo kept | tee /tmp/f >/data/f")
+	h.awaitHibernation()
+	id, store := h.ids()[0], h.memories()
+	var memory bytes.Buffer
+	load := func(r io.Reader) error { _, err := memory.ReadFrom(r); return err }
+	h.must(store.Read(t.Context(), id, load))
+	replace := func(data []byte) {
+		size, err := store.Write(t.Context(), id, func(w io.Writer) error { _, err := w.Write(data); return err })
+		h.must(err)
+		t.Logf("%d MiB of memory take %d MiB", len(data)>>20, size>>20)
+	}
+	replace(bytes.Replace(memory.Bytes(), []byte("pc-q35-7.2"), []byte("pc-q35-0.0"), 1))
+	refuses(t, c, "Machine type received is", "sandbox", "exec", "box", "true")
+	refuses(t, c, "Machine type received is", "sandbox", "exec", "box", "true")
+	replace(memory.Bytes())
+	wantOutput(t, c, "box", "cat /tmp/f /data/f", "kept kept")
+
+	h.awaitHibernation()
+	c.Do("down")
+	c.Do("up", "--detach", "--no-controlplane")
+	c.Do("volume", "attach", "disk", "m/disk")
+	h.must(os.Remove(filepath.Join(c.Root, "m/disk/f")))
+	c.Do("down")
+	c.Do("up", "--detach", "--no-controlplane=false")
+	refuses(t, c, "volumes has changed", "sandbox", "exec", "box", "true")
+	c.Do("sandbox", "delete", "box")
+	if err := h.memories().Read(t.Context(), id, load); !errs.Is(err, errs.NotExist) {
+		t.Errorf("the memory of a deleted sandbox: %v", err)
+	}
+}
+
+// counter has its number only in memory, and never reopens its files.
+const counter = `import itertools, os, socket, time
+files = [open(name, "w", buffering=1) for name in ("/work/count", "/data/count")]
+for n in itertools.count():
+    line = f"{n} {socket.gethostname()} {os.urandom(8).hex()}\n"
+    for f in files: f.write(line)
+    time.sleep(0.1)`
+
+// wantCounting checks that a sandbox adds to an unbroken count on its drive and its
+// volume. It returns the lines that the host reads on that drive.
+func (h vmHost) wantCounting(sandbox, drive string) []string {
+	h.t.Helper()
+	before := time.Now().Unix()
+	out := h.Do("sandbox", "exec", sandbox, `n=$(($(wc -l </data/count) + 5)); until test $(wc -l </data/count) -ge $n; do sleep 0.1; done; date +%s; cat /data/count`)
+	date, onVolume, _ := strings.Cut(out, "\n")
+	if clock, _ := strconv.ParseInt(date, 10, 64); clock < before-1 || clock > time.Now().Unix()+1 {
+		h.t.Errorf("%s has the time %d at %d", sandbox, clock, before)
+	}
+	dir := h.Mount(drive, drive)
+	defer h.Do("umount", dir)
+	if onDrive, err := os.ReadFile(dir + "/count"); !bytes.HasPrefix(onDrive, []byte(onVolume)) {
+		h.t.Fatalf("%s: %v\non the drive:\n%s\non the volume:\n%s", sandbox, err, onDrive, onVolume)
+	}
+	lines := strings.Split(strings.TrimSpace(onVolume), "\n")
+	for n, line := range lines {
+		if !strings.HasPrefix(line, fmt.Sprint(n, " ")) || n == len(lines)-1 && strings.Fields(line)[1] != sandbox {
+			h.t.Fatalf("%s: line %d is %q", sandbox, n, line)
+		}
+	}
+	return lines
+}
+
+func TestVMSleepsAndForks(t *testing.T) {
+	c := newVMCluster(t, "--standby-after", "3s", "--hibernate-after", "1s")
+	h := vmHost{c, t}
+	c.Do("drive", "create", "work")
+	c.Do("volume", "create", "data", "--size", "64MiB")
+	c.Do("sandbox", "create", "first", "--memory", "256", "--drive", "work=/work", "--volume", "data=/data")
+	c.Do("sandbox", "exec", "first", "setsid python3 -c '"+counter+"' >/log 2>&1 & until test -s /data/count; do sleep 0.1; done")
+	h.awaitHibernation()
+	c.Do("down")
+	c.Up()
+	h.wantCounting("first", "work")
+
+	t.Log("down saves a sandbox that is awake")
+	c.Do("down")
+	c.Up()
+	h.wantCounting("first", "work")
+
+	t.Log("all processes of the host are killed")
+	h.awaitHibernation()
+	for _, pid := range cluster.Processes(c.Root) {
+		_ = syscall.Kill(pid, syscall.SIGSTOP) // so that no keeper replaces its daemon
+	}
+	for _, pid := range cluster.Processes(c.Root) {
+		_ = syscall.Kill(pid, syscall.SIGKILL)
+		c.Gone(pid)
+	}
+	c.Up()
+	h.wantCounting("first", "work")
+}
