@@ -85,7 +85,7 @@ func TestVMSharesDrives(t *testing.T) {
 	h := vmHost{c, t}
 	c.Do("drive", "create", "shared")
 	c.Do("drive", "create", "inner")
-	c.Do("sandbox", "create", "one", "--memory", "256", "--drive", "shared/a/b=/work", "--drive", "inner=/work/inner", "--inotify")
+	c.Do("sandbox", "create", "one", "--memory", "256", "--drive", "shared/a/b=/work", "--drive", "inner=/work/inner", "--inotify", "--storage", "256MiB")
 	c.Do("sandbox", "create", "two", "--memory", "128", "--drive", "shared/a/b=/work")
 	if n := strings.Count(strings.Join(h.processes(), ""), "Name:\tqemu"); n != 2 {
 		t.Errorf("%d QEMUs are in the sandboxes' cgroups", n)
@@ -108,6 +108,7 @@ func TestVMSharesDrives(t *testing.T) {
 	// The holder of a lock stays awake while the other enters standby.
 	c.Do("sandbox", "exec", "one", "exec 3</work/log; flock 3; (until test -e /unlock; do date >/work/tick; sleep 0.2; done) >/dev/null 2>&1 &")
 	wantOutput(t, c, "two", "flock -n /work/log true || echo locked", "locked")
+	refuses(t, c, "locked or deleted files", "sandbox", "fork", "one", "copy")
 	api := bl{t: t, env: read[map[string]string](t, c, "env")}
 	c.Eventually("standby", func() bool {
 		var box struct{ State string }
@@ -124,6 +125,12 @@ func TestVMSharesDrives(t *testing.T) {
 	c.Eventually("a write of the guest", func() bool { _, err := os.Stat(tick); return err == nil })
 	c.Do("sandbox", "exec", "one", "touch /unlock")
 	c.Do("sandbox", "exec", "two", "flock /work/log true")
+
+	// A fork shares the drives of its source unless asked otherwise.
+	c.Do("sandbox", "exec", "one", "echo root >/own; echo inner >/work/inner/f")
+	c.Do("sandbox", "fork", "one", "copy")
+	wantOutput(t, c, "copy", "cat /own; echo copy >>/work/inner/f", "root")
+	wantOutput(t, c, "one", "cat /work/inner/f", "inner copy")
 
 	// The token of a read-only mount cannot create its path.
 	api.ask("POST", api.env["BL_RUN_URL"]+"/default/sandboxes/two/drives/mount", `{"driveName":"shared","drivePath":"/new","mountPath":"/ro","readOnly":true}`, nil)
@@ -227,4 +234,40 @@ func TestVMSleepsAndForks(t *testing.T) {
 	}
 	c.Up()
 	h.wantCounting("first", "work")
+
+	t.Log("two forks of one snapshot continue on their own drives")
+	c.Do("sandbox", "snapshot", "first", "split", "--drives")
+	for _, name := range []string{"second", "third"} {
+		c.Do("sandbox", "fork", "first@split", name, "--drives")
+	}
+	seen := map[string]bool{}
+	for name, drive := range map[string]string{"first": "work", "second": "work-second", "third": "work-third"} {
+		wantOutput(t, c, name, "echo $BL_NAME; cat /etc/hostname", name+" "+name)
+		own := []string{c.Do("sandbox", "exec", name, "echo $BL_CLIENT_CREDENTIALS")}
+		for _, line := range h.wantCounting(name, drive) {
+			if fields := strings.Fields(line); fields[1] == name {
+				own = append(own, fields[2])
+			} else if fields[1] != "first" {
+				t.Errorf("%s has the line %q", drive, line)
+			}
+		}
+		for _, secret := range own {
+			if seen[secret] {
+				t.Errorf("%s shares %s with another sandbox", name, secret)
+			}
+			seen[secret] = true
+		}
+	}
+
+	t.Log("a restore, an archive, and a fork without its source")
+	c.Do("sandbox", "exec", "first", "touch /later /data/later /work/later")
+	c.Do("sandbox", "restore", "first", "--at", "split")
+	wantOutput(t, c, "first", "ls / /data /work | grep -c later; true", "0")
+	h.wantCounting("first", "work")
+	c.Do("sandbox", "delete", "first")
+	c.Do("sandbox", "archive", "second")
+	c.Do("sandbox", "unarchive", "second")
+	h.wantCounting("second", "work-second")
+	h.wantCounting("third", "work-third")
+	c.Do("fsck")
 }

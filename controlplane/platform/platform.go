@@ -51,6 +51,8 @@ type Config struct {
 	Regions   region.Regions
 	// TemplateScratch is the directory in which volume templates are unpacked.
 	TemplateScratch string
+	// VirtualMachines means that workloads run in those, and may use volumes that were written raw.
+	VirtualMachines bool
 	// SecretKey encrypts the variables of agents and functions, and WorkloadLogs is
 	// the directory for their output. They are disabled unless both are set.
 	SecretKey, WorkloadLogs string

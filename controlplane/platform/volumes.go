@@ -18,7 +18,7 @@ func (p *Platform) volumeServices() []api.Service {
 	}
 	builder := template.Builder{Catalog: p.Volumes, Dir: p.TemplateScratch}
 	s := &volume.Service{
-		Catalog: p.Volumes, Builder: builder, Regions: p.Regions, User: p.volumeUser,
+		Catalog: p.Volumes, Builder: builder, Regions: p.Regions, User: p.volumeUser, GuestsMount: p.VirtualMachines,
 		Records: kernel.NewCollection[volumes.Spec, volumes.Status](p.Records, volumes.Kind),
 	}
 	p.sandboxes.CheckVolume = s.CheckAttach

@@ -90,6 +90,13 @@ func (a *Agent) Start(ctx context.Context, s node.Spec) (node.State, error) {
 	if err := a.drives.Restore(ctx, s.ID); err != nil {
 		return st, err
 	}
+	if s.From != nil && s.From.Memory { // it has waited for its drives
+		leave, err := a.standby.wake(s.ID, true)
+		if err != nil {
+			return st, err
+		}
+		leave()
+	}
 	return st, a.announceMounts(ctx, s.ID, remembered...)
 }
 
@@ -133,7 +140,9 @@ func (a *Agent) List(ctx context.Context) ([]node.State, error) {
 		if st.Phase != node.Running || st.Isolation == node.IsolationVM && st.PID == 0 { // a hibernated one survives its attachments
 			continue
 		}
-		a.growVolumes(ctx, st.ID)
+		if st.Isolation == node.IsolationVM {
+			go a.growVolumes(ctx, st.ID) // a guest must not hold up the list
+		}
 		if failure := a.volumes.Check(ctx, st.ID); failure != "" {
 			states[i].Phase, states[i].Reason = node.Failed, failure
 		}

@@ -142,6 +142,9 @@ func (r *Runtime) recover(ctx context.Context) error {
 	}
 	for _, id := range ids {
 		rec, err := r.read(id)
+		if err == nil && rec.VM != nil && rec.VM.WasAwake {
+			_ = r.unpause(&rec) // otherwise the next request reports why
+		}
 		if err == nil && rec.hibernated() { // it may have been on its way in or out
 			if err := r.vacate(ctx, id, slotOf(r.path(id))); err != nil {
 				return err

@@ -40,13 +40,19 @@ func (r *Runtime) Save(ctx context.Context, id string, w io.Writer, paused func(
 	if err != nil || r.state(rec).Phase != node.Running {
 		return node.Saved{}, errs.E("sandbox.save", errs.Busy, "the sandbox is not running", err)
 	}
-	saved := node.Saved{Image: rec.Image.Digest, Config: rec.Image}
+	saved := node.Saved{Image: rec.Image.Digest, Config: rec.Image, Memory: rec.VM != nil}
+	if saved.Memory {
+		return saved, r.saveVM(ctx, &rec, w, paused)
+	}
 	return saved, r.saveFiles(ctx, rec, w, paused)
 }
 
 // CheckSaved implements node.Saver.
 func (r *Runtime) CheckSaved(s node.Saved) error {
-	if s.Memory {
+	if !s.Memory && r.cfg.VM != nil {
+		return errs.E("", errs.Unsupported, "the saved state is that of a container", nil).WithHint("start with --sandbox-runtime runc")
+	}
+	if s.Memory && r.cfg.VM == nil {
 		return errs.E("", errs.Unsupported, "the saved state is that of a virtual machine", nil).WithHint("start with --sandbox-runtime vm")
 	}
 	return nil

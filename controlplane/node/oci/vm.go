@@ -52,7 +52,7 @@ type machine struct {
 	Paused    bool // frozen and quiesced, with its processors stopped
 	Adopting  bool // frozen, but takes mounts
 	Saved     bool // hibernated
-	WasAwake  bool // see node.Hibernation
+	WasAwake  bool // frozen to be saved, not for standby
 	Stored    bool // Config.Memories may have something of it
 }
 

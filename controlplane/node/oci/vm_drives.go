@@ -52,7 +52,7 @@ func (m *Mounter) Ensure(ctx context.Context, r mounter.Request) (existed bool, 
 		return false, err
 	}
 	narrow, mayCreate := r, claims.Mode == meta.ReadWrite
-	labels := map[string]string{"agentdrive/untrusted": "true"}
+	labels := map[string]string{meta.LabelUntrusted: "true"}
 	maps.Copy(labels, claims.Labels)
 	claims.Path, claims.Mode, claims.Labels = r.Path, r.Mode, labels
 	if narrow.Token, err = capability.Sign(m.Key, claims); err != nil {

@@ -55,14 +55,18 @@ func (r *Runtime) newMachine(s node.Spec, imageFile string) *machine {
 }
 
 func (r *Runtime) startVM(ctx context.Context, s node.Spec, rec *record, img node.Image, file string) error {
-	rec.VM, rec.Weaker = r.newMachine(s, file), slices.Clone(r.weaker)
+	rec.VM, rec.Image, rec.Weaker = r.newMachine(s, file), img, slices.Clone(r.weaker)
 	if r.cfg.VM.Emulated {
 		rec.Weaker = append(rec.Weaker, emulationNote)
 	}
 	r.rules.Store(s.ID, s.Egress)
 	l := &launch{r: r, spec: s, image: img, slot: rec.Slot}
 	defer func() { l.log.Close() }()
-	if err := l.boot(ctx, rec); err != nil {
+	start := l.boot
+	if s.From != nil {
+		start = l.adopt
+	}
+	if err := start(ctx, rec); err != nil {
 		return err
 	}
 	rec.Phase, rec.Started = node.Running, time.Now().UTC()

@@ -55,7 +55,7 @@ func (r *Runtime) unpause(rec *record) error {
 	if err != nil {
 		return err
 	}
-	rec.VM.Frozen, rec.VM.Adopting = false, false
+	rec.VM.Frozen, rec.VM.Adopting, rec.VM.WasAwake = false, false, false
 	return r.write(*rec)
 }
 

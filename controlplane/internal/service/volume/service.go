@@ -24,6 +24,9 @@ const resizeWait = 20 * time.Second
 
 // Service serves /volumes. Safe for concurrent use.
 type Service struct {
+	// GuestsMount means that workloads mount volumes in kernels of their own.
+	GuestsMount bool
+
 	Catalog *volumes.Catalog
 	Builder template.Builder
 	Records *kernel.Collection[volumes.Spec, volumes.Status] // for lists only
@@ -148,7 +151,7 @@ func (s *Service) CheckAttach(ctx context.Context, workspace, name, region, hold
 		return errs.E("", errs.Busy, "volume "+name+" is not ready: its status is "+v.Phase, nil)
 	case !s.Regions.Same(region, s.regionOf(v)):
 		return invalid("volume %s is in region %s, but %s is in region %s; use the volume's region", name, s.regionOf(v), holder, region)
-	case v.Status.RawWritten:
+	case v.Status.RawWritten && !s.GuestsMount:
 		return invalid("volume %s was used as a raw block device and cannot be mounted in a sandbox; copy its files to a new volume", name)
 	}
 	return s.checkFree(ctx, v, holder)
