@@ -7,19 +7,11 @@ import (
 	"io"
 	"testing"
 
-	"agentdrive/controlplane/internal/statestore/catalogtest"
 	"agentdrive/internal/errs"
 )
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func TestStreamIsCompleteOrAbsent(t *testing.T) {
-	s, ctx := Store{catalogtest.New(t)}, t.Context()
+	s, ctx := Store{newCatalog(t)}, t.Context()
 	var got []byte
 	read := func(r io.Reader) (err error) { got, err = io.ReadAll(r); return err }
 	large := make([]byte, 8<<20+1)

@@ -12,7 +12,6 @@ import (
 	"agentdrive/controlplane/api/apitest"
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/statestore"
-	"agentdrive/controlplane/internal/statestore/catalogtest"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
@@ -69,7 +68,7 @@ type savingSite struct {
 func newSavingSite(t *testing.T) *savingSite {
 	t.Parallel()
 	s := &savingSite{plane: newPlane(t, newHost()), host: &savingHost{host: newHost()}}
-	s.catalog = catalogtest.New(t)
+	s.catalog = newCatalog(t)
 	s.restart(s.host)
 	s.as(apitest.Admin)
 	s.want(200, "", `POST /sandboxes {"metadata": {"name": "a"}, "spec": {}}`)

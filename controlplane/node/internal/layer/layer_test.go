@@ -56,7 +56,8 @@ func TestLayerMovesToOtherIDs(t *testing.T) {
 		t.Errorf("f: %+v", stat)
 	}
 	for name, mode := range special {
-		if must(unix.Lstat(to+name, &stat)); stat.Mode != mode || stat.Uid != 0 {
+		must(unix.Lstat(to+name, &stat))
+		if stat.Mode != mode || stat.Uid != 0 {
 			t.Errorf("%s: %+v", name, stat)
 		}
 	}

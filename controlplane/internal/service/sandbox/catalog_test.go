@@ -1,5 +1,4 @@
-// Package catalogtest runs a cluster for volumes in the process of a test.
-package catalogtest
+package sandbox
 
 import (
 	"encoding/hex"
@@ -24,8 +23,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// New returns the catalog of a cluster that ends with t.
-func New(t *testing.T) *volumes.Catalog {
+// newCatalog returns the catalog of a cluster that ends with t.
+func newCatalog(t *testing.T) *volumes.Catalog {
 	network, key, cluster, servers := memnet.New(), trust.New(), [16]byte{1}, []string{"meta:1"}
 	servertest.Serve(t, network.Host("meta"), servers[0], cluster, key)
 	chunktest.Serve(t, network.Host("chunk"), "chunk:1", memstore.New(cluster), chunkserver.Config{Cluster: cluster, Key: key})
