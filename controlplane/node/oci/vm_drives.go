@@ -52,10 +52,7 @@ func (m *Mounter) Ensure(ctx context.Context, r mounter.Request) (existed bool, 
 		return false, err
 	}
 	narrow, mayCreate := r, claims.Mode == meta.ReadWrite
-	labels := map[string]string{meta.LabelUntrusted: "true"}
-	maps.Copy(labels, claims.Labels)
-	claims.Path, claims.Mode, claims.Labels = r.Path, r.Mode, labels
-	if narrow.Token, err = capability.Sign(m.Key, claims); err != nil {
+	if narrow.Token, err = guestToken(m.Key, claims, r.Mount); err != nil {
 		return false, err
 	}
 	if existed, err = m.inGuest(ctx, vminit.OpMount, narrow); !errs.Is(err, errs.NotExist) || !mayCreate {
@@ -72,6 +69,13 @@ func (m *Mounter) Ensure(ctx context.Context, r mounter.Request) (existed bool, 
 		return false, err
 	}
 	return m.inGuest(ctx, vminit.OpMount, narrow)
+}
+
+func guestToken(key *trust.Key, claims capability.Claims, m mounter.Mount) (string, error) {
+	labels := map[string]string{meta.LabelUntrusted: "true"}
+	maps.Copy(labels, claims.Labels)
+	claims.Path, claims.Mode, claims.Labels = m.Path, m.Mode, labels
+	return capability.Sign(key, claims)
 }
 
 // inGuest leaves a frozen guest alone. Requests thaw it first, so the caller only wants

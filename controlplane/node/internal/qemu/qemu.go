@@ -102,6 +102,9 @@ func ProbeKVM(ctx context.Context, qemu string, k Kernel) error {
 	if bytes.Contains(out, []byte("Unable to mount root fs")) {
 		return nil
 	}
-	first, _, _ := bytes.Cut(bytes.TrimSpace(out), []byte("\n"))
-	return errs.E("", errs.Unsupported, fmt.Sprintf("no guest boots under this host's KVM within %v; QEMU printed %.200q", probeTimeout, first), nil).WithHint(hint)
+	why := fmt.Sprintf("no guest boots under this host's KVM within %v", probeTimeout)
+	if first, _, _ := bytes.Cut(bytes.TrimSpace(out), []byte("\n")); len(first) > 0 {
+		why += fmt.Sprintf(": %.200s", first)
+	}
+	return errs.E("", errs.Unsupported, why, nil).WithHint(hint)
 }

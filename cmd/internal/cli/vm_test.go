@@ -1,0 +1,20 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"agentdrive/internal/errs"
+)
+
+func TestVMOptionsNameTheBadFlag(t *testing.T) {
+	for flag, o := range map[string]vmOptions{
+		"--vm-accelerator":  {"", "xen", "10m"},
+		"--vm-kernel":       {"boot/vmlinuz", "kvm", "10m"},
+		"--hibernate-after": {"", "kvm", "0s"},
+	} {
+		if _, err := o.read(); !errs.Is(err, errs.Usage) || !strings.Contains(err.Error(), flag) {
+			t.Errorf("%+v: %v", o, err)
+		}
+	}
+}
