@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -119,10 +120,12 @@ func TestVMSharesDrives(t *testing.T) {
 
 	// Drives do not depend on the control plane.
 	tick, plane := c.Mount("shared", "host")+"/a/b/tick", c.Status().ControlPlane.Pid
-	h.must(syscall.Kill(plane, syscall.SIGKILL))
-	c.Gone(plane)
+	h.must(syscall.Kill(plane, syscall.SIGSTOP))
 	h.must(os.Remove(tick))
 	c.Eventually("a write of the guest", func() bool { _, err := os.Stat(tick); return err == nil })
+	h.must(syscall.Kill(plane, syscall.SIGKILL))
+	c.Gone(plane)
+	http.DefaultClient.CloseIdleConnections()
 	c.Do("sandbox", "exec", "one", "touch /unlock")
 	c.Do("sandbox", "exec", "two", "flock /work/log true")
 

@@ -142,7 +142,7 @@ func (r *Runtime) recover(ctx context.Context) error {
 	}
 	for _, id := range ids {
 		rec, err := r.read(id)
-		if err == nil && rec.VM != nil && rec.VM.WasAwake {
+		if err == nil && rec.VM != nil && !rec.VM.Adopting && (rec.VM.WasAwake || !rec.VM.Paused) { // not in standby
 			_ = r.unpause(&rec) // otherwise the next request reports why
 		}
 		if err == nil && rec.hibernated() { // it may have been on its way in or out

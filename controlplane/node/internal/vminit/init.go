@@ -140,7 +140,9 @@ func (m *machine) answer(ctx context.Context, op string, args json.RawMessage) (
 	case OpRelease:
 		err = errors.Join(m.drives.Release(ctx, sandboxID, m.server.Pid), m.eachVolume(volume.sync))
 	case OpFreeze:
-		err = m.freeze(ctx, r.Force)
+		if err = m.freeze(ctx, r.Force); err != nil { // the holder of a lock must go on even if the host does not
+			err = errors.Join(err, m.thaw(context.WithoutCancel(ctx)))
+		}
 	case OpAdopt:
 		err = m.adopt(ctx, r.Boot)
 	case OpThaw:

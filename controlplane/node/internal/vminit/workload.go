@@ -40,13 +40,16 @@ func (m *machine) start(b Boot) error {
 		return err
 	}
 	defer l.Close()
-	listener, listenErr := l.(*net.TCPListener).File()
-	defer listener.Close()
-	cgroup, err := os.Open(group)
-	defer cgroup.Close()
-	if err := cmp.Or(listenErr, err); err != nil {
+	listener, err := l.(*net.TCPListener).File()
+	if err != nil {
 		return err
 	}
+	defer listener.Close()
+	cgroup, err := os.Open(group)
+	if err != nil {
+		return err
+	}
+	defer cgroup.Close()
 	cmd := exec.Command(Program, Command, enterStage)
 	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = os.Stdout, os.Stderr, []*os.File{listener}
 	cmd.SysProcAttr = &syscall.SysProcAttr{
