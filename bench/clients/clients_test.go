@@ -50,6 +50,7 @@ func TestClients(t *testing.T) {
 
 		"drive-fields":     driveFields,
 		"drive-forks":      driveForks,
+		"sandbox-sdks":     savedBySDKs,
 		"sandbox-files":    savedFiles,
 		"sandbox-storage":  savedStorage,
 		"drive-buckets":    driveBuckets,

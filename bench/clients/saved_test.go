@@ -44,9 +44,9 @@ func savedStorage(t *testing.T, c *cluster.Cluster) {
 		count  = `stat -c %s /n /v/n /d/n | xargs`
 		inStep = `set -- $(` + count + `); [ $1 -ge $2 -a $2 -ge $3 -a $3 -ge $(($1-1)) -a $3 -gt 0 ] && echo yes || echo $*`
 	)
-	do(t, c, "drive", "create", "notes")
+	do(t, c, "drive", "create", "ledger")
 	do(t, c, "volume", "create", "state", "--size", "16M")
-	do(t, c, "sandbox", "create", "origin", "--memory", "256", "--drive", "notes=/d", "--volume", "state=/v")
+	do(t, c, "sandbox", "create", "origin", "--memory", "256", "--drive", "ledger=/d", "--volume", "state=/v")
 	do(t, c, "sandbox", "exec", "origin", writer)
 	do(t, c, "sandbox", "snapshot", "origin", "all", "--drives")
 	do(t, c, "sandbox", "snapshot", "origin", "plain")
@@ -62,11 +62,11 @@ func savedStorage(t *testing.T, c *cluster.Cluster) {
 
 	refuses(t, c, "state-twin already exists", "sandbox", "fork", "origin", "twin")
 	do(t, c, "volume", "delete", "state-twin")
-	refuses(t, c, "notes-twin already exists", "sandbox", "fork", "origin", "twin", "--drives")
+	refuses(t, c, "ledger-twin already exists", "sandbox", "fork", "origin", "twin", "--drives")
 	refuses(t, c, "another name", "sandbox", "fork", "origin", strings.Repeat("x", 49))
 	refuses(t, c, "without drives", "sandbox", "fork", "origin@plain", "twin", "--drives")
 	do(t, c, "sandbox", "archive", "origin")
-	refuses(t, c, "sandbox:origin", "sandbox", "create", "thief", "--volume", "state=/v")
+	refuses(t, c, "sandbox:origin", "sandbox", "create", "origin-rival", "--volume", "state=/v")
 	refuses(t, c, "unarchive it", "sandbox", "restore", "origin@all")
 	do(t, c, "sandbox", "delete", "origin")
 	do(t, c, "volume", "delete", "state")
@@ -75,8 +75,13 @@ func savedStorage(t *testing.T, c *cluster.Cluster) {
 	do(t, c, "sandbox", "delete", "origin@plain")
 	wantOutput(t, c, "twin", "ls /v/n /d/shared", "/d/shared /v/n")
 	do(t, c, "sandbox", "delete", "twin")
-	do(t, c, "drive", "delete", "notes", "--force")
-	refuses(t, c, "needs drive notes", "sandbox", "fork", "origin@all", "late")
+	do(t, c, "drive", "delete", "ledger", "--force")
+	refuses(t, c, "needs drive ledger", "sandbox", "fork", "origin@all", "origin-late")
 	do(t, c, "sandbox", "delete", "origin@all")
 	do(t, c, "volume", "delete", "state-twin")
+}
+
+func savedBySDKs(t *testing.T, c *cluster.Cluster) {
+	cases(t, c, withScript(javascript(t), "forks.mjs"))
+	cases(t, c, withScript(python(t), "forks.py"))
 }

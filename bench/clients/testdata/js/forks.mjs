@@ -1,7 +1,7 @@
 // Snapshots, forks and archives of sandboxes.
 
 import { SandboxInstance, Snapshot } from "@blaxel/core";
-import { assert, equal, refused } from "./cases.mjs";
+import { assert, equal, refused, run } from "./cases.mjs";
 import { shell } from "./drives.mjs";
 
 let box, first;
@@ -16,7 +16,7 @@ async function inFork({ name }, command, output) {
   await SandboxInstance.delete(name);
 }
 
-export const forks = [
+const done = await run([
   ["snapshot/create", async () => {
     box = await SandboxInstance.create({ name: "js-source", memory: 512, envs: [{ name: "A", value: "a" }, { name: "B", value: "b" }] });
     await box.fs.write("/tmp/f", "one");
@@ -57,4 +57,6 @@ export const forks = [
     await fails(() => Snapshot.get(first.id), "not found");
     await inFork(fork, "cat /tmp/f", "one");
   }],
-];
+]);
+process.stdout.write(JSON.stringify({ done }) + "\n");
+process.exit(0); // the client keeps connections open

@@ -4,7 +4,6 @@
 import { run } from "./cases.mjs";
 import { drives } from "./drives.mjs";
 import { files } from "./files.mjs";
-import { forks } from "./forks.mjs";
 import { previews } from "./previews.mjs";
 import { processes } from "./processes.mjs";
 import { dated, remove, sandboxes, start } from "./sandboxes.mjs";
@@ -23,7 +22,6 @@ const done = await run([
   ...schedules(one),
   ...sandboxes(one),
   ...volumes,
-  ...forks,
   ["end", remove],
 ]);
 process.stdout.write(JSON.stringify({ done }) + "\n");

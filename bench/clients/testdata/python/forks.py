@@ -1,8 +1,10 @@
 """Snapshots, forks and archives of sandboxes."""
 
+import asyncio
+
 from blaxel.core import SandboxInstance, Snapshot
 from blaxel.core.client.models import SandboxLifecycle
-from cases import equal
+from cases import equal, run
 
 
 async def life():
@@ -26,4 +28,4 @@ async def life():
     await first.delete()
 
 
-forks = [("snapshot/life", life)]
+asyncio.run(run([("snapshot/life", life)]))

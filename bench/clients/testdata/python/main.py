@@ -8,7 +8,6 @@ import asyncio
 from cases import run
 from drives import drives
 from files import files
-from forks import forks
 from previews import previews
 from processes import processes
 from sandboxes import dated, remove, sandboxes, start
@@ -19,7 +18,7 @@ from volumes import volumes
 async def main():
     one = {}  # the sandboxes that all cases use, by what they are for
     first, last = [("start", lambda: start(one)), ("expiration/date", dated)], ("end", remove)
-    await run([*first, *drives(one), *files(one), *processes(one), *previews(one), *schedules(one), *sandboxes(one), *volumes, *forks, last])
+    await run([*first, *drives(one), *files(one), *processes(one), *previews(one), *schedules(one), *sandboxes(one), *volumes, last])
 
 
 asyncio.run(main())

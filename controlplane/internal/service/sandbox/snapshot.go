@@ -62,8 +62,9 @@ func NewSnapshots(s *Service, records kernel.Records, catalog *volumes.Catalog, 
 	return s.snapshots
 }
 
+// checkSupported refuses a host that can load neither files nor memory.
 func (s *Snapshots) checkSupported() error {
-	if s.agent == nil || s.store.Catalog == nil {
+	if s.agent == nil || s.store.Catalog == nil || s.agent.CheckSaved(node.Saved{}) != nil && s.agent.CheckSaved(node.Saved{Memory: true}) != nil {
 		return api.NotImplemented("snapshots, forks and archives of sandboxes on this host", "snapshot or fork their drives instead")
 	}
 	return nil
@@ -214,8 +215,8 @@ func (s *Snapshots) Reconcile(ctx context.Context, snap *snapshot) (time.Time, e
 		})
 		return now, err
 	}
-	if err := s.checkSupported(); err != nil {
-		return time.Time{}, err
+	if s.agent == nil || s.store.Catalog == nil {
+		return time.Time{}, s.checkSupported()
 	}
 	return time.Time{}, cmp.Or(s.deleteStorage(ctx, snap), s.agent.ReleaseImage(snap.Spec.imageOwner()))
 }

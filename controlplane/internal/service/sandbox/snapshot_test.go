@@ -13,6 +13,7 @@ import (
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/statestore"
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/agent"
 	"agentdrive/internal/errs"
 )
 
@@ -143,8 +144,12 @@ func TestSnapshotRefusals(t *testing.T) {
 	}
 	s.as(stranger)
 	s.want(200, `"data":[]`, "GET /snapshots")
-	s.restart(s.host.host)
+	s.restart(struct {
+		*host
+		node.SavingAgent
+	}{s.host.host, agent.New(nil, nil, nil)}) // a runtime that is no node.Saver
 	s.as(apitest.Admin)
+	s.want(501, "on this host", "POST /sandboxes/a/snapshots {}")
 	s.want(501, "on this host", "POST /sandboxes/a/archive")
 	s.want(501, "on this host", "POST /sandboxes/a/snapshots/one/restore")
 }
