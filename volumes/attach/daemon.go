@@ -199,7 +199,7 @@ func (a Attachment) openOptions() volumes.OpenOptions {
 	switch {
 	case a.Dir == "" && !a.ReadOnly:
 		o.Access = volumes.RawWrite
-	case a.Tenant != "":
+	case a.Tenant != "" && a.Dir != "": // the host does not mount a read-only device
 		o.Access = volumes.TenantMount
 	}
 	return o
