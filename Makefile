@@ -59,9 +59,9 @@ test-long: console ## the tests that are too slow for `make test`
 	@scripts/install $(TEST_PROGRAMS) pgbench pip3 actionlint $(KUBERNETES_PROGRAMS)
 	@scripts/test-long
 
-test-vm: ## QEMU guests with Debian's kernel: proxy, NBD, pause, snapshots; sandboxes under cgroup v2
-	@scripts/install fusermount3 busybox mkfs.ext4 mkfs.erofs runc qemu-system-x86_64 guest-kernel
-	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -p 1 -timeout 30m -run '^Test(VirtualMachine|CgroupV2)$$' ./bench/e2e ./controlplane/node/oci
+test-vm: console ## QEMU guests with Debian's kernel: proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs
+	@scripts/install $(TEST_PROGRAMS)
+	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -p 1 -timeout 30m -run '^Test(VirtualMachine|CgroupV2|VM.*)$$' ./bench/clients ./bench/e2e ./controlplane/node/oci
 
 test-kubernetes: ## the CSI driver and the Helm chart, in a real cluster of two nodes
 	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS)
