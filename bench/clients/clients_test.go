@@ -53,6 +53,8 @@ func TestClients(t *testing.T) {
 		"sandbox-sdks":     savedBySDKs,
 		"sandbox-files":    savedFiles,
 		"sandbox-storage":  savedStorage,
+		"sandbox-no-loss":  savedWithoutLoss,
+		"sandbox-grace":    savedAfterGrace,
 		"drive-buckets":    driveBuckets,
 		"volume-refusals":  volumeRefusals,
 		"volume-race":      volumeRace,

@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -79,6 +80,53 @@ func savedStorage(t *testing.T, c *cluster.Cluster) {
 	refuses(t, c, "needs drive ledger", "sandbox", "fork", "origin@all", "origin-late")
 	do(t, c, "sandbox", "delete", "origin@all")
 	do(t, c, "volume", "delete", "state-twin")
+}
+
+// savedWithoutLoss checks that neither an archive nor a restore loses what was written.
+func savedWithoutLoss(t *testing.T, c *cluster.Cluster) {
+	const writer = `(until [ -e /stop ]; do echo >&3; echo >&4; done) 3>/n 4>>/d/n >/dev/null 2>&1 & until [ -s /d/n ]; do sleep 0.01; done`
+	do(t, c, "drive", "create", "team")
+	do(t, c, "volume", "create", "notes", "--size", "16M")
+	do(t, c, "sandbox", "create", "keeper", "--memory", "256", "--drive", "team=/d", "--volume", "notes=/v")
+	do(t, c, "sandbox", "exec", "keeper", "echo old >/v/f; "+writer)
+	do(t, c, "sandbox", "archive", "keeper")
+	do(t, c, "volume", "delete", "notes")
+	do(t, c, "sandbox", "unarchive", "keeper")
+	wantOutput(t, c, "keeper", `touch /stop; cat /v/f; set -- $(stat -c %s /d/n /n); [ $1 -le $2 -a $1 -ge $(($2-2)) ] || echo $*`, "old")
+
+	do(t, c, "sandbox", "snapshot", "keeper", "start", "--drives")
+	do(t, c, "drive", "snapshot", "team", "before-restore-mine")
+	for i := range 5 {
+		earlier := fmt.Sprint("before-restore-20200101-000000.000-old", i)
+		do(t, c, "drive", "snapshot", "team", earlier)
+		do(t, c, "volume", "snapshot", "notes", earlier)
+	}
+	do(t, c, "sandbox", "exec", "keeper", "echo new | tee /d/f >/v/f")
+	undo := read[struct{ UndoSnapshot string }](t, c, "sandbox", "restore", "keeper@start").UndoSnapshot
+	wantOutput(t, c, "keeper", "ls /d; cat /v/f", "n old")
+	do(t, c, "sandbox", "delete", "keeper")
+	do(t, c, "sandbox", "delete", "keeper@start")
+	left := do(t, c, "drive", "snapshots", "team") + do(t, c, "volume", "snapshots", "notes")
+	if strings.Contains(left, "-old0") || strings.Count(left, "-old1") != 2 || !strings.Contains(left, "-mine") {
+		t.Errorf("only the oldest undo snapshots should be gone:\n%s", left)
+	}
+	do(t, c, "drive", "rollback", "team", "--at", undo)
+	do(t, c, "volume", "rollback", "notes", "--at", undo)
+	do(t, c, "sandbox", "create", "keeper", "--memory", "256", "--drive", "team=/d", "--volume", "notes=/v")
+	wantOutput(t, c, "keeper", "cat /d/f /v/f", "new new")
+	do(t, c, "sandbox", "delete", "keeper")
+	do(t, c, "volume", "delete", "notes")
+}
+
+// savedAfterGrace checks that an archive has what processes write when they are told to end.
+func savedAfterGrace(t *testing.T, c *cluster.Cluster) {
+	api := bl{t: t, env: read[map[string]string](t, c, "env")}
+	api.ask("POST", api.env["BL_API_URL"]+"/sandboxes", `{"metadata":{"name":"polite"},"spec":{"runtime":{"memory":256,"terminationGracePeriodSeconds":60}}}`, nil)
+	do(t, c, "sandbox", "exec", "polite", `(trap 'echo bye >/f; exit' TERM; touch /f; while :; do sleep 0.1; done) >/dev/null 2>&1 & until [ -e /f ]; do sleep 0.01; done`)
+	do(t, c, "sandbox", "archive", "polite")
+	do(t, c, "sandbox", "unarchive", "polite")
+	wantOutput(t, c, "polite", "cat /f", "bye")
+	do(t, c, "sandbox", "delete", "polite")
 }
 
 func savedBySDKs(t *testing.T, c *cluster.Cluster) {

@@ -32,6 +32,8 @@ func TestVMAgents(t *testing.T) { agentsAndFunctions(t, newVMCluster(t)) }
 
 func TestVMJobs(t *testing.T) { jobCommands(t, newVMCluster(t)) }
 
+func TestVMSavedWithoutLoss(t *testing.T) { savedWithoutLoss(t, newVMCluster(t)) }
+
 // vmHost looks at the virtual machines of a cluster from outside.
 type vmHost struct {
 	*cluster.Cluster
@@ -175,6 +177,32 @@ func TestVMKeepsMemoryThatItCannotLoad(t *testing.T) {
 	if err := h.memories().Read(t.Context(), id, load); !errs.Is(err, errs.NotExist) {
 		t.Errorf("the memory of a deleted sandbox: %v", err)
 	}
+}
+
+func TestVMHibernatesWithoutItsRootVolume(t *testing.T) {
+	c := newVMCluster(t, "--standby-after", "2s", "--hibernate-after", "1s")
+	c.Do("sandbox", "create", "box", "--memory", "128", "--storage", "64MiB")
+	c.Do("sandbox", "exec", "box", "echo kept | tee /dev/shm/f >/f")
+	workspace := "tmp-" + vmHost{c, t}.ids()[0]
+	c.Eventually("the volume to be detached", func() bool {
+		return !strings.Contains(c.Do("volume", "get", node.RootVolume, "--workspace", workspace), "sandbox:box")
+	})
+	wantOutput(t, c, "box", "cat /dev/shm/f /f", "kept kept")
+
+	t.Log("the runtime changes, and changes back")
+	restart := func(warning string, flags ...string) {
+		c.Do("down")
+		if r := c.Run(append([]string{"up", "--detach"}, flags...)...); r.Code != 0 || !strings.Contains(r.Stderr, warning) {
+			t.Fatalf("want the warning %q: %v", warning, r)
+		}
+	}
+	c.Do("sandbox", "fork", "box", "stored")
+	c.Do("sandbox", "archive", "stored")
+	restart("--hibernate-after has no effect", "--sandbox-runtime", "runc", "--hibernate-after", "1m")
+	refuses(t, c, "--sandbox-runtime vm", "sandbox", "exec", "box", "true")
+	refuses(t, c, "--sandbox-runtime vm", "sandbox", "unarchive", "stored")
+	restart("existing sandboxes", "--sandbox-runtime", "vm")
+	wantOutput(t, c, "box", "cat /dev/shm/f /f", "kept kept")
 }
 
 // counter has its number only in memory, and never reopens its files.

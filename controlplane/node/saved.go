@@ -10,8 +10,11 @@ import (
 type Saver interface {
 	// Save pauses a running sandbox, calls paused, writes the sandbox's state to w and
 	// lets it continue, also after an error. The state excludes volumes and drives: paused
-	// captures those.
-	Save(ctx context.Context, id string, w io.Writer, paused func() error) (Saved, error)
+	// captures those. With last, a sandbox that was saved stays paused until it is deleted,
+	// Continue is called, or the next process opens the runtime.
+	Save(ctx context.Context, id string, w io.Writer, last bool, paused func() error) (Saved, error)
+	// Continue ends the pause after a last Save, if there is one.
+	Continue(id string) error
 	// CheckSaved says why no sandbox can start here from such a state.
 	CheckSaved(s Saved) error
 }

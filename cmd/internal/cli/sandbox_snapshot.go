@@ -80,7 +80,8 @@ func sandboxSnapshotCommands(in *Input) []*Command {
 		},
 		{
 			Name: "sandbox restore", Run: o.runRestore, Summary: "return a sandbox and its volumes to a snapshot", Args: []Arg{name}, Flags: flags(at),
-			Help:     "Later changes are lost, also on drives if the snapshot includes them. Later snapshots stay.",
+			Help: "Later changes to the sandbox's own files are lost. Its volumes are rolled back, and so are whole drives, for all their users, " +
+				"if the snapshot includes them. Each of those keeps its previous state in a snapshot before-restore-TIME. Later snapshots stay.",
 			Examples: []Example{{Line: "agentdrive sandbox restore s1 --at installed"}},
 		},
 		{Name: "sandbox archive", Run: archiveStep("archive", "ARCHIVED"), Summary: "save a sandbox in the cluster and stop it", Args: []Arg{name}, Flags: flags()},
@@ -224,11 +225,18 @@ func (o *sandboxSnapshotOptions) runRestore(ctx context.Context, a *App, in *Inp
 		return usage("--at is required").WithHint("list the snapshots with `agentdrive sandbox snapshots " + name + "`")
 	}
 	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
-		var got savedSandbox
+		var got struct {
+			savedSandbox
+			Undo string `json:"undoSnapshot,omitempty"`
+		}
 		if err := c.Call(ctx, http.MethodPost, "/sandboxes/"+name+"/snapshots/"+snapshot+"/restore", nil, &got); err != nil {
 			return err
 		}
-		return a.result(got, "sandbox %s restored to %s (%s)", name, snapshot, got.contents())
+		undo := ""
+		if got.Undo != "" {
+			undo = "\neach volume and drive that was rolled back keeps its previous state in its snapshot " + got.Undo
+		}
+		return a.result(got, "sandbox %s restored to %s (%s)%s", name, snapshot, got.contents(), undo)
 	})
 }
 

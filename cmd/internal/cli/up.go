@@ -68,9 +68,11 @@ func (o *upOptions) runUp(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	o.defaultStandby(d)
-	if _, err := o.platformConfig(in); err != nil {
+	config, err := o.platformConfig(in)
+	if err != nil {
 		return err
 	}
+	a.warnAboutRuntime(in, d, config)
 	notify := background.NewNotifier(in.readyFD)
 	if o.detach {
 		return a.detach(ctx, in, o, d, nodes)

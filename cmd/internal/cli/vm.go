@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"agentdrive/cmd/internal/cluster"
@@ -37,6 +38,18 @@ func (o *vmOptions) read() (c *plane.VM, err error) {
 		}
 	}
 	return c, nil
+}
+
+// warnAboutRuntime points out flags without effect, and a change of runtime that cannot be undone.
+func (a *App) warnAboutRuntime(in *Input, d cluster.Dir, c plane.Config) {
+	for _, f := range in.flags {
+		if c.VM == nil && len(f.given) > 0 && f.String() != f.Default && slices.Contains([]string{"vm-kernel", "vm-accelerator", "hibernate-after"}, f.Name) {
+			a.note("warning: --%s has no effect without --sandbox-runtime vm; sandboxes run in containers", f.Name)
+		}
+	}
+	if before, err := plane.In(d).Load(); err == nil && before.VM == nil && c.VM != nil {
+		a.note("warning: existing sandboxes also restart as virtual machines, and containers can then no longer attach their volumes")
+	}
 }
 
 // examine boots a guest if QEMU and a kernel are there.

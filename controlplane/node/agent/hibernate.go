@@ -2,9 +2,11 @@ package agent
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/errs"
 )
 
 const transferLimit = 10 * time.Minute // for saving or loading a sandbox's memory
@@ -41,12 +43,21 @@ func (a *Agent) thaw(id string) error {
 
 // reattach loses nothing by replacing a failed attachment: hibernation has flushed it.
 func (a *Agent) reattach(ctx context.Context, s node.Spec) ([]node.VolumeMount, error) {
+	if a.CheckSaved(node.Saved{Memory: true}) != nil {
+		return nil, errs.E("", errs.Unsupported, "its saved memory is kept, but needs a host with --sandbox-runtime vm", nil)
+	}
 	if a.volumes.Check(ctx, s.ID) != "" {
 		if err := a.volumes.Suspend(ctx, s.ID); err != nil {
 			return nil, err
 		}
 	}
 	return a.volumes.Attach(ctx, s)
+}
+
+// keepsVolumes reports whether a hibernated sandbox has a persistent volume. Only the attachment
+// keeps the operator from changing or deleting that, which would make the memory unusable.
+func keepsVolumes(h *node.Hibernation) bool {
+	return slices.ContainsFunc(h.Spec.Volumes, func(m node.VolumeMount) bool { return m.EphemeralMiB == 0 })
 }
 
 // hibernateIfDue runs on the timer of a frozen gate, with its lock.
@@ -60,7 +71,11 @@ func (a *Agent) hibernateIfDue(id string, g *gate) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), transferLimit)
 	defer cancel()
-	if _, err := a.machines.Hibernate(ctx, id); err != nil {
+	_, err := a.machines.Hibernate(ctx, id)
+	if h := a.hibernation(id); err == nil && h != nil && !keepsVolumes(h) {
+		err = a.volumes.Suspend(ctx, id)
+	}
+	if err != nil {
 		a.standby.log.Warn("cannot hibernate a sandbox; will retry", "sandbox", id, "err", err)
 		g.timer.Reset(max(delay, time.Minute))
 	}
@@ -92,7 +107,7 @@ func (a *Agent) Shelve(ctx context.Context, id string) error {
 func (a *Agent) unshelve(id string, g *gate) {
 	g.shelved = false
 	h := a.hibernation(id)
-	if h == nil {
+	if h == nil || !h.WasAwake && !keepsVolumes(h) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)

@@ -16,7 +16,7 @@ func errCannotSave() error {
 }
 
 // Save implements node.Saver.
-func (a *Agent) Save(ctx context.Context, id string, w io.Writer, paused func() error) (node.Saved, error) {
+func (a *Agent) Save(ctx context.Context, id string, w io.Writer, last bool, paused func() error) (node.Saved, error) {
 	runtime, ok := a.runtime.(node.Saver)
 	if !ok {
 		return node.Saved{}, errCannotSave()
@@ -26,7 +26,15 @@ func (a *Agent) Save(ctx context.Context, id string, w io.Writer, paused func() 
 		return node.Saved{}, err
 	}
 	defer leave()
-	return runtime.Save(ctx, id, w, paused)
+	return runtime.Save(ctx, id, w, last, paused)
+}
+
+// Continue implements node.Saver.
+func (a *Agent) Continue(id string) error {
+	if runtime, ok := a.runtime.(node.Saver); ok {
+		return runtime.Continue(id)
+	}
+	return nil
 }
 
 // CheckSaved implements node.Saver.

@@ -30,21 +30,54 @@ type upperHandle struct {
 }
 
 // Save implements node.Saver.
-func (r *Runtime) Save(ctx context.Context, id string, w io.Writer, paused func() error) (node.Saved, error) {
+func (r *Runtime) Save(ctx context.Context, id string, w io.Writer, last bool, paused func() error) (_ node.Saved, err error) {
 	end, err := r.begin(ctx, id)
 	if err != nil {
 		return node.Saved{}, err
 	}
 	defer end()
 	rec, err := r.read(id)
-	if err != nil || r.state(rec).Phase != node.Running {
+	if err != nil || r.state(rec).Phase != node.Running || r.pausedForSave(rec) {
 		return node.Saved{}, errs.E("sandbox.save", errs.Busy, "the sandbox is not running", err)
 	}
+	defer func() {
+		if err != nil || !last {
+			err = cmp.Or(err, r.continueSaved(&rec))
+		}
+	}()
 	saved := node.Saved{Image: rec.Image.Digest, Config: rec.Image, Memory: rec.VM != nil}
 	if saved.Memory {
 		return saved, r.saveVM(ctx, &rec, w, paused)
 	}
 	return saved, r.saveFiles(ctx, rec, w, paused)
+}
+
+// Continue implements node.Saver.
+func (r *Runtime) Continue(id string) error {
+	end, err := r.begin(context.Background(), id)
+	if err != nil {
+		return err
+	}
+	defer end()
+	rec, err := r.read(id)
+	if err != nil || !r.pausedForSave(rec) {
+		return err
+	}
+	return r.continueSaved(&rec)
+}
+
+func (r *Runtime) pausedForSave(rec record) bool {
+	if rec.VM != nil {
+		return rec.VM.Paused && rec.VM.WasAwake
+	}
+	return exists(r.pauseMarker(rec.ID))
+}
+
+func (r *Runtime) continueSaved(rec *record) error {
+	if rec.VM != nil {
+		return r.unpause(rec)
+	}
+	return r.endPause(rec.ID)
 }
 
 // CheckSaved implements node.Saver.
@@ -58,11 +91,10 @@ func (r *Runtime) CheckSaved(s node.Saved) error {
 	return nil
 }
 
-func (r *Runtime) saveFiles(ctx context.Context, rec record, w io.Writer, paused func() error) (err error) {
+func (r *Runtime) saveFiles(ctx context.Context, rec record, w io.Writer, paused func() error) error {
 	if !r.CanFreeze() {
 		return errs.E("sandbox.save", errs.Unsupported, "this host cannot pause a sandbox to save it, because it has no cgroup v2", nil)
 	}
-	defer func() { err = cmp.Or(err, r.endPause(rec.ID)) }()
 	if err := r.beginPause(ctx, rec.ID); err != nil {
 		return err
 	}

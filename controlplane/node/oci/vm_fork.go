@@ -1,7 +1,6 @@
 package oci
 
 import (
-	"cmp"
 	"context"
 	"io"
 
@@ -11,7 +10,7 @@ import (
 )
 
 // saveVM is Save for a virtual machine, which the agent has thawed.
-func (r *Runtime) saveVM(ctx context.Context, rec *record, w io.Writer, paused func() error) (err error) {
+func (r *Runtime) saveVM(ctx context.Context, rec *record, w io.Writer, paused func() error) error {
 	if rec.VM.Saved {
 		return errs.E("sandbox.save", errs.Busy, "the sandbox's host is stopping", nil)
 	}
@@ -21,7 +20,6 @@ func (r *Runtime) saveVM(ctx context.Context, rec *record, w io.Writer, paused f
 	} else if err != nil {
 		return err
 	}
-	defer func() { err = cmp.Or(err, r.unpause(rec)) }()
 	if err := paused(); err != nil {
 		return err
 	}

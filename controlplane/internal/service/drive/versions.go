@@ -1,6 +1,7 @@
 package drive
 
 import (
+	"cmp"
 	"context"
 
 	"agentdrive/internal/errs"
@@ -35,6 +36,26 @@ func (v Versions) DeleteSnapshot(ctx context.Context, workspace, drive, snapshot
 	d, err := v.s.Find(ctx, workspace, drive)
 	if err == nil {
 		err = v.s.Meta.DeleteSnapshot(ctx, d.Name, snapshot, true)
+	}
+	return err
+}
+
+// Prune deletes the snapshots that choose selects from all, oldest first. Mounted ones stay, with an error.
+func (v Versions) Prune(ctx context.Context, workspace, drive string, choose func([]string) []string) error {
+	d, err := v.s.Find(ctx, workspace, drive)
+	if err != nil {
+		return err
+	}
+	history, err := v.s.Meta.History(ctx, d.Name, false)
+	if err != nil {
+		return err
+	}
+	var names []string
+	for _, s := range history.Snapshots {
+		names = append(names, s.Name)
+	}
+	for _, name := range choose(names) {
+		err = cmp.Or(err, v.s.Meta.DeleteSnapshot(ctx, d.Name, name, false))
 	}
 	return err
 }

@@ -3,10 +3,12 @@ package sandbox
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/kernel"
+	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
 )
@@ -68,8 +70,11 @@ func (s *Snapshots) unarchive(ctx context.Context, req *api.Request) (any, error
 		if archiveStatus(r) != Archived {
 			return errs.E("", errs.Busy, "sandbox "+r.Name+" is not archived", nil)
 		}
+		if err := s.checkSupported(); err != nil {
+			return err
+		}
 		r.Spec.Archive.Recalled, r.Spec.Archive.Failure = time.Now().UTC(), ""
-		return nil
+		return s.agent.CheckSaved(node.Saved{Memory: r.Spec.Archive.Memory})
 	})
 }
 
@@ -110,7 +115,13 @@ func (s *Snapshots) reconcileArchive(ctx context.Context, r *resource) error {
 	switch {
 	case next.Saved.IsZero():
 		err := s.saveArchive(ctx, r)
-		if err == nil || ctx.Err() != nil {
+		if err == nil {
+			return s.sandboxes.stop(ctx, r, s.sandboxes.Agent.Delete)
+		}
+		if s.agent != nil {
+			err = errors.Join(err, s.agent.Continue(instance(r, r.Status.Instance)))
+		}
+		if ctx.Err() != nil {
 			return err
 		}
 		next = archiveState{Failure: "the sandbox was not archived: " + api.PublicText(err)}

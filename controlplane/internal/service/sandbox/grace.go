@@ -30,3 +30,12 @@ func (s *Service) draining(r *resource) bool {
 	}
 	return left > 0 && time.Since(r.Status.Signaled) < time.Duration(r.Spec.GraceSeconds)*time.Second
 }
+
+// endsProcesses reports whether the next step for r ends its processes. An archive of files
+// gives them their grace period before the save, and one with memory keeps them.
+func endsProcesses(r *resource) bool {
+	if a := r.Spec.Archive; a.active() {
+		return a.Saved.IsZero() && r.Status.Isolation != node.IsolationVM
+	}
+	return r.Status.Build != r.Spec.Build
+}

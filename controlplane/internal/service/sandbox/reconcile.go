@@ -61,7 +61,7 @@ func (s *Service) Reconcile(ctx context.Context, r *resource) (next time.Time, e
 	if changed, err := s.followBuild(ctx, r); changed || err != nil {
 		return now, err
 	}
-	if r.Status.Build != r.Spec.Build && s.draining(r) {
+	if endsProcesses(r) && s.draining(r) {
 		return now.Add(drainPoll), nil
 	}
 	r.Status.Signaled = time.Time{}
@@ -244,7 +244,7 @@ func (s *Service) start(ctx context.Context, r *resource, n int) error {
 func markStarted(r *resource, n int, st node.State) {
 	r.Status = State{
 		Instance: n, Build: r.Spec.Build, Started: time.Now().UTC(), LastUsed: r.Status.LastUsed,
-		Isolation: st.Isolation, Labels: r.Status.Labels, Network: r.Spec.Network.Version, Restored: r.Status.Restored,
+		Isolation: st.Isolation, Labels: r.Status.Labels, Network: r.Spec.Network.Version, Restored: r.Status.Restored, Undo: r.Status.Undo,
 	}
 	r.Phase = Deployed
 	for _, w := range st.Weaker {

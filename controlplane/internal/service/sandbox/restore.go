@@ -24,8 +24,9 @@ type origin struct {
 
 // SandboxRestored is the result of a restore.
 type SandboxRestored struct {
-	Name       string `json:"name"`
-	SnapshotID string `json:"snapshotId"`
+	Name         string `json:"name"`
+	SnapshotID   string `json:"snapshotId"`
+	UndoSnapshot string `json:"undoSnapshot,omitempty" doc:"The snapshot in which each volume and drive that was rolled back keeps its previous state"`
 	SavedContents
 }
 
@@ -100,7 +101,7 @@ func (s *Snapshots) restore(ctx context.Context, req *api.Request) (any, error) 
 	if r.Phase == Failed {
 		return nil, errs.E("", errs.Busy, "the sandbox failed to start: "+r.Status.Reason, nil).WithHint("the snapshot is kept; restore it again")
 	}
-	return SandboxRestored{r.Name, snap.Spec.ID, snap.Spec.contents()}, nil
+	return SandboxRestored{r.Name, snap.Spec.ID, r.Status.Undo, snap.Spec.contents()}, nil
 }
 
 // startRestored replaces r's instance by one with the state of its snapshot. After an
@@ -159,6 +160,9 @@ func (s *Snapshots) launch(ctx context.Context, r *resource) (st node.State, err
 	spec.From = &node.Origin{Saved: snap.Spec.Saved, Read: func(ctx context.Context, read func(io.Reader) error) error {
 		return s.store.ReadShared(ctx, snap.Spec.ID, spec.ID, read)
 	}}
+	if r.Status.Undo, err = s.saveUndo(ctx, r, snap); err != nil {
+		return st, err
+	}
 	if spec.From.Drives, err = s.prepareStorage(ctx, r, snap); err != nil {
 		return st, err
 	}
@@ -167,7 +171,12 @@ func (s *Snapshots) launch(ctx context.Context, r *resource) (st node.State, err
 		what = "the saved state"
 	}
 	r.Note(kernel.Event{Type: "restore", Status: Deploying, Message: "starting from " + what + " of sandbox " + snap.Spec.Source})
-	return s.sandboxes.Agent.Start(ctx, spec)
+	if st, err = s.sandboxes.Agent.Start(ctx, spec); err == nil && r.Status.Undo != "" {
+		if err := s.pruneUndos(ctx, snap); err != nil {
+			r.Note(kernel.Event{Type: "error", Message: "cannot delete the snapshot of an earlier restore: " + api.PublicText(err)})
+		}
+	}
+	return st, err
 }
 
 // releaseOrigin has an internal snapshot collected soon after r stops needing it.

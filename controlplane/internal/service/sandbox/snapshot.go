@@ -132,6 +132,7 @@ func (s *Snapshots) plan(ctx context.Context, r *resource, name string, withDriv
 }
 
 // take carries out a plan, which the caller holds. Reconcile collects what a failure leaves.
+// A sandbox that is being archived stays paused, because its later changes would be lost.
 func (s *Snapshots) take(ctx context.Context, r *resource, snap *snapshot) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, copyLimit)
 	defer cancel()
@@ -143,7 +144,7 @@ func (s *Snapshots) take(ctx context.Context, r *resource, snap *snapshot) (err 
 	spec, id := &snap.Spec, instance(r, r.Status.Instance)
 	spec.Bytes, err = s.store.Write(ctx, spec.ID, func(w io.Writer) (err error) {
 		var unfrozen string
-		spec.Saved, err = s.agent.Save(ctx, id, w, func() error {
+		spec.Saved, err = s.agent.Save(ctx, id, w, r.Spec.Archive.active(), func() error {
 			mounts, err := s.agent.DriveMounts(ctx, id)
 			if err != nil || !reflect.DeepEqual(mounts, spec.Mounts) {
 				return errs.E("", errs.Busy, "the drives of sandbox "+r.Name+" were mounted or unmounted meanwhile", err).WithHint("try again")

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"agentdrive/controlplane/internal/statestore"
+	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/disks"
 	"agentdrive/internal/errs"
@@ -20,6 +21,7 @@ type DriveVersions interface {
 	Snapshot(ctx context.Context, workspace, drive, snapshot string) error
 	CheckSnapshot(ctx context.Context, workspace, drive, snapshot string) error
 	DeleteSnapshot(ctx context.Context, workspace, drive, snapshot string) error
+	Prune(ctx context.Context, workspace, drive string, choose func([]string) []string) error
 	Rollback(ctx context.Context, workspace, drive, snapshot string) error
 	CheckFreeName(ctx context.Context, workspace, name string) error
 	Fork(ctx context.Context, workspace, drive, snapshot, target string) error
@@ -143,8 +145,11 @@ func (s *Snapshots) prepareStorage(ctx context.Context, r *resource, snap *snaps
 	isFork := r.UID != snap.Spec.SourceUID
 	for i, m := range r.Spec.mounts() {
 		ref := volumeRef(r.Workspace, instance(r, r.Status.Instance+1), m)
+		_, err := s.store.Catalog.Get(ctx, ref)
 		if isFork || m.EphemeralMiB != 0 {
 			_, _, err = s.store.Catalog.Fork(ctx, snap.Spec.volumeCopy(i), ref, volumes.ForkOptions{Meta: volumes.Meta{CreatedBy: forkCreator(r)}})
+		} else if errs.Is(err, errs.NotExist) {
+			err = s.recoverVolume(ctx, r, snap, i)
 		} else if snap.Spec.rollsBack(m) {
 			_, err = s.store.Catalog.Rollback(ctx, ref, snap.Spec.tag())
 		}
@@ -169,6 +174,17 @@ func (s *Snapshots) prepareStorage(ctx context.Context, r *resource, snap *snaps
 		}
 	}
 	return mounts, nil
+}
+
+// recoverVolume brings back r's ith volume, which the operator can delete while r is archived.
+func (s *Snapshots) recoverVolume(ctx context.Context, r *resource, snap *snapshot, i int) error {
+	ref := volumeRef(r.Workspace, "", r.Spec.Volumes[i])
+	if _, _, err := s.store.Catalog.Fork(ctx, snap.Spec.volumeCopy(i), ref, volumes.ForkOptions{}); err != nil {
+		return err
+	}
+	r.Note(kernel.Event{Type: "restore", Status: Deploying, Message: "volume " + ref.Name + " had been deleted, and was created again from the saved state"})
+	_, err := s.store.Catalog.Snapshot(ctx, ref, snap.Spec.tag()) // for a repeated start
+	return err
 }
 
 // discardStorage deletes the forks that prepareStorage made for an instance that has not started.

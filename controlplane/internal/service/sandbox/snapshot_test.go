@@ -21,8 +21,9 @@ import (
 type savingHost struct {
 	*host
 	full   atomic.Bool // saving and loading fail
-	loaded sync.Map    // sandbox name to the state from which it started
-	images sync.Map    // owner to whether it still retains its image
+	paused atomic.Bool
+	loaded sync.Map // sandbox name to the state from which it started
+	images sync.Map // owner to whether it still retains its image
 }
 
 func (h *savingHost) failure() error {
@@ -32,7 +33,8 @@ func (h *savingHost) failure() error {
 	return nil
 }
 
-func (h *savingHost) Save(_ context.Context, id string, w io.Writer, paused func() error) (node.Saved, error) {
+func (h *savingHost) Save(_ context.Context, id string, w io.Writer, last bool, paused func() error) (node.Saved, error) {
+	h.paused.Store(last)
 	if err := paused(); err != nil {
 		return node.Saved{}, err
 	}
@@ -52,6 +54,7 @@ func (h *savingHost) Start(ctx context.Context, s node.Spec) (node.State, error)
 	})
 }
 
+func (h *savingHost) Continue(string) error                                        { h.paused.Store(false); return nil }
 func (*savingHost) CheckSaved(node.Saved) error                                    { return nil }
 func (*savingHost) DriveMounts(context.Context, string) ([]node.DriveMount, error) { return nil, nil }
 func (h *savingHost) RetainImage(_, owner string) error                            { h.images.Store(owner, true); return nil }
@@ -162,6 +165,9 @@ func TestFailuresKeepSavedState(t *testing.T) {
 	s.want(500, "no space", `POST /snapshots/one/fork {"targetName": "b"}`)
 	s.want(404, "", "GET /sandboxes/b")
 	s.want(409, "no space", "POST /sandboxes/a/archive")
+	if s.host.paused.Load() {
+		t.Error("the sandbox stays paused after a failed archive")
+	}
 	s.host.full.Store(false)
 	s.want(200, `"status":"ARCHIVED"`, "POST /sandboxes/a/archive")
 	s.want(409, "unarchive it", `PUT /sandboxes/a {"metadata": {}, "spec": {"runtime": {"memory": 512}}}`)

@@ -1,0 +1,79 @@
+package sandbox
+
+import (
+	"cmp"
+	"context"
+	"regexp"
+	"slices"
+	"time"
+
+	"agentdrive/controlplane/kernel"
+)
+
+// keptUndos is how many undo snapshots a volume or drive keeps.
+const keptUndos = 5
+
+// undoName matches only what saveUndo makes, so that users' snapshots are never pruned.
+var undoName = regexp.MustCompile(`^before-restore-\d{8}-\d{6}\.\d{3}-[a-z0-9]{4}$`)
+
+// saveUndo snapshots the volumes and drives that r is about to roll back, which may
+// have the work of others. It returns the name of those snapshots, or "" for none.
+func (s *Snapshots) saveUndo(ctx context.Context, r *resource, snap *snapshot) (taken string, err error) {
+	if r.UID != snap.Spec.SourceUID {
+		return "", nil
+	}
+	name := "before-restore-" + time.Now().UTC().Format("20060102-150405.000-") + kernel.NewUID()[:4]
+	for _, m := range r.Spec.Volumes {
+		if !snap.Spec.rollsBack(m) {
+			continue
+		}
+		ref := volumeRef(r.Workspace, "", m)
+		v, err := s.store.Catalog.Get(ctx, ref)
+		if err == nil && v.Status.RollingBack == "" { // otherwise an interrupted attempt has saved it
+			taken = name
+			_, err = s.store.Catalog.Snapshot(ctx, ref, name)
+		}
+		if ignoreNotExist(err) != nil {
+			return "", err
+		}
+	}
+	for _, drive := range snap.Spec.drives() {
+		taken = name
+		if err := s.drives.Snapshot(ctx, r.Workspace, drive, name); err != nil {
+			return "", err
+		}
+	}
+	if taken != "" {
+		r.Note(kernel.Event{Type: "restore", Status: Deploying, Message: "the volumes and drives that are rolled back keep their state in their snapshot " + name})
+	}
+	return taken, nil
+}
+
+// pruneUndos deletes the old undo snapshots of the volumes and drives of a snapshot.
+func (s *Snapshots) pruneUndos(ctx context.Context, snap *snapshot) (failed error) {
+	for _, m := range snap.Spec.Sandbox.Volumes {
+		if !snap.Spec.rollsBack(m) {
+			continue
+		}
+		ref := volumeRef(snap.Workspace, "", m)
+		list, err := s.store.Catalog.Snapshots(ctx, ref)
+		var names []string
+		for _, v := range list {
+			names = append(names, v.Name)
+		}
+		for _, name := range oldUndos(names) {
+			err = cmp.Or(err, s.store.Catalog.DeleteSnapshot(ctx, ref, name))
+		}
+		failed = cmp.Or(failed, ignoreNotExist(err))
+	}
+	for _, drive := range snap.Spec.drives() {
+		failed = cmp.Or(failed, ignoreNotExist(s.drives.Prune(ctx, snap.Workspace, drive, oldUndos)))
+	}
+	return failed
+}
+
+// oldUndos selects from the names of snapshots, oldest first.
+func oldUndos(names []string) []string {
+	names = slices.DeleteFunc(names, func(name string) bool { return !undoName.MatchString(name) })
+	return names[:max(len(names)-keptUndos, 0)]
+}
