@@ -205,6 +205,42 @@ func TestVMHibernatesWithoutItsRootVolume(t *testing.T) {
 	wantOutput(t, c, "box", "cat /dev/shm/f /f", "kept kept")
 }
 
+func TestVMKeepsItsFilesThroughMaintenance(t *testing.T) {
+	c := newVMCluster(t, "--standby-after", "off")
+	h := vmHost{c, t}
+	c.Do("drive", "create", "work")
+	c.Do("sandbox", "create", "box", "--memory", "128", "--drive", "work=/work")
+	c.Do("sandbox", "exec", "box", "echo kept | tee /f >/work/f")
+	c.Do("sandbox", "snapshot", "box", "old")
+
+	t.Log("down finds no control plane")
+	plane, supervisor := c.Status().ControlPlane.Pid, read[struct{ Pid int }](t, c, "up", "--detach").Pid
+	if supervisor <= 1 {
+		t.Fatal("up names no process")
+	}
+	h.must(syscall.Kill(supervisor, syscall.SIGKILL))
+	c.Gone(supervisor)
+	c.Gone(plane)
+	refuses(t, c, "would lose their memory", "down")
+	c.Up()
+	wantOutput(t, c, "box", "cat /f /work/f", "kept kept")
+
+	t.Log("the cluster key is rotated")
+	c.Do("down")
+	key := filepath.Join(c.Data, "cluster.key")
+	c.Do("key", key+".new", "--replaces", key)
+	h.must(os.Rename(key+".new", key))
+	c.Up()
+	const look = "cat /f; cat /work/f 2>&1 | grep -c 'not connected'"
+	wantOutput(t, c, "box", look, "kept 1")
+	c.Do("down")
+	c.Up()
+	wantOutput(t, c, "box", look, "kept 1")
+	c.Do("sandbox", "delete", "box")
+	c.Do("sandbox", "fork", "box@old", "copy")
+	wantOutput(t, c, "copy", look, "kept 1")
+}
+
 // counter has its number only in memory, and never reopens its files.
 const counter = `import itertools, os, socket, time
 files = [open(name, "w", buffering=1) for name in ("/work/count", "/data/count")]

@@ -53,7 +53,7 @@ func (a *App) detachAll(ctx context.Context, d cluster.Dir, timeout time.Duratio
 		defer cancel()
 		err = errors.Join(err, run(ctx))
 	}
-	sandboxes := func(ctx context.Context) error { return a.endSandboxes(ctx, d) }
+	sandboxes := func(ctx context.Context) error { return a.endSandboxes(ctx, d, true) } // the host is going down anyway
 	mode := mountd.Force
 	if !force {
 		mode = mountd.Stop

@@ -341,7 +341,10 @@ func (o *downOptions) runDown(ctx context.Context, a *App, in *Input) error {
 	gentle, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	sandboxes, _ := os.ReadDir(filepath.Join(d.Sandboxes(), "sandboxes")) // only for the note below
-	left := a.endSandboxes(gentle, d)
+	left := a.endSandboxes(gentle, d, o.force)
+	if errors.Is(left, errCannotHibernate) {
+		return left
+	}
 	if left != nil && mode != mountd.Force {
 		return errors.Join(errs.E("down", errs.Other, "cannot stop the sandboxes; the cluster was left running", left).
 			WithHint("if servers are down, start them with `agentdrive up`, or discard unflushed writes with `agentdrive down --force`"), a.resume(d))
@@ -364,7 +367,7 @@ func (o *downOptions) runDown(ctx context.Context, a *App, in *Input) error {
 		return errors.Join(err, a.resume(d))
 	}
 	if left != nil { // nothing holds them any more
-		if err := a.endSandboxes(ctx, d); err != nil {
+		if err := a.endSandboxes(ctx, d, o.force); err != nil {
 			return err
 		}
 	}
@@ -396,9 +399,12 @@ func (o *downOptions) runDown(ctx context.Context, a *App, in *Input) error {
 
 // endSandboxes ends the sandboxes of the data directory, also those that a
 // control plane left behind that was killed.
-func (a *App) endSandboxes(ctx context.Context, d cluster.Dir) error {
+func (a *App) endSandboxes(ctx context.Context, d cluster.Dir, force bool) error {
 	err := plane.In(d).Empty(ctx)
 	if errs.Is(err, errs.Unavailable) {
+		if err := checkNoUnsavedMachines(d); err != nil && !force {
+			return err
+		}
 		return a.Deps.EndSandboxes(ctx, d)
 	}
 	return err

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -50,6 +51,17 @@ func (a *App) warnAboutRuntime(in *Input, d cluster.Dir, c plane.Config) {
 	if before, err := plane.In(d).Load(); err == nil && before.VM == nil && c.VM != nil {
 		a.note("warning: existing sandboxes also restart as virtual machines, and containers can then no longer attach their volumes")
 	}
+}
+
+var errCannotHibernate = errors.New("the control plane is not running to hibernate them")
+
+func checkNoUnsavedMachines(d cluster.Dir) error {
+	names := oci.UnsavedMachines(d.Sandboxes())
+	if len(names) == 0 {
+		return nil
+	}
+	return errs.E("down", errs.Refused, "sandboxes would lose their memory and files ("+strings.Join(names, ", ")+")", errCannotHibernate).
+		WithHint("run `agentdrive up --detach` and try again, or discard those with `agentdrive down --force`")
 }
 
 // examine boots a guest if QEMU and a kernel are there.

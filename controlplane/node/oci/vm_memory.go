@@ -86,7 +86,7 @@ func (l *launch) loadMemory(ctx context.Context, rec *record, memory io.Reader) 
 func (r *Runtime) Hibernate(ctx context.Context, id string) (saved bool, err error) {
 	err = r.withVM(ctx, id, func(rec *record) error {
 		if !rec.VM.Saved {
-			if r.cfg.Memories == nil || !rec.alive() || !strings.HasPrefix(rec.VM.Spec.Holder, "sandbox:") {
+			if r.cfg.Memories == nil || !rec.canHibernate() {
 				return nil
 			}
 			if err := r.storeMemory(ctx, rec); err != nil {
@@ -130,6 +130,22 @@ func (r *Runtime) Hibernation(id string) *node.Hibernation {
 }
 
 func (rec *record) hibernated() bool { return rec.VM != nil && rec.VM.Saved }
+
+func (rec *record) canHibernate() bool {
+	return rec.VM != nil && rec.alive() && strings.HasPrefix(rec.VM.Spec.Holder, "sandbox:")
+}
+
+// UnsavedMachines names the sandboxes in a runtime's directory whose memory Hibernate would save.
+func UnsavedMachines(dir string) (names []string) {
+	r := &Runtime{cfg: Config{Dir: dir}}
+	ids, _ := r.ids() // without the directory there are none
+	for _, id := range ids {
+		if rec, err := r.read(id); err == nil && rec.Phase == node.Running && rec.canHibernate() {
+			names = append(names, rec.VM.Spec.Name)
+		}
+	}
+	return names
+}
 
 // Revive implements node.Machines.
 func (r *Runtime) Revive(ctx context.Context, id string, volumes []node.VolumeMount) error {

@@ -50,7 +50,11 @@ func (r *Runtime) unpause(rec *record) error {
 		err = r.monitor(ctx, rec.ID, (*qemu.Monitor).Continue)
 	}
 	if err == nil {
-		err = r.tell(ctx, rec.ID, vminit.OpThaw, vminit.Request{})
+		var thaw vminit.Request
+		if r.cfg.VM != nil {
+			thaw.Boot.Cluster = r.cfg.VM.Cluster
+		}
+		err = r.tell(ctx, rec.ID, vminit.OpThaw, thaw)
 	}
 	if err != nil {
 		return err

@@ -3,11 +3,13 @@ package vminit
 import (
 	"cmp"
 	"context"
+	"crypto/ed25519"
 	"log/slog"
 	"os"
 
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/fuseclient/proxy"
+	"agentdrive/internal/errs"
 )
 
 // sandboxID names the only sandbox to the guest's mount daemon. A fork keeps it.
@@ -17,6 +19,10 @@ const sandboxID = "vm"
 func BufferMiB(sandboxMiB int) int { return min(max(sandboxMiB/32, 16), 256) }
 
 func (m *machine) changeMount(ctx context.Context, op string, r mounter.Request) (existed bool, err error) {
+	if m.rotated && op == OpMount {
+		return false, errs.E("", errs.Access, "the cluster key was rotated since this virtual machine first mounted a drive", nil).
+			WithHint("copy its files out and create the sandbox again")
+	}
 	if err := m.serveDrives(ctx); err != nil {
 		return false, err
 	}
@@ -27,6 +33,19 @@ func (m *machine) changeMount(ctx context.Context, op string, r mounter.Request)
 		return false, m.drives.Block(ctx, r.Sandbox, r.PID, r.At)
 	}
 	return m.drives.Ensure(ctx, r)
+}
+
+// followKey makes mounts fail after a rotation of the cluster key. They would wait forever
+// for servers with the old one, and the guest could not be frozen again.
+func (m *machine) followKey(ctx context.Context, cluster ed25519.PublicKey) (err error) {
+	if cluster == nil || cluster.Equal(m.boot.Cluster) {
+		return nil
+	}
+	if m.rotated, err = m.drives.Runs(ctx); err != nil {
+		return err
+	}
+	m.boot.Cluster = cluster
+	return m.drives.Disown(ctx)
 }
 
 // serveDrives starts the mount daemon in this process, which the kernel never kills.

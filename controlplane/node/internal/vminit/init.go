@@ -35,6 +35,7 @@ type machine struct {
 	exited  chan struct{} // closed when the server has ended and everything is flushed
 	volumes []volume      // the writable ones
 	drives  mounter.Client
+	rotated bool // the cluster has another key than the mount daemon trusts
 	adopted bool // the server has yet to read its new environment
 }
 
@@ -122,7 +123,7 @@ func (m *machine) answer(ctx context.Context, op string, args json.RawMessage) (
 	err := json.Unmarshal(args, &r)
 	if err == nil && (op == OpBoot || op == OpAdopt || op == OpThaw) {
 		now := unix.NsecToTimeval(r.Now.UnixNano())
-		err = errors.Join(unix.Settimeofday(&now), reseed(r.Seed))
+		err = errors.Join(unix.Settimeofday(&now), reseed(r.Seed), m.followKey(ctx, r.Boot.Cluster))
 	}
 	if err != nil {
 		return nil, err
