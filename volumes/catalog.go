@@ -206,6 +206,9 @@ func (c *Catalog) delete(ctx context.Context, ref Ref, uid string, force bool) (
 		if v.Phase == PhaseReady && v.Status.Holder != nil && !force {
 			return v.errAttached().WithHint("detach it first")
 		}
+		if v.Phase == PhaseReady && v.isReserved() && !force {
+			return v.errReserved("give up its memory with `agentdrive volume delete --force`")
+		}
 		v.Phase = PhaseDeleting
 		return nil
 	})

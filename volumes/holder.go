@@ -108,6 +108,7 @@ func (c *Catalog) acquire(ctx context.Context, ref Ref, o OpenOptions, health st
 			Name: o.Holder, Host: host, Since: time.Now().UTC(), Token: o.Token, Size: v.Spec.Size, Health: health,
 		}
 		v.Status.RawWritten = v.Status.RawWritten || o.Access == RawWrite
+		v.Status.Reserved = Reservation{}
 		return nil
 	})
 }
@@ -126,6 +127,8 @@ func (o *OpenOptions) admit(v *Volume) error {
 			WithHint("copy its files to a new volume")
 	case v.Status.Holder != nil && !o.Steal:
 		return v.errAttached().WithHint("detach it there, or take it over with --steal")
+	case v.isReserved() && v.Status.Reserved.Holder != o.Holder && !o.Steal:
+		return v.errReserved("fork the volume; --steal takes it at the cost of the sandbox's memory")
 	}
 	return nil
 }

@@ -19,6 +19,9 @@ func (c *Catalog) ReleaseAll(ctx context.Context) error {
 			if err == nil && v.Status.Holder != nil {
 				err = c.Release(ctx, v.Ref, v.Status.Holder.Token)
 			}
+			if err == nil && v.isReserved() {
+				err = c.EndReservation(ctx, v.Ref, v.Status.Reserved.Workload)
+			}
 			if err != nil {
 				return err
 			}

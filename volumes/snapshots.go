@@ -186,6 +186,9 @@ func (c *Catalog) beginRollback(ctx context.Context, ref Ref, snapshot string) (
 				return errs.E("", errs.Busy, fmt.Sprintf("volume %s cannot be rolled back while it is attached to %s", v.Name, v.Status.Holder), nil).
 					WithHint("detach it first, or fork the snapshot instead")
 			}
+			if v.isReserved() {
+				return v.errReserved("fork the snapshot instead")
+			}
 		}
 		v.Status.RollingBack = snapshot
 		v.Status.Holder = &Holder{

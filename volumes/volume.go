@@ -106,7 +106,8 @@ type Status struct {
 	// never mounted for a sandbox.
 	RawWritten bool `json:"rawWritten,omitempty"`
 	// RollingBack names the snapshot of an unfinished rollback, which admits no holder.
-	RollingBack string `json:"rollingBack,omitempty"`
+	RollingBack string      `json:"rollingBack,omitempty"`
+	Reserved    Reservation `json:"reserved,omitzero"`
 }
 
 // Ancestor is a volume from which the next generation was forked. It may have been deleted.

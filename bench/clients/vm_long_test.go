@@ -168,7 +168,8 @@ func TestVMKeepsMemoryThatItCannotLoad(t *testing.T) {
 	h.awaitHibernation()
 	c.Do("down")
 	c.Do("up", "--detach", "--no-controlplane")
-	c.Do("volume", "attach", "disk", "m/disk")
+	refuses(t, c, "reserved for sandbox:box", "volume", "attach", "disk", "m/disk")
+	c.Do("volume", "attach", "disk", "m/disk", "--steal")
 	h.must(os.Remove(filepath.Join(c.Root, "m/disk/f")))
 	c.Do("down")
 	c.Do("up", "--detach", "--no-controlplane=false")
@@ -177,6 +178,29 @@ func TestVMKeepsMemoryThatItCannotLoad(t *testing.T) {
 	if err := h.memories().Read(t.Context(), id, load); !errs.Is(err, errs.NotExist) {
 		t.Errorf("the memory of a deleted sandbox: %v", err)
 	}
+}
+
+func TestVMReservesItsVolumeWhileHibernated(t *testing.T) {
+	c := newVMCluster(t, "--standby-after", "2s", "--hibernate-after", "1s")
+	awaitDetach := func() {
+		c.Eventually("the volume's daemon to end", func() bool { return strings.Contains(c.Do("volume", "list"), "reserved for sandbox:box") })
+	}
+	c.Do("volume", "create", "disk", "--size", "64MiB")
+	c.Do("sandbox", "create", "box", "--memory", "128", "--volume", "disk=/data")
+	c.Do("sandbox", "exec", "box", "echo kept | tee /dev/shm/f >/data/f")
+	awaitDetach()
+	c.Do("volume", "snapshot", "disk", "asleep")
+	for _, command := range []string{"attach disk m/disk", "delete disk", "rollback disk --at asleep"} {
+		refuses(t, c, "reserved for sandbox:box", strings.Fields("volume "+command)...)
+	}
+	c.Do("sandbox", "snapshot", "box", "old")
+	wantOutput(t, c, "box", "cat /dev/shm/f /data/f; rm /data/f", "kept kept")
+	awaitDetach()
+	c.Do("sandbox", "restore", "box@old")
+	wantOutput(t, c, "box", "cat /dev/shm/f /data/f", "kept kept")
+	awaitDetach()
+	c.Do("sandbox", "delete", "box")
+	c.Do("volume", "delete", "disk")
 }
 
 func TestVMHibernatesWithoutItsRootVolume(t *testing.T) {

@@ -66,6 +66,9 @@ func volumeConditions(ctx context.Context, in *Input, c *volumes.Catalog, all []
 	conditions := slices.Repeat([]volumes.Condition{{State: volumes.Detached}}, len(all))
 	logs, err := c.WriteLogs(ctx)
 	for i, v := range all {
+		if holder := v.Status.Reserved.Holder; holder != "" {
+			conditions[i].Why = "reserved for " + holder
+		}
 		if failure := logs[v.UID].Failure; failure != "" {
 			conditions[i] = volumes.Condition{State: volumes.Failed, Why: failure}
 		}

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"agentdrive/controlplane/node"
@@ -54,10 +53,20 @@ func (a *Agent) reattach(ctx context.Context, s node.Spec) ([]node.VolumeMount, 
 	return a.volumes.Attach(ctx, s)
 }
 
-// keepsVolumes reports whether a hibernated sandbox has a persistent volume. Only the attachment
-// keeps the operator from changing or deleting that, which would make the memory unusable.
-func keepsVolumes(h *node.Hibernation) bool {
-	return slices.ContainsFunc(h.Spec.Volumes, func(m node.VolumeMount) bool { return m.EphemeralMiB == 0 })
+// volumeReserver is implemented by the Volumes of a host that has virtual machines.
+type volumeReserver interface {
+	Reserve(ctx context.Context, id string) error
+}
+
+// detachHibernated ends the daemons of a hibernated sandbox's volumes. It reserves them first,
+// because a change would make the saved memory unusable.
+func (a *Agent) detachHibernated(ctx context.Context, id string) error {
+	if r, ok := a.volumes.(volumeReserver); ok {
+		if err := r.Reserve(ctx, id); err != nil {
+			return err
+		}
+	}
+	return a.volumes.Suspend(ctx, id)
 }
 
 // hibernateIfDue runs on the timer of a frozen gate, with its lock.
@@ -71,9 +80,9 @@ func (a *Agent) hibernateIfDue(id string, g *gate) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), transferLimit)
 	defer cancel()
-	_, err := a.machines.Hibernate(ctx, id)
-	if h := a.hibernation(id); err == nil && h != nil && !keepsVolumes(h) {
-		err = a.volumes.Suspend(ctx, id)
+	saved, err := a.machines.Hibernate(ctx, id)
+	if err == nil && saved {
+		err = a.detachHibernated(ctx, id)
 	}
 	if err != nil {
 		a.standby.log.Warn("cannot hibernate a sandbox; will retry", "sandbox", id, "err", err)
@@ -97,24 +106,26 @@ func (a *Agent) Shelve(ctx context.Context, id string) error {
 	case err != nil:
 		return err
 	case saved:
-		return a.volumes.Suspend(ctx, id)
+		return a.detachHibernated(ctx, id)
 	}
 	return a.Suspend(ctx, id)
 }
 
-// unshelve takes a hibernated sandbox's volumes back before anyone else changes them, and
-// wakes one that was not in standby. It needs the gate's lock.
+// unshelve wakes a hibernated sandbox that was not in standby. For another, it completes a
+// hibernation that a crash may have interrupted. It needs the gate's lock.
 func (a *Agent) unshelve(id string, g *gate) {
 	g.shelved = false
 	h := a.hibernation(id)
-	if h == nil || !h.WasAwake && !keepsVolumes(h) {
+	if h == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	_, err := a.reattach(ctx, h.Spec)
-	if err == nil && h.WasAwake {
+	var err error
+	if h.WasAwake {
 		err = a.standby.thawLocked(id, g)
+	} else {
+		err = a.detachHibernated(ctx, id)
 	}
 	if err != nil {
 		a.standby.log.Warn("cannot take up a hibernated sandbox", "sandbox", id, "err", err)

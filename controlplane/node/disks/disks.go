@@ -177,6 +177,20 @@ func (m *Manager) Suspend(ctx context.Context, id string) error {
 	return m.each(id, func(ref volumes.Ref) error { return m.detach(ctx, offline, id, ref) })
 }
 
+// Reserve keeps others from changing a workload's persistent volumes after Suspend, until
+// Attach or Release.
+func (m *Manager) Reserve(ctx context.Context, id string) error {
+	return m.each(id, func(ref volumes.Ref) error {
+		a, err := m.Host.Get(ref)
+		if errs.Is(err, errs.NotExist) {
+			return nil
+		} else if err != nil || m.place(a) != m.mountPoint(id, ref) || ref.Workspace == EphemeralWorkspace(id) {
+			return err
+		}
+		return m.Host.Catalog.ReserveFor(ctx, ref, a.Token, id)
+	})
+}
+
 // Release implements agent.Volumes.
 func (m *Manager) Release(ctx context.Context, id string) error {
 	if err := m.each(id, func(ref volumes.Ref) error { return m.release(ctx, id, ref) }); err != nil {
@@ -209,6 +223,8 @@ func (m *Manager) release(ctx context.Context, id string, ref volumes.Ref) error
 		if err := m.Host.Forget(ref); err != nil {
 			return err
 		}
+	} else if err := m.Host.Catalog.EndReservation(ctx, ref, id); err != nil {
+		return err
 	}
 	return os.Remove(m.mountPoint(id, ref))
 }
