@@ -56,7 +56,9 @@ ip link set lo up; ip link set eth0 up; ip address add 10.0.2.15/24 dev eth0
 exec </dev/ttyS1 >/dev/ttyS1 2>&1
 stty raw -echo
 echo exit=0
-while read -r line; do eval "$line" </dev/null; echo "exit=$?"; done
+# Not in process 1, where the SIGCHLD of an orphan makes read drop the start of a line.
+(while read -r line; do eval "$line" </dev/null; echo "exit=$?"; done)
+poweroff -f
 `
 
 const buildInitramfs = `
