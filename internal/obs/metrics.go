@@ -37,6 +37,7 @@ func (k Kind) String() string {
 type Registry struct {
 	prom      *prometheus.Registry
 	replacing sync.Mutex // makes replacing a function one step
+	scope     *scope     // nil unless Scope made the registry
 }
 
 // NewRegistry makes an empty registry.
@@ -140,6 +141,7 @@ func (r *Registry) replace(c prometheus.Collector) {
 	defer r.replacing.Unlock()
 	r.prom.Unregister(c)
 	r.prom.MustRegister(c)
+	r.scope.add(c)
 }
 
 // registered ties a collector to its instrument, so that register can find it again.
@@ -151,6 +153,7 @@ type registered[T Counter | Gauge | Histogram] struct {
 func register[T Counter | Gauge | Histogram](r *Registry, instrument *T, c prometheus.Collector) *T {
 	err := r.prom.Register(registered[T]{c, instrument})
 	if err == nil {
+		r.scope.add(c)
 		return instrument
 	}
 	if duplicate, ok := errors.AsType[prometheus.AlreadyRegisteredError](err); ok {

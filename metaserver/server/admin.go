@@ -112,7 +112,7 @@ func handle[Q, R any](fn func(context.Context, *Q) (*R, error)) rpc.UnaryHandler
 func (s *Server) hello(context.Context, *meta.Empty) (*meta.HelloReply, error) {
 	r := &meta.HelloReply{Cluster: s.clusterHex(), Server: s.cfg.ID, Version: s.cfg.Version, MaxClusterVersion: s.cfg.MaxClusterVersion}
 	r.Formation, r.Directory = s.cfg.Mux.Formation(), s.directory
-	for _, h := range s.hosts {
+	for _, h := range s.replicas.all() {
 		r.Groups = append(r.Groups, h.id)
 	}
 	return r, nil
@@ -150,7 +150,7 @@ func (s *Server) clusterMap(ctx context.Context, q *meta.MapCall) (r *meta.MapRe
 		})
 		return r, err
 	}
-	v, err := s.hosts[0].group.View()
+	v, err := s.root.group.View()
 	if err != nil {
 		return nil, err
 	}
@@ -223,6 +223,15 @@ func (s *Server) leading(ctx context.Context, group uint32, fn func(*host, kv.Vi
 	return fn(h, v)
 }
 
+// leadingHost returns the replica of a group after confirming that it leads.
+func (s *Server) leadingHost(ctx context.Context, group uint32) (leader *host, err error) {
+	err = s.leading(ctx, group, func(h *host, _ kv.View) error {
+		leader = h
+		return nil
+	})
+	return leader, err
+}
+
 func (s *Server) registerChunk(ctx context.Context, q *meta.RegisterCall) (*meta.MapReply, error) {
 	if q.Cluster != s.clusterHex() {
 		return nil, errs.E("server.register", errs.Mismatch,
@@ -242,7 +251,7 @@ func (s *Server) registerChunk(ctx context.Context, q *meta.RegisterCall) (*meta
 	if err := s.checkUnique(ctx, q); err != nil {
 		return nil, err
 	}
-	_, err := s.hosts[0].submit(ctx, &state.PutServer{Server: state.Server{ID: in.ID, Address: in.Address, Host: in.Host, Rack: in.Rack, Zone: in.Zone}})
+	_, err := s.root.submit(ctx, &state.PutServer{Server: state.Server{ID: in.ID, Address: in.Address, Host: in.Host, Rack: in.Rack, Zone: in.Zone}})
 	if err != nil {
 		return nil, err
 	}
@@ -280,7 +289,7 @@ func (s *Server) createDrive(ctx context.Context, q *meta.DriveCall) (*meta.Driv
 	if err := state.CheckDriveName(q.Name); err != nil {
 		return nil, err
 	}
-	res, err := s.hosts[0].submit(ctx, &state.CreateDrive{Name: q.Name, Group: q.Group})
+	res, err := s.root.submit(ctx, &state.CreateDrive{Name: q.Name, Group: q.Group})
 	if err != nil {
 		if !q.IfNotExists || !errs.Is(err, errs.Exist) {
 			return nil, err
@@ -296,7 +305,7 @@ func (s *Server) createDrive(ctx context.Context, q *meta.DriveCall) (*meta.Driv
 		return nil, err
 	}
 	// As in initDrive: mounts go by the lowest version of all groups.
-	if err := s.raiseVersion(ctx, s.hosts[0]); err != nil {
+	if err := s.raiseVersion(ctx, s.root); err != nil {
 		s.cfg.Log.Debug("cannot raise the cluster version yet", "group", 0, "err", err)
 	}
 	info := driveInfo(d)
@@ -318,7 +327,7 @@ func (s *Server) deleteDrive(ctx context.Context, q *meta.DriveCall) (*meta.Empt
 	if len(q.Name) > state.MaxDriveName {
 		return nil, errs.E("drive.delete", errs.NotExist, fmt.Sprintf("no drive has a name of %d bytes", len(q.Name)), nil)
 	}
-	res, err := s.hosts[0].submit(ctx, &state.MarkDrive{Name: q.Name, Deleting: true})
+	res, err := s.root.submit(ctx, &state.MarkDrive{Name: q.Name, Deleting: true})
 	if err != nil {
 		return nil, err
 	}
@@ -328,7 +337,7 @@ func (s *Server) deleteDrive(ctx context.Context, q *meta.DriveCall) (*meta.Empt
 	}
 	err = s.finishDelete(ctx, d, q.Force)
 	if errs.Is(err, errs.Busy) {
-		if _, undo := s.hosts[0].submit(ctx, &state.MarkDrive{Name: q.Name}); undo != nil {
+		if _, undo := s.root.submit(ctx, &state.MarkDrive{Name: q.Name}); undo != nil {
 			return nil, undo
 		}
 	}
@@ -340,7 +349,7 @@ func (s *Server) finishDelete(ctx context.Context, d state.Drive, force bool) er
 	if err := s.callGroup(ctx, d.Group, meta.CallDropDrive, call, &meta.Empty{}); err != nil {
 		return err
 	}
-	_, err := s.hosts[0].submit(ctx, &state.RemoveDrive{Name: d.Name})
+	_, err := s.root.submit(ctx, &state.RemoveDrive{Name: d.Name})
 	return err
 }
 

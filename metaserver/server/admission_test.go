@@ -11,7 +11,7 @@ import (
 func TestUndecodableItemIsNotCommitted(t *testing.T) {
 	w := newWorld(t)
 	se := w.open(w.drive("d"))
-	_, err := w.srv.hosts[1].submit(w.ctx, &state.RaiseVersion{Version: meta.MaxClusterVersion + 1})
+	_, err := w.srv.replicas.get(1).submit(w.ctx, &state.RaiseVersion{Version: meta.MaxClusterVersion + 1})
 	if !errs.Is(err, errs.Refused) {
 		t.Fatal(err)
 	}
@@ -20,7 +20,7 @@ func TestUndecodableItemIsNotCommitted(t *testing.T) {
 
 func TestNewerEntryStopsTheGroup(t *testing.T) {
 	w := newWorld(t)
-	w.srv.hosts[1].group.Propose([]byte{200, 1, 2})
+	w.srv.replicas.get(1).group.Propose([]byte{200, 1, 2})
 	select {
 	case <-w.srv.Failed():
 	case <-w.ctx.Done():
@@ -40,7 +40,7 @@ func TestLowSpaceRefusesOnlyNewData(t *testing.T) {
 		t.Fatal(err)
 	}
 	id, create := se.welcome.Session, &meta.Make{Parent: meta.RootIno, Name: "f", Mode: meta.ModeRegular}
-	cmd, refused := w.srv.hosts[1].encodeAdmitted(state.Entry{Items: []state.Item{
+	cmd, refused := w.srv.replicas.get(1).encodeAdmitted(state.Entry{Items: []state.Item{
 		{Session: id, ID: se.lastOp, Op: create}, // a retry
 		{Session: id, ID: se.lastOp + 1, Op: create},
 		{Session: id, ID: se.lastOp + 2, Op: &meta.Unlink{Parent: meta.RootIno, Name: "f"}},

@@ -64,7 +64,7 @@ func TestGroupReportIsPaged(t *testing.T) {
 	for worker := range 10 {
 		wg.Go(func() {
 			for id := worker + 1; id <= drives; id += 10 {
-				if _, err := w.srv.hosts[1].submit(w.ctx, &state.InitDrive{Drive: meta.DriveID(id), Name: strings.Repeat("x", nameBytes)}); err != nil {
+				if _, err := w.srv.replicas.get(1).submit(w.ctx, &state.InitDrive{Drive: meta.DriveID(id), Name: strings.Repeat("x", nameBytes)}); err != nil {
 					t.Error(err)
 				}
 			}

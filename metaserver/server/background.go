@@ -30,60 +30,69 @@ const (
 	freeGrace = 30 * time.Second
 )
 
-// startMaintenance runs the work of leaders: each group's loop does something only
-// while this server leads the group.
-func (s *Server) startMaintenance() {
+// startMaintenance starts the background work of the server and its replicas.
+func (s *Server) startMaintenance() error {
 	s.chunks = members.New(rpc.Secured{Network: s.cfg.Network, Server: s.cfg.Key.Public()}.Dial)
-	s.loops = map[uint32]*maintenance.Loops{}
-	for _, h := range s.hosts[1:] {
-		s.loops[h.id] = maintenance.NewLoops(s.maintenanceEnv(h))
-		h.writeLogs = s.loops[h.id].WriteLogs
+	for _, h := range s.replicas.all() {
+		if err := s.startTasks(h); err != nil {
+			return err
+		}
+	}
+	s.background.Go(func() { maintenance.NewLiveness(s.maintenanceEnv(s.root)).Run(s.ctx) })
+	s.background.Go(s.watchRemoval)
+	s.background.Go(s.watchFormation)
+	s.registerHealthMetrics(s.cfg.Metrics)
+	return nil
+}
+
+// startTasks starts the work of a group's leader. Each loop does something only while
+// this server leads the group.
+func (s *Server) startTasks(h *host) error {
+	if h.id != 0 {
+		h.loops = maintenance.NewLoops(s.maintenanceEnv(h))
+		h.writeLogs = h.loops.WriteLogs
+		s.background.Go(func() { h.loops.Run(h.tasks) })
 		s.whileLeading(h, func() error { return s.finishAbandonedMerges(h) })
 		s.whileLeading(h, (&scheduler{s: s, h: h}).pass)
 		s.whileLeading(h, (&pruner{s: s, h: h}).pass)
 		s.whileLeading(h, func() error { return s.dropStubs(h) })
 		s.whileLeading(h, h.expireRetained)
+		if err := s.startCompactor(h); err != nil {
+			return err
+		}
 	}
-	for _, loops := range s.loops {
-		s.background.Go(func() { loops.Run(s.ctx) })
-	}
-	s.background.Go(func() { maintenance.NewLiveness(s.maintenanceEnv(s.hosts[0])).Run(s.ctx) })
-	s.background.Go(s.watchRemoval)
-	s.background.Go(s.watchFormation)
-	s.registerHealthMetrics(s.cfg.Metrics)
-	for _, h := range s.hosts {
-		followers := followerMetrics{}
-		followers.register(s.cfg.Metrics, h, s.cfg.ID)
-		s.background.Add(1)
-		go func() {
-			defer s.background.Done()
-			m := newMaintainer(s, h)
-			for s.pause(s.ctx, m.NextPause()) == nil {
-				// A replica that was rebuilt learns the version from the log.
-				if err := s.markVersion(h.clusterVersion()); err != nil {
-					s.cfg.Log.Warn("cannot record the cluster version", "err", err)
-				}
-				followers.register(s.cfg.Metrics, h, s.cfg.ID)
-				if _, ok := h.group.IsLeading(); !ok {
-					continue
-				}
-				if err := errors.Join(s.raiseVersion(s.ctx, h), m.dropRemoved(s.ctx), m.pass(s.ctx)); err != nil && s.ctx.Err() == nil {
-					s.cfg.Log.Warn("background maintenance failed; will retry", "group", h.id, "err", err)
-				}
+	h.registerHealthMetrics()
+	followers := followerMetrics{}
+	followers.register(h.registry, h, s.cfg.ID)
+	s.background.Go(func() { s.watchFailure(h) })
+	s.background.Go(func() {
+		ctx, m := h.tasks, newMaintainer(s, h)
+		for s.pause(ctx, m.NextPause()) == nil {
+			// A replica that was rebuilt learns the version from the log.
+			if err := s.markVersion(h.clusterVersion()); err != nil {
+				s.cfg.Log.Warn("cannot record the cluster version", "err", err)
 			}
-		}()
-	}
+			followers.register(h.registry, h, s.cfg.ID)
+			if _, ok := h.group.IsLeading(); !ok {
+				continue
+			}
+			if err := errors.Join(s.raiseVersion(ctx, h), m.dropRemoved(ctx), m.pass(ctx)); err != nil && ctx.Err() == nil {
+				s.cfg.Log.Warn("background maintenance failed; will retry", "group", h.id, "err", err)
+			}
+		}
+	})
+	return nil
 }
 
 // whileLeading starts a loop that calls pass after each maintenancePause, if this server leads
 // the group and no restore is in progress.
 func (s *Server) whileLeading(h *host, pass func() error) {
 	s.background.Go(func() {
-		for s.pause(s.ctx, maintenancePause) == nil {
+		for s.pause(h.tasks, maintenancePause) == nil {
 			if _, ok := h.group.IsLeading(); !ok || h.isRestoring() {
 				continue
 			}
-			if err := pass(); err != nil && s.ctx.Err() == nil && !errs.Is(err, errs.NotLeader) {
+			if err := pass(); err != nil && h.tasks.Err() == nil && !errs.Is(err, errs.NotLeader) {
 				s.cfg.Log.Warn("background maintenance failed; will retry", "group", h.id, "err", err)
 			}
 		}

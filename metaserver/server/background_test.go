@@ -213,7 +213,7 @@ func TestAnAbsentServerHoldsUpNothing(t *testing.T) {
 
 func TestDriveCreationAndDeletionResume(t *testing.T) {
 	w := newWorld(t)
-	h := w.srv.hosts[0]
+	h := w.srv.root
 	cluster := newMaintainer(w.srv, h)
 	// Creation stopped after the name was taken.
 	res, err := h.submit(w.ctx, &state.CreateDrive{Name: "half", Group: 1})

@@ -20,11 +20,15 @@ func (s *Server) bucketCall(ctx context.Context, q *meta.BucketCall, fn bucketAc
 	if err != nil {
 		return nil, err
 	}
-	m := s.newWorker(s.hosts[q.Group])
+	h, err := s.host(q.Group)
+	if err != nil {
+		return nil, err
+	}
+	m := s.newWorker(h)
 	if err := m.RefreshMap(ctx, true); err != nil {
 		return nil, err
 	}
-	err = fn(s.loops[q.Group].Collector, ctx, m, bucket)
+	err = fn(h.loops.Collector, ctx, m, bucket)
 	if errs.Is(err, errs.Unavailable) {
 		err = errs.E("", errs.Refused, "cannot use "+bucket, err).
 			WithHint("check the location, the S3 service and the chunk servers' AWS variables")

@@ -23,7 +23,7 @@ func (s *Server) membershipView(ctx context.Context) (*maintainer, error) {
 	if view.ClusterVersion < meta.ClusterV2 {
 		return nil, errNotUpgraded
 	}
-	m := newMaintainer(s, s.hosts[0])
+	m := newMaintainer(s, s.root)
 	return m, m.RefreshMap(ctx, false)
 }
 
@@ -32,7 +32,7 @@ var errNotUpgraded = errs.E("", errs.Version, "changing servers needs cluster ve
 // setState changes a server's state from the one in the maintainer's map.
 func (m *maintainer) setState(ctx context.Context, ref meta.ServerRef, to meta.ServerState) error {
 	if to == meta.ServerDraining {
-		if err := m.checkSchemesWithout(chunk.ServerID(ref.ID)); err != nil {
+		if err := m.checkSchemesWithout(ctx, chunk.ServerID(ref.ID)); err != nil {
 			return err
 		}
 	}
@@ -86,9 +86,9 @@ func (m *maintainer) removeChunkServer(ctx context.Context, ref meta.ServerRef, 
 	}
 	var left uint64
 	var blocked string
-	for _, h := range m.s.hosts[1 : m.Map.Groups+1] {
+	for group := uint32(1); group <= uint32(m.Map.Groups); group++ {
 		var g meta.GroupReply
-		if err := m.s.callGroup(ctx, h.id, meta.CallGroup, &meta.GroupCall{Group: h.id, Audit: true, Paged: true}, &g); err != nil {
+		if err := m.s.callGroup(ctx, group, meta.CallGroup, &meta.GroupCall{Group: group, Audit: true, Paged: true}, &g); err != nil {
 			return err
 		}
 		r := g.Rebalance
@@ -122,7 +122,7 @@ func (s *Server) setPolicy(ctx context.Context, q *meta.PolicyCall) (*meta.Empty
 // checkUnique refuses a chunk server whose ID is in use by one that still answers
 // at another address.
 func (s *Server) checkUnique(ctx context.Context, q *meta.RegisterCall) error {
-	m := newMaintainer(s, s.hosts[0])
+	m := newMaintainer(s, s.root)
 	if err := m.RefreshMap(ctx, false); err != nil {
 		return nil // the cluster is forming
 	}

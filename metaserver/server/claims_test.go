@@ -39,7 +39,7 @@ func (fs *frames) undisturbed(what string) {
 // reelect makes the group's leader forget all that only a leader knows.
 func (w *world) reelect() {
 	w.t.Helper()
-	h := w.srv.hosts[1]
+	h := w.srv.replicas.get(1)
 	_, term, err := h.group.Confirm(w.ctx)
 	if err != nil {
 		w.t.Fatal(err)

@@ -14,18 +14,16 @@ import (
 
 const compactionInterval = 10 * time.Second
 
-func (s *Server) startCompactors() error {
-	for _, h := range s.hosts[1:] {
-		c, err := compactor.New(compactor.Config{
-			ID: h.id, Group: compactionGroup{maintenanceGroup{h}, s.newWorker(h)}, Writes: &h.writes, Stores: s.chunks,
-			Interval: s.cfg.CompactionInterval, FreeGrace: s.cfg.FreeGrace,
-			Clock: s.cfg.Clock, Log: s.cfg.Log, Metrics: s.cfg.Metrics,
-		})
-		if err != nil {
-			return err
-		}
-		s.background.Go(func() { c.Run(s.ctx) })
+func (s *Server) startCompactor(h *host) error {
+	c, err := compactor.New(compactor.Config{
+		ID: h.id, Group: compactionGroup{maintenanceGroup{h}, s.newWorker(h)}, Writes: &h.writes, Stores: s.chunks,
+		Interval: s.cfg.CompactionInterval, FreeGrace: s.cfg.FreeGrace,
+		Clock: s.cfg.Clock, Log: s.cfg.Log, Metrics: h.registry,
+	})
+	if err != nil {
+		return err
 	}
+	s.background.Go(func() { c.Run(h.tasks) })
 	return nil
 }
 

@@ -46,7 +46,7 @@ func (s *Server) fork(ctx context.Context, q *meta.ForkCall) (*meta.DriveInfo, e
 
 // driveRecord reads a drive and its origin from this server's replica of group 0.
 func (s *Server) driveRecord(name string) (d state.Drive, origin state.CreateFork, err error) {
-	err = s.hosts[0].view(func(v kv.View) (err error) {
+	err = s.root.view(func(v kv.View) (err error) {
 		d, err = state.FindDrive(v, name)
 		if err == nil {
 			origin, err = state.OriginOf(v, name)

@@ -63,10 +63,10 @@ func TestBlocksOfADeletedParentFollowItsFork(t *testing.T) {
 func TestInterruptedFork(t *testing.T) {
 	w := newSharedBlock(t)
 	for name, snapshot := range map[string]string{"completed": "", "removed": "gone"} {
-		_, err := w.srv.hosts[0].submit(w.ctx, &state.CreateFork{Name: name, Group: 1, From: meta.Version{Drive: w.demo.ID, Snapshot: snapshot}})
+		_, err := w.srv.root.submit(w.ctx, &state.CreateFork{Name: name, Group: 1, From: meta.Version{Drive: w.demo.ID, Snapshot: snapshot}})
 		w.must(err)
 	}
-	wantError(t, newMaintainer(w.srv, w.srv.hosts[0]).pass(w.ctx), errs.NotExist, "no snapshot")
+	wantError(t, newMaintainer(w.srv, w.srv.root).pass(w.ctx), errs.NotExist, "no snapshot")
 	if diff, err := w.mc.Diff(w.ctx, "demo", "completed", "", ""); err != nil || len(diff.Changes) > 0 {
 		t.Errorf("the completed fork differs: %+v, %v", diff, err)
 	}
@@ -77,7 +77,7 @@ func TestInterruptedFork(t *testing.T) {
 // A rollback that has lost its leader is applied if it was committed, and otherwise discarded.
 func TestAbandonedRollback(t *testing.T) {
 	w := newCold(t)
-	h := w.srv.hosts[1]
+	h := w.srv.replicas.get(1)
 	w.snapshot("s")
 	w.se.file("later")
 	for _, commit := range []bool{false, true} {

@@ -23,7 +23,7 @@ import (
 
 // formationRecord reads this server's copy of group 0.
 func (s *Server) formationRecord() (record state.SetFormation, err error) {
-	err = s.hosts[0].withView(func(v kv.View) error {
+	err = s.root.withView(func(v kv.View) error {
 		record, err = state.Formation(v)
 		return err
 	})
@@ -39,10 +39,10 @@ func (s *Server) committedFormation() (formation.ID, error) {
 // that. It runs on the leader of group 0.
 func (s *Server) adoptFormation(ctx context.Context, existed bool) error {
 	id, err := s.committedFormation()
-	if err != nil || !id.IsZero() || s.hosts[0].clusterVersion() < meta.ClusterV3 {
+	if err != nil || !id.IsZero() || s.root.clusterVersion() < meta.ClusterV3 {
 		return err
 	}
-	_, err = s.hosts[0].submit(ctx, &state.SetFormation{ID: formation.New(s.cfg.Clock.Now()), Adopted: existed})
+	_, err = s.root.submit(ctx, &state.SetFormation{ID: formation.New(s.cfg.Clock.Now()), Adopted: existed})
 	if err == nil {
 		_ = s.storeFormation() // watchFormation tries again, and reports a failure
 	}
@@ -80,7 +80,7 @@ func (s *Server) watchFormation() {
 			s.cfg.Log.Warn("cannot record the formation", "err", err)
 		}
 		own := s.cfg.Mux.Formation()
-		leader, _ := s.hosts[0].group.Leader()
+		leader, _ := s.root.group.Leader()
 		if own.IsZero() || confirmed && leader != 0 {
 			continue
 		}
@@ -89,7 +89,7 @@ func (s *Server) watchFormation() {
 			members[hello.Formation]++
 			if own.Conflicts(hello.Formation) && (hello.Server == leader || members[hello.Formation] > half) {
 				self := meta.ServerRef{Role: meta.MetaServer, ID: s.cfg.ID}
-				s.hosts[0].group.Fail(formation.Mismatch(self.String(), own, hello.Formation))
+				s.root.group.Fail(formation.Mismatch(self.String(), own, hello.Formation))
 				return
 			}
 		}
@@ -192,7 +192,7 @@ func (s *Server) sampleBlocks(ctx context.Context, address string) []chunk.Info 
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(ctx, callTimeout/2)
 	defer cancel()
-	sample, _ := c.List(ctx, s.newWorker(s.hosts[0]).Grant(chunk.RightRead), nil, chunk.BlockID{}, chunk.MaxPerCall)
+	sample, _ := c.List(ctx, s.newWorker(s.root).Grant(chunk.RightRead), nil, chunk.BlockID{}, chunk.MaxPerCall)
 	return sample
 }
 

@@ -33,7 +33,7 @@ func hasGroup(dir string, id uint32) bool {
 // data for it. Those of a group that is added later are the voters of group 0.
 func (s *Server) founders(id uint32) (peers []consensus.Peer) {
 	if id > 0 && s.cfg.Join != Joining {
-		for _, m := range s.hosts[0].group.Members() {
+		for _, m := range s.root.group.Members() {
 			if m.Voter {
 				peers = append(peers, m.Peer)
 			}
@@ -50,7 +50,7 @@ func (s *Server) founders(id uint32) (peers []consensus.Peer) {
 
 // isSpare reports whether a group is beyond those of the cluster's record.
 func (s *Server) isSpare(id uint32) (spare bool) {
-	_ = s.hosts[0].withView(func(v kv.View) error { // if unknown, it is in use
+	_ = s.root.withView(func(v kv.View) error { // if unknown, it is in use
 		m, formed, err := state.ReadMap(v)
 		spare = formed && id > m.Cluster.Groups
 		return err
@@ -76,7 +76,7 @@ func (m *maintainer) addGroups(ctx context.Context, inUse uint32) error {
 		ready = min(ready, uint32(len(hello.Groups)-1))
 	}
 	for id := inUse + 1; id <= ready; id++ {
-		if h := s.hosts[id]; h.clusterVersion() < s.clusterVersion() || len(h.group.Members()) != len(s.metaServers()) {
+		if h := s.replicas.get(id); h == nil || h.clusterVersion() < s.clusterVersion() || len(h.group.Members()) != len(s.metaServers()) {
 			ready = id - 1
 		}
 	}

@@ -183,7 +183,9 @@ func (s *Server) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.RevokeRe
 	if err != nil {
 		return nil, err
 	}
-	_ = s.hosts[q.Group].awaitRecovery(q.Drive) // if it takes longer, the next session waits for it
+	if h := s.replicas.get(q.Group); h != nil {
+		_ = h.awaitRecovery(q.Drive) // if it takes longer, the next session waits for it
+	}
 	reply := &meta.RevokeReply{Sessions: len(list)}
 	readers, err := s.snapshotReaders(ctx, q.Group, q.Drive)
 	for _, id := range readers {

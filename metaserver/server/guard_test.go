@@ -305,7 +305,7 @@ func TestEndOfTokens(t *testing.T) {
 	short, renewed := w.mustOpen(d, "/", w.claims(d, until(5))), w.mustOpen(d, "/", w.claims(d, until(5)))
 	renewed.send(&meta.Renew{Seq: 1, Token: w.signed(testKey, w.claims(d, until(1000)))})
 	recv[*meta.Renewed](renewed)
-	v, err := w.srv.hosts[1].group.View()
+	v, err := w.srv.replicas.get(1).group.View()
 	if err != nil {
 		t.Fatal(err)
 	}

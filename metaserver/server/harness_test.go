@@ -72,14 +72,14 @@ func newWorld(t *testing.T) *world {
 	for g := range uint32(2) { // an entry that changes nothing waits for the leader
 		w.call(g, meta.CallEndSession, &meta.EndSessionCall{Group: g, Session: 1}, &meta.Empty{})
 	}
-	if err := w.srv.raiseVersion(w.ctx, w.srv.hosts[0]); err != nil {
+	if err := w.srv.raiseVersion(w.ctx, w.srv.root); err != nil {
 		t.Fatal(err)
 	}
-	w.pass(newMaintainer(w.srv, w.srv.hosts[0])) // forms the cluster
+	w.pass(newMaintainer(w.srv, w.srv.root)) // forms the cluster
 	for id := chunk.ServerID(1); id <= 3; id++ {
 		w.startChunk(id)
 	}
-	w.maintainer = newMaintainer(w.srv, w.srv.hosts[1])
+	w.maintainer = newMaintainer(w.srv, w.srv.replicas.get(1))
 	return w
 }
 

@@ -65,19 +65,25 @@ func (s *Server) registerHealthMetrics(reg *obs.Registry) {
 		return float64(usage.Free)
 	})
 	reg.GaugeFunc("agentdrive_meta_disk_low", "1 if free space is below the reserve and new data is refused",
-		func() float64 { return oneIf(s.hosts[0].group.Health().LowSpace) })
+		func() float64 { return oneIf(s.root.group.Health().LowSpace) })
 	reg.GaugeFunc("agentdrive_cluster_version", "Lowest cluster version committed in this server's Raft groups",
 		func() float64 { return float64(s.clusterVersion()) })
-	for _, h := range s.hosts {
-		group := obs.Label{Key: "group", Value: strconv.Itoa(int(h.id))}
-		registerRaftMetrics(reg, h.group, group)
-		if loops := s.loops[h.id]; loops != nil {
-			registerRepairMetrics(reg, h, loops.Auditor, group)
-			registerRebalanceMetrics(reg, loops.Rebalancer, group)
-			registerTierMetrics(reg, loops.Tierer, group)
-			reg.GaugeFunc("agentdrive_write_logs_unrecovered", "Write logs of volumes whose recovery has failed; 0 except on the leader",
-				func() float64 { return float64(loops.WriteLogs.Failures()) }, group)
-		}
+}
+
+// registerHealthMetrics exports what `status` reports about this replica.
+func (h *host) registerHealthMetrics() {
+	reg := h.registry
+	if reg == nil {
+		return
+	}
+	group := obs.Label{Key: "group", Value: strconv.Itoa(int(h.id))}
+	registerRaftMetrics(reg, h.group, group)
+	if loops := h.loops; loops != nil {
+		registerRepairMetrics(reg, h, loops.Auditor, group)
+		registerRebalanceMetrics(reg, loops.Rebalancer, group)
+		registerTierMetrics(reg, loops.Tierer, group)
+		reg.GaugeFunc("agentdrive_write_logs_unrecovered", "Write logs of volumes whose recovery has failed; 0 except on the leader",
+			func() float64 { return float64(loops.WriteLogs.Failures()) }, group)
 	}
 }
 

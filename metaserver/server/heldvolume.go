@@ -21,7 +21,7 @@ var errNotHolder = errs.E("volume", errs.Stale, "the volume was taken over by an
 
 // heldVolume serves meta.CallHeldVolume. The record is that of package volumes.
 func (s *Server) heldVolume(ctx context.Context, q *meta.HeldVolumeCall) (*meta.RecordsReply, error) {
-	claims, err := capability.Verify(s.hosts[0].guard.key.Public(), q.Token, s.cfg.Clock.Now())
+	claims, err := capability.Verify(s.root.guard.key.Public(), q.Token, s.cfg.Clock.Now())
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/internal/compactor"
 	"agentdrive/metaserver/internal/maintenance"
@@ -35,6 +36,11 @@ type host struct {
 	guard  guard
 	writes compactor.Tracker
 	epochs maintenance.EpochTracker
+
+	registry  *obs.Registry      // its series end with the replica
+	loops     *maintenance.Loops // nil in group 0
+	tasks     context.Context    // of the background work
+	stopTasks context.CancelFunc
 
 	histories   histories
 	merging     sync.Map               // the ids of the merges that this process is running

@@ -16,7 +16,10 @@ func (s *Server) rollbackDrive(ctx context.Context, q *meta.SnapshotCall) (*meta
 	if _, _, err := s.findSnapshot(ctx, q); err != nil {
 		return nil, err
 	}
-	h := s.hosts[q.Group]
+	h, err := s.host(q.Group)
+	if err != nil {
+		return nil, err
+	}
 	if err := h.awaitRecovery(q.Drive); err != nil {
 		return nil, err
 	}
@@ -37,7 +40,11 @@ func (s *Server) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply
 	}
 	fork := meta.Version{Drive: q.Drive}
 	if !q.DryRun {
-		return s.runMerge(ctx, s.hosts[q.Group], state.BeginMerge{Drive: parent.ID, From: fork, Request: q.Request}, q.Prefer)
+		h, err := s.host(q.Group)
+		if err != nil {
+			return nil, err
+		}
+		return s.runMerge(ctx, h, state.BeginMerge{Drive: parent.ID, From: fork, Request: q.Request}, q.Prefer)
 	}
 	var reply meta.MergeReply
 	err = s.readFlushed(ctx, q.Group, []meta.Version{fork, {Drive: parent.ID}}, func(v kv.View) (err error) {

@@ -19,14 +19,14 @@ import (
 
 // metaServers returns the members of group 0, as this server knows them.
 func (s *Server) metaServers() (list []meta.ServerInfo) {
-	for _, m := range s.hosts[0].group.Members() {
+	for _, m := range s.root.group.Members() {
 		list = append(list, meta.ServerInfo{ID: chunk.ServerID(m.ID), Address: m.Addr})
 	}
 	return list
 }
 
 func (s *Server) isRemoved(id uint32) (removed bool, err error) {
-	err = s.hosts[0].withView(func(v kv.View) error {
+	err = s.root.withView(func(v kv.View) error {
 		current, err := state.StateOf(v, meta.ServerRef{Role: meta.MetaServer, ID: id})
 		removed = current == meta.ServerRemoved
 		return err
@@ -39,7 +39,8 @@ func (s *Server) join(ctx context.Context, q *meta.JoinCall) (*meta.JoinReply, e
 	if peer.ID == 0 || peer.Addr == "" || len(peer.Addr) > maxText {
 		return nil, errs.E("server.join", errs.Invalid, "a server needs an id above 0 and an address", nil)
 	}
-	if err := s.leading(ctx, q.Group, func(*host, kv.View) error { return nil }); err != nil {
+	h, err := s.leadingHost(ctx, q.Group)
+	if err != nil {
 		return nil, err
 	}
 	if s.clusterVersion() < meta.ClusterV2 {
@@ -52,15 +53,16 @@ func (s *Server) join(ctx context.Context, q *meta.JoinCall) (*meta.JoinReply, e
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	voter, err := s.hosts[q.Group].group.Join(ctx, peer)
+	voter, err := h.group.Join(ctx, peer)
 	return &meta.JoinReply{Voter: voter}, err
 }
 
 func (s *Server) transfer(ctx context.Context, q *meta.TransferCall) (*meta.Empty, error) {
-	if err := s.leading(ctx, q.Group, func(*host, kv.View) error { return nil }); err != nil {
+	h, err := s.leadingHost(ctx, q.Group)
+	if err != nil {
 		return nil, err
 	}
-	if err := s.hosts[q.Group].group.TransferTo(ctx, q.To); err != nil || q.To == s.cfg.ID {
+	if err := h.group.TransferTo(ctx, q.To); err != nil || q.To == s.cfg.ID {
 		return &meta.Empty{}, err
 	}
 	// The caller asks again, and gets its answer from the new leader.
@@ -123,7 +125,7 @@ func (s *Server) watchRemoval() {
 	self := meta.ServerRef{Role: meta.MetaServer, ID: s.cfg.ID}
 	isSelf := func(info meta.ServerInfo) bool { return uint32(info.ID) == s.cfg.ID }
 	for s.pause(s.ctx, maintenancePause) == nil {
-		if leader, _ := s.hosts[0].group.Leader(); leader != 0 {
+		if leader, _ := s.root.group.Leader(); leader != 0 {
 			continue
 		}
 		for _, peer := range s.metaServers() {
@@ -132,7 +134,7 @@ func (s *Server) watchRemoval() {
 			err := s.callAt(ctx, peer.Address, meta.CallMap, []byte("{}"), &m)
 			cancel()
 			if err == nil && m.Cluster == s.clusterHex() && m.StateOf(self) == meta.ServerRemoved && !slices.ContainsFunc(m.MetaServers, isSelf) {
-				s.hosts[0].group.Fail(state.RemovedError(self))
+				s.root.group.Fail(state.RemovedError(self))
 				return
 			}
 		}

@@ -124,7 +124,7 @@ func TestOnlyTheOwnerChangesABucket(t *testing.T) {
 				return err
 			}))
 			claim.Directories = []uint64{claim.Directories[0] - 1}
-			_, err := w.srv.hosts[1].submit(w.ctx, &claim)
+			_, err := w.srv.replicas.get(1).submit(w.ctx, &claim)
 			w.must(err)
 		},
 	} {
@@ -170,7 +170,7 @@ func TestBucketsOfEarlierReleases(t *testing.T) {
 	// A group that already uses the bucket becomes its owner, unless it is a copy.
 	w.srv.directory.Copied = true
 	policy := meta.TierPolicy{Bucket: testBucket, ColdAfter: time.Nanosecond}
-	_, err := w.srv.hosts[1].submit(w.ctx, &state.SetTiers{Drive: w.demo.ID, Policy: policy})
+	_, err := w.srv.replicas.get(1).submit(w.ctx, &state.SetTiers{Drive: w.demo.ID, Policy: policy})
 	w.must(err)
 	w.settle()
 	w.wantStored(3*len(w.blocks), 1)

@@ -48,7 +48,7 @@ func (w *sharedBlock) openAlpha() *session {
 	return w.mustOpen(w.demo, "/alpha", w.claims(w.demo, func(k *capability.Claims) { k.Path = "/alpha" }))
 }
 
-func (w *sharedBlock) confine() { w.passUntil("slices", w.srv.hosts[1].blocksConfined) }
+func (w *sharedBlock) confine() { w.passUntil("slices", w.srv.replicas.get(1).blocksConfined) }
 
 func mapOf(se *session, ino meta.Ino) *meta.MapResult {
 	return se.do(&meta.ReadMap{Ino: ino, Len: meta.MaxSize}).(*meta.MapResult)

@@ -21,7 +21,11 @@ func (s *Server) readFile(ctx context.Context, q *meta.ReadFileCall) (*meta.Read
 	if err != nil {
 		return nil, err
 	}
-	w := s.newWorker(s.hosts[q.Group])
+	h, err := s.host(q.Group)
+	if err != nil {
+		return nil, err
+	}
+	w := s.newWorker(h)
 	reader, err := blockio.NewReader(blockio.ReaderConfig{Stores: s.chunks})
 	if err := cmp.Or(err, w.RefreshMap(ctx, false)); err != nil {
 		return nil, err

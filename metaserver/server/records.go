@@ -32,10 +32,10 @@ func (s *Server) putRecord(ctx context.Context, q *meta.PutRecordCall) (*meta.Re
 	if err := meta.CheckRecord(q.Key, q.Value); err != nil {
 		return nil, err
 	}
-	if _, ok := s.hosts[0].group.IsLeading(); !ok {
-		return nil, s.hosts[0].leadingError()
+	if _, ok := s.root.group.IsLeading(); !ok {
+		return nil, s.root.leadingError()
 	}
-	res, err := s.hosts[0].submit(ctx, &state.PutRecord{Key: q.Key, Value: q.Value, Expect: q.Expect, Nonce: q.Nonce})
+	res, err := s.root.submit(ctx, &state.PutRecord{Key: q.Key, Value: q.Value, Expect: q.Expect, Nonce: q.Nonce})
 	if err != nil {
 		return nil, err
 	}
@@ -54,7 +54,7 @@ func (s *Server) deleteRecord(ctx context.Context, q *meta.DeleteRecordCall) (*m
 // the log, so it looks at the state again with each entry: many wait at once, and
 // what is applied here was committed, whoever leads now.
 func (s *Server) watchRecords(ctx context.Context, q *meta.WatchRecordsCall) (*meta.RecordsReply, error) {
-	group := s.hosts[0].group
+	group := s.root.group
 	index, _, err := group.Confirm(ctx)
 	if err == nil {
 		err = group.WaitApplied(ctx, index)
@@ -79,7 +79,7 @@ func (s *Server) watchRecords(ctx context.Context, q *meta.WatchRecordsCall) (*m
 
 // changes fills r with what has changed here after its revision.
 func (s *Server) changes(r *meta.RecordsReply, prefix string) error {
-	v, err := s.hosts[0].group.View()
+	v, err := s.root.group.View()
 	if err != nil {
 		return err
 	}

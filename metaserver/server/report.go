@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"math"
 	"os"
 	"slices"
 
@@ -54,8 +55,8 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 	r := &meta.GroupReply{Group: q.Group, Drives: []meta.DriveUse{}, Sessions: []meta.SessionInfo{}}
 	// The audit report is read before the state, so that the repair list has
 	// everything that the audit found.
-	if loops := s.loops[q.Group]; loops != nil && q.Audit {
-		loops.Report(r)
+	if h := s.replicas.get(q.Group); h != nil && h.loops != nil && q.Audit {
+		h.loops.Report(r)
 	}
 	if q.Group == 0 {
 		r.Refused = s.refusals.all()
@@ -77,7 +78,7 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 		if r.WriteLogs, err = h.writeLogs.Describe(v); err != nil {
 			return err
 		}
-		return s.loops[q.Group].Tierer.Describe(v, r.Drives)
+		return h.loops.Tierer.Describe(v, r.Drives)
 	})
 	if err != nil || !q.Paged {
 		return r, err
@@ -89,6 +90,17 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 	r.Sessions, moreSessions, err = firstPage(r.Sessions)
 	r.More = moreDrives || moreSessions
 	return r, err
+}
+
+// groupDrives asks the leader of a group for its drives.
+func (s *Server) groupDrives(ctx context.Context, group uint32) (drives []meta.DriveUse, err error) {
+	for call := (meta.GroupCall{Group: group, Paged: true, AfterSession: math.MaxUint64}); ; call.AfterDrive = drives[len(drives)-1].ID {
+		var page meta.GroupReply
+		err := s.callGroup(ctx, group, meta.CallGroup, &call, &page)
+		if drives = append(drives, page.Drives...); err != nil || !page.More {
+			return drives, err
+		}
+	}
 }
 
 // fillIncidents adds an incomplete restore, a rollback and lost objects to a reply.
@@ -143,7 +155,7 @@ func (s *Server) serverState(context.Context, *meta.Empty) (*meta.ServerReply, e
 		return nil, err
 	}
 	r := &meta.ServerReply{Server: s.cfg.ID, PID: os.Getpid(), Version: s.cfg.Version, Disk: use}
-	for _, h := range s.hosts {
+	for _, h := range s.replicas.all() {
 		st, err := h.group.Stats()
 		if err != nil {
 			return nil, err

@@ -22,7 +22,7 @@ func TestSessionsEndWithTheirKey(t *testing.T) {
 	}
 	before := w.open(d).welcome
 	rotated := testKey.Successor()
-	w.srv.hosts[1].guard.key = rotated
+	w.srv.replicas.get(1).guard.key = rotated
 	recv[*meta.Evicted](exchange(&meta.Resume{Session: before.Session, Epoch: before.Epoch, Nonce: [16]byte{w.lastID}}))
 
 	token, err := capability.Sign(rotated, capability.Claims{Drive: d.ID, Group: d.Group})

@@ -13,7 +13,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,9 +26,7 @@ import (
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
-	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
 	"agentdrive/replication/members"
 	"agentdrive/replication/store"
@@ -110,7 +107,8 @@ func (c *Config) setDefaults() {
 // Server is one process's metadata service.
 type Server struct {
 	cfg        Config
-	hosts      []*host // by group id: 0 is the cluster group
+	root       *host      // the replica of group 0, the cluster group
+	replicas   replicaSet // with root
 	peers      *peers
 	reserve    *disk.Reserve
 	holds      holds
@@ -120,7 +118,9 @@ type Server struct {
 	stop       context.CancelFunc
 	background sync.WaitGroup
 
-	loops map[uint32]*maintenance.Loops // by drive group
+	failed   chan struct{}
+	failOnce sync.Once
+
 	// logsClosedUntil is the monotonic time until which a snapshot keeps write logs closed.
 	logsClosedUntil atomic.Int64
 
@@ -156,18 +156,19 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 		return nil, err
 	}
 	cfg.Mux.SetFormation(known)
-	s := &Server{cfg: cfg, peers: newPeers(rpc.Secured{Network: cfg.Network, Key: cfg.Key})}
+	s := &Server{cfg: cfg, failed: make(chan struct{}), peers: newPeers(rpc.Secured{Network: cfg.Network, Key: cfg.Key})}
 	s.reserve = disk.NewReserve(cfg.Dir, store.WorkingSpace)
 	if err := s.reserve.Ensure(); err != nil {
 		return nil, err
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	for g := uint32(0); g <= cfg.Groups; g++ {
-		h, err := s.openGroup(g)
+		h, err := s.openReplica(g, s.founders(g))
 		if err != nil {
 			return nil, errors.Join(err, s.Close())
 		}
-		s.hosts = append(s.hosts, h)
+		s.replicas.add(h)
+		s.root = s.replicas.get(0)
 	}
 	if s.directory, err = identifyDirectory(cfg.Dir); err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -175,34 +176,10 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 	s.formationStored.Store(!known.IsZero())
 	s.register(gs)
 	s.background.Go(s.watchSpace)
-	s.startMaintenance()
-	if err := s.startCompactors(); err != nil {
+	if err := s.startMaintenance(); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
-}
-
-func (s *Server) openGroup(id uint32) (*host, error) {
-	stream := s.cfg.Mux.Raft(id)
-	g, err := consensus.Open(consensus.Config{
-		Group: id, ID: s.cfg.ID, Addr: s.cfg.Addr,
-		Dir:       filepath.Join(s.cfg.Dir, groupDir(id)),
-		Bootstrap: s.founders(id),
-		Addresses: s.cfg.Peers,
-		Reserve:   s.reserve,
-		Stream:    stream,
-		Terms:     groupPeers{s.peers, id, s.cfg.Mux},
-		Applier:   &state.Machine{Group: id},
-		Tuning:    s.cfg.Tuning,
-		Log:       s.cfg.Log,
-		Metrics:   s.cfg.Metrics,
-	})
-	if err != nil {
-		// Raft closes the stream only if it got as far as using it; open, it
-		// would keep the group registered.
-		return nil, errs.E("metaserver.open", errs.Other, fmt.Sprintf("group %d", id), errors.Join(err, stream.Close()))
-	}
-	return newHost(id, g, &s.cfg, maintenanceCluster{s}), nil
 }
 
 // Close stops the groups. Clients find another server. Calling it again
@@ -215,9 +192,8 @@ func (s *Server) Close() error {
 func (s *Server) close() error {
 	s.stop()
 	var all []error
-	for _, h := range s.hosts {
-		all = append(all, h.group.Shutdown())
-		h.close()
+	for _, h := range s.replicas.all() {
+		all = append(all, h.shutDown())
 	}
 	s.background.Wait()
 	if s.chunks != nil {
@@ -227,41 +203,12 @@ func (s *Server) close() error {
 	return errors.Join(all...)
 }
 
-// Failed is closed when a group stopped itself; Err tells why. The process
-// should end and be started again.
-func (s *Server) Failed() <-chan struct{} {
-	failed := make(chan struct{})
-	var once sync.Once
-	for _, h := range s.hosts {
-		s.background.Add(1)
-		go func() {
-			defer s.background.Done()
-			select {
-			case <-h.group.Failed():
-				once.Do(func() { close(failed) })
-			case <-s.ctx.Done():
-			}
-		}()
-	}
-	return failed
-}
-
-// Err tells why a group stopped itself.
-func (s *Server) Err() error {
-	for _, h := range s.hosts {
-		if err := h.group.Err(); err != nil {
-			return errs.E("group", errs.Other, fmt.Sprintf("group %d stopped", h.id), err)
-		}
-	}
-	return nil
-}
-
 // host returns the replica of a group.
 func (s *Server) host(group uint32) (*host, error) {
-	if group >= uint32(len(s.hosts)) {
-		return nil, errs.E("group", errs.Invalid, fmt.Sprintf("no group %d; there are 0 to %d", group, len(s.hosts)-1), nil)
+	if h := s.replicas.get(group); h != nil {
+		return h, nil
 	}
-	return s.hosts[group], nil
+	return nil, errs.E("group", errs.Invalid, fmt.Sprintf("no group %d; there are 0 to %d", group, s.cfg.Groups), nil)
 }
 
 func (s *Server) clusterHex() string { return hex.EncodeToString(s.cfg.Cluster[:]) }

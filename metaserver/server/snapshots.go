@@ -133,10 +133,14 @@ func (s *Server) openSnapshot(ctx context.Context, q *snapshot.OpenCall) (*snaps
 }
 
 func (s *Server) viewToExport(ctx context.Context, q *snapshot.OpenCall) (*store.View, error) {
-	if q.Group == 0 || q.KeepLogs {
-		return s.hosts[q.Group].group.View()
+	h, err := s.host(q.Group)
+	if err != nil {
+		return nil, err
 	}
-	return s.viewWithoutWriteLogs(ctx, s.hosts[q.Group])
+	if q.Group == 0 || q.KeepLogs {
+		return h.group.View()
+	}
+	return s.viewWithoutWriteLogs(ctx, h)
 }
 
 func (s *Server) readSnapshot(_ context.Context, q *snapshot.Ref) (*snapshot.ReadReply, error) {

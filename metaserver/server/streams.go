@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -93,6 +94,7 @@ func (h *host) serve(fs rpc.FrameStream) error {
 		h.mu.Unlock()
 		h.mail.put(core.StreamClosed{Stream: st.id})
 	}()
+	defer context.AfterFunc(h.ctx, st.out.close)() // the replica may have been shut down just now
 	received := make(chan error, 1)
 	go func() { // ends with the stream's context, which ends when serve returns
 		received <- h.receive(fs, st)

@@ -141,7 +141,7 @@ func newCold(t *testing.T) *cold {
 }
 
 func (w *cold) restartMaintainer() {
-	w.maintainer = newMaintainer(w.srv, w.srv.hosts[1])
+	w.maintainer = newMaintainer(w.srv, w.srv.replicas.get(1))
 	w.maintainer.FreeGrace = -time.Second
 }
 
@@ -308,7 +308,7 @@ func TestColdBlocksAreDeleted(t *testing.T) {
 		}
 		w.call(0, meta.CallDelete, &meta.DriveCall{Name: "demo", Force: true}, &meta.Empty{})
 		for w.record(0).State == tree.BlockLive || w.record(5).State == tree.BlockLive {
-			_, err := w.srv.hosts[1].submit(w.ctx, &state.Reclaim{Budget: 1000})
+			_, err := w.srv.replicas.get(1).submit(w.ctx, &state.Reclaim{Budget: 1000})
 			w.must(err)
 		}
 		w.settle()
@@ -492,7 +492,7 @@ func TestInterruptedConversionLeaksNothing(t *testing.T) {
 	w := newCold(t)
 	view := w.worker().Map
 	submit := func(op *state.ConvertBlocks) {
-		_, err := w.srv.hosts[1].submit(w.ctx, op)
+		_, err := w.srv.replicas.get(1).submit(w.ctx, op)
 		w.must(err)
 	}
 	begin := func(i int) tree.Conversions {

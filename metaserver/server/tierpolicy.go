@@ -96,7 +96,7 @@ func changePolicy(p meta.TierPolicy, q *meta.TiersCall) (_ meta.TierPolicy, err 
 }
 
 // checkSchemesWithout refuses to drain a server that a drive's erasure scheme needs.
-func (m *maintainer) checkSchemesWithout(id chunk.ServerID) error {
+func (m *maintainer) checkSchemesWithout(ctx context.Context, id chunk.ServerID) error {
 	if m.Map.Epoch() == 0 || m.Map.StateOf(meta.ChunkRef(id)) != meta.ServerActive {
 		return nil
 	}
@@ -104,13 +104,16 @@ func (m *maintainer) checkSchemesWithout(id chunk.ServerID) error {
 	others := slices.DeleteFunc(slices.Clone(active), func(s meta.ServerInfo) bool { return s.ID == id })
 	after := &meta.MapReply{PGs: m.Map.PGs, Placements: []meta.PlacementInfo{{Servers: others}}}
 	checked := map[erasure.Scheme]bool{{}: true}
-	for _, h := range m.s.hosts[1:] {
-		drives, err := m.s.newWorker(h).TieredDrives()
+	for group := uint32(1); group <= uint32(m.Map.Groups); group++ {
+		drives, err := m.s.groupDrives(ctx, group)
 		if err != nil {
 			return err
 		}
 		for _, d := range drives {
-			if scheme := d.Policy.Erasure; !checked[scheme] && len(others) < len(active) {
+			if d.Tiers == nil {
+				continue
+			}
+			if scheme := d.Tiers.Policy.Erasure; !checked[scheme] && len(others) < len(active) {
 				if err := maintenance.CheckScheme(after, scheme); err != nil {
 					return errs.E("", errs.Refused, fmt.Sprintf("drive %q needs %s", d.Name, meta.ChunkRef(id)), err).
 						WithHint("add another chunk server first, or change the drive's --erasure")

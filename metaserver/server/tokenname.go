@@ -11,7 +11,7 @@ import (
 
 // checkTokenName needs only the token, and not the cluster key.
 func (s *Server) checkTokenName(ctx context.Context, q *meta.TokenNameCall) (*meta.Empty, error) {
-	h := s.hosts[0]
+	h := s.root
 	claims, err := capability.Verify(h.guard.key.Public(), q.Token, h.clock.Now())
 	if err != nil {
 		return nil, err

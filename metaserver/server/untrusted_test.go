@@ -13,7 +13,7 @@ func untrusted(k *capability.Claims) { k.Labels = map[string]string{meta.LabelUn
 
 func TestUntrustedSessions(t *testing.T) {
 	w := newWorld(t)
-	d, h := w.drive("demo"), w.srv.hosts[1]
+	d, h := w.drive("demo"), w.srv.replicas.get(1)
 	claims := w.claims(d, untrusted)
 	early := &meta.Open{Capability: meta.Capability{Facts: factsOf(&claims)}}
 	if err := h.checkUntrusted(w.ctx, []meta.Frame{early}); !errs.Is(err, errs.Unavailable) {

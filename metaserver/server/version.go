@@ -35,7 +35,7 @@ func (h *host) clusterVersion() meta.ClusterVersion {
 // clusterVersion returns the lowest version among this server's groups.
 func (s *Server) clusterVersion() meta.ClusterVersion {
 	version := meta.MaxClusterVersion
-	for _, h := range s.hosts {
+	for _, h := range s.replicas.all() {
 		// A group that is being added starts at the first version, and has no drives yet.
 		if v := h.clusterVersion(); v < version && !s.isSpare(h.id) {
 			version = v

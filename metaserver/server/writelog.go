@@ -30,7 +30,11 @@ func (s *Server) updateWriteLog(ctx context.Context, q *meta.WriteLogCall) (*met
 	if err != nil {
 		return nil, err
 	}
-	h, reply := s.hosts[q.Group], &meta.WriteLogReply{ID: log.ID}
+	h, err := s.host(q.Group)
+	if err != nil {
+		return nil, err
+	}
+	reply := &meta.WriteLogReply{ID: log.ID}
 	if q.Abandon {
 		_, err := h.submit(ctx, &state.CloseSession{Session: log.Session})
 		return reply, err
@@ -188,7 +192,11 @@ func (s *Server) discardWriteLog(ctx context.Context, q *meta.GroupDriveCall) (*
 		return nil, errs.E("", errs.Refused, "the holder of the volume still has its session", nil).
 			WithHint("if it has crashed, detach the volume or wait 20 s; then see `agentdrive volume list`")
 	}
-	w := s.newWorker(s.hosts[q.Group])
+	h, err := s.host(q.Group)
+	if err != nil {
+		return nil, err
+	}
+	w := s.newWorker(h)
 	if err := w.RefreshMap(ctx, false); err != nil {
 		return nil, err
 	}
