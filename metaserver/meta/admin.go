@@ -264,6 +264,8 @@ type DriveUse struct {
 	MaxFiles uint64 `json:",omitempty"`
 	Dropping bool
 	Tiers    *TierUse `json:",omitempty"` // nil if it never had a policy
+
+	PackAfter *time.Duration `json:",omitempty"` // see PackingCall; nil if it was never set
 }
 
 // SessionInfo describes a mount.

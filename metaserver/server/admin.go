@@ -35,6 +35,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallEndSession: handle(s.endSession),
 		meta.CallSetQuota:   handle(s.setQuota),
 		meta.CallSetTiers:   handle(s.setTiers),
+		meta.CallSetPacking: handle(s.setPacking),
 		meta.CallLocate:     handle(s.locate),
 		meta.CallRevoke:     handle(s.revoke),
 

@@ -10,6 +10,7 @@ import (
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
 const compactionInterval = 10 * time.Second
@@ -32,6 +33,9 @@ func (h *host) trackWrites(e *state.Entry) {
 	for i := range e.Items {
 		it := &e.Items[i]
 		note := func(op meta.Op) {
+			if c, ok := op.(*meta.Clone); ok {
+				h.writes.NoteCopy(h.core.DriveOf(it.Session), c.Ino)
+			}
 			if w, ok := op.(*meta.Write); ok {
 				h.writes.Note(h.core.DriveOf(it.Session), w)
 				for _, b := range w.Blocks {
@@ -42,6 +46,13 @@ func (h *host) trackWrites(e *state.Entry) {
 		if replay, ok := it.Internal.(*state.ReplayWriteLog); ok {
 			if w, ok := replay.Op.(*meta.Write); ok {
 				h.writes.Note(replay.Drive, w)
+			}
+		}
+		if patch, ok := it.Internal.(*state.StagePatch); ok {
+			for _, r := range patch.Records {
+				if ino, ok := tree.InodeOfKey(r.Key); ok {
+					h.writes.NoteCopy(patch.Drive, ino)
+				}
 			}
 		}
 		note(it.Op)

@@ -31,6 +31,11 @@ func (s *Server) familyCalls() map[string]rpc.UnaryHandler {
 
 // familyHost returns a group that this server leads, if its version has snapshots.
 func (s *Server) familyHost(group uint32) (*host, error) {
+	return s.hostAtV3(group, "snapshots and forks")
+}
+
+// hostAtV3 returns a group that this server leads, if it has the version that features need.
+func (s *Server) hostAtV3(group uint32, features string) (*host, error) {
 	h, err := s.host(group)
 	if err != nil {
 		return nil, err
@@ -39,7 +44,7 @@ func (s *Server) familyHost(group uint32) (*host, error) {
 		return nil, h.leadingError()
 	}
 	if h.clusterVersion() < meta.ClusterV3 {
-		return nil, errs.E("", errs.Version, "snapshots and forks need cluster version 3", nil).WithHint("upgrade and start all metadata servers")
+		return nil, errs.E("", errs.Version, features+" need cluster version 3", nil).WithHint("upgrade and start all metadata servers")
 	}
 	return h, nil
 }

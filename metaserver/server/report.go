@@ -123,6 +123,10 @@ func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
 	if err != nil {
 		return err
 	}
+	packAges, err := state.PackAges(v)
+	if err != nil {
+		return err
+	}
 	drives = slices.DeleteFunc(drives, func(d state.DriveState) bool { return d.ID <= q.AfterDrive })
 	for _, d := range drives {
 		bytes, files, err := d.Space().Stats(v)
@@ -130,7 +134,7 @@ func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
 			return err
 		}
 		r.Drives = append(r.Drives, meta.DriveUse{
-			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files,
+			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files, PackAfter: packAges[d.ID],
 			MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped,
 		})
 	}

@@ -60,6 +60,7 @@ func FuzzDecoders(f *testing.F) {
 		new(MoveBlocks),
 		new(ForgetSurplus),
 		new(SetTiers),
+		new(SetPacking),
 		new(ConvertBlocks),
 		new(ForgetObjects),
 		new(SetFormation),

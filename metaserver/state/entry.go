@@ -203,6 +203,7 @@ const (
 	kindAdvanceMerge   uint8 = 199
 	kindDropStubs      uint8 = 200
 	kindExpireRetained uint8 = 201
+	kindSetPacking     uint8 = 230
 )
 
 func newInternal(k uint8) Internal {

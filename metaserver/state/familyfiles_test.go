@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
+	"math"
 	"path"
 	"slices"
 	"strings"
@@ -156,7 +157,9 @@ func (h *history) compact(d *modelDrive) {
 	}
 	h.relocation = nil
 	p := pick(h.r, d.files.paths())
-	plan, err := h.space(d).PlanCompaction(h.view(), h.ino(d, p), 0, meta.MaxSize, func(uint64) tree.Policy { return tree.Policy{LivePercent: 1000} })
+	plan, err := h.space(d).PlanCompaction(h.view(), h.ino(d, p), 0, meta.MaxSize, func(uint64) tree.Policy {
+		return tree.Policy{LivePercent: 1000, PackBefore: math.MaxInt64}
+	})
 	if errs.Is(err, errs.Again) || err == nil && len(plan.Extents) == 0 {
 		return
 	}

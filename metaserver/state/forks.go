@@ -12,7 +12,7 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// familyOp is an operation on snapshots, forks or merges. It needs meta.ClusterV3.
+// familyOp is an operation on snapshots, forks, merges or what a fork inherits. It needs meta.ClusterV3.
 // Result: *meta.EmptyResult.
 type familyOp interface {
 	Internal
@@ -27,6 +27,8 @@ func newFamilyOp(kind uint8) Internal {
 		return new(DeleteSnapshot)
 	case kindSetSchedule:
 		return new(SetSchedule)
+	case kindSetPacking:
+		return new(SetPacking)
 	case kindCreateFork:
 		return new(CreateFork)
 	case kindInitFork:
@@ -127,7 +129,7 @@ func (x *InitFork) apply(_ *Machine, tx kv.Tx, st tree.Stamp) error {
 	d := DriveState{ID: x.Drive, Name: x.Name, Layer: meta.LayerID(last + 1)}
 	if !d.ID.IsSnapshot() {
 		d.MaxBytes, d.MaxFiles = parent.MaxBytes, parent.MaxFiles
-		err = copyTiers(tx, parent.ID, d.ID)
+		err = cmp.Or(copyTiers(tx, parent.ID, d.ID), copyPacking(tx, parent.ID, d.ID))
 	}
 	storeCounter(tx, keyLastLayer(), last+1)
 	store(tx, keyDrive(d.ID), &d)

@@ -320,7 +320,7 @@ func (m *Machine) dropDrive(tx kv.Tx, st tree.Stamp, op *DropDrive) error {
 	if err := dropTiers(tx, &d); err != nil {
 		return err
 	}
-	if err := wipe(tx, keyWriteLogs(d.ID)); err != nil {
+	if err := cmp.Or(wipe(tx, keyWriteLogs(d.ID)), wipe(tx, keyPacking(d.ID))); err != nil {
 		return err
 	}
 	d.Dropped = true

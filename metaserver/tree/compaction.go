@@ -16,9 +16,11 @@ const (
 	Window = chunk.MaxBlock
 	// MaxPlanExtents bounds the extents of one Plan.
 	MaxPlanExtents = 1024
-	// TinyFile is the size up to which a file stays inline: reading it then takes
-	// one round trip less.
+	// TinyFile is the size up to which a file stays inline until it is cold:
+	// reading it then takes one round trip less.
 	TinyFile = 4 << 10
+	// minPacked is the least inline data of a tiny file that is worth a reference to a block.
+	minPacked = 64
 	// minFragments is the least number of extents that merging must remove.
 	minFragments = 4
 )
@@ -35,6 +37,8 @@ type Policy struct {
 	MergeBudget uint64
 	// InlineBytes: a window's inline data moves once there is this much.
 	InlineBytes uint64
+	// PackBefore: that of a tiny file moves if its ctime is earlier. 0 means never.
+	PackBefore int64
 }
 
 // Plan lists the extents of one window that are worth rewriting.
@@ -45,6 +49,11 @@ type Plan struct {
 	Extents []meta.Extent
 	Blocks  map[chunk.BlockID]BlockRec // includes those that Extents name
 	Next    uint64                     // where to continue; meta.MaxSize at the end
+
+	Tiny      bool // the file has at most TinyFile bytes
+	Unpacked  bool // it is tiny, and only Policy.PackBefore keeps its data inline
+	Ctime     int64
+	ListOrder uint32 // ascends in a listing of Parent
 }
 
 // PlanCompaction judges the first window that has data in [from, to), by the
@@ -62,6 +71,7 @@ func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf
 		return p, fail("tree.compact", errs.Again, "inode %d has a trim pending", ino)
 	}
 	p.Parent, p.Version = n.Parent, n.DataVersion
+	p.Tiny, p.Ctime, p.ListOrder = n.Bytes <= TinyFile, n.Ctime, n.NameHint
 	window := uint64(math.MaxUint64)
 	found, _, err := s.collect(v, n, from, MaxPlanExtents, func(e *extent) bool {
 		window = min(window, (e.end()-1)/Window)
@@ -103,7 +113,11 @@ func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf
 	policy := policyOf(window)
 	merge := mergeable >= minFragments &&
 		(total <= mergeable*policy.MergeBytes || total <= policy.MergeBudget && 2*mergeable >= uint64(len(own)))
-	moveInline := n.Bytes > TinyFile && inline >= policy.InlineBytes
+	moveInline := !p.Tiny && inline >= policy.InlineBytes
+	if p.Tiny && inline >= minPacked {
+		moveInline = policy.PackBefore != 0 && n.Ctime < policy.PackBefore
+		p.Unpacked = !moveInline
+	}
 	for _, e := range own {
 		worthwhile := moveInline
 		rec := p.Blocks[e.Block]
@@ -120,8 +134,22 @@ func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf
 // FilesWithData looks at up to limit inodes, beginning with from, and lists those
 // that have extents. next is where to continue, or 0 at the end. It skips inodes that a fork inherits.
 func (s Space) FilesWithData(v kv.View, from meta.Ino, limit int) (files []meta.Ino, next meta.Ino, err error) {
+	return s.filesUpTo(v, from, math.MaxUint64, limit, math.MaxUint64)
+}
+
+// TinyFiles is FilesWithData for tiny files with numbers up to last.
+func (s Space) TinyFiles(v kv.View, from, last meta.Ino, limit int) (files []meta.Ino, next meta.Ino, err error) {
+	return s.filesUpTo(v, from, last, limit, TinyFile)
+}
+
+// InodeOfKey returns the number of the inode whose record has this key.
+func InodeOfKey(k []byte) (ino meta.Ino, ok bool) {
+	return meta.Ino(keyInt(k, 1)), len(k) > 0 && k[0] == prefixInode
+}
+
+func (s Space) filesUpTo(v kv.View, from, last meta.Ino, limit int, maxBytes uint64) (files []meta.Ino, next meta.Ino, err error) {
 	var failed error
-	err = v.Scan(s.inodeKey(from), keysEnd(key(prefixInode, uint64(s.Layer))), func(k, val []byte) bool {
+	err = v.Scan(s.inodeKey(from), keysEnd(s.inodeKey(last)), func(k, val []byte) bool {
 		ino := meta.Ino(keyInt(k, 1))
 		if limit--; limit < 0 {
 			next = ino
@@ -132,7 +160,7 @@ func (s Space) FilesWithData(v kv.View, from meta.Ino, limit int) (files []meta.
 		}
 		var n inode
 		failed = decode(k, val, &n)
-		if n.Extents > 0 {
+		if n.Extents > 0 && n.Bytes <= maxBytes {
 			files = append(files, ino)
 		}
 		return failed == nil

@@ -78,6 +78,9 @@ func withUse(d meta.DriveInfo, g *meta.GroupReply) Drive {
 			out.Bytes, out.Files = u.Bytes, u.Files
 			out.MaxBytes, out.MaxFiles = u.MaxBytes, u.MaxFiles
 			out.Tiers = NewTiers(u.Tiers)
+			if u.PackAfter != nil {
+				out.PackAfterSeconds = new(uint64(u.PackAfter.Seconds()))
+			}
 		}
 	}
 	return out

@@ -85,6 +85,9 @@ type Drive struct {
 	MaxBytes uint64 `json:"max_bytes"`
 	MaxFiles uint64 `json:"max_files"`
 
+	// PackAfterSeconds is the age at which small files are packed, if it was set; 0: never.
+	PackAfterSeconds *uint64 `json:"pack_after_seconds,omitempty"`
+
 	Tiers   *Tiers `json:"tiers,omitempty"`
 	*Family        // only for a single drive
 }

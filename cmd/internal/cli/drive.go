@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"text/tabwriter"
+	"time"
 
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/internal/errs"
@@ -15,6 +16,7 @@ type driveOptions struct {
 	scheduleOptions
 	ifNotExists, force bool
 	maxBytes, maxFiles *uint64
+	packAfter          *time.Duration
 }
 
 func (o *driveOptions) runDriveCreate(ctx context.Context, a *App, in *Input) error {
@@ -90,8 +92,9 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 	if err != nil {
 		return err
 	}
-	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) {
-		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --snapshot-every, --erasure or --tier").WithHint(seeHelp(find("drive set")))
+	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && o.packAfter == nil {
+		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --snapshot-every, --pack-after, --erasure or --tier").
+			WithHint(seeHelp(find("drive set")))
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
@@ -101,6 +104,9 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		if tiers != (meta.TiersCall{}) { // first, since it may be refused
 			d, err = c.SetTiers(ctx, in.Args[0], tiers)
 			policy = "; cold blocks: " + tierPolicy(d.Tiers)
+		}
+		if err == nil && o.packAfter != nil {
+			d, err = setPacking(ctx, c, in.Args[0], *o.packAfter)
 		}
 		scheduled := o.scheduleOptions != scheduleOptions{}
 		if err == nil && scheduled {
@@ -114,6 +120,9 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		}
 		if err != nil {
 			return err
+		}
+		if d.PackAfterSeconds != nil {
+			policy += "; " + describePacking(*d.PackAfterSeconds)
 		}
 		if d.Family != nil {
 			policy += "; snapshots: " + describeSchedule(d.Family)
@@ -146,6 +155,9 @@ func (a *App) printDrives(drives []admin.Drive) error {
 	printTiers(w, "DRIVE", drives)
 	for _, d := range drives {
 		printFamily(w, d.Family)
+		if d.Family != nil && d.PackAfterSeconds != nil {
+			fmt.Fprintf(w, "\n%s\n", describePacking(*d.PackAfterSeconds))
+		}
 	}
 	if err := w.Flush(); err != nil {
 		return errs.E("", errs.IO, "standard output", err)

@@ -185,14 +185,19 @@ type scheduleOptions struct {
 	snapshotKeep  *uint64
 }
 
-func (o *scheduleOptions) scheduleFlags() []Flag {
-	every := newValue(Duration, &o.snapshotEvery, func(where, text string) (*time.Duration, string, error) {
+// intervalVar leaves the variable nil if the flag is absent; "none" is 0.
+func intervalVar(p **time.Duration) Value {
+	return newValue(Duration, p, func(where, text string) (*time.Duration, string, error) {
 		d, err := units.ParseInterval(text)
 		if err != nil {
 			return nil, "", usage("%s: %v", where, err)
 		}
 		return &d, text, nil
 	})
+}
+
+func (o *scheduleOptions) scheduleFlags() []Flag {
+	every := intervalVar(&o.snapshotEvery)
 	return []Flag{
 		{Name: "snapshot-every", To: every, Value: "TIME", NoEnv: true, Help: "take a snapshot at this interval if the drive has changed; none to stop"},
 		{Name: "snapshot-keep", To: countVar(&o.snapshotKeep), Value: "N", NoEnv: true, Help: "number of scheduled snapshots to keep (initially 24)"},

@@ -243,6 +243,7 @@ reach S3 with their own AWS environment variables.`,
 					Help: "byte quota, such as 500M, 1.5G or 2TB (K = KiB = 1024, KB = 1000); 0 or none for no limit",
 				},
 				{Name: "max-files", To: countVar(&o.maxFiles), Value: "N", NoEnv: true, Help: "file quota; 0 or none for no limit"},
+				o.packingFlag(),
 				timeout,
 			}, slices.Concat(o.scheduleFlags(), o.tierFlags())...),
 			Examples: []Example{

@@ -24,7 +24,19 @@ type piece struct {
 type batch struct {
 	pieces  []piece
 	bytes   int
-	windows int
+	windows int // that may need a block of their own
+
+	packBefore int64 // see tree.Policy
+	mixTiny    bool  // tiny files of all directories share a block
+}
+
+// scope is the same for files that share a block. Those of one directory tend to be read
+// together, and by the same subtree mounts. But a directory's tiny files seldom fill a block.
+func (b *batch) scope(plan *tree.Plan) meta.Ino {
+	if plan.Tiny && b.mixTiny {
+		return 0
+	}
+	return cmp.Or(plan.Parent, plan.Ino)
 }
 
 func (b *batch) full() bool {
@@ -44,7 +56,10 @@ func (b *batch) add(plan *tree.Plan, extents []meta.Extent) (rest []meta.Extent)
 	for _, e := range extents[:n] {
 		b.pieces = append(b.pieces, piece{e, plan, e.Inline})
 	}
-	b.bytes, b.windows = size, b.windows+1
+	b.bytes = size
+	if b.scope(plan) != 0 {
+		b.windows++
+	}
 	return extents[n:]
 }
 
@@ -82,9 +97,12 @@ type packed struct {
 	moves []tree.Move
 }
 
-// pack lays out the pieces that were read. Only files of one directory share a
-// block: they tend to be read together, and by the same subtree mounts.
+// pack lays out the pieces that were read. They are in the order of their directories'
+// listings, so that a page of a listing is one range, also for a subtree mount or a fork.
 func (b *batch) pack() []packed {
+	slices.SortStableFunc(b.pieces, func(p, q piece) int {
+		return cmp.Or(cmp.Compare(p.plan.Parent, q.plan.Parent), cmp.Compare(p.plan.ListOrder, q.plan.ListOrder))
+	})
 	var blocks []packed
 	var parts [][][]byte
 	index := map[meta.Ino]int{}
@@ -92,7 +110,7 @@ func (b *batch) pack() []packed {
 		if p.data == nil {
 			continue
 		}
-		scope := cmp.Or(p.plan.Parent, p.plan.Ino)
+		scope := b.scope(p.plan)
 		i, ok := index[scope]
 		if !ok {
 			i, index[scope] = len(blocks), len(blocks)

@@ -1,9 +1,10 @@
 // Package compactor rewrites file data in the background on a group's leader: it
 // empties mostly dead blocks, merges fragmented extents and moves inline data into
-// blocks. See docs/operations/compaction.md.
+// blocks, that of tiny files once they are cold. See docs/operations/compaction.md.
 package compactor
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"maps"
@@ -68,6 +69,7 @@ type Compactor struct {
 	throttle throttle
 	term     uint64
 	drives   map[meta.DriveID]*drive
+	confined bool // subtree mounts read only their own ranges of a block
 
 	surveyed   uint64 // index of the state at the last survey
 	nextSurvey int64  // monotonic time
@@ -96,6 +98,7 @@ func (c *Compactor) Run(ctx context.Context) {
 
 func (c *Compactor) round(ctx context.Context) error {
 	due, overflow := c.cfg.Writes.endRound()
+	tiny := c.cfg.Writes.takeTiny()
 	term, ok := c.cfg.Group.Leading()
 	if !ok {
 		c.term = 0
@@ -132,12 +135,16 @@ func (c *Compactor) round(ctx context.Context) error {
 	for _, d := range scanning {
 		c.work(ctx, d, func(b *batch) error { return c.scan(ctx, d, b, budget/int64(len(scanning))) })
 	}
+	c.packDrives(ctx, tiny, budget)
 	return nil
 }
 
 func (c *Compactor) loadDrives(rescan map[meta.DriveID]bool) error {
 	return c.cfg.Group.View(func(v kv.View, _ uint64) error {
 		list, err := state.GroupDrives(v)
+		packAges, agesErr := state.PackAges(v)
+		confined, confinedErr := state.BlocksConfined(v)
+		c.confined = confined
 		known := c.drives
 		c.drives = map[meta.DriveID]*drive{}
 		for _, rec := range list {
@@ -149,9 +156,13 @@ func (c *Compactor) loadDrives(rescan map[meta.DriveID]bool) error {
 				d = &drive{scanWanted: true, unreadable: map[chunk.BlockID]bool{}}
 			}
 			d.space, d.scanWanted = rec.Space(), d.scanWanted || rescan[rec.ID]
+			d.packing.age = packAges[rec.ID]
+			if meta.IsHiddenDrive(rec.Name) { // a volume has too few tiny files to gain from it
+				d.packing.age = new(time.Duration)
+			}
 			c.drives[rec.ID] = d
 		}
-		return err
+		return cmp.Or(err, agesErr, confinedErr)
 	})
 }
 
@@ -228,6 +239,7 @@ func (c *Compactor) judge(ctx context.Context, d *drive, b *batch, w visit, from
 				return hotPolicy
 			}
 			policy := coldPolicy
+			policy.PackBefore = b.packBefore
 			if window == w.window {
 				policy.MergeBudget = mergeFactor * w.written
 			}
@@ -239,6 +251,11 @@ func (c *Compactor) judge(ctx context.Context, d *drive, b *batch, w visit, from
 		c.cfg.Writes.revisit(w.fileID)
 		return meta.MaxSize, nil
 	}
+	if plan.Unpacked {
+		// A file that is passed over while it is hot must not stay due.
+		d.packing.add(inodeRange{w.ino, w.ino, max(plan.Ctime, b.packBefore)})
+	}
+	b.mixTiny = c.confined
 	rest := slices.DeleteFunc(plan.Extents, func(e meta.Extent) bool { return d.unreadable[e.Block] })
 	for err == nil && len(rest) > 0 {
 		if rest = b.add(&plan, rest); len(rest) > 0 || b.full() {
@@ -251,7 +268,7 @@ func (c *Compactor) judge(ctx context.Context, d *drive, b *batch, w visit, from
 // flush rewrites and empties a batch.
 func (c *Compactor) flush(ctx context.Context, d *drive, b *batch) error {
 	taken := *b
-	*b = (batch{})
+	b.pieces, b.bytes, b.windows = nil, 0, 0
 	if taken.bytes == 0 {
 		return nil
 	}

@@ -24,14 +24,19 @@ type roundClock struct {
 	now int64
 }
 
-func (c *roundClock) Mono() int64 { return c.now }
+func (c *roundClock) Mono() int64    { return c.now }
+func (c *roundClock) Now() time.Time { return time.Unix(0, c.now) }
 
 type fullStore struct {
 	chunk.Store
-	full bool
+	full      bool
+	beforePut func()
 }
 
 func (s *fullStore) Put(ctx context.Context, g chunk.Grant, b chunk.Block) error {
+	if s.beforePut != nil {
+		s.beforePut()
+	}
 	if s.full {
 		return errs.E("test", errs.NoSpace, "", nil)
 	}
@@ -46,10 +51,12 @@ type world struct {
 	index uint64
 	clock roundClock
 	store fullStore
+
+	metaServers int
 }
 
 var (
-	space = tree.Space{Drive: 1, Layer: 1, Version: meta.ClusterV2}
+	space = tree.Space{Drive: 1, Layer: 1, Version: meta.ClusterV3}
 	grant = chunk.Grant{Cluster: [16]byte{1}, Rights: chunk.RightRead | chunk.RightWrite}
 )
 
@@ -70,7 +77,10 @@ func (w *world) FreeBytes() uint64                         { return 0 }
 func (w *world) Store(chunk.ServerID) (chunk.Store, error) { return &w.store, nil }
 
 func (w *world) Cluster(context.Context) (meta.MapReply, chunk.Grant, error) {
-	return meta.MapReply{Copies: 1, Quorum: 1, PGs: 1, Placements: []meta.PlacementInfo{{Servers: []meta.ServerInfo{{ID: 1}}}}}, grant, nil
+	return meta.MapReply{
+		MetaServers: make([]meta.ServerInfo, w.metaServers), Copies: 1, Quorum: 1, PGs: 1,
+		Placements: []meta.PlacementInfo{{Servers: []meta.ServerInfo{{ID: 1}}}},
+	}, grant, nil
 }
 
 func (w *world) Submit(_ context.Context, op state.Internal) error {
@@ -100,7 +110,7 @@ func (w *world) rounds(n int) {
 
 func (w *world) apply(op meta.Op) meta.Result {
 	w.index++
-	res, err := space.Apply(w.tx, tree.Stamp{Index: w.index}, op)
+	res, err := space.Apply(w.tx, tree.Stamp{Index: w.index, Now: w.clock.now}, op)
 	w.check(err)
 	if write, ok := op.(*meta.Write); ok {
 		w.cfg.Writes.Note(1, write)

@@ -25,8 +25,9 @@ const (
 
 // drive is the compaction state of one drive.
 type drive struct {
-	space  tree.Space
-	failed backoff
+	space   tree.Space
+	failed  backoff
+	packing packing
 
 	scanWanted bool
 	ino        meta.Ino // cursor of the running scan; 0: none is running

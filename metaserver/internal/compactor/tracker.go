@@ -51,6 +51,7 @@ type Tracker struct {
 	windows  int
 	files    map[fileID]*fileWrites
 	overflow map[meta.DriveID]bool
+	tiny     map[meta.DriveID]inodeRanges // files that may be tiny and inline
 }
 
 // Note records a write.
@@ -64,8 +65,33 @@ func (t *Tracker) Note(drive meta.DriveID, w *meta.Write) {
 			t.addLocked(visit{fileID{drive, w.Ino}, tailWindow, uint64(e.Len)})
 		} else if end > tree.TinyFile {
 			t.addLocked(visit{fileID{drive, w.Ino}, (end - 1) / tree.Window, uint64(e.Len)})
+		} else if e.Kind == meta.ExtentInline {
+			t.addTinyLocked(drive, w.Ino)
 		}
 	}
+}
+
+// NoteCopy records that a file gets the extents of another, which may be inline.
+func (t *Tracker) NoteCopy(drive meta.DriveID, ino meta.Ino) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.addTinyLocked(drive, ino)
+}
+
+func (t *Tracker) addTinyLocked(drive meta.DriveID, ino meta.Ino) {
+	if t.tiny == nil {
+		t.tiny = map[meta.DriveID]inodeRanges{}
+	}
+	t.tiny[drive] = t.tiny[drive].with(inodeRange{first: ino, last: ino})
+}
+
+// takeTiny returns the files that may have become candidates for packing since the last call.
+func (t *Tracker) takeTiny() map[meta.DriveID]inodeRanges {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	tiny := t.tiny
+	t.tiny = nil
+	return tiny
 }
 
 // revisit has a whole file judged in a later round.

@@ -1,0 +1,58 @@
+package state
+
+import (
+	"encoding/binary"
+	"time"
+
+	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// SetPacking sets the age at which a drive's small files are packed into blocks. It is also
+// the stored record, and needs meta.ClusterV3. Result: *meta.EmptyResult.
+type SetPacking struct {
+	Drive meta.DriveID
+	After time.Duration // 0 = never
+}
+
+func (*SetPacking) internalKind() uint8 { return kindSetPacking }
+
+// Wire codes the fields in order.
+func (x *SetPacking) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Drive)
+	c.I64((*int64)(&x.After))
+}
+
+func keyPackings() []byte { return append(prefix(spaceCounter), "packing"...) }
+
+func keyPacking(d meta.DriveID) []byte {
+	return binary.BigEndian.AppendUint64(keyPackings(), uint64(d))
+}
+
+func (x *SetPacking) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
+	_, err := LiveDrive(tx, x.Drive)
+	if err == nil {
+		store(tx, keyPacking(x.Drive), x)
+	}
+	return err
+}
+
+// PackAges returns SetPacking.After for the drives that have set it.
+func PackAges(v kv.View) (map[meta.DriveID]*time.Duration, error) {
+	ages := map[meta.DriveID]*time.Duration{}
+	return ages, scanRecords(v, keyPackings(), func(r *SetPacking) bool {
+		ages[r.Drive] = &r.After
+		return true
+	})
+}
+
+func copyPacking(tx kv.Tx, from, to meta.DriveID) error {
+	var rec SetPacking
+	ok, err := load(tx, keyPacking(from), &rec)
+	if ok {
+		store(tx, keyPacking(to), &SetPacking{to, rec.After})
+	}
+	return err
+}
