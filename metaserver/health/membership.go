@@ -15,7 +15,7 @@ func (v *View) MetaMembership(id uint32) string {
 	}
 	for _, g := range v.Groups {
 		// The first release reports no voters.
-		if g.Reply != nil && len(g.Reply.Voters) > 0 && !slices.Contains(g.Reply.Voters, id) {
+		if g.Reply != nil && len(g.Reply.Voters) > 0 && (g.Group == 0 || v.Map.Layout == nil) && !slices.Contains(g.Reply.Voters, id) {
 			return "joining"
 		}
 	}
@@ -39,6 +39,70 @@ func (p *problems) addMembership(v *View) {
 	}
 	if len(*p) == before && len(v.Map.MetaServers) == 2 {
 		p.add("there are 2 metaservers, and the cluster stops if either fails", "start a third with --join")
+	}
+}
+
+// GroupsBalanced reports whether no replica or leadership of a drive group is left to move.
+func (v *View) GroupsBalanced() bool {
+	l := v.Map.Layout
+	if l == nil { // a larger cluster is about to get one
+		return v.Map.ClusterVersion < meta.ClusterV3 || len(v.Meta) <= 3
+	}
+	hasSurplus := func(s MetaState) bool {
+		return s.Reply != nil && slices.ContainsFunc(s.Reply.Groups, func(g meta.GroupState) bool {
+			return g.Group != 0 && !slices.Contains(l.Of(g.Group).Servers, s.ID)
+		})
+	}
+	return slices.Equal(l.BalancedFor, v.Map.MetaServerIDs()) && !slices.ContainsFunc(v.Meta, hasSurplus)
+}
+
+// replicaOf returns a server's replica of a group, or nil if it has none or did not answer.
+func (v *View) replicaOf(server, group uint32) *meta.GroupState {
+	for _, s := range v.Meta {
+		if s.ID != server || s.Reply == nil {
+			continue
+		}
+		if i := slices.IndexFunc(s.Reply.Groups, func(g meta.GroupState) bool { return g.Group == group }); i >= 0 {
+			return &s.Reply.Groups[i]
+		}
+	}
+	return nil
+}
+
+// votersOf returns the servers on which a group depends. Replicas that are still being
+// filled, or have left the group, are not among them.
+func (v *View) votersOf(group uint32) (ids []uint32) {
+	switch {
+	case v.Map.Layout == nil || group == 0:
+		for _, s := range v.Meta {
+			ids = append(ids, s.ID)
+		}
+		return ids
+	case int(group) >= len(v.Groups):
+		return nil
+	case v.Groups[group].Reply != nil:
+		return v.Groups[group].Reply.Voters
+	}
+	return v.Map.Layout.Of(group).Servers
+}
+
+// addPlacement reports a drive group that has fewer replicas than the layout asks for.
+func (p *problems) addPlacement(v *View, g GroupView) {
+	if v.Map.Layout == nil || g.Group == 0 {
+		return
+	}
+	voters := v.votersOf(g.Group)
+	if want := min(int(v.Map.Layout.Replicas), len(v.Meta)); len(voters) < want {
+		p.add(fmt.Sprintf("group %d has %d of %d replicas", g.Group, len(voters), want), "wait; they are added on metaservers that are up and have space")
+	}
+	remedy := "wait; it is copied from the group's leader"
+	if g.Reply == nil {
+		remedy = "start the group's other metaservers; if that does not help, " + originalDirectory
+	}
+	for _, s := range v.Meta {
+		if s.Reply != nil && slices.Contains(voters, s.ID) && v.replicaOf(s.ID, g.Group) == nil {
+			p.add(fmt.Sprintf("metaserver %d lacks its replica of group %d", s.ID, g.Group), remedy)
+		}
 	}
 }
 

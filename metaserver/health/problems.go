@@ -17,6 +17,8 @@ const (
 	waitForRepair = "repair runs by itself; run `agentdrive status --wait` before you stop another server"
 	waitForRaft   = "run `agentdrive status --wait` before you stop another server"
 	freeSpace     = "delete data or enlarge the disk"
+
+	originalDirectory = `start it on its original directory; if that is lost, see "Losing most metadata servers" in docs/operations/cluster.md`
 )
 
 type problems []Problem
@@ -71,7 +73,7 @@ func (p *problems) addMetaServer(v *View, s MetaState) {
 		p.add(fmt.Sprintf("metaserver %d answers at the address of metaserver %d", s.Reply.Server, s.ID),
 			"start each server with its own --id, --data and --listen")
 		return
-	case len(s.Reply.Groups) < len(v.Groups):
+	case v.Map.Layout == nil && len(s.Reply.Groups) < len(v.Groups):
 		p.add(fmt.Sprintf("metaserver %d does not run all groups", s.ID), fmt.Sprintf("start it with --groups %d", v.Map.Groups))
 	}
 	for _, g := range s.Reply.Groups {
@@ -79,14 +81,21 @@ func (p *problems) addMetaServer(v *View, s MetaState) {
 			p.addTooOld(fmt.Sprintf("metaserver %d is too old to report its health", s.ID))
 			continue
 		}
-		p.addReplica(v, s.ID, g)
-		p.addFollowers(v, g)
+		if slices.Contains(v.votersOf(g.Group), s.ID) {
+			p.addReplica(v, s.ID, g)
+			p.addFollowers(v, g)
+		}
 	}
 }
 
 func (p *problems) addGroup(v *View, g GroupView) {
+	p.addPlacement(v, g)
 	if g.Reply == nil {
-		p.add(fmt.Sprintf("group %d has no leader", g.Group), "a majority of the metaservers must be running, with their data and free disk space")
+		servers := "the metaservers"
+		if placed := v.Map.Layout.Of(g.Group).Servers; len(placed) > 0 {
+			servers += fmt.Sprint(" ", placed)
+		}
+		p.add(fmt.Sprintf("group %d has no leader", g.Group), "a majority of "+servers+" must be running, with their data and free disk space")
 		return
 	}
 	if !v.followersKnown(g.Group) {
@@ -117,17 +126,19 @@ func (p *problems) addWriteLogs(g *meta.GroupReply) {
 // leader of a group. In a new cluster, none has any.
 func (v *View) mostStartedEmpty(group uint32) bool {
 	empty, withData := 0, 0
-	for _, s := range v.Meta {
-		if s.Reply == nil || int(group) >= len(s.Reply.Groups) {
+	voters := v.votersOf(group)
+	for _, id := range voters {
+		g := v.replicaOf(id, group)
+		if g == nil {
 			continue
 		}
-		if g := s.Reply.Groups[group]; g.Health != nil && g.Health.CatchingUp {
+		if g.Health != nil && g.Health.CatchingUp {
 			empty++
 		} else if g.Term > 1 {
 			withData++
 		}
 	}
-	return withData > 0 && len(v.Meta)-empty <= len(v.Meta)/2
+	return withData > 0 && len(voters)-empty <= len(voters)/2
 }
 
 func (p *problems) addReplica(v *View, server uint32, g meta.GroupState) {
@@ -140,7 +151,7 @@ func (p *problems) addReplica(v *View, server uint32, g meta.GroupState) {
 		p.add(fmt.Sprintf("metaserver %d is nearly out of disk space", server), freeSpace+"; writes fail with ENOSPC unless most metaservers have space")
 	case h.CatchingUp && v.mostStartedEmpty(g.Group):
 		p.add(fmt.Sprintf("metaserver %d started empty, and too few others have their data to elect a leader", server),
-			"waiting does not help: start it on its original directory; if that is lost, see \"Losing most metadata servers\" in docs/operations/cluster.md")
+			"waiting does not help: "+originalDirectory)
 	case h.CatchingUp:
 		p.add(fmt.Sprintf("metaserver %d started empty and does not vote until it has caught up", server), "start all other metaservers, then wait")
 	}

@@ -56,6 +56,8 @@ type HelloReply struct {
 type LeaderCall struct {
 	Group uint32
 	After uint64 `json:",omitempty"`
+	// Forwarded is set by a server without the group. The call is not passed on again.
+	Forwarded bool `json:",omitempty"`
 }
 
 // LeaderReply names the leader of a term.
@@ -93,6 +95,8 @@ type MapReply struct {
 	ClusterVersion ClusterVersion `json:",omitempty"`
 	// Formation is zero before ClusterV3.
 	Formation formation.ID `json:",omitzero"`
+	// Layout is nil if every metadata server holds every group.
+	Layout *GroupLayout `json:",omitempty"`
 	// Inactive lists the servers of either role that are not active.
 	Inactive []InactiveServer `json:",omitempty"`
 	// DownAfter is how long a chunk server may be down before it is out.
@@ -201,6 +205,7 @@ type ServerReply struct {
 	Version string
 	Groups  []GroupState
 	Disk    *DiskUse `json:",omitempty"`
+	Domain  string   `json:",omitempty"` // zone/rack/host
 }
 
 // GroupState is a replica of a group as its server sees it.

@@ -97,6 +97,16 @@ type RemoveCall struct {
 type PolicyCall struct {
 	Copies    int           `json:",omitempty"`
 	DownAfter time.Duration `json:",omitempty"`
+
+	// These change the GroupLayout, and need ClusterV3.
+	MetadataReplicas int    `json:",omitempty"`
+	Groups           int    `json:",omitempty"`
+	GroupSize        uint64 `json:",omitempty"`
+}
+
+// ChangesLayout reports whether the call has a setting that needs ClusterV3. Older servers ignore those.
+func (c PolicyCall) ChangesLayout() bool {
+	return c.MetadataReplicas != 0 || c.Groups != 0 || c.GroupSize != 0
 }
 
 // JoinCall adds a metadata server to a group as a learner, and promotes it once
@@ -110,7 +120,11 @@ type JoinCall struct {
 type JoinReply struct{ Voter bool }
 
 // TransferCall makes a voter the leader of a group.
-type TransferCall struct{ Group, To uint32 }
+type TransferCall struct {
+	Group, To uint32
+	// From, in place of To, asks for any leader but this one. It needs ClusterV3.
+	From uint32 `json:",omitempty"`
+}
 
 // RebalanceReport is a leader's count of the blocks in its group that are not on
 // the servers of the newest placement epoch.

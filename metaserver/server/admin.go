@@ -44,6 +44,8 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallSetPolicy: handle(s.setPolicy),
 		meta.CallJoin:      handle(s.join),
 		meta.CallTransfer:  handle(s.transfer),
+		callMembers:        handle(s.committedMembers),
+		callReplicas:       handle(s.reportReplicas),
 
 		meta.CallAcceptRollback: handle(s.acceptRollback),
 		meta.CallClaimBucket:    handle(s.claimBucket),
@@ -89,7 +91,9 @@ func (s *Server) serveStream(fs rpc.FrameStream) error {
 		return err
 	}
 	h, err := s.host(g.Group)
-	if err != nil {
+	if errs.Is(err, errs.NotLeader) {
+		return redirect(fs, errs.HintOf(err))
+	} else if err != nil {
 		return err
 	}
 	return h.serve(fs)
@@ -127,7 +131,9 @@ const leaderLimit = 30 * time.Second
 // would only guess by its silence.
 func (s *Server) leader(ctx context.Context, q *meta.LeaderCall) (*meta.LeaderReply, error) {
 	h, err := s.host(q.Group)
-	if err != nil {
+	if errs.Is(err, errs.NotLeader) && !q.Forwarded {
+		return s.askForLeader(ctx, *q)
+	} else if err != nil {
 		return nil, err
 	}
 	wait, cancel := context.WithTimeout(ctx, leaderLimit)
@@ -180,6 +186,9 @@ func (s *Server) mapFrom(v kv.View) (*meta.MapReply, error) {
 		return nil, err
 	}
 	r.Formation = formed.ID
+	if r.Layout, err = state.Layout(v); err != nil {
+		return nil, err
+	}
 	membership, err := state.ReadMembership(v)
 	if err != nil {
 		return nil, err
@@ -290,7 +299,7 @@ func (s *Server) createDrive(ctx context.Context, q *meta.DriveCall) (*meta.Driv
 	if err := state.CheckDriveName(q.Name); err != nil {
 		return nil, err
 	}
-	res, err := s.root.submit(ctx, &state.CreateDrive{Name: q.Name, Group: q.Group})
+	res, err := s.root.submit(ctx, &state.CreateDrive{Name: q.Name, Group: cmp.Or(q.Group, s.leastLoadedGroup())})
 	if err != nil {
 		if !q.IfNotExists || !errs.Is(err, errs.Exist) {
 			return nil, err
@@ -408,46 +417,4 @@ func (s *Server) inGroup(ctx context.Context, group uint32, op state.Internal) (
 	}
 	_, err = h.submit(ctx, op)
 	return &meta.Empty{}, err
-}
-
-// callGroup makes a call of the leader of a group, here or elsewhere. It is
-// idempotent, so it is repeated until a leader answers or ctx ends.
-func (s *Server) callGroup(ctx context.Context, group uint32, method string, call, reply any) error {
-	req, err := json.Marshal(call)
-	if err != nil {
-		return err
-	}
-	h, err := s.host(group)
-	if err != nil {
-		return err
-	}
-	for {
-		_, addr := h.group.Leader()
-		if addr != "" {
-			err = s.callAt(ctx, addr, method, req, reply)
-		} else {
-			err = errs.E("group.call", errs.Unavailable, fmt.Sprintf("group %d has no leader", group), nil)
-		}
-		if !errs.Is(err, errs.NotLeader) && !errs.Is(err, errs.Unavailable) {
-			return err
-		}
-		if wait := s.pause(ctx, retryPause); wait != nil {
-			return err
-		}
-	}
-}
-
-func (s *Server) callAt(ctx context.Context, addr, method string, req []byte, reply any) error {
-	cc, err := s.peers.conn(addr)
-	if err != nil {
-		return err
-	}
-	b, err := rpc.CallUnary(ctx, cc, errorCodec(addr), rpc.Method{Service: meta.AdminService, Name: method}, req)
-	if err != nil {
-		return err
-	}
-	if err := json.Unmarshal(b, reply); err != nil {
-		return errs.E("group.call", errs.Corrupt, fmt.Sprintf("reply of %s from %s", method, addr), err)
-	}
-	return nil
 }

@@ -39,6 +39,8 @@ func (s *Server) startMaintenance() error {
 		}
 	}
 	s.background.Go(func() { maintenance.NewLiveness(s.maintenanceEnv(s.root)).Run(s.ctx) })
+	s.placing.Go(func() { s.layoutLoop(s.followLayout) })
+	s.background.Go(func() { s.layoutLoop((&balancer{s: s}).pass) })
 	s.background.Go(s.watchRemoval)
 	s.background.Go(s.watchFormation)
 	s.registerHealthMetrics(s.cfg.Metrics)

@@ -113,10 +113,17 @@ func (s *Server) setPolicy(ctx context.Context, q *meta.PolicyCall) (*meta.Empty
 	if q.Copies < 0 || q.Copies > 3 || q.DownAfter < 0 {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("invalid settings: %d copies, down after %v", q.Copies, q.DownAfter), nil)
 	}
-	if _, err := s.membershipView(ctx); err != nil {
-		return nil, err
+	m, err := s.membershipView(ctx)
+	if err == nil && q.ChangesLayout() {
+		err = checkLayoutSettings(q, &m.Map)
 	}
-	return s.inGroup(ctx, 0, &state.SetPolicy{Copies: uint32(q.Copies), DownAfter: uint64(q.DownAfter)})
+	if err == nil {
+		_, err = s.inGroup(ctx, 0, &state.SetPolicy{Copies: uint32(q.Copies), DownAfter: uint64(q.DownAfter)})
+	}
+	if err == nil && q.ChangesLayout() {
+		err = s.changeLayout(ctx, q)
+	}
+	return &meta.Empty{}, err
 }
 
 // checkUnique refuses a chunk server whose ID is in use by one that still answers

@@ -16,9 +16,9 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
-	"agentdrive/metaserver/tree"
 )
 
 // formationRecord reads this server's copy of group 0.
@@ -201,7 +201,7 @@ func (s *Server) sampleBlocks(ctx context.Context, address string) []chunk.Info 
 func (s *Server) comesToKnowAny(ctx context.Context, server meta.ServerInfo, sample []chunk.Info) bool {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout/2)
 	defer cancel()
-	for !s.knowsAny(server.ID, sample) {
+	for !s.knowsAny(ctx, server.ID, sample) {
 		if retry.Sleep(ctx, retryPause) != nil {
 			return false
 		}
@@ -210,18 +210,21 @@ func (s *Server) comesToKnowAny(ctx context.Context, server meta.ServerInfo, sam
 	return true
 }
 
-// knowsAny reports whether this server's replicas have a record of one of the blocks.
-func (s *Server) knowsAny(server chunk.ServerID, blocks []chunk.Info) bool {
-	return slices.ContainsFunc(blocks, func(b chunk.Info) (known bool) {
-		h, err := s.host(b.Owner.Group)
-		if err == nil && h.id != 0 {
-			err = h.withView(func(v kv.View) (err error) {
-				known, err = tree.PieceKnown(v, server, b.ID)
-				return err
-			})
+// knowsAny reports whether the metadata has a record of one of the blocks.
+func (s *Server) knowsAny(ctx context.Context, server chunk.ServerID, blocks []chunk.Info) bool {
+	byGroup := map[uint32][]chunk.Info{}
+	for _, b := range blocks {
+		byGroup[b.Owner.Group] = append(byGroup[b.Owner.Group], b)
+	}
+	delete(byGroup, 0)
+	for group, blocks := range byGroup {
+		var reply snapshot.BlocksReply
+		err := s.callGroup(ctx, group, snapshot.CallBlocks, &snapshot.BlocksCall{Group: group, Blocks: blocks, Server: server}, &reply)
+		if err == nil && slices.ContainsFunc(reply.Blocks, func(b snapshot.BlockStatus) bool { return b.Known }) {
+			return true
 		}
-		return known && err == nil
-	})
+	}
+	return false
 }
 
 // refusals remembers why chunk servers could not join, for status. They exit.

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,6 +28,41 @@ func groupDir(id uint32) string { return fmt.Sprint(groupPrefix, id) }
 func hasGroup(dir string, id uint32) bool {
 	_, err := os.Stat(filepath.Join(dir, groupDir(id)))
 	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// checkReplicas refuses a directory with the wrong groups, unless the layout decides
+// which it holds. It reports whether that is so.
+func checkReplicas(cfg *Config) (placed bool, err error) {
+	if err := os.RemoveAll(filepath.Join(cfg.Dir, deletedName)); err != nil {
+		return false, errs.E("metaserver.open", errs.IO, "", err)
+	}
+	if _, err := os.Stat(filepath.Join(cfg.Dir, placedName)); err == nil {
+		return true, checkJoined(cfg, 0)
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return false, errs.E("metaserver.open", errs.IO, "", err)
+	}
+	return false, cmp.Or(checkGroups(cfg.Dir, cfg.Groups), checkJoined(cfg, cfg.Groups))
+}
+
+// openReplicas opens the groups with which the server starts. Under a layout, it creates
+// no drive group: followLayout does.
+func (s *Server) openReplicas() error {
+	placed := s.placed.Load()
+	for id := uint32(0); id <= s.cfg.Groups || placed && id <= meta.MaxGroups; id++ {
+		var founders []consensus.Peer
+		if id == 0 || !placed {
+			founders = s.founders(id)
+		} else if !hasGroup(s.cfg.Dir, id) {
+			continue
+		}
+		h, err := s.openReplica(id, founders)
+		if err != nil {
+			return err
+		}
+		s.replicas.add(h)
+		s.root = s.replicas.get(0)
+	}
+	return nil
 }
 
 // founders returns the members with which a group starts if this server has no
@@ -59,10 +95,10 @@ func (s *Server) isSpare(id uint32) (spare bool) {
 }
 
 // addGroups puts spare groups to use, once every metadata server has been restarted
-// with them and they have reached the cluster's version.
+// with them and they have reached the cluster's version. Under a layout, the balancer adds groups.
 func (m *maintainer) addGroups(ctx context.Context, inUse uint32) error {
 	s := m.s
-	if s.cfg.Groups <= inUse || s.clusterVersion() < meta.ClusterV2 {
+	if s.cfg.Groups <= inUse || s.clusterVersion() < meta.ClusterV2 || s.layout() != nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)

@@ -53,6 +53,17 @@ func (s *Server) join(ctx context.Context, q *meta.JoinCall) (*meta.JoinReply, e
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+	view, err := maintenanceCluster{s}.Map(ctx, true)
+	switch {
+	case err != nil:
+	case view.Layout != nil && q.Group != 0:
+		return &meta.JoinReply{Voter: true}, nil // the balancer decides which groups it gets
+	case view.Layout == nil && q.Group == 0 && view.ClusterVersion >= meta.ClusterV3 && len(view.MetaServers) > defaultReplicas:
+		err = s.changeLayout(ctx, &meta.PolicyCall{}) // before the new server copies every group
+	}
+	if err != nil {
+		return nil, err
+	}
 	voter, err := h.group.Join(ctx, peer)
 	return &meta.JoinReply{Voter: voter}, err
 }
@@ -62,7 +73,19 @@ func (s *Server) transfer(ctx context.Context, q *meta.TransferCall) (*meta.Empt
 	if err != nil {
 		return nil, err
 	}
-	if err := h.group.TransferTo(ctx, q.To); err != nil || q.To == s.cfg.ID {
+	to := q.To
+	if q.From == s.cfg.ID {
+		followers := slices.DeleteFunc(h.group.Health().Followers, func(f consensus.FollowerHealth) bool { return !f.Reachable || f.Lagging })
+		if voters, _ := h.members(); len(voters) == 1 {
+			return nil, errs.E("", errs.Refused, fmt.Sprintf("group %d has no other server", h.id), nil).WithHint("add one with --join first")
+		} else if len(followers) == 0 {
+			return nil, errs.E("", errs.Again, fmt.Sprintf("no other server of group %d is up to date", h.id), nil)
+		}
+		to = followers[int(h.id)%len(followers)].ID
+	} else if q.From != 0 {
+		to = s.cfg.ID
+	}
+	if err := h.group.TransferTo(ctx, to); err != nil || to == s.cfg.ID {
 		return &meta.Empty{}, err
 	}
 	// The caller asks again, and gets its answer from the new leader.
@@ -85,6 +108,9 @@ func (m *maintainer) removeMetaServer(ctx context.Context, ref meta.ServerRef) e
 		if err := m.h.group.CheckRemove(ref.ID); err != nil {
 			return err
 		}
+		if err := m.checkGroupsCanMove(ctx, ref); err != nil {
+			return err
+		}
 		if err := m.setState(ctx, ref, meta.ServerRemoved); err != nil {
 			return err
 		}
@@ -92,8 +118,29 @@ func (m *maintainer) removeMetaServer(ctx context.Context, ref meta.ServerRef) e
 	return errs.E("", errs.Again, "it is leaving the Raft groups", nil)
 }
 
+// checkGroupsCanMove refuses to remove a server that holds a group without a leader.
+func (m *maintainer) checkGroupsCanMove(ctx context.Context, ref meta.ServerRef) error {
+	for group := uint32(1); int(group) <= m.Map.Groups; group++ {
+		servers := m.Map.Layout.Of(group).Servers
+		if !slices.Contains(servers, ref.ID) {
+			continue
+		}
+		ctx, cancel := context.WithTimeout(ctx, callTimeout/2)
+		err := m.s.callGroup(ctx, group, callMembers, &meta.GroupCall{Group: group}, &membersReply{})
+		cancel()
+		if err != nil && !errs.Is(err, errs.Again) {
+			return errs.E("", errs.Refused, fmt.Sprintf("%s holds group %d, which has no leader and cannot be moved", ref, group), nil).
+				WithHint(fmt.Sprintf("start a majority of its metadata servers %v first", servers))
+		}
+	}
+	return nil
+}
+
 // dropRemoved takes removed servers out of the group that this server leads.
 func (m *maintainer) dropRemoved(ctx context.Context) error {
+	if m.h.id != 0 && m.s.layout() != nil {
+		return nil // changeMembers adds their replacements first
+	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	for _, member := range m.h.group.Members() {
@@ -143,8 +190,8 @@ func (s *Server) watchRemoval() {
 
 // checkJoined refuses to start a server that has joined and lost a group since. It
 // would vote without remembering its votes.
-func checkJoined(cfg *Config) error {
-	for id := uint32(0); cfg.Join == Joined && id <= cfg.Groups; id++ {
+func checkJoined(cfg *Config, groups uint32) error {
+	for id := uint32(0); cfg.Join == Joined && id <= groups; id++ {
 		// Missing groups at the end are being added, and start with a check of their terms.
 		if !hasGroup(cfg.Dir, id) && (id <= 1 || hasGroup(cfg.Dir, id+1)) {
 			return errs.E("metaserver.open", errs.Refused, fmt.Sprintf("%s has lost group %d", cfg.Dir, id), nil).

@@ -13,6 +13,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/formation"
 	"agentdrive/metaserver/internal/snapshot"
+	"agentdrive/metaserver/meta"
 	"agentdrive/replication/consensus"
 	"agentdrive/replication/store"
 )
@@ -32,7 +33,7 @@ func Rebuild(ctx context.Context, cfg Config, others []string) (rebuilt bool, er
 	if err != nil {
 		return false, err
 	}
-	for group := uint32(0); group <= cfg.Groups; group++ {
+	for group := uint32(0); group <= max(cfg.Groups, meta.MaxGroups); group++ {
 		dir := filepath.Join(cfg.Dir, groupDir(group))
 		if _, err := os.Stat(dir); err != nil {
 			continue

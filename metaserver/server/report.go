@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math"
 	"os"
+	"path"
 	"slices"
 
 	"agentdrive/internal/kv"
@@ -158,10 +159,12 @@ func (s *Server) serverState(context.Context, *meta.Empty) (*meta.ServerReply, e
 	if err != nil {
 		return nil, err
 	}
-	r := &meta.ServerReply{Server: s.cfg.ID, PID: os.Getpid(), Version: s.cfg.Version, Disk: use}
+	r := &meta.ServerReply{Server: s.cfg.ID, PID: os.Getpid(), Version: s.cfg.Version, Disk: use, Domain: path.Join(s.cfg.Zone, s.cfg.Rack, s.cfg.Host)}
 	for _, h := range s.replicas.all() {
 		st, err := h.group.Stats()
-		if err != nil {
+		if s.replicas.get(h.id) != h {
+			continue // deleted meanwhile
+		} else if err != nil {
 			return nil, err
 		}
 		use.Live += uint64(st.StoreBytes)

@@ -1,7 +1,8 @@
 // Package server runs metadata groups: it connects the pure core of each with
 // Raft, the store, the network and the clock.
 //
-// A Server is one process's part in the cluster: a replica of every group. Clients
+// A Server is one process's part in the cluster: a replica of group 0 and of the drive
+// groups that are placed on it (placement.go). Clients
 // speak to the leader of their drive's group over a stream of frames (streams.go);
 // administrators and chunk servers use the calls in admin.go; servers ask each other
 // for their terms (peers.go). Leaders run background maintenance (background.go).
@@ -11,7 +12,6 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
-	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -26,6 +26,7 @@ import (
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
+	"agentdrive/metaserver/internal/layout"
 	"agentdrive/metaserver/meta"
 	"agentdrive/replication/consensus"
 	"agentdrive/replication/members"
@@ -46,7 +47,7 @@ type JoinState uint8
 const (
 	Founder JoinState = iota // it forms the cluster with Config.Peers
 	Joining                  // it waits to be added by meta.CallJoin
-	Joined                   // it is a voter of every group
+	Joined                   // it is a voter of group 0, and of every group unless there is a layout
 )
 
 // Config of a Server.
@@ -68,6 +69,9 @@ type Config struct {
 	TTL     time.Duration    // session lifetime; default 15 s
 	Tuning  consensus.Tuning // of Raft
 	Metrics *obs.Registry    // nil: nothing is measured
+
+	// Zone, Rack and Host are the failure domains over which a group's replicas are spread.
+	Zone, Rack, Host string
 
 	// MaxClusterVersion keeps the cluster at or below a version; default
 	// meta.MaxClusterVersion.
@@ -124,6 +128,11 @@ type Server struct {
 	// logsClosedUntil is the monotonic time until which a snapshot keeps write logs closed.
 	logsClosedUntil atomic.Int64
 
+	placed   atomic.Bool    // the directory has placedName
+	placing  sync.WaitGroup // the loop that starts and deletes replicas
+	progress atomic.Pointer[placementProgress]
+	surveyed atomic.Pointer[layout.Cluster] // nil unless this server leads group 0
+
 	formationStored atomic.Bool
 	refusals        refusals
 	directory       meta.Directory
@@ -145,10 +154,8 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 	if err := checkFormat(cfg.Dir); err != nil {
 		return nil, err
 	}
-	if err := checkGroups(cfg.Dir, cfg.Groups); err != nil {
-		return nil, err
-	}
-	if err := checkJoined(&cfg); err != nil {
+	placed, err := checkReplicas(&cfg)
+	if err != nil {
 		return nil, err
 	}
 	known, err := formation.Load(cfg.Dir)
@@ -162,13 +169,10 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 		return nil, err
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
-	for g := uint32(0); g <= cfg.Groups; g++ {
-		h, err := s.openReplica(g, s.founders(g))
-		if err != nil {
-			return nil, errors.Join(err, s.Close())
-		}
-		s.replicas.add(h)
-		s.root = s.replicas.get(0)
+	s.placed.Store(placed)
+	s.progress.Store(&placementProgress{})
+	if err := s.openReplicas(); err != nil {
+		return nil, errors.Join(err, s.Close())
 	}
 	if s.directory, err = identifyDirectory(cfg.Dir); err != nil {
 		return nil, errors.Join(err, s.Close())
@@ -191,6 +195,7 @@ func (s *Server) Close() error {
 
 func (s *Server) close() error {
 	s.stop()
+	s.placing.Wait()
 	var all []error
 	for _, h := range s.replicas.all() {
 		all = append(all, h.shutDown())
@@ -201,14 +206,6 @@ func (s *Server) close() error {
 	}
 	all = append(all, s.peers.close())
 	return errors.Join(all...)
-}
-
-// host returns the replica of a group.
-func (s *Server) host(group uint32) (*host, error) {
-	if h := s.replicas.get(group); h != nil {
-		return h, nil
-	}
-	return nil, errs.E("group", errs.Invalid, fmt.Sprintf("no group %d; there are 0 to %d", group, s.cfg.Groups), nil)
 }
 
 func (s *Server) clusterHex() string { return hex.EncodeToString(s.cfg.Cluster[:]) }

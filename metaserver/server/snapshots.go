@@ -49,6 +49,13 @@ func (hs *holds) renew(id string, since time.Time) *hold {
 	return h
 }
 
+// extend creates or extends a hold.
+func (hs *holds) extend(id string, since time.Time) {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	hs.renew(id, since)
+}
+
 func (hs *holds) release(id string) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
@@ -88,9 +95,7 @@ func (s *Server) holdBlocks(_ context.Context, q *snapshot.HoldCall) (*meta.Empt
 		s.holds.release(q.ID)
 		return &meta.Empty{}, nil
 	}
-	s.holds.mu.Lock()
-	defer s.holds.mu.Unlock()
-	s.holds.renew(q.ID, s.cfg.Clock.Now().Add(-q.Age))
+	s.holds.extend(q.ID, s.cfg.Clock.Now().Add(-q.Age))
 	return &meta.Empty{}, nil
 }
 
@@ -111,6 +116,9 @@ func (s *Server) openSnapshot(ctx context.Context, q *snapshot.OpenCall) (*snaps
 		if err != nil {
 			v.Release()
 			return nil, err
+		}
+		for _, d := range drives {
+			reply.Groups = max(reply.Groups, d.Group)
 		}
 		reply.Drives = fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, drives)))
 	}
@@ -168,6 +176,7 @@ func (s *Server) inspectBlocks(ctx context.Context, q *snapshot.BlocksCall) (*sn
 				return err
 			}
 			reply.Blocks[i].Pending = pending || known && !exists
+			reply.Blocks[i].Known = known
 			if exists {
 				reply.Blocks[i].Record = &record
 			}

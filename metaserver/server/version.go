@@ -34,6 +34,9 @@ func (h *host) clusterVersion() meta.ClusterVersion {
 
 // clusterVersion returns the lowest version among this server's groups.
 func (s *Server) clusterVersion() meta.ClusterVersion {
+	if s.placed.Load() {
+		return meta.ClusterV3 // every group in use has it; for a later one, the other servers must be asked
+	}
 	version := meta.MaxClusterVersion
 	for _, h := range s.replicas.all() {
 		// A group that is being added starts at the first version, and has no drives yet.

@@ -253,6 +253,8 @@ func (m *Machine) applyCluster(tx kv.Tx, now int64, op Internal) (meta.Result, e
 		return &meta.EmptyResult{}, setServerState(tx, op)
 	case *SetPolicy:
 		return &meta.EmptyResult{}, setPolicy(tx, now, op)
+	case *SetLayout:
+		return &meta.EmptyResult{}, setLayout(tx, op)
 	case *CreateDrive:
 		return m.createDrive(tx, now, op)
 	case *MarkDrive:

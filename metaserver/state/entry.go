@@ -203,6 +203,7 @@ const (
 	kindAdvanceMerge   uint8 = 199
 	kindDropStubs      uint8 = 200
 	kindExpireRetained uint8 = 201
+	kindSetLayout      uint8 = 202
 	kindSetPacking     uint8 = 230
 )
 
@@ -284,6 +285,8 @@ func newInternal(k uint8) Internal {
 		return new(WriteLog)
 	case kindReplayWriteLog:
 		return new(ReplayWriteLog)
+	case kindSetLayout:
+		return new(SetLayout)
 	case kindInitCluster:
 		return new(InitCluster)
 	case kindPutServer:

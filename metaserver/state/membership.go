@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -207,6 +208,9 @@ func setPolicy(tx kv.Tx, now int64, op *SetPolicy) error {
 		return err
 	}
 	if op.Groups > cluster.Groups {
+		if l, err := Layout(tx); err != nil || l != nil {
+			return cmp.Or(err, error(errLayoutChanged))
+		}
 		cluster.Groups = op.Groups
 		store(tx, keyCluster(), &cluster)
 	}

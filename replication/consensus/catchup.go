@@ -29,7 +29,30 @@ const (
 type catchUp struct {
 	active  atomic.Bool   // it neither votes nor campaigns
 	minTerm atomic.Uint64 // it follows no leader of an earlier term
+	// addedIn is the term that PrepareReplica has recorded, or 0.
+	addedIn uint64
 }
+
+// addedFormat is the content of the mark that PrepareReplica writes.
+const addedFormat = "this replica was added in term %d and does not vote until it has caught up\n"
+
+// PrepareReplica creates the directory of an empty replica for a running group. The server
+// may have been a member before. So term must be that of a leader which a majority has
+// confirmed since the server last had a replica.
+func PrepareReplica(dir string, term uint64) error {
+	temp := dir + ".new"
+	if err := os.MkdirAll(temp, 0o700); err != nil {
+		return err
+	}
+	if err := store.WriteFileAtomic(filepath.Join(temp, catchUpName), fmt.Appendf(nil, addedFormat, term)); err != nil {
+		return err
+	}
+	return errors.Join(os.Rename(temp, dir), disk.OS{}.SyncDir(filepath.Dir(dir)))
+}
+
+// Untouched reports whether the replica was opened empty, without PrepareReplica, and has
+// neither voted nor heard from a leader.
+func (g *Group) Untouched() bool { return g.catchUp.addedIn == 0 && g.CurrentTerm() <= bootstrapTerm }
 
 // loadCatchUp marks an empty member, or finds the mark of an earlier start.
 func (g *Group) loadCatchUp(empty bool) error {
@@ -39,10 +62,11 @@ func (g *Group) loadCatchUp(empty bool) error {
 			return err
 		}
 	}
-	_, err := disk.OS{}.Stat(name)
-	if errs.Is(err, errs.NotExist) {
+	mark, err := os.ReadFile(name)
+	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
+	_, _ = fmt.Sscanf(string(mark), addedFormat, &g.catchUp.addedIn) // a founder's mark has no term
 	g.catchUp.active.Store(true)
 	g.catchUp.minTerm.Store(math.MaxUint64)
 	return err
@@ -80,6 +104,9 @@ func (g *Group) runCatchUp() {
 // that this one was part of. It returns bootstrapTerm only if all members have
 // answered that: then the group is new.
 func (g *Group) learnTerm() (term uint64, ok bool) {
+	if g.catchUp.addedIn != 0 {
+		return g.catchUp.addedIn, true
+	}
 	members := g.voters()
 	if len(members) == 0 { // a crash interrupted the bootstrap
 		members = g.cfg.Bootstrap

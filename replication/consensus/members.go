@@ -33,6 +33,17 @@ func (g *Group) Members() []Member {
 	return out
 }
 
+// MembersCommitted reports whether this server has applied the configuration that Members returns.
+func (g *Group) MembersCommitted() bool {
+	v, err := g.View()
+	if err != nil {
+		return false
+	}
+	defer v.Release()
+	applied, err := describe(v)
+	return err == nil && slices.Equal(raft.DecodeConfiguration(applied.Config).Servers, g.raft.GetConfiguration().Configuration().Servers)
+}
+
 func (g *Group) member(id uint32) (Member, bool) {
 	for _, m := range g.Members() {
 		if m.ID == id {
@@ -73,11 +84,21 @@ func (g *Group) Join(ctx context.Context, p Peer) (voter bool, err error) {
 		return false, errs.E(op, errs.Again, "the leader cannot reach "+p.Addr, err)
 	case !known:
 		return false, g.await(ctx, op, g.raft.AddNonvoter(serverID(p.ID), raft.ServerAddress(p.Addr), 0, 0))
-	case last == 0 || last+promoteLag < commit:
+	case last == 0 || last+promoteLag < commit || g.isCatchingUp(ctx, p):
 		return false, nil
 	}
 	err = g.AddVoter(ctx, p)
 	return err == nil, err
+}
+
+// isCatchingUp reports whether a learner says that it would not vote yet.
+func (g *Group) isCatchingUp(ctx context.Context, p Peer) bool {
+	source, ok := g.cfg.Terms.(ReportPeers)
+	if !ok {
+		return false
+	}
+	report, err := source.AskReport(ctx, p)
+	return err == nil && report.CatchingUp
 }
 
 // CheckRemove fails with errs.Refused if the group would lack a working majority

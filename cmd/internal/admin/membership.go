@@ -2,6 +2,8 @@ package admin
 
 import (
 	"context"
+	"fmt"
+	"slices"
 	"time"
 
 	"agentdrive/internal/errs"
@@ -24,25 +26,55 @@ func (c *Client) Remove(ctx context.Context, call meta.RemoveCall) error {
 
 // SetPolicy implements cli.Membership.
 func (c *Client) SetPolicy(ctx context.Context, call meta.PolicyCall) error {
+	if m, err := c.freshMap(ctx); err != nil {
+		return err
+	} else if call.ChangesLayout() && m.ClusterVersion < meta.ClusterV3 {
+		return errs.E("", errs.Version, "placing drive groups needs cluster version 3", nil).WithHint("upgrade and start all metadata servers")
+	}
 	return c.mc.Leader(ctx, 0, meta.CallSetPolicy, &call, &meta.Empty{})
 }
 
 // transferPause is the wait while a transfer of leadership is in progress.
 const transferPause = 100 * time.Millisecond
 
+func (c *Client) freshMap(ctx context.Context) (*meta.MapReply, error) {
+	m := new(meta.MapReply)
+	return m, c.mc.Leader(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, m)
+}
+
 // TransferLeadership implements cli.Membership.
 func (c *Client) TransferLeadership(ctx context.Context, to uint32) error {
-	m, err := c.mc.Map(ctx)
-	if err != nil {
-		return err
+	m, err := c.freshMap(ctx)
+	for group := uint32(0); err == nil && group <= uint32(m.Groups); group++ {
+		if group == 0 || m.Layout == nil || slices.Contains(m.Layout.Of(group).Servers, to) {
+			err = c.transfer(ctx, meta.TransferCall{Group: group, To: to})
+		}
 	}
-	for group := uint32(0); group <= uint32(m.Groups); {
-		err := c.mc.Leader(ctx, group, meta.CallTransfer, &meta.TransferCall{Group: group, To: to}, &meta.Empty{})
-		if err == nil {
-			group++
-		} else if !errs.Is(err, errs.Again) || retry.Sleep(ctx, transferPause) != nil {
+	return err
+}
+
+// Resign implements cli.Membership.
+func (c *Client) Resign(ctx context.Context, id uint32) error {
+	m, err := c.freshMap(ctx)
+	switch {
+	case err != nil:
+	case !slices.Contains(m.MetaServerIDs(), id):
+		err = errs.E("", errs.NotExist, fmt.Sprintf("there is no metaserver-%d", id), nil).WithHint("see `agentdrive server list`")
+	case m.ClusterVersion < meta.ClusterV3:
+		err = errs.E("", errs.Version, "this needs cluster version 3", nil).WithHint("run `agentdrive server lead` for another server")
+	}
+	for group := uint32(0); err == nil && group <= uint32(m.Groups); group++ {
+		err = c.transfer(ctx, meta.TransferCall{Group: group, From: id})
+	}
+	return err
+}
+
+// transfer repeats a call until the new leader has answered it.
+func (c *Client) transfer(ctx context.Context, call meta.TransferCall) error {
+	for {
+		err := c.mc.Leader(ctx, call.Group, meta.CallTransfer, &call, &meta.Empty{})
+		if !errs.Is(err, errs.Again) || retry.Sleep(ctx, transferPause) != nil {
 			return err
 		}
 	}
-	return nil
 }

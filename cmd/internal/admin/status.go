@@ -27,6 +27,10 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		Servers: servers(v), Drives: drives(v), Mounts: mounts(v),
 		Copies: v.Map.Copies, DownAfterSeconds: uint64(v.Map.DownAfter.Seconds()), Rebalance: rebalance(v),
 	}
+	st.DriveGroups = DriveGroups{Count: v.Map.Groups, Replicas: len(v.Meta), Size: meta.DefaultGroupSize}
+	if l := v.Map.Layout; l != nil {
+		st.DriveGroups.Replicas, st.DriveGroups.Size = min(int(l.Replicas), len(v.Meta)), l.GroupSize
+	}
 	for _, p := range st.Problems {
 		st.Degraded = append(st.Degraded, p.Cause)
 	}
@@ -49,7 +53,7 @@ func servers(v *health.View) []Server {
 		srv.Membership = v.MetaMembership(s.ID)
 		if s.Reply != nil {
 			srv.State, srv.Pid, srv.Version = StateUp, s.Reply.PID, s.Reply.Version
-			srv.Space = (*Space)(s.Reply.Disk)
+			srv.Space, srv.Domain = (*Space)(s.Reply.Disk), s.Reply.Domain
 			for _, g := range s.Reply.Groups {
 				leads := g.State == "leader"
 				srv.Groups = append(srv.Groups, Group{ID: g.Group, Leader: leads})
@@ -122,6 +126,7 @@ func mounts(v *health.View) []Mount {
 
 // rebalance sums up the groups' reports.
 func rebalance(v *health.View) (sum Rebalance) {
+	sum.Groups = !v.GroupsBalanced()
 	for _, g := range v.Groups {
 		if g.Reply == nil || g.Reply.Rebalance == nil || g.Reply.Rebalance.Blocks == 0 {
 			continue

@@ -30,9 +30,10 @@ type Status struct {
 	Problems       []health.Problem `json:"problems"` // Degraded, with remedies
 	ClusterVersion uint32           `json:"cluster_version"`
 
-	Copies           int       `json:"copies"`
-	DownAfterSeconds uint64    `json:"down_after_seconds"`
-	Rebalance        Rebalance `json:"rebalance"`
+	Copies           int         `json:"copies"`
+	DownAfterSeconds uint64      `json:"down_after_seconds"`
+	Rebalance        Rebalance   `json:"rebalance"`
+	DriveGroups      DriveGroups `json:"drive_groups,omitzero"`
 
 	Volumes []AttachedVolume `json:"volumes"`
 	// Holdings is what the servers know of Volumes, and HoldingsErr why that is missing.
@@ -72,6 +73,13 @@ type Server struct {
 type Group struct {
 	ID     uint32 `json:"id"`     // 0 is the cluster's own, 1 and on hold drives
 	Leader bool   `json:"leader"` // this server leads it
+}
+
+// DriveGroups has the settings of the Raft groups that hold drives.
+type DriveGroups struct {
+	Count    int    `json:"count"`
+	Replicas int    `json:"replicas"` // of each
+	Size     uint64 `json:"size"`     // the bytes at which one is full
 }
 
 // Drive is one drive.
@@ -120,7 +128,12 @@ type Rebalance struct {
 	Bytes       uint64 `json:"bytes"`
 	SecondsLeft uint64 `json:"seconds_left,omitempty"` // an estimate
 	Blocked     string `json:"blocked,omitempty"`      // why some blocks cannot move
+	// Groups: replicas or leaderships of drive groups have yet to be spread over the metadata servers.
+	Groups bool `json:"groups,omitempty"`
 }
+
+// Pending reports whether anything is left to move.
+func (r Rebalance) Pending() bool { return r.Blocks > 0 || r.Groups }
 
 // AttachedVolume is a volume that has a holder, in a Status.
 type AttachedVolume struct {

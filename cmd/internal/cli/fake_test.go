@@ -129,6 +129,7 @@ func (l listening) AcceptRollback(context.Context) (int, error)              { r
 func (l listening) Drain(context.Context, meta.DrainCall) error              { return nil }
 func (l listening) Remove(context.Context, meta.RemoveCall) error            { return nil }
 func (l listening) SetPolicy(context.Context, meta.PolicyCall) error         { return nil }
+func (l listening) Resign(context.Context, uint32) error                     { return nil }
 func (l listening) TransferLeadership(context.Context, uint32) error         { return nil }
 func (l listening) Close() error                                             { return nil }
 

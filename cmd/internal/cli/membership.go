@@ -24,8 +24,10 @@ type Membership interface {
 	// Remove fails with errs.Again while the removal is in progress.
 	Remove(ctx context.Context, call meta.RemoveCall) error
 	SetPolicy(ctx context.Context, call meta.PolicyCall) error
-	// TransferLeadership makes a metadata server the leader of every group.
+	// TransferLeadership makes a metadata server the leader of every group that it holds.
 	TransferLeadership(ctx context.Context, to uint32) error
+	// Resign moves the leaderships of a metadata server to others.
+	Resign(ctx context.Context, id uint32) error
 	// ClaimBucket makes the cluster the owner of its objects in s3://BUCKET/PREFIX.
 	ClaimBucket(ctx context.Context, bucket string) error
 	// AcceptRollback lets the groups with outdated metadata delete again, and counts them.
@@ -37,11 +39,17 @@ type membershipOptions struct {
 	copies        int
 	downAfter     time.Duration
 
-	copiesGiven, downAfterGiven bool
+	replicas, groups int
+	groupSize        *uint64
+
+	copiesGiven, downAfterGiven, replicasGiven, groupsGiven bool
 }
 
 // rebalanceText describes the progress in one line.
 func rebalanceText(r admin.Rebalance) string {
+	if r.Blocks == 0 {
+		return "drive groups are being spread over the metadata servers"
+	}
 	text := fmt.Sprintf("%d blocks (%s) left to move", r.Blocks, size(r.Bytes))
 	if r.Blocked != "" {
 		return text + "; " + r.Blocked
@@ -87,11 +95,16 @@ refused. If the command is interrupted, draining goes on; run it again to finish
 			Flag{Name: "timeout", To: durationVar(&in.timeout), Value: "TIME", Default: "24h", Help: "how long to wait for the removal"}),
 		Examples: []Example{{"agentdrive server remove chunkserver-2", ""}},
 	}, {
-		Name: "server lead", Run: runServerLead, Summary: "make a metadata server the leader of every group",
-		Help:     "Use it before you stop the current leader, to spare mounts an election timeout.",
+		Name: "server lead", Run: runServerLead, Summary: "make a metadata server the leader of every group that it holds",
 		Args:     []Arg{{Name: "SERVER", Help: "a metadata server, such as metaserver-2"}},
 		Flags:    flags(wait),
 		Examples: []Example{{"agentdrive server lead metaserver-2", ""}},
+	}, {
+		Name: "server resign", Run: runServerResign, Summary: "move the leaderships of a metadata server to others",
+		Help:     "Use it before you stop the server, to spare mounts an election timeout.",
+		Args:     []Arg{{Name: "SERVER", Help: "a metadata server, such as metaserver-2"}},
+		Flags:    flags(wait),
+		Examples: []Example{{"agentdrive server resign metaserver-2", ""}},
 	}, {
 		Name: "cluster set", Run: o.runClusterSet, Summary: "change the replication settings of the cluster",
 		Flags: flags(
@@ -101,7 +114,19 @@ refused. If the command is interrupted, draining goes on; run it again to finish
 			},
 			Flag{
 				Name: "down-after", To: durationVar(&o.downAfter), Given: &o.downAfterGiven, Value: "TIME", NoEnv: true,
-				Help: "how long a chunk server may be down before its blocks are copied elsewhere (initially 10m)",
+				Help: "how long a server may be down before its blocks or drive groups are copied elsewhere (initially 10m)",
+			},
+			Flag{
+				Name: "metadata-replicas", To: intVar(&o.replicas), Given: &o.replicasGiven, Value: "N", NoEnv: true,
+				Help: "metadata servers that hold each drive group: 3 or 5",
+			},
+			Flag{
+				Name: "groups", To: intVar(&o.groups), Given: &o.groupsGiven, Value: "N", NoEnv: true,
+				Help: "add drive groups until there are this many, up to 64",
+			},
+			Flag{
+				Name: "group-size", To: sizeVar(&o.groupSize), Value: "SIZE", NoEnv: true,
+				Help: "add a drive group when all have this much metadata (initially 1GiB)",
 			}, wait),
 		Examples: []Example{{"agentdrive cluster set --copies 3", "after adding two chunk servers to a single one"}},
 	}}
@@ -148,10 +173,38 @@ func runServerList(ctx context.Context, a *App, in *Input) error {
 		fmt.Fprintf(w, "%s-%d\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", s.Role, s.ID, s.State, s.Membership, s.Address, s.Domain, live, free, leads(s.Groups))
 	}
 	w.Flush()
-	if st.Rebalance.Blocks > 0 {
+	b.WriteString(groupTable(st))
+	if st.Rebalance.Pending() {
 		fmt.Fprintf(&b, "\n%s\n", rebalanceText(st.Rebalance))
 	}
 	return a.print(b.String())
+}
+
+// groupTable lists where the drive groups are, unless all are on every server.
+func groupTable(st *admin.Status) string {
+	holders, drives, servers := map[uint32][]string{}, map[uint32]int{}, 0
+	for _, s := range st.Servers {
+		if s.Role == cluster.Metaserver {
+			servers++
+		}
+		for _, g := range s.Groups {
+			holders[g.ID] = append(holders[g.ID], fmt.Sprint(s.ID))
+		}
+	}
+	if st.DriveGroups.Count == 0 || st.DriveGroups.Replicas == servers {
+		return ""
+	}
+	for _, d := range st.Drives {
+		drives[d.Group]++
+	}
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "\nGROUP\tDRIVES\tRUNS ON METASERVERS")
+	for id := uint32(1); int(id) <= st.DriveGroups.Count; id++ {
+		fmt.Fprintf(w, "%d\t%d\t%s\n", id, drives[id], strings.Join(holders[id], ", "))
+	}
+	w.Flush()
+	return b.String()
 }
 
 // withServer runs a command on the server that its argument names.
@@ -181,6 +234,12 @@ func (o *membershipOptions) runServerDrain(ctx context.Context, a *App, in *Inpu
 func runServerLead(ctx context.Context, a *App, in *Input) error {
 	return a.withServer(ctx, in, meta.MetaServer, "leader", func(ctx context.Context, c Cluster, ref meta.ServerRef) error {
 		return c.TransferLeadership(ctx, ref.ID)
+	})
+}
+
+func runServerResign(ctx context.Context, a *App, in *Input) error {
+	return a.withServer(ctx, in, meta.MetaServer, "follower", func(ctx context.Context, c Cluster, ref meta.ServerRef) error {
+		return c.Resign(ctx, ref.ID)
 	})
 }
 
@@ -227,14 +286,23 @@ func (a *App) awaitRemoval(ctx context.Context, c Cluster, call meta.RemoveCall)
 }
 
 func (o *membershipOptions) runClusterSet(ctx context.Context, a *App, in *Input) error {
-	call := meta.PolicyCall{Copies: o.copies, DownAfter: o.downAfter}
+	call := meta.PolicyCall{Copies: o.copies, DownAfter: o.downAfter, MetadataReplicas: o.replicas, Groups: o.groups}
+	if o.groupSize != nil {
+		call.GroupSize = *o.groupSize
+	}
 	switch {
+	case o.replicasGiven && o.replicas != 3 && o.replicas != 5:
+		return usage("--metadata-replicas is %d, but must be 3 or 5", o.replicas)
+	case o.groupsGiven && (o.groups < 1 || o.groups > meta.MaxGroups):
+		return usage("--groups is %d, but must be from 1 to %d", o.groups, meta.MaxGroups)
+	case o.groupSize != nil && call.GroupSize < meta.MinGroupSize:
+		return usage("--group-size is %s, but must be at least %s", size(call.GroupSize), size(meta.MinGroupSize))
 	case o.copiesGiven && call.Copies != 1 && call.Copies != 3:
 		return usage("--copies is %d, but must be 3 or 1", call.Copies)
 	case o.downAfterGiven && call.DownAfter < time.Second:
 		return usage("--down-after is %v, but must be at least 1s", call.DownAfter)
 	case call == meta.PolicyCall{}:
-		return usage("`agentdrive cluster set` needs --copies or --down-after").WithHint(seeHelp(find("cluster set")))
+		return usage("`agentdrive cluster set` needs a setting, such as --copies or --down-after").WithHint(seeHelp(find("cluster set")))
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()

@@ -56,7 +56,6 @@ func (o *serverOptions) runChunkserver(ctx context.Context, a *App, in *Input) e
 	if err != nil {
 		return err
 	}
-	c.Rack, c.Zone = o.rack, o.zone
 	for _, addr := range o.metaservers {
 		c.Peers = append(c.Peers, cluster.Peer{Address: addr})
 	}
@@ -75,7 +74,7 @@ func (a *App) serve(ctx context.Context, in *Input, c cluster.ServerConfig) erro
 func (o *serverOptions) serverConfig(a *App, in *Input, role string) (cluster.ServerConfig, error) {
 	c := cluster.ServerConfig{
 		Role: role, Listen: o.listen, Advertise: o.advertise, KeyFile: in.key, Copies: 3, Log: a.Stderr,
-		LogLevel: in.logLevel, LogFormat: logFormat(a),
+		LogLevel: in.logLevel, LogFormat: logFormat(a), Rack: o.rack, Zone: o.zone,
 	}
 	id := o.id
 	switch {

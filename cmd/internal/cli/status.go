@@ -86,7 +86,7 @@ func (a *App) waitStatus(ctx context.Context, in *Input, o *statusOptions) error
 		if st != nil && len(st.Degraded) > 0 {
 			msg += ": " + strings.Join(st.Degraded, "; ")
 		}
-		if st != nil && st.Rebalance.Blocks > 0 {
+		if st != nil && st.Rebalance.Pending() {
 			msg += " (" + rebalanceText(st.Rebalance) + ")"
 		}
 		return errs.E("status", errs.Timeout, msg, err).WithHint("`agentdrive status` shows the servers, `agentdrive logs` their logs")
@@ -102,7 +102,7 @@ func reached(st *admin.Status, want string) bool {
 		return st.Serving
 	}
 	converting := st.VolumesConverting || slices.ContainsFunc(st.Drives, func(d admin.Drive) bool { return !d.Tiers.Settled() })
-	return st.Healthy && (want != "balanced" || st.Rebalance.Blocks == 0 && !converting)
+	return st.Healthy && (want != "balanced" || !st.Rebalance.Pending() && !converting)
 }
 
 // look asks the servers and adds what this host knows. With an error there
@@ -231,7 +231,7 @@ func (a *App) printStatus(st *admin.Status) error {
 	if st.Repair.Blocks > 0 {
 		fmt.Fprintf(&b, "  repair list: %d copies, %s\n", st.Repair.Blocks, size(st.Repair.Bytes))
 	}
-	if st.Rebalance.Blocks > 0 {
+	if st.Rebalance.Pending() {
 		fmt.Fprintf(&b, "  rebalancing: %s\n", rebalanceText(st.Rebalance))
 	}
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)

@@ -351,6 +351,8 @@ func (o *serverOptions) serverFlags(in *Input) []Flag {
 		{Name: "key", To: stringVar(&in.key), Value: "FILE", Help: "cluster key file, the same on all servers (default: the copy saved in the data directory)"},
 		{Name: "cluster", To: stringVar(&o.cluster), Value: "ID", Help: "expected cluster ID, in hex (default: from the data directory or the peers)"},
 		in.logLevelFlag(), in.parentFlag(),
+		{Name: "zone", To: stringVar(&o.zone), Value: "NAME", Help: "the zone that this server is in"},
+		{Name: "rack", To: stringVar(&o.rack), Value: "NAME", Help: "the rack that this server is in, unique across zones"},
 	}
 }
 
@@ -370,7 +372,7 @@ hosts (TLS).`,
 			{Name: "copies", To: intVar(&o.copies), Value: "N", Default: "3", Help: "copies of each block in a new cluster: 3 or 1"},
 			{
 				Name: "groups", To: intVar(&o.groups), Value: "N", Default: "1",
-				Help: "number of Raft groups to spread drives over; to add groups, restart each server with a higher number",
+				Help: "least number of Raft groups to spread drives over; the cluster adds more as they fill",
 			},
 		}, o.serverFlags(in)...),
 		Examples: []Example{{
@@ -389,8 +391,6 @@ func chunkserverCommand(in *Input) *Command {
 			"A new server receives its share of the existing blocks. The copies of a block are spread over zones, then racks, then hosts.",
 		Flags: append([]Flag{
 			{Name: "peers", To: addressesVar(&o.metaservers), Value: "HOST:PORT,...", Help: "metadata servers, as HOST:PORT or ID=HOST:PORT"},
-			{Name: "zone", To: stringVar(&o.zone), Value: "NAME", Help: "the zone that this server is in"},
-			{Name: "rack", To: stringVar(&o.rack), Value: "NAME", Help: "the rack that this server is in, unique across zones"},
 		}, o.serverFlags(in)...),
 		Examples: []Example{{
 			"agentdrive chunkserver --data /srv/ad/chunk --listen cs1:7002 --id " +

@@ -15,6 +15,7 @@ import (
 	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
 )
 
 // Roles of servers.
@@ -28,7 +29,7 @@ const MaxNodes = 9
 
 // MaxGroups bounds the drive groups of a cluster: each costs a log, a store and
 // heartbeats on every metaserver.
-const MaxGroups = 64
+const MaxGroups = meta.MaxGroups
 
 const configVersion = 1
 

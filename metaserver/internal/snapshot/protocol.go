@@ -50,6 +50,7 @@ type OpenReply struct {
 	Address string // of the server that has it
 	Index   uint64 // of the last Raft entry in it
 	Drives  string // in group 0, a hash of the list of drives
+	Groups  uint32 // in group 0, the highest group that has a drive
 }
 
 // ReadReply is the next piece of a snapshot stream; it is empty at the end.
@@ -71,6 +72,8 @@ type BlockStatus struct {
 	// Pending: a block without a record is a piece of a cold block, may still be
 	// published, or is about to be deleted.
 	Pending bool
+	// Known: the group has a record of the block, or of a piece by that name.
+	Known bool `json:",omitempty"`
 }
 
 // ImportCall adds part of a backup to a group.

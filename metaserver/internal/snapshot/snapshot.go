@@ -92,9 +92,17 @@ func (s *Snapshot) startHold(ctx context.Context) {
 	s.renew(ctx, false)
 	s.renewal.Go(func() {
 		for retry.Sleep(ctx, renewInterval) == nil {
+			s.learnServers(ctx)
 			s.renew(ctx, false)
 		}
 	})
+}
+
+// learnServers finds metadata servers that have joined, since groups may move there.
+func (s *Snapshot) learnServers(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, renewInterval)
+	defer cancel()
+	_, _ = s.cluster.meta.Map(ctx) // the next renewal tries again
 }
 
 func (s *Snapshot) releaseHold() {
@@ -128,6 +136,10 @@ func (s *Snapshot) fetch(ctx context.Context, exact bool) error {
 		}
 	}
 	before, after := opened[0], opened[s.Groups]
+	if after.Groups >= s.Groups {
+		s.Groups = after.Groups + 1
+		return errs.E("", errs.Again, "a drive group has been added", nil).WithHint("try again")
+	}
 	if before.Drives != after.Drives || exact && before.Index != after.Index {
 		return errs.E("", errs.Again, "drives are being created or deleted too often to take a snapshot", nil).WithHint("try again later")
 	}

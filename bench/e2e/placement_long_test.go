@@ -1,0 +1,150 @@
+//go:build long
+
+package e2e
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"agentdrive/bench/cluster"
+)
+
+func (g *growing) killMeta(id int) {
+	g.t.Helper()
+	pid := g.pids[fmt.Sprint("metaserver-", id)]
+	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+		g.t.Fatal(err)
+	}
+	g.c.Gone(pid)
+}
+
+func (g *growing) wipeMeta(id int, subdirectory string) {
+	g.t.Helper()
+	g.killMeta(id)
+	if err := os.RemoveAll(filepath.Join(g.c.Root, fmt.Sprint(cluster.Meta, id), subdirectory)); err != nil {
+		g.t.Fatal(err)
+	}
+}
+
+func (g *growing) wantReplicas(servers, groups, replicas int) {
+	g.t.Helper()
+	holders := g.balance(servers)
+	for _, ids := range holders {
+		if len(holders) != groups || len(ids) != replicas {
+			g.t.Fatalf("want %d groups of %d replicas: %v", groups, replicas, holders)
+		}
+	}
+}
+
+// Servers are killed while groups move and are added. The cluster then shrinks again.
+func TestPlacementSurvivesKills(t *testing.T) {
+	fit(t)
+	g := newSpread(t, 3, 3)
+	verify := g.loadDrives(t, 3)
+	rng := rand.New(rand.NewPCG(1, 2))
+	killSome := func() {
+		for range 4 {
+			time.Sleep(time.Duration(500+rng.IntN(2000)) * time.Millisecond)
+			id := 1 + rng.IntN(6)
+			g.killMeta(id)
+			g.start(cluster.Meta, id, "--join", "--groups=3", zoneFlag(id))
+		}
+	}
+	for id := 4; id <= 6; id++ {
+		g.start(cluster.Meta, id, "--join", zoneFlag(id))
+	}
+	killSome()
+	g.wantReplicas(6, 3, 3)
+	for _, replicas := range []int{5, 3} {
+		g.do("cluster", "set", "--groups=5", fmt.Sprint("--metadata-replicas=", replicas))
+		killSome()
+		g.wantReplicas(6, 5, replicas)
+	}
+	g.do("server", "resign", "metaserver-1")
+	g.peers = []int{4, 5, 6}
+	g.killMeta(1)
+	for id := 1; id <= 3; id++ {
+		g.do("server", "remove", fmt.Sprint("metaserver-", id))
+		g.wantReplicas(6-id, 5, 3)
+	}
+	verify()
+}
+
+func TestPlacementReplacesLostReplicas(t *testing.T) {
+	fit(t)
+	g := newSpread(t, 6, 2)
+	g.wantReplicas(6, 2, 5) // a cluster that tolerated two failures still does
+	g.do("cluster", "set", "--metadata-replicas=3")
+	verify := g.loadDrives(t, 2)
+	id := g.balance(6)[1][0]
+	for _, lost := range []string{"group-1", ""} {
+		g.wipeMeta(id, lost)
+		g.start(cluster.Meta, id, "--groups=2", zoneFlag(id))
+		g.wantReplicas(6, 2, 3)
+	}
+	g.do("cluster", "set", "--down-after=3s")
+	g.killMeta(id)
+	g.c.Eventually("a replacement", func() bool { return len(g.holders()[1]) == 3 })
+	g.start(cluster.Meta, id, zoneFlag(id))
+	g.wantReplicas(6, 2, 3)
+	verify()
+}
+
+// A group whose disks are all missing does not start over, and returns with them.
+func TestPlacedGroupDoesNotComeBackEmpty(t *testing.T) {
+	fit(t)
+	g := newSpread(t, 4, 2)
+	g.loadDrives(t, 1)()
+	holders := g.balance(4)[1]
+	move := func(from, to string) {
+		for _, id := range holders {
+			g.killMeta(id)
+		}
+		for _, id := range holders {
+			dir := filepath.Join(g.c.Root, fmt.Sprint(cluster.Meta, id))
+			if err := os.Rename(filepath.Join(dir, from), filepath.Join(dir, to)); err != nil {
+				t.Fatal(err)
+			}
+			g.start(cluster.Meta, id, zoneFlag(id))
+		}
+	}
+	move("group-1", "aside")
+	g.c.Eventually("the problem", func() bool {
+		return slices.ContainsFunc(g.status().Degraded, func(cause string) bool { return strings.Contains(cause, "lacks its replica of group 1") })
+	})
+	g.refused("holds group 1, which has no leader", g.admin("server", "remove", fmt.Sprint("metaserver-", holders[0]))...)
+	g.do("drive", "create", "a")
+	g.do("drive", "create", "b") // would go to group 1 by count
+	move("aside", "group-1")
+	g.wantReplicas(4, 2, 3)
+	g.do("fsck")
+}
+
+func TestFullGroupsAreFollowedByANewOne(t *testing.T) {
+	fit(t)
+	g := newSpread(t, 1, 1)
+	g.do("cluster", "set", "--group-size=16M")
+	for i := range 4 {
+		g.do("drive", "create", fmt.Sprint("d", i))
+	}
+	g.c.Eventually("a second group", func() bool { return len(g.holders()) == 2 })
+	g.wantReplicas(1, 2, 1)
+	g.killMeta(1)
+	g.start(cluster.Meta, 1)
+	g.do("status", "--wait")
+	g.do("drive", "create", "a")
+	if d := g.status().Drives[0]; d.Name != "a" || d.Group != 2 {
+		t.Errorf("the new drive is %+v, want it in group 2", d)
+	}
+	g.add(2, 3)
+	if holders := g.holders(); len(holders[1]) != 3 || len(holders[2]) != 3 {
+		t.Errorf("healthy with these replicas: %v", holders)
+	}
+}

@@ -1,0 +1,104 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/replication/consensus"
+)
+
+const callMembers = "Members" // meta.GroupCall -> membersReply; leader of the group
+
+var errMembersChanging = errs.E("", errs.Again, "the members of a group are changing", nil)
+
+// membersReply has the committed members of a group.
+type membersReply struct {
+	Voters, Learners []uint32
+	Term             uint64        // confirmed by a majority
+	Applied          uint64        // index
+	HoldAge          time.Duration // of the oldest running backup or check
+}
+
+// members returns the latest configuration in the replica's log, ascending.
+func (h *host) members() (voters, learners []uint32) {
+	for _, m := range h.group.Members() {
+		if m.Voter {
+			voters = append(voters, m.ID)
+		} else {
+			learners = append(learners, m.ID)
+		}
+	}
+	slices.Sort(voters)
+	slices.Sort(learners)
+	return voters, learners
+}
+
+// peersOf returns those of the servers that are members of the cluster, in the same order.
+func (s *Server) peersOf(ids []uint32) (peers []consensus.Peer) {
+	members := s.root.group.Members()
+	for _, id := range ids {
+		if i := slices.IndexFunc(members, func(m consensus.Member) bool { return m.ID == id }); i >= 0 {
+			peers = append(peers, members[i].Peer)
+		}
+	}
+	return peers
+}
+
+func (s *Server) committedMembers(ctx context.Context, q *meta.GroupCall) (*membersReply, error) {
+	h, err := s.leadingHost(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	}
+	now := s.cfg.Clock.Now()
+	reply := &membersReply{Term: h.group.CurrentTerm(), HoldAge: now.Sub(s.holds.horizon(now))}
+	reply.Voters, reply.Learners = h.members()
+	if !h.group.MembersCommitted() {
+		return nil, errMembersChanging
+	}
+	if err := h.confirmTerm(ctx, reply.Term); err != nil {
+		return nil, err
+	}
+	stats, err := h.group.Stats()
+	reply.Applied = stats.Applied
+	return reply, err
+}
+
+// changeMembers takes a step towards the wanted members of a group that this server
+// leads, and reports whether there is none left. It adds before it removes.
+func (s *Server) changeMembers(ctx context.Context, h *host, placement meta.GroupPlacement) (done bool, err error) {
+	wanted := placement.Wanted()
+	voters, learners := h.members()
+	unwanted := func(id uint32) bool { return !slices.Contains(wanted, id) }
+	if i := slices.IndexFunc(learners, unwanted); i >= 0 {
+		return false, h.group.RemoveServer(ctx, learners[i])
+	}
+	missing := slices.DeleteFunc(slices.Clone(wanted), func(id uint32) bool { return slices.Contains(voters, id) })
+	for _, peer := range s.peersOf(missing) {
+		ctx, cancel := context.WithTimeout(h.tasks, statusTimeout) // one that hangs must not hold up the next
+		_, joinErr := h.group.Join(ctx, peer)
+		cancel()
+		err = errors.Join(err, joinErr)
+	}
+	if len(missing) > 0 {
+		return false, err
+	}
+	// A follower goes before the leader, whose successor is then one that stays. One
+	// that is down goes first, since the others may be needed for a majority.
+	followers := slices.DeleteFunc(h.group.Health().Followers, func(f consensus.FollowerHealth) bool { return !unwanted(f.ID) })
+	if len(followers) > 0 {
+		down := slices.IndexFunc(followers, func(f consensus.FollowerHealth) bool { return !f.Reachable })
+		return false, h.group.Remove(ctx, followers[max(down, 0)].ID)
+	}
+	if unwanted(s.cfg.ID) {
+		return false, h.group.Remove(ctx, s.cfg.ID)
+	}
+	if h.clusterVersion() < meta.ClusterV3 { // a new group; a cluster with a layout has that version
+		_, err = h.submit(ctx, &state.RaiseVersion{Version: meta.ClusterV3})
+	}
+	return len(voters) == len(wanted) && h.group.MembersCommitted(), err
+}
