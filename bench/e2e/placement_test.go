@@ -101,7 +101,8 @@ func TestThreeMetadataServersGrowToSix(t *testing.T) {
 	for _, s := range st.Servers[:6] {
 		var held, all float64
 		for _, d := range st.Drives {
-			if all += float64(d.Files); slices.ContainsFunc(s.Groups, func(g cluster.Group) bool { return g.ID == d.Group }) {
+			all += float64(d.Files)
+			if slices.ContainsFunc(s.Groups, func(g cluster.Group) bool { return g.ID == d.Group }) {
 				held += float64(d.Files)
 			}
 		}

@@ -49,7 +49,8 @@ func (s *Server) layoutLoop(pass func(context.Context) error) {
 	const patience = 20 * time.Second
 	for since := s.cfg.Clock.Now(); s.pause(s.ctx, s.layoutPause()) == nil; {
 		err := pass(s.ctx)
-		if now := s.cfg.Clock.Now(); err == nil || s.ctx.Err() != nil {
+		now := s.cfg.Clock.Now()
+		if err == nil || s.ctx.Err() != nil {
 			since = now
 		} else if now.Sub(since) > patience {
 			since = now

@@ -98,7 +98,8 @@ func (s *Server) groupDrives(ctx context.Context, group uint32) (drives []meta.D
 	for call := (meta.GroupCall{Group: group, Paged: true, AfterSession: math.MaxUint64}); ; call.AfterDrive = drives[len(drives)-1].ID {
 		var page meta.GroupReply
 		err := s.callGroup(ctx, group, meta.CallGroup, &call, &page)
-		if drives = append(drives, page.Drives...); err != nil || !page.More {
+		drives = append(drives, page.Drives...)
+		if err != nil || !page.More {
 			return drives, err
 		}
 	}

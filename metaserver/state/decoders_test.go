@@ -63,7 +63,7 @@ func FuzzDecoders(f *testing.F) {
 		new(SetPacking),
 		new(ConvertBlocks),
 		new(ForgetObjects),
-		new(SetFormation),
+		new(SetFormation), new(SetLayout),
 		new(SetRollback),
 		new(ClaimBucket),
 		new(SetLostObjects),

@@ -76,7 +76,8 @@ func (m *model) carryOut() {
 func (m *model) settle() {
 	m.t.Helper()
 	for range 1000 {
-		if m.carryOut(); !m.plan() {
+		m.carryOut()
+		if !m.plan() {
 			return
 		}
 	}
@@ -123,7 +124,8 @@ func TestMoveIsGivenUpIfItsTargetFails(t *testing.T) {
 	for _, failed := range []Server{{ID: 4}, {ID: 4, Up: true, Current: true, LowSpace: true}} {
 		m := newModel(t, 0, 0)
 		m.join(4)
-		if m.plan(); !slices.ContainsFunc(m.layout.Groups, meta.GroupPlacement.Moving) {
+		m.plan()
+		if !slices.ContainsFunc(m.layout.Groups, meta.GroupPlacement.Moving) {
 			t.Fatal("nothing moves to the new server")
 		}
 		m.Servers[3] = failed
@@ -139,7 +141,8 @@ func TestGroupsAreAddedWhenAllAreFull(t *testing.T) {
 	m := newModel(t, slices.Repeat([]uint64{full}, maxReplicas)...)
 	m.wantHeld(maxReplicas, maxReplicas, maxReplicas)
 	m.join(4)
-	if m.settle(); m.InUse != maxReplicas+1 {
+	m.settle()
+	if m.InUse != maxReplicas+1 {
 		t.Errorf("%d groups after a server was added", m.InUse)
 	}
 }
@@ -182,7 +185,8 @@ func TestRandomChangesSettle(t *testing.T) {
 			default:
 				m.join(id)
 			}
-			if m.plan(); rng.IntN(2) == 0 {
+			m.plan()
+			if rng.IntN(2) == 0 {
 				m.settle()
 				m.checkSpread(seed)
 			}
