@@ -74,6 +74,10 @@ func (d descriptor) write(data []byte) error {
 	})
 }
 
+func (d descriptor) sync() error {
+	return d.call("fsync", d.path, func() error { return unix.Fsync(d.fd) })
+}
+
 // read returns a part of the caller's buffer, which is empty at the end of the file.
 func (d descriptor) read() ([]byte, error) {
 	var n int

@@ -32,7 +32,7 @@ type Config struct {
 	Dirs      []Dir
 	MorePeers map[string][]string // by the name of a Dir: mounts of it besides Path and Peer
 	Targets   []string            // built-in targets; see TargetNames
-	Workloads []string            // see WorkloadNames; empty for all
+	Workloads []string            // see WorkloadNames; empty for all but fairness
 	Runs      int
 
 	Files     int           // size of the metadata workloads and of the generated tree
@@ -178,7 +178,7 @@ func (r *runner) compare(ctx context.Context, selected []workload, targets []*ta
 				if ctx.Err() != nil {
 					return ctx.Err()
 				}
-				if w.peers > len(target.peers) || w.durable && target.volatile || failed[target] {
+				if w.peers > len(target.peers) || w.durable && target.volatile || w.tenants && target.cluster == nil || failed[target] {
 					continue
 				}
 				r.cfg.Progress(fmt.Sprintf("[%d/%d] %s, run %d of %d, on %s", i+1, len(selected), w.name, run+1, r.cfg.Runs, target.name))

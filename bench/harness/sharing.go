@@ -151,11 +151,15 @@ func (t *sharingTrial) play(roles ...role) outcome {
 		o.callers[i].calls = nil
 	}
 	o.rounds, o.total = t.concurrently(loops...)
+	t.closeLogs()
+	return o
+}
+
+func (t *sharingTrial) closeLogs() {
 	for _, d := range t.open {
 		t.err = cmp.Or(t.err, d.close())
 	}
 	t.open = nil
-	return o
 }
 
 // alone returns the rate of a writer without other mounts. It measures each writer once.

@@ -27,6 +27,7 @@ type workload struct {
 	prepare  func(*sources, context.Context) error
 	peers    int  // how many mounts it needs besides the first
 	durable  bool // meaningless without a working fsync
+	tenants  bool // it creates drives and leaves much data in them, so it runs only if it is named
 }
 
 const manyPeers = 15
@@ -44,6 +45,7 @@ var workloads = []workload{
 	{name: "sharing", run: sharing, peers: 1},
 	{name: "sharing16", run: sharing, peers: manyPeers},
 	{name: "contention", run: contention, peers: 1},
+	{name: "fairness", run: fairness, tenants: true},
 }
 
 // WorkloadNames lists the workloads in the order in which they run.
@@ -61,13 +63,17 @@ func selectWorkloads(cfg *Config, report *Report) (selected []workload, err erro
 	for _, d := range cfg.Dirs {
 		peers = max(peers, len(cfg.peersOf(d)))
 	}
-	if slices.Contains(cfg.Targets, "drive") || slices.Contains(cfg.Targets, "drive3") {
+	builtIn := slices.Contains(cfg.Targets, "drive") || slices.Contains(cfg.Targets, "drive3")
+	if builtIn {
 		peers = manyPeers
 	}
 	for _, w := range workloads {
 		named := slices.Contains(cfg.Workloads, w.name)
-		if cfg.growth() || len(cfg.Workloads) > 0 && !named {
+		if cfg.growth() || (len(cfg.Workloads) > 0 || w.tenants) && !named {
 			continue
+		}
+		if w.tenants && !builtIn {
+			return nil, usage("add --targets drive or --targets drive3", "workload %s needs a cluster of its own", w.name)
 		}
 		if named && w.peers > peers {
 			count := "two"

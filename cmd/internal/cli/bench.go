@@ -47,7 +47,7 @@ func benchCommands(in *Input) []*Command {
 		},
 		{
 			Name: "workloads", To: stringVar(&o.workloads), Given: &o.workloadsGiven, Value: "LIST",
-			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all)",
+			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all but fairness)",
 		},
 		{Name: "runs", To: intVar(&o.runs), Given: &o.runsGiven, Value: "N", Default: "3", Help: "runs of each workload"},
 		{
