@@ -15,6 +15,7 @@ import (
 	"agentdrive/fuseclient/internal/diskcache"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	"agentdrive/replication/blockio"
@@ -243,7 +244,7 @@ func (d *dataPath) readPlan(ctx context.Context, call *kernel.Call, grants *bloc
 func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.Piece, cached bool, dst []byte) error {
 	fetch := d.fetcher(grants, p.Block, cached, false)
 	for first := true; ; first = false {
-		err := d.cache.Read(ctx, p.Block.ID, p.Block.Len, p.BlockOff, dst, fetch)
+		err := d.readWithinLimit(ctx, p, dst, fetch)
 		if !cached && errors.Is(err, blockio.ErrLikelyDeleted) {
 			continue // shared the fetch of a read with a cached map
 		}
@@ -263,6 +264,20 @@ func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.P
 		}
 		if err := d.refresh(ctx); err != nil && ctx.Err() == nil {
 			d.log.Debug("cannot fetch the cluster map", "err", err)
+		}
+	}
+}
+
+// readWithinLimit repeats a read while its drive is at its bandwidth limit. It waits outside
+// the cache, whose fetches other drives may share.
+func (d *dataPath) readWithinLimit(ctx context.Context, p *core.Piece, dst []byte, fetch cache.Fetch) error {
+	for attempt := 0; ; attempt++ {
+		err := d.cache.Read(ctx, p.Block.ID, p.Block.Len, p.BlockOff, dst, fetch)
+		if !errors.Is(err, blockio.ErrLimited) {
+			return err
+		}
+		if retry.Sleep(ctx, retry.Backoff{Min: 10 * time.Millisecond, Max: 100 * time.Millisecond}.Delay(attempt)) != nil {
+			return errs.E("mount.read", errs.Interrupted, "", err)
 		}
 	}
 }

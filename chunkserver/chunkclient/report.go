@@ -24,3 +24,11 @@ func (c *Client) Owners(ctx context.Context, g chunk.Grant, bucket, add string, 
 	err := c.call(ctx, chunkrpc.Owners, &chunkrpc.OwnersRequest{Grant: g, Bucket: bucket, Add: add, Remove: remove}, &reply)
 	return reply.Tokens, err
 }
+
+// Traffic replaces the allowances of the grant's group, and returns what its sessions have read
+// since the previous call. Servers up to release da1075a answer errs.Unsupported.
+func (c *Client) Traffic(ctx context.Context, g chunk.Grant, allowances []chunk.Allowance) ([]chunk.Reads, error) {
+	var reply chunkrpc.TrafficReply
+	err := c.call(ctx, chunkrpc.Traffic, &chunkrpc.TrafficRequest{Grant: g, Allowances: allowances}, &reply)
+	return reply.Reads, err
+}

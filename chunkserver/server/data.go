@@ -177,11 +177,14 @@ func (s *Server) put(ctx context.Context, head, payload []byte, kind chunkrpc.Ki
 	if err := req.Grant.CheckID(op, &b); err != nil {
 		return nil, err
 	}
-	store := s.store.Put
+	var err error // the store checks the block
 	if kind == chunkrpc.Append {
-		store = s.appendRecord
+		s.tenants.markActive(req.Grant.Owner) // a flush must not wait for the volume's large writes
+		err = s.appendRecord(ctx, req.Grant, b)
+	} else {
+		err = s.tenants.inTurn(req.Grant.Owner, len(payload), func() error { return s.store.Put(ctx, req.Grant, b) })
 	}
-	if err := store(ctx, req.Grant, b); err != nil { // which checks the block
+	if err != nil {
 		return nil, err
 	}
 	s.cfg.Transferred(req.Grant.Owner.Drive, "write", len(payload))
@@ -200,6 +203,9 @@ func (s *Server) get(ctx context.Context, head []byte, to *requestMemory) (wire.
 		return nil, nil, err
 	}
 	if err := chunk.CheckRange(op, req.ID, req.Off, req.Length, chunk.MaxBlock); err != nil {
+		return nil, nil, err
+	}
+	if err := s.tenants.allowRead(req.Grant.Owner, req.Length); err != nil {
 		return nil, nil, err
 	}
 	data := to.take(int(req.Length))

@@ -20,19 +20,19 @@ func (s *Server) read(ctx context.Context, req *chunkrpc.GetRequest, dst []byte)
 		return s.readSlice(ctx, *req, slice, dst)
 	}
 	if g.Root == 0 {
-		return s.readBlock(ctx, req, false, dst)
+		return s.readBlock(ctx, g.Owner, req, false, dst)
 	}
 	proven := g.Proves(s.cfg.Key, req.ID)
 	if proven && g.Rights&chunk.SlicesOnly != 0 {
 		// This kind makes mounts of every release fetch the extent map again.
 		return errs.E(opGet, errs.NotExist, fmt.Sprintf("the proof of block %s is out of date", req.ID), nil)
 	}
-	return s.readBlock(ctx, req, proven, dst)
+	return s.readBlock(ctx, g.Owner, req, proven, dst)
 }
 
 // readSlice serves a request whose offset counts from the start of a slice.
 func (s *Server) readSlice(ctx context.Context, req chunkrpc.GetRequest, slice chunk.Slice, dst []byte) error {
-	alias := req.ID
+	alias, reader := req.ID, req.Grant.Owner
 	if alias != slice.Block && alias != slice.Alias(s.cfg.Key) {
 		return unreachable(alias)
 	}
@@ -43,7 +43,7 @@ func (s *Server) readSlice(ctx context.Context, req chunkrpc.GetRequest, slice c
 	if slice.Writer != 0 {
 		req.Grant.Owner.Drive = slice.Writer
 	}
-	err := s.readBlock(ctx, &req, true, dst)
+	err := s.readBlock(ctx, reader, &req, true, dst)
 	if err == nil || alias == slice.Block {
 		return err
 	}
@@ -55,10 +55,10 @@ func (s *Server) readSlice(ctx context.Context, req chunkrpc.GetRequest, slice c
 
 // readBlock reads a local copy or a cold block. proven says that the request has a
 // valid proof for the range.
-func (s *Server) readBlock(ctx context.Context, req *chunkrpc.GetRequest, proven bool, dst []byte) error {
+func (s *Server) readBlock(ctx context.Context, reader chunk.Owner, req *chunkrpc.GetRequest, proven bool, dst []byte) error {
 	err := s.reaches(ctx, &req.Grant, req.ID, proven)
 	if err == nil {
-		err = s.store.Read(ctx, req.Grant, req.ID, req.Off, dst)
+		err = s.tenants.inTurn(reader, len(dst), func() error { return s.store.Read(ctx, req.Grant, req.ID, req.Off, dst) })
 	}
 	return s.orCold(ctx, &req.Grant, req.ID, err, func(ctx context.Context, b *chunk.ColdBlock) error {
 		if !reachesOwner(&req.Grant, &b.Layout.Owner, proven) {

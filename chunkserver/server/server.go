@@ -56,6 +56,7 @@ type Server struct {
 	pulls   chan struct{} // one token for each block in memory
 	fences  fences
 	witness *witness
+	tenants tenants
 
 	logLocks    logLocks
 	layouts     layouts
@@ -109,7 +110,7 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 // calls that carry block data need ServeData.
 func (s *Server) Register(r grpc.ServiceRegistrar) {
 	rpc.RegisterUnary(r, rpc.ErrorCodec{ToWire: rpcerr.ToStatus}, chunkrpc.Service, map[string]rpc.UnaryHandler{
-		chunkrpc.Has: method(s.has), chunkrpc.Delete: method(s.delete), chunkrpc.List: method(s.list),
+		chunkrpc.Has: method(s.has), chunkrpc.Delete: method(s.delete), chunkrpc.List: method(s.list), chunkrpc.Traffic: method(s.traffic),
 		chunkrpc.Status: method(s.status), chunkrpc.Pull: method(s.pull), chunkrpc.Health: method(s.health),
 		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard),
 		chunkrpc.CheckBucket: method(s.checkBucket), chunkrpc.PrepareBucket: method(s.prepareBucket),

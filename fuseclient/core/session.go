@@ -159,6 +159,7 @@ func (c *Client) handleFrame(ev FrameIn) {
 	case *meta.SizeChanged:
 		c.watch.onSizeChanged(f)
 	case *meta.LogWindow:
+		c.wb.buf.window = int(f.Bytes)
 		c.log.setWindow(f.Records)
 	case *meta.Announcing:
 		c.watch.onAnnouncing(f)
@@ -187,7 +188,7 @@ func (ses *session) onWelcome(w *meta.Welcome) {
 	ses.c.leases.extendValidity(ses.helloAt)
 	ses.renewAt = ses.helloAt + ses.renewEvery()
 	ses.resetBackoff()
-	ses.c.log.refused = false
+	ses.c.log.refused, ses.c.wb.buf.window = false, 0
 	ses.c.watch.streamUp() // before Reclaim, which unblocks other sessions' changes
 	switch {
 	case fresh:

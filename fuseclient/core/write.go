@@ -30,6 +30,7 @@ func newWriteBack(c *Client) writeBack {
 type buffers struct {
 	total   int        // cost of all buffered data
 	dirty   int        // the share of total whose publication has not started
+	window  int        // see meta.LogWindow
 	parts   int        // parts being published
 	aged    *list.List // *file with dirty data, oldest first
 	queue   *list.List // *part being published, oldest first
@@ -151,7 +152,14 @@ func (wb *writeBack) bufferOrWait(r *request) {
 // fits reports whether n more bytes may be held. One write of any size fits
 // into an empty buffer.
 func (wb *writeBack) fits(n int) bool {
-	return wb.buf.total == 0 || wb.buf.total+n+segmentCost <= wb.c.cfg.MaxDirty
+	return wb.buf.total == 0 || wb.buf.total+n+segmentCost <= wb.maxDirty()
+}
+
+func (wb *writeBack) maxDirty() int {
+	if wb.buf.window > 0 {
+		return min(wb.buf.window, wb.c.cfg.MaxDirty)
+	}
+	return wb.c.cfg.MaxDirty
 }
 
 // stalled reports whether the oldest publication has exceeded stallAge.
@@ -176,7 +184,7 @@ func (wb *writeBack) admitBlocked() {
 		}
 	}
 	for e := b.aged.Front(); e != nil; e = b.aged.Front() {
-		if b.dirty <= wb.c.cfg.MaxDirty/2 && (len(b.blocked) == 0 || b.parts > 0) {
+		if b.dirty <= wb.maxDirty()/2 && (len(b.blocked) == 0 || b.parts > 0) {
 			break
 		}
 		wb.startPublish(e.Value.(*file))

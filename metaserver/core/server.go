@@ -68,7 +68,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	}
 	c.relocations = &relocator{e, c.proposals, c.sessions, c.recalls}
 	c.barriers = &barrierKeeper{e, c.proposals, c.sessions, c.collector, c.recalls}
-	flow := logFlow{env: e, busyAt: map[meta.SessionID]Time{}}
+	flow := logFlow{env: e, busyAt: map[meta.DriveID]map[meta.SessionID]Time{}}
 	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector, c.barriers, flow}
 	c.reclaims = &reclaimer{
 		env: e, sessions: c.sessions, streams: c.streams, orphans: c.orphans, replyAcks: c.replyAcks,

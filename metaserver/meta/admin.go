@@ -271,6 +271,7 @@ type DriveUse struct {
 	Tiers    *TierUse `json:",omitempty"` // nil if it never had a policy
 
 	PackAfter *time.Duration `json:",omitempty"` // see PackingCall; nil if it was never set
+	Limits    Limits         `json:",omitzero"`
 }
 
 // SessionInfo describes a mount.

@@ -7,10 +7,14 @@ import "agentdrive/internal/wire"
 // TimeSlices, and holds until the next one or the end of its stream.
 type LogWindow struct {
 	Records uint32
+	Bytes   uint32 // the same for writes, while this much data is buffered or unacknowledged
 }
 
 // FrameKind implements Frame.
 func (*LogWindow) FrameKind() FrameKind { return FrameLogWindow }
 
-// Wire codes the limit.
-func (x *LogWindow) Wire(c *wire.Coder) { c.U32(&x.Records) }
+// Wire codes the fields in order.
+func (x *LogWindow) Wire(c *wire.Coder) {
+	c.U32(&x.Records)
+	c.U32(&x.Bytes)
+}

@@ -36,6 +36,8 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallSetQuota:   handle(s.setQuota),
 		meta.CallSetTiers:   handle(s.setTiers),
 		meta.CallSetPacking: handle(s.setPacking),
+		meta.CallSetLimits:  handle(s.setLimits),
+		meta.CallActivity:   handle(s.activity),
 		meta.CallLocate:     handle(s.locate),
 		meta.CallRevoke:     handle(s.revoke),
 

@@ -54,6 +54,7 @@ type host struct {
 	confined atomic.Bool // see blocksConfined
 
 	core      *core.Server // owned by run
+	gate      *gate
 	mail      *mailbox[core.Event]
 	proposed  *mailbox[proposal]
 	readSlots chan struct{} // a slot for each read in flight
@@ -97,6 +98,8 @@ func newHost(id uint32, g *consensus.Group, cfg *Config, cluster maintenance.Clu
 		orphaned: map[meta.DriveID]uint64{},
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
+	h.gate = newGate(h, cfg.TTL)
+	h.gate.registerMetrics(cfg.Metrics)
 	h.spawn(h.run)
 	h.spawn(h.collect)
 	h.spawn(h.watchLeadership)
@@ -150,8 +153,11 @@ func (h *host) run() {
 				ev = e.StreamFrame
 				<-e.slots
 			}
-			h.step(ev)
+			if h.gate.admits(ev) {
+				h.step(ev)
+			}
 		}
+		h.gate.advance()
 		h.recallCredit()
 		h.metrics.publish(h.core, h.clock.Mono())
 	}
@@ -171,6 +177,9 @@ func (h *host) step(ev core.Event) {
 func (h *host) do(ef core.Effect) {
 	switch ef := ef.(type) {
 	case core.Send:
+		if !h.gate.sends(ef) {
+			return
+		}
 		switch f := ef.Frame.(type) {
 		case *meta.NotLeader:
 			// The core hears of its own term only; Raft knows who leads now.

@@ -21,7 +21,7 @@ const pageBytes = 1 << 20
 
 // firstPage returns the items that fit in pageBytes, at least one, and whether
 // others follow.
-func firstPage[T meta.DriveInfo | meta.DriveUse | meta.SessionInfo | meta.PathChange](items []T) (page []T, more bool, err error) {
+func firstPage[T meta.DriveInfo | meta.DriveUse | meta.DriveActivity | meta.SessionInfo | meta.PathChange](items []T) (page []T, more bool, err error) {
 	size := 0
 	for i := range items {
 		b, err := json.Marshal(items[i])
@@ -129,6 +129,10 @@ func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
 	if err != nil {
 		return err
 	}
+	limits, err := state.AllLimits(v)
+	if err != nil {
+		return err
+	}
 	drives = slices.DeleteFunc(drives, func(d state.DriveState) bool { return d.ID <= q.AfterDrive })
 	for _, d := range drives {
 		bytes, files, err := d.Space().Stats(v)
@@ -137,7 +141,7 @@ func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
 		}
 		r.Drives = append(r.Drives, meta.DriveUse{
 			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files, PackAfter: packAges[d.ID],
-			MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped,
+			MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped, Limits: limits[d.ID],
 		})
 	}
 	sessions, err := state.Sessions(v)

@@ -77,6 +77,7 @@ func FuzzDecoders(f *testing.F) {
 		new(CreateSnapshot),
 		new(DeleteSnapshot),
 		new(SetSchedule),
+		new(SetLimits),
 		new(CreateFork),
 		new(InitFork),
 		new(Prune),

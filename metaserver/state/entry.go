@@ -205,6 +205,7 @@ const (
 	kindExpireRetained uint8 = 201
 	kindSetLayout      uint8 = 202
 	kindSetPacking     uint8 = 230
+	kindSetLimits      uint8 = 220
 )
 
 func newInternal(k uint8) Internal {

@@ -29,6 +29,8 @@ func newFamilyOp(kind uint8) Internal {
 		return new(SetSchedule)
 	case kindSetPacking:
 		return new(SetPacking)
+	case kindSetLimits:
+		return new(SetLimits)
 	case kindCreateFork:
 		return new(CreateFork)
 	case kindInitFork:
@@ -134,7 +136,7 @@ func (x *InitFork) apply(_ *Machine, tx kv.Tx, st tree.Stamp) error {
 	storeCounter(tx, keyLastLayer(), last+1)
 	store(tx, keyDrive(d.ID), &d)
 	origin := layers.Origin{Drive: d.ID, Name: d.Name, Snapshot: x.From.Snapshot, Forked: st.Now}
-	return cmp.Or(err, layers.Fork(tx, base, d.Layer, origin), d.Space().InitFork(tx, st))
+	return cmp.Or(err, copyLimits(tx, parent.ID, d.ID), layers.Fork(tx, base, d.Layer, origin), d.Space().InitFork(tx, st))
 }
 
 func (x *InitFork) check(v kv.View, parent *DriveState) error {

@@ -27,6 +27,7 @@ const (
 	spaceDrive        = 'V'             // V drive              -> DriveState
 	spaceTiers        = 'y'             // y drive              -> SetTiers
 	spaceClaim        = 'o'             // o bucket             -> ClaimBucket
+	spaceLimits       = '%'             // % drive              -> SetLimits
 	spaceWriteLog     = 'w'             // w drive session      -> WriteLog
 	spaceSnapshot     = 's'             // s drive name         -> Snapshot
 	spaceSchedule     = 'l'             // l drive              -> SetSchedule

@@ -317,6 +317,9 @@ func (m *Machine) dropDrive(tx kv.Tx, st tree.Stamp, op *DropDrive) error {
 	if err := dropFeed(tx, &d); err != nil {
 		return err
 	}
+	if m.version >= meta.ClusterV3 {
+		tx.Delete(keyLimits(d.ID))
+	}
 	if err := dropTiers(tx, &d); err != nil {
 		return err
 	}

@@ -114,7 +114,7 @@ func (m *Machine) importPairs(tx kv.Tx, op *Import) error {
 func Restorable(group uint32, key []byte) bool {
 	prefixes := [][]byte{
 		prefix(spaceDrive), prefix(spaceFeed), prefix(spaceFeedState), prefix(spaceRevoked), prefix(spaceRevokedEnd), keyLastLayer(),
-		prefix(spaceSnapshot), prefix(spaceSchedule), keyLastSnapshot(), keyPackings(),
+		prefix(spaceSnapshot), prefix(spaceSchedule), keyLastSnapshot(), keyPackings(), prefix(spaceLimits),
 	}
 	if group == 0 {
 		prefixes = [][]byte{

@@ -96,6 +96,9 @@ func (r *Reader) Read(ctx context.Context, g chunk.Grant, members []chunk.Server
 // some members lack a block and the others have not delivered it.
 var ErrLikelyDeleted error = errs.E("block.get", errs.NotExist, "the block is missing on the servers that answer", nil)
 
+// ErrLimited, of kind errs.Unavailable, says that a read should be repeated soon: see chunk.Allowance.
+var ErrLimited error = errs.E("block.get", errs.Unavailable, "the drive is at its bandwidth limit", nil)
+
 // ReadUnlessDeleted is Read for a block that may have been deleted since the caller
 // learned of it. It does not wait for members that are down when others lack the
 // block. The caller then checks that it still needs the block, and calls Read.
@@ -254,7 +257,7 @@ func (u *get) call(id chunk.ServerID, dst []byte) answer {
 // isGone tells that the member, not the block, is the trouble.
 func isGone(err error) bool {
 	switch errs.KindOf(err) {
-	case errs.NotExist, errs.Corrupt, errs.Invalid, errs.Refused:
+	case errs.NotExist, errs.Corrupt, errs.Invalid, errs.Refused, errs.Again:
 		return false
 	}
 	return true
@@ -290,6 +293,8 @@ func (u *get) verdict() error {
 	for _, a := range u.failed {
 		all = append(all, a.err)
 		switch k := errs.KindOf(a.err); {
+		case k == errs.Again:
+			return ErrLimited
 		case k == errs.NotExist || kind == errs.Unavailable:
 		case k == errs.Corrupt || k == errs.Refused:
 			kind = k

@@ -64,6 +64,7 @@ type Env struct {
 	Cluster Cluster
 	Chunks  *members.Registry
 	Epochs  *EpochTracker
+	Tenants Tenants
 	// Execute is Group.Submit for an operation whose result matters.
 	Execute func(context.Context, state.Internal) (meta.Result, error)
 

@@ -38,6 +38,7 @@ func (l *Loops) Run(ctx context.Context) {
 	wg.Go(func() { l.Tierer.m.runWhileLeading(ctx, "tiering", nil, l.Tierer.Pass) })
 	wg.Go(func() { l.Collector.m.runWhileLeading(ctx, "deleting objects", nil, l.Collector.Pass) })
 	wg.Go(func() { l.WriteLogs.m.runWhileLeading(ctx, "trimming write logs", l.WriteLogs.wake, l.WriteLogs.Pass) })
+	wg.Go(func() { (&trafficExchange{m: NewWorker(a.m.Env)}).run(ctx) })
 	wg.Wait()
 }
 

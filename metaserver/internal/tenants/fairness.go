@@ -1,0 +1,179 @@
+package tenants
+
+import "time"
+
+// The order of a queue cannot protect a light mount, because a flood also takes the processors
+// and disks that its commit needs. So, like Linux's io.latency, the governor watches the commits
+// of light mounts, and paces the heavy ones only while those are slower than usual.
+
+const (
+	period = 100 * time.Millisecond
+	// A mount is heavy for heavyMemory after it had more than lightDepth in flight, by weight.
+	lightDepth  = 12
+	heavyMemory = 500 * time.Millisecond
+	// crowdFactor makes a drive's light mounts heavy if they outnumber another drive's by so much.
+	crowdFactor = 8
+	// targetInflation is the mean latency that light mounts should see, relative to the usual one.
+	targetInflation = 1.5
+	// minHarm is the delay of light mounts in one period that is worth slowing others for.
+	minHarm = period / 20
+	// minShare is the part of their rate that heavy mounts always keep.
+	minShare = 1.0 / 8
+	// Pacing ends after idlePeriods without light or without heavy mounts, or calmPeriods without harm.
+	idlePeriods = 3
+	calmPeriods = 20
+
+	shareBurst = 10 * time.Millisecond
+	maxYield   = 250 * time.Millisecond // longest wait for the share
+	// The window of a mount that yields.
+	yieldRecords = 32
+	yieldBytes   = 9 << 20
+)
+
+// behaviour is what the governor knows about a mount.
+type behaviour struct {
+	depth      uint64 // weight in flight
+	heavyUntil time.Duration
+	yields     bool // it is paced by its drive's share
+
+	// In this period:
+	work     uint64 // weight admitted
+	commits  int
+	waitTime time.Duration // for those commits
+}
+
+func (m *mount) begin(now time.Duration, c cost) {
+	if m.depth += c.weight(); m.depth > lightDepth {
+		m.heavyUntil = now + heavyMemory
+	}
+}
+
+func (m *mount) finish(now time.Duration, r request) {
+	if m.depth > lightDepth {
+		m.heavyUntil = now + heavyMemory
+	}
+	m.depth -= r.cost.weight()
+	m.count(Counters{Answered: r.cost.ops, Seconds: float64(r.cost.ops) * (now - r.at).Seconds()})
+	if r.commit {
+		m.commits++
+		m.waitTime += now - r.at
+	}
+}
+
+func (m *mount) isHeavy(now time.Duration) bool { return now < m.heavyUntil || m.depth > lightDepth }
+
+// isLight reports whether the mount waits for small commits, and not because of its drive's limits.
+func (m *mount) isLight(now time.Duration) bool {
+	return m.commits > 0 && !m.isHeavy(now) && now >= m.limitedUntil+heavyMemory
+}
+
+// observation sums up a period. Rates are weight per second.
+type observation struct {
+	commits   int // of light mounts
+	waitTime  time.Duration
+	lightRate float64 // of the busiest light mount
+	heavyRate float64 // of the drive whose heavy mounts did most
+	anyHeavy  bool
+}
+
+// govern ends a period, if one is over.
+func (s *Scheduler) govern(now time.Duration) {
+	g := &s.governor
+	elapsed := now - g.periodStart
+	if elapsed < period {
+		return
+	}
+	g.periodStart = now
+	o, heavy := s.observe(now, elapsed)
+	g.update(o)
+	for _, m := range s.mounts {
+		if yields := g.share > 0 && (heavy[m] || m.yields && o.commits == 0); yields != m.yields {
+			m.yields, s.due = yields, 0
+			s.updateWindow(m)
+		}
+		m.drive.share.Rate = g.share
+		m.work, m.commits, m.waitTime = 0, 0, 0
+	}
+}
+
+// observe also returns the mounts that should yield to the light ones.
+func (s *Scheduler) observe(now, elapsed time.Duration) (o observation, heavy map[*mount]bool) {
+	lightMounts, fewest := map[*drive]int{}, len(s.mounts)
+	for _, m := range s.mounts {
+		if m.isLight(now) {
+			lightMounts[m.drive]++
+		}
+	}
+	for _, n := range lightMounts {
+		fewest = min(fewest, n)
+	}
+	heavy, heavyRates := map[*mount]bool{}, map[*drive]float64{}
+	for _, m := range s.mounts {
+		rate, neighbours := float64(m.work)/elapsed.Seconds(), lightMounts[m.drive]
+		switch {
+		case m.isHeavy(now) || neighbours >= crowdFactor*fewest:
+			o.anyHeavy = true
+			// Mounts that share files wait for each other, so slowing one would not help the others.
+			if shares := now < m.recalledAt+heavyMemory; !shares || len(lightMounts) > min(neighbours, 1) {
+				heavy[m] = true
+				heavyRates[m.drive] += rate
+				o.heavyRate = max(o.heavyRate, heavyRates[m.drive])
+			}
+		case m.isLight(now) && !m.yields:
+			o.commits, o.waitTime, o.lightRate = o.commits+m.commits, o.waitTime+m.waitTime, max(o.lightRate, rate)
+		}
+	}
+	return o, heavy
+}
+
+// governor finds the largest share that keeps light mounts near their usual latency.
+type governor struct {
+	periodStart time.Duration
+	usual       float64 // seconds of a light commit without heavy mounts; 0 if unknown
+	share       float64 // weight per second for the heavy mounts of each drive; 0 is unlimited
+	unpaced     float64 // what they did without pacing
+	idle, calm  int     // periods in a row
+}
+
+func (g *governor) update(o observation) {
+	if g.share == 0 {
+		g.unpaced = (g.unpaced + o.heavyRate) / 2
+	}
+	g.unpaced = max(g.unpaced, o.heavyRate)
+	latency := o.waitTime.Seconds() / float64(max(o.commits, 1))
+	floor := max(g.unpaced*minShare, o.lightRate)
+	if o.commits > 0 {
+		g.learn(latency, !o.anyHeavy, g.share > 0 && g.share <= floor)
+	}
+	if o.commits == 0 || o.heavyRate == 0 {
+		if g.idle++; g.idle >= idlePeriods {
+			g.share = 0
+		}
+		return
+	}
+	target := max(g.usual*targetInflation, g.usual+minHarm.Seconds()/float64(o.commits))
+	g.idle, g.calm = 0, g.calm+1
+	if latency > target {
+		g.calm = 0
+	}
+	switch {
+	case g.calm >= calmPeriods && g.share >= g.unpaced:
+		g.share = 0
+	case g.share > 0:
+		g.share = max(min(g.share*min(max(target/latency, 0.8), 1.1), 2*g.unpaced), floor)
+	case latency > target:
+		g.share = max(g.unpaced*max(target/latency, 0.25), floor)
+	}
+}
+
+// learn updates the usual latency. What remains at the smallest share is not the heavy mounts' doing.
+func (g *governor) learn(latency float64, quiet, atFloor bool) {
+	switch {
+	case g.usual == 0 && (quiet || atFloor):
+		g.usual = latency
+	case quiet || latency < g.usual:
+		g.usual += (min(latency, 2*g.usual) - g.usual) / 4
+	case atFloor:
+		g.usual += (min(latency, 2*g.usual) - g.usual) / 64
+	}
+}

@@ -1,0 +1,225 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/clock"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/internal/tenants"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// gate connects a group's tenants.Scheduler to its core, its state and the clock.
+type gate struct {
+	h       *host
+	ttl     time.Duration
+	changed chan struct{} // see maintenance.Tenants
+
+	timer       clock.Timer   // owned by host.run
+	timerAt     time.Duration // owned by host.run
+	refreshedAt time.Duration // owned by the caller of Refresh
+
+	loading   sync.Mutex // orders the calls of loadLimits; before mu
+	mu        sync.Mutex // guards scheduler; leaf
+	scheduler *tenants.Scheduler
+}
+
+// gateTick only wakes host.run.
+type gateTick struct{ core.Tick }
+
+func newGate(h *host, ttl time.Duration) *gate {
+	return &gate{h: h, ttl: ttl, changed: make(chan struct{}, 1), scheduler: tenants.New(ttl)}
+}
+
+func (g *gate) now() time.Duration { return time.Duration(g.h.clock.Mono()) }
+
+func (g *gate) with(fn func(*tenants.Scheduler)) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	fn(g.scheduler)
+}
+
+// admits reports whether the core may have an event now.
+func (g *gate) admits(ev core.Event) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	switch ev := ev.(type) {
+	case core.StreamFrame:
+		return g.scheduler.Receive(g.now(), ev.Stream, ev.Frame)
+	case core.StreamClosed:
+		g.scheduler.Detach(ev.Stream)
+	case core.LostLeadership:
+		g.scheduler = tenants.New(g.ttl)
+	case gateTick:
+		g.timerAt = 0
+		return false
+	}
+	return true
+}
+
+// sends reports whether a frame of the core goes to its client.
+func (g *gate) sends(ef core.Send) bool {
+	if w, ok := ef.Frame.(*meta.Welcome); ok {
+		g.attach(ef.Stream, w)
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.scheduler.Send(g.now(), ef.Stream, ef.Frame)
+}
+
+func (g *gate) attach(stream core.StreamID, w *meta.Welcome) {
+	m := tenants.Mount{Session: w.Session, Drive: meta.DriveID(w.Grant.Owner.Drive)}
+	err := g.h.view(func(v kv.View) (err error) {
+		session, sessionErr := state.FindSession(v, m.Session)
+		drive, driveErr := state.LoadDrive(v, m.Drive)
+		m.Client, m.Workload, m.DriveName = session.Client, session.Token.Labels[meta.LabelWorkload], drive.Name
+		m.Limits, err = state.LimitsOf(v, m.Drive)
+		return cmp.Or(sessionErr, driveErr, err)
+	})
+	if err != nil { // the session or the replica has just ended
+		g.h.stopIfUnreadable(err)
+		return
+	}
+	g.with(func(s *tenants.Scheduler) { s.Attach(g.now(), stream, m) })
+	if m.Limits.MaxBandwidth > 0 {
+		g.tellChunkServers()
+	}
+}
+
+// advance passes the frames whose time has come to the core. Only host.run calls it.
+func (g *gate) advance() {
+	var out tenants.Output
+	for again := true; again; again = len(out.Frames)+len(out.Overflow) > 0 {
+		g.with(func(s *tenants.Scheduler) { out = s.Advance(g.now()) })
+		for _, w := range out.Windows {
+			if st := g.h.stream(w.Stream); st != nil {
+				st.send(w.Frame) // a failure ends the stream
+			}
+		}
+		for _, f := range out.Frames {
+			g.h.step(f)
+		}
+		for _, id := range out.Overflow {
+			g.h.do(core.CloseStream{Stream: id})
+			g.h.mail.put(core.StreamClosed{Stream: id})
+		}
+	}
+	if out.Next != tenants.Never && (g.timerAt == 0 || out.Next < g.timerAt) {
+		if g.timer != nil {
+			g.timer.Stop()
+		}
+		g.timerAt = out.Next
+		g.timer = g.h.clock.AfterFunc(out.Next-g.now(), func() { g.h.mail.put(gateTick{}) })
+	}
+}
+
+func (g *gate) tellChunkServers() {
+	select {
+	case g.changed <- struct{}{}:
+	default:
+	}
+}
+
+// Changed implements maintenance.Tenants.
+func (g *gate) Changed() chan struct{} { return g.changed }
+
+// Allowances implements maintenance.Tenants.
+func (g *gate) Allowances(servers int) (list []chunk.Allowance, needed, busy bool) {
+	g.with(func(s *tenants.Scheduler) { list, needed, busy = s.Allowances(g.now(), servers) })
+	return list, needed, busy
+}
+
+// CountReads implements maintenance.Tenants.
+func (g *gate) CountReads(reads []chunk.Reads) {
+	g.with(func(s *tenants.Scheduler) { s.CountReads(g.now(), reads) })
+}
+
+// Refresh implements maintenance.Tenants.
+func (g *gate) Refresh() error {
+	if g.now() < g.refreshedAt+tenants.SampleInterval {
+		return nil
+	}
+	g.refreshedAt = g.now()
+	var unmounted []meta.DriveID
+	g.with(func(s *tenants.Scheduler) { unmounted = s.Sample(g.now()) })
+	return cmp.Or(g.loadLimits(), g.h.view(func(v kv.View) error {
+		for _, id := range unmounted {
+			if d, err := state.LoadDrive(v, id); d.Dropped || errs.Is(err, errs.NotExist) {
+				g.with(func(s *tenants.Scheduler) { s.Forget(id) })
+			}
+		}
+		return nil
+	}))
+}
+
+func (g *gate) loadLimits() error {
+	g.loading.Lock()
+	defer g.loading.Unlock()
+	return g.h.view(func(v kv.View) error {
+		all, err := state.AllLimits(v)
+		if err == nil {
+			g.with(func(s *tenants.Scheduler) { s.SetLimits(all) })
+			g.h.mail.put(gateTick{})
+		}
+		return err
+	})
+}
+
+func (s *Server) setLimits(ctx context.Context, q *meta.LimitsCall) (*meta.Empty, error) {
+	h, err := s.familyHost(q.Group)
+	if errs.Is(err, errs.Version) {
+		return nil, errs.E("", errs.Version, "rate limits need cluster version 3", nil).WithHint(errs.HintOf(err))
+	} else if err != nil {
+		return nil, err
+	}
+	op := &state.SetLimits{Drive: q.Drive, KeepOps: q.MaxOps == nil, KeepBandwidth: q.MaxBandwidth == nil}
+	op.MaxOps, op.MaxBandwidth = *cmp.Or(q.MaxOps, new(uint64)), *cmp.Or(q.MaxBandwidth, new(uint64))
+	if op.MaxBandwidth > 0 {
+		if err := s.checkChunkServersLimit(ctx, h); err != nil {
+			return nil, err
+		}
+	}
+	if _, err := h.submit(ctx, op); err != nil {
+		return nil, err
+	}
+	defer h.gate.tellChunkServers()
+	return &meta.Empty{}, h.gate.loadLimits()
+}
+
+// checkChunkServersLimit fails if a chunk server that answers would ignore a bandwidth limit.
+func (s *Server) checkChunkServersLimit(ctx context.Context, h *host) error {
+	w := s.newWorker(h)
+	if err := w.RefreshMap(ctx, false); err != nil {
+		return err
+	}
+	for id := range w.Probe(ctx) {
+		err := w.Ask(ctx, id, func(ctx context.Context, c *chunkclient.Client) error {
+			allowances, _, _ := h.gate.Allowances(len(w.Map.ChunkServers))
+			reads, err := c.Traffic(ctx, w.Grant(chunk.RightRead), allowances)
+			h.gate.CountReads(reads)
+			return err
+		})
+		if errs.Is(err, errs.Unsupported) {
+			return errs.E("", errs.Version, fmt.Sprintf("chunkserver-%d is too old to limit bandwidth", id), nil).WithHint("upgrade it first")
+		}
+	}
+	return nil
+}
+
+func (s *Server) activity(ctx context.Context, q *meta.ActivityCall) (*meta.ActivityReply, error) {
+	r := new(meta.ActivityReply)
+	return r, s.leading(ctx, q.Group, func(h *host, _ kv.View) (err error) {
+		h.gate.with(func(s *tenants.Scheduler) { r.Drives = s.Activity(q.After) })
+		r.Drives, r.More, err = firstPage(r.Drives)
+		return err
+	})
+}
