@@ -76,7 +76,7 @@ func withUse(d meta.DriveInfo, g *meta.GroupReply) Drive {
 	for _, u := range g.Drives {
 		if u.ID == d.ID {
 			out.Bytes, out.Files = u.Bytes, u.Files
-			out.MaxBytes, out.MaxFiles = u.MaxBytes, u.MaxFiles
+			out.MaxBytes, out.MaxFiles, out.Limits = u.MaxBytes, u.MaxFiles, u.Limits
 			out.Tiers = NewTiers(u.Tiers)
 			if u.PackAfter != nil {
 				out.PackAfterSeconds = new(uint64(u.PackAfter.Seconds()))

@@ -92,7 +92,7 @@ func drives(v *health.View) []Drive {
 		u := use[d.ID]
 		list = append(list, Drive{
 			Name: d.Name, ID: uint64(d.ID), Group: d.Group,
-			Bytes: u.Bytes, Files: u.Files, MaxBytes: u.MaxBytes, MaxFiles: u.MaxFiles, Tiers: NewTiers(u.Tiers),
+			Bytes: u.Bytes, Files: u.Files, MaxBytes: u.MaxBytes, MaxFiles: u.MaxFiles, Limits: u.Limits, Tiers: NewTiers(u.Tiers),
 		})
 	}
 	return list

@@ -3,6 +3,7 @@ package admin
 import (
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/metaserver/health"
+	"agentdrive/metaserver/meta"
 	"agentdrive/volumes"
 )
 
@@ -92,6 +93,7 @@ type Drive struct {
 	// Limits of Bytes and Files; 0: there is none.
 	MaxBytes uint64 `json:"max_bytes"`
 	MaxFiles uint64 `json:"max_files"`
+	meta.Limits
 
 	// PackAfterSeconds is the age at which small files are packed, if it was set; 0: never.
 	PackAfterSeconds *uint64 `json:"pack_after_seconds,omitempty"`

@@ -14,6 +14,7 @@ import (
 type driveOptions struct {
 	tierOptions
 	scheduleOptions
+	limitOptions
 	ifNotExists, force bool
 	maxBytes, maxFiles *uint64
 	packAfter          *time.Duration
@@ -92,8 +93,8 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 	if err != nil {
 		return err
 	}
-	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && o.packAfter == nil {
-		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --snapshot-every, --pack-after, --erasure or --tier").
+	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && o.packAfter == nil && !o.setsLimits() {
+		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --max-ops, --max-bandwidth, --snapshot-every, --pack-after, --erasure or --tier").
 			WithHint(seeHelp(find("drive set")))
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
@@ -108,6 +109,9 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		if err == nil && o.packAfter != nil {
 			d, err = setPacking(ctx, c, in.Args[0], *o.packAfter)
 		}
+		if err == nil && o.setsLimits() {
+			d, err = o.setLimits(ctx, c, in.Args[0])
+		}
 		scheduled := o.scheduleOptions != scheduleOptions{}
 		if err == nil && scheduled {
 			err = o.setSchedule(ctx, c, in.Args[0])
@@ -120,6 +124,9 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		}
 		if err != nil {
 			return err
+		}
+		if o.setsLimits() || d.Limits != (meta.Limits{}) {
+			policy += "; rate limit: " + describeLimits(d.Limits)
 		}
 		if d.PackAfterSeconds != nil {
 			policy += "; " + describePacking(*d.PackAfterSeconds)
@@ -152,6 +159,7 @@ func (a *App) printDrives(drives []admin.Drive) error {
 	for _, d := range drives {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%d\n", d.Name, outOf(d.Files, d.MaxFiles, count), outOf(d.Bytes, d.MaxBytes, size), d.Group)
 	}
+	printLimits(w, drives)
 	printTiers(w, "DRIVE", drives)
 	for _, d := range drives {
 		printFamily(w, d.Family)

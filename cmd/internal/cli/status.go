@@ -246,6 +246,7 @@ func (a *App) printStatus(st *admin.Status) error {
 		for _, d := range st.Drives {
 			fmt.Fprintf(w, "%s\t%d\t%s\t%d\n", d.Name, d.Files, size(d.Bytes), d.Group)
 		}
+		printLimits(w, st.Drives)
 		printTiers(w, "DRIVE", st.Drives)
 		w.Flush()
 	}

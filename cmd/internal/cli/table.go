@@ -68,7 +68,7 @@ func sections() []section {
 // makes a subcommand. The flags are bound to in and to new options structs.
 func buildSections(in *Input) []section {
 	return []section{
-		{"Cluster", []*Command{upCommand(in), downCommand(in), statusCommand(in), logsCommand(in), doctorCommand(in), versionCommand()}},
+		{"Cluster", []*Command{upCommand(in), downCommand(in), statusCommand(in), topCommand(in), logsCommand(in), doctorCommand(in), versionCommand()}},
 		{"Storage", slices.Concat(driveCommands(in), driveSnapshotCommands(in), []*Command{s3KeyCommand(in)},
 			tokenCommands(in), volumeCommands(in), volumeTemplateCommands(in))},
 		{
@@ -227,12 +227,14 @@ func driveCommands(in *Input) []*Command {
 		{Name: "drive list", Run: runDriveList, Summary: "list all drives", Flags: []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), timeout}},
 		{Name: "drive get", Run: runDriveGet, Summary: "show one drive", Args: name, Flags: []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), timeout}},
 		{
-			Name: "drive set", Run: o.runDriveSet, Summary: "set a drive's quotas, snapshot schedule and policy for cold blocks", Args: name,
+			Name: "drive set", Run: o.runDriveSet, Summary: "set a drive's quotas, rate limits, snapshot schedule and policy for cold blocks", Args: name,
 			Help: `Operations that would exceed a quota fail with EDQUOT ("disk quota exceeded"), and df reports
 the quota as the filesystem size. The file quota counts inodes of all types, including deleted files that are
 still open. Holes in sparse files do not count toward the byte quota.
 
 A quota below current usage stops growth but deletes nothing. Settings that you omit are unchanged.
+
+With --max-ops or --max-bandwidth, calls wait instead of failing. The limits apply at once to running mounts.
 
 With --erasure or --tier, blocks are converted in the background once they are old enough. The chunk servers
 reach S3 with their own AWS environment variables.`,
@@ -245,10 +247,11 @@ reach S3 with their own AWS environment variables.`,
 				{Name: "max-files", To: countVar(&o.maxFiles), Value: "N", NoEnv: true, Help: "file quota; 0 or none for no limit"},
 				o.packingFlag(),
 				timeout,
-			}, slices.Concat(o.scheduleFlags(), o.tierFlags())...),
+			}, slices.Concat(o.limitFlags(), o.scheduleFlags(), o.tierFlags())...),
 			Examples: []Example{
 				{"agentdrive drive set demo --max-bytes 10GiB --max-files 1000000", ""},
 				{"agentdrive drive set demo --max-bytes none", "remove the byte quota"},
+				{"agentdrive drive set demo --max-ops 500 --max-bandwidth 20M", "slow the drive down"},
 				{"agentdrive drive set demo --snapshot-every 10m --snapshot-keep 144", ""},
 				{"agentdrive drive set demo --erasure 4+2 --cold-after 1h", "store 1.5 bytes per byte instead of 3"},
 				{"agentdrive drive set demo --tier s3://archive/drives --tier-after 30d", ""},

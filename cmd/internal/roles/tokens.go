@@ -21,6 +21,11 @@ const bearerLabel = "bearer"
 
 // Issue implements drive.Tokens.
 func (s signer) Issue(d meta.DriveInfo, path string, mode meta.MountMode, bearer string) (string, error) {
+	return s.IssueNamed(d, path, mode, bearer, "")
+}
+
+// IssueNamed is Issue for a workload whose name the servers display.
+func (s signer) IssueNamed(d meta.DriveInfo, path string, mode meta.MountMode, bearer, name string) (string, error) {
 	if s.key == nil {
 		return "", errs.E("token.issue", errs.Refused, "the control plane does not have the cluster's key", nil).
 			WithHint("start it with --key")
@@ -28,6 +33,9 @@ func (s signer) Issue(d meta.DriveInfo, path string, mode meta.MountMode, bearer
 	k := capability.Claims{
 		Drive: d.ID, Group: d.Group, Path: path, Mode: mode,
 		Labels: map[string]string{bearerLabel: bearer},
+	}
+	if name != "" {
+		k.Labels[meta.LabelWorkload] = name
 	}
 	return capability.Sign(s.key, k)
 }

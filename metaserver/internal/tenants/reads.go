@@ -26,8 +26,8 @@ func (s *Scheduler) Allowances(now time.Duration, servers int) (list []chunk.All
 			a.Debt = d.bytes.Debt(now)
 			busy = busy || len(d.mounts) > 0 && now < d.bytes.ReadyAt+3*limitBurst
 			for _, m := range d.mounts {
-				// A read holds locks on pages that the recall must invalidate.
-				if len(m.recalls) > 0 && now >= m.recalls[0].at+s.grace {
+				// A read holds locks on pages that the recall must invalidate. The mount's frames get their chance first.
+				if len(m.recalls) > 0 && now >= m.recalls[0].at+s.grace*5/4 {
 					a.Exempt = append(a.Exempt, uint64(m.Session))
 				}
 			}

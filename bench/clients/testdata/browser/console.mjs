@@ -141,8 +141,10 @@ const storage = [
     await see(/reader sandbox\s+\/mnt\/work/);
     await see(mount);
     equal((await rows()).length, 2, "mounts");
+    assert((await cli("top", "work", "--once")).includes("sandbox/reader:/mnt/work"), "top does not name the sandbox");
     await during("dd if=/dev/urandom of=stream bs=1M count=$((4 + RANDOM % 12)) conv=fsync; sleep 0.4", async () => {
       await see(/Write\s+[\d.]+ MiB\/s/, ".stat");
+      await see(/Operations\s+[1-9]\d*\/s/, ".stat");
       await Promise.all([see(/Read\s+[\d.]+ MiB\/s/, ".stat"), cli("sandbox", "exec", "reader", "for n in $(seq 20); do cat /mnt/work/stream /mnt/work/data.bin >/dev/null; sleep 0.5; done")]);
       await shot("drive");
       await click("Cluster");

@@ -23,6 +23,10 @@ type DriveUsage struct {
 	MountCount int     `json:"mountCount"`
 	Mounts     []Mount `json:"mounts,omitempty" doc:"Omitted in lists"`
 	Throughput []Rate  `json:"throughput" doc:"Oldest first; sampled only while these routes are called"`
+
+	MaxOps       uint64        `json:"maxOps,omitempty" doc:"Per second"`
+	MaxBandwidth uint64        `json:"maxBandwidth,omitempty" doc:"Bytes per second"`
+	Activity     meta.Activity `json:"activity"`
 }
 
 // Workload names a sandbox, agent, function or job.
@@ -39,9 +43,37 @@ type Mount struct {
 	DrivePath string    `json:"drivePath"`
 	Mode      string    `json:"mode"`
 	Since     time.Time `json:"since"`
+
+	Activity meta.Activity `json:"activity"`
 }
 
-func sessionsOf(d meta.DriveInfo, g *meta.GroupReply) (sessions []meta.SessionInfo) {
+// groupUsage is what the leader of a group reports.
+type groupUsage struct {
+	*meta.GroupReply
+	drives map[meta.DriveID]meta.Activity
+	mounts map[meta.SessionID]meta.Activity
+}
+
+func (s *Service) groupUsage(ctx context.Context, group uint32) (*groupUsage, error) {
+	reply, err := s.Storage.Meta.Group(ctx, meta.GroupCall{Group: group})
+	if err != nil {
+		return nil, err
+	}
+	drives, err := s.Storage.Meta.Activity(ctx, group)
+	if err != nil && !errs.Is(err, errs.Version) {
+		return nil, err
+	}
+	g := &groupUsage{reply, map[meta.DriveID]meta.Activity{}, map[meta.SessionID]meta.Activity{}}
+	for _, d := range drives {
+		g.drives[d.ID] = d.Activity
+		for _, m := range d.Mounts {
+			g.mounts[m.Session] = m.Activity
+		}
+	}
+	return g, nil
+}
+
+func sessionsOf(d meta.DriveInfo, g *groupUsage) (sessions []meta.SessionInfo) {
 	for _, s := range g.Sessions {
 		if s.Drive == d.ID && s.Client.Dir != browserSession {
 			sessions = append(sessions, s)
@@ -50,11 +82,12 @@ func sessionsOf(d meta.DriveInfo, g *meta.GroupReply) (sessions []meta.SessionIn
 	return sessions
 }
 
-func usageOf(name string, d meta.DriveInfo, g *meta.GroupReply, history samples) DriveUsage {
-	u := DriveUsage{Name: name, MountCount: len(sessionsOf(d, g)), Throughput: history.of(d.ID)}
+func usageOf(name string, d meta.DriveInfo, g *groupUsage, history samples) DriveUsage {
+	u := DriveUsage{Name: name, MountCount: len(sessionsOf(d, g)), Throughput: history.of(d.ID), Activity: g.drives[d.ID]}
 	if i := slices.IndexFunc(g.Drives, func(use meta.DriveUse) bool { return use.ID == d.ID }); i >= 0 {
 		use := g.Drives[i]
 		u.Bytes, u.Files, u.MaxBytes, u.MaxFiles = use.Bytes, use.Files, use.MaxBytes, use.MaxFiles
+		u.MaxOps, u.MaxBandwidth = use.Limits.MaxOps, use.Limits.MaxBandwidth
 	}
 	return u
 }
@@ -65,7 +98,7 @@ func (s *Service) getUsage(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	g, err := s.Storage.Meta.Group(ctx, meta.GroupCall{Group: d.Group})
+	g, err := s.groupUsage(ctx, d.Group)
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +108,7 @@ func (s *Service) getUsage(ctx context.Context, req *api.Request) (any, error) {
 	}
 	u := usageOf(name, d, g, s.traffic.history(ctx, s.Storage.Meta))
 	for _, session := range sessionsOf(d, g) {
-		m := Mount{DrivePath: session.Path, Mode: session.Mode.String(), Since: time.Unix(0, session.Opened).UTC()}
+		m := Mount{DrivePath: session.Path, Mode: session.Mode.String(), Since: time.Unix(0, session.Opened).UTC(), Activity: g.mounts[session.ID]}
 		if s.isOperator(req.Principal) {
 			m.Host, m.MountPath = session.Client.Host, session.Client.Dir
 		}
@@ -95,14 +128,14 @@ func (s *Service) listUsage(ctx context.Context, req *api.Request) (any, error) 
 	}
 	history := s.traffic.history(ctx, s.Storage.Meta)
 	history = history[max(0, len(history)-1):]
-	list, groups := []DriveUsage{}, map[uint32]*meta.GroupReply{}
+	list, groups := []DriveUsage{}, map[uint32]*groupUsage{}
 	for _, name := range names {
 		d, err := s.FindDrive(ctx, req.Workspace, name)
 		if errs.Is(err, errs.NotExist) {
 			continue
 		}
 		if err == nil && groups[d.Group] == nil {
-			groups[d.Group], err = s.Storage.Meta.Group(ctx, meta.GroupCall{Group: d.Group})
+			groups[d.Group], err = s.groupUsage(ctx, d.Group)
 		}
 		if err != nil {
 			return nil, err

@@ -91,11 +91,23 @@ func (s *Service) grant(ctx context.Context, w Workload, r *resource, m node.Dri
 			return node.Grant{}, err
 		}
 	}
-	token, err := s.Tokens.Issue(d, a.path, a.mode, w.ID)
+	token, err := s.issue(d, a, w)
 	if err != nil {
 		return node.Grant{}, err
 	}
 	return node.Grant{Drive: d.Name, Path: a.path, Mode: a.mode, Token: token}, nil
+}
+
+// namedTokens are Tokens that can also carry meta.LabelWorkload.
+type namedTokens interface {
+	IssueNamed(d meta.DriveInfo, path string, mode meta.MountMode, bearer, name string) (string, error)
+}
+
+func (s *Service) issue(d meta.DriveInfo, a access, w Workload) (string, error) {
+	if named, ok := s.Tokens.(namedTokens); ok {
+		return named.IssueNamed(d, a.path, a.mode, w.ID, w.Type+"/"+w.Name)
+	}
+	return s.Tokens.Issue(d, a.path, a.mode, w.ID)
 }
 
 // withdraw takes back what workloads have by permissions that are in force

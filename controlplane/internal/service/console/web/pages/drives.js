@@ -1,6 +1,6 @@
 import { api, path, query } from "../api.js";
 import { ask, nameField } from "../dialog.js";
-import { bytes, count, rate, visible } from "../format.js";
+import { bytes, count, duration, rate, visible } from "../format.js";
 import { useQuery } from "../hooks.js";
 import { Throughput } from "../plot.js";
 import { Detail, Details, PagedList, column, workloadLink } from "../resource.js";
@@ -24,6 +24,10 @@ const setQuota = (drive) => ask({
   submit: ({ size }) => api(path`/drives/${drive.metadata.name}`, { method: "PUT", body: { metadata: {}, spec: { size: Number(size) } } }),
 });
 
+const perSecond = (n) => `${count(Math.round(n))}/s`;
+const latency = ({ latency, slowed }) => duration(latency * 1000) + (slowed ? ` (${slowed})` : "");
+const rateLimit = (u) => [u.maxOps && `${count(u.maxOps)} ops/s`, u.maxBandwidth && rate(u.maxBandwidth)].filter(Boolean).join(", ") || "None";
+
 function DriveTable({ rows, ...table }) {
   const usage = useQuery(rows.length > 0 && `/drive-usage${query({ drives: rows.map((d) => d.metadata.name).join() })}`, 3);
   const byName = new Map(usage.data?.map((u) => [u.name, u]));
@@ -35,6 +39,7 @@ function DriveTable({ rows, ...table }) {
     figure("Size", (u) => bytes(u.bytes) + (u.maxBytes ? ` of ${bytes(u.maxBytes)}` : "")),
     figure("Files", (u) => count(u.files), "minor"),
     figure("Mounts", (u) => count(u.mountCount)),
+    figure("Operations", (u) => perSecond(u.activity.ops), "minor"),
     figure("Read", (u) => rate(u.throughput[0]?.read), "minor"),
     figure("Write", (u) => rate(u.throughput[0]?.write), "minor"),
     column.labels, column.created,
@@ -47,6 +52,11 @@ const mountColumns = [
   { title: "Mount point", type: "wrap", cell: (m) => code(visible(m.mountPath ?? "")) },
   { title: "Drive path", type: "wrap minor", cell: (m) => code(visible(m.drivePath)) },
   { title: "Mode", cell: (m) => ({ rw: "read-write", ro: "read-only" })[m.mode] ?? m.mode },
+  { title: "Operations", type: "number minor", cell: (m) => perSecond(m.activity.ops) },
+  { title: "Read", type: "number minor", cell: (m) => rate(m.activity.read) },
+  { title: "Write", type: "number minor", cell: (m) => rate(m.activity.write) },
+  { title: "Latency", type: "number minor", cell: (m) => latency(m.activity) },
+  { title: "Recalls", type: "number minor", cell: (m) => perSecond(m.activity.recalls) },
   { title: "Since", type: "minor", cell: (m) => html`<${Time} value=${m.since} />` },
 ];
 
@@ -60,6 +70,12 @@ const Activity = ({ name }) => html`
       <${Quota} label="Files" value=${u.files} max=${u.maxFiles} format=${count} />
       <${Stat} label="Read" value=${rate(u.throughput.at(-1)?.read)} note="Without cache hits" />
       <${Stat} label="Write" value=${rate(u.throughput.at(-1)?.write)} note="Before replication" />
+    <//>
+    <${Stats}>
+      <${Stat} label="Operations" value=${perSecond(u.activity.ops)} note="At the metadata servers" />
+      <${Stat} label="Latency" value=${latency(u.activity)} note="Mean of an operation" />
+      <${Stat} label="Lease recalls" value=${perSecond(u.activity.recalls)} note="Between mounts" />
+      <${Stat} label="Rate limit" value=${rateLimit(u)} note="Over all mounts" />
     <//>
     <${Throughput} samples=${u.throughput} />
     <${Card} title="Mounts" actions=${html`<span class="muted">${count(u.mountCount)}</span>`}>

@@ -1,0 +1,190 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"text/tabwriter"
+	"time"
+
+	"golang.org/x/term"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+)
+
+// topPatience is how long a live display waits for a group.
+const topPatience = 3 * time.Second
+
+var topOrders = map[string]func(meta.Activity) float64{
+	"load":    func(a meta.Activity) float64 { return a.Ops + (a.Read+a.Write)/(32<<10) },
+	"ops":     func(a meta.Activity) float64 { return a.Ops },
+	"bytes":   func(a meta.Activity) float64 { return a.Read + a.Write },
+	"latency": func(a meta.Activity) float64 { return a.Latency },
+	"recalls": func(a meta.Activity) float64 { return a.Recalls },
+}
+
+type topOptions struct {
+	once     bool
+	interval time.Duration
+	sort     string
+}
+
+func topCommand(in *Input) *Command {
+	o := new(topOptions)
+	return &Command{
+		Name: "top", Run: o.runTop, Summary: "show live operations, bytes, latency and lease recalls by drive and mount",
+		Help: `Lists the mounted drives, busiest first, each with its mounts, until Ctrl-C. The figures cover the last two
+seconds, as the servers see them: what a mount answers from its cache does not appear. LATENCY is the mean time of
+an operation. SLOWED says that requests wait for the drive's rate limit, or to be fair to lighter mounts.
+
+With --json, each update is one line.`,
+		Args: []Arg{{Name: "DRIVE", Optional: true, Help: "show only this drive"}},
+		Flags: []Flag{
+			in.dataFlag(), in.serversFlag(), in.keyFlag(),
+			{Name: "once", To: boolVar(&o.once), NoEnv: true, Help: "print one update and exit"},
+			{Name: "interval", To: durationVar(&o.interval), Value: "TIME", Default: "2s", NoEnv: true, Help: "time between updates, at least 1s"},
+			{Name: "sort", To: stringVar(&o.sort), Value: "KEY", Default: "load", NoEnv: true, Help: "load, ops, bytes, latency or recalls"},
+			in.timeoutFlag("the servers"),
+		},
+		Examples: []Example{{"agentdrive top", ""}, {"agentdrive top demo --once --json", ""}},
+	}
+}
+
+// topUpdate is a line of `top --json`.
+type topUpdate struct {
+	Time   time.Time            `json:"time"`
+	Drives []meta.DriveActivity `json:"drives"`
+	Errors []string             `json:"errors,omitempty"` // of the groups whose drives are missing
+}
+
+func (o *topOptions) runTop(ctx context.Context, a *App, in *Input) error {
+	if topOrders[o.sort] == nil {
+		return mustBe("--sort", o.sort, "load, ops, bytes, latency or recalls")
+	}
+	if o.interval < time.Second {
+		return mustBe("--interval", o.interval.String(), "at least 1s")
+	}
+	return a.withCluster(in, func(c Cluster) error {
+		for first := true; ; first = false {
+			timeout := min(in.timeout, topPatience)
+			if o.once {
+				timeout = in.timeout
+			}
+			u, err := o.collect(ctx, c.Metadata(), in.Args, timeout)
+			if ctx.Err() != nil && !o.once {
+				return nil
+			}
+			if err != nil && (o.once || first && len(u.Drives) == 0 || errs.Is(err, errs.NotExist)) {
+				return err
+			}
+			if err := o.show(a, u); err != nil || o.once || retry.Sleep(ctx, o.interval) != nil {
+				return err
+			}
+		}
+	})
+}
+
+// collect asks the groups' leaders. With an error, it returns what the others said.
+func (o *topOptions) collect(ctx context.Context, mc *metaclient.Client, names []string, timeout time.Duration) (topUpdate, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	u := topUpdate{Time: time.Now().UTC(), Drives: []meta.DriveActivity{}}
+	var only meta.DriveInfo
+	m, err := mc.Map(ctx)
+	if err == nil && len(names) > 0 {
+		err = mc.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: names[0]}, &only)
+	}
+	if err != nil {
+		u.Errors = []string{err.Error()}
+		return u, err
+	}
+	drives, failures := make([][]meta.DriveActivity, m.Groups+1), make([]error, m.Groups+1)
+	var asking sync.WaitGroup
+	for group := uint32(1); int(group) <= m.Groups; group++ {
+		if only.ID == 0 || only.Group == group {
+			asking.Go(func() { drives[group], failures[group] = mc.Activity(ctx, group) })
+		}
+	}
+	asking.Wait()
+	for group, err := range failures {
+		if err != nil {
+			u.Errors = append(u.Errors, fmt.Sprintf("group %d is missing: %v", group, err))
+		}
+	}
+	key := topOrders[o.sort]
+	for _, d := range slices.Concat(drives...) {
+		if only.ID == 0 || only.ID == d.ID {
+			slices.SortStableFunc(d.Mounts, func(a, b meta.MountActivity) int { return cmp.Compare(key(b.Activity), key(a.Activity)) })
+			u.Drives = append(u.Drives, d)
+		}
+	}
+	slices.SortFunc(u.Drives, func(a, b meta.DriveActivity) int {
+		return cmp.Or(cmp.Compare(key(b.Activity), key(a.Activity)), cmp.Compare(a.Name, b.Name))
+	})
+	return u, cmp.Or(failures...)
+}
+
+func (o *topOptions) show(a *App, u topUpdate) error {
+	if a.json {
+		return a.result(u, "")
+	}
+	text := u.table()
+	if o.once {
+		return a.print(text)
+	}
+	if f, ok := a.Stdout.(*os.File); ok {
+		if width, height, err := term.GetSize(int(f.Fd())); err == nil && height > 2 {
+			return a.print("\x1b[H\x1b[2J" + fitScreen(text, width, height))
+		}
+	}
+	return a.print(u.Time.Format(time.RFC3339) + "\n" + text + "\n")
+}
+
+func fitScreen(text string, width, height int) string {
+	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
+	if shown := height - 2; len(lines) >= height {
+		lines = append(lines[:shown], fmt.Sprintf("%d more; --once lists all", len(lines)-shown))
+	}
+	var b strings.Builder
+	for _, line := range lines {
+		fmt.Fprintf(&b, "%.*s\n", width, line)
+	}
+	return b.String()
+}
+
+func (u *topUpdate) table() string {
+	var b strings.Builder
+	for _, problem := range u.Errors {
+		fmt.Fprintln(&b, problem)
+	}
+	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "OPS/S\tREAD/S\tWRITE/S\tLATENCY\tRECALLS/S\tSLOWED\tDRIVE AND MOUNTS")
+	row := func(a meta.Activity, name string) {
+		fmt.Fprintf(w, "%.0f\t%s\t%s\t%.1f ms\t%.0f\t%s\t%s\n",
+			a.Ops, size(uint64(a.Read)), size(uint64(a.Write)), a.Latency*1000, a.Recalls, cmp.Or(a.Slowed, "-"), name)
+	}
+	for _, d := range u.Drives {
+		if meta.IsHiddenDrive(d.Name) {
+			d.Name = "(volume)"
+		}
+		if d.Limits != (meta.Limits{}) {
+			d.Name += " (limit: " + describeLimits(d.Limits) + ")"
+		}
+		row(d.Activity, d.Name)
+		for _, m := range d.Mounts {
+			if _, dir, ok := strings.Cut(m.Dir, ":"); ok && m.Workload != "" {
+				m.Dir = dir // without the sandbox's id
+			}
+			row(m.Activity, "  "+quotePath(cmp.Or(m.Workload, m.Host)+":"+m.Dir))
+		}
+	}
+	_ = w.Flush() // to memory
+	return b.String()
+}
