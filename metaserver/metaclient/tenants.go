@@ -22,7 +22,8 @@ func (c *Client) Activity(ctx context.Context, group uint32) (drives []meta.Driv
 	for call := (meta.ActivityCall{Group: group}); ; call.After = drives[len(drives)-1].ID {
 		var page meta.ActivityReply
 		err := c.Leader(ctx, group, meta.CallActivity, &call, &page)
-		if drives = append(drives, page.Drives...); err != nil || !page.More {
+		drives = append(drives, page.Drives...)
+		if err != nil || !page.More {
 			return drives, tooOldTo("report activity", err)
 		}
 	}

@@ -149,7 +149,8 @@ func (o *topOptions) show(a *App, u topUpdate) error {
 
 func fitScreen(text string, width, height int) string {
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
-	if shown := height - 2; len(lines) >= height {
+	shown := height - 2
+	if len(lines) >= height {
 		lines = append(lines[:shown], fmt.Sprintf("%d more; --once lists all", len(lines)-shown))
 	}
 	var b strings.Builder

@@ -211,7 +211,8 @@ func (s *Scheduler) Receive(now time.Duration, stream core.StreamID, f meta.Fram
 			m.begin(now, c)
 		}
 	}
-	if d := m.drive; len(m.queue.frames) == 0 {
+	d := m.drive
+	if len(m.queue.frames) == 0 {
 		if c.ops == 0 || !m.yields && d.limits == (meta.Limits{}) {
 			m.admit(now, f, c)
 			return true
@@ -342,7 +343,8 @@ func (s *Scheduler) release(now time.Duration, d *drive) {
 		f := m.queue.pop(min(turn, maxFrameRecords))
 		m.admit(now, f, costOf(f))
 		s.out.Frames = append(s.out.Frames, core.StreamFrame{Stream: m.stream, Frame: f})
-		if d.waiting = slices.Delete(d.waiting, i, i+1); len(m.queue.frames) > 0 {
+		d.waiting = slices.Delete(d.waiting, i, i+1)
+		if len(m.queue.frames) > 0 {
 			d.waiting = append(d.waiting, m)
 		}
 	}

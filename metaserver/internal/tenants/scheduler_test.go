@@ -162,7 +162,8 @@ func TestNobodyYieldsWithoutAVictim(t *testing.T) {
 			w.mount(meta.DriveID(1+i%2), depth)
 		}
 		for range 20 {
-			if w.run(period); w.governor.share != 0 {
+			w.run(period)
+			if w.governor.share != 0 {
 				t.Fatalf("%s: paced at %v", name, w.governor.share)
 			}
 		}
@@ -176,7 +177,8 @@ func TestMountsThatShareFilesDoNotYieldToEachOther(t *testing.T) {
 	heavy := w.mount(1, 500)
 	for range 20 {
 		w.recall(heavy)
-		if w.run(period); heavy.window != (meta.LogWindow{}) {
+		w.run(period)
+		if heavy.window != (meta.LogWindow{}) {
 			t.Fatalf("window %+v", heavy.window)
 		}
 	}
@@ -209,7 +211,8 @@ func TestLimitDelaysNoRenewalAndNoRecallForLong(t *testing.T) {
 		t.Error("a renewal or another drive waits")
 	}
 	w.recall(c)
-	if w.run(time.Second); c.acked > 3 {
+	w.run(time.Second)
+	if c.acked > 3 {
 		t.Errorf("a recall lifted the limit at once: %d records", c.acked)
 	}
 	w.run(time.Second + period)
@@ -217,7 +220,8 @@ func TestLimitDelaysNoRenewalAndNoRecallForLong(t *testing.T) {
 		t.Errorf("the recall is incomplete after %d records", c.acked)
 	}
 	w.log(c, 100)
-	if w.run(maxForcedDebt + 3*time.Second); c.acked == 500 || c.acked > 505 {
+	w.run(maxForcedDebt + 3*time.Second)
+	if c.acked == 500 || c.acked > 505 {
 		t.Errorf("%d records after the recall", c.acked-500)
 	}
 }
@@ -314,7 +318,8 @@ func BenchmarkSecond(b *testing.B) {
 	w := newWorld()
 	for id := range meta.DriveID(1000) {
 		w.limits[id] = meta.Limits{MaxBandwidth: 1 << 20}
-		if c := w.mount(id, 0); id%2 == 0 {
+		c := w.mount(id, 0)
+		if id%2 == 0 {
 			w.Detach(c.id)
 		}
 	}
