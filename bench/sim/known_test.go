@@ -39,7 +39,7 @@ var knownSeeds = map[string]uint64{
 	"lie-lifetimes":           4294967296,
 	"no-barrier":              4294967296,
 	"no-retry":                4294967307,
-	"keep-pages":              304,
+	"keep-pages":              3377,
 	"early-attr":              1287,
 	"wait-for-own-write":      12,
 	"attr-beside-change":      4294967315,

@@ -56,8 +56,12 @@ func (cr *credit) refill() {
 // outstanding returns how much the session may still add to the servers' usage
 // figures: its remaining credit plus its unpublished changes.
 func (cr *credit) outstanding() meta.Room {
+	var moved uint64
+	for _, r := range cr.c.log.recs {
+		moved += r.movedBytes
+	}
 	return meta.Room{
-		Bytes: cr.bytes + uint64(cr.c.wb.buf.total),
+		Bytes: cr.bytes + uint64(cr.c.wb.buf.total) + moved,
 		Files: cr.files + uint64(len(cr.c.log.recs)),
 	}
 }
@@ -128,6 +132,20 @@ func (cr *credit) spend(bytes uint64) bool {
 	}
 	cr.bytes -= bytes
 	return true
+}
+
+// spendOnMove pays for a file that gets a name in another directory, which may have a
+// quota of its own. ok is false if there is not enough credit. Call refill once the record is logged.
+func (cr *credit) spendOnMove(n *node) (bytes uint64, ok bool) {
+	if cr.unlimited {
+		return 0, true
+	}
+	if cr.files == 0 || cr.bytes < n.attr.Bytes {
+		return 0, false
+	}
+	cr.bytes -= n.attr.Bytes
+	cr.files--
+	return n.attr.Bytes, true
 }
 
 // newIno allocates an inode number for a child of dir. It returns 0 if there is

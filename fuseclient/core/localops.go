@@ -59,11 +59,17 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 
 // linkLocal adds a name to an inode.
 func (c *Client) linkLocal(r *request, o *meta.Link, dir, n *node) {
+	defer c.credit.refill()
+	movedBytes, paid := c.credit.spendOnMove(n)
+	if !paid {
+		c.mutateAtServer(r, o)
+		return
+	}
 	c.wb.logBufferedData(o.Ino) // the new name must not appear before the content
 	now := c.leases.nextTimestamp(dir, n)
 	stampAt(now).Linked(&dir.attr, &n.attr)
 	dir.dir.set(o.Name, n.ino, n.attr.Mode)
-	c.logLocalOp(&record{timestamp: now, op: o}, dir, n)
+	c.logLocalOp(&record{timestamp: now, op: o, movedBytes: movedBytes}, dir, n)
 	c.cache.recent.set(o.Parent, o.Name, n.ino)
 	c.pins.pinLocal(n.ino)
 	r.local = true
@@ -98,6 +104,15 @@ func (c *Client) removeEntry(dir *node, name string) {
 // directory, the moved inode, and the replaced inode or nil.
 func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 	from, to, moved, over := nodes[0], nodes[1], nodes[2], nodes[3]
+	movedBytes, paid := uint64(0), true
+	if from != to {
+		defer c.credit.refill()
+		movedBytes, paid = c.credit.spendOnMove(moved)
+	}
+	if !paid {
+		c.mutateAtServer(r, m.Op)
+		return
+	}
 	c.wb.logBufferedData(moved.ino) // the new name must not appear before the content
 	if over != nil && over.attr.IsRegular() {
 		c.wb.beforeUnlink(over.ino, over.attr.Nlink <= 1)
@@ -118,7 +133,7 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 	if to == from {
 		to = nil
 	}
-	c.logLocalOp(&record{timestamp: now, op: m.Op}, from, to, moved, over)
+	c.logLocalOp(&record{timestamp: now, op: m.Op, movedBytes: movedBytes}, from, to, moved, over)
 	if moved.attr.IsDir() && !moved.private {
 		c.log.flushTo = c.log.last // another mount may have a working directory there
 	}

@@ -31,6 +31,7 @@ type record struct {
 	bytes      int
 	created    meta.Ino // the inode of a Make; the server pins it when the record arrives
 	dirs       []meta.Ino
+	movedBytes uint64 // credit spent on a file that it names in another directory
 }
 
 // opLog is the session's log of operations that were executed locally under

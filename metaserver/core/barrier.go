@@ -68,6 +68,8 @@ func barriersFor(op state.Internal) []barrier {
 		return flush(meta.Version{Drive: op.Drive})
 	case *state.FlushDrive:
 		return flush(meta.Version{Drive: op.Drive})
+	case *state.SetDirQuota: // its path may be in a log
+		return flush(meta.Version{Drive: op.Drive})
 	case *state.InitFork:
 		return flush(op.From)
 	case *state.BeginMerge:

@@ -75,8 +75,9 @@ func (l *creditLedger) reserved() meta.Room {
 type creditRequest struct {
 	se           *session
 	stream       *stream
-	want         meta.Room
-	quotaVersion int // when the limits were read
+	held, want   meta.Room
+	driveLimited bool // the drive itself has a quota
+	quotaVersion int  // when the limits were read
 	reply        meta.Credited
 }
 
@@ -101,9 +102,10 @@ func (c *creditor) onCredit(st *stream, f *meta.Credit) {
 	}
 	ledger.set(se, f.Held)
 	if f.Groups == 0 && f.Bytes == 0 && f.Files == 0 {
+		c.onReturned(se, f.Held)
 		return
 	}
-	r := &creditRequest{se: se, stream: st, quotaVersion: ledger.quotaVersion}
+	r := &creditRequest{se: se, stream: st, held: f.Held, quotaVersion: ledger.quotaVersion}
 	if se.mayWriteLocally() {
 		r.reply.Groups = min(f.Groups, tree.MaxGroups)
 		r.want = meta.Room{Bytes: min(f.Bytes, maxCreditBytes), Files: min(f.Files, maxCreditFiles)}
@@ -116,12 +118,24 @@ func (c *creditor) onLimits(r *creditRequest, o meta.Outcome) {
 	if r.abandoned() || r.se.closing {
 		return
 	}
-	if fs, ok := o.Result.(*meta.StatFSResult); ok {
-		r.reply.Unlimited = fs.MaxBytes == 0 && fs.MaxFiles == 0
-	}
-	if r.reply.Unlimited {
+	fs, ok := o.Result.(*meta.StatFSResult)
+	r.driveLimited = !ok || fs.MaxBytes != 0 || fs.MaxFiles != 0
+	if !r.driveLimited {
 		r.se.drive.credit.set(r.se, meta.Room{})
-	} else if r.want != (meta.Room{}) {
+	}
+	switch {
+	case ok && fs.DirQuotas && r.se.mayWriteLocally():
+		c.reserveInDirectories(r)
+	case r.driveLimited:
+		c.measure(r)
+	default:
+		r.reply.Unlimited = true
+		c.allocateGroups(r)
+	}
+}
+
+func (c *creditor) measure(r *creditRequest) {
+	if r.want != (meta.Room{}) {
 		c.proposals.add(proposal{credit: r, item: state.Item{Internal: &state.Measure{Drive: r.se.Drive}}})
 		return
 	}

@@ -7,6 +7,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
 // A synchronous mutation may be proposed only when no other session caches anything that it
@@ -364,7 +365,9 @@ func (mu *mutator) opApplied(p *proposal, o meta.Outcome) {
 		// It was not executed. The client retries until garbage collection has freed
 		// space, or other sessions have returned their credit.
 		mu.collector.expedite()
-		if p.item.Reserved != (meta.Room{}) {
+		if dir := tree.FullDirectory(o.Err); dir != 0 {
+			mu.credits.recallDirectory(se.drive, dir)
+		} else if p.item.Reserved != (meta.Room{}) {
 			mu.credits.recallCredit(se.drive)
 		}
 	} else {

@@ -24,7 +24,7 @@ type proposal struct {
 	item     state.Item
 	submit   Token          // set if the adapter submitted the item
 	mutation *mutation      // set if the item holds latches
-	credit   *creditRequest // set for the Measure and AllocGroups of a Credit frame
+	credit   *creditRequest // set for the entries that answer a Credit frame
 
 	opener      *stream // set for an OpenSession
 	createTries int     // how often that may still try to create its missing subtree

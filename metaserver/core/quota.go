@@ -6,6 +6,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
 // quotaRetrier makes deletes count before an operation fails for the quota.
@@ -27,7 +28,7 @@ func (q *quotaRetrier) retryIfDeletesPending(se *session, op meta.Op, o meta.Out
 		return o
 	}
 	key := retryKey(op)
-	if full && q.retryMaySucceed(se, key) {
+	if full && q.retryMaySucceed(se, key, tree.FullDirectory(o.Err)) {
 		return meta.Failed(errs.E("session.op", errs.Again, "the drive is full, deletes may be pending", nil))
 	}
 	delete(se.overQuota, key)
@@ -45,14 +46,19 @@ func retryKey(op meta.Op) latchKey {
 	return latchKey{}
 }
 
-func (q *quotaRetrier) retryMaySucceed(se *session, key latchKey) bool {
+// retryMaySucceed takes the directory whose quota is used up, or 0 for that of the drive.
+func (q *quotaRetrier) retryMaySucceed(se *session, key latchKey, dir meta.Ino) bool {
 	maps.DeleteFunc(se.overQuota, func(_ latchKey, first Time) bool { return q.now-first > 2*q.cfg.TTL })
 	orphans := q.orphans.pinnedOn(se.Drive)
 	freeing := q.orphans.notifyNow(orphans) || q.orphans.flushUnpins(se.Drive)
 	if first, repeated := se.overQuota[key]; repeated {
-		return freeing && q.now-first < 2*q.responseGrace()
+		return (freeing || dir != 0 && se.awaitsReturn(dir)) && q.now-first < 2*q.responseGrace()
 	}
 	se.overQuota[key] = q.now
+	if dir != 0 {
+		q.credits.recallDirectory(se.drive, dir)
+		return freeing || se.awaitsReturn(dir)
+	}
 	return q.requestDeletes(se, orphans) || freeing
 }
 

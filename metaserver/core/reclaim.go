@@ -219,6 +219,9 @@ func (rc *reclaimer) finishReclaim(st *stream, last *meta.Reclaim) {
 	se.reclaimed = true
 	rc.orphans.reconcilePins(se)
 	rc.recalls.resend(se)
+	if se.dirCredit.returning {
+		rc.send(st, &meta.Credited{Return: true})
+	}
 	se.drive.reclaims.arrive(se)
 }
 

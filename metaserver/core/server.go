@@ -359,6 +359,7 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 		}
 	case *state.AdvanceMerge:
 		if o.Err == nil {
+			s.credits.merged(op.Drive)
 			s.barriers.open(op.Drive, op.ID)
 		}
 	case *state.Reclaim:
@@ -367,6 +368,10 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 		if o.Err == nil {
 			s.credits.quotaSet(op)
 		}
+	case *state.SetDirQuota, *state.CompleteDirQuota:
+		s.credits.dirQuotaSet(o)
+	case *state.ReserveCredit:
+		s.credits.reservedInDirectories(op.Session, p.credit, o)
 	case *state.Measure:
 		if p.credit != nil {
 			s.credits.measured(p.credit, o)
@@ -431,5 +436,7 @@ func (s *Server) retryInternal(p *proposal) {
 		s.proposals.add(*p)
 	case *state.Measure:
 		s.credits.measured(p.credit, meta.Outcome{}) // grants no credit
+	case *state.ReserveCredit:
+		s.credits.reservedInDirectories(op.Session, p.credit, meta.Outcome{})
 	}
 }

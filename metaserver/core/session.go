@@ -44,6 +44,7 @@ type session struct {
 	ops       sessionOps
 	pins      sessionPins
 	credit    sessionCredit
+	dirCredit dirCredit
 	overQuota map[latchKey]Time // when each operation was first refused; see quotaRetrier
 }
 

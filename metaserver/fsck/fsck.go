@@ -213,12 +213,7 @@ func (g *groupChecker) checkDrive(d state.DriveState) error {
 	if g.names[d.ID].Group != g.id {
 		g.report(Finding{Kind: Metadata, Drive: d.Name, Detail: fmt.Sprintf("drive %d is not in the cluster's list of drives", d.ID)})
 	}
-	if d.MaxBytes > 0 && bytes > d.MaxBytes {
-		g.report(Finding{Kind: OverQuota, Drive: d.Name, Detail: fmt.Sprintf("%d bytes, the quota is %d", bytes, d.MaxBytes)})
-	}
-	if d.MaxFiles > 0 && files > d.MaxFiles {
-		g.report(Finding{Kind: OverQuota, Drive: d.Name, Detail: fmt.Sprintf("%d files, the quota is %d", files, d.MaxFiles)})
-	}
+	g.checkQuota(d.Name, meta.DirQuota{Bytes: bytes, Files: files, MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles})
 	log, err := state.OpenWriteLog(g.view, d.ID)
 	if err != nil {
 		return err
@@ -234,7 +229,27 @@ func (g *groupChecker) checkDrive(d state.DriveState) error {
 		g.report(Finding{Kind: Unchecked, Drive: d.Name, Detail: "a merge or rollback was in progress; check again"})
 		return err
 	}
-	return g.checkTree(head)
+	return cmp.Or(g.checkTree(head), g.checkDirQuotas(d))
+}
+
+func (g *groupChecker) checkDirQuotas(d state.DriveState) error {
+	if g.inconsistent {
+		return nil
+	}
+	quotas, err := d.Space().DirQuotas(g.view)
+	for _, q := range quotas {
+		g.checkQuota(d.Name, q)
+	}
+	return err
+}
+
+func (g *groupChecker) checkQuota(drive string, q meta.DirQuota) {
+	if q.MaxBytes > 0 && q.Bytes > q.MaxBytes {
+		g.report(Finding{Kind: OverQuota, Drive: drive, Path: q.Path, Detail: fmt.Sprintf("%d bytes, the quota is %d", q.Bytes, q.MaxBytes)})
+	}
+	if q.MaxFiles > 0 && q.Files > q.MaxFiles {
+		g.report(Finding{Kind: OverQuota, Drive: drive, Path: q.Path, Detail: fmt.Sprintf("%d files, the quota is %d", q.Files, q.MaxFiles)})
+	}
 }
 
 func (g *groupChecker) checkSnapshots(ctx context.Context, d state.DriveState) error {

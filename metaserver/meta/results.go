@@ -233,6 +233,9 @@ type StatFSResult struct {
 	Bytes, Files       uint64 // used
 	MaxBytes, MaxFiles uint64 // quota
 	FreeBytes          uint64 // of content that the cluster's disks still take
+
+	// DirQuotas says that the drive has directory quotas. It is for the leader, and is not sent.
+	DirQuotas bool
 }
 
 // ResultKind implements Result.

@@ -72,6 +72,9 @@ func (f *filler) fill(v reflect.Value) {
 		for i := range v.NumField() {
 			f.fill(v.Field(i))
 		}
+		if fs, ok := v.Addr().Interface().(*StatFSResult); ok {
+			fs.DirQuotas = false // not sent
+		}
 	case reflect.Interface: // Op
 		v.Set(reflect.ValueOf(f.op()))
 	default:

@@ -63,6 +63,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	})
 	maps.Copy(admin, s.snapshotCalls())
 	maps.Copy(admin, s.familyCalls())
+	maps.Copy(admin, s.dirQuotaCalls())
 	// Mounts need these, and have tokens only.
 	admin[meta.CallHello] = handle(s.hello)
 	admin[meta.CallMap] = handle(s.clusterMap)
@@ -398,6 +399,10 @@ func (s *Server) endSession(ctx context.Context, q *meta.EndSessionCall) (*meta.
 }
 
 func (s *Server) setQuota(ctx context.Context, q *meta.QuotaCall) (*meta.Empty, error) {
+	return s.inGroup(ctx, q.Group, quotaOp(q))
+}
+
+func quotaOp(q *meta.QuotaCall) *state.SetQuota {
 	op := &state.SetQuota{Drive: q.Drive}
 	if op.SetBytes = q.MaxBytes != nil; op.SetBytes {
 		op.MaxBytes = *q.MaxBytes
@@ -405,7 +410,7 @@ func (s *Server) setQuota(ctx context.Context, q *meta.QuotaCall) (*meta.Empty, 
 	if op.SetFiles = q.MaxFiles != nil; op.SetFiles {
 		op.MaxFiles = *q.MaxFiles
 	}
-	return s.inGroup(ctx, q.Group, op)
+	return op
 }
 
 // inGroup proposes an operation to a group that this server leads.

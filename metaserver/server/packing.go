@@ -14,7 +14,7 @@ func (s *Server) setPacking(ctx context.Context, q *meta.PackingCall) (*meta.Emp
 	}
 	h, err := s.hostAtV3(q.Group, "packed files")
 	if err == nil {
-		_, err = h.submit(ctx, &state.SetPacking{Drive: q.Drive, After: q.After})
+		_, err = h.submit(ctx, &state.SetPacking{Drive: q.Drive, After: int64(q.After)})
 	}
 	return &meta.Empty{}, err
 }

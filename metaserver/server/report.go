@@ -8,6 +8,7 @@ import (
 	"os"
 	"path"
 	"slices"
+	"time"
 
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/maintenance"
@@ -140,7 +141,7 @@ func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
 			return err
 		}
 		r.Drives = append(r.Drives, meta.DriveUse{
-			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files, PackAfter: packAges[d.ID],
+			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files, PackAfter: (*time.Duration)(packAges[d.ID]),
 			MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped, Limits: limits[d.ID],
 		})
 	}

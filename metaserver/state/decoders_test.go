@@ -61,6 +61,7 @@ func FuzzDecoders(f *testing.F) {
 		new(ForgetSurplus),
 		new(SetTiers),
 		new(SetPacking),
+		new(SetDirQuota), new(CompleteDirQuota), new(ReserveCredit), new(CreditChange),
 		new(ConvertBlocks),
 		new(ForgetObjects),
 		new(SetFormation), new(SetLayout),

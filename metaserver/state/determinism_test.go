@@ -103,6 +103,7 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&SetRollback{Witnessed: chunk.Position{Index: 1}})
 	w.apply(&ClaimBucket{Bucket: "s3://cold", Tokens: []string{"a"}, Directories: []uint64{1}})
 	w.apply(&SetLostObjects{Blocks: w.blocks[:1], Cause: "missing"})
+	w.limitDirectories()
 	for w.ops < logOps+logOps/10 {
 		w.entry()
 	}
@@ -121,6 +122,16 @@ func writeAndApply(t *testing.T) string {
 		t.Fatal(err)
 	}
 	return fmt.Sprintf("%s of %d operations, %d done", hex.EncodeToString(w.sum.Sum(nil)), w.ops, w.done)
+}
+
+// limitDirectories gives the subtrees of sessions a quota.
+func (w *writer) limitDirectories() {
+	for d := meta.DriveID(1); d <= 3; d++ {
+		w.apply(&SetPacking{Drive: d, After: 1})
+		change, _ := DecodeCreditChange(w.apply(limitDir(d, "/sub", 1<<30, 100)).Result)
+		w.apply(&CompleteDirQuota{d, tree.QuotaCount{Dir: change.Dir}})
+	}
+	w.apply(&ReserveCredit{Session: w.session().Session, Want: meta.Room{Files: 8}})
 }
 
 // relocate moves the beginnings of some files into a new block.

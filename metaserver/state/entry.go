@@ -206,6 +206,10 @@ const (
 	kindSetLayout      uint8 = 202
 	kindSetPacking     uint8 = 230
 	kindSetLimits      uint8 = 220
+
+	kindSetDirQuota      uint8 = 231
+	kindCompleteDirQuota uint8 = 232
+	kindReserveCredit    uint8 = 233
 )
 
 func newInternal(k uint8) Internal {

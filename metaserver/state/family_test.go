@@ -50,6 +50,7 @@ type history struct {
 	blocks     map[chunk.BlockID]string
 	relocation *Relocate
 	counts     map[string]int
+	quotaCount *CompleteDirQuota // not submitted yet
 }
 
 type modelDrive struct {
@@ -244,6 +245,10 @@ func (h *history) runMerge(target *modelDrive, from meta.Version, prefer meta.Me
 	}
 	if errs.Is(err, errs.NotLeader) {
 		h.counts["abandoned"]++
+		return nil
+	}
+	if errs.Is(err, errs.Quota) && !m.IsRollback() {
+		h.counts["merge over quota"]++
 		return nil
 	}
 	h.must(err)

@@ -32,7 +32,13 @@ func (h *history) ino(d *modelDrive, p string) meta.Ino {
 }
 
 // try reports whether an operation succeeded. Other tests cover which ones must.
-func (h *history) try(d *modelDrive, op meta.Op) bool { return h.outcome(d, op).Err == nil }
+func (h *history) try(d *modelDrive, op meta.Op) bool {
+	err := h.outcome(d, op).Err
+	if err != nil {
+		h.counts[err.Kind.String()]++
+	}
+	return err == nil
+}
 
 func (h *history) outcome(d *modelDrive, op meta.Op) meta.Outcome {
 	h.serial++

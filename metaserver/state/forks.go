@@ -31,6 +31,12 @@ func newFamilyOp(kind uint8) Internal {
 		return new(SetPacking)
 	case kindSetLimits:
 		return new(SetLimits)
+	case kindSetDirQuota:
+		return new(SetDirQuota)
+	case kindCompleteDirQuota:
+		return new(CompleteDirQuota)
+	case kindReserveCredit:
+		return new(ReserveCredit)
 	case kindCreateFork:
 		return new(CreateFork)
 	case kindInitFork:

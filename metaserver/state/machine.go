@@ -178,6 +178,8 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (
 		return m.allocGroups(tx, op)
 	case *SetQuota:
 		return &meta.EmptyResult{}, setQuota(tx, op)
+	case dirQuotaOp:
+		return applyDirQuotaOp(tx, st, op)
 	case *Measure:
 		return measure(tx, op)
 	case *Revoke:

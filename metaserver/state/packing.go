@@ -2,7 +2,6 @@ package state
 
 import (
 	"encoding/binary"
-	"time"
 
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
@@ -14,7 +13,7 @@ import (
 // the stored record, and needs meta.ClusterV3. Result: *meta.EmptyResult.
 type SetPacking struct {
 	Drive meta.DriveID
-	After time.Duration // 0 = never
+	After int64 // nanoseconds; 0 = never
 }
 
 func (*SetPacking) internalKind() uint8 { return kindSetPacking }
@@ -22,7 +21,7 @@ func (*SetPacking) internalKind() uint8 { return kindSetPacking }
 // Wire codes the fields in order.
 func (x *SetPacking) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
-	c.I64((*int64)(&x.After))
+	c.I64(&x.After)
 }
 
 func keyPackings() []byte { return append(prefix(spaceCounter), "packing"...) }
@@ -40,8 +39,8 @@ func (x *SetPacking) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
 }
 
 // PackAges returns SetPacking.After for the drives that have set it.
-func PackAges(v kv.View) (map[meta.DriveID]*time.Duration, error) {
-	ages := map[meta.DriveID]*time.Duration{}
+func PackAges(v kv.View) (map[meta.DriveID]*int64, error) {
+	ages := map[meta.DriveID]*int64{}
 	return ages, scanRecords(v, keyPackings(), func(r *SetPacking) bool {
 		ages[r.Drive] = &r.After
 		return true

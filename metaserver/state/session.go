@@ -264,7 +264,7 @@ func (m *Machine) closeSession(tx kv.Tx, st tree.Stamp, id meta.SessionID) error
 		return err
 	}
 	if err == nil {
-		if err := d.Space().UnpinOrphans(tx, st, s.ID, nil); err != nil {
+		if err := cmp.Or(d.Space().UnpinOrphans(tx, st, s.ID, nil), d.Space().ReleaseCredit(tx, s.ID)); err != nil {
 			return err
 		}
 		d.bind(tx, &s, -1)
@@ -342,7 +342,7 @@ func (m *Machine) applyOp(tx kv.Tx, st tree.Stamp, it *Item) meta.Outcome {
 		}
 		return in.ApplyWithin(tx, st, it.Op, d.available(it.Reserved))
 	})
-	if errs.Is(err, errs.Quota) && it.Reserved != (Reserved{}) {
+	if errs.Is(err, errs.Quota) && it.Reserved != (Reserved{}) && tree.FullDirectory(err) == 0 {
 		err = errs.E("session.op", errs.Again, "the drive is full but for what sessions were promised", err)
 	}
 	if errs.Is(err, errs.Again) {

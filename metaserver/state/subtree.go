@@ -46,7 +46,12 @@ func ReadIn(v kv.View, drive meta.DriveID, subtree meta.Ino, op meta.Op) (meta.R
 	case *meta.SetLock, *meta.GetLock:
 		return &meta.EmptyResult{}, nil
 	}
-	return Read(v, drive, op)
+	res, err := Read(v, drive, op)
+	// Half a patch may have a ring of parents.
+	if fs, ok := res.(*meta.StatFSResult); ok && fs.DirQuotas && CheckNotMerging(v, drive) == nil {
+		err = d.Space().NarrowStatFS(v, subtree, fs)
+	}
+	return res, err
 }
 
 // Place is where an inode lies, seen from a subtree.

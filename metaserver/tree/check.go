@@ -163,6 +163,10 @@ func (c *checker) xattrs(add func([]byte)) error {
 func (c *checker) inodes(refs *cursor) error {
 	var want, have counters
 	var n checked
+	if _, err := get(c.v, c.counterKey(), &have); err != nil {
+		return err
+	}
+	quotas, quotaUse := c.quotaFinder(c.v), quotaSums{}
 	err := c.each(prefixInode, func(k, val []byte) error {
 		n = checked{}
 		if err := decode(k, val, &n.inode); err != nil {
@@ -171,6 +175,9 @@ func (c *checker) inodes(refs *cursor) error {
 		n.Ino = meta.Ino(keyInt(k, 1))
 		want.Files++
 		want.Bytes += n.Bytes
+		if have.DirQuotas > 0 {
+			quotaUse.add(quotas.of(n.position(), nil), n.position().use)
+		}
 		if err := refs.advance(key(0, uint64(n.Ino)), c.dangling, func(ref []byte) error { return c.reference(&n, ref) }); err != nil {
 			return err
 		}
@@ -187,7 +194,7 @@ func (c *checker) inodes(refs *cursor) error {
 		err = refs.finish(c.dangling)
 	}
 	if err == nil {
-		_, err = get(c.v, c.counterKey(), &have)
+		err = c.dirQuotas(quotas, quotaUse, have.DirQuotas)
 	}
 	if err == nil && (have.Files != want.Files || have.Bytes != want.Bytes) {
 		c.problem(0, "counters: %d files, want %d; %d bytes, want %d", have.Files, want.Files, have.Bytes, want.Bytes)

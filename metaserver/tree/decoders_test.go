@@ -14,6 +14,8 @@ func FuzzDecoders(f *testing.F) {
 		new(DiscardedObject),
 		new(count),
 		new(counters),
+		new(Credit),
+		new(dirQuota),
 		new(gcTask),
 		new(entry),
 		new(extent),

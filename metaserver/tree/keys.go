@@ -20,13 +20,13 @@ const (
 	prefixUnresolved = 'W' // layer, since, ino -> empty: orphans whose pins are not known
 	prefixPin        = 'P' // session, layer, ino -> empty: orphans of a session
 	prefixQueue      = 'Q' // layer, kind, id -> gcTask
-	prefixCounter    = 'N' // layer -> counters; layer, 'm', fork -> the point last merged
+	prefixCounter    = 'N' // layer -> counters; layer, 'm', fork -> the point last merged; layer, 'q', dir -> dirQuota
 	prefixBlock      = 'B' // block -> BlockRec
 	prefixRepair     = 'X' // server, block -> repair
 	prefixSurplus    = 'Y' // server, block -> surplus
 	prefixFreed      = 'F' // Raft index, block -> freed
 	prefixTotals     = 'T' // -> totals of the repair list
-	prefixReserved   = 'G' // -> Reservation
+	prefixReserved   = 'G' // -> Reservation; layer, 0, session -> Credit; layer, 1, dir -> sum of credit
 	prefixConverting = 'U' // -> Conversions
 	prefixObject     = 'H' // piece -> DiscardedObject
 

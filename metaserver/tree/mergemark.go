@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"bytes"
 	"encoding/binary"
 
 	"agentdrive/internal/kv"
@@ -32,7 +33,7 @@ func (w *patchWriter) writeMergeMarks() {
 		return
 	}
 	w.fail(layers.Changes(layered(w.theirs.v), layered(w.ours.v), prefixCounter, func(k []byte) error {
-		if len(k) == len(w.ours.counterKey()) {
+		if len(k) == len(w.ours.counterKey()) || bytes.HasPrefix(k, w.ours.quotaKeys()) {
 			return nil
 		}
 		val, _, err := w.theirs.v.Get(k)

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"iter"
@@ -42,10 +43,16 @@ func (p *MergePlan) Patch(o PatchOptions, emit func(key, val []byte) error) erro
 	if err == nil {
 		err = b.checkQuota(sums, o.Quota)
 	}
+	w := &patchWriter{ours: p.ours, theirs: p.theirs, nextContent: sums.NextContent, emit: emit}
+	if err == nil && sums.DirQuotas > 0 {
+		if w.quotas = newQuotaPatch(p.ours, b.inodes); !b.isRollback() {
+			err = w.quotas.check(b.inodes, b.Summary.Target)
+		}
+	}
 	if err != nil || emit == nil {
 		return err
 	}
-	return (&patchWriter{ours: p.ours, theirs: p.theirs, nextContent: sums.NextContent, emit: emit}).write(b.inodes, b.entries)
+	return w.write(b.inodes, b.entries)
 }
 
 // patchBuilder works out the names and links of the result.
@@ -236,6 +243,12 @@ func (s Space) ApplyPatch(tx kv.Tx, st Stamp, records iter.Seq2[[]byte, []byte])
 		return err
 	}
 	for k, val := range records {
+		if bytes.HasPrefix(k, s.quotaKeys()) {
+			if err := u.patchQuota(k, val); err != nil {
+				return err
+			}
+			continue
+		}
 		erased, err := s.isErasedMark(tx, k)
 		switch {
 		case erased:

@@ -14,6 +14,7 @@ import (
 type patchWriter struct {
 	ours, theirs side
 	nextContent  uint64
+	quotas       *quotaPatch // nil without directory quotas
 	emit         func(key, val []byte) error
 	err          error // the first; nothing is emitted after it
 }
@@ -44,12 +45,15 @@ func (w *patchWriter) write(inodes []*patchedInode, entries map[string][]byte) e
 	for _, k := range slices.Sorted(maps.Keys(entries)) {
 		w.update([]byte(k), entries[k])
 	}
+	if w.quotas != nil {
+		w.quotas.write(w)
+	}
 	var o orphan
 	for _, n := range inodes {
 		if len(n.links) > 0 {
 			continue
 		}
-		if w.ours.Bound && o.Dir != n.lastDir && w.err == nil {
+		if (w.ours.Bound || w.quotas != nil) && o.Dir != n.lastDir && w.err == nil {
 			o.Above, w.err = w.ours.Above(w.ours.v, n.lastDir)
 		}
 		o.Dir, o.Name = n.lastDir, n.lastName
@@ -78,6 +82,9 @@ func (w *patchWriter) writeInode(p *patchedInode) {
 		if n.Nlink > 0 {
 			n.Nlink = old.Nlink + uint32(p.subdirs)
 		}
+	}
+	if w.quotas != nil {
+		w.quotas.book(p, &n)
 	}
 	w.update(w.ours.inodeKey(n.Ino), encode(&n))
 }

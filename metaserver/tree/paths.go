@@ -86,7 +86,10 @@ func (s Space) directoryPath(v kv.View, dir meta.Ino) (path string, err error) {
 	for seen := map[meta.Ino]bool{}; dir != meta.RootIno; {
 		parent, err := s.ParentOf(v, dir)
 		name := ""
-		if err == nil && !seen[dir] {
+		if n, inodeErr := s.inode(v, dir); cmp.Or(err, inodeErr) == nil && !seen[dir] {
+			name, err = s.hintedName(v, n)
+		}
+		if err == nil && !seen[dir] && name == "" {
 			err = s.Names(v, parent, func(candidate string, ino meta.Ino) bool {
 				if ino == dir {
 					name = candidate

@@ -244,6 +244,9 @@ func (r *reclaim) dropLayer() error {
 			return err
 		}
 	}
+	if done, err := r.wipe(r.quotaKeys()); err != nil || !done {
+		return err
+	}
 	// The task for the layer itself is the first in its queue. The other tasks were
 	// among the keys just deleted.
 	done, err := r.wipe(key(prefixQueue, uint64(r.Layer)))

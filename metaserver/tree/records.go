@@ -30,6 +30,9 @@ const snapshotVersion = 5
 // copyVersion is the version of an inode with Original, which only meta.ClusterV3 writes.
 const copyVersion = 6
 
+// dirQuotaVersion is the version of counters with DirQuotas, which only meta.ClusterV3 writes.
+const dirQuotaVersion = 5
+
 // encode makes the value of a record.
 func encode(m wire.Message) []byte {
 	if n, ok := m.(*inode); ok && n.Original != 0 {
@@ -44,6 +47,9 @@ func encode(m wire.Message) []byte {
 	if b, ok := m.(*BlockRec); ok && (b.Born != 0 || b.Cold != nil) {
 		return wire.Marshal(nil, tieredVersion, m)
 	}
+	if c, ok := m.(*counters); ok && c.DirQuotas != 0 {
+		return wire.Marshal(nil, dirQuotaVersion, m)
+	}
 	return wire.Marshal(nil, recordVersion, m)
 }
 
@@ -55,6 +61,8 @@ func decode(k, val []byte, m wire.Message) error {
 		newest = writerVersion
 	case *inode:
 		newest = copyVersion
+	case *counters:
+		newest = dirQuotaVersion
 	}
 	if err := wire.Unmarshal(val, newest, m); err != nil {
 		return errs.E("tree.decode", errs.Other, fmt.Sprintf("record %q", k), err)
@@ -224,6 +232,7 @@ type counters struct {
 	Bytes       uint64 // sum of Attr.Bytes of all inodes
 	Files       uint64 // inodes, orphans included
 	Dropped     bool   // the layer waits for its removal; nothing lives in it
+	DirQuotas   uint32 // directories with a quota
 }
 
 // Wire codes the fields in order.
@@ -233,6 +242,9 @@ func (x *counters) Wire(c *wire.Coder) {
 	c.U64(&x.Bytes)
 	c.U64(&x.Files)
 	c.Bool(&x.Dropped)
+	if c.Version() >= dirQuotaVersion {
+		c.U32(&x.DirQuotas)
+	}
 }
 
 // extent is the record of a range of a file. Off follows from the key and Len.
@@ -301,7 +313,7 @@ func (x *count) Wire(c *wire.Coder) {
 type orphan struct {
 	Resolved bool // Pins are known
 	Pins     []meta.SessionID
-	Above    []meta.Ino // subtrees in which the last name was; see Space.Bound
+	Above    []meta.Ino // subtrees in which the last name was; with Space.Bound or directory quotas
 	Since    uint64     // Raft index at which the last name went
 	Dir      meta.Ino   // where the last name was
 	Name     string     // the last name

@@ -35,7 +35,9 @@ var records = []struct {
 		&inode{Attr: meta.Attr{Mode: meta.ModeFIFO}},
 	}},
 	{"entry", func() wire.Message { return &entry{} }, []wire.Message{&entry{Ino: 1 << 40, Type: meta.ModeDir}}},
-	{"counters", func() wire.Message { return &counters{} }, []wire.Message{&counters{1, 2, 3, 4, true}, &counters{}}},
+	{"Credit", func() wire.Message { return &Credit{} }, []wire.Message{&Credit{meta.Room{Bytes: 1, Files: 2}, []meta.Ino{3}}}},
+	{"dirQuota", func() wire.Message { return &dirQuota{} }, []wire.Message{&dirQuota{meta.Room{Bytes: 1}, meta.Room{Files: 2}, 3, true}}},
+	{"counters", func() wire.Message { return &counters{} }, []wire.Message{&counters{1, 2, 3, 4, true, 0}, &counters{}}},
 	{"extent", func() wire.Message { return &extent{} }, []wire.Message{
 		&extent{Extent: meta.Extent{Len: 2, Kind: meta.ExtentInline, Inline: []byte("ab")}, Version: 3},
 		&extent{Extent: blockExtent(chunk.BlockID{1, 2}, 0, 5, 4096), Version: 300},

@@ -66,11 +66,12 @@ func (u *unit) remove(dir, n *node, name string) (meta.Result, error) {
 // unlinked books that a link of n, a name in dir, is gone. The last one makes it
 // an orphan.
 func (u *unit) unlinked(n, dir *node, name string) error {
+	n.relinked = true
 	switch n.Nlink {
 	case 0:
 		n.Parent = 0
 		o := orphan{Since: u.st.Index, Dir: dir.Ino, Name: name}
-		if u.Bound {
+		if u.Bound || u.count.DirQuotas > 0 {
 			var err error
 			if o.Above, err = u.Above(u.tx, dir.Ino); err != nil {
 				return err

@@ -93,15 +93,21 @@ func (s Space) Init(tx kv.Tx, st Stamp, mode uint32, uid, gid uint32) error {
 // errs.Again (run ReclaimStep, then repeat). See the package doc for what an
 // error leaves behind. meta.LateAck is not a namespace operation: see LateAck.
 func (s Space) Apply(tx kv.Tx, st Stamp, op meta.Op) (meta.Result, error) {
-	return s.ApplyWithin(tx, st, op, Unlimited)
+	return s.newUnit(tx, st).apply(op, Unlimited)
 }
 
 // ApplyWithin is Apply under a quota. It returns errs.Quota if the drive would grow
 // beyond quota; an operation that does not grow it is never refused. It returns
 // errs.Again if the drive is full but space may soon be freed: bytes await garbage
 // collection, or it is not known yet whether an unlinked file is still in use.
+// The same holds for the quotas of directories: see FullDirectory.
 func (s Space) ApplyWithin(tx kv.Tx, st Stamp, op meta.Op, quota Room) (meta.Result, error) {
 	u := s.newUnit(tx, st)
+	u.enforce = true
+	return u.apply(op, quota)
+}
+
+func (u *unit) apply(op meta.Op, quota Room) (meta.Result, error) {
 	if err := u.loadCounters(); err != nil {
 		return nil, err
 	}
@@ -179,11 +185,11 @@ func (s Space) Read(v kv.View, op meta.Op) (meta.Result, error) {
 	case *meta.ListXattr:
 		return s.listXattr(v, x)
 	case *meta.StatFS:
-		bytes, files, err := s.Stats(v)
-		if err != nil {
+		var n counters
+		if _, err := get(v, s.counterKey(), &n); err != nil {
 			return nil, err
 		}
-		return &meta.StatFSResult{Bytes: bytes, Files: files}, nil
+		return &meta.StatFSResult{Bytes: n.Bytes, Files: n.Files, DirQuotas: n.DirQuotas > 0}, nil
 	case *meta.ReadMap:
 		return s.readMap(v, x)
 	case *meta.Acquire:

@@ -32,6 +32,8 @@ type unit struct {
 	replaced uint64
 	// needed are bytes that a Fallocate wants to be free under the quota.
 	needed uint64
+	// enforce: growth beyond the quota of a directory is refused.
+	enforce bool
 }
 
 // node is an inode in use by a unit.
@@ -39,7 +41,9 @@ type node struct {
 	inode
 	dirty         bool
 	dead          bool
-	loadedVersion uint64 // DataVersion before the operation
+	loadedVersion uint64   // DataVersion before the operation
+	loaded        position // zero for a new inode
+	relinked      bool     // it gained, lost or moved a name
 }
 
 // edit is a write that waits for commit; val nil deletes.
@@ -74,7 +78,7 @@ func (u *unit) load(ino meta.Ino) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &node{inode: *in, loadedVersion: in.DataVersion}
+	n := &node{inode: *in, loadedVersion: in.DataVersion, loaded: in.position()}
 	u.nodes = append(u.nodes, n)
 	return n, nil
 }
@@ -106,6 +110,11 @@ func (u *unit) enqueueGC(kind uint8, id uint64, d gcTask) { u.set(u.gcKey(kind, 
 // commit writes everything down, in an order that depends on the operation
 // alone.
 func (u *unit) commit() error {
+	if u.count.DirQuotas > 0 && len(u.nodes) > 0 {
+		if err := u.chargeDirQuotas(); err != nil {
+			return err
+		}
+	}
 	for _, n := range u.nodes {
 		switch {
 		case n.dead:
@@ -156,6 +165,7 @@ func changed(nodes ...*node) {
 
 // addEntry names n in dir. The caller has checked that the name is free.
 func (u *unit) addEntry(dir *node, name string, n *node) {
+	n.relinked = true
 	if u.Version >= meta.ClusterV3 {
 		n.NameHint = nameHint(name)
 	}

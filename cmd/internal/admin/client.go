@@ -96,7 +96,9 @@ func (c *Client) Drive(ctx context.Context, name string) (Drive, error) {
 	if err != nil {
 		return Drive{}, err
 	}
-	return withUse(d, g), nil
+	out := withUse(d, g)
+	out.DirQuotas, err = c.mc.DirQuotas(ctx, d.Group, d.ID)
+	return out, err
 }
 
 // SetQuota implements cli.Cluster.

@@ -97,6 +97,8 @@ type Drive struct {
 
 	// PackAfterSeconds is the age at which small files are packed, if it was set; 0: never.
 	PackAfterSeconds *uint64 `json:"pack_after_seconds,omitempty"`
+	// DirQuotas is filled in only for a single drive.
+	DirQuotas []meta.DirQuota `json:"directory_quotas,omitempty"`
 
 	Tiers   *Tiers `json:"tiers,omitempty"`
 	*Family        // only for a single drive

@@ -18,6 +18,8 @@ type driveOptions struct {
 	ifNotExists, force bool
 	maxBytes, maxFiles *uint64
 	packAfter          *time.Duration
+	quotaPath          string
+	quotaPathGiven     bool
 }
 
 func (o *driveOptions) runDriveCreate(ctx context.Context, a *App, in *Input) error {
@@ -88,6 +90,9 @@ func driveWithFamily(ctx context.Context, c Cluster, name string) (admin.Drive, 
 }
 
 func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error {
+	if o.setsDirQuota() {
+		return o.runSetDirQuota(ctx, a, in)
+	}
 	q := admin.Quota{MaxBytes: o.maxBytes, MaxFiles: o.maxFiles}
 	tiers, err := o.tiersCall()
 	if err != nil {
@@ -162,6 +167,7 @@ func (a *App) printDrives(drives []admin.Drive) error {
 	printLimits(w, drives)
 	printTiers(w, "DRIVE", drives)
 	for _, d := range drives {
+		printDirQuotas(w, d.DirQuotas)
 		printFamily(w, d.Family)
 		if d.Family != nil && d.PackAfterSeconds != nil {
 			fmt.Fprintf(w, "\n%s\n", describePacking(*d.PackAfterSeconds))

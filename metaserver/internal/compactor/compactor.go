@@ -71,6 +71,7 @@ type Compactor struct {
 	drives   map[meta.DriveID]*drive
 	confined bool // subtree mounts read only their own ranges of a block
 
+	counted    uint64 // index of a state without uncounted quotas
 	surveyed   uint64 // index of the state at the last survey
 	nextSurvey int64  // monotonic time
 }
@@ -112,6 +113,9 @@ func (c *Compactor) round(ctx context.Context) error {
 		return err
 	}
 	if err := c.loadDrives(overflow); err != nil {
+		return err
+	}
+	if err := c.countQuotas(ctx); err != nil {
 		return err
 	}
 	began := c.cfg.Clock.Mono()
@@ -156,7 +160,7 @@ func (c *Compactor) loadDrives(rescan map[meta.DriveID]bool) error {
 				d = &drive{scanWanted: true, unreadable: map[chunk.BlockID]bool{}}
 			}
 			d.space, d.scanWanted = rec.Space(), d.scanWanted || rescan[rec.ID]
-			d.packing.age = packAges[rec.ID]
+			d.packing.age = (*time.Duration)(packAges[rec.ID])
 			if meta.IsHiddenDrive(rec.Name) { // a volume has too few tiny files to gain from it
 				d.packing.age = new(time.Duration)
 			}

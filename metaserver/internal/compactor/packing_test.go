@@ -209,7 +209,7 @@ func TestWhenFilesAreNotPacked(t *testing.T) {
 			prevent(w)
 			w.wait(10 * untilCold)
 			w.verify(space, 10, 0)
-			w.submit(&state.SetPacking{Drive: 1, After: time.Hour})
+			w.submit(&state.SetPacking{Drive: 1, After: int64(time.Hour)})
 			w.submit(&state.ConfineBlocks{})
 			w.rounds(1)
 			w.verify(space, 0, 1)
