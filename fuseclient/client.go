@@ -296,6 +296,12 @@ func (c *Client) Sync(ctx context.Context) error {
 	return c.run.do(kernel.NewCall(ctx.Done(), 0), core.SyncAll{}).Err
 }
 
+// Drain is Sync for an operator or an unmount: the drive's rate limits delay it only briefly.
+func (c *Client) Drain(ctx context.Context) error {
+	defer c.run.drain()()
+	return c.Sync(ctx)
+}
+
 // Close publishes all buffered changes and ends the session. If ctx ends first,
 // unpublished changes are lost and the error says so.
 func (c *Client) Close(ctx context.Context) error {

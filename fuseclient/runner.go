@@ -55,6 +55,7 @@ type runner struct {
 	welcome *meta.Welcome
 	changed chan struct{} // closed and replaced when state or welcome changes
 	ended   bool
+	drains  int // calls of drain in progress
 
 	coreVersion meta.ClusterVersion // last version passed to the core
 	refreshing  bool                // the cluster map is being fetched for its version
@@ -68,6 +69,7 @@ type stream struct {
 	out        [][]byte  // encoded frames; guarded by the runner's mu
 	hasChanges bool      // out contains a Log or Ack frame
 	closed     bool
+	hasWindow  bool // the leader has sent a LogWindow
 }
 
 // waiter is a request that the core has not answered yet.
@@ -95,6 +97,10 @@ func (r *runner) execute(call *kernel.Call, op any) core.Answer {
 			return core.Answer{Err: err}
 		}
 	}
+	switch op.(type) {
+	case core.Shutdown, core.Quiesce:
+		defer r.drain()()
+	}
 	ch := make(chan core.Answer, 1)
 	r.mu.Lock()
 	if r.ended {
@@ -120,6 +126,25 @@ func (r *runner) execute(call *kernel.Call, op any) core.Answer {
 		call.Waits()
 	}
 	return r.await(call, id, ch)
+}
+
+// drain keeps rate limits from stalling a flush of the whole mount, until done is called.
+func (r *runner) drain() (done func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.drains++
+	r.sendDrainingLocked()
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.drains--
+	}
+}
+
+func (r *runner) sendDrainingLocked() {
+	if st := r.stream; st != nil && st.hasWindow && r.drains > 0 {
+		r.sendLocked(core.Send{Stream: st.number, Frame: &meta.Draining{}})
+	}
 }
 
 // await waits for the answer to a request at the core.
@@ -170,6 +195,9 @@ func (r *runner) stepLocked(ev core.Event) {
 			r.broadcastChangeLocked()
 			r.grants.put(f.Grant, f.Now)
 			r.trackVersionLocked()
+		case *meta.LogWindow:
+			r.stream.hasWindow = true
+			r.sendDrainingLocked()
 		case *meta.Renewed:
 			r.grants.put(f.Grant, f.Now)
 			r.trackVersionLocked()

@@ -127,7 +127,9 @@ func (c *Client) TakeOver(inodes []core.KernelInode) {
 // finishTakeover unblocks operations once the inherited changes are durable,
 // and later drops the answers that were never claimed.
 func (r *runner) finishTakeover(t *takeover) {
+	drained := r.drain()
 	r.execute(nil, core.SyncAll{}) // a loss is reported to the files' users, and by Lost
+	drained()
 	close(t.flushed)
 	timer := r.clock.NewTimer(resendWait)
 	defer timer.Stop()

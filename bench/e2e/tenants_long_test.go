@@ -32,6 +32,9 @@ func TestLowestRateLimits(t *testing.T) {
 	c.Do("drive", "set", "demo", "--max-ops", "1")
 	calls.Go(func() error { return try(b, "sh", "-c", "for i in $(seq 100); do mkdir $i && ls -l || exit; done") })
 	c.Do("drive", "snapshot", "demo", "stalled")
+	late := c.Mount("demo", "late")
+	noError(t, os.WriteFile(late+"/buffered", []byte(data[:512<<10]), 0o644))
+	c.Do("umount", late)
 	c.Kill(c.Leader())()
 	c.WaitFor("healthy")
 	time.Sleep(20 * time.Second)
@@ -40,7 +43,7 @@ func TestLowestRateLimits(t *testing.T) {
 	}
 	c.Do("drive", "set", "demo", "--max-ops", "0", "--max-bandwidth", "0")
 	noError(t, calls.Wait())
-	if read(t, b+"/new") != data {
+	if read(t, b+"/new") != data || read(t, b+"/buffered") != data[:512<<10] {
 		t.Error("the data differs")
 	}
 	out := must(t, c.Root, "sh", "-c", "find . -path ./m -prune -o -name '*.log' -print | xargs grep -hE 'session (evicted|expired|ended)|leading'")

@@ -39,6 +39,8 @@ func samples() []wire.Message {
 		&ReportReply{chunk.Report{Version: "v", Position: chunk.Position{Index: 2}, FailedReads: ids}},
 		&OwnersRequest{Grant: g, Bucket: "s3://cold", Add: "new", Remove: []string{"old"}},
 		&OwnersReply{Tokens: []string{"new"}},
+		&TrafficRequest{Grant: g, Allowances: []chunk.Allowance{{Drive: 1, Rate: 2, Debt: -3, Exempt: []uint64{4}}}},
+		&TrafficReply{Reads: []chunk.Reads{{Drive: 1, Session: 2, Bytes: 3, Charged: 4, Refused: true}}},
 		&PullRequest{Grant: g, From: "host:1", IDs: ids},
 		&PullReply{Results: []rpcerr.Record{{}, rpcerr.NewRecord(errs.E("op", errs.IO, "m", nil))}},
 	}

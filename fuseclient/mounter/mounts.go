@@ -277,7 +277,7 @@ func (d *server) markLeaving(b *sandboxMounts, m *mount) {
 // flush publishes the buffered writes. For a mount whose connection has ended,
 // closeWhenUnmounted does that.
 func (m *mount) flush(ctx context.Context) error {
-	err := m.client.Sync(ctx)
+	err := m.client.Drain(ctx)
 	if m.client.Over() {
 		return nil // its token has ended; the loss of its writes has been reported
 	}

@@ -84,6 +84,7 @@ func FuzzDecoders(f *testing.F) {
 		new(SetXattr),
 		new(SizeChanged),
 		new(SizeSeen),
+		new(Draining),
 		new(SortedResult),
 		new(StatFS),
 		new(StatFSResult),

@@ -34,6 +34,7 @@ const (
 	FrameWatch      FrameKind = 14 // ClusterV3
 	FrameSizeSeen   FrameKind = 15 // ClusterV3
 	FrameTimeSlices FrameKind = 16 // ClusterV3
+	FrameDraining   FrameKind = 17 // after a LogWindow
 )
 
 // Server to client.
@@ -111,6 +112,8 @@ func newFrame(k FrameKind) Frame {
 		return new(TimeSlices)
 	case FrameLogWindow:
 		return new(LogWindow)
+	case FrameDraining:
+		return new(Draining)
 	case FrameSizeSeen:
 		return new(SizeSeen)
 	case FrameSizeChanged:

@@ -18,3 +18,13 @@ func (x *LogWindow) Wire(c *wire.Coder) {
 	c.U32(&x.Records)
 	c.U32(&x.Bytes)
 }
+
+// Draining asks the leader to accept what the client has buffered soon, despite the drive's rate
+// limits, because an unmount or the like waits for it. It is only sent after a LogWindow.
+type Draining struct{}
+
+// FrameKind implements Frame.
+func (*Draining) FrameKind() FrameKind { return FrameDraining }
+
+// Wire codes nothing.
+func (*Draining) Wire(*wire.Coder) {}

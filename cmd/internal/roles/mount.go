@@ -200,7 +200,7 @@ func paceCollector() []byte {
 // Flush implements mountd.Filesystem. A session that the servers have ended for
 // good has nothing to flush: that must not keep the mount.
 func (f *filesystem) Flush(ctx context.Context) error {
-	err := f.client.Sync(ctx)
+	err := f.client.Drain(ctx)
 	if f.client.Over() {
 		return nil
 	}
@@ -208,7 +208,7 @@ func (f *filesystem) Flush(ctx context.Context) error {
 }
 
 // Sync implements mountd.Filesystem.
-func (f *filesystem) Sync(ctx context.Context) error { return f.client.Sync(ctx) }
+func (f *filesystem) Sync(ctx context.Context) error { return f.client.Drain(ctx) }
 
 // Quiesce implements mountd.Filesystem.
 func (f *filesystem) Quiesce(ctx context.Context, force bool) error {

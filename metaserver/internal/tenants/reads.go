@@ -46,6 +46,9 @@ func (s *Scheduler) CountReads(now time.Duration, reads []chunk.Reads) {
 		}
 		d.bytes.Charge(now, r.Charged)
 		d.countReads(now, r)
+		if r.Refused {
+			d.readsWaitUntil = now + limitBurst
+		}
 		for _, m := range d.mounts {
 			if m.Session == meta.SessionID(r.Session) {
 				m.countReads(now, r)

@@ -2,8 +2,8 @@
 // counts what drives and mounts do. docs/operations/tenants.md describes the behaviour.
 //
 // A Scheduler stands between the streams and the protocol core. It delays a stream's frames
-// but keeps their order, so to the lease protocol it is a slow network. Only renewals and
-// SizeSeen overtake. Block writes are paced here too, by the operations that publish them.
+// but keeps their order, so to the lease protocol it is a slow network. Only Renew, SizeSeen
+// and Draining overtake. Block writes are paced here too, by the operations that publish them.
 //
 // The package has no goroutines, clocks or I/O. Times are monotonic, from any start.
 package tenants
@@ -25,6 +25,8 @@ const (
 	limitBurst = time.Second
 	// maxForcedDebt is the debt beyond which the work that recalls force through is free.
 	maxForcedDebt = 10 * time.Second
+	// drainMargin is the weight that a mount can have buffered beyond its window.
+	drainMargin = 64
 	// maxHeld bounds the memory of a stream's delayed frames. A correct client stays far below it.
 	maxHeld = 64 << 20
 )
@@ -60,6 +62,10 @@ type drive struct {
 	mounts     []*mount
 	waiting    []*mount // those with delayed frames, in the order of their turns
 	usedAt     time.Duration
+
+	// Writes would always be first at the bucket, so they get half of it while block reads wait.
+	writes         pace.Bucket
+	readsWaitUntil time.Duration
 }
 
 // Mount describes a session that has been welcomed.
@@ -82,6 +88,10 @@ type mount struct {
 	logs    []request // unacknowledged, ascending
 	ops     map[meta.OpID]request
 	recalls []request // unacknowledged, oldest first
+
+	// After a Draining frame, this much weight is exempt from the limits, from drainAt on.
+	drainLeft uint64
+	drainAt   time.Duration
 
 	takesWindows bool
 	coreWindow   uint32
@@ -108,7 +118,7 @@ func New(ttl time.Duration) *Scheduler {
 func (s *Scheduler) Attach(now time.Duration, stream core.StreamID, info Mount) {
 	d := s.drives[info.Drive]
 	if d == nil {
-		d = &drive{name: info.DriveName}
+		d = &drive{name: info.DriveName, writes: pace.Bucket{Burst: limitBurst / 4}}
 		d.ops.Burst, d.bytes.Burst, d.share.Burst = limitBurst, limitBurst, shareBurst
 		s.drives[info.Drive] = d
 	}
@@ -157,6 +167,7 @@ func (s *Scheduler) setLimits(d *drive, limits meta.Limits) {
 	d.limits, d.limitedUntil, s.due = limits, 0, 0
 	d.ops.Reset(float64(limits.MaxOps))
 	d.bytes.Reset(float64(limits.MaxBandwidth))
+	d.writes.Reset(d.bytes.Rate / 2)
 	for _, m := range d.mounts {
 		m.limitedUntil = 0
 		s.updateWindow(m)
@@ -200,6 +211,12 @@ func (s *Scheduler) Receive(now time.Duration, stream core.StreamID, f meta.Fram
 	case *meta.TimeSlices:
 		m.takesWindows = true
 		s.updateWindow(m)
+	case *meta.Draining:
+		if now > m.drainAt {
+			m.drainAt = now + s.grace
+		}
+		m.drainLeft, s.due = m.depth+uint64(m.window.Records)+uint64(m.window.Bytes)/bytesPerOp+drainMargin, 0
+		return false // the core has no use for it
 	case *meta.Close:
 		m.queue.closing, s.due = true, 0
 	case *meta.Log:
@@ -273,11 +290,15 @@ func (m *mount) admit(now time.Duration, f meta.Frame, c cost) {
 	d := m.drive
 	m.count(Counters{Ops: c.ops, Written: c.written})
 	m.work += c.weight()
+	m.drainLeft -= min(m.drainLeft, c.weight())
 	if d.ops.Debt(now) < maxForcedDebt {
 		d.ops.Charge(now, c.ops)
 	}
 	if d.bytes.Debt(now) < maxForcedDebt {
 		d.bytes.Charge(now, c.written)
+		if now < d.readsWaitUntil {
+			d.writes.Charge(now, c.written)
+		}
 	}
 	if m.yields {
 		d.share.Charge(now, c.weight())
@@ -294,6 +315,12 @@ func (s *Scheduler) readyAt(now time.Duration, m *mount, c cost) time.Duration {
 	at, reason := d.ops.ReadyAt, meta.SlowedByLimit
 	if c.written > 0 || c.readsData {
 		at = max(at, d.bytes.ReadyAt)
+	}
+	if c.written > 0 && now < d.readsWaitUntil {
+		at = max(at, min(d.writes.ReadyAt, d.readsWaitUntil))
+	}
+	if m.drainLeft > 0 && now < m.drainAt+2*s.grace {
+		at = min(at, m.drainAt)
 	}
 	if len(m.recalls) > 0 {
 		at = min(at, m.recalls[0].at+s.grace)

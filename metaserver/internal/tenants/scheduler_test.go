@@ -286,6 +286,31 @@ func TestReadsUseTheSameBandwidth(t *testing.T) {
 	}
 }
 
+func TestWritesLeaveHalfToWaitingReads(t *testing.T) {
+	w := newWorld()
+	c := w.mount(1, 100)
+	c.op = &meta.Write{Extents: []meta.Extent{{Kind: meta.ExtentBlock, Len: 1 << 20}}}
+	w.limit(meta.Limits{MaxBandwidth: 1000 << 20})
+	var rates []float64
+	for range 4 {
+		w.CountReads(w.now, []chunk.Reads{{Drive: 1, Refused: true}})
+		rates = w.run(limitBurst - tick)
+	}
+	near(t, "MiB per second", rates[0], 500)
+}
+
+func TestDrainingFreesOnlyWhatIsBuffered(t *testing.T) {
+	w := newWorld()
+	c := w.mount(1, 1000)
+	w.limit(meta.Limits{MaxOps: 1})
+	w.log(c, 200)
+	w.receive(c, &meta.Draining{})
+	w.run(5 * time.Second)
+	if c.acked < 200 || c.acked > 205+drainMargin {
+		t.Errorf("%d records passed", c.acked)
+	}
+}
+
 func TestActivity(t *testing.T) {
 	w := newWorld()
 	c := w.mount(1, 10)
