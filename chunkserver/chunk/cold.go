@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"agentdrive/internal/crypt"
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/wire"
 )
@@ -23,17 +24,42 @@ type Layout struct {
 
 	Owner Owner    // of the copies
 	Sums  []uint32 // of the block
+
+	Encryption *Encryption `json:",omitempty"` // of an object, from cluster version 3
 }
+
+// Encryption describes an object that has one frame of package crypt for each stride.
+type Encryption struct {
+	Key    crypt.Key // random, and stored nowhere else
+	Frames []uint32  // their lengths
+}
+
+// tagEncrypted is set in the coded Tag of a layout that ends with an Encryption.
+const tagEncrypted = 1 << 24
 
 // Wire codes the fields in order.
 func (l *Layout) Wire(c *wire.Coder) {
-	c.U32(&l.Tag)
+	tag := l.Tag
+	if l.Encryption != nil {
+		tag |= tagEncrypted
+	}
+	c.U32(&tag)
+	if c.Decoding() {
+		l.Tag, l.Encryption = tag&^tagEncrypted, nil
+		if tag&tagEncrypted != 0 {
+			l.Encryption = new(Encryption)
+		}
+	}
 	c.U8(&l.Scheme.Data)
 	c.U8(&l.Scheme.Parity)
 	wire.List(c, &l.Servers, wire.Uint[ServerID])
 	c.String(&l.Bucket)
 	l.Owner.Wire(c)
 	wire.List(c, &l.Sums, wire.Uint[uint32])
+	if e := l.Encryption; e != nil {
+		c.Fixed(e.Key[:])
+		wire.List(c, &e.Frames, wire.Uint[uint32])
+	}
 	if c.Decoding() && c.Err() == nil && (len(l.Servers) != l.Scheme.Shards() || l.InS3() && len(l.Servers) > 0 || !l.InS3() && !l.Scheme.Valid()) {
 		c.Fail("layout %v on %d servers", l.Scheme, len(l.Servers))
 	}

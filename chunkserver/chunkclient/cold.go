@@ -8,12 +8,22 @@ import (
 )
 
 // Convert has the server read a block and store its pieces as b says. It returns
-// the layout with its Owner and Sums.
+// the layout with its Owner, Sums and frames.
 func (c *Client) Convert(ctx context.Context, g chunk.Grant, b chunk.ColdBlock) (chunk.Layout, error) {
+	if b.Layout.Encryption != nil {
+		var layout chunk.Layout
+		err := c.call(ctx, chunkrpc.Convert, &chunkrpc.ColdRequest{Grant: g, Block: b}, &layout)
+		return layout, err
+	}
 	var reply chunkrpc.FetchReply
 	err := c.call(ctx, chunkrpc.Convert, &chunkrpc.ColdRequest{Grant: g, Block: b}, &reply)
 	b.Layout.Owner, b.Layout.Sums = reply.Owner, reply.Sums
 	return b.Layout, err
+}
+
+// CheckDecrypts returns errs.Unsupported if the server is too old for encrypted objects.
+func (c *Client) CheckDecrypts(ctx context.Context) error {
+	return c.call(ctx, chunkrpc.Decrypts, &chunkrpc.Empty{}, &chunkrpc.Empty{})
 }
 
 // RebuildShard has the server store a shard, which it copies or computes from the others.

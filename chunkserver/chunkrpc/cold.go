@@ -7,13 +7,16 @@ import (
 
 // The gRPC methods for cold blocks. Servers of the first release lack them.
 const (
-	Convert       = "Convert"       // ColdRequest -> FetchReply
+	Convert       = "Convert"       // ColdRequest -> FetchReply, or chunk.Layout if it is encrypted
 	RebuildShard  = "RebuildShard"  // ColdRequest -> Empty
 	CheckBucket   = "CheckBucket"   // BucketRequest -> Empty
 	PrepareBucket = "PrepareBucket" // BucketRequest -> Empty
 	DeleteObjects = "DeleteObjects" // BucketRequest -> Empty
 	ListObjects   = "ListObjects"   // BucketRequest -> ListReply
 )
+
+// Decrypts (Empty -> Empty) exists on servers that support chunk.Encryption.
+const Decrypts = "Decrypts"
 
 // ColdRequest names a cold block.
 type ColdRequest struct {

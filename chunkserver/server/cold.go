@@ -180,5 +180,9 @@ func (s *Server) convert(ctx context.Context, req *chunkrpc.ColdRequest) (wire.M
 	if err != nil {
 		return nil, err
 	}
+	if b.Layout.Encryption != nil {
+		b.Layout.Owner, b.Layout.Sums = owner, chunk.Sums(data)
+		return &b.Layout, nil
+	}
 	return &chunkrpc.FetchReply{Owner: owner, Sums: chunk.Sums(data)}, nil
 }

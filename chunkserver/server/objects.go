@@ -51,7 +51,7 @@ func (s *Server) readMarker(ctx context.Context, bucket string) error {
 // failures that do not concern the whole bucket.
 func (s *Server) readObject(ctx context.Context, b *chunk.ColdBlock, off int, dst []byte) error {
 	name := s.objectName(b)
-	err := s.cfg.Objects.Read(ctx, name, off, dst)
+	err := s.readStrides(ctx, b, off, dst)
 	if err == nil {
 		if verify(b, off, dst) == nil {
 			return nil
@@ -69,19 +69,28 @@ func (s *Server) readObject(ctx context.Context, b *chunk.ColdBlock, off int, ds
 
 // writeObject uploads a block and reads it back.
 func (s *Server) writeObject(ctx context.Context, b *chunk.ColdBlock, data []byte) error {
-	if err := s.cfg.Objects.Put(ctx, s.objectName(b), data); err != nil {
+	object := data
+	if e := b.Layout.Encryption; e != nil {
+		object = encryptObject(e, data)
+	}
+	if err := s.cfg.Objects.Put(ctx, s.objectName(b), object); err != nil {
 		return err
 	}
 	var memory requestMemory
 	defer memory.free()
 	stored := memory.take(len(data))
-	if err := s.cfg.Objects.Read(ctx, s.objectName(b), 0, stored); err != nil {
+	err := s.readStrides(ctx, b, 0, stored)
+	if err != nil && !errs.Is(err, errs.Corrupt) {
 		return err
 	}
-	if !bytes.Equal(stored, data) {
-		return errs.E("chunk.convert", errs.Corrupt, s.objectName(b)+" differs from what was uploaded", nil)
+	if err != nil || !bytes.Equal(stored, data) {
+		return errs.E("chunk.convert", errs.Corrupt, s.objectName(b)+" differs from what was uploaded", err)
 	}
 	return nil
+}
+
+func (s *Server) decrypts(context.Context, *chunkrpc.Empty) (wire.Message, error) {
+	return &chunkrpc.Empty{}, nil
 }
 
 func (s *Server) checkBucket(ctx context.Context, req *chunkrpc.BucketRequest) (wire.Message, error) {

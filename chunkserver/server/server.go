@@ -112,7 +112,7 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 	rpc.RegisterUnary(r, rpc.ErrorCodec{ToWire: rpcerr.ToStatus}, chunkrpc.Service, map[string]rpc.UnaryHandler{
 		chunkrpc.Has: method(s.has), chunkrpc.Delete: method(s.delete), chunkrpc.List: method(s.list), chunkrpc.Traffic: method(s.traffic),
 		chunkrpc.Status: method(s.status), chunkrpc.Pull: method(s.pull), chunkrpc.Health: method(s.health),
-		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard),
+		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard), chunkrpc.Decrypts: method(s.decrypts),
 		chunkrpc.CheckBucket: method(s.checkBucket), chunkrpc.PrepareBucket: method(s.prepareBucket),
 		chunkrpc.DeleteObjects: method(s.deleteObjects), chunkrpc.ListObjects: method(s.listObjects),
 		chunkrpc.Slices: method(s.slices), chunkrpc.Report: method(s.report), chunkrpc.Owners: method(s.owners),

@@ -93,6 +93,8 @@ type TierUse struct {
 type LocateCall struct {
 	Group uint32
 	Block chunk.BlockID
+	// Decrypts says that the caller knows chunk.Encryption. Others would take such an object for damaged.
+	Decrypts bool `json:",omitempty"`
 }
 
 // LocateReply answers LocateCall.

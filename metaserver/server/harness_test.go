@@ -130,7 +130,7 @@ func (w *world) startChunk(id chunk.ServerID) {
 		ID: id, Cluster: testCluster, Key: testKey, Dial: host.Dial, Objects: &w.objects, Dir: dir,
 		Locate: func(ctx context.Context, group uint32, id chunk.BlockID) (*chunk.ColdBlock, error) {
 			var reply meta.LocateReply
-			err := w.mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id}, &reply)
+			err := w.mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id, Decrypts: true}, &reply)
 			return reply.Cold, err
 		},
 	})

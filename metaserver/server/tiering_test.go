@@ -455,7 +455,7 @@ func TestS3Failures(t *testing.T) {
 
 	name := func(i int) string { return testObjDir + w.record(i).Cold.PieceID(w.blocks[i].ID, 0).String() }
 	delete(kept, name(4))
-	kept[name(5)][chunk.SumStride] ^= 1
+	kept[name(5)][chunk.SumStride*3/2] ^= 1
 	kept[testObjDir+chunk.BlockID{9}.String()], kept[testObjDir+"0-not-ours"] = []byte("leaked"), []byte("kept")
 	w.objects.change(func() { w.objects.byName = kept })
 	for _, i := range []int{4, 5} {

@@ -135,6 +135,9 @@ func (s *Server) locate(ctx context.Context, q *meta.LocateCall) (*meta.LocateRe
 	if err != nil || rec.Cold == nil {
 		return &meta.LocateReply{}, err
 	}
+	if rec.Cold.Encryption != nil && !q.Decrypts {
+		return nil, errs.E("block.locate", errs.Version, "the block is encrypted; upgrade this chunk server", nil)
+	}
 	view, err := s.clusterMap(ctx, &meta.MapCall{})
 	if err != nil {
 		return nil, err

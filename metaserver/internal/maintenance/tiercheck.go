@@ -88,3 +88,17 @@ func (m *Worker) CheckServers(ctx context.Context, bucket string) error {
 	}
 	return nil
 }
+
+// checkEncryption fails if the group or one of the chunk servers is too old for encrypted objects.
+func (m *Worker) checkEncryption(ctx context.Context, servers []chunk.ServerID) error {
+	if m.Group.ClusterVersion() < meta.ClusterV3 {
+		return errs.E("", errs.Version, "encrypted objects need cluster version 3; upgrade all metadata servers", nil)
+	}
+	for _, id := range servers {
+		err := m.call(ctx, id, statusTimeout, func(ctx context.Context, c *chunkclient.Client) error { return c.CheckDecrypts(ctx) })
+		if errs.Is(err, errs.Unsupported) {
+			return errs.E("", errs.Version, meta.ChunkRef(id).String()+" is too old for encrypted objects; upgrade it", nil)
+		}
+	}
+	return nil
+}

@@ -15,6 +15,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/crypt"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
@@ -304,12 +305,15 @@ func (t *Tierer) usersOf(ctx context.Context, bucket string) []chunk.ServerID {
 	return users
 }
 
-// checkOwner keeps blocks out of another cluster's bucket, where they would count as
-// leaked. It asks once in a pass.
-func (t *Tierer) checkOwner(ctx context.Context, bucket string) error {
+// checkWritable keeps blocks out of another cluster's bucket, where they would count as
+// leaked, and out of any while some server could not read them. It asks once in a pass.
+func (t *Tierer) checkWritable(ctx context.Context, bucket string) error {
 	err, known := t.ownerErrs[bucket]
 	if !known && bucket != "" {
 		err = t.owner.check(ctx, &relays{m: t.m, servers: t.servers}, bucket, false)
+		if err == nil {
+			err = t.m.checkEncryption(ctx, t.usersOf(ctx, bucket))
+		}
 		t.ownerErrs[bucket] = err
 	}
 	return err
@@ -333,8 +337,11 @@ func (t *Tierer) plan(ctx context.Context, c candidate) (plan tree.Conversion, w
 	if len(workers) == 0 && c.to.Bucket != "" {
 		return plan, 0, "no chunk server reaches " + c.to.Bucket
 	}
-	if err := t.checkOwner(ctx, c.to.Bucket); err != nil {
+	if err := t.checkWritable(ctx, c.to.Bucket); err != nil {
 		return plan, 0, err.Error()
+	}
+	if plan.Layout.InS3() {
+		plan.Layout.Encryption = &chunk.Encryption{Key: crypt.NewKey()}
 	}
 	if c.rec.Cold == nil {
 		plan.Copies = view.Members(c.rec.PG, c.rec.Epoch)
