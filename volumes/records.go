@@ -22,6 +22,16 @@ func decode(rec meta.Record) (*Volume, error) {
 	return v, nil
 }
 
+// LabelDrive returns the hidden drive of the volume that a record describes, and a name
+// for it in messages. Both are empty for any other record.
+func LabelDrive(rec meta.Record) (drive, label string) {
+	v, err := decode(rec)
+	if err != nil || v.Ref.key() != rec.Key {
+		return "", ""
+	}
+	return v.driveName(), "volume " + v.Workspace + "/" + v.Name
+}
+
 // Get returns a volume in any phase, or errs.NotExist.
 func (c *Catalog) Get(ctx context.Context, ref Ref) (*Volume, error) {
 	if c.delegated() {

@@ -56,6 +56,22 @@ func TestBackupToS3(t *testing.T) {
 	c.Do("backup", dest, "--verify")
 	c.Do("restore", dest, "--verify-only")
 
+	c.Do("drive", "set", "two", "--tier", "s3://backups/tier", "--tier-after", "1s")
+	c.Eventually("tiered blocks", func() bool { return strings.Contains(c.Do("drive", "get", "two", "--json"), `"s3_bytes":8388608`) })
+	c.Do("backup", "s3://backups/of tiers")
+	c.Do("umount", mounts["one"])
+	c.Do("drive", "delete", "one")
+	c.Eventually("a backup without the deleted drive", func() bool { return runBackup(t, c, dest).Bytes == 8<<20 })
+	last := runBackup(t, c, dest)
+	c.Do("backup", "prune", dest, "--keep-daily", "1")
+	if n := len(s3.objects("with space/blocks/")); n != int(last.Blocks) {
+		t.Errorf("%d blocks are left, want %d", n, last.Blocks)
+	}
+	for drive, from := range map[string]string{"pruned": dest, "tiered": "s3://backups/of tiers"} {
+		c.Do("restore", from, "--drive", "two", "--to", drive)
+		must(t, mounts["two"], "cmp", "file", c.Mount(drive, drive)+"/file")
+	}
+
 	wantFailure(t, c.Run("backup", "s3://absent"), "create the bucket")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong")
 	wantFailure(t, c.Run("backup", dest), "check the credentials")
@@ -103,13 +119,15 @@ func TestBackupThroughFailures(t *testing.T) {
 	block := blocks[len(blocks)-1]
 	must(t, "/", "sh", "-c", `mv "$0" "$0.saved" && mkfifo "$0"`, block)
 	restored := cluster.Start(t, cluster.Options{Bin: binary})
-	killWhen(t, restored, func() bool {
+	blocked := func() bool {
 		fifo, err := os.OpenFile(block, os.O_WRONLY|syscall.O_NONBLOCK, 0)
 		if err == nil {
 			t.Cleanup(func() { fifo.Close() })
 		}
 		return err == nil
-	}, "restore", dest)
+	}
+	killWhen(t, restored, blocked, "restore", dest)
+	killWhen(t, c, blocked, "restore", dest, "--drive", "demo", "--to", "copy")
 	must(t, "/", "mv", block+".saved", block)
 	wantFailure(t, restored.Run("fsck"), "incomplete")
 	restored.KillAll()
@@ -119,5 +137,13 @@ func TestBackupThroughFailures(t *testing.T) {
 	must(t, a, "cmp", "file", b+"/file")
 	if out := restored.Do("fsck", "--json"); !strings.Contains(out, `"files":5002,`) {
 		t.Error(out)
+	}
+	c.Do("restore", dest, "--drive", "demo", "--to", "copy")
+	wantText(t, "a drive whose restore was killed", describeRestored(t, c.Mount("copy", "copy")), describeRestored(t, a))
+
+	runBackup(t, c, dest)
+	must(t, dest, "sh", "-c", "! cat /dev/zero >filler")
+	if out := c.Do("backup", "prune", dest, "--keep", "1"); !strings.Contains(out, "removed 2 backups") {
+		t.Errorf("a prune of a full disk: %s", out)
 	}
 }

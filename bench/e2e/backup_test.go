@@ -105,6 +105,7 @@ func restoreDamaged(t *testing.T, backup string) {
 			t.Errorf("want a degraded status with %q: %v", cause, r)
 		}
 	}
+	wantFailure(t, c.Run("restore", backup, "--verify-only"), "volume default/db ")
 	wantFailure(t, c.Run("restore", backup), "add --skip-damaged")
 	wantDegraded("is incomplete")
 

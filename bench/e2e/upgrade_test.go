@@ -106,6 +106,12 @@ func (f *fixture) verifyRestore(original *cluster.Cluster) {
 	if got := apiRecords(t, c); !maps.Equal(got, want) {
 		t.Errorf("restored records:\n%v\nwant:\n%v", got, want)
 	}
+	if out := c.Do("backup", f.path("backup"), "--json"); !strings.Contains(out, `"format":1,`) || !strings.Contains(out, `"copied_blocks":0,`) {
+		t.Errorf("a backup to the release's destination: %s", out)
+	}
+	c.Do("backup", "prune", f.path("backup"), "--keep", "1")
+	first := strings.Fields(must(t, f.path("backup"), "ls", "backups"))[0]
+	c.Do("restore", f.path("backup"), "--backup", first, "--drive", "cold", "--existing", "overwrite")
 	c.Do("down")
 	c.Do("up", "--detach", "--no-controlplane=false", "--egress-addresses", "203.0.113.10")
 	f.verify(c)

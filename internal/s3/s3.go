@@ -9,6 +9,7 @@ import (
 	"os"
 	"path"
 	"strings"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
@@ -34,8 +35,12 @@ func NewClient(attempts int) (*minio.Client, error) {
 		return nil, errs.E("", errs.Usage, "no S3 credentials", err).
 			WithHint("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or put them in ~/.aws/credentials (for a service, in $AWS_SHARED_CREDENTIALS_FILE)")
 	}
+	transport, err := Transport(endpoint.Scheme == "https", time.Minute)
+	if err != nil {
+		return nil, err
+	}
 	return minio.New(endpoint.Host, &minio.Options{
-		Creds: keys, Secure: endpoint.Scheme == "https", MaxRetries: attempts,
+		Creds: keys, Secure: endpoint.Scheme == "https", MaxRetries: attempts, Transport: transport,
 		Region: cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -36,6 +37,8 @@ type Result struct {
 	Archived uint64 `json:"archived_blocks,omitempty"`
 	// Expires is when a lifecycle rule of the bucket deletes the first of its objects.
 	Expires time.Time `json:"expires,omitzero"`
+	// NewKey says that no earlier backup in the destination is encrypted with this key.
+	NewKey bool `json:"new_key,omitempty"`
 }
 
 // Backup adds a backup of the cluster, and copies only the blocks that the
@@ -58,12 +61,20 @@ func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *R
 	}
 	defer func() { err = errors.Join(err, snap.Close()) }()
 	m := Manifest{
-		Format: format, ID: now.Format("20060102T150405.000Z"), Time: now,
+		Format: plainFormat, ID: now.Format(idLayout), Time: now,
 		Cluster: cluster.Map().Cluster, PublicKey: hex.EncodeToString(cfg.Key.Public()),
 	}
 	b := &blockCopier{repository: r, cluster: cluster, reader: reader, verify: verify}
+	if err := b.prepare(ctx, &m); err != nil {
+		return nil, writeError(err)
+	}
+	release, err := r.claim(ctx, m.ID)
+	if err != nil {
+		return nil, writeError(err)
+	}
+	defer release()
 	for group := range snap.Groups {
-		sum, object, err := r.putFile(ctx, metadataName(m.ID, int(group)), snap.Path(group))
+		sum, object, err := r.putMetadata(ctx, b.codec, metadataName(m.ID, int(group)), snap.Path(group))
 		if err != nil {
 			return nil, writeError(err)
 		}
@@ -90,18 +101,47 @@ func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *R
 			return nil, err
 		}
 	}
+	return b.finish(ctx, m)
+}
+
+// prepare chooses the format and key of the backup m.
+func (b *blockCopier) prepare(ctx context.Context, m *Manifest) error {
+	r := b.repository
+	earlier, err := r.entries(ctx)
+	if err != nil {
+		return err
+	}
+	if b.codec, err = r.chooseCodec(earlier, cmp.Or(r.Key.Secret, b.cluster.Key)); err != nil || !b.codec.encrypts() {
+		return err
+	}
+	m.Format, m.KeyID, m.KeyFile = encryptedFormat, b.codec.keyID, r.Key.File
+	b.newKey = !slices.ContainsFunc(earlier, func(e Entry) bool { return e.Manifest != nil && e.Manifest.KeyID == m.KeyID })
+	b.previous, err = r.latestIndex(ctx, earlier, m)
+	return err
+}
+
+// finish writes the index and the manifest.
+func (b *blockCopier) finish(ctx context.Context, m Manifest) (*Result, error) {
+	if m.Encrypted() {
+		object, err := b.repository.putIndex(ctx, &m, b.index)
+		if err != nil {
+			return nil, writeError(err)
+		}
+		b.noteExpiry(object)
+		m.MAC = b.codec.mac(&m)
+	}
 	data, err := json.MarshalIndent(m, "", "  ")
 	if err != nil {
 		return nil, err
 	}
-	object, err := r.putSealed(ctx, manifestName(m.ID), data)
+	object, err := b.repository.commit(ctx, m.ID, data)
 	b.noteExpiry(object)
-	return &Result{m, b.blocks.Load(), b.bytes.Load(), b.archived.Load(), b.expires}, writeError(err)
+	return &Result{m, b.blocks.Load(), b.bytes.Load(), b.archived.Load(), b.expires, b.newKey}, err
 }
 
 func writeError(err error) error {
-	if err == nil {
-		return nil
+	if err == nil || errs.HintOf(err) != "" {
+		return err
 	}
 	return errs.E("", errs.IO, "cannot write the backup", err).WithHint("fix the destination and run the backup again; blocks already copied are reused")
 }
@@ -143,12 +183,25 @@ type blockCopier struct {
 	repository              *Repository
 	cluster                 *snapshot.Cluster
 	reader                  *blockio.Reader
-	verify                  bool
+	codec                   codec
+	previous                index // of an earlier backup with the same key
+	verify, newKey          bool
 	group                   uint32 // of the blocks being copied
 	blocks, bytes, archived atomic.Uint64
 
 	mu      sync.Mutex
 	expires time.Time // the earliest among the backup's objects
+	index   []byte
+}
+
+// noteBlock records the object that holds a block of the backup.
+func (b *blockCopier) noteBlock(id chunk.BlockID, o objectInfo) {
+	b.noteExpiry(o)
+	if b.codec.encrypts() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.index = appendIndexEntry(b.index, id, o.size)
+	}
 }
 
 func (b *blockCopier) noteExpiry(o objectInfo) {
@@ -161,7 +214,7 @@ func (b *blockCopier) noteExpiry(o objectInfo) {
 
 // reuse reports whether the repository has a copy of a block that the backup can rely on.
 func (b *blockCopier) reuse(ctx context.Context, id chunk.BlockID, rec tree.BlockRec) (bool, error) {
-	object, err := b.repository.store.stat(ctx, blockName(id))
+	object, err := b.repository.store.stat(ctx, b.codec.blockName(id))
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return false, nil
@@ -170,16 +223,17 @@ func (b *blockCopier) reuse(ctx context.Context, id chunk.BlockID, rec tree.Bloc
 	case object.archived:
 		b.archived.Add(1)
 		return false, nil
-	case object.size != int64(rec.Len)+sealSize || object.expiresSoon(time.Now()):
+	case !b.codec.encrypts() && object.size != int64(rec.Len)+sealSize || object.expiresSoon(time.Now()):
 		return false, nil
 	}
-	if b.verify {
-		_, err = b.repository.getSealed(ctx, blockName(id))
+	// Only an index knows the right size of a compressed block.
+	if size, known := b.previous[id]; b.verify || b.codec.encrypts() && (!known || object.size != int64(size)) {
+		_, err = b.repository.getBlock(ctx, b.codec, id)
 		if unreadable(err) {
 			return false, nil
 		}
 	}
-	b.noteExpiry(object)
+	b.noteBlock(id, object)
 	return err == nil, err
 }
 
@@ -193,8 +247,8 @@ func (b *blockCopier) copy(ctx context.Context, id chunk.BlockID, rec tree.Block
 	}
 	b.blocks.Add(1)
 	b.bytes.Add(uint64(rec.Len))
-	object, err := b.repository.putSealed(ctx, blockName(id), data)
-	b.noteExpiry(object)
+	object, err := b.repository.putBlock(ctx, b.codec, id, data)
+	b.noteBlock(id, object)
 	return writeError(err)
 }
 

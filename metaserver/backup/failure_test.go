@@ -26,7 +26,8 @@ import (
 // Writes fail halfway.
 type faultyStore struct {
 	dirStore
-	broken string
+	broken   string
+	readable bool // only writes fail
 }
 
 func (s *faultyStore) fails(name string) bool {
@@ -41,7 +42,7 @@ func (s *faultyStore) put(ctx context.Context, name string, r io.Reader, size in
 }
 
 func (s *faultyStore) get(ctx context.Context, name string) (io.ReadCloser, error) {
-	if s.fails(name) {
+	if s.fails(name) && !s.readable {
 		return nil, syscall.EIO
 	}
 	return s.dirStore.get(ctx, name)
@@ -79,6 +80,7 @@ func TestFullDestinationKeepsTheLastBackup(t *testing.T) {
 	r, store := faultyRepository(t)
 	good, err := r.Backup(t.Context(), cluster, false)
 	check(t, err)
+	store.readable = true
 	for _, store.broken = range []string{"group-0", "group-1", "manifest"} {
 		_, err := r.Backup(t.Context(), cluster, false)
 		wantError(t, err, errs.IO, "no space left")
@@ -129,10 +131,10 @@ func TestRefusedRestoreChangesNothing(t *testing.T) {
 
 func TestFindNeverFallsBackSilently(t *testing.T) {
 	manifest := func(id, cluster string) Manifest {
-		return Manifest{Format: format, ID: id, Cluster: cluster, Metadata: []string{"", ""}}
+		return Manifest{Format: plainFormat, ID: id, Cluster: cluster, Metadata: []string{"", ""}}
 	}
 	laterFormat, laterVersion, noGroups := manifest("2", "c"), manifest("2", "c"), manifest("2", "c")
-	laterFormat.Format++
+	laterFormat.Format = encryptedFormat + 1
 	laterVersion.ClusterVersion = meta.MaxClusterVersion + 1
 	noGroups.Metadata = nil
 	for name, tt := range map[string]struct {

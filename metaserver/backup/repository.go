@@ -1,5 +1,6 @@
 // Package backup copies a running cluster to a directory or an S3 bucket, and
-// restores it into a new cluster. docs/operations/backup.md describes the stored format.
+// restores it into a new cluster or reads single drives from it.
+// docs/operations/backup.md describes the stored format.
 package backup
 
 import (
@@ -14,10 +15,11 @@ import (
 	"io"
 	"io/fs"
 	"math"
-	"os"
 	"slices"
 	"strings"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
@@ -26,7 +28,13 @@ import (
 )
 
 const (
-	format     = 1
+	plainFormat     = 1
+	encryptedFormat = 2
+
+	idLayout   = "20060102T150405.000Z"
+	incomplete = "incomplete"
+	maxSealed  = chunk.MaxBlock + 64<<10 // bytes of a block's object, with room for its encoding
+	blocksDir  = "blocks"
 	backupsDir = "backups"
 	sealSize   = 1 + 2*sha256.Size + 1
 	transfers  = 8 // blocks in flight
@@ -47,12 +55,25 @@ type Manifest struct {
 	Drives         int                 `json:"drives"`          // including those that hold volumes
 	Blocks         uint64              `json:"blocks"`
 	Bytes          uint64              `json:"bytes"`
+
+	// Of an encrypted backup.
+	KeyID   string `json:"key_id,omitempty"`
+	KeyFile string `json:"key_file,omitempty"` // where the key was
+	Index   string `json:"index_sha256,omitempty"`
+	MAC     string `json:"mac,omitempty"`
 }
 
 // Repository is a location that holds backups, which share their blocks.
 type Repository struct {
 	// Progress is called for each block with the bytes started so far.
 	Progress func(bytes uint64)
+	// Waiting, if set, is called when a backup has to wait for a prune.
+	Waiting func()
+	// Label, if set, returns the hidden drive that a record describes and what Verify should call it.
+	Label func(meta.Record) (drive, label string)
+	// Key is for encrypted backups. For Backup and Restore, the default is the key of their cluster.
+	Key        Key
+	Encryption Encryption
 
 	location string
 	store    objectStore
@@ -67,11 +88,12 @@ func Open(ctx context.Context, location string) (*Repository, error) {
 	return &Repository{Progress: func(uint64) {}, location: location, store: store}, nil
 }
 
-func manifestName(id string) string { return backupsDir + "/" + id + "/manifest" }
+func backupDir(id string) string    { return backupsDir + "/" + id }
+func manifestName(id string) string { return backupDir(id) + "/manifest" }
 func metadataName(id string, group int) string {
 	return fmt.Sprintf("%s/%s/group-%d", backupsDir, id, group)
 }
-func blockName(id chunk.BlockID) string { return fmt.Sprintf("blocks/%02x/%v", id[0], id) }
+func blockName(id chunk.BlockID) string { return fmt.Sprintf("%s/%02x/%v", blocksDir, id[0], id) }
 
 func damaged(name, how string) error {
 	return errs.E("", errs.Corrupt, fmt.Sprintf("the backup is damaged: %s %s", name, how), nil)
@@ -94,7 +116,7 @@ func (r *Repository) putSealed(ctx context.Context, name string, data []byte) (o
 // getSealed returns errs.Corrupt if the object is missing or fails its checksum.
 func (r *Repository) getSealed(ctx context.Context, name string) ([]byte, error) {
 	var object bytes.Buffer
-	if err := r.copyOut(ctx, name, &object, chunk.MaxBlock+sealSize+1); err != nil {
+	if err := r.copyOut(ctx, name, &object, maxSealed); err != nil {
 		return nil, err
 	}
 	data := object.Next(max(object.Len()-sealSize, 0))
@@ -118,34 +140,54 @@ func (r *Repository) copyOut(ctx context.Context, name string, w io.Writer, limi
 
 // Entry is one backup in a listing.
 type Entry struct {
-	ID       string    `json:"id"`
-	State    string    `json:"state"` // "complete", "incomplete" or "unreadable"
-	Manifest *Manifest `json:"manifest,omitempty"`
-	err      error
+	ID        string    `json:"id"`
+	State     string    `json:"state"` // "complete", "incomplete" or "unreadable"
+	Manifest  *Manifest `json:"manifest,omitempty"`
+	err       error
+	encrypted bool
 }
 
 // List returns all backups, oldest first.
 func (r *Repository) List(ctx context.Context) ([]Entry, error) {
+	entries, err := r.entries(ctx)
+	if err == nil && len(entries) == 0 {
+		return nil, errs.E("", errs.NotExist, "no backups in "+r.location, nil).WithHint("give the location that you gave to `agentdrive backup`")
+	}
+	return entries, err
+}
+
+func (r *Repository) entries(ctx context.Context) ([]Entry, error) {
 	ids, err := r.store.list(ctx, backupsDir)
 	if err != nil {
 		return nil, err
 	}
-	if len(ids) == 0 {
-		return nil, errs.E("", errs.NotExist, "no backups in "+r.location, nil).WithHint("give the location that you gave to `agentdrive backup`")
+	entries := make([]Entry, len(ids))
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(transfers)
+	for i, id := range ids {
+		g.Go(func() (err error) {
+			entries[i], err = r.entry(ctx, id)
+			return err
+		})
 	}
-	var entries []Entry
-	for _, id := range ids {
-		e := Entry{ID: id, State: "complete"}
-		if _, err := r.store.stat(ctx, manifestName(id)); errors.Is(err, fs.ErrNotExist) {
-			e.State, e.err = "incomplete", errs.E("", errs.Corrupt, "backup "+id+" was interrupted or is still running", nil)
-		} else if e.Manifest, e.err = r.readManifest(ctx, id); unreadable(e.err) || errs.Is(e.err, errs.Version) {
-			e.State = "unreadable"
-		} else if e.err != nil {
-			return nil, e.err
-		}
-		entries = append(entries, e)
+	if err := g.Wait(); err != nil {
+		return nil, err
 	}
 	return entries, nil
+}
+
+func (r *Repository) entry(ctx context.Context, id string) (Entry, error) {
+	if _, err := r.store.stat(ctx, manifestName(id)); errors.Is(err, fs.ErrNotExist) {
+		return Entry{ID: id, State: incomplete, err: errs.E("", errs.Corrupt, "backup "+id+" was interrupted or is still running", nil)}, nil
+	}
+	m, err := r.readManifest(ctx, id)
+	if unreadable(err) || errs.Is(err, errs.Version) {
+		_, noIndex := r.store.stat(ctx, indexName(id))
+		return Entry{ID: id, State: "unreadable", err: err, encrypted: !errors.Is(noIndex, fs.ErrNotExist)}, nil
+	} else if err != nil {
+		return Entry{}, err
+	}
+	return Entry{ID: id, State: "complete", Manifest: m, encrypted: m.Encrypted()}, nil
 }
 
 func (r *Repository) readManifest(ctx context.Context, id string) (*Manifest, error) {
@@ -155,10 +197,10 @@ func (r *Repository) readManifest(ctx context.Context, id string) (*Manifest, er
 	}
 	m := new(Manifest)
 	err = json.Unmarshal(data, m)
-	if m.Format > format || m.ClusterVersion > meta.MaxClusterVersion {
+	if m.Format > encryptedFormat || m.ClusterVersion > meta.MaxClusterVersion {
 		return nil, errs.E("", errs.Version, "backup "+id+" needs a newer version of agentdrive", nil)
 	}
-	if err != nil || m.ID != id || len(m.Metadata) < 2 {
+	if err != nil || m.ID != id || len(m.Metadata) < 2 || m.Encrypted() != (m.KeyID != "") || strings.Trim(m.KeyID, "0123456789abcdef") != "" {
 		return nil, damaged(manifestName(id), "is not a manifest")
 	}
 	return m, nil
@@ -172,7 +214,7 @@ func (r *Repository) Find(ctx context.Context, id string) (*Manifest, error) {
 		return nil, err
 	}
 	for _, e := range slices.Backward(entries) {
-		if !strings.EqualFold(e.ID, id) && (id != "" || e.State == "incomplete") {
+		if !strings.EqualFold(e.ID, id) && (id != "" || e.State == incomplete) {
 			continue
 		}
 		if e.err != nil {
@@ -181,25 +223,31 @@ func (r *Repository) Find(ctx context.Context, id string) (*Manifest, error) {
 		if id == "" && slices.ContainsFunc(entries, func(o Entry) bool { return o.Manifest != nil && o.Manifest.Cluster != e.Manifest.Cluster }) {
 			return nil, errs.E("", errs.Usage, r.location+" holds backups of several clusters", nil).WithHint(hint)
 		}
+		// Anybody who can write to the destination could have made it.
+		if id == "" && !e.encrypted && slices.ContainsFunc(entries, func(o Entry) bool { return o.encrypted }) {
+			return nil, errs.E("", errs.Usage, "the newest backup is not encrypted, though earlier ones are", nil).WithHint(hint)
+		}
 		return e.Manifest, nil
 	}
 	return nil, errs.E("", errs.NotExist, strings.TrimSpace("no complete backup "+id)+" in "+r.location, nil).WithHint(hint)
 }
 
 // fetchMetadata downloads and verifies the metadata of all groups.
-func (r *Repository) fetchMetadata(ctx context.Context, m *Manifest, files snapshot.Files) error {
-	for group, want := range m.Metadata {
-		f, err := os.Create(files.Path(uint32(group)))
-		if err != nil {
-			return snapshot.TempError(err)
-		}
-		h := sha256.New()
-		if err := errors.Join(r.copyOut(ctx, metadataName(m.ID, group), io.MultiWriter(f, h), math.MaxInt64), f.Close()); err != nil {
+func (r *Repository) fetchMetadata(ctx context.Context, c codec, m *Manifest, files snapshot.Files) error {
+	for group := range m.Metadata {
+		if err := r.fetchGroup(ctx, c, m, files, uint32(group)); err != nil {
 			return err
-		}
-		if hex.EncodeToString(h.Sum(nil)) != want {
-			return damaged(metadataName(m.ID, group), "fails its checksum")
 		}
 	}
 	return nil
+}
+
+// copyChecked downloads an object whose SHA-256 is in a manifest.
+func (r *Repository) copyChecked(ctx context.Context, name, sum string, w io.Writer) error {
+	h := sha256.New()
+	err := r.copyOut(ctx, name, io.MultiWriter(w, h), math.MaxInt64)
+	if err == nil && hex.EncodeToString(h.Sum(nil)) != sum {
+		return damaged(name, "fails its checksum")
+	}
+	return err
 }

@@ -30,6 +30,10 @@ const (
 // resumes an interrupted restore. With skipDamaged it leaves out the content of
 // blocks that are damaged in the backup, and returns how many there were.
 func (r *Repository) Restore(ctx context.Context, m *Manifest, cfg Cluster, skipDamaged bool) (skipped uint64, err error) {
+	c, err := m.unlock(cmp.Or(r.Key.Secret, cfg.Key))
+	if err != nil {
+		return 0, err
+	}
 	cluster, err := snapshot.Connect(ctx, cfg)
 	if err != nil {
 		return 0, err
@@ -45,10 +49,10 @@ func (r *Repository) Restore(ctx context.Context, m *Manifest, cfg Cluster, skip
 		return 0, err
 	}
 	defer files.Close()
-	if err := r.fetchMetadata(ctx, m, files); err != nil {
+	if err := r.fetchMetadata(ctx, c, m, files); err != nil {
 		return 0, err
 	}
-	x := &restorer{repository: r, cluster: cluster, id: m.ID, version: m.ClusterVersion, skipDamaged: skipDamaged}
+	x := &restorer{repository: r, codec: c, cluster: cluster, id: m.ID, version: m.ClusterVersion, skipDamaged: skipDamaged}
 	// Group 0 begins first, which keeps others from using the cluster, and
 	// finishes last, which makes the drives visible.
 	if progress, err := x.send(ctx, 0, nil, false); err != nil {
@@ -59,10 +63,7 @@ func (r *Repository) Restore(ctx context.Context, m *Manifest, cfg Cluster, skip
 	}
 	err = files.View(ctx, 0, func(root kv.View) error {
 		drives, err := state.Drives(root)
-		named := map[meta.DriveID]bool{}
-		for _, d := range drives {
-			named[d.ID] = true
-		}
+		named := driveIDs(drives)
 		for group := uint32(1); group < groups && err == nil; group++ {
 			err = files.Load(ctx, group, func(s *store.Store) error {
 				v, err := quiesce(ctx, s, m, named)
@@ -108,6 +109,7 @@ func quiesce(ctx context.Context, s *store.Store, m *Manifest, named map[meta.Dr
 // restorer copies groups from a repository into a cluster.
 type restorer struct {
 	repository  *Repository
+	codec       codec
 	cluster     *snapshot.Cluster
 	id          string
 	version     meta.ClusterVersion
@@ -199,7 +201,7 @@ func (x *restorer) nextBatch(v kv.View, group uint32, after []byte) (b batch, er
 }
 
 func (x *restorer) storeBlock(ctx context.Context, b placedBlock, owner chunk.Owner) error {
-	data, err := x.repository.getSealed(ctx, blockName(b.id))
+	data, err := x.repository.getBlock(ctx, x.codec, b.id)
 	if errs.Is(err, errs.Corrupt) {
 		if x.skipDamaged {
 			x.skipped.Add(1)

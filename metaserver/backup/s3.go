@@ -98,3 +98,23 @@ func (s *s3Store) list(ctx context.Context, dir string) (names []string, err err
 	slices.Sort(names)
 	return names, ctx.Err()
 }
+
+func (s *s3Store) objects(ctx context.Context, dir string) (list []namedObject, err error) {
+	for o := range s.client.ListObjectsIter(ctx, s.bucket, minio.ListObjectsOptions{Prefix: s.key(dir) + "/"}) {
+		if o.Err != nil {
+			return nil, s.wrap(dir, o.Err)
+		}
+		if !strings.HasSuffix(o.Key, "/") {
+			list = append(list, namedObject{dir + "/" + path.Base(o.Key), objectInfo{size: o.Size, written: o.LastModified}})
+		}
+	}
+	return list, ctx.Err()
+}
+
+func (s *s3Store) remove(ctx context.Context, name string) error {
+	err := s.client.RemoveObject(ctx, s.bucket, s.key(name), minio.RemoveObjectOptions{})
+	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+		return nil
+	}
+	return s.wrap(name, err)
+}

@@ -22,7 +22,21 @@ type objectStore interface {
 	stat(ctx context.Context, name string) (objectInfo, error)
 	// list returns the sorted names of the directories in dir.
 	list(ctx context.Context, dir string) ([]string, error)
+	// objects lists the objects that are directly in dir.
+	objects(ctx context.Context, dir string) ([]namedObject, error)
+	// remove deletes an object durably. A missing one is no error.
+	remove(ctx context.Context, name string) error
 }
+
+type namedObject struct {
+	name string
+	objectInfo
+}
+
+// partialPrefix starts the names of files that are being written.
+const partialPrefix = ".partial-"
+
+func (o namedObject) isPartial() bool { return strings.HasPrefix(filepath.Base(o.name), partialPrefix) }
 
 // objectInfo describes an object, and what the lifecycle rules of a bucket do to it.
 type objectInfo struct {
@@ -88,7 +102,7 @@ func (d dirStore) write(name string, r io.Reader) error {
 	if err := makeDir(dir); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(dir, ".partial-")
+	f, err := os.CreateTemp(dir, partialPrefix)
 	if err != nil {
 		return err
 	}
@@ -112,7 +126,7 @@ func (d dirStore) stat(_ context.Context, name string) (objectInfo, error) {
 	if err != nil {
 		return objectInfo{}, err
 	}
-	return objectInfo{size: info.Size()}, nil
+	return objectInfo{size: info.Size(), written: info.ModTime()}, nil
 }
 
 func (d dirStore) list(_ context.Context, dir string) (names []string, err error) {
@@ -126,4 +140,36 @@ func (d dirStore) list(_ context.Context, dir string) (names []string, err error
 		}
 	}
 	return names, err
+}
+
+func (d dirStore) objects(ctx context.Context, dir string) (list []namedObject, err error) {
+	entries, err := os.ReadDir(d.path(dir))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	for _, e := range entries {
+		name := dir + "/" + e.Name()
+		if info, err := d.stat(ctx, name); err == nil && !e.IsDir() {
+			list = append(list, namedObject{name, info})
+		} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+	}
+	return list, err
+}
+
+// remove also removes the directory of a backup with its last object.
+func (d dirStore) remove(_ context.Context, name string) error {
+	dir := filepath.Dir(d.path(name))
+	err := os.Remove(d.path(name))
+	if err == nil {
+		err = syncDir(dir)
+	}
+	if filepath.Dir(dir) == d.path(backupsDir) {
+		_ = os.Remove(dir) // fails unless it is empty
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
 }

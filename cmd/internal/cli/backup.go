@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"fmt"
@@ -19,14 +20,16 @@ import (
 const locationHelp = "a directory, or s3://BUCKET/PREFIX"
 
 type restoreOptions struct {
-	backup                            string
+	driveRestoreOptions
+	backup, key                       string
 	listOnly, verifyOnly, skipDamaged bool
 
-	backupGiven, listOnlyGiven, verifyOnlyGiven, skipDamagedGiven bool
+	backupGiven, keyGiven, listOnlyGiven, verifyOnlyGiven, skipDamagedGiven bool
 }
 
 type backupOptions struct {
-	verify bool
+	key                            string
+	verify, noEncryption, keyGiven bool
 }
 
 // maintenanceFlags returns a command's own flags and those for reaching the cluster.
@@ -42,12 +45,20 @@ func backupCommand(in *Input) *Command {
 	return &Command{
 		Name: "backup", Run: o.runBackup, Summary: "back up a running cluster",
 		Help: `Copies all drives, volumes and API records, each as of one moment, while the cluster stays in
-use. Blocks that DEST already has are not copied again. The backup is not encrypted, and does not contain the
-cluster key.
+use. Blocks that DEST already has are not copied again.
+
+Backups in a new destination are compressed, and encrypted with the cluster key. KEEP A COPY OF THE KEY ELSEWHERE:
+they cannot be restored without it. A destination that has only unencrypted backups stays unencrypted.
 
 For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL for a service other than Amazon's.`,
-		Args:  []Arg{{Name: "DEST", Help: locationHelp}},
-		Flags: in.maintenanceFlags(Flag{Name: "verify", To: boolVar(&o.verify), Help: "also read the blocks that DEST already has, and replace damaged ones"}),
+		Args: []Arg{{Name: "DEST", Help: locationHelp}},
+		Flags: in.maintenanceFlags(
+			Flag{Name: "verify", To: boolVar(&o.verify), Help: "also read the blocks that DEST already has, and replace damaged ones"},
+			Flag{
+				Name: "backup-key", To: stringVar(&o.key), Given: &o.keyGiven, Value: "FILE",
+				Help: `encrypt with this file from "agentdrive key", also in a destination that was unencrypted (default: the cluster key)`,
+			},
+			Flag{Name: "no-encryption", To: boolVar(&o.noEncryption), Help: "neither encrypt nor compress the backups in a new destination"}),
 		Examples: []Example{
 			{Line: "agentdrive backup /srv/backup"},
 			{Line: "agentdrive backup s3://backups/agentdrive"},
@@ -58,23 +69,28 @@ For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL fo
 func restoreCommand(in *Input) *Command {
 	o := new(restoreOptions)
 	return &Command{
-		Name: "restore", Run: o.runRestore, Summary: "restore a backup into a new cluster",
+		Name: "restore", Run: o.runRestore, Summary: "restore a backup into a new cluster, or one drive into any",
 		Help: `The new cluster must be running, without a control plane, and must never have been used.
-It can have a different number of servers. An interrupted restore resumes when you run it again.`,
+It can have a different number of servers. An interrupted restore resumes when you run it again.
+
+With --drive, files are copied into a cluster that is in use, and the drive is created if it is missing. Nothing
+is deleted, and nothing is overwritten without --existing overwrite.`,
 		Args: []Arg{{Name: "SRC", Help: locationHelp}},
-		Flags: in.maintenanceFlags(
+		Flags: in.maintenanceFlags(append(o.flags(),
+			Flag{Name: "backup-key", To: stringVar(&o.key), Given: &o.keyGiven, Value: "FILE", Help: "key that the backup was made with (default: the cluster key)"},
 			Flag{Name: "backup", To: stringVar(&o.backup), Given: &o.backupGiven, Value: "ID", Help: "backup to use (default: the newest complete one)"},
 			Flag{Name: "list", To: boolVar(&o.listOnly), Given: &o.listOnlyGiven, Help: "list the backups instead of restoring"},
 			Flag{
 				Name: "verify-only", To: boolVar(&o.verifyOnly), Given: &o.verifyOnlyGiven,
-				Help: "read the backup and check all checksums instead of restoring",
+				Help: "read the backup and name all damaged files instead of restoring",
 			},
 			Flag{
 				Name: "skip-damaged", To: boolVar(&o.skipDamaged), Given: &o.skipDamagedGiven,
 				Help: `go on if blocks in the backup are damaged; "agentdrive fsck" then names the affected files`,
-			}),
+			})...),
 		Examples: []Example{
 			{"agentdrive restore /srv/backup --data new", `after "agentdrive up --detach --no-controlplane --data new"`},
+			{Line: "agentdrive restore /srv/backup --drive demo --path /src --to demo:/src.old"},
 			{Line: "agentdrive restore s3://backups/agentdrive --verify-only"},
 		},
 	}
@@ -108,10 +124,19 @@ func (o *backupOptions) runBackup(ctx context.Context, a *App, in *Input) error 
 	if err != nil {
 		return err
 	}
+	if err := o.setKey(in, repository); err != nil {
+		return err
+	}
+	repository.Waiting = func() { a.note("waiting for a prune to stop; that takes up to 3 minutes if it was killed") }
 	repository.Progress = a.byteProgress("backed up")
 	r, err := repository.Backup(ctx, cfg, o.verify)
 	if err != nil {
 		return a.explain(in, err)
+	}
+	if r.NewKey {
+		a.note("keep a copy of %s on another host: the backup is encrypted, and cannot be restored without it", r.KeyFile)
+	} else if !r.Encrypted() && !o.noEncryption {
+		a.note("like the earlier backups there, this one is not encrypted; --backup-key starts encrypting")
 	}
 	if r.Archived > 0 {
 		a.note("agentdrive: warning: the bucket had archived %d blocks, which were copied again; "+
@@ -134,6 +159,9 @@ func (o *restoreOptions) runRestore(ctx context.Context, a *App, in *Input) erro
 	case o.verifyOnlyGiven && o.skipDamagedGiven:
 		return usage("--verify-only cannot be combined with --skip-damaged")
 	}
+	if err := o.checkDriveFlags(); err != nil {
+		return err
+	}
 	repository, err := backup.Open(ctx, in.Args[0])
 	if err != nil {
 		return err
@@ -145,12 +173,14 @@ func (o *restoreOptions) runRestore(ctx context.Context, a *App, in *Input) erro
 	if err != nil {
 		return err
 	}
+	if repository.Key, err = o.findKey(a, in, m); err != nil {
+		return err
+	}
+	if o.driveGiven {
+		return o.restoreDrive(ctx, a, in, repository, m)
+	}
 	if o.verifyOnly {
-		repository.Progress = a.byteProgress("verified")
-		if err := repository.Verify(ctx, m); err != nil {
-			return err
-		}
-		return a.result(m, "backup %s is intact", m.ID)
+		return a.verifyBackup(ctx, repository, m)
 	}
 	cfg, err := maintenanceConfig(in)
 	if err != nil {
@@ -180,6 +210,21 @@ func (o *restoreOptions) runRestore(ctx context.Context, a *App, in *Input) erro
 	}{m, sameKey}, "restored backup %s: %s in blocks", m.ID, humanize.IBytes(m.Bytes))
 }
 
+func (a *App) verifyBackup(ctx context.Context, repository *backup.Repository, m *backup.Manifest) error {
+	repository.Progress, repository.Label = a.byteProgress("verified"), volumes.LabelDrive
+	if err := repository.Verify(ctx, m); err != nil {
+		return err
+	}
+	locked := m.Encrypted() && repository.Key.Secret == nil
+	if locked {
+		a.note("agentdrive: warning: the backup's key is not here, so only checksums were compared; a restore needs --backup-key FILE")
+	}
+	return a.result(struct {
+		*backup.Manifest
+		KeyMissing bool `json:"key_missing,omitempty"`
+	}{m, locked}, "backup %s is intact", m.ID)
+}
+
 func (a *App) listBackups(ctx context.Context, repository *backup.Repository) error {
 	entries, err := repository.List(ctx)
 	if err != nil {
@@ -187,11 +232,11 @@ func (a *App) listBackups(ctx context.Context, repository *backup.Repository) er
 	}
 	var text strings.Builder
 	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-	fmt.Fprint(w, "ID\tSTATE\tDRIVES\tSIZE\tCLUSTER")
+	fmt.Fprint(w, "ID\tSTATE\tDRIVES\tSIZE\tCLUSTER\tKEY")
 	for _, e := range entries {
-		details := "-\t-\t-"
+		details := "-\t-\t-\t-"
 		if m := e.Manifest; m != nil {
-			details = fmt.Sprintf("%d\t%s\t%s", m.Drives, humanize.IBytes(m.Bytes), m.Cluster)
+			details = fmt.Sprintf("%d\t%s\t%s\t%s", m.Drives, humanize.IBytes(m.Bytes), m.Cluster, cmp.Or(m.KeyID, "none"))
 		}
 		fmt.Fprintf(w, "\n%s\t%s\t%s", e.ID, e.State, details)
 	}

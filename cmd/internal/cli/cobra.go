@@ -105,7 +105,7 @@ func addCommand(parent *cobra.Command, path []string, leaf *cobra.Command) *cobr
 func (inv *invocation) addHelp(root *cobra.Command) {
 	show := root.HelpFunc()
 	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
-		if cmd.HasSubCommands() && cmd.Flags().NArg() > 0 {
+		if isGroup(cmd) && cmd.Flags().NArg() > 0 {
 			inv.helpErr = unknownCommand(cmd, cmd.Flags().Arg(0))
 			return
 		}
@@ -123,9 +123,12 @@ func (inv *invocation) addHelp(root *cobra.Command) {
 	}
 }
 
+// isGroup reports whether cmd only groups others. `backup` also takes an argument of its own.
+func isGroup(cmd *cobra.Command) bool { return cmd.HasSubCommands() && cmd.Use == cmd.Name() }
+
 func setUpGroups(parent *cobra.Command) {
 	for _, cmd := range parent.Commands() {
-		if cmd.HasSubCommands() {
+		if isGroup(cmd) {
 			requireSubcommand(cmd)
 			setUpGroups(cmd)
 		}

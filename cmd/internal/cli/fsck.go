@@ -85,7 +85,7 @@ func (o *fsckOptions) runFsck(ctx context.Context, a *App, in *Input) error {
 	}
 	hint := "not everything could be checked; follow `agentdrive status`, and check again"
 	if damaged {
-		hint = "start any servers that are down, and replace damaged files from a backup"
+		hint = "start any servers that are down, and replace damaged files from a backup with `agentdrive restore --drive`"
 	}
 	if s.Withheld > 0 {
 		hint = fmt.Sprintf("the %d leaked blocks are more than 5%% of the stored data, so the metadata may be outdated or another cluster's; "+

@@ -148,7 +148,7 @@ func TestTable(t *testing.T) {
 		names[c.Name] = true
 		words := strings.Fields(c.Name)
 		for _, word := range words[:len(words)-1] {
-			if groups[word].summary == "" {
+			if groups[word].summary == "" && find(strings.Fields(c.Name)[0]) == nil {
 				t.Errorf("%s: %q is not described in groups", c.Name, word)
 			}
 		}

@@ -83,7 +83,7 @@ func buildSections(in *Input) []section {
 		{"Jobs", jobCommands(in)},
 		{"Models and policies", modelCommands(in)},
 		{"Observability", telemetryCommands(in)},
-		{"Backups and checks", []*Command{backupCommand(in), restoreCommand(in), fsckCommand(in)}},
+		{"Backups and checks", []*Command{backupCommand(in), pruneCommand(), restoreCommand(in), fsckCommand(in)}},
 		{"Benchmarks", benchCommands(in)},
 		{"Membership", append(membershipCommands(in), ownershipCommands(in)...)},
 		{"Servers", []*Command{

@@ -1,0 +1,117 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"agentdrive/cmd/internal/admin"
+	"agentdrive/cmd/internal/filerestore"
+	"agentdrive/fuseclient"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/backup"
+	"agentdrive/metaserver/meta"
+)
+
+// driveRestoreOptions are the flags of `restore --drive`.
+type driveRestoreOptions struct {
+	drive, path, to, existing      string
+	driveGiven, pathGiven, toGiven bool
+}
+
+func (o *driveRestoreOptions) flags() []Flag {
+	return []Flag{
+		{Name: "drive", To: stringVar(&o.drive), Given: &o.driveGiven, Value: "NAME", Help: "restore only the files of this drive, or of NAME@SNAPSHOT"},
+		{Name: "path", To: stringVar(&o.path), Given: &o.pathGiven, Value: "PATH", Help: "with --drive: only this file or directory"},
+		{Name: "to", To: stringVar(&o.to), Given: &o.toGiven, Value: "DRIVE[:/PATH]", Help: "with --drive: where to put it (default: the same drive and path)"},
+		{
+			Name: "existing", To: choiceVar(&o.existing, string(filerestore.Refuse), string(filerestore.Keep), string(filerestore.Overwrite)),
+			Value: "ACTION", Help: "with --drive: what to do with files that exist (default: refuse, if they differ)",
+		},
+	}
+}
+
+func (o *restoreOptions) checkDriveFlags() error {
+	switch {
+	case !o.driveGiven && (o.pathGiven || o.toGiven || o.existing != ""):
+		return usage("--path, --to and --existing need --drive")
+	case o.driveGiven && (o.listOnlyGiven || o.verifyOnlyGiven):
+		return usage("--drive cannot be combined with --list or --verify-only")
+	case o.driveGiven && o.drive == "", o.pathGiven && o.path == "", o.toGiven && o.to == "":
+		return usage("--drive, --path and --to must not be empty")
+	case slices.Contains(strings.Split(o.path, "/"), ".."):
+		return usage("--path must not contain `..`")
+	}
+	return nil
+}
+
+func (o *restoreOptions) restoreDrive(ctx context.Context, a *App, in *Input, repository *backup.Repository, m *backup.Manifest) error {
+	source, _, _ := meta.SplitSnapshot(o.drive)
+	drive, dst, _ := strings.Cut(cmp.Or(o.to, source), ":")
+	if meta.CheckDriveName(drive) != nil || meta.IsHiddenDrive(drive) {
+		return usage("cannot restore to a drive named %.70q", drive).WithHint("write --to DRIVE or --to DRIVE:/PATH")
+	}
+	session, dst, err := a.drivePath(in, drive+":"+cmp.Or(dst, o.path), meta.ReadWrite)
+	if err != nil {
+		return err
+	}
+	session.Dir, session.NeedsData = "(restore)", true
+	job := &filerestore.Job{
+		Src: path.Join("/", o.path), Dst: path.Clean(dst), Existing: cmp.Or(filerestore.Existing(o.existing), filerestore.Refuse),
+		Progress: a.byteProgress("restored"),
+	}
+	if o.skipDamaged {
+		job.OnDamage = a.reportFile
+	}
+	var r filerestore.Result
+	err = repository.WithDrive(ctx, m, o.drive, func(from *backup.Drive) error {
+		job.From = from
+		if err := job.Check(); err != nil {
+			return err
+		}
+		if err := a.ensureDrive(ctx, in, drive, from); err != nil {
+			return err
+		}
+		return a.WithSession(ctx, session, func(client *fuseclient.Client) (err error) {
+			r, err = job.Run(ctx, client)
+			return err
+		})
+	})
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return errs.E("", errs.Canceled, "the restore was interrupted", nil).WithHint("repeat the command to continue")
+	case errs.Is(err, errs.Quota):
+		return errs.E("", errs.Other, "", err).WithHint("raise the quota with `agentdrive drive set " + drive + "`, and repeat the command")
+	case err != nil:
+		return err
+	case r.Damaged > 0:
+		return errs.E("", errs.Corrupt, fmt.Sprintf("restored %s, and left out %s", plural(r.Restored, "file"), plural(r.Damaged, "damaged file")), nil).
+			WithHint("try another backup for those, with --backup ID --existing keep")
+	}
+	return a.result(struct {
+		Backup string `json:"backup"`
+		Drive  string `json:"drive"`
+		Path   string `json:"path"`
+		filerestore.Result
+	}{m.ID, drive, job.Dst, r}, "restored %s (%s) of backup %s to %s:%s; %d replaced, %d unchanged, %d kept",
+		plural(r.Restored, "file"), size(r.Bytes), m.ID, drive, quotePath(job.Dst), r.Replaced, r.Unchanged, r.Kept)
+}
+
+// ensureDrive creates a missing drive with the quota of the one in the backup.
+func (a *App) ensureDrive(ctx context.Context, in *Input, name string, like *backup.Drive) error {
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
+	defer cancel()
+	return a.withCluster(in, func(c Cluster) error {
+		if _, err := c.CreateDrive(ctx, name); errs.Is(err, errs.Exist) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		a.note("created drive %s, without the original's snapshots, tier policy or API permissions", name)
+		_, err := c.SetQuota(ctx, name, admin.Quota{MaxBytes: &like.MaxBytes, MaxFiles: &like.MaxFiles})
+		return err
+	})
+}

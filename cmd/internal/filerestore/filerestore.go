@@ -1,0 +1,241 @@
+// Package filerestore copies files from a backup to a drive that is in use. It is a client
+// like any other, so leases and quotas apply. docs/operations/backup.md has the guarantees.
+package filerestore
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+
+	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/direct"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/backup"
+	"agentdrive/metaserver/meta"
+)
+
+// Existing says what to do where the drive already has a file.
+type Existing string
+
+// The choices. Only Overwrite touches a file whose type, size and mtime are those of the backup.
+const (
+	Refuse    Existing = "refuse"
+	Keep      Existing = "keep"
+	Overwrite Existing = "overwrite"
+)
+
+const (
+	workers        = 8
+	shownConflicts = 20
+)
+
+// Result counts names other than those of directories.
+type Result struct {
+	Restored  uint64 `json:"restored"` // including the replaced ones
+	Replaced  uint64 `json:"replaced"`
+	Unchanged uint64 `json:"unchanged"`
+	Kept      uint64 `json:"kept"`
+	Damaged   uint64 `json:"damaged"`
+	Bytes     uint64 `json:"bytes"`
+}
+
+// Job is one restore.
+type Job struct {
+	From     *backup.Drive
+	Src, Dst string // clean and absolute; Dst becomes a copy of Src
+	Existing Existing
+	// OnDamage, if set, gets the files that are damaged in the backup, which are then left out.
+	OnDamage func(path string, err error)
+	Progress func(bytes uint64)
+
+	held      *direct.Scope
+	linked    map[meta.Ino]meta.Ino // copies of the files that have several names; held
+	conflicts []string
+
+	mu     sync.Mutex // guards result, and the calls of OnDamage and Progress
+	result Result
+}
+
+// item is a file of the backup and its place on the drive.
+type item struct {
+	meta.Attr
+	dir  meta.Ino
+	path string
+}
+
+func (it item) name() string { return path.Base(it.path) }
+func (it item) kind() uint32 { return it.Mode & meta.ModeType }
+
+func (it item) sameAs(old *meta.Attr) bool {
+	return it.kind() == old.Mode&meta.ModeType && it.Size == old.Size && it.Mtime == old.Mtime && it.Rdev == old.Rdev
+}
+
+// occupant returns what the drive has in the item's place, or nil.
+func (it item) occupant(ctx context.Context, s *direct.Scope) (old *meta.Attr, err error) {
+	old = new(meta.Attr)
+	if it.path == "/" {
+		*old, err = s.Resolve(ctx, "/")
+	} else {
+		*old, err = s.Lookup(ctx, it.dir, it.name())
+	}
+	if errs.Is(err, errs.NotExist) {
+		return nil, nil
+	}
+	return old, err
+}
+
+// Check finds the mistakes that do not depend on the drive.
+func (j *Job) Check() error {
+	top, err := j.From.Resolve(j.Src)
+	switch {
+	case errs.Is(err, errs.NotExist), errs.Is(err, errs.NotDir):
+		return errs.E("", errs.NotExist, fmt.Sprintf("the backup of the drive has no %.300q", j.Src), nil).
+			WithHint("give a path from the drive's root, without symbolic links, or choose another backup with --backup")
+	case err == nil && j.Dst == "/" && !top.IsDir():
+		return errs.E("", errs.Usage, "a file cannot become the root of a drive", nil).WithHint("give --to with the file's new name")
+	}
+	return err
+}
+
+// Run returns once the files are durable. If it refuses existing files, it has changed nothing.
+func (j *Job) Run(ctx context.Context, client *fuseclient.Client) (Result, error) {
+	j.held, j.linked = direct.New(client, meta.Cred{}), map[meta.Ino]meta.Ino{}
+	defer j.held.Release()
+	top, err := j.place(ctx, j.Src, j.Dst)
+	if err == nil {
+		err = j.survey(ctx, top)
+	}
+	if err == nil && len(j.conflicts) > 0 {
+		err = j.refusal(j.conflicts...)
+	}
+	if err == nil {
+		err = j.restore(ctx, top)
+	}
+	if err == nil {
+		err = cmp.Or(j.held.Sync(ctx), j.held.Lost())
+	}
+	return j.result, err
+}
+
+// place creates the missing directories above dst like those above src, so that
+// they protect their files as before.
+func (j *Job) place(ctx context.Context, src, dst string) (it item, err error) {
+	it.path = dst
+	if it.Attr, err = j.From.Resolve(src); err != nil || dst == "/" {
+		return it, err
+	}
+	parent, err := j.place(ctx, path.Dir(src), path.Dir(dst))
+	if err != nil {
+		return it, err
+	}
+	switch old, err := parent.occupant(ctx, j.held); {
+	case err != nil:
+		return it, err
+	case old == nil:
+		it.dir, err = j.create(ctx, j.held, parent, false)
+		return it, err
+	case !old.IsDir():
+		return it, errs.E("", errs.NotDir, fmt.Sprintf("%q is not a directory on the drive", parent.path), nil).WithHint("restore elsewhere with --to")
+	default:
+		it.dir = old.Ino
+		return it, nil
+	}
+}
+
+// children lists a directory of the backup whose copy is dir.
+func (j *Job) children(it item, dir meta.Ino) (list []item, err error) {
+	for cookie, done := uint64(0), false; !done; {
+		page, err := backup.Read[*meta.DirResult](j.From, &meta.ReadDir{Dir: it.Ino, Cookie: cookie, Limit: 1024, Plus: true})
+		if err != nil {
+			return nil, err
+		}
+		for _, e := range page.Entries {
+			list, cookie = append(list, item{e.Attr, dir, path.Join(it.path, e.Name)}), e.Cookie
+		}
+		done = page.EOF
+	}
+	// Files that were created together share blocks.
+	slices.SortFunc(list, func(a, b item) int { return cmp.Compare(a.Ino, b.Ino) })
+	return list, nil
+}
+
+type action uint8
+
+const (
+	create action = iota
+	merge
+	replace
+	unchanged
+	keep
+	conflict
+)
+
+func (j *Job) decide(it item, old *meta.Attr) action {
+	switch {
+	case old == nil:
+		return create
+	case it.IsDir() && old.IsDir():
+		return merge
+	case j.Existing == Overwrite && !it.IsDir() && !old.IsDir():
+		return replace
+	case it.sameAs(old):
+		return unchanged
+	case j.Existing == Keep:
+		return keep
+	}
+	return conflict
+}
+
+// survey finds the conflicts, and the files that missing hard links can point to.
+func (j *Job) survey(ctx context.Context, it item) error {
+	s := j.held.Sub()
+	defer s.Release()
+	old, err := it.occupant(ctx, s)
+	if err != nil {
+		return err
+	}
+	switch j.decide(it, old) {
+	case conflict:
+		j.conflicts = append(j.conflicts, it.path)
+	case unchanged:
+		if it.Nlink > 1 {
+			j.linked[it.Ino] = old.Ino
+			_, err = it.occupant(ctx, j.held)
+		}
+	case merge:
+		var list []item
+		list, err = j.children(it, old.Ino)
+		for i := 0; i < len(list) && err == nil; i++ {
+			err = j.survey(ctx, list[i])
+		}
+	}
+	return err
+}
+
+func (j *Job) refusal(paths ...string) error {
+	var text strings.Builder
+	text.WriteString("the drive has other files at these paths:")
+	slices.Sort(paths)
+	for _, p := range paths[:min(len(paths), shownConflicts)] {
+		fmt.Fprintf(&text, "\n  %q", p)
+	}
+	if len(paths) > shownConflicts {
+		fmt.Fprintf(&text, "\n  and %d more", len(paths)-shownConflicts)
+	}
+	hint := "add --existing overwrite or --existing keep, or restore elsewhere with --to"
+	if j.Existing == Overwrite {
+		hint = "a file and a directory never replace each other: move them away, or restore elsewhere with --to"
+	}
+	return errs.E("", errs.Exist, text.String(), nil).WithHint(hint)
+}
+
+func (j *Job) count(update func(*Result)) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	update(&j.result)
+	j.Progress(j.result.Bytes)
+}
