@@ -25,7 +25,7 @@ func TestRestoreOneDrive(t *testing.T) {
 		touch "$(printf 'odd\n\377')"; seq 300000 | split -b 6000 - many/`)
 	c.Do("drive", "set", "demo", "--max-files", "1000000")
 	c.Do("sync", a)
-	c.Do("drive", "snapshot", "create", "demo", "s")
+	c.Do("drive", "snapshot", "demo", "s")
 	c.Do("drive", "fork", "demo", "fork")
 	fork := c.Mount("fork", "fork", "--acl")
 	must(t, fork, "sh", "-ec", "echo changed | dd of=d/big seek=9 conv=notrunc status=none; truncate -s 5000001 d/big; rm -r many")

@@ -111,7 +111,8 @@ func (f *fixture) verifyRestore(original *cluster.Cluster) {
 	}
 	c.Do("backup", "prune", f.path("backup"), "--keep", "1")
 	first := strings.Fields(must(t, f.path("backup"), "ls", "backups"))[0]
-	c.Do("restore", f.path("backup"), "--backup", first, "--drive", "cold", "--existing", "overwrite")
+	c.Do("restore", f.path("backup"), "--backup", first, "--drive", "cold", "--to", "copy")
+	wantText(t, "a restored drive", describeFiles(t, c.Mount("copy", "copy")), describeFiles(t, c.Mount("cold", "original")))
 	c.Do("down")
 	c.Do("up", "--detach", "--no-controlplane=false", "--egress-addresses", "203.0.113.10")
 	f.verify(c)

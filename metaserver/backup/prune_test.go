@@ -75,7 +75,8 @@ func (s *shelf) begin(r *Repository, cluster string, blocks ...byte) (finish fun
 	b := &blockCopier{repository: r, codec: s.codec}
 	for _, n := range blocks {
 		reused, err := b.reuse(ctx, chunk.BlockID{n}, tree.BlockRec{})
-		if check(t, err); !reused {
+		check(t, err)
+		if !reused {
 			object, err := r.putBlock(ctx, s.codec, chunk.BlockID{n}, []byte{n})
 			check(t, err)
 			b.noteBlock(chunk.BlockID{n}, object)

@@ -58,6 +58,13 @@ func openWith(cfg Config, seams logSeams) (*Group, error) {
 }
 
 func (g *Group) open(seams logSeams) error {
+	if err := g.openFiles(seams); err != nil {
+		return err
+	}
+	return g.startRaft()
+}
+
+func (g *Group) openFiles(seams logSeams) error {
 	if err := checkIdentity(g.cfg); err != nil {
 		return err
 	}
@@ -81,7 +88,7 @@ func (g *Group) open(seams logSeams) error {
 		return err
 	}
 	g.applied.advance(g.state.Applied().Index)
-	return g.startRaft()
+	return nil
 }
 
 func checkIdentity(cfg Config) error {

@@ -27,7 +27,7 @@ Deletion then resumes, and the data of the missing changes cannot be recovered. 
 afterwards.`,
 		Flags:    flags,
 		Examples: []Example{{"agentdrive cluster accept-rollback", ""}},
-	}}
+	}, recoverCommand()}
 }
 
 func runClusterClaim(ctx context.Context, a *App, in *Input) error {

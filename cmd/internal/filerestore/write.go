@@ -42,8 +42,11 @@ func (j *Job) restoreDir(ctx context.Context, s *direct.Scope, it item, old *met
 	var dir meta.Ino
 	if old == nil {
 		dir, err = j.create(ctx, s, it, false)
-	} else if dir = old.Ino; j.Existing == Overwrite || it.path == "/" && old.Size == 0 {
-		err = j.setAttrs(ctx, s, it, *old)
+	} else {
+		dir = old.Ino
+		if j.Existing == Overwrite || it.path == "/" && old.Size == 0 {
+			err = j.setAttrs(ctx, s, it, *old)
+		}
 	}
 	if err != nil {
 		return errs.E("", errs.Other, fmt.Sprintf("%q", it.path), err)

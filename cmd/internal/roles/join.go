@@ -93,7 +93,10 @@ func claimMetaDir(ctx context.Context, c *cluster.ServerConfig, log *slog.Logger
 		}
 	}
 	if empty && len(c.Peers) > 1 {
-		return metaserver.Founder, checkFounders(ctx, c)
+		if err := checkFounders(ctx, c); !errors.Is(err, errDropped) {
+			return metaserver.Founder, err
+		}
+		return metaserver.Joining, beginJoin(ctx, c, log)
 	}
 	return metaserver.Founder, nil
 }
@@ -162,6 +165,9 @@ func checkFounders(ctx context.Context, c *cluster.ServerConfig) error {
 	m, err := peerMap(ctx, c, false)
 	if err != nil || m.Cluster != hexID(c.Cluster) {
 		return nil // a new cluster
+	}
+	if dropped(c, m) {
+		return errDropped
 	}
 	stranger := func(s meta.ServerInfo) bool {
 		return !slices.ContainsFunc(c.Peers, func(p cluster.Peer) bool { return p.ID == uint32(s.ID) })

@@ -123,13 +123,17 @@ func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slo
 	log.Info("metadata server started", "address", addr)
 	var joining sync.WaitGroup
 	joinCtx, stopJoining := context.WithCancel(ctx)
-	if joinState == metaserver.Joining {
-		joining.Go(func() {
-			if err := joinGroups(joinCtx, &c, key, log); err != nil && joinCtx.Err() == nil {
-				served <- err
-			}
-		})
-	}
+	joining.Go(func() {
+		var err error
+		if joinState == metaserver.Joining {
+			err = joinGroups(joinCtx, &c, key, log)
+		} else {
+			err = checkNotDropped(joinCtx, &c, key)
+		}
+		if err != nil && joinCtx.Err() == nil {
+			served <- err
+		}
+	})
 	select {
 	case <-ctx.Done():
 	case <-srv.Failed():

@@ -1,0 +1,130 @@
+package consensus
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/hashicorp/raft"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/replication/store"
+)
+
+const (
+	currentTermKey = "CurrentTerm" // of the library, in its stable store
+	// recoveryTerms puts a survivor beyond the terms that the others reached without it.
+	recoveryTerms = 1 << 20
+)
+
+// StartedEmpty reports whether the replica in dir has not caught up since it started empty.
+func StartedEmpty(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, catchUpName))
+	return err == nil
+}
+
+// Survivor is a stopped replica whose group has lost its majority for good.
+type Survivor struct {
+	Members []Member // in the latest configuration
+
+	g    *Group
+	last uint64 // index
+}
+
+// WithSurvivor opens a stopped replica for the duration of use. It needs Dir, Group, ID,
+// Log, Reserve and Applier of cfg. errs.NotExist: there is no voter's data. errs.Locked: it runs.
+func WithSurvivor(cfg Config, use func(*Survivor) error) (err error) {
+	noData := errs.E("consensus.recover", errs.NotExist, cfg.Dir+" does not hold the data of a voter", nil)
+	if _, err := os.Stat(filepath.Join(cfg.Dir, identityName)); errors.Is(err, os.ErrNotExist) || StartedEmpty(cfg.Dir) {
+		return noData
+	}
+	cfg = cfg.withDefaults()
+	g := newGroup(cfg)
+	g.cancel() // a full disk is an error
+	if g.state, err = store.Open(store.Options{Dir: filepath.Join(cfg.Dir, stateName), Log: cfg.Log, Reserve: cfg.Reserve, Stop: g.ctx.Done()}); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, g.closeFiles()) }()
+	s := &Survivor{g: g}
+	if err := g.openFiles(logSeams{}); err != nil {
+		return err
+	}
+	if err := s.readMembers(); err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(s.Members, func(m Member) bool { return m.ID == cfg.ID && m.Voter }) {
+		return noData
+	}
+	return use(s)
+}
+
+// eachEntry visits the log after an index.
+func (s *Survivor) eachEntry(after uint64, visit func(*raft.Log) error) error {
+	_, last, err := s.g.logRange()
+	for i := after + 1; i <= last && err == nil; i++ {
+		var e raft.Log
+		if err := s.g.log.GetLog(i, &e); err != nil {
+			return logError(fmt.Sprintf("entry %d of", i), "the log", s.g.log.vfs, err)
+		}
+		err = visit(&e)
+	}
+	return err
+}
+
+func (s *Survivor) readMembers() error {
+	var config raft.Configuration
+	if m := s.g.snaps.latest(); m != nil {
+		s.last, config = m.Index, m.raft().Configuration
+	}
+	err := s.eachEntry(s.last, func(e *raft.Log) error {
+		s.last = e.Index
+		if e.Type == raft.LogConfiguration {
+			config = raft.DecodeConfiguration(e.Data)
+		}
+		return nil
+	})
+	for _, server := range config.Servers {
+		s.Members = append(s.Members, Member{Peer{parseID(server.ID), string(server.Address)}, server.Suffrage == raft.Voter})
+	}
+	return err
+}
+
+// Preview shows the state that the whole log leads to, without storing it.
+func (s *Survivor) Preview(read func(kv.View) error) error {
+	applied := s.g.state.Applied().Index
+	tx, err := s.g.state.Begin()
+	if err != nil {
+		return err
+	}
+	defer tx.Discard()
+	err = s.eachEntry(applied, func(e *raft.Log) error {
+		_, err := s.g.fsm.one(tx, e)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return read(tx)
+}
+
+// ContinueAlone appends a configuration with only this replica, which therefore commits
+// its whole log at its next start.
+func (s *Survivor) ContinueAlone() error {
+	if len(s.Members) == 1 {
+		return nil
+	}
+	self := s.Members[slices.IndexFunc(s.Members, func(m Member) bool { return m.ID == s.g.cfg.ID })]
+	term, err := s.g.log.GetUint64([]byte(currentTermKey))
+	if err == nil {
+		term += recoveryTerms
+		err = s.g.log.SetUint64([]byte(currentTermKey), term)
+	}
+	if err != nil {
+		return errs.E("consensus.recover", errs.IO, s.g.cfg.Dir, err)
+	}
+	alone := raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: serverID(self.ID), Address: raft.ServerAddress(self.Addr)}}}
+	return s.g.log.StoreLogs([]*raft.Log{{Index: s.last + 1, Term: term, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(alone)}})
+}
