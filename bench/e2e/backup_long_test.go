@@ -28,8 +28,8 @@ func runBackup(t *testing.T, c *cluster.Cluster, dest string) (result backup.Res
 
 func TestBackupToS3(t *testing.T) {
 	fit(t)
-	c := cluster.Start(t, cluster.Options{Bin: binary, Groups: 2})
 	s3 := startMinIO(t)
+	c := cluster.Start(t, cluster.Options{Bin: binary, Groups: 2})
 	const dest = "S3://backups/with space/"
 	mounts := map[string]string{}
 	for i, drive := range []string{"one", "two"} {
