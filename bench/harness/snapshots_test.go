@@ -45,35 +45,30 @@ type snapshotBench struct {
 }
 
 func newSnapshotBench(b *testing.B) *snapshotBench {
-	must := func(err error) {
-		if err != nil {
-			b.Fatal(err)
-		}
-	}
 	ctx := b.Context()
 	program, buildErr := testcluster.Build(b.TempDir())
 	goroot, err := output(ctx, "", nil, "go", "env", "GOROOT")
-	must(cmp.Or(buildErr, err))
+	must(b, cmp.Or(buildErr, err))
 	cfg := &Config{
 		Program: program, Targets: []string{"drive", "ext4"}, Runs: 5, Duration: 2 * time.Second,
 		Tree: strings.TrimSpace(string(goroot)) + "/src", Progress: func(string) {},
 	}
 	env, err := newEnvironment(cfg)
-	must(err)
-	b.Cleanup(func() { must(env.close()) })
+	must(b, err)
+	b.Cleanup(func() { must(b, env.close()) })
 	targets, err := env.setUp(ctx)
-	must(err)
+	must(b, err)
 	r := &runner{cfg: cfg, report: newReport(cfg), sources: &sources{dir: filepath.Join(env.dir, "sources"), cfg: cfg}}
 	s := &snapshotBench{trial: &trial{runner: r, ctx: ctx, target: targets[0], dir: env.dir}, ext4: targets[1].dir, cluster: targets[0].cluster}
 
 	var status testcluster.Status
 	text, statusErr := output(ctx, "", nil, program, "status", "--wait", "--json", "--data", s.cluster.data)
 	key, err := trust.Load(s.cluster.data + "/cluster.key")
-	must(cmp.Or(statusErr, err, json.Unmarshal(text, &status)))
+	must(b, cmp.Or(statusErr, err, json.Unmarshal(text, &status)))
 	s.config = metaclient.Config{Servers: []string{status.ByRole(testcluster.Meta)[0].Address}, Network: rpc.TCP{}, Key: key}
 	s.client, err = metaclient.New(s.config)
-	must(err)
-	b.Cleanup(func() { must(s.client.Close()) })
+	must(b, err)
+	b.Cleanup(func() { must(b, s.client.Close()) })
 	return s
 }
 

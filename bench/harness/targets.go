@@ -210,11 +210,16 @@ func (e *environment) setUpLimit(t *target) error {
 }
 
 // cluster is a local cluster with one drive or volume, named "bench".
-type cluster struct{ program, data string }
-
-func (c *cluster) run(args ...string) error {
-	return run(slices.Concat([]string{c.program}, args, []string{"--data", c.data})...)
+type cluster struct {
+	program, data string
+	prefix        []string // a command that runs the program; may be empty
 }
+
+func (c *cluster) commandLine(args ...string) []string {
+	return slices.Concat(c.prefix, []string{c.program}, args, []string{"--data", c.data})
+}
+
+func (c *cluster) run(args ...string) error { return run(c.commandLine(args...)...) }
 
 func (c *cluster) mount(dir string) error   { return c.run("mount", "bench", dir) }
 func (c *cluster) unmount(dir string) error { return c.run("umount", dir) }
@@ -227,7 +232,7 @@ func (e *environment) startCluster(t *target) (*cluster, error) {
 			return nil, err
 		}
 	}
-	c, nodes := &cluster{e.cfg.Program, filepath.Join(e.dataDir, t.name)}, "1"
+	c, nodes := &cluster{program: e.cfg.Program, data: filepath.Join(e.dataDir, t.name)}, "1"
 	if strings.HasSuffix(t.name, "3") {
 		nodes = "3"
 	}
