@@ -35,6 +35,8 @@ type durableStore interface {
 // a CRC32C of its own (raft-wal checks only the last append, and only when it
 // opens the log).
 type logStore struct {
+	pins logPins
+
 	*wal.WAL
 	meta    types.MetaStore
 	vfs     *tracingVFS
@@ -124,8 +126,12 @@ func (l *logStore) DeleteRange(lo, hi uint64) error {
 	if err != nil {
 		return err
 	}
-	if tail := hi >= last && lo > durable; !tail {
+	toEnd := hi >= last
+	if tail := toEnd && lo > durable; !tail {
 		hi = min(hi, durable)
+	}
+	if !toEnd && !l.reserve.Low() {
+		hi = min(hi, l.pins.lastUnpinned())
 	}
 	return l.WAL.DeleteRange(lo, hi)
 }

@@ -1,6 +1,8 @@
 package consensus
 
 import (
+	"errors"
+	"io"
 	"testing"
 	"time"
 
@@ -55,4 +57,61 @@ func TestRemovalWaitsForHeartbeats(t *testing.T) {
 		seen.mu.Unlock()
 		return leader.CheckRemove(3) == nil
 	})
+}
+
+// A server that gets a group back has forgotten its votes, also after a restart.
+func TestPreparedReplicaDoesNotVoteBeforeItHasCaughtUp(t *testing.T) {
+	c := newCluster(t)
+	c.stop(3)
+	leader, index := c.propose("a")
+	term, behind := leader.CurrentTerm(), 3-leader.cfg.ID
+	c.stop(leader.cfg.ID)
+	c.dirs[3] = t.TempDir() + "/group"
+	if err := PrepareReplica(c.dirs[3], term); err != nil {
+		t.Fatal(err)
+	}
+	c.start(3)
+	c.stop(3)
+	g := c.start(3)
+	eventually(t, "it knows the term", func() bool { return g.trans.mayFollow(term, 0, 0) == nil })
+	if g.trans.mayVote() == nil || g.trans.mayFollow(term-1, 0, 0) == nil || g.Untouched() {
+		t.Errorf("it would elect server %d, follow an earlier leader, or pass for unprepared", behind)
+	}
+	c.start(leader.cfg.ID)
+	eventually(t, "it votes", func() bool { return g.trans.mayVote() == nil })
+	if g.LastIndex() < index {
+		t.Errorf("it votes with a log that ends at %d, before %d", g.LastIndex(), index)
+	}
+}
+
+// slowSnapshots runs a function in place of sending a snapshot.
+type slowSnapshots struct {
+	raft.Transport
+	meanwhile func()
+}
+
+func (s slowSnapshots) InstallSnapshot(raft.ServerID, raft.ServerAddress, *raft.InstallSnapshotRequest, *raft.InstallSnapshotResponse, io.Reader) error {
+	s.meanwhile()
+	return errCut
+}
+
+func TestLogIsKeptWhileASnapshotIsSent(t *testing.T) {
+	g := openSingle(t, t.TempDir())
+	index := mustPropose(t, g, "a")
+	cut := func() (first uint64) {
+		mustPropose(t, g, "b")
+		last := mustPropose(t, g, "c")
+		if err := errors.Join(g.state.Compact(), g.log.DeleteRange(1, last-1)); err != nil {
+			t.Fatal(err)
+		}
+		first, _ = g.log.FirstIndex()
+		return first
+	}
+	sender := &transport{g: g, Transport: slowSnapshots{meanwhile: func() {
+		if first := cut(); first != index {
+			t.Errorf("the log begins at %d while a snapshot at %d is being sent", first, index)
+		}
+	}}}
+	_ = sender.InstallSnapshot("2", "two", &raft.InstallSnapshotRequest{LastLogIndex: index}, nil, nil)
+	eventually(t, "the log is cut after the failure", func() bool { return cut() > index })
 }

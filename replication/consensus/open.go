@@ -79,7 +79,7 @@ func (g *Group) openFiles(seams logSeams) error {
 		return err
 	}
 	g.log.reserve, g.log.stop = g.cfg.Reserve, g.ctx.Done()
-	g.snaps.reserve, g.snaps.fail = g.cfg.Reserve, g.failed
+	g.snaps.reserve, g.snaps.fail, g.snaps.pins = g.cfg.Reserve, g.failed, &g.log.pins
 	g.fsm = &fsm{
 		state: g.state, applier: g.cfg.Applier, snaps: g.snaps, applied: g.applied,
 		log: g.cfg.Log, fail: g.failed,

@@ -84,6 +84,7 @@ type viewer interface {
 // file until it is in the state, then a marker too. There is one snapshot,
 // the latest.
 type snapStore struct {
+	pins  *logPins // of the group's log
 	dir   string
 	state viewer
 	log   *slog.Logger
@@ -188,6 +189,7 @@ func (s *snapStore) spool() (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+	defer s.pins.pin(m.Index)(pinGrace) // until the transport takes over
 	f, err := os.CreateTemp(s.dir, "export-*"+partSuffix)
 	if err != nil {
 		return nil, nil, errs.E("consensus.snapshot", errs.IO, "", err)

@@ -144,11 +144,14 @@ func (t *transport) InstallSnapshot(
 	id raft.ServerID, addr raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader,
 ) error {
 	<-t.g.started
-	err := t.Transport.InstallSnapshot(id, t.g.cfg.resolve(id, addr), req, resp, data)
-	if err != nil {
+	began, release := time.Now(), t.g.log.pins.pin(req.LastLogIndex)
+	if err := t.Transport.InstallSnapshot(id, t.g.cfg.resolve(id, addr), req, resp, data); err != nil {
+		release(0)
 		t.awaitFollower(parseID(id), req.Term)
+		return err
 	}
-	return err
+	release(pinGrace + replayFactor*time.Since(began))
+	return nil
 }
 
 // awaitFollower delays the report of a failure until the follower answers a
