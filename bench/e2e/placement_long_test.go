@@ -148,3 +148,54 @@ func TestFullGroupsAreFollowedByANewOne(t *testing.T) {
 		t.Errorf("healthy with these replicas: %v", holders)
 	}
 }
+
+// Two servers of a group are lost. That is a majority of group 0 too, unless there are five.
+func TestPlacedGroupsAreRecovered(t *testing.T) {
+	fit(t)
+	for _, servers := range []int{4, 5} {
+		t.Run(fmt.Sprint(servers), func(t *testing.T) {
+			g := newSpread(t, servers, 4)
+			g.do("cluster", "set", "--metadata-replicas=3")
+			holders := g.balance(servers)
+			g.loadDrives(t, 4)()
+			g.do("status", "--wait")
+			lost := holders[1][:2]
+			surviving := func(ids []int) []int {
+				return slices.DeleteFunc(slices.Clone(ids), func(id int) bool { return slices.Contains(lost, id) })
+			}
+			recoverOn := func(id int, flag string) []string {
+				return []string{"cluster", "recover", fmt.Sprint(cluster.Meta, id), "--force", flag}
+			}
+			for _, id := range g.peers {
+				g.killMeta(id)
+			}
+			g.peers = surviving(g.peers)
+			for group, ids := range holders {
+				if left := surviving(ids); len(left) == 1 {
+					g.c.Do(recoverOn(left[0], fmt.Sprint("--group=", group))...)
+				}
+			}
+			if servers == 4 {
+				g.c.Do(recoverOn(g.peers[0], "--group=0")...)
+				g.refused("the only replica of group 0", recoverOn(g.peers[0], "--rejoin")...)
+				g.c.Do(recoverOn(g.peers[1], "--rejoin")...)
+			}
+			for _, id := range g.peers {
+				g.start(cluster.Meta, id, "--join")
+			}
+			if servers == 4 {
+				g.start(cluster.Meta, 9, "--join")
+			} else {
+				g.do("status", "--wait", "--for", "serving")
+				g.do("server", "remove", fmt.Sprint("metaserver-", lost[0]))
+				g.do("server", "remove", fmt.Sprint("metaserver-", lost[1]))
+			}
+			g.wantReplicas(3, 4, 3)
+			for i := range 4 {
+				dir := g.c.Mount(fmt.Sprint("d", i), "after", g.admin()...)
+				noError(t, checkNumbered(dir, 0))
+				g.c.Do("umount", dir)
+			}
+		})
+	}
+}

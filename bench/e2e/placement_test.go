@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"agentdrive/bench/cluster"
@@ -39,7 +40,9 @@ func (g *growing) status() (st cluster.Status) {
 // the servers of each.
 func (g *growing) balance(n int) map[uint32][]int {
 	g.t.Helper()
-	g.c.Eventually("the metadata servers", func() bool { return len(g.status().Servers) == n+1 })
+	g.c.Eventually("the metadata servers", func() bool {
+		return strings.Count(g.c.Run(g.admin("server", "list")...).Stdout, "metaserver-") == n
+	})
 	g.do("status", "--wait", "--for", "balanced", "--timeout", "110s")
 	return g.holders()
 }

@@ -42,7 +42,7 @@ func (r *Repository) Restore(ctx context.Context, m *Manifest, cfg Cluster, skip
 	groups := uint32(len(m.Metadata))
 	if have := cluster.Map().Groups; have < int(groups)-1 {
 		return 0, errs.E("", errs.Refused, fmt.Sprintf("the backup has %d drive groups, but the cluster has %d", groups-1, have), nil).
-			WithHint(fmt.Sprintf("create the new cluster with --groups %d", groups-1))
+			WithHint(fmt.Sprintf("run `agentdrive cluster set --groups %d`, then `agentdrive status --wait --for balanced`", groups-1))
 	}
 	files, err := snapshot.NewFiles()
 	if err != nil {

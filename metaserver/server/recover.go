@@ -1,8 +1,11 @@
 package server
 
 import (
+	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"agentdrive/internal/disk"
@@ -13,40 +16,82 @@ import (
 	"agentdrive/replication/store"
 )
 
-// Recover makes a stopped server the only member of all groups. Nothing changes unless it
-// has them all and confirm accepts the loss of the other members. After an interruption it
-// can be repeated. Only Dir, ID and Log of cfg are used.
-func Recover(cfg Config, confirm func(others []consensus.Peer) error) error {
+// Recover makes a stopped server the only member of some groups, or of all if none is named.
+// Nothing changes unless it has them all and confirm accepts the loss of the other members.
+// After an interruption it can be repeated. Only Dir, ID and Log of cfg are used.
+func Recover(cfg Config, groups []uint32, confirm func(others []consensus.Peer) error) error {
+	return withRecovery(cfg, len(groups) > 0, func(r recovery, root *consensus.Survivor) (err error) {
+		if len(groups) == 0 {
+			if groups, err = r.driveGroups(root); err != nil {
+				return err
+			}
+			groups = append(groups, 0)
+		}
+		each := func(use func(*consensus.Survivor) error) error {
+			for _, id := range slices.Backward(slices.Sorted(slices.Values(groups))) { // group 0 last
+				if id == 0 {
+					return use(root)
+				}
+				if err := r.with(id, use); errs.Is(err, errs.NotExist) {
+					return r.lacks([]string{groupDir(id)})
+				} else if err != nil {
+					return err
+				}
+			}
+			return nil
+		}
+		var others []consensus.Peer
+		err = each(func(s *consensus.Survivor) error {
+			for _, m := range s.Members {
+				if m.ID != cfg.ID && !slices.Contains(others, m.Peer) {
+					others = append(others, m.Peer)
+				}
+			}
+			return nil
+		})
+		if err == nil {
+			err = confirm(others)
+		}
+		if err != nil {
+			return err
+		}
+		return each((*consensus.Survivor).ContinueAlone)
+	})
+}
+
+// SetAsideGroupZero lets a stopped server join again with its drive groups, after group 0
+// was recovered on another one. Nothing changes unless confirm succeeds.
+func SetAsideGroupZero(cfg Config, confirm func() error) error {
+	err := withRecovery(cfg, true, func(_ recovery, root *consensus.Survivor) error {
+		if len(root.Members) == 1 {
+			return errs.E("", errs.Refused, "this server has the only replica of group 0", nil).WithHint("start it as it is; --rejoin is for the other survivors")
+		}
+		return confirm()
+	})
+	if err != nil {
+		return err
+	}
+	aside, err := os.MkdirTemp(cfg.Dir, "before-recovery-")
+	if err != nil {
+		return err
+	}
+	return errors.Join(os.Rename(filepath.Join(cfg.Dir, groupDir(0)), filepath.Join(aside, groupDir(0))), disk.OS{}.SyncDir(cfg.Dir))
+}
+
+// withRecovery keeps group 0 open during use, so that the server cannot start.
+func withRecovery(cfg Config, needsLayout bool, use func(recovery, *consensus.Survivor) error) error {
 	cfg.setDefaults()
 	if err := checkFormat(cfg.Dir); err != nil {
 		return err
+	}
+	if _, err := os.Stat(filepath.Join(cfg.Dir, placedName)); err != nil && needsLayout {
+		return errs.E("", errs.Refused, "every server of this cluster holds every group", nil).WithHint("recover all of them, without --group or --rejoin")
 	}
 	r := recovery{cfg, disk.NewReserve(cfg.Dir, store.WorkingSpace)}
 	if err := r.reserve.Ensure(); err != nil {
 		return err
 	}
-	// Group 0 stays open, which keeps the server from starting, and changes last.
-	err := r.with(0, func(root *consensus.Survivor) error {
-		groups, err := r.driveGroups(root)
-		if err != nil {
-			return err
-		}
-		var others []consensus.Peer
-		for _, m := range root.Members {
-			if m.ID != cfg.ID {
-				others = append(others, m.Peer)
-			}
-		}
-		if err := confirm(others); err != nil {
-			return err
-		}
-		for _, id := range groups {
-			if err := r.with(id, (*consensus.Survivor).ContinueAlone); err != nil {
-				return err
-			}
-		}
-		return root.ContinueAlone()
-	})
+	err := r.with(0, func(root *consensus.Survivor) error { return use(r, root) })
 	switch errs.KindOf(err) {
 	case errs.NotExist:
 		return r.lacks([]string{groupDir(0)})
@@ -100,5 +145,6 @@ func (r recovery) driveGroups(root *consensus.Survivor) (groups []uint32, err er
 
 func (r recovery) lacks(groups []string) error {
 	return errs.E("", errs.Refused, fmt.Sprintf("metaserver-%d lacks the data of %s", r.cfg.ID, strings.Join(groups, ", ")), nil).
-		WithHint("run this on a server that has all groups, start a majority of the servers on their own directories, or restore a backup into a new cluster")
+		WithHint("recover each group with --group on a server that has it (see \"Losing most metadata servers\" in docs/operations/cluster.md), " +
+			"or restore a backup into a new cluster")
 }

@@ -57,7 +57,7 @@ func (g *Group) Untouched() bool { return g.catchUp.addedIn == 0 && g.CurrentTer
 // loadCatchUp marks an empty member, or finds the mark of an earlier start.
 func (g *Group) loadCatchUp(empty bool) error {
 	name := filepath.Join(g.cfg.Dir, catchUpName)
-	if empty && len(g.cfg.Bootstrap) > 1 && g.cfg.Terms != nil {
+	if empty && len(g.cfg.Bootstrap) > 1 && g.cfg.Terms != nil && !StartedEmpty(g.cfg.Dir) {
 		if err := store.WriteFileAtomic(name, []byte(errNoVote.Error()+"\n")); err != nil {
 			return err
 		}

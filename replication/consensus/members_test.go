@@ -1,7 +1,6 @@
 package consensus
 
 import (
-	"errors"
 	"io"
 	"testing"
 	"time"
@@ -96,12 +95,13 @@ func (s slowSnapshots) InstallSnapshot(raft.ServerID, raft.ServerAddress, *raft.
 }
 
 func TestLogIsKeptWhileASnapshotIsSent(t *testing.T) {
-	g := openSingle(t, t.TempDir())
-	index := mustPropose(t, g, "a")
+	dir := t.TempDir()
+	g := openSingle(t, dir)
+	index, last := mustPropose(t, g, "a"), mustPropose(t, g, "b")
+	shutdown(t, g) // makes both durable
+	g = openSingle(t, dir)
 	cut := func() (first uint64) {
-		mustPropose(t, g, "b")
-		last := mustPropose(t, g, "c")
-		if err := errors.Join(g.state.Compact(), g.log.DeleteRange(1, last-1)); err != nil {
+		if err := g.log.DeleteRange(1, last); err != nil {
 			t.Fatal(err)
 		}
 		first, _ = g.log.FirstIndex()

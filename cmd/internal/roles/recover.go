@@ -32,19 +32,44 @@ type Recovery struct {
 	Dropped  []uint32 `json:"dropped"`
 }
 
-// Recover makes the stopped metadata server in dir the cluster's only one. Unless it is
-// confirmed, it only checks that this is possible.
-func Recover(ctx context.Context, dir string, confirmed bool) (Recovery, error) {
+// survivorConfig describes the metadata server whose directory is dir.
+func survivorConfig(dir string) (metaserver.Config, error) {
 	var id identity
 	b, err := os.ReadFile(filepath.Join(dir, identityName))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return Recovery{}, errs.E("", errs.IO, "", err)
+		return metaserver.Config{}, errs.E("", errs.IO, "", err)
 	}
 	if json.Unmarshal(b, &id) != nil || id.Role != string(meta.MetaServer) {
-		return Recovery{}, errs.E("", errs.NotExist, dir+" is not the directory of a metadata server", nil).WithHint("give the one that contains group-0")
+		return metaserver.Config{}, errs.E("", errs.NotExist, dir+" is not the directory of a metadata server", nil).WithHint("give the one that contains group-0")
 	}
-	r := Recovery{Survivor: id.ID, Dropped: []uint32{}}
-	err = metaserver.Recover(metaserver.Config{ID: id.ID, Dir: dir, Log: slog.New(slog.DiscardHandler)}, func(others []consensus.Peer) error {
+	return metaserver.Config{ID: id.ID, Dir: dir, Log: slog.New(slog.DiscardHandler)}, nil
+}
+
+// PrepareRejoin makes the stopped metadata server in dir join its cluster again at the next
+// start, and keep its drive groups. Unless it is confirmed, it only checks that this is possible.
+func PrepareRejoin(dir string, confirmed bool) (Recovery, error) {
+	cfg, err := survivorConfig(dir)
+	if err != nil {
+		return Recovery{}, err
+	}
+	return Recovery{Survivor: cfg.ID, Dropped: []uint32{}}, metaserver.SetAsideGroupZero(cfg, func() error {
+		if !confirmed {
+			return errs.E("", errs.Refused, fmt.Sprintf("metaserver-%d can set its replica of group 0 aside", cfg.ID), nil).
+				WithHint("if group 0 was recovered on another server, add --force")
+		}
+		return os.RemoveAll(joinFile(&cluster.ServerConfig{Data: dir}))
+	})
+}
+
+// Recover makes the stopped metadata server in dir the only member of the groups, or of all
+// if none is named. Unless it is confirmed, it only checks that this is possible.
+func Recover(ctx context.Context, dir string, groups []uint32, confirmed bool) (Recovery, error) {
+	cfg, err := survivorConfig(dir)
+	if err != nil {
+		return Recovery{}, err
+	}
+	r := Recovery{Survivor: cfg.ID, Dropped: []uint32{}}
+	err = metaserver.Recover(cfg, groups, func(others []consensus.Peer) error {
 		for _, p := range others {
 			if conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", p.Addr); err == nil {
 				conn.Close()
@@ -54,7 +79,7 @@ func Recover(ctx context.Context, dir string, confirmed bool) (Recovery, error) 
 			r.Dropped = append(r.Dropped, p.ID)
 		}
 		if !confirmed && len(others) > 0 {
-			text := fmt.Sprintf("metaserver-%d can continue without the servers %v, but changes that only they had are lost", id.ID, r.Dropped)
+			text := fmt.Sprintf("metaserver-%d can continue without the servers %v, but changes that only they had are lost", cfg.ID, r.Dropped)
 			return errs.E("", errs.Refused, text, nil).WithHint("if their directories are gone for good, add --force")
 		}
 		return ctx.Err()
@@ -117,7 +142,9 @@ func (r Runner) rejoiningMetaserver(ctx context.Context, c cluster.ServerConfig,
 		return err
 	}
 	if !consensus.StartedEmpty(filepath.Join(c.Data, "group-0")) {
-		return errs.E("server.claim", errs.Mismatch, c.Data+" is outdated", errDropped).WithHint("move it aside, and start the server on an empty directory")
+		return errs.E("server.claim", errs.Mismatch, c.Data+" is outdated", errDropped).
+			WithHint("move it aside, and start the server on an empty directory; " +
+				"if the cluster still needs its drive groups, run `agentdrive cluster recover --rejoin` on it instead")
 	}
 	entries, err := os.ReadDir(c.Data)
 	if err != nil {
