@@ -79,6 +79,8 @@ type Tuning struct {
 	// TrailingLogs is the number of entries kept in the log behind the
 	// snapshot, for followers that lag. Default 4096.
 	TrailingLogs uint64
+	// TrailingBytes bounds those entries by their size. Default 128 MiB.
+	TrailingBytes uint64
 	// SnapshotEvery is the number of entries after which the log is cut; a
 	// snapshot costs nothing until a follower needs it. Default 2048.
 	SnapshotEvery uint64
@@ -159,6 +161,7 @@ func (c Config) withDefaults() Config {
 	setDefault(&t.ConfirmTimeout, time.Second)
 	setDefault(&t.MaxAppend, 16)
 	setDefault(&t.TrailingLogs, 4096)
+	setDefault(&t.TrailingBytes, 128<<20)
 	setDefault(&t.SnapshotEvery, 2048)
 	setDefault(&t.SnapshotInterval, 5*time.Second)
 	setDefault(&t.ScrubInterval, 5*time.Second)

@@ -41,6 +41,7 @@ type logStore struct {
 	meta    types.MetaStore
 	vfs     *tracingVFS
 	files   *logFiles
+	sizes   logSizes
 	state   durableStore
 	fail    func(error) // stops the group
 	metrics *metrics
@@ -144,6 +145,7 @@ func (l *logStore) check(from, to uint64) error {
 		if err := l.GetLog(i, &e); err != nil {
 			return logError(fmt.Sprintf("entry %d of", i), "the log", l.vfs, err)
 		}
+		l.sizes.note(i, len(e.Data))
 	}
 	return nil
 }
@@ -165,6 +167,7 @@ func (l *logStore) StoreLogs(logs []*raft.Log) error {
 		copies[i] = *e
 		copies[i].Extensions = binary.BigEndian.AppendUint32(slices.Clip(e.Extensions), entrySum(e))
 		out[i] = &copies[i]
+		l.sizes.note(e.Index, len(e.Data))
 	}
 	begun := time.Now()
 	err := l.WAL.StoreLogs(out)

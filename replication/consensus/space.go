@@ -67,7 +67,7 @@ func (w *garbageWatch) due(now store.Stats) bool {
 }
 
 // reclaimSpace compacts the state and cuts the log while space is low, and after
-// large deletions.
+// large deletions. It also bounds the size of the log.
 func (g *Group) reclaimSpace() {
 	var garbage garbageWatch
 	for rest := time.Duration(0); g.sleep(time.Second + rest); {
@@ -82,6 +82,9 @@ func (g *Group) reclaimSpace() {
 				g.failed(err)
 			}
 		}
+		if err := g.boundLog(); err != nil && g.ctx.Err() == nil {
+			g.cfg.Log.Warn("cannot bound the size of the log", "err", err)
+		}
 		rest = 4 * time.Since(begun)
 	}
 }
@@ -93,9 +96,14 @@ func (g *Group) cutLog() {
 	if err != nil || derr != nil || durable < first+2*lowSpaceTrailingLogs || g.cfg.Reserve.Check() != nil {
 		return
 	}
-	g.reload(func(c *raft.ReloadableConfig) { c.TrailingLogs = lowSpaceTrailingLogs })
+	g.cutLogTo(lowSpaceTrailingLogs)
+}
+
+// cutLogTo keeps the last entries, and all that the state does not have on stable storage.
+func (g *Group) cutLogTo(entries uint64) {
+	g.reload(func(c *raft.ReloadableConfig) { c.TrailingLogs = entries })
 	defer g.reload(func(c *raft.ReloadableConfig) { c.TrailingLogs = g.cfg.Tuning.TrailingLogs })
-	err = g.await(g.ctx, "consensus.snapshot", g.raft.Snapshot())
+	err := g.await(g.ctx, "consensus.snapshot", g.raft.Snapshot())
 	if err != nil && g.ctx.Err() == nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		g.cfg.Log.Warn("cannot cut the log to free space", "err", err)
 	}

@@ -57,6 +57,13 @@ func (s *Store) Compact() error {
 	if s.garbage.Load() < minGarbage {
 		return nil
 	}
+	return s.compact(true)
+}
+
+// Flush makes all commits durable. It is Compact without merging the lower levels.
+func (s *Store) Flush() error { return s.compact(false) }
+
+func (s *Store) compact(flatten bool) error {
 	// The view of a running scrub would keep the deleted pairs alive.
 	s.compacting.Store(true)
 	defer s.compacting.Store(false)
@@ -75,7 +82,7 @@ func (s *Store) Compact() error {
 		err = s.flush(v)
 	}
 	tx.Discard()
-	if err != nil {
+	if err != nil || !flatten {
 		return err
 	}
 	if err := v.g.db.Flatten(1); err != nil {
