@@ -222,7 +222,7 @@ func (g *groupChecker) findLeaks(ctx context.Context) error {
 				if b.Owner.Group != g.id {
 					continue
 				}
-				g.stored.add(b.Len)
+				g.stored.Add(b.Len)
 				if known, err := tree.PieceKnown(g.view, server, b.ID); err != nil {
 					return err
 				} else if !known {
@@ -250,7 +250,7 @@ func (g *groupChecker) reportLeaks(ctx context.Context, server chunk.ServerID, u
 		}
 		// The cluster may have deleted it after it was listed.
 		if g.ask(ctx, server, func(ctx context.Context, c *chunkclient.Client) error { return g.exists(ctx, c, b.ID) }) == nil {
-			g.leaked.add(b.Len)
+			g.leaked.Add(b.Len)
 			f := Finding{Kind: LeakedBlock, Detail: fmt.Sprintf("block %v of %d bytes on chunk server %d", b.ID, b.Len, server)}
 			err = cmp.Or(err, g.reportRepairable(f, action{Block: b.ID, Server: server}))
 		}

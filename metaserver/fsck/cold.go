@@ -190,7 +190,7 @@ func (g *groupChecker) listObjects(ctx context.Context, bucket string, after chu
 func (g *groupChecker) reportLeakedObjects(ctx context.Context, bucket string, after chunk.BlockID, page []chunk.Info) error {
 	var unknown []chunk.Info
 	for _, object := range page {
-		g.stored.add(chunk.MaxBlock)
+		g.stored.Add(chunk.MaxBlock)
 		if known, err := tree.PieceKnown(g.view, 0, object.ID); err != nil {
 			return err
 		} else if !known {
@@ -204,7 +204,7 @@ func (g *groupChecker) reportLeakedObjects(ctx context.Context, bucket string, a
 	page, server := g.listObjects(ctx, bucket, after) // the cluster may have deleted some meanwhile
 	for i, status := range statuses {
 		if status.Record == nil && !status.Pending && slices.Contains(page, unknown[i]) {
-			g.leaked.add(chunk.MaxBlock)
+			g.leaked.Add(chunk.MaxBlock)
 			f := Finding{Kind: LeakedBlock, Detail: fmt.Sprintf("object %v in %s", unknown[i].ID, bucket)}
 			err = cmp.Or(err, g.reportRepairable(f, action{Block: unknown[i].ID, Server: server, Group: g.id, Bucket: bucket}))
 		}

@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -84,7 +85,7 @@ type checker struct {
 
 	mu             sync.Mutex // guards the fields below, plan and calls of Found
 	summary        Summary
-	stored, leaked amount // of copies, shards and objects
+	stored, leaked maintenance.Amount // an object, whose size is not listed, counts as a full block
 	down           map[chunk.ServerID]bool
 	// unreachable are the buckets that have been reported as such.
 	unreachable map[string]bool
@@ -123,8 +124,8 @@ func Run(ctx context.Context, cfg Cluster, o Options) (_ Summary, err error) {
 			return (&groupChecker{checker: c, id: group, view: v, buckets: map[string]bool{}}).run(ctx)
 		})
 	}
-	if !o.AllowMassDelete && c.leaked.muchOf(c.stored) {
-		c.summary.Withheld = c.leaked.pieces
+	if !o.AllowMassDelete && c.leaked.MuchOf(c.stored) {
+		c.summary.Withheld = c.leaked.Pieces
 	}
 	if err == nil && o.Repair && c.summary.Repairable > c.summary.Withheld {
 		o.Repairing(c.summary)

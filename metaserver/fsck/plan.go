@@ -14,20 +14,6 @@ import (
 	"agentdrive/metaserver/internal/snapshot"
 )
 
-// amount measures stored data. An object, whose size is not listed, counts as a full block.
-type amount struct{ pieces, bytes uint64 }
-
-func (a *amount) add(size uint32) {
-	a.pieces++
-	a.bytes += uint64(size)
-}
-
-// muchOf reports whether a is more than one block, and more than a twentieth of total.
-// So many leaks suggest that the metadata is not the right one.
-func (a amount) muchOf(total amount) bool {
-	return a.bytes > chunk.MaxBlock && (20*a.pieces > total.pieces || 20*a.bytes > total.bytes)
-}
-
 // action repairs one copy of a block.
 type action struct {
 	Block  chunk.BlockID

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
@@ -137,6 +138,26 @@ func CheckBlocks(v kv.View, report func(problem string)) error {
 func CheckBlocksUsing(v kv.View, sort Sort, report func(problem string)) error {
 	c := blockChecker{v, report}
 	return sort.join(c.references, c.blocks)
+}
+
+// CheckNoLostRecords fails if one of these copies or shards belongs to a block that an extent
+// names, but that has no record. It calls step for each extent, and stops if that fails.
+func CheckNoLostRecords(v kv.View, pieces []chunk.BlockID, step func() error) error {
+	type piecePrefix [chunk.PiecePrefix]byte
+	suspects := map[piecePrefix]bool{}
+	for _, id := range pieces {
+		suspects[piecePrefix(id[:])] = true
+	}
+	return layers.EachValue(v, prefixExtent, func(k, val []byte) error {
+		e, err := decodeExtent(k, val)
+		if err := cmp.Or(err, step()); err != nil || e.Kind != meta.ExtentBlock || !suspects[piecePrefix(e.Block[:])] {
+			return err
+		}
+		if exists, err := BlockExists(v, e.Block); exists || err != nil {
+			return err
+		}
+		return fail("tree.blocks", errs.Corrupt, "a file uses block %v, which has no record; run `agentdrive fsck`", e.Block)
+	})
 }
 
 type blockChecker struct {

@@ -39,6 +39,8 @@ func (l *Loops) Run(ctx context.Context) {
 	wg.Go(func() { l.Collector.m.runWhileLeading(ctx, "deleting objects", nil, l.Collector.Pass) })
 	wg.Go(func() { l.WriteLogs.m.runWhileLeading(ctx, "trimming write logs", l.WriteLogs.wake, l.WriteLogs.Pass) })
 	wg.Go(func() { (&trafficExchange{m: NewWorker(a.m.Env)}).run(ctx) })
+	leaks := NewLeakCollector(a.m.Env)
+	wg.Go(func() { leaks.m.runWhileLeading(ctx, "deleting leaked blocks", nil, leaks.Pass) })
 	wg.Wait()
 }
 
