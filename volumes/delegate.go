@@ -38,9 +38,10 @@ func (c *Catalog) holderToken(ctx context.Context, v *Volume) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	// A revocation applies to tokens issued before it. The earliest issue time
-	// makes fencing independent of clocks.
-	return capability.Sign(c.cfg.Key, capability.Claims{ID: v.Status.Holder.Token, Drive: drive.ID, Group: drive.Group, Issued: 1})
+	// A revocation applies to tokens issued before it. A serial number, or the earliest
+	// issue time, makes fencing independent of clocks.
+	h := v.Status.Holder
+	return capability.Sign(c.cfg.Key, capability.Claims{ID: h.Token, Drive: drive.ID, Group: drive.Group, Issued: max(1, h.Serial)})
 }
 
 // delegated reports whether the catalog has a holder's token in place of the key.

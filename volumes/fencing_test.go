@@ -18,6 +18,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc/memnet"
 	"agentdrive/internal/trust"
+	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/servertest"
 )
@@ -274,6 +275,27 @@ func TestReleasedTokenStaysRevoked(t *testing.T) {
 		t.Error("the volume was opened with a revoked token")
 	}
 	f.wantHolder("")
+}
+
+// The servers forget the ID of a released token, so its serial number alone must keep it out.
+func TestReleaseRevokesTheSerialNumber(t *testing.T) {
+	f := newFixture(t)
+	for _, byHolder := range []bool{false, true} {
+		o, releaser := OpenOptions{Holder: "a", Token: NewToken()}, f.admin
+		token, err := f.admin.Delegate(t.Context(), f.ref, o)
+		f.check(err)
+		if byHolder {
+			releaser = f.catalog("a", Config{Token: token})
+		}
+		f.check(releaser.Release(t.Context(), f.ref, o.Token))
+		claims, _, err := capability.Parse(token)
+		f.check(err)
+		var reply meta.SerialReply
+		f.check(f.admin.meta.Leader(t.Context(), claims.Group, meta.CallNextSerial, &meta.GroupDriveCall{Group: claims.Group, Drive: claims.Drive}, &reply))
+		if !meta.IsSerial(claims.Issued) || reply.Next != claims.Issued+1 {
+			t.Errorf("the token has number %d, and %d is the first valid one", claims.Issued, reply.Next)
+		}
+	}
 }
 
 // A daemon that was given a token starts only after another host has taken the volume.

@@ -104,8 +104,12 @@ func (c *Catalog) acquire(ctx context.Context, ref Ref, o OpenOptions, health st
 		if err := c.fence(ctx, v); err != nil {
 			return err
 		}
+		serial, err := c.nextSerial(ctx, v)
+		if err != nil {
+			return err
+		}
 		v.Status.Holder = &Holder{
-			Name: o.Holder, Host: host, Since: time.Now().UTC(), Token: o.Token, Size: v.Spec.Size, Health: health,
+			Name: o.Holder, Host: host, Since: time.Now().UTC(), Token: o.Token, Serial: serial, Size: v.Spec.Size, Health: health,
 		}
 		v.Status.RawWritten = v.Status.RawWritten || o.Access == RawWrite
 		v.Status.Reserved = Reservation{}
@@ -141,9 +145,25 @@ func (c *Catalog) fence(ctx context.Context, v *Volume) error {
 	}
 	drive, err := c.drive(ctx, v)
 	if err == nil {
-		_, err = c.meta.Revoke(ctx, drive, meta.Tokens{ID: v.Status.Holder.Token}, 0)
+		h := v.Status.Holder
+		call := &meta.RevokeCall{Group: drive.Group, Drive: drive.ID, Tokens: meta.Tokens{ID: h.Token}, Serial: h.Serial}
+		err = c.meta.Leader(ctx, drive.Group, meta.CallRevoke, call, new(meta.RevokeReply))
 	}
 	return err
+}
+
+// nextSerial returns a number above those of all earlier holders. The record's revision covers
+// holders that an older program fenced, and the drive covers a restore with an older revision.
+func (c *Catalog) nextSerial(ctx context.Context, v *Volume) (int64, error) {
+	var reply meta.SerialReply
+	drive, err := c.drive(ctx, v)
+	if err == nil {
+		err = c.meta.Leader(ctx, drive.Group, meta.CallNextSerial, &meta.GroupDriveCall{Group: drive.Group, Drive: drive.ID}, &reply)
+	}
+	if errs.Is(err, errs.Unsupported) {
+		return 0, nil
+	}
+	return max(reply.Next, int64(v.revision)), err
 }
 
 func (c *Catalog) drive(ctx context.Context, v *Volume) (d meta.DriveInfo, err error) {

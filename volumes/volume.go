@@ -130,6 +130,8 @@ type Holder struct {
 	Host  string       `json:"host"`
 	Since time.Time    `json:"since"`
 	Token meta.TokenID `json:"token"` // revoking it fences the holder
+	// Serial is the number of its token (see meta.MinSerial), or 0 with an older program or server.
+	Serial int64 `json:"serial,omitempty"`
 	// Size is the volume size that the holder has acted on. ResizeError says why
 	// its device or filesystem is still smaller.
 	Size        uint64 `json:"size"`

@@ -110,10 +110,11 @@ type MapReply struct {
 
 // PlacementInfo is the set of chunk servers of a placement epoch, with the
 // failure domains that they had when it began; addresses are in ChunkServers.
+// That of a pruned epoch is empty, and stays because clients find epochs by position.
 type PlacementInfo struct {
-	Epoch   uint64
-	Servers []ServerInfo
-	Copies  int `json:",omitempty"` // if not MapReply.Copies
+	Epoch   uint64       `json:",omitempty"`
+	Servers []ServerInfo `json:",omitempty"`
+	Copies  int          `json:",omitempty"` // if not MapReply.Copies
 }
 
 // MapCall asks for the cluster map.
@@ -243,6 +244,9 @@ type GroupReply struct {
 	Refused map[chunk.ServerID]Refusal `json:",omitempty"`
 
 	WriteLogs []WriteLogInfo `json:",omitempty"`
+
+	// StaleMaps: a client without HeaderRefreshesMaps is connected.
+	StaleMaps bool `json:",omitempty"`
 }
 
 // AuditReport is what a leader knows from comparing its group's block table with

@@ -138,6 +138,8 @@ type RebalanceReport struct {
 	Leaving map[chunk.ServerID]uint64 `json:",omitempty"`
 	// Settled: no mount can still be writing under an earlier epoch.
 	Settled bool
+	// Obsolete is the MapReply.Obsolete whose blocks were counted.
+	Obsolete uint64 `json:",omitempty"`
 	// RaisingCopies: a mount may still be writing single copies.
 	RaisingCopies  bool   `json:",omitempty"`
 	BytesPerSecond uint64 `json:",omitempty"`

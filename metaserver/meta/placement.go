@@ -35,3 +35,20 @@ func (m *MapReply) Place(id chunk.BlockID) (pg uint32, epoch uint64, to []chunk.
 	}
 	return pg, epoch, to, err
 }
+
+// keptEpochs is the number of recent placement epochs that are never pruned.
+const keptEpochs = 32
+
+// Pruned reports whether an epoch has existed, and its servers are forgotten.
+func (m *MapReply) Pruned(epoch uint64) bool {
+	return epoch > 0 && epoch <= m.Epoch() && len(m.Placements[epoch-1].Servers) == 0
+}
+
+// Obsolete returns the last epoch that blocks should leave so that it can be pruned, or 0. It
+// advances in steps, since each may rewrite all block records.
+func (m *MapReply) Obsolete() uint64 {
+	if m.ClusterVersion < ClusterV3 || m.Epoch() < keptEpochs {
+		return 0
+	}
+	return (m.Epoch()/keptEpochs - 1) * keptEpochs
+}

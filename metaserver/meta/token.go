@@ -57,6 +57,23 @@ func (x *TokenFacts) Untrusted() bool {
 	return marked
 }
 
+// A token's Issued may be a serial number in this range instead of a time. Revoking such a token
+// with RevokeCall.Serial also revokes those of the drive with lower numbers, so one record
+// stands for all. Volumes number the tokens of their holders.
+const (
+	MinSerial int64 = 2
+	MaxSerial int64 = 1 << 50
+)
+
+// CallNextSerial takes a GroupDriveCall and returns a SerialReply. It goes to the leader of the group.
+const CallNextSerial = "NextSerial"
+
+// SerialReply has the lowest serial number that is not revoked.
+type SerialReply struct{ Next int64 }
+
+// IsSerial reports whether a token's Issued is a serial number.
+func IsSerial(issued int64) bool { return issued >= MinSerial && issued <= MaxSerial }
+
 // Has reports whether the token carries all of labels.
 func (x *TokenFacts) Has(labels map[string]string) bool {
 	for name, value := range labels {
@@ -121,6 +138,8 @@ type RevokeCall struct {
 	Drive  DriveID
 	Tokens Tokens
 	Until  int64 `json:",omitempty"`
+	// Serial is the Issued of the token Tokens.ID. It matters if IsSerial.
+	Serial int64 `json:",omitempty"`
 }
 
 // RevokeReply tells how many sessions ended.

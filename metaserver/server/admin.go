@@ -40,6 +40,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallActivity:   handle(s.activity),
 		meta.CallLocate:     handle(s.locate),
 		meta.CallRevoke:     handle(s.revoke),
+		meta.CallNextSerial: handle(s.nextSerial),
 
 		meta.CallDrain:     handle(s.drain),
 		meta.CallRemove:    handle(s.remove),
@@ -210,6 +211,7 @@ func (s *Server) mapFrom(v kv.View) (*meta.MapReply, error) {
 		for _, c := range p.Servers {
 			info.Servers = append(info.Servers, meta.ServerInfo{ID: c.ID, Host: c.Host, Rack: c.Rack, Zone: c.Zone})
 		}
+		r.Placements = append(r.Placements, make([]meta.PlacementInfo, p.Epoch-1-r.Epoch())...) // pruned
 		r.Placements = append(r.Placements, info)
 	}
 	return r, nil

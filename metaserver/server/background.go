@@ -179,7 +179,7 @@ func (m *maintainer) maintainCluster(ctx context.Context) error {
 		}})
 		return err
 	}
-	all := []error{m.addGroups(ctx, current.Cluster.Groups)}
+	all := []error{m.addGroups(ctx, current.Cluster.Groups), m.pruneEpochs(ctx)}
 	for _, d := range drives {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		if d.Deleting {

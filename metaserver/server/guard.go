@@ -167,11 +167,15 @@ func (s *Server) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.RevokeRe
 	if size > maxLabels {
 		return nil, errs.E("token.revoke", errs.TooBig, fmt.Sprintf("%d bytes of labels, the limit is %d", size, maxLabels), nil)
 	}
-	if _, err := s.inGroup(ctx, q.Group, &state.Revoke{Drive: q.Drive, Tokens: q.Tokens, Until: q.Until}); err != nil {
+	until, err := s.revokeSerials(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := s.inGroup(ctx, q.Group, &state.Revoke{Drive: q.Drive, Tokens: q.Tokens, Until: until}); err != nil {
 		return nil, err
 	}
 	var list []meta.SessionID
-	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
+	err = s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
 		list, err = state.Bearers(v, q.Drive, &q.Tokens)
 		return err
 	})
@@ -189,7 +193,7 @@ func (s *Server) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.RevokeRe
 	reply := &meta.RevokeReply{Sessions: len(list)}
 	readers, err := s.snapshotReaders(ctx, q.Group, q.Drive)
 	for _, id := range readers {
-		more, err := s.revoke(ctx, &meta.RevokeCall{Group: q.Group, Drive: id, Tokens: q.Tokens, Until: q.Until})
+		more, err := s.revoke(ctx, &meta.RevokeCall{Group: q.Group, Drive: id, Tokens: q.Tokens, Until: q.Until, Serial: q.Serial})
 		if err == nil {
 			reply.Sessions += more.Sessions
 		} else if !errs.Is(err, errs.NotExist) {

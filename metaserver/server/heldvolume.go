@@ -30,7 +30,7 @@ func (s *Server) heldVolume(ctx context.Context, q *meta.HeldVolumeCall) (*meta.
 	case err != nil:
 		return nil, err
 	case q.Release:
-		revoke := &meta.RevokeCall{Group: claims.Group, Drive: claims.Drive, Tokens: meta.Tokens{ID: claims.ID}}
+		revoke := &meta.RevokeCall{Group: claims.Group, Drive: claims.Drive, Tokens: meta.Tokens{ID: claims.ID}, Serial: claims.Issued}
 		if err := s.callGroup(ctx, claims.Group, meta.CallRevoke, revoke, new(meta.RevokeReply)); err != nil {
 			return nil, err
 		}

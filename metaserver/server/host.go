@@ -50,8 +50,9 @@ type host struct {
 	cluster    maintenance.Cluster
 	placements atomic.Pointer[meta.MapReply] // see mapWithEpoch
 
-	upgraded atomic.Bool // the group is at meta.MaxClusterVersion
-	confined atomic.Bool // see blocksConfined
+	upgraded  atomic.Bool  // the group is at meta.MaxClusterVersion
+	confined  atomic.Bool  // see blocksConfined
+	staleMaps atomic.Int64 // streams without meta.HeaderRefreshesMaps
 
 	core      *core.Server // owned by run
 	gate      *gate

@@ -64,6 +64,7 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 		r.Refused = s.refusals.all()
 	}
 	err := s.leading(ctx, q.Group, func(h *host, v kv.View) (err error) {
+		r.StaleMaps = h.staleMaps.Load() > 0
 		if err := fillIncidents(r, v); err != nil {
 			return err
 		}

@@ -86,6 +86,10 @@ func (h *host) serve(fs rpc.FrameStream) error {
 	h.streams[st.id] = st
 	h.mu.Unlock()
 	refreshes := len(metadata.ValueFromIncomingContext(fs.Context(), meta.HeaderRefreshesMaps)) > 0
+	if !refreshes {
+		h.staleMaps.Add(1)
+		defer h.staleMaps.Add(-1)
+	}
 	h.mail.put(core.StreamOpened{Stream: st.id, Peer: st.peer, RefreshesMaps: refreshes})
 	defer func() {
 		st.out.close()

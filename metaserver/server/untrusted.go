@@ -45,6 +45,9 @@ func (h *host) checkPlacement(ctx context.Context, b *meta.NewBlock) error {
 	members, listed := m.Members(b.PG, b.Epoch), slices.Concat(b.Acked, b.Missing)
 	slices.Sort(members)
 	slices.Sort(listed)
+	if m.Pruned(b.Epoch) && len(listed) <= m.Copies { // the rebalancer asks who has it
+		members = listed
+	}
 	if b.ID.IsAlias() || b.PG != placement.Group(b.ID, m.PGs) || !slices.Equal(listed, members) {
 		text := fmt.Sprintf("block %s does not belong on the listed servers of placement group %d in epoch %d", b.ID, b.PG, b.Epoch)
 		return errs.E(op, errs.Invalid, text, nil)
@@ -52,7 +55,8 @@ func (h *host) checkPlacement(ctx context.Context, b *meta.NewBlock) error {
 	return nil
 }
 
-// mapWithEpoch returns a cluster map that has the placement epoch, if that exists. Epochs never change.
+// mapWithEpoch returns a cluster map that has the placement epoch, if that exists. Epochs never change,
+// but may be pruned.
 func (h *host) mapWithEpoch(ctx context.Context, epoch uint64) (m *meta.MapReply, err error) {
 	m = h.placements.Load()
 	for _, fresh := range []bool{false, true} {

@@ -155,8 +155,8 @@ type ClusterMap struct {
 	Cluster Cluster
 	Version uint64 // grows with each change
 	Servers []Server
-	// Placements are the sets of servers of all placement epochs, the newest
-	// last: epoch i+1 is Placements[i].
+	// Placements are the sets of servers of the placement epochs that have not
+	// been pruned, the newest last.
 	Placements []Placement
 }
 
@@ -249,6 +249,8 @@ func (m *Machine) applyCluster(tx kv.Tx, now int64, op Internal) (meta.Result, e
 		return &meta.EmptyResult{}, nil
 	case *PutServer:
 		return m.putServer(tx, op)
+	case *PruneEpochs:
+		return &meta.EmptyResult{}, pruneEpochs(tx, op)
 	case *SetServerState:
 		return &meta.EmptyResult{}, setServerState(tx, op)
 	case *SetPolicy:

@@ -210,6 +210,8 @@ const (
 	kindSetDirQuota      uint8 = 231
 	kindCompleteDirQuota uint8 = 232
 	kindReserveCredit    uint8 = 233
+	kindPruneEpochs      uint8 = 234
+	kindRevokeSerials    uint8 = 235
 )
 
 func newInternal(k uint8) Internal {

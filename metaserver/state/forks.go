@@ -37,6 +37,10 @@ func newFamilyOp(kind uint8) Internal {
 		return new(CompleteDirQuota)
 	case kindReserveCredit:
 		return new(ReserveCredit)
+	case kindPruneEpochs:
+		return new(PruneEpochs)
+	case kindRevokeSerials:
+		return new(RevokeSerials)
 	case kindCreateFork:
 		return new(CreateFork)
 	case kindInitFork:

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"maps"
@@ -124,8 +125,16 @@ func forgetRevocations(tx kv.Tx, now int64) error {
 	return err
 }
 
+var errRevoked = errs.E("session.token", errs.Refused, "the token was revoked", nil).
+	WithHint("ask whoever gave you the token for another one")
+
 // checkRevoked refuses a token that was revoked after it was issued.
 func checkRevoked(v kv.View, d meta.DriveID, t *meta.TokenFacts) error {
+	if meta.IsSerial(t.Issued) {
+		if next, err := NextSerial(v, d); err != nil || t.Issued < next {
+			return cmp.Or[error](err, errRevoked)
+		}
+	}
 	marks := [][16]byte{t.ID}
 	for _, name := range slices.Sorted(maps.Keys(t.Labels)) {
 		marks = append(marks, markOf(name, t.Labels[name]))
@@ -140,8 +149,7 @@ func checkRevoked(v kv.View, d meta.DriveID, t *meta.TokenFacts) error {
 			return err
 		}
 		if revoked {
-			return errs.E("session.token", errs.Refused, "the token was revoked", nil).
-				WithHint("ask whoever gave you the token for another one")
+			return errRevoked
 		}
 	}
 	return nil

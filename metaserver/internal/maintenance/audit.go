@@ -189,8 +189,8 @@ type auditPage struct {
 func (a *Auditor) newPage(blocks []tree.LiveBlock) auditPage {
 	p := auditPage{expected: map[chunk.ServerID][]chunk.BlockID{}, spare: map[chunk.BlockID]int{}, blockOf: map[chunk.BlockID]chunk.BlockID{}}
 	for _, b := range blocks {
-		// The block may be newer than our copy of the cluster map.
-		if b.Rec.Epoch == 0 || b.Rec.Epoch > a.m.Map.Epoch() {
+		// The block may be newer than our copy of the cluster map, or wait for the rebalancer.
+		if b.Rec.Epoch == 0 || b.Rec.Epoch > a.m.Map.Epoch() || a.m.Map.Pruned(b.Rec.Epoch) {
 			continue
 		}
 		p.spare[b.ID] = -b.Rec.PiecesNeeded()

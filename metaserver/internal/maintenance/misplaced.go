@@ -73,23 +73,50 @@ func (m *Worker) scanMisplaced(ctx context.Context, fn func([]misplaced) error) 
 	}
 	return m.walkBlocks(ctx, chunk.BlockID{}, scanPage, func(blocks []tree.LiveBlock) error {
 		var page []misplaced
+		var unplaced []tree.LiveBlock
 		for _, b := range blocks {
+			obsolete := b.Rec.Epoch <= m.Map.Obsolete() // it moves, even if its servers stay the same
 			switch rec := &b.Rec; {
 			case rec.Epoch == 0 || rec.Epoch > newest:
 			case rec.Cold != nil:
-				if move, needed := cold.plan(b.ID, rec, changeOf(origin{rec.PG, rec.Epoch}).added); needed {
+				if move, needed := cold.plan(b.ID, rec, changeOf(origin{rec.PG, rec.Epoch}).added); needed || obsolete {
+					if !needed {
+						move.idle, move.length = false, 0
+					}
 					page = append(page, move)
 				}
+			case m.Map.Pruned(rec.Epoch):
+				unplaced = append(unplaced, b)
 			case rec.Epoch < newest:
-				if c := changeOf(origin{rec.PG, rec.Epoch}); len(c.added) > 0 {
+				if c := changeOf(origin{rec.PG, rec.Epoch}); len(c.added) > 0 || obsolete {
+					if len(c.added) == 0 {
+						rec.Len = 0 // nothing is copied
+					}
 					move := tree.BlockMove{ID: b.ID, From: rec.Epoch, Added: c.added, Dropped: c.dropped}
 					page = append(page, misplaced{BlockMove: move, length: rec.Len, replicas: len(c.replicas), copies: without(c.replicas, rec.Missing)})
 				}
 			}
 		}
-		if len(page) == 0 {
+		if page = append(page, m.locate(ctx, unplaced)...); len(page) == 0 {
 			return nil
 		}
 		return fn(page)
 	})
+}
+
+// locate plans the moves of blocks that were published under a pruned epoch, by asking all servers
+// for them. One that does not answer may have a copy.
+func (m *Worker) locate(ctx context.Context, blocks []tree.LiveBlock) (moves []misplaced) {
+	for _, b := range blocks {
+		var copies []chunk.ServerID
+		for _, s := range m.Map.ChunkServers {
+			if missing, err := m.findMissing(ctx, s.ID, []chunk.BlockID{b.ID}); err != nil || len(missing) == 0 {
+				copies = append(copies, s.ID)
+			}
+		}
+		members := m.Map.Members(b.Rec.PG, m.Map.Epoch())
+		move := tree.BlockMove{ID: b.ID, From: b.Rec.Epoch, Added: members, Dropped: without(slices.Concat(copies, b.Rec.Missing), members)}
+		moves = append(moves, misplaced{BlockMove: move, length: b.Rec.Len, replicas: len(copies), copies: copies})
+	}
+	return moves
 }

@@ -107,7 +107,7 @@ func (r *Rebalancer) Pass(ctx context.Context) error {
 		r.due = min(r.due, now+int64(rebalanceRetry)) // once the write has been applied
 	}
 	var err error
-	if view.Version != r.report.MapVersion || settled != r.report.Settled || now >= r.due {
+	if view.Version != r.report.MapVersion || settled != r.report.Settled || view.Obsolete() != r.report.Obsolete || now >= r.due {
 		err = r.rebalance(ctx, settled)
 	}
 	return errors.Join(err, r.deleteSurplus(ctx))
@@ -119,7 +119,7 @@ func (r *Rebalancer) rebalance(ctx context.Context, settled bool) error {
 	start := clock.Mono()
 	r.servers = nil
 	report := meta.RebalanceReport{
-		MapVersion: view.Version, Epoch: view.Epoch(), Settled: settled,
+		MapVersion: view.Version, Epoch: view.Epoch(), Settled: settled, Obsolete: view.Obsolete(),
 		Leaving: map[chunk.ServerID]uint64{}, BytesPerSecond: r.report.BytesPerSecond,
 	}
 	report.RaisingCopies = !settled && clock.Now().Sub(time.Unix(0, view.CopiesRaised)) < r.settleTime()+maxClockSkew

@@ -349,7 +349,7 @@ func (t *Tierer) plan(ctx context.Context, c candidate) (plan tree.Conversion, w
 	} else if plan.Layout.Tag == c.rec.Cold.Tag {
 		plan.Layout.Tag ^= 1
 	}
-	if len(workers) == 0 || c.rec.Epoch > view.Epoch() {
+	if len(workers) == 0 || c.rec.Epoch > view.Epoch() || view.Pruned(c.rec.Epoch) {
 		return plan, 0, "some blocks have no readable copy"
 	}
 	if scheme := c.to.Scheme; scheme.Valid() {

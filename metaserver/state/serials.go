@@ -1,0 +1,43 @@
+package state
+
+import (
+	"cmp"
+
+	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// RevokeSerials refuses a drive's tokens with serial numbers up to Last, for good. It needs
+// meta.ClusterV3. Result: *meta.EmptyResult.
+type RevokeSerials struct {
+	Drive meta.DriveID
+	Last  int64
+}
+
+func (*RevokeSerials) internalKind() uint8 { return kindRevokeSerials }
+
+// Wire codes the fields in order.
+func (x *RevokeSerials) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Drive)
+	c.I64(&x.Last)
+}
+
+// keyRevokedSerial is restored and dropped with the drive's other revocations.
+func keyRevokedSerial(d meta.DriveID) []byte { return key64(spaceRevoked, uint64(d)) }
+
+// NextSerial returns the lowest serial number that is not revoked.
+func NextSerial(v kv.View, d meta.DriveID) (int64, error) {
+	last, err := loadCounter(v, keyRevokedSerial(d))
+	return max(meta.MinSerial, int64(last)+1), err
+}
+
+func (x *RevokeSerials) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
+	d, driveErr := LoadDrive(tx, x.Drive)
+	next, err := NextSerial(tx, x.Drive)
+	if err = cmp.Or(driveErr, err); err == nil && !d.Dropped && x.Last >= next {
+		storeCounter(tx, keyRevokedSerial(x.Drive), uint64(x.Last))
+	}
+	return err
+}
