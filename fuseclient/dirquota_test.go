@@ -29,13 +29,14 @@ func TestMountsFillADirQuotaExactly(t *testing.T) {
 	c.createDrive("demo", 0)
 	c.addChunkServer(time.Now)
 	inner := c.open("inner", "demo", "/team/a/sub")
+	c.limitDir("/team", 1<<30)
+	c.limitDir("/team/a", limit)
+	// These start with credit, while inner has just returned its own.
 	mounts := []*fuseclient.Client{inner, c.open("a", "demo", "/team/a"), c.open("team", "demo", "/team"), c.open("root", "demo", "/")}
 	var files []meta.Ino
 	for i, m := range mounts {
 		files = append(files, create(t, m, inner.Root().Ino, fmt.Sprint(i)).Ino)
 	}
-	c.limitDir("/team", 1<<30)
-	c.limitDir("/team/a", limit)
 
 	var written atomic.Uint64
 	fill := func(pieces int) {

@@ -19,6 +19,7 @@ type familyOp interface {
 	apply(m *Machine, tx kv.Tx, st tree.Stamp) error
 }
 
+// newFamilyOp also makes the other operations of meta.ClusterV3 that newInternal does not list.
 func newFamilyOp(kind uint8) Internal {
 	switch kind {
 	case kindCreateSnapshot:

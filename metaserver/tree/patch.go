@@ -45,7 +45,8 @@ func (p *MergePlan) Patch(o PatchOptions, emit func(key, val []byte) error) erro
 	}
 	w := &patchWriter{ours: p.ours, theirs: p.theirs, nextContent: sums.NextContent, emit: emit}
 	if err == nil && sums.DirQuotas > 0 {
-		if w.quotas = newQuotaPatch(p.ours, b.inodes); !b.isRollback() {
+		w.quotas = newQuotaPatch(p.ours, b.inodes)
+		if !b.isRollback() {
 			err = w.quotas.check(b.inodes, b.Summary.Target)
 		}
 	}

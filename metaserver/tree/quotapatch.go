@@ -76,7 +76,8 @@ func (q *quotaPatch) book(p *patchedInode, n *inode) {
 func (q *quotaPatch) write(w *patchWriter) {
 	w.fail(q.err())
 	for _, dir := range q.changes.dirs() {
-		if change := (dirQuota{Used: q.changes[dir], Nested: q.nested[dir]}); q.ended[dir] {
+		change := dirQuota{Used: q.changes[dir], Nested: q.nested[dir]}
+		if q.ended[dir] {
 			w.set(w.ours.quotaKey(dir), nil)
 		} else if change != (dirQuota{}) {
 			w.set(w.ours.quotaKey(dir), encode(&change))
