@@ -12,7 +12,7 @@ import (
 )
 
 // answerTTL is how long the result of checking a credential is cached. A credential
-// that another process has revoked may work for this long.
+// that another process has revoked may work for this long, unless Changed is called.
 const answerTTL = 5 * time.Second
 
 // maxRecent bounds the answers that are kept.
@@ -58,6 +58,18 @@ func (r *recent) forget() {
 	defer r.mu.Unlock()
 	r.age++
 	clear(r.list)
+}
+
+// Copy returns a directory of the same records, with its own cache and Workloads.
+func (d *Directory) Copy() *Directory {
+	return &Directory{accounts: d.accounts, keys: d.keys, workspaces: d.workspaces, devices: d.devices, known: newRecent(), signer: d.signer, keyID: d.keyID}
+}
+
+// Changed takes the key of a record that another process has written, or "" for any.
+func (d *Directory) Changed(key string) {
+	if kind, _, _ := strings.Cut(key, "/"); kind == "" || kind == "account" || kind == "apikey" || kind == "workspace" {
+		d.known.forget()
+	}
 }
 
 // Authenticate finds out who sends a request: by X-Blaxel-Authorization, by

@@ -41,8 +41,8 @@ func (d driveFeeds) Feed(ctx context.Context, call meta.FeedCall) (meta.FeedRepl
 // withJobURLs passes /WORKSPACE/jobs/NAME/executions to the API, which authenticates it.
 func (p *Platform) withJobURLs(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		parts := strings.SplitN(r.URL.Path, "/", 6)
-		if len(parts) < 5 || parts[1] == "v0" || parts[2] != "jobs" || parts[4] != "executions" {
+		parts := jobURL(r)
+		if parts == nil {
 			next.ServeHTTP(w, r)
 			return
 		}
@@ -51,4 +51,13 @@ func (p *Platform) withJobURLs(next http.Handler) http.Handler {
 		r.URL.Path, r.URL.RawPath = "/v0/"+strings.Join(parts[2:], "/"), ""
 		p.api.ServeHTTP(w, r)
 	})
+}
+
+// jobURL splits the path of a request for executions, and returns nil for any other.
+func jobURL(r *http.Request) []string {
+	parts := strings.SplitN(r.URL.Path, "/", 6)
+	if len(parts) < 5 || parts[1] == "v0" || parts[2] != "jobs" || parts[4] != "executions" {
+		return nil
+	}
+	return parts
 }

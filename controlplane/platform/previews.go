@@ -16,8 +16,14 @@ func (p *Platform) previewServices() []api.Service {
 	if p.SecretKey == "" || len(p.PreviewDomains) == 0 {
 		return nil
 	}
-	s := preview.New(preview.Config{
-		Records: p.Records, Sandboxes: p.sandboxes, Domains: p.PreviewDomains, Key: []byte(p.SecretKey), Log: p.Log, Fail: p.run.Fail,
+	s := p.newPreviews(p.sandboxes)
+	p.sandboxes.Ended, p.loops, p.front = append(p.sandboxes.Ended, s.RemoveAll), append(p.loops, s.Run), s.Wrap(p.front)
+	return []api.Service{s}
+}
+
+func (p *Platform) newPreviews(sandboxes preview.Sandboxes) *preview.Service {
+	return preview.New(preview.Config{
+		Records: p.Records, Sandboxes: sandboxes, Domains: p.PreviewDomains, Key: []byte(p.SecretKey), Log: p.Log, Fail: p.run.Fail,
 		Regions: p.Regions, LookupTXT: net.DefaultResolver.LookupTXT,
 		RegionOf: func(ctx context.Context, workspace, name string) (string, error) {
 			r, err := p.sandboxes.Resources.Get(ctx, workspace, name)
@@ -37,6 +43,4 @@ func (p *Platform) previewServices() []api.Service {
 			return !errs.Is(err, errs.Refused)
 		},
 	})
-	p.sandboxes.Ended, p.loops, p.front = append(p.sandboxes.Ended, s.RemoveAll), append(p.loops, s.Run), s.Wrap(p.front)
-	return []api.Service{s}
 }

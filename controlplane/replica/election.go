@@ -1,6 +1,6 @@
 // Package replica lets several control plane processes serve one cluster. One is
 // elected in a record of Raft group 0 and runs the services. The others forward
-// their requests to it.
+// API requests to it, and serve the gateway with its help.
 //
 // Timeouts only decide when an election starts. Safety comes from Term.Check: a
 // leader confirms its term before each write and each change to a workload.
@@ -33,6 +33,9 @@ type Member struct {
 	Site    string `json:"site"`
 	Host    string `json:"host"`
 	Address string `json:"address,omitempty"` // of its peer listener
+	// Gateway is a digest of the settings that a follower needs to serve gateway requests
+	// for this replica. It is empty if none can.
+	Gateway string `json:"gateway,omitempty"`
 }
 
 // Leader is the record of the election.

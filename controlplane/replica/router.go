@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/http/httputil"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/controlplane/api"
@@ -38,11 +39,15 @@ type Router struct {
 	proxy    httputil.ReverseProxy
 	leading  chan struct{} // closed once local is set
 	local    map[string]http.Handler
+
+	follower http.Handler  // of gateway requests; may be nil
+	settings string        // see Member.Gateway
+	warned   atomic.Uint64 // the last term whose leader had others
 }
 
 // NewRouter returns a router that forwards until Lead is called.
 func NewRouter(e *Election, key *trust.Key) *Router {
-	r := &Router{election: e, key: key, leading: make(chan struct{})}
+	r := &Router{election: e, key: key, leading: make(chan struct{}), local: map[string]http.Handler{slotsListener: http.NotFoundHandler()}}
 	r.proxy = httputil.ReverseProxy{
 		FlushInterval: relay.FlushInterval, BufferPool: relay.Buffers{},
 		ErrorLog: slog.NewLogLogger(e.Log.Handler(), slog.LevelDebug),
@@ -70,7 +75,7 @@ func NewRouter(e *Election, key *trust.Key) *Router {
 
 // Lead makes this process serve all requests.
 func (r *Router) Lead(restAPI, gateway http.Handler) {
-	r.local = map[string]http.Handler{"api": restAPI, "gateway": gateway}
+	r.local["api"], r.local["gateway"] = restAPI, gateway
 	close(r.leading)
 }
 
@@ -129,13 +134,21 @@ func (r *Router) public(listener string) http.Handler {
 			r.serveLocally(listener, w, req)
 			return
 		}
-		req.Header.Set(listenerHeader, listener)
-		if req.TLS != nil {
-			req.Header.Set(listenerHeader, listener+tlsSuffix)
+		if listener == "gateway" && r.servesGateway() {
+			r.follower.ServeHTTP(w, req)
+		} else {
+			r.forward(listener, w, req)
 		}
-		_ = http.NewResponseController(w).EnableFullDuplex() // HTTP/2 always is
-		r.proxy.ServeHTTP(w, req)
 	})
+}
+
+func (r *Router) forward(listener string, w http.ResponseWriter, req *http.Request) {
+	req.Header.Set(listenerHeader, listener)
+	if req.TLS != nil {
+		req.Header.Set(listenerHeader, listener+tlsSuffix)
+	}
+	_ = http.NewResponseController(w).EnableFullDuplex() // HTTP/2 always is
+	r.proxy.ServeHTTP(w, req)
 }
 
 // elected waits until the replica has learned who leads.
@@ -168,7 +181,7 @@ func (r *Router) health(w http.ResponseWriter) {
 func (r *Router) Peer() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		listener, secure := strings.CutSuffix(req.Header.Get(listenerHeader), tlsSuffix)
-		if listener != "api" && listener != "gateway" {
+		if listener != "api" && listener != "gateway" && listener != slotsListener {
 			api.WriteError(w, errs.E("", errs.Invalid, "this address is for other control plane replicas", nil))
 			return
 		}

@@ -108,7 +108,8 @@ and pass the metadata servers as --servers. Its state is stored in the cluster, 
 running while it restarts.
 
 The first control plane of a cluster becomes its leader and runs all sandboxes. Further ones forward their
-requests to the leader's --peer-listen address.`,
+requests to the leader's --peer-listen address, but call models themselves. On Kubernetes they also reach
+workloads themselves.`,
 		Flags: slices.Concat([]Flag{in.dataFlag(), in.serversFlag(), in.keyFlag()}, o.apiFlags(), []Flag{
 			in.logLevelFlag(), in.parentFlag(),
 			{

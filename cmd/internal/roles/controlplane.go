@@ -71,7 +71,7 @@ func (r Runner) ControlPlane(ctx context.Context, c ControlPlane) (err error) {
 	if err != nil {
 		return err
 	}
-	return runReplica(ctx, c, election, func(ctx context.Context, l leadership) error {
+	return runReplica(ctx, c, election, directory, func(ctx context.Context, l leadership) error {
 		return r.lead(ctx, c, mc, directory, l)
 	})
 }

@@ -10,6 +10,7 @@ import (
 
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/build"
+	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/node/disks"
 	"agentdrive/controlplane/node/image"
@@ -29,6 +30,8 @@ type podAgent struct {
 	*kube.Backend
 	builds build.Config
 }
+
+var _ node.Locator = podAgent{} // for followers
 
 // BuildConfig implements platform.BuildHost.
 func (a podAgent) BuildConfig() build.Config { return a.builds }

@@ -12,12 +12,14 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/api"
+	who "agentdrive/controlplane/identity"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/platform"
 	"agentdrive/controlplane/replica"
@@ -69,7 +71,7 @@ func newElection(c ControlPlane, records kernel.Records, log *slog.Logger) (*rep
 // runReplica serves a control plane's listeners, and calls lead if it is elected. A
 // leader that is replaced returns an error: its process restarts as a follower,
 // without anything that it had in memory.
-func runReplica(ctx context.Context, c ControlPlane, e *replica.Election, lead func(context.Context, leadership) error) error {
+func runReplica(ctx context.Context, c ControlPlane, e *replica.Election, directory *who.Directory, lead func(context.Context, leadership) error) error {
 	on, err := listeners(c, e.Log)
 	if err != nil {
 		return err
@@ -78,6 +80,15 @@ func runReplica(ctx context.Context, c ControlPlane, e *replica.Election, lead f
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	router, log := replica.NewRouter(e, c.Key), e.Log
+	gateway, err := followerGateway(c, e, router, directory)
+	if err != nil {
+		return err
+	}
+	var reports sync.WaitGroup
+	defer reports.Wait()
+	serving, served := context.WithCancel(context.WithoutCancel(ctx))
+	defer served()
+	reports.Go(func() { gateway.Run(serving) })
 	serve := func(h http.Handler, list ...net.Listener) {
 		for _, l := range list {
 			g.Go(func() error { return api.Serve(ctx, l, h, log) })
@@ -119,6 +130,7 @@ type leadership struct {
 
 // run returns when ctx has ended and the last request has been answered.
 func (l leadership) run(ctx context.Context, p *platform.Platform) error {
+	l.router.ServeSlots(p.Slots())
 	l.router.Lead(p.Handlers())
 	err := p.Run(ctx, platform.Listeners{})
 	l.term.Resign()

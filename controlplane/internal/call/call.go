@@ -32,6 +32,20 @@ type Call struct {
 	Tokens     Tokens
 	Attributes map[string]string // of the request's span
 	Err        error             // why the gateway itself refused it
+	Forwarded  bool              // to the leader, which records it
+}
+
+// Outcome is what telemetry keeps of a Call.
+type Outcome struct {
+	Workspace, Place    string
+	CallerPlace         string `json:",omitempty"`
+	Status              int
+	Failed              bool  `json:",omitempty"`
+	Start               int64 // Unix nanoseconds
+	FirstByte, Duration time.Duration
+	Tokens              Tokens `json:",omitzero"`
+	Trace               string `json:",omitempty"` // its ID, if there are a Span and a Log
+	Span, Log           []byte `json:",omitempty"` // OTLP
 }
 
 // Place is KIND/NAME.

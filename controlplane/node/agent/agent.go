@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net"
 
 	"agentdrive/controlplane/node"
 )
@@ -48,7 +49,8 @@ var _ node.Agent = (*Agent)(nil)
 // New joins the parts.
 func New(r node.Runtime, d Drives, i Images) *Agent {
 	freezer, _ := r.(node.Freezer)
-	a := &Agent{runtime: r, drives: d, volumes: noVolumes{}, images: i, proxy: newProxy(r), standby: &standby{freezer: freezer, gates: map[string]*gate{}}}
+	a := &Agent{runtime: r, drives: d, volumes: noVolumes{}, images: i, standby: &standby{freezer: freezer, gates: map[string]*gate{}}}
+	a.proxy = newProxy(func(ctx context.Context, id string) (net.Conn, error) { return r.Dial(ctx, id) })
 	a.machines, _ = r.(node.Machines)
 	a.standby.thaw, a.standby.log = a.thaw, slog.Default()
 	return a

@@ -34,16 +34,25 @@ func (a *Agent) ServeSandbox(id string, w http.ResponseWriter, r *http.Request) 
 		defer leave()
 	}
 	a.growVolumes(r.Context(), id)
-	// Paths are decided on as they were escaped: %2F is no separator.
-	if rest, ok := strings.CutPrefix(r.URL.EscapedPath(), drivesPath); ok && (rest == "" || rest[0] == '/') {
+	if rest, ok := belowDrives(r); ok {
 		a.serveDrives(id, rest, w, r)
 		return
 	}
-	if a.feeds != nil && r.Method == http.MethodGet && strings.HasPrefix(strings.TrimLeft(r.URL.EscapedPath(), "/"), watchPath) {
+	if a.feeds != nil && isWatch(r) {
 		a.serveWatch(id, w, r)
 		return
 	}
 	a.proxy.serve(id, w, r)
+}
+
+// belowDrives decides on the path as it was escaped: %2F is no separator.
+func belowDrives(r *http.Request) (rest string, ok bool) {
+	rest, ok = strings.CutPrefix(r.URL.EscapedPath(), drivesPath)
+	return rest, ok && (rest == "" || rest[0] == '/')
+}
+
+func isWatch(r *http.Request) bool {
+	return r.Method == http.MethodGet && strings.HasPrefix(strings.TrimLeft(r.URL.EscapedPath(), "/"), watchPath)
 }
 
 // proxy passes requests to the servers inside sandboxes.
@@ -54,7 +63,7 @@ type proxy struct {
 // sandboxKey is where the context of a request has its sandbox.
 type sandboxKey struct{}
 
-func newProxy(runtime node.Runtime) *proxy {
+func newProxy(dial func(ctx context.Context, id string) (net.Conn, error)) *proxy {
 	p := &proxy{}
 	p.reverse = httputil.ReverseProxy{
 		FlushInterval: relay.FlushInterval, BufferPool: relay.Buffers{},
@@ -70,7 +79,7 @@ func newProxy(runtime node.Runtime) *proxy {
 				if err != nil {
 					return nil, errs.E("sandbox.dial", errs.Invalid, addr, err)
 				}
-				return runtime.Dial(ctx, id)
+				return dial(ctx, id)
 			},
 			DisableCompression:  true, // what is compressed stays so, and nothing else is
 			MaxIdleConnsPerHost: 16,

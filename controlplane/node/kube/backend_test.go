@@ -70,6 +70,11 @@ func TestLifeOfAWorkload(t *testing.T) {
 	if answer.Body.String() != "box" {
 		t.Errorf("its API answers %d %s", answer.Code, answer.Body)
 	}
+	answer = httptest.NewRecorder()
+	NewRemote(c.config.Key).Serve("box", b.Locate("box"), answer, httptest.NewRequest("GET", "/process", nil))
+	if answer.Body.String() != "box" || b.Locate("absent") != "" {
+		t.Errorf("to another replica, it answers %d %s", answer.Code, answer.Body)
+	}
 
 	c.changeNode(func(s *podhost.Status) { s.Failure = map[string]string{string(p.UID): "the volume failed"} })
 	c.awaitState(b, "box", node.Failed, "the volume failed")

@@ -251,9 +251,7 @@ func (r podRuntime) Dial(ctx context.Context, id string) (net.Conn, error) {
 	} else if p.container == "" {
 		return nil, errs.E("", errs.Unavailable, "the pod of workload "+id+" is not running", nil)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-	defer cancel()
-	conn, err := podinit.Dial(ctx, r.Key, id, p.ip, podinit.APIPort)
+	conn, err := dialAPI(ctx, r.Key, id, p.ip)
 	if err != nil {
 		return nil, err
 	}

@@ -46,6 +46,9 @@ type Config struct {
 	Fail func(w http.ResponseWriter, err error)
 }
 
+// Kinds of records.
+const previewKind, domainKind = "preview", "custom-domain"
+
 // Service is the API and the proxy of previews.
 type Service struct {
 	Config
@@ -83,8 +86,8 @@ func expired(r *resource) bool { return !r.Spec.Ends.IsZero() && !time.Now().Bef
 func New(c Config) *Service {
 	return &Service{
 		Config: c, routes: map[string]*route{},
-		previews: kernel.NewCollection[stored, struct{}](c.Records, "preview"),
-		domains:  kernel.NewCollection[registration, struct{}](c.Records, "custom-domain"),
+		previews: kernel.NewCollection[stored, struct{}](c.Records, previewKind),
+		domains:  kernel.NewCollection[registration, struct{}](c.Records, domainKind),
 	}
 }
 

@@ -108,12 +108,22 @@ func (s *Service) reach(ctx context.Context, workspace, name string) (answering,
 	return a, nil
 }
 
-func (s *Service) serve(a answering, w http.ResponseWriter, r *http.Request) error {
+// admit counts a request until done.
+func (s *Service) admit(a answering) (done func(), err error) {
 	done, open := s.uses.begin(a.uid)
-	defer done()
 	if open > maxOpenRequests {
-		return errs.E("", errs.Busy, fmt.Sprintf("the sandbox has %d requests in flight; close some streams or connections", maxOpenRequests), nil)
+		done()
+		return nil, errs.E("", errs.Busy, fmt.Sprintf("the sandbox has %d requests in flight; close some streams or connections", maxOpenRequests), nil)
 	}
+	return done, nil
+}
+
+func (s *Service) serve(a answering, w http.ResponseWriter, r *http.Request) error {
+	done, err := s.admit(a)
+	if err != nil {
+		return err
+	}
+	defer done()
 	s.Agent.ServeSandbox(a.id, w, r)
 	return nil
 }

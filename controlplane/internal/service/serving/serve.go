@@ -62,13 +62,11 @@ func (s *Service) Serve(workspace, name string, w http.ResponseWriter, r *http.R
 	p.mu.Lock()
 	t := p.r.Spec.match(r.URL.EscapedPath())
 	p.mu.Unlock()
-	if prefix := t.prefix(); prefix != "" {
-		r.URL.Path, r.URL.RawPath = cmp.Or(r.URL.Path[len(prefix):], "/"), r.URL.EscapedPath()[len(prefix):]
-	}
+	t.cutPrefix(r)
 	switch trigger := t.Configuration.Path; {
 	case t.disabled():
 		return errs.E("", errs.Unavailable, "the trigger "+t.ID+" is disabled", nil)
-	case t.Type == asyncTrigger || strings.EqualFold(r.URL.Query().Get("async"), "true"):
+	case t.queues(r):
 		return s.queue.accept(workspace, name, trigger, w, r)
 	default:
 		return withRetries(t.Configuration.Retry, w, r, func(w http.ResponseWriter, r *http.Request) error {
@@ -77,19 +75,39 @@ func (s *Service) Serve(workspace, name string, w http.ResponseWriter, r *http.R
 	}
 }
 
-func (s *Service) proxy(workspace, name, trigger string, w http.ResponseWriter, r *http.Request) error {
-	ctx, cancel := context.WithTimeout(r.Context(), queueTimeout)
-	defer cancel()
-	p, err := s.awaitPool(ctx, workspace, name)
-	if err != nil {
-		return err
+func (t Trigger) cutPrefix(r *http.Request) {
+	if prefix := t.prefix(); prefix != "" {
+		r.URL.Path, r.URL.RawPath = cmp.Or(r.URL.Path[len(prefix):], "/"), r.URL.EscapedPath()[len(prefix):]
 	}
+}
+
+func (t Trigger) queues(r *http.Request) bool {
+	return t.Type == asyncTrigger || strings.EqualFold(r.URL.Query().Get("async"), "true")
+}
+
+// takeTicket takes the instance out of r's session ID.
+func takeTicket(r *http.Request, trigger string) ticket {
 	t := ticket{anonymous: r.Header.Get("X-Blaxel-Subject-Id") == "", trigger: trigger}
 	if id, session, ok := strings.Cut(r.Header.Get(sessionHeader), "."); ok {
 		t.pinned = id
 		r.Header.Set(sessionHeader, session)
 	}
+	return t
+}
+
+func (s *Service) acquire(ctx context.Context, workspace, name string, t ticket) (*pool, *instance, error) {
+	ctx, cancel := context.WithTimeout(ctx, queueTimeout)
+	defer cancel()
+	p, err := s.awaitPool(ctx, workspace, name)
+	if err != nil {
+		return nil, nil, err
+	}
 	in, err := p.acquire(ctx, t)
+	return p, in, err
+}
+
+func (s *Service) proxy(workspace, name, trigger string, w http.ResponseWriter, r *http.Request) error {
+	p, in, err := s.acquire(r.Context(), workspace, name, takeTicket(r, trigger))
 	if err != nil {
 		return err
 	}

@@ -100,23 +100,23 @@ func tallyOf[K comparable](m map[K]*tally, key K) *tally {
 }
 
 // count attributes tokens both to the model and to the workload that called it.
-func (s *Service) count(c *call.Call, o *observation) {
+func (s *Service) count(o call.Outcome) {
 	minute := time.Now().Truncate(time.Minute).UnixNano()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t := tallyOf(s.tallies, tallyKey{c.Workspace, c.Place(), minute})
+	t := tallyOf(s.tallies, tallyKey{o.Workspace, o.Place, minute})
 	t.Requests++
-	t.Statuses[o.status]++
-	if o.failed() {
+	t.Statuses[o.Status]++
+	if o.Failed {
 		t.Errors++
-	} else if o.firstByte > 0 {
-		t.FirstByte.observe(o.firstByte)
+	} else if o.FirstByte > 0 {
+		t.FirstByte.observe(o.FirstByte)
 	}
-	t.Latency.observe(o.duration)
-	t.Tokens = t.Tokens.Plus(c.Tokens)
-	if c.Caller.Place != "" && c.Tokens != (call.Tokens{}) {
-		caller := tallyOf(s.tallies, tallyKey{c.Workspace, c.Caller.Place, minute})
-		caller.Tokens = caller.Tokens.Plus(c.Tokens)
+	t.Latency.observe(o.Duration)
+	t.Tokens = t.Tokens.Plus(o.Tokens)
+	if o.CallerPlace != "" && o.Tokens != (call.Tokens{}) {
+		caller := tallyOf(s.tallies, tallyKey{o.Workspace, o.CallerPlace, minute})
+		caller.Tokens = caller.Tokens.Plus(o.Tokens)
 	}
 }
 

@@ -64,6 +64,20 @@ func (o *observation) failed() bool { return o.status >= http.StatusBadRequest |
 // Observe serves a request and records its metrics, a span and a log record. The
 // many small requests to sandboxes get the last two only as part of a caller's trace.
 func (s *Service) Observe(c *call.Call, w http.ResponseWriter, r *http.Request, serve http.HandlerFunc) {
+	Measure(c, w, r, serve, s.Record)
+}
+
+// Record keeps the outcome of a request that any replica has served.
+func (s *Service) Record(o call.Outcome) {
+	s.count(o)
+	if o.Trace != "" {
+		s.enqueue(streamKey{o.Workspace, traces}, appendRecord(nil, o.Trace, o.Place, o.Start, o.Span))
+		s.enqueue(streamKey{o.Workspace, logs}, appendRecord(nil, o.Trace, o.Place, o.Start+int64(o.Duration), o.Log))
+	}
+}
+
+// Measure is Observe without a Service.
+func Measure(c *call.Call, w http.ResponseWriter, r *http.Request, serve http.HandlerFunc, record func(call.Outcome)) {
 	o := &observation{ResponseWriter: w, method: r.Method, path: r.URL.Path, start: time.Now(), aborted: true}
 	var span *tracepb.Span
 	if c.Kind != "sandboxes" || r.Header.Get("Traceparent") != "" {
@@ -71,15 +85,19 @@ func (s *Service) Observe(c *call.Call, w http.ResponseWriter, r *http.Request, 
 		w.Header().Set(traceHeader, hex.EncodeToString(span.TraceId))
 	}
 	defer func() {
-		if errs.Is(c.Err, errs.NotExist) || !nameForm.MatchString(c.Name) { // anyone can make up names
+		if c.Forwarded || errs.Is(c.Err, errs.NotExist) || !nameForm.MatchString(c.Name) { // anyone can make up names
 			return
 		}
 		o.duration, o.status = time.Since(o.start), cmp.Or(o.status, http.StatusOK)
-		s.count(c, o)
+		out := call.Outcome{
+			Workspace: c.Workspace, Place: c.Place(), CallerPlace: c.Caller.Place, Tokens: c.Tokens,
+			Status: o.status, Failed: o.failed(), Start: o.start.UnixNano(), FirstByte: o.firstByte, Duration: o.duration,
+		}
 		if span != nil {
 			client, _, _ := net.SplitHostPort(r.RemoteAddr)
-			s.finishSpan(span, c, o, client)
+			finishSpan(span, c, o, client, &out)
 		}
+		record(out)
 	}()
 	serve(o, r)
 	o.aborted = false
@@ -101,7 +119,7 @@ func startSpan(h http.Header) *tracepb.Span {
 	return span
 }
 
-func (s *Service) finishSpan(span *tracepb.Span, c *call.Call, o *observation, client string) {
+func finishSpan(span *tracepb.Span, c *call.Call, o *observation, client string, out *call.Outcome) {
 	method, path := fmt.Sprintf("%.16s", o.method), fmt.Sprintf("%.256s", o.path)
 	span.Name = method + " " + c.Place()
 	span.StartTimeUnixNano, span.EndTimeUnixNano = uint64(o.start.UnixNano()), uint64(o.start.Add(o.duration).UnixNano())
@@ -138,9 +156,7 @@ func (s *Service) finishSpan(span *tracepb.Span, c *call.Call, o *observation, c
 	spanData, spanErr := proto.Marshal(oneSpan(resource, scope, span))
 	logData, logErr := proto.Marshal(oneLog(resource, scope, log))
 	if spanErr == nil && logErr == nil {
-		id := hex.EncodeToString(span.TraceId)
-		s.enqueue(streamKey{c.Workspace, traces}, appendRecord(nil, id, c.Place(), o.start.UnixNano(), spanData))
-		s.enqueue(streamKey{c.Workspace, logs}, appendRecord(nil, id, c.Place(), int64(log.TimeUnixNano), logData))
+		out.Trace, out.Span, out.Log = hex.EncodeToString(span.TraceId), spanData, logData
 	}
 }
 
