@@ -110,7 +110,7 @@ func (a *App) ensureDrive(ctx context.Context, in *Input, name string, like *bac
 		} else if err != nil {
 			return err
 		}
-		a.note("created drive %s, without the original's snapshots, tier policy or API permissions", name)
+		a.note("created drive %s with the original's quota, but without its snapshots, other limits, tier policy or API permissions", name)
 		_, err := c.SetQuota(ctx, name, admin.Quota{MaxBytes: &like.MaxBytes, MaxFiles: &like.MaxFiles})
 		return err
 	})
