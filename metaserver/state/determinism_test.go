@@ -104,6 +104,7 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&ClaimBucket{Bucket: "s3://cold", Tokens: []string{"a"}, Directories: []uint64{1}})
 	w.apply(&SetLostObjects{Blocks: w.blocks[:1], Cause: "missing"})
 	w.limitDirectories()
+	w.apply(&SetLayout{})
 	w.apply(&PruneEpochs{Last: 2})
 	w.apply(&RevokeSerials{Drive: 1, Last: 5})
 	for w.ops < logOps+logOps/10 {
