@@ -14,11 +14,11 @@ const (
 	// crowdFactor makes a drive's light mounts heavy if they outnumber another drive's by so much.
 	crowdFactor = 8
 	// targetInflation is the mean latency that light mounts should see, relative to the usual one.
-	targetInflation = 1.5
+	targetInflation = 1.4
 	// minHarm is the delay of light mounts in one period that is worth slowing others for.
-	minHarm = period / 20
+	minHarm = period / 32
 	// minShare is the part of their rate that heavy mounts always keep.
-	minShare = 1.0 / 8
+	minShare = 1.0 / 6
 	// Pacing ends after idlePeriods without light or without heavy mounts, or calmPeriods without harm.
 	idlePeriods = 3
 	calmPeriods = 20
@@ -26,7 +26,7 @@ const (
 	shareBurst = 10 * time.Millisecond
 	maxYield   = 250 * time.Millisecond // longest wait for the share
 	// The window of a mount that yields.
-	yieldRecords = 32
+	yieldRecords = 64
 	yieldBytes   = 9 << 20
 )
 
