@@ -160,7 +160,7 @@ func (g *governor) update(o observation) {
 	case g.calm >= calmPeriods && g.share >= g.unpaced:
 		g.share = 0
 	case g.share > 0:
-		g.share = max(min(g.share*min(max(target/latency, 0.8), 1.1), 2*g.unpaced), floor)
+		g.share = max(min(g.share*min(max(target/latency, 0.8), 1.4), 2*g.unpaced), floor)
 	case latency > target:
 		g.share = max(g.unpaced*max(target/latency, 0.25), floor)
 	}
