@@ -51,7 +51,7 @@ func TestViewMissesNoChange(t *testing.T) {
 
 		react = func() error { time.Sleep(5 * time.Second); return nil }
 		start := time.Now()
-		if v.Sync(time.Second) || v.Sync(time.Second) || time.Since(start) != time.Second {
+		if first, second := v.Sync(time.Second), v.Sync(time.Second); first || second || time.Since(start) != time.Second {
 			t.Errorf("two calls behind a slow round took %v", time.Since(start))
 		}
 		if !v.Sync(time.Minute) || !slices.Equal(seen, []string{"", "k", "", "k", "k"}) {
