@@ -20,7 +20,7 @@ func newSpread(t *testing.T, n, groups int) *growing {
 		g.peers = append(g.peers, id)
 	}
 	for _, id := range g.peers {
-		g.start(cluster.Meta, id, "--copies=1", fmt.Sprint("--groups=", groups), zoneFlag(id))
+		g.start(cluster.Meta, id, "--copies=1", "--join-if-unlisted", fmt.Sprint("--groups=", groups), zoneFlag(id))
 	}
 	g.start(cluster.Chunk, 1)
 	g.do("status", "--wait")
@@ -93,7 +93,7 @@ func TestThreeMetadataServersGrowToSix(t *testing.T) {
 	g := newSpread(t, 3, groups)
 	verify := g.loadDrives(t, groups)
 	for id := 4; id <= 6; id++ {
-		g.start(cluster.Meta, id, "--join", zoneFlag(id))
+		g.start(cluster.Meta, id, "--join-if-unlisted", zoneFlag(id))
 	}
 	for group, ids := range g.balance(6) {
 		if len(ids) != 3 || ids[0]%3 == ids[1]%3 || ids[1]%3 == ids[2]%3 || ids[0]%3 == ids[2]%3 {

@@ -11,6 +11,7 @@ clusterDomain: cluster.local
 
 metaserver:
   replicas: 3   # 1, 3 or 5; fixed at installation
+  added: 0      # further servers, which join and take over drive groups
   groups: 4     # Raft groups that hold drives; can only be raised
   storage: 20Gi
   storageClass: ""

@@ -136,7 +136,7 @@ func TestChart(t *testing.T) {
 			"--copies=1", "agent csi launcher",
 		},
 		"all options": {
-			"metaserver.replicas=5,metaserver.storageClass=fast,pullSecret=pull,existingSecret=mine," +
+			"metaserver.replicas=5,metaserver.added=2,metaserver.storageClass=fast,pullSecret=pull,existingSecret=mine," +
 				"chunkserver.credentialsSecret=mine,workloads.podAnnotations.number=1,node.priorityClass=," +
 				"controlplane.regions=lab,controlplane.extraArgs={--gateway-url=https://run.invalid}," +
 				"workloads.registry=registry.invalid/built,workloads.runtimeClass=sandboxed,workloads.gvisor=true," +

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"math"
@@ -18,7 +19,7 @@ type serverOptions struct {
 	listen, advertise, cluster, peers string
 	zone, rack                        string
 	id, copies, groups                int
-	join                              bool
+	join, joinIfUnlisted              bool
 	metaservers                       []string
 }
 
@@ -27,7 +28,7 @@ func (o *serverOptions) runMetaserver(ctx context.Context, a *App, in *Input) er
 	if err != nil {
 		return err
 	}
-	if c.Join = o.join; !c.Join {
+	if c.Join = o.join || o.joinIfUnlisted && isUnlisted(o.peers, c.ID); !c.Join {
 		c.Peers, err = metaPeers(o.peers, c.ID, c.Address())
 	} else if o.peers == "" {
 		err = usage("--join needs --peers, the addresses of the cluster's metadata servers").WithHint("for example --peers ms1:7001,ms2:7001")
@@ -49,6 +50,17 @@ func (o *serverOptions) runMetaserver(ctx context.Context, a *App, in *Input) er
 		return usage("--groups is %d, but must be from 1 to %d", c.Groups, cluster.MaxGroups)
 	}
 	return a.serve(ctx, in, c)
+}
+
+// isUnlisted reports whether a valid list of metadata servers lacks one.
+func isUnlisted(list string, id uint32) bool {
+	peers, err := parseServerList("--peers", list)
+	for i, p := range peers {
+		if cmp.Or(p.ID, uint32(i+1)) == id {
+			return false
+		}
+	}
+	return err == nil && len(peers) > 0
 }
 
 func (o *serverOptions) runChunkserver(ctx context.Context, a *App, in *Input) error {

@@ -373,6 +373,7 @@ hosts (TLS).`,
 		Flags: append([]Flag{
 			{Name: "peers", To: stringVar(&o.peers), Value: "ID=HOST:PORT,...", Help: "all metadata servers; a list without IDs is numbered from 1 in order"},
 			{Name: "join", To: boolVar(&o.join), Help: "join the running cluster of the servers in --peers instead of forming one"},
+			{Name: "join-if-unlisted", To: boolVar(&o.joinIfUnlisted), Help: "act as with --join if --peers has no server of this --id, so that all can share their flags"},
 			{Name: "copies", To: intVar(&o.copies), Value: "N", Default: "3", Help: "copies of each block in a new cluster: 3 or 1"},
 			{
 				Name: "groups", To: intVar(&o.groups), Value: "N", Default: "1",

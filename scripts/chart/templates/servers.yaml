@@ -1,7 +1,8 @@
 {{- $replicas := int .Values.metaserver.replicas }}
 {{- if not (has $replicas (list 1 3 5)) }}{{ fail "metaserver.replicas must be 1, 3 or 5" }}{{ end }}
+{{- if lt (int .Values.metaserver.added) 0 }}{{ fail "metaserver.added cannot be negative" }}{{ end }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (print .Release.Name "-metaserver") }}
-{{- if ne (int .metadata.annotations.founders) $replicas }}{{ fail "metaserver.replicas cannot be changed after the installation" }}{{ end }}
+{{- if ne (int .metadata.annotations.founders) $replicas }}{{ fail "metaserver.replicas cannot be changed after the installation; raise metaserver.added" }}{{ end }}
 {{- if gt (int .metadata.annotations.groups) (int $.Values.metaserver.groups) }}{{ fail "metaserver.groups cannot be lowered" }}{{ end }}
 {{- end }}
 {{- range $role, $port := dict "metaserver" 7001 "chunkserver" 7002 }}
@@ -30,7 +31,7 @@ metadata:
   {{- end }}
 spec:
   serviceName: {{ $name }}
-  replicas: {{ $values.replicas }}
+  replicas: {{ add $values.replicas ($values.added | default 0) }}
   ordinals: {start: 1} # they are the servers' IDs
   podManagementPolicy: Parallel
   minReadySeconds: 30 # to catch up before the next one restarts
@@ -72,9 +73,9 @@ spec:
             {{- if eq $role "metaserver" }}
             - --groups={{ $values.groups }}
             - --copies={{ ternary 3 1 (ge (int $.Values.chunkserver.replicas) 3) }}
-            {{- else }}
-            - --rack=$(NODE)
+            - --join-if-unlisted
             {{- end }}
+            - --rack=$(NODE)
           ports: [{name: server, containerPort: {{ $port }}}]
           startupProbe: {httpGet: {path: /metrics, port: server}, periodSeconds: 2, failureThreshold: 1800}
           readinessProbe: {httpGet: {path: /metrics, port: server}, timeoutSeconds: 5}
