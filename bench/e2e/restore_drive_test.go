@@ -97,5 +97,8 @@ func TestRestoreOneDrive(t *testing.T) {
 	c.Do("drive", "set", "last", "--max-bytes", "none")
 	c.Do(last...)
 	wantText(t, "after a prune and a full drive", describeRestored(t, c.Mount("last", "last", "--acl")), want)
+	if r := c.Run("backup", dest); r.Code != 0 || !strings.Contains(r.Stderr, "if you forgot --backup-key") {
+		t.Errorf("a backup that goes back to the cluster key: %+v", r)
+	}
 	c.Do("fsck")
 }

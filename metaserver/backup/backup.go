@@ -39,6 +39,8 @@ type Result struct {
 	Expires time.Time `json:"expires,omitzero"`
 	// NewKey says that no earlier backup in the destination is encrypted with this key.
 	NewKey bool `json:"new_key,omitempty"`
+	// KeyChanged says that the cluster's previous backup there is encrypted with another key.
+	KeyChanged bool `json:"key_changed,omitempty"`
 }
 
 // Backup adds a backup of the cluster, and copies only the blocks that the
@@ -116,6 +118,11 @@ func (b *blockCopier) prepare(ctx context.Context, m *Manifest) error {
 	}
 	m.Format, m.KeyID, m.KeyFile = encryptedFormat, b.codec.keyID, r.Key.File
 	b.newKey = !slices.ContainsFunc(earlier, func(e Entry) bool { return e.Manifest != nil && e.Manifest.KeyID == m.KeyID })
+	for _, e := range earlier {
+		if e.Manifest != nil && e.Manifest.Cluster == m.Cluster && e.Manifest.Encrypted() {
+			b.keyChanged = e.Manifest.KeyID != m.KeyID
+		}
+	}
 	b.previous, err = r.latestIndex(ctx, earlier, m)
 	return err
 }
@@ -136,7 +143,7 @@ func (b *blockCopier) finish(ctx context.Context, m Manifest) (*Result, error) {
 	}
 	object, err := b.repository.commit(ctx, m.ID, data)
 	b.noteExpiry(object)
-	return &Result{m, b.blocks.Load(), b.bytes.Load(), b.archived.Load(), b.expires, b.newKey}, err
+	return &Result{m, b.blocks.Load(), b.bytes.Load(), b.archived.Load(), b.expires, b.newKey, b.keyChanged}, err
 }
 
 func writeError(err error) error {
@@ -185,7 +192,8 @@ type blockCopier struct {
 	reader                  *blockio.Reader
 	codec                   codec
 	previous                index // of an earlier backup with the same key
-	verify, newKey          bool
+	verify                  bool
+	newKey, keyChanged      bool
 	group                   uint32 // of the blocks being copied
 	blocks, bytes, archived atomic.Uint64
 

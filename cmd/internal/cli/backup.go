@@ -138,6 +138,10 @@ func (o *backupOptions) runBackup(ctx context.Context, a *App, in *Input) error 
 	} else if !r.Encrypted() && !o.noEncryption {
 		a.note("like the earlier backups there, this one is not encrypted; --backup-key starts encrypting")
 	}
+	if r.KeyChanged && !o.keyGiven {
+		a.note("agentdrive: warning: this backup opens with the cluster key, unlike the previous one; "+
+			"if you forgot --backup-key, back up again with it, delete backups/%s in the destination, and prune", r.ID)
+	}
 	if r.Archived > 0 {
 		a.note("agentdrive: warning: the bucket had archived %d blocks, which were copied again; "+
 			"remove the lifecycle rule, or backups become unreadable until they are restored from the archive", r.Archived)

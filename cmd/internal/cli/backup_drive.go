@@ -84,7 +84,7 @@ func (o *restoreOptions) restoreDrive(ctx context.Context, a *App, in *Input, re
 	case err != nil && ctx.Err() != nil:
 		return errs.E("", errs.Canceled, "the restore was interrupted", nil).WithHint("repeat the command to continue")
 	case errs.Is(err, errs.Quota):
-		return errs.E("", errs.Other, "", err).WithHint("raise the quota with `agentdrive drive set " + drive + "`, and repeat the command")
+		return errs.E("", errs.Other, "", err).WithHint("raise the quota with `agentdrive drive set " + drive + "`, with --path for a directory's, and repeat the command")
 	case err != nil:
 		return err
 	case r.Damaged > 0:
