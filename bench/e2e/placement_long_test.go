@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -75,6 +77,46 @@ func TestPlacementSurvivesKills(t *testing.T) {
 		g.wantReplicas(6-id, 5, 3)
 	}
 	verify()
+}
+
+// The groups of a running server have nowhere to go until the dead one is removed too.
+func TestDeadServerIsRemovedDuringAnotherRemoval(t *testing.T) {
+	fit(t)
+	g := newSpread(t, 4, 4)
+	g.wantReplicas(4, 4, 3)
+	g.killMeta(4)
+	g.peers = []int{1, 2}
+	g.c.Eventually("the reason for the wait", func() bool {
+		r := g.c.Run(g.admin("server", "remove", "metaserver-3", "--timeout=3s")...)
+		return strings.Contains(r.Stderr, "until metaserver-4 is started or removed")
+	})
+	g.do("server", "remove", "metaserver-4")
+	g.do("server", "remove", "metaserver-3")
+	g.start(cluster.Meta, 5, "--join")
+	g.wantReplicas(3, 4, 3)
+}
+
+func TestConcurrentRemovalsLeaveOneServer(t *testing.T) {
+	fit(t)
+	g := newSpread(t, 3, 1)
+	g.do("cluster", "set", "--groups=2")
+	g.wantReplicas(3, 2, 3)
+	var removals sync.WaitGroup
+	var removed, refused atomic.Int32
+	for _, id := range g.peers {
+		removals.Go(func() {
+			if r := g.c.Run(g.admin("server", "remove", fmt.Sprint("metaserver-", id))...); r.Code == 0 {
+				removed.Add(1)
+			} else if strings.Contains(r.Stderr, "not a majority") {
+				refused.Add(1)
+			}
+		})
+	}
+	removals.Wait()
+	if removed.Load() != 2 || refused.Load() != 1 {
+		t.Fatalf("%d were removed and %d refused, want 2 and 1", removed.Load(), refused.Load())
+	}
+	g.do("drive", "create", "after")
 }
 
 func TestPlacementReplacesLostReplicas(t *testing.T) {
@@ -178,7 +220,9 @@ func TestPlacedGroupsAreRecovered(t *testing.T) {
 			if servers == 4 {
 				g.c.Do(recoverOn(g.peers[0], "--group=0")...)
 				g.refused("the only replica of group 0", recoverOn(g.peers[0], "--rejoin")...)
-				g.c.Do(recoverOn(g.peers[1], "--rejoin")...)
+				for range 2 { // it can be repeated
+					g.c.Do(recoverOn(g.peers[1], "--rejoin")...)
+				}
 			}
 			for _, id := range g.peers {
 				g.start(cluster.Meta, id, "--join")

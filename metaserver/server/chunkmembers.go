@@ -56,6 +56,10 @@ func (s *Server) drain(ctx context.Context, q *meta.DrainCall) (*meta.Empty, err
 }
 
 func (s *Server) remove(ctx context.Context, q *meta.RemoveCall) (*meta.Empty, error) {
+	if q.Server.Role == meta.MetaServer {
+		s.removalMu.Lock()
+		defer s.removalMu.Unlock()
+	}
 	m, err := s.membershipView(ctx)
 	switch {
 	case err != nil:
@@ -112,6 +116,9 @@ func (m *maintainer) removeChunkServer(ctx context.Context, ref meta.ServerRef, 
 func (s *Server) setPolicy(ctx context.Context, q *meta.PolicyCall) (*meta.Empty, error) {
 	if q.Copies < 0 || q.Copies > 3 || q.DownAfter < 0 {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("invalid settings: %d copies, down after %v", q.Copies, q.DownAfter), nil)
+	}
+	if q.ChangesLayout() {
+		s.awaitVersion(ctx, meta.ClusterV3)
 	}
 	m, err := s.membershipView(ctx)
 	if err == nil && q.ChangesLayout() {

@@ -100,10 +100,8 @@ func (m *maintainer) removeMetaServer(ctx context.Context, ref meta.ServerRef) e
 	case !member:
 		return errs.E("", errs.NotExist, "there is no "+ref.String(), nil).WithHint("see `agentdrive server list`")
 	case !removed:
-		for _, s := range m.Map.MetaServers {
-			if other := (meta.ServerRef{Role: meta.MetaServer, ID: uint32(s.ID)}); m.Map.StateOf(other) == meta.ServerRemoved {
-				return errs.E("", errs.Again, other.String()+" is being removed first", nil)
-			}
+		if err := m.checkOtherRemovals(ref); err != nil {
+			return err
 		}
 		if err := m.h.group.CheckRemove(ref.ID); err != nil {
 			return err
@@ -115,7 +113,34 @@ func (m *maintainer) removeMetaServer(ctx context.Context, ref meta.ServerRef) e
 			return err
 		}
 	}
-	return errs.E("", errs.Again, "it is leaving the Raft groups", nil)
+	text := "it is leaving the Raft groups"
+	for _, f := range m.h.group.Health().Followers {
+		if other := (meta.ServerRef{Role: meta.MetaServer, ID: f.ID}); !f.Reachable && other != ref && m.Map.StateOf(other) != meta.ServerRemoved {
+			text += fmt.Sprintf("; that may wait until %s is started or removed", other)
+		}
+	}
+	return errs.E("", errs.Again, text, nil)
+}
+
+// checkOtherRemovals lets servers leave one at a time. One that is down need not wait while
+// a running one stays, because the earlier removal may be waiting for it.
+func (m *maintainer) checkOtherRemovals(ref meta.ServerRef) (err error) {
+	down, oneStays := false, false
+	self := consensus.FollowerHealth{Peer: consensus.Peer{ID: m.s.cfg.ID}, Reachable: true}
+	for _, voter := range append(m.h.group.Health().Followers, self) {
+		switch other := (meta.ServerRef{Role: meta.MetaServer, ID: voter.ID}); {
+		case other == ref:
+			down = !voter.Reachable
+		case m.Map.StateOf(other) == meta.ServerRemoved:
+			err = errs.E("", errs.Again, other.String()+" is being removed first", nil)
+		case voter.Reachable:
+			oneStays = true
+		}
+	}
+	if down && oneStays {
+		return nil
+	}
+	return err
 }
 
 // checkGroupsCanMove refuses to remove a server that holds a group without a leader.
@@ -143,7 +168,13 @@ func (m *maintainer) dropRemoved(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	for _, member := range m.h.group.Members() {
+	members := m.h.group.Members()
+	for _, f := range m.h.group.Health().Followers {
+		if !f.Reachable { // it goes first, since the others may be needed for a majority
+			members = slices.Insert(members, 0, consensus.Member{Peer: f.Peer})
+		}
+	}
+	for _, member := range members {
 		if removed, err := m.s.isRemoved(member.ID); err != nil {
 			return err
 		} else if !removed {

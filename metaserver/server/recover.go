@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -62,6 +63,9 @@ func Recover(cfg Config, groups []uint32, confirm func(others []consensus.Peer) 
 // SetAsideGroupZero lets a stopped server join again with its drive groups, after group 0
 // was recovered on another one. Nothing changes unless confirm succeeds.
 func SetAsideGroupZero(cfg Config, confirm func() error) error {
+	if earlier, _ := fs.Glob(os.DirFS(cfg.Dir), "before-recovery-*/"+groupDir(0)); len(earlier) > 0 && !hasGroup(cfg.Dir, 0) {
+		return confirm()
+	}
 	err := withRecovery(cfg, true, func(_ recovery, root *consensus.Survivor) error {
 		if len(root.Members) == 1 {
 			return errs.E("", errs.Refused, "this server has the only replica of group 0", nil).WithHint("start it as it is; --rejoin is for the other survivors")

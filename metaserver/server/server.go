@@ -137,6 +137,8 @@ type Server struct {
 	refusals        refusals
 	directory       meta.Directory
 
+	removalMu sync.Mutex // held from checking the removal of a metadata server until it is recorded
+
 	formatMu      sync.Mutex // guards markedVersion and the FORMAT file; leaf
 	markedVersion meta.ClusterVersion
 

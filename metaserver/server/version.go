@@ -47,6 +47,18 @@ func (s *Server) clusterVersion() meta.ClusterVersion {
 	return version
 }
 
+// awaitVersion waits briefly for a version. The groups of a new cluster serve up to one
+// maintenance pass before they have it.
+func (s *Server) awaitVersion(ctx context.Context, version meta.ClusterVersion) {
+	ctx, cancel := context.WithTimeout(ctx, 2*maintenancePause)
+	defer cancel()
+	for s.clusterVersion() < version {
+		if s.pause(ctx, retryPause) != nil {
+			return
+		}
+	}
+}
+
 // raiseVersion commits the newest version that all metadata servers support. It
 // does nothing while one of them is unreachable.
 //
