@@ -68,7 +68,8 @@ func TestKubernetes(t *testing.T) {
 	t.Run("logs", func(t *testing.T) { logsSurvive(t, k, c) })
 	t.Run("gvisor", func(t *testing.T) { gvisorPods(t, k, c, image) })
 	t.Run("add-groups", func(t *testing.T) {
-		k.sh(t, helmInstall+` --set metaserver.groups=2`, image)
+		k.sh(t, helmInstall+` --set metaserver.groups=2,metaserver.added=1`, image)
+		k.until(t, `"$1" server list | grep -E '^[12] +[0-9]+ +[123], [123], 4$'`, c.Bin())
 		k.until(t, `"$1" drive create "new-$RANDOM" --json | grep '"group": *2'`, c.Bin())
 		k.wantPrePulled(t, testRegistry+"/pause@sha256:") // Helm has kept the control plane's containers
 	})
@@ -92,7 +93,7 @@ func (k *kube) prepare(t *testing.T, bin string) {
 		kubectl label node node1 region=local; kubectl label node node2 region=lab`, bin, data, testRegistry)
 	k.apply(t, `{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: second}, handler: second}`)
 	k.apply(t, `{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: sandboxed}, handler: runsc}`)
-	for i := range 6 {
+	for i := range 7 {
 		k.apply(t, `kind: PersistentVolume
 apiVersion: v1
 metadata: {name: disk%d}
