@@ -119,7 +119,8 @@ func (s *Survivor) ContinueAlone() error {
 	self := s.Members[slices.IndexFunc(s.Members, func(m Member) bool { return m.ID == s.g.cfg.ID })]
 	term, err := s.g.log.GetUint64([]byte(currentTermKey))
 	if err == nil {
-		term += recoveryTerms
+		// If two survivors are recovered by mistake, their entries must not pass for the same.
+		term += recoveryTerms * uint64(self.ID)
 		err = s.g.log.SetUint64([]byte(currentTermKey), term)
 	}
 	if err != nil {

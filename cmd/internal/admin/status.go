@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"path"
 	"slices"
@@ -62,6 +63,7 @@ func servers(v *health.View) []Server {
 		}
 		list = append(list, srv)
 	}
+	slices.SortFunc(list, func(a, b Server) int { return cmp.Compare(a.ID, b.ID) })
 	for i, s := range v.Chunks {
 		srv := Server{Role: cluster.Chunkserver, ID: s.ID, Address: s.Address, State: StateDown, Groups: []Group{}}
 		info := v.Map.ChunkServers[i]
