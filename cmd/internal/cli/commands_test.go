@@ -108,6 +108,14 @@ func wantKeys(t *testing.T, got map[string]any, want ...string) {
 	}
 }
 
+func TestStatusQuotesOddPaths(t *testing.T) {
+	m := &memory{status: admin.Status{Healthy: true, Serving: true, Mounts: []admin.Mount{{Drive: "demo", Dir: "/a\n\x1b", Path: "/b\t"}}}}
+	r := runApp(withMemory(m), nil, "status", "--servers", "localhost:1", "--data", t.TempDir())
+	if !strings.Contains(r.out, `"/a\n\x1b"`) || !strings.Contains(r.out, `"/b\t"`) {
+		t.Error(r)
+	}
+}
+
 func TestStatusWaitTimesOut(t *testing.T) {
 	m := &memory{status: admin.Status{Serving: true, Degraded: []string{"chunkserver 2 is down"}}}
 	r := runApp(withMemory(m), nil, "status", "--wait", "--timeout", "50ms", "--servers", "localhost:1", "--data", t.TempDir())

@@ -257,7 +257,7 @@ func (a *App) printStatus(st *admin.Status) error {
 			if m.Why != "" {
 				state += " (" + m.Why + ")"
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", m.Dir, m.Drive, m.Path, m.Mode, state, dash(m.Pid))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", quotePath(m.Dir), m.Drive, quotePath(m.Path), m.Mode, state, dash(m.Pid))
 		}
 		w.Flush()
 	}
