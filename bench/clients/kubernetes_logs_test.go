@@ -3,6 +3,7 @@
 package clients
 
 import (
+	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -69,6 +70,7 @@ func logsSurvive(t *testing.T, k *kube, c *cluster.Cluster) {
 		if lost {
 			awaitTicks(leader, 5) // the copy lags
 			k.sh(t, `nsenter --net --target "$1" ip link set eth0 down`, k.replicaPID(t, leader))
+			http.DefaultClient.CloseIdleConnections() // one to that pod would hang a later request
 			k.until(t, `curl -sfm 5 "$1:7400/healthz" | grep leader`, next)
 		} else {
 			k.sh(t, deletePod, leader)

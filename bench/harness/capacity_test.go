@@ -192,6 +192,7 @@ func (c *capacityBench) useMounts(n int) {
 	c.serverMemory(testcluster.Chunk, "")
 	c.do(func() error { return c.servers.await("healthy") })
 	c.timeCommand("status")
+	c.timeCommand("top", "--once")
 	_, s = c.concurrently(func(int) error {
 		file := rand.IntN(c.files[0])
 		return stat(fmt.Sprint(c.mounted[0], "/", file/filesPerDir, "/file-", file))

@@ -3,6 +3,7 @@ package harness
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"fmt"
 	"net"
 	"os"
@@ -34,8 +35,7 @@ func BenchmarkLatency(b *testing.B) {
 	var drives, volumes []*target
 	for _, rtt := range []time.Duration{0, time.Millisecond} {
 		servers, clients := newLinkEnd(b, "192.0.2.1"), newLinkEnd(b, "192.0.2.2")
-		go relay(servers.device, clients.device, rtt/2)
-		go relay(clients.device, servers.device, rtt/2)
+		startRelay(b, servers, clients, rtt/2)
 		r.report.note(fmt.Sprintf("The link of %v has a median round trip of %.2f ms.", rtt, roundTrip(b, clients, servers)))
 		var addresses []string
 		for port := range 6 {
@@ -104,6 +104,29 @@ func newLinkEnd(b *testing.B, address string) *linkEnd {
 	runtime.UnlockOSThread()
 	b.Cleanup(func() { must(b, cmp.Or(end.probe.Close(), end.device.Close(), namespace.Close())) })
 	return end
+}
+
+// relayVariable holds the delay with which the test binary relays packets instead of testing.
+const relayVariable = "BENCH_RELAY_DELAY"
+
+func TestMain(m *testing.M) {
+	if delay, err := time.ParseDuration(os.Getenv(relayVariable)); err == nil {
+		near, far := os.NewFile(3, "near"), os.NewFile(4, "far")
+		go relay(near, far, delay)
+		relay(far, near, delay)
+		return
+	}
+	m.Run()
+}
+
+// startRelay uses another process. This one cannot collect garbage while it starts a
+// command in a mount, so it would deadlock if that mount waited for it.
+func startRelay(b *testing.B, near, far *linkEnd, delay time.Duration) {
+	cmd := command(context.Background(), "/proc/self/exe")
+	cmd.Env = append(cmd.Env, relayVariable+"="+delay.String(), "GOMAXPROCS=8") // its goroutines block in system calls
+	cmd.ExtraFiles, cmd.SysProcAttr.Pdeathsig = []*os.File{near.device, far.device}, unix.SIGKILL
+	must(b, cmd.Start())
+	b.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() }) // Wait reports the signal
 }
 
 // relay delays each packet from one device to another, until from is closed.
