@@ -53,7 +53,7 @@ func TestPlacementSurvivesKills(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	killSome := func() {
 		for range 4 {
-			time.Sleep(time.Duration(500+rng.IntN(2000)) * time.Millisecond)
+			time.Sleep(time.Duration(500+rng.IntN(2000)) * time.Millisecond) // to hit different steps of a move
 			id := 1 + rng.IntN(6)
 			g.killMeta(id)
 			g.start(cluster.Meta, id, "--join", "--groups=3", zoneFlag(id))

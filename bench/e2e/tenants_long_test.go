@@ -26,7 +26,7 @@ func TestLowestRateLimits(t *testing.T) {
 		_, err := os.ReadFile(reader + "/old")
 		return err
 	})
-	time.Sleep(2 * time.Second)
+	c.Eventually("a delayed read", func() bool { return strings.Contains(c.Do("top", "--once"), " limit ") })
 	calls.Go(func() error { return os.WriteFile(a+"/new", []byte(data), 0o644) })
 	noError(t, os.Truncate(b+"/old", 15<<20)) // recalls the stalled reader
 	c.Do("drive", "set", "demo", "--max-ops", "1")
@@ -37,7 +37,7 @@ func TestLowestRateLimits(t *testing.T) {
 	c.Do("umount", late)
 	c.Kill(c.Leader())()
 	c.WaitFor("healthy")
-	time.Sleep(20 * time.Second)
+	time.Sleep(20 * time.Second) // longer than a session lives without a renewal
 	if out := c.Do("top", "--once"); !strings.Contains(out, " limit ") || !strings.Contains(out, "1 ops/s, 1.0 KiB/s") {
 		t.Errorf("top after the election: %s", out)
 	}
