@@ -6,7 +6,7 @@ const (
 	CallActivity  = "Activity"  // ActivityCall -> ActivityReply
 )
 
-// LabelWorkload is the token label that names the bearer, as in "sandbox/NAME". It is only displayed.
+// LabelWorkload is the token label that names the bearer, as in "sandbox/NAME". Only the control plane sets it.
 const LabelWorkload = "agentdrive/workload"
 
 // Limits are the rate limits of a drive, per second and over all its mounts. Zero is no limit.

@@ -140,6 +140,23 @@ type RevokeCall struct {
 	Until  int64 `json:",omitempty"`
 	// Serial is the Issued of the token Tokens.ID. It matters if IsSerial.
 	Serial int64 `json:",omitempty"`
+	// Workload says that Tokens is the LabelBearer of a workload, so that CallRetireBearers applies.
+	Workload bool `json:",omitempty"`
+}
+
+// LabelBearer is the ID of the workload that a token of the control plane is for.
+const LabelBearer = "bearer"
+
+// CallRetireBearers takes a RetireBearersCall and returns Empty. It goes to the leader of the group.
+const CallRetireBearers = "RetireBearers"
+
+// RetireBearersCall lets the servers refuse the earlier tokens of all workloads but Live, and
+// so drop their revocations.
+type RetireBearersCall struct {
+	Group  uint32
+	Drive  DriveID
+	Listed int64    // Unix nanoseconds, from before Live was listed
+	Live   []string // the LabelBearer of every workload that could use the drive
 }
 
 // RevokeReply tells how many sessions ended.

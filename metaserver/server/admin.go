@@ -42,6 +42,8 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallRevoke:     handle(s.revoke),
 		meta.CallNextSerial: handle(s.nextSerial),
 
+		meta.CallRetireBearers: handle(s.retireBearers),
+
 		meta.CallDrain:     handle(s.drain),
 		meta.CallRemove:    handle(s.remove),
 		meta.CallSetPolicy: handle(s.setPolicy),

@@ -167,7 +167,7 @@ func (s *Server) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.RevokeRe
 	if size > maxLabels {
 		return nil, errs.E("token.revoke", errs.TooBig, fmt.Sprintf("%d bytes of labels, the limit is %d", size, maxLabels), nil)
 	}
-	until, err := s.revokeSerials(ctx, q)
+	until, err := s.prepareRevocation(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -193,7 +193,7 @@ func (s *Server) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.RevokeRe
 	reply := &meta.RevokeReply{Sessions: len(list)}
 	readers, err := s.snapshotReaders(ctx, q.Group, q.Drive)
 	for _, id := range readers {
-		more, err := s.revoke(ctx, &meta.RevokeCall{Group: q.Group, Drive: id, Tokens: q.Tokens, Until: q.Until, Serial: q.Serial})
+		more, err := s.revoke(ctx, &meta.RevokeCall{Group: q.Group, Drive: id, Tokens: q.Tokens, Until: q.Until, Serial: q.Serial, Workload: q.Workload})
 		if err == nil {
 			reply.Sessions += more.Sessions
 		} else if !errs.Is(err, errs.NotExist) {

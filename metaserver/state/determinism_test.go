@@ -107,6 +107,7 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&SetLayout{})
 	w.apply(&PruneEpochs{Last: 2})
 	w.apply(&RevokeSerials{Drive: 1, Last: 5})
+	w.apply(&RetireBearers{Drive: 1, Live: []uint64{2, 1}})
 	for w.ops < logOps+logOps/10 {
 		w.entry()
 	}

@@ -212,6 +212,7 @@ const (
 	kindReserveCredit    uint8 = 233
 	kindPruneEpochs      uint8 = 234
 	kindRevokeSerials    uint8 = 235
+	kindRetireBearers    uint8 = 245
 )
 
 func newInternal(k uint8) Internal {

@@ -42,6 +42,8 @@ func newFamilyOp(kind uint8) Internal {
 		return new(PruneEpochs)
 	case kindRevokeSerials:
 		return new(RevokeSerials)
+	case kindRetireBearers:
+		return new(RetireBearers)
 	case kindCreateFork:
 		return new(CreateFork)
 	case kindInitFork:

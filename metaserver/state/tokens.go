@@ -96,7 +96,7 @@ func revoke(tx kv.Tx, st tree.Stamp, op *Revoke) error {
 	said := sha256.Sum256(wire.Marshal(nil, recordVersion, &revocation{Tokens: op.Tokens}))
 	k := append(keyRevoked(op.Drive, mark), said[:8]...)
 	store(tx, k, &revocation{Tokens: op.Tokens, At: st.Now, Until: op.Until})
-	if op.Until != 0 {
+	if op.Until != 0 && op.Until != UntilRetired {
 		tx.Set(append(key64(spaceRevokedEnd, uint64(max(op.Until, 0))), k...), []byte{})
 	}
 	return forgetRevocations(tx, st.Now/1e9)
@@ -152,7 +152,7 @@ func checkRevoked(v kv.View, d meta.DriveID, t *meta.TokenFacts) error {
 			return errRevoked
 		}
 	}
-	return nil
+	return checkRetired(v, d, t)
 }
 
 func retoken(tx kv.Tx, op *Retoken) error {

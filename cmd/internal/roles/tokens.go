@@ -2,6 +2,7 @@ package roles
 
 import (
 	"context"
+	"time"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
@@ -17,8 +18,6 @@ type signer struct {
 	mc  *metaclient.Client
 }
 
-const bearerLabel = "bearer"
-
 // Issue implements drive.Tokens.
 func (s signer) Issue(d meta.DriveInfo, path string, mode meta.MountMode, bearer string) (string, error) {
 	return s.IssueNamed(d, path, mode, bearer, "")
@@ -32,7 +31,7 @@ func (s signer) IssueNamed(d meta.DriveInfo, path string, mode meta.MountMode, b
 	}
 	k := capability.Claims{
 		Drive: d.ID, Group: d.Group, Path: path, Mode: mode,
-		Labels: map[string]string{bearerLabel: bearer},
+		Labels: map[string]string{meta.LabelBearer: bearer},
 	}
 	if name != "" {
 		k.Labels[meta.LabelWorkload] = name
@@ -42,6 +41,12 @@ func (s signer) IssueNamed(d meta.DriveInfo, path string, mode meta.MountMode, b
 
 // Revoke implements drive.Tokens.
 func (s signer) Revoke(ctx context.Context, d meta.DriveInfo, bearer string) error {
-	_, err := s.mc.Revoke(ctx, d, meta.Tokens{Labels: map[string]string{bearerLabel: bearer}}, 0)
-	return err
+	tokens := meta.Tokens{Labels: map[string]string{meta.LabelBearer: bearer}}
+	return s.mc.Leader(ctx, d.Group, meta.CallRevoke, &meta.RevokeCall{Group: d.Group, Drive: d.ID, Tokens: tokens, Workload: true}, new(meta.RevokeReply))
+}
+
+// Retire lets the servers drop the revocations of all bearers but live.
+func (s signer) Retire(ctx context.Context, d meta.DriveInfo, listed time.Time, live []string) error {
+	call := &meta.RetireBearersCall{Group: d.Group, Drive: d.ID, Listed: listed.UnixNano(), Live: live}
+	return s.mc.Leader(ctx, d.Group, meta.CallRetireBearers, call, new(meta.Empty))
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
@@ -68,8 +69,9 @@ func (s *servers) Delete(_ context.Context, name string) error {
 
 // tokens gives out readable tokens and remembers what was revoked.
 type tokens struct {
-	mu      sync.Mutex // guards revoked
+	mu      sync.Mutex // guards the fields below
 	revoked []string
+	live    [][]string // of each call of Retire
 }
 
 // taken returns what was revoked since the last call.
@@ -90,6 +92,13 @@ func (k *tokens) Revoke(_ context.Context, d meta.DriveInfo, bearer string) erro
 	defer k.mu.Unlock()
 	k.revoked = append(k.revoked, d.Name+" "+bearer)
 	return nil
+}
+
+func (k *tokens) Retire(_ context.Context, _ meta.DriveInfo, _ time.Time, live []string) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.live = append(k.live, live)
+	return errs.E("", errs.Version, "as from an older server, which must not fail the change", nil)
 }
 
 // running are Workloads.
@@ -357,6 +366,9 @@ func TestLessIsTakenBack(t *testing.T) {
 	err := f.Relabeled(context.Background(), workload("a", "local", "team=y"), a.Labels)
 	if got := f.tokens.taken(); err != nil || len(got) != 1 {
 		t.Errorf("other labels: %v %v", got, err)
+	}
+	if live := f.tokens.live; len(live) == 0 || len(live[0]) != len(f.Workloads.(running)) {
+		t.Errorf("pruning must spare all running workloads: %v", live)
 	}
 }
 

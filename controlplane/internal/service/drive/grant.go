@@ -127,6 +127,7 @@ func (s *Service) withdraw(ctx context.Context, r *resource) error {
 			}
 		}
 	}
+	s.pruneRevocations(ctx, r)
 	return nil
 }
 
@@ -137,6 +138,7 @@ func (s *Service) Relabeled(ctx context.Context, w Workload, before map[string]s
 	old.Labels = before
 	return s.Drives.Each(ctx, w.Workspace, func(r *resource) error {
 		if decide(r.Spec.Permissions, w.labels()).narrower(decide(r.Spec.Permissions, old.labels())) {
+			defer s.pruneRevocations(ctx, r)
 			return s.Tokens.Revoke(ctx, s.info(r), w.ID)
 		}
 		return nil

@@ -39,6 +39,8 @@ type Service struct {
 	Meta           *metaclient.Client
 	DeletedParents *kernel.Collection[Stored, State]
 	S3             *S3 // nil if there is no endpoint
+
+	pruned recentDrives
 }
 
 // Issuer signs tokens that name a drive; identity.Directory does.
