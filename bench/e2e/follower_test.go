@@ -1,6 +1,8 @@
 package e2e
 
 import (
+	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -10,10 +12,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+
 	"agentdrive/internal/testing/fakemodel"
 )
 
-// A follower answers for a model while the leader's process is stopped. One with other
+// A follower answers for a model and a bucket while the leader's process is stopped. One with other
 // settings leaves that to the leader.
 func TestFollowerServesWithoutTheLeader(t *testing.T) {
 	fit(t)
@@ -64,16 +69,64 @@ func TestFollowerServesWithoutTheLeader(t *testing.T) {
 	want("Hello world", "POST", gateway+"/models/m", "{}")
 	c.Eventually("metrics at the leader", func() bool { return strings.Contains(send("GET", api+"/observability/metrics", ""), `"requests":2,`) })
 
+	var account struct {
+		Client     string `json:"client_id"`
+		ID, APIKey string
+	}
+	create := func(path string) {
+		noError(t, json.Unmarshal([]byte(strings.TrimPrefix(send("POST", api+path, `{"name":"loader"}`), "200 ")), &account))
+	}
+	create("/service_accounts")
+	keys := "/service_accounts/" + account.Client + "/api_keys"
+	create(keys)
+	put := func(wantCode string) {
+		t.Helper()
+		putAndGetObject(t, strings.TrimSuffix(gateway, "/default"), credentials.NewStaticV4(account.ID, account.APIKey, ""), wantCode)
+	}
+	put("NoSuchBucket")
+	c.Eventually("S3 metrics at the leader", func() bool {
+		return strings.Contains(send("GET", strings.TrimSuffix(api, "/v0")+"/metrics", ""), "agentdrive_s3_endpoint_requests_total 1\n")
+	})
+
 	noError(t, syscall.Kill(leader, syscall.SIGSTOP))
 	defer syscall.Kill(leader, syscall.SIGCONT)
 	for range 20 {
 		want("Hello world", "POST", gateway+"/models/m", "{}")
 	}
+	g.do("drive", "create", "bucket")
+	put("")
 	noError(t, syscall.Kill(leader, syscall.SIGCONT))
+	want("200 ", "PUT", api+"/drives/bucket", `{"metadata":{},"spec":{"permissions":[{"labels":{"team":"a"}}]}}`)
+	put("AccessDenied")
+	want("200 ", "DELETE", api+keys+"/"+account.ID, "")
+	put("InvalidAccessKeyId")
 	want("200 ", "POST", api+"/policies",
 		`{"metadata":{"name":"p"},"spec":{"type":"maxToken","maxTokens":{"granularity":"month","step":1200,"total":15}}}`)
 	want("200 ", "PUT", api+"/models/m", `{"spec":{"policies":["p"]}}`)
 	want("Hello world", "POST", gateway+"/models/m", "{}")
 	want("POLICY_VIOLATION", "POST", other+"/models/m", "{}")
 	want("POLICY_VIOLATION", "POST", gateway+"/models/m", "{}")
+}
+
+// putAndGetObject expects the put to fail with wantCode, unless that is empty.
+func putAndGetObject(t *testing.T, endpoint string, keys *credentials.Credentials, wantCode string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	s3, err := minio.New(endpoint, &minio.Options{Creds: keys, Region: "local"})
+	noError(t, err)
+	text := strings.Repeat("block", 2000)
+	_, err = s3.PutObject(ctx, "bucket", "models/a", strings.NewReader(text), int64(len(text)), minio.PutObjectOptions{})
+	if minio.ToErrorResponse(err).Code != wantCode {
+		t.Fatalf("put: %v, want %q", err, wantCode)
+	} else if wantCode != "" {
+		return
+	}
+	noError(t, err)
+	object, err := s3.GetObject(ctx, "bucket", "models/a", minio.GetObjectOptions{})
+	noError(t, err)
+	defer object.Close()
+	if got, err := io.ReadAll(object); string(got) != text {
+		t.Fatalf("got %d bytes: %v", len(got), err)
+	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/gateway"
+	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/call"
 	"agentdrive/controlplane/internal/deploy"
 	"agentdrive/controlplane/internal/outbound"
@@ -40,7 +41,7 @@ type Leader struct {
 
 // Follower is the gateway of a replica that does not lead. See gateway/DESIGN.md.
 type Follower struct {
-	p        *Platform // whose services only read records
+	p        *Platform // whose loops do not run
 	leader   Leader
 	view     *recordcache.View
 	slots    *slots.Client
@@ -50,7 +51,8 @@ type Follower struct {
 }
 
 // NewFollower needs Records, Directory, SecretKey and Log of c, and the leader's
-// AllowCallbacks, RootCAs, GatewayURL and PreviewDomains. If remote is nil, it serves only models.
+// AllowCallbacks, RootCAs, GatewayURL and PreviewDomains. S3 also needs Drives, Workspace and Regions.
+// If remote is nil, it leaves workloads to the leader.
 func NewFollower(c Config, leader Leader, remote node.Remote) (*Follower, error) {
 	f := &Follower{leader: leader, slots: slots.NewClient(leader.Slots, remote)}
 	f.view = &recordcache.View{Cache: recordcache.New(c.Records), Changed: f.changed}
@@ -75,6 +77,14 @@ func NewFollower(c Config, leader Leader, remote node.Remote) (*Follower, error)
 			p.run.ServeHTTP(w, r)
 		}
 	})
+	if c.S3 != nil {
+		// Without the cache, because a put checks its permissions again at its end.
+		p.drives = p.newDrives(f.view.Records)
+		if err := p.serveS3(); err != nil {
+			return nil, err
+		}
+		f.slots.Counters = p.sharedCounters
+	}
 	if len(c.PreviewDomains) > 0 {
 		f.previews = p.newPreviews(sandboxes)
 		p.front = f.previews.Wrap(p.front)
@@ -121,7 +131,8 @@ func (f *Follower) changed(ctx context.Context, key string) error {
 
 // ServeHTTP implements http.Handler. A request sees every change that was made before it.
 func (f *Follower) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if !f.slots.Reaches() && !strings.Contains(r.URL.Path, "/models/") || !f.view.Sync(syncPatience) {
+	mayServe := f.slots.Reaches() || strings.Contains(r.URL.Path, "/models/") || accessKeyOf(r) != "" || identity.IsBucketToken(identity.Credential(r))
+	if !mayServe || !f.view.Sync(syncPatience) {
 		f.leader.Gateway.ServeHTTP(w, r)
 		return
 	}
@@ -159,7 +170,7 @@ func (f *Follower) Run(ctx context.Context) {
 
 // Slots returns the handler for the calls of followers. Only they may reach it.
 func (p *Platform) Slots() http.Handler {
-	s := &slots.Server{Holders: map[string]slots.Holder{}}
+	s := &slots.Server{Holders: map[string]slots.Holder{}, Counters: p.sharedCounters}
 	s.Locator, _ = p.agent.(node.Locator)
 	for kind, backend := range p.run.Backends {
 		if holder, ok := backend.(slots.Holder); ok && s.Locator != nil {

@@ -113,6 +113,8 @@ type Platform struct {
 	loops        []func(context.Context)
 	logsRestored chan struct{} // closed by Run
 
+	sharedCounters map[string]*obs.Counter // that followers add to the leader's
+
 	mu   sync.Mutex // guards what follows; held while loops end
 	base context.Context
 	stop func() // ends the loops and waits; nil: they do not run
@@ -128,17 +130,7 @@ type Host interface {
 // New makes a control plane that runs sandboxes with agent.
 func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	p := &Platform{Config: c, logsRestored: make(chan struct{})}
-	p.drives = &drive.Service{
-		Drives:  kernel.NewCollection[drive.Stored, drive.State](c.Records, "drive"),
-		Cluster: c.Drives, Tokens: c.Tokens, Issuer: c.Directory, Regions: c.Regions, Workspace: c.Workspace, Workloads: workloads{p},
-		FindWorkspace: func(ctx context.Context, name string) error {
-			_, err := c.Directory.GetWorkspace(ctx, name)
-			return err
-		},
-	}
-	if servers, ok := c.Drives.(drive.Servers); ok {
-		p.drives.Meta, p.drives.DeletedParents = servers.Client, kernel.NewCollection[drive.Stored, drive.State](c.Records, "deleted-drive")
-	}
+	p.drives = p.newDrives(c.Records)
 	host, err := agent(forHost{p.drives, p})
 	if err != nil {
 		return nil, err
@@ -203,6 +195,21 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	services = append(services, p.previewServices()...)
 	p.api, err = api.New(api.Options{Who: c.Directory, Log: c.Log, Metrics: c.Metrics, Mounts: c.Mounts, Version: c.Version}, services...)
 	return p, err
+}
+
+func (p *Platform) newDrives(records kernel.Records) *drive.Service {
+	s := &drive.Service{
+		Drives:  kernel.NewCollection[drive.Stored, drive.State](records, "drive"),
+		Cluster: p.Drives, Tokens: p.Tokens, Issuer: p.Directory, Regions: p.Regions, Workspace: p.Workspace, Workloads: workloads{p},
+		FindWorkspace: func(ctx context.Context, name string) error {
+			_, err := p.Directory.GetWorkspace(ctx, name)
+			return err
+		},
+	}
+	if servers, ok := p.Drives.(drive.Servers); ok {
+		s.Meta, s.DeletedParents = servers.Client, kernel.NewCollection[drive.Stored, drive.State](records, "deleted-drive")
+	}
+	return s
 }
 
 // loop makes the loop of one kind of resource.

@@ -10,6 +10,7 @@ import (
 	"agentdrive/controlplane/internal/service/drive"
 	"agentdrive/fuseclient/s3gateway"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
 )
 
 // serveS3 puts the S3 endpoint in front of the gateway, whose addresses it shares.
@@ -19,6 +20,10 @@ func (p *Platform) serveS3() error {
 		return err
 	}
 	p.drives.S3 = &drive.S3{Endpoint: p.gatewayURL, Directory: p.Directory}
+	if g, ok := endpoint.(*s3gateway.Gateway); ok {
+		requests, failures := g.Counters()
+		p.sharedCounters = map[string]*obs.Counter{"s3 requests": requests, "s3 failures": failures}
+	}
 	next := p.front
 	p.front = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !p.isForS3(r) {

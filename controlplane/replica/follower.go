@@ -21,7 +21,7 @@ func (r *Router) servesGateway() bool {
 	}
 	if l.Gateway != r.settings && r.warned.Swap(l.Term) != l.Term {
 		r.election.Log.Warn("forwarding all gateway requests, because the leader has another version or other settings", "leader", l.Host,
-			"hint", "give all replicas the same builds.json, preview domains and gateway URL")
+			"hint", "give all replicas the same builds.json, regions, preview domains and gateway URL")
 	}
 	return l.Gateway == r.settings
 }

@@ -89,5 +89,8 @@ func New(cfg Config) (*Gateway, error) {
 	}, nil
 }
 
+// Counters returns the gateway's metrics.
+func (g *Gateway) Counters() (requests, failures *obs.Counter) { return g.requests, g.failures }
+
 // Close ends the sessions. Requests that are still in progress fail.
 func (g *Gateway) Close() error { return g.sessions.close() }

@@ -71,18 +71,26 @@ func (r Runner) ControlPlane(ctx context.Context, c ControlPlane) (err error) {
 	if err != nil {
 		return err
 	}
-	return runReplica(ctx, c, election, directory, func(ctx context.Context, l leadership) error {
+	s3 := planeS3{config: s3gateway.Config{Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log}}
+	defer func() { err = errors.Join(err, s3.close()) }()
+	asFollower := platform.Config{Directory: directory, Drives: drive.Servers{Client: mc}, Workspace: plane.Workspace, S3: s3.start}
+	return runReplica(ctx, c, election, asFollower, func(ctx context.Context, l leadership) error {
 		return r.lead(ctx, c, mc, directory, l)
 	})
+}
+
+func (c ControlPlane) regions() (region.Regions, error) {
+	regions, err := region.Parse(c.Config.Regions)
+	if err != nil {
+		return regions, err
+	}
+	return regions.WithLocations(c.Config.RegionLocations)
 }
 
 // lead runs the services until ctx ends.
 func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client, directory *who.Directory, l leadership) (err error) {
 	log, records := l.log, l.term.Records()
-	regions, err := region.Parse(c.Config.Regions)
-	if err == nil {
-		regions, err = regions.WithLocations(c.Config.RegionLocations)
-	}
+	regions, err := c.regions()
 	if err != nil {
 		return err
 	}

@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"slices"
 
-	who "agentdrive/controlplane/identity"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/node/kube"
@@ -18,7 +17,7 @@ import (
 const followerProtocol = 1
 
 // followerGateway has the router serve gateway requests itself while it follows a leader with the same settings.
-func followerGateway(c ControlPlane, e *replica.Election, router *replica.Router, directory *who.Directory) (*platform.Follower, error) {
+func followerGateway(c ControlPlane, e *replica.Election, router *replica.Router, config platform.Config) (*platform.Follower, error) {
 	settings, err := builder.LoadSettings(string(c.Data))
 	if err != nil {
 		return nil, err
@@ -30,16 +29,18 @@ func followerGateway(c ControlPlane, e *replica.Election, router *replica.Router
 	} else if slices.ContainsFunc(allowed, func(a netip.AddrPort) bool { return a.Addr().IsLoopback() }) {
 		place = e.Self.Host // a model's provider may run there
 	}
-	f, err := platform.NewFollower(platform.Config{
-		Records: e.Records, Directory: directory, SecretKey: string(c.Key.StorageKey()), Log: e.Log,
-		AllowCallbacks: allowed, RootCAs: settings.Transport().TLSClientConfig.RootCAs,
-		GatewayURL: c.Config.GatewayURL, PreviewDomains: c.Config.PreviewDomains,
-	}, platform.Leader{Gateway: router.LeaderGateway(), Slots: router.LeaderSlots()}, remote)
+	if config.Regions, err = c.regions(); err != nil {
+		return nil, err
+	}
+	config.Records, config.SecretKey, config.Log = e.Records, string(c.Key.StorageKey()), e.Log
+	config.AllowCallbacks, config.RootCAs = allowed, settings.Transport().TLSClientConfig.RootCAs
+	config.GatewayURL, config.PreviewDomains = c.Config.GatewayURL, c.Config.PreviewDomains
+	f, err := platform.NewFollower(config, platform.Leader{Gateway: router.LeaderGateway(), Slots: router.LeaderSlots()}, remote)
 	if err != nil {
 		return nil, err
 	}
-	digest := fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%d %q %q %q %q %q",
-		followerProtocol, place, allowed, settings.CABundle(), c.Config.GatewayURL, c.Config.PreviewDomains)))
+	digest := fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%d %q %q %q %q %q %q",
+		followerProtocol, place, allowed, settings.CABundle(), c.Config.GatewayURL, c.Config.PreviewDomains, c.Config.Regions)))
 	if c.Peer != nil {
 		e.Self.Gateway = digest
 	}

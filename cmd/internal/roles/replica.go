@@ -19,7 +19,6 @@ import (
 
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/api"
-	who "agentdrive/controlplane/identity"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/platform"
 	"agentdrive/controlplane/replica"
@@ -71,7 +70,7 @@ func newElection(c ControlPlane, records kernel.Records, log *slog.Logger) (*rep
 // runReplica serves a control plane's listeners, and calls lead if it is elected. A
 // leader that is replaced returns an error: its process restarts as a follower,
 // without anything that it had in memory.
-func runReplica(ctx context.Context, c ControlPlane, e *replica.Election, directory *who.Directory, lead func(context.Context, leadership) error) error {
+func runReplica(ctx context.Context, c ControlPlane, e *replica.Election, asFollower platform.Config, lead func(context.Context, leadership) error) error {
 	on, err := listeners(c, e.Log)
 	if err != nil {
 		return err
@@ -80,7 +79,7 @@ func runReplica(ctx context.Context, c ControlPlane, e *replica.Election, direct
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	router, log := replica.NewRouter(e, c.Key), e.Log
-	gateway, err := followerGateway(c, e, router, directory)
+	gateway, err := followerGateway(c, e, router, asFollower)
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"agentdrive/controlplane/internal/call"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
 )
 
 const (
@@ -26,6 +27,8 @@ const (
 
 // Client is a follower's side.
 type Client struct {
+	Counters map[string]*obs.Counter // are added to the server's; set it before the first Renew
+
 	leader    http.RoundTripper
 	workloads node.Remote
 
@@ -34,6 +37,7 @@ type Client struct {
 	idle     map[Target][]*slot
 	outcomes []call.Outcome
 	dropped  int
+	reported map[string]uint64 // the values of Counters at the last Renew
 }
 
 type slot struct {
@@ -47,7 +51,7 @@ type slot struct {
 
 // NewClient returns a client that needs regular calls of Renew. workloads is nil if only the leader reaches them.
 func NewClient(leader http.RoundTripper, workloads node.Remote) *Client {
-	return &Client{leader: leader, workloads: workloads, held: map[string]*slot{}, idle: map[Target][]*slot{}}
+	return &Client{leader: leader, workloads: workloads, held: map[string]*slot{}, idle: map[Target][]*slot{}, reported: map[string]uint64{}}
 }
 
 func ask[R, Q any](ctx context.Context, c *Client, path string, q Q) (reply R, err error) {
@@ -195,6 +199,16 @@ func (c *Client) Record(o call.Outcome) {
 	}
 }
 
+func (c *Client) takeCountsLocked() map[string]uint64 {
+	counts := map[string]uint64{}
+	for name, counter := range c.Counters {
+		if now := counter.Value(); now > c.reported[name] {
+			counts[name], c.reported[name] = now-c.reported[name], now
+		}
+	}
+	return counts
+}
+
 // Renew gives back old slots, renews the others and delivers outcomes. It cuts the requests
 // that no leader counts any more. Its error says how many outcomes are lost.
 func (c *Client) Renew() error {
@@ -207,14 +221,15 @@ func (c *Client) Renew() error {
 	}
 	held, outcomes, lost := maps.Clone(c.held), c.outcomes, c.dropped
 	c.outcomes, c.dropped = nil, 0
+	counts := c.takeCountsLocked()
 	c.mu.Unlock()
-	if len(held)+len(outcomes) == 0 {
+	if len(held)+len(outcomes)+len(counts) == 0 {
 		return nil
 	}
 	asked := time.Now()
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	reply, err := ask[renewReply](ctx, c, renewPath, renewCall{slices.Collect(maps.Keys(held)), outcomes})
+	reply, err := ask[renewReply](ctx, c, renewPath, renewCall{slices.Collect(maps.Keys(held)), outcomes, counts})
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, id := range reply.Unknown {

@@ -12,6 +12,7 @@ import (
 	"agentdrive/controlplane/internal/call"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
 )
 
 // Held is an instance on which a service counts one request until Release.
@@ -29,10 +30,11 @@ type Holder interface {
 
 // Server is the leader's side.
 type Server struct {
-	Holders map[string]Holder // by Target.Kind
-	Locator node.Locator      // needed with Holders
-	Reserve func(ctx context.Context, workspace, place string, policies []string, estimate call.Tokens) (settle func(call.Tokens), err error)
-	Record  func(call.Outcome) // optional
+	Holders  map[string]Holder // by Target.Kind
+	Locator  node.Locator      // needed with Holders
+	Reserve  func(ctx context.Context, workspace, place string, policies []string, estimate call.Tokens) (settle func(call.Tokens), err error)
+	Record   func(call.Outcome)      // optional
+	Counters map[string]*obs.Counter // get what those of the clients count
 
 	mu   sync.Mutex // guards lent; leaf
 	lent map[string]*loan
@@ -138,6 +140,9 @@ func (s *Server) renew(_ context.Context, q renewCall) (reply renewReply) {
 		case l.ID != "" && l.Retired():
 			reply.Retired = append(reply.Retired, slot)
 		}
+	}
+	for name, counter := range s.Counters {
+		counter.Add(q.Counts[name])
 	}
 	for i := 0; s.Record != nil && i < len(q.Outcomes); i++ {
 		s.Record(q.Outcomes[i])

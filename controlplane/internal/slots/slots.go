@@ -75,6 +75,7 @@ type returnCall struct {
 type renewCall struct {
 	Slots    []string
 	Outcomes []call.Outcome
+	Counts   map[string]uint64 `json:",omitempty"` // what Client.Counters have gained
 }
 
 type renewReply struct {
