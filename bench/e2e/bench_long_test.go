@@ -13,7 +13,7 @@ func TestBenchAllWorkloads(t *testing.T) {
 	}
 	checkMeasured(t, rows, "SQLite commits", "drive", "volume", "ext4")
 	checkMeasured(t, rows, "pgbench, 4 clients", "drive", "volume", "ext4")
-	checkMeasured(t, rows, "16-byte O_APPEND writes", "drive")
+	checkMeasured(t, rows, "16-byte O_APPEND writes", "drive", "ext4")
 }
 
 func TestBenchGrowth(t *testing.T) {
