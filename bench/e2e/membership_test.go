@@ -32,8 +32,10 @@ type growing struct {
 const maxServers = 100
 
 // newEmpty creates the key of a cluster that has no servers yet.
-func newEmpty(t testing.TB) *growing {
-	c := cluster.New(t, cluster.Options{Bin: binary})
+func newEmpty(t testing.TB) *growing { return newEmptyWith(t, binary) }
+
+func newEmptyWith(t testing.TB, program string) *growing {
+	c := cluster.New(t, cluster.Options{Bin: program})
 	g := &growing{t: t, c: c, key: filepath.Join(c.Root, "key"), ports: freePorts(t, 2*maxServers), pids: map[string]int{}, peers: []int{1}}
 	c.Do("key", g.key)
 	return g

@@ -45,6 +45,50 @@ func (g *growing) wantReplicas(servers, groups, replicas int) {
 	}
 }
 
+// Mounts and a chunk server of the last release follow their groups to servers that they were never given.
+func TestReleasedClusterConvertsWhileMounted(t *testing.T) {
+	fit(t, "git")
+	released, program := buildRelease(t, "da1075a"), t.TempDir()+"/agentdrive"
+	install := func(bin string) { must(t, "/", "ln", "-sf", bin, program) }
+	install(released)
+	g := newEmptyWith(t, program)
+	g.peers = []int{1, 2, 3}
+	flags := []string{"--copies=1", "--groups=2"}
+	for _, id := range g.peers {
+		g.start(cluster.Meta, id, flags...)
+	}
+	g.start(cluster.Chunk, 1)
+	g.do("status", "--wait")
+	verify := g.loadDrives(t, 2)
+	idle := g.c.Mount("d0", "idle", g.admin()...)
+
+	install(binary)
+	for _, id := range g.peers {
+		g.killMeta(id)
+		g.start(cluster.Meta, id, flags...)
+		g.do("status", "--wait")
+	}
+	for id := 4; id <= 6; id++ {
+		g.start(cluster.Meta, id, "--join")
+	}
+	g.wantReplicas(6, 2, 3)
+
+	install(released)
+	g.peers = g.holders()[2][:1] // it lacks group 1
+	late := g.c.Mount("d0", "late", g.admin()...)
+	install(binary)
+	g.peers = []int{4, 5, 6}
+	for id := 1; id <= 3; id++ {
+		g.do("server", "remove", fmt.Sprint("metaserver-", id))
+	}
+	g.wantReplicas(3, 2, 3)
+	write(t, idle+"/after", "moved")
+	wantText(t, "a file written after the moves", read(t, late+"/after"), "moved")
+	g.c.Do("umount", idle)
+	g.c.Do("umount", late)
+	verify()
+}
+
 // Servers are killed while groups move and are added. The cluster then shrinks again.
 func TestPlacementSurvivesKills(t *testing.T) {
 	fit(t)
