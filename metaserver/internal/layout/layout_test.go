@@ -134,6 +134,18 @@ func TestMoveIsGivenUpIfItsTargetFails(t *testing.T) {
 	}
 }
 
+// Server 1 is being removed. Its group went to 4, which restarted, and then to 5, which is gone.
+func TestMoveReturnsToAnEarlierTarget(t *testing.T) {
+	m := newModel(t, 0)
+	m.join(4)
+	m.Servers[3].Holds = []uint32{1}
+	m.Servers, m.layout.Groups[0].Target = m.Servers[1:], []uint32{2, 3, 5}
+	m.plan()
+	if got := m.layout.Of(1).Target; !slices.Equal(got, []uint32{2, 3, 4}) {
+		t.Errorf("the target is %v", got)
+	}
+}
+
 func TestGroupsAreAddedWhenAllAreFull(t *testing.T) {
 	const full = meta.DefaultGroupSize
 	newModel(t, full, full-1).wantHeld(2, 2, 2)

@@ -51,12 +51,13 @@ func (p *planner) overlap(servers []uint32) (score int) {
 }
 
 // canReceive reports whether a server can be added to a group now. One that has left
-// the group must first delete its replica.
+// the group must first delete its replica, except during a move, when it deletes none.
 func (p *planner) canReceive(s Server, group uint32) bool {
-	if slices.Contains(p.layout.Of(group).Servers, s.ID) {
+	placement := p.layout.Of(group)
+	if slices.Contains(placement.Servers, s.ID) {
 		return s.Up
 	}
-	return s.Up && s.Current && !s.LowSpace && !slices.Contains(s.Holds, group)
+	return s.Up && s.Current && !s.LowSpace && (placement.Moving() || !slices.Contains(s.Holds, group))
 }
 
 // fill adds the best servers until there are enough, or none is left.
