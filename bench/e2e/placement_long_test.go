@@ -249,9 +249,6 @@ func TestPlacedGroupsAreRecovered(t *testing.T) {
 			surviving := func(ids []int) []int {
 				return slices.DeleteFunc(slices.Clone(ids), func(id int) bool { return slices.Contains(lost, id) })
 			}
-			recoverOn := func(id int, flag string) []string {
-				return []string{"cluster", "recover", fmt.Sprint(cluster.Meta, id), "--force", flag}
-			}
 			for _, id := range g.peers {
 				g.killMeta(id)
 			}
@@ -286,4 +283,37 @@ func TestPlacedGroupsAreRecovered(t *testing.T) {
 			}
 		})
 	}
+}
+
+func recoverOn(id int, flag string) []string {
+	return []string{"cluster", "recover", fmt.Sprint(cluster.Meta, id), "--force", flag}
+}
+
+// newStopped returns three stopped metadata servers with a layout, and one group with the drive d0.
+func newStopped(t *testing.T) *growing {
+	fit(t)
+	g := newSpread(t, 3, 1)
+	g.do("cluster", "set", "--metadata-replicas=3")
+	g.loadDrives(t, 1)()
+	g.wantReplicas(3, 1, 3)
+	for _, id := range g.peers {
+		g.killMeta(id)
+	}
+	return g
+}
+
+func TestIntactGroupKeepsItsMembersUntilTheyAreRemoved(t *testing.T) {
+	g := newStopped(t)
+	g.c.Do(recoverOn(1, "--group=0")...)
+	g.c.Do(recoverOn(2, "--rejoin")...)
+	g.start(cluster.Meta, 1)
+	g.start(cluster.Meta, 2, "--join")
+	const waiting = "metaserver 3 holds group 1, but has not joined"
+	g.statusSays(waiting)
+	g.do("cluster", "set", "--groups=2") // takes several rounds of placement
+	g.c.Eventually("a second group", func() bool { return strings.Contains(g.c.Run(g.admin("status", "--json")...).Stdout, `"count":2`) })
+	g.statusSays(waiting)
+	g.do("server", "remove", "metaserver-3")
+	g.do("server", "remove", "metaserver-2")
+	g.wantReplicas(1, 2, 1)
 }

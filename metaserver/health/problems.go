@@ -166,6 +166,9 @@ func (p *problems) addFollowers(v *View, g meta.GroupState) {
 	for _, f := range g.Health.Followers {
 		switch {
 		case slices.ContainsFunc(v.Meta, func(s MetaState) bool { return s.ID == f.Server && s.Reply == nil }):
+		case v.Map.Layout != nil && !v.Outdated && !slices.Contains(v.Map.MetaServerIDs(), f.Server):
+			p.add(fmt.Sprintf("metaserver %d holds group %d, but has not joined since group 0 was recovered", f.Server, g.Group),
+				fmt.Sprintf("let it rejoin, add another server, or run `agentdrive server remove metaserver-%d`", f.Server))
 		case !f.Reachable:
 			p.add(fmt.Sprintf("the leader of group %d cannot reach metaserver %d at %s", g.Group, f.Server, f.Address),
 				"check the network, and that all servers have the same --peers")

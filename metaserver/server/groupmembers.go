@@ -70,8 +70,8 @@ func (s *Server) committedMembers(ctx context.Context, q *meta.GroupCall) (*memb
 
 // changeMembers takes a step towards the wanted members of a group that this server
 // leads, and reports whether there is none left. It adds before it removes.
-func (s *Server) changeMembers(ctx context.Context, h *host, placement meta.GroupPlacement) (done bool, err error) {
-	wanted := placement.Wanted()
+func (s *Server) changeMembers(ctx context.Context, h *host, view *meta.MapReply) (done bool, err error) {
+	wanted := view.Layout.Of(h.id).Wanted()
 	voters, learners := h.members()
 	unwanted := func(id uint32) bool { return !slices.Contains(wanted, id) }
 	if i := slices.IndexFunc(learners, unwanted); i >= 0 {
@@ -86,6 +86,13 @@ func (s *Server) changeMembers(ctx context.Context, h *host, placement meta.Grou
 	}
 	if len(missing) > 0 {
 		return false, err
+	}
+	// Only a removal leaves too few replicas. After a recovery, group 0 lacks servers that will join again.
+	removed := func(id uint32) bool {
+		return view.StateOf(meta.ServerRef{Role: meta.MetaServer, ID: id}) == meta.ServerRemoved
+	}
+	if len(wanted) < len(voters) && len(voters) <= int(view.Layout.Replicas) && !slices.ContainsFunc(voters, removed) {
+		return false, nil
 	}
 	// A follower goes before the leader, whose successor is then one that stays. One
 	// that is down goes first, since the others may be needed for a majority.

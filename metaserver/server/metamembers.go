@@ -94,10 +94,13 @@ func (s *Server) transfer(ctx context.Context, q *meta.TransferCall) (*meta.Empt
 
 func (m *maintainer) removeMetaServer(ctx context.Context, ref meta.ServerRef) error {
 	member := slices.ContainsFunc(m.Map.MetaServers, func(s meta.ServerInfo) bool { return uint32(s.ID) == ref.ID })
+	placed := m.Map.Layout != nil && slices.ContainsFunc(m.Map.Layout.Groups, func(p meta.GroupPlacement) bool {
+		return slices.Contains(p.Servers, ref.ID) // also one that a recovery has dropped from group 0
+	})
 	switch removed := m.Map.StateOf(ref) == meta.ServerRemoved; {
 	case removed && !member:
 		return nil
-	case !member:
+	case !member && !placed:
 		return errs.E("", errs.NotExist, "there is no "+ref.String(), nil).WithHint("see `agentdrive server list`")
 	case !removed:
 		if err := m.checkOtherRemovals(ref); err != nil {

@@ -115,7 +115,7 @@ func (s *Server) placeGroup(ctx context.Context, view *meta.MapReply, group uint
 	case h.group.Untouched() && (!wanted || !slices.Equal(voters, placement.Servers)):
 		return false, s.deleteReplica(h) // the server started empty, and did not know the layout
 	case leading:
-		return s.changeMembers(ctx, h, placement)
+		return s.changeMembers(ctx, h, view)
 	case !wanted && !placement.Moving():
 		return false, s.deleteMoved(ctx, h, placement)
 	}

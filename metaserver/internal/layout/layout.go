@@ -76,7 +76,9 @@ func Next(current meta.GroupLayout, c Cluster) Plan {
 	p.finishAdding()
 	for group := uint32(1); group <= p.InUse; group++ {
 		p.finishMove(group)
-		p.repair(group)
+		if p.Groups[group].Leader != 0 { // otherwise it cannot move, and its servers may be about to return
+			p.repair(group)
+		}
 	}
 	plan := Plan{InUse: p.InUse}
 	if slices.ContainsFunc(c.Servers, func(s Server) bool { return s.Up && !s.Current }) {

@@ -146,6 +146,17 @@ func TestMoveReturnsToAnEarlierTarget(t *testing.T) {
 	}
 }
 
+// Group 0 has been recovered on server 4, and the others have yet to join it.
+func TestGroupWithoutALeaderStays(t *testing.T) {
+	m := newModel(t, 0)
+	m.Servers, m.Groups = nil, nil
+	m.join(4)
+	m.plan()
+	if p := m.layout.Of(1); p.Moving() {
+		t.Errorf("the group moves to %v", p.Target)
+	}
+}
+
 func TestGroupsAreAddedWhenAllAreFull(t *testing.T) {
 	const full = meta.DefaultGroupSize
 	newModel(t, full, full-1).wantHeld(2, 2, 2)
