@@ -317,3 +317,42 @@ func TestIntactGroupKeepsItsMembersUntilTheyAreRemoved(t *testing.T) {
 	g.do("server", "remove", "metaserver-2")
 	g.wantReplicas(1, 2, 1)
 }
+
+// Server 1 is accepted, writes and goes down. The other recovered replicas must not serve in its place.
+func TestOnlyOneRecoveryOfAGroupIsAccepted(t *testing.T) {
+	g := newStopped(t)
+	for _, id := range g.peers {
+		g.c.Do(recoverOn(id, "--group=1")...)
+	}
+	must(t, g.c.Root, "rm", "-r", "metaserver3/group-1")
+	g.start(cluster.Meta, 1)
+	g.start(cluster.Meta, 3)
+	g.do("status", "--wait", "--for", "serving")
+	dir := g.c.Mount("d0", "first", g.admin()...)
+	write(t, dir+"/after", "recovered")
+	g.c.Do("umount", dir)
+	g.killMeta(1)
+
+	g.start(cluster.Meta, 2)
+	g.c.Eventually("the refusal", func() bool {
+		return strings.Contains(read(t, g.c.Root+"/metaserver-2.log"), "recovered on another server")
+	})
+	g.statusSays("group 1 has no leader")
+	g.start(cluster.Meta, 1)
+	g.wantReplicas(3, 1, 3)
+	must(t, g.c.Root, "sh", "-c", "test -d metaserver2/before-recovery-*/group-1/state")
+
+	// A later recovery knows of the first.
+	for _, id := range g.peers {
+		g.killMeta(id)
+	}
+	must(t, g.c.Root, "rm", "-r", "metaserver1/group-1", "metaserver3/group-1")
+	g.c.Do(recoverOn(2, "--group=1")...)
+	for _, id := range g.peers {
+		g.start(cluster.Meta, id)
+	}
+	g.wantReplicas(3, 1, 3)
+	dir = g.c.Mount("d0", "second", g.admin()...)
+	wantText(t, "the file", read(t, dir+"/after"), "recovered")
+	g.c.Do("umount", dir)
+}

@@ -30,6 +30,8 @@ type GroupPlacement struct {
 	Servers []uint32
 	// Target replaces Servers once the group's leader reports these as its members.
 	Target []uint32 `json:",omitempty"`
+	// Recovery is the random id of the last accepted recovery from a single replica, or 0.
+	Recovery uint64 `json:",omitempty"`
 }
 
 // Of returns the placement of a drive group, which is empty if l is nil or lacks the group.

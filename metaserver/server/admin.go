@@ -50,6 +50,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallJoin:      handle(s.join),
 		meta.CallTransfer:  handle(s.transfer),
 		callMembers:        handle(s.committedMembers),
+		callAcceptRecovery: handle(s.acceptRecovery),
 		callReplicas:       handle(s.reportReplicas),
 
 		meta.CallAcceptRollback: handle(s.acceptRollback),

@@ -52,7 +52,7 @@ func (s *Server) openReplicas() error {
 		var founders []consensus.Peer
 		if id == 0 || !placed {
 			founders = s.founders(id)
-		} else if !hasGroup(s.cfg.Dir, id) {
+		} else if !hasGroup(s.cfg.Dir, id) || awaitsAcceptance(s.cfg.Dir, id) {
 			continue
 		}
 		h, err := s.openReplica(id, founders)

@@ -98,6 +98,9 @@ func (s *Server) markPlaced() error {
 }
 
 func (s *Server) placeGroup(ctx context.Context, view *meta.MapReply, group uint32) (placed bool, err error) {
+	if awaitsAcceptance(s.cfg.Dir, group) {
+		return false, s.resumeRecovered(ctx, group)
+	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	h, placement, inUse := s.replicas.get(group), view.Layout.Of(group), int(group) <= view.Groups
@@ -145,6 +148,10 @@ func (s *Server) createReplica(ctx context.Context, group uint32, placement meta
 			return err
 		}
 	}
+	return s.startReplica(group, founders)
+}
+
+func (s *Server) startReplica(group uint32, founders []consensus.Peer) error {
 	h, err := s.openReplica(group, founders)
 	if err != nil {
 		return err

@@ -53,6 +53,9 @@ func Recover(cfg Config, groups []uint32, confirm func(others []consensus.Peer) 
 		if err == nil {
 			err = confirm(others)
 		}
+		if err == nil && isPlaced(cfg.Dir) {
+			err = root.Preview(func(v kv.View) error { return markRecovered(cfg.Dir, v, groups) })
+		}
 		if err != nil {
 			return err
 		}
@@ -75,11 +78,22 @@ func SetAsideGroupZero(cfg Config, confirm func() error) error {
 	if err != nil {
 		return err
 	}
-	aside, err := os.MkdirTemp(cfg.Dir, "before-recovery-")
-	if err != nil {
-		return err
+	_, err = setAside(cfg.Dir, 0)
+	return err
+}
+
+// setAside moves a stopped replica into a new directory, which only the operator deletes.
+func setAside(dir string, group uint32) (aside string, err error) {
+	if aside, err = os.MkdirTemp(dir, "before-recovery-"); err != nil {
+		return "", err
 	}
-	return errors.Join(os.Rename(filepath.Join(cfg.Dir, groupDir(0)), filepath.Join(aside, groupDir(0))), disk.OS{}.SyncDir(cfg.Dir))
+	err = os.Rename(filepath.Join(dir, groupDir(group)), filepath.Join(aside, groupDir(group)))
+	return aside, errors.Join(err, disk.OS{}.SyncDir(aside), disk.OS{}.SyncDir(dir))
+}
+
+func isPlaced(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, placedName))
+	return err == nil
 }
 
 // withRecovery keeps group 0 open during use, so that the server cannot start.
@@ -88,7 +102,7 @@ func withRecovery(cfg Config, needsLayout bool, use func(recovery, *consensus.Su
 	if err := checkFormat(cfg.Dir); err != nil {
 		return err
 	}
-	if _, err := os.Stat(filepath.Join(cfg.Dir, placedName)); err != nil && needsLayout {
+	if needsLayout && !isPlaced(cfg.Dir) {
 		return errs.E("", errs.Refused, "every server of this cluster holds every group", nil).WithHint("recover all of them, without --group or --rejoin")
 	}
 	r := recovery{cfg, disk.NewReserve(cfg.Dir, store.WorkingSpace)}

@@ -27,6 +27,7 @@ func (x *SetLayout) Wire(c *wire.Coder) {
 	wire.List(c, &l.Groups, func(c *wire.Coder, p *meta.GroupPlacement) {
 		wire.List(c, &p.Servers, (*wire.Coder).U32)
 		wire.List(c, &p.Target, (*wire.Coder).U32)
+		c.U64(&p.Recovery)
 	})
 	wire.List(c, &l.BalancedFor, (*wire.Coder).U32)
 	c.U32(&x.InUse)

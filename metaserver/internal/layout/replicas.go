@@ -94,7 +94,7 @@ func (p *planner) trim(servers []uint32) []uint32 {
 
 func (p *planner) finishMove(group uint32) {
 	if placement := p.layout.Of(group); placement.Moving() && p.Groups[group].Placed {
-		p.layout.Groups[group-1] = meta.GroupPlacement{Servers: placement.Target}
+		p.layout.Groups[group-1] = meta.GroupPlacement{Servers: placement.Target, Recovery: placement.Recovery}
 	}
 }
 

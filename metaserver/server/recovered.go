@@ -1,0 +1,98 @@
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+
+	"agentdrive/internal/disk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/replication/store"
+)
+
+// A recovered replica leads without asking anyone, and Recover cannot know whether another
+// survivor was recovered too. So the replica stays closed until group 0 has accepted it.
+
+const callAcceptRecovery = "AcceptRecovery" // recoveryClaim -> meta.Empty; leader of group 0
+
+// recoveryClaim asks to change meta.GroupPlacement.Recovery from Previous to ID.
+type recoveryClaim struct {
+	Group        uint32
+	Previous, ID uint64
+}
+
+// claimFile holds a replica's recoveryClaim until it is accepted.
+func claimFile(dir string, group uint32) string {
+	return filepath.Join(dir, groupDir(group), "RECOVERED")
+}
+
+func awaitsAcceptance(dir string, group uint32) bool {
+	_, err := os.Stat(claimFile(dir, group))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// markRecovered writes a claim for each drive group, based on the survivor's copy of group 0.
+func markRecovered(dir string, root kv.View, groups []uint32) error {
+	l, err := state.Layout(root)
+	for _, group := range groups {
+		if err == nil && l != nil && group != 0 {
+			claim, _ := json.Marshal(recoveryClaim{group, l.Of(group).Recovery, rand.Uint64()}) // numbers only
+			err = store.WriteFileAtomic(claimFile(dir, group), claim)
+		}
+	}
+	return err
+}
+
+func (s *Server) acceptRecovery(ctx context.Context, q *recoveryClaim) (*meta.Empty, error) {
+	view, err := s.clusterMap(ctx, &meta.MapCall{Fresh: true})
+	if err != nil {
+		return nil, err
+	}
+	switch placement := view.Layout.Of(q.Group); {
+	case placement.Recovery == q.ID || len(placement.Servers) == 0: // deleteUnused decides about an unknown group
+		return &meta.Empty{}, nil
+	case placement.Recovery != q.Previous:
+		return nil, errs.E("", errs.Refused, "the group was recovered on another server; start that one, "+
+			"or if it is lost too, run `agentdrive cluster recover --group` here again", nil)
+	}
+	view.Layout.Groups[q.Group-1].Recovery = q.ID
+	return &meta.Empty{}, s.commitLayout(ctx, view, *view.Layout, uint32(view.Groups))
+}
+
+// resumeRecovered starts a recovered replica if group 0 accepts it, or sets it aside if the
+// group works without it. Otherwise it stays where it is, since it may be the only one.
+func (s *Server) resumeRecovered(ctx context.Context, group uint32) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if leader, err := s.leaderAddress(ctx, group); err == nil {
+		if err := s.callGroup(ctx, group, callMembers, &meta.GroupCall{Group: group}, &membersReply{}); err != nil {
+			return err
+		}
+		aside, err := setAside(s.cfg.Dir, group)
+		if err == nil {
+			s.cfg.Log.Warn("a recovered replica is not used, because its group has another leader", "group", group, "leader", leader, "kept", aside)
+		}
+		return err
+	}
+	name := claimFile(s.cfg.Dir, group)
+	var claim recoveryClaim
+	if b, err := os.ReadFile(name); err != nil {
+		return err
+	} else if err := json.Unmarshal(b, &claim); err != nil {
+		return errs.E("", errs.Corrupt, name, err)
+	}
+	if err := s.callGroup(ctx, 0, callAcceptRecovery, &claim, &meta.Empty{}); err != nil {
+		return err
+	}
+	if err := errors.Join(os.Remove(name), disk.OS{}.SyncDir(filepath.Dir(name))); err != nil {
+		return err
+	}
+	return s.startReplica(group, nil)
+}
