@@ -17,6 +17,7 @@ import (
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/formation"
 	"agentdrive/internal/retry"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
@@ -89,8 +90,12 @@ func Recover(ctx context.Context, dir string, groups []uint32, confirmed bool) (
 
 var errDropped = errors.New("the cluster was recovered without this server")
 
-// dropped reports whether a former member is one no more, though it was not removed.
+// dropped reports whether a former member is one no more, though it was not removed. Peers that
+// have started without their disks are another formation, and say nothing about this one.
 func dropped(c *cluster.ServerConfig, m *meta.MapReply) bool {
+	if own, err := formation.Load(c.Data); err != nil || own.Conflicts(m.Formation) {
+		return false
+	}
 	isSelf := func(s meta.ServerInfo) bool { return uint32(s.ID) == c.ID }
 	return m.Cluster == hexID(c.Cluster) && len(m.MetaServers) > 0 && !slices.ContainsFunc(m.MetaServers, isSelf) &&
 		m.StateOf(meta.ServerRef{Role: meta.MetaServer, ID: c.ID}) != meta.ServerRemoved
