@@ -103,10 +103,14 @@ func (s *Server) holdBlocks(_ context.Context, q *snapshot.HoldCall) (*meta.Empt
 // hold's earlier export of that group.
 func (s *Server) openSnapshot(ctx context.Context, q *snapshot.OpenCall) (*snapshot.OpenReply, error) {
 	now := s.cfg.Clock.Now()
-	if err := s.leading(ctx, q.Group, func(_ *host, v kv.View) error { return state.CheckNotRestoring(v) }); err != nil {
+	replica, err := s.leadingHost(ctx, q.Group)
+	if err == nil {
+		err = replica.withView(state.CheckNotRestoring)
+	}
+	if err != nil {
 		return nil, err
 	}
-	v, err := s.viewToExport(ctx, q)
+	v, err := s.viewToExport(ctx, replica, q)
 	if err != nil {
 		return nil, err
 	}
@@ -125,8 +129,8 @@ func (s *Server) openSnapshot(ctx context.Context, q *snapshot.OpenCall) (*snaps
 	r, w := io.Pipe()
 	go func() { // closing the store waits for the view
 		defer v.Release()
-		defer context.AfterFunc(s.ctx, func() {
-			w.CloseWithError(errs.E("snapshot", errs.Unavailable, "the server is shutting down", nil))
+		defer context.AfterFunc(replica.tasks, func() {
+			w.CloseWithError(errs.E("snapshot", errs.Unavailable, "the replica is shutting down", nil))
 		})()
 		w.CloseWithError(v.Export(w))
 	}()
@@ -140,11 +144,7 @@ func (s *Server) openSnapshot(ctx context.Context, q *snapshot.OpenCall) (*snaps
 	return reply, nil
 }
 
-func (s *Server) viewToExport(ctx context.Context, q *snapshot.OpenCall) (*store.View, error) {
-	h, err := s.host(q.Group)
-	if err != nil {
-		return nil, err
-	}
+func (s *Server) viewToExport(ctx context.Context, h *host, q *snapshot.OpenCall) (*store.View, error) {
 	if q.Group == 0 || q.KeepLogs {
 		return h.group.View()
 	}
