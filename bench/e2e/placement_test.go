@@ -88,7 +88,7 @@ func (g *growing) loadDrives(t *testing.T, n int) (verify func()) {
 }
 
 func TestThreeMetadataServersGrowToSix(t *testing.T) {
-	fit(t)
+	fit(t, "curl")
 	const groups = 6
 	g := newSpread(t, 3, groups)
 	verify := g.loadDrives(t, groups)
@@ -108,6 +108,11 @@ func TestThreeMetadataServersGrowToSix(t *testing.T) {
 			if slices.ContainsFunc(s.Groups, func(g cluster.Group) bool { return g.ID == d.Group }) {
 				held += float64(d.Files)
 			}
+		}
+		metrics := must(t, "/", "curl", "-sSf", "http://"+s.Address+"/metrics")
+		replicas, followers := strings.Count(metrics, "agentdrive_raft_term{"), strings.Count(metrics, "agentdrive_raft_follower_unreachable{")
+		if replicas != 1+groups/2 || followers != 5+2*(groups/2) {
+			t.Errorf("metaserver %d has metrics of %d replicas and %d followers", s.ID, replicas, followers)
 		}
 		dirs, _ := filepath.Glob(filepath.Join(g.c.Root, fmt.Sprint(cluster.Meta, s.ID), "group-[1-9]*"))
 		t.Logf("metaserver %d: %.0f of %.0f files, groups %v", s.ID, held, all, s.Groups)

@@ -63,9 +63,7 @@ func (s *Server) startTasks(h *host) error {
 			return err
 		}
 	}
-	h.registerHealthMetrics()
-	followers := followerMetrics{}
-	followers.register(h.registry, h, s.cfg.ID)
+	h.registerHealthMetrics(s.cfg.ID)
 	s.background.Go(func() { s.watchFailure(h) })
 	s.background.Go(func() {
 		ctx, m := h.tasks, newMaintainer(s, h)
@@ -74,7 +72,6 @@ func (s *Server) startTasks(h *host) error {
 			if err := s.markVersion(h.clusterVersion()); err != nil {
 				s.cfg.Log.Warn("cannot record the cluster version", "err", err)
 			}
-			followers.register(h.registry, h, s.cfg.ID)
 			if _, ok := h.group.IsLeading(); !ok {
 				continue
 			}

@@ -71,13 +71,14 @@ func (s *Server) registerHealthMetrics(reg *obs.Registry) {
 }
 
 // registerHealthMetrics exports what `status` reports about this replica.
-func (h *host) registerHealthMetrics() {
+func (h *host) registerHealthMetrics(self uint32) {
 	reg := h.registry
 	if reg == nil {
 		return
 	}
 	group := obs.Label{Key: "group", Value: strconv.Itoa(int(h.id))}
 	registerRaftMetrics(reg, h.group, group)
+	registerFollowerMetrics(reg, h.group, self, group)
 	if loops := h.loops; loops != nil {
 		registerRepairMetrics(reg, h, loops.Auditor, group)
 		registerRebalanceMetrics(reg, loops.Rebalancer, group)
@@ -92,19 +93,6 @@ func registerRaftMetrics(reg *obs.Registry, g *consensus.Group, group obs.Label)
 	reg.GaugeFunc("agentdrive_raft_term", "Current Raft term", func() float64 { return float64(g.CurrentTerm()) }, group)
 	reg.GaugeFunc("agentdrive_raft_digest_mismatches", "Replicas whose state digest differs from this one's",
 		func() float64 { return float64(len(g.Health().Differs)) }, group)
-}
-
-// followerMetrics is the set of a group's members whose metrics are registered.
-type followerMetrics map[uint32]bool
-
-// register adds the metrics of members that have joined since the last call.
-func (known followerMetrics) register(reg *obs.Registry, h *host, self uint32) {
-	for _, m := range h.group.Members() {
-		if reg != nil && m.ID != self && !known[m.ID] {
-			known[m.ID] = true
-			registerFollowerMetrics(reg, h.group, m.ID, obs.Label{Key: "group", Value: strconv.Itoa(int(h.id))})
-		}
-	}
 }
 
 func registerRebalanceMetrics(reg *obs.Registry, r *maintenance.Rebalancer, group obs.Label) {
@@ -129,20 +117,25 @@ func registerTierMetrics(reg *obs.Registry, t *maintenance.Tierer, group obs.Lab
 		sum(func(u meta.TierUse) uint64 { return u.Pending }), group)
 }
 
-func registerFollowerMetrics(reg *obs.Registry, g *consensus.Group, id uint32, group obs.Label) {
-	health := func() consensus.FollowerHealth {
-		for _, f := range g.Health().Followers {
-			if f.ID == id {
-				return f
+// registerFollowerMetrics exports a series for each other member, for as long as it is one.
+func registerFollowerMetrics(reg *obs.Registry, g *consensus.Group, self uint32, group obs.Label) {
+	gauge := func(name, help string, read func(consensus.FollowerHealth) float64) {
+		reg.GaugeSet(name, help, []string{"follower"}, func(emit func(float64, ...string)) {
+			values := map[uint32]float64{}
+			for _, f := range g.Health().Followers {
+				values[f.ID] = read(f)
 			}
-		}
-		return consensus.FollowerHealth{Reachable: true}
+			for _, m := range g.Members() {
+				if m.ID != self {
+					emit(values[m.ID], strconv.Itoa(int(m.ID)))
+				}
+			}
+		}, group)
 	}
-	follower := obs.Label{Key: "follower", Value: strconv.Itoa(int(id))}
-	reg.GaugeFunc("agentdrive_raft_follower_lag_entries", "Committed log entries that a follower lacks; 0 except on the leader",
-		func() float64 { return float64(health().Behind) }, group, follower)
-	reg.GaugeFunc("agentdrive_raft_follower_unreachable", "1 if the leader cannot reach a follower; 0 except on the leader",
-		func() float64 { return oneIf(!health().Reachable) }, group, follower)
+	gauge("agentdrive_raft_follower_lag_entries", "Committed log entries that a follower lacks; 0 except on the leader",
+		func(f consensus.FollowerHealth) float64 { return float64(f.Behind) })
+	gauge("agentdrive_raft_follower_unreachable", "1 if the leader cannot reach a follower; 0 except on the leader",
+		func(f consensus.FollowerHealth) float64 { return oneIf(!f.Reachable) })
 }
 
 func registerRepairMetrics(reg *obs.Registry, h *host, a *maintenance.Auditor, group obs.Label) {
