@@ -338,6 +338,7 @@ func TestOnlyOneRecoveryOfAGroupIsAccepted(t *testing.T) {
 		return strings.Contains(read(t, g.c.Root+"/metaserver-2.log"), "recovered on another server")
 	})
 	g.statusSays("group 1 has no leader")
+	g.statusSays("d0     -      -     1") // its files and size are unknown, not 0
 	g.start(cluster.Meta, 1)
 	g.wantReplicas(3, 1, 3)
 	must(t, g.c.Root, "sh", "-c", "test -d metaserver2/before-recovery-*/group-1/state")

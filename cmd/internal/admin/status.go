@@ -91,9 +91,9 @@ func drives(v *health.View) []Drive {
 	}
 	list := []Drive{}
 	for _, d := range v.Drives {
-		u := use[d.ID]
+		u, known := use[d.ID]
 		list = append(list, Drive{
-			Name: d.Name, ID: uint64(d.ID), Group: d.Group,
+			Name: d.Name, ID: uint64(d.ID), Group: d.Group, UsageUnknown: !known,
 			Bytes: u.Bytes, Files: u.Files, MaxBytes: u.MaxBytes, MaxFiles: u.MaxFiles, Limits: u.Limits, Tiers: NewTiers(u.Tiers),
 		})
 	}

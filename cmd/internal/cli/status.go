@@ -244,7 +244,11 @@ func (a *App) printStatus(st *admin.Status) error {
 	if len(st.Drives) > 0 {
 		fmt.Fprint(w, "\nDRIVE\tFILES\tSIZE\tGROUP\n")
 		for _, d := range st.Drives {
-			fmt.Fprintf(w, "%s\t%d\t%s\t%d\n", d.Name, d.Files, size(d.Bytes), d.Group)
+			files, bytes := fmt.Sprint(d.Files), size(d.Bytes)
+			if d.UsageUnknown {
+				files, bytes = "-", "-"
+			}
+			fmt.Fprintf(w, "%s\t%s\t%s\t%d\n", d.Name, files, bytes, d.Group)
 		}
 		printLimits(w, st.Drives)
 		printTiers(w, "DRIVE", st.Drives)
