@@ -50,9 +50,9 @@ func writeFlood(t *sharingTrial, dir string) []step {
 // Its drives stay until the cluster is removed, because deleting them would disturb later runs.
 func fairness(base *trial) {
 	t := &sharingTrial{trial: base}
-	drives := t.drivesOfOneGroup()
-	flooded, sameDrive, otherDrive := t.target.peers[0], t.target.peers[1], t.target.peers[2]
-	for dir, drive := range map[string]string{flooded: drives[0], sameDrive: drives[0], otherDrive: drives[1]} {
+	drives, elsewhere := t.drivesOfTwoGroups()
+	flooded, sameDrive, otherDrive, otherGroup := t.target.peers[0], t.target.peers[1], t.target.peers[2], t.target.peers[3]
+	for dir, drive := range map[string]string{flooded: drives[0], sameDrive: drives[0], otherDrive: drives[1], otherGroup: elsewhere} {
 		t.do(func() error { return t.target.cluster.run("mount", drive, dir) })
 		defer func() { t.err = cmp.Or(t.err, t.target.cluster.unmount(dir)) }()
 	}
@@ -61,6 +61,7 @@ func fairness(base *trial) {
 		rate := func(name string, s Sample) { t.record(Metric{Name: f.name + ", " + name, Unit: f.unit}, s) }
 		idle, _ := t.victim(otherDrive, 0, nil)
 		idlePausing, _ := t.victim(otherDrive, pollPause, nil)
+		idleElsewhere, _ := t.victim(otherGroup, pollPause, nil)
 		for _, v := range []struct {
 			name, mount string
 			pause       time.Duration
@@ -69,6 +70,7 @@ func fairness(base *trial) {
 			{"victim on another drive", otherDrive, 0, idle},
 			{"victim on the same drive", sameDrive, 0, idle},
 			{"victim that pauses", otherDrive, pollPause, idlePausing},
+			{"victim that pauses, in another group", otherGroup, pollPause, idleElsewhere},
 		} {
 			times, s := t.victim(v.mount, v.pause, start(f, flooded))
 			rate(v.name+": flood", s)
@@ -79,10 +81,11 @@ func fairness(base *trial) {
 	}
 }
 
-// drivesOfOneGroup creates drives until two are in the same Raft group.
-func (t *sharingTrial) drivesOfOneGroup() (pair [2]string) {
+// drivesOfTwoGroups creates drives until two are in the same Raft group, and one is in another.
+func (t *sharingTrial) drivesOfTwoGroups() (pair [2]string, elsewhere string) {
 	c, byGroup := t.target.cluster, map[uint32]string{}
-	for i := 0; t.err == nil && pair[0] == ""; i++ {
+	t.do(func() error { return c.run("cluster", "set", "--groups", "2") })
+	for i := 0; t.err == nil && (pair[0] == "" || elsewhere == ""); i++ {
 		name := fmt.Sprint(filepath.Base(t.dir), "-", i)
 		var drive struct{ Group uint32 }
 		t.do(func() error {
@@ -90,8 +93,13 @@ func (t *sharingTrial) drivesOfOneGroup() (pair [2]string) {
 			return cmp.Or(err, json.Unmarshal(text, &drive))
 		})
 		pair, byGroup[drive.Group] = [2]string{byGroup[drive.Group], name}, name
+		for group, other := range byGroup {
+			if group != drive.Group {
+				elsewhere = other
+			}
+		}
 	}
-	return pair
+	return pair, elsewhere
 }
 
 func (t *sharingTrial) subdirectory(parent string) string {

@@ -52,6 +52,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		callMembers:        handle(s.committedMembers),
 		callAcceptRecovery: handle(s.acceptRecovery),
 		callReplicas:       handle(s.reportReplicas),
+		callFlood:          handle(s.noteFlood),
 
 		meta.CallAcceptRollback: handle(s.acceptRollback),
 		meta.CallClaimBucket:    handle(s.claimBucket),

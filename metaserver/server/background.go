@@ -65,6 +65,7 @@ func (s *Server) startTasks(h *host) error {
 	}
 	h.registerHealthMetrics(s.cfg.ID)
 	s.background.Go(func() { s.watchFailure(h) })
+	s.background.Go(func() { s.reportFloods(h) })
 	s.background.Go(func() {
 		ctx, m := h.tasks, newMaintainer(s, h)
 		for s.pause(ctx, m.NextPause()) == nil {

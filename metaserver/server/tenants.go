@@ -22,7 +22,8 @@ import (
 type gate struct {
 	h       *host
 	ttl     time.Duration
-	changed chan struct{} // see maintenance.Tenants
+	changed chan struct{}      // see maintenance.Tenants
+	floods  chan tenants.Flood // for reportFloods
 
 	timer       clock.Timer   // owned by host.run
 	timerAt     time.Duration // owned by host.run
@@ -37,7 +38,7 @@ type gate struct {
 type gateTick struct{ core.Tick }
 
 func newGate(h *host, ttl time.Duration) *gate {
-	return &gate{h: h, ttl: ttl, changed: make(chan struct{}, 1), scheduler: tenants.New(ttl)}
+	return &gate{h: h, ttl: ttl, changed: make(chan struct{}, 1), floods: make(chan tenants.Flood, 1), scheduler: tenants.New(ttl)}
 }
 
 func (g *gate) now() time.Duration { return time.Duration(g.h.clock.Mono()) }
@@ -104,6 +105,9 @@ func (g *gate) advance() {
 			if st := g.h.stream(w.Stream); st != nil {
 				st.send(w.Frame) // a failure ends the stream
 			}
+		}
+		if out.Flood != nil && len(g.floods) == 0 {
+			g.floods <- *out.Flood
 		}
 		for _, f := range out.Frames {
 			g.h.step(f)

@@ -69,11 +69,13 @@ func (m *mount) isLight(now time.Duration) bool {
 
 // observation sums up a period. Rates are weight per second.
 type observation struct {
-	commits   int // of light mounts
-	waitTime  time.Duration
-	lightRate float64 // of the busiest light mount
-	heavyRate float64 // of the drive whose heavy mounts did most
+	light     LightLoad // without Usual
+	heavyRate float64   // of the drive whose heavy mounts did most
 	anyHeavy  bool
+
+	// In other groups:
+	lightElsewhere                 LightLoad
+	floodElsewhere, floorElsewhere bool
 }
 
 // govern ends a period, if one is over.
@@ -85,9 +87,12 @@ func (s *Scheduler) govern(now time.Duration) {
 	}
 	g.periodStart = now
 	o, heavy := s.observe(now, elapsed)
-	g.update(o)
+	atFloor := g.update(o)
+	if o.anyHeavy {
+		s.out.Flood = &Flood{AtFloor: atFloor}
+	}
 	for _, m := range s.mounts {
-		if yields := g.share > 0 && (heavy[m] || m.yields && o.commits == 0); yields != m.yields {
+		if yields := g.share > 0 && (heavy[m] || m.yields && o.light.Commits+o.lightElsewhere.Commits == 0); yields != m.yields {
 			m.yields, s.due = yields, 0
 			s.updateWindow(m)
 		}
@@ -98,6 +103,7 @@ func (s *Scheduler) govern(now time.Duration) {
 
 // observe also returns the mounts that should yield to the light ones.
 func (s *Scheduler) observe(now, elapsed time.Duration) (o observation, heavy map[*mount]bool) {
+	o = s.neighbours.observe(now)
 	lightMounts, fewest := map[*drive]int{}, len(s.mounts)
 	for _, m := range s.mounts {
 		if m.isLight(now) {
@@ -109,18 +115,18 @@ func (s *Scheduler) observe(now, elapsed time.Duration) (o observation, heavy ma
 	}
 	heavy, heavyRates := map[*mount]bool{}, map[*drive]float64{}
 	for _, m := range s.mounts {
-		rate, neighbours := float64(m.work)/elapsed.Seconds(), lightMounts[m.drive]
+		rate, siblings := float64(m.work)/elapsed.Seconds(), lightMounts[m.drive]
 		switch {
-		case m.isHeavy(now) || neighbours >= crowdFactor*fewest:
+		case m.isHeavy(now) || siblings >= crowdFactor*fewest:
 			o.anyHeavy = true
 			// Mounts that share files wait for each other, so slowing one would not help the others.
-			if shares := now < m.recalledAt+heavyMemory; !shares || len(lightMounts) > min(neighbours, 1) {
+			if shares := now < m.recalledAt+heavyMemory; !shares || len(lightMounts) > min(siblings, 1) || o.lightElsewhere.Commits > 0 {
 				heavy[m] = true
 				heavyRates[m.drive] += rate
 				o.heavyRate = max(o.heavyRate, heavyRates[m.drive])
 			}
 		case m.isLight(now) && !m.yields:
-			o.commits, o.waitTime, o.lightRate = o.commits+m.commits, o.waitTime+m.waitTime, max(o.lightRate, rate)
+			o.light = o.light.Plus(LightLoad{Commits: m.commits, Seconds: m.waitTime.Seconds(), Rate: rate})
 		}
 	}
 	return o, heavy
@@ -129,29 +135,34 @@ func (s *Scheduler) observe(now, elapsed time.Duration) (o observation, heavy ma
 // governor finds the largest share that keeps light mounts near their usual latency.
 type governor struct {
 	periodStart time.Duration
-	usual       float64 // seconds of a light commit without heavy mounts; 0 if unknown
-	share       float64 // weight per second for the heavy mounts of each drive; 0 is unlimited
-	unpaced     float64 // what they did without pacing
-	idle, calm  int     // periods in a row
+	usual       float64   // seconds of a light commit without heavy mounts; 0 if unknown
+	share       float64   // weight per second for the heavy mounts of each drive; 0 is unlimited
+	unpaced     float64   // what they did without pacing
+	idle, calm  int       // periods in a row
+	last        LightLoad // of this group, in the period before
 }
 
-func (g *governor) update(o observation) {
+// update reports whether the heavy mounts had their smallest share.
+func (g *governor) update(o observation) (atFloor bool) {
 	if g.share == 0 {
 		g.unpaced = (g.unpaced + o.heavyRate) / 2
 	}
 	g.unpaced = max(g.unpaced, o.heavyRate)
-	latency := o.waitTime.Seconds() / float64(max(o.commits, 1))
-	floor := max(g.unpaced*minShare, o.lightRate)
-	if o.commits > 0 {
-		g.learn(latency, !o.anyHeavy, g.share > 0 && g.share <= floor)
+	floor := max(g.unpaced*minShare, o.light.Rate, o.lightElsewhere.Rate)
+	atFloor = g.share > 0 && g.share <= floor
+	g.last = o.light
+	if commits := float64(o.light.Commits); commits > 0 {
+		g.learn(o.light.Seconds/commits, !o.anyHeavy && !o.floodElsewhere, atFloor || o.floorElsewhere)
+		g.last.Usual = g.usual * commits
 	}
-	if o.commits == 0 || o.heavyRate == 0 {
+	light := g.last.Plus(o.lightElsewhere)
+	if light.Commits == 0 || o.heavyRate == 0 {
 		if g.idle++; g.idle >= idlePeriods {
 			g.share = 0
 		}
-		return
+		return atFloor
 	}
-	target := max(g.usual*targetInflation, g.usual+minHarm.Seconds()/float64(o.commits))
+	latency, target := light.Seconds, max(light.Usual*targetInflation, light.Usual+minHarm.Seconds())
 	g.idle, g.calm = 0, g.calm+1
 	if latency > target {
 		g.calm = 0
@@ -164,6 +175,7 @@ func (g *governor) update(o observation) {
 	case latency > target:
 		g.share = max(g.unpaced*max(target/latency, 0.25), floor)
 	}
+	return atFloor
 }
 
 // learn updates the usual latency. What remains at the smallest share is not the heavy mounts' doing.

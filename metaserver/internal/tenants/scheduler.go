@@ -33,11 +33,12 @@ const (
 
 // Scheduler schedules the mounts of one leader term. It is not safe for concurrent use.
 type Scheduler struct {
-	grace    time.Duration // how long a rate limit may delay a recall
-	mounts   map[core.StreamID]*mount
-	drives   map[meta.DriveID]*drive
-	limits   map[meta.DriveID]meta.Limits // also of drives that are not mounted
-	governor governor
+	grace      time.Duration // how long a rate limit may delay a recall
+	mounts     map[core.StreamID]*mount
+	drives     map[meta.DriveID]*drive
+	limits     map[meta.DriveID]meta.Limits // also of drives that are not mounted
+	governor   governor
+	neighbours neighbours
 
 	waiting []*drive      // those with delayed frames
 	due     time.Duration // nothing can be released before
@@ -50,6 +51,7 @@ type Output struct {
 	Frames   []core.StreamFrame // to pass to the core, in order
 	Windows  []core.Send
 	Overflow []core.StreamID // to close
+	Flood    *Flood          // to pass to NoteFlood of the other groups
 	Next     time.Duration   // when to call Advance again, at the latest
 }
 

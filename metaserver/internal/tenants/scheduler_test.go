@@ -22,6 +22,7 @@ const (
 // world runs a Scheduler on a fake clock, before a server that applies one record at a time.
 type world struct {
 	*Scheduler
+	neighbour            *Scheduler // of another group on that server, for light mounts
 	now, next, busyUntil time.Duration
 
 	clients []*client
@@ -31,6 +32,7 @@ type world struct {
 
 // client keeps depth records in flight, within its window.
 type client struct {
+	group              *Scheduler
 	id                 core.StreamID
 	op                 meta.Op
 	depth, sent, acked uint64
@@ -43,10 +45,12 @@ type pendingAck struct {
 	seq uint64
 }
 
-func newWorld() *world { return &world{Scheduler: New(15 * time.Second), now: time.Hour} }
+func newWorld() *world {
+	return &world{Scheduler: New(15 * time.Second), neighbour: New(15 * time.Second), now: time.Hour}
+}
 
 func (w *world) mount(drive meta.DriveID, depth uint64) *client {
-	c := &client{id: core.StreamID(len(w.clients)), depth: depth, op: &meta.SetAttr{}}
+	c := &client{group: w.Scheduler, id: core.StreamID(len(w.clients)), depth: depth, op: &meta.SetAttr{}}
 	w.clients = append(w.clients, c)
 	w.Attach(w.now, c.id, Mount{Session: meta.SessionID(c.id + 1), Drive: drive, DriveName: fmt.Sprint("d", drive), Limits: w.limits[drive]})
 	w.Receive(w.now, c.id, &meta.TimeSlices{})
@@ -59,7 +63,7 @@ func (w *world) limit(l meta.Limits) {
 }
 
 func (w *world) receive(c *client, f meta.Frame) {
-	if w.Receive(w.now, c.id, f) {
+	if c.group.Receive(w.now, c.id, f) {
 		w.serve(c, f)
 	}
 	w.advance()
@@ -86,6 +90,10 @@ func (w *world) serve(c *client, f meta.Frame) {
 func (w *world) advance() {
 	out := w.Advance(w.now)
 	w.next = out.Next
+	if out.Flood != nil {
+		w.NoteLightLoad(w.now, w.neighbour.NoteFlood(w.now, *out.Flood))
+	}
+	w.neighbour.Advance(w.now) // afterwards, so that its reports are as old as they can be
 	for _, f := range out.Frames {
 		w.serve(w.clients[f.Stream], f.Frame)
 	}
@@ -100,7 +108,7 @@ func (w *world) run(d time.Duration) []float64 {
 	for end := w.now + d; w.now < end; w.now += tick {
 		for ; len(w.acks) > 0 && w.acks[0].at <= w.now; w.acks = w.acks[1:] {
 			a := w.acks[0]
-			w.Send(w.now, a.to.id, &meta.LogAck{Seq: a.seq})
+			a.to.group.Send(w.now, a.to.id, &meta.LogAck{Seq: a.seq})
 			rates[a.to.id] += float64(a.seq-a.to.acked) / d.Seconds()
 			a.to.acked = a.seq
 		}
@@ -129,13 +137,23 @@ func near(t *testing.T, what string, got, want float64) {
 
 func TestLightMountIsProtected(t *testing.T) {
 	for name, f := range map[string]struct {
-		drive         meta.DriveID
-		mounts, depth uint64
-		floodFirst    bool
-	}{"another drive": {2, 1, 1000, false}, "the same drive": {1, 1, 1000, false}, "a crowd": {2, 32, 8, false}, "never idle": {2, 1, 1000, true}} {
+		drive                  meta.DriveID
+		mounts, depth          uint64
+		floodFirst, otherGroup bool
+	}{
+		"another drive":             {2, 1, 1000, false, false},
+		"the same drive":            {1, 1, 1000, false, false},
+		"a crowd":                   {2, 32, 8, false, false},
+		"never idle":                {2, 1, 1000, true, false},
+		"another group":             {2, 1, 1000, false, true},
+		"another group, never idle": {2, 1, 1000, true, true},
+	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld()
 			victim := w.mount(1, 1)
+			if f.otherGroup {
+				w.Scheduler, w.neighbour = w.neighbour, w.Scheduler
+			}
 			if !f.floodFirst {
 				w.run(time.Second)
 			}
@@ -152,6 +170,22 @@ func TestLightMountIsProtected(t *testing.T) {
 			w.run(time.Second)
 			near(t, "the flood alone again", w.run(time.Second)[1]*float64(f.mounts), full)
 		})
+	}
+}
+
+func TestSilentNeighbourEndsPacing(t *testing.T) {
+	w := newWorld()
+	c := w.mount(1, 0)
+	w.NoteLightLoad(w.now, LightLoad{Commits: 10, Seconds: 0.1, Usual: 0.01})
+	paced := false
+	for range 10 {
+		w.Receive(w.now, c.id, &meta.Log{Records: slices.Repeat([]meta.LogRecord{{Op: c.op}}, 100)})
+		w.now += period
+		w.Advance(w.now)
+		paced = paced || w.governor.share > 0
+	}
+	if !paced || w.governor.share != 0 {
+		t.Errorf("paced at first: %v; share in the end: %v", paced, w.governor.share)
 	}
 }
 
