@@ -82,7 +82,7 @@ func (r *Repository) WithDrive(ctx context.Context, m *Manifest, name string, us
 			if err != nil {
 				return errs.E("", errs.Other, "backup "+m.ID, err).WithHint("check the name, or choose another backup with --backup")
 			}
-			d.space = at.Space()
+			d.space = at.Space().Unbounded() // a trim that was pending in it stays so
 		}
 		return use(d)
 	})

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -188,4 +189,43 @@ func TestRestoreNeedsTheVersionOfItsBackup(t *testing.T) {
 	if _, err := r.Restore(w.ctx, m, fresh.admin(), false); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// wantInBackup reads files as `restore --drive` does.
+func (w *cold) wantInBackup(drive string, want map[meta.Ino][]byte) {
+	w.t.Helper()
+	r, _ := w.repository()
+	r.Encryption, r.Key.Secret = backup.EncryptAlways, testKey
+	w.must(r.WithDrive(w.ctx, &w.backup(r, false).Manifest, drive, func(d *backup.Drive) error {
+		for ino, content := range want {
+			file, err := backup.Read[*meta.AttrResult](d, &meta.GetAttr{Ino: ino})
+			w.must(err)
+			got := make([]byte, file.Attr.Size)
+			w.must(d.Content(file.Attr, func(data []byte, off uint64) error {
+				copy(got[off:], data)
+				return nil
+			}))
+			if !bytes.Equal(got, content) {
+				w.t.Errorf("inode %d of %s has the wrong content", ino, drive)
+			}
+		}
+		return nil
+	}))
+}
+
+// The extents that a large truncation has left for later stay in a snapshot for good.
+func TestBackupReadsASnapshotWithAPendingTrim(t *testing.T) {
+	w := newSharedBlock(t)
+	w.confine()
+	ino, size := w.se.file("fragments"), uint64(0)
+	for range 20 {
+		write := &meta.Write{Ino: ino}
+		for ; len(write.Extents) < meta.MaxExtents; size += 2 {
+			write.Extents = append(write.Extents, meta.Extent{Off: size, Len: 1, Kind: meta.ExtentInline, Inline: []byte{1}})
+		}
+		w.se.do(write)
+	}
+	w.se.do(&meta.SetAttr{Ino: ino, Set: meta.SetSize, Size: 2})
+	w.snapshot("s") // the clock is stopped, so no cleanup has begun
+	w.wantInBackup("demo@s", map[meta.Ino][]byte{ino: {1, 0}})
 }

@@ -45,6 +45,7 @@ func TestPackedFiles(t *testing.T) {
 	}
 	stop()
 	running.Wait()
+	w.wantInBackup("demo", want)
 
 	for _, form := range []meta.Form{{Scheme: fourTwo}, {Bucket: testBucket}} {
 		w.pass(w.maintainer)
@@ -64,9 +65,11 @@ func TestPackedFiles(t *testing.T) {
 			w.wantKind("the next file", errs.Invalid, alpha.welcome.Grant, ref, ref.Len, 1)
 		}
 		w.fsck(false)
+		w.wantInBackup("demo", want)
 	}
 
 	w.fork("demo", "fork")
+	w.wantInBackup("fork", want)
 	r, _ := w.repository()
 	result, restored := w.backup(r, false), newWorld(t)
 	_, err = r.Restore(w.ctx, &result.Manifest, restored.admin(), false)

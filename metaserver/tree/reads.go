@@ -117,7 +117,7 @@ func (s Space) readMap(v kv.View, x *meta.ReadMap) (meta.Result, error) {
 	found, _, err := s.collectUpTo(v, n, x.Off, min(hi, max(x.Off, n.Size)), math.MaxInt, func(e *extent) bool {
 		if n.Trim.covers(e) {
 			dead++
-			full = dead > maxDead
+			full = dead > max(maxDead, s.cut)
 		} else {
 			if e.Off >= hi {
 				return false
