@@ -45,6 +45,13 @@ func (b *blockPrefetch) add(m *meta.MapResult) {
 	}
 }
 
+// lowBandwidth reports whether the drive is limited to less than 1 MiB/s, of which the leader's
+// window is a quarter. Maps carry the data of small files. Prefetched ones would delay the
+// application's requests for so long that their leases become idle, and they are fetched again.
+func (rp *readPlanner) lowBandwidth() bool {
+	return rp.c.wb.buf.window > 0 && rp.c.wb.buf.window < 256<<10
+}
+
 // areNeighbours reports whether two inodes were probably created together.
 func areNeighbours(a, b meta.Ino) bool { return max(a, b)-min(a, b) <= neighbourDistance }
 
@@ -53,7 +60,7 @@ func areNeighbours(a, b meta.Ino) bool { return max(a, b)-min(a, b) <= neighbour
 func (rp *readPlanner) prefetchNeighbourMaps(ino meta.Ino) {
 	last := rp.lastMiss
 	rp.lastMiss = ino
-	if last == 0 || last == ino || !areNeighbours(last, ino) {
+	if last == 0 || last == ino || !areNeighbours(last, ino) || rp.lowBandwidth() {
 		return
 	}
 	budget, left := neighbourScanLimit, neighbourMaps

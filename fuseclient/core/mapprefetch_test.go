@@ -70,3 +70,24 @@ func TestMapOfNeighbourRecalled(t *testing.T) {
 	h.reply(h.op().ID, mapOf(regular(12, 50, 4), pattern(7, 50)))
 	h.wantData(h.wantResult(id).(*FilePlan), pattern(7, 50), nil)
 }
+
+func TestNoMapsArePrefetchedAtLowBandwidth(t *testing.T) {
+	const files = 32
+	h := withLeases(t)
+	h.step(ClusterVersion{meta.ClusterV2})
+	h.frame(&meta.LogWindow{Bytes: meta.MaxInline})
+	h.hold(meta.LeaseRead, dirAttr(1))
+	for i := range meta.Ino(files) {
+		h.hold(meta.LeaseRead, regular(10+i, 100, 3))
+	}
+	for i := range meta.Ino(files) {
+		h.readVia(10+i, mapOf(regular(10+i, 100, 3), pattern(0, 100))) // with one request
+	}
+	for _, maps := range []bool{false, true} {
+		h.request(&meta.ReadDir{Dir: 1, Limit: 10, Plus: true})
+		if list := h.op().Op.(*meta.ListDir); list.Maps != maps {
+			t.Errorf("%+v, want Maps = %v", list, maps)
+		}
+		h.frame(&meta.LogWindow{Bytes: 1 << 20})
+	}
+}

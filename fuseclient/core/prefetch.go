@@ -95,6 +95,9 @@ func (p *prefetcher) modeFor(dir *node) listMode {
 	if dir.attr.Size > prefetchMaps {
 		mode &^= listMaps // they would evict each other
 	}
+	if p.c.reads.lowBandwidth() {
+		mode &^= listMaps
+	}
 	if p.c.cfg.Strict || p.c.cfg.Open.Capability.Mode != meta.ReadWrite {
 		mode &^= listWrite
 	}
