@@ -90,3 +90,23 @@ func TestMovesIntoADirQuota(t *testing.T) {
 		}
 	}
 }
+
+// A file counts for a quota that its writer's subtree does not reach.
+func TestDirQuotaHoldsThroughAHardLink(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	c.createDrive("demo", 0)
+	c.addChunkServer(time.Now)
+	a := c.open("a", "demo", "/a").Root().Ino
+	c.limitDir("/a", 100)
+	b := c.open("b", "demo", "/b")
+	file := create(t, b, b.Root().Ino, "f").Ino
+	do[*meta.EmptyResult](t, b, core.Fsync{Ino: file})
+	do[*meta.EntryResult](t, c.open("root", "demo", "/"), &meta.Link{Ino: file, Parent: a, Name: "link"})
+	write := core.WriteFile{Ino: file, Append: true, Data: make([]byte, 60)}
+	do[*meta.AttrResult](t, b, write)
+	_, err := b.Exec(write)
+	const want = "quota exceeded: a directory with a limit of 100 bytes may hold 40 more"
+	if !errs.Is(err, errs.Quota) || err.Error() != want || !strings.Contains(errs.HintOf(err), "--path") {
+		t.Errorf("got %v with the hint %q, want %q", err, errs.HintOf(err), want)
+	}
+}

@@ -1,6 +1,11 @@
 package core
 
-import "agentdrive/metaserver/meta"
+import (
+	"cmp"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
 
 // credit is the quota and the inode numbers that the servers have given to the
 // session in advance, for local operations.
@@ -69,13 +74,12 @@ func (cr *credit) outstanding() meta.Room {
 // returnToServers gives up the remaining credit and flushes the changes that
 // used credit. The servers ask for this when the drive is almost full.
 func (cr *credit) returnToServers() {
-	cr.unlimited = false
+	cr.unlimited, cr.bytes, cr.files = false, 0, 0
 	cr.returnPending = cr.requested
 	if cr.requested || cr.returning {
 		return // onCredited calls again, to return what the pending reply brings
 	}
 	cr.returning = true
-	cr.bytes, cr.files = 0, 0
 	cr.c.pins.flushUnpins(true) // deleted files count against the quota until they are unpinned
 	cr.c.send(&meta.Credit{Held: cr.outstanding()})
 	for _, ino := range cr.c.wb.dirtyInos() {
@@ -91,12 +95,11 @@ func (cr *credit) returnToServers() {
 }
 
 // onWelcome resets the state for a new stream. A pending request is lost, and a
-// quota may have been set while the stream was down. Reclaim has declared the
-// remaining credit.
+// quota may have been set while the stream was down, so the remaining credit is void.
 func (cr *credit) onWelcome() {
 	cr.requested, cr.returnPending = false, false
-	if cr.unlimited {
-		cr.unlimited = false
+	if cr.unlimited || cr.bytes > 0 || cr.files > 0 {
+		cr.unlimited, cr.bytes, cr.files = false, 0, 0
 		cr.refill()
 	}
 }
@@ -121,16 +124,20 @@ func (cr *credit) onCredited(f *meta.Credited) {
 	}
 }
 
-// spend deducts bytes from the credit. It returns false if there is not enough.
-func (cr *credit) spend(bytes uint64) bool {
+// spend pays for a write that may add bytes to n. It returns false if the servers must decide.
+func (cr *credit) spend(n *node, w *WriteFile, bytes uint64) bool {
 	defer cr.refill()
-	if cr.unlimited {
+	switch {
+	case cr.unlimited || bytes == 0:
 		return true
-	}
-	if cr.bytes < bytes {
+	case w.Writeback && cr.c.wb.blocksInvalidation(n, w):
+		// A recall waits for these pages, so they may exceed a quota.
+	case cr.bytes < bytes:
 		return false
+	case cr.c.ses.root != meta.RootIno && (!n.attrValid || n.attr.Nlink > 1):
+		return false // another name may be under a quota in which the credit is not reserved
 	}
-	cr.bytes -= bytes
+	cr.bytes -= min(cr.bytes, bytes)
 	return true
 }
 
@@ -175,4 +182,13 @@ func (cr *credit) newIno(dir *node) meta.Ino {
 	ino := meta.Ino(d.group<<meta.SlotBits | uint64(d.slot))
 	d.slot++
 	return ino
+}
+
+// explainQuota words a refusal for a quota, whose Op is only for the leader. It passes other errors.
+func explainQuota(err *errs.Error) *errs.Error {
+	if err.Kind != errs.Quota {
+		return err
+	}
+	return errs.E("quota exceeded", errs.Quota, err.Msg, err.Err).
+		WithHint(cmp.Or(err.Hint, "delete files, or raise the quota with `agentdrive drive set DRIVE`"))
 }

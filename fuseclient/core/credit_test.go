@@ -3,6 +3,7 @@ package core
 import (
 	"testing"
 
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -53,5 +54,71 @@ func TestCreditUnderAQuota(t *testing.T) {
 	h.request(WriteFile{Ino: a.Ino, Off: 60, Data: make([]byte, 10)})
 	if o := h.op(); o.Op.Kind() != meta.KindWrite {
 		t.Fatalf("%+v", o)
+	}
+}
+
+// A subtree mount has 100 bytes of credit. It buffers a write only if that is sure to fit.
+func TestWritesThatCreditDoesNotCover(t *testing.T) {
+	recall := func(h *harness, ino meta.Ino) {
+		h.c.pins.pinFromReply(ino, true)
+		h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: ino, Mode: meta.RecallRelease}}})
+	}
+	const plain, linked = 10, 11
+	for name, tt := range map[string]struct {
+		before   func(*harness)
+		ino      meta.Ino
+		size     int
+		buffered bool
+	}{
+		"within the credit":              {ino: plain, size: 110, buffered: true},
+		"overwrite of a file with links": {ino: linked, size: 10, buffered: true},
+		"growth of a file with links":    {ino: linked, size: 11},
+		"during a recall, without attributes": {ino: plain, size: 111, before: func(h *harness) {
+			h.c.cache.dropStaleAttr(plain) // as after EDQUOT
+			recall(h, plain)
+		}},
+		"after mapped pages took the credit": {ino: plain, size: 11, before: func(h *harness) {
+			recall(h, linked)
+			h.wantResult(h.request(WriteFile{Ino: linked, Data: make([]byte, 200), Writeback: true}))
+		}},
+		"recalled during a request for more": {ino: plain, size: 11, before: func(h *harness) {
+			h.advance(refusalBackoff)
+			h.write(plain, 0, 1)
+			h.frame(&meta.Credited{Return: true})
+		}},
+		"on a new stream": {ino: plain, size: 11, before: func(h *harness) {
+			h.streamDown()
+			h.advance(refusalBackoff)
+			h.streamUp()
+			h.welcome(77)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHarness(t)
+			h.streamUp()
+			h.frame(&meta.Welcome{Session: 77, Epoch: 4, Root: dirAttr(5), TTLMillis: 15000, Now: 1e18})
+			h.out = nil
+			for i, ino := range []meta.Ino{plain, linked} {
+				a := regular(ino, 10, 1)
+				a.Bytes, a.Nlink = 10, uint32(1+i)
+				h.hold(meta.LeaseWrite, a)
+			}
+			h.frame(&meta.Credited{Bytes: 100})
+			if tt.before != nil {
+				tt.before(h)
+			}
+			h.out = nil
+			id := h.request(WriteFile{Ino: tt.ino, Data: make([]byte, tt.size)})
+			if tt.buffered {
+				h.wantResult(id)
+				return
+			}
+			h.ackLog()
+			for _, v := range take[Invalidate](h) {
+				h.step(Invalidated{Token: v.Token})
+			}
+			h.replyErr(h.op().ID, errs.Quota)
+			h.wantErr(id, errs.Quota)
+		})
 	}
 }

@@ -214,7 +214,7 @@ func (oq *ops) onReply(r *meta.Reply) {
 	case r.Outcome.Err != nil && (r.Outcome.Err.Kind == errs.Again || oq.quotaMayFree(o, r.Outcome.Err)):
 		oq.retryLater(o)
 	case r.Outcome.Err != nil:
-		o.done(nil, r.Outcome.Err)
+		o.done(nil, explainQuota(r.Outcome.Err))
 	case r.Outcome.Result == nil:
 		o.done(nil, errs.E("reply", errs.Corrupt, "reply without outcome", nil))
 	default:

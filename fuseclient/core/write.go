@@ -254,12 +254,11 @@ func (wb *writeBack) applyWriteToAttr(f *file, r *request) (first uint64, ok boo
 	w.KillPriv = w.KillPriv || w.Cred.UID != 0
 	f.mapped = f.mapped || w.Writeback
 	now := max(wb.c.leases.nextTimestamp(nd), int64(f.seq)+1)
-	if !nd.attrValid {
-		// An invalidation wrote this back while the attributes are not cached.
-		// It cannot be refused, because a recall waits for it, so the drive may
-		// exceed its quota by this much.
-		wb.c.credit.spend(uint64(len(w.Data)))
-		return uint64(now), true
+	if !nd.attrValid { // only during an invalidation: see canBuffer
+		if ok = wb.c.credit.spend(nd, w, uint64(len(w.Data))); !ok {
+			wb.writeAtServer(r)
+		}
+		return uint64(now), ok
 	}
 	if f.dirty.bytes == 0 && f.loggedParts == len(f.parts) {
 		f.logSize = nd.attr.Size
@@ -285,7 +284,7 @@ func (wb *writeBack) applyWriteToAttr(f *file, r *request) (first uint64, ok boo
 	if nd.attr.Bytes == nd.attr.Size && w.Off <= nd.attr.Size && !nd.bytesEstimated {
 		cost = after - nd.attr.Bytes
 	}
-	if !(w.Writeback && wb.blocksInvalidation(nd, w)) && !wb.c.credit.spend(cost) {
+	if !wb.c.credit.spend(nd, w, cost) {
 		wb.writeAtServer(r)
 		return 0, false
 	}

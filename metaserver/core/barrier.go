@@ -70,6 +70,8 @@ func barriersFor(op state.Internal) []barrier {
 		return flush(meta.Version{Drive: op.Drive})
 	case *state.SetDirQuota: // its path may be in a log
 		return flush(meta.Version{Drive: op.Drive})
+	case *state.CompleteDirQuota:
+		return flush(meta.Version{Drive: op.Drive})
 	case *state.InitFork:
 		return flush(op.From)
 	case *state.BeginMerge:
@@ -98,12 +100,28 @@ func (k *barrierKeeper) submit(token Token, op state.Internal) {
 		if begin, ok := op.(*state.BeginMerge); ok {
 			k.close(begin)
 		}
-		for _, b := range barriers {
-			d := k.sessions.drive(b.drive)
-			d.barrier.withheld[b.kind]--
-			k.forget(d)
+		if !changesDirQuota(op) {
+			k.lift(op)
 		}
 	})
+}
+
+// changesDirQuota reports whether op keeps its barrier until it is applied. A mount then gets the
+// recall of its credit before its next write lease.
+func changesDirQuota(op state.Internal) bool {
+	switch op.(type) {
+	case *state.SetDirQuota, *state.CompleteDirQuota:
+		return true
+	}
+	return false
+}
+
+func (k *barrierKeeper) lift(op state.Internal) {
+	for _, b := range barriersFor(op) {
+		d := k.sessions.drive(b.drive)
+		d.barrier.withheld[b.kind]--
+		k.forget(d)
+	}
 }
 
 func (k *barrierKeeper) await(barriers []barrier, then func()) {
@@ -199,6 +217,9 @@ func (k *barrierKeeper) open(id meta.DriveID, merge uint64) {
 // proposalFailed keeps a drive from staying closed for a merge that the state does not have.
 // AdvanceMerge is harmless for one that has ended or never began, and tells which it is.
 func (k *barrierKeeper) proposalFailed(op state.Internal) {
+	if changesDirQuota(op) {
+		k.lift(op)
+	}
 	switch op := op.(type) {
 	case *state.BeginMerge:
 		k.proposals.addInternal(&state.AdvanceMerge{Drive: op.Drive, ID: op.ID})

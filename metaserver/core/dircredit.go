@@ -76,10 +76,15 @@ func (c *creditor) dirQuotaSet(o meta.Outcome) {
 // merged recalls the credit in directory quotas, which a merge may have filled or moved.
 func (c *creditor) merged(id meta.DriveID) {
 	if d := c.sessions.drives[id]; d != nil {
-		for _, se := range d.sessions {
-			if se.dirCredit.known {
-				c.recallFrom(se)
-			}
+		c.recallReserved(d.sessions)
+	}
+}
+
+// recallReserved recalls from those of the sessions whose credit depends on directory quotas.
+func (c *creditor) recallReserved(sessions []*session) {
+	for _, se := range sessions {
+		if se.dirCredit.known {
+			c.recallFrom(se)
 		}
 	}
 }

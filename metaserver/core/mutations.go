@@ -354,6 +354,9 @@ func (mu *mutator) recallAndPropose(m *mutation) {
 func (mu *mutator) opApplied(p *proposal, o meta.Outcome) {
 	id, op := p.item.ID, p.item.Op
 	mu.collector.deferAfter(op)
+	if p.mutation != nil && o.Err == nil { // a rename may have moved a quota below their roots
+		mu.credits.recallReserved(p.mutation.blocked)
+	}
 	p.releaseLatches()
 	se := mu.sessions.byID[p.item.Session]
 	if se == nil {

@@ -370,6 +370,7 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 		}
 	case *state.SetDirQuota, *state.CompleteDirQuota:
 		s.credits.dirQuotaSet(o)
+		s.barriers.lift(op)
 	case *state.ReserveCredit:
 		s.credits.reservedInDirectories(op.Session, p.credit, o)
 	case *state.Measure:

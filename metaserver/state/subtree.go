@@ -130,7 +130,8 @@ func referencedInodes(desc meta.Description) []meta.Ino {
 }
 
 // left lists the roots of the subtrees that a rename takes a directory out of.
-// Sessions bound to one of them must give up what they hold below it.
+// Sessions bound to one of them must give up what they hold below it. It also lists those
+// that a directory quota enters, because the credit of their sessions is not reserved in it.
 func (x *DriveState) left(v kv.View, op *meta.Rename) ([]meta.Ino, error) {
 	exchange := op.Flags&meta.RenameExchange != 0
 	if x.Bound == 0 || op.OldParent == op.NewParent ||
@@ -151,15 +152,16 @@ func (x *DriveState) left(v kv.View, op *meta.Rename) ([]meta.Ino, error) {
 			out = append(out, ino)
 		}
 	}
-	if exchange {
-		for _, ino := range to {
-			if !slices.Contains(from, ino) {
-				out = append(out, ino)
-			}
-		}
+	entered := slices.DeleteFunc(to, func(ino meta.Ino) bool { return slices.Contains(from, ino) })
+	movesQuota := false
+	if !exchange && len(entered) > 0 {
+		movesQuota, err = x.Space().ContainsQuota(v, op.OldParent, op.OldName)
+	}
+	if exchange || movesQuota {
+		out = append(out, entered...)
 	}
 	slices.Sort(out)
-	return out, nil
+	return out, err
 }
 
 // isDir reports whether a name is that of a directory. What cannot be read counts

@@ -29,8 +29,8 @@ type Touched struct {
 	// the file that a Make finds), the target of a Link, SetAttr, Write or
 	// change of extended attributes.
 	Inos []meta.Ino
-	// Left are the roots of the subtrees that a renamed directory leaves, if
-	// sessions are bound to any in the drive.
+	// Left are the roots of the subtrees that a renamed directory leaves or brings a quota
+	// into, if sessions are bound to any in the drive.
 	Left []meta.Ino
 }
 

@@ -164,6 +164,14 @@ func (u *unit) addToQuota(dir meta.Ino, change dirQuota) error {
 	return err
 }
 
+// ContainsQuota reports whether a name is that of a directory with a quota at or below it.
+func (s Space) ContainsQuota(v kv.View, parent meta.Ino, name string) (bool, error) {
+	dir, found, err := s.NameOf(v, parent, name)
+	f := s.quotaFinder(s.view(v))
+	found = found && (f.has(dir) || len(f.below(dir)) > 0)
+	return found, cmp.Or(err, f.err)
+}
+
 // DirQuota describes the quota of a directory. It has no limits if there is none.
 func (s Space) DirQuota(v kv.View, dir meta.Ino) (meta.DirQuota, error) {
 	v = s.view(v)

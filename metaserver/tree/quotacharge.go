@@ -66,10 +66,14 @@ func (u *unit) checkDirQuota(f *quotaFinder, dir meta.Ino, growth meta.Room) err
 		return fail(op, errs.Again, "the directory is full but for what sessions were promised")
 	case f.awaitsDeletes(dir):
 		return fail(op, errs.Again, "the directory is full, deletes are pending")
-	case !q.fits(meta.Room{Files: growth.Files}, reserved):
-		return fail(op, errs.Quota, "the directory's quota allows %d more files", free.Files)
 	}
-	return fail(op, errs.Quota, "the directory's quota allows %d more bytes", free.Bytes)
+	limit, left, unit := q.Max.Bytes, free.Bytes, "bytes"
+	if !q.fits(meta.Room{Files: growth.Files}, reserved) {
+		limit, left, unit = q.Max.Files, free.Files, "files"
+	}
+	// It names no path, since the directory may be outside the caller's subtree.
+	return errs.E(op, errs.Quota, fmt.Sprintf("a directory with a limit of %d %s may hold %d more", limit, unit, left), nil).
+		WithHint("delete files, or raise the quota with `agentdrive drive set DRIVE --path DIR`; `agentdrive drive get DRIVE` lists the quotas")
 }
 
 // maxPendingDeletes bounds the work of awaitsDeletes.
