@@ -46,6 +46,7 @@ func TestRecoverFromTheLastMetadataServer(t *testing.T) {
 	g.refused("lacks the data of group-1, group-2", recoverFrom("metaserver2")...)
 	must(t, c.Root, "sh", "-c", "mv group-[12] metaserver2")
 	g.refused("add --force", "cluster", "recover", "metaserver2")
+	g.refused("group 1 ends at term ", "cluster", "recover", "metaserver2")
 	for _, want := range []string{`"dropped":[1,3]`, `"dropped":[]`} {
 		if out := c.Do(append(recoverFrom("metaserver2"), "--json")...); !strings.Contains(out, want) {
 			t.Fatalf("%s, want %s", out, want)

@@ -296,7 +296,7 @@ func (p *problems) addIncidents(v *View, g *meta.GroupReply) {
 	}
 	if g.RolledBack {
 		p.add(fmt.Sprintf("the metadata of group %d is older than the data on the chunkservers, so recent writes are missing and nothing is deleted", g.Group),
-			"start the metaservers on their latest directories; if those are lost, run `agentdrive cluster accept-rollback`")
+			"start the metaservers on their latest directories (after a recovery, see any before-recovery-* in them); if those are lost, run `agentdrive cluster accept-rollback`")
 	}
 	for _, id := range slices.Sorted(maps.Keys(g.Refused)) {
 		refusal := g.Refused[id]

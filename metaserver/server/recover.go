@@ -17,10 +17,16 @@ import (
 	"agentdrive/replication/store"
 )
 
+// LogEnd is the last entry of a survivor's log.
+type LogEnd struct {
+	Group       uint32
+	Term, Index uint64
+}
+
 // Recover makes a stopped server the only member of some groups, or of all if none is named.
 // Nothing changes unless it has them all and confirm accepts the loss of the other members.
 // After an interruption it can be repeated. Only Dir, ID and Log of cfg are used.
-func Recover(cfg Config, groups []uint32, confirm func(others []consensus.Peer) error) error {
+func Recover(cfg Config, groups []uint32, confirm func(others []consensus.Peer, logs []LogEnd) error) error {
 	return withRecovery(cfg, len(groups) > 0, func(r recovery, root *consensus.Survivor) (err error) {
 		if len(groups) == 0 {
 			if groups, err = r.driveGroups(root); err != nil {
@@ -42,7 +48,9 @@ func Recover(cfg Config, groups []uint32, confirm func(others []consensus.Peer) 
 			return nil
 		}
 		var others []consensus.Peer
+		var logs []LogEnd
 		err = each(func(s *consensus.Survivor) error {
+			logs = slices.Insert(logs, 0, LogEnd{s.Group, s.Term, s.Index})
 			for _, m := range s.Members {
 				if m.ID != cfg.ID && !slices.Contains(others, m.Peer) {
 					others = append(others, m.Peer)
@@ -51,7 +59,7 @@ func Recover(cfg Config, groups []uint32, confirm func(others []consensus.Peer) 
 			return nil
 		})
 		if err == nil {
-			err = confirm(others)
+			err = confirm(others, logs)
 		}
 		if err == nil && isPlaced(cfg.Dir) {
 			err = root.Preview(func(v kv.View) error { return markRecovered(cfg.Dir, v, groups) })

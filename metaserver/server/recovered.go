@@ -77,7 +77,8 @@ func (s *Server) resumeRecovered(ctx context.Context, group uint32) error {
 		}
 		aside, err := setAside(s.cfg.Dir, group)
 		if err == nil {
-			s.cfg.Log.Warn("a recovered replica is not used, because its group has another leader", "group", group, "leader", leader, "kept", aside)
+			s.cfg.Log.Warn("a recovered replica is not used, because its group has another leader", "group", group, "leader", leader, "kept", aside,
+				"hint", "it may be the newer one; keep it until `agentdrive status` is healthy without `accept-rollback`")
 		}
 		return err
 	}

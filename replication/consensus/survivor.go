@@ -28,10 +28,12 @@ func StartedEmpty(dir string) bool {
 
 // Survivor is a stopped replica whose group has lost its majority for good.
 type Survivor struct {
+	Group   uint32
 	Members []Member // in the latest configuration
+	// The end of its log. Of two survivors, the one with the higher Term, and then Index, is newer.
+	Term, Index uint64
 
-	g    *Group
-	last uint64 // index
+	g *Group
 }
 
 // WithSurvivor opens a stopped replica for the duration of use. It needs Dir, Group, ID,
@@ -48,7 +50,7 @@ func WithSurvivor(cfg Config, use func(*Survivor) error) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, g.closeFiles()) }()
-	s := &Survivor{g: g}
+	s := &Survivor{Group: cfg.Group, g: g}
 	if err := g.openFiles(logSeams{}); err != nil {
 		return err
 	}
@@ -77,10 +79,10 @@ func (s *Survivor) eachEntry(after uint64, visit func(*raft.Log) error) error {
 func (s *Survivor) readMembers() error {
 	var config raft.Configuration
 	if m := s.g.snaps.latest(); m != nil {
-		s.last, config = m.Index, m.raft().Configuration
+		s.Term, s.Index, config = m.Term, m.Index, m.raft().Configuration
 	}
-	err := s.eachEntry(s.last, func(e *raft.Log) error {
-		s.last = e.Index
+	err := s.eachEntry(s.Index, func(e *raft.Log) error {
+		s.Term, s.Index = e.Term, e.Index
 		if e.Type == raft.LogConfiguration {
 			config = raft.DecodeConfiguration(e.Data)
 		}
@@ -127,5 +129,5 @@ func (s *Survivor) ContinueAlone() error {
 		return errs.E("consensus.recover", errs.IO, s.g.cfg.Dir, err)
 	}
 	alone := raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: serverID(self.ID), Address: raft.ServerAddress(self.Addr)}}}
-	return s.g.log.StoreLogs([]*raft.Log{{Index: s.last + 1, Term: term, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(alone)}})
+	return s.g.log.StoreLogs([]*raft.Log{{Index: s.Index + 1, Term: term, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(alone)}})
 }

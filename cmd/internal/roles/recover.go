@@ -70,7 +70,7 @@ func Recover(ctx context.Context, dir string, groups []uint32, confirmed bool) (
 		return Recovery{}, err
 	}
 	r := Recovery{Survivor: cfg.ID, Dropped: []uint32{}}
-	err = metaserver.Recover(cfg, groups, func(others []consensus.Peer) error {
+	err = metaserver.Recover(cfg, groups, func(others []consensus.Peer, logs []metaserver.LogEnd) error {
 		for _, p := range others {
 			if conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", p.Addr); err == nil {
 				conn.Close()
@@ -81,7 +81,11 @@ func Recover(ctx context.Context, dir string, groups []uint32, confirmed bool) (
 		}
 		if !confirmed && len(others) > 0 {
 			text := fmt.Sprintf("metaserver-%d can continue without the servers %v, but changes that only they had are lost", cfg.ID, r.Dropped)
-			return errs.E("", errs.Refused, text, nil).WithHint("if their directories are gone for good, add --force")
+			for _, l := range logs {
+				text += fmt.Sprintf("; group %d ends at term %d, index %d", l.Group, l.Term, l.Index)
+			}
+			return errs.E("", errs.Refused, text, nil).
+				WithHint("if their directories are gone for good, add --force; of several survivors, choose the one with the highest term, and then index")
 		}
 		return ctx.Err()
 	})
