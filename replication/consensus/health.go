@@ -65,7 +65,12 @@ type progress struct {
 	current  time.Time // it has everything that was committed at this time
 	target   uint64    // the commit index at targetAt
 	targetAt time.Time
+
+	transferFailed time.Time
 }
+
+// missedTransfer reports whether the follower has failed to take over, and has not caught up since.
+func (p progress) missedTransfer() bool { return p.current.Before(p.transferFailed) }
 
 // followers tracks progress, which the Raft library does not expose.
 type followers struct {
@@ -80,6 +85,14 @@ func (f *followers) get(id uint32, term uint64) progress {
 		return p
 	}
 	return progress{}
+}
+
+func (f *followers) noteFailedTransfer(id uint32) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	p := f.byID[id]
+	p.transferFailed = time.Now()
+	f.byID[id] = p
 }
 
 // observe records the result of a request. Pipelined requests need not be

@@ -162,10 +162,17 @@ func (g *Group) TransferTo(ctx context.Context, id uint32) error {
 	case slices.ContainsFunc(g.Health().Followers, func(f FollowerHealth) bool { return f.ID == id && !f.Reachable }):
 		// A transfer holds up all proposals until it times out.
 		return errs.E(op, errs.Again, fmt.Sprintf("the leader of group %d cannot reach metaserver-%d", g.cfg.Group, id), nil)
+	case g.followers.get(id, g.CurrentTerm()).missedTransfer():
+		// In the library, a second transfer to a follower whose disk hangs would not even time out.
+		return errs.E(op, errs.Again, fmt.Sprintf("metaserver-%d has not caught up with group %d", id, g.cfg.Group), nil)
 	}
 	g.transfers.Add(1)
 	defer g.transfers.Add(-1)
-	return g.await(ctx, op, g.raft.LeadershipTransferToServer(serverID(id), raft.ServerAddress(m.Addr)))
+	err := g.await(ctx, op, g.raft.LeadershipTransferToServer(serverID(id), raft.ServerAddress(m.Addr)))
+	if err != nil {
+		g.followers.noteFailedTransfer(id)
+	}
+	return err
 }
 
 func (g *Group) soleVoter() bool {

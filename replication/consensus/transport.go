@@ -167,39 +167,6 @@ func (t *transport) awaitFollower(id uint32, term uint64) {
 	}
 }
 
-// AppendEntriesPipeline implements raft.Transport.
-func (t *transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddress) (raft.AppendPipeline, error) {
-	p, err := t.Transport.AppendEntriesPipeline(id, t.g.cfg.resolve(id, addr))
-	if err != nil {
-		return nil, err
-	}
-	return &pipeline{AppendPipeline: p, g: t.g}, nil
-}
-
-// pipeline falls silent on a full disk, as transport.AppendEntries does.
-type pipeline struct {
-	raft.AppendPipeline
-	g *Group
-
-	// Of the last request. The library sends from one goroutine.
-	commitIndex uint64
-	sentAt      time.Time
-}
-
-// AppendEntries implements raft.AppendPipeline. The library repeats the commit index after each
-// CommitTimeout, which is most of an idle cluster's work. Most repetitions are dropped; the rest
-// reveal a broken connection. The library takes its futures from Consumer only.
-func (p *pipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	if p.g.cfg.Reserve.Full() {
-		return nil, errDiskFull
-	}
-	if len(req.Entries) == 0 && req.LeaderCommitIndex == p.commitIndex && time.Since(p.sentAt) < p.g.cfg.Tuning.Heartbeat {
-		return nil, nil
-	}
-	p.commitIndex, p.sentAt = req.LeaderCommitIndex, time.Now()
-	return p.AppendPipeline.AppendEntries(req, resp)
-}
-
 // RequestVote implements raft.Transport.
 func (t *transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
 	if t.mayVote() != nil {

@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"errors"
+	"io"
 	"testing"
 	"time"
 
@@ -35,5 +36,57 @@ func TestRefusalInPipeline(t *testing.T) {
 		}
 	case <-time.After(patience):
 		t.Fatal("no answer")
+	}
+}
+
+func TestSenderIsNotBlockedAfterARefusal(t *testing.T) {
+	cfg, _ := singleConfig(t.TempDir())
+	g, err := Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer shutdown(t, g)
+	network, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, patience, io.Discard)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer network.Close()
+	p, err := (&transport{Transport: network, g: g}).AppendEntriesPipeline("2", network.LocalAddr())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		for err := error(nil); err == nil; {
+			_, err = p.AppendEntries(&raft.AppendEntriesRequest{Entries: []*raft.Log{{}}}, &raft.AppendEntriesResponse{})
+		}
+	}()
+	refuse(<-network.Consumer(), errDiskFull)
+	<-p.Consumer() // the last response that the library reads
+	select {
+	case <-stopped:
+	case <-time.After(patience):
+		t.Fatal("the sender is blocked")
+	}
+}
+
+func TestFailedTransferWaitsForProgress(t *testing.T) {
+	f := followers{byID: map[uint32]progress{}}
+	answer := func(last uint64) {
+		for range 3 {
+			f.observe(2, &raft.AppendEntriesRequest{Term: 1, PrevLogEntry: 1}, &raft.AppendEntriesResponse{Success: true, LastLog: last}, nil, 9)
+		}
+	}
+	answer(5)
+	f.noteFailedTransfer(2)
+	answer(5)
+	if !f.get(2, 1).missedTransfer() || f.get(2, 2).missedTransfer() {
+		t.Error("a follower that is stuck must get no second transfer in the same term")
+	}
+	answer(9)
+	if f.get(2, 1).missedTransfer() {
+		t.Error("it has caught up")
 	}
 }
