@@ -43,7 +43,7 @@ func (g *growing) balance(n int) map[uint32][]int {
 	g.c.Eventually("the metadata servers", func() bool {
 		return strings.Count(g.c.Run(g.admin("server", "list")...).Stdout, "metaserver-") == n
 	})
-	g.do("status", "--wait", "--for", "balanced", "--timeout", "110s")
+	g.do("status", "--wait", "--for", "balanced", "--timeout", "80s")
 	return g.holders()
 }
 

@@ -45,8 +45,9 @@ func (p *problems) addMembership(v *View) {
 // GroupsBalanced reports whether no replica or leadership of a drive group is left to move.
 func (v *View) GroupsBalanced() bool {
 	l := v.Map.Layout
-	if l == nil { // a larger cluster is about to get one
-		return v.Map.ClusterVersion < meta.ClusterV3 || len(v.Meta) <= 3
+	if l == nil { // a larger cluster is about to get one, even if its version has yet to be raised
+		tooOld := func(s MetaState) bool { return s.Reply != nil && s.Reply.Domain == "" }
+		return len(v.Meta) <= 3 || slices.ContainsFunc(v.Meta, tooOld)
 	}
 	hasSurplus := func(s MetaState) bool {
 		return s.Reply != nil && slices.ContainsFunc(s.Reply.Groups, func(g meta.GroupState) bool {

@@ -101,3 +101,17 @@ func TestRemedyForEmptiedMetaServers(t *testing.T) {
 		}
 	}
 }
+
+func TestLargeClusterIsNotBalancedBeforeItsLayout(t *testing.T) {
+	v := healthyView()
+	v.Meta = append(v.Meta, v.Meta...)
+	if !v.GroupsBalanced() {
+		t.Error("servers of an older release have nothing to move")
+	}
+	for _, s := range v.Meta {
+		s.Reply.Domain = "host"
+	}
+	if v.GroupsBalanced() {
+		t.Error("balanced just before the cluster version is raised")
+	}
+}
