@@ -96,7 +96,7 @@ func (b *bucket) remove(key string) error {
 }
 
 // prune removes the implied directories at the end of a path that are empty. The servers refuse
-// with errs.Busy if one is mounted.
+// with errs.Busy if one is mounted or has a quota.
 func (b *bucket) prune(chain []meta.Attr, names []string) error {
 	for i, name := range slices.Backward(names) {
 		dir, err := b.Lookup(b.ctx, chain[i].Ino, name)

@@ -223,6 +223,16 @@ func directories(f *fixture) {
 		f.want("", "DELETE", key, "")
 	}
 	equal(f, f.names("/"), "")
+
+	f.want("", "PUT", "team/sub/k", "x")
+	limit := uint64(1 << 20)
+	_, err := f.admin.SetDirQuota(f.Context(), f.drive.Name, "/team", &limit, nil)
+	f.ok(err)
+	for _, key := range []string{"team/sub/k", "team/"} {
+		f.want("", "DELETE", key, "")
+		equal(f, f.names("/"), "team")
+		equal(f, f.names("/team"), "")
+	}
 }
 
 // listings compares both kinds with a sorted list.

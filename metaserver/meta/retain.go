@@ -11,5 +11,5 @@ const XattrRetain = "trusted.agentdrive.retain"
 const RetainFor = 48 * time.Hour
 
 // GatewayDir is the ClientInfo.Dir of a gateway's session. Unlike a mount, it does not prevent
-// the deletion of its drive, and gets errs.Busy for a Rmdir of the root of a session.
+// the deletion of its drive, and gets errs.Busy for a Rmdir of a directory that is mounted or has a quota.
 const GatewayDir = "(S3 endpoint)"

@@ -383,7 +383,7 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 		}
 	}
 	if rm, ok := op.(*meta.Rmdir); ok && m.version >= meta.ClusterV3 && s.Client.Dir == meta.GatewayDir {
-		if err := d.checkNotRoot(tx, rm); err != nil {
+		if err := d.checkUnused(tx, rm); err != nil {
 			return nil, err
 		}
 	}

@@ -174,16 +174,20 @@ func (x *DriveState) isDir(v kv.View, dir meta.Ino, name string) bool {
 	return res.(*meta.EntryResult).Attr.IsDir()
 }
 
-// checkNotRoot fails with errs.Busy if op would remove the root of a session.
-func (x *DriveState) checkNotRoot(v kv.View, op *meta.Rmdir) error {
-	if x.Bound == 0 {
-		return nil
-	}
+// checkUnused fails with errs.Busy if op would remove a directory quota or the root of a session.
+func (x *DriveState) checkUnused(v kv.View, op *meta.Rmdir) error {
 	res, err := x.Space().Read(v, &meta.Lookup{Parent: op.Parent, Name: op.Name})
 	if err != nil {
 		return err
 	}
 	dir := res.(*meta.EntryResult).Attr.Ino
+	limited, err := x.Space().HasDirQuota(v, dir)
+	if err == nil && limited {
+		return errs.E("session.op", errs.Busy, "the directory has a quota", nil)
+	}
+	if err != nil || x.Bound == 0 {
+		return err
+	}
 	sessions, err := Sessions(v)
 	if slices.ContainsFunc(sessions, func(s Session) bool { return s.Drive == x.ID && s.Root == dir }) {
 		return errs.E("session.op", errs.Busy, "the directory is mounted", nil)

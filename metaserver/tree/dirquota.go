@@ -183,6 +183,11 @@ func (s Space) DirQuota(v kv.View, dir meta.Ino) (meta.DirQuota, error) {
 	}, cmp.Or(getErr, err)
 }
 
+// HasDirQuota reports whether dir has a quota of its own.
+func (s Space) HasDirQuota(v kv.View, dir meta.Ino) (bool, error) {
+	return get(s.view(v), s.quotaKey(dir), new(dirQuota))
+}
+
 // DirQuotas lists the drive's directory quotas by path.
 func (s Space) DirQuotas(v kv.View) (list []meta.DirQuota, err error) {
 	v = s.view(v)
