@@ -21,6 +21,10 @@ func TestKindsOfMount(t *testing.T) {
 	write(t, a+"/projects/alpha/file", "alpha")
 	t.Run("read-only", func(t *testing.T) { readOnly(t, a, c.Mount("demo", "ro", "--read-only")) })
 	t.Run("subtree", func(t *testing.T) { subtree(t, c, a) })
+	c.Mount("demo", "listed", "--path", "/listed")
+	if out := c.Do("top", "--once"); !strings.Contains(out, "listed (path: /listed)\n") || !strings.Contains(out, a+"\n") {
+		t.Errorf("top:\n%s", out)
+	}
 	t.Run("other users", func(t *testing.T) { otherUsers(t, c, a) })
 }
 

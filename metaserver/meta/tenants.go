@@ -44,6 +44,7 @@ type MountActivity struct {
 	Workload string    `json:"workload,omitempty"` // see LabelWorkload
 	Host     string    `json:"host"`
 	Dir      string    `json:"dir"`
+	Path     string    `json:"path"` // in the drive
 	Activity
 }
 

@@ -83,6 +83,7 @@ func (g *gate) attach(stream core.StreamID, w *meta.Welcome) {
 		session, sessionErr := state.FindSession(v, m.Session)
 		drive, driveErr := state.LoadDrive(v, m.Drive)
 		m.Client, m.Workload, m.DriveName = session.Client, session.Token.Labels[meta.LabelWorkload], drive.Name
+		m.Path = cmp.Or(session.Path, "/")
 		m.Limits, err = state.LimitsOf(v, m.Drive)
 		return cmp.Or(sessionErr, driveErr, err)
 	})

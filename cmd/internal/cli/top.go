@@ -183,7 +183,11 @@ func (u *topUpdate) table() string {
 			if _, dir, ok := strings.Cut(m.Dir, ":"); ok && m.Workload != "" {
 				m.Dir = dir // without the sandbox's id
 			}
-			row(m.Activity, "  "+quotePath(cmp.Or(m.Workload, m.Host)+":"+m.Dir))
+			name := "  " + quotePath(cmp.Or(m.Workload, m.Host)+":"+m.Dir)
+			if m.Path != "" && m.Path != "/" {
+				name += " (path: " + quotePath(m.Path) + ")"
+			}
+			row(m.Activity, name)
 		}
 	}
 	_ = w.Flush() // to memory

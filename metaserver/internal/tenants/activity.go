@@ -113,7 +113,9 @@ func (s *Scheduler) Activity(after meta.DriveID) (list []meta.DriveActivity) {
 		}
 		mounts := make([]meta.MountActivity, len(d.mounts))
 		for i, m := range d.mounts {
-			mounts[i] = meta.MountActivity{Session: m.Session, Workload: m.Workload, Host: m.Client.Host, Dir: m.Client.Dir, Activity: m.activity}
+			mounts[i] = meta.MountActivity{
+				Session: m.Session, Workload: m.Workload, Host: m.Client.Host, Dir: m.Client.Dir, Path: m.Path, Activity: m.activity,
+			}
 		}
 		list = append(list, meta.DriveActivity{ID: id, Name: d.name, Limits: d.limits, Activity: d.activity, Mounts: mounts})
 	}

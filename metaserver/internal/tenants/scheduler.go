@@ -77,6 +77,7 @@ type Mount struct {
 	Client    meta.ClientInfo
 	Drive     meta.DriveID
 	DriveName string
+	Path      string
 	Limits    meta.Limits
 }
 
