@@ -227,7 +227,8 @@ func addFlag(cmd *cobra.Command, f Flag) *flagValue {
 		cmd.Flags().BoolP(f.Name, f.Short, false, f.Help)
 		return value
 	}
-	added := cmd.Flags().VarPF(value, f.Name, f.Short, f.explain())
+	// pflag would take text in backticks for the name of the value.
+	added := cmd.Flags().VarPF(value, f.Name, f.Short, strings.ReplaceAll(f.explain(), "`", `"`))
 	added.Hidden = f.Hidden
 	switch f.To.Type {
 	case Bool:

@@ -125,7 +125,7 @@ func TestHelp(t *testing.T) {
 		"--help": "Storage:", "help": "Storage:", "help drive": "delete", "help mount": "--read-only",
 		"completion bash": "__start_agentdrive", "__complete drive cr": "create", "__complete status --for s": "serving", "drives list -h": "drive list",
 		"up --timeout bad --help": "--nodes", "__complete mount --timeout $T --log-level d": "debug",
-		"help environment": "AGENTDRIVE_DATA", "help drive create": "--if-not-exists",
+		"help environment": "AGENTDRIVE_DATA", "help drive create": "--if-not-exists", "drive set -h": "--path /",
 	} {
 		if r := runApp(fakeDeps(), nil, strings.Fields(args)...); r.code != ExitDone || !strings.Contains(r.out, want) {
 			t.Errorf("%s: %v", args, r)
