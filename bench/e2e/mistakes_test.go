@@ -131,13 +131,8 @@ func TestMetadataFromAnOlderCopy(t *testing.T) {
 	fit(t)
 	g := newGrowing(t)
 	c := g.c
-	restartAfter := func(script string) {
-		g.stopServer(cluster.Meta, 1)
-		must(t, c.Root, "sh", "-ec", script)
-		g.start(cluster.Meta, 1, "--copies", "1")
-	}
 	dir := c.Mount("demo", "a", g.admin()...)
-	restartAfter("cp -a metaserver1 old")
+	g.restartMetaAfter(t, "cp -a metaserver1 old")
 	const files = 40
 	for n := range files {
 		writeNumbered(t, dir, n)
@@ -151,13 +146,13 @@ func TestMetadataFromAnOlderCopy(t *testing.T) {
 	g.stopServer(cluster.Chunk, 1)
 	g.start(cluster.Chunk, 1)
 
-	restartAfter("mv metaserver1 current; cp -a old metaserver1")
+	g.restartMetaAfter(t, "mv metaserver1 current; cp -a old metaserver1")
 	g.statusSays("older than the data")
 	g.do("drive", "delete", "demo", "--force") // ends the session, whose sweep would delete the files
 	g.refused("unrepaired", g.admin("fsck", "--repair", "--allow-mass-delete")...)
 	g.refused("older than the data", g.admin("backup", t.TempDir())...)
 
-	restartAfter("rm -r metaserver1; mv current metaserver1")
+	g.restartMetaAfter(t, "rm -r metaserver1; mv current metaserver1")
 	g.do("status", "--wait")
 	dir = c.Mount("demo", "b", g.admin()...)
 	for n := range files {
@@ -165,8 +160,38 @@ func TestMetadataFromAnOlderCopy(t *testing.T) {
 	}
 	c.Do("umount", dir)
 
-	restartAfter("rm -r metaserver1; mv old metaserver1")
+	g.restartMetaAfter(t, "rm -r metaserver1; mv old metaserver1")
 	g.statusSays("accept-rollback")
 	g.do("cluster", "accept-rollback")
 	g.do("status", "--wait")
+}
+
+// A running mount drops the files that the metadata has lost, and says so.
+func TestMountAcrossOlderMetadata(t *testing.T) {
+	fit(t)
+	g := newGrowing(t)
+	c := g.c
+	dir := c.Mount("demo", "a", g.admin()...)
+	g.restartMetaAfter(t, "cp -a metaserver1 old")
+	must(t, dir, "sh", "-ec", "mkdir d; echo lost >d/f; echo lost >f; sync d/f f; ls -lR")
+	g.restartMetaAfter(t, "rm -r metaserver1; mv old metaserver1")
+	c.Eventually("the lost files are gone", func() bool {
+		list, err := os.ReadDir(dir)
+		return err == nil && len(list) == 0
+	})
+	for n := range 4 { // these get the inode numbers of the lost files
+		writeNumbered(t, dir, n)
+		noError(t, checkNumbered(dir, n))
+	}
+	g.statusSays("unmount and mount again")
+	if out := g.do("mount", "demo", dir); !strings.Contains(out, "unmount and mount again") {
+		t.Errorf("mount: %s", out)
+	}
+	g.refused("data was lost", "umount", dir)
+}
+
+func (g *growing) restartMetaAfter(t *testing.T, script string) {
+	g.stopServer(cluster.Meta, 1)
+	must(t, g.c.Root, "sh", "-ec", script)
+	g.start(cluster.Meta, 1, "--copies", "1")
 }

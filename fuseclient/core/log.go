@@ -51,7 +51,7 @@ type opLog struct {
 	waiters []logWaiter
 	stalled []*request // local operations waiting for the log to drain
 	resume  []func()   // continuations of the stalled operations
-	refused bool       // the servers refused a record
+	refused bool       // the servers refused or lost a record
 }
 
 type logWaiter struct {
@@ -294,6 +294,19 @@ func (lg *opLog) onRefused(a *meta.LogAck) {
 	lg.refused = true
 	err := errs.E("log", errs.IO, "the servers refused a delegated operation", a.Err)
 	lg.c.emitNotice(lg.c.ses.state(), err, "the servers refused delegated operations; the session starts over")
+	lg.c.send(&meta.Close{})
+}
+
+// onRolledBack handles servers that have the log only up to lastSeq, although
+// they acknowledged more. The caches are wrong, so the session is closed.
+func (lg *opLog) onRolledBack(lastSeq uint64) {
+	if !lg.refused {
+		lg.refused = true
+		err := errs.E("", errs.IO, "the metadata servers went back to an older state; unmount and mount again", nil)
+		lg.c.wb.losses.add(int(lg.acked-lastSeq), err)
+		lg.c.stats.Lost += lg.acked - lastSeq
+		lg.c.emitNotice(StateConnecting, err, "acknowledged operations are lost; the session starts over")
+	}
 	lg.c.send(&meta.Close{})
 }
 

@@ -181,6 +181,10 @@ func (ses *session) onWelcome(w *meta.Welcome) {
 		return
 	}
 	fresh := ses.id == 0
+	if !fresh && w.LastLogSeq < ses.c.log.acked {
+		ses.c.log.onRolledBack(w.LastLogSeq)
+		return // nothing else is sent before Evicted arrives
+	}
 	ses.phase, ses.id, ses.epoch, ses.root = phaseReady, w.Session, w.Epoch, w.Root.Ino
 	ses.ttl = Time(w.TTLMillis) * 1e6
 	ses.validUntil, ses.expiryWarned = ses.helloAt+ses.ttl, false

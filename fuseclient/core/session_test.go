@@ -378,3 +378,28 @@ func TestStreamDownWithLeaderHint(t *testing.T) {
 		t.Errorf("%+v", c)
 	}
 }
+
+func TestResumeAtServersThatLostRecords(t *testing.T) {
+	h := withLeases(t)
+	h.ownDir(1)
+	h.make(1, "f", meta.ModeRegular|0o644)
+	h.log()
+	h.ackLog()
+	for range 2 { // the first Close is lost
+		h.streamDown()
+		h.streamUp()
+		h.out = nil
+		h.frame(&meta.Welcome{Session: 77, Epoch: 4, Root: dirAttr(1), TTLMillis: 15000, Resumed: true})
+		if f := one(h, take[Send](h), "frames").Frame; f.FrameKind() != meta.FrameClose {
+			t.Fatalf("sent %+v", f)
+		}
+	}
+	h.evict()
+	h.streamUp()
+	h.welcome(78)
+	h.request(&meta.Lookup{Parent: 1, Name: "f"})
+	h.op() // not from the cache
+	if n := h.c.Stats().Lost; n != 1 || h.c.Lost() == nil {
+		t.Fatalf("%d lost: %v", n, h.c.Lost())
+	}
+}

@@ -212,6 +212,9 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 	out := mounted{Already: st.Already, Mount: admin.Mount{
 		Drive: st.Drive, Path: st.Path, Dir: st.Dir, Pid: st.Pid, Session: st.Session, Mode: st.Mode.String(), State: st.State, Why: st.Why,
 	}}
+	if st.Already && st.Lost != "" {
+		return a.result(out, "drive %s is already mounted on %s, but data was lost: %s", c.Drive, c.Dir, st.Lost)
+	}
 	if st.Already {
 		return a.result(out, "drive %s is already mounted on %s", c.Drive, c.Dir)
 	}

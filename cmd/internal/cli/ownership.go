@@ -23,8 +23,8 @@ From then on this cluster deletes the objects that it does not need, even if the
 		Help: `Metadata that is older than the data on the chunk servers deletes nothing, so that the latest
 metadata directories can still be put back. Run this if they are lost.
 
-Deletion then resumes, and the data of the missing changes cannot be recovered. Run "agentdrive fsck"
-afterwards.`,
+Deletion then resumes, and the data of the missing changes cannot be recovered. Afterwards, unmount the
+drives, mount them again, and run "agentdrive fsck".`,
 		Flags:    flags,
 		Examples: []Example{{"agentdrive cluster accept-rollback", ""}},
 	}, recoverCommand()}
@@ -56,7 +56,7 @@ func runAcceptRollback(ctx context.Context, a *App, in *Input) error {
 	}
 	text := "no group was rolled back; nothing was changed"
 	if groups > 0 {
-		text = "deletion resumes in " + plural(uint64(groups), "group") + "; check the files with `agentdrive fsck`"
+		text = "deletion resumes in " + plural(uint64(groups), "group") + "; unmount the drives, mount them again, and check the files with `agentdrive fsck`"
 	}
 	return a.result(map[string]int{"groups": groups}, "%s", text)
 }

@@ -1,6 +1,7 @@
 package roles
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -226,6 +227,7 @@ func (f *filesystem) Health() mountd.Health {
 	}
 	if err := f.client.Lost(); err != nil {
 		h.Lost = err.Error()
+		h.Why = cmp.Or(h.Why, h.Lost)
 	}
 	files, bytes := f.client.Unpublished()
 	h.DirtyFiles, h.DirtyBytes = int64(files), int64(bytes)
