@@ -76,7 +76,7 @@ and object keys are relative to --path. Revoke the key with "agentdrive token re
 			{Name: "labels", To: stringVar(&o.labels), Value: "NAME=VALUE,...", NoEnv: true, Help: "labels for revoking the key later"},
 			{
 				Name: "endpoint", To: stringVar(&o.endpoint), Value: "URL", NoEnv: true,
-				Help: "endpoint to print (default: the local control plane's, or http://" + defaultS3 + ")",
+				Help: "endpoint to print (default: the local control plane's; without one, or with --servers, http://" + defaultS3 + ")",
 			},
 			in.timeoutFlag("the servers"),
 		},
