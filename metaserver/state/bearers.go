@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"math"
 	"slices"
-	"time"
 
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
@@ -19,7 +18,7 @@ const UntilRetired = math.MaxInt64
 
 const (
 	// issuerSkew is how far the clock of a control plane may lag behind the one that listed the workloads.
-	issuerSkew = time.Hour
+	issuerSkew = 3600e9 // nanoseconds
 	// cutoffsPerRevocation is about how many cutoffs take the space of one revocation.
 	cutoffsPerRevocation = 6
 	// retireAtOnce bounds the revocations that one entry removes, beyond one for each running workload.
@@ -100,7 +99,7 @@ func (x *RetireBearers) apply(_ *Machine, tx kv.Tx, st tree.Stamp) error {
 	if _, err := load(tx, keyBearerCutoffs(x.Drive), &old); err != nil {
 		return err
 	}
-	next := bearerCutoffs{Others: min(x.Listed, st.Now) - int64(issuerSkew)}
+	next := bearerCutoffs{Others: min(x.Listed, st.Now) - issuerSkew}
 	if next.Others <= old.Others { // a delayed call, which may not know of the newest workloads
 		return nil
 	}
