@@ -95,9 +95,8 @@ func (f *followers) noteFailedTransfer(id uint32) {
 	f.byID[id] = p
 }
 
-// observe records the result of a request. Pipelined requests need not be
-// observed: heartbeats report the end of the log, and after any failure the
-// library goes back to single requests.
+// observe records the result of a request. That includes pipelined ones, because the
+// library may start a pipeline right after a single request has failed.
 func (f *followers) observe(id uint32, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, err error, commit uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

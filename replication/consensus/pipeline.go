@@ -15,7 +15,7 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddr
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	p := &pipeline{AppendPipeline: inner, g: t.g, responses: make(chan raft.AppendFuture), stopRelay: stop}
-	go p.relay(ctx)
+	go p.relay(ctx, parseID(id))
 	return p, nil
 }
 
@@ -47,13 +47,14 @@ func (p *pipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.Appe
 
 // relay passes responses on, and closes the pipeline at the first refusal. The library stops reading
 // then, but may go on sending. That would block for ever, and leave the follower with heartbeats only.
-func (p *pipeline) relay(ctx context.Context) {
+func (p *pipeline) relay(ctx context.Context, follower uint32) {
 	defer p.AppendPipeline.Close()
 	for accepted := true; accepted; {
 		var f raft.AppendFuture
 		select {
 		case f = <-p.AppendPipeline.Consumer():
 			accepted = f.Response().Success
+			p.g.followers.observe(follower, f.Request(), f.Response(), f.Error(), p.g.raft.CommitIndex())
 		case <-ctx.Done():
 			return
 		}

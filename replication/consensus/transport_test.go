@@ -39,7 +39,7 @@ func TestRefusalInPipeline(t *testing.T) {
 	}
 }
 
-func TestSenderIsNotBlockedAfterARefusal(t *testing.T) {
+func TestPipelineRecordsProgressAndEndsAtARefusal(t *testing.T) {
 	cfg, _ := singleConfig(t.TempDir())
 	g, err := Open(cfg)
 	if err != nil {
@@ -63,6 +63,12 @@ func TestSenderIsNotBlockedAfterARefusal(t *testing.T) {
 			_, err = p.AppendEntries(&raft.AppendEntriesRequest{Entries: []*raft.Log{{}}}, &raft.AppendEntriesResponse{})
 		}
 	}()
+	request := <-network.Consumer()
+	request.Respond(&raft.AppendEntriesResponse{Success: true}, nil)
+	<-p.Consumer()
+	if !g.followers.get(2, 0).matched {
+		t.Error("the follower still counts as lagging")
+	}
 	refuse(<-network.Consumer(), errDiskFull)
 	<-p.Consumer() // the last response that the library reads
 	select {
