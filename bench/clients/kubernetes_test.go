@@ -283,12 +283,15 @@ func takeover(t *testing.T, k *kube, c *cluster.Cluster) {
 
 	k.sh(t, `kill -STOP "$1"`, pid)
 	start, client := time.Now(), http.Client{Timeout: 500 * time.Millisecond}
-	for req, _ := http.NewRequest(http.MethodGet, "http://"+follower+":7401/default/sandboxes/tally/health", nil); ; time.Sleep(50 * time.Millisecond) {
-		req.Header.Set("Authorization", "Bearer "+key)
-		if res, err := client.Do(req); err == nil && res.Body.Close() == nil && res.StatusCode == http.StatusOK {
-			break
-		} else if time.Since(start) > time.Minute {
-			t.Fatal("no takeover:", err)
+	// The API first, since a follower's gateway keeps serving for a while without a leader.
+	for _, target := range []string{":7400/v0/sandboxes/tally", ":7401/default/sandboxes/tally/health"} {
+		for req, _ := http.NewRequest(http.MethodGet, "http://"+follower+target, nil); ; time.Sleep(50 * time.Millisecond) {
+			req.Header.Set("Authorization", "Bearer "+key)
+			if res, err := client.Do(req); err == nil && res.Body.Close() == nil && res.StatusCode == http.StatusOK {
+				break
+			} else if time.Since(start) > time.Minute {
+				t.Fatal("no takeover:", err)
+			}
 		}
 	}
 	t.Logf("the follower reached the sandbox %v after the leader was paused", time.Since(start))
