@@ -152,7 +152,7 @@ func (g *governor) update(o observation) (atFloor bool) {
 	atFloor = g.share > 0 && g.share <= floor
 	g.last = o.light
 	if commits := float64(o.light.Commits); commits > 0 {
-		g.learn(o.light.Seconds/commits, !o.anyHeavy && !o.floodElsewhere, atFloor || o.floorElsewhere)
+		g.learn(o.light.Seconds/commits, commits, !o.anyHeavy && !o.floodElsewhere, atFloor || o.floorElsewhere)
 		g.last.Usual = g.usual * commits
 	}
 	light := g.last.Plus(o.lightElsewhere)
@@ -171,7 +171,7 @@ func (g *governor) update(o observation) (atFloor bool) {
 	case g.calm >= calmPeriods && g.share >= g.unpaced:
 		g.share = 0
 	case g.share > 0:
-		g.share = max(min(g.share*min(max(target/latency, 0.8), 1.4), 2*g.unpaced), floor)
+		g.share = max(min(g.share*min(max(target/latency, 0.6), 1.25), 2*g.unpaced), floor)
 	case latency > target:
 		g.share = max(g.unpaced*max(target/latency, 0.25), floor)
 	}
@@ -179,12 +179,14 @@ func (g *governor) update(o observation) (atFloor bool) {
 }
 
 // learn updates the usual latency. What remains at the smallest share is not the heavy mounts' doing.
-func (g *governor) learn(latency float64, quiet, atFloor bool) {
+func (g *governor) learn(latency, commits float64, quiet, atFloor bool) {
 	switch {
 	case g.usual == 0 && (quiet || atFloor):
 		g.usual = latency
-	case quiet || latency < g.usual:
-		g.usual += (min(latency, 2*g.usual) - g.usual) / 4
+	case latency < g.usual:
+		g.usual += (latency - g.usual) / 4
+	case quiet: // rare commits find the processors asleep, and must not set the standard for frequent ones
+		g.usual += (min(latency, 2*g.usual) - g.usual) * min(commits/512, 0.25)
 	case atFloor:
 		g.usual += (min(latency, 2*g.usual) - g.usual) / 64
 	}

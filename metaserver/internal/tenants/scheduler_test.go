@@ -189,6 +189,16 @@ func TestSilentNeighbourEndsPacing(t *testing.T) {
 	}
 }
 
+func TestUsualLatencyFollowsMostCommits(t *testing.T) {
+	g := governor{usual: 1}
+	for _, step := range []struct{ commits, want float64 }{{2, 1}, {200, 2}} {
+		for range 15 {
+			g.update(observation{light: LightLoad{Commits: int(step.commits), Seconds: 2 * step.commits}})
+		}
+		near(t, "usual latency", g.usual, step.want)
+	}
+}
+
 func TestNobodyYieldsWithoutAVictim(t *testing.T) {
 	for name, depths := range map[string][]uint64{"alone": {1000}, "equal and heavy": {500, 500}, "equal and light": slices.Repeat([]uint64{4}, 32)} {
 		w := newWorld()
