@@ -141,7 +141,7 @@ func keepBusy(t *testing.T, writer, reader string) func() int {
 				_, err = f.Write(numberedContent(written))
 				err = errors.Join(err, f.Sync(), f.Close(), checkNumbered(reader, written/2))
 			}
-			if err != nil {
+			if err != nil && t.Context().Err() == nil { // otherwise the test has failed, and is unmounting
 				t.Errorf("application error: %v", err)
 				return
 			}

@@ -205,7 +205,11 @@ func (g *Group) TransferLeadership(ctx context.Context) error {
 
 // AddVoter adds p to the group or changes its address. Only on the leader.
 func (g *Group) AddVoter(ctx context.Context, p Peer) error {
-	return g.await(ctx, "consensus.addvoter", g.raft.AddVoter(serverID(p.ID), raft.ServerAddress(p.Addr), 0, 0))
+	added := g.raft.AddVoter(serverID(p.ID), raft.ServerAddress(p.Addr), 0, 0)
+	// The library sends the entry before it counts p as a voter, and ignores an answer that comes
+	// between the two. If another voter is down, only a further entry can then commit it.
+	g.raft.Barrier(transportTimeout)
+	return g.await(ctx, "consensus.addvoter", added)
 }
 
 // RemoveServer removes a member. Only on the leader.

@@ -96,3 +96,20 @@ func TestFailedTransferWaitsForProgress(t *testing.T) {
 		t.Error("it has caught up")
 	}
 }
+
+func TestAnEntryFollowsAPromotion(t *testing.T) {
+	cfg, _ := singleConfig(t.TempDir())
+	g, err := Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer shutdown(t, g)
+	waitLeading(t, g)
+	before := g.LastIndex()
+	if err := errors.Join(g.AddVoter(t.Context(), g.voters()[0]), g.raft.Barrier(0).Error()); err != nil {
+		t.Fatal(err)
+	}
+	if added := g.LastIndex() - before; added < 3 {
+		t.Errorf("%d entries, want the configuration, an empty one and this test's", added)
+	}
+}
