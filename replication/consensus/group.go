@@ -208,7 +208,7 @@ func (g *Group) AddVoter(ctx context.Context, p Peer) error {
 	added := g.raft.AddVoter(serverID(p.ID), raft.ServerAddress(p.Addr), 0, 0)
 	// The library sends the entry before it counts p as a voter, and ignores an answer that comes
 	// between the two. If another voter is down, only a further entry can then commit it.
-	g.raft.Barrier(transportTimeout)
+	go g.applyBarrier()
 	return g.await(ctx, "consensus.addvoter", added)
 }
 

@@ -187,19 +187,24 @@ func (g *Group) watchLeadership() {
 func (g *Group) barrier(epoch uint64) {
 	defer g.bg.Done()
 	term := g.raft.CurrentTerm()
-	f := g.raft.Barrier(0)
-	if err := g.await(context.Background(), "consensus.barrier", f); err != nil {
+	if !g.applyBarrier() || !g.leads(term) {
 		return // leadership or the group is gone; Raft reports that
-	}
-	if !g.leads(term) {
-		return
-	}
-	if i, ok := f.(interface{ Index() uint64 }); ok {
-		g.applied.advance(i.Index()) // the barrier itself never reaches the state
 	}
 	if g.lead.ready(epoch, term) {
 		g.cfg.Log.Info("leading", "term", term)
 	}
+}
+
+// applyBarrier appends an empty entry, and reports whether it was applied.
+func (g *Group) applyBarrier() bool {
+	f := g.raft.Barrier(0)
+	if g.await(context.Background(), "consensus.barrier", f) != nil {
+		return false
+	}
+	if i, ok := f.(raft.IndexFuture); ok {
+		g.applied.advance(i.Index()) // the barrier itself never reaches the state
+	}
+	return true
 }
 
 // deliver hands out the queue, so that a slow reader does not hold up Raft.

@@ -1,6 +1,7 @@
 package consensus
 
 import (
+	"context"
 	"errors"
 	"io"
 	"testing"
@@ -106,10 +107,10 @@ func TestAnEntryFollowsAPromotion(t *testing.T) {
 	defer shutdown(t, g)
 	waitLeading(t, g)
 	before := g.LastIndex()
-	if err := errors.Join(g.AddVoter(t.Context(), g.voters()[0]), g.raft.Barrier(0).Error()); err != nil {
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	// Reads wait for the last entry, so it must count as applied.
+	if err := errors.Join(g.AddVoter(ctx, g.voters()[0]), g.WaitApplied(ctx, before+2)); err != nil {
 		t.Fatal(err)
-	}
-	if added := g.LastIndex() - before; added < 3 {
-		t.Errorf("%d entries, want the configuration, an empty one and this test's", added)
 	}
 }
