@@ -127,10 +127,12 @@ func TestStatusWaitTimesOut(t *testing.T) {
 		t.Fatal(r)
 	}
 	// A last look that the end of the wait cuts off hides nothing.
-	m = &memory{status: m.status, looks: 1}
-	r = runApp(withMemory(m), nil, "status", "--wait", "--timeout", "400ms", "--servers", "localhost:1", "--data", t.TempDir())
-	if r.code != ExitUnavailable || !strings.Contains(r.err, "chunkserver 2 is down") || strings.Contains(r.err, "no metaserver") {
-		t.Fatal(r)
+	for _, cutOff := range []*admin.Status{nil, {Degraded: []string{"group 1 has no leader"}}} {
+		m = &memory{status: m.status, looks: 1, cutOff: cutOff}
+		r = runApp(withMemory(m), nil, "status", "--wait", "--timeout", "400ms", "--servers", "localhost:1", "--data", t.TempDir())
+		if r.code != ExitUnavailable || !strings.Contains(r.err, "chunkserver 2 is down") || strings.Contains(r.err, "no metaserver") {
+			t.Fatal(r)
+		}
 	}
 }
 

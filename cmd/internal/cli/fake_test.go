@@ -141,11 +141,15 @@ type memory struct {
 	busy   string // drive that is mounted
 	looks  int    // so many looks at the status are answered, later ones hang; 0: all
 	looked int
+	cutOff *admin.Status // what a hanging look returns in place of an error
 }
 
 func (m *memory) Status(ctx context.Context) (admin.Status, error) {
 	if m.looked++; m.looks > 0 && m.looked > m.looks {
 		<-ctx.Done()
+		if m.cutOff != nil {
+			return *m.cutOff, nil
+		}
 		return admin.Status{}, errs.E("status", errs.Timeout, "", ctx.Err())
 	}
 	return m.status, nil

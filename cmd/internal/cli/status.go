@@ -53,7 +53,8 @@ func (o *statusOptions) runStatus(ctx context.Context, a *App, in *Input) error 
 
 // waitStatus looks until the wanted state is there.
 func (a *App) waitStatus(ctx context.Context, in *Input, o *statusOptions) error {
-	wctx, cancel := context.WithTimeout(ctx, in.timeout)
+	deadline := time.Now().Add(in.timeout)
+	wctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	want := o.state
 	// An upgrade waits between its steps, when some servers are too old to confirm their health.
@@ -64,13 +65,13 @@ func (a *App) waitStatus(ctx context.Context, in *Input, o *statusOptions) error
 	var lastErr error
 	for {
 		st, err := a.look(wctx, in)
-		if err != nil && wctx.Err() != nil && last != nil {
-			st, err = last, lastErr // the end of the wait cut this look off: it tells nothing
-		}
-		last, lastErr = st, err
 		if err == nil && (reached(st, want) || upgrading && onlyTooOld(st)) {
 			return a.printStatus(st)
 		}
+		if last != nil && !time.Now().Before(deadline) {
+			st, err = last, lastErr // the deadline cut off requests, so healthy servers seem to be down
+		}
+		last, lastErr = st, err
 		if errs.Is(err, errs.Usage) || errs.Is(err, errs.Corrupt) || errs.Is(err, errs.Version) || errs.Is(err, errs.Mismatch) {
 			return err // waiting changes nothing
 		}
