@@ -73,6 +73,7 @@ func (s *Service) Buckets(ctx context.Context, who S3Caller) (list []BucketAcces
 		if errs.Is(err, errs.Access) {
 			return nil
 		}
+		b.Drive.Created = r.Meta.CreatedAt.UnixNano()
 		list = append(list, b)
 		return err
 	})
