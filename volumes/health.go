@@ -2,6 +2,7 @@ package volumes
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"agentdrive/metaserver/meta"
@@ -45,65 +46,31 @@ type Holding struct {
 	Condition
 }
 
-// Holdings returns the volumes of all workspaces that have a holder.
-func (c *Catalog) Holdings(ctx context.Context) ([]Holding, error) { return Holdings(ctx, c.meta) }
-
-// Holdings is Catalog.Holdings for a client that has the cluster key.
+// Holdings returns the volumes of all workspaces that have a holder. It needs the cluster key.
 func Holdings(ctx context.Context, mc *metaclient.Client) ([]Holding, error) {
-	all, err := (&Catalog{meta: mc}).list(ctx, Kind+"/")
+	c := &Catalog{meta: mc}
+	all, err := c.list(ctx, Kind+"/")
 	if err != nil {
 		return nil, err
 	}
-	var held []Holding
-	var sessions map[string]meta.SessionID
+	all = slices.DeleteFunc(all, func(v *Volume) bool { return v.Status.Holder == nil })
+	reports, err := c.Reports(ctx, all...)
+	if err != nil {
+		return nil, err
+	}
+	return reports.Holdings(all), nil
+}
+
+// Holdings returns those of the volumes that have a holder.
+func (r Reports) Holdings(all []*Volume) (held []Holding) {
 	for _, v := range all {
-		if v.Status.Holder == nil || v.Phase != PhaseReady {
-			continue
-		}
-		if sessions == nil {
-			if sessions, err = sessionsByDrive(ctx, mc); err != nil {
-				return nil, err
-			}
-		}
-		h := Holding{Ref: v.Ref, Holder: *v.Status.Holder, Session: sessions[v.driveName()]}
-		h.Condition = h.Holder.condition(h.Session != 0, time.Now())
-		held = append(held, h)
-	}
-	return held, nil
-}
-
-// driveGroups returns the leader's report on each group of drives.
-func driveGroups(ctx context.Context, mc *metaclient.Client) (groups []*meta.GroupReply, _ error) {
-	m, err := mc.Map(ctx)
-	if err != nil {
-		return nil, err
-	}
-	for group := 1; group <= m.Groups; group++ {
-		r, err := mc.Group(ctx, meta.GroupCall{Group: uint32(group)})
-		if err != nil {
-			return nil, err
-		}
-		groups = append(groups, r)
-	}
-	return groups, nil
-}
-
-func sessionsByDrive(ctx context.Context, mc *metaclient.Client) (map[string]meta.SessionID, error) {
-	groups, err := driveGroups(ctx, mc)
-	if err != nil {
-		return nil, err
-	}
-	sessions := map[string]meta.SessionID{}
-	for _, r := range groups {
-		names := map[meta.DriveID]string{}
-		for _, d := range r.Drives {
-			names[d.ID] = d.Name
-		}
-		for _, s := range r.Sessions {
-			sessions[names[s.Drive]] = s.ID
+		if v.Status.Holder != nil && v.Phase == PhaseReady {
+			h := Holding{Ref: v.Ref, Holder: *v.Status.Holder, Session: r[v.UID].Session}
+			h.Condition = h.Holder.condition(h.Session != 0, time.Now())
+			held = append(held, h)
 		}
 	}
-	return sessions, nil
+	return held
 }
 
 // condition trusts a good report only while the holder renews its session.

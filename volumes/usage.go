@@ -4,12 +4,13 @@ import (
 	"context"
 	"strings"
 
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
 // Usage returns the bytes stored in each volume, by UID.
 func (c *Catalog) Usage(ctx context.Context) (map[string]uint64, error) {
-	drives, err := c.Storage(ctx)
+	drives, err := c.allReports(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -20,19 +21,58 @@ func (c *Catalog) Usage(ctx context.Context) (map[string]uint64, error) {
 	return used, nil
 }
 
-// Storage returns how much each volume stores and in which tiers, by UID.
-func (c *Catalog) Storage(ctx context.Context) (map[string]meta.DriveUse, error) {
-	groups, err := driveGroups(ctx, c.meta)
+// Report is what the leader of its drive group knows about a volume.
+type Report struct {
+	meta.DriveUse
+	Session meta.SessionID    // 0 if it has none
+	Log     meta.WriteLogInfo // zero unless one is open
+}
+
+// Reports has the Report of each volume, by UID.
+type Reports map[string]Report
+
+// Reports asks about the given volumes, and may include others. If a drive group fails,
+// it returns the rest with the error.
+func (c *Catalog) Reports(ctx context.Context, volumes ...*Volume) (Reports, error) {
+	switch len(volumes) {
+	case 0:
+		return nil, nil
+	case 1:
+		drive, err := c.drive(ctx, volumes[0])
+		if errs.Is(err, errs.NotExist) { // it is being created or deleted
+			return nil, nil
+		} else if err != nil {
+			return nil, err
+		}
+		return c.reportsIn(ctx, drive.Group)
+	}
+	return c.allReports(ctx)
+}
+
+func (c *Catalog) allReports(ctx context.Context) (Reports, error) {
+	m, err := c.meta.Map(ctx)
 	if err != nil {
 		return nil, err
 	}
-	used := map[string]meta.DriveUse{}
-	for _, r := range groups {
-		for _, d := range r.Drives {
+	return c.reportsIn(ctx, m.DriveGroups()...)
+}
+
+func (c *Catalog) reportsIn(ctx context.Context, ids ...uint32) (Reports, error) {
+	groups, err := c.meta.Groups(ctx, ids)
+	reports := Reports{}
+	for _, g := range groups {
+		sessions, logs := map[meta.DriveID]meta.SessionID{}, map[string]meta.WriteLogInfo{}
+		for _, s := range g.Sessions {
+			sessions[s.Drive] = s.ID
+		}
+		for _, log := range g.WriteLogs {
+			logs[log.Drive] = log
+		}
+		for _, d := range g.Drives {
 			if uid, ok := strings.CutPrefix(d.Name, meta.HiddenDrive("")); ok {
-				used[uid] = d
+				reports[uid] = Report{d, sessions[d.ID], logs[d.Name]}
 			}
 		}
 	}
-	return used, nil
+	return reports, err
 }

@@ -2,25 +2,9 @@ package volumes
 
 import (
 	"context"
-	"strings"
 
 	"agentdrive/metaserver/meta"
 )
-
-// WriteLogs returns the write logs that are open, by the UID of their volume.
-func (c *Catalog) WriteLogs(ctx context.Context) (map[string]meta.WriteLogInfo, error) {
-	groups, err := driveGroups(ctx, c.meta)
-	if err != nil {
-		return nil, err
-	}
-	logs := map[string]meta.WriteLogInfo{}
-	for _, r := range groups {
-		for _, log := range r.WriteLogs {
-			logs[strings.TrimPrefix(log.Drive, meta.HiddenDrive(""))] = log
-		}
-	}
-	return logs, nil
-}
 
 // DiscardWriteLog gives up the flushed writes in a log that the servers fail to recover,
 // so that the volume can be attached again. It returns errs.Refused if there is no such log

@@ -37,10 +37,12 @@ func (f *fixture) eventually(what string, condition func() bool) {
 
 // log returns the volume's open log, or a zero one.
 func (f *fixture) log() meta.WriteLogInfo {
-	logs, err := f.admin.WriteLogs(f.Context())
+	reports, err := f.admin.allReports(f.Context())
 	f.check(err)
-	for _, log := range logs {
-		return log
+	for _, r := range reports {
+		if r.Log.Drive != "" {
+			return r.Log
+		}
 	}
 	return meta.WriteLogInfo{}
 }

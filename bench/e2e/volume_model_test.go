@@ -193,9 +193,9 @@ func (m *volumeModel) stealBusy(random *rand.Rand) {
 	for logged := 0; logged < 3; {
 		m.write(random, random.IntN(len(m.reference)-8), 8)
 		m.flush()
-		logs, err := m.admin.WriteLogs(m.t.Context())
+		reports, err := m.admin.Reports(m.t.Context(), new(m.disk.Volume()))
 		check(m.t, err)
-		if _, open := logs[m.disk.Volume().UID]; open {
+		if reports[m.disk.Volume().UID].Log.Drive != "" {
 			logged++
 		} else if time.Now().After(deadline) {
 			m.t.Fatal("the holder opens no write log")

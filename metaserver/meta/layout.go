@@ -61,3 +61,11 @@ func (m *MapReply) MetaServerIDs() (ids []uint32) {
 	slices.Sort(ids)
 	return ids
 }
+
+// DriveGroups returns the ids of the drive groups in use.
+func (m *MapReply) DriveGroups() (ids []uint32) {
+	for id := range uint32(m.Groups) {
+		ids = append(ids, id+1)
+	}
+	return ids
+}

@@ -178,7 +178,11 @@ func (m *maintainer) maintainCluster(ctx context.Context) error {
 		return err
 	}
 	all := []error{m.addGroups(ctx, current.Cluster.Groups), m.pruneEpochs(ctx)}
+	silent := map[uint32]bool{} // groups; each of their drives would cost another timeout
 	for _, d := range drives {
+		if silent[d.Group] {
+			continue
+		}
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		if d.Deleting {
 			err := m.s.finishDelete(ctx, d, false)
@@ -191,6 +195,7 @@ func (m *maintainer) maintainCluster(ctx context.Context) error {
 			}
 			all = append(all, err)
 		}
+		silent[d.Group] = ctx.Err() != nil
 		cancel()
 	}
 	return errors.Join(all...)

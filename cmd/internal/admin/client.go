@@ -45,26 +45,22 @@ func (c *Client) CreateDrive(ctx context.Context, name string) (Drive, error) {
 	return c.Drive(ctx, name)
 }
 
-// Drives implements cli.Cluster.
+// Drives implements cli.Cluster. If a drive group fails, it returns the list with the error.
 func (c *Client) Drives(ctx context.Context) ([]Drive, error) {
 	all, err := c.mc.Drives(ctx)
 	if err != nil {
 		return nil, err
 	}
-	groups := map[uint32]*meta.GroupReply{}
+	var ids []uint32
+	for _, d := range all {
+		ids = append(ids, d.Group)
+	}
+	groups, err := c.mc.Groups(ctx, ids)
 	list := []Drive{}
 	for _, d := range all {
-		g := groups[d.Group]
-		if g == nil {
-			var err error
-			if g, err = c.group(ctx, d.Group); err != nil {
-				return nil, err
-			}
-			groups[d.Group] = g
-		}
-		list = append(list, withUse(d, g))
+		list = append(list, withUse(d, groups[d.Group]))
 	}
-	return list, nil
+	return list, err
 }
 
 func (c *Client) group(ctx context.Context, id uint32) (*meta.GroupReply, error) {
@@ -72,7 +68,10 @@ func (c *Client) group(ctx context.Context, id uint32) (*meta.GroupReply, error)
 }
 
 func withUse(d meta.DriveInfo, g *meta.GroupReply) Drive {
-	out := Drive{Name: d.Name, ID: uint64(d.ID), Group: d.Group}
+	out := Drive{Name: d.Name, ID: uint64(d.ID), Group: d.Group, UsageUnknown: g == nil}
+	if g == nil {
+		return out
+	}
 	for _, u := range g.Drives {
 		if u.ID == d.ID {
 			out.Bytes, out.Files = u.Bytes, u.Files

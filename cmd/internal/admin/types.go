@@ -90,7 +90,7 @@ type Drive struct {
 	Group uint32 `json:"group"`
 	Bytes uint64 `json:"bytes"`
 	Files uint64 `json:"files"`
-	// UsageUnknown: in a Status, the group's leader has not reported the drive. The fields from Bytes on are zero.
+	// UsageUnknown: in a Status or a list, the group's leader has not reported the drive. The fields from Bytes on are zero.
 	UsageUnknown bool `json:"usage_unknown,omitempty"`
 	// Limits of Bytes and Files; 0: there is none.
 	MaxBytes uint64 `json:"max_bytes"`

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"text/tabwriter"
@@ -56,13 +57,13 @@ func runDriveList(ctx context.Context, a *App, in *Input) error {
 	defer cancel()
 	return a.withCluster(in, func(c Cluster) error {
 		drives, err := c.Drives(ctx)
-		if err != nil {
+		if err != nil && len(drives) == 0 {
 			return err
 		}
 		if a.json {
-			return a.result(map[string][]admin.Drive{"drives": list(drives)}, "")
+			return cmp.Or(a.result(map[string][]admin.Drive{"drives": list(drives)}, ""), err)
 		}
-		return a.printDrives(drives)
+		return cmp.Or(a.printDrives(drives), err)
 	})
 }
 
@@ -162,7 +163,11 @@ func (a *App) printDrives(drives []admin.Drive) error {
 	w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "DRIVE\tFILES\tSIZE\tGROUP")
 	for _, d := range drives {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\n", d.Name, outOf(d.Files, d.MaxFiles, count), outOf(d.Bytes, d.MaxBytes, size), d.Group)
+		files, bytes := outOf(d.Files, d.MaxFiles, count), outOf(d.Bytes, d.MaxBytes, size)
+		if d.UsageUnknown {
+			files, bytes = "-", "-"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\n", d.Name, files, bytes, d.Group)
 	}
 	printLimits(w, drives)
 	printTiers(w, "DRIVE", drives)

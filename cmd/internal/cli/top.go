@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"text/tabwriter"
 	"time"
 
@@ -81,10 +81,13 @@ func (o *topOptions) runTop(ctx context.Context, a *App, in *Input) error {
 			if ctx.Err() != nil && !o.once {
 				return nil
 			}
-			if err != nil && (o.once || first && len(u.Drives) == 0 || errs.Is(err, errs.NotExist)) {
+			if err != nil && (first && len(u.Drives) == 0 || errs.Is(err, errs.NotExist)) {
 				return err
 			}
-			if err := o.show(a, u); err != nil || o.once || retry.Sleep(ctx, o.interval) != nil {
+			if o.once {
+				return cmp.Or(o.show(a, u), err)
+			}
+			if err := o.show(a, u); err != nil || retry.Sleep(ctx, o.interval) != nil {
 				return err
 			}
 		}
@@ -105,21 +108,16 @@ func (o *topOptions) collect(ctx context.Context, mc *metaclient.Client, names [
 		u.Errors = []string{err.Error()}
 		return u, err
 	}
-	drives, failures := make([][]meta.DriveActivity, m.Groups+1), make([]error, m.Groups+1)
-	var asking sync.WaitGroup
-	for group := uint32(1); int(group) <= m.Groups; group++ {
-		if only.ID == 0 || only.Group == group {
-			asking.Go(func() { drives[group], failures[group] = mc.Activity(ctx, group) })
-		}
+	groups := m.DriveGroups()
+	if only.ID != 0 {
+		groups = []uint32{only.Group}
 	}
-	asking.Wait()
-	for group, err := range failures {
-		if err != nil {
-			u.Errors = append(u.Errors, fmt.Sprintf("group %d is missing: %v", group, err))
-		}
+	drives, err := metaclient.AskGroups(ctx, mc, groups, mc.Activity)
+	if err != nil {
+		u.Errors = []string{"drives are missing: " + err.Error()}
 	}
 	key := topOrders[o.sort]
-	for _, d := range slices.Concat(drives...) {
+	for _, d := range slices.Concat(slices.Collect(maps.Values(drives))...) {
 		if only.ID == 0 || only.ID == d.ID {
 			slices.SortStableFunc(d.Mounts, func(a, b meta.MountActivity) int { return cmp.Compare(key(b.Activity), key(a.Activity)) })
 			u.Drives = append(u.Drives, d)
@@ -128,7 +126,7 @@ func (o *topOptions) collect(ctx context.Context, mc *metaclient.Client, names [
 	slices.SortFunc(u.Drives, func(a, b meta.DriveActivity) int {
 		return cmp.Or(cmp.Compare(key(b.Activity), key(a.Activity)), cmp.Compare(a.Name, b.Name))
 	})
-	return u, cmp.Or(failures...)
+	return u, err
 }
 
 func (o *topOptions) show(a *App, u topUpdate) error {

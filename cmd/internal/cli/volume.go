@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,8 +34,9 @@ type Volume struct {
 	Tiers      *admin.Tiers      `json:"tiers,omitempty"`
 	volumes.Condition
 
-	Ancestors   []volumes.Ancestor  `json:"ancestors,omitempty"`
-	Consistency volumes.Consistency `json:"consistency,omitempty"` // only from `volume fork`
+	UsageUnknown bool                `json:"usage_unknown,omitempty"`
+	Ancestors    []volumes.Ancestor  `json:"ancestors,omitempty"`
+	Consistency  volumes.Consistency `json:"consistency,omitempty"` // only from `volume fork`
 }
 
 type volumeOptions struct {
@@ -47,12 +49,13 @@ type volumeOptions struct {
 	atGiven                     bool
 }
 
+// describeVolumes returns the list with an error if some volumes' drive groups do not answer.
 func describeVolumes(ctx context.Context, in *Input, c *volumes.Catalog, all ...*volumes.Volume) ([]Volume, error) {
-	used, err := c.Storage(ctx)
-	if err != nil {
-		return nil, err
+	used, unanswered := c.Reports(ctx, all...)
+	if unanswered != nil && (ctx.Err() != nil || !errs.Is(unanswered, errs.Unavailable)) {
+		return nil, unanswered
 	}
-	conditions, err := volumeConditions(ctx, in, c, all)
+	conditions, err := volumeConditions(ctx, in, used, all)
 	if err != nil {
 		return nil, err
 	}
@@ -66,8 +69,12 @@ func describeVolumes(ctx context.Context, in *Input, c *volumes.Catalog, all ...
 		if h := v.Status.Holder; h != nil {
 			out[i].AttachedTo, out[i].Host = h.Name, h.Host
 		}
+		if _, reported := used[v.UID]; !reported && unanswered != nil {
+			out[i].UsageUnknown, err = true, unanswered
+			out[i].Condition = volumes.Condition{State: volumes.Unknown, Why: "its drive group does not answer"}
+		}
 	}
-	return out, nil
+	return out, err
 }
 
 func volumeRef(in *Input) volumes.Ref {
@@ -137,13 +144,13 @@ func runVolumeList(ctx context.Context, a *App, in *Input) error {
 			return err
 		}
 		shown, err := describeVolumes(ctx, in, c, all...)
-		if err != nil {
+		if shown == nil {
 			return err
 		}
 		if a.json {
-			return a.result(map[string][]Volume{"volumes": shown}, "")
+			return cmp.Or(a.result(map[string][]Volume{"volumes": shown}, ""), err)
 		}
-		return a.printVolumeTable(shown)
+		return cmp.Or(a.printVolumeTable(shown), err)
 	})
 }
 
@@ -225,11 +232,14 @@ func (a *App) printVolumeTable(all []Volume) error {
 		if v.AttachedTo != "" {
 			holder = v.AttachedTo + " on " + v.Host
 		}
-		status := v.Status
+		status, used := v.Status, size(v.Used)
+		if v.UsageUnknown {
+			used = "-"
+		}
 		if v.Why != "" {
 			status, holder = strings.ToUpper(string(v.State)), holder+" ("+v.Why+")"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", v.Name, size(v.Size), size(v.Used), status, holder)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", v.Name, size(v.Size), used, status, holder)
 		drives = append(drives, admin.Drive{Name: v.Name, Tiers: v.Tiers})
 	}
 	printTiers(w, "VOLUME", drives)

@@ -62,28 +62,24 @@ func thisHost() string {
 }
 
 // volumeConditions returns the condition of each volume.
-func volumeConditions(ctx context.Context, in *Input, c *volumes.Catalog, all []*volumes.Volume) ([]volumes.Condition, error) {
+func volumeConditions(ctx context.Context, in *Input, reports volumes.Reports, all []*volumes.Volume) ([]volumes.Condition, error) {
 	conditions := slices.Repeat([]volumes.Condition{{State: volumes.Detached}}, len(all))
-	logs, err := c.WriteLogs(ctx)
 	for i, v := range all {
 		if holder := v.Status.Reserved.Holder; holder != "" {
 			conditions[i].Why = "reserved for " + holder
 		}
-		if failure := logs[v.UID].Failure; failure != "" {
+		if failure := reports[v.UID].Log.Failure; failure != "" {
 			conditions[i] = volumes.Condition{State: volumes.Failed, Why: failure}
 		}
 	}
-	if err != nil || !slices.ContainsFunc(all, func(v *volumes.Volume) bool { return v.Status.Holder != nil }) {
-		return conditions, err
+	if !slices.ContainsFunc(all, func(v *volumes.Volume) bool { return v.Status.Holder != nil }) {
+		return conditions, nil
 	}
 	d, err := dataDir(in)
 	if err != nil {
 		return nil, err
 	}
-	held, err := c.Holdings(ctx)
-	if err == nil {
-		held, err = inspectVolumes(ctx, d, held, nil)
-	}
+	held, err := inspectVolumes(ctx, d, reports.Holdings(all), nil)
 	for i, v := range all {
 		holds := func(h volumes.Holding) bool { return v.Status.Holder != nil && h.Holder.Token == v.Status.Holder.Token }
 		if j := slices.IndexFunc(held, holds); j >= 0 && conditions[i].State != volumes.Failed {
@@ -97,8 +93,8 @@ func volumeConditions(ctx context.Context, in *Input, c *volumes.Catalog, all []
 func writeLogFailure(ctx context.Context, c *volumes.Catalog, v *volumes.Volume) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), inspectLimit)
 	defer cancel()
-	if logs, err := c.WriteLogs(ctx); err == nil && logs[v.UID].Failure != "" {
-		return errs.E("", errs.IO, logs[v.UID].Failure, nil).WithHint(meta.WriteLogRemedy)
+	if reports, err := c.Reports(ctx, v); err == nil && reports[v.UID].Log.Failure != "" {
+		return errs.E("", errs.IO, reports[v.UID].Log.Failure, nil).WithHint(meta.WriteLogRemedy)
 	}
 	return nil
 }

@@ -71,6 +71,8 @@ type Totals struct {
 	Mounts int    `json:"mounts"`
 	Bytes  uint64 `json:"bytes"`
 	Files  uint64 `json:"files"`
+
+	UnknownDrives int `json:"unknownDrives,omitempty" doc:"Drives whose mounts, bytes and files are left out, because their group does not answer"`
 }
 
 // statusCache keeps the load on the servers independent of the number of browsers.
@@ -96,7 +98,10 @@ func (c *statusCache) get(ctx context.Context, storage *Storage) (Cluster, error
 func loadStatus(ctx context.Context, storage *Storage) (Cluster, error) {
 	var status struct {
 		Cluster
-		Drives []struct{ Bytes, Files uint64 }
+		Drives []struct {
+			Bytes, Files uint64
+			Unknown      bool `json:"usage_unknown"`
+		}
 		Mounts []struct{ Drive, Dir string }
 	}
 	text, err := storage.Status(ctx)
@@ -108,6 +113,9 @@ func loadStatus(ctx context.Context, storage *Storage) (Cluster, error) {
 		totals.Drives++
 		totals.Bytes += d.Bytes
 		totals.Files += d.Files
+		if d.Unknown {
+			totals.UnknownDrives++
+		}
 	}
 	for _, m := range status.Mounts {
 		if m.Drive != "" && m.Dir != browserSession { // the drives of volumes have no name here

@@ -9,6 +9,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 const maxUsageNames = 200
@@ -27,6 +28,7 @@ type DriveUsage struct {
 	MaxOps       uint64        `json:"maxOps,omitempty" doc:"Per second"`
 	MaxBandwidth uint64        `json:"maxBandwidth,omitempty" doc:"Bytes per second"`
 	Activity     meta.Activity `json:"activity"`
+	Unknown      bool          `json:"unknown,omitempty" doc:"In lists: its drive group does not answer, so the figures are zero"`
 }
 
 // Workload names a sandbox, agent, function or job.
@@ -128,19 +130,29 @@ func (s *Service) listUsage(ctx context.Context, req *api.Request) (any, error) 
 	}
 	history := s.traffic.history(ctx, s.Storage.Meta)
 	history = history[max(0, len(history)-1):]
-	list, groups := []DriveUsage{}, map[uint32]*groupUsage{}
+	var drives []meta.DriveInfo
+	var ids []uint32
 	for _, name := range names {
 		d, err := s.FindDrive(ctx, req.Workspace, name)
 		if errs.Is(err, errs.NotExist) {
 			continue
-		}
-		if err == nil && groups[d.Group] == nil {
-			groups[d.Group], err = s.groupUsage(ctx, d.Group)
-		}
-		if err != nil {
+		} else if err != nil {
 			return nil, err
 		}
-		list = append(list, usageOf(name, d, groups[d.Group], history))
+		d.Name = name
+		drives, ids = append(drives, d), append(ids, d.Group)
+	}
+	groups, err := metaclient.AskGroups(ctx, s.Storage.Meta, ids, s.groupUsage)
+	if err != nil && len(groups) == 0 {
+		return nil, err
+	}
+	list := []DriveUsage{}
+	for _, d := range drives {
+		if g := groups[d.Group]; g != nil {
+			list = append(list, usageOf(d.Name, d, g, history))
+		} else {
+			list = append(list, DriveUsage{Name: d.Name, Throughput: []Rate{}, Unknown: true})
+		}
 	}
 	return list, nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 // origin says where a fork came from.
@@ -22,6 +23,8 @@ func (s *Service) ancestors(ctx context.Context, clusterName string) ([]meta.Anc
 	if s.Meta == nil {
 		return nil, nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, 3*metaclient.GroupPatience) // a listing may be waiting
+	defer cancel()
 	h, err := s.Meta.History(ctx, clusterName, false)
 	if errs.Is(err, errs.Unsupported) { // servers of a release without forks
 		return nil, nil

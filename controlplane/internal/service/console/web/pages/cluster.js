@@ -53,7 +53,7 @@ export function Cluster({ me }) {
       <${Loaded} query=${cluster}>${(c) => html`
         ${c.problems.length > 0 && html`<${Card} title="Needs attention"><${Table} columns=${problemColumns} rows=${c.problems} /><//>`}
         <${Stats}>
-          <${Stat} label="Stored in drives" value=${bytes(c.totals.bytes)}
+          <${Stat} label="Stored in drives" value=${(c.totals.unknownDrives ? "At least " : "") + bytes(c.totals.bytes)}
             note="${plural(c.totals.files, "file")}, ${plural(c.totals.drives, "drive")}, ${plural(c.totals.mounts, "mount")}" />
           <${Capacity} servers=${c.servers} copies=${c.copies} />
           <${Backlog} label="Repair" of=${c.repair} unit=${["missing copy", "missing copies"]} idle="No copies queued for repair" />

@@ -32,7 +32,13 @@ function DriveTable({ rows, ...table }) {
   const usage = useQuery(rows.length > 0 && `/drive-usage${query({ drives: rows.map((d) => d.metadata.name).join() })}`, 3);
   const byName = new Map(usage.data?.map((u) => [u.name, u]));
   const figure = (title, show, type = "") => ({
-    title, type: `number ${type}`, cell: (d) => (byName.has(d.metadata.name) ? show(byName.get(d.metadata.name)) : "…"),
+    title,
+    type: `number ${type}`,
+    cell: (d) => {
+      const u = byName.get(d.metadata.name);
+      if (!u) return "…";
+      return u.unknown ? "unknown" : show(u);
+    },
   });
   const columns = [
     column.name("drives"),
