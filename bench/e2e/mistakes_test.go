@@ -133,6 +133,7 @@ func TestMetadataFromAnOlderCopy(t *testing.T) {
 	c := g.c
 	dir := c.Mount("demo", "a", g.admin()...)
 	g.restartMetaAfter(t, "cp -a metaserver1 old")
+	forgotten := g.createDrive("later")
 	const files = 40
 	for n := range files {
 		writeNumbered(t, dir, n)
@@ -164,6 +165,9 @@ func TestMetadataFromAnOlderCopy(t *testing.T) {
 	g.statusSays("accept-rollback")
 	g.do("cluster", "accept-rollback")
 	g.do("status", "--wait")
+	if g.createDrive("new") == forgotten {
+		t.Error("the tokens of a forgotten drive open a new one")
+	}
 }
 
 // A running mount drops the files that the metadata has lost, and says so.

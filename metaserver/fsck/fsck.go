@@ -211,8 +211,8 @@ func (g *groupChecker) checkDrive(d state.DriveState) error {
 	}
 	g.summary.Drives++
 	g.summary.Files += files
-	if g.names[d.ID].Group != g.id {
-		g.report(Finding{Kind: Metadata, Drive: d.Name, Detail: fmt.Sprintf("drive %d is not in the cluster's list of drives", d.ID)})
+	if err := g.checkListed(d); err != nil {
+		return err
 	}
 	g.checkQuota(d.Name, meta.DirQuota{Bytes: bytes, Files: files, MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles})
 	log, err := state.OpenWriteLog(g.view, d.ID)
@@ -231,6 +231,18 @@ func (g *groupChecker) checkDrive(d state.DriveState) error {
 		return err
 	}
 	return cmp.Or(g.checkTree(head), g.checkDirQuotas(d))
+}
+
+func (g *groupChecker) checkListed(d state.DriveState) error {
+	if g.names[d.ID].Group == g.id {
+		return nil
+	}
+	f := Finding{Kind: Metadata, Drive: d.Name, Detail: fmt.Sprintf("drive %d is not in the cluster's list of drives", d.ID)}
+	name := d.Name
+	if meta.IsHiddenDrive(name) { // the record of its volume is gone too
+		name = fmt.Sprintf("lost-volume-%d", d.ID)
+	}
+	return g.reportRepairable(f, action{Group: g.id, Drive: d.ID, Name: name})
 }
 
 func (g *groupChecker) checkDirQuotas(d state.DriveState) error {

@@ -12,21 +12,28 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/metaserver/internal/snapshot"
+	"agentdrive/metaserver/meta"
 )
 
-// action repairs one copy of a block.
+// action repairs one copy of a block, or lists a drive again.
 type action struct {
 	Block  chunk.BlockID
 	Server chunk.ServerID
 	Source chunk.ServerID // to copy it from; 0 deletes it
 
-	Group  uint32 `json:",omitempty"` // set to rebuild the server's shard, or with Bucket
+	Group  uint32 `json:",omitempty"` // set to rebuild the server's shard, or with Bucket or Drive
 	Bucket string `json:",omitempty"` // has the object to delete
+
+	Drive meta.DriveID `json:",omitempty"`
+	Name  string       `json:",omitempty"` // for the drive
 }
 
 func (a action) deletes() bool { return a.Bucket != "" || a.Group == 0 && a.Source == 0 }
 
 func (a action) String() string {
+	if a.Drive != 0 {
+		return fmt.Sprintf("list it as the drive %s, without its permissions", a.Name)
+	}
 	if a.deletes() {
 		return "delete it"
 	}
@@ -36,7 +43,17 @@ func (a action) String() string {
 	return fmt.Sprintf("copy it from chunk server %d", a.Source)
 }
 
+func (a action) subject() string {
+	if a.Drive != 0 {
+		return "drive " + a.Name
+	}
+	return fmt.Sprintf("block %v on chunk server %d", a.Block, a.Server)
+}
+
 func (a action) apply(ctx context.Context, cluster *snapshot.Cluster) error {
+	if a.Drive != 0 {
+		return cluster.Call(ctx, 0, snapshot.CallRelist, &meta.GroupDriveCall{Group: a.Group, Drive: a.Drive, Name: a.Name}, &meta.Empty{})
+	}
 	grant, ids := cluster.Grant(chunk.RightRead|chunk.RightWrite|chunk.RightDelete), []chunk.BlockID{a.Block}
 	return cluster.AtChunkServer(ctx, a.Server, func(ctx context.Context, c *chunkclient.Client) error {
 		switch {
@@ -89,7 +106,7 @@ func (p *plan) execute(ctx context.Context, cluster *snapshot.Cluster, mayDelete
 			continue
 		}
 		if err := a.apply(ctx, cluster); err != nil {
-			failure = cmp.Or(failure, fmt.Errorf("cannot repair block %v on chunk server %d: %w", a.Block, a.Server, err))
+			failure = cmp.Or(failure, fmt.Errorf("cannot repair %s: %w", a.subject(), err))
 		} else {
 			done++
 		}

@@ -218,7 +218,7 @@ func (p *problems) addCopies(v *View, g *meta.GroupReply) {
 	if g.Repair.Blocks > 0 || g.Rebalance != nil && g.Rebalance.Underreplicated > 0 {
 		if g.Audit != nil && g.Audit.Lost > 0 {
 			p.add(fmt.Sprintf("group %d has %d blocks without an intact copy; reading them fails with EIO", g.Group, g.Audit.Lost),
-				"start the chunkservers on their original disks, or delete or restore the files that `agentdrive fsck` names")
+				"if chunkservers lack their original disks, start them on those; otherwise delete or restore the files that `agentdrive fsck` names")
 			return
 		}
 	}

@@ -55,6 +55,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		callFlood:          handle(s.noteFlood),
 
 		meta.CallAcceptRollback: handle(s.acceptRollback),
+		callSkipDriveIDs:        handle(s.skipDriveIDs),
 		meta.CallClaimBucket:    handle(s.claimBucket),
 		meta.CallCheckOwner:     handle(s.checkOwner),
 

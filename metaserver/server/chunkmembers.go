@@ -165,6 +165,9 @@ func (s *Server) acceptRollback(ctx context.Context, q *meta.GroupCall) (*meta.A
 	if err != nil || !rollback.Pending() {
 		return &meta.AcceptRollbackReply{}, err
 	}
+	if err := s.callGroup(ctx, 0, callSkipDriveIDs, &meta.Empty{}, &meta.Empty{}); err != nil { // it may have gone back too
+		return nil, err
+	}
 	_, err = s.inGroup(ctx, q.Group, &state.SetRollback{Epoch: max(rollback.Epoch, rollback.Witnessed.Epoch) + 1})
 	return &meta.AcceptRollbackReply{Accepted: true}, err
 }

@@ -12,6 +12,7 @@ import (
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
 	"agentdrive/replication/store"
@@ -67,7 +68,7 @@ func Recover(cfg Config, groups []uint32, confirm func(others []consensus.Peer, 
 		if err != nil {
 			return err
 		}
-		return each((*consensus.Survivor).ContinueAlone)
+		return each(r.continueAlone)
 	})
 }
 
@@ -136,6 +137,26 @@ func (r recovery) with(id uint32, use func(*consensus.Survivor) error) error {
 	return consensus.WithSurvivor(consensus.Config{
 		Group: id, ID: r.cfg.ID, Dir: filepath.Join(r.cfg.Dir, groupDir(id)), Log: r.cfg.Log, Reserve: r.reserve, Applier: &state.Machine{Group: id},
 	}, use)
+}
+
+// continueAlone makes group 0 skip the drive ids that the lost servers may have given out.
+func (r recovery) continueAlone(s *consensus.Survivor) error {
+	if s.Group != 0 {
+		return s.ContinueAlone()
+	}
+	var commands [][]byte
+	err := s.Preview(func(v kv.View) error {
+		version, err := state.ClusterVersion(v)
+		if version >= meta.ClusterV3 {
+			skip := state.Entry{Now: r.cfg.Clock.Now().UnixNano(), Items: []state.Item{{Internal: &state.SkipDriveIDs{}}}}
+			commands = append(commands, state.EncodeEntry(nil, &skip))
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return s.ContinueAlone(commands...)
 }
 
 // driveGroups lists those that the server has, and fails if the cluster uses any other.

@@ -87,6 +87,7 @@ func (s *Server) snapshotCalls() map[string]rpc.UnaryHandler {
 		snapshot.CallRead:   handle(s.readSnapshot),
 		snapshot.CallBlocks: handle(s.inspectBlocks),
 		snapshot.CallImport: handle(s.importBackup),
+		snapshot.CallRelist: handle(s.relistDrive),
 	})
 }
 

@@ -251,6 +251,10 @@ func (m *Machine) applyCluster(tx kv.Tx, now int64, op Internal) (meta.Result, e
 		return m.putServer(tx, op)
 	case *PruneEpochs:
 		return &meta.EmptyResult{}, pruneEpochs(tx, op)
+	case *SkipDriveIDs:
+		return &meta.EmptyResult{}, skipDriveIDs(tx, now)
+	case *RelistDrive:
+		return &meta.EmptyResult{}, relistDrive(tx, op.Drive)
 	case *SetServerState:
 		return &meta.EmptyResult{}, setServerState(tx, op)
 	case *SetPolicy:

@@ -212,6 +212,8 @@ const (
 	kindReserveCredit    uint8 = 233
 	kindPruneEpochs      uint8 = 234
 	kindRevokeSerials    uint8 = 235
+	kindSkipDriveIDs     uint8 = 236
+	kindRelistDrive      uint8 = 237
 	kindRetireBearers    uint8 = 245
 )
 

@@ -40,6 +40,10 @@ func newFamilyOp(kind uint8) Internal {
 		return new(ReserveCredit)
 	case kindPruneEpochs:
 		return new(PruneEpochs)
+	case kindSkipDriveIDs:
+		return new(SkipDriveIDs)
+	case kindRelistDrive:
+		return new(RelistDrive)
 	case kindRevokeSerials:
 		return new(RevokeSerials)
 	case kindRetireBearers:

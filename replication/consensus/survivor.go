@@ -113,8 +113,8 @@ func (s *Survivor) Preview(read func(kv.View) error) error {
 }
 
 // ContinueAlone appends a configuration with only this replica, which therefore commits
-// its whole log at its next start.
-func (s *Survivor) ContinueAlone() error {
+// its whole log at its next start. The commands come before that configuration.
+func (s *Survivor) ContinueAlone(commands ...[]byte) error {
 	if len(s.Members) == 1 {
 		return nil
 	}
@@ -129,5 +129,13 @@ func (s *Survivor) ContinueAlone() error {
 		return errs.E("consensus.recover", errs.IO, s.g.cfg.Dir, err)
 	}
 	alone := raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: serverID(self.ID), Address: raft.ServerAddress(self.Addr)}}}
-	return s.g.log.StoreLogs([]*raft.Log{{Index: s.Index + 1, Term: term, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(alone)}})
+	var entries []*raft.Log
+	add := func(kind raft.LogType, data []byte) {
+		entries = append(entries, &raft.Log{Index: s.Index + 1 + uint64(len(entries)), Term: term, Type: kind, Data: data})
+	}
+	for _, command := range commands {
+		add(raft.LogCommand, command)
+	}
+	add(raft.LogConfiguration, raft.EncodeConfiguration(alone))
+	return s.g.log.StoreLogs(entries)
 }

@@ -27,7 +27,7 @@ remains.
 With --json, each finding is a line of JSON, and the last line is the summary.`,
 		Flags: in.maintenanceFlags(
 			Flag{Name: "quick", To: boolVar(&o.quick), Help: "check that copies exist, without reading them"},
-			Flag{Name: "repair", To: boolVar(&o.repair), Help: "after printing the plan, replace bad copies and delete leaked blocks"},
+			Flag{Name: "repair", To: boolVar(&o.repair), Help: "after printing the plan, replace bad copies, delete leaked blocks and list forgotten drives again"},
 			Flag{
 				Name: "allow-mass-delete", To: boolVar(&o.allowMassDelete), NoEnv: true,
 				Help: "with --repair, delete leaked blocks even if they are more than 5% of the stored data",

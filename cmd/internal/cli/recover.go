@@ -8,6 +8,8 @@ import (
 	"agentdrive/cmd/internal/roles"
 )
 
+const afterRecovery = "follow `agentdrive status`, run `agentdrive fsck`, and repeat recent revocations of tokens and keys"
+
 type recoverOptions struct {
 	force, rejoin, groupsGiven bool
 	groups                     string
@@ -24,7 +26,8 @@ and start the others on empty directories: they join it.
 If the survivor holds only some of the drive groups, use --group and --rejoin, as "Losing most metadata servers"
 in docs/operations/cluster.md describes.
 
-Changes that the survivor had missed are lost. Without --force, this only checks that it can continue.`,
+Changes that the survivor had missed are lost, including revocations of tokens and keys.
+Without --force, this only checks that it can continue.`,
 		Args: []Arg{{Name: "DIR", Help: "the survivor's data directory"}},
 		Flags: []Flag{
 			{Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "give up the other metadata servers"},
@@ -62,8 +65,8 @@ func (o *recoverOptions) run(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	if o.groupsGiven {
-		return a.result(r, "metaserver-%d is the only member of the groups %v", r.Survivor, groups)
+		return a.result(r, "metaserver-%d is the only member of the groups %v; once the cluster serves, "+afterRecovery, r.Survivor, groups)
 	}
 	return a.result(r, "metaserver-%d is the only metadata server; start it, start the others on empty directories, "+
-		"then follow `agentdrive status` and run `agentdrive fsck`", r.Survivor)
+		"then "+afterRecovery, r.Survivor)
 }

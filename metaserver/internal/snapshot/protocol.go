@@ -12,13 +12,14 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// Calls of meta.AdminService. Only CallImport changes replicated state.
+// Calls of meta.AdminService. Only CallImport and CallRelist change replicated state.
 const (
 	CallHold   = "HoldBlocks"    // HoldCall -> meta.Empty; any server
 	CallOpen   = "OpenSnapshot"  // OpenCall -> OpenReply; leader of the group
 	CallRead   = "ReadSnapshot"  // Ref -> ReadReply; the server that opened it
 	CallBlocks = "InspectBlocks" // BlocksCall -> BlocksReply; leader of the group
 	CallImport = "Import"        // ImportCall -> ImportReply; leader of the group
+	CallRelist = "RelistDrive"   // meta.GroupDriveCall -> meta.Empty; leader of group 0
 )
 
 // HoldTTL is how long a hold and its snapshots outlive their last renewal.
