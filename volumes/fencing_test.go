@@ -184,6 +184,24 @@ func TestStealFencesTheHolder(t *testing.T) {
 	f.check(f.store(thief, 'b'))
 }
 
+// After a recovery, group 0 may have missed an attach.
+func TestForgottenHolderExcludesOthers(t *testing.T) {
+	f := newFixture(t)
+	old := f.open(OpenOptions{Holder: "a"})
+	f.check(f.store(old, 'a'))
+	_, err := f.admin.modify(t.Context(), f.ref, func(v *Volume) error {
+		v.Status.Holder = nil
+		return nil
+	})
+	f.check(err)
+	_, err = f.tryOpen(f.admin, OpenOptions{Holder: "b"})
+	f.wantError(err, errs.Busy, "forgotten")
+
+	thief := f.open(OpenOptions{Holder: "b", Steal: true})
+	f.wantFenced(old)
+	f.wantContent(thief, 'a')
+}
+
 // The old holder still reaches the chunk server, and learns of nothing until it returns.
 func TestCachedWritesOfACutOffHolderAreDiscarded(t *testing.T) {
 	f := newFixture(t)

@@ -104,7 +104,7 @@ func (c *Catalog) acquire(ctx context.Context, ref Ref, o OpenOptions, health st
 		if err := c.fence(ctx, v); err != nil {
 			return err
 		}
-		serial, err := c.nextSerial(ctx, v)
+		serial, err := c.nextSerial(ctx, v, o.Steal)
 		if err != nil {
 			return err
 		}
@@ -154,7 +154,7 @@ func (c *Catalog) fence(ctx context.Context, v *Volume) error {
 
 // nextSerial returns a number above those of all earlier holders. The record's revision covers
 // holders that an older program fenced, and the drive covers a restore with an older revision.
-func (c *Catalog) nextSerial(ctx context.Context, v *Volume) (int64, error) {
+func (c *Catalog) nextSerial(ctx context.Context, v *Volume, steal bool) (int64, error) {
 	var reply meta.SerialReply
 	drive, err := c.drive(ctx, v)
 	if err == nil {
@@ -163,7 +163,24 @@ func (c *Catalog) nextSerial(ctx context.Context, v *Volume) (int64, error) {
 	if errs.Is(err, errs.Unsupported) {
 		return 0, nil
 	}
+	for serial, token := range reply.InUse {
+		err = cmp.Or(err, c.fenceForgotten(ctx, *v, Holder{Token: token, Serial: serial}, steal))
+		reply.Next = max(reply.Next, serial+1)
+	}
 	return max(reply.Next, int64(v.revision)), err
+}
+
+// fenceForgotten deals with a holder that has a session although v does not name it.
+func (c *Catalog) fenceForgotten(ctx context.Context, v Volume, h Holder, steal bool) error {
+	if now, err := c.Get(ctx, v.Ref); err != nil || now.revision != v.revision {
+		return err // h may be newer than v, which then cannot be stored
+	}
+	if !steal {
+		return errs.E("", errs.Busy, "volume "+v.Name+" is attached to a holder that the cluster has forgotten", nil).
+			WithHint("detach it there, or take it over with --steal")
+	}
+	v.Status.Holder = &h
+	return c.fence(ctx, &v)
 }
 
 func (c *Catalog) drive(ctx context.Context, v *Volume) (d meta.DriveInfo, err error) {

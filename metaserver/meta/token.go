@@ -69,7 +69,10 @@ const (
 const CallNextSerial = "NextSerial"
 
 // SerialReply has the lowest serial number that is not revoked.
-type SerialReply struct{ Next int64 }
+type SerialReply struct {
+	Next  int64
+	InUse map[int64]TokenID `json:",omitempty"` // by serial number: the tokens that have a session
+}
 
 // IsSerial reports whether a token's Issued is a serial number.
 func IsSerial(issued int64) bool { return issued >= MinSerial && issued <= MaxSerial }

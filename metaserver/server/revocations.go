@@ -30,7 +30,9 @@ func (s *Server) prepareRevocation(ctx context.Context, q *meta.RevokeCall) (unt
 func (s *Server) nextSerial(ctx context.Context, q *meta.GroupDriveCall) (*meta.SerialReply, error) {
 	reply := new(meta.SerialReply)
 	return reply, s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
-		reply.Next, err = state.NextSerial(v, q.Drive)
+		if reply.Next, err = state.NextSerial(v, q.Drive); err == nil {
+			reply.InUse, err = state.SerialsInUse(v, q.Drive)
+		}
 		return err
 	})
 }

@@ -41,3 +41,14 @@ func (x *RevokeSerials) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
 	}
 	return err
 }
+
+// SerialsInUse returns the tokens of a drive's sessions by serial number, if they have one.
+func SerialsInUse(v kv.View, d meta.DriveID) (map[int64]meta.TokenID, error) {
+	tokens := map[int64]meta.TokenID{}
+	return tokens, scanRecords(v, prefix(spaceSession), func(s *Session) bool {
+		if s.Drive == d && meta.IsSerial(s.Token.Issued) {
+			tokens[s.Token.Issued] = s.Token.ID
+		}
+		return true
+	})
+}

@@ -52,6 +52,11 @@ func (e *ext4) start(ctx context.Context) error {
 	}
 	// What a user wrote to the raw device is never formatted.
 	unformatted := status.FilesystemSize == 0 && (blank || !status.RawWritten)
+	if unformatted && !blank {
+		if err := checkUnused(ctx, e.disk); err != nil {
+			return err
+		}
+	}
 	tooSmall, err := e.tooSmall(ctx)
 	switch {
 	case err != nil:

@@ -3,7 +3,9 @@ package attach
 import (
 	"context"
 	"encoding/binary"
+	"slices"
 
+	"agentdrive/internal/errs"
 	"agentdrive/volumes"
 )
 
@@ -30,4 +32,16 @@ func filesystemSize(ctx context.Context, d volumes.Device) (uint64, error) {
 		blocks |= uint64(le.Uint32(super[blocksHighAt:])) << 32
 	}
 	return blocks * 1024 << le.Uint32(super[logBlockSizeAt:]), nil
+}
+
+// checkUnused refuses content that an interrupted mkfs.ext4 cannot have left: boot sectors, or a
+// time of the last mount. The volume's record has then missed an attach.
+func checkUnused(ctx context.Context, d volumes.Device) error {
+	const bootSize, mountTimeAt = 1024, 1024 + 0x2c
+	head := make([]byte, mountTimeAt+4)
+	if err := d.Read(ctx, head, 0); err != nil || slices.Max(head[:bootSize]) == 0 && slices.Max(head[mountTimeAt:]) == 0 {
+		return err
+	}
+	return errs.E("", errs.Refused, "the volume has data, but its record says that it was never used", nil).
+		WithHint("to keep the data, attach it once with --raw, and detach it")
 }
