@@ -19,18 +19,34 @@ func (g *growing) createDrive(name string) uint64 {
 	return drive.ID
 }
 
+// saveGroupZero copies the replica of metaserver-1.
+func (g *growing) saveGroupZero(t *testing.T) {
+	g.do("server", "lead", "metaserver-1")
+	g.stopServer(cluster.Meta, 1)
+	must(t, g.c.Root, "cp", "-a", "metaserver1/group-0", "old")
+	g.start(cluster.Meta, 1, "--copies=1")
+	g.do("status", "--wait")
+	g.do("server", "lead", "metaserver-1") // so that it misses nothing else
+}
+
+// recoverWithOldGroupZero continues from metaserver-1, with the copy of saveGroupZero.
+func (g *growing) recoverWithOldGroupZero(t *testing.T) {
+	for _, id := range []int{3, 2, 1} {
+		g.stopServer(cluster.Meta, id)
+	}
+	must(t, g.c.Root, "sh", "-ec", "rm -r metaserver1/group-0; mv old metaserver1/group-0")
+	g.c.Do("cluster", "recover", "metaserver1", "--force")
+	g.start(cluster.Meta, 1, "--copies=1")
+	g.do("status", "--wait", "--for", "serving")
+}
+
 // The survivor's group 0 has missed the creation of drives, and its drive group has not.
 func TestRecoveryKeepsDrivesThatGroupZeroForgot(t *testing.T) {
 	fit(t, "mkfs.ext4")
 	g := newSpread(t, 3, 1)
 	c := g.c
 	g.createDrive("first")
-	g.do("server", "lead", "metaserver-1")
-	g.stopServer(cluster.Meta, 1)
-	must(t, c.Root, "cp", "-a", "metaserver1/group-0", "old")
-	g.start(cluster.Meta, 1, "--copies=1")
-	g.do("status", "--wait")
-	g.do("server", "lead", "metaserver-1") // so that it misses nothing else
+	g.saveGroupZero(t)
 
 	write(t, c.Root+"/file", string(numberedContent(0)))
 	g.createDrive("forgotten")
@@ -41,13 +57,7 @@ func TestRecoveryKeepsDrivesThatGroupZeroForgot(t *testing.T) {
 	g.do("volume", "detach", "disk")
 	g.do("cp", "file", "forgotten:/0")
 	g.do("cp", "file", "taken:/0")
-	for _, id := range []int{3, 2, 1} {
-		g.stopServer(cluster.Meta, id)
-	}
-	must(t, c.Root, "sh", "-ec", "rm -r metaserver1/group-0; mv old metaserver1/group-0")
-	c.Do("cluster", "recover", "metaserver1", "--force")
-	g.start(cluster.Meta, 1, "--copies=1")
-	g.do("status", "--wait", "--for", "serving")
+	g.recoverWithOldGroupZero(t)
 
 	if id := g.createDrive("taken"); id <= shadowed+1 {
 		t.Errorf("a new drive has the id %d of a forgotten one", id)
@@ -58,7 +68,13 @@ func TestRecoveryKeepsDrivesThatGroupZeroForgot(t *testing.T) {
 	if r := c.Run(g.admin("fsck")...); r.Code == 0 || strings.Count(r.Stdout, "not in the cluster's list") != 3 {
 		t.Fatal(r)
 	}
+	g.refused("fsck --repair", g.admin("backup", "backups")...)
+	if r := c.Run(g.admin("status")...); !strings.Contains(r.Stdout, "3 drives that are not in") {
+		t.Error(r)
+	}
 	g.do("fsck", "--repair")
+	g.do("status", "--wait")
+	g.do("backup", "backups")
 	for _, drive := range []string{"forgotten", fmt.Sprint("taken-", shadowed)} {
 		g.do("cp", drive+":/0", drive)
 		must(t, c.Root, "cmp", "file", drive)
@@ -68,4 +84,87 @@ func TestRecoveryKeepsDrivesThatGroupZeroForgot(t *testing.T) {
 	must(t, c.Root, "sh", "-ec", "truncate -s 16M image; e2fsck -fn image; debugfs -R 'cat /0' image | cmp - file")
 	g.do("drive", "delete", volume)
 	g.do("fsck")
+}
+
+func TestRecoveryFindsBlocksOfForgottenEpochs(t *testing.T) {
+	g := newSpread(t, 3, 1)
+	g.createDrive("work")
+	g.saveGroupZero(t)
+	addChunkServer := func(id int) {
+		g.start(cluster.Chunk, id)
+		g.c.Eventually("it joins", func() bool { return strings.Contains(g.do("server", "list"), fmt.Sprint("chunkserver-", id)) })
+	}
+	addChunkServer(2)
+	g.do("server", "drain", "chunkserver-1")
+	must(t, g.c.Root, "sh", "-ec", "head -c 9M /dev/urandom >file")
+	g.do("cp", "file", "work:/file")
+	g.recoverWithOldGroupZero(t)
+
+	addChunkServer(3)
+	g.do("status", "--wait")
+	g.do("fsck")
+	g.do("cp", "work:/file", "copy")
+	must(t, g.c.Root, "cmp", "file", "copy")
+}
+
+func TestRecoveryKeepsForgottenGroup(t *testing.T) {
+	g := newSpread(t, 3, 1)
+	g.createDrive("first")
+	g.saveGroupZero(t)
+	g.do("cluster", "set", "--groups", "2")
+	g.do("status", "--wait", "--for", "balanced")
+	g.do("server", "lead", "metaserver-1")
+	g.createDrive("second")
+	write(t, g.c.Root+"/file", string(numberedContent(0)))
+	g.do("cp", "file", "second:/0")
+	g.recoverWithOldGroupZero(t)
+
+	g.refused("list of", g.admin("backup", "backups")...)
+	g.statusSays("group 2 has 1 drives that are not in")
+	g.do("fsck", "--repair")
+	g.do("cp", "second:/0", "copy")
+	must(t, g.c.Root, "cmp", "file", "copy")
+}
+
+// Its tokens are still valid, and would reach what the parent has got since.
+func TestRecoveryDoesNotRepeatDeletedFork(t *testing.T) {
+	g := newSpread(t, 3, 1)
+	g.createDrive("parent")
+	g.do("drive", "fork", "parent", "deleted")
+	g.do("drive", "fork", "parent", "alive")
+	g.saveGroupZero(t)
+	g.do("drive", "delete", "deleted")
+	write(t, g.c.Root+"/file", "secret")
+	g.do("cp", "file", "parent:/secret")
+	g.recoverWithOldGroupZero(t)
+
+	g.c.Eventually("the fork is gone", func() bool {
+		if g.c.Run(g.admin("cp", "deleted:/secret", "leak")...).Code == 0 {
+			t.Fatal("the deleted fork has a later file of its parent")
+		}
+		return !strings.Contains(g.do("drive", "list"), "deleted")
+	})
+	g.do("cp", "file", "alive:/file")
+	g.do("drive", "fork", "parent", "new")
+}
+
+func TestRecoveryKeepsVolumesWithForgottenAttach(t *testing.T) {
+	fit(t, "mkfs.ext4")
+	g := newSpread(t, 3, 1)
+	g.do("volume", "create", "disk", "--size", "16MiB")
+	g.saveGroupZero(t)
+	g.do("volume", "attach", "disk", "m/disk")
+	writeNumbered(t, g.c.Root+"/m/disk", 0)
+	g.do("volume", "detach", "disk")
+	g.recoverWithOldGroupZero(t)
+
+	g.refused("--raw", g.admin("volume", "attach", "disk", "m/disk")...)
+	if !t.Failed() {
+		g.do("volume", "attach", "disk", "--raw")
+		g.do("volume", "detach", "disk")
+		g.do("volume", "attach", "disk", "m/disk")
+	}
+	write(t, g.c.Root+"/file", string(numberedContent(0)))
+	must(t, g.c.Root, "cmp", "file", "m/disk/0")
+	g.do("volume", "detach", "disk")
 }

@@ -23,6 +23,7 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/internal/snapshot"
+	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
 	"agentdrive/replication/blockio"
@@ -75,6 +76,7 @@ func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *R
 		return nil, writeError(err)
 	}
 	defer release()
+	groupOf := map[meta.DriveID]uint32{}
 	for group := range snap.Groups {
 		sum, object, err := r.putMetadata(ctx, b.codec, metadataName(m.ID, int(group)), snap.Path(group))
 		if err != nil {
@@ -93,10 +95,16 @@ func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *R
 			}
 			b.group = group
 			if group > 0 {
+				if err := checkListed(v, group, groupOf); err != nil {
+					return err
+				}
 				return r.eachLiveBlock(ctx, v, &m, b.copy)
 			}
 			drives, err := state.Drives(v)
 			m.Drives = len(drives)
+			for _, d := range drives {
+				groupOf[d.ID] = d.Group
+			}
 			return err
 		})
 		if err != nil {
@@ -297,4 +305,14 @@ func checkNotRolledBack(v kv.View) error {
 	}
 	return errs.E("", errs.Refused, "the metadata is older than the data on the chunk servers", nil).
 		WithHint("follow `agentdrive status`, then back up again")
+}
+
+// checkListed refuses a backup whose restore would drop drives.
+func checkListed(v kv.View, group uint32, groupOf map[meta.DriveID]uint32) error {
+	n, err := state.CountUnlisted(v, func(d state.DriveState) bool { return groupOf[d.ID] == group })
+	if err != nil || n == 0 {
+		return err
+	}
+	return errs.E("", errs.Refused, fmt.Sprintf("group %d has %d drives that are not in the cluster's list of drives", group, n), nil).
+		WithHint("run `agentdrive fsck --repair`, then back up again")
 }

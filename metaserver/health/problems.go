@@ -294,6 +294,13 @@ func (p *problems) addIncidents(v *View, g *meta.GroupReply) {
 	if g.Restoring != "" {
 		p.add(fmt.Sprintf("the restore of backup %s is incomplete", g.Restoring), "wait for it, or run `agentdrive restore` again to resume it")
 	}
+	if g.UnlistedDrives > 0 {
+		p.add(fmt.Sprintf("group %d has %d drives that are not in the cluster's list of drives", g.Group, g.UnlistedDrives), "run `agentdrive fsck --repair`")
+	}
+	if g.UnlistedGroup > 0 {
+		p.add(fmt.Sprintf("group %d has drives, but is not in the cluster's list of groups", g.UnlistedGroup),
+			fmt.Sprintf("let all surviving metaservers rejoin; if this lasts, run `agentdrive cluster set --groups %d`", g.UnlistedGroup))
+	}
 	if g.RolledBack {
 		p.add(fmt.Sprintf("the metadata of group %d is older than the data on the chunkservers, so recent writes are missing and nothing is deleted", g.Group),
 			"start the metaservers on their latest directories (after a recovery, see any before-recovery-* in them); if those are lost, run `agentdrive cluster accept-rollback`")

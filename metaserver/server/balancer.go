@@ -40,16 +40,19 @@ func (b *balancer) pass(ctx context.Context) error {
 		return err
 	}
 	c := s.survey(ctx, view)
-	s.surveyed.Store(&layout.Cluster{Groups: c.Groups, InUse: c.InUse})
+	s.surveyed.Store(&layout.Cluster{Groups: c.Groups, InUse: c.InUse, Unlisted: c.Unlisted})
 	if c.Groups, err = s.withDrives(c.Groups); err != nil {
 		return err
 	}
 	returned := b.noteOutages(c.Servers, view.DownAfter)
 	if view.Layout == nil {
-		if len(c.Servers) > defaultReplicas || c.Full(meta.DefaultGroupSize) {
+		if len(c.Servers) > defaultReplicas || c.Full(meta.DefaultGroupSize) || s.unlistedGroup() > s.cfg.Groups {
 			return s.changeLayout(ctx, &meta.PolicyCall{})
 		}
 		return nil
+	}
+	if voters := c.Unlisted[c.InUse+1]; len(voters) > 0 {
+		return s.relistGroup(ctx, view, voters)
 	}
 	current := *view.Layout
 	current.MinGroups = max(current.MinGroups, s.cfg.Groups)

@@ -16,6 +16,8 @@ const callInitFork = "InitFork"
 type initForkCall struct {
 	Drive meta.DriveInfo
 	From  meta.Version
+	// MustExist keeps a deleted fork, whose tokens are still valid, from being made again with newer files.
+	MustExist bool `json:",omitempty"`
 }
 
 // fork is createDrive for a fork, which is in its parent's group.
@@ -68,7 +70,15 @@ func (s *Server) initDriveIn(ctx context.Context, d meta.DriveInfo) error {
 	if origin.From.Drive == 0 {
 		return s.callGroup(ctx, d.Group, meta.CallInitDrive, call, &meta.Empty{})
 	}
-	err = s.callGroup(ctx, d.Group, callInitFork, &initForkCall{d, origin.From}, &meta.Empty{})
+	fork := &initForkCall{Drive: d, From: origin.From}
+	err = s.root.view(func(v kv.View) (err error) {
+		fork.MustExist, err = state.PredatesRecovery(v, d.ID)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	err = s.callGroup(ctx, d.Group, callInitFork, fork, &meta.Empty{})
 	now, _, findErr := s.driveRecord(d.Name)
 	if errs.Is(findErr, errs.NotExist) || findErr == nil && now.ID != d.ID {
 		// A deletion overtook the call. Without a name, the fork would hold its parent's data forever.
@@ -86,11 +96,16 @@ func (s *Server) initFork(ctx context.Context, q *initForkCall) (*meta.Empty, er
 	if err != nil {
 		return nil, err
 	}
+	if q.MustExist { // errs.NotExist deletes the drive, so it must not come from an old state
+		if _, err := s.leadingHost(ctx, h.id); err != nil {
+			return nil, err
+		}
+	}
 	err = h.view(func(v kv.View) error {
 		_, err := state.LoadDrive(v, q.Drive.ID)
 		return err
 	})
-	if !errs.Is(err, errs.NotExist) {
+	if q.MustExist || !errs.Is(err, errs.NotExist) {
 		return &meta.Empty{}, err
 	}
 	if err := s.requireSlices(ctx, h); err != nil {

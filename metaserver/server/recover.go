@@ -139,7 +139,7 @@ func (r recovery) with(id uint32, use func(*consensus.Survivor) error) error {
 	}, use)
 }
 
-// continueAlone makes group 0 skip the drive ids that the lost servers may have given out.
+// continueAlone makes group 0 skip the numbers that the lost servers may have given out.
 func (r recovery) continueAlone(s *consensus.Survivor) error {
 	if s.Group != 0 {
 		return s.ContinueAlone()
@@ -148,7 +148,7 @@ func (r recovery) continueAlone(s *consensus.Survivor) error {
 	err := s.Preview(func(v kv.View) error {
 		version, err := state.ClusterVersion(v)
 		if version >= meta.ClusterV3 {
-			skip := state.Entry{Now: r.cfg.Clock.Now().UnixNano(), Items: []state.Item{{Internal: &state.SkipDriveIDs{}}}}
+			skip := state.Entry{Now: r.cfg.Clock.Now().UnixNano(), Items: []state.Item{{Internal: &state.Recovered{}}}}
 			commands = append(commands, state.EncodeEntry(nil, &skip))
 		}
 		return err

@@ -61,7 +61,7 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 		h.loops.Report(r)
 	}
 	if q.Group == 0 {
-		r.Refused = s.refusals.all()
+		r.Refused, r.UnlistedGroup = s.refusals.all(), s.unlistedGroup()
 	}
 	err := s.leading(ctx, q.Group, func(h *host, v kv.View) (err error) {
 		r.StaleMaps = h.staleMaps.Load() > 0
@@ -83,6 +83,14 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 		}
 		return h.loops.Tierer.Describe(v, r.Drives)
 	})
+	if h := s.replicas.get(q.Group); err == nil && h != nil && q.Group != 0 && q.Audit && q.AfterDrive == 0 {
+		err = s.root.withView(func(root kv.View) error { // first, because a group drops a drive before group 0 does
+			return h.withView(func(v kv.View) (err error) {
+				r.UnlistedDrives, err = countUnlisted(root, v, q.Group)
+				return err
+			})
+		})
+	}
 	if err != nil || !q.Paged {
 		return r, err
 	}

@@ -111,6 +111,10 @@ func (s *Server) openSnapshot(ctx context.Context, q *snapshot.OpenCall) (*snaps
 	if err != nil {
 		return nil, err
 	}
+	if group := s.unlistedGroup(); group != 0 && q.Group == 0 && !q.KeepLogs {
+		return nil, errs.E("", errs.Refused, fmt.Sprintf("group %d has drives, but is not in the cluster's list of groups", group), nil).
+			WithHint("follow `agentdrive status`, then try again")
+	}
 	v, err := s.viewToExport(ctx, replica, q)
 	if err != nil {
 		return nil, err
@@ -118,13 +122,12 @@ func (s *Server) openSnapshot(ctx context.Context, q *snapshot.OpenCall) (*snaps
 	reply := &snapshot.OpenReply{Address: s.cfg.Addr, Index: v.Applied().Index}
 	if q.Group == 0 {
 		drives, err := state.Drives(v)
-		if err != nil {
+		m, _, mapErr := state.ReadMap(v)
+		if err := errors.Join(err, mapErr); err != nil {
 			v.Release()
 			return nil, err
 		}
-		for _, d := range drives {
-			reply.Groups = max(reply.Groups, d.Group)
-		}
+		reply.Groups = m.Cluster.Groups
 		reply.Drives = fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, drives)))
 	}
 	r, w := io.Pipe()

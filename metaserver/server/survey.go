@@ -19,6 +19,8 @@ type replicasReply struct {
 	placementProgress
 	Server layout.Server
 	Leads  map[uint32]uint64 // the bytes of each drive group that it leads
+
+	Unlisted map[uint32][]uint32 `json:",omitempty"` // see layout.Cluster
 }
 
 func (s *Server) reportReplicas(context.Context, *meta.Empty) (*replicasReply, error) {
@@ -26,6 +28,7 @@ func (s *Server) reportReplicas(context.Context, *meta.Empty) (*replicasReply, e
 		placementProgress: *s.progress.Load(), // before the replicas, which must not be older
 		Server:            layout.Server{ID: s.cfg.ID, Zone: s.cfg.Zone, Rack: s.cfg.Rack, Host: s.cfg.Host, LowSpace: s.reserve.Low()},
 		Leads:             map[uint32]uint64{},
+		Unlisted:          s.unlistedReplicas(),
 	}
 	for _, h := range s.replicas.all()[1:] {
 		r.Server.Holds = append(r.Server.Holds, h.id)
@@ -50,7 +53,7 @@ func (s *Server) survey(ctx context.Context, view *meta.MapReply) layout.Cluster
 		wg.Go(func() { _ = s.callAt(ctx, peer.Addr, callReplicas, []byte("{}"), &replies[i]) }) // status reports it
 	}
 	wg.Wait()
-	c := layout.Cluster{Groups: map[uint32]layout.Group{}, InUse: uint32(view.Groups)}
+	c := layout.Cluster{Groups: map[uint32]layout.Group{}, InUse: uint32(view.Groups), Unlisted: map[uint32][]uint32{}}
 	voters, _ := s.root.members()
 	for i, r := range replies {
 		id := peers[i].ID
@@ -58,6 +61,7 @@ func (s *Server) survey(ctx context.Context, view *meta.MapReply) layout.Cluster
 			r = replicasReply{Server: layout.Server{ID: id}}
 		}
 		r.Server.Current = view.Layout != nil && r.Revision == view.Layout.Revision
+		maps.Copy(c.Unlisted, r.Unlisted)
 		for group, bytes := range r.Leads {
 			c.Groups[group] = layout.Group{Leader: id, Load: bytes, Placed: r.Server.Current && slices.Contains(r.Placed, group)}
 		}

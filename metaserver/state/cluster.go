@@ -252,7 +252,9 @@ func (m *Machine) applyCluster(tx kv.Tx, now int64, op Internal) (meta.Result, e
 	case *PruneEpochs:
 		return &meta.EmptyResult{}, pruneEpochs(tx, op)
 	case *SkipDriveIDs:
-		return &meta.EmptyResult{}, skipDriveIDs(tx, now)
+		return &meta.EmptyResult{}, skipCounter(tx, keyLastDrive(), now)
+	case *Recovered:
+		return &meta.EmptyResult{}, recovered(tx, now)
 	case *RelistDrive:
 		return &meta.EmptyResult{}, relistDrive(tx, op.Drive)
 	case *SetServerState:

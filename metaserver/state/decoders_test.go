@@ -62,7 +62,7 @@ func FuzzDecoders(f *testing.F) {
 		new(SetTiers),
 		new(SetPacking),
 		new(SetDirQuota), new(CompleteDirQuota), new(ReserveCredit), new(CreditChange),
-		new(PruneEpochs), new(RevokeSerials), new(RetireBearers), new(bearerCutoffs), new(SkipDriveIDs), new(RelistDrive),
+		new(PruneEpochs), new(RevokeSerials), new(RetireBearers), new(bearerCutoffs), new(SkipDriveIDs), new(RelistDrive), new(Recovered),
 		new(ConvertBlocks),
 		new(ForgetObjects),
 		new(SetFormation), new(SetLayout),

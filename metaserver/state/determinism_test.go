@@ -107,6 +107,7 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&SetLayout{})
 	w.apply(&PruneEpochs{Last: 2})
 	w.apply(&SkipDriveIDs{})
+	w.apply(&Recovered{})
 	w.apply(&RelistDrive{Drive{ID: 900, Name: "forgotten", Group: 1}})
 	w.apply(&RevokeSerials{Drive: 1, Last: 5})
 	w.apply(&RetireBearers{Drive: 1, Live: []uint64{2, 1}})

@@ -214,6 +214,7 @@ const (
 	kindRevokeSerials    uint8 = 235
 	kindSkipDriveIDs     uint8 = 236
 	kindRelistDrive      uint8 = 237
+	kindRecovered        uint8 = 238
 	kindRetireBearers    uint8 = 245
 )
 

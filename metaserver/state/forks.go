@@ -42,6 +42,8 @@ func newFamilyOp(kind uint8) Internal {
 		return new(PruneEpochs)
 	case kindSkipDriveIDs:
 		return new(SkipDriveIDs)
+	case kindRecovered:
+		return new(Recovered)
 	case kindRelistDrive:
 		return new(RelistDrive)
 	case kindRevokeSerials:

@@ -9,6 +9,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/meta"
 )
 
 // If group 0 goes back to an older state, it forgets the latest drives. Their tokens stay valid,
@@ -23,14 +24,75 @@ func (*SkipDriveIDs) internalKind() uint8 { return kindSkipDriveIDs }
 // Wire codes nothing.
 func (*SkipDriveIDs) Wire(*wire.Coder) {}
 
-// skipDriveIDs also goes by the time, because an earlier skip may have been forgotten too.
-func skipDriveIDs(tx kv.Tx, now int64) error {
+// skipCounter also goes by the time, because an earlier skip may have been forgotten too.
+func skipCounter(tx kv.Tx, key []byte, now int64) error {
 	const minSkip = 1 << 24
-	last, err := loadCounter(tx, keyLastDrive())
+	last, err := loadCounter(tx, key)
 	if err == nil {
-		storeCounter(tx, keyLastDrive(), max(last+minSkip, uint64(max(now, 0)/1e6)))
+		storeCounter(tx, key, max(last+minSkip, uint64(max(now, 0)/1e6)))
 	}
 	return err
+}
+
+// Recovered says that group 0 may have missed changes. It skips the drive ids, map versions and
+// placement epochs that those may have used, and cancels the deletions of drives, which their groups
+// may have refused. It needs meta.ClusterV3. Result: *meta.EmptyResult.
+type Recovered struct{}
+
+func (*Recovered) internalKind() uint8 { return kindRecovered }
+
+// Wire codes nothing.
+func (*Recovered) Wire(*wire.Coder) {}
+
+func keyRecoveredDrive() []byte { return append(prefix(spaceCounter), "recovered-drive"...) }
+
+func recovered(tx kv.Tx, now int64) error {
+	// These count as pruned, so their blocks are looked for on all servers. Each takes space in every map.
+	const skippedEpochs = 32
+	drives, err := Drives(tx)
+	last, lastErr := loadCounter(tx, keyLastDrive())
+	epoch, epochErr := loadCounter(tx, keyPlacementEpoch())
+	if err := cmp.Or(err, lastErr, epochErr); err != nil {
+		return err
+	}
+	for _, d := range drives {
+		if d.Deleting {
+			d.Deleting = false
+			store(tx, keyDriveName(d.Name), &d)
+		}
+	}
+	storeCounter(tx, keyRecoveredDrive(), last)
+	storeCounter(tx, keyPlacementEpoch(), epoch+skippedEpochs)
+	return cmp.Or(newPlacement(tx), skipCounter(tx, keyMapVersion(), now), skipCounter(tx, keyLastDrive(), now))
+}
+
+// PredatesRecovery reports whether group 0 may have missed the deletion of a drive.
+func PredatesRecovery(root kv.View, id meta.DriveID) (bool, error) {
+	last, err := loadCounter(root, keyRecoveredDrive())
+	return uint64(id) <= last, err
+}
+
+// LastDrive returns the highest id that group 0 has given out or skipped.
+func LastDrive(root kv.View) (meta.DriveID, error) {
+	last, err := loadCounter(root, keyLastDrive())
+	return meta.DriveID(last), err
+}
+
+// CountUnlisted counts the drives of a group that have files and are not listed. An empty one
+// can remain when a deletion overtakes a creation.
+func CountUnlisted(v kv.View, listed func(DriveState) bool) (n int, err error) {
+	drives, err := GroupDrives(v)
+	for _, d := range drives {
+		if d.Dropped || d.ID.IsSnapshot() || listed(d) {
+			continue
+		}
+		if _, files, err := d.Space().Stats(v); err != nil {
+			return 0, err
+		} else if files > 1 {
+			n++
+		}
+	}
+	return n, err
 }
 
 // RelistDrive gives a forgotten drive its name back, or NAME-ID if that is taken; group 0. It

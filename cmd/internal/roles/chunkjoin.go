@@ -103,6 +103,9 @@ func (m *chunkMember) watch(registered uint64) <-chan error {
 		err := m.followFormation(ctx)
 		if view.StateOf(ref) == meta.ServerRemoved {
 			err = state.RemovedError(ref)
+		} else if err == nil && view.Version > registered && !view.HasChunkServer(chunk.ServerID(ref.ID)) {
+			_, failure := m.register(ctx)
+			m.log.Warn("the cluster has forgotten this server; joining again", "err", failure)
 		}
 		for _, s := range view.ChunkServers {
 			if uint32(s.ID) == ref.ID && s.Address != m.config.Address() && view.Version > registered {

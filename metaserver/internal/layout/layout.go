@@ -44,6 +44,8 @@ type Cluster struct {
 	Servers []Server // ascending by id
 	Groups  map[uint32]Group
 	InUse   uint32 // the groups up to this one may have drives
+	// Unlisted has the voters of later groups that have drives too, which group 0 has forgotten.
+	Unlisted map[uint32][]uint32
 }
 
 // Full reports whether every group in use has a load of at least size.

@@ -51,7 +51,7 @@ type OpenReply struct {
 	Address string // of the server that has it
 	Index   uint64 // of the last Raft entry in it
 	Drives  string // in group 0, a hash of the list of drives
-	Groups  uint32 // in group 0, the highest group that has a drive
+	Groups  uint32 // in group 0, the highest group that may have a drive
 }
 
 // ReadReply is the next piece of a snapshot stream; it is empty at the end.
