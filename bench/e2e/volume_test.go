@@ -208,7 +208,7 @@ func volumeCrashInMkfs(t *testing.T, v *testVolume) {
 	bin := t.TempDir()
 	const mkfs = `#!/bin/bash
 exec >/dev/null 2>&1
-dd if=/dev/urandom of="${@: -1}" bs=4K seek=1 count=512 conv=fsync
+dd if=/dev/urandom of="${@: -1}" bs=1M count=2 conv=fsync
 kill -9 $PPID
 while dd if="${@: -1}" iflag=direct count=1; do :; done
 touch "$0.done"`

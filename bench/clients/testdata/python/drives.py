@@ -1,4 +1,5 @@
 from blaxel.core import SandboxInstance, client
+from blaxel.core.client.api.configurations import get_configuration
 from blaxel.core.client.api.drives import delete_drive_folder
 from blaxel.core.drive import DriveInstance
 from cases import equal, refused, until
@@ -23,7 +24,8 @@ def drives(one):
         )
         equal((drive.name, drive.display_name), ("py-work", "Work of many"), "the drive")
         equal((await DriveInstance.get("py-work")).metadata.labels.to_dict(), labels, "labels")
-        equal(drive.drive.state.s_3_url.rsplit("/", 1)[1], "py-work", "the bucket")
+        region = (await get_configuration.asyncio(client=client)).regions[0]
+        equal(drive.drive.state.s_3_url, region.agent_drive_public_url["s3Endpoint"] + "/py-work", "the bucket")
 
     async def create_if_not_exists():
         there = await DriveInstance.create_if_not_exists({"name": "py-work", "region": REGION})

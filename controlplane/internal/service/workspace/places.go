@@ -45,7 +45,13 @@ type Region struct {
 	DrivesAvailable bool   `json:"drivesAvailable"`
 	ProxyAvailable  bool   `json:"proxyAvailable"`
 	EgressAvailable bool   `json:"egressAvailable"`
-	S3Endpoint      string `json:"agentDrivePublicUrl,omitempty"`
+
+	DriveURL *DriveURL `json:"agentDrivePublicUrl,omitempty"`
+}
+
+// DriveURL is an object, because the Python SDK fails on a string.
+type DriveURL struct {
+	S3Endpoint string `json:"s3Endpoint"`
 }
 
 func (s *Service) locations(context.Context, *api.Request) (any, error) {
@@ -68,7 +74,7 @@ func (s *Service) configuration(_ context.Context, req *api.Request) (any, error
 	for _, name := range s.Regions {
 		r := Region{Name: name, Location: name, DrivesAvailable: true, ProxyAvailable: true, EgressAvailable: s.EgressAvailable}
 		if s.S3Endpoint != nil {
-			r.S3Endpoint = s.S3Endpoint(req.Base)
+			r.DriveURL = &DriveURL{s.S3Endpoint(req.Base)}
 		}
 		c.Regions = append(c.Regions, r)
 	}
