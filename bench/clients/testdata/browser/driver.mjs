@@ -38,7 +38,8 @@ export async function see(pattern, selector = "body") {
 }
 
 export async function click(text, scope = "body") {
-  const find = (text, scope) => [...document.querySelectorAll(`${scope} :is(a, button:enabled)`)].find((e) => e.textContent === text || e.ariaLabel === text);
+  // Content that is still loading would move the element away from the pointer.
+  const find = (text, scope) => !document.querySelector(".loading") && [...document.querySelectorAll(`${scope} :is(a, button:enabled)`)].find((e) => e.textContent === text || e.ariaLabel === text);
   const element = await page.waitForFunction(find, { polling: 100 }, text, scope).catch(() => assert(false, `nothing to click named ${text}`));
   await element.click();
 }
