@@ -3,7 +3,6 @@ package attach
 import (
 	"context"
 	"encoding/binary"
-	"slices"
 
 	"agentdrive/internal/errs"
 	"agentdrive/volumes"
@@ -34,12 +33,15 @@ func filesystemSize(ctx context.Context, d volumes.Device) (uint64, error) {
 	return blocks * 1024 << le.Uint32(super[logBlockSizeAt:]), nil
 }
 
-// checkUnused refuses content that an interrupted mkfs.ext4 cannot have left: boot sectors, or a
-// time of the last mount. The volume's record has then missed an attach.
+// checkUnused refuses a filesystem that has been mounted, which an interrupted mkfs.ext4 cannot
+// have left. The volume's record has then missed an attach.
 func checkUnused(ctx context.Context, d volumes.Device) error {
-	const bootSize, mountTimeAt = 1024, 1024 + 0x2c
-	head := make([]byte, mountTimeAt+4)
-	if err := d.Read(ctx, head, 0); err != nil || slices.Max(head[:bootSize]) == 0 && slices.Max(head[mountTimeAt:]) == 0 {
+	const mountTimeAt = 1024 + 0x2c
+	if size, err := filesystemSize(ctx, d); err != nil || size == 0 {
+		return err
+	}
+	var mountTime [4]byte
+	if err := d.Read(ctx, mountTime[:], mountTimeAt); err != nil || mountTime == [4]byte{} {
 		return err
 	}
 	return errs.E("", errs.Refused, "the volume has data, but its record says that it was never used", nil).
