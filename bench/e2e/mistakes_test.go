@@ -187,7 +187,10 @@ func TestMountAcrossOlderMetadata(t *testing.T) {
 		writeNumbered(t, dir, n)
 		noError(t, checkNumbered(dir, n))
 	}
-	g.statusSays("unmount and mount again")
+	// The cluster itself may be healthy, because the chunk servers can miss so short a rollback.
+	if r := c.Run(g.admin("status")...); !strings.Contains(r.Stdout, "unmount and mount again") {
+		t.Error(r)
+	}
 	if out := g.do("mount", "demo", dir); !strings.Contains(out, "unmount and mount again") {
 		t.Errorf("mount: %s", out)
 	}
