@@ -271,3 +271,34 @@ func TestExtentsFollowBufferedChanges(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+// With a start marker, the member would tell a recovery that nothing was flushed.
+func TestRepeatedOpenLeavesAnEmptiedMemberEmpty(t *testing.T) {
+	f := newReplicatedFixture(t)
+	d := f.open(OpenOptions{Holder: "a"})
+	call := meta.WriteLogCall{Open: d.file.Ino()}
+	open := func() []chunk.ServerID {
+		reply, err := d.client.UpdateWriteLog(t.Context(), d.client.CurrentSession(), call)
+		f.check(err)
+		return reply.Members
+	}
+	var members []chunk.ServerID
+	f.eventually("write log", func() bool {
+		call.Folded = call.Folded.NextLog()
+		members = open()
+		return len(members) > 1
+	})
+	for _, server := range members {
+		f.emptyServer(server)
+	}
+	if again := open(); !slices.Equal(again, members) {
+		t.Errorf("members %v, want %v", again, members)
+	}
+	for _, server := range members {
+		for _, record := range f.records(server) {
+			if _, position := record.ID.InLog(); position == call.Folded {
+				t.Errorf("server %d has the start marker again", server)
+			}
+		}
+	}
+}

@@ -44,11 +44,17 @@ func (s *Server) updateWriteLog(ctx context.Context, q *meta.WriteLogCall) (*met
 		return nil, err
 	}
 	log.Folded, log.Ino = q.Folded, q.Open
+	open, err := h.openWriteLog(log.Drive)
+	if err != nil {
+		return nil, err
+	}
+	// With a new start marker, a member that was emptied since would pass for one with an empty log.
+	repeated := open.Session == log.Session && open.Folded >= q.Folded
 	if s.cfg.Clock.Mono() < s.logsClosedUntil.Load() {
 		reply.Close = "a backup or a check is starting"
 	} else if _, closing := h.closingLogs.Load(log.Drive); closing {
 		reply.Close = "a snapshot is being taken"
-	} else if q.Open != 0 {
+	} else if q.Open != 0 && !repeated {
 		if log.Members, err = w.StartLog(ctx, log); err != nil {
 			reply.Close = err.Error()
 		}
@@ -56,7 +62,7 @@ func (s *Server) updateWriteLog(ctx context.Context, q *meta.WriteLogCall) (*met
 	if _, err := h.submit(ctx, &log); err != nil { // also a refusal, which a delayed call must not undo
 		return nil, err
 	}
-	open, err := h.openWriteLog(log.Drive)
+	open, err = h.openWriteLog(log.Drive)
 	if open.Session == log.Session {
 		reply.Members = open.Members
 	}

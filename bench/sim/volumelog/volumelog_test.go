@@ -37,3 +37,14 @@ func TestBrokenRulesAreNoticed(t *testing.T) {
 		})
 	}
 }
+
+// Few schedules repeat the opening of a log just after a member has lost its disk.
+func TestRepeatedOpenAfterLostDisk(t *testing.T) {
+	const seed = 14853
+	if simulate(seed, "start once", map[string]int{}) == "" {
+		t.Error("the schedule passes without the rule")
+	}
+	if failure := simulate(seed, "", map[string]int{}); failure != "" {
+		t.Error(failure)
+	}
+}

@@ -153,6 +153,9 @@ func (w *world) advance(s *session, to writelog.Descriptor) bool {
 // openLog is the leader's part of opening a log.
 func (w *world) openLog(s *session, start chunk.LogPosition) bool {
 	to := writelog.Descriptor{Folded: start}
+	if s.descriptor.IsOpen() && s.descriptor.Folded >= start && w.broken != "start once" {
+		return w.advance(s, to)
+	}
 	for _, server := range w.random.Perm(len(s.stores))[:2] {
 		if !w.store(s, chunk.ServerID(server), start, writelog.EmptyRecord()) {
 			return false
