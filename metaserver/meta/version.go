@@ -10,12 +10,13 @@ type ClusterVersion uint32
 const (
 	// ClusterV1 is the first release, which did not store a version.
 	ClusterV1 ClusterVersion = 1
-	// ClusterV2 and ClusterV3 are described in docs/operations/upgrades.md.
+	// The later ones are described in docs/operations/upgrades.md.
 	ClusterV2 ClusterVersion = 2
 	ClusterV3 ClusterVersion = 3
+	ClusterV4 ClusterVersion = 4
 
 	// MaxClusterVersion is the newest version that this program supports.
-	MaxClusterVersion = ClusterV3
+	MaxClusterVersion = ClusterV4
 )
 
 // HeaderRefreshesMaps is a gRPC header of a client's stream. It says that the client

@@ -22,6 +22,8 @@ type membersReply struct {
 	Term             uint64        // confirmed by a majority
 	Applied          uint64        // index
 	HoldAge          time.Duration // of the oldest running backup or check
+
+	Version meta.ClusterVersion `json:",omitempty"`
 }
 
 // members returns the latest configuration in the replica's log, ascending.
@@ -55,7 +57,7 @@ func (s *Server) committedMembers(ctx context.Context, q *meta.GroupCall) (*memb
 		return nil, err
 	}
 	now := s.cfg.Clock.Now()
-	reply := &membersReply{Term: h.group.CurrentTerm(), HoldAge: now.Sub(s.holds.horizon(now))}
+	reply := &membersReply{Term: h.group.CurrentTerm(), HoldAge: now.Sub(s.holds.horizon(now)), Version: h.clusterVersion()}
 	reply.Voters, reply.Learners = h.members()
 	if !h.group.MembersCommitted() {
 		return nil, errMembersChanging
@@ -104,8 +106,8 @@ func (s *Server) changeMembers(ctx context.Context, h *host, view *meta.MapReply
 	if unwanted(s.cfg.ID) {
 		return false, h.group.Remove(ctx, s.cfg.ID)
 	}
-	if h.clusterVersion() < meta.ClusterV3 { // a new group; a cluster with a layout has that version
-		_, err = h.submit(ctx, &state.RaiseVersion{Version: meta.ClusterV3})
+	if version := s.clusterVersion(); h.clusterVersion() < version { // a new group
+		_, err = h.submit(ctx, &state.RaiseVersion{Version: version})
 	}
 	return len(voters) == len(wanted) && h.group.MembersCommitted(), err
 }

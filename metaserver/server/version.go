@@ -32,10 +32,10 @@ func (h *host) clusterVersion() meta.ClusterVersion {
 	return version
 }
 
-// clusterVersion returns the lowest version among this server's groups.
+// clusterVersion returns a version that every group in use has.
 func (s *Server) clusterVersion() meta.ClusterVersion {
 	if s.placed.Load() {
-		return meta.ClusterV3 // every group in use has it; for a later one, the other servers must be asked
+		return max(meta.ClusterV3, s.root.clusterVersion()) // see lowestPlacedVersion
 	}
 	version := meta.MaxClusterVersion
 	for _, h := range s.replicas.all() {
@@ -88,6 +88,11 @@ func (s *Server) raiseVersion(ctx context.Context, h *host) error {
 			return nil
 		}
 	}
+	if h.id == 0 {
+		if target = min(target, s.lowestPlacedVersion(probe)); target <= current {
+			return nil
+		}
+	}
 	ctx, cancel = context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	call, err := json.Marshal(meta.PrepareVersionCall{Version: target})
@@ -104,6 +109,18 @@ func (s *Server) raiseVersion(ctx context.Context, h *host) error {
 	}
 	s.cfg.Log.Info("raised the cluster version", "group", h.id, "from", current, "to", target)
 	return nil
+}
+
+// lowestPlacedVersion asks the drive groups of a layout for their versions. Group 0 is raised
+// last, because it speaks for the groups that a server does not hold.
+func (s *Server) lowestPlacedVersion(ctx context.Context) meta.ClusterVersion {
+	lowest, l := meta.MaxClusterVersion, s.layout()
+	for group := uint32(1); l != nil && int(group) <= len(l.Groups) && lowest > meta.ClusterV3; group++ {
+		var members membersReply
+		_ = s.callGroup(ctx, group, callMembers, &meta.GroupCall{Group: group}, &members) // status reports it
+		lowest = min(lowest, max(members.Version, meta.ClusterV3))
+	}
+	return lowest
 }
 
 func (s *Server) prepareVersion(_ context.Context, q *meta.PrepareVersionCall) (*meta.Empty, error) {
