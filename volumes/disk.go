@@ -65,6 +65,9 @@ func (d *Disk) Err() error {
 	return errs.E("volume", errs.IO, "writes were lost, so all I/O fails until the volume is detached and attached again", lost)
 }
 
+// Fenced reports whether the servers have refused this holder for good.
+func (d *Disk) Fenced() bool { return d.client.Over() }
+
 // checked runs I/O on a range. A failure that occurs meanwhile fails the I/O too.
 func (d *Disk) checked(ctx context.Context, off, length uint64, io func() error) error {
 	if size := d.Size(); off > size || length > size-off {

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -66,7 +67,16 @@ func volumeHealth(t *testing.T, v *testVolume) {
 	v.c.KillWithHolder(a.Pid)
 	v.awaitState(volumes.Failed, "daemon has died")
 	v.attach(v.dir)
+	v.store("cached", "old")
+	open, err := os.Open(v.dir + "/cached")
+	check(t, err)
+	defer open.Close()
 	remote.attach(remote.dir, "--steal")
+	v.fails("taken over", "attach", v.dir)
+	v.c.Eventually("errors instead of cached data on the fenced host", func() bool {
+		_, err := open.ReadAt(make([]byte, 1), 0)
+		return errors.Is(err, syscall.EIO)
+	})
 	v.c.Eventually("status on the fenced host", func() bool { return strings.Contains(v.c.Run("status").Stdout, "taken over") })
 	v.do("detach", "--force")
 	everywhere(volumes.Attached, "")
@@ -107,11 +117,21 @@ func volumeCredential(t *testing.T, v *testVolume) {
 		return client.Leader(ctx, 0, meta.CallHeldVolume, call, new(meta.RecordsReply))
 	}
 	neighbor := newVolume(t, v.c, "neighbor", "8MiB")
-	neighbor.attach("--raw")
+	device, err := os.Open(neighbor.attach("--raw").Device)
+	check(t, err)
+	defer device.Close()
+	_, err = device.ReadAt(make([]byte, 1), 0)
+	check(t, err)
 	if err := release("neighbor"); !errs.Is(err, errs.Stale) {
 		t.Errorf("releasing another volume: %v", err)
 	}
 	neighbor.awaitState(volumes.Attached, "")
+	neighbor.elsewhere().attach("--raw", "--steal")
+	v.c.Eventually("errors instead of cached blocks on a fenced device", func() bool {
+		_, err := device.ReadAt(make([]byte, 1), 0)
+		return errors.Is(err, syscall.EIO)
+	})
+	check(t, device.Close())
 
 	if keepsConnections() {
 		check(t, syscall.Kill(pid, syscall.SIGKILL))

@@ -119,6 +119,7 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	d.offerFreezes(serving, r)
 	go health.run(serving)
 	go d.awaitSpace(serving)
+	go d.shutDownWhenFenced(serving, h, a)
 	go d.followSize(serving)
 	process.Ready()
 	ready(a)

@@ -72,6 +72,9 @@ type Host struct {
 	// KeylessArgs, if set, replace Daemon.Args when Attach has acquired the volume
 	// itself. The daemon's Catalog then has the HolderToken instead of the key.
 	KeylessArgs []string
+	// ShutDownArgs make this process's program call ShutDown with two further arguments.
+	// Without them, the users of a fenced or disconnected volume still read its cached data.
+	ShutDownArgs []string
 	// Holder keeps what Serve has attached for the next daemon. It may be nil.
 	Holder *keeper.Link
 }
@@ -262,6 +265,7 @@ func (h *Host) cleanUp(ctx context.Context, ref volumes.Ref) error {
 		return err
 	}
 	thaw(a.Device, a.Dir)
+	_ = h.shutDown(a) // for its remaining users; it fails if the filesystem has left a.Dir
 	if err := removeLoop(h.file(ref, ".img"), a.Dir); err != nil || h.Catalog == nil {
 		return err
 	}

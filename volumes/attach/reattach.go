@@ -61,6 +61,8 @@ func (h *Host) checkUsable(ctx context.Context, a Attachment) error {
 		}
 		if holder := v.Status.Holder; holder != nil && holder.Token == a.Token {
 			why = holder.Failure
+		} else {
+			why = "it was taken over, or the cluster has forgotten this holder"
 		}
 	}
 	if why == "" {

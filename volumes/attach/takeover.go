@@ -54,6 +54,7 @@ func (h *Host) takeOver(ctx context.Context, process *daemon.Process, r Request,
 	go h.newHealthReporter(d, a).run(serving)
 	go d.offerFreezes(serving, r)
 	go d.awaitSpace(serving)
+	go d.shutDownWhenFenced(serving, h, a)
 	go func() {
 		if err := d.finishResize(serving); err != nil {
 			log.Warn("cannot apply the volume's size", "err", err)

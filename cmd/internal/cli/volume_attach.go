@@ -192,6 +192,10 @@ func (o *volumeOptions) runVolumeDaemon(ctx context.Context, a *App, in *Input) 
 	return err
 }
 
+func runVolumeShutDown(_ context.Context, _ *App, in *Input) error {
+	return attach.ShutDown(in.Args[0], in.Args[1])
+}
+
 // volumeHeadroom is untouched memory that the garbage collector counts as live. A daemon has
 // a small heap, and would otherwise collect after every few MiB that are written.
 const volumeHeadroom = 32 << 20

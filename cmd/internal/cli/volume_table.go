@@ -96,6 +96,10 @@ A volume that has been served for writing can no longer be mounted in a sandbox.
 			Flags: []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), in.logLevelFlag(), in.readyFlag(),
 				{Name: "keyless", To: boolVar(&o.keyless), NoEnv: true, Help: "use the volume's own token instead of the cluster key"}},
 		},
+		{
+			Name: roles.VolumeShutDown, Run: runVolumeShutDown, Hidden: true, Summary: "make a fenced volume return errors",
+			Args: []Arg{{Name: "DEVICE", Help: "its loop device"}, {Name: "DIR", Help: "its mount point, or an empty string"}},
+		},
 	}, o.snapshotCommands(in)...)
 }
 

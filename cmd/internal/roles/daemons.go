@@ -38,6 +38,9 @@ const MountHelper = "mount-helper"
 // VolumeDaemon is the command that serves one attached volume.
 const VolumeDaemon = "volume-daemon"
 
+// VolumeShutDown is the command that calls attach.ShutDown.
+const VolumeShutDown = "volume-shutdown"
+
 // VolumeHost returns the volumes that are attached through the data directory d.
 // Its daemons reach the cluster with servers and keyFile.
 func VolumeHost(d cluster.Dir, c *volumes.Catalog, servers []string, keyFile string) (*attach.Host, error) {
@@ -51,7 +54,7 @@ func VolumeHost(d cluster.Dir, c *volumes.Catalog, servers []string, keyFile str
 		"--ready-fd", strconv.Itoa(background.ReadyFD),
 	}
 	return &attach.Host{
-		Dir: dir, Catalog: c, KeylessArgs: slices.Concat(args, []string{"--keyless"}),
+		Dir: dir, Catalog: c, KeylessArgs: slices.Concat(args, []string{"--keyless"}), ShutDownArgs: []string{VolumeShutDown},
 		Daemon: background.Spec{Args: slices.Concat(args, []string{"--key", keyFile}), Log: d.LogOf("volumes")},
 	}, err
 }
