@@ -194,10 +194,22 @@ func csiVolume(t *testing.T, k *kube) {
 	k.pod(t, "first", "node1", "disk")
 	k.want(t, "first", "echo kept >/data/f; dd if=/dev/zero of=/data/big bs=1M count=40; rm /data/big", "No space left")
 	k.sh(t, `kubectl delete pod first`)
+	k.apply(t, `kind: PersistentVolume
+apiVersion: v1
+metadata: {name: copy, annotations: {%s: csi.agentdrive}}
+spec:
+  capacity: {storage: 1Mi}
+  accessModes: [ReadWriteOnce]
+  persistentVolumeReclaimPolicy: Delete
+  claimRef: {namespace: default, name: gone, uid: gone}
+  csi: {driver: csi.agentdrive, volumeHandle: "%s"}`, provisionedBy,
+		k.sh(t, `kubectl get pv "$(kubectl get pvc disk -o jsonpath='{.spec.volumeName}')" -o jsonpath='{.spec.csi.volumeHandle}'`))
+	k.until(t, `kubectl -n storage logs -l app.kubernetes.io/component=csi -c csi | grep 'which has the same handle'`)
 	k.expand(t, "disk", "96Mi")
 	k.pod(t, "second", "node2", "disk")
 	k.want(t, "second", "dd if=/dev/zero of=/data/big bs=1M count=40 && cat /data/f", "kept")
 	k.remove(t, "disk", "second")
+	k.sh(t, `kubectl wait --for=delete pv/copy --timeout=3m`)
 }
 
 func csiBlock(t *testing.T, k *kube) {

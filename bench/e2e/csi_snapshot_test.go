@@ -48,3 +48,34 @@ func csiSnapshot(t *testing.T, n *csiNode, kind string) {
 		}
 	})
 }
+
+// csiSubtreeCopies checks that a pod sees no more in a copy than in its source.
+func csiSubtreeCopies(t *testing.T, n *csiNode) {
+	ctx, ok := t.Context(), wantCode(t, codes.OK)
+	mode := csiMount(csi.VolumeCapability_AccessMode_MULTI_NODE_MULTI_WRITER)
+	clone := func(name, id string) (*csi.CreateVolumeResponse, error) {
+		from := &csi.VolumeContentSource_Volume{Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: id}}
+		return n.CreateVolume(ctx, &csi.CreateVolumeRequest{
+			Name: name, VolumeCapabilities: []*csi.VolumeCapability{mode}, VolumeContentSource: &csi.VolumeContentSource{Type: from},
+		})
+	}
+	use := func(id string, attributes map[string]string, script string) string {
+		dir := n.data + "-subtree"
+		ok(n.NodePublishVolume(ctx, &csi.NodePublishVolumeRequest{VolumeId: id, TargetPath: dir, VolumeCapability: mode, VolumeContext: attributes}))
+		defer func() { ok(n.NodeUnpublishVolume(ctx, &csi.NodeUnpublishVolumeRequest{VolumeId: id, TargetPath: dir})) }()
+		return must(t, dir, "sh", "-ec", script)
+	}
+	ok(n.CreateVolume(ctx, &csi.CreateVolumeRequest{
+		Name: "part", VolumeCapabilities: []*csi.VolumeCapability{mode}, Parameters: map[string]string{"drivePath": "public"},
+	}))
+	use("drive/part#all", nil, "mkdir public; touch secret public/file")
+	copied, err := clone("part-copy", "drive/part")
+	noError(t, err)
+	if got := use(copied.Volume.VolumeId, copied.Volume.VolumeContext, "ls"); got != "file\n" {
+		t.Errorf("the copy shows %q", got)
+	}
+	for _, id := range []string{"drive/demo", "drive/demo#datasets", "drive/part#datasets"} {
+		wantCode(t, codes.FailedPrecondition)(clone("refused", id))
+		wantCode(t, codes.FailedPrecondition)(n.CreateSnapshot(ctx, &csi.CreateSnapshotRequest{Name: "refused", SourceVolumeId: id}))
+	}
+}

@@ -78,8 +78,10 @@ func TestCSI(t *testing.T) {
 	t.Run("ownership", func(t *testing.T) { csiOwnership(t, a) })
 	t.Run("drive snapshot", func(t *testing.T) { csiSnapshot(t, a, "drive") })
 	t.Run("volume snapshot", func(t *testing.T) { csiSnapshot(t, a, "volume") })
+	t.Run("subtree copies", func(t *testing.T) { csiSubtreeCopies(t, a) })
 	t.Run("fsGroup", func(t *testing.T) { csiFSGroup(t, a) })
 	t.Run("fencing", func(t *testing.T) { csiFencing(t, a, b) })
+	t.Run("returning node", func(t *testing.T) { csiReturningNode(t, a, b) })
 	t.Run("host root", func(t *testing.T) { csiBesideHostRoot(t, a) })
 	t.Run("shutdown", func(t *testing.T) { csiShutdown(t, a) })
 }
@@ -252,4 +254,42 @@ func csiFencing(t *testing.T, a, b *csiNode) {
 	if got := read(t, a.data+"-staged/owner"); got != "b" {
 		t.Errorf("the last writer was %q", got)
 	}
+}
+
+// csiReturningNode starts a pod on a fenced node, whose kubelet still takes the volume for staged.
+func csiReturningNode(t *testing.T, a, b *csiNode) {
+	const id = "volume/default/returning"
+	ctx, ok, one := t.Context(), wantCode(t, codes.OK), csiMount(csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER)
+	staged := func(n *csiNode) string { return n.data + "-returning" }
+	publish := func(pod string) (any, error) {
+		return a.NodePublishVolume(ctx, &csi.NodePublishVolumeRequest{
+			VolumeId: id, StagingTargetPath: staged(a), TargetPath: a.data + pod, VolumeCapability: one,
+		})
+	}
+	stageAndWrite := func(n *csiNode) {
+		ok(n.NodeStageVolume(ctx, &csi.NodeStageVolumeRequest{VolumeId: id, StagingTargetPath: staged(n), VolumeCapability: one}))
+		write(t, staged(n)+"/owner", n.name)
+		must(t, "/", "sync", staged(n)+"/owner")
+	}
+	ok(a.create(t, "returning", "volume"))
+	stageAndWrite(a)
+	ok(publish("-old"))
+	ok(b.ControllerUnpublishVolume(ctx, &csi.ControllerUnpublishVolumeRequest{VolumeId: id, NodeId: "node:a"}))
+	stageAndWrite(b)
+	wantCode(t, codes.FailedPrecondition)(publish("-old"))
+	wantCode(t, codes.FailedPrecondition)(publish("-new"))
+	ok(b.NodeUnstageVolume(ctx, &csi.NodeUnstageVolumeRequest{VolumeId: id, StagingTargetPath: staged(b)}))
+	wantCode(t, codes.FailedPrecondition)(publish("-old"))
+	ok(publish("-new"))
+	if got := read(t, a.data+"-new/owner"); got != "b" {
+		t.Errorf("the new pod reads %q", got)
+	}
+	if got, err := os.ReadFile(a.data + "-old/owner"); err == nil {
+		t.Errorf("the fenced pod reads %q", got)
+	}
+	for _, pod := range []string{"-old", "-new"} {
+		ok(a.NodeUnpublishVolume(ctx, &csi.NodeUnpublishVolumeRequest{VolumeId: id, TargetPath: a.data + pod}))
+	}
+	ok(a.NodeUnstageVolume(ctx, &csi.NodeUnstageVolumeRequest{VolumeId: id, StagingTargetPath: staged(a)}))
+	ok(a.DeleteVolume(ctx, &csi.DeleteVolumeRequest{VolumeId: id}))
 }

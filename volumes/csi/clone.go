@@ -40,21 +40,33 @@ func (d *driver) capacity(ctx context.Context, t target) (uint64, error) {
 	return v.Spec.Size, nil
 }
 
-func (d *driver) findSource(ctx context.Context, req *spec.CreateVolumeRequest) (target, error) {
+// source is what a new drive or volume is forked from.
+type source struct {
+	target
+	path string // see subtreeOf
+}
+
+func (d *driver) findSource(ctx context.Context, req *spec.CreateVolumeRequest) (from source, err error) {
 	if req.VolumeContentSource.GetSnapshot() == nil {
-		return d.find(ctx, sourceID(req))
+		if from.target, err = d.find(ctx, sourceID(req)); err == nil {
+			from.path, err = d.subtreeOf(ctx, sourceID(req))
+		}
+		return from, err
 	}
 	s, err := d.findSnapshot(ctx, sourceID(req))
 	if err != nil {
-		return target{}, err
+		return from, err
 	} else if !s.Ready {
-		return target{}, errs.E("", errs.Again, "snapshot "+s.ID+" is being created or deleted", nil)
+		return from, errs.E("", errs.Again, "snapshot "+s.ID+" is being created or deleted", nil)
 	}
-	return s.fork(), nil
+	if from = (source{s.fork(), s.Path}); from.path == "" {
+		from.path, err = d.subtreeOf(ctx, s.Source)
+	}
+	return from, err
 }
 
 // planClone returns what to fork for t, and a size that is at least the source's.
-func (d *driver) planClone(ctx context.Context, t target, size uint64, req *spec.CreateVolumeRequest) (target, uint64, error) {
+func (d *driver) planClone(ctx context.Context, t target, size uint64, req *spec.CreateVolumeRequest) (source, uint64, error) {
 	source, err := d.findSource(ctx, req)
 	if err != nil {
 		return source, 0, err
@@ -62,7 +74,7 @@ func (d *driver) planClone(ctx context.Context, t target, size uint64, req *spec
 	if (source.drive == "") != (t.drive == "") {
 		return source, 0, invalid("drives and volumes cannot be made from each other; use the storage class of the source")
 	}
-	least, err := d.capacity(ctx, source)
+	least, err := d.capacity(ctx, source.target)
 	if size = max(size, least); err == nil && !within(size, req.CapacityRange) {
 		err = errs.E("", errs.Range, fmt.Sprintf("the source has %d bytes", least), nil).WithHint("request at least that capacity")
 	}
@@ -115,11 +127,14 @@ func (d *driver) cloneDrive(ctx context.Context, t target, size, files uint64, r
 
 func (d *driver) forkDrive(ctx context.Context, t target, size uint64, r *receipt, req *spec.CreateVolumeRequest) (meta.DriveInfo, error) {
 	source, _, err := d.planClone(ctx, t, size, req)
-	if err == nil {
-		r.Source = sourceID(req)
-		err = d.saveReceipt(ctx, t.drive, r, 0)
-	}
 	if err != nil {
+		return meta.DriveInfo{}, err
+	}
+	r.Source = sourceID(req)
+	if r.Path, err = narrower(source.path, req.Parameters); err != nil {
+		return meta.DriveInfo{}, err
+	}
+	if err := d.saveReceipt(ctx, t.drive, r, 0); err != nil {
 		return meta.DriveInfo{}, err
 	}
 	return d.Meta.Fork(ctx, source.drive, t.drive)

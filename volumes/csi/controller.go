@@ -112,9 +112,8 @@ func (d *driver) CreateVolume(ctx context.Context, req *spec.CreateVolumeRequest
 	if t.drive == "" {
 		size, err = d.createVolume(ctx, t.volume, size, req)
 	} else {
-		size, err = d.createDrive(ctx, t.drive, size, req)
-		if path := req.Parameters["drivePath"]; path != "" {
-			created.VolumeContext = map[string]string{"drivePath": path}
+		if size, err = d.createDrive(ctx, t.drive, size, req); err == nil {
+			created.VolumeContext, err = d.driveContext(ctx, t.drive, req)
 		}
 	}
 	if err == nil && !within(size, req.CapacityRange) {
@@ -153,13 +152,14 @@ func (d *driver) createDrive(ctx context.Context, name string, size uint64, req 
 	if err != nil {
 		return 0, invalid("the parameter maxFiles is %.40q, but must be a number", parameters["maxFiles"])
 	}
-	if _, err := drivePath(parameters); err != nil {
+	path, err := drivePath(parameters)
+	if err != nil {
 		return 0, err
 	}
 	if sourceID(req) != "" {
 		return d.cloneDrive(ctx, target{drive: name}, size, files, req)
 	}
-	info, ours, err := d.provisionDrive(ctx, name)
+	info, ours, err := d.provisionDrive(ctx, name, path)
 	if err != nil {
 		return 0, err
 	}
@@ -169,6 +169,24 @@ func (d *driver) createDrive(ctx context.Context, name string, size uint64, req 
 	return size, d.Meta.Leader(ctx, info.Group, meta.CallSetQuota, &meta.QuotaCall{
 		Group: info.Group, Drive: info.ID, MaxBytes: &size, MaxFiles: &files,
 	}, &meta.Empty{})
+}
+
+// driveContext returns the attributes of a new drive's PersistentVolume.
+func (d *driver) driveContext(ctx context.Context, name string, req *spec.CreateVolumeRequest) (map[string]string, error) {
+	path := req.Parameters["drivePath"]
+	if sourceID(req) != "" {
+		r, err := d.loadReceipt(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		if r.Path != "" && r.Path != "/" {
+			path = r.Path
+		}
+	}
+	if path == "" {
+		return nil, nil
+	}
+	return map[string]string{"drivePath": path}, nil
 }
 
 func (d *driver) quota(ctx context.Context, info meta.DriveInfo) (uint64, error) {

@@ -45,6 +45,8 @@ type Config struct {
 	Volumes  *attach.Host
 	Version  string
 	Log      *slog.Logger
+	// Kubernetes lets the controller read PersistentVolumes, with its pod's service account.
+	Kubernetes bool
 }
 
 type driver struct {
@@ -52,12 +54,18 @@ type driver struct {
 	spec.UnimplementedControllerServer
 	spec.UnimplementedNodeServer
 	Config
-	busy sync.Map // keys of the calls in flight
+	kubernetes *kubernetes // nil without Config.Kubernetes
+	busy       sync.Map    // keys of the calls in flight
 }
 
 // Serve answers the identity, controller and node services until ctx ends.
-func Serve(ctx context.Context, l net.Listener, c Config) error {
+func Serve(ctx context.Context, l net.Listener, c Config) (err error) {
 	d := &driver{Config: c}
+	if c.Kubernetes {
+		if d.kubernetes, err = connectKubernetes(); err != nil {
+			return err
+		}
+	}
 	server := grpc.NewServer(grpc.UnaryInterceptor(d.intercept))
 	spec.RegisterIdentityServer(server, d)
 	spec.RegisterControllerServer(server, d)
@@ -90,8 +98,8 @@ func (d *driver) intercept(ctx context.Context, req any, info *grpc.UnaryServerI
 		key = ""
 	}
 	if key != "" {
-		if _, taken := d.busy.LoadOrStore(key, true); taken {
-			return nil, status.Error(codes.Aborted, "another call for "+key+" is in flight")
+		if err := d.claim(key); err != nil {
+			return nil, err
 		}
 		defer d.busy.Delete(key)
 	}
@@ -103,10 +111,19 @@ func (d *driver) intercept(ctx context.Context, req any, info *grpc.UnaryServerI
 	return reply, nil
 }
 
+// claim adds a key to d.busy, from which the caller deletes it.
+func (d *driver) claim(key string) error {
+	if _, taken := d.busy.LoadOrStore(key, true); taken {
+		return status.Error(codes.Aborted, "another call for "+key+" is in flight")
+	}
+	return nil
+}
+
 var codeOf = map[errs.Kind]codes.Code{
 	errs.NotExist: codes.NotFound, errs.Exist: codes.AlreadyExists, errs.Range: codes.OutOfRange,
 	errs.Invalid: codes.InvalidArgument, errs.Usage: codes.InvalidArgument, errs.NameTooLong: codes.InvalidArgument,
 	errs.Busy: codes.FailedPrecondition, errs.Refused: codes.FailedPrecondition, errs.NotEmpty: codes.FailedPrecondition,
+	errs.TooBig:  codes.FailedPrecondition,
 	errs.NoSpace: codes.ResourceExhausted, errs.Quota: codes.ResourceExhausted, errs.Again: codes.Aborted,
 	errs.Unavailable: codes.Unavailable, errs.Timeout: codes.DeadlineExceeded, errs.Canceled: codes.Canceled,
 }

@@ -96,7 +96,7 @@ func (d *driver) NodePublishVolume(ctx context.Context, req *spec.NodePublishVol
 		return nil, err
 	}
 	if t.drive == "" {
-		return &spec.NodePublishVolumeResponse{}, d.publishVolume(t.volume, dir, gid, req)
+		return &spec.NodePublishVolumeResponse{}, d.publishVolume(ctx, t.volume, dir, gid, req)
 	}
 	err = d.mountDrive(ctx, t.drive, dir, req)
 	if err == nil && gid != noGroup {

@@ -20,6 +20,7 @@ const receiptPrefix = "csi-drive/all/"
 type receipt struct {
 	Drive  meta.DriveID `json:"drive"`            // never reused, unlike the name; 0 until the drive exists
 	Source string       `json:"source,omitempty"` // see sourceID
+	Path   string       `json:"path,omitempty"`   // the drivePath; "" if an earlier driver stored it
 
 	revision uint64 // 0 if there is no record
 }
@@ -57,7 +58,7 @@ func (d *driver) saveReceipt(ctx context.Context, name string, r *receipt, drive
 
 // provisionDrive returns the drive of that name, which it creates if there is none,
 // and whether this or an earlier call has created it.
-func (d *driver) provisionDrive(ctx context.Context, name string) (info meta.DriveInfo, ours bool, err error) {
+func (d *driver) provisionDrive(ctx context.Context, name, path string) (info meta.DriveInfo, ours bool, err error) {
 	r, err := d.loadReceipt(ctx, name)
 	if err != nil {
 		return info, false, err
@@ -66,7 +67,7 @@ func (d *driver) provisionDrive(ctx context.Context, name string) (info meta.Dri
 	interrupted := r.revision != 0 && r.Drive == 0
 	switch {
 	case errs.Is(err, errs.NotExist):
-		r.Source = ""
+		r.Source, r.Path = "", path
 		err = d.saveReceipt(ctx, name, &r, 0)
 	case err == nil && r.Source != "":
 		return info, false, errOtherSource(target{drive: name})
@@ -111,6 +112,9 @@ func (d *driver) deleteDrive(ctx context.Context, t target) error {
 	if err == nil {
 		err = d.checkProvisioned(ctx, t, r)
 	}
+	if err == nil {
+		err = d.kubernetes.checkUnwanted(ctx, t.id())
+	}
 	if err == nil { // refused while the drive is mounted
 		err = d.Meta.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: t.drive}, &meta.Empty{})
 	}
@@ -128,6 +132,9 @@ func (d *driver) deleteVolume(ctx context.Context, t target) error {
 	}
 	if v.Meta.CreatedBy != Name {
 		return errNotOurs("volume", v.Name)
+	}
+	if err := d.kubernetes.checkUnwanted(ctx, t.id()); err != nil {
+		return err
 	}
 	_, err = d.Volumes.Catalog.DeleteUnused(ctx, v)
 	return err

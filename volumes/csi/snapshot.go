@@ -28,7 +28,8 @@ var snapshotIDForm = regexp.MustCompile(`^[a-z2-7]{16}$`)
 // source. The record is stored before the fork and deleted after it.
 type snapshot struct {
 	ID      string    `json:"id"`
-	Source  string    `json:"source"` // a volume ID
+	Source  string    `json:"source"`         // a volume ID
+	Path    string    `json:"path,omitempty"` // see subtreeOf; "" for a volume, or if an earlier driver stored it
 	Size    uint64    `json:"size"`
 	Created time.Time `json:"created"`
 	Ready   bool      `json:"ready"`
@@ -132,6 +133,12 @@ func (d *driver) takeSnapshot(ctx context.Context, s *snapshot) error {
 	if err != nil {
 		return err
 	}
+	if s.Path, err = d.subtreeOf(ctx, s.Source); err != nil {
+		return err
+	}
+	if err := d.checkRestorable(ctx, source); err != nil {
+		return err
+	}
 	if err := d.saveSnapshot(ctx, s); err != nil {
 		return err
 	}
@@ -148,6 +155,24 @@ func (d *driver) takeSnapshot(ctx context.Context, s *snapshot) error {
 	}
 	s.Ready = true
 	return d.saveSnapshot(ctx, s)
+}
+
+// checkRestorable refuses a source whose snapshot, itself a fork, could not be forked.
+func (d *driver) checkRestorable(ctx context.Context, source target) error {
+	drive := source.drive
+	if drive == "" {
+		v, err := d.Volumes.Catalog.Get(ctx, source.volume)
+		if err != nil {
+			return err
+		}
+		drive = meta.HiddenDrive(v.UID)
+	}
+	h, err := d.Meta.History(ctx, drive, false)
+	if depth := len(h.Ancestors); depth+2 > meta.MaxForkDepth {
+		why := fmt.Sprintf("%s is %d forks deep; restoring its snapshot would exceed the limit of %d", source.id(), depth, meta.MaxForkDepth)
+		return errs.E("", errs.TooBig, why, nil).WithHint("copy its files to a new claim")
+	}
+	return err
 }
 
 // DeleteSnapshot implements spec.ControllerServer.

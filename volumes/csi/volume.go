@@ -19,16 +19,12 @@ func (d *driver) stageVolume(ctx context.Context, ref volumes.Ref, dir string, c
 	if c.GetBlock() == nil {
 		r.Dir = dir
 	}
-	v, err := d.Volumes.Catalog.Get(ctx, ref)
-	if err != nil {
-		return err
-	}
-	switch a, err := d.Volumes.Get(ref); {
-	case err != nil && !errs.Is(err, errs.NotExist):
-		return err
+	a, works, err := d.attachment(ctx, ref)
+	switch {
 	case err != nil:
-	case a.Pid == 0 || v.Status.Holder == nil || v.Status.Holder.Token != a.Token: // dead or fenced
-		if err := d.detach(ctx, a, attach.Force); err != nil {
+		return err
+	case !works:
+		if err := d.detach(ctx, ref, attach.Force); err != nil {
 			return err
 		}
 	case a.Tenant == r.Tenant && a.Request != r:
@@ -38,27 +34,69 @@ func (d *driver) stageVolume(ctx context.Context, ref volumes.Ref, dir string, c
 	return err
 }
 
+// attachment reports whether a volume is attached to this node, and has neither failed nor
+// been fenced. It asks the servers, since the daemon may not know of a fence yet.
+func (d *driver) attachment(ctx context.Context, ref volumes.Ref) (a attach.Attachment, works bool, err error) {
+	if a, err = d.Volumes.Get(ref); err != nil || a.Pid == 0 {
+		return a, false, ignoreNotExist(err)
+	}
+	v, err := d.Volumes.Catalog.Get(ctx, ref)
+	if err != nil || v.Status.Holder == nil || v.Status.Holder.Token != a.Token {
+		return a, false, err
+	}
+	return a, !errs.Is(d.Volumes.Check(ctx, ref), errs.IO), nil
+}
+
+// workingAttachment stages a volume again if needed. The kubelet does not: it takes a volume
+// for staged as long as any pod on the node wants it, also across a fence.
+func (d *driver) workingAttachment(ctx context.Context, ref volumes.Ref, target string, req *spec.NodePublishVolumeRequest) (attach.Attachment, error) {
+	a, works, err := d.attachment(ctx, ref)
+	if works || err != nil {
+		return a, err
+	}
+	if _, mounted, err := procfs.MountAt(target); err != nil {
+		return a, err
+	} else if mounted { // a fenced pod must not take the volume back
+		return a, errs.E("", errs.Busy, "volume "+ref.Name+" has failed or was taken from this pod", nil).WithHint("create the pod again")
+	}
+	dir, err := canonical("staging_target_path", req.StagingTargetPath)
+	if err != nil {
+		return a, err
+	}
+	if err := d.claim(req.VolumeId); err != nil {
+		return a, err
+	}
+	defer d.busy.Delete(req.VolumeId)
+	if err := d.stageVolume(ctx, ref, dir, req.VolumeCapability); err != nil {
+		return a, err
+	}
+	return d.Volumes.Get(ref)
+}
+
 func (d *driver) unstageVolume(ctx context.Context, ref volumes.Ref, dir string) error {
 	a, err := d.Volumes.Get(ref)
 	if err != nil || a.Tenant != nodePrefix+d.Node || a.Dir != "" && a.Dir != dir {
 		return ignoreNotExist(err)
 	}
-	return d.detach(ctx, a, attach.Clean)
+	return d.detach(ctx, ref, attach.Clean)
 }
 
-func (d *driver) detach(ctx context.Context, a attach.Attachment, mode attach.DetachMode) error {
-	unclean, err := d.Volumes.Detach(ctx, a.Ref, mode)
+func (d *driver) detach(ctx context.Context, ref volumes.Ref, mode attach.DetachMode) error {
+	unclean, err := d.Volumes.Detach(ctx, ref, mode)
 	if unclean != "" {
-		d.Log.Warn("volume was not detached cleanly; its unflushed writes are lost", "volume", a.Name, "why", unclean)
+		d.Log.Warn("volume was not detached cleanly; its unflushed writes are lost", "volume", ref.Name, "why", unclean)
 	}
 	return ignoreNotExist(err)
 }
 
 // publishVolume binds the staged filesystem or device to target.
-func (d *driver) publishVolume(ref volumes.Ref, target string, gid int, req *spec.NodePublishVolumeRequest) error {
+func (d *driver) publishVolume(ctx context.Context, ref volumes.Ref, target string, gid int, req *spec.NodePublishVolumeRequest) error {
 	block, ro := req.VolumeCapability.GetBlock() != nil, req.Readonly || readOnly(req.VolumeCapability)
-	a, err := d.Volumes.Get(ref)
-	if ignoreNotExist(err) != nil {
+	if req.StagingTargetPath == "" {
+		return errs.E("", errs.Busy, "volume "+ref.Name+" must be staged first, and needs staging_target_path", nil)
+	}
+	a, err := d.workingAttachment(ctx, ref, target, req)
+	if err != nil {
 		return err
 	}
 	source := a.Dir
@@ -66,8 +104,8 @@ func (d *driver) publishVolume(ref volumes.Ref, target string, gid int, req *spe
 		source = a.Device
 	}
 	switch {
-	case req.StagingTargetPath == "" || a.Pid == 0 || a.Tenant != nodePrefix+d.Node || block != (a.Dir == ""):
-		return errs.E("", errs.Busy, "volume "+ref.Name+" is not staged for this use, or its daemon has died", nil)
+	case a.Tenant != nodePrefix+d.Node || block != (a.Dir == ""):
+		return errs.E("", errs.Busy, "volume "+ref.Name+" is not staged for this use", nil)
 	case !d.Volumes.Present(a): // the pod would write to the node's disk
 		return errs.E("", errs.Busy, "volume "+ref.Name+" was unmounted on the node; it must be staged again", nil)
 	case block && ro && !a.ReadOnly: // a read-only bind mount does not protect a device

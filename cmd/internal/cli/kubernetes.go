@@ -21,7 +21,7 @@ import (
 )
 
 type nodeOptions struct {
-	launcher                         bool
+	launcher, kubernetes             bool
 	endpoint, node, register, listen string
 	settings                         string
 }
@@ -41,6 +41,10 @@ func kubernetesCommands(in *Input) []*Command {
 				{Name: "endpoint", To: stringVar(&o.endpoint), Value: "unix://PATH", Help: "socket to listen on"},
 				{Name: "node", To: stringVar(&o.node), Value: "NAME", Help: "name of this node (default: the host name)"},
 				{Name: "register", To: stringVar(&o.register), Value: "DIR", Help: "register with the kubelet whose plugins_registry directory this is"},
+				{
+					Name: "kubernetes", To: boolVar(&o.kubernetes), NoEnv: true,
+					Help: "check the PersistentVolumes with the pod's service account before deleting or copying data",
+				},
 				launcher, in.dataFlag(), in.serversFlag(), in.keyFlag(), in.logLevelFlag(),
 			},
 			Examples: []Example{{Line: "agentdrive csi --endpoint unix:///run/csi.sock"}},
@@ -131,6 +135,7 @@ func (o *nodeOptions) runCSI(ctx context.Context, a *App, in *Input) (err error)
 	}
 	host, _ := os.Hostname()
 	c := csi.Config{Node: cmp.Or(o.node, host), Dir: filepath.Join(string(d), "csi"), Launcher: o.launcherOf(d.Run()), Version: a.Version}
+	c.Kubernetes = o.kubernetes
 	if c.Log, err = obs.NewLogger(a.Stderr, logFormat(a), in.logLevel); err != nil {
 		return err
 	}
