@@ -18,6 +18,7 @@ const (
 	ballastName   = "RESERVE"
 	reserveMargin = 32 << 20               // between refusing growth and using the ballast
 	ballastStep   = 8 << 20                // released beyond what is missing
+	heldScratch   = 128 << 20              // the most scratch space that the ballast holds
 	settleTime    = 200 * time.Millisecond // between two measurements of a filling disk
 )
 
@@ -32,13 +33,24 @@ type Reserve struct {
 	floor     atomic.Int64
 	low, full atomic.Bool
 
-	mu    sync.Mutex // guards needs and the ballast file
-	needs map[string]int64
+	borrowing sync.Mutex // held from Borrow until the space is given back; before mu
+
+	mu       sync.Mutex // guards the fields below and the ballast file
+	needs    map[string]int64
+	scratch  map[string]Scratch
+	borrowed bool
+}
+
+// Scratch is the space that a writer may take for a while to rewrite its files. A Reserve
+// becomes Low before that runs short. Without HasScratch, a writer must Borrow it.
+type Scratch struct {
+	Bytes int64
+	InUse func() int64 // how much of it the writer has taken
 }
 
 // NewReserve watches the filesystem of dir, with an initial floor in bytes.
 func NewReserve(dir string, floor int64) *Reserve {
-	r := &Reserve{dir: dir, needs: map[string]int64{}}
+	r := &Reserve{dir: dir, needs: map[string]int64{}, scratch: map[string]Scratch{}}
 	r.floor.Store(floor)
 	return r
 }
@@ -52,6 +64,81 @@ func (r *Reserve) SetNeed(writer string, bytes int64) {
 	defer r.mu.Unlock()
 	r.floor.Add(bytes - r.needs[writer])
 	r.needs[writer] = bytes
+}
+
+// SetScratch sets the named writer's scratch space.
+func (r *Reserve) SetScratch(writer string, s Scratch) {
+	if r == nil {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.scratch[writer] = s
+	if s.Bytes == 0 {
+		delete(r.scratch, writer)
+	}
+}
+
+// HasScratch reports whether the scratch space of all writers is free, besides the floor.
+func (r *Reserve) HasScratch() bool {
+	if r == nil {
+		return true
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	u, err := OS{}.Usage(r.dir)
+	return err == nil && r.coversScratch(u.Free-r.floor.Load())
+}
+
+// coversScratch asks the writers only if spare alone is not enough. r.mu must be locked.
+func (r *Reserve) coversScratch(spare int64) bool {
+	for _, s := range r.scratch {
+		spare -= s.Bytes
+	}
+	for _, s := range r.scratch {
+		if spare < 0 {
+			spare += min(s.InUse(), s.Bytes)
+		}
+	}
+	return spare >= 0
+}
+
+// Borrow frees bytes above the floor, from the ballast if need be, or returns errs.NoSpace.
+// Other borrowers wait until giveBack is called.
+func (r *Reserve) Borrow(bytes int64) (giveBack func(), err error) {
+	if r == nil {
+		return func() {}, nil
+	}
+	r.borrowing.Lock()
+	giveBack = func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.borrowed = false
+		r.borrowing.Unlock()
+	}
+	if err := r.lend(bytes); err != nil {
+		giveBack()
+		return nil, err
+	}
+	return giveBack, nil
+}
+
+func (r *Reserve) lend(bytes int64) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	u, err := OS{}.Usage(r.dir)
+	if err != nil {
+		return err
+	}
+	r.borrowed = true
+	missing, held := r.floor.Load()+bytes-u.Free, r.held()
+	switch {
+	case missing > held:
+		return errs.E("disk.reserve", errs.NoSpace, fmt.Sprintf("%s lacks %d MiB of scratch space", r.dir, (missing-held)>>20+1), nil)
+	case missing > 0:
+		return r.resize(held - missing)
+	}
+	return nil
 }
 
 // Low reports whether work that adds data should be refused.
@@ -70,11 +157,21 @@ func (r *Reserve) Refresh() error {
 		return err
 	}
 	floor, held := r.floor.Load(), r.held()
-	target := floor + reserveMargin
+	var scratch int64
+	for _, s := range r.scratch {
+		scratch += s.Bytes
+	}
+	target := floor + reserveMargin + min(scratch, heldScratch)
 	available := u.Free + held
 	r.full.Store(available < floor)
-	// The margin keeps Low from flapping with temporary files.
-	r.low.Store(available < 2*target || r.low.Load() && available < 2*target+reserveMargin)
+	spare := available - target - floor - reserveMargin
+	if r.low.Load() {
+		spare -= reserveMargin // keeps Low from flapping with temporary files
+	}
+	r.low.Store(!r.coversScratch(spare))
+	if r.borrowed {
+		return nil
+	}
 	if size := min(target, available-target); size >= held+1<<20 || held >= target+1<<20 {
 		return r.resize(max(size, min(held, target)))
 	}

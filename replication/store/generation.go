@@ -47,10 +47,12 @@ type generation struct {
 	dir string
 	db  *badger.DB
 
-	reserve  *disk.Reserve
-	memLogs  int                      // logs of memory tables allocated so far; owned by the writer
-	openSum  uint64                   // digest of the last commit when it was opened
-	scrubbed atomic.Pointer[[]uint64] // the tables at the last check of the digest
+	reserve   *disk.Reserve
+	compactor *compactor
+	discardTs atomic.Uint64            // as last told to Badger
+	memLogs   int                      // logs of memory tables allocated so far; owned by the writer
+	openSum   uint64                   // digest of the last commit when it was opened
+	scrubbed  atomic.Pointer[[]uint64] // the tables at the last check of the digest
 
 	// Guarded by Store.mu.
 	refs    int
@@ -71,12 +73,12 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 	if err := removeMemtables(g.dir, o.Log); err != nil {
 		return nil, Applied{}, err
 	}
-	opts := badgerOptions(o, g.dir)
+	g.compactor = newCompactor(g)
+	opts := badgerOptions(o, g.dir).WithLogger(badgerLog{o.Log.With("dir", g.dir), g.compactor.beforeStep})
 	size, err := verifyClosed(opts)
 	if err != nil {
 		return nil, Applied{}, err
 	}
-	o.reserveFor(size)
 	if err := o.Reserve.Ensure(); err != nil {
 		return nil, Applied{}, err
 	}
@@ -85,6 +87,8 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 		return nil, Applied{}, badgerError(opOpen, g.dir, err)
 	}
 	g.db = db
+	g.reserveFor(size)
+	go g.compactor.run()
 	at, err := g.readApplied()
 	if err == nil {
 		g.openSum, err = g.loadSum(at)
@@ -97,7 +101,6 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 
 func badgerOptions(o Options, dir string) badger.Options {
 	return badger.DefaultOptions(dir).
-		WithLogger(badgerLog{o.Log.With("dir", dir)}).
 		WithMetricsEnabled(false).
 		WithBypassLockGuard(true). // LOCK guards all generations
 		WithCompression(compression).
@@ -182,6 +185,8 @@ func (g *generation) close() error {
 	if err := g.reserve.Ensure(); errs.Is(err, errs.NoSpace) {
 		return err
 	}
+	g.compactor.stop()
+	defer g.reserveFor(0)
 	if err := g.db.Close(); err != nil {
 		return badgerError("store.close", g.dir, err)
 	}
@@ -266,11 +271,21 @@ const HintRebuild = "this server's copy is damaged: with a healthy majority, " +
 
 // badgerLog carries Badger's messages to slog, one level lower: what is news
 // inside Badger is detail here.
-type badgerLog struct{ log *slog.Logger }
+type badgerLog struct {
+	log        *slog.Logger
+	beforeStep func() // of Flatten
+}
+
+func (l badgerLog) Infof(f string, a ...any) {
+	if f == flattenStepMessage {
+		l.beforeStep()
+	} else {
+		l.log.Debug(line(f, a))
+	}
+}
 
 func (l badgerLog) Errorf(f string, a ...any)   { l.log.Error(line(f, a)) }
 func (l badgerLog) Warningf(f string, a ...any) { l.log.Warn(line(f, a)) }
-func (l badgerLog) Infof(f string, a ...any)    { l.log.Debug(line(f, a)) }
 func (l badgerLog) Debugf(string, ...any)       {}
 
 func line(format string, args []any) string {

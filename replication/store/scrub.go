@@ -43,10 +43,7 @@ func (v *View) noteDamage(err error) error {
 	if !errs.Is(err, errs.Corrupt) {
 		return err
 	}
-	v.s.mu.Lock()
-	replaced := v.s.gen != v.g
-	v.s.mu.Unlock()
-	if replaced {
+	if !v.s.isCurrent(v.g) {
 		return errs.E("store.verify", errs.Unavailable, "a snapshot has replaced the state", err)
 	}
 	return v.s.MarkDamaged(err)
@@ -124,7 +121,8 @@ func (g *generation) tableIDs() []uint64 {
 }
 
 // verifyClosed checks a database before Badger opens it, panics on a damaged
-// index or compacts a damaged block away. It returns the bytes of the tables.
+// index or compacts a damaged block away. It removes the output of interrupted
+// compactions, which may have filled the disk, and returns the bytes of the tables.
 func verifyClosed(o badger.Options) (size int64, err error) {
 	name := filepath.Join(o.Dir, badger.ManifestFilename)
 	f, err := os.Open(name)
@@ -154,7 +152,24 @@ func verifyClosed(o badger.Options) (size int64, err error) {
 			size += st.Size()
 		}
 	}
-	return size, nil
+	return size, removeUnlisted(o.Dir, manifest)
+}
+
+// removeUnlisted does what Badger's Open would, before the free space is checked.
+func removeUnlisted(dir string, manifest badger.Manifest) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return errs.E(opOpen, errs.IO, "", err)
+	}
+	for _, e := range entries {
+		id, isTable := table.ParseFileID(e.Name())
+		if _, listed := manifest.Tables[id]; isTable && !listed {
+			if err := os.Remove(filepath.Join(dir, e.Name())); err != nil {
+				return errs.E(opOpen, errs.IO, "", err)
+			}
+		}
+	}
+	return syncDir(dir) // commits the journal, which makes the blocks available
 }
 
 // verifyTable checks a table's file. DB.VerifyChecksum would trust the block cache.

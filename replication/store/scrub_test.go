@@ -55,9 +55,7 @@ func TestLiveDamageIsFoundAndRemembered(t *testing.T) {
 		},
 		"after a compaction dropped it": func(t *testing.T, s *Store, file string) error {
 			flipMiddle(t, file)
-			v := mustView(t, s)
-			defer v.Release()
-			check(t, s.flush(v))
+			check(t, s.compact())
 			for _, id := range s.gen.tableIDs() {
 				check(t, verifyTable(s.gen.dir, id))
 			}

@@ -156,7 +156,7 @@ func (s *Store) fill(num uint64, r io.Reader) (Applied, error) {
 	if err := g.fill(s.opts, stream, at); err != nil {
 		return Applied{}, errors.Join(err, g.close())
 	}
-	if err := errors.Join(s.opts.awaitSpace(), g.close()); err != nil {
+	if err := errors.Join(g.awaitSpace(s.opts.Stop), g.close()); err != nil {
 		return Applied{}, err
 	}
 	return at, syncDir(g.dir)
@@ -167,8 +167,8 @@ func (g *generation) fill(o Options, stream *streamReader, at Applied) error {
 	defer func() { c.discard() }()
 	var sum uint64
 	for {
-		o.reserveFor(g.tableBytes())
-		if err := o.awaitSpace(); err != nil {
+		g.reserveFor(g.tableBytes())
+		if err := g.awaitSpace(o.Stop); err != nil {
 			return err
 		}
 		pairs, err := stream.chunk()

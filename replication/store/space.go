@@ -2,9 +2,16 @@ package store
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
+	"slices"
+	"time"
 
+	badger "github.com/dgraph-io/badger/v4"
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/disk"
+	"agentdrive/internal/errs"
 )
 
 // WorkingSpace is the free space that a server's stores need apart from their
@@ -15,18 +22,47 @@ const WorkingSpace = 4 * DefaultMemTable
 // minGarbage is the number of replaced bytes below which Compact does nothing.
 const minGarbage = 1 << 20
 
-// flushKey lies outside all scans and exists only during Compact.
-var flushKey = []byte("x")
+// fillerKey lies outside all scans. Flush fills the memory table with fillerBytes at a time.
+var fillerKey = []byte{prefixReserved - 1}
 
-// reserveFor adds the output of a compaction to the space that is kept free. The
-// largest one merges level 0, usually five tables, into the next level.
-func (o Options) reserveFor(tableBytes int64) {
-	o.Reserve.SetNeed(o.Dir, min(tableBytes, 8*o.MemTable))
+const fillerBytes = 16 << 10
+
+// flushPoll is how often Flush looks whether Badger has written the table.
+const flushPoll = 5 * time.Millisecond
+
+// reserveFor tells the reserve the size of the tables. One compaction can rewrite them all:
+// a small table whose keys lie far apart overlaps the whole level below it.
+func (g *generation) reserveFor(tableBytes int64) {
+	g.reserve.SetScratch(g.dir, disk.Scratch{Bytes: tableBytes, InUse: func() int64 { return max(0, g.fileBytes()-tableBytes) }})
+}
+
+// fileBytes is tableBytes plus the output of running compactions.
+func (g *generation) fileBytes() (n int64) {
+	entries, _ := os.ReadDir(g.dir) // what is not seen counts as not in use
+	for _, e := range entries {
+		if info, err := e.Info(); err == nil && filepath.Ext(e.Name()) == ".sst" {
+			n += info.Size()
+		}
+	}
+	return n
 }
 
 // awaitSpace must precede every write to Badger, which writes through mappings
 // of sparse files: a full disk would be SIGBUS.
-func (o Options) awaitSpace() error { return o.Reserve.Wait(o.Stop) }
+// It also waits while level 0 lacks the space to be merged, because nothing ends Badger's own wait.
+func (g *generation) awaitSpace(stop <-chan struct{}) error {
+	for g.compactor.suspended.Load() && g.level0() >= 2*g.db.Opts().NumLevelZeroTables {
+		select {
+		case <-stop:
+			return errs.E("store.commit", errs.NoSpace, "disk full: "+g.dir+" has no space for a compaction", nil)
+		case <-time.After(spacePoll):
+		}
+	}
+	return g.reserve.Wait(stop)
+}
+
+// level0 counts the tables of that level.
+func (g *generation) level0() int { return g.db.Levels()[0].NumTables }
 
 // allocateMemLogs gives blocks to the logs of new memory tables, so that a disk
 // that fills between awaitSpace and the commit does no harm. Badger numbers them
@@ -51,19 +87,13 @@ func (g *generation) tableBytes() (n int64) {
 }
 
 // Compact returns the space of deleted and overwritten pairs to the filesystem.
-// Badger does that only as new data arrives, which a full disk prevents. Commits
-// and reads wait while level 0 is merged. Not to be called concurrently.
+// Badger does that only as new data arrives, which a full disk prevents. errs.NoSpace:
+// it did the steps that fit on the disk. Not to be called concurrently.
 func (s *Store) Compact() error {
-	if s.garbage.Load() < minGarbage {
+	garbage, replaced, deleted := s.garbage.Load(), s.replaced.Load(), s.deleted.Load()
+	if garbage < minGarbage {
 		return nil
 	}
-	return s.compact(true)
-}
-
-// Flush makes all commits durable. It is Compact without merging the lower levels.
-func (s *Store) Flush() error { return s.compact(false) }
-
-func (s *Store) compact(flatten bool) error {
 	// The view of a running scrub would keep the deleted pairs alive.
 	s.compacting.Store(true)
 	defer s.compacting.Store(false)
@@ -72,58 +102,92 @@ func (s *Store) compact(flatten bool) error {
 	if err := s.scrubLocked(unthrottled); err != nil { // compacting a damaged table loses more of it
 		return err
 	}
-	tx, err := s.Begin()
+	if err := s.compact(); err != nil {
+		return err
+	}
+	s.garbage.Add(-garbage)
+	s.replaced.Add(-replaced)
+	s.deleted.Add(-deleted)
+	return nil
+}
+
+func (s *Store) compact() error {
+	g, err := s.use()
 	if err != nil {
 		return err
 	}
-	v, err := s.View() // keeps the generation open
-	if err == nil {
-		defer v.Release()
-		err = s.flush(v)
+	defer s.unref(g)
+	// Badger leaves a small level 0 alone while it is the only level. Commits stop
+	// if level 0 grows much larger than that, so a large one gets no more tables.
+	for g.level0() <= g.db.Opts().NumLevelZeroTables {
+		if err := s.Flush(); err != nil {
+			return err
+		}
+		if s.Applied().Index == 0 || g.hasLowerLevels() || !s.isCurrent(g) {
+			break
+		}
 	}
-	tx.Discard()
-	if err != nil || !flatten {
+	if _, err := s.Durable(); err != nil { // lets Badger discard
 		return err
 	}
-	if err := v.g.db.Flatten(1); err != nil {
-		return badgerError("store.compact", v.g.dir, err)
+	return g.compactor.flatten()
+}
+
+func (g *generation) hasLowerLevels() bool {
+	return slices.ContainsFunc(g.db.Levels()[1:], func(l badger.LevelInfo) bool { return l.NumTables > 0 })
+}
+
+// Flush makes all commits durable, unless the last one was split. Reads go on meanwhile.
+func (s *Store) Flush() error {
+	g, err := s.use()
+	if err != nil {
+		return err
 	}
-	_, err = s.Durable()
+	defer s.unref(g)
+	newest := g.newestTable()
+	index, err := s.fillMemTable(g)
+	for err == nil && index > 0 && (g.maxVersion() < index || g.newestTable() == newest) {
+		select {
+		case <-s.opts.Stop:
+			return errClosed("store.flush")
+		case <-time.After(flushPoll):
+		}
+	}
+	if err == nil {
+		_, err = s.Durable()
+	}
 	return err
 }
 
-// flush writes the memory tables out and merges level 0, which Badger offers
-// only as part of DropPrefix. The caller holds s.writer; v is the last commit.
-func (s *Store) flush(v *View) error {
-	if err := s.opts.Reserve.Ensure(); err != nil {
-		return err
-	}
-	s.garbage.Store(0)
-	s.replaced.Store(0)
-	s.deleted.Store(0)
-	s.durableMu.Lock()
-	defer s.durableMu.Unlock()
-	// A compaction drops only versions that are shadowed inside tables, which
-	// recovery does not read unless the newer one is half of a split commit.
-	s.mu.Lock()
-	limit := v.at.Index
-	for _, p := range s.splits {
-		limit = min(limit, p.prev)
-	}
-	s.discardLocked(limit)
-	s.mu.Unlock()
-	v.g.allocateMemLogs(s.opts.MemTable)
-	c := newCommit(v.g, v.at.Index)
-	defer c.discard()
-	err := c.put(flushKey, nil, false)
-	if err == nil {
-		err = c.flush()
-	}
-	if err == nil {
-		err = v.g.db.DropPrefix(flushKey)
-	}
+func (g *generation) newestTable() uint64 { return slices.Max(append(g.tableIDs(), 0)) }
+
+// fillMemTable writes filler until Badger starts a new memory table, and returns the last commit
+// of the old one, or 0 if there is nothing to flush. Each piece replaces the one before, so the table
+// hardly grows. Badger's only explicit flush, DropPrefix, would stop all reads.
+func (s *Store) fillMemTable(g *generation) (index uint64, err error) {
+	tx, err := s.Begin()
 	if err != nil {
-		return badgerError("store.compact", v.g.dir, err)
+		return 0, err
 	}
-	return nil
+	defer tx.Discard()
+	if index = tx.view.at.Index; index == 0 || tx.view.g != g { // a restored state is durable
+		return 0, nil
+	}
+	if err := s.opts.Reserve.Ensure(); err != nil {
+		return 0, err
+	}
+	g.allocateMemLogs(s.opts.MemTable)
+	filler := make([]byte, fillerBytes)
+	for logs, n := g.memLogs, int64(0); g.memLogs == logs && n <= s.opts.MemTable; n += fillerBytes {
+		c := newCommit(g, index)
+		if err = c.put(fillerKey, filler, false); err == nil {
+			err = c.flush()
+		}
+		c.discard()
+		if err != nil {
+			return 0, badgerError("store.flush", g.dir, err)
+		}
+		g.allocateMemLogs(s.opts.MemTable)
+	}
+	return index, nil
 }

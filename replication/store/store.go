@@ -183,18 +183,13 @@ func (s *Store) Applied() Applied {
 func (s *Store) Durable() (uint64, error) {
 	s.durableMu.Lock()
 	defer s.durableMu.Unlock()
-	s.mu.Lock()
-	g, closed := s.gen, s.closed
-	if !closed {
-		g.refs++
-	}
-	s.mu.Unlock()
-	if closed {
-		return 0, errClosed("store.durable")
+	g, err := s.use()
+	if err != nil {
+		return 0, err
 	}
 	defer s.unref(g)
 
-	s.opts.reserveFor(g.tableBytes())
+	g.reserveFor(g.tableBytes())
 
 	// The tables and the MANIFEST are synced by Badger before a table is
 	// listed; the names of new tables are in the directory.
@@ -241,6 +236,7 @@ func (s *Store) discardLocked(limit uint64) {
 		limit = min(limit, index)
 	}
 	s.gen.db.SetDiscardTs(limit)
+	s.gen.discardTs.Store(limit)
 }
 
 // Stats describes the store.
@@ -276,6 +272,23 @@ func (s *Store) Stats() (Stats, error) {
 		st.Bytes += int64(t.OnDiskSize)
 	}
 	return st, nil
+}
+
+// use keeps the live generation open until unref.
+func (s *Store) use() (*generation, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return nil, errClosed("store")
+	}
+	s.gen.refs++
+	return s.gen, nil
+}
+
+func (s *Store) isCurrent(g *generation) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.gen == g
 }
 
 // unref gives back one use of g; the last one of a replaced or closed

@@ -212,7 +212,7 @@ func (t *Tx) Commit(index, term uint64) error {
 	if err != nil {
 		return err
 	}
-	if err := s.opts.awaitSpace(); err != nil {
+	if err := t.view.g.awaitSpace(s.opts.Stop); err != nil {
 		return err
 	}
 	t.view.g.allocateMemLogs(s.opts.MemTable)

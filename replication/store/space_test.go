@@ -1,0 +1,127 @@
+package store
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"agentdrive/internal/disk"
+	"agentdrive/internal/errs"
+)
+
+// smallDisk is a store on a filesystem of its own, on which writing too much is SIGBUS.
+type smallDisk struct {
+	*Store
+	t    *testing.T
+	root string
+}
+
+const (
+	smallFloor = 4 * MinMemTable
+	bulkPairs  = 600 // of 64 KiB
+)
+
+// newSmallDisk stores bulkPairs in the lowest level.
+func newSmallDisk(t *testing.T) *smallDisk {
+	d := &smallDisk{t: t, root: t.TempDir()}
+	check(t, syscall.Mount("tmpfs", d.root, "tmpfs", 0, "size=400m"))
+	t.Cleanup(func() { check(t, syscall.Unmount(d.root, syscall.MNT_DETACH)) })
+	d.open()
+	random, val := rand.NewChaCha8([32]byte{}), make([]byte, 64<<10)
+	for i := range bulkPairs {
+		_, _ = random.Read(val)
+		d.set(fmt.Sprintf("k%03d", i), string(val))
+	}
+	check(t, d.compact())
+	return d
+}
+
+func (d *smallDisk) open() {
+	o := testOptions(filepath.Join(d.root, "state"))
+	o.Reserve = disk.NewReserve(d.root, smallFloor)
+	s, err := Open(o)
+	check(d.t, err)
+	d.t.Cleanup(func() { check(d.t, s.Close()) })
+	d.Store = s
+}
+
+func (d *smallDisk) set(pairs ...string) { commit1(d.t, d.Store, d.Applied().Index+1, pairs...) }
+
+// fill creates a file that leaves some bytes free, and takes the ballast too.
+func (d *smallDisk) fill(name string, leave int64) {
+	check(d.t, os.RemoveAll(filepath.Join(d.root, "RESERVE")))
+	usage, err := disk.OS{}.Usage(d.root)
+	check(d.t, err)
+	f, err := os.Create(name)
+	check(d.t, err)
+	defer f.Close()
+	check(d.t, syscall.Fallocate(int(f.Fd()), 0, 0, usage.Free-leave))
+}
+
+func (d *smallDisk) deletePairs(from, to int) {
+	tx, err := d.Begin()
+	check(d.t, err)
+	for i := from; i < to; i++ {
+		tx.Delete(fmt.Appendf(nil, "k%03d", i))
+	}
+	check(d.t, tx.Commit(d.Applied().Index+1, 1))
+}
+
+func TestCompactionTakesOnlyTheSpaceThatIsFree(t *testing.T) {
+	d := newSmallDisk(t)
+	other := filepath.Join(d.root, "other")
+	d.fill(other, smallFloor+12<<20)
+	d.deletePairs(0, 30)
+	if err := d.Compact(); !errs.Is(err, errs.NoSpace) {
+		t.Fatalf("rewriting 36 MiB with 12 MiB free: %v", err)
+	}
+
+	// More tables than level 0 may have.
+	random, val := rand.NewChaCha8([32]byte{1}), make([]byte, 256<<10)
+	for range d.gen.db.Opts().NumLevelZeroTablesStall + 1 {
+		_, _ = random.Read(val)
+		d.set("a", string(val), "z", "last")
+		check(t, d.Flush())
+	}
+
+	check(t, d.Close())
+	d.open()
+	d.deletePairs(30, bulkPairs-50)
+	check(t, d.Compact())
+	d.set("a", "again")
+	check(t, d.Compact())
+	if size := d.gen.tableBytes(); size > 8<<20 {
+		t.Errorf("%d bytes after most pairs were deleted", size)
+	}
+
+	check(t, os.Remove(other))
+	for range d.gen.db.Opts().NumLevelZeroTablesStall + 1 { // hangs unless Badger compacts again
+		d.set("a", "more")
+		check(t, d.Flush())
+	}
+	check(t, d.Verify())
+}
+
+func TestOpenAfterACompactionFilledTheDisk(t *testing.T) {
+	d := newSmallDisk(t)
+	check(t, d.Close())
+	d.fill(filepath.Join(d.gen.dir, "999999.sst"), 0)
+	d.open()
+	d.deletePairs(0, 1)
+	check(t, d.Verify())
+}
+
+func TestFlushLeavesOtherTablesAlone(t *testing.T) {
+	s, _ := withTable(t, 10)
+	old := s.gen.tableIDs()[0]
+	commit1(t, s, 11, "k", "v")
+	check(t, s.Flush())
+	durable, err := s.Durable()
+	check(t, err)
+	if ids := s.gen.tableIDs(); durable != 11 || len(ids) != 2 || ids[0] != old || s.gen.tableBytes() > 64<<10 {
+		t.Errorf("durable up to %d, in tables %v of %d bytes", durable, ids, s.gen.tableBytes())
+	}
+}
