@@ -209,7 +209,7 @@ func (c *Catalog) delete(ctx context.Context, ref Ref, uid string, force bool) (
 		if v.Phase == PhaseReady && v.isReserved() && !force {
 			return v.errReserved("give up its memory with `agentdrive volume delete --force`")
 		}
-		v.Phase = PhaseDeleting
+		v.Phase, v.Meta.UpdatedAt = PhaseDeleting, time.Now().UTC()
 		return nil
 	})
 	if err != nil {

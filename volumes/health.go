@@ -2,7 +2,6 @@ package volumes
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"agentdrive/metaserver/meta"
@@ -48,13 +47,7 @@ type Holding struct {
 
 // Holdings returns the volumes of all workspaces that have a holder. It needs the cluster key.
 func Holdings(ctx context.Context, mc *metaclient.Client) ([]Holding, error) {
-	c := &Catalog{meta: mc}
-	all, err := c.list(ctx, Kind+"/")
-	if err != nil {
-		return nil, err
-	}
-	all = slices.DeleteFunc(all, func(v *Volume) bool { return v.Status.Holder == nil })
-	reports, err := c.Reports(ctx, all...)
+	all, reports, err := Inventory(ctx, mc)
 	if err != nil {
 		return nil, err
 	}

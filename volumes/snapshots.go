@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -31,6 +32,8 @@ type Snapshot struct {
 	Size        uint64      `json:"size"`
 	Used        uint64      `json:"used"` // bytes stored, most of them shared
 	Consistency Consistency `json:"consistency"`
+	// Frees is the bytes that deleting it frees. Only Catalog.Space sets it, unless the servers are too old.
+	Frees *uint64 `json:"frees,omitempty"`
 
 	note snapshotNote
 }
@@ -107,10 +110,17 @@ func (c *Catalog) snapshotsOf(ctx context.Context, v *Volume) ([]Snapshot, error
 	if err != nil {
 		return nil, v.explain(err)
 	}
-	list := make([]Snapshot, len(history.Snapshots))
+	return decodeSnapshots(history)
+}
+
+func decodeSnapshots(history meta.DriveHistory) (list []Snapshot, err error) {
+	list = make([]Snapshot, len(history.Snapshots))
 	for i, info := range history.Snapshots {
 		if list[i], err = decodeSnapshot(info); err != nil {
 			return nil, err
+		}
+		if frees, ok := history.SnapshotFrees[info.Name]; ok {
+			list[i].Frees = &frees
 		}
 	}
 	return list, nil
@@ -143,17 +153,24 @@ func (c *Catalog) DeleteSnapshot(ctx context.Context, ref Ref, name string) erro
 }
 
 // Rollback returns a detached volume to a snapshot. The volume keeps its size and all its
-// snapshots. After an interruption it cannot be attached until the call is repeated.
+// snapshots. A refusal changes nothing. After an interruption it cannot be attached until the call is repeated.
 func (c *Catalog) Rollback(ctx context.Context, ref Ref, snapshot string) (*Volume, error) {
 	v, err := c.beginRollback(ctx, ref, snapshot)
 	if err != nil {
 		return nil, err
 	}
 	note, failure := c.findNote(ctx, v, snapshot)
-	if failure == nil {
+	found := failure == nil
+	if found {
 		_, failure = c.meta.Rollback(ctx, v.driveName(), snapshot)
 	}
-	if ignoreNotExist(failure) != nil { // the drive may be in either state
+	applied, known := failure == nil, ignoreNotExist(failure) == nil
+	if !known && found && isRefusal(failure) && ctx.Err() == nil {
+		// An earlier attempt may have got further than this one.
+		diff, err := c.meta.Diff(ctx, v.driveName()+"@"+snapshot, v.driveName(), "", "")
+		applied, known = len(diff.Changes) == 0, err == nil
+	}
+	if !known { // the drive may be in either state
 		return nil, errs.E("", errs.KindOf(failure), "the rollback of volume "+v.Name+" is unfinished", v.explain(failure)).
 			WithHint("repeat it; until then the volume cannot be attached")
 	}
@@ -162,12 +179,20 @@ func (c *Catalog) Rollback(ctx context.Context, ref Ref, snapshot string) (*Volu
 			return errFenced(ref)
 		}
 		now.Status.Holder, now.Status.RollingBack = nil, ""
-		if failure == nil {
+		if applied {
 			now.Status.FilesystemSize, now.Meta.UpdatedAt = note.FilesystemSize, time.Now().UTC()
 		}
 		return nil
 	})
-	return done, cmp.Or(v.explain(failure), err)
+	if applied {
+		return done, err
+	}
+	return done, errors.Join(v.explain(failure), err)
+}
+
+// isRefusal reports whether the servers have answered a call, so that it is no longer under way.
+func isRefusal(err error) bool {
+	return !slices.Contains([]errs.Kind{errs.Other, errs.Unavailable, errs.Timeout, errs.Interrupted}, errs.KindOf(err))
 }
 
 // beginRollback marks the volume. It also holds it, for programs that do not know the mark.

@@ -76,3 +76,28 @@ func TestTemplateIsBuiltOnceForEachSize(t *testing.T) {
 		f.wantContent(f.open(OpenOptions{Holder: name}), build)
 	}
 }
+
+func TestRefusedRollbackChangesNothing(t *testing.T) {
+	f := newFixture(t)
+	ctx, d := t.Context(), f.open(OpenOptions{Holder: "a"})
+	f.check(f.store(d, 1))
+	_, err := f.admin.Snapshot(ctx, f.ref, "one")
+	f.check(err)
+	f.check(f.store(d, 2))
+	f.check(d.data.Settle(ctx))
+	// The record forgets the holder, so only the servers refuse.
+	before, err := f.admin.modify(ctx, f.ref, func(v *Volume) error {
+		v.Status.Holder = nil
+		return nil
+	})
+	f.check(err)
+	_, err = f.admin.Rollback(ctx, f.ref, "one")
+	f.wantError(err, errs.Busy, "attached")
+	after, err := f.admin.Get(ctx, f.ref)
+	f.check(err)
+	if after.Status != before.Status {
+		t.Errorf("the status is %+v, and was %+v", after.Status, before.Status)
+	}
+	f.wantContent(d, 2)
+	f.check(f.admin.DeleteSnapshot(ctx, f.ref, "one"))
+}

@@ -21,6 +21,23 @@ func (c *Catalog) Usage(ctx context.Context) (map[string]uint64, error) {
 	return used, nil
 }
 
+// Space is what a volume and its snapshots take, in bytes per copy.
+type Space struct {
+	Use       *meta.SpaceUse    // nil if the servers are too old
+	FamilyS3  map[string]uint64 // see meta.DriveHistory
+	Snapshots []Snapshot
+}
+
+// Space measures a volume, which reads the extents of all its relatives.
+func (c *Catalog) Space(ctx context.Context, v *Volume) (Space, error) {
+	history, err := c.meta.History(ctx, v.driveName(), true)
+	if err != nil {
+		return Space{}, v.explain(err)
+	}
+	snapshots, err := decodeSnapshots(history)
+	return Space{history.Space, history.FamilyS3, snapshots}, err
+}
+
 // Report is what the leader of its drive group knows about a volume.
 type Report struct {
 	meta.DriveUse

@@ -42,6 +42,8 @@ type Result struct {
 	NewKey bool `json:"new_key,omitempty"`
 	// KeyChanged says that the cluster's previous backup there is encrypted with another key.
 	KeyChanged bool `json:"key_changed,omitempty"`
+	// LeftOut counts blocks without an intact copy, which no file of a drive or snapshot has.
+	LeftOut uint64 `json:"left_out_blocks,omitempty"`
 }
 
 // Backup adds a backup of the cluster, and copies only the blocks that the
@@ -98,7 +100,12 @@ func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *R
 				if err := checkListed(v, group, groupOf); err != nil {
 					return err
 				}
-				return r.eachLiveBlock(ctx, v, &m, b.copy)
+				if err := r.eachLiveBlock(ctx, v, &m, b.copy); err != nil {
+					return err
+				}
+				leftOut, err := b.missing.check(v)
+				b.leftOut += leftOut
+				return err
 			}
 			drives, err := state.Drives(v)
 			m.Drives = len(drives)
@@ -151,7 +158,7 @@ func (b *blockCopier) finish(ctx context.Context, m Manifest) (*Result, error) {
 	}
 	object, err := b.repository.commit(ctx, m.ID, data)
 	b.noteExpiry(object)
-	return &Result{m, b.blocks.Load(), b.bytes.Load(), b.archived.Load(), b.expires, b.newKey, b.keyChanged}, err
+	return &Result{m, b.blocks.Load(), b.bytes.Load(), b.archived.Load(), b.expires, b.newKey, b.keyChanged, b.leftOut}, err
 }
 
 func writeError(err error) error {
@@ -204,6 +211,8 @@ type blockCopier struct {
 	newKey, keyChanged      bool
 	group                   uint32 // of the blocks being copied
 	blocks, bytes, archived atomic.Uint64
+	missing                 missingBlocks
+	leftOut                 uint64
 
 	mu      sync.Mutex
 	expires time.Time // the earliest among the backup's objects
@@ -259,7 +268,12 @@ func (b *blockCopier) copy(ctx context.Context, id chunk.BlockID, rec tree.Block
 	}
 	data := make([]byte, rec.Len, rec.Len+sealSize)
 	if err := b.read(ctx, id, rec, data); err != nil {
-		return errs.E("", errs.Other, fmt.Sprintf("cannot read block %v from the cluster", id), err).WithHint(readHint(err))
+		err = errs.E("", errs.Other, fmt.Sprintf("cannot read block %v from the cluster", id), err).WithHint(readHint(err))
+		if errs.Is(err, errs.Corrupt) || errs.Is(err, errs.NotExist) {
+			b.missing.add(id, err)
+			return nil
+		}
+		return err
 	}
 	b.blocks.Add(1)
 	b.bytes.Add(uint64(rec.Len))

@@ -196,7 +196,7 @@ func TestDamagedAndUnreadableBlocks(t *testing.T) {
 				t.Errorf("backup: reused %v, %v", reused, err)
 			}
 			x := &restorer{repository: r}
-			if x.storeBlock(t.Context(), placedBlock{id: id}, chunk.Owner{}) == nil {
+			if x.storeBlock(t.Context(), placedBlock{id: id}, chunk.Owner{}) == nil && x.missing.why[id] == nil {
 				t.Error("a restore accepted the block")
 			}
 			x.skipDamaged = true

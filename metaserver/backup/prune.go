@@ -198,14 +198,8 @@ func (p *pruner) planBlocks(ctx context.Context) error {
 			p.result.Bytes += uint64(o.size)
 		}
 	}
-	for block, n := range p.needed {
-		if n.size == 0 {
-			continue
-		}
-		// It may have been written again, by a version that compresses better.
-		if _, err := p.getSealed(ctx, codec{keyID: block.keyID}.blockName(block.id)); err != nil {
-			return cannotKeep(n.by.ID, err)
-		}
+	if err := p.checkNeeded(ctx); err != nil {
+		return err
 	}
 	others, err := p.store.objects(ctx, backupsDir)
 	for _, o := range others {
@@ -214,6 +208,32 @@ func (p *pruner) planBlocks(ctx context.Context) error {
 		}
 	}
 	return err
+}
+
+// checkNeeded fails if a kept backup needs a block that the listing has not shown in full.
+func (p *pruner) checkNeeded(ctx context.Context) error {
+	missing := map[*Manifest]map[chunk.BlockID]error{}
+	for block, n := range p.needed {
+		if n.size == 0 {
+			continue
+		}
+		// It may have been written again, by a version that compresses better.
+		_, err := p.getSealed(ctx, codec{keyID: block.keyID}.blockName(block.id))
+		if errs.Is(err, errs.Corrupt) && !n.by.Encrypted() {
+			if missing[n.by] == nil {
+				missing[n.by] = map[chunk.BlockID]error{}
+			}
+			missing[n.by][block.id] = err
+		} else if err != nil {
+			return cannotKeep(n.by.ID, err)
+		}
+	}
+	for m, blocks := range missing {
+		if err := p.checkLeftOut(ctx, m, blocks); err != nil {
+			return cannotKeep(m.ID, err)
+		}
+	}
+	return nil
 }
 
 func (p *pruner) execute(ctx context.Context) error {

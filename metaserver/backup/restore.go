@@ -115,6 +115,7 @@ type restorer struct {
 	version     meta.ClusterVersion
 	skipDamaged bool
 	skipped     atomic.Uint64
+	missing     missingBlocks
 	bytes       uint64
 }
 
@@ -154,6 +155,9 @@ func (x *restorer) importGroup(ctx context.Context, group uint32, v kv.View) err
 			x.repository.Progress(x.bytes)
 		}
 		if err = g.Wait(); err == nil {
+			_, err = x.missing.check(v)
+		}
+		if err == nil {
 			progress, err = x.send(ctx, group, b.pairs, !b.more)
 		}
 	}
@@ -207,7 +211,8 @@ func (x *restorer) storeBlock(ctx context.Context, b placedBlock, owner chunk.Ow
 			x.skipped.Add(1)
 			return nil
 		}
-		return errs.E("", errs.Other, "", err).WithHint("replace the object and run the restore again, or add --skip-damaged to restore everything else")
+		x.missing.add(b.id, errs.E("", errs.Other, "", err).WithHint("replace the object and run the restore again, or add --skip-damaged to restore everything else"))
+		return nil
 	} else if err != nil {
 		return err
 	}

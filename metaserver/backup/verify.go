@@ -155,12 +155,21 @@ func (v *verifier) checkGroup(ctx context.Context, c codec, files snapshot.Files
 			return err
 		}
 		before := len(v.lost)
+		var missing missingBlocks
 		err = v.eachLiveBlock(ctx, view, &v.total, func(ctx context.Context, id chunk.BlockID, _ tree.BlockRec) error {
 			_, err := v.getBlock(ctx, c, id)
+			if errs.Is(err, errs.Corrupt) {
+				missing.add(id, err)
+				return nil
+			}
 			return v.note(err, &id)
 		})
-		if err != nil || len(v.lost) == before {
-			return err
+		needed, _, neededErr := missing.take(view)
+		for id, why := range needed {
+			_ = v.note(why, &id) // it is of the kind that note keeps
+		}
+		if err != nil || neededErr != nil || len(v.lost) == before {
+			return errors.Join(err, neededErr)
 		}
 		return v.nameFiles(view)
 	})

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"golang.org/x/sync/errgroup"
 
@@ -13,6 +14,7 @@ import (
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/internal/snapshot"
+	"agentdrive/metaserver/internal/usage"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -200,7 +202,26 @@ func (g *groupChecker) reportLost(lost map[chunk.BlockID]bool) error {
 			return err
 		}
 	}
-	return nil
+	unreadable, err := usage.Unreadable(g.view, lost)
+	if err != nil || len(unreadable) == 0 {
+		return err
+	}
+	return g.reportBases(unreadable)
+}
+
+// reportBases names the forks that keep lost blocks. Other blocks that no file has are being freed.
+func (g *groupChecker) reportBases(lost map[chunk.BlockID]bool) error {
+	bases, err := usage.Bases(g.view)
+	for i := 0; i < len(bases) && err == nil; i++ {
+		forks := bases[i].Forks
+		findings := g.newFileFindings(fileTree{bases[i].Space, forks[0]}, DamagedBase)
+		err = bases[i].FilesUsing(g.view, lost, func(ino meta.Ino, bytes uint64) error {
+			return findings.add(ino, fmt.Sprintf("%d bytes of an earlier version have no intact copy; no file has them, "+
+				"but they are kept until these forks are deleted: %s", bytes, strings.Join(forks, ", ")))
+		})
+		err = errors.Join(err, findings.flush())
+	}
+	return err
 }
 
 // findLeaks lists every chunk server and reports the group's blocks that have no

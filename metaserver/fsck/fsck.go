@@ -34,6 +34,7 @@ type Kind string
 const (
 	Metadata    Kind = "metadata"     // records contradict each other
 	DamagedFile Kind = "damaged-file" // some of its data has no intact copy
+	DamagedBase Kind = "damaged-base" // the same, in an earlier state that only forks keep
 	BadCopy     Kind = "bad-copy"     // missing or corrupt, while another copy is intact
 	LeakedBlock Kind = "leaked-block" // stored, but nothing refers to it
 	Unchecked   Kind = "unchecked"    // a chunk server or a bucket did not answer, or leaks cannot be told

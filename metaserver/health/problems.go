@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
@@ -102,11 +103,23 @@ func (p *problems) addGroup(v *View, g GroupView) {
 		p.add(fmt.Sprintf("group %d is changing its leader", g.Group), waitForRaft)
 	}
 	p.addIncidents(v, g.Reply)
+	p.addFailingJobs(g.Reply)
 	if g.Group != 0 {
 		p.addCopies(v, g.Reply)
 		p.addMisplaced(v, g.Reply)
 		p.addObjects(v, g.Reply)
 		p.addWriteLogs(g.Reply)
+	}
+}
+
+func (p *problems) addFailingJobs(g *meta.GroupReply) {
+	for _, f := range g.Failing {
+		of := fmt.Sprint("group ", g.Group)
+		if f.Drive != "" {
+			of = "drive " + f.Drive
+		}
+		p.add(fmt.Sprintf("%s of %s keeps failing: %s", f.Job, of, strings.ReplaceAll(f.Cause, "\n", "; ")),
+			cmp.Or(f.Hint, fmt.Sprintf("see the log of the leader of group %d", g.Group)))
 	}
 }
 
@@ -218,7 +231,7 @@ func (p *problems) addCopies(v *View, g *meta.GroupReply) {
 	if g.Repair.Blocks > 0 || g.Rebalance != nil && g.Rebalance.Underreplicated > 0 {
 		if g.Audit != nil && g.Audit.Lost > 0 {
 			p.add(fmt.Sprintf("group %d has %d blocks without an intact copy; reading them fails with EIO", g.Group, g.Audit.Lost),
-				"if chunkservers lack their original disks, start them on those; otherwise delete or restore the files that `agentdrive fsck` names")
+				"if chunkservers lack their original disks, start them on those; otherwise delete or restore the files and forks that `agentdrive fsck` names")
 			return
 		}
 	}

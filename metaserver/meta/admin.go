@@ -248,6 +248,9 @@ type GroupReply struct {
 
 	WriteLogs []WriteLogInfo `json:",omitempty"`
 
+	Operations []Operation  `json:",omitempty"` // with Audit
+	Failing    []FailingJob `json:",omitempty"` // with Audit
+
 	// StaleMaps: a client without HeaderRefreshesMaps is connected.
 	StaleMaps bool `json:",omitempty"`
 }
@@ -275,7 +278,8 @@ type DriveUse struct {
 	MaxBytes uint64 `json:",omitempty"` // quota; 0 = no limit
 	MaxFiles uint64 `json:",omitempty"`
 	Dropping bool
-	Tiers    *TierUse `json:",omitempty"` // nil if it never had a policy
+	Tiers    *TierUse  `json:",omitempty"` // nil if it never had a policy
+	Space    *SpaceUse `json:",omitempty"` // as last measured; nil if it has never had a snapshot or a relative
 
 	PackAfter *time.Duration `json:",omitempty"` // see PackingCall; nil if it was never set
 	Limits    Limits         `json:",omitzero"`

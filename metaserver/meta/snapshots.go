@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -90,7 +91,7 @@ type SnapshotInfo struct {
 type HistoryCall struct {
 	Group uint32
 	Drive DriveID
-	// Usage asks for OwnBytes and SharedBytes, which reads the extents that the drive has changed.
+	// Usage asks for OwnBytes and the fields after it, which reads the extents of the drive's family.
 	Usage bool `json:",omitempty"`
 }
 
@@ -102,6 +103,9 @@ type DriveHistory struct {
 	Schedule  Schedule
 	// OwnBytes is the file data that no snapshot or other drive uses. SharedBytes is the rest.
 	OwnBytes, SharedBytes uint64
+	Space                 *SpaceUse         `json:",omitempty"` // nil from an older server
+	SnapshotFrees         map[string]uint64 `json:",omitempty"` // by name, the bytes that deleting it alone frees
+	FamilyS3              map[string]uint64 `json:",omitempty"` // by bucket, the bytes of the drive, its snapshots and its relatives
 }
 
 // Ancestor is a drive from which the next generation was forked.
@@ -128,6 +132,22 @@ type ScheduleCall struct {
 	Drive DriveID
 	Every *time.Duration `json:",omitempty"`
 	Keep  *uint32        `json:",omitempty"`
+}
+
+// Apply returns a schedule as the call changes it, or errs.Invalid.
+func (q *ScheduleCall) Apply(s Schedule) (Schedule, error) {
+	s.Keep = cmp.Or(s.Keep, DefaultSnapshotKeep)
+	s.Every, s.Keep = *cmp.Or(q.Every, &s.Every), *cmp.Or(q.Keep, &s.Keep)
+	invalid := func(problem, hint string) error { return errs.E("", errs.Invalid, problem, nil).WithHint(hint) }
+	switch {
+	case s.Every == 0 && q.Keep != nil && *q.Keep != 0:
+		return s, invalid("--snapshot-keep has no effect without a schedule", "add --snapshot-every, for example 10m")
+	case s.Every != 0 && s.Every < MinSnapshotInterval:
+		return s, invalid(fmt.Sprintf("cannot take a snapshot every %v", s.Every), "use at least 1s, or 0 to stop")
+	case s.Every != 0 && (s.Keep == 0 || s.Keep >= MaxSnapshots):
+		return s, invalid(fmt.Sprintf("cannot keep %d snapshots", s.Keep), fmt.Sprintf("keep 1 to %d", MaxSnapshots-1))
+	}
+	return s, nil
 }
 
 // ForkCall creates the drive Name from From, which is DRIVE or DRIVE@SNAPSHOT.

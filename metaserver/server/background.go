@@ -54,11 +54,12 @@ func (s *Server) startTasks(h *host) error {
 		h.loops = maintenance.NewLoops(s.maintenanceEnv(h))
 		h.writeLogs = h.loops.WriteLogs
 		s.background.Go(func() { h.loops.Run(h.tasks) })
-		s.whileLeading(h, func() error { return s.finishAbandonedMerges(h) })
-		s.whileLeading(h, (&scheduler{s: s, h: h}).pass)
-		s.whileLeading(h, (&pruner{s: s, h: h}).pass)
-		s.whileLeading(h, func() error { return s.dropStubs(h) })
-		s.whileLeading(h, h.expireRetained)
+		s.whileLeading(h, "finishing merges", func() error { return s.finishAbandonedMerges(h) })
+		s.whileLeading(h, "scheduling snapshots", (&scheduler{s: s, h: h}).pass)
+		s.whileLeading(h, "freeing deleted drives", (&pruner{s: s, h: h}).pass)
+		s.whileLeading(h, "freeing merged forks", func() error { return s.dropStubs(h) })
+		s.whileLeading(h, "freeing deleted files", h.expireRetained)
+		s.whileLeading(h, "measuring snapshots and forks", (&usageMeter{h: h}).pass)
 		if err := s.startCompactor(h); err != nil {
 			return err
 		}
@@ -73,10 +74,12 @@ func (s *Server) startTasks(h *host) error {
 			if err := s.markVersion(h.clusterVersion()); err != nil {
 				s.cfg.Log.Warn("cannot record the cluster version", "err", err)
 			}
-			if _, ok := h.group.IsLeading(); !ok {
-				continue
+			var err error
+			if _, ok := h.group.IsLeading(); ok {
+				err = errors.Join(s.raiseVersion(ctx, h), m.dropRemoved(ctx), m.pass(ctx))
 			}
-			if err := errors.Join(s.raiseVersion(ctx, h), m.dropRemoved(ctx), m.pass(ctx)); err != nil && ctx.Err() == nil {
+			h.failures.Note(maintenance.Job{Name: "maintenance"}, h.clock.Mono(), err)
+			if err != nil && ctx.Err() == nil {
 				s.cfg.Log.Warn("background maintenance failed; will retry", "group", h.id, "err", err)
 			}
 		}
@@ -86,13 +89,15 @@ func (s *Server) startTasks(h *host) error {
 
 // whileLeading starts a loop that calls pass after each maintenancePause, if this server leads
 // the group and no restore is in progress.
-func (s *Server) whileLeading(h *host, pass func() error) {
+func (s *Server) whileLeading(h *host, name string, pass func() error) {
 	s.background.Go(func() {
 		for s.pause(h.tasks, maintenancePause) == nil {
-			if _, ok := h.group.IsLeading(); !ok || h.isRestoring() {
-				continue
+			var err error
+			if _, ok := h.group.IsLeading(); ok && !h.isRestoring() {
+				err = pass()
 			}
-			if err := pass(); err != nil && h.tasks.Err() == nil && !errs.Is(err, errs.NotLeader) {
+			h.failures.Note(maintenance.Job{Name: name}, h.clock.Mono(), err)
+			if err != nil && h.tasks.Err() == nil && !errs.Is(err, errs.NotLeader) {
 				s.cfg.Log.Warn("background maintenance failed; will retry", "group", h.id, "err", err)
 			}
 		}

@@ -129,6 +129,9 @@ func (s *Server) driveHistory(ctx context.Context, q *meta.HistoryCall) (*meta.D
 	var history meta.DriveHistory
 	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
 		history, err = state.History(v, q.Drive, q.Usage)
+		if err == nil && q.Usage {
+			err = addUsage(cancelableView{v, ctx}, q.Drive, &history)
+		}
 		return err
 	})
 	return &history, err

@@ -37,6 +37,9 @@ type host struct {
 	writes compactor.Tracker
 	epochs maintenance.EpochTracker
 
+	failures maintenance.Failures
+	usage    atomic.Pointer[map[meta.DriveID]meta.SpaceUse] // see usageMeter
+
 	registry  *obs.Registry      // its series end with the replica
 	loops     *maintenance.Loops // nil in group 0
 	tasks     context.Context    // of the background work

@@ -68,6 +68,13 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 		if err := fillIncidents(r, v); err != nil {
 			return err
 		}
+		if q.Audit && q.AfterDrive == 0 {
+			r.Failing = h.failures.Report()
+			r.Failing = r.Failing[:min(len(r.Failing), maxOperations)]
+			if r.Operations, err = operations(v); err != nil {
+				return err
+			}
+		}
 		for _, m := range h.group.Members() {
 			if m.Voter {
 				r.Voters = append(r.Voters, m.ID)
@@ -81,6 +88,7 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 		if r.WriteLogs, err = h.writeLogs.Describe(v); err != nil {
 			return err
 		}
+		h.describeUsage(r.Drives)
 		return h.loops.Tierer.Describe(v, r.Drives)
 	})
 	if h := s.replicas.get(q.Group); err == nil && h != nil && q.Group != 0 && q.Audit && q.AfterDrive == 0 {

@@ -1,16 +1,17 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -25,57 +26,121 @@ func (s *Server) setSchedule(ctx context.Context, q *meta.ScheduleCall) (*meta.E
 		op.Schedule, err = state.ScheduleOf(v, q.Drive)
 		return err
 	})
-	op.Keep = cmp.Or(op.Keep, meta.DefaultSnapshotKeep)
-	op.Every, op.Keep = *cmp.Or(q.Every, &op.Every), *cmp.Or(q.Keep, &op.Keep)
-	invalid := func(problem, hint string) error { return errs.E("", errs.Invalid, problem, nil).WithHint(hint) }
-	switch {
-	case err != nil:
+	if err == nil {
+		op.Schedule, err = q.Apply(op.Schedule)
+	}
+	if err != nil {
 		return nil, err
-	case op.Every == 0 && q.Keep != nil && *q.Keep != 0:
-		return nil, invalid("--snapshot-keep has no effect without a schedule", "add --snapshot-every, for example 10m")
-	case op.Every != 0 && op.Every < meta.MinSnapshotInterval:
-		return nil, invalid(fmt.Sprintf("cannot take a snapshot every %v", op.Every), "use at least 1s, or 0 to stop")
-	case op.Every != 0 && (op.Keep == 0 || op.Keep >= meta.MaxSnapshots):
-		return nil, invalid(fmt.Sprintf("cannot keep %d snapshots", op.Keep), fmt.Sprintf("keep 1 to %d", meta.MaxSnapshots-1))
 	}
 	return s.inGroup(ctx, q.Group, op)
 }
 
+// scheduleRetry is the longest time until a failed snapshot is tried again.
+const scheduleRetry = 10 * time.Second
+
 // scheduler takes the scheduled snapshots of one group. Intervals count from the zero time,
 // so that all leaders agree on them.
 type scheduler struct {
-	s       *Server
-	h       *host
-	started map[state.SetSchedule]time.Time // the latest interval of each schedule
-	running sync.Map                        // by meta.DriveID; a slow mount delays only its own drive
+	s    *Server
+	h    *host
+	runs map[state.SetSchedule]*scheduleRun // the latest of each schedule
+}
+
+// scheduleRun has its own goroutine, so that a slow mount delays only its own drive.
+type scheduleRun struct {
+	job             maintenance.Job
+	began           time.Time
+	running, failed atomic.Bool
+}
+
+func (r *scheduleRun) isDue(every time.Duration, now time.Time) bool {
+	return !r.running.Load() && (!now.Truncate(every).Equal(r.began.Truncate(every)) || r.failed.Load() && now.Sub(r.began) >= scheduleRetry)
 }
 
 func (c *scheduler) pass() error {
-	var schedules []state.SetSchedule
-	err := c.h.view(func(v kv.View) (err error) {
-		schedules, err = state.Schedules(v)
+	runs := map[state.SetSchedule]*scheduleRun{}
+	err := c.h.view(func(v kv.View) error {
+		schedules, err := state.Schedules(v)
+		for i := 0; i < len(schedules) && err == nil; i++ {
+			run := c.runs[schedules[i]]
+			if run == nil {
+				var d state.DriveState
+				d, err = state.LoadDrive(v, schedules[i].Drive)
+				run = &scheduleRun{job: maintenance.Job{Name: "the snapshot schedule", Drive: d.Name}}
+			}
+			runs[schedules[i]] = run
+		}
 		return err
 	})
-	now, before := c.h.clock.Now(), c.started
-	c.started = map[state.SetSchedule]time.Time{}
-	for _, schedule := range schedules {
-		c.started[schedule] = now.Truncate(schedule.Every)
-		if c.started[schedule].Equal(before[schedule]) {
-			continue
+	if err != nil {
+		return err
+	}
+	busy := map[meta.DriveID]bool{}
+	for schedule, run := range c.runs {
+		if run.running.Load() {
+			busy[schedule.Drive] = true
+			runs[schedule] = run // also if it was changed, so that its failure is forgotten later
+		} else if runs[schedule] == nil {
+			c.h.failures.Note(run.job, 0, nil)
 		}
-		if _, running := c.running.LoadOrStore(schedule.Drive, true); running {
-			delete(c.started, schedule)
-			continue
+	}
+	c.runs = runs
+	for schedule, run := range runs { // the order does not matter
+		if now := c.h.clock.Now(); !busy[schedule.Drive] && run.isDue(schedule.Every, now) {
+			run.began = now
+			run.running.Store(true)
+			c.s.background.Go(func() { c.run(schedule, run) })
 		}
-		c.s.background.Go(func() {
-			defer c.running.Delete(schedule.Drive)
-			err := errors.Join(c.take(schedule, now), c.expire(schedule))
-			if _, leading := c.h.group.IsLeading(); err != nil && leading && c.s.ctx.Err() == nil {
-				c.h.log.Warn("scheduled snapshot failed", "group", c.h.id, "drive", uint64(schedule.Drive), "err", err)
-			}
-		})
+	}
+	return nil
+}
+
+func (c *scheduler) run(schedule state.SetSchedule, run *scheduleRun) {
+	defer run.running.Store(false)
+	err := c.take(schedule, run.began)
+	if errs.Is(err, errs.TooBig) {
+		err = c.replaceOldest(schedule, run.began, err)
+	}
+	err = errors.Join(err, c.expire(schedule.Drive, int(schedule.Keep)), c.checkRoom(schedule))
+	run.failed.Store(err != nil)
+	c.h.failures.Note(run.job, c.h.clock.Mono(), err)
+	if _, leading := c.h.group.IsLeading(); err != nil && leading && c.s.ctx.Err() == nil {
+		c.h.log.Warn("scheduled snapshot failed", "group", c.h.id, "drive", uint64(schedule.Drive), "err", err)
+	}
+}
+
+// replaceOldest makes room on a drive that has the most snapshots allowed, unless that would leave
+// it without a scheduled one.
+func (c *scheduler) replaceOldest(schedule state.SetSchedule, now time.Time, atLimit error) error {
+	list, err := c.scheduled(schedule.Drive)
+	if err != nil || len(list) == 0 {
+		return errors.Join(atLimit, err)
+	}
+	var changed bool
+	err = c.h.view(func(v kv.View) (err error) {
+		changed, err = layers.ChangedSince(v, list[len(list)-1].At)
+		return err
+	})
+	if err == nil && changed {
+		err = c.expire(schedule.Drive, max(1, len(list)-1))
+	}
+	if err == nil && changed {
+		err = c.take(schedule, now)
 	}
 	return err
+}
+
+// checkRoom fails if named snapshots leave the schedule fewer than it should keep.
+func (c *scheduler) checkRoom(schedule state.SetSchedule) error {
+	return c.h.view(func(v kv.View) error {
+		list, err := state.Snapshots(v, schedule.Drive)
+		named := len(slices.DeleteFunc(list, func(s state.Snapshot) bool { return s.Scheduled }))
+		if room := meta.MaxSnapshots - named; err == nil && room < int(schedule.Keep) {
+			err = errs.E("", errs.TooBig, fmt.Sprintf("%d named snapshots leave room for only %d of %d", named, room, schedule.Keep), nil).
+				WithHint("delete named snapshots, or lower --snapshot-keep")
+		}
+		return err
+	})
 }
 
 func (c *scheduler) scheduled(drive meta.DriveID) (list []state.Snapshot, err error) {
@@ -96,10 +161,10 @@ func (c *scheduler) take(schedule state.SetSchedule, now time.Time) error {
 }
 
 // expire deletes all but the newest scheduled snapshots. One that is mounted stays.
-func (c *scheduler) expire(schedule state.SetSchedule) error {
-	list, err := c.scheduled(schedule.Drive)
-	for ; err == nil && len(list) > int(schedule.Keep); list = list[1:] {
-		_, err = c.h.submit(c.s.ctx, &state.DeleteSnapshot{Drive: schedule.Drive, Name: list[0].Name, Reader: list[0].Reader})
+func (c *scheduler) expire(drive meta.DriveID, keep int) error {
+	list, err := c.scheduled(drive)
+	for ; err == nil && len(list) > keep; list = list[1:] {
+		_, err = c.h.submit(c.s.ctx, &state.DeleteSnapshot{Drive: drive, Name: list[0].Name, Reader: list[0].Reader})
 		if errs.Is(err, errs.Busy) || errs.Is(err, errs.NotExist) {
 			err = nil
 		}

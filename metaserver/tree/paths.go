@@ -22,24 +22,37 @@ func scanPrefix(v kv.View, prefix []byte, fn func(k, val []byte) error) error {
 // FilesUsing calls found for each file that has data in one of the blocks, with
 // the number of bytes there.
 func (s Space) FilesUsing(v kv.View, blocks map[chunk.BlockID]bool, found func(ino meta.Ino, bytes uint64) error) error {
+	var file meta.Ino
+	var sum uint64
+	err := s.EachUse(v, blocks, func(ino meta.Ino, _ chunk.BlockID, bytes uint64) (err error) {
+		if ino != file && sum > 0 {
+			sum, err = 0, found(file, sum)
+		}
+		file, sum = ino, sum+bytes
+		return err
+	})
+	if err != nil || sum == 0 {
+		return err
+	}
+	return found(file, sum)
+}
+
+// EachUse is FilesUsing with a call for each extent.
+func (s Space) EachUse(v kv.View, blocks map[chunk.BlockID]bool, found func(ino meta.Ino, block chunk.BlockID, bytes uint64) error) error {
 	v = s.view(v)
 	return scanPrefix(v, key(prefixInode, uint64(s.Layer)), func(k, val []byte) error {
 		var n inode
 		if err := decode(k, val, &n); err != nil || n.Content == 0 {
 			return err
 		}
-		var bytes uint64
-		err := scanPrefix(v, key(prefixExtent, uint64(s.Layer), n.Content), func(k, val []byte) error {
+		ino := meta.Ino(keyInt(k, 1))
+		return scanPrefix(v, key(prefixExtent, uint64(s.Layer), n.Content), func(k, val []byte) error {
 			e, err := decodeExtent(k, val)
-			if e.Kind == meta.ExtentBlock && blocks[e.Block] && !n.Trim.covers(&e) {
-				bytes += uint64(e.Len)
+			if err == nil && e.Kind == meta.ExtentBlock && blocks[e.Block] && !n.Trim.covers(&e) {
+				err = found(ino, e.Block, uint64(e.Len))
 			}
 			return err
 		})
-		if err != nil || bytes == 0 {
-			return err
-		}
-		return found(meta.Ino(keyInt(k, 1)), bytes)
 	})
 }
 

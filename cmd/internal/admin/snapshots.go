@@ -14,16 +14,17 @@ func (c *Client) Metadata() *metaclient.Client { return c.mc }
 
 // Snapshot is one snapshot of a drive.
 type Snapshot struct {
-	Name      string    `json:"name"`
-	Created   time.Time `json:"created"`
-	Bytes     uint64    `json:"bytes"`
-	Files     uint64    `json:"files"`
-	Scheduled bool      `json:"scheduled"`
+	Name       string    `json:"name"`
+	Created    time.Time `json:"created"`
+	Bytes      uint64    `json:"bytes"`
+	Files      uint64    `json:"files"`
+	Scheduled  bool      `json:"scheduled"`
+	FreesBytes *uint64   `json:"frees_bytes,omitempty"` // by deleting it; only in a list
 }
 
 // NewSnapshot converts a server's description.
 func NewSnapshot(s meta.SnapshotInfo) Snapshot {
-	return Snapshot{s.Name, time.Unix(0, s.Created).UTC(), s.Bytes, s.Files, s.Scheduled}
+	return Snapshot{s.Name, time.Unix(0, s.Created).UTC(), s.Bytes, s.Files, s.Scheduled, nil}
 }
 
 // Family is what `drive get` says about a drive's snapshots and relatives.
@@ -33,6 +34,9 @@ type Family struct {
 	Snapshots   int        `json:"snapshots"`
 	OwnBytes    uint64     `json:"own_bytes"`
 	SharedBytes uint64     `json:"shared_bytes"`
+	// S3Bytes has the bytes of the drive, its snapshots and its relatives, by bucket.
+	S3Bytes map[string]uint64 `json:"family_s3_bytes,omitempty"`
+	Space   *meta.SpaceUse    `json:"-"` // for Drive.Retention
 
 	SnapshotEverySeconds uint64 `json:"snapshot_every_seconds,omitempty"`
 	SnapshotKeep         uint32 `json:"snapshot_keep,omitempty"`
@@ -57,7 +61,7 @@ func (c *Client) Family(ctx context.Context, drive string) (*Family, error) {
 	}
 	f := &Family{
 		Ancestors: []Ancestor{}, Forks: []string{}, Snapshots: len(h.Snapshots), OwnBytes: h.OwnBytes, SharedBytes: h.SharedBytes,
-		SnapshotEverySeconds: uint64(h.Schedule.Every.Seconds()), SnapshotKeep: h.Schedule.Keep,
+		SnapshotEverySeconds: uint64(h.Schedule.Every.Seconds()), SnapshotKeep: h.Schedule.Keep, S3Bytes: h.FamilyS3, Space: h.Space,
 	}
 	for _, a := range h.Ancestors {
 		f.Ancestors = append(f.Ancestors, Ancestor{a.Drive, a.Snapshot, time.Unix(0, a.Forked).UTC(), a.Deleted})

@@ -32,11 +32,15 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	if l := v.Map.Layout; l != nil {
 		st.DriveGroups.Replicas, st.DriveGroups.Size = min(int(l.Replicas), len(v.Meta)), l.GroupSize
 	}
+	st.Operations = driveOperations(v)
+	all, reports, err := inventory(ctx, c.mc, v)
+	if st.HoldingsErr = err; err == nil {
+		st.addVolumes(all, reports, time.Now())
+	}
 	for _, p := range st.Problems {
 		st.Degraded = append(st.Degraded, p.Cause)
 	}
 	st.Healthy = len(st.Problems) == 0
-	st.Holdings, st.HoldingsErr = holdings(ctx, c.mc, v)
 	for _, g := range v.Groups {
 		if g.Reply != nil {
 			st.Repair.Blocks += g.Reply.Repair.Blocks
@@ -95,6 +99,7 @@ func drives(v *health.View) []Drive {
 		list = append(list, Drive{
 			Name: d.Name, ID: uint64(d.ID), Group: d.Group, UsageUnknown: !known,
 			Bytes: u.Bytes, Files: u.Files, MaxBytes: u.MaxBytes, MaxFiles: u.MaxFiles, Limits: u.Limits, Tiers: NewTiers(u.Tiers),
+			Retention: NewRetention(u.Space),
 		})
 	}
 	return list
@@ -146,15 +151,15 @@ func rebalance(v *health.View) (sum Rebalance) {
 
 const holdingsTimeout = 2 * time.Second
 
-// holdings returns the attached volumes. It does not wait for a group that has no leader.
-func holdings(ctx context.Context, mc *metaclient.Client, v *health.View) ([]volumes.Holding, error) {
+// inventory returns the volumes. It does not wait for a group that has no leader.
+func inventory(ctx context.Context, mc *metaclient.Client, v *health.View) ([]*volumes.Volume, volumes.Reports, error) {
 	if slices.ContainsFunc(v.Groups, func(g health.GroupView) bool { return g.Reply == nil }) {
-		return nil, errs.E("", errs.Unavailable, "a group has no leader", nil)
+		return nil, nil, errs.E("", errs.Unavailable, "a group has no leader", nil)
 	}
 	if v.Map.ClusterVersion < meta.ClusterV2 { // it cannot have volumes
-		return nil, nil
+		return nil, nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, holdingsTimeout)
 	defer cancel()
-	return volumes.Holdings(ctx, mc)
+	return volumes.Inventory(ctx, mc)
 }

@@ -29,12 +29,13 @@ type Tiers struct {
 	Tier             string `json:"tier,omitempty"`
 	TierAfterSeconds uint64 `json:"tier_after_seconds,omitempty"`
 
-	Counted         bool   `json:"counted"` // the sizes have been counted under this policy
-	ReplicatedBytes uint64 `json:"replicated_bytes"`
-	ErasureBytes    uint64 `json:"erasure_bytes"`
-	S3Bytes         uint64 `json:"s3_bytes"`
-	PendingBytes    uint64 `json:"pending_bytes"` // not yet stored as the policy asks
-	Blocked         string `json:"blocked,omitempty"`
+	Counted         bool     `json:"counted"` // the sizes have been counted under this policy
+	ReplicatedBytes uint64   `json:"replicated_bytes"`
+	ErasureBytes    uint64   `json:"erasure_bytes"`
+	S3Bytes         uint64   `json:"s3_bytes"`
+	PendingBytes    uint64   `json:"pending_bytes"` // not yet stored as the policy asks
+	Blocked         string   `json:"blocked,omitempty"`
+	Buckets         []string `json:"buckets,omitempty"` // that have the S3Bytes
 }
 
 // NewTiers returns nil for a drive with neither a policy nor cold blocks.
@@ -44,7 +45,7 @@ func NewTiers(use *meta.TierUse) *Tiers {
 	}
 	p := use.Policy
 	t := &Tiers{
-		Erasure: p.Erasure.String(), Tier: p.Bucket, Counted: use.Counted, Blocked: use.Blocked,
+		Erasure: p.Erasure.String(), Tier: p.Bucket, Counted: use.Counted, Blocked: use.Blocked, Buckets: use.Buckets,
 		ReplicatedBytes: use.Replicated, ErasureBytes: use.Erasure, S3Bytes: use.S3, PendingBytes: use.Pending,
 	}
 	if t.Erasure != "" {
@@ -53,7 +54,7 @@ func NewTiers(use *meta.TierUse) *Tiers {
 	if t.Tier != "" {
 		t.TierAfterSeconds = uint64(p.BucketAge().Seconds())
 	}
-	if t.Erasure == "" && t.Tier == "" && t.Settled() {
+	if t.Erasure == "" && t.Tier == "" && t.Settled() && t.ErasureBytes+t.S3Bytes == 0 {
 		return nil
 	}
 	return t

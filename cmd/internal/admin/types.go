@@ -36,6 +36,9 @@ type Status struct {
 	Rebalance        Rebalance   `json:"rebalance"`
 	DriveGroups      DriveGroups `json:"drive_groups,omitzero"`
 
+	Operations    []Operation    `json:"operations,omitempty"`
+	StoredVolumes []StoredVolume `json:"stored_volumes,omitempty"`
+
 	Volumes []AttachedVolume `json:"volumes"`
 	// Holdings is what the servers know of Volumes, and HoldingsErr why that is missing.
 	Holdings    []volumes.Holding `json:"-"`
@@ -102,8 +105,9 @@ type Drive struct {
 	// DirQuotas is filled in only for a single drive.
 	DirQuotas []meta.DirQuota `json:"directory_quotas,omitempty"`
 
-	Tiers   *Tiers `json:"tiers,omitempty"`
-	*Family        // only for a single drive
+	Tiers      *Tiers `json:"tiers,omitempty"`
+	*Retention        // in a Status, only for drives with snapshots or relatives
+	*Family           // only for a single drive
 }
 
 // Quota is a change of limits: 0 takes one away, nil leaves it.

@@ -142,6 +142,9 @@ func (o *backupOptions) runBackup(ctx context.Context, a *App, in *Input) error 
 		a.note("agentdrive: warning: this backup opens with the cluster key, unlike the previous one; "+
 			"if you forgot --backup-key, back up again with it, delete backups/%s in the destination, and prune", r.ID)
 	}
+	if r.LeftOut > 0 {
+		a.note("agentdrive: warning: %s without an intact copy left out, which no file has; `agentdrive fsck` names the forks that keep them", plural(r.LeftOut, "block"))
+	}
 	if r.Archived > 0 {
 		a.note("agentdrive: warning: the bucket had archived %d blocks, which were copied again; "+
 			"remove the lifecycle rule, or backups become unreadable until they are restored from the archive", r.Archived)

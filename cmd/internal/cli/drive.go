@@ -87,6 +87,9 @@ func driveWithFamily(ctx context.Context, c Cluster, name string) (admin.Drive, 
 	if err == nil {
 		d.Family, err = c.Family(ctx, name)
 	}
+	if d.Family != nil {
+		d.Retention = admin.NewRetention(d.Family.Space)
+	}
 	return d, err
 }
 
@@ -108,6 +111,12 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 	return a.withCluster(in, func(c Cluster) (err error) {
 		var d admin.Drive
 		var policy string
+		scheduled := o.scheduleOptions != scheduleOptions{}
+		if scheduled {
+			if err := o.checkSchedule(ctx, c, in.Args[0]); err != nil {
+				return err
+			}
+		}
 		if tiers != (meta.TiersCall{}) { // first, since it may be refused
 			d, err = c.SetTiers(ctx, in.Args[0], tiers)
 			policy = "; cold blocks: " + tierPolicy(d.Tiers)
@@ -118,7 +127,6 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		if err == nil && o.setsLimits() {
 			d, err = o.setLimits(ctx, c, in.Args[0])
 		}
-		scheduled := o.scheduleOptions != scheduleOptions{}
 		if err == nil && scheduled {
 			err = o.setSchedule(ctx, c, in.Args[0])
 		}

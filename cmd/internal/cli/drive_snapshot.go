@@ -123,21 +123,25 @@ func runDriveSnapshot(ctx context.Context, a *App, mc *metaclient.Client, args [
 }
 
 func runDriveSnapshots(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
-	h, err := mc.History(ctx, args[0], false)
+	h, err := mc.History(ctx, args[0], true)
 	if err != nil {
 		return err
 	}
 	snapshots := []admin.Snapshot{}
 	for _, s := range h.Snapshots {
-		snapshots = append(snapshots, admin.NewSnapshot(s))
+		shown := admin.NewSnapshot(s)
+		if frees, ok := h.SnapshotFrees[s.Name]; ok {
+			shown.FreesBytes = &frees
+		}
+		snapshots = append(snapshots, shown)
 	}
 	if a.json {
 		return a.result(map[string][]admin.Snapshot{"snapshots": snapshots}, "")
 	}
 	w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(w, "SNAPSHOT\tCREATED\tFILES\tSIZE")
+	fmt.Fprintln(w, "SNAPSHOT\tCREATED\tFILES\tSIZE\tDELETING IT FREES")
 	for _, s := range snapshots {
-		fmt.Fprintf(w, "%s\t%s\t%d\t%s\n", s.Name, s.Created.Format(time.RFC3339), s.Files, size(s.Bytes))
+		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\n", s.Name, s.Created.Format(time.RFC3339), s.Files, size(s.Bytes), sizeIfKnown(s.FreesBytes))
 	}
 	return w.Flush()
 }
@@ -204,12 +208,24 @@ func (o *scheduleOptions) scheduleFlags() []Flag {
 	}
 }
 
-func (o *scheduleOptions) setSchedule(ctx context.Context, c Cluster, drive string) error {
-	var keep *uint32
-	if o.snapshotKeep != nil {
-		keep = new(uint32(min(*o.snapshotKeep, math.MaxUint32)))
+func (o *scheduleOptions) keep() *uint32 {
+	if o.snapshotKeep == nil {
+		return nil
 	}
-	return explainOldServers(c.Metadata().SetSchedule(ctx, drive, o.snapshotEvery, keep))
+	return new(uint32(min(*o.snapshotKeep, math.MaxUint32)))
+}
+
+// checkSchedule refuses what setSchedule would, before other settings are changed.
+func (o *scheduleOptions) checkSchedule(ctx context.Context, c Cluster, drive string) error {
+	h, err := c.Metadata().History(ctx, drive, false)
+	if err == nil {
+		_, err = (&meta.ScheduleCall{Every: o.snapshotEvery, Keep: o.keep()}).Apply(h.Schedule)
+	}
+	return explainOldServers(err)
+}
+
+func (o *scheduleOptions) setSchedule(ctx context.Context, c Cluster, drive string) error {
+	return explainOldServers(c.Metadata().SetSchedule(ctx, drive, o.snapshotEvery, o.keep()))
 }
 
 func describeSchedule(f *admin.Family) string {
@@ -221,10 +237,11 @@ func describeSchedule(f *admin.Family) string {
 
 // printFamily writes nothing for a drive without snapshots, schedule or relatives.
 func printFamily(w io.Writer, f *admin.Family) {
-	if f == nil || len(f.Ancestors)+len(f.Forks)+f.Snapshots+int(f.SnapshotKeep) == 0 {
+	if f == nil || len(f.Ancestors)+len(f.Forks)+f.Snapshots+int(f.SnapshotKeep)+len(f.S3Bytes) == 0 {
 		return
 	}
 	fmt.Fprintf(w, "\ndata:\t%s own, %s shared\nsnapshots:\t%d, %s\n", size(f.OwnBytes), size(f.SharedBytes), f.Snapshots, describeSchedule(f))
+	printSpaceUse(w, f.Space, f.S3Bytes)
 	for _, a := range f.Ancestors {
 		name := strings.TrimSuffix(a.Drive+"@"+a.Snapshot, "@")
 		if a.Deleted {

@@ -62,12 +62,13 @@ func (o *fsckOptions) runFsck(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	var printErr error
-	damaged := false
+	damaged, inFork := false, false
 	s, err := fsck.Run(ctx, cfg, fsck.Options{
 		Quick: o.quick, Repair: o.repair, AllowMassDelete: o.allowMassDelete,
 		Progress: a.byteProgress("checked"),
 		Found: func(f fsck.Finding) {
 			damaged = damaged || f.Kind == fsck.DamagedFile || f.Kind == fsck.Metadata
+			inFork = inFork || f.Kind == fsck.DamagedBase
 			printErr = cmp.Or(printErr, a.result(f, "%s", findingText(f)))
 		},
 		Repairing: func(s fsck.Summary) { a.note("carrying out %s", plural(s.Repairable-s.Withheld, "repair")) },
@@ -84,6 +85,9 @@ func (o *fsckOptions) runFsck(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	hint := "not everything could be checked; follow `agentdrive status`, and check again"
+	if inFork {
+		hint = "merge the named forks, or copy what you need of them, and delete them"
+	}
 	if damaged {
 		hint = "start any servers that are down, and replace damaged files from a backup with `agentdrive restore --drive`"
 	}

@@ -235,6 +235,7 @@ func (a *App) printStatus(st *admin.Status) error {
 	if st.Rebalance.Pending() {
 		fmt.Fprintf(&b, "  rebalancing: %s\n", rebalanceText(st.Rebalance))
 	}
+	printOperations(&b, st.Operations)
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
 	fmt.Fprint(w, "\nSERVER\tSTATE\tPID\tADDRESS\tVERSION\tLEADS\n")
 	for _, s := range st.Servers {
@@ -252,9 +253,11 @@ func (a *App) printStatus(st *admin.Status) error {
 			fmt.Fprintf(w, "%s\t%s\t%s\t%d\n", d.Name, files, bytes, d.Group)
 		}
 		printLimits(w, st.Drives)
+		printRetention(w, "DRIVE", st.Drives)
 		printTiers(w, "DRIVE", st.Drives)
-		w.Flush()
 	}
+	printStoredVolumes(w, st.StoredVolumes)
+	w.Flush()
 	if len(st.Mounts) > 0 {
 		fmt.Fprint(w, "\nMOUNT\tDRIVE\tPATH\tMODE\tSTATE\tPID\n")
 		for _, m := range st.Mounts {

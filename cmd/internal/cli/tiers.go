@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -45,6 +46,9 @@ func printTiers(w io.Writer, heading string, drives []admin.Drive) {
 			}
 			fmt.Fprintf(w, "%s%s\t%s\t%s", header, d.Name, sizes, tierPolicy(t))
 			header = ""
+			if t.S3Bytes > 0 && !slices.Equal(t.Buckets, []string{t.Tier}) {
+				fmt.Fprintf(w, " (has data in %s)", strings.Join(t.Buckets, ", "))
+			}
 			if t.Blocked != "" {
 				fmt.Fprintf(w, " (waiting: %s)", strings.Join(strings.Fields(t.Blocked), " "))
 			}

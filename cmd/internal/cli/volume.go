@@ -37,6 +37,9 @@ type Volume struct {
 	UsageUnknown bool                `json:"usage_unknown,omitempty"`
 	Ancestors    []volumes.Ancestor  `json:"ancestors,omitempty"`
 	Consistency  volumes.Consistency `json:"consistency,omitempty"` // only from `volume fork`
+
+	*admin.Retention                   // only from `volume get`, like the next
+	FamilyS3Bytes    map[string]uint64 `json:"family_s3_bytes,omitempty"`
 }
 
 type volumeOptions struct {
@@ -160,7 +163,21 @@ func runVolumeGet(ctx context.Context, a *App, in *Input) error {
 		if err != nil {
 			return err
 		}
-		return a.printVolume(ctx, in, c, v)
+		shown, err := describeVolumes(ctx, in, c, v)
+		if err != nil {
+			return err
+		}
+		space, err := c.Space(ctx, v)
+		if err != nil && !errs.Is(err, errs.NotExist) && !errs.Is(err, errs.Unsupported) { // it has no drive, or old servers
+			return err
+		}
+		shown[0].Retention, shown[0].FamilyS3Bytes = admin.NewRetention(space.Use), space.FamilyS3
+		if err := a.printDescribedVolume(shown[0]); err != nil || a.json {
+			return err
+		}
+		w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
+		printSpaceUse(w, space.Use, space.FamilyS3)
+		return w.Flush()
 	})
 }
 
@@ -211,10 +228,14 @@ func (a *App) printVolume(ctx context.Context, in *Input, c *volumes.Catalog, v 
 	if err != nil {
 		return err
 	}
+	return a.printDescribedVolume(shown[0])
+}
+
+func (a *App) printDescribedVolume(v Volume) error {
 	if a.json {
-		return a.result(shown[0], "")
+		return a.result(v, "")
 	}
-	err = a.printVolumeTable(shown)
+	err := a.printVolumeTable([]Volume{v})
 	child := v.Name
 	for _, parent := range v.Ancestors {
 		fmt.Fprintf(a.Stdout, "%s was forked from %s\n", child, parent)

@@ -29,17 +29,22 @@ func runVolumeSnapshot(ctx context.Context, a *App, in *Input) error {
 
 func runVolumeSnapshots(ctx context.Context, a *App, in *Input) error {
 	return a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error {
-		list, err := c.Snapshots(ctx, volumeRef(in))
+		v, err := c.Get(ctx, volumeRef(in))
 		if err != nil {
 			return err
 		}
+		space, err := c.Space(ctx, v)
+		if err != nil {
+			return err
+		}
+		list := space.Snapshots
 		if a.json {
 			return a.result(map[string][]volumes.Snapshot{"snapshots": list}, "")
 		}
 		w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
-		fmt.Fprintln(w, "SNAPSHOT\tCREATED\tSIZE\tUSED\tCONSISTENCY")
+		fmt.Fprintln(w, "SNAPSHOT\tCREATED\tSIZE\tUSED\tCONSISTENCY\tDELETING IT FREES")
 		for _, s := range list {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", s.Name, s.Created.Format(time.RFC3339), size(s.Size), size(s.Used), s.Consistency)
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", s.Name, s.Created.Format(time.RFC3339), size(s.Size), size(s.Used), s.Consistency, sizeIfKnown(s.Frees))
 		}
 		return w.Flush()
 	})

@@ -59,12 +59,13 @@ type Cluster interface {
 
 // Env is shared by the tasks of one group.
 type Env struct {
-	ID      uint32 // of the group
-	Group   Group
-	Cluster Cluster
-	Chunks  *members.Registry
-	Epochs  *EpochTracker
-	Tenants Tenants
+	ID       uint32 // of the group
+	Group    Group
+	Cluster  Cluster
+	Chunks   *members.Registry
+	Epochs   *EpochTracker
+	Tenants  Tenants
+	Failures *Failures
 	// Execute is Group.Submit for an operation whose result matters.
 	Execute func(context.Context, state.Internal) (meta.Result, error)
 

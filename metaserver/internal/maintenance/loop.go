@@ -79,10 +79,12 @@ func (m *Worker) runWhileLeading(ctx context.Context, name string, wake trigger,
 		case <-ctx.Done():
 		}
 		timer.Stop()
-		if _, ok := m.Group.IsLeading(); !ok {
-			continue
+		var err error
+		if _, ok := m.Group.IsLeading(); ok {
+			err = pass(ctx)
 		}
-		if err := pass(ctx); err != nil && !Away(err) && ctx.Err() == nil {
+		m.Failures.Note(Job{Name: name}, m.Clock.Mono(), err)
+		if err != nil && !Away(err) && ctx.Err() == nil {
 			m.Log.Warn(name+" failed; will retry", "group", m.ID, "err", err)
 		}
 	}

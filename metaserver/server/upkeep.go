@@ -1,0 +1,115 @@
+package server
+
+import (
+	"context"
+	"errors"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/usage"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+const (
+	// usageRest is how many times the duration of a measurement passes before the next.
+	usageRest = 50
+	// maxOperations bounds the operations, and the failing jobs, in a group's reply.
+	maxOperations = 1000
+)
+
+// usageMeter measures what the snapshots and forks of a group keep, which is too slow for each status.
+type usageMeter struct {
+	h         *host
+	measured  uint64 // index of the state
+	notBefore int64  // monotonic time
+}
+
+func (m *usageMeter) pass() error {
+	began := m.h.clock.Mono()
+	return maintenanceGroup{m.h}.View(func(v kv.View, applied uint64) error {
+		if applied == m.measured || began < m.notBefore {
+			return nil
+		}
+		drives, err := usage.OfAll(cancelableView{v, m.h.tasks})
+		if err != nil {
+			return err
+		}
+		m.h.usage.Store(&drives)
+		m.measured, m.notBefore = applied, began+usageRest*(m.h.clock.Mono()-began)
+		return nil
+	})
+}
+
+// cancelableView ends a long read with its context, since closing the store waits for it.
+type cancelableView struct {
+	view kv.View
+	ctx  context.Context
+}
+
+func (v cancelableView) Get(key []byte) ([]byte, bool, error) {
+	if err := v.ctx.Err(); err != nil {
+		return nil, false, err
+	}
+	return v.view.Get(key)
+}
+
+func (v cancelableView) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
+	if err := v.view.Scan(lo, hi, func(key, val []byte) bool { return v.ctx.Err() == nil && fn(key, val) }); err != nil {
+		return err
+	}
+	return v.ctx.Err()
+}
+
+// describeUsage adds the last measurement to a list of drives.
+func (h *host) describeUsage(drives []meta.DriveUse) {
+	if measured := h.usage.Load(); measured != nil {
+		for i, d := range drives {
+			if use, ok := (*measured)[d.ID]; ok {
+				drives[i].Space = &use
+			}
+		}
+	}
+}
+
+// addUsage adds a new measurement to the history of a drive.
+func addUsage(v kv.View, id meta.DriveID, history *meta.DriveHistory) error {
+	d, err := state.LoadDrive(v, id)
+	if err != nil {
+		return err
+	}
+	family, err := usage.Of(v, d.Layer)
+	if family == nil {
+		history.Space = &meta.SpaceUse{Frees: history.OwnBytes}
+		return err
+	}
+	history.Space, history.FamilyS3, history.SnapshotFrees = new(family.Drives[id]), family.S3, map[string]uint64{}
+	for _, s := range history.Snapshots {
+		history.SnapshotFrees[s.Name] = family.Snapshots[meta.Version{Drive: id, Snapshot: s.Name}]
+	}
+	return nil
+}
+
+// operations lists the unfinished operations of a group.
+func operations(v kv.View) (list []meta.Operation, err error) {
+	listed, listedErr := state.Drives(v)
+	drives, drivesErr := state.GroupDrives(v)
+	merges, err := state.Merges(v)
+	for _, d := range listed {
+		if d.Deleting {
+			list = append(list, meta.Operation{Kind: "deletion", Drive: d.Name})
+		}
+	}
+	for _, d := range drives {
+		if d.Dropped {
+			list = append(list, meta.Operation{Kind: "deletion", Drive: d.Name})
+		}
+		for _, m := range merges {
+			if m.Drive == d.ID && m.IsRollback() {
+				list = append(list, meta.Operation{Kind: "rollback", Drive: d.Name})
+			} else if m.Drive == d.ID {
+				list = append(list, meta.Operation{Kind: "merge", Drive: d.Name})
+			}
+		}
+	}
+	return list[:min(len(list), maxOperations)], errors.Join(listedErr, drivesErr, err)
+}

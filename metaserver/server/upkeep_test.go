@@ -1,0 +1,171 @@
+package server
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/backup"
+	"agentdrive/metaserver/internal/maintenance"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+func (se *session) empty(ino meta.Ino) { se.do(&meta.SetAttr{Ino: ino, Set: meta.SetSize}) }
+
+func newFamilyWorld(t *testing.T) (*cold, *session) {
+	w := &cold{moving: &moving{world: newWorld(t)}}
+	w.demo = w.drive("demo")
+	return w, w.open(w.demo)
+}
+
+func TestSpaceOfSnapshotsAndForks(t *testing.T) {
+	w, se := newFamilyWorld(t)
+	var files [4]meta.Ino
+	var unit uint64
+	write := func(i int) {
+		files[i] = se.file(fmt.Sprint("f", i))
+		unit = uint64(se.publish(files[i], chunk.BlockID{byte(i + 1)}, 1, 2, 3).Len)
+	}
+	want := func(drive string, kept, frees uint64, snapshots map[string]uint64) {
+		t.Helper()
+		h, err := w.mc.History(w.ctx, drive, true)
+		w.must(err)
+		if *h.Space != (meta.SpaceUse{Kept: kept * unit, Frees: frees * unit}) ||
+			!maps.EqualFunc(h.SnapshotFrees, snapshots, func(got, blocks uint64) bool { return got == blocks*unit }) {
+			t.Errorf("%s, in blocks of %d bytes: %+v, snapshots %v", drive, unit, h.Space, h.SnapshotFrees)
+		}
+	}
+	write(0) // in both snapshots
+	write(1) // only in the first
+	want("demo", 0, 2, nil)
+	w.snapshot("first")
+	se.empty(files[1])
+	w.snapshot("second")
+	se.empty(files[0])
+	want("demo", 2, 2, map[string]uint64{"first": 1, "second": 0})
+	w.must(w.mc.DeleteSnapshot(w.ctx, "demo", "first", false))
+	w.must(w.mc.DeleteSnapshot(w.ctx, "demo", "second", false))
+	w.passUntil("the space of the snapshots", func() bool {
+		_, err := w.srv.replicas.get(1).submit(w.ctx, &state.Reclaim{Budget: 100})
+		w.must(err)
+		h, err := w.mc.History(w.ctx, "demo", true)
+		return err == nil && h.Space.Kept == 0
+	})
+
+	write(2) // emptied on both sides
+	write(3) // stays on both
+	fork := w.open(w.fork("demo", "try"))
+	se.empty(files[2])
+	fork.empty(files[2])
+	want("demo", 1, 0, nil)
+	want("try", 0, 1, nil)
+	w.must((&usageMeter{h: w.srv.replicas.get(1)}).pass())
+	if drives := w.group().Drives; drives[0].Space.Kept != unit || drives[1].Space.Frees != unit {
+		t.Errorf("the group reports %+v and %+v", drives[0].Space, drives[1].Space)
+	}
+	w.fork("demo", "sibling")
+	want("try", 0, 1, nil)
+	w.fork("try", "child") // which keeps the base of its parent
+	want("try", 0, 0, nil)
+}
+
+func TestLostBlockThatOnlyAForkKeeps(t *testing.T) {
+	w, se := newFamilyWorld(t)
+	file := se.file("f")
+	lost := se.publish(file, chunk.BlockID{1}, 1, 2, 3)
+	se.publish(se.file("kept"), chunk.BlockID{2}, 1, 2, 3)
+	fork := w.open(w.fork("demo", "try"))
+	for _, server := range lost.Acked {
+		w.stores[server].Rot(lost.ID, 0)
+	}
+	se.empty(file)
+	w.fsck(false, "damaged-file try /f")
+	r, _ := w.repository()
+	_, err := r.Backup(w.ctx, w.admin(), false)
+	wantError(t, err, errs.Corrupt, "cannot read block")
+
+	fork.empty(file)
+	w.fsck(false, "damaged-base try /f")
+	w.clock.Advance(time.Second)
+	result := w.backup(r, false)
+	if err := r.Verify(w.ctx, &result.Manifest); err != nil || result.LeftOut != 1 {
+		t.Errorf("%d blocks were left out: %v", result.LeftOut, err)
+	}
+	_, err = r.Prune(w.ctx, backup.Retention{Last: 1}, false)
+	w.must(err)
+	fresh := newWorld(t)
+	if skipped, err := r.Restore(w.ctx, &result.Manifest, fresh.admin(), false); err != nil || skipped != 0 || fresh.has(chunk.BlockID{2}) != "123" {
+		t.Fatalf("%d skipped: %v", skipped, err)
+	}
+	fresh.fsck(false, "damaged-base try /f")
+	_, err = fresh.mc.Merge(w.ctx, "try", meta.MergeTheirs, false)
+	w.must(err)
+	again, _ := fresh.repository()
+	fresh.backup(again, false)
+}
+
+func TestScheduleAtTheLimitOfSnapshots(t *testing.T) {
+	w, se := newFamilyWorld(t)
+	h := w.srv.replicas.get(1)
+	for i := range meta.MaxSnapshots - 2 {
+		_, err := h.submit(w.ctx, &state.CreateSnapshot{Drive: w.demo.ID, Name: fmt.Sprint("named", i)})
+		w.must(err)
+	}
+	c, run := &scheduler{s: w.srv, h: h}, &scheduleRun{job: maintenance.Job{Name: "the snapshot schedule", Drive: "demo"}}
+	tick := func(keep uint32) (names []string) {
+		w.clock.Advance(maintenance.FailurePatience / 4)
+		run.began = w.clock.Now()
+		c.run(state.SetSchedule{Drive: w.demo.ID, Schedule: meta.Schedule{Every: time.Second, Keep: keep}}, run)
+		list, err := c.scheduled(w.demo.ID)
+		w.must(err)
+		for _, s := range list {
+			names = append(names, s.Name)
+		}
+		return names
+	}
+	failing := func() []meta.FailingJob {
+		r := new(meta.GroupReply)
+		w.call(1, meta.CallGroup, &meta.GroupCall{Group: 1, Audit: true}, r)
+		return r.Failing
+	}
+	var kept []string
+	for i := range 3 {
+		se.file(fmt.Sprint("f", i))
+		if kept = tick(2); len(kept) != min(i+1, 2) || !strings.HasSuffix(kept[len(kept)-1], run.began.UTC().Format("150405")) {
+			t.Fatalf("after change %d: %v", i, kept)
+		}
+	}
+	if now := tick(2); !slices.Equal(now, kept) || len(failing()) > 0 {
+		t.Errorf("without a change, %v became %v; failing: %v", kept, now, failing())
+	}
+	for range 5 {
+		tick(3)
+	}
+	if got := failing(); len(got) != 1 || got[0].Drive != "demo" || !strings.Contains(got[0].Cause, "room for only 2 of 3") {
+		t.Errorf("failing: %+v", got)
+	}
+	if tick(2); len(failing()) > 0 {
+		t.Errorf("still failing: %+v", failing())
+	}
+}
+
+func TestUnfinishedOperationsAreListed(t *testing.T) {
+	w, _ := newFamilyWorld(t)
+	w.drive("going")
+	_, err := w.srv.root.submit(w.ctx, &state.MarkDrive{Name: "going", Deleting: true})
+	w.must(err)
+	w.must(w.srv.root.view(func(v kv.View) error {
+		list, err := operations(v)
+		if !slices.Equal(list, []meta.Operation{{Kind: "deletion", Drive: "going"}}) {
+			t.Errorf("got %v", list)
+		}
+		return err
+	}))
+}
