@@ -27,6 +27,7 @@
 //
 //	Store.scrubMu one Scrub or Compact
 //	Store.writer  one transaction or Restore; held across I/O
+//	Store.clearMu one verification after a bad block; held across I/O
 //	Store.durableMu computing the durable index; held across an fsync
 //	Store.mu      fields of Store and the count of open views; never across I/O
 package store

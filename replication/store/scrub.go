@@ -71,7 +71,7 @@ func (s *Store) Verify() error { return s.Scrub(unthrottled) }
 func (s *Store) Scrub(throttle func() error) error {
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
-	return s.scrubLocked(func() error {
+	return s.scrub(func() error {
 		if s.compacting.Load() {
 			return nil
 		}
@@ -79,7 +79,7 @@ func (s *Store) Scrub(throttle func() error) error {
 	})
 }
 
-func (s *Store) scrubLocked(throttle func() error) error {
+func (s *Store) scrub(throttle func() error) error {
 	v, err := s.View()
 	if err != nil {
 		return err
@@ -91,8 +91,7 @@ func (s *Store) scrubLocked(throttle func() error) error {
 func (v *View) scrub(throttle func() error) error {
 	ids := v.g.tableIDs()
 	for _, id := range ids {
-		// A compaction may truncate and remove the file meanwhile.
-		if err := verifyTable(v.g.dir, id); err != nil && slices.Contains(v.g.tableIDs(), id) {
+		if err := v.g.verifyLive(id); err != nil {
 			return err
 		}
 		if err := throttle(); err != nil {
@@ -110,6 +109,21 @@ func (v *View) scrub(throttle func() error) error {
 		v.g.scrubbed.Store(&ids)
 	}
 	return err
+}
+
+// verifyLive is verifyTable for a table that a compaction may truncate and remove meanwhile.
+func (g *generation) verifyLive(id uint64) error {
+	data, err := readTable(g.dir, id)
+	// Part of a table must not count as a bad block. A file that is still whole has been read whole.
+	if st, statErr := os.Stat(table.NewFilename(id, g.dir)); statErr != nil || st.Size() == 0 {
+		if !slices.Contains(g.tableIDs(), id) {
+			return nil
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return verifyContent(g.dir, id, data)
 }
 
 func (g *generation) tableIDs() []uint64 {
@@ -173,19 +187,31 @@ func removeUnlisted(dir string, manifest badger.Manifest) error {
 }
 
 // verifyTable checks a table's file. DB.VerifyChecksum would trust the block cache.
-func verifyTable(dir string, id uint64) (err error) {
+func verifyTable(dir string, id uint64) error {
+	data, err := readTable(dir, id)
+	if err != nil {
+		return err
+	}
+	return verifyContent(dir, id, data)
+}
+
+func readTable(dir string, id uint64) ([]byte, error) {
 	name := table.NewFilename(id, dir)
 	data, err := os.ReadFile(name)
 	if errors.Is(err, fs.ErrNotExist) {
-		return damaged("table "+name+" is missing", nil)
+		return nil, damaged("table "+name+" is missing", nil)
 	}
 	if err != nil {
-		return errs.E("store.verify", errs.IO, "", err)
+		return nil, errs.E("store.verify", errs.IO, "", err)
 	}
+	return data, nil
+}
+
+func verifyContent(dir string, id uint64, data []byte) (err error) {
 	defer func() {
 		// Badger panics on a bad index, and while describing a bad block.
 		if recover() != nil || err != nil {
-			err = damaged(fmt.Sprintf("table %s is damaged: a checksum differs", name), nil)
+			err = damaged(fmt.Sprintf("table %s is damaged: a checksum differs", table.NewFilename(id, dir)), nil)
 		}
 	}()
 	t, err := table.OpenInMemoryTable(data, id, &table.Options{Compression: compression, BlockSize: 4 << 10, ChkMode: options.OnBlockRead})

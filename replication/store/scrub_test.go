@@ -9,8 +9,10 @@ import (
 	"testing"
 
 	"github.com/dgraph-io/badger/v4/table"
+	"github.com/dgraph-io/badger/v4/y"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 )
 
@@ -39,11 +41,31 @@ func withTable(t *testing.T, n uint64) (s *Store, file string) {
 func flipMiddle(t *testing.T, name string) {
 	data, err := os.ReadFile(name)
 	check(t, err)
+	overwrite(t, name, int64(len(data)/2), []byte{data[len(data)/2] ^ 1})
+}
+
+func overwrite(t *testing.T, name string, off int64, data []byte) {
 	f, err := os.OpenFile(name, os.O_WRONLY, 0)
 	check(t, err)
 	defer f.Close()
-	_, err = f.WriteAt([]byte{data[len(data)/2] ^ 1}, int64(len(data)/2))
+	_, err = f.WriteAt(data, off)
 	check(t, err)
+}
+
+// readAll returns the first error in reading 300 pairs of withTable, none of which may seem absent.
+func readAll(t *testing.T, s *Store, through func(*View) kv.View) error {
+	v := mustView(t, s)
+	defer v.Release()
+	reader := through(v)
+	for i := range 300 {
+		_, ok, err := reader.Get(fmt.Append(nil, "k", i))
+		if err != nil {
+			return err
+		} else if !ok {
+			t.Fatalf("k%d seems absent", i)
+		}
+	}
+	return nil
 }
 
 func TestLiveDamageIsFoundAndRemembered(t *testing.T) {
@@ -61,6 +83,40 @@ func TestLiveDamageIsFoundAndRemembered(t *testing.T) {
 			}
 			return s.Verify()
 		},
+		"by a read": func(t *testing.T, s *Store, file string) error {
+			flipMiddle(t, file)
+			return readAll(t, s, func(v *View) kv.View { return v })
+		},
+		"by a read of zeroed sectors": func(t *testing.T, s *Store, file string) error {
+			overwrite(t, file, 64<<10, make([]byte, 8<<10))
+			return readAll(t, s, func(v *View) kv.View { return v })
+		},
+		"by a read after a compaction": func(t *testing.T, s *Store, file string) error {
+			flipMiddle(t, file)
+			check(t, s.compact())
+			return readAll(t, s, func(v *View) kv.View { return v })
+		},
+		"by a scan": func(t *testing.T, s *Store, file string) error {
+			flipMiddle(t, file)
+			v := mustView(t, s)
+			defer v.Release()
+			return v.Scan(nil, nil, func(_, _ []byte) bool { return true })
+		},
+		"by a strict read of a damaged filter": func(t *testing.T, s *Store, file string) error {
+			data, err := os.ReadFile(file)
+			check(t, err)
+			opened, err := table.OpenInMemoryTable(data, 1, &table.Options{Compression: compression, BlockSize: 4 << 10})
+			check(t, err)
+			var hashes []uint32
+			it := opened.NewIterator(table.NOCACHE)
+			defer it.Close()
+			for it.Rewind(); it.Valid(); it.Next() {
+				hashes = append(hashes, y.Hash(y.ParseKey(it.Key())))
+			}
+			filter := y.NewFilter(hashes, y.BloomBitsPerKey(len(hashes), s.gen.db.Opts().BloomFalsePositive))
+			overwrite(t, file, int64(bytes.Index(data, filter)), make([]byte, len(filter)-1))
+			return readAll(t, s, (*View).Strict)
+		},
 		"by an export": func(t *testing.T, s *Store, file string) error {
 			flipMiddle(t, file)
 			v := mustView(t, s)
@@ -75,9 +131,11 @@ func TestLiveDamageIsFoundAndRemembered(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s, file := withTable(t, 300)
+			intact, _ := withTable(t, 300)
 			if err := find(t, s, file); !errs.Is(err, errs.Corrupt) {
 				t.Fatalf("not found: %v", err)
 			}
+			check(t, readAll(t, intact, (*View).Strict))
 			if tx, err := s.Begin(); err == nil {
 				tx.Discard()
 				t.Error("the store accepts commits")

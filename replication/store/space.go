@@ -99,7 +99,7 @@ func (s *Store) Compact() error {
 	defer s.compacting.Store(false)
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
-	if err := s.scrubLocked(unthrottled); err != nil { // compacting a damaged table loses more of it
+	if err := s.scrub(unthrottled); err != nil { // compacting a damaged table loses more of it
 		return err
 	}
 	if err := s.compact(); err != nil {

@@ -75,6 +75,7 @@ func TestCompactionTakesOnlyTheSpaceThatIsFree(t *testing.T) {
 	other := filepath.Join(d.root, "other")
 	d.fill(other, smallFloor+12<<20)
 	d.deletePairs(0, 30)
+	d.set("z", "last") // so that the new table overlaps all others
 	if err := d.Compact(); !errs.Is(err, errs.NoSpace) {
 		t.Fatalf("rewriting 36 MiB with 12 MiB free: %v", err)
 	}

@@ -87,6 +87,9 @@ type Store struct {
 	replaced   atomic.Int64 // bytes deleted or overwritten since Open or Compact
 	deleted    atomic.Int64 // keys, likewise
 
+	clearMu sync.Mutex    // held by checkRead while it verifies; before durableMu
+	cleared atomic.Uint64 // badBlocks when the store was last found intact
+
 	durableMu sync.Mutex // rank 2: guards synced
 	synced    uint64     // highest version known to be in synced tables
 	since     int64      // bytes committed since the last refresh; owned by the writer
@@ -119,6 +122,7 @@ func Open(o Options) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{opts: o, lock: lock, views: map[uint64]int{}}
+	s.cleared.Store(badBlocks.Load())
 	if err := s.openCurrent(); err != nil {
 		return nil, errors.Join(err, unlockDir(lock))
 	}

@@ -73,6 +73,9 @@ func (v *View) Meta(name string) ([]byte, bool, error) { return v.get(reservedKe
 
 func (v *View) get(raw []byte) ([]byte, bool, error) {
 	item, err := v.txn.Get(raw)
+	if err := v.checkRead(); err != nil {
+		return nil, false, err
+	}
 	if errors.Is(err, badger.ErrKeyNotFound) {
 		return nil, false, nil
 	}
@@ -101,6 +104,13 @@ func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 const maxStale = 3
 
 func (v *View) scan(lo, hi []byte, fn func(key, val []byte) bool) error {
+	if err := v.scanUnchecked(lo, hi, fn); err != nil {
+		return err
+	}
+	return v.checkRead()
+}
+
+func (v *View) scanUnchecked(lo, hi []byte, fn func(key, val []byte) bool) error {
 	prefix := commonPrefix(lo, hi)
 	it := v.iterators.open(v.txn, prefix)
 	defer v.iterators.keep(it, prefix)

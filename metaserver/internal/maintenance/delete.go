@@ -179,7 +179,7 @@ func (m *Worker) sweepAt(ctx context.Context, se *state.Session, st chunk.Store)
 			return err
 		}
 		var dead []chunk.BlockID
-		err = m.Read(func(v kv.View) error {
+		err = m.readToDelete(func(v kv.View) error {
 			for _, b := range page {
 				after = b.ID
 				ok, err := tree.BlockExists(v, b.ID)

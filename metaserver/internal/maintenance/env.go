@@ -82,6 +82,16 @@ func (e *Env) Read(fn func(kv.View) error) error {
 	return e.Group.View(func(v kv.View, _ uint64) error { return fn(v) })
 }
 
+// readToDelete is Read for a decision to delete what has no record, which damage could hide.
+func (e *Env) readToDelete(fn func(kv.View) error) error {
+	return e.Read(func(v kv.View) error {
+		if stored, ok := v.(interface{ Strict() kv.View }); ok {
+			v = stored.Strict()
+		}
+		return fn(v)
+	})
+}
+
 // walkBlocks calls fn with each page of the live blocks that follow after.
 func (e *Env) walkBlocks(ctx context.Context, after chunk.BlockID, pageSize int, fn func([]tree.LiveBlock) error) error {
 	return tree.WalkLiveBlocks(e.Read, after, pageSize, func(page []tree.LiveBlock) error {

@@ -136,7 +136,7 @@ func (l *LeakCollector) unaccounted(ctx context.Context, server chunk.ServerID, 
 	if err := l.m.Group.Confirm(ctx, l.term); err != nil {
 		return nil, err
 	}
-	err = l.m.Read(func(v kv.View) error {
+	err = l.m.readToDelete(func(v kv.View) error {
 		for _, b := range pieces {
 			known, err := tree.PieceKnown(v, server, b.ID)
 			if !known && err == nil {

@@ -79,7 +79,7 @@ func (r *Rebalancer) surplusPage(server chunk.ServerID, removed bool) (ids []chu
 	if err != nil {
 		return nil, nil, err
 	}
-	err = r.m.Read(func(v kv.View) error {
+	err = r.m.readToDelete(func(v kv.View) error {
 		page, err := tree.SurplusList(v, server, r.surplusAfter[server], chunk.MaxPerCall)
 		if err != nil {
 			return err
