@@ -55,7 +55,7 @@ func startCluster(t *testing.T, chunkServers chunk.ServerID) *fixture {
 	f.admin = f.catalog("admin", Config{Key: f.key})
 	for id := chunk.ServerID(1); id <= chunkServers; id++ {
 		host := chunkHost(id)
-		f.stores[id] = memstore.New(clusterID)
+		f.stores[id] = &tornStore{Store: memstore.New(clusterID)}
 		chunktest.Serve(t, f.net.Host(host), host+":1", f.stores[id], chunkserver.Config{Cluster: clusterID, Key: f.key})
 		join := &meta.RegisterCall{
 			Cluster: hex.EncodeToString(clusterID[:]),

@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunk/memstore"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/backup"
 	"agentdrive/metaserver/fsck"
@@ -301,4 +303,35 @@ func TestRepeatedOpenLeavesAnEmptiedMemberEmpty(t *testing.T) {
 			}
 		}
 	}
+}
+
+// tornStore can answer like a server that has cut a record after a crash.
+type tornStore struct {
+	*memstore.Store
+	torn atomic.Pointer[chunk.BlockID]
+}
+
+func (s *tornStore) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off uint32, dst []byte) error {
+	if torn := s.torn.Load(); torn != nil && *torn == id {
+		return errs.E("", errs.Corrupt, "torn or damaged", nil)
+	}
+	return s.Store.Read(ctx, g, id, off, dst)
+}
+
+func TestRecoveryDoesNotTrustATornEnd(t *testing.T) {
+	f := newReplicatedFixture(t)
+	old := f.open(OpenOptions{Holder: "a"})
+	members := f.logOnly(old, 'a')
+	records := f.records(members[0])
+	last := records[len(records)-1].ID
+	f.check(f.stores[members[0]].Delete(t.Context(), allRights, []chunk.BlockID{last}))
+	f.stores[members[0]].(*tornStore).torn.Store(&last)
+	f.stopServer(members[1])
+	f.check(f.admin.Release(t.Context(), f.ref, old.Volume().Status.Holder.Token))
+	f.eventually("end of the recovery", func() bool {
+		log := f.log()
+		return log.Failure != "" || log.Drive == ""
+	})
+	f.net.RefuseDials(chunkHost(members[1]), false)
+	f.wantContent(f.open(OpenOptions{Holder: "b"}), 'a')
 }

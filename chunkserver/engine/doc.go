@@ -5,7 +5,9 @@
 //
 //	LOCK          held while a process has the store open
 //	STORE         identity: cluster, server, format version
-//	SCRUB         optional JSON: position of the scrub, damaged blocks
+//	SCRUB         optional JSON: position of the scrub
+//	DAMAGE        optional: the records that failed to read
+//	TORN          optional, only in write-logs/: ids that were cut after crashes
 //	seg-00000001  segment files of Config.SegmentBytes, numbered from 1
 //	write-logs/   optional: a second store, see WithLogs
 //
@@ -60,6 +62,7 @@
 //	commitMu the active segment; held during I/O
 //	fillMu   creation of segment files; held during I/O
 //	scrubMu  the scrub cursor; held during I/O
+//	damageMu the file DAMAGE; held during I/O
 //	queue.mu the request queue
 //	mu       index, segment table, counters; never held during I/O
 package engine

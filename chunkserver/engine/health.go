@@ -39,13 +39,22 @@ func (s *Store) DamagedBlocks() int {
 	return len(s.unreadable)
 }
 
-// markUnreadable records a failed read, unless the record has been replaced since.
+// markUnreadable durably records a failed read, unless the record has been replaced since.
 func (s *Store) markUnreadable(it item) {
+	if s.noteUnreadable(it) {
+		s.listDamage(it)
+	}
+}
+
+// noteUnreadable does so in memory, and reports whether that is news.
+func (s *Store) noteUnreadable(it item) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if current, ok := s.index.Get(it); ok && current.at == it.at {
-		s.unreadable[it.id] = true
+	if current, ok := s.index.Get(it); !ok || current.at != it.at || s.unreadable[it.id] {
+		return false
 	}
+	s.unreadable[it.id] = true
+	return true
 }
 
 // markReadable clears a transient read error after the whole block was verified.

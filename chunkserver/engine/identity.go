@@ -102,7 +102,9 @@ func replaceFile(fs disk.FS, dir, name string, content []byte) error {
 	return err
 }
 
-func readFile(fs disk.FS, name string) (b []byte, err error) {
+func readFile(fs disk.FS, name string) ([]byte, error) { return readFileUpTo(fs, name, 1<<20) }
+
+func readFileUpTo(fs disk.FS, name string, limit int64) (b []byte, err error) {
 	f, err := fs.OpenFile(name, os.O_RDONLY, 0)
 	if err != nil {
 		return nil, err
@@ -117,7 +119,7 @@ func readFile(fs disk.FS, name string) (b []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if size > 1<<20 {
+	if size > limit {
 		return nil, errs.E("store.identity", errs.Corrupt, fmt.Sprintf("%s has %d bytes", name, size), nil)
 	}
 	b = make([]byte, size)

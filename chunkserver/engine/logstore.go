@@ -78,7 +78,11 @@ func (s *WithLogs) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, of
 	if s.isRecord(id) {
 		return s.logs.Load().Read(ctx, g, id, off, dst)
 	}
-	return s.Store.Read(ctx, g, id, off, dst)
+	err := s.Store.Read(ctx, g, id, off, dst)
+	if logs := s.logs.Load(); logs != nil && errs.Is(err, errs.NotExist) {
+		return cmp.Or(logs.confirmAbsent(id), err)
+	}
+	return err
 }
 
 // Has implements chunk.Store.

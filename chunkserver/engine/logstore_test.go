@@ -8,6 +8,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunktest"
 	"agentdrive/internal/disk"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/fakedisk"
 )
 
@@ -102,5 +103,35 @@ func TestZeroedSegmentsTakeRecords(t *testing.T) {
 	s = openWithLogs(t, fs.CrashClone(rand.New(rand.NewPCG(1, 0))))
 	for _, b := range stored {
 		chunktest.WantBlock(t, s, b)
+	}
+}
+
+func TestDamagedLastRecordIsNotCalledAbsent(t *testing.T) {
+	for name, off := range map[string]int64{"header": 100, "data": sector + 1} {
+		t.Run(name, func(t *testing.T) {
+			fs, rng := fakedisk.NewMem(), rand.New(rand.NewPCG(1, 0))
+			logs, err := openWithLogs(t, fs).Logs()
+			if err != nil {
+				t.Fatal(err)
+			}
+			first, last, never := chunktest.Block(1, 3000), chunktest.Block(2, 3000), chunktest.Block(3, 3000)
+			chunktest.MustPut(t, logs, first)
+			chunktest.MustPut(t, logs, last)
+			it, _ := logs.(*Store).find(last.ID)
+			fs = fs.CrashClone(rng)
+			if err := fs.Corrupt("/store/write-logs/"+segmentName(it.at.seg), int64(it.at.off)*sector+off, 1, rng); err != nil {
+				t.Fatal(err)
+			}
+			for range 2 { // the first start removes the record
+				s := openWithLogs(t, fs)
+				chunktest.WantBlock(t, s, first)
+				for id, want := range map[chunk.BlockID]errs.Kind{last.ID: errs.Corrupt, never.ID: errs.NotExist} {
+					if err := s.Read(t.Context(), chunktest.Grant(), id, 0, make([]byte, 1)); !errs.Is(err, want) {
+						t.Errorf("got %v, want %v", err, want)
+					}
+				}
+				fs = fs.CrashClone(rng)
+			}
+		})
 	}
 }

@@ -45,6 +45,9 @@ func Open(cfg Config) (*Store, error) {
 	if err := s.recover(); err != nil {
 		return nil, errs.E(op, errs.Other, "", errors.Join(err, s.closeFiles()))
 	}
+	if err := s.loadDamage(); err != nil {
+		cfg.Log.Warn("cannot read the list of damaged blocks; the scrub will find them", "file", path.Join(cfg.Dir, damageListName), "err", err)
+	}
 	for _, d := range s.Damage() {
 		if it, ok := s.find(d.ID); ok {
 			s.markUnreadable(it)
@@ -104,6 +107,11 @@ func (s *Store) recover() error {
 	}
 	if err := checkIdentity(s.cfg.FS, s.cfg.Dir, identity{s.cfg.Cluster, s.cfg.Server}, len(nums)); err != nil {
 		return err
+	}
+	if s.cfg.shortLived {
+		if err := s.loadTorn(); err != nil {
+			return err
+		}
 	}
 	var data []*segment
 	for _, num := range nums {
@@ -219,6 +227,9 @@ func (s *Store) recoverSegment(g *segment, last bool) error {
 	for _, d := range l.damage {
 		s.report(d)
 		g.damaged, g.keep = true, g.keep || d.Lost || d.ID == chunk.BlockID{}
+	}
+	if err := s.rememberTorn(l.torn); err != nil {
+		return err
 	}
 	for _, off := range l.cut {
 		if _, err := g.file.WriteAt(make([]byte, sector), off); err != nil {

@@ -80,6 +80,14 @@ func hasRecordMagic(b []byte) bool {
 	return len(b) >= sector && binary.BigEndian.Uint32(b) == recordMagic
 }
 
+// guessRecord reads two fields of a sector that may be a damaged header.
+func guessRecord(b []byte) (id chunk.BlockID, nonce uint64) {
+	if binary.BigEndian.Uint32(b) == trailerMagic {
+		return id, 0
+	}
+	return chunk.BlockID(b[32:48]), binary.BigEndian.Uint64(b[8:])
+}
+
 // decodeRecord reads one sector. Kind errs.Corrupt, or errs.Version for an
 // intact record of a newer format. What it accepts, encode reproduces.
 func decodeRecord(b []byte) (record, error) {

@@ -17,6 +17,7 @@ type scanner struct {
 	proven int64 // highest batch offset seen: all before was once synced
 	found  []finding
 	holes  []hole
+	broken []record // the offsets and ids of headers of this generation that fail their checksum
 
 	window []byte // of the file, at winOff
 	winOff int64
@@ -51,6 +52,9 @@ func (sc *scanner) run() error {
 			return err
 		}
 		if !ok {
+			if id, nonce := guessRecord(head); nonce == sc.seg.nonce {
+				sc.broken = append(sc.broken, record{offset: pos, id: id})
+			}
 			if open < 0 {
 				open = len(sc.holes)
 				sc.holes = append(sc.holes, hole{off: pos, zero: true})
@@ -136,9 +140,14 @@ func (sc *scanner) result(proven int64) loaded {
 			cut = min(cut, f.rec.offset)
 		}
 	}
+	for _, rec := range sc.broken {
+		if rec.offset >= cut {
+			l.torn = append(l.torn, rec.id)
+		}
+	}
 	for _, f := range sc.found {
 		if f.rec.offset >= cut {
-			l.cut = append(l.cut, f.rec.offset)
+			l.cut, l.torn = append(l.cut, f.rec.offset), append(l.torn, f.rec.id)
 			continue
 		}
 		l.end = f.rec.offset + recordSize(f.rec.length)

@@ -1,29 +1,22 @@
 package engine
 
 import (
-	"bytes"
 	"encoding/json"
 	"path"
 	"reflect"
-	"slices"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 )
 
-const (
-	scrubStateName = "SCRUB"
-	// maxSavedDamage keeps the file below the limit of readFile.
-	maxSavedDamage = 4096
-)
+const scrubStateName = "SCRUB"
 
-// scrubState lets a restarted store resume its scrub and keep reporting damage. It is
-// only a hint: no stored block depends on it.
+// scrubState lets a restarted store resume its scrub. It is only a hint: no stored block depends on it.
 type scrubState struct {
 	Segment uint64          `json:"segment"`
 	Entry   uint32          `json:"entry"`
 	Last    uint64          `json:"last"`
-	Damaged []damagedRecord `json:"damaged,omitempty"`
+	Damaged []damagedRecord `json:"damaged,omitempty"` // from versions without a damage list
 }
 
 // damagedRecord has a location, so that it does not match a block that was replaced.
@@ -33,12 +26,15 @@ type damagedRecord struct {
 	Sector uint32        `json:"sector"`
 }
 
-// SaveScrubState stores the position of the scrub and the blocks that are known to be
-// damaged for the next Open. It writes nothing if they have not changed.
+// SaveScrubState stores the position of the scrub for the next Open, and drops repaired
+// blocks from the damage list. It writes nothing if neither has changed.
 func (s *Store) SaveScrubState() error {
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
-	state := scrubState{s.cursor.seq, uint32(s.cursor.next), s.cursor.last, s.damagedRecords()}
+	state := scrubState{s.cursor.seq, uint32(s.cursor.next), s.cursor.last, nil}
+	if err := s.saveDamage(); err != nil {
+		return err
+	}
 	if reflect.DeepEqual(state, s.saved) {
 		return nil
 	}
@@ -50,18 +46,6 @@ func (s *Store) SaveScrubState() error {
 		s.saved = state
 	}
 	return err
-}
-
-func (s *Store) damagedRecords() (records []damagedRecord) {
-	s.mu.RLock()
-	for id := range s.unreadable {
-		if it, ok := s.index.Get(item{id: id}); ok && len(records) < maxSavedDamage {
-			records = append(records, damagedRecord{id, it.at.seg, it.at.off})
-		}
-	}
-	s.mu.RUnlock()
-	slices.SortFunc(records, func(a, b damagedRecord) int { return bytes.Compare(a.Block[:], b.Block[:]) })
-	return records
 }
 
 func (s *Store) loadScrubState() error {

@@ -7,6 +7,7 @@ import (
 
 	"agentdrive/chunkserver/chunktest"
 	"agentdrive/internal/disk"
+	"agentdrive/internal/testing/fakedisk"
 )
 
 func mustScrub(t *testing.T, s *Store, bytes int64) ScrubReport {
@@ -73,5 +74,38 @@ func TestBadScrubStateIsIgnored(t *testing.T) {
 		if checked < int64(len(blocks))*3000 || s.DamagedBlocks() != 0 {
 			t.Errorf("%q: checked %d bytes, %d damaged blocks", content, checked, s.DamagedBlocks())
 		}
+	}
+}
+
+func TestDamageIsRememberedThroughACrash(t *testing.T) {
+	fs, blocks := filled(t, true)
+	rng := rand.New(rand.NewPCG(1, 1))
+	s := mustOpen(t, smallConfig(fs))
+	for n, i := range []int{3, 7} {
+		if err := fs.Corrupt("/store/seg-00000001", blockAt(i)+sector+1, 1, rng); err != nil {
+			t.Fatal(err)
+		}
+		if err := s.Read(t.Context(), chunktest.Grant(), blocks[i].ID, 0, make([]byte, 1)); err == nil {
+			t.Fatal("the damage was not found")
+		}
+		fs = fs.CrashClone(rng)
+		if s = mustOpen(t, smallConfig(fs)); s.DamagedBlocks() != n+1 {
+			t.Fatalf("%d damaged blocks after crash %d", s.DamagedBlocks(), n+1)
+		}
+	}
+}
+
+func TestAllDamageIsRemembered(t *testing.T) {
+	const n = 5000
+	fs := fakedisk.NewMem()
+	s := mustOpen(t, smallConfig(fs))
+	for i := range uint64(n) {
+		b := chunktest.Block(i, 1)
+		chunktest.MustPut(t, s, b)
+		it, _ := s.find(b.ID)
+		s.markUnreadable(it)
+	}
+	if s = saveAndReopen(t, s, fs); s.DamagedBlocks() != n {
+		t.Errorf("%d of %d damaged blocks", s.DamagedBlocks(), n)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"path"
 	"sync/atomic"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/wire"
@@ -197,10 +198,11 @@ func readFull(f disk.File, b []byte, off int64) error {
 type loaded struct {
 	entries []entry
 	end     int64
-	footer  bool     // entries come from a valid footer
-	damage  []Damage // records that fail their checks
-	badFoot *Damage  // the footer does; the records were scanned instead
-	cut     []int64  // headers behind the torn tail's begin, to be zeroed
+	footer  bool            // entries come from a valid footer
+	damage  []Damage        // records that fail their checks
+	badFoot *Damage         // the footer does; the records were scanned instead
+	cut     []int64         // headers behind the torn tail's begin, to be zeroed
+	torn    []chunk.BlockID // of the records there, as far as they can be read
 }
 
 // load finds the segment's records. last says that no segment was activated

@@ -28,6 +28,12 @@ type Store struct {
 	cursor  scrubCursor
 	saved   scrubState // content of the SCRUB file
 
+	damageMu       sync.Mutex // after scrubMu; guards the DAMAGE file and the next two
+	damageListed   int        // entries in the file
+	damageUnlisted bool       // it may lack some
+
+	torn []chunk.BlockID // see rememberTorn; constant after Open
+
 	queue queue // rank 3 inside
 
 	// commitMu makes its holder the committer, which owns the next three fields.

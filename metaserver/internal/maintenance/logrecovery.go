@@ -57,6 +57,7 @@ func (m *Worker) replayAndClose(ctx context.Context, log *state.WriteLog, change
 type logRecords struct {
 	byPosition map[chunk.LogPosition][]byte
 	bytes      int
+	keepers    []chunk.ServerID // the members that still have the log
 }
 
 // sealAndRead returns the changes that have not been folded. One member is enough, but
@@ -80,10 +81,28 @@ func (m *Worker) sealAndRead(ctx context.Context, log *state.WriteLog) (changes 
 		}
 		changes = append(changes, more...)
 	}
+	if err == nil && len(records.keepers) < len(log.Members) {
+		err = m.confirmEnd(ctx, log, records.keepers, end)
+	}
 	if err != nil {
 		return changes, cmp.Or(unanswered, err)
 	}
 	return changes, nil
+}
+
+// confirmEnd needs a member that is sure not to have had another record. One that has crashed
+// cannot tell a torn record from a damaged one, which the members that are missing may have intact.
+func (m *Worker) confirmEnd(ctx context.Context, log *state.WriteLog, keepers []chunk.ServerID, end chunk.LogPosition) (err error) {
+	for _, server := range keepers {
+		err = m.Ask(ctx, server, func(ctx context.Context, c *chunkclient.Client) error {
+			_, err := chunk.Get(ctx, c, m.Grant(chunk.RightRead), log.ID.Block(end+1), 0, 1)
+			return err
+		})
+		if errs.Is(err, errs.NotExist) {
+			return nil
+		}
+	}
+	return errs.E("", errs.Other, fmt.Sprintf("record %v may have been lost", end+1), err)
 }
 
 func (m *Worker) readMember(ctx context.Context, server chunk.ServerID, log *state.WriteLog, records *logRecords) error {
@@ -100,6 +119,9 @@ func (m *Worker) readMember(ctx context.Context, server chunk.ServerID, log *sta
 	// The whole list counts before any read can fail, or the log would seem to end early.
 	for _, b := range held {
 		_, p := b.ID.InLog()
+		if p == log.Folded {
+			records.keepers = append(records.keepers, server)
+		}
 		if _, known := records.byPosition[p]; !known {
 			records.byPosition[p] = nil
 			records.bytes += int(b.Len)
