@@ -65,7 +65,8 @@ func (s *Store) saveDamage() error {
 		return nil
 	}
 	err := replaceFile(s.cfg.FS, s.cfg.Dir, damageListName, list)
-	if s.damageUnlisted = err != nil; err == nil {
+	s.damageUnlisted = err != nil
+	if err == nil {
 		s.damageListed = len(list) / damageEntry
 	}
 	return err

@@ -151,7 +151,8 @@ func TestScheduleAtTheLimitOfSnapshots(t *testing.T) {
 	if got := failing(); len(got) != 1 || got[0].Drive != "demo" || !strings.Contains(got[0].Cause, "room for only 2 of 3") {
 		t.Errorf("failing: %+v", got)
 	}
-	if tick(2); len(failing()) > 0 {
+	tick(2)
+	if len(failing()) > 0 {
 		t.Errorf("still failing: %+v", failing())
 	}
 }

@@ -3,6 +3,7 @@ package store
 import (
 	"bytes"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	badger "github.com/dgraph-io/badger/v4"
@@ -29,10 +30,11 @@ func (e countedError) Error() string {
 
 func (e countedError) Unwrap() error { return e.error }
 
-func init() {
+// countBadBlocks must precede any use of Badger.
+var countBadBlocks = sync.OnceFunc(func() {
 	y.ErrChecksumMismatch = countedError{y.ErrChecksumMismatch}
 	s2.ErrCorrupt = countedError{s2.ErrCorrupt}
-}
+})
 
 // checkRead follows each read. After a bad block, which may be another store's, it
 // verifies this store, and fails from then on if that is damaged.

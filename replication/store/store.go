@@ -122,6 +122,7 @@ func Open(o Options) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{opts: o, lock: lock, views: map[uint64]int{}}
+	countBadBlocks()
 	s.cleared.Store(badBlocks.Load())
 	if err := s.openCurrent(); err != nil {
 		return nil, errors.Join(err, unlockDir(lock))

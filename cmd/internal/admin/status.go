@@ -34,7 +34,8 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	}
 	st.Operations = driveOperations(v)
 	all, reports, err := inventory(ctx, c.mc, v)
-	if st.HoldingsErr = err; err == nil {
+	st.HoldingsErr = err
+	if err == nil {
 		st.addVolumes(all, reports, time.Now())
 	}
 	for _, p := range st.Problems {
