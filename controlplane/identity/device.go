@@ -15,13 +15,18 @@ import (
 // DeviceLife is how long a person may take to approve a device.
 const DeviceLife = 10 * time.Minute
 
-// maxDevices bounds the devices that wait: anybody may ask.
-const maxDevices = 50
+// Limits of the devices that wait: anybody may ask.
+const (
+	ownDevices    = 3    // a client gets these although others have taken the shared ones
+	sharedDevices = 50   // of all clients together, beyond their own
+	maxDevices    = 5000 // against clients with many addresses
+)
 
 // Device is a program that asks to be let in by a person, who sees its code.
 type Device struct {
 	Secret  string    `json:"secret"` // fingerprint of what the program keeps
 	Expires time.Time `json:"expires"`
+	Client  string    `json:"client,omitempty"` // see StartDeviceFor
 	// Who let it in; empty while it waits.
 	Account   string `json:"account,omitempty"`
 	Holder    string `json:"holder,omitempty"`
@@ -34,24 +39,34 @@ type deviceRecord = kernel.Resource[Device, struct{}]
 // StartDevice begins a login. The person who lets the device in needs code, such
 // as ABCD-EFGH, and the program keeps secret. errs.Busy: too many wait.
 func (d *Directory) StartDevice(ctx context.Context) (code, secret string, err error) {
-	waiting := 0
+	return d.StartDeviceFor(ctx, "")
+}
+
+// StartDeviceFor is StartDevice for a client, such as an address, that others cannot lock out.
+func (d *Directory) StartDeviceFor(ctx context.Context, client string) (code, secret string, err error) {
+	d.startingDevice.Lock()
+	defer d.startingDevice.Unlock()
+	waiting, shared, byClient := 0, 0, map[string]int{}
 	err = d.devices.Each(ctx, everywhere, func(r *deviceRecord) error {
 		if time.Now().After(r.Spec.Expires) {
 			return d.devices.Remove(ctx, r)
 		}
 		waiting++
+		if byClient[r.Spec.Client]++; byClient[r.Spec.Client] > ownDevices {
+			shared++
+		}
 		return nil
 	})
 	if err != nil {
 		return "", "", err
 	}
-	if waiting >= maxDevices {
+	if waiting >= maxDevices || byClient[client] >= ownDevices && shared >= sharedDevices {
 		return "", "", errs.E("identity.device", errs.Busy, "too many pending device logins; try again later", nil)
 	}
 	name := rand.Text()[:8]
 	secret = name + "." + newSecret("")
 	err = d.devices.Create(ctx, &deviceRecord{Workspace: everywhere, Name: name, Spec: Device{
-		Secret: fingerprint(secret), Expires: time.Now().Add(DeviceLife).UTC(),
+		Secret: fingerprint(secret), Expires: time.Now().Add(DeviceLife).UTC(), Client: client,
 	}})
 	return name[:4] + "-" + name[4:], secret, err
 }

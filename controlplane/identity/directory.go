@@ -10,6 +10,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"agentdrive/controlplane/kernel"
@@ -68,6 +69,8 @@ type Directory struct {
 	signer     ed25519.PrivateKey
 	keyID      string
 	known      *recent
+
+	startingDevice sync.Mutex // held from counting the devices until one is added
 }
 
 // signingKey is the record of the key that signs tokens; all processes of the

@@ -356,6 +356,11 @@ func TestDevices(t *testing.T) {
 	if !errs.Is(err, errs.Busy) {
 		t.Errorf("anybody fills the records: %v", err)
 	}
+	for attempt := range 4 {
+		if _, _, err := d.StartDeviceFor(ctx, "another"); errs.Is(err, errs.Busy) != (attempt == 3) {
+			t.Errorf("attempt %d of another client: %v", attempt, err)
+		}
+	}
 }
 
 func FuzzCredentials(f *testing.F) {

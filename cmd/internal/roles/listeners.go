@@ -3,12 +3,12 @@ package roles
 import (
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"path/filepath"
 	"sync"
 
-	"golang.org/x/net/netutil"
 	"golang.org/x/sys/unix"
 
 	"agentdrive/cmd/internal/plane"
@@ -17,11 +17,11 @@ import (
 	"agentdrive/internal/daemon/ctl"
 )
 
-// Limits of the connections to each socket that sandboxes see. They leave room for
-// clients elsewhere, and for the other sandboxes.
+// Limits of the connections to each socket that sandboxes see. They leave room for clients elsewhere.
 const (
-	insideConns  = 2048
-	sandboxConns = 128
+	ownConns     = 16   // a sandbox gets these whatever the others do
+	sandboxConns = 128  // the most of one sandbox
+	sharedConns  = 2048 // of all sandboxes together, beyond their own
 )
 
 // listeners are those of c, and the sockets that sandboxes see.
@@ -49,8 +49,8 @@ func listeners(c ControlPlane, log *slog.Logger) (on platform.Listeners, err err
 	if err != nil {
 		return on, errors.Join(err, api.Close())
 	}
-	on.API = append(on.API, netutil.LimitListener(&fairListener{Listener: api}, insideConns))
-	on.Gateway = append(on.Gateway, netutil.LimitListener(&fairListener{Listener: gateway}, insideConns))
+	on.API = append(on.API, &fairListener{Listener: api})
+	on.Gateway = append(on.Gateway, &fairListener{Listener: gateway})
 	return on, nil
 }
 
@@ -61,12 +61,13 @@ func addressOf(l net.Listener) string {
 	return l.Addr().String()
 }
 
-// fairListener closes the connections of a sandbox that already has sandboxConns.
+// fairListener closes the connections of a sandbox that is at its limit.
 // It tells sandboxes apart by their ranges of user IDs.
 type fairListener struct {
 	net.Listener
-	mu   sync.Mutex
-	open map[uint32]int
+	mu     sync.Mutex
+	open   map[uint32]int
+	shared int
 }
 
 func (l *fairListener) Accept() (net.Conn, error) {
@@ -76,24 +77,35 @@ func (l *fairListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		uid, err := peerUID(conn.(*net.UnixConn))
-		if sandbox := uid / node.SandboxIDs; err == nil && l.add(sandbox, 1) {
-			return &countedConn{conn, sync.OnceFunc(func() { l.add(sandbox, -1) })}, nil
+		if sandbox := uid / node.SandboxIDs; err == nil && l.admit(sandbox) {
+			return &countedConn{conn, sandbox, sync.OnceFunc(func() { l.release(sandbox) })}, nil
 		}
 		conn.Close()
 	}
 }
 
-func (l *fairListener) add(sandbox uint32, n int) bool {
+func (l *fairListener) admit(sandbox uint32) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.open[sandbox]+n > sandboxConns {
-		return false
+	if open := l.open[sandbox]; open >= ownConns {
+		if open >= sandboxConns || l.shared >= sharedConns {
+			return false
+		}
+		l.shared++
 	}
 	if l.open == nil {
 		l.open = map[uint32]int{}
 	}
-	l.open[sandbox] += n
+	l.open[sandbox]++
 	return true
+}
+
+func (l *fairListener) release(sandbox uint32) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.open[sandbox]--; l.open[sandbox] >= ownConns {
+		l.shared--
+	}
 }
 
 func peerUID(conn *net.UnixConn) (uid uint32, err error) {
@@ -112,7 +124,13 @@ func peerUID(conn *net.UnixConn) (uid uint32, err error) {
 
 type countedConn struct {
 	net.Conn
+	sandbox uint32
 	release func()
+}
+
+// RemoteAddr lets handlers tell sandboxes apart.
+func (c *countedConn) RemoteAddr() net.Addr {
+	return &net.UnixAddr{Net: "unix", Name: fmt.Sprint("@sandbox-", c.sandbox)}
 }
 
 func (c *countedConn) Close() error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"html/template"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"strings"
 
@@ -56,7 +57,7 @@ func (s *Service) deviceRoutes() []api.Route {
 }
 
 func (s *Service) startDevice(ctx context.Context, r *api.Request) (any, error) {
-	code, secret, err := s.Directory.StartDevice(ctx)
+	code, secret, err := s.Directory.StartDeviceFor(ctx, clientOf(r.HTTP))
 	if err != nil {
 		return nil, err
 	}
@@ -65,6 +66,19 @@ func (s *Service) startDevice(ctx context.Context, r *api.Request) (any, error) 
 		DeviceCode: secret, UserCode: code, URL: at, FullURL: at + "?user_code=" + url.QueryEscape(code),
 		ExpiresIn: int(identity.DeviceLife.Seconds()), Interval: 3,
 	}, nil
+}
+
+// clientOf names a sandbox or an address. An IPv6 host can choose among those of its /64.
+func clientOf(r *http.Request) string {
+	from, err := netip.ParseAddrPort(r.RemoteAddr)
+	if err != nil {
+		return r.RemoteAddr
+	}
+	address := from.Addr().Unmap()
+	if address.Is6() && address.IsGlobalUnicast() && !address.IsPrivate() { // the pods of a node share a private /64
+		return netip.PrefixFrom(address, 64).Masked().String()
+	}
+	return address.String()
 }
 
 var devicePage = template.Must(template.New("device").Parse(`<!doctype html>
