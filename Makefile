@@ -56,11 +56,11 @@ test-quick: console ## unit tests in short mode, without the race detector or wh
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: console ## the tests that are too slow for `make test`
-	@scripts/install $(TEST_PROGRAMS) pgbench pip3 actionlint $(KUBERNETES_PROGRAMS)
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3 actionlint standard-kernel $(KUBERNETES_PROGRAMS)
 	@scripts/test-long
 
 test-vm: console ## QEMU guests with Debian's kernel: proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs
-	@scripts/install $(TEST_PROGRAMS)
+	@scripts/install $(TEST_PROGRAMS) standard-kernel
 	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -p 1 -timeout 30m -run '^Test(VirtualMachine|CgroupV2|VM.*)$$' ./bench/clients ./bench/e2e ./controlplane/node/oci
 
 test-kubernetes: ## the CSI driver and the Helm chart, in a real cluster of two nodes

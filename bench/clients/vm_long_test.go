@@ -8,7 +8,9 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -159,10 +161,21 @@ func TestVMKeepsMemoryThatItCannotLoad(t *testing.T) {
 		h.must(err)
 		t.Logf("%d MiB of memory take %d MiB", len(data)>>20, size>>20)
 	}
-	replace(bytes.Replace(memory.Bytes(), []byte("pc-q35-7.2"), []byte("pc-q35-0.0"), 1))
-	refuses(t, c, "Machine type received is", "sandbox", "exec", "box", "true")
-	refuses(t, c, "Machine type received is", "sandbox", "exec", "box", "true")
-	replace(memory.Bytes())
+	header, stream, _ := strings.Cut(memory.String(), "\n")
+	refusedWith := func(header, stream, why string) {
+		t.Helper()
+		replace([]byte(header + "\n" + stream))
+		refuses(t, c, why, "sandbox", "exec", "box", "true")
+	}
+	refusedWith(header, strings.Replace(stream, "pc-q35-7.2", "pc-q35-0.0", 1), "Machine type received is")
+	refusedWith(strings.Replace(header, "pc-q35-7.2", "pc-q35-0.0", 1), stream, "unsupported machine type")
+	refusedWith(strings.Replace(header, `"avx2":false`, `"avx2":true`, 1), stream, "needs a processor with avx2")
+	// QEMU loads any instruction pointer. It follows the section's header and 16 registers.
+	const cpuSection = "\x03cpu\x00\x00\x00\x00\x00\x00\x00\x0c"
+	ip := strings.LastIndex(stream, cpuSection) + len(cpuSection) + 16*8
+	refusedWith(header, stream[:ip]+strings.Repeat("\x00", 8)+stream[ip+8:], "the guest does not continue")
+	// Earlier releases saved neither the machine type nor the processor.
+	replace([]byte(regexp.MustCompile(`"Machine":"[^"]*",|"Processor":.*?}},`).ReplaceAllString(header, "") + "\n" + stream))
 	wantOutput(t, c, "box", "cat /tmp/f /data/f", "kept kept")
 
 	h.awaitHibernation()
@@ -177,6 +190,32 @@ func TestVMKeepsMemoryThatItCannotLoad(t *testing.T) {
 	c.Do("sandbox", "delete", "box")
 	if err := h.memories().Read(t.Context(), id, load); !errs.Is(err, errs.NotExist) {
 		t.Errorf("the memory of a deleted sandbox: %v", err)
+	}
+}
+
+// Debian's standard kernel has modules for what is built into its cloud kernel.
+func TestVMWithTheStandardKernel(t *testing.T) {
+	kernel := guestKernel(t, "standard-kernel")
+	c := newVMCluster(t, "--vm-kernel", kernel, "--standby-after", "off")
+	c.Do("volume", "create", "disk", "--size", "64MiB")
+	c.Do("sandbox", "create", "box", "--memory", "128", "--volume", "disk=/data")
+	wantOutput(t, c, "box", "uname -r | grep -c cloud; grep -c '/data ext4' /proc/mounts", "0 1")
+
+	t.Log("the host corrects the clock of a guest that stays awake")
+	c.Do("sandbox", "exec", "box", "date -s 2001-01-01")
+	c.Eventually("the guest's clock", func() bool { return !strings.Contains(c.Do("sandbox", "exec", "box", "date"), "2001") })
+
+	t.Log("doctor boots the kernel as a sandbox does")
+	if r := c.Run("doctor"); !strings.Contains(r.Stdout, "boots under emulation") {
+		t.Error(r)
+	}
+	broken := t.TempDir()
+	const withoutChecksums = `cp -al "$1/../." "$2" || cp -a "$1/../." "$2"; find "$2" -name 'crc32c_generic.ko*' -delete`
+	if out, err := exec.Command("sh", "-ec", withoutChecksums, "sh", filepath.Dir(kernel), broken).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	if r := c.Run("doctor", "--vm-kernel", broken+"/boot/"+filepath.Base(kernel)); !strings.Contains(r.Stdout, "no guest boots with") {
+		t.Error(r)
 	}
 }
 

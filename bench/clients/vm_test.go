@@ -14,12 +14,17 @@ func vmFlags(t *testing.T) []string {
 		t.Skip(why)
 	}
 	need(t, "qemu-system-x86_64")
-	pattern, err := filepath.Abs("../../bin/tools/guest-kernel/boot/vmlinuz-*")
+	return []string{"--sandbox-runtime", "vm", "--vm-accelerator", "software", "--vm-kernel", guestKernel(t, "guest-kernel")}
+}
+
+// guestKernel finds a kernel that scripts/install has unpacked.
+func guestKernel(t *testing.T, name string) string {
+	pattern, err := filepath.Abs("../../bin/tools/" + name + "/boot/vmlinuz-*")
 	kernels, _ := filepath.Glob(pattern)
 	if len(kernels) == 0 {
-		t.Fatal("run scripts/install guest-kernel:", pattern, err)
+		t.Fatal("run scripts/install", name, pattern, err)
 	}
-	return []string{"--sandbox-runtime", "vm", "--vm-accelerator", "software", "--vm-kernel", kernels[0]}
+	return kernels[0]
 }
 
 func newVMCluster(t *testing.T, flags ...string) *cluster.Cluster {

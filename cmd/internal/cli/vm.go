@@ -67,11 +67,16 @@ func checkNoUnsavedMachines(d cluster.Dir) error {
 // examine boots a guest if QEMU and a kernel are there.
 func (o *vmOptions) examine(ctx context.Context, d cluster.Dir) doctor.Finding {
 	f, vm := doctor.Finding{Name: "virtual machines", State: doctor.Note}, oci.VMConfig{Kernel: o.kernel}
-	if c, err := plane.In(d).Load(); err == nil && c.VM != nil && o.kernel == "" {
-		f.State, vm.Kernel = doctor.Warn, c.VM.Kernel
+	if c, err := plane.In(d).Load(); err == nil && c.VM != nil {
+		vm.Emulated = c.VM.Emulated
+		if o.kernel == "" {
+			f.State, vm.Kernel = doctor.Warn, c.VM.Kernel
+		}
 	}
-	if kernel, err := vm.Check(ctx); err != nil {
+	if kernel, err := vm.Probe(ctx); err != nil {
 		f.Detail, f.Todo = "for --sandbox-runtime vm: "+err.Error(), errs.HintOf(err)
+	} else if vm.Emulated {
+		f.State, f.Detail = doctor.Note, kernel+" boots under emulation, which is only for tests"
 	} else {
 		f.State, f.Detail = doctor.OK, kernel+" boots under KVM"
 	}

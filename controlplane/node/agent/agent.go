@@ -143,7 +143,7 @@ func (a *Agent) List(ctx context.Context) ([]node.State, error) {
 			continue
 		}
 		if st.Isolation == node.IsolationVM {
-			go a.growVolumes(ctx, st.ID) // a guest must not hold up the list
+			go a.maintainGuest(ctx, st.ID) // a guest must not hold up the list
 		}
 		if failure := a.volumes.Check(ctx, st.ID); failure != "" {
 			states[i].Phase, states[i].Reason = node.Failed, failure

@@ -37,7 +37,10 @@ func (a *Agent) thaw(id string) error {
 			return err
 		}
 	}
-	return a.standby.freezer.Thaw(id)
+	if err := a.standby.freezer.Thaw(id); err != nil || a.hibernation(id) == nil {
+		return err
+	}
+	return errs.E("", errs.Unavailable, "its virtual machine ended while it woke; its saved memory is kept", nil)
 }
 
 // reattach loses nothing by replacing a failed attachment: hibernation has flushed it.
@@ -138,5 +141,20 @@ func (a *Agent) growVolumes(ctx context.Context, id string) {
 	}
 	if err := a.machines.GrowVolumes(ctx, id); err != nil {
 		a.standby.log.Warn("cannot grow the volumes of a virtual machine", "sandbox", id, "err", err)
+	}
+}
+
+// clockSyncer is implemented by a Runtime whose guests have clocks of their own.
+type clockSyncer interface {
+	SyncClock(ctx context.Context, id string) error
+}
+
+// maintainGuest passes changes of the host on to a virtual machine.
+func (a *Agent) maintainGuest(ctx context.Context, id string) {
+	a.growVolumes(ctx, id)
+	if s, ok := a.runtime.(clockSyncer); ok {
+		if err := s.SyncClock(ctx, id); err != nil {
+			a.standby.log.Warn("cannot correct the clock of a virtual machine", "sandbox", id, "err", err)
+		}
 	}
 }

@@ -24,7 +24,7 @@ func (r *Runtime) SetEgress(id string, rules *node.Egress) error {
 			rec.VM.HasEgress = rules != nil
 			err = r.write(*rec)
 		}
-		if err != nil || rec.VM.Saved {
+		if err != nil || rec.hibernated() {
 			return err
 		}
 		return r.replaceEgress(*rec, rules)

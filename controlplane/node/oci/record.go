@@ -88,7 +88,9 @@ func (r *Runtime) state(rec record) node.State {
 	if rec.VM != nil {
 		s.Isolation = node.IsolationVM
 	}
-	if s.Phase == node.Running && !rec.hibernated() && born(rec.PID) != rec.Born {
+	if rec.hibernated() {
+		s.PID = 0
+	} else if s.Phase == node.Running && born(rec.PID) != rec.Born {
 		s.Phase, s.PID, s.Reason = node.Failed, 0, "its init process exited"
 		if killed := oomKills(rec.ID); killed > 0 {
 			s.Reason += "; processes were killed for lack of memory: " + strconv.Itoa(killed)

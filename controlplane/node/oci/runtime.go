@@ -74,6 +74,8 @@ type Runtime struct {
 	lock        *os.File
 	lowers      *lowers
 	rules       sync.Map // virtual machine to its *node.Egress, for Revive
+	clocks      sync.Map // virtual machine to the time of its last SyncClock
+	machineType string   // of new virtual machines
 
 	mu   sync.Mutex
 	busy map[string]chan struct{} // sandboxes being started or deleted; closed at the end; guarded by mu
@@ -123,7 +125,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	}
 	r.lowers, err = newLowers([]string{cfg.Dir, cfg.Program, runc, r.runsc, cfg.Inside})
 	if err == nil && cfg.VM != nil {
-		err = r.writeBootFiles()
+		err = r.writeBootFiles(ctx)
 	}
 	if err == nil {
 		err = r.recover(ctx)
@@ -142,6 +144,12 @@ func (r *Runtime) recover(ctx context.Context) error {
 	}
 	for _, id := range ids {
 		rec, err := r.read(id)
+		if err == nil && rec.VM != nil && rec.VM.Revived && !rec.VM.Paused { // its workload may have run since
+			rec.VM.Revived = false
+			if err := r.write(rec); err != nil {
+				return err
+			}
+		}
 		if err == nil && rec.VM != nil && !rec.VM.Adopting && (rec.VM.WasAwake || !rec.VM.Paused) { // not in standby
 			_ = r.unpause(&rec) // otherwise the next request reports why
 		}
@@ -365,6 +373,7 @@ func (r *Runtime) erase(ctx context.Context, id string, rec record) error {
 		return err
 	}
 	r.rules.Delete(id)
+	r.clocks.Delete(id)
 	if rec.VM != nil && rec.VM.Stored && r.cfg.Memories != nil {
 		if err := r.cfg.Memories.Delete(ctx, id); err != nil {
 			return err

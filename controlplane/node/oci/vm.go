@@ -1,7 +1,6 @@
 package oci
 
 import (
-	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/rand"
@@ -17,7 +16,6 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/internal/qemu"
 	"agentdrive/controlplane/node/internal/vminit"
-	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
 )
@@ -37,6 +35,7 @@ const (
 	controlSocket = "control.sock"
 	monitorSocket = "monitor.sock"
 	guestTimeout  = 30 * time.Second // for an operation in a guest
+	clockInterval = 30 * time.Second
 
 	emulationNote = "the virtual machine is emulated in software, which is slow and which QEMU does not treat as a security boundary"
 )
@@ -52,58 +51,9 @@ type machine struct {
 	Paused    bool // frozen and quiesced, with its processors stopped
 	Adopting  bool // frozen, but takes mounts
 	Saved     bool // hibernated
+	Revived   bool // loaded from Config.Memories, to which it returns if it dies before it is thawed
 	WasAwake  bool // frozen to be saved, not for standby
 	Stored    bool // Config.Memories may have something of it
-}
-
-// Check returns the kernel's path, or errs.Unsupported if this host cannot run such machines.
-func (c VMConfig) Check(ctx context.Context) (string, error) {
-	program, programErr := qemu.Find()
-	kernel, err := qemu.FindKernel(c.Kernel)
-	if err = cmp.Or(programErr, err); err == nil {
-		_, err = kernel.Modules(vminit.Modules...)
-	}
-	if err == nil && !c.Emulated {
-		err = qemu.ProbeKVM(ctx, program, kernel)
-	}
-	return kernel.File, err
-}
-
-func (r *Runtime) bootDir() string { return filepath.Join(r.cfg.Dir, "boot") }
-
-// writeBootFiles puts everything that a guest needs of this host into its initramfs,
-// so that its saved memory depends on no file but the image.
-func (r *Runtime) writeBootFiles() error {
-	kernel, err := qemu.FindKernel(r.cfg.VM.Kernel)
-	if err != nil {
-		return err
-	}
-	modules, err := kernel.Modules(vminit.Modules...)
-	if err != nil {
-		return err
-	}
-	var initramfs qemu.Initramfs
-	for i, code := range modules {
-		initramfs.Add(fmt.Sprintf("%s/%02d", vminit.ModulesDir, i), 0o600, code)
-	}
-	inside := os.DirFS(r.cfg.Inside) // has vminit.Program
-	err = fs.WalkDir(inside, ".", func(name string, e fs.DirEntry, err error) error {
-		if err != nil || !e.Type().IsRegular() {
-			return err
-		}
-		data, err := fs.ReadFile(inside, name)
-		initramfs.Add(filepath.Join(node.InsideDir, name), 0o755, data)
-		return err
-	})
-	image, readErr := os.ReadFile(kernel.File)
-	for _, dir := range []string{r.bootDir(), r.cfg.VM.ProxyDir} {
-		err = cmp.Or(err, readErr, os.MkdirAll(dir, 0o700), os.Chmod(dir, 0o755))
-	}
-	for name, data := range map[string][]byte{"kernel": image, "initramfs": initramfs.Bytes()} {
-		name = filepath.Join(r.bootDir(), name)
-		err = cmp.Or(err, atomicfile.Write(name, data), os.Chmod(name, 0o644))
-	}
-	return err
 }
 
 // IsVM reports whether a sandbox exists and is a virtual machine.
@@ -169,4 +119,23 @@ func (r *Runtime) signalVM(id string, sig syscall.Signal) (int, error) {
 		return err
 	})
 	return reply.Processes, err
+}
+
+// SyncClock corrects the drift of a guest that stays awake. Most calls do nothing.
+func (r *Runtime) SyncClock(ctx context.Context, id string) error {
+	if last, ok := r.clocks.Load(id); ok && time.Since(last.(time.Time)) < clockInterval {
+		return nil
+	}
+	r.clocks.Store(id, time.Now())
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), clockInterval)
+	defer cancel()
+	return r.withVM(ctx, id, func(rec *record) error {
+		if rec.VM.Frozen || !rec.alive() {
+			return nil
+		}
+		if err := r.tell(ctx, id, vminit.OpClock, vminit.Request{}); !errs.Is(err, errs.Unsupported) { // by a guest of an earlier release
+			return err
+		}
+		return nil
+	})
 }

@@ -78,16 +78,31 @@ func (r *Runtime) GrowVolumes(ctx context.Context, id string) error {
 		if !due(rec) {
 			return nil
 		}
-		err := r.monitor(ctx, id, func(m *qemu.Monitor) (err error) {
-			for i := range rec.VM.Devices {
-				d := &rec.VM.Devices[i]
-				d.Size = d.size()
-				if !rec.VM.Spec.Volumes[i].ReadOnly {
-					err = cmp.Or(err, m.Resize(i+1, d.Size))
-				}
-			}
-			return err
-		})
-		return cmp.Or(err, r.write(*rec), r.tell(ctx, id, vminit.OpGrow, vminit.Request{}))
+		return r.growDisks(ctx, rec)
 	})
+}
+
+// growDisks records the new sizes only when the guest has applied them, so that a failure is retried.
+func (r *Runtime) growDisks(ctx context.Context, rec *record) error {
+	grown, sizes := slices.Clone(rec.VM.Devices), make([]int64, len(rec.VM.Devices))
+	err := r.monitor(ctx, rec.ID, func(m *qemu.Monitor) error {
+		for i, d := range rec.VM.Devices {
+			if grown[i].Size = max(d.Size, d.size()); grown[i].Size == d.Size || rec.VM.Spec.Volumes[i].ReadOnly {
+				continue
+			}
+			sizes[i] = grown[i].Size
+			if err := m.Resize(i+1, sizes[i]); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if err := r.tell(ctx, rec.ID, vminit.OpGrow, vminit.Request{Sizes: sizes}); err != nil {
+		return err
+	}
+	rec.VM.Devices = grown
+	return r.write(*rec)
 }

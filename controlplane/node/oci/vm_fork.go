@@ -11,7 +11,7 @@ import (
 
 // saveVM is Save for a virtual machine, which the agent has thawed.
 func (r *Runtime) saveVM(ctx context.Context, rec *record, w io.Writer, paused func() error) error {
-	if rec.VM.Saved {
+	if rec.hibernated() {
 		return errs.E("sandbox.save", errs.Busy, "the sandbox's host is stopping", nil)
 	}
 	rec.VM.WasAwake = true

@@ -42,7 +42,8 @@ func (r *Runtime) newMachine(s node.Spec, imageFile string) *machine {
 		Spec:      node.Spec{ID: s.ID, Workspace: s.Workspace, Name: s.Name, MemoryMiB: s.MemoryMiB, Holder: s.Holder, Volumes: outerFirst(s.Volumes)},
 		ImageFile: imageFile, HasEgress: s.Egress != nil,
 		Hardware: qemu.Hardware{
-			Emulated: r.cfg.VM.Emulated, CPUs: 1, ReadOnly: []bool{true}, MemoryMiB: s.MemoryMiB + guestOverheadMiB + 4*vminit.BufferMiB(s.MemoryMiB),
+			Machine: r.machineType, Emulated: r.cfg.VM.Emulated, CPUs: 1, ReadOnly: []bool{true},
+			MemoryMiB: s.MemoryMiB + guestOverheadMiB + 4*vminit.BufferMiB(s.MemoryMiB),
 		},
 	}
 	if !m.Hardware.Emulated {
@@ -209,7 +210,7 @@ func (l *launch) jail(spaces *namespaces, h qemu.Hardware, incoming bool) (*spec
 	s.Root.Readonly = true
 	s.Process = &specs.Process{
 		Args: append([]string{programPath, VMCommand, jailStage, strconv.Itoa(len(h.ReadOnly)), program},
-			h.Args("/boot/kernel", "/boot/initramfs", "rdinit="+vminit.Program+" -- "+vminit.Command, incoming)...),
+			h.Args("/boot/kernel", "/boot/initramfs", initArgs, incoming)...),
 		Cwd: "/", User: specs.User{UID: jailUser, GID: jailUser}, Capabilities: &specs.LinuxCapabilities{}, NoNewPrivileges: true,
 	}
 	l.log, err = os.OpenFile(stage+"/log", os.O_CREATE|os.O_RDWR|os.O_APPEND, 0o600)

@@ -2,7 +2,6 @@ package oci
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +12,7 @@ import (
 
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/internal/qemu"
+	"agentdrive/controlplane/node/internal/vminit"
 	"agentdrive/internal/errs"
 )
 
@@ -20,8 +20,9 @@ import (
 // guest has cached its disks, so they must be unchanged when it continues.
 type memoryHeader struct {
 	Hardware    qemu.Hardware
-	Image       string   // the file's name, which is its digest
-	Superblocks []uint32 // of the volumes
+	Processor   qemu.Processor `json:",omitzero"` // earlier releases saved none
+	Image       string         // the file's name, which is its digest
+	Superblocks []uint32       // of the volumes
 }
 
 func (m *machine) header() (memoryHeader, error) {
@@ -39,30 +40,41 @@ func (m *machine) header() (memoryHeader, error) {
 // saveMemory writes the memory of a paused guest.
 func (r *Runtime) saveMemory(ctx context.Context, rec *record, w io.Writer) error {
 	header, err := rec.VM.header()
-	if err := cmp.Or(err, json.NewEncoder(w).Encode(header)); err != nil {
+	if err != nil {
 		return err
 	}
-	limit := 2 * int64(rec.VM.Hardware.MemoryMiB) << 20 // QEMU is not trusted either
-	return r.monitor(ctx, rec.ID, func(m *qemu.Monitor) error { return m.Save(w, limit) })
+	return r.monitor(ctx, rec.ID, func(m *qemu.Monitor) (err error) {
+		if header.Processor, err = m.Processor(header.Hardware); err != nil {
+			return err
+		}
+		if err := json.NewEncoder(w).Encode(header); err != nil {
+			return err
+		}
+		return m.Save(w, 2*int64(header.Hardware.MemoryMiB)<<20) // QEMU is not trusted either
+	})
+}
+
+func errUnloadable(why string, err error) error {
+	return errs.E("", errs.Invalid, "its saved memory is kept, but cannot be loaded: "+why, err)
 }
 
 // loadMemory starts a machine that is paused where saveMemory left it.
 func (l *launch) loadMemory(ctx context.Context, rec *record, memory io.Reader) error {
-	refuse := func(why string, err error) error {
-		return errs.E("", errs.Invalid, "its saved memory is kept, but cannot be loaded: "+why, err)
-	}
 	var saved memoryHeader
 	in := bufio.NewReaderSize(memory, 1<<20)
 	line, err := in.ReadSlice('\n')
-	switch err = cmp.Or(err, json.Unmarshal(line, &saved)); {
+	if err == nil {
+		err = json.Unmarshal(line, &saved)
+	}
+	switch {
 	case err != nil:
 		return errs.E("", errs.IO, "read its saved memory", err)
 	case saved.Hardware.Emulated != l.r.cfg.VM.Emulated:
-		return refuse("it was saved with the other --vm-accelerator", nil)
+		return errUnloadable("it was saved with the other --vm-accelerator", nil)
 	case saved.Image != filepath.Base(rec.VM.ImageFile):
-		return refuse("it needs the image with digest "+strings.TrimSuffix(saved.Image, ".erofs"), nil)
+		return errUnloadable("it needs the image with digest "+strings.TrimSuffix(saved.Image, ".erofs"), nil)
 	case !slices.Equal(saved.Hardware.ReadOnly, rec.VM.Hardware.ReadOnly):
-		return refuse("it was saved with other volumes", nil)
+		return errUnloadable("it was saved with other volumes", nil)
 	}
 	rec.VM.Hardware, rec.VM.Frozen, rec.VM.Paused = saved.Hardware, true, true
 	if err := l.startQEMU(ctx, rec, true); err != nil {
@@ -71,12 +83,22 @@ func (l *launch) loadMemory(ctx context.Context, rec *record, memory io.Reader) 
 	if now, err := rec.VM.header(); err != nil {
 		return err
 	} else if !slices.Equal(now.Superblocks, saved.Superblocks) {
-		return refuse("one of its volumes has changed since; delete the sandbox and create it again", nil)
+		return errUnloadable("one of its volumes has changed since; delete the sandbox and create it again", nil)
 	}
-	if err = l.r.monitor(ctx, rec.ID, func(m *qemu.Monitor) error { return m.Load(in) }); err != nil && ctx.Err() == nil {
+	var missing []string
+	err = l.r.monitor(ctx, rec.ID, func(m *qemu.Monitor) error {
+		now, err := m.Processor(saved.Hardware)
+		if missing = now.Lacks(saved.Processor); err != nil || missing != nil {
+			return err
+		}
+		return m.Load(in)
+	})
+	if err == nil && missing != nil {
+		return errUnloadable("it needs a processor with "+strings.Join(missing, ", ")+"; return to the previous one, or delete the sandbox", nil)
+	} else if err != nil && ctx.Err() == nil {
 		awaitExit(rec)
 		if _, unread := io.Copy(io.Discard, in); unread == nil { // otherwise the store is at fault
-			return refuse(l.output(), err)
+			return errUnloadable(l.output(), err)
 		}
 	}
 	return err
@@ -85,7 +107,7 @@ func (l *launch) loadMemory(ctx context.Context, rec *record, memory io.Reader) 
 // Hibernate implements node.Machines.
 func (r *Runtime) Hibernate(ctx context.Context, id string) (saved bool, err error) {
 	err = r.withVM(ctx, id, func(rec *record) error {
-		if !rec.VM.Saved {
+		if !rec.hibernated() {
 			if r.cfg.Memories == nil || !rec.canHibernate() {
 				return nil
 			}
@@ -100,8 +122,11 @@ func (r *Runtime) Hibernate(ctx context.Context, id string) (saved bool, err err
 }
 
 func (r *Runtime) storeMemory(ctx context.Context, rec *record) error {
-	rec.VM.WasAwake, rec.VM.Stored = !rec.VM.Frozen, true
-	if err := cmp.Or(r.write(*rec), r.pause(ctx, rec, true)); err != nil {
+	rec.VM.WasAwake, rec.VM.Stored, rec.VM.Revived = !rec.VM.Frozen, true, false
+	if err := r.write(*rec); err != nil {
+		return err
+	}
+	if err := r.pause(ctx, rec, true); err != nil {
 		return err
 	}
 	if _, err := r.cfg.Memories.Write(ctx, rec.ID, func(w io.Writer) error { return r.saveMemory(ctx, rec, w) }); err != nil {
@@ -118,7 +143,12 @@ func (r *Runtime) afterSave(rec *record, wasAwake bool) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), guestTimeout)
 	defer cancel()
-	return r.monitor(ctx, rec.ID, func(m *qemu.Monitor) error { return cmp.Or(m.Continue(), m.Pause()) })
+	return r.monitor(ctx, rec.ID, func(m *qemu.Monitor) error {
+		if err := m.Continue(); err != nil {
+			return err
+		}
+		return m.Pause()
+	})
 }
 
 // Hibernation implements node.Machines.
@@ -129,7 +159,9 @@ func (r *Runtime) Hibernation(id string) *node.Hibernation {
 	return nil
 }
 
-func (rec *record) hibernated() bool { return rec.VM != nil && rec.VM.Saved }
+func (rec *record) hibernated() bool {
+	return rec.VM != nil && (rec.VM.Saved || rec.VM.Revived && !rec.alive())
+}
 
 func (rec *record) canHibernate() bool {
 	return rec.VM != nil && rec.alive() && strings.HasPrefix(rec.VM.Spec.Holder, "sandbox:")
@@ -150,18 +182,17 @@ func UnsavedMachines(dir string) (names []string) {
 // Revive implements node.Machines.
 func (r *Runtime) Revive(ctx context.Context, id string, volumes []node.VolumeMount) error {
 	return r.withVM(ctx, id, func(rec *record) error {
-		if !rec.VM.Saved {
+		if !rec.hibernated() {
 			return nil
+		}
+		if err := r.vacate(ctx, id, slotOf(r.path(id))); err != nil { // a revived machine may have died
+			return err
 		}
 		rec.VM.Spec.Volumes = outerFirst(volumes)
 		if err := r.revive(ctx, rec); err != nil {
 			return errors.Join(err, r.vacate(context.WithoutCancel(ctx), id, rec.Slot))
 		}
-		if r.cfg.Memories.Delete(ctx, id) != nil {
-			return nil // it goes with the sandbox, or with the next hibernation
-		}
-		rec.VM.Stored = false
-		return r.write(*rec)
+		return nil
 	})
 }
 
@@ -184,6 +215,43 @@ func (r *Runtime) revive(ctx context.Context, rec *record) error {
 	if err := r.cfg.Memories.Read(ctx, rec.ID, func(memory io.Reader) error { return l.loadMemory(ctx, rec, memory) }); err != nil {
 		return err
 	}
-	rec.VM.Saved = false // durably before it runs, so that it never continues twice from one state
+	if err := r.tryOut(ctx, rec); err != nil {
+		awaitExit(rec)
+		return errUnloadable("the guest does not continue from it: "+l.output(), err)
+	}
+	rec.VM.Saved, rec.VM.Revived = false, true
+	return r.write(*rec)
+}
+
+// tryOut lets a loaded guest answer once. That changes nothing outside it, since its workload,
+// drives and volumes are frozen.
+func (r *Runtime) tryOut(ctx context.Context, rec *record) error {
+	if err := r.monitor(ctx, rec.ID, (*qemu.Monitor).Continue); err != nil {
+		return err
+	}
+	if err := r.tell(ctx, rec.ID, vminit.OpPing, vminit.Request{}); err != nil {
+		return err
+	}
+	return r.monitor(ctx, rec.ID, (*qemu.Monitor).Pause)
+}
+
+// failRevival is for a revived guest whose thaw has failed. If it has died, it is hibernated
+// again. Otherwise its workload may be running, and must not continue twice from one state.
+func (r *Runtime) failRevival(rec *record) error {
+	awaitExit(rec)
+	if rec.alive() {
+		rec.VM.Revived = false
+	} else {
+		rec.VM.Paused = true
+	}
+	return r.write(*rec)
+}
+
+// forgetMemory deletes the saved memory of a guest that has been thawed.
+func (r *Runtime) forgetMemory(ctx context.Context, rec *record) error {
+	if r.cfg.Memories == nil || r.cfg.Memories.Delete(ctx, rec.ID) != nil {
+		return nil // it goes with the sandbox, or with the next hibernation
+	}
+	rec.VM.Stored = false
 	return r.write(*rec)
 }

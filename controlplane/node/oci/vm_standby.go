@@ -42,6 +42,7 @@ func (r *Runtime) unpause(rec *record) error {
 	if !rec.VM.Frozen || !rec.alive() {
 		return nil
 	}
+	revived := rec.VM.Revived
 	ctx, cancel := context.WithTimeout(context.Background(), guestTimeout)
 	defer cancel()
 	rec.VM.Paused = false
@@ -56,11 +57,16 @@ func (r *Runtime) unpause(rec *record) error {
 		}
 		err = r.tell(ctx, rec.ID, vminit.OpThaw, thaw)
 	}
-	if err != nil {
+	if err != nil && revived {
+		return errors.Join(err, r.failRevival(rec))
+	} else if err != nil {
 		return err
 	}
-	rec.VM.Frozen, rec.VM.Adopting, rec.VM.WasAwake = false, false, false
-	return r.write(*rec)
+	rec.VM.Frozen, rec.VM.Adopting, rec.VM.WasAwake, rec.VM.Revived = false, false, false, false
+	if err := r.write(*rec); err != nil || !revived {
+		return err
+	}
+	return r.forgetMemory(ctx, rec)
 }
 
 func (r *Runtime) freezeVM(id string) (frozen bool, err error) {

@@ -82,11 +82,11 @@ func (k Kernel) Modules(names ...string) (ordered [][]byte, err error) {
 				return errs.E("", errs.Unsupported, k.File+" lacks the module "+name, nil).WithHint("use Debian's linux-image-cloud-amd64")
 			}
 			have[name] = true
-			code, needs, err := readModule(files[name])
+			code, info, err := readModule(files[name])
 			if err != nil {
 				return fmt.Errorf("read %s: %w", files[name], err)
 			}
-			if err := add(needs); err != nil {
+			if err := add(dependencies(info, files)); err != nil {
 				return err
 			}
 			ordered = append(ordered, code)
@@ -97,7 +97,7 @@ func (k Kernel) Modules(names ...string) (ordered [][]byte, err error) {
 	return ordered, err
 }
 
-func readModule(file string) (code []byte, needs []string, err error) {
+func readModule(file string) (code, info []byte, err error) {
 	if tool := map[string]string{".xz": "xz", ".zst": "zstd"}[filepath.Ext(file)]; tool != "" {
 		code, err = exec.Command(tool, "-dc", file).Output()
 	} else {
@@ -110,11 +110,23 @@ func readModule(file string) (code []byte, needs []string, err error) {
 	if err != nil || object.Section(".modinfo") == nil {
 		return nil, nil, errs.E("", errs.Corrupt, "not a kernel module", err)
 	}
-	info, err := object.Section(".modinfo").Data()
+	info, err = object.Section(".modinfo").Data()
+	return code, info, err
+}
+
+// dependencies reads a module's .modinfo. A soft dependency is what the kernel would ask modprobe
+// for, which a guest lacks. That on a checksum or cipher is met by its generic implementation.
+func dependencies(info []byte, files map[string]string) (needs []string) {
 	for field := range strings.SplitSeq(string(info), "\x00") {
 		if list, ok := strings.CutPrefix(field, "depends="); ok {
-			needs = strings.Split(list, ",")
+			needs = append(needs, strings.Split(list, ",")...)
+		} else if list, ok := strings.CutPrefix(field, "softdep="); ok {
+			for name := range strings.FieldsSeq(list) {
+				if generic := strings.TrimPrefix(name, "crypto-") + "_generic"; files[generic] != "" {
+					needs = append(needs, generic)
+				}
+			}
 		}
 	}
-	return code, needs, err
+	return needs
 }

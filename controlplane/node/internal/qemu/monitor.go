@@ -32,10 +32,11 @@ func WithMonitor(ctx context.Context, conn *net.UnixConn, use func(*Monitor) err
 	return use(m)
 }
 
-// result has the fields of query-migrate; other commands return none.
+// result has the fields of query-migrate and query-cpu-model-expansion; other commands return none.
 type result struct {
 	Status string
 	Error  string `json:"error-desc"`
+	Model  struct{ Props map[string]json.RawMessage }
 }
 
 func (m *Monitor) call(command, arguments string, rights []byte) (*result, error) {

@@ -3,25 +3,27 @@
 package qemu
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"os/exec"
+	"regexp"
 	"runtime"
 	"strconv"
-	"time"
+	"strings"
 
 	"agentdrive/internal/errs"
 )
 
 const (
 	program = "qemu-system-x86_64"
-	// A versioned machine type lets later versions of QEMU load its saved state.
-	board        = "pc-q35-7.2,sata=off,smbus=off,usb=off,vmport=off,i8042=off,smm=off,mem-merge=off,dump-guest-core=off"
+	// firstMachine is also that of saved state that names none.
+	firstMachine = "pc-q35-7.2"
+	board        = "sata=off,smbus=off,usb=off,vmport=off,i8042=off,smm=off,mem-merge=off,dump-guest-core=off"
 	seccomp      = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
+	netDevice    = "virtio-net-pci,netdev=net,romfile=,disable-legacy=on"
+	diskDevice   = "virtio-blk-pci,drive=disk%d,werror=report,disable-legacy=on"
 	kernelArgs   = "console=ttyS0 quiet panic=-1 no_timer_check cryptomgr.notests"
-	probeTimeout = 10 * time.Second
 )
 
 // Descriptors that QEMU inherits.
@@ -33,6 +35,7 @@ const (
 
 // Hardware must be the same when a guest's saved state is loaded.
 type Hardware struct {
+	Machine   string `json:",omitempty"` // a versioned type, so that later versions of QEMU load its state
 	Emulated  bool
 	CPUs      int
 	MemoryMiB int
@@ -51,24 +54,49 @@ func Find() (string, error) {
 	return path, nil
 }
 
-func (h Hardware) baseArgs(kernel, initArgs string) []string {
-	accel, cpu, cmdline := "kvm", "host,-vmx,-svm", kernelArgs
-	if h.Emulated { // QEMU 7.2 emulates cmpxchg16b wrongly
-		accel, cpu, cmdline = "tcg,tb-size=128", "Westmere,-cx16", cmdline+" mitigations=off tsc=reliable"
+// MachineType returns the Hardware.Machine for new guests: the tested one as long as QEMU has it.
+func MachineType(ctx context.Context, qemu string) (string, error) {
+	list, err := exec.CommandContext(ctx, qemu, "-machine", "help").Output()
+	if err != nil {
+		return "", errs.E("", errs.Unsupported, "cannot run "+qemu, err)
+	}
+	return chooseMachine(string(list))
+}
+
+var newestMachine = regexp.MustCompile(`(?m)^q35 .*\(alias of (pc-q35-[^)]+)\)`)
+
+func chooseMachine(list string) (string, error) {
+	if strings.Contains(list, "\n"+firstMachine+" ") {
+		return firstMachine, nil
+	} else if match := newestMachine.FindStringSubmatch(list); match != nil {
+		return match[1], nil
+	}
+	return "", errs.E("", errs.Unsupported, program+" has no machine type q35", nil).WithHint("install QEMU 7.2 or later")
+}
+
+func (h Hardware) baseArgs(kernel, initramfs, initArgs string) []string {
+	accel, cmdline := "kvm", kernelArgs
+	if h.Emulated {
+		accel, cmdline = "tcg,tb-size=128", cmdline+" mitigations=off tsc=reliable"
+	}
+	cpu, without := h.processor()
+	for _, feature := range without {
+		cpu += ",-" + feature
 	}
 	return []string{
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot", "-sandbox", seccomp, "-serial", "stdio",
-		"-machine", board, "-accel", accel, "-cpu", cpu, "-smp", strconv.Itoa(h.CPUs), "-m", strconv.Itoa(h.MemoryMiB),
-		"-kernel", kernel, "-append", cmdline + " " + initArgs,
+		"-machine", cmp.Or(h.Machine, firstMachine) + "," + board, "-accel", accel, "-cpu", cpu,
+		"-smp", strconv.Itoa(h.CPUs), "-m", strconv.Itoa(h.MemoryMiB),
+		"-kernel", kernel, "-initrd", initramfs, "-append", cmdline + " " + initArgs,
 	}
 }
 
 // Args returns the arguments of a QEMU that waits for Monitor.Continue or, if
 // incoming, for Monitor.Load.
 func (h Hardware) Args(kernel, initramfs, initArgs string, incoming bool) []string {
-	args := append(h.baseArgs(kernel, initArgs), "-initrd", initramfs, "-S",
+	args := append(h.baseArgs(kernel, initramfs, initArgs), "-S",
 		"-chardev", fmt.Sprintf("socket,id=monitor,fd=%d,server=on,wait=off", MonitorFD), "-mon", "monitor,mode=control",
-		"-netdev", fmt.Sprintf("tap,id=net,fd=%d", TapFD), "-device", "virtio-net-pci,netdev=net,romfile=,disable-legacy=on")
+		"-netdev", fmt.Sprintf("tap,id=net,fd=%d", TapFD), "-device", netDevice)
 	for i, readOnly := range h.ReadOnly {
 		driver := "host_device,cache.direct=on,discard=unmap"
 		if i == 0 {
@@ -79,7 +107,7 @@ func (h Hardware) Args(kernel, initramfs, initArgs string, incoming bool) []stri
 		}
 		args = append(args, "-add-fd", fmt.Sprintf("fd=%d,set=%d", FirstDiskFD+i, i),
 			"-blockdev", fmt.Sprintf("%s,node-name=disk%d,filename=/dev/fdset/%[2]d,locking=off", driver, i),
-			"-device", fmt.Sprintf("virtio-blk-pci,drive=disk%d,werror=report,disable-legacy=on", i))
+			"-device", fmt.Sprintf(diskDevice, i))
 	}
 	if incoming {
 		args = append(args, "-incoming", "defer")
@@ -87,24 +115,12 @@ func (h Hardware) Args(kernel, initramfs, initArgs string, incoming bool) []stri
 	return args
 }
 
-// ProbeKVM boots a kernel until it looks for its root. Some nested hypervisors offer
-// a /dev/kvm under which no stock kernel gets that far.
-func ProbeKVM(ctx context.Context, qemu string, k Kernel) error {
-	const hint = "use a host with hardware virtualization, or pass --vm-accelerator software, which is slow and only for tests"
-	device, err := os.OpenFile("/dev/kvm", os.O_RDWR, 0)
-	if err != nil {
-		return errs.E("", errs.Unsupported, "KVM is unavailable", err).WithHint(hint)
+// ProbeArgs is Args for a machine that runs at once, with files as disks and a network that leads nowhere.
+func (h Hardware) ProbeArgs(kernel, initramfs, initArgs string, disks []string) []string {
+	args := append(h.baseArgs(kernel, initramfs, initArgs), "-netdev", "hubport,id=net,hubid=0", "-device", netDevice)
+	for i, file := range disks {
+		args = append(args, "-blockdev", fmt.Sprintf("file,node-name=disk%d,filename=%s", i, strings.ReplaceAll(file, ",", ",,")),
+			"-device", fmt.Sprintf(diskDevice, i))
 	}
-	device.Close()
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	out, _ := exec.CommandContext(ctx, qemu, Hardware{CPUs: 1, MemoryMiB: 256}.baseArgs(k.File, "")...).CombinedOutput() // the output decides
-	if bytes.Contains(out, []byte("Unable to mount root fs")) {
-		return nil
-	}
-	why := fmt.Sprintf("no guest boots under this host's KVM within %v", probeTimeout)
-	if first, _, _ := bytes.Cut(bytes.TrimSpace(out), []byte("\n")); len(first) > 0 {
-		why += fmt.Sprintf(": %.200s", first)
-	}
-	return errs.E("", errs.Unsupported, why, nil).WithHint(hint)
+	return args
 }

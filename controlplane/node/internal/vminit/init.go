@@ -49,15 +49,48 @@ func Run(args []string) error {
 	case len(args) == 1 && args[0] == enterStage:
 		return enter()
 	}
-	if err := serve(); err != nil {
+	run := serve
+	if len(args) == 1 && args[0] == Probe {
+		run = probe
+	}
+	if err := run(); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 	}
 	_ = unix.IoctlSetInt(1, unix.TCSBRK, 1) // waits for the console
 	return unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
 }
 
+// inOrder stops at the first step that fails.
+func inOrder(steps ...func() error) error {
+	for _, step := range steps {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func startSystem() error {
+	return inOrder(rawConsole, loadModules, func() error { return mountAll(systemMounts) }, startNetwork)
+}
+
+func probe() error {
+	if err := startSystem(); err != nil {
+		return err
+	}
+	m := &machine{boot: Boot{MemoryMiB: 64}}
+	if _, err := os.Stat(volumeDevice(0)); err == nil {
+		m.boot.Volumes = []node.VolumeMount{{Name: Probe, MountPath: "/"}}
+	}
+	if err := m.mountDisks(); err != nil {
+		return err
+	}
+	_, err := fmt.Println(ProbePassed)
+	return err
+}
+
 func serve() error {
-	if err := cmp.Or(rawConsole(), loadModules(), mountAll(systemMounts), startNetwork()); err != nil {
+	if err := startSystem(); err != nil {
 		return err
 	}
 	l, err := net.Listen("tcp", Control)
@@ -97,7 +130,10 @@ func loadModules() error {
 	files, err := filepath.Glob(ModulesDir + "/*")
 	for _, file := range files {
 		code, err := os.ReadFile(file)
-		if err := cmp.Or(err, unix.InitModule(code, ""), os.Remove(file)); err != nil {
+		if err == nil {
+			err = unix.InitModule(code, "")
+		}
+		if err := errors.Join(err, os.Remove(file)); err != nil {
 			return fmt.Errorf("load %s: %w", file, err)
 		}
 	}
@@ -111,10 +147,18 @@ func startNetwork() error {
 	if err := cmp.Or(loErr, ethErr, err); err != nil {
 		return err
 	}
-	return cmp.Or(netlink.LinkSetUp(lo), netlink.AddrAdd(eth, address), netlink.LinkSetUp(eth),
-		netlink.RouteAdd(&netlink.Route{Gw: net.ParseIP(node.VMHost)}),
-		os.WriteFile("/proc/sys/net/ipv4/ping_group_range", []byte("0 65535"), 0),
-		os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0))
+	return inOrder(
+		func() error { return netlink.LinkSetUp(lo) },
+		func() error { return netlink.AddrAdd(eth, address) },
+		func() error { return netlink.LinkSetUp(eth) },
+		func() error { return netlink.RouteAdd(&netlink.Route{Gw: net.ParseIP(node.VMHost)}) },
+		writing("/proc/sys/net/ipv4/ping_group_range", "0 65535"),
+		writing("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"))
+}
+
+// writing returns a step that writes a file.
+func writing(file, text string) func() error {
+	return func() error { return os.WriteFile(file, []byte(text), 0o600) }
 }
 
 func (m *machine) answer(ctx context.Context, op string, args json.RawMessage) (any, error) {
@@ -135,7 +179,9 @@ func (m *machine) answer(ctx context.Context, op string, args json.RawMessage) (
 	case OpSignal:
 		reply.Processes, err = m.signal(r.Signal)
 	case OpGrow:
-		err = m.eachVolume(volume.grow)
+		err = m.grow(r.Sizes)
+	case OpClock:
+		err = correctClock(r.Now)
 	case OpMount, OpUnmount, OpBlock:
 		reply.Existed, err = m.changeMount(ctx, op, r.Mount)
 	case OpRelease:
@@ -166,7 +212,10 @@ func reseed(seed []byte) error {
 	defer random.Close()
 	bits := binary.NativeEndian.AppendUint32(nil, uint32(8*len(seed)))
 	info := append(binary.NativeEndian.AppendUint32(bits, uint32(len(seed))), seed...) // struct rand_pool_info
-	return cmp.Or(ioctl(random, unix.RNDADDENTROPY, unsafe.Pointer(&info[0])), ioctl(random, unix.RNDRESEEDCRNG, nil))
+	if err := ioctl(random, unix.RNDADDENTROPY, unsafe.Pointer(&info[0])); err != nil {
+		return err
+	}
+	return ioctl(random, unix.RNDRESEEDCRNG, nil)
 }
 
 func ioctl(f *os.File, request uintptr, arg unsafe.Pointer) error {

@@ -30,15 +30,23 @@ const (
 // Command is the argument with which the program calls Run.
 const Command = "vm-init"
 
+// With the argument Probe after Command, the guest mounts its first disk as an image and
+// any second one as a volume, prints ProbePassed and powers off.
+const (
+	Probe       = "probe"
+	ProbePassed = "the probe has passed"
+)
+
 // Modules are the kernel modules that a guest needs.
-var Modules = []string{"virtio_pci", "virtio_net", "virtio_blk", "erofs", "overlay", "fuse", "tcp_diag"}
+var Modules = []string{"virtio_pci", "virtio_net", "virtio_blk", "erofs", "ext4", "overlay", "fuse", "tcp_diag"}
 
 // Operations of the control port. Each takes a Request and returns a Reply.
 const (
 	OpPing    = "ping"
 	OpBoot    = "boot"
 	OpSignal  = "signal"
-	OpGrow    = "grow" // enlarge the filesystems of volumes
+	OpGrow    = "grow"  // enlarge the filesystems of volumes
+	OpClock   = "clock" // correct the drift of the clock
 	OpMount   = "mount"
 	OpUnmount = "unmount"
 	OpBlock   = "block"
@@ -51,13 +59,14 @@ const (
 
 // Request has the arguments of all operations.
 type Request struct {
-	// Now and Seed are for OpBoot, OpAdopt and OpThaw.
+	// Now and Seed are for OpBoot, OpAdopt and OpThaw, and Now for OpClock.
 	Now    time.Time
 	Seed   []byte
 	Boot   Boot            `json:",omitzero"`
 	Mount  mounter.Request `json:",omitzero"`
 	Signal syscall.Signal  `json:",omitempty"`
 	Force  bool            `json:",omitempty"` // OpFreeze gives up file locks
+	Sizes  []int64         `json:",omitempty"` // OpGrow: the least size of each of Boot.Volumes
 }
 
 // Reply has the results of all operations.

@@ -1,7 +1,6 @@
 package vminit
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -37,7 +36,11 @@ var systemMounts = []mount{
 
 func mountAll(mounts []mount) error {
 	for _, m := range mounts {
-		if err := cmp.Or(os.MkdirAll(m.dir, 0o755), unix.Mount(m.source, m.dir, m.kind, m.flags, m.options)); err != nil {
+		err := os.MkdirAll(m.dir, 0o755)
+		if err == nil {
+			err = unix.Mount(m.source, m.dir, m.kind, m.flags, m.options)
+		}
+		if err != nil {
 			return fmt.Errorf("mount %s at %s: %w", m.source, m.dir, err)
 		}
 	}
@@ -51,9 +54,22 @@ func mountRoot(b Boot) error {
 		own = volumeMount(0, b.Volumes[0], own.dir)
 	}
 	const layers = "lowerdir=/image,upperdir=/own/upper,workdir=/own/work,redirect_dir=on,index=off"
-	return cmp.Or(mountAll([]mount{{"/dev/vda", "/image", "erofs", unix.MS_RDONLY, ""}, own}),
-		os.MkdirAll("/own/upper", 0o755), os.MkdirAll("/own/work", 0o755),
-		mountAll([]mount{{"sandbox", rootDir, "overlay", unix.MS_NODEV, layers}}))
+	return inOrder(
+		func() error { return mountAll([]mount{{"/dev/vda", "/image", "erofs", unix.MS_RDONLY, ""}, own}) },
+		making("/own/upper"), making("/own/work"),
+		func() error { return mountAll([]mount{{"sandbox", rootDir, "overlay", unix.MS_NODEV, layers}}) })
+}
+
+// making returns a step that creates a directory.
+func making(dir string) func() error {
+	return func() error { return os.MkdirAll(dir, 0o755) }
+}
+
+func (m *machine) mountDisks() error {
+	if err := m.mountVolumes(); err != nil {
+		return err
+	}
+	return mountRoot(m.boot)
 }
 
 // setIdentity writes what differs between sandboxes of one image.
@@ -65,7 +81,10 @@ func setIdentity(b Boot) error {
 	defer root.Close()
 	for name, text := range b.Files {
 		_ = root.Remove(name) // it may be a link
-		if err := cmp.Or(root.MkdirAll(path.Dir(name), 0o755), root.WriteFile(name, []byte(text), 0o644)); err != nil {
+		if err := root.MkdirAll(path.Dir(name), 0o755); err != nil {
+			return err
+		}
+		if err := root.WriteFile(name, []byte(text), 0o644); err != nil {
 			return err
 		}
 	}
@@ -77,14 +96,48 @@ func enter() error {
 	runtime.LockOSThread() // for PR_SET_NO_NEW_PRIVS
 	var b Boot
 	text, err := os.ReadFile(bootFile)
-	if err := cmp.Or(err, json.Unmarshal(text, &b), os.Remove(bootFile)); err != nil {
+	if err == nil {
+		err = json.Unmarshal(text, &b)
+	}
+	if err := errors.Join(err, os.Remove(bootFile)); err != nil {
 		return err
 	}
-	inside, err := unix.OpenTree(unix.AT_FDCWD, path.Dir(node.InsideDir), unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	work, err := b.Work.Variable()
+	if err != nil {
+		return err
+	}
+	programs := path.Dir(node.InsideDir)
+	inside, err := unix.OpenTree(unix.AT_FDCWD, programs, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	if err != nil {
+		return err
+	}
 	// The root changes first, so that the image's symbolic links resolve inside it.
-	if err := cmp.Or(err, os.Chdir(rootDir), unix.Mount(".", "/", "", unix.MS_MOVE, ""), unix.Chroot(".")); err != nil {
+	err = inOrder(changeRoot, func() error { return mountAll(sandboxMounts(b)) }, making(programs),
+		func() error {
+			return unix.MountSetattr(inside, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
+		},
+		func() error { return unix.MoveMount(inside, "", unix.AT_FDCWD, programs, unix.MOVE_MOUNT_F_EMPTY_PATH) },
+		linkDescriptors, making(b.Dir),
+		func() error { return os.Chdir(b.Dir) },
+		func() error { return unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) })
+	if err != nil {
+		return err
+	}
+	return unix.Exec(b.Args[0], b.Args, append(b.Env, work))
+}
+
+func changeRoot() error {
+	err := inOrder(
+		func() error { return os.Chdir(rootDir) },
+		func() error { return unix.Mount(".", "/", "", unix.MS_MOVE, "") },
+		func() error { return unix.Chroot(".") })
+	if err != nil {
 		return fmt.Errorf("change the root: %w", err)
 	}
+	return nil
+}
+
+func sandboxMounts(b Boot) []mount {
 	mounts := append(systemMounts,
 		mount{"devpts", "/dev/pts", "devpts", unix.MS_NOSUID, "ptmxmode=0666,mode=0620,gid=5"},
 		mount{"shm", "/dev/shm", "tmpfs", safe, fmt.Sprintf("mode=1777,size=%dm", b.MemoryMiB/2)},
@@ -94,17 +147,14 @@ func enter() error {
 			mounts = append(mounts, volumeMount(i, v, v.MountPath))
 		}
 	}
-	err = cmp.Or(mountAll(mounts), os.MkdirAll(path.Dir(node.InsideDir), 0o755),
-		unix.MountSetattr(inside, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}),
-		unix.MoveMount(inside, "", unix.AT_FDCWD, path.Dir(node.InsideDir), unix.MOVE_MOUNT_F_EMPTY_PATH))
+	return mounts
+}
+
+func linkDescriptors() error {
 	for name, target := range map[string]string{"fd": "", "stdin": "/0", "stdout": "/1", "stderr": "/2"} {
-		if linkErr := os.Symlink("/proc/self/fd"+target, "/dev/"+name); !errors.Is(linkErr, fs.ErrExist) {
-			err = cmp.Or(err, linkErr)
+		if err := os.Symlink("/proc/self/fd"+target, "/dev/"+name); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
 		}
 	}
-	work, workErr := b.Work.Variable()
-	if err := cmp.Or(err, workErr, os.MkdirAll(b.Dir, 0o755), os.Chdir(b.Dir), unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)); err != nil {
-		return err
-	}
-	return unix.Exec(b.Args[0], b.Args, append(b.Env, work))
+	return nil
 }

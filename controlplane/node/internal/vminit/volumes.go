@@ -1,11 +1,11 @@
 package vminit
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -21,14 +21,18 @@ const (
 	ext4Resize = 0x40086610
 )
 
+const resizeWait = 2 * time.Second
+
 // volume is a writable filesystem on a virtio disk.
 type volume struct {
 	name, device string
 	root         *os.File
 }
 
+func volumeDevice(i int) string { return fmt.Sprintf("/dev/vd%c", 'b'+i) }
+
 func volumeMount(i int, v node.VolumeMount, dir string) mount {
-	m := mount{fmt.Sprintf("/dev/vd%c", 'b'+i), dir, "ext4", safe, "errors=remount-ro,discard,noinit_itable"}
+	m := mount{volumeDevice(i), dir, "ext4", safe, "errors=remount-ro,discard,noinit_itable"}
 	if v.ReadOnly {
 		m.flags, m.options = safe|unix.MS_RDONLY, ""
 	}
@@ -63,15 +67,41 @@ func (m *machine) eachVolume(f func(volume) error) (failed error) {
 	return failed
 }
 
+// grow fails unless the kernel, which hears of it separately, knows the disks' new sizes.
+func (m *machine) grow(sizes []int64) error {
+	deadline := time.Now().Add(resizeWait)
+	for i, want := range sizes {
+		for {
+			size, err := deviceSize(volumeDevice(i))
+			if err != nil {
+				return err
+			} else if size >= want {
+				break
+			} else if time.Now().After(deadline) {
+				return fmt.Errorf("%s has %d bytes instead of %d", volumeDevice(i), size, want)
+			}
+			time.Sleep(5 * time.Millisecond)
+		}
+	}
+	return m.eachVolume(volume.grow)
+}
+
+func deviceSize(name string) (int64, error) {
+	device, err := os.Open(name)
+	if err != nil {
+		return 0, err
+	}
+	defer device.Close()
+	return device.Seek(0, io.SeekEnd)
+}
+
 func (v volume) grow() error {
-	device, err := os.Open(v.device)
+	size, err := deviceSize(v.device)
 	if err != nil {
 		return err
 	}
-	defer device.Close()
 	var fs unix.Statfs_t
-	size, err := device.Seek(0, io.SeekEnd)
-	if err := cmp.Or(err, unix.Fstatfs(int(v.root.Fd()), &fs)); err != nil {
+	if err := unix.Fstatfs(int(v.root.Fd()), &fs); err != nil {
 		return err
 	}
 	blocks := size / fs.Bsize

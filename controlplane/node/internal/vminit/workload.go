@@ -2,7 +2,6 @@ package vminit
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -28,10 +27,16 @@ const (
 func (m *machine) start(b Boot) error {
 	m.boot = b
 	text, err := json.Marshal(b)
-	err = cmp.Or(err, m.mountVolumes(), mountRoot(b), setIdentity(b), os.WriteFile(bootFile, text, 0o600), os.Link(Program, b.Args[0]),
-		syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: maxOpenFiles, Max: maxOpenFiles}),
-		os.WriteFile("/sys/fs/cgroup/cgroup.subtree_control", []byte("+memory +cpu"), 0), os.Mkdir(group, 0o755),
-		os.WriteFile(group+"/memory.max", fmt.Appendf(nil, "%dM", b.MemoryMiB), 0))
+	if err != nil {
+		return err
+	}
+	err = inOrder(m.mountDisks, func() error { return setIdentity(b) }, writing(bootFile, string(text)),
+		func() error { return os.Link(Program, b.Args[0]) },
+		func() error {
+			return syscall.Setrlimit(syscall.RLIMIT_NOFILE, &syscall.Rlimit{Cur: maxOpenFiles, Max: maxOpenFiles})
+		},
+		writing("/sys/fs/cgroup/cgroup.subtree_control", "+memory +cpu"), making(group),
+		writing(group+"/memory.max", fmt.Sprintf("%dM", b.MemoryMiB)))
 	if err != nil {
 		return err
 	}
@@ -99,7 +104,14 @@ func (m *machine) freeze(ctx context.Context, force bool) error {
 func (m *machine) adopt(ctx context.Context, b Boot) error {
 	m.adopted = true
 	env, err := json.Marshal(b.Env)
-	return cmp.Or(err, m.drives.Disown(ctx), m.eachVolume(volume.thaw), setIdentity(b), os.WriteFile(node.EnvironmentFile, env, 0o600))
+	if err != nil {
+		return err
+	}
+	return inOrder(
+		func() error { return m.drives.Disown(ctx) },
+		func() error { return m.eachVolume(volume.thaw) },
+		func() error { return setIdentity(b) },
+		writing(node.EnvironmentFile, string(env)))
 }
 
 func (m *machine) thaw(ctx context.Context) error {
