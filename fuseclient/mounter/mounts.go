@@ -117,12 +117,11 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 	}
 	go d.closeWhenUnmounted(b, m)
 	err = d.followChanges(m)
-	if err == nil && replaces != "" {
+	if err == nil && replaces != "" && len(r.Inside) > 0 {
 		// This is needed only when a mount is replaced. The programs of a new
 		// sandbox wait until all its paths are mounted.
-		err = d.blockInnerPaths(ctx, b, space, m, r.Inside)
-	}
-	if err == nil {
+		err = d.replaceOuter(ctx, b, space, m, replaces, r.Inside)
+	} else if err == nil {
 		err = d.attach(ctx, b, space, attachment{m, m.tree.Tree(), r.At}, nsmount.Place{Path: r.At, Instead: replaces})
 	}
 	if err != nil {

@@ -65,8 +65,28 @@ func (d *server) attach(ctx context.Context, b *sandboxMounts, space *nsmount.Sp
 	return nil
 }
 
+// replaceOuter attaches m in place of the mount of a device. That covers m until the paths
+// inside it have placeholders: before Linux 6.15, a detached mount cannot take them.
+func (d *server) replaceOuter(ctx context.Context, b *sandboxMounts, space *nsmount.Space, m *mount, device string, inside []string) error {
+	place := nsmount.Place{Path: m.At, Instead: device, Beneath: true}
+	if err := d.attach(ctx, b, space, attachment{m, m.tree.Tree(), m.At}, place); err != nil {
+		return err
+	}
+	failed := d.blockInnerPaths(ctx, b, space, m, inside)
+	if failed != nil { // m becomes the dead mount that the next attempt replaces
+		if err := m.tree.Abort(); err != nil {
+			return errors.Join(failed, err)
+		}
+	}
+	err := space.Detach(context.WithoutCancel(ctx), m.At, device)
+	if errs.Is(err, errs.NotExist) { // before Linux 6.5, m covers it
+		err = nil
+	}
+	return errors.Join(failed, err)
+}
+
 // blockInnerPaths puts placeholders on the paths inside m where other drives
-// will be mounted next, before m itself is attached. Otherwise a process that
+// will be mounted next, before m itself is visible. Otherwise a process that
 // waits for one of those drives would write to the folder underneath.
 func (d *server) blockInnerPaths(ctx context.Context, b *sandboxMounts, space *nsmount.Space, m *mount, places []string) error {
 	covered := ""
@@ -84,7 +104,7 @@ func (d *server) blockInnerPaths(ctx context.Context, b *sandboxMounts, space *n
 		if errs.Is(err, errs.Timeout) {
 			return err
 		}
-		if err != nil { // the drive cannot be mounted there either, or the kernel is older than 6.15
+		if err != nil { // the drive cannot be mounted there either
 			d.cfg.Log.Warn("the folder at a mount point may be seen for a moment", "mount", m.Sandbox+":"+at, "err", err)
 			continue
 		}

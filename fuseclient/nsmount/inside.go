@@ -48,12 +48,13 @@ const helpLimit = 20 * time.Second
 // order is what a helper shall do in a space. The tree of "attach" is its
 // descriptor treeFD.
 type order struct {
-	PID    int    `json:"pid"`
-	Space  uint64 `json:"space"`
-	Do     string `json:"do"` // "look", "attach" or "detach"
-	Path   string `json:"path"`
-	Device string `json:"device,omitempty"`
-	Below  bool   `json:"below,omitempty"` // paths begin at the tree rootFD
+	PID     int    `json:"pid"`
+	Space   uint64 `json:"space"`
+	Do      string `json:"do"` // "look", "attach" or "detach"
+	Path    string `json:"path"`
+	Device  string `json:"device,omitempty"`
+	Beneath bool   `json:"beneath,omitempty"`
+	Below   bool   `json:"below,omitempty"` // paths begin at the tree rootFD
 }
 
 const (
@@ -215,7 +216,7 @@ func obey(in io.Reader, out *json.Encoder) (found *Found, err error) {
 	case "look":
 		return s.Look(ctx, o.Path)
 	case "attach":
-		return nil, s.Attach(ctx, treeFD, Place{Path: o.Path, Instead: o.Device, Hold: mayMount})
+		return nil, s.Attach(ctx, treeFD, Place{Path: o.Path, Instead: o.Device, Beneath: o.Beneath, Hold: mayMount})
 	case "detach":
 		return nil, s.Detach(ctx, o.Path, o.Device)
 	}
@@ -237,7 +238,7 @@ func (s *Space) attachHeld(ctx context.Context, w *walk, tree int, p Place) erro
 		err = errs.E("nsmount.attach", errs.Stale, p.Path+" leads elsewhere now", nil)
 	}
 	if err == nil {
-		err = s.attach(again, tree, p.Path, p.Instead)
+		err = s.attach(again, tree, p)
 	}
 	return errors.Join(err, again.close())
 }

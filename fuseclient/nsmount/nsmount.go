@@ -127,8 +127,8 @@ func (s *Space) Users() int {
 	return s.users
 }
 
-// Below is the space as it would be seen from the root of a tree that stands nowhere
-// yet (Linux 6.15), which stays the caller's. It ends with s and is not closed.
+// Below is the space as it would be seen from the root of a tree that was attached with
+// Place.Beneath, which stays the caller's. It ends with s and is not closed.
 func (s *Space) Below(tree int) *Space {
 	b := *s
 	b.at, b.below = tree, true
@@ -197,6 +197,8 @@ type Place struct {
 	// Instead is the device of a mount that may stand there. The tree takes its
 	// place, and nobody sees the directory beneath in between.
 	Instead string
+	// Beneath leaves that mount on top of the tree, until the caller detaches it.
+	Beneath bool
 	// Hold is told where the directory lies, before something is mounted there, if
 	// that is inside a file system which the caller serves. It is to keep the
 	// directory and the way there, and can refuse.
@@ -214,7 +216,7 @@ func (s *Space) Attach(ctx context.Context, tree int, p Place) error {
 		case s.helps:
 			err = s.attachHeld(ctx, w, tree, p)
 		default:
-			err = s.attach(w, tree, p.Path, p.Instead)
+			err = s.attach(w, tree, p)
 		}
 		if err != nil {
 			w.unmake()
@@ -222,7 +224,7 @@ func (s *Space) Attach(ctx context.Context, tree int, p Place) error {
 		return errors.Join(err, w.close())
 	})
 	if errors.Is(err, errInside) {
-		_, err = s.help(ctx, order{Do: "attach", Path: p.Path, Device: p.Instead}, tree, p)
+		_, err = s.help(ctx, order{Do: "attach", Path: p.Path, Device: p.Instead, Beneath: p.Beneath}, tree, p)
 	}
 	return err
 }
@@ -231,11 +233,11 @@ func (s *Space) Attach(ctx context.Context, tree int, p Place) error {
 // stands there.
 const moveMountBeneath = 0x200
 
-func (s *Space) attach(w *walk, tree int, path, instead string) error {
+func (s *Space) attach(w *walk, tree int, p Place) error {
 	const op = "nsmount.attach"
-	top := w.top()
+	top, path := w.top(), p.Path
 	occupied := top.mount != w.above().mount
-	if occupied && top.device != instead {
+	if occupied && top.device != p.Instead {
 		return errs.E(op, errs.Exist, path+" is a mount point already", nil)
 	}
 	if err := unix.Setns(s.mounts, unix.CLONE_NEWNS); err != nil {
@@ -244,6 +246,9 @@ func (s *Space) attach(w *walk, tree int, path, instead string) error {
 	flags := unix.MOVE_MOUNT_F_EMPTY_PATH | unix.MOVE_MOUNT_T_EMPTY_PATH
 	if occupied {
 		if unix.MoveMount(tree, "", top.fd, "", flags|moveMountBeneath) == nil {
+			if p.Beneath {
+				return nil
+			}
 			return w.unmount()
 		}
 		// Before Linux 6.5 the new mount covers the old one.
