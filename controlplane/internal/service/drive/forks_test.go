@@ -14,6 +14,7 @@ import (
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/rpc/memnet"
 	"agentdrive/internal/trust"
+	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	"agentdrive/metaserver/servertest"
 )
@@ -131,6 +132,13 @@ func (f family) inheritance() {
 	if copies != 2 {
 		f.Errorf("%d records of deleted drives; only deleted and reused need one", copies)
 	}
+
+	csiSnapshot := meta.HiddenDrive("aaaaaaaaaaaaaaaa")
+	f.createRuled("claim")
+	f.forkInCluster("claim", csiSnapshot)
+	f.ok("DELETE /claim", "")
+	f.forkInCluster(csiSnapshot, "restored")
+	f.ok("GET /restored", ruledSpec)
 }
 
 func (f family) permissions() {

@@ -92,13 +92,14 @@ func (s *Service) forget(ctx context.Context, r *resource) error {
 	return s.Drives.Remove(ctx, r)
 }
 
-// hasUnseenFork reports whether a drive without a record may descend from r.
+// hasUnseenFork reports whether a drive without a record may descend from r. That includes
+// hidden ones, such as a CSI snapshot, whose forks inherit through it.
 func (s *Service) hasUnseenFork(ctx context.Context, r *resource) (bool, error) {
 	hasDefaults := r.Workspace == s.Workspace && r.Spec.Region == s.Regions.Default() && r.Spec.Size == 0 && len(r.Spec.Permissions) == 0
 	if s.Meta == nil || hasDefaults {
 		return false, nil
 	}
-	drives, err := s.Cluster.List(ctx)
+	group, err := s.Meta.Group(ctx, meta.GroupCall{Group: r.Status.Group})
 	if err != nil {
 		return false, err
 	}
@@ -107,8 +108,8 @@ func (s *Service) hasUnseenFork(ctx context.Context, r *resource) (bool, error) 
 		seen[r.Status.Drive] = true
 		return nil
 	})
-	for _, d := range drives {
-		if err != nil || seen[d.ID] || d.Group != r.Status.Group || meta.IsHiddenDrive(d.Name) {
+	for _, d := range group.Drives {
+		if err != nil || seen[d.ID] || d.Dropping || d.ID.IsSnapshot() {
 			continue
 		}
 		ancestors, err := s.ancestors(ctx, d.Name)
