@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -195,8 +196,9 @@ func TestVMKeepsMemoryThatItCannotLoad(t *testing.T) {
 
 // Debian's standard kernel has modules for what is built into its cloud kernel.
 func TestVMWithTheStandardKernel(t *testing.T) {
-	kernel := guestKernel(t, "standard-kernel")
-	c := newVMCluster(t, "--vm-kernel", kernel, "--standby-after", "off")
+	flags, kernel := vmFlags(t), guestKernel(t, "standard-kernel")
+	flags[slices.Index(flags, "--vm-kernel")+1] = kernel
+	c := startVMCluster(t, append(flags, "--standby-after", "off"))
 	c.Do("volume", "create", "disk", "--size", "64MiB")
 	c.Do("sandbox", "create", "box", "--memory", "128", "--volume", "disk=/data")
 	wantOutput(t, c, "box", "uname -r | grep -c cloud; grep -c '/data ext4' /proc/mounts", "0 1")

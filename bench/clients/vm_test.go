@@ -28,7 +28,10 @@ func guestKernel(t *testing.T, name string) string {
 }
 
 func newVMCluster(t *testing.T, flags ...string) *cluster.Cluster {
-	flags = append(vmFlags(t), flags...)
+	return startVMCluster(t, append(vmFlags(t), flags...))
+}
+
+func startVMCluster(t *testing.T, flags []string) *cluster.Cluster {
 	bin, err := cluster.Build(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
