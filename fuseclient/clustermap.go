@@ -72,7 +72,7 @@ func replicas(m *meta.MapReply, b *meta.BlockRef, moved bool) []chunk.ServerID {
 	if !moved && len(all) > 0 {
 		return all
 	}
-	if b.Cold() || m.Pruned(b.Epoch) { // any server can relay it, or may have it
+	if b.Cold() || m.Pruned(b.Epoch) || b.Epoch > m.Epoch() { // any server can relay it, or may have it
 		for _, s := range m.ChunkServers {
 			if !slices.Contains(all, s.ID) {
 				all = append(all, s.ID)

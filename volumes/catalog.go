@@ -209,6 +209,11 @@ func (c *Catalog) delete(ctx context.Context, ref Ref, uid string, force bool) (
 		if v.Phase == PhaseReady && v.isReserved() && !force {
 			return v.errReserved("give up its memory with `agentdrive volume delete --force`")
 		}
+		if v.Phase == PhaseReady && !force { // it may have a holder that a recovery has forgotten
+			if _, err := c.nextSerial(ctx, v, false); err != nil && !errs.Is(err, errs.NotExist) {
+				return err
+			}
+		}
 		v.Phase, v.Meta.UpdatedAt = PhaseDeleting, time.Now().UTC()
 		return nil
 	})

@@ -153,7 +153,8 @@ func (c *Catalog) fence(ctx context.Context, v *Volume) error {
 }
 
 // nextSerial returns a number above those of all earlier holders. The record's revision covers
-// holders that an older program fenced, and the drive covers a restore with an older revision.
+// holders that an older program fenced, the drive covers a restore with an older revision, and
+// the time covers holders that a recovery has forgotten.
 func (c *Catalog) nextSerial(ctx context.Context, v *Volume, steal bool) (int64, error) {
 	var reply meta.SerialReply
 	drive, err := c.drive(ctx, v)
@@ -167,7 +168,7 @@ func (c *Catalog) nextSerial(ctx context.Context, v *Volume, steal bool) (int64,
 		err = cmp.Or(err, c.fenceForgotten(ctx, *v, Holder{Token: token, Serial: serial}, steal))
 		reply.Next = max(reply.Next, serial+1)
 	}
-	return max(reply.Next, int64(v.revision)), err
+	return max(reply.Next, int64(v.revision), min(time.Now().UnixMilli(), meta.MaxSerial/2)), err
 }
 
 // fenceForgotten deals with a holder that has a session although v does not name it.
@@ -177,7 +178,7 @@ func (c *Catalog) fenceForgotten(ctx context.Context, v Volume, h Holder, steal 
 	}
 	if !steal {
 		return errs.E("", errs.Busy, "volume "+v.Name+" is attached to a holder that the cluster has forgotten", nil).
-			WithHint("detach it there, or take it over with --steal")
+			WithHint("detach it there, or take it over with `agentdrive volume attach --steal`")
 	}
 	v.Status.Holder = &h
 	return c.fence(ctx, &v)
@@ -204,6 +205,8 @@ func (c *Catalog) openDisk(ctx context.Context, v *Volume, kept *keptVolume) (*D
 	if client.Inherited() {
 		d.setReserve(kept.scope.Has(heldReserve))
 		client.TakeOver(nil)
+	} else if err := checkRawMark(ctx, client, v); err != nil {
+		return nil, errors.Join(err, client.Close(ctx))
 	}
 	d.file, err = client.RootFile(ctx, dataFile)
 	if fenced := client.Inherited() && client.Over(); err != nil && !fenced {

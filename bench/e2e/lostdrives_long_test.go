@@ -12,8 +12,10 @@ import (
 
 func TestRecoveryFindsBlocksOfForgottenEpochs(t *testing.T) {
 	fit(t)
-	for _, copies := range []int{1, 3} {
-		t.Run(fmt.Sprint(copies), func(t *testing.T) {
+	// A recovery skips 32 epochs. After more, the next ones are used again, and later ones are unknown.
+	for _, c := range []struct{ copies, drains int }{{1, 0}, {3, 0}, {1, 16}, {1, 25}} {
+		copies := c.copies
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			g := newEmpty(t)
 			g.peers = []int{1, 2, 3}
 			for _, id := range g.peers {
@@ -30,6 +32,10 @@ func TestRecoveryFindsBlocksOfForgottenEpochs(t *testing.T) {
 			g.createDrive("work")
 			g.saveGroupZero(t)
 			addChunkServer(copies + 1)
+			for range c.drains {
+				g.do("server", "drain", "chunkserver-1")
+				g.do("server", "drain", "chunkserver-1", "--cancel")
+			}
 			g.do("server", "drain", "chunkserver-1")
 			must(t, g.c.Root, "sh", "-ec", "head -c 9M /dev/urandom >file")
 			g.do("cp", "file", "work:/file")

@@ -38,6 +38,7 @@ func (g *growing) recoverWithOldGroupZero(t *testing.T) {
 	g.c.Do("cluster", "recover", "metaserver1", "--force")
 	g.start(cluster.Meta, 1, "--copies=1")
 	g.do("status", "--wait", "--for", "serving")
+	g.do("cluster", "accept-rollback") // if the chunk server has noticed
 }
 
 // The survivor's group 0 has missed the creation of drives, and its drive group has not.
@@ -113,12 +114,19 @@ func TestRecoveryKeepsVolumesWithForgottenAttach(t *testing.T) {
 	fit(t, "mkfs.ext4")
 	g := newSpread(t, 3, 1)
 	g.do("volume", "create", "disk", "--size", "16MiB")
+	g.do("volume", "create", "raw", "--size", "16MiB")
 	g.saveGroupZero(t)
 	g.do("volume", "attach", "disk", "m/disk")
 	writeNumbered(t, g.c.Root+"/m/disk", 0)
 	g.do("volume", "detach", "disk")
+	var raw struct{ Device string }
+	noError(t, json.Unmarshal([]byte(g.do("volume", "attach", "raw", "--raw", "--json")), &raw))
+	must(t, "/", "sh", "-ec", "echo no filesystem | dd conv=fsync of="+raw.Device)
 	g.recoverWithOldGroupZero(t)
 
+	g.refused("holder that the cluster has forgotten", g.admin("volume", "delete", "raw")...)
+	g.do("volume", "detach", "raw")
+	g.refused("used as a raw block device", g.admin("volume", "attach", "raw", "m/raw", "--steal")...)
 	g.refused("--raw", g.admin("volume", "attach", "disk", "m/disk")...)
 	if !t.Failed() {
 		g.do("volume", "attach", "disk", "--raw")

@@ -1,8 +1,8 @@
 package e2e
 
 import (
-	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
-	"agentdrive/chunkserver/chunk"
 )
 
 func (g *growing) stopServer(role string, id int) {
@@ -139,11 +138,8 @@ func TestMetadataFromAnOlderCopy(t *testing.T) {
 		writeNumbered(t, dir, n)
 	}
 	c.Do("umount", dir)
-	c.Eventually("the chunk server has seen the writes", func() bool {
-		var positions map[string]chunk.Position
-		b, _ := os.ReadFile(c.Root + "/chunkserver1/positions.json")
-		return json.Unmarshal(b, &positions) == nil && positions["1"].Index > files
-	})
+	g.awaitWitness(0)
+	g.awaitWitness(1)
 	g.stopServer(cluster.Chunk, 1)
 	g.start(cluster.Chunk, 1)
 
@@ -162,39 +158,44 @@ func TestMetadataFromAnOlderCopy(t *testing.T) {
 	c.Do("umount", dir)
 
 	g.restartMetaAfter(t, "rm -r metaserver1; mv old metaserver1")
-	g.statusSays("accept-rollback")
-	g.do("cluster", "accept-rollback")
-	g.do("status", "--wait")
 	if g.createDrive("new") == forgotten {
 		t.Error("the tokens of a forgotten drive open a new one")
 	}
+	g.statusSays("group 0 is older than the data")
+	g.do("cluster", "accept-rollback")
+	g.do("status", "--wait")
 }
 
-// A running mount drops the files that the metadata has lost, and says so.
+// A mount that has only read a lost file must not take a new file with its inode number for it.
 func TestMountAcrossOlderMetadata(t *testing.T) {
 	fit(t)
 	g := newGrowing(t)
 	c := g.c
-	dir := c.Mount("demo", "a", g.admin()...)
+	writer, reader := c.Mount("demo", "writer", g.admin()...), c.Mount("demo", "reader", g.admin()...)
 	g.restartMetaAfter(t, "cp -a metaserver1 old")
-	must(t, dir, "sh", "-ec", "mkdir d; echo lost >d/f; echo lost >f; sync d/f f; ls -lR")
+	must(t, writer, "sh", "-ec", "echo lost >f; sync f")
+	lost, err := os.Open(reader + "/f")
+	noError(t, err)
+	defer lost.Close()
 	g.restartMetaAfter(t, "rm -r metaserver1; mv old metaserver1")
-	c.Eventually("the lost files are gone", func() bool {
-		list, err := os.ReadDir(dir)
-		return err == nil && len(list) == 0
-	})
-	for n := range 4 { // these get the inode numbers of the lost files
-		writeNumbered(t, dir, n)
-		noError(t, checkNumbered(dir, n))
+
+	for _, dir := range []string{writer, reader} {
+		c.Eventually("the mount fails", func() bool { return os.Mkdir(dir+"/d", 0o755) != nil && try(dir, "ls") != nil })
 	}
+	fresh := c.Mount("demo", "fresh", g.admin()...)
+	for n := range 4 {
+		writeNumbered(t, fresh, n)
+	}
+	if data, err := io.ReadAll(lost); err == nil {
+		t.Errorf("the handle of a lost file reads %d bytes", len(data))
+	}
+	lost.Close()
 	// The cluster itself may be healthy, because the chunk servers can miss so short a rollback.
-	if r := c.Run(g.admin("status")...); !strings.Contains(r.Stdout, "unmount and mount again") {
+	if r := c.Run(g.admin("status")...); strings.Count(r.Stdout, "unmount and mount again") < 2 {
 		t.Error(r)
 	}
-	if out := g.do("mount", "demo", dir); !strings.Contains(out, "unmount and mount again") {
-		t.Errorf("mount: %s", out)
-	}
-	g.refused("data was lost", "umount", dir)
+	g.refused("data was lost", "umount", writer)
+	g.refused("went back to an older state", "umount", reader)
 }
 
 func (g *growing) restartMetaAfter(t *testing.T, script string) {

@@ -285,6 +285,37 @@ func TestPlacedGroupsAreRecovered(t *testing.T) {
 	}
 }
 
+// One command does the same while the survivors run, and can leave the mounts alone.
+func TestPlacedGroupsAreRecoveredOnline(t *testing.T) {
+	fit(t)
+	for _, servers := range []int{4, 5} {
+		t.Run(fmt.Sprint(servers), func(t *testing.T) {
+			g := newSpread(t, servers, 4)
+			g.do("cluster", "set", "--metadata-replicas=3")
+			lost := g.balance(servers)[1][:2]
+			verify := g.loadDrives(t, 4)
+			verify()
+			g.do("status", "--wait")
+			idle := g.c.Mount("d0", "idle", g.admin()...)
+			g.do("status", "--wait")
+			for _, id := range lost {
+				g.killMeta(id)
+				noError(t, os.RemoveAll(filepath.Join(g.c.Root, fmt.Sprint(cluster.Meta, id))))
+			}
+			g.do("cluster", "recover", "--force", "--keep-tokens")
+			writeNumbered(t, idle, 1000)
+			for _, id := range lost {
+				g.start(cluster.Meta, id, "--copies=1", "--groups=4", zoneFlag(id))
+			}
+			g.wantReplicas(servers, 4, 3)
+			for i := range 4 {
+				noError(t, checkNumbered(g.c.Mount(fmt.Sprint("d", i), fmt.Sprint("after", i), g.admin()...), 0))
+			}
+			g.do("fsck")
+		})
+	}
+}
+
 func recoverOn(id int, flag string) []string {
 	return []string{"cluster", "recover", fmt.Sprint(cluster.Meta, id), "--force", flag}
 }

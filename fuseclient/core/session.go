@@ -319,6 +319,9 @@ func (c *Client) onEvicted(e *errs.Error) {
 		e = errs.E("session", errs.Expired, "", nil)
 	}
 	c.emit(Disconnect{Stream: s.stream})
+	if e.Kind == errs.IO && c.wb.losses.count == 0 { // the servers have lost what this client has seen
+		c.wb.losses.add(1, e)
+	}
 	if s.id == 0 {
 		if e.Kind == errs.Expired && s.opens > 1 {
 			// An earlier Open with this nonce created a session that expired

@@ -314,7 +314,10 @@ func (p *problems) addIncidents(v *View, g *meta.GroupReply) {
 		p.add(fmt.Sprintf("group %d has drives, but is not in the cluster's list of groups", g.UnlistedGroup),
 			fmt.Sprintf("let all surviving metaservers rejoin; if this lasts, run `agentdrive cluster set --groups %d`", g.UnlistedGroup))
 	}
-	if g.RolledBack {
+	if g.RolledBack && g.Group == 0 {
+		p.add("group 0 is older than the data on the chunkservers, so recent changes of drive names, settings and API records are missing",
+			"start the metaservers on their latest directories; if those are lost, repeat recent revocations of API keys and run `agentdrive cluster accept-rollback`")
+	} else if g.RolledBack {
 		p.add(fmt.Sprintf("the metadata of group %d is older than the data on the chunkservers, so recent writes are missing and nothing is deleted", g.Group),
 			"start the metaservers on their latest directories (after a recovery, see any before-recovery-* in them); if those are lost, run `agentdrive cluster accept-rollback`")
 	}

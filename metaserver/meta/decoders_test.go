@@ -62,6 +62,7 @@ func FuzzDecoders(f *testing.F) {
 		new(Outcome),
 		new(PathOf),
 		new(Pin),
+		new(Position),
 		new(ReadDir),
 		new(ListDir),
 		new(ListResult),

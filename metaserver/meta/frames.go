@@ -54,6 +54,7 @@ const (
 	FrameAnnouncing  FrameKind = 77 // after a Watch
 	FrameMoved       FrameKind = 78 // after a Watch
 	FrameLogWindow   FrameKind = 79 // after TimeSlices
+	FramePosition    FrameKind = 90 // with HeaderPosition
 )
 
 // Frame is one message on the client stream.
@@ -120,6 +121,8 @@ func newFrame(k FrameKind) Frame {
 		return new(SizeChanged)
 	case FrameAnnouncing:
 		return new(Announcing)
+	case FramePosition:
+		return new(Position)
 	case FrameMoved:
 		return new(Moved)
 	}

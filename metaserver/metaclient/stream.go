@@ -62,7 +62,7 @@ func (c *Client) OpenStreamOf(ctx context.Context, h *History, cluster [16]byte,
 	if h != nil && ctx.Err() == nil {
 		var claim []byte
 		id, claim = h.Begin()
-		ctx = metadata.AppendToOutgoingContext(ctx, history.Header, string(claim))
+		ctx = metadata.AppendToOutgoingContext(ctx, history.Header, string(claim), meta.HeaderPosition, h.Seen())
 	}
 	ctx, cancel := context.WithCancel(c.withFormation(ctx))
 	fs, err := rpc.OpenFrames(metadata.AppendToOutgoingContext(ctx, meta.HeaderRefreshesMaps, "1"), cc, codecFor(addr))
@@ -111,6 +111,12 @@ func (s *Stream) Recv() ([]meta.Frame, error) {
 	frames, err := meta.DecodeBatch(b)
 	if err != nil {
 		return nil, errs.E("metaclient.recv", errs.Other, "from "+s.addr, err)
+	}
+	if len(frames) > 0 && s.history != nil {
+		if p, ok := frames[0].(*meta.Position); ok {
+			s.history.Saw(*p)
+			frames = frames[1:]
+		}
 	}
 	for _, f := range frames {
 		switch f := f.(type) {

@@ -55,6 +55,8 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		callFlood:          handle(s.noteFlood),
 
 		meta.CallAcceptRollback: handle(s.acceptRollback),
+		meta.CallSurvivor:       handle(survivor{s}.describe),
+		meta.CallRecover:        handle(survivor{s}.recover),
 		callSkipDriveIDs:        handle(s.skipDriveIDs),
 		meta.CallClaimBucket:    handle(s.claimBucket),
 		meta.CallCheckOwner:     handle(s.checkOwner),
@@ -101,7 +103,7 @@ func (s *Server) serveStream(fs rpc.FrameStream) error {
 	}
 	h, err := s.host(g.Group)
 	if errs.Is(err, errs.NotLeader) {
-		return redirect(fs, errs.HintOf(err))
+		return refuse(fs, &meta.NotLeader{Address: errs.HintOf(err)})
 	} else if err != nil {
 		return err
 	}

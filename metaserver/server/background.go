@@ -39,6 +39,7 @@ func (s *Server) startMaintenance() error {
 		}
 	}
 	s.background.Go(func() { maintenance.NewLiveness(s.maintenanceEnv(s.root)).Run(s.ctx) })
+	s.background.Go(func() { maintenance.Announce(s.ctx, s.maintenanceEnv(s.root)) })
 	s.placing.Go(func() { s.layoutLoop(s.followLayout) })
 	s.background.Go(func() { s.layoutLoop((&balancer{s: s}).pass) })
 	s.background.Go(s.watchRemoval)
@@ -50,6 +51,9 @@ func (s *Server) startMaintenance() error {
 // startTasks starts the work of a group's leader. Each loop does something only while
 // this server leads the group.
 func (s *Server) startTasks(h *host) error {
+	early := s.maintenanceEnv(h)
+	early.Group, early.Cluster = newLeader{maintenanceGroup{h}}, previewedCluster{maintenanceCluster{s}}
+	h.spawn(func() { h.watchLeadership(func() bool { return maintenance.MayServe(h.tasks, early) }) })
 	if h.id != 0 {
 		h.loops = maintenance.NewLoops(s.maintenanceEnv(h))
 		h.writeLogs = h.loops.WriteLogs

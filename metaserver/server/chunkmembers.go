@@ -168,6 +168,6 @@ func (s *Server) acceptRollback(ctx context.Context, q *meta.GroupCall) (*meta.A
 	if err := s.callGroup(ctx, 0, callSkipDriveIDs, &meta.Empty{}, &meta.Empty{}); err != nil { // it may have gone back too
 		return nil, err
 	}
-	_, err = s.inGroup(ctx, q.Group, &state.SetRollback{Epoch: max(rollback.Epoch, rollback.Witnessed.Epoch) + 1})
+	_, err = s.inGroup(ctx, q.Group, new(rollback.Accepting(rollback.Witnessed)))
 	return &meta.AcceptRollbackReply{Accepted: true}, err
 }

@@ -46,6 +46,7 @@ type host struct {
 	stopTasks context.CancelFunc
 
 	histories   histories
+	positions   positions
 	merging     sync.Map               // the ids of the merges that this process is running
 	writeLogs   *maintenance.WriteLogs // nil in group 0
 	closingLogs sync.Map               // the ids of the drives that may have no write log for now
@@ -102,11 +103,11 @@ func newHost(id uint32, g *consensus.Group, cfg *Config, cluster maintenance.Clu
 		orphaned: map[meta.DriveID]uint64{},
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
+	h.positions.group = maintenanceGroup{h}
 	h.gate = newGate(h, cfg.TTL)
 	h.gate.registerMetrics(cfg.Metrics)
 	h.spawn(h.run)
 	h.spawn(h.collect)
-	h.spawn(h.watchLeadership)
 	return h
 }
 
@@ -433,12 +434,15 @@ func (h *host) prove(ef core.Prove) core.Event {
 }
 
 // watchLeadership turns Raft's changes into events, with the state that a new
-// leader's core starts from.
-func (h *host) watchLeadership() {
+// leader's core starts from. The core hears nothing of a term that mayServe refuses.
+func (h *host) watchLeadership(mayServe func() bool) {
 	for ch := range h.group.Leadership() {
 		if !ch.Leading {
 			id, addr := h.group.Leader()
 			h.mail.put(core.LostLeadership{Leader: id, Address: addr})
+			continue
+		}
+		if !mayServe() {
 			continue
 		}
 		ev := core.BecameLeader{Term: ch.Term}

@@ -15,7 +15,7 @@ func (s *Server) maintenanceEnv(h *host) *maintenance.Env {
 	return &maintenance.Env{
 		ID: h.id, Group: maintenanceGroup{h}, Cluster: maintenanceCluster{s}, Chunks: s.chunks, Epochs: &h.epochs,
 		ClusterID: s.cfg.Cluster, Key: s.cfg.Key, SessionTTL: s.cfg.TTL, FreeGrace: s.cfg.FreeGrace,
-		Execute: h.submit, Tenants: h.gate, Failures: &h.failures, Clock: s.cfg.Clock, Log: s.cfg.Log,
+		Execute: h.submit, Stop: h.group.Fail, Tenants: h.gate, Failures: &h.failures, Clock: s.cfg.Clock, Log: s.cfg.Log,
 	}
 }
 
@@ -53,6 +53,18 @@ func (g maintenanceGroup) Confirm(ctx context.Context, term uint64) error {
 
 func (g maintenanceGroup) ClusterVersion() meta.ClusterVersion { return g.h.clusterVersion() }
 
+// newLeader is a group whose core does not lead yet, so that no client's entry can come first.
+type newLeader struct{ maintenanceGroup }
+
+func (g newLeader) Submit(_ context.Context, op state.Internal) error {
+	_, _, err := g.h.group.Propose(encodeInternal(g.h.clock.Now(), op)).Result()
+	return err
+}
+
+func encodeInternal(now time.Time, op state.Internal) []byte {
+	return state.EncodeEntry(nil, &state.Entry{Now: now.UnixNano(), Items: []state.Item{{Internal: op}}})
+}
+
 // maintenanceCluster implements maintenance.Cluster.
 type maintenanceCluster struct{ s *Server }
 
@@ -73,3 +85,14 @@ func (c maintenanceCluster) Directories(ctx context.Context) []meta.Directory {
 }
 
 func (c maintenanceCluster) OldestHold(now time.Time) time.Time { return c.s.holds.horizon(now) }
+
+// previewedCluster has a recent map even after a restart, before group 0 has a leader.
+type previewedCluster struct{ maintenanceCluster }
+
+func (c previewedCluster) Map(context.Context, bool) (m *meta.MapReply, err error) {
+	err = c.s.root.group.Preview(func(v kv.View) (err error) {
+		m, err = c.s.mapFrom(v)
+		return err
+	})
+	return m, err
+}

@@ -4,11 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -68,7 +70,7 @@ func Recover(cfg Config, groups []uint32, confirm func(others []consensus.Peer, 
 		if err != nil {
 			return err
 		}
-		return each(r.continueAlone)
+		return each(func(s *consensus.Survivor) error { return r.continueAlone(s, nil) })
 	})
 }
 
@@ -107,18 +109,14 @@ func isPlaced(dir string) bool {
 
 // withRecovery keeps group 0 open during use, so that the server cannot start.
 func withRecovery(cfg Config, needsLayout bool, use func(recovery, *consensus.Survivor) error) error {
-	cfg.setDefaults()
-	if err := checkFormat(cfg.Dir); err != nil {
+	r, err := newRecovery(cfg)
+	if err != nil {
 		return err
 	}
 	if needsLayout && !isPlaced(cfg.Dir) {
 		return errs.E("", errs.Refused, "every server of this cluster holds every group", nil).WithHint("recover all of them, without --group or --rejoin")
 	}
-	r := recovery{cfg, disk.NewReserve(cfg.Dir, store.WorkingSpace)}
-	if err := r.reserve.Ensure(); err != nil {
-		return err
-	}
-	err := r.with(0, func(root *consensus.Survivor) error { return use(r, root) })
+	err = r.with(0, func(root *consensus.Survivor) error { return use(r, root) })
 	switch errs.KindOf(err) {
 	case errs.NotExist:
 		return r.lacks([]string{groupDir(0)})
@@ -133,28 +131,78 @@ type recovery struct {
 	reserve *disk.Reserve
 }
 
+func newRecovery(cfg Config) (recovery, error) {
+	cfg.setDefaults()
+	r := recovery{cfg, disk.NewReserve(cfg.Dir, store.WorkingSpace)}
+	if err := checkFormat(cfg.Dir); err != nil {
+		return r, err
+	}
+	return r, r.reserve.Ensure()
+}
+
 func (r recovery) with(id uint32, use func(*consensus.Survivor) error) error {
 	return consensus.WithSurvivor(consensus.Config{
 		Group: id, ID: r.cfg.ID, Dir: filepath.Join(r.cfg.Dir, groupDir(id)), Log: r.cfg.Log, Reserve: r.reserve, Applier: &state.Machine{Group: id},
 	}, use)
 }
 
-// continueAlone makes group 0 skip the numbers that the lost servers may have given out.
-func (r recovery) continueAlone(s *consensus.Survivor) error {
-	if s.Group != 0 {
-		return s.ContinueAlone()
+// ApplyRecovery does a stopped server's part of a recovery. Only Dir, ID and Log of cfg are used.
+func ApplyRecovery(cfg Config, q *meta.RecoverCall) error {
+	r, err := newRecovery(cfg)
+	if err != nil {
+		return err
 	}
-	var commands [][]byte
-	err := s.Preview(func(v kv.View) error {
-		version, err := state.ClusterVersion(v)
-		if version >= meta.ClusterV3 {
-			skip := state.Entry{Now: r.cfg.Clock.Now().UnixNano(), Items: []state.Item{{Internal: &state.Recovered{}}}}
-			commands = append(commands, state.EncodeEntry(nil, &skip))
+	for _, group := range slices.Backward(slices.Sorted(maps.Keys(q.Continue))) { // group 0 last
+		if err := r.with(group, func(s *consensus.Survivor) error { return r.continueAlone(s, q) }); err != nil {
+			return err
+		}
+		if err := os.RemoveAll(claimFile(cfg.Dir, group)); err != nil {
+			return err
+		}
+	}
+	for _, group := range q.SetAside {
+		aside, err := setAside(cfg.Dir, group)
+		if err != nil {
+			return err
+		}
+		r.cfg.Log.Warn("the group continues from another server", "group", group, "kept", aside, "hint", "delete it once `agentdrive fsck` passes")
+	}
+	return nil
+}
+
+// continueAlone begins a new incarnation of a group. plan is nil if no other server was asked;
+// nothing is given up then, so that a newer replica can still take this one's place.
+func (r recovery) continueAlone(s *consensus.Survivor, plan *meta.RecoverCall) error {
+	var version meta.ClusterVersion
+	var rollback state.SetRollback
+	err := s.Preview(func(v kv.View) (err error) {
+		if version, err = state.ClusterVersion(v); err == nil {
+			rollback, err = state.Rollback(v)
 		}
 		return err
 	})
 	if err != nil {
 		return err
+	}
+	var commands [][]byte
+	now := r.cfg.Clock.Now()
+	add := func(op state.Internal) { commands = append(commands, encodeInternal(now, op)) }
+	if version >= meta.ClusterV4 || version >= meta.ClusterV3 && s.Group == 0 {
+		add(&state.Recovered{})
+	}
+	var witnessed chunk.Position
+	if plan != nil {
+		witnessed = plan.Continue[s.Group]
+		rollback = rollback.Accepting(witnessed)
+	}
+	if version >= meta.ClusterV4 {
+		rollback = rollback.Reincarnated(witnessed, now)
+		if plan != nil && !plan.KeepTokens && s.Group != 0 {
+			add(&state.RevokeAll{})
+		}
+	}
+	if version >= meta.ClusterV3 {
+		add(&rollback)
 	}
 	return s.ContinueAlone(commands...)
 }
@@ -192,6 +240,5 @@ func (r recovery) driveGroups(root *consensus.Survivor) (groups []uint32, err er
 
 func (r recovery) lacks(groups []string) error {
 	return errs.E("", errs.Refused, fmt.Sprintf("metaserver-%d lacks the data of %s", r.cfg.ID, strings.Join(groups, ", ")), nil).
-		WithHint("recover each group with --group on a server that has it (see \"Losing most metadata servers\" in docs/operations/cluster.md), " +
-			"or restore a backup into a new cluster")
+		WithHint("start all surviving servers, and run `agentdrive cluster recover --servers ...` without a directory")
 }

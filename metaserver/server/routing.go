@@ -49,12 +49,12 @@ func (s *Server) host(group uint32) (*host, error) {
 	return nil, errs.E("group", errs.Invalid, fmt.Sprintf("no group %d; there are 0 to %d", group, last), nil)
 }
 
-// redirect sends the client of a stream to another server.
-func redirect(fs rpc.FrameStream, address string) error {
+// refuse answers the client of a stream with one frame.
+func refuse(fs rpc.FrameStream, answer meta.Frame) error {
 	if _, err := fs.Recv(); err != nil { // a client that cannot send its first frame reads no answer
 		return err
 	}
-	return fs.Send(meta.EncodeBatch(nil, [][]byte{meta.EncodeFrame(nil, &meta.NotLeader{Address: address})}))
+	return fs.Send(meta.EncodeBatch(nil, [][]byte{meta.EncodeFrame(nil, answer)}))
 }
 
 // askForLeader passes a LeaderCall on to the other servers, and returns the first answer.

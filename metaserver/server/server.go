@@ -77,6 +77,10 @@ type Config struct {
 	// meta.MaxClusterVersion.
 	MaxClusterVersion meta.ClusterVersion
 
+	// Recoveries gets the calls of `cluster recover`, which are refused if it is nil or full. The
+	// receiver closes the server, calls ApplyRecovery, and opens the server again.
+	Recoveries chan<- *meta.RecoverCall
+
 	CompactionInterval time.Duration // between rounds of compaction; default 10 s
 	FreeGrace          time.Duration // from freeing a block to deleting it; default 30 s
 }
@@ -136,6 +140,7 @@ type Server struct {
 	formationStored atomic.Bool
 	refusals        refusals
 	directory       meta.Directory
+	started         time.Time
 
 	removalMu sync.Mutex // held from checking the removal of a metadata server until it is recorded
 
@@ -171,6 +176,7 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 		return nil, err
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
+	s.started = cfg.Clock.Now()
 	s.placed.Store(placed)
 	s.progress.Store(&placementProgress{})
 	if err := s.openReplicas(); err != nil {

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -80,6 +81,18 @@ func (h *host) stream(id core.StreamID) *clientStream {
 
 // serve runs a client's stream until either side ends it.
 func (h *host) serve(fs rpc.FrameStream) error {
+	position := func() ([]byte, error) { return nil, nil }
+	if seen, ok := clientPosition(fs.Context()); ok {
+		switch err := h.positions.check(fs.Context(), seen); {
+		case err == errWentBack:
+			return refuse(fs, &meta.Evicted{Err: errWentBack})
+		case errs.Is(err, errs.NotLeader):
+			return refuse(fs, &meta.NotLeader{Address: errs.HintOf(err)})
+		case err != nil:
+			return err
+		}
+		position = h.positions.announcer()
+	}
 	h.mu.Lock()
 	h.last++
 	st := &clientStream{id: core.StreamID(h.last), peer: fs.Peer(), out: newMailbox[[]byte](), slots: make(chan struct{}, maxUnstepped)}
@@ -104,7 +117,7 @@ func (h *host) serve(fs rpc.FrameStream) error {
 		received <- h.receive(fs, st)
 		st.out.close()
 	}()
-	if err := st.sendAll(fs); err != nil {
+	if err := st.sendAll(fs, position); err != nil {
 		return err
 	}
 	select {
@@ -207,11 +220,17 @@ func checkOpVersion(op meta.Op, current func() meta.ClusterVersion) error {
 }
 
 // sendAll writes queued frames, many to a message, until the queue is closed.
-func (s *clientStream) sendAll(fs rpc.FrameStream) error {
+func (s *clientStream) sendAll(fs rpc.FrameStream, position func() ([]byte, error)) error {
 	for {
 		list := s.out.take()
 		if list == nil {
 			return nil
+		}
+		if frame, err := position(); err != nil {
+			return err
+		} else if frame != nil {
+			s.queued.Add(int64(len(frame)))
+			list = slices.Insert(list, 0, frame)
 		}
 		for len(list) > 0 {
 			n, size := 0, 0

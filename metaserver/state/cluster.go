@@ -254,7 +254,7 @@ func (m *Machine) applyCluster(tx kv.Tx, now int64, op Internal) (meta.Result, e
 	case *SkipDriveIDs:
 		return &meta.EmptyResult{}, skipCounter(tx, keyLastDrive(), now)
 	case *Recovered:
-		return &meta.EmptyResult{}, recovered(tx, now)
+		return &meta.EmptyResult{}, m.recovered(tx, now)
 	case *RelistDrive:
 		return &meta.EmptyResult{}, relistDrive(tx, op.Drive)
 	case *SetServerState:

@@ -116,6 +116,9 @@ func writeAndApply(t *testing.T) string {
 	}
 	w.recoverWriteLog()
 	w.forkAndRollBack()
+	w.apply(&RaiseVersion{Version: meta.ClusterV4})
+	w.apply(&Recovered{})
+	w.apply(&RevokeAll{})
 	w.requireAllKinds()
 	if w.done < w.ops/10 {
 		t.Errorf("only %d of %d operations did anything", w.done, w.ops)

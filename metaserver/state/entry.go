@@ -215,6 +215,7 @@ const (
 	kindSkipDriveIDs     uint8 = 236
 	kindRelistDrive      uint8 = 237
 	kindRecovered        uint8 = 238
+	kindRevokeAll        uint8 = 239
 	kindRetireBearers    uint8 = 245
 )
 

@@ -44,6 +44,8 @@ func newFamilyOp(kind uint8) Internal {
 		return new(SkipDriveIDs)
 	case kindRecovered:
 		return new(Recovered)
+	case kindRevokeAll:
+		return new(RevokeAll)
 	case kindRelistDrive:
 		return new(RelistDrive)
 	case kindRevokeSerials:

@@ -48,7 +48,7 @@ func (x *StartRun) Wire(c *wire.Coder) {
 
 // SetRollback records whether the group has lost part of its history.
 type SetRollback struct {
-	Epoch uint64 // of the group's chunk.Position
+	Epoch uint64 // of the group's chunk.Position; see acceptedBits
 	// Witnessed is a position that a chunk server has seen and the group has not.
 	// Unless it is zero, the group deletes nothing.
 	Witnessed chunk.Position
@@ -97,9 +97,14 @@ func (x *Lineage) Position(index uint64) chunk.Position {
 // Includes reports whether p is in the history up to an index, or in one whose loss
 // has been accepted.
 func (x *Lineage) Includes(p chunk.Position, index uint64) bool {
-	if p.Epoch != x.Rollback.Epoch {
-		return p.Epoch < x.Rollback.Epoch
+	if own := accepted(x.Rollback.Epoch); accepted(p.Epoch) != own {
+		return accepted(p.Epoch) < own
 	}
+	return x.Contains(p, index)
+}
+
+// Contains reports whether p is in the history up to an index, whatever its epoch.
+func (x *Lineage) Contains(p chunk.Position, index uint64) bool {
 	run := x.RunAt(p.Index)
 	return p.Index <= index && (run == Run{} || run.ID == p.Run)
 }

@@ -36,7 +36,8 @@ func skipCounter(tx kv.Tx, key []byte, now int64) error {
 
 // Recovered says that group 0 may have missed changes. It skips the drive ids, map versions and
 // placement epochs that those may have used, and cancels the deletions of drives, which their groups
-// may have refused. It needs meta.ClusterV3. Result: *meta.EmptyResult.
+// may have refused. It needs meta.ClusterV3. From meta.ClusterV4 it skips the revisions of records
+// too, and in a drive group the ids of snapshots. Result: *meta.EmptyResult.
 type Recovered struct{}
 
 func (*Recovered) internalKind() uint8 { return kindRecovered }
@@ -46,7 +47,12 @@ func (*Recovered) Wire(*wire.Coder) {}
 
 func keyRecoveredDrive() []byte { return append(prefix(spaceCounter), "recovered-drive"...) }
 
-func recovered(tx kv.Tx, now int64) error {
+func (m *Machine) recovered(tx kv.Tx, now int64) error {
+	if m.version >= meta.ClusterV4 {
+		if err := m.skipLostIDs(tx, now); err != nil || m.Group != 0 {
+			return err
+		}
+	}
 	// These count as pruned, so their blocks are looked for on all servers. Each takes space in every map.
 	const skippedEpochs = 32
 	drives, err := Drives(tx)

@@ -40,7 +40,7 @@ func TestRelistDrive(t *testing.T) {
 func TestRecoveryCancelsDeletions(t *testing.T) {
 	tx := kv.NewMem().Begin()
 	store(tx, keyDriveName("mounted"), &Drive{ID: 1, Name: "mounted", Group: 1, Deleting: true})
-	if err := recovered(tx, 0); err != nil {
+	if err := new(Machine).recovered(tx, 0); err != nil {
 		t.Fatal(err)
 	}
 	if d, err := FindDrive(tx, "mounted"); err != nil || d.Deleting {

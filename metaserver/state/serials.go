@@ -30,7 +30,11 @@ func keyRevokedSerial(d meta.DriveID) []byte { return key64(spaceRevoked, uint64
 // NextSerial returns the lowest serial number that is not revoked.
 func NextSerial(v kv.View, d meta.DriveID) (int64, error) {
 	last, err := loadCounter(v, keyRevokedSerial(d))
-	return max(meta.MinSerial, int64(last)+1), err
+	if err != nil {
+		return 0, err
+	}
+	all, err := loadCounter(v, keyRevokedAll()) // a serial number is at least its time in milliseconds
+	return max(meta.MinSerial, int64(last)+1, int64(all/1e6)+1), err
 }
 
 func (x *RevokeSerials) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
@@ -40,6 +44,15 @@ func (x *RevokeSerials) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
 		storeCounter(tx, keyRevokedSerial(x.Drive), uint64(x.Last))
 	}
 	return err
+}
+
+// revokeEarlierSerials fences the earlier holders of a volume when a later one opens a session,
+// even those that group 0 has forgotten.
+func (m *Machine) revokeEarlierSerials(tx kv.Tx, st tree.Stamp, s *Session) error {
+	if m.version < meta.ClusterV4 || !meta.IsSerial(s.Token.Issued) {
+		return nil
+	}
+	return (&RevokeSerials{Drive: s.Drive, Last: s.Token.Issued - 1}).apply(m, tx, st)
 }
 
 // SerialsInUse returns the tokens of a drive's sessions by serial number, if they have one.

@@ -139,6 +139,9 @@ func (m *Machine) openSession(tx kv.Tx, st tree.Stamp, pos int, op *OpenSession)
 		Drive: d.ID, Root: root.Ino, Path: capa.Path, Mode: capa.Mode, Leases: op.Open.Leases,
 		Client: op.Open.Client, Opened: st.Now, Token: capa.Facts,
 	}
+	if err := m.revokeEarlierSerials(tx, st, &s); err != nil {
+		return nil, err
+	}
 	store(tx, keySession(s.ID), &s)
 	store(tx, keyNonce(s.Nonce), &counter{uint64(s.ID)})
 	d.bind(tx, &s, 1)

@@ -135,6 +135,9 @@ func checkRevoked(v kv.View, d meta.DriveID, t *meta.TokenFacts) error {
 			return cmp.Or[error](err, errRevoked)
 		}
 	}
+	if err := checkRevokedAll(v, t); err != nil {
+		return err
+	}
 	marks := [][16]byte{t.ID}
 	for _, name := range slices.Sorted(maps.Keys(t.Labels)) {
 		marks = append(marks, markOf(name, t.Labels[name]))

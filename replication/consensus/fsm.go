@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/replication/store"
 )
@@ -91,14 +92,18 @@ func (f *fsm) apply(logs []*raft.Log, out []any) error {
 func (f *fsm) one(tx *store.Tx, l *raft.Log) ([]byte, error) {
 	switch l.Type {
 	case raft.LogCommand:
-		if a, ok := f.applier.(CheckedApplier); ok {
-			return a.ApplyChecked(tx, l.Index, l.Term, l.Data)
-		}
-		return f.applier.Apply(tx, l.Index, l.Term, l.Data), nil
+		return f.command(tx, l)
 	case raft.LogConfiguration:
 		tx.SetMeta(metaConfig, wire.Marshal(nil, metaVersion, &committedConfig{Index: l.Index, Config: l.Data}))
 	}
 	return nil, nil
+}
+
+func (f *fsm) command(tx kv.Tx, l *raft.Log) ([]byte, error) {
+	if a, ok := f.applier.(CheckedApplier); ok {
+		return a.ApplyChecked(tx, l.Index, l.Term, l.Data)
+	}
+	return f.applier.Apply(tx, l.Index, l.Term, l.Data), nil
 }
 
 // Apply implements raft.FSM; Raft uses ApplyBatch.

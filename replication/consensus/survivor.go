@@ -2,7 +2,6 @@ package consensus
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -63,25 +62,12 @@ func WithSurvivor(cfg Config, use func(*Survivor) error) (err error) {
 	return use(s)
 }
 
-// eachEntry visits the log after an index.
-func (s *Survivor) eachEntry(after uint64, visit func(*raft.Log) error) error {
-	_, last, err := s.g.logRange()
-	for i := after + 1; i <= last && err == nil; i++ {
-		var e raft.Log
-		if err := s.g.log.GetLog(i, &e); err != nil {
-			return logError(fmt.Sprintf("entry %d of", i), "the log", s.g.log.vfs, err)
-		}
-		err = visit(&e)
-	}
-	return err
-}
-
 func (s *Survivor) readMembers() error {
 	var config raft.Configuration
 	if m := s.g.snaps.latest(); m != nil {
 		s.Term, s.Index, config = m.Term, m.Index, m.raft().Configuration
 	}
-	err := s.eachEntry(s.Index, func(e *raft.Log) error {
+	err := s.g.eachEntry(s.Index, func(e *raft.Log) error {
 		s.Term, s.Index = e.Term, e.Index
 		if e.Type == raft.LogConfiguration {
 			config = raft.DecodeConfiguration(e.Data)
@@ -94,28 +80,13 @@ func (s *Survivor) readMembers() error {
 	return err
 }
 
-// Preview shows the state that the whole log leads to, without storing it.
-func (s *Survivor) Preview(read func(kv.View) error) error {
-	applied := s.g.state.Applied().Index
-	tx, err := s.g.state.Begin()
-	if err != nil {
-		return err
-	}
-	defer tx.Discard()
-	err = s.eachEntry(applied, func(e *raft.Log) error {
-		_, err := s.g.fsm.one(tx, e)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	return read(tx)
-}
+// Preview is Group.Preview.
+func (s *Survivor) Preview(read func(kv.View) error) error { return s.g.Preview(read) }
 
 // ContinueAlone appends a configuration with only this replica, which therefore commits
 // its whole log at its next start. The commands come before that configuration.
 func (s *Survivor) ContinueAlone(commands ...[]byte) error {
-	if len(s.Members) == 1 {
+	if len(s.Members) == 1 && len(commands) == 0 {
 		return nil
 	}
 	self := s.Members[slices.IndexFunc(s.Members, func(m Member) bool { return m.ID == s.g.cfg.ID })]

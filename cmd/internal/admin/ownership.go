@@ -9,7 +9,7 @@ import (
 
 // AcceptRollback implements cli.Membership.
 func (c *Client) AcceptRollback(ctx context.Context) (groups int, err error) {
-	err = c.eachDriveGroup(ctx, func(group uint32) error {
+	err = c.eachGroup(ctx, 0, func(group uint32) error {
 		var reply meta.AcceptRollbackReply
 		err := c.mc.Leader(ctx, group, meta.CallAcceptRollback, &meta.GroupCall{Group: group}, &reply)
 		if reply.Accepted {
@@ -22,14 +22,14 @@ func (c *Client) AcceptRollback(ctx context.Context) (groups int, err error) {
 
 // ClaimBucket implements cli.Membership.
 func (c *Client) ClaimBucket(ctx context.Context, bucket string) error {
-	return c.eachDriveGroup(ctx, func(group uint32) error {
+	return c.eachGroup(ctx, 1, func(group uint32) error {
 		return c.mc.Leader(ctx, group, meta.CallClaimBucket, &meta.BucketCall{Group: group, Bucket: bucket}, &meta.Empty{})
 	})
 }
 
-func (c *Client) eachDriveGroup(ctx context.Context, call func(group uint32) error) error {
+func (c *Client) eachGroup(ctx context.Context, first int, call func(group uint32) error) error {
 	m, err := c.mc.Map(ctx)
-	for group := 1; err == nil && group <= m.Groups; group++ {
+	for group := first; err == nil && group <= m.Groups; group++ {
 		err = call(uint32(group))
 	}
 	if errs.Is(err, errs.Unsupported) {

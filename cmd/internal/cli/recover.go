@@ -2,44 +2,133 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"strconv"
 	"strings"
+	"time"
 
+	"agentdrive/cmd/internal/recovery"
 	"agentdrive/cmd/internal/roles"
+	"agentdrive/internal/errs"
 )
 
 const afterRecovery = "follow `agentdrive status`, run `agentdrive fsck`, and repeat recent revocations of tokens and keys"
 
 type recoverOptions struct {
-	force, rejoin, groupsGiven bool
-	groups                     string
+	force, keepTokens, rejoin, groupsGiven bool
+	groups                                 string
 }
 
-func recoverCommand() *Command {
+func recoverCommand(in *Input) *Command {
 	o := new(recoverOptions)
 	return &Command{
-		Name: "cluster recover", Summary: "continue from the last metadata server",
-		Help: `For a cluster in which most metadata servers have lost their directories for good. Stop all metadata
-servers, and run this on the host of the survivor, as the user that runs it. It becomes the only member. Start it,
-and start the others on empty directories: they join it.
+		Name: "cluster recover", Summary: "continue after most metadata servers are lost",
+		Help: `For a cluster in which most metadata servers of a Raft group have lost their directories for good. Start
+the surviving servers as usual, and run this from any host. It asks them and the chunk servers, chooses the newest
+replica of each group that has lost its majority, and says what will be lost. With --force, the servers then restart
+themselves and continue from there. If it is interrupted, run it again.
 
-If the survivor holds only some of the drive groups, use --group and --rejoin, as "Losing most metadata servers"
-in docs/operations/cluster.md describes.
+The lost servers can no longer serve. The mounts and tokens of the recovered groups end, because revocations may be
+among the lost changes.
 
-Changes that the survivor had missed are lost, including revocations of tokens and keys.
-Without --force, this only checks that it can continue.`,
-		Args: []Arg{{Name: "DIR", Help: "the survivor's data directory"}},
+With DIR, it asks no server, and makes the stopped server in that directory the only member. Tokens then stay valid,
+and lost changes need "cluster accept-rollback". For a server that holds only some groups, run it with --group on the
+newest replica of each, and with --rejoin on the survivors other than that of group 0; then start those with --join.`,
+		Args: []Arg{{Name: "DIR", Optional: true, Help: "the data directory of a stopped survivor"}},
 		Flags: []Flag{
-			{Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "give up the other metadata servers"},
-			{Name: "group", To: stringVar(&o.groups), Given: &o.groupsGiven, Value: "LIST", NoEnv: true, Help: "recover only these Raft groups, such as 0,3"},
-			{Name: "rejoin", To: boolVar(&o.rejoin), NoEnv: true, Help: "keep the drive groups, and join the server on which group 0 was recovered"},
+			{Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "give up the other metadata servers, and the changes that only they had"},
+			{Name: "keep-tokens", To: boolVar(&o.keepTokens), NoEnv: true, Help: "keep tokens valid, and the mounts that have seen no lost change"},
+			{Name: "group", To: stringVar(&o.groups), Given: &o.groupsGiven, Value: "LIST", NoEnv: true, Help: "with DIR: recover only these Raft groups, such as 0,3"},
+			{Name: "rejoin", To: boolVar(&o.rejoin), NoEnv: true, Help: "with DIR: keep the drive groups, and join the server on which group 0 was recovered"},
+			in.dataFlag(), in.serversFlag(), in.keyFlag(), in.timeoutFlag("the servers"),
 		},
-		Examples: []Example{{Line: "agentdrive cluster recover /srv/meta --force"}},
-		Run:      o.run,
+		Examples: []Example{
+			{"agentdrive cluster recover --servers ms1:7001 --key cluster.key", "show what would be lost"},
+			{"agentdrive cluster recover --servers ms1:7001 --key cluster.key --force", ""},
+		},
+		Run: o.run,
 	}
 }
 
 func (o *recoverOptions) run(ctx context.Context, a *App, in *Input) error {
+	if len(in.Args) > 0 {
+		return o.recoverDirectory(ctx, a, in)
+	}
+	if o.rejoin || o.groupsGiven {
+		return usage("--group and --rejoin need the directory of a stopped server").WithHint("leave them out; the command finds the groups by itself")
+	}
+	key, err := clusterKey(in)
+	if err != nil {
+		return err
+	} else if key == nil {
+		return errs.E("", errs.Refused, "a recovery needs the cluster key", nil).WithHint("pass the key file with --key")
+	}
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
+	defer cancel()
+	return a.withCluster(in, func(c Cluster) error { return o.recoverCluster(ctx, a, recovery.Cluster{Meta: c.Metadata(), Key: key}) })
+}
+
+func (o *recoverOptions) recoverCluster(ctx context.Context, a *App, c recovery.Cluster) error {
+	survey, err := c.Survey(ctx)
+	if err != nil {
+		return err
+	}
+	plan, err := recovery.NewPlan(survey, o.keepTokens)
+	switch {
+	case err != nil:
+		return err
+	case plan.Empty():
+		return a.result(plan, "every group has a majority of its servers; there is nothing to recover")
+	case !o.force:
+		if err := a.result(plan, "%s", describePlan(plan)); err != nil {
+			return err
+		}
+		return errs.E("", errs.Refused, "nothing was changed", nil).WithHint("start any lost server that still has its directory; if there is none, add --force")
+	}
+	a.note("%s", describePlan(plan))
+	if err := c.Apply(ctx, survey, plan); err != nil {
+		return err
+	}
+	return a.result(plan, "recovered; start the lost servers on empty directories, mount the drives again, and run `agentdrive fsck --repair`")
+}
+
+func describePlan(p *recovery.Plan) string {
+	if len(p.Groups) == 0 {
+		return "some servers have replicas from before the last recovery; they will join the cluster again"
+	}
+	lines := []string{fmt.Sprintf("lost, or without their data: metadata servers %v", p.Lost)}
+	for _, g := range p.Groups {
+		holds := "volumes and drives"
+		if g.Group == 0 {
+			holds = "names of drives, settings, API records and API keys"
+		} else if len(g.Drives) > 0 {
+			holds += ": " + strings.Join(g.Drives, ", ")
+		}
+		after := "that it lacks"
+		if !g.LastChange.IsZero() {
+			after = "after " + g.LastChange.Local().Format(time.DateTime+" MST")
+		}
+		known := "the chunk servers know of none"
+		if g.LostChanges > 0 {
+			known = "there are at least " + strconv.FormatUint(g.LostChanges, 10)
+		}
+		lines = append(lines, fmt.Sprintf("group %d (%s) continues from metaserver-%d\n  changes %s are lost; %s", g.Group, holds, g.Survivor, after, known))
+	}
+	if len(p.SilentChunkServers) > 0 {
+		lines = append(lines, fmt.Sprintf("chunk servers %v do not answer, and may know of more changes", p.SilentChunkServers))
+	}
+	if p.EndsTokens {
+		lines = append(lines, "all mounts, attachments, tokens and S3 keys of these groups end")
+	} else if p.Groups[len(p.Groups)-1].Group != 0 {
+		lines = append(lines, "tokens stay valid: repeat recent revocations")
+	}
+	if p.Groups[0].Group == 0 {
+		lines = append(lines, "repeat recent revocations of API keys, and recent changes of permissions")
+	}
+	return strings.Join(lines, "\n")
+}
+
+func (o *recoverOptions) recoverDirectory(ctx context.Context, a *App, in *Input) error {
 	if o.rejoin && o.groupsGiven {
 		return usage("--rejoin cannot be combined with --group").WithHint("run the command with --group first, then with --rejoin")
 	}

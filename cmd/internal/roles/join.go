@@ -32,6 +32,8 @@ import (
 type joinRecord struct {
 	Groups int  `json:"groups"`
 	Done   bool `json:"done"` // it is a voter of every group
+	// Via has servers to join through besides --peers, which a recovery may have dropped.
+	Via []string `json:"via,omitempty"`
 }
 
 func joinFile(c *cluster.ServerConfig) string { return filepath.Join(c.Data, "join.json") }
@@ -75,6 +77,9 @@ func claimMetaDir(ctx context.Context, c *cluster.ServerConfig, log *slog.Logger
 			return metaserver.Joined, claimFromPeers(ctx, c, log)
 		}
 		c.Groups = rec.Groups
+		for _, address := range rec.Via {
+			c.Peers = append(slices.Clip(c.Peers), cluster.Peer{Address: address})
+		}
 		return metaserver.Joining, claimFromPeers(ctx, c, log)
 	case !errors.Is(err, fs.ErrNotExist):
 		return 0, errs.E("server.claim", errs.IO, "", err)

@@ -19,7 +19,7 @@ const rebuildInterval = 10 * time.Minute
 // of the others when its own is damaged.
 func (r Runner) selfHealingMetaserver(ctx context.Context, c cluster.ServerConfig, log *slog.Logger) error {
 	for rebuiltAt := (time.Time{}); ; rebuiltAt = time.Now() {
-		damage := r.rejoiningMetaserver(ctx, c, log)
+		damage := r.recoveringMetaserver(ctx, c, log)
 		if !errs.Is(damage, errs.Corrupt) || ctx.Err() != nil || time.Since(rebuiltAt) < rebuildInterval {
 			return damage
 		}

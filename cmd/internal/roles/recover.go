@@ -79,7 +79,9 @@ func Recover(ctx context.Context, dir string, groups []uint32, confirmed bool) (
 			}
 			r.Dropped = append(r.Dropped, p.ID)
 		}
-		if !confirmed && len(others) > 0 {
+		if !confirmed && len(others) == 0 {
+			return errAlone
+		} else if !confirmed {
 			text := fmt.Sprintf("metaserver-%d can continue without the servers %v, but changes that only they had are lost", cfg.ID, r.Dropped)
 			for _, l := range logs {
 				text += fmt.Sprintf("; group %d ends at term %d, index %d", l.Group, l.Term, l.Index)
@@ -89,7 +91,28 @@ func Recover(ctx context.Context, dir string, groups []uint32, confirmed bool) (
 		}
 		return ctx.Err()
 	})
+	if errors.Is(err, errAlone) {
+		return r, nil
+	}
 	return r, err
+}
+
+var (
+	errAlone     = errors.New("the server is the only member")
+	errRecovered = errors.New("the server has done its part of a recovery, and must start again")
+)
+
+// applyRecovery returns errRecovered if it succeeds.
+func applyRecovery(c *cluster.ServerConfig, q *meta.RecoverCall, log *slog.Logger) error {
+	if len(q.SetAside) > 0 { // first, or the server could take itself for a founder
+		if err := (joinRecord{Groups: max(c.Groups, q.Groups), Via: q.Via}).save(c); err != nil {
+			return err
+		}
+	}
+	if err := metaserver.ApplyRecovery(metaserver.Config{ID: c.ID, Dir: c.Data, Log: log}, q); err != nil {
+		return err
+	}
+	return errRecovered
 }
 
 var errDropped = errors.New("the cluster was recovered without this server")
@@ -142,6 +165,15 @@ func checkNotDropped(ctx context.Context, c *cluster.ServerConfig, key *trust.Ke
 		})
 	}
 	return g.Wait()
+}
+
+// recoveringMetaserver runs a metadata server, and starts it again after each recovery.
+func (r Runner) recoveringMetaserver(ctx context.Context, c cluster.ServerConfig, log *slog.Logger) error {
+	for {
+		if err := r.rejoiningMetaserver(ctx, c, log); !errors.Is(err, errRecovered) {
+			return err
+		}
+	}
 }
 
 // rejoiningMetaserver runs a metadata server. One that a recovery has dropped joins

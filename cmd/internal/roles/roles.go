@@ -23,6 +23,7 @@ import (
 	"agentdrive/internal/obs"
 	"agentdrive/internal/procs"
 	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	metaserver "agentdrive/metaserver/server"
 	"agentdrive/replication/consensus"
@@ -106,11 +107,11 @@ func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slo
 	if err != nil {
 		return errors.Join(err, ln.Close())
 	}
-	gs := grpc.NewServer(rpc.ServerOptions()...)
+	gs, recoveries := grpc.NewServer(rpc.ServerOptions()...), make(chan *meta.RecoverCall, 1)
 	srv, err := metaserver.Open(metaserver.Config{
 		ID: c.ID, Cluster: c.Cluster, Key: key, Dir: c.Data, Addr: addr, Peers: peers, Join: joinState, Groups: uint32(max(c.Groups, 1)),
 		Policy: policy(c.Copies), Network: network, Mux: mux, Version: r.Version, Log: log, Metrics: reg,
-		Zone: c.Zone, Rack: c.Rack, Host: host,
+		Zone: c.Zone, Rack: c.Rack, Host: host, Recoveries: recoveries,
 	}, gs)
 	if err != nil {
 		return errors.Join(err, mux.Close())
@@ -134,7 +135,9 @@ func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slo
 			served <- err
 		}
 	})
+	var recovery *meta.RecoverCall
 	select {
+	case recovery = <-recoveries:
 	case <-ctx.Done():
 	case <-srv.Failed():
 		err = srv.Err()
@@ -146,6 +149,9 @@ func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slo
 	gs.Stop()
 	err = errors.Join(err, mux.Close())
 	log.Info("metadata server stopped", "err", err)
+	if err == nil && recovery != nil {
+		return applyRecovery(&c, recovery, log)
+	}
 	return err
 }
 

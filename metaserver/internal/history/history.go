@@ -12,12 +12,14 @@
 package history
 
 import (
+	"fmt"
 	"hash/crc32"
 	"slices"
 	"sync"
 
 	"agentdrive/internal/unique"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/meta"
 )
 
 // Header is the gRPC header that carries a Claim.
@@ -95,6 +97,23 @@ type Sender struct {
 	mu        sync.Mutex
 	streams   []sent // the last is the current one
 	truncated bool
+	seen      meta.Position
+}
+
+// Saw records a position that a server has sent.
+func (h *Sender) Saw(p meta.Position) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if p.Index > h.seen.Index {
+		h.seen = p
+	}
+}
+
+// Seen returns the value of meta.HeaderPosition.
+func (h *Sender) Seen() string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return fmt.Sprint(h.seen.Index, h.seen.Run)
 }
 
 // Inherit says that another process, whose record is lost, has used the session.

@@ -68,6 +68,8 @@ type Env struct {
 	Failures *Failures
 	// Execute is Group.Submit for an operation whose result matters.
 	Execute func(context.Context, state.Internal) (meta.Result, error)
+	// Stop ends the replica, and with it the server.
+	Stop func(error)
 
 	ClusterID  [16]byte
 	Key        *trust.Key

@@ -74,10 +74,14 @@ func (m *Worker) scanMisplaced(ctx context.Context, fn func([]misplaced) error) 
 	return m.walkBlocks(ctx, chunk.BlockID{}, scanPage, func(blocks []tree.LiveBlock) error {
 		var page []misplaced
 		var unplaced []tree.LiveBlock
+		forgotten, err := m.hasForgottenEpochs(ctx, blocks)
+		if err != nil {
+			return err
+		}
 		for _, b := range blocks {
-			obsolete := b.Rec.Epoch <= m.Map.Obsolete() // it moves, even if its servers stay the same
+			obsolete := b.Rec.Epoch <= m.Map.Obsolete() || b.Rec.Epoch > newest // it moves, even if its servers stay the same
 			switch rec := &b.Rec; {
-			case rec.Epoch == 0 || rec.Epoch > newest:
+			case rec.Epoch == 0 || rec.Epoch > newest && !forgotten:
 			case rec.Cold != nil:
 				if move, needed := cold.plan(b.ID, rec, changeOf(origin{rec.PG, rec.Epoch}).added); needed || obsolete {
 					if !needed {
@@ -85,7 +89,7 @@ func (m *Worker) scanMisplaced(ctx context.Context, fn func([]misplaced) error) 
 					}
 					page = append(page, move)
 				}
-			case m.Map.Pruned(rec.Epoch):
+			case m.Map.Pruned(rec.Epoch) || rec.Epoch > newest:
 				unplaced = append(unplaced, b)
 			case rec.Epoch < newest:
 				if c := changeOf(origin{rec.PG, rec.Epoch}); len(c.added) > 0 || obsolete {
@@ -102,6 +106,15 @@ func (m *Worker) scanMisplaced(ctx context.Context, fn func([]misplaced) error) 
 		}
 		return fn(page)
 	})
+}
+
+// hasForgottenEpochs reports whether blocks have epochs that group 0 does not know, as after its recovery.
+func (m *Worker) hasForgottenEpochs(ctx context.Context, blocks []tree.LiveBlock) (bool, error) {
+	if !slices.ContainsFunc(blocks, func(b tree.LiveBlock) bool { return b.Rec.Epoch > m.Map.Epoch() }) {
+		return false, nil
+	}
+	fresh, err := m.Cluster.Map(ctx, true)
+	return err == nil && fresh.Epoch() == m.Map.Epoch(), err
 }
 
 // locate plans the moves of blocks that were published under a pruned epoch, by asking all servers

@@ -175,9 +175,14 @@ func (r *Repairer) sources(target chunk.ServerID, due []tree.RepairItem) (map[ch
 				}
 			}
 			if len(from[it.Block]) == 0 {
-				// No copy is known. If the target's old disk has been put back,
-				// pulling from itself verifies the block.
+				// No copy is known. If the target's old disk has been put back, pulling from itself
+				// verifies the block. If group 0 has forgotten its epoch, any server may have it.
 				from[it.Block] = []chunk.ServerID{target}
+				for _, s := range r.Map.ChunkServers {
+					if s.ID != target && !slices.Contains(rec.Missing, s.ID) {
+						from[it.Block] = append(from[it.Block], s.ID)
+					}
+				}
 			}
 		}
 		return nil

@@ -2,8 +2,10 @@ package maintenance
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
+	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
@@ -16,7 +18,68 @@ import (
 // Metadata that was put back from an older copy does not know the blocks written since,
 // and would delete them. So each leader announces its position to the chunk servers,
 // which remember the furthest. A leader whose history lacks it commits that fact, and the
-// group deletes nothing until an operator accepts the loss.
+// group deletes nothing until an operator accepts the loss. A leader that finds the position
+// of a later incarnation stops, because the group has been recovered without it.
+
+// witnessTimeout bounds how long chunk servers that hang delay a new leader.
+const witnessTimeout = 300 * time.Millisecond
+
+// MayServe compares a new leader's history with that of most chunk servers, before it serves a
+// client. What it misses, because they do not answer, is found by the next announcement.
+func MayServe(ctx context.Context, env *Env) bool {
+	m := NewWorker(env)
+	term, _ := m.Group.IsLeading()
+	if m.RefreshMap(ctx, false) != nil {
+		return true
+	}
+	asking, cancel := context.WithTimeout(ctx, witnessTimeout)
+	defer cancel()
+	answers := make(chan *chunk.Position, len(m.Map.ChunkServers))
+	for _, s := range m.Map.ChunkServers {
+		go func() {
+			var at *chunk.Position
+			_ = m.call(asking, s.ID, witnessTimeout, func(ctx context.Context, c *chunkclient.Client) error {
+				report, err := c.Report(ctx, m.Grant(chunk.RightRead), chunk.Position{}, nil)
+				if err == nil {
+					at = &report.Position
+				}
+				return err
+			})
+			answers <- at
+		}()
+	}
+	for waiting, needed := cap(answers), cap(answers)/2+1; waiting > 0 && needed > 0; waiting-- {
+		if at := <-answers; at != nil {
+			needed--
+			if errs.Is(m.checkWitness(ctx, term, *at), errs.Mismatch) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// Announce tells the chunk servers the position of group 0, until ctx ends. The Auditor does
+// that for a drive group.
+func Announce(ctx context.Context, env *Env) {
+	m := NewWorker(env)
+	m.runWhileLeading(ctx, "announcing the position", nil, func(ctx context.Context) error {
+		if err := m.BeginPass(ctx, false); err != nil || m.Group.ClusterVersion() < meta.ClusterV4 {
+			return err
+		}
+		var failed []error
+		for _, s := range m.Map.ChunkServers {
+			err := m.Ask(ctx, s.ID, func(ctx context.Context, c *chunkclient.Client) error {
+				_, err := m.announce(ctx, s.ID, c, nil)
+				return err
+			})
+			if !Away(err) {
+				failed = append(failed, err)
+			}
+		}
+		return errors.Join(failed...)
+	})
+}
 
 // lineage returns the group's lineage and the index up to which it is applied.
 func (e *Env) lineage() (l state.Lineage, applied uint64, err error) {
@@ -50,15 +113,16 @@ func (m *Worker) announce(ctx context.Context, id chunk.ServerID, c *chunkclient
 		return chunk.Report{}, err
 	}
 	var at chunk.Position // at first it only asks, so that no evidence is overwritten
-	if m.announced[id] == term && !l.Rollback.Pending() && len(l.Runs) > 0 {
+	// An earlier incarnation must learn of this one even if it has more changes.
+	if m.announced[id] == term && (!l.Rollback.Pending() || l.Rollback.Supersedes(l.Rollback.Witnessed)) && len(l.Runs) > 0 {
 		at = l.Position(applied)
 	}
 	report, err := c.Report(ctx, m.Grant(chunk.RightRead), at, noted)
 	if errs.Is(err, errs.Unsupported) {
 		err = nil
 	}
-	if err == nil && !l.Rollback.Pending() && !l.Includes(report.Position, applied) {
-		err = m.checkRollback(ctx, term, report.Position)
+	if err == nil {
+		err = m.checkWitness(ctx, term, report.Position)
 	}
 	// Without the formation, the server does not tell its position.
 	if err == nil && !m.Map.Formation.IsZero() {
@@ -67,22 +131,43 @@ func (m *Worker) announce(ctx context.Context, id chunk.ServerID, c *chunkclient
 	return report, err
 }
 
-// checkRollback commits a rollback, unless this leader is merely deposed. A current
-// leader has applied everything that was committed before witnessed was read.
-func (m *Worker) checkRollback(ctx context.Context, term uint64, witnessed chunk.Position) error {
-	if err := m.Group.Confirm(ctx, term); err != nil {
-		return err
+// checkWitness commits a rollback, or stops a superseded group with errs.Mismatch, unless this
+// leader is merely deposed. A current leader has applied everything that was committed before
+// witnessed was read.
+func (m *Worker) checkWitness(ctx context.Context, term uint64, witnessed chunk.Position) error {
+	for confirmed := false; ; confirmed = true {
+		l, applied, err := m.lineage()
+		superseded := l.Rollback.SupersededBy(witnessed)
+		switch {
+		case err != nil || !superseded && (l.Rollback.Pending() || l.Includes(witnessed, applied)):
+			return err
+		case confirmed && superseded:
+			err := errs.E("", errs.Mismatch, fmt.Sprintf("group %d was recovered without this server, so its replica is outdated", m.ID), nil).
+				WithHint("start the server on an empty directory; to continue from this one instead, stop the others and run `agentdrive cluster recover DIR`")
+			m.Stop(err)
+			return err
+		case confirmed:
+			return m.commitRollback(ctx, l.Position(applied), witnessed)
+		}
+		if err := m.Group.Confirm(ctx, term); err != nil {
+			return err
+		}
 	}
-	l, applied, err := m.lineage()
-	if err != nil || l.Includes(witnessed, applied) {
-		return err
-	}
-	if m.Group.ClusterVersion() < meta.ClusterV3 {
+}
+
+func (m *Worker) commitRollback(ctx context.Context, at, witnessed chunk.Position) error {
+	version := m.Group.ClusterVersion()
+	if version < meta.ClusterV3 {
 		return errRolledBack(m.ID)
 	}
 	m.Log.Error("the metadata is older than the data on the chunk servers; deletion is suspended",
-		"group", m.ID, "position", l.Position(applied), "witnessed", witnessed, "hint", "see `agentdrive status`")
-	return m.Group.Submit(ctx, &state.SetRollback{Epoch: l.Rollback.Epoch, Witnessed: witnessed})
+		"group", m.ID, "position", at, "witnessed", witnessed, "hint", "see `agentdrive status`")
+	if version >= meta.ClusterV4 {
+		if err := m.Group.Submit(ctx, &state.Recovered{}); err != nil {
+			return err
+		}
+	}
+	return m.Group.Submit(ctx, &state.SetRollback{Epoch: at.Epoch, Witnessed: witnessed})
 }
 
 // errRolledBack is errs.Unavailable, because deletions wait as for a server that is down.

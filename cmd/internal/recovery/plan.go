@@ -1,0 +1,156 @@
+// Package recovery continues a cluster that has lost the majority of some Raft groups. It asks
+// the servers that answer, plans from their answers, and tells each of them its part.
+package recovery
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// Survey is what the reachable servers have said.
+type Survey struct {
+	Servers map[uint32]*meta.SurvivorReply // by id
+	// Witnessed has the furthest position of each group that a chunk server has seen.
+	Witnessed map[uint32]chunk.Position
+	// SilentChunkServers did not answer, and may have seen more.
+	SilentChunkServers []uint32
+}
+
+// Plan says how the cluster continues. It is the JSON output of the command.
+type Plan struct {
+	Groups []Group `json:"groups"`
+	// Lost are the metadata servers that did not answer, or have no data.
+	Lost               []uint32 `json:"lost_servers"`
+	SilentChunkServers []uint32 `json:"silent_chunkservers,omitempty"`
+	// EndsTokens: the mounts and tokens of the recovered drive groups end.
+	EndsTokens bool `json:"ends_tokens"`
+	Applied    bool `json:"applied"`
+
+	parts map[uint32]*meta.RecoverCall // by server
+	root  uint32                       // the server with the newest group 0
+}
+
+// Group is a Raft group that continues from one replica.
+type Group struct {
+	Group    uint32   `json:"group"`
+	Survivor uint32   `json:"survivor"`
+	Drives   []string `json:"drives,omitempty"` // the first few
+	// LastChange is the last that the survivor has. Any later one is lost.
+	LastChange time.Time `json:"last_change,omitzero"`
+	// LostChanges counts the later log entries that chunk servers know of. There may be more.
+	LostChanges uint64 `json:"lost_changes"`
+}
+
+// Empty reports whether there is nothing to do.
+func (p *Plan) Empty() bool { return len(p.parts) == 0 }
+
+// newest returns the server with the newest replica of a group, or 0. Of equal replicas it
+// chooses the leader, and then the preferred server.
+func (s *Survey) newest(group, preferred uint32) (best uint32) {
+	rank := func(id uint32) []uint64 {
+		r := s.Servers[id].Replicas[group]
+		var tieBreak uint64
+		if r.Leading {
+			tieBreak = 2
+		} else if id == preferred {
+			tieBreak = 1
+		}
+		return []uint64{r.Term, r.Index, tieBreak}
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.Servers)) {
+		if s.hasData(id, group) && (best == 0 || slices.Compare(rank(id), rank(best)) > 0) {
+			best = id
+		}
+	}
+	return best
+}
+
+func (s *Survey) hasData(server, group uint32) bool {
+	if s.Servers[server] == nil {
+		return false
+	}
+	r, ok := s.Servers[server].Replicas[group]
+	return ok && !r.Empty
+}
+
+// missingVoters returns the voters of a replica's group that have no data, and whether the
+// group can elect a leader without them.
+func (s *Survey) missingVoters(group uint32, r meta.Replica) (missing []uint32, intact bool) {
+	for _, voter := range r.Voters {
+		if !s.hasData(uint32(voter.ID), group) {
+			missing = append(missing, uint32(voter.ID))
+		}
+	}
+	return missing, r.Leading || 2*len(missing) < len(r.Voters)
+}
+
+// survivors chooses a server for each group that any server or chunk server knows of.
+func (s *Survey) survivors() (map[uint32]uint32, error) {
+	root := s.newest(0, 0)
+	chosen := map[uint32]uint32{}
+	for group := range uint32(meta.MaxGroups + 1) {
+		if id := s.newest(group, root); id != 0 {
+			chosen[group] = id
+		} else if group == 0 || int(group) <= s.Servers[root].Map.Groups || s.Witnessed[group] != (chunk.Position{}) {
+			return nil, errs.E("", errs.Refused, fmt.Sprintf("no metadata server that answers has the data of group %d", group), nil).
+				WithHint("start every server that still has its directory, and list it in --servers; if there is none, restore a backup into a new cluster")
+		}
+	}
+	return chosen, nil
+}
+
+// NewPlan plans a recovery. After an interrupted one, it plans the rest.
+func NewPlan(s *Survey, keepTokens bool) (*Plan, error) {
+	survivors, err := s.survivors()
+	if err != nil {
+		return nil, err
+	}
+	p := &Plan{Groups: []Group{}, Lost: []uint32{}, SilentChunkServers: s.SilentChunkServers, parts: map[uint32]*meta.RecoverCall{}, root: survivors[0]}
+	root := s.Servers[p.root]
+	broken := map[uint32]bool{}
+	for group, id := range survivors {
+		if missing, intact := s.missingVoters(group, s.Servers[id].Replicas[group]); !intact {
+			broken[group], p.Lost = true, append(p.Lost, missing...)
+		}
+	}
+	slices.Sort(p.Lost)
+	p.Lost = slices.Compact(p.Lost)
+	part := func(id uint32) *meta.RecoverCall {
+		p.parts[id] = cmp.Or(p.parts[id], &meta.RecoverCall{
+			Continue: map[uint32]chunk.Position{}, KeepTokens: keepTokens, Groups: root.Map.Groups, Via: []string{root.Server.Address},
+		})
+		return p.parts[id]
+	}
+	for _, group := range slices.Sorted(maps.Keys(survivors)) {
+		survivor, witnessed := survivors[group], s.Witnessed[group]
+		replica := s.Servers[survivor].Replicas[group]
+		members := replica.Members
+		// Without a layout, all groups have the same members.
+		recovered := broken[group] || len(broken) > 0 && root.Map.Layout == nil
+		if recovered {
+			members = []uint32{survivor}
+			part(survivor).Continue[group] = witnessed
+			g := Group{Group: group, Survivor: survivor, Drives: root.Drives[group], LastChange: replica.Appended}
+			if witnessed.Epoch >= replica.Epoch && witnessed.Index > replica.Index {
+				g.LostChanges = witnessed.Index - replica.Index
+			}
+			p.Groups = append(p.Groups, g)
+			p.EndsTokens = p.EndsTokens || group != 0 && !keepTokens && root.Map.ClusterVersion >= meta.ClusterV4
+		}
+		for id, server := range s.Servers {
+			// The layout deals with an empty replica of a working drive group.
+			r, has := server.Replicas[group]
+			if has && !slices.Contains(members, id) && (!r.Empty || recovered || group == 0 || root.Map.Layout == nil) {
+				part(id).SetAside = append(part(id).SetAside, group)
+			}
+		}
+	}
+	return p, nil
+}

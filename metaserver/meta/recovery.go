@@ -1,0 +1,52 @@
+package meta
+
+import (
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/formation"
+)
+
+// The calls of `agentdrive cluster recover`. Any server answers them, without a leader.
+const (
+	CallSurvivor = "Survivor" // Empty -> SurvivorReply
+	CallRecover  = "Recover"  // RecoverCall -> Empty; the server then stops, does its part, and starts again
+)
+
+// SurvivorReply describes what a metadata server has, by the whole logs of its replicas.
+type SurvivorReply struct {
+	Server    ServerInfo
+	Started   int64 // Unix nanoseconds
+	Formation formation.ID
+	Replicas  map[uint32]Replica // by group
+
+	Map    *MapReply           // nil if its group 0 is empty
+	Drives map[uint32][]string // the first names of each group's drives
+}
+
+// Replica is a server's copy of a Raft group.
+type Replica struct {
+	Empty   bool // it has not caught up since it started without data
+	Leading bool // a majority has just confirmed that
+	Voters  []ServerInfo
+	Members []uint32 // the voters, and those that are becoming one
+
+	// Its last entry, the time of that, and a lower bound of the epoch of its chunk.Position.
+	Term, Index uint64
+	Appended    time.Time
+	Epoch       uint64
+}
+
+// RecoverCall is one server's part of a recovery.
+type RecoverCall struct {
+	// Continue has the groups of which the server becomes the only member, each with the
+	// furthest position that a chunk server has seen. What it lacks of that is given up.
+	Continue   map[uint32]chunk.Position
+	KeepTokens bool
+
+	// SetAside lists the replicas that it gives up. It then joins the cluster's Groups drive
+	// groups through the servers at Via.
+	SetAside []uint32
+	Groups   int
+	Via      []string
+}

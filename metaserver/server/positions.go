@@ -1,0 +1,88 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+
+	"google.golang.org/grpc/metadata"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// positions tells clients how far the group has come, and notices those that have seen
+// more than it has now. See meta.HeaderPosition.
+type positions struct {
+	group maintenanceGroup
+	run   atomic.Pointer[state.Run] // the last that was read
+}
+
+var errWentBack = errs.E("", errs.IO, "the metadata servers went back to an older state; unmount and mount again", nil)
+
+func (p *positions) lineage() (l state.Lineage, applied uint64, err error) {
+	err = p.group.View(func(v kv.View, index uint64) (err error) {
+		applied = index
+		l, err = state.ReadLineage(v)
+		return err
+	})
+	return l, applied, err
+}
+
+// current reads the state only until the run of a term has begun.
+func (p *positions) current() (meta.Position, error) {
+	run := p.run.Load() // first, so that it cannot begin after at
+	if at := p.group.h.group.Applied(); run != nil && run.Term == at.Term {
+		return meta.Position{Index: at.Index, Run: run.ID}, nil
+	}
+	l, applied, err := p.lineage()
+	if err != nil {
+		return meta.Position{}, err
+	}
+	run = new(l.RunAt(applied))
+	p.run.Store(run)
+	return meta.Position{Index: applied, Run: run.ID}, nil
+}
+
+// clientPosition reads meta.HeaderPosition.
+func clientPosition(ctx context.Context) (seen chunk.Position, ok bool) {
+	for _, value := range metadata.ValueFromIncomingContext(ctx, meta.HeaderPosition) {
+		_, err := fmt.Sscan(value, &seen.Index, &seen.Run)
+		return seen, err == nil
+	}
+	return seen, false
+}
+
+// check returns errWentBack if the group has lost what a client has seen. Only a confirmed
+// leader can tell, because any other replica may be behind.
+func (p *positions) check(ctx context.Context, seen chunk.Position) error {
+	for confirmed := false; ; confirmed = true {
+		l, applied, err := p.lineage()
+		switch {
+		case err != nil || l.Contains(seen, applied):
+			return err
+		case confirmed:
+			return errWentBack
+		}
+		if err := p.group.Confirm(ctx, 0); err != nil {
+			return err
+		}
+	}
+}
+
+// announcer returns a function that makes the first frame of a stream's next message, or nil
+// if the client knows the position.
+func (p *positions) announcer() func() ([]byte, error) {
+	var sent meta.Position
+	return func() ([]byte, error) {
+		now, err := p.current()
+		if err != nil || now == sent {
+			return nil, err
+		}
+		sent = now
+		return meta.EncodeFrame(nil, &now), nil
+	}
+}

@@ -1,0 +1,103 @@
+package server
+
+import (
+	"context"
+	"path/filepath"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/replication/consensus"
+)
+
+// survivor answers `cluster recover`, which runs while groups have no leader.
+type survivor struct{ s *Server }
+
+// namedDrives bounds the names of each group in meta.SurvivorReply.
+const namedDrives = 8
+
+func (x survivor) describe(ctx context.Context, _ *meta.Empty) (*meta.SurvivorReply, error) {
+	s := x.s
+	r := &meta.SurvivorReply{
+		Server: meta.ServerInfo{ID: chunk.ServerID(s.cfg.ID), Address: s.cfg.Addr}, Started: s.started.UnixNano(),
+		Formation: s.cfg.Mux.Formation(), Replicas: map[uint32]meta.Replica{}, Drives: map[uint32][]string{},
+	}
+	for group := range uint32(meta.MaxGroups + 1) {
+		var err error
+		if h := s.replicas.get(group); h != nil {
+			r.Replicas[group], err = x.replica(ctx, h)
+		} else if awaitsAcceptance(s.cfg.Dir, group) { // without voters, so that it is recovered again
+			err = recovery{s.cfg, s.reserve}.with(group, func(closed *consensus.Survivor) error {
+				r.Replicas[group] = meta.Replica{Term: closed.Term, Index: closed.Index}
+				return nil
+			})
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	if r.Replicas[0].Empty {
+		return r, nil
+	}
+	return r, s.root.group.Preview(func(v kv.View) (err error) { return x.describeCluster(r, v) })
+}
+
+func (x survivor) describeCluster(r *meta.SurvivorReply, root kv.View) (err error) {
+	if r.Map, err = x.s.mapFrom(root); err != nil {
+		return err
+	}
+	if r.Map.ClusterVersion, err = state.ClusterVersion(root); err != nil {
+		return err
+	}
+	drives, err := state.Drives(root)
+	for _, d := range drives {
+		if !meta.IsHiddenDrive(d.Name) && len(r.Drives[d.Group]) <= namedDrives {
+			r.Drives[d.Group] = append(r.Drives[d.Group], d.Name)
+		}
+	}
+	for _, names := range r.Drives {
+		if len(names) > namedDrives {
+			names[namedDrives] = "..."
+		}
+	}
+	return err
+}
+
+func (x survivor) replica(ctx context.Context, h *host) (r meta.Replica, err error) {
+	if _, r.Leading = h.group.IsLeading(); r.Leading { // it may not have noticed the loss yet
+		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+		defer cancel()
+		r.Leading = h.confirm(ctx) == nil
+	}
+	r.Empty = true
+	for _, m := range h.group.Members() {
+		r.Members = append(r.Members, m.ID)
+		if m.Voter {
+			r.Voters = append(r.Voters, meta.ServerInfo{ID: chunk.ServerID(m.ID), Address: m.Addr})
+		}
+		if m.Voter && m.ID == x.s.cfg.ID {
+			r.Empty = consensus.StartedEmpty(filepath.Join(x.s.cfg.Dir, groupDir(h.id)))
+		}
+	}
+	if r.Term, r.Index, r.Appended, err = h.group.LogEnd(); err != nil {
+		return r, err
+	}
+	l, _, err := h.positions.lineage()
+	r.Epoch = l.Rollback.Epoch
+	return r, err
+}
+
+func (x survivor) recover(ctx context.Context, q *meta.RecoverCall) (*meta.Empty, error) {
+	if x.s.cfg.Recoveries == nil {
+		return nil, errs.E("", errs.Unsupported, "this server cannot restart itself", nil)
+	}
+	context.AfterFunc(ctx, func() { // once the reply has been sent
+		select {
+		case x.s.cfg.Recoveries <- q:
+		default:
+		}
+	})
+	return &meta.Empty{}, nil
+}
