@@ -1,9 +1,11 @@
 package fuseclient
 
 import (
+	"bytes"
 	"context"
 	"crypto/ed25519"
 	"fmt"
+	"slices"
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/errs"
@@ -78,11 +80,12 @@ func (c *Client) setToken(token string, mayBeFork bool) error {
 	if err != nil {
 		return err
 	}
+	sameCluster := c.isIssuer(server)
 	c.run.mu.Lock()
 	defer c.run.mu.Unlock()
 	old := c.auth
 	fork := mayBeFork && k.Group == old.claims.Group && c.run.core.Session().Session == 0
-	if !server.Equal(old.server) || k.Drive != old.claims.Drive && !fork || !k.Covers(c.path) || c.mode < k.Mode {
+	if !sameCluster || k.Drive != old.claims.Drive && !fork || !k.Covers(c.path) || c.mode < k.Mode {
 		return errs.E("mount.token", errs.Refused, fmt.Sprintf("the token does not cover the mounted path %s", c.path), nil).
 			WithHint("ask for one with the drive, path and mode of the mount")
 	}
@@ -92,4 +95,19 @@ func (c *Client) setToken(token string, mayBeFork bool) error {
 	}
 	c.run.stepLocked(core.SetToken{Token: []byte(token)})
 	return c.save()
+}
+
+// isIssuer reports whether an identity is the cluster's, whose key may have been rotated.
+func (c *Client) isIssuer(identity ed25519.PublicKey) bool {
+	c.run.mu.Lock()
+	known := c.auth.server
+	c.run.mu.Unlock()
+	if identity.Equal(known) {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(c.run.ctx, versionProbe)
+	defer cancel()
+	var hello meta.HelloReply
+	_ = c.run.client.Any(ctx, meta.CallHello, &meta.Empty{}, &hello) // without an answer, it has no issuers
+	return slices.ContainsFunc(hello.Issuers, func(issuer []byte) bool { return bytes.Equal(issuer, identity) })
 }

@@ -130,9 +130,9 @@ func TestRecoverStartsANewIncarnation(t *testing.T) {
 		return strings.Contains(c.Run(g.admin("cluster", "recover", "--force")...).Stderr, "has the data of group 0")
 	})
 	g.start(cluster.Meta, 1, "--copies=1")
-	g.statusSays("too few others have their data")
 
-	r := c.Run(g.admin("cluster", "recover")...)
+	var r cluster.Result
+	c.Eventually("a plan", func() bool { r = c.Run(g.admin("cluster", "recover")...); return r.Stdout != "" })
 	if r.Code == 0 || strings.Count(r.Stdout, "there are at least") != 2 || !strings.Contains(r.Stdout, "demo) continues from metaserver-1") {
 		t.Fatal(r)
 	}

@@ -3,6 +3,7 @@ package chunk
 import (
 	"bytes"
 	"cmp"
+	"crypto/hmac"
 	"crypto/subtle"
 	"encoding/binary"
 
@@ -41,7 +42,7 @@ func (s Slice) encode() []byte {
 // Alias returns the id of the slice, which is the same for all sessions and as hard
 // to guess as that of a block.
 func (s Slice) Alias(key *trust.Key) (id BlockID) {
-	copy(id[copy(id[:], aliasPrefix):], key.Code(purposeAlias, s.encode()))
+	copy(id[copy(id[:], aliasPrefix):], key.LastingCode(purposeAlias, s.encode()))
 	return id
 }
 
@@ -52,7 +53,7 @@ func (id BlockID) IsAlias() bool { return bytes.HasPrefix(id[:], []byte(aliasPre
 // ProveSlice returns the Proof with which sessions of the grant's subtree read a slice:
 // a code of the subtree and the slice, then the slice with its block's id encrypted.
 func (g *Grant) ProveSlice(key *trust.Key, s Slice) []byte {
-	code := key.Code(purposeSlice, append(g.proven(s.Block), s.encode()...))
+	code := key.LastingCode(purposeSlice, append(g.proven(s.Block), s.encode()...))
 	s.Block = mask(key, code, s.Block)
 	return append(code, s.encode()...)
 }
@@ -66,7 +67,7 @@ func (g *Grant) ProvenSlice(key *trust.Key) (Slice, bool) {
 	s := Slice{Block: mask(key, code, BlockID(rest))}
 	rest = rest[len(s.Block):]
 	s.Off, s.Len, s.Writer = binary.BigEndian.Uint32(rest), binary.BigEndian.Uint32(rest[4:]), binary.BigEndian.Uint64(rest[8:])
-	return s, key.Checks(purposeSlice, append(g.proven(s.Block), s.encode()...), code)
+	return s, hmac.Equal(key.LastingCode(purposeSlice, append(g.proven(s.Block), s.encode()...)), code)
 }
 
 // ClaimedWriter returns the drive whose blocks the grant reads: the Writer in its Proof, or
@@ -80,6 +81,6 @@ func (g *Grant) ClaimedWriter() uint64 {
 
 // mask encrypts or decrypts id, with code as a synthetic nonce.
 func mask(key *trust.Key, code []byte, id BlockID) BlockID {
-	subtle.XORBytes(id[:], id[:], key.Code(purposeMask, code))
+	subtle.XORBytes(id[:], id[:], key.LastingCode(purposeMask, code))
 	return id
 }

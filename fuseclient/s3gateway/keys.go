@@ -3,6 +3,7 @@ package s3gateway
 import (
 	"encoding/base64"
 	"encoding/hex"
+	"slices"
 	"strings"
 	"time"
 
@@ -58,6 +59,9 @@ func NewKey(cluster *trust.Key, bucket string, claims capability.Claims) (Key, e
 		return Key{}, err
 	}
 	access := keyPrefix + base64.RawURLEncoding.EncodeToString(wire.Marshal(nil, keyVersion, &driveKey{bucket, claims}))
+	if cluster.Staged() {
+		access += issuerMark(cluster)
+	}
 	if len(access) > maxKeyLength {
 		return Key{}, errs.E("", errs.Invalid, "the path and labels do not fit in an access key", nil).WithHint("keep them under 1,400 bytes")
 	}
@@ -67,13 +71,19 @@ func NewKey(cluster *trust.Key, bucket string, claims capability.Claims) (Key, e
 // IsKey reports whether an access key has the form of those of NewKey.
 func IsKey(access string) bool { return strings.HasPrefix(access, keyPrefix) }
 
+// issuerMark ends the access keys of a rotated cluster, so that both keys work during a rotation.
+func issuerMark(cluster *trust.Key) string { return "." + hex.EncodeToString(cluster.Public()[:4]) }
+
 func secretOf(cluster *trust.Key, access string) string {
-	return hex.EncodeToString(cluster.Code("s3 secret", []byte(access)))
+	held := cluster.Held()
+	marked := slices.IndexFunc(held, func(k *trust.Key) bool { return strings.HasSuffix(access, issuerMark(k)) })
+	return hex.EncodeToString(held[max(marked, 0)].Code("s3 secret", []byte(access)))
 }
 
 func parseKey(access string) (*driveKey, error) {
 	k := new(driveKey)
-	b, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(access, keyPrefix))
+	record, _, _ := strings.Cut(strings.TrimPrefix(access, keyPrefix), ".")
+	b, err := base64.RawURLEncoding.DecodeString(record)
 	if err != nil || wire.Unmarshal(b, keyVersion, k) != nil {
 		return nil, s3err.GetInvalidAccessKeyIdErr(access)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/ed25519"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"net"
 	"syscall"
@@ -18,20 +19,8 @@ import (
 // ListenMutual wraps l in TLS. The server proves key, and accepts only clients
 // that prove the key whose identity is clients.
 func ListenMutual(l net.Listener, key *trust.Key, clients ed25519.PublicKey) (net.Listener, error) {
-	cert, err := certificate(key)
-	if err != nil {
-		return nil, err
-	}
-	return tls.NewListener(l, &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert},
-		ClientAuth: tls.RequireAnyClientCert, SessionTicketsDisabled: true,
-		VerifyConnection: func(st tls.ConnectionState) error {
-			if !signedBy(st.PeerCertificates[0], clients) {
-				return errs.E("rpc.tls", errs.Mismatch, "the peer has the key of another cluster", nil)
-			}
-			return nil
-		},
-	}), nil
+	accept := func(cert *x509.Certificate) bool { return signedBy(cert, trusted(key, clients)) }
+	return tls.NewListener(l, serverTLS(key, tls.RequireAnyClientCert, accept)), nil
 }
 
 // peerTimeout ends a connection whose peer has vanished; by default the kernel retransmits

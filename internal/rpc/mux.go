@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -102,10 +103,10 @@ func NewMux(cfg MuxConfig, listeners ...net.Listener) (*Mux, error) {
 		groups: map[uint32]*subListener{}, pending: list.New(),
 	}
 	if cfg.Key != nil {
-		var err error
-		if m.tls, err = serverTLS(cfg.Key); err != nil {
-			return nil, err
-		}
+		// A client whose key has been retired is a stranger, so its mounts go on with their tokens.
+		m.tls = serverTLS(cfg.Key, tls.RequestClientCert, func(cert *x509.Certificate) bool {
+			return signedBy(cert, append(cfg.Key.Identities(), cfg.Key.Origin()))
+		})
 		m.cfg.Network = Secured{Network: cfg.Network, Key: cfg.Key}
 	}
 	m.grpc = newSubListener(Addr(cfg.Advertise), func() {})
@@ -313,10 +314,10 @@ func (m *Mux) decide(conn net.Conn) (*subListener, net.Conn, error) {
 	case DataStart:
 		to, decided = m.data, c.Conn
 	case preambleMagic:
-		decided = c.Conn
 		if to, err = m.preamble(c); err != nil {
 			return nil, nil, err
 		}
+		c.prefix = nil
 	default:
 		return nil, nil, errs.E("rpc.mux", errs.Corrupt, fmt.Sprintf("neither gRPC, Raft, data nor HTTP GET: starts with %q", c.prefix), nil)
 	}
@@ -330,6 +331,9 @@ func (m *Mux) decide(conn net.Conn) (*subListener, net.Conn, error) {
 // the first bytes of what it wants, which are the result's prefix.
 func (m *Mux) meet(conn net.Conn) (*prefixConn, error) {
 	c := &prefixConn{Conn: conn}
+	if m.cfg.Key != nil {
+		c.keyChanged = m.cfg.Key.Changed()
+	}
 	open := m.cfg.Key == nil || inHost(conn.RemoteAddr())
 	for {
 		start := make([]byte, peekSize)
@@ -343,7 +347,8 @@ func (m *Mux) meet(conn net.Conn) (*prefixConn, error) {
 			if err := t.Handshake(); err != nil {
 				return nil, errs.E("rpc.mux", errs.Other, "TLS", err)
 			}
-			c.Conn, c.holdsKey, open = t, len(t.ConnectionState().PeerCertificates) > 0, true
+			certs := t.ConnectionState().PeerCertificates
+			c.Conn, c.holdsKey, open = t, len(certs) > 0 && signedBy(certs[0], m.cfg.Key.Identities()), true
 		case m.cfg.Key != nil && string(start) == keyMagic && open && !c.holdsKey:
 			if err := greeted(c.Conn, m.cfg.Key); err != nil {
 				return nil, err

@@ -68,6 +68,8 @@ type prefixConn struct {
 	net.Conn
 	prefix   []byte // used by Read only
 	holdsKey bool   // the peer has proved it
+
+	keyChanged func() bool // since then
 }
 
 func (c *prefixConn) Read(p []byte) (int, error) {
@@ -76,7 +78,12 @@ func (c *prefixConn) Read(p []byte) (int, error) {
 		c.prefix = c.prefix[n:]
 		return n, nil
 	}
-	return c.Conn.Read(p)
+	n, err := c.Conn.Read(p)
+	if c.holdsKey && c.keyChanged() { // the peer connects again, and proves a key that is still accepted
+		c.Conn.Close()
+		return 0, io.EOF
+	}
+	return n, err
 }
 
 // raftLayer is the stream layer of one group.

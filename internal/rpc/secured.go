@@ -5,11 +5,9 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"fmt"
-	"math/big"
 	"net"
+	"slices"
 	"time"
 
 	"agentdrive/internal/errs"
@@ -66,11 +64,7 @@ func (s Secured) Dial(ctx context.Context, addr string) (net.Conn, error) {
 }
 
 func (s Secured) encrypt(ctx context.Context, conn net.Conn) (net.Conn, error) {
-	server := s.Server
-	if server == nil && s.Key != nil {
-		server = s.Key.Public()
-	}
-	if server == nil {
+	if s.Server == nil && s.Key == nil {
 		return nil, errs.E("rpc.tls", errs.Refused, "connecting to another host requires a cluster key or a token", nil).
 			WithHint("name the cluster's key file with --key, or a token with --token-file")
 	}
@@ -80,7 +74,7 @@ func (s Secured) encrypt(ctx context.Context, conn net.Conn) (net.Conn, error) {
 		// by the one identity that we expect.
 		InsecureSkipVerify: true,
 		VerifyConnection: func(st tls.ConnectionState) error {
-			if len(st.PeerCertificates) == 0 || !signedBy(st.PeerCertificates[0], server) {
+			if len(st.PeerCertificates) == 0 || !signedBy(st.PeerCertificates[0], trusted(s.Key, s.Server)) {
 				return errs.E("rpc.tls", errs.Mismatch, "the server belongs to another cluster", nil).
 					WithHint("check the address, and that the key or token is of that cluster")
 			}
@@ -88,11 +82,7 @@ func (s Secured) encrypt(ctx context.Context, conn net.Conn) (net.Conn, error) {
 		},
 	}
 	if s.Key != nil {
-		cert, err := certificate(s.Key)
-		if err != nil {
-			return nil, err
-		}
-		cfg.Certificates = []tls.Certificate{cert}
+		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate(s.Key) }
 	}
 	t := tls.Client(conn, cfg)
 	if err := t.HandshakeContext(ctx); err != nil {
@@ -108,56 +98,6 @@ func (s Secured) encrypt(ctx context.Context, conn net.Conn) (net.Conn, error) {
 func inHost(addr net.Addr) bool {
 	tcp, ok := addr.(*net.TCPAddr)
 	return !ok || tcp.IP.IsLoopback()
-}
-
-// serverTLS is the server's side: clients with a certificate must hold the key,
-// others are strangers.
-func serverTLS(key *trust.Key) (*tls.Config, error) {
-	cert, err := certificate(key)
-	if err != nil {
-		return nil, err
-	}
-	return &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{cert},
-		ClientAuth: tls.RequestClientCert, SessionTicketsDisabled: true,
-		VerifyConnection: func(st tls.ConnectionState) error {
-			if len(st.PeerCertificates) > 0 && !signedBy(st.PeerCertificates[0], key.Public()) {
-				return errs.E("rpc.tls", errs.Mismatch, "the peer has the key of another cluster", nil)
-			}
-			return nil
-		},
-	}, nil
-}
-
-// certificate makes a key pair for this connection's end and signs it with the
-// cluster's identity. Who could forge one holds the secret, so it need not
-// expire: a new secret ends all.
-func certificate(key *trust.Key) (tls.Certificate, error) {
-	public, private, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		return tls.Certificate{}, errs.E("rpc.tls", errs.IO, "no randomness", err)
-	}
-	name := pkix.Name{CommonName: "agentdrive"}
-	issuer := &x509.Certificate{Subject: name, PublicKey: key.Public()}
-	leaf := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: name,
-		NotBefore: time.Unix(0, 0), NotAfter: time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC),
-		KeyUsage: x509.KeyUsageDigitalSignature,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, leaf, issuer, public, key.Signer())
-	if err != nil {
-		return tls.Certificate{}, errs.E("rpc.tls", errs.Other, "certificate", err)
-	}
-	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: private}, nil
-}
-
-// signedBy reports whether the cluster with this identity signed a certificate.
-func signedBy(cert *x509.Certificate, identity ed25519.PublicKey) bool {
-	issuer := &x509.Certificate{
-		Version: 3, BasicConstraintsValid: true, IsCA: true, KeyUsage: x509.KeyUsageCertSign,
-		PublicKeyAlgorithm: x509.Ed25519, PublicKey: identity,
-	}
-	return cert.CheckSignatureFrom(issuer) == nil
 }
 
 // A peer with the cluster key that connects within a host first sends this on the plain
@@ -189,11 +129,13 @@ func greet(conn net.Conn, key *trust.Key) error {
 	}
 	copy(nonces[nonceSize:], answer)
 	said := greeting(nonces, conn.RemoteAddr())
-	if !key.Checks("server", said, answer[nonceSize:]) {
+	held := key.Held() // during a rotation, the server may use either
+	i := slices.IndexFunc(held, func(k *trust.Key) bool { return k.Checks("server", said, answer[nonceSize:]) })
+	if i < 0 {
 		return errs.E("rpc.greet", errs.Mismatch, "the server has another cluster's key", nil).
 			WithHint("check the address, and that the key file is that of the cluster")
 	}
-	if _, err := conn.Write(key.Code("client", said)); err != nil {
+	if _, err := conn.Write(held[i].Code("client", said)); err != nil {
 		return errs.E("rpc.greet", errs.Unavailable, "", err)
 	}
 	return nil

@@ -20,10 +20,8 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
+	"sync/atomic"
 
 	"agentdrive/internal/errs"
 )
@@ -31,20 +29,48 @@ import (
 // SecretSize is the length of a cluster's secret, bytes.
 const SecretSize = 32
 
-// Key is a cluster's secret with what is derived from it. Immutable; safe for
-// concurrent use. A nil Key is that of somebody who does not hold the secret.
+// Key is a cluster's secret with what is derived from it. One from Load follows the
+// stages of a rotation in its file; any other is immutable. Safe for concurrent use.
+// A nil Key is that of somebody who does not hold the secret.
 type Key struct {
-	secret   [SecretSize]byte
+	ring atomic.Pointer[ring]
+	file string       // "": nothing to follow
+	due  atomic.Int64 // when to read the file again; see sinceStart
+}
+
+// secret is one secret with what is derived from it.
+type secret struct {
+	bytes    [SecretSize]byte
 	identity ed25519.PrivateKey
 	codes    []byte
+}
 
-	// Of a successor.
+func (s *secret) public() ed25519.PublicKey { return s.identity.Public().(ed25519.PublicKey) }
+
+// ring is the content of a key file. Immutable.
+type ring struct {
+	active         *secret // signs
+	next, previous *secret // are accepted too; see Stage
+
+	// Of a staged rotation.
+	endorsements []Endorsement // of each identity by the one before
+	lasting      []byte        // see LastingCode
+
+	// Of a Successor.
 	replaced []ed25519.PublicKey
 	storage  []byte
 }
 
+func keyOf(r *ring) *Key {
+	k := new(Key)
+	k.ring.Store(r)
+	return k
+}
+
 // New makes the secret of a new cluster.
-func New() *Key {
+func New() *Key { return keyOf(&ring{active: newSecret()}) }
+
+func newSecret() *secret {
 	var s [SecretSize]byte
 	rand.Read(s[:]) // does not fail
 	return derive(s)
@@ -55,12 +81,12 @@ func FromSecret(secret []byte) (*Key, error) {
 	if len(secret) != SecretSize {
 		return nil, errs.E("cluster.key", errs.Invalid, fmt.Sprintf("a cluster's secret has %d bytes, not %d", SecretSize, len(secret)), nil)
 	}
-	return derive([SecretSize]byte(secret)), nil
+	return keyOf(&ring{active: derive([SecretSize]byte(secret))}), nil
 }
 
-func derive(s [SecretSize]byte) *Key {
-	return &Key{
-		secret:   s,
+func derive(s [SecretSize]byte) *secret {
+	return &secret{
+		bytes:    s,
 		identity: ed25519.NewKeyFromSeed(expand(s, "identity")),
 		codes:    expand(s, "codes"),
 	}
@@ -76,14 +102,14 @@ func expand(s [SecretSize]byte, purpose string) []byte {
 }
 
 // Public is the cluster's identity: what checks its signatures.
-func (k *Key) Public() ed25519.PublicKey { return k.identity.Public().(ed25519.PublicKey) }
+func (k *Key) Public() ed25519.PublicKey { return k.current().active.public() }
 
 // Signer signs with the identity what has a form of its own: certificates.
-func (k *Key) Signer() crypto.Signer { return k.identity }
+func (k *Key) Signer() crypto.Signer { return k.current().active.identity }
 
 // Sign signs a message for a purpose.
 func (k *Key) Sign(purpose string, message []byte) []byte {
-	return ed25519.Sign(k.identity, signed(purpose, message))
+	return ed25519.Sign(k.current().active.identity, signed(purpose, message))
 }
 
 // Signed reports whether the cluster with this identity signed a message for a
@@ -102,47 +128,33 @@ const CodeSize = 16
 // Code proves to other peers with the secret that one of them made the message for this
 // purpose.
 func (k *Key) Code(purpose string, message []byte) []byte {
-	h := hmac.New(sha256.New, k.codes)
+	return code(k.current().active.codes, purpose, message)
+}
+
+// LastingCode is a Code that stays the same through staged rotations. It is for what
+// running mounts and pods keep, and what is worth nothing without a current credential.
+func (k *Key) LastingCode(purpose string, message []byte) []byte {
+	return code(k.current().lastingCodes(), purpose, message)
+}
+
+func code(key []byte, purpose string, message []byte) []byte {
+	h := hmac.New(sha256.New, key)
 	h.Write([]byte(purpose))
 	h.Write([]byte{0})
 	h.Write(message)
 	return h.Sum(nil)[:CodeSize]
 }
 
-// Checks reports whether code is the message's.
-func (k *Key) Checks(purpose string, message, code []byte) bool {
-	return hmac.Equal(k.Code(purpose, message), code)
+// Checks reports whether a code is the message's, by any secret that is held.
+func (k *Key) Checks(purpose string, message, claimed []byte) bool {
+	r := k.current()
+	for _, s := range [...]*secret{r.active, r.next, r.previous} {
+		if s != nil && hmac.Equal(code(s.codes, purpose, message), claimed) {
+			return true
+		}
+	}
+	return false
 }
 
 // String does not tell the secret.
 func (k *Key) String() string { return "cluster key " + hex.EncodeToString(k.Public()[:4]) }
-
-// Text is the content of a key file.
-func (k *Key) Text() []byte { return []byte(hex.EncodeToString(k.secret[:]) + "\n" + k.history()) }
-
-// Load reads a key file: the secret in hex, and what a successor inherits. One that other users may read is
-// refused. errs.NotExist if there is none.
-func Load(path string) (*Key, error) {
-	fi, err := os.Stat(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, errs.E("cluster.key", errs.NotExist, "no cluster key at "+path, nil).
-			WithHint("copy the file from a server of the cluster, or make one for a new cluster with: agentdrive key " + path)
-	}
-	if err != nil {
-		return nil, errs.E("cluster.key", errs.IO, "", err)
-	}
-	if fi.Mode().Perm()&0o077 != 0 {
-		return nil, errs.E("cluster.key", errs.Access, fmt.Sprintf("%s is open to other users (mode %#o)", path, fi.Mode().Perm()), nil).
-			WithHint("chmod 600 " + path)
-	}
-	b, err := os.ReadFile(path)
-	if err != nil {
-		return nil, errs.E("cluster.key", errs.IO, "", err)
-	}
-	k, ok := parse(string(b))
-	if !ok {
-		return nil, errs.E("cluster.key", errs.Corrupt, path+" does not hold a cluster key (64 hex digits)", nil).
-			WithHint("copy it again from another server of the cluster")
-	}
-	return k, nil
-}

@@ -19,7 +19,7 @@ const (
 	waitForRaft   = "run `agentdrive status --wait` before you stop another server"
 	freeSpace     = "delete data or enlarge the disk"
 
-	originalDirectory = `start it on its original directory; if that is lost, see "Losing most metadata servers" in docs/operations/cluster.md`
+	originalDirectory = "start it on its original directory; if that is lost, run `agentdrive cluster recover`"
 )
 
 type problems []Problem
@@ -96,7 +96,7 @@ func (p *problems) addGroup(v *View, g GroupView) {
 		if placed := v.Map.Layout.Of(g.Group).Servers; len(placed) > 0 {
 			servers += fmt.Sprint(" ", placed)
 		}
-		p.add(fmt.Sprintf("group %d has no leader", g.Group), "a majority of "+servers+" must be running, with their data and free disk space")
+		p.add(fmt.Sprintf("group %d has no leader", g.Group), "a majority of "+servers+" must be running, with their data and free disk space; if they are lost for good, run `agentdrive cluster recover`")
 		return
 	}
 	if !v.followersKnown(g.Group) {

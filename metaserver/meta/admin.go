@@ -49,6 +49,8 @@ type HelloReply struct {
 
 	Formation formation.ID `json:",omitzero"`
 	Directory Directory    `json:",omitzero"`
+	// Issuers are the identities that sign the cluster's tokens: two during a key rotation.
+	Issuers [][]byte `json:",omitempty"`
 }
 
 // LeaderCall asks who leads a group in a later term than After. The answer comes

@@ -50,6 +50,8 @@ type BucketOwner struct {
 type Directory struct {
 	ID     uint64 // differs in a copy
 	Copied bool   `json:",omitempty"` // it is known to be a copy of another
+	// Device differs in a snapshot of the disk. It is 0 if the device has no identity.
+	Device uint64 `json:",omitempty"`
 }
 
 // CheckJoin refuses a chunk server whose blocks were not written by this cluster. own is

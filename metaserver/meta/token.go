@@ -164,3 +164,7 @@ type RetireBearersCall struct {
 
 // RevokeReply tells how many sessions ended.
 type RevokeReply struct{ Sessions int }
+
+// CallCarryTokens (GroupCall -> Empty; leader of the drive group) keeps the tokens of the open
+// sessions valid beyond the end of a key rotation. It needs ClusterV4.
+const CallCarryTokens = "CarryTokens"

@@ -42,6 +42,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		meta.CallRevoke:     handle(s.revoke),
 		meta.CallNextSerial: handle(s.nextSerial),
 
+		meta.CallCarryTokens:   handle(s.carryTokens),
 		meta.CallRetireBearers: handle(s.retireBearers),
 
 		meta.CallDrain:     handle(s.drain),
@@ -128,6 +129,9 @@ func handle[Q, R any](fn func(context.Context, *Q) (*R, error)) rpc.UnaryHandler
 func (s *Server) hello(context.Context, *meta.Empty) (*meta.HelloReply, error) {
 	r := &meta.HelloReply{Cluster: s.clusterHex(), Server: s.cfg.ID, Version: s.cfg.Version, MaxClusterVersion: s.cfg.MaxClusterVersion}
 	r.Formation, r.Directory = s.cfg.Mux.Formation(), s.directory
+	for _, identity := range s.cfg.Key.Identities() {
+		r.Issuers = append(r.Issuers, identity)
+	}
 	for _, h := range s.replicas.all() {
 		r.Groups = append(r.Groups, h.id)
 	}

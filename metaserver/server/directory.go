@@ -7,23 +7,26 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
 // identifyDirectory tells a data directory from its copies, by a file that is written
-// once. A copy keeps the file's time of modification, but not that of creation.
+// once. A copy keeps the file's time of modification, but not that of creation. A snapshot of
+// the disk keeps both, but is another device.
 func identifyDirectory(dir string) (meta.Directory, error) {
 	var st unix.Statx_t
 	name := filepath.Join(dir, groupDir(0), "IDENTITY")
 	if err := unix.Statx(unix.AT_FDCWD, name, 0, unix.STATX_BTIME|unix.STATX_MTIME|unix.STATX_INO, &st); err != nil {
 		return meta.Directory{}, errs.E("metaserver.open", errs.IO, name, err)
 	}
+	device := disk.Identity(name)
 	if st.Mask&unix.STATX_BTIME == 0 || st.Btime.Sec == 0 {
-		return meta.Directory{ID: st.Ino}, nil
+		return meta.Directory{ID: st.Ino, Device: device}, nil
 	}
 	created, modified := time.Unix(st.Btime.Sec, int64(st.Btime.Nsec)), time.Unix(st.Mtime.Sec, int64(st.Mtime.Nsec))
-	return meta.Directory{ID: uint64(created.UnixNano()), Copied: modified.Before(created)}, nil
+	return meta.Directory{ID: uint64(created.UnixNano()), Copied: modified.Before(created), Device: device}, nil
 }
 
 // directories returns those of the metadata servers that answer.

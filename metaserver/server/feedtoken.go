@@ -18,7 +18,7 @@ func (s *Server) guardedFeed(ctx context.Context, q *meta.FeedCall) (*meta.FeedR
 	}
 	authorize := func() error {
 		return s.leading(ctx, q.Group, func(h *host, v kv.View) error {
-			k, err := h.guard.check(h.id, &meta.Capability{Drive: q.Drive, Path: q.Path, Mode: meta.ReadOnly, Token: []byte(q.Token)}, h.clock.Now())
+			k, err := h.checkToken(&meta.Capability{Drive: q.Drive, Path: q.Path, Mode: meta.ReadOnly, Token: []byte(q.Token)})
 			if err != nil {
 				return err
 			}

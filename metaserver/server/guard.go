@@ -45,7 +45,7 @@ func (h *host) admit(st *clientStream, frames []meta.Frame) error {
 		switch f := f.(type) {
 		case *meta.Open:
 			c := &f.Capability
-			k, err := h.guard.check(h.id, c, h.clock.Now())
+			k, err := h.checkToken(c)
 			if err != nil {
 				return err
 			}
@@ -69,31 +69,33 @@ func (h *host) admit(st *clientStream, frames []meta.Frame) error {
 	return nil
 }
 
-// bind ties a session's secret to a rotated key. A session needs no token to resume,
+// bind ties a session's secret to a key that has replaced another at once. A session needs no token to resume,
 // so it would otherwise outlive the key that admitted it.
 func (g *guard) bind(nonce *[16]byte) {
 	if g.key.Rotated() {
-		copy(nonce[:], g.key.Code("session", nonce[:]))
+		copy(nonce[:], g.key.LastingCode("session", nonce[:]))
 	}
 }
 
-// check verifies the token of a capability, and that it allows it.
-func (g *guard) check(group uint32, c *meta.Capability, now time.Time) (capability.Claims, error) {
+// checkToken verifies the token of a capability, and that it allows it.
+func (h *host) checkToken(c *meta.Capability) (capability.Claims, error) {
 	if len(c.Token) == 0 {
 		return capability.Claims{}, errs.E("session.open", errs.Refused, "a session needs a token", nil).
 			WithHint("mount with --token-file, or where the cluster's key is")
 	}
-	k, err := capability.Verify(g.key.Public(), string(c.Token), now)
+	k, retired, err := h.guard.verify(string(c.Token), h.clock.Now())
 	if err != nil {
 		return k, err
 	}
 	switch dir := path.Clean(c.Path); {
-	case k.Drive != c.Drive || k.Group != group:
+	case k.Drive != c.Drive || k.Group != h.id:
 		err = errs.E("session.open", errs.Refused, "the token is for another drive", nil)
 	case !path.IsAbs(dir) || !k.Covers(dir):
 		err = errs.E("session.open", errs.Refused, fmt.Sprintf("the token is for %s, not for %s", k.Path, c.Path), nil)
 	case c.Mode < k.Mode:
 		err = errs.E("session.open", errs.Refused, fmt.Sprintf("the token allows a mount of mode %v, not %v", k.Mode, c.Mode), nil)
+	case retired:
+		return k, h.checkCarried(&meta.Capability{Drive: c.Drive, Path: dir, Mode: c.Mode}, factsOf(&k))
 	default:
 		return k, nil
 	}
@@ -119,7 +121,7 @@ func (h *host) retoken(id meta.SessionID, token string) error {
 		return err
 	}
 	c := meta.Capability{Drive: s.Drive, Path: s.Path, Mode: s.Mode, Token: []byte(token)}
-	k, err := h.guard.check(h.id, &c, h.clock.Now())
+	k, err := h.checkToken(&c)
 	if err != nil {
 		return err
 	}

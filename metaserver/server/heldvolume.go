@@ -21,7 +21,8 @@ var errNotHolder = errs.E("volume", errs.Stale, "the volume was taken over by an
 
 // heldVolume serves meta.CallHeldVolume. The record is that of package volumes.
 func (s *Server) heldVolume(ctx context.Context, q *meta.HeldVolumeCall) (*meta.RecordsReply, error) {
-	claims, err := capability.Verify(s.root.guard.key.Public(), q.Token, s.cfg.Clock.Now())
+	// A retired key will do, because the token must have the random ID in the volume's record.
+	claims, _, err := s.root.guard.verify(q.Token, s.cfg.Clock.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +82,7 @@ func checkHolder(v kv.View, record []byte, claims *capability.Claims) error {
 		return errNotHolder
 	}
 	drive, err := state.FindDrive(v, meta.HiddenDrive(volume.UID))
-	if errs.Is(err, errs.NotExist) || err == nil && drive.ID != claims.Drive {
+	if errs.Is(err, errs.NotExist) || err == nil && (drive.ID != claims.Drive || drive.Group != claims.Group) {
 		return errNotHolder
 	}
 	return err

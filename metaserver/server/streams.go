@@ -153,9 +153,10 @@ func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
 			continue
 		}
 		if err = h.admit(st, frames); err == nil && !st.trusted.Load() {
-			if err = h.checkUntrusted(fs.Context(), frames); errs.Is(err, errs.Unavailable) {
-				return err
-			}
+			err = h.checkUntrusted(fs.Context(), frames)
+		}
+		if errs.Is(err, errs.Unavailable) {
+			return err
 		}
 		if err == nil {
 			err = history.received(b, frames[0], h.group.IsLeading)

@@ -118,6 +118,7 @@ func writeAndApply(t *testing.T) string {
 	w.forkAndRollBack()
 	w.apply(&RaiseVersion{Version: meta.ClusterV4})
 	w.apply(&Recovered{})
+	w.apply(&CarryTokens{})
 	w.apply(&RevokeAll{})
 	w.requireAllKinds()
 	if w.done < w.ops/10 {

@@ -216,6 +216,7 @@ const (
 	kindRelistDrive      uint8 = 237
 	kindRecovered        uint8 = 238
 	kindRevokeAll        uint8 = 239
+	kindCarryTokens      uint8 = 240
 	kindRetireBearers    uint8 = 245
 )
 

@@ -46,6 +46,8 @@ func newFamilyOp(kind uint8) Internal {
 		return new(Recovered)
 	case kindRevokeAll:
 		return new(RevokeAll)
+	case kindCarryTokens:
+		return new(CarryTokens)
 	case kindRelistDrive:
 		return new(RelistDrive)
 	case kindRevokeSerials:

@@ -27,7 +27,7 @@ Deletion then resumes, and the data of the missing changes cannot be recovered. 
 drives, mount them again, and run "agentdrive fsck".`,
 		Flags:    flags,
 		Examples: []Example{{"agentdrive cluster accept-rollback", ""}},
-	}, recoverCommand(in)}
+	}, recoverCommand(in), rotateKeyCommand(in)}
 }
 
 func runClusterClaim(ctx context.Context, a *App, in *Input) error {

@@ -35,8 +35,8 @@ func keyCommand(in *Input) *Command {
 		Help: `Copy the file to every server and to the hosts from which you administer the cluster. Keep it
 secret: it grants full access to all data. "agentdrive up" generates its own key.
 
-To rotate a cluster's key, create the new one with --replaces, unmount everything, stop all servers and start
-them with the new file. The old key and all its tokens then stop working.`,
+"agentdrive cluster rotate-key" replaces the key of a running cluster. To end a leaked key with all its mounts
+at once, create the new one with --replaces, unmount everything, stop all servers and start them with the new file.`,
 		Flags: []Flag{{
 			Name: "replaces", To: stringVar(&o.replaces), Given: &o.replacesGiven, Value: "FILE",
 			NoEnv: true, Help: "the current key file of the cluster whose key is to be rotated",

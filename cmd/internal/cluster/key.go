@@ -1,9 +1,13 @@
 package cluster
 
 import (
+	"bytes"
 	"errors"
 	"io/fs"
 	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
@@ -18,7 +22,7 @@ func MakeKey(file string) error { return WriteKey(file, trust.New()) }
 func WriteKey(file string, key *trust.Key) error {
 	if _, err := os.Lstat(file); !errors.Is(err, fs.ErrNotExist) {
 		return errs.E("cluster.key", errs.Exist, file+" exists", err).
-			WithHint("keep it; to rotate the key, write another file with `agentdrive key NEW --replaces OLD`")
+			WithHint("keep it; to rotate the key, run `agentdrive cluster rotate-key`")
 	}
 	return atomicfile.Write(file, key.Text())
 }
@@ -42,7 +46,10 @@ func ServerKey(c ServerConfig) (*trust.Key, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case kept == nil || key.Replaces(kept):
+	case kept == nil || key.Replaces(kept) || key.Holds(kept.Public()) && !kept.Replaces(key):
+		if kept != nil && bytes.Equal(kept.Text(), key.Text()) {
+			return key, nil
+		}
 		if err := os.MkdirAll(c.Data, 0o755); err != nil {
 			return nil, errs.E("server.key", errs.IO, c.Data, err)
 		}
@@ -50,9 +57,26 @@ func ServerKey(c ServerConfig) (*trust.Key, error) {
 	case kept.Replaces(key):
 		return nil, errs.E("server.key", errs.Mismatch, "the key in "+c.KeyFile+" has been replaced", nil).
 			WithHint("use the new key, of which " + own + " is a copy")
-	case !kept.Public().Equal(key.Public()):
-		return nil, errs.E("server.key", errs.Mismatch, c.Data+" belongs to a cluster whose key differs from "+c.KeyFile, nil).
-			WithHint("start it with the key of its own cluster, or on an empty --data directory")
 	}
-	return key, nil
+	return nil, errs.E("server.key", errs.Mismatch, c.Data+" belongs to a cluster whose key differs from "+c.KeyFile, nil).
+		WithHint("start it with the key of its own cluster, or on an empty --data directory")
+}
+
+// ReplaceKey writes a key into an existing file, which keeps its owner.
+func ReplaceKey(file string, key *trust.Key) error {
+	file, err := filepath.EvalSymlinks(file)
+	if err != nil {
+		return errs.E("cluster.key", errs.IO, "", err)
+	}
+	var before unix.Stat_t
+	if err := unix.Stat(file, &before); err != nil {
+		return errs.E("cluster.key", errs.IO, file, err)
+	}
+	if err := atomicfile.Write(file, key.Text()); err != nil {
+		return err
+	}
+	if os.Geteuid() == int(before.Uid) {
+		return nil
+	}
+	return os.Chown(file, int(before.Uid), int(before.Gid))
 }

@@ -71,7 +71,7 @@ type Boot struct {
 }
 
 func secret(cluster *trust.Key, id string) []byte {
-	return append(cluster.Code("pod-1", []byte(id)), cluster.Code("pod-2", []byte(id))...)
+	return append(cluster.LastingCode("pod-1", []byte(id)), cluster.LastingCode("pod-2", []byte(id))...)
 }
 
 // Credential lets a pod prove that it is the workload id, and recognize the cluster.

@@ -87,7 +87,7 @@ func (o *bucketOwner) verify(ctx context.Context, via *relays, bucket string) (b
 		if len(b.claim.Tokens) == 0 { // an earlier release has left no claim
 			return !d.Copied
 		}
-		return slices.Contains(b.claim.Directories, d.ID)
+		return slices.Contains(b.claim.Directories, d.ID^d.Device) || slices.Contains(b.claim.Directories, d.ID)
 	}
 	if c := via.m.Cluster; err != nil || original(c.Directory()) || slices.ContainsFunc(c.Directories(ctx), original) {
 		return b, err
@@ -97,7 +97,7 @@ func (o *bucketOwner) verify(ctx context.Context, via *relays, bucket string) (b
 			return b, err
 		}
 	}
-	return b, notOwner(bucket, "its metadata directories are copies, and the original may still need the objects")
+	return b, notOwner(bucket, "its metadata directories are copies or on other disks, and the original may still need the objects")
 }
 
 // replaceToken commits a new token, and puts it in place of those of b.
@@ -113,6 +113,9 @@ func (o *bucketOwner) replaceToken(ctx context.Context, via *relays, b bucketSta
 	}
 	b.claim.Tokens, b.claim.Directories = append(kept, token), nil
 	for _, d := range via.m.Cluster.Directories(ctx) {
+		if o.group.ClusterVersion() >= meta.ClusterV4 { // an older leader does not know the device
+			d.ID ^= d.Device
+		}
 		b.claim.Directories = append(b.claim.Directories, d.ID)
 	}
 	if err := o.group.Submit(ctx, &b.claim); err != nil {
