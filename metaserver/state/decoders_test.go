@@ -17,6 +17,7 @@ func FuzzDecoders(f *testing.F) {
 		new(CopiesDone),
 		new(CopiesLost),
 		new(RaiseVersion),
+		new(RevokeAll), new(CarryTokens),
 		new(ConfineBlocks), new(ExpireRetained),
 		new(counter),
 		new(CreateDrive),
