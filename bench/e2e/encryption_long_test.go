@@ -45,7 +45,7 @@ func TestEncryptionAcrossUpgradeAndRotation(t *testing.T) {
 	c.Do("key", key, "--replaces", old)
 	c.Up()
 	c.Do("fsck") // reads every object
-	c.Do("backup", "s3://backups/encrypted")
+	c.Do("backup", "s3://backups/encrypted", "--backup-key", key)
 	for _, args := range [][]string{{"restore", "s3://backups/plain"}, {"restore", "s3://backups/encrypted", "--backup-key", old}} {
 		restored := cluster.Start(t, cluster.Options{Bin: binary})
 		restored.Do(args...)

@@ -31,7 +31,7 @@ func TestRestoreOneDrive(t *testing.T) {
 	must(t, fork, "sh", "-ec", "echo changed | dd of=d/big seek=9 conv=notrunc status=none; truncate -s 5000001 d/big; rm -r many")
 	c.Do("sync", fork)
 	want := describeRestored(t, a)
-	if r := c.Run("backup", dest); r.Code != 0 || !strings.Contains(r.Stderr, "keep a copy of") {
+	if r := c.Run("backup", dest, "--backup-key", c.Data+"/cluster.key"); r.Code != 0 || !strings.Contains(r.Stderr, "keep a copy of") {
 		t.Fatal(r)
 	}
 	must(t, dest, "sh", "-c", `! grep -r -e secret -e symlink . && test $(cat blocks/*/* | wc -c) -lt 2000000`)

@@ -151,6 +151,8 @@ func (b *blockCopier) finish(ctx context.Context, m Manifest) (*Result, error) {
 		}
 		b.noteExpiry(object)
 		m.MAC = b.codec.mac(&m)
+	} else {
+		m.MAC = newCodec(b.cluster.Key).mac(&m)
 	}
 	data, err := json.MarshalIndent(m, "", "  ")
 	if err != nil {

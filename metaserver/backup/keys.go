@@ -36,6 +36,11 @@ func (m *Manifest) OpensWith(key *trust.Key) bool {
 	return key != nil && newCodec(key).keyID == m.KeyID
 }
 
+// MadeWith reports whether a holder of key wrote the manifest, and so the metadata.
+func (m *Manifest) MadeWith(key *trust.Key) bool {
+	return hmac.Equal([]byte(m.MAC), []byte(newCodec(key).mac(m)))
+}
+
 // OriginalKey returns the backup's key if this host has it in the file that the backup was made with.
 func (m *Manifest) OriginalKey() (Key, bool) {
 	if info, err := os.Stat(m.KeyFile); err != nil || !info.Mode().IsRegular() || info.Size() == 0 || info.Size() > 1<<20 {
@@ -77,9 +82,8 @@ func (m *Manifest) unlock(key *trust.Key) (codec, error) {
 		}
 		return codec{}, errs.E("", errs.Refused, text, nil).WithHint(hint)
 	}
-	c := newCodec(key)
-	if !hmac.Equal([]byte(m.MAC), []byte(c.mac(m))) {
+	if !m.MadeWith(key) {
 		return codec{}, damaged(manifestName(m.ID), "fails authentication")
 	}
-	return c, nil
+	return newCodec(key), nil
 }

@@ -60,7 +60,9 @@ type Manifest struct {
 	KeyID   string `json:"key_id,omitempty"`
 	KeyFile string `json:"key_file,omitempty"` // where the key was
 	Index   string `json:"index_sha256,omitempty"`
-	MAC     string `json:"mac,omitempty"`
+
+	// MAC is made with the backup's key, or with the cluster key if it is not encrypted. Older plain backups have none.
+	MAC string `json:"mac,omitempty"`
 }
 
 // Repository is a location that holds backups, which share their blocks.

@@ -28,8 +28,8 @@ type restoreOptions struct {
 }
 
 type backupOptions struct {
-	key                            string
-	verify, noEncryption, keyGiven bool
+	key                                          string
+	verify, noEncryption, keyGiven, generatedKey bool
 }
 
 // maintenanceFlags returns a command's own flags and those for reaching the cluster.
@@ -47,18 +47,20 @@ func backupCommand(in *Input) *Command {
 		Help: `Copies all drives, volumes and API records, each as of one moment, while the cluster stays in
 use. Blocks that DEST already has are not copied again.
 
-Backups in a new destination are compressed, and encrypted with the cluster key. KEEP A COPY OF THE KEY ELSEWHERE:
-they cannot be restored without it. A destination that has only unencrypted backups stays unencrypted.
+Backups are compressed and encrypted only with a key that you supply: --backup-key, or in a new destination --key,
+unless that is in a data directory. KEEP A COPY OF THE KEY ELSEWHERE: they cannot be restored without it.
+A destination that has encrypted backups stays encrypted.
 
 For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL for a service other than Amazon's.`,
 		Args: []Arg{{Name: "DEST", Help: locationHelp}},
-		Flags: in.maintenanceFlags(
+		Flags: append(in.maintenanceFlags(
 			Flag{Name: "verify", To: boolVar(&o.verify), Help: "also read the blocks that DEST already has, and replace damaged ones"},
 			Flag{
 				Name: "backup-key", To: stringVar(&o.key), Given: &o.keyGiven, Value: "FILE",
-				Help: `encrypt with this file from "agentdrive key", also in a destination that was unencrypted (default: the cluster key)`,
+				Help: `encrypt with this file from "agentdrive key", also in a destination that was unencrypted`,
 			},
 			Flag{Name: "no-encryption", To: boolVar(&o.noEncryption), Help: "neither encrypt nor compress the backups in a new destination"}),
+			Flag{Name: "generated-key", To: boolVar(&o.generatedKey), Help: "--key may be lost with the cluster, so encrypt no new destination with it"}),
 		Examples: []Example{
 			{Line: "agentdrive backup /srv/backup"},
 			{Line: "agentdrive backup s3://backups/agentdrive"},
@@ -133,10 +135,10 @@ func (o *backupOptions) runBackup(ctx context.Context, a *App, in *Input) error 
 	if err != nil {
 		return a.explain(in, err)
 	}
-	if r.NewKey {
+	if r.NewKey || r.Encrypted() && o.generatedKey && !o.keyGiven {
 		a.note("keep a copy of %s on another host: the backup is encrypted, and cannot be restored without it", r.KeyFile)
 	} else if !r.Encrypted() && !o.noEncryption {
-		a.note("like the earlier backups there, this one is not encrypted; --backup-key starts encrypting")
+		a.note("this backup is NOT encrypted; to encrypt the next, create a key with `agentdrive key FILE`, keep a copy, and pass --backup-key FILE")
 	}
 	if r.KeyChanged && !o.keyGiven {
 		a.note("agentdrive: warning: this backup opens with the cluster key, unlike the previous one; "+

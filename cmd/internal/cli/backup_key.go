@@ -2,8 +2,10 @@ package cli
 
 import (
 	"cmp"
+	"os"
 	"path/filepath"
 
+	"agentdrive/cmd/internal/cluster"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/backup"
@@ -30,18 +32,30 @@ func (o *backupOptions) setKey(in *Input, r *backup.Repository) (err error) {
 	case o.noEncryption:
 		r.Encryption = backup.EncryptNever
 	default:
-		r.Encryption = backup.EncryptIfNew
 		d, _ := dataDir(in) // if it is needed, the cluster key has been read from it
 		r.Key.File, err = filepath.Abs(cmp.Or(in.key, d.KeyFile()))
+		if o.generatedKey = o.generatedKey || inDataDir(r.Key.File); !o.generatedKey {
+			r.Encryption = backup.EncryptIfNew
+		}
 	}
 	return err
+}
+
+// inDataDir reports whether a key file is the one that `up` keeps, and so is lost with the cluster.
+func inDataDir(file string) bool {
+	if real, err := filepath.EvalSymlinks(file); err == nil {
+		file = real
+	}
+	d := cluster.Dir(filepath.Dir(file))
+	_, err := os.Stat(d.ConfigFile())
+	return err == nil && file == d.KeyFile()
 }
 
 // findKey looks for the key of a backup. The repository reports a wrong or missing one.
 func (o *restoreOptions) findKey(a *App, in *Input, m *backup.Manifest) (backup.Key, error) {
 	switch {
 	case o.keyGiven && !m.Encrypted():
-		return backup.Key{}, usage("backup %s is not encrypted, so no key can show who made it", m.ID).WithHint("if you expect that, leave out --backup-key")
+		return backup.Key{}, o.authenticatePlain(a, m)
 	case o.keyGiven:
 		return loadBackupKey(o.key)
 	case !m.Encrypted():
@@ -55,4 +69,17 @@ func (o *restoreOptions) findKey(a *App, in *Input, m *backup.Manifest) (backup.
 		a.note("decrypting with %s; on another host, pass a copy of it with --backup-key", key.File)
 	}
 	return key, nil
+}
+
+// authenticatePlain lets --backup-key name the cluster key of a backup that is not encrypted.
+func (o *restoreOptions) authenticatePlain(a *App, m *backup.Manifest) error {
+	key, err := loadBackupKey(o.key)
+	if err != nil {
+		return err
+	}
+	if !m.MadeWith(key.Secret) {
+		return usage("backup %s is not encrypted, and nothing shows that it was made with this key", m.ID).WithHint("if you expect that, leave out --backup-key")
+	}
+	a.note("agentdrive: warning: backup %s is not encrypted; the key authenticates its metadata, but not its blocks", m.ID)
+	return nil
 }

@@ -55,6 +55,7 @@ spec:
             - {name: DOCKER_CONFIG, value: /etc/agentdrive/registry}
             - {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: TMPDIR, value: /data} # for backup and fsck; the root is read-only
+            - {name: AGENTDRIVE_GENERATED_KEY, value: "{{ not .Values.existingSecret }}"} # for backup
           envFrom: {{ toJson .Values.controlplane.envFrom }}
           args:
             - controlplane
