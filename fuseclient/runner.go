@@ -234,6 +234,11 @@ func (r *runner) applyEffectLocked(ef core.Effect) {
 		if u, ok := r.kernel.(kernel.Updater); ok {
 			u.Moved(ef.Dir)
 		}
+	case core.ReportUse:
+		if k, ok := r.kernel.(kernel.WriterLister); ok {
+			ef.Report.Uses = append(ef.Report.Uses, k.Writers(ef.Files)...)
+		}
+		r.sendLocked(core.Send{Stream: ef.Stream, Frame: ef.Report})
 	case core.HandedOver:
 		r.meter.observeRecall(ef.Took)
 	case core.Send:
@@ -356,7 +361,7 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 			return ctx.Err()
 		}
 	}
-	s, err := r.client.OpenStreamOf(ctx, &r.history, r.id, r.group, ef.Hint)
+	s, err := r.client.OpenStreamOf(metaclient.ReportingUse(ctx), &r.history, r.id, r.group, ef.Hint)
 	if err != nil {
 		return err
 	}

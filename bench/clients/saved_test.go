@@ -101,7 +101,7 @@ func savedWithoutLoss(t *testing.T, c *cluster.Cluster) {
 		do(t, c, "drive", "snapshot", "team", earlier)
 		do(t, c, "volume", "snapshot", "notes", earlier)
 	}
-	do(t, c, "sandbox", "exec", "keeper", "echo new | tee /d/f >/v/f")
+	do(t, c, "sandbox", "exec", "keeper", "echo new | tee /d/f >/v/f; sleep 1000 3>>/d/f >/dev/null 2>&1 &") // its own writer is not in the way
 	undo := read[struct{ UndoSnapshot string }](t, c, "sandbox", "restore", "keeper@start").UndoSnapshot
 	wantOutput(t, c, "keeper", "ls /d; cat /v/f", "n old")
 	do(t, c, "sandbox", "delete", "keeper")

@@ -235,4 +235,5 @@ func snapshotReleasedMount(t *testing.T, c *cluster.Cluster, dir string) {
 	}
 	c.Do("drive", "rollback", "demo@s")
 	wantText(t, "the released mount after a rollback", read(t, dir+"/unsynced"), "old")
+	rollBackUnderReleasedMount(t, c, dir)
 }

@@ -163,6 +163,8 @@ func (c *Client) handleFrame(ev FrameIn) {
 		c.log.setWindow(f.Records)
 	case *meta.Announcing:
 		c.watch.onAnnouncing(f)
+	case *meta.AskUse:
+		c.locks.onAskUse(f)
 	case *meta.Moved:
 		c.emit(Moved{f.Dir})
 	case *meta.Evicted:

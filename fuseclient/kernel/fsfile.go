@@ -67,7 +67,7 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 // Release implements fuse.RawFileSystem.
 func (f *fileSystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	f.unlockFile(&in.InHeader, in.Fh)
-	f.conn.saved.remove(handleKey(in.Fh))
+	f.conn.forgetHandle(in.Fh)
 	f.conn.nodes.closeHandle(in.NodeId)
 	f.backend.CloseFile(f.ino(in.NodeId))
 }

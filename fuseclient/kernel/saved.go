@@ -20,7 +20,7 @@ const savedVersion = 1
 
 const (
 	savedNode    shmstore.Kind = iota + 1 // node id, lookups, flags
-	savedHandle                           // handleKey, node id
+	savedHandle                           // handleKey, node id, opener or readOnlyHandle
 	savedOwner                            // lockOwner.key, handle
 	savedGuard                            // guardKey
 	savedOverlay                          // see noteOverlay
@@ -57,7 +57,7 @@ func appendWords(dst []byte, words ...uint64) []byte {
 }
 
 // wordsOf returns 0 for words beyond the end of a record.
-func wordsOf(data []byte) (words [4]uint64) {
+func wordsOf(data []byte) (words [5]uint64) {
 	for i := 0; i < len(words) && len(data) >= 8*(i+1); i++ {
 		words[i] = binary.NativeEndian.Uint64(data[8*i:])
 	}
@@ -98,6 +98,21 @@ func (s *savedStore) has(key savedKey) bool {
 }
 
 func handleKey(fh uint64) savedKey { return savedKey{savedHandle, [3]uint64{fh / handleStep}} }
+
+// readOnlyHandle is no process id. Older daemons saved no such word, so all their handles count as writers.
+const readOnlyHandle = 1 << 32
+
+func (s *savedStore) handle(fh, node uint64, writes bool, pid uint32) {
+	if s == nil {
+		return
+	}
+	key, opener := handleKey(fh), uint64(readOnlyHandle)
+	if writes {
+		opener = uint64(pid)
+	}
+	var buf [40]byte
+	s.replace(key, appendWords(buf[:0], key.words[0], key.words[1], key.words[2], node, opener))
+}
 
 func guardKey(ino meta.Ino, fh uint64) savedKey {
 	return savedKey{savedGuard, [3]uint64{uint64(ino), fh}}

@@ -69,6 +69,7 @@ type conn struct {
 	warnUnprobed    sync.Once     // warns that a probe failed
 	sequencer       *sequencer
 	locks           lockOwners
+	writers         writeHandles
 	guards          dbGuards
 	saved           *savedStore
 	stats           *connStats
@@ -336,17 +337,14 @@ func (c *conn) run(req *request) {
 	refs := parseReplyRefs(req.header, req.call.op, reply)
 	c.nodes.addRefs(refs)
 	if refs.opened != 0 {
-		c.saved.put(handleKey(handleOf(req.unique)), refs.opened)
+		access := uint32At(req.in[0], inHeaderBytes) & syscall.O_ACCMODE // in the flags of OPEN and CREATE
+		c.noteHandle(handleOf(req.unique), refs.opened, access != syscall.O_RDONLY, req.pid)
+		c.nodes.update(refs.opened, func(n *node) { n.mappable, n.opener = n.mappable || access == syscall.O_RDWR, req.pid })
 		if req.handleCounted {
 			c.revokeRefs(replyRefs{opened: refs.opened})
 		}
 	}
 	c.markDatabases(&req.call)
-	if refs.opened != 0 {
-		// The flags of OPEN and CREATE.
-		readWrite := uint32At(req.in[0], inHeaderBytes)&syscall.O_ACCMODE == syscall.O_RDWR
-		c.nodes.update(refs.opened, func(n *node) { n.mappable, n.opener = n.mappable || readWrite, req.pid })
-	}
 	if len(refs.nodes) > 0 {
 		for a := range replyAttrs(req.call.op, &core.Answer{Result: req.call.result}) {
 			c.nodes.update(uint64(a.Ino), func(n *node) { n.view.noteEntry(a) })
@@ -354,7 +352,7 @@ func (c *conn) run(req *request) {
 	}
 	c.attrInvals.flush(c.invalAttrs)
 	if !req.to.Send(reply) {
-		c.saved.remove(handleKey(handleOf(req.unique)))
+		c.forgetHandle(handleOf(req.unique))
 		c.revokeRefs(refs)
 	}
 }

@@ -139,6 +139,9 @@ func (m *Mount) restore() error {
 		case savedHandle:
 			n := node(w[3])
 			n.opens, n.view.cachedReader = n.opens+1, true
+			if w[4] != readOnlyHandle {
+				c.writers.add(w[0]*handleStep, c.ino(w[3]), uint32(w[4]))
+			}
 		case savedOwner:
 			c.locks.add(lockOwner{meta.Ino(w[0]), w[1] == 1, w[2]}, w[3])
 		case savedGuard:

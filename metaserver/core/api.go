@@ -41,6 +41,7 @@ type StreamOpened struct {
 	Peer   string // address, for messages
 
 	RefreshesMaps bool // see meta.HeaderRefreshesMaps
+	ReportsUse    bool // see meta.HeaderReportsUse
 }
 
 // StreamFrame delivers a frame from a client.

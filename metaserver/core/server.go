@@ -38,6 +38,7 @@ type components struct {
 	locks       *lockServer
 	mutations   *mutator
 	barriers    *barrierKeeper
+	inquiries   *inquirer
 	logs        *logReceiver
 	relocations *relocator
 	reclaims    *reclaimer
@@ -68,6 +69,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	}
 	c.relocations = &relocator{e, c.proposals, c.sessions, c.recalls}
 	c.barriers = &barrierKeeper{e, c.proposals, c.sessions, c.collector, c.recalls}
+	c.inquiries = &inquirer{env: e, sessions: c.sessions, recalls: c.recalls}
 	flow := logFlow{env: e, busyAt: map[meta.DriveID]map[meta.SessionID]Time{}}
 	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector, c.barriers, flow}
 	c.reclaims = &reclaimer{
@@ -107,6 +109,7 @@ func New(cfg Config) *Server {
 // reset discards the state of the leader term. Tokens and confirmation rounds keep
 // counting, so that a late answer from an earlier term matches nothing.
 func (s *Server) reset() {
+	s.inquiries.fail(s.notLeader())
 	old := s.components
 	s.components = newComponents(s.env, old.streams.byID)
 	s.confirmer.round = old.confirmer.round
@@ -127,6 +130,7 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 		s.watchers.expireNotices()
 		s.recalls.enforceLeaseLimit()
 		s.ready.run()
+		s.inquiries.advance()
 		s.collector.startDeferred()
 		if s.clientsAreWaiting() {
 			s.orphans.yield()
@@ -177,6 +181,10 @@ func (s *Server) dispatch(ev Event) {
 		s.orphans.onFound(ev.Orphans)
 	case Submit:
 		s.onSubmit(ev)
+	case FindUsers:
+		if s.inquiries.start(ev); !s.leading {
+			s.inquiries.fail(s.notLeader())
+		}
 	case Relocated:
 		s.relocations.onRelocated(ev)
 	case Tick:
@@ -284,6 +292,8 @@ func (s *Server) onSessionFrame(st *stream, f meta.Frame) {
 		st.timeSlices = f
 	case *meta.SizeSeen:
 		s.watchers.onSizeSeen(st, f)
+	case *meta.UseReport:
+		s.inquiries.onReport(st, f)
 	case *meta.Close:
 		s.sessions.close(st.session)
 	default:

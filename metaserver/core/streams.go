@@ -20,6 +20,7 @@ const (
 type stream struct {
 	id            StreamID
 	refreshesMaps bool     // see meta.HeaderRefreshesMaps
+	reportsUse    bool     // see meta.HeaderReportsUse
 	greeted       bool     // an Open or Resume has been received
 	session       *session // set from Welcome until the stream is closed
 	closed        bool
@@ -59,7 +60,7 @@ type streamTable struct {
 }
 
 func (t *streamTable) add(ev StreamOpened) {
-	t.byID[ev.Stream] = &stream{id: ev.Stream, refreshesMaps: ev.RefreshesMaps, answered: map[meta.OpID]bool{}}
+	t.byID[ev.Stream] = &stream{id: ev.Stream, refreshesMaps: ev.RefreshesMaps, reportsUse: ev.ReportsUse, answered: map[meta.OpID]bool{}}
 }
 
 // remove forgets a stream, with its blocked lock requests and its watches. Its session

@@ -35,6 +35,7 @@ const (
 	FrameSizeSeen   FrameKind = 15 // ClusterV3
 	FrameTimeSlices FrameKind = 16 // ClusterV3
 	FrameDraining   FrameKind = 17 // after a LogWindow
+	FrameUseReport  FrameKind = 20 // after an AskUse
 )
 
 // Server to client.
@@ -54,6 +55,7 @@ const (
 	FrameAnnouncing  FrameKind = 77 // after a Watch
 	FrameMoved       FrameKind = 78 // after a Watch
 	FrameLogWindow   FrameKind = 79 // after TimeSlices
+	FrameAskUse      FrameKind = 82 // with HeaderReportsUse
 	FramePosition    FrameKind = 90 // with HeaderPosition
 )
 
@@ -123,6 +125,10 @@ func newFrame(k FrameKind) Frame {
 		return new(Announcing)
 	case FramePosition:
 		return new(Position)
+	case FrameAskUse:
+		return new(AskUse)
+	case FrameUseReport:
+		return new(UseReport)
 	case FrameMoved:
 		return new(Moved)
 	}

@@ -74,7 +74,7 @@ type SnapshotCall struct {
 
 	Note    string `json:",omitempty"` // CreateSnapshot: kept for the caller
 	Request uint64 `json:",omitempty"` // CreateSnapshot, RollbackDrive: random, to recognize a repeated call
-	Force   bool   `json:",omitempty"` // DeleteSnapshot: end its mounts
+	Force   bool   `json:",omitempty"` // DeleteSnapshot: end its mounts; RollbackDrive: as in MergeCall
 }
 
 // SnapshotInfo describes a snapshot.
@@ -251,6 +251,7 @@ type MergeCall struct {
 	Drive   DriveID   // the fork
 	Prefer  MergeSide `json:",omitempty"` // without it, a conflict stops the merge
 	DryRun  bool      `json:",omitempty"`
+	Force   bool      `json:",omitempty"` // also replace files that are in use
 	Request uint64    `json:",omitempty"` // random, to recognize a repeated call
 }
 
@@ -263,6 +264,8 @@ type MergeReply struct {
 
 	ConflictCount uint64
 	Conflicts     []Conflict `json:",omitempty"` // the first MaxListedConflicts
+
+	Unchecked []string `json:",omitempty"` // see CheckUnusedReply
 }
 
 // Conflict is a path that both sides have changed. For a directory that includes everything in it.

@@ -32,6 +32,9 @@ func (f *filler) fill(v reflect.Value) {
 	case LeaseKind:
 		v.SetUint(f.r.Uint64N(uint64(LeaseWrite) + 1))
 		return
+	case UseKind:
+		v.SetUint(uint64(UseLocked) + f.r.Uint64N(uint64(UseRunning)))
+		return
 	case RecallMode:
 		v.SetUint(uint64(RecallQuery) + f.r.Uint64N(uint64(RecallDrain)))
 		return

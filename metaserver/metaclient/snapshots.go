@@ -64,21 +64,33 @@ func (c *Client) Fork(ctx context.Context, from, name string) (d meta.DriveInfo,
 	return d, err
 }
 
-// Rollback returns a drive to a snapshot. Its mounts wait meanwhile.
-func (c *Client) Rollback(ctx context.Context, drive, snapshot string) (r meta.MergeReply, err error) {
+// Rollback returns a drive to a snapshot. Its mounts wait meanwhile. errs.Busy: a file that it
+// would replace or remove is in use.
+func (c *Client) Rollback(ctx context.Context, drive, snapshot string) (meta.MergeReply, error) {
+	return c.RollbackWith(ctx, drive, meta.SnapshotCall{Name: snapshot})
+}
+
+// RollbackWith is Rollback with the Name and Force of call.
+func (c *Client) RollbackWith(ctx context.Context, drive string, call meta.SnapshotCall) (r meta.MergeReply, err error) {
 	d, err := c.findLiveDrive(ctx, drive)
 	if err == nil {
-		call := meta.SnapshotCall{Group: d.Group, Drive: d.ID, Name: snapshot, Request: rand.Uint64()}
+		call.Group, call.Drive, call.Request = d.Group, d.ID, rand.Uint64()
 		err = c.Leader(ctx, d.Group, meta.CallRollbackDrive, &call, &r)
 	}
 	return r, err
 }
 
 // Merge merges a fork into its parent. Conflicts are not an error: see meta.MergeReply.Applied.
-func (c *Client) Merge(ctx context.Context, fork string, prefer meta.MergeSide, dryRun bool) (r meta.MergeReply, err error) {
+// errs.Busy is as for Rollback.
+func (c *Client) Merge(ctx context.Context, fork string, prefer meta.MergeSide, dryRun bool) (meta.MergeReply, error) {
+	return c.MergeWith(ctx, fork, meta.MergeCall{Prefer: prefer, DryRun: dryRun})
+}
+
+// MergeWith is Merge with the Prefer, DryRun and Force of call.
+func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall) (r meta.MergeReply, err error) {
 	d, err := c.findLiveDrive(ctx, fork)
 	if err == nil {
-		call := meta.MergeCall{Group: d.Group, Drive: d.ID, Prefer: prefer, DryRun: dryRun, Request: rand.Uint64()}
+		call.Group, call.Drive, call.Request = d.Group, d.ID, rand.Uint64()
 		err = c.Leader(ctx, d.Group, meta.CallMerge, &call, &r)
 	}
 	return r, err

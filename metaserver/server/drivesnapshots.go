@@ -26,6 +26,7 @@ func (s *Server) familyCalls() map[string]rpc.UnaryHandler {
 		meta.CallReadFile:       handle(s.readFile),
 		meta.CallMerge:          handle(s.merge),
 		meta.CallRollbackDrive:  handle(s.rollbackDrive),
+		meta.CallCheckUnused:    handle(s.checkUnused),
 	})
 }
 

@@ -48,6 +48,7 @@ type host struct {
 	histories   histories
 	positions   positions
 	merging     sync.Map               // the ids of the merges that this process is running
+	inquiries   sync.Map               // by token, the channels that await a core.UsersFound
 	writeLogs   *maintenance.WriteLogs // nil in group 0
 	closingLogs sync.Map               // the ids of the drives that may have no write log for now
 
@@ -233,6 +234,8 @@ func (h *host) do(ef core.Effect) {
 		h.spawn(func() { h.mail.put(h.findOrphans()) })
 	case core.Submitted:
 		h.finishCall(ef.Token, ef.Outcome)
+	case core.UsersFound:
+		h.onUsersFound(ef)
 	case core.Timer:
 		h.setTimer(ef.At)
 	case core.HandedOver:

@@ -23,7 +23,7 @@ func (s *Server) rollbackDrive(ctx context.Context, q *meta.SnapshotCall) (*meta
 	if err := h.awaitRecovery(q.Drive); err != nil {
 		return nil, err
 	}
-	return s.runMerge(ctx, h, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}, Request: q.Request}, "")
+	return s.runMerge(ctx, h, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}, Request: q.Request}, "", q.Force)
 }
 
 func (s *Server) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply, error) {
@@ -44,7 +44,7 @@ func (s *Server) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply
 		if err != nil {
 			return nil, err
 		}
-		return s.runMerge(ctx, h, state.BeginMerge{Drive: parent.ID, From: fork, Request: q.Request}, q.Prefer)
+		return s.runMerge(ctx, h, state.BeginMerge{Drive: parent.ID, From: fork, Request: q.Request}, q.Prefer, q.Force)
 	}
 	var reply meta.MergeReply
 	err = s.readFlushed(ctx, q.Group, []meta.Version{fork, {Drive: parent.ID}}, func(v kv.View) (err error) {
@@ -55,12 +55,20 @@ func (s *Server) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply
 }
 
 // runMerge takes a merge through the steps that package state describes. If the caller goes
-// away before the commit, the drive stays as it was.
-func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, prefer meta.MergeSide) (*meta.MergeReply, error) {
+// away before the commit, the drive stays as it was. The files' users are looked for while the drive
+// is closed, so a program that comes later reads nothing from before the merge.
+func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, prefer meta.MergeSide, force bool) (*meta.MergeReply, error) {
 	begin.ID = rand.Uint64() | 1
 	h.merging.Store(begin.ID, true)
 	defer h.merging.Delete(begin.ID)
 	var reply meta.MergeReply
+	var unchecked []string
+	check := func(files []meta.ReplacedFile) (err error) {
+		if !force {
+			unchecked, err = h.checkUnused(ctx, begin.Drive, files)
+		}
+		return err
+	}
 	_, err := h.submit(s.ctx, &begin)
 	if err == nil {
 		err = h.view(func(v kv.View) error {
@@ -68,7 +76,7 @@ func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, 
 			if err != nil || m.ID != begin.ID {
 				return cmp.Or(err, h.leadingError())
 			}
-			reply, err = m.Stage(v, prefer, h.clock.Now().UnixNano(), func(page *state.StagePatch) error {
+			reply, err = m.StageIf(v, prefer, h.clock.Now().UnixNano(), check, func(page *state.StagePatch) error {
 				if ctx.Err() != nil {
 					return contextError("drive.merge", ctx)
 				}
@@ -78,6 +86,7 @@ func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, 
 			return err
 		})
 	}
+	reply.Unchecked = unchecked
 	finishErr := s.finishMerge(h, begin, reply.Applied)
 	if reply.Applied && (errs.Is(finishErr, errs.NotLeader) || errs.Is(finishErr, errs.Unavailable)) {
 		return &reply, nil // it is committed, and will be finished before anything reads the drive

@@ -103,7 +103,8 @@ func (h *host) serve(fs rpc.FrameStream) error {
 		h.staleMaps.Add(1)
 		defer h.staleMaps.Add(-1)
 	}
-	h.mail.put(core.StreamOpened{Stream: st.id, Peer: st.peer, RefreshesMaps: refreshes})
+	reportsUse := len(metadata.ValueFromIncomingContext(fs.Context(), meta.HeaderReportsUse)) > 0
+	h.mail.put(core.StreamOpened{Stream: st.id, Peer: st.peer, RefreshesMaps: refreshes, ReportsUse: reportsUse})
 	defer func() {
 		st.out.close()
 		h.mu.Lock()

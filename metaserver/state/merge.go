@@ -144,6 +144,13 @@ const (
 // Stage plans the merge from a view in which it has begun, and passes the pages of its patch to
 // submit. Conflicts without a preferred side stage nothing.
 func (x *Merge) Stage(v kv.View, prefer meta.MergeSide, now int64, submit func(*StagePatch) error) (meta.MergeReply, error) {
+	return x.StageIf(v, prefer, now, nil, submit)
+}
+
+// StageIf is Stage with a tree.PatchOptions.Check.
+func (x *Merge) StageIf(
+	v kv.View, prefer meta.MergeSide, now int64, check func([]meta.ReplacedFile) error, submit func(*StagePatch) error,
+) (meta.MergeReply, error) {
 	d, err := LoadDrive(v, x.Drive)
 	merge, quota := tree.Merge{Base: d.Space(), Ours: d.Space()}, tree.Unlimited
 	if err == nil && !x.IsRollback() {
@@ -166,7 +173,7 @@ func (x *Merge) Stage(v kv.View, prefer meta.MergeSide, now int64, submit func(*
 		return plan.Summary, nil
 	}
 	page, size := &StagePatch{Drive: x.Drive, ID: x.ID}, 0
-	err = plan.Patch(tree.PatchOptions{FirstGroup: x.FirstGroup, Now: now, Quota: quota}, func(key, val []byte) error {
+	err = plan.Patch(tree.PatchOptions{FirstGroup: x.FirstGroup, Now: now, Quota: quota, Check: check}, func(key, val []byte) error {
 		page.Records = append(page.Records, Pair{key, val})
 		size += len(key) + len(val)
 		if size < patchPageBytes && len(page.Records) < patchPageRecords {

@@ -30,7 +30,7 @@ type MergePlan struct {
 // replacement gives a name in one of our directories to their file, with all that is below it.
 type replacement struct {
 	dir          *comparedFile
-	name         string
+	name, path   string
 	ours, theirs *comparedFile // either may be nil
 	base         *comparedFile // nil if they added the name
 }
@@ -92,7 +92,7 @@ func (p *MergePlan) mergeEntry(path string, d *pathDiff, dir *comparedFile) erro
 	if !take || err != nil {
 		return err
 	}
-	p.replacements = append(p.replacements, replacement{dir, d.name, ours, d.new, d.old})
+	p.replacements = append(p.replacements, replacement{dir, d.name, path, ours, d.new, d.old})
 	taken := pathDiff{old: ours, new: d.new}
 	if d.old.isDir() && !p.isRollback() || !sameState(d.old, ours) {
 		d, err = (&comparison{old: p.ours, new: p.theirs}).compare(d.name, ours, d.new)

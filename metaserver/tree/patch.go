@@ -22,6 +22,8 @@ type PatchOptions struct {
 	FirstGroup uint64 // of PatchGroups that AllocGroups has set aside
 	Now        int64
 	Quota      Room
+	// Check, if set, gets the files that lose a name or get other content, and can refuse the patch.
+	Check func([]meta.ReplacedFile) error
 }
 
 // Patch calls emit for each record to write. An empty value deletes. A nil emit only checks the quota.
@@ -50,6 +52,9 @@ func (p *MergePlan) Patch(o PatchOptions, emit func(key, val []byte) error) erro
 			err = w.quotas.check(b.inodes, b.Summary.Target)
 		}
 	}
+	if err == nil && o.Check != nil {
+		err = o.Check(b.replacedFiles())
+	}
 	if err != nil || emit == nil {
 		return err
 	}
@@ -69,6 +74,36 @@ type patchBuilder struct {
 	// inPlace has, by their number, our copy of each file that they changed in place.
 	// The numbers differ if an earlier merge or rollback made that copy.
 	inPlace map[meta.Ino]*patchedInode
+	touched []touchedName
+}
+
+// touchedName is a name that the patch takes from a regular file of ours, or gives to one.
+type touchedName struct {
+	file      *patchedInode
+	key, path string
+}
+
+// replacedFiles leaves out the files that keep their names and content.
+func (b *patchBuilder) replacedFiles() (files []meta.ReplacedFile) {
+	listed := map[meta.Ino]bool{}
+	for _, t := range b.touched {
+		n := t.file
+		inPlace := n.source != nil && !sameContent(&n.old.inode, &n.source.inode)
+		keepsName := bytes.Equal(b.entries[t.key], encode(&entry{Ino: n.ino, Type: meta.ModeRegular}))
+		if (inPlace || !keepsName) && !listed[n.ino] {
+			files, listed[n.ino] = append(files, meta.ReplacedFile{Ino: n.ino, Path: meta.RawPath(t.path), InPlace: inPlace}), true
+		}
+	}
+	return files
+}
+
+// setEntry gives the name at the end of path to n, or with a nil value takes it away.
+func (b *patchBuilder) setEntry(dir, n *patchedInode, name, path string, val []byte) {
+	key := string(b.ours.entryKey(dir.ino, name))
+	b.entries[key] = val
+	if n.old != nil && n.old.IsRegular() {
+		b.touched = append(b.touched, touchedName{n, key, path})
+	}
 }
 
 // patchedInode is an inode of ours that the patch changes or creates.
@@ -97,7 +132,7 @@ func (b *patchBuilder) build() error {
 	for _, r := range b.replacements {
 		dir, err := b.edit(r.dir)
 		if err == nil && r.ours != nil {
-			err = b.remove(dir, r.name, r.ours)
+			err = b.remove(dir, r.name, r.path, r.ours)
 		}
 		if err != nil {
 			return err
@@ -111,7 +146,7 @@ func (b *patchBuilder) build() error {
 	}
 	for _, r := range b.replacements {
 		if r.theirs != nil {
-			if err := b.add(b.byIno[r.dir.Ino], r.name, r.theirs); err != nil {
+			if err := b.add(b.byIno[r.dir.Ino], r.name, r.path, r.theirs); err != nil {
 				return err
 			}
 		}
@@ -129,17 +164,17 @@ func (b *patchBuilder) edit(ours *comparedFile) (n *patchedInode, err error) {
 	return n, err
 }
 
-func (b *patchBuilder) remove(dir *patchedInode, name string, ours *comparedFile) error {
+func (b *patchBuilder) remove(dir *patchedInode, name, path string, ours *comparedFile) error {
 	n, err := b.edit(ours)
 	if err != nil {
 		return err
 	}
-	b.entries[string(b.ours.entryKey(dir.ino, name))] = nil
+	b.setEntry(dir, n, name, path, nil)
 	n.relink(dir, name, -1)
-	return b.ours.eachChild(ours, func(name string, child *comparedFile) error { return b.remove(n, name, child) })
+	return b.ours.eachChild(ours, func(name string, child *comparedFile) error { return b.remove(n, name, path+"/"+name, child) })
 }
 
-func (b *patchBuilder) add(dir *patchedInode, name string, theirs *comparedFile) error {
+func (b *patchBuilder) add(dir *patchedInode, name, path string, theirs *comparedFile) error {
 	n, err := b.inodeFor(theirs)
 	if err != nil {
 		return err
@@ -148,9 +183,9 @@ func (b *patchBuilder) add(dir *patchedInode, name string, theirs *comparedFile)
 	if !b.counterparts[theirs.Ino].oursWins {
 		n.source = theirs
 	}
-	b.entries[string(b.ours.entryKey(dir.ino, name))] = encode(&entry{Ino: n.ino, Type: theirs.Mode & meta.ModeType})
+	b.setEntry(dir, n, name, path, encode(&entry{Ino: n.ino, Type: theirs.Mode & meta.ModeType}))
 	n.relink(dir, name, +1)
-	return b.theirs.eachChild(theirs, func(name string, child *comparedFile) error { return b.add(n, name, child) })
+	return b.theirs.eachChild(theirs, func(name string, child *comparedFile) error { return b.add(n, name, path+"/"+name, child) })
 }
 
 func (s side) eachChild(dir *comparedFile, fn func(name string, child *comparedFile) error) error {

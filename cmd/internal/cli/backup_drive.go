@@ -20,6 +20,7 @@ import (
 type driveRestoreOptions struct {
 	drive, path, to, existing      string
 	driveGiven, pathGiven, toGiven bool
+	force                          bool
 }
 
 func (o *driveRestoreOptions) flags() []Flag {
@@ -31,6 +32,7 @@ func (o *driveRestoreOptions) flags() []Flag {
 			Name: "existing", To: choiceVar(&o.existing, string(filerestore.Refuse), string(filerestore.Keep), string(filerestore.Overwrite)),
 			Value: "ACTION", Help: "with --drive: what to do with files that exist (default: refuse, if they differ)",
 		},
+		{Name: "force", To: boolVar(&o.force), Help: "with --existing overwrite: also replace files that programs have locked or open for writing"},
 	}
 }
 
@@ -38,6 +40,8 @@ func (o *restoreOptions) checkDriveFlags() error {
 	switch {
 	case !o.driveGiven && (o.pathGiven || o.toGiven || o.existing != ""):
 		return usage("--path, --to and --existing need --drive")
+	case o.force && filerestore.Existing(o.existing) != filerestore.Overwrite:
+		return usage("--force needs --existing overwrite")
 	case o.driveGiven && (o.listOnlyGiven || o.verifyOnlyGiven):
 		return usage("--drive cannot be combined with --list or --verify-only")
 	case o.driveGiven && o.drive == "", o.pathGiven && o.path == "", o.toGiven && o.to == "":
@@ -75,9 +79,14 @@ func (o *restoreOptions) restoreDrive(ctx context.Context, a *App, in *Input, re
 		if err := a.ensureDrive(ctx, in, drive, from); err != nil {
 			return err
 		}
-		return a.WithSession(ctx, session, func(client *fuseclient.Client) (err error) {
-			r, err = job.Run(ctx, client)
-			return err
+		return a.withCluster(in, func(c Cluster) error {
+			if !o.force {
+				job.CheckUnused = a.unusedChecker(c.Metadata(), drive)
+			}
+			return a.WithSession(ctx, session, func(client *fuseclient.Client) (err error) {
+				r, err = job.Run(ctx, client)
+				return err
+			})
 		})
 	})
 	switch {

@@ -11,7 +11,7 @@ import (
 	"agentdrive/metaserver/metaclient"
 )
 
-type mergeOptions struct{ ours, theirs, dryRun bool }
+type mergeOptions struct{ ours, theirs, dryRun, force bool }
 
 func driveMergeCommand(in *Input) *Command {
 	o := new(mergeOptions)
@@ -21,13 +21,14 @@ func driveMergeCommand(in *Input) *Command {
 fork itself does not change. Mounts of the parent wait during the merge, and then show the result.
 
 Files are merged whole. A path that both sides have changed is a conflict. Without --ours or --theirs, the
-command then lists the conflicts, changes nothing and exits with 1.`,
+command then lists the conflicts, changes nothing and exits with 1. Nor does it replace or remove
+files that programs have locked or open for writing.`,
 		Args: []Arg{{Name: "FORK", Help: "name of the fork"}},
 		Flags: in.adminFlags(
 			Flag{Name: "ours", To: boolVar(&o.ours), NoEnv: true, Help: "in a conflict, keep the parent's version"},
 			Flag{Name: "theirs", To: boolVar(&o.theirs), NoEnv: true, Help: "in a conflict, take the fork's version"},
 			Flag{Name: "dry-run", To: boolVar(&o.dryRun), NoEnv: true, Help: "report the result without changing anything"},
-			in.longTimeoutFlag(),
+			forceInUseFlag(&o.force), in.longTimeoutFlag(),
 		),
 		Examples: []Example{{"agentdrive drive merge try-1 --dry-run", ""}, {"agentdrive drive merge try-1 --theirs", ""}},
 	}
@@ -73,7 +74,7 @@ func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Clie
 	case o.theirs:
 		prefer, label = meta.MergeTheirs, "conflict, the fork wins"
 	}
-	reply, err := mc.Merge(ctx, args[0], prefer, o.dryRun)
+	reply, err := mc.MergeWith(ctx, args[0], meta.MergeCall{Prefer: prefer, DryRun: o.dryRun, Force: o.force})
 	if err != nil {
 		outcome := "the merge is applied completely or not at all"
 		if o.dryRun {
@@ -81,6 +82,7 @@ func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Clie
 		}
 		return explainTimeout(ctx, mc, args[0], err, outcome)
 	}
+	a.warnUnchecked(reply.Unchecked...)
 	r := newMergeResult(reply)
 	var lines []string
 	for _, c := range r.Conflicts {

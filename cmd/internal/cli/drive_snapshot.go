@@ -18,8 +18,8 @@ import (
 )
 
 type driveSnapshotOptions struct {
-	at      string
-	atGiven bool
+	at             string
+	atGiven, force bool
 }
 
 // adminFlags returns the flags that choose a cluster, followed by more.
@@ -64,8 +64,9 @@ tier policy, but without its snapshots, schedule or tokens. The parent can be de
 		{
 			Name: "drive rollback", Run: withMetadata(o.runRollback), Summary: "return a drive to a snapshot",
 			Help: `Discards all changes since the snapshot; take another snapshot first to keep them. Later snapshots
-and forks stay. Mounts wait during the rollback, and then show the restored files.`,
-			Args: []Arg{drive}, Flags: in.adminFlags(at("the snapshot to return to"), in.longTimeoutFlag()),
+and forks stay. Mounts wait during the rollback, and then show the restored files. It is refused if it would
+replace or remove files that programs have locked or open for writing: stop those first.`,
+			Args: []Arg{drive}, Flags: in.adminFlags(at("the snapshot to return to"), forceInUseFlag(&o.force), in.longTimeoutFlag()),
 			Examples: []Example{{"agentdrive drive rollback work --at before-refactor", ""}},
 		},
 	}
@@ -175,10 +176,11 @@ func (o *driveSnapshotOptions) runRollback(ctx context.Context, a *App, mc *meta
 	if err != nil || !ok {
 		return cmp.Or[error](err, usage("`agentdrive drive rollback` needs --at SNAPSHOT").WithHint("list them with: agentdrive drive snapshots "+drive))
 	}
-	reply, err := mc.Rollback(ctx, drive, snapshot)
+	reply, err := mc.RollbackWith(ctx, drive, meta.SnapshotCall{Name: snapshot, Force: o.force})
 	if err != nil {
 		return explainTimeout(ctx, mc, drive, err, "the rollback is applied completely or not at all")
 	}
+	a.warnUnchecked(reply.Unchecked...)
 	r := newMergeResult(reply)
 	return a.result(r, "drive %s rolled back to %s: %s", drive, snapshot, r.counts())
 }

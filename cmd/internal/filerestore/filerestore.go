@@ -51,13 +51,17 @@ type Job struct {
 	// OnDamage, if set, gets the files that are damaged in the backup, which are then left out.
 	OnDamage func(path string, err error)
 	Progress func(bytes uint64)
+	// CheckUnused, if set, returns errs.Busy if a program is using one of the files. It is called concurrently.
+	CheckUnused func(context.Context, []meta.ReplacedFile) error
 
 	held      *direct.Scope
 	linked    map[meta.Ino]meta.Ino // copies of the files that have several names; held
 	conflicts []string
+	doomed    []meta.ReplacedFile // those that the survey found
 
-	mu     sync.Mutex // guards result, and the calls of OnDamage and Progress
-	result Result
+	mu       sync.Mutex // guards the fields below, and the calls of OnDamage and Progress
+	result   Result
+	replaced []meta.ReplacedFile
 }
 
 // item is a file of the backup and its place on the drive.
@@ -113,10 +117,16 @@ func (j *Job) Run(ctx context.Context, client *fuseclient.Client) (Result, error
 		err = j.refusal(j.conflicts...)
 	}
 	if err == nil {
+		err = j.checkUnused(ctx, j.doomed...)
+	}
+	if err == nil {
 		err = j.restore(ctx, top)
 	}
 	if err == nil {
 		err = cmp.Or(j.held.Sync(ctx), j.held.Lost())
+	}
+	if err == nil {
+		err = j.checkReplaced(ctx)
 	}
 	return j.result, err
 }
@@ -136,7 +146,7 @@ func (j *Job) place(ctx context.Context, src, dst string) (it item, err error) {
 	case err != nil:
 		return it, err
 	case old == nil:
-		it.dir, err = j.create(ctx, j.held, parent, false)
+		it.dir, err = j.create(ctx, j.held, parent, nil)
 		return it, err
 	case !old.IsDir():
 		return it, errs.E("", errs.NotDir, fmt.Sprintf("%q is not a directory on the drive", parent.path), nil).WithHint("restore elsewhere with --to")
@@ -201,6 +211,8 @@ func (j *Job) survey(ctx context.Context, it item) error {
 	switch j.decide(it, old) {
 	case conflict:
 		j.conflicts = append(j.conflicts, it.path)
+	case replace:
+		j.doomed = append(j.doomed, it.replacing(old))
 	case unchanged:
 		if it.Nlink > 1 {
 			j.linked[it.Ino] = old.Ino

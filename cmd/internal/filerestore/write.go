@@ -33,7 +33,7 @@ func (j *Job) restore(ctx context.Context, it item) error {
 	case it.IsDir():
 		return j.restoreDir(ctx, s, it, old)
 	default:
-		return j.restoreFile(ctx, s, it, todo == replace)
+		return j.restoreFile(ctx, s, it, old)
 	}
 	return nil
 }
@@ -41,7 +41,7 @@ func (j *Job) restore(ctx context.Context, it item) error {
 func (j *Job) restoreDir(ctx context.Context, s *direct.Scope, it item, old *meta.Attr) (err error) {
 	var dir meta.Ino
 	if old == nil {
-		dir, err = j.create(ctx, s, it, false)
+		dir, err = j.create(ctx, s, it, nil)
 	} else {
 		dir = old.Ino
 		if j.Existing == Overwrite || it.path == "/" && old.Size == 0 {
@@ -80,8 +80,8 @@ func (j *Job) restoreDir(ctx context.Context, s *direct.Scope, it item, old *met
 	return s.Do(ctx, &meta.SetAttr{Ino: dir, Set: meta.SetAtime | meta.SetMtime, Atime: it.Atime, Mtime: it.Mtime})
 }
 
-func (j *Job) restoreFile(ctx context.Context, s *direct.Scope, it item, replacing bool) error {
-	ino, err := j.create(ctx, s, it, replacing)
+func (j *Job) restoreFile(ctx context.Context, s *direct.Scope, it item, old *meta.Attr) error {
+	ino, err := j.create(ctx, s, it, old)
 	if err == nil && it.Nlink > 1 {
 		j.linked[it.Ino] = ino
 		_, err = it.occupant(ctx, j.held)
@@ -99,8 +99,9 @@ func (j *Job) restoreFile(ctx context.Context, s *direct.Scope, it item, replaci
 	default:
 		j.count(func(r *Result) {
 			r.Restored++
-			if replacing {
+			if old != nil {
 				r.Replaced++
+				j.replaced = append(j.replaced, it.replacing(old))
 			}
 		})
 	}
@@ -109,7 +110,7 @@ func (j *Job) restoreFile(ctx context.Context, s *direct.Scope, it item, replaci
 
 // create builds a file or an empty directory under a temporary name, and renames it. That
 // name is the same in each run, so the next removes what a killed one has left.
-func (j *Job) create(ctx context.Context, s *direct.Scope, it item, replacing bool) (meta.Ino, error) {
+func (j *Job) create(ctx context.Context, s *direct.Scope, it item, old *meta.Attr) (meta.Ino, error) {
 	temp := fmt.Sprintf("%s%.12x", direct.TempPrefix, sha256.Sum256([]byte(it.name())))
 	var remove meta.Op = &meta.Unlink{Parent: it.dir, Name: temp}
 	if it.IsDir() {
@@ -122,8 +123,10 @@ func (j *Job) create(ctx context.Context, s *direct.Scope, it item, replacing bo
 		}
 	}
 	rename := &meta.Rename{OldParent: it.dir, OldName: temp, NewParent: it.dir, NewName: it.name(), Flags: meta.RenameNoReplace}
-	if err == nil && replacing { // the old file must outlive a loss of the buffered data
-		rename.Flags, err = 0, cmp.Or(s.Sync(ctx), s.Lost())
+	if err == nil && old != nil { // the old file must outlive a loss of the buffered data
+		if rename.Flags, err = 0, cmp.Or(s.Sync(ctx), s.Lost()); err == nil {
+			err = j.checkUnused(ctx, it.replacing(old))
+		}
 	}
 	if err == nil {
 		if now, lookupErr := s.Lookup(ctx, it.dir, temp); errs.Is(lookupErr, errs.NotExist) || lookupErr == nil && now.Ino != ino {

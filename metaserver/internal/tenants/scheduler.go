@@ -209,7 +209,7 @@ func (s *Scheduler) Receive(now time.Duration, stream core.StreamID, f meta.Fram
 	}
 	c := costOf(f)
 	switch f := f.(type) {
-	case *meta.Renew, *meta.SizeSeen:
+	case *meta.Renew, *meta.SizeSeen, *meta.UseReport:
 		return true
 	case *meta.TimeSlices:
 		m.takesWindows = true

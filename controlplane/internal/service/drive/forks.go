@@ -24,17 +24,19 @@ type DriveFork struct {
 type DriveMerge struct {
 	Prefer string `json:"prefer,omitempty" enum:"ours,theirs" doc:"Who wins conflicts: ours is the parent, theirs the fork"`
 	DryRun bool   `json:"dryRun,omitempty" doc:"Answer as a merge would, but change nothing"`
+	Force  bool   `json:"force,omitempty" doc:"Also replace and remove files that programs have locked or open for writing"`
 }
 
 // MergeResult is the result of a merge or a rollback.
 type MergeResult struct {
-	Target        string          `json:"target" doc:"The drive that is changed"`
-	Applied       bool            `json:"applied"`
-	Added         uint64          `json:"added"`
-	Modified      uint64          `json:"modified"`
-	Removed       uint64          `json:"removed"`
-	ConflictCount uint64          `json:"conflictCount"`
-	Conflicts     []MergeConflict `json:"conflicts,omitempty" doc:"The first 500"`
+	Target          string          `json:"target" doc:"The drive that is changed"`
+	Applied         bool            `json:"applied"`
+	Added           uint64          `json:"added"`
+	Modified        uint64          `json:"modified"`
+	Removed         uint64          `json:"removed"`
+	ConflictCount   uint64          `json:"conflictCount"`
+	Conflicts       []MergeConflict `json:"conflicts,omitempty" doc:"The first 500"`
+	UncheckedMounts int             `json:"uncheckedMounts,omitempty" doc:"How many mounts were too old to say whether they were writing the changed files"`
 }
 
 // MergeConflict is a path that both sides have changed.
@@ -70,7 +72,8 @@ func (s *Service) forkRoutes() []api.Route {
 		},
 		{
 			Method: http.MethodPost, Path: "/drives/{driveName}/merge", ID: "MergeDrive", Access: api.Workload,
-			Doc: "Apply the changes of a fork to its parent. Conflicts give status 409.", Body: DriveMerge{}, Reply: MergeResult{}, Do: s.merge,
+			Doc:  "Apply the changes of a fork to its parent. Conflicts and files in use give status 409.",
+			Body: DriveMerge{}, Reply: MergeResult{}, Do: s.merge,
 		},
 		{
 			Method: http.MethodGet, Path: "/drives/{driveName}/history", ID: "GetDriveHistory", Access: api.Workload,
@@ -119,7 +122,7 @@ func (s *Service) merge(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	reply, err := s.Meta.Merge(ctx, s.info(fork).Name, meta.MergeSide(in.Prefer), in.DryRun)
+	reply, err := s.Meta.MergeWith(ctx, s.info(fork).Name, meta.MergeCall{Prefer: meta.MergeSide(in.Prefer), DryRun: in.DryRun, Force: in.Force})
 	result := renderMerge(parent.Name, reply)
 	if err != nil || reply.ConflictCount == 0 || in.Prefer != "" {
 		return result, err
@@ -134,6 +137,7 @@ func (s *Service) merge(ctx context.Context, req *api.Request) (any, error) {
 
 func renderMerge(target string, r meta.MergeReply) MergeResult {
 	out := MergeResult{Target: target, Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed, ConflictCount: r.ConflictCount}
+	out.UncheckedMounts = len(r.Unchecked)
 	for _, c := range r.Conflicts {
 		out.Conflicts = append(out.Conflicts, MergeConflict{string(c.Path), string(c.Ours), string(c.Theirs)})
 	}

@@ -46,7 +46,9 @@ func (s *Service) snapshotRoutes() []api.Route {
 		},
 		{
 			Method: http.MethodPost, Path: "/drives/{driveName}/snapshots/{snapshotName}/restore", ID: "RestoreDriveSnapshot",
-			Access: api.Workload, Doc: "Roll a drive back to a snapshot. Later snapshots stay.", Reply: MergeResult{}, Do: s.rollback,
+			Access: api.Workload, Doc: "Roll a drive back to a snapshot. Later snapshots stay. Files in use give status 409.",
+			Reply: MergeResult{}, Do: s.rollback,
+			Query: []api.Param{{Name: "force", Doc: "Also replace and remove files that programs have locked or open for writing", Enum: []string{"true", "false"}}},
 		},
 		{
 			Method: http.MethodPut, Path: "/drives/{driveName}/snapshot-schedule", ID: "SetDriveSnapshotSchedule",
@@ -105,7 +107,8 @@ func (s *Service) rollback(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	reply, err := s.Meta.Rollback(ctx, s.info(r).Name, req.Path["snapshotName"])
+	call := meta.SnapshotCall{Name: req.Path["snapshotName"], Force: strings.EqualFold(req.Query.Get("force"), "true")}
+	reply, err := s.Meta.RollbackWith(ctx, s.info(r).Name, call)
 	return renderMerge(r.Name, reply), err
 }
 
