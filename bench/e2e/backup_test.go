@@ -23,7 +23,13 @@ func TestBackupAndRestore(t *testing.T) {
 	c.Do("drive", "set", "demo", "--max-files", "1000000")
 	volume := newVolume(t, c, "db", "16MiB")
 	volume.attach(volume.dir)
+	volume.store("table", "older rows")
+	volume.do("snapshot", "s")
 	volume.store("table", "rows")
+	c.Do("volume", "create", "blank", "--size", "8MiB")
+	c.Do("volume", "create", "raw", "--size", "8MiB")
+	c.Do("volume", "attach", "raw", "--raw")
+	c.Do("volume", "detach", "raw")
 
 	// Each file is renamed into place before the next is begun, so a consistent
 	// backup has the first n files complete.
@@ -72,6 +78,7 @@ func TestBackupAndRestore(t *testing.T) {
 	copied.expect("table", "rows")
 	copied.do("detach")
 	volume.store("table", "the original is still attached")
+	restoreOneVolume(t, volume, dest)
 	volume.do("detach")
 
 	write(t, b+"/d/e/small", "changed")
@@ -85,6 +92,11 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Errorf("fsck with a server down: %v", r)
 	}
 	t.Run("damaged backup", func(t *testing.T) { restoreDamaged(t, dest) })
+
+	broken := []string{"restore", dest, "--volume", "db", "--to", "broken"}
+	wantFailure(t, c.Run(broken...), "add --skip-damaged")
+	wantFailure(t, c.Run("volume", "get", "broken"), "not found")
+	wantFailure(t, c.Run(append(broken, "--skip-damaged")...), "restored with zeros")
 }
 
 // A cluster is not healthy while its restore is incomplete, nor for a moment after a
@@ -114,4 +126,31 @@ func restoreDamaged(t *testing.T, backup string) {
 	c.Eventually("a report of the lost blocks", func() bool {
 		return strings.Contains(c.Run("status").Stdout, "without an intact copy")
 	})
+}
+
+// restoreOneVolume restores volumes beside the attached original.
+func restoreOneVolume(t *testing.T, original *testVolume, dest string) {
+	c := original.c
+	restore := func(args ...string) []string { return append([]string{"restore", dest, "--volume"}, args...) }
+	wantFailure(t, c.Run(restore("db")...), "another name with --to")
+	wantFailure(t, c.Run(restore("db", "--existing", "overwrite")...), "never changes an existing volume")
+	wantFailure(t, c.Run(restore("absent")...), "blank, db, raw")
+	wantFailure(t, c.Run(restore("db@absent", "--to", "unmade")...), "has no snapshot")
+	for source, want := range map[string]string{"db": "rows", "db@s": "older rows"} {
+		c.Do(restore(source, "--to", "copy")...)
+		copied := &testVolume{t: t, c: c, name: "copy", dir: c.Root + "/m/copy"}
+		t.Cleanup(func() { copied.run("detach", "--force") })
+		copied.attach(copied.dir)
+		copied.expect("table", want)
+		copied.do("detach")
+		copied.do("delete")
+	}
+	for name, want := range map[string]string{"blank": `"raw_written":false`, "raw": `"raw_written":true`} {
+		c.Do("volume", "delete", name)
+		c.Do(restore(name)...)
+		if out := c.Do("volume", "get", name, "--json"); !strings.Contains(out, want) {
+			t.Errorf("want %s: %s", want, out)
+		}
+	}
+	original.expect("table", "the original is still attached")
 }

@@ -26,6 +26,9 @@ const (
 // Drive reads one drive or snapshot in a backup. Safe for concurrent use.
 type Drive struct {
 	MaxBytes, MaxFiles uint64 // its quota
+	Note               string // of a snapshot
+	// OnDamage, if set, gets the ranges that Content cannot read, in place of an error.
+	OnDamage func(off uint64, length uint32)
 
 	fetch func(chunk.BlockID) ([]byte, error)
 	space tree.Space
@@ -39,6 +42,28 @@ type Drive struct {
 
 // WithDrive opens NAME or NAME@SNAPSHOT for the duration of use.
 func (r *Repository) WithDrive(ctx context.Context, m *Manifest, name string, use func(*Drive) error) error {
+	return r.withDrive(ctx, m, func(_ kv.View, drives []state.Drive) (string, error) { return name, checkVisible(m, drives, name) }, use)
+}
+
+// WithHiddenDrive is WithDrive for the drive that choose finds in the API's records with a prefix.
+func (r *Repository) WithHiddenDrive(
+	ctx context.Context, m *Manifest, prefix string, choose func([]meta.Record) (name string, err error), use func(*Drive) error,
+) error {
+	return r.withDrive(ctx, m, func(root kv.View, _ []state.Drive) (string, error) {
+		var all []meta.Record
+		for after := ""; ; after = all[len(all)-1].Key {
+			page, err := state.ListRecords(root, prefix, after, 1000)
+			if err != nil {
+				return "", err
+			} else if len(page) == 0 {
+				return choose(all)
+			}
+			all = append(all, page...)
+		}
+	}, use)
+}
+
+func (r *Repository) withDrive(ctx context.Context, m *Manifest, choose func(kv.View, []state.Drive) (string, error), use func(*Drive) error) error {
 	c, err := m.unlock(r.Key.Secret)
 	if err != nil {
 		return err
@@ -52,15 +77,23 @@ func (r *Repository) WithDrive(ctx context.Context, m *Manifest, name string, us
 		return err
 	}
 	var drives []state.Drive
-	if err := files.View(ctx, 0, func(v kv.View) (err error) { drives, err = state.Drives(v); return err }); err != nil {
+	var name string
+	err = files.View(ctx, 0, func(v kv.View) (err error) {
+		if drives, err = state.Drives(v); err == nil {
+			name, err = choose(v, drives)
+		}
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	name, snapshotName, isSnapshot := meta.SplitSnapshot(name)
-	found, err := findDrive(m, drives, name)
-	if err == nil {
-		err = r.fetchGroup(ctx, c, m, files, found.Group)
+	i := slices.IndexFunc(drives, func(d state.Drive) bool { return d.Name == name && m.has(d) })
+	if i < 0 {
+		return errs.E("", errs.NotExist, fmt.Sprintf("backup %s has no drive %.70q", m.ID, name), nil).WithHint("choose another backup with --backup")
 	}
-	if err != nil {
+	found := drives[i]
+	if err := r.fetchGroup(ctx, c, m, files, found.Group); err != nil {
 		return err
 	}
 	return files.Load(ctx, found.Group, func(s *store.Store) error {
@@ -82,6 +115,7 @@ func (r *Repository) WithDrive(ctx context.Context, m *Manifest, name string, us
 			if err != nil {
 				return errs.E("", errs.Other, "backup "+m.ID, err).WithHint("check the name, or choose another backup with --backup")
 			}
+			d.Note = at.Note
 			d.space = at.Space().Unbounded() // a trim that was pending in it stays so
 		}
 		return use(d)
@@ -96,18 +130,22 @@ func driveIDs(drives []state.Drive) map[meta.DriveID]bool {
 	return ids
 }
 
-func findDrive(m *Manifest, drives []state.Drive, name string) (state.Drive, error) {
+func (m *Manifest) has(d state.Drive) bool { return !d.Deleting && int(d.Group) < len(m.Metadata) }
+
+// checkVisible lists the drives of a backup unless the one of a version is among them.
+func checkVisible(m *Manifest, drives []state.Drive, version string) error {
+	name, _, _ := meta.SplitSnapshot(version)
 	var others []string
 	for _, d := range drives {
 		switch {
-		case d.Deleting || meta.IsHiddenDrive(d.Name) || int(d.Group) >= len(m.Metadata):
+		case !m.has(d) || meta.IsHiddenDrive(d.Name):
 		case d.Name == name:
-			return d, nil
+			return nil
 		default:
 			others = append(others, d.Name)
 		}
 	}
-	return state.Drive{}, errs.E("", errs.NotExist, fmt.Sprintf("backup %s has no drive %.70q", m.ID, name), nil).
+	return errs.E("", errs.NotExist, fmt.Sprintf("backup %s has no drive %.70q", m.ID, name), nil).
 		WithHint(fmt.Sprintf("choose another backup with --backup, or one of its %d drives: %.500s", len(others), strings.Join(others, ", ")))
 }
 
@@ -174,10 +212,14 @@ func (d *Drive) copyPage(page *meta.MapResult, write func(data []byte, off uint6
 				ahead.Go(func() { _, _ = load() }) // its reader gets the result
 			}
 			block, err := d.block(page.Blocks[i])()
-			if err != nil {
+			if err == nil && len(block) < int(e.BlockOff)+int(e.Len) {
+				err = damaged(blockName(e.Block), "is too short")
+			}
+			if errs.Is(err, errs.Corrupt) && d.OnDamage != nil {
+				d.OnDamage(e.Off, e.Len)
+				continue
+			} else if err != nil {
 				return err
-			} else if len(block) < int(e.BlockOff)+int(e.Len) {
-				return damaged(blockName(e.Block), "is too short")
 			}
 			data = block[e.BlockOff:][:e.Len]
 		}

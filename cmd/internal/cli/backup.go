@@ -21,6 +21,7 @@ const locationHelp = "a directory, or s3://BUCKET/PREFIX"
 
 type restoreOptions struct {
 	driveRestoreOptions
+	volumeRestoreOptions
 	backup, key                       string
 	listOnly, verifyOnly, skipDamaged bool
 
@@ -71,14 +72,14 @@ For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL fo
 func restoreCommand(in *Input) *Command {
 	o := new(restoreOptions)
 	return &Command{
-		Name: "restore", Run: o.runRestore, Summary: "restore a backup into a new cluster, or one drive into any",
+		Name: "restore", Run: o.runRestore, Summary: "restore a backup into a new cluster, or one drive or volume into any",
 		Help: `The new cluster must be running, without a control plane, and must never have been used.
 It can have a different number of servers. An interrupted restore resumes when you run it again.
 
 With --drive, files are copied into a cluster that is in use, and the drive is created if it is missing. Nothing
-is deleted, and nothing is overwritten without --existing overwrite.`,
+is deleted, and nothing is overwritten without --existing overwrite. With --volume, one volume is created there.`,
 		Args: []Arg{{Name: "SRC", Help: locationHelp}},
-		Flags: in.maintenanceFlags(append(o.flags(),
+		Flags: in.maintenanceFlags(append(append(o.flags(), o.volumeFlags()...),
 			Flag{Name: "backup-key", To: stringVar(&o.key), Given: &o.keyGiven, Value: "FILE", Help: "key that the backup was made with (default: the cluster key)"},
 			Flag{Name: "backup", To: stringVar(&o.backup), Given: &o.backupGiven, Value: "ID", Help: "backup to use (default: the newest complete one)"},
 			Flag{Name: "list", To: boolVar(&o.listOnly), Given: &o.listOnlyGiven, Help: "list the backups instead of restoring"},
@@ -93,6 +94,7 @@ is deleted, and nothing is overwritten without --existing overwrite.`,
 		Examples: []Example{
 			{"agentdrive restore /srv/backup --data new", `after "agentdrive up --detach --no-controlplane --data new"`},
 			{Line: "agentdrive restore /srv/backup --drive demo --path /src --to demo:/src.old"},
+			{Line: "agentdrive restore /srv/backup --volume db --to db-old"},
 			{Line: "agentdrive restore s3://backups/agentdrive --verify-only"},
 		},
 	}
@@ -187,6 +189,9 @@ func (o *restoreOptions) runRestore(ctx context.Context, a *App, in *Input) erro
 	}
 	if o.driveGiven {
 		return o.restoreDrive(ctx, a, in, repository, m)
+	}
+	if o.volumeGiven {
+		return o.restoreVolume(ctx, a, in, repository, m)
 	}
 	if o.verifyOnly {
 		return a.verifyBackup(ctx, repository, m)

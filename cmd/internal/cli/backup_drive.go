@@ -27,7 +27,7 @@ func (o *driveRestoreOptions) flags() []Flag {
 	return []Flag{
 		{Name: "drive", To: stringVar(&o.drive), Given: &o.driveGiven, Value: "NAME", Help: "restore only the files of this drive, or of NAME@SNAPSHOT"},
 		{Name: "path", To: stringVar(&o.path), Given: &o.pathGiven, Value: "PATH", Help: "with --drive: only this file or directory"},
-		{Name: "to", To: stringVar(&o.to), Given: &o.toGiven, Value: "DRIVE[:/PATH]", Help: "with --drive: where to put it (default: the same drive and path)"},
+		{Name: "to", To: stringVar(&o.to), Given: &o.toGiven, Value: "DRIVE[:/PATH]", Help: "where to put the files of --drive, or the name for --volume (default: as in the backup)"},
 		{
 			Name: "existing", To: choiceVar(&o.existing, string(filerestore.Refuse), string(filerestore.Keep), string(filerestore.Overwrite)),
 			Value: "ACTION", Help: "with --drive: what to do with files that exist (default: refuse, if they differ)",
@@ -38,6 +38,11 @@ func (o *driveRestoreOptions) flags() []Flag {
 
 func (o *restoreOptions) checkDriveFlags() error {
 	switch {
+	case o.volumeGiven:
+		_, err := o.volumeToRestore()
+		return err
+	case o.workspaceGiven:
+		return usage("--workspace needs --volume")
 	case !o.driveGiven && (o.pathGiven || o.toGiven || o.existing != ""):
 		return usage("--path, --to and --existing need --drive")
 	case o.force && filerestore.Existing(o.existing) != filerestore.Overwrite:

@@ -1,0 +1,102 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/backup"
+	"agentdrive/metaserver/meta"
+	"agentdrive/volumes"
+)
+
+// volumeRestoreOptions are the flags of `restore --volume`.
+type volumeRestoreOptions struct {
+	volume, workspace           string
+	volumeGiven, workspaceGiven bool
+}
+
+func (o *volumeRestoreOptions) volumeFlags() []Flag {
+	return []Flag{
+		{Name: "volume", To: stringVar(&o.volume), Given: &o.volumeGiven, Value: "NAME", Help: "restore only this volume, or NAME@SNAPSHOT, as a new volume"},
+		{Name: "workspace", To: stringVar(&o.workspace), Given: &o.workspaceGiven, Value: "NAME", Default: "default", Help: "with --volume: its workspace"},
+	}
+}
+
+// volumeToRestore checks the flags of `restore --volume`.
+func (o *restoreOptions) volumeToRestore() (job volumes.RestoreOptions, err error) {
+	name, at, isSnapshot := meta.SplitSnapshot(o.volume)
+	job = volumes.RestoreOptions{From: volumes.Ref{Workspace: o.workspace, Name: name}, At: at}
+	if job.To = job.From; o.toGiven {
+		job.To.Name = o.to
+	}
+	switch {
+	case o.driveGiven || o.listOnlyGiven || o.verifyOnlyGiven || o.pathGiven:
+		return job, usage("--volume cannot be combined with --drive, --path, --list or --verify-only")
+	case o.existing != "" || o.force:
+		return job, usage("a restore never changes an existing volume").WithHint("give another name with --to, or delete the volume first")
+	case isSnapshot:
+		err = meta.CheckSnapshotName(at)
+	}
+	return job, cmp.Or(job.From.Check(), job.To.Check(), err)
+}
+
+func (o *restoreOptions) restoreVolume(ctx context.Context, a *App, in *Input, repository *backup.Repository, m *backup.Manifest) error {
+	job, err := o.volumeToRestore()
+	if err == nil {
+		err = a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error { return checkNoVolume(ctx, c, job.To) })
+	}
+	if err != nil {
+		return err
+	}
+	var copied, damaged uint64
+	progress := a.byteProgress("restored")
+	job.Progress = func(bytes uint64) { copied = bytes; progress(bytes) }
+	if o.skipDamaged {
+		job.OnDamage = func(off uint64, length uint32) {
+			damaged += uint64(length)
+			a.note("agentdrive: %d bytes at offset %d are damaged in the backup", length, off)
+		}
+	}
+	cfg, err := catalogConfig(in)
+	if err != nil {
+		return err
+	}
+	c, err := volumes.NewCatalog(cfg)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	v, err := c.Restore(ctx, repository, m, job)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return errs.E("", errs.Canceled, "the restore was interrupted", nil).WithHint("repeat the command")
+	case errs.Is(err, errs.Corrupt) && !o.skipDamaged:
+		return errs.E("", errs.Other, "", err).WithHint("choose another backup, or add --skip-damaged to get zeros in place of damaged blocks")
+	case err != nil:
+		return err
+	case damaged > 0:
+		return errs.E("", errs.Corrupt, fmt.Sprintf("volume %s was restored with zeros in place of %s", v.Name, size(damaged)), nil).
+			WithHint("check its filesystem, or try another backup with --backup ID")
+	}
+	return a.result(struct {
+		Backup    string `json:"backup"`
+		Workspace string `json:"workspace"`
+		Volume    string `json:"volume"`
+		Size      uint64 `json:"size"`
+		Bytes     uint64 `json:"bytes"`
+	}{m.ID, v.Workspace, v.Name, v.Spec.Size, copied}, "restored volume %s (%s) from backup %s, without its snapshots or tier policy", v.Name, size(copied), m.ID)
+}
+
+func checkNoVolume(ctx context.Context, c *volumes.Catalog, ref volumes.Ref) error {
+	switch v, err := c.Get(ctx, ref); {
+	case errs.Is(err, errs.NotExist):
+		return nil
+	case err != nil:
+		return err
+	case v.Phase == volumes.PhaseCreating:
+		return errs.E("", errs.Exist, "volume "+ref.Name+" is still being created", nil).WithHint("if an earlier restore was killed, delete the volume and repeat the command")
+	}
+	return errs.E("", errs.Exist, "volume "+ref.Name+" already exists", nil).WithHint("give another name with --to, or delete the volume first")
+}
