@@ -16,6 +16,7 @@ type credit struct {
 	bytes         uint64
 	files         uint64
 	unlimited     bool
+	noQuota       bool // the last word from the servers was unlimited; a new stream does not reset it
 	requested     bool // a Credit request is in flight on this stream
 	returnPending bool // the servers want the credit back, once that request is answered
 	returning     bool // the credit was returned, and the changes that used it are being flushed
@@ -74,7 +75,7 @@ func (cr *credit) outstanding() meta.Room {
 // returnToServers gives up the remaining credit and flushes the changes that
 // used credit. The servers ask for this when the drive is almost full.
 func (cr *credit) returnToServers() {
-	cr.unlimited, cr.bytes, cr.files = false, 0, 0
+	cr.unlimited, cr.noQuota, cr.bytes, cr.files = false, false, 0, 0
 	cr.returnPending = cr.requested
 	if cr.requested || cr.returning {
 		return // onCredited calls again, to return what the pending reply brings
@@ -113,7 +114,7 @@ func (cr *credit) onCredited(f *meta.Credited) {
 	if f.Groups > 0 {
 		cr.groups = append(cr.groups, groupRange{f.FirstGroup, f.FirstGroup + uint64(f.Groups)})
 	}
-	cr.unlimited = f.Unlimited
+	cr.unlimited, cr.noQuota = f.Unlimited, f.Unlimited
 	cr.bytes += f.Bytes
 	cr.files += f.Files
 	if cr.returnPending {
@@ -130,14 +131,14 @@ func (cr *credit) spend(n *node, w *WriteFile, bytes uint64) bool {
 	switch {
 	case cr.unlimited || bytes == 0:
 		return true
-	case w.Writeback && cr.c.wb.blocksInvalidation(n, w):
-		// A recall waits for these pages, so they may exceed a quota.
+	case cr.noQuota && w.Writeback && cr.c.wb.blocksInvalidation(n, w):
+		return true // a recall need not wait for the credit of a new stream
 	case cr.bytes < bytes:
 		return false
 	case cr.c.ses.root != meta.RootIno && (!n.attrValid || n.attr.Nlink > 1):
 		return false // another name may be under a quota in which the credit is not reserved
 	}
-	cr.bytes -= min(cr.bytes, bytes)
+	cr.bytes -= bytes
 	return true
 }
 

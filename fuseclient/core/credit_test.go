@@ -77,9 +77,9 @@ func TestWritesThatCreditDoesNotCover(t *testing.T) {
 			h.c.cache.dropStaleAttr(plain) // as after EDQUOT
 			recall(h, plain)
 		}},
-		"after mapped pages took the credit": {ino: plain, size: 11, before: func(h *harness) {
-			recall(h, linked)
-			h.wantResult(h.request(WriteFile{Ino: linked, Data: make([]byte, 200), Writeback: true}))
+		"after mapped pages took the credit": {ino: plain, size: 111, before: func(h *harness) {
+			recall(h, plain)
+			h.wantResult(h.request(WriteFile{Ino: plain, Off: 10, Data: make([]byte, 100), Writeback: true}))
 		}},
 		"recalled during a request for more": {ino: plain, size: 11, before: func(h *harness) {
 			h.advance(refusalBackoff)
@@ -121,4 +121,41 @@ func TestWritesThatCreditDoesNotCover(t *testing.T) {
 			h.wantErr(id, errs.Quota)
 		})
 	}
+}
+
+// Mapped pages that a recall flushes beyond the credit delay neither the kernel nor the Ack.
+// The servers decide on them, and the next fsync reports a refusal.
+func TestMappedPagesStayWithinTheQuota(t *testing.T) {
+	h := withLeases(t)
+	h.frame(&meta.Credited{Return: true})
+	h.step(OpenFile{Ino: 10})
+	h.c.pins.pinFromReply(10, true)
+	h.hold(meta.LeaseWrite, regular(10, 4096, 1))
+	h.out = nil
+	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
+	h.wantResult(h.request(WriteFile{Ino: 10, Data: make([]byte, 4096), Writeback: true}))
+	for pending := take[Invalidate](h); len(pending) > 0; pending = take[Invalidate](h) {
+		for _, v := range pending {
+			h.step(Invalidated{Token: v.Token})
+		}
+	}
+	if h.c.log.last != 0 {
+		t.Fatal("the pages are in the log, which no quota limits")
+	}
+	var acked bool
+	var write meta.OpID
+	for _, sent := range take[Send](h) {
+		switch f := sent.Frame.(type) {
+		case *meta.Ack:
+			acked = true
+		case *meta.OpFrame:
+			write = f.ID
+		}
+	}
+	if !acked || write == 0 {
+		t.Fatalf("Ack sent: %v, Write: %d", acked, write)
+	}
+	sync := h.request(Fsync{Ino: 10})
+	h.replyErr(write, errs.Quota)
+	h.wantErr(sync, errs.Quota)
 }

@@ -11,7 +11,8 @@ import (
 // without any request to the client. The recall waits for these writes, and the
 // servers, which would have to execute them, wait for the recall. To avoid that
 // deadlock, the writes are deferred: they are answered at once and sent after
-// the recall.
+// the recall. So are dirty pages that the session's credit does not cover, which the
+// servers may then refuse for a quota.
 //
 // Until then, reads on this mount see the deferred data on top of the servers'
 // extent map. This never hides newer data. The servers do not run a Write
@@ -30,6 +31,15 @@ func (wb *writeBack) deferWrite(r *request) {
 		Ino: w.Ino, Number: number, Off: w.Off, Data: w.Data, Cred: w.Cred, KillPriv: w.KillPriv, Aside: true,
 	}, 0)
 	wb.writeAtServer(&request{write: &w, deferred: true, deferredNumber: number})
+}
+
+// writeWithoutCredit lets the servers decide a write to a file whose write lease is held.
+func (wb *writeBack) writeWithoutCredit(n *node, r *request) {
+	if r.write.Writeback && wb.blocksInvalidation(n, r.write) {
+		wb.deferWrite(r)
+	} else {
+		wb.writeAtServer(r)
+	}
 }
 
 // hasDeferredWrites reports whether the file has unfinished deferred writes.

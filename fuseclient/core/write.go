@@ -256,7 +256,7 @@ func (wb *writeBack) applyWriteToAttr(f *file, r *request) (first uint64, ok boo
 	now := max(wb.c.leases.nextTimestamp(nd), int64(f.seq)+1)
 	if !nd.attrValid { // only during an invalidation: see canBuffer
 		if ok = wb.c.credit.spend(nd, w, uint64(len(w.Data))); !ok {
-			wb.writeAtServer(r)
+			wb.writeWithoutCredit(nd, r)
 		}
 		return uint64(now), ok
 	}
@@ -285,7 +285,7 @@ func (wb *writeBack) applyWriteToAttr(f *file, r *request) (first uint64, ok boo
 		cost = after - nd.attr.Bytes
 	}
 	if !wb.c.credit.spend(nd, w, cost) {
-		wb.writeAtServer(r)
+		wb.writeWithoutCredit(nd, r)
 		return 0, false
 	}
 	if w.KillPriv {
