@@ -32,3 +32,9 @@ func (c *Client) Traffic(ctx context.Context, g chunk.Grant, allowances []chunk.
 	err := c.call(ctx, chunkrpc.Traffic, &chunkrpc.TrafficRequest{Grant: g, Allowances: allowances}, &reply)
 	return reply.Reads, err
 }
+
+// SetRoster voids the grants of the ended sessions of the grant's group. Servers up to release
+// 5fe0fb56 answer errs.Unsupported.
+func (c *Client) SetRoster(ctx context.Context, g chunk.Grant, roster chunk.Roster) error {
+	return c.call(ctx, chunkrpc.SetRoster, &chunkrpc.RosterRequest{Grant: g, Roster: roster}, &chunkrpc.Empty{})
+}

@@ -41,6 +41,7 @@ func samples() []wire.Message {
 		&OwnersReply{Tokens: []string{"new"}},
 		&TrafficRequest{Grant: g, Allowances: []chunk.Allowance{{Drive: 1, Rate: 2, Debt: -3, Exempt: []uint64{4}}}},
 		&TrafficReply{Reads: []chunk.Reads{{Drive: 1, Session: 2, Bytes: 3, Charged: 4, Refused: true}}},
+		&RosterRequest{Grant: g, Roster: chunk.Roster{Live: []uint64{1, 2}, Next: 3, Until: 4}},
 		&PullRequest{Grant: g, From: "host:1", IDs: ids},
 		&PullReply{Results: []rpcerr.Record{{}, rpcerr.NewRecord(errs.E("op", errs.IO, "m", nil))}},
 	}

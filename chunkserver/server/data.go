@@ -202,6 +202,9 @@ func (s *Server) get(ctx context.Context, head []byte, to *requestMemory) (wire.
 	if err := s.allow(op, &req.Grant, chunk.RightRead); err != nil {
 		return nil, nil, err
 	}
+	if err := s.rosters.allowRead(&req.Grant); err != nil {
+		return nil, nil, err
+	}
 	if err := chunk.CheckRange(op, req.ID, req.Off, req.Length, chunk.MaxBlock); err != nil {
 		return nil, nil, err
 	}

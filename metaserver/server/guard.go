@@ -24,9 +24,18 @@ type guard struct {
 }
 
 // grantTTL is how long a session's block grant is valid. It is renewed with the session
-// every few seconds; the rest is a margin for clock skew. An ended session can read the
-// blocks that it knew for this long.
+// every few seconds; the rest is a margin for clock skew. A chunk.Roster ends it sooner.
 const grantTTL = 60 * time.Second
+
+func endsSessions(e *state.Entry) bool {
+	for _, item := range e.Items {
+		switch item.Internal.(type) {
+		case *state.CloseSession, *state.DropDrive, *state.DeleteSnapshot:
+			return true
+		}
+	}
+	return false
+}
 
 // sign makes a session's grant valid. now is Unix nanoseconds.
 func (h *host) sign(g *chunk.Grant, now int64) {

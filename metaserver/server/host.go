@@ -52,6 +52,8 @@ type host struct {
 	writeLogs   *maintenance.WriteLogs // nil in group 0
 	closingLogs sync.Map               // the ids of the drives that may have no write log for now
 
+	sessionEnds *maintenance.SessionEnds
+
 	cluster    maintenance.Cluster
 	placements atomic.Pointer[meta.MapReply] // see mapWithEpoch
 
@@ -90,6 +92,8 @@ type proposal struct {
 	token   core.Token
 	future  *consensus.Future
 	refused map[int]error // items left out of the entry, by position
+
+	endsSessions bool
 }
 
 func newHost(id uint32, g *consensus.Group, cfg *Config, cluster maintenance.Cluster) *host {
@@ -102,6 +106,8 @@ func newHost(id uint32, g *consensus.Group, cfg *Config, cluster maintenance.Clu
 		calls:    map[core.Token]chan meta.Outcome{},
 		credited: map[core.StreamID]bool{},
 		orphaned: map[meta.DriveID]uint64{},
+
+		sessionEnds: maintenance.NewSessionEnds(grantTTL),
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	h.positions.group = maintenanceGroup{h}
@@ -265,7 +271,7 @@ func (h *host) propose(ef core.Propose) {
 	h.lastNow = max(h.lastNow+1, h.clock.Now().UnixNano())
 	ef.Entry.Now = h.lastNow
 	cmd, refused := h.encodeAdmitted(*ef.Entry)
-	h.proposed.put(proposal{ef.Token, h.group.Propose(cmd), refused})
+	h.proposed.put(proposal{ef.Token, h.group.Propose(cmd), refused, endsSessions(ef.Entry)})
 	h.trackWrites(ef.Entry)
 }
 
@@ -291,6 +297,9 @@ func (h *host) collect() {
 				}
 			}
 			h.mail.put(ev)
+			if p.endsSessions {
+				h.sessionEnds.Note()
+			}
 		}
 	}
 }

@@ -17,7 +17,7 @@ import (
 const (
 	// releaseWait covers the delay between a program's exit and the kernel's release of its files.
 	releaseWait = 500 * time.Millisecond
-	shownUses = 10
+	shownUses   = 10
 )
 
 var useWords = map[meta.UseKind]string{

@@ -15,7 +15,7 @@ func (s *Server) maintenanceEnv(h *host) *maintenance.Env {
 	return &maintenance.Env{
 		ID: h.id, Group: maintenanceGroup{h}, Cluster: maintenanceCluster{s}, Chunks: s.chunks, Epochs: &h.epochs,
 		ClusterID: s.cfg.Cluster, Key: s.cfg.Key, SessionTTL: s.cfg.TTL, FreeGrace: s.cfg.FreeGrace,
-		Execute: h.submit, Stop: h.group.Fail, Tenants: h.gate, Failures: &h.failures, Clock: s.cfg.Clock, Log: s.cfg.Log,
+		Execute: h.submit, Stop: h.group.Fail, Tenants: h.gate, SessionEnds: h.sessionEnds, Failures: &h.failures, Clock: s.cfg.Clock, Log: s.cfg.Log,
 	}
 }
 

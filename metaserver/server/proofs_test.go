@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/erasure"
@@ -206,4 +207,24 @@ func TestSwitchToSlices(t *testing.T) {
 	}
 	g.Rights &^= chunk.SlicesOnly
 	w.wantKind("a grant without the restriction", errs.Refused, g, old, 0, 10)
+}
+
+// A session's grant ends with the session, long before it expires.
+func TestEndedSessionReadsNoBlocks(t *testing.T) {
+	w := newSharedBlock(t)
+	w.confine()
+	ended, ref := w.early.welcome.Grant, mapOf(w.early, w.a).Blocks[0]
+	_, err := w.get(ended, ref, 0, 10)
+	w.must(err)
+	w.call(1, meta.CallEndSession, &meta.EndSessionCall{Group: 1, Session: w.early.welcome.Session}, &meta.Empty{})
+	for deadline := time.Now().Add(30 * time.Second); err == nil && time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+		_, err = w.get(ended, ref, 0, 10) // the cluster's clock stands still
+	}
+	if !errs.Is(err, errs.Refused) || !strings.Contains(err.Error(), "has ended") {
+		t.Fatalf("a read of an ended session: %v", err)
+	}
+	for _, se := range []*session{w.se, w.openAlpha()} { // one in the roster, and one that is newer
+		_, err = w.get(se.welcome.Grant, mapOf(se, w.a).Blocks[0], 0, 10)
+		w.must(err)
+	}
 }

@@ -466,3 +466,8 @@ func (m *Machine) applyLog(tx kv.Tx, st tree.Stamp, it *Item) (meta.Result, erro
 	}
 	return &meta.SessionResult{Session: s.ID, Epoch: s.Epoch, LastLogSeq: s.LastLogSeq}, nil
 }
+
+// FirstSessionAfter returns a lower bound on the ids of the sessions that entries after index open.
+func FirstSessionAfter(index uint64) meta.SessionID {
+	return meta.SessionID((index + 1) << sessionPosBits)
+}

@@ -71,6 +71,8 @@ type Env struct {
 	// Stop ends the replica, and with it the server.
 	Stop func(error)
 
+	SessionEnds *SessionEnds
+
 	ClusterID  [16]byte
 	Key        *trust.Key
 	SessionTTL time.Duration

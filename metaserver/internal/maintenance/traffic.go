@@ -2,15 +2,10 @@ package maintenance
 
 import (
 	"context"
-	"sync"
-	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
 )
-
-// trafficPatience is how long a pass waits for a chunk server. Its answer still counts afterwards.
-const trafficPatience = 50 * time.Millisecond
 
 // Tenants is the group's scheduler: see package tenants. Safe for concurrent use.
 type Tenants interface {
@@ -23,11 +18,7 @@ type Tenants interface {
 }
 
 // trafficExchange gives the chunk servers their allowances, and collects what mounts have read.
-type trafficExchange struct {
-	m     *Worker
-	calls sync.WaitGroup
-	asked sync.Map // the servers that have not answered yet
-}
+type trafficExchange struct{ broadcaster }
 
 func (t *trafficExchange) run(ctx context.Context) {
 	t.m.runWhileLeading(ctx, "metering reads", t.m.Tenants.Changed(), t.pass)
@@ -48,30 +39,10 @@ func (t *trafficExchange) pass(ctx context.Context) error {
 }
 
 func (t *trafficExchange) exchange(ctx context.Context, allowances []chunk.Allowance) {
-	m, started := t.m, 0
-	grant, done := m.Grant(chunk.RightRead), make(chan struct{}, len(m.Map.ChunkServers))
-	for _, server := range m.Map.ChunkServers {
-		if _, pending := t.asked.LoadOrStore(server.ID, true); pending {
-			continue
-		}
-		started++
-		t.calls.Go(func() {
-			// The status reports servers that are down or old.
-			_ = m.call(ctx, server.ID, statusTimeout, func(ctx context.Context, c *chunkclient.Client) error {
-				reads, err := c.Traffic(ctx, grant, allowances)
-				m.Tenants.CountReads(reads)
-				return err
-			})
-			t.asked.Delete(server.ID)
-			done <- struct{}{}
-		})
-	}
-	patience, cancel := context.WithTimeout(ctx, trafficPatience)
-	defer cancel()
-	for range started {
-		select {
-		case <-done:
-		case <-patience.Done():
-		}
-	}
+	grant := t.m.Grant(chunk.RightRead)
+	t.broadcast(ctx, func(ctx context.Context, c *chunkclient.Client) error {
+		reads, err := c.Traffic(ctx, grant, allowances)
+		t.m.Tenants.CountReads(reads)
+		return err
+	})
 }
