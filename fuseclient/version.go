@@ -79,9 +79,9 @@ func (r *runner) requireVersion(cancel <-chan struct{}, want meta.ClusterVersion
 }
 
 // requiredVersion returns the cluster version that a request must wait for. Only
-// mutations wait: the core does without the reads that the servers lack.
+// mutations and FindInode wait: the core does without the other reads that the servers lack.
 func requiredVersion(request any) meta.ClusterVersion {
-	if op, ok := request.(meta.Op); ok && !op.Kind().IsRead() {
+	if op, ok := request.(meta.Op); ok && (!op.Kind().IsRead() || op.Kind() == meta.KindFindInode) {
 		return meta.Describe(op).MinVersion
 	}
 	return meta.ClusterV1

@@ -73,6 +73,12 @@ var rules = map[string][]scene{
 		{bob, "write f\nstat f\ntruncate g\nstat g\nrewrite h\nstat h\nappend i\nstat i"},
 		{root, "stat f\nstat g\nstat h\nstat i\nread f"},
 	},
+	"setgid stays for supplementary groups": {
+		{root, "mkdir 777 d\nchown 0 2000 d\nchmod 2777 d\ncreate 666 f\nchown 1000 2000 f\nchmod 2666 f"},
+		{alice, "create 2775 d/x\nstat d/x\nwrite f\nstat f\ntruncate f\nstat f\nchown 1000 2000 f\nstat f"},
+		{bob, "create 2775 d/y\nstat d/y\nwrite f"},
+		{root, "stat f"},
+	},
 	"setgid directories": {
 		{root, "mkdir 777 d\nchown 0 3000 d\nchmod 2777 d"},
 		{

@@ -155,6 +155,8 @@ func (c *Client) handleRequest(ev Request) {
 		}
 	case *meta.PathOf, *meta.ListSorted:
 		c.callServerV3(r, o.(meta.Op))
+	case *meta.FindInode: // the adapter has checked the cluster version
+		c.callServer(r, o)
 	case *meta.SetLock:
 		c.locks.setLock(r, o)
 	case *meta.GetLock:

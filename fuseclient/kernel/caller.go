@@ -12,7 +12,7 @@ import (
 )
 
 // caller is the thread that made an open request, as /proc shows it. The thread
-// controls what is read there, so it must never decide access.
+// controls what is read there, other than its credentials, so nothing else there may decide access.
 type caller uint32
 
 func (t caller) path(name string) string { return fmt.Sprintf("/proc/%d/%s", t, name) }

@@ -42,6 +42,5 @@
 // carries no state besides its access mode and whether it uses direct I/O.
 // Comments call a mutex a leaf if no other lock is taken while it is held.
 //
-// NFS export (lookups of "." and "..") is not supported. DESIGN.md gives the
-// reasons for the design.
+// DESIGN.md gives the reasons for the design.
 package kernel

@@ -158,6 +158,9 @@ func (f *fileSystem) checkChild(ino meta.Ino) error {
 
 // Lookup implements fuse.RawFileSystem.
 func (f *fileSystem) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
+	if name == "." || name == ".." {
+		return f.lookupHandle(h, name == "..", out)
+	}
 	if a := f.conn.holds.find(h.NodeId, name); a != nil {
 		f.conn.nodes.noteUnpinnedLookup(uint64(a.Ino))
 		f.fillEntry(out, a, core.Cache{Entry: core.Time(heldEntryTimeout)})
@@ -322,7 +325,7 @@ func (f *fileSystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 		}
 	}
 	op := setAttrOp(f.ino(in.NodeId), in)
-	op.Cred = f.cred(&in.InHeader)
+	op.Cred = f.credOn(&in.InHeader, in.NodeId)
 	op.UID, op.GID = f.conn.ids.toDrive(op.UID, op.GID)
 	if op.Set == 0 {
 		return f.doAttr(&in.InHeader, &meta.GetAttr{Ino: op.Ino}, answerAttr, out)

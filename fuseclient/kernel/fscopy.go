@@ -22,7 +22,7 @@ func (f *fileSystem) CopyFileRange(_ <-chan struct{}, in *fuse.CopyFileRangeIn) 
 		return 0, fuse.Status(syscall.EOPNOTSUPP)
 	}
 	op := &meta.Clone{
-		Cred: f.cred(&in.InHeader), Ino: f.ino(in.NodeIdOut), Off: in.OffOut, Len: min(in.Len, math.MaxUint32),
+		Cred: f.credOn(&in.InHeader, in.NodeIdOut), Ino: f.ino(in.NodeIdOut), Off: in.OffOut, Len: min(in.Len, math.MaxUint32),
 		Source: f.ino(in.NodeId), SourceOff: in.OffIn,
 		// The kernel clears only the set-id bits that it knows of, and does not say who has CAP_FSETID.
 		KillPriv: in.Uid != 0,

@@ -155,7 +155,7 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 	data = data[:in.Size]
 	writeback := in.WriteFlags&fuse.WRITE_CACHE != 0
 	op := core.WriteFile{
-		Cred: f.cred(&in.InHeader), Ino: f.ino(in.NodeId), Off: in.Offset, Data: data,
+		Cred: f.credOn(&in.InHeader, in.NodeId), Ino: f.ino(in.NodeId), Off: in.Offset, Data: data,
 		// Dirty mapped pages are written at their offset, even if the kernel
 		// uses an O_APPEND handle for the writeback.
 		Append:    in.Flags&syscall.O_APPEND != 0 && !writeback,

@@ -11,7 +11,7 @@ import (
 
 // makeEntry runs a Make that fails if the name exists.
 func (f *fileSystem) makeEntry(h *fuse.InHeader, op *meta.Make, out *fuse.EntryOut) fuse.Status {
-	op.Cred, op.Parent, op.Excl = f.cred(h), f.ino(h.NodeId), true
+	op.Cred, op.Parent, op.Excl = f.creatorCred(h, op.Mode), f.ino(h.NodeId), true
 	_, _, err := f.doEntry(h, op, answerNew, out)
 	return status(err)
 }
@@ -104,7 +104,7 @@ func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 	h := &in.InHeader
 	excl := in.Flags&syscall.O_EXCL != 0
 	op := &meta.Make{
-		Cred: f.cred(h), Parent: f.ino(h.NodeId), Name: name,
+		Cred: f.creatorCred(h, in.Mode), Parent: f.ino(h.NodeId), Name: name,
 		Mode: in.Mode&meta.ModePerm | meta.ModeRegular, Excl: excl,
 	}
 	r, timeout, err := f.doEntry(h, f.withUmask(op, in.Umask), answerNew, &out.EntryOut)
@@ -125,7 +125,7 @@ func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 			return fuse.Status(syscall.ESTALE)
 		}
 		if in.Flags&syscall.O_TRUNC != 0 {
-			truncate := &meta.SetAttr{Cred: op.Cred, Ino: ino, Set: meta.SetSize}
+			truncate := &meta.SetAttr{Cred: f.credOn(h, uint64(ino)), Ino: ino, Set: meta.SetSize}
 			if op.Cred.UID != 0 {
 				truncate.Set |= meta.KillPriv
 			}

@@ -12,7 +12,7 @@ import (
 // a range before it has the range zeroed, and drops its pages afterwards.
 func (f *fileSystem) Fallocate(_ <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
 	op := &meta.Fallocate{
-		Cred: f.cred(&in.InHeader), Ino: f.ino(in.NodeId), Off: in.Offset, Len: in.Length,
+		Cred: f.credOn(&in.InHeader, in.NodeId), Ino: f.ino(in.NodeId), Off: in.Offset, Len: in.Length,
 		KeepSize: in.Mode&unix.FALLOC_FL_KEEP_SIZE != 0,
 	}
 	switch in.Mode &^ unix.FALLOC_FL_KEEP_SIZE {

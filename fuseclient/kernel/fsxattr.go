@@ -58,7 +58,7 @@ func (f *fileSystem) SetXAttr(_ <-chan struct{}, in *fuse.SetXAttrIn, name strin
 		return fuse.EINVAL
 	}
 	_, _, err := do[*meta.EmptyResult](f, &in.InHeader, &meta.SetXattr{
-		Cred: f.cred(&in.InHeader), Ino: f.ino(in.NodeId), Name: name,
+		Cred: f.credOn(&in.InHeader, in.NodeId), Ino: f.ino(in.NodeId), Name: name,
 		Value: slices.Clone(data[:in.Size]), Flags: in.Flags,
 	})
 	return status(err)

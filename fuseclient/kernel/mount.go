@@ -113,7 +113,7 @@ func (m *Mount) start() {
 }
 
 func (m *Mount) protocolOptions() *fuse.MountOptions {
-	extra := uint64(fuse.CAP_HANDLE_KILLPRIV_V2 | fuse.CAP_READDIRPLUS_AUTO)
+	extra := uint64(fuse.CAP_HANDLE_KILLPRIV_V2 | fuse.CAP_READDIRPLUS_AUTO | fuse.CAP_EXPORT_SUPPORT)
 	if m.cfg.Mode != meta.AppendOnly {
 		// With ASYNC_DIO the pieces of one large write may be reordered. An
 		// append-only mount would refuse a late piece, because the file has

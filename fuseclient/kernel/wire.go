@@ -189,7 +189,7 @@ func parseReplyRefs(h header, op any, reply []byte) replyRefs {
 		if len(body) < entryOutBytes {
 			return refs
 		}
-		if node := e.Uint64(body); node != 0 && node&aliasBit == 0 {
+		if node := e.Uint64(body); node != 0 && node != rootNode && node&aliasBit == 0 {
 			refs.nodes = []nodeRef{{node, dentryOfOp(op, h.node), isDirAt(body)}}
 			if h.op == opCreate || h.op == opTmpfile {
 				refs.opened = node

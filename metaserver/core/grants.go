@@ -78,7 +78,7 @@ func grantsOfRead(se *session, op meta.Op, o *meta.Outcome, token Token) []meta.
 			g.grantDirIf(g.inodeIsCurrent(op.Dir), op.Dir, meta.LeaseRead)
 			g.grantEntries(o, se.leaseKind(op.Dir))
 		}
-	case *meta.ListSorted: // no client caches it
+	case *meta.ListSorted, *meta.FindInode: // no client caches them
 	case *meta.ListDir:
 		if o.Err == nil {
 			g.grantListing(op, o)

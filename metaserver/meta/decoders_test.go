@@ -61,6 +61,7 @@ func FuzzDecoders(f *testing.F) {
 		new(Open),
 		new(OpFrame),
 		new(Outcome),
+		new(FindInode),
 		new(PathOf),
 		new(Pin),
 		new(Position),

@@ -71,7 +71,8 @@ const (
 
 // Cred is the caller on whose behalf an operation runs. Group membership
 // beyond GID is known to the client's kernel only, which checks access modes
-// before the operation is sent (FUSE default_permissions).
+// before the operation is sent (FUSE default_permissions). For an operation on a
+// setgid inode, GID is that inode's group if the caller is a member.
 type Cred struct {
 	UID, GID uint32
 }

@@ -38,6 +38,7 @@ const (
 	KindListDir    OpKind = 75
 	KindPathOf     OpKind = 76
 	KindListSorted OpKind = 77
+	KindFindInode  OpKind = 78
 )
 
 // Op is one operation. Mutations are executed exactly once per (session, id);
@@ -117,6 +118,8 @@ func newRead(k OpKind) describedOp {
 		return new(ListDir)
 	case KindListSorted:
 		return new(ListSorted)
+	case KindFindInode:
+		return new(FindInode)
 	case KindPathOf:
 		return new(PathOf)
 	}

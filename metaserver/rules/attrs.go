@@ -95,8 +95,7 @@ func setOwner(x *meta.SetAttr, a *meta.Attr) {
 }
 
 // dropPrivileges clears setuid and setgid, as an unprivileged write does. Setgid without
-// group execute permission is kept if the caller is root or has the file's group as its
-// primary group.
+// group execute permission is kept if the caller is root or in the file's group.
 func dropPrivileges(cred meta.Cred, a *meta.Attr) {
 	a.Mode &^= meta.ModeSetuid
 	if a.Mode&0o010 != 0 || (cred.UID != 0 && cred.GID != a.GID) {

@@ -23,6 +23,21 @@ func (s Space) lookup(v kv.View, x *meta.Lookup) (meta.Result, error) {
 	return &meta.EntryResult{Attr: n.Attr}, nil
 }
 
+func (s Space) findInode(v kv.View, x *meta.FindInode) (meta.Result, error) {
+	n, err := s.inode(v, x.Ino)
+	switch {
+	case err != nil:
+	case n.Nlink == 0 || x.Parent && (!n.IsDir() || x.Ino == meta.RootIno):
+		err = fail("tree.find", errs.Stale, "inode %d has no name, or no parent", x.Ino)
+	case x.Parent:
+		n, err = s.inode(v, n.Parent)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &meta.EntryResult{Attr: n.Attr}, nil
+}
+
 // child reads the inode behind a name. errs.NotExist: there is no such name.
 func (s Space) child(v kv.View, dir meta.Ino, name string) (*inode, error) {
 	if _, err := s.dir(v, dir); err != nil {

@@ -178,6 +178,8 @@ func (s Space) Read(v kv.View, op meta.Op) (meta.Result, error) {
 		return s.listDir(v, x)
 	case *meta.ListSorted:
 		return s.listSorted(v, x)
+	case *meta.FindInode:
+		return s.findInode(v, x)
 	case *meta.PathOf:
 		return s.pathOf(v, x)
 	case *meta.GetXattr:
