@@ -3,10 +3,12 @@
 package e2e
 
 import (
+	"encoding/json"
 	"flag"
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -45,6 +47,52 @@ func (c *chaos) fullDisk() {
 	must(c.t, "/", "rm", "-f", ballast)
 }
 
+// nearlyFullMetadata leaves a metadata leader less space than a full compaction can need. The server must
+// survive that, and start again on the same disk.
+func (c *chaos) nearlyFullMetadata() {
+	id := c.pickOf(cluster.Meta)
+	c.do("server", "lead", fmt.Sprint(id))
+	undo := fillDisk(c.t, c.disk(cluster.Meta, id), 20<<20+c.random.Int64N(80<<20))
+	warning := fmt.Sprintf("metaserver %d is nearly out of disk space", id)
+	c.statusSays(warning)
+	c.endure(4)
+	c.signal(cluster.Meta, id, syscall.SIGKILL)
+	c.restart(cluster.Meta, id)
+	c.statusSays(warning)
+	undo()
+}
+
+// tieredMerge merges a fork whose data is only in S3, while a server is killed. The parent
+// has no tier, and must show those bytes and keep them through a rollback.
+func (c *chaos) tieredMerge(tier string) {
+	data, content := c.c.Root+"/tiered", strings.Repeat(fmt.Sprintln(c.random.Uint64()), 100_000)
+	write(c.t, data, content)
+	inS3 := func(drive string) bool {
+		var d struct{ Tiers tierBytes }
+		return json.Unmarshal([]byte(c.do("drive", "get", drive, "--json")), &d) == nil && d.Tiers.S3 > 0
+	}
+	c.do("drive", "create", "parent")
+	c.do("drive", "fork", "parent", "child")
+	c.do("drive", "set", "child", "--tier", tier, "--tier-after", "1s")
+	c.do("cp", data, "child:/file")
+	c.c.Eventually("the fork's data is in S3", func() bool { return inS3("child") })
+	role, id := c.pick()
+	c.signal(role, id, syscall.SIGKILL)
+	c.slowly("drive", "merge", "child")
+	c.slowly("drive", "delete", "child")
+	c.slowly("drive", "snapshot", "parent", "merged")
+	c.restart(role, id)
+	c.c.Eventually("the parent shows its bytes in S3", func() bool { return inS3("parent") })
+	c.slowly("cp", c.key, "parent:/file")
+	c.slowly("drive", "rollback", "parent@merged")
+	c.slowly("cp", "parent:/file", data+".back")
+	if read(c.t, data+".back") != content {
+		c.t.Error("the merged file has other contents")
+	}
+	must(c.t, "/", "rm", data+".back")
+	c.slowly("drive", "delete", "parent", "--force")
+}
+
 // replace adds a server and removes another, which is dead half of the time.
 func (c *chaos) replace() {
 	role, old := c.pick()
@@ -68,7 +116,7 @@ func (c *chaos) replace() {
 func TestChaos(t *testing.T) {
 	fit(t, "mkfs.ext4")
 	const tier = "s3://backups/chaos"
-	released, s3 := buildRelease(t, releases[len(releases)-1]), startMinIO(t)
+	released, s3 := buildRelease(t, "da1075a"), startMinIO(t)
 	c := newChaos(t, *chaosSeed, 5*time.Second, func(dir string) {
 		must(t, "/", "sh", "-ec", `mkfs.ext4 -q -m 0 "$0.image" 6G; mount -o loop "$0.image" "$0"; rm "$0.image"`, dir)
 	})
@@ -83,6 +131,7 @@ func TestChaos(t *testing.T) {
 		{"outage", c.outage}, {"empty disk", c.emptyDisk}, {"full disk", c.fullDisk}, {"flipped bit", c.flipBit},
 		{"replace", c.replace}, {"S3 outage", s3Outage}, {"crashed volume", c.crashVolume}, {"stolen volume", c.stealVolume},
 		{"empty metadata", c.emptyMetadata}, {"swapped directories", c.swappedDirectories}, {"outdated directory", c.outdatedDirectory},
+		{"nearly full metadata disk", c.nearlyFullMetadata}, {"tiered merge", func() { c.tieredMerge(tier) }},
 		{"second cluster", func() { c.secondCluster(tier) }}, {"half-finished upgrade", func() { c.halfUpgraded(released) }},
 	}, *chaosDuration)
 	if tiers := c.tiers(); tiers.S3 == 0 {

@@ -104,7 +104,7 @@ func (c *chaos) secondCluster(tier string) {
 	must(c.t, second.c.Root, "sh", "-c", "rm -r *server$0", fmt.Sprint(maxServers))
 }
 
-// halfUpgraded replaces a chunk server's disk, and starts it with the last release.
+// halfUpgraded replaces a chunk server's disk, and starts it with a release that cannot report all that status asks.
 func (c *chaos) halfUpgraded(released string) {
 	id := c.pickOf(cluster.Chunk)
 	c.signal(cluster.Chunk, id, syscall.SIGKILL)

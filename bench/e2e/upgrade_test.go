@@ -53,8 +53,13 @@ func (f *fixture) path(name string) string { return filepath.Join(f.dir, name) }
 
 // hasBackup is false for the first release, which also lacks volumes, erasure coding
 // and most kinds of records.
-func (f *fixture) hasBackup() bool {
-	_, err := os.Stat(f.path("backup"))
+func (f *fixture) hasBackup() bool { return f.has("backup") }
+
+// hasForks is true from the third release on, which also has write logs and an encrypted backup.
+func (f *fixture) hasForks() bool { return f.has("forked.txt") }
+
+func (f *fixture) has(name string) bool {
+	_, err := os.Stat(f.path(name))
 	return err == nil
 }
 
@@ -72,6 +77,9 @@ func TestReleasedDataOpens(t *testing.T) {
 			c.Do("up", "--detach", "--no-controlplane=false")
 			c.WaitFor("healthy")
 			f.verify(c)
+			if f.hasForks() {
+				f.verifyWriteLog(c)
+			}
 			write(t, c.Mount("by-api", "new")+"/file", strings.Repeat("new data", 10_000))
 			c.Eventually("new directory format", func() bool { return read(t, c.Data+"/metaserver-1/FORMAT") != format })
 			f.verifyFork(c)
@@ -87,6 +95,7 @@ func (f *fixture) verifyRestore(original *cluster.Cluster) {
 	t := f.t
 	original.Do("up", "--detach")
 	want := apiRecords(t, original)
+	delete(want, "volume/other/logged") // created after the backup
 	original.Eventually("count of the erasure-coded blocks", func() bool {
 		return regexp.MustCompile(`"erasure_bytes":[1-9]`).MatchString(original.Do("drive", "get", "cold", "--json"))
 	})
@@ -106,7 +115,11 @@ func (f *fixture) verifyRestore(original *cluster.Cluster) {
 	if got := apiRecords(t, c); !maps.Equal(got, want) {
 		t.Errorf("restored records:\n%v\nwant:\n%v", got, want)
 	}
-	if out := c.Do("backup", f.path("backup"), "--json"); !strings.Contains(out, `"format":1,`) || !strings.Contains(out, `"copied_blocks":0,`) {
+	format := `"format":1,`
+	if f.hasForks() {
+		format = `"format":2,`
+	}
+	if out := c.Do("backup", f.path("backup"), "--json"); !strings.Contains(out, format) || !strings.Contains(out, `"copied_blocks":0,`) {
 		t.Errorf("a backup to the release's destination: %s", out)
 	}
 	c.Do("backup", "prune", f.path("backup"), "--keep", "1")
@@ -158,6 +171,10 @@ func (f *fixture) verify(c *cluster.Cluster) {
 		return
 	}
 	f.verifyTree(c.Mount("cold", "cold"), "cold.txt")
+	if f.hasForks() {
+		f.verifyTree(c.Mount("forked", "forked"), "forked.txt")
+		f.verifyTree(c.Mount("cold@recorded", "recorded"), "cold.txt")
+	}
 	volume := c.Root + "/m/disk"
 	defer func() {
 		if f.t.Failed() {
@@ -186,6 +203,14 @@ func (f *fixture) verify(c *cluster.Cluster) {
 		}
 	}
 	f.get("service-account.key", "drives")
+}
+
+// verifyWriteLog reads what a holder had flushed when the cluster was killed.
+func (f *fixture) verifyWriteLog(c *cluster.Cluster) {
+	var attached struct{ Device string }
+	f.decode(c.Do("volume", "attach", "logged", "--workspace", "other", "--raw", "--steal", "--json"), &attached)
+	defer c.Do("volume", "detach", "logged", "--workspace", "other")
+	must(f.t, f.dir, "bash", "-c", `cmp -n 204800 -i 4096:0 "$0" <(printf %4096d {1..50})`, attached.Device)
 }
 
 // verifyFork reads a released drive through a fork, which it then empties.
