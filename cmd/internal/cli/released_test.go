@@ -143,7 +143,9 @@ func checkReleasedFlag(t *testing.T, line []string, f Flag, variable string) {
 			if len(f.To.Choices) > 0 {
 				flag = append(flag, sample)
 			}
-			if name != "-" && (want == "" || value(slices.Concat(line, flag)) != want || value(slices.Concat(flag, line)) != want) {
+			// Before the command, -l has always been --label.
+			alsoBefore := name != "-l" || f.Name == "label"
+			if name != "-" && (want == "" || value(slices.Concat(line, flag)) != want || alsoBefore && value(slices.Concat(flag, line)) != want) {
 				t.Errorf("%v: %v does not give %q", line, flag, want)
 			}
 		}
