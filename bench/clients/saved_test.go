@@ -2,8 +2,12 @@ package clients
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"agentdrive/bench/cluster"
 )
@@ -102,11 +106,21 @@ func savedWithoutLoss(t *testing.T, c *cluster.Cluster) {
 		do(t, c, "volume", "snapshot", "notes", earlier)
 	}
 	do(t, c, "sandbox", "exec", "keeper", "echo new | tee /d/f >/v/f; sleep 1000 3>>/d/f >/dev/null 2>&1 &") // its own writer is not in the way
+	mount := c.Mount("team", "restore")
+	other, err := os.OpenFile(mount+"/f", os.O_WRONLY, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Close()
+	refuses(t, c, "open for writing", "sandbox", "restore", "keeper@start")
+	wantOutput(t, c, "keeper", "sleep 1000 3>>/d/f >/dev/null 2>&1 & cat /v/f", "new") // its own files are no obstacle
+	other.Close()
 	undo := read[struct{ UndoSnapshot string }](t, c, "sandbox", "restore", "keeper@start").UndoSnapshot
 	wantOutput(t, c, "keeper", "ls /d; cat /v/f", "n old")
+	left := do(t, c, "drive", "snapshots", "team") + do(t, c, "volume", "snapshots", "notes")
+	restoreBesideWriter(t, c, mount)
 	do(t, c, "sandbox", "delete", "keeper")
 	do(t, c, "sandbox", "delete", "keeper@start")
-	left := do(t, c, "drive", "snapshots", "team") + do(t, c, "volume", "snapshots", "notes")
 	if strings.Contains(left, "-old0") || strings.Count(left, "-old1") != 2 || !strings.Contains(left, "-mine") {
 		t.Errorf("only the oldest undo snapshots should be gone:\n%s", left)
 	}
@@ -116,6 +130,36 @@ func savedWithoutLoss(t *testing.T, c *cluster.Cluster) {
 	wantOutput(t, c, "keeper", "cat /d/f /v/f", "new new")
 	do(t, c, "sandbox", "delete", "keeper")
 	do(t, c, "volume", "delete", "notes")
+}
+
+// restoreBesideWriter checks that each file that another mount creates during a restore is in the drive or its undo snapshot.
+func restoreBesideWriter(t *testing.T, c *cluster.Cluster, mount string) {
+	held, err := os.Create(mount + "/held")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer held.Close()
+	var stop atomic.Bool
+	defer stop.Store(true)
+	made := make(chan int, 1)
+	go func() {
+		n := 0
+		for ; !stop.Load() && os.Symlink("x", fmt.Sprint(mount, "/link-", n)) == nil; n++ {
+			time.Sleep(time.Millisecond)
+		}
+		made <- n
+	}()
+	undo := read[struct{ UndoSnapshot string }](t, c, "sandbox", "restore", "keeper@start", "--force").UndoSnapshot
+	stop.Store(true)
+	n, before := <-made, c.Mount("team@"+undo, "undo")
+	kept, _ := filepath.Glob(before + "/link-*")
+	later, _ := filepath.Glob(mount + "/link-*")
+	if len(kept) == 0 || len(kept)+len(later) != n {
+		t.Errorf("of %d links, the undo snapshot has %d and the drive %d", n, len(kept), len(later))
+	}
+	held.Close()
+	do(t, c, "umount", before)
+	do(t, c, "umount", mount)
 }
 
 // savedAfterGrace checks that an archive has what processes write when they are told to end.

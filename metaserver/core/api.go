@@ -137,6 +137,8 @@ type OrphansFound struct{ Orphans []Orphan }
 type Submit struct {
 	Token Token
 	Op    state.Internal
+	// First, if set, comes directly before Op in the log, under Op's barriers. Its outcome is not reported.
+	First state.Internal
 }
 
 // Tick advances the time when there is no other event; see Timer.

@@ -90,12 +90,15 @@ type barrierKeeper struct {
 }
 
 // submit proposes an operation once its barriers hold, which is at once if it has none.
-func (k *barrierKeeper) submit(token Token, op state.Internal) {
+func (k *barrierKeeper) submit(token Token, first, op state.Internal) {
 	barriers, propose := barriersFor(op), k.proposals.delay(token, op)
 	for _, b := range barriers {
 		k.sessions.drive(b.drive).barrier.withheld[b.kind]++
 	}
 	k.await(barriers, func() {
+		if first != nil {
+			k.proposals.addInternal(first)
+		}
 		propose()
 		if begin, ok := op.(*state.BeginMerge); ok {
 			k.close(begin)

@@ -24,6 +24,7 @@ type UsersFound struct {
 type FileUser struct {
 	meta.FileUse
 	Client meta.ClientInfo
+	Token  meta.TokenFacts
 }
 
 func (FindUsers) event()   {}
@@ -101,7 +102,7 @@ func (in *inquirer) settle(q *inquiry, x *question) bool {
 		x.uses = []meta.FileUse{{Kind: meta.UseSilent}}
 	}
 	for _, use := range x.uses {
-		q.users = append(q.users, FileUser{use, se.Client})
+		q.users = append(q.users, FileUser{use, se.Client, se.Token})
 	}
 	return true
 }

@@ -229,7 +229,7 @@ func (s *Server) onSubmit(ev Submit) {
 		s.relocations.submit(ev.Token, op)
 		return
 	}
-	s.barriers.submit(ev.Token, ev.Op)
+	s.barriers.submit(ev.Token, ev.First, ev.Op)
 }
 
 // onFrame routes one frame from a client.

@@ -26,7 +26,10 @@ func (s *Server) familyCalls() map[string]rpc.UnaryHandler {
 		meta.CallReadFile:       handle(s.readFile),
 		meta.CallMerge:          handle(s.merge),
 		meta.CallRollbackDrive:  handle(s.rollbackDrive),
-		meta.CallCheckUnused:    handle(s.checkUnused),
+
+		meta.CallRollbackWithUndo: handle(s.rollbackWithUndo),
+		meta.CallCheckRollback:    handle(s.checkRollback),
+		meta.CallCheckUnused:      handle(s.checkUnused),
 	})
 }
 

@@ -489,13 +489,18 @@ func (h *host) sessions() ([]state.Session, error) {
 
 // submit proposes an internal operation and waits for its outcome.
 func (h *host) submit(ctx context.Context, op state.Internal) (meta.Result, error) {
+	return h.submitAfter(ctx, nil, op)
+}
+
+// submitAfter is submit with a core.Submit.First.
+func (h *host) submitAfter(ctx context.Context, first, op state.Internal) (meta.Result, error) {
 	ch := make(chan meta.Outcome, 1)
 	h.mu.Lock()
 	h.last++
 	tok := core.Token(h.last)
 	h.calls[tok] = ch
 	h.mu.Unlock()
-	h.mail.put(core.Submit{Token: tok, Op: op})
+	h.mail.put(core.Submit{Token: tok, Op: op, First: first})
 	select {
 	case o := <-ch:
 		res, err := o.Unpack()

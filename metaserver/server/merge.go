@@ -13,7 +13,14 @@ import (
 )
 
 func (s *Server) rollbackDrive(ctx context.Context, q *meta.SnapshotCall) (*meta.MergeReply, error) {
-	if _, _, err := s.findSnapshot(ctx, q); err != nil {
+	return s.rollbackWithUndo(ctx, &meta.UndoCall{SnapshotCall: *q})
+}
+
+func (s *Server) rollbackWithUndo(ctx context.Context, q *meta.UndoCall) (*meta.MergeReply, error) {
+	if err := meta.CheckSnapshotName(q.Undo); err != nil && q.Undo != "" {
+		return nil, err
+	}
+	if _, _, err := s.findSnapshot(ctx, &q.SnapshotCall); err != nil {
 		return nil, err
 	}
 	h, err := s.host(q.Group)
@@ -23,7 +30,7 @@ func (s *Server) rollbackDrive(ctx context.Context, q *meta.SnapshotCall) (*meta
 	if err := h.awaitRecovery(q.Drive); err != nil {
 		return nil, err
 	}
-	return s.runMerge(ctx, h, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}, Request: q.Request}, "", q.Force)
+	return s.runMerge(ctx, h, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}, Request: q.Request}, "", q.Force, q.Undo)
 }
 
 func (s *Server) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply, error) {
@@ -44,7 +51,7 @@ func (s *Server) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply
 		if err != nil {
 			return nil, err
 		}
-		return s.runMerge(ctx, h, state.BeginMerge{Drive: parent.ID, From: fork, Request: q.Request}, q.Prefer, q.Force)
+		return s.runMerge(ctx, h, state.BeginMerge{Drive: parent.ID, From: fork, Request: q.Request}, q.Prefer, q.Force, "")
 	}
 	var reply meta.MergeReply
 	err = s.readFlushed(ctx, q.Group, []meta.Version{fork, {Drive: parent.ID}}, func(v kv.View) (err error) {
@@ -57,7 +64,7 @@ func (s *Server) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply
 // runMerge takes a merge through the steps that package state describes. If the caller goes
 // away before the commit, the drive stays as it was. The files' users are looked for while the drive
 // is closed, so a program that comes later reads nothing from before the merge.
-func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, prefer meta.MergeSide, force bool) (*meta.MergeReply, error) {
+func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, prefer meta.MergeSide, force bool, undo string) (*meta.MergeReply, error) {
 	begin.ID = rand.Uint64() | 1
 	h.merging.Store(begin.ID, true)
 	defer h.merging.Delete(begin.ID)
@@ -69,7 +76,7 @@ func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, 
 		}
 		return err
 	}
-	_, err := h.submit(s.ctx, &begin)
+	_, err := h.submitAfter(s.ctx, undoSnapshot(begin, undo), &begin)
 	if err == nil {
 		err = h.view(func(v kv.View) error {
 			m, _, err := state.MergeInto(v, begin.Drive)
@@ -79,6 +86,9 @@ func (s *Server) runMerge(ctx context.Context, h *host, begin state.BeginMerge, 
 			reply, err = m.StageIf(v, prefer, h.clock.Now().UnixNano(), check, func(page *state.StagePatch) error {
 				if ctx.Err() != nil {
 					return contextError("drive.merge", ctx)
+				}
+				if err := checkUndo(v, begin, undo); err != nil {
+					return err
 				}
 				_, err := h.submit(s.ctx, page)
 				return err

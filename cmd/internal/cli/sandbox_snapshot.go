@@ -18,9 +18,9 @@ import (
 )
 
 type sandboxSnapshotOptions struct {
-	at              string
-	atGiven, drives bool
-	env             pairs
+	at                     string
+	atGiven, drives, force bool
+	env                    pairs
 }
 
 // savedSandbox is what the replies to snapshots, forks and restores have in common.
@@ -79,7 +79,8 @@ func sandboxSnapshotCommands(in *Input) []*Command {
 			Examples: []Example{{Line: "agentdrive sandbox fork s1 s2 --drives"}, {Line: "agentdrive sandbox fork s1@installed s3"}},
 		},
 		{
-			Name: "sandbox restore", Run: o.runRestore, Summary: "return a sandbox and its volumes to a snapshot", Args: []Arg{name}, Flags: flags(at),
+			Name: "sandbox restore", Run: o.runRestore, Summary: "return a sandbox and its volumes to a snapshot", Args: []Arg{name},
+			Flags: flags(at, Flag{Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "also replace files on drives that others have locked or open for writing"}),
 			Help: "Later changes to the sandbox's own files are lost. Its volumes are rolled back, and so are whole drives, for all their users, " +
 				"if the snapshot includes them. Each of those keeps its previous state in a snapshot before-restore-TIME. Later snapshots stay.",
 			Examples: []Example{{Line: "agentdrive sandbox restore s1 --at installed"}},
@@ -229,7 +230,11 @@ func (o *sandboxSnapshotOptions) runRestore(ctx context.Context, a *App, in *Inp
 			savedSandbox
 			Undo string `json:"undoSnapshot,omitempty"`
 		}
-		if err := c.Call(ctx, http.MethodPost, "/sandboxes/"+name+"/snapshots/"+snapshot+"/restore", nil, &got); err != nil {
+		route := "/sandboxes/" + name + "/snapshots/" + snapshot + "/restore"
+		if o.force {
+			route += "?force=true"
+		}
+		if err := c.Call(ctx, http.MethodPost, route, nil, &got); err != nil {
 			return err
 		}
 		undo := ""

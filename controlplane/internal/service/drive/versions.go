@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
 )
 
 // Versions offers snapshots and forks to other services, which act for a member of the workspace.
@@ -60,13 +61,22 @@ func (v Versions) Prune(ctx context.Context, workspace, drive string, choose fun
 	return err
 }
 
-// Rollback returns a drive to a snapshot.
-func (v Versions) Rollback(ctx context.Context, workspace, drive, snapshot string) error {
+// CheckRollback returns errs.Busy if others than a workload use files that a rollback would replace.
+func (v Versions) CheckRollback(ctx context.Context, workspace, drive, snapshot, workload string) error {
 	d, err := v.s.Find(ctx, workspace, drive)
-	if err == nil {
-		_, err = v.s.Meta.Rollback(ctx, d.Name, snapshot)
+	if err != nil {
+		return err
 	}
-	return err
+	return v.s.Meta.CheckRollback(ctx, d.Name, snapshot, meta.Tokens{Labels: map[string]string{meta.LabelBearer: workload}})
+}
+
+// Rollback returns a drive to a snapshot, and keeps the state that it replaces in the snapshot undo.
+func (v Versions) Rollback(ctx context.Context, workspace, drive, snapshot, undo string, force bool) error {
+	d, err := v.s.Find(ctx, workspace, drive)
+	if err != nil {
+		return err
+	}
+	return v.s.Meta.RollbackWithUndo(ctx, d.Name, meta.SnapshotCall{Name: snapshot, Force: force}, undo)
 }
 
 // CheckFreeName says why no drive of this name can be created.

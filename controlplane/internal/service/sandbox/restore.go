@@ -20,6 +20,7 @@ type origin struct {
 	Record   string `json:"record"` // the name of the snapshot's record
 	Internal bool   `json:"internal,omitempty"`
 	Build    int    `json:"build"`
+	Force    bool   `json:"force,omitempty"` // roll drives back although others use their files
 }
 
 // SandboxRestored is the result of a restore.
@@ -77,6 +78,12 @@ func (s *Snapshots) restore(ctx context.Context, req *api.Request) (any, error) 
 	if err := cmp.Or(s.checkRollback(ctx, snap), s.sandboxes.checkVolumes(ctx, r)); err != nil {
 		return nil, err
 	}
+	force := strings.EqualFold(req.Query.Get("force"), "true")
+	if !force {
+		if err := s.checkDrivesUnused(ctx, r, snap); err != nil {
+			return nil, err
+		}
+	}
 	r, err = s.sandboxes.change(ctx, r, func(r *resource) error {
 		if awaitsRestore(r) && !startFailed(r) && r.Spec.From.Record == snap.Name {
 			return nil // a repeated request
@@ -90,6 +97,7 @@ func (s *Snapshots) restore(ctx context.Context, req *api.Request) (any, error) 
 		}
 		r.Spec.Image, r.Spec.Memory, r.Spec.StorageMiB = then.Image, then.Memory, then.StorageMiB
 		r.Spec.startFrom(snap)
+		r.Spec.From.Force = force
 		return nil
 	})
 	if err == nil {
@@ -160,9 +168,7 @@ func (s *Snapshots) launch(ctx context.Context, r *resource) (st node.State, err
 	spec.From = &node.Origin{Saved: snap.Spec.Saved, Read: func(ctx context.Context, read func(io.Reader) error) error {
 		return s.store.ReadShared(ctx, snap.Spec.ID, spec.ID, read)
 	}}
-	if r.Status.Undo, err = s.saveUndo(ctx, r, snap); err != nil {
-		return st, err
-	}
+	r.Status.Undo = ""
 	if spec.From.Drives, err = s.prepareStorage(ctx, r, snap); err != nil {
 		return st, err
 	}

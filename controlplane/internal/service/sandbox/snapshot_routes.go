@@ -93,6 +93,7 @@ func (s *Snapshots) Routes() []api.Route {
 		{
 			Method: http.MethodPost, Path: sandbox + "/snapshots/{snapshotId}/restore", ID: "RestoreSandboxSnapshot",
 			Doc: "Return a sandbox, its volumes and any included drives to a snapshot.", Reply: SandboxRestored{}, Do: s.restore,
+			Query: []api.Param{{Name: "force", Doc: "Also replace files that others have locked or open for writing", Enum: []string{"true", "false"}}},
 		},
 		{
 			Method: http.MethodPost, Path: sandbox + "/fork", ID: "ForkSandbox",

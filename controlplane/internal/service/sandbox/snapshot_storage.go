@@ -22,7 +22,8 @@ type DriveVersions interface {
 	CheckSnapshot(ctx context.Context, workspace, drive, snapshot string) error
 	DeleteSnapshot(ctx context.Context, workspace, drive, snapshot string) error
 	Prune(ctx context.Context, workspace, drive string, choose func([]string) []string) error
-	Rollback(ctx context.Context, workspace, drive, snapshot string) error
+	CheckRollback(ctx context.Context, workspace, drive, snapshot, workload string) error
+	Rollback(ctx context.Context, workspace, drive, snapshot, undo string, force bool) error
 	CheckFreeName(ctx context.Context, workspace, name string) error
 	Fork(ctx context.Context, workspace, drive, snapshot, target string) error
 	DeleteFork(ctx context.Context, workspace, fork, snapshot string) error
@@ -140,9 +141,30 @@ func (s *Snapshots) checkRollback(ctx context.Context, snap *snapshot) error {
 	return s.checkDrives(ctx, snap)
 }
 
+// checkDrivesUnused finds out, before r is stopped, whether others use the files that its restore replaces.
+func (s *Snapshots) checkDrivesUnused(ctx context.Context, r *resource, snap *snapshot) error {
+	for _, drive := range snap.Spec.drives() {
+		if err := s.drives.CheckRollback(ctx, r.Workspace, drive, snap.Spec.tag(), instance(r, r.Status.Instance)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // prepareStorage forks or rolls back the storage of r's next instance, and returns its drive mounts.
 func (s *Snapshots) prepareStorage(ctx context.Context, r *resource, snap *snapshot) (_ []node.DriveMount, err error) {
 	isFork := r.UID != snap.Spec.SourceUID
+	drives, mounts := snap.Spec.drives(), slices.Clone(snap.Spec.Mounts)
+	for _, drive := range drives { // first, since they may be in use
+		if isFork {
+			err = s.drives.Fork(ctx, r.Workspace, drive, snap.Spec.tag(), snap.Spec.forkName(drive, r.Name))
+		} else {
+			err = s.drives.Rollback(ctx, r.Workspace, drive, snap.Spec.tag(), undoOf(r), r.Spec.From.Force)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
 	for i, m := range r.Spec.mounts() {
 		ref := volumeRef(r.Workspace, instance(r, r.Status.Instance+1), m)
 		_, err := s.store.Catalog.Get(ctx, ref)
@@ -151,18 +173,7 @@ func (s *Snapshots) prepareStorage(ctx context.Context, r *resource, snap *snaps
 		} else if errs.Is(err, errs.NotExist) {
 			err = s.recoverVolume(ctx, r, snap, i)
 		} else if snap.Spec.rollsBack(m) {
-			_, err = s.store.Catalog.Rollback(ctx, ref, snap.Spec.tag())
-		}
-		if err != nil {
-			return nil, err
-		}
-	}
-	drives, mounts := snap.Spec.drives(), slices.Clone(snap.Spec.Mounts)
-	for _, drive := range drives {
-		if isFork {
-			err = s.drives.Fork(ctx, r.Workspace, drive, snap.Spec.tag(), snap.Spec.forkName(drive, r.Name))
-		} else {
-			err = s.drives.Rollback(ctx, r.Workspace, drive, snap.Spec.tag())
+			_, err = s.store.Catalog.RollbackWithUndo(ctx, ref, snap.Spec.tag(), undoOf(r))
 		}
 		if err != nil {
 			return nil, err

@@ -13,40 +13,19 @@ import (
 // keptUndos is how many undo snapshots a volume or drive keeps.
 const keptUndos = 5
 
-// undoName matches only what saveUndo makes, so that users' snapshots are never pruned.
+// undoName matches only what undoOf returns, so that users' snapshots are never pruned.
 var undoName = regexp.MustCompile(`^before-restore-\d{8}-\d{6}\.\d{3}-[a-z0-9]{4}$`)
 
-// saveUndo snapshots the volumes and drives that r is about to roll back, which may
-// have the work of others. It returns the name of those snapshots, or "" for none.
-func (s *Snapshots) saveUndo(ctx context.Context, r *resource, snap *snapshot) (taken string, err error) {
-	if r.UID != snap.Spec.SourceUID {
-		return "", nil
+// undoOf names the snapshots in which the volumes and drives that r rolls back keep their
+// state, which may have the work of others.
+func undoOf(r *resource) string {
+	if r.Status.Undo == "" {
+		r.Status.Undo = "before-restore-" + time.Now().UTC().Format("20060102-150405.000-") + kernel.NewUID()[:4]
+		r.Note(kernel.Event{
+			Type: "restore", Status: Deploying, Message: "the volumes and drives that are rolled back keep their state in their snapshot " + r.Status.Undo,
+		})
 	}
-	name := "before-restore-" + time.Now().UTC().Format("20060102-150405.000-") + kernel.NewUID()[:4]
-	for _, m := range r.Spec.Volumes {
-		if !snap.Spec.rollsBack(m) {
-			continue
-		}
-		ref := volumeRef(r.Workspace, "", m)
-		v, err := s.store.Catalog.Get(ctx, ref)
-		if err == nil && v.Status.RollingBack == "" { // otherwise an interrupted attempt has saved it
-			taken = name
-			_, err = s.store.Catalog.Snapshot(ctx, ref, name)
-		}
-		if ignoreNotExist(err) != nil {
-			return "", err
-		}
-	}
-	for _, drive := range snap.Spec.drives() {
-		taken = name
-		if err := s.drives.Snapshot(ctx, r.Workspace, drive, name); err != nil {
-			return "", err
-		}
-	}
-	if taken != "" {
-		r.Note(kernel.Event{Type: "restore", Status: Deploying, Message: "the volumes and drives that are rolled back keep their state in their snapshot " + name})
-	}
-	return taken, nil
+	return r.Status.Undo
 }
 
 // pruneUndos deletes the old undo snapshots of the volumes and drives of a snapshot.
