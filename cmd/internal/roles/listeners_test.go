@@ -14,7 +14,8 @@ func TestSandboxesCannotTakeEachOthersConnections(t *testing.T) {
 	total := 0
 	for sandbox := range uint32(sandboxes) {
 		n := fill(sandbox)
-		if total += n; n < ownConns || n > sandboxConns {
+		total += n
+		if n < ownConns || n > sandboxConns {
 			t.Fatalf("sandbox %d got %d connections", sandbox, n)
 		}
 	}
