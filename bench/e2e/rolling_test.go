@@ -75,7 +75,8 @@ func upgradeFrom(t *testing.T, commit string) {
 	install(binary)
 	mounts = append(mounts, c.Mount("demo", "new"))
 	status := c.Run("status").Stdout
-	if !regexp.MustCompile(`chunkserver-1 +up .* older `).MatchString(status) {
+	hasV3 := slices.Index(releases, commit) >= 2
+	if !hasV3 && !regexp.MustCompile(`chunkserver-1 +up .* older `).MatchString(status) {
 		t.Errorf("status does not show that a released chunk server reports no version:\n%s", status)
 	}
 
@@ -110,7 +111,7 @@ func upgradeFrom(t *testing.T, commit string) {
 		restartWith(binary, cluster.Chunk, id)
 	}
 	c.WaitFor("healthy")
-	c.Eventually("the switch to slices", func() bool { return logged(c, "confined to byte ranges") })
+	c.Eventually("the switch to slices", func() bool { return hasV3 || logged(c, "confined to byte ranges") })
 	subtree.step()
 	time.Sleep(6 * time.Second) // sessions renew their grants every 5 s
 	subtree.step()
@@ -124,7 +125,7 @@ func upgradeFrom(t *testing.T, commit string) {
 	}
 
 	if volume != nil {
-		upgradeVolume(volume, volumeDaemon, func() { install(released) })
+		upgradeVolume(volume, volumeDaemon, hasV3, func() { install(released) })
 	}
 
 	restart := c.Kill(c.Server(cluster.Meta, 1))
@@ -136,9 +137,9 @@ func upgradeFrom(t *testing.T, commit string) {
 	})
 }
 
-// upgradeVolume reloads a released daemon, which must not come back while a write log may be
-// open. It can attach the volume again after a crash.
-func upgradeVolume(v *testVolume, daemon int, downgrade func()) {
+// upgradeVolume reloads a released daemon. One without write logs must not come back while a log
+// may be open. It can attach the volume again after a crash.
+func upgradeVolume(v *testVolume, daemon int, hasWriteLog bool, downgrade func()) {
 	c := v.c
 	v.store("before", "released")
 	releasedKeeper := keeperOf(c, daemon)
@@ -147,12 +148,12 @@ func upgradeVolume(v *testVolume, daemon int, downgrade func()) {
 	c.Do("reload")
 	c.Eventually("a keeper of the new program", func() bool {
 		v.store("busy", "x")
-		return !procfs.Runs(releasedKeeper)
+		return hasWriteLog || !procfs.Runs(releasedKeeper)
 	})
 	v.store("busy", "x")
 	downgrade()
-	if r := c.Run("reload"); r.Code == 0 {
-		v.t.Errorf("a released daemon took over: %v", r)
+	if r := c.Run("reload"); (r.Code == 0) != hasWriteLog {
+		v.t.Errorf("reloading the released daemon: %v", r)
 	}
 	last := v.crashAfterFlush(group)
 	v.attach(v.dir)

@@ -75,11 +75,11 @@ func TestReleasedDataOpens(t *testing.T) {
 		}
 		for range 2 { // the second start reads what the first one upgraded
 			c.Do("up", "--detach", "--no-controlplane=false")
-			c.WaitFor("healthy")
-			f.verify(c)
 			if f.hasForks() {
 				f.verifyWriteLog(c)
 			}
+			c.WaitFor("healthy")
+			f.verify(c)
 			write(t, c.Mount("by-api", "new")+"/file", strings.Repeat("new data", 10_000))
 			c.Eventually("new directory format", func() bool { return read(t, c.Data+"/metaserver-1/FORMAT") != format })
 			f.verifyFork(c)
