@@ -33,7 +33,8 @@ func TestFilesInUseAreNotReplaced(t *testing.T) {
 	c.Do("drive", "fork", "demo", "fork")
 	write(t, c.Mount("fork", "fork")+"/d/file", "forked")
 	commands := [][]string{
-		{"drive", "merge", "fork"}, {"drive", "rollback", "demo@s"}, {"restore", dest, "--drive", "demo", "--path", "/d", "--existing", "overwrite"},
+		{"drive", "merge", "fork", "--theirs"}, {"drive", "rollback", "demo@s"},
+		{"restore", dest, "--drive", "demo", "--path", "/d", "--existing", "overwrite"},
 	}
 	wantRefusal := func(use string, commands ...[]string) {
 		t.Helper()
@@ -75,11 +76,7 @@ func TestFilesInUseAreNotReplaced(t *testing.T) {
 	write(t, c.Root+"/m/fork/d/file", "again")
 	for i, want := range []string{"again", "old", "old"} {
 		open(file, os.O_RDWR)
-		if command := append(commands[i], "--force"); i == 0 {
-			c.Do(append(command, "--theirs")...)
-		} else {
-			c.Do(command...)
-		}
+		c.Do(append(commands[i], "--force")...)
 		wantText(t, "with --force", read(t, file), want)
 	}
 }

@@ -12,7 +12,7 @@ import (
 
 // manualPage is a page of a release's manual, whose commands must keep working.
 type manualPage struct {
-	file   string
+	file   string // without .md
 	before string // shell commands that provide what the page takes for granted
 	want   string // in the output
 }
@@ -20,25 +20,25 @@ type manualPage struct {
 // The pages of a release share a cluster.
 var manuals = map[string][]manualPage{
 	"d18f4d7": {
-		{file: "README.md", want: "drive work: 0 B of 10.0 GiB"},
+		{file: "README", want: "drive work: 0 B of 10.0 GiB"},
 	},
 	"da1075a": {
-		{file: "docs/getting-started.md", before: startDemo, want: "\nshared\n"},
-		{file: "docs/volumes.md", want: "2.0 GiB"},
-		{file: "docs/fsck.md"},
-		{file: "docs/daemons.md"},
-		{file: "docs/backup.md", before: saveKey, want: "restored backup"},
+		{file: "docs/getting-started", before: startDemo, want: "\nshared\n"},
+		{file: "docs/volumes", want: "2.0 GiB"},
+		{file: "docs/fsck"},
+		{file: "docs/daemons"},
+		{file: "docs/backup", before: saveKey, want: "restored backup"},
 	},
 	"5fe0fb56": {
-		{file: "docs/guide/getting-started.md", before: startDemo, want: "\nshared\n"},
-		{file: "docs/guide/snapshots.md", want: "\nsecond draft\n"},
-		{file: "docs/guide/volumes.md", want: "2.0 GiB"},
-		{file: "docs/guide/copying.md", before: fillDemo, want: "report"},
-		{file: "docs/guide/quotas.md", before: "mkdir -p mnt/work/team/a", want: "/team/a"},
-		{file: "docs/operations/tenants.md"},
-		{file: "docs/operations/compaction.md"},
-		{file: "docs/operations/fsck.md"},
-		{file: "docs/operations/backup.md", before: saveKey, want: "restored backup"},
+		{file: "docs/guide/getting-started", before: startDemo, want: "\nshared\n"},
+		{file: "docs/guide/snapshots", want: "\nsecond draft\n"},
+		{file: "docs/guide/volumes", want: "2.0 GiB"},
+		{file: "docs/guide/copying", before: fillDemo, want: "report"},
+		{file: "docs/guide/quotas", before: "mkdir -p mnt/work/team/a", want: "/team/a"},
+		{file: "docs/operations/tenants"},
+		{file: "docs/operations/compaction"},
+		{file: "docs/operations/fsck"},
+		{file: "docs/operations/backup", before: saveKey, want: "restored backup"},
 	},
 }
 
@@ -61,7 +61,7 @@ var (
 
 // commandsOf returns the commands of a page that one host can run.
 func commandsOf(t *testing.T, release, file string) (script string) {
-	text, _, _ := strings.Cut(must(t, "../..", "git", "show", release+":"+file), "\n## Three hosts")
+	text, _, _ := strings.Cut(must(t, "../..", "git", "show", release+":"+file+".md"), "\n## Three hosts")
 	for _, m := range manualBlock.FindAllStringSubmatch(text, -1) {
 		if !skippedBlock.MatchString(m[0]) {
 			commands := m[1] + strings.Join(indentedCommand.FindAllString(m[2], -1), "")

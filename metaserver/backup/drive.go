@@ -26,12 +26,12 @@ const (
 // Drive reads one drive or snapshot in a backup. Safe for concurrent use.
 type Drive struct {
 	MaxBytes, MaxFiles uint64 // its quota
-	Note               string // of a snapshot
 	// OnDamage, if set, gets the ranges that Content cannot read, in place of an error.
 	OnDamage func(off uint64, length uint32)
 
 	fetch func(chunk.BlockID) ([]byte, error)
 	space tree.Space
+	note  string
 
 	mu     sync.Mutex // guards the fields below
 	view   kv.View
@@ -115,7 +115,7 @@ func (r *Repository) withDrive(ctx context.Context, m *Manifest, choose func(kv.
 			if err != nil {
 				return errs.E("", errs.Other, "backup "+m.ID, err).WithHint("check the name, or choose another backup with --backup")
 			}
-			d.Note = at.Note
+			d.note = at.Note
 			d.space = at.Space().Unbounded() // a trim that was pending in it stays so
 		}
 		return use(d)
@@ -148,6 +148,9 @@ func checkVisible(m *Manifest, drives []state.Drive, version string) error {
 	return errs.E("", errs.NotExist, fmt.Sprintf("backup %s has no drive %.70q", m.ID, name), nil).
 		WithHint(fmt.Sprintf("choose another backup with --backup, or one of its %d drives: %.500s", len(others), strings.Join(others, ", ")))
 }
+
+// SnapshotNote returns the note of the snapshot that is being read.
+func (d *Drive) SnapshotNote() string { return d.note }
 
 // Resolve finds a path. It follows no symbolic links.
 func (d *Drive) Resolve(path string) (meta.Attr, error) {

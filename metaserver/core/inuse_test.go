@@ -38,7 +38,8 @@ func (w inquiryWorld) wantUses(want ...meta.UseKind) {
 	for _, u := range found.Users {
 		got = append(got, u.Kind)
 	}
-	if w.queue = nil; found.Err != nil || !slices.Equal(got, want) {
+	w.queue = nil
+	if found.Err != nil || !slices.Equal(got, want) {
 		w.t.Fatalf("found %+v, want %v", found, want)
 	}
 }
@@ -63,7 +64,8 @@ func TestInquiryOfASilentMount(t *testing.T) {
 		w := newInquiryWorld(t, true)
 		w.inquire()
 		for range 4 {
-			if w.later(5e9); alive {
+			w.later(5e9)
+			if alive {
 				w.renew(1)
 			}
 		}

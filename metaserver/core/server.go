@@ -182,7 +182,8 @@ func (s *Server) dispatch(ev Event) {
 	case Submit:
 		s.onSubmit(ev)
 	case FindUsers:
-		if s.inquiries.start(ev); !s.leading {
+		s.inquiries.start(ev)
+		if !s.leading {
 			s.inquiries.fail(s.notLeader())
 		}
 	case Relocated:

@@ -76,7 +76,8 @@ func describeUses(users []core.FileUser, files map[meta.Ino]meta.ReplacedFile) (
 			uses = append(uses, mount+" does not say which files it uses")
 		case u.Kind == meta.UseRunning && !files[u.Ino].InPlace, described[key]:
 		default:
-			if described[key] = true; u.PID != 0 {
+			described[key] = true
+			if u.PID != 0 {
 				mount = fmt.Sprintf("process %d in %s", u.PID, mount)
 			}
 			uses = append(uses, fmt.Sprintf("%.300q is %s by %s", files[u.Ino].Path, useWords[u.Kind], mount))

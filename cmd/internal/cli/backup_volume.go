@@ -24,12 +24,37 @@ func (o *volumeRestoreOptions) volumeFlags() []Flag {
 	}
 }
 
+// volumeRestore is one `restore --volume`.
+type volumeRestore struct {
+	from, to volumes.Ref
+	at       string // a snapshot, or empty
+	onDamage func(off uint64, length uint32)
+	progress func(bytes uint64)
+}
+
+func (j *volumeRestore) run(ctx context.Context, c *volumes.Catalog, r *backup.Repository, m *backup.Manifest) (v *volumes.Volume, err error) {
+	var saved volumes.Saved
+	choose := func(records []meta.Record) (_ string, err error) {
+		if saved, err = volumes.FindSaved(records, j.from, j.at); err != nil {
+			return "", err
+		}
+		return saved.Drive(), nil
+	}
+	err = r.WithHiddenDrive(ctx, m, volumes.Kind+"/", choose, func(from *backup.Drive) (err error) {
+		from.OnDamage = j.onDamage
+		v, err = c.Restore(ctx, saved, from, j.to, j.progress)
+		return err
+	})
+	return v, saved.Explain(err)
+}
+
 // volumeToRestore checks the flags of `restore --volume`.
-func (o *restoreOptions) volumeToRestore() (job volumes.RestoreOptions, err error) {
+func (o *restoreOptions) volumeToRestore() (job volumeRestore, err error) {
 	name, at, isSnapshot := meta.SplitSnapshot(o.volume)
-	job = volumes.RestoreOptions{From: volumes.Ref{Workspace: o.workspace, Name: name}, At: at}
-	if job.To = job.From; o.toGiven {
-		job.To.Name = o.to
+	ref := volumes.Ref{Workspace: o.workspace, Name: name}
+	job = volumeRestore{from: ref, to: ref, at: at}
+	if o.toGiven {
+		job.to.Name = o.to
 	}
 	switch {
 	case o.driveGiven || o.listOnlyGiven || o.verifyOnlyGiven || o.pathGiven:
@@ -39,22 +64,22 @@ func (o *restoreOptions) volumeToRestore() (job volumes.RestoreOptions, err erro
 	case isSnapshot:
 		err = meta.CheckSnapshotName(at)
 	}
-	return job, cmp.Or(job.From.Check(), job.To.Check(), err)
+	return job, cmp.Or(job.from.Check(), job.to.Check(), err)
 }
 
 func (o *restoreOptions) restoreVolume(ctx context.Context, a *App, in *Input, repository *backup.Repository, m *backup.Manifest) error {
 	job, err := o.volumeToRestore()
 	if err == nil {
-		err = a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error { return checkNoVolume(ctx, c, job.To) })
+		err = a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error { return checkNoVolume(ctx, c, job.to) })
 	}
 	if err != nil {
 		return err
 	}
 	var copied, damaged uint64
 	progress := a.byteProgress("restored")
-	job.Progress = func(bytes uint64) { copied = bytes; progress(bytes) }
+	job.progress = func(bytes uint64) { copied = bytes; progress(bytes) }
 	if o.skipDamaged {
-		job.OnDamage = func(off uint64, length uint32) {
+		job.onDamage = func(off uint64, length uint32) {
 			damaged += uint64(length)
 			a.note("agentdrive: %d bytes at offset %d are damaged in the backup", length, off)
 		}
@@ -68,7 +93,7 @@ func (o *restoreOptions) restoreVolume(ctx context.Context, a *App, in *Input, r
 		return err
 	}
 	defer c.Close()
-	v, err := c.Restore(ctx, repository, m, job)
+	v, err := job.run(ctx, c, repository, m)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return errs.E("", errs.Canceled, "the restore was interrupted", nil).WithHint("repeat the command")
