@@ -13,8 +13,8 @@ func driveForks(t *testing.T, c *cluster.Cluster) {
 		return append([]string{"sandbox", "create", "--memory", "256"}, args...)
 	}
 	do(t, c, "drive", "create", "trunk")
-	do(t, c, create("keeper", "--drive", "trunk=/work")...)
-	do(t, c, "sandbox", "exec", "keeper", "mkdir /work/sub; echo one >/work/sub/f")
+	do(t, c, create("resident", "--drive", "trunk=/work")...)
+	do(t, c, "sandbox", "exec", "resident", "mkdir /work/sub; echo one >/work/sub/f")
 	do(t, c, "drive", "snapshot", "trunk", "first")
 
 	try := create("try", "--drive-fork", "trunk=/work", "--drive-fork", "trunk/sub=/sub")
@@ -25,7 +25,7 @@ func driveForks(t *testing.T, c *cluster.Cluster) {
 	do(t, c, append(try, "--if-not-exists")...)
 	refuses(t, c, "trunk-try already exists", create("try", "--drive-fork", "trunk@first=/work", "--if-not-exists")...)
 	wantOutput(t, c, "try", "cat /work/sub/f", "one two")
-	wantOutput(t, c, "keeper", "cat /work/sub/f", "one")
+	wantOutput(t, c, "resident", "cat /work/sub/f", "one")
 	do(t, c, "sandbox", "delete", "try")
 	refuses(t, c, "drive delete trunk-try", try...)
 	do(t, c, "drive", "merge", "trunk-try")
@@ -45,15 +45,15 @@ func driveForks(t *testing.T, c *cluster.Cluster) {
 		"no-such-image":    {"doomed", "--image", "no-such-image"},
 		"no snapshot":      {"doomed", "--drive", "trunk@absent=/x"},
 		"both be named":    {"doomed", "--drive-fork", "trunk@first=/other"},
-		"already exists":   {"keeper"},
-		"already in use":   {"keeper", "--if-not-exists"},
+		"already exists":   {"resident"},
+		"already in use":   {"resident", "--if-not-exists"},
 	} {
 		refuses(t, c, message, append(create("--drive-fork", "trunk=/work"), args...)...)
 		if left := do(t, c, "drive", "list") + do(t, c, "sandbox", "list"); strings.Contains(left, "doomed") || strings.Contains(left, "trunk-keeper") {
 			t.Fatalf("%v left something behind:\n%s", args, left)
 		}
 	}
-	wantOutput(t, c, "keeper", "cat /work/sub/f", "one two")
-	do(t, c, "sandbox", "delete", "keeper")
+	wantOutput(t, c, "resident", "cat /work/sub/f", "one two")
+	do(t, c, "sandbox", "delete", "resident")
 	cases(t, c, withScript(javascript(t), "snapshots.mjs"))
 }
