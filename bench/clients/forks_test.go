@@ -49,7 +49,7 @@ func driveForks(t *testing.T, c *cluster.Cluster) {
 		"already in use":   {"resident", "--if-not-exists"},
 	} {
 		refuses(t, c, message, append(create("--drive-fork", "trunk=/work"), args...)...)
-		if left := do(t, c, "drive", "list") + do(t, c, "sandbox", "list"); strings.Contains(left, "doomed") || strings.Contains(left, "trunk-keeper") {
+		if left := do(t, c, "drive", "list") + do(t, c, "sandbox", "list"); strings.Contains(left, "doomed") || strings.Contains(left, "trunk-resident") {
 			t.Fatalf("%v left something behind:\n%s", args, left)
 		}
 	}
