@@ -173,7 +173,7 @@ func (x *Merge) StageIf(
 		return plan.Summary, nil
 	}
 	page, size := &StagePatch{Drive: x.Drive, ID: x.ID}, 0
-	err = plan.Patch(tree.PatchOptions{FirstGroup: x.FirstGroup, Now: now, Quota: quota, Check: check}, func(key, val []byte) error {
+	err = plan.CheckedPatch(tree.PatchOptions{FirstGroup: x.FirstGroup, Now: now, Quota: quota}, check, func(key, val []byte) error {
 		page.Records = append(page.Records, Pair{key, val})
 		size += len(key) + len(val)
 		if size < patchPageBytes && len(page.Records) < patchPageRecords {

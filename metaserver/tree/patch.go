@@ -22,8 +22,6 @@ type PatchOptions struct {
 	FirstGroup uint64 // of PatchGroups that AllocGroups has set aside
 	Now        int64
 	Quota      Room
-	// Check, if set, gets the files that lose a name or get other content, and can refuse the patch.
-	Check func([]meta.ReplacedFile) error
 }
 
 // Patch calls emit for each record to write. An empty value deletes. A nil emit only checks the quota.
@@ -32,6 +30,12 @@ type PatchOptions struct {
 // was ours, because mounts rely on an unlinked inode never coming back. A file that loses its
 // last name becomes an orphan, as after an unlink.
 func (p *MergePlan) Patch(o PatchOptions, emit func(key, val []byte) error) error {
+	return p.CheckedPatch(o, nil, emit)
+}
+
+// CheckedPatch is Patch. check, unless it is nil, gets the files that lose a name or get other
+// content, and can refuse the patch.
+func (p *MergePlan) CheckedPatch(o PatchOptions, check func([]meta.ReplacedFile) error, emit func(key, val []byte) error) error {
 	b := &patchBuilder{
 		MergePlan: p, now: o.Now, nextIno: meta.Ino(o.FirstGroup << meta.SlotBits),
 		byIno: map[meta.Ino]*patchedInode{}, bySource: map[meta.Ino]*patchedInode{}, entries: map[string][]byte{},
@@ -52,8 +56,8 @@ func (p *MergePlan) Patch(o PatchOptions, emit func(key, val []byte) error) erro
 			err = w.quotas.check(b.inodes, b.Summary.Target)
 		}
 	}
-	if err == nil && o.Check != nil {
-		err = o.Check(b.replacedFiles())
+	if err == nil && check != nil {
+		err = check(b.replacedFiles())
 	}
 	if err != nil || emit == nil {
 		return err

@@ -34,7 +34,7 @@ type persistentVolume struct {
 func connectKubernetes() (*kubernetes, error) {
 	config, err := rest.InClusterConfig()
 	if err != nil {
-		return nil, errs.E("", errs.Usage, "--kubernetes works only in a pod with a service account", err)
+		return nil, errs.E("", errs.Usage, "--check-volumes works only in a pod with a service account", err)
 	}
 	client, err := rest.HTTPClientFor(config)
 	return &kubernetes{client, config.Host}, err

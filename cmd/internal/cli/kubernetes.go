@@ -42,7 +42,7 @@ func kubernetesCommands(in *Input) []*Command {
 				{Name: "node", To: stringVar(&o.node), Value: "NAME", Help: "name of this node (default: the host name)"},
 				{Name: "register", To: stringVar(&o.register), Value: "DIR", Help: "register with the kubelet whose plugins_registry directory this is"},
 				{
-					Name: "kubernetes", To: boolVar(&o.kubernetes), NoEnv: true,
+					Name: "check-volumes", To: boolVar(&o.kubernetes), NoEnv: true,
 					Help: "check the PersistentVolumes with the pod's service account before deleting or copying data",
 				},
 				launcher, in.dataFlag(), in.serversFlag(), in.keyFlag(), in.logLevelFlag(),

@@ -94,7 +94,7 @@ spec:
       containers:
         - name: csi
           {{- include "container" . | nindent 10 }}
-          args: [csi, --kubernetes, "--endpoint=unix:///csi/csi.sock", --data=/csi/data]
+          args: [csi, --check-volumes, "--endpoint=unix:///csi/csi.sock", --data=/csi/data]
           {{- include "unprivileged" . | nindent 10 }}
           resources: {requests: {cpu: 10m, memory: 32Mi}}
           volumeMounts:
