@@ -19,6 +19,7 @@ func TestFilesInUseAreNotReplaced(t *testing.T) {
 	file, dest := dir+"/d/file", c.Root+"/backup"
 	write(t, file, "old")
 	write(t, dir+"/same", "same")
+	write(t, dir+"/d/still", "same")
 	c.Do("drive", "snapshot", "demo", "s")
 	c.Do("backup", dest)
 	open := func(name string, flags int) *os.File {
@@ -67,6 +68,16 @@ func TestFilesInUseAreNotReplaced(t *testing.T) {
 	noError(t, unix.Flock(int(f.Fd()), unix.LOCK_SH))
 	wantRefusal(`"/d/added" is locked`, commands[1])
 	noError(t, f.Close())
+
+	noError(t, os.Rename(dir+"/d", dir+"/moved"))
+	f = open(dir+"/moved/still", os.O_WRONLY)
+	wantFailure(t, c.Run(commands[1]...), `"/moved/still" is open for writing`)
+	noError(t, f.Close())
+	noError(t, os.Rename(dir+"/moved", dir+"/d"))
+
+	write(t, file+"-wal", "left by a database")
+	wantFailure(t, c.Run(commands[2]...), `"/d/file-wal" is not restored`)
+	noError(t, os.Remove(file+"-wal"))
 
 	open(file, os.O_RDONLY)
 	for i, want := range []string{"forked", "old", "old"} {

@@ -113,6 +113,8 @@ func TestRecoverStartsANewIncarnation(t *testing.T) {
 	if out := g.do("cluster", "recover", "--force"); !strings.Contains(out, "nothing to recover") {
 		t.Errorf("a healthy cluster: %s", out)
 	}
+	c.Do("key", "other.key")
+	g.refused("another cluster's key", "cluster", "recover", "--servers", g.peerList(), "--key", "other.key")
 	g.stopServer(cluster.Meta, 1)
 	writeNumbered(t, old, 1)
 	lostFile, err := os.OpenFile(old+"/1", os.O_RDWR, 0)
@@ -147,6 +149,7 @@ func TestRecoverStartsANewIncarnation(t *testing.T) {
 		t.Error("the handle of a lost file works")
 	}
 	lostFile.Close()
+	g.refused("unmount it first", g.admin("mount", "demo", old)...)
 	g.refused("went back to an older state", "umount", old)
 	g.start(cluster.Meta, 3, "--copies=1")
 	c.Eventually("three voters", func() bool {

@@ -54,9 +54,8 @@ func rotateWhileMounted(t *testing.T, host string) {
 	write(t, whole+"/sub/large", large)
 	must(t, subtree, "head", "-c1", "large") // it keeps the proofs of the other blocks
 	mounts := []string{whole + "/sub", subtree}
-	if host != "127.0.0.1" { // a host that never gets the new key
-		mounts = append(mounts, c.Mount("demo", "forgotten", "--servers", g.peerList(), "--key", first)+"/sub")
-	}
+	stale := []string{"--servers", g.peerList(), "--key", first} // a host that never gets the new key
+	mounts = append(mounts, c.Mount("demo", "forgotten", stale...)+"/sub")
 	g.do("volume", "create", "disk", "--size", "16MiB")
 	g.do("volume", "attach", "disk", "m/disk")
 	mounts = append(mounts, c.Root+"/m/disk")
@@ -74,6 +73,7 @@ func rotateWhileMounted(t *testing.T, host string) {
 	g.refused("chunkserver-1", g.admin("cluster", "rotate-key", "--timeout=1s")...)
 	rotate()
 	c.Do("umount", c.Mount("demo", "overlap", unused...))
+	c.Do(append([]string{"drive", "list"}, stale...)...)
 	renewed := token("renewed")
 	rotate("--finish")
 	if read(t, subtree+"/large") != large {
@@ -93,6 +93,7 @@ func rotateWhileMounted(t *testing.T, host string) {
 		g.stopServer(cluster.Meta, id)
 	}
 	g.stopServer(cluster.Chunk, 1)
+	g.refused("has been replaced", cluster.Meta, "--id=1", "--listen", g.address(cluster.Meta, 1), "--peers", g.peerList(), "--data=metaserver1", "--key", first)
 	start()
 	mounts = append(mounts, c.Mount("demo", "again", append(used, "--path", "/sub")...))
 	for i, dir := range mounts {

@@ -62,9 +62,10 @@ func (c bodyChecks) read(req *Request) (any, error) {
 	return body.Interface(), nil
 }
 
-// parse reads a body that is JSON or, as OAuth has it, a form.
+// parse reads a body that is JSON or, as OAuth has it, a form. `curl -d` calls JSON a form too.
 func parse(contentType string, text []byte) (any, error) {
-	if kind, _, err := mime.ParseMediaType(contentType); err == nil && kind == "application/x-www-form-urlencoded" {
+	isObject := strings.HasPrefix(strings.TrimSpace(string(text)), "{")
+	if kind, _, err := mime.ParseMediaType(contentType); err == nil && kind == "application/x-www-form-urlencoded" && !isObject {
 		form, err := url.ParseQuery(string(text))
 		if err != nil {
 			return nil, invalid("body: invalid form data: " + err.Error())

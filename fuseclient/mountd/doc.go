@@ -124,6 +124,8 @@ type Health struct {
 	DirtyBytes int64  `json:"dirty_bytes"`   // written, not yet published
 	DirtyFiles int64  `json:"dirty_files"`
 	Lost       string `json:"lost,omitempty"` // describes acknowledged changes that were never stored
+	// Ended: the servers refuse the session for good, and Why says why.
+	Ended bool `json:"ended,omitempty"`
 }
 
 // Record is the registry's entry of a mount.

@@ -106,6 +106,10 @@ func (r Registry) inspect(ctx context.Context, c Config, out *Started) (done boo
 		return false, errs.E("mount", errs.Busy, fmt.Sprintf("%s already shows %s", c.Dir, describe(&st)), nil).
 			WithHint("unmount it first with `agentdrive umount`, or choose another directory")
 	}
+	if st.Ended {
+		return false, errs.E("mount", errs.Busy, fmt.Sprintf("the mount on %s has ended (%s)", c.Dir, st.Why), nil).
+			WithHint("unmount it first with `agentdrive umount`")
+	}
 	out.Status, out.Already = st, true
 	return true, nil
 }

@@ -5,6 +5,7 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -35,11 +36,24 @@ func (s Secured) Listen(addr string) (net.Listener, error) { return s.Network.Li
 
 // Dial implements Network.
 func (s Secured) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	conn, err := s.dial(ctx, addr, true)
+	if errors.Is(err, errOtherKey) { // a certificate can show that the key has been rotated
+		if conn, tlsErr := s.dial(ctx, addr, false); tlsErr == nil {
+			return conn, nil
+		}
+	}
+	return conn, err
+}
+
+var errOtherKey = errs.E("rpc.greet", errs.Mismatch, "the server has another cluster's key", nil).
+	WithHint("check the address, and that the key file is that of the cluster")
+
+func (s Secured) dial(ctx context.Context, addr string, mayBePlain bool) (net.Conn, error) {
 	conn, err := s.Network.Dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
-	local := inHost(conn.RemoteAddr())
+	local := mayBePlain && inHost(conn.RemoteAddr())
 	if local && s.Key == nil {
 		return conn, nil
 	}
@@ -132,8 +146,7 @@ func greet(conn net.Conn, key *trust.Key) error {
 	held := key.Held() // during a rotation, the server may use either
 	i := slices.IndexFunc(held, func(k *trust.Key) bool { return k.Checks("server", said, answer[nonceSize:]) })
 	if i < 0 {
-		return errs.E("rpc.greet", errs.Mismatch, "the server has another cluster's key", nil).
-			WithHint("check the address, and that the key file is that of the cluster")
+		return errOtherKey
 	}
 	if _, err := conn.Write(held[i].Code("client", said)); err != nil {
 		return errs.E("rpc.greet", errs.Unavailable, "", err)

@@ -173,6 +173,7 @@ func TestGreetingCannotBePassedOn(t *testing.T) {
 	defer trap.Close()
 	go func() {
 		victim, err := trap.Accept()
+		trap.Close() // the victim tries TLS next, which nobody can read by passing it on
 		if err != nil {
 			return
 		}

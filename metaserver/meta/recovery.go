@@ -31,10 +31,12 @@ type Replica struct {
 	Voters  []ServerInfo
 	Members []uint32 // the voters, and those that are becoming one
 
-	// Its last entry, the time of that, and a lower bound of the epoch of its chunk.Position.
+	// Its last entry, and the time of that.
 	Term, Index uint64
 	Appended    time.Time
-	Epoch       uint64
+	// The epoch of its chunk.Position there, and the runs of its history.
+	Epoch uint64
+	Runs  []uint64
 }
 
 // RecoverCall is one server's part of a recovery.

@@ -30,8 +30,10 @@ func (x survivor) describe(ctx context.Context, _ *meta.Empty) (*meta.SurvivorRe
 			r.Replicas[group], err = x.replica(ctx, h)
 		} else if awaitsAcceptance(s.cfg.Dir, group) { // without voters, so that it is recovered again
 			err = recovery{s.cfg, s.reserve}.with(group, func(closed *consensus.Survivor) error {
-				r.Replicas[group] = meta.Replica{Term: closed.Term, Index: closed.Index}
-				return nil
+				replica := meta.Replica{Term: closed.Term, Index: closed.Index}
+				err := closed.Preview(func(v kv.View) error { return readHistory(&replica, v) })
+				r.Replicas[group] = replica
+				return err
 			})
 		}
 		if err != nil {
@@ -84,9 +86,17 @@ func (x survivor) replica(ctx context.Context, h *host) (r meta.Replica, err err
 	if r.Term, r.Index, r.Appended, err = h.group.LogEnd(); err != nil {
 		return r, err
 	}
-	l, _, err := h.positions.lineage()
-	r.Epoch = l.Rollback.Epoch
+	err = h.group.Preview(func(v kv.View) error { return readHistory(&r, v) })
 	return r, err
+}
+
+func readHistory(r *meta.Replica, v kv.View) error {
+	l, err := state.ReadLineage(v)
+	r.Epoch = l.Rollback.Epoch
+	for _, run := range l.Runs {
+		r.Runs = append(r.Runs, run.ID)
+	}
+	return err
 }
 
 func (x survivor) recover(ctx context.Context, q *meta.RecoverCall) (*meta.Empty, error) {

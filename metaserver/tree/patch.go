@@ -85,15 +85,22 @@ type patchBuilder struct {
 type touchedName struct {
 	file      *patchedInode
 	key, path string
+	given     bool
 }
 
 // replacedFiles leaves out the files that keep their names and content.
 func (b *patchBuilder) replacedFiles() (files []meta.ReplacedFile) {
-	listed := map[meta.Ino]bool{}
+	listed, given := map[meta.Ino]bool{}, map[string]*patchedInode{}
+	for _, t := range b.touched {
+		if t.given {
+			given[t.path] = t.file
+		}
+	}
 	for _, t := range b.touched {
 		n := t.file
 		inPlace := n.source != nil && !sameContent(&n.old.inode, &n.source.inode)
-		keepsName := bytes.Equal(b.entries[t.key], encode(&entry{Ino: n.ino, Type: meta.ModeRegular}))
+		// The path changes also when a directory above it is renamed.
+		keepsName := given[t.path] == n && bytes.Equal(b.entries[t.key], encode(&entry{Ino: n.ino, Type: meta.ModeRegular}))
 		if (inPlace || !keepsName) && !listed[n.ino] {
 			files, listed[n.ino] = append(files, meta.ReplacedFile{Ino: n.ino, Path: meta.RawPath(t.path), InPlace: inPlace}), true
 		}
@@ -106,7 +113,7 @@ func (b *patchBuilder) setEntry(dir, n *patchedInode, name, path string, val []b
 	key := string(b.ours.entryKey(dir.ino, name))
 	b.entries[key] = val
 	if n.old != nil && n.old.IsRegular() {
-		b.touched = append(b.touched, touchedName{n, key, path})
+		b.touched = append(b.touched, touchedName{n, key, path, val != nil})
 	}
 }
 

@@ -65,7 +65,7 @@ func (d *driver) publishedPaths(ctx context.Context, id string) (paths []string,
 
 func errNoCopy(id, why string) error {
 	return errs.E("", errs.Refused, id+" cannot be the source of a snapshot or claim: "+why, nil).
-		WithHint("copy the files in a pod, or use `agentdrive drive fork` and write a PersistentVolume for the fork")
+		WithHint("keep one PersistentVolume with that handle, for the whole drive; or copy the files in a pod, or use `agentdrive drive fork` and write a PersistentVolume for the fork")
 }
 
 // narrower returns the source's path or that in the parameters of a storage class, whichever is inside the other.

@@ -89,7 +89,7 @@ func (o *recoverOptions) recoverCluster(ctx context.Context, a *App, c recovery.
 	if err := c.Apply(ctx, survey, plan); err != nil {
 		return err
 	}
-	return a.result(plan, "recovered; start the lost servers on empty directories, mount the drives again, and run `agentdrive fsck --repair`")
+	return a.result(plan, "recovered; start the lost servers on empty directories, unmount and mount the drives, follow `agentdrive status`, and run `agentdrive fsck --repair`")
 }
 
 func describePlan(p *recovery.Plan) string {

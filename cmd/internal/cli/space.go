@@ -24,7 +24,7 @@ func printRetention(w io.Writer, heading string, drives []admin.Drive) {
 // printSpaceUse writes the lines of `drive get` and `volume get`. bytes is by bucket.
 func printSpaceUse(w io.Writer, use *meta.SpaceUse, bytes map[string]uint64) {
 	if use != nil {
-		fmt.Fprintf(w, "space:\t%s more kept by snapshots and forks; deleting it frees at least %s\n", size(use.Kept), size(use.Frees))
+		fmt.Fprintf(w, "space:\t%s kept by snapshots and forks; deleting it frees at least %s\n", size(use.Kept), size(use.Frees))
 	}
 	for _, bucket := range slices.Sorted(maps.Keys(bytes)) {
 		fmt.Fprintf(w, "in S3:\t%s in %s, with snapshots and relatives\n", size(bytes[bucket]), bucket)

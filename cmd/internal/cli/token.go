@@ -64,7 +64,7 @@ func (o *keyOptions) runKey(_ context.Context, a *App, in *Input) error {
 	if err := cluster.WriteKey(file, key); err != nil {
 		return err
 	}
-	return a.result(map[string]string{"key": file}, "wrote a new cluster key to %s; copy it to the cluster's hosts and keep it secret", file)
+	return a.result(map[string]string{"key": file}, "wrote a new key to %s; keep it secret, and keep a copy on another host", file)
 }
 
 func tokenCommands(in *Input) []*Command {

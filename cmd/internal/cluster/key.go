@@ -2,15 +2,18 @@ package cluster
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/trust"
 )
 
@@ -60,6 +63,23 @@ func ServerKey(c ServerConfig) (*trust.Key, error) {
 	}
 	return nil, errs.E("server.key", errs.Mismatch, c.Data+" belongs to a cluster whose key differs from "+c.KeyFile, nil).
 		WithHint("start it with the key of its own cluster, or on an empty --data directory")
+}
+
+// KeepKeyCopy has the copy in a server's directory follow a staged rotation, until ctx ends.
+// The server would otherwise accept the old key again at its next start.
+func KeepKeyCopy(ctx context.Context, c ServerConfig) {
+	key, err := trust.Load(c.KeyFile)
+	if err != nil {
+		return // there is only the copy, or the server does not start
+	}
+	for changed, running := key.Changed(), true; running; {
+		running = retry.Sleep(ctx, time.Second) == nil
+		if next := key.Changed(); changed() {
+			if _, err := ServerKey(c); err == nil {
+				changed = next
+			}
+		}
+	}
 }
 
 // ReplaceKey writes a key into an existing file, which keeps its owner.

@@ -208,7 +208,13 @@ func (j *Job) survey(ctx context.Context, it item) error {
 	if err != nil {
 		return err
 	}
-	switch j.decide(it, old) {
+	action := j.decide(it, old)
+	if action == create || action == replace {
+		if err := j.checkJournals(ctx, s, it); err != nil {
+			return err
+		}
+	}
+	switch action {
 	case conflict:
 		j.conflicts = append(j.conflicts, it.path)
 	case replace:

@@ -2,7 +2,11 @@ package filerestore
 
 import (
 	"context"
+	"fmt"
+	"path"
+	"strings"
 
+	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -30,4 +34,25 @@ func (j *Job) checkReplaced(ctx context.Context) error {
 			WithHint("stop those programs, and repeat the command")
 	}
 	return err
+}
+
+// checkJournals refuses to restore a SQLite database beside a journal of another version of it,
+// which the next program to open it would apply.
+func (j *Job) checkJournals(ctx context.Context, s *direct.Scope, it item) error {
+	if it.kind() != meta.ModeRegular {
+		return nil
+	}
+	for _, suffix := range []string{"-wal", "-journal"} {
+		journal, err := s.Lookup(ctx, it.dir, it.name()+suffix)
+		if errs.Is(err, errs.NotExist) || errs.Is(err, errs.NameTooLong) || err == nil && (!journal.IsRegular() || journal.Size == 0) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		if _, err := j.From.Resolve(path.Join(j.Src, strings.TrimPrefix(it.path, j.Dst)) + suffix); err != nil || it.path == j.Dst {
+			return errs.E("", errs.Exist, fmt.Sprintf("%q is not restored, and would damage the restored %q", it.path+suffix, it.name()), nil).
+				WithHint("stop the program that uses the database, and move that file away; or restore elsewhere with --to")
+		}
+	}
+	return nil
 }

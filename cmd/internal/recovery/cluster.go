@@ -61,6 +61,11 @@ func (c Cluster) Survey(ctx context.Context) (*Survey, error) {
 		}
 	}
 	if len(s.Servers) == 0 {
+		asking, cancel := context.WithTimeout(ctx, askTimeout)
+		defer cancel()
+		if err := c.Meta.Any(asking, meta.CallHello, &meta.Empty{}, new(meta.HelloReply)); errs.Is(err, errs.Mismatch) {
+			return nil, err
+		}
 		return nil, errs.E("", errs.Unavailable, "no metadata server answers", nil).
 			WithHint("start those that still have their directories, with their usual flags, and check --servers and --key")
 	}

@@ -12,6 +12,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 )
 
 // Survey is what the reachable servers have said.
@@ -62,7 +63,7 @@ func (s *Survey) newest(group, preferred uint32) (best uint32) {
 		} else if id == preferred {
 			tieBreak = 1
 		}
-		return []uint64{r.Term, r.Index, tieBreak}
+		return []uint64{r.Epoch, r.Term, r.Index, tieBreak}
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Servers)) {
 		if s.hasData(id, group) && (best == 0 || slices.Compare(rank(id), rank(best)) > 0) {
@@ -96,7 +97,10 @@ func (s *Survey) survivors() (map[uint32]uint32, error) {
 	root := s.newest(0, 0)
 	chosen := map[uint32]uint32{}
 	for group := range uint32(meta.MaxGroups + 1) {
-		if id := s.newest(group, root); id != 0 {
+		if id := s.newest(group, root); id != 0 && (state.SetRollback{Epoch: s.Servers[id].Replicas[group].Epoch}).SupersededBy(s.Witnessed[group]) {
+			return nil, errs.E("", errs.Refused, fmt.Sprintf("metaserver-%d has group %d as it was before an earlier recovery, and lacks everything since", id, group), nil).
+				WithHint("start the servers that have run since; if all of them are lost too, stop this one and run `agentdrive cluster recover DIR` on its directory")
+		} else if id != 0 {
 			chosen[group] = id
 		} else if group == 0 || int(group) <= s.Servers[root].Map.Groups || s.Witnessed[group] != (chunk.Position{}) {
 			return nil, errs.E("", errs.Refused, fmt.Sprintf("no metadata server that answers has the data of group %d", group), nil).
@@ -137,11 +141,9 @@ func NewPlan(s *Survey, keepTokens bool) (*Plan, error) {
 		if recovered {
 			members = []uint32{survivor}
 			part(survivor).Continue[group] = witnessed
-			g := Group{Group: group, Survivor: survivor, Drives: root.Drives[group], LastChange: replica.Appended}
-			if witnessed.Epoch >= replica.Epoch && witnessed.Index > replica.Index {
-				g.LostChanges = witnessed.Index - replica.Index
-			}
-			p.Groups = append(p.Groups, g)
+			p.Groups = append(p.Groups, Group{
+				Group: group, Survivor: survivor, Drives: root.Drives[group], LastChange: replica.Appended, LostChanges: lostChanges(replica, witnessed),
+			})
 			p.EndsTokens = p.EndsTokens || group != 0 && !keepTokens && root.Map.ClusterVersion >= meta.ClusterV4
 		}
 		for id, server := range s.Servers {
@@ -153,4 +155,18 @@ func NewPlan(s *Survey, keepTokens bool) (*Plan, error) {
 		}
 	}
 	return p, nil
+}
+
+// lostChanges returns how many entries a replica lacks at least. Its log can be the longer one, if
+// it ends with entries that no other server got.
+func lostChanges(r meta.Replica, witnessed chunk.Position) uint64 {
+	switch {
+	case witnessed.Index == 0 || witnessed.Epoch < r.Epoch:
+		return 0
+	case witnessed.Index > r.Index:
+		return witnessed.Index - r.Index
+	case !slices.Contains(r.Runs, witnessed.Run):
+		return 1
+	}
+	return 0
 }

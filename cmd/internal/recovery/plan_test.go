@@ -14,7 +14,7 @@ import (
 type replicas = map[uint32]meta.Replica
 
 func replica(term, index uint64, voters ...uint32) meta.Replica {
-	r := meta.Replica{Term: term, Index: index, Members: voters}
+	r := meta.Replica{Term: term, Index: index, Members: voters, Runs: []uint64{0}}
 	for _, id := range voters {
 		r.Voters = append(r.Voters, meta.ServerInfo{ID: chunk.ServerID(id)})
 	}
@@ -42,6 +42,12 @@ func TestPlan(t *testing.T) {
 			servers:   map[uint32]replicas{1: {0: empty, 1: empty}, 2: {0: of3, 1: of3}},
 			witnessed: map[uint32]chunk.Position{0: {Index: 9}, 1: {Index: 14}},
 			want:      "1 continues [] and sets aside [0 1]; 2 continues [0 1] and sets aside []; lost [1 3] and 4 changes",
+		},
+		"a replica from before an earlier recovery": {
+			servers: map[uint32]replicas{1: {0: of3, 1: of3}}, witnessed: map[uint32]chunk.Position{1: {Epoch: 1 << 40, Index: 5}}, want: "before an earlier recovery",
+		},
+		"a longer log of another history": {
+			servers: map[uint32]replicas{1: {0: of3, 1: of3}}, witnessed: map[uint32]chunk.Position{1: {Index: 9, Run: 7}}, want: "and 1 changes",
 		},
 		"the term counts before the index": {
 			servers: map[uint32]replicas{1: {0: replica(2, 99, 1, 2, 3, 4, 5), 1: of3}, 2: {0: replica(3, 11, 1, 2, 3, 4, 5), 1: of3}}, placed: true,

@@ -185,7 +185,7 @@ func (r Runner) rejoiningMetaserver(ctx context.Context, c cluster.ServerConfig,
 	if !consensus.StartedEmpty(filepath.Join(c.Data, "group-0")) {
 		return errs.E("server.claim", errs.Mismatch, c.Data+" is outdated", errDropped).
 			WithHint("move it aside, and start the server on an empty directory; " +
-				"if the cluster still needs its drive groups, run `agentdrive cluster recover --rejoin` on it instead")
+				"if the cluster still needs its drive groups, run `agentdrive cluster recover DIR --rejoin` on it instead")
 	}
 	entries, err := os.ReadDir(c.Data)
 	if err != nil {

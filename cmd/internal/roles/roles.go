@@ -41,6 +41,11 @@ func (r Runner) Run(ctx context.Context, c cluster.ServerConfig) error {
 		return err
 	}
 	log = log.With("role", c.Role, "id", c.ID)
+	ctx, cancel := context.WithCancel(ctx)
+	var keyCopy sync.WaitGroup
+	defer keyCopy.Wait()
+	defer cancel()
+	keyCopy.Go(func() { cluster.KeepKeyCopy(ctx, c) })
 	switch c.Role {
 	case cluster.Metaserver:
 		return r.selfHealingMetaserver(ctx, c, log)
