@@ -34,6 +34,8 @@ func (c *chaos) refusedOn(role string, id int, dir, want string, more ...string)
 // emptyMetadata starts all metadata servers without their disks. When those are back,
 // one server is started once more on what it has written meanwhile.
 func (c *chaos) emptyMetadata() {
+	c.commands.Lock()
+	defer c.commands.Unlock()
 	id, metas := c.clusterID(), c.members[cluster.Meta]
 	var peers []string
 	for _, m := range metas {
