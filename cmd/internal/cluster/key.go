@@ -74,7 +74,8 @@ func KeepKeyCopy(ctx context.Context, c ServerConfig) {
 	}
 	for changed, running := key.Changed(), true; running; {
 		running = retry.Sleep(ctx, time.Second) == nil
-		if next := key.Changed(); changed() {
+		next := key.Changed()
+		if changed() {
 			if _, err := ServerKey(c); err == nil {
 				changed = next
 			}
