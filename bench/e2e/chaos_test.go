@@ -39,7 +39,8 @@ var chaosWorkloads = map[string]string{
 }
 
 // chaosFunctions precede each script. A deletion that is repeated after a failover finds nothing (exit code 3).
-const chaosFunctions = `ad() { $PROGRAM "$@" $ADMIN --timeout 5m; }; remove() { ad drive delete $1 || test $? = 3; }; `
+// An unmount during an outage leaves its session to expire.
+const chaosFunctions = `ad() { $PROGRAM "$@" $ADMIN --timeout 5m; }; remove() { ad drive delete $1 --force || test $? = 3; }; `
 
 // chaosHost is an address in the test's own network namespace. It is not a loopback
 // address, so that servers use TCP and TLS, as between hosts.
