@@ -196,7 +196,7 @@ func (r recovery) continueAlone(s *consensus.Survivor, plan *meta.RecoverCall) e
 		rollback = rollback.Accepting(witnessed)
 	}
 	if version >= meta.ClusterV4 {
-		rollback = rollback.Reincarnated(witnessed, now)
+		rollback = rollback.Reincarnated(witnessed, now.UnixNano())
 		if plan != nil && !plan.KeepTokens && s.Group != 0 {
 			add(&state.RevokeAll{})
 		}

@@ -1,8 +1,6 @@
 package state
 
 import (
-	"time"
-
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -32,9 +30,9 @@ func (x SetRollback) Supersedes(p chunk.Position) bool {
 }
 
 // Reincarnated begins an incarnation that is later than that of witnessed. It goes by the
-// time too, because the survivor may have missed an earlier recovery.
-func (x SetRollback) Reincarnated(witnessed chunk.Position, now time.Time) SetRollback {
-	next := max(incarnation(x.Epoch)+1, incarnation(witnessed.Epoch)+1, uint64(max(now.UnixMilli(), 0)))
+// time too, in Unix nanoseconds, because the survivor may have missed an earlier recovery.
+func (x SetRollback) Reincarnated(witnessed chunk.Position, now int64) SetRollback {
+	next := max(incarnation(x.Epoch)+1, incarnation(witnessed.Epoch)+1, uint64(max(now/1e6, 0)))
 	x.Epoch = next<<acceptedBits | accepted(x.Epoch)
 	return x
 }

@@ -12,7 +12,7 @@ import (
 func TestIncarnations(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	lost := chunk.Position{Epoch: 3, Index: 20, Run: 7}
-	recovered := Lineage{Rollback: SetRollback{Epoch: 3}.Reincarnated(chunk.Position{}, now), Runs: []Run{{StartRun{7, 2}, 1}, {StartRun{8, 3}, 11}}}
+	recovered := Lineage{Rollback: SetRollback{Epoch: 3}.Reincarnated(chunk.Position{}, now.UnixNano()), Runs: []Run{{StartRun{7, 2}, 1}, {StartRun{8, 3}, 11}}}
 	if recovered.Includes(lost, 30) || !recovered.Includes(chunk.Position{Epoch: 3, Index: 10, Run: 7}, 30) {
 		t.Error("a recovery alone must not accept a loss, or invent one")
 	}
@@ -24,7 +24,7 @@ func TestIncarnations(t *testing.T) {
 	if !recovered.Includes(lost, 30) || recovered.Contains(lost, 30) || recovered.Rollback.SupersededBy(first) {
 		t.Error("an accepted loss is one for mounts only, in the same incarnation")
 	}
-	if late := (SetRollback{}).Reincarnated(first, now.Add(-time.Hour)); !late.Supersedes(first) {
+	if late := (SetRollback{}).Reincarnated(first, now.Add(-time.Hour).UnixNano()); !late.Supersedes(first) {
 		t.Error("a survivor with a slow clock is superseded by an earlier recovery")
 	}
 }
