@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/mountd"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -108,6 +109,21 @@ func TestFailureOfTheDaemonComesBack(t *testing.T) {
 	if errs.HintOf(err) != "create it" || exists(f.dir) {
 		t.Errorf("hint %q, directory left: %v", errs.HintOf(err), exists(f.dir))
 	}
+}
+
+// The keeper of a daemon that failed to mount holds the lock a moment longer.
+func TestUmountAfterFailedMount(t *testing.T) {
+	f := setup(t)
+	if err := os.MkdirAll(string(f.reg), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	lock, err := lockfile.Try(filepath.Join(string(f.reg), mountd.Key(f.dir)+".lock"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Close()
+	_, err = f.umount(mountd.Plain)
+	wantKind(t, err, errs.NotExist)
 }
 
 func TestBusy(t *testing.T) {

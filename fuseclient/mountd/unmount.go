@@ -26,6 +26,13 @@ func (r Registry) Umount(ctx context.Context, dir string, mode Mode) (Outcome, e
 	if err != nil {
 		return Outcome{}, err
 	}
+	_, err = r.load(key)
+	registered := !errs.Is(err, errs.NotExist)
+	if live && !registered { // the lock may outlast a daemon that failed to mount
+		if live, err = mountedHere(dir); err != nil {
+			return Outcome{}, err
+		}
+	}
 	if live {
 		out, err := r.tell(ctx, key, mode)
 		if err == nil && out.Lost != "" && mode != Force {
@@ -33,7 +40,7 @@ func (r Registry) Umount(ctx context.Context, dir string, mode Mode) (Outcome, e
 		}
 		return out, err
 	}
-	if _, err := r.load(key); errs.Is(err, errs.NotExist) {
+	if !registered {
 		return r.umountUnregistered(ctx, dir, mode)
 	}
 	start, err := lockfile.Wait(ctx, r.file(key, ".start"))
