@@ -52,14 +52,20 @@ func (c *chaos) fullDisk() {
 func (c *chaos) nearlyFullMetadata() {
 	id := c.pickOf(cluster.Meta)
 	c.do("server", "lead", fmt.Sprint(id))
-	// It may free enough by itself to stop warning, so only its survival is checked.
-	undo := fillDisk(c.t, c.disk(cluster.Meta, id), 20<<20+c.random.Int64N(60<<20))
+	leave, warning := 20<<20+c.random.Int64N(60<<20), fmt.Sprintf("metaserver %d is nearly out of disk space", id)
+	var undo []func()
+	warns := func() bool {
+		undo = append(undo, fillDisk(c.t, c.disk(cluster.Meta, id), leave)) // again, since the server frees space itself
+		return strings.Contains(c.c.Run(c.admin("status")...).Stdout, warning)
+	}
+	c.c.Eventually("status warns of the disk", warns)
 	time.Sleep(4 * c.scale)
 	c.signal(cluster.Meta, id, syscall.SIGKILL)
 	c.restart(cluster.Meta, id)
-	up := regexp.MustCompile(fmt.Sprintf(`metaserver-%d +up`, id))
-	c.c.Eventually("the server starts", func() bool { return up.MatchString(c.c.Run(c.admin("server", "list")...).Stdout) })
-	undo()
+	c.c.Eventually("status warns after the restart", warns)
+	for _, remove := range undo {
+		remove()
+	}
 }
 
 // tieredMerge merges a fork whose data is only in S3, while a server is killed. The parent

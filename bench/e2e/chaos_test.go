@@ -39,8 +39,9 @@ var chaosWorkloads = map[string]string{
 }
 
 // chaosFunctions precede each script. A deletion that is repeated after a failover finds nothing (exit code 3).
-// An unmount during an outage leaves its session to expire.
-const chaosFunctions = `ad() { $PROGRAM "$@" $ADMIN --timeout 5m; }; remove() { ad drive delete $1 --force || test $? = 3; }; `
+// An unmount during an outage leaves its session, which keeps the drive busy (exit code 4) until it expires.
+const chaosFunctions = `ad() { $PROGRAM "$@" $ADMIN --timeout 5m; }
+	remove() { for try in $(seq 300); do ad drive delete $1 && return; case $? in 3) return 0;; 4) sleep 1;; *) break;; esac; done; false; }; `
 
 // chaosHost is an address in the test's own network namespace. It is not a loopback
 // address, so that servers use TCP and TLS, as between hosts.

@@ -52,7 +52,7 @@ func fillDisk(t *testing.T, dir string, leave int64) (undo func()) {
 	if leave == 0 {
 		size += 1 << 30 // ext4 keeps what it could allocate
 	}
-	if err := syscall.Fallocate(int(f.Fd()), 0, 0, size); err != nil && err != syscall.ENOSPC {
+	if err := syscall.Fallocate(int(f.Fd()), 0, 0, max(size, 1)); err != nil && err != syscall.ENOSPC {
 		t.Fatal(err)
 	}
 	return func() { must(t, "/", "rm", f.Name()) }
