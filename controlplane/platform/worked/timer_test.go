@@ -3,8 +3,6 @@ package worked
 import (
 	"context"
 	"net/http"
-	"os"
-	"strings"
 	"testing"
 	"time"
 
@@ -36,20 +34,5 @@ func TestTimer(t *testing.T) {
 	}
 	if a := c.Do(http.MethodGet, "/v0/timers", nil); len(a.JSON(t)["data"].([]any)) != 1 {
 		t.Errorf("%s", a.Body)
-	}
-}
-
-// The page shows this very code.
-func TestThePageIsCurrent(t *testing.T) {
-	code, err := os.ReadFile("timer.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	page, err := os.ReadFile("../../../docs/design/adding-a-service.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !strings.Contains(string(page), "```go\n"+string(code)+"```\n") {
-		t.Error("docs/design/adding-a-service.md shows other code than timer.go")
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-const modelDir = "../../../docs/design/model"
+const modelDir = "../../../bench/tla"
 
 var quoted = regexp.MustCompile("`([^`]+)`")
 

@@ -1,5 +1,5 @@
 // Package layers versions the records of drives, for snapshots and forks. It knows nothing
-// about files, and is a pure function of the store. docs/design/snapshots.md has the design.
+// about files, and is a pure function of the store. metaserver/SNAPSHOTS.md has the design.
 //
 // A drive's records are the head of its layer. A pin is a moment of a layer that can still be
 // read: the first change of a key after the pin saves the old state in an undo record. A fork
