@@ -135,24 +135,21 @@ func (m *Worker) announce(ctx context.Context, id chunk.ServerID, c *chunkclient
 // leader is merely deposed. A current leader has applied everything that was committed before
 // witnessed was read.
 func (m *Worker) checkWitness(ctx context.Context, term uint64, witnessed chunk.Position) error {
-	for confirmed := false; ; confirmed = true {
-		l, applied, err := m.lineage()
-		superseded := l.Rollback.SupersededBy(witnessed)
-		switch {
-		case err != nil || !superseded && (l.Rollback.Pending() || l.Includes(witnessed, applied)):
-			return err
-		case confirmed && superseded:
-			err := errs.E("", errs.Mismatch, fmt.Sprintf("group %d was recovered without this server, so its replica is outdated", m.ID), nil).
-				WithHint("start the server on an empty directory; to continue from this one instead, stop the others and run `agentdrive cluster recover DIR`")
-			m.Stop(err)
-			return err
-		case confirmed:
-			return m.commitRollback(ctx, l.Position(applied), witnessed)
-		}
-		if err := m.Group.Confirm(ctx, term); err != nil {
-			return err
-		}
+	var l state.Lineage
+	var applied uint64
+	known, err := Recheck(ctx, m.Group.Confirm, term, func() (_ bool, err error) {
+		l, applied, err = m.lineage()
+		return !l.Rollback.SupersededBy(witnessed) && (l.Rollback.Pending() || l.Includes(witnessed, applied)), err
+	})
+	if err != nil || known {
+		return err
+	} else if !l.Rollback.SupersededBy(witnessed) {
+		return m.commitRollback(ctx, l.Position(applied), witnessed)
 	}
+	err = errs.E("", errs.Mismatch, fmt.Sprintf("group %d was recovered without this server, so its replica is outdated", m.ID), nil).
+		WithHint("start the server on an empty directory; to continue from this one instead, stop the others and run `agentdrive cluster recover DIR`")
+	m.Stop(err)
+	return err
 }
 
 func (m *Worker) commitRollback(ctx context.Context, at, witnessed chunk.Position) error {
