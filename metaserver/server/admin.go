@@ -77,7 +77,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	admin[meta.CallHello] = handle(s.hello)
 	admin[meta.CallMap] = handle(s.clusterMap)
 	admin[meta.CallLeader] = handle(s.leader)
-	admin[meta.CallFeed] = handle(s.guardedFeed)
+	admin[meta.CallFeed] = handle(s.serveFeed)
 	admin[meta.CallCheckTokenName] = handle(s.checkTokenName)
 	admin[meta.CallHeldVolume] = handle(s.heldVolume)
 	admin[meta.CallWriteLog] = handle(s.updateWriteLog)
@@ -108,7 +108,18 @@ func (s *Server) serveStream(fs rpc.FrameStream) error {
 	} else if err != nil {
 		return err
 	}
-	return h.serve(fs)
+	return h.streams.serve(fs)
+}
+
+// serveFeed hands a call to the feed of its group.
+func (s *Server) serveFeed(ctx context.Context, q *meta.FeedCall) (*meta.FeedReply, error) {
+	h, err := s.led(q.Group)
+	if err != nil {
+		return nil, err
+	} else if rpc.HoldsKey(ctx) {
+		return h.feed.next(ctx, *q)
+	}
+	return h.feed.nextWithToken(ctx, h.guard, q)
 }
 
 // handle decodes a JSON call and encodes its reply.
@@ -228,6 +239,15 @@ func (s *Server) mapFrom(v kv.View) (*meta.MapReply, error) {
 	return r, nil
 }
 
+// led returns the replica of a group that this server believes it leads, or an error that names the leader.
+func (s *Server) led(group uint32) (*host, error) {
+	h, err := s.host(group)
+	if err == nil && !h.isLeading() {
+		return nil, h.leadingError()
+	}
+	return h, err
+}
+
 // leading gives a view of a group's state that is linearizable, or an error
 // that names the leader.
 func (s *Server) leading(ctx context.Context, group uint32, fn func(*host, kv.View) error) error {
@@ -235,7 +255,7 @@ func (s *Server) leading(ctx context.Context, group uint32, fn func(*host, kv.Vi
 	if err != nil {
 		return err
 	}
-	if _, ok := h.group.IsLeading(); !ok {
+	if !h.isLeading() {
 		return h.leadingError()
 	}
 	if err := h.confirm(ctx); err != nil {
@@ -432,9 +452,23 @@ func (s *Server) inGroup(ctx context.Context, group uint32, op state.Internal) (
 	if err != nil {
 		return nil, err
 	}
-	if _, ok := h.group.IsLeading(); !ok {
+	if !h.isLeading() {
 		return nil, h.leadingError()
 	}
 	_, err = h.submit(ctx, op)
 	return &meta.Empty{}, err
+}
+
+// requireClusterKey refuses the calls unless the caller has the cluster key.
+func requireClusterKey(methods map[string]rpc.UnaryHandler) map[string]rpc.UnaryHandler {
+	for name, h := range methods {
+		methods[name] = func(ctx context.Context, req []byte) ([]byte, error) {
+			if !rpc.HoldsKey(ctx) {
+				return nil, errs.E("admin."+name, errs.Refused, "this needs the cluster's key", nil).
+					WithHint("name the key file with --key, or the data directory of the local cluster with --data")
+			}
+			return h(ctx, req)
+		}
+	}
+	return methods
 }

@@ -7,11 +7,9 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
-	"agentdrive/replication/members"
 )
 
 // Pauses of background maintenance. They affect how soon work is done, never
@@ -32,14 +30,13 @@ const (
 
 // startMaintenance starts the background work of the server and its replicas.
 func (s *Server) startMaintenance() error {
-	s.chunks = members.New(rpc.Secured{Network: s.cfg.Network, Server: s.cfg.Key.Public()}.Dial)
 	for _, h := range s.replicas.all() {
 		if err := s.startTasks(h); err != nil {
 			return err
 		}
 	}
-	s.background.Go(func() { maintenance.NewLiveness(s.maintenanceEnv(s.root)).Run(s.ctx) })
-	s.background.Go(func() { maintenance.Announce(s.ctx, s.maintenanceEnv(s.root)) })
+	s.background.Go(func() { maintenance.NewLiveness(s.root.newEnv()).Run(s.ctx) })
+	s.background.Go(func() { maintenance.Announce(s.ctx, s.root.newEnv()) })
 	s.placing.Go(func() { s.layoutLoop(s.followLayout) })
 	s.background.Go(func() { s.layoutLoop((&balancer{s: s}).pass) })
 	s.background.Go(s.watchRemoval)
@@ -51,19 +48,17 @@ func (s *Server) startMaintenance() error {
 // startTasks starts the work of a group's leader. Each loop does something only while
 // this server leads the group.
 func (s *Server) startTasks(h *host) error {
-	early := s.maintenanceEnv(h)
+	early := h.newEnv()
 	early.Group, early.Cluster = newLeader{maintenanceGroup{h}}, previewedCluster{maintenanceCluster{s}}
-	h.spawn(func() { h.watchLeadership(func() bool { return maintenance.MayServe(h.tasks, early) }) })
+	h.wg.Go(func() { h.watchLeadership(func() bool { return maintenance.MayServe(h.tasks, early) }) })
 	if h.id != 0 {
-		h.loops = maintenance.NewLoops(s.maintenanceEnv(h))
-		h.writeLogs = h.loops.WriteLogs
 		s.background.Go(func() { h.loops.Run(h.tasks) })
-		s.whileLeading(h, "finishing merges", func() error { return s.finishAbandonedMerges(h) })
+		s.whileLeading(h, "finishing merges", h.merger.finishAbandoned)
 		s.whileLeading(h, "scheduling snapshots", (&scheduler{s: s, h: h}).pass)
 		s.whileLeading(h, "freeing deleted drives", (&pruner{s: s, h: h}).pass)
 		s.whileLeading(h, "freeing merged forks", func() error { return s.dropStubs(h) })
 		s.whileLeading(h, "freeing deleted files", h.expireRetained)
-		s.whileLeading(h, "measuring snapshots and forks", (&usageMeter{h: h}).pass)
+		s.whileLeading(h, "measuring snapshots and forks", func() error { return h.usage.pass(h.tasks) })
 		if err := s.startCompactor(h); err != nil {
 			return err
 		}
@@ -79,10 +74,10 @@ func (s *Server) startTasks(h *host) error {
 				s.cfg.Log.Warn("cannot record the cluster version", "err", err)
 			}
 			var err error
-			if _, ok := h.group.IsLeading(); ok {
+			if h.isLeading() {
 				err = errors.Join(s.raiseVersion(ctx, h), m.dropRemoved(ctx), m.pass(ctx))
 			}
-			h.failures.Note(maintenance.Job{Name: "maintenance"}, h.clock.Mono(), err)
+			h.env.Failures.Note(maintenance.Job{Name: "maintenance"}, h.clock.Mono(), err)
 			if err != nil && ctx.Err() == nil {
 				s.cfg.Log.Warn("background maintenance failed; will retry", "group", h.id, "err", err)
 			}
@@ -97,18 +92,16 @@ func (s *Server) whileLeading(h *host, name string, pass func() error) {
 	s.background.Go(func() {
 		for s.pause(h.tasks, maintenancePause) == nil {
 			var err error
-			if _, ok := h.group.IsLeading(); ok && !h.isRestoring() {
+			if h.isLeading() && !h.isRestoring() {
 				err = pass()
 			}
-			h.failures.Note(maintenance.Job{Name: name}, h.clock.Mono(), err)
+			h.env.Failures.Note(maintenance.Job{Name: name}, h.clock.Mono(), err)
 			if err != nil && h.tasks.Err() == nil && !errs.Is(err, errs.NotLeader) {
 				s.cfg.Log.Warn("background maintenance failed; will retry", "group", h.id, "err", err)
 			}
 		}
 	})
 }
-
-func (h *host) isRestoring() bool { return errs.Is(h.view(state.CheckNotRestoring), errs.Busy) }
 
 // pause waits, or tells that ctx ended.
 func (s *Server) pause(ctx context.Context, d time.Duration) error {
@@ -137,7 +130,7 @@ type maintainer struct {
 }
 
 func newMaintainer(s *Server, h *host) *maintainer {
-	w := s.newWorker(h)
+	w := h.newWorker()
 	return &maintainer{
 		Worker: w, s: s, h: h, inited: map[meta.DriveID]bool{},
 		repairer: maintenance.NewRepairer(w), deleter: maintenance.NewDeleter(w),

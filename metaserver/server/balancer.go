@@ -28,7 +28,7 @@ type balancer struct {
 
 func (b *balancer) pass(ctx context.Context) error {
 	s := b.s
-	if _, leading := s.root.group.IsLeading(); !leading || s.clusterVersion() < meta.ClusterV3 {
+	if !s.root.isLeading() || s.clusterVersion() < meta.ClusterV3 {
 		b.downSince = nil
 		s.surveyed.Store(nil)
 		return nil

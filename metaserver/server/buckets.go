@@ -24,7 +24,7 @@ func (s *Server) bucketCall(ctx context.Context, q *meta.BucketCall, fn bucketAc
 	if err != nil {
 		return nil, err
 	}
-	m := s.newWorker(h)
+	m := h.newWorker()
 	if err := m.RefreshMap(ctx, true); err != nil {
 		return nil, err
 	}

@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 )
 
 // back resumes a session on a new stream, with what it says it holds.
@@ -44,7 +45,7 @@ func (w *world) reelect() {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	sessions, err := h.sessions()
+	sessions, err := read(h.view, state.Sessions)
 	if err != nil {
 		w.t.Fatal(err)
 	}

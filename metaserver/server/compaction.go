@@ -17,7 +17,7 @@ const compactionInterval = 10 * time.Second
 
 func (s *Server) startCompactor(h *host) error {
 	c, err := compactor.New(compactor.Config{
-		ID: h.id, Group: compactionGroup{maintenanceGroup{h}, s.newWorker(h)}, Writes: &h.writes, Stores: s.chunks,
+		ID: h.id, Group: compactionGroup{maintenanceGroup{h}, h.newWorker()}, Writes: &h.writes, Stores: s.chunks,
 		Interval: s.cfg.CompactionInterval, FreeGrace: s.cfg.FreeGrace,
 		Clock: s.cfg.Clock, Log: s.cfg.Log, Metrics: h.registry,
 	})
@@ -39,7 +39,7 @@ func (h *host) trackWrites(e *state.Entry) {
 			if w, ok := op.(*meta.Write); ok {
 				h.writes.Note(h.core.DriveOf(it.Session), w)
 				for _, b := range w.Blocks {
-					h.epochs.Note(b.Epoch)
+					h.env.Epochs.Note(b.Epoch)
 				}
 			}
 		}
@@ -89,4 +89,4 @@ func (g compactionGroup) Cluster(ctx context.Context) (meta.MapReply, chunk.Gran
 	return g.m.Map, g.m.Grant(chunk.RightRead | chunk.RightWrite), err
 }
 
-func (g compactionGroup) FreeBytes() uint64 { return g.h.space.free.Load() }
+func (g compactionGroup) FreeBytes() uint64 { return g.h.reader.free.Load() }

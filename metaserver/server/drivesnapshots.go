@@ -44,18 +44,13 @@ func (s *Server) hostAtV3(group uint32, features string) (*host, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, ok := h.group.IsLeading(); !ok {
+	if !h.isLeading() {
 		return nil, h.leadingError()
 	}
 	if h.clusterVersion() < meta.ClusterV3 {
 		return nil, errs.E("", errs.Version, features+" need cluster version 3", nil).WithHint("upgrade and start all metadata servers")
 	}
 	return h, nil
-}
-
-// view calls fn with this replica's state, without confirming that it leads.
-func (h *host) view(fn func(kv.View) error) error {
-	return maintenanceGroup{h}.View(func(v kv.View, _ uint64) error { return fn(v) })
 }
 
 func (s *Server) findSnapshot(ctx context.Context, q *meta.SnapshotCall) (d state.DriveState, snapshot state.Snapshot, err error) {

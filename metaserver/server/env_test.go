@@ -19,7 +19,7 @@ type testEnv struct {
 }
 
 func (w *world) env(group uint32) *testEnv {
-	e := &testEnv{Env: w.srv.maintenanceEnv(w.srv.replicas.get(group))}
+	e := &testEnv{Env: w.srv.replicas.get(group).newEnv()}
 	e.Clock, e.Group = skippingClock{e.Clock, e}, hookedGroup{e.Group, e}
 	return e
 }

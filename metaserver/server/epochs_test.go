@@ -34,11 +34,11 @@ func TestOldEpochsArePruned(t *testing.T) {
 	}
 	w.rEnv.skip(time.Hour)
 	w.balance()
-	h.staleMaps.Store(1)
+	h.streams.staleMaps.Store(1)
 	if n := kept(); n != 106 {
 		t.Fatalf("%d epochs are left beside a mount of the first release", n)
 	}
-	h.staleMaps.Store(0)
+	h.streams.staleMaps.Store(0)
 	if n, view := kept(), w.worker().Map; n != 42 || view.Epoch() != 106 {
 		t.Fatalf("%d of %d epochs are left", n, view.Epoch())
 	}
@@ -56,7 +56,7 @@ func TestOldEpochsArePruned(t *testing.T) {
 	others := slices.DeleteFunc([]chunk.ServerID{1, 2, 3, 4, 5, 6}, func(id chunk.ServerID) bool { return slices.Contains(members, id) })
 	w.se.put(late, others[:2]...)
 	block := meta.NewBlock{ID: late, PG: pg, Epoch: epoch, Len: uint32(len("block " + late.String())), Acked: others[:2], Missing: others[2:]}
-	w.must(h.checkPlacement(w.ctx, &block))
+	w.must(h.guard.checkPlacement(w.ctx, &block))
 	w.se.write(w.se.file("late"), block)
 	w.balance()
 	w.deleteSurplus()

@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -12,56 +13,74 @@ import (
 // feedKept is how many events of a drive are kept for those who follow it.
 const feedKept = 16 << 10
 
-// feed answers when something has changed in the subtree. What is applied here
-// was committed, whoever leads now; the confirmation makes sure that the first
-// look misses nothing that was answered before the call.
-func (s *Server) feed(ctx context.Context, q *meta.FeedCall) (*meta.FeedReply, error) {
-	h, err := s.host(q.Group)
-	if err != nil {
-		return nil, err
-	}
-	if _, ok := h.group.IsLeading(); !ok {
-		return nil, h.leadingError()
-	}
-	index, _, err := h.group.Confirm(ctx)
-	if err == nil {
-		err = h.group.WaitApplied(ctx, index)
-	}
-	if err != nil {
-		return nil, err
-	}
-	wait, cancel := context.WithTimeout(ctx, watchLimit)
-	defer cancel()
-	for call := *q; ; {
-		r, stale, err := h.readFeed(&call)
+// feed answers those who follow the drives of one group.
+type feed struct {
+	group  stateMachine
+	places places
+}
+
+// next answers when something has changed in the subtree. Without a cursor it returns the first one.
+func (f *feed) next(ctx context.Context, q meta.FeedCall) (r *meta.FeedReply, err error) {
+	err = f.group.poll(ctx, func() (bool, error) {
+		if r, err = f.read(ctx, &q); err != nil || q.Cursor == 0 {
+			return true, err
+		}
+		q.Cursor = r.Cursor
+		return len(r.Changes) > 0, nil
+	})
+	return r, err
+}
+
+// read returns what has changed until now, and keeps the feed turned on.
+func (f *feed) read(ctx context.Context, q *meta.FeedCall) (r *meta.FeedReply, err error) {
+	for {
+		var stale bool
+		err = f.group.view(func(v kv.View) (err error) {
+			r, stale, err = state.ReadFeed(v, q, &f.places)
+			return err
+		})
 		if err == nil && stale {
-			if _, err := h.submit(ctx, &state.Follow{Drive: q.Drive, Keep: feedKept}); err != nil {
-				return nil, err
-			}
-			if call.Cursor == 0 {
-				continue // the cursor must be one of a feed that is written
-			}
+			_, err = f.group.submit(ctx, &state.Follow{Drive: q.Drive, Keep: feedKept})
 		}
-		if err != nil || call.Cursor == 0 || len(r.Changes) > 0 {
+		if err != nil || !stale || q.Cursor != 0 { // a first cursor must be one of a feed that is written
 			return r, err
-		}
-		call.Cursor = r.Cursor
-		index++
-		if err := h.group.WaitApplied(wait, index); errs.Is(err, errs.Timeout) && ctx.Err() == nil {
-			return r, nil
-		} else if err != nil {
-			return nil, err
 		}
 	}
 }
 
-func (h *host) readFeed(q *meta.FeedCall) (*meta.FeedReply, bool, error) {
-	v, err := h.group.View()
-	if err != nil {
-		return nil, false, err
+// checkReader refuses a call whose token does not allow it to read the subtree.
+func (f *feed) checkReader(ctx context.Context, g *guard, q *meta.FeedCall) error {
+	if err := f.group.confirmTerm(ctx, 0); err != nil {
+		return err
 	}
-	defer v.Release()
-	return state.ReadFeed(v, q, &h.places)
+	return f.group.view(func(v kv.View) error {
+		k, err := g.checkToken(&meta.Capability{Drive: q.Drive, Path: q.Path, Mode: meta.ReadOnly, Token: []byte(q.Token)})
+		if err != nil {
+			return err
+		}
+		facts := factsOf(&k)
+		if err := state.CheckRevoked(v, q.Drive, &facts); err != nil || q.Cursor == 0 {
+			return err
+		}
+		// The caller chooses Root, so it must still be what the token's path names.
+		now, _, err := state.ReadFeed(v, &meta.FeedCall{Drive: q.Drive, Path: q.Path}, &f.places)
+		if err == nil && now.Root != q.Root {
+			err = errs.E("feed", errs.Range, q.Path+" is another directory now", nil)
+		}
+		return err
+	})
+}
+
+// nextWithToken is next for a caller without the cluster key.
+func (f *feed) nextWithToken(ctx context.Context, g *guard, q *meta.FeedCall) (*meta.FeedReply, error) {
+	if err := f.checkReader(ctx, g, q); err != nil {
+		return nil, err
+	}
+	r, err := f.next(ctx, *q)
+	if err == nil && len(r.Changes) > 0 {
+		err = f.checkReader(ctx, g, q) // the call may have waited
+	}
+	return r, err
 }
 
 // maxPlaces bounds the places that are remembered, about 100 bytes each.

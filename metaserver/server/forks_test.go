@@ -93,7 +93,7 @@ func TestAbandonedRollback(t *testing.T) {
 			})
 			return err
 		}))
-		w.must(w.srv.finishAbandonedMerges(h))
+		w.must(h.merger.finishAbandoned())
 		if err := w.se.try(&meta.Lookup{Parent: meta.RootIno, Name: "later"}); errs.Is(err, errs.NotExist) != commit {
 			t.Errorf("committed %v: %v", commit, err)
 		}

@@ -23,7 +23,7 @@ import (
 
 // formationRecord reads this server's copy of group 0.
 func (s *Server) formationRecord() (record state.SetFormation, err error) {
-	err = s.root.withView(func(v kv.View) error {
+	err = s.root.view(func(v kv.View) error {
 		record, err = state.Formation(v)
 		return err
 	})
@@ -192,7 +192,7 @@ func (s *Server) sampleBlocks(ctx context.Context, address string) []chunk.Info 
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(ctx, callTimeout/2)
 	defer cancel()
-	sample, _ := c.List(ctx, s.newWorker(s.root).Grant(chunk.RightRead), nil, chunk.BlockID{}, chunk.MaxPerCall)
+	sample, _ := c.List(ctx, s.root.newWorker().Grant(chunk.RightRead), nil, chunk.BlockID{}, chunk.MaxPerCall)
 	return sample
 }
 

@@ -26,20 +26,6 @@ type membersReply struct {
 	Version meta.ClusterVersion `json:",omitempty"`
 }
 
-// members returns the latest configuration in the replica's log, ascending.
-func (h *host) members() (voters, learners []uint32) {
-	for _, m := range h.group.Members() {
-		if m.Voter {
-			voters = append(voters, m.ID)
-		} else {
-			learners = append(learners, m.ID)
-		}
-	}
-	slices.Sort(voters)
-	slices.Sort(learners)
-	return voters, learners
-}
-
 // peersOf returns those of the servers that are members of the cluster, in the same order.
 func (s *Server) peersOf(ids []uint32) (peers []consensus.Peer) {
 	members := s.root.group.Members()

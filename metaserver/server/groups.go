@@ -86,7 +86,7 @@ func (s *Server) founders(id uint32) (peers []consensus.Peer) {
 
 // isSpare reports whether a group is beyond those of the cluster's record.
 func (s *Server) isSpare(id uint32) (spare bool) {
-	_ = s.root.withView(func(v kv.View) error { // if unknown, it is in use
+	_ = s.root.view(func(v kv.View) error { // if unknown, it is in use
 		m, formed, err := state.ReadMap(v)
 		spare = formed && id > m.Cluster.Groups
 		return err

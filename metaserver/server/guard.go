@@ -4,64 +4,65 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"path"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
-	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
 
-// guard is what a group needs to check tokens and to make grants.
+// guard checks the tokens and frames of a group's clients, and makes their grants and proofs.
 type guard struct {
-	key     *trust.Key
-	cluster [16]byte
+	id        uint32 // of the group
+	group     stateMachine
+	key       *trust.Key
+	clusterID [16]byte
+	cluster   maintenance.Cluster
+	ctx       context.Context // of the core
+	clock     clock.Clock
+	log       *slog.Logger
+
+	placements atomic.Pointer[meta.MapReply] // see mapWithEpoch
 }
 
 // grantTTL is how long a session's block grant is valid. It is renewed with the session
 // every few seconds; the rest is a margin for clock skew. A chunk.Roster ends it sooner.
 const grantTTL = 60 * time.Second
 
-func endsSessions(e *state.Entry) bool {
-	for _, item := range e.Items {
-		switch item.Internal.(type) {
-		case *state.CloseSession, *state.DropDrive, *state.DeleteSnapshot:
-			return true
-		}
-	}
-	return false
-}
-
 // sign makes a session's grant valid. now is Unix nanoseconds.
-func (h *host) sign(g *chunk.Grant, now int64) {
-	g.Cluster, g.Owner.Group = h.guard.cluster, h.id
-	g.Expires = now/1e9 + int64(grantTTL/time.Second)
-	if g.Root != 0 && h.blocksConfined() {
-		g.Rights |= chunk.SlicesOnly
+func (g *guard) sign(grant *chunk.Grant, now int64) {
+	grant.Cluster, grant.Owner.Group = g.clusterID, g.id
+	grant.Expires = now/1e9 + int64(grantTTL/time.Second)
+	if grant.Root != 0 && g.group.blocksConfined() {
+		grant.Rights |= chunk.SlicesOnly
 	}
-	g.Sign(h.guard.key)
+	grant.Sign(g.key)
 }
 
 // admit checks the tokens in a client's frames. The core sees what they say, and
 // never a token. An error ends the stream.
-func (h *host) admit(st *clientStream, frames []meta.Frame) error {
+func (g *guard) admit(st *clientStream, frames []meta.Frame) error {
 	for _, f := range frames {
 		switch f := f.(type) {
 		case *meta.Open:
 			c := &f.Capability
-			k, err := h.checkToken(c)
+			k, err := g.checkToken(c)
 			if err != nil {
 				return err
 			}
 			c.Token, c.Facts = nil, factsOf(&k)
-			h.guard.bind(&f.Nonce)
+			g.bind(&f.Nonce)
 		case *meta.Resume:
-			h.guard.bind(&f.Nonce)
+			g.bind(&f.Nonce)
 		case *meta.Renew:
 			if len(f.Token) == 0 {
 				continue
@@ -70,8 +71,8 @@ func (h *host) admit(st *clientStream, frames []meta.Frame) error {
 			f.Token = nil
 			// The client sends a token until a renewal is answered, so the token must be
 			// committed first. Otherwise a change of leader could lose it.
-			if err := h.retoken(session, token); err != nil {
-				h.log.Warn("session keeps its old token", "group", h.id, "session", uint64(session), "err", err)
+			if err := g.retoken(session, token); err != nil {
+				g.log.Warn("session keeps its old token", "group", g.id, "session", uint64(session), "err", err)
 			}
 		}
 	}
@@ -87,24 +88,24 @@ func (g *guard) bind(nonce *[16]byte) {
 }
 
 // checkToken verifies the token of a capability, and that it allows it.
-func (h *host) checkToken(c *meta.Capability) (capability.Claims, error) {
+func (g *guard) checkToken(c *meta.Capability) (capability.Claims, error) {
 	if len(c.Token) == 0 {
 		return capability.Claims{}, errs.E("session.open", errs.Refused, "a session needs a token", nil).
 			WithHint("mount with --token-file, or where the cluster's key is")
 	}
-	k, retired, err := h.guard.verify(string(c.Token), h.clock.Now())
+	k, retired, err := g.verify(string(c.Token), g.clock.Now())
 	if err != nil {
 		return k, err
 	}
 	switch dir := path.Clean(c.Path); {
-	case k.Drive != c.Drive || k.Group != h.id:
+	case k.Drive != c.Drive || k.Group != g.id:
 		err = errs.E("session.open", errs.Refused, "the token is for another drive", nil)
 	case !path.IsAbs(dir) || !k.Covers(dir):
 		err = errs.E("session.open", errs.Refused, fmt.Sprintf("the token is for %s, not for %s", k.Path, c.Path), nil)
 	case c.Mode < k.Mode:
 		err = errs.E("session.open", errs.Refused, fmt.Sprintf("the token allows a mount of mode %v, not %v", k.Mode, c.Mode), nil)
 	case retired:
-		return k, h.checkCarried(&meta.Capability{Drive: c.Drive, Path: dir, Mode: c.Mode}, factsOf(&k))
+		return k, g.checkCarried(&meta.Capability{Drive: c.Drive, Path: dir, Mode: c.Mode}, factsOf(&k))
 	default:
 		return k, nil
 	}
@@ -116,21 +117,16 @@ func factsOf(k *capability.Claims) meta.TokenFacts {
 }
 
 // retoken gives an open session a fresh token.
-func (h *host) retoken(id meta.SessionID, token string) error {
+func (g *guard) retoken(id meta.SessionID, token string) error {
 	if id == 0 {
 		return errs.E("session.token", errs.Invalid, "the session is not open yet", nil)
 	}
-	v, err := h.group.View()
-	if err != nil {
-		return err
-	}
-	s, err := state.FindSession(v, id)
-	v.Release()
+	s, err := readBy(g.group.view, state.FindSession, id)
 	if err != nil {
 		return err
 	}
 	c := meta.Capability{Drive: s.Drive, Path: s.Path, Mode: s.Mode, Token: []byte(token)}
-	k, err := h.checkToken(&c)
+	k, err := g.checkToken(&c)
 	if err != nil {
 		return err
 	}
@@ -139,30 +135,8 @@ func (h *host) retoken(id meta.SessionID, token string) error {
 		return errs.E("session.token", errs.Refused, "only one of the two tokens has the label "+meta.LabelUntrusted, nil).
 			WithHint("mount again with the new token")
 	}
-	_, err = h.submit(h.ctx, &state.Retoken{Session: id, Token: facts})
+	_, err = g.group.submit(g.ctx, &state.Retoken{Session: id, Token: facts})
 	return err
-}
-
-// requireClusterKey refuses the calls unless the caller has the cluster key.
-func requireClusterKey(methods map[string]rpc.UnaryHandler) map[string]rpc.UnaryHandler {
-	for name, h := range methods {
-		methods[name] = func(ctx context.Context, req []byte) ([]byte, error) {
-			if !rpc.HoldsKey(ctx) {
-				return nil, errs.E("admin."+name, errs.Refused, "this needs the cluster's key", nil).
-					WithHint("name the key file with --key, or the data directory of the local cluster with --data")
-			}
-			return h(ctx, req)
-		}
-	}
-	return methods
-}
-
-func asError(err error) *errs.Error {
-	var e *errs.Error
-	if errors.As(err, &e) {
-		return e
-	}
-	return errs.E("session", errs.Other, "", err)
 }
 
 // maxLabels bounds the bytes of labels that a call may put into the log.
@@ -228,4 +202,37 @@ func (m *maintainer) endOutlived(ctx context.Context) error {
 		err = errors.Join(err, closed)
 	}
 	return err
+}
+
+// verify reads a token of this cluster. If a staged rotation has retired its key, the
+// signature proves nothing, and the caller must know the token.
+func (g *guard) verify(token string, now time.Time) (k capability.Claims, retired bool, err error) {
+	k, issuer, err := capability.Parse(token)
+	if err != nil {
+		return k, false, err
+	}
+	if held := g.key.Holds(issuer); !held && g.key.Follows(issuer) {
+		retired = true
+	} else if !held {
+		issuer = g.key.Public()
+	}
+	k, err = capability.Verify(issuer, token, now)
+	return k, retired, err
+}
+
+// checkCarried refuses a token of a retired key, unless it was in use at the rotation. Only a
+// confirmed leader does so; any other replica may be behind, and fails with errs.Unavailable.
+func (g *guard) checkCarried(c *meta.Capability, token meta.TokenFacts) error {
+	ctx, cancel := context.WithTimeout(g.ctx, statusTimeout)
+	defer cancel()
+	carried, err := maintenance.Recheck(ctx, g.group.confirmTerm, 0, func() (bool, error) {
+		return read(g.group.view, func(v kv.View) (bool, error) { return state.IsCarried(v, c, &token) })
+	})
+	if err != nil {
+		return errs.E("session.open", errs.Unavailable, "", err)
+	} else if !carried {
+		return errs.E("session.open", errs.Refused, "the token was signed with a key that has been rotated", nil).
+			WithHint("ask the token's issuer for a new one")
+	}
+	return nil
 }

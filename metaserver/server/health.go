@@ -156,7 +156,7 @@ func registerRepairMetrics(reg *obs.Registry, h *host, a *maintenance.Auditor, g
 	reg.GaugeFunc("agentdrive_repair_backlog_bytes", "Size of the block copies waiting for repair", func() float64 { _, size := backlog(); return size }, group)
 	incidents := func() meta.GroupReply {
 		r := meta.GroupReply{Objects: &meta.ObjectReport{}}
-		_ = h.withView(func(v kv.View) error { return fillIncidents(&r, v) }) // the gauges above show NaN then
+		_ = h.view(func(v kv.View) error { return fillIncidents(&r, v) }) // the gauges above show NaN then
 		return r
 	}
 	reg.GaugeFunc("agentdrive_repair_lost_blocks", "Blocks without an intact copy or a readable S3 object at the last audit; 0 except on the leader",

@@ -2,22 +2,20 @@ package server
 
 import (
 	"context"
-	"fmt"
-	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/internal/compactor"
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
+	"agentdrive/replication/members"
 )
 
 // readers bounds the reads of one group that execute at once.
@@ -25,49 +23,29 @@ const readers = 16
 
 // host runs the core of one group: one goroutine steps it; the others wait for
 // Raft, disk and network on its behalf and put what they learn into its
-// mailbox.
+// mailbox. It also has the other parts that exist once for each group.
 type host struct {
-	id     uint32
-	group  *consensus.Group
-	log    *slog.Logger
-	clock  clock.Clock
-	space  space
-	places places // for the feeds of drives
-	guard  guard
-	writes compactor.Tracker
-	epochs maintenance.EpochTracker
+	*replica
+	guard   *guard
+	streams *streamSet
+	gate    *gate
+	reader  *coreReader
+	feed    feed
+	merger  merger
+	usage   usageMeter
 
-	failures maintenance.Failures
-	usage    atomic.Pointer[map[meta.DriveID]meta.SpaceUse] // see usageMeter
-
-	registry  *obs.Registry      // its series end with the replica
+	env       maintenance.Env    // see newEnv
 	loops     *maintenance.Loops // nil in group 0
-	tasks     context.Context    // of the background work
+	writes    compactor.Tracker
+	registry  *obs.Registry   // its series end with the replica
+	tasks     context.Context // of the background work
 	stopTasks context.CancelFunc
 
-	histories   histories
-	positions   positions
-	merging     sync.Map               // the ids of the merges that this process is running
-	inquiries   sync.Map               // by token, the channels that await a core.UsersFound
-	writeLogs   *maintenance.WriteLogs // nil in group 0
-	closingLogs sync.Map               // the ids of the drives that may have no write log for now
-
-	sessionEnds *maintenance.SessionEnds
-
-	cluster    maintenance.Cluster
-	placements atomic.Pointer[meta.MapReply] // see mapWithEpoch
-
-	upgraded  atomic.Bool  // the group is at meta.MaxClusterVersion
-	confined  atomic.Bool  // see blocksConfined
-	staleMaps atomic.Int64 // streams without meta.HeaderRefreshesMaps
-
 	core      *core.Server // owned by run
-	gate      *gate
 	mail      *mailbox[core.Event]
 	proposed  *mailbox[proposal]
 	readSlots chan struct{} // a slot for each read in flight
-	sortSlots chan struct{} // the same for meta.ListSorted
-	sorted    sortedDirs
+	sortSlots chan struct{} // the same for meta.ListSorted, whose first page may take seconds
 	ctx       context.Context
 	stop      context.CancelFunc
 	wg        sync.WaitGroup
@@ -76,15 +54,13 @@ type host struct {
 	lastNow   int64        // newest stamp given; owned by run
 	term      uint64       // of the core's newest term; owned by run
 	now       []core.Event // what the core is to hear next; owned by run
+	inquiries sync.Map     // by token, the channels that await a core.UsersFound
 
 	credited map[core.StreamID]bool // streams that may hold credit; owned by run
 
-	mu      sync.Mutex // guards the fields below; leaf
-	streams map[core.StreamID]*clientStream
-	calls   map[core.Token]chan meta.Outcome
-	last    uint64 // newest stream id and submit token
-	// Raft index before which no drive has an unresolved orphan any more.
-	orphaned map[meta.DriveID]uint64
+	mu    sync.Mutex // guards the fields below; leaf
+	calls map[core.Token]chan meta.Outcome
+	last  uint64 // newest token
 }
 
 // proposal is an entry on its way through Raft.
@@ -96,50 +72,50 @@ type proposal struct {
 	endsSessions bool
 }
 
-func newHost(id uint32, g *consensus.Group, cfg *Config, cluster maintenance.Cluster) *host {
+// newHost starts the core of a group. Its background tasks end with ctx.
+func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cluster maintenance.Cluster, chunks *members.Registry) *host {
 	h := &host{
-		id: id, group: g, log: cfg.Log, clock: cfg.Clock, guard: guard{cfg.Key, cfg.Cluster}, cluster: cluster,
+		replica: &replica{id: id, group: g, log: cfg.Log, clock: cfg.Clock}, registry: cfg.Metrics,
 		core: core.New(core.Config{TTL: core.Time(cfg.TTL)}), metrics: newMetrics(cfg.Metrics, id),
 		mail: newMailbox[core.Event](), proposed: newMailbox[proposal](),
 		readSlots: make(chan struct{}, readers), sortSlots: make(chan struct{}, sortedReaders),
-		streams:  map[core.StreamID]*clientStream{},
 		calls:    map[core.Token]chan meta.Outcome{},
 		credited: map[core.StreamID]bool{},
-		orphaned: map[meta.DriveID]uint64{},
-
-		sessionEnds: maintenance.NewSessionEnds(grantTTL),
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
-	h.positions.group = maintenanceGroup{h}
-	h.gate = newGate(h, cfg.TTL)
+	h.tasks, h.stopTasks = context.WithCancel(ctx)
+	h.guard = &guard{id: id, group: h, key: cfg.Key, clusterID: cfg.Cluster, cluster: cluster, ctx: h.ctx, clock: cfg.Clock, log: cfg.Log}
+	h.streams = &streamSet{replica: h.replica, guard: h.guard, mail: h.mail, ctx: h.ctx, awaitRecovery: h.awaitRecovery, byID: map[core.StreamID]*clientStream{}}
+	h.streams.positions = positions{group: h, applied: g.Applied}
+	h.gate = newGate(h.replica, h.streams, h.mail, cfg.TTL)
 	h.gate.registerMetrics(cfg.Metrics)
-	h.spawn(h.run)
-	h.spawn(h.collect)
+	h.reader = &coreReader{replica: h.replica, guard: h.guard, orphans: orphanFinder{group: h, oldest: map[meta.DriveID]uint64{}}}
+	h.feed = feed{group: h}
+	h.merger = merger{group: h, ctx: ctx, clock: cfg.Clock}
+	h.usage = usageMeter{group: h, clock: cfg.Clock}
+	h.env = maintenance.Env{
+		ID: id, Group: maintenanceGroup{h}, Cluster: cluster, Chunks: chunks, Execute: h.submit, Stop: g.Fail, Tenants: h.gate,
+		Epochs: new(maintenance.EpochTracker), Failures: new(maintenance.Failures), SessionEnds: maintenance.NewSessionEnds(grantTTL),
+		ClusterID: cfg.Cluster, Key: cfg.Key, SessionTTL: cfg.TTL, FreeGrace: cfg.FreeGrace, Clock: cfg.Clock, Log: cfg.Log,
+	}
+	if id != 0 {
+		h.loops = maintenance.NewLoops(h.newEnv())
+	}
+	h.wg.Go(h.run)
+	h.wg.Go(h.collect)
 	return h
 }
 
-func (h *host) spawn(fn func()) {
-	h.wg.Add(1)
-	go func() {
-		defer h.wg.Done()
-		fn()
-	}()
-}
-
-// close ends every stream and goroutine. The group must be shut down before:
-// its futures and its leadership channel end with it.
-func (h *host) close() {
-	h.stop()
+// shutDown stops the replica, and ends its streams and goroutines.
+func (h *host) shutDown() error {
+	h.stopTasks()
+	h.registry.RemoveAll()
+	err := h.group.Shutdown() // first: its futures and its leadership channel end with it
+	h.stop()                  // ends the streams
 	h.mail.close()
 	h.proposed.close()
-	h.mu.Lock()
-	streams := h.streams
-	h.streams = map[core.StreamID]*clientStream{}
-	h.mu.Unlock()
-	for _, st := range streams {
-		st.out.close()
-	}
 	h.wg.Wait()
+	return err
 }
 
 // run is the only goroutine that touches the core.
@@ -169,7 +145,7 @@ func (h *host) run() {
 				h.step(ev)
 			}
 		}
-		h.gate.advance()
+		h.gate.advance(h.step)
 		h.recallCredit()
 		h.metrics.publish(h.core, h.clock.Mono())
 	}
@@ -189,36 +165,12 @@ func (h *host) step(ev core.Event) {
 func (h *host) do(ef core.Effect) {
 	switch ef := ef.(type) {
 	case core.Send:
-		if !h.gate.sends(ef) {
-			return
-		}
-		switch f := ef.Frame.(type) {
-		case *meta.NotLeader:
-			// The core hears of its own term only; Raft knows who leads now.
-			f.Leader, f.Address = h.group.Leader()
-		case *meta.Welcome:
-			f.Now = h.wall()
-			h.sign(&f.Grant, f.Now)
-		case *meta.Credited:
-			h.limitCredit(ef.Stream, f)
-		case *meta.Renewed:
-			f.Now = h.wall()
-			h.sign(&f.Grant, f.Now)
-		}
-		if st := h.stream(ef.Stream); st != nil {
-			if w, ok := ef.Frame.(*meta.Welcome); ok {
-				st.session.Store(uint64(w.Session))
-				st.trusted.Store(w.Grant.Rights&chunk.ContentIDsOnly == 0)
-			}
-			if !st.send(ef.Frame) {
-				h.log.Warn("closing the stream of a client that does not read", "group", h.id, "peer", st.peer)
-				h.mail.put(core.StreamClosed{Stream: st.id})
-			}
+		if h.gate.sends(ef) {
+			h.complete(ef)
+			h.streams.send(ef.Stream, ef.Frame)
 		}
 	case core.CloseStream:
-		if st := h.stream(ef.Stream); st != nil {
-			st.out.close()
-		}
+		h.streams.end(ef.Stream)
 	case core.Propose:
 		h.propose(ef)
 	case core.Confirm:
@@ -227,21 +179,23 @@ func (h *host) do(ef core.Effect) {
 			h.now = append(h.now, core.Confirmed{Round: ef.Round})
 			return
 		}
-		h.spawn(func() { h.mail.put(core.Confirmed{Round: ef.Round, Err: h.confirmCoreTerm(term)}) })
+		h.wg.Go(func() { h.mail.put(core.Confirmed{Round: ef.Round, Err: h.confirmCoreTerm(term)}) })
 	case core.Read:
 		h.startRead(ef)
 	case core.ReadTouched:
-		h.readNow(func() core.Event { return h.readTouched(ef) })
+		h.readNow(func() core.Event { return h.reader.touched(ef) })
 	case core.ReadSession:
-		h.spawnRead(func() core.Event { return h.readSession(ef) })
+		h.spawnRead(h.readSlots, func() core.Event { return h.reader.session(ef) })
 	case core.Prove:
-		h.spawnRead(func() core.Event { return h.prove(ef) })
+		h.spawnRead(h.readSlots, func() core.Event { return h.reader.prove(ef) })
 	case core.FindOrphans:
-		h.spawn(func() { h.mail.put(h.findOrphans()) })
+		h.wg.Go(func() { h.mail.put(h.reader.findOrphans()) })
 	case core.Submitted:
 		h.finishCall(ef.Token, ef.Outcome)
 	case core.UsersFound:
-		h.onUsersFound(ef)
+		if answer, ok := h.inquiries.Load(ef.Token); ok {
+			answer.(chan core.UsersFound) <- ef
+		}
 	case core.Timer:
 		h.setTimer(ef.At)
 	case core.HandedOver:
@@ -251,13 +205,29 @@ func (h *host) do(ef core.Effect) {
 	}
 }
 
+// complete adds to a frame what the core does not know.
+func (h *host) complete(ef core.Send) {
+	switch f := ef.Frame.(type) {
+	case *meta.NotLeader:
+		// The core hears of its own term only; Raft knows who leads now.
+		f.Leader, f.Address = h.group.Leader()
+	case *meta.Welcome:
+		f.Now = h.wall()
+		h.guard.sign(&f.Grant, f.Now)
+	case *meta.Credited:
+		h.limitCredit(ef.Stream, f)
+	case *meta.Renewed:
+		f.Now = h.wall()
+		h.guard.sign(&f.Grant, f.Now)
+	}
+}
+
 // setTimer arranges a Tick.
 func (h *host) setTimer(at core.Time) {
 	if h.timer != nil {
 		h.timer.Stop()
 	}
-	d := int64(at) - h.clock.Mono()
-	h.timer = h.clock.AfterFunc(durationAtLeast(d), func() { h.mail.put(core.Tick{}) })
+	h.timer = h.clock.AfterFunc(time.Duration(max(int64(at)-h.clock.Mono(), 0)), func() { h.mail.put(core.Tick{}) })
 }
 
 // wall is the wall clock of the entries, never backwards.
@@ -298,26 +268,10 @@ func (h *host) collect() {
 			}
 			h.mail.put(ev)
 			if p.endsSessions {
-				h.sessionEnds.Note()
+				h.env.SessionEnds.Note()
 			}
 		}
 	}
-}
-
-// confirm is the read rule: leadership confirmed after the call, and all that
-// was committed before it applied.
-func (h *host) confirm(ctx context.Context) error { return h.confirmTerm(ctx, 0) }
-
-// confirmTerm is confirm, in one term unless it is 0.
-func (h *host) confirmTerm(ctx context.Context, want uint64) error {
-	index, term, err := h.group.Confirm(ctx)
-	if err == nil && want != 0 && term != want {
-		err = errs.E("group.confirm", errs.NotLeader, fmt.Sprintf("asked in term %d, leading in term %d", want, term), nil)
-	}
-	if err != nil {
-		return err
-	}
-	return h.group.WaitApplied(ctx, index)
 }
 
 // confirmCoreTerm confirms that this server leads in the core's term. After leadership
@@ -329,12 +283,7 @@ func (h *host) confirmTerm(ctx context.Context, want uint64) error {
 func (h *host) confirmCoreTerm(term uint64) error {
 	err := h.confirmTerm(h.ctx, term)
 	if err != nil {
-		t := time.NewTimer(confirmPause)
-		defer t.Stop()
-		select {
-		case <-t.C:
-		case <-h.ctx.Done():
-		}
+		_ = retry.Sleep(h.ctx, confirmPause)
 	}
 	return err
 }
@@ -348,16 +297,16 @@ func (h *host) readNow(fn func() core.Event) {
 	if h.mail.empty() {
 		h.now = append(h.now, fn())
 	} else {
-		h.spawnRead(fn)
+		h.spawnRead(h.readSlots, fn)
 	}
 }
 
 // spawnRead reads the state in a goroutine of its own.
-func (h *host) spawnRead(fn func() core.Event) {
-	h.spawn(func() {
+func (h *host) spawnRead(slots chan struct{}, fn func() core.Event) {
+	h.wg.Go(func() {
 		select {
-		case h.readSlots <- struct{}{}:
-			defer func() { <-h.readSlots }()
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
 			h.mail.put(fn())
 		case <-h.ctx.Done():
 		}
@@ -365,84 +314,15 @@ func (h *host) spawnRead(fn func() core.Event) {
 }
 
 func (h *host) startRead(ef core.Read) {
-	read := func() core.Event { return core.ReadDone{Token: ef.Token, Outcome: h.read(ef)} }
-	switch op := ef.Op.(type) {
+	read := func() core.Event { return core.ReadDone{Token: ef.Token, Outcome: h.reader.read(ef)} }
+	switch ef.Op.(type) {
 	case *meta.ListSorted:
-		h.spawn(func() { h.listSorted(ef, op) })
+		h.spawnRead(h.sortSlots, read)
 	case *meta.ReadDir, *meta.ListDir, *meta.PathOf: // these may take long
-		h.spawnRead(read)
+		h.spawnRead(h.readSlots, read)
 	default:
 		h.readNow(read)
 	}
-}
-
-func (h *host) read(ef core.Read) meta.Outcome {
-	v, err := h.group.View()
-	if err != nil {
-		return meta.Failed(err)
-	}
-	defer v.Release()
-	res, err := state.ReadIn(v, ef.Drive, ef.Subtree, ef.Op)
-	if err == nil {
-		err = h.proveBlocks(v, ef, res)
-	}
-	if err != nil {
-		h.stopIfUnreadable(err)
-		return meta.Failed(err)
-	}
-	h.space.fill(res)
-	if st, ok := res.(*meta.StatFSResult); ok && h.group.OutOfSpace() {
-		st.FreeBytes = 1 // 0 means unknown
-	}
-	return meta.Outcome{Result: res}
-}
-
-// stopIfUnreadable stops the replica if a read met a record that does not decode.
-func (h *host) stopIfUnreadable(err error) {
-	if err := state.Unreadable(err); err != nil {
-		h.group.Fail(err)
-	}
-}
-
-func (h *host) readTouched(ef core.ReadTouched) core.Event {
-	v, err := h.group.View()
-	if err != nil {
-		return core.Touched{Token: ef.Token, Err: err}
-	}
-	defer v.Release()
-	ev := core.Touched{Token: ef.Token}
-	ev.Set, ev.Err = ef.Touches(v)
-	h.stopIfUnreadable(ev.Err)
-	return ev
-}
-
-func (h *host) readSession(ef core.ReadSession) core.Event {
-	v, err := h.group.View()
-	if err != nil {
-		return core.SessionRead{Token: ef.Token, Err: err}
-	}
-	defer v.Release()
-	ev := core.SessionRead{Token: ef.Token}
-	if _, ev.Result, ev.Err = state.ResumeInfo(v, ef.Session, ef.Epoch, ef.Nonce); ev.Err == nil {
-		ev.Replies, ev.Err = state.Replies(v, ef.Session)
-	}
-	if ev.Err == nil {
-		ev.Groups, ev.Err = state.Groups(v, ef.Session)
-	}
-	h.stopIfUnreadable(ev.Err)
-	return ev
-}
-
-func (h *host) prove(ef core.Prove) core.Event {
-	v, err := h.group.View()
-	if err != nil {
-		return core.Proven{Token: ef.Token, Err: err}
-	}
-	defer v.Release()
-	ev := core.Proven{Token: ef.Token}
-	ev.Places, ev.Err = state.Locate(v, ef.Drive, ef.Subtree, ef.Inos)
-	h.stopIfUnreadable(ev.Err)
-	return ev
 }
 
 // watchLeadership turns Raft's changes into events, with the state that a new
@@ -457,16 +337,8 @@ func (h *host) watchLeadership(mayServe func() bool) {
 		if !mayServe() {
 			continue
 		}
-		ev := core.BecameLeader{Term: ch.Term}
-		var err error
-		if ev.Sessions, err = h.sessions(); err == nil {
-			ev.Orphans, err = h.knownOrphans()
-		}
-		if err == nil {
-			ev.Merges, err = h.merges()
-		}
+		ev, err := h.reader.becameLeader(ch.Term)
 		if err != nil {
-			h.stopIfUnreadable(err)
 			h.log.Error("cannot read the state as a new leader; stepping down", "group", h.id, "err", err)
 			if err := h.group.TransferLeadership(h.ctx); err != nil {
 				h.log.Error("cannot step down", "group", h.id, "err", err)
@@ -476,15 +348,6 @@ func (h *host) watchLeadership(mayServe func() bool) {
 		h.log.Info("leading", "group", h.id, "term", ch.Term, "sessions", len(ev.Sessions))
 		h.mail.put(ev)
 	}
-}
-
-func (h *host) sessions() ([]state.Session, error) {
-	v, err := h.group.View()
-	if err != nil {
-		return nil, err
-	}
-	defer v.Release()
-	return state.Sessions(v)
 }
 
 // submit proposes an internal operation and waits for its outcome.
@@ -544,10 +407,34 @@ func contextError(op string, ctx context.Context) error {
 	return errs.E(op, errs.Canceled, "", ctx.Err())
 }
 
-func (h *host) leadingError() error {
-	id, addr := h.group.Leader()
-	if id == 0 {
-		return errs.E("group", errs.NotLeader, fmt.Sprintf("group %d has no leader", h.id), nil)
+func (h *host) findUsers(ctx context.Context, drive meta.DriveID, files []meta.Ino) ([]core.FileUser, error) {
+	h.mu.Lock()
+	h.last++
+	token := core.Token(h.last)
+	h.mu.Unlock()
+	answer := make(chan core.UsersFound, 1)
+	h.inquiries.Store(token, answer)
+	defer h.inquiries.Delete(token)
+	h.mail.put(core.FindUsers{Token: token, Drive: drive, Files: files})
+	select {
+	case found := <-answer:
+		if found.Err != nil {
+			return nil, h.leadingError()
+		}
+		return found.Users, nil
+	case <-ctx.Done():
+		return nil, contextError("drive.users", ctx)
+	case <-h.ctx.Done():
+		return nil, errs.E("drive.users", errs.Unavailable, "the server is shutting down", nil)
 	}
-	return errs.E("group", errs.NotLeader, fmt.Sprintf("group %d is led by server %d", h.id, id), nil).WithHint(addr)
+}
+
+func endsSessions(e *state.Entry) bool {
+	for _, item := range e.Items {
+		switch item.Internal.(type) {
+		case *state.CloseSession, *state.DropDrive, *state.DeleteSnapshot:
+			return true
+		}
+	}
+	return false
 }

@@ -24,28 +24,16 @@ var useWords = map[meta.UseKind]string{
 	meta.UseLocked: "locked", meta.UseWriting: "open for writing", meta.UseRunning: "being run", meta.UseOpen: "open",
 }
 
-func (s *Server) checkUnused(ctx context.Context, q *meta.CheckUnusedCall) (*meta.CheckUnusedReply, error) {
-	h, err := s.host(q.Group)
-	if err != nil {
-		return nil, err
-	}
-	if err := h.confirm(ctx); err != nil {
-		return nil, err
-	}
-	unchecked, err := h.checkUnused(ctx, q.Drive, q.Files)
-	return &meta.CheckUnusedReply{Unchecked: unchecked}, err
-}
-
 // checkUnused returns errs.Busy if a program would be harmed by the replacement of files.
 // unchecked is as in meta.CheckUnusedReply.
-func (h *host) checkUnused(ctx context.Context, drive meta.DriveID, files []meta.ReplacedFile) (unchecked []string, _ error) {
+func (m *merger) checkUnused(ctx context.Context, drive meta.DriveID, files []meta.ReplacedFile) (unchecked []string, _ error) {
 	byIno := make(map[meta.Ino]meta.ReplacedFile, len(files))
 	for _, f := range files {
 		byIno[f.Ino] = f
 	}
 	inos := slices.Sorted(maps.Keys(byIno))
 	for start := time.Now(); len(inos) > 0; {
-		users, err := h.findUsers(ctx, drive, inos)
+		users, err := m.group.findUsers(ctx, drive, inos)
 		if err != nil {
 			return nil, err
 		}
@@ -93,32 +81,4 @@ func errInUse(uses []string) error {
 	}
 	return errs.E("", errs.Busy, "files that would be replaced or removed are in use:\n  "+strings.Join(uses, "\n  "), nil).
 		WithHint("stop those programs first; --force (force=true in the API) goes on regardless, and can corrupt their files")
-}
-
-func (h *host) findUsers(ctx context.Context, drive meta.DriveID, files []meta.Ino) ([]core.FileUser, error) {
-	h.mu.Lock()
-	h.last++
-	token := core.Token(h.last)
-	h.mu.Unlock()
-	answer := make(chan core.UsersFound, 1)
-	h.inquiries.Store(token, answer)
-	defer h.inquiries.Delete(token)
-	h.mail.put(core.FindUsers{Token: token, Drive: drive, Files: files})
-	select {
-	case found := <-answer:
-		if found.Err != nil {
-			return nil, h.leadingError()
-		}
-		return found.Users, nil
-	case <-ctx.Done():
-		return nil, contextError("drive.users", ctx)
-	case <-h.ctx.Done():
-		return nil, errs.E("drive.users", errs.Unavailable, "the server is shutting down", nil)
-	}
-}
-
-func (h *host) onUsersFound(found core.UsersFound) {
-	if answer, ok := h.inquiries.Load(found.Token); ok {
-		answer.(chan core.UsersFound) <- found
-	}
 }

@@ -10,37 +10,17 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// maintenanceEnv connects package maintenance to one group.
-func (s *Server) maintenanceEnv(h *host) *maintenance.Env {
-	return &maintenance.Env{
-		ID: h.id, Group: maintenanceGroup{h}, Cluster: maintenanceCluster{s}, Chunks: s.chunks, Epochs: &h.epochs,
-		ClusterID: s.cfg.Cluster, Key: s.cfg.Key, SessionTTL: s.cfg.TTL, FreeGrace: s.cfg.FreeGrace,
-		Execute: h.submit, Stop: h.group.Fail, Tenants: h.gate, SessionEnds: h.sessionEnds, Failures: &h.failures, Clock: s.cfg.Clock, Log: s.cfg.Log,
-	}
-}
+// newEnv connects package maintenance to the group. The caller may change its copy.
+func (h *host) newEnv() *maintenance.Env { return new(h.env) }
 
-func (s *Server) newWorker(h *host) *maintenance.Worker {
-	return maintenance.NewWorker(s.maintenanceEnv(h))
-}
-
-// withView calls fn with the group's applied state.
-func (h *host) withView(fn func(kv.View) error) error {
-	return maintenanceGroup{h}.View(func(v kv.View, _ uint64) error { return fn(v) })
-}
+func (h *host) newWorker() *maintenance.Worker { return maintenance.NewWorker(h.newEnv()) }
 
 // maintenanceGroup implements maintenance.Group.
 type maintenanceGroup struct{ h *host }
 
 func (g maintenanceGroup) IsLeading() (uint64, bool) { return g.h.group.IsLeading() }
 
-func (g maintenanceGroup) View(fn func(kv.View, uint64) error) error {
-	v, err := g.h.group.View()
-	if err != nil {
-		return err
-	}
-	defer v.Release()
-	return fn(v, v.Applied().Index)
-}
+func (g maintenanceGroup) View(fn func(kv.View, uint64) error) error { return g.h.viewAt(fn) }
 
 func (g maintenanceGroup) Submit(ctx context.Context, op state.Internal) error {
 	_, err := g.h.submit(ctx, op)

@@ -26,7 +26,7 @@ func (s *Server) metaServers() (list []meta.ServerInfo) {
 }
 
 func (s *Server) isRemoved(id uint32) (removed bool, err error) {
-	err = s.root.withView(func(v kv.View) error {
+	err = s.root.view(func(v kv.View) error {
 		current, err := state.StateOf(v, meta.ServerRef{Role: meta.MetaServer, ID: id})
 		removed = current == meta.ServerRemoved
 		return err

@@ -31,7 +31,7 @@ func TestPackedFiles(t *testing.T) {
 	h, err := w.srv.host(1)
 	w.must(err)
 	c, err := compactor.New(compactor.Config{
-		ID: 1, Group: compactionGroup{maintenanceGroup{h}, w.srv.newWorker(h)}, Writes: &h.writes, Stores: w.srv.chunks,
+		ID: 1, Group: compactionGroup{maintenanceGroup{h}, h.newWorker()}, Writes: &h.writes, Stores: w.srv.chunks,
 		Interval: 100 * time.Millisecond, Clock: clock.Real{}, Log: w.srv.cfg.Log,
 	})
 	w.must(err)

@@ -11,9 +11,7 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
 	"agentdrive/replication/store"
 )
@@ -192,15 +190,6 @@ func (s *Server) deleteMoved(ctx context.Context, h *host, placement meta.GroupP
 		return errs.E("", errs.Mismatch, "the replica here is no member, but is ahead of the leader; it is kept", nil)
 	}
 	return s.deleteReplica(h)
-}
-
-func (h *host) hasDrives() (found bool, err error) {
-	err = h.withView(func(v kv.View) error {
-		drives, err := state.GroupDrives(v)
-		found = len(drives) > 0
-		return err
-	})
-	return found, err
 }
 
 // deleteReplica renames the directory first, so that a crash leaves no half of a replica.

@@ -10,21 +10,24 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/replication/store"
 )
 
 // positions tells clients how far the group has come, and notices those that have seen
 // more than it has now. See meta.HeaderPosition.
 type positions struct {
-	group maintenanceGroup
-	run   atomic.Pointer[state.Run] // the last that was read
+	group   stateMachine
+	applied func() store.Applied
+	run     atomic.Pointer[state.Run] // the last that was read
 }
 
 var errWentBack = errs.E("", errs.IO, "the metadata servers went back to an older state; unmount and mount again", nil)
 
 func (p *positions) lineage() (l state.Lineage, applied uint64, err error) {
-	err = p.group.View(func(v kv.View, index uint64) (err error) {
+	err = p.group.viewAt(func(v kv.View, index uint64) (err error) {
 		applied = index
 		l, err = state.ReadLineage(v)
 		return err
@@ -35,7 +38,7 @@ func (p *positions) lineage() (l state.Lineage, applied uint64, err error) {
 // current reads the state only until the run of a term has begun.
 func (p *positions) current() (meta.Position, error) {
 	run := p.run.Load() // first, so that it cannot begin after at
-	if at := p.group.h.group.Applied(); run != nil && run.Term == at.Term {
+	if at := p.applied(); run != nil && run.Term == at.Term {
 		return meta.Position{Index: at.Index, Run: run.ID}, nil
 	}
 	l, applied, err := p.lineage()
@@ -59,18 +62,14 @@ func clientPosition(ctx context.Context) (seen chunk.Position, ok bool) {
 // check returns errWentBack if the group has lost what a client has seen. Only a confirmed
 // leader can tell, because any other replica may be behind.
 func (p *positions) check(ctx context.Context, seen chunk.Position) error {
-	for confirmed := false; ; confirmed = true {
+	found, err := maintenance.Recheck(ctx, p.group.confirmTerm, 0, func() (bool, error) {
 		l, applied, err := p.lineage()
-		switch {
-		case err != nil || l.Contains(seen, applied):
-			return err
-		case confirmed:
-			return errWentBack
-		}
-		if err := p.group.Confirm(ctx, 0); err != nil {
-			return err
-		}
+		return l.Contains(seen, applied), err
+	})
+	if err == nil && !found {
+		return errWentBack
 	}
+	return err
 }
 
 // announcer returns a function that makes the first frame of a stream's next message, or nil

@@ -19,7 +19,7 @@ import (
 
 // proveBlocks lets a session read the extents in a result that its grant does not reach: all if
 // it is bound to a subtree, and otherwise those in blocks that a related drive wrote.
-func (h *host) proveBlocks(v kv.View, ef core.Read, res meta.Result) error {
+func (g *guard) proveBlocks(v kv.View, ef core.Read, res meta.Result) error {
 	maps := mapsOf(res)
 	writers, err := state.ForeignBlocks(v, ef.Drive, maps)
 	if err != nil || len(maps) == 0 || ef.Subtree == 0 && len(writers) == 0 {
@@ -29,17 +29,17 @@ func (h *host) proveBlocks(v kv.View, ef core.Read, res meta.Result) error {
 	if err != nil {
 		return err
 	}
-	g := chunk.Grant{Owner: chunk.Owner{Group: h.id, Drive: uint64(ef.Drive)}, Root: uint64(ef.Subtree)}
+	grant := chunk.Grant{Owner: chunk.Owner{Group: g.id, Drive: uint64(ef.Drive)}, Root: uint64(ef.Subtree)}
 	if confined || len(writers) > 0 {
 		all := slicesOf(maps)
 		for _, m := range maps {
-			h.guard.sliceMap(&g, m, all, writers)
+			g.sliceMap(&grant, m, all, writers)
 		}
 		return nil
 	}
 	for _, m := range maps {
 		for i := range m.Blocks {
-			m.Blocks[i].Proof = g.Prove(h.guard.key, m.Blocks[i].ID)
+			m.Blocks[i].Proof = grant.Prove(g.key, m.Blocks[i].ID)
 		}
 	}
 	return nil
@@ -120,23 +120,6 @@ func (g *guard) sliceMap(subtree *chunk.Grant, m *meta.MapResult, all []chunk.Sl
 		}
 		e.Block, e.BlockOff = ids[s], e.BlockOff-s.Off
 	}
-}
-
-// blocksConfined is state.BlocksConfined, and false if the state cannot be read.
-func (h *host) blocksConfined() bool {
-	if h.confined.Load() {
-		return true
-	}
-	v, err := h.group.View()
-	if err != nil {
-		return false
-	}
-	defer v.Release()
-	confined, _ := state.BlocksConfined(v) // false after an error
-	if confined {
-		h.confined.Store(true)
-	}
-	return confined
 }
 
 // confineBlocks switches the group to slices once every chunk server serves them.

@@ -10,6 +10,7 @@ import (
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
 const (
@@ -82,4 +83,15 @@ func (s *Server) dropStubs(h *host) error {
 		}
 	}
 	return s.pause(s.ctx, rest)
+}
+
+// expireRetained deletes files whose meta.XattrRetain has ended.
+func (h *host) expireRetained() error {
+	expired, err := read(h.view, func(v kv.View) ([]tree.Retention, error) {
+		return tree.ExpiredRetentions(v, h.clock.Now().UnixNano(), 1)
+	})
+	if err == nil && len(expired) > 0 {
+		_, err = h.submit(h.ctx, &state.ExpireRetained{})
+	}
+	return err
 }

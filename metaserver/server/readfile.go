@@ -25,7 +25,7 @@ func (s *Server) readFile(ctx context.Context, q *meta.ReadFileCall) (*meta.Read
 	if err != nil {
 		return nil, err
 	}
-	w := s.newWorker(h)
+	w := h.newWorker()
 	reader, err := blockio.NewReader(blockio.ReaderConfig{Stores: s.chunks})
 	if err := cmp.Or(err, w.RefreshMap(ctx, false)); err != nil {
 		return nil, err

@@ -47,7 +47,7 @@ func (w *moving) addRebalancer() {
 // worker returns a worker of group 1 with the current map.
 func (w *world) worker() *maintenance.Worker {
 	w.t.Helper()
-	m := w.srv.newWorker(w.srv.replicas.get(1))
+	m := w.srv.replicas.get(1).newWorker()
 	if err := m.RefreshMap(w.ctx, false); err != nil {
 		w.t.Fatal(err)
 	}

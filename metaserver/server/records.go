@@ -2,18 +2,11 @@ package server
 
 import (
 	"context"
-	"time"
 
-	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
-
-// watchLimit is how long WatchRecords waits before it answers that nothing has changed.
-// It bounds how long a watcher misses another leader's changes while this server is cut
-// off and unaware that it was deposed.
-const watchLimit = 5 * time.Second
 
 func (s *Server) records(ctx context.Context, q *meta.RecordsCall) (*meta.RecordsReply, error) {
 	r := new(meta.RecordsReply)
@@ -32,7 +25,7 @@ func (s *Server) putRecord(ctx context.Context, q *meta.PutRecordCall) (*meta.Re
 	if err := meta.CheckRecord(q.Key, q.Value); err != nil {
 		return nil, err
 	}
-	if _, ok := s.root.group.IsLeading(); !ok {
+	if !s.root.isLeading() {
 		return nil, s.root.leadingError()
 	}
 	res, err := s.root.submit(ctx, &state.PutRecord{Key: q.Key, Value: q.Value, Expect: q.Expect, Nonce: q.Nonce})
@@ -50,40 +43,14 @@ func (s *Server) deleteRecord(ctx context.Context, q *meta.DeleteRecordCall) (*m
 	return s.inGroup(ctx, 0, &state.RemoveRecord{Key: q.Key, Expect: q.Expect})
 }
 
-// watchRecords answers when something has changed. Every change is an entry of
-// the log, so it looks at the state again with each entry: many wait at once, and
-// what is applied here was committed, whoever leads now.
+// watchRecords answers when something has changed.
 func (s *Server) watchRecords(ctx context.Context, q *meta.WatchRecordsCall) (*meta.RecordsReply, error) {
-	group := s.root.group
-	index, _, err := group.Confirm(ctx)
-	if err == nil {
-		err = group.WaitApplied(ctx, index)
-	}
-	if err != nil {
-		return nil, err
-	}
-	wait, cancel := context.WithTimeout(ctx, watchLimit)
-	defer cancel()
-	for r := (&meta.RecordsReply{Revision: q.Since}); ; {
-		if err := s.changes(r, q.Prefix); err != nil || len(r.Records) > 0 {
-			return r, err
-		}
-		index++
-		if err := group.WaitApplied(wait, index); errs.Is(err, errs.Timeout) && ctx.Err() == nil {
-			return r, nil
-		} else if err != nil {
-			return nil, err
-		}
-	}
-}
-
-// changes fills r with what has changed here after its revision.
-func (s *Server) changes(r *meta.RecordsReply, prefix string) error {
-	v, err := s.root.group.View()
-	if err != nil {
-		return err
-	}
-	defer v.Release()
-	r.Records, r.Revision, err = state.RecordChanges(v, prefix, r.Revision)
-	return err
+	r := &meta.RecordsReply{Revision: q.Since}
+	return r, s.root.poll(ctx, func() (bool, error) {
+		err := s.root.view(func(v kv.View) (err error) {
+			r.Records, r.Revision, err = state.RecordChanges(v, q.Prefix, r.Revision)
+			return err
+		})
+		return len(r.Records) > 0, err
+	})
 }

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -77,18 +76,7 @@ func (s *Server) openReplica(id uint32, bootstrap []consensus.Peer) (*host, erro
 		// would keep the group registered.
 		return nil, errs.E("metaserver.open", errs.Other, fmt.Sprintf("group %d", id), errors.Join(err, stream.Close()))
 	}
-	h := newHost(id, g, &cfg, maintenanceCluster{s})
-	h.registry = cfg.Metrics
-	h.tasks, h.stopTasks = context.WithCancel(s.ctx)
-	return h, nil
-}
-
-// shutDown stops a replica and its background tasks.
-func (h *host) shutDown() error {
-	h.stopTasks()
-	h.registry.RemoveAll()
-	defer h.close()
-	return h.group.Shutdown()
+	return newHost(s.ctx, id, g, &cfg, maintenanceCluster{s}, s.chunks), nil
 }
 
 // watchFailure reports it if the replica stops itself.

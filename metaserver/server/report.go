@@ -64,12 +64,12 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 		r.Refused, r.UnlistedGroup = s.refusals.all(), s.unlistedGroup()
 	}
 	err := s.leading(ctx, q.Group, func(h *host, v kv.View) (err error) {
-		r.StaleMaps = h.staleMaps.Load() > 0
+		r.StaleMaps = h.streams.staleMaps.Load() > 0
 		if err := fillIncidents(r, v); err != nil {
 			return err
 		}
 		if q.Audit && q.AfterDrive == 0 {
-			r.Failing = h.failures.Report()
+			r.Failing = h.env.Failures.Report()
 			r.Failing = r.Failing[:min(len(r.Failing), maxOperations)]
 			if r.Operations, err = operations(v); err != nil {
 				return err
@@ -85,15 +85,15 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 		if err := fillGroup(r, v, q); err != nil || q.Group == 0 {
 			return err
 		}
-		if r.WriteLogs, err = h.writeLogs.Describe(v); err != nil {
+		if r.WriteLogs, err = h.loops.WriteLogs.Describe(v); err != nil {
 			return err
 		}
-		h.describeUsage(r.Drives)
+		h.usage.describe(r.Drives)
 		return h.loops.Tierer.Describe(v, r.Drives)
 	})
 	if h := s.replicas.get(q.Group); err == nil && h != nil && q.Group != 0 && q.Audit && q.AfterDrive == 0 {
-		err = s.root.withView(func(root kv.View) error { // first, because a group drops a drive before group 0 does
-			return h.withView(func(v kv.View) (err error) {
+		err = s.root.view(func(root kv.View) error { // first, because a group drops a drive before group 0 does
+			return h.view(func(v kv.View) (err error) {
 				r.UnlistedDrives, err = countUnlisted(root, v, q.Group)
 				return err
 			})

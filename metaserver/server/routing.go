@@ -17,7 +17,7 @@ import (
 // layout reads this server's copy of the layout. It returns nil if there is none, or if
 // group 0 cannot be read.
 func (s *Server) layout() (l *meta.GroupLayout) {
-	_ = s.root.withView(func(v kv.View) (err error) {
+	_ = s.root.view(func(v kv.View) (err error) {
 		l, err = state.Layout(v)
 		return err
 	})
@@ -35,7 +35,7 @@ func (s *Server) host(group uint32) (*host, error) {
 	if holders := s.peersOf(l.Of(group).Servers); len(holders) > 0 {
 		return nil, elsewhere.WithHint(holders[rand.IntN(len(holders))].Addr)
 	}
-	if _, leading := s.root.group.IsLeading(); !leading && group <= meta.MaxGroups {
+	if !s.root.isLeading() && group <= meta.MaxGroups {
 		_, leader := s.root.group.Leader() // its layout may be newer
 		return nil, elsewhere.WithHint(leader)
 	}
@@ -47,14 +47,6 @@ func (s *Server) host(group uint32) (*host, error) {
 		return nil, elsewhere
 	}
 	return nil, errs.E("group", errs.Invalid, fmt.Sprintf("no group %d; there are 0 to %d", group, last), nil)
-}
-
-// refuse answers the client of a stream with one frame.
-func refuse(fs rpc.FrameStream, answer meta.Frame) error {
-	if _, err := fs.Recv(); err != nil { // a client that cannot send its first frame reads no answer
-		return err
-	}
-	return fs.Send(meta.EncodeBatch(nil, [][]byte{meta.EncodeFrame(nil, answer)}))
 }
 
 // askForLeader passes a LeaderCall on to the other servers, and returns the first answer.

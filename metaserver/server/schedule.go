@@ -81,7 +81,7 @@ func (c *scheduler) pass() error {
 			busy[schedule.Drive] = true
 			runs[schedule] = run // also if it was changed, so that its failure is forgotten later
 		} else if runs[schedule] == nil {
-			c.h.failures.Note(run.job, 0, nil)
+			c.h.env.Failures.Note(run.job, 0, nil)
 		}
 	}
 	c.runs = runs
@@ -103,7 +103,7 @@ func (c *scheduler) run(schedule state.SetSchedule, run *scheduleRun) {
 	}
 	err = errors.Join(err, c.expire(schedule.Drive, int(schedule.Keep)), c.checkRoom(schedule))
 	run.failed.Store(err != nil)
-	c.h.failures.Note(run.job, c.h.clock.Mono(), err)
+	c.h.env.Failures.Note(run.job, c.h.clock.Mono(), err)
 	if _, leading := c.h.group.IsLeading(); err != nil && leading && c.s.ctx.Err() == nil {
 		c.h.log.Warn("scheduled snapshot failed", "group", c.h.id, "drive", uint64(schedule.Drive), "err", err)
 	}

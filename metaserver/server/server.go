@@ -131,6 +131,7 @@ type Server struct {
 
 	// logsClosedUntil is the monotonic time until which a snapshot keeps write logs closed.
 	logsClosedUntil atomic.Int64
+	closingLogs     sync.Map // the ids of the drives that may have no write log for now
 
 	placed   atomic.Bool    // the directory has placedName
 	placing  sync.WaitGroup // the loop that starts and deletes replicas
@@ -176,6 +177,7 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 		return nil, err
 	}
 	s.ctx, s.stop = context.WithCancel(context.Background())
+	s.chunks = members.New(rpc.Secured{Network: cfg.Network, Server: cfg.Key.Public()}.Dial)
 	s.started = cfg.Clock.Now()
 	s.placed.Store(placed)
 	s.progress.Store(&placementProgress{})
@@ -209,11 +211,7 @@ func (s *Server) close() error {
 		all = append(all, h.shutDown())
 	}
 	s.background.Wait()
-	if s.chunks != nil {
-		all = append(all, s.chunks.Close())
-	}
-	all = append(all, s.peers.close())
-	return errors.Join(all...)
+	return errors.Join(append(all, s.chunks.Close(), s.peers.close())...)
 }
 
 func (s *Server) clusterHex() string { return hex.EncodeToString(s.cfg.Cluster[:]) }

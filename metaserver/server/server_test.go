@@ -154,7 +154,7 @@ func (f *floodStream) Context() context.Context { return f.ctx }
 // A client that sends faster than the core steps is not read from; nothing of
 // it is lost.
 func TestReceiveWaitsForTheCore(t *testing.T) {
-	h := &host{mail: newMailbox[core.Event](), ctx: context.Background()}
+	h := &streamSet{replica: new(replica), mail: newMailbox[core.Event](), ctx: context.Background()}
 	st := &clientStream{id: 1, slots: make(chan struct{}, maxUnstepped)}
 	var stepped atomic.Int64 // messages
 	fs := &floodStream{ctx: context.Background(), limit: 50, full: make(chan struct{})}
@@ -193,7 +193,7 @@ func TestReceiveEndsWhileItWaits(t *testing.T) {
 	for _, which := range []string{"stream", "server"} {
 		hctx, hstop := context.WithCancel(context.Background())
 		sctx, sstop := context.WithCancel(context.Background())
-		h := &host{mail: newMailbox[core.Event](), ctx: hctx}
+		h := &streamSet{replica: new(replica), mail: newMailbox[core.Event](), ctx: hctx}
 		fs := &floodStream{ctx: sctx, limit: 50, full: make(chan struct{}), check: func(int64) {}}
 		done := make(chan error, 1)
 		go func() { done <- h.receive(fs, &clientStream{id: 1, slots: make(chan struct{}, maxUnstepped)}) }()

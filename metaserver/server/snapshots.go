@@ -106,7 +106,7 @@ func (s *Server) openSnapshot(ctx context.Context, q *snapshot.OpenCall) (*snaps
 	now := s.cfg.Clock.Now()
 	replica, err := s.leadingHost(ctx, q.Group)
 	if err == nil {
-		err = replica.withView(state.CheckNotRestoring)
+		err = replica.view(state.CheckNotRestoring)
 	}
 	if err != nil {
 		return nil, err

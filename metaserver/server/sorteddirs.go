@@ -40,12 +40,7 @@ type sortedDir struct {
 	names *tree.SortedDir // as of the watch's last view; may be nil
 }
 
-func (c *sortedDirs) list(group *consensus.Group, ef core.Read, op *meta.ListSorted) (meta.Result, error) {
-	v, err := group.View()
-	if err != nil {
-		return nil, err
-	}
-	defer v.Release()
+func (c *sortedDirs) list(group *consensus.Group, v kv.View, ef core.Read, op *meta.ListSorted) (meta.Result, error) {
 	space, dir, err := listedDir(v, ef, op)
 	if err != nil {
 		return nil, err
@@ -127,21 +122,4 @@ func (d *sortedDir) page(ef core.Read, op *meta.ListSorted) (meta.Result, error)
 		return nil, err
 	}
 	return d.names.Page(v, op)
-}
-
-// listSorted answers a read. It has slots of its own, because a first page may take seconds.
-func (h *host) listSorted(ef core.Read, op *meta.ListSorted) {
-	select {
-	case h.sortSlots <- struct{}{}:
-		defer func() { <-h.sortSlots }()
-	case <-h.ctx.Done():
-		return
-	}
-	res, err := h.sorted.list(h.group, ef, op)
-	outcome := meta.Outcome{Result: res}
-	if err != nil {
-		h.stopIfUnreadable(err)
-		outcome = meta.Failed(err)
-	}
-	h.mail.put(core.ReadDone{Token: ef.Token, Outcome: outcome})
 }

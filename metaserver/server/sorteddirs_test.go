@@ -48,7 +48,7 @@ func TestSortedListingFollowsChanges(t *testing.T) {
 		w.se.file(fmt.Sprint("n", i))
 	}
 	w.se.wantSorted()
-	cache := &w.srv.replicas.get(1).sorted
+	cache := &w.srv.replicas.get(1).reader.sorted
 	kept := cache.recent[0]
 	names := kept.names
 

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"sync/atomic"
 
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/metaserver/internal/maintenance"
@@ -12,21 +11,6 @@ import (
 // spacePasses is the number of passes from one measurement of the space on
 // chunk servers to the next.
 const spacePasses = 10
-
-// space is how many bytes files may still take, by the newest measurement; 0:
-// there was none yet. Safe for concurrent use.
-type space struct{ free atomic.Uint64 }
-
-// fill completes the answer to a StatFS. Until the first measurement it reports more
-// space than can exist, so that a new leader does not turn away programs that check the
-// free space before they begin.
-func (s *space) fill(res meta.Result) {
-	if st, ok := res.(*meta.StatFSResult); ok {
-		if st.FreeBytes = s.free.Load(); st.FreeBytes == 0 {
-			st.FreeBytes = meta.MaxSize
-		}
-	}
-}
 
 // measure asks the chunk servers for their free space. One that does not
 // answer has none: nothing can be written there.
@@ -52,7 +36,7 @@ func (m *maintainer) measure(ctx context.Context) error {
 	}
 	if len(m.Map.ChunkServers) > 0 {
 		// A full cluster says 1: 0 means that nobody knows.
-		m.h.space.free.Store(max(sum/uint64(max(m.Map.Copies, 1)), 1))
+		m.h.reader.free.Store(max(sum/uint64(max(m.Map.Copies, 1)), 1))
 	}
 	return nil
 }

@@ -3,14 +3,16 @@ package server
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
+	"sync"
 	"sync/atomic"
-	"time"
 
 	"google.golang.org/grpc/metadata"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/core"
@@ -73,17 +75,57 @@ func encodeBounded(f meta.Frame) []byte {
 	return meta.EncodeFrame(nil, &failed)
 }
 
-func (h *host) stream(id core.StreamID) *clientStream {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.streams[id]
+// streamSet serves the clients' streams of one group.
+type streamSet struct {
+	replica       *replica
+	guard         *guard
+	mail          *mailbox[core.Event] // of the core
+	ctx           context.Context      // of the core
+	awaitRecovery func(meta.DriveID) error
+
+	histories histories
+	positions positions
+	staleMaps atomic.Int64  // streams without meta.HeaderRefreshesMaps
+	last      atomic.Uint64 // newest stream id
+
+	mu   sync.Mutex // guards byID; leaf
+	byID map[core.StreamID]*clientStream
+}
+
+func (s *streamSet) get(id core.StreamID) *clientStream {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.byID[id]
+}
+
+// send queues a frame of the core, unless the stream has ended.
+func (s *streamSet) send(id core.StreamID, f meta.Frame) {
+	st := s.get(id)
+	if st == nil {
+		return
+	}
+	if w, ok := f.(*meta.Welcome); ok {
+		st.session.Store(uint64(w.Session))
+		st.trusted.Store(w.Grant.Rights&chunk.ContentIDsOnly == 0)
+	}
+	if !st.send(f) {
+		s.replica.log.Warn("closing the stream of a client that does not read", "group", s.replica.id, "peer", st.peer)
+		s.mail.put(core.StreamClosed{Stream: id})
+	}
+}
+
+// end closes a stream after its queued frames.
+func (s *streamSet) end(id core.StreamID) {
+	if st := s.get(id); st != nil {
+		st.out.close()
+	}
 }
 
 // serve runs a client's stream until either side ends it.
-func (h *host) serve(fs rpc.FrameStream) error {
+func (s *streamSet) serve(fs rpc.FrameStream) error {
 	position := func() ([]byte, error) { return nil, nil }
 	if seen, ok := clientPosition(fs.Context()); ok {
-		switch err := h.positions.check(fs.Context(), seen); {
+		switch err := s.positions.check(fs.Context(), seen); {
 		case err == errWentBack:
 			return refuse(fs, &meta.Evicted{Err: errWentBack})
 		case errs.Is(err, errs.NotLeader):
@@ -91,31 +133,30 @@ func (h *host) serve(fs rpc.FrameStream) error {
 		case err != nil:
 			return err
 		}
-		position = h.positions.announcer()
+		position = s.positions.announcer()
 	}
-	h.mu.Lock()
-	h.last++
-	st := &clientStream{id: core.StreamID(h.last), peer: fs.Peer(), out: newMailbox[[]byte](), slots: make(chan struct{}, maxUnstepped)}
-	h.streams[st.id] = st
-	h.mu.Unlock()
+	st := &clientStream{id: core.StreamID(s.last.Add(1)), peer: fs.Peer(), out: newMailbox[[]byte](), slots: make(chan struct{}, maxUnstepped)}
+	s.mu.Lock()
+	s.byID[st.id] = st
+	s.mu.Unlock()
 	refreshes := len(metadata.ValueFromIncomingContext(fs.Context(), meta.HeaderRefreshesMaps)) > 0
 	if !refreshes {
-		h.staleMaps.Add(1)
-		defer h.staleMaps.Add(-1)
+		s.staleMaps.Add(1)
+		defer s.staleMaps.Add(-1)
 	}
 	reportsUse := len(metadata.ValueFromIncomingContext(fs.Context(), meta.HeaderReportsUse)) > 0
-	h.mail.put(core.StreamOpened{Stream: st.id, Peer: st.peer, RefreshesMaps: refreshes, ReportsUse: reportsUse})
+	s.mail.put(core.StreamOpened{Stream: st.id, Peer: st.peer, RefreshesMaps: refreshes, ReportsUse: reportsUse})
 	defer func() {
 		st.out.close()
-		h.mu.Lock()
-		delete(h.streams, st.id)
-		h.mu.Unlock()
-		h.mail.put(core.StreamClosed{Stream: st.id})
+		s.mu.Lock()
+		delete(s.byID, st.id)
+		s.mu.Unlock()
+		s.mail.put(core.StreamClosed{Stream: st.id})
 	}()
-	defer context.AfterFunc(h.ctx, st.out.close)() // the replica may have been shut down just now
+	defer context.AfterFunc(s.ctx, st.out.close)()
 	received := make(chan error, 1)
 	go func() { // ends with the stream's context, which ends when serve returns
-		received <- h.receive(fs, st)
+		received <- s.receive(fs, st)
 		st.out.close()
 	}()
 	if err := st.sendAll(fs, position); err != nil {
@@ -130,8 +171,8 @@ func (h *host) serve(fs rpc.FrameStream) error {
 }
 
 // receive feeds the core with a client's frames.
-func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
-	history := h.histories.follow(fs.Context())
+func (s *streamSet) receive(fs rpc.FrameStream, st *clientStream) error {
+	history := s.histories.follow(fs.Context())
 	defer func() { history.end(st.session.Load() != 0) }()
 	for {
 		b, err := fs.Recv()
@@ -143,27 +184,27 @@ func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
 		}
 		frames, err := meta.DecodeBatch(b)
 		if err == nil {
-			err = checkOpVersions(frames, h.clusterVersion)
+			err = checkOpVersions(frames, s.replica.clusterVersion)
 		}
 		if err != nil {
 			err = errs.E("session.stream", errs.Other, "from "+st.peer, err)
-			h.log.Warn("closing a client's stream", "group", h.id, "err", err)
+			s.replica.log.Warn("closing a client's stream", "group", s.replica.id, "err", err)
 			return err
 		}
 		if len(frames) == 0 {
 			continue
 		}
-		if err = h.admit(st, frames); err == nil && !st.trusted.Load() {
-			err = h.checkUntrusted(fs.Context(), frames)
+		if err = s.guard.admit(st, frames); err == nil && !st.trusted.Load() {
+			err = s.guard.checkUntrusted(fs.Context(), frames)
 		}
 		if errs.Is(err, errs.Unavailable) {
 			return err
 		}
 		if err == nil {
-			err = history.received(b, frames[0], h.group.IsLeading)
+			err = history.received(b, frames[0], s.replica.group.IsLeading)
 		}
 		if open, ok := frames[0].(*meta.Open); ok && err == nil {
-			if err = h.awaitRecovery(open.Capability.Drive); err != nil && !errs.Is(err, errs.Corrupt) {
+			if err = s.awaitRecovery(open.Capability.Drive); err != nil && !errs.Is(err, errs.Corrupt) {
 				return err // clients of every release try again on another stream
 			}
 		}
@@ -175,14 +216,14 @@ func (h *host) receive(fs rpc.FrameStream, st *clientStream) error {
 		case st.slots <- struct{}{}:
 		case <-fs.Context().Done():
 			return fs.Context().Err()
-		case <-h.ctx.Done():
+		case <-s.ctx.Done():
 			return nil
 		}
 		last := len(frames) - 1
 		for _, f := range frames[:last] {
-			h.mail.put(core.StreamFrame{Stream: st.id, Frame: f})
+			s.mail.put(core.StreamFrame{Stream: st.id, Frame: f})
 		}
-		h.mail.put(batchEnd{core.StreamFrame{Stream: st.id, Frame: frames[last]}, st.slots})
+		s.mail.put(batchEnd{core.StreamFrame{Stream: st.id, Frame: frames[last]}, st.slots})
 	}
 }
 
@@ -254,4 +295,18 @@ func (s *clientStream) sendAll(fs rpc.FrameStream, position func() ([]byte, erro
 // batchBytes is where a message of frames ends; one frame may be larger.
 const batchBytes = 1 << 20
 
-func durationAtLeast(ns int64) time.Duration { return time.Duration(max(ns, 0)) }
+// refuse answers the client of a stream with one frame.
+func refuse(fs rpc.FrameStream, answer meta.Frame) error {
+	if _, err := fs.Recv(); err != nil { // a client that cannot send its first frame reads no answer
+		return err
+	}
+	return fs.Send(meta.EncodeBatch(nil, [][]byte{meta.EncodeFrame(nil, answer)}))
+}
+
+func asError(err error) *errs.Error {
+	var e *errs.Error
+	if errors.As(err, &e) {
+		return e
+	}
+	return errs.E("session", errs.Other, "", err)
+}

@@ -32,7 +32,7 @@ func (s *Server) reportReplicas(context.Context, *meta.Empty) (*replicasReply, e
 	}
 	for _, h := range s.replicas.all()[1:] {
 		r.Server.Holds = append(r.Server.Holds, h.id)
-		if _, leading := h.group.IsLeading(); !leading {
+		if !h.isLeading() {
 			continue
 		}
 		if stats, err := h.group.Stats(); err == nil {
@@ -75,7 +75,7 @@ func (s *Server) survey(ctx context.Context, view *meta.MapReply) layout.Cluster
 // withDrives returns the groups of a survey with their drives added to the loads.
 func (s *Server) withDrives(surveyed map[uint32]layout.Group) (map[uint32]layout.Group, error) {
 	groups := maps.Clone(surveyed)
-	return groups, s.root.withView(func(v kv.View) error {
+	return groups, s.root.view(func(v kv.View) error {
 		drives, err := state.Drives(v)
 		for _, d := range drives {
 			if g, ok := groups[d.Group]; ok {

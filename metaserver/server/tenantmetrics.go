@@ -21,7 +21,7 @@ func (g *gate) registerMetrics(r *obs.Registry) {
 				for _, t := range list {
 					emit(read(&t), []string{t.Drive, fmt.Sprint(uint64(t.Session)), t.Workload}[:len(keys)]...)
 				}
-			}, obs.Label{Key: "group", Value: fmt.Sprint(g.h.id)})
+			}, obs.Label{Key: "group", Value: fmt.Sprint(g.replica.id)})
 		}
 	}
 	ops := func(t *tenants.Total) float64 { return float64(t.Ops) }

@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -20,7 +21,9 @@ import (
 
 // gate connects a group's tenants.Scheduler to its core, its state and the clock.
 type gate struct {
-	h       *host
+	replica *replica
+	streams *streamSet
+	mail    *mailbox[core.Event] // of the core
 	ttl     time.Duration
 	changed chan struct{}      // see maintenance.Tenants
 	floods  chan tenants.Flood // for reportFloods
@@ -37,11 +40,14 @@ type gate struct {
 // gateTick only wakes host.run.
 type gateTick struct{ core.Tick }
 
-func newGate(h *host, ttl time.Duration) *gate {
-	return &gate{h: h, ttl: ttl, changed: make(chan struct{}, 1), floods: make(chan tenants.Flood, 1), scheduler: tenants.New(ttl)}
+func newGate(r *replica, streams *streamSet, mail *mailbox[core.Event], ttl time.Duration) *gate {
+	return &gate{
+		replica: r, streams: streams, mail: mail, ttl: ttl,
+		changed: make(chan struct{}, 1), floods: make(chan tenants.Flood, 1), scheduler: tenants.New(ttl),
+	}
 }
 
-func (g *gate) now() time.Duration { return time.Duration(g.h.clock.Mono()) }
+func (g *gate) now() time.Duration { return time.Duration(g.replica.clock.Mono()) }
 
 func (g *gate) with(fn func(*tenants.Scheduler)) {
 	g.mu.Lock()
@@ -79,16 +85,22 @@ func (g *gate) sends(ef core.Send) bool {
 
 func (g *gate) attach(stream core.StreamID, w *meta.Welcome) {
 	m := tenants.Mount{Session: w.Session, Drive: meta.DriveID(w.Grant.Owner.Drive)}
-	err := g.h.view(func(v kv.View) (err error) {
-		session, sessionErr := state.FindSession(v, m.Session)
-		drive, driveErr := state.LoadDrive(v, m.Drive)
+	err := g.replica.view(func(v kv.View) error {
+		session, err := state.FindSession(v, m.Session)
+		if err != nil {
+			return err
+		}
+		drive, err := state.LoadDrive(v, m.Drive)
+		if err != nil {
+			return err
+		}
 		m.Client, m.Workload, m.DriveName = session.Client, session.Token.Labels[meta.LabelWorkload], drive.Name
 		m.Path = cmp.Or(session.Path, "/")
 		m.Limits, err = state.LimitsOf(v, m.Drive)
-		return cmp.Or(sessionErr, driveErr, err)
+		return err
 	})
 	if err != nil { // the session or the replica has just ended
-		g.h.stopIfUnreadable(err)
+		g.replica.stopIfUnreadable(err)
 		return
 	}
 	g.with(func(s *tenants.Scheduler) { s.Attach(g.now(), stream, m) })
@@ -98,12 +110,12 @@ func (g *gate) attach(stream core.StreamID, w *meta.Welcome) {
 }
 
 // advance passes the frames whose time has come to the core. Only host.run calls it.
-func (g *gate) advance() {
+func (g *gate) advance(step func(core.Event)) {
 	var out tenants.Output
 	for again := true; again; again = len(out.Frames)+len(out.Overflow) > 0 {
 		g.with(func(s *tenants.Scheduler) { out = s.Advance(g.now()) })
 		for _, w := range out.Windows {
-			if st := g.h.stream(w.Stream); st != nil {
+			if st := g.streams.get(w.Stream); st != nil {
 				st.send(w.Frame) // a failure ends the stream
 			}
 		}
@@ -111,11 +123,11 @@ func (g *gate) advance() {
 			g.floods <- *out.Flood
 		}
 		for _, f := range out.Frames {
-			g.h.step(f)
+			step(f)
 		}
 		for _, id := range out.Overflow {
-			g.h.do(core.CloseStream{Stream: id})
-			g.h.mail.put(core.StreamClosed{Stream: id})
+			g.streams.end(id)
+			g.mail.put(core.StreamClosed{Stream: id})
 		}
 	}
 	if out.Next != tenants.Never && (g.timerAt == 0 || out.Next < g.timerAt) {
@@ -123,7 +135,7 @@ func (g *gate) advance() {
 			g.timer.Stop()
 		}
 		g.timerAt = out.Next
-		g.timer = g.h.clock.AfterFunc(out.Next-g.now(), func() { g.h.mail.put(gateTick{}) })
+		g.timer = g.replica.clock.AfterFunc(out.Next-g.now(), func() { g.mail.put(gateTick{}) })
 	}
 }
 
@@ -156,7 +168,7 @@ func (g *gate) Refresh() error {
 	g.refreshedAt = g.now()
 	var unmounted []meta.DriveID
 	g.with(func(s *tenants.Scheduler) { unmounted = s.Sample(g.now()) })
-	return cmp.Or(g.loadLimits(), g.h.view(func(v kv.View) error {
+	return errors.Join(g.loadLimits(), g.replica.view(func(v kv.View) error {
 		for _, id := range unmounted {
 			if d, err := state.LoadDrive(v, id); d.Dropped || errs.Is(err, errs.NotExist) {
 				g.with(func(s *tenants.Scheduler) { s.Forget(id) })
@@ -169,14 +181,12 @@ func (g *gate) Refresh() error {
 func (g *gate) loadLimits() error {
 	g.loading.Lock()
 	defer g.loading.Unlock()
-	return g.h.view(func(v kv.View) error {
-		all, err := state.AllLimits(v)
-		if err == nil {
-			g.with(func(s *tenants.Scheduler) { s.SetLimits(all) })
-			g.h.mail.put(gateTick{})
-		}
-		return err
-	})
+	all, err := read(g.replica.view, state.AllLimits)
+	if err == nil {
+		g.with(func(s *tenants.Scheduler) { s.SetLimits(all) })
+		g.mail.put(gateTick{})
+	}
+	return err
 }
 
 func (s *Server) setLimits(ctx context.Context, q *meta.LimitsCall) (*meta.Empty, error) {
@@ -202,7 +212,7 @@ func (s *Server) setLimits(ctx context.Context, q *meta.LimitsCall) (*meta.Empty
 
 // checkChunkServersLimit fails if a chunk server that answers would ignore a bandwidth limit.
 func (s *Server) checkChunkServersLimit(ctx context.Context, h *host) error {
-	w := s.newWorker(h)
+	w := h.newWorker()
 	if err := w.RefreshMap(ctx, false); err != nil {
 		return err
 	}

@@ -15,7 +15,7 @@ func (s *Server) checkTokenName(ctx context.Context, q *meta.TokenNameCall) (*me
 		return nil, err
 	}
 	return &meta.Empty{}, s.leading(ctx, claims.Group, func(h *host, v kv.View) error {
-		if _, err := h.checkToken(&meta.Capability{Drive: claims.Drive, Path: claims.Path, Mode: meta.ReadOnly, Token: []byte(q.Token)}); err != nil {
+		if _, err := h.guard.checkToken(&meta.Capability{Drive: claims.Drive, Path: claims.Path, Mode: meta.ReadOnly, Token: []byte(q.Token)}); err != nil {
 			return err
 		}
 		return state.CheckTokenName(v, claims.Drive, q.Name, q.Exact)

@@ -12,19 +12,19 @@ import (
 
 // checkUntrusted checks the admitted frames of a stream that is not known to be trusted.
 // errs.Unavailable: the client should try again.
-func (h *host) checkUntrusted(ctx context.Context, frames []meta.Frame) error {
+func (g *guard) checkUntrusted(ctx context.Context, frames []meta.Frame) error {
 	for _, f := range frames {
 		switch f := f.(type) {
 		case *meta.Open:
 			// Servers that are too old for slices would also ignore the mark.
-			if _, leading := h.group.IsLeading(); leading && f.Capability.Facts.Untrusted() && !h.blocksConfined() {
+			if g.group.isLeading() && f.Capability.Facts.Untrusted() && !g.group.blocksConfined() {
 				return errs.E("session.open", errs.Unavailable, "an untrusted token needs cluster version 3 on all servers", nil).
 					WithHint("finish the upgrade, and start or remove the chunk servers that are down")
 			}
 		case *meta.OpFrame: // the core refuses an untrusted log
 			if w, ok := f.Op.(*meta.Write); ok {
 				for i := range w.Blocks {
-					if err := h.checkPlacement(ctx, &w.Blocks[i]); err != nil {
+					if err := g.checkPlacement(ctx, &w.Blocks[i]); err != nil {
 						return err
 					}
 				}
@@ -36,9 +36,9 @@ func (h *host) checkUntrusted(ctx context.Context, frames []meta.Frame) error {
 
 // checkPlacement checks that a new block lists each member of its placement group once, and no
 // other server.
-func (h *host) checkPlacement(ctx context.Context, b *meta.NewBlock) error {
+func (g *guard) checkPlacement(ctx context.Context, b *meta.NewBlock) error {
 	const op = "session.write"
-	m, err := h.mapWithEpoch(ctx, b.Epoch)
+	m, err := g.mapWithEpoch(ctx, b.Epoch)
 	if err != nil {
 		return errs.E(op, errs.Unavailable, "cannot read the cluster map", err)
 	}
@@ -57,14 +57,14 @@ func (h *host) checkPlacement(ctx context.Context, b *meta.NewBlock) error {
 
 // mapWithEpoch returns a cluster map that has the placement epoch, if that exists. Epochs never change,
 // but may be pruned.
-func (h *host) mapWithEpoch(ctx context.Context, epoch uint64) (m *meta.MapReply, err error) {
-	m = h.placements.Load()
+func (g *guard) mapWithEpoch(ctx context.Context, epoch uint64) (m *meta.MapReply, err error) {
+	m = g.placements.Load()
 	for _, fresh := range []bool{false, true} {
 		if err == nil && m != nil && epoch <= m.Epoch() {
 			break
 		}
-		if m, err = h.cluster.Map(ctx, fresh); err == nil {
-			h.placements.Store(m)
+		if m, err = g.cluster.Map(ctx, fresh); err == nil {
+			g.placements.Store(m)
 		}
 	}
 	return m, err

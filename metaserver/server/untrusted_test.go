@@ -16,7 +16,7 @@ func TestUntrustedSessions(t *testing.T) {
 	d, h := w.drive("demo"), w.srv.replicas.get(1)
 	claims := w.claims(d, untrusted)
 	early := &meta.Open{Capability: meta.Capability{Facts: factsOf(&claims)}}
-	if err := h.checkUntrusted(w.ctx, []meta.Frame{early}); !errs.Is(err, errs.Unavailable) {
+	if err := h.guard.checkUntrusted(w.ctx, []meta.Frame{early}); !errs.Is(err, errs.Unavailable) {
 		t.Errorf("opening before all servers are known to be upgraded: %v", err)
 	}
 	if err := w.srv.raiseVersion(w.ctx, h); err != nil {
@@ -26,10 +26,10 @@ func TestUntrustedSessions(t *testing.T) {
 	se := w.mustOpen(d, "/", claims)
 	ino := se.file("f")
 
-	if err := h.retoken(se.welcome.Session, string(w.token(d))); !errs.Is(err, errs.Refused) {
+	if err := h.guard.retoken(se.welcome.Session, string(w.token(d))); !errs.Is(err, errs.Refused) {
 		t.Errorf("changing to an unmarked token: %v", err)
 	}
-	if err := h.retoken(se.welcome.Session, string(w.signed(testKey, claims))); err != nil {
+	if err := h.guard.retoken(se.welcome.Session, string(w.signed(testKey, claims))); err != nil {
 		t.Error(err)
 	}
 

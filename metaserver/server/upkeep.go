@@ -3,7 +3,9 @@ package server
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 
+	"agentdrive/internal/clock"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/usage"
 	"agentdrive/metaserver/meta"
@@ -19,23 +21,26 @@ const (
 
 // usageMeter measures what the snapshots and forks of a group keep, which is too slow for each status.
 type usageMeter struct {
-	h         *host
+	group stateMachine
+	clock clock.Clock
+	last  atomic.Pointer[map[meta.DriveID]meta.SpaceUse]
+
 	measured  uint64 // index of the state
 	notBefore int64  // monotonic time
 }
 
-func (m *usageMeter) pass() error {
-	began := m.h.clock.Mono()
-	return maintenanceGroup{m.h}.View(func(v kv.View, applied uint64) error {
+func (m *usageMeter) pass(ctx context.Context) error {
+	began := m.clock.Mono()
+	return m.group.viewAt(func(v kv.View, applied uint64) error {
 		if applied == m.measured || began < m.notBefore {
 			return nil
 		}
-		drives, err := usage.OfAll(cancelableView{v, m.h.tasks})
+		drives, err := usage.OfAll(cancelableView{v, ctx})
 		if err != nil {
 			return err
 		}
-		m.h.usage.Store(&drives)
-		m.measured, m.notBefore = applied, began+usageRest*(m.h.clock.Mono()-began)
+		m.last.Store(&drives)
+		m.measured, m.notBefore = applied, began+usageRest*(m.clock.Mono()-began)
 		return nil
 	})
 }
@@ -60,9 +65,9 @@ func (v cancelableView) Scan(lo, hi []byte, fn func(key, val []byte) bool) error
 	return v.ctx.Err()
 }
 
-// describeUsage adds the last measurement to a list of drives.
-func (h *host) describeUsage(drives []meta.DriveUse) {
-	if measured := h.usage.Load(); measured != nil {
+// describe adds the last measurement to a list of drives.
+func (m *usageMeter) describe(drives []meta.DriveUse) {
+	if measured := m.last.Load(); measured != nil {
 		for i, d := range drives {
 			if use, ok := (*measured)[d.ID]; ok {
 				drives[i].Space = &use

@@ -64,7 +64,7 @@ func TestSpaceOfSnapshotsAndForks(t *testing.T) {
 	fork.empty(files[2])
 	want("demo", 1, 0, nil)
 	want("try", 0, 1, nil)
-	w.must((&usageMeter{h: w.srv.replicas.get(1)}).pass())
+	w.must(w.srv.replicas.get(1).usage.pass(w.ctx))
 	if drives := w.group().Drives; drives[0].Space.Kept != unit || drives[1].Space.Frees != unit {
 		t.Errorf("the group reports %+v and %+v", drives[0].Space, drives[1].Space)
 	}

@@ -11,27 +11,6 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// clusterVersion returns the version that this replica has applied. If the state
-// cannot be read it returns the oldest, which is always safe to use.
-func (h *host) clusterVersion() meta.ClusterVersion {
-	if h.upgraded.Load() {
-		return meta.MaxClusterVersion
-	}
-	v, err := h.group.View()
-	if err != nil {
-		return meta.ClusterV1
-	}
-	defer v.Release()
-	version, err := state.ClusterVersion(v)
-	if err != nil {
-		return meta.ClusterV1
-	}
-	if version == meta.MaxClusterVersion {
-		h.upgraded.Store(true)
-	}
-	return version
-}
-
 // clusterVersion returns a version that every group in use has.
 func (s *Server) clusterVersion() meta.ClusterVersion {
 	if s.placed.Load() {

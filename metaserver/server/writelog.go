@@ -39,12 +39,12 @@ func (s *Server) updateWriteLog(ctx context.Context, q *meta.WriteLogCall) (*met
 		_, err := h.submit(ctx, &state.CloseSession{Session: log.Session})
 		return reply, err
 	}
-	w := s.newWorker(h)
+	w := h.newWorker()
 	if err := w.RefreshMap(ctx, false); err != nil {
 		return nil, err
 	}
 	log.Folded, log.Ino = q.Folded, q.Open
-	open, err := h.openWriteLog(log.Drive)
+	open, err := readBy(h.view, state.OpenWriteLog, log.Drive)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +52,7 @@ func (s *Server) updateWriteLog(ctx context.Context, q *meta.WriteLogCall) (*met
 	repeated := open.Session == log.Session && open.Folded >= q.Folded
 	if s.cfg.Clock.Mono() < s.logsClosedUntil.Load() {
 		reply.Close = "a backup or a check is starting"
-	} else if _, closing := h.closingLogs.Load(log.Drive); closing {
+	} else if _, closing := s.closingLogs.Load(log.Drive); closing {
 		reply.Close = "a snapshot is being taken"
 	} else if q.Open != 0 && !repeated {
 		if log.Members, err = w.StartLog(ctx, log); err != nil {
@@ -62,7 +62,7 @@ func (s *Server) updateWriteLog(ctx context.Context, q *meta.WriteLogCall) (*met
 	if _, err := h.submit(ctx, &log); err != nil { // also a refusal, which a delayed call must not undo
 		return nil, err
 	}
-	open, err = h.openWriteLog(log.Drive)
+	open, err = readBy(h.view, state.OpenWriteLog, log.Drive)
 	if open.Session == log.Session {
 		reply.Members = open.Members
 	}
@@ -97,29 +97,21 @@ func (s *Server) writeLogOf(ctx context.Context, q *meta.WriteLogCall) (log stat
 	return log, err
 }
 
-func (h *host) openWriteLog(drive meta.DriveID) (log state.WriteLogState, err error) {
-	err = h.withView(func(v kv.View) error {
-		log, err = state.OpenWriteLog(v, drive)
-		return err
-	})
-	return log, err
-}
-
 // awaitRecovery waits a moment until a drive has no write log that needs recovery.
 // errs.Corrupt: waiting longer will not help.
 func (h *host) awaitRecovery(drive meta.DriveID) error {
-	if _, leading := h.group.IsLeading(); !leading {
+	if !h.isLeading() {
 		return nil
 	}
 	for waited := time.Duration(0); ; waited += logPoll {
-		log, err := h.openWriteLog(drive)
+		log, err := readBy(h.view, state.OpenWriteLog, drive)
 		switch {
 		case err != nil || !log.NeedsRecovery():
 			return err
 		case waited == 0:
-			h.writeLogs.Wake()
+			h.loops.WriteLogs.Wake()
 		case waited >= recoveryWait:
-			if err := h.writeLogs.Failure(log.Session); err != nil {
+			if err := h.loops.WriteLogs.Failure(log.Session); err != nil {
 				return err
 			}
 			return errs.E("", errs.Unavailable, "the write log of the volume is being recovered", nil)
@@ -132,14 +124,14 @@ func (h *host) awaitRecovery(drive meta.DriveID) error {
 // The state machine refuses to pin a drive whose log is open, and the client then calls again.
 func (s *Server) closeWriteLog(ctx context.Context, h *host, drive meta.DriveID) error {
 	for waited := time.Duration(0); waited < closeWait; waited += logPoll {
-		log, err := h.openWriteLog(drive)
+		log, err := readBy(h.view, state.OpenWriteLog, drive)
 		if err != nil || !log.IsOpen() {
 			return err
 		} else if log.NeedsRecovery() {
 			return h.awaitRecovery(drive)
 		}
-		if _, closing := h.closingLogs.LoadOrStore(drive, true); !closing {
-			time.AfterFunc(closeWait, func() { h.closingLogs.Delete(drive) })
+		if _, closing := s.closingLogs.LoadOrStore(drive, true); !closing {
+			time.AfterFunc(closeWait, func() { s.closingLogs.Delete(drive) })
 		}
 		if err := s.pause(ctx, logPoll); err != nil {
 			return err
@@ -157,7 +149,7 @@ func (s *Server) viewWithoutWriteLogs(ctx context.Context, h *host) (*store.View
 		if err != nil {
 			return nil, err
 		}
-		open, err := h.writeLogs.Describe(v)
+		open, err := h.loops.WriteLogs.Describe(v)
 		if err == nil && len(open) == 0 {
 			return v, nil
 		}
@@ -202,7 +194,7 @@ func (s *Server) discardWriteLog(ctx context.Context, q *meta.GroupDriveCall) (*
 	if err != nil {
 		return nil, err
 	}
-	w := s.newWorker(h)
+	w := h.newWorker()
 	if err := w.RefreshMap(ctx, false); err != nil {
 		return nil, err
 	}

@@ -1,0 +1,136 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+
+	"agentdrive/internal/clock"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// merger runs the merges and rollbacks of one group.
+type merger struct {
+	group   mergeGroup
+	ctx     context.Context // of the server: a merge that has begun is finished without its caller
+	clock   clock.Clock
+	running sync.Map // the ids of the merges in run
+}
+
+type mergeGroup interface {
+	stateMachine
+	submitAfter(ctx context.Context, first, op state.Internal) (meta.Result, error)
+	findUsers(context.Context, meta.DriveID, []meta.Ino) ([]core.FileUser, error)
+	leadingError() error
+}
+
+// run takes a merge through the steps that package state describes. If the caller goes
+// away before the commit, the drive stays as it was. The files' users are looked for while the drive
+// is closed, so a program that comes later reads nothing from before the merge.
+func (m *merger) run(ctx context.Context, begin state.BeginMerge, prefer meta.MergeSide, force bool, undo string) (*meta.MergeReply, error) {
+	begin.ID = rand.Uint64() | 1
+	m.running.Store(begin.ID, true)
+	defer m.running.Delete(begin.ID)
+	var reply meta.MergeReply
+	var unchecked []string
+	check := func(files []meta.ReplacedFile) (err error) {
+		if !force {
+			unchecked, err = m.checkUnused(ctx, begin.Drive, files)
+		}
+		return err
+	}
+	_, err := m.group.submitAfter(m.ctx, undoSnapshot(begin, undo), &begin)
+	if err == nil {
+		err = m.group.view(func(v kv.View) error {
+			merge, _, err := state.MergeInto(v, begin.Drive)
+			if err != nil {
+				return err
+			} else if merge.ID != begin.ID {
+				return m.group.leadingError()
+			}
+			reply, err = merge.StageIf(v, prefer, m.clock.Now().UnixNano(), check, func(page *state.StagePatch) error {
+				if ctx.Err() != nil {
+					return contextError("drive.merge", ctx)
+				}
+				if err := checkUndo(v, begin, undo); err != nil {
+					return err
+				}
+				_, err := m.group.submit(m.ctx, page)
+				return err
+			})
+			return err
+		})
+	}
+	reply.Unchecked = unchecked
+	finishErr := m.finish(begin, reply.Applied)
+	if reply.Applied && (errs.Is(finishErr, errs.NotLeader) || errs.Is(finishErr, errs.Unavailable)) {
+		return &reply, nil // it is committed, and will be finished before anything reads the drive
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &reply, finishErr
+}
+
+// finish applies or discards the staged patch, and so opens the drive.
+func (m *merger) finish(merge state.BeginMerge, committed bool) error {
+	for {
+		_, err := m.group.submit(m.ctx, &state.AdvanceMerge{Drive: merge.Drive, ID: merge.ID})
+		if err == nil && committed {
+			return m.reopenSubtrees(merge.Drive)
+		}
+		if !errs.Is(err, errs.Again) {
+			return err
+		}
+	}
+}
+
+// reopenSubtrees ends the sessions whose directory has come back with a new inode. Their mounts
+// then open new ones at the same path.
+func (m *merger) reopenSubtrees(drive meta.DriveID) error {
+	ids, err := readBy(m.group.view, state.SessionsWithReplacedRoot, drive)
+	for i := 0; i < len(ids) && err == nil; i++ {
+		_, err = m.group.submit(m.ctx, &state.CloseSession{Session: ids[i]})
+	}
+	return err
+}
+
+// finishAbandoned finishes those that an earlier leader began, or that run has left.
+func (m *merger) finishAbandoned() error {
+	merges, err := read(m.group.view, state.Merges)
+	for _, merge := range merges {
+		if _, running := m.running.Load(merge.ID); !running {
+			err = errors.Join(err, m.finish(merge.BeginMerge, merge.Committed))
+		}
+	}
+	return err
+}
+
+// undoSnapshot returns the snapshot to take in the log entry before a merge begins, or nil.
+func undoSnapshot(begin state.BeginMerge, name string) state.Internal {
+	if name == "" {
+		return nil
+	}
+	return &state.CreateSnapshot{Drive: begin.Drive, Name: name, Request: begin.ID}
+}
+
+// checkUndo refuses a merge whose undoSnapshot has failed.
+func checkUndo(v kv.View, begin state.BeginMerge, name string) error {
+	if name == "" {
+		return nil
+	}
+	_, undo, err := state.FindSnapshot(v, begin.Drive, name)
+	if errs.Is(err, errs.NotExist) {
+		why := fmt.Sprintf("cannot take the snapshot %q: the drive has %d, or the metadata servers are full", name, meta.MaxSnapshots)
+		return errs.E("", errs.NoSpace, why, nil).WithHint("delete some snapshots")
+	} else if err == nil && undo.Request != begin.ID {
+		return errs.E("", errs.Exist, fmt.Sprintf("the drive already has a snapshot %q", name), nil)
+	}
+	return err
+}
