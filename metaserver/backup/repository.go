@@ -1,6 +1,6 @@
 // Package backup copies a running cluster to a directory or an S3 bucket, and
 // restores it into a new cluster or reads single drives from it.
-// docs/operations/backup.md describes the stored format.
+// DESIGN.md describes the stored format.
 package backup
 
 import (
