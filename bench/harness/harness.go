@@ -1,6 +1,6 @@
 // Package harness implements "agentdrive bench". It runs the same workloads on
 // several filesystems in turn and reports the results side by side.
-// docs/reference/benchmarks.md describes the method.
+// DESIGN.md describes the method.
 package harness
 
 import (
