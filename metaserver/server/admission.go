@@ -113,7 +113,7 @@ func (s *Server) watchSpace() {
 		wasLow, wasFull, failing = low, full, err != nil
 		select {
 		case <-t.C:
-		case <-s.ctx.Done():
+		case <-s.background.ctx.Done():
 			return
 		}
 	}

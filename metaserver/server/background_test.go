@@ -213,14 +213,10 @@ func TestAnAbsentServerHoldsUpNothing(t *testing.T) {
 
 func TestDriveCreationAndDeletionResume(t *testing.T) {
 	w := newWorld(t)
-	h := w.srv.root
-	cluster := newMaintainer(w.srv, h)
+	h := w.srv.replicas.root
+	cluster := w.srv.newClusterMaintainer()
 	// Creation stopped after the name was taken.
-	res, err := h.submit(w.ctx, &state.CreateDrive{Name: "half", Group: 1})
-	if err != nil {
-		t.Fatal(err)
-	}
-	d, err := decodeDrive(res)
+	d, err := w.srv.drives.changeDrive(w.ctx, &state.CreateDrive{Name: "half", Group: 1})
 	if err != nil {
 		t.Fatal(err)
 	}

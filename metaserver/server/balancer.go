@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/internal/errs"
@@ -22,50 +24,54 @@ const (
 
 // balancer changes the layout while this server leads group 0.
 type balancer struct {
-	s         *Server
-	downSince map[uint32]time.Time // by server
+	cfg        *Config
+	background *background
+	replicas   *replicaSet
+	router     *router
+
+	surveyed  atomic.Pointer[layout.Cluster] // nil unless this server leads group 0
+	downSince map[uint32]time.Time           // by server; owned by pass
 }
 
 func (b *balancer) pass(ctx context.Context) error {
-	s := b.s
-	if !s.root.isLeading() || s.clusterVersion() < meta.ClusterV3 {
+	if !b.replicas.root.isLeading() || b.replicas.clusterVersion() < meta.ClusterV3 {
 		b.downSince = nil
-		s.surveyed.Store(nil)
+		b.surveyed.Store(nil)
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	view, err := s.clusterMap(ctx, &meta.MapCall{})
+	view, err := b.replicas.clusterMap(ctx, &meta.MapCall{})
 	if err != nil {
 		return err
 	}
-	c := s.survey(ctx, view)
-	s.surveyed.Store(&layout.Cluster{Groups: c.Groups, InUse: c.InUse, Unlisted: c.Unlisted})
-	if c.Groups, err = s.withDrives(c.Groups); err != nil {
+	c := b.survey(ctx, view)
+	b.surveyed.Store(&layout.Cluster{Groups: c.Groups, InUse: c.InUse, Unlisted: c.Unlisted})
+	if c.Groups, err = b.withDrives(c.Groups); err != nil {
 		return err
 	}
 	returned := b.noteOutages(c.Servers, view.DownAfter)
 	if view.Layout == nil {
-		if len(c.Servers) > defaultReplicas || c.Full(meta.DefaultGroupSize) || s.unlistedGroup() > s.cfg.Groups {
-			return s.changeLayout(ctx, &meta.PolicyCall{})
+		if len(c.Servers) > defaultReplicas || c.Full(meta.DefaultGroupSize) || b.unlistedGroup() > b.cfg.Groups {
+			return b.changeLayout(ctx, &meta.PolicyCall{})
 		}
 		return nil
 	}
 	if voters := c.Unlisted[c.InUse+1]; len(voters) > 0 {
-		return s.relistGroup(ctx, view, voters)
+		return b.relistGroup(ctx, view, voters)
 	}
 	current := *view.Layout
-	current.MinGroups = max(current.MinGroups, s.cfg.Groups)
+	current.MinGroups = max(current.MinGroups, b.cfg.Groups)
 	if returned { // it leads nothing
 		current.BalancedFor = nil
 	}
 	plan := layout.Next(current, c)
 	if plan.InUse != c.InUse || !reflect.DeepEqual(&plan.Layout, view.Layout) {
-		return s.commitLayout(ctx, view, plan.Layout, plan.InUse)
+		return b.commitLayout(ctx, view, plan.Layout, plan.InUse)
 	}
 	if t := plan.Transfer; t.Group != 0 {
-		s.cfg.Log.Info("moving the leadership of a drive group", "group", t.Group, "to", t.To)
-		if err := s.callGroup(ctx, t.Group, meta.CallTransfer, &t, &meta.Empty{}); !errs.Is(err, errs.Again) {
+		b.cfg.Log.Info("moving the leadership of a drive group", "group", t.Group, "to", t.To)
+		if err := b.router.callGroup(ctx, t.Group, meta.CallTransfer, &t, &meta.Empty{}); !errs.Is(err, errs.Again) {
 			return err
 		}
 	}
@@ -74,7 +80,7 @@ func (b *balancer) pass(ctx context.Context) error {
 
 // noteOutages sets Out, and reports whether a server has come back.
 func (b *balancer) noteOutages(servers []layout.Server, downAfter time.Duration) (returned bool) {
-	now, before := b.s.cfg.Clock.Now(), b.downSince
+	now, before := b.cfg.Clock.Now(), b.downSince
 	b.downSince = map[uint32]time.Time{}
 	for i, server := range servers {
 		since, wasDown := before[server.ID]
@@ -89,34 +95,34 @@ func (b *balancer) noteOutages(servers []layout.Server, downAfter time.Duration)
 }
 
 // commitLayout replaces the layout of view. errs.Again: it is no longer the current one.
-func (s *Server) commitLayout(ctx context.Context, view *meta.MapReply, next meta.GroupLayout, inUse uint32) error {
+func (b *balancer) commitLayout(ctx context.Context, view *meta.MapReply, next meta.GroupLayout, inUse uint32) error {
 	next.Revision++
-	if _, err := s.root.submit(ctx, &state.SetLayout{Layout: next, InUse: inUse}); err != nil {
+	if _, err := b.replicas.root.submit(ctx, &state.SetLayout{Layout: next, InUse: inUse}); err != nil {
 		return err
 	}
 	for i, placement := range next.Groups {
 		group := uint32(i + 1)
 		if old := view.Layout.Of(group); !slices.Equal(old.Wanted(), placement.Wanted()) {
-			s.cfg.Log.Info("placing a drive group", "group", group, "from", old.Servers, "to", placement.Wanted())
+			b.cfg.Log.Info("placing a drive group", "group", group, "from", old.Servers, "to", placement.Wanted())
 		}
 	}
 	return nil
 }
 
 // changeLayout applies the settings of the layout in q. It gives the cluster a layout if it has none.
-func (s *Server) changeLayout(ctx context.Context, q *meta.PolicyCall) error {
+func (b *balancer) changeLayout(ctx context.Context, q *meta.PolicyCall) error {
 	for {
-		view, err := s.clusterMap(ctx, &meta.MapCall{Fresh: true})
+		view, err := b.replicas.clusterMap(ctx, &meta.MapCall{Fresh: true})
 		if err != nil {
 			return err
 		}
-		next, err := s.layoutOf(ctx, view)
+		next, err := b.layoutOf(ctx, view)
 		if err == nil {
 			next.Replicas, next.GroupSize = cmp.Or(uint32(q.MetadataReplicas), next.Replicas), cmp.Or(q.GroupSize, next.GroupSize)
 			next.MinGroups, next.BalancedFor = cmp.Or(uint32(q.Groups), next.MinGroups), nil
-			err = s.commitLayout(ctx, view, next, uint32(view.Groups))
+			err = b.commitLayout(ctx, view, next, uint32(view.Groups))
 		}
-		if !errs.Is(err, errs.Again) || s.pause(ctx, retryPause) != nil {
+		if !errs.Is(err, errs.Again) || b.background.pause(ctx, retryPause) != nil {
 			return err
 		}
 	}
@@ -124,14 +130,14 @@ func (s *Server) changeLayout(ctx context.Context, q *meta.PolicyCall) error {
 
 // layoutOf returns the cluster's layout, or else one that describes the groups as they are.
 // Groups that tolerate two failures go on doing so.
-func (s *Server) layoutOf(ctx context.Context, view *meta.MapReply) (meta.GroupLayout, error) {
+func (b *balancer) layoutOf(ctx context.Context, view *meta.MapReply) (meta.GroupLayout, error) {
 	if view.Layout != nil {
 		return *view.Layout, nil
 	}
 	l := meta.GroupLayout{Replicas: defaultReplicas, GroupSize: meta.DefaultGroupSize}
 	for group := uint32(1); int(group) <= view.Groups; group++ {
-		var members membersReply
-		if err := s.callGroup(ctx, group, callMembers, &meta.GroupCall{Group: group}, &members); err != nil {
+		members, err := b.router.members(ctx, group)
+		if err != nil {
 			return l, err
 		}
 		l.Groups = append(l.Groups, meta.GroupPlacement{Servers: members.Voters})
@@ -146,7 +152,7 @@ func (s *Server) layoutOf(ctx context.Context, view *meta.MapReply) (meta.GroupL
 func checkLayoutSettings(q *meta.PolicyCall, view *meta.MapReply) error {
 	switch {
 	case view.ClusterVersion < meta.ClusterV3:
-		return errs.E("", errs.Version, "placing drive groups needs cluster version 3", nil).WithHint("upgrade and start all metadata servers")
+		return errOldCluster("placing drive groups needs", meta.ClusterV3)
 	case q.MetadataReplicas != 0 && q.MetadataReplicas != defaultReplicas && q.MetadataReplicas != largeReplicas:
 		return errs.E("", errs.Invalid, fmt.Sprintf("a drive group has 3 or 5 replicas, not %d", q.MetadataReplicas), nil)
 	case q.MetadataReplicas > len(view.MetaServers):
@@ -159,4 +165,137 @@ func checkLayoutSettings(q *meta.PolicyCall, view *meta.MapReply) error {
 			WithHint(fmt.Sprintf("it can only be raised, up to %d", meta.MaxGroups))
 	}
 	return nil
+}
+
+// relistGroup puts the next group to use again where it is.
+func (b *balancer) relistGroup(ctx context.Context, view *meta.MapReply, voters []uint32) error {
+	next, group := *view.Layout, uint32(view.Groups)+1
+	next.Groups, next.BalancedFor = slices.Clone(next.Groups), nil
+	if len(next.Groups) == view.Groups {
+		next.Groups = append(next.Groups, meta.GroupPlacement{})
+	}
+	next.Groups[group-1].Servers = voters
+	b.cfg.Log.Warn("group 0 has forgotten a drive group; using it again", "group", group)
+	return b.commitLayout(ctx, view, next, group)
+}
+
+func (b *balancer) setPolicy(ctx context.Context, q *meta.PolicyCall) (*meta.Empty, error) {
+	if q.Copies < 0 || q.Copies > 3 || q.DownAfter < 0 {
+		return nil, errs.E("", errs.Invalid, fmt.Sprintf("invalid settings: %d copies, down after %v", q.Copies, q.DownAfter), nil)
+	}
+	if q.ChangesLayout() {
+		b.awaitVersion(ctx, meta.ClusterV3)
+	}
+	view, err := b.replicas.membershipView(ctx)
+	if err == nil && q.ChangesLayout() {
+		err = checkLayoutSettings(q, view)
+	}
+	if err == nil {
+		_, err = b.replicas.inGroup(ctx, 0, &state.SetPolicy{Copies: uint32(q.Copies), DownAfter: uint64(q.DownAfter)})
+	}
+	if err == nil && q.ChangesLayout() {
+		err = b.changeLayout(ctx, q)
+	}
+	return &meta.Empty{}, err
+}
+
+// awaitVersion waits briefly for a version. The groups of a new cluster serve up to one
+// maintenance pass before they have it.
+func (b *balancer) awaitVersion(ctx context.Context, version meta.ClusterVersion) {
+	ctx, cancel := context.WithTimeout(ctx, 2*maintenancePause)
+	defer cancel()
+	for b.replicas.clusterVersion() < version {
+		if b.background.pause(ctx, retryPause) != nil {
+			return
+		}
+	}
+}
+
+// survey asks all metadata servers for their replicas. The loads are bytes of metadata only.
+func (b *balancer) survey(ctx context.Context, view *meta.MapReply) layout.Cluster {
+	peers := slices.SortedFunc(slices.Values(view.MetaServers), func(x, y meta.ServerInfo) int { return cmp.Compare(x.ID, y.ID) })
+	replies := askEach[replicasReply](namingFormation(ctx, view.Formation), b.router, peers, callReplicas, &meta.Empty{})
+	c := layout.Cluster{Groups: map[uint32]layout.Group{}, InUse: uint32(view.Groups), Unlisted: map[uint32][]uint32{}}
+	voters, _ := b.replicas.root.members()
+	for i, r := range replies {
+		id := uint32(peers[i].ID)
+		if r.Server.Up = r.Server.ID == id && slices.Contains(voters, id); !r.Server.Up {
+			r = replicasReply{Server: layout.Server{ID: id}}
+		}
+		r.Server.Current = view.Layout != nil && r.Revision == view.Layout.Revision
+		maps.Copy(c.Unlisted, r.Unlisted)
+		for group, bytes := range r.Leads {
+			c.Groups[group] = layout.Group{Leader: id, Load: bytes, Placed: r.Server.Current && slices.Contains(r.Placed, group)}
+		}
+		if view.StateOf(meta.ServerRef{Role: meta.MetaServer, ID: id}) != meta.ServerRemoved {
+			c.Servers = append(c.Servers, r.Server)
+		}
+	}
+	return c
+}
+
+// withDrives returns the groups of a survey with their drives added to the loads.
+func (b *balancer) withDrives(surveyed map[uint32]layout.Group) (map[uint32]layout.Group, error) {
+	groups := maps.Clone(surveyed)
+	drives, err := read(b.replicas.root.view, state.Drives)
+	for _, d := range drives {
+		if g, ok := groups[d.Group]; ok {
+			g.Load += layout.DriveBytes
+			groups[d.Group] = g
+		}
+	}
+	return groups, err
+}
+
+// leastLoadedGroup chooses the group of a new drive among those that had a leader at the
+// last survey. It returns 0 if their sizes do not matter; group 0 then counts the drives,
+// which is exact also for concurrent creations.
+func (b *balancer) leastLoadedGroup() (best uint32) {
+	c := b.surveyed.Load()
+	if c == nil {
+		return 0
+	}
+	groups, err := b.withDrives(c.Groups)
+	matters := false
+	for id := uint32(1); id <= c.InUse && err == nil; id++ {
+		g, led := groups[id]
+		matters = matters || c.Groups[id].Load >= layout.DriveBytes || !led && b.replicas.dir.placed.Load()
+		if led && (best == 0 || g.Load < groups[best].Load) {
+			best = id
+		}
+	}
+	if !matters {
+		return 0
+	}
+	return best
+}
+
+// unlistedGroup returns the highest such group here or in the last survey, or 0.
+func (b *balancer) unlistedGroup() (highest uint32) {
+	groups := b.replicas.unlistedReplicas()
+	if c := b.surveyed.Load(); c != nil {
+		maps.Copy(groups, c.Unlisted)
+	}
+	for id := range groups {
+		if b.replicas.isSpare(id) {
+			highest = max(highest, id)
+		}
+	}
+	return highest
+}
+
+func (b *balancer) acceptRecovery(ctx context.Context, q *recoveryClaim) (*meta.Empty, error) {
+	view, err := b.replicas.clusterMap(ctx, &meta.MapCall{Fresh: true})
+	if err != nil {
+		return nil, err
+	}
+	switch placement := view.Layout.Of(q.Group); {
+	case placement.Recovery == q.ID || len(placement.Servers) == 0: // deleteUnused decides about an unknown group
+		return &meta.Empty{}, nil
+	case placement.Recovery != q.Previous:
+		return nil, errs.E("", errs.Refused, "the group was recovered on another server; start that one, "+
+			"or if it is lost too, run `agentdrive cluster recover --group` here again", nil)
+	}
+	view.Layout.Groups[q.Group-1].Recovery = q.ID
+	return &meta.Empty{}, b.commitLayout(ctx, view, *view.Layout, uint32(view.Groups))
 }

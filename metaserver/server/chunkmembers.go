@@ -3,100 +3,90 @@ package server
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"sync"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/kv"
+	"agentdrive/internal/formation"
+	"agentdrive/internal/retry"
+	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/internal/maintenance"
+	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
 
-// membershipView returns a maintainer with a fresh cluster map, for a call that
-// changes the servers of the cluster. It fails except on the leader of group 0.
-func (s *Server) membershipView(ctx context.Context) (*maintainer, error) {
-	view, err := s.clusterMap(ctx, &meta.MapCall{Fresh: true})
-	if err != nil {
-		return nil, err
-	}
-	if view.ClusterVersion < meta.ClusterV2 {
-		return nil, errNotUpgraded
-	}
-	m := newMaintainer(s, s.root)
-	return m, m.RefreshMap(ctx, false)
+// chunkMembers adds, drains and removes chunk servers.
+type chunkMembers struct {
+	cfg      *Config
+	replicas *replicaSet
+	router   *router
+	refusals refusals
 }
 
-var errNotUpgraded = errs.E("", errs.Version, "changing servers needs cluster version 2", nil).WithHint("upgrade and start all metadata servers")
-
-// setState changes a server's state from the one in the maintainer's map.
-func (m *maintainer) setState(ctx context.Context, ref meta.ServerRef, to meta.ServerState) error {
+// setState changes a server's state from the one in view.
+func (m *chunkMembers) setState(ctx context.Context, view *meta.MapReply, ref meta.ServerRef, to meta.ServerState) error {
 	if to == meta.ServerDraining {
-		if err := m.checkSchemesWithout(ctx, chunk.ServerID(ref.ID)); err != nil {
+		if err := m.checkSchemesWithout(ctx, view, chunk.ServerID(ref.ID)); err != nil {
 			return err
 		}
 	}
-	_, err := m.h.submit(ctx, &state.SetServerState{Server: ref, From: m.Map.StateOf(ref), To: to})
+	_, err := m.replicas.root.submit(ctx, &state.SetServerState{Server: ref, From: view.StateOf(ref), To: to})
 	return err
 }
 
-func (s *Server) drain(ctx context.Context, q *meta.DrainCall) (*meta.Empty, error) {
-	m, err := s.membershipView(ctx)
+func (m *chunkMembers) drain(ctx context.Context, q *meta.DrainCall) (*meta.Empty, error) {
+	view, err := m.replicas.membershipView(ctx)
 	if err != nil {
 		return nil, err
 	}
 	ref := meta.ChunkRef(q.Server)
 	if !q.Cancel {
-		return &meta.Empty{}, m.setState(ctx, ref, meta.ServerDraining)
+		return &meta.Empty{}, m.setState(ctx, view, ref, meta.ServerDraining)
 	}
-	if m.Map.StateOf(ref) != meta.ServerDraining {
+	if view.StateOf(ref) != meta.ServerDraining {
 		return nil, errs.E("", errs.Refused, ref.String()+" is not being drained", nil).WithHint("see `agentdrive server list`")
 	}
-	return &meta.Empty{}, m.setState(ctx, ref, meta.ServerActive)
+	return &meta.Empty{}, m.setState(ctx, view, ref, meta.ServerActive)
 }
 
-func (s *Server) remove(ctx context.Context, q *meta.RemoveCall) (*meta.Empty, error) {
-	if q.Server.Role == meta.MetaServer {
-		s.removalMu.Lock()
-		defer s.removalMu.Unlock()
+func (m *chunkMembers) remove(ctx context.Context, ref meta.ServerRef, force bool) error {
+	view, err := m.replicas.membershipView(ctx)
+	if err != nil {
+		return err
 	}
-	m, err := s.membershipView(ctx)
-	switch {
-	case err != nil:
-		return nil, err
-	case q.Server.Role == meta.MetaServer:
-		return &meta.Empty{}, m.removeMetaServer(ctx, q.Server)
-	case q.Server.Role == meta.ChunkServer:
-		return &meta.Empty{}, m.removeChunkServer(ctx, q.Server, q.Force)
-	}
-	return nil, errs.E("", errs.Invalid, fmt.Sprintf("unknown role %.20q", q.Server.Role), nil)
-}
-
-func (m *maintainer) removeChunkServer(ctx context.Context, ref meta.ServerRef, force bool) error {
-	id, current := chunk.ServerID(ref.ID), m.Map.StateOf(ref)
+	id, current := chunk.ServerID(ref.ID), view.StateOf(ref)
 	switch {
 	case current == meta.ServerRemoved:
 		return nil
 	case force:
-		if _, up := m.Probe(ctx)[id]; up {
+		w, err := m.replicas.root.workerWithMap(ctx, false)
+		if err != nil {
+			return err
+		}
+		if _, up := w.Probe(ctx)[id]; up {
 			return errs.E("", errs.Refused, ref.String()+" is running, so its blocks can be moved", nil).WithHint("remove it without --force")
 		}
-		return m.setState(ctx, ref, meta.ServerRemoved)
+		return m.setState(ctx, view, ref, meta.ServerRemoved)
 	case current != meta.ServerDraining:
-		if err := m.setState(ctx, ref, meta.ServerDraining); err != nil {
+		if err := m.setState(ctx, view, ref, meta.ServerDraining); err != nil {
 			return err
 		}
 		return errs.E("", errs.Again, "draining has started", nil)
 	}
 	var left uint64
 	var blocked string
-	for group := uint32(1); group <= uint32(m.Map.Groups); group++ {
-		var g meta.GroupReply
-		if err := m.s.callGroup(ctx, group, meta.CallGroup, &meta.GroupCall{Group: group, Audit: true, Paged: true}, &g); err != nil {
+	for group := uint32(1); group <= uint32(view.Groups); group++ {
+		g, err := m.router.audit(ctx, group)
+		if err != nil {
 			return err
 		}
 		r := g.Rebalance
-		if r == nil || r.Epoch < m.Map.Epoch() || r.Leaving[id] == 0 && !r.Settled {
+		if r == nil || r.Epoch < view.Epoch() || r.Leaving[id] == 0 && !r.Settled {
 			return errs.E("", errs.Again, "waiting for mounts to learn of the change", nil)
 		}
 		if slices.ContainsFunc(g.WriteLogs, func(l meta.WriteLogInfo) bool { return slices.Contains(l.Members, id) }) {
@@ -110,64 +100,179 @@ func (m *maintainer) removeChunkServer(ctx context.Context, ref meta.ServerRef, 
 	if left > 0 {
 		return errs.E("", errs.Again, fmt.Sprintf("%d blocks are left to move%s", left, blocked), nil)
 	}
-	return m.setState(ctx, ref, meta.ServerRemoved)
+	return m.setState(ctx, view, ref, meta.ServerRemoved)
 }
 
-func (s *Server) setPolicy(ctx context.Context, q *meta.PolicyCall) (*meta.Empty, error) {
-	if q.Copies < 0 || q.Copies > 3 || q.DownAfter < 0 {
-		return nil, errs.E("", errs.Invalid, fmt.Sprintf("invalid settings: %d copies, down after %v", q.Copies, q.DownAfter), nil)
+// checkSchemesWithout refuses to drain a server that a drive's erasure scheme needs.
+func (m *chunkMembers) checkSchemesWithout(ctx context.Context, view *meta.MapReply, id chunk.ServerID) error {
+	if view.Epoch() == 0 || view.StateOf(meta.ChunkRef(id)) != meta.ServerActive {
+		return nil
 	}
-	if q.ChangesLayout() {
-		s.awaitVersion(ctx, meta.ClusterV3)
+	active := view.Placements[view.Epoch()-1].Servers
+	others := slices.DeleteFunc(slices.Clone(active), func(info meta.ServerInfo) bool { return info.ID == id })
+	after := &meta.MapReply{PGs: view.PGs, Placements: []meta.PlacementInfo{{Servers: others}}}
+	checked := map[erasure.Scheme]bool{{}: true}
+	for group := uint32(1); group <= uint32(view.Groups); group++ {
+		drives, err := m.router.groupDrives(ctx, group)
+		if err != nil {
+			return err
+		}
+		for _, d := range drives {
+			if d.Tiers == nil {
+				continue
+			}
+			if scheme := d.Tiers.Policy.Erasure; !checked[scheme] && len(others) < len(active) {
+				if err := maintenance.CheckScheme(after, scheme); err != nil {
+					return errs.E("", errs.Refused, fmt.Sprintf("drive %q needs %s", d.Name, meta.ChunkRef(id)), err).
+						WithHint("add another chunk server first, or change the drive's --erasure")
+				}
+				checked[scheme] = true
+			}
+		}
 	}
-	m, err := s.membershipView(ctx)
-	if err == nil && q.ChangesLayout() {
-		err = checkLayoutSettings(q, &m.Map)
+	return nil
+}
+
+func (m *chunkMembers) register(ctx context.Context, q *meta.RegisterCall) (*meta.MapReply, error) {
+	if q.Cluster != m.cfg.clusterHex() {
+		return nil, errs.E("server.register", errs.Mismatch,
+			fmt.Sprintf("chunk server %d belongs to cluster %s, this is %s", q.Server.ID, q.Cluster, m.cfg.clusterHex()), nil).
+			WithHint("start it with the --peers of its own cluster, or on an empty --data directory")
 	}
-	if err == nil {
-		_, err = s.inGroup(ctx, 0, &state.SetPolicy{Copies: uint32(q.Copies), DownAfter: uint64(q.DownAfter)})
+	in := q.Server
+	for _, text := range []string{in.Address, in.Host, in.Rack, in.Zone} {
+		if len(text) > maxText {
+			return nil, errs.E("server.register", errs.NameTooLong,
+				fmt.Sprintf("an address or failure domain of %d bytes, the limit is %d", len(text), maxText), nil)
+		}
 	}
-	if err == nil && q.ChangesLayout() {
-		err = s.changeLayout(ctx, q)
+	if err := m.checkJoin(ctx, q); err != nil {
+		return nil, err
 	}
-	return &meta.Empty{}, err
+	if err := m.checkUnique(ctx, q); err != nil {
+		return nil, err
+	}
+	_, err := m.replicas.root.submit(ctx, &state.PutServer{Server: state.Server{ID: in.ID, Address: in.Address, Host: in.Host, Rack: in.Rack, Zone: in.Zone}})
+	if err != nil {
+		return nil, err
+	}
+	return m.replicas.clusterMap(ctx, &meta.MapCall{})
 }
 
 // checkUnique refuses a chunk server whose ID is in use by one that still answers
 // at another address.
-func (s *Server) checkUnique(ctx context.Context, q *meta.RegisterCall) error {
-	m := newMaintainer(s, s.root)
-	if err := m.RefreshMap(ctx, false); err != nil {
+func (m *chunkMembers) checkUnique(ctx context.Context, q *meta.RegisterCall) error {
+	w, err := m.replicas.root.workerWithMap(ctx, false)
+	if err != nil {
 		return nil // the cluster is forming
 	}
-	i := slices.IndexFunc(m.Map.ChunkServers, func(c meta.ServerInfo) bool { return c.ID == q.Server.ID && c.Address != q.Server.Address })
+	i := slices.IndexFunc(w.Map.ChunkServers, func(c meta.ServerInfo) bool { return c.ID == q.Server.ID && c.Address != q.Server.Address })
 	if i < 0 {
 		return nil
 	}
 	var other chunk.Health
-	err := m.Ask(ctx, q.Server.ID, func(ctx context.Context, c *chunkclient.Client) (err error) {
-		other, err = c.Health(ctx, m.Grant(chunk.RightRead))
+	err = w.Ask(ctx, q.Server.ID, func(ctx context.Context, c *chunkclient.Client) (err error) {
+		other, err = c.Health(ctx, w.Grant(chunk.RightRead))
 		return err
 	})
 	if err != nil || other.Server != q.Server.ID || other.Incarnation == q.Incarnation {
 		return nil // it has moved
 	}
-	return errs.E("server.register", errs.Exist, fmt.Sprintf("%s is already running at %s", meta.ChunkRef(q.Server.ID), m.Map.ChunkServers[i].Address), nil).
+	return errs.E("server.register", errs.Exist, fmt.Sprintf("%s is already running at %s", meta.ChunkRef(q.Server.ID), w.Map.ChunkServers[i].Address), nil).
 		WithHint("give this server another --id and an empty --data directory, or stop the other one")
 }
 
-func (s *Server) acceptRollback(ctx context.Context, q *meta.GroupCall) (*meta.AcceptRollbackReply, error) {
-	var rollback state.SetRollback
-	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
-		rollback, err = state.Rollback(v)
+// checkJoin refuses a chunk server that holds the blocks of another formation.
+func (m *chunkMembers) checkJoin(ctx context.Context, q *meta.RegisterCall) error {
+	view, err := m.replicas.clusterMap(ctx, &meta.MapCall{Fresh: true})
+	if err != nil {
 		return err
-	})
-	if err != nil || !rollback.Pending() {
-		return &meta.AcceptRollbackReply{}, err
 	}
-	if err := s.callGroup(ctx, 0, callSkipDriveIDs, &meta.Empty{}, &meta.Empty{}); err != nil { // it may have gone back too
-		return nil, err
+	record, err := read(m.replicas.root.view, state.Formation)
+	if err != nil {
+		return err
 	}
-	_, err = s.inGroup(ctx, q.Group, new(rollback.Accepting(rollback.Witnessed)))
-	return &meta.AcceptRollbackReply{Accepted: true}, err
+	member := view.HasChunkServer(q.Server.ID)
+	var sample []chunk.Info
+	if q.Formation.IsZero() && (!member || !record.ID.IsZero() && !record.Adopted && !q.StartedEmpty) {
+		sample = m.sampleBlocks(ctx, q.Server.Address)
+	}
+	err = view.CheckJoin(q.Server.ID, q.Formation, uint64(len(sample)))
+	if err == nil && member && len(sample) > 0 && !m.comesToKnowAny(ctx, q.Server, sample) {
+		text := fmt.Sprintf("%s stores blocks, but %s knows none of them", meta.ChunkRef(q.Server.ID), record.ID.Describe())
+		err = errs.E("", errs.Mismatch, text, nil).WithHint(formation.HintEmptyMetadata)
+	}
+	m.refusals.set(q.Server.ID, err)
+	return err
+}
+
+// sampleBlocks lists some blocks of a chunk server that has no formation. It returns
+// none for one that does not answer, which status reports once it has joined.
+func (m *chunkMembers) sampleBlocks(ctx context.Context, address string) []chunk.Info {
+	network := rpc.Secured{Network: m.cfg.Network, Server: m.cfg.Key.Public()}
+	c, err := chunkclient.Dial(chunkclient.Config{Addr: address, Dial: network.Dial})
+	if err != nil {
+		return nil
+	}
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(ctx, callTimeout/2)
+	defer cancel()
+	sample, _ := c.List(ctx, m.replicas.root.newWorker().Grant(chunk.RightRead), nil, chunk.BlockID{}, chunk.MaxPerCall)
+	return sample
+}
+
+// comesToKnowAny is knowsAny with patience. Mounts write to a member with a new disk as soon
+// as it listens, and publish those blocks a moment later.
+func (m *chunkMembers) comesToKnowAny(ctx context.Context, server meta.ServerInfo, sample []chunk.Info) bool {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout/2)
+	defer cancel()
+	for !m.knowsAny(ctx, server.ID, sample) {
+		if retry.Sleep(ctx, retryPause) != nil {
+			return false
+		}
+		sample = m.sampleBlocks(ctx, server.Address)
+	}
+	return true
+}
+
+// knowsAny reports whether the metadata has a record of one of the blocks.
+func (m *chunkMembers) knowsAny(ctx context.Context, server chunk.ServerID, blocks []chunk.Info) bool {
+	byGroup := map[uint32][]chunk.Info{}
+	for _, b := range blocks {
+		byGroup[b.Owner.Group] = append(byGroup[b.Owner.Group], b)
+	}
+	delete(byGroup, 0)
+	for group, blocks := range byGroup {
+		var reply snapshot.BlocksReply
+		err := m.router.callGroup(ctx, group, snapshot.CallBlocks, &snapshot.BlocksCall{Group: group, Blocks: blocks, Server: server}, &reply)
+		if err == nil && slices.ContainsFunc(reply.Blocks, func(b snapshot.BlockStatus) bool { return b.Known }) {
+			return true
+		}
+	}
+	return false
+}
+
+// refusals remembers why chunk servers could not join, for status. They exit.
+type refusals struct {
+	mu   sync.Mutex // leaf
+	byID map[chunk.ServerID]meta.Refusal
+}
+
+func (r *refusals) set(id chunk.ServerID, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err == nil {
+		delete(r.byID, id)
+		return
+	}
+	if r.byID == nil {
+		r.byID = map[chunk.ServerID]meta.Refusal{}
+	}
+	r.byID[id] = meta.Refusal{Cause: err.Error(), Hint: errs.HintOf(err)}
+}
+
+func (r *refusals) all() map[chunk.ServerID]meta.Refusal {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return maps.Clone(r.byID)
 }

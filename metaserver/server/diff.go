@@ -9,43 +9,26 @@ import (
 	"sync"
 	"time"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/replication/blockio"
 )
 
-// readFlushed calls fn with a state that has all changes which have returned on the mounts of the versions.
-func (s *Server) readFlushed(ctx context.Context, group uint32, versions []meta.Version, fn func(kv.View) error) error {
-	h, err := s.familyHost(group)
-	for _, version := range versions {
-		if err == nil && version.Drive != 0 && version.Snapshot == "" {
-			_, err = h.submit(ctx, &state.FlushDrive{Drive: version.Drive})
-		}
-	}
-	if err != nil {
-		return err
-	}
-	return s.leading(ctx, group, func(_ *host, v kv.View) error { return fn(v) })
-}
-
-func (s *Server) diff(ctx context.Context, q *meta.DiffCall) (*meta.DiffReply, error) {
+func (s *snapshotService) diff(ctx context.Context, q *meta.DiffCall) (*meta.DiffReply, error) {
 	if q.Cursor != "" {
-		if _, err := s.familyHost(q.Group); err != nil {
+		if _, err := s.replicas.familyHost(q.Group); err != nil {
 			return nil, err
 		}
-		return s.diffs.next(s.cfg.Clock, *q)
+		return s.diffs.next(*q)
 	}
-	var changes []meta.PathChange
-	err := s.readFlushed(ctx, q.Group, []meta.Version{q.From, q.To}, func(v kv.View) (err error) {
-		changes, err = state.Diff(v, q)
-		return err
-	})
+	changes, err := readBy(s.replicas.flushed(ctx, q.Group, q.From, q.To), state.Diff, q)
 	if err != nil {
 		return nil, err
 	}
-	return s.diffs.first(s.cfg.Clock, *q, changes)
+	return s.diffs.first(*q, changes)
 }
 
 // diffLifetime is how long a diff is kept after each page.
@@ -53,6 +36,8 @@ const diffLifetime = time.Minute
 
 // pagedDiffs keeps the diffs that have several pages, so that all pages show one moment.
 type pagedDiffs struct {
+	clock clock.Clock
+
 	mu sync.Mutex // guards the fields below, and the timers of the diffs; leaf
 	// byCall has the id of each diff as its Cursor. A cursor thus continues only its own call.
 	byCall  map[meta.DiffCall]*pagedDiff
@@ -64,7 +49,7 @@ type pagedDiff struct {
 	expiry  clock.Timer
 }
 
-func (p *pagedDiffs) first(c clock.Clock, q meta.DiffCall, changes []meta.PathChange) (*meta.DiffReply, error) {
+func (p *pagedDiffs) first(q meta.DiffCall, changes []meta.PathChange) (*meta.DiffReply, error) {
 	if _, more, err := firstPage(changes); err != nil || !more {
 		return &meta.DiffReply{Changes: changes}, err
 	}
@@ -78,10 +63,10 @@ func (p *pagedDiffs) first(c clock.Clock, q meta.DiffCall, changes []meta.PathCh
 	}
 	q.Cursor = rand.Text()
 	p.byCall[q], p.changes = &pagedDiff{changes: changes}, p.changes+len(changes)
-	return p.pageLocked(c, q, 0)
+	return p.pageLocked(q, 0)
 }
 
-func (p *pagedDiffs) next(c clock.Clock, q meta.DiffCall) (*meta.DiffReply, error) {
+func (p *pagedDiffs) next(q meta.DiffCall) (*meta.DiffReply, error) {
 	id, position, _ := strings.Cut(q.Cursor, ".")
 	start, err := strconv.Atoi(position)
 	q.Cursor = id
@@ -92,17 +77,17 @@ func (p *pagedDiffs) next(c clock.Clock, q meta.DiffCall) (*meta.DiffReply, erro
 		return nil, errs.E("", errs.Stale, "the cursor has expired, or belongs to another diff", nil).WithHint("start the diff again")
 	}
 	d.expiry.Stop()
-	return p.pageLocked(c, q, start)
+	return p.pageLocked(q, start)
 }
 
-func (p *pagedDiffs) pageLocked(c clock.Clock, q meta.DiffCall, start int) (*meta.DiffReply, error) {
+func (p *pagedDiffs) pageLocked(q meta.DiffCall, start int) (*meta.DiffReply, error) {
 	d := p.byCall[q]
 	page, more, err := firstPage(d.changes[start:])
 	if !more {
 		p.removeLocked(q)
 		return &meta.DiffReply{Changes: page}, err
 	}
-	d.expiry = c.AfterFunc(diffLifetime, func() {
+	d.expiry = p.clock.AfterFunc(diffLifetime, func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.removeLocked(q)
@@ -115,4 +100,38 @@ func (p *pagedDiffs) removeLocked(q meta.DiffCall) {
 		p.changes -= len(d.changes)
 		delete(p.byCall, q)
 	}
+}
+
+// readFile serves the content for a line diff. A session could not read a fork's merge base.
+func (s *snapshotService) readFile(ctx context.Context, q *meta.ReadFileCall) (*meta.ReadFileReply, error) {
+	h, err := s.replicas.leadingHost(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	}
+	file, err := readBy(h.view, state.SmallFile, q)
+	if err != nil {
+		return nil, err
+	}
+	w, err := h.workerWithMap(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	reader, err := blockio.NewReader(blockio.ReaderConfig{Stores: w.Chunks})
+	if err != nil {
+		return nil, err
+	}
+	blocks := map[chunk.BlockID]meta.BlockRef{}
+	for _, b := range file.Blocks {
+		blocks[b.ID] = b
+	}
+	data := make([]byte, file.Attr.Size)
+	for _, e := range file.Extents {
+		dst, b := data[e.Off:][:e.Len], blocks[e.Block]
+		if e.Kind == meta.ExtentInline {
+			copy(dst, e.Inline)
+		} else if err := reader.Read(ctx, w.Grant(chunk.RightRead), w.Map.Members(b.PG, b.Epoch), b.ID, e.BlockOff, dst); err != nil {
+			return nil, err
+		}
+	}
+	return &meta.ReadFileReply{Data: data}, nil
 }

@@ -21,7 +21,7 @@ func TestOldEpochsArePruned(t *testing.T) {
 	}
 	h := w.srv.replicas.get(1)
 	kept := func() (n int) {
-		w.must(newMaintainer(w.srv, w.srv.root).pruneEpochsIfLeft(w.ctx, func(uint32) (*meta.GroupReply, error) {
+		w.must(w.srv.newClusterMaintainer().pruneEpochsIfLeft(w.ctx, func(uint32) (*meta.GroupReply, error) {
 			g := w.group()
 			g.Rebalance = w.r.Progress()
 			return g, nil

@@ -17,8 +17,8 @@ func TestFloodReachesOnlyOtherGroups(t *testing.T) {
 		s.Send(now, 1, &meta.LogAck{Seq: 1})
 		s.Advance(now)
 	})
-	for asker, commits := range map[*host]int{w.srv.root: 1, victim: 0} {
-		if got := w.srv.askNeighbours(w.ctx, asker, tenants.Flood{}); got.Commits != commits {
+	for asker, commits := range map[*host]int{w.srv.replicas.root: 1, victim: 0} {
+		if got := w.srv.floods.askNeighbours(w.ctx, asker, tenants.Flood{}); got.Commits != commits {
 			t.Errorf("group %d was told of %+v", asker.id, got)
 		}
 	}

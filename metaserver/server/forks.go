@@ -1,8 +1,8 @@
 package server
 
 import (
-	"cmp"
 	"context"
+	"errors"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -20,17 +20,20 @@ type initForkCall struct {
 	MustExist bool `json:",omitempty"`
 }
 
-// fork is createDrive for a fork, which is in its parent's group.
-func (s *Server) fork(ctx context.Context, q *meta.ForkCall) (*meta.DriveInfo, error) {
+// fork is create for a fork, which is in its parent's group.
+func (s *driveService) fork(ctx context.Context, q *meta.ForkCall) (*meta.DriveInfo, error) {
 	from, snapshot, atSnapshot := meta.SplitSnapshot(q.From)
 	if err := meta.CheckSnapshotName(snapshot); atSnapshot && err != nil {
 		return nil, err
 	}
-	h, err := s.familyHost(0)
-	if err := cmp.Or(meta.CheckDriveName(q.Name), err); err != nil {
+	if err := meta.CheckDriveName(q.Name); err != nil {
 		return nil, err
 	}
-	parent, err := s.findDrive(ctx, &meta.DriveCall{Name: from})
+	h, err := s.replicas.familyHost(0)
+	if err != nil {
+		return nil, err
+	}
+	parent, err := s.find(ctx, &meta.DriveCall{Name: from})
 	if err != nil {
 		return nil, err
 	}
@@ -47,8 +50,8 @@ func (s *Server) fork(ctx context.Context, q *meta.ForkCall) (*meta.DriveInfo, e
 }
 
 // driveRecord reads a drive and its origin from this server's replica of group 0.
-func (s *Server) driveRecord(name string) (d state.Drive, origin state.CreateFork, err error) {
-	err = s.root.view(func(v kv.View) (err error) {
+func (s *driveService) driveRecord(name string) (d state.Drive, origin state.CreateFork, err error) {
+	err = s.replicas.root.view(func(v kv.View) (err error) {
 		d, err = state.FindDrive(v, name)
 		if err == nil {
 			origin, err = state.OriginOf(v, name)
@@ -59,7 +62,7 @@ func (s *Server) driveRecord(name string) (d state.Drive, origin state.CreateFor
 }
 
 // initDriveIn completes the creation of a drive or a fork in its group.
-func (s *Server) initDriveIn(ctx context.Context, d meta.DriveInfo) error {
+func (s *driveService) initDriveIn(ctx context.Context, d meta.DriveInfo) error {
 	now, origin, err := s.driveRecord(d.Name)
 	if errs.Is(err, errs.NotExist) || err == nil && now.ID != d.ID {
 		return nil // it has been deleted since
@@ -68,64 +71,68 @@ func (s *Server) initDriveIn(ctx context.Context, d meta.DriveInfo) error {
 	}
 	call := &meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name}
 	if origin.From.Drive == 0 {
-		return s.callGroup(ctx, d.Group, meta.CallInitDrive, call, &meta.Empty{})
+		return s.router.callGroup(ctx, d.Group, meta.CallInitDrive, call, &meta.Empty{})
 	}
 	fork := &initForkCall{Drive: d, From: origin.From}
-	err = s.root.view(func(v kv.View) (err error) {
-		fork.MustExist, err = state.PredatesRecovery(v, d.ID)
-		return err
-	})
-	if err != nil {
+	if fork.MustExist, err = readBy(s.replicas.root.view, state.PredatesRecovery, d.ID); err != nil {
 		return err
 	}
-	err = s.callGroup(ctx, d.Group, callInitFork, fork, &meta.Empty{})
+	err = s.router.callGroup(ctx, d.Group, callInitFork, fork, &meta.Empty{})
 	now, _, findErr := s.driveRecord(d.Name)
 	if errs.Is(findErr, errs.NotExist) || findErr == nil && now.ID != d.ID {
 		// A deletion overtook the call. Without a name, the fork would hold its parent's data forever.
-		return cmp.Or(err, s.callGroup(ctx, d.Group, meta.CallDropDrive, call, &meta.Empty{}))
+		return errors.Join(err, s.router.callGroup(ctx, d.Group, meta.CallDropDrive, call, &meta.Empty{}))
 	}
 	switch errs.KindOf(err) {
 	case errs.NotExist, errs.TooBig, errs.Unsupported, errs.NoSpace: // it was not made
-		_, _ = s.deleteDrive(ctx, &meta.DriveCall{Name: d.Name}) // if this fails, maintenance comes here again
+		_, _ = s.delete(ctx, &meta.DriveCall{Name: d.Name}) // if this fails, maintenance comes here again
 	}
 	return err
 }
 
-func (s *Server) initFork(ctx context.Context, q *initForkCall) (*meta.Empty, error) {
-	h, err := s.familyHost(q.Drive.Group)
+func (s *driveService) initFork(ctx context.Context, q *initForkCall) (*meta.Empty, error) {
+	h, err := s.replicas.familyHost(q.Drive.Group)
 	if err != nil {
 		return nil, err
 	}
 	if q.MustExist { // errs.NotExist deletes the drive, so it must not come from an old state
-		if _, err := s.leadingHost(ctx, h.id); err != nil {
+		if err := h.confirm(ctx); err != nil {
 			return nil, err
 		}
 	}
-	err = h.view(func(v kv.View) error {
-		_, err := state.LoadDrive(v, q.Drive.ID)
-		return err
-	})
+	_, err = readBy(h.view, state.LoadDrive, q.Drive.ID)
 	if q.MustExist || !errs.Is(err, errs.NotExist) {
 		return &meta.Empty{}, err
 	}
-	if err := s.requireSlices(ctx, h); err != nil {
+	if err := requireSlices(ctx, h); err != nil {
 		return nil, err
 	}
 	if q.From.Snapshot == "" {
-		if err := s.closeWriteLog(ctx, h, q.From.Drive); err != nil {
+		if err := s.writeLogs.close(ctx, h, q.From.Drive); err != nil {
 			return nil, err
 		}
 	}
-	return s.inGroup(ctx, h.id, &state.InitFork{Drive: q.Drive.ID, Name: q.Drive.Name, From: q.From})
+	return s.replicas.inGroup(ctx, h.id, &state.InitFork{Drive: q.Drive.ID, Name: q.Drive.Name, From: q.From})
 }
 
 // requireSlices checks that the chunk servers accept the proofs with which a fork reads its parent's blocks.
-func (s *Server) requireSlices(ctx context.Context, h *host) error {
+func requireSlices(ctx context.Context, h *host) error {
 	if h.blocksConfined() {
 		return nil
 	}
-	if err := newMaintainer(s, h).confineBlocks(ctx); err != nil || h.blocksConfined() {
+	if err := newMaintainer(h).confineBlocks(ctx); err != nil || h.blocksConfined() {
 		return err
 	}
 	return errs.E("", errs.Unsupported, "not all chunk servers are known to support forks", nil).WithHint("upgrade and start all chunk servers")
+}
+
+// openSnapshotDrive returns the read-only drive of a snapshot, which it creates at the first call.
+func (s *driveService) openSnapshotDrive(ctx context.Context, q *meta.SnapshotCall) (*meta.DriveInfo, error) {
+	d, snapshot, err := s.snapshots.find(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	reader := meta.DriveInfo{ID: snapshot.Reader, Name: d.Name + "@" + q.Name, Group: q.Group, Created: snapshot.Created}
+	_, err = s.initFork(ctx, &initForkCall{Drive: reader, From: meta.Version{Drive: d.ID, Snapshot: q.Name}})
+	return &reader, err
 }

@@ -63,10 +63,10 @@ func TestBlocksOfADeletedParentFollowItsFork(t *testing.T) {
 func TestInterruptedFork(t *testing.T) {
 	w := newSharedBlock(t)
 	for name, snapshot := range map[string]string{"completed": "", "removed": "gone"} {
-		_, err := w.srv.root.submit(w.ctx, &state.CreateFork{Name: name, Group: 1, From: meta.Version{Drive: w.demo.ID, Snapshot: snapshot}})
+		_, err := w.srv.replicas.root.submit(w.ctx, &state.CreateFork{Name: name, Group: 1, From: meta.Version{Drive: w.demo.ID, Snapshot: snapshot}})
 		w.must(err)
 	}
-	wantError(t, newMaintainer(w.srv, w.srv.root).pass(w.ctx), errs.NotExist, "no snapshot")
+	wantError(t, w.srv.newClusterMaintainer().pass(w.ctx), errs.NotExist, "no snapshot")
 	if diff, err := w.mc.Diff(w.ctx, "demo", "completed", "", ""); err != nil || len(diff.Changes) > 0 {
 		t.Errorf("the completed fork differs: %+v, %v", diff, err)
 	}
@@ -184,13 +184,13 @@ func TestDiffPages(t *testing.T) {
 	for i := range changes {
 		changes[i] = meta.PathChange{Path: make([]byte, 2000), New: meta.FileInfo{Size: uint64(i)}}
 	}
-	var diffs pagedDiffs
-	page, err := diffs.first(clock.Real{}, meta.DiffCall{Path: "/a"}, changes)
-	if _, err := diffs.next(clock.Real{}, meta.DiffCall{Path: "/b", Cursor: page.Cursor}); !errs.Is(err, errs.Stale) {
+	diffs := pagedDiffs{clock: clock.Real{}}
+	page, err := diffs.first(meta.DiffCall{Path: "/a"}, changes)
+	if _, err := diffs.next(meta.DiffCall{Path: "/b", Cursor: page.Cursor}); !errs.Is(err, errs.Stale) {
 		t.Errorf("the cursor of another diff: %v", err)
 	}
 	var got []meta.PathChange
-	for ; err == nil && page.Cursor != ""; page, err = diffs.next(clock.Real{}, meta.DiffCall{Path: "/a", Cursor: page.Cursor}) {
+	for ; err == nil && page.Cursor != ""; page, err = diffs.next(meta.DiffCall{Path: "/a", Cursor: page.Cursor}) {
 		got = append(got, page.Changes...)
 	}
 	if err != nil || len(got) == 0 || len(got)+len(page.Changes) != len(changes) || page.Changes[0].New.Size != uint64(len(got)) || diffs.changes != 0 {

@@ -2,10 +2,10 @@ package server
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"path"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -18,6 +18,7 @@ import (
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/replication/placement"
 )
 
 // guard checks the tokens and frames of a group's clients, and makes their grants and proofs.
@@ -139,71 +140,6 @@ func (g *guard) retoken(id meta.SessionID, token string) error {
 	return err
 }
 
-// maxLabels bounds the bytes of labels that a call may put into the log.
-const maxLabels = 64 << 10
-
-// revoke refuses tokens from now on, then ends the sessions that have them: in
-// this order none can open in between. It covers the drive's snapshots too.
-func (s *Server) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.RevokeReply, error) {
-	size := 0
-	for name, value := range q.Tokens.Labels {
-		size += len(name) + len(value)
-	}
-	if size > maxLabels {
-		return nil, errs.E("token.revoke", errs.TooBig, fmt.Sprintf("%d bytes of labels, the limit is %d", size, maxLabels), nil)
-	}
-	until, err := s.prepareRevocation(ctx, q)
-	if err != nil {
-		return nil, err
-	}
-	if _, err := s.inGroup(ctx, q.Group, &state.Revoke{Drive: q.Drive, Tokens: q.Tokens, Until: until}); err != nil {
-		return nil, err
-	}
-	var list []meta.SessionID
-	err = s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
-		list, err = state.Bearers(v, q.Drive, &q.Tokens)
-		return err
-	})
-	for _, id := range list {
-		if err == nil {
-			_, err = s.inGroup(ctx, q.Group, &state.CloseSession{Session: id})
-		}
-	}
-	if err != nil {
-		return nil, err
-	}
-	if h := s.replicas.get(q.Group); h != nil {
-		_ = h.awaitRecovery(q.Drive) // if it takes longer, the next session waits for it
-	}
-	reply := &meta.RevokeReply{Sessions: len(list)}
-	readers, err := s.snapshotReaders(ctx, q.Group, q.Drive)
-	for _, id := range readers {
-		more, err := s.revoke(ctx, &meta.RevokeCall{Group: q.Group, Drive: id, Tokens: q.Tokens, Until: q.Until, Serial: q.Serial, Workload: q.Workload})
-		if err == nil {
-			reply.Sessions += more.Sessions
-		} else if !errs.Is(err, errs.NotExist) {
-			return nil, err
-		}
-	}
-	return reply, err
-}
-
-// endOutlived ends the sessions whose token has expired.
-func (m *maintainer) endOutlived(ctx context.Context) error {
-	var list []meta.SessionID
-	now := m.s.cfg.Clock.Now().Unix()
-	err := m.Read(func(v kv.View) (err error) {
-		list, err = state.Outlived(v, now)
-		return err
-	})
-	for _, id := range list {
-		m.s.cfg.Log.Info("ending a session whose token has expired", "group", m.h.id, "session", uint64(id))
-		_, closed := m.h.submit(ctx, &state.CloseSession{Session: id})
-		err = errors.Join(err, closed)
-	}
-	return err
-}
-
 // verify reads a token of this cluster. If a staged rotation has retired its key, the
 // signature proves nothing, and the caller must know the token.
 func (g *guard) verify(token string, now time.Time) (k capability.Claims, retired bool, err error) {
@@ -235,4 +171,64 @@ func (g *guard) checkCarried(c *meta.Capability, token meta.TokenFacts) error {
 			WithHint("ask the token's issuer for a new one")
 	}
 	return nil
+}
+
+// checkUntrusted checks the admitted frames of a stream that is not known to be trusted.
+// errs.Unavailable: the client should try again.
+func (g *guard) checkUntrusted(ctx context.Context, frames []meta.Frame) error {
+	for _, f := range frames {
+		switch f := f.(type) {
+		case *meta.Open:
+			// Servers that are too old for slices would also ignore the mark.
+			if g.group.isLeading() && f.Capability.Facts.Untrusted() && !g.group.blocksConfined() {
+				return errs.E("session.open", errs.Unavailable, "an untrusted token needs cluster version 3 on all servers", nil).
+					WithHint("finish the upgrade, and start or remove the chunk servers that are down")
+			}
+		case *meta.OpFrame: // the core refuses an untrusted log
+			if w, ok := f.Op.(*meta.Write); ok {
+				for i := range w.Blocks {
+					if err := g.checkPlacement(ctx, &w.Blocks[i]); err != nil {
+						return err
+					}
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// checkPlacement checks that a new block lists each member of its placement group once, and no
+// other server.
+func (g *guard) checkPlacement(ctx context.Context, b *meta.NewBlock) error {
+	const op = "session.write"
+	m, err := g.mapWithEpoch(ctx, b.Epoch)
+	if err != nil {
+		return errs.E(op, errs.Unavailable, "cannot read the cluster map", err)
+	}
+	members, listed := m.Members(b.PG, b.Epoch), slices.Concat(b.Acked, b.Missing)
+	slices.Sort(members)
+	slices.Sort(listed)
+	if m.Pruned(b.Epoch) && len(listed) <= m.Copies { // the rebalancer asks who has it
+		members = listed
+	}
+	if b.ID.IsAlias() || b.PG != placement.Group(b.ID, m.PGs) || !slices.Equal(listed, members) {
+		text := fmt.Sprintf("block %s does not belong on the listed servers of placement group %d in epoch %d", b.ID, b.PG, b.Epoch)
+		return errs.E(op, errs.Invalid, text, nil)
+	}
+	return nil
+}
+
+// mapWithEpoch returns a cluster map that has the placement epoch, if that exists. Epochs never change,
+// but may be pruned.
+func (g *guard) mapWithEpoch(ctx context.Context, epoch uint64) (m *meta.MapReply, err error) {
+	m = g.placements.Load()
+	for _, fresh := range []bool{false, true} {
+		if err == nil && m != nil && epoch <= m.Epoch() {
+			break
+		}
+		if m, err = g.cluster.Map(ctx, fresh); err == nil {
+			g.placements.Store(m)
+		}
+	}
+	return m, err
 }

@@ -72,14 +72,14 @@ func newWorld(t *testing.T) *world {
 	for g := range uint32(2) { // an entry that changes nothing waits for the leader
 		w.call(g, meta.CallEndSession, &meta.EndSessionCall{Group: g, Session: 1}, &meta.Empty{})
 	}
-	if err := w.srv.raiseVersion(w.ctx, w.srv.root); err != nil {
+	if err := w.srv.upgrader.raise(w.ctx, w.srv.replicas.root); err != nil {
 		t.Fatal(err)
 	}
-	w.pass(newMaintainer(w.srv, w.srv.root)) // forms the cluster
+	w.pass(w.srv.newClusterMaintainer()) // forms the cluster
 	for id := chunk.ServerID(1); id <= 3; id++ {
 		w.startChunk(id)
 	}
-	w.maintainer = newMaintainer(w.srv, w.srv.replicas.get(1))
+	w.maintainer = newMaintainer(w.srv.replicas.get(1))
 	return w
 }
 
@@ -122,7 +122,7 @@ func (w *world) startChunk(id chunk.ServerID) {
 	host := w.net.Host(chunkHost(id))
 	w.stores[id] = memstore.New(testCluster)
 	dir := w.t.TempDir()
-	joined, err := w.srv.committedFormation()
+	joined, err := w.srv.formation.committed()
 	if err = errors.Join(err, formation.Store(dir, joined)); err != nil {
 		w.t.Fatal(err)
 	}
@@ -158,7 +158,7 @@ func (w *world) call(group uint32, method string, call, reply any) {
 	}
 }
 
-func (w *world) pass(m *maintainer) {
+func (w *world) pass(m interface{ pass(context.Context) error }) {
 	w.t.Helper()
 	if err := m.pass(w.ctx); err != nil {
 		w.t.Fatal(err)

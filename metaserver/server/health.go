@@ -53,7 +53,7 @@ func oneIf(condition bool) float64 {
 }
 
 // registerHealthMetrics exports what `status` reports about this server.
-func (s *Server) registerHealthMetrics(reg *obs.Registry) {
+func (s *statusService) registerHealthMetrics(reg *obs.Registry) {
 	if reg == nil {
 		return
 	}
@@ -65,9 +65,9 @@ func (s *Server) registerHealthMetrics(reg *obs.Registry) {
 		return float64(usage.Free)
 	})
 	reg.GaugeFunc("agentdrive_meta_disk_low", "1 if free space is below the reserve and new data is refused",
-		func() float64 { return oneIf(s.root.group.Health().LowSpace) })
+		func() float64 { return oneIf(s.replicas.root.group.Health().LowSpace) })
 	reg.GaugeFunc("agentdrive_cluster_version", "Lowest cluster version committed in this server's Raft groups",
-		func() float64 { return float64(s.clusterVersion()) })
+		func() float64 { return float64(s.replicas.clusterVersion()) })
 }
 
 // registerHealthMetrics exports what `status` reports about this replica.
@@ -141,12 +141,11 @@ func registerFollowerMetrics(reg *obs.Registry, g *consensus.Group, self uint32,
 func registerRepairMetrics(reg *obs.Registry, h *host, a *maintenance.Auditor, group obs.Label) {
 	g := h.group
 	backlog := func() (copies, bytes float64) {
-		v, err := g.View()
-		if err != nil {
-			return math.NaN(), math.NaN()
-		}
-		defer v.Release()
-		n, size, err := tree.RepairTotals(v)
+		var n, size uint64
+		err := h.view(func(v kv.View) (err error) {
+			n, size, err = tree.RepairTotals(v)
+			return err
+		})
 		if err != nil {
 			return math.NaN(), math.NaN()
 		}

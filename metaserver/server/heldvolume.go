@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"strings"
 
+	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/capability"
@@ -19,10 +20,18 @@ const maxReportText = 1000
 
 var errNotHolder = errs.E("volume", errs.Stale, "the volume was taken over by another holder or deleted", nil)
 
+// volumeService lets the holder of a volume use its record with only a token.
+type volumeService struct {
+	replicas *replicaSet
+	router   *router
+	records  *recordService
+	clock    clock.Clock
+}
+
 // heldVolume serves meta.CallHeldVolume. The record is that of package volumes.
-func (s *Server) heldVolume(ctx context.Context, q *meta.HeldVolumeCall) (*meta.RecordsReply, error) {
+func (s *volumeService) heldVolume(ctx context.Context, q *meta.HeldVolumeCall) (*meta.RecordsReply, error) {
 	// A retired key will do, because the token must have the random ID in the volume's record.
-	claims, _, err := s.root.guard.verify(q.Token, s.cfg.Clock.Now())
+	claims, _, err := s.replicas.root.guard.verify(q.Token, s.clock.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -32,14 +41,14 @@ func (s *Server) heldVolume(ctx context.Context, q *meta.HeldVolumeCall) (*meta.
 		return nil, err
 	case q.Release:
 		revoke := &meta.RevokeCall{Group: claims.Group, Drive: claims.Drive, Tokens: meta.Tokens{ID: claims.ID}, Serial: claims.Issued}
-		if err := s.callGroup(ctx, claims.Group, meta.CallRevoke, revoke, new(meta.RevokeReply)); err != nil {
+		if err := s.router.callGroup(ctx, claims.Group, meta.CallRevoke, revoke, new(meta.RevokeReply)); err != nil {
 			return nil, err
 		}
 		return new(meta.RecordsReply), s.changeHeld(ctx, q, &claims)
 	case q.Report != nil:
 		err = s.changeHeld(ctx, q, &claims)
 	case q.WaitAfter != 0 && read.Records[0].Revision <= q.WaitAfter:
-		_, err = s.watchRecords(ctx, &meta.WatchRecordsCall{Prefix: q.Key, Since: read.Revision})
+		_, err = s.records.watch(ctx, &meta.WatchRecordsCall{Prefix: q.Key, Since: read.Revision})
 	default:
 		return read, nil
 	}
@@ -50,9 +59,9 @@ func (s *Server) heldVolume(ctx context.Context, q *meta.HeldVolumeCall) (*meta.
 }
 
 // readHeld returns a volume's record if it names the token as its holder's.
-func (s *Server) readHeld(ctx context.Context, key string, claims *capability.Claims) (*meta.RecordsReply, error) {
+func (s *volumeService) readHeld(ctx context.Context, key string, claims *capability.Claims) (*meta.RecordsReply, error) {
 	reply := new(meta.RecordsReply)
-	err := s.leading(ctx, 0, func(_ *host, v kv.View) (err error) {
+	err := s.replicas.confirmed(ctx, 0)(func(v kv.View) (err error) {
 		if !strings.HasPrefix(key, "volume/") || len(key) > meta.MaxRecordKey {
 			return errNotHolder
 		}
@@ -89,7 +98,7 @@ func checkHolder(v kv.View, record []byte, claims *capability.Claims) error {
 }
 
 // changeHeld applies a report or a release by compare-and-set.
-func (s *Server) changeHeld(ctx context.Context, q *meta.HeldVolumeCall, claims *capability.Claims) error {
+func (s *volumeService) changeHeld(ctx context.Context, q *meta.HeldVolumeCall, claims *capability.Claims) error {
 	for {
 		read, err := s.readHeld(ctx, q.Key, claims)
 		if err != nil {
@@ -100,7 +109,7 @@ func (s *Server) changeHeld(ctx context.Context, q *meta.HeldVolumeCall, claims 
 			return errs.E("volume", errs.Corrupt, "the volume's record", err)
 		}
 		put := &meta.PutRecordCall{Key: q.Key, Value: value, Expect: read.Records[0].Revision, Nonce: rand.Uint64() | 1}
-		if _, err := s.putRecord(ctx, put); !errs.Is(err, errs.Again) {
+		if _, err := s.records.put(ctx, put); !errs.Is(err, errs.Again) {
 			return err
 		}
 	}

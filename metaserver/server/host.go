@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/internal/clock"
@@ -43,6 +44,7 @@ type host struct {
 
 	core      *core.Server // owned by run
 	mail      *mailbox[core.Event]
+	calls     coreCalls
 	proposed  *mailbox[proposal]
 	readSlots chan struct{} // a slot for each read in flight
 	sortSlots chan struct{} // the same for meta.ListSorted, whose first page may take seconds
@@ -54,13 +56,8 @@ type host struct {
 	lastNow   int64        // newest stamp given; owned by run
 	term      uint64       // of the core's newest term; owned by run
 	now       []core.Event // what the core is to hear next; owned by run
-	inquiries sync.Map     // by token, the channels that await a core.UsersFound
 
 	credited map[core.StreamID]bool // streams that may hold credit; owned by run
-
-	mu    sync.Mutex // guards the fields below; leaf
-	calls map[core.Token]chan meta.Outcome
-	last  uint64 // newest token
 }
 
 // proposal is an entry on its way through Raft.
@@ -79,11 +76,11 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 		core: core.New(core.Config{TTL: core.Time(cfg.TTL)}), metrics: newMetrics(cfg.Metrics, id),
 		mail: newMailbox[core.Event](), proposed: newMailbox[proposal](),
 		readSlots: make(chan struct{}, readers), sortSlots: make(chan struct{}, sortedReaders),
-		calls:    map[core.Token]chan meta.Outcome{},
 		credited: map[core.StreamID]bool{},
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	h.tasks, h.stopTasks = context.WithCancel(ctx)
+	h.calls = coreCalls{mail: h.mail, stopped: h.ctx.Done()}
 	h.guard = &guard{id: id, group: h, key: cfg.Key, clusterID: cfg.Cluster, cluster: cluster, ctx: h.ctx, clock: cfg.Clock, log: cfg.Log}
 	h.streams = &streamSet{replica: h.replica, guard: h.guard, mail: h.mail, ctx: h.ctx, awaitRecovery: h.awaitRecovery, byID: map[core.StreamID]*clientStream{}}
 	h.streams.positions = positions{group: h, applied: g.Applied}
@@ -124,7 +121,6 @@ func (h *host) run() {
 		if h.timer != nil {
 			h.timer.Stop()
 		}
-		h.failCalls()
 	}()
 	for {
 		events := h.mail.take()
@@ -191,11 +187,9 @@ func (h *host) do(ef core.Effect) {
 	case core.FindOrphans:
 		h.wg.Go(func() { h.mail.put(h.reader.findOrphans()) })
 	case core.Submitted:
-		h.finishCall(ef.Token, ef.Outcome)
+		h.calls.answer(ef.Token, ef)
 	case core.UsersFound:
-		if answer, ok := h.inquiries.Load(ef.Token); ok {
-			answer.(chan core.UsersFound) <- ef
-		}
+		h.calls.answer(ef.Token, ef)
 	case core.Timer:
 		h.setTimer(ef.At)
 	case core.HandedOver:
@@ -357,76 +351,26 @@ func (h *host) submit(ctx context.Context, op state.Internal) (meta.Result, erro
 
 // submitAfter is submit with a core.Submit.First.
 func (h *host) submitAfter(ctx context.Context, first, op state.Internal) (meta.Result, error) {
-	ch := make(chan meta.Outcome, 1)
-	h.mu.Lock()
-	h.last++
-	tok := core.Token(h.last)
-	h.calls[tok] = ch
-	h.mu.Unlock()
-	h.mail.put(core.Submit{Token: tok, Op: op, First: first})
-	select {
-	case o := <-ch:
-		res, err := o.Unpack()
-		if errs.Is(err, errs.NotLeader) {
-			err = h.leadingError() // the caller may know no other server
-		}
-		return res, err
-	case <-ctx.Done():
-		h.mu.Lock()
-		delete(h.calls, tok)
-		h.mu.Unlock()
-		return nil, contextError("group.submit", ctx)
-	case <-h.ctx.Done():
-		return nil, errs.E("group.submit", errs.Unavailable, "the server is shutting down", nil)
+	answer, err := h.calls.ask(ctx, "group.submit", func(token core.Token) core.Event { return core.Submit{Token: token, Op: op, First: first} })
+	if err != nil {
+		return nil, err
 	}
-}
-
-func (h *host) finishCall(tok core.Token, o meta.Outcome) {
-	h.mu.Lock()
-	ch := h.calls[tok]
-	delete(h.calls, tok)
-	h.mu.Unlock()
-	if ch != nil {
-		ch <- o
+	outcome := answer.(core.Submitted).Outcome
+	res, err := outcome.Unpack()
+	if errs.Is(err, errs.NotLeader) {
+		err = h.leadingError() // the caller may know no other server
 	}
-}
-
-func (h *host) failCalls() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for tok, ch := range h.calls {
-		ch <- meta.Failed(errs.E("group.submit", errs.Unavailable, "the server is shutting down", nil))
-		delete(h.calls, tok)
-	}
-}
-
-func contextError(op string, ctx context.Context) error {
-	if ctx.Err() == context.DeadlineExceeded {
-		return errs.E(op, errs.Timeout, "", ctx.Err())
-	}
-	return errs.E(op, errs.Canceled, "", ctx.Err())
+	return res, err
 }
 
 func (h *host) findUsers(ctx context.Context, drive meta.DriveID, files []meta.Ino) ([]core.FileUser, error) {
-	h.mu.Lock()
-	h.last++
-	token := core.Token(h.last)
-	h.mu.Unlock()
-	answer := make(chan core.UsersFound, 1)
-	h.inquiries.Store(token, answer)
-	defer h.inquiries.Delete(token)
-	h.mail.put(core.FindUsers{Token: token, Drive: drive, Files: files})
-	select {
-	case found := <-answer:
-		if found.Err != nil {
-			return nil, h.leadingError()
-		}
-		return found.Users, nil
-	case <-ctx.Done():
-		return nil, contextError("drive.users", ctx)
-	case <-h.ctx.Done():
-		return nil, errs.E("drive.users", errs.Unavailable, "the server is shutting down", nil)
+	answer, err := h.calls.ask(ctx, "drive.users", func(token core.Token) core.Event { return core.FindUsers{Token: token, Drive: drive, Files: files} })
+	if err != nil {
+		return nil, err
+	} else if answer.(core.UsersFound).Err != nil {
+		return nil, h.leadingError()
 	}
+	return answer.(core.UsersFound).Users, nil
 }
 
 func endsSessions(e *state.Entry) bool {
@@ -437,4 +381,42 @@ func endsSessions(e *state.Entry) bool {
 		}
 	}
 	return false
+}
+
+// coreCalls lets other goroutines send the core an event and wait for the effect that answers it.
+type coreCalls struct {
+	mail    *mailbox[core.Event]
+	stopped <-chan struct{}
+
+	last    atomic.Uint64 // newest token
+	waiting sync.Map      // chan core.Effect by core.Token
+}
+
+func (c *coreCalls) ask(ctx context.Context, op string, event func(core.Token) core.Event) (core.Effect, error) {
+	token, answer := core.Token(c.last.Add(1)), make(chan core.Effect, 1)
+	c.waiting.Store(token, answer)
+	defer c.waiting.Delete(token)
+	c.mail.put(event(token))
+	select {
+	case ef := <-answer:
+		return ef, nil
+	case <-ctx.Done():
+		return nil, contextError(op, ctx)
+	case <-c.stopped:
+		return nil, errs.E(op, errs.Unavailable, "the server is shutting down", nil)
+	}
+}
+
+// answer never blocks. The caller may have left.
+func (c *coreCalls) answer(token core.Token, ef core.Effect) {
+	if waiting, ok := c.waiting.LoadAndDelete(token); ok {
+		waiting.(chan core.Effect) <- ef
+	}
+}
+
+func contextError(op string, ctx context.Context) error {
+	if ctx.Err() == context.DeadlineExceeded {
+		return errs.E(op, errs.Timeout, "", ctx.Err())
+	}
+	return errs.E(op, errs.Canceled, "", ctx.Err())
 }

@@ -15,6 +15,12 @@ func (h *host) newEnv() *maintenance.Env { return new(h.env) }
 
 func (h *host) newWorker() *maintenance.Worker { return maintenance.NewWorker(h.newEnv()) }
 
+// workerWithMap returns a new worker after its RefreshMap.
+func (h *host) workerWithMap(ctx context.Context, fresh bool) (*maintenance.Worker, error) {
+	w := h.newWorker()
+	return w, w.RefreshMap(ctx, fresh)
+}
+
 // maintenanceGroup implements maintenance.Group.
 type maintenanceGroup struct{ h *host }
 
@@ -46,33 +52,38 @@ func encodeInternal(now time.Time, op state.Internal) []byte {
 }
 
 // maintenanceCluster implements maintenance.Cluster.
-type maintenanceCluster struct{ s *Server }
+type maintenanceCluster struct {
+	cfg      *Config
+	dir      *dataDir
+	replicas *replicaSet
+	router   *router
+	holds    *holds
+}
 
 func (c maintenanceCluster) Map(ctx context.Context, fresh bool) (*meta.MapReply, error) {
-	if !fresh {
-		return c.s.clusterMap(ctx, &meta.MapCall{})
+	if fresh {
+		return c.router.freshMap(ctx)
 	}
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	reply := new(meta.MapReply)
-	return reply, c.s.callGroup(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, reply)
+	return c.replicas.clusterMap(ctx, &meta.MapCall{})
 }
 
-func (c maintenanceCluster) Directory() meta.Directory { return c.s.directory }
+func (c maintenanceCluster) Directory() meta.Directory { return c.dir.identity }
 
 func (c maintenanceCluster) Directories(ctx context.Context) []meta.Directory {
-	return c.s.directories(ctx)
+	list := []meta.Directory{c.dir.identity}
+	for _, hello := range c.router.greetMembers(ctx) {
+		if hello.Server != c.cfg.ID && !hello.Formation.Conflicts(c.cfg.Mux.Formation()) {
+			list = append(list, hello.Directory)
+		}
+	}
+	return list
 }
 
-func (c maintenanceCluster) OldestHold(now time.Time) time.Time { return c.s.holds.horizon(now) }
+func (c maintenanceCluster) OldestHold(now time.Time) time.Time { return c.holds.horizon(now) }
 
 // previewedCluster has a recent map even after a restart, before group 0 has a leader.
 type previewedCluster struct{ maintenanceCluster }
 
-func (c previewedCluster) Map(context.Context, bool) (m *meta.MapReply, err error) {
-	err = c.s.root.group.Preview(func(v kv.View) (err error) {
-		m, err = c.s.mapFrom(v)
-		return err
-	})
-	return m, err
+func (c previewedCluster) Map(context.Context, bool) (*meta.MapReply, error) {
+	return read(c.replicas.root.group.Preview, c.replicas.mapFrom)
 }

@@ -14,18 +14,24 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-func (s *Server) rollbackDrive(ctx context.Context, q *meta.SnapshotCall) (*meta.MergeReply, error) {
+// mergeService answers the calls for merges and rollbacks. The merger of a group runs them.
+type mergeService struct {
+	replicas  *replicaSet
+	snapshots *snapshotService
+}
+
+func (s *mergeService) rollbackDrive(ctx context.Context, q *meta.SnapshotCall) (*meta.MergeReply, error) {
 	return s.rollbackWithUndo(ctx, &meta.UndoCall{SnapshotCall: *q})
 }
 
-func (s *Server) rollbackWithUndo(ctx context.Context, q *meta.UndoCall) (*meta.MergeReply, error) {
+func (s *mergeService) rollbackWithUndo(ctx context.Context, q *meta.UndoCall) (*meta.MergeReply, error) {
 	if err := meta.CheckSnapshotName(q.Undo); err != nil && q.Undo != "" {
 		return nil, err
 	}
-	if _, _, err := s.findSnapshot(ctx, &q.SnapshotCall); err != nil {
+	if _, _, err := s.snapshots.find(ctx, &q.SnapshotCall); err != nil {
 		return nil, err
 	}
-	h, err := s.host(q.Group)
+	h, err := s.replicas.host(q.Group)
 	if err != nil {
 		return nil, err
 	}
@@ -35,12 +41,16 @@ func (s *Server) rollbackWithUndo(ctx context.Context, q *meta.UndoCall) (*meta.
 	return h.merger.run(ctx, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}, Request: q.Request}, "", q.Force, q.Undo)
 }
 
-func (s *Server) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply, error) {
+func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply, error) {
 	if q.Prefer != "" && q.Prefer != meta.MergeOurs && q.Prefer != meta.MergeTheirs {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%.20q is not a side of a merge", q.Prefer), nil).WithHint(`use "ours" or "theirs"`)
 	}
+	h, err := s.replicas.leadingHost(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	}
 	var parent state.DriveState
-	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
+	err = h.view(func(v kv.View) (err error) {
 		_, parent, err = state.ForkMerge(v, q.Drive)
 		return err
 	})
@@ -49,23 +59,17 @@ func (s *Server) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply
 	}
 	fork := meta.Version{Drive: q.Drive}
 	if !q.DryRun {
-		h, err := s.host(q.Group)
-		if err != nil {
-			return nil, err
-		}
 		return h.merger.run(ctx, state.BeginMerge{Drive: parent.ID, From: fork, Request: q.Request}, q.Prefer, q.Force, "")
 	}
-	var reply meta.MergeReply
-	err = s.readFlushed(ctx, q.Group, []meta.Version{fork, {Drive: parent.ID}}, func(v kv.View) (err error) {
-		reply, err = state.PreviewMerge(v, q.Drive, q.Prefer)
-		return err
+	reply, err := read(s.replicas.flushed(ctx, q.Group, fork, meta.Version{Drive: parent.ID}), func(v kv.View) (meta.MergeReply, error) {
+		return state.PreviewMerge(v, q.Drive, q.Prefer)
 	})
 	return &reply, err
 }
 
 // checkRollback plans a rollback without closing the drive.
-func (s *Server) checkRollback(ctx context.Context, q *meta.CheckRollbackCall) (*meta.Empty, error) {
-	h, err := s.host(q.Group)
+func (s *mergeService) checkRollback(ctx context.Context, q *meta.CheckRollbackCall) (*meta.Empty, error) {
+	h, err := s.replicas.host(q.Group)
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +80,7 @@ func (s *Server) checkRollback(ctx context.Context, q *meta.CheckRollbackCall) (
 		}
 		return planned
 	}
-	err = s.readFlushed(ctx, q.Group, []meta.Version{{Drive: q.Drive}}, func(v kv.View) error {
+	err = s.replicas.flushed(ctx, q.Group, meta.Version{Drive: q.Drive})(func(v kv.View) error {
 		_, snapshot, err := state.FindSnapshot(v, q.Drive, q.Name)
 		if err != nil {
 			return err
@@ -96,12 +100,9 @@ func (s *Server) checkRollback(ctx context.Context, q *meta.CheckRollbackCall) (
 	return &meta.Empty{}, err
 }
 
-func (s *Server) checkUnused(ctx context.Context, q *meta.CheckUnusedCall) (*meta.CheckUnusedReply, error) {
-	h, err := s.host(q.Group)
+func (s *mergeService) checkUnused(ctx context.Context, q *meta.CheckUnusedCall) (*meta.CheckUnusedReply, error) {
+	h, err := s.replicas.leadingHost(ctx, q.Group)
 	if err != nil {
-		return nil, err
-	}
-	if err := h.confirm(ctx); err != nil {
 		return nil, err
 	}
 	unchecked, err := h.merger.checkUnused(ctx, q.Drive, q.Files)

@@ -168,13 +168,13 @@ func TestBucketsOfEarlierReleases(t *testing.T) {
 	wantError(t, w.trySet(meta.TiersCall{Bucket: new(testBucket)}), errs.Mismatch, "objects of another cluster")
 
 	// A group that already uses the bucket becomes its owner, unless it is a copy.
-	w.srv.directory.Copied = true
+	w.srv.dir.identity.Copied = true
 	policy := meta.TierPolicy{Bucket: testBucket, ColdAfter: time.Nanosecond}
 	_, err := w.srv.replicas.get(1).submit(w.ctx, &state.SetTiers{Drive: w.demo.ID, Policy: policy})
 	w.must(err)
 	w.settle()
 	w.wantStored(3*len(w.blocks), 1)
-	w.srv.directory.Copied = false
+	w.srv.dir.identity.Copied = false
 	w.convert()
 	w.settle()
 	w.se.free(w.files[0], w.blocks[0])

@@ -28,7 +28,7 @@ func TestPackedFiles(t *testing.T) {
 		want[ino] = w.data[i*100:][:100]
 		w.se.do(&meta.Write{Ino: ino, Extents: []meta.Extent{{Len: 100, Kind: meta.ExtentInline, Inline: want[ino]}}})
 	}
-	h, err := w.srv.host(1)
+	h, err := w.srv.replicas.host(1)
 	w.must(err)
 	c, err := compactor.New(compactor.Config{
 		ID: 1, Group: compactionGroup{maintenanceGroup{h}, h.newWorker()}, Writes: &h.writes, Stores: w.srv.chunks,

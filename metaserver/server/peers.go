@@ -84,6 +84,14 @@ func (p *peers) conn(addr string) (*grpc.ClientConn, error) {
 	return cc, nil
 }
 
+func (p *peers) call(ctx context.Context, addr string, method rpc.Method, req []byte) ([]byte, error) {
+	cc, err := p.conn(addr)
+	if err != nil {
+		return nil, err
+	}
+	return rpc.CallUnary(ctx, cc, errorCodec(addr), method, req)
+}
+
 func (p *peers) close() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -120,12 +128,7 @@ func (p groupPeers) ask(ctx context.Context, peer consensus.Peer) (reply TermRep
 }
 
 func (p groupPeers) call(ctx context.Context, peer consensus.Peer, method string, version uint8, reply wire.Message) error {
-	cc, err := p.conn(peer.Addr)
-	if err != nil {
-		return err
-	}
-	b, err := rpc.CallUnary(ctx, cc, errorCodec(peer.Addr), rpc.Method{Service: peerService, Name: method},
-		wire.Marshal(nil, version, &TermCall{p.group}))
+	b, err := p.peers.call(ctx, peer.Addr, rpc.Method{Service: peerService, Name: method}, wire.Marshal(nil, version, &TermCall{p.group}))
 	if err != nil {
 		return err
 	}
@@ -136,12 +139,12 @@ func (p groupPeers) call(ctx context.Context, peer consensus.Peer, method string
 }
 
 // answerTerm serves callTerm.
-func (s *Server) answerTerm(_ context.Context, req []byte) ([]byte, error) {
+func (r *replicaSet) answerTerm(_ context.Context, req []byte) ([]byte, error) {
 	var call TermCall
 	if err := wire.Unmarshal(req, peerVersion, &call); err != nil {
 		return nil, err
 	}
-	h, err := s.host(call.Group)
+	h, err := r.host(call.Group)
 	if err != nil {
 		return nil, errs.E("peer.term", errs.Other, fmt.Sprintf("group %d", call.Group), err)
 	}
@@ -167,17 +170,13 @@ func (p groupPeers) AskReport(ctx context.Context, peer consensus.Peer) (consens
 	return consensus.Report(reply), err
 }
 
-// answerReport serves callReport. The digests of another formation would make the
-// caller replace its state.
-func (s *Server) answerReport(ctx context.Context, req []byte) ([]byte, error) {
-	if err := s.checkClientFormation(ctx); err != nil {
-		return nil, err
-	}
+// answerReport serves callReport.
+func (r *replicaSet) answerReport(_ context.Context, req []byte) ([]byte, error) {
 	var call TermCall
 	if err := wire.Unmarshal(req, reportVersion, &call); err != nil {
 		return nil, err
 	}
-	h, err := s.host(call.Group)
+	h, err := r.host(call.Group)
 	if err != nil {
 		return nil, err
 	}

@@ -3,16 +3,12 @@ package server
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"slices"
 	"sort"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/chunkserver/chunkclient"
-	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/core"
-	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -120,36 +116,4 @@ func (g *guard) sliceMap(subtree *chunk.Grant, m *meta.MapResult, all []chunk.Sl
 		}
 		e.Block, e.BlockOff = ids[s], e.BlockOff-s.Off
 	}
-}
-
-// confineBlocks switches the group to slices once every chunk server serves them.
-// Only servers decide this: what a client says about its version plays no part.
-func (m *maintainer) confineBlocks(ctx context.Context) error {
-	if m.h.blocksConfined() || m.h.clusterVersion() < meta.ClusterV3 {
-		return nil
-	}
-	err := m.checkSlices(ctx)
-	if maintenance.Away(err) || errs.Is(err, errs.Unsupported) {
-		return nil
-	}
-	if err == nil {
-		_, err = m.h.submit(ctx, &state.ConfineBlocks{})
-	}
-	if err == nil {
-		m.s.cfg.Log.Info("subtree sessions are confined to byte ranges of blocks", "group", m.h.id)
-	}
-	return err
-}
-
-func (m *maintainer) checkSlices(ctx context.Context) error {
-	if err := m.RefreshMap(ctx, true); err != nil {
-		return err
-	}
-	check := func(ctx context.Context, c *chunkclient.Client) error { return c.CheckSlices(ctx) }
-	for _, s := range m.Map.ChunkServers {
-		if err := m.Ask(ctx, s.ID, check); err != nil {
-			return err
-		}
-	}
-	return nil
 }

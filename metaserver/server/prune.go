@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -22,18 +21,19 @@ const (
 	stubRest = 10 * time.Minute
 )
 
-// pruner frees the data of deleted drives that their forks no longer read.
+// pruner frees the data of one group that nothing reads any more.
 type pruner struct {
-	s        *Server
-	h        *host
-	searched uint64 // index of the state at the last complete search
+	group      stateMachine
+	background *background
+	searched   uint64 // by pass: the index of the state at the last complete search
 }
 
+// pass frees the data of deleted drives that their forks no longer read.
 func (p *pruner) pass() error {
 	var all []layers.Layer
 	var index uint64
-	began := p.h.clock.Mono()
-	err := maintenanceGroup{p.h}.View(func(v kv.View, applied uint64) (err error) {
+	began := p.background.clock.Mono()
+	err := p.group.viewAt(func(v kv.View, applied uint64) (err error) {
 		if applied != p.searched {
 			all, err = layers.All(v)
 		}
@@ -52,46 +52,50 @@ func (p *pruner) pass() error {
 		return err
 	}
 	p.searched = index
-	return p.s.pause(p.s.ctx, pruneRest*time.Duration(p.h.clock.Mono()-began))
+	return p.background.pause(p.background.ctx, pruneRest*time.Duration(p.background.clock.Mono()-began))
 }
 
 func (p *pruner) prune(id meta.LayerID) (err error) {
-	for from := []byte{}; from != nil && err == nil && p.s.ctx.Err() == nil; {
+	for from := []byte{}; from != nil && err == nil && p.background.ctx.Err() == nil; {
 		op := &state.Prune{Layer: id}
-		err = p.h.view(func(v kv.View) (err error) {
+		err = p.group.view(func(v kv.View) (err error) {
 			op.Keys, from, err = layers.FindUnreachable(v, id, from, prunePage)
 			return err
 		})
 		if err == nil && len(op.Keys) > 0 {
-			_, err = p.h.submit(p.s.ctx, op)
+			_, err = p.group.submit(p.background.ctx, op)
 		}
 	}
 	return err
 }
 
 // dropStubs deletes what merged forks have left, once their blocks are gone.
-func (s *Server) dropStubs(h *host) error {
-	began := h.clock.Mono()
-	unused, err := state.UnusedStubs(func(fn func(kv.View) error) error { return cmp.Or(s.ctx.Err(), h.view(fn)) })
+func (p *pruner) dropStubs() error {
+	began := p.background.clock.Mono()
+	unused, err := state.UnusedStubs(func(fn func(kv.View) error) error {
+		if err := p.background.ctx.Err(); err != nil {
+			return err
+		}
+		return p.group.view(fn)
+	})
 	if err != nil {
 		return err
 	}
-	rest := max(stubRest, pruneRest*time.Duration(h.clock.Mono()-began))
+	rest := max(stubRest, pruneRest*time.Duration(p.background.clock.Mono()-began))
 	for page := range slices.Chunk(unused, stubPage) {
-		if _, err := h.submit(s.ctx, &state.DropStubs{Layers: page}); err != nil {
+		if _, err := p.group.submit(p.background.ctx, &state.DropStubs{Layers: page}); err != nil {
 			return err
 		}
 	}
-	return s.pause(s.ctx, rest)
+	return p.background.pause(p.background.ctx, rest)
 }
 
 // expireRetained deletes files whose meta.XattrRetain has ended.
-func (h *host) expireRetained() error {
-	expired, err := read(h.view, func(v kv.View) ([]tree.Retention, error) {
-		return tree.ExpiredRetentions(v, h.clock.Now().UnixNano(), 1)
-	})
+func (p *pruner) expireRetained() error {
+	now := p.background.clock.Now().UnixNano()
+	expired, err := read(p.group.view, func(v kv.View) ([]tree.Retention, error) { return tree.ExpiredRetentions(v, now, 1) })
 	if err == nil && len(expired) > 0 {
-		_, err = h.submit(h.ctx, &state.ExpireRetained{})
+		_, err = p.group.submit(p.background.ctx, &state.ExpireRetained{})
 	}
 	return err
 }

@@ -281,7 +281,7 @@ func TestRemovalKeepsTheLastCopy(t *testing.T) {
 	if err := a.Pass(w.ctx); err != nil || a.Current().Lost != 1 {
 		t.Errorf("audit %+v, %v; want one lost block", a.Current(), err)
 	}
-	call := &meta.RegisterCall{Cluster: w.srv.clusterHex(), Server: meta.ServerInfo{ID: 3, Address: "c3:1"}}
+	call := &meta.RegisterCall{Cluster: w.srv.cfg.clusterHex(), Server: meta.ServerInfo{ID: 3, Address: "c3:1"}}
 	if err := w.mc.Leader(w.ctx, 0, meta.CallRegister, call, new(meta.MapReply)); !errs.Is(err, errs.Refused) {
 		t.Errorf("a removed server came back: %v", err)
 	}

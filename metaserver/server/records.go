@@ -8,9 +8,12 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-func (s *Server) records(ctx context.Context, q *meta.RecordsCall) (*meta.RecordsReply, error) {
+// recordService keeps the records of the control plane in group 0.
+type recordService struct{ replicas *replicaSet }
+
+func (s *recordService) list(ctx context.Context, q *meta.RecordsCall) (*meta.RecordsReply, error) {
 	r := new(meta.RecordsReply)
-	err := s.leading(ctx, 0, func(_ *host, v kv.View) (err error) {
+	err := s.replicas.confirmed(ctx, 0)(func(v kv.View) (err error) {
 		if r.Revision, err = state.LastRecordRevision(v); err == nil && q.Limit >= 0 {
 			r.Records, err = state.ListRecords(v, q.Prefix, q.After, q.Limit)
 		}
@@ -19,16 +22,16 @@ func (s *Server) records(ctx context.Context, q *meta.RecordsCall) (*meta.Record
 	return r, err
 }
 
-func (s *Server) putRecord(ctx context.Context, q *meta.PutRecordCall) (*meta.RecordRevision, error) {
+func (s *recordService) put(ctx context.Context, q *meta.PutRecordCall) (*meta.RecordRevision, error) {
 	// Checked here as well: an entry that is too large would fail with all that
 	// shares it.
 	if err := meta.CheckRecord(q.Key, q.Value); err != nil {
 		return nil, err
 	}
-	if !s.root.isLeading() {
-		return nil, s.root.leadingError()
+	if !s.replicas.root.isLeading() {
+		return nil, s.replicas.root.leadingError()
 	}
-	res, err := s.root.submit(ctx, &state.PutRecord{Key: q.Key, Value: q.Value, Expect: q.Expect, Nonce: q.Nonce})
+	res, err := s.replicas.root.submit(ctx, &state.PutRecord{Key: q.Key, Value: q.Value, Expect: q.Expect, Nonce: q.Nonce})
 	if err != nil {
 		return nil, err
 	}
@@ -36,18 +39,18 @@ func (s *Server) putRecord(ctx context.Context, q *meta.PutRecordCall) (*meta.Re
 	return &meta.RecordRevision{Revision: revision}, err
 }
 
-func (s *Server) deleteRecord(ctx context.Context, q *meta.DeleteRecordCall) (*meta.Empty, error) {
+func (s *recordService) delete(ctx context.Context, q *meta.DeleteRecordCall) (*meta.Empty, error) {
 	if err := meta.CheckRecord(q.Key, []byte{0}); err != nil {
 		return nil, err
 	}
-	return s.inGroup(ctx, 0, &state.RemoveRecord{Key: q.Key, Expect: q.Expect})
+	return s.replicas.inGroup(ctx, 0, &state.RemoveRecord{Key: q.Key, Expect: q.Expect})
 }
 
-// watchRecords answers when something has changed.
-func (s *Server) watchRecords(ctx context.Context, q *meta.WatchRecordsCall) (*meta.RecordsReply, error) {
+// watch answers when something has changed.
+func (s *recordService) watch(ctx context.Context, q *meta.WatchRecordsCall) (*meta.RecordsReply, error) {
 	r := &meta.RecordsReply{Revision: q.Since}
-	return r, s.root.poll(ctx, func() (bool, error) {
-		err := s.root.view(func(v kv.View) (err error) {
+	return r, s.replicas.root.poll(ctx, func() (bool, error) {
+		err := s.replicas.root.view(func(v kv.View) (err error) {
 			r.Records, r.Revision, err = state.RecordChanges(v, q.Prefix, r.Revision)
 			return err
 		})

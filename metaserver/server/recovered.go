@@ -50,50 +50,34 @@ func markRecovered(dir string, root kv.View, groups []uint32) error {
 	return err
 }
 
-func (s *Server) acceptRecovery(ctx context.Context, q *recoveryClaim) (*meta.Empty, error) {
-	view, err := s.clusterMap(ctx, &meta.MapCall{Fresh: true})
-	if err != nil {
-		return nil, err
-	}
-	switch placement := view.Layout.Of(q.Group); {
-	case placement.Recovery == q.ID || len(placement.Servers) == 0: // deleteUnused decides about an unknown group
-		return &meta.Empty{}, nil
-	case placement.Recovery != q.Previous:
-		return nil, errs.E("", errs.Refused, "the group was recovered on another server; start that one, "+
-			"or if it is lost too, run `agentdrive cluster recover --group` here again", nil)
-	}
-	view.Layout.Groups[q.Group-1].Recovery = q.ID
-	return &meta.Empty{}, s.commitLayout(ctx, view, *view.Layout, uint32(view.Groups))
-}
-
 // resumeRecovered starts a recovered replica if group 0 accepts it, or sets it aside if the
 // group works without it. Otherwise it stays where it is, since it may be the only one.
-func (s *Server) resumeRecovered(ctx context.Context, group uint32) error {
+func (p *placer) resumeRecovered(ctx context.Context, group uint32) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	if leader, err := s.leaderAddress(ctx, group); err == nil {
-		if err := s.callGroup(ctx, group, callMembers, &meta.GroupCall{Group: group}, &membersReply{}); err != nil {
+	if leader, err := p.router.leaderAddress(ctx, group); err == nil {
+		if _, err := p.router.members(ctx, group); err != nil {
 			return err
 		}
-		aside, err := setAside(s.cfg.Dir, group)
+		aside, err := setAside(p.cfg.Dir, group)
 		if err == nil {
-			s.cfg.Log.Warn("a recovered replica is not used, because its group has another leader", "group", group, "leader", leader, "kept", aside,
+			p.cfg.Log.Warn("a recovered replica is not used, because its group has another leader", "group", group, "leader", leader, "kept", aside,
 				"hint", "it may be the newer one; keep it until `agentdrive status` is healthy without `accept-rollback`")
 		}
 		return err
 	}
-	name := claimFile(s.cfg.Dir, group)
+	name := claimFile(p.cfg.Dir, group)
 	var claim recoveryClaim
 	if b, err := os.ReadFile(name); err != nil {
 		return err
 	} else if err := json.Unmarshal(b, &claim); err != nil {
 		return errs.E("", errs.Corrupt, name, err)
 	}
-	if err := s.callGroup(ctx, 0, callAcceptRecovery, &claim, &meta.Empty{}); err != nil {
+	if err := p.router.callGroup(ctx, 0, callAcceptRecovery, &claim, &meta.Empty{}); err != nil {
 		return err
 	}
 	if err := errors.Join(os.Remove(name), disk.OS{}.SyncDir(filepath.Dir(name))); err != nil {
 		return err
 	}
-	return s.startReplica(group, nil)
+	return p.startReplica(group, nil)
 }

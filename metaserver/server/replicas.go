@@ -1,22 +1,27 @@
 package server
 
 import (
-	"errors"
+	"context"
 	"fmt"
 	"maps"
-	"path/filepath"
+	"math/rand/v2"
 	"slices"
 	"sync"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
-	"agentdrive/replication/consensus"
 )
 
-// replicaSet has the replicas that a server runs.
+// replicaSet has the replicas that a server runs, and answers from them without asking other servers.
 type replicaSet struct {
-	mu      sync.RWMutex // leaf
-	byGroup map[uint32]*host
+	cfg  *Config
+	dir  *dataDir
+	root *host // of group 0; set once, before the server serves
+
+	mu      sync.RWMutex     // guards byGroup; leaf
+	byGroup map[uint32]*host // with root
 }
 
 // get returns nil if the server has no replica of the group.
@@ -39,9 +44,6 @@ func (r *replicaSet) all() (list []*host) {
 func (r *replicaSet) add(h *host) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.byGroup == nil {
-		r.byGroup = map[uint32]*host{}
-	}
 	r.byGroup[h.id] = h
 }
 
@@ -51,53 +53,130 @@ func (r *replicaSet) remove(group uint32) {
 	delete(r.byGroup, group)
 }
 
-// openReplica opens this server's replica of a group. If it is empty, it starts with
-// the members in bootstrap, or else waits to be added.
-func (s *Server) openReplica(id uint32, bootstrap []consensus.Peer) (*host, error) {
-	cfg := s.cfg
-	cfg.Metrics = cfg.Metrics.Scope()
-	stream := cfg.Mux.Raft(id)
-	g, err := consensus.Open(consensus.Config{
-		Group: id, ID: cfg.ID, Addr: cfg.Addr,
-		Dir:       filepath.Join(cfg.Dir, groupDir(id)),
-		Bootstrap: bootstrap,
-		Addresses: cfg.Peers,
-		Reserve:   s.reserve,
-		Stream:    stream,
-		Terms:     groupPeers{s.peers, id, cfg.Mux},
-		Applier:   &state.Machine{Group: id},
-		Tuning:    cfg.Tuning,
-		Log:       cfg.Log,
-		Metrics:   cfg.Metrics,
-	})
+// host returns the replica of a group. Without one, the server answers like a follower,
+// which clients of every release understand, and names a server that knows more.
+func (r *replicaSet) host(group uint32) (*host, error) {
+	if h := r.get(group); h != nil {
+		return h, nil
+	}
+	elsewhere := errs.E("group", errs.NotLeader, fmt.Sprintf("group %d is not on server %d", group, r.cfg.ID), nil)
+	l := r.layout()
+	if holders := r.peersOf(l.Of(group).Servers); len(holders) > 0 {
+		return nil, elsewhere.WithHint(holders[rand.IntN(len(holders))].Addr)
+	}
+	if !r.root.isLeading() && group <= meta.MaxGroups {
+		_, leader := r.root.group.Leader() // its layout may be newer
+		return nil, elsewhere.WithHint(leader)
+	}
+	last := int(r.cfg.Groups)
+	if l != nil {
+		last = len(l.Groups)
+	}
+	if int(group) <= last {
+		return nil, elsewhere
+	}
+	return nil, errs.E("group", errs.Invalid, fmt.Sprintf("no group %d; there are 0 to %d", group, last), nil)
+}
+
+// led returns the replica of a group that this server believes it leads, or an error that names the leader.
+func (r *replicaSet) led(group uint32) (*host, error) {
+	h, err := r.host(group)
+	if err == nil && !h.isLeading() {
+		return nil, h.leadingError()
+	}
+	return h, err
+}
+
+// leadingHost returns the replica of a group after confirming that it leads.
+func (r *replicaSet) leadingHost(ctx context.Context, group uint32) (*host, error) {
+	h, err := r.led(group)
 	if err != nil {
-		cfg.Metrics.RemoveAll()
-		// Raft closes the stream only if it got as far as using it; open, it
-		// would keep the group registered.
-		return nil, errs.E("metaserver.open", errs.Other, fmt.Sprintf("group %d", id), errors.Join(err, stream.Close()))
+		return nil, err
 	}
-	return newHost(s.ctx, id, g, &cfg, maintenanceCluster{s}, s.chunks), nil
+	return h, h.confirm(ctx)
 }
 
-// watchFailure reports it if the replica stops itself.
-func (s *Server) watchFailure(h *host) {
-	select {
-	case <-h.group.Failed():
-		s.failOnce.Do(func() { close(s.failed) })
-	case <-h.tasks.Done():
+// leading gives a view of a group's state that is linearizable, or an error
+// that names the leader.
+func (r *replicaSet) leading(ctx context.Context, group uint32, fn func(*host, kv.View) error) error {
+	h, err := r.leadingHost(ctx, group)
+	if err != nil {
+		return err
+	}
+	return h.view(func(v kv.View) error { return fn(h, v) })
+}
+
+// confirmed is leading as a viewer.
+func (r *replicaSet) confirmed(ctx context.Context, group uint32) viewer {
+	return func(fn func(kv.View) error) error {
+		return r.leading(ctx, group, func(_ *host, v kv.View) error { return fn(v) })
 	}
 }
 
-// Failed is closed when a group stopped itself; Err tells why. The process
-// should end and be started again.
-func (s *Server) Failed() <-chan struct{} { return s.failed }
+// flushed views a state that has all changes which have returned on the mounts of the versions.
+func (r *replicaSet) flushed(ctx context.Context, group uint32, versions ...meta.Version) viewer {
+	return func(fn func(kv.View) error) error {
+		h, err := r.familyHost(group)
+		for _, version := range versions {
+			if err == nil && version.Drive != 0 && version.Snapshot == "" {
+				_, err = h.submit(ctx, &state.FlushDrive{Drive: version.Drive})
+			}
+		}
+		if err != nil {
+			return err
+		}
+		return r.confirmed(ctx, group)(fn)
+	}
+}
 
-// Err tells why a group stopped itself.
-func (s *Server) Err() error {
-	for _, h := range s.replicas.all() {
-		if err := h.group.Err(); err != nil {
-			return errs.E("group", errs.Other, fmt.Sprintf("group %d stopped", h.id), err)
+// inGroup proposes an operation to a group that this server leads.
+func (r *replicaSet) inGroup(ctx context.Context, group uint32, op state.Internal) (*meta.Empty, error) {
+	h, err := r.led(group)
+	if err == nil {
+		_, err = h.submit(ctx, op)
+	}
+	return &meta.Empty{}, err
+}
+
+// hostAtV3 returns a group that this server leads, if it has the version that features need.
+func (r *replicaSet) hostAtV3(group uint32, features string) (*host, error) {
+	h, err := r.led(group)
+	if err == nil && h.clusterVersion() < meta.ClusterV3 {
+		return nil, errOldCluster(features+" need", meta.ClusterV3)
+	}
+	return h, err
+}
+
+// familyHost returns a group that this server leads, if its version has snapshots.
+func (r *replicaSet) familyHost(group uint32) (*host, error) {
+	return r.hostAtV3(group, "snapshots and forks")
+}
+
+// clusterVersion returns a version that every group in use has.
+func (r *replicaSet) clusterVersion() meta.ClusterVersion {
+	if r.dir.placed.Load() {
+		return max(meta.ClusterV3, r.root.clusterVersion()) // see lowestPlacedVersion
+	}
+	version := meta.MaxClusterVersion
+	for _, h := range r.all() {
+		// A group that is being added starts at the first version, and has no drives yet.
+		if v := h.clusterVersion(); v < version && !r.isSpare(h.id) {
+			version = v
 		}
 	}
-	return nil
+	return version
+}
+
+// unlistedReplicas returns the voters of the groups here that have drives, but are not in use.
+func (r *replicaSet) unlistedReplicas() map[uint32][]uint32 {
+	voters := map[uint32][]uint32{}
+	for _, h := range slices.Backward(r.all()) {
+		if !r.isSpare(h.id) {
+			break
+		}
+		if used, _ := h.hasDrives(); used { // it fails if the replica has stopped
+			voters[h.id], _ = h.members()
+		}
+	}
+	return voters
 }

@@ -4,18 +4,28 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"math"
 	"os"
 	"path"
 	"slices"
+	"sync"
 	"time"
 
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/maintenance"
+	"agentdrive/metaserver/internal/tenants"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
 )
+
+// statusService reports on this server and on the groups that it leads.
+type statusService struct {
+	cfg      *Config
+	dir      *dataDir
+	replicas *replicaSet
+	balancer *balancer
+	refusals *refusals
+}
 
 // pageBytes bounds the encoded size of one list in a paged reply.
 const pageBytes = 1 << 20
@@ -36,24 +46,7 @@ func firstPage[T meta.DriveInfo | meta.DriveUse | meta.DriveActivity | meta.Sess
 	return items, false, nil
 }
 
-func (s *Server) drives(ctx context.Context, q *meta.DrivesCall) (*meta.DrivesReply, error) {
-	r := &meta.DrivesReply{Drives: []meta.DriveInfo{}}
-	err := s.leading(ctx, 0, func(_ *host, v kv.View) error {
-		list, err := state.Drives(v)
-		for _, d := range list {
-			if !d.Deleting && d.Name > q.After && !meta.IsHiddenDrive(d.Name) {
-				r.Drives = append(r.Drives, driveInfo(d))
-			}
-		}
-		return err
-	})
-	if err == nil && q.Paged {
-		r.Drives, r.More, err = firstPage(r.Drives)
-	}
-	return r, err
-}
-
-func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.GroupReply, error) {
+func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*meta.GroupReply, error) {
 	r := &meta.GroupReply{Group: q.Group, Drives: []meta.DriveUse{}, Sessions: []meta.SessionInfo{}}
 	// The audit report is read before the state, so that the repair list has
 	// everything that the audit found.
@@ -61,9 +54,9 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 		h.loops.Report(r)
 	}
 	if q.Group == 0 {
-		r.Refused, r.UnlistedGroup = s.refusals.all(), s.unlistedGroup()
+		r.Refused, r.UnlistedGroup = s.refusals.all(), s.balancer.unlistedGroup()
 	}
-	err := s.leading(ctx, q.Group, func(h *host, v kv.View) (err error) {
+	err := s.replicas.leading(ctx, q.Group, func(h *host, v kv.View) (err error) {
 		r.StaleMaps = h.streams.staleMaps.Load() > 0
 		if err := fillIncidents(r, v); err != nil {
 			return err
@@ -75,13 +68,7 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 				return err
 			}
 		}
-		for _, m := range h.group.Members() {
-			if m.Voter {
-				r.Voters = append(r.Voters, m.ID)
-			} else {
-				r.Learners = append(r.Learners, m.ID)
-			}
-		}
+		r.Voters, r.Learners = h.members()
 		if err := fillGroup(r, v, q); err != nil || q.Group == 0 {
 			return err
 		}
@@ -92,11 +79,8 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 		return h.loops.Tierer.Describe(v, r.Drives)
 	})
 	if h := s.replicas.get(q.Group); err == nil && h != nil && q.Group != 0 && q.Audit && q.AfterDrive == 0 {
-		err = s.root.view(func(root kv.View) error { // first, because a group drops a drive before group 0 does
-			return h.view(func(v kv.View) (err error) {
-				r.UnlistedDrives, err = countUnlisted(root, v, q.Group)
-				return err
-			})
+		r.UnlistedDrives, err = read(s.replicas.root.view, func(root kv.View) (int, error) { // first, because a group drops a drive before group 0 does
+			return read(h.view, func(v kv.View) (int, error) { return countUnlisted(root, v, q.Group) })
 		})
 	}
 	if err != nil || !q.Paged {
@@ -109,18 +93,6 @@ func (s *Server) groupState(ctx context.Context, q *meta.GroupCall) (*meta.Group
 	r.Sessions, moreSessions, err = firstPage(r.Sessions)
 	r.More = moreDrives || moreSessions
 	return r, err
-}
-
-// groupDrives asks the leader of a group for its drives.
-func (s *Server) groupDrives(ctx context.Context, group uint32) (drives []meta.DriveUse, err error) {
-	for call := (meta.GroupCall{Group: group, Paged: true, AfterSession: math.MaxUint64}); ; call.AfterDrive = drives[len(drives)-1].ID {
-		var page meta.GroupReply
-		err := s.callGroup(ctx, group, meta.CallGroup, &call, &page)
-		drives = append(drives, page.Drives...)
-		if err != nil || !page.More {
-			return drives, err
-		}
-	}
 }
 
 // fillIncidents adds an incomplete restore, a rollback and lost objects to a reply.
@@ -177,7 +149,7 @@ func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
 	return err
 }
 
-func (s *Server) serverState(context.Context, *meta.Empty) (*meta.ServerReply, error) {
+func (s *statusService) serverState(context.Context, *meta.Empty) (*meta.ServerReply, error) {
 	use, err := diskUse(s.cfg.Dir)
 	if err != nil {
 		return nil, err
@@ -198,4 +170,70 @@ func (s *Server) serverState(context.Context, *meta.Empty) (*meta.ServerReply, e
 		})
 	}
 	return r, nil
+}
+
+// countUnlisted counts the forgotten drives of a group. The view of group 0 may lag.
+func countUnlisted(root, v kv.View, group uint32) (int, error) {
+	last, err := state.LastDrive(root)
+	if err != nil || state.CheckNotRestoring(root) != nil {
+		return 0, err
+	}
+	all := sync.OnceValue(func() (drives []state.Drive) {
+		drives, err = state.Drives(root)
+		return drives
+	})
+	n, countErr := state.CountUnlisted(v, func(d state.DriveState) bool {
+		same := func(listed state.Drive) bool { return listed.ID == d.ID && listed.Group == group }
+		named, _ := state.FindDrive(root, d.Name) // a shortcut; a relisted drive may have another name
+		return d.ID > last || same(named) || slices.ContainsFunc(all(), same)
+	})
+	return n, errors.Join(err, countErr)
+}
+
+// operations lists the unfinished operations of a group.
+func operations(v kv.View) (list []meta.Operation, err error) {
+	listed, listedErr := state.Drives(v)
+	drives, drivesErr := state.GroupDrives(v)
+	merges, err := state.Merges(v)
+	for _, d := range listed {
+		if d.Deleting {
+			list = append(list, meta.Operation{Kind: "deletion", Drive: d.Name})
+		}
+	}
+	for _, d := range drives {
+		if d.Dropped {
+			list = append(list, meta.Operation{Kind: "deletion", Drive: d.Name})
+		}
+		for _, m := range merges {
+			if m.Drive == d.ID && m.IsRollback() {
+				list = append(list, meta.Operation{Kind: "rollback", Drive: d.Name})
+			} else if m.Drive == d.ID {
+				list = append(list, meta.Operation{Kind: "merge", Drive: d.Name})
+			}
+		}
+	}
+	return list[:min(len(list), maxOperations)], errors.Join(listedErr, drivesErr, err)
+}
+
+func (s *statusService) hello(context.Context, *meta.Empty) (*meta.HelloReply, error) {
+	r := &meta.HelloReply{Cluster: s.cfg.clusterHex(), Server: s.cfg.ID, Version: s.cfg.Version, MaxClusterVersion: s.cfg.MaxClusterVersion}
+	r.Formation, r.Directory = s.cfg.Mux.Formation(), s.dir.identity
+	for _, identity := range s.cfg.Key.Identities() {
+		r.Issuers = append(r.Issuers, identity)
+	}
+	for _, h := range s.replicas.all() {
+		r.Groups = append(r.Groups, h.id)
+	}
+	return r, nil
+}
+
+func (s *statusService) activity(ctx context.Context, q *meta.ActivityCall) (*meta.ActivityReply, error) {
+	h, err := s.replicas.leadingHost(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	}
+	r := new(meta.ActivityReply)
+	h.gate.with(func(t *tenants.Scheduler) { r.Drives = t.Activity(q.After) })
+	r.Drives, r.More, err = firstPage(r.Drives)
+	return r, err
 }

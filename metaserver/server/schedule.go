@@ -1,9 +1,9 @@
 package server
 
 import (
-	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -16,33 +16,17 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-func (s *Server) setSchedule(ctx context.Context, q *meta.ScheduleCall) (*meta.Empty, error) {
-	h, err := s.familyHost(q.Group)
-	if err != nil {
-		return nil, err
-	}
-	op := &state.SetSchedule{Drive: q.Drive}
-	err = h.view(func(v kv.View) (err error) {
-		op.Schedule, err = state.ScheduleOf(v, q.Drive)
-		return err
-	})
-	if err == nil {
-		op.Schedule, err = q.Apply(op.Schedule)
-	}
-	if err != nil {
-		return nil, err
-	}
-	return s.inGroup(ctx, q.Group, op)
-}
-
 // scheduleRetry is the longest time until a failed snapshot is tried again.
 const scheduleRetry = 10 * time.Second
 
 // scheduler takes the scheduled snapshots of one group. Intervals count from the zero time,
 // so that all leaders agree on them.
 type scheduler struct {
-	s    *Server
-	h    *host
+	group      stateMachine
+	background *background
+	failures   *maintenance.Failures
+	log        *slog.Logger
+
 	runs map[state.SetSchedule]*scheduleRun // the latest of each schedule
 }
 
@@ -59,7 +43,7 @@ func (r *scheduleRun) isDue(every time.Duration, now time.Time) bool {
 
 func (c *scheduler) pass() error {
 	runs := map[state.SetSchedule]*scheduleRun{}
-	err := c.h.view(func(v kv.View) error {
+	err := c.group.view(func(v kv.View) error {
 		schedules, err := state.Schedules(v)
 		for i := 0; i < len(schedules) && err == nil; i++ {
 			run := c.runs[schedules[i]]
@@ -81,15 +65,15 @@ func (c *scheduler) pass() error {
 			busy[schedule.Drive] = true
 			runs[schedule] = run // also if it was changed, so that its failure is forgotten later
 		} else if runs[schedule] == nil {
-			c.h.env.Failures.Note(run.job, 0, nil)
+			c.failures.Note(run.job, 0, nil)
 		}
 	}
 	c.runs = runs
 	for schedule, run := range runs { // the order does not matter
-		if now := c.h.clock.Now(); !busy[schedule.Drive] && run.isDue(schedule.Every, now) {
+		if now := c.background.clock.Now(); !busy[schedule.Drive] && run.isDue(schedule.Every, now) {
 			run.began = now
 			run.running.Store(true)
-			c.s.background.Go(func() { c.run(schedule, run) })
+			c.background.Go(func() { c.run(schedule, run) })
 		}
 	}
 	return nil
@@ -103,9 +87,9 @@ func (c *scheduler) run(schedule state.SetSchedule, run *scheduleRun) {
 	}
 	err = errors.Join(err, c.expire(schedule.Drive, int(schedule.Keep)), c.checkRoom(schedule))
 	run.failed.Store(err != nil)
-	c.h.env.Failures.Note(run.job, c.h.clock.Mono(), err)
-	if _, leading := c.h.group.IsLeading(); err != nil && leading && c.s.ctx.Err() == nil {
-		c.h.log.Warn("scheduled snapshot failed", "group", c.h.id, "drive", uint64(schedule.Drive), "err", err)
+	c.failures.Note(run.job, c.background.clock.Mono(), err)
+	if err != nil && c.group.isLeading() && c.background.ctx.Err() == nil {
+		c.log.Warn("scheduled snapshot failed", "drive", uint64(schedule.Drive), "err", err)
 	}
 }
 
@@ -116,11 +100,7 @@ func (c *scheduler) replaceOldest(schedule state.SetSchedule, now time.Time, atL
 	if err != nil || len(list) == 0 {
 		return errors.Join(atLimit, err)
 	}
-	var changed bool
-	err = c.h.view(func(v kv.View) (err error) {
-		changed, err = layers.ChangedSince(v, list[len(list)-1].At)
-		return err
-	})
+	changed, err := readBy(c.group.view, layers.ChangedSince, list[len(list)-1].At)
 	if err == nil && changed {
 		err = c.expire(schedule.Drive, max(1, len(list)-1))
 	}
@@ -132,22 +112,17 @@ func (c *scheduler) replaceOldest(schedule state.SetSchedule, now time.Time, atL
 
 // checkRoom fails if named snapshots leave the schedule fewer than it should keep.
 func (c *scheduler) checkRoom(schedule state.SetSchedule) error {
-	return c.h.view(func(v kv.View) error {
-		list, err := state.Snapshots(v, schedule.Drive)
-		named := len(slices.DeleteFunc(list, func(s state.Snapshot) bool { return s.Scheduled }))
-		if room := meta.MaxSnapshots - named; err == nil && room < int(schedule.Keep) {
-			err = errs.E("", errs.TooBig, fmt.Sprintf("%d named snapshots leave room for only %d of %d", named, room, schedule.Keep), nil).
-				WithHint("delete named snapshots, or lower --snapshot-keep")
-		}
-		return err
-	})
+	list, err := readBy(c.group.view, state.Snapshots, schedule.Drive)
+	named := len(slices.DeleteFunc(list, func(s state.Snapshot) bool { return s.Scheduled }))
+	if room := meta.MaxSnapshots - named; err == nil && room < int(schedule.Keep) {
+		err = errs.E("", errs.TooBig, fmt.Sprintf("%d named snapshots leave room for only %d of %d", named, room, schedule.Keep), nil).
+			WithHint("delete named snapshots, or lower --snapshot-keep")
+	}
+	return err
 }
 
-func (c *scheduler) scheduled(drive meta.DriveID) (list []state.Snapshot, err error) {
-	err = c.h.view(func(v kv.View) error {
-		list, err = state.Snapshots(v, drive)
-		return err
-	})
+func (c *scheduler) scheduled(drive meta.DriveID) ([]state.Snapshot, error) {
+	list, err := readBy(c.group.view, state.Snapshots, drive)
 	return slices.DeleteFunc(list, func(s state.Snapshot) bool { return !s.Scheduled }), err
 }
 
@@ -156,7 +131,7 @@ func (c *scheduler) take(schedule state.SetSchedule, now time.Time) error {
 	if err != nil || len(list) > 0 && time.Unix(0, list[len(list)-1].Created).Truncate(schedule.Every).Equal(now.Truncate(schedule.Every)) {
 		return err
 	}
-	_, err = c.h.submit(c.s.ctx, &state.CreateSnapshot{Drive: schedule.Drive, Name: now.UTC().Format("auto-20060102-150405"), Scheduled: true})
+	_, err = c.group.submit(c.background.ctx, &state.CreateSnapshot{Drive: schedule.Drive, Name: now.UTC().Format("auto-20060102-150405"), Scheduled: true})
 	return err
 }
 
@@ -164,7 +139,7 @@ func (c *scheduler) take(schedule state.SetSchedule, now time.Time) error {
 func (c *scheduler) expire(drive meta.DriveID, keep int) error {
 	list, err := c.scheduled(drive)
 	for ; err == nil && len(list) > keep; list = list[1:] {
-		_, err = c.h.submit(c.s.ctx, &state.DeleteSnapshot{Drive: drive, Name: list[0].Name, Reader: list[0].Reader})
+		_, err = c.group.submit(c.background.ctx, &state.DeleteSnapshot{Drive: drive, Name: list[0].Name, Reader: list[0].Reader})
 		if errs.Is(err, errs.Busy) || errs.Is(err, errs.NotExist) {
 			err = nil
 		}

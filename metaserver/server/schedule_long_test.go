@@ -21,7 +21,7 @@ func TestScheduleAtTheLimitOfSnapshots(t *testing.T) {
 		_, err := h.submit(w.ctx, &state.CreateSnapshot{Drive: w.demo.ID, Name: fmt.Sprint("named", i)})
 		w.must(err)
 	}
-	c, run := &scheduler{s: w.srv, h: h}, &scheduleRun{job: maintenance.Job{Name: "the snapshot schedule", Drive: "demo"}}
+	c, run := &scheduler{group: h, background: w.srv.background, failures: h.env.Failures, log: h.log}, &scheduleRun{job: maintenance.Job{Name: "the snapshot schedule", Drive: "demo"}}
 	tick := func(keep uint32) (names []string) {
 		w.clock.Advance(maintenance.FailurePatience / 4)
 		run.began = w.clock.Now()

@@ -1,20 +1,19 @@
 // Package server runs metadata groups: it connects the pure core of each with
 // Raft, the store, the network and the clock.
 //
-// A Server is one process's part in the cluster: a replica of group 0 and of the drive
-// groups that are placed on it (placement.go). Clients
-// speak to the leader of their drive's group over a stream of frames (streams.go);
-// administrators and chunk servers use the calls in admin.go; servers ask each other
-// for their terms (peers.go). Leaders run background maintenance (background.go).
+// A Server is one process's part in the cluster: a replica of group 0 and of the drive groups
+// that are placed on it. It only connects the parts that DESIGN.md lists (server.go), routes
+// calls to them (admin.go), and runs their background work (background.go).
 package server
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -22,11 +21,9 @@ import (
 	"agentdrive/internal/clock"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
-	"agentdrive/metaserver/internal/layout"
 	"agentdrive/metaserver/meta"
 	"agentdrive/replication/consensus"
 	"agentdrive/replication/members"
@@ -112,44 +109,60 @@ func (c *Config) setDefaults() {
 	}
 }
 
-// Server is one process's metadata service.
+// Server is one process's metadata service. It connects the parts, and starts and stops them.
 type Server struct {
-	cfg        Config
-	root       *host      // the replica of group 0, the cluster group
-	replicas   replicaSet // with root
-	peers      *peers
+	cfg        *Config
+	dir        *dataDir
 	reserve    *disk.Reserve
-	holds      holds
-	diffs      pagedDiffs
+	background *background
+	stop       context.CancelFunc // of background
 	chunks     *members.Registry
-	ctx        context.Context
-	stop       context.CancelFunc
-	background sync.WaitGroup
+	holds      *holds
+	replicas   *replicaSet
+	router     *router
+
+	formation    *formationKeeper
+	upgrader     *upgrader
+	balancer     *balancer
+	placer       *placer
+	placing      sync.WaitGroup // the placer's loop, which starts and deletes replicas
+	metaMembers  *metaMembers
+	chunkMembers *chunkMembers
+	floods       *floodExchange
+	writeLogs    *writeLogService
+	snapshots    *snapshotService
+	drives       *driveService
+	status       *statusService
 
 	failed   chan struct{}
 	failOnce sync.Once
 
-	// logsClosedUntil is the monotonic time until which a snapshot keeps write logs closed.
-	logsClosedUntil atomic.Int64
-	closingLogs     sync.Map // the ids of the drives that may have no write log for now
-
-	placed   atomic.Bool    // the directory has placedName
-	placing  sync.WaitGroup // the loop that starts and deletes replicas
-	progress atomic.Pointer[placementProgress]
-	surveyed atomic.Pointer[layout.Cluster] // nil unless this server leads group 0
-
-	formationStored atomic.Bool
-	refusals        refusals
-	directory       meta.Directory
-	started         time.Time
-
-	removalMu sync.Mutex // held from checking the removal of a metadata server until it is recorded
-
-	formatMu      sync.Mutex // guards markedVersion and the FORMAT file; leaf
-	markedVersion meta.ClusterVersion
-
 	closeOnce sync.Once
 	closeErr  error // result of the first Close
+}
+
+// newServer connects the parts. Each depends only on those before it.
+func newServer(cfg *Config) *Server {
+	ctx, stop := context.WithCancel(context.Background())
+	bg, dir := &background{ctx: ctx, clock: cfg.Clock}, &dataDir{path: cfg.Dir}
+	replicas := &replicaSet{cfg: cfg, dir: dir, byGroup: map[uint32]*host{}}
+	router := &router{cfg: cfg, background: bg, replicas: replicas, peers: newPeers(rpc.Secured{Network: cfg.Network, Key: cfg.Key})}
+	s := &Server{cfg: cfg, dir: dir, background: bg, stop: stop, holds: new(holds), replicas: replicas, router: router, failed: make(chan struct{})}
+	s.reserve = disk.NewReserve(cfg.Dir, store.WorkingSpace)
+	s.chunks = members.New(rpc.Secured{Network: cfg.Network, Server: cfg.Key.Public()}.Dial)
+	s.formation = &formationKeeper{cfg: cfg, background: bg, replicas: replicas, router: router}
+	s.upgrader = &upgrader{cfg: cfg, dir: dir, replicas: replicas, router: router}
+	s.balancer = &balancer{cfg: cfg, background: bg, replicas: replicas, router: router}
+	s.placer = &placer{cfg: cfg, dir: dir, reserve: s.reserve, replicas: replicas, router: router, holds: s.holds, startReplica: s.startReplica}
+	s.placer.progress.Store(&placementProgress{})
+	s.metaMembers = &metaMembers{cfg: cfg, background: bg, replicas: replicas, router: router, balancer: s.balancer}
+	s.chunkMembers = &chunkMembers{cfg: cfg, replicas: replicas, router: router}
+	s.floods = &floodExchange{replicas: replicas, router: router}
+	s.writeLogs = &writeLogService{replicas: replicas, background: bg}
+	s.snapshots = &snapshotService{replicas: replicas, writeLogs: s.writeLogs, diffs: pagedDiffs{clock: cfg.Clock}}
+	s.drives = &driveService{replicas: replicas, router: router, upgrader: s.upgrader, balancer: s.balancer, snapshots: s.snapshots, writeLogs: s.writeLogs}
+	s.status = &statusService{cfg: cfg, dir: dir, replicas: replicas, balancer: s.balancer, refusals: &s.chunkMembers.refusals}
+	return s
 }
 
 // Open starts every group and registers the services on gs. The caller serves
@@ -166,34 +179,30 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	known, err := formation.Load(cfg.Dir)
-	if err != nil {
-		return nil, err
-	}
-	cfg.Mux.SetFormation(known)
-	s := &Server{cfg: cfg, failed: make(chan struct{}), peers: newPeers(rpc.Secured{Network: cfg.Network, Key: cfg.Key})}
-	s.reserve = disk.NewReserve(cfg.Dir, store.WorkingSpace)
-	if err := s.reserve.Ensure(); err != nil {
-		return nil, err
-	}
-	s.ctx, s.stop = context.WithCancel(context.Background())
-	s.chunks = members.New(rpc.Secured{Network: cfg.Network, Server: cfg.Key.Public()}.Dial)
-	s.started = cfg.Clock.Now()
-	s.placed.Store(placed)
-	s.progress.Store(&placementProgress{})
-	if err := s.openReplicas(); err != nil {
-		return nil, errors.Join(err, s.Close())
-	}
-	if s.directory, err = identifyDirectory(cfg.Dir); err != nil {
-		return nil, errors.Join(err, s.Close())
-	}
-	s.formationStored.Store(!known.IsZero())
-	s.register(gs)
-	s.background.Go(s.watchSpace)
-	if err := s.startMaintenance(); err != nil {
+	s := newServer(&cfg)
+	s.dir.placed.Store(placed)
+	if err := s.start(gs); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
+}
+
+func (s *Server) start(gs grpc.ServiceRegistrar) (err error) {
+	if err := s.formation.load(); err != nil {
+		return err
+	}
+	if err := s.reserve.Ensure(); err != nil {
+		return err
+	}
+	if err := s.openReplicas(); err != nil {
+		return err
+	}
+	if s.dir.identity, err = identifyDirectory(s.cfg.Dir); err != nil {
+		return err
+	}
+	s.register(gs)
+	s.background.Go(s.watchSpace)
+	return s.startMaintenance()
 }
 
 // Close stops the groups. Clients find another server. Calling it again
@@ -211,7 +220,29 @@ func (s *Server) close() error {
 		all = append(all, h.shutDown())
 	}
 	s.background.Wait()
-	return errors.Join(append(all, s.chunks.Close(), s.peers.close())...)
+	return errors.Join(append(all, s.chunks.Close(), s.router.peers.close())...)
 }
 
-func (s *Server) clusterHex() string { return hex.EncodeToString(s.cfg.Cluster[:]) }
+func (c *Config) clusterHex() string { return hex.EncodeToString(c.Cluster[:]) }
+
+// NewClusterID makes the id of a new cluster.
+func NewClusterID() (id [16]byte, err error) {
+	if _, err = rand.Read(id[:]); err != nil {
+		err = errs.E("cluster.id", errs.IO, "no randomness", err)
+	}
+	return id, err
+}
+
+// Failed is closed when a group stopped itself; Err tells why. The process
+// should end and be started again.
+func (s *Server) Failed() <-chan struct{} { return s.failed }
+
+// Err tells why a group stopped itself.
+func (s *Server) Err() error {
+	for _, h := range s.replicas.all() {
+		if err := h.group.Err(); err != nil {
+			return errs.E("group", errs.Other, fmt.Sprintf("group %d stopped", h.id), err)
+		}
+	}
+	return nil
+}

@@ -81,7 +81,7 @@ func TestOpenFailsHalfWay(t *testing.T) {
 func TestHostileAdminCalls(t *testing.T) {
 	w := newWorld(t)
 	huge := strings.Repeat("x", 2<<20)
-	hex := w.srv.clusterHex()
+	hex := w.srv.cfg.clusterHex()
 	for _, c := range []struct {
 		method string
 		call   any

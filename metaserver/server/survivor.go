@@ -3,8 +3,10 @@ package server
 import (
 	"context"
 	"path/filepath"
+	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
@@ -12,14 +14,20 @@ import (
 	"agentdrive/replication/consensus"
 )
 
-// survivor answers `cluster recover`, which runs while groups have no leader.
-type survivor struct{ s *Server }
+// recoveryService answers `cluster recover`, which runs while groups have no leader, and the
+// calls that repair the cluster after a group went back.
+type recoveryService struct {
+	cfg      *Config
+	reserve  *disk.Reserve
+	replicas *replicaSet
+	router   *router
+	started  time.Time
+}
 
 // namedDrives bounds the names of each group in meta.SurvivorReply.
 const namedDrives = 8
 
-func (x survivor) describe(ctx context.Context, _ *meta.Empty) (*meta.SurvivorReply, error) {
-	s := x.s
+func (s *recoveryService) describe(ctx context.Context, _ *meta.Empty) (*meta.SurvivorReply, error) {
 	r := &meta.SurvivorReply{
 		Server: meta.ServerInfo{ID: chunk.ServerID(s.cfg.ID), Address: s.cfg.Addr}, Started: s.started.UnixNano(),
 		Formation: s.cfg.Mux.Formation(), Replicas: map[uint32]meta.Replica{}, Drives: map[uint32][]string{},
@@ -27,9 +35,9 @@ func (x survivor) describe(ctx context.Context, _ *meta.Empty) (*meta.SurvivorRe
 	for group := range uint32(meta.MaxGroups + 1) {
 		var err error
 		if h := s.replicas.get(group); h != nil {
-			r.Replicas[group], err = x.replica(ctx, h)
+			r.Replicas[group], err = s.replica(ctx, h)
 		} else if awaitsAcceptance(s.cfg.Dir, group) { // without voters, so that it is recovered again
-			err = recovery{s.cfg, s.reserve}.with(group, func(closed *consensus.Survivor) error {
+			err = recovery{*s.cfg, s.reserve}.with(group, func(closed *consensus.Survivor) error {
 				replica := meta.Replica{Term: closed.Term, Index: closed.Index}
 				err := closed.Preview(func(v kv.View) error { return readHistory(&replica, v) })
 				r.Replicas[group] = replica
@@ -43,11 +51,11 @@ func (x survivor) describe(ctx context.Context, _ *meta.Empty) (*meta.SurvivorRe
 	if r.Replicas[0].Empty {
 		return r, nil
 	}
-	return r, s.root.group.Preview(func(v kv.View) (err error) { return x.describeCluster(r, v) })
+	return r, s.replicas.root.group.Preview(func(v kv.View) (err error) { return s.describeCluster(r, v) })
 }
 
-func (x survivor) describeCluster(r *meta.SurvivorReply, root kv.View) (err error) {
-	if r.Map, err = x.s.mapFrom(root); err != nil {
+func (s *recoveryService) describeCluster(r *meta.SurvivorReply, root kv.View) (err error) {
+	if r.Map, err = s.replicas.mapFrom(root); err != nil {
 		return err
 	}
 	if r.Map.ClusterVersion, err = state.ClusterVersion(root); err != nil {
@@ -67,7 +75,7 @@ func (x survivor) describeCluster(r *meta.SurvivorReply, root kv.View) (err erro
 	return err
 }
 
-func (x survivor) replica(ctx context.Context, h *host) (r meta.Replica, err error) {
+func (s *recoveryService) replica(ctx context.Context, h *host) (r meta.Replica, err error) {
 	if _, r.Leading = h.group.IsLeading(); r.Leading { // it may not have noticed the loss yet
 		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 		defer cancel()
@@ -79,8 +87,8 @@ func (x survivor) replica(ctx context.Context, h *host) (r meta.Replica, err err
 		if m.Voter {
 			r.Voters = append(r.Voters, meta.ServerInfo{ID: chunk.ServerID(m.ID), Address: m.Addr})
 		}
-		if m.Voter && m.ID == x.s.cfg.ID {
-			r.Empty = consensus.StartedEmpty(filepath.Join(x.s.cfg.Dir, groupDir(h.id)))
+		if m.Voter && m.ID == s.cfg.ID {
+			r.Empty = consensus.StartedEmpty(filepath.Join(s.cfg.Dir, groupDir(h.id)))
 		}
 	}
 	if r.Term, r.Index, r.Appended, err = h.group.LogEnd(); err != nil {
@@ -99,15 +107,46 @@ func readHistory(r *meta.Replica, v kv.View) error {
 	return err
 }
 
-func (x survivor) recover(ctx context.Context, q *meta.RecoverCall) (*meta.Empty, error) {
-	if x.s.cfg.Recoveries == nil {
+func (s *recoveryService) recover(ctx context.Context, q *meta.RecoverCall) (*meta.Empty, error) {
+	if s.cfg.Recoveries == nil {
 		return nil, errs.E("", errs.Unsupported, "this server cannot restart itself", nil)
 	}
 	context.AfterFunc(ctx, func() { // once the reply has been sent
 		select {
-		case x.s.cfg.Recoveries <- q:
+		case s.cfg.Recoveries <- q:
 		default:
 		}
 	})
 	return &meta.Empty{}, nil
+}
+
+func (s *recoveryService) acceptRollback(ctx context.Context, q *meta.GroupCall) (*meta.AcceptRollbackReply, error) {
+	rollback, err := read(s.replicas.confirmed(ctx, q.Group), state.Rollback)
+	if err != nil || !rollback.Pending() {
+		return &meta.AcceptRollbackReply{}, err
+	}
+	if err := s.router.callGroup(ctx, 0, callSkipDriveIDs, &meta.Empty{}, &meta.Empty{}); err != nil { // it may have gone back too
+		return nil, err
+	}
+	_, err = s.replicas.inGroup(ctx, q.Group, new(rollback.Accepting(rollback.Witnessed)))
+	return &meta.AcceptRollbackReply{Accepted: true}, err
+}
+
+const callSkipDriveIDs = "SkipDriveIDs" // meta.Empty -> meta.Empty; leader of group 0
+
+func (s *recoveryService) skipDriveIDs(ctx context.Context, _ *meta.Empty) (*meta.Empty, error) {
+	return s.repairDriveList(ctx, &state.SkipDriveIDs{})
+}
+
+func (s *recoveryService) relistDrive(ctx context.Context, q *meta.GroupDriveCall) (*meta.Empty, error) {
+	d := state.Drive{ID: q.Drive, Name: q.Name, Group: q.Group, Created: s.cfg.Clock.Now().UnixNano()}
+	return s.repairDriveList(ctx, &state.RelistDrive{Drive: d})
+}
+
+func (s *recoveryService) repairDriveList(ctx context.Context, op state.Internal) (*meta.Empty, error) {
+	h, err := s.replicas.hostAtV3(0, "repairs of the list of drives")
+	if err == nil {
+		_, err = h.submit(ctx, op)
+	}
+	return &meta.Empty{}, err
 }

@@ -2,14 +2,11 @@ package server
 
 import (
 	"cmp"
-	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -26,7 +23,7 @@ type gate struct {
 	mail    *mailbox[core.Event] // of the core
 	ttl     time.Duration
 	changed chan struct{}      // see maintenance.Tenants
-	floods  chan tenants.Flood // for reportFloods
+	floods  chan tenants.Flood // for floodExchange.report
 
 	timer       clock.Timer   // owned by host.run
 	timerAt     time.Duration // owned by host.run
@@ -187,54 +184,4 @@ func (g *gate) loadLimits() error {
 		g.mail.put(gateTick{})
 	}
 	return err
-}
-
-func (s *Server) setLimits(ctx context.Context, q *meta.LimitsCall) (*meta.Empty, error) {
-	h, err := s.familyHost(q.Group)
-	if errs.Is(err, errs.Version) {
-		return nil, errs.E("", errs.Version, "rate limits need cluster version 3", nil).WithHint(errs.HintOf(err))
-	} else if err != nil {
-		return nil, err
-	}
-	op := &state.SetLimits{Drive: q.Drive, KeepOps: q.MaxOps == nil, KeepBandwidth: q.MaxBandwidth == nil}
-	op.MaxOps, op.MaxBandwidth = *cmp.Or(q.MaxOps, new(uint64)), *cmp.Or(q.MaxBandwidth, new(uint64))
-	if op.MaxBandwidth > 0 {
-		if err := s.checkChunkServersLimit(ctx, h); err != nil {
-			return nil, err
-		}
-	}
-	if _, err := h.submit(ctx, op); err != nil {
-		return nil, err
-	}
-	defer h.gate.tellChunkServers()
-	return &meta.Empty{}, h.gate.loadLimits()
-}
-
-// checkChunkServersLimit fails if a chunk server that answers would ignore a bandwidth limit.
-func (s *Server) checkChunkServersLimit(ctx context.Context, h *host) error {
-	w := h.newWorker()
-	if err := w.RefreshMap(ctx, false); err != nil {
-		return err
-	}
-	for id := range w.Probe(ctx) {
-		err := w.Ask(ctx, id, func(ctx context.Context, c *chunkclient.Client) error {
-			allowances, _, _ := h.gate.Allowances(len(w.Map.ChunkServers))
-			reads, err := c.Traffic(ctx, w.Grant(chunk.RightRead), allowances)
-			h.gate.CountReads(reads)
-			return err
-		})
-		if errs.Is(err, errs.Unsupported) {
-			return errs.E("", errs.Version, fmt.Sprintf("chunkserver-%d is too old to limit bandwidth", id), nil).WithHint("upgrade it first")
-		}
-	}
-	return nil
-}
-
-func (s *Server) activity(ctx context.Context, q *meta.ActivityCall) (*meta.ActivityReply, error) {
-	r := new(meta.ActivityReply)
-	return r, s.leading(ctx, q.Group, func(h *host, _ kv.View) (err error) {
-		h.gate.with(func(s *tenants.Scheduler) { r.Drives = s.Activity(q.After) })
-		r.Drives, r.More, err = firstPage(r.Drives)
-		return err
-	})
 }

@@ -141,7 +141,7 @@ func newCold(t *testing.T) *cold {
 }
 
 func (w *cold) restartMaintainer() {
-	w.maintainer = newMaintainer(w.srv, w.srv.replicas.get(1))
+	w.maintainer = newMaintainer(w.srv.replicas.get(1))
 	w.maintainer.FreeGrace = -time.Second
 }
 

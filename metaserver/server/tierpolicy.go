@@ -3,9 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
-	"slices"
 
-	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -16,48 +14,53 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-func (s *Server) setTiers(ctx context.Context, q *meta.TiersCall) (*meta.Empty, error) {
-	var m *maintainer
-	var policy meta.TierPolicy
-	err := s.leading(ctx, q.Group, func(h *host, v kv.View) error {
-		m = newMaintainer(s, h)
+// tierService sets the policy for cold blocks, and answers for them and for their buckets.
+type tierService struct{ replicas *replicaSet }
+
+func (s *tierService) setTiers(ctx context.Context, q *meta.TiersCall) (*meta.Empty, error) {
+	h, err := s.replicas.leadingHost(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	}
+	policy, err := read(h.view, func(v kv.View) (meta.TierPolicy, error) {
 		d, err := state.LoadDrive(v, q.Drive)
 		if err != nil {
-			return err
+			return meta.TierPolicy{}, err
 		}
 		drives, err := state.TieredDrives(v)
-		policy = drives[d.Layer].Policy
-		return err
+		return drives[d.Layer].Policy, err
 	})
 	if err != nil {
 		return nil, err
 	}
-	if m.h.clusterVersion() < meta.ClusterV2 {
-		return nil, errs.E("", errs.Version, "erasure coding and the S3 tier need cluster version 2", nil).WithHint("upgrade and start all metadata servers")
+	if h.clusterVersion() < meta.ClusterV2 {
+		return nil, errOldCluster("erasure coding and the S3 tier need", meta.ClusterV2)
 	}
 	if policy, err = changePolicy(policy, q); err != nil {
 		return nil, err
 	}
-	if err := m.RefreshMap(ctx, true); err != nil {
+	w, err := h.workerWithMap(ctx, true)
+	if err != nil {
 		return nil, err
 	}
 	if q.Erasure != nil && policy.Erasure.Valid() {
-		if err := maintenance.CheckScheme(&m.Map, policy.Erasure); err != nil {
+		if err := maintenance.CheckScheme(&w.Map, policy.Erasure); err != nil {
 			return nil, err
 		}
-		if err := m.CheckServers(ctx, ""); err != nil {
+		if err := w.CheckServers(ctx, ""); err != nil {
 			return nil, err
 		}
 	}
 	if q.Bucket != nil && policy.Bucket != "" {
-		if err := m.CheckServers(ctx, policy.Bucket); err != nil {
+		if err := w.CheckServers(ctx, policy.Bucket); err != nil {
 			return nil, err
 		}
-		if err := s.acquireBucket(ctx, &meta.BucketCall{Group: q.Group, Bucket: policy.Bucket}); err != nil {
+		call := &meta.BucketCall{Group: q.Group, Bucket: policy.Bucket}
+		if _, err := s.bucketCall(ctx, call, (*maintenance.ObjectCollector).Acquire); err != nil { // another cluster may own it
 			return nil, err
 		}
 	}
-	return s.inGroup(ctx, q.Group, &state.SetTiers{Drive: q.Drive, Policy: policy})
+	return s.replicas.inGroup(ctx, q.Group, &state.SetTiers{Drive: q.Drive, Policy: policy})
 }
 
 func changePolicy(p meta.TierPolicy, q *meta.TiersCall) (_ meta.TierPolicy, err error) {
@@ -95,40 +98,10 @@ func changePolicy(p meta.TierPolicy, q *meta.TiersCall) (_ meta.TierPolicy, err 
 	return p, err
 }
 
-// checkSchemesWithout refuses to drain a server that a drive's erasure scheme needs.
-func (m *maintainer) checkSchemesWithout(ctx context.Context, id chunk.ServerID) error {
-	if m.Map.Epoch() == 0 || m.Map.StateOf(meta.ChunkRef(id)) != meta.ServerActive {
-		return nil
-	}
-	active := m.Map.Placements[m.Map.Epoch()-1].Servers
-	others := slices.DeleteFunc(slices.Clone(active), func(s meta.ServerInfo) bool { return s.ID == id })
-	after := &meta.MapReply{PGs: m.Map.PGs, Placements: []meta.PlacementInfo{{Servers: others}}}
-	checked := map[erasure.Scheme]bool{{}: true}
-	for group := uint32(1); group <= uint32(m.Map.Groups); group++ {
-		drives, err := m.s.groupDrives(ctx, group)
-		if err != nil {
-			return err
-		}
-		for _, d := range drives {
-			if d.Tiers == nil {
-				continue
-			}
-			if scheme := d.Tiers.Policy.Erasure; !checked[scheme] && len(others) < len(active) {
-				if err := maintenance.CheckScheme(after, scheme); err != nil {
-					return errs.E("", errs.Refused, fmt.Sprintf("drive %q needs %s", d.Name, meta.ChunkRef(id)), err).
-						WithHint("add another chunk server first, or change the drive's --erasure")
-				}
-				checked[scheme] = true
-			}
-		}
-	}
-	return nil
-}
-
 // locate also answers for a freed block, which readers may need until it is deleted.
-func (s *Server) locate(ctx context.Context, q *meta.LocateCall) (*meta.LocateReply, error) {
+func (s *tierService) locate(ctx context.Context, q *meta.LocateCall) (*meta.LocateReply, error) {
 	var rec tree.BlockRec
-	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
+	err := s.replicas.confirmed(ctx, q.Group)(func(v kv.View) (err error) {
 		rec, _, err = tree.Block(v, q.Block)
 		return err
 	})
@@ -138,7 +111,7 @@ func (s *Server) locate(ctx context.Context, q *meta.LocateCall) (*meta.LocateRe
 	if rec.Cold.Encryption != nil && !q.Decrypts {
 		return nil, errs.E("block.locate", errs.Version, "the block is encrypted; upgrade this chunk server", nil)
 	}
-	view, err := s.clusterMap(ctx, &meta.MapCall{})
+	view, err := s.replicas.clusterMap(ctx, &meta.MapCall{})
 	if err != nil {
 		return nil, err
 	}
@@ -147,4 +120,40 @@ func (s *Server) locate(ctx context.Context, q *meta.LocateCall) (*meta.LocateRe
 	}
 	b := view.ColdBlock(q.Group, q.Block, rec.Len, *rec.Cold)
 	return &meta.LocateReply{Cold: &b}, nil
+}
+
+// bucketAction is a method of maintenance.ObjectCollector.
+type bucketAction func(*maintenance.ObjectCollector, context.Context, *maintenance.Worker, string) error
+
+// bucketCall runs a call about a bucket on the leader of a drive group. Its errors are
+// errs.Unavailable only if another leader may do better, because the caller retries them.
+func (s *tierService) bucketCall(ctx context.Context, q *meta.BucketCall, fn bucketAction) (*meta.Empty, error) {
+	bucket, err := s3.CleanLocation(q.Bucket)
+	if err != nil {
+		return nil, err
+	} else if q.Group == 0 {
+		return nil, errs.E("", errs.Invalid, "group 0 has no objects", nil)
+	}
+	h, err := s.replicas.leadingHost(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	}
+	w, err := h.workerWithMap(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	err = fn(h.loops.Collector, ctx, w, bucket)
+	if errs.Is(err, errs.Unavailable) {
+		err = errs.E("", errs.Refused, "cannot use "+bucket, err).
+			WithHint("check the location, the S3 service and the chunk servers' AWS variables")
+	}
+	return &meta.Empty{}, err
+}
+
+func (s *tierService) claimBucket(ctx context.Context, q *meta.BucketCall) (*meta.Empty, error) {
+	return s.bucketCall(ctx, q, (*maintenance.ObjectCollector).TakeOver)
+}
+
+func (s *tierService) checkOwner(ctx context.Context, q *meta.BucketCall) (*meta.Empty, error) {
+	return s.bucketCall(ctx, q, (*maintenance.ObjectCollector).CheckOwner)
 }

@@ -19,7 +19,7 @@ func TestUntrustedSessions(t *testing.T) {
 	if err := h.guard.checkUntrusted(w.ctx, []meta.Frame{early}); !errs.Is(err, errs.Unavailable) {
 		t.Errorf("opening before all servers are known to be upgraded: %v", err)
 	}
-	if err := w.srv.raiseVersion(w.ctx, h); err != nil {
+	if err := w.srv.upgrader.raise(w.ctx, h); err != nil {
 		t.Fatal(err)
 	}
 	w.passUntil("slices", h.blocksConfined)

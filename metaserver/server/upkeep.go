@@ -2,14 +2,12 @@ package server
 
 import (
 	"context"
-	"errors"
 	"sync/atomic"
 
 	"agentdrive/internal/clock"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/usage"
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/state"
 )
 
 const (
@@ -74,47 +72,4 @@ func (m *usageMeter) describe(drives []meta.DriveUse) {
 			}
 		}
 	}
-}
-
-// addUsage adds a new measurement to the history of a drive.
-func addUsage(v kv.View, id meta.DriveID, history *meta.DriveHistory) error {
-	d, err := state.LoadDrive(v, id)
-	if err != nil {
-		return err
-	}
-	family, err := usage.Of(v, d.Layer)
-	if family == nil {
-		history.Space = &meta.SpaceUse{Frees: history.OwnBytes}
-		return err
-	}
-	history.Space, history.FamilyS3, history.SnapshotFrees = new(family.Drives[id]), family.S3, map[string]uint64{}
-	for _, s := range history.Snapshots {
-		history.SnapshotFrees[s.Name] = family.Snapshots[meta.Version{Drive: id, Snapshot: s.Name}]
-	}
-	return nil
-}
-
-// operations lists the unfinished operations of a group.
-func operations(v kv.View) (list []meta.Operation, err error) {
-	listed, listedErr := state.Drives(v)
-	drives, drivesErr := state.GroupDrives(v)
-	merges, err := state.Merges(v)
-	for _, d := range listed {
-		if d.Deleting {
-			list = append(list, meta.Operation{Kind: "deletion", Drive: d.Name})
-		}
-	}
-	for _, d := range drives {
-		if d.Dropped {
-			list = append(list, meta.Operation{Kind: "deletion", Drive: d.Name})
-		}
-		for _, m := range merges {
-			if m.Drive == d.ID && m.IsRollback() {
-				list = append(list, meta.Operation{Kind: "rollback", Drive: d.Name})
-			} else if m.Drive == d.ID {
-				list = append(list, meta.Operation{Kind: "merge", Drive: d.Name})
-			}
-		}
-	}
-	return list[:min(len(list), maxOperations)], errors.Join(listedErr, drivesErr, err)
 }

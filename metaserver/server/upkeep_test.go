@@ -112,9 +112,9 @@ func TestLostBlockThatOnlyAForkKeeps(t *testing.T) {
 func TestUnfinishedOperationsAreListed(t *testing.T) {
 	w, _ := newFamilyWorld(t)
 	w.drive("going")
-	_, err := w.srv.root.submit(w.ctx, &state.MarkDrive{Name: "going", Deleting: true})
+	_, err := w.srv.replicas.root.submit(w.ctx, &state.MarkDrive{Name: "going", Deleting: true})
 	w.must(err)
-	w.must(w.srv.root.view(func(v kv.View) error {
+	w.must(w.srv.replicas.root.view(func(v kv.View) error {
 		list, err := operations(v)
 		if !slices.Equal(list, []meta.Operation{{Kind: "deletion", Drive: "going"}}) {
 			t.Errorf("got %v", list)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/internal/errs"
@@ -24,13 +26,22 @@ const (
 	logPoll   = 10 * time.Millisecond
 )
 
-// updateWriteLog serves meta.CallWriteLog.
-func (s *Server) updateWriteLog(ctx context.Context, q *meta.WriteLogCall) (*meta.WriteLogReply, error) {
+// writeLogService opens and closes the write logs of volumes.
+type writeLogService struct {
+	replicas   *replicaSet
+	background *background
+
+	closedUntil atomic.Int64 // the monotonic time until which a backup keeps all logs closed
+	closing     sync.Map     // the ids of the drives that may have no log for now
+}
+
+// update serves meta.CallWriteLog.
+func (s *writeLogService) update(ctx context.Context, q *meta.WriteLogCall) (*meta.WriteLogReply, error) {
 	log, err := s.writeLogOf(ctx, q)
 	if err != nil {
 		return nil, err
 	}
-	h, err := s.host(q.Group)
+	h, err := s.replicas.host(q.Group)
 	if err != nil {
 		return nil, err
 	}
@@ -39,8 +50,8 @@ func (s *Server) updateWriteLog(ctx context.Context, q *meta.WriteLogCall) (*met
 		_, err := h.submit(ctx, &state.CloseSession{Session: log.Session})
 		return reply, err
 	}
-	w := h.newWorker()
-	if err := w.RefreshMap(ctx, false); err != nil {
+	w, err := h.workerWithMap(ctx, false)
+	if err != nil {
 		return nil, err
 	}
 	log.Folded, log.Ino = q.Folded, q.Open
@@ -50,9 +61,9 @@ func (s *Server) updateWriteLog(ctx context.Context, q *meta.WriteLogCall) (*met
 	}
 	// With a new start marker, a member that was emptied since would pass for one with an empty log.
 	repeated := open.Session == log.Session && open.Folded >= q.Folded
-	if s.cfg.Clock.Mono() < s.logsClosedUntil.Load() {
+	if s.background.clock.Mono() < s.closedUntil.Load() {
 		reply.Close = "a backup or a check is starting"
-	} else if _, closing := s.closingLogs.Load(log.Drive); closing {
+	} else if _, closing := s.closing.Load(log.Drive); closing {
 		reply.Close = "a snapshot is being taken"
 	} else if q.Open != 0 && !repeated {
 		if log.Members, err = w.StartLog(ctx, log); err != nil {
@@ -73,12 +84,12 @@ func (s *Server) updateWriteLog(ctx context.Context, q *meta.WriteLogCall) (*met
 }
 
 // writeLogOf checks that the caller's session may have a write log.
-func (s *Server) writeLogOf(ctx context.Context, q *meta.WriteLogCall) (log state.WriteLog, _ error) {
+func (s *writeLogService) writeLogOf(ctx context.Context, q *meta.WriteLogCall) (log state.WriteLog, _ error) {
 	const op = "writelog.update"
 	if q.Folded.NextLog() == 0 || q.Open != 0 && (q.Folded == 0 || q.Folded.Record() != 0) {
 		return log, errs.E(op, errs.Invalid, fmt.Sprintf("position %v", q.Folded), nil)
 	}
-	err := s.leading(ctx, q.Group, func(h *host, v kv.View) error {
+	err := s.replicas.leading(ctx, q.Group, func(h *host, v kv.View) error {
 		if h.clusterVersion() < meta.ClusterV3 {
 			return errs.E(op, errs.Unsupported, "write logs need cluster version 3", nil)
 		}
@@ -120,9 +131,9 @@ func (h *host) awaitRecovery(drive meta.DriveID) error {
 	}
 }
 
-// closeWriteLog has the holder of a volume close its log, and waits a moment for that.
+// close has the holder of a volume close its log, and waits a moment for that.
 // The state machine refuses to pin a drive whose log is open, and the client then calls again.
-func (s *Server) closeWriteLog(ctx context.Context, h *host, drive meta.DriveID) error {
+func (s *writeLogService) close(ctx context.Context, h *host, drive meta.DriveID) error {
 	for waited := time.Duration(0); waited < closeWait; waited += logPoll {
 		log, err := readBy(h.view, state.OpenWriteLog, drive)
 		if err != nil || !log.IsOpen() {
@@ -130,10 +141,10 @@ func (s *Server) closeWriteLog(ctx context.Context, h *host, drive meta.DriveID)
 		} else if log.NeedsRecovery() {
 			return h.awaitRecovery(drive)
 		}
-		if _, closing := s.closingLogs.LoadOrStore(drive, true); !closing {
-			time.AfterFunc(closeWait, func() { s.closingLogs.Delete(drive) })
+		if _, closing := s.closing.LoadOrStore(drive, true); !closing {
+			time.AfterFunc(closeWait, func() { s.closing.Delete(drive) })
 		}
-		if err := s.pause(ctx, logPoll); err != nil {
+		if err := s.background.pause(ctx, logPoll); err != nil {
 			return err
 		}
 	}
@@ -142,9 +153,9 @@ func (s *Server) closeWriteLog(ctx context.Context, h *host, drive meta.DriveID)
 
 // viewWithoutWriteLogs returns a view in which the files of volumes have all flushed
 // writes. It has their holders close their logs. errs.Again: they need more time.
-func (s *Server) viewWithoutWriteLogs(ctx context.Context, h *host) (*store.View, error) {
+func (s *writeLogService) viewWithoutWriteLogs(ctx context.Context, h *host) (*store.View, error) {
 	for waited := time.Duration(0); ; waited += retryPause {
-		s.logsClosedUntil.Store(s.cfg.Clock.Mono() + int64(closeWait))
+		s.closedUntil.Store(s.background.clock.Mono() + int64(closeWait))
 		v, err := h.group.View()
 		if err != nil {
 			return nil, err
@@ -155,7 +166,7 @@ func (s *Server) viewWithoutWriteLogs(ctx context.Context, h *host) (*store.View
 		}
 		v.Release()
 		if err == nil {
-			err = s.pause(ctx, retryPause)
+			err = s.background.pause(ctx, retryPause)
 		}
 		if err != nil {
 			return nil, err
@@ -174,13 +185,13 @@ func errLogsOpen(open []meta.WriteLogInfo) error {
 	return errs.E("", errs.Again, fmt.Sprintf("%d volumes have not closed their write logs", len(open)), nil).WithHint(hint)
 }
 
-// discardWriteLog serves meta.CallDiscardWriteLog.
-func (s *Server) discardWriteLog(ctx context.Context, q *meta.GroupDriveCall) (*meta.Empty, error) {
-	var log state.WriteLogState
-	err := s.leading(ctx, q.Group, func(_ *host, v kv.View) (err error) {
-		log, err = state.OpenWriteLog(v, q.Drive)
-		return err
-	})
+// discard serves meta.CallDiscardWriteLog.
+func (s *writeLogService) discard(ctx context.Context, q *meta.GroupDriveCall) (*meta.Empty, error) {
+	h, err := s.replicas.leadingHost(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	}
+	log, err := readBy(h.view, state.OpenWriteLog, q.Drive)
 	switch {
 	case err != nil:
 		return nil, err
@@ -190,12 +201,8 @@ func (s *Server) discardWriteLog(ctx context.Context, q *meta.GroupDriveCall) (*
 		return nil, errs.E("", errs.Refused, "the holder of the volume still has its session", nil).
 			WithHint("if it has crashed, detach the volume or wait 20 s; then see `agentdrive volume list`")
 	}
-	h, err := s.host(q.Group)
+	w, err := h.workerWithMap(ctx, false)
 	if err != nil {
-		return nil, err
-	}
-	w := h.newWorker()
-	if err := w.RefreshMap(ctx, false); err != nil {
 		return nil, err
 	}
 	return &meta.Empty{}, w.SalvageLog(ctx, &log.WriteLog, q.Force)

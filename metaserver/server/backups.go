@@ -11,7 +11,6 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
-	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -56,6 +55,27 @@ func (hs *holds) extend(id string, since time.Time) {
 	hs.renew(id, since)
 }
 
+// setExport extends a hold, and replaces its export of a group.
+func (hs *holds) setExport(ref snapshot.Ref, since time.Time, export *io.PipeReader) {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	h := hs.renew(ref.Hold, since)
+	if old := h.exports[ref.Group]; old != nil {
+		old.Close()
+	}
+	h.exports[ref.Group] = export
+}
+
+// export returns nil if the hold has expired.
+func (hs *holds) export(ref snapshot.Ref) *io.PipeReader {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	if h := hs.byID[ref.Hold]; h != nil {
+		return h.exports[ref.Group]
+	}
+	return nil
+}
+
 func (hs *holds) release(id string) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
@@ -80,18 +100,17 @@ func (hs *holds) horizon(now time.Time) time.Time {
 	return now
 }
 
-func (s *Server) snapshotCalls() map[string]rpc.UnaryHandler {
-	return requireClusterKey(map[string]rpc.UnaryHandler{
-		snapshot.CallHold:   handle(s.holdBlocks),
-		snapshot.CallOpen:   handle(s.openSnapshot),
-		snapshot.CallRead:   handle(s.readSnapshot),
-		snapshot.CallBlocks: handle(s.inspectBlocks),
-		snapshot.CallImport: handle(s.importBackup),
-		snapshot.CallRelist: handle(s.relistDrive),
-	})
+// backupService exports groups for backups and checks, and imports them for restores.
+type backupService struct {
+	cfg       *Config
+	replicas  *replicaSet
+	upgrader  *upgrader
+	balancer  *balancer
+	writeLogs *writeLogService
+	holds     *holds
 }
 
-func (s *Server) holdBlocks(_ context.Context, q *snapshot.HoldCall) (*meta.Empty, error) {
+func (s *backupService) holdBlocks(_ context.Context, q *snapshot.HoldCall) (*meta.Empty, error) {
 	if q.Release {
 		s.holds.release(q.ID)
 		return &meta.Empty{}, nil
@@ -102,16 +121,16 @@ func (s *Server) holdBlocks(_ context.Context, q *snapshot.HoldCall) (*meta.Empt
 
 // openSnapshot starts to export a linearizable view of a group. It replaces the
 // hold's earlier export of that group.
-func (s *Server) openSnapshot(ctx context.Context, q *snapshot.OpenCall) (*snapshot.OpenReply, error) {
+func (s *backupService) openSnapshot(ctx context.Context, q *snapshot.OpenCall) (*snapshot.OpenReply, error) {
 	now := s.cfg.Clock.Now()
-	replica, err := s.leadingHost(ctx, q.Group)
+	replica, err := s.replicas.leadingHost(ctx, q.Group)
 	if err == nil {
 		err = replica.view(state.CheckNotRestoring)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if group := s.unlistedGroup(); group != 0 && q.Group == 0 && !q.KeepLogs {
+	if group := s.balancer.unlistedGroup(); group != 0 && q.Group == 0 && !q.KeepLogs {
 		return nil, errs.E("", errs.Refused, fmt.Sprintf("group %d has drives, but is not in the cluster's list of groups", group), nil).
 			WithHint("follow `agentdrive status`, then try again")
 	}
@@ -138,30 +157,19 @@ func (s *Server) openSnapshot(ctx context.Context, q *snapshot.OpenCall) (*snaps
 		})()
 		w.CloseWithError(v.Export(w))
 	}()
-	s.holds.mu.Lock()
-	defer s.holds.mu.Unlock()
-	h := s.holds.renew(q.Hold, now)
-	if old := h.exports[q.Group]; old != nil {
-		old.Close()
-	}
-	h.exports[q.Group] = r
+	s.holds.setExport(q.Ref, now, r)
 	return reply, nil
 }
 
-func (s *Server) viewToExport(ctx context.Context, h *host, q *snapshot.OpenCall) (*store.View, error) {
+func (s *backupService) viewToExport(ctx context.Context, h *host, q *snapshot.OpenCall) (*store.View, error) {
 	if q.Group == 0 || q.KeepLogs {
 		return h.group.View()
 	}
-	return s.viewWithoutWriteLogs(ctx, h)
+	return s.writeLogs.viewWithoutWriteLogs(ctx, h)
 }
 
-func (s *Server) readSnapshot(_ context.Context, q *snapshot.Ref) (*snapshot.ReadReply, error) {
-	var export *io.PipeReader
-	s.holds.mu.Lock()
-	if h := s.holds.byID[q.Hold]; h != nil {
-		export = h.exports[q.Group]
-	}
-	s.holds.mu.Unlock()
+func (s *backupService) readSnapshot(_ context.Context, q *snapshot.Ref) (*snapshot.ReadReply, error) {
+	export := s.holds.export(*q)
 	if export == nil {
 		return nil, errs.E("snapshot", errs.Again, "the snapshot has expired", nil)
 	}
@@ -169,9 +177,9 @@ func (s *Server) readSnapshot(_ context.Context, q *snapshot.Ref) (*snapshot.Rea
 	return &snapshot.ReadReply{Data: data}, err
 }
 
-func (s *Server) inspectBlocks(ctx context.Context, q *snapshot.BlocksCall) (*snapshot.BlocksReply, error) {
+func (s *backupService) inspectBlocks(ctx context.Context, q *snapshot.BlocksCall) (*snapshot.BlocksReply, error) {
 	reply := &snapshot.BlocksReply{Blocks: make([]snapshot.BlockStatus, len(q.Blocks))}
-	return reply, s.leading(ctx, q.Group, func(_ *host, v kv.View) error {
+	return reply, s.replicas.confirmed(ctx, q.Group)(func(v kv.View) error {
 		for i, b := range q.Blocks {
 			record, exists, err := tree.Block(v, b.ID)
 			pending, pendingErr := state.BlockPending(v, b)
@@ -189,29 +197,23 @@ func (s *Server) inspectBlocks(ctx context.Context, q *snapshot.BlocksCall) (*sn
 	})
 }
 
-func (s *Server) importBackup(ctx context.Context, q *snapshot.ImportCall) (*snapshot.ImportReply, error) {
-	err := s.leading(ctx, q.Group, func(h *host, _ kv.View) error {
-		if err := s.raiseVersion(ctx, h); err != nil {
-			return err
-		}
-		if h.clusterVersion() < meta.ClusterV2 {
-			return errs.E("", errs.Version, "a restore needs cluster version 2", nil).WithHint("upgrade and start all metadata servers")
-		}
-		if h.group.OutOfSpace() {
-			return errs.E("", errs.NoSpace, "the metadata servers are out of space", nil).WithHint("free some space, then run the restore again")
-		}
-		return nil
-	})
-	if err == nil {
-		_, err = s.inGroup(ctx, q.Group, &q.Import)
-	}
+func (s *backupService) importBackup(ctx context.Context, q *snapshot.ImportCall) (*snapshot.ImportReply, error) {
+	h, err := s.replicas.leadingHost(ctx, q.Group)
 	if err != nil {
 		return nil, err
 	}
-	var reply snapshot.ImportReply
-	return &reply, s.leading(ctx, q.Group, func(h *host, v kv.View) (err error) {
-		reply.Version = h.clusterVersion()
-		reply.RestoreProgress, err = state.ReadRestoreProgress(v)
-		return err
-	})
+	if err := s.upgrader.raise(ctx, h); err != nil {
+		return nil, err
+	}
+	if h.clusterVersion() < meta.ClusterV2 {
+		return nil, errOldCluster("a restore needs", meta.ClusterV2)
+	}
+	if h.group.OutOfSpace() {
+		return nil, errs.E("", errs.NoSpace, "the metadata servers are out of space", nil).WithHint("free some space, then run the restore again")
+	}
+	if _, err := h.submit(ctx, &q.Import); err != nil {
+		return nil, err
+	}
+	progress, err := read(s.replicas.confirmed(ctx, q.Group), state.ReadRestoreProgress)
+	return &snapshot.ImportReply{Version: h.clusterVersion(), RestoreProgress: progress}, err
 }
