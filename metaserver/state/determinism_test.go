@@ -24,6 +24,10 @@ const logHelper = "STATE_DETERMINISM_HELPER"
 // logOps is the number of operations in the log; all of them in every build.
 const logOps = 100_000
 
+// closedDigest is the digest of the log up to the end of the released cluster versions.
+// Record it again only for a change of the log itself, in a commit that changes nothing else.
+const closedDigest = "2c4ec73d29d252ec2f647a984b30e78dd3731871551558c143fcd61eb236a67e"
+
 // TestSameLogSameBytes applies one log of at least 100,000 operations, of every
 // kind that an entry can carry, in two processes that differ in everything but
 // the log: processors, time zone, environment and start. Outcomes and final
@@ -116,6 +120,9 @@ func writeAndApply(t *testing.T) string {
 	}
 	w.recoverWriteLog()
 	w.forkAndRollBack()
+	if got := w.digest(); got != closedDigest {
+		t.Errorf("the closed cluster versions give %s, not %s: gate the change on a new version", got, closedDigest)
+	}
 	w.apply(&RaiseVersion{Version: meta.ClusterV4})
 	w.apply(&Recovered{})
 	w.apply(&CarryTokens{})
@@ -124,15 +131,18 @@ func writeAndApply(t *testing.T) string {
 	if w.done < w.ops/10 {
 		t.Errorf("only %d of %d operations did anything", w.done, w.ops)
 	}
-	v := w.w.view()
-	defer v.Release()
-	if err := v.Scan(nil, nil, func(k, val []byte) bool {
-		fmt.Fprintf(w.sum, "%x=%x\n", k, val)
-		return true
-	}); err != nil {
-		t.Fatal(err)
-	}
-	return fmt.Sprintf("%s of %d operations, %d done", hex.EncodeToString(w.sum.Sum(nil)), w.ops, w.done)
+	return fmt.Sprintf("%s of %d operations, %d done", w.digest(), w.ops, w.done)
+}
+
+// digest covers the outcomes so far and the state.
+func (w *writer) digest() string {
+	w.view(func(v kv.View) error {
+		return v.Scan(nil, nil, func(k, val []byte) bool {
+			fmt.Fprintf(w.sum, "%x=%x\n", k, val)
+			return true
+		})
+	})
+	return hex.EncodeToString(w.sum.Sum(nil))
 }
 
 // limitDirectories gives the subtrees of sessions a quota.
