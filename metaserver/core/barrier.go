@@ -57,27 +57,9 @@ type barrier struct {
 
 // barriersFor returns what must hold when an operation is proposed.
 func barriersFor(op state.Internal) []barrier {
-	flush := func(v meta.Version) []barrier {
-		if v.Snapshot != "" {
-			return nil
-		}
-		return []barrier{{v.Drive, meta.LeaseWrite}}
-	}
-	switch op := op.(type) {
-	case *state.CreateSnapshot:
-		return flush(meta.Version{Drive: op.Drive})
-	case *state.FlushDrive:
-		return flush(meta.Version{Drive: op.Drive})
-	case *state.SetDirQuota: // its path may be in a log
-		return flush(meta.Version{Drive: op.Drive})
-	case *state.CompleteDirQuota:
-		return flush(meta.Version{Drive: op.Drive})
-	case *state.InitFork:
-		return flush(op.From)
-	case *state.BeginMerge:
-		return append(flush(op.From), barrier{op.Drive, meta.LeaseRead})
-	}
-	return nil
+	d := state.Describe(op)
+	all := []barrier{{d.Flush, meta.LeaseWrite}, {d.Recall, meta.LeaseRead}}
+	return slices.DeleteFunc(all, func(b barrier) bool { return b.drive == 0 })
 }
 
 // barrierKeeper proposes the operations that need barriers.
@@ -103,20 +85,17 @@ func (k *barrierKeeper) submit(token Token, first, op state.Internal) {
 		if begin, ok := op.(*state.BeginMerge); ok {
 			k.close(begin)
 		}
-		if !changesDirQuota(op) {
+		if !state.Describe(op).UntilApplied {
 			k.lift(op)
 		}
 	})
 }
 
-// changesDirQuota reports whether op keeps its barrier until it is applied. A mount then gets the
-// recall of its credit before its next write lease.
-func changesDirQuota(op state.Internal) bool {
-	switch op.(type) {
-	case *state.SetDirQuota, *state.CompleteDirQuota:
-		return true
+// proposalEnded is called when an operation has been applied, or its outcome is unknown.
+func (k *barrierKeeper) proposalEnded(op state.Internal) {
+	if state.Describe(op).UntilApplied {
+		k.lift(op)
 	}
-	return false
 }
 
 func (k *barrierKeeper) lift(op state.Internal) {
@@ -220,9 +199,7 @@ func (k *barrierKeeper) open(id meta.DriveID, merge uint64) {
 // proposalFailed keeps a drive from staying closed for a merge that the state does not have.
 // AdvanceMerge is harmless for one that has ended or never began, and tells which it is.
 func (k *barrierKeeper) proposalFailed(op state.Internal) {
-	if changesDirQuota(op) {
-		k.lift(op)
-	}
+	k.proposalEnded(op)
 	switch op := op.(type) {
 	case *state.BeginMerge:
 		k.proposals.addInternal(&state.AdvanceMerge{Drive: op.Drive, ID: op.ID})

@@ -381,7 +381,6 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 		}
 	case *state.SetDirQuota, *state.CompleteDirQuota:
 		s.credits.dirQuotaSet(o)
-		s.barriers.lift(op)
 	case *state.ReserveCredit:
 		s.credits.reservedInDirectories(op.Session, p.credit, o)
 	case *state.Measure:
@@ -400,6 +399,7 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 		s.orphans.unpinApplied()
 	}
 	if p.submit != 0 {
+		s.barriers.proposalEnded(p.item.Internal)
 		s.emit(Submitted{p.submit, o})
 	}
 }

@@ -1,6 +1,8 @@
 package server
 
 import (
+	"fmt"
+	"reflect"
 	"slices"
 	"time"
 
@@ -27,11 +29,13 @@ func (h *host) encodeAdmitted(e state.Entry) (cmd []byte, refused map[int]error)
 		refused[i] = err
 		e.Items[i] = state.Item{Internal: &state.AckReplies{Session: e.Items[i].Session, Ops: e.Items[i].Acked}}
 	}
-	if h.group.OutOfSpace() {
-		for i := range e.Items {
-			if it := &e.Items[i]; addsData(it) && !h.executed(it) {
-				refuse(i, errNoSpace)
-			}
+	full := h.group.OutOfSpace()
+	for i := range e.Items {
+		it := &e.Items[i]
+		if err := checkCommandVersion(it.Internal, h.clusterVersion); err != nil {
+			refuse(i, err)
+		} else if full && addsData(it) && !h.executed(it) {
+			refuse(i, errNoSpace)
 		}
 	}
 	// Once committed, an entry that does not decode would stop every replica.
@@ -49,14 +53,21 @@ func (h *host) encodeAdmitted(e state.Entry) (cmd []byte, refused map[int]error)
 	return state.EncodeEntry(nil, &e), refused
 }
 
+// checkCommandVersion keeps a command, if there is one, out of the log until the group has
+// committed its version. An older replica would stop at it.
+func checkCommandVersion(op state.Internal, committed func() meta.ClusterVersion) error {
+	need := state.Describe(op).MinVersion
+	if need <= meta.ClusterV1 || need <= committed() {
+		return nil
+	}
+	text := fmt.Sprintf("%s needs cluster version %d", reflect.TypeOf(op).Elem().Name(), need)
+	return errs.E("", errs.Version, text, nil).WithHint("upgrade and start all metadata servers")
+}
+
 // addsData reports whether an item is refused when space is low. Log records never
 // are: the mount has reported success for them. Withholding credit ends them.
 func addsData(it *state.Item) bool {
-	switch it.Internal.(type) {
-	case *state.CreateDrive, *state.CreateFork, *state.CreateSnapshot, *state.StagePatch:
-		return true
-	}
-	return meta.Describe(it.Op).AddsData
+	return state.Describe(it.Internal).AddsData || meta.Describe(it.Op).AddsData
 }
 
 // executed reports whether an item may be a retry, which must get its recorded reply.

@@ -18,6 +18,27 @@ func TestUndecodableItemIsNotCommitted(t *testing.T) {
 	se.file("still works")
 }
 
+func TestCommandWaitsForItsClusterVersion(t *testing.T) {
+	w := newWorld(t)
+	h := w.srv.replicas.get(1)
+	if _, err := h.submit(w.ctx, &state.InitDrive{Drive: 1}); err != nil { // w.drive would raise the version
+		t.Fatal(err)
+	}
+	for version, op := range []state.Internal{
+		&state.CopiesLost{}, &state.CreateSnapshot{Drive: 1, Name: "s"}, &state.CarryTokens{},
+	} {
+		if _, err := h.submit(w.ctx, op); !errs.Is(err, errs.Version) || errs.HintOf(err) == "" {
+			t.Fatalf("%T at version %d: %v", op, h.clusterVersion(), err)
+		}
+		if _, err := h.submit(w.ctx, &state.RaiseVersion{Version: meta.ClusterV2 + meta.ClusterVersion(version)}); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := h.submit(w.ctx, op); err != nil { // the snapshot would exist, had it been committed before
+			t.Fatalf("%T at version %d: %v", op, h.clusterVersion(), err)
+		}
+	}
+}
+
 func TestNewerEntryStopsTheGroup(t *testing.T) {
 	w := newWorld(t)
 	w.srv.replicas.get(1).group.Propose([]byte{200, 1, 2})
@@ -45,9 +66,11 @@ func TestLowSpaceRefusesOnlyNewData(t *testing.T) {
 		{Session: id, ID: se.lastOp + 1, Op: create},
 		{Session: id, ID: se.lastOp + 2, Op: &meta.Unlink{Parent: meta.RootIno, Name: "f"}},
 		{Session: id, First: 1, Records: []meta.LogRecord{{Op: create}}},
+		{Internal: &state.DropDrive{Drive: 1}},
+		{Internal: &state.CreateDrive{Name: "new"}},
 	}})
 	e, err := state.DecodeEntry(cmd)
-	if err != nil || len(refused) != 1 || !errs.Is(refused[1], errs.NoSpace) || e.Items[1].Op != nil {
+	if err != nil || len(refused) != 2 || !errs.Is(refused[1], errs.NoSpace) || !errs.Is(refused[5], errs.NoSpace) || e.Items[1].Op != nil {
 		t.Fatalf("refused %v, entry %+v, %v", refused, e, err)
 	}
 }

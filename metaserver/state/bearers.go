@@ -25,16 +25,14 @@ const (
 	retireAtOnce = 4096
 )
 
-// RetireBearers replaces the revocations of workloads that have ended by one record, which refuses the
-// earlier tokens of all such workloads. It does nothing unless that saves space, and ends no session.
-// It needs meta.ClusterV3. Result: *meta.EmptyResult.
+// RetireBearers replaces the revocations of workloads that have ended by one record, which refuses
+// the earlier tokens of all such workloads. It does nothing unless that saves space, and ends no
+// session.
 type RetireBearers struct {
 	Drive  meta.DriveID
 	Listed int64    // Unix nanoseconds, from before Live was listed
 	Live   []uint64 // by HashBearer
 }
-
-func (*RetireBearers) internalKind() uint8 { return kindRetireBearers }
 
 // Wire codes the fields in order.
 func (x *RetireBearers) Wire(c *wire.Coder) {
@@ -94,28 +92,28 @@ func checkRetired(v kv.View, d meta.DriveID, t *meta.TokenFacts) error {
 	return errRevoked
 }
 
-func (x *RetireBearers) apply(_ *Machine, tx kv.Tx, st tree.Stamp) error {
+func (x *RetireBearers) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	var old bearerCutoffs
 	if _, err := load(tx, keyBearerCutoffs(x.Drive), &old); err != nil {
-		return err
+		return nil, err
 	}
 	next := bearerCutoffs{Others: min(x.Listed, st.Now) - issuerSkew}
 	if next.Others <= old.Others { // a delayed call, which may not know of the newest workloads
-		return nil
+		return nil, nil
 	}
 	for _, bearer := range slices.Sorted(slices.Values(x.Live)) {
 		next.Live = append(next.Live, bearerCutoff{bearer, old.of(bearer)})
 	}
 	covered, newest, err := next.coveredRevocations(tx, x.Drive)
 	if err != nil || len(covered) == 0 || len(covered)*cutoffsPerRevocation < len(next.Live)-len(old.Live) {
-		return err
+		return nil, err
 	}
 	for _, k := range covered {
 		tx.Delete(k)
 	}
 	next.Others = max(old.Others, newest) // no later than needed, in case the clocks are ahead
 	store(tx, keyBearerCutoffs(x.Drive), &next)
-	return nil
+	return nil, nil
 }
 
 // coveredRevocations returns the keys of revocations that x makes unnecessary, and the time of the newest.

@@ -11,12 +11,9 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// CarryTokens records the tokens of the open sessions, in place of those recorded before. They
-// stay valid for what their sessions do when the key that signed them is retired. It needs
-// meta.ClusterV4. Result: *meta.EmptyResult.
+// CarryTokens records the tokens of the open sessions, in place of those recorded before. They stay
+// valid for what their sessions do when the key that signed them is retired.
 type CarryTokens struct{}
-
-func (*CarryTokens) internalKind() uint8 { return kindCarryTokens }
 
 // Wire codes nothing.
 func (*CarryTokens) Wire(*wire.Coder) {}
@@ -25,19 +22,19 @@ func keyCarried() []byte { return append(prefix(spaceCounter), "carried-token"..
 
 func keyCarriedToken(id meta.TokenID) []byte { return append(keyCarried(), id[:]...) }
 
-func (*CarryTokens) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
+func (*CarryTokens) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	sessions, err := Sessions(tx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := wipe(tx, keyCarried()); err != nil {
-		return err
+		return nil, err
 	}
 	for _, s := range sessions {
 		carried := Session{Drive: s.Drive, Path: s.Path, Mode: s.Mode, Token: s.Token}
 		store(tx, binary.BigEndian.AppendUint64(keyCarriedToken(s.Token.ID), uint64(s.ID)), &carried)
 	}
-	return nil
+	return nil, nil
 }
 
 // IsCarried reports whether a session with that token had at least the rights of c at the last

@@ -9,6 +9,7 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 )
 
 // recordVersion is the version of the records of this package, oldestRecord the
@@ -80,23 +81,26 @@ func (x *Drive) Wire(c *wire.Coder) {
 }
 
 // InitCluster sets the identity and policy once; later ones are ignored.
-// Result: *meta.EmptyResult.
 type InitCluster struct {
 	Cluster Cluster
 }
 
-func (*InitCluster) internalKind() uint8 { return kindInitCluster }
-
 // Wire codes the record.
 func (x *InitCluster) Wire(c *wire.Coder) { x.Cluster.Wire(c) }
 
-// PutServer registers a chunk server or changes its address; a new server, or
-// one that moved to another failure domain, begins a placement epoch. Result: *meta.EmptyResult.
+func (x *InitCluster) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	if ok, err := load(tx, keyCluster(), new(Cluster)); err != nil || ok {
+		return nil, err
+	}
+	store(tx, keyCluster(), &x.Cluster)
+	return nil, nil
+}
+
+// PutServer registers a chunk server or changes its address; a new server, or one that moved to
+// another failure domain, begins a placement epoch.
 type PutServer struct {
 	Server Server
 }
-
-func (*PutServer) internalKind() uint8 { return kindPutServer }
 
 // Wire codes the record.
 func (x *PutServer) Wire(c *wire.Coder) { x.Server.Wire(c) }
@@ -108,8 +112,6 @@ type CreateDrive struct {
 	Name  string
 	Group uint32 // 0 = choose
 }
-
-func (*CreateDrive) internalKind() uint8 { return kindCreateDrive }
 
 // Wire codes the fields in order.
 func (x *CreateDrive) Wire(c *wire.Coder) {
@@ -124,24 +126,47 @@ type MarkDrive struct {
 	Deleting bool
 }
 
-func (*MarkDrive) internalKind() uint8 { return kindMarkDrive }
-
 // Wire codes the fields in order.
 func (x *MarkDrive) Wire(c *wire.Coder) {
 	c.String(&x.Name)
 	c.Bool(&x.Deleting)
 }
 
-// RemoveDrive forgets a drive that is marked and gone from its group. Result:
-// *meta.EmptyResult.
+func (x *MarkDrive) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	d, err := FindDrive(tx, x.Name)
+	if err != nil {
+		return nil, err
+	}
+	d.Deleting = x.Deleting
+	store(tx, keyDriveName(d.Name), &d)
+	return &meta.BytesResult{Data: wire.Marshal(nil, recordVersion, &d)}, nil
+}
+
+// RemoveDrive forgets a drive that is marked and gone from its group.
 type RemoveDrive struct {
 	Name string
 }
 
-func (*RemoveDrive) internalKind() uint8 { return kindRemoveDrive }
-
 // Wire codes the fields in order.
 func (x *RemoveDrive) Wire(c *wire.Coder) { c.String(&x.Name) }
+
+func (x *RemoveDrive) apply(m *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	d, err := FindDrive(tx, x.Name)
+	if errs.Is(err, errs.NotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if !d.Deleting {
+		return nil, errs.E("drive.remove", errs.Busy, fmt.Sprintf("drive %q is not being deleted", d.Name), nil)
+	}
+	tx.Delete(keyDriveName(d.Name))
+	if m.version >= meta.ClusterV3 {
+		tx.Delete(keyOrigin(d.Name))
+	}
+	return nil, nil
+}
 
 // DecodeDrive reads the record inside a BytesResult.
 func DecodeDrive(b []byte) (Drive, error) {
@@ -239,88 +264,30 @@ const MaxDriveName = meta.MaxDriveName
 // CheckDriveName is meta.CheckDriveName.
 func CheckDriveName(name string) error { return meta.CheckDriveName(name) }
 
-func (m *Machine) applyCluster(tx kv.Tx, now int64, op Internal) (meta.Result, error) {
-	switch op := op.(type) {
-	case *InitCluster:
-		if ok, err := load(tx, keyCluster(), new(Cluster)); err != nil || ok {
-			return &meta.EmptyResult{}, err
-		}
-		store(tx, keyCluster(), &op.Cluster)
-		return &meta.EmptyResult{}, nil
-	case *PutServer:
-		return m.putServer(tx, op)
-	case *PruneEpochs:
-		return &meta.EmptyResult{}, pruneEpochs(tx, op)
-	case *SkipDriveIDs:
-		return &meta.EmptyResult{}, skipCounter(tx, keyLastDrive(), now)
-	case *Recovered:
-		return &meta.EmptyResult{}, m.recovered(tx, now)
-	case *RelistDrive:
-		return &meta.EmptyResult{}, relistDrive(tx, op.Drive)
-	case *SetServerState:
-		return &meta.EmptyResult{}, setServerState(tx, op)
-	case *SetPolicy:
-		return &meta.EmptyResult{}, setPolicy(tx, now, op)
-	case *SetLayout:
-		return &meta.EmptyResult{}, setLayout(tx, op)
-	case *CreateDrive:
-		return m.createDrive(tx, now, op)
-	case *MarkDrive:
-		d, err := FindDrive(tx, op.Name)
-		if err != nil {
-			return nil, err
-		}
-		d.Deleting = op.Deleting
-		store(tx, keyDriveName(d.Name), &d)
-		return &meta.BytesResult{Data: wire.Marshal(nil, recordVersion, &d)}, nil
-	case *RemoveDrive:
-		d, err := FindDrive(tx, op.Name)
-		if errs.Is(err, errs.NotExist) {
-			return &meta.EmptyResult{}, nil
-		}
-		if err != nil {
-			return nil, err
-		}
-		if !d.Deleting {
-			return nil, errs.E("drive.remove", errs.Busy, fmt.Sprintf("drive %q is not being deleted", d.Name), nil)
-		}
-		tx.Delete(keyDriveName(d.Name))
-		if m.version >= meta.ClusterV3 {
-			tx.Delete(keyOrigin(d.Name))
-		}
-		return &meta.EmptyResult{}, nil
-	case *PutRecord:
-		return putRecord(tx, op)
-	case *RemoveRecord:
-		return &meta.EmptyResult{}, removeRecord(tx, op)
-	}
-	return nil, errs.E("state.apply", errs.Unsupported, "operation not known to the cluster group", nil)
-}
-
-func (m *Machine) putServer(tx kv.Tx, op *PutServer) (meta.Result, error) {
+func (x *PutServer) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	var old Server
-	ok, err := load(tx, keyServer(op.Server.ID), &old)
+	ok, err := load(tx, keyServer(x.Server.ID), &old)
 	if err != nil {
 		return nil, err
 	}
-	if op.Server.ID == 0 || op.Server.Address == "" {
+	if x.Server.ID == 0 || x.Server.Address == "" {
 		return nil, errs.E("server.register", errs.Invalid, "a server needs an id above 0 and an address", nil)
 	}
-	if ok && old == op.Server {
-		return &meta.EmptyResult{}, nil
+	if ok && old == x.Server {
+		return nil, nil
 	}
-	if state, err := StateOf(tx, meta.ChunkRef(op.Server.ID)); err != nil || state == meta.ServerRemoved {
-		return nil, cmp.Or(err, RemovedError(meta.ChunkRef(op.Server.ID)))
+	if state, err := StateOf(tx, meta.ChunkRef(x.Server.ID)); err != nil || state == meta.ServerRemoved {
+		return nil, cmp.Or(err, RemovedError(meta.ChunkRef(x.Server.ID)))
 	}
 	if err := bumpMapVersion(tx); err != nil {
 		return nil, err
 	}
-	store(tx, keyServer(op.Server.ID), &op.Server)
-	old.Address = op.Server.Address
-	if ok && old == op.Server {
-		return &meta.EmptyResult{}, nil // same servers in the same domains: same placement
+	store(tx, keyServer(x.Server.ID), &x.Server)
+	old.Address = x.Server.Address
+	if ok && old == x.Server {
+		return nil, nil // same servers in the same domains: same placement
 	}
-	return &meta.EmptyResult{}, newPlacement(tx)
+	return nil, newPlacement(tx)
 }
 
 // newPlacement begins a placement epoch with the active servers.
@@ -343,8 +310,8 @@ func newPlacement(tx kv.Tx) error {
 	return nil
 }
 
-func (m *Machine) createDrive(tx kv.Tx, now int64, op *CreateDrive) (meta.Result, error) {
-	if err := CheckDriveName(op.Name); err != nil {
+func (x *CreateDrive) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	if err := CheckDriveName(x.Name); err != nil {
 		return nil, err
 	}
 	var cl Cluster
@@ -355,13 +322,13 @@ func (m *Machine) createDrive(tx kv.Tx, now int64, op *CreateDrive) (meta.Result
 	if !ok {
 		return nil, errs.E("drive.create", errs.Unavailable, "the cluster is still forming", nil)
 	}
-	if old, err := FindDrive(tx, op.Name); err == nil {
-		return nil, errs.E("drive.create", errs.Exist, fmt.Sprintf("drive %q exists (id %d)", op.Name, old.ID), nil).
+	if old, err := FindDrive(tx, x.Name); err == nil {
+		return nil, errs.E("drive.create", errs.Exist, fmt.Sprintf("drive %q exists (id %d)", x.Name, old.ID), nil).
 			WithHint("use --if-not-exists to accept it")
 	} else if !errs.Is(err, errs.NotExist) {
 		return nil, err
 	}
-	group := op.Group
+	group := x.Group
 	if group == 0 {
 		if group, err = leastUsedGroup(tx, cl.Groups); err != nil {
 			return nil, err
@@ -374,7 +341,7 @@ func (m *Machine) createDrive(tx kv.Tx, now int64, op *CreateDrive) (meta.Result
 	if err != nil {
 		return nil, err
 	}
-	d := Drive{ID: meta.DriveID(last + 1), Name: op.Name, Group: group, Created: now}
+	d := Drive{ID: meta.DriveID(last + 1), Name: x.Name, Group: group, Created: st.Now}
 	storeCounter(tx, keyLastDrive(), last+1)
 	store(tx, keyDriveName(d.Name), &d)
 	return &meta.BytesResult{Data: wire.Marshal(nil, recordVersion, &d)}, nil

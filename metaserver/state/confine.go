@@ -8,12 +8,9 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// ConfineBlocks records that all chunk servers serve a chunk.Slice. From then on the
-// group proves only slices, and subtree sessions that open later may put only their
-// own blocks into files. It needs meta.ClusterV3. Result: *meta.EmptyResult.
+// ConfineBlocks records that all chunk servers serve a chunk.Slice. From then on the group proves
+// only slices, and subtree sessions that open later may put only their own blocks into files.
 type ConfineBlocks struct{}
-
-func (*ConfineBlocks) internalKind() uint8 { return kindConfineBlocks }
 
 // Wire codes nothing.
 func (*ConfineBlocks) Wire(*wire.Coder) {}
@@ -27,15 +24,15 @@ func BlocksConfined(v kv.View) (bool, error) {
 	return index != 0, err
 }
 
-func (m *Machine) confineBlocks(tx kv.Tx, st tree.Stamp) error {
+func (*ConfineBlocks) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	if m.version < meta.ClusterV3 {
-		return errs.E("", errs.Invalid, "confining blocks needs cluster version 3", nil)
+		return nil, errs.E("", errs.Invalid, "confining blocks needs cluster version 3", nil)
 	}
 	confined, err := BlocksConfined(tx)
 	if err == nil && !confined {
 		storeCounter(tx, keyConfined(), st.Index)
 	}
-	return err
+	return nil, err
 }
 
 // confinedWriter returns the tree.Space.Writer for an operation of a session. Sessions

@@ -10,14 +10,8 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// dirQuotaOp is an operation on directory quotas. It needs meta.ClusterV3. Result:
-// *meta.BytesResult, which DecodeCreditChange reads.
-type dirQuotaOp interface {
-	Internal
-	applyToQuota(tx kv.Tx, st tree.Stamp) (CreditChange, error)
-}
-
-// CreditChange tells the leader what an operation on directory quotas means for credit.
+// CreditChange tells the leader what an operation on directory quotas means for credit. It is
+// their result, in a *meta.BytesResult.
 type CreditChange struct {
 	Granted tree.Credit      // by ReserveCredit
 	Dir     meta.Ino         // whose quota has changed
@@ -31,6 +25,10 @@ func (x *CreditChange) Wire(c *wire.Coder) {
 	wire.List(c, &x.Recall, wire.Uint[meta.SessionID])
 }
 
+func (x *CreditChange) result() meta.Result {
+	return &meta.BytesResult{Data: wire.Marshal(nil, recordVersion, x)}
+}
+
 // DecodeCreditChange reads the result of an operation of this file. ok is false if there is none.
 func DecodeCreditChange(res meta.Result) (c CreditChange, ok bool) {
 	b, ok := res.(*meta.BytesResult)
@@ -38,21 +36,12 @@ func DecodeCreditChange(res meta.Result) (c CreditChange, ok bool) {
 	return c, ok
 }
 
-func applyDirQuotaOp(tx kv.Tx, st tree.Stamp, op dirQuotaOp) (meta.Result, error) {
-	if err := CheckNotRestoring(tx); err != nil {
-		return nil, err
-	}
-	change, err := op.applyToQuota(tx, st)
-	return &meta.BytesResult{Data: wire.Marshal(nil, recordVersion, &change)}, err
-}
-
-// SetDirQuota is SetQuota for a directory. The leader first has the drive's mounts flush.
+// SetDirQuota is SetQuota for a directory. The leader first has the drive's mounts flush,
+// because the path may be in a log.
 type SetDirQuota struct {
 	SetQuota
 	Path string
 }
-
-func (*SetDirQuota) internalKind() uint8 { return kindSetDirQuota }
 
 // Wire codes the fields in order.
 func (x *SetDirQuota) Wire(c *wire.Coder) {
@@ -60,14 +49,16 @@ func (x *SetDirQuota) Wire(c *wire.Coder) {
 	c.String(&x.Path)
 }
 
-func (x *SetDirQuota) applyToQuota(tx kv.Tx, st tree.Stamp) (CreditChange, error) {
+func (x *SetDirQuota) barriers() (flush, recall meta.DriveID) { return x.Drive, 0 }
+
+func (x *SetDirQuota) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	d, err := LiveDrive(tx, x.Drive)
 	if err := cmp.Or(err, CheckNotMerging(tx, x.Drive)); err != nil {
-		return CreditChange{}, err
+		return nil, err
 	}
 	dir, err := d.Space().QuotaDir(tx, x.Path)
 	if err != nil {
-		return CreditChange{}, err
+		return nil, err
 	}
 	first, err := d.Space().SetDirQuota(tx, st, dir, func(limits *meta.Room) {
 		if x.SetBytes {
@@ -78,13 +69,13 @@ func (x *SetDirQuota) applyToQuota(tx kv.Tx, st tree.Stamp) (CreditChange, error
 		}
 	})
 	if err != nil {
-		return CreditChange{}, err
+		return nil, err
 	}
 	return d.quotaChanged(tx, dir, first)
 }
 
 // quotaChanged lists the sessions that can write below dir, or all of the drive.
-func (x *DriveState) quotaChanged(v kv.View, dir meta.Ino, all bool) (CreditChange, error) {
+func (x *DriveState) quotaChanged(v kv.View, dir meta.Ino, all bool) (meta.Result, error) {
 	change := CreditChange{Dir: dir}
 	sessions, sessionsErr := Sessions(v)
 	above, err := x.Space().Above(v, dir)
@@ -98,7 +89,7 @@ func (x *DriveState) quotaChanged(v kv.View, dir meta.Ino, all bool) (CreditChan
 			change.Recall = append(change.Recall, s.ID)
 		}
 	}
-	return change, cmp.Or(sessionsErr, err)
+	return change.result(), cmp.Or(sessionsErr, err)
 }
 
 // CompleteDirQuota is tree.Space.CompleteDirQuota.
@@ -107,8 +98,6 @@ type CompleteDirQuota struct {
 	Count tree.QuotaCount
 }
 
-func (*CompleteDirQuota) internalKind() uint8 { return kindCompleteDirQuota }
-
 // Wire codes the fields in order.
 func (x *CompleteDirQuota) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
@@ -116,6 +105,8 @@ func (x *CompleteDirQuota) Wire(c *wire.Coder) {
 	c.U64(&x.Count.Began)
 	x.Count.Held.Wire(c)
 }
+
+func (x *CompleteDirQuota) barriers() (flush, recall meta.DriveID) { return x.Drive, 0 }
 
 // CountDirQuota is tree.Space.CountDirQuota. It returns nil if there is nothing to count.
 func CountDirQuota(v kv.View, drive meta.DriveID, dir meta.Ino, step func() error) (*CompleteDirQuota, error) {
@@ -130,21 +121,19 @@ func CountDirQuota(v kv.View, drive meta.DriveID, dir meta.Ino, step func() erro
 	return &CompleteDirQuota{drive, count}, nil
 }
 
-func (x *CompleteDirQuota) applyToQuota(tx kv.Tx, st tree.Stamp) (CreditChange, error) {
+func (x *CompleteDirQuota) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	d, err := LiveDrive(tx, x.Drive)
 	if err = cmp.Or(err, CheckNotMerging(tx, x.Drive)); err == nil {
 		err = d.Space().CompleteDirQuota(tx, st, x.Count)
 	}
 	if err != nil || x.Count.Held == (meta.Room{}) {
-		return CreditChange{}, err
+		return new(CreditChange).result(), err
 	}
 	return d.quotaChanged(tx, x.Count.Dir, false)
 }
 
 // ReserveCredit is tree.Space.ReserveCredit.
 type ReserveCredit tree.CreditRequest
-
-func (*ReserveCredit) internalKind() uint8 { return kindReserveCredit }
 
 // Wire codes the fields in order.
 func (x *ReserveCredit) Wire(c *wire.Coder) {
@@ -154,14 +143,15 @@ func (x *ReserveCredit) Wire(c *wire.Coder) {
 	x.Min.Wire(c)
 }
 
-func (x *ReserveCredit) applyToQuota(tx kv.Tx, _ tree.Stamp) (change CreditChange, err error) {
+func (x *ReserveCredit) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	var s Session
 	if ok, err := load(tx, keySession(x.Session), &s); err != nil || !ok {
-		return change, cmp.Or(err, expired(x.Session))
+		return nil, cmp.Or(err, expired(x.Session))
 	}
+	var change CreditChange
 	d, err := LoadDrive(tx, s.Drive)
 	if err = cmp.Or(err, CheckNotMerging(tx, s.Drive)); err == nil { // half a patch may have a ring of parents
 		change.Granted, err = d.Space().ReserveCredit(tx, s.Root, tree.CreditRequest(*x))
 	}
-	return change, err
+	return change.result(), err
 }

@@ -92,7 +92,7 @@ func (h *history) doWithin(limit int, op Internal) meta.Result {
 	h.index++
 	tx := h.db.Begin()
 	counted := &countingTx{Tx: tx}
-	res, err := (&Machine{Group: 1, version: meta.ClusterV3}).applyInternal(counted, tree.Stamp{Index: h.index}, 0, op)
+	res, err := (&Machine{Group: 1, version: meta.ClusterV3}).applyInternal(counted, tree.Stamp{Index: h.index}, op)
 	h.must(err)
 	tx.Commit()
 	if counted.reads > limit {

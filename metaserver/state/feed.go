@@ -6,6 +6,7 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 )
 
 // The feed of a drive lists what its operations changed, numbered from 1 in the
@@ -14,14 +15,12 @@ import (
 // reader that came later would be too late anyway, so nobody misses anything by
 // it, and no clock takes part.
 
-// Follow has the feed of a drive written from now on, for Keep events at least;
-// so many are kept. errs.NotExist: no such drive. Result: *meta.EmptyResult.
+// Follow has the feed of a drive written from now on, for Keep events at least; so many are kept.
+// errs.NotExist: no such drive.
 type Follow struct {
 	Drive meta.DriveID
 	Keep  uint32
 }
-
-func (*Follow) internalKind() uint8 { return kindFollow }
 
 // Wire codes the fields in order.
 func (x *Follow) Wire(c *wire.Coder) {
@@ -98,14 +97,14 @@ func keyFeed(d meta.DriveID, n uint64) []byte {
 	return binary.BigEndian.AppendUint64(key64(spaceFeed, uint64(d)), n)
 }
 
-func follow(tx kv.Tx, op *Follow) error {
-	d, err := LoadDrive(tx, op.Drive)
+func (x *Follow) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	d, err := LoadDrive(tx, x.Drive)
 	if err != nil || d.Dropped {
-		return err
+		return nil, err
 	}
 	var f feedState
 	if _, err := load(tx, keyFeedState(d.ID), &f); err != nil {
-		return err
+		return nil, err
 	}
 	if !d.Feed {
 		// What happened while nobody followed has a number that nobody can have
@@ -115,9 +114,9 @@ func follow(tx kv.Tx, op *Follow) error {
 		d.Feed = true
 		store(tx, keyDrive(d.ID), &d)
 	}
-	f.Asked, f.Keep = f.Last, max(f.Keep, uint64(op.Keep))
+	f.Asked, f.Keep = f.Last, max(f.Keep, uint64(x.Keep))
 	store(tx, keyFeedState(d.ID), &f)
-	return nil
+	return nil, nil
 }
 
 // tell appends what a mutation changed to the feed of its drive.

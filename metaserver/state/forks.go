@@ -12,68 +12,6 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// familyOp is an operation on snapshots, forks, merges or what a fork inherits. It needs meta.ClusterV3.
-// Result: *meta.EmptyResult.
-type familyOp interface {
-	Internal
-	apply(m *Machine, tx kv.Tx, st tree.Stamp) error
-}
-
-// newFamilyOp also makes the other operations of meta.ClusterV3 that newInternal does not list.
-func newFamilyOp(kind uint8) Internal {
-	switch kind {
-	case kindCreateSnapshot:
-		return new(CreateSnapshot)
-	case kindDeleteSnapshot:
-		return new(DeleteSnapshot)
-	case kindSetSchedule:
-		return new(SetSchedule)
-	case kindSetPacking:
-		return new(SetPacking)
-	case kindSetLimits:
-		return new(SetLimits)
-	case kindSetDirQuota:
-		return new(SetDirQuota)
-	case kindCompleteDirQuota:
-		return new(CompleteDirQuota)
-	case kindReserveCredit:
-		return new(ReserveCredit)
-	case kindPruneEpochs:
-		return new(PruneEpochs)
-	case kindSkipDriveIDs:
-		return new(SkipDriveIDs)
-	case kindRecovered:
-		return new(Recovered)
-	case kindRevokeAll:
-		return new(RevokeAll)
-	case kindCarryTokens:
-		return new(CarryTokens)
-	case kindRelistDrive:
-		return new(RelistDrive)
-	case kindRevokeSerials:
-		return new(RevokeSerials)
-	case kindRetireBearers:
-		return new(RetireBearers)
-	case kindCreateFork:
-		return new(CreateFork)
-	case kindInitFork:
-		return new(InitFork)
-	case kindPrune:
-		return new(Prune)
-	case kindDropStubs:
-		return new(DropStubs)
-	case kindFlushDrive:
-		return new(FlushDrive)
-	case kindBeginMerge:
-		return new(BeginMerge)
-	case kindStagePatch:
-		return new(StagePatch)
-	case kindAdvanceMerge:
-		return new(AdvanceMerge)
-	}
-	return nil
-}
-
 // CreateFork is CreateDrive for a fork; group 0. It is also the stored record, so that an
 // interrupted creation is not completed as an empty drive.
 type CreateFork struct {
@@ -82,8 +20,6 @@ type CreateFork struct {
 	From    meta.Version
 	Request uint64 // if not 0, the same operation again is no error
 }
-
-func (*CreateFork) internalKind() uint8 { return kindCreateFork }
 
 // Wire codes the fields in order.
 func (x *CreateFork) Wire(c *wire.Coder) {
@@ -98,6 +34,14 @@ func wireVersion(c *wire.Coder, v *meta.Version) {
 	c.String(&v.Snapshot)
 }
 
+// unflushed returns the drive whose mounts may hold changes of a version, or 0 for a snapshot.
+func unflushed(v meta.Version) meta.DriveID {
+	if v.Snapshot != "" {
+		return 0
+	}
+	return v.Drive
+}
+
 func keyOrigin(name string) []byte { return append(prefix(spaceOrigin), name...) }
 
 // OriginOf reads how a drive was forked. It is zero for any other drive.
@@ -106,19 +50,19 @@ func OriginOf(v kv.View, name string) (origin CreateFork, err error) {
 	return origin, err
 }
 
-func (x *CreateFork) apply(m *Machine, tx kv.Tx, st tree.Stamp) error {
+func (x *CreateFork) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	earlier, err := OriginOf(tx, x.Name)
 	if err != nil || earlier == *x && x.Request != 0 {
-		return err
+		return nil, err
 	}
-	_, err = m.createDrive(tx, st.Now, &CreateDrive{Name: x.Name, Group: x.Group})
+	_, err = (&CreateDrive{Name: x.Name, Group: x.Group}).apply(m, tx, st)
 	if errs.Is(err, errs.Exist) {
-		return errs.E("", errs.Exist, fmt.Sprintf("drive %q exists", x.Name), nil).WithHint("choose another name for the fork")
+		return nil, errs.E("", errs.Exist, fmt.Sprintf("drive %q exists", x.Name), nil).WithHint("choose another name for the fork")
 	}
 	if err == nil {
 		store(tx, keyOrigin(x.Name), x)
 	}
-	return err
+	return nil, err
 }
 
 // InitFork is InitDrive for a fork, or for the Reader of a snapshot. If From is not a
@@ -129,8 +73,6 @@ type InitFork struct {
 	From  meta.Version
 }
 
-func (*InitFork) internalKind() uint8 { return kindInitFork }
-
 // Wire codes the fields in order.
 func (x *InitFork) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
@@ -138,18 +80,20 @@ func (x *InitFork) Wire(c *wire.Coder) {
 	wireVersion(c, &x.From)
 }
 
-func (x *InitFork) apply(_ *Machine, tx kv.Tx, st tree.Stamp) error {
+func (x *InitFork) barriers() (flush, recall meta.DriveID) { return unflushed(x.From), 0 }
+
+func (x *InitFork) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	if _, err := LoadDrive(tx, x.Drive); !errs.Is(err, errs.NotExist) {
-		return err
+		return nil, err
 	}
 	parent, parentErr := LiveDrive(tx, x.From.Drive)
 	last, err := loadCounter(tx, keyLastLayer())
 	if err := cmp.Or(parentErr, err, x.check(tx, &parent)); err != nil {
-		return err
+		return nil, err
 	}
 	base, err := retain(tx, x.From)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	d := DriveState{ID: x.Drive, Name: x.Name, Layer: meta.LayerID(last + 1)}
 	if !d.ID.IsSnapshot() {
@@ -159,7 +103,7 @@ func (x *InitFork) apply(_ *Machine, tx kv.Tx, st tree.Stamp) error {
 	storeCounter(tx, keyLastLayer(), last+1)
 	store(tx, keyDrive(d.ID), &d)
 	origin := layers.Origin{Drive: d.ID, Name: d.Name, Snapshot: x.From.Snapshot, Forked: st.Now}
-	return cmp.Or(err, copyLimits(tx, parent.ID, d.ID), layers.Fork(tx, base, d.Layer, origin), d.Space().InitFork(tx, st))
+	return nil, cmp.Or(err, copyLimits(tx, parent.ID, d.ID), layers.Fork(tx, base, d.Layer, origin), d.Space().InitFork(tx, st))
 }
 
 func (x *InitFork) check(v kv.View, parent *DriveState) error {
@@ -200,27 +144,25 @@ type Prune struct {
 	Keys  [][]byte
 }
 
-func (*Prune) internalKind() uint8 { return kindPrune }
-
 // Wire codes the fields in order.
 func (x *Prune) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Layer)
 	wire.List(c, &x.Keys, (*wire.Coder).Bytes)
 }
 
-func (x *Prune) apply(_ *Machine, tx kv.Tx, st tree.Stamp) error {
+func (x *Prune) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	if err := checkNoMergeInFamily(tx, x.Layer); err != nil {
-		return err
+		return nil, err
 	}
-	return tree.PruneLayer(tx, st, x.Keys)
+	return nil, tree.PruneLayer(tx, st, x.Keys)
 }
 
 // FlushDrive changes nothing. The leader proposes it after all mounts of the drive have flushed.
 type FlushDrive struct{ Drive meta.DriveID }
 
-func (*FlushDrive) internalKind() uint8 { return kindFlushDrive }
-
 // Wire codes the drive.
 func (x *FlushDrive) Wire(c *wire.Coder) { wire.Uint(c, &x.Drive) }
 
-func (*FlushDrive) apply(*Machine, kv.Tx, tree.Stamp) error { return nil }
+func (x *FlushDrive) barriers() (flush, recall meta.DriveID) { return x.Drive, 0 }
+
+func (*FlushDrive) apply(*Machine, kv.Tx, tree.Stamp) (meta.Result, error) { return nil, nil }

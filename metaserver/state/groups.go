@@ -9,6 +9,7 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 )
 
 // AllocGroups gives a session N fresh locality groups of its drive, 1 to
@@ -20,8 +21,6 @@ type AllocGroups struct {
 	Session meta.SessionID
 	N       uint32
 }
-
-func (*AllocGroups) internalKind() uint8 { return kindAllocGroups }
 
 // Wire codes the fields in order.
 func (x *AllocGroups) Wire(c *wire.Coder) {
@@ -56,20 +55,20 @@ func FirstGroup(res meta.Result) (first uint64, err error) {
 	return binary.BigEndian.Uint64(b.Data), nil
 }
 
-func (m *Machine) allocGroups(tx kv.Tx, op *AllocGroups) (meta.Result, error) {
+func (x *AllocGroups) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	var s Session
-	ok, err := load(tx, keySession(op.Session), &s)
+	ok, err := load(tx, keySession(x.Session), &s)
 	if err != nil {
 		return nil, err
 	}
 	if !ok {
-		return nil, expired(op.Session)
+		return nil, expired(x.Session)
 	}
 	d, err := LoadDrive(tx, s.Drive)
 	if err != nil {
 		return nil, err
 	}
-	first, err := d.Space().AllocGroups(tx, op.N)
+	first, err := d.Space().AllocGroups(tx, x.N)
 	if err != nil {
 		return nil, err
 	}
@@ -84,7 +83,7 @@ func (m *Machine) allocGroups(tx kv.Tx, op *AllocGroups) (meta.Result, error) {
 	if joined {
 		tx.Delete(before)
 	}
-	store(tx, keyGroupsTo(s.ID, first+uint64(op.N)-1), &start)
+	store(tx, keyGroupsTo(s.ID, first+uint64(x.N)-1), &start)
 	return &meta.BytesResult{Data: binary.BigEndian.AppendUint64(nil, first)}, nil
 }
 

@@ -43,12 +43,9 @@ func (x SetRollback) Accepting(witnessed chunk.Position) SetRollback {
 	return SetRollback{Epoch: incarnation(x.Epoch)<<acceptedBits | count}
 }
 
-// RevokeAll ends all sessions of a drive group and refuses all earlier tokens, because the
-// group may have missed revocations. It is applied before a leader has loaded the sessions.
-// It needs meta.ClusterV4. Result: *meta.EmptyResult.
+// RevokeAll ends all sessions of a drive group and refuses all earlier tokens, because the group
+// may have missed revocations. It is applied before a leader has loaded the sessions.
 type RevokeAll struct{}
-
-func (*RevokeAll) internalKind() uint8 { return kindRevokeAll }
 
 // Wire codes nothing.
 func (*RevokeAll) Wire(*wire.Coder) {}
@@ -57,21 +54,21 @@ func (*RevokeAll) Wire(*wire.Coder) {}
 // the revocations of drives, none of which has the id 0.
 func keyRevokedAll() []byte { return key64(spaceRevoked, 0) }
 
-func (*RevokeAll) apply(m *Machine, tx kv.Tx, st tree.Stamp) error {
+func (*RevokeAll) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	sessions, err := Sessions(tx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for _, s := range sessions {
 		if err := m.closeSession(tx, st, s.ID); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	last, err := loadCounter(tx, keyRevokedAll())
 	if err == nil {
 		storeCounter(tx, keyRevokedAll(), max(last, uint64(st.Now)))
 	}
-	return err
+	return nil, err
 }
 
 // checkRevokedAll is for tokens that have a time of issue. NextSerial covers serial numbers.

@@ -5,17 +5,15 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 )
 
-// SetLayout replaces the layout of the drive groups, and is its stored record. It needs
-// meta.ClusterV3. errs.Again: the stored revision is not the one before.
-// Result: *meta.EmptyResult.
+// SetLayout replaces the layout of the drive groups, and is its stored record. errs.Again: the
+// stored revision is not the one before.
 type SetLayout struct {
 	Layout meta.GroupLayout
 	InUse  uint32 // the new Cluster.Groups
 }
-
-func (*SetLayout) internalKind() uint8 { return kindSetLayout }
 
 // Wire codes the fields in order.
 func (x *SetLayout) Wire(c *wire.Coder) {
@@ -46,21 +44,21 @@ func Layout(v kv.View) (*meta.GroupLayout, error) {
 
 var errLayoutChanged = errs.E("", errs.Again, "the placement of the drive groups has just changed", nil)
 
-func setLayout(tx kv.Tx, op *SetLayout) error {
+func (x *SetLayout) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	var stored SetLayout
 	if _, err := load(tx, keyLayout(), &stored); err != nil {
-		return err
+		return nil, err
 	}
 	var cluster Cluster
 	formed, err := load(tx, keyCluster(), &cluster)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if !formed || op.Layout.Revision != stored.Layout.Revision+1 || op.InUse < cluster.Groups {
-		return errLayoutChanged
+	if !formed || x.Layout.Revision != stored.Layout.Revision+1 || x.InUse < cluster.Groups {
+		return nil, errLayoutChanged
 	}
-	cluster.Groups = op.InUse
+	cluster.Groups = x.InUse
 	store(tx, keyCluster(), &cluster)
-	store(tx, keyLayout(), op)
-	return bumpMapVersion(tx)
+	store(tx, keyLayout(), x)
+	return nil, bumpMapVersion(tx)
 }

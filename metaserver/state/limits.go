@@ -17,8 +17,6 @@ type SetLimits struct {
 	KeepOps, KeepBandwidth bool // that limit stays as it is
 }
 
-func (*SetLimits) internalKind() uint8 { return kindSetLimits }
-
 // Wire codes the fields in order.
 func (x *SetLimits) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
@@ -30,12 +28,12 @@ func (x *SetLimits) Wire(c *wire.Coder) {
 
 func keyLimits(d meta.DriveID) []byte { return key64(spaceLimits, uint64(d)) }
 
-func (x *SetLimits) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
+func (x *SetLimits) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	_, driveErr := LiveDrive(tx, x.Drive)
 	snapshots, listErr := Snapshots(tx, x.Drive)
 	limits, err := LimitsOf(tx, x.Drive)
 	if err := cmp.Or(driveErr, listErr, err); err != nil {
-		return err
+		return nil, err
 	}
 	if !x.KeepOps {
 		limits.MaxOps = x.MaxOps
@@ -48,10 +46,10 @@ func (x *SetLimits) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
 		if reader, err := LoadDrive(tx, s.Reader); err == nil && !reader.Dropped {
 			storeLimits(tx, s.Reader, limits)
 		} else if err != nil && !errs.Is(err, errs.NotExist) { // it exists from its first mount on
-			return err
+			return nil, err
 		}
 	}
-	return nil
+	return nil, nil
 }
 
 func storeLimits(tx kv.Tx, d meta.DriveID, limits meta.Limits) {

@@ -4,9 +4,9 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 )
-
-// The operations of this file need meta.ClusterV3. Their result is *meta.EmptyResult.
 
 // keptRuns bounds Lineage.Runs. A position before the first of them is accepted
 // unchecked.
@@ -38,8 +38,6 @@ type Run struct {
 // term has an effect.
 type StartRun struct{ ID, Term uint64 }
 
-func (*StartRun) internalKind() uint8 { return kindStartRun }
-
 // Wire codes the fields in order.
 func (x *StartRun) Wire(c *wire.Coder) {
 	c.U64(&x.ID)
@@ -53,8 +51,6 @@ type SetRollback struct {
 	// Unless it is zero, the group deletes nothing.
 	Witnessed chunk.Position
 }
-
-func (*SetRollback) internalKind() uint8 { return kindSetRollback }
 
 // Wire codes the fields in order.
 func (x *SetRollback) Wire(c *wire.Coder) {
@@ -109,21 +105,21 @@ func (x *Lineage) Contains(p chunk.Position, index uint64) bool {
 	return p.Index <= index && (run == Run{} || run.ID == p.Run)
 }
 
-func startRun(tx kv.Tx, index uint64, op *StartRun) error {
+func (x *StartRun) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	l, err := ReadLineage(tx)
-	if err == nil && op.Term > l.RunAt(index).Term {
-		l.Runs = append(l.Runs[max(0, len(l.Runs)+1-keptRuns):], Run{*op, index})
+	if err == nil && x.Term > l.RunAt(st.Index).Term {
+		l.Runs = append(l.Runs[max(0, len(l.Runs)+1-keptRuns):], Run{*x, st.Index})
 		store(tx, keyLineage(), &l)
 	}
-	return err
+	return nil, err
 }
 
 // setRollback ignores a finding that was made before the last rollback was accepted.
-func setRollback(tx kv.Tx, op *SetRollback) error {
+func (x *SetRollback) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	l, err := ReadLineage(tx)
-	if err == nil && op.Epoch >= l.Rollback.Epoch {
-		l.Rollback = *op
+	if err == nil && x.Epoch >= l.Rollback.Epoch {
+		l.Rollback = *x
 		store(tx, keyLineage(), &l)
 	}
-	return err
+	return nil, err
 }

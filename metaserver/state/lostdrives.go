@@ -10,19 +10,21 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 )
 
 // If group 0 goes back to an older state, it forgets the latest drives. Their tokens stay valid,
 // and their files stay in any drive group that did not go back.
 
-// SkipDriveIDs keeps new drives from getting the ids of forgotten ones; group 0. It needs
-// meta.ClusterV3. Result: *meta.EmptyResult.
+// SkipDriveIDs keeps new drives from getting the ids of forgotten ones; group 0.
 type SkipDriveIDs struct{}
-
-func (*SkipDriveIDs) internalKind() uint8 { return kindSkipDriveIDs }
 
 // Wire codes nothing.
 func (*SkipDriveIDs) Wire(*wire.Coder) {}
+
+func (*SkipDriveIDs) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	return nil, skipCounter(tx, keyLastDrive(), st.Now)
+}
 
 // skipCounter also goes by the time, because an earlier skip may have been forgotten too.
 func skipCounter(tx kv.Tx, key []byte, now int64) error {
@@ -35,22 +37,20 @@ func skipCounter(tx kv.Tx, key []byte, now int64) error {
 }
 
 // Recovered says that group 0 may have missed changes. It skips the drive ids, map versions and
-// placement epochs that those may have used, and cancels the deletions of drives, which their groups
-// may have refused. It needs meta.ClusterV3. From meta.ClusterV4 it skips the revisions of records
-// too, and in a drive group the ids of snapshots. Result: *meta.EmptyResult.
+// placement epochs that those may have used, and cancels the deletions of drives, which their
+// groups may have refused. From meta.ClusterV4 it skips the revisions of records too, and in a
+// drive group the ids of snapshots.
 type Recovered struct{}
-
-func (*Recovered) internalKind() uint8 { return kindRecovered }
 
 // Wire codes nothing.
 func (*Recovered) Wire(*wire.Coder) {}
 
 func keyRecoveredDrive() []byte { return append(prefix(spaceCounter), "recovered-drive"...) }
 
-func (m *Machine) recovered(tx kv.Tx, now int64) error {
+func (*Recovered) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	if m.version >= meta.ClusterV4 {
-		if err := m.skipLostIDs(tx, now); err != nil || m.Group != 0 {
-			return err
+		if err := m.skipLostIDs(tx, st.Now); err != nil || m.Group != 0 {
+			return nil, err
 		}
 	}
 	// These count as pruned, so their blocks are looked for on all servers. Each takes space in every map.
@@ -59,7 +59,7 @@ func (m *Machine) recovered(tx kv.Tx, now int64) error {
 	last, lastErr := loadCounter(tx, keyLastDrive())
 	epoch, epochErr := loadCounter(tx, keyPlacementEpoch())
 	if err := cmp.Or(err, lastErr, epochErr); err != nil {
-		return err
+		return nil, err
 	}
 	for _, d := range drives {
 		if d.Deleting {
@@ -69,7 +69,7 @@ func (m *Machine) recovered(tx kv.Tx, now int64) error {
 	}
 	storeCounter(tx, keyRecoveredDrive(), last)
 	storeCounter(tx, keyPlacementEpoch(), epoch+skippedEpochs)
-	return cmp.Or(newPlacement(tx), skipCounter(tx, keyMapVersion(), now), skipCounter(tx, keyLastDrive(), now))
+	return nil, cmp.Or(newPlacement(tx), skipCounter(tx, keyMapVersion(), st.Now), skipCounter(tx, keyLastDrive(), st.Now))
 }
 
 // PredatesRecovery reports whether group 0 may have missed the deletion of a drive.
@@ -101,23 +101,21 @@ func CountUnlisted(v kv.View, listed func(DriveState) bool) (n int, err error) {
 	return n, err
 }
 
-// RelistDrive gives a forgotten drive its name back, or NAME-ID if that is taken; group 0. It
-// needs meta.ClusterV3. Result: *meta.EmptyResult.
+// RelistDrive gives a forgotten drive its name back, or NAME-ID if that is taken; group 0.
 type RelistDrive struct{ Drive }
 
-func (*RelistDrive) internalKind() uint8 { return kindRelistDrive }
-
-func relistDrive(tx kv.Tx, d Drive) error {
+func (x *RelistDrive) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	d := x.Drive
 	drives, err := Drives(tx)
 	last, counterErr := loadCounter(tx, keyLastDrive())
-	if err := cmp.Or(err, counterErr, CheckNotRestoring(tx), CheckDriveName(d.Name)); err != nil {
-		return err
+	if err := cmp.Or(err, counterErr, CheckDriveName(d.Name)); err != nil {
+		return nil, err
 	}
 	if i := slices.IndexFunc(drives, func(other Drive) bool { return other.ID == d.ID }); i >= 0 {
 		if drives[i].Group == d.Group {
-			return nil
+			return nil, nil
 		}
-		return errs.E("", errs.Exist, fmt.Sprintf("drive %q has the same id", drives[i].Name), nil).WithHint("fork that drive, and delete it")
+		return nil, errs.E("", errs.Exist, fmt.Sprintf("drive %q has the same id", drives[i].Name), nil).WithHint("fork that drive, and delete it")
 	}
 	hasName := func(other Drive) bool { return other.Name == d.Name }
 	if slices.ContainsFunc(drives, hasName) {
@@ -125,9 +123,9 @@ func relistDrive(tx kv.Tx, d Drive) error {
 		d.Name = strings.TrimRight(d.Name[:min(len(d.Name), MaxDriveName-len(suffix))], "-") + suffix
 	}
 	if slices.ContainsFunc(drives, hasName) {
-		return errs.E("", errs.Exist, fmt.Sprintf("drive %q exists", d.Name), nil).WithHint("fork that drive, and delete it")
+		return nil, errs.E("", errs.Exist, fmt.Sprintf("drive %q exists", d.Name), nil).WithHint("fork that drive, and delete it")
 	}
 	storeCounter(tx, keyLastDrive(), max(last, uint64(d.ID)))
 	store(tx, keyDriveName(d.Name), &d)
-	return nil
+	return nil, nil
 }

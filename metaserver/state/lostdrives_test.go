@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/tree"
 )
 
 func TestRelistDrive(t *testing.T) {
@@ -23,7 +24,7 @@ func TestRelistDrive(t *testing.T) {
 		{Drive{ID: 3, Name: long, Group: 1}, long},
 		{Drive{ID: 4, Name: long, Group: 1}, long[2:] + "-4"},
 	} {
-		err := relistDrive(tx, c.drive)
+		_, err := (&RelistDrive{c.drive}).apply(new(Machine), tx, tree.Stamp{})
 		found, _ := FindDrive(tx, c.want)
 		if c.want == "" && !errs.Is(err, errs.Exist) || c.want != "" && (err != nil || found.ID != c.drive.ID) {
 			t.Errorf("%+v: want %q, got %+v, %v", c.drive, c.want, found, err)
@@ -40,7 +41,7 @@ func TestRelistDrive(t *testing.T) {
 func TestRecoveryCancelsDeletions(t *testing.T) {
 	tx := kv.NewMem().Begin()
 	store(tx, keyDriveName("mounted"), &Drive{ID: 1, Name: "mounted", Group: 1, Deleting: true})
-	if err := new(Machine).recovered(tx, 0); err != nil {
+	if _, err := new(Recovered).apply(new(Machine), tx, tree.Stamp{}); err != nil {
 		t.Fatal(err)
 	}
 	if d, err := FindDrive(tx, "mounted"); err != nil || d.Deleting {

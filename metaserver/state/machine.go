@@ -23,7 +23,9 @@ import (
 type Machine struct {
 	Group uint32
 
-	version meta.ClusterVersion // set in the copy that applies one entry
+	// These are set in the copy that applies one entry.
+	version meta.ClusterVersion
+	item    int // the position of the current command in the entry
 }
 
 // space returns a drive's namespace under the rules of the entry being applied.
@@ -66,7 +68,8 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 		it := &e.Items[i]
 		switch it.kind() {
 		case itemInternal:
-			out.List[i] = outcome(m.applyInternal(tx, st, i, it.Internal))
+			m.item = i
+			out.List[i] = outcome(m.applyInternal(tx, st, it.Internal))
 		case itemLog:
 			out.List[i] = outcome(m.applyLog(tx, st, it))
 		default:
@@ -94,108 +97,6 @@ func outcome(res meta.Result, err error) meta.Outcome {
 		return meta.Failed(err)
 	}
 	return meta.Outcome{Result: res}
-}
-
-func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, pos int, op Internal) (meta.Result, error) {
-	switch op := op.(type) {
-	case familyOp:
-		// Part of a family is missing during a restore, so Prune would free what forks read.
-		if err := CheckNotRestoring(tx); err != nil {
-			return nil, err
-		}
-		return &meta.EmptyResult{}, op.apply(m, tx, st)
-	case *OpenSession:
-		return m.openSession(tx, st, pos, op)
-	case *CloseSession:
-		return &meta.EmptyResult{}, m.closeSession(tx, st, op.Session)
-	case *InitDrive:
-		return &meta.EmptyResult{}, m.initDrive(tx, st, op)
-	case *DropDrive:
-		return &meta.EmptyResult{}, m.dropDrive(tx, st, op)
-	case *ResolveOrphans:
-		return &meta.EmptyResult{}, m.resolveOrphans(tx, st, op)
-	case *UnpinOrphans:
-		return &meta.EmptyResult{}, m.unpinOrphans(tx, st, op)
-	case *Reclaim:
-		return m.reclaim(tx, st, op)
-	case *ForgetFreed:
-		return &meta.EmptyResult{}, tree.ForgetFreed(tx, op.Keys)
-	case *CopiesDone:
-		return &meta.EmptyResult{}, tree.LateAck(tx, op.Copies)
-	case *CopiesLost:
-		return &meta.EmptyResult{}, tree.MarkMissing(tx, op.Copies)
-	case *ReserveBlocks:
-		return &meta.EmptyResult{}, tree.Reserve(tx, st, op.Reservation)
-	case *Relocate:
-		return &meta.EmptyResult{}, m.relocate(tx, st, op)
-	case *MoveBlocks:
-		for _, move := range op.Moves {
-			if err := tree.MoveBlock(tx, st, op.Epoch, move); err != nil {
-				return nil, err
-			}
-		}
-		return &meta.EmptyResult{}, nil
-	case *ForgetSurplus:
-		tree.ForgetSurplus(tx, op.Copies)
-		return &meta.EmptyResult{}, nil
-	case *SetTiers:
-		return &meta.EmptyResult{}, setTiers(tx, op)
-	case *ConvertBlocks:
-		return &meta.EmptyResult{}, tree.Convert(tx, st, op.Done, op.Next)
-	case *ForgetObjects:
-		tree.ForgetObjects(tx, op.IDs)
-		return &meta.EmptyResult{}, nil
-	case *RaiseVersion:
-		return &meta.EmptyResult{}, raiseVersion(tx, op)
-	case *ExpireRetained:
-		return &meta.EmptyResult{}, m.expireRetained(tx, st)
-	case *ConfineBlocks:
-		return &meta.EmptyResult{}, m.confineBlocks(tx, st)
-	case *SetFormation:
-		return &meta.EmptyResult{}, setFormation(tx, op)
-	case *StartRun:
-		return &meta.EmptyResult{}, startRun(tx, st.Index, op)
-	case *SetRollback:
-		return &meta.EmptyResult{}, setRollback(tx, op)
-	case *ClaimBucket:
-		store(tx, keyClaim(op.Bucket), op)
-		return &meta.EmptyResult{}, nil
-	case *SetLostObjects:
-		store(tx, keyLostObjects(), op)
-		return &meta.EmptyResult{}, nil
-	case *WriteLog:
-		return &meta.EmptyResult{}, advanceWriteLog(tx, op)
-	case *ReplayWriteLog:
-		return m.replayWriteLog(tx, st, op)
-	case *Swept:
-		return &meta.EmptyResult{}, swept(tx, op)
-	case *AckReplies:
-		for _, id := range op.Ops {
-			tx.Delete(keyReply(op.Session, id))
-		}
-		return &meta.EmptyResult{}, nil
-	case *AllocGroups:
-		return m.allocGroups(tx, op)
-	case *SetQuota:
-		return &meta.EmptyResult{}, setQuota(tx, op)
-	case dirQuotaOp:
-		return applyDirQuotaOp(tx, st, op)
-	case *Measure:
-		return measure(tx, op)
-	case *Revoke:
-		return &meta.EmptyResult{}, revoke(tx, st, op)
-	case *Retoken:
-		return &meta.EmptyResult{}, retoken(tx, op)
-	case *Import:
-		return &meta.EmptyResult{}, m.importPairs(tx, op)
-	case *CreateDrive, *PutRecord:
-		if err := CheckNotRestoring(tx); err != nil {
-			return nil, err
-		}
-	case *Follow:
-		return &meta.EmptyResult{}, follow(tx, op)
-	}
-	return m.applyCluster(tx, st.Now, op)
 }
 
 // DriveState is a drive inside its group.
@@ -252,111 +153,160 @@ func GroupDrives(v kv.View) ([]DriveState, error) {
 	return list, err
 }
 
-func (m *Machine) initDrive(tx kv.Tx, st tree.Stamp, op *InitDrive) error {
-	if _, err := LoadDrive(tx, op.Drive); !errs.Is(err, errs.NotExist) {
-		return err // there already, or unreadable
+// InitDrive makes a drive's root in its group; idempotent.
+type InitDrive struct {
+	Drive meta.DriveID
+	Name  string // for people; names are decided in group 0
+}
+
+// Wire codes the fields in order.
+func (x *InitDrive) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Drive)
+	c.String(&x.Name)
+}
+
+func (x *InitDrive) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	if _, err := LoadDrive(tx, x.Drive); !errs.Is(err, errs.NotExist) {
+		return nil, err // there already, or unreadable
 	}
 	last, err := loadCounter(tx, keyLastLayer())
 	if err != nil {
-		return err
+		return nil, err
 	}
-	d := DriveState{ID: op.Drive, Name: op.Name, Layer: meta.LayerID(last + 1)}
+	d := DriveState{ID: x.Drive, Name: x.Name, Layer: meta.LayerID(last + 1)}
 	if err := d.Space().Init(tx, st, meta.ModeDir|0o755, 0, 0); err != nil {
-		return err
+		return nil, err
 	}
 	storeCounter(tx, keyLastLayer(), last+1)
 	store(tx, keyDrive(d.ID), &d)
-	return nil
+	return nil, nil
 }
 
-func (m *Machine) dropDrive(tx kv.Tx, st tree.Stamp, op *DropDrive) error {
-	d, err := LoadDrive(tx, op.Drive)
+// DropDrive ends a drive in its group: its sessions are closed, its content goes to the reclaim
+// queue. Unless Force, errs.Busy while sessions are open. Idempotent.
+type DropDrive struct {
+	Drive meta.DriveID
+	Force bool
+}
+
+// Wire codes the fields in order.
+func (x *DropDrive) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Drive)
+	c.Bool(&x.Force)
+}
+
+func (x *DropDrive) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	d, err := LoadDrive(tx, x.Drive)
 	if errs.Is(err, errs.NotExist) {
-		return nil
+		return nil, nil
 	}
 	if err != nil || d.Dropped {
-		return err
+		return nil, err
 	}
 	open, err := sessionsOf(tx, d.ID)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	mounts := 0
 	for _, id := range open {
 		var s Session
 		if _, err := load(tx, keySession(id), &s); err != nil {
-			return err
+			return nil, err
 		}
 		if m.version < meta.ClusterV3 || s.Client.Dir != meta.GatewayDir {
 			mounts++
 		}
 	}
-	if mounts > 0 && !op.Force {
+	if mounts > 0 && !x.Force {
 		text := fmt.Sprintf("drive %q is mounted", d.Name)
 		if mounts > 1 {
 			text += fmt.Sprintf(" %d times", mounts)
 		}
-		return errs.E("drive.delete", errs.Busy, text, nil).
+		return nil, errs.E("drive.delete", errs.Busy, text, nil).
 			WithHint("unmount it first, or use --force to end its mounts")
 	}
 	if err := checkNotInMerge(tx, d.ID); err != nil {
-		return err
+		return nil, err
 	}
 	if err := m.dropSnapshots(tx, st, &d); err != nil {
-		return err
+		return nil, err
 	}
 	for _, s := range open {
 		if err := m.closeSession(tx, st, s); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	if err := d.Space().Drop(tx, st); err != nil {
-		return err
+		return nil, err
 	}
 	if err := dropRevocations(tx, d.ID); err != nil {
-		return err
+		return nil, err
 	}
 	if err := dropFeed(tx, &d); err != nil {
-		return err
+		return nil, err
 	}
 	if m.version >= meta.ClusterV3 {
 		tx.Delete(keyLimits(d.ID))
 	}
 	if err := dropTiers(tx, &d); err != nil {
-		return err
+		return nil, err
 	}
 	if err := cmp.Or(wipe(tx, keyWriteLogs(d.ID)), wipe(tx, keyPacking(d.ID))); err != nil {
-		return err
+		return nil, err
 	}
 	d.Dropped = true
 	store(tx, keyDrive(d.ID), &d)
-	return nil
+	return nil, nil
 }
 
-func (m *Machine) resolveOrphans(tx kv.Tx, st tree.Stamp, op *ResolveOrphans) error {
-	d, err := LoadDrive(tx, op.Drive)
+// OrphanPins says which sessions pin an orphan.
+type OrphanPins struct {
+	Ino  meta.Ino
+	Pins []meta.SessionID
+}
+
+// Wire codes the fields in order.
+func (x *OrphanPins) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Ino)
+	wire.List(c, &x.Pins, wire.Uint[meta.SessionID])
+}
+
+// ResolveOrphans stamps the pins of fresh orphans; those without any are reclaimed.
+type ResolveOrphans struct {
+	Drive   meta.DriveID
+	Orphans []OrphanPins
+}
+
+// Wire codes the fields in order.
+func (x *ResolveOrphans) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Drive)
+	wire.List(c, &x.Orphans, func(c *wire.Coder, o *OrphanPins) { o.Wire(c) })
+}
+
+func (x *ResolveOrphans) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	d, err := LoadDrive(tx, x.Drive)
 	if errs.Is(err, errs.NotExist) {
-		return nil
+		return nil, nil
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	for _, o := range op.Orphans {
+	for _, o := range x.Orphans {
 		live := o.Pins[:0:0]
 		for _, s := range o.Pins {
 			ok, err := d.pins(tx, s, o.Ino)
 			if err != nil {
-				return err
+				return nil, err
 			}
 			if ok {
 				live = append(live, s)
 			}
 		}
 		if err := d.Space().ResolveOrphan(tx, st, o.Ino, live); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	return nil
+	return nil, nil
 }
 
 // pins reports whether a session that counts an orphan as referenced keeps it. One
@@ -375,17 +325,29 @@ func (x *DriveState) pins(v kv.View, id meta.SessionID, ino meta.Ino) (bool, err
 	return in, err
 }
 
-func (m *Machine) unpinOrphans(tx kv.Tx, st tree.Stamp, op *UnpinOrphans) error {
+// UnpinOrphans takes a session's pins off orphans.
+type UnpinOrphans struct {
+	Session meta.SessionID
+	Inos    []meta.Ino
+}
+
+// Wire codes the fields in order.
+func (x *UnpinOrphans) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Session)
+	wire.List(c, &x.Inos, wire.Uint[meta.Ino])
+}
+
+func (x *UnpinOrphans) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	var s Session
-	ok, err := load(tx, keySession(op.Session), &s)
-	if err != nil || !ok || len(op.Inos) == 0 {
-		return err
+	ok, err := load(tx, keySession(x.Session), &s)
+	if err != nil || !ok || len(x.Inos) == 0 {
+		return nil, err
 	}
 	d, err := LoadDrive(tx, s.Drive)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return d.Space().UnpinOrphans(tx, st, s.ID, op.Inos)
+	return nil, d.Space().UnpinOrphans(tx, st, s.ID, x.Inos)
 }
 
 // Read executes a read operation on behalf of a session's drive.

@@ -14,8 +14,6 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// The operations of this file need meta.ClusterV2. Their result is *meta.EmptyResult.
-
 // SetServerState changes the state of a server, and begins a placement epoch if
 // that changes the set of active chunk servers. It is also the stored record.
 // errs.Stale: the state is not From.
@@ -23,8 +21,6 @@ type SetServerState struct {
 	Server   meta.ServerRef
 	From, To meta.ServerState
 }
-
-func (*SetServerState) internalKind() uint8 { return kindSetServerState }
 
 // Wire codes the fields in order.
 func (x *SetServerState) Wire(c *wire.Coder) {
@@ -42,37 +38,11 @@ type SetPolicy struct {
 	Groups    uint32
 }
 
-func (*SetPolicy) internalKind() uint8 { return kindSetPolicy }
-
 // Wire codes the fields in order.
 func (x *SetPolicy) Wire(c *wire.Coder) {
 	c.U32(&x.Copies)
 	c.U64(&x.DownAfter)
 	c.U32(&x.Groups)
-}
-
-// MoveBlocks records that blocks have been copied to their servers in Epoch.
-type MoveBlocks struct {
-	Epoch uint64
-	Moves []tree.BlockMove
-}
-
-func (*MoveBlocks) internalKind() uint8 { return kindMoveBlocks }
-
-// Wire codes the fields in order.
-func (x *MoveBlocks) Wire(c *wire.Coder) {
-	c.U64(&x.Epoch)
-	wire.List(c, &x.Moves, func(c *wire.Coder, m *tree.BlockMove) { m.Wire(c) })
-}
-
-// ForgetSurplus takes deleted copies off the surplus list.
-type ForgetSurplus struct{ Copies []meta.BlockCopy }
-
-func (*ForgetSurplus) internalKind() uint8 { return kindForgetSurplus }
-
-// Wire codes the list.
-func (x *ForgetSurplus) Wire(c *wire.Coder) {
-	wire.List(c, &x.Copies, func(c *wire.Coder, b *meta.BlockCopy) { b.Wire(c) })
 }
 
 func keyServerState(ref meta.ServerRef) []byte {
@@ -150,36 +120,36 @@ func bumpMapVersion(tx kv.Tx) error {
 	return err
 }
 
-func setServerState(tx kv.Tx, op *SetServerState) error {
-	current, err := StateOf(tx, op.Server)
+func (x *SetServerState) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	current, err := StateOf(tx, x.Server)
 	switch {
-	case err != nil || current == op.To:
-		return err
+	case err != nil || current == x.To:
+		return nil, err
 	case current == meta.ServerRemoved:
-		return RemovedError(op.Server)
-	case current != op.From:
-		return errs.E("", errs.Stale, fmt.Sprintf("%s is %s, not %s", op.Server, current, op.From), nil)
+		return nil, RemovedError(x.Server)
+	case current != x.From:
+		return nil, errs.E("", errs.Stale, fmt.Sprintf("%s is %s, not %s", x.Server, current, x.From), nil)
 	}
-	isChunk, id := op.Server.Role == meta.ChunkServer, chunk.ServerID(op.Server.ID)
+	isChunk, id := x.Server.Role == meta.ChunkServer, chunk.ServerID(x.Server.ID)
 	if isChunk && current == meta.ServerActive {
 		if err := checkCanLeave(tx, id); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	if op.To == meta.ServerActive {
-		tx.Delete(keyServerState(op.Server))
+	if x.To == meta.ServerActive {
+		tx.Delete(keyServerState(x.Server))
 	} else {
-		store(tx, keyServerState(op.Server), op)
+		store(tx, keyServerState(x.Server), x)
 	}
-	if isChunk && op.To == meta.ServerRemoved {
+	if isChunk && x.To == meta.ServerRemoved {
 		tx.Delete(keyServer(id))
 	}
-	if isChunk && (current == meta.ServerActive || op.To == meta.ServerActive) {
+	if isChunk && (current == meta.ServerActive || x.To == meta.ServerActive) {
 		if err := newPlacement(tx); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	return bumpMapVersion(tx)
+	return nil, bumpMapVersion(tx)
 }
 
 // checkCanLeave refuses to leave fewer active chunk servers than copies.
@@ -202,28 +172,28 @@ func checkCanLeave(v kv.View, id chunk.ServerID) error {
 	return nil
 }
 
-func setPolicy(tx kv.Tx, now int64, op *SetPolicy) error {
+func (x *SetPolicy) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	var cluster Cluster
 	if _, err := load(tx, keyCluster(), &cluster); err != nil {
-		return err
+		return nil, err
 	}
-	if op.Groups > cluster.Groups {
+	if x.Groups > cluster.Groups {
 		if l, err := Layout(tx); err != nil || l != nil {
-			return cmp.Or(err, error(errLayoutChanged))
+			return nil, cmp.Or(err, error(errLayoutChanged))
 		}
-		cluster.Groups = op.Groups
+		cluster.Groups = x.Groups
 		store(tx, keyCluster(), &cluster)
 	}
-	if op.Copies != 0 && op.Copies != cluster.Copies {
-		if err := raiseCopies(tx, cluster, op.Copies); err != nil {
-			return err
+	if x.Copies != 0 && x.Copies != cluster.Copies {
+		if err := raiseCopies(tx, cluster, x.Copies); err != nil {
+			return nil, err
 		}
-		storeCounter(tx, keyCopiesRaised(), uint64(now))
+		storeCounter(tx, keyCopiesRaised(), uint64(st.Now))
 	}
-	if op.DownAfter != 0 {
-		storeCounter(tx, keyDownAfter(), op.DownAfter)
+	if x.DownAfter != 0 {
+		storeCounter(tx, keyDownAfter(), x.DownAfter)
 	}
-	return bumpMapVersion(tx)
+	return nil, bumpMapVersion(tx)
 }
 
 func raiseCopies(tx kv.Tx, cluster Cluster, copies uint32) error {

@@ -106,8 +106,6 @@ type BeginMerge struct {
 	Request uint64       // the same for each attempt of a call; see MergeReceipt
 }
 
-func (*BeginMerge) internalKind() uint8 { return kindBeginMerge }
-
 // Wire codes the fields in order.
 func (x *BeginMerge) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
@@ -116,13 +114,15 @@ func (x *BeginMerge) Wire(c *wire.Coder) {
 	c.U64(&x.Request)
 }
 
+func (x *BeginMerge) barriers() (flush, recall meta.DriveID) { return unflushed(x.From), x.Drive }
+
 // IsRollback reports whether From is a snapshot of the drive itself.
 func (x *BeginMerge) IsRollback() bool { return x.From.Drive == x.Drive }
 
-func (x *BeginMerge) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
+func (x *BeginMerge) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	d, err := LiveDrive(tx, x.Drive)
 	if err := cmp.Or(err, CheckNotMerging(tx, d.ID), checkNoWriteLog(tx, d.ID), checkNoHolder(tx, d.ID, d.Name)); err != nil {
-		return err
+		return nil, err
 	}
 	m := Merge{BeginMerge: *x}
 	m.FirstGroup, err = d.Space().AllocGroups(tx, tree.PatchGroups)
@@ -132,7 +132,7 @@ func (x *BeginMerge) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
 	if err == nil {
 		store(tx, keyMerge(d.ID), &m)
 	}
-	return err
+	return nil, err
 }
 
 // Limits of a page of a patch, which may be exceeded by one record.
@@ -218,8 +218,6 @@ type StagePatch struct {
 	Receipt MergeReceipt // with Commit
 }
 
-func (*StagePatch) internalKind() uint8 { return kindStagePatch }
-
 // Wire codes the fields in order.
 func (x *StagePatch) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
@@ -237,24 +235,24 @@ func (x *StagePatch) all(yield func(key, val []byte) bool) {
 	}
 }
 
-func (x *StagePatch) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
+func (x *StagePatch) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	m, ok, err := MergeInto(tx, x.Drive)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if !ok || m.ID != x.ID || m.Committed || m.Advanced > 0 {
-		return errs.E("", errs.Unavailable, fmt.Sprintf("merge %x was abandoned after a change of leader", x.ID), nil)
+		return nil, errs.E("", errs.Unavailable, fmt.Sprintf("merge %x was abandoned after a change of leader", x.ID), nil)
 	}
 	if x.Commit {
 		if err := addReceipt(tx, m.From.Drive, x.Receipt); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	store(tx, keyPatch(m.Drive, m.Staged), x)
 	m.Staged++
 	m.Committed = x.Commit
 	store(tx, keyMerge(m.Drive), &m)
-	return nil
+	return nil, nil
 }
 
 // AdvanceMerge applies or discards the next page. errs.Again: it did, and more are left.
@@ -264,35 +262,33 @@ type AdvanceMerge struct {
 	ID    uint64
 }
 
-func (*AdvanceMerge) internalKind() uint8 { return kindAdvanceMerge }
-
 // Wire codes the fields in order.
 func (x *AdvanceMerge) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
 	c.U64(&x.ID)
 }
 
-func (x *AdvanceMerge) apply(_ *Machine, tx kv.Tx, st tree.Stamp) error {
+func (x *AdvanceMerge) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	m, ok, err := MergeInto(tx, x.Drive)
 	if err != nil || !ok || m.ID != x.ID {
-		return err
+		return nil, err
 	}
 	if m.Committed {
 		if err := m.applyPage(tx, st); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	tx.Delete(keyPatch(m.Drive, m.Advanced))
 	m.Advanced++
 	if m.Advanced < m.Staged {
 		store(tx, keyMerge(m.Drive), &m)
-		return errs.E("", errs.Again, mergeInProgress, nil)
+		return nil, errs.E("", errs.Again, mergeInProgress, nil)
 	}
 	tx.Delete(keyMerge(m.Drive))
 	if m.Committed && !m.IsRollback() {
-		return m.keepSource(tx)
+		return nil, m.keepSource(tx)
 	}
-	return layers.Release(tx, m.Source)
+	return nil, layers.Release(tx, m.Source)
 }
 
 // keepSource makes the source the base of the fork's next merge. An earlier base stays

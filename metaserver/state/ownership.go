@@ -5,11 +5,12 @@ import (
 	"agentdrive/internal/formation"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 )
 
-// The operations of this file record what the cluster owns and may delete. They need
-// meta.ClusterV3, and their result is *meta.EmptyResult. Each is also the stored record.
-// A restore copies none of them.
+// The operations of this file record what the cluster owns and may delete. Each is also the stored
+// record. A restore copies none of them.
 
 // SetFormation gives the cluster its formation; later ones are ignored. Group 0.
 type SetFormation struct {
@@ -17,8 +18,6 @@ type SetFormation struct {
 	// Adopted: the cluster existed before, so its chunk servers have blocks and no formation.
 	Adopted bool
 }
-
-func (*SetFormation) internalKind() uint8 { return kindSetFormation }
 
 // Wire codes the fields in order.
 func (x *SetFormation) Wire(c *wire.Coder) {
@@ -34,12 +33,12 @@ func Formation(v kv.View) (stored SetFormation, err error) {
 	return stored, err
 }
 
-func setFormation(tx kv.Tx, op *SetFormation) error {
+func (x *SetFormation) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	if current, err := Formation(tx); err != nil || !current.ID.IsZero() {
-		return err
+		return nil, err
 	}
-	store(tx, keyFormation(), op)
-	return bumpMapVersion(tx)
+	store(tx, keyFormation(), x)
+	return nil, bumpMapVersion(tx)
 }
 
 // ClaimBucket is a drive group's half of the proof that it owns its objects in a bucket.
@@ -52,13 +51,16 @@ type ClaimBucket struct {
 	Directories []uint64
 }
 
-func (*ClaimBucket) internalKind() uint8 { return kindClaimBucket }
-
 // Wire codes the fields in order.
 func (x *ClaimBucket) Wire(c *wire.Coder) {
 	c.String(&x.Bucket)
 	wire.List(c, &x.Tokens, (*wire.Coder).String)
 	wire.List(c, &x.Directories, wire.Uint[uint64])
+}
+
+func (x *ClaimBucket) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	store(tx, keyClaim(x.Bucket), x)
+	return nil, nil
 }
 
 func keyClaim(bucket string) []byte { return append(prefix(spaceClaim), bucket...) }
@@ -76,12 +78,15 @@ type SetLostObjects struct {
 	Cause  string // of the last failure
 }
 
-func (*SetLostObjects) internalKind() uint8 { return kindSetLostObjects }
-
 // Wire codes the fields in order.
 func (x *SetLostObjects) Wire(c *wire.Coder) {
 	wire.List(c, &x.Blocks, func(c *wire.Coder, id *chunk.BlockID) { id.Wire(c) })
 	c.String(&x.Cause)
+}
+
+func (x *SetLostObjects) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	store(tx, keyLostObjects(), x)
+	return nil, nil
 }
 
 func keyLostObjects() []byte { return append(prefix(spaceCounter), "lost-objects"...) }

@@ -9,14 +9,12 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// SetPacking sets the age at which a drive's small files are packed into blocks. It is also
-// the stored record, and needs meta.ClusterV3. Result: *meta.EmptyResult.
+// SetPacking sets the age at which a drive's small files are packed into blocks. It is also the
+// stored record.
 type SetPacking struct {
 	Drive meta.DriveID
 	After int64 // nanoseconds; 0 = never
 }
-
-func (*SetPacking) internalKind() uint8 { return kindSetPacking }
 
 // Wire codes the fields in order.
 func (x *SetPacking) Wire(c *wire.Coder) {
@@ -30,12 +28,12 @@ func keyPacking(d meta.DriveID) []byte {
 	return binary.BigEndian.AppendUint64(keyPackings(), uint64(d))
 }
 
-func (x *SetPacking) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
+func (x *SetPacking) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	_, err := LiveDrive(tx, x.Drive)
 	if err == nil {
 		store(tx, keyPacking(x.Drive), x)
 	}
-	return err
+	return nil, err
 }
 
 // PackAges returns SetPacking.After for the drives that have set it.

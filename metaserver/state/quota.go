@@ -9,9 +9,8 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// SetQuota limits a drive of this group. A limit below what the drive takes
-// only stops its growth. errs.NotExist: the group has no such drive. Result:
-// *meta.EmptyResult.
+// SetQuota limits a drive of this group. A limit below what the drive takes only stops its growth.
+// errs.NotExist: the group has no such drive.
 type SetQuota struct {
 	Drive    meta.DriveID
 	SetBytes bool   // otherwise the limit stays as it is
@@ -19,8 +18,6 @@ type SetQuota struct {
 	SetFiles bool
 	MaxFiles uint64
 }
-
-func (*SetQuota) internalKind() uint8 { return kindSetQuota }
 
 // Wire codes the fields in order.
 func (x *SetQuota) Wire(c *wire.Coder) {
@@ -31,22 +28,22 @@ func (x *SetQuota) Wire(c *wire.Coder) {
 	c.U64(&x.MaxFiles)
 }
 
-func setQuota(tx kv.Tx, op *SetQuota) error {
-	d, err := LoadDrive(tx, op.Drive)
+func (x *SetQuota) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	d, err := LoadDrive(tx, x.Drive)
 	if err == nil && d.ID.IsSnapshot() {
 		err = errReadOnlySnapshot(&d)
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if op.SetBytes {
-		d.MaxBytes = op.MaxBytes
+	if x.SetBytes {
+		d.MaxBytes = x.MaxBytes
 	}
-	if op.SetFiles {
-		d.MaxFiles = op.MaxFiles
+	if x.SetFiles {
+		d.MaxFiles = x.MaxFiles
 	}
 	store(tx, keyDrive(d.ID), &d)
-	return nil
+	return nil, nil
 }
 
 // Measure finds what a drive may still take at this place of the log, besides
@@ -57,16 +54,14 @@ type Measure struct {
 	Reserved Reserved
 }
 
-func (*Measure) internalKind() uint8 { return kindMeasure }
-
 // Wire codes the fields in order.
 func (x *Measure) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
 	x.Reserved.Wire(c)
 }
 
-func measure(tx kv.Tx, op *Measure) (meta.Result, error) {
-	d, err := LoadDrive(tx, op.Drive)
+func (x *Measure) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	d, err := LoadDrive(tx, x.Drive)
 	if err != nil {
 		return nil, err
 	}
@@ -74,7 +69,7 @@ func measure(tx kv.Tx, op *Measure) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	left := d.available(op.Reserved)
+	left := d.available(x.Reserved)
 	return &meta.StatFSResult{
 		Bytes: left.Bytes - min(left.Bytes, bytes), Files: left.Files - min(left.Files, files),
 		MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles,

@@ -4,16 +4,26 @@ import (
 	"cmp"
 
 	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
 
-// reclaim works off the queues of this group's drives in order of their ids, and then
+// Reclaim does a bounded piece of queued work. Result: *meta.BytesResult, one
+// byte: 1 when the queue is empty.
+type Reclaim struct {
+	Budget uint32 // keys
+}
+
+// Wire codes the fields in order.
+func (x *Reclaim) Wire(c *wire.Coder) { c.U32(&x.Budget) }
+
+// apply works off the queues of this group's drives in order of their ids, and then
 // frees what deleted snapshots and forks have left.
-func (m *Machine) reclaim(tx kv.Tx, st tree.Stamp, op *Reclaim) (meta.Result, error) {
-	done, err := m.reclaimDrives(tx, st, int(op.Budget))
+func (x *Reclaim) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	done, err := m.reclaimDrives(tx, st, int(x.Budget))
 	if done && err == nil {
-		done, err = tree.CollectLayers(tx, st, int(op.Budget), forgetTiers)
+		done, err = tree.CollectLayers(tx, st, int(x.Budget), forgetTiers)
 	}
 	switch {
 	case err != nil:

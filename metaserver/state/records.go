@@ -9,6 +9,7 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 )
 
 // Records are values under keys for the control plane; group 0. Each change of
@@ -32,8 +33,6 @@ type PutRecord struct {
 	Nonce  uint64 // random
 }
 
-func (*PutRecord) internalKind() uint8 { return kindPutRecord }
-
 // Wire codes the fields in order.
 func (x *PutRecord) Wire(c *wire.Coder) {
 	c.String(&x.Key)
@@ -42,14 +41,11 @@ func (x *PutRecord) Wire(c *wire.Coder) {
 	c.U64(&x.Nonce)
 }
 
-// RemoveRecord removes a record whose revision is Expect, under the same
-// conditions. Result: *meta.EmptyResult.
+// RemoveRecord removes a record whose revision is Expect, under the same conditions.
 type RemoveRecord struct {
 	Key    string
 	Expect uint64
 }
-
-func (*RemoveRecord) internalKind() uint8 { return kindRemoveRecord }
 
 // Wire codes the fields in order.
 func (x *RemoveRecord) Wire(c *wire.Coder) {
@@ -91,46 +87,46 @@ func revisionResult(n uint64) meta.Result {
 	return &meta.BytesResult{Data: wire.Marshal(nil, recordVersion, &counter{n})}
 }
 
-func putRecord(tx kv.Tx, op *PutRecord) (meta.Result, error) {
-	if err := meta.CheckRecord(op.Key, op.Value); err != nil {
+func (x *PutRecord) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	if err := meta.CheckRecord(x.Key, x.Value); err != nil {
 		return nil, err
 	}
 	var old record
-	exists, err := load(tx, keyRecord(op.Key), &old)
+	exists, err := load(tx, keyRecord(x.Key), &old)
 	if err != nil {
 		return nil, err
 	}
-	if exists && op.Nonce != 0 && old.Nonce == op.Nonce {
+	if exists && x.Nonce != 0 && old.Nonce == x.Nonce {
 		return revisionResult(old.Revision), nil
 	}
-	if err := expectRecord("records.put", op.Key, exists, old.Revision, op.Expect); err != nil {
+	if err := expectRecord("records.put", x.Key, exists, old.Revision, x.Expect); err != nil {
 		return nil, err
 	}
-	revision, err := changeRecord(tx, op.Key, old.Revision)
+	revision, err := changeRecord(tx, x.Key, old.Revision)
 	if err != nil {
 		return nil, err
 	}
-	store(tx, keyRecord(op.Key), &record{Revision: revision, Nonce: op.Nonce, Value: op.Value})
+	store(tx, keyRecord(x.Key), &record{Revision: revision, Nonce: x.Nonce, Value: x.Value})
 	return revisionResult(revision), nil
 }
 
-func removeRecord(tx kv.Tx, op *RemoveRecord) error {
+func (x *RemoveRecord) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	var old record
-	exists, err := load(tx, keyRecord(op.Key), &old)
+	exists, err := load(tx, keyRecord(x.Key), &old)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if op.Expect == 0 {
-		return errs.E("records.delete", errs.Invalid, "the revision to remove is missing", nil)
+	if x.Expect == 0 {
+		return nil, errs.E("records.delete", errs.Invalid, "the revision to remove is missing", nil)
 	}
-	if err := expectRecord("records.delete", op.Key, exists, old.Revision, op.Expect); err != nil {
-		return err
+	if err := expectRecord("records.delete", x.Key, exists, old.Revision, x.Expect); err != nil {
+		return nil, err
 	}
-	if _, err := changeRecord(tx, op.Key, old.Revision); err != nil {
-		return err
+	if _, err := changeRecord(tx, x.Key, old.Revision); err != nil {
+		return nil, err
 	}
-	tx.Delete(keyRecord(op.Key))
-	return nil
+	tx.Delete(keyRecord(x.Key))
+	return nil, nil
 }
 
 func expectRecord(op, key string, exists bool, revision, expect uint64) error {

@@ -9,24 +9,22 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// ReserveBlocks records the blocks that compaction is about to write, and frees
-// those that it reserved before and never published. It needs meta.ClusterV2.
-// Result: *meta.EmptyResult.
+// ReserveBlocks records the blocks that compaction is about to write, and frees those that it
+// reserved before and never published.
 type ReserveBlocks struct{ Reservation tree.Reservation }
-
-func (*ReserveBlocks) internalKind() uint8 { return kindReserveBlocks }
 
 // Wire codes the reservation.
 func (x *ReserveBlocks) Wire(c *wire.Coder) { x.Reservation.Wire(c) }
 
-// Relocate publishes reserved blocks: see tree.Space.Relocate. It needs
-// meta.ClusterV2. Result: *meta.EmptyResult.
+func (x *ReserveBlocks) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	return nil, tree.Reserve(tx, st, x.Reservation)
+}
+
+// Relocate publishes reserved blocks: see tree.Space.Relocate.
 type Relocate struct {
 	Drive  meta.DriveID
 	Blocks []tree.Relocation
 }
-
-func (*Relocate) internalKind() uint8 { return kindRelocate }
 
 // Wire codes the fields in order.
 func (x *Relocate) Wire(c *wire.Coder) {
@@ -46,8 +44,8 @@ func (x *Relocate) Files() []meta.Ino {
 	return slices.Compact(files)
 }
 
-func (m *Machine) relocate(tx kv.Tx, st tree.Stamp, op *Relocate) error {
-	d, err := LoadDrive(tx, op.Drive)
+func (x *Relocate) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	d, err := LoadDrive(tx, x.Drive)
 	if err == nil {
 		err = checkNoMergeInFamily(tx, d.Layer)
 	}
@@ -55,7 +53,7 @@ func (m *Machine) relocate(tx kv.Tx, st tree.Stamp, op *Relocate) error {
 		err = CheckNotRestoring(tx)
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return m.space(&d).Relocate(tx, st, op.Blocks)
+	return nil, m.space(&d).Relocate(tx, st, x.Blocks)
 }

@@ -14,10 +14,9 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// Import writes pairs from a backup into a group that has never been used. Keys
-// must ascend over the whole restore: those already passed are skipped, so a
-// repeated or resumed import changes nothing twice. It needs meta.ClusterV2.
-// Result: *meta.EmptyResult.
+// Import writes pairs from a backup into a group that has never been used. Keys must ascend over
+// the whole restore: those already passed are skipped, so a repeated or resumed import changes
+// nothing twice.
 type Import struct {
 	Backup string
 	Pairs  []Pair
@@ -26,8 +25,6 @@ type Import struct {
 
 // Pair is a key and its value in a group's store.
 type Pair struct{ Key, Value []byte }
-
-func (*Import) internalKind() uint8 { return kindImport }
 
 // Wire codes the fields in order.
 func (x *Import) Wire(c *wire.Coder) {
@@ -75,38 +72,38 @@ func CheckNotRestoring(v kv.View) error {
 		WithHint("wait for it, or run `agentdrive restore` again to resume it")
 }
 
-func (m *Machine) importPairs(tx kv.Tx, op *Import) error {
+func (x *Import) apply(m *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	const hint = "restore into a new cluster, started with `agentdrive up --no-controlplane --data NEW`"
-	if m.version < meta.ClusterV2 || op.Backup == "" {
-		return errs.E("", errs.Invalid, "an import needs cluster version 2 and the ID of a backup", nil)
+	if m.version < meta.ClusterV2 || x.Backup == "" {
+		return nil, errs.E("", errs.Invalid, "an import needs cluster version 2 and the ID of a backup", nil)
 	}
 	p, err := ReadRestoreProgress(tx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if p.Backup == "" {
 		for _, key := range [][]byte{keyLastDrive(), keyLastLayer(), keyRecordRevision()} {
 			if n, err := loadCounter(tx, key); err != nil {
-				return err
+				return nil, err
 			} else if n > 0 {
-				return errs.E("", errs.NotEmpty, "the cluster has already held drives or API records", nil).WithHint(hint)
+				return nil, errs.E("", errs.NotEmpty, "the cluster has already held drives or API records", nil).WithHint(hint)
 			}
 		}
-	} else if p.Backup != op.Backup {
-		return errs.E("", errs.NotEmpty, fmt.Sprintf("the cluster holds backup %s", p.Backup), nil).WithHint(hint)
+	} else if p.Backup != x.Backup {
+		return nil, errs.E("", errs.NotEmpty, fmt.Sprintf("the cluster holds backup %s", p.Backup), nil).WithHint(hint)
 	}
 	if p.Done {
-		return nil
+		return nil, nil
 	}
-	for _, pair := range op.Pairs {
+	for _, pair := range x.Pairs {
 		if bytes.Compare(pair.Key, p.LastKey) > 0 && Restorable(m.Group, pair.Key) {
 			tx.Set(pair.Key, pair.Value)
 			p.LastKey = pair.Key
 		}
 	}
-	p.Backup, p.Done = op.Backup, op.Done
+	p.Backup, p.Done = x.Backup, x.Done
 	store(tx, keyRestore(), &p)
-	return nil
+	return nil, nil
 }
 
 // Restorable reports whether a key holds users' data, which a restore copies.
@@ -141,7 +138,7 @@ func Quiesce(tx kv.Tx, st tree.Stamp, named map[meta.DriveID]bool) (done bool, e
 	}
 	m := &Machine{version: version}
 	if len(merges) > 0 {
-		err := (&AdvanceMerge{merges[0].Drive, merges[0].ID}).apply(m, tx, st)
+		_, err := (&AdvanceMerge{merges[0].Drive, merges[0].ID}).apply(m, tx, st)
 		if errs.Is(err, errs.Again) {
 			return false, nil
 		}
@@ -157,7 +154,8 @@ func Quiesce(tx kv.Tx, st tree.Stamp, named map[meta.DriveID]bool) (done bool, e
 			continue
 		}
 		if !named[d.ID] && !d.ID.IsSnapshot() {
-			return false, m.dropDrive(tx, st, &DropDrive{Drive: d.ID})
+			_, err := (&DropDrive{Drive: d.ID}).apply(m, tx, st)
+			return false, err
 		}
 		orphans, err := d.Space().Unresolved(tx, tree.Orphan{}, budget)
 		for _, o := range orphans {
@@ -167,7 +165,7 @@ func Quiesce(tx kv.Tx, st tree.Stamp, named map[meta.DriveID]bool) (done bool, e
 			return false, err
 		}
 	}
-	result, err := m.reclaim(tx, st, &Reclaim{Budget: budget})
+	result, err := (&Reclaim{Budget: budget}).apply(m, tx, st)
 	return err == nil && result.(*meta.BytesResult).Data[0] == 1, err
 }
 

@@ -13,18 +13,15 @@ import (
 // expireBatch bounds the files of one ExpireRetained.
 const expireBatch = 128
 
-// ExpireRetained deletes some of the files whose meta.XattrRetain has ended. It needs
-// meta.ClusterV3. Result: *meta.EmptyResult.
+// ExpireRetained deletes some of the files whose meta.XattrRetain has ended.
 type ExpireRetained struct{}
-
-func (*ExpireRetained) internalKind() uint8 { return kindExpireRetained }
 
 // Wire codes nothing.
 func (*ExpireRetained) Wire(*wire.Coder) {}
 
-func (m *Machine) expireRetained(tx kv.Tx, st tree.Stamp) error {
+func (*ExpireRetained) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	if m.version < meta.ClusterV3 {
-		return errs.E("", errs.Invalid, "retained files need cluster version 3", nil)
+		return nil, errs.E("", errs.Invalid, "retained files need cluster version 3", nil)
 	}
 	expired, listErr := tree.ExpiredRetentions(tx, st.Now, expireBatch)
 	drives, err := GroupDrives(tx)
@@ -36,5 +33,5 @@ func (m *Machine) expireRetained(tx kv.Tx, st tree.Stamp) error {
 			}
 		}
 	}
-	return err
+	return nil, err
 }

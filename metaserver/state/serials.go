@@ -9,14 +9,11 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// RevokeSerials refuses a drive's tokens with serial numbers up to Last, for good. It needs
-// meta.ClusterV3. Result: *meta.EmptyResult.
+// RevokeSerials refuses a drive's tokens with serial numbers up to Last, for good.
 type RevokeSerials struct {
 	Drive meta.DriveID
 	Last  int64
 }
-
-func (*RevokeSerials) internalKind() uint8 { return kindRevokeSerials }
 
 // Wire codes the fields in order.
 func (x *RevokeSerials) Wire(c *wire.Coder) {
@@ -37,13 +34,13 @@ func NextSerial(v kv.View, d meta.DriveID) (int64, error) {
 	return max(meta.MinSerial, int64(last)+1, int64(all/1e6)+1), err
 }
 
-func (x *RevokeSerials) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
+func (x *RevokeSerials) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	d, driveErr := LoadDrive(tx, x.Drive)
 	next, err := NextSerial(tx, x.Drive)
 	if err = cmp.Or(driveErr, err); err == nil && !d.Dropped && x.Last >= next {
 		storeCounter(tx, keyRevokedSerial(x.Drive), uint64(x.Last))
 	}
-	return err
+	return nil, err
 }
 
 // revokeEarlierSerials fences the earlier holders of a volume when a later one opens a session,
@@ -52,7 +49,8 @@ func (m *Machine) revokeEarlierSerials(tx kv.Tx, st tree.Stamp, s *Session) erro
 	if m.version < meta.ClusterV4 || !meta.IsSerial(s.Token.Issued) {
 		return nil
 	}
-	return (&RevokeSerials{Drive: s.Drive, Last: s.Token.Issued - 1}).apply(m, tx, st)
+	_, err := (&RevokeSerials{Drive: s.Drive, Last: s.Token.Issued - 1}).apply(m, tx, st)
+	return err
 }
 
 // SerialsInUse returns the tokens of a drive's sessions by serial number, if they have one.

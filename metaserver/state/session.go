@@ -93,13 +93,32 @@ func sessionsOf(v kv.View, d meta.DriveID) ([]meta.SessionID, error) {
 	return ids, nil
 }
 
+// OpenSession opens a session, or returns the one that the nonce opened
+// before. Result: *meta.SessionResult.
+//
+// If the subtree is to be made and First is set, that is the name that will be made
+// first, of which nobody else knows anything. errs.Again: it would be another one.
+type OpenSession struct {
+	Open  meta.Open
+	First NameKey
+}
+
+// Wire codes the fields in order.
+func (x *OpenSession) Wire(c *wire.Coder) {
+	x.Open.Wire(c)
+	if c.Version() >= 4 {
+		wire.Uint(c, &x.First.Dir)
+		c.String(&x.First.Name)
+	}
+}
+
 // sessionPosBits are the low bits of a session's id, which hold its position in the entry.
 const sessionPosBits = 12
 
-// openSession numbers sessions by entry index and position in the entry, so
+// apply numbers sessions by entry index and position in the entry, so
 // that ids never repeat.
-func (m *Machine) openSession(tx kv.Tx, st tree.Stamp, pos int, op *OpenSession) (meta.Result, error) {
-	capa := &op.Open.Capability
+func (x *OpenSession) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	capa := &x.Open.Capability
 	d, err := LoadDrive(tx, capa.Drive)
 	if err != nil {
 		return nil, err
@@ -117,7 +136,7 @@ func (m *Machine) openSession(tx kv.Tx, st tree.Stamp, pos int, op *OpenSession)
 		return nil, err
 	}
 	var n counter
-	known, err := load(tx, keyNonce(op.Open.Nonce), &n)
+	known, err := load(tx, keyNonce(x.Open.Nonce), &n)
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +146,7 @@ func (m *Machine) openSession(tx kv.Tx, st tree.Stamp, pos int, op *OpenSession)
 	if err := checkNoWriteLog(tx, d.ID); err != nil {
 		return nil, err
 	}
-	root, err := sessionRoot(tx, st, m.space(&d), op)
+	root, err := sessionRoot(tx, st, m.space(&d), x)
 	if errs.Is(err, errs.Again) {
 		return nil, err
 	}
@@ -135,9 +154,9 @@ func (m *Machine) openSession(tx kv.Tx, st tree.Stamp, pos int, op *OpenSession)
 		return nil, errs.E("session.open", errs.Other, fmt.Sprintf("subtree %q of drive %q", capa.Path, d.Name), err)
 	}
 	s := Session{
-		ID: meta.SessionID(st.Index<<sessionPosBits | uint64(pos)), Epoch: 1, Nonce: op.Open.Nonce,
-		Drive: d.ID, Root: root.Ino, Path: capa.Path, Mode: capa.Mode, Leases: op.Open.Leases,
-		Client: op.Open.Client, Opened: st.Now, Token: capa.Facts,
+		ID: meta.SessionID(st.Index<<sessionPosBits | uint64(m.item)), Epoch: 1, Nonce: x.Open.Nonce,
+		Drive: d.ID, Root: root.Ino, Path: capa.Path, Mode: capa.Mode, Leases: x.Open.Leases,
+		Client: x.Open.Client, Opened: st.Now, Token: capa.Facts,
 	}
 	if err := m.revokeEarlierSerials(tx, st, &s); err != nil {
 		return nil, err
@@ -249,8 +268,41 @@ func HasReply(v kv.View, id meta.SessionID, op meta.OpID) (bool, error) {
 	return ok, err
 }
 
+// AckReplies forgets recorded replies that the session's client has, for acknowledgements that no
+// operation carries into the log.
+type AckReplies struct {
+	Session meta.SessionID
+	Ops     []meta.OpID
+}
+
+// Wire codes the fields in order.
+func (x *AckReplies) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Session)
+	wire.List(c, &x.Ops, wire.Uint[meta.OpID])
+}
+
+func (x *AckReplies) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	for _, id := range x.Ops {
+		tx.Delete(keyReply(x.Session, id))
+	}
+	return nil, nil
+}
+
 func expired(id meta.SessionID) error {
 	return errs.E("session", errs.Expired, fmt.Sprintf("session %d has ended", id), nil)
+}
+
+// CloseSession ends a session: its recorded replies and orphan pins go, and its unpublished blocks
+// are swept. Unknown sessions are no error.
+type CloseSession struct {
+	Session meta.SessionID
+}
+
+// Wire codes the fields in order.
+func (x *CloseSession) Wire(c *wire.Coder) { wire.Uint(c, &x.Session) }
+
+func (x *CloseSession) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	return nil, m.closeSession(tx, st, x.Session)
 }
 
 // closeSession ends a session. The nonce's record stays until the sweep is
@@ -295,24 +347,35 @@ func wipe(tx kv.Tx, pre []byte) error {
 	return err
 }
 
-// swept notes that a chunk server holds no unpublished block of the session
-// any more. A closed session is forgotten by SweptAll's proposal with server 0.
-func swept(tx kv.Tx, op *Swept) error {
+// Swept notes that a chunk server holds no unpublished block of a closed session any more. With
+// server 0 it forgets the session.
+type Swept struct {
+	Session meta.SessionID
+	Server  chunk.ServerID
+}
+
+// Wire codes the fields in order.
+func (x *Swept) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Session)
+	wire.Uint(c, &x.Server)
+}
+
+func (x *Swept) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	var s Session
-	ok, err := load(tx, keyClosed(op.Session), &s)
+	ok, err := load(tx, keyClosed(x.Session), &s)
 	if err != nil || !ok {
-		return err
+		return nil, err
 	}
-	if op.Server != 0 {
-		tx.Set(keySwept(op.Session, op.Server), []byte{})
-		return nil
+	if x.Server != 0 {
+		tx.Set(keySwept(x.Session, x.Server), []byte{})
+		return nil, nil
 	}
-	if err := wipe(tx, key64(spaceSwept, uint64(op.Session))); err != nil {
-		return err
+	if err := wipe(tx, key64(spaceSwept, uint64(x.Session))); err != nil {
+		return nil, err
 	}
-	tx.Delete(keyClosed(op.Session))
+	tx.Delete(keyClosed(x.Session))
 	tx.Delete(keyNonce(s.Nonce))
-	return wipe(tx, keyWriteLog(s.Drive, s.ID))
+	return nil, wipe(tx, keyWriteLog(s.Drive, s.ID))
 }
 
 // applyOp executes a synchronous operation exactly once.

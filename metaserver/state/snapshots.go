@@ -97,8 +97,6 @@ type CreateSnapshot struct {
 	Scheduled bool   // does nothing if the drive is unchanged since its last scheduled snapshot
 }
 
-func (*CreateSnapshot) internalKind() uint8 { return kindCreateSnapshot }
-
 // Wire codes the fields in order.
 func (x *CreateSnapshot) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
@@ -108,19 +106,21 @@ func (x *CreateSnapshot) Wire(c *wire.Coder) {
 	c.Bool(&x.Scheduled)
 }
 
-func (x *CreateSnapshot) apply(m *Machine, tx kv.Tx, st tree.Stamp) error {
+func (x *CreateSnapshot) barriers() (flush, recall meta.DriveID) { return x.Drive, 0 }
+
+func (x *CreateSnapshot) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	d, driveErr := LiveDrive(tx, x.Drive)
 	existing, listErr := Snapshots(tx, x.Drive)
 	last, counterErr := loadCounter(tx, keyLastSnapshot())
 	if err := cmp.Or(driveErr, listErr, counterErr); err != nil {
-		return err
+		return nil, err
 	}
 	if needed, err := x.isNeeded(tx, &d, existing); err != nil || !needed {
-		return err
+		return nil, err
 	}
 	at, err := d.pin(tx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	s := Snapshot{
 		SnapshotInfo: meta.SnapshotInfo{Name: x.Name, Created: st.Now, Scheduled: x.Scheduled, Note: x.Note},
@@ -129,7 +129,7 @@ func (x *CreateSnapshot) apply(m *Machine, tx kv.Tx, st tree.Stamp) error {
 	s.Bytes, s.Files, err = d.Space().Stats(tx)
 	storeCounter(tx, keyLastSnapshot(), last+1)
 	store(tx, keySnapshot(d.ID, s.Name), &s)
-	return err
+	return nil, err
 }
 
 func (x *CreateSnapshot) isNeeded(v kv.View, d *DriveState, existing []Snapshot) (bool, error) {
@@ -176,8 +176,6 @@ type DeleteSnapshot struct {
 	Reader meta.DriveID
 }
 
-func (*DeleteSnapshot) internalKind() uint8 { return kindDeleteSnapshot }
-
 // Wire codes the fields in order.
 func (x *DeleteSnapshot) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
@@ -186,16 +184,16 @@ func (x *DeleteSnapshot) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Reader)
 }
 
-func (x *DeleteSnapshot) apply(m *Machine, tx kv.Tx, st tree.Stamp) error {
+func (x *DeleteSnapshot) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	_, s, err := FindSnapshot(tx, x.Drive, x.Name)
 	if err != nil || s.Reader != x.Reader { // it was deleted already, and its name used again
-		return err
+		return nil, err
 	}
-	if err := m.dropDrive(tx, st, &DropDrive{Drive: s.Reader, Force: x.Force}); err != nil {
-		return err
+	if _, err := (&DropDrive{Drive: s.Reader, Force: x.Force}).apply(m, tx, st); err != nil {
+		return nil, err
 	}
 	tx.Delete(keySnapshot(x.Drive, x.Name))
-	return layers.Release(tx, s.At)
+	return nil, layers.Release(tx, s.At)
 }
 
 // dropSnapshots deletes the snapshots and the schedule of a drive, or nothing if one is mounted.
@@ -215,7 +213,7 @@ func (m *Machine) dropSnapshots(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 		}
 	}
 	for _, s := range list {
-		if err := (&DeleteSnapshot{Drive: d.ID, Name: s.Name, Reader: s.Reader}).apply(m, tx, st); err != nil {
+		if _, err := (&DeleteSnapshot{Drive: d.ID, Name: s.Name, Reader: s.Reader}).apply(m, tx, st); err != nil {
 			return err
 		}
 	}
@@ -230,8 +228,6 @@ type SetSchedule struct {
 	meta.Schedule
 }
 
-func (*SetSchedule) internalKind() uint8 { return kindSetSchedule }
-
 // Wire codes the fields in order.
 func (x *SetSchedule) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
@@ -239,14 +235,14 @@ func (x *SetSchedule) Wire(c *wire.Coder) {
 	c.U32(&x.Keep)
 }
 
-func (x *SetSchedule) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
+func (x *SetSchedule) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	_, err := LiveDrive(tx, x.Drive)
 	if err == nil && x.Every == 0 {
 		tx.Delete(keySchedule(x.Drive))
 	} else if err == nil {
 		store(tx, keySchedule(x.Drive), x)
 	}
-	return err
+	return nil, err
 }
 
 // ScheduleOf reads a drive's schedule, which is zero if it has none.

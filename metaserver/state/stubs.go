@@ -49,16 +49,14 @@ func UnusedStubs(read func(func(kv.View) error) error) ([]meta.LayerID, error) {
 // DropStubs deletes stubs that UnusedStubs has found, and their tier policies.
 type DropStubs struct{ Layers []meta.LayerID }
 
-func (*DropStubs) internalKind() uint8 { return kindDropStubs }
-
 // Wire codes the list.
 func (x *DropStubs) Wire(c *wire.Coder) { wire.List(c, &x.Layers, wire.Uint[meta.LayerID]) }
 
-func (x *DropStubs) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) error {
+func (x *DropStubs) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	for _, id := range x.Layers {
 		if err := layers.DropStub(tx, id, forgetTiers); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	return nil
+	return nil, nil
 }

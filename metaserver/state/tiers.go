@@ -11,16 +11,12 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// The operations of this file need meta.ClusterV2. Their result is *meta.EmptyResult.
-
 // SetTiers replaces a drive's tier policy. It is also the stored record, which
 // stays when the policy is empty: the drive may still have cold blocks.
 type SetTiers struct {
 	Drive  meta.DriveID
 	Policy meta.TierPolicy
 }
-
-func (*SetTiers) internalKind() uint8 { return kindSetTiers }
 
 // Wire codes the fields in order.
 func (x *SetTiers) Wire(c *wire.Coder) {
@@ -35,35 +31,40 @@ func (x *SetTiers) Wire(c *wire.Coder) {
 // ConvertBlocks is tree.Convert.
 type ConvertBlocks struct{ Done, Next tree.Conversions }
 
-func (*ConvertBlocks) internalKind() uint8 { return kindConvertBlocks }
-
 // Wire codes the fields in order.
 func (x *ConvertBlocks) Wire(c *wire.Coder) {
 	x.Done.Wire(c)
 	x.Next.Wire(c)
 }
 
+func (x *ConvertBlocks) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	return nil, tree.Convert(tx, st, x.Done, x.Next)
+}
+
 // ForgetObjects takes deleted objects off the list of discarded ones.
 type ForgetObjects struct{ IDs []chunk.BlockID }
-
-func (*ForgetObjects) internalKind() uint8 { return kindForgetObjects }
 
 // Wire codes the list.
 func (x *ForgetObjects) Wire(c *wire.Coder) {
 	wire.List(c, &x.IDs, func(c *wire.Coder, id *chunk.BlockID) { id.Wire(c) })
 }
 
+func (x *ForgetObjects) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	tree.ForgetObjects(tx, x.IDs)
+	return nil, nil
+}
+
 func keyTiers(d meta.DriveID) []byte { return key64(spaceTiers, uint64(d)) }
 
-func setTiers(tx kv.Tx, op *SetTiers) error {
-	d, err := LoadDrive(tx, op.Drive)
+func (x *SetTiers) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	d, err := LoadDrive(tx, x.Drive)
 	if err == nil && d.ID.IsSnapshot() {
 		err = errReadOnlySnapshot(&d)
 	}
 	if err == nil && !d.Dropped {
-		store(tx, keyTiers(d.ID), op)
+		store(tx, keyTiers(d.ID), x)
 	}
-	return err
+	return nil, err
 }
 
 func copyTiers(tx kv.Tx, from, to meta.DriveID) error {

@@ -14,16 +14,13 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// Revoke refuses sessions with the tokens named from now on, as far as they were
-// issued before. It ends none: whoever proposes it closes those that it matches
-// (Bearers) when it is applied. Result: *meta.EmptyResult.
+// Revoke refuses sessions with the tokens named from now on, as far as they were issued before. It
+// ends none: whoever proposes it closes those that it matches (Bearers) when it is applied.
 type Revoke struct {
 	Drive  meta.DriveID
 	Tokens meta.Tokens
 	Until  int64 // Unix seconds: no such token lives longer; 0 = for ever
 }
-
-func (*Revoke) internalKind() uint8 { return kindRevoke }
 
 // Wire codes the fields in order.
 func (x *Revoke) Wire(c *wire.Coder) {
@@ -33,15 +30,12 @@ func (x *Revoke) Wire(c *wire.Coder) {
 	c.I64(&x.Until)
 }
 
-// Retoken puts a fresh token in the place of that which a session was opened
-// with. The proposer has checked that it allows what the session does. Result:
-// *meta.EmptyResult.
+// Retoken puts a fresh token in the place of that which a session was opened with. The proposer has
+// checked that it allows what the session does.
 type Retoken struct {
 	Session meta.SessionID
 	Token   meta.TokenFacts
 }
-
-func (*Retoken) internalKind() uint8 { return kindRetoken }
 
 // Wire codes the fields in order.
 func (x *Retoken) Wire(c *wire.Coder) {
@@ -80,26 +74,26 @@ func markOf(name, value string) [16]byte {
 // forgetAtOnce bounds the outdated revocations that one Revoke removes.
 const forgetAtOnce = 256
 
-func revoke(tx kv.Tx, st tree.Stamp, op *Revoke) error {
-	if _, err := LoadDrive(tx, op.Drive); err != nil {
-		return err
+func (x *Revoke) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	if _, err := LoadDrive(tx, x.Drive); err != nil {
+		return nil, err
 	}
-	mark := [16]byte(op.Tokens.ID)
-	if op.Tokens.ID == (meta.TokenID{}) {
-		if len(op.Tokens.Labels) == 0 {
-			return errs.E("token.revoke", errs.Invalid, "neither an id nor labels say which tokens to revoke", nil)
+	mark := [16]byte(x.Tokens.ID)
+	if x.Tokens.ID == (meta.TokenID{}) {
+		if len(x.Tokens.Labels) == 0 {
+			return nil, errs.E("token.revoke", errs.Invalid, "neither an id nor labels say which tokens to revoke", nil)
 		}
-		name := slices.Min(slices.Collect(maps.Keys(op.Tokens.Labels)))
-		mark = markOf(name, op.Tokens.Labels[name])
+		name := slices.Min(slices.Collect(maps.Keys(x.Tokens.Labels)))
+		mark = markOf(name, x.Tokens.Labels[name])
 	}
 	// What is said again replaces what was said before.
-	said := sha256.Sum256(wire.Marshal(nil, recordVersion, &revocation{Tokens: op.Tokens}))
-	k := append(keyRevoked(op.Drive, mark), said[:8]...)
-	store(tx, k, &revocation{Tokens: op.Tokens, At: st.Now, Until: op.Until})
-	if op.Until != 0 && op.Until != UntilRetired {
-		tx.Set(append(key64(spaceRevokedEnd, uint64(max(op.Until, 0))), k...), []byte{})
+	said := sha256.Sum256(wire.Marshal(nil, recordVersion, &revocation{Tokens: x.Tokens}))
+	k := append(keyRevoked(x.Drive, mark), said[:8]...)
+	store(tx, k, &revocation{Tokens: x.Tokens, At: st.Now, Until: x.Until})
+	if x.Until != 0 && x.Until != UntilRetired {
+		tx.Set(append(key64(spaceRevokedEnd, uint64(max(x.Until, 0))), k...), []byte{})
 	}
-	return forgetRevocations(tx, st.Now/1e9)
+	return nil, forgetRevocations(tx, st.Now/1e9)
 }
 
 // forgetRevocations removes revocations of tokens that have expired by now,
@@ -158,21 +152,21 @@ func checkRevoked(v kv.View, d meta.DriveID, t *meta.TokenFacts) error {
 	return checkRetired(v, d, t)
 }
 
-func retoken(tx kv.Tx, op *Retoken) error {
+func (x *Retoken) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	var s Session
-	ok, err := load(tx, keySession(op.Session), &s)
+	ok, err := load(tx, keySession(x.Session), &s)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if !ok {
-		return expired(op.Session)
+		return nil, expired(x.Session)
 	}
-	if err := checkRevoked(tx, s.Drive, &op.Token); err != nil {
-		return err
+	if err := checkRevoked(tx, s.Drive, &x.Token); err != nil {
+		return nil, err
 	}
-	s.Token = op.Token
+	s.Token = x.Token
 	store(tx, keySession(s.ID), &s)
-	return nil
+	return nil, nil
 }
 
 // Bearers lists the sessions of a drive that were opened with one of the tokens

@@ -4,15 +4,14 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 )
 
-// RaiseVersion commits a cluster version, which applies from the next entry on.
-// A lower version than the current one is ignored. Result: *meta.EmptyResult.
+// RaiseVersion commits a cluster version, which applies from the next entry on. A lower version
+// than the current one is ignored.
 type RaiseVersion struct {
 	Version meta.ClusterVersion
 }
-
-func (*RaiseVersion) internalKind() uint8 { return kindRaiseVersion }
 
 // Wire codes the version. One that this program lacks does not decode.
 func (x *RaiseVersion) Wire(c *wire.Coder) {
@@ -31,10 +30,10 @@ func ClusterVersion(v kv.View) (meta.ClusterVersion, error) {
 	return max(stored.Version, meta.ClusterV1), err
 }
 
-func raiseVersion(tx kv.Tx, op *RaiseVersion) error {
+func (x *RaiseVersion) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	current, err := ClusterVersion(tx)
-	if err == nil && op.Version > current {
-		store(tx, keyClusterVersion(), op)
+	if err == nil && x.Version > current {
+		store(tx, keyClusterVersion(), x)
 	}
-	return err
+	return nil, err
 }

@@ -17,7 +17,7 @@ import (
 // WriteLog is the record of a session that has used a write log. It stays until the session
 // is swept. While the log is open, its drive has no other session.
 //
-// As an operation it advances that record, and needs meta.ClusterV3. Result: *meta.EmptyResult.
+// As an operation it advances that record.
 type WriteLog struct {
 	Drive   meta.DriveID
 	Session meta.SessionID
@@ -39,8 +39,6 @@ func (x *WriteLog) Owner(group uint32) chunk.Owner {
 	return chunk.Owner{Group: group, Drive: uint64(x.Drive), Session: uint64(x.Session), Epoch: x.Epoch}
 }
 
-func (*WriteLog) internalKind() uint8 { return kindWriteLog }
-
 // Wire codes the fields in order.
 func (x *WriteLog) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
@@ -52,15 +50,13 @@ func (x *WriteLog) Wire(c *wire.Coder) {
 	wire.List(c, &x.Members, wire.Uint[chunk.ServerID])
 }
 
-// ReplayWriteLog changes a file for the open log of an ended session. It needs
-// meta.ClusterV3. Result: that of Op. errs.Stale: there is no such log.
+// ReplayWriteLog changes a file for the open log of an ended session. Result: that of Op.
+// errs.Stale: there is no such log.
 type ReplayWriteLog struct {
 	Drive   meta.DriveID
 	Session meta.SessionID
 	Op      meta.Op // a Write or a Fallocate; nil closes the log
 }
-
-func (*ReplayWriteLog) internalKind() uint8 { return kindReplayWriteLog }
 
 // Wire codes the fields in order.
 func (x *ReplayWriteLog) Wire(c *wire.Coder) {
@@ -113,28 +109,28 @@ func writeLogsBelow(v kv.View, pre []byte) (logs []WriteLogState, err error) {
 	return logs, err
 }
 
-func advanceWriteLog(tx kv.Tx, op *WriteLog) error {
-	s, err := FindSession(tx, op.Session)
+func (x *WriteLog) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	s, err := FindSession(tx, x.Session)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	key, log := keyWriteLog(s.Drive, s.ID), NewWriteLog(&s)
 	if _, err := load(tx, key, &log); err != nil {
-		return err
+		return nil, err
 	}
-	if op.IsOpen() && op.Folded > log.Folded {
+	if x.IsOpen() && x.Folded > log.Folded {
 		sessions, err := sessionsOf(tx, s.Drive)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if len(sessions) > 1 {
-			return errs.E("writelog.open", errs.Busy, "the volume's drive has another session", nil)
+			return nil, errs.E("writelog.open", errs.Busy, "the volume's drive has another session", nil)
 		}
-		log.Ino = op.Ino
+		log.Ino = x.Ino
 	}
-	log.Advance(op.Descriptor)
+	log.Advance(x.Descriptor)
 	store(tx, key, &log)
-	return nil
+	return nil, nil
 }
 
 // checkNoWriteLog refuses a new session on a drive whose file may lack flushed writes.
@@ -147,24 +143,24 @@ func checkNoWriteLog(v kv.View, d meta.DriveID) error {
 	return err
 }
 
-func (m *Machine) replayWriteLog(tx kv.Tx, st tree.Stamp, op *ReplayWriteLog) (meta.Result, error) {
-	log, err := OpenWriteLog(tx, op.Drive)
+func (x *ReplayWriteLog) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	log, err := OpenWriteLog(tx, x.Drive)
 	if err != nil {
 		return nil, err
 	}
-	if !log.NeedsRecovery() || log.Session != op.Session {
+	if !log.NeedsRecovery() || log.Session != x.Session {
 		return nil, errs.E("writelog.replay", errs.Stale, "the write log needs no recovery", nil)
 	}
-	if op.Op == nil {
+	if x.Op == nil {
 		log.Members = nil
 		store(tx, keyWriteLog(log.Drive, log.Session), &log.WriteLog)
-		return &meta.EmptyResult{}, nil
+		return nil, nil
 	}
-	d, err := LoadDrive(tx, op.Drive)
+	d, err := LoadDrive(tx, x.Drive)
 	if err != nil {
 		return nil, err
 	}
-	return applyAcknowledged(tx, st, m.space(&d), op.Op)
+	return applyAcknowledged(tx, st, m.space(&d), x.Op)
 }
 
 // checkNoHolder keeps a delayed rollback from changing a volume that has been attached since.

@@ -1,0 +1,195 @@
+package state
+
+import (
+	"reflect"
+
+	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// Internal is a command of the servers themselves. Only the pointer types in the table of
+// commands can be encoded, not types that embed one.
+type Internal interface {
+	wire.Message
+	// apply executes the command. A nil result stands for *meta.EmptyResult.
+	apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error)
+}
+
+// command is a row of the table. Rows have no field names, so an incomplete one does not compile.
+type command struct {
+	zero       Internal
+	minVersion meta.ClusterVersion
+	refused    refusal
+	barrier    barrierSpan
+}
+
+// refusal says in which states of its group a command is refused.
+type refusal uint8
+
+const (
+	never      refusal = 0
+	onFullDisk refusal = 1 // it adds data
+	// duringRestore is for a command that needs the whole state. For example, part of a family
+	// is missing then, so Prune would free what forks read.
+	duringRestore refusal = 2
+)
+
+// barrierSpan says for how long the leader withholds the leases that a command's barriers name.
+type barrierSpan uint8
+
+const (
+	noBarrier barrierSpan = iota
+	untilProposed
+	untilApplied // a mount then gets the recall of its credit before its next write lease
+)
+
+// barrierCommand is a command whose row has a barrier. See Description for the results.
+type barrierCommand interface {
+	barriers() (flush, recall meta.DriveID)
+}
+
+// commands describes each command, by its kind on the wire. A released row never changes.
+var commands = map[uint8]command{
+	128: {new(OpenSession), meta.ClusterV1, never, noBarrier},
+	129: {new(CloseSession), meta.ClusterV1, never, noBarrier},
+	130: {new(InitDrive), meta.ClusterV1, never, noBarrier},
+	131: {new(DropDrive), meta.ClusterV1, never, noBarrier},
+	132: {new(ResolveOrphans), meta.ClusterV1, never, noBarrier},
+	133: {new(UnpinOrphans), meta.ClusterV1, never, noBarrier},
+	134: {new(Reclaim), meta.ClusterV1, never, noBarrier},
+	135: {new(ForgetFreed), meta.ClusterV1, never, noBarrier},
+	136: {new(CopiesDone), meta.ClusterV1, never, noBarrier},
+	137: {new(Swept), meta.ClusterV1, never, noBarrier},
+	138: {new(AckReplies), meta.ClusterV1, never, noBarrier},
+	139: {new(AllocGroups), meta.ClusterV1, never, noBarrier},
+	140: {new(SetQuota), meta.ClusterV1, never, noBarrier},
+	141: {new(Revoke), meta.ClusterV1, never, noBarrier},
+	142: {new(Retoken), meta.ClusterV1, never, noBarrier},
+	143: {new(Follow), meta.ClusterV1, never, noBarrier},
+	144: {new(Measure), meta.ClusterV1, never, noBarrier},
+	145: {new(RaiseVersion), meta.ClusterV1, never, noBarrier}, // the first release lacks it; see meta.CallPrepareVersion
+	146: {new(CopiesLost), meta.ClusterV2, never, noBarrier},
+	147: {new(ReserveBlocks), meta.ClusterV2, never, noBarrier},
+	148: {new(Relocate), meta.ClusterV2, never, noBarrier}, // apply refuses it during a restore, from meta.ClusterV3
+	149: {new(MoveBlocks), meta.ClusterV2, never, noBarrier},
+	150: {new(ForgetSurplus), meta.ClusterV2, never, noBarrier},
+	157: {new(ConfineBlocks), meta.ClusterV3, never, noBarrier},
+	159: {new(Import), meta.ClusterV2, never, noBarrier},
+	160: {new(InitCluster), meta.ClusterV1, never, noBarrier},
+	161: {new(PutServer), meta.ClusterV1, never, noBarrier},
+	162: {new(CreateDrive), meta.ClusterV1, onFullDisk | duringRestore, noBarrier},
+	163: {new(MarkDrive), meta.ClusterV1, never, noBarrier},
+	164: {new(RemoveDrive), meta.ClusterV1, never, noBarrier},
+	165: {new(PutRecord), meta.ClusterV1, duringRestore, noBarrier},
+	166: {new(RemoveRecord), meta.ClusterV1, never, noBarrier},
+	167: {new(SetServerState), meta.ClusterV2, never, noBarrier},
+	168: {new(SetPolicy), meta.ClusterV2, never, noBarrier},
+	170: {new(SetTiers), meta.ClusterV2, never, noBarrier},
+	171: {new(ConvertBlocks), meta.ClusterV2, never, noBarrier},
+	172: {new(ForgetObjects), meta.ClusterV2, never, noBarrier},
+	180: {new(SetFormation), meta.ClusterV3, never, noBarrier},
+	181: {new(SetRollback), meta.ClusterV3, never, noBarrier},
+	182: {new(ClaimBucket), meta.ClusterV3, never, noBarrier},
+	183: {new(SetLostObjects), meta.ClusterV3, never, noBarrier},
+	184: {new(StartRun), meta.ClusterV3, never, noBarrier},
+	185: {new(WriteLog), meta.ClusterV3, never, noBarrier},
+	186: {new(ReplayWriteLog), meta.ClusterV3, never, noBarrier},
+	190: {new(CreateSnapshot), meta.ClusterV3, onFullDisk | duringRestore, untilProposed},
+	191: {new(DeleteSnapshot), meta.ClusterV3, duringRestore, noBarrier},
+	192: {new(SetSchedule), meta.ClusterV3, duringRestore, noBarrier},
+	193: {new(CreateFork), meta.ClusterV3, onFullDisk | duringRestore, noBarrier},
+	194: {new(InitFork), meta.ClusterV3, duringRestore, untilProposed},
+	195: {new(Prune), meta.ClusterV3, duringRestore, noBarrier},
+	196: {new(FlushDrive), meta.ClusterV3, duringRestore, untilProposed},
+	197: {new(BeginMerge), meta.ClusterV3, duringRestore, untilProposed},
+	198: {new(StagePatch), meta.ClusterV3, onFullDisk | duringRestore, noBarrier},
+	199: {new(AdvanceMerge), meta.ClusterV3, duringRestore, noBarrier},
+	200: {new(DropStubs), meta.ClusterV3, duringRestore, noBarrier},
+	201: {new(ExpireRetained), meta.ClusterV3, never, noBarrier},
+	202: {new(SetLayout), meta.ClusterV3, never, noBarrier},
+	220: {new(SetLimits), meta.ClusterV3, duringRestore, noBarrier},
+	230: {new(SetPacking), meta.ClusterV3, duringRestore, noBarrier},
+	231: {new(SetDirQuota), meta.ClusterV3, duringRestore, untilApplied},
+	232: {new(CompleteDirQuota), meta.ClusterV3, duringRestore, untilApplied},
+	233: {new(ReserveCredit), meta.ClusterV3, duringRestore, noBarrier},
+	234: {new(PruneEpochs), meta.ClusterV3, never, noBarrier},
+	235: {new(RevokeSerials), meta.ClusterV3, duringRestore, noBarrier},
+	236: {new(SkipDriveIDs), meta.ClusterV3, never, noBarrier},
+	237: {new(RelistDrive), meta.ClusterV3, duringRestore, noBarrier},
+	238: {new(Recovered), meta.ClusterV3, never, noBarrier}, // in a drive group from meta.ClusterV4
+	239: {new(RevokeAll), meta.ClusterV4, duringRestore, noBarrier},
+	240: {new(CarryTokens), meta.ClusterV4, duringRestore, noBarrier},
+	245: {new(RetireBearers), meta.ClusterV3, duringRestore, noBarrier},
+}
+
+var commandKinds = func() map[reflect.Type]uint8 {
+	kinds := map[reflect.Type]uint8{}
+	for kind, c := range commands { // the order does not matter
+		kinds[reflect.TypeOf(c.zero)] = kind
+	}
+	return kinds
+}()
+
+// kindOf returns 0, which is no kind, for anything that is not in the table.
+func kindOf(op Internal) uint8 { return commandKinds[reflect.TypeOf(op)] }
+
+// newInternal returns an empty command, or nil for an unknown kind.
+func newInternal(kind uint8) Internal {
+	c, ok := commands[kind]
+	if !ok {
+		return nil
+	}
+	return reflect.New(reflect.TypeOf(c.zero).Elem()).Interface().(Internal)
+}
+
+// Description is what the leader must know about a command before it proposes it.
+type Description struct {
+	// MinVersion is the first cluster version in which every replica can apply the command.
+	MinVersion meta.ClusterVersion
+	// AddsData commands are refused while the metadata disk is nearly full.
+	AddsData bool
+	// When the command is proposed, no session may hold a write lease on the drive Flush, or
+	// any lease on the drive Recall. 0 is no drive.
+	Flush, Recall meta.DriveID
+	// UntilApplied extends that until the command has been applied.
+	UntilApplied bool
+}
+
+// Describe returns the description of a command. That of nil is zero.
+func Describe(op Internal) Description {
+	c := commands[kindOf(op)]
+	d := Description{MinVersion: c.minVersion, AddsData: c.refused&onFullDisk != 0, UntilApplied: c.barrier == untilApplied}
+	if c.barrier != noBarrier {
+		d.Flush, d.Recall = op.(barrierCommand).barriers()
+	}
+	return d
+}
+
+func wireInternal(c *wire.Coder, p *Internal) {
+	k := kindOf(*p)
+	c.U8(&k)
+	if c.Decoding() {
+		*p = newInternal(k)
+	}
+	if k == 0 || *p == nil {
+		c.Fail("unknown internal operation %d", k)
+	}
+	if c.Err() == nil {
+		(*p).Wire(c)
+	}
+}
+
+func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, op Internal) (meta.Result, error) {
+	if commands[kindOf(op)].refused&duringRestore != 0 {
+		if err := CheckNotRestoring(tx); err != nil {
+			return nil, err
+		}
+	}
+	res, err := op.apply(m, tx, st)
+	if res == nil {
+		res = &meta.EmptyResult{}
+	}
+	return res, err
+}
