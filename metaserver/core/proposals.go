@@ -17,6 +17,8 @@ const (
 	// maxItemSize bounds the estimated size of one item, with a margin for the error of
 	// the estimate.
 	maxItemSize = meta.MaxEntry * 3 / 4
+	// commandCost is added to the size of a command, which may write much more than it carries.
+	commandCost = 1 << 10
 )
 
 // proposal is an item for the Raft log, with the context that is needed once it is applied.
@@ -136,22 +138,8 @@ func itemSize(it *state.Item) int {
 	for i := range it.Records {
 		n += 10 + opSize(it.Records[i].Op)
 	}
-	switch op := it.Internal.(type) {
-	case nil:
-	case *state.ResolveOrphans:
-		for _, o := range op.Orphans {
-			n += 16 + 10*len(o.Pins)
-		}
-	case *state.Relocate:
-		for i := range op.Blocks {
-			n += 80 + 40*len(op.Blocks[i].Moves)
-		}
-	case *state.StagePatch, *state.Prune:
-		n += len(wire.Marshal(nil, meta.FrameVersion, op))
-	case *state.ReserveBlocks:
-		n += 40 * len(op.Reservation.Blocks)
-	default:
-		n += 1 << 10
+	if it.Internal != nil {
+		n += commandCost + len(wire.Marshal(nil, meta.FrameVersion, it.Internal))
 	}
 	return n
 }
