@@ -332,39 +332,12 @@ func keepsConnections() bool {
 	var major, minor int
 	unix.Uname(&uts)
 	fmt.Sscanf(unix.ByteSliceToString(uts.Release[:]), "%d.%d", &major, &minor)
-	uring, _ := os.ReadFile("/sys/module/fuse/parameters/enable_uring")
-	return (major > 6 || major == 6 && minor >= 9) && !bytes.HasPrefix(uring, []byte("Y"))
+	return major > 6 || major == 6 && minor >= 9
 }
 
 func needTakeover(t *testing.T) {
 	fit(t)
 	if !keepsConnections() {
-		t.Skip("needs Linux 6.9, and mounts without io_uring; see TestRemount")
-	}
-}
-
-// TestRemount runs in scripts/test-io-uring, and on old kernels.
-func TestRemount(t *testing.T) {
-	fit(t)
-	if keepsConnections() {
-		t.Skip("the connection survives here; see TestTakeover")
-	}
-	c := start(t, 1)
-	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")
-	if r := c.Run("reload"); r.Code == 0 || !strings.Contains(r.Stderr, "open files would fail") {
-		t.Errorf("reload: %v", r)
-	}
-	pid := pidOf(t, c, a)
-	lock := lockOf(t, pid)
-	file, err := os.Create(a + "/file")
-	noError(t, err)
-	defer file.Close()
-	_, err = file.WriteString("unsynced")
-	noError(t, errors.Join(err, unix.Flock(int(file.Fd()), unix.LOCK_EX), syscall.Kill(pid, syscall.SIGKILL)))
-	daemonOf(c, lock, pid)
-	c.Eventually("the new mount", func() bool { text, _ := os.ReadFile(a + "/file"); return string(text) == "unsynced" })
-	must(t, b, "flock", "--timeout", "60", "file", "true")
-	if _, err := file.WriteString("x"); !errors.Is(err, syscall.ENOTCONN) {
-		t.Errorf("a write to the old mount: %v", err)
+		t.Skip("needs Linux 6.9; see TestRemount")
 	}
 }

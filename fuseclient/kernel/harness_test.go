@@ -68,8 +68,6 @@ func mount(t *testing.T, fs Backend, change func(*Config)) *Mount {
 	if change != nil {
 		change(&cfg)
 	}
-	// With FUSE over io_uring enabled on the host, all tests that can use it do.
-	cfg.IOUring = !cfg.Sparing && cfg.MaxRunning == 0
 	m, err := New(fs, cfg)
 	if os.Geteuid() != 0 && (errors.Is(err, unix.EPERM) || errs.Is(err, errs.Permission) || errs.Is(err, errs.Unavailable)) {
 		t.Skipf("FUSE mounts are not permitted here: %v", err)

@@ -67,8 +67,7 @@ type Config struct {
 	Sparing bool
 	Spin    time.Duration // how long to poll for a single busy thread's next request; default 0
 
-	// IOUring uses FUSE over io_uring if the kernel offers it. That takes threads on
-	// every CPU, so it does not go with Sparing. MaxRunning and Spin then do not apply.
+	// Deprecated: IOUring is ignored, with a notice in the log. All mounts use /dev/fuse.
 	IOUring bool
 
 	// Locks makes fcntl(2) and flock(2) locks operations of the Backend.
@@ -144,9 +143,6 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	if c.Spin < 0 || c.Spin > maxSpin {
 		return c, errs.E(op, errs.Usage, "Spin must be at most "+maxSpin.String(), nil)
-	}
-	if c.IOUring && c.Sparing {
-		return c, errs.E(op, errs.Usage, "IOUring and Sparing exclude each other", nil)
 	}
 	if c.Root == 0 {
 		c.Root = meta.RootIno

@@ -178,13 +178,8 @@ func (m *Mount) negotiate(fs *fileSystem, buf []byte) ([]byte, error) {
 		Flags: uint64(uint32At(buf, inHeaderBytes+12)) | uint64(uint32At(buf, inHeaderBytes+16))<<32,
 	}
 	options := m.protocolOptions()
-	if m.cfg.IOUring && m.proto.Flags&fuse.CAP_OVER_IO_URING != 0 {
-		if err := m.conn.dev.PrepareRings(); err != nil {
-			m.log.Warn("fuse: cannot use io_uring; using /dev/fuse", "err", err)
-		} else {
-			m.log.Info("fuse: using io_uring")
-			options.ExtraCapabilities |= fuse.CAP_OVER_IO_URING
-		}
+	if m.cfg.IOUring {
+		m.log.Warn("fuse: io_uring is no longer supported; using /dev/fuse")
 	}
 	var served fuse.RawFileSystem = fs
 	if isSnapshot(fs.backend) {

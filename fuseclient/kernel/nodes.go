@@ -78,20 +78,6 @@ func (t *nodeTable) ids() []uint64 {
 	return slices.Collect(maps.Keys(t.m))
 }
 
-// someFiles returns up to n nodes that are not directories.
-func (t *nodeTable) someFiles(n int) (ids []uint64) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for id, node := range t.m {
-		if !node.dir {
-			if ids = append(ids, id); len(ids) == n {
-				break
-			}
-		}
-	}
-	return ids
-}
-
 // shrinkFrom is the peak size from which the map is reallocated once three
 // quarters of its entries are gone.
 const shrinkFrom = 1 << 14

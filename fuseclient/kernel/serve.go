@@ -30,20 +30,18 @@ type request struct {
 	dir    uint64      // the new parent of a RENAME
 	start  time.Time
 
-	writeback     bool // a WRITE of dirty pages
 	handleCounted bool // the previous daemon has counted the handle that it opens
 
 	// Guarded by conn.mu.
-	canceled       bool
-	parked         bool
-	signalsChecked bool          // for a missed interrupt
-	watchDone      chan struct{} // made by watchSignals; closed when the request ends
+	canceled  bool
+	parked    bool
+	watchDone chan struct{} // made by watchSignals; closed when the request ends
 }
 
 // takesSlot reports whether the request counts against MaxRunning. A blocking
 // lock request does not, because enough of them would keep out the unlock that
-// they wait for. Nor does a request that cannot be parked.
-func (r *request) takesSlot() bool { return r.op != opSetLockWait && r.to.Deferrable() }
+// they wait for.
+func (r *request) takesSlot() bool { return r.op != opSetLockWait }
 
 // Origin implements fusetransport.Job. Large requests run in parallel.
 func (r *request) Origin() (thread uint32, quick bool) {
@@ -99,8 +97,7 @@ type conn struct {
 	parked       []*request          // read but not started, in order of arrival
 	calls        map[uint64]*request // running and parked, by unique
 	probeThreads map[uint32]bool     // threads of this process that run a probe
-	missed       missedInterrupts
-	dead         bool // the connection has ended or is being ended
+	dead         bool                // the connection has ended or is being ended
 }
 
 // smallBuf holds any request but WRITE and large SETXATTR.
@@ -182,20 +179,6 @@ func (r *request) Run() {
 	}
 }
 
-// Nodes implements fusetransport.Handler.
-func (c *conn) Nodes() []uint64 {
-	const each = 16
-	nodes := []uint64{rootNode}
-	c.mu.Lock()
-	for _, req := range c.calls {
-		if nodes = append(nodes, req.node); len(nodes) > each {
-			break
-		}
-	}
-	c.mu.Unlock()
-	return append(nodes, c.nodes.someFiles(each)...)
-}
-
 // newRequest copies a message out of the read buffer, so that a waiting request
 // holds no more memory than it needs. The data of a WRITE gets its own buffer,
 // which the Backend keeps.
@@ -210,7 +193,6 @@ func (c *conn) newRequest(h header, to fusetransport.Replier, msg []byte) *reque
 	}
 	head, data := msg, []byte(nil)
 	if h.op == opWrite && len(msg) >= writeInBytes {
-		req.writeback = uint32At(msg, writeFlagsAt)&fuse.WRITE_CACHE != 0
 		head = msg[:writeInBytes]
 		data = c.copier.Copy(h.node, binary.NativeEndian.Uint64(msg[writeOffAt:]), msg[writeInBytes:])
 	}
@@ -268,9 +250,6 @@ func (c *conn) admit(req *request) bool {
 	}
 	if req.takesSlot() {
 		c.running++
-	}
-	if !req.to.Deferrable() {
-		c.missed.watch(c.checkMissedInterrupts)
 	}
 	return true
 }

@@ -38,15 +38,14 @@ type savedMount struct {
 }
 
 // CanTakeOver reports whether the keeper has a connection for TakeOver. It has
-// none if the kernel cannot deliver requests again: before Linux 6.9, and over
-// io_uring.
+// none if the kernel cannot deliver requests again, before Linux 6.9.
 func CanTakeOver(scope *keeper.Scope) bool { return scope.Has(keptMount) && fusetransport.Kept(scope) }
 
 // handToKeeper gives a new connection to the keeper, if another daemon could
 // continue it.
 func (m *Mount) handToKeeper(init []byte) error {
 	scope, c := m.cfg.Holder, m.conn
-	if scope == nil || m.proto.Flags&fusetransport.CapResend == 0 || c.dev.UsesRings() {
+	if scope == nil || m.proto.Flags&fusetransport.CapResend == 0 {
 		return nil
 	}
 	if err := m.openSaved(); err != nil {
@@ -88,7 +87,6 @@ func TakeOver(b Successor, cfg Config) (*Detached, error) {
 	if err != nil {
 		return nil, err
 	}
-	m.cfg.IOUring = false
 	_, err = m.negotiate(m.newConn(dev, b), s.Init)
 	if err == nil {
 		err = m.openSaved()

@@ -20,7 +20,7 @@ func (r Registry) files(key string) daemon.Files { return daemon.FilesAt(r.file(
 
 func (d *server) restart(ctx context.Context, replace func() error) error {
 	if d.cfg.Keeper != nil && !fusetransport.Kept(d.cfg.Keeper.Scope(HeldMount)) {
-		return errs.E("restart", errs.Unsupported, "open files would fail, because the mount uses io_uring or this kernel is older than Linux 6.9", nil).
+		return errs.E("restart", errs.Unsupported, "open files would fail, because this kernel is older than Linux 6.9, or an earlier release mounted the drive over io_uring", nil).
 			WithHint("unmount it and mount it again")
 	}
 	d.turn.Lock()

@@ -33,7 +33,6 @@ type device struct {
 	spin  time.Duration
 	gate  spin.Gate
 	yield bool // see Config.Yield
-	stop  int  // descriptor that ends await, or -1
 
 	file *os.File        // owner of fd, if sparing
 	raw  syscall.RawConn // of file
@@ -45,7 +44,7 @@ func newSparing(fd int, spin time.Duration) (*device, error) {
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return nil, errs.E(op, errs.IO, devicePath, errors.Join(err, unix.Close(fd)))
 	}
-	d := &device{fd: fd, poll: -1, stop: -1, spin: spin, file: os.NewFile(uintptr(fd), devicePath)}
+	d := &device{fd: fd, poll: -1, spin: spin, file: os.NewFile(uintptr(fd), devicePath)}
 	var err error
 	if d.raw, err = d.file.SyscallConn(); err != nil {
 		return nil, errs.E(op, errs.IO, devicePath, errors.Join(err, d.file.Close()))
@@ -60,11 +59,6 @@ const linger = 20
 // await returns when a read of a sparing device will find something, or the end
 // of the connection. Other devices wait in read.
 func (d *device) await() {
-	if d.stop >= 0 {
-		// After an error, read says what is wrong or the caller waits again.
-		_, _ = unix.Poll([]unix.PollFd{{Fd: int32(d.fd), Events: unix.POLLIN}, {Fd: int32(d.stop), Events: unix.POLLIN}}, -1)
-		return
-	}
 	if d.raw == nil {
 		return
 	}
@@ -79,18 +73,9 @@ func (d *device) await() {
 	_ = d.raw.Read(func(uintptr) bool { return ready(0) })
 }
 
-// awaitUntil makes readers wait in await, and only until stop is readable.
-func (d *device) awaitUntil(stop int) error {
-	if err := unix.SetNonblock(d.fd, true); err != nil {
-		return err
-	}
-	d.stop, d.spin = stop, 0
-	return nil
-}
-
 // newDevice takes fd over, also on error.
 func newDevice(fd int, spin time.Duration) (*device, error) {
-	d := &device{fd: fd, poll: -1, stop: -1, spin: spin}
+	d := &device{fd: fd, poll: -1, spin: spin}
 	if spin == 0 {
 		return d, nil
 	}
@@ -119,7 +104,7 @@ func (d *device) read(buf []byte) (n, from int, err error) {
 		case err == nil:
 			return n, d.fd, nil
 		case again(err):
-			if d.raw != nil || d.stop >= 0 {
+			if d.raw != nil {
 				return 0, d.fd, nil
 			}
 		default:

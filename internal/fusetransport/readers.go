@@ -134,25 +134,21 @@ func (p *readers) take(read func([]byte) (n, from int, err error)) (Job, error) 
 	case n == 0:
 		return nil, nil // another worker was faster
 	}
-	return p.handler.Accept((*buf)[:n], p.replier(fd)), nil
+	return p.handler.Accept((*buf)[:n], Replier{p, fd}), nil
 }
 
-// deviceReplier writes to the descriptor that a request was read from.
-type deviceReplier struct {
+// Replier is the way back to the kernel for one request: the descriptor that it was
+// read from. Any goroutine may reply, at any time.
+type Replier struct {
 	pool *readers
 	fd   int
 }
 
-func (p *readers) replier(fd int) Replier { return deviceReplier{p, fd} }
+// Buffer returns n bytes in which to build the reply, and a function that frees them.
+func (r Replier) Buffer(n int) ([]byte, func()) { return r.pool.replyBuf(n) }
 
-// Buffer implements Replier.
-func (r deviceReplier) Buffer(n int) ([]byte, func()) { return r.pool.replyBuf(n) }
-
-// Deferrable implements Replier.
-func (deviceReplier) Deferrable() bool { return true }
-
-// Send implements Replier.
-func (r deviceReplier) Send(reply []byte) bool {
+// Send reports whether the kernel took the reply.
+func (r Replier) Send(reply []byte) bool {
 	for {
 		_, err := unix.Write(r.fd, reply)
 		if errors.Is(err, unix.EINTR) {

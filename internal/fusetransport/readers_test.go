@@ -26,7 +26,6 @@ type gatedJob struct {
 
 func (h *gatedHandler) Accept(msg []byte, to Replier) Job { return gatedJob{h, msg[0], to} }
 func (*gatedHandler) Ended(error)                         {}
-func (*gatedHandler) Nodes() []uint64                     { return nil }
 func (gatedJob) Origin() (uint32, bool)                   { return 1, true }
 
 func (j gatedJob) Run() {

@@ -21,7 +21,7 @@ const (
 	heldClone  = "fuse-clone"
 )
 
-// Keep gives the connection to a keeper, until Sever or Close. It must not use io_uring.
+// Keep gives the connection to a keeper, until Sever or Close.
 func (c *Conn) Keep(held *keeper.Scope) error {
 	c.held = held
 	if c.dev.poll >= 0 {

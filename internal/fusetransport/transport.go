@@ -1,6 +1,5 @@
-// Package fusetransport carries the messages of one FUSE connection, over /dev/fuse or
-// over io_uring. It decides which thread runs a request, and knows nothing of what
-// requests mean.
+// Package fusetransport carries the messages of one FUSE connection over /dev/fuse. It
+// decides which thread runs a request, and knows nothing of what requests mean.
 package fusetransport
 
 import (
@@ -19,13 +18,10 @@ import (
 // Handler serves the messages of a connection. It is called concurrently.
 type Handler interface {
 	// Accept receives a message, which is valid only during the call. It must not
-	// block. It returns nil if there is nothing to run now, which is allowed only if
-	// to.Deferrable().
+	// block. It returns nil if there is nothing to run now.
 	Accept(msg []byte, to Replier) Job
 	// Ended reports, perhaps more than once, that the connection is over.
 	Ended(err error)
-	// Nodes returns a few node ids that the kernel knows, preferably of regular files.
-	Nodes() []uint64
 }
 
 // Job is an accepted request.
@@ -34,18 +30,6 @@ type Job interface {
 	Run()
 	// Origin returns the requesting thread, and whether the request moves little data.
 	Origin() (thread uint32, quick bool)
-}
-
-// Replier is the way back to the kernel for one request.
-type Replier interface {
-	// Buffer returns n bytes in which to build the reply, and a function that frees them.
-	Buffer(n int) ([]byte, func())
-	// Send reports whether the kernel took the reply.
-	Send(reply []byte) bool
-	// Deferrable reports whether any goroutine may reply, at any time. Otherwise the
-	// job must reply before Run returns, on its own goroutine, and the kernel may omit
-	// FUSE_INTERRUPT for a signal that arrived early.
-	Deferrable() bool
 }
 
 // Config of a connection.
@@ -63,7 +47,6 @@ type Conn struct {
 	cfg     Config
 	dev     *device
 	readers readers
-	rings   *rings // nil without io_uring
 	workers sync.WaitGroup
 	held    *keeper.Scope // that has copies of the descriptors, or nil
 }
@@ -95,34 +78,10 @@ func (c *Conn) ReadInit() ([]byte, error) {
 }
 
 // WriteInit reports whether the kernel took the reply to its first message.
-func (c *Conn) WriteInit(reply []byte) bool { return c.readers.replier(c.dev.fd).Send(reply) }
-
-// PrepareRings sets up io_uring. After success the reply to INIT must ask for it;
-// after an error the connection works without.
-func (c *Conn) PrepareRings() error {
-	r, err := newRings(c.dev.fd, c.cfg, &c.workers)
-	if err != nil {
-		return err
-	}
-	if err := c.dev.awaitUntil(r.stopFD); err != nil { // only FORGET and INTERRUPT come this way
-		r.stop()
-		c.workers.Wait()
-		return errors.Join(err, r.close())
-	}
-	c.rings = r
-	return nil
-}
-
-// UsesRings reports whether requests arrive over io_uring.
-func (c *Conn) UsesRings() bool { return c.rings != nil && !c.rings.refused.Load() }
+func (c *Conn) WriteInit(reply []byte) bool { return Replier{&c.readers, c.dev.fd}.Send(reply) }
 
 // Start begins to serve, after the INIT exchange.
-func (c *Conn) Start(h Handler) {
-	c.readers.start(h)
-	if c.rings != nil {
-		c.rings.start(h)
-	}
-}
+func (c *Conn) Start(h Handler) { c.readers.start(h) }
 
 // Blocking says that a job is about to wait, so that other requests must not queue
 // behind it.
@@ -137,14 +96,7 @@ func (c *Conn) Aborted() bool { return c.dev.ended() }
 
 // Stop makes workers leave as soon as they are idle. It returns how many may still
 // be in read(2), which returns only with a request or the end of the connection.
-func (c *Conn) Stop() int {
-	idle := c.readers.stop()
-	if c.rings != nil {
-		c.rings.stop()
-		return 0
-	}
-	return idle
-}
+func (c *Conn) Stop() int { return c.readers.stop() }
 
 // Sever lets go of the device after Stop. The kernel ends the connection once the
 // last worker has left.
@@ -161,9 +113,6 @@ func (c *Conn) Close() error {
 	c.Stop()
 	c.Wait()
 	c.held.Drop(heldDevice)
-	if c.rings != nil {
-		return errors.Join(c.rings.close(), c.dev.close())
-	}
 	return c.dev.close()
 }
 

@@ -215,21 +215,13 @@ func (h Host) features(major, minor int) []Feature {
 		{Name: "RESEND", Since: "6.9", For: "a mount outlives its daemon"},
 		{Name: "EROFS from files", Since: "6.12", For: "images as read-only layers"},
 		{Name: "FUSE idmapping", Since: "6.12", For: "mounts in user namespaces"},
-		{Name: "FUSE over io_uring", Since: "6.14", For: "faster metadata; needs enable_uring"},
 		{Name: "INC_EPOCH", Since: "6.16", For: "bulk invalidation of cached names"},
 	}
 	for i := range table {
 		a, b := version(table[i].Since)
 		table[i].Here = atLeast(major, minor, a, b)
 	}
-	uring := &table[3]
-	if b, err := fs.ReadFile(h.Sys, "sys/module/fuse/parameters/enable_uring"); uring.Here && (err != nil || !strings.HasPrefix(string(b), "Y")) {
-		uring.Here = false
-		uring.For += ": echo Y > /sys/module/fuse/parameters/enable_uring"
-	}
-	if uring.Here {
-		table[0].For += "; with io_uring only in sandboxes and for volumes, and other mounts are mounted again"
-	} else if !table[0].Here {
+	if !table[0].Here {
 		table[0].For += "; without it, drives are mounted again and open files fail"
 	}
 	return table

@@ -12,9 +12,8 @@ func healthy() Host {
 	return Host{
 		Release: "6.18.4-test", Root: true, UserConf: "#x\nuser_allow_other\n",
 		Sys: fstest.MapFS{
-			"proc/sys/fs/fuse/max_pages_limit":        {Data: []byte("256\n")},
-			"sys/module/fuse/parameters/enable_uring": {Data: []byte("Y\n")},
-			"sys/fs/cgroup/cgroup.controllers":        {Data: []byte("cpu memory pids\n")},
+			"proc/sys/fs/fuse/max_pages_limit": {Data: []byte("256\n")},
+			"sys/fs/cgroup/cgroup.controllers": {Data: []byte("cpu memory pids\n")},
 		},
 		DroppingChains: func() ([]string, error) { return nil, nil },
 		OpenFUSE:       func() error { return nil },
@@ -87,8 +86,8 @@ func none(string) (string, bool) { return "", false }
 func TestFeaturesByKernel(t *testing.T) {
 	for release, want := range map[string]string{
 		"6.1.0-30-amd64": "", "6.9.1": "RESEND", "6.12": "RESEND,EROFS from files,FUSE idmapping",
-		"6.16.0":  "RESEND,EROFS from files,FUSE idmapping,FUSE over io_uring,INC_EPOCH",
-		"7.0-rc1": "RESEND,EROFS from files,FUSE idmapping,FUSE over io_uring,INC_EPOCH",
+		"6.16.0":  "RESEND,EROFS from files,FUSE idmapping,INC_EPOCH",
+		"7.0-rc1": "RESEND,EROFS from files,FUSE idmapping,INC_EPOCH",
 		"strange": "",
 	} {
 		h := healthy()
@@ -101,13 +100,6 @@ func TestFeaturesByKernel(t *testing.T) {
 		}
 		if strings.Join(got, ",") != want {
 			t.Errorf("%s: %v, want %s", release, got, want)
-		}
-	}
-	h := healthy()
-	h.Sys = fstest.MapFS{"sys/module/fuse/parameters/enable_uring": {Data: []byte("N\n")}}
-	for _, f := range Examine(h).Features {
-		if f.Name == "FUSE over io_uring" && (f.Here || !strings.Contains(f.For, "echo Y")) {
-			t.Errorf("%+v", f)
 		}
 	}
 }

@@ -48,7 +48,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	}
 	cfg := kernel.Config{
 		Dir: c.Dir, Root: client.Root().Ino, Source: "agentdrive:" + c.Drive,
-		Mode: c.Mode, AllowOther: c.AllowOther, Logger: log, Metrics: reg, Locks: true, ACL: c.ACL, Spin: kernel.DefaultSpin, IOUring: true,
+		Mode: c.Mode, AllowOther: c.AllowOther, Logger: log, Metrics: reg, Locks: true, ACL: c.ACL, Spin: kernel.DefaultSpin,
 		Holder: c.Keeper.Scope(mountd.HeldMount),
 	}
 	if uid := os.Geteuid(); uid != 0 { // else a new drive, which is root's, would be closed to him

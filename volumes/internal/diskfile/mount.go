@@ -165,9 +165,6 @@ func (f *File) Accept(msg []byte, to fusetransport.Replier) fusetransport.Job {
 // Ended implements fusetransport.Handler.
 func (f *File) Ended(error) { f.conn.Stop() }
 
-// Nodes implements fusetransport.Handler.
-func (f *File) Nodes() []uint64 { return []uint64{fuse.FUSE_ROOT_ID} }
-
 // Origin implements fusetransport.Job. The loop device counts as one thread. It sends small
 // writes and flushes one after another, so one worker serves them best; reads overlap.
 func (r *request) Origin() (thread uint32, quick bool) {
