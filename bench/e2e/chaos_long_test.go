@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/replication/store"
 )
 
 var (
@@ -52,11 +53,11 @@ func (c *chaos) fullDisk() {
 func (c *chaos) nearlyFullMetadata() {
 	id := c.pickOf(cluster.Meta)
 	c.do("server", "lead", fmt.Sprint(id))
-	leave, warning := 20<<20+c.random.Int64N(60<<20), fmt.Sprintf("metaserver %d is nearly out of disk space", id)
-	var undo []func()
+	undo := []func(){fillDisk(c.t, c.disk(cluster.Meta, id), 20<<20+c.random.Int64N(60<<20))}
 	warns := func() bool {
-		undo = append(undo, fillDisk(c.t, c.disk(cluster.Meta, id), leave)) // again, since the server frees space itself
-		return strings.Contains(c.c.Run(c.admin("status")...).Stdout, warning)
+		// The server frees space itself. Take that too, but not so much that it has to release its reserve.
+		undo = append(undo, fillDisk(c.t, c.disk(cluster.Meta, id), store.WorkingSpace+24<<20))
+		return strings.Contains(c.c.Run(c.admin("status")...).Stdout, fmt.Sprintf("metaserver %d is nearly out of disk space", id))
 	}
 	c.c.Eventually("status warns of the disk", warns)
 	time.Sleep(4 * c.scale)

@@ -13,7 +13,9 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 )
 
 // crashDir, in the environment, makes the test binary propose until killed.
@@ -159,6 +161,31 @@ func TestPowerCutReplaysUpToTheMarker(t *testing.T) {
 	again := openSingle(t, copyDir(t, g.cfg.Dir)) // a crash during the replay
 	if n := counter(t, again, "k"); n != 100 {
 		t.Fatalf("counter %d after a second cut", n)
+	}
+}
+
+// diskFiller fills the disk as soon as it is asked to apply an entry.
+type diskFiller struct {
+	Applier
+	reserve *disk.Reserve
+}
+
+func (f diskFiller) Apply(tx kv.Tx, index, term uint64, cmd []byte) []byte {
+	f.reserve.SetNeed("test", 1<<60)
+	return f.Applier.Apply(tx, index, term, cmd)
+}
+
+func TestDiskFillsDuringReplay(t *testing.T) {
+	t.Parallel()
+	dir, _ := withSnapshot(t)
+	cfg, _ := singleConfig(dir)
+	cfg.Reserve = disk.NewReserve(dir, 0)
+	cfg.Applier = diskFiller{cfg.Applier, cfg.Reserve}
+	if _, err := Open(cfg); !errs.Is(err, errs.NoSpace) || errs.HintOf(err) == "" {
+		t.Fatalf("%v, with the hint %q", err, errs.HintOf(err))
+	}
+	if n := counter(t, openSingle(t, copyDir(t, dir)), "k"); n != 100 {
+		t.Fatalf("counter %d", n)
 	}
 }
 

@@ -1,10 +1,14 @@
 package consensus
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
 	"time"
+
+	"agentdrive/internal/retry"
 
 	"github.com/hashicorp/raft"
 
@@ -58,10 +62,33 @@ func openWith(cfg Config, seams logSeams) (*Group, error) {
 }
 
 func (g *Group) open(seams logSeams) error {
-	if err := g.openFiles(seams); err != nil {
+	stop := g.cancelWhenFull()
+	err := g.openFiles(seams)
+	if err := cmp.Or(stop(), err); err != nil {
 		return err
 	}
 	return g.startRaft()
+}
+
+// cancelWhenFull ends the waits of a replay for disk space, in which the server would
+// neither answer nor say why. stop returns the reason if it has.
+func (g *Group) cancelWhenFull() (stop func() error) {
+	ctx, cancel := context.WithCancel(g.ctx)
+	result := make(chan error, 1)
+	go func() {
+		defer close(result)
+		for retry.Sleep(ctx, 100*time.Millisecond) == nil {
+			if err := g.cfg.Reserve.Check(); err != nil && g.cfg.Reserve.Full() {
+				g.cancel()
+				result <- err
+				return
+			}
+		}
+	}()
+	return func() error {
+		cancel()
+		return <-result
+	}
 }
 
 func (g *Group) openFiles(seams logSeams) error {
