@@ -1,7 +1,6 @@
 package harness
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -96,7 +95,7 @@ func (c *caller) writeFile(path string, data []byte) error {
 	if len(data) > 0 {
 		err = d.write(data)
 	}
-	return cmp.Or(err, d.close())
+	return errors.Join(err, d.close())
 }
 
 // readFile reads a file that fits into the caller's buffer.
@@ -106,7 +105,7 @@ func (c *caller) readFile(path string) ([]byte, error) {
 		return nil, err
 	}
 	data, err := d.read()
-	return data, cmp.Or(err, d.close())
+	return data, errors.Join(err, d.close())
 }
 
 func (c *caller) rename(from, to string) error {

@@ -1,9 +1,9 @@
 package harness
 
 import (
-	"cmp"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -30,7 +30,12 @@ var floods = []flood{
 func appendFlood(t *sharingTrial, dir string) (loops []step) {
 	for _, c := range newCallers(32) {
 		log := t.openLog(c, t.subdirectory(dir), unix.O_WRONLY|unix.O_CREAT|unix.O_APPEND)
-		loops = append(loops, func(int) error { return cmp.Or(log.write(page[:50]), log.sync()) })
+		loops = append(loops, func(int) error {
+			if err := log.write(page[:50]); err != nil {
+				return err
+			}
+			return log.sync()
+		})
 	}
 	return loops
 }
@@ -54,7 +59,7 @@ func fairness(base *trial) {
 	flooded, sameDrive, otherDrive, otherGroup := t.target.peers[0], t.target.peers[1], t.target.peers[2], t.target.peers[3]
 	for dir, drive := range map[string]string{flooded: drives[0], sameDrive: drives[0], otherDrive: drives[1], otherGroup: elsewhere} {
 		t.do(func() error { return t.target.cluster.run("mount", drive, dir) })
-		defer func() { t.err = cmp.Or(t.err, t.target.cluster.unmount(dir)) }()
+		defer func() { t.err = errors.Join(t.err, t.target.cluster.unmount(dir)) }()
 	}
 	start := func(f flood, mount string) []step { return f.loops(t, t.subdirectory(mount)) }
 	for _, f := range floods {
@@ -90,7 +95,10 @@ func (t *sharingTrial) drivesOfTwoGroups() (pair [2]string, elsewhere string) {
 		var drive struct{ Group uint32 }
 		t.do(func() error {
 			text, err := output(t.ctx, "", nil, c.program, "drive", "create", name, "--json", "--data", c.data)
-			return cmp.Or(err, json.Unmarshal(text, &drive))
+			if err != nil {
+				return err
+			}
+			return json.Unmarshal(text, &drive)
 		})
 		pair, byGroup[drive.Group] = [2]string{byGroup[drive.Group], name}, name
 		for group, other := range byGroup {
@@ -127,7 +135,7 @@ func (t *sharingTrial) victim(mount string, pause time.Duration, flood []step) (
 			if err != nil {
 				return err
 			}
-			return cmp.Or(file.write(page[:victimFileSize]), file.sync(), file.close())
+			return errors.Join(file.write(page[:victimFileSize]), file.sync(), file.close())
 		})
 	}))
 	return times, o.rate(o.allRounds() - len(times))

@@ -2,7 +2,7 @@ package harness
 
 import (
 	"bytes"
-	"cmp"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -16,7 +16,7 @@ const (
 // pgbench runs the default, TPC-B-like transactions on a new database.
 func pgbench(t *trial) {
 	p := new(postgres)
-	defer func() { t.err = cmp.Or(t.err, p.close()) }()
+	defer func() { t.err = errors.Join(t.err, p.close()) }()
 	t.do(func() error { return p.prepare(t.cfg.Scratch) })
 	if t.err != nil {
 		return

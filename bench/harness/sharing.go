@@ -3,6 +3,7 @@ package harness
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -81,7 +82,12 @@ func followLog(t *sharingTrial, c *caller, dir string, _ int) step {
 }
 
 func saveByRename(t *sharingTrial, c *caller, dir string, _ int) step {
-	save := func(int) error { return cmp.Or(c.writeFile(dir+"/tmp", page), c.rename(dir+"/tmp", dir+"/file")) }
+	save := func(int) error {
+		if err := c.writeFile(dir+"/tmp", page); err != nil {
+			return err
+		}
+		return c.rename(dir+"/tmp", dir+"/file")
+	}
 	t.do(t.repeat(1, save))
 	return save
 }
@@ -98,7 +104,10 @@ func readSavedFile(_ *sharingTrial, c *caller, dir string, _ int) step {
 
 func replaceSymlink(t *sharingTrial, c *caller, dir string, _ int) step {
 	replace := func(i int) error {
-		return cmp.Or(c.symlink(fmt.Sprint(i), dir+"/tmp"), c.rename(dir+"/tmp", dir+"/current"))
+		if err := c.symlink(fmt.Sprint(i), dir+"/tmp"); err != nil {
+			return err
+		}
+		return c.rename(dir+"/tmp", dir+"/current")
 	}
 	t.do(t.repeat(1, replace))
 	return replace
@@ -111,7 +120,13 @@ func readSymlink(_ *sharingTrial, c *caller, dir string, _ int) step {
 func churnNames(_ *sharingTrial, c *caller, dir string, mount int) step {
 	return func(i int) error {
 		file := fmt.Sprint(dir, "/", mount, "-", i)
-		return cmp.Or(c.writeFile(file, nil), c.rename(file, file+".new"), c.unlink(file+".new"))
+		if err := c.writeFile(file, nil); err != nil {
+			return err
+		}
+		if err := c.rename(file, file+".new"); err != nil {
+			return err
+		}
+		return c.unlink(file + ".new")
 	}
 }
 
@@ -157,7 +172,7 @@ func (t *sharingTrial) play(roles ...role) outcome {
 
 func (t *sharingTrial) closeLogs() {
 	for _, d := range t.open {
-		t.err = cmp.Or(t.err, d.close())
+		t.err = errors.Join(t.err, d.close())
 	}
 	t.open = nil
 }

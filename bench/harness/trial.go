@@ -3,6 +3,7 @@ package harness
 import (
 	"cmp"
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"time"
@@ -28,7 +29,7 @@ func (t *trial) run(w workload) (err error) {
 	}
 	defer func() {
 		if t.ctx.Err() == nil || !t.target.temporary {
-			err = cmp.Or(err, os.RemoveAll(t.dir), t.target.flush())
+			err = errors.Join(err, os.RemoveAll(t.dir), t.target.flush())
 		}
 	}()
 	t.mounts = []string{t.dir}
@@ -38,7 +39,7 @@ func (t *trial) run(w workload) (err error) {
 			if err := c.mount(peer); err != nil {
 				return err
 			}
-			defer func() { err = cmp.Or(err, c.unmount(peer)) }()
+			defer func() { err = errors.Join(err, c.unmount(peer)) }()
 		}
 	}
 	t.settle()
@@ -74,7 +75,10 @@ func (t *trial) command(args ...string) func() error {
 func (t *trial) repeat(n int, op func(i int) error) func() error {
 	return func() error {
 		for i := range n {
-			if err := cmp.Or(t.ctx.Err(), op(i)); err != nil {
+			if err := t.ctx.Err(); err != nil {
+				return err
+			}
+			if err := op(i); err != nil {
 				return err
 			}
 		}

@@ -1,7 +1,6 @@
 package harness
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -52,7 +51,10 @@ func handOver(t *trial) {
 		return err
 	}
 	addEntry := func(path, word string) error {
-		return cmp.Or(os.MkdirAll(path, 0o755), os.WriteFile(path+"/"+word, nil, 0o644))
+		if err := os.MkdirAll(path, 0o755); err != nil {
+			return err
+		}
+		return os.WriteFile(path+"/"+word, nil, 0o644)
 	}
 	findEntry := func(path, word string) error { return stat(path + "/" + word) }
 
@@ -78,7 +80,10 @@ func handOver(t *trial) {
 			} else {
 				err = change() // creates the object, so nothing is handed over
 			}
-			return cmp.Or(err, looks.time(func() error { return kind.look(mounts[1-turn%2]+name, word) }))
+			if err != nil {
+				return err
+			}
+			return looks.time(func() error { return kind.look(mounts[1-turn%2]+name, word) })
 		}))
 		t.percentile("hand-over, "+kind.name+": read, p50", 50, looks, s)
 		t.percentile("hand-over, "+kind.name+": read, p99", 99, looks, s)
@@ -99,7 +104,10 @@ func (t *trial) concurrently(loops ...func(i int) error) (counts []int, s Sample
 		for j, op := range loops {
 			g.Go(func() error {
 				for ; counts[j] == 0 || time.Now().Before(deadline); counts[j]++ {
-					if err := cmp.Or(ctx.Err(), op(counts[j])); err != nil {
+					if err := ctx.Err(); err != nil {
+						return err
+					}
+					if err := op(counts[j]); err != nil {
 						return err
 					}
 				}
@@ -118,7 +126,13 @@ func contention(t *trial) {
 	churn := func(prefix string) func(int) error {
 		return func(i int) error {
 			name := fmt.Sprint(prefix, i)
-			return cmp.Or(os.WriteFile(name, nil, 0o644), os.Rename(name, name+".new"), os.Remove(name+".new"))
+			if err := os.WriteFile(name, nil, 0o644); err != nil {
+				return err
+			}
+			if err := os.Rename(name, name+".new"); err != nil {
+				return err
+			}
+			return os.Remove(name + ".new")
 		}
 	}
 	t.do(t.command("mkdir", "shared", "log", "other"))
@@ -142,6 +156,6 @@ func contention(t *trial) {
 		s.Value *= float64(counts[0]) / float64(counts[0]+counts[1])
 		t.record(ops("16-byte O_APPEND writes"), s)
 		t.percentile("slowest create + fsync on another mount meanwhile", 100, other, s)
-		return cmp.Or(t.err, log.Close())
+		return errors.Join(t.err, log.Close())
 	})
 }

@@ -162,7 +162,10 @@ func metadata(t *trial) {
 	t.record(ops("rename"), ownRenames)
 	t.rate(durableOps("create + write 4 KiB + fsync"), synced, t.repeat(synced, func(i int) error { return writeSynced(file("synced", i)) }))
 	t.rate(durableOps("write + fsync + rename"), synced, t.repeat(synced, func(i int) error {
-		return cmp.Or(writeSynced(t.path("synced/tmp")), os.Rename(t.path("synced/tmp"), file("synced", i)))
+		if err := writeSynced(t.path("synced/tmp")); err != nil {
+			return err
+		}
+		return os.Rename(t.path("synced/tmp"), file("synced", i))
 	}))
 	t.do(t.command("rm", "-r", "synced", "0", "1", "2", "3"))
 	if t.remount() {

@@ -220,7 +220,10 @@ func (s *Store) zeroFreeSegment() error {
 		return nil
 	}
 	g.initialized = g.size
-	return cmp.Or(g.writeZeros(dataStart, g.size), g.file.Sync())
+	if err := g.writeZeros(dataStart, g.size); err != nil {
+		return err
+	}
+	return g.file.Sync()
 }
 
 // shrink removes one free segment. Caller holds fillMu.

@@ -82,7 +82,10 @@ func (h *Handler) fastApply(c *call) error {
 		Model    string `json:"model"`
 	}
 	path, err := h.path(c)
-	if err := cmp.Or(err, c.body(&req)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := c.body(&req); err != nil {
 		return err
 	}
 	out, err := h.applyEdit(c.r.Context(), path, req.Model, "", req.CodeEdit)
@@ -117,7 +120,13 @@ func (h *Handler) rank(ctx context.Context, in rankRequest) (out ranking, err er
 	}
 	scope := search.Scope{Dir: h.local(in.Path), ExcludeDirs: search.DefaultExcludes, SkipHidden: true, Patterns: in.globs}
 	provider, err := modelProvider()
-	if err := cmp.Or(err, isDir(scope.Dir), scope.Check()); err != nil {
+	if err != nil {
+		return out, err
+	}
+	if err := isDir(scope.Dir); err != nil {
+		return out, err
+	}
+	if err := scope.Check(); err != nil {
 		return out, err
 	}
 	files, size := []codemodel.File{}, 0
@@ -157,7 +166,10 @@ func (h *Handler) rerank(c *call) (err error) {
 		}
 	}
 	in.Path, err = h.path(c)
-	if err := cmp.Or(err, q.number("tokenLimit", 0, &in.TokenLimit)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := q.number("tokenLimit", 0, &in.TokenLimit); err != nil {
 		return err
 	}
 	out, err := h.rank(c.r.Context(), in)

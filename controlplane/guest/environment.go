@@ -1,7 +1,6 @@
 package guest
 
 import (
-	"cmp"
 	"encoding/json"
 	"os"
 	"strings"
@@ -14,7 +13,10 @@ import (
 func (h *Handler) reloadEnvironment(c *call) error {
 	var env []string
 	text, err := os.ReadFile(node.EnvironmentFile)
-	if err := cmp.Or(err, json.Unmarshal(text, &env)); err != nil {
+	if err == nil {
+		err = json.Unmarshal(text, &env)
+	}
+	if err != nil {
 		return refused("guest.environment", err)
 	}
 	os.Clearenv()

@@ -2,6 +2,7 @@ package guest
 
 import (
 	"cmp"
+	"errors"
 	"os"
 	"path/filepath"
 
@@ -27,7 +28,10 @@ func (h *Handler) scope(c *call, skipHidden bool) (search.Scope, query, error) {
 	s := search.Scope{
 		Dir: dir, Patterns: q.list("patterns", nil), ExcludeDirs: q.list("excludeDirs", search.DefaultExcludes),
 	}
-	return s, q, cmp.Or(q.flag("excludeHidden", skipHidden, &s.SkipHidden), s.Check())
+	if err := q.flag("excludeHidden", skipHidden, &s.SkipHidden); err != nil {
+		return s, q, err
+	}
+	return s, q, s.Check()
 }
 
 // isDir is an error unless path is a directory.
@@ -46,7 +50,13 @@ func isDir(path string) error {
 func (h *Handler) find(c *call) error {
 	s, q, err := h.scope(c, true)
 	limit := 0
-	if err := cmp.Or(err, q.number("maxResults", defaultNames, &limit), isDir(s.Dir)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := q.number("maxResults", defaultNames, &limit); err != nil {
+		return err
+	}
+	if err := isDir(s.Dir); err != nil {
 		return err
 	}
 	kind := cmp.Or(q.Get("type"), search.File)
@@ -68,7 +78,10 @@ func (h *Handler) find(c *call) error {
 func (h *Handler) fuzzySearch(c *call) error {
 	s, q, err := h.scope(c, true)
 	limit := 0
-	if err := cmp.Or(err, q.number("maxResults", defaultNames, &limit)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := q.number("maxResults", defaultNames, &limit); err != nil {
 		return err
 	}
 	text := q.Get("query")
@@ -81,7 +94,10 @@ func (h *Handler) fuzzySearch(c *call) error {
 			text, err = filepath.Rel(s.Dir, asked)
 		}
 	}
-	if err := cmp.Or(err, isDir(s.Dir)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := isDir(s.Dir); err != nil {
 		return err
 	}
 	matches, err := search.Fuzzy(c.r.Context(), s, text, limit)
@@ -99,7 +115,10 @@ func (h *Handler) contentSearch(c *call) error {
 	s, q, err := h.scope(c, false)
 	s.Patterns = q.list("filePattern", nil)
 	query := search.Query{Scope: s, Text: q.Get("query")}
-	if err := cmp.Or(err,
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(
 		q.flag("caseSensitive", false, &query.CaseSensitive),
 		q.number("contextLines", 0, &query.Context),
 		q.number("maxResults", defaultHits, &query.Limit),

@@ -3,6 +3,7 @@ package guest
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"os"
@@ -57,7 +58,10 @@ func (h *Handler) terminalShell(q query) (*exec.Cmd, error) {
 func (h *Handler) serveTerminal(c *call) error {
 	q, cols, rows := query{c.r.URL.Query()}, 0, 0
 	shell, err := h.terminalShell(q)
-	if err := cmp.Or(err, q.number("cols", 80, &cols), q.number("rows", 24, &rows)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(q.number("cols", 80, &cols), q.number("rows", 24, &rows)); err != nil {
 		return err
 	}
 	if max(cols, rows) > math.MaxUint16 {

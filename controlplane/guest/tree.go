@@ -1,8 +1,8 @@
 package guest
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -45,7 +45,7 @@ func (h *Handler) readTree(c *call) error {
 		Path: path, Name: filepath.Base(path), Files: []fileInfo{}, Subdirectories: []subdirectory{}, Recursive: true,
 	}, content: q.Get("content") == "true", names: newNames()}
 	scope := search.Scope{Dir: path, Patterns: q.list("patterns", nil), ExcludeDirs: q.list("excludeDirs", nil)}
-	if err := cmp.Or(
+	if err := errors.Join(
 		q.flag("excludeHidden", false, &scope.SkipHidden),
 		q.number("maxFiles", treeFiles, &t.files),
 		q.number("maxBytes", treeBytes, &t.bytes),

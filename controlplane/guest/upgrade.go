@@ -2,7 +2,6 @@ package guest
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -117,7 +116,10 @@ func (h *Handler) exec(client net.Conn, saved []process.Saved) (err error) {
 	file := os.NewFile(uintptr(fd), "handover")
 	defer file.Close()
 	work, err := node.Work{User: h.cfg.Work.User, GVisor: h.cfg.Work.GVisor}.Variable() // the command has been started
-	if err := cmp.Or(err, json.NewEncoder(file).Encode(state)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := json.NewEncoder(file).Encode(state); err != nil {
 		return err
 	}
 	if _, err := file.Seek(0, io.SeekStart); err != nil {

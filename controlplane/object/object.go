@@ -5,6 +5,7 @@ package object
 import (
 	"cmp"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"maps"
 	"regexp"
@@ -85,7 +86,7 @@ func (m *Metadata) Check() error {
 	case len(m.Labels) > maxLabels:
 		return invalid("metadata.labels has %d labels; the limit is %d", len(m.Labels), maxLabels)
 	}
-	return cmp.Or(CheckLabels("metadata.labels", m.Labels), reach.Check(m.Labels))
+	return errors.Join(CheckLabels("metadata.labels", m.Labels), reach.Check(m.Labels))
 }
 
 // CheckLabels tells whether labels in a field are within limits.

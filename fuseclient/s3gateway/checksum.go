@@ -91,7 +91,10 @@ func (r *request) receive(f *fuseclient.File, body io.Reader, size int64, a type
 	if err == nil && a != "" && d.Checksum == "" {
 		err = s3err.GetAPIError(s3err.ErrMalformedTrailer)
 	}
-	return d, cmp.Or(err, r.recheck())
+	if err != nil {
+		return d, err
+	}
+	return d, r.recheck()
 }
 
 // combine returns the digest of a multipart object, with the Algorithm and Type of d.

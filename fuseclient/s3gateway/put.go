@@ -1,7 +1,6 @@
 package s3gateway
 
 import (
-	"cmp"
 	"context"
 
 	"github.com/versity/versitygw/s3err"
@@ -126,7 +125,9 @@ func (d *destination) putDir(headers, metadata map[string]string) (o object, _ e
 		}
 		old, _, err := d.metadata(o)
 		for name := range old {
-			err = cmp.Or(err, d.removeXattr(dir.Ino, userXattrs+name))
+			if err == nil {
+				err = d.removeXattr(dir.Ino, userXattrs+name)
+			}
 		}
 		if err == nil {
 			o, err = d.describe(dir.Ino, record{Marker: true, Headers: headers}, metadata)

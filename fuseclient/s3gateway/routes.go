@@ -1,7 +1,6 @@
 package s3gateway
 
 import (
-	"cmp"
 	"fmt"
 	"net/http"
 	"slices"
@@ -94,7 +93,10 @@ func (r *request) execute(c fiber.Ctx) (*controllers.Response, error) {
 		return nil, err
 	}
 	op, err := selectOperation(c, route)
-	if err := cmp.Or(err, checkHeaders(c)); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	if err := checkHeaders(c); err != nil {
 		return nil, err
 	}
 	if streamed || op.subresource == "delete" {

@@ -147,7 +147,10 @@ func (b *bucket) endUpload(upload object, id string) error {
 		return err
 	}
 	parts, err := b.parts(id)
-	return cmp.Or(err, b.discard(parts))
+	if err != nil {
+		return err
+	}
+	return b.discard(parts)
 }
 
 // join clones parts into a file. Shared blocks count twice against the quota, so if that runs
@@ -158,7 +161,10 @@ func (b *bucket) join(ino meta.Ino, parts []part) error {
 		op.Source, op.SourceOff, op.Len = p.Ino, 0, p.Size
 		err := b.clone(&op)
 		if errs.Is(err, errs.Quota) && kept < i {
-			err, kept = cmp.Or(b.discard(parts[kept:i]), b.clone(&op)), i
+			if err = b.discard(parts[kept:i]); err == nil {
+				err = b.clone(&op)
+			}
+			kept = i
 		}
 		if isMissing(err) {
 			return s3err.GetAPIError(s3err.ErrNoSuchUpload)

@@ -3,7 +3,6 @@ package archive
 import (
 	"archive/tar"
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -60,7 +59,10 @@ func (w *Writer) addSparse(f *os.File, h *tar.Header) error {
 	}
 	rangeMap = append(rangeMap, padding(int64(len(rangeMap)))...)
 	header, err := sparseHeader(h, int64(len(rangeMap))+dataSize)
-	if err := cmp.Or(err, w.tar.Flush()); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := w.tar.Flush(); err != nil {
 		return err
 	}
 	if _, err := w.out.Write(append(header, rangeMap...)); err != nil {

@@ -1,7 +1,6 @@
 package manifest
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"regexp"
@@ -61,7 +60,9 @@ func (m *Manifest) Resolve(secrets, environ map[string]string) (vars []Variable,
 		}
 		*value = strings.TrimPrefix(match[3], ":")
 		if match[3] == "" {
-			err = cmp.Or(err, k.invalid(fmt.Sprintf("%s is not set; define it in .env or the environment, or write ${%s:default}", name, name)))
+			if err == nil {
+				err = k.invalid(fmt.Sprintf("%s is not set; define it in .env or the environment, or write ${%s:default}", name, name))
+			}
 		}
 		return false
 	}

@@ -269,7 +269,10 @@ func (p *pruner) removeBackup(ctx context.Context, b doomedBackup) error {
 		return err
 	}
 	if _, err := p.store.stat(ctx, manifestName(b.ID)); !errors.Is(err, fs.ErrNotExist) {
-		return cmp.Or(err, gaveWay(b.ID))
+		if err != nil {
+			return err
+		}
+		return gaveWay(b.ID)
 	}
 	for _, o := range b.objects {
 		if o.name != first && path.Base(o.name) != heartbeatFile {
@@ -299,7 +302,10 @@ func (p *pruner) removeBatch(ctx context.Context, names []string) error {
 		}
 		// Some services still list a directory that has only deleted objects.
 		if objects, err := p.store.objects(ctx, backupDir(id)); err != nil || len(objects) > 0 {
-			return cmp.Or(err, gaveWay(id))
+			if err != nil {
+				return err
+			}
+			return gaveWay(id)
 		}
 	}
 	g, ctx := errgroup.WithContext(ctx)

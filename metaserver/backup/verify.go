@@ -198,10 +198,14 @@ func (v *verifier) nameFiles(view kv.View) error {
 			continue
 		}
 		name := cmp.Or(v.labels[d.Name], d.Name)
-		snapshots, listErr := state.Snapshots(view, d.ID)
-		err = cmp.Or(listErr, v.nameFilesOf(view, name, d.Space()))
+		var snapshots []state.Snapshot
+		if snapshots, err = state.Snapshots(view, d.ID); err == nil {
+			err = v.nameFilesOf(view, name, d.Space())
+		}
 		for _, s := range snapshots {
-			err = cmp.Or(err, v.nameFilesOf(view, name+"@"+s.Name, s.Space()))
+			if err == nil {
+				err = v.nameFilesOf(view, name+"@"+s.Name, s.Space())
+			}
 		}
 	}
 	return err

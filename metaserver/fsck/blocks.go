@@ -142,7 +142,9 @@ func (g *groupChecker) checkBlock(ctx context.Context, id chunk.BlockID, rec tre
 			continue
 		}
 		f := Finding{Kind: BadCopy, Detail: fmt.Sprintf("block %v is missing or corrupt on chunk server %d", id, server)}
-		err = cmp.Or(err, g.reportRepairable(f, action{Block: id, Server: server, Source: found.intact[0]}))
+		if err == nil {
+			err = g.reportRepairable(f, action{Block: id, Server: server, Source: found.intact[0]})
+		}
 	}
 	return false, err
 }
@@ -273,7 +275,9 @@ func (g *groupChecker) reportLeaks(ctx context.Context, server chunk.ServerID, u
 		if g.ask(ctx, server, func(ctx context.Context, c *chunkclient.Client) error { return g.exists(ctx, c, b.ID) }) == nil {
 			g.leaked.Add(b.Len)
 			f := Finding{Kind: LeakedBlock, Detail: fmt.Sprintf("block %v of %d bytes on chunk server %d", b.ID, b.Len, server)}
-			err = cmp.Or(err, g.reportRepairable(f, action{Block: b.ID, Server: server}))
+			if err == nil {
+				err = g.reportRepairable(f, action{Block: b.ID, Server: server})
+			}
 		}
 	}
 	return err

@@ -47,7 +47,9 @@ func (g *groupChecker) checkCold(ctx context.Context, id chunk.BlockID, rec tree
 			continue
 		}
 		f := Finding{Kind: BadCopy, Detail: fmt.Sprintf("a shard of block %v is missing or corrupt on chunk server %d", id, server)}
-		err = cmp.Or(err, g.reportRepairable(f, action{Block: id, Server: server, Group: g.id}))
+		if err == nil {
+			err = g.reportRepairable(f, action{Block: id, Server: server, Group: g.id})
+		}
 	}
 	return false, err
 }
@@ -206,7 +208,9 @@ func (g *groupChecker) reportLeakedObjects(ctx context.Context, bucket string, a
 		if status.Record == nil && !status.Pending && slices.Contains(page, unknown[i]) {
 			g.leaked.Add(chunk.MaxBlock)
 			f := Finding{Kind: LeakedBlock, Detail: fmt.Sprintf("object %v in %s", unknown[i].ID, bucket)}
-			err = cmp.Or(err, g.reportRepairable(f, action{Block: unknown[i].ID, Server: server, Group: g.id, Bucket: bucket}))
+			if err == nil {
+				err = g.reportRepairable(f, action{Block: unknown[i].ID, Server: server, Group: g.id, Bucket: bucket})
+			}
 		}
 	}
 	return err

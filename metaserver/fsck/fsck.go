@@ -178,7 +178,11 @@ func (g *groupChecker) run(ctx context.Context) error {
 		if d.Dropped || d.ID.IsSnapshot() {
 			continue
 		}
-		if err := cmp.Or(g.checkDrive(d), g.checkSnapshots(ctx, d)); err != nil {
+		err := g.checkDrive(d)
+		if err == nil {
+			err = g.checkSnapshots(ctx, d)
+		}
+		if err != nil {
 			return fmt.Errorf("drive %s: %w", d.Name, err)
 		}
 	}
@@ -186,7 +190,10 @@ func (g *groupChecker) run(ctx context.Context) error {
 		g.inconsistent = true
 		g.report(Finding{Kind: Metadata, Detail: fmt.Sprintf("group %d: %s", g.id, problem)})
 	}
-	err = cmp.Or(state.CheckFamilies(g.view, inconsistent), tree.CheckBlocksUsing(g.view, g.sort, inconsistent))
+	err = state.CheckFamilies(g.view, inconsistent)
+	if err == nil {
+		err = tree.CheckBlocksUsing(g.view, g.sort, inconsistent)
+	}
 	if err == nil {
 		err = g.checkCopies(ctx)
 	}
@@ -200,7 +207,10 @@ func (g *groupChecker) run(ctx context.Context) error {
 			Detail: fmt.Sprintf("group %d: leaks are not looked for, because its metadata is outdated; see `agentdrive status`", g.id),
 		})
 	} else if err == nil {
-		err = cmp.Or(g.findLeaks(ctx), g.findLeakedObjects(ctx))
+		err = g.findLeaks(ctx)
+		if err == nil {
+			err = g.findLeakedObjects(ctx)
+		}
 	}
 	return err
 }
@@ -231,7 +241,10 @@ func (g *groupChecker) checkDrive(d state.DriveState) error {
 		g.report(Finding{Kind: Unchecked, Drive: d.Name, Detail: "a merge or rollback was in progress; check again"})
 		return err
 	}
-	return cmp.Or(g.checkTree(head), g.checkDirQuotas(d))
+	if err := g.checkTree(head); err != nil {
+		return err
+	}
+	return g.checkDirQuotas(d)
 }
 
 func (g *groupChecker) checkListed(d state.DriveState) error {

@@ -39,7 +39,8 @@ func sortOnDisk(ctx context.Context, dir string, run int) tree.Sort {
 			if ref, ok := <-out; ok {
 				return []byte(ref), nil
 			}
-			return nil, cmp.Or(ctx.Err(), snapshot.TempError(<-failure))
+			err := snapshot.TempError(<-failure)
+			return nil, cmp.Or(ctx.Err(), err)
 		})
 	}
 }

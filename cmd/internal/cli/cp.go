@@ -1,14 +1,12 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
-
-	"github.com/cheggaaa/pb/v3"
 
 	"agentdrive/cmd/internal/transfer"
 	"agentdrive/fuseclient"
@@ -78,7 +76,7 @@ func (o *cpOptions) run(ctx context.Context, a *App, in *Input) error {
 	case err != nil && !errors.Is(err, transfer.ErrIncomplete):
 		return a.explain(in, err)
 	}
-	return cmp.Or(err, a.result(r, "%d copied (%s), %d unchanged, %d failed", r.Copied, size(uint64(r.Bytes)), r.Skipped, r.Failed))
+	return errors.Join(err, a.result(r, "%d copied (%s), %d unchanged, %d failed", r.Copied, size(uint64(r.Bytes)), r.Skipped, r.Failed))
 }
 
 const eraseLine = "\r\x1b[K"
@@ -90,15 +88,15 @@ func (a *App) reportFile(path string, err error) {
 	printError(a.Stderr, errs.E("", errs.Other, quotePath(path), err), a.json)
 }
 
-// showCopy draws a progress bar until stop is called.
+// showCopy shows the progress until stop is called.
 func (a *App) showCopy(ctx context.Context, job *transfer.Job) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	bar := pb.Full.New(0).Set(pb.Bytes, true).Set(pb.Static, true).SetMaxWidth(100).Start()
+	var total atomic.Int64
 	var running sync.WaitGroup
-	running.Go(func() { bar.SetTotal(job.Size(ctx)) })
+	running.Go(func() { total.Store(job.Size(ctx)) })
 	running.Go(func() {
-		for retry.Sleep(ctx, 200*time.Millisecond) == nil {
-			fmt.Fprint(a.Stderr, "\r", bar.SetCurrent(job.Done.Load()).String())
+		for began := time.Now(); retry.Sleep(ctx, 200*time.Millisecond) == nil; {
+			fmt.Fprint(a.Stderr, eraseLine, progressText(job.Done.Load(), total.Load(), time.Since(began)))
 		}
 		fmt.Fprint(a.Stderr, eraseLine)
 	})
@@ -106,4 +104,13 @@ func (a *App) showCopy(ctx context.Context, job *transfer.Job) (stop func()) {
 		cancel()
 		running.Wait()
 	}
+}
+
+// progressText leaves out a total that is not known yet.
+func progressText(done, total int64, elapsed time.Duration) string {
+	text := size(uint64(done))
+	if total > 0 {
+		text += fmt.Sprintf(" of %s (%d %%)", size(uint64(total)), min(100*done/total, 100))
+	}
+	return fmt.Sprintf("%s, %s/s", text, size(uint64(float64(done)/elapsed.Seconds())))
 }

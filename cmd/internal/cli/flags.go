@@ -71,7 +71,9 @@ func (v *flagValue) complete(env []string) (err error) {
 		err = v.To.set("--"+v.Name, v.Default)
 	}
 	for _, text := range v.given {
-		err = cmp.Or(err, v.To.set("--"+v.Name, text))
+		if err == nil {
+			err = v.To.set("--"+v.Name, text)
+		}
 	}
 	return err
 }
@@ -103,7 +105,10 @@ func (c *Command) completeInput(in *Input, env []string) error {
 			return err
 		}
 	}
-	return cmp.Or(c.checkArgs(in.Args), checkEnv(env))
+	if err := c.checkArgs(in.Args); err != nil {
+		return err
+	}
+	return checkEnv(env)
 }
 
 // checkEnv refuses variables with our prefix that no command knows.

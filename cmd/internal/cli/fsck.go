@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
@@ -69,7 +68,9 @@ func (o *fsckOptions) runFsck(ctx context.Context, a *App, in *Input) error {
 		Found: func(f fsck.Finding) {
 			damaged = damaged || f.Kind == fsck.DamagedFile || f.Kind == fsck.Metadata
 			inFork = inFork || f.Kind == fsck.DamagedBase
-			printErr = cmp.Or(printErr, a.result(f, "%s", findingText(f)))
+			if printErr == nil {
+				printErr = a.result(f, "%s", findingText(f))
+			}
 		},
 		Repairing: func(s fsck.Summary) { a.note("carrying out %s", plural(s.Repairable-s.Withheld, "repair")) },
 	})
@@ -79,8 +80,11 @@ func (o *fsckOptions) runFsck(ctx context.Context, a *App, in *Input) error {
 	if s.PendingCopies > 0 {
 		a.note("the cluster is already restoring %s", plural(s.PendingCopies, "copy"))
 	}
-	err = cmp.Or(printErr, a.result(s, "checked %s and %s (%s): %s, %d repaired",
-		plural(s.Files, "file"), plural(s.Blocks, "block"), humanize.IBytes(s.Bytes), plural(s.Problems, "problem"), s.Repaired))
+	if printErr != nil {
+		return printErr
+	}
+	err = a.result(s, "checked %s and %s (%s): %s, %d repaired",
+		plural(s.Files, "file"), plural(s.Blocks, "block"), humanize.IBytes(s.Bytes), plural(s.Problems, "problem"), s.Repaired)
 	if err != nil || s.Problems == s.Repaired {
 		return err
 	}

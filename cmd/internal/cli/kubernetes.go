@@ -113,7 +113,10 @@ func (o *nodeOptions) launcherOf(dir string) string {
 
 func runLauncher(ctx context.Context, _ *App, in *Input) error {
 	d, err := dataDir(in)
-	if err := cmp.Or(err, d.Make()); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := d.Make(); err != nil {
 		return err
 	}
 	lock, err := lockfile.Try(filepath.Join(d.Run(), "launcher.lock"))

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -79,7 +80,7 @@ func (o *lsOptions) run(ctx context.Context, a *App, in *Input) error {
 		}
 		fmt.Fprintln(w, name)
 	}
-	return cmp.Or(w.Flush(), a.print(text.String()))
+	return errors.Join(w.Flush(), a.print(text.String()))
 }
 
 func listPath(ctx context.Context, d transfer.Drive, name string) ([]listedFile, error) {

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/url"
@@ -74,7 +75,7 @@ func (o *platformOptions) platformConfig(in *Input) (c plane.Config, err error) 
 		return c, usage("--max-lifetime: %v", err)
 	}
 	_, err = builder.LoadSettings(in.data)
-	err = cmp.Or(err, o.readTLSFlags(&c), o.readPreviewDomains(&c), o.readStandby(&c),
+	err = errors.Join(err, o.readTLSFlags(&c), o.readPreviewDomains(&c), o.readStandby(&c),
 		o.readRuntime(&c), o.readLocations(&c), o.readTelemetrySize(&c),
 		readAddresses("egress-addresses", o.egressAddresses, &c.EgressAddresses), readAddresses("public-ips", o.publicIPs, &c.PublicIPs))
 	return c, err

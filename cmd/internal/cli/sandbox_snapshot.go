@@ -1,8 +1,8 @@
 package cli
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -93,7 +93,10 @@ func sandboxSnapshotCommands(in *Input) []*Command {
 // sandboxAt reads NAME@SNAPSHOT, or NAME and --at.
 func (o *sandboxSnapshotOptions) sandboxAt(in *Input) (name, snapshot string, err error) {
 	ref, snapshot, err := (&volumeOptions{at: o.at, atGiven: o.atGiven}).volumeAt(in)
-	return ref.Name, snapshot, cmp.Or(err, object.CheckName("sandbox", ref.Name))
+	if err != nil {
+		return ref.Name, snapshot, err
+	}
+	return ref.Name, snapshot, object.CheckName("sandbox", ref.Name)
 }
 
 func (o *sandboxSnapshotOptions) runSnapshot(ctx context.Context, a *App, in *Input) error {
@@ -174,7 +177,7 @@ func runSandboxSnapshots(ctx context.Context, a *App, in *Input) error {
 
 func deleteSandboxSnapshot(ctx context.Context, a *App, in *Input) error {
 	name, snapshot, _ := meta.SplitSnapshot(in.Args[0])
-	if err := cmp.Or(object.CheckName("sandbox", name), meta.CheckSnapshotName(snapshot)); err != nil {
+	if err := errors.Join(object.CheckName("sandbox", name), meta.CheckSnapshotName(snapshot)); err != nil {
 		return err
 	}
 	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {

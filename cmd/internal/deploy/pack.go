@@ -4,7 +4,6 @@ import (
 	"archive/zip"
 	"bufio"
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -39,7 +38,10 @@ func Tar(dir, secret string) io.ReadCloser {
 		if errors.Is(err, archive.ErrDevice) {
 			return fmt.Errorf("%w; list it in %s", err, ignoreFile)
 		}
-		return cmp.Or(err, w.Close())
+		if err != nil {
+			return err
+		}
+		return w.Close()
 	})
 }
 
@@ -58,7 +60,10 @@ func zipSource(dir, secret string, ignored ...string) io.ReadCloser {
 			return content, err
 		}
 		err := walk(dir, secret, ignored, func(path, name string, info fs.FileInfo) error { return addEntry(path, name, info, add) })
-		return cmp.Or(err, w.Close())
+		if err != nil {
+			return err
+		}
+		return w.Close()
 	})
 }
 

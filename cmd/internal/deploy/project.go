@@ -148,7 +148,10 @@ func (s *source) load(o Options) (*Project, error) {
 	m := s.Manifest
 	p := &Project{Type: m.Type, source: s.dir, envFile: s.envFile, note: o.Note}
 	vars, err := m.Resolve(s.secrets, o.Environ)
-	if err := cmp.Or(err, m.Check()); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	if err := m.Check(); err != nil {
 		return nil, err
 	}
 	p.Workspace = m.Workspace

@@ -123,7 +123,10 @@ func (j *Job) Run(ctx context.Context, client *fuseclient.Client) (Result, error
 		err = j.restore(ctx, top)
 	}
 	if err == nil {
-		err = cmp.Or(j.held.Sync(ctx), j.held.Lost())
+		err = j.held.Sync(ctx)
+		if err == nil {
+			err = j.held.Lost()
+		}
 	}
 	if err == nil {
 		err = j.checkReplaced(ctx)

@@ -124,7 +124,11 @@ func (j *Job) create(ctx context.Context, s *direct.Scope, it item, old *meta.At
 	}
 	rename := &meta.Rename{OldParent: it.dir, OldName: temp, NewParent: it.dir, NewName: it.name(), Flags: meta.RenameNoReplace}
 	if err == nil && old != nil { // the old file must outlive a loss of the buffered data
-		if rename.Flags, err = 0, cmp.Or(s.Sync(ctx), s.Lost()); err == nil {
+		rename.Flags = 0
+		if err = s.Sync(ctx); err == nil {
+			err = s.Lost()
+		}
+		if err == nil {
 			err = j.checkUnused(ctx, it.replacing(old))
 		}
 	}

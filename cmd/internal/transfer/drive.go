@@ -95,7 +95,12 @@ func (d Drive) broken() error {
 	return d.Client.Lost()
 }
 
-func (d Drive) sync(ctx context.Context) error { return cmp.Or(d.scope().Sync(ctx), d.broken()) }
+func (d Drive) sync(ctx context.Context) error {
+	if err := d.scope().Sync(ctx); err != nil {
+		return err
+	}
+	return d.broken()
+}
 
 func driveEntry(ctx context.Context, s *direct.Scope, name string, a meta.Attr) (e entry, err error) {
 	e = entry{
@@ -119,7 +124,10 @@ func (d *driveDir) close() { d.held.Release() }
 
 func (d *driveDir) list(ctx context.Context) (entries []entry, err error) {
 	for found, err := range d.held.Entries(ctx, d.attr.Ino) {
-		if err := cmp.Or(err, rules.CheckName(found.Name)); err != nil {
+		if err != nil {
+			return nil, err
+		}
+		if err := rules.CheckName(found.Name); err != nil {
 			return nil, err
 		}
 		e, err := driveEntry(ctx, d.held, found.Name, found.Attr)
@@ -264,7 +272,10 @@ func (d *driveDir) link(ctx context.Context, from, to string) (bool, error) {
 	}
 	return true, placeOnDrive(ctx, s, dir.Ino, path.Base(to), func(name string) error {
 		if name != path.Base(to) { // the old file must outlive a loss of the buffered data
-			if err := cmp.Or(s.Sync(ctx), s.Lost()); err != nil {
+			if err := s.Sync(ctx); err != nil {
+				return err
+			}
+			if err := s.Lost(); err != nil {
 				return err
 			}
 		}

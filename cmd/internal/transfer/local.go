@@ -75,7 +75,7 @@ func (l Local) mkdirAll(ctx context.Context, name string, perm uint32) error {
 	}
 	f, err := os.Open(parent)
 	if err == nil {
-		err = cmp.Or(f.Sync(), f.Close())
+		err = errors.Join(f.Sync(), f.Close())
 	}
 	return pathError(parent, err)
 }
@@ -180,9 +180,12 @@ func (d *localDir) setTime(name string, mtime int64) error {
 func (d *localDir) finish(ctx context.Context, e *entry) error {
 	now, err := d.stat(ctx, ".")
 	if err == nil && e != nil && (now.mode != e.mode || now.mtime != e.mtime) {
-		err = cmp.Or(d.setTime(".", e.mtime), d.file.Chmod(fileMode(e.perm())))
+		err = d.setTime(".", e.mtime)
+		if err == nil {
+			err = d.file.Chmod(fileMode(e.perm()))
+		}
 	}
-	return localError(cmp.Or(err, d.file.Sync()))
+	return localError(errors.Join(err, d.file.Sync()))
 }
 
 func (d *localDir) setAttrs(_ context.Context, e entry) error {
@@ -191,7 +194,7 @@ func (d *localDir) setAttrs(_ context.Context, e entry) error {
 	}
 	f, err := d.root.Open(e.name)
 	if err == nil {
-		err = cmp.Or(f.Chmod(fileMode(e.perm())), f.Sync(), f.Close())
+		err = errors.Join(f.Chmod(fileMode(e.perm())), f.Sync(), f.Close())
 	}
 	return localError(err)
 }
@@ -210,7 +213,10 @@ func (d *localDir) putFile(ctx context.Context, c *content, _ bool) error {
 	f := os.NewFile(uintptr(fd), fmt.Sprint("/proc/self/fd/", fd))
 	defer f.Close()
 	if err = fillLocalFile(ctx, f, c); err == nil {
-		err = cmp.Or(os.Chtimes(f.Name(), time.Time{}, time.Unix(0, c.mtime)), f.Sync())
+		err = os.Chtimes(f.Name(), time.Time{}, time.Unix(0, c.mtime))
+		if err == nil {
+			err = f.Sync()
+		}
 	}
 	if err != nil {
 		return localError(err)
@@ -228,9 +234,12 @@ func (d *localDir) putNamed(ctx context.Context, c *content) error {
 			return err
 		}
 		if err = fillLocalFile(ctx, f, c); err == nil {
-			err = cmp.Or(d.setTime(temp, c.mtime), f.Sync())
+			err = d.setTime(temp, c.mtime)
+			if err == nil {
+				err = f.Sync()
+			}
 		}
-		return cmp.Or(err, f.Close())
+		return errors.Join(err, f.Close())
 	})
 }
 
@@ -243,7 +252,10 @@ func fillLocalFile(ctx context.Context, f *os.File, c *content) error {
 	if err == nil && c.sparse {
 		err = f.Truncate(int64(c.size))
 	}
-	return cmp.Or(err, f.Chmod(fileMode(c.perm())))
+	if err != nil {
+		return err
+	}
+	return f.Chmod(fileMode(c.perm()))
 }
 
 func (d *localDir) putSymlink(_ context.Context, e entry) error {

@@ -3,6 +3,7 @@ package transfer
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path"
 	"sync"
@@ -107,7 +108,8 @@ func (t *treeCopy) walk(ctx context.Context, p *pair) {
 	defer t.release(ctx, p)
 	entries, srcErr := p.src.list(ctx)
 	present, err := p.dst.list(ctx)
-	if err := cmp.Or(srcErr, err, t.To.broken()); err != nil {
+	broken := t.To.broken()
+	if err := cmp.Or(srcErr, err, broken); err != nil {
 		t.report(ctx, p.path, err)
 		return
 	}
@@ -209,7 +211,7 @@ func (t *treeCopy) report(ctx context.Context, name string, err error) {
 	if err == nil || ctx.Err() != nil {
 		return
 	}
-	if broken := cmp.Or(t.From.broken(), t.To.broken()); broken != nil {
+	if broken := errors.Join(t.From.broken(), t.To.broken()); broken != nil {
 		t.stop(broken)
 		return
 	}

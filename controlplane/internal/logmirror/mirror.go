@@ -7,7 +7,6 @@
 package logmirror
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"hash/crc32"
@@ -116,7 +115,7 @@ func (m *Mirror) save(ctx context.Context, pause time.Duration) (err error) {
 	}
 	// Backward, so that a rotated log is stored as "previous" before "current" is replaced.
 	for _, name := range slices.Backward(slices.Sorted(maps.Keys(m.stored))) {
-		err = cmp.Or(err, m.saveFile(ctx, name, shares[name], pause))
+		err = errors.Join(err, m.saveFile(ctx, name, shares[name], pause))
 	}
 	return err
 }

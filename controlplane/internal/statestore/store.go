@@ -5,7 +5,6 @@
 package statestore
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -45,7 +44,7 @@ func (s Store) Write(ctx context.Context, owner string, write func(io.Writer) er
 	_, err = s.Catalog.Create(ctx, ref, volumes.Meta{}, volumes.Spec{Size: volumes.MaxSize}, func(d *volumes.Disk) error {
 		out := io.NewOffsetWriter(diskIO{ctx, d}, streamOffset)
 		compressed := s2.NewWriter(out, s2.WriterConcurrency(2))
-		if err := cmp.Or(write(compressed), compressed.Close()); err != nil {
+		if err := errors.Join(write(compressed), compressed.Close()); err != nil {
 			return err
 		}
 		size, _ = out.Seek(0, io.SeekCurrent) // cannot fail
@@ -76,7 +75,7 @@ func (s Store) ReadShared(ctx context.Context, owner, reader string, read func(i
 	if _, _, err := s.Catalog.Fork(ctx, Ref(owner, streamVolume), fork, volumes.ForkOptions{}); err != nil {
 		return err
 	}
-	return cmp.Or(s.read(ctx, owner, fork.Name, read), s.remove(ctx, fork))
+	return errors.Join(s.read(ctx, owner, fork.Name, read), s.remove(ctx, fork))
 }
 
 func (s Store) read(ctx context.Context, owner, volume string, read func(io.Reader) error) (err error) {
@@ -90,7 +89,7 @@ func (s Store) read(ctx context.Context, owner, volume string, read func(io.Read
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 		defer cancel()
-		err = cmp.Or(err, d.Close(ctx))
+		err = errors.Join(err, d.Close(ctx))
 	}()
 	var size [8]byte
 	if err := d.Read(ctx, size[:], 0); err != nil {
@@ -103,7 +102,7 @@ func (s Store) read(ctx context.Context, owner, volume string, read func(io.Read
 func (s Store) Delete(ctx context.Context, owner string) error {
 	all, err := s.Catalog.List(ctx, Ref(owner, "").Workspace)
 	for _, v := range all {
-		err = cmp.Or(err, s.remove(ctx, v.Ref))
+		err = errors.Join(err, s.remove(ctx, v.Ref))
 	}
 	return err
 }

@@ -1,8 +1,8 @@
 package disks
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 
@@ -43,7 +43,13 @@ func (m *Manager) attachRaw(ctx context.Context, r attach.Request) (string, erro
 	}
 	link := m.ownerLink(r.Ref)
 	if dir, _ := os.Readlink(link); dir != r.Dir {
-		if err := cmp.Or(os.RemoveAll(link), os.Symlink(r.Dir, link), syncDir(m.Dir)); err != nil {
+		if err := os.RemoveAll(link); err != nil {
+			return "", err
+		}
+		if err := os.Symlink(r.Dir, link); err != nil {
+			return "", err
+		}
+		if err := syncDir(m.Dir); err != nil {
 			return "", err
 		}
 	}
@@ -57,7 +63,7 @@ func syncDir(name string) error {
 	if err != nil {
 		return err
 	}
-	return cmp.Or(dir.Sync(), dir.Close())
+	return errors.Join(dir.Sync(), dir.Close())
 }
 
 // disown removes the link to a mount point once the attachment is gone.

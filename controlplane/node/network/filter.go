@@ -1,7 +1,6 @@
 package network
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -42,7 +41,10 @@ func (n *Network) SetClosed(slot int, closed bool) error {
 
 // SetSource opens the sandbox in a slot, and sends its packets from an address.
 func (n *Network) SetSource(slot int, from netip.Addr) error {
-	return cmp.Or(n.setGroup(slot, sourceGroup(from)), n.CheckSource(from))
+	if err := n.setGroup(slot, sourceGroup(from)); err != nil {
+		return err
+	}
+	return n.CheckSource(from)
 }
 
 // CheckSource says why traffic cannot come from an address.

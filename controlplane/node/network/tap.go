@@ -1,7 +1,6 @@
 package network
 
 import (
-	"cmp"
 	"errors"
 	"net"
 	"net/netip"
@@ -33,8 +32,16 @@ func OpenTap(router netip.Addr) (*os.File, error) {
 		Table: table, Name: "nat", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource,
 	})
 	c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: append(device(expr.MetaKeyOIFNAME, "eth0", true), &expr.Masq{})})
-	err := cmp.Or(c.Flush(), netlink.LinkSetHardwareAddr(tap, tapMAC), up(&netlink.Handle{}, tap.Name, router),
-		os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0))
+	err := c.Flush()
+	if err == nil {
+		err = netlink.LinkSetHardwareAddr(tap, tapMAC)
+	}
+	if err == nil {
+		err = up(&netlink.Handle{}, tap.Name, router)
+	}
+	if err == nil {
+		err = os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0)
+	}
 	if err != nil {
 		return nil, errors.Join(err, tap.Fds[0].Close())
 	}

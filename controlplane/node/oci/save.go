@@ -1,8 +1,8 @@
 package oci
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -42,7 +42,7 @@ func (r *Runtime) Save(ctx context.Context, id string, w io.Writer, last bool, p
 	}
 	defer func() {
 		if err != nil || !last {
-			err = cmp.Or(err, r.continueSaved(&rec))
+			err = errors.Join(err, r.continueSaved(&rec))
 		}
 	}()
 	saved := node.Saved{Image: rec.Image.Digest, Config: rec.Image, Memory: rec.VM != nil}

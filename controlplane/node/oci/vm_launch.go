@@ -132,7 +132,10 @@ func (l *launch) startQEMU(ctx context.Context, rec *record, incoming bool) erro
 		return err
 	}
 	return onThread(func() error {
-		if err := cmp.Or(l.r.lowers.enter(), unix.Unshare(unix.CLONE_NEWNS)); err != nil {
+		if err := l.r.lowers.enter(); err != nil {
+			return err
+		}
+		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 			return err
 		}
 		unix.Umask(0o022) // of this thread only
@@ -190,7 +193,13 @@ func (l *launch) jail(spaces *namespaces, h qemu.Hardware, incoming bool) (*spec
 	program, findErr := qemu.Find()
 	plain := launch{r: l.r, slot: l.slot, spec: node.Spec{ID: l.spec.ID, Name: l.spec.Name, MemoryMiB: h.MemoryMiB + h.MemoryMiB/64 + qemuOverheadMiB}}
 	s, err := plain.config(jailRoot, spaces)
-	if err := cmp.Or(findErr, err, os.Mkdir(jailRoot, 0o755), os.Chown(jailRoot, l.firstID(), l.firstID())); err != nil {
+	if err := cmp.Or(findErr, err); err != nil {
+		return nil, err
+	}
+	if err := os.Mkdir(jailRoot, 0o755); err != nil {
+		return nil, err
+	}
+	if err := os.Chown(jailRoot, l.firstID(), l.firstID()); err != nil {
 		return nil, err
 	}
 	s.Mounts = slices.DeleteFunc(s.Mounts, func(m specs.Mount) bool { return m.Type == "cgroup" || m.Type == "sysfs" || m.Type == "mqueue" })

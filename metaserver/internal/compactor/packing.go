@@ -1,7 +1,6 @@
 package compactor
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -107,5 +106,8 @@ func (c *Compactor) packPage(ctx context.Context, d *drive, b *batch, r inodeRan
 			off, err = c.judge(ctx, d, b, visit{fileID: fileID{d.space.Drive, ino}}, off, meta.MaxSize)
 		}
 	}
-	return next, cmp.Or(err, c.yield(ctx))
+	if err != nil {
+		return next, err
+	}
+	return next, c.yield(ctx)
 }

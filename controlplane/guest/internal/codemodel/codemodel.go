@@ -141,7 +141,10 @@ func (p *Provider) post(ctx context.Context, url string, in, out any) error {
 	if body, err = io.ReadAll(io.LimitReader(res.Body, maxResponse)); err == nil && res.StatusCode != http.StatusOK {
 		err = fmt.Errorf("%s: %.300s", res.Status, body)
 	}
-	if err := cmp.Or(err, json.Unmarshal(body, out)); err != nil {
+	if err == nil {
+		err = json.Unmarshal(body, out)
+	}
+	if err != nil {
 		return errs.E("", errs.Unavailable, "the request to "+p.Name+" failed", err)
 	}
 	return nil

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -83,7 +82,10 @@ func (s *Service) change(ctx context.Context, req *api.Request, apply func(drive
 		err = apply(r, p)
 	}
 	if err == nil {
-		err = cmp.Or(r.Sync(ctx), r.Lost())
+		err = r.Sync(ctx)
+		if err == nil {
+			err = r.Lost()
+		}
 	}
 	return api.NoContent{}, err
 }

@@ -1,7 +1,6 @@
 package drive
 
 import (
-	"cmp"
 	"context"
 	"regexp"
 	"strings"
@@ -64,7 +63,10 @@ func absent(err error) (bool, error) {
 // checkFreeName says why the API cannot create a drive of this name.
 func (s *Service) checkFreeName(ctx context.Context, workspace, name string) error {
 	if _, err := s.get(ctx, workspace, name); !errs.Is(err, errs.NotExist) {
-		return cmp.Or(err, exists(name))
+		if err != nil {
+			return err
+		}
+		return exists(name)
 	}
 	if err := object.CheckName("drive", name); err != nil {
 		return err

@@ -85,7 +85,10 @@ func (s *Service) get(ctx context.Context, workspace, name string) (*resource, e
 	}
 	if err != nil {
 		if ours, err := s.owns(ctx, workspace, name); !ours {
-			return nil, cmp.Or(err, missing(name))
+			if err != nil {
+				return nil, err
+			}
+			return nil, missing(name)
 		}
 	}
 	if err == nil && r.Status.Drive == 0 { // its creation was interrupted

@@ -1,8 +1,8 @@
 package drive
 
 import (
-	"cmp"
 	"context"
+	"errors"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -56,7 +56,7 @@ func (v Versions) Prune(ctx context.Context, workspace, drive string, choose fun
 		names = append(names, s.Name)
 	}
 	for _, name := range choose(names) {
-		err = cmp.Or(err, v.s.Meta.DeleteSnapshot(ctx, d.Name, name, false))
+		err = errors.Join(err, v.s.Meta.DeleteSnapshot(ctx, d.Name, name, false))
 	}
 	return err
 }

@@ -3,6 +3,7 @@ package egressip
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net"
 	"net/http"
 	"net/netip"
@@ -144,7 +145,10 @@ func (s *Service) listGateways(ctx context.Context, req *api.Request) (any, erro
 func (s *Service) createGateway(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*EgressGateway)
 	region, err := s.Regions.Choose(in.Spec.Region)
-	if err := cmp.Or(err, object.CheckName("egress gateway", in.Metadata.Name), in.Metadata.Check()); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	if err := errors.Join(object.CheckName("egress gateway", in.Metadata.Name), in.Metadata.Check()); err != nil {
 		return nil, err
 	}
 	g := &gateway{Workspace: req.Workspace, Name: in.Metadata.Name, Spec: gatewaySpec{Region: region}}
@@ -196,7 +200,7 @@ func (s *Service) reserve(ctx context.Context, req *api.Request) (_ any, err err
 	if in.Spec.IPFamily == "IPv6" {
 		return nil, api.NotImplemented("IPv6 egress", "use IPv4")
 	}
-	if err := cmp.Or(object.CheckName("egress IP", in.Metadata.Name), in.Metadata.Check()); err != nil {
+	if err := errors.Join(object.CheckName("egress IP", in.Metadata.Name), in.Metadata.Check()); err != nil {
 		return nil, err
 	}
 	r := reservation{Name: in.Metadata.Name}

@@ -2,6 +2,7 @@ package integration
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"regexp"
 	"slices"
@@ -42,7 +43,7 @@ func (s *Service) apply(req *api.Request, r *resource) error {
 	kind, known := s.known(name)
 	config, configErr := normalize("config", config, kind.Config, known)
 	secret, secretErr := normalize("secret", secret, kind.Secret, known)
-	if err := cmp.Or(in.Metadata.Check(), configErr, secretErr, require("config", config, kind.Config)); err != nil {
+	if err := errors.Join(in.Metadata.Check(), configErr, secretErr, require("config", config, kind.Config)); err != nil {
 		return err
 	}
 	endpoint := config[outbound.Endpoint]

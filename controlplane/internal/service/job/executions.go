@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/subtle"
+	"errors"
 	"fmt"
 	"net/http"
 	"regexp"
@@ -101,8 +102,10 @@ func (s *Service) newExecution(r *resource, in ExecutionRequest) (e *execution, 
 		b.Envs = append(b.Envs, manifest.Variable{Name: name, Value: value})
 	}
 	b.Envs, err = s.seal(r.Workspace, b.Envs, nil)
-	return &execution{Workspace: r.UID, Name: id, Spec: b, Phase: pending},
-		cmp.Or(err, checkInputs(b.Inputs), checkSize("the variables", b.Envs, maxOverrideBytes))
+	if err == nil {
+		err = errors.Join(checkInputs(b.Inputs), checkSize("the variables", b.Envs, maxOverrideBytes))
+	}
+	return &execution{Workspace: r.UID, Name: id, Spec: b, Phase: pending}, err
 }
 
 func (s *Service) submit(ctx context.Context, workspace, name string, in ExecutionRequest) (*execution, error) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"net/http"
 	"slices"
 	"time"
@@ -84,7 +85,10 @@ func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (d
 	in := req.Body.(*Job)
 	d.Disabled = in.Spec.Enabled != nil && !*in.Spec.Enabled || in.Spec.Enabled == nil && in.Spec.Revision.Active != "" && r.Spec.Disabled
 	d.Region, d.Policies, err = s.place(ctx, r, in.Spec)
-	if err := cmp.Or(err, in.Metadata.Check()); err != nil {
+	if err != nil {
+		return d, err
+	}
+	if err := in.Metadata.Check(); err != nil {
 		return d, err
 	}
 	if upload.Requested(req) { // see withSourceTriggers
@@ -128,7 +132,10 @@ func (s *Service) parseTemplate(r *resource, in JobSpec, fromSource bool) (t tem
 		return t, err
 	}
 	t.Volumes, err = workload.ParseVolumes(in.Volumes)
-	return t, cmp.Or(err, t.check(), checkVolumes(r.Workspace, t.Volumes))
+	if err != nil {
+		return t, err
+	}
+	return t, errors.Join(t.check(), checkVolumes(r.Workspace, t.Volumes))
 }
 
 // checkVolumes allows one writable volume at /, which holds a task's own files.
@@ -149,7 +156,7 @@ func (t template) check() error {
 	case t.Concurrency < 0:
 		return invalid("maxConcurrentTasks must not be negative")
 	}
-	return cmp.Or(checkSize("variables, mounts and triggers", t, maxTemplateBytes), checkTriggers(t.Triggers, t.Image != ""))
+	return errors.Join(checkSize("variables, mounts and triggers", t, maxTemplateBytes), checkTriggers(t.Triggers, t.Image != ""))
 }
 
 func checkSize(what string, value any, limit int) error {

@@ -55,7 +55,10 @@ func checkTriggers(triggers []JobTrigger, built bool) error {
 		case c.Schedule == "" && !built:
 		default:
 			_, err := crontab.Parse(c.Schedule)
-			if err := cmp.Or(err, checkInputs(c.Tasks)); err != nil {
+			if err != nil {
+				return err
+			}
+			if err := checkInputs(c.Tasks); err != nil {
 				return err
 			}
 		}

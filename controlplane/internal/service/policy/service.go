@@ -9,6 +9,7 @@ package policy
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -126,7 +127,7 @@ func render(r *resource, attached []deploy.Attachment) Policy {
 
 func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*Policy)
-	if err := cmp.Or(object.CheckName("policy", in.Metadata.Name), in.Metadata.Check(), in.Spec.normalize(s.Regions)); err != nil {
+	if err := errors.Join(object.CheckName("policy", in.Metadata.Name), in.Metadata.Check(), in.Spec.normalize(s.Regions)); err != nil {
 		return nil, err
 	}
 	r := &resource{Workspace: req.Workspace, Name: in.Metadata.Name, Spec: in.Spec}
@@ -141,7 +142,10 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*Policy)
 	r, attached, err := s.find(ctx, req)
-	if err := cmp.Or(err, in.Metadata.Check(), in.Spec.normalize(s.Regions)); err != nil {
+	if err != nil {
+		return nil, err
+	}
+	if err := errors.Join(in.Metadata.Check(), in.Spec.normalize(s.Regions)); err != nil {
 		return nil, err
 	}
 	if cmp.Or(in.Metadata.Name, r.Name) != r.Name {

@@ -123,7 +123,10 @@ func (s *Service) renderDomain(req *api.Request, d *domain) CustomDomain {
 func (s *Service) editDomain(req *api.Request, d *domain) error {
 	in := req.Body.(*CustomDomain)
 	region, err := s.Regions.Choose(cmp.Or(in.Spec.Region, d.Spec.Region))
-	switch err := cmp.Or(err, in.Metadata.Check()); {
+	if err == nil {
+		err = in.Metadata.Check()
+	}
+	switch {
 	case err != nil:
 		return err
 	case in.Spec.DomainType == "applications":

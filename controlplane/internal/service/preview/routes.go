@@ -125,7 +125,10 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 		Spec: stored{Workspace: req.Workspace, Sandbox: sandbox},
 	}
 	err = s.write(ctx, func() error {
-		if err := cmp.Or(object.CheckName("preview", r.Name), s.apply(ctx, r, in.Spec)); err != nil {
+		if err := object.CheckName("preview", r.Name); err != nil {
+			return err
+		}
+		if err := s.apply(ctx, r, in.Spec); err != nil {
 			return err
 		}
 		if err := s.claim(ctx, r); err != nil {
@@ -140,7 +143,10 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 			return nil
 		})
 		if err != nil || count >= maxPreviews {
-			return cmp.Or(err, invalid("a sandbox can have %d previews and sessions; delete one first", maxPreviews))
+			if err != nil {
+				return err
+			}
+			return invalid("a sandbox can have %d previews and sessions; delete one first", maxPreviews)
 		}
 		if err = s.previews.Create(ctx, r); err == nil {
 			s.publish(r)

@@ -3,6 +3,7 @@ package preview
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net/http"
 	"regexp"
 	"slices"
@@ -45,7 +46,10 @@ func (s *Service) apply(ctx context.Context, r *resource, in PreviewSpec) (err e
 	}
 	r.Spec.Spec = in
 	r.Spec.Host, err = s.hostOf(ctx, r)
-	return cmp.Or(err, checkHeaders("requestHeaders", in.RequestHeaders), checkHeaders("responseHeaders", in.ResponseHeaders))
+	if err != nil {
+		return err
+	}
+	return errors.Join(checkHeaders("requestHeaders", in.RequestHeaders), checkHeaders("responseHeaders", in.ResponseHeaders))
 }
 
 // end returns the zero time for a preview that does not expire.

@@ -1,7 +1,6 @@
 package sandbox
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -59,7 +58,13 @@ func archiveStatus(r *resource) string {
 
 func (s *Snapshots) archive(ctx context.Context, req *api.Request) (any, error) {
 	return s.requestArchiveStep(ctx, req, Archiving, func(r *resource) error {
-		err := cmp.Or(s.checkSupported(), checkRunning(r), supersedeDeployment(r))
+		err := s.checkSupported()
+		if err == nil {
+			err = checkRunning(r)
+		}
+		if err == nil {
+			err = supersedeDeployment(r)
+		}
 		r.Spec.Archive = archiveState{Requested: time.Now().UTC()}
 		return err
 	})

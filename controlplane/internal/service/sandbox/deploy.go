@@ -96,7 +96,13 @@ func (s *Service) updateFromSource(ctx context.Context, req *api.Request, in *Sa
 	if err := checkReplaceable(next); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(next.Spec.apply(&in.Spec, s.Regions), s.applyNetwork(next, in.Spec.Network, false), s.checkVolumes(ctx, next)); err != nil {
+	if err := next.Spec.apply(&in.Spec, s.Regions); err != nil {
+		return nil, err
+	}
+	if err := s.applyNetwork(next, in.Spec.Network, false); err != nil {
+		return nil, err
+	}
+	if err := s.checkVolumes(ctx, next); err != nil {
 		return nil, err
 	}
 	d, err := s.beginBuild(ctx, req, next)

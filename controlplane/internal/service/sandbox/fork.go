@@ -1,8 +1,8 @@
 package sandbox
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"slices"
 
 	"agentdrive/controlplane/api"
@@ -84,7 +84,10 @@ func (s *Snapshots) forkStored(ctx context.Context, req *api.Request, snap *snap
 		return nil, invalid("snapshot %s was taken without drives, so they cannot be forked; take one that includes them", snap.Meta.DisplayName)
 	}
 	defer s.hold(snap)()
-	if err := cmp.Or(s.checkUsable(ctx, snap), s.checkDrives(ctx, snap)); err != nil {
+	if err := s.checkUsable(ctx, snap); err != nil {
+		return nil, err
+	}
+	if err := s.checkDrives(ctx, snap); err != nil {
 		return nil, err
 	}
 	r, err := s.describeFork(ctx, req, snap)
@@ -118,7 +121,16 @@ func (s *Snapshots) describeFork(ctx context.Context, req *api.Request, snap *sn
 			spec.Volumes[i].Name = snap.Spec.forkName(m.Name, r.Name)
 		}
 	}
-	return r, cmp.Or(spec.check(), spec.checkUnexpired(), s.checkForkNames(ctx, r, snap), s.sandboxes.assignSource(ctx, r))
+	if err := spec.check(); err != nil {
+		return r, err
+	}
+	if err := spec.checkUnexpired(); err != nil {
+		return r, err
+	}
+	if err := s.checkForkNames(ctx, r, snap); err != nil {
+		return r, err
+	}
+	return r, s.sandboxes.assignSource(ctx, r)
 }
 
 // checkForkNames refuses a fork whose sandbox, volumes or drives cannot have their names.
@@ -136,10 +148,14 @@ func (s *Snapshots) checkForkNames(ctx context.Context, r *resource, snap *snaps
 		if found == nil {
 			found = errs.E("", errs.Exist, "volume "+m.Name+" already exists", nil)
 		}
-		err = cmp.Or(err, object.CheckName("volume", m.Name), ignoreNotExist(found))
+		if err == nil {
+			err = errors.Join(object.CheckName("volume", m.Name), ignoreNotExist(found))
+		}
 	}
 	for _, drive := range snap.Spec.drives() {
-		err = cmp.Or(err, s.drives.CheckFreeName(ctx, r.Workspace, snap.Spec.forkName(drive, r.Name)))
+		if err == nil {
+			err = s.drives.CheckFreeName(ctx, r.Workspace, snap.Spec.forkName(drive, r.Name))
+		}
 	}
 	if errs.Is(err, errs.Exist) || errs.Is(err, errs.Invalid) {
 		return errs.E("", errs.KindOf(err), api.PublicText(err), nil).WithHint("the fork's volumes and drives are named after it, so give it another name")

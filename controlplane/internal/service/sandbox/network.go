@@ -126,7 +126,10 @@ func parseNetwork(in any) (*network, error) {
 	}
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.DisallowUnknownFields() // a misspelled list must not leave the network open
-	if err := cmp.Or(err, decoder.Decode(&parsed)); err != nil {
+	if err == nil {
+		err = decoder.Decode(&parsed)
+	}
+	if err != nil {
 		return nil, invalid("spec.network: %.300v; expected allowedDomains, forbiddenDomains, proxy {routing, bypass} and egress {gateway}", err)
 	}
 	switch {

@@ -1,7 +1,6 @@
 package sandbox
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -75,7 +74,10 @@ func (s *Snapshots) restore(ctx context.Context, req *api.Request) (any, error) 
 	if err := s.checkUsable(ctx, snap); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(s.checkRollback(ctx, snap), s.sandboxes.checkVolumes(ctx, r)); err != nil {
+	if err := s.checkRollback(ctx, snap); err != nil {
+		return nil, err
+	}
+	if err := s.sandboxes.checkVolumes(ctx, r); err != nil {
 		return nil, err
 	}
 	force := strings.EqualFold(req.Query.Get("force"), "true")
@@ -88,7 +90,10 @@ func (s *Snapshots) restore(ctx context.Context, req *api.Request) (any, error) 
 		if awaitsRestore(r) && !startFailed(r) && r.Spec.From.Record == snap.Name {
 			return nil // a repeated request
 		}
-		if err := cmp.Or(checkReplaceable(r), supersedeDeployment(r)); err != nil {
+		if err := checkReplaceable(r); err != nil {
+			return err
+		}
+		if err := supersedeDeployment(r); err != nil {
 			return err
 		}
 		then := snap.Spec.Sandbox
@@ -136,7 +141,7 @@ func (s *Snapshots) startRestored(ctx context.Context, r *resource) error {
 		if errs.Is(err, errs.NotExist) { // would be taken for an unknown image
 			err = errs.E("", errs.Invalid, "", err)
 		}
-		return cmp.Or(s.clear(ctx, r), s.sandboxes.fail(ctx, r, err))
+		return errors.Join(s.clear(ctx, r), s.sandboxes.fail(ctx, r, err))
 	}
 	markStarted(r, r.Status.Instance+1, st)
 	r.Status.Restored, r.Status.LastUsed = r.Spec.Build, time.Now().UTC()
@@ -157,11 +162,20 @@ func (s *Snapshots) clear(ctx context.Context, r *resource) error {
 
 func (s *Snapshots) launch(ctx context.Context, r *resource) (st node.State, err error) {
 	snap, err := s.Records.Get(ctx, r.Workspace, r.Spec.From.Record)
-	if err := cmp.Or(err, s.checkSupported()); err != nil {
+	if err != nil {
+		return st, err
+	}
+	if err := s.checkSupported(); err != nil {
 		return st, err
 	}
 	spec, err := s.sandboxes.nodeSpec(r, r.Status.Instance+1)
-	if err := cmp.Or(err, s.agent.CheckSaved(snap.Spec.Saved), s.sandboxes.confirmSource(ctx, r)); err != nil {
+	if err != nil {
+		return st, err
+	}
+	if err := s.agent.CheckSaved(snap.Spec.Saved); err != nil {
+		return st, err
+	}
+	if err := s.sandboxes.confirmSource(ctx, r); err != nil {
 		return st, err
 	}
 	spec.Replaces = ""

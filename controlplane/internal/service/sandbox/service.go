@@ -2,7 +2,6 @@
 package sandbox
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -173,7 +172,10 @@ func (s *Service) fill(ctx context.Context, in *Sandbox, r *resource, req *api.R
 	if err := in.Metadata.Check(); err != nil {
 		return err
 	}
-	if err := cmp.Or(r.Spec.apply(&in.Spec, s.Regions), s.applyNetwork(r, in.Spec.Network, true)); err != nil {
+	if err := r.Spec.apply(&in.Spec, s.Regions); err != nil {
+		return err
+	}
+	if err := s.applyNetwork(r, in.Spec.Network, true); err != nil {
 		return err
 	}
 	if err := s.assignSource(ctx, r); err != nil {
@@ -383,10 +385,16 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 			return err
 		}
 		before, irreplaceable := r.Spec, checkReplaceable(r)
-		if err := cmp.Or(r.Spec.apply(&in.Spec, s.Regions), s.updateNetwork(r, req)); err != nil || r.Spec.Build == before.Build {
+		if err := r.Spec.apply(&in.Spec, s.Regions); err != nil {
 			return err
 		}
-		return cmp.Or(irreplaceable, s.checkVolumes(ctx, r))
+		if err := s.updateNetwork(r, req); err != nil || r.Spec.Build == before.Build {
+			return err
+		}
+		if irreplaceable != nil {
+			return irreplaceable
+		}
+		return s.checkVolumes(ctx, r)
 	})
 	if errs.Is(err, errs.NotExist) {
 		return nil, missing(name)

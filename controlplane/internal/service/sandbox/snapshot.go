@@ -3,6 +3,7 @@ package sandbox
 import (
 	"cmp"
 	"context"
+	"errors"
 	"io"
 	"reflect"
 	"strings"
@@ -103,7 +104,10 @@ func (s *Snapshots) checkUsable(ctx context.Context, snap *snapshot) error {
 	if err := s.checkSupported(); err != nil {
 		return err
 	}
-	return cmp.Or(s.agent.CheckSaved(snap.Spec.Saved), s.agent.RetainImage(snap.Spec.Saved.Image, snap.Spec.imageOwner()))
+	if err := s.agent.CheckSaved(snap.Spec.Saved); err != nil {
+		return err
+	}
+	return s.agent.RetainImage(snap.Spec.Saved.Image, snap.Spec.imageOwner())
 }
 
 func (s *snapshotSpec) imageOwner() string { return "snapshot-" + s.ID }
@@ -219,7 +223,7 @@ func (s *Snapshots) Reconcile(ctx context.Context, snap *snapshot) (time.Time, e
 	if s.agent == nil || s.store.Catalog == nil {
 		return time.Time{}, s.checkSupported()
 	}
-	return time.Time{}, cmp.Or(s.deleteStorage(ctx, snap), s.agent.ReleaseImage(snap.Spec.imageOwner()))
+	return time.Time{}, errors.Join(s.deleteStorage(ctx, snap), s.agent.ReleaseImage(snap.Spec.imageOwner()))
 }
 
 func ignoreNotExist(err error) error {

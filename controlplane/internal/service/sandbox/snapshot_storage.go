@@ -3,6 +3,7 @@ package sandbox
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -105,11 +106,11 @@ func (s *Snapshots) deleteStorage(ctx context.Context, snap *snapshot) error {
 	err := s.store.Delete(ctx, snap.Spec.ID)
 	for _, m := range snap.Spec.Sandbox.Volumes {
 		if m.EphemeralMiB == 0 {
-			err = cmp.Or(err, ignoreNotExist(s.store.Catalog.DeleteSnapshot(ctx, volumeRef(snap.Workspace, "", m), snap.Spec.tag())))
+			err = errors.Join(err, ignoreNotExist(s.store.Catalog.DeleteSnapshot(ctx, volumeRef(snap.Workspace, "", m), snap.Spec.tag())))
 		}
 	}
 	for _, drive := range snap.Spec.drives() {
-		err = cmp.Or(err, ignoreNotExist(s.drives.DeleteSnapshot(ctx, snap.Workspace, drive, snap.Spec.tag())))
+		err = errors.Join(err, ignoreNotExist(s.drives.DeleteSnapshot(ctx, snap.Workspace, drive, snap.Spec.tag())))
 	}
 	return err
 }
@@ -120,8 +121,10 @@ func errIncomplete(snap *snapshot, kind, name string) *errs.Error {
 
 func (s *Snapshots) checkDrives(ctx context.Context, snap *snapshot) error {
 	for _, drive := range snap.Spec.drives() {
-		if err := s.drives.CheckSnapshot(ctx, snap.Workspace, drive, snap.Spec.tag()); err != nil {
-			return cmp.Or[error](ignoreNotExist(err), errIncomplete(snap, "drive", drive))
+		if err := s.drives.CheckSnapshot(ctx, snap.Workspace, drive, snap.Spec.tag()); errs.Is(err, errs.NotExist) {
+			return errIncomplete(snap, "drive", drive)
+		} else if err != nil {
+			return err
 		}
 	}
 	return nil
@@ -216,7 +219,7 @@ func (s *Snapshots) discardStorage(ctx context.Context, r *resource) error {
 	}
 	if isFork {
 		for _, drive := range snap.Spec.drives() {
-			err = cmp.Or(err, ignoreNotExist(s.drives.DeleteFork(ctx, r.Workspace, snap.Spec.forkName(drive, r.Name), snap.Spec.tag())))
+			err = errors.Join(err, ignoreNotExist(s.drives.DeleteFork(ctx, r.Workspace, snap.Spec.forkName(drive, r.Name), snap.Spec.tag())))
 		}
 	}
 	return err

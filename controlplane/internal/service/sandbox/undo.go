@@ -1,8 +1,8 @@
 package sandbox
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"regexp"
 	"slices"
 	"time"
@@ -41,12 +41,12 @@ func (s *Snapshots) pruneUndos(ctx context.Context, snap *snapshot) (failed erro
 			names = append(names, v.Name)
 		}
 		for _, name := range oldUndos(names) {
-			err = cmp.Or(err, s.store.Catalog.DeleteSnapshot(ctx, ref, name))
+			err = errors.Join(err, s.store.Catalog.DeleteSnapshot(ctx, ref, name))
 		}
-		failed = cmp.Or(failed, ignoreNotExist(err))
+		failed = errors.Join(failed, ignoreNotExist(err))
 	}
 	for _, drive := range snap.Spec.drives() {
-		failed = cmp.Or(failed, ignoreNotExist(s.drives.Prune(ctx, snap.Workspace, drive, oldUndos)))
+		failed = errors.Join(failed, ignoreNotExist(s.drives.Prune(ctx, snap.Workspace, drive, oldUndos)))
 	}
 	return failed
 }

@@ -39,7 +39,10 @@ func (s timer) Reconcile(ctx context.Context, r *resource) (next time.Time, err 
 	name := fmt.Sprintf("%d-%s", due.UnixMilli(), r.UID)
 	if _, err = s.executions.Get(ctx, uid, name); errs.Is(err, errs.NotExist) {
 		e := &execution{Workspace: uid, Name: name, Meta: kernel.Meta{DisplayName: r.Name}, Spec: s.start(ctx, r, name)}
-		err = cmp.Or(ctx.Err(), s.executions.Create(ctx, e))
+		err = ctx.Err()
+		if err == nil {
+			err = s.executions.Create(ctx, e)
+		}
 	}
 	if err != nil {
 		return next, err

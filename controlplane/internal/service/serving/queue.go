@@ -197,7 +197,10 @@ func (q *queue) attempt(ctx context.Context, r *queued) *asyncResponse {
 func (q *queue) replay(ctx context.Context, r *queued, w http.ResponseWriter) (err error) {
 	var in payload
 	text, err := q.vault.Open(r.Spec.Workspace, manifest.Variable{Name: r.Name, Value: r.Spec.Payload})
-	if err := cmp.Or(err, json.Unmarshal([]byte(text), &in)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal([]byte(text), &in); err != nil {
 		return err
 	}
 	// httputil.ReverseProxy reports a truncated response only under a server, by panicking.

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -38,7 +39,10 @@ func invalid(format string, args ...any) error {
 func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) error {
 	in, fromSource := req.Body.(*Deployment), upload.Requested(req)
 	region, err := s.place(ctx, r, &in.Spec)
-	switch err := cmp.Or(err, in.Metadata.Check()); {
+	if err == nil {
+		err = in.Metadata.Check()
+	}
+	switch {
 	case err != nil:
 		return err
 	case r.Deleted != nil:
@@ -158,7 +162,10 @@ func (s *Service) nextRevision(r *resource, base revision, in *DeploymentSpec, b
 	case rev.MinScale > rev.maxInstances():
 		err = invalid("minScale %d exceeds maxScale %d", rev.MinScale, rev.maxInstances())
 	}
-	return rev, !bytes.Equal(before, after), cmp.Or(err, node.CheckVolumes(r.Workspace, rev.Volumes), checkDrives(rev.Drives))
+	if err != nil {
+		return rev, !bytes.Equal(before, after), err
+	}
+	return rev, !bytes.Equal(before, after), errors.Join(node.CheckVolumes(r.Workspace, rev.Volumes), checkDrives(rev.Drives))
 }
 
 // checkDrives leaves the details to the mount.

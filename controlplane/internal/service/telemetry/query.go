@@ -210,12 +210,14 @@ func (s *Service) listTraces(_ context.Context, req *api.Request) (any, error) {
 		}
 		return len(found) < f.limit
 	})
-	err = cmp.Or(err, s.store.scan(key, time.Time{}, func(r record) bool {
-		if t := found[string(r.trace)]; t != nil {
-			t.add(r)
-		}
-		return len(found) > 0
-	}))
+	if err == nil {
+		err = s.store.scan(key, time.Time{}, func(r record) bool {
+			if t := found[string(r.trace)]; t != nil {
+				t.add(r)
+			}
+			return len(found) > 0
+		})
+	}
 	list := []Trace{}
 	for _, t := range found {
 		if t.SpanCount > 0 {

@@ -96,7 +96,10 @@ func openStore(dir string, limit int64) (*store, error) {
 		st.segments = append(st.segments, segment{id, info.Size(), info.ModTime()})
 		st.size, s.size = st.size+info.Size(), s.size+info.Size()
 	}
-	return s, cmp.Or(err, s.evict(0))
+	if err != nil {
+		return s, err
+	}
+	return s, s.evict(0)
 }
 
 func (s *store) stream(key streamKey) *stream {

@@ -3,8 +3,8 @@
 package volume
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -46,7 +46,7 @@ func volumeRef(req *api.Request) volumes.Ref {
 
 func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*Volume)
-	if err := cmp.Or(object.CheckName("volume", in.Metadata.Name), in.Metadata.Check()); err != nil {
+	if err := errors.Join(object.CheckName("volume", in.Metadata.Name), in.Metadata.Check()); err != nil {
 		return nil, err
 	}
 	chosen, err := s.Regions.Choose(in.Spec.Region)

@@ -3,6 +3,7 @@ package volume
 import (
 	"cmp"
 	"context"
+	"errors"
 	"io"
 	"net/http"
 
@@ -108,7 +109,7 @@ func (s *TemplateService) write(ctx context.Context, req *api.Request) (any, err
 	if version != "" && !upload.Requested(req) {
 		return nil, invalid("query parameter version needs upload=true")
 	}
-	if err := cmp.Or(in.Metadata.Check(), new(volumes.Template).CheckNewVersion(version)); err != nil {
+	if err := errors.Join(in.Metadata.Check(), new(volumes.Template).CheckNewVersion(version)); err != nil {
 		return nil, err
 	}
 	ref, store := templateRef(req), s.Templates.Apply

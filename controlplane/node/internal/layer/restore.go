@@ -1,9 +1,9 @@
 package layer
 
 import (
-	"cmp"
 	"context"
 	"encoding/gob"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -31,7 +31,10 @@ func Restore(ctx context.Context, in io.Reader, dir string, firstID uint32) erro
 	if err := r.in.Decode(&top); err != nil {
 		return err
 	}
-	return cmp.Or(r.fillDirectory(ctx, dir, "."), r.setAttributes(dir, top))
+	if err := r.fillDirectory(ctx, dir, "."); err != nil {
+		return err
+	}
+	return r.setAttributes(dir, top)
 }
 
 func (r *restorer) fillDirectory(ctx context.Context, file, name string) error {
@@ -42,7 +45,10 @@ func (r *restorer) fillDirectory(ctx context.Context, file, name string) error {
 	defer dir.Close()
 	for {
 		var e entry
-		if err := cmp.Or(ctx.Err(), r.in.Decode(&e)); err != nil || e.Name == "" {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := r.in.Decode(&e); err != nil || e.Name == "" {
 			return err
 		}
 		if e.Name != path.Base(e.Name) {
@@ -95,7 +101,10 @@ func (r *restorer) createFile(file string, size int64) error {
 		r.buffer = p.Data
 		_, err = f.WriteAt(p.Data, p.Offset)
 	}
-	return cmp.Or(err, f.Truncate(size), f.Close())
+	if err == nil {
+		err = f.Truncate(size)
+	}
+	return errors.Join(err, f.Close())
 }
 
 // setAttributes sets the owner first, because that clears set-id bits and capabilities.
@@ -107,11 +116,16 @@ func (r *restorer) setAttributes(file string, e entry) error {
 		return r.firstID + id
 	})
 	err := unix.Lchown(file, int(e.UID), int(e.GID))
-	if e.Mode&unix.S_IFMT != unix.S_IFLNK {
-		err = cmp.Or(err, unix.Chmod(file, e.Mode&^unix.S_IFMT))
+	if err == nil && e.Mode&unix.S_IFMT != unix.S_IFLNK {
+		err = unix.Chmod(file, e.Mode&^unix.S_IFMT)
 	}
 	for name, value := range e.Xattrs {
-		err = cmp.Or(err, unix.Lsetxattr(file, name, value, 0))
+		if err == nil {
+			err = unix.Lsetxattr(file, name, value, 0)
+		}
 	}
-	return cmp.Or(err, unix.UtimesNanoAt(unix.AT_FDCWD, file, []unix.Timespec{e.Atime, e.Mtime}, unix.AT_SYMLINK_NOFOLLOW))
+	if err != nil {
+		return err
+	}
+	return unix.UtimesNanoAt(unix.AT_FDCWD, file, []unix.Timespec{e.Atime, e.Mtime}, unix.AT_SYMLINK_NOFOLLOW)
 }

@@ -2,7 +2,6 @@ package layer
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/gob"
 	"errors"
@@ -39,7 +38,10 @@ func (w *writer) add(ctx context.Context, file, name string) (err error) {
 		return errs.E("", errs.Invalid, fmt.Sprintf("a path that starts with %.80q has more than %d bytes; remove it", "/"+name, maxPath), nil)
 	}
 	var stat unix.Stat_t
-	if err := cmp.Or(ctx.Err(), unix.Lstat(file, &stat)); err != nil {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if err := unix.Lstat(file, &stat); err != nil {
 		return err
 	}
 	kind := stat.Mode & unix.S_IFMT
@@ -71,7 +73,10 @@ func (w *writer) add(ctx context.Context, file, name string) (err error) {
 	for i := 0; i < len(children) && err == nil; i++ {
 		err = w.add(ctx, in(f, children[i]), path.Join(name, children[i]))
 	}
-	return cmp.Or(err, w.out.Encode(entry{}))
+	if err != nil {
+		return err
+	}
+	return w.out.Encode(entry{})
 }
 
 func (w *writer) xattrs(file string) (map[string][]byte, error) {
@@ -102,7 +107,10 @@ func (w *writer) addContent(f *os.File) error {
 		}
 		for at < end {
 			n, err := f.ReadAt(w.buffer[:min(end-at, int64(len(w.buffer)))], at)
-			if err := cmp.Or(err, w.out.Encode(piece{at, w.buffer[:n]})); err != nil {
+			if err != nil {
+				return err
+			}
+			if err := w.out.Encode(piece{at, w.buffer[:n]}); err != nil {
 				return err
 			}
 			at += int64(n)

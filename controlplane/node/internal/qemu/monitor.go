@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -103,13 +104,13 @@ func (m *Monitor) migrate(command string, transfer func(*os.File) error) error {
 	defer stream.Close()
 	defer context.AfterFunc(m.ctx, func() { stream.Close() })()
 	_, err = m.call("getfd", `{"fdname":"state"}`, unix.UnixRights(pair[1]))
-	if err := cmp.Or(err, unix.Close(pair[1])); err != nil {
+	if err := errors.Join(err, unix.Close(pair[1])); err != nil {
 		return err
 	}
 	if err := m.run(command, `{"uri":"fd:state"}`); err != nil {
 		return err
 	}
-	return cmp.Or(transfer(stream), stream.Close(), m.awaitMigration())
+	return errors.Join(transfer(stream), stream.Close(), m.awaitMigration())
 }
 
 func (m *Monitor) awaitMigration() error {

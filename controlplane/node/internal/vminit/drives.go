@@ -1,7 +1,6 @@
 package vminit
 
 import (
-	"cmp"
 	"context"
 	"crypto/ed25519"
 	"log/slog"
@@ -54,7 +53,10 @@ func (m *machine) serveDrives(ctx context.Context) error {
 		return err
 	}
 	network, err := proxy.NewNetwork(Proxy)
-	if err := cmp.Or(err, os.MkdirAll(m.drives.Dir, 0o700)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(m.drives.Dir, 0o700); err != nil {
 		return err
 	}
 	servers, err := network.Servers(ctx)
