@@ -22,14 +22,19 @@ var (
 )
 
 // Everything that a release exported outside internal folders is still exported,
-// with the same type.
-func TestReleasedAPI(t *testing.T) { checkReleases(t, "api", exportedAPI) }
+// with the same type. Whatever else is exported there was added on purpose.
+func TestReleasedAPI(t *testing.T) {
+	const file = "testdata/unreleased-api.txt"
+	added := checkReleases(t, "api", exportedAPI)
+	checkList(t, file, added, "the next release would have to keep this; unexport it, move it under internal, or list it in "+file)
+}
 
 // Every metric of a release is still registered, with the same type.
 func TestReleasedMetrics(t *testing.T) { checkReleases(t, "metrics", registeredMetrics) }
 
-// checkReleases checks that features still returns every line of testdata/KIND-*.txt.
-func checkReleases(t *testing.T, kind string, features func(t *testing.T, dir string) []string) {
+// checkReleases checks that features still returns every line of testdata/KIND-*.txt,
+// and returns its other lines.
+func checkReleases(t *testing.T, kind string, features func(t *testing.T, dir string) []string) (added []string) {
 	if *record != "" {
 		text := strings.Join(features(t, *recordFrom), "\n") + "\n"
 		if err := os.WriteFile("testdata/"+kind+"-"+*record+".txt", []byte(text), 0o644); err != nil {
@@ -41,17 +46,20 @@ func checkReleases(t *testing.T, kind string, features func(t *testing.T, dir st
 		t.Fatalf("no recorded releases: %v", err)
 	}
 	current := features(t, "../../..")
+	inRelease := map[string]bool{}
 	for _, file := range files {
 		released, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for feature := range strings.SplitSeq(strings.TrimSpace(string(released)), "\n") {
+			inRelease[feature] = true
 			if _, found := slices.BinarySearch(current, feature); !found {
 				t.Errorf("%s: removed or changed: %s", file, feature)
 			}
 		}
 	}
+	return slices.DeleteFunc(current, func(feature string) bool { return inRelease[feature] })
 }
 
 // registeredMetrics returns the sorted names and types of the metrics in the source in dir.

@@ -1,8 +1,10 @@
 package arch
 
 import (
+	"fmt"
 	"go/ast"
 	"go/token"
+	"go/types"
 	"slices"
 	"strings"
 	"testing"
@@ -14,6 +16,7 @@ const (
 	maxParameters = 6
 	maxInterface  = 10
 	maxFuncLines  = 100
+	maxMethods    = 50
 )
 
 func TestFileLength(t *testing.T) {
@@ -22,6 +25,25 @@ func TestFileLength(t *testing.T) {
 			t.Errorf("%s has %d lines, more than %d", s.path, s.lines, maxFileLines)
 		}
 	}
+}
+
+// Types that were over the limit before it existed are listed with their counts, which may only fall.
+func TestMethodCounts(t *testing.T) {
+	counts := map[string]int{}
+	for _, s := range sources(t) {
+		for _, d := range s.ast.Decls {
+			if f, ok := d.(*ast.FuncDecl); ok && f.Recv != nil && !s.test && !s.generated {
+				counts[s.dir+" "+receiverName(f)]++
+			}
+		}
+	}
+	var large []string
+	for name, n := range counts {
+		if n > maxMethods {
+			large = append(large, fmt.Sprint(name, " ", n))
+		}
+	}
+	checkList(t, "testdata/large-types.txt", large, "too many methods; split the type, or lower its count in testdata/large-types.txt if it has shrunk")
 }
 
 // A package is named by what it provides; these names attract everything.
@@ -129,9 +151,10 @@ func (s source) checkSpecs(t *testing.T, d *ast.GenDecl) {
 // exportedReceiver tells whether f is a function or a method of an exported
 // type.
 func exportedReceiver(f *ast.FuncDecl) bool {
-	if f.Recv == nil {
-		return true
-	}
+	return f.Recv == nil || token.IsExported(receiverName(f))
+}
+
+func receiverName(f *ast.FuncDecl) string {
 	e := f.Recv.List[0].Type
 	for {
 		switch x := e.(type) {
@@ -141,10 +164,8 @@ func exportedReceiver(f *ast.FuncDecl) bool {
 			e = x.X
 		case *ast.IndexListExpr:
 			e = x.X
-		case *ast.Ident:
-			return x.IsExported()
 		default:
-			return true
+			return types.ExprString(e)
 		}
 	}
 }

@@ -109,3 +109,28 @@ func (s source) imports() map[string]string {
 
 // within tells whether the directory dir is root or lies below it.
 func within(dir, root string) bool { return dir == root || strings.HasPrefix(dir, root+"/") }
+
+// checkList compares found with the lines of a file, apart from its comments. advice is for an unlisted line.
+func checkList(t *testing.T, file string, found []string, advice string) {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	listed := map[string]int{}
+	for line := range strings.Lines(string(text)) {
+		if !strings.HasPrefix(line, "#") {
+			listed[strings.TrimSpace(line)]++
+		}
+	}
+	for _, line := range found {
+		if listed[line]--; listed[line] < 0 {
+			t.Errorf("%s: %s", line, advice)
+		}
+	}
+	for line, left := range listed {
+		if left > 0 {
+			t.Errorf("%s: no longer true; remove it from %s", line, file)
+		}
+	}
+}
