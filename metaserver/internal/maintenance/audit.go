@@ -1,7 +1,6 @@
 package maintenance
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -84,7 +83,10 @@ func (a *Auditor) Current() *meta.AuditReport {
 // server has restarted or stopped, or an audit is due.
 func (a *Auditor) Pass(ctx context.Context) error {
 	scope, err := a.scope()
-	if err = cmp.Or(err, a.m.BeginPass(ctx, false)); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := a.m.BeginPass(ctx, false); err != nil {
 		return err
 	}
 	report := auditReport{*a.Current(), scope}
@@ -97,9 +99,7 @@ func (a *Auditor) Pass(ctx context.Context) error {
 	for _, server := range a.m.Map.ChunkServers {
 		health, blocks, err := a.poll(ctx, server.ID)
 		if err != nil {
-			if !Away(err) {
-				failed = append(failed, err)
-			}
+			failed = append(failed, ignoring(err, Away))
 			continue
 		}
 		reachable[server.ID] = health.Incarnation

@@ -98,12 +98,7 @@ func (m *Worker) deleteFreed(ctx context.Context, list []tree.FreedBlock) error 
 		err := m.askToDelete(ctx, id, func(ctx context.Context, c *chunkclient.Client) error {
 			return c.Delete(ctx, m.Grant(chunk.RightDelete), ids)
 		})
-		if err != nil {
-			failed[id] = true
-			if !Away(err) {
-				all = append(all, err)
-			}
-		}
+		failed[id], all = err != nil, append(all, ignoring(err, Away))
 	}
 	done := &state.ForgetFreed{}
 	for i := range list {
@@ -139,7 +134,7 @@ func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
 	if err != nil || log.Session == se.ID { // its recovery needs the records
 		return err
 	}
-	all := true
+	var failed []error
 	for _, srv := range m.Map.ChunkServers {
 		var done bool
 		err := m.Read(func(v kv.View) (err error) {
@@ -153,19 +148,14 @@ func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
 			continue
 		}
 		err = m.askToDelete(ctx, srv.ID, func(ctx context.Context, c *chunkclient.Client) error { return m.sweepAt(ctx, se, c) })
-		if Away(err) {
-			all = false // later
-			continue
-		}
-		if err == nil {
-			err = m.Group.Submit(ctx, &state.Swept{Session: se.ID, Server: srv.ID})
-		}
 		if err != nil {
+			failed = append(failed, err)
+		} else if err := m.Group.Submit(ctx, &state.Swept{Session: se.ID, Server: srv.ID}); err != nil {
 			return err
 		}
 	}
-	if !all {
-		return nil
+	if len(failed) > 0 {
+		return ignoring(errors.Join(failed...), Away)
 	}
 	return m.Group.Submit(ctx, &state.Swept{Session: se.ID})
 }

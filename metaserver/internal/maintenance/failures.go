@@ -35,7 +35,10 @@ func (f *Failures) Note(job Job, now int64, err error) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err == nil || Away(err) || slices.Contains([]errs.Kind{errs.NotLeader, errs.Unsupported, errs.Version}, errs.KindOf(err)) {
+	err = ignoring(err, func(err error) bool {
+		return Away(err) || slices.Contains([]errs.Kind{errs.NotLeader, errs.Unsupported, errs.Version}, errs.KindOf(err))
+	})
+	if err == nil {
 		delete(f.jobs, job)
 		return
 	}

@@ -2,6 +2,7 @@ package maintenance
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -165,6 +166,7 @@ func (l *LeakCollector) deleteFound(ctx context.Context) error {
 	if err := l.m.Read(func(v kv.View) error { return tree.CheckNoLostRecords(v, all, ctx.Err) }); err != nil {
 		return err
 	}
+	var failed []error
 	for server, pieces := range found {
 		for page := range slices.Chunk(pieces, chunk.MaxPerCall) {
 			err := l.m.askToDelete(ctx, server, func(ctx context.Context, c *chunkclient.Client) error {
@@ -175,12 +177,13 @@ func (l *LeakCollector) deleteFound(ctx context.Context) error {
 				l.m.Log.Info("deleting leaked blocks", "group", l.m.ID, "chunkserver", server, "copies", len(leaks))
 				return c.Delete(ctx, l.m.Grant(chunk.RightDelete), idsOf(leaks))
 			})
-			if err != nil && !Away(err) {
-				return err
+			if err != nil {
+				failed = append(failed, err)
+				break
 			}
 		}
 	}
-	return nil
+	return ignoring(errors.Join(failed...), Away)
 }
 
 func idsOf(pieces []chunk.Info) (ids []chunk.BlockID) {

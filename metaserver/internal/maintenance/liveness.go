@@ -69,7 +69,9 @@ func (l *Liveness) Pass(ctx context.Context) error {
 }
 
 // NewLiveness needs the Env of group 0.
-func NewLiveness(env *Env) *Liveness { return &Liveness{m: NewWorker(env)} }
+func NewLiveness(env *Env) *Liveness {
+	return &Liveness{m: NewWorker(env), downSince: map[chunk.ServerID]int64{}}
+}
 
 // Run checks the chunk servers until ctx ends.
 func (l *Liveness) Run(ctx context.Context) {

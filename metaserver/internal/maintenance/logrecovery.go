@@ -66,14 +66,19 @@ func (m *Worker) sealAndRead(ctx context.Context, log *state.WriteLog) (changes 
 	records := logRecords{byPosition: map[chunk.LogPosition][]byte{}}
 	var unanswered error
 	for _, server := range log.Members {
-		if m.Map.StateOf(meta.ChunkRef(server)) != meta.ServerRemoved {
-			unanswered = cmp.Or(m.readMember(ctx, server, log, &records), unanswered)
+		if m.Map.StateOf(meta.ChunkRef(server)) == meta.ServerRemoved {
+			continue
+		}
+		// The damage of one member must not hide that another may still have the log.
+		if err := m.readMember(ctx, server, log, &records); err != nil && (unanswered == nil || !errs.Is(err, errs.Corrupt)) {
+			unanswered = err
 		}
 	}
 	end, err := log.End(slices.Collect(maps.Keys(records.byPosition)))
 	for p := log.Folded + 1; p <= end; p++ {
 		if records.byPosition[p] == nil {
-			return changes, cmp.Or(unanswered, error(errs.E("", errs.Corrupt, fmt.Sprintf("record %v is damaged", p), nil)))
+			err = errs.E("", errs.Corrupt, fmt.Sprintf("record %v is damaged", p), nil)
+			break
 		}
 		more, err := writelog.Decode(records.byPosition[p])
 		if err != nil {

@@ -85,7 +85,7 @@ func (m *Worker) runWhileLeading(ctx context.Context, name string, wake trigger,
 			err = pass(ctx)
 		}
 		m.Failures.Note(Job{Name: name}, m.Clock.Mono(), err)
-		if err != nil && !Away(err) && ctx.Err() == nil {
+		if err := ignoring(err, Away); err != nil && ctx.Err() == nil {
 			m.Log.Warn(name+" failed; will retry", "group", m.ID, "err", err)
 		}
 	}

@@ -73,9 +73,7 @@ func Announce(ctx context.Context, env *Env) {
 				_, err := m.announce(ctx, s.ID, c, nil)
 				return err
 			})
-			if !Away(err) {
-				failed = append(failed, err)
-			}
+			failed = append(failed, err)
 		}
 		return errors.Join(failed...)
 	})

@@ -19,9 +19,7 @@ import (
 func (r *Rebalancer) deleteSurplus(ctx context.Context) error {
 	var all []error
 	for _, s := range r.m.Map.ChunkServers {
-		if err := r.deleteSurplusOn(ctx, s.ID, false); !Away(err) {
-			all = append(all, err)
-		}
+		all = append(all, ignoring(r.deleteSurplusOn(ctx, s.ID, false), Away))
 	}
 	for _, s := range r.m.Map.Inactive {
 		if s.Role == meta.ChunkServer && s.State == meta.ServerRemoved {

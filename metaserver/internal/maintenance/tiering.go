@@ -415,17 +415,19 @@ func (t *Tierer) convert(ctx context.Context, batch []candidate) (int, error) {
 	for i, j := range jobs {
 		if j.err != nil {
 			t.block(j.rec.Layer, fmt.Sprintf("chunkserver %d: %v", j.worker, j.err))
-			continue
+		} else {
+			op.Done.List = append(op.Done.List, results[i])
 		}
-		op.Done.List = append(op.Done.List, results[i])
+	}
+	if err := t.m.Group.Submit(ctx, op); err != nil {
+		return 0, err
+	}
+	for _, j := range slices.DeleteFunc(jobs, func(j job) bool { return j.err != nil }) {
 		use, length := t.use[j.rec.Layer], uint64(j.rec.Len)
 		from := bytesIn(&use, meta.FormOf(j.rec.Cold))
 		*from, use.Pending = *from-min(*from, length), use.Pending-min(use.Pending, length)
 		*bytesIn(&use, j.to) += length
 		t.use[j.rec.Layer] = use
-	}
-	if err := t.m.Group.Submit(ctx, op); err != nil {
-		return 0, err
 	}
 	t.publish()
 	t.m.Epochs.Note(t.m.Map.Epoch())

@@ -2,6 +2,7 @@ package maintenance
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -78,6 +79,22 @@ func (m *Worker) Ask(ctx context.Context, id chunk.ServerID, fn func(context.Con
 
 // Away reports whether err means that a server will be asked again later.
 func Away(err error) bool { return errs.Is(err, errs.Unavailable) || errs.Is(err, errs.Timeout) }
+
+// ignoring returns err without those of its joined errors that match. The kind of a joined
+// error is that of the first, which says nothing about the others.
+func ignoring(err error, match func(error) bool) error {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		var rest []error
+		for _, err := range joined.Unwrap() {
+			rest = append(rest, ignoring(err, match))
+		}
+		return errors.Join(rest...)
+	}
+	if match(err) {
+		return nil
+	}
+	return err
+}
 
 // Grant returns a grant for all blocks, valid for a call and the calls that it causes.
 func (m *Worker) Grant(rights uint8) chunk.Grant {
