@@ -1,7 +1,6 @@
 package server
 
 import (
-	"fmt"
 	"reflect"
 	"slices"
 	"time"
@@ -60,8 +59,7 @@ func checkCommandVersion(op state.Internal, committed func() meta.ClusterVersion
 	if need <= meta.ClusterV1 || need <= committed() {
 		return nil
 	}
-	text := fmt.Sprintf("%s needs cluster version %d", reflect.TypeOf(op).Elem().Name(), need)
-	return errs.E("", errs.Version, text, nil).WithHint("upgrade and start all metadata servers")
+	return errOldCluster(reflect.TypeOf(op).Elem().Name()+" needs", need)
 }
 
 // addsData reports whether an item is refused when space is low. Log records never

@@ -43,6 +43,9 @@ func (g maintenanceGroup) ClusterVersion() meta.ClusterVersion { return g.h.clus
 type newLeader struct{ maintenanceGroup }
 
 func (g newLeader) Submit(_ context.Context, op state.Internal) error {
+	if err := checkCommandVersion(op, g.h.clusterVersion); err != nil {
+		return err
+	}
 	_, _, err := g.h.group.Propose(encodeInternal(g.h.clock.Now(), op)).Result()
 	return err
 }

@@ -138,18 +138,13 @@ func (r *replicaSet) inGroup(ctx context.Context, group uint32, op state.Interna
 	return &meta.Empty{}, err
 }
 
-// hostAtV3 returns a group that this server leads, if it has the version that features need.
-func (r *replicaSet) hostAtV3(group uint32, features string) (*host, error) {
-	h, err := r.led(group)
-	if err == nil && h.clusterVersion() < meta.ClusterV3 {
-		return nil, errOldCluster(features+" need", meta.ClusterV3)
-	}
-	return h, err
-}
-
 // familyHost returns a group that this server leads, if its version has snapshots.
 func (r *replicaSet) familyHost(group uint32) (*host, error) {
-	return r.hostAtV3(group, "snapshots and forks")
+	h, err := r.led(group)
+	if err == nil && h.clusterVersion() < meta.ClusterV3 {
+		return nil, errOldCluster("snapshots and forks need", meta.ClusterV3)
+	}
+	return h, err
 }
 
 // clusterVersion returns a version that every group in use has.

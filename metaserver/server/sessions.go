@@ -119,9 +119,6 @@ func (s *sessionService) retireBearers(ctx context.Context, q *meta.RetireBearer
 }
 
 func (s *sessionService) carryTokens(ctx context.Context, q *meta.GroupCall) (*meta.Empty, error) {
-	if s.replicas.clusterVersion() < meta.ClusterV4 {
-		return nil, errOldCluster("rotating the key needs", meta.ClusterV4)
-	}
 	return s.replicas.inGroup(ctx, q.Group, &state.CarryTokens{})
 }
 

@@ -38,7 +38,7 @@ func (s *settingService) setDirQuota(ctx context.Context, q *meta.DirQuotaCall) 
 	if len(q.Path) > meta.MaxPath {
 		return nil, errs.E("", errs.NameTooLong, fmt.Sprintf("a path of %d bytes, the limit is %d", len(q.Path), meta.MaxPath), nil)
 	}
-	h, err := s.replicas.hostAtV3(q.Group, "directory quotas")
+	h, err := s.replicas.led(q.Group)
 	if err != nil {
 		return nil, err
 	}
@@ -94,15 +94,11 @@ func (s *settingService) setPacking(ctx context.Context, q *meta.PackingCall) (*
 	if q.After < 0 {
 		return nil, errs.E("", errs.Invalid, "the age for packing is negative", nil).WithHint("give a time such as 1h, or none")
 	}
-	h, err := s.replicas.hostAtV3(q.Group, "packed files")
-	if err == nil {
-		_, err = h.submit(ctx, &state.SetPacking{Drive: q.Drive, After: int64(q.After)})
-	}
-	return &meta.Empty{}, err
+	return s.replicas.inGroup(ctx, q.Group, &state.SetPacking{Drive: q.Drive, After: int64(q.After)})
 }
 
 func (s *settingService) setLimits(ctx context.Context, q *meta.LimitsCall) (*meta.Empty, error) {
-	h, err := s.replicas.hostAtV3(q.Group, "rate limits")
+	h, err := s.replicas.led(q.Group)
 	if err != nil {
 		return nil, err
 	}

@@ -135,18 +135,10 @@ func (s *recoveryService) acceptRollback(ctx context.Context, q *meta.GroupCall)
 const callSkipDriveIDs = "SkipDriveIDs" // meta.Empty -> meta.Empty; leader of group 0
 
 func (s *recoveryService) skipDriveIDs(ctx context.Context, _ *meta.Empty) (*meta.Empty, error) {
-	return s.repairDriveList(ctx, &state.SkipDriveIDs{})
+	return s.replicas.inGroup(ctx, 0, &state.SkipDriveIDs{})
 }
 
 func (s *recoveryService) relistDrive(ctx context.Context, q *meta.GroupDriveCall) (*meta.Empty, error) {
 	d := state.Drive{ID: q.Drive, Name: q.Name, Group: q.Group, Created: s.cfg.Clock.Now().UnixNano()}
-	return s.repairDriveList(ctx, &state.RelistDrive{Drive: d})
-}
-
-func (s *recoveryService) repairDriveList(ctx context.Context, op state.Internal) (*meta.Empty, error) {
-	h, err := s.replicas.hostAtV3(0, "repairs of the list of drives")
-	if err == nil {
-		_, err = h.submit(ctx, op)
-	}
-	return &meta.Empty{}, err
+	return s.replicas.inGroup(ctx, 0, &state.RelistDrive{Drive: d})
 }
