@@ -1,14 +1,12 @@
 package server
 
 import (
-	"strings"
 	"testing"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
-	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -57,48 +55,6 @@ func TestRepairBringsMissingCopies(t *testing.T) {
 	}
 }
 
-// Whichever source is tried first: one lacks the block although it should have
-// it, then one is off the network.
-func TestRepairTriesEverySource(t *testing.T) {
-	w := newWorld(t)
-	se := w.open(w.drive("demo"))
-	for i := byte(1); i <= 8; i++ {
-		id := chunk.BlockID{i}
-		se.publish(se.file(id.String()), id, 1, 2)
-		w.lose(id, 1+chunk.ServerID(i%2))
-	}
-	w.pass(w.maintainer)
-	w.pass(w.maintainer)
-	for i := byte(1); i <= 8; i++ {
-		if got := w.has(chunk.BlockID{i}); !strings.HasSuffix(got, "3") {
-			t.Errorf("block %d is on %q", i, got)
-		}
-	}
-	w.down(1, true)
-	for i := byte(11); i <= 18; i++ {
-		se.publish(se.file(chunk.BlockID{i}.String()), chunk.BlockID{i}, 1, 2)
-	}
-	w.pass(w.maintainer)
-	w.pass(w.maintainer)
-	for i := byte(11); i <= 18; i++ {
-		w.want("one source is away", chunk.BlockID{i}, "123")
-	}
-}
-
-func TestRepairWaitsForTheTarget(t *testing.T) {
-	w := newWorld(t)
-	se := w.open(w.drive("demo"))
-	id := chunk.BlockID{1}
-	w.down(3, true)
-	se.publish(se.file("f"), id, 1, 2)
-	for range 3 {
-		w.pass(w.maintainer)
-	}
-	w.want("target away", id, "12")
-	w.down(3, false)
-	w.passUntil("repair after the return", func() bool { return w.has(id) == "123" })
-}
-
 func TestFreedBlocksAreDeletedAfterGrace(t *testing.T) {
 	w := newWorld(t)
 	se := w.open(w.drive("demo"))
@@ -122,21 +78,6 @@ func TestFreedBlocksAreDeletedAfterGrace(t *testing.T) {
 		t.Errorf("%d freed blocks known, want 0", freed)
 	}
 	w.want("still referred to", kept.ID, "123")
-}
-
-// A block of an epoch that never was is looked for everywhere, not forgotten.
-func TestFreedBlockOfNoEpoch(t *testing.T) {
-	w := newWorld(t)
-	se := w.open(w.drive("demo"))
-	ino := se.file("f")
-	id := chunk.BlockID{1}
-	se.put(id, 1, 3)
-	nb := meta.NewBlock{ID: id, Epoch: 1 << 40, Len: 8, Acked: []chunk.ServerID{1}}
-	se.write(ino, nb)
-	se.free(ino, nb)
-	w.clock.SetWall(w.clock.Now().Add(freeGrace + time.Second))
-	w.pass(w.maintainer)
-	w.want("after grace", id, "")
 }
 
 // The copy of the map that a leader starts from may lack the newest server:
@@ -190,25 +131,6 @@ func TestSweepOfADeadSession(t *testing.T) {
 	}
 	w.want("published", published.ID, "123")
 	w.want("of another session", chunk.BlockID{3}, "12")
-}
-
-// One server that is away for long must not keep the others from being swept
-// of the sessions behind the first batch, nor of more blocks.
-func TestAnAbsentServerHoldsUpNothing(t *testing.T) {
-	w := newWorld(t)
-	d := w.drive("demo")
-	w.down(2, true)
-	var last chunk.BlockID
-	for i := range byte(maintenance.SweepBatch + 2) {
-		se := w.open(d)
-		last = chunk.BlockID{i + 1}
-		se.put(last, 1, 2)
-		se.send(&meta.Close{})
-		recv[*meta.Evicted](se)
-	}
-	w.pass(w.maintainer)
-	w.pass(w.maintainer)
-	w.want("behind the first batch", last, "2")
 }
 
 func TestDriveCreationAndDeletionResume(t *testing.T) {

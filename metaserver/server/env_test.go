@@ -1,26 +1,22 @@
 package server
 
 import (
-	"context"
 	"sync/atomic"
 	"time"
 
 	"agentdrive/internal/clock"
 	"agentdrive/metaserver/internal/maintenance"
-	"agentdrive/metaserver/state"
 )
 
 // testEnv is the environment of maintenance tasks whose passes a test makes itself.
 type testEnv struct {
 	*maintenance.Env
 	skipped atomic.Int64
-	// beforeMove is called once, before the next move of blocks is committed.
-	beforeMove func()
 }
 
 func (w *world) env(group uint32) *testEnv {
 	e := &testEnv{Env: w.srv.replicas.get(group).newEnv()}
-	e.Clock, e.Group = skippingClock{e.Clock, e}, hookedGroup{e.Group, e}
+	e.Clock = skippingClock{e.Clock, e}
 	return e
 }
 
@@ -33,16 +29,3 @@ type skippingClock struct {
 }
 
 func (c skippingClock) Mono() int64 { return c.Clock.Mono() + c.env.skipped.Load() }
-
-type hookedGroup struct {
-	maintenance.Group
-	env *testEnv
-}
-
-func (g hookedGroup) Submit(ctx context.Context, op state.Internal) error {
-	if _, moves := op.(*state.MoveBlocks); moves && g.env.beforeMove != nil {
-		g.env.beforeMove()
-		g.env.beforeMove = nil
-	}
-	return g.Group.Submit(ctx, op)
-}

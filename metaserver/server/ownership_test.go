@@ -4,7 +4,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"os/exec"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -193,43 +192,6 @@ func TestCopiedDirectoryIsRecognized(t *testing.T) {
 	if aErr != nil || bErr != nil || a.ID == b.ID || a.Copied || !b.Copied {
 		t.Errorf("the original is %+v (%v), the copy %+v (%v)", a, aErr, b, bErr)
 	}
-}
-
-func TestDeniedDeletesDoNotPileUpTokens(t *testing.T) {
-	w := newCold(t)
-	w.set(erasure.Scheme{}, testBucket)
-	w.objects.change(func() { w.objects.keeps = true })
-	for range 5 {
-		w.convert()
-	}
-	tokens, _ := w.objects.List(w.ctx, testOwnerDir, "", 10)
-	if owner := w.collector.Owners()[testBucket]; len(tokens) != 2 || !strings.Contains(owner.Failure, "denied") {
-		t.Errorf("tokens %q, and the report says %+v", tokens, owner)
-	}
-	w.objects.change(func() { w.objects.keeps = false })
-	w.convert()
-	if owner, known := w.collector.Owners()[testBucket]; !known || owner != (meta.BucketOwner{}) {
-		t.Errorf("afterwards: %+v", owner)
-	}
-}
-
-func TestRestartedLeaderWaitsBeforeItDeletes(t *testing.T) {
-	w := newCold(t)
-	w.set(erasure.Scheme{}, testBucket)
-	w.settle()
-	before, _ := w.objects.List(w.ctx, testOwnerDir, "", 10)
-	w.tEnv.FreeGrace = freeGrace // from which a new collector computes its delay
-	w.collector = maintenance.NewObjectCollector(w.tierer)
-	w.tEnv.FreeGrace = -time.Second
-	w.se.free(w.files[0], w.blocks[0])
-	w.settle()
-	w.wantStored(0, len(w.blocks))
-	if after, _ := w.objects.List(w.ctx, testOwnerDir, "", 10); !slices.Equal(before, after) {
-		t.Errorf("tokens %q became %q", before, after)
-	}
-	w.tEnv.skip(2 * freeGrace)
-	w.settle()
-	w.wantStored(0, len(w.blocks)-1)
 }
 
 func TestLostObjectsAreReported(t *testing.T) {

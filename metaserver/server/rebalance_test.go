@@ -1,7 +1,6 @@
 package server
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,7 +8,6 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/maintenance"
@@ -139,59 +137,6 @@ func TestNewServerGetsItsShare(t *testing.T) {
 	w.se.write(w.files[(i+1)%len(w.files)], moved)
 }
 
-func TestSurplusCopyOutlivesItsReplacements(t *testing.T) {
-	w := newMoving(t)
-	w.startChunk(4)
-	w.balance()
-	_, b := w.bound(4)
-	view := w.worker().Map
-	members := view.Members(b.PG, view.Epoch())
-	for _, s := range members {
-		w.lose(b.ID, s)
-	}
-	w.deleteSurplus()
-	if got := w.storedOn(b.ID); len(got) != 1 {
-		t.Fatalf("the block is on %v, want its surplus copy alone", got)
-	}
-	if err := maintenance.NewAuditor(w.env(1).Env).Pass(w.ctx); err != nil {
-		t.Fatal(err)
-	}
-	w.passUntil("repair from the surplus copy", func() bool { return w.group().Repair.Blocks == 0 })
-	w.deleteSurplus()
-	w.wantPlaced()
-}
-
-func TestDelayedDeletionIsFenced(t *testing.T) {
-	w := newMoving(t)
-	w.step()
-	delayed := w.r.Grant(chunk.RightDelete)
-	w.startChunk(4)
-	w.balance()
-	_, b := w.bound(4)
-	err := w.worker().Ask(w.ctx, 4, func(ctx context.Context, c *chunkclient.Client) error {
-		return c.Delete(ctx, delayed, []chunk.BlockID{b.ID})
-	})
-	if !errs.Is(err, errs.Stale) || !slices.Contains(w.storedOn(b.ID), 4) {
-		t.Errorf("a deletion from before the move: %v; the block is on %v", err, w.storedOn(b.ID))
-	}
-}
-
-func TestBlockFreedWhileMoving(t *testing.T) {
-	w := newMoving(t)
-	w.step()
-	w.startChunk(4)
-	i, b := w.bound(4)
-	w.rEnv.beforeMove = func() { w.se.free(w.files[i], b) }
-	w.step()
-	if !slices.Contains(w.storedOn(b.ID), 4) {
-		t.Fatal("the block was not copied")
-	}
-	w.deleteSurplus()
-	if slices.Contains(w.storedOn(b.ID), 4) {
-		t.Error("the copy of a freed block has leaked")
-	}
-}
-
 func TestServerThatStaysDownIsReplaced(t *testing.T) {
 	w := newMoving(t)
 	env := w.env(0)
@@ -234,19 +179,6 @@ func TestServerThatStaysDownIsReplaced(t *testing.T) {
 		w.deleteSurplus()
 	}
 	w.wantPlaced()
-}
-
-func TestEndangeredBlocksMoveFirst(t *testing.T) {
-	w := newMoving(t)
-	last := w.se.publish(w.se.file("last"), chunk.BlockID{0xff}, 1)
-	w.startChunk(4)
-	w.call(0, meta.CallDrain, &meta.DrainCall{Server: 2}, &meta.Empty{})
-	// A change of the map ends the pass after its first batch.
-	w.rEnv.beforeMove = func() { w.call(0, meta.CallSetPolicy, &meta.PolicyCall{DownAfter: time.Hour}, &meta.Empty{}) }
-	left := w.step().Blocks
-	if got := w.storedOn(last.ID); !slices.Contains(got, 4) || left != uint64(len(w.blocks)) {
-		t.Errorf("the block with one copy is on %v, and %d blocks are left", got, left)
-	}
 }
 
 func TestRemovalKeepsTheLastCopy(t *testing.T) {

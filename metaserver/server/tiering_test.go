@@ -28,7 +28,6 @@ type memObjects struct {
 	byName  map[string][]byte
 	down    bool
 	garbles bool // it stores other bytes than it is given
-	keeps   bool // it denies deletions
 	// beforeDelete, if set, may fail the deletion of n objects in dir.
 	beforeDelete func(dir string, n int) error
 }
@@ -73,9 +72,6 @@ func (o *memObjects) Read(_ context.Context, name string, off int, dst []byte) e
 
 func (o *memObjects) Delete(_ context.Context, dir string, names []string) error {
 	return o.do(func() error {
-		if o.keeps {
-			return errs.E("", errs.Unavailable, "access denied", nil)
-		}
 		if o.beforeDelete != nil {
 			if err := o.beforeDelete(dir, len(names)); err != nil {
 				return err

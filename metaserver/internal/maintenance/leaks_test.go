@@ -43,6 +43,9 @@ func (w *leaky) wantAfterDays(days int, servers ...chunk.ServerID) {
 func TestOnlyLeakedBlocksAreDeleted(t *testing.T) {
 	w := newLeaky(t)
 	f := w.write()
+	w.submit(&state.SetTiers{Drive: 1, Policy: toShards})
+	w.passGrace()
+	w.must(NewTierer(w.Env).Pass(w.ctx))
 	pending, reserved, foreign, adopted := chunk.BlockID{0xe1}, chunk.BlockID{0xe2}, chunk.BlockID{0xe3}, chunk.BlockID{0xe4}
 	owners := map[chunk.BlockID]chunk.Owner{pending: ownerOf(w.session), reserved: {Group: 1}, foreign: {Group: 2}, adopted: w.ended}
 	for id, owner := range owners {
@@ -56,7 +59,11 @@ func TestOnlyLeakedBlocksAreDeleted(t *testing.T) {
 	})
 	w.stores[3].fail(errAway)
 	w.wantAfterDays(3, 3)
-	w.wantOn(f.ID, 1, 2, 3)
+	w.wantOn(f.ID, 1, 2, 3) // surplus copies are the rebalancer's
+	layout := w.record(f.ID).Cold
+	for i, server := range layout.Servers {
+		w.wantOn(layout.PieceID(f.ID, i), server)
+	}
 	for id := range owners {
 		w.wantOn(id, 2)
 	}

@@ -2,7 +2,6 @@ package maintenance
 
 import (
 	"context"
-	"slices"
 	"strings"
 	"testing"
 
@@ -144,15 +143,11 @@ func TestEndangeredBlocksMoveFirst(t *testing.T) {
 	safe, endangered := w.write(), w.write(2, 3)
 	w.addServer()
 	w.submit(&state.SetServerState{Server: meta.ChunkRef(2), From: meta.ServerActive, To: meta.ServerDraining})
-	var order []chunk.BlockID
-	w.group.before = func(op state.Internal) error {
-		if op, ok := op.(*state.MoveBlocks); ok {
-			order = append(order, op.Moves[0].ID)
-		}
+	w.group.before = func(state.Internal) error { // a change of the map ends the pass after its first batch
+		w.submit(&state.SetPolicy{DownAfter: 1})
 		return nil
 	}
 	w.must(NewRebalancer(w.Env).Pass(w.ctx))
-	if !slices.Equal(order, []chunk.BlockID{endangered.ID, safe.ID}) {
-		t.Errorf("the blocks moved in the order %v", order)
-	}
+	w.wantOn(endangered.ID, 1, 4) // server 3 is left to the repair
+	w.wantOn(safe.ID, 1, 2, 3)
 }

@@ -67,15 +67,21 @@ func TestFailingTargetHoldsUpNoOtherRepair(t *testing.T) {
 	w.wantMissing(other.ID)
 }
 
-func TestAuditCoversEveryPage(t *testing.T) {
+func TestAuditAndRepairCoverEveryPage(t *testing.T) {
 	w := newWorld(t, 3)
 	files := w.writeMany(chunk.MaxPerCall + 1)
-	first, last := files[0], files[len(files)-1]
-	w.lose(first.ID, 1)
-	w.lose(last.ID, 2)
+	for _, f := range files {
+		w.lose(f.ID, 2)
+	}
 	w.must(NewAuditor(w.Env).Pass(w.ctx))
-	w.wantMissing(first.ID, 1)
-	w.wantMissing(last.ID, 2)
+	r := NewRepairer(w.worker())
+	for range 4 * len(files) / repairBatch {
+		w.must(r.Repair(w.ctx))
+	}
+	for _, f := range files {
+		w.wantMissing(f.ID)
+		w.wantOn(f.ID, 1, 2, 3)
+	}
 }
 
 // A mount may publish a block long after a disk that is now gone acknowledged it.
