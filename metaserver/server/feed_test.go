@@ -2,10 +2,13 @@ package server
 
 import (
 	"context"
+	"slices"
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 )
 
 // A follower is told everything that happens after its first answer, by whoever
@@ -51,4 +54,40 @@ func TestFollow(t *testing.T) {
 			t.Errorf("%v: %v", c, err)
 		}
 	}
+}
+
+func TestFeedWaitsForItsSubtree(t *testing.T) {
+	g := newMemGroup(t)
+	f, sub := &feed{group: g}, g.make(meta.RootIno, "sub", meta.ModeDir)
+	call := meta.FeedCall{Drive: memDrive, Path: "/sub"}
+	first := must(f.next(t.Context(), call)) // turns the feed on
+	call.Root, call.Cursor = first.Root, first.Cursor
+	g.waiting = []func(){func() { g.file("outside") }}
+	idle := must(f.next(t.Context(), call))
+	if len(idle.Changes) > 0 || idle.Cursor <= first.Cursor {
+		t.Fatalf("after a change elsewhere: %+v, then %+v", first, idle)
+	}
+	g.waiting = []func(){func() { g.make(sub, "f", meta.ModeRegular) }, func() { t.Error("it waited on") }}
+	if got := must(f.next(t.Context(), call)).Changes; !slices.Equal(got, []meta.Change{{Op: meta.Created, Path: "f"}}) {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestFeedChecksItsTokenAfterWaiting(t *testing.T) {
+	g := newMemGroup(t)
+	f, sub := &feed{group: g}, g.make(meta.RootIno, "sub", meta.ModeDir)
+	claims := capability.Claims{ID: meta.TokenID{1}, Drive: memDrive, Group: 1, Path: "/sub", Mode: meta.ReadOnly, Issued: g.clock.Now().UnixNano()}
+	call := &meta.FeedCall{Drive: memDrive, Path: "/sub", Token: must(capability.Sign(testKey, claims))}
+	call.Cursor = must(f.nextWithToken(t.Context(), g.guard(), call)).Cursor
+	call.Root = meta.RootIno
+	_, err := f.nextWithToken(t.Context(), g.guard(), call)
+	wantError(t, err, errs.Range, "another directory")
+
+	call.Root = sub
+	g.waiting = []func(){func() {
+		g.commit(&state.Revoke{Drive: memDrive, Tokens: meta.Tokens{ID: claims.ID}})
+		g.make(sub, "secret", meta.ModeRegular)
+	}}
+	_, err = f.nextWithToken(t.Context(), g.guard(), call)
+	wantError(t, err, errs.Refused, "revoked")
 }

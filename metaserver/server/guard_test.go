@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -369,4 +370,35 @@ func TestStrangers(t *testing.T) {
 	late := &session{w: w, s: again}
 	late.send(&meta.Resume{Session: se.welcome.Session, Epoch: se.welcome.Epoch, Nonce: nonce})
 	recv[*meta.Evicted](late)
+}
+
+func (g *memGroup) guard() *guard {
+	return &guard{id: 1, group: g, key: testKey, clusterID: testCluster, ctx: g.t.Context(), clock: g.clock, log: slog.New(slog.DiscardHandler)}
+}
+
+func TestCoreSeesNoToken(t *testing.T) {
+	g := newMemGroup(t)
+	token := func(id byte, drive meta.DriveID) []byte {
+		return []byte(must(capability.Sign(testKey, capability.Claims{ID: meta.TokenID{id}, Drive: drive, Group: 1, Mode: meta.ReadWrite})))
+	}
+	st := new(clientStream)
+	open := &meta.Open{Capability: meta.Capability{Drive: memDrive, Path: "/", Token: token(1, memDrive)}}
+	if err := g.guard().admit(st, []meta.Frame{open}); err != nil || open.Capability.Token != nil || open.Capability.Facts.ID != (meta.TokenID{1}) {
+		t.Fatalf("%+v, %v", open.Capability, err)
+	}
+	st.session.Store(uint64(g.session))
+	for _, renew := range []*meta.Renew{{Token: token(2, memDrive)}, {Token: token(3, memDrive+1)}} { // the second is not taken
+		err := g.guard().admit(st, []meta.Frame{renew})
+		if kept := must(readBy(g.view, state.FindSession, g.session)).Token.ID; err != nil || renew.Token != nil || kept != (meta.TokenID{2}) {
+			t.Errorf("the session has token %v, %v", kept, err)
+		}
+	}
+}
+
+func TestOnlyAConfirmedLeaderRefusesARetiredKey(t *testing.T) {
+	g := newMemGroup(t)
+	c := &meta.Capability{Drive: memDrive, Path: "/"}
+	wantError(t, g.guard().checkCarried(c, meta.TokenFacts{ID: meta.TokenID{1}}), errs.Refused, "rotated")
+	g.confirm = g.leadingError
+	wantError(t, g.guard().checkCarried(c, meta.TokenFacts{ID: meta.TokenID{1}}), errs.Unavailable, "")
 }

@@ -1,0 +1,60 @@
+package server
+
+import (
+	"context"
+	"testing"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+// newRollback returns a drive with the file "later", and a merger that rolls it back to before.
+func newRollback(t *testing.T) (g *memGroup, m *merger, begin state.BeginMerge, later meta.Ino) {
+	g = newMemGroup(t)
+	g.commit(&state.CreateSnapshot{Drive: memDrive, Name: "s"})
+	begin = state.BeginMerge{Drive: memDrive, From: meta.Version{Drive: memDrive, Snapshot: "s"}}
+	return g, &merger{group: g, ctx: t.Context(), clock: g.clock}, begin, g.file("later")
+}
+
+func TestFailedMergeLeavesTheDriveOpen(t *testing.T) {
+	g, m, begin, later := newRollback(t)
+	gone, cancel := context.WithCancel(t.Context())
+	cancel()
+	unchanged := func(err error, kind errs.Kind, text string) {
+		t.Helper()
+		wantError(t, err, kind, text)
+		if left := must(read(g.view, state.Merges)); len(left) > 0 || !g.has("later") {
+			t.Fatalf("after %v: merges %+v, file kept: %v", err, left, g.has("later"))
+		}
+	}
+	_, err := m.run(gone, begin, "", true, "")
+	unchanged(err, errs.Canceled, "")
+	_, err = m.run(t.Context(), begin, "", true, "s")
+	unchanged(err, errs.Exist, "already has a snapshot")
+	g.users = []core.FileUser{{FileUse: meta.FileUse{Ino: later, Kind: meta.UseLocked, PID: 42}}}
+	_, err = m.run(gone, begin, "", false, "")
+	unchanged(err, errs.Busy, "locked by process 42")
+
+	if reply, err := m.run(t.Context(), begin, "", true, ""); err != nil || !reply.Applied || g.has("later") {
+		t.Errorf("forced: %+v, %v", reply, err)
+	}
+}
+
+func TestCommittedMergeIsFinishedByTheNextLeader(t *testing.T) {
+	g, m, begin, _ := newRollback(t)
+	g.beforeSubmit = func(op state.Internal) error {
+		if _, last := op.(*state.AdvanceMerge); last {
+			return g.leadingError()
+		}
+		return m.finishAbandoned() // a merge that is running is left alone
+	}
+	if reply, err := m.run(t.Context(), begin, "", true, ""); err != nil || !reply.Applied || len(must(read(g.view, state.Merges))) != 1 {
+		t.Fatalf("%+v, %v", reply, err)
+	}
+	g.beforeSubmit = nil
+	if err := m.finishAbandoned(); err != nil || g.has("later") || len(must(read(g.view, state.Merges))) > 0 {
+		t.Errorf("file kept: %v, %v", g.has("later"), err)
+	}
+}
