@@ -49,7 +49,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 // clusterCalls are about servers, groups and the records of the control plane.
 func (s *Server) clusterCalls(records *recordService) map[string]rpc.UnaryHandler {
 	backups := &backupService{cfg: s.cfg, replicas: s.replicas, upgrader: s.upgrader, balancer: s.balancer, writeLogs: s.writeLogs, holds: s.holds}
-	recoveries := &recoveryService{cfg: s.cfg, reserve: s.reserve, replicas: s.replicas, router: s.router, started: s.cfg.Clock.Now()}
+	recoveries := &recoveryService{cfg: s.cfg, dir: s.dir, replicas: s.replicas, router: s.router, started: s.cfg.Clock.Now()}
 	return map[string]rpc.UnaryHandler{
 		meta.CallServer:         handle(s.status.serverState),
 		meta.CallGroup:          handle(s.status.groupState),

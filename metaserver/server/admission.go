@@ -3,16 +3,13 @@ package server
 import (
 	"reflect"
 	"slices"
-	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
-
-// spaceInterval is the time between two measurements of the metadata disk.
-const spaceInterval = 250 * time.Millisecond
 
 var errNoSpace = errs.E("group.propose", errs.NoSpace, "the metadata servers' disk is nearly full", nil).
 	WithHint("delete files, or free space on the metadata servers")
@@ -70,12 +67,7 @@ func addsData(it *state.Item) bool {
 
 // executed reports whether an item may be a retry, which must get its recorded reply.
 func (h *host) executed(it *state.Item) bool {
-	v, err := h.group.View()
-	if err != nil {
-		return true
-	}
-	defer v.Release()
-	recorded, err := state.HasReply(v, it.Session, it.ID)
+	recorded, err := read(h.view, func(v kv.View) (bool, error) { return state.HasReply(v, it.Session, it.ID) })
 	return recorded || err != nil
 }
 
@@ -96,34 +88,5 @@ func (h *host) recallCredit() {
 			h.do(core.Send{Stream: stream, Frame: &meta.Credited{Return: true}})
 		}
 		clear(h.credited)
-	}
-}
-
-// watchSpace keeps the reserve up to date and logs its changes.
-func (s *Server) watchSpace() {
-	t := time.NewTicker(spaceInterval)
-	defer t.Stop()
-	var wasLow, wasFull, failing bool
-	for {
-		err := s.reserve.Refresh()
-		if err != nil && !failing {
-			s.cfg.Log.Warn("cannot maintain the disk reserve", "err", err)
-		}
-		low, full := s.reserve.Low(), s.reserve.Full()
-		switch {
-		case low == wasLow && full == wasFull:
-		case full:
-			s.cfg.Log.Error("disk full: this server waits until space is freed", "dir", s.cfg.Dir)
-		case low:
-			s.cfg.Log.Warn("disk nearly full: this server refuses new data and still deletes", "dir", s.cfg.Dir)
-		default:
-			s.cfg.Log.Info("the disk has space again", "dir", s.cfg.Dir)
-		}
-		wasLow, wasFull, failing = low, full, err != nil
-		select {
-		case <-t.C:
-		case <-s.background.ctx.Done():
-			return
-		}
 	}
 }

@@ -55,9 +55,9 @@ func TestLowSpaceRefusesOnlyNewData(t *testing.T) {
 	w := newWorld(t)
 	se := w.open(w.drive("d"))
 	se.file("f")
-	w.srv.reserve.SetNeed("test", 1<<60)
-	defer w.srv.reserve.SetNeed("test", 0)
-	if err := w.srv.reserve.Refresh(); err != nil {
+	w.srv.dir.reserve.SetNeed("test", 1<<60)
+	defer w.srv.dir.reserve.SetNeed("test", 0)
+	if err := w.srv.dir.reserve.Refresh(); err != nil {
 		t.Fatal(err)
 	}
 	id, create := se.welcome.Session, &meta.Make{Parent: meta.RootIno, Name: "f", Mode: meta.ModeRegular}

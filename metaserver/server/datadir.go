@@ -1,9 +1,11 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -23,6 +25,7 @@ import (
 // dataDir is a server's directory, with the files that say what it may hold.
 type dataDir struct {
 	path     string
+	reserve  *disk.Reserve
 	identity meta.Directory
 	placed   atomic.Bool // it has placedName
 
@@ -213,4 +216,36 @@ func markFormat(dir string) error {
 		}
 	}
 	return writeFormat(dir, format)
+}
+
+// spaceInterval is the time between two measurements of the metadata disk.
+const spaceInterval = 250 * time.Millisecond
+
+// watchSpace keeps the reserve up to date and logs its changes.
+func (d *dataDir) watchSpace(ctx context.Context, log *slog.Logger) {
+	t := time.NewTicker(spaceInterval)
+	defer t.Stop()
+	var wasLow, wasFull, failing bool
+	for {
+		err := d.reserve.Refresh()
+		if err != nil && !failing {
+			log.Warn("cannot maintain the disk reserve", "err", err)
+		}
+		low, full := d.reserve.Low(), d.reserve.Full()
+		switch {
+		case low == wasLow && full == wasFull:
+		case full:
+			log.Error("disk full: this server waits until space is freed", "dir", d.path)
+		case low:
+			log.Warn("disk nearly full: this server refuses new data and still deletes", "dir", d.path)
+		default:
+			log.Info("the disk has space again", "dir", d.path)
+		}
+		wasLow, wasFull, failing = low, full, err != nil
+		select {
+		case <-t.C:
+		case <-ctx.Done():
+			return
+		}
+	}
 }

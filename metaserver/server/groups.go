@@ -63,7 +63,7 @@ func (s *Server) openReplica(id uint32, bootstrap []consensus.Peer) (*host, erro
 		Dir:       filepath.Join(cfg.Dir, groupDir(id)),
 		Bootstrap: bootstrap,
 		Addresses: cfg.Peers,
-		Reserve:   s.reserve,
+		Reserve:   s.dir.reserve,
 		Stream:    stream,
 		Terms:     groupPeers{s.router.peers, id, cfg.Mux},
 		Applier:   &state.Machine{Group: id},

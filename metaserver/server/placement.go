@@ -40,7 +40,6 @@ type placementProgress struct {
 type placer struct {
 	cfg          *Config
 	dir          *dataDir
-	reserve      *disk.Reserve
 	replicas     *replicaSet
 	router       *router
 	holds        *holds
@@ -106,7 +105,7 @@ func (p *placer) placeGroup(ctx context.Context, view *meta.MapReply, group uint
 // createReplica starts an empty replica. Only a group that is not in use yet is ever
 // bootstrapped, so one that has lost all its replicas does not come back empty.
 func (p *placer) createReplica(ctx context.Context, group uint32, placement meta.GroupPlacement, inUse bool) error {
-	if p.reserve.Low() {
+	if p.dir.reserve.Low() {
 		return errs.E("", errs.NoSpace, "the disk is too full for another replica", nil)
 	}
 	var founders []consensus.Peer
@@ -185,7 +184,7 @@ type replicasReply struct {
 func (p *placer) reportReplicas(context.Context, *meta.Empty) (*replicasReply, error) {
 	r := &replicasReply{
 		placementProgress: *p.progress.Load(), // before the replicas, which must not be older
-		Server:            layout.Server{ID: p.cfg.ID, Zone: p.cfg.Zone, Rack: p.cfg.Rack, Host: p.cfg.Host, LowSpace: p.reserve.Low()},
+		Server:            layout.Server{ID: p.cfg.ID, Zone: p.cfg.Zone, Rack: p.cfg.Rack, Host: p.cfg.Host, LowSpace: p.dir.reserve.Low()},
 		Leads:             map[uint32]uint64{},
 		Unlisted:          p.replicas.unlistedReplicas(),
 	}

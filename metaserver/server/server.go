@@ -113,7 +113,6 @@ func (c *Config) setDefaults() {
 type Server struct {
 	cfg        *Config
 	dir        *dataDir
-	reserve    *disk.Reserve
 	background *background
 	stop       context.CancelFunc // of background
 	chunks     *members.Registry
@@ -144,16 +143,15 @@ type Server struct {
 // newServer connects the parts. Each depends only on those before it.
 func newServer(cfg *Config) *Server {
 	ctx, stop := context.WithCancel(context.Background())
-	bg, dir := &background{ctx: ctx, clock: cfg.Clock}, &dataDir{path: cfg.Dir}
+	bg, dir := &background{ctx: ctx, clock: cfg.Clock}, &dataDir{path: cfg.Dir, reserve: disk.NewReserve(cfg.Dir, store.WorkingSpace)}
 	replicas := &replicaSet{cfg: cfg, dir: dir, byGroup: map[uint32]*host{}}
 	router := &router{cfg: cfg, background: bg, replicas: replicas, peers: newPeers(rpc.Secured{Network: cfg.Network, Key: cfg.Key})}
 	s := &Server{cfg: cfg, dir: dir, background: bg, stop: stop, holds: new(holds), replicas: replicas, router: router, failed: make(chan struct{})}
-	s.reserve = disk.NewReserve(cfg.Dir, store.WorkingSpace)
 	s.chunks = members.New(rpc.Secured{Network: cfg.Network, Server: cfg.Key.Public()}.Dial)
 	s.formation = &formationKeeper{cfg: cfg, background: bg, replicas: replicas, router: router}
 	s.upgrader = &upgrader{cfg: cfg, dir: dir, replicas: replicas, router: router}
 	s.balancer = &balancer{cfg: cfg, background: bg, replicas: replicas, router: router}
-	s.placer = &placer{cfg: cfg, dir: dir, reserve: s.reserve, replicas: replicas, router: router, holds: s.holds, startReplica: s.startReplica}
+	s.placer = &placer{cfg: cfg, dir: dir, replicas: replicas, router: router, holds: s.holds, startReplica: s.startReplica}
 	s.placer.progress.Store(&placementProgress{})
 	s.metaMembers = &metaMembers{cfg: cfg, background: bg, replicas: replicas, router: router, balancer: s.balancer}
 	s.chunkMembers = &chunkMembers{cfg: cfg, replicas: replicas, router: router}
@@ -191,7 +189,7 @@ func (s *Server) start(gs grpc.ServiceRegistrar) (err error) {
 	if err := s.formation.load(); err != nil {
 		return err
 	}
-	if err := s.reserve.Ensure(); err != nil {
+	if err := s.dir.reserve.Ensure(); err != nil {
 		return err
 	}
 	if err := s.openReplicas(); err != nil {
@@ -201,7 +199,7 @@ func (s *Server) start(gs grpc.ServiceRegistrar) (err error) {
 		return err
 	}
 	s.register(gs)
-	s.background.Go(s.watchSpace)
+	s.background.Go(func() { s.dir.watchSpace(s.background.ctx, s.cfg.Log) })
 	return s.startMaintenance()
 }
 

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
@@ -18,7 +17,7 @@ import (
 // calls that repair the cluster after a group went back.
 type recoveryService struct {
 	cfg      *Config
-	reserve  *disk.Reserve
+	dir      *dataDir
 	replicas *replicaSet
 	router   *router
 	started  time.Time
@@ -37,7 +36,7 @@ func (s *recoveryService) describe(ctx context.Context, _ *meta.Empty) (*meta.Su
 		if h := s.replicas.get(group); h != nil {
 			r.Replicas[group], err = s.replica(ctx, h)
 		} else if awaitsAcceptance(s.cfg.Dir, group) { // without voters, so that it is recovered again
-			err = recovery{*s.cfg, s.reserve}.with(group, func(closed *consensus.Survivor) error {
+			err = recovery{*s.cfg, s.dir.reserve}.with(group, func(closed *consensus.Survivor) error {
 				replica := meta.Replica{Term: closed.Term, Index: closed.Index}
 				err := closed.Preview(func(v kv.View) error { return readHistory(&replica, v) })
 				r.Replicas[group] = replica
