@@ -15,6 +15,7 @@ import (
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
+	"agentdrive/volumes/internal/record"
 )
 
 // cleanupTimeout bounds the undoing of a step that failed or was canceled.
@@ -233,7 +234,7 @@ func (c *Catalog) remove(ctx context.Context, v *Volume) error {
 		} else if getErr != nil {
 			return getErr
 		}
-		err = c.meta.Leader(ctx, 0, meta.CallDeleteRecord, &meta.DeleteRecordCall{Key: v.key(), Expect: now.revision}, &meta.Empty{})
+		err = record.Delete(ctx, c.meta, v.key(), now.revision)
 	}
 	return err
 }

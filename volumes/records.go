@@ -2,24 +2,26 @@ package volumes
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"math/rand/v2"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/volumes/internal/record"
 )
 
 func decode(rec meta.Record) (*Volume, error) {
 	v := &Volume{revision: rec.Revision}
-	if err := json.Unmarshal(rec.Value, v); err != nil {
-		return nil, errs.E("volume.get", errs.Corrupt, "record "+rec.Key, err)
+	if err := record.Decode("volume.get", rec, v); err != nil {
+		return nil, err
 	}
 	if v.Format != recordFormat {
-		return nil, errs.E("volume.get", errs.Version, fmt.Sprintf("record %s has format %d", rec.Key, v.Format), nil).
-			WithHint("upgrade this program")
+		return nil, errFormat("volume.get", rec, v.Format)
 	}
 	return v, nil
+}
+
+func errFormat(op string, rec meta.Record, format int) error {
+	return errs.E(op, errs.Version, fmt.Sprintf("record %s has format %d", rec.Key, format), nil).WithHint("upgrade this program")
 }
 
 // LabelDrive returns the hidden drive of the volume that a record describes, and a name
@@ -43,38 +45,21 @@ func (c *Catalog) Get(ctx context.Context, ref Ref) (*Volume, error) {
 
 // getAt also returns the revision of all records at the time of the read.
 func (c *Catalog) getAt(ctx context.Context, ref Ref) (*Volume, uint64, error) {
-	var r meta.RecordsReply
-	if err := c.meta.Leader(ctx, 0, meta.CallRecords, &meta.RecordsCall{Prefix: ref.key(), Limit: 1}, &r); err != nil {
+	rec, revision, err := record.Get(ctx, c.meta, ref.key())
+	if err != nil {
 		return nil, 0, err
 	}
-	if len(r.Records) == 0 || r.Records[0].Key != ref.key() {
+	if rec.Revision == 0 {
 		return nil, 0, errs.E("", errs.NotExist, fmt.Sprintf("volume %.60q not found", ref.Name), nil).
 			WithHint("list the volumes with `agentdrive volume list`")
 	}
-	v, err := decode(r.Records[0])
-	return v, r.Revision, err
+	v, err := decode(rec)
+	return v, revision, err
 }
 
 // List returns the volumes of a workspace by name.
 func (c *Catalog) List(ctx context.Context, workspace string) ([]*Volume, error) {
-	return c.list(ctx, Ref{Workspace: workspace}.key())
-}
-
-func (c *Catalog) list(ctx context.Context, prefix string) ([]*Volume, error) {
-	var all []*Volume
-	for call := (meta.RecordsCall{Prefix: prefix}); ; {
-		var page meta.RecordsReply
-		if err := c.meta.Leader(ctx, 0, meta.CallRecords, &call, &page); err != nil || len(page.Records) == 0 {
-			return all, err
-		}
-		for _, rec := range page.Records {
-			v, err := decode(rec)
-			if err != nil {
-				return nil, err
-			}
-			all, call.After = append(all, v), rec.Key
-		}
-	}
+	return record.List(ctx, c.meta, Ref{Workspace: workspace}.key(), decode)
 }
 
 // Await returns the volume as soon as it satisfies done.
@@ -96,17 +81,7 @@ func (c *Catalog) Await(ctx context.Context, ref Ref, done func(*Volume) bool) (
 
 // put stores v if its record has not changed since it was read.
 func (c *Catalog) put(ctx context.Context, v *Volume) error {
-	value, err := json.Marshal(v)
-	if err != nil {
-		return err
-	}
-	var r meta.RecordRevision
-	call := &meta.PutRecordCall{Key: v.key(), Value: value, Expect: v.revision, Nonce: rand.Uint64() | 1}
-	if err := c.meta.Leader(ctx, 0, meta.CallPutRecord, call, &r); err != nil {
-		return err
-	}
-	v.revision = r.Revision
-	return nil
+	return record.Put(ctx, c.meta, v.key(), v, &v.revision)
 }
 
 // modify applies change by compare-and-set, again after each conflict.

@@ -2,14 +2,13 @@ package volumes
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/volumes/internal/record"
 )
 
 // LatestVersion selects the most recent complete version of a template.
@@ -62,45 +61,33 @@ func (c *Catalog) Templates() Templates { return Templates{c} }
 
 func templateKey(r Ref) string { return "volume-template/" + r.Workspace + "/" + r.Name }
 
-func (s Templates) page(ctx context.Context, call meta.RecordsCall) (list []*Template, err error) {
-	var reply meta.RecordsReply
-	if err := s.catalog.meta.Leader(ctx, 0, meta.CallRecords, &call, &reply); err != nil {
+func decodeTemplate(rec meta.Record) (*Template, error) {
+	t := &Template{revision: rec.Revision}
+	if err := record.Decode("template.get", rec, t); err != nil {
 		return nil, err
 	}
-	for _, rec := range reply.Records {
-		t := &Template{revision: rec.Revision}
-		if err := json.Unmarshal(rec.Value, t); err != nil {
-			return nil, errs.E("template.get", errs.Corrupt, "record "+rec.Key, err)
-		} else if t.Format != recordFormat {
-			return nil, errs.E("template.get", errs.Version, fmt.Sprintf("record %s has format %d", rec.Key, t.Format), nil).WithHint("upgrade this program")
-		}
-		list = append(list, t)
+	if t.Format != recordFormat {
+		return nil, errFormat("template.get", rec, t.Format)
 	}
-	return list, nil
+	return t, nil
 }
 
 // Get returns a template, or errs.NotExist.
 func (s Templates) Get(ctx context.Context, ref Ref) (*Template, error) {
-	list, err := s.page(ctx, meta.RecordsCall{Prefix: templateKey(ref), Limit: 1})
+	rec, _, err := record.Get(ctx, s.catalog.meta, templateKey(ref))
 	if err != nil {
 		return nil, err
 	}
-	if len(list) == 0 || list[0].Ref != ref {
+	if rec.Revision == 0 {
 		return nil, errs.E("", errs.NotExist, fmt.Sprintf("volume template %.60q not found", ref.Name), nil).
 			WithHint("list the templates with `agentdrive volume template list`")
 	}
-	return list[0], nil
+	return decodeTemplate(rec)
 }
 
 // List returns the templates of a workspace by name.
 func (s Templates) List(ctx context.Context, workspace string) (all []*Template, err error) {
-	for call := (meta.RecordsCall{Prefix: templateKey(Ref{Workspace: workspace})}); ; {
-		list, err := s.page(ctx, call)
-		if len(list) == 0 {
-			return all, err
-		}
-		all, call.After = append(all, list...), templateKey(list[len(list)-1].Ref)
-	}
+	return record.List(ctx, s.catalog.meta, templateKey(Ref{Workspace: workspace}), decodeTemplate)
 }
 
 // Create makes a template without versions, or returns errs.Exist. describe sets
@@ -139,7 +126,7 @@ func (s Templates) Delete(ctx context.Context, ref Ref) error {
 			}
 			continue
 		}
-		err = s.catalog.meta.Leader(ctx, 0, meta.CallDeleteRecord, &meta.DeleteRecordCall{Key: templateKey(ref), Expect: t.revision}, &meta.Empty{})
+		err = record.Delete(ctx, s.catalog.meta, templateKey(ref), t.revision)
 		if !errs.Is(err, errs.Again) {
 			return ignoreNotExist(err)
 		}
@@ -160,12 +147,7 @@ func (s Templates) put(ctx context.Context, t *Template) (err error) {
 		}
 	}
 	t.Meta.UpdatedAt = time.Now().UTC()
-	value, err := json.Marshal(t)
-	if err != nil {
-		return err
-	}
-	call := &meta.PutRecordCall{Key: templateKey(t.Ref), Value: value, Expect: t.revision, Nonce: rand.Uint64() | 1}
-	return s.catalog.meta.Leader(ctx, 0, meta.CallPutRecord, call, new(meta.RecordRevision))
+	return record.Put(ctx, s.catalog.meta, templateKey(t.Ref), t, &t.revision)
 }
 
 func (s Templates) modify(ctx context.Context, ref Ref, change func(*Template) error) (*Template, error) {

@@ -5,12 +5,13 @@ import (
 	"time"
 
 	"agentdrive/metaserver/metaclient"
+	"agentdrive/volumes/internal/record"
 )
 
 // Inventory returns the volumes of all workspaces, and what their drive groups report. It needs the cluster key.
 func Inventory(ctx context.Context, mc *metaclient.Client) ([]*Volume, Reports, error) {
 	c := &Catalog{meta: mc}
-	all, err := c.list(ctx, Kind+"/")
+	all, err := record.List(ctx, c.meta, Kind+"/", decode)
 	if err != nil {
 		return nil, nil, err
 	}

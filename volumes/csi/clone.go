@@ -116,8 +116,7 @@ func (d *driver) cloneDrive(ctx context.Context, t target, size, files uint64, r
 	inherited, err := d.quota(ctx, info)
 	size = max(size, inherited)
 	if err == nil {
-		call := &meta.QuotaCall{Group: info.Group, Drive: info.ID, MaxBytes: &size, MaxFiles: &files}
-		err = d.Meta.Leader(ctx, info.Group, meta.CallSetQuota, call, &meta.Empty{})
+		err = d.setQuota(ctx, info, size, &files)
 	}
 	if err != nil {
 		return 0, err

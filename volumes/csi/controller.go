@@ -166,9 +166,13 @@ func (d *driver) createDrive(ctx context.Context, name string, size uint64, req 
 	if quota, err := d.quota(ctx, info); quota != 0 || !ours || err != nil {
 		return quota, err
 	}
-	return size, d.Meta.Leader(ctx, info.Group, meta.CallSetQuota, &meta.QuotaCall{
-		Group: info.Group, Drive: info.ID, MaxBytes: &size, MaxFiles: &files,
-	}, &meta.Empty{})
+	return size, d.setQuota(ctx, info, size, &files)
+}
+
+// setQuota keeps the limit of files if that is nil.
+func (d *driver) setQuota(ctx context.Context, info meta.DriveInfo, bytes uint64, files *uint64) error {
+	call := &meta.QuotaCall{Group: info.Group, Drive: info.ID, MaxBytes: &bytes, MaxFiles: files}
+	return d.Meta.Leader(ctx, info.Group, meta.CallSetQuota, call, &meta.Empty{})
 }
 
 // driveContext returns the attributes of a new drive's PersistentVolume.
@@ -308,5 +312,5 @@ func (d *driver) expandDrive(ctx context.Context, name string, size uint64) (uin
 	if quota, err := d.quota(ctx, info); err != nil || quota == 0 || quota >= size {
 		return max(quota, size), err
 	}
-	return size, d.Meta.Leader(ctx, info.Group, meta.CallSetQuota, &meta.QuotaCall{Group: info.Group, Drive: info.ID, MaxBytes: &size}, &meta.Empty{})
+	return size, d.setQuota(ctx, info, size, nil)
 }

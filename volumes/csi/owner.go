@@ -2,12 +2,11 @@ package csi
 
 import (
 	"context"
-	"encoding/json"
-	"math/rand/v2"
 	"regexp"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/volumes/internal/record"
 )
 
 // Kubernetes also calls DeleteVolume for PersistentVolumes that were written by hand,
@@ -29,31 +28,18 @@ type receipt struct {
 var generatedName = regexp.MustCompile(`^(pvc-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|csi-[0-9a-f]{32})$`)
 
 func (d *driver) loadReceipt(ctx context.Context, name string) (receipt, error) {
-	var reply meta.RecordsReply
-	key := receiptPrefix + name
-	err := d.Meta.Leader(ctx, 0, meta.CallRecords, &meta.RecordsCall{Prefix: key, Limit: 1}, &reply)
-	if err != nil || len(reply.Records) == 0 || reply.Records[0].Key != key {
-		return receipt{}, err
+	rec, _, err := record.Get(ctx, d.Meta, receiptPrefix+name)
+	r := receipt{revision: rec.Revision}
+	if r.revision != 0 {
+		err = record.Decode("", rec, &r)
 	}
-	r := receipt{revision: reply.Records[0].Revision}
-	if err := json.Unmarshal(reply.Records[0].Value, &r); err != nil {
-		return r, errs.E("", errs.Corrupt, "record "+key, err)
-	}
-	return r, nil
+	return r, err
 }
 
 // saveReceipt makes r name a drive, unless its record has changed since it was read.
 func (d *driver) saveReceipt(ctx context.Context, name string, r *receipt, drive meta.DriveID) error {
 	r.Drive = drive
-	value, err := json.Marshal(r)
-	if err != nil {
-		return err
-	}
-	var reply meta.RecordRevision
-	call := &meta.PutRecordCall{Key: receiptPrefix + name, Value: value, Expect: r.revision, Nonce: rand.Uint64() | 1}
-	err = d.Meta.Leader(ctx, 0, meta.CallPutRecord, call, &reply)
-	r.revision = reply.Revision
-	return err
+	return record.Put(ctx, d.Meta, receiptPrefix+name, r, &r.revision)
 }
 
 // provisionDrive returns the drive of that name, which it creates if there is none,
@@ -121,8 +107,7 @@ func (d *driver) deleteDrive(ctx context.Context, t target) error {
 	if err = ignoreNotExist(err); err != nil || r.revision == 0 || t.alias {
 		return err
 	}
-	call := &meta.DeleteRecordCall{Key: receiptPrefix + t.drive, Expect: r.revision}
-	return d.Meta.Leader(ctx, 0, meta.CallDeleteRecord, call, &meta.Empty{})
+	return record.Delete(ctx, d.Meta, receiptPrefix+t.drive, r.revision)
 }
 
 func (d *driver) deleteVolume(ctx context.Context, t target) error {

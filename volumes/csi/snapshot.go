@@ -4,10 +4,8 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/base32"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"regexp"
 	"strings"
 	"time"
@@ -18,6 +16,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/volumes"
+	"agentdrive/volumes/internal/record"
 )
 
 const snapshotPrefix = "csi-snapshot/all/"
@@ -56,23 +55,14 @@ func (s *snapshot) describe() *spec.Snapshot {
 }
 
 // snapshots returns the records in the order of their ids: all of them, or that with the id.
-func (d *driver) snapshots(ctx context.Context, id string) (all []*snapshot, _ error) {
+func (d *driver) snapshots(ctx context.Context, id string) ([]*snapshot, error) {
 	if id != "" && !snapshotIDForm.MatchString(id) {
 		return nil, nil
 	}
-	for call := (meta.RecordsCall{Prefix: snapshotPrefix + id}); ; {
-		var page meta.RecordsReply
-		if err := d.Meta.Leader(ctx, 0, meta.CallRecords, &call, &page); err != nil || len(page.Records) == 0 {
-			return all, err
-		}
-		for _, rec := range page.Records {
-			s := &snapshot{revision: rec.Revision}
-			if err := json.Unmarshal(rec.Value, s); err != nil {
-				return nil, errs.E("", errs.Corrupt, "record "+rec.Key, err)
-			}
-			all, call.After = append(all, s), rec.Key
-		}
-	}
+	return record.List(ctx, d.Meta, snapshotPrefix+id, func(rec meta.Record) (*snapshot, error) {
+		s := &snapshot{revision: rec.Revision}
+		return s, record.Decode("", rec, s)
+	})
 }
 
 func (d *driver) findSnapshot(ctx context.Context, id string) (*snapshot, error) {
@@ -89,15 +79,7 @@ func (d *driver) findSnapshot(ctx context.Context, id string) (*snapshot, error)
 }
 
 func (d *driver) saveSnapshot(ctx context.Context, s *snapshot) error {
-	value, err := json.Marshal(s)
-	if err != nil {
-		return err
-	}
-	var reply meta.RecordRevision
-	call := &meta.PutRecordCall{Key: snapshotPrefix + s.ID, Value: value, Expect: s.revision, Nonce: rand.Uint64() | 1}
-	err = d.Meta.Leader(ctx, 0, meta.CallPutRecord, call, &reply)
-	s.revision = reply.Revision
-	return err
+	return record.Put(ctx, d.Meta, snapshotPrefix+s.ID, s, &s.revision)
 }
 
 // CreateSnapshot implements spec.ControllerServer.
@@ -198,7 +180,7 @@ func (d *driver) removeSnapshot(ctx context.Context, s *snapshot) error {
 	if ignoreNotExist(err) != nil {
 		return err
 	}
-	return d.Meta.Leader(ctx, 0, meta.CallDeleteRecord, &meta.DeleteRecordCall{Key: snapshotPrefix + s.ID, Expect: s.revision}, &meta.Empty{})
+	return record.Delete(ctx, d.Meta, snapshotPrefix+s.ID, s.revision)
 }
 
 // ListSnapshots implements spec.ControllerServer. A token is the first id of a page.
