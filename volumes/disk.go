@@ -174,8 +174,9 @@ func (d *Disk) report(ctx context.Context, r meta.VolumeReport) error {
 // Close flushes the disk and releases the volume. After an error, writes since the
 // last Flush may be lost. If ctx ends first, the volume keeps its holder.
 func (d *Disk) Close(ctx context.Context) error {
-	err := cmp.Or(d.Flush(ctx), d.data.Close(ctx))
+	flushErr, dataErr := d.Flush(ctx), d.data.Close(ctx)
 	d.closed.Store(d.closed.Load() || d.Err() == nil)
-	err = cmp.Or(err, d.client.Close(ctx))
-	return errors.Join(err, d.catalog.Release(ctx, d.opened.Ref, d.opened.Status.Holder.Token))
+	clientErr := d.client.Close(ctx)
+	// One loss fails all three, so the first is reported.
+	return errors.Join(cmp.Or(flushErr, dataErr, clientErr), d.catalog.Release(ctx, d.opened.Ref, d.opened.Status.Holder.Token))
 }

@@ -1,7 +1,6 @@
 package volumes
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -174,7 +173,10 @@ func (d *Disk) ServeFreeze(ctx context.Context, frozen Freezer) error {
 	err = frozen(func() error {
 		limited, cancel := context.WithTimeout(ctx, freezeLimit)
 		defer cancel()
-		if err := cmp.Or(d.data.Settle(limited), d.Err()); err != nil {
+		if err := d.data.Settle(limited); err != nil {
+			return err
+		}
+		if err := d.Err(); err != nil {
 			return err
 		}
 		if err := d.report(limited, meta.VolumeReport{FreezeReply: &h.FreezeRequest}); err != nil {

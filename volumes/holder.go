@@ -165,7 +165,9 @@ func (c *Catalog) nextSerial(ctx context.Context, v *Volume, steal bool) (int64,
 		return 0, nil
 	}
 	for serial, token := range reply.InUse {
-		err = cmp.Or(err, c.fenceForgotten(ctx, *v, Holder{Token: token, Serial: serial}, steal))
+		if err := c.fenceForgotten(ctx, *v, Holder{Token: token, Serial: serial}, steal); err != nil {
+			return 0, err
+		}
 		reply.Next = max(reply.Next, serial+1)
 	}
 	return max(reply.Next, int64(v.revision), min(time.Now().UnixMilli(), meta.MaxSerial/2)), err

@@ -90,7 +90,7 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	}
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
-	defer func() { err = cmp.Or(err, h.finish(serving, r.Ref)) }()
+	defer func() { err = errors.Join(err, h.finish(serving, r.Ref)) }()
 	d := &server{log: log, keeper: h.Holder, detached: make(chan struct{})}
 	if d.disk, err = h.open(ctx, a); err != nil {
 		return err

@@ -2,7 +2,6 @@ package attach
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,7 +30,7 @@ func openRoot(device, dir string) (*os.File, error) {
 		return nil, err
 	}
 	var got, want syscall.Stat_t
-	if err := cmp.Or(syscall.Fstat(int(root.Fd()), &got), syscall.Stat(device, &want)); err != nil || got.Dev != want.Rdev {
+	if err := errors.Join(syscall.Fstat(int(root.Fd()), &got), syscall.Stat(device, &want)); err != nil || got.Dev != want.Rdev {
 		return nil, errors.Join(errors.New("the volume is not mounted at "+dir), err, root.Close())
 	}
 	return root, nil
@@ -55,7 +54,7 @@ func (d *server) whileFrozen(during func() error) error {
 	cmd.ExtraFiles, cmd.Stderr, cmd.SysProcAttr = []*os.File{root}, &stderr, &syscall.SysProcAttr{Setsid: true}
 	hold, inErr := cmd.StdinPipe()
 	frozen, outErr := cmd.StdoutPipe()
-	if err := cmp.Or(inErr, outErr); err != nil {
+	if err := errors.Join(inErr, outErr); err != nil {
 		return err
 	}
 	if err := cmd.Start(); err != nil {
@@ -64,7 +63,7 @@ func (d *server) whileFrozen(during func() error) error {
 	if _, err = frozen.Read(make([]byte, 1)); err == nil {
 		err = during()
 	}
-	if failure := cmp.Or(hold.Close(), cmd.Wait()); failure != nil {
+	if failure := errors.Join(hold.Close(), cmd.Wait()); failure != nil {
 		if exitCode(failure) < 0 { // it was killed
 			thaw(e.device, e.dir)
 		}

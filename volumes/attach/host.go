@@ -140,7 +140,10 @@ func (h *Host) List() ([]Attachment, error) {
 // Attach starts a daemon and returns when the volume is usable. Repeating a request
 // returns the existing attachment if that still works, and mounts it again if needed.
 func (h *Host) Attach(ctx context.Context, r Request) (Attachment, error) {
-	if err := cmp.Or(r.Check(), os.MkdirAll(h.Dir, 0o700)); err != nil {
+	if err := r.Check(); err != nil {
+		return Attachment{}, err
+	}
+	if err := os.MkdirAll(h.Dir, 0o700); err != nil {
 		return Attachment{}, err
 	}
 	starting, err := lockfile.Wait(ctx, h.file(r.Ref, ".start"))

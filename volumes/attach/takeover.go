@@ -1,7 +1,6 @@
 package attach
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -62,8 +61,7 @@ func (h *Host) takeOver(ctx context.Context, process *daemon.Process, r Request,
 		d.followSize(serving)
 	}()
 	process.Ready()
-	err = d.wait(ctx)
-	return cmp.Or(err, h.finish(serving, r.Ref))
+	return errors.Join(d.wait(ctx), h.finish(serving, r.Ref))
 }
 
 // takeOverLoop returns nil if the loop device has lost its file.

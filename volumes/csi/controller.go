@@ -59,7 +59,10 @@ func newTarget(req *spec.CreateVolumeRequest) (target, error) {
 		return target{drive: ref.Name}, checkKeys("drive parameter", req.Parameters, "type", "drivePath", "maxFiles")
 	case kind == "volume" || kind == "":
 		ref.Workspace = cmp.Or(req.Parameters["workspace"], ref.Workspace)
-		return target{volume: ref}, cmp.Or(checkKeys("volume parameter", req.Parameters, "type", "workspace"), ref.Check())
+		if err := checkKeys("volume parameter", req.Parameters, "type", "workspace"); err != nil {
+			return target{}, err
+		}
+		return target{volume: ref}, ref.Check()
 	default:
 		return target{}, invalid("the parameter type is %.40q, but must be drive or volume", kind)
 	}
@@ -101,11 +104,14 @@ func (d *driver) CreateVolume(ctx context.Context, req *spec.CreateVolumeRequest
 		return nil, invalid("mutable parameters are not supported")
 	}
 	t, err := newTarget(req)
+	if err == nil {
+		err = t.check(req.VolumeCapabilities...)
+	}
 	if err != nil {
 		return nil, err
 	}
 	size, err := t.size(req.CapacityRange)
-	if err := cmp.Or(t.check(req.VolumeCapabilities...), err); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	created := &spec.Volume{VolumeId: t.id(), ContentSource: req.VolumeContentSource}

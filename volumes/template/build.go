@@ -1,8 +1,8 @@
 package template
 
 import (
-	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 
@@ -32,5 +32,5 @@ func (s *scratch) buildImage(ctx context.Context, in io.Reader, size uint64, v v
 	if lostXattrs > 0 {
 		lost = fmt.Sprintf("%d extended attributes or ACLs are left out, because they are invalid or too large for ext4", lostXattrs)
 	}
-	return lost, cmp.Or(mounted.unmount(ctx), err)
+	return lost, errors.Join(mounted.unmount(ctx), err)
 }

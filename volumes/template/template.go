@@ -43,7 +43,10 @@ type Builder struct {
 // creates if needed. The version "" is the next number. describe is as for
 // volumes.Templates.Apply; if it is nil, the template must exist.
 func (b Builder) Upload(ctx context.Context, ref volumes.Ref, version string, in io.Reader, describe func(*volumes.Template)) (*volumes.Template, error) {
-	if err := cmp.Or(ref.Check(), new(volumes.Template).CheckNewVersion(version)); err != nil {
+	if err := ref.Check(); err != nil {
+		return nil, err
+	}
+	if err := new(volumes.Template).CheckNewVersion(version); err != nil {
 		return nil, err
 	}
 	s, err := b.newScratch(ctx)

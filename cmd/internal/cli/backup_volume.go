@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
@@ -61,10 +60,16 @@ func (o *restoreOptions) volumeToRestore() (job volumeRestore, err error) {
 		return job, usage("--volume cannot be combined with --drive, --path, --list or --verify-only")
 	case o.existing != "" || o.force:
 		return job, usage("a restore never changes an existing volume").WithHint("give another name with --to, or delete the volume first")
-	case isSnapshot:
+	}
+	for _, ref := range []volumes.Ref{job.from, job.to} {
+		if err := ref.Check(); err != nil {
+			return job, err
+		}
+	}
+	if isSnapshot {
 		err = meta.CheckSnapshotName(at)
 	}
-	return job, cmp.Or(job.from.Check(), job.to.Check(), err)
+	return job, err
 }
 
 func (o *restoreOptions) restoreVolume(ctx context.Context, a *App, in *Input, repository *backup.Repository, m *backup.Manifest) error {
@@ -84,11 +89,7 @@ func (o *restoreOptions) restoreVolume(ctx context.Context, a *App, in *Input, r
 			a.note("agentdrive: %d bytes at offset %d are damaged in the backup", length, off)
 		}
 	}
-	cfg, err := catalogConfig(in)
-	if err != nil {
-		return err
-	}
-	c, err := volumes.NewCatalog(cfg)
+	c, err := openCatalog(in) // the copy has no time limit
 	if err != nil {
 		return err
 	}

@@ -99,13 +99,17 @@ func catalogConfig(in *Input) (cfg volumes.Config, err error) {
 	return cfg, err
 }
 
-// withCatalog runs f within --timeout.
-func (a *App) withCatalog(ctx context.Context, in *Input, f func(context.Context, *volumes.Catalog) error) error {
+func openCatalog(in *Input) (*volumes.Catalog, error) {
 	cfg, err := catalogConfig(in)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	c, err := volumes.NewCatalog(cfg)
+	return volumes.NewCatalog(cfg)
+}
+
+// withCatalog runs f within --timeout.
+func (a *App) withCatalog(ctx context.Context, in *Input, f func(context.Context, *volumes.Catalog) error) error {
+	c, err := openCatalog(in)
 	if err != nil {
 		return err
 	}

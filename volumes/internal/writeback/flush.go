@@ -1,7 +1,6 @@
 package writeback
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -93,8 +92,11 @@ func (f *File) fold(ctx context.Context, begin func(*writelog.Writer) writelog.F
 	f.mu.Lock()
 	fold, session := begin(&f.writer), f.ref.Session
 	f.mu.Unlock()
+	if err := f.cache.sync(ctx); err != nil {
+		return err
+	}
 	// A sync reports a loss only once, and the log may then have the only copy.
-	if err := cmp.Or(f.cache.sync(ctx), f.Lost()); err != nil {
+	if err := f.Lost(); err != nil {
 		return err
 	}
 	var reply meta.WriteLogReply
