@@ -65,7 +65,7 @@ func (h *Host) Serve(ctx context.Context, r Request, log *slog.Logger, ready fun
 	}
 	held := h.Holder.Scope("volume")
 	_, delegated := h.Catalog.Holder()
-	process, err := daemon.Lock(h.Holder, "volume", func() (*lockfile.Lock, error) { return h.lock(ctx, r.Ref, r.Steal && !delegated) })
+	process, err := daemon.Lock(h.Holder, "volume", func() (*lockfile.Lock, error) { return h.lock(ctx, r, r.Steal && !delegated) })
 	if err != nil {
 		return err
 	}
@@ -162,19 +162,24 @@ func (h *Host) finish(ctx context.Context, ref volumes.Ref) error {
 }
 
 // lock takes the volume's lock on this host.
-func (h *Host) lock(ctx context.Context, r volumes.Ref, steal bool) (*lockfile.Lock, error) {
+func (h *Host) lock(ctx context.Context, r Request, steal bool) (*lockfile.Lock, error) {
 	if err := os.MkdirAll(h.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	if steal {
-		if _, err := h.Detach(ctx, r, Force); err != nil && !errs.Is(err, errs.NotExist) {
+	if a, err := h.Get(r.Ref); steal && err == nil {
+		if a.Pid != 0 && (a.Dir != r.Dir || a.Socket != r.Socket) {
+			if err := r.checkTarget(); err != nil {
+				return nil, err
+			}
+		}
+		if _, err := h.Detach(ctx, r.Ref, Force); err != nil && !errs.Is(err, errs.NotExist) {
 			return nil, err
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, lockWait)
 	defer cancel()
-	lock, err := lockfile.Wait(ctx, h.file(r, ".lock"))
-	if a, getErr := h.Get(r); err != nil && getErr == nil {
+	lock, err := lockfile.Wait(ctx, h.file(r.Ref, ".lock"))
+	if a, getErr := h.Get(r.Ref); err != nil && getErr == nil {
 		return nil, errs.E("", errs.Busy, "volume "+r.Name+" is already attached to "+a.Holder()+" on this host", nil).
 			WithHint("detach it first, or take it over with --steal")
 	}

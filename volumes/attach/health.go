@@ -2,6 +2,7 @@ package attach
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -34,7 +35,7 @@ func (h *Host) Inspect(ctx context.Context, a Attachment) volumes.Condition {
 	switch now, _ := h.Get(a.Ref); {
 	case activity == detaching || now.Token != a.Token:
 		return volumes.Condition{State: volumes.Detaching}
-	case errs.Is(err, errs.IO):
+	case errs.Is(err, errs.IO) || errors.Is(err, errDied):
 		return volumes.Condition{State: volumes.Failed, Why: err.Error()}
 	case why != "":
 		return volumes.Condition{State: volumes.Failed, Why: why}

@@ -167,6 +167,9 @@ func (h *Host) Check(ctx context.Context, ref volumes.Ref) error {
 	return h.call(ctx, ref, opCheck, nil, nil)
 }
 
+// errDied can follow a Get that found the daemon alive: its keeper holds the lock a moment longer.
+var errDied = errs.E("", errs.Unavailable, "the volume's daemon has died", nil).WithHint("detach the volume and attach it again")
+
 // call waits for the next daemon if the keeper is replacing one.
 func (h *Host) call(ctx context.Context, ref volumes.Ref, op string, args *stopOptions, result *string) error {
 	for deadline := time.Now().Add(forceTimeout); ; time.Sleep(10 * time.Millisecond) {
@@ -174,7 +177,9 @@ func (h *Host) call(ctx context.Context, ref volumes.Ref, op string, args *stopO
 		if !errs.Is(err, errs.Unavailable) || time.Now().After(deadline) || ctx.Err() != nil {
 			return err
 		}
-		if a, getErr := h.Get(ref); getErr != nil || a.Pid == 0 || a.Group == 0 {
+		if a, getErr := h.Get(ref); getErr == nil && a.Pid == 0 {
+			return errDied
+		} else if getErr != nil || a.Group == 0 {
 			return err
 		}
 	}
@@ -222,7 +227,7 @@ func (h *Host) Detach(ctx context.Context, ref volumes.Ref, mode DetachMode) (un
 		defer cancel()
 		// A container that has copied a node's mounts must not keep a workload's volume there.
 		o := &stopOptions{IgnoreCopies: mode != Clean || a.Tenant != "", EvenIfBusy: mode != Clean}
-		if err := h.call(call, ref, opDetach, o, &unclean); err != nil {
+		if err := h.call(call, ref, opDetach, o, &unclean); err != nil && !errors.Is(err, errDied) {
 			if mode == Clean || mode == EvenIfBusy && !errs.Is(err, errs.Busy) {
 				return "", err
 			}

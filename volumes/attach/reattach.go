@@ -2,6 +2,7 @@ package attach
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"agentdrive/internal/daemon/procfs"
@@ -18,10 +19,12 @@ func (h *Host) Present(a Attachment) bool {
 }
 
 // reattach repeats the request of a running daemon. Someone may have unmounted the
-// filesystem or removed the device since. It returns false after detaching a volume
-// that nothing uses any more.
+// filesystem or removed the device since. It returns false if the daemon has died, and
+// after detaching a volume that nothing uses any more.
 func (h *Host) reattach(ctx context.Context, a Attachment) (attached bool, err error) {
-	if err := h.Check(ctx, a.Ref); err != nil {
+	if err := h.Check(ctx, a.Ref); errors.Is(err, errDied) {
+		return false, nil
+	} else if err != nil {
 		return true, err
 	}
 	if a, err = h.Get(a.Ref); err != nil { // the daemon may have been starting

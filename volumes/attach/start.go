@@ -68,7 +68,7 @@ func (h *Host) delegate(ctx context.Context, r Request) (*Attachment, error) {
 	if err := r.checkCaller(); err != nil {
 		return nil, err
 	}
-	lock, err := h.lock(ctx, r.Ref, r.Steal)
+	lock, err := h.lock(ctx, r, r.Steal)
 	if err != nil {
 		return nil, err
 	}
