@@ -34,7 +34,7 @@ type fixture struct {
 func newFixture(t *testing.T) *fixture {
 	t.Parallel()
 	f := &fixture{T: t, pvs: map[string]json.RawMessage{}}
-	network, key, servers, log := memnet.New(), trust.New(), []string{"meta:1"}, slog.New(slog.DiscardHandler)
+	network, key, log := memnet.New(), trust.New(), slog.New(slog.DiscardHandler)
 	servertest.Serve(t, network.Host("meta"), servers[0], [16]byte{1}, key)
 	client, err := metaclient.New(metaclient.Config{Servers: servers, Network: network.Host("csi"), Key: key})
 	f.check(err)
@@ -89,15 +89,9 @@ func (f *fixture) wantKind(err error, kind errs.Kind) {
 	}
 }
 
-// create makes a claim from a volume ID, a snapshot ID or "".
-func (f *fixture) create(name, kind, path, from string) (*spec.Volume, error) {
-	req := &spec.CreateVolumeRequest{Name: name, Parameters: map[string]string{"type": kind}, VolumeCapabilities: []*spec.VolumeCapability{{
-		AccessType: &spec.VolumeCapability_Mount{Mount: &spec.VolumeCapability_MountVolume{}},
-		AccessMode: &spec.VolumeCapability_AccessMode{Mode: spec.VolumeCapability_AccessMode_SINGLE_NODE_WRITER},
-	}}}
-	if path != "" {
-		req.Parameters["drivePath"] = path
-	}
+// copyOf returns a claim that starts from a volume ID, a snapshot ID or "".
+func copyOf(from, name, kind string) *spec.CreateVolumeRequest {
+	req := claim(name, kind)
 	if snapshotIDForm.MatchString(from) {
 		req.VolumeContentSource = &spec.VolumeContentSource{
 			Type: &spec.VolumeContentSource_Snapshot{Snapshot: &spec.VolumeContentSource_SnapshotSource{SnapshotId: from}},
@@ -106,6 +100,16 @@ func (f *fixture) create(name, kind, path, from string) (*spec.Volume, error) {
 		req.VolumeContentSource = &spec.VolumeContentSource{
 			Type: &spec.VolumeContentSource_Volume{Volume: &spec.VolumeContentSource_VolumeSource{VolumeId: from}},
 		}
+	}
+	return req
+}
+
+// create makes a claim without a capacity.
+func (f *fixture) create(name, kind, path, from string) (*spec.Volume, error) {
+	req := copyOf(from, name, kind)
+	req.CapacityRange = nil
+	if path != "" {
+		req.Parameters["drivePath"] = path
 	}
 	reply, err := f.d.CreateVolume(f.Context(), req)
 	return reply.GetVolume(), err

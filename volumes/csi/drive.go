@@ -66,6 +66,12 @@ func (d *driver) mountDrive(ctx context.Context, name, dir string, req *spec.Nod
 		return err
 	}
 	data := d.dataOf(dir)
+	first := !exists(string(data))
+	defer func() { // the kubelet unpublishes only if the call may have succeeded
+		if _, mounted, mountErr := procfs.MountAt(dir); err != nil && first && !mounted && mountErr == nil && ctx.Err() == nil {
+			err = errors.Join(err, os.RemoveAll(string(data)))
+		}
+	}()
 	tokenFile := filepath.Join(string(data), "token")
 	if err := errors.Join(os.MkdirAll(string(data.registry()), 0o700), os.MkdirAll(data.logDir(), 0o700)); err != nil {
 		return err
