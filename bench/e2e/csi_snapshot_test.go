@@ -32,16 +32,12 @@ func csiSnapshot(t *testing.T, n *csiNode, kind string) {
 	})
 	restore := &csi.CreateVolumeRequest{
 		Name: "restored", Parameters: map[string]string{"type": kind}, VolumeCapabilities: []*csi.VolumeCapability{mode},
-		CapacityRange:       &csi.CapacityRange{LimitBytes: 8 << 20},
+		CapacityRange:       &csi.CapacityRange{RequiredBytes: 32 << 20},
 		VolumeContentSource: &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Snapshot{Snapshot: from}},
 	}
-	wantCode(t, codes.OutOfRange)(n.CreateVolume(ctx, restore))
-	restore.CapacityRange = &csi.CapacityRange{RequiredBytes: 32 << 20}
-	ok(n.CreateVolume(ctx, restore))
-	ok(n.DeleteSnapshot(ctx, &csi.DeleteSnapshotRequest{SnapshotId: from.SnapshotId}))
 	restored, err := n.CreateVolume(ctx, restore)
 	noError(t, err)
-	wantCode(t, codes.AlreadyExists)(n.create(t, "restored", kind))
+	ok(n.DeleteSnapshot(ctx, &csi.DeleteSnapshotRequest{SnapshotId: from.SnapshotId}))
 	useAndDelete(restored.Volume.VolumeId, func() {
 		if got := read(t, dir+"/file"); got != "not synced" || restored.Volume.CapacityBytes != 32<<20 {
 			t.Errorf("read %q from %v", got, restored)

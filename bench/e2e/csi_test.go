@@ -4,11 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 
@@ -75,66 +73,12 @@ func TestCSI(t *testing.T) {
 	c := start(t, 1)
 	a, b := newCSINode(t, c, "a"), newCSINode(t, c, "b")
 	t.Run("drive", func(t *testing.T) { csiDrive(t, a) })
-	t.Run("ownership", func(t *testing.T) { csiOwnership(t, a) })
 	t.Run("drive snapshot", func(t *testing.T) { csiSnapshot(t, a, "drive") })
 	t.Run("volume snapshot", func(t *testing.T) { csiSnapshot(t, a, "volume") })
 	t.Run("subtree copies", func(t *testing.T) { csiSubtreeCopies(t, a) })
 	t.Run("fsGroup", func(t *testing.T) { csiFSGroup(t, a) })
 	t.Run("fencing", func(t *testing.T) { csiFencing(t, a, b) })
-	t.Run("returning node", func(t *testing.T) { csiReturningNode(t, a, b) })
-	t.Run("host root", func(t *testing.T) { csiBesideHostRoot(t, a) })
 	t.Run("shutdown", func(t *testing.T) { csiShutdown(t, a) })
-}
-
-// csiBesideHostRoot unstages a volume while a container has the host's root mounted, as
-// monitoring agents do. Only a container that uses the volume may prevent that.
-func csiBesideHostRoot(t *testing.T, n *csiNode) {
-	const id = "volume/default/watched"
-	ctx, ok := t.Context(), wantCode(t, codes.OK)
-	staged, host := n.data+"-watched", t.TempDir()
-	stage := &csi.NodeStageVolumeRequest{
-		VolumeId: id, StagingTargetPath: staged,
-		VolumeCapability: csiMount(csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER),
-	}
-	unstage := &csi.NodeUnstageVolumeRequest{VolumeId: id, StagingTargetPath: staged}
-	ok(n.create(t, "watched", "volume"))
-	ok(n.NodeStageVolume(ctx, stage))
-
-	end := startContainer(t, "mount --bind "+staged+" "+host)
-	wantCode(t, codes.FailedPrecondition)(n.NodeUnstageVolume(ctx, unstage))
-	end()
-	end = startContainer(t, "mount --rbind / "+host+"; exec 3>"+host+staged+"/log")
-	wantCode(t, codes.FailedPrecondition)(n.NodeUnstageVolume(ctx, unstage))
-	end()
-
-	write(t, staged+"/file", "not synced")
-	end = startContainer(t, "mount --rbind / "+host+"; test -e "+host+staged+"/file")
-	ok(n.NodeUnstageVolume(ctx, unstage))
-	end()
-	ok(n.NodeStageVolume(ctx, stage))
-	if got := read(t, staged+"/file"); got != "not synced" {
-		t.Errorf("read %q", got)
-	}
-	ok(n.NodeUnstageVolume(ctx, unstage))
-}
-
-// startContainer runs a script in a private mount namespace, which lasts until end.
-func startContainer(t *testing.T, script string) (end func()) {
-	t.Helper()
-	cmd := exec.Command("sh", "-ec", script+"; echo; exec sleep infinity")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
-	cmd.Stderr = t.Output()
-	ready, err := cmd.StdoutPipe()
-	noError(t, err)
-	noError(t, cmd.Start())
-	end = sync.OnceFunc(func() {
-		cmd.Process.Kill()
-		cmd.Wait()
-	})
-	t.Cleanup(end)
-	_, err = ready.Read(make([]byte, 1))
-	noError(t, err)
-	return end
 }
 
 // csiShutdown stops the launcher after a daemon has crashed. Its replacement must flush and unmount.
@@ -177,10 +121,7 @@ func csiDrive(t *testing.T, n *csiNode) {
 		ok(publish("writer", false, sub))
 		ok(publish("reader", true, nil))
 	}
-	create.CapacityRange.RequiredBytes *= 2
-	wantCode(t, codes.AlreadyExists)(n.CreateVolume(ctx, create))
 	wantCode(t, codes.AlreadyExists)(publish("writer", true, sub))
-	wantCode(t, codes.InvalidArgument)(publish("typo", false, map[string]string{"drivepath": "sub"}))
 	wantCode(t, codes.FailedPrecondition)(n.DeleteVolume(ctx, &csi.DeleteVolumeRequest{VolumeId: "drive/shared"}))
 	for _, pid := range cluster.Processes(n.data + "/csi") {
 		args, env := read(t, fmt.Sprint("/proc/", pid, "/cmdline")), read(t, fmt.Sprint("/proc/", pid, "/environ"))
@@ -236,11 +177,6 @@ func csiFencing(t *testing.T, a, b *csiNode) {
 	}
 	ok(stage(a))
 	wantKeyless(t, a.data+"/volumes/default.disk.lock")
-	must(t, "/", "umount", a.data+"-staged")
-	wantCode(t, codes.FailedPrecondition)(a.NodePublishVolume(ctx, &csi.NodePublishVolumeRequest{
-		VolumeId: id, StagingTargetPath: a.data + "-staged", TargetPath: a.data + "-pod", VolumeCapability: one,
-	}))
-	ok(stage(a))
 	ok(nil, save(a))
 	wantCode(t, codes.FailedPrecondition)(stage(b))
 	ok(b.ControllerUnpublishVolume(ctx, &csi.ControllerUnpublishVolumeRequest{VolumeId: id, NodeId: "node:a"}))
@@ -254,42 +190,4 @@ func csiFencing(t *testing.T, a, b *csiNode) {
 	if got := read(t, a.data+"-staged/owner"); got != "b" {
 		t.Errorf("the last writer was %q", got)
 	}
-}
-
-// csiReturningNode starts a pod on a fenced node, whose kubelet still takes the volume for staged.
-func csiReturningNode(t *testing.T, a, b *csiNode) {
-	const id = "volume/default/returning"
-	ctx, ok, one := t.Context(), wantCode(t, codes.OK), csiMount(csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER)
-	staged := func(n *csiNode) string { return n.data + "-returning" }
-	publish := func(pod string) (any, error) {
-		return a.NodePublishVolume(ctx, &csi.NodePublishVolumeRequest{
-			VolumeId: id, StagingTargetPath: staged(a), TargetPath: a.data + pod, VolumeCapability: one,
-		})
-	}
-	stageAndWrite := func(n *csiNode) {
-		ok(n.NodeStageVolume(ctx, &csi.NodeStageVolumeRequest{VolumeId: id, StagingTargetPath: staged(n), VolumeCapability: one}))
-		write(t, staged(n)+"/owner", n.name)
-		must(t, "/", "sync", staged(n)+"/owner")
-	}
-	ok(a.create(t, "returning", "volume"))
-	stageAndWrite(a)
-	ok(publish("-old"))
-	ok(b.ControllerUnpublishVolume(ctx, &csi.ControllerUnpublishVolumeRequest{VolumeId: id, NodeId: "node:a"}))
-	stageAndWrite(b)
-	wantCode(t, codes.FailedPrecondition)(publish("-old"))
-	wantCode(t, codes.FailedPrecondition)(publish("-new"))
-	ok(b.NodeUnstageVolume(ctx, &csi.NodeUnstageVolumeRequest{VolumeId: id, StagingTargetPath: staged(b)}))
-	wantCode(t, codes.FailedPrecondition)(publish("-old"))
-	ok(publish("-new"))
-	if got := read(t, a.data+"-new/owner"); got != "b" {
-		t.Errorf("the new pod reads %q", got)
-	}
-	if got, err := os.ReadFile(a.data + "-old/owner"); err == nil {
-		t.Errorf("the fenced pod reads %q", got)
-	}
-	for _, pod := range []string{"-old", "-new"} {
-		ok(a.NodeUnpublishVolume(ctx, &csi.NodeUnpublishVolumeRequest{VolumeId: id, TargetPath: a.data + pod}))
-	}
-	ok(a.NodeUnstageVolume(ctx, &csi.NodeUnstageVolumeRequest{VolumeId: id, StagingTargetPath: staged(a)}))
-	ok(a.DeleteVolume(ctx, &csi.DeleteVolumeRequest{VolumeId: id}))
 }

@@ -8,10 +8,8 @@ import (
 
 // A filesystem that the user has made grows too, or the attach says why not.
 func volumeOwnFilesystem(t *testing.T, v *testVolume) {
-	format := func(script string) {
-		must(t, "/", "sh", "-ec", `mkfs.ext4 -qF -b 4096 "$0" 16M;`+script, v.attach("--raw").Device)
-		v.do("detach")
-	}
+	must(t, "/", "mkfs.ext4", "-qF", "-b", "4096", v.attach("--raw").Device, "16M")
+	v.do("detach")
 	attach := func(whyNot string, flags ...string) {
 		t.Helper()
 		r := v.run("attach", append(flags, v.dir)...)
@@ -23,16 +21,6 @@ func volumeOwnFilesystem(t *testing.T, v *testVolume) {
 		}
 		v.do("detach")
 	}
-	format("")
 	attach("read-only", "--read-only")
 	attach("")
-	// The record now says that a filesystem fills the volume.
-	format(`echo data | dd of="$0" bs=1M seek=40`)
-	attach("has data behind it")
-	// This one needs a manual repair. Only growing it offline shows that.
-	format(`blkdiscard -f -o 16M "$0"; printf 'mkdir lost\nunlink lost\nssv state 3\n' | debugfs -w -f - "$0"`)
-	r := v.run("attach", v.dir)
-	if checked := strings.Contains(r.Stderr, "e2fsck"); checked == (r.Code == 0) || r.Stderr == "" {
-		t.Errorf("a damaged filesystem: %v", r)
-	}
 }

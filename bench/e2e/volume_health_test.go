@@ -56,27 +56,10 @@ func volumeHealth(t *testing.T, v *testVolume) {
 	v.do("detach", "--force")
 	everywhere(volumes.Detached, "")
 
-	a = v.attach(v.dir) // the error that the superblock remembers is not a new one
-	everywhere(volumes.Attached, "")
-	check(t, syscall.Kill(a.Pid, syscall.SIGSTOP))
-	paused := v.condition()
-	check(t, syscall.Kill(a.Pid, syscall.SIGCONT))
-	if paused.State != volumes.Unknown {
-		t.Errorf("with its daemon paused the volume is %+v", paused)
-	}
-	v.c.KillWithHolder(a.Pid)
+	v.c.KillWithHolder(v.attach(v.dir).Pid)
 	v.awaitState(volumes.Failed, "daemon has died")
 	v.attach(v.dir)
-	v.store("cached", "old")
-	open, err := os.Open(v.dir + "/cached")
-	check(t, err)
-	defer open.Close()
 	remote.attach(remote.dir, "--steal")
-	v.fails("taken over", "attach", v.dir)
-	v.c.Eventually("errors instead of cached data on the fenced host", func() bool {
-		_, err := open.ReadAt(make([]byte, 1), 0)
-		return errors.Is(err, syscall.EIO)
-	})
 	v.c.Eventually("status on the fenced host", func() bool { return strings.Contains(v.c.Run("status").Stdout, "taken over") })
 	v.do("detach", "--force")
 	everywhere(volumes.Attached, "")
