@@ -11,17 +11,18 @@ import (
 
 func decode(rec meta.Record) (*Volume, error) {
 	v := &Volume{revision: rec.Revision}
-	if err := record.Decode("volume.get", rec, v); err != nil {
-		return nil, err
-	}
-	if v.Format != recordFormat {
-		return nil, errFormat("volume.get", rec, v.Format)
-	}
-	return v, nil
+	return decodeRecord("volume.get", rec, v, &v.Format)
 }
 
-func errFormat(op string, rec meta.Record, format int) error {
-	return errs.E(op, errs.Version, fmt.Sprintf("record %s has format %d", rec.Key, format), nil).WithHint("upgrade this program")
+// decodeRecord refuses a later format. format points into value.
+func decodeRecord[T any](op string, rec meta.Record, value *T, format *int) (*T, error) {
+	if err := record.Decode(op, rec, value); err != nil {
+		return nil, err
+	}
+	if *format != recordFormat {
+		return nil, errs.E(op, errs.Version, fmt.Sprintf("record %s has format %d", rec.Key, *format), nil).WithHint("upgrade this program")
+	}
+	return value, nil
 }
 
 // LabelDrive returns the hidden drive of the volume that a record describes, and a name
@@ -84,18 +85,24 @@ func (c *Catalog) put(ctx context.Context, v *Volume) error {
 	return record.Put(ctx, c.meta, v.key(), v, &v.revision)
 }
 
-// modify applies change by compare-and-set, again after each conflict.
 func (c *Catalog) modify(ctx context.Context, ref Ref, change func(*Volume) error) (*Volume, error) {
+	return modifyRecord(ctx, ref, c.Get, change, c.put)
+}
+
+// modifyRecord applies change by compare-and-set, again after each conflict.
+func modifyRecord[T any](
+	ctx context.Context, ref Ref, get func(context.Context, Ref) (*T, error), change func(*T) error, put func(context.Context, *T) error,
+) (*T, error) {
 	for {
-		v, err := c.Get(ctx, ref)
+		value, err := get(ctx, ref)
 		if err != nil {
 			return nil, err
 		}
-		if err := change(v); err != nil {
+		if err := change(value); err != nil {
 			return nil, err
 		}
-		if err := c.put(ctx, v); !errs.Is(err, errs.Again) {
-			return v, err
+		if err := put(ctx, value); !errs.Is(err, errs.Again) {
+			return value, err
 		}
 	}
 }

@@ -37,10 +37,7 @@ func (c *Catalog) modifyIf(ctx context.Context, ref Ref, condition func(*Volume)
 		change(v)
 		return nil
 	})
-	if errs.Is(err, errs.NotExist) {
-		return nil
-	}
-	return err
+	return ignoreNotExist(err)
 }
 
 func (v *Volume) isReserved() bool { return v.Status.Reserved != Reservation{} }

@@ -174,15 +174,10 @@ func (c *Catalog) Rollback(ctx context.Context, ref Ref, snapshot string) (*Volu
 		return nil, errs.E("", errs.KindOf(failure), "the rollback of volume "+v.Name+" is unfinished", v.explain(failure)).
 			WithHint("repeat it; until then the volume cannot be attached")
 	}
-	done, err := c.modify(ctx, ref, func(now *Volume) error {
-		if !now.heldBy(v.Status.Holder.Token) {
-			return errFenced(ref)
-		}
-		now.Status.Holder, now.Status.RollingBack = nil, ""
+	done, err := c.endRollback(ctx, v, func(now *Volume) {
 		if applied {
 			now.Status.FilesystemSize, now.Meta.UpdatedAt = note.FilesystemSize, time.Now().UTC()
 		}
-		return nil
 	})
 	if applied {
 		return done, err
@@ -219,6 +214,18 @@ func (c *Catalog) beginRollback(ctx context.Context, ref Ref, snapshot string) (
 		v.Status.Holder = &Holder{
 			Name: "a rollback", Host: host, Since: time.Now().UTC(), Token: NewToken(), Size: v.Spec.Size, Health: healthStarting,
 		}
+		return nil
+	})
+}
+
+// endRollback removes the mark of beginRollback, in one step with the last change to the record.
+func (c *Catalog) endRollback(ctx context.Context, v *Volume, change func(*Volume)) (*Volume, error) {
+	return c.modify(ctx, v.Ref, func(now *Volume) error {
+		if !now.heldBy(v.Status.Holder.Token) {
+			return errFenced(v.Ref)
+		}
+		now.Status.Holder, now.Status.RollingBack = nil, ""
+		change(now)
 		return nil
 	})
 }

@@ -63,13 +63,7 @@ func templateKey(r Ref) string { return "volume-template/" + r.Workspace + "/" +
 
 func decodeTemplate(rec meta.Record) (*Template, error) {
 	t := &Template{revision: rec.Revision}
-	if err := record.Decode("template.get", rec, t); err != nil {
-		return nil, err
-	}
-	if t.Format != recordFormat {
-		return nil, errFormat("template.get", rec, t.Format)
-	}
-	return t, nil
+	return decodeRecord("template.get", rec, t, &t.Format)
 }
 
 // Get returns a template, or errs.NotExist.
@@ -151,16 +145,5 @@ func (s Templates) put(ctx context.Context, t *Template) (err error) {
 }
 
 func (s Templates) modify(ctx context.Context, ref Ref, change func(*Template) error) (*Template, error) {
-	for {
-		t, err := s.Get(ctx, ref)
-		if err != nil {
-			return nil, err
-		}
-		if err := change(t); err != nil {
-			return nil, err
-		}
-		if err := s.put(ctx, t); !errs.Is(err, errs.Again) {
-			return t, err
-		}
-	}
+	return modifyRecord(ctx, ref, s.Get, change, s.put)
 }

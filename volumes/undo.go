@@ -25,21 +25,10 @@ func (c *Catalog) RollbackWithUndo(ctx context.Context, ref Ref, snapshot, undo 
 		return c.Rollback(ctx, ref, snapshot)
 	}
 	if before.Status.RollingBack == "" { // otherwise an earlier attempt may have changed the volume
-		err = errors.Join(v.explain(err), c.cancelRollback(ctx, v))
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+		defer cancel()
+		_, endErr := c.endRollback(ctx, v, func(*Volume) {})
+		err = errors.Join(v.explain(err), endErr)
 	}
 	return nil, err
-}
-
-// cancelRollback undoes a beginRollback that nothing has followed.
-func (c *Catalog) cancelRollback(ctx context.Context, v *Volume) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
-	defer cancel()
-	_, err := c.modify(ctx, v.Ref, func(now *Volume) error {
-		if !now.heldBy(v.Status.Holder.Token) {
-			return errFenced(v.Ref)
-		}
-		now.Status.Holder, now.Status.RollingBack = nil, ""
-		return nil
-	})
-	return err
 }

@@ -145,7 +145,8 @@ func TestFilesystemError(t *testing.T) {
 	f.eventually("the report", func() bool { return strings.Contains(f.status().Holder.Failure, "ext4 has") })
 	f.wantError(f.try(Request{Dir: f.dir}), errs.IO, "has failed")
 	f.detach(Clean, "")
-	if f.mount(); f.status().Holder.Failure != "" {
+	f.mount()
+	if f.status().Holder.Failure != "" {
 		t.Error("the error that the superblock remembers counts as a new one")
 	}
 }

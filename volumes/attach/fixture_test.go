@@ -196,7 +196,8 @@ func (f *fixture) on(name string) *fixture {
 		if _, err := other.host.Detach(context.Background(), disk, Force); err != nil && !errs.Is(err, errs.NotExist) {
 			f.Error(err)
 		}
-		if log, _ := os.ReadFile(dir + ".log"); f.Failed() {
+		if f.Failed() {
+			log, _ := os.ReadFile(dir + ".log")
 			f.Logf("the daemons of %s:\n%s", name, log)
 		}
 	})

@@ -282,3 +282,9 @@ func (h *Host) cleanUp(ctx context.Context, ref volumes.Ref) error {
 	}
 	return errors.Join(os.RemoveAll(h.file(ref, ".sock")), os.RemoveAll(h.file(ref, ".token")), os.Remove(h.file(ref, ".json")))
 }
+
+// Forget removes the lock files of a detached volume. That is safe only if nobody
+// can attach a volume of that name at the same time.
+func (h *Host) Forget(ref volumes.Ref) error {
+	return errors.Join(os.RemoveAll(h.file(ref, ".lock")), os.RemoveAll(h.file(ref, ".start")))
+}

@@ -116,7 +116,7 @@ func (d *driver) cloneDrive(ctx context.Context, t target, size, files uint64, r
 	inherited, err := d.quota(ctx, info)
 	size = max(size, inherited)
 	if err == nil {
-		err = d.setQuota(ctx, info, size, &files)
+		err = setQuota(ctx, d.Meta, info, size, &files)
 	}
 	if err != nil {
 		return 0, err

@@ -14,6 +14,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 	"agentdrive/volumes"
 )
 
@@ -172,13 +173,13 @@ func (d *driver) createDrive(ctx context.Context, name string, size uint64, req 
 	if quota, err := d.quota(ctx, info); quota != 0 || !ours || err != nil {
 		return quota, err
 	}
-	return size, d.setQuota(ctx, info, size, &files)
+	return size, setQuota(ctx, d.Meta, info, size, &files)
 }
 
 // setQuota keeps the limit of files if that is nil.
-func (d *driver) setQuota(ctx context.Context, info meta.DriveInfo, bytes uint64, files *uint64) error {
+func setQuota(ctx context.Context, c *metaclient.Client, info meta.DriveInfo, bytes uint64, files *uint64) error {
 	call := &meta.QuotaCall{Group: info.Group, Drive: info.ID, MaxBytes: &bytes, MaxFiles: files}
-	return d.Meta.Leader(ctx, info.Group, meta.CallSetQuota, call, &meta.Empty{})
+	return c.Leader(ctx, info.Group, meta.CallSetQuota, call, &meta.Empty{})
 }
 
 // driveContext returns the attributes of a new drive's PersistentVolume.
@@ -318,5 +319,5 @@ func (d *driver) expandDrive(ctx context.Context, name string, size uint64) (uin
 	if quota, err := d.quota(ctx, info); err != nil || quota == 0 || quota >= size {
 		return max(quota, size), err
 	}
-	return size, d.setQuota(ctx, info, size, nil)
+	return size, setQuota(ctx, d.Meta, info, size, nil)
 }

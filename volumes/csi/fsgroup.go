@@ -96,11 +96,7 @@ func groupOf(info fs.FileInfo) int { return int(info.Sys().(*syscall.Stat_t).Gid
 // groupDrive lets the first pod of a new claim write to it: it gives the empty top
 // directory to the group. Any other drive is left as it is.
 func (d *driver) groupDrive(ctx context.Context, t target, dir string, gid int) error {
-	r, err := d.loadReceipt(ctx, t.drive)
-	if err == nil {
-		err = d.checkProvisioned(ctx, t, r)
-	}
-	if errs.Is(err, errs.Refused) {
+	if _, err := d.checkProvisioned(ctx, t); errs.Is(err, errs.Refused) {
 		d.Log.Info("fsGroup is not applied to a shared drive", "drive", t.drive)
 		return nil
 	} else if err != nil {

@@ -81,23 +81,25 @@ func (d *driver) provisioned(ctx context.Context, info meta.DriveInfo, r receipt
 
 // checkProvisioned returns errs.Refused unless t is a handle that CreateVolume returned
 // for the drive that now has its name, and errs.NotExist if there is no such drive.
-func (d *driver) checkProvisioned(ctx context.Context, t target, r receipt) error {
+// It returns the name's receipt also then.
+func (d *driver) checkProvisioned(ctx context.Context, t target) (receipt, error) {
+	r, err := d.loadReceipt(ctx, t.drive)
+	if err != nil {
+		return r, err
+	}
 	info, err := d.findDrive(ctx, t.drive)
 	if err != nil {
-		return err
+		return r, err
 	}
 	ours, err := d.provisioned(ctx, info, r)
 	if err == nil && (!ours || t.alias) {
-		return errNotOurs("drive", t.drive)
+		err = errNotOurs("drive", t.drive)
 	}
-	return err
+	return r, err
 }
 
 func (d *driver) deleteDrive(ctx context.Context, t target) error {
-	r, err := d.loadReceipt(ctx, t.drive)
-	if err == nil {
-		err = d.checkProvisioned(ctx, t, r)
-	}
+	r, err := d.checkProvisioned(ctx, t)
 	if err == nil {
 		err = d.kubernetes.checkUnwanted(ctx, t.id())
 	}

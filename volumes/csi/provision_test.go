@@ -26,7 +26,7 @@ func (p *plugin) byHand(name string, quota uint64) {
 	p.Helper()
 	var info meta.DriveInfo
 	p.check(p.d.Meta.Leader(p.ctx, 0, meta.CallCreate, &meta.DriveCall{Name: name, IfNotExists: true}, &info))
-	p.check(p.d.setQuota(p.ctx, info, quota, nil))
+	p.check(setQuota(p.ctx, p.d.Meta, info, quota, nil))
 }
 
 func (p *plugin) wantCapacity(id string, want uint64) {

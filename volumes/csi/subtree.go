@@ -21,11 +21,8 @@ func (d *driver) subtreeOf(ctx context.Context, id string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	r, err := d.loadReceipt(ctx, t.drive)
-	if err != nil {
-		return "", err
-	}
-	switch err := d.checkProvisioned(ctx, t, r); {
+	r, err := d.checkProvisioned(ctx, t)
+	switch {
 	case err == nil:
 	case errs.Is(err, errs.NotExist) && !t.alias && (d.kubernetes == nil || generatedName.MatchString(t.drive)):
 		// The claim of an old snapshot, which was deleted.
