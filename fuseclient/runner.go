@@ -45,7 +45,7 @@ type runner struct {
 	version atomic.Uint32 // a cluster version known to be committed; a later map may lag
 
 	mu      sync.Mutex // guards the fields below and every Step
-	core    *core.Client
+	core    protocol
 	lastReq core.ReqID
 	waiting map[core.ReqID]waiter
 	kernel  kernel.Notifier // nil until a mount is attached
@@ -59,6 +59,17 @@ type runner struct {
 
 	coreVersion meta.ClusterVersion // last version passed to the core
 	refreshing  bool                // the cluster map is being fetched for its version
+}
+
+// protocol is a core.Client. With the concrete type in reach, the compiler would compile
+// its fifteen generic B-trees again for every package that uses a Client.
+type protocol interface {
+	Step(core.Time, core.Event) []core.Effect
+	KeepPages(meta.Ino) bool
+	Session() meta.Resume
+	Nonce() [16]byte
+	Lost() error
+	Stats() core.Stats
 }
 
 // stream is the newest stream the core asked for.
