@@ -10,6 +10,10 @@ SEED     ?= 1
 DATA     ?= ./data
 MNT      ?= ./mnt
 
+# All builds use the same flags, and so share Go's cache, also between clones. Apart from -trimpath
+# they only save compile time: no debug data, one thread for each package, fewer collections.
+export GOFLAGS ?= $(file < scripts/goflags)
+
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 make gcc rg runc busybox mmdebstrap \
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone qemu-system-x86_64 guest-kernel
 KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity iptables openssl minio
@@ -53,7 +57,7 @@ test: console build ## install what the tests need and run them
 
 test-quick: console ## unit tests in short mode, without the race detector or whole clusters
 	@scripts/install fusermount3 runc busybox rg mkfs.ext4 mkfs.erofs node
-	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
+	CGO_ENABLED=0 $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: console ## the tests that are too slow for `make test`
 	@scripts/install $(TEST_PROGRAMS) pgbench pip3 actionlint standard-kernel $(KUBERNETES_PROGRAMS)
@@ -61,15 +65,15 @@ test-long: console ## the tests that are too slow for `make test`
 
 test-vm: console ## QEMU guests with Debian's kernel: proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs
 	@scripts/install $(TEST_PROGRAMS) standard-kernel
-	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -p 1 -timeout 30m -run '^Test(VirtualMachine|CgroupV2|VM.*)$$' ./bench/clients ./bench/e2e ./controlplane/node/oci
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -timeout 30m -run '^Test(VirtualMachine|CgroupV2|VM.*)$$' ./bench/clients ./bench/e2e ./controlplane/node/oci
 
 test-kubernetes: ## the CSI driver and the Helm chart, in a real cluster of two nodes
 	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS)
-	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -p 1 -timeout 60m -run '^Test(CSISanity|Kubernetes)$$' ./bench/e2e ./bench/clients
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -timeout 60m -run '^Test(CSISanity|Kubernetes)$$' ./bench/e2e ./bench/clients
 
 chaos: ## seeded faults under load for DURATION (20m); SEED chooses them
 	@scripts/install fusermount3 git fio sqlite3 mkfs.ext4 minio
-	CGO_ENABLED=0 GOFLAGS=-trimpath $(GO) test -tags long -count=1 -v -timeout 0 -run '^TestChaos$$' ./bench/e2e \
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 0 -run '^TestChaos$$' ./bench/e2e \
 		-chaos.duration $(DURATION) -chaos.seed $(SEED)
 
 fuzz: ## every fuzz function for FUZZTIME each
