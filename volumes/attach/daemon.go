@@ -176,14 +176,18 @@ func (h *Host) lock(ctx context.Context, r Request, steal bool) (*lockfile.Lock,
 			return nil, err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, lockWait)
-	defer cancel()
-	lock, err := lockfile.Wait(ctx, h.file(r.Ref, ".lock"))
-	if a, getErr := h.Get(r.Ref); err != nil && getErr == nil {
-		return nil, errs.E("", errs.Busy, "volume "+r.Name+" is already attached to "+a.Holder()+" on this host", nil).
-			WithHint("detach it first, or take it over with --steal")
+	for { // without an attachment, the lock is that of a process that is starting or ending
+		attempt, cancel := context.WithTimeout(ctx, lockWait)
+		lock, err := lockfile.Wait(attempt, h.file(r.Ref, ".lock"))
+		cancel()
+		if a, getErr := h.Get(r.Ref); err != nil && getErr == nil {
+			return nil, errs.E("", errs.Busy, "volume "+r.Name+" is already attached to "+a.Holder()+" on this host", nil).
+				WithHint("detach it first, or take it over with --steal")
+		}
+		if !errs.Is(err, errs.Timeout) || ctx.Err() != nil {
+			return lock, err
+		}
 	}
-	return lock, err
 }
 
 // checkTarget finds mistakes in the request before another holder is fenced.

@@ -6,8 +6,10 @@ import (
 	"os"
 	"syscall"
 	"testing"
+	"time"
 
 	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
 	"agentdrive/volumes"
 )
@@ -114,6 +116,17 @@ func TestKeeperOutlivesFailedAttach(t *testing.T) {
 			f.wantNothingLeft()
 		})
 	}
+}
+
+// A daemon that has failed in order leaves no attachment, but its keeper may be slow to end.
+func TestAttachWaitsForASlowKeeper(t *testing.T) {
+	f := newFixture(t)
+	f.check(os.Mkdir(f.host.Dir, 0o700))
+	lock, err := lockfile.Try(f.host.file(disk, ".lock"))
+	f.check(err)
+	f.wantError(f.tryDetach(), errs.NotExist, "is not attached")
+	time.AfterFunc(lockWait*3/2, func() { lock.Close() })
+	f.attach(Request{})
 }
 
 func TestBadRequests(t *testing.T) {
