@@ -278,7 +278,7 @@ func (a *App) awaitServing(ctx context.Context, d cluster.Dir, c cluster.Config)
 		case err == nil:
 			last = errs.E("", errs.Timeout, strings.Join(st.Degraded, "; "), nil)
 			if len(st.Problems) > 0 {
-				hint = st.Problems[0].Remedy + "; " + logsHint
+				hint = st.Problems[0].Remedy + "; " + logsHint + " (commands that need the servers work only while `up` waits, in another terminal)"
 			}
 		case ctx.Err() == nil || last == nil: // a look that was cut off tells nothing
 			last = err

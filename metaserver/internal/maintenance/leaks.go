@@ -75,6 +75,7 @@ func (l *LeakCollector) Pass(ctx context.Context) error {
 		}
 	}
 	l.due = l.m.Clock.Mono() + int64(pause)
+	l.m.Failures.Note(Job{Name: "deleting leaked blocks"}, now, err) // for the caller, each pass that is not due succeeds
 	return err
 }
 

@@ -111,3 +111,14 @@ func TestFailingServerKeepsOnlyItsOwnLeaks(t *testing.T) {
 	w.wantKind(w.nextDay(), errs.IO)
 	w.wantOn(unpublished, 1)
 }
+
+func TestFailingLeakSearchIsReported(t *testing.T) {
+	w := newLeaky(t)
+	w.stores[1].fail(errDisk, "List")
+	for range 3 {
+		_ = w.nextDay() // the first one only starts the term
+	}
+	if jobs := w.Failures.Report(); len(jobs) != 1 {
+		t.Errorf("failing jobs: %v", jobs)
+	}
+}
