@@ -194,7 +194,7 @@ func (o *tokenOptions) runTokenRevoke(ctx context.Context, a *App, in *Input) er
 		if err != nil {
 			return err
 		}
-		return a.result(map[string]int{"ended": n}, "%s disconnected", plural(n, "mount"))
+		return a.result(map[string]int{"ended": n}, "%s disconnected", plural(uint64(n), "mount"))
 	})
 }
 
