@@ -334,7 +334,7 @@ func TestVersionAndDoctor(t *testing.T) {
 	r := runApp(fakeDeps(), nil, "doctor", "--json", "--data", t.TempDir())
 	var report doctor.Report
 	r.decode(t, &report)
-	if (report.Missing() > 0) != (r.code != ExitDone) || len(report.Features) != 5 {
+	if (report.Missing() > 0) != (r.code != ExitDone) || len(report.Features) != 4 {
 		t.Error(r)
 	}
 	if r := runApp(fakeDeps(), nil, "doctor", "--data", t.TempDir()); !strings.Contains(r.out, "INC_EPOCH") || !strings.Contains(r.out, "no cluster in") {
