@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -174,10 +175,10 @@ func ApplyRecovery(cfg Config, q *meta.RecoverCall) error {
 // nothing is given up then, so that a newer replica can still take this one's place.
 func (r recovery) continueAlone(s *consensus.Survivor, plan *meta.RecoverCall) error {
 	var version meta.ClusterVersion
-	var rollback state.SetRollback
+	var lineage state.Lineage
 	err := s.Preview(func(v kv.View) (err error) {
 		if version, err = state.ClusterVersion(v); err == nil {
-			rollback, err = state.Rollback(v)
+			lineage, err = state.ReadLineage(v)
 		}
 		return err
 	})
@@ -187,10 +188,15 @@ func (r recovery) continueAlone(s *consensus.Survivor, plan *meta.RecoverCall) e
 	var commands [][]byte
 	now := r.cfg.Clock.Now()
 	add := func(op state.Internal) { commands = append(commands, encodeInternal(now, op)) }
+	if version >= meta.ClusterV4 || version >= meta.ClusterV3 && s.Group != 0 {
+		// First, so that no new entry passes for a lost one with the same index.
+		add(&state.StartRun{ID: rand.Uint64(), Term: lineage.RunAt(s.Index).Term + 1})
+	}
 	if version >= meta.ClusterV4 || version >= meta.ClusterV3 && s.Group == 0 {
 		add(&state.Recovered{})
 	}
 	var witnessed chunk.Position
+	rollback := lineage.Rollback
 	if plan != nil {
 		witnessed = plan.Continue[s.Group]
 		rollback = rollback.Accepting(witnessed)

@@ -56,6 +56,9 @@ func MayServe(ctx context.Context, env *Env) bool {
 			}
 		}
 	}
+	if m.ID != 0 { // so that what clients see cannot pass for part of an earlier run
+		_ = m.startRun(ctx) // the next announcement tries again
+	}
 	return true
 }
 
