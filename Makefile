@@ -18,7 +18,7 @@ TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 ma
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone qemu-system-x86_64 guest-kernel
 KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity iptables openssl minio
 
-.PHONY: all build console package image up down check test test-quick test-long test-vm test-kubernetes chaos fuzz bench generate clean help
+.PHONY: all build console package image up down check test test-race test-quick test-long test-vm test-kubernetes chaos fuzz bench generate clean help
 
 all: build
 
@@ -54,6 +54,9 @@ check: ## formatting, vet, staticcheck, modules, generated files, alert rules, c
 test: console build ## install what the tests need and run them
 	@scripts/install $(TEST_PROGRAMS)
 	@scripts/test
+
+test-race: ## make test, with the race detector also for the packages that are slow to compile
+	@RACE=all $(MAKE) --no-print-directory test
 
 test-quick: console ## unit tests in short mode, without the race detector or whole clusters
 	@scripts/install fusermount3 runc busybox rg mkfs.ext4 mkfs.erofs node
