@@ -3,13 +3,13 @@ package meta
 import "agentdrive/internal/wire"
 
 // HeaderPosition is a gRPC header of a client's stream, with the last Position that the client
-// has received, as "INDEX RUN". A group whose history lacks it refuses the client for good:
+// has received, as "INDEX RUN TERM". A group whose history lacks it refuses the client for good:
 // the inode numbers and contents that it has cached may mean something else now.
 const HeaderPosition = "agentdrive-position"
 
 // Position says that the frames of its message reflect the group's log at most up to here.
-// The fields are those of a chunk.Position.
-type Position struct{ Index, Run uint64 }
+// Index and Run are those of a chunk.Position, and Term is that of the entry.
+type Position struct{ Index, Run, Term uint64 }
 
 // FrameKind implements Frame.
 func (*Position) FrameKind() FrameKind { return FramePosition }
@@ -18,4 +18,5 @@ func (*Position) FrameKind() FrameKind { return FramePosition }
 func (x *Position) Wire(c *wire.Coder) {
 	c.U64(&x.Index)
 	c.U64(&x.Run)
+	c.U64(&x.Term)
 }

@@ -83,7 +83,7 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 	h.calls = coreCalls{mail: h.mail, stopped: h.ctx.Done()}
 	h.guard = &guard{id: id, group: h, key: cfg.Key, clusterID: cfg.Cluster, cluster: cluster, ctx: h.ctx, clock: cfg.Clock, log: cfg.Log}
 	h.streams = &streamSet{replica: h.replica, guard: h.guard, mail: h.mail, ctx: h.ctx, awaitRecovery: h.awaitRecovery, byID: map[core.StreamID]*clientStream{}}
-	h.streams.positions = positions{group: h, applied: g.Applied}
+	h.streams.positions = positions{group: h, applied: g.Applied, termAt: g.TermAt}
 	h.gate = newGate(h.replica, h.streams, h.mail, cfg.TTL)
 	h.gate.registerMetrics(cfg.Metrics)
 	h.reader = &coreReader{replica: h.replica, guard: h.guard, orphans: orphanFinder{group: h, oldest: map[meta.DriveID]uint64{}}}

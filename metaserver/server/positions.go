@@ -21,6 +21,7 @@ import (
 type positions struct {
 	group   stateMachine
 	applied func() store.Applied
+	termAt  func(index uint64) uint64
 	run     atomic.Pointer[state.Run] // the last that was read
 }
 
@@ -38,22 +39,22 @@ func (p *positions) lineage() (l state.Lineage, applied uint64, err error) {
 // current reads the state only until the run of a term has begun.
 func (p *positions) current() (meta.Position, error) {
 	run := p.run.Load() // first, so that it cannot begin after at
-	if at := p.applied(); run != nil && run.Term == at.Term {
-		return meta.Position{Index: at.Index, Run: run.ID}, nil
+	at := p.applied()
+	if run == nil || run.Term != at.Term {
+		l, _, err := p.lineage()
+		if err != nil {
+			return meta.Position{}, err
+		}
+		run = new(l.RunAt(at.Index))
+		p.run.Store(run)
 	}
-	l, applied, err := p.lineage()
-	if err != nil {
-		return meta.Position{}, err
-	}
-	run = new(l.RunAt(applied))
-	p.run.Store(run)
-	return meta.Position{Index: applied, Run: run.ID}, nil
+	return meta.Position{Index: at.Index, Run: run.ID, Term: at.Term}, nil
 }
 
 // clientPosition reads meta.HeaderPosition.
-func clientPosition(ctx context.Context) (seen chunk.Position, ok bool) {
+func clientPosition(ctx context.Context) (seen meta.Position, ok bool) {
 	for _, value := range metadata.ValueFromIncomingContext(ctx, meta.HeaderPosition) {
-		_, err := fmt.Sscan(value, &seen.Index, &seen.Run)
+		_, err := fmt.Sscan(value, &seen.Index, &seen.Run, &seen.Term)
 		return seen, err == nil
 	}
 	return seen, false
@@ -61,10 +62,11 @@ func clientPosition(ctx context.Context) (seen chunk.Position, ok bool) {
 
 // check returns errWentBack if the group has lost what a client has seen. Only a confirmed
 // leader can tell, because any other replica may be behind.
-func (p *positions) check(ctx context.Context, seen chunk.Position) error {
+func (p *positions) check(ctx context.Context, seen meta.Position) error {
 	found, err := maintenance.Recheck(ctx, p.group.confirmTerm, 0, func() (bool, error) {
 		l, applied, err := p.lineage()
-		return l.Contains(seen, applied), err
+		// A leader's first entries precede its run, so only their term tells them from lost ones.
+		return l.Contains(chunk.Position{Index: seen.Index, Run: seen.Run}, applied) && p.termAt(seen.Index) <= seen.Term, err
 	})
 	if err == nil && !found {
 		return errWentBack

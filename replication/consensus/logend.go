@@ -13,6 +13,15 @@ import (
 // Applied returns the last entry that the state contains.
 func (g *Group) Applied() store.Applied { return g.state.Applied() }
 
+// TermAt returns the term of an entry, or 0 if the log cannot tell.
+func (g *Group) TermAt(index uint64) uint64 {
+	var e raft.Log
+	if index == 0 || g.log.GetLog(index, &e) != nil {
+		return 0
+	}
+	return e.Term
+}
+
 // LogEnd returns the last entry of the log, committed or not, and when its leader appended
 // it. The time is zero if only a snapshot has the entry.
 func (g *Group) LogEnd() (term, index uint64, appended time.Time, err error) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/wire"
 	"agentdrive/replication/store"
@@ -62,7 +63,7 @@ func openWith(cfg Config, seams logSeams) (*Group, error) {
 }
 
 func (g *Group) open(seams logSeams) error {
-	stop := g.cancelWhenFull()
+	stop := cancelWhenFull(g.cfg.Reserve, g.cancel)
 	err := g.openFiles(seams)
 	if err := cmp.Or(stop(), err); err != nil {
 		return err
@@ -72,14 +73,14 @@ func (g *Group) open(seams logSeams) error {
 
 // cancelWhenFull ends the waits of a replay for disk space, in which the server would
 // neither answer nor say why. stop returns the reason if it has.
-func (g *Group) cancelWhenFull() (stop func() error) {
-	ctx, cancel := context.WithCancel(g.ctx)
+func cancelWhenFull(reserve *disk.Reserve, cancelWaits func()) (stop func() error) {
+	ctx, cancel := context.WithCancel(context.Background())
 	result := make(chan error, 1)
 	go func() {
 		defer close(result)
 		for retry.Sleep(ctx, 100*time.Millisecond) == nil {
-			if err := g.cfg.Reserve.Check(); err != nil && g.cfg.Reserve.Full() {
-				g.cancel()
+			if err := reserve.Check(); err != nil && reserve.Full() {
+				cancelWaits()
 				result <- err
 				return
 			}

@@ -113,7 +113,7 @@ func (h *Sender) Saw(p meta.Position) {
 func (h *Sender) Seen() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return fmt.Sprint(h.seen.Index, h.seen.Run)
+	return fmt.Sprint(h.seen.Index, h.seen.Run, h.seen.Term)
 }
 
 // Inherit says that another process, whose record is lost, has used the session.

@@ -26,8 +26,18 @@ const witnessTimeout = 300 * time.Millisecond
 
 // MayServe compares a new leader's history with that of most chunk servers, before it serves a
 // client. What it misses, because they do not answer, is found by the next announcement.
+// A drive group then starts its run, so that what clients see cannot pass for part of an earlier one.
 func MayServe(ctx context.Context, env *Env) bool {
-	m := NewWorker(env)
+	if !agreesWithWitnesses(ctx, NewWorker(env)) {
+		return false
+	}
+	if env.ID != 0 {
+		_ = env.startRun(ctx) // the next announcement tries again
+	}
+	return true
+}
+
+func agreesWithWitnesses(ctx context.Context, m *Worker) bool {
 	term, _ := m.Group.IsLeading()
 	if m.RefreshMap(ctx, false) != nil {
 		return true
@@ -55,9 +65,6 @@ func MayServe(ctx context.Context, env *Env) bool {
 				return false
 			}
 		}
-	}
-	if m.ID != 0 { // so that what clients see cannot pass for part of an earlier run
-		_ = m.startRun(ctx) // the next announcement tries again
 	}
 	return true
 }
