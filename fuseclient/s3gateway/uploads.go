@@ -147,10 +147,7 @@ func (b *bucket) endUpload(upload object, id string) error {
 		return err
 	}
 	parts, err := b.parts(id)
-	if err != nil {
-		return err
-	}
-	return b.discard(parts)
+	return errors.Join(err, b.discard(parts)) // also those of an incomplete list
 }
 
 // join clones parts into a file. Shared blocks count twice against the quota, so if that runs

@@ -180,12 +180,17 @@ func (h *Host) lock(ctx context.Context, r Request, steal bool) (*lockfile.Lock,
 		attempt, cancel := context.WithTimeout(ctx, lockWait)
 		lock, err := lockfile.Wait(attempt, h.file(r.Ref, ".lock"))
 		cancel()
-		if a, getErr := h.Get(r.Ref); err != nil && getErr == nil {
+		if err == nil {
+			return lock, nil
+		}
+		switch a, getErr := h.Get(r.Ref); {
+		case getErr == nil:
 			return nil, errs.E("", errs.Busy, "volume "+r.Name+" is already attached to "+a.Holder()+" on this host", nil).
 				WithHint("detach it first, or take it over with --steal")
-		}
-		if !errs.Is(err, errs.Timeout) || ctx.Err() != nil {
-			return lock, err
+		case !errs.Is(getErr, errs.NotExist):
+			return nil, getErr
+		case !errs.Is(err, errs.Timeout) || ctx.Err() != nil:
+			return nil, err
 		}
 	}
 }

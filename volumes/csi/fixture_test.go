@@ -43,6 +43,11 @@ func TestMain(m *testing.M) {
 		if err := serveVolume(sockets(args[1]), args[2], args[3], notify); err != nil {
 			notify.Fail(err)
 		}
+	case "shut-down":
+		if err := attach.ShutDown(args[1], args[2]); err != nil {
+			fmt.Println(err)
+			os.Exit(1)
+		}
 	case "mount":
 		background.NewNotifier(background.ReadyFD).Fail(errs.E("", errs.Unavailable, "no server answers", nil))
 	default:
@@ -81,7 +86,7 @@ func serveVolume(network sockets, dir, request string, notify *background.Notifi
 	if err := json.Unmarshal([]byte(request), &r); err != nil {
 		return err
 	}
-	h := &attach.Host{Dir: dir}
+	h := &attach.Host{Dir: dir, ShutDownArgs: []string{"shut-down"}}
 	token, err := h.HolderToken(r.Ref)
 	if err != nil {
 		return err
@@ -158,7 +163,7 @@ func (p *plugin) on(name string) *plugin {
 	c, dir := p.d.Config, p.root+"/"+name
 	c.Node, c.Dir, c.Volumes = name, dir+"/csi", &attach.Host{
 		Dir: dir + "/volumes", Catalog: c.Volumes.Catalog, KeylessArgs: []string{"volume", p.root, dir + "/volumes"},
-		Daemon: background.Spec{Log: dir + ".log"},
+		ShutDownArgs: []string{"shut-down"}, Daemon: background.Spec{Log: dir + ".log"},
 	}
 	l, err := sockets(p.root).Listen(name + ".sock")
 	p.check(errors.Join(err, os.Mkdir(dir, 0o700)))

@@ -160,6 +160,7 @@ func TestFencedNode(t *testing.T) {
 	}
 	a.ok(a.stage(mounted()))
 	a.ok(a.publish("pod", mounted()))
+	a.ok(a.sh("echo a >pod/cached; sync pod/cached"))
 	a.ok(offer("node:a"))
 	b.want(codes.NotFound, "not a node")(offer("b"))
 	b.want(codes.FailedPrecondition, "attached to node:a")(offer("node:b"))
@@ -174,6 +175,7 @@ func TestFencedNode(t *testing.T) {
 	if _, err := a.sh("echo a >pod/owner; sync pod/owner"); err == nil {
 		t.Error("the fenced node has written")
 	}
+	a.ok(a.sh("timeout 60 sh -c 'while cat pod/cached; do sleep 0.1; done'")) // reads fail too
 	a.want(codes.FailedPrecondition, "taken from this pod")(a.publish("pod", mounted()))
 	a.want(codes.FailedPrecondition, "attached to node:b")(a.publish("other", mounted()))
 	b.ok(b.unstage())

@@ -49,6 +49,14 @@ type LeakCollector struct {
 	foundAt time.Time
 }
 
+// leakSearch is a job apart from the loop that calls Pass, in which each pass that is not due succeeds.
+var leakSearch = Job{Name: "searching for leaked blocks"}
+
+// Run collects leaks until ctx ends.
+func (l *LeakCollector) Run(ctx context.Context) {
+	l.m.runWhileLeading(ctx, "deleting leaked blocks", nil, l.Pass)
+}
+
 // NewLeakCollector returns a LeakCollector that has found nothing.
 func NewLeakCollector(env *Env) *LeakCollector { return &LeakCollector{m: NewWorker(env)} }
 
@@ -57,6 +65,7 @@ func (l *LeakCollector) Pass(ctx context.Context) error {
 	now := l.m.Clock.Mono()
 	if term, _ := l.m.Group.IsLeading(); term != l.term {
 		l.term, l.due, l.found = term, now+int64(LeakGrace), nil
+		l.m.Failures.Note(leakSearch, now, nil)
 	}
 	if now < l.due || l.term == 0 {
 		return nil
@@ -75,7 +84,7 @@ func (l *LeakCollector) Pass(ctx context.Context) error {
 		}
 	}
 	l.due = l.m.Clock.Mono() + int64(pause)
-	l.m.Failures.Note(Job{Name: "deleting leaked blocks"}, now, err) // for the caller, each pass that is not due succeeds
+	l.m.Failures.Note(leakSearch, now, err)
 	return err
 }
 

@@ -1,6 +1,8 @@
 package maintenance
 
 import (
+	"context"
+	"sync"
 	"testing"
 	"time"
 
@@ -115,9 +117,17 @@ func TestFailingServerKeepsOnlyItsOwnLeaks(t *testing.T) {
 func TestFailingLeakSearchIsReported(t *testing.T) {
 	w := newLeaky(t)
 	w.stores[1].fail(errDisk, "List")
-	for range 3 {
-		_ = w.nextDay() // the first one only starts the term
+	ctx, cancel := context.WithCancel(w.ctx)
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer cancel()
+	running.Go(func() { w.leaks.Run(ctx) })
+	// The first pass only notes the term, and the last is not due.
+	for _, pause := range []time.Duration{LeakInterval, LeakInterval, LeakInterval, LeakGrace / 2} {
+		w.clock.AwaitWaiters(1)
+		w.clock.Advance(pause)
 	}
+	w.clock.AwaitWaiters(1)
 	if jobs := w.Failures.Report(); len(jobs) != 1 {
 		t.Errorf("failing jobs: %v", jobs)
 	}

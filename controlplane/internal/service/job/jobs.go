@@ -156,7 +156,10 @@ func (t template) check() error {
 	case t.Concurrency < 0:
 		return invalid("maxConcurrentTasks must not be negative")
 	}
-	return errors.Join(checkSize("variables, mounts and triggers", t, maxTemplateBytes), checkTriggers(t.Triggers, t.Image != ""))
+	if err := checkSize("variables, mounts and triggers", t, maxTemplateBytes); err != nil {
+		return err
+	}
+	return checkTriggers(t.Triggers, t.Image != "")
 }
 
 func checkSize(what string, value any, limit int) error {
