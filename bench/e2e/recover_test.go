@@ -149,7 +149,9 @@ func TestRecoverStartsANewIncarnation(t *testing.T) {
 		t.Error("the handle of a lost file works")
 	}
 	lostFile.Close()
-	g.refused("unmount it first", g.admin("mount", "demo", old)...)
+	c.Eventually("the mount ends", func() bool { // when it is refused a new session, too
+		return strings.Contains(c.Run(g.admin("mount", "demo", old)...).Stderr, "unmount it first")
+	})
 	g.refused("went back to an older state", "umount", old)
 	g.start(cluster.Meta, 3, "--copies=1")
 	c.Eventually("three voters", func() bool {
