@@ -1,10 +1,13 @@
 package server
 
 import (
+	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
@@ -196,4 +199,19 @@ func TestAServerThatMovesTakesNoBlocksAlong(t *testing.T) {
 	if !moved {
 		t.Error("the new epoch ignores the new domains")
 	}
+}
+
+func TestPauseEndsWithItsCallerOrTheServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ended, cancel := context.WithCancel(t.Context())
+		cancel()
+		running, stopped := &background{ctx: t.Context(), clock: clock.Real{}}, &background{ctx: ended, clock: clock.Real{}}
+		began := time.Now()
+		if caller, server := running.pause(ended, time.Hour), stopped.pause(t.Context(), time.Hour); caller == nil || server == nil {
+			t.Errorf("without the caller: %v; without the server: %v", caller, server)
+		}
+		if err := running.pause(t.Context(), time.Minute); err != nil || time.Since(began) != time.Minute {
+			t.Errorf("paused for %v: %v", time.Since(began), err)
+		}
+	})
 }

@@ -83,20 +83,23 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) startMeta() {
-	host := w.net.Host("m1")
-	ln, err := host.Listen(metaAddr)
+func (w *world) startMeta() { w.srv = w.serveMeta(1, Founder) }
+
+func (w *world) serveMeta(id uint32, join JoinState) *Server {
+	name := fmt.Sprint("m", id)
+	host, addr := w.net.Host(name), name+":1"
+	ln, err := host.Listen(addr)
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	log := slog.New(slog.NewTextHandler(testLog{w.t}, &slog.HandlerOptions{Level: slog.LevelWarn}))
-	mux, err := rpc.NewMux(rpc.MuxConfig{Network: host, Key: testKey, Cluster: testCluster, Server: 1, Advertise: metaAddr, Log: log}, ln)
+	mux, err := rpc.NewMux(rpc.MuxConfig{Network: host, Key: testKey, Cluster: testCluster, Server: id, Advertise: addr, Log: log}, ln)
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	gs := grpc.NewServer(rpc.ServerOptions()...)
-	w.srv, err = Open(Config{
-		ID: 1, Cluster: testCluster, Key: testKey, Dir: w.t.TempDir(), Addr: metaAddr, Peers: []consensus.Peer{{ID: 1, Addr: metaAddr}},
+	srv, err := Open(Config{
+		ID: id, Cluster: testCluster, Key: testKey, Dir: w.t.TempDir(), Addr: addr, Join: join, Peers: []consensus.Peer{{ID: 1, Addr: metaAddr}},
 		Network: host, Mux: mux, Version: "test", Log: log, Clock: w.clock,
 		Tuning: consensus.Tuning{SegmentSize: 1 << 20, MemTable: 4 << 20}, // quick to open
 	}, gs)
@@ -106,7 +109,7 @@ func (w *world) startMeta() {
 	go gs.Serve(mux.GRPC())
 	go mux.Serve()
 	w.t.Cleanup(func() {
-		if err := w.srv.Close(); err != nil {
+		if err := srv.Close(); err != nil {
 			w.t.Error(err)
 		}
 		gs.Stop()
@@ -114,6 +117,7 @@ func (w *world) startMeta() {
 			w.t.Error(err)
 		}
 	})
+	return srv
 }
 
 func chunkHost(id chunk.ServerID) string { return fmt.Sprintf("c%d", id) }

@@ -1,10 +1,13 @@
 package server
 
 import (
+	"errors"
+	"strings"
 	"testing"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
 )
 
@@ -25,5 +28,47 @@ func TestServersLeaveOneAtATime(t *testing.T) {
 		if err := checkOtherRemovals(view, 1, followers, ref(3)); errs.Is(err, errs.Again) != c.waits {
 			t.Errorf("%s: %v", c.name, err)
 		}
+	}
+}
+
+func TestMetaMembersAddAndRemoveAServer(t *testing.T) {
+	w := newWorld(t)
+	w.drive("demo") // raises the version of group 1
+	s := w.srv
+	m := &metaMembers{cfg: s.cfg, background: s.background, replicas: s.replicas, router: s.router, balancer: s.balancer}
+	ref := func(id uint32) meta.ServerRef { return meta.ServerRef{Role: meta.MetaServer, ID: id} }
+	for _, server := range []meta.ServerInfo{{Address: "m2:1"}, {ID: 2}, {ID: 2, Address: strings.Repeat("x", maxText+1)}} {
+		_, err := m.join(w.ctx, &meta.JoinCall{Server: server})
+		wantError(t, err, errs.Invalid, "an id above 0 and an address")
+	}
+	if !must(m.join(w.ctx, &meta.JoinCall{Server: meta.ServerInfo{ID: 1, Address: metaAddr}})).Voter {
+		t.Error("a voter that joins again is none")
+	}
+
+	must(m.transfer(w.ctx, &meta.TransferCall{Group: 1, To: 1}))
+	must(m.transfer(w.ctx, &meta.TransferCall{Group: 1, From: 2}))
+	_, err := m.transfer(w.ctx, &meta.TransferCall{Group: 1, From: 1})
+	wantError(t, err, errs.Refused, "no other server")
+	_, err = m.transfer(w.ctx, &meta.TransferCall{Group: 1, To: 2})
+	wantError(t, err, errs.NotExist, "not a voter")
+
+	wantError(t, m.remove(w.ctx, ref(2)), errs.NotExist, "there is no")
+
+	// It stays a learner, so no majority depends on it.
+	second := &meta.JoinCall{Server: meta.ServerInfo{ID: 2, Address: w.serveMeta(2, Joining).cfg.Addr}}
+	if must(m.join(w.ctx, second)).Voter {
+		t.Error("an empty server became a voter")
+	}
+	must(s.placer.placeGroup(w.ctx, placing(1, []uint32{1, 2}), 1))
+	wantError(t, m.remove(w.ctx, ref(2)), errs.Again, "it is leaving")
+	if err := m.dropRemoved(w.ctx, s.replicas.root); err != nil || len(s.replicas.metaServers()) != 2 {
+		t.Fatalf("it left group 0 before group 1: %v", err)
+	}
+	must(s.placer.placeGroup(w.ctx, placing(1, []uint32{1}), 1))
+	if err := errors.Join(m.dropRemoved(w.ctx, s.replicas.root), m.remove(w.ctx, ref(2))); err != nil || len(s.replicas.metaServers()) != 1 {
+		t.Errorf("members %+v: %v", s.replicas.metaServers(), err)
+	}
+	if _, err := m.join(w.ctx, second); err == nil || err.Error() != state.RemovedError(ref(2)).Error() {
+		t.Errorf("a removed server joins again: %v", err)
 	}
 }

@@ -34,6 +34,30 @@ func TestParts(t *testing.T) {
 	}
 }
 
+// These parts share a server too, and make their own drives and sessions.
+func TestPartsWithClients(t *testing.T) {
+	w := newWorld(t)
+	for _, test := range []struct {
+		part string
+		run  func(*testing.T, *world)
+	}{
+		{"placer", testPlacer}, {"tierService", testTierService}, {"mergeService", testMergeService}, {"statusService", testStatusService},
+		{"gate", testGate}, {"coreReader", testCoreReader}, {"sortedDirs", testSortedDirs}, {"peers", testPeers},
+	} {
+		t.Run(test.part, func(t *testing.T) {
+			w.t = t
+			test.run(t, w)
+		})
+		w.t = t
+	}
+}
+
+// withoutDriveGroups returns the replicas of a server that has only group 0.
+func (w *world) withoutDriveGroups() *replicaSet {
+	root := w.srv.replicas.root
+	return &replicaSet{cfg: w.srv.cfg, dir: w.srv.dir, root: root, byGroup: map[uint32]*host{0: root}}
+}
+
 func testReplicaSet(t *testing.T, s *Server, _ meta.DriveInfo) {
 	partial := &replicaSet{cfg: s.cfg, dir: s.dir, root: s.replicas.root}
 	_, err := partial.inGroup(t.Context(), 1, &state.CloseSession{})

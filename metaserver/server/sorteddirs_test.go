@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 )
 
 // wantSorted compares the pages of the root directory with its sorted ReadDir.
@@ -74,5 +75,24 @@ func TestSortedListingFollowsChanges(t *testing.T) {
 	page := w.se.do(&meta.ListSorted{Dir: meta.RootIno, From: "n5", Limit: 2, Xattr: "user.tag"}).(*meta.SortedResult)
 	if e := page.Entries; len(e) != 2 || string(e[0].Xattr) != "v" || len(e[1].Xattr) > 0 || page.EOF {
 		t.Errorf("the page is %+v", page)
+	}
+}
+
+func testSortedDirs(t *testing.T, w *world) {
+	var c sortedDirs
+	defer func() { c.evictFromLocked(0) }()
+	use := func(ino meta.Ino, names uint64) *sortedDir {
+		return c.use(w.srv.replicas.get(1).group, tree.Space{Layer: 1}, &meta.Attr{Ino: ino, Size: names})
+	}
+	first, second := use(1, 10), use(2, 10)
+	for ino := range meta.Ino(maxSortedDirs - 1) {
+		use(1, 10)
+		use(3+ino, 10)
+	}
+	if len(c.recent) != maxSortedDirs || !slices.Contains(c.recent, first) || slices.Contains(c.recent, second) {
+		t.Errorf("%d directories, or not the least recently used one was evicted", len(c.recent))
+	}
+	if huge := use(1000, maxSortedNames+1); !slices.Equal(c.recent, []*sortedDir{huge}) {
+		t.Errorf("%d directories with one that exceeds the bound", len(c.recent))
 	}
 }

@@ -1,6 +1,8 @@
 package server
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -121,4 +123,32 @@ func TestUnfinishedOperationsAreListed(t *testing.T) {
 		}
 		return err
 	}))
+}
+
+func TestUsageMeterKeepsItsLastMeasurement(t *testing.T) {
+	g := newMemGroup(t)
+	m := &usageMeter{group: g, clock: g.clock}
+	measure := func(ctx context.Context) (*meta.SpaceUse, error) {
+		err, drives := m.pass(ctx), []meta.DriveUse{{ID: memDrive}}
+		m.describe(drives)
+		return drives[0].Space, err
+	}
+	g.do(&meta.Write{Ino: g.file("f"), Extents: []meta.Extent{{Len: 5, Kind: meta.ExtentInline, Inline: []byte("hello")}}})
+	if use := must(measure(t.Context())); use != nil {
+		t.Errorf("a plain drive: %+v", use)
+	}
+	g.commit(&state.CreateSnapshot{Drive: memDrive, Name: "s"})
+	want := meta.SpaceUse{Frees: 5}
+	if use := must(measure(t.Context())); use == nil || *use != want {
+		t.Fatalf("with a snapshot: %+v", use)
+	}
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	if _, err := measure(ended); err != nil {
+		t.Errorf("an unchanged state was read again: %v", err)
+	}
+	g.do(&meta.Unlink{Parent: meta.RootIno, Name: "f"})
+	if use, err := measure(ended); !errors.Is(err, context.Canceled) || use == nil || *use != want {
+		t.Errorf("an interrupted measurement: %+v, %v", use, err)
+	}
 }
