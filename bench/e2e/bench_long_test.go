@@ -16,6 +16,14 @@ func TestBenchAllWorkloads(t *testing.T) {
 	checkMeasured(t, rows, "16-byte O_APPEND writes", "drive", "ext4")
 }
 
+func TestBenchGuest(t *testing.T) {
+	fit(t, "mkfs.ext4", "fio", "git")
+	rows := runBench(t, "--targets", "guest3", "--workloads", "fio,tree,git,handover", "--files", "10", "--size", "1MiB", "--duration", "10ms")
+	for _, name := range []string{"untar", "git add + commit", "rm -rf of own files", "sequential 64 KiB writes + fsync", "hand-over, hot file: read, p50"} {
+		checkMeasured(t, rows, name, "guest3")
+	}
+}
+
 func TestBenchGrowth(t *testing.T) {
 	fit(t, "mkfs.ext4")
 	rows := runBench(t, "--growth-mounts", "3,1", "--growth-files", "500,2k")

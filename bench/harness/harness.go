@@ -178,7 +178,7 @@ func (r *runner) compare(ctx context.Context, selected []workload, targets []*ta
 				if ctx.Err() != nil {
 					return ctx.Err()
 				}
-				if w.peers > len(target.peers) || w.durable && target.volatile || w.tenants && target.cluster == nil || failed[target] {
+				if !target.supports(w) || failed[target] {
 					continue
 				}
 				r.cfg.Progress(fmt.Sprintf("[%d/%d] %s, run %d of %d, on %s", i+1, len(selected), w.name, run+1, r.cfg.Runs, target.name))

@@ -22,7 +22,7 @@ const LimitCommand = "bench-limit"
 
 // TargetNames lists the targets that the harness can set up by itself.
 func TargetNames() []string {
-	return []string{"drive", "drive3", "volume", "volume3", "limit", "ext4"}
+	return []string{"drive", "drive3", guestTarget, "volume", "volume3", "limit", "ext4"}
 }
 
 // target is a filesystem under measurement.
@@ -45,6 +45,12 @@ func (t *target) flush() error {
 		return t.cluster.run("sync", t.dir)
 	}
 	return syncFilesystem(t.dir)
+}
+
+// supports reports whether w means something on t.
+func (t *target) supports(w workload) bool {
+	createsDrives := t.cluster != nil && t.name != guestTarget
+	return w.peers <= len(t.peers) && (!w.durable || !t.volatile) && (!w.tenants || createsDrives)
 }
 
 // environment owns the temporary directory and everything mounted or started in it.
@@ -98,7 +104,7 @@ func (e *environment) setUp(ctx context.Context) (targets []*target, err error) 
 		e.cfg.Progress("setting up " + name)
 		t := &target{name: name, dir: filepath.Join(e.dir, name), temporary: true}
 		switch name {
-		case "drive", "drive3":
+		case "drive", "drive3", guestTarget:
 			err = e.setUpDrive(t)
 		case "volume", "volume3":
 			err = e.setUpVolume(t)
@@ -213,6 +219,7 @@ func (e *environment) setUpLimit(t *target) error {
 type cluster struct {
 	program, data string
 	prefix        []string // a command that runs the program; may be empty
+	mountFlags    []string
 }
 
 func (c *cluster) commandLine(args ...string) []string {
@@ -221,7 +228,11 @@ func (c *cluster) commandLine(args ...string) []string {
 
 func (c *cluster) run(args ...string) error { return run(c.commandLine(args...)...) }
 
-func (c *cluster) mount(dir string) error   { return c.run("mount", "bench", dir) }
+func (c *cluster) mountCommand(dir string) []string {
+	return append([]string{"mount", "bench", dir}, c.mountFlags...)
+}
+
+func (c *cluster) mount(dir string) error   { return c.run(c.mountCommand(dir)...) }
 func (c *cluster) unmount(dir string) error { return c.run("umount", dir) }
 
 // startCluster starts a cluster for t alone: three nodes if its name ends in 3.
@@ -260,11 +271,16 @@ func (e *environment) setUpDrive(t *target) error {
 	if err := c.run("drive", "create", "bench"); err != nil {
 		return err
 	}
+	if t.name == guestTarget {
+		if err := e.mountAsGuest(t, c); err != nil {
+			return err
+		}
+	}
 	t.cluster = c
 	for i := range manyPeers {
 		t.peers = append(t.peers, fmt.Sprint(t.dir, "-peer", i))
 	}
-	mount := []string{"mount", "bench", t.dir, "--allow-other"} // for PostgreSQL
+	mount := append(c.mountCommand(t.dir), "--allow-other") // for PostgreSQL
 	t.remount = c.reattach([]string{"umount", t.dir}, mount)
 	return c.run(mount...)
 }

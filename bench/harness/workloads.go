@@ -64,7 +64,7 @@ func selectWorkloads(cfg *Config, report *Report) (selected []workload, err erro
 		peers = max(peers, len(cfg.peersOf(d)))
 	}
 	builtIn := slices.Contains(cfg.Targets, "drive") || slices.Contains(cfg.Targets, "drive3")
-	if builtIn {
+	if builtIn || slices.Contains(cfg.Targets, guestTarget) {
 		peers = manyPeers
 	}
 	for _, w := range workloads {
@@ -222,6 +222,10 @@ func git(t *trial) {
 	if t.remount() {
 		t.elapsed("fresh mount: git status", status)
 	}
+	t.do(t.command("git", "init", "-q", "new"))
+	t.do(t.command("tar", "-xf", t.sources.path(archiveName), "-C", "new"))
+	t.elapsed("git add + commit", t.command("sh", "-ec",
+		"cd new; git add --all --force; git -c user.name=bench -c user.email=bench@localhost -c gc.auto=0 commit -q -m tree"))
 }
 
 func sqlite(t *trial) {
