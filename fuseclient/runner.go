@@ -433,7 +433,7 @@ func (r *runner) sendLoop(st *stream, s *metaclient.Stream) {
 // unreachable.
 func (r *runner) putBlock(ef core.PutBlock) {
 	grants := r.grants.current
-	if r.untrusted {
+	if g, _ := grants(r.ctx); g.Rights&chunk.ContentIDsOnly != 0 { // without a grant, put fails
 		salt := ef.ID
 		ef.ID = chunk.ContentID(ef.Owner, salt, ef.Data)
 		grants = func(ctx context.Context) (chunk.Grant, error) {

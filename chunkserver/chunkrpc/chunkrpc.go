@@ -177,12 +177,12 @@ func (r *ListRequest) Wire(c *wire.Coder) {
 type ListReply struct{ Infos []chunk.Info }
 
 // Wire codes the field.
-func (r *ListReply) Wire(c *wire.Coder) {
-	wire.List(c, &r.Infos, func(c *wire.Coder, i *chunk.Info) {
-		i.ID.Wire(c)
-		i.Owner.Wire(c)
-		c.U32(&i.Len)
-	})
+func (r *ListReply) Wire(c *wire.Coder) { wire.List(c, &r.Infos, codeInfo) }
+
+func codeInfo(c *wire.Coder, i *chunk.Info) {
+	i.ID.Wire(c)
+	i.Owner.Wire(c)
+	c.U32(&i.Len)
 }
 
 // StatusReply describes the store.

@@ -42,6 +42,8 @@ func samples() []wire.Message {
 		&TrafficRequest{Grant: g, Allowances: []chunk.Allowance{{Drive: 1, Rate: 2, Debt: -3, Exempt: []uint64{4}}}},
 		&TrafficReply{Reads: []chunk.Reads{{Drive: 1, Session: 2, Bytes: 3, Charged: 4, Refused: true}}},
 		&RosterRequest{Grant: g, Roster: chunk.Roster{Live: []uint64{1, 2}, Next: 3, Until: 4}},
+		&DigestsRequest{Grant: g, Key: chunk.DigestKey{1}, IDs: ids},
+		&DigestsReply{Digests: []chunk.Digest{{}, {Info: chunk.Info{ID: ids[0], Owner: g.Owner, Len: 3}, Sum: [16]byte{4}}}},
 		&PullRequest{Grant: g, From: "host:1", IDs: ids},
 		&PullReply{Results: []rpcerr.Record{{}, rpcerr.NewRecord(errs.E("op", errs.IO, "m", nil))}},
 	}

@@ -181,7 +181,7 @@ func (s *Server) put(ctx context.Context, head, payload []byte, kind chunkrpc.Ki
 	if kind == chunkrpc.Append {
 		s.tenants.markActive(req.Grant.Owner) // a flush must not wait for the volume's large writes
 		err = s.appendRecord(ctx, req.Grant, b)
-	} else {
+	} else if err = (copies{s}).checkNotCold(ctx, op, &req.Grant, b.ID); err == nil {
 		err = s.tenants.inTurn(req.Grant.Owner, len(payload), func() error { return s.store.Put(ctx, req.Grant, b) })
 	}
 	if err != nil {

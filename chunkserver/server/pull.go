@@ -76,27 +76,27 @@ func (s *Server) pullOne(ctx context.Context, g *chunk.Grant, peer *chunkclient.
 
 // present tells whether the block that the peer has is stored here, too, and passes
 // its checks. Where a copy is missing, a session that has seen the id may have stored
-// a block of its own under it: that one goes.
-func (s *Server) present(ctx context.Context, g *chunk.Grant, peer chunk.Store, id chunk.BlockID) (bool, error) {
-	here, err := find(ctx, s.store, g, id)
-	if here == nil || err != nil {
+// other data under it: that goes.
+func (s *Server) present(ctx context.Context, g *chunk.Grant, peer *chunkclient.Client, id chunk.BlockID) (bool, error) {
+	info, err := find(ctx, s.store, g, id)
+	if info == nil || err != nil {
 		return false, err
 	}
-	there, err := find(ctx, peer, g, id)
+	key := chunk.NewDigestKey()
+	there, err := peer.Digests(ctx, *g, key, []chunk.BlockID{id})
 	if err != nil {
 		return false, errs.E("chunk.pull", errs.Other, "", err)
 	}
-	if there == nil {
-		return false, nil // the peer cannot tell whose it is
+	if there[0] == (chunk.Digest{}) {
+		return false, nil // the peer cannot tell what is right
 	}
-	if *there != *here {
-		return false, s.store.Delete(ctx, *g, []chunk.BlockID{id})
+	if there[0].Info == *info {
+		here, err := copies{s}.digest(ctx, g, key, *info)
+		if err != nil || here == there[0] || here == (chunk.Digest{}) {
+			return here == there[0], err
+		}
 	}
-	_, err = chunk.Get(ctx, s.store, *g, id, 0, here.Len)
-	if errs.Is(err, errs.Corrupt) || errs.Is(err, errs.IO) || errs.Is(err, errs.NotExist) {
-		return false, nil
-	}
-	return err == nil, err
+	return false, s.store.Delete(ctx, *g, []chunk.BlockID{id})
 }
 
 // find describes a block as a store has it; nil: it does not.

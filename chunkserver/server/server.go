@@ -112,8 +112,8 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 func (s *Server) Register(r grpc.ServiceRegistrar) {
 	rpc.RegisterUnary(r, rpc.ErrorCodec{ToWire: rpcerr.ToStatus}, chunkrpc.Service, map[string]rpc.UnaryHandler{
 		chunkrpc.Has: method(s.has), chunkrpc.Delete: method(s.delete), chunkrpc.List: method(s.list), chunkrpc.Traffic: method(s.traffic),
-		chunkrpc.SetRoster: method(s.setRoster),
-		chunkrpc.Status:    method(s.status), chunkrpc.Pull: method(s.pull), chunkrpc.Health: method(s.health),
+		chunkrpc.SetRoster: method(s.setRoster), chunkrpc.Digests: method(copies{s}.digests),
+		chunkrpc.Status: method(s.status), chunkrpc.Pull: method(s.pull), chunkrpc.Health: method(s.health),
 		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard), chunkrpc.Decrypts: method(s.decrypts),
 		chunkrpc.CheckBucket: method(s.checkBucket), chunkrpc.PrepareBucket: method(s.prepareBucket),
 		chunkrpc.DeleteObjects: method(s.deleteObjects), chunkrpc.ListObjects: method(s.listObjects),

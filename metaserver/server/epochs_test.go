@@ -56,7 +56,7 @@ func TestOldEpochsArePruned(t *testing.T) {
 	others := slices.DeleteFunc([]chunk.ServerID{1, 2, 3, 4, 5, 6}, func(id chunk.ServerID) bool { return slices.Contains(members, id) })
 	w.se.put(late, others[:2]...)
 	block := meta.NewBlock{ID: late, PG: pg, Epoch: epoch, Len: uint32(len("block " + late.String())), Acked: others[:2], Missing: others[2:]}
-	w.must(h.guard.checkPlacement(w.ctx, &block))
+	w.must(checkPlacement(&w.worker().Map, &block))
 	w.se.write(w.se.file("late"), block)
 	w.balance()
 	w.deleteSurplus()

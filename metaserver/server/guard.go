@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"path"
-	"slices"
-	"sync/atomic"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
@@ -18,7 +16,6 @@ import (
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
-	"agentdrive/replication/placement"
 )
 
 // guard checks the tokens and frames of a group's clients, and makes their grants and proofs.
@@ -27,12 +24,9 @@ type guard struct {
 	group     stateMachine
 	key       *trust.Key
 	clusterID [16]byte
-	cluster   maintenance.Cluster
 	ctx       context.Context // of the core
 	clock     clock.Clock
 	log       *slog.Logger
-
-	placements atomic.Pointer[meta.MapReply] // see mapWithEpoch
 }
 
 // grantTTL is how long a session's block grant is valid. It is renewed with the session
@@ -40,11 +34,19 @@ type guard struct {
 const grantTTL = 60 * time.Second
 
 // sign makes a session's grant valid. now is Unix nanoseconds.
-func (g *guard) sign(grant *chunk.Grant, now int64) {
+func (g *guard) sign(grant *chunk.Grant, now int64, trusted bool) {
 	grant.Cluster, grant.Owner.Group = g.clusterID, g.id
 	grant.Expires = now/1e9 + int64(grantTTL/time.Second)
 	if grant.Root != 0 && g.group.blocksConfined() {
 		grant.Rights |= chunk.SlicesOnly
+	}
+	if !trusted {
+		if version, err := read(g.group.view, state.ClusterVersion); err == nil && version >= meta.ClusterV4 {
+			grant.Rights &^= chunk.ContentIDsOnly // every leader compares the copies
+		}
+		if tiered, err := read(g.group.view, state.HasTieredDrives); tiered || err != nil {
+			grant.Rights |= chunk.NotOverCold
+		}
 	}
 	grant.Sign(g.key)
 }
@@ -61,6 +63,9 @@ func (g *guard) admit(st *clientStream, frames []meta.Frame) error {
 				return err
 			}
 			c.Token, c.Facts = nil, factsOf(&k)
+			if err := g.checkOpen(&c.Facts); err != nil {
+				return err
+			}
 			g.bind(&f.Nonce)
 		case *meta.Resume:
 			g.bind(&f.Nonce)
@@ -173,62 +178,12 @@ func (g *guard) checkCarried(c *meta.Capability, token meta.TokenFacts) error {
 	return nil
 }
 
-// checkUntrusted checks the admitted frames of a stream that is not known to be trusted.
-// errs.Unavailable: the client should try again.
-func (g *guard) checkUntrusted(ctx context.Context, frames []meta.Frame) error {
-	for _, f := range frames {
-		switch f := f.(type) {
-		case *meta.Open:
-			// Servers that are too old for slices would also ignore the mark.
-			if g.group.isLeading() && f.Capability.Facts.Untrusted() && !g.group.blocksConfined() {
-				return errs.E("session.open", errs.Unavailable, "an untrusted token needs cluster version 3 on all servers", nil).
-					WithHint("finish the upgrade, and start or remove the chunk servers that are down")
-			}
-		case *meta.OpFrame: // the core refuses an untrusted log
-			if w, ok := f.Op.(*meta.Write); ok {
-				for i := range w.Blocks {
-					if err := g.checkPlacement(ctx, &w.Blocks[i]); err != nil {
-						return err
-					}
-				}
-			}
-		}
+// checkOpen refuses an untrusted token for now if older servers would ignore its label.
+func (g *guard) checkOpen(facts *meta.TokenFacts) error {
+	// Servers that are too old for slices would also ignore the mark.
+	if facts.Untrusted() && g.group.isLeading() && !g.group.blocksConfined() {
+		return errs.E("session.open", errs.Unavailable, "an untrusted token needs cluster version 3 on all servers", nil).
+			WithHint("finish the upgrade, and start or remove the chunk servers that are down")
 	}
 	return nil
-}
-
-// checkPlacement checks that a new block lists each member of its placement group once, and no
-// other server.
-func (g *guard) checkPlacement(ctx context.Context, b *meta.NewBlock) error {
-	const op = "session.write"
-	m, err := g.mapWithEpoch(ctx, b.Epoch)
-	if err != nil {
-		return errs.E(op, errs.Unavailable, "cannot read the cluster map", err)
-	}
-	members, listed := m.Members(b.PG, b.Epoch), slices.Concat(b.Acked, b.Missing)
-	slices.Sort(members)
-	slices.Sort(listed)
-	if m.Pruned(b.Epoch) && len(listed) <= m.Copies { // the rebalancer asks who has it
-		members = listed
-	}
-	if b.ID.IsAlias() || b.PG != placement.Group(b.ID, m.PGs) || !slices.Equal(listed, members) {
-		text := fmt.Sprintf("block %s does not belong on the listed servers of placement group %d in epoch %d", b.ID, b.PG, b.Epoch)
-		return errs.E(op, errs.Invalid, text, nil)
-	}
-	return nil
-}
-
-// mapWithEpoch returns a cluster map that has the placement epoch, if that exists. Epochs never change,
-// but may be pruned.
-func (g *guard) mapWithEpoch(ctx context.Context, epoch uint64) (m *meta.MapReply, err error) {
-	m = g.placements.Load()
-	for _, fresh := range []bool{false, true} {
-		if err == nil && m != nil && epoch <= m.Epoch() {
-			break
-		}
-		if m, err = g.cluster.Map(ctx, fresh); err == nil {
-			g.placements.Store(m)
-		}
-	}
-	return m, err
 }

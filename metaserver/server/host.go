@@ -81,8 +81,9 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	h.tasks, h.stopTasks = context.WithCancel(ctx)
 	h.calls = coreCalls{mail: h.mail, stopped: h.ctx.Done()}
-	h.guard = &guard{id: id, group: h, key: cfg.Key, clusterID: cfg.Cluster, cluster: cluster, ctx: h.ctx, clock: cfg.Clock, log: cfg.Log}
+	h.guard = &guard{id: id, group: h, key: cfg.Key, clusterID: cfg.Cluster, ctx: h.ctx, clock: cfg.Clock, log: cfg.Log}
 	h.streams = &streamSet{replica: h.replica, guard: h.guard, mail: h.mail, ctx: h.ctx, awaitRecovery: h.awaitRecovery, byID: map[core.StreamID]*clientStream{}}
+	h.streams.blocks.env = &h.env
 	h.streams.positions = positions{group: h, applied: g.Applied, termAt: g.TermAt}
 	h.gate = newGate(h.replica, h.streams, h.mail, cfg.TTL)
 	h.gate.registerMetrics(cfg.Metrics)
@@ -92,7 +93,8 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 	h.usage = usageMeter{group: h, clock: cfg.Clock}
 	h.env = maintenance.Env{
 		ID: id, Group: maintenanceGroup{h}, Cluster: cluster, Chunks: chunks, Execute: h.submit, Stop: g.Fail, Tenants: h.gate,
-		Epochs: new(maintenance.EpochTracker), Failures: new(maintenance.Failures), SessionEnds: maintenance.NewSessionEnds(grantTTL),
+		Publications: new(maintenance.Publications),
+		Epochs:       new(maintenance.EpochTracker), Failures: new(maintenance.Failures), SessionEnds: maintenance.NewSessionEnds(grantTTL),
 		ClusterID: cfg.Cluster, Key: cfg.Key, SessionTTL: cfg.TTL, FreeGrace: cfg.FreeGrace, Clock: cfg.Clock, Log: cfg.Log,
 	}
 	if id != 0 {
@@ -131,6 +133,8 @@ func (h *host) run() {
 			switch e := ev.(type) {
 			case core.BecameLeader:
 				h.term = e.Term
+			case core.LostLeadership:
+				h.env.Publications.Clear()
 			case core.StreamClosed:
 				delete(h.credited, e.Stream)
 			case batchEnd:
@@ -161,6 +165,9 @@ func (h *host) step(ev core.Event) {
 func (h *host) do(ef core.Effect) {
 	switch ef := ef.(type) {
 	case core.Send:
+		if w, ok := ef.Frame.(*meta.Welcome); ok {
+			h.streams.welcome(ef.Stream, w.Session)
+		}
 		if h.gate.sends(ef) {
 			h.complete(ef)
 			h.streams.send(ef.Stream, ef.Frame)
@@ -207,12 +214,12 @@ func (h *host) complete(ef core.Send) {
 		f.Leader, f.Address = h.group.Leader()
 	case *meta.Welcome:
 		f.Now = h.wall()
-		h.guard.sign(&f.Grant, f.Now)
+		h.guard.sign(&f.Grant, f.Now, h.streams.trusts(ef.Stream))
 	case *meta.Credited:
 		h.limitCredit(ef.Stream, f)
 	case *meta.Renewed:
 		f.Now = h.wall()
-		h.guard.sign(&f.Grant, f.Now)
+		h.guard.sign(&f.Grant, f.Now, h.streams.trusts(ef.Stream))
 	}
 }
 
@@ -234,6 +241,7 @@ func (h *host) wall() int64 {
 func (h *host) propose(ef core.Propose) {
 	h.lastNow = max(h.lastNow+1, h.clock.Now().UnixNano())
 	ef.Entry.Now = h.lastNow
+	h.env.Publications.Propose(ef.Entry)
 	cmd, refused := h.encodeAdmitted(*ef.Entry)
 	h.proposed.put(proposal{ef.Token, h.group.Propose(cmd), refused, endsSessions(ef.Entry)})
 	h.trackWrites(ef.Entry)

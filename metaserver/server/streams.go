@@ -12,11 +12,11 @@ import (
 
 	"google.golang.org/grpc/metadata"
 
-	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 )
 
 // maxQueued bounds the bytes that wait for a client that does not read. A
@@ -31,7 +31,9 @@ type clientStream struct {
 
 	queued  atomic.Int64  // bytes in out and being sent
 	session atomic.Uint64 // its id, once it was welcomed
-	trusted atomic.Bool   // it was welcomed, and its token lacks meta.LabelUntrusted
+	// trusted: it has proved the cluster's key, and was not welcomed with a token that has meta.LabelUntrusted.
+	trusted atomic.Bool
+	cause   atomic.Pointer[error] // see finish
 
 	// slots has an element for each received message that the core has not stepped.
 	// When it is full, the server stops reading from the client.
@@ -59,6 +61,12 @@ func (s *clientStream) send(f meta.Frame) bool {
 	return true
 }
 
+// finish ends the stream after its queued frames, with the error of the first call.
+func (s *clientStream) finish(err error) {
+	s.cause.CompareAndSwap(nil, &err)
+	s.out.close()
+}
+
 // maxFrame is the largest frame that fits a message together with its header.
 const maxFrame = rpc.MaxMessage - 1024
 
@@ -83,6 +91,7 @@ type streamSet struct {
 	ctx           context.Context      // of the core
 	awaitRecovery func(meta.DriveID) error
 
+	blocks    blockChecker
 	histories histories
 	positions positions
 	staleMaps atomic.Int64  // streams without meta.HeaderRefreshesMaps
@@ -98,15 +107,29 @@ func (s *streamSet) get(id core.StreamID) *clientStream {
 	return s.byID[id]
 }
 
+// welcome binds a stream to its session, before its Welcome is completed and sent.
+func (s *streamSet) welcome(id core.StreamID, session meta.SessionID) {
+	st := s.get(id)
+	if st == nil {
+		return
+	}
+	if st.trusted.Load() {
+		record, err := readBy(s.replica.view, state.FindSession, session)
+		st.trusted.Store(err == nil && !record.Token.Untrusted())
+	}
+	st.session.Store(uint64(session))
+}
+
+func (s *streamSet) trusts(id core.StreamID) bool {
+	st := s.get(id)
+	return st != nil && st.trusted.Load()
+}
+
 // send queues a frame of the core, unless the stream has ended.
 func (s *streamSet) send(id core.StreamID, f meta.Frame) {
 	st := s.get(id)
 	if st == nil {
 		return
-	}
-	if w, ok := f.(*meta.Welcome); ok {
-		st.session.Store(uint64(w.Session))
-		st.trusted.Store(w.Grant.Rights&chunk.ContentIDsOnly == 0)
 	}
 	if !st.send(f) {
 		s.replica.log.Warn("closing the stream of a client that does not read", "group", s.replica.id, "peer", st.peer)
@@ -136,6 +159,7 @@ func (s *streamSet) serve(fs rpc.FrameStream) error {
 		position = s.positions.announcer()
 	}
 	st := &clientStream{id: core.StreamID(s.last.Add(1)), peer: fs.Peer(), out: newMailbox[[]byte](), slots: make(chan struct{}, maxUnstepped)}
+	st.trusted.Store(rpc.HoldsKey(fs.Context()))
 	s.mu.Lock()
 	s.byID[st.id] = st
 	s.mu.Unlock()
@@ -154,29 +178,27 @@ func (s *streamSet) serve(fs rpc.FrameStream) error {
 		s.mail.put(core.StreamClosed{Stream: st.id})
 	}()
 	defer context.AfterFunc(s.ctx, st.out.close)()
-	received := make(chan error, 1)
 	go func() { // ends with the stream's context, which ends when serve returns
-		received <- s.receive(fs, st)
-		st.out.close()
+		st.finish(s.receive(fs, st))
 	}()
 	if err := st.sendAll(fs, position); err != nil {
 		return err
 	}
-	select {
-	case err := <-received:
-		return err
-	default:
-		return nil // the core closed the stream
+	if err := st.cause.Load(); err != nil {
+		return *err
 	}
+	return nil // the core closed the stream
 }
 
 // receive feeds the core with a client's frames.
 func (s *streamSet) receive(fs rpc.FrameStream, st *clientStream) error {
+	queue := &checkQueue{ctx: fs.Context(), streams: s, stream: st}
 	history := s.histories.follow(fs.Context())
 	defer func() { history.end(st.session.Load() != 0) }()
 	for {
 		b, err := fs.Recv()
 		if err == io.EOF {
+			queue.drain()
 			return nil
 		}
 		if err != nil {
@@ -194,10 +216,7 @@ func (s *streamSet) receive(fs rpc.FrameStream, st *clientStream) error {
 		if len(frames) == 0 {
 			continue
 		}
-		if err = s.guard.admit(st, frames); err == nil && !st.trusted.Load() {
-			err = s.guard.checkUntrusted(fs.Context(), frames)
-		}
-		if errs.Is(err, errs.Unavailable) {
+		if err = s.guard.admit(st, frames); errs.Is(err, errs.Unavailable) {
 			return err
 		}
 		if err == nil {
@@ -212,19 +231,27 @@ func (s *streamSet) receive(fs rpc.FrameStream, st *clientStream) error {
 			st.send(&meta.Evicted{Err: asError(err)})
 			return nil
 		}
-		select {
-		case st.slots <- struct{}{}:
-		case <-fs.Context().Done():
+		if !queue.add(frames, len(b)) {
 			return fs.Context().Err()
-		case <-s.ctx.Done():
-			return nil
 		}
-		last := len(frames) - 1
-		for _, f := range frames[:last] {
-			s.mail.put(core.StreamFrame{Stream: st.id, Frame: f})
-		}
-		s.mail.put(batchEnd{core.StreamFrame{Stream: st.id, Frame: frames[last]}, st.slots})
 	}
+}
+
+// deliver gives frames to the core. It reports false if the stream or the core has ended.
+func (s *streamSet) deliver(ctx context.Context, st *clientStream, frames []meta.Frame) bool {
+	select {
+	case st.slots <- struct{}{}:
+	case <-ctx.Done():
+		return false
+	case <-s.ctx.Done():
+		return false
+	}
+	last := len(frames) - 1
+	for _, f := range frames[:last] {
+		s.mail.put(core.StreamFrame{Stream: st.id, Frame: f})
+	}
+	s.mail.put(batchEnd{core.StreamFrame{Stream: st.id, Frame: frames[last]}, st.slots})
+	return true
 }
 
 // checkOpVersions keeps operations out of the Raft log that another replica might not

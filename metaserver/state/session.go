@@ -423,7 +423,7 @@ func (m *Machine) applyOp(tx kv.Tx, st tree.Stamp, it *Item) meta.Outcome {
 // the space as the session may change it.
 func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveState, tree.Space) (meta.Result, error)) (meta.Result, error) {
 	if late, ok := op.(*meta.LateAck); ok {
-		if s.Mode != meta.ReadWrite || m.version >= meta.ClusterV3 && s.Token.Untrusted() {
+		if s.Mode != meta.ReadWrite || m.version == meta.ClusterV3 && s.Token.Untrusted() {
 			return &meta.EmptyResult{}, nil // a lie would cost what exists a copy: repair looks for itself
 		}
 		return &meta.EmptyResult{}, tree.LateAck(tx, late.Copies)

@@ -87,11 +87,14 @@ func (m *Worker) replicas(f *tree.FreedBlock) []chunk.ServerID {
 // last extent went, and forgets those that every member has deleted.
 func (m *Worker) deleteFreed(ctx context.Context, list []tree.FreedBlock) error {
 	by := map[chunk.ServerID][]chunk.BlockID{}
+	blocks := make([]chunk.BlockID, len(list))
 	for i := range list {
+		blocks[i] = list[i].Key.Block
 		for _, id := range m.replicas(&list[i]) {
-			by[id] = append(by[id], list[i].Key.Block)
+			by[id] = append(by[id], blocks[i])
 		}
 	}
+	m.Publications.noteDeleted(blocks)
 	failed := map[chunk.ServerID]bool{}
 	var all []error
 	for id, ids := range by { // the order does not matter
@@ -126,6 +129,7 @@ func (m *Worker) sweep(ctx context.Context, closed []state.Session) error {
 }
 
 func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
+	m.Publications.forget(se.ID)
 	var log state.WriteLogState
 	err := m.Read(func(v kv.View) (err error) {
 		log, err = state.OpenWriteLog(v, se.Drive)

@@ -71,7 +71,8 @@ type Env struct {
 	// Stop ends the replica, and with it the server.
 	Stop func(error)
 
-	SessionEnds *SessionEnds
+	SessionEnds  *SessionEnds
+	Publications *Publications
 
 	ClusterID  [16]byte
 	Key        *trust.Key

@@ -13,9 +13,11 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
 const (
@@ -27,6 +29,8 @@ const (
 	// countShare bounds the time spent counting to a tenth, on large block tables.
 	countShare   = 10
 	maxClockSkew = time.Minute
+
+	noReadableCopy = "some blocks have no readable copy"
 )
 
 // Rebalancer moves the blocks of one group to their servers in the newest placement
@@ -266,7 +270,7 @@ func (r *Rebalancer) move(ctx context.Context, blocks []misplaced) error {
 }
 
 // copyBlocks has the new servers of blocks pull them, from one source after the
-// other. The last source is the new server itself, which may have kept a copy.
+// other. The last source is the new server itself, if mayHaveKept.
 func (r *Rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[meta.BlockCopy]bool {
 	type route struct{ from, to chunk.ServerID }
 	copied, failures := map[meta.BlockCopy]bool{}, map[meta.BlockCopy]string{}
@@ -280,15 +284,22 @@ func (r *Rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[met
 				continue
 			}
 			for _, to := range b.Added {
-				if from := append(sources, to); attempt < len(from) && !copied[meta.BlockCopy{ID: b.ID, Server: to}] {
-					pulls[route{from[attempt], to}] = append(pulls[route{from[attempt], to}], b.ID)
+				c := meta.BlockCopy{ID: b.ID, Server: to}
+				if copied[c] || attempt > len(sources) {
+					continue
+				}
+				if attempt < len(sources) || r.mayHaveKept(b, to) {
+					way := route{append(sources, to)[attempt], to}
+					pulls[way] = append(pulls[way], b.ID)
+				} else if failures[c] == "" {
+					failures[c] = noReadableCopy
 				}
 			}
 		}
 		for route, ids := range pulls {
 			var results []chunk.PullResult
 			err := r.m.Ask(ctx, route.to, func(ctx context.Context, c *chunkclient.Client) (err error) {
-				results, err = c.Pull(ctx, r.Grant(chunk.RightRead|chunk.RightWrite), r.m.Chunks.Addr(route.from), ids)
+				results, err = c.Pull(ctx, r.Grant(chunk.RightRead|chunk.RightWrite|chunk.RightDelete), r.m.Chunks.Addr(route.from), ids)
 				return err
 			})
 			for i, id := range ids {
@@ -304,7 +315,7 @@ func (r *Rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[met
 				} else if route.from != route.to || !errs.Is(err, errs.NotExist) && failures[c] == "" {
 					failures[c] = fmt.Sprintf("copying from chunkserver %d to %d failed: %v", route.from, route.to, err)
 				} else if failures[c] == "" {
-					failures[c] = "some blocks have no readable copy"
+					failures[c] = noReadableCopy
 				}
 			}
 		}
@@ -313,4 +324,17 @@ func (r *Rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[met
 		r.report.Blocked = why
 	}
 	return copied
+}
+
+// mayHaveKept reports whether a new server's own copy counts without a comparison. A client may
+// have stored anything there, so the copy must be left from a move, or be the block's last chance.
+func (r *Rebalancer) mayHaveKept(b misplaced, server chunk.ServerID) (kept bool) {
+	if b.Thaw || len(b.copies) == 0 {
+		return true
+	}
+	err := r.m.Read(func(v kv.View) (err error) {
+		kept, err = tree.IsSurplus(v, server, b.ID)
+		return err
+	})
+	return kept && err == nil
 }

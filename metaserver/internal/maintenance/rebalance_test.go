@@ -151,3 +151,23 @@ func TestEndangeredBlocksMoveFirst(t *testing.T) {
 	w.wantOn(endangered.ID, 1, 4) // server 3 is left to the repair
 	w.wantOn(safe.ID, 1, 2, 3)
 }
+
+func TestMoveComparesWhatItFinds(t *testing.T) {
+	w := newMoving(t)
+	w.store(ownerOf(w.session), w.file.ID, []byte("the CONTENT"), 4)
+	for id := range chunk.ServerID(3) {
+		w.stores[id+1].fail(errAway)
+	}
+	w.must(w.step())
+	if r := w.r.Progress(); r.Blocks != 1 || r.Blocked != noReadableCopy {
+		t.Fatalf("without a listed copy to compare with, the report is %+v", r)
+	}
+	for id := range chunk.ServerID(3) {
+		w.stores[id+1].fail(nil)
+	}
+	w.wantToFinish()
+	data, err := chunk.Get(w.ctx, w.stores[4], w.worker().Grant(chunk.RightRead), w.file.ID, 0, w.file.Len)
+	if err != nil || string(data) != "the content" {
+		t.Errorf("the new server has %q, %v", data, err)
+	}
+}

@@ -63,7 +63,7 @@ func newWorld(t *testing.T, servers int) *world {
 	w.Env = &Env{
 		ID: 1, Group: w.group, Cluster: w.group, Execute: w.group.execute, Stop: func(err error) { w.stopped = err },
 		Chunks: members.New(rpc.Secured{Network: w.net.Host("meta"), Server: testKey.Public()}.Dial),
-		Epochs: new(EpochTracker), Failures: new(Failures), ClusterID: testCluster, Key: testKey,
+		Epochs: new(EpochTracker), Failures: new(Failures), Publications: new(Publications), ClusterID: testCluster, Key: testKey,
 		FreeGrace: testGrace, Clock: w.clock, Log: slog.New(slog.DiscardHandler),
 	}
 	t.Cleanup(func() { w.must(w.Chunks.Close()) })

@@ -1,0 +1,40 @@
+package chunk
+
+import (
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/rand"
+)
+
+// NotOverCold is a bit of Grant.Rights. The grant stores no block under the id of a cold one,
+// which has no copies that would refuse it. Servers up to release 5fe0fb56 ignore it.
+const NotOverCold uint8 = 32
+
+// DigestKey compares copies that were stored before it was chosen. No client may see it:
+// whoever knows the key can make data with any digest.
+type DigestKey [16]byte
+
+// NewDigestKey returns a random key.
+func NewDigestKey() (k DigestKey) {
+	rand.Read(k[:])
+	return k
+}
+
+// Sum returns the GMAC of data. Two blocks that differ have the same with a probability below 2^-100.
+func (k DigestKey) Sum(data []byte) [16]byte {
+	block, err := aes.NewCipher(k[:])
+	if err != nil {
+		panic(err) // the key has a valid size
+	}
+	gcm, err := cipher.NewGCM(block)
+	if err != nil {
+		panic(err) // AES has a valid block size
+	}
+	return [16]byte(gcm.Seal(nil, make([]byte, gcm.NonceSize()), nil, data))
+}
+
+// Digest describes one copy of a block. It is zero if the server has no intact copy.
+type Digest struct {
+	Info
+	Sum [16]byte
+}

@@ -1,0 +1,83 @@
+package server_test
+
+import (
+	"errors"
+	"log/slog"
+	"slices"
+	"testing"
+
+	"google.golang.org/grpc"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunk/memstore"
+	"agentdrive/chunkserver/chunkrpc"
+	"agentdrive/chunkserver/chunktest"
+	"agentdrive/chunkserver/server"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/rpc/memnet"
+)
+
+// withoutDigests registers the methods of a server of release 5fe0fb56.
+type withoutDigests struct{ *grpc.Server }
+
+func (s withoutDigests) RegisterService(desc *grpc.ServiceDesc, impl any) {
+	desc.Methods = slices.DeleteFunc(desc.Methods, func(m grpc.MethodDesc) bool { return m.MethodName == chunkrpc.Digests })
+	s.Server.RegisterService(desc, impl)
+}
+
+func serveOld(t *testing.T, network rpc.Network, addr string, store chunk.Store) string {
+	lis, err := network.Listen(addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	mux, muxErr := rpc.NewMux(rpc.MuxConfig{Network: network, Cluster: chunktest.Cluster, Log: slog.New(slog.DiscardHandler)}, lis)
+	srv, err := server.New(store, server.Config{Cluster: chunktest.Cluster, Key: chunktest.Key})
+	if err := errors.Join(muxErr, err); err != nil {
+		t.Fatal(err)
+	}
+	gs := grpc.NewServer(rpc.ServerOptions()...)
+	srv.Register(withoutDigests{gs})
+	go gs.Serve(mux.GRPC())
+	go srv.ServeData(mux.Data())
+	go mux.Serve()
+	t.Cleanup(func() {
+		gs.Stop()
+		if err := errors.Join(srv.Close(), mux.Close()); err != nil {
+			t.Error(err)
+		}
+	})
+	return lis.Addr().String()
+}
+
+func TestDigests(t *testing.T) {
+	n, store := memnet.New(), memstore.New(chunktest.Cluster)
+	good, damaged := chunktest.Block(1, 100_000), chunktest.Block(2, 10)
+	chunktest.MustPut(t, store, good)
+	chunktest.MustPut(t, store, damaged)
+	store.Rot(damaged.ID, 5)
+	key, ids := chunk.NewDigestKey(), []chunk.BlockID{damaged.ID, good.ID, {9}}
+	want := []chunk.Digest{{}, {Info: chunk.Info{ID: good.ID, Owner: good.Owner, Len: 100_000}, Sum: key.Sum(good.Data)}, {}}
+	if chunk.NewDigestKey().Sum(good.Data) == want[1].Sum {
+		t.Error("the digest does not depend on the key")
+	}
+	session := chunktest.Grant()
+	session.Owner = good.Owner
+	session.Sign(chunktest.Key)
+	for _, addr := range []string{serve(t, n.Host("new"), "new:0", store), serveOld(t, n.Host("old"), "old:0", store)} {
+		c := dial(t, n.Host("m1"), addr)
+		if got, err := c.Digests(t.Context(), chunktest.Grant(), key, ids); err != nil || !slices.Equal(got, want) {
+			t.Errorf("%s: %+v, %v", addr, got, err)
+		}
+		_, err := c.Digests(t.Context(), session, key, ids)
+		chunktest.WantKind(t, err, errs.Refused)
+	}
+}
+
+func BenchmarkDigest(b *testing.B) {
+	key, data := chunk.NewDigestKey(), make([]byte, chunk.MaxBlock)
+	b.SetBytes(chunk.MaxBlock)
+	for b.Loop() {
+		key.Sum(data)
+	}
+}
