@@ -10,8 +10,9 @@ import (
 
 // Quiesce publishes everything, ends the session and makes later operations wait
 // for Resume. The process can then be paused or copied without loss. errs.Busy,
-// unless force: locks or deleted open files would be lost.
+// unless force: locks or deleted open files would be lost. As in Drain, rate limits delay it only briefly.
 func (c *Client) Quiesce(ctx context.Context, force bool) error {
+	defer c.run.drain()()
 	return c.run.do(kernel.NewCall(ctx.Done(), 0), core.Quiesce{Force: force}).Err
 }
 

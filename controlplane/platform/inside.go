@@ -3,11 +3,15 @@ package platform
 import (
 	"context"
 	"encoding/base64"
+	"net/http"
+	"slices"
+	"strings"
 	"time"
 
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/errs"
 )
 
 // forever is the TTL of a sandbox's credential, which ends with the sandbox.
@@ -38,7 +42,27 @@ func (p *Platform) environment(r workload.Identity) ([]node.Env, error) {
 type identities struct{ running workloads }
 
 func (i identities) Find(ctx context.Context, w identity.WorkloadIdentity) (identity.WorkloadIdentity, error) {
+	if strings.HasPrefix(w.Place, sandboxPlace) {
+		return i.findSandbox(ctx, w)
+	}
 	r, err := i.running.Find(ctx, node.Spec{ID: w.ID, Workspace: w.Workspace, Name: w.Name})
+	w.Labels = r.Labels
+	return w, err
+}
+
+const sandboxPlace = "sandboxes/"
+
+// findSandbox accepts the credentials of a virtual machine only from inside it, because its memory
+// can be copied. In such a copy they stand for the copy, so that its processes keep working.
+func (i identities) findSandbox(ctx context.Context, w identity.WorkloadIdentity) (identity.WorkloadIdentity, error) {
+	caller, _ := ctx.Value(http.LocalAddrContextKey).(node.Caller)
+	if slices.Contains(caller.Ancestors, w.ID) {
+		w.ID, w.Name, w.Place = caller.ID, caller.Name, sandboxPlace+caller.Name
+	}
+	r, err := i.running.p.sandboxes.Find(ctx, node.Spec{ID: w.ID, Workspace: w.Workspace, Name: w.Name})
+	if err == nil && r.Isolation == node.IsolationVM && caller.ID != w.ID {
+		err = errs.E("", errs.NotExist, "the credentials of a virtual machine are valid only inside it", nil)
+	}
 	w.Labels = r.Labels
 	return w, err
 }

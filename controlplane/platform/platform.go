@@ -201,6 +201,7 @@ func (p *Platform) newDrives(records kernel.Records) *drive.Service {
 	s := &drive.Service{
 		Drives:  kernel.NewCollection[drive.Stored, drive.State](records, "drive"),
 		Cluster: p.Drives, Tokens: p.Tokens, Issuer: p.Directory, Regions: p.Regions, Workspace: p.Workspace, Workloads: workloads{p},
+		PruneOnGrant: p.VirtualMachines,
 		FindWorkspace: func(ctx context.Context, name string) error {
 			_, err := p.Directory.GetWorkspace(ctx, name)
 			return err

@@ -25,7 +25,8 @@ import (
 
 // host is a node.Agent that mounts a drive when a request asks for one.
 type host struct {
-	granter node.Granter
+	granter   node.Granter
+	isolation node.Isolation
 
 	mu   sync.Mutex // guards runs
 	runs map[string]node.Spec
@@ -35,7 +36,7 @@ func (h *host) Start(_ context.Context, s node.Spec) (node.State, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.runs[s.ID] = s
-	return node.State{ID: s.ID, Phase: node.Running}, nil
+	return node.State{ID: s.ID, Phase: node.Running, Isolation: h.isolation}, nil
 }
 
 func (h *host) Suspend(ctx context.Context, id string) error { return h.Delete(ctx, id) }

@@ -2,6 +2,7 @@ package mounter
 
 import (
 	"context"
+	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -147,6 +148,7 @@ func (c *Client) Watch(ctx context.Context) (stopped bool, err error) {
 // to drop those writes.
 func (c *Client) Stop(ctx context.Context, discard bool) error {
 	if discard {
+		_ = os.WriteFile(file(c.Dir, discardedFile), nil, 0o600) // a full disk must not prevent the stop
 		if err := files(c.Dir).Abandon(ctx); err != nil {
 			return err
 		}
@@ -164,6 +166,15 @@ func (c *Client) Stop(ctx context.Context, discard bool) error {
 		return err
 	}
 	return l.Close()
+}
+
+const discardedFile = "discarded"
+
+// Discarded reports whether the daemon was told to drop unflushed writes and stop,
+// and none has started since.
+func (c *Client) Discarded() bool {
+	_, err := os.Stat(file(c.Dir, discardedFile))
+	return err == nil
 }
 
 // Restart replaces the daemon by one that runs program; its mounts go on. It reports

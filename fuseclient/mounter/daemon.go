@@ -79,6 +79,9 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 		return err
 	}
 	defer process.Unlock()
+	if err := os.RemoveAll(file(cfg.Dir, discardedFile)); err != nil {
+		return err
+	}
 	link, err := fuseclient.NewLink(fuseclient.LinkConfig{
 		Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Disk: cfg.Disk, Log: cfg.Log, Server: cfg.Guest.Cluster, Cache: int64(cfg.Guest.Buffer),
 	})
@@ -158,6 +161,12 @@ func (d *server) handle(ctx context.Context, op string, args json.RawMessage) (a
 			return nil, err
 		}
 		return nil, d.applyToAll(ctx, op, force)
+	case "tokens":
+		tokens, err := daemon.Args[[]string](op, args)
+		if err != nil {
+			return nil, err
+		}
+		return nil, d.replaceTokens(tokens)
 	case "list":
 		return d.list(), nil
 	case "metrics":

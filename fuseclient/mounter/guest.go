@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/capability"
 )
 
 // Guest configures a daemon inside a virtual machine, which has no key and shares
@@ -29,22 +30,31 @@ func (c *Client) Disown(ctx context.Context) error { return c.callIfRunning(ctx,
 // Resume ends Quiesce. It does not wait for the servers.
 func (c *Client) Resume(ctx context.Context) error { return c.callIfRunning(ctx, "resume", false) }
 
-func (c *Client) callIfRunning(ctx context.Context, op string, force bool) error {
+// ReplaceTokens gives each mount the token for its drive, path and mode, also those that are
+// detached but still in use. After Quiesce, no session uses the previous tokens again.
+func (c *Client) ReplaceTokens(ctx context.Context, tokens []string) error {
+	return c.callIfRunning(ctx, "tokens", tokens)
+}
+
+func (c *Client) callIfRunning(ctx context.Context, op string, args any) error {
 	if runs, err := c.Runs(ctx); err != nil || !runs {
 		return err
 	}
-	return c.call(ctx, op, force, nil)
+	return c.call(ctx, op, args, nil)
+}
+
+func (d *server) allMounts() (all []*mount) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, b := range d.sandboxes {
+		all = slices.AppendSeq(append(all, b.leaving...), maps.Values(b.mounts))
+	}
+	return all
 }
 
 // applyToAll serves Quiesce, Disown and Resume.
 func (d *server) applyToAll(ctx context.Context, op string, force bool) error {
-	var all []*mount
-	d.mu.Lock()
-	for _, b := range d.sandboxes {
-		all = slices.AppendSeq(append(all, b.leaving...), maps.Values(b.mounts))
-	}
-	d.mu.Unlock()
-	return forEachMount(all, func(m *mount) error {
+	return forEachMount(d.allMounts(), func(m *mount) error {
 		switch {
 		case m.client.Over():
 		case op == "quiesce":
@@ -61,6 +71,30 @@ func (d *server) applyToAll(ctx context.Context, op string, force bool) error {
 	})
 }
 
+func (d *server) replaceTokens(tokens []string) error {
+	return forEachMount(d.allMounts(), func(m *mount) error {
+		if m.client.Over() || m.disowned.Load() {
+			return nil
+		}
+		for _, token := range tokens {
+			claims, _, err := capability.Parse(token)
+			if err == nil && claims.Path == m.Path && claims.Mode == m.Mode && m.client.SetToken(token) == nil {
+				d.setFeedToken(m, token)
+				return nil
+			}
+		}
+		return errs.E("mounter", errs.Refused, "no new token for the drive at "+m.At, nil)
+	})
+}
+
+func (d *server) setFeedToken(m *mount, token string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if m.events != nil {
+		m.events.Token = token
+	}
+}
+
 // claim continues a disowned mount.
 func (d *server) claim(ctx context.Context, m *mount, r Request) error {
 	same := m.Mount
@@ -75,8 +109,6 @@ func (d *server) claim(ctx context.Context, m *mount, r Request) error {
 	m.Drive = r.Drive
 	d.mu.Unlock()
 	m.disowned.Store(false)
-	if m.events != nil {
-		m.events.Token = r.Token
-	}
+	d.setFeedToken(m, r.Token)
 	return errors.Join(m.client.Resume(ctx), d.followChanges(m))
 }

@@ -6,9 +6,10 @@
 // that asked for them. It is started when first needed, and found again through
 // its directory:
 //
-//	lock    flock held by the running daemon; the file is never removed
-//	start   flock held while a daemon is started; the file is never removed
-//	sock    control socket (package ctl)
+//	lock       flock held by the running daemon; the file is never removed
+//	start      flock held while a daemon is started; the file is never removed
+//	sock       control socket (package ctl)
+//	discarded  left by a stop that drops writes, until the next daemon starts
 //
 // The daemon does not record on disk what should be mounted; its callers know
 // that. If it dies, its keeper process starts another, which takes the mounts

@@ -154,8 +154,8 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 
 // eventSource is what a daemon needs to raise inotify events on a mount.
 type eventSource struct {
-	PID   int // of the sandbox's first process
-	Token string
+	PID   int    // of the sandbox's first process
+	Token string // guarded by server.mu
 
 	stop context.CancelFunc
 }
@@ -174,7 +174,13 @@ func (d *server) followChanges(m *mount) error {
 	if d.cfg.Guest.Cluster != nil {
 		ctx, m.events.stop = context.WithCancel(ctx)
 	}
-	return m.tree.FollowChanges(ctx, fmt.Sprintf("/proc/%d/root", m.events.PID), m.At, d.link.Feed(m.events.Token, m.Path))
+	feed := func(ctx context.Context) (func(context.Context) ([]meta.Change, error), error) {
+		d.mu.Lock()
+		token := m.events.Token
+		d.mu.Unlock()
+		return d.link.Feed(token, m.Path)(ctx)
+	}
+	return m.tree.FollowChanges(ctx, fmt.Sprintf("/proc/%d/root", m.events.PID), m.At, feed)
 }
 
 func (d *server) clientConfig(m *mount, token string) fuseclient.Config {

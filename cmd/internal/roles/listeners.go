@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/oci"
 	"agentdrive/controlplane/platform"
 	"agentdrive/internal/daemon/ctl"
 )
@@ -78,7 +79,7 @@ func (l *fairListener) Accept() (net.Conn, error) {
 		}
 		uid, err := peerUID(conn.(*net.UnixConn))
 		if sandbox := uid / node.SandboxIDs; err == nil && l.admit(sandbox) {
-			return &countedConn{conn, sandbox, sync.OnceFunc(func() { l.release(sandbox) })}, nil
+			return &countedConn{conn, sandbox, oci.CallerOf(uid), sync.OnceFunc(func() { l.release(sandbox) })}, nil
 		}
 		conn.Close()
 	}
@@ -125,6 +126,7 @@ func peerUID(conn *net.UnixConn) (uid uint32, err error) {
 type countedConn struct {
 	net.Conn
 	sandbox uint32
+	caller  node.Caller // from the start, because its user IDs pass to another sandbox when it ends
 	release func()
 }
 
@@ -132,6 +134,9 @@ type countedConn struct {
 func (c *countedConn) RemoteAddr() net.Addr {
 	return &net.UnixAddr{Net: "unix", Name: fmt.Sprint("@sandbox-", c.sandbox)}
 }
+
+// LocalAddr lets the platform check where a credential comes from.
+func (c *countedConn) LocalAddr() net.Addr { return c.caller }
 
 func (c *countedConn) Close() error {
 	c.release()

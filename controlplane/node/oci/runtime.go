@@ -1,9 +1,11 @@
 package oci
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
+	"log/slog"
 	"net"
 	"os"
 	"os/exec"
@@ -20,6 +22,7 @@ import (
 	"agentdrive/controlplane/node/egress"
 	"agentdrive/controlplane/node/network"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/trust"
 )
 
 // Images is where root filesystems come from; package image has them.
@@ -58,6 +61,11 @@ type Config struct {
 	// VM, unless nil, starts sandboxes in virtual machines. It needs Inside.
 	VM       *VMConfig
 	Memories node.StateStore // of hibernated sandboxes; nil: no hibernation
+	// Key and Servers replace and revoke the drive tokens of guests. Without a Key,
+	// that is left to a later process.
+	Key     *trust.Key
+	Servers []string
+	Log     *slog.Logger // nil: the default
 }
 
 // ListenFD is the descriptor of the API's listening socket in a sandbox.
@@ -73,6 +81,7 @@ type Runtime struct {
 	weaker      []string // about this host
 	lock        *os.File
 	lowers      *lowers
+	tokens      *guestTokens
 	rules       sync.Map // virtual machine to its *node.Egress, for Revive
 	clocks      sync.Map // virtual machine to the time of its last SyncClock
 	machineType string   // of new virtual machines
@@ -109,6 +118,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 		return nil, errs.E("sandbox.open", errs.IO, "", err)
 	}
 	r := &Runtime{cfg: cfg, runc: runc, controllers: controllers, weaker: weaker, busy: map[string]chan struct{}{}}
+	r.cfg.Log, r.tokens = cmp.Or(cfg.Log, slog.Default()), newGuestTokens(r)
 	if cfg.GVisor {
 		if r.runsc, r.runscFlags, err = findRunsc(ctx); err != nil {
 			return nil, err
@@ -129,6 +139,9 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	}
 	if err == nil {
 		err = r.recover(ctx)
+	}
+	if err == nil {
+		err = r.tokens.resume()
 	}
 	if err != nil {
 		return nil, errors.Join(err, r.Close())
@@ -176,6 +189,7 @@ func (r *Runtime) recover(ctx context.Context) error {
 
 // Close lets go of the directory. Sandboxes go on.
 func (r *Runtime) Close() error {
+	r.tokens.close()
 	var err error
 	if r.lowers != nil {
 		err = r.lowers.close()
@@ -388,6 +402,7 @@ func (r *Runtime) erase(ctx context.Context, id string, rec record) error {
 	if err := os.RemoveAll(r.path(id)); err != nil {
 		return errs.E("sandbox.delete", errs.IO, "", err)
 	}
+	r.tokens.revokeSoon(id) // a hibernated guest has no process to watch
 	return nil
 }
 

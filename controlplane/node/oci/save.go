@@ -29,8 +29,17 @@ type upperHandle struct {
 	Bytes    []byte // see name_to_handle_at(2)
 }
 
-// Save implements node.Saver.
+// Save implements node.Saver. The drive tokens in saved memory are revoked when it returns,
+// or with last when the sandbox ends.
 func (r *Runtime) Save(ctx context.Context, id string, w io.Writer, last bool, paused func() error) (_ node.Saved, err error) {
+	defer func() { // once the sandbox continues
+		if err == nil && !last {
+			err = r.tokens.revoke(ctx, id)
+		}
+		if err != nil {
+			r.tokens.revokeSoon(id)
+		}
+	}()
 	end, err := r.begin(ctx, id)
 	if err != nil {
 		return node.Saved{}, err
@@ -46,10 +55,13 @@ func (r *Runtime) Save(ctx context.Context, id string, w io.Writer, last bool, p
 		}
 	}()
 	saved := node.Saved{Image: rec.Image.Digest, Config: rec.Image, Memory: rec.VM != nil}
-	if saved.Memory {
-		return saved, r.saveVM(ctx, &rec, w, paused)
+	if !saved.Memory {
+		return saved, r.saveFiles(ctx, rec, w, paused)
 	}
-	return saved, r.saveFiles(ctx, rec, w, paused)
+	if err := r.saveVM(ctx, &rec, w, paused); err != nil || last {
+		return saved, err
+	}
+	return saved, r.tokens.replace(ctx, &rec)
 }
 
 // Continue implements node.Saver.

@@ -80,6 +80,23 @@ func slotOf(dir string) int {
 	return -1
 }
 
+// CallerOf returns the sandbox that has a user ID of the host, or the zero value.
+func CallerOf(uid uint32) node.Caller {
+	dir, err := os.Readlink(slotPath(int((uid - firstID) / idsEach)))
+	if uid < firstID || err != nil {
+		return node.Caller{}
+	}
+	return callerIn(dir)
+}
+
+func callerIn(dir string) node.Caller {
+	c, r := node.Caller{ID: filepath.Base(dir)}, &Runtime{cfg: Config{Dir: filepath.Join(dir, "..", "..")}}
+	if rec, err := r.read(c.ID); err == nil && rec.VM != nil {
+		c.Name, c.Ancestors = rec.VM.Spec.Name, rec.VM.Ancestors
+	}
+	return c
+}
+
 // freeSlot gives back slot n of the sandbox in dir; somebody else's is left.
 func freeSlot(n int, dir string) error {
 	if n < 0 {

@@ -54,6 +54,9 @@ type machine struct {
 	Revived   bool // loaded from Config.Memories, to which it returns if it dies before it is thawed
 	WasAwake  bool // frozen to be saved, not for standby
 	Stored    bool // Config.Memories may have something of it
+
+	Generations []string `json:",omitempty"` // of its drive tokens; see guestTokens
+	Ancestors   []string `json:",omitempty"` // as in node.Caller
 }
 
 // IsVM reports whether a sandbox exists and is a virtual machine.

@@ -3,10 +3,11 @@ package oci
 import (
 	"context"
 	"log/slog"
-	"maps"
+	"slices"
 	"sync"
 	"time"
 
+	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/internal/vminit"
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/mounter"
@@ -51,11 +52,7 @@ func (m *Mounter) Ensure(ctx context.Context, r mounter.Request) (existed bool, 
 	if err != nil {
 		return false, err
 	}
-	narrow, mayCreate := r, claims.Mode == meta.ReadWrite
-	if narrow.Token, err = guestToken(m.Key, claims, r.Mount); err != nil {
-		return false, err
-	}
-	if existed, err = m.inGuest(ctx, vminit.OpMount, narrow); !errs.Is(err, errs.NotExist) || !mayCreate {
+	if existed, err = m.inGuest(ctx, vminit.OpMount, r); !errs.Is(err, errs.NotExist) || claims.Mode != meta.ReadWrite {
 		return existed, err
 	}
 	// A reader may come before the writer that creates the path.
@@ -68,24 +65,23 @@ func (m *Mounter) Ensure(ctx context.Context, r mounter.Request) (existed bool, 
 	if err != nil {
 		return false, err
 	}
-	return m.inGuest(ctx, vminit.OpMount, narrow)
-}
-
-func guestToken(key *trust.Key, claims capability.Claims, m mounter.Mount) (string, error) {
-	labels := map[string]string{meta.LabelUntrusted: "true"}
-	maps.Copy(labels, claims.Labels)
-	claims.Path, claims.Mode, claims.Labels = m.Path, m.Mode, labels
-	return capability.Sign(key, claims)
+	return m.inGuest(ctx, vminit.OpMount, r)
 }
 
 // inGuest leaves a frozen guest alone. Requests thaw it first, so the caller only wants
-// to repair or flush its mounts, which are intact and flushed.
+// to repair its mounts, which are intact.
 func (m *Mounter) inGuest(ctx context.Context, op string, r mounter.Request) (existed bool, err error) {
 	reply := vminit.Reply{Existed: true}
 	err = m.Runtime.withVM(ctx, r.Sandbox, func(rec *record) (err error) {
-		if !rec.VM.Frozen || rec.VM.Adopting && op != vminit.OpRelease {
-			reply, err = m.Runtime.ask(ctx, r.Sandbox, op, vminit.Request{Mount: r})
+		if rec.VM.Frozen && !rec.VM.Adopting {
+			return nil
 		}
+		if op == vminit.OpMount {
+			if r.Token, err = m.Runtime.tokens.issue(m.Key, rec, r); err != nil {
+				return err
+			}
+		}
+		reply, err = m.Runtime.ask(ctx, r.Sandbox, op, vminit.Request{Mount: r})
 		return err
 	})
 	return reply.Existed, err
@@ -112,16 +108,34 @@ func (m *Mounter) Block(ctx context.Context, sandbox string, pid int, at string)
 	return m.atPath(ctx, vminit.OpBlock, sandbox, at)
 }
 
-// Release is as in mounter.Client, but gives up on a guest after flushPatience.
+// Watch is as in mounter.Client, except that a daemon which must not stay stopped counts as dead.
+func (m *Mounter) Watch(ctx context.Context) (stopped bool, err error) {
+	if stopped, err = m.Client.Watch(ctx); err != nil || !stopped {
+		return stopped, err
+	}
+	return m.staysStopped(ctx)
+}
+
+// staysStopped is false while guests need the daemon's proxy, unless their writes are to be discarded.
+func (m *Mounter) staysStopped(ctx context.Context) (bool, error) {
+	if m.Discarded() {
+		return true, nil
+	}
+	all, err := m.Runtime.List(ctx)
+	return !slices.ContainsFunc(all, func(s node.State) bool { return s.Isolation == node.IsolationVM && s.PID != 0 }), err
+}
+
+// Release is as in mounter.Client, but also ends a guest's processes, and gives up on
+// the guest after flushPatience.
 func (m *Mounter) Release(ctx context.Context, sandbox string, pid int) error {
 	if pid == 0 || !m.Runtime.IsVM(sandbox) {
 		m.flushing.Delete(sandbox)
 		return m.Client.Release(ctx, sandbox, pid)
 	}
-	if runs, err := m.Runs(ctx); err != nil || !runs {
-		return err // without the proxy it cannot flush
+	if m.Discarded() && m.PID() == 0 {
+		return nil
 	}
-	err := m.atPath(ctx, vminit.OpRelease, sandbox, "")
+	err := m.Runtime.withVM(ctx, sandbox, func(rec *record) error { return m.drain(ctx, rec) })
 	if err == nil {
 		return nil
 	}
@@ -130,4 +144,27 @@ func (m *Mounter) Release(ctx context.Context, sandbox string, pid int) error {
 	}
 	m.Log.Error("a guest does not flush its drives; its buffered writes are lost", "sandbox", sandbox, "err", err)
 	return nil
+}
+
+// drain publishes all that a guest has written, and halts it.
+func (m *Mounter) drain(ctx context.Context, rec *record) error {
+	if rec.VM.Paused || rec.VM.Adopting || !rec.alive() { // it was quiesced, and has not run since
+		return nil
+	}
+	if err := m.Start(ctx); err != nil { // for the proxy
+		return err
+	}
+	if err := m.Runtime.unpause(rec); err != nil { // its freeze may have failed
+		return err
+	}
+	if err := m.Runtime.tell(ctx, rec.ID, vminit.OpRelease, vminit.Request{}); err != nil {
+		return err
+	}
+	// Files that are still open take writes until their processes end.
+	err := m.Runtime.tell(ctx, rec.ID, vminit.OpHalt, vminit.Request{})
+	awaitExit(rec)
+	if !rec.alive() { // it may power off before its answer arrives
+		return nil
+	}
+	return err
 }

@@ -3,6 +3,7 @@ package oci
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -40,7 +41,7 @@ const (
 func (r *Runtime) newMachine(s node.Spec, imageFile string) *machine {
 	m := &machine{
 		Spec:      node.Spec{ID: s.ID, Workspace: s.Workspace, Name: s.Name, MemoryMiB: s.MemoryMiB, Holder: s.Holder, Volumes: outerFirst(s.Volumes)},
-		ImageFile: imageFile, HasEgress: s.Egress != nil,
+		ImageFile: imageFile, HasEgress: s.Egress != nil, Generations: []string{rand.Text()},
 		Hardware: qemu.Hardware{
 			Machine: r.machineType, Emulated: r.cfg.VM.Emulated, CPUs: 1, ReadOnly: []bool{true},
 			MemoryMiB: s.MemoryMiB + guestOverheadMiB + 4*vminit.BufferMiB(s.MemoryMiB),
@@ -159,6 +160,9 @@ func (l *launch) startQEMU(ctx context.Context, rec *record, incoming bool) erro
 		cmd.ExtraFiles = slices.Concat(sockets, disks)
 		err = l.start(cmd, config)
 		rec.PID, rec.Born = l.pid, l.born
+		if err == nil {
+			l.r.tokens.watch(*rec)
+		}
 		return err
 	})
 }

@@ -23,10 +23,17 @@ type memoryHeader struct {
 	Processor   qemu.Processor `json:",omitzero"` // earlier releases saved none
 	Image       string         // the file's name, which is its digest
 	Superblocks []uint32       // of the volumes
+	Sandboxes   []string       `json:",omitempty"` // that have run with this memory, the latest last
 }
 
+// maxAncestors bounds a machine's record. The first is always kept, since it started the oldest processes.
+const maxAncestors = 256
+
 func (m *machine) header() (memoryHeader, error) {
-	h := memoryHeader{Hardware: m.Hardware, Image: filepath.Base(m.ImageFile)}
+	h := memoryHeader{Hardware: m.Hardware, Image: filepath.Base(m.ImageFile), Sandboxes: append(slices.Clone(m.Ancestors), m.Spec.ID)}
+	if len(h.Sandboxes) > maxAncestors {
+		h.Sandboxes = slices.Delete(h.Sandboxes, 1, 2)
+	}
 	for _, d := range m.Devices {
 		sum, err := d.superblockSum()
 		if err != nil {
@@ -77,6 +84,7 @@ func (l *launch) loadMemory(ctx context.Context, rec *record, memory io.Reader) 
 		return errUnloadable("it was saved with other volumes", nil)
 	}
 	rec.VM.Hardware, rec.VM.Frozen, rec.VM.Paused = saved.Hardware, true, true
+	rec.VM.Ancestors = slices.DeleteFunc(saved.Sandboxes, func(id string) bool { return id == rec.ID })
 	if err := l.startQEMU(ctx, rec, true); err != nil {
 		return err
 	}

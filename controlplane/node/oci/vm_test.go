@@ -5,16 +5,19 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/internal/vminit"
 	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/errs"
 )
 
 // fakeVM is the record of a machine whose monitor and guest are served by the test.
@@ -26,8 +29,13 @@ type fakeVM struct {
 
 	refused  atomic.Value // the command or operation that fails
 	dies     atomic.Bool  // when its guest refuses
+	unknown  atomic.Value // the operation that its guest is too old for
 	grown    atomic.Int32
 	memories atomic.Int32
+
+	mu     sync.Mutex // guards the fields below
+	ops    []string
+	tokens []string // the last that the guest was given
 }
 
 const fakeID = "fake"
@@ -35,6 +43,8 @@ const fakeID = "fake"
 func newFakeVM(t *testing.T, m *machine) *fakeVM {
 	f := &fakeVM{t: t, process: exec.Command("sleep", "infinity")}
 	f.r = &Runtime{cfg: Config{Dir: t.TempDir(), VM: new(VMConfig), Memories: f}, busy: map[string]chan struct{}{}}
+	f.r.cfg.Log, f.r.tokens = slog.New(slog.NewTextHandler(t.Output(), nil)), newGuestTokens(f.r)
+	t.Cleanup(func() { f.r.tokens.close() })
 	f.refused.Store("")
 	f.memories.Store(1)
 	f.check(f.process.Start())
@@ -56,7 +66,7 @@ func newFakeVM(t *testing.T, m *machine) *fakeVM {
 				if command.Execute == f.refused.Load() {
 					fmt.Fprintln(conn, `{"error": {"desc": "refused"}}`)
 				} else {
-					fmt.Fprintln(conn, `{"return": {}}`)
+					fmt.Fprintln(conn, `{"return": {"status": "completed", "model": {"props": {"vendor": "fake"}}}}`)
 				}
 			}
 			conn.Close()
@@ -72,14 +82,31 @@ func (f *fakeVM) check(err error) {
 	}
 }
 
-func (f *fakeVM) answer(_ context.Context, op string, _ json.RawMessage) (any, error) {
+func (f *fakeVM) answer(_ context.Context, op string, args json.RawMessage) (any, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var r vminit.Request
+	if err := json.Unmarshal(args, &r); err != nil {
+		return nil, err
+	}
+	f.ops = append(f.ops, op)
 	if op == f.refused.Load() {
 		if f.dies.Load() {
 			f.process.Process.Kill()
 		}
 		return nil, errors.New("refused")
-	} else if op == vminit.OpGrow {
+	}
+	switch op {
+	case f.unknown.Load():
+		return nil, errs.E("", errs.Unsupported, op, nil)
+	case vminit.OpGrow:
 		f.grown.Add(1)
+	case vminit.OpMount:
+		f.tokens = []string{r.Mount.Token}
+	case vminit.OpTokens:
+		f.tokens = r.Tokens
+	case vminit.OpHalt:
+		f.process.Process.Kill()
 	}
 	return vminit.Reply{}, nil
 }

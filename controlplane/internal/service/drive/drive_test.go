@@ -372,6 +372,21 @@ func TestLessIsTakenBack(t *testing.T) {
 	}
 }
 
+func TestPruneOnGrant(t *testing.T) {
+	a := workload("a", "local")
+	f := setup(t, a)
+	f.PruneOnGrant = true
+	if _, err := f.call(f.create, "default", "", drive("d")); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := f.Grant(t.Context(), node.Spec{ID: a.ID}, node.DriveMount{Drive: "d"}); err != nil {
+		t.Fatal(err)
+	}
+	if !reflect.DeepEqual(f.tokens.live, [][]string{{a.ID}}) {
+		t.Errorf("pruning has spared %v", f.tokens.live)
+	}
+}
+
 func TestClusterNames(t *testing.T) {
 	s := &Service{Workspace: "default"}
 	long := strings.Repeat("a", 49)

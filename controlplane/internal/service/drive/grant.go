@@ -63,6 +63,9 @@ func (s *Service) Grant(ctx context.Context, spec node.Spec, m node.DriveMount) 
 			return node.Grant{}, err
 		}
 		if same.Generation == r.Generation && same.UID == r.UID && maps.Equal(now.Labels, w.Labels) {
+			if s.PruneOnGrant {
+				s.pruneRevocations(ctx, r)
+			}
 			return g, nil
 		}
 	}

@@ -39,6 +39,8 @@ type Service struct {
 	Meta           *metaclient.Client
 	DeletedParents *kernel.Collection[Stored, State]
 	S3             *S3 // nil if there is no endpoint
+	// PruneOnGrant is for hosts that revoke the tokens of every workload that ends.
+	PruneOnGrant bool
 
 	pruned recentDrives
 }

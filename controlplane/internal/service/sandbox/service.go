@@ -73,6 +73,7 @@ type Running struct {
 	Name      string
 	Region    string
 	Labels    map[string]string
+	Isolation node.Isolation // of the instance that started last
 }
 
 const (
@@ -469,5 +470,5 @@ func mayRun(r *resource) []Running {
 
 // running describes the nth instance of r.
 func running(r *resource, n int) Running {
-	return Running{ID: instance(r, n), Workspace: r.Workspace, Name: r.Name, Region: r.Spec.Region, Labels: r.Meta.Labels}
+	return Running{ID: instance(r, n), Workspace: r.Workspace, Name: r.Name, Region: r.Spec.Region, Labels: r.Meta.Labels, Isolation: r.Status.Isolation}
 }

@@ -182,6 +182,8 @@ func (m *machine) answer(ctx context.Context, op string, args json.RawMessage) (
 		err = m.grow(r.Sizes)
 	case OpClock:
 		err = correctClock(r.Now)
+	case OpMetrics:
+		reply.Metrics, err = m.drives.Metrics(ctx)
 	case OpMount, OpUnmount, OpBlock:
 		reply.Existed, err = m.changeMount(ctx, op, r.Mount)
 	case OpRelease:
@@ -192,6 +194,8 @@ func (m *machine) answer(ctx context.Context, op string, args json.RawMessage) (
 		}
 	case OpAdopt:
 		err = m.adopt(ctx, r.Boot)
+	case OpTokens:
+		err = m.drives.ReplaceTokens(ctx, r.Tokens)
 	case OpThaw:
 		err = m.thaw(ctx)
 	case OpHalt:

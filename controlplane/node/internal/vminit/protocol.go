@@ -12,6 +12,7 @@ import (
 
 	"agentdrive/controlplane/node"
 	"agentdrive/fuseclient/mounter"
+	"agentdrive/internal/obs"
 )
 
 // Addresses on the link between a guest and its host.
@@ -45,14 +46,16 @@ const (
 	OpPing    = "ping"
 	OpBoot    = "boot"
 	OpSignal  = "signal"
-	OpGrow    = "grow"  // enlarge the filesystems of volumes
-	OpClock   = "clock" // correct the drift of the clock
+	OpGrow    = "grow"    // enlarge the filesystems of volumes
+	OpClock   = "clock"   // correct the drift of the clock
+	OpMetrics = "metrics" // of the mount daemon
 	OpMount   = "mount"
 	OpUnmount = "unmount"
 	OpBlock   = "block"
 	OpRelease = "release"
 	OpFreeze  = "freeze" // stop the workload, quiesce its drives and flush its volumes
 	OpAdopt   = "adopt"  // a frozen copy becomes the sandbox in Boot; its drives need OpMount
+	OpTokens  = "tokens" // replace the tokens of a frozen guest's drives
 	OpThaw    = "thaw"
 	OpHalt    = "halt" // end the workload and flush everything
 )
@@ -67,12 +70,14 @@ type Request struct {
 	Signal syscall.Signal  `json:",omitempty"`
 	Force  bool            `json:",omitempty"` // OpFreeze gives up file locks
 	Sizes  []int64         `json:",omitempty"` // OpGrow: the least size of each of Boot.Volumes
+	Tokens []string        `json:",omitempty"` // OpTokens
 }
 
 // Reply has the results of all operations.
 type Reply struct {
-	Processes int  `json:",omitempty"` // OpSignal
-	Existed   bool `json:",omitempty"` // OpMount
+	Processes int          `json:",omitempty"` // OpSignal
+	Existed   bool         `json:",omitempty"` // OpMount
+	Metrics   []obs.Sample `json:",omitempty"` // OpMetrics
 }
 
 // Boot describes the sandbox.
