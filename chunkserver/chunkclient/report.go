@@ -38,3 +38,11 @@ func (c *Client) Traffic(ctx context.Context, g chunk.Grant, allowances []chunk.
 func (c *Client) SetRoster(ctx context.Context, g chunk.Grant, roster chunk.Roster) error {
 	return c.call(ctx, chunkrpc.SetRoster, &chunkrpc.RosterRequest{Grant: g, Roster: roster}, &chunkrpc.Empty{})
 }
+
+// Uploads replaces the pauses of the grant's group, and returns what its chunk.Metered sessions have
+// stored since the previous call. Servers up to release 5fe0fb56 answer errs.Unsupported.
+func (c *Client) Uploads(ctx context.Context, g chunk.Grant, pauses []chunk.Pause) ([]chunk.Info, error) {
+	var reply chunkrpc.ListReply
+	err := c.call(ctx, chunkrpc.Uploads, &chunkrpc.UploadsRequest{Grant: g, Pauses: pauses}, &reply)
+	return reply.Infos, err
+}

@@ -44,6 +44,7 @@ func samples() []wire.Message {
 		&RosterRequest{Grant: g, Roster: chunk.Roster{Live: []uint64{1, 2}, Next: 3, Until: 4}},
 		&DigestsRequest{Grant: g, Key: chunk.DigestKey{1}, IDs: ids},
 		&DigestsReply{Digests: []chunk.Digest{{}, {Info: chunk.Info{ID: ids[0], Owner: g.Owner, Len: 3}, Sum: [16]byte{4}}}},
+		&UploadsRequest{Grant: g, Pauses: []chunk.Pause{{Drive: 1, First: 2, Last: 3}}},
 		&PullRequest{Grant: g, From: "host:1", IDs: ids},
 		&PullReply{Results: []rpcerr.Record{{}, rpcerr.NewRecord(errs.E("op", errs.IO, "m", nil))}},
 	}

@@ -63,3 +63,25 @@ func (c copies) checkNotCold(ctx context.Context, op string, g *chunk.Grant, id 
 	}
 	return nil
 }
+
+// ofAnotherGroup reports whether a block here is not the one that the grant's group means by its id.
+// A session that has seen an id can publish other data under it in a group that does not know it.
+func ofAnotherGroup(g *chunk.Grant, info *chunk.Info) bool {
+	return info != nil && g.Owner.Group != 0 && info.Owner.Group != 0 && info.Owner.Group != g.Owner.Group
+}
+
+// deleteOwn deletes blocks, except for those of other groups.
+func (c copies) deleteOwn(ctx context.Context, g *chunk.Grant, ids []chunk.BlockID) error {
+	own, lookup := make([]chunk.BlockID, 0, len(ids)), *g
+	lookup.Rights |= chunk.RightRead
+	for _, id := range ids {
+		info, err := find(ctx, c.s.store, &lookup, id)
+		if err != nil {
+			return err
+		}
+		if !ofAnotherGroup(g, info) {
+			own = append(own, id)
+		}
+	}
+	return c.s.store.Delete(ctx, *g, own)
+}

@@ -81,3 +81,24 @@ func BenchmarkDigest(b *testing.B) {
 		key.Sum(data)
 	}
 }
+
+func TestGroupsKeepToTheirOwnBlocks(t *testing.T) {
+	n, here, there := memnet.New(), memstore.New(chunktest.Cluster), memstore.New(chunktest.Cluster)
+	victim, fake := chunktest.Block(1, 100), chunktest.Block(2, 100)
+	fake.ID, fake.Owner.Group = victim.ID, victim.Owner.Group+1
+	chunktest.MustPut(t, here, victim)
+	chunktest.MustPut(t, there, fake)
+	c, g, ids := dial(t, n.Host("m1"), serve(t, n.Host("c1"), "c1:0", here)), chunktest.Grant(), []chunk.BlockID{victim.ID}
+	g.Owner = chunk.Owner{Group: fake.Owner.Group}
+	g.Sign(chunktest.Key)
+	results, err := c.Pull(t.Context(), g, serve(t, n.Host("c2"), "c2:0", there), ids)
+	if err := errors.Join(err, c.Delete(t.Context(), g, ids)); err != nil {
+		t.Fatal(err)
+	}
+	chunktest.WantKind(t, results[0].Err, errs.Exist)
+	chunktest.WantBlock(t, here, victim)
+	_, err = c.Fetch(t.Context(), g, victim.ID)
+	chunktest.WantKind(t, err, errs.NotExist)
+	_, err = chunk.Get(t.Context(), c, g, victim.ID, 0, 1)
+	chunktest.WantKind(t, err, errs.NotExist)
+}

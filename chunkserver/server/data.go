@@ -181,8 +181,8 @@ func (s *Server) put(ctx context.Context, head, payload []byte, kind chunkrpc.Ki
 	if kind == chunkrpc.Append {
 		s.tenants.markActive(req.Grant.Owner) // a flush must not wait for the volume's large writes
 		err = s.appendRecord(ctx, req.Grant, b)
-	} else if err = (copies{s}).checkNotCold(ctx, op, &req.Grant, b.ID); err == nil {
-		err = s.tenants.inTurn(req.Grant.Owner, len(payload), func() error { return s.store.Put(ctx, req.Grant, b) })
+	} else {
+		err = s.uploads.put(ctx, op, &req.Grant, b)
 	}
 	if err != nil {
 		return nil, err
@@ -202,7 +202,7 @@ func (s *Server) get(ctx context.Context, head []byte, to *requestMemory) (wire.
 	if err := s.allow(op, &req.Grant, chunk.RightRead); err != nil {
 		return nil, nil, err
 	}
-	if err := s.rosters.allowRead(&req.Grant); err != nil {
+	if err := s.rosters.allow(op, &req.Grant); err != nil {
 		return nil, nil, err
 	}
 	if err := chunk.CheckRange(op, req.ID, req.Off, req.Length, chunk.MaxBlock); err != nil {

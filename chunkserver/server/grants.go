@@ -40,14 +40,11 @@ func owns(op string, g *chunk.Grant, owner *chunk.Owner) error {
 // reaches checks that a grant reaches a block. One that is not here is
 // errs.NotExist for every session, which makes a mount fetch its extent map again.
 func (s *Server) reaches(ctx context.Context, g *chunk.Grant, id chunk.BlockID, proven bool) error {
-	if g.Owner.Drive == 0 {
-		return nil
-	}
 	info, err := find(ctx, s.store, g, id)
 	switch {
 	case err != nil:
 		return err
-	case info == nil && g.Root != 0 && !proven:
+	case info == nil && g.Root != 0 && !proven, ofAnotherGroup(g, info):
 		return errs.E(opGet, errs.NotExist, fmt.Sprintf("block %s", id), nil)
 	case info != nil && !reachesOwner(g, &info.Owner, proven):
 		return unreachable(id)

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 
 	"agentdrive/chunkserver/chunk"
@@ -81,6 +82,9 @@ func (s *Server) present(ctx context.Context, g *chunk.Grant, peer *chunkclient.
 	info, err := find(ctx, s.store, g, id)
 	if info == nil || err != nil {
 		return false, err
+	}
+	if ofAnotherGroup(g, info) {
+		return false, errs.E("chunk.pull", errs.Exist, fmt.Sprintf("group %d has a block with the id %s", info.Owner.Group, id), nil)
 	}
 	key := chunk.NewDigestKey()
 	there, err := peer.Digests(ctx, *g, key, []chunk.BlockID{id})

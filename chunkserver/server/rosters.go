@@ -11,7 +11,7 @@ import (
 	"agentdrive/internal/wire"
 )
 
-// rosters keeps ended sessions from reading with grants that have not expired yet. It is not
+// rosters keeps ended sessions from using grants that have not expired yet. It is not
 // stored: a leader repeats its roster for as long as that voids any grant.
 type rosters struct {
 	mu      sync.RWMutex
@@ -30,11 +30,11 @@ func (r *rosters) set(group uint32, roster chunk.Roster) {
 	}
 }
 
-func (r *rosters) allowRead(g *chunk.Grant) error {
+func (r *rosters) allow(op string, g *chunk.Grant) error {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if roster := r.byGroup[g.Owner.Group]; g.Owner.Drive != 0 && roster.Voids(g) {
-		return errs.E(opGet, errs.Refused, fmt.Sprintf("session %d has ended", g.Owner.Session), nil).WithHint("open a new session")
+		return errs.E(op, errs.Refused, fmt.Sprintf("session %d has ended", g.Owner.Session), nil).WithHint("open a new session")
 	}
 	return nil
 }

@@ -58,6 +58,7 @@ type Server struct {
 	witness *witness
 	tenants tenants
 	rosters rosters
+	uploads *uploads
 
 	logLocks    logLocks
 	layouts     layouts
@@ -101,6 +102,7 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 	}
 	s := &Server{store: store, cfg: cfg, witness: witness, pulls: make(chan struct{}, cfg.PullBytes/chunk.MaxBlock),
 		peers: map[string]*chunkclient.Client{}, conns: map[net.Conn]bool{}}
+	s.uploads = newUploads(s)
 	s.fences.latest = map[uint32]chunk.FencingToken{}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.talks.Go(s.savePositions)
@@ -113,7 +115,8 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 	rpc.RegisterUnary(r, rpc.ErrorCodec{ToWire: rpcerr.ToStatus}, chunkrpc.Service, map[string]rpc.UnaryHandler{
 		chunkrpc.Has: method(s.has), chunkrpc.Delete: method(s.delete), chunkrpc.List: method(s.list), chunkrpc.Traffic: method(s.traffic),
 		chunkrpc.SetRoster: method(s.setRoster), chunkrpc.Digests: method(copies{s}.digests),
-		chunkrpc.Status: method(s.status), chunkrpc.Pull: method(s.pull), chunkrpc.Health: method(s.health),
+		chunkrpc.Uploads: method(s.uploads.exchange),
+		chunkrpc.Status:  method(s.status), chunkrpc.Pull: method(s.pull), chunkrpc.Health: method(s.health),
 		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard), chunkrpc.Decrypts: method(s.decrypts),
 		chunkrpc.CheckBucket: method(s.checkBucket), chunkrpc.PrepareBucket: method(s.prepareBucket),
 		chunkrpc.DeleteObjects: method(s.deleteObjects), chunkrpc.ListObjects: method(s.listObjects),
@@ -198,7 +201,8 @@ func (s *Server) delete(ctx context.Context, req *chunkrpc.DeleteRequest) (wire.
 	if err := chunk.CheckCount(op, len(req.IDs)); err != nil {
 		return nil, err
 	}
-	if err := s.fences.run(op, &req.Grant, func() error { return s.store.Delete(ctx, req.Grant, req.IDs) }); err != nil {
+	remove := func() error { return copies{s}.deleteOwn(ctx, &req.Grant, req.IDs) }
+	if err := s.fences.run(op, &req.Grant, remove); err != nil {
 		return nil, err
 	}
 	return &chunkrpc.Empty{}, nil

@@ -10,6 +10,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/capability"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	"agentdrive/metaserver/state"
@@ -326,4 +327,33 @@ func TestNoBlockIsStoredOverAColdOne(t *testing.T) {
 	wantError(t, w.store(g.welcome.Grant, id, "12345", 1), errs.Exist, "cold storage")
 	w.wantReadable(1)
 	g.store(chunk.BlockID{0xcc}, "new", 1)
+}
+
+func TestUploadsOfUntrustedSessionsAreMetered(t *testing.T) {
+	w, d := upgradedWorld(t)
+	w.call(1, meta.CallSetLimits, &meta.LimitsCall{Group: 1, Drive: d.ID, MaxBandwidth: new(uint64(1 << 20))}, &meta.Empty{})
+	g, trusted, h := w.guest(d, nil), w.open(d), w.srv.replicas.get(1)
+	large := chunk.Info{Owner: g.welcome.Grant.Owner, Len: chunk.MaxBlock}
+	h.gate.CountUploads(slices.Repeat([]chunk.Info{large}, 513), 1) // all that it may store
+	var err error
+	for uploads := maintenance.NewUnpublished(h.newEnv()); err == nil; err = uploads.Collect(w.ctx) {
+		if err = w.store(g.welcome.Grant, chunk.BlockID{1}, "one", 1); err != nil {
+			break
+		}
+	}
+	wantError(t, err, errs.Again, "limit")
+	if err := w.store(trusted.welcome.Grant, chunk.BlockID{2}, "two", 1); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestEndedSessionStoresNoBlocks(t *testing.T) {
+	w, d := upgradedWorld(t)
+	g := w.guest(d, nil)
+	w.call(1, meta.CallEndSession, &meta.EndSessionCall{Group: 1, Session: g.welcome.Session}, &meta.Empty{})
+	var err error
+	for ; err == nil; time.Sleep(10 * time.Millisecond) {
+		err = w.store(g.welcome.Grant, chunk.BlockID{1}, "one", 1)
+	}
+	wantError(t, err, errs.Refused, "has ended")
 }

@@ -41,6 +41,7 @@ func (g *guard) sign(grant *chunk.Grant, now int64, trusted bool) {
 		grant.Rights |= chunk.SlicesOnly
 	}
 	if !trusted {
+		grant.Rights |= chunk.Metered
 		if version, err := read(g.group.view, state.ClusterVersion); err == nil && version >= meta.ClusterV4 {
 			grant.Rights &^= chunk.ContentIDsOnly // every leader compares the copies
 		}

@@ -81,7 +81,7 @@ func (g *gate) sends(ef core.Send) bool {
 }
 
 func (g *gate) attach(stream core.StreamID, w *meta.Welcome) {
-	m := tenants.Mount{Session: w.Session, Drive: meta.DriveID(w.Grant.Owner.Drive)}
+	m := tenants.Mount{Session: w.Session, Drive: meta.DriveID(w.Grant.Owner.Drive), Untrusted: !g.streams.trusts(stream)}
 	err := g.replica.view(func(v kv.View) error {
 		session, err := state.FindSession(v, m.Session)
 		if err != nil {
@@ -155,6 +155,17 @@ func (g *gate) Allowances(servers int) (list []chunk.Allowance, needed, busy boo
 // CountReads implements maintenance.Tenants.
 func (g *gate) CountReads(reads []chunk.Reads) {
 	g.with(func(s *tenants.Scheduler) { s.CountReads(g.now(), reads) })
+}
+
+// Pauses implements maintenance.Tenants.
+func (g *gate) Pauses() (list []chunk.Pause, inUse bool) {
+	g.with(func(s *tenants.Scheduler) { list, inUse = s.Pauses(g.now()) })
+	return list, inUse
+}
+
+// CountUploads implements maintenance.Tenants.
+func (g *gate) CountUploads(blocks []chunk.Info, copies int) {
+	g.with(func(s *tenants.Scheduler) { s.CountUploads(g.now(), blocks, copies) })
 }
 
 // Refresh implements maintenance.Tenants.

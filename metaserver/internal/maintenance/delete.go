@@ -86,20 +86,25 @@ func (m *Worker) replicas(f *tree.FreedBlock) []chunk.ServerID {
 // deleteFreed deletes blocks that nothing refers to, some time after their
 // last extent went, and forgets those that every member has deleted.
 func (m *Worker) deleteFreed(ctx context.Context, list []tree.FreedBlock) error {
-	by := map[chunk.ServerID][]chunk.BlockID{}
-	blocks := make([]chunk.BlockID, len(list))
+	if len(list) == 0 {
+		return nil
+	}
+	blocks, servers := make([]chunk.BlockID, len(list)), map[chunk.ServerID]bool{}
 	for i := range list {
 		blocks[i] = list[i].Key.Block
 		for _, id := range m.replicas(&list[i]) {
-			by[id] = append(by[id], blocks[i])
+			servers[id] = true
 		}
+	}
+	for _, s := range m.Map.ChunkServers { // a modified client may have stored copies on any
+		servers[s.ID] = true
 	}
 	m.Publications.noteDeleted(blocks)
 	failed := map[chunk.ServerID]bool{}
 	var all []error
-	for id, ids := range by { // the order does not matter
+	for id := range servers { // the order does not matter
 		err := m.askToDelete(ctx, id, func(ctx context.Context, c *chunkclient.Client) error {
-			return c.Delete(ctx, m.Grant(chunk.RightDelete), ids)
+			return c.Delete(ctx, m.Grant(chunk.RightDelete), blocks)
 		})
 		failed[id], all = err != nil, append(all, ignoring(err, Away))
 	}
@@ -138,6 +143,7 @@ func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
 	if err != nil || log.Session == se.ID { // its recovery needs the records
 		return err
 	}
+	owner := chunk.Owner{Group: m.ID, Drive: uint64(se.Drive), Session: uint64(se.ID), Epoch: se.Epoch}
 	var failed []error
 	for _, srv := range m.Map.ChunkServers {
 		var done bool
@@ -151,7 +157,9 @@ func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
 		if done {
 			continue
 		}
-		err = m.askToDelete(ctx, srv.ID, func(ctx context.Context, c *chunkclient.Client) error { return m.sweepAt(ctx, se, c) })
+		err = m.askToDelete(ctx, srv.ID, func(ctx context.Context, c *chunkclient.Client) error {
+			return m.sweepAt(ctx, owner, c, func(chunk.BlockID) bool { return true })
+		})
 		if err != nil {
 			failed = append(failed, err)
 		} else if err := m.Group.Submit(ctx, &state.Swept{Session: se.ID, Server: srv.ID}); err != nil {
@@ -164,9 +172,14 @@ func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
 	return m.Group.Submit(ctx, &state.Swept{Session: se.ID})
 }
 
-// sweepAt goes through what one server has of a session.
-func (m *Worker) sweepAt(ctx context.Context, se *state.Session, st chunk.Store) error {
-	owner := chunk.Owner{Group: m.ID, Drive: uint64(se.Drive), Session: uint64(se.ID), Epoch: se.Epoch}
+// isPublished reports whether a stored block has a record. Data of another length under its id is no copy.
+func isPublished(v kv.View, id chunk.BlockID, length uint32) (bool, error) {
+	rec, ok, err := tree.Block(v, id)
+	return ok && rec.Len == length, err
+}
+
+// sweepAt deletes the chosen blocks of a session from one server, unless they are published.
+func (m *Worker) sweepAt(ctx context.Context, owner chunk.Owner, st chunk.Store, chosen func(chunk.BlockID) bool) error {
 	for after := (chunk.BlockID{}); ; {
 		page, err := st.List(ctx, m.Grant(chunk.RightRead), &owner, after, chunk.MaxPerCall)
 		if err != nil {
@@ -176,7 +189,10 @@ func (m *Worker) sweepAt(ctx context.Context, se *state.Session, st chunk.Store)
 		err = m.readToDelete(func(v kv.View) error {
 			for _, b := range page {
 				after = b.ID
-				ok, err := tree.BlockExists(v, b.ID)
+				if !chosen(b.ID) {
+					continue
+				}
+				ok, err := isPublished(v, b.ID, b.Len)
 				if err != nil {
 					return err
 				}

@@ -40,6 +40,7 @@ func (l *Loops) Run(ctx context.Context) {
 	wg.Go(func() { l.WriteLogs.m.runWhileLeading(ctx, "trimming write logs", l.WriteLogs.wake, l.WriteLogs.Pass) })
 	wg.Go(func() { (&trafficExchange{broadcaster{m: NewWorker(a.m.Env)}}).run(ctx) })
 	wg.Go(func() { (&rosterSender{broadcaster: broadcaster{m: NewWorker(a.m.Env)}}).run(ctx) })
+	wg.Go(func() { NewUnpublished(a.m.Env).run(ctx) })
 	wg.Go(func() { NewLeakCollector(a.m.Env).Run(ctx) })
 	wg.Wait()
 }

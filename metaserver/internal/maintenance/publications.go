@@ -104,6 +104,19 @@ func (p *Publications) noteDeleted(ids []chunk.BlockID) {
 	}
 }
 
+// beginDeletion is Begin for an unpublished block that is about to be deleted. It reports false
+// if a Write waits to publish the block.
+func (p *Publications) beginDeletion(session meta.SessionID, id chunk.BlockID) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	blocks := p.blocksLocked(session)
+	_, pending := blocks[id]
+	if !pending {
+		blocks[id] = pendingBlock{writes: 1, deleted: true}
+	}
+	return !pending
+}
+
 func (p *Publications) forget(session meta.SessionID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

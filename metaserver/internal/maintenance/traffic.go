@@ -11,6 +11,8 @@ import (
 type Tenants interface {
 	Allowances(servers int) (list []chunk.Allowance, needed, busy bool)
 	CountReads([]chunk.Reads)
+	Pauses() (list []chunk.Pause, inUse bool)
+	CountUploads(blocks []chunk.Info, copies int)
 	// Refresh samples the activity and reads the limits again, if that is due.
 	Refresh() error
 	// Changed receives when the chunk servers should hear of a limit at once.

@@ -78,7 +78,7 @@ func (s *Scheduler) Sample(now time.Duration) (unmounted []meta.DriveID) {
 			m.forgetUnanswered(now)
 			d.usedAt = now
 		}
-		if now > d.usedAt+unmountedMemory {
+		if now > d.usedAt+unmountedMemory && !d.overdraft.exceeded(now) {
 			delete(s.drives, id)
 		} else if len(d.mounts) == 0 {
 			unmounted = append(unmounted, id)

@@ -27,7 +27,7 @@ func (s *Scheduler) Allowances(now time.Duration, servers int) (list []chunk.All
 			busy = busy || len(d.mounts) > 0 && now < d.bytes.ReadyAt+3*limitBurst
 			for _, m := range d.mounts {
 				// A read holds locks on pages that the recall must invalidate. The mount's frames get their chance first.
-				if len(m.recalls) > 0 && now >= m.recalls[0].at+s.grace*5/4 {
+				if len(m.recalls) > 0 && now >= m.recalls[0].at+s.grace*5/4 && m.exemptible(now) {
 					a.Exempt = append(a.Exempt, uint64(m.Session))
 				}
 			}
@@ -49,10 +49,15 @@ func (s *Scheduler) CountReads(now time.Duration, reads []chunk.Reads) {
 		if r.Refused {
 			d.readsWaitUntil = now + limitBurst
 		}
+		trusted := false
 		for _, m := range d.mounts {
 			if m.Session == meta.SessionID(r.Session) {
 				m.countReads(now, r)
+				trusted = !m.Untrusted
 			}
+		}
+		if !trusted && d.limits.MaxBandwidth > 0 {
+			d.overdraw(now, meta.SessionID(r.Session), excess{bytes: float64(r.Bytes - r.Charged)})
 		}
 	}
 }

@@ -23,7 +23,7 @@ const (
 	Never time.Duration = math.MaxInt64
 
 	limitBurst = time.Second
-	// maxForcedDebt is the debt beyond which the work that recalls force through is free.
+	// maxForcedDebt is the debt beyond which the work that recalls force through is free, or overdraft.
 	maxForcedDebt = 10 * time.Second
 	// drainMargin is the weight that a mount can have buffered beyond its window.
 	drainMargin = 64
@@ -64,6 +64,7 @@ type drive struct {
 	mounts     []*mount
 	waiting    []*mount // those with delayed frames, in the order of their turns
 	usedAt     time.Duration
+	overdraft  overdraft
 
 	// Writes would always be first at the bucket, so they get half of it while block reads wait.
 	writes         pace.Bucket
@@ -79,6 +80,7 @@ type Mount struct {
 	DriveName string
 	Path      string
 	Limits    meta.Limits
+	Untrusted bool
 }
 
 type mount struct {
@@ -135,6 +137,7 @@ func (s *Scheduler) Attach(now time.Duration, stream core.StreamID, info Mount) 
 	s.mounts[stream], d.mounts, d.usedAt = m, append(d.mounts, m), now
 	s.limits[info.Drive] = info.Limits
 	s.setLimits(d, info.Limits)
+	d.noteSessions(now)
 }
 
 // Detach forgets a stream that the core has closed. Its client sends the delayed frames again.
@@ -171,6 +174,7 @@ func (s *Scheduler) setLimits(d *drive, limits meta.Limits) {
 	d.ops.Reset(float64(limits.MaxOps))
 	d.bytes.Reset(float64(limits.MaxBandwidth))
 	d.writes.Reset(d.bytes.Rate / 2)
+	d.overdraft.reset(limits)
 	for _, m := range d.mounts {
 		m.limitedUntil = 0
 		s.updateWindow(m)
@@ -294,14 +298,22 @@ func (m *mount) admit(now time.Duration, f meta.Frame, c cost) {
 	m.count(Counters{Ops: c.ops, Written: c.written})
 	m.work += c.weight()
 	m.drainLeft -= min(m.drainLeft, c.weight())
+	var free excess
 	if d.ops.Debt(now) < maxForcedDebt {
 		d.ops.Charge(now, c.ops)
+	} else {
+		free.ops = float64(c.ops)
 	}
 	if d.bytes.Debt(now) < maxForcedDebt {
 		d.bytes.Charge(now, c.written)
 		if now < d.readsWaitUntil {
 			d.writes.Charge(now, c.written)
 		}
+	} else {
+		free.bytes = float64(c.written)
+	}
+	if m.Untrusted {
+		d.overdraw(now, m.Session, free)
 	}
 	if m.yields {
 		d.share.Charge(now, c.weight())
@@ -309,12 +321,17 @@ func (m *mount) admit(now time.Duration, f meta.Frame, c cost) {
 	}
 }
 
+// exemptible reports whether recalls and unmounts may exempt the mount from the limits.
+func (m *mount) exemptible(now time.Duration) bool {
+	return !m.Untrusted || !m.drive.overdraft.cutsOff(now, m.Session)
+}
+
 // readyAt returns when a mount may do work of the given cost, and notes why it waits.
 func (s *Scheduler) readyAt(now time.Duration, m *mount, c cost) time.Duration {
-	if c.ops == 0 || m.queue.closing {
+	d, exemptible := m.drive, m.exemptible(now)
+	if c.ops == 0 || m.queue.closing && exemptible {
 		return 0
 	}
-	d := m.drive
 	at, reason := d.ops.ReadyAt, meta.SlowedByLimit
 	if c.written > 0 || c.readsData {
 		at = max(at, d.bytes.ReadyAt)
@@ -322,10 +339,13 @@ func (s *Scheduler) readyAt(now time.Duration, m *mount, c cost) time.Duration {
 	if c.written > 0 && now < d.readsWaitUntil {
 		at = max(at, min(d.writes.ReadyAt, d.readsWaitUntil))
 	}
-	if m.drainLeft > 0 && now < m.drainAt+2*s.grace {
+	if m.Untrusted {
+		at = max(at, d.overdraft.readyAt(now))
+	}
+	if exemptible && m.drainLeft > 0 && now < m.drainAt+2*s.grace {
 		at = min(at, m.drainAt)
 	}
-	if len(m.recalls) > 0 {
+	if exemptible && len(m.recalls) > 0 {
 		at = min(at, m.recalls[0].at+s.grace)
 	} else if m.yields && d.share.ReadyAt > at {
 		at, reason = d.share.ReadyAt, meta.SlowedByFairness
