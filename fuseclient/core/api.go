@@ -221,6 +221,10 @@ type Answer struct {
 	Local bool
 	// ReportRead asks for a ReadFinished event. Result is a *FilePlan then.
 	ReportRead bool
+	// Stale lists inodes that the operation has changed, perhaps without the
+	// kernel's knowledge. The adapter invalidates their attributes before it
+	// writes the reply (rule C11).
+	Stale []meta.Ino
 }
 
 // Cache holds the timeouts for which the kernel may cache an answer, in

@@ -87,6 +87,7 @@ func (c *Client) removeLocal(r *request, body meta.Op, dir, n *node, name string
 	c.removeEntry(dir, name)
 	c.logLocalOp(&record{timestamp: now, op: body}, dir, n)
 	c.cache.recent.setAbsent(dir.ino, name)
+	c.cache.noteStale(r, n)
 	r.local = true
 	c.answer(r, &meta.AttrResult{Attr: c.wb.withLocalWrites(n.attr)}, nil)
 	n.unlinked, n.heldName = n.attr.Nlink == 0, nil
@@ -143,6 +144,7 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 	}
 	res := &meta.AttrResult{Attr: c.wb.withLocalWrites(moved.attr)}
 	c.cache.recent.applyRename(m.Op, res, nil)
+	c.cache.noteStale(r, over)
 	r.local = true
 	c.answer(r, res, nil)
 }

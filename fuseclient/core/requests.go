@@ -23,8 +23,9 @@ type request struct {
 	args       any        // Request.Op
 	lockedDirs []meta.Ino // directories whose kernel lock it holds
 
-	local bool // see Answer
-	held  bool // held back by a Quiesce
+	stale []meta.Ino // see Answer
+	local bool       // see Answer
+	held  bool       // held back by a Quiesce
 
 	arrivedAt   Time
 	waited      bool // it was not answered in the step in which it arrived
@@ -60,7 +61,7 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, ti
 	if c.cachesForever() {
 		cache, timeouts = c.snapshotTimeouts(result)
 	}
-	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: timeouts, Local: r.local, ReportRead: reportRead})
+	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: timeouts, Local: r.local, ReportRead: reportRead, Stale: r.stale})
 	c.unlockDirs(r)
 }
 
@@ -243,6 +244,10 @@ func (c *Client) onServerReply(r *request, o *op, res meta.Result, err error) {
 	c.cache.recent.update(body, res, err)
 	if body.Kind().IsRead() {
 		c.cache.cacheReadResult(o, res, err)
+	} else if meta.Describe(body).Access == meta.RemovesNames {
+		for _, g := range o.grants { // they list every leased inode that it changed
+			c.cache.noteStale(r, c.leases.nodeOf(g.Ino))
+		}
 	}
 	if err != nil {
 		c.answerCached(r, nil, err, c.timeoutsFor(body, nil, err), nil)

@@ -27,19 +27,11 @@ import (
 // after 2^43 directories.
 const aliasBit = 1 << 63
 
-// aliasTable holds the aliases that the kernel has not forgotten yet.
+// aliasTable issues aliases.
 type aliasTable struct {
 	mu        sync.Mutex               // guards the fields below; a leaf
 	last      uint64                   // last node id issued
-	dentries  map[uint64]uint64        // by node id
-	byDentry  map[uint64]alias         // the latest alias at each dentry
 	restarted map[caller]restartedCall // renames that were restarted with ESTALE
-}
-
-// alias is an extra node id for an inode.
-type alias struct {
-	id  uint64
-	ino meta.Ino
 }
 
 // restartedCall is a system call that was answered with ESTALE.
@@ -49,34 +41,14 @@ type restartedCall struct {
 }
 
 func newAliasTable() *aliasTable {
-	return &aliasTable{
-		last: aliasBit, dentries: map[uint64]uint64{}, byDentry: map[uint64]alias{},
-		restarted: map[caller]restartedCall{},
-	}
+	return &aliasTable{last: aliasBit, restarted: map[caller]restartedCall{}}
 }
 
-func (t *aliasTable) add(ino meta.Ino, dentry uint64) (id uint64) {
+func (t *aliasTable) nextID() uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.last++
-	t.dentries[t.last], t.byDentry[dentry] = dentry, alias{t.last, ino}
 	return t.last
-}
-
-func (t *aliasTable) forget(id uint64) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if dentry := t.dentries[id]; t.byDentry[dentry].id == id {
-		delete(t.byDentry, dentry)
-	}
-	delete(t.dentries, id)
-}
-
-// inodeAt returns the inode that has an alias at a dentry, or 0.
-func (t *aliasTable) inodeAt(dentry uint64) meta.Ino {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.byDentry[dentry].ino
 }
 
 // restartCall answers any request on an alias. Such a request shows that the
@@ -131,7 +103,7 @@ func (f *fileSystem) aliasIfRenameRaced(h *fuse.InHeader, name string, a *meta.A
 		return // replacing the kernel's entry would detach the nested mount
 	}
 	f.backend.Forget(a.Ino, 1)
-	out.NodeId = c.aliases.add(a.Ino, dentry)
+	out.NodeId = c.aliases.nextID()
 	out.SetAttrTimeout(maxCacheTimeout) // for the permission check
 }
 

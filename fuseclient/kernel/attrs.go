@@ -123,6 +123,9 @@ func (c *conn) observe(call *Call, a *core.Answer) {
 	}
 	parents, object := changedInodes(call.op, a)
 	c.queueAttrInval(object, 0)
+	for _, ino := range a.Stale {
+		c.queueAttrInval(ino, 0)
+	}
 	c.observeNames(call, a)
 	var onlyThread uint32
 	if a.Local {
@@ -157,8 +160,10 @@ func (c *conn) observe(call *Call, a *core.Answer) {
 func (c *conn) observeNames(call *Call, a *core.Answer) {
 	switch op := call.op.(type) {
 	case *meta.Rename:
-		// The kernel does not see that the inode behind an alias loses a link.
-		c.queueAttrInval(c.aliases.inodeAt(dentryID(c.node(op.NewParent), op.NewName)), 0)
+		c.renamed.add(dentryID(c.node(op.OldParent), op.OldName))
+		if op.Flags&meta.RenameExchange != 0 {
+			c.renamed.add(dentryID(c.node(op.NewParent), op.NewName))
+		}
 	case *meta.Unlink:
 	default:
 		return
@@ -215,8 +220,8 @@ func replyAttrs(op any, a *core.Answer) iter.Seq2[*meta.Attr, core.Time] {
 // changedInodes returns the inodes whose attributes an operation changed: the
 // directories whose entries changed, and one other object. 0 means none. Inodes
 // that only gain or lose a link are left to the kernel, which updates the link
-// count together with the entry. Invalidating them would show the new count too
-// early.
+// count together with the entry, unless the answer lists them as Stale.
+// Invalidating them shows the new count early.
 func changedInodes(op any, a *core.Answer) (parents [2]meta.Ino, object meta.Ino) {
 	switch op := op.(type) {
 	case core.WriteFile:

@@ -166,8 +166,13 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, ou
 		f.fillEntry(out, a, core.Cache{Entry: core.Time(heldEntryTimeout)})
 		return fuse.OK
 	}
+	start := time.Now()
 	r, t, err := f.doEntry(h, &meta.Lookup{Parent: f.ino(h.NodeId), Name: name}, answerEntry, out)
 	if err == nil {
+		if t.Entry > 0 && f.conn.renamed.mayHaveCrossed(dentryID(h.NodeId, name), start) {
+			t.Entry = 0
+			out.SetEntryTimeout(0)
+		}
 		f.refreshACL(out)
 		f.aliasIfRenameRaced(h, name, &r.Attr, out)
 		if t.Entry > 0 {

@@ -115,8 +115,12 @@ func (f *memFS) Do(call *Call, op any) core.Answer {
 		return f.locks.set(call, l)
 	}
 	f.mu.Lock()
+	var stale []meta.Ino
+	if x, ok := op.(*meta.Rename); ok && f.inodes[x.NewParent] != nil {
+		stale = append(stale, f.inodes[x.NewParent].children[x.NewName])
+	}
 	r, err := f.exec(op)
-	a := core.Answer{Result: r, Err: err, Local: true}
+	a := core.Answer{Result: r, Err: err, Local: true, Stale: stale}
 	if err == nil || errs.Is(err, errs.NotExist) {
 		a.Cache = f.timeouts
 	}

@@ -63,6 +63,7 @@ type conn struct {
 	resizes         resizeTable
 	aliases         *aliasTable
 	moves           movedDirs
+	renamed         renamedEntries
 	probeSlots      chan struct{} // semaphore of the running probes
 	warnUnprobed    sync.Once     // warns that a probe failed
 	sequencer       *sequencer
@@ -376,8 +377,9 @@ func (c *conn) revokeRefs(refs replyRefs) {
 // forget releases n lookups of a node.
 func (c *conn) forget(node, n uint64) {
 	if node&aliasBit != 0 {
-		c.aliases.forget(node)
-	} else if n = c.nodes.forget(node, n); n > 0 {
+		return // an alias has no pin
+	}
+	if n = c.nodes.forget(node, n); n > 0 {
 		c.backend.Forget(c.ino(node), n)
 	}
 	if c.saved != nil && c.nodes.get(node).inherited {
