@@ -3,6 +3,7 @@ package kernel
 import (
 	"fmt"
 	"os"
+	"sync"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -155,5 +156,50 @@ func TestRenameOfMoved(t *testing.T) {
 		}
 		must(t, look(r[1]))
 	}
+	s.end()
+}
+
+// While a rename is between its two lookups, another thread revalidates the target and finds the
+// source there. The kernel discards that reply, so the rename still needs an alias. After an
+// earlier race, the adapter does not know that the kernel has an entry to revalidate.
+func TestRenameRaceAfterRace(t *testing.T) {
+	s := newFixture(t, nil)
+	mkdir := func(name string) meta.Ino {
+		return s.remoteMake(&meta.Make{Parent: s.dir, Name: name, Mode: meta.ModeDir | 0o755})
+	}
+	remoteRename := func(flags uint32) {
+		_, err := s.fs.execRemote(&meta.Rename{OldParent: s.dir, OldName: "a", NewParent: s.dir, NewName: "b", Flags: flags})
+		must(t, err)
+	}
+	rename := func() error { return unix.Rename(s.path("a"), s.path("b")) }
+	nodes := &s.m.conn.nodes
+	mkdir("a")
+	b := mkdir("b")
+	must(t, s.stat("")())
+	s.set(func(fs *memFS) { fs.timeouts = core.Cache{} })
+
+	s.fs.hang(isOp(func(*meta.Rename) bool { return true }))
+	done := s.start(rename)
+	remoteRename(meta.RenameExchange)
+	s.fs.releaseHeld()
+	must(t, <-done)
+	until(t, "the kernel forgets what it replaced", func() bool { return nodes.lookups(uint64(b)) == 0 })
+
+	a := mkdir("a")
+	var first sync.Once
+	s.fs.hang(func(op any) (hold bool) {
+		if lookupOf("b")(op) {
+			first.Do(func() { hold = true })
+		}
+		return hold
+	})
+	done = s.start(rename)
+	remoteRename(0)
+	looked := make(chan error)
+	go func() { looked <- s.stat("b")() }()
+	until(t, "the target is revalidated", func() bool { return nodes.get(uint64(a)).dentry == dentryID(uint64(s.dir), "b") })
+	s.fs.releaseHeld()
+	wantErrno(t, "the later rename", <-done, unix.ENOENT)
+	must(t, <-looked)
 	s.end()
 }

@@ -140,6 +140,7 @@ func (c *conn) observe(call *Call, a *core.Answer) {
 			if timeout > 0 {
 				n.attrReaders = n.attrReaders.with(call.thread)
 			}
+			n.noteShownTo(call.thread)
 			n.view.noteThreadReturned(call.thread)
 			call.outOfOrder = n.view.noteAnswer(attr, call)
 		})

@@ -13,7 +13,8 @@ type node struct {
 	lookups     uint64     // the kernel's lookup count
 	unpinned    uint64     // those lookups that have no pin at the Backend
 	dentry      uint64     // where the kernel last saw it (dentryID); 0 if unknown
-	movedAt     coarseTime // when a reply last showed it at a different dentry
+	movedAt     coarseTime // when a LOOKUP showed it at a different dentry; 0 once the kernel has it there
+	movedBy     uint32     // thread of that LOOKUP
 	opens       uint32     // handles not yet released
 	opener      uint32     // thread that opened it last; a probe may use its descriptor
 	paged       bool       // it may have cached pages, because there was a READ
@@ -112,16 +113,16 @@ func (t *nodeTable) addRefs(g replyRefs) {
 			if r.dentry == 0 || r.dentry == n.dentry {
 				return
 			}
-			// If the reply only tells the kernel that another inode has left
-			// this dentry, the kernel does not have this inode there yet.
-			if n.dentry != 0 && (!n.dir || t.dirs[r.dentry] != 0) {
-				n.movedAt = coarseNow()
+			// A LOOKUP may only revalidate another inode's entry. The kernel
+			// then discards the reply, and asks again under the directory's lock.
+			if n.dentry != 0 && g.lookup {
+				n.movedAt, n.movedBy = coarseNow(), g.thread
 			}
 			n.dentry = r.dentry
 		})
 	}
 	if g.opened != 0 {
-		t.modify(g.opened, func(n *node) { n.opens, n.movedAt = n.opens+1, 0 })
+		t.modify(g.opened, func(n *node) { n.opens++ })
 	}
 }
 
@@ -165,6 +166,14 @@ func (n node) mayHaveMoved(dentry uint64) bool {
 		return false
 	}
 	return n.dentry != 0 && n.dentry != dentry || n.movedAt.within(applyTime)
+}
+
+// noteShownTo records an answer with the inode's attributes. If it is for the
+// thread that found the inode moved, that thread has finished its lookup.
+func (n *node) noteShownTo(thread uint32) {
+	if thread != 0 && thread == n.movedBy {
+		n.movedAt = 0
+	}
 }
 
 // get returns a copy of a node, or the zero node if the kernel does not have

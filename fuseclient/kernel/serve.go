@@ -315,6 +315,7 @@ func (c *conn) run(req *request) {
 		c.epochs.noteListing(listing{req.node, req.pid})
 	}
 	refs := parseReplyRefs(req.header, req.call.op, reply)
+	refs.lookup, refs.thread = req.op == opLookup, req.pid
 	c.nodes.addRefs(refs)
 	if refs.opened != 0 {
 		access := uint32At(req.in[0], inHeaderBytes) & syscall.O_ACCMODE // in the flags of OPEN and CREATE

@@ -136,6 +136,8 @@ func errorReply(unique uint64, errno syscall.Errno) []byte {
 type replyRefs struct {
 	nodes  []nodeRef
 	opened uint64
+	lookup bool   // the reply is to a LOOKUP
+	thread uint32 // the calling thread
 }
 
 // nodeRef is an inode in a reply, and the dentry at which the kernel has it

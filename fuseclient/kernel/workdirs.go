@@ -250,8 +250,9 @@ func climbToRoot(fd int) (top int, ancestors []meta.Ino, err error) {
 // descend looks up names below dir, which should lead to want.
 func descend(dir int, names []string, want meta.Ino) error {
 	if len(names) == 0 {
-		ino, err := inodeOf(dir)
-		if err == nil && ino != want {
+		// The request shows that the kernel has moved it: see noteShownTo.
+		st, err := statx(dir, unix.AT_STATX_SYNC_AS_STAT)
+		if err == nil && meta.Ino(st.Ino) != want {
 			err = errs.E("kernel.follow", errs.Stale, "the path leads to another directory", nil)
 		}
 		return err
