@@ -160,7 +160,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 		r.log.Warn("cannot create the session's file; after a crash, other mounts will wait for it to expire", "err", err)
 	}
 	r.core = core.New(core.Config{
-		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, NewBlockID: newBlockID, Strict: cfg.Strict || r.untrusted, IncEpoch: kernel.HasIncEpoch(),
+		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),
 		Journal: r.journal != nil, NoLeases: cfg.NoLeases,
 		Open: meta.Open{
 			Nonce: newBlockID(), Capability: capa, CreatePath: cfg.CreatePath,

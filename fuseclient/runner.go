@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"google.golang.org/grpc/metadata"
+
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/journal"
@@ -372,6 +374,7 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 			return ctx.Err()
 		}
 	}
+	ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderKeepsProofs, "1")
 	s, err := r.client.OpenStreamOf(metaclient.ReportingUse(ctx), &r.history, r.id, r.group, ef.Hint)
 	if err != nil {
 		return err

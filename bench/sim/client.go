@@ -41,6 +41,7 @@ type client struct {
 	conn     *conn  // newest
 	want     uint64 // number of the newest stream asked for
 	incEpoch bool   // its kernel has FUSE_NOTIFY_INC_EPOCH
+	keyless  bool   // it lacks the cluster key, so its sessions are untrusted
 	paused   bool
 	woken    int64 // when it went on after a pause
 	inbox    []client_core.Event
@@ -83,8 +84,9 @@ func (c *client) boot() {
 		Capability: meta.Capability{Drive: theDrive, Path: "/"},
 		Client:     meta.ClientInfo{Host: c.name},
 	}
-	if c.w.plan.Untrusted && c.rng.IntN(3) > 0 {
-		cfg.Strict, cfg.Open.Capability.Facts.Labels = true, map[string]string{meta.LabelUntrusted: "true"}
+	c.keyless = c.w.plan.Untrusted && c.rng.IntN(3) > 0
+	if c.keyless && c.rng.IntN(2) == 0 {
+		cfg.Open.Capability.Facts.Labels = map[string]string{meta.LabelUntrusted: "true"}
 	}
 	cfg.NewBlockID = c.newBlockID
 	cfg.NoLeases = !c.w.leases

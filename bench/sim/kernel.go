@@ -54,7 +54,7 @@ type ref struct {
 	pages   map[uint32]page
 	locked  map[uint32]int // pages that an open READ or WRITE holds
 	stuck   []func()       // wait for pages to be unlocked
-	maps    maps
+	maps    mappings
 }
 
 type handle struct {

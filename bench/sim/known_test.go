@@ -15,6 +15,7 @@ var unitTests = map[string]unitTest{
 	"full-lifetimes":       {"bench/sim", "TestFullLifetimes", "it takes a look at the end of a lifetime whose reply came late"},
 	"ahead-of-change":      {"bench/sim", "TestAheadOfChange", "it takes a look within microseconds of an own change"},
 	"C9-wait-for-log":      {"fuseclient/core", "TestLocalOperationsDoNotWait", "it costs time, not truth"},
+	"U-early-ack":          {"metaserver/core", "TestLeaseOutlastsItsRecords", "the liar makes no change that the leader accepts"},
 	"keep-after-recall":    {"fuseclient/core", "TestPagesReadDuringRecall", "the adapter drops pages of READs that an invalidation overtook"},
 }
 
@@ -55,6 +56,12 @@ var knownSeeds = map[string]uint64{
 	"S7-grant-despite-holder": 1,
 	"G-stale-grant":           4294967305,
 	"R-no-query":              7,
+	"U-any-proof":             1,
+	"U-earlier-wins":          1,
+	"U-writer-wins":           3,
+	"U-no-wait":               1,
+	"U-unverified":            4294967303,
+	"U-no-names":              4294967318,
 	"C3-long":                 4294967335,
 	"C4-no-inval":             2,
 	"C5-no-entry":             4294967302,

@@ -12,8 +12,8 @@ import (
 // is not there is read. Dirty pages are written back after a while, by msync,
 // fsync and close, and before the kernel forgets them.
 
-// maps is the part of a ref that has to do with mappings.
-type maps struct {
+// mappings is the part of a ref that has to do with mappings.
+type mappings struct {
 	dirty   map[uint32]bool
 	writing map[uint32]bool // pages whose WRITE is in flight
 	settled []func()        // wait for those

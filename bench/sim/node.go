@@ -70,6 +70,9 @@ func (n *node) boot() {
 		cfg.MaxLeases = 2 + rng.IntN(8)
 	}
 	n.core = core.New(cfg)
+	if n.w.plan.Untrusted {
+		n.core.Step(core.Time(n.w.now), core.VersionCommitted{Version: meta.ClusterV4})
+	}
 	n.conns = map[core.StreamID]*conn{}
 	n.wake()
 }
@@ -117,11 +120,15 @@ func (n *node) do(ef core.Effect) {
 		}
 		if k := n.conns[ef.Stream]; k != nil {
 			w.net.fromServer(k, ef.Frame)
+		} else if w.liar != nil {
+			w.liar.deliver(n, ef.Stream, ef.Frame)
 		}
 	case core.CloseStream:
 		if k := n.conns[ef.Stream]; k != nil {
 			delete(n.conns, ef.Stream)
 			w.net.closeFromServer(k)
+		} else if w.liar != nil {
+			w.liar.deliver(n, ef.Stream, nil)
 		}
 	case core.Propose:
 		g := n.coreTerm
@@ -164,6 +171,12 @@ func (n *node) do(ef core.Effect) {
 			ev.Places, ev.Err = state.Locate(n.mem.View(), ef.Drive, ef.Subtree, ef.Inos)
 			n.later(span(n.rng, 0, 2*ms), func() { n.post(ev) })
 		})
+	case core.ResolveNames:
+		n.later(n.work(), func() {
+			ev := core.NamesResolved{Token: ef.Token}
+			ev.Inos, ev.Err = state.ResolveNames(n.mem.View(), ef.Drive, ef.Names)
+			n.later(span(n.rng, 0, 2*ms), func() { n.post(ev) })
+		})
 	case core.FindOrphans:
 		n.later(n.work(), func() {
 			list := n.orphans(false)
@@ -183,9 +196,19 @@ func (n *node) do(ef core.Effect) {
 			}
 		})
 	case core.Notice:
-		w.note("%s: %s (session %d)", n.name, ef.Text, ef.Session)
-		if strings.Contains(ef.Text, "claims inode") || strings.Contains(ef.Text, "log was refused") {
-			w.fail("%s: %s (session %d)", n.name, ef.Text, ef.Session)
+		n.notice(ef)
+	}
+}
+
+// notice fails the run if the leader takes a correct client for a modified one.
+func (n *node) notice(ef core.Notice) {
+	n.w.note("%s: %s (session %d)", n.name, ef.Text, ef.Session)
+	if n.w.liar != nil && n.w.liar.sessions[ef.Session] {
+		return
+	}
+	for _, text := range []string{"claims inode", "log was refused", "without the right", "were granted to others"} {
+		if strings.Contains(ef.Text, text) {
+			n.w.fail("%s: %s (session %d)", n.name, ef.Text, ef.Session)
 		}
 	}
 }
@@ -387,7 +410,7 @@ func (n *node) accept(k *conn) {
 	n.lastConn++
 	k.server = n.lastConn
 	n.conns[k.server] = k
-	n.post(core.StreamOpened{Stream: k.server, Peer: k.client.name})
+	n.post(core.StreamOpened{Stream: k.server, Peer: k.client.name, KeepsProofs: n.w.plan.Untrusted, Keyless: k.client.keyless})
 }
 
 func (n *node) crash() {

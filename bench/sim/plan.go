@@ -102,7 +102,8 @@ type Strike struct {
 
 // Plan is all that decides a run.
 type Plan struct {
-	Untrusted bool // most mounts have an untrusted token
+	Untrusted bool // most mounts lack the cluster key
+	Liar      bool // a modified client is beside them
 
 	Seed    uint64
 	Clients int

@@ -21,6 +21,10 @@ func (w *world) script() {
 	for _, n := range w.nodes {
 		n.maintain()
 	}
+	if w.plan.Liar {
+		w.liar = newLiar(w)
+		w.liar.act()
+	}
 	for _, x := range w.plan.Steps {
 		w.at(x.At, func() { w.step(x) })
 	}

@@ -114,17 +114,18 @@ func tail(text string, n int, f *Failure) string {
 	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }
 
-// TestUntrusted mixes ordinary mounts with correct ones whose tokens are untrusted.
+// untrustedPlan has mounts with and without the cluster key, and in two of three plans a modified client.
+func untrustedPlan(i int) *Plan {
+	p := NewPlan([]uint64{0, firstSliced, focused}[i%3] + *firstFlag + uint64(i/3))
+	p.Untrusted, p.Liar = true, i/3%3 > 0
+	return p
+}
+
 func TestUntrusted(t *testing.T) {
-	plan := func(i int) *Plan {
-		p := NewPlan([]uint64{0, firstSliced, focused}[i%3] + *firstFlag + uint64(i/3))
-		p.Untrusted = true
-		return p
-	}
 	rule := theRule(t)
-	for i, res := range runAll(seedsUsual()/5, rule, plan) {
+	for i, res := range runAll(seedsUsual()/5, rule, untrustedPlan) {
 		if res.Failure != nil {
-			report(t, plan(i), rule, res.Failure)
+			report(t, untrustedPlan(i), rule, res.Failure)
 			t.Fatal("to replay it, run TestUntrusted with the same flags: TestSeeds has no untrusted mounts")
 		}
 	}

@@ -61,7 +61,12 @@ func notice(t *testing.T, rule Rule) (*Plan, *Failure) {
 	for n := 1; len(seeds) > 0; n = min(2*n, 64) { // mostly the first one does
 		some := seeds[:min(n, len(seeds))]
 		seeds = seeds[len(some):]
-		plan := func(i int) *Plan { return NewPlan(some[i]) }
+		plan := func(i int) *Plan {
+			p := NewPlan(some[i])
+			p.Liar = strings.HasPrefix(rule.String(), "U-")
+			p.Untrusted = p.Liar
+			return p
+		}
 		for i, r := range runAll(len(some), rule, plan) {
 			if r.Failure != nil {
 				return plan(i), r.Failure

@@ -63,6 +63,7 @@ type world struct {
 
 	raft     *raft
 	nodes    []*node
+	liar     *liar // nil unless the plan has one
 	clients  []*client
 	net      *network
 	blocks   *blockStore

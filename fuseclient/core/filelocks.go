@@ -35,6 +35,7 @@ type fileLocks struct {
 type nodeLocks struct {
 	unsyncedOwners []locks.Owner // owners whose locks have changed locally
 	inFlight       int           // unanswered SetLocks
+	reports        int           // those of them that hand over a local decision
 	waits          []*lockWait   // requests blocked locally
 
 	conversions []*conversion // unanswered flock requests
@@ -255,14 +256,20 @@ func (fl *fileLocks) handOverLocksThen(n *node, fn func()) (sent int) {
 		return 0
 	}
 	unsynced, waits := n.endLocalLocks()
-	for _, o := range unsynced { // unlock all first: one owner may now hold another's range
-		fl.sendLock(n, meta.FileLock{Ino: n.ino, Flock: o.Flock, Owner: o.ID, End: meta.LockEOF}, fn)
+	report := func(l meta.FileLock) {
 		sent++
+		n.editExtra().locks.reports++
+		fl.sendLock(n, l, func() {
+			n.editExtra().locks.reports--
+			fn()
+		})
+	}
+	for _, o := range unsynced { // unlock all first: one owner may now hold another's range
+		report(meta.FileLock{Ino: n.ino, Flock: o.Flock, Owner: o.ID, End: meta.LockEOF})
 	}
 	for _, l := range fl.table.OwnedOn(n.ino, 0) {
 		if slices.Contains(unsynced, locks.Owner{Flock: l.Flock, ID: l.Owner}) {
-			fl.sendLock(n, l, fn)
-			sent++
+			report(l)
 		}
 	}
 	for _, w := range waits {

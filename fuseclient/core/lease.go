@@ -433,6 +433,7 @@ func (lt *leases) dropAll() {
 	lt.table.Scan(func(_ meta.Ino, n *node) bool { all = append(all, n); return true })
 	lt.recalls = nil
 	for _, n := range all {
+		n.proof = nil
 		n.lastSeq, n.createSeq, n.recalls, n.recallLimit, n.changedAfter, n.releasedAfter = 0, 0, 0, meta.LeaseWrite, 0, 0
 		if n.extra != nil {
 			n.extra.refusedUntil, n.extra.namesChangedAfter = 0, 0

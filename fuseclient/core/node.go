@@ -10,10 +10,11 @@ import "agentdrive/metaserver/meta"
 // and fields that a plain file does not need belong in nodeExtra.
 type node struct {
 	ino      meta.Ino
-	attr     meta.Attr  // valid if attrValid; authoritative under LeaseWrite
-	dir      *directory // cached entries of a directory, or nil
-	heldName *heldName  // may be nil
-	extra    *nodeExtra // may be nil; use readExtra and editExtra
+	attr     meta.Attr        // valid if attrValid; authoritative under LeaseWrite
+	dir      *directory       // cached entries of a directory, or nil
+	heldName *heldName        // may be nil
+	extra    *nodeExtra       // may be nil; use readExtra and editExtra
+	proof    *meta.LeaseProof // of the last grant to an untrusted session
 
 	lease          meta.LeaseKind // the lease that the servers may have on record
 	recallLimit    meta.LeaseKind // caps the usable lease while recalls are pending

@@ -134,6 +134,7 @@ func (pt *pins) reclaim() {
 		}
 		return true
 	})
+	pt.c.ses.presentProofs()
 	frame = pt.c.locks.reclaimLocks(pt.reclaimLeases(frame))
 	pt.c.ops.inFlight.Scan(func(id meta.OpID, o *op) bool {
 		if !o.read {

@@ -48,6 +48,8 @@ type session struct {
 	lastFrameAt   Time
 	awaitingSince Time // since when a reply has been outstanding; 0 if none is
 
+	proofStream uint64 // the last stream whose server reads meta.LeaseProofs
+
 	closeSent  bool
 	err        error // in phaseEnded, the error for all later requests
 	lastNotice Notice
@@ -165,6 +167,8 @@ func (c *Client) handleFrame(ev FrameIn) {
 		c.watch.onAnnouncing(f)
 	case *meta.AskUse:
 		c.locks.onAskUse(f)
+	case *meta.LeaseProofs:
+		c.ses.onProofs(f)
 	case *meta.Moved:
 		c.emit(Moved{f.Dir})
 	case *meta.Evicted:

@@ -42,6 +42,8 @@ type StreamOpened struct {
 
 	RefreshesMaps bool // see meta.HeaderRefreshesMaps
 	ReportsUse    bool // see meta.HeaderReportsUse
+	KeepsProofs   bool // see meta.HeaderKeepsProofs
+	Keyless       bool // the client has not proved the cluster key, so its session is untrusted
 }
 
 // StreamFrame delivers a frame from a client.
@@ -61,7 +63,11 @@ type BecameLeader struct {
 	Sessions []state.Session
 	Orphans  []Orphan
 	Merges   []state.Merge
+	ProofKey [16]byte // authenticates meta.LeaseProof; secret, and the same for all leaders
 }
+
+// VersionCommitted reports the group's cluster version. It comes before the BecameLeader of a later term.
+type VersionCommitted struct{ Version meta.ClusterVersion }
 
 // Orphan is an inode without a name.
 type Orphan struct {
@@ -128,6 +134,13 @@ type Proven struct {
 	Err    error
 }
 
+// NamesResolved answers ResolveNames, with the inode of each name, or 0.
+type NamesResolved struct {
+	Token Token
+	Inos  []meta.Ino
+	Err   error
+}
+
 // OrphansFound answers FindOrphans with the unresolved orphans, read after the effect was
 // issued.
 type OrphansFound struct{ Orphans []Orphan }
@@ -144,20 +157,22 @@ type Submit struct {
 // Tick advances the time when there is no other event; see Timer.
 type Tick struct{}
 
-func (StreamOpened) event()   {}
-func (StreamFrame) event()    {}
-func (StreamClosed) event()   {}
-func (BecameLeader) event()   {}
-func (LostLeadership) event() {}
-func (Confirmed) event()      {}
-func (Applied) event()        {}
-func (ReadDone) event()       {}
-func (SessionRead) event()    {}
-func (Touched) event()        {}
-func (Proven) event()         {}
-func (OrphansFound) event()   {}
-func (Submit) event()         {}
-func (Tick) event()           {}
+func (StreamOpened) event()     {}
+func (StreamFrame) event()      {}
+func (StreamClosed) event()     {}
+func (BecameLeader) event()     {}
+func (LostLeadership) event()   {}
+func (Confirmed) event()        {}
+func (Applied) event()          {}
+func (ReadDone) event()         {}
+func (SessionRead) event()      {}
+func (Touched) event()          {}
+func (Proven) event()           {}
+func (OrphansFound) event()     {}
+func (Submit) event()           {}
+func (NamesResolved) event()    {}
+func (VersionCommitted) event() {}
+func (Tick) event()             {}
 
 // Effect is an action for the adapter to carry out.
 type Effect interface{ effect() }
@@ -219,6 +234,13 @@ type Prove struct {
 	Inos    []meta.Ino
 }
 
+// ResolveNames looks names up at the applied state. Answer: NamesResolved.
+type ResolveNames struct {
+	Token Token
+	Drive meta.DriveID
+	Names []state.NameKey
+}
+
 // FindOrphans lists unresolved orphans at the applied state. Answer:
 // OrphansFound.
 type FindOrphans struct{}
@@ -241,19 +263,20 @@ type Notice struct {
 	Session meta.SessionID
 }
 
-func (Send) effect()        {}
-func (CloseStream) effect() {}
-func (Propose) effect()     {}
-func (Confirm) effect()     {}
-func (Read) effect()        {}
-func (ReadTouched) effect() {}
-func (ReadSession) effect() {}
-func (Prove) effect()       {}
-func (FindOrphans) effect() {}
-func (Submitted) effect()   {}
-func (Timer) effect()       {}
-func (HandedOver) effect()  {}
-func (Notice) effect()      {}
+func (Send) effect()         {}
+func (CloseStream) effect()  {}
+func (Propose) effect()      {}
+func (Confirm) effect()      {}
+func (Read) effect()         {}
+func (ReadTouched) effect()  {}
+func (ReadSession) effect()  {}
+func (Prove) effect()        {}
+func (FindOrphans) effect()  {}
+func (Submitted) effect()    {}
+func (ResolveNames) effect() {}
+func (Timer) effect()        {}
+func (HandedOver) effect()   {}
+func (Notice) effect()       {}
 
 // Config configures a Server. Zero values select the defaults.
 type Config struct {

@@ -14,12 +14,20 @@ type breaks struct {
 	grantDespiteOther   bool // S7-grant-despite-holder: a write lease is granted beside read leases
 	staleGrant          bool // G-stale-grant: stale results are granted
 	noQuery             bool // R-no-query: reads do not make writers flush
+	anyProof            bool // U-any-proof: the code of a proof is not checked
+	earlierGrantWins    bool // U-earlier-wins: of two write claims, the earlier grant wins
+	writerBeatsReader   bool // U-writer-wins: a write claim wins against a later read lease
+	settleAtOnce        bool // U-no-wait: untrusted claims are accepted before all sessions have claimed
+	unverifiedClaims    bool // U-unverified: untrusted claims are not compared with the state or the lease table
+	uncheckedNames      bool // U-no-names: a record needs no lease on the inode whose name it removes
+	earlyAck            bool // U-early-ack: a lease ends where the client says that its log does
 }
 
 // Breaks lists the values of Config.Break.
 var Breaks = []string{
 	"S1-no-wait", "S1-no-recheck", "S2-queue", "S3-no-confirm", "S4-grant-contended", "S5-no-wait", "S5-grant",
 	"S6-log-no-pin", "S7-grant-despite-holder", "G-stale-grant", "R-no-query",
+	"U-any-proof", "U-earlier-wins", "U-writer-wins", "U-no-wait", "U-unverified", "U-no-names", "U-early-ack",
 }
 
 func parseBreak(name string) breaks {
@@ -35,5 +43,12 @@ func parseBreak(name string) breaks {
 		grantDespiteOther:   name == "S7-grant-despite-holder",
 		staleGrant:          name == "G-stale-grant",
 		noQuery:             name == "R-no-query",
+		anyProof:            name == "U-any-proof",
+		earlierGrantWins:    name == "U-earlier-wins",
+		writerBeatsReader:   name == "U-writer-wins",
+		settleAtOnce:        name == "U-no-wait",
+		unverifiedClaims:    name == "U-unverified",
+		uncheckedNames:      name == "U-no-names",
+		earlyAck:            name == "U-early-ack",
 	}
 }

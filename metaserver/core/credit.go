@@ -33,9 +33,6 @@ type creditLedger struct {
 
 // set records how much a session may add to the drive beyond the applied state.
 func (l *creditLedger) set(se *session, amount meta.Room) {
-	if se.untrusted {
-		amount = meta.Room{} // it is given none
-	}
 	if se.ended {
 		return
 	}
@@ -76,6 +73,8 @@ type creditRequest struct {
 	se           *session
 	stream       *stream
 	held, want   meta.Room
+	report       bool // it asks for nothing, and has no answer
+	noSpace      bool // the adapter will withhold the credit, because its disk is nearly full
 	driveLimited bool // the drive itself has a quota
 	quotaVersion int  // when the limits were read
 	reply        meta.Credited
@@ -92,6 +91,8 @@ type creditor struct {
 	stateReader *stateReader
 	sessions    *sessionTable
 	streams     *streamTable
+
+	awaited []awaitedCredit // by ascending time
 }
 
 func (c *creditor) onCredit(st *stream, f *meta.Credit) {
@@ -100,13 +101,19 @@ func (c *creditor) onCredit(st *stream, f *meta.Credit) {
 		c.streams.evict(st, protocolError("credit requested by a session without leases"))
 		return
 	}
-	ledger.set(se, f.Held)
-	if f.Groups == 0 && f.Bytes == 0 && f.Files == 0 {
-		c.onReturned(se, f.Held)
+	if !se.overdraft.unlimited {
+		se.overdraft.max = leastRoom(se.overdraft.max, f.Held)
+	}
+	if !c.streams.admitRequest(st) {
 		return
 	}
-	r := &creditRequest{se: se, stream: st, held: f.Held, quotaVersion: ledger.quotaVersion}
-	if se.mayWriteLocally() {
+	r := &creditRequest{se: se, stream: st, held: se.reportedCredit(f.Held), quotaVersion: ledger.quotaVersion}
+	ledger.set(se, r.held)
+	if f.Groups == 0 && f.Bytes == 0 && f.Files == 0 {
+		c.onReturned(r)
+		return
+	}
+	if se.mayWriteLocally() && !se.isCreditOverdue() {
 		r.reply.Groups = min(f.Groups, tree.MaxGroups)
 		r.want = meta.Room{Bytes: min(f.Bytes, maxCreditBytes), Files: min(f.Files, maxCreditFiles)}
 	}
@@ -120,6 +127,7 @@ func (c *creditor) onLimits(r *creditRequest, o meta.Outcome) {
 	}
 	fs, ok := o.Result.(*meta.StatFSResult)
 	r.driveLimited = !ok || fs.MaxBytes != 0 || fs.MaxFiles != 0
+	r.noSpace = ok && fs.FreeBytes == 1
 	if !r.driveLimited {
 		r.se.drive.credit.set(r.se, meta.Room{})
 	}
@@ -206,6 +214,10 @@ func (c *creditor) sendCredit(r *creditRequest) {
 	if r.quotaVersion != r.se.drive.credit.quotaVersion {
 		r.reply.Unlimited = false // a limit was set meanwhile
 	}
+	if !r.noSpace {
+		r.se.overdraft.onCredited(&r.reply)
+	}
+	r.stream.unanswered--
 	c.send(r.stream, &r.reply)
 }
 
@@ -231,8 +243,12 @@ func (c *creditor) quotaSet(op *state.SetQuota) {
 func (c *creditor) recallCredit(d *drive) {
 	d.credit.pausedUntil = c.now + c.responseGrace()
 	for _, se := range d.sessions {
-		if se.credit != (sessionCredit{}) && se.stream != nil && se.reclaimed {
+		if se.credit == (sessionCredit{}) {
+			continue
+		}
+		if se.stream != nil && se.reclaimed {
 			c.send(se.stream, &meta.Credited{Return: true})
 		}
+		c.awaitCredit(se)
 	}
 }

@@ -34,21 +34,35 @@ func (c *creditor) reserveInDirectories(r *creditRequest) {
 }
 
 // onReturned lowers a reservation after a Credit frame that asks for nothing.
-func (c *creditor) onReturned(se *session, held meta.Room) {
+func (c *creditor) onReturned(r *creditRequest) {
+	se, held := r.se, r.held
+	r.report = true
 	if se.dirCredit.returning || len(se.dirCredit.quotas) > 0 {
-		c.proposals.addInternal(&state.ReserveCredit{Session: se.ID, Held: held})
+		c.proposals.add(proposal{credit: r, item: state.Item{Internal: &state.ReserveCredit{Session: se.ID, Held: held}}})
+	} else {
+		r.endReport()
 	}
 	if held == (meta.Room{}) {
 		se.dirCredit.returning = false
 	}
 }
 
-// reservedInDirectories continues after a ReserveCredit. r is nil for one of onReturned. A failed
+func (r *creditRequest) endReport() {
+	if r.stream != nil { // else the credit was written off
+		r.stream.unanswered--
+	}
+}
+
+// reservedInDirectories continues after a ReserveCredit. A failed
 // one may leave too much reserved, until the next refusal recalls it.
 func (c *creditor) reservedInDirectories(id meta.SessionID, r *creditRequest, o meta.Outcome) {
 	change, ok := state.DecodeCreditChange(o.Result)
 	if se := c.sessions.byID[id]; se != nil {
 		se.dirCredit.quotas, se.dirCredit.known = change.Granted.Quotas, ok
+	}
+	if r != nil && r.report {
+		r.endReport()
+		return
 	}
 	if r == nil || r.abandoned() {
 		return
@@ -105,6 +119,9 @@ func (c *creditor) recallFrom(se *session) {
 	se.dirCredit.returning = se.Leases && se.mayWriteLocally()
 	if se.dirCredit.returning && se.stream != nil && se.reclaimed {
 		c.send(se.stream, &meta.Credited{Return: true})
+	}
+	if se.dirCredit.returning {
+		c.awaitCredit(se)
 	}
 }
 

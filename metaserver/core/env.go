@@ -12,11 +12,21 @@ type env struct {
 	ready   readyQueue
 	effects []Effect
 	stats   Stats
+	version meta.ClusterVersion
+	prover  prover
 }
 
 func (e *env) emit(effect Effect) { e.effects = append(e.effects, effect) }
 
-func (e *env) send(st *stream, f meta.Frame) { e.emit(Send{st.id, f}) }
+func (e *env) send(st *stream, f meta.Frame) {
+	if reply, ok := f.(*meta.Reply); ok {
+		e.sendProofs(st, reply.Grants)
+	}
+	e.emit(Send{st.id, f})
+}
+
+// checksLogs reports whether the group can apply a state.LogCheck.
+func (e *env) checksLogs() bool { return e.version >= meta.ClusterV4 }
 
 // readyQueue holds continuations whose wait is over. They run at the end of the step, so
 // that they never see a component in the middle of an update.

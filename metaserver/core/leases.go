@@ -20,6 +20,7 @@ type lease struct {
 	serial       uint64 // increases with each new lease of the holder; see leaseAges
 	draining     bool   // the holder has been asked to release it when convenient
 	managesLocks bool   // the holder of a write lease may be granting file locks locally
+	grantsLocks  bool   // it said so when it reclaimed the lease; other sessions' locks are then false claims
 }
 
 // leasedInode is an inode with at least one lease.
@@ -152,7 +153,7 @@ func (t *leaseTable) lower(se *session, ino meta.Ino, kind meta.LeaseKind) {
 		}
 		t.changes.recordWriteLeaseEnd(ino)
 	}
-	l.kind, l.logKind, l.managesLocks = kind, min(l.logKind, kind), false
+	l.kind, l.logKind, l.managesLocks, l.grantsLocks = kind, min(l.logKind, kind), false, false
 	if kind == meta.LeaseNone {
 		t.remove(se, ino)
 	}

@@ -215,6 +215,10 @@ func (l *sessionLifecycle) welcome(st *stream, se *session, res *meta.SessionRes
 		l.streams.close(old)
 	}
 	se.stream, st.session = st, se
+	se.untrusted, se.keepsProofs = st.keyless || se.Token.Untrusted(), st.keepsProofs
+	if st.keepsProofs {
+		l.send(st, &meta.LeaseProofs{})
+	}
 	se.deadline = l.now + l.sessionLifetime()
 	l.send(st, &meta.Welcome{
 		Session: se.ID, Epoch: se.Epoch, Root: res.Root, LastLogSeq: res.LastLogSeq,

@@ -155,6 +155,9 @@ func (ls *lockServer) setLock(r *lockRequest, wait bool) {
 	}
 	f.endHolderWait(r)
 	res := f.table.Set(r.se.ID, r.lock, wait)
+	if l := r.se.lease(r.lock.Ino); res.Verdict == locks.Conflict && l != nil && l.grantsLocks && f.table.RestoreBeside(r.se.ID, r.lock) {
+		res.Verdict = locks.Granted
+	}
 	switch res.Verdict {
 	case locks.Granted:
 		ls.answer(r, nil)
@@ -168,6 +171,18 @@ func (ls *lockServer) setLock(r *lockRequest, wait bool) {
 		ls.stats.LockWaits++
 	}
 	ls.answerWoken(f, res.Woken)
+	if r.se.holdsTooManyLocks() {
+		ls.recalls.sessions.evict(r.se, "it holds too many file locks")
+	}
+}
+
+// maxLocks bounds the locks of an untrusted session.
+const maxLocks = 1 << 16
+
+// holdsTooManyLocks is called for each SetLock, and counts the locks now and then.
+func (se *session) holdsTooManyLocks() bool {
+	se.lockCalls++
+	return se.untrusted && se.lockCalls%(maxLocks/16) == 0 && len(se.drive.locks.table.Owned(se.ID)) > maxLocks
 }
 
 // recallLocks reports whether another session manages the inode's locks. If so, it downgrades

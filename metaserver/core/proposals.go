@@ -138,6 +138,9 @@ func itemSize(it *state.Item) int {
 	for i := range it.Records {
 		n += 10 + opSize(it.Records[i].Op)
 	}
+	if it.Check != nil {
+		n += 10 * len(it.Check.Named)
+	}
 	if it.Internal != nil {
 		n += commandCost + len(wire.Marshal(nil, meta.FrameVersion, it.Internal))
 	}

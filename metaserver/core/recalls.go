@@ -280,11 +280,11 @@ func (rc *recaller) onAck(st *stream, f *meta.Ack) {
 		return
 	}
 	r := holder.recalls.pending[i]
-	r.acked, r.ackedSeq, r.released = true, f.LogSeq, f.Less
+	r.acked, r.ackedSeq, r.released = true, holder.endOfLog(f.LogSeq), f.Less
 	for _, it := range r.items {
 		holder.restrictLog(it.ino, r.keptLease(it))
 	}
-	holder.afterLogApplied(f.LogSeq, func() { rc.completeRecall(holder, r) })
+	holder.afterLogApplied(r.ackedSeq, func() { rc.completeRecall(holder, r) })
 }
 
 // completeRecall lowers the leases of an acknowledged recall and wakes its waiters.
@@ -361,7 +361,7 @@ func (rc *recaller) onRelease(st *stream, f *meta.Release) {
 	for _, g := range f.Leases {
 		holder.restrictLog(g.Ino, g.Kind)
 	}
-	holder.afterLogApplied(f.LogSeq, func() {
+	holder.afterLogApplied(holder.endOfLog(f.LogSeq), func() {
 		for _, g := range f.Leases {
 			holder.drive.leases.lower(holder, g.Ino, g.Kind)
 		}

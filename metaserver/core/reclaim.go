@@ -28,7 +28,7 @@ func (b *reclaimBarrier) expect(se *session) {
 	}
 	se.leasesKnown = false
 	b.missing++
-	if se.mayWriteLocally() {
+	if se.Mode == meta.ReadWrite {
 		b.missingWriters++
 	}
 }
@@ -40,7 +40,7 @@ func (b *reclaimBarrier) arrive(se *session) {
 	}
 	se.leasesKnown = true
 	b.missing--
-	if se.mayWriteLocally() {
+	if se.Mode == meta.ReadWrite {
 		b.missingWriters--
 	}
 	for _, retry := range b.waiting {
@@ -58,20 +58,59 @@ func (b *reclaimBarrier) awaitsWriters() bool { return b.missingWriters > 0 && !
 // wait runs retry after the next session has arrived.
 func (b *reclaimBarrier) wait(retry func()) { b.waiting = append(b.waiting, retry) }
 
-// sessionClaims collects the claims of a session until its last Reclaim frame.
+// sessionClaims collects the claims of a session until they are installed.
 type sessionClaims struct {
-	leases []meta.Grant
-	locks  []meta.FileLock
+	leases     []meta.Grant
+	locks      []meta.FileLock
+	proofs     map[meta.Ino]meta.LeaseProof
+	localLocks []meta.Ino
+	rejected   []meta.Grant // were in leases
 }
 
-// claimCheck is a Prove in flight. A confined session is trusted only with the claims that
-// this leader granted itself. For the others, the state must first confirm that the inodes
-// are in its subtree.
+func (c *sessionClaims) addProofs(f *meta.LeaseProofs) {
+	if c.proofs == nil {
+		c.proofs = map[meta.Ino]meta.LeaseProof{}
+	}
+	for _, p := range f.Proofs {
+		c.proofs[p.Ino] = p
+	}
+	c.localLocks = append(c.localLocks, f.LocalLocks...)
+}
+
+// reject drops claims of leases. The session is not evicted for them, because a correct client
+// can make such a claim. They are recalled instead, and records that need them are refused.
+func (c *sessionClaims) reject(isFalse func(meta.Grant) bool) {
+	c.leases = slices.DeleteFunc(c.leases, func(g meta.Grant) bool {
+		drop := g.Kind == meta.LeaseNone || isFalse(g)
+		if drop && g.Kind > meta.LeaseNone {
+			c.rejected = append(c.rejected, g)
+		}
+		return drop
+	})
+}
+
+// claimCheck holds the stream of a confined or untrusted session until its claims can be
+// judged. For those that this leader did not grant, the state must confirm that the inodes exist
+// and are in its subtree. An untrusted session also waits for its log, and at a new leader for
+// the claims of all others.
 type claimCheck struct {
-	stream   *stream
-	last     *meta.Reclaim
-	inos     []meta.Ino   // ascending
-	deferred []meta.Frame // arrived on the stream meanwhile
+	stream *stream
+	last   *meta.Reclaim
+	token  Token
+	inos   []meta.Ino    // ascending
+	places []state.Place // of inos, once the state has answered
+}
+
+// isComplete reports whether the check waits for nothing but other sessions.
+func (c *claimCheck) isComplete() bool {
+	se := c.stream.session
+	return len(c.places) == len(c.inos) && !se.closing && (!se.untrusted || se.log.inFlight == 0)
+}
+
+// awaitsOthers reports whether the claims must be compared with those of all other sessions.
+func (c *claimCheck) awaitsOthers() bool {
+	se := c.stream.session
+	return se.untrusted && !se.leasesKnown && len(se.claims.leases) > 0 && !se.drive.breaks.settleAtOnce
 }
 
 // reclaimer handles Reclaim frames.
@@ -84,7 +123,7 @@ type reclaimer struct {
 	recalls   *recaller
 	locks     *lockServer
 
-	checks map[Token]*claimCheck
+	checks []*claimCheck // oldest first
 }
 
 func (rc *reclaimer) onReclaim(st *stream, f *meta.Reclaim) {
@@ -97,132 +136,128 @@ func (rc *reclaimer) onReclaim(st *stream, f *meta.Reclaim) {
 	if !f.Last || se.closing {
 		return
 	}
-	inos := se.unverifiedClaims()
-	if len(inos) == 0 {
+	if !se.confined() && !se.untrusted {
 		rc.finishReclaim(st, f)
 		return
 	}
-	token := rc.tokens.beginRead()
-	st.claimCheck = &claimCheck{stream: st, last: f, inos: inos}
-	rc.checks[token] = st.claimCheck
-	rc.emit(Prove{token, se.Drive, se.Subtree(), inos})
+	check := &claimCheck{stream: st, last: f, token: rc.tokens.beginRead(), inos: se.unverifiedClaims()}
+	st.claimCheck, st.held, rc.checks = check, true, append(rc.checks, check)
+	if len(check.inos) > 0 {
+		rc.emit(Prove{check.token, se.Drive, se.Root, check.inos})
+	}
 }
 
-// unverifiedClaims returns, ascending, the inodes on which a confined session claims a lease
-// or lock, and has neither according to this leader.
-func (se *session) unverifiedClaims() []meta.Ino {
-	if !se.confined() {
-		return nil
+func (rc *reclaimer) onProven(ev Proven) {
+	i := slices.IndexFunc(rc.checks, func(c *claimCheck) bool { return c.token == ev.Token })
+	if i < 0 {
+		return // from an earlier term, or of a closed stream
 	}
-	var inos []meta.Ino
-	for _, g := range se.claims.leases {
-		if g.Kind > meta.LeaseNone && !se.hasLease(g.Ino) {
-			inos = append(inos, g.Ino)
-		}
-	}
-	for _, l := range se.claims.locks {
-		if !se.hasLease(l.Ino) && len(se.drive.locks.table.OwnedOn(l.Ino, se.ID)) == 0 {
-			inos = append(inos, l.Ino)
-		}
-	}
-	slices.Sort(inos)
-	return slices.Compact(inos)
-}
-
-// onProven accepts the claims that are in the session's subtree, and returns the frames that
-// waited for the check.
-func (rc *reclaimer) onProven(ev Proven) deferredFrames {
-	check := rc.checks[ev.Token]
-	if check == nil {
-		return deferredFrames{} // from an earlier term
-	}
-	delete(rc.checks, ev.Token)
-	defer rc.tokens.endRead(ev.Token)
-	st, se := check.stream, check.stream.session
-	if st.closed {
-		return deferredFrames{} // the client reclaims again on its next stream
-	}
-	st.claimCheck = nil
-	if ev.Err != nil || len(ev.Places) != len(check.inos) {
+	check := rc.checks[i]
+	check.places = ev.Places
+	if st := check.stream; !st.closed && (ev.Err != nil || len(ev.Places) != len(check.inos)) {
 		text := fmt.Sprintf("cannot verify a session's reclaimed leases; it must reconnect: %v", ev.Err)
-		rc.emit(Notice{Text: text, Session: se.ID})
+		rc.emit(Notice{Text: text, Session: st.session.ID})
 		rc.streams.close(st)
-		return deferredFrames{}
 	}
-	rejected := se.dropUnprovenClaims(check.inos, ev)
-	rc.finishReclaim(st, check.last)
-	if se.reclaimed {
-		rc.recalls.recallWithoutWaiting(rejected)
-	}
-	return deferredFrames{st, check.deferred}
 }
 
-// dropUnprovenClaims removes the claims that the check did not confirm, and returns recalls
-// for the leases among them. The session is not evicted, because a correct client can hold
-// such a lease: on a file whose last name in the subtree it removed itself.
-func (se *session) dropUnprovenClaims(checked []meta.Ino, ev Proven) (rejected []recallTarget) {
-	// locate also reports whether the session is known to own the inode.
-	locate := func(ino meta.Ino) (place state.Place, owned bool) {
-		i, found := slices.BinarySearch(checked, ino)
-		if !found {
-			// This leader granted it, but an earlier release may have taken effect since.
-			return state.Inside, se.hasLease(ino)
+// advance installs the claims whose checks are over.
+func (rc *reclaimer) advance() {
+	for len(rc.checks) > 0 {
+		batch := rc.takeCompleteChecks()
+		if len(batch) == 0 {
+			return
 		}
-		createdInLog := ev.Places[i] == state.Nowhere && se.mayCreateInode(ino)
-		return ev.Places[i], createdInLog
+		var contenders []*session
+		for _, c := range batch {
+			se := c.stream.session
+			se.dropUnverifiedClaims(c)
+			if se.untrusted && !se.leasesKnown {
+				contenders = append(contenders, se)
+			}
+		}
+		dropFalseClaims(contenders)
+		for _, c := range batch {
+			rc.tokens.endRead(c.token)
+			c.stream.claimCheck = nil
+			rc.streams.release(c.stream)
+			rc.finishReclaim(c.stream, c.last)
+		}
 	}
-	se.claims.leases = slices.DeleteFunc(se.claims.leases, func(g meta.Grant) bool {
-		place, owned := locate(g.Ino)
-		// Only a leader that does not know the session's leases yet accepts others. While it
-		// waits for them, an inode can change only under another session's write lease.
-		inherited := place == state.Inside && !se.leasesKnown && !se.drive.changes.stampedSince(g.Ino, ev.Token)
-		if owned || inherited {
-			return false
+}
+
+// takeCompleteChecks removes one check that is over, or all those of a drive that waited for each other.
+func (rc *reclaimer) takeCompleteChecks() (batch []*claimCheck) {
+	rc.checks = slices.DeleteFunc(rc.checks, func(c *claimCheck) bool {
+		if c.stream.closed { // the client reclaims again on its next stream
+			rc.tokens.endRead(c.token)
 		}
-		if g.Kind > meta.LeaseNone {
-			rejected = append(rejected, recallTarget{holder: se, ino: g.Ino, mode: meta.RecallRelease})
+		return c.stream.closed
+	})
+	waiting := map[*drive][]*claimCheck{}
+	for i := 0; i < len(rc.checks) && batch == nil; i++ {
+		switch c, d := rc.checks[i], rc.checks[i].stream.session.drive; {
+		case !c.isComplete():
+		case !c.awaitsOthers():
+			batch = []*claimCheck{c}
+		default:
+			waiting[d] = append(waiting[d], c)
+			if len(waiting[d]) == d.reclaims.missing {
+				batch = waiting[d]
+			}
 		}
-		return true
-	})
-	se.claims.locks = slices.DeleteFunc(se.claims.locks, func(l meta.FileLock) bool {
-		place, owned := locate(l.Ino)
-		return !owned && place != state.Inside
-	})
-	return rejected
+	}
+	rc.checks = slices.DeleteFunc(rc.checks, func(c *claimCheck) bool { return slices.Contains(batch, c) })
+	return batch
 }
 
 // finishReclaim installs all claims of a session, or evicts it if they conflict with those
-// of another session. last is its final Reclaim frame.
+// of another trusted one. last is its final Reclaim frame.
 func (rc *reclaimer) finishReclaim(st *stream, last *meta.Reclaim) {
 	se := st.session
 	if se.closing {
 		return
 	}
-	rc.sessions.settleUntrustedClaims(se)
+	var newlyProven []meta.Grant
+	if se.untrusted && st.keepsProofs {
+		newlyProven = slices.DeleteFunc(slices.Clone(se.claims.leases), func(g meta.Grant) bool { return se.orderOf(g).compare(unproven) > 0 })
+	}
 	claims := se.claims
 	se.claims = sessionClaims{}
 	if ino, ok := se.installLeases(claims.leases); !ok {
 		rc.sessions.evict(se, fmt.Sprintf("it claims inode %d, which another session holds", ino))
 		return
 	}
+	for _, ino := range claims.localLocks {
+		if l := se.lease(ino); l != nil && l.kind == meta.LeaseWrite {
+			l.grantsLocks = true
+		}
+	}
+	// A lock has no proof. But it is advisory, so a liar gains nothing by holding one beside its owner.
 	mayOverlap := func(other meta.SessionID) bool {
 		holder := rc.sessions.byID[other]
 		return se.untrusted || holder != nil && holder.untrusted
 	}
-	if !rc.locks.installLocks(se, claims.locks, mayOverlap) {
-		rc.sessions.evict(se, "it claims a lock which another session holds")
+	if se.untrusted && len(claims.locks) > maxLocks || !rc.locks.installLocks(se, claims.locks, mayOverlap) {
+		rc.sessions.evict(se, "it claims too many locks, or one that another session holds")
 		return
 	}
-	se.drive.credit.set(se, last.Held)
+	se.drive.credit.set(se, se.reportedCredit(last.Held))
 	rc.replyAcks.receive(st, se.ops.unwanted(last.Open))
-	se.ops.recorded = nil
+	se.ops.recorded, se.log.names = nil, nil
 	se.reclaimed = true
+	rc.sendProofs(st, newlyProven)
 	rc.orphans.reconcilePins(se)
 	rc.recalls.resend(se)
 	if se.dirCredit.returning {
 		rc.send(st, &meta.Credited{Return: true})
 	}
 	se.drive.reclaims.arrive(se)
+	var rejected []recallTarget
+	for _, g := range claims.rejected {
+		rejected = append(rejected, recallTarget{holder: se, ino: g.Ino, mode: meta.RecallRelease})
+	}
+	rc.recalls.recallWithoutWaiting(rejected)
 }
 
 // installLeases replaces the session's leases with the claimed ones. If a new leader finds a

@@ -56,7 +56,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	c.orphans = newOrphanTracker(e, c.proposals, c.stateReader, c.sessions)
 	c.collector = &garbageCollector{env: e, proposals: c.proposals, orphans: c.orphans}
 	c.replyAcks = &replyAcks{c.proposals, c.orphans}
-	c.credits = &creditor{e, c.proposals, c.stateReader, c.sessions, c.streams}
+	c.credits = &creditor{env: e, proposals: c.proposals, stateReader: c.stateReader, sessions: c.sessions, streams: c.streams}
 	c.quota = &quotaRetrier{e, c.orphans, c.credits}
 	c.recalls = &recaller{e, c.sessions, c.streams}
 	c.reads = &reader{e, c.confirmer, c.stateReader, c.recalls}
@@ -71,10 +71,10 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	c.barriers = &barrierKeeper{e, c.proposals, c.sessions, c.collector, c.recalls}
 	c.inquiries = &inquirer{env: e, sessions: c.sessions, recalls: c.recalls}
 	flow := logFlow{env: e, busyAt: map[meta.DriveID]map[meta.SessionID]Time{}}
-	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector, c.barriers, flow}
+	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector, c.barriers, flow, map[Token]*nameResolution{}}
 	c.reclaims = &reclaimer{
 		env: e, sessions: c.sessions, streams: c.streams, orphans: c.orphans, replyAcks: c.replyAcks,
-		recalls: c.recalls, locks: c.locks, checks: map[Token]*claimCheck{},
+		recalls: c.recalls, locks: c.locks,
 	}
 	c.lifecycle = &sessionLifecycle{
 		env: e, proposals: c.proposals, confirmer: c.confirmer, stateReader: c.stateReader, sessions: c.sessions,
@@ -129,7 +129,8 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 		s.sessions.closeOverdue()
 		s.watchers.expireNotices()
 		s.recalls.enforceLeaseLimit()
-		s.ready.run()
+		s.credits.writeOffOverdue()
+		s.continueWaiting()
 		s.inquiries.advance()
 		s.collector.startDeferred()
 		if s.clientsAreWaiting() {
@@ -142,6 +143,20 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 		s.timer.schedule(earliest(s.sessions.nextDeadline, earliest(s.collector.deferred.due, s.orphans.pauseEnd())))
 	}
 	return s.effects
+}
+
+// continueWaiting runs the continuations, claims and frames whose wait is over.
+func (s *Server) continueWaiting() {
+	for {
+		s.ready.run()
+		s.reclaims.advance()
+		s.ready.run()
+		st, f := s.streams.nextReleased()
+		if st == nil {
+			return
+		}
+		s.onFrame(st, f)
+	}
 }
 
 // clientsAreWaiting reports whether a read or a commit for a client is in progress.
@@ -174,7 +189,11 @@ func (s *Server) dispatch(ev Event) {
 	case Touched:
 		s.mutations.onTouched(ev)
 	case Proven:
-		s.replay(s.reclaims.onProven(ev))
+		s.reclaims.onProven(ev)
+	case NamesResolved:
+		s.logs.onNamesResolved(ev)
+	case VersionCommitted:
+		s.version = ev.Version
 	case SessionRead:
 		s.replay(s.lifecycle.onSessionRead(ev))
 	case OrphansFound:
@@ -195,7 +214,7 @@ func (s *Server) dispatch(ev Event) {
 
 func (s *Server) becomeLeader(ev BecameLeader) {
 	s.reset()
-	s.leading, s.term = true, ev.Term
+	s.leading, s.term, s.prover = true, ev.Term, newProver(ev.ProofKey, ev.Term)
 	s.sessions.inherit(ev.Sessions)
 	s.orphans.inherit(ev.Orphans)
 	for _, m := range ev.Merges {
@@ -250,14 +269,16 @@ func (s *Server) onFrame(st *stream, f meta.Frame) {
 	switch {
 	case st.session == nil:
 		s.lifecycle.onEarlyFrame(st, f)
-	case st.claimCheck != nil:
-		st.claimCheck.deferred = append(st.claimCheck.deferred, f)
+	case st.held && f.FrameKind() != meta.FrameRenew:
+		s.streams.postpone(st, f)
+	case st.session.untrusted && st.holdsTooMuch():
+		s.streams.evict(st, protocolError("the session holds or claims too many leases, pins and watches"))
 	default:
 		s.onSessionFrame(st, f)
 	}
 }
 
-// replay handles frames that had to wait for a Welcome or for a check of claims.
+// replay handles frames that had to wait for a Welcome.
 func (s *Server) replay(d deferredFrames) {
 	for _, f := range d.frames {
 		if !d.stream.closed {
@@ -285,6 +306,8 @@ func (s *Server) onSessionFrame(st *stream, f meta.Frame) {
 		s.locks.onCancelOp(st, f)
 	case *meta.Reclaim:
 		s.reclaims.onReclaim(st, f)
+	case *meta.LeaseProofs:
+		st.session.claims.addProofs(f)
 	case *meta.Unpin:
 		s.orphans.onUnpin(st.session, f)
 	case *meta.Watch:
@@ -422,6 +445,8 @@ func (s *Server) proposalFailed(p *proposal, err error) {
 	default:
 		if se := s.sessions.byID[p.item.Session]; se != nil {
 			delete(se.ops.inFlight, p.item.ID)
+			se.log.inFlight -= len(p.item.Records)
+			se.overdraft = unlimitedOverdraft() // the item may have carried its credit
 			if se.stream != nil {
 				s.streams.redirect(se.stream)
 			}

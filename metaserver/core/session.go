@@ -17,7 +17,10 @@ type session struct {
 	stream   *stream // nil while the client is disconnected
 	deadline Time    // the session expires unless it is renewed before
 
-	untrusted bool // see untrusted.go
+	// untrusted says that the client may be modified: its token has meta.LabelUntrusted, or
+	// its last stream lacked the cluster key.
+	untrusted   bool
+	keepsProofs bool // of its last stream
 
 	closing     bool      // a CloseSession has been queued
 	ended       bool      // that has been applied
@@ -33,8 +36,7 @@ type session struct {
 	// grantBlocks counts the renames in flight that move a directory out of the session's
 	// subtree. The session gets no leases meanwhile.
 	grantBlocks int
-	// groups are the locality groups from which a subtree session may number new inodes,
-	// ascending. They are not tracked for sessions of a whole drive.
+	// groups are the locality groups from which the session may number new inodes, ascending.
 	groups []state.GroupRun
 
 	claims    sessionClaims
@@ -45,6 +47,9 @@ type session struct {
 	pins      sessionPins
 	credit    sessionCredit
 	dirCredit dirCredit
+	overdraft overdraft
+	creditDue Time              // when its recalled credit is overdue, or 0
+	lockCalls int               // see holdsTooManyLocks
 	overQuota map[latchKey]Time // when each operation was first refused; see quotaRetrier
 }
 
@@ -62,7 +67,18 @@ func newSession(record state.Session, d *drive, deadline Time) *session {
 
 // mayWriteLocally reports whether the session may hold write leases. An append-only
 // session may not: only the servers know which data already exists.
-func (se *session) mayWriteLocally() bool { return se.Mode == meta.ReadWrite && !se.untrusted }
+// The bearer of an untrusted label may not either, unless its log and its claims can be checked.
+func (se *session) mayWriteLocally() bool {
+	return se.Mode == meta.ReadWrite && (!se.Token.Untrusted() || se.keepsProofs && se.drive.checksLogs())
+}
+
+// endOfLog returns the last record that may have used a lease, which the client says is seq.
+func (se *session) endOfLog(seq uint64) uint64 {
+	if se.untrusted && !se.drive.breaks.earlyAck {
+		return se.log.received
+	}
+	return seq
+}
 
 // usesTimeSlices reports whether the client shares busy leases by time slices (rule S9).
 func (se *session) usesTimeSlices() bool { return se.stream != nil && se.stream.timeSlices != nil }
@@ -78,11 +94,13 @@ func (se *session) sharesDirectories() bool {
 func (se *session) confined() bool { return se.Subtree() != 0 }
 
 // mayCreateInode reports whether the session may give a new inode this number. For a
-// session of a whole drive, only the state checks it.
+// trusted session of a whole drive, only the state checks it.
 func (se *session) mayCreateInode(ino meta.Ino) bool {
-	if !se.confined() {
-		return true
-	}
+	return !se.confined() && !se.untrusted || se.ownsNumber(ino)
+}
+
+// ownsNumber reports whether an inode's number is in a locality group of the session.
+func (se *session) ownsNumber(ino meta.Ino) bool {
 	group := uint64(ino) >> meta.SlotBits
 	i, _ := slices.BinarySearchFunc(se.groups, group, func(r state.GroupRun, g uint64) int {
 		return cmp.Compare(r.Last, g)
@@ -93,9 +111,6 @@ func (se *session) mayCreateInode(ino meta.Ino) bool {
 // addGroups records locality groups of the session. They may arrive in any order, because
 // those read from the state can follow newly allocated ones.
 func (se *session) addGroups(runs ...state.GroupRun) {
-	if !se.confined() {
-		return
-	}
 	all := append(se.groups, runs...)
 	slices.SortFunc(all, func(a, b state.GroupRun) int { return cmp.Compare(a.First, b.First) })
 	se.groups = all[:0]
@@ -118,7 +133,7 @@ func (se *session) blockGrant() chunk.Grant {
 	if se.Mode != meta.ReadOnly {
 		g.Rights |= chunk.RightWrite
 	}
-	if se.untrusted {
+	if se.Token.Untrusted() {
 		g.Rights |= chunk.ContentIDsOnly
 	}
 	return g

@@ -19,6 +19,8 @@ import (
 type sessionLog struct {
 	received uint64         // the last record that has arrived
 	creates  []loggedCreate // inodes of records that have not been applied, ascending
+	names    []loggedName   // the same for the names that an untrusted session has changed
+	inFlight int            // records that have been proposed, and have no outcome yet
 	waiters  []logWaiter
 
 	// lastRemoval is the changeLog stamp of the last record that removed a name. Records do
@@ -66,6 +68,9 @@ func (se *session) logAppliedTo(seq uint64) {
 	for len(l.creates) > 0 && l.creates[0].seq <= seq {
 		l.creates = l.creates[1:]
 	}
+	for len(l.names) > 0 && l.names[0].seq <= seq {
+		l.names = l.names[1:]
+	}
 	l.waiters = slices.DeleteFunc(l.waiters, func(w logWaiter) bool {
 		if w.seq <= seq {
 			se.drive.ready.push(w.then)
@@ -83,8 +88,8 @@ func (se *session) restrictLog(ino meta.Ino, kind meta.LeaseKind) {
 
 // admitRecord checks that the session has write leases on everything that a record declares,
 // and gives it the write lease on an inode that the record creates. If the record is not
-// allowed, it returns the offending inode.
-func (lr *logReceiver) admitRecord(se *session, op meta.Op) (denied meta.Ino, ok bool) {
+// allowed, it returns the offending inode. named are the inodes of the names that it removes, if known.
+func (se *session) admitRecord(op meta.Op, named []meta.Ino) (denied meta.Ino, ok bool) {
 	desc := meta.Describe(op)
 	if !desc.Delegable {
 		return meta.RootIno, false
@@ -104,19 +109,18 @@ func (lr *logReceiver) admitRecord(se *session, op meta.Op) (denied meta.Ino, ok
 		}
 	}
 	d := se.drive
+	for _, ino := range named {
+		if ino != 0 && !mayChange(ino) && !d.breaks.uncheckedNames {
+			return ino, false
+		}
+	}
 	for _, n := range desc.Names {
 		d.contention.recordDirChange(n.Dir, se)
 	}
 	if create, ok := op.(*meta.Make); ok {
 		ino := create.Ino
-		if ino == 0 || !se.mayCreateInode(ino) {
+		if ino == 0 || !se.mayCreateInode(ino) || d.leases.kindOfOthers(ino, se) != meta.LeaseNone {
 			return ino, false
-		}
-		if d.leases.kindOfOthers(ino, se) != meta.LeaseNone {
-			lr.sessions.evictUntrustedHolders(se, ino)
-			if d.leases.kindOfOthers(ino, se) != meta.LeaseNone {
-				return ino, false
-			}
 		}
 		d.leases.raise(se, ino, meta.LeaseWrite).managesLocks = true // no other session knows the inode
 	}
@@ -158,32 +162,47 @@ type logReceiver struct {
 	collector *garbageCollector
 	barriers  *barrierKeeper
 	flow      logFlow
+
+	resolutions map[Token]*nameResolution
 }
 
-// onLog proposes a batch of records. The session leases and pins the inodes that they create
-// from now on, because other sessions can find them as soon as the batch is applied.
+// onLog checks the form of a batch of records.
 func (lr *logReceiver) onLog(st *stream, f *meta.Log) {
-	se := st.session
-	item := state.Item{Session: se.ID, Epoch: se.Epoch, First: f.First, Records: f.Records}
-	switch {
-	case itemSize(&item) > maxItemSize:
+	switch se := st.session; {
+	case itemSize(&state.Item{Records: f.Records}) > maxItemSize:
 		lr.streams.evict(st, itemTooLarge())
-		return
-	case !se.Leases || !se.reclaimed || se.untrusted:
+	case !se.Leases || !se.reclaimed || se.untrusted && !se.mayWriteLocally():
 		lr.streams.evict(st, protocolError("received a log from a session that holds no leases"))
-		return
-	case se.closing:
-		return
+	case se.closing || se.untrusted && len(f.Records) == 0:
 	case f.First == 0 || f.First > se.log.received+1:
 		lr.streams.evict(st, protocolError(fmt.Sprintf("log record %d came after %d", f.First, se.log.received)))
+	case se.untrusted:
+		lr.resolveNames(st, f)
+	default:
+		lr.propose(st, f, nil)
+	}
+}
+
+// propose proposes a batch of records. The session leases and pins the inodes that they create
+// from now on, because other sessions can find them as soon as the batch is applied. names is
+// nil for a trusted session.
+func (lr *logReceiver) propose(st *stream, f *meta.Log, names *nameResolution) {
+	se := st.session
+	if se.closing {
 		return
 	}
+	check := &state.LogCheck{Credit: se.overdraft.granted, MaxOverdraft: se.overdraft.max}
 	for i, record := range f.Records {
 		seq := f.First + uint64(i)
+		var named []meta.Ino
+		if names != nil {
+			named = names.advance(se, seq, record.Op)
+			check.Named = append(check.Named, named...)
+		}
 		if seq <= se.LastLogSeq {
 			continue // sent again, and already applied
 		}
-		if ino, ok := lr.admitRecord(se, record.Op); !ok {
+		if ino, ok := se.admitRecord(record.Op, named); !ok {
 			lr.sessions.evict(se, fmt.Sprintf("log record %d changes inode %d without the right to", seq, ino))
 			return
 		}
@@ -195,7 +214,15 @@ func (lr *logReceiver) onLog(st *stream, f *meta.Log) {
 	if n := len(f.Records); n > 0 {
 		se.log.received = max(se.log.received, f.First+uint64(n)-1)
 	}
+	item := state.Item{Session: se.ID, Epoch: se.Epoch, First: f.First, Records: f.Records}
+	if se.untrusted && lr.checksLogs() {
+		item.Check, se.overdraft.granted = check, meta.Room{}
+	}
 	lr.proposals.add(proposal{item: item})
+	se.log.inFlight += len(f.Records)
+	if se.untrusted && se.log.inFlight >= maxRecordsInFlight {
+		st.held, st.awaitsLog = true, true
+	}
 	lr.flow.update(st)
 	lr.barriers.recallCreated(se, f.Records)
 }
@@ -209,6 +236,11 @@ func (lr *logReceiver) logApplied(p *proposal, o meta.Outcome) {
 	se := lr.sessions.byID[p.item.Session]
 	if se == nil {
 		return
+	}
+	se.log.inFlight -= len(records)
+	if st := se.stream; st != nil && st.awaitsLog && se.log.inFlight < maxRecordsInFlight {
+		st.awaitsLog = false
+		lr.streams.release(st)
 	}
 	if failedWith(&o, errs.Invalid) {
 		// There is a gap, because the proposal of an earlier batch failed. That failure

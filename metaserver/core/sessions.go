@@ -81,6 +81,7 @@ func (t *sessionTable) inherit(records []state.Session) {
 	t.reclaimDeadline = t.now + 2*t.sessionLifetime()
 	for _, record := range records {
 		se := t.add(record)
+		se.overdraft = unlimitedOverdraft()
 		se.drive.reclaims.expect(se)
 	}
 }
@@ -134,11 +135,11 @@ func (t *sessionTable) checkDeadlines(se *session) {
 		t.watchDeadline(at)
 	}
 	if !se.leasesKnown {
-		if t.now >= t.reclaimDeadline {
+		if t.now >= t.reclaimDeadline && (se.stream == nil || se.stream.claimCheck == nil) {
 			t.evict(se, "it did not reclaim its leases from the new leader")
 			return
 		}
-		t.watchDeadline(t.reclaimDeadline)
+		t.watchDeadline(max(t.reclaimDeadline, t.now+t.responseGrace()))
 	}
 	t.watchDeadline(se.deadline)
 }

@@ -14,6 +14,8 @@ const (
 	maxUnanswered = 16 * meta.OpWindow
 	// maxLockWaits is how many lock requests of a stream do not count against maxUnanswered.
 	maxLockWaits = 1 << 17
+	// maxHeldBytes bounds the frames of a held stream. A client that sends more has to reconnect.
+	maxHeldBytes = 64 << 20
 )
 
 // stream is one connection of a client. A session outlives its streams.
@@ -21,6 +23,8 @@ type stream struct {
 	id            StreamID
 	refreshesMaps bool     // see meta.HeaderRefreshesMaps
 	reportsUse    bool     // see meta.HeaderReportsUse
+	keepsProofs   bool     // see meta.HeaderKeepsProofs
+	keyless       bool     // see StreamOpened
 	greeted       bool     // an Open or Resume has been received
 	session       *session // set from Welcome until the stream is closed
 	closed        bool
@@ -36,11 +40,22 @@ type stream struct {
 	// repetition can cross the reply.
 	answered map[meta.OpID]bool
 
-	claimCheck *claimCheck                // while set, all frames of the stream wait
+	// While a stream is held, all its frames but renewals wait in heldFrames.
+	held       bool
+	heldFrames []heldFrame
+	heldBytes  int
+	claimCheck *claimCheck // it is held for this
+	awaitsLog  bool        // it is held for maxRecordsInFlight
+
 	setLocks   map[meta.OpID]*lockRequest // unanswered SetLock requests
 	watches    map[meta.Ino]*sizeWatch    // nil until the client has sent a Watch
 	timeSlices *meta.TimeSlices           // nil unless the client has sent one
 	logWindow  uint32                     // of the last LogWindow frame
+}
+
+type heldFrame struct {
+	meta.Frame
+	size int
 }
 
 // deferredFrames are frames of a stream that had to wait, and can be handled now.
@@ -55,12 +70,44 @@ type streamTable struct {
 	sessions *sessionTable
 	watchers *watchers
 
-	byID   map[StreamID]*stream
-	leader LostLeadership // where clients are redirected
+	byID     map[StreamID]*stream
+	leader   LostLeadership // where clients are redirected
+	released []*stream      // their held frames are handled at the end of the step
 }
 
 func (t *streamTable) add(ev StreamOpened) {
-	t.byID[ev.Stream] = &stream{id: ev.Stream, refreshesMaps: ev.RefreshesMaps, reportsUse: ev.ReportsUse, answered: map[meta.OpID]bool{}}
+	t.byID[ev.Stream] = &stream{
+		id: ev.Stream, refreshesMaps: ev.RefreshesMaps, reportsUse: ev.ReportsUse, keepsProofs: ev.KeepsProofs, keyless: ev.Keyless,
+		answered: map[meta.OpID]bool{},
+	}
+}
+
+// postpone keeps a frame of a held stream.
+func (t *streamTable) postpone(st *stream, f meta.Frame) {
+	size := 64 + len(meta.EncodeFrame(nil, f))
+	st.heldFrames, st.heldBytes = append(st.heldFrames, heldFrame{f, size}), st.heldBytes+size
+	if st.heldBytes > maxHeldBytes {
+		t.close(st)
+	}
+}
+
+// release ends the hold of a stream.
+func (t *streamTable) release(st *stream) {
+	st.held = false
+	t.released = append(t.released, st)
+}
+
+// nextReleased returns the next frame that no longer has to wait, or nil.
+func (t *streamTable) nextReleased() (*stream, meta.Frame) {
+	for ; len(t.released) > 0; t.released = t.released[1:] {
+		if st := t.released[0]; !st.held && !st.closed && len(st.heldFrames) > 0 {
+			f := st.heldFrames[0]
+			st.heldFrames[0] = heldFrame{}
+			st.heldFrames, st.heldBytes = st.heldFrames[1:], st.heldBytes-f.size
+			return st, f.Frame
+		}
+	}
+	return nil, nil
 }
 
 // remove forgets a stream, with its blocked lock requests and its watches. Its session
@@ -123,6 +170,13 @@ func (t *streamTable) admitRequest(st *stream) bool {
 	}
 	st.unanswered++
 	return true
+}
+
+// holdsTooMuch reports whether the stream's session takes more memory than that of any correct client.
+func (st *stream) holdsTooMuch() bool {
+	se, claims := st.session, &st.session.claims
+	claimed := len(claims.leases) + len(claims.locks) + len(claims.proofs) + len(claims.localLocks)
+	return len(se.leases.inodes)+len(se.pins.counts)+len(st.watches)+claimed > maxEarlyClaims
 }
 
 func protocolError(msg string) error { return errs.E("session.frame", errs.Invalid, msg, nil) }

@@ -299,7 +299,7 @@ func TestClaimRacesWithAMove(t *testing.T) {
 	p.holds(12, p.own, meta.LeaseNone)
 }
 
-// Frames after the claims wait until those are checked.
+// Frames after the claims, except renewals, wait until those are checked.
 func TestFramesBehindClaims(t *testing.T) {
 	p := newSubtreeWorld(t)
 	own := groupOf(p.world, 2)
@@ -309,6 +309,7 @@ func TestFramesBehindClaims(t *testing.T) {
 	p.frame(12, &meta.Log{First: 1, Records: []meta.LogRecord{record(logMake(p.alpha, "x", own))}})
 	p.op(12, 1, &meta.Lookup{Parent: p.alpha, Name: "x"})
 	p.frame(12, &meta.Renew{Seq: 5})
+	take[*meta.Renewed](p.world, 12)
 	p.nothing(12)
 	p.resume(1, 11)
 	p.op(11, 1, &meta.GetAttr{Ino: p.beta})
@@ -317,7 +318,6 @@ func TestFramesBehindClaims(t *testing.T) {
 	if a := take[*meta.LogAck](p.world, 12); a.Refused || a.Seq != 1 {
 		t.Errorf("%+v", a)
 	}
-	take[*meta.Renewed](p.world, 12)
 	if got := made(t, take[*meta.Reply](p.world, 12)); got != own {
 		t.Errorf("found inode %d", got)
 	}

@@ -448,6 +448,11 @@ func (t *Table) DeclareBeside(s meta.SessionID, claims []meta.FileLock, mayOverl
 // lock, Restore changes nothing and returns false.
 func (t *Table) Restore(s meta.SessionID, l meta.FileLock) bool { return t.restore(s, l, nil) }
 
+// RestoreBeside is Restore, except that the lock may overlap those of other sessions.
+func (t *Table) RestoreBeside(s meta.SessionID, l meta.FileLock) bool {
+	return t.restore(s, l, func(other meta.SessionID) bool { return other != s })
+}
+
 func (t *Table) restore(s meta.SessionID, l meta.FileLock, mayOverlap func(meta.SessionID) bool) bool {
 	l = normalize(l)
 	f := t.getOrCreate(l.Ino)

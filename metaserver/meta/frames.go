@@ -59,6 +59,9 @@ const (
 	FramePosition    FrameKind = 90 // with HeaderPosition
 )
 
+// In both directions.
+const FrameLeaseProofs FrameKind = 21 // with HeaderKeepsProofs
+
 // Frame is one message on the client stream.
 type Frame interface {
 	wire.Message
@@ -129,6 +132,8 @@ func newFrame(k FrameKind) Frame {
 		return new(AskUse)
 	case FrameUseReport:
 		return new(UseReport)
+	case FrameLeaseProofs:
+		return new(LeaseProofs)
 	case FrameMoved:
 		return new(Moved)
 	}

@@ -28,6 +28,9 @@ func (h *host) encodeAdmitted(e state.Entry) (cmd []byte, refused map[int]error)
 	full := h.group.OutOfSpace()
 	for i := range e.Items {
 		it := &e.Items[i]
+		if it.Check != nil {
+			it.Check.NoSpace = full
+		}
 		if err := checkCommandVersion(it.Internal, h.clusterVersion); err != nil {
 			refuse(i, err)
 		} else if full && addsData(it) && !h.executed(it) {

@@ -51,11 +51,12 @@ type host struct {
 	ctx       context.Context
 	stop      context.CancelFunc
 	wg        sync.WaitGroup
-	metrics   *metrics     // owned by run; nil: nothing is measured
-	timer     clock.Timer  // owned by run
-	lastNow   int64        // newest stamp given; owned by run
-	term      uint64       // of the core's newest term; owned by run
-	now       []core.Event // what the core is to hear next; owned by run
+	metrics   *metrics            // owned by run; nil: nothing is measured
+	timer     clock.Timer         // owned by run
+	lastNow   int64               // newest stamp given; owned by run
+	term      uint64              // of the core's newest term; owned by run
+	version   meta.ClusterVersion // that the core knows; owned by run
+	now       []core.Event        // what the core is to hear next; owned by run
 
 	credited map[core.StreamID]bool // streams that may hold credit; owned by run
 }
@@ -129,6 +130,10 @@ func (h *host) run() {
 		if events == nil {
 			return
 		}
+		if v := h.clusterVersion(); v > h.version {
+			h.version = v
+			h.step(core.VersionCommitted{Version: v})
+		}
 		for _, ev := range events {
 			switch e := ev.(type) {
 			case core.BecameLeader:
@@ -191,6 +196,8 @@ func (h *host) do(ef core.Effect) {
 		h.spawnRead(h.readSlots, func() core.Event { return h.reader.session(ef) })
 	case core.Prove:
 		h.spawnRead(h.readSlots, func() core.Event { return h.reader.prove(ef) })
+	case core.ResolveNames:
+		h.spawnRead(h.readSlots, func() core.Event { return h.reader.resolveNames(ef) })
 	case core.FindOrphans:
 		h.wg.Go(func() { h.mail.put(h.reader.findOrphans()) })
 	case core.Submitted:

@@ -2,6 +2,7 @@ package server
 
 import (
 	"cmp"
+	"fmt"
 	"sync/atomic"
 
 	"agentdrive/internal/kv"
@@ -83,6 +84,15 @@ func (r *coreReader) prove(ef core.Prove) core.Event {
 	return ev
 }
 
+func (r *coreReader) resolveNames(ef core.ResolveNames) core.Event {
+	ev := core.NamesResolved{Token: ef.Token}
+	ev.Err = r.view(func(v kv.View) (err error) {
+		ev.Inos, err = state.ResolveNames(v, ef.Drive, ef.Names)
+		return err
+	})
+	return ev
+}
+
 func (r *coreReader) findOrphans() core.Event {
 	list, err := r.orphans.unresolved()
 	if err != nil {
@@ -94,6 +104,7 @@ func (r *coreReader) findOrphans() core.Event {
 // becameLeader reads the state that a new leader's core starts from.
 func (r *coreReader) becameLeader(term uint64) (core.BecameLeader, error) {
 	ev := core.BecameLeader{Term: term}
+	copy(ev.ProofKey[:], r.guard.key.LastingCode("lease proofs", fmt.Append(nil, r.guard.id)))
 	err := r.view(func(v kv.View) (err error) {
 		if ev.Sessions, err = state.Sessions(v); err == nil {
 			ev.Orphans, err = listOrphans(v, func(d *state.DriveState) ([]tree.Orphan, error) { return orphansOf(v, d.Space(), true) })

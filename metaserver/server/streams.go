@@ -163,13 +163,16 @@ func (s *streamSet) serve(fs rpc.FrameStream) error {
 	s.mu.Lock()
 	s.byID[st.id] = st
 	s.mu.Unlock()
-	refreshes := len(metadata.ValueFromIncomingContext(fs.Context(), meta.HeaderRefreshesMaps)) > 0
+	hasHeader := func(name string) bool { return len(metadata.ValueFromIncomingContext(fs.Context(), name)) > 0 }
+	refreshes := hasHeader(meta.HeaderRefreshesMaps)
 	if !refreshes {
 		s.staleMaps.Add(1)
 		defer s.staleMaps.Add(-1)
 	}
-	reportsUse := len(metadata.ValueFromIncomingContext(fs.Context(), meta.HeaderReportsUse)) > 0
-	s.mail.put(core.StreamOpened{Stream: st.id, Peer: st.peer, RefreshesMaps: refreshes, ReportsUse: reportsUse})
+	s.mail.put(core.StreamOpened{
+		Stream: st.id, Peer: st.peer, RefreshesMaps: refreshes, ReportsUse: hasHeader(meta.HeaderReportsUse),
+		KeepsProofs: hasHeader(meta.HeaderKeepsProofs), Keyless: !rpc.HoldsKey(fs.Context()),
+	})
 	defer func() {
 		st.out.close()
 		s.mu.Lock()

@@ -44,6 +44,7 @@ type Item struct {
 
 	First   uint64 // with Records: exactly-once channel of the log
 	Records []meta.LogRecord
+	Check   *LogCheck // with the Records of an untrusted session
 
 	Internal Internal
 }
@@ -53,9 +54,10 @@ type Reserved = meta.Room
 
 // Kinds of items on the wire. Append only.
 const (
-	itemOp       uint8 = 1
-	itemLog      uint8 = 2
-	itemInternal uint8 = 3
+	itemOp         uint8 = 1
+	itemLog        uint8 = 2
+	itemInternal   uint8 = 3
+	itemCheckedLog uint8 = 4 // ClusterV4
 )
 
 // Wire codes the entry.
@@ -71,6 +73,8 @@ func (x *Item) kind() uint8 {
 		return itemOp
 	case x.Internal != nil:
 		return itemInternal
+	case x.Check != nil:
+		return itemCheckedLog
 	}
 	return itemLog
 }
@@ -91,6 +95,12 @@ func (x *Item) Wire(c *wire.Coder) {
 		if c.Version() >= 4 {
 			c.Bool(&x.Outside)
 		}
+	case itemCheckedLog:
+		if c.Decoding() {
+			x.Check = new(LogCheck)
+		}
+		x.Check.Wire(c)
+		fallthrough
 	case itemLog:
 		wire.Uint(c, &x.Session)
 		c.U64(&x.Epoch)

@@ -70,7 +70,7 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 		case itemInternal:
 			m.item = i
 			out.List[i] = outcome(m.applyInternal(tx, st, it.Internal))
-		case itemLog:
+		case itemLog, itemCheckedLog:
 			out.List[i] = outcome(m.applyLog(tx, st, it))
 		default:
 			out.List[i] = m.applyOp(tx, st, it)

@@ -329,6 +329,9 @@ func (m *Machine) closeSession(tx kv.Tx, st tree.Stamp, id meta.SessionID) error
 			return err
 		}
 	}
+	if m.version >= meta.ClusterV4 {
+		tx.Delete(keyOverdraft(id))
+	}
 	tx.Delete(keySession(id))
 	store(tx, keyClosed(id), &s)
 	return nil
@@ -468,10 +471,10 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 // executeLogged runs a record of a session's log. Its client has answered for
 // it already: it is not held against the quota (its credit was), and must not
 // be put off.
-func (m *Machine) executeLogged(tx kv.Tx, index uint64, s *Session, rec *meta.LogRecord) error {
+func (m *Machine) executeLogged(tx kv.Tx, index uint64, s *Session, rec *meta.LogRecord, check *logChecker) error {
 	st := tree.Stamp{Index: index, Now: rec.Now}
-	_, err := m.execute(tx, s, rec.Op, func(_ *DriveState, in tree.Space) (meta.Result, error) {
-		return applyAcknowledged(tx, st, in, rec.Op)
+	_, err := m.execute(tx, s, rec.Op, func(d *DriveState, in tree.Space) (meta.Result, error) {
+		return check.execute(tx, st, d, in, rec.Op)
 	})
 	return err
 }
@@ -509,19 +512,25 @@ func (m *Machine) applyLog(tx kv.Tx, st tree.Stamp, it *Item) (meta.Result, erro
 	if it.First == 0 || it.First > s.LastLogSeq+1 {
 		return nil, errs.E("session.log", errs.Invalid, fmt.Sprintf("record %d after %d leaves a gap", it.First, s.LastLogSeq), nil)
 	}
+	check, err := newLogChecker(tx, it)
+	if err != nil {
+		return nil, err
+	}
 	var refused error
 	for i := range it.Records {
 		rec := &it.Records[i]
 		seq := it.First + uint64(i)
+		check.advance(rec.Op)
 		if seq <= s.LastLogSeq {
 			continue
 		}
-		if err := m.executeLogged(tx, st.Index, &s, rec); err != nil && !onDead(rec.Op, err) {
+		if err := m.executeLogged(tx, st.Index, &s, rec, check); err != nil && !onDead(rec.Op, err) {
 			refused = errs.E("session.log", errs.Other, fmt.Sprintf("record %d", seq), err)
 			break
 		}
 		s.LastLogSeq = seq
 	}
+	check.save(tx, s.ID)
 	s.Poisoned = s.Poisoned || refused != nil
 	store(tx, keySession(s.ID), &s)
 	if refused != nil {

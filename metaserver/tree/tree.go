@@ -35,6 +35,9 @@ type Space struct {
 	// published itself. Otherwise it could read any block by putting it into a file.
 	Writer meta.SessionID
 
+	// Overdraft, if set, bounds how far operations go beyond the quotas.
+	Overdraft *Overdraft
+
 	// Version selects the rules by which operations are applied; 0 means
 	// meta.ClusterV1.
 	Version meta.ClusterVersion
@@ -120,11 +123,15 @@ func (u *unit) apply(op meta.Op, quota Room) (meta.Result, error) {
 		err = u.checkQuota(before, quota)
 	}
 	if err == nil {
+		err = u.overdrawDrive(before)
+	}
+	if err == nil {
 		err = u.commit()
 	}
 	if err != nil {
 		return nil, err
 	}
+	u.settleOverdraft()
 	return res, nil
 }
 

@@ -1,0 +1,136 @@
+package state
+
+import (
+	"encoding/binary"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// LogCheck accompanies the log records of an untrusted session (cluster version 4). It has what
+// the leader assumed when it accepted them, and a record that does not fit is refused.
+type LogCheck struct {
+	// Named has the inode, or 0, of each name in RemovedNames of each record. The session has their write leases.
+	Named []meta.Ino
+	// A session's overdraft is how much its log may still add to a full drive or directory.
+	// It grows by Credit, up to MaxOverdraft.
+	Credit, MaxOverdraft meta.Room
+	// NoSpace makes every drive count as full, because the metadata servers' disk is.
+	NoSpace bool
+}
+
+// Wire codes the fields in order.
+func (x *LogCheck) Wire(c *wire.Coder) {
+	wire.List(c, &x.Named, wire.Uint[meta.Ino])
+	x.Credit.Wire(c)
+	x.MaxOverdraft.Wire(c)
+	c.Bool(&x.NoSpace)
+}
+
+// RemovedNames returns the names that an operation takes from their inodes: for a rename the
+// old name, and then the new one.
+func RemovedNames(op meta.Op) []NameKey {
+	switch op := op.(type) {
+	case *meta.Unlink:
+		return []NameKey{{op.Parent, op.Name}}
+	case *meta.Rmdir:
+		return []NameKey{{op.Parent, op.Name}}
+	case *meta.Rename:
+		return []NameKey{{op.OldParent, op.OldName}, {op.NewParent, op.NewName}}
+	}
+	return nil
+}
+
+// ResolveNames returns the inode of each name, or 0.
+func ResolveNames(v kv.View, drive meta.DriveID, names []NameKey) ([]meta.Ino, error) {
+	d, err := LoadDrive(v, drive)
+	inos := make([]meta.Ino, len(names))
+	for i := 0; i < len(names) && err == nil; i++ {
+		var attr meta.Attr
+		attr, err = resolveName(v, d.Space(), names[i])
+		inos[i] = attr.Ino
+	}
+	return inos, err
+}
+
+// resolveName returns zero attributes for a name that does not exist.
+func resolveName(v kv.View, in tree.Space, n NameKey) (meta.Attr, error) {
+	res, err := in.Read(v, &meta.Lookup{Parent: n.Dir, Name: n.Name})
+	if err == nil {
+		return res.(*meta.EntryResult).Attr, nil
+	}
+	for _, absent := range []errs.Kind{errs.NotExist, errs.Stale, errs.NotDir, errs.NameTooLong, errs.Invalid} {
+		if errs.Is(err, absent) {
+			return meta.Attr{}, nil
+		}
+	}
+	return meta.Attr{}, err
+}
+
+func keyOverdraft(s meta.SessionID) []byte {
+	return binary.BigEndian.AppendUint64(append(prefix(spaceCounter), "overdraft"...), uint64(s))
+}
+
+// logChecker applies a LogCheck to the records of one item. It is nil for a trusted session.
+type logChecker struct {
+	*LogCheck
+	stored, overdraft meta.Room
+	unread            []meta.Ino // the rest of Named
+	named             []meta.Ino // those of the current record
+}
+
+func newLogChecker(v kv.View, it *Item) (*logChecker, error) {
+	if it.Check == nil {
+		return nil, nil
+	}
+	c := &logChecker{LogCheck: it.Check, unread: it.Check.Named}
+	_, err := load(v, keyOverdraft(it.Session), &c.stored)
+	c.overdraft.Bytes = min(c.stored.Bytes+c.Credit.Bytes, c.MaxOverdraft.Bytes)
+	c.overdraft.Files = min(c.stored.Files+c.Credit.Files, c.MaxOverdraft.Files)
+	return c, err
+}
+
+// advance moves on to the next record, which may be one that is skipped.
+func (c *logChecker) advance(op meta.Op) {
+	if c != nil {
+		n := min(len(RemovedNames(op)), len(c.unread))
+		c.named, c.unread = c.unread[:n], c.unread[n:]
+	}
+}
+
+// execute runs the current record, unless it needs leases or credit that the session may lack.
+func (c *logChecker) execute(tx kv.Tx, st tree.Stamp, d *DriveState, in tree.Space, op meta.Op) (meta.Result, error) {
+	if c == nil {
+		return applyAcknowledged(tx, st, in, op)
+	}
+	rename, _ := op.(*meta.Rename)
+	for i, name := range RemovedNames(op) {
+		attr, err := resolveName(tx, in, name)
+		switch {
+		case err != nil:
+			return nil, err
+		case i >= len(c.named) || attr.Ino != c.named[i]:
+			return nil, errs.E("", errs.Refused, "the name refers to an inode that the session has no write lease on", nil)
+		case rename != nil && attr.IsDir() && rename.OldParent != rename.NewParent:
+			return nil, errs.E("", errs.Refused, "only the servers can move a directory to another parent", nil)
+		}
+	}
+	in.Overdraft = &tree.Overdraft{Quota: d.available(Reserved{}), Left: &c.overdraft}
+	if c.NoSpace {
+		in.Overdraft.Quota = tree.Room{}
+	}
+	res, err := applyAcknowledged(tx, st, in, op)
+	if entry, ok := res.(*meta.EntryResult); ok && op.Kind() == meta.KindMake && !entry.Created {
+		return nil, errs.E("", errs.Exist, "the session was given the write lease on an inode that it did not create", nil)
+	}
+	return res, err
+}
+
+func (c *logChecker) save(tx kv.Tx, s meta.SessionID) {
+	if c != nil && c.overdraft != c.stored {
+		store(tx, keyOverdraft(s), &c.overdraft)
+	}
+}
