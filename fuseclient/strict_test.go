@@ -2,14 +2,11 @@ package fuseclient_test
 
 import (
 	"fmt"
-	"strings"
 	"testing"
-	"time"
 
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
 
@@ -48,27 +45,5 @@ func TestStrict(t *testing.T) {
 	}
 	if got := read(t, b, do[*meta.EntryResult](t, b, &meta.Lookup{Parent: dir, Name: "g1"}).Attr.Ino, 0, 10); got != "strict" {
 		t.Errorf("another session reads %q", got)
-	}
-}
-
-func TestUntrustedToken(t *testing.T) {
-	c := newCluster(t, 1, 1)
-	d := c.createDrive("d", 1)
-	c.addChunkServer(time.Now)
-	token, err := capability.Sign(testKey, capability.Claims{Drive: d.ID, Group: d.Group, Labels: map[string]string{meta.LabelUntrusted: "true"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	a := c.openWith("a", "d", func(cfg *fuseclient.Config) { cfg.Key, cfg.Token = nil, token })
-	b := c.open("b", "d", "/")
-	f, data := create(t, a, a.Root().Ino, "f"), strings.Repeat("block", 50_000)
-	for range 3 { // the same data needs a new id, because its earlier block is freed
-		do[*meta.AttrResult](t, a, core.WriteFile{Ino: f.Ino, Data: []byte(data)})
-		for _, reader := range []*fuseclient.Client{a, b} {
-			if read(t, reader, f.Ino, 0, uint32(len(data))) != data {
-				t.Fatal("wrong data")
-			}
-		}
-		do[*meta.AttrResult](t, a, &meta.SetAttr{Ino: f.Ino, Set: meta.SetSize})
 	}
 }

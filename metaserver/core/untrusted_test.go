@@ -89,9 +89,8 @@ func (w *liarWorld) log(st StreamID, ops ...meta.Op) {
 }
 
 // survivesClaim reports whether the correct session keeps a lease that the liar held before it.
-func survivesClaim(t *testing.T, brk string, correct func(*meta.Open), held, claimed meta.LeaseKind, order []StreamID, forge bool) bool {
-	w := withLiar(t, brk, correct)
-	f := made(t, w.ask(2, mk("f")))
+func (w *liarWorld) survivesClaim(held, claimed meta.LeaseKind, order []StreamID, forge bool) bool {
+	f := made(w.t, w.ask(2, mk("f")))
 	w.frame(2, &meta.Release{Leases: claim(meta.LeaseNone, f)})
 	w.ask(1, &meta.Acquire{Wants: claim(held, f)})
 	w.elect()
@@ -112,7 +111,7 @@ func TestFalseLeaseClaimsLose(t *testing.T) {
 		for i, correct := range []func(*meta.Open){trusted, untrusted} {
 			for c := range 16 {
 				held, claimed, order, forge := kinds[c&1], kinds[c>>1&1], [][]StreamID{{1, 2}, {2, 1}}[c>>2&1], c>>3 == 1
-				if !survivesClaim(t, brk, correct, held, claimed, order, forge) {
+				if !withLiar(t, brk, correct).survivesClaim(held, claimed, order, forge) {
 					lost = append(lost, fmt.Sprint(i, held, claimed, order, forge))
 				}
 			}

@@ -49,6 +49,8 @@ func FuzzDecoders(f *testing.F) {
 		new(LockResult),
 		new(LogAck),
 		new(LogRecord),
+		new(LeaseProof),
+		new(LeaseProofs),
 		new(LogWindow),
 		new(Lookup),
 		new(Make),

@@ -1,6 +1,8 @@
 package tree
 
 import (
+	"cmp"
+
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -11,45 +13,41 @@ type Overdraft struct {
 	Left  *meta.Room // is reduced by that amount
 }
 
-// overdraw notes that the unit takes the usage under a limit from before to after. A file
-// counts once, although it may be under several limits.
-func (u *unit) overdraw(before, after meta.Room, limit Room) error {
-	if u.Overdraft == nil {
-		return nil
-	}
-	excess := func(before, after, limit uint64) uint64 { return after - min(after, max(before, limit)) }
-	u.overdrawn.Bytes = max(u.overdrawn.Bytes, excess(before.Bytes, after.Bytes, limit.Bytes))
-	u.overdrawn.Files = max(u.overdrawn.Files, excess(before.Files, after.Files, limit.Files))
-	if left := u.Overdraft.Left; u.overdrawn.Bytes > left.Bytes || u.overdrawn.Files > left.Files {
+// excess is how far one operation goes beyond the quotas. A file counts once, although it may be
+// under several of them.
+type excess struct {
+	*Overdraft // nil: nothing is bounded
+	amount     meta.Room
+}
+
+// add notes that the usage under a limit changes from before to after.
+func (e *excess) add(before, after meta.Room, limit Room) error {
+	beyond := func(before, after, limit uint64) uint64 { return after - min(after, max(before, limit)) }
+	e.amount.Bytes = max(e.amount.Bytes, beyond(before.Bytes, after.Bytes, limit.Bytes))
+	e.amount.Files = max(e.amount.Files, beyond(before.Files, after.Files, limit.Files))
+	if e.amount.Bytes > e.Left.Bytes || e.amount.Files > e.Left.Files {
 		return fail("tree.quota", errs.Quota, "the quota is used up, and so is the session's credit")
 	}
 	return nil
 }
 
-func (u *unit) overdrawDrive(before counters) error {
-	if u.Overdraft == nil {
+// addDrive takes the bytes that are counted twice for now: see unit.replaced.
+func (e *excess) addDrive(before, after *counters, replaced uint64) error {
+	if e.Overdraft == nil {
 		return nil
 	}
-	return u.overdraw(meta.Room{Bytes: before.Bytes + u.replaced, Files: before.Files}, meta.Room{Bytes: u.count.Bytes, Files: u.count.Files}, u.Overdraft.Quota)
+	return e.add(meta.Room{Bytes: before.Bytes + replaced, Files: before.Files}, meta.Room{Bytes: after.Bytes, Files: after.Files}, e.Quota)
 }
 
-func (u *unit) overdrawDirectory(q dirQuota, change meta.Room) error {
-	limit := Unlimited
-	if q.Max.Bytes != 0 {
-		limit.Bytes = q.Max.Bytes
-	}
-	if q.Max.Files != 0 {
-		limit.Files = q.Max.Files
-	}
-	before := plus(q.use(), meta.Room{Bytes: u.replaced})
+func (e *excess) addDirectory(q dirQuota, change meta.Room, replaced uint64) error {
+	before := plus(q.use(), meta.Room{Bytes: replaced})
 	q.Used = plus(q.Used, change)
-	return u.overdraw(before, q.use(), limit)
+	return e.add(before, q.use(), Room{cmp.Or(q.Max.Bytes, Unlimited.Bytes), cmp.Or(q.Max.Files, Unlimited.Files)})
 }
 
-// settleOverdraft is called when the unit has been committed.
-func (u *unit) settleOverdraft() {
-	if u.Overdraft != nil {
-		u.Overdraft.Left.Bytes -= u.overdrawn.Bytes
-		u.Overdraft.Left.Files -= u.overdrawn.Files
+// settle is called when the operation has succeeded.
+func (e *excess) settle() {
+	if e.Overdraft != nil {
+		*e.Left = minus(*e.Left, e.amount)
 	}
 }

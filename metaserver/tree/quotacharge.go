@@ -35,8 +35,8 @@ func (u *unit) chargeDirQuotas() error {
 		if u.enforce && f.err == nil {
 			f.fail(u.checkDirQuota(f, dir, plus(changes[dir], meta.Room{Bytes: u.needed - u.replaced})))
 		}
-		if u.Overdraft != nil && f.err == nil {
-			f.fail(u.overdrawDirectory(*f.record(dir), changes[dir]))
+		if u.excess.Overdraft != nil && f.err == nil {
+			f.fail(u.excess.addDirectory(*f.record(dir), changes[dir], u.replaced))
 		}
 		if changes[dir] != (meta.Room{}) {
 			f.fail(u.addToQuota(dir, dirQuota{Used: changes[dir]}))

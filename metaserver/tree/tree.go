@@ -115,6 +115,7 @@ func (u *unit) apply(op meta.Op, quota Room) (meta.Result, error) {
 		return nil, err
 	}
 	before := u.count
+	u.excess.Overdraft = u.Overdraft
 	if err := u.onlyAdds(op); err != nil {
 		return nil, err
 	}
@@ -123,7 +124,7 @@ func (u *unit) apply(op meta.Op, quota Room) (meta.Result, error) {
 		err = u.checkQuota(before, quota)
 	}
 	if err == nil {
-		err = u.overdrawDrive(before)
+		err = u.excess.addDrive(&before, &u.count, u.replaced)
 	}
 	if err == nil {
 		err = u.commit()
@@ -131,7 +132,7 @@ func (u *unit) apply(op meta.Op, quota Room) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	u.settleOverdraft()
+	u.excess.settle()
 	return res, nil
 }
 

@@ -34,8 +34,7 @@ type unit struct {
 	needed uint64
 	// enforce: growth beyond the quota of a directory is refused.
 	enforce bool
-	// overdrawn is how far the unit goes beyond a quota: see Overdraft.
-	overdrawn meta.Room
+	excess  excess
 }
 
 // node is an inode in use by a unit.
