@@ -143,7 +143,6 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 		group: a.claims.Group, id: data.cluster, snapshot: a.claims.Drive.IsSnapshot(),
 		waiting: map[core.ReqID]waiter{}, changed: make(chan struct{}),
 	}
-	_, r.untrusted = a.claims.Labels[meta.LabelUntrusted]
 	r.ctx, r.stop = context.WithCancel(context.Background())
 	r.prefetcher.spawn = r.spawn
 	r.prefetcher.load = func(ctx context.Context, p *core.Piece) error { return data.prefetch(ctx, r.grants, p) }

@@ -33,7 +33,6 @@ type runner struct {
 	group      uint32
 	id         [16]byte // cluster
 	snapshot   bool
-	untrusted  bool            // the token has meta.LabelUntrusted
 	onRoot     func(meta.Attr) // called under mu at each Welcome; may be nil
 	ctx        context.Context
 	stop       context.CancelFunc
