@@ -1,11 +1,17 @@
 package mounter_test
 
 import (
+	"bytes"
+	"fmt"
 	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"agentdrive/chunkserver/chunktest"
 	"agentdrive/fuseclient/nsmount/nstest"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
@@ -31,7 +37,7 @@ func TestReplaceTokens(t *testing.T) {
 	drives := []string{"demo", "other"}
 	for _, drive := range drives {
 		r := c.request(box, "box", drive, "/sub", "/mnt/"+drive)
-		r.Token = token(drive, 1)
+		r.Token, r.Inotify = token(drive, 1), true
 		mustMount(t, d, r)
 	}
 	box.Must("exec 3>/mnt/demo/f 4>/mnt/other/f; echo before >&3; echo before >&4")
@@ -51,4 +57,16 @@ func TestReplaceTokens(t *testing.T) {
 	}
 	box.Must("echo after >&3 && echo after >&4")
 	reader.Must(`test "$(cat /mnt/demo/f /mnt/other/f | xargs)" = "before after before after"`)
+
+	// Events come again once the feed has noticed the revocation.
+	fd, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
+	check(err)
+	defer unix.Close(fd)
+	_, err = unix.InotifyAddWatch(fd, fmt.Sprintf("/proc/%d/root/mnt/demo", box.PID()), unix.IN_MODIFY)
+	check(err)
+	for ctx, event := within(t), make([]byte, 4096); !bytes.Contains(event, []byte("page.js")); {
+		reader.Must("echo new >/mnt/demo/page.js")
+		check(retry.Sleep(ctx, 100*time.Millisecond))
+		_, _ = unix.Read(fd, event) // there may be none yet
+	}
 }
