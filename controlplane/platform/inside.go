@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"agentdrive/controlplane/identity"
@@ -41,28 +40,22 @@ func (p *Platform) environment(r workload.Identity) ([]node.Env, error) {
 // identities tells the directory which workloads there are.
 type identities struct{ running workloads }
 
-func (i identities) Find(ctx context.Context, w identity.WorkloadIdentity) (identity.WorkloadIdentity, error) {
-	if strings.HasPrefix(w.Place, sandboxPlace) {
-		return i.findSandbox(ctx, w)
-	}
-	r, err := i.running.Find(ctx, node.Spec{ID: w.ID, Workspace: w.Workspace, Name: w.Name})
-	w.Labels = r.Labels
-	return w, err
-}
-
-const sandboxPlace = "sandboxes/"
-
-// findSandbox accepts the credentials of a virtual machine only from inside it, because its memory
+// Find accepts the credentials of a sandbox in a virtual machine only from inside it, because its memory
 // can be copied. In such a copy they stand for the copy, so that its processes keep working.
-func (i identities) findSandbox(ctx context.Context, w identity.WorkloadIdentity) (identity.WorkloadIdentity, error) {
+func (i identities) Find(ctx context.Context, w identity.WorkloadIdentity) (identity.WorkloadIdentity, error) {
 	caller, _ := ctx.Value(http.LocalAddrContextKey).(node.Caller)
 	if slices.Contains(caller.Ancestors, w.ID) {
-		w.ID, w.Name, w.Place = caller.ID, caller.Name, sandboxPlace+caller.Name
+		w.ID, w.Name, w.Place = caller.ID, caller.Name, workload.Identity{Kind: "sandbox", Name: caller.Name}.Place()
 	}
-	r, err := i.running.p.sandboxes.Find(ctx, node.Spec{ID: w.ID, Workspace: w.Workspace, Name: w.Name})
-	if err == nil && r.Isolation == node.IsolationVM && caller.ID != w.ID {
+	box, err := i.running.p.sandboxes.Find(ctx, node.Spec{ID: w.ID, Workspace: w.Workspace, Name: w.Name})
+	if errs.Is(err, errs.NotExist) {
+		instance, err := i.running.p.runner.Find(ctx, w.ID)
+		w.Labels = instance.Labels
+		return w, err
+	}
+	if err == nil && box.Isolation == node.IsolationVM && caller.ID != w.ID {
 		err = errs.E("", errs.NotExist, "the credentials of a virtual machine are valid only inside it", nil)
 	}
-	w.Labels = r.Labels
+	w.Labels = box.Labels
 	return w, err
 }

@@ -75,6 +75,8 @@ func TestCredentialsOfVirtualMachines(t *testing.T) {
 		}
 	}
 	check(map[string]string{"source": "source", "fork": "fork", "other": "", "outside": ""})
+	callers["ended fork"] = node.Caller{ID: "gone-1", Name: "gone", Ancestors: []string{source}}
+	check(map[string]string{"ended fork": ""})
 	if status, body := request(t, http.MethodDelete, base+"/sandboxes/source", ""); status != http.StatusOK {
 		t.Fatal(body)
 	}
