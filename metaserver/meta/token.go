@@ -48,7 +48,7 @@ func (x *TokenFacts) Wire(c *wire.Coder) {
 }
 
 // LabelUntrusted, with any value, marks a token whose bearer may run a modified client.
-// It needs ClusterV3.
+// Its session is untrusted even if its stream proves the cluster key. It needs ClusterV3.
 const LabelUntrusted = "agentdrive/untrusted"
 
 // Untrusted reports whether the token has LabelUntrusted.
