@@ -140,7 +140,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	capa := meta.Capability{Drive: a.claims.Drive, Path: cfg.Path, Mode: cfg.Mode, Token: []byte(a.token)}
 	r := &runner{
 		log: cfg.Log.With("drive", cfg.Drive), clock: cfg.Clock, client: link.client, data: data, grants: newBlockGrants(cfg.Clock), meter: cfg.Meter,
-		group: a.claims.Group, id: data.cluster, snapshot: a.claims.Drive.IsSnapshot(),
+		group: a.claims.Group, id: data.cluster, snapshot: a.claims.Drive.IsSnapshot(), noLeases: cfg.NoLeases,
 		waiting: map[core.ReqID]waiter{}, changed: make(chan struct{}),
 	}
 	r.ctx, r.stop = context.WithCancel(context.Background())

@@ -33,6 +33,7 @@ type runner struct {
 	group      uint32
 	id         [16]byte // cluster
 	snapshot   bool
+	noLeases   bool
 	onRoot     func(meta.Attr) // called under mu at each Welcome; may be nil
 	ctx        context.Context
 	stop       context.CancelFunc
@@ -109,9 +110,13 @@ func (r *runner) execute(call *kernel.Call, op any) core.Answer {
 			return core.Answer{Err: err}
 		}
 	}
-	switch op.(type) {
+	switch op := op.(type) {
 	case core.Shutdown, core.Quiesce:
 		defer r.drain()()
+	case meta.Op:
+		if meta.ConditionOf(op) != nil && !r.noLeases { // the core would execute it locally
+			return core.Answer{Err: errs.E("mount", errs.Invalid, "a condition needs a session without leases", nil)}
+		}
 	}
 	ch := make(chan core.Answer, 1)
 	r.mu.Lock()
@@ -247,10 +252,7 @@ func (r *runner) applyEffectLocked(ef core.Effect) {
 			u.Moved(ef.Dir)
 		}
 	case core.ReportUse:
-		if k, ok := r.kernel.(kernel.WriterLister); ok {
-			ef.Report.Uses = append(ef.Report.Uses, k.Writers(ef.Files)...)
-		}
-		r.sendLocked(core.Send{Stream: ef.Stream, Frame: ef.Report})
+		r.reportUseLocked(ef)
 	case core.HandedOver:
 		r.meter.observeRecall(ef.Took)
 	case core.Send:
@@ -274,6 +276,18 @@ func (r *runner) applyEffectLocked(ef core.Effect) {
 	case core.Notice:
 		r.noticeLocked(ef)
 	}
+}
+
+func (r *runner) reportUseLocked(ef core.ReportUse) {
+	k, ok := r.kernel.(kernel.WriterLister)
+	r.spawn(func() {
+		if ok {
+			ef.Report.Uses = append(ef.Report.Uses, k.Writers(ef.Files)...)
+		}
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.sendLocked(core.Send{Stream: ef.Stream, Frame: ef.Report})
+	})
 }
 
 func (r *runner) sendLocked(ef core.Send) {

@@ -85,21 +85,32 @@ func (d *Draft) Commit(ctx context.Context, dir meta.Ino, name string, existing 
 	return attr, err
 }
 
-func (d *Draft) replace(ctx context.Context, dir meta.Ino, name string) (meta.Attr, error) {
+func (d *Draft) replace(ctx context.Context, dir meta.Ino, name string) (attr meta.Attr, _ error) {
+	err := d.Stage(ctx, dir, func(temp string) error {
+		moved, err := Call[*meta.AttrResult](ctx, d.scope, &meta.Rename{Cred: d.scope.cred, OldParent: dir, OldName: temp, NewParent: dir, NewName: name})
+		if err == nil {
+			attr = moved.Attr
+		}
+		return err
+	})
+	return attr, err
+}
+
+// Stage gives a draft a temporary name in dir, for rename to move. If that fails, the draft is deleted.
+// It does not sync the draft.
+func (d *Draft) Stage(ctx context.Context, dir meta.Ino, rename func(temp string) error) error {
 	s, temp := d.scope, TempPrefix+rand.Text()
 	if s.client.Mode() != meta.ReadWrite { // the temporary name could not be removed
-		return meta.Attr{}, errs.E("", errs.Permission, "an append-only token cannot replace a file", nil)
+		return errs.E("", errs.Permission, "an append-only token cannot replace a file", nil)
 	}
-	var moved *meta.AttrResult
 	err := s.Do(ctx, &meta.Link{Cred: s.cred, Ino: d.Ino(), Parent: dir, Name: temp})
 	if err == nil {
-		moved, err = Call[*meta.AttrResult](ctx, s, &meta.Rename{Cred: s.cred, OldParent: dir, OldName: temp, NewParent: dir, NewName: name})
+		err = rename(temp)
 	}
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 		defer cancel()
 		_ = s.Do(ctx, &meta.Unlink{Cred: s.cred, Parent: dir, Name: temp}) // the first error is the cause
-		return meta.Attr{}, err
 	}
-	return moved.Attr, nil
+	return err
 }

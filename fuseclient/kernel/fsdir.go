@@ -33,10 +33,13 @@ func entryBytes(name string, plus bool) int {
 
 // OpenDir implements fuse.RawFileSystem. A directory handle has no state,
 // because cookies stay valid when the directory changes.
-func (*fileSystem) OpenDir(<-chan struct{}, *fuse.OpenIn, *fuse.OpenOut) fuse.Status { return fuse.OK }
+func (f *fileSystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, _ *fuse.OpenOut) fuse.Status {
+	f.conn.openDirs.add(f.ino(in.NodeId), 1)
+	return fuse.OK
+}
 
 // ReleaseDir implements fuse.RawFileSystem.
-func (*fileSystem) ReleaseDir(*fuse.ReleaseIn) {}
+func (f *fileSystem) ReleaseDir(in *fuse.ReleaseIn) { f.conn.openDirs.add(f.ino(in.NodeId), -1) }
 
 // FsyncDir implements fuse.RawFileSystem. It makes the directory's entries
 // durable.

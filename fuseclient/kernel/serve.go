@@ -69,6 +69,7 @@ type conn struct {
 	sequencer       *sequencer
 	locks           lockOwners
 	writers         writeHandles
+	openDirs        openDirs
 	guards          dbGuards
 	saved           *savedStore
 	stats           *connStats

@@ -10,7 +10,8 @@ import (
 // WriterLister is a Notifier that knows the kernel's handles. A Mount's Notifier is one.
 type WriterLister interface {
 	// Writers returns a use for each of the ascending files that is open for writing. That
-	// includes writable mappings, which keep their handle. It does not block.
+	// includes writable mappings, which keep their handle. A directory counts if it is open or a
+	// working directory, which takes a scan of /proc.
 	Writers(files []meta.Ino) []meta.FileUse
 }
 
@@ -36,7 +37,8 @@ func (w *writeHandles) remove(fh uint64) {
 }
 
 // Writers implements WriterLister.
-func (c *conn) Writers(files []meta.Ino) (uses []meta.FileUse) {
+func (c *conn) Writers(files []meta.Ino) []meta.FileUse {
+	uses := usedDirs(c, files)
 	c.writers.mu.Lock()
 	defer c.writers.mu.Unlock()
 	listed := map[meta.Ino]bool{}

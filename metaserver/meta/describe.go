@@ -77,5 +77,8 @@ func Describe(op Op) Description {
 	if m, ok := op.(mutationOp); ok {
 		d.Names, d.AddsData, d.Delegable = m.names(), m.addsData(), m.delegable()
 	}
+	if ConditionOf(op) != nil {
+		d.MinVersion, d.Delegable = ClusterV4, false
+	}
 	return d
 }

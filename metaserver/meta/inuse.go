@@ -26,7 +26,7 @@ type CheckUnusedReply struct {
 	Unchecked []string `json:",omitempty"`
 }
 
-// ReplacedFile is a regular file that loses a name or gets other content.
+// ReplacedFile is a regular file that loses a name or gets other content, or a directory that is removed.
 type ReplacedFile struct {
 	Ino     Ino
 	Path    RawPath
@@ -39,7 +39,7 @@ type UseKind uint8
 // The kinds of use. Clients report only the first three.
 const (
 	UseLocked  UseKind = 1
-	UseWriting UseKind = 2 // open or mapped for writing
+	UseWriting UseKind = 2 // open or mapped for writing; of a directory: open, or a working directory
 	UseRunning UseKind = 3
 	UseOpen    UseKind = 4 // by an older mount, which does not say how
 	UseSilent  UseKind = 5 // the mount does not answer

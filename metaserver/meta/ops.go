@@ -131,8 +131,15 @@ func WireOp(c *wire.Coder, p *Op) {
 	var k OpKind
 	if !c.Decoding() {
 		k = (*p).Kind()
+		if ConditionOf(*p) != nil {
+			k = kindCondition
+		}
 	}
 	wire.Uint(c, &k)
+	if k == kindCondition {
+		wireConditional(c, p)
+		return
+	}
 	if c.Decoding() {
 		if c.Err() != nil {
 			return
@@ -229,6 +236,7 @@ type Unlink struct {
 	Cred   Cred
 	Parent Ino
 	Name   string
+	If     Condition // coded by WireOp
 }
 
 // Kind implements Op.
@@ -286,6 +294,7 @@ type Rename struct {
 	NewParent Ino
 	NewName   string
 	Flags     uint32
+	If        Condition // on the new name; coded by WireOp
 }
 
 // Kind implements Op.

@@ -26,6 +26,11 @@ func (f *filler) fill(v reflect.Value) {
 	case Outcome:
 		v.Set(reflect.ValueOf(f.outcome()))
 		return
+	case Condition:
+		if f.r.IntN(2) == 0 {
+			v.Set(reflect.ValueOf(Condition{Ino(f.r.Uint64() | 1), f.r.Uint64(), f.r.Int64()}))
+		}
+		return
 	case MountMode:
 		v.SetUint(f.r.Uint64N(uint64(ReadOnly) + 1))
 		return

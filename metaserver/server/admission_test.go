@@ -111,6 +111,12 @@ func TestAdmissionOfEveryMutation(t *testing.T) {
 			t.Errorf("%T: got %+v, want %+v", op, got, want[kind])
 		}
 	}
+	for _, op := range []meta.Op{&meta.Unlink{If: meta.Condition{Ino: 2}}, &meta.Rename{If: meta.Condition{Ino: 2}}} {
+		if accepts(&meta.OpFrame{Op: op}, meta.ClusterV3) || !accepts(&meta.OpFrame{Op: op}, meta.ClusterV4) ||
+			accepts(&meta.Log{Records: []meta.LogRecord{{Op: op}}}, meta.MaxClusterVersion) {
+			t.Errorf("%T with a condition must need version 4, and stay out of logs", op)
+		}
+	}
 	if addsData(&state.Item{Op: &meta.Fallocate{Punch: true}}) {
 		t.Error("punching a hole is refused on a full disk")
 	}

@@ -284,8 +284,11 @@ func checkOpVersion(op meta.Op, current func() meta.ClusterVersion) error {
 	if op.Kind().IsRead() || meta.Describe(op).MinVersion == meta.ClusterV1 {
 		return nil
 	}
-	// Only the kind matters here. Older servers can decode a newer flag of a known kind.
+	// Older servers can decode a newer flag of a known kind, but not a condition.
 	need := meta.Describe(meta.NewOp(op.Kind())).MinVersion
+	if meta.ConditionOf(op) != nil {
+		need = meta.Describe(op).MinVersion
+	}
 	if current() < need {
 		return errs.E("session.op", errs.Unsupported, fmt.Sprintf("%T needs cluster version %d", op, need), nil)
 	}

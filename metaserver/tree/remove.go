@@ -34,6 +34,9 @@ func (u *unit) unlink(x *meta.Unlink) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := checkCondition(x.If, n); err != nil {
+		return nil, err
+	}
 	if err := rules.CheckUnlink(x, &dir.Attr, &n.Attr); err != nil {
 		return nil, err
 	}

@@ -26,6 +26,9 @@ func (u *unit) rename(x *meta.Rename) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := checkCondition(x.If, m.over); err != nil {
+		return nil, err
+	}
 	if err := u.checkLoops(m); err != nil {
 		return nil, err
 	}

@@ -1,0 +1,63 @@
+package meta
+
+import "agentdrive/internal/wire"
+
+// kindCondition precedes the kind of an operation that has a Condition.
+const kindCondition OpKind = 63
+
+// Condition makes an Unlink or Rename fail with errs.Exist unless the name that it removes or
+// replaces refers to a file in this state. Like any such operation it first recalls the file's
+// leases, so writes that a mount has buffered count. It needs ClusterV4 and is never part of a
+// session's log. Without Ino there is no condition.
+type Condition struct {
+	Ino         Ino
+	DataVersion uint64
+	Mtime       int64 // after a rollback, a file can reach a DataVersion again
+}
+
+// IfUnchanged returns the condition that a file is still as a describes it.
+func IfUnchanged(a Attr) Condition { return Condition{a.Ino, a.DataVersion, a.Mtime} }
+
+// ConditionOf returns an operation's condition, or nil.
+func ConditionOf(op Op) *Condition {
+	if x := conditionField(op); x != nil && x.Ino != 0 {
+		return x
+	}
+	return nil
+}
+
+func conditionField(op Op) *Condition {
+	switch x := op.(type) {
+	case *Unlink:
+		return &x.If
+	case *Rename:
+		return &x.If
+	}
+	return nil
+}
+
+// wireConditional codes what follows kindCondition: the condition, a kind and an operation.
+func wireConditional(c *wire.Coder, p *Op) {
+	var x Condition
+	var k OpKind
+	if !c.Decoding() {
+		x, k = *ConditionOf(*p), (*p).Kind()
+	}
+	wire.Uint(c, &x.Ino)
+	c.U64(&x.DataVersion)
+	c.I64(&x.Mtime)
+	wire.Uint(c, &k)
+	if c.Decoding() {
+		if c.Err() != nil {
+			return
+		}
+		*p = NewOp(k)
+		field := conditionField(*p)
+		if field == nil || x.Ino == 0 {
+			c.Fail("operation %d with a condition on inode %d", k, x.Ino)
+			return
+		}
+		*field = x
+	}
+	(*p).Wire(c)
+}
