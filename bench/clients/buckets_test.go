@@ -102,6 +102,7 @@ func driveBuckets(t *testing.T, c *cluster.Cluster) {
 	get("/bucket/b", "200 OK b")
 	fetchObject(t, "DELETE", keys+"/"+key.ID, b.env["BL_API_KEY"])
 	put(key.ID, key.APIKey, "c", "InvalidAccessKeyId")
+	get("/bucket/b", "AccessDenied")
 	fetchObject(t, "DELETE", api+"/service_accounts/"+account.ID, b.env["BL_API_KEY"])
 	get("/bucket/b", "AccessDenied")
 

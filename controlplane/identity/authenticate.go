@@ -128,13 +128,18 @@ type bearer struct {
 	workload  Principal
 	workspace string // of requests that name none
 	bound     bool   // good in that workspace only
+	key       string // the id of the API key, if it is one
 }
 
 func (d *Directory) bearerOf(ctx context.Context, credential string) (bearer, error) {
 	if strings.Count(credential, ".") == 2 {
 		return d.bearerOfToken(ctx, credential)
 	}
-	k, err := d.keys.Get(ctx, everywhere, fingerprint(credential))
+	return d.bearerOfKey(ctx, fingerprint(credential))
+}
+
+func (d *Directory) bearerOfKey(ctx context.Context, id string) (bearer, error) {
+	k, err := d.keys.Get(ctx, everywhere, id)
 	if errs.Is(err, errs.NotExist) || err == nil && !k.Spec.Expires.IsZero() && time.Now().After(k.Spec.Expires) {
 		return bearer{}, refused(err)
 	}
@@ -142,7 +147,7 @@ func (d *Directory) bearerOf(ctx context.Context, credential string) (bearer, er
 		return bearer{}, err
 	}
 	a, err := d.accountOf(ctx, k.Spec.Account, k.Spec.Holder)
-	return bearer{account: a, workspace: k.Spec.Workspace, bound: k.Spec.Bound}, err
+	return bearer{account: a, workspace: k.Spec.Workspace, bound: k.Spec.Bound, key: id}, err
 }
 
 func (d *Directory) bearerOfToken(ctx context.Context, token string) (bearer, error) {
@@ -194,7 +199,7 @@ func (b bearer) principalIn(workspace string) (Principal, error) {
 	if role == "" {
 		return Principal{}, stranger(a.Spec.Name, workspace)
 	}
-	return Principal{Kind: a.Spec.Kind, ID: a.Name, Name: a.Spec.Name, Workspace: workspace, Role: role, Bound: b.bound}, nil
+	return Principal{Kind: a.Spec.Kind, ID: a.Name, Name: a.Spec.Name, Workspace: workspace, Role: role, Bound: b.bound, key: b.key}, nil
 }
 
 func stranger(name, workspace string) error {

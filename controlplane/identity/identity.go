@@ -39,6 +39,8 @@ type Principal struct {
 	// Place and Labels of a workload: see WorkloadIdentity.
 	Place  string
 	Labels map[string]string
+
+	key string // the id of the API key that it has shown, if any
 }
 
 // WorkloadIdentity is something that the platform runs.

@@ -278,9 +278,18 @@ func TestKeysEnd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	allowed(t, d, text, "")
+	token, err := d.BucketToken(ctx, allowed(t, d, text, ""), identity.Bucket{Name: "d"}, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := d.CheckBucketToken(ctx, token); err != nil {
+		t.Error(err)
+	}
 	if err := d.DeleteKey(ctx, ann, "one", k.Name); err != nil {
 		t.Fatal(err)
+	}
+	if _, _, err := d.CheckBucketToken(ctx, token); !errs.Is(err, errs.Refused) {
+		t.Errorf("a bucket's token outlives its key: %v", err)
 	}
 	denied(t, d, text, "", errs.Refused)
 	if err := d.DeleteKey(ctx, ann, "one", k.Name); !errs.Is(err, errs.NotExist) {

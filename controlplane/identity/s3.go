@@ -49,7 +49,7 @@ type Bucket struct {
 
 // BucketToken lets its bearer use one drive through S3 as who may, for AccessLife.
 func (d *Directory) BucketToken(ctx context.Context, who Principal, b Bucket, issuer string) (string, error) {
-	actor := &claims{Kind: who.Kind, Name: who.Name, Workspace: who.Workspace, Place: who.Place, Bound: true}
+	actor := &claims{Kind: who.Kind, Name: who.Name, Workspace: who.Workspace, Place: who.Place, Bound: true, Key: who.key}
 	actor.Subject = who.ID
 	if who.Kind != Workload {
 		a, err := d.accounts.Get(ctx, everywhere, who.ID)
@@ -71,11 +71,16 @@ func IsBucketToken(token string) bool {
 }
 
 // CheckBucketToken returns the arguments of BucketToken, as long as that principal is in the
-// workspace. errs.Refused, errs.Access.
+// workspace and the API key that it used is valid. errs.Refused, errs.Access.
 func (d *Directory) CheckBucketToken(ctx context.Context, token string) (Principal, Bucket, error) {
 	c, err := d.verify(token, useDrive)
 	if err != nil || c.Actor == nil {
 		return Principal{}, Bucket{}, refused(err)
+	}
+	if c.Actor.Key != "" {
+		if _, err := d.bearerOfKey(ctx, c.Actor.Key); err != nil {
+			return Principal{}, Bucket{}, err
+		}
 	}
 	b, err := d.bearerBy(ctx, c.Actor)
 	if err != nil {

@@ -40,6 +40,7 @@ type claims struct {
 	Place     string            `json:"place,omitempty"`  // of a workload
 	Labels    map[string]string `json:"labels,omitempty"` // of a workload
 	Actor     *claims           `json:"act,omitempty"`    // who asked for a drive's token
+	Key       string            `json:"key,omitempty"`    // the id of the API key with which an actor asked
 }
 
 // Tokens are what an account gets for its secret.
