@@ -43,7 +43,7 @@ var appliesTo = map[string]string{
 	"drives.name": programs, "drives.mountPath": programs, "drives.drivePath": programs, "drives.readOnly": programs,
 	"drives.acl": programs, "drives.inotify": programs,
 
-	"runtime.timeout": Job, "runtime.maxRetries": Job, "runtime.maxConcurrentTasks": Job,
+	"runtime.timeout": programs, "runtime.maxRetries": Job, "runtime.maxConcurrentTasks": Job,
 	"triggers.configuration.schedule": scheduled, "triggers.configuration.tasks": scheduled,
 	"triggers.schedule": scheduled, "triggers.timeout": servers,
 	"triggers.configuration.drive": Job, "triggers.configuration.drivePath": Job,
@@ -58,6 +58,14 @@ var appliesTo = map[string]string{
 	"memory":   noType, "port": noType, "build.slim": noType,
 	"githubRunner":        noType,
 	"runtime.diskPercent": noType, "runtime.type": noType, "runtime.extraArgs": noType,
+}
+
+// essential lists the keys without which a workload would lose data or be less confined, with
+// what to do instead. Other keys that a type does not implement are ignored with a warning.
+var essential = map[string]string{
+	"drives":   "its files would not reach the drive; remove it, and mount the drive after the deployment",
+	"volumes":  "its files would not reach the volume; remove it",
+	"policies": "they would not be enforced; remove it",
 }
 
 // key is one occurrence of a dotted key.
@@ -91,6 +99,12 @@ func (k key) entry() string {
 		}
 	}
 	return ""
+}
+
+// essential returns the key's entry in essential, or "".
+func (k key) essential() string {
+	table, _, _ := strings.Cut(strings.ToLower(k.name), ".")
+	return essential[table]
 }
 
 // scanKeys lists the keys up to the first syntax error.
@@ -134,8 +148,9 @@ func scanKeys(data []byte) (keys []key) {
 	return keys
 }
 
+const maxWarnings = 100
+
 func (m *Manifest) warnUnknownKeys() {
-	const maxWarnings = 100
 	known := slices.Sorted(maps.Keys(appliesTo))
 	for _, k := range slices.Compact(slices.Clone(m.keys)) {
 		isParent := func(name string) bool { return key{name: name}.within(k.name) }
@@ -167,7 +182,16 @@ func (m *Manifest) Errorf(key, format string, args ...any) error {
 	return m.find(key, 0).invalid(fmt.Sprintf(format, args...))
 }
 
-// Check refuses a manifest that asks for something a deployment would not do.
+// Ignore adds a warning for a key that has no effect.
+func (m *Manifest) Ignore(key, why string) { m.ignore(m.find(key, 0), why) }
+
+func (m *Manifest) ignore(k key, why string) {
+	if warning := k.String() + ": ignored; " + why; len(m.Warnings) < maxWarnings && !slices.Contains(m.Warnings, warning) {
+		m.Warnings = append(m.Warnings, warning)
+	}
+}
+
+// Check refuses a manifest that cannot be deployed safely, and adds to Warnings.
 func (m *Manifest) Check() error {
 	if !slices.Contains([]string{Agent, Function, Job, Sandbox, VolumeTemplate}, m.Type) {
 		return m.Errorf("type", "must be %q, %q, %q, %q or %q; other types are not implemented", Sandbox, VolumeTemplate, Agent, Function, Job)
@@ -178,9 +202,11 @@ func (m *Manifest) Check() error {
 			return k.invalid("a variable cannot be a table; quote a name that contains dots")
 		case t == "" || t == everyType || slices.Contains(strings.Fields(t), m.Type) || k.table || k.unset:
 		case k.within("memory") && m.Type != VolumeTemplate:
-			return k.invalid("move it to the [runtime] table")
+			m.ignore(k, "move it to the [runtime] table")
+		case k.essential() != "" && m.Type != VolumeTemplate:
+			return k.invalid(fmt.Sprintf("not supported for type %q, so %s", m.Type, k.essential()))
 		default:
-			return k.invalid(fmt.Sprintf("not supported for type %q; remove it", m.Type))
+			m.ignore(k, fmt.Sprintf("type %q does not use it", m.Type))
 		}
 	}
 	if m.Image != "" && m.Runtime.Image != "" && m.Image != m.Runtime.Image {
@@ -217,9 +243,16 @@ func (m *Manifest) Members() (list []Member, err error) {
 				return nil, m.Errorf(member.Key, "needs the relative path of another directory, such as path = %q", name)
 			}
 			for _, k := range m.keys {
-				if !k.table && k.within(member.Key) && !slices.ContainsFunc([]string{member.Key + ".path", member.Key + ".port", member.Key + ".type"}, k.within) {
-					return nil, k.invalid("move it to " + path.Join(member.Path, FileName))
+				if k.table || !k.within(member.Key) || slices.ContainsFunc([]string{member.Key + ".path", member.Key + ".port", member.Key + ".type"}, k.within) {
+					continue
 				}
+				advice := "move it to " + path.Join(member.Path, FileName)
+				for name := range essential {
+					if k.within(member.Key + "." + name) {
+						return nil, k.invalid(advice)
+					}
+				}
+				m.ignore(k, advice)
 			}
 			list = append(list, member)
 		}

@@ -65,7 +65,7 @@ type Manifest struct {
 	Agent, Function, Job map[string]Member
 	SkipRoot             bool
 
-	// Warnings name the unknown keys.
+	// Warnings name the keys that are ignored.
 	Warnings []string `toml:"-"`
 	keys     []key
 }
@@ -130,13 +130,18 @@ func TriggerType(name string) string {
 
 // TimeoutSeconds reads the timeout of a trigger: seconds, or a duration such as "5m".
 func (m *Manifest) TimeoutSeconds(t Trigger) (int, error) {
-	text := cmp.Or(t.Configuration.Timeout.text, "0")
+	return m.Seconds("triggers.configuration.timeout", t.Configuration.Timeout)
+}
+
+// Seconds reads the value of a key as a number of seconds or a duration. It returns 0 if the key is not set.
+func (m *Manifest) Seconds(key string, value Scalar) (int, error) {
+	text := cmp.Or(strings.ReplaceAll(value.text, "_", ""), "0")
 	if n, err := strconv.Atoi(strings.TrimSuffix(text, "s")); err == nil && n >= 0 {
 		return n, nil
 	}
 	d, err := units.ParseDuration(text)
 	if err != nil {
-		return 0, m.Errorf("triggers.configuration.timeout", "%v", err)
+		return 0, m.Errorf(key, "%v", err)
 	}
 	return int(math.Ceil(d.Seconds())), nil
 }

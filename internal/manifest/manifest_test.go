@@ -74,9 +74,7 @@ func TestErrorsNameLineAndKey(t *testing.T) {
 		"type = 'application'": ":2: type: ",
 		"[[triggers]]\n[[triggers.configuration]]\nretry = 1": ":3: ",
 		"policies = ['eu']":             ":2: policies: not supported",
-		"defaultSize = 5":               ":2: defaultSize: not supported",
-		"runtime = { maxScale = 2 }":    ":2: runtime.maxScale: not supported",
-		"[[triggers]]\nid = 'a'":        ":3: triggers.id: not supported",
+		"[[drives]]\nname = 'd'":        ":3: drives.name: not supported",
 		"[env]\nA = '$NOPE'":            ":3: env.A: NOPE is not set",
 		"[env]\na.b = 'c'":              ":3: env.a.b: ",
 		"[env]\nA = [1]":                ":3: env.A: ",
@@ -85,6 +83,21 @@ func TestErrorsNameLineAndKey(t *testing.T) {
 	} {
 		if _, _, err := load("type = 'sandbox'\n" + text); err == nil || !strings.Contains(err.Error(), FileName+want) {
 			t.Errorf("%q: got %v, want %s", text, err, want)
+		}
+	}
+}
+
+func TestHarmlessKeysOnlyWarn(t *testing.T) {
+	for text, want := range map[string]string{
+		"description = 'Renders reports'": ":2: description: ignored",
+		"runtime = { maxScale = 2 }":      ":2: runtime.maxScale: ignored",
+		"[[triggers]]\nid = 'a'":          ":3: triggers.id: ignored",
+		"memory = 2048":                   ":2: memory: ignored; move it to the [runtime] table",
+	} {
+		if m, _, err := load("type = 'sandbox'\n" + text); err != nil {
+			t.Errorf("%q: %v", text, err)
+		} else if len(m.Warnings) != 1 || !strings.HasPrefix(m.Warnings[0], FileName+want) {
+			t.Errorf("%q: got %q, want %s", text, m.Warnings, want)
 		}
 	}
 }

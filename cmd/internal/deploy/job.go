@@ -1,12 +1,6 @@
 package deploy
 
-import (
-	"math"
-	"strconv"
-
-	"agentdrive/internal/manifest"
-	"agentdrive/internal/units"
-)
+import "agentdrive/internal/manifest"
 
 // JobSpec is the API's spec of a job. Omitted fields get the server's defaults.
 type JobSpec struct {
@@ -45,14 +39,10 @@ func (p *Project) loadJob(m *manifest.Manifest) (err error) {
 		t.Configuration.Drive, t.Configuration.DrivePath = in.Configuration.Drive, in.Configuration.DrivePath
 		p.Job.Triggers = append(p.Job.Triggers, t)
 	}
-	r, timeout := &p.Job.Runtime, m.Runtime.Timeout.String()
+	r := &p.Job.Runtime
 	r.Image, r.Envs, r.MaxRetries, r.MaxConcurrentTasks = p.image, p.vars, m.Runtime.MaxRetries, m.Runtime.MaxConcurrentTasks
-	if r.Timeout, err = strconv.Atoi(timeout); err != nil && timeout != "" {
-		d, err := units.ParseDuration(timeout)
-		if err != nil {
-			return m.Errorf("runtime.timeout", "%v", err)
-		}
-		r.Timeout = int(math.Ceil(d.Seconds()))
+	if r.Timeout, err = m.Seconds("runtime.timeout", m.Runtime.Timeout); err != nil {
+		return err
 	}
 	r.Memory, err = m.MiB("runtime.memory", m.Runtime.Memory)
 	return err

@@ -64,6 +64,7 @@ func Load(o Options) (all []*Project, err error) {
 	if err != nil {
 		return nil, err
 	}
+	root.warn()
 	for _, member := range members {
 		p, err := root.loadMember(member, o)
 		if err != nil {
@@ -104,6 +105,15 @@ type source struct {
 	*manifest.Manifest
 	dir, envFile string
 	secrets      map[string]string
+	note         func(string)
+}
+
+// warn reports the warnings that have been added since the last call.
+func (s *source) warn() {
+	for _, w := range s.Warnings {
+		s.note("warning: " + w)
+	}
+	s.Warnings = nil
 }
 
 func readSource(dir, envFile string, note func(string)) (*source, error) {
@@ -111,13 +121,11 @@ func readSource(dir, envFile string, note func(string)) (*source, error) {
 	if err != nil {
 		return nil, errs.E("", errs.Invalid, "", err).WithHint("name a directory that has a " + manifest.FileName)
 	}
-	s := &source{dir: dir, envFile: cmp.Or(envFile, filepath.Join(dir, ".env"))}
+	s := &source{dir: dir, envFile: cmp.Or(envFile, filepath.Join(dir, ".env")), note: note}
 	if s.Manifest, err = manifest.Parse(text); err != nil {
 		return nil, err
 	}
-	for _, w := range s.Warnings {
-		note("warning: " + w)
-	}
+	s.warn()
 	if text, err = readConfig(s.envFile); err != nil && (envFile != "" || !errors.Is(err, fs.ErrNotExist)) {
 		return nil, errs.E("", errs.Invalid, "", err).WithHint("name the file of secrets with --env-file")
 	}
@@ -145,6 +153,7 @@ func (s *source) loadMember(member manifest.Member, o Options) (*Project, error)
 }
 
 func (s *source) load(o Options) (*Project, error) {
+	defer s.warn()
 	m := s.Manifest
 	p := &Project{Type: m.Type, source: s.dir, envFile: s.envFile, note: o.Note}
 	vars, err := m.Resolve(s.secrets, o.Environ)

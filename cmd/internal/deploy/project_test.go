@@ -16,7 +16,7 @@ func TestSeveralResources(t *testing.T) {
 		"type = 'agent'\nname = 'main'\n" + members:                                 "function search [{A root true} {B own true}]; agent helper [{A root true}]; agent main [",
 		"skipRoot = true\n" + members:                                               "agent helper [{A root true}]; <nil>",
 		"type = 'agent'\nname = 'helper'\n" + members:                               "both agent helper",
-		members + "memory = 1":                                                      "move it to tools/blaxel.toml",
+		members + "policies = ['eu']":                                               "move it to tools/blaxel.toml",
 		"skipRoot = true\n[job.j]\npath = 'helper'\n[job.k]\npath = 'helper/inner'": "job inner [{A root true} {B own true}]",
 		"skipRoot = true":                                                           "nothing to deploy",
 		"[job.j]":                                                                   "job.j: needs the relative path",
@@ -45,5 +45,21 @@ func TestSeveralResources(t *testing.T) {
 		if got += fmt.Sprint(err); !strings.Contains(got, want) {
 			t.Errorf("%q: got %s, want %s", root, got, want)
 		}
+	}
+}
+
+func TestOrdinaryKeys(t *testing.T) {
+	dir := t.TempDir()
+	const text = "type = 'agent'\nimage = 'i'\ndescription = 'd'\nentrypoint.prod = 'x'\n[runtime]\ntimeout = '10m'\ntransport = 'stdio'"
+	if err := os.CopyFS(dir, fstest.MapFS{"blaxel.toml": {Data: []byte(text)}}); err != nil {
+		t.Fatal(err)
+	}
+	var ignored []string
+	all, err := Load(Options{Dir: dir, Note: func(line string) { ignored = append(ignored, strings.Split(line, ": ")[2]) }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if r := all[0].Server.Runtime; r.Timeout != 600 || r.Transport != "" || fmt.Sprint(ignored) != "[description runtime.transport entrypoint.prod]" {
+		t.Errorf("got %+v, and warnings for %q", r, ignored)
 	}
 }

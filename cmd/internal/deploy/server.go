@@ -19,6 +19,7 @@ type ServerSpec struct {
 		Memory    uint64              `json:"memory"`
 		MinScale  int                 `json:"minScale"`
 		MaxScale  int                 `json:"maxScale"`
+		Timeout   int                 `json:"timeout"` // seconds
 		Transport string              `json:"transport,omitempty"`
 		Envs      []manifest.Variable `json:"envs"`
 	} `json:"runtime"`
@@ -49,13 +50,22 @@ type trigger struct {
 
 func (p *Project) loadServer(m *manifest.Manifest) error {
 	memory, err := m.MiB("runtime.memory", m.Runtime.Memory)
+	if err != nil {
+		return err
+	}
 	p.Server = &ServerSpec{
-		Region: m.Region, Public: m.Public, Triggers: []trigger{}, Policies: m.Policies, Connections: m.IntegrationConnections,
+		Region: m.Region, Public: m.Public, Triggers: []trigger{}, Policies: m.Policies,
 		Volumes: append([]manifest.Volume{}, m.Volumes...), Drives: append([]manifest.Drive{}, m.Drives...),
 	}
 	r := &p.Server.Runtime
 	r.Image, r.Memory, r.Envs = p.image, cmp.Or(memory, defaultServerMemoryMiB), p.vars
-	r.MinScale, r.MaxScale, r.Transport = m.Runtime.MinScale, m.Runtime.MaxScale, strings.ToLower(m.Runtime.Transport)
+	r.MinScale, r.MaxScale = m.Runtime.MinScale, m.Runtime.MaxScale
+	if r.Timeout, err = m.Seconds("runtime.timeout", m.Runtime.Timeout); err != nil {
+		return err
+	}
+	if m.Type == manifest.Function {
+		p.Server.Connections, r.Transport = m.IntegrationConnections, strings.ToLower(m.Runtime.Transport)
+	}
 	for _, in := range m.Triggers {
 		t := trigger{ID: in.ID, Type: in.Type, Enabled: in.Enabled}
 		timeout, err := m.TimeoutSeconds(in)
@@ -65,8 +75,10 @@ func (p *Project) loadServer(m *manifest.Manifest) error {
 		c := &t.Configuration
 		c.Retry, c.Timeout, c.CallbackURL = in.Configuration.Retry, timeout, in.Configuration.CallbackURL
 		c.Path, c.AuthenticationType = in.Configuration.Path, in.Configuration.AuthenticationType
-		c.Schedule, c.Tasks = in.Configuration.Schedule, in.Configuration.Tasks
+		if m.Type == manifest.Agent {
+			c.Schedule, c.Tasks = in.Configuration.Schedule, in.Configuration.Tasks
+		}
 		p.Server.Triggers = append(p.Server.Triggers, t)
 	}
-	return err
+	return nil
 }

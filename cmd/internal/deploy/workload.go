@@ -37,15 +37,17 @@ func (p *Project) plural() string {
 
 func (p *Project) loadWorkload(m *manifest.Manifest, vars []manifest.Variable) error {
 	p.image, p.vars = cmp.Or(m.Image, m.Runtime.Image), vars
-	const needsBuild = "applies only to a build; remove it, or remove image"
-	switch {
-	case p.image != "" && m.Entrypoint.Prod != "":
-		return m.Errorf("entrypoint.prod", needsBuild)
-	case p.image != "" && len(m.Build.Args) > 0:
-		return m.Errorf("build.args", needsBuild)
-	case m.Type == manifest.Sandbox:
+	const needsBuild = "it applies only to a build, and image is set"
+	if p.image != "" && m.Entrypoint.Prod != "" {
+		m.Ignore("entrypoint.prod", needsBuild)
+	}
+	if p.image != "" && len(m.Build.Args) > 0 {
+		m.Ignore("build.args", needsBuild)
+	}
+	switch m.Type {
+	case manifest.Sandbox:
 		return p.loadSandbox(m)
-	case m.Type == manifest.Job:
+	case manifest.Job:
 		return p.loadJob(m)
 	}
 	return p.loadServer(m)

@@ -69,6 +69,8 @@ func (f Follower) Serve(workspace, name string, w http.ResponseWriter, r *http.R
 			Active: route.Active, Pinned: t.pinned, Trigger: t.trigger, Anonymous: t.anonymous,
 		}
 		once = true // a retry may need another instance
-		return f.Slots.Serve(target, r, func(instance string) http.ResponseWriter { return sessionWriter{w, instance} })
+		return withTimeout(requestTimeout(found), w, r, func(w http.ResponseWriter, r *http.Request) error {
+			return f.Slots.Serve(target, r, func(instance string) http.ResponseWriter { return sessionWriter{w, instance} })
+		})
 	})
 }

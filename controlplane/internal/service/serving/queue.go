@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/internal/call"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/manifest"
@@ -189,6 +191,9 @@ func (q *queue) attempt(ctx context.Context, r *queued) *asyncResponse {
 		res = &asyncResponse{Status: http.StatusGatewayTimeout}
 	case err != nil:
 		res = &asyncResponse{Status: http.StatusBadGateway}
+		if refusal, ok := errors.AsType[*call.Refusal](err); ok {
+			res.Status = refusal.Status
+		}
 		fmt.Fprint(res, api.PublicText(err))
 	}
 	return res

@@ -192,6 +192,9 @@ func (s *Service) render(req *api.Request, r *resource) Deployment {
 			Revision: RevisionConfig{Active: route.Active, Canary: route.Canary, CanaryPercent: route.Percent},
 		},
 	}
+	if rev.Timeout > 0 {
+		out.Spec.Runtime.Timeout = &rev.Timeout
+	}
 	out.Metadata.URL = s.Gateway(req.Base) + "/" + r.Workspace + "/" + s.identity(r).Place()
 	if s.Kind == "function" {
 		out.Spec.Runtime.Transport = "http-stream"

@@ -107,13 +107,21 @@ func (s *Service) acquire(ctx context.Context, workspace, name string, t ticket)
 }
 
 func (s *Service) proxy(workspace, name, trigger string, w http.ResponseWriter, r *http.Request) error {
-	p, in, err := s.acquire(r.Context(), workspace, name, takeTicket(r, trigger))
-	if err != nil {
-		return err
+	var limit time.Duration
+	if p := s.pool(workspace, name); p != nil {
+		p.mu.Lock()
+		limit = requestTimeout(&p.r)
+		p.mu.Unlock()
 	}
-	defer p.release(in)
-	s.Runner.Proxy(in.ID, in.rev.Port, sessionWriter{w, in.ID}, r)
-	return nil
+	return withTimeout(limit, w, r, func(w http.ResponseWriter, r *http.Request) error {
+		p, in, err := s.acquire(r.Context(), workspace, name, takeTicket(r, trigger))
+		if err != nil {
+			return err
+		}
+		defer p.release(in)
+		s.Runner.Proxy(in.ID, in.rev.Port, sessionWriter{w, in.ID}, r)
+		return nil
+	})
 }
 
 // sessionWriter prefixes an MCP session ID with its instance, so that routing a

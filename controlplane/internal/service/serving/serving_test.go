@@ -59,6 +59,10 @@ func (b *fakeBackend) Logs(context.Context, string, func(string)) error { return
 
 func (b *fakeBackend) Proxy(id string, _ int, w http.ResponseWriter, r *http.Request) {
 	time.Sleep(time.Second)
+	if r.URL.Path == "/slow" && retry.Sleep(r.Context(), time.Minute) != nil {
+		http.Error(w, "not responding", http.StatusBadGateway)
+		return
+	}
 	if r.URL.Path == "/abort" {
 		panic(http.ErrAbortHandler)
 	}

@@ -85,7 +85,7 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 	if fromSource {
 		// bl sends neither public = false nor drives, so these are not inherited.
 		rev.Image, rev.Drives, route.Public = "", in.Spec.Drives, false
-		rev.Stdio = in.Spec.Runtime.Transport == stdio
+		rev.Stdio, rev.Timeout = in.Spec.Runtime.Transport == stdio, *cmp.Or(in.Spec.Runtime.Timeout, new(0))
 	} else if fromCatalog {
 		rev.Image, rev.Stdio = "", true
 	} else if rev.Image == "" {
@@ -137,6 +137,7 @@ func (s *Service) nextRevision(r *resource, base revision, in *DeploymentSpec, b
 	rt := in.Runtime
 	rev.Image, rev.Memory, rev.Labels = cmp.Or(rt.Image, base.Image), cmp.Or(rt.Memory, base.Memory, defaultMemory), r.Meta.Labels
 	rev.MinScale, rev.MaxScale = *cmp.Or(rt.MinScale, &base.MinScale), *cmp.Or(rt.MaxScale, &base.MaxScale)
+	rev.Timeout = *cmp.Or(rt.Timeout, &base.Timeout)
 	// Clients send back the transport that they were shown, so it stays with the image.
 	rev.Stdio = rt.Transport == stdio || base.Stdio && rev.Image == base.Image
 	if in.Drives != nil {

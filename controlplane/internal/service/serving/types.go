@@ -50,6 +50,7 @@ type DeploymentRuntime struct {
 	Envs       []manifest.Variable `json:"envs,omitempty"`
 	MinScale   *int                `json:"minScale,omitempty" minimum:"0" maximum:"100"`
 	MaxScale   *int                `json:"maxScale,omitempty" minimum:"0" maximum:"100" doc:"0 means 10, or 1 with a persistent volume"`
+	Timeout    *int                `json:"timeout,omitempty" minimum:"0" maximum:"31536000" doc:"Seconds that a request may take; 0 means no limit"`
 	Transport  string              `json:"transport,omitempty" enum:"http-stream,websocket,stdio" doc:"A function with stdio is served as http-stream, and reported so"`
 	Generation string              `json:"generation,omitempty" doc:"Sent by clients; there is only one"`
 	Type       string              `json:"type,omitempty" enum:"mcp" doc:"Likewise"`
@@ -84,7 +85,8 @@ type revision struct {
 	Port      int                 `json:"port"`
 	MinScale  int                 `json:"minScale"`
 	MaxScale  int                 `json:"maxScale"`
-	Envs      []manifest.Variable `json:"envs,omitempty"` // every value is encrypted
+	Timeout   int                 `json:"timeout,omitempty"` // seconds
+	Envs      []manifest.Variable `json:"envs,omitempty"`    // every value is encrypted
 	Labels    map[string]string   `json:"labels,omitempty"`
 	Volumes   []node.VolumeMount  `json:"volumes,omitempty"`
 	Drives    []manifest.Drive    `json:"drives,omitempty"`
