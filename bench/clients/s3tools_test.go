@@ -28,6 +28,9 @@ echo two >"tree/a/b/ü +"; printf changed | dd of=tree/large conv=notrunc
 rclone moveto :s3:demo/tree/empty :s3:demo/tree/moved
 rclone sync :s3:demo/tree "$1"
 diff -r "$1" tree
+echo six >"tree/a/b/ü +"; ln -s "b/ü +" tree/a/link
+rclone sync --checksum :s3:demo/tree "$1"
+diff -r "$1" tree
 rclone delete :s3:demo/tree
 test ! -e tree`
 

@@ -21,6 +21,7 @@ import (
 // bucket is a subtree of a drive, for the duration of a request.
 type bucket struct {
 	*direct.Scope
+	g      *Gateway
 	ctx    context.Context
 	client *fuseclient.Client
 	root   meta.Attr
@@ -54,7 +55,7 @@ func (r *request) openBucket(name string, write bool) (*bucket, error) {
 // attach takes a session from the pool. It discards one that has ended, or whose directory is no
 // longer at its path, and fails with errs.Stale.
 func (r *request) attach(claims capability.Claims, write bool) (*bucket, error) {
-	want, err := r.currentRoot(claims)
+	want, err := r.g.currentRoot(r.ctx, claims)
 	if err != nil {
 		return nil, err
 	}
@@ -64,11 +65,11 @@ func (r *request) attach(claims capability.Claims, write bool) (*bucket, error) 
 	}
 	s, err := r.g.sessions.acquire(r.ctx, claims)
 	if absent && isMissing(err) {
-		return &bucket{}, nil
+		return &bucket{g: r.g, ctx: r.ctx}, nil
 	} else if err != nil {
 		return nil, err
 	}
-	b := &bucket{Scope: direct.New(s.client, meta.Cred{}), ctx: r.ctx, client: s.client}
+	b := &bucket{Scope: direct.New(s.client, meta.Cred{}), g: r.g, ctx: r.ctx, client: s.client}
 	if b.root, err = b.Stat(r.ctx, s.client.RootIno()); err != nil || b.root.Ino != want {
 		r.g.sessions.release(s, r.ctx.Err() != nil)
 		return nil, cmp.Or[error](r.ctx.Err(), errs.E("", errs.Stale, "", err))
@@ -78,25 +79,35 @@ func (r *request) attach(claims capability.Claims, write bool) (*bucket, error) 
 }
 
 // currentRoot resolves the path of claims, or returns 0. Their own session would follow a renamed directory.
-func (r *request) currentRoot(claims capability.Claims) (meta.Ino, error) {
+func (g *Gateway) currentRoot(ctx context.Context, claims capability.Claims) (meta.Ino, error) {
 	if claims.Path == "/" {
 		return meta.RootIno, nil
 	}
-	s, err := r.g.sessions.acquire(r.ctx, capability.Claims{Drive: claims.Drive, Group: claims.Group, Path: "/", Mode: meta.ReadOnly})
-	if err != nil {
-		return 0, err
-	}
-	scope := direct.New(s.client, meta.Cred{})
-	attr, err := scope.Resolve(r.ctx, claims.Path)
-	scope.Release()
-	over := s.client.Over()
-	r.g.sessions.release(s, !over)
-	if over {
-		err = errs.E("", errs.Stale, "", err)
-	} else if isMissing(err) {
-		return 0, nil
-	}
+	var attr meta.Attr
+	err := g.inDrive(ctx, claims, func(b *bucket) (err error) {
+		if attr, err = b.Resolve(ctx, claims.Path); isMissing(err) {
+			attr, err = meta.Attr{}, nil
+		}
+		return err
+	})
 	return attr.Ino, err
+}
+
+// inDrive calls read with the whole drive of claims. It fails with errs.Stale if its session had ended.
+func (g *Gateway) inDrive(ctx context.Context, claims capability.Claims, read func(*bucket) error) error {
+	s, err := g.sessions.acquire(ctx, capability.Claims{Drive: claims.Drive, Group: claims.Group, Path: "/", Mode: meta.ReadOnly})
+	if err != nil {
+		return err
+	}
+	b := &bucket{Scope: direct.New(s.client, meta.Cred{}), g: g, ctx: ctx, client: s.client}
+	err = read(b)
+	b.Release()
+	over := s.client.Over()
+	g.sessions.release(s, !over)
+	if over {
+		return errs.E("", errs.Stale, "", err)
+	}
+	return err
 }
 
 func (r *request) buckets() ([]Bucket, error) {

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net/http"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
@@ -19,10 +20,6 @@ import (
 
 	"agentdrive/fuseclient"
 )
-
-// maxMD5 is the size up to which an ETag is an MD5 even if the client sent none. MD5 costs as
-// much processor time as the rest of a write.
-const maxMD5 = 8 << 20
 
 func hashType(a types.ChecksumAlgorithm) utils.HashType {
 	return cmp.Or(utils.HashType(strings.ToLower(string(a))), utils.HashTypeNone)
@@ -74,12 +71,12 @@ func (r *request) receive(f *fuseclient.File, body io.Reader, size int64, a type
 	if err != nil {
 		return d, err
 	}
-	if len(sum) == 0 && size <= maxMD5 {
+	if len(sum) == 0 {
 		hash := md5.New()
-		err = r.write(f, io.TeeReader(checked, hash), size)
+		err = r.bucket.write(f, io.TeeReader(checked, hash), size)
 		sum = hash.Sum(nil)
 	} else {
-		err = r.write(f, checked, size)
+		err = r.bucket.write(f, checked, size)
 	}
 	d = digest{ETag: hex.EncodeToString(sum), Algorithm: a, Checksum: checked.Sum()}
 	if inTrailer {
@@ -108,6 +105,10 @@ func (d digest) combine(parts []part) (_ digest, err error) {
 		hash.Write(sum)
 	}
 	d.ETag = fmt.Sprintf("%x-%d", hash.Sum(nil), len(parts))
+	first, last := parts[0], parts[len(parts)-1]
+	if last.Size > 0 && last.Size <= first.Size && !slices.ContainsFunc(parts[:len(parts)-1], func(p part) bool { return p.Size != first.Size }) {
+		d.PartSize = first.length()
+	}
 	switch d.Type {
 	case types.ChecksumTypeFullObject:
 		d.Checksum = parts[0].Digest.Checksum

@@ -56,16 +56,16 @@ func (r *request) copyTo(f *fuseclient.File, s *source, a types.ChecksumAlgorith
 		return d, s3err.GetAPIError(s3err.ErrInvalidChecksumAlgorithm)
 	}
 	if s.bucket != r.bucket || s.size == 0 {
-		err = r.write(f, hashed, s.size)
+		err = r.bucket.write(f, hashed, s.size)
 	} else if err = s.bucket.clone(&meta.Clone{Ino: f.Ino(), Len: uint64(s.size), Source: s.Ino, SourceOff: uint64(s.off)}); err == nil && a != "" {
 		hashed.SetReader(r.read(r.bucket, f.Ino(), 0, s.size)) // unlike the source, it cannot change
 		_, err = io.Copy(io.Discard, hashed)
 	}
 	grown := false
 	if err == nil && s.size > 0 {
-		grown, err = r.checkUnchanged(s, func() (uint64, error) { return hashOf(r.read(r.bucket, f.Ino(), 0, s.size)) })
+		grown, err = s.checkUnchanged(func() (uint64, error) { return r.bucket.hashOf(f.Ino(), 0, s.size) })
 	}
-	if s.size == s.length() && !grown && !strings.Contains(s.Digest.ETag, "-") {
+	if s.size == s.length() && !grown && s.hasMD5() {
 		d = s.Digest
 	}
 	if a != "" {
@@ -95,6 +95,9 @@ func (r *request) CopyObject(_ context.Context, in s3response.CopyObjectInput) (
 	o, err := r.store(*in.Key, s.size, headers, metadata, func(f *fuseclient.File) (digest, error) {
 		return r.copyTo(f, s, types.ChecksumAlgorithm(strings.ToUpper(string(in.ChecksumAlgorithm))))
 	})
+	if err == nil {
+		o, err = r.bucket.withMD5(o)
+	}
 	out.CopyObjectResult = &s3response.CopyObjectResult{ETag: new(o.etag()), LastModified: new(timeOf(o.Mtime)), ChecksumType: o.Digest.Type}
 	*checksumField(out.CopyObjectResult, o.Digest.Algorithm) = &o.Digest.Checksum
 	return out, err

@@ -3,7 +3,6 @@ package s3gateway
 import (
 	"context"
 	"encoding/xml"
-	"slices"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
@@ -25,7 +24,7 @@ const (
 )
 
 func (r *request) DeleteObject(_ context.Context, in *s3.DeleteObjectInput) (*s3.DeleteObjectOutput, error) {
-	return &s3.DeleteObjectOutput{}, r.bucket.remove(*in.Key)
+	return &s3.DeleteObjectOutput{}, r.bucket.remove(*in.Key, r.in.Header.Get("If-Match"))
 }
 
 // deleteObjects adds the quiet mode to the library's controller.
@@ -50,12 +49,16 @@ func (r *request) DeleteObjects(_ context.Context, in *s3.DeleteObjectsInput) (o
 	var group errgroup.Group
 	group.SetLimit(parallelDeletes)
 	for i, o := range list {
-		if !isCurrent(aws.ToString(o.VersionId)) || o.ETag != nil || o.Size != nil || o.LastModifiedTime != nil {
-			failures[i] = unsupported("A version or condition of a delete")
+		if !isCurrent(aws.ToString(o.VersionId)) || o.Size != nil || o.LastModifiedTime != nil {
+			failures[i] = unsupported("A version, size or time in a delete")
 			continue
 		}
+		etag := aws.ToString(o.ETag)
+		if o.ETag != nil && etag == "" { // it matches nothing, but is a condition
+			etag = `""`
+		}
 		group.Go(func() error {
-			failures[i] = r.s3Error(r.bucket.remove(aws.ToString(o.Key)))
+			failures[i] = r.s3Error(r.bucket.remove(aws.ToString(o.Key), etag))
 			return r.ctx.Err()
 		})
 	}
@@ -70,8 +73,8 @@ func (r *request) DeleteObjects(_ context.Context, in *s3.DeleteObjectsInput) (o
 	return out, err
 }
 
-// remove deletes an object, if it exists.
-func (b *bucket) remove(key string) error {
+// remove deletes an object, if it exists. With an ETag, it must exist and match.
+func (b *bucket) remove(key, etag string) error {
 	names, err := splitKey(key)
 	if err != nil {
 		return err
@@ -79,12 +82,20 @@ func (b *bucket) remove(key string) error {
 	chain, err := b.descend(names)
 	last := len(names) - 1
 	switch found := chain[len(chain)-1]; {
+	case etag != "":
+		unlink := func(m match) meta.Op { return &meta.Unlink{Parent: m.dir, Name: m.name, If: meta.IfUnchanged(m.file)} }
+		if err := b.ifMatch(key, etag, unlink); err != nil {
+			return err
+		}
+		if err == nil {
+			err = b.prune(chain, names[:last])
+		}
 	case err != nil:
 	case found.IsDir() && isDirKey(key):
 		if _, err = b.describe(found.Ino, record{Implied: true}, nil); err == nil {
 			err = b.prune(chain, names)
 		}
-	case found.IsRegular() && !isDirKey(key):
+	case (found.IsRegular() || isLink(found)) && !isDirKey(key):
 		if err = b.Do(b.ctx, &meta.Unlink{Parent: chain[last].Ino, Name: names[last]}); err == nil {
 			err = b.prune(chain, names[:last])
 		}
@@ -93,22 +104,4 @@ func (b *bucket) remove(key string) error {
 		return nil
 	}
 	return err
-}
-
-// prune removes the implied directories at the end of a path that are empty. The servers refuse
-// with errs.Busy if one is mounted or has a quota.
-func (b *bucket) prune(chain []meta.Attr, names []string) error {
-	for i, name := range slices.Backward(names) {
-		dir, err := b.Lookup(b.ctx, chain[i].Ino, name)
-		if err != nil || dir.Size > 0 {
-			return err
-		}
-		if o, err := b.load(dir); err != nil || !o.Implied {
-			return err
-		}
-		if err := b.Do(b.ctx, &meta.Rmdir{Parent: chain[i].Ino, Name: name}); err != nil {
-			return err
-		}
-	}
-	return nil
 }

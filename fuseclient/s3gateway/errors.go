@@ -9,6 +9,8 @@ import (
 	"agentdrive/internal/errs"
 )
 
+var errNoSuchKey error = s3err.GetAPIError(s3err.ErrNoSuchKey)
+
 func apiError(status int, code, text string) error {
 	return s3err.APIError{HTTPStatusCode: status, Code: code, Description: text}
 }
@@ -35,13 +37,14 @@ func (r *request) s3Error(err error) error {
 	}
 	switch errs.KindOf(err) {
 	case errs.NotExist, errs.Stale:
-		return s3err.GetAPIError(s3err.ErrNoSuchKey)
+		return errNoSuchKey
 	case errs.Exist:
 		return s3err.GetPreconditionFailedErr(s3err.ConditionIfNoneMatch)
 	case errs.NotDir:
 		return apiError(http.StatusConflict, "ObjectParentIsFile", "A prefix of the key is a file or symbolic link. Delete it, or use another key.")
 	case errs.IsDir:
-		return apiError(http.StatusConflict, "ExistingObjectIsDirectory", "The key is a directory. Delete it, or use another key.")
+		return apiError(http.StatusConflict, "ExistingObjectIsDirectory",
+			"The key is a directory. Delete the objects below it, and on a mount its links and special files, or use another key.")
 	case errs.Access, errs.Permission, errs.ReadOnly, errs.Refused:
 		return denied(err.Error())
 	case errs.Quota:

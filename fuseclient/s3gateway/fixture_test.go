@@ -65,7 +65,8 @@ func TestEndpoint(t *testing.T) {
 	for drive, test := range map[string]func(*fixture){
 		"objects": objects, "files": files, "bodies": bodies, "refusals": refusals, "races": races, "listings": listings,
 		"directories": directories, "uploads": uploads, "quota": quota, "keys": keys, "subtrees": subtrees, "accounts": accounts,
-		"edits": editsDuringGet, "roots": roots,
+		"edits": editsDuringGet, "roots": roots, "sums": sumsOfMounts, "growth": growingFile, "parts": partNumbers, "conditions": conditions,
+		"counter": counter, "locked": lockedFile, "prefixes": deletedPrefixes, "links": links, "cors": cors, "db": shortName,
 	} {
 		t.Run(drive, func(t *testing.T) {
 			t.Parallel()

@@ -2,13 +2,15 @@
 //
 // The controllers and signature checks of versitygw implement the protocol, and a request is
 // their back end. It works through a session whose token has only the caller's subtree and mode,
-// so the servers enforce both. A gateway keeps no state: see fuseclient/decisions/0024-s3-endpoint.md.
+// so the servers enforce both. A gateway keeps only caches: see fuseclient/decisions/0024-s3-endpoint.md.
 package s3gateway
 
 import (
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
+	"sync/atomic"
 
 	"github.com/valyala/fasthttp"
 	"golang.org/x/sync/semaphore"
@@ -18,6 +20,7 @@ import (
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 // Config configures a Gateway.
@@ -64,10 +67,14 @@ const (
 
 // Gateway is an http.Handler. Requests must reach it with their original Host and path.
 type Gateway struct {
-	cfg      Config
-	library  fasthttp.RequestHandler
-	sessions *pool
-	buffers  *semaphore.Weighted // bytes of writeMemory
+	cfg        Config
+	library    fasthttp.RequestHandler
+	sessions   *pool
+	admin      *metaclient.Client
+	buffers    *semaphore.Weighted // bytes of writeMemory
+	preflights *semaphore.Weighted
+	hashes     hashes
+	lockOwners atomic.Uint64 // the last one used
 
 	requests, failures *obs.Counter
 }
@@ -78,12 +85,18 @@ func New(cfg Config) (*Gateway, error) {
 		return nil, errs.E("", errs.Usage, "the S3 endpoint requires the cluster key", nil).WithHint("pass the key file with --key")
 	}
 	cfg.Log, cfg.Metrics = cmp.Or(cfg.Log, slog.Default()), cmp.Or(cfg.Metrics, obs.NewRegistry())
-	sessions, err := newPool(cfg)
+	admin, err := metaclient.New(metaclient.Config{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key})
 	if err != nil {
 		return nil, err
 	}
+	sessions, err := newPool(cfg)
+	if err != nil {
+		return nil, errors.Join(err, admin.Close())
+	}
 	return &Gateway{
-		cfg: cfg, library: newLibrary(), sessions: sessions, buffers: semaphore.NewWeighted(writeMemory),
+		cfg: cfg, library: newLibrary(), sessions: sessions, admin: admin,
+		buffers: semaphore.NewWeighted(writeMemory), preflights: semaphore.NewWeighted(maxPreflights),
+		hashes:   hashes{sums: memo[md5Sum]{limit: maxSums}, lengths: memo[int64]{limit: maxLengths}},
 		requests: cfg.Metrics.Counter("agentdrive_s3_endpoint_requests_total", "Requests to the S3 endpoint"),
 		failures: cfg.Metrics.Counter("agentdrive_s3_endpoint_failures_total", "Requests that failed through a fault of the cluster"),
 	}, nil
@@ -93,4 +106,4 @@ func New(cfg Config) (*Gateway, error) {
 func (g *Gateway) Counters() (requests, failures *obs.Counter) { return g.requests, g.failures }
 
 // Close ends the sessions. Requests that are still in progress fail.
-func (g *Gateway) Close() error { return g.sessions.close() }
+func (g *Gateway) Close() error { return errors.Join(g.sessions.close(), g.admin.Close()) }

@@ -18,6 +18,7 @@ import (
 	"github.com/versity/versitygw/backend"
 	"github.com/versity/versitygw/s3api/controllers"
 	"github.com/versity/versitygw/s3api/middlewares"
+	"github.com/versity/versitygw/s3api/utils"
 	"github.com/versity/versitygw/s3err"
 )
 
@@ -48,6 +49,7 @@ type request struct {
 type requestKey struct{}
 
 func newLibrary() fasthttp.RequestHandler {
+	utils.SetBucketNameValidationStrict(false) // a drive can have a shorter name than a bucket of AWS
 	app := fiber.New(fiber.Config{Immutable: true, CaseSensitive: true})
 	app.Use(controllers.WrapMiddleware(middlewares.DecodeURL, nil, nil))
 	for _, pattern := range []string{"/:bucket/*", "/*"} {
@@ -67,6 +69,7 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, in *http.Request) {
 	g.requests.Inc()
 	w.Header().Set("Content-Security-Policy", "sandbox")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("Vary", "Origin")
 	r := &request{g: g, ctx: in.Context(), in: in, out: w, body: &rawBody{source: in.Body, conn: http.NewResponseController(w)}}
 	defer func() {
 		for _, f := range slices.Backward(r.cleanup) {

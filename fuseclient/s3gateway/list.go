@@ -14,6 +14,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 	"github.com/versity/versitygw/backend"
 	"github.com/versity/versitygw/s3response"
+	"golang.org/x/sync/errgroup"
 
 	"agentdrive/fuseclient/direct"
 	"agentdrive/metaserver/meta"
@@ -21,6 +22,14 @@ import (
 
 // maxPageKeys bounds the bytes of the keys in a page. Escaped, they must fit the library's limit of 4 MiB.
 const maxPageKeys = 640 << 10
+
+const (
+	// maxPageHashed ends a page early, so that reading files for their ETags does not outlast the client's timeout.
+	maxPageHashed  = 4 * maxHashed
+	parallelHashes = 8
+	// probePage is the page size in a directory of which only the first object matters.
+	probePage = 8
+)
 
 // listing collects a page of keys, by walking directories in the order of meta.SortKey.
 type listing struct {
@@ -35,6 +44,9 @@ type listing struct {
 	prefixes  []types.CommonPrefix
 	bytes     int
 	truncated bool
+
+	unhashed map[int]string // the keys of the objects that must be read for their ETag, by index
+	toHash   int64          // their bytes
 }
 
 // commonPrefix returns the prefix that stands for a key in a listing, or "".
@@ -58,13 +70,53 @@ func (l *listing) from() string {
 
 // admit takes room in the page, or marks it as truncated.
 func (l *listing) admit(key string) bool {
-	if l.truncated = l.count() == l.limit || l.bytes > maxPageKeys; !l.truncated {
+	if l.truncated = l.count() == l.limit || l.bytes > maxPageKeys || l.toHash >= maxPageHashed; !l.truncated {
 		l.last, l.bytes = key, l.bytes+len(key)
 	}
 	return !l.truncated
 }
 
 func (l *listing) run() error {
+	l.unhashed = map[int]string{}
+	if err := l.collect(); err != nil {
+		return err
+	}
+	var group errgroup.Group
+	group.SetLimit(parallelHashes)
+	for i, key := range l.unhashed {
+		group.Go(func() error {
+			o, err := l.find(key)
+			if err == nil {
+				l.objects[i] = l.entry(key, o)
+			}
+			return unlessGone(err)
+		})
+	}
+	return group.Wait()
+}
+
+// unlessGone ignores that a listed name is not, or no longer, an object.
+func unlessGone(err error) error {
+	if err == errNoSuchKey {
+		return nil
+	}
+	return err
+}
+
+func (l *listing) entry(key string, o object) s3response.Object {
+	return s3response.Object{
+		Key: l.encode(key), ETag: new(o.etag()), Size: new(o.length()), LastModified: new(o.modified()),
+		StorageClass: types.ObjectStorageClassStandard, Owner: l.owner,
+	}
+}
+
+// covered reports whether a key is below a common prefix that has been listed.
+func (l *listing) covered(key string) bool {
+	common := commonPrefix(key, l.prefix, l.delimiter)
+	return common != "" && common <= l.last
+}
+
+func (l *listing) collect() error {
 	base := l.prefix[:strings.LastIndex(l.prefix, "/")+1]
 	if l.limit == 0 || l.absent() {
 		return nil
@@ -88,22 +140,28 @@ func (l *listing) run() error {
 	return l.visit(base, dir)
 }
 
-// visit adds a file, or a directory and what is below it.
-func (l *listing) visit(key string, o object) error {
-	if o.IsDir() && o.Implied && o.Size == 0 {
+// visit adds a file, or a directory and what is below it. Only an object makes a common prefix.
+func (l *listing) visit(key string, o object) (err error) {
+	if l.covered(key) {
 		return nil
 	}
-	if common := commonPrefix(key, l.prefix, l.delimiter); common != "" {
-		if common > l.last && l.admit(common) {
+	if isLink(o.Attr) && key >= l.from() {
+		if o, _, err = l.locate(key); err != nil {
+			return unlessGone(err)
+		}
+	}
+	switch common := commonPrefix(key, l.prefix, l.delimiter); {
+	case !o.isObject():
+	case common != "":
+		if l.admit(common) {
 			l.prefixes = append(l.prefixes, types.CommonPrefix{Prefix: l.encode(common)})
 		}
 		return nil
-	}
-	if o.isObject() && key >= l.from() && l.admit(key) {
-		l.objects = append(l.objects, s3response.Object{
-			Key: l.encode(key), ETag: new(o.etag()), Size: new(o.length()), LastModified: new(timeOf(o.Mtime)),
-			StorageClass: types.ObjectStorageClassStandard, Owner: l.owner,
-		})
+	case key >= l.from() && l.admit(key):
+		if !l.knownMD5(&o) {
+			l.unhashed[len(l.objects)], l.toHash = key, l.toHash+o.length()
+		}
+		l.objects = append(l.objects, l.entry(key, o))
 	}
 	if !o.IsDir() || o.Size == 0 {
 		return nil
@@ -115,7 +173,7 @@ func (l *listing) visit(key string, o object) error {
 
 // walk visits the entries of the directory whose key is base.
 func (l *listing) walk(base string, dir meta.Ino) error {
-	for next := ""; !l.truncated; {
+	for next := ""; !l.truncated && !l.covered(base); {
 		if rest, inside := strings.CutPrefix(l.from(), base); inside {
 			next = max(next, strings.SplitAfterN(rest, "/", 2)[0])
 		} else if l.from() > base {
@@ -123,6 +181,9 @@ func (l *listing) walk(base string, dir meta.Ino) error {
 		}
 		// Two more: the marker's own directory, and an entry that shows that the page is not the last.
 		op := &meta.ListSorted{Dir: dir, From: next, Limit: uint32(min(l.limit-l.count()+2, meta.MaxSortedPage)), Xattr: xattrRecord}
+		if commonPrefix(base, l.prefix, l.delimiter) != "" {
+			op.Limit = probePage
+		}
 		page, err := direct.Call[*meta.SortedResult](l.ctx, l.Scope, op)
 		if isMissing(err) && !l.client.Over() { // removed meanwhile
 			return nil
@@ -135,7 +196,7 @@ func (l *listing) walk(base string, dir meta.Ino) error {
 			if l.truncated || !strings.HasPrefix(base+name, l.prefix) {
 				return nil
 			}
-			if !e.Attr.IsRegular() && !e.Attr.IsDir() || strings.HasPrefix(name, direct.TempPrefix) {
+			if strings.HasPrefix(name, direct.TempPrefix) {
 				continue
 			}
 			if err := l.visit(base+name, objectOf(e.Attr, e.Xattr)); err != nil {

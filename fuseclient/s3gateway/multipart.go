@@ -20,6 +20,8 @@ import (
 const (
 	maxParts = 10000
 	minPart  = 5 << 20 // except for the last
+	// defaultPart is the size of the parts in which a large file is read.
+	defaultPart = 64 << 20
 )
 
 func (r *request) CreateMultipartUpload(_ context.Context, in s3response.CreateMultipartUploadInput) (out s3response.InitiateMultipartUploadResult, err error) {
@@ -72,7 +74,7 @@ func (r *request) CompleteMultipartUpload(_ context.Context, in *s3.CompleteMult
 	o, err := r.complete(in)
 	if err != nil { // it may be the retry of a request that succeeded
 		var findErr error
-		if o, findErr = r.bucket.find(*in.Key); findErr != nil || o.Digest.Upload == "" || o.Digest.Upload != *in.UploadId {
+		if o, _, findErr = r.bucket.locate(*in.Key); findErr != nil || o.Digest.Upload == "" || o.Digest.Upload != *in.UploadId {
 			return out, "", err
 		}
 	}

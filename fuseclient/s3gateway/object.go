@@ -1,7 +1,6 @@
 package s3gateway
 
 import (
-	"cmp"
 	"crypto/md5"
 	"encoding/json"
 	"fmt"
@@ -11,7 +10,6 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
-	"github.com/versity/versitygw/s3err"
 	"golang.org/x/net/http/httpguts"
 
 	"agentdrive/fuseclient/direct"
@@ -55,13 +53,16 @@ type digest struct {
 	Algorithm types.ChecksumAlgorithm `json:"algorithm,omitempty"`
 	Type      types.ChecksumType      `json:"type,omitempty"`
 	Checksum  string                  `json:"checksum,omitempty"`
-	Upload    string                  `json:"upload,omitempty"` // the id of the multipart upload that made it
+	Upload    string                  `json:"upload,omitempty"`   // the id of the multipart upload that made it
+	PartSize  int64                   `json:"partSize,omitempty"` // of its parts, if only the last was shorter
 }
 
 // object is an inode as S3 sees it.
 type object struct {
 	meta.Attr
 	record
+	opaque bool  // its ETag is derived from its version
+	linked int64 // the Mtime of the symbolic link that led to it
 }
 
 // versionOf changes with the content of a file. It includes Mtime because two forks can reach
@@ -84,8 +85,9 @@ func objectOf(a meta.Attr, xattr []byte) object {
 	if o.Version != version {
 		o.Digest = digest{}
 	}
-	// The suffix tells clients that this is not the MD5 of the content.
-	o.Digest.ETag = cmp.Or(o.Digest.ETag, version+"-1")
+	if o.opaque = o.Digest.ETag == ""; o.opaque {
+		o.Digest.ETag = version + "-1"
+	}
 	return o
 }
 
@@ -93,6 +95,17 @@ func objectOf(a meta.Attr, xattr []byte) object {
 func (o *object) isObject() bool { return o.IsRegular() || o.IsDir() && o.Marker }
 
 func (o *object) etag() string { return `"` + o.Digest.ETag + `"` }
+
+// hasMD5 is what clients conclude from an ETag without a suffix.
+func (o *object) hasMD5() bool { return !strings.Contains(o.Digest.ETag, "-") }
+
+// modified advances when a link gets another target, even an older one.
+func (o *object) modified() time.Time {
+	if o.linked != 0 {
+		return timeOf(max(o.Mtime, o.linked))
+	}
+	return timeOf(o.Mtime)
+}
 
 func (o *object) length() int64 {
 	if o.IsDir() {
@@ -139,19 +152,37 @@ func (b *bucket) descend(names []string) ([]meta.Attr, error) {
 	return chain, nil
 }
 
-func (b *bucket) find(key string) (o object, err error) {
-	names, err := splitKey(key)
+// find returns an object with its final ETag.
+func (b *bucket) find(key string) (object, error) {
+	o, _, err := b.locate(key)
 	if err != nil {
 		return o, err
 	}
-	chain, err := b.descend(names)
+	return b.withMD5(o)
+}
+
+// locate returns an object and the result of descend, which may end in a symbolic link. It reads no content.
+func (b *bucket) locate(key string) (o object, chain []meta.Attr, err error) {
+	names, err := splitKey(key)
+	if err != nil {
+		return o, nil, err
+	}
+	chain, err = b.descend(names)
+	named := chain[len(chain)-1]
+	target := named
+	if err == nil && isLink(named) {
+		target, err = b.follow(chain)
+	}
 	if err == nil {
-		o, err = b.load(chain[len(names)])
+		o, err = b.load(target)
 	}
-	if isMissing(err) || err == nil && (!o.isObject() || o.IsDir() != isDirKey(key)) {
-		err = s3err.GetAPIError(s3err.ErrNoSuchKey)
+	if isMissing(err) || err == nil && (!o.isObject() || o.IsDir() != isDirKey(key) || o.IsDir() != named.IsDir()) {
+		err = errNoSuchKey
 	}
-	return o, err
+	if isLink(named) {
+		o.linked = named.Mtime
+	}
+	return o, chain, err
 }
 
 func (b *bucket) load(a meta.Attr) (object, error) {

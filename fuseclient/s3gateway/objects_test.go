@@ -49,7 +49,7 @@ func objects(f *fixture) {
 		}
 		equal(f, f.want(text, "GET", "a/%C3%BC%20%2B%25%3F", "").Get("ETag"), `"`+info.ETag+`"`)
 		equal(f, f.listedETag("a"), `"`+info.ETag+`"`)
-		equal(f, info.ETag == fmt.Sprintf("%x", md5.Sum([]byte(text))), c.size < minPart)
+		equal(f, info.ETag == fmt.Sprintf("%x", md5.Sum([]byte(text))), c.options.PartSize == 0)
 	}
 	for _, text := range []string{"short", random(smallWrite), random(smallWrite + 1)} {
 		req := f.request("PUT", "k", text)
@@ -172,7 +172,7 @@ func refusals(f *fixture) {
 	} {
 		f.want(code, "PUT", key, "new")
 	}
-	for _, header := range []string{"X-Amz-Acl", "X-Amz-Server-Side-Encryption", "X-Amz-Object-Lock-Mode", "X-Amz-Tagging", "If-Match", "If-None-Match"} {
+	for _, header := range []string{"X-Amz-Acl", "X-Amz-Server-Side-Encryption", "X-Amz-Object-Lock-Mode", "X-Amz-Tagging", "If-None-Match"} {
 		f.want("NotImplemented", "PUT", "d/k", "new", header, "x")
 	}
 	f.want("NotImplemented", "DELETE", "d/k?versionId=1", "")
@@ -217,7 +217,7 @@ func directories(f *fixture) {
 		f.want("", "DELETE", dir+"/sub/k", "")
 	}
 	equal(f, f.names("/"), "marker mounted")
-	equal(f, fmt.Sprint(f.pages("", "", "", 9), f.pages("", "/", "", 9)), "[marker/] [marker/ mounted/]")
+	equal(f, fmt.Sprint(f.pages("", "", "", 9), f.pages("", "/", "", 9)), "[marker/] [marker/]")
 	f.want("", "PUT", "marker/k", "x")
 	for _, key := range []string{"marker/", "marker/k", "mounted/"} {
 		f.want("", "DELETE", key, "")

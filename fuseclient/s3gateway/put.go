@@ -2,6 +2,7 @@ package s3gateway
 
 import (
 	"context"
+	"strings"
 
 	"github.com/versity/versitygw/s3err"
 	"github.com/versity/versitygw/s3response"
@@ -24,6 +25,7 @@ type destination struct {
 	names    []string
 	chain    []meta.Attr // as returned by descend
 	existing direct.Existing
+	etag     string        // of If-Match
 	creator  *direct.Scope // has the owner of the last inode in chain
 }
 
@@ -32,9 +34,14 @@ func (r *request) destination(key string) (d *destination, err error) {
 	if len(key) > maxKey {
 		return nil, s3err.GetKeyTooLongErr(int64(len(key)), maxKey)
 	}
-	d = &destination{bucket: r.bucket, existing: r.in.Header.Get("If-None-Match") == ""}
+	d = &destination{bucket: r.bucket, existing: r.in.Header.Get("If-None-Match") == "", etag: r.in.Header.Get("If-Match")}
 	if d.names, err = splitKey(key); err != nil {
 		return nil, err
+	}
+	if d.etag != "" {
+		if _, err := d.matching(key, d.etag); err != nil {
+			return nil, err
+		}
 	}
 	d.chain, err = d.descend(d.names)
 	last := d.chain[len(d.chain)-1]
@@ -43,7 +50,9 @@ func (r *request) destination(key string) (d *destination, err error) {
 	case err != nil:
 		return nil, err
 	case last.IsDir() && !isDirKey(key):
-		return nil, errs.E("", errs.IsDir, "", nil)
+		if _, err := d.emptyTree(d.chain[len(d.names)-1].Ino, d.names[len(d.names)-1], last); err != nil {
+			return nil, err
+		}
 	case d.existing == direct.Exclusive:
 		return nil, errs.E("", errs.Exist, "", nil)
 	case d.client.Mode() == meta.AppendOnly && !last.IsDir():
@@ -73,9 +82,36 @@ func (d *destination) commit(draft *direct.Draft, rec record, metadata map[strin
 	if err != nil {
 		return o, err
 	}
+	if d.etag != "" {
+		return o, d.replaceMatching(draft)
+	}
 	return o, d.inParent(func(dir meta.Ino, name string) error {
+		if len(d.chain) > len(d.names) && d.chain[len(d.names)].IsDir() {
+			if err := d.freeName(dir, name); err != nil {
+				return err
+			}
+		}
 		_, err := draft.Commit(d.ctx, dir, name, d.existing)
 		return err
+	})
+}
+
+// replaceMatching commits under If-Match. The first check spares mounts the events of a temporary name.
+func (d *destination) replaceMatching(draft *direct.Draft) error {
+	key := strings.Join(d.names, "/")
+	first, err := d.matching(key, d.etag)
+	if err != nil {
+		return err
+	} else if d.existing == direct.Exclusive {
+		return errs.E("", errs.Exist, "", nil)
+	}
+	if err := draft.Sync(d.ctx); err != nil {
+		return err
+	}
+	return draft.Stage(d.ctx, first.dir, func(temp string) error {
+		return d.ifMatch(key, d.etag, func(m match) meta.Op {
+			return &meta.Rename{OldParent: first.dir, OldName: temp, NewParent: m.dir, NewName: m.name, If: meta.IfUnchanged(m.file)}
+		})
 	})
 }
 

@@ -30,23 +30,31 @@ func (r *request) read(b *bucket, ino meta.Ino, off, length int64) *direct.Reade
 	return reader
 }
 
-func hashOf(data io.Reader) (uint64, error) {
+// copyRange reads a range of a file into w.
+func (b *bucket) copyRange(w io.Writer, ino meta.Ino, off, length int64) error {
+	reader := direct.NewReader(b.ctx, b.Open(ino), uint64(off), uint64(length))
+	defer reader.Close()
+	_, err := reader.WriteTo(w)
+	return err
+}
+
+func (b *bucket) hashOf(ino meta.Ino, off, length int64) (uint64, error) {
 	sum := xxhash.New()
-	_, err := io.Copy(sum, data)
+	err := b.copyRange(sum, ino, off, length)
 	return sum.Sum64(), err
 }
 
 // checkUnchanged fails with errChanged if a mount has written the source since it was found, unless
 // the file has grown and the range still has the bytes that were read. seen returns their hashOf.
-func (r *request) checkUnchanged(s *source, seen func() (uint64, error)) (grown bool, _ error) {
-	now, err := s.bucket.Stat(r.ctx, s.Ino)
+func (s *source) checkUnchanged(seen func() (uint64, error)) (grown bool, _ error) {
+	now, err := s.bucket.Stat(s.bucket.ctx, s.Ino)
 	if err != nil || now.DataVersion == s.DataVersion {
 		return false, err
 	} else if now.Size <= s.Size {
 		return false, errChanged
 	}
 	before, seenErr := seen()
-	after, err := hashOf(r.read(s.bucket, s.Ino, s.off, s.size))
+	after, err := s.bucket.hashOf(s.Ino, s.off, s.size)
 	if err = cmp.Or(seenErr, err); err == nil && before != after {
 		err = errChanged
 	}
@@ -54,12 +62,12 @@ func (r *request) checkUnchanged(s *source, seen func() (uint64, error)) (grown 
 }
 
 // send writes a range that is not empty, and holds back its end until checkUnchanged has passed.
-func (r *request) send(w io.Writer, s *source) error {
+func (s *source) send(w io.Writer) error {
 	sum := xxhash.New()
-	_, err := r.read(s.bucket, s.Ino, s.off, s.size).WriteTo(io.MultiWriter(sum, &checkedWriter{w, s.size, func() error {
-		_, err := r.checkUnchanged(s, func() (uint64, error) { return sum.Sum64(), nil })
+	err := s.bucket.copyRange(io.MultiWriter(sum, &checkedWriter{w, s.size, func() error {
+		_, err := s.checkUnchanged(func() (uint64, error) { return sum.Sum64(), nil })
 		return err
-	}}))
+	}}), s.Ino, s.off, s.size)
 	if err == io.ErrUnexpectedEOF {
 		return errChanged
 	}

@@ -31,6 +31,9 @@ const (
 var operations = []operation{
 	{"GET service", "", "prefix continuation-token max-buckets", controller.ListBuckets},
 	{"HEAD bucket", "", "", controller.HeadBucket},
+	{"PUT bucket", "cors", "", controller.PutBucketCors},
+	{"GET bucket", "cors", "", controller.GetBucketCors},
+	{"DELETE bucket", "cors", "", controller.DeleteBucketCors},
 	{"PUT bucket", "", "", controller.HeadBucket}, // as in us-east-1, creating one's own bucket again succeeds
 	{"GET bucket", "location", "", controller.GetBucketLocation},
 	{"GET bucket", "versioning", "", controller.GetBucketVersioning},
@@ -51,6 +54,11 @@ var operations = []operation{
 	{"DELETE object", "uploadId", "", controller.AbortMultipartUpload},
 	{"DELETE object", "", "", controller.DeleteObject},
 }
+
+func (op operation) name() string { return strings.TrimSpace(op.route + " " + op.subresource) }
+
+// conditionalWrites are the operations that evaluate If-Match.
+var conditionalWrites = []string{"PUT object", "COPY object", "POST object uploadId", "DELETE object"}
 
 // refusedHeaders maps the prefixes of headers that ask for missing features to their harmless values.
 var refusedHeaders = map[string][]string{
@@ -89,14 +97,22 @@ func (r *request) execute(c fiber.Ctx) (*controllers.Response, error) {
 	if err := r.attachBody(c, streamed); err != nil {
 		return nil, err
 	}
+	if c.Method() == http.MethodOptions {
+		return r.preflight(c)
+	}
 	if err := r.authenticate(c, streamed); err != nil {
 		return nil, err
+	}
+	if c.Get("Origin") != "" && route != "GET service" {
+		if _, err := r.allowOrigin(c, c.Method(), nil); err != nil && !isMissing(err) {
+			return nil, err
+		}
 	}
 	op, err := selectOperation(c, route)
 	if err != nil {
 		return nil, err
 	}
-	if err := checkHeaders(c); err != nil {
+	if err := checkHeaders(c, op); err != nil {
 		return nil, err
 	}
 	if streamed || op.subresource == "delete" {
@@ -105,7 +121,7 @@ func (r *request) execute(c fiber.Ctx) (*controllers.Response, error) {
 		}
 	}
 	if route != "GET service" {
-		if r.bucket, err = r.openBucket(c.Params("bucket"), !isRead(c) && route != "PUT bucket"); err != nil {
+		if r.bucket, err = r.openBucket(c.Params("bucket"), !isRead(c) && op.name() != "PUT bucket"); err != nil {
 			return nil, err
 		}
 	}
@@ -141,9 +157,12 @@ func selectOperation(c fiber.Ctx, route string) (operation, error) {
 // isCurrent reports whether a version id means the only version that an object has.
 func isCurrent(version string) bool { return version == "" || version == "null" }
 
-func checkHeaders(c fiber.Ctx) error {
-	if !isRead(c) && (c.Get("If-Match") != "" || c.Get("If-None-Match", "*") != "*") {
-		return unsupported("A condition on a write, other than If-None-Match: *,")
+func checkHeaders(c fiber.Ctx, op operation) error {
+	if !isRead(c) && c.Get("If-None-Match", "*") != "*" {
+		return unsupported("If-None-Match on a write, other than *,")
+	}
+	if !isRead(c) && c.Get("If-Match") != "" && !slices.Contains(conditionalWrites, op.name()) {
+		return unsupported("If-Match on this operation")
 	}
 	for name, value := range c.Request().Header.All() {
 		if err := checkHeader(strings.ToLower(string(name)), string(value)); err != nil {

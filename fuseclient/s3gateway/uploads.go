@@ -142,7 +142,8 @@ func (b *bucket) discard(parts []part) error {
 func (b *bucket) endUpload(upload object, id string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), stallTimeout)
 	defer cancel()
-	b = &bucket{Scope: b.Scope, ctx: ctx, client: b.client, root: b.root}
+	b = new(*b)
+	b.ctx = ctx
 	if err := b.removeXattr(upload.Ino, meta.XattrRetain); err != nil {
 		return err
 	}

@@ -48,20 +48,20 @@ func (b *bucket) lanes(f *fuseclient.File, size, n int64) (chan *fuseclient.File
 
 // write stores the size bytes of src in a file, and reads the next piece while others are being stored.
 // It succeeds only if src ends without an error.
-func (r *request) write(f *fuseclient.File, src io.Reader, size int64) error {
+func (b *bucket) write(f *fuseclient.File, src io.Reader, size int64) error {
 	piece, width, exact := int64(smallWrite), int64(1), size != unknownSize
 	memory := min(size, (maxLanes+1)*largeWrite)
 	if !exact {
 		size = maxPut
-	} else if r.g.buffers.TryAcquire(memory) {
-		defer r.g.buffers.Release(memory)
+	} else if b.g.buffers.TryAcquire(memory) {
+		defer b.g.buffers.Release(memory)
 		piece = 2 * largeWrite
 		if size > maxLanes*largeWrite { // a usual part is one write
 			piece, width = largeWrite, maxLanes
 		}
 	}
-	lanes, err := r.bucket.lanes(f, size, width)
-	stored, failed := errgroup.WithContext(r.ctx)
+	lanes, err := b.lanes(f, size, width)
+	stored, failed := errgroup.WithContext(b.ctx)
 	for off := int64(0); off < size && err == nil; off += piece {
 		var buf []byte
 		if buf, err = readPiece(src, min(piece, size-off)); err == io.EOF && exact && off+int64(len(buf)) < size {
@@ -74,11 +74,11 @@ func (r *request) write(f *fuseclient.File, src io.Reader, size int64) error {
 		stored.Go(func() error {
 			defer func() { lanes <- lane }()
 			if lane == f {
-				return f.WriteOwned(r.ctx, buf, uint64(off))
-			} else if err := lane.WriteOwned(r.ctx, buf, 0); err != nil {
+				return f.WriteOwned(b.ctx, buf, uint64(off))
+			} else if err := lane.WriteOwned(b.ctx, buf, 0); err != nil {
 				return err
 			}
-			return r.bucket.clone(&meta.Clone{Ino: f.Ino(), Off: uint64(off), Len: uint64(len(buf)), Source: lane.Ino()})
+			return b.clone(&meta.Clone{Ino: f.Ino(), Off: uint64(off), Len: uint64(len(buf)), Source: lane.Ino()})
 		})
 	}
 	switch err {

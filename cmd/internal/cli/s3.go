@@ -3,7 +3,9 @@ package cli
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net/url"
+	"slices"
 	"strings"
 
 	"agentdrive/cmd/internal/plane"
@@ -12,7 +14,6 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
-	"agentdrive/metaserver/meta"
 )
 
 const (
@@ -57,7 +58,7 @@ func (o *s3Options) runS3(ctx context.Context, a *App, in *Input) (err error) {
 
 type s3KeyOptions struct {
 	tokenOptions
-	endpoint string
+	endpoint, format string
 }
 
 func s3KeyCommand(in *Input) *Command {
@@ -65,8 +66,9 @@ func s3KeyCommand(in *Input) *Command {
 	return &Command{
 		Name: "drive s3-key", Run: o.runS3Key, Summary: "create S3 credentials for a drive or subtree",
 		Args: []Arg{{Name: "NAME", Help: "name of the drive, or DRIVE@SNAPSHOT"}},
-		Help: `Prints the endpoint and a key as AWS_* variables. The bucket has the name of the drive, or DRIVE.SNAPSHOT,
-and object keys are relative to --path. Revoke the key with "agentdrive token revoke".`,
+		Help: `Prints the endpoint and a key as AWS_* variables for eval, or as the settings of a client. The bucket has the
+name of the drive, or DRIVE.SNAPSHOT, and object keys are relative to --path.
+Revoke the key with "agentdrive token revoke".`,
 		Flags: []Flag{
 			in.dataFlag(), in.serversFlag(), in.keyFlag(),
 			{Name: "path", To: stringVar(&o.path), Value: "/SUB", Default: "/", NoEnv: true, Help: "subtree that the key grants access to"},
@@ -78,9 +80,13 @@ and object keys are relative to --path. Revoke the key with "agentdrive token re
 				Name: "endpoint", To: stringVar(&o.endpoint), Value: "URL", NoEnv: true,
 				Help: "endpoint to print (default: the local control plane's; without one, or with --servers, http://" + defaultS3 + ")",
 			},
+			{
+				Name: "format", To: choiceVar(&o.format, slices.Sorted(maps.Keys(s3Formats))...), Value: "CLIENT", Default: "env", NoEnv: true,
+				Help: "settings to print: env, rclone, duckdb, delta-rs or terraform",
+			},
 			in.timeoutFlag("the servers"),
 		},
-		Examples: []Example{{"agentdrive drive s3-key demo --path /results --read-only --expires 7d", ""}},
+		Examples: []Example{{"agentdrive drive s3-key demo --path /results --read-only --expires 7d", ""}, {"agentdrive drive s3-key demo --format rclone", ""}},
 	}
 }
 
@@ -95,25 +101,16 @@ func (o *s3KeyOptions) runS3Key(ctx context.Context, a *App, in *Input) error {
 		if err != nil {
 			return err
 		}
-		out := struct {
-			Endpoint string       `json:"endpoint"`
-			Region   string       `json:"region"`
-			Bucket   string       `json:"bucket"`
-			Access   string       `json:"access_key_id"`
-			Secret   string       `json:"secret_access_key"`
-			ID       meta.TokenID `json:"id"`
-			Expires  int64        `json:"expires"`
-		}{endpoint, s3Region, bucket, key.Access, key.Secret, key.ID, claims.Expires}
+		out := s3Key{endpoint, s3Region, bucket, key.Access, key.Secret, key.ID, claims.Expires}
 		a.note("the bucket is s3://%s; revoke the key with: agentdrive token revoke %s --id %s", bucket, in.Args[0], key.ID)
-		return a.result(out, "export AWS_ENDPOINT_URL='%s'\nexport AWS_ACCESS_KEY_ID=%s\nexport AWS_SECRET_ACCESS_KEY=%s\n"+
-			"export AWS_REGION=%s\nexport AWS_DEFAULT_REGION=%[4]s", endpoint, key.Access, key.Secret, s3Region)
+		return a.result(out, "%s", out.settings(o.format))
 	})
 }
 
 func (o *s3KeyOptions) findEndpoint(in *Input) (string, error) {
 	if endpoint := strings.TrimSuffix(o.endpoint, "/"); endpoint != "" {
 		u, err := url.Parse(endpoint)
-		if err != nil || endpoint != "http://"+u.Host && endpoint != "https://"+u.Host || strings.Contains(endpoint, "'") {
+		if err != nil || endpoint != "http://"+u.Host && endpoint != "https://"+u.Host || strings.ContainsAny(endpoint, `'"`) {
 			return "", usage("--endpoint %s is not valid; use a form like https://s3.example.org", o.endpoint)
 		}
 		return endpoint, nil

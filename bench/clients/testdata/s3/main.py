@@ -1,10 +1,12 @@
 """Uses boto3 with its defaults. The working directory is a mount of the bucket."""
 
+import fcntl
 import hashlib
 import io
 import os
 import unittest
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import boto3
@@ -49,6 +51,59 @@ class Boto3(unittest.TestCase):
             self.assertEqual(list(pages.search("Contents[].Key")), keys)
         result = s3.delete_objects(Bucket=BUCKET, Delete={"Objects": [{"Key": key} for key in [*keys, "../x"]]})
         self.assertEqual((len(result["Deleted"]), len(result["Errors"]), os.listdir("many")), (12, 1, []))
+
+    def test_increments_with_if_match(self):
+        where = {"Bucket": BUCKET, "Key": "counter"}
+        s3.put_object(**where, Body=b"000")
+
+        def by_client():
+            while True:
+                got = s3.get_object(**where)
+                try:
+                    return s3.put_object(**where, Body=b"%03d" % (int(got["Body"].read()) + 1), IfMatch=got["ETag"])
+                except s3.exceptions.ClientError as e:
+                    self.assertIn(e.response["Error"]["Code"], ["PreconditionFailed", "ConditionalRequestConflict"])
+
+        def by_mount():
+            while True:
+                with open("counter", "r+b", buffering=0) as file:
+                    fcntl.flock(file, fcntl.LOCK_EX)
+                    if os.path.samestat(os.fstat(file.fileno()), os.stat("counter")):
+                        return os.pwrite(file.fileno(), b"%03d" % (int(file.read()) + 1), 0)
+
+        with ThreadPoolExecutor(16) as pool:
+            clients = [pool.submit(by_client) for _ in range(16)]
+            for client in clients:
+                by_mount()
+                client.result()
+        self.assertEqual(Path("counter").read_bytes(), b"032")
+
+    def test_a_directory_in_use_stays(self):
+        where = {"Bucket": BUCKET, "Key": "busy/sub/k"}
+        s3.put_object(**where, Body=b"")
+        os.chdir("busy/sub")
+        try:
+            s3.delete_object(**where)
+            self.assertEqual(s3.list_objects_v2(Bucket=BUCKET, Prefix="busy", Delimiter="/")["KeyCount"], 0)
+            Path("new").touch()
+            Path("new").unlink()
+            opened = os.open(".", os.O_RDONLY)
+        finally:
+            os.chdir("../..")
+        with self.assertRaisesRegex(s3.exceptions.ClientError, "a mount is using"):
+            s3.put_object(Bucket=BUCKET, Key="busy", Body=b"file")
+        os.close(opened)
+        s3.put_object(Bucket=BUCKET, Key="busy", Body=b"file")
+        self.assertEqual(Path("busy").read_bytes(), b"file")
+
+    def test_a_growing_file(self):
+        data, back = os.urandom(9 << 20), io.BytesIO()
+        with open("log", "wb", buffering=0) as log:
+            log.write(data)
+            client = boto3.client("s3")
+            client.meta.events.register("before-send.s3.GetObject", lambda **_: log.write(b"more") and None)
+            client.download_fileobj(BUCKET, "log", back)
+        self.assertTrue(back.getvalue() == data)
 
     def test_presigned(self):
         where = {"Bucket": BUCKET, "Key": "presigned"}
