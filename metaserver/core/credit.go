@@ -137,7 +137,7 @@ func (c *creditor) onLimits(r *creditRequest, o meta.Outcome) {
 	case r.driveLimited:
 		c.measure(r)
 	default:
-		r.reply.Unlimited = true
+		r.reply.Unlimited = !fs.DirQuotas // on another stream, the session may write locally
 		c.allocateGroups(r)
 	}
 }
@@ -183,7 +183,9 @@ func (c *creditor) measured(r *creditRequest, o meta.Outcome) {
 		}
 	}
 	// stampReserved added the whole request, so no other session has been given this quota.
-	d.credit.add(r.se, meta.Room{Bytes: r.reply.Bytes - r.want.Bytes, Files: r.reply.Files - r.want.Files})
+	// A report or a write-off may have removed it since.
+	added := leastRoom(r.want, r.se.credit.amount)
+	d.credit.add(r.se, meta.Room{Bytes: r.reply.Bytes - added.Bytes, Files: r.reply.Files - added.Files})
 	c.allocateGroups(r)
 }
 

@@ -256,9 +256,20 @@ func (rc *recaller) sendRecall(holder *session, r *recall) {
 func (rc *recaller) onProgress(holder *session, ids []uint64) {
 	for _, r := range holder.recalls.pending {
 		if slices.Contains(ids, r.id) {
-			r.deadline = rc.now + rc.cfg.TTL
+			rc.extend(holder, r)
 		}
 	}
+}
+
+// maxRecallTTLs bounds the recall of an untrusted session, whose reports of progress may be false.
+const maxRecallTTLs = 20
+
+func (rc *recaller) extend(holder *session, r *recall) {
+	r.deadline = rc.now + rc.cfg.TTL
+	if holder.untrusted {
+		r.deadline = min(r.deadline, r.started+maxRecallTTLs*rc.cfg.TTL)
+	}
+	rc.sessions.watchDeadline(r.deadline)
 }
 
 // onAck handles a holder's acknowledgement. Its later log records may not use the recalled
@@ -312,7 +323,7 @@ func (rc *recaller) resend(holder *session) {
 	holder.recalls.pending = nil
 	for _, r := range old {
 		r.acked, r.id = false, 0
-		r.deadline = rc.now + rc.cfg.TTL // the holder could not answer while it was disconnected
+		rc.extend(holder, r) // the holder could not answer while it was disconnected
 		var needed []*recallItem
 		for _, it := range r.items {
 			l := holder.lease(it.ino)

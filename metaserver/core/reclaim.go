@@ -249,7 +249,7 @@ func (rc *reclaimer) finishReclaim(st *stream, last *meta.Reclaim) {
 	rc.sendProofs(st, newlyProven)
 	rc.orphans.reconcilePins(se)
 	rc.recalls.resend(se)
-	if se.dirCredit.returning {
+	if se.dirCredit.returning || se.creditDue != 0 {
 		rc.send(st, &meta.Credited{Return: true})
 	}
 	se.drive.reclaims.arrive(se)

@@ -242,7 +242,7 @@ func (lr *logReceiver) logApplied(p *proposal, o meta.Outcome) {
 		st.awaitsLog = false
 		lr.streams.release(st)
 	}
-	if failedWith(&o, errs.Invalid) {
+	if failedWith(&o, errs.Invalid) && p.item.First > se.LastLogSeq+1 {
 		// There is a gap, because the proposal of an earlier batch failed. That failure
 		// closes the stream, and the client sends both batches again.
 		return

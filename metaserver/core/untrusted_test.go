@@ -393,3 +393,40 @@ func TestUnreturnedCreditDelaysOthersForOneTTL(t *testing.T) {
 		w.later(5e9)
 	}
 }
+
+// The log of such a session is never applied, so an acknowledged recall would wait for ever.
+func TestInvalidRecordEndsTheSession(t *testing.T) {
+	w := withLiar(t, "", trusted)
+	f := made(t, w.ask(2, mk("f")))
+	w.log(2, &meta.Write{Ino: f, Extents: []meta.Extent{{Kind: meta.ExtentBlock, Len: 1, Block: [16]byte{1}}}})
+	if w.s.sessions.byID[w.ids[2]] != nil {
+		t.Fatalf("the session goes on: %s", showFrames(w.sent[2]))
+	}
+	if ack := take[*meta.LogAck](w.world, 2); !ack.Refused {
+		t.Errorf("%+v", ack)
+	}
+}
+
+func TestRecallOfAnUntrustedSessionHasALimit(t *testing.T) {
+	for name, stall := range map[string]func(w *liarWorld, recall uint64){
+		"progress": func(w *liarWorld, recall uint64) { w.frame(2, &meta.Renew{Progress: []uint64{recall}}) },
+		"reclaim": func(w *liarWorld, _ uint64) {
+			w.frame(2, &meta.Renew{})
+			w.frame(2, &meta.Reclaim{Leases: claim(meta.LeaseWrite, 1), Last: true})
+		},
+	} {
+		w := withLiar(t, "", trusted)
+		w.ask(2, wantWrite(1))
+		w.op(1, 100, &meta.GetAttr{Ino: 1})
+		recall, start, limit := take[*meta.Recall](w.world, 2).ID, w.now, 20*w.s.cfg.TTL
+		for w.leaseOf(2, 1) == meta.LeaseWrite && w.now <= start+limit {
+			stall(w, recall)
+			w.renew(1)
+			w.later(5e9)
+		}
+		if w.now != start+limit {
+			t.Fatalf("%s: the lease is %v after %d s", name, w.leaseOf(2, 1), (w.now-start)/1e9)
+		}
+		take[*meta.Reply](w.world, 1)
+	}
+}
