@@ -125,13 +125,13 @@ func counter(f *fixture) {
 			text := make([]byte, 3)
 			_, err := file.Read(f.Context(), text, 0)
 			f.ok(err)
+			f.want("", "PUT", "n.log", string(text)) // leaves the clients time to get in between
 			f.ok(file.Write(f.Context(), []byte(next(string(text))), 0))
 			done++
 		}
 		f.lock(opened.Ino, flock, meta.Unlocked)
-		f.do("HEAD", "n", "") // keeps pace with the clients
 	}
 	group.Wait()
 	f.want(fmt.Sprintf("%03d", clients*each+byMount), "GET", "n", "")
-	equal(f, f.names("/"), "n")
+	equal(f, f.names("/"), "n n.log")
 }
