@@ -24,6 +24,15 @@ func TestBenchGuest(t *testing.T) {
 	}
 }
 
+func TestBenchFleet(t *testing.T) {
+	fit(t, "mkfs.ext4", "fio")
+	rows := runBench(t, "--targets", "untrusted3,drive@same", "--program", "same="+binary,
+		"--workloads", "fleet,write64k", "--fleet-mounts", "4", "--size", "1MiB")
+	for _, name := range []string{"fleet of 4: median step", "fleet of 4: round trips for each step", "sequential 64 KiB writes + fsync"} {
+		checkMeasured(t, rows, name, "untrusted3", "drive@same")
+	}
+}
+
 func TestBenchGrowth(t *testing.T) {
 	fit(t, "mkfs.ext4")
 	rows := runBench(t, "--growth-mounts", "3,1", "--growth-files", "500,2k")

@@ -28,8 +28,12 @@ func fioJobs(t *trial) {
 		t.fio("rand-write-fsync", durableOps("4 KiB random write + fsync"))
 		t.fio("rand-write-direct", durableOps("4 KiB random write, direct, depth 16"))
 		t.settle()
-		t.fio("seq-write-64k", Metric{Name: "sequential 64 KiB writes + fsync", Unit: "MiB/s", durable: true})
+		write64K(t)
 	}
+}
+
+func write64K(t *trial) {
+	t.fio("seq-write-64k", Metric{Name: "sequential 64 KiB writes + fsync", Unit: "MiB/s", durable: true})
 }
 
 const (

@@ -11,19 +11,25 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// guestTarget is a drive that is mounted as a virtual machine mounts it, but on the host.
-const guestTarget = "guest3"
+const (
+	// untrustedTarget is a drive that is mounted with an untrusted token.
+	untrustedTarget = "untrusted3"
+	// guestTarget also has a proxy, so it is mounted as a virtual machine mounts it, but on the host.
+	guestTarget = "guest3"
+)
 
-// mountAsGuest makes the mounts of c use a proxy and an untrusted token instead of the cluster key.
-func (e *environment) mountAsGuest(t *target, c *cluster) error {
+// useUntrustedToken makes the mounts of c use an untrusted token instead of the cluster key.
+func (c *cluster) useUntrustedToken(file string) error {
 	token, err := output(context.Background(), "", nil, c.commandLine("token", "create", "bench", "--labels", meta.LabelUntrusted+"=true")...)
 	if err != nil {
 		return err
 	}
-	tokenFile, address := t.dir+".token", "unix:"+t.dir+".sock"
-	if err := os.WriteFile(tokenFile, token, 0o600); err != nil {
-		return err
-	}
+	c.mountFlags = append(c.mountFlags, "--token-file", file)
+	return os.WriteFile(file, token, 0o600)
+}
+
+// useProxy starts a proxy, through which the mounts of c then reach the servers.
+func (e *environment) useProxy(c *cluster, address string) error {
 	var stderr bytes.Buffer
 	proxy := command(context.Background(), c.commandLine("proxy", "--listen", address)...)
 	proxy.Stderr, proxy.SysProcAttr.Pdeathsig = &stderr, syscall.SIGTERM
@@ -37,6 +43,6 @@ func (e *environment) mountAsGuest(t *target, c *cluster) error {
 		}
 		return unmounted
 	})
-	c.mountFlags = []string{"--proxy", address, "--token-file", tokenFile} // a mount waits for the proxy to listen
+	c.mountFlags = append(c.mountFlags, "--proxy", address) // a mount waits for the proxy to listen
 	return nil
 }

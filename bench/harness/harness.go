@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -31,9 +32,15 @@ type Config struct {
 
 	Dirs      []Dir
 	MorePeers map[string][]string // by the name of a Dir: mounts of it besides Path and Peer
-	Targets   []string            // built-in targets; see TargetNames
-	Workloads []string            // see WorkloadNames; empty for all but fairness
+	Targets   []string            // built-in targets; see TargetNames and Programs
+	Workloads []string            // see WorkloadNames; empty for the default set
 	Runs      int
+
+	// Programs are other agentdrive binaries by name. The target "drive@old" is a drive
+	// whose servers and mounts run Programs["old"].
+	Programs map[string]string
+
+	FleetMounts []int // numbers of mounts in the fleet workload; empty for 4, 16, 64 and 128
 
 	Files     int           // size of the metadata workloads and of the generated tree
 	TreeFiles int           // size of the tree workload's generated tree; 0 for Files
@@ -77,10 +84,11 @@ func (c *Config) validate() error {
 			return usage("choose from "+strings.Join(WorkloadNames(), ", "), "unknown workload %q", name)
 		}
 	}
-	for _, name := range c.Targets {
-		if !slices.Contains(TargetNames(), name) {
-			return usage("choose from "+strings.Join(TargetNames(), ", "), "unknown target %q", name)
-		}
+	if len(c.FleetMounts) > 0 && !slices.Contains(c.Workloads, "fleet") {
+		return usage("add --workloads fleet", "--fleet-mounts applies only to the workload fleet")
+	}
+	if err := c.validateTargets(); err != nil {
+		return err
 	}
 	names := slices.Clone(c.Targets)
 	for _, d := range c.Dirs {
@@ -97,6 +105,31 @@ func (c *Config) validate() error {
 	if len(c.Targets) > 0 && os.Geteuid() != 0 {
 		return errs.E("", errs.Permission, "the built-in targets require root", nil).
 			WithHint("run as root, or measure existing directories with --dir NAME=PATH")
+	}
+	return nil
+}
+
+func (c *Config) validateTargets() error {
+	used := map[string]bool{}
+	for _, name := range c.Targets {
+		kind, program, other := strings.Cut(name, "@")
+		switch {
+		case !slices.Contains(TargetNames(), kind):
+			return usage("choose from "+strings.Join(TargetNames(), ", "), "unknown target %q", name)
+		case other && kind == "ext4":
+			return usage("use --targets ext4", "target ext4 runs no program")
+		case other && c.Programs[program] == "":
+			return usage("add --program "+program+"=PATH", "target %q names an unknown program", name)
+		}
+		used[program] = other
+	}
+	for name, path := range c.Programs {
+		if !used[name] {
+			return usage("add a target such as drive@"+name, "no target uses the program %q", name)
+		}
+		if _, err := exec.LookPath(path); err != nil {
+			return usage("give --program the path of an agentdrive binary", "%v", err)
+		}
 	}
 	return nil
 }

@@ -100,7 +100,14 @@ func TestBadSettings(t *testing.T) {
 		"not a directory":  func(c *Config) { c.Dirs[0].Path += "/missing" },
 		"no directories":   func(c *Config) { c.Sandboxes = true },
 		"16 mounts":        func(c *Config) { c.Dirs[0].Peer, c.Workloads = c.Dirs[0].Path, []string{"sharing16"} },
-		"built-in drive":   func(c *Config) { c.GrowthMounts = []int{2} },
+		"128 mounts":       func(c *Config) { c.Workloads = []string{"fleet"} },
+		"applies only":     func(c *Config) { c.FleetMounts = []int{2} },
+		"unknown program":  func(c *Config) { c.Targets = []string{"drive@old"} },
+		"no target uses":   func(c *Config) { c.Programs = map[string]string{"old": "/bin/sh"} },
+		"no such file": func(c *Config) {
+			c.Targets, c.Programs = []string{"drive@old"}, map[string]string{"old": c.Scratch + "/old"}
+		},
+		"built-in drive": func(c *Config) { c.GrowthMounts = []int{2} },
 	} {
 		cfg := smallConfig(t, Dir{Name: "a", Path: t.TempDir()})
 		cfg.Workloads = []string{"metadata"}

@@ -124,6 +124,9 @@ func (r *Report) Markdown() string {
 	return text
 }
 
+// colors is the number of colors in report.html.
+const colors = 6
+
 // bar is one bar of a chart. Lengths are percentages of the chart's largest sample.
 type bar struct {
 	Label, Text      string
@@ -138,7 +141,7 @@ func (t *Table) bars(row *Row) (bars []bar) {
 	}
 	for i, column := range t.Columns {
 		if r := row.Results[column]; r != nil {
-			bars = append(bars, bar{column, number(r.Median.Value), i % 6, 100 * r.Median.Value / largest, 100 * r.Min / largest, 100 * r.Max / largest})
+			bars = append(bars, bar{column, number(r.Median.Value), i % colors, 100 * r.Median.Value / largest, 100 * r.Min / largest, 100 * r.Max / largest})
 		}
 	}
 	return bars
@@ -150,7 +153,7 @@ var pageTemplate string
 // WriteHTML writes the report as one page that needs no other files.
 func (r *Report) WriteHTML(w io.Writer) error {
 	page, err := template.New("report").Funcs(template.FuncMap{
-		"values": (*Table).values, "resources": (*Table).resources, "bars": (*Table).bars,
+		"values": (*Table).values, "resources": (*Table).resources, "bars": (*Table).bars, "plot": (*Table).plot,
 	}).Parse(pageTemplate)
 	if err != nil {
 		return err

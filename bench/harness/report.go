@@ -35,6 +35,7 @@ type Metric struct {
 	Unit          string `json:"unit"`
 	LowerIsBetter bool   `json:"lower_is_better"`
 	durable       bool   // meaningless without a working fsync
+	mounts        int    // if not 0, the row is a point in the plot of step times
 }
 
 // Row holds the results of one metric by column. Columns that were not measured are absent.
@@ -82,12 +83,20 @@ func (r *Report) addTable(title string, columns []string) *Table {
 	return t
 }
 
-// chooseReferences compares every column with ext4, or else with the last
-// column, and all but volumes with the limit.
+// chooseReferences compares a target with the same target under other programs, and every column
+// with ext4. Without either, the reference is the last column. All but volumes are also compared
+// with the limit.
 func (t *Table) chooseReferences() {
+	for _, column := range t.Columns {
+		if kind := kindOf(column); kind != column && slices.Contains(t.Columns, kind) {
+			t.Ratios = append(t.Ratios, Ratio{kind, column})
+		}
+	}
 	reference := t.Columns[len(t.Columns)-1]
 	if slices.Contains(t.Columns, "ext4") {
 		reference = "ext4"
+	} else if len(t.Ratios) > 0 {
+		return
 	}
 	for _, column := range t.Columns {
 		if column == reference || column == "limit" {

@@ -22,8 +22,33 @@ const LimitCommand = "bench-limit"
 
 // TargetNames lists the targets that the harness can set up by itself.
 func TargetNames() []string {
-	return []string{"drive", "drive3", guestTarget, "volume", "volume3", "limit", "ext4"}
+	return []string{"drive", "drive3", untrustedTarget, guestTarget, "volume", "volume3", "limit", "ext4"}
 }
+
+// kindOf returns the name of a built-in target without that of its program.
+func kindOf(name string) string {
+	kind, _, _ := strings.Cut(name, "@")
+	return kind
+}
+
+// hasClusterKey reports whether a built-in target is a drive that is mounted with the cluster key.
+func hasClusterKey(name string) bool { return kindOf(name) == "drive" || kindOf(name) == "drive3" }
+
+// hasToken reports whether a built-in target is a drive that is mounted with an untrusted token.
+func hasToken(name string) bool {
+	return kindOf(name) == untrustedTarget || kindOf(name) == guestTarget
+}
+
+// programOf returns the binary that serves a built-in target.
+func (c *Config) programOf(name string) string {
+	if _, program, other := strings.Cut(name, "@"); other {
+		return c.Programs[program]
+	}
+	return c.Program
+}
+
+// builtInPeers returns how many further mounts a built-in target offers.
+func (c *Config) builtInPeers() int { return max(manyPeers, slices.Max(c.fleetMounts())-1) }
 
 // target is a filesystem under measurement.
 type target struct {
@@ -49,7 +74,7 @@ func (t *target) flush() error {
 
 // supports reports whether w means something on t.
 func (t *target) supports(w workload) bool {
-	createsDrives := t.cluster != nil && t.name != guestTarget
+	createsDrives := t.cluster != nil && hasClusterKey(t.name)
 	return w.peers <= len(t.peers) && (!w.durable || !t.volatile) && (!w.tenants || createsDrives)
 }
 
@@ -103,15 +128,15 @@ func (e *environment) setUp(ctx context.Context) (targets []*target, err error) 
 	for _, name := range e.cfg.Targets {
 		e.cfg.Progress("setting up " + name)
 		t := &target{name: name, dir: filepath.Join(e.dir, name), temporary: true}
-		switch name {
-		case "drive", "drive3", guestTarget:
+		switch kindOf(name) {
+		case "drive", "drive3", untrustedTarget, guestTarget:
 			err = e.setUpDrive(t)
 		case "volume", "volume3":
 			err = e.setUpVolume(t)
 		case "limit":
 			err = e.setUpLimit(t)
 		case "ext4":
-			t.peers = slices.Repeat([]string{t.dir}, manyPeers) // shows how long callers wait for a processor
+			t.peers = slices.Repeat([]string{t.dir}, e.cfg.builtInPeers()) // shows how long callers wait for a processor
 			t.remount, err = e.mountExt4(t.dir)
 		}
 		if err = cmp.Or(err, ctx.Err()); err != nil {
@@ -194,7 +219,7 @@ func (e *environment) setUpLimit(t *target) error {
 		return err
 	}
 	var stderr bytes.Buffer
-	cmd := command(context.Background(), e.cfg.Program, LimitCommand, t.dir)
+	cmd := command(context.Background(), e.cfg.programOf(t.name), LimitCommand, t.dir)
 	cmd.Stderr, cmd.SysProcAttr.Pdeathsig = &stderr, syscall.SIGTERM
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
@@ -235,7 +260,7 @@ func (c *cluster) mountCommand(dir string) []string {
 func (c *cluster) mount(dir string) error   { return c.run(c.mountCommand(dir)...) }
 func (c *cluster) unmount(dir string) error { return c.run("umount", dir) }
 
-// startCluster starts a cluster for t alone: three nodes if its name ends in 3.
+// startCluster starts a cluster for t alone: three nodes if its kind ends in 3.
 func (e *environment) startCluster(t *target) (*cluster, error) {
 	if e.dataDir == "" {
 		e.dataDir = filepath.Join(e.dir, "data")
@@ -243,8 +268,8 @@ func (e *environment) startCluster(t *target) (*cluster, error) {
 			return nil, err
 		}
 	}
-	c, nodes := &cluster{program: e.cfg.Program, data: filepath.Join(e.dataDir, t.name)}, "1"
-	if strings.HasSuffix(t.name, "3") {
+	c, nodes := &cluster{program: e.cfg.programOf(t.name), data: filepath.Join(e.dataDir, t.name)}, "1"
+	if strings.HasSuffix(kindOf(t.name), "3") {
 		nodes = "3"
 	}
 	t.processMark = c.data
@@ -271,13 +296,18 @@ func (e *environment) setUpDrive(t *target) error {
 	if err := c.run("drive", "create", "bench"); err != nil {
 		return err
 	}
-	if t.name == guestTarget {
-		if err := e.mountAsGuest(t, c); err != nil {
+	if hasToken(t.name) {
+		if err := c.useUntrustedToken(t.dir + ".token"); err != nil {
+			return err
+		}
+	}
+	if kindOf(t.name) == guestTarget {
+		if err := e.useProxy(c, "unix:"+t.dir+".sock"); err != nil {
 			return err
 		}
 	}
 	t.cluster = c
-	for i := range manyPeers {
+	for i := range e.cfg.builtInPeers() {
 		t.peers = append(t.peers, fmt.Sprint(t.dir, "-peer", i))
 	}
 	mount := append(c.mountCommand(t.dir), "--allow-other") // for PostgreSQL

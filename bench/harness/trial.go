@@ -6,7 +6,11 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"runtime"
+	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // trial is one run of one workload on one target. After the first error its
@@ -19,6 +23,7 @@ type trial struct {
 	column string
 	dir    string   // empty at the start
 	mounts []string // dir through each mount that the workload uses
+	own    []string // mount points that the trial has mounted
 	err    error
 }
 
@@ -28,23 +33,57 @@ func (t *trial) run(w workload) (err error) {
 		return err
 	}
 	defer func() {
+		if len(t.own) > 0 {
+			err = errors.Join(err, inParallel(t.own, t.target.cluster.unmount))
+		}
 		if t.ctx.Err() == nil || !t.target.temporary {
 			err = errors.Join(err, os.RemoveAll(t.dir), t.target.flush())
 		}
 	}()
 	t.mounts = []string{t.dir}
-	for _, peer := range t.target.peers[:w.peers] {
-		t.mounts = append(t.mounts, filepath.Join(peer, filepath.Base(t.dir)))
-		if c := t.target.cluster; c != nil {
-			if err := c.mount(peer); err != nil {
-				return err
-			}
-			defer func() { err = errors.Join(err, c.unmount(peer)) }()
-		}
+	if !w.grows {
+		t.useMounts(1 + w.peers)
+		t.settle()
 	}
-	t.settle()
-	w.run(t)
+	if t.err == nil {
+		w.run(t)
+	}
 	return t.err
+}
+
+// useMounts adds mounts until the trial has n. They stay until its end.
+func (t *trial) useMounts(n int) {
+	added := t.target.peers[len(t.mounts)-1 : n-1]
+	for _, peer := range added {
+		t.mounts = append(t.mounts, filepath.Join(peer, filepath.Base(t.dir)))
+	}
+	if t.target.cluster == nil {
+		return
+	}
+	var mu sync.Mutex // guards t.own
+	mount := func(peer string) error {
+		if err := t.ctx.Err(); err != nil {
+			return err
+		}
+		if err := t.target.cluster.mount(peer); err != nil {
+			return err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		t.own = append(t.own, peer)
+		return nil
+	}
+	t.do(func() error { return inParallel(added, mount) })
+}
+
+// inParallel calls f for every mount, even after an error, and returns the first error.
+func inParallel(mounts []string, f func(dir string) error) error {
+	var g errgroup.Group
+	g.SetLimit(8 * runtime.NumCPU())
+	for _, dir := range mounts {
+		g.Go(func() error { return f(dir) })
+	}
+	return g.Wait()
 }
 
 const maxSettle = 15 * time.Second

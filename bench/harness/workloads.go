@@ -27,13 +27,16 @@ type workload struct {
 	prepare  func(*sources, context.Context) error
 	peers    int  // how many mounts it needs besides the first
 	durable  bool // meaningless without a working fsync
-	tenants  bool // it creates drives and leaves much data in them, so it runs only if it is named
+	tenants  bool // it creates drives and leaves much data in them
+	grows    bool // it adds mounts by itself, up to the largest of Config.FleetMounts
+	ifNamed  bool // it is not in the default set
 }
 
 const manyPeers = 15
 
 var workloads = []workload{
 	{name: "fio", run: fioJobs, programs: []string{"fio"}},
+	{name: "write64k", run: write64K, programs: []string{"fio"}, durable: true, ifNamed: true},
 	{name: "metadata", run: metadata},
 	{name: "tree", run: sourceTree, programs: []string{"tar", "grep", "find"}, prepare: (*sources).makeLargeArchive},
 	{name: "git", run: git, programs: []string{"tar", "git"}, prepare: (*sources).makeRepository},
@@ -45,7 +48,8 @@ var workloads = []workload{
 	{name: "sharing", run: sharing, peers: 1},
 	{name: "sharing16", run: sharing, peers: manyPeers},
 	{name: "contention", run: contention, peers: 1},
-	{name: "fairness", run: fairness, tenants: true},
+	{name: "fleet", run: pacedAgents, grows: true, ifNamed: true},
+	{name: "fairness", run: fairness, tenants: true, ifNamed: true},
 }
 
 // WorkloadNames lists the workloads in the order in which they run.
@@ -63,14 +67,17 @@ func selectWorkloads(cfg *Config, report *Report) (selected []workload, err erro
 	for _, d := range cfg.Dirs {
 		peers = max(peers, len(cfg.peersOf(d)))
 	}
-	builtIn := slices.Contains(cfg.Targets, "drive") || slices.Contains(cfg.Targets, "drive3")
-	if builtIn || slices.Contains(cfg.Targets, guestTarget) {
-		peers = manyPeers
+	builtIn := slices.ContainsFunc(cfg.Targets, hasClusterKey)
+	if builtIn || slices.ContainsFunc(cfg.Targets, hasToken) {
+		peers = cfg.builtInPeers()
 	}
 	for _, w := range workloads {
 		named := slices.Contains(cfg.Workloads, w.name)
-		if cfg.growth() || (len(cfg.Workloads) > 0 || w.tenants) && !named {
+		if cfg.growth() || (len(cfg.Workloads) > 0 || w.ifNamed) && !named {
 			continue
+		}
+		if w.grows {
+			w.peers = slices.Max(cfg.fleetMounts()) - 1
 		}
 		if w.tenants && !builtIn {
 			return nil, usage("add --targets drive or --targets drive3", "workload %s needs a cluster of its own", w.name)

@@ -19,13 +19,13 @@ import (
 )
 
 type benchOptions struct {
-	dir, peer, remount                     pairs
-	targets, workloads, tree, growthMounts string
-	growthFiles, scratch, html             string
-	runs, files                            int
-	size                                   *uint64
-	duration                               time.Duration
-	quick, sandboxes                       bool
+	dir, peer, remount, program             pairs
+	targets, workloads, tree, growthMounts  string
+	growthFiles, fleetMounts, scratch, html string
+	runs, files                             int
+	size                                    *uint64
+	duration                                time.Duration
+	quick, sandboxes                        bool
 
 	workloadsGiven, runsGiven, filesGiven, durationGiven bool
 	treeGiven                                            bool
@@ -46,8 +46,12 @@ func benchCommands(in *Input) []*Command {
 				", ") + " (default without --dir: drive,volume,limit,ext4)",
 		},
 		{
+			Name: "program", To: pairsVar(&o.program, "NAME=PATH"), Value: "NAME=PATH",
+			Help: "another agentdrive binary, which serves the targets written as TARGET@NAME (repeatable)",
+		},
+		{
 			Name: "workloads", To: stringVar(&o.workloads), Given: &o.workloadsGiven, Value: "LIST",
-			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all but fairness)",
+			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all but write64k, fleet and fairness)",
 		},
 		{Name: "runs", To: intVar(&o.runs), Given: &o.runsGiven, Value: "N", Default: "3", Help: "runs of each workload"},
 		{
@@ -58,6 +62,7 @@ func benchCommands(in *Input) []*Command {
 		{Name: "duration", To: durationVar(&o.duration), Given: &o.durationGiven, Value: "TIME", Default: "1s", Help: "length of each time-based measurement"},
 		{Name: "tree", To: stringVar(&o.tree), Given: &o.treeGiven, Value: "DIR", Help: "use this source tree instead of a generated one"},
 		{Name: "quick", To: boolVar(&o.quick), Help: "change the defaults to --runs 1 --files 300 --size 32MiB --duration 300ms"},
+		{Name: "fleet-mounts", To: stringVar(&o.fleetMounts), Value: "LIST", Help: "numbers of mounts in the fleet workload (default: 4,16,64,128)"},
 		{Name: "growth-mounts", To: stringVar(&o.growthMounts), Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of mounts"},
 		{Name: "growth-files", To: stringVar(&o.growthFiles), Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of files"},
 		{Name: "sandboxes", To: boolVar(&o.sandboxes), Help: "instead of the workloads, measure sandboxes that share a drive, on the platform of \"agentdrive env\""},
@@ -77,6 +82,7 @@ removes them afterwards. This requires root. Existing clusters are not touched, 
 		Examples: []Example{
 			{Line: "agentdrive bench --html report.html"},
 			{"agentdrive bench --dir drive=/mnt/work --dir local=/var/tmp --workloads git,sqlite", "compare two existing directories"},
+			{"agentdrive bench --workloads fleet --duration 10s --targets drive,drive@old --program old=./agentdrive.old", "compare with another version"},
 			{"agentdrive bench --growth-mounts 1,16,64 --growth-files 100k,1M", "rate and memory as a drive grows"},
 		},
 	}, {
@@ -143,7 +149,12 @@ func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
 		cfg.TreeFiles = 11500 // as in the source of Go
 	}
 	cfg.MorePeers = o.morePeers()
-	var dirsErr, mountsErr, filesErr error
+	cfg.Programs = map[string]string{}
+	for _, p := range o.program {
+		cfg.Programs[strings.ToLower(p.name)] = p.value // as in --targets
+	}
+	var dirsErr, fleetErr, mountsErr, filesErr error
+	cfg.FleetMounts, fleetErr = countList("fleet-mounts", o.fleetMounts)
 	cfg.Dirs, dirsErr = o.benchDirs()
 	cfg.GrowthMounts, mountsErr = countList("growth-mounts", o.growthMounts)
 	cfg.GrowthFiles, filesErr = countList("growth-files", o.growthFiles)
@@ -159,7 +170,7 @@ func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
 	if len(cfg.Dirs)+len(cfg.Targets) == 0 && !cfg.Sandboxes {
 		cfg.Targets = defaults
 	}
-	return cfg, cmp.Or(dirsErr, mountsErr, filesErr)
+	return cfg, cmp.Or(dirsErr, fleetErr, mountsErr, filesErr)
 }
 
 // benchDirs returns the directories in the order of the command line.

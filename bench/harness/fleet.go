@@ -1,0 +1,155 @@
+package harness
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"agentdrive/fuseclient/mountd"
+)
+
+// fleetWarmUp is how long the agents work before the measurement starts.
+const fleetWarmUp = 2 * time.Second
+
+// fleetMounts returns the sizes of the fleets in ascending order.
+func (c *Config) fleetMounts() []int {
+	if len(c.FleetMounts) == 0 {
+		return []int{4, 16, 64, 128}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(c.FleetMounts)))
+}
+
+// pacedAgents measures one agent on each of more and more mounts.
+func pacedAgents(t *trial) {
+	for _, n := range t.cfg.fleetMounts() {
+		t.useMounts(n)
+		t.do(func() error {
+			t.cfg.Progress(fmt.Sprint("fleet of ", n))
+			if err := t.measureFleet(); err != nil {
+				return fmt.Errorf("%d mounts: %w", n, err)
+			}
+			return nil
+		})
+	}
+}
+
+// measureFleet runs an agent on each of the trial's mounts, in a new directory.
+func (t *trial) measureFleet() error {
+	var roots []string
+	for _, mount := range t.mounts {
+		roots = append(roots, fmt.Sprint(mount, "/", len(t.mounts)))
+	}
+	agents, err := newFleet(roots)
+	if err != nil {
+		return err
+	}
+	if t.settle(); t.err != nil {
+		return t.err
+	}
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(runtime.NumCPU() + len(agents))) // as in concurrently
+	ctx, stop := context.WithCancel(t.ctx)
+	defer stop()
+	g, ctx := errgroup.WithContext(ctx)
+	for _, a := range agents {
+		g.Go(func() error { return a.work(ctx) })
+	}
+	var before, after counters
+	g.Go(func() (err error) {
+		defer stop()
+		pause(ctx, fleetWarmUp)
+		if before, err = t.readCounters(); err != nil {
+			return err
+		}
+		pause(ctx, time.Until(before.at.Add((t.cfg.Duration + stepPeriod - 1).Truncate(stepPeriod))))
+		after, err = t.readCounters()
+		return err
+	})
+	if err := errors.Join(g.Wait(), t.ctx.Err()); err != nil {
+		return err
+	}
+	if err := errors.Join(checkFleetLog(agents), checkFleetTasks(agents)); err != nil {
+		return err
+	}
+	return t.recordFleet(agents, before, after)
+}
+
+// counters are the totals of the machine and of a trial's mounts at one time.
+type counters struct {
+	at                  time.Time
+	cpu, waits, recalls float64
+}
+
+// readCounters asks the mounts' daemons directly, because running "agentdrive stats"
+// for each would load the machine during the measurement.
+func (t *trial) readCounters() (c counters, err error) {
+	c.at = time.Now()
+	if c.cpu, err = cpuSeconds(); err != nil || t.target.cluster == nil {
+		return c, err
+	}
+	registry := mountd.Registry(filepath.Join(t.target.cluster.data, "mounts"))
+	var waits, recalls atomic.Int64
+	totals := map[string]*atomic.Int64{"agentdrive_client_waits_total": &waits, "agentdrive_client_recalls_total": &recalls}
+	err = inParallel(t.mounts, func(dir string) error {
+		metrics, err := registry.Stats(t.ctx, filepath.Dir(dir))
+		if err != nil {
+			return err
+		}
+		for name, total := range totals {
+			i := slices.IndexFunc(metrics, func(m mountd.Metric) bool { return m.Name == name })
+			if i < 0 {
+				return fmt.Errorf("the mount %s has no metric %s", filepath.Dir(dir), name)
+			}
+			total.Add(int64(metrics[i].Value))
+		}
+		return nil
+	})
+	c.waits, c.recalls = float64(waits.Load()), float64(recalls.Load())
+	return c, err
+}
+
+// stepsWithin returns the times of the steps that ended in window, and how many steps were made in it.
+// That count includes parts of steps, because overloaded agents finish theirs in waves.
+func stepsWithin(agents []*agent, window span) (times latencies, count float64) {
+	for _, a := range agents {
+		for _, s := range a.steps {
+			length := s.to.Sub(s.from)
+			inside := length - max(window.from.Sub(s.from), 0) - max(s.to.Sub(window.to), 0)
+			if inside <= 0 {
+				continue
+			}
+			count += inside.Seconds() / length.Seconds()
+			if !s.to.After(window.to) {
+				times = append(times, length.Seconds()*1000)
+			}
+		}
+	}
+	return times, count
+}
+
+func (t *trial) recordFleet(agents []*agent, before, after counters) error {
+	times, steps := stepsWithin(agents, span{before.at, after.at})
+	if len(times) == 0 {
+		return usage("increase --duration", "no step ended during the measurement")
+	}
+	s := Sample{CPU: after.cpu - before.cpu, Memory: residentMiB(t.target.processMark)}
+	record := func(m Metric, value float64) {
+		m.Name, s.Value = fmt.Sprintf("fleet of %d: %s", len(agents), m.Name), value
+		t.record(m, s)
+	}
+	record(Metric{Name: "median step", Unit: "ms", LowerIsBetter: true, mounts: len(agents)}, median(times))
+	record(Metric{Name: "steps done", Unit: "steps/s"}, steps/after.at.Sub(before.at).Seconds())
+	record(Metric{Name: "steps planned", Unit: "steps/s"}, float64(len(agents))/stepPeriod.Seconds())
+	if t.target.cluster != nil {
+		record(Metric{Name: "round trips for each step", Unit: "count", LowerIsBetter: true}, (after.waits-before.waits)/steps)
+		record(Metric{Name: "recalls for each step", Unit: "count", LowerIsBetter: true}, (after.recalls-before.recalls)/steps)
+	}
+	record(Metric{Name: "CPU for each step", Unit: "ms", LowerIsBetter: true}, 1000*s.CPU/steps)
+	return nil
+}
