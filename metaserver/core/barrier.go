@@ -22,6 +22,8 @@ type driveBarrier struct {
 	// withheld counts, by kind, the barriers during which no such lease is granted.
 	withheld  [meta.LeaseWrite + 1]int
 	recalling bool // one of them awaits recalls; the others wait for it
+	// delays has how long untrusted sessions have taken for recalls since a barrier last held.
+	delays map[*session]Time
 
 	merge    uint64 // the merge that has closed the drive, or 0
 	openedAt Token  // reads up to this one may have seen a merge half applied
@@ -119,6 +121,7 @@ func (k *barrierKeeper) await(barriers []barrier, then func()) {
 			d.barrier.wait(retry)
 			k.recallInBatches(d, d.leasesOfKind(b.kind))
 		default:
+			d.barrier.delays = nil
 			continue
 		}
 		return
@@ -158,10 +161,33 @@ func (k *barrierKeeper) recallInBatches(d *drive, targets []recallTarget) {
 		}
 	}
 	d.barrier.recalling = len(batch) > 0
-	if d.barrier.recalling {
-		k.recalls.recall(batch, func() { k.recallInBatches(d, targets) })
-	} else {
+	if !d.barrier.recalling {
 		d.barrier.wake(&k.ready)
+	}
+	start, holders := k.now, 0
+	for len(batch) > 0 {
+		own := ofFirstHolder(batch)
+		batch, holders = batch[len(own):], holders+1
+		k.recalls.recall(own, func() {
+			k.countDelay(own[0].holder, k.now-start)
+			if holders--; holders == 0 {
+				k.recallInBatches(d, targets)
+			}
+		})
+	}
+}
+
+// countDelay ends an untrusted session that keeps a barrier from holding by creating inodes.
+func (k *barrierKeeper) countDelay(se *session, took Time) {
+	b := &se.drive.barrier
+	if !se.untrusted || se.closing {
+		return
+	}
+	if b.delays == nil {
+		b.delays = map[*session]Time{}
+	}
+	if b.delays[se] += took; b.delays[se] >= maxRecallTTLs*k.cfg.TTL {
+		k.sessions.evict(se, "it has not given up its leases for a snapshot, merge or quota")
 	}
 }
 

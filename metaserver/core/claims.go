@@ -54,7 +54,9 @@ func (se *session) dropUnverifiedClaims(c *claimCheck) {
 		// Only a leader that does not know the session's leases yet accepts others. While it
 		// waits for them, an inode can change only under another session's write lease.
 		inherited := (place == state.Inside || deleted) && !se.leasesKnown && !d.changes.stampedSince(g.Ino, c.token)
-		return !owned && !inherited
+		// A log can create an inode only below one that the session holds for writing.
+		unreachable := place == state.Nowhere && se.untrusted && se.leasesKnown && se.leases.writes == 0
+		return unreachable || !owned && !inherited
 	})
 	checksTable := se.untrusted && se.leasesKnown
 	for i := range se.claims.leases {

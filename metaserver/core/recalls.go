@@ -180,13 +180,19 @@ func (rc *recaller) recall(targets []recallTarget, then func()) {
 	})
 	w := &waiter{then: then}
 	for len(targets) > 0 {
-		n := 1
-		for n < len(targets) && targets[n].holder == targets[0].holder {
-			n++
-		}
-		rc.recallFrom(targets[0].holder, targets[:n], w)
-		targets = targets[n:]
+		own := ofFirstHolder(targets)
+		rc.recallFrom(own[0].holder, own, w)
+		targets = targets[len(own):]
 	}
+}
+
+// ofFirstHolder returns the leading targets that have the same holder.
+func ofFirstHolder(targets []recallTarget) []recallTarget {
+	n := 1
+	for n < len(targets) && targets[n].holder == targets[0].holder {
+		n++
+	}
+	return targets[:n]
 }
 
 // recallWithoutWaiting is recall for callers that do not need the result.

@@ -430,3 +430,35 @@ func TestRecallOfAnUntrustedSessionHasALimit(t *testing.T) {
 		take[*meta.Reply](w.world, 1)
 	}
 }
+
+// The liar acknowledges each recall in time, but has a new write lease by then.
+func TestBarrierWaitsForAnUntrustedSessionOnlySoLong(t *testing.T) {
+	w := withLiar(t, "", trusted)
+	dir, own := meta.RootIno, groupOf(w.world, 2)
+	w.ask(2, wantWrite(dir))
+	w.submit(&state.SetDirQuota{SetQuota: state.SetQuota{Drive: 1, SetFiles: true, MaxFiles: 1000}, Path: "/"})
+	for start := w.now; w.s.sessions.drives[1].barrier.isActive(); dir, own = own, own+1 {
+		if w.now > start+20*w.s.cfg.TTL {
+			t.Fatal("the barrier still waits")
+		}
+		w.renew(1, 2)
+		w.later(5e9)
+		w.log(2, &meta.Make{Ino: own, Parent: dir, Name: "d", Mode: meta.ModeDir | 0o755, Excl: true})
+		w.frame(2, &meta.Ack{Recall: take[*meta.Recall](w.world, 2).ID})
+	}
+}
+
+// Otherwise one new session after another could hold up a barrier.
+func TestClaimOfANewInodeNeedsAWriteLease(t *testing.T) {
+	for _, writer := range []bool{false, true} {
+		w := withLiar(t, "", trusted)
+		own := groupOf(w.world, 2)
+		if writer {
+			w.ask(2, wantWrite(1))
+		}
+		w.reclaim(2, w.proofs(2), meta.Reclaim{Leases: claim(meta.LeaseWrite, 1, own)})
+		if got := w.leaseOf(2, own); (got == meta.LeaseWrite) != writer {
+			t.Errorf("with a write lease on the parent %v: the lease is %v", writer, got)
+		}
+	}
+}
