@@ -176,7 +176,8 @@ func checkFleetLog(agents []*agent) error {
 		}
 	}
 	got := slices.Sorted(strings.Lines(string(log)))
-	if slices.Sort(want); !slices.Equal(got, want) {
+	slices.Sort(want)
+	if !slices.Equal(got, want) {
 		return fmt.Errorf("the %d lines of the shared log are not the %d that were appended", len(got), len(want))
 	}
 	return nil

@@ -50,7 +50,8 @@ func (t *trial) measureFleet() error {
 	if err != nil {
 		return err
 	}
-	if t.settle(); t.err != nil {
+	t.settle()
+	if t.err != nil {
 		return t.err
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(runtime.NumCPU() + len(agents))) // as in concurrently

@@ -70,7 +70,7 @@ func TestSharingOnSixteenMounts(t *testing.T) {
 	dir := t.TempDir()
 	cfg := smallConfig(t, Dir{Name: "a", Path: dir, Peer: dir})
 	cfg.MorePeers = map[string][]string{"a": slices.Repeat([]string{dir}, 14)}
-	cfg.Workloads, cfg.Runs = []string{"sharing", "sharing16"}, 1
+	cfg.Workloads, cfg.Runs = []string{"sharing", "sharing16", "counter16", "log16", "poll16"}, 1
 	report, err := Run(t.Context(), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -84,9 +84,25 @@ func TestSharingOnSixteenMounts(t *testing.T) {
 	if slowest <= 0 || slowest > all/15 {
 		t.Errorf("the slowest of 16 mounts has the rate %v, and all have %v", slowest, all)
 	}
+	for _, name := range []string{"flock + increment of one counter, slowest mount", "append to a log, half of the mounts, polled without pause",
+		"change the directory of a missing file, polled without pause: slowest reader"} {
+		if values["16 mounts: "+name] <= 0 {
+			t.Errorf("no rate for %q", name)
+		}
+	}
 	const calls = "save by rename, polled every 10 ms: readers' calls"
 	if p99, worst := values[calls+", p99"], values[calls+", slowest"]; p99 <= 0 || p99 > worst {
 		t.Errorf("p99 is %v, and the maximum %v", p99, worst)
+	}
+}
+
+func TestLostIncrementFails(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(dir+"/log", []byte{2, 0, 0, 0, 0, 0, 0, 0}, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if err := checkCounter(outcome{dir: dir, rounds: []int{1, 2}}); err == nil || !strings.Contains(err.Error(), "2 after 3") {
+		t.Errorf("got %v", err)
 	}
 }
 

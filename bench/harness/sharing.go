@@ -33,12 +33,16 @@ type sharingTrial struct {
 	ratesAlone  map[string]Sample
 }
 
+func newSharingTrial(base *trial) *sharingTrial {
+	return &sharingTrial{trial: base, ratesAlone: map[string]Sample{}}
+}
+
 // sharing measures writers alone, and while the trial's other mounts use the same files.
 func sharing(base *trial) {
-	t := &sharingTrial{trial: base, ratesAlone: map[string]Sample{}}
-	t.besideReaders("append 100 bytes", appendRecords, followLog)
-	t.besideReaders("save by rename", saveByRename, readSavedFile)
-	t.besideReaders("replace a symlink", replaceSymlink, readSymlink)
+	t := newSharingTrial(base)
+	t.besideReaders("append 100 bytes", 1, appendRecords, followLog)
+	t.besideReaders("save by rename", 1, saveByRename, readSavedFile)
+	t.besideReaders("replace a symlink", 1, replaceSymlink, readSymlink)
 	t.allWriters("create + rename + unlink", "in one directory", churnNames)
 	if len(t.mounts) == 2 {
 		removeFreshFiles(t)
@@ -201,8 +205,9 @@ func (t *sharingTrial) recordShared(name string, s, alone Sample) {
 	t.record(Metric{Name: name + ", of the rate alone", Unit: "ratio"}, s)
 }
 
-// besideReaders measures a writer beside readers that pause, and beside readers that do not.
-func (t *sharingTrial) besideReaders(name string, writer, reader role) {
+// besideReaders measures n writers beside readers that pause, and beside readers that do not.
+// It returns the writers' part of both outcomes.
+func (t *sharingTrial) besideReaders(name string, n int, writer, reader role) []outcome {
 	alone := t.alone(name, writer)
 	pausing := func(t *sharingTrial, c *caller, dir string, mount int) step {
 		read := reader(t, c, dir, mount)
@@ -211,15 +216,19 @@ func (t *sharingTrial) besideReaders(name string, writer, reader role) {
 			return read(i)
 		}
 	}
-	measure := func(name string, reader role) {
-		o := t.play(append([]role{writer}, slices.Repeat([]role{reader}, len(t.mounts)-1)...)...)
-		t.recordShared(name, o.rate(o.rounds[0]), alone)
-		t.record(ops(name+": slowest reader"), o.rate(slices.Min(o.rounds[1:])))
-		t.recordCalls(name+": writer's calls", o.total, o.callers[0])
-		t.recordCalls(name+": readers' calls", o.total, o.callers[1:]...)
+	measure := func(name string, reader role) outcome {
+		o := t.play(append(slices.Repeat([]role{writer}, n), slices.Repeat([]role{reader}, len(t.mounts)-n)...)...)
+		writers := outcome{dir: o.dir, rounds: o.rounds[:n]}
+		t.recordShared(name, o.rate(writers.allRounds()), alone)
+		t.record(ops(name+": slowest reader"), o.rate(slices.Min(o.rounds[n:])))
+		t.recordCalls(name+": writer's calls", o.total, o.callers[:n]...)
+		t.recordCalls(name+": readers' calls", o.total, o.callers[n:]...)
+		return writers
 	}
-	measure(t.prefix()+name+", polled every 10 ms", pausing)
-	measure(t.prefix()+name+", polled without pause", reader)
+	return []outcome{
+		measure(t.prefix()+name+", polled every 10 ms", pausing),
+		measure(t.prefix()+name+", polled without pause", reader),
+	}
 }
 
 // allWriters measures the same writer on every mount.
