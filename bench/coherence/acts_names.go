@@ -23,6 +23,7 @@ var groups = map[string][]act{
 		(*worker).create, (*worker).create, (*worker).openOrCreate, (*worker).open, (*worker).unlink, (*worker).unlink,
 		(*worker).mkdir, (*worker).rmdir, (*worker).stat, (*worker).stat, (*worker).stat, (*worker).link,
 		(*worker).rename, (*worker).rename, (*worker).list, (*worker).list, (*worker).fstat, (*worker).fchmod, (*worker).statDir,
+		relist,
 	},
 	// Renames that overtake each other: all on two of the names.
 	"claims": {
@@ -49,6 +50,11 @@ var groups = map[string][]act{
 	// Permissions of a file that is written meanwhile.
 	"access": {
 		(*worker).permit, (*worker).mayRun, (*worker).mayRun, (*worker).logAppend,
+	},
+	// Permissions of a directory whose entries change meanwhile.
+	"permissions": {
+		chmodDir, dirMode, maySearch, maySearch, mayList,
+		mayChange, mayChange,
 	},
 	"locks": {
 		(*worker).lockFile, (*worker).lockRange, (*worker).askRange, (*worker).release, (*worker).release,
@@ -339,17 +345,29 @@ func (w *worker) renameAt(part string, a, b int, names func(int) string) {
 
 func (w *worker) list() {
 	if w.chance(50) {
-		w.listDir(namesPart, "d", []int{0, 1, 2, 3}, slotName)
+		w.listDir(namesPart, "d", []int{0, 1, 2, 3}, slotName, listing)
 	} else {
-		w.listDir(namesPart, "e", []int{4, 5}, slotName)
+		w.listDir(namesPart, "e", []int{4, 5}, slotName, listing)
 	}
 }
 
+// relist rewinds a directory that stays open, which must then show its current entries.
+func relist(w *worker) {
+	fd := w.descriptor(&w.listed, "d", unix.O_RDONLY|unix.O_DIRECTORY)
+	w.listDir(namesPart, "d", []int{0, 1, 2, 3}, slotName, func(string) (map[string]entry, error) {
+		if _, err := unix.Seek(fd, 0, unix.SEEK_SET); err != nil {
+			return nil, err
+		}
+		return entries(fd)
+	})
+	w.note(" (rewound)")
+}
+
 // listDir lists a directory; each name is a fact of its own.
-func (w *worker) listDir(part, dir string, in []int, names func(int) string) {
+func (w *worker) listDir(part, dir string, in []int, names func(int) string, list func(path string) (map[string]entry, error)) {
 	var seen map[string]entry
 	err := w.call("list "+dir, func() (err error) {
-		seen, err = listing(w.path(dir))
+		seen, err = list(w.path(dir))
 		return err
 	}, func(err error) ([]Fact, error) {
 		switch {
@@ -384,6 +402,11 @@ func listing(dir string) (map[string]entry, error) {
 		return nil, err
 	}
 	defer unix.Close(fd)
+	return entries(fd)
+}
+
+// entries reads the rest of an open directory.
+func entries(fd int) (map[string]entry, error) {
 	const fixed = 19 // ino, off, reclen, type
 	seen := map[string]entry{}
 	buf := make([]byte, 4096)
@@ -480,7 +503,7 @@ func (w *worker) treeMkdir()  { w.mkdirAt(treePart, 0, treeName) }
 func (w *worker) treeCreate() { w.createAt(treePart, w.kid(), treeName) }
 func (w *worker) treeUnlink() { w.unlinkAt(treePart, w.kid(), treeName) }
 func (w *worker) treeStat()   { w.statAt(treePart, w.rng.IntN(3), treeName) }
-func (w *worker) treeList()   { w.listDir(treePart, "t/sub", []int{1, 2}, treeName) }
+func (w *worker) treeList()   { w.listDir(treePart, "t/sub", []int{1, 2}, treeName, listing) }
 
 func (w *worker) treeRename() {
 	a := w.kid()

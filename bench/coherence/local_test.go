@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
@@ -16,6 +17,8 @@ func TestMain(m *testing.M) {
 	flag.Parse()
 	os.Exit(run(m))
 }
+
+var allGroups = append(slices.Clone(defaultGroups), "permissions")
 
 var tmp string // for what all tests share
 
@@ -34,7 +37,7 @@ func run(m *testing.M) int {
 func TestLocal(t *testing.T) {
 	dir := t.TempDir()
 	seed := uint64(time.Now().UnixNano())
-	rep, err := Run(Plan{Mounts: []string{dir, dir}, Seed: seed, For: 3 * time.Second, Local: true, Most: 5})
+	rep, err := Run(Plan{Mounts: []string{dir, dir}, Seed: seed, Groups: allGroups, For: 3 * time.Second, Local: true, Most: 5})
 	t.Log(rep)
 	if err != nil {
 		t.Error(err)

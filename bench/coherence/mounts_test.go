@@ -16,6 +16,7 @@ import (
 var (
 	seedFlag = flag.Uint64("seed", 0, "seed of the histories; 0: of the clock")
 	calls    = flag.Int("calls", 0, "calls of each history; 0: a short run. 100000 is the big one")
+	mountsOf = flag.Int("mounts", 0, "mounts of each history, at most 16; 0: the test's own number")
 	groupsOf = flag.String("groups", "", "groups of calls, comma-separated; default: all")
 	subtree  = flag.String("path", "/", "subtree of the drive that is mounted")
 	pagesDir = flag.String("pages", "", "directory for pages that draw violations")
@@ -43,8 +44,14 @@ func fit(t *testing.T) {
 // is found.
 func history(t *testing.T, c *cluster.Cluster, n int, p Plan) Report {
 	t.Helper()
+	if *mountsOf > 0 {
+		n, p.Workers = *mountsOf, 0
+	}
 	for i := range n {
-		p.Mounts = append(p.Mounts, c.Mount("demo", fmt.Sprint("m", i), "--path", *subtree))
+		p.Mounts = append(p.Mounts, c.Mount("demo", fmt.Sprint("m", i), "--path", *subtree, "--allow-other"))
+	}
+	if p.Groups == nil {
+		p.Groups = allGroups
 	}
 	if *groupsOf != "" {
 		p.Groups = strings.Split(*groupsOf, ",")
@@ -108,6 +115,12 @@ func TestTwoMounts(t *testing.T) {
 func TestThreeMounts(t *testing.T) {
 	fit(t)
 	history(t, demo(t, 1), 3, Plan{For: 10 * time.Second})
+}
+
+// Files and directories have many writers, each with few calls between those of the others.
+func TestEightMounts(t *testing.T) {
+	fit(t)
+	history(t, demo(t, 1), 8, Plan{For: 8 * time.Second})
 }
 
 // The metadata leader is killed in the middle, twice.

@@ -19,11 +19,11 @@ import (
 // Plan says what Run does.
 type Plan struct {
 	Mounts  []string // directories that show the same drive
-	Workers int      // processes for each mount, default 3
+	Workers int      // processes for each mount, default 3, or fewer to stay within 16 in all
 	Seed    uint64
 	Calls   int           // end after this many calls; 0: no bound
 	For     time.Duration // end after this time; 0: no bound
-	Groups  []string      // of acts; default: all
+	Groups  []string      // of acts; default: all but "permissions", which needs mounts that allow other users
 	Local   bool          // a local filesystem: times need not grow with every change, inode numbers come again
 	Between func(n int)   // called before arena n, all workers idle; may be nil
 	Limit   time.Duration // of one arena, default 2 min: what is not done then hangs
@@ -57,8 +57,8 @@ func (r Report) String() string {
 	return s
 }
 
-// allGroups are the default, in a fixed order: a seed means the same plan.
-var allGroups = []string{"names", "claims", "tree", "registers", "mapped", "text", "log", "access", "locks"}
+// defaultGroups are in a fixed order: a seed means the same plan.
+var defaultGroups = []string{"names", "claims", "tree", "registers", "mapped", "text", "log", "access", "locks"}
 
 // crew is the running workers.
 type crew struct {
@@ -79,11 +79,11 @@ type member struct {
 // it could not work: a worker that ended or hangs. The report is right as far
 // as it goes in any case. No worker is left.
 func Run(p Plan) (rep Report, err error) {
-	p.Workers = cmp.Or(p.Workers, 3)
+	p.Workers = cmp.Or(p.Workers, min(maxWorkers/max(len(p.Mounts), 1), 3), 1)
 	p.Limit = cmp.Or(p.Limit, 2*time.Minute)
 	p.Most = cmp.Or(p.Most, 1)
 	if len(p.Groups) == 0 {
-		p.Groups = allGroups
+		p.Groups = defaultGroups
 	}
 	if n := p.Workers * len(p.Mounts); n > maxWorkers {
 		return rep, fmt.Errorf("%d workers, more than %d", n, maxWorkers)
@@ -252,15 +252,16 @@ func (m *member) do(a arena, limit time.Duration) (calls []Call, err error) {
 
 // prepare makes an arena.
 func prepare(dir string) error {
-	for _, d := range []string{"", "d", "e", "t"} {
+	for _, d := range []string{"", "d", "e", "t", "p"} {
 		if err := os.Mkdir(filepath.Join(dir, d), 0o755); err != nil {
 			return err
 		}
 	}
-	for name, size := range map[string]int{"r": regFileSize, "s": 0, "l": 0, "k": 0, "q": 0} {
+	for name, size := range map[string]int{"r": regFileSize, "s": 0, "l": 0, "k": 0, "q": 0, "p/f": 0} {
 		if err := os.WriteFile(filepath.Join(dir, name), make([]byte, size), 0o644); err != nil {
 			return err
 		}
 	}
-	return nil
+	// Other users must be let in, whatever the umask is.
+	return errors.Join(os.Chmod(dir, 0o755), os.Chmod(filepath.Join(dir, "p"), 0o777))
 }

@@ -93,6 +93,8 @@ type worker struct {
 	textFile int
 	readers  map[string]*int // descriptors of the same files that cannot write
 	locks    lockState
+	root     int // descriptor of the arena's directory, -1: not open
+	listed   int // descriptor of directory d, -1: not open
 }
 
 // held is an open file that a name stood for.
@@ -115,6 +117,7 @@ func (w *worker) work(a arena) {
 	w.arena, w.calls, w.serial, w.held = a, nil, 0, nil
 	w.rng = rand.New(rand.NewPCG(a.Seed, uint64(a.Worker)))
 	w.reg, w.logFile, w.textFile, w.page = -1, -1, -1, nil
+	w.root, w.listed = -1, -1
 	w.readers = map[string]*int{}
 	w.locks = lockState{flock: -1, record: -1}
 	var acts []act
@@ -135,6 +138,9 @@ func (w *worker) work(a arena) {
 	if w.logFile >= 0 {
 		w.logRead() // all of it, once more
 	}
+	if slices.Contains(a.Groups, "permissions") {
+		deny(w, 0) // so that the arena can be removed
+	}
 	w.close()
 }
 
@@ -147,7 +153,7 @@ func (w *worker) close() {
 	if w.page != nil {
 		unix.Munmap(w.page)
 	}
-	fds := []int{w.reg, w.logFile, w.textFile, w.locks.flock, w.locks.record}
+	fds := []int{w.reg, w.logFile, w.textFile, w.locks.flock, w.locks.record, w.root, w.listed}
 	for _, fd := range w.readers {
 		fds = append(fds, *fd)
 	}
